@@ -173,13 +173,9 @@ func WithReason(reason string) RequestOption {
 	}
 }
 
-// WithLanguage sets the language, such as "de", of text for customers in the response.
+// WithLanguage overrides [ClientConfig.Language].
 func WithLanguage(tag string) RequestOption {
-	return func(r *request) {
-		if tag != "" {
-			r.query.Set("language", tag)
-		}
-	}
+	return func(r *request) { r.header.Set("Accept-Language", tag) }
 }
 
 // IfUnchanged makes a write conditional on the object still having the given ETag. If the object
@@ -345,7 +341,6 @@ func (c *Client) send(ctx context.Context, n *nodeEndpoint, req *request) (*http
 	if err != nil {
 		return nil, fmt.Errorf("build request for %s: %w", req.path, err)
 	}
-	maps.Copy(httpReq.Header, req.header)
 	httpReq.Header.Set("User-Agent", c.config.UserAgent)
 	if c.config.Language != "" {
 		httpReq.Header.Set("Accept-Language", c.config.Language)
@@ -353,6 +348,7 @@ func (c *Client) send(ctx context.Context, n *nodeEndpoint, req *request) (*http
 	if c.config.Token != "" {
 		httpReq.Header.Set("Authorization", "Bearer "+c.config.Token)
 	}
+	maps.Copy(httpReq.Header, req.header)
 	// Clearing GetBody keeps net/http from resending the body on its own. It would report only the
 	// second attempt's error, which hides that the first may have been carried out.
 	httpReq.GetBody = nil

@@ -52,16 +52,6 @@ func (c *Client) MarkNodeUp(ctx context.Context, id string, options ...RequestOp
 	return doControlRequest[Cluster](ctx, c, http.MethodPatch, v1Path("cluster", "nodes", id), NodeChange{}, options...)
 }
 
-// TransferLeadership makes another node the Raft leader.
-func (c *Client) TransferLeadership(ctx context.Context, to LeadershipTransfer) (Cluster, error) {
-	return doControlRequest[Cluster](ctx, c, http.MethodPost, v1Path("cluster", "leader"), to)
-}
-
-// CheckConsistency compares the state checksums of all nodes.
-func (c *Client) CheckConsistency(ctx context.Context) (ConsistencyCheck, error) {
-	return doControlRequest[ConsistencyCheck](ctx, c, http.MethodPost, v1Path("cluster", "consistency-check"), struct{}{})
-}
-
 // ConfirmTime confirms that the nodes' clocks are correct, so that cluster time jumps to them.
 func (c *Client) ConfirmTime(ctx context.Context, t TimeConfirmation, options ...RequestOption) error {
 	_, err := doControlRequest[struct{}](ctx, c, http.MethodPost, v1Path("cluster", "time-confirmation"), t, options...)

@@ -26,8 +26,9 @@ func (c *Client) GetDomain(ctx context.Context, domain string, options ...Reques
 }
 
 // GetDomainDetails returns a domain with its public keys, grants and DMARC results.
-func (c *Client) GetDomainDetails(ctx context.Context, domain string) (DomainDetails, error) {
-	return doGet[DomainDetails](ctx, c, v1Path("domains", domain, "details"))
+func (c *Client) GetDomainDetails(ctx context.Context, domain string, options ...RequestOption) (DomainDetails, error) {
+	req := newRequest(http.MethodGet, v1Path("domains", domain, "details"))
+	return doJSON[DomainDetails](ctx, c, req, req.setBodyAndOptions(nil, options))
 }
 
 // SetFromDomains replaces the list of names from which a domain's tenant sends mail.
@@ -84,11 +85,10 @@ func WithConfirmCount(domains int) RequestOption {
 	return func(r *request) { r.query.Set("confirm_count", strconv.Itoa(domains)) }
 }
 
-// DeleteDomainNow deletes a domain immediately and permanently. It requires an admin token and a
-// reason.
-func (c *Client) DeleteDomainNow(ctx context.Context, domain, reason string, options ...RequestOption) error {
-	options = append(options, WithReason(reason), func(r *request) { r.query.Set("now", "true") })
-	_, err := doWrite[struct{}](ctx, c, http.MethodDelete, v1Path("domains", domain), nil, options)
+// PurgeDomain deletes a domain immediately and permanently.
+func (c *Client) PurgeDomain(ctx context.Context, domain, reason string, options ...RequestOption) error {
+	options = append([]RequestOption{WithReason(reason)}, options...)
+	_, err := doWrite[struct{}](ctx, c, http.MethodPost, v1Path("domains", domain, "purge"), nil, options)
 	return err
 }
 

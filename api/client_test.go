@@ -122,12 +122,12 @@ func TestRetryReusesIdempotencyKey(t *testing.T) {
 	if keys := takeKeys(); err != nil || slices.Contains(keys, first[0]) {
 		t.Errorf("second SetZone: keys = %q, error = %v, want a new key and no error", keys, err)
 	}
-	_, err = c.TransferLeadership(t.Context(), LeadershipTransfer{})
+	err = c.ConfirmTime(t.Context(), TimeConfirmation{})
 	if keys := takeKeys(); err == nil || len(keys) != 1 {
-		t.Errorf("TransferLeadership() = %v after %d attempts, want an error after 1", err, len(keys))
+		t.Errorf("ConfirmTime() = %v after %d attempts, want an error after 1", err, len(keys))
 	}
 	if errors.Is(err, ErrUnreachable) {
-		t.Errorf("TransferLeadership() = %v, want an error other than ErrUnreachable, because the request was sent", err)
+		t.Errorf("ConfirmTime() = %v, want an error other than ErrUnreachable, because the request was sent", err)
 	}
 }
 
@@ -395,9 +395,9 @@ func TestSnapshotsBypassRequestTimeout(t *testing.T) {
 func TestQueryIsNotEscapedIntoPath(t *testing.T) {
 	var requestURI string
 	c := newTestClient(t, startFakeNode(t, func(w http.ResponseWriter, r *http.Request) { requestURI = r.RequestURI; fmt.Fprint(w, "{}") }))
-	const want = "/v1/domains/a.example/record-snippet?format=zone"
-	if _, err := c.GetRecordSnippet(t.Context(), "a.example", "zone"); err != nil || requestURI != want {
-		t.Errorf("GetRecordSnippet() = %v and requested %s, want %s", err, requestURI, want)
+	const want = "/v1/domains/a.example/purge?reason=abuse"
+	if err := c.PurgeDomain(t.Context(), "a.example", "abuse"); err != nil || requestURI != want {
+		t.Errorf("PurgeDomain() = %v and requested %s, want %s", err, requestURI, want)
 	}
 }
 

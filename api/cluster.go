@@ -63,25 +63,6 @@ type NodeAddress struct {
 	PeerAddress string `json:"peer_address" maxLength:"300" example:"192.0.2.14:7301" doc:"Peer address of the node, as host:port."`
 }
 
-// A LeadershipTransfer is the body of POST /v1/cluster/leader.
-type LeadershipTransfer struct {
-	NewLeaderID string `json:"new_leader_id,omitempty" maxLength:"63" doc:"ID of the new leader. Defaults to the most up-to-date voter."`
-}
-
-// A ConsistencyCheck is the result of comparing the nodes' state checksums.
-type ConsistencyCheck struct {
-	LogIndex uint64         `json:"log_index" doc:"Log index at which the nodes were compared."`
-	Result   string         `json:"result" enum:"consistent,incomplete,diverged,no_majority,inconclusive" doc:"Result of the comparison. consistent: all nodes responded, and their checksums match. incomplete: a majority agrees, but some node did not respond. diverged: a majority agrees, and the nodes that differ fence themselves. no_majority: no majority agrees, and writes are stopped. inconclusive: too few nodes responded."`
-	Nodes    []NodeChecksum `json:"nodes" nullable:"false"`
-}
-
-// A NodeChecksum is one node's result in a [ConsistencyCheck].
-type NodeChecksum struct {
-	NodeID          string `json:"id" example:"node-1"`
-	Checksum        string `json:"checksum" example:"3c9c6b1d6b0a2f11" doc:"Checksum of the node's state. Empty if the node did not respond in time, or if its release computes checksums differently."`
-	MatchesMajority bool   `json:"matches_majority" doc:"Whether the checksum matches that of a majority of the voters."`
-}
-
 // InviteNodeRequest is the body of POST /v1/cluster/invitations.
 type InviteNodeRequest struct {
 	NodeID      string `json:"id,omitempty" maxLength:"63" example:"node-4" doc:"ID of the node. Defaults to the next unused one, such as node-4."`

@@ -38,6 +38,5 @@
 // [Client.ListIssues].
 //
 // The package does not serve the API; see [authd/internal/apiserver]. For clients in other
-// languages, every node serves OpenAPI documents that are generated from these types: GET
-// /openapi.json for applications, and GET /openapi-operators.json for operators.
+// languages, every node serves an OpenAPI document at /openapi.json.json for operators.
 package api

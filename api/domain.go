@@ -169,6 +169,9 @@ type DomainDetails struct {
 	ReplyHostMissing bool          `json:"reply_host_missing,omitempty" doc:"Whether replies to this delegated domain are undeliverable, because its pool has no reply_host."`
 	DeletedAt        *time.Time    `json:"deleted_at,omitempty" doc:"Time at which the domain was scheduled for deletion."`
 	DeletedBy        string        `json:"deleted_by,omitempty" doc:"Token that scheduled the deletion, or local for root on a node."`
+
+	Setup                 Setup                  `json:"setup" doc:"What the customer is told, without the parts that depend on a link."`
+	DomainConnectTemplate *DomainConnectTemplate `json:"domain_connect_template,omitempty" doc:"Omitted unless one-click setup is on, and the domain has the default record names."`
 }
 
 // FromDomains is the body of PUT /v1/domains/{domain}/from-domains.

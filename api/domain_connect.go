@@ -53,9 +53,3 @@ func (c *Client) GetDomainConnect(ctx context.Context) (DomainConnectSettings, e
 func (c *Client) UpdateDomainConnect(ctx context.Context, provider string, options ...RequestOption) (DomainConnectSettings, error) {
 	return doWrite[DomainConnectSettings](ctx, c, http.MethodPut, v1Path("domain-connect"), DomainConnectSettings{ProviderID: provider}, options)
 }
-
-// GetDomainConnectTemplate returns the template for a domain. It also fits every other domain that
-// uses the same labels.
-func (c *Client) GetDomainConnectTemplate(ctx context.Context, domain string) (DomainConnectTemplate, error) {
-	return doGet[DomainConnectTemplate](ctx, c, v1Path("domains", domain, "domain-connect-template"))
-}

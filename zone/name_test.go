@@ -237,3 +237,11 @@ func TestParseNameLengthLimit(t *testing.T) {
 		}
 	}
 }
+
+func TestParseMailDomainRejectsInvalidUTF8(t *testing.T) {
+	for _, text := range []string{"\xff.example", "m\xfcller.example", "ü\xc3.example", "a.example\x80"} {
+		if n, err := ParseMailDomain(text); err == nil {
+			t.Errorf("ParseMailDomain(%q) = %s, want an error", text, n)
+		}
+	}
+}

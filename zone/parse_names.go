@@ -177,7 +177,9 @@ func ParseMailDomain(text string) (Name, error) {
 // toASCIIName converts an internationalized name to its ASCII form. It returns text unchanged if it
 // is already ASCII or cannot be converted.
 func toASCIIName(text string) string {
-	if !strings.ContainsFunc(text, func(c rune) bool { return c > unicode.MaxASCII }) {
+	isASCII := !strings.ContainsFunc(text, func(c rune) bool { return c > unicode.MaxASCII })
+	// IDNA would encode each invalid byte as U+FFFD.
+	if isASCII || !utf8.ValidString(text) {
 		return text
 	}
 	if name := toALabels(text); name != invalidPunycodePlaceholder {

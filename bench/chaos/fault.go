@@ -87,7 +87,6 @@ func allFaults() []fault {
 		{"restore-kill", "SIGKILL of the leader while the state is restored", interruptRestore, 2},
 		{"rolling-restart", "each node in turn gets SIGTERM and restarts", rollingRestart, 3},
 		{"broken-configuration", "all nodes get an invalid configuration, then restart", breakConfig, 3},
-		{"transfer", "leadership is transferred", transferLeadership, 5},
 	}, mistakes()...)
 }
 

@@ -152,15 +152,8 @@ func delayFsync(ctx context.Context, t *trial) error {
 	if err := t.restartWithStrace(ctx, n, "delay_exit=50000"); err != nil {
 		return err
 	}
-	leader, err := t.findLeader(ctx)
-	if err != nil {
+	if err := t.makeLeader(ctx, n); err != nil {
 		return err
-	}
-	if leader != n { // the restarted node may already be the leader
-		err = t.retryRequest(ctx, leader, http.MethodPost, "/v1/cluster/leader", map[string]any{"new_leader_id": n.id()}, nil)
-		if err != nil {
-			return err
-		}
 	}
 	sleep(ctx, 6*time.Second)
 	if err := t.waitForWriteAfterFault(ctx); err != nil {

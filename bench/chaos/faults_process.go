@@ -2,7 +2,7 @@ package main
 
 import (
 	"context"
-	"net/http"
+	"fmt"
 	"syscall"
 	"time"
 )
@@ -145,15 +145,20 @@ func rollingRestart(ctx context.Context, t *trial) error {
 	return t.waitForWriteAfterFault(ctx)
 }
 
-func transferLeadership(ctx context.Context, t *trial) error {
-	n, err := t.findLeader(ctx)
-	if err != nil {
-		return err
+// makeLeader kills and restarts each leader until n wins an election.
+func (t *trial) makeLeader(ctx context.Context, n *node) error {
+	const maxElections = 50
+	for range maxElections {
+		leader, err := t.findLeader(ctx)
+		if err != nil || leader == n {
+			return err
+		}
+		if err := t.killAndRestart(ctx, leader); err != nil {
+			return err
+		}
+		if err := t.waitHealthy(ctx, recoveryTimeout); err != nil {
+			return err
+		}
 	}
-	t.workload.markFaultStart()
-	err = t.retryRequest(ctx, n, http.MethodPost, "/v1/cluster/leader", map[string]any{}, nil)
-	if err != nil {
-		return err
-	}
-	return t.waitForWriteAfterFault(ctx)
+	return fmt.Errorf("%s won none of %d elections", n, maxElections)
 }

@@ -14,6 +14,12 @@ import (
 // injectFaults injects and repairs random faults until ctx is done.
 func (l *lifecycleTest) injectFaults(ctx context.Context, seed uint64) error {
 	t := &trial{testCluster: l.cluster, random: mathrand.New(mathrand.NewPCG(seed, 4))}
+	restart := func(n *node) error {
+		if err := n.stop(); err != nil {
+			return err
+		}
+		return n.start()
+	}
 	faults := []struct {
 		name          string
 		weight        int
@@ -26,15 +32,8 @@ func (l *lifecycleTest) injectFaults(ctx context.Context, seed uint64) error {
 		{"leader cut off", 2, true, func(n *node) error { return partitionTemporarily(ctx, t, n, false, false) }},
 		{"leader deaf", 1, true, func(n *node) error { return partitionTemporarily(ctx, t, n, false, true) }},
 		{"leader mute", 1, true, func(n *node) error { return partitionTemporarily(ctx, t, n, true, false) }},
-		{"leadership handed over", 3, true, func(n *node) error {
-			return l.cluster.retryRequest(ctx, n, http.MethodPost, "/v1/cluster/leader", map[string]any{}, nil)
-		}},
-		{"restarted", 2, false, func(n *node) error {
-			if err := n.stop(); err != nil {
-				return err
-			}
-			return n.start()
-		}},
+		{"leader restarted", 3, true, restart},
+		{"follower restarted", 2, false, restart},
 	}
 	var weighted []int
 	for i, f := range faults {

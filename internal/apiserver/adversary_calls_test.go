@@ -48,7 +48,7 @@ type jsonSchema struct {
 
 // readOperations returns the operations of both OpenAPI documents in a fixed order.
 func readOperations(env *servertest.Env) (all []openAPIOperation) {
-	for _, document := range []string{"/openapi.json", "/openapi-operators.json"} {
+	for _, document := range []string{"/openapi.json"} {
 		doc := servertest.Decode[struct {
 			Paths      map[string]map[string]openAPIOperation
 			Components struct{ Schemas map[string]*jsonSchema }

@@ -98,7 +98,7 @@ func (a *attack) waitForPlannedRotation() {
 func (a *attack) removeSubzones(d api.Domain) {
 	for _, other := range a.listDomains() {
 		if other.Mode == api.ModeDelegated && strings.HasSuffix(other.Name, "."+d.Name) {
-			a.mustDoAsStaff("DELETE", "/v1/domains/"+other.ID+"?now=true&reason=transfer", "")
+			a.mustDoAsStaff("POST", "/v1/domains/"+other.ID+"/purge?reason=transfer", "")
 		}
 	}
 }

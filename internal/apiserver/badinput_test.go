@@ -130,7 +130,7 @@ func TestInvalidInputIsRejectedWithoutChanges(t *testing.T) {
 		"expiry in the past":                     {[3]string{"POST", "/v1/tokens", `{"role":"staff","expires_at":"2020-01-01T00:00:00Z"}`}, 422, "expires_at", "past"},
 		"expiry after year 9999":                 {[3]string{"POST", "/v1/tokens", `{"role":"staff","expires_at":"9999-12-31T23:59:59-23:00"}`}, 422, "expires_at", "after the year 9999"},
 		"transfer to empty tenant":               {[3]string{"PATCH", "/v1/domains/" + d.ID, `{"tenant":""}`}, 422, "tenant", ""},
-		"immediate deletion without reason":      {[3]string{"DELETE", "/v1/domains/" + d.ID + "?now=true", ""}, 422, "reason", "reason"},
+		"immediate deletion without reason":      {[3]string{"POST", "/v1/domains/" + d.ID + "/purge", ""}, 422, "reason", "reason"},
 		"invalid wait value":                     {[3]string{"DELETE", "/v1/domains/" + d.ID + "?wait=forever", ""}, 422, "wait", "one of"},
 		"invalid cursor":                         {[3]string{"GET", "/v1/domains?cursor=abc", ""}, 422, "cursor", "invalid cursor"},
 		"a limit too high":                       {[3]string{"GET", "/v1/domains?limit=1001", ""}, 422, "limit", "1000"},

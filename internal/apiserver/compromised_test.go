@@ -155,7 +155,11 @@ func (w *keyTheftSimulation) actRandomly() {
 	case n < 12 && d.State == state.DomainDeleting:
 		w.do("POST", path+"/restore", "")
 	case n < 12:
-		w.do("DELETE", path+chooseFrom(w.rand, "", "", "?now=true&reason=abuse"), "")
+		if chooseFrom(w.rand, "delete", "delete", "purge") == "purge" {
+			w.do("POST", path+"/purge?reason=abuse", "")
+		} else {
+			w.do("DELETE", path, "")
+		}
 	case n < 14:
 		other := map[string]string{"acme": "globex", "globex": "acme"}[d.Tenant]
 		if resp := w.do("POST", path+"/transfer", `{"tenant":"`+other+`"}`); resp.Code == http.StatusOK {

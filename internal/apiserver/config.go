@@ -39,7 +39,6 @@ type Replica interface {
 	Stats() cluster.Stats
 
 	Invite(ctx context.Context, actor cluster.Actor, m cluster.Member) (cluster.JoinToken, time.Time, error)
-	CheckConsistency(ctx context.Context) (cluster.ConsistencyReport, error)
 	ConfirmTime(ctx context.Context, actor cluster.Actor, confirmed time.Time) error
 }
 

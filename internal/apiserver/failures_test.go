@@ -142,6 +142,6 @@ func TestWaitServedParamChecksChangedRecords(t *testing.T) {
 	wantQuestions("change name server", "A of ns1.p-dns.test.")
 	env.MustDo(http.StatusOK, "PATCH", "/v1/pools/default?wait=propagated", `{"spf":["ip4:198.51.100.0/24"]}`)
 	wantQuestions("change pool", "TXT of send.customer.example.")
-	env.MustDo(http.StatusNoContent, "DELETE", "/v1/domains/"+d.ID+"?now=true&reason=test&wait=propagated", "")
+	env.MustDo(http.StatusNoContent, "POST", "/v1/domains/"+d.ID+"/purge?reason=test&wait=propagated", "")
 	wantQuestions("delete domain", "NS of send.customer.example.", "A of "+d.ID+".ns1.p-dns.test.")
 }

@@ -90,7 +90,7 @@ func New(c Config) (*Handler, error) {
 	for _, res := range resources {
 		res.Register(h.routes)
 	}
-	h.routes.RegisterOpenAPIRoutes()
+	h.routes.Finish()
 	return h, nil
 }
 
@@ -187,12 +187,12 @@ func (h *Handler) ServeHTTP(w http.ResponseWriter, r *http.Request) {
 	}
 }
 
-// serveRoot replies with the paths of the OpenAPI documents. The reply is a constant, because it
+// serveRoot replies with the path of the OpenAPI document. The reply is a constant, because it
 // needs no token.
 func serveRoot(w http.ResponseWriter) {
 	w.Header().Set("Content-Type", "application/json")
 	// An error means that the client has disconnected.
-	_, _ = io.WriteString(w, `{"openapi":"/openapi.json","openapi_operators":"/openapi-operators.json"}`+"\n")
+	_, _ = io.WriteString(w, `{"openapi":"/openapi.json"}`+"\n")
 }
 
 // identify authenticates the caller by its access token or setup link.

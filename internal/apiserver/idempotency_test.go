@@ -45,7 +45,7 @@ func TestRepeatedWriteReplaysResponse(t *testing.T) {
 		"suspending":         {"PATCH", "/v1/tenants/globex", `{"suspended":true}`},
 		"a domain":           {"POST", "/v1/domains", `{"tenant":"acme","domain":"customer2.example","mode":"cname","pool":"default"}`},
 		"a change":           {"PATCH", "/v1/domains/" + d.ID, `{"dmarc_policy":"v=DMARC1; p=none"}`},
-		"an end":             {"DELETE", "/v1/domains/" + active.ID + "?now=true&reason=x", ""},
+		"an end":             {"POST", "/v1/domains/" + active.ID + "/purge?reason=x", ""},
 		"a return":           {"POST", "/v1/domains/" + deleting.ID + "/restore", ""},
 		"a rotation":         {"POST", "/v1/domains/" + d.ID + "/rotate", ""},
 		"a record":           {"PATCH", "/v1/domains/" + d.ID + "/records", servertest.RecordPatch("new/A", `{"ttl":300,"values":["192.0.2.1"]}`)},
@@ -111,7 +111,7 @@ func TestIdempotencyKeyIsBoundToRequest(t *testing.T) {
 		"another path":   {[2]string{"PATCH", "/v1/tenants/acme"}, [2]string{"PATCH", "/v1/tenants/globex"}},
 		"another verb":   {[2]string{"POST", "/v1/domains/" + d.ID + "/setup-links"}, [2]string{"POST", "/v1/domains/" + d.ID + "/rotate"}},
 		"another method": {[2]string{"PATCH", "/v1/pools/empty"}, [2]string{"DELETE", "/v1/pools/empty"}},
-		"another query":  {[2]string{"DELETE", "/v1/domains/" + toDelete.ID + "?reason=a"}, [2]string{"DELETE", "/v1/domains/" + toDelete.ID + "?reason=a&now=true"}},
+		"another query":  {[2]string{"DELETE", "/v1/domains/" + toDelete.ID + "?reason=a"}, [2]string{"DELETE", "/v1/domains/" + toDelete.ID + "?reason=b"}},
 	} {
 		if resp := env.doWithIdempotencyKey(name, c.first[0], c.first[1], "{}"); resp.Code >= 300 {
 			t.Fatalf("%s: first request = %d %s, want success", name, resp.Code, resp.Body)
@@ -205,8 +205,8 @@ func TestIdempotencyKeyOnUnsupportedRequests(t *testing.T) {
 	if resp := env.doWithIdempotencyKey("k", "GET", "/v1/tenants", ""); resp.Code != http.StatusOK {
 		t.Errorf("GET with a key = %d %s, want 200", resp.Code, resp.Body)
 	}
-	if resp := env.doWithIdempotencyKey("k", "POST", "/v1/cluster/leader", `{}`); resp.Code != http.StatusNotImplemented {
-		t.Errorf("leadership transfer with a key = %d %s, want 501", resp.Code, resp.Body)
+	if resp := env.doWithIdempotencyKey("k", "POST", "/v1/cluster/backup/confirm", `{}`); resp.Code != http.StatusNotImplemented {
+		t.Errorf("backup confirmation with a key = %d %s, want 501", resp.Code, resp.Body)
 	}
 	if resp := env.doWithIdempotencyKey("k", "POST", "/v1/tenants", strings.Repeat(" ", api.MaxBodySize+1)); resp.Code != http.StatusRequestEntityTooLarge {
 		t.Errorf("oversized body with a key = %d %s, want 413", resp.Code, resp.Body)

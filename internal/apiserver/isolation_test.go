@@ -224,14 +224,11 @@ func TestTokensCannotAccessOtherTenantsData(t *testing.T) {
 		}
 		return "", resp
 	}
-	var requests [][3]string
-	for path := range env.Handler.Routes().OpenAPIDocuments {
-		var doc openAPISchemaDocument
-		if err := json.Unmarshal(env.MustDo(http.StatusOK, "GET", path, "").Body.Bytes(), &doc); err != nil {
-			t.Fatal(err)
-		}
-		requests = append(requests, doc.generateRequests(nameSets)...)
+	var doc openAPISchemaDocument
+	if err := json.Unmarshal(env.Handler.Routes().OpenAPIDocument(), &doc); err != nil {
+		t.Fatal(err)
 	}
+	requests := doc.generateRequests(nameSets)
 	slices.SortFunc(requests, func(a, b [3]string) int { return slices.Compare(a[:], b[:]) })
 	before := dumpOtherTenants()
 	index := env.State().Index()

@@ -5,11 +5,8 @@ import (
 	"encoding/json"
 	"flag"
 	"log/slog"
-	"maps"
-	"net/http"
 	"os"
 	"regexp"
-	"slices"
 	"strings"
 	"testing"
 	"time"
@@ -20,52 +17,48 @@ import (
 	"authd/internal/webhook"
 )
 
-var updateGolden = flag.Bool("update", false, "rewrite the OpenAPI documents")
+var updateGolden = flag.Bool("update", false, "rewrite the OpenAPI document")
 
-// The documents are generated from the handlers' types, and are committed so that API changes are
+// The document is generated from the handlers' types, and is committed so that API changes are
 // visible in review. After an intentional change, run:
 //
 //	go test ./internal/apiserver -run OpenAPI -update
-func TestOpenAPIDocumentsMatchGoldenFiles(t *testing.T) {
-	for path, render := range newStubHandler(t).Routes().OpenAPIDocuments {
-		file := "../../api" + path
-		if *updateGolden {
-			if err := os.WriteFile(file, render(), 0o644); err != nil {
-				t.Fatal(err)
-			}
-		}
-		want, err := os.ReadFile(file)
-		if err != nil {
+func TestOpenAPIDocumentMatchesGoldenFile(t *testing.T) {
+	const file = "../../api/openapi.json"
+	render := newStubHandler(t).Routes().OpenAPIDocument
+	if *updateGolden {
+		if err := os.WriteFile(file, render(), 0o644); err != nil {
 			t.Fatal(err)
 		}
-		if !bytes.Equal(want, render()) {
-			t.Errorf("%s differs from the generated document; if the change is intended, run: go test ./internal/apiserver -run OpenAPI -update", file)
-		}
+	}
+	want, err := os.ReadFile(file)
+	if err != nil {
+		t.Fatal(err)
+	}
+	if !bytes.Equal(want, render()) {
+		t.Errorf("%s differs from the generated document; if the change is intended, run: go test ./internal/apiserver -run OpenAPI -update", file)
 	}
 }
 
 // A description that says "name=true" must follow a rename of that parameter or field.
 func TestOpenAPIDescriptionsNameExistingOptions(t *testing.T) {
-	var documents []byte
-	for _, render := range newStubHandler(t).Routes().OpenAPIDocuments {
-		documents = append(documents, render()...)
-	}
-	for _, m := range regexp.MustCompile(`(\w+)=(?:true|false)`).FindAllSubmatch(documents, -1) {
+	document := newStubHandler(t).Routes().OpenAPIDocument()
+	for _, m := range regexp.MustCompile(`(\w+)=(?:true|false)`).FindAllSubmatch(document, -1) {
 		name := string(m[1])
 		declaration := regexp.MustCompile(`"name": "` + name + `"|"` + name + `": \{[^{}]*"boolean"`)
-		if !declaration.Match(documents) {
+		if !declaration.Match(document) {
 			t.Errorf("a description mentions %s, want the name of a parameter or boolean field", m[0])
 		}
 	}
 }
 
-func TestOpenAPIDocumentsAreDeterministic(t *testing.T) {
-	first := newStubHandler(t).Routes().OpenAPIDocuments
-	for range 2 {
-		for path, render := range newStubHandler(t).Routes().OpenAPIDocuments {
-			if !bytes.Equal(first[path](), render()) {
-				t.Fatalf("two handlers generated different versions of %s, want identical output", path)
-			}
+func TestRootNamesOpenAPIDocument(t *testing.T) {
+	env := newTestEnv(t)
+	paths := servertest.Decode[map[string]string](t, env.DoAs("", "GET", "/", ""))
+	for pattern, want := range map[string]int{"GET " + paths["openapi"]: 200, "POST /": 404, "GET /other": 404} {
+		method, path, _ := strings.Cut(pattern, " ")
+		if got := env.DoAs("", method, path, "").Code; got != want {
+			t.Errorf("%s without a token = %d, want %d", pattern, got, want)
 		}
 	}
 }
@@ -83,98 +76,68 @@ type openAPIDoc struct {
 	}
 }
 
-func TestOpenAPIDocumentsListEveryRoute(t *testing.T) {
+func TestOpenAPIDocumentListsEveryRoute(t *testing.T) {
 	h := newStubHandler(t)
 	routes := map[string]bool{}
 	for _, pattern := range h.Routes().Patterns() {
 		routes[strings.ReplaceAll(pattern, "...}", "}")] = !strings.Contains(pattern, "/v1/") && pattern != "GET /metrics"
 	}
-	listed, ids := map[string]int{}, map[string]bool{}
-	for file, render := range h.Routes().OpenAPIDocuments {
-		var doc openAPIDoc
-		if err := json.Unmarshal(render(), &doc); err != nil {
-			t.Fatal(err)
-		}
-		if !strings.HasPrefix(doc.OpenAPI, "3.1") {
-			t.Errorf("%s has OpenAPI version %q, want 3.1", file, doc.OpenAPI)
-		}
-		tagged := map[string]int{}
-		for path, methods := range doc.Paths {
-			for method, op := range methods {
-				listed[file]++
-				pattern := strings.ToUpper(method) + " " + path
-				isPublic, ok := routes[pattern]
-				if !ok {
-					t.Errorf("%s is documented twice or has no route", pattern)
-				}
-				delete(routes, pattern)
-				if op.OperationID == "" || ids[op.OperationID] {
-					t.Errorf("%s: operation ID %q is empty or not unique", pattern, op.OperationID)
-				}
-				ids[op.OperationID] = true
-				tagged[strings.Join(op.Tags, " and ")]++
-				inPath := 0
-				for _, p := range op.Parameters {
-					if p.In == "path" && strings.Contains(path, "{"+p.Name+"}") {
-						inPath++
-					}
-				}
-				if inPath != strings.Count(path, "{") {
-					t.Errorf("%s documents %d of its path parameters, want all", pattern, inPath)
-				}
-				if op.Summary == "" || op.Responses["default"] == nil {
-					t.Errorf("%s has no summary or no default error response, want both", pattern)
-				}
-				if isPublic == (len(op.Security) > 0) {
-					t.Errorf("%s documents a security requirement = %t, want %t", pattern, len(op.Security) > 0, !isPublic)
+	const file = "openapi.json"
+	ids := map[string]bool{}
+	var doc openAPIDoc
+	if err := json.Unmarshal(h.Routes().OpenAPIDocument(), &doc); err != nil {
+		t.Fatal(err)
+	}
+	if !strings.HasPrefix(doc.OpenAPI, "3.1") {
+		t.Errorf("%s has OpenAPI version %q, want 3.1", file, doc.OpenAPI)
+	}
+	tagged := map[string]int{}
+	for path, methods := range doc.Paths {
+		for method, op := range methods {
+			pattern := strings.ToUpper(method) + " " + path
+			isPublic, ok := routes[pattern]
+			if !ok {
+				t.Errorf("%s is documented twice or has no route", pattern)
+			}
+			delete(routes, pattern)
+			if op.OperationID == "" || ids[op.OperationID] {
+				t.Errorf("%s: operation ID %q is empty or not unique", pattern, op.OperationID)
+			}
+			ids[op.OperationID] = true
+			tagged[strings.Join(op.Tags, " and ")]++
+			inPath := 0
+			for _, p := range op.Parameters {
+				if p.In == "path" && strings.Contains(path, "{"+p.Name+"}") {
+					inPath++
 				}
 			}
-		}
-		for _, tag := range doc.Tags {
-			if tagged[tag.Name] == 0 {
-				t.Errorf("%s: no operation has the tag %s", file, tag.Name)
+			if inPath != strings.Count(path, "{") {
+				t.Errorf("%s documents %d of its path parameters, want all", pattern, inPath)
 			}
-			delete(tagged, tag.Name)
+			if op.Summary == "" || op.Responses["default"] == nil {
+				t.Errorf("%s has no summary or no default error response, want both", pattern)
+			}
+			if isPublic == (len(op.Security) > 0) {
+				t.Errorf("%s documents a security requirement = %t, want %t", pattern, len(op.Security) > 0, !isPublic)
+			}
 		}
-		if len(tagged) > 0 {
-			t.Errorf("%s: these tags have no description: %v", file, tagged)
+	}
+	for _, tag := range doc.Tags {
+		if tagged[tag.Name] == 0 {
+			t.Errorf("%s: no operation has the tag %s", file, tag.Name)
 		}
+		delete(tagged, tag.Name)
+	}
+	if len(tagged) > 0 {
+		t.Errorf("%s: these tags have no description: %v", file, tagged)
 	}
 	if len(routes) > 0 {
-		t.Errorf("routes %v are missing from the OpenAPI documents", routes)
-	}
-	if maxOperations := 21; listed["/openapi.json"] > maxOperations {
-		t.Errorf("/openapi.json has %d operations, want at most %d", listed["/openapi.json"], maxOperations)
-	}
-	t.Logf("operations: %v", listed)
-}
-
-func TestRootListsOpenAPIDocuments(t *testing.T) {
-	env := newTestEnv(t)
-	resp := env.DoAs("", "GET", "/", "")
-	var paths map[string]string
-	if err := json.Unmarshal(resp.Body.Bytes(), &paths); err != nil || resp.Code != http.StatusOK {
-		t.Fatalf("GET / without a token = %d %s, want 200 with a JSON object of paths", resp.Code, resp.Body)
-	}
-	got := slices.Sorted(maps.Values(paths))
-	want := slices.Sorted(maps.Keys(env.Handler.Routes().OpenAPIDocuments))
-	if !slices.Equal(got, want) {
-		t.Errorf("GET / lists %q, want exactly %q", got, want)
-	}
-	for _, path := range got {
-		if code := env.DoAs("", "GET", path, "").Code; code != http.StatusOK {
-			t.Errorf("GET %s without a token = %d, want 200", path, code)
-		}
-	}
-	for _, c := range []struct{ method, path string }{{"POST", "/"}, {"GET", "/other"}} {
-		if code := env.DoAs("", c.method, c.path, "").Code; code != http.StatusNotFound {
-			t.Errorf("%s %s = %d, want 404", c.method, c.path, code)
-		}
+		t.Errorf("routes %v are missing from the OpenAPI document", routes)
 	}
 }
 
 // newStubHandler returns a handler whose dependencies are stubs. It can only list its routes and
-// OpenAPI documents.
+// OpenAPI document.
 func newStubHandler(t *testing.T) *apiserver.Handler {
 	t.Helper()
 	h, err := apiserver.New(apiserver.Config{Replica: stubReplica{}, Members: stubMembers{}, Propagation: stubPropagation{}, Certificates: stubCertificates{}, Snapshots: stubSnapshots{}, KeyAccessLog: stubKeyAccessLog{}, Keyring: stubKeyring{}, DigestSigner: stubDigestSigner{}, Leader: stubLeader{}, Logger: slog.New(slog.DiscardHandler),

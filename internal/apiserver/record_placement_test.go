@@ -18,6 +18,7 @@ import (
 	"authd/internal/apiserver"
 	"authd/internal/apiserver/servertest"
 	"authd/internal/dnsprobe"
+	"authd/internal/snippet"
 	"authd/zone/zonetest"
 )
 
@@ -170,8 +171,8 @@ func (c *setupCustomer) checkAllViews() api.Setup {
 			c.Errorf("advice = %q, want it to name the host %s", p.Text(), r.RelativeName)
 		}
 	}
-	for _, format := range api.SnippetFormats {
-		text := servertest.Decode[api.RecordSnippet](c.testEnv, c.MustDo(http.StatusOK, "GET", "/v1/domains/"+c.domainID+"/record-snippet?format="+format, "")).Text
+	for _, format := range snippet.Formats {
+		text := c.Snippet(c.domainID, format)
 		if !strings.Contains(text, s.Zone) {
 			c.Errorf("snippet in format %s does not name the zone %s:\n%s", format, s.Zone, text)
 		}

@@ -6,6 +6,7 @@ import (
 	"fmt"
 	"maps"
 	"path"
+	"reflect"
 	"slices"
 	"strings"
 	"testing"
@@ -23,13 +24,10 @@ type referenceDocument struct {
 type referenceOperation struct {
 	Summary, Description string
 	Tags                 []string
-	Parameters           []struct {
-		Name, In, Description string
-		Required              bool
-		Schema                referenceSchema
-	}
-	RequestBody referenceBody
-	Responses   map[string]referenceBody
+	Roles                []string `json:"x-roles"`
+	Parameters           []referenceParameter
+	RequestBody          referenceBody
+	Responses            map[string]referenceBody
 }
 
 type referenceBody struct {
@@ -83,84 +81,152 @@ func (b referenceBody) typeName() string {
 	return strings.Join(slices.Compact(names), " or ")
 }
 
-func writeAPIReference(t *testing.T, page *markdown) {
-	page.paragraph("# HTTP API")
-	page.paragraph("This page lists the operations [for applications](#for-applications) and [for operators](#for-operators), the [events](#events) and the\n" +
-		"[types](#types). Send the token as `Authorization: Bearer TOKEN`. Errors have the type [Problem](#problem-type). An asterisk marks a\n" +
-		"required parameter or field.")
-	schemas := map[string]referenceSchema{}
-	for _, part := range []struct{ title, file string }{{"For applications", "openapi.json"}, {"For operators", "openapi-operators.json"}} {
-		var doc referenceDocument
-		if err := json.Unmarshal([]byte(readText(t, "../../api/"+part.file)), &doc); err != nil {
-			t.Fatal(err)
-		}
-		maps.Copy(schemas, doc.Components.Schemas)
-		page.paragraph("## " + part.title)
-		page.paragraph(fmt.Sprintf("Every node serves [the OpenAPI document](../../api/%s) at `/%[1]s`.", part.file))
-		for _, tag := range doc.Tags {
-			page.paragraph("### " + tag.Name)
-			page.paragraph(tag.Description)
-			for _, route := range slices.Sorted(maps.Keys(doc.Paths)) {
-				for _, method := range slices.Sorted(maps.Keys(doc.Paths[route])) {
-					if op := doc.Paths[route][method]; slices.Contains(op.Tags, tag.Name) {
-						writeOperation(page, strings.ToUpper(method)+" "+route, op)
-						delete(doc.Paths[route], method)
-					}
-				}
-			}
-		}
-		for route, remaining := range doc.Paths {
-			if len(remaining) > 0 {
-				t.Errorf("%s: an operation at %s has no declared tag", part.file, route)
-			}
-		}
-	}
-
-	page.paragraph("## Events")
-	var events [][]string
-	for _, event := range api.EventTypes() {
-		events = append(events, []string{codeSpans(event.Name), event.Doc})
-	}
-	page.table(events, "Event", "Description")
-
-	page.paragraph("## Types")
-	for _, name := range slices.Sorted(maps.Keys(schemas)) {
-		schema := schemas[name]
-		page.paragraph("### " + name + " type")
-		page.paragraph(schema.Description)
-		if len(schema.Properties) == 0 {
-			page.paragraph("Value: " + schema.typeName() + ".")
-		}
-		var rows [][]string
-		for _, field := range slices.Sorted(maps.Keys(schema.Properties)) {
-			p := schema.Properties[field]
-			rows = append(rows, []string{markRequired(field, slices.Contains(schema.Required, field)), p.typeName(), p.Description})
-		}
-		page.table(rows, "Field", "Type", "Description")
-	}
-}
-
-func writeOperation(page *markdown, request string, op referenceOperation) {
-	page.paragraph("#### " + codeSpans(request))
-	page.paragraph(strings.TrimSpace(op.Summary + ". " + op.Description))
-	var rows [][]string
-	for _, p := range op.Parameters {
-		rows = append(rows, []string{p.In + " " + markRequired(p.Name, p.Required), p.Schema.typeName(), p.Description})
-	}
-	if len(op.RequestBody.Content) > 0 {
-		rows = append(rows, []string{"request body", op.RequestBody.typeName(), op.RequestBody.Description})
-	}
-	for _, status := range slices.Sorted(maps.Keys(op.Responses)) {
-		if r := op.Responses[status]; r.Description != "" { // the others refer to the shared error response
-			rows = append(rows, []string{"response " + status, r.typeName(), r.Description})
-		}
-	}
-	page.table(rows, "Part", "Type", "Description")
-}
-
 func markRequired(name string, isRequired bool) string {
 	if isRequired {
 		return codeSpans(name) + `\*`
 	}
 	return codeSpans(name)
+}
+
+type referenceParameter struct {
+	Name, In, Description string
+	Required              bool
+	Schema                referenceSchema
+}
+
+func (p referenceParameter) key() string { return p.Name + " " + p.Description }
+
+// listItem describes a field or a parameter. It does not name the type of a plain string.
+func listItem(name string, s referenceSchema, description string) string {
+	if typeName := s.typeName(); typeName != "string" {
+		name += " (" + typeName + ")"
+	}
+	return strings.TrimSuffix(name+": "+description, ": ")
+}
+
+func (page *markdown) list(items []string) {
+	if len(items) > 0 {
+		page.paragraph("- " + strings.Join(items, "\n- "))
+	}
+}
+
+func writeAPIReference(t *testing.T, page *markdown) {
+	var doc referenceDocument
+	if err := json.Unmarshal([]byte(readText(t, "../../api/openapi.json")), &doc); err != nil {
+		t.Fatal(err)
+	}
+	page.paragraph("# HTTP API")
+	page.paragraph("This page lists all operations, [events](#events) and [types](#types).\n" +
+		"Every node serves [the OpenAPI document](../../api/openapi.json) at `/openapi.json`.\n" +
+		"Send the token as `Authorization: Bearer TOKEN`. Errors have the type [Problem](#problem-type).\n" +
+		"An asterisk marks what is required, and values are strings unless a type is given.")
+
+	var patterns, common []string
+	operations := map[string]referenceOperation{}
+	uses := map[string]int{}
+	for _, route := range slices.Sorted(maps.Keys(doc.Paths)) {
+		for _, method := range slices.Sorted(maps.Keys(doc.Paths[route])) {
+			pattern := strings.ToUpper(method) + " " + route
+			patterns = append(patterns, pattern)
+			operations[pattern] = doc.Paths[route][method]
+			for _, p := range operations[pattern].Parameters {
+				uses[p.key()]++
+				if uses[p.key()] == 2 && p.Description != "" {
+					common = append(common, listItem(p.In+" "+codeSpans(p.Name), p.Schema, p.Description))
+				}
+			}
+		}
+	}
+	page.paragraph("## Common parameters")
+	slices.Sort(common)
+	page.list(common)
+	for _, tag := range doc.Tags {
+		page.paragraph("## " + tag.Name)
+		page.paragraph(tag.Description)
+		for _, pattern := range patterns {
+			if slices.Contains(operations[pattern].Tags, tag.Name) {
+				writeOperation(page, pattern, operations[pattern], uses)
+			}
+		}
+	}
+
+	page.paragraph("## Events")
+	var events []string
+	for _, event := range api.EventTypes() {
+		events = append(events, codeSpans(event.Name)+": "+event.Doc)
+	}
+	page.list(events)
+
+	page.paragraph("## Types")
+	for _, name := range slices.Sorted(maps.Keys(doc.Components.Schemas)) {
+		writeType(page, name, doc.Components.Schemas)
+	}
+}
+
+// writeType describes a schema. It refers to other schemas whose fields this one includes.
+func writeType(page *markdown, name string, schemas map[string]referenceSchema) {
+	const minIncludedFields = 4
+	schema := schemas[name]
+	page.paragraph("### " + name + " type")
+	page.paragraph(schema.Description)
+	if len(schema.Properties) == 0 {
+		page.paragraph("Value: " + schema.typeName() + ".")
+	}
+	fields := maps.Clone(schema.Properties)
+	var items, undescribed []string
+	for _, other := range slices.Sorted(maps.Keys(schemas)) {
+		part := schemas[other].Properties
+		rest := maps.Clone(fields)
+		maps.DeleteFunc(rest, func(field string, s referenceSchema) bool { return reflect.DeepEqual(s, part[field]) })
+		isIncluded := len(rest) > 0 && len(rest)+len(part) == len(fields)
+		if isIncluded && len(part) >= minIncludedFields {
+			items = append(items, "The fields of "+referenceSchema{Ref: other}.typeName())
+			fields = rest
+		}
+	}
+	for _, field := range slices.Sorted(maps.Keys(fields)) {
+		p := fields[field]
+		item := listItem(markRequired(field, slices.Contains(schema.Required, field)), p, p.Description)
+		if p.Description == "" {
+			undescribed = append(undescribed, item)
+		} else {
+			items = append(items, item)
+		}
+	}
+	if len(undescribed) > 0 {
+		items = slices.Insert(items, 0, strings.Join(undescribed, ", "))
+	}
+	page.list(items)
+}
+
+// writeOperation describes op. uses counts the operations that have each parameter.
+func writeOperation(page *markdown, pattern string, op referenceOperation, uses map[string]int) {
+	page.paragraph("### " + codeSpans(pattern))
+	if len(op.Roles) > 0 {
+		op.Summary += " (" + strings.Join(op.Roles, ", ") + ")"
+	}
+	page.paragraph(strings.TrimSpace(op.Summary + ". " + op.Description))
+	var items, common []string
+	for _, p := range op.Parameters {
+		isCommon := uses[p.key()] > 1 && p.Description != ""
+		switch {
+		case p.In == "path" && (isCommon || p.Description == ""):
+		case isCommon:
+			common = append(common, markRequired(p.Name, p.Required))
+		default:
+			items = append(items, listItem(p.In+" "+markRequired(p.Name, p.Required), p.Schema, p.Description))
+		}
+	}
+	if len(common) > 0 {
+		items = append(items, strings.Join(common, ", "))
+	}
+	if len(op.RequestBody.Content) > 0 {
+		items = append(items, strings.TrimSpace("Body: "+op.RequestBody.typeName()+" "+op.RequestBody.Description))
+	}
+	for _, status := range slices.Sorted(maps.Keys(op.Responses)) {
+		if r := op.Responses[status]; r.Description != "" { // the others refer to the shared error response
+			items = append(items, strings.TrimSuffix(status+" "+r.Description+": "+r.typeName(), ": "))
+		}
+	}
+	page.list(items)
 }

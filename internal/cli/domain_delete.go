@@ -133,7 +133,7 @@ func (c *domainPurgeCmd) Run(s *session) error {
 		return err
 	}
 	what, err := c.deleteAll(s, list, func(id string) error {
-		return s.api.DeleteDomainNow(s.Ctx, id, c.Reason, api.WithConfirmCount(c.ConfirmCount))
+		return s.api.PurgeDomain(s.Ctx, id, c.Reason, api.WithConfirmCount(c.ConfirmCount))
 	})
 	if err != nil {
 		return err

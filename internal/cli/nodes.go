@@ -4,7 +4,6 @@ import (
 	"fmt"
 	"io"
 	"slices"
-	"time"
 
 	"authd/api"
 	"authd/internal/cmdenv"
@@ -13,11 +12,10 @@ import (
 
 // nodeCmd implements "authd node".
 type nodeCmd struct {
-	Add                nodeAddCmd                `cmd:"" help:"Print a one-time command that joins another machine to the cluster."`
-	List               nodeListCmd               `cmd:"" help:"List nodes."`
-	Delete             nodeDeleteCmd             `cmd:"" help:"Delete a node permanently."`
-	Set                nodeSetCmd                `cmd:"" help:"Mark a node as down or up, or set its address."`
-	TransferLeadership nodeTransferLeadershipCmd `cmd:"" help:"Transfer leadership to another node."`
+	Add    nodeAddCmd    `cmd:"" help:"Print a one-time command that joins another machine to the cluster."`
+	List   nodeListCmd   `cmd:"" help:"List nodes."`
+	Delete nodeDeleteCmd `cmd:"" help:"Delete a node permanently."`
+	Set    nodeSetCmd    `cmd:"" help:"Mark a node as down or up, or set its address."`
 
 	WriteMilterToken node.WriteMilterTokenCmd `cmd:"" help:"Give this machine's milter its token."`
 	AddMilterToken   node.AddMilterTokenCmd   `cmd:"" help:"Replace the revoked token of this machine's milter."`
@@ -110,37 +108,6 @@ func (c *nodeDeleteCmd) Run(s *session) error {
 	return s.printLineOrJSON(reply, "%s deleted. Erase its disk: by default, it holds the key-encryption key. "+
 		"Its milter no longer receives keys.", c.ID)
 }
-
-type nodeTransferLeadershipCmd struct {
-	clientFlags
-
-	ID string `arg:"" optional:"" help:"ID of the new leader (default: the most up-to-date node)."`
-}
-
-func (nodeTransferLeadershipCmd) Help() string { return "    authd node transfer-leadership node-2\n" }
-
-func (c *nodeTransferLeadershipCmd) Run(s *session) error {
-	reply, err := s.api.TransferLeadership(s.Ctx, api.LeadershipTransfer{NewLeaderID: c.ID})
-	if err != nil {
-		return err
-	}
-	for deadline := time.Now().Add(leaderElectionTimeout); reply.LeaderID == "" && time.Now().Before(deadline); time.Sleep(leaderPollInterval) {
-		if reply, err = s.api.GetCluster(s.Ctx); err != nil {
-			return err
-		}
-	}
-	if reply.LeaderID == "" {
-		return fmt.Errorf("the leader stepped down, but no new leader was elected within %s. For details, run: authd status", leaderElectionTimeout)
-	}
-	return s.printLineOrJSON(reply, "%s is now the leader", reply.LeaderID)
-}
-
-// After a leadership transfer, the command polls for a new leader every leaderPollInterval, and
-// fails after leaderElectionTimeout.
-const (
-	leaderElectionTimeout = 10 * time.Second
-	leaderPollInterval    = 30 * time.Millisecond
-)
 
 type nodeAddCmd struct {
 	clientFlags

@@ -2,6 +2,7 @@ package cli
 
 import (
 	"encoding/json"
+	"errors"
 	"os"
 )
 
@@ -20,9 +21,14 @@ records, so you need a new template if your platform's names change. See docs/ho
 }
 
 func (c *settingsExportTemplateCmd) Run(s *session) error {
-	t, err := s.api.GetDomainConnectTemplate(s.Ctx, c.Domain)
+	d, err := s.api.GetDomainDetails(s.Ctx, c.Domain)
 	if err != nil {
 		return err
+	}
+	t := d.DomainConnectTemplate
+	if t == nil {
+		return errors.New("no template: one-click setup is off, or the domain has custom record names. " +
+			"See docs/how-to/one-click.md")
 	}
 	t.LogoURL = c.LogoURL
 	if s.outputJSON {

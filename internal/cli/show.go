@@ -1,10 +1,15 @@
 package cli
 
 import (
+	"cmp"
 	"fmt"
 	"io"
+	"strings"
 
 	"authd/api"
+	"authd/internal/cmdenv"
+	"authd/internal/i18n"
+	"authd/internal/snippet"
 )
 
 // domainShowCmd implements "authd domain show".
@@ -62,14 +67,26 @@ func (c *domainShowCmd) Run(s *session) error {
 // printRecordSnippet prints the records that the customer must add, in the format given by
 // --records.
 func (c *domainShowCmd) printRecordSnippet(s *session, name string) error {
-	snippet, err := s.api.GetRecordSnippet(s.Ctx, name, c.Records, api.WithLanguage(c.Language))
+	catalog, err := i18n.Load("")
+	if err != nil {
+		return err
+	}
+	language := catalog.Find(cmp.Or(c.Language, "en"))
+	if language == nil {
+		return cmdenv.Usagef("--language must be one of %s", strings.Join(catalog.Tags(), ", "))
+	}
+	d, err := s.api.GetDomainDetails(s.Ctx, name, api.WithLanguage(language.Tag))
+	if err != nil {
+		return err
+	}
+	text, err := snippet.Render(d.Setup, c.Records, snippet.Options{Language: language})
 	if err != nil {
 		return err
 	}
 	if s.outputJSON {
-		return printJSON(s.Stdout, snippet)
+		return printJSON(s.Stdout, map[string]string{"format": c.Records, "text": text})
 	}
-	_, err = io.WriteString(s.Stdout, snippet.Text)
+	_, err = io.WriteString(s.Stdout, text)
 	return err
 }
 

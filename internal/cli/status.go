@@ -12,8 +12,6 @@ import (
 // statusCmd implements "authd status".
 type statusCmd struct {
 	clientFlags
-
-	CheckConsistency bool `help:"Run a consistency check across all nodes now. It also runs every hour."`
 }
 
 func (statusCmd) Help() string {
@@ -32,9 +30,8 @@ reachable.
 
 // A clusterStatus is the output of "authd status".
 type clusterStatus struct {
-	Issues           []api.Issue           `json:"issues"` // most urgent first
-	Cluster          api.Cluster           `json:"cluster"`
-	ConsistencyCheck *api.ConsistencyCheck `json:"consistency_check,omitempty"`
+	Issues  []api.Issue `json:"issues"` // most urgent first
+	Cluster api.Cluster `json:"cluster"`
 }
 
 func (c *statusCmd) Run(s *session) error {
@@ -47,17 +44,10 @@ func (c *statusCmd) Run(s *session) error {
 	if st.Cluster, err = s.api.GetCluster(s.Ctx); err != nil {
 		return err
 	}
-	if c.CheckConsistency {
-		comparison, err := s.api.CheckConsistency(s.Ctx)
-		if err != nil {
-			return err
-		}
-		st.ConsistencyCheck = &comparison
-	}
 	if err := s.printTableOrJSON(st, st.printTable); err != nil {
 		return err
 	}
-	if n := len(st.issuesWithUrgency(api.UrgencyNow)) + len(st.issuesWithUrgency(api.UrgencySoon)); n > 0 || st.failedConsistencyCheck() {
+	if n := len(st.issuesWithUrgency(api.UrgencyNow)) + len(st.issuesWithUrgency(api.UrgencySoon)); n > 0 {
 		return partialSuccessError(pluralize(max(n, 1), "issue"))
 	}
 	return nil
@@ -73,21 +63,14 @@ func (st *clusterStatus) issuesWithUrgency(urgency api.Urgency) (list []api.Issu
 	return list
 }
 
-func (st *clusterStatus) failedConsistencyCheck() bool {
-	return st.ConsistencyCheck != nil && st.ConsistencyCheck.Result != "consistent"
-}
-
 func (st *clusterStatus) printTable(w io.Writer) {
 	now := st.issuesWithUrgency(api.UrgencyNow)
 	soon := st.issuesWithUrgency(api.UrgencySoon)
-	if len(now)+len(soon) == 0 && !st.failedConsistencyCheck() {
+	if len(now)+len(soon) == 0 {
 		fmt.Fprintln(w, "No issues found.")
 	}
 	printIssues(w, "Critical (mail is failing, or will fail within a day):", now)
 	printIssues(w, "Warning:", soon)
-	if st.failedConsistencyCheck() {
-		fmt.Fprintf(w, "The consistency check did not confirm that all nodes have the same data (result: %s). See docs/how-to/runbook.md.\n", st.ConsistencyCheck.Result)
-	}
 	fmt.Fprintln(w)
 	printNodes(w, &st.Cluster)
 	for _, n := range st.Cluster.Nodes {
@@ -107,9 +90,6 @@ func (st *clusterStatus) printTable(w io.Writer) {
 	if shouldShowKEKStatus(&st.Cluster.KEK) {
 		fmt.Fprintln(w)
 		printKEKStatus(w, &st.Cluster.KEK)
-	}
-	if c := st.ConsistencyCheck; c != nil && c.Result == "consistent" {
-		fmt.Fprintf(w, "All nodes have the same data at log index %d.\n", c.LogIndex)
 	}
 	printSigners(w, st.Cluster.Signers)
 	printIssues(w, "\nNot urgent:", st.issuesWithUrgency(api.UrgencyLater))

@@ -25,8 +25,11 @@ func (p *dnsControlPanel) domainConnectProvider(addr string) *domainconnect.Fake
 			if err != nil {
 				return api.DomainConnectTemplate{}, false
 			}
-			t, err := p.client.GetDomainConnectTemplate(ctx, id)
-			return t, err == nil && domainconnect.TemplatePath(t) == path
+			d, err := p.client.GetDomainDetails(ctx, id)
+			if err != nil || d.DomainConnectTemplate == nil {
+				return api.DomainConnectTemplate{}, false
+			}
+			return *d.DomainConnectTemplate, domainconnect.TemplatePath(*d.DomainConnectTemplate) == path
 		},
 		LookupTXT: func(ctx context.Context, name string) ([]string, error) {
 			return lookupPlatformTXT(ctx, p.client, name)

@@ -23,7 +23,23 @@ var fastUpgradeSourceEdits = []sourceEdit{
 	{"cluster/snapshot_policy.go", "maxTrailingBytes = 512 << 20", "maxTrailingBytes = 1 << 10"},
 	{"cluster/storage_version.go", "storageVersionPollInterval = time.Minute", "storageVersionPollInterval = 100 * time.Millisecond"},
 	{"cluster/storage_version.go", "storageVersionRaiseDelay = 24 * time.Hour", "storageVersionRaiseDelay = time.Second"},
+	{"internal/apiserver/request/table.go", `"rotate-kek":`, `"lead": admin, "compare": admin, "rotate-kek":`},
+	{"internal/apiserver/nodes/members.go", "h.registerBackups(routes)", "h.registerBackups(routes)" + controlRoutes},
 }
+
+// controlRoutes lets an upgrade test choose the leader, and run the hourly consistency check.
+const controlRoutes = `
+	lead := request.Op("lead", "POST /v1/cluster/lead", "")
+	request.Register(routes, lead, func(ctx context.Context, _ *struct{}) (*struct{}, error) {
+		return nil, toMembershipError(h.Members.TransferLeadership(ctx, h.NodeID))
+	})
+	compare := request.Op("compare", "POST /v1/cluster/compare", "")
+	request.Register(routes, compare, func(ctx context.Context, _ *struct{}) (*struct{ Body string }, error) {
+		r, err := h.Node.(interface {
+			CheckConsistency(context.Context) (cluster.ConsistencyReport, error)
+		}).CheckConsistency(ctx)
+		return &struct{ Body string }{string(r.Verdict)}, toMembershipError(err)
+	})`
 
 // nextStorageVersion is the storage version of the release that [nextReleaseSourceEdits] simulates.
 const nextStorageVersion = 2

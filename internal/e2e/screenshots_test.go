@@ -140,7 +140,7 @@ func (s *browserEnv) removeExampleProblems(t *testing.T) {
 		if strings.HasPrefix(d.Name, "send.") || d.Name == "globex.example" {
 			continue
 		}
-		if err := s.admin.DeleteDomainNow(t.Context(), d.ID, "not for pictures"); err != nil {
+		if err := s.admin.PurgeDomain(t.Context(), d.ID, "not for pictures"); err != nil {
 			t.Fatal(err)
 		}
 	}

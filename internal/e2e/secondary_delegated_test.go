@@ -40,7 +40,7 @@ func TestSecondariesServeDelegatedZones(t *testing.T) {
 		f.makeRandomChange()
 	}
 	deleted := "late-delegated1.customer.test"
-	f.mustRequest(1, "DELETE", "/v1/domains/"+deleted+"?now=true&reason=lab", nil, nil)
+	f.mustRequest(1, "POST", "/v1/domains/"+deleted+"/purge?reason=lab", nil, nil)
 	f.waitDelegatedZonesInSync("random changes")
 	for _, s := range f.secondaries {
 		f.eventually(labSettleTimeout, s.software+" to drop a deleted zone", func() error {

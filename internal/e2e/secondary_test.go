@@ -121,15 +121,10 @@ func (f *secondaryLab) killLeaderAndWrite() (leader int) {
 	// Node 1 must stay up. All addresses are local in the lab, so every NOTIFY appears to come from
 	// node 1, and PowerDNS then queries only that node. In production, each node has its own
 	// address.
-	f.eventually(labSettleTimeout, "node 3 leading", func() error {
-		// On a busy machine, another node may win an election meanwhile.
-		leader = f.waitForLeader(1, 2)
-		if leader == 3 {
-			return nil
-		}
-		out, err := f.runCLI(1, "node", "transfer-leadership", "node-3")
-		return fmt.Errorf("node %d is the leader, want node 3 (transfer: %v %s)", leader, err, out)
-	})
+	for leader = f.waitForLeader(1, 2); leader != 3; leader = f.waitForLeader(1, 2) {
+		f.killNode(leader)
+		f.startNodeAndWait(leader)
+	}
 	f.killNode(leader)
 	for range 10 {
 		f.makeRandomChange()

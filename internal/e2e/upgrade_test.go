@@ -95,7 +95,7 @@ func (u *upgradeCluster) makeLeader(i int) {
 		if err != nil || strings.Contains(text, fmt.Sprintf(`"leader_id":%q`, nodeName(i))) {
 			return err
 		}
-		_, err = u.adminRequest(i, http.MethodPost, "/v1/cluster/leader", fmt.Sprintf(`{"new_leader_id":%q}`, nodeName(i)))
+		_, err = u.adminRequest(i, http.MethodPost, "/v1/cluster/lead", "{}")
 		return fmt.Errorf("another node is the leader (transfer: %w)", err)
 	})
 }
@@ -122,8 +122,8 @@ func (u *upgradeCluster) checkConsistency(node int) {
 func (u *upgradeCluster) waitConsistencyResult(node int, want string) {
 	u.Helper()
 	u.waitFor("a successful consistency check", func() error {
-		text, err := u.adminRequest(node, http.MethodPost, "/v1/cluster/consistency-check", "{}")
-		if err == nil && !strings.Contains(text, fmt.Sprintf(`"result":%q`, want)) {
+		text, err := u.adminRequest(node, http.MethodPost, "/v1/cluster/compare", "{}")
+		if err == nil && !strings.Contains(text, strconv.Quote(want)) {
 			err = fmt.Errorf("consistency check = %s, want the result %s", text, want)
 		}
 		return err

@@ -19,10 +19,13 @@ type Options struct {
 	Language *i18n.Language
 }
 
+// Formats lists the formats of [Render]. The first is meant for people.
+var Formats = [...]string{"text", "zone", "cloudflare", "route53"}
+
 // A renderer formats the data of a setup page as snippets.
 type renderer struct{ api.Setup }
 
-// Render returns the records that a customer must add, in one of [api.SnippetFormats]. It returns an
+// Render returns the records that a customer must add, in one of [Formats]. It returns an
 // error for an unknown format, or a record whose name or value cannot be written safely.
 func Render(data api.Setup, format string, o Options) (string, error) {
 	s := renderer{data}
@@ -41,7 +44,7 @@ func Render(data api.Setup, format string, o Options) (string, error) {
 		return s.renderRoute53(records), nil
 	}
 	return "", fmt.Errorf("render records of %q: unknown format %q, want one of %s",
-		s.Domain.Name, format, strings.Join(api.SnippetFormats[:], ", "))
+		s.Domain.Name, format, strings.Join(Formats[:], ", "))
 }
 
 // A record is a required DNS record, prepared for rendering. Its name and value are validated, so

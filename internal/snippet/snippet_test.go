@@ -73,7 +73,7 @@ func TestSnippetsMatchGoldenFiles(t *testing.T) {
 		"aliased":   {cnameSetup(), snippet.Options{}},
 		"pasted":    {pasted, snippet.Options{}},
 	} {
-		for _, format := range api.SnippetFormats {
+		for _, format := range snippet.Formats {
 			got, err := snippet.Render(c.setup, format, c.o)
 			if err != nil {
 				t.Fatal(err)
@@ -213,7 +213,7 @@ func TestHostileTextCannotBreakOutOfASnippet(t *testing.T) {
 	s.Appearance.Name = attack
 	s.Appearance.HelpContact = attack
 	s.DNSProvider = attack
-	for _, format := range api.SnippetFormats {
+	for _, format := range snippet.Formats {
 		want, err := snippet.Render(benign, format, snippet.Options{SetupURL: "https://x"})
 		if err != nil {
 			t.Fatal(err)
@@ -230,7 +230,7 @@ func TestHostileTextCannotBreakOutOfASnippet(t *testing.T) {
 		name, value := delegatedSetup(), delegatedSetup()
 		name.Domain.Records[1].Name = bad
 		value.Domain.Records[1].Value = bad
-		for _, format := range api.SnippetFormats {
+		for _, format := range snippet.Formats {
 			for _, s := range []api.Setup{name, value} {
 				if got, err := snippet.Render(s, format, snippet.Options{}); err == nil {
 					t.Errorf("Render(%s) accepted %q, want an error:\n%s", format, bad, got)
@@ -262,7 +262,7 @@ func TestSnippetsWarnOfHiddenRecords(t *testing.T) {
 		s.Domain.Mode = api.ModeDelegated
 		s.Domain.State = api.DomainPending
 		c.change(&s)
-		for _, format := range api.SnippetFormats {
+		for _, format := range snippet.Formats {
 			got, err := snippet.Render(s, format, snippet.Options{})
 			if err != nil {
 				t.Fatal(err)
@@ -283,7 +283,7 @@ func TestSnippetsOmitRecordsOfOtherZones(t *testing.T) {
 	r.Zone, r.RelativeName = "_domainkey.globex.example", "acme2"
 	breakRecord(&s, 1, api.FixOther, "record-at-wrong-provider", "zone", r.Zone, "provider", "dkim.vendor.example")
 	addProblem(&s, "dns-at-other-provider", "zone", "_dmarc.globex.example", "provider", "dmarc.vendor.example")
-	for _, format := range api.SnippetFormats {
+	for _, format := range snippet.Formats {
 		got, err := snippet.Render(s, format, snippet.Options{})
 		if err != nil {
 			t.Fatal(err)

@@ -4,11 +4,8 @@ import (
 	"context"
 	"net/http"
 
-	"github.com/danielgtaylor/huma/v2"
-
 	"authd/api"
 	"authd/cluster/state"
-	"authd/internal/apiserver/reports"
 	"authd/internal/apiserver/request"
 	"authd/zone"
 )
@@ -25,43 +22,32 @@ type (
 )
 
 func (h *API) registerDomains(routes *request.Routes) {
-	tags := []string{"Domains"}
-	op := func(id, method, path, summary string) huma.Operation {
-		return huma.Operation{OperationID: id, Method: method, Path: path, Tags: tags, Summary: summary}
-	}
-	customerOp := func(id, method, path, summary string) huma.Operation {
-		return huma.Operation{OperationID: id, Method: method, Path: path, Tags: []string{request.TagCustomers}, Summary: summary}
-	}
-	create := customerOp("add-domain", http.MethodPost, "/v1/domains", "Add a domain and create its setup link")
-	create.Description = "Adds the domain, and creates its tenant if necessary. Send the returned setup link to the customer. Repeating the request " +
-		"returns the same domain with a new link."
-	create.DefaultStatus = http.StatusCreated
-	create.Responses = routes.DocumentExtraResponse(http.StatusOK, "The domain already exists", api.AddDomainResult{})
-	routes.OmitProperties(api.NewDomain{}, "existing_keys", "signing_scope") // admins find these documented at POST /v1/import
-	request.Register(routes, create, h.addDomain)
-	list := customerOp("list-domains", http.MethodGet, "/v1/domains", "List domains")
-	list.Description = "Lists of all, ready or verified domains are sorted by name, grouped by suffix. " +
-		"Others are sorted by ID."
-	request.Register(routes, list, h.listDomains)
-	const getSummary = "Get a domain, including its problems, keys and required DNS records"
-	request.Register(routes, customerOp("get-domain", http.MethodGet, "/v1/domains/{domain}", getSummary), h.showDomain)
-	const deleteSummary = "Delete a domain: signing stops now, and the domain is deleted after at least 16 days"
-	request.Register(routes, customerOp("delete-domain", http.MethodDelete, "/v1/domains/{domain}", deleteSummary), h.deleteDomain)
-	const updateSummary = "Update a domain's pool, policy, or the parent names that it signs for"
-	request.Register(routes, op("update-domain", http.MethodPatch, "/v1/domains/{domain}", updateSummary), h.patchDomain)
-	request.Register(routes, customerOp("restore-domain", http.MethodPost, "/v1/domains/{domain}/restore", "Restore a domain that is scheduled for deletion, keeping its ID"), h.restoreDomain)
-
-	const path = "/v1/domains/{domain}"
-	verify := customerOp("verify-domain", http.MethodPost, path+"/verify", "Check the customer's DNS now")
-	verify.Description = "Stores the result, and returns the domain. A failure counts at once, whereas a " +
-		"scheduled check must see it twice. Silent name servers are a problem of the domain, not an error."
-	request.Register(routes, verify, h.verifyDomain)
-	from := customerOp("set-from-domains", http.MethodPut, path+"/from-domains", "Set the domains of From addresses")
-	from.Description = "Each is the domain's name, a name below it, or one above it up to the registered domain. " +
-		"authd checks the DMARC policy of a new name before it approves mail from there."
-	request.Register(routes, from, h.setFromDomains)
-	details := op("get-domain-details", http.MethodGet, path+"/details", "Get a domain's keys, grants and reports")
-	request.Register(routes, details, h.showDetails)
+	const path = " /v1/domains/{domain}"
+	add := request.Op("add-domain", "POST /v1/domains", "Add a domain and create its setup link",
+		"Send the link to the customer. Repeating the request returns the same domain with a new link.")
+	add.DefaultStatus = http.StatusCreated
+	add.Responses = routes.DocumentExtraResponse(http.StatusOK, "The domain already exists", api.AddDomainResult{})
+	request.Register(routes, add, h.addDomain)
+	request.Register(routes, request.Op("list-domains", "GET /v1/domains", "List domains",
+		"Lists of all, ready or verified domains are sorted by name, grouped by suffix. Others are sorted by ID.",
+	), h.listDomains)
+	request.Register(routes, request.Op("get-domain", "GET"+path, "Get a domain"), h.showDomain)
+	request.Register(routes, request.Op("update-domain", "PATCH"+path, "Update a domain"), h.patchDomain)
+	request.Register(routes, request.Op("delete-domain", "DELETE"+path, "Delete a domain",
+		"Signing stops now. The domain can be restored for at least 16 days.",
+	), h.deleteDomain)
+	request.Register(routes, request.Op("restore-domain", "POST"+path+"/restore", "Undo a deletion"), h.restoreDomain)
+	request.Register(routes, request.Op("purge-domain", "POST"+path+"/purge", "Delete a domain now and for good",
+		"A reason is required. Mail in transit can no longer be verified.",
+	), h.purgeDomain)
+	request.Register(routes, request.Op("verify-domain", "POST"+path+"/verify", "Check the customer's DNS now",
+		"Stores the result, and returns the domain. A failure counts at once, whereas a scheduled check",
+		"must see it twice. Silent name servers are a problem of the domain, not an error.",
+	), h.verifyDomain)
+	request.Register(routes, request.Op("set-from-domains", "PUT"+path+"/from-domains", "Set the From domains",
+		"Each is the domain's name, a name below it, or one above it up to the registered domain.",
+		"authd checks the DMARC policy of a new name before it approves mail from there.",
+	), h.setFromDomains)
 	registerOverview(routes)
 }
 
@@ -72,24 +58,6 @@ func (h *API) showDomain(ctx context.Context, in *request.DomainPath) (*domainRe
 		return nil, err
 	}
 	return newDomainResponse(ctx, req.State, d), nil
-}
-
-func (h *API) showDetails(ctx context.Context, in *request.DomainPath) (*struct{ Body api.DomainDetails }, error) {
-	req := request.FromContext(ctx)
-	d, err := req.FindDomain(in.Domain)
-	if err != nil {
-		return nil, err
-	}
-	return &struct{ Body api.DomainDetails }{api.DomainDetails{
-		Domain:           ViewDomainIn(req.State, d, req.Language()),
-		SigningScope:     d.SigningScope().Host(),
-		Keys:             viewKeyDetails(req.State, d),
-		Grants:           viewGrants(req.State, d, h.now()),
-		DMARCResults:     reports.ViewDMARCResults(req.State, d),
-		ReplyHostMissing: lacksReplyHost(req.State, d),
-		DeletedAt:        request.UnixTimeOrNil(d.DeletingSince),
-		DeletedBy:        d.DeletedBy,
-	}}, nil
 }
 
 func (h *API) verifyDomain(ctx context.Context, in *struct {
@@ -174,50 +142,54 @@ func (h *API) patchDomain(ctx context.Context, in *struct {
 	return out, err
 }
 
-func (h *API) deleteDomain(ctx context.Context, in *struct {
+type removeDomainInput struct {
 	request.DomainPath
 	request.WaitParam
 	request.ReasonParam
-	Now          bool `query:"now" doc:"Delete the domain immediately and permanently. Requires the admin scope and a reason."`
-	ConfirmCount int  `query:"confirm_count" minimum:"0" maximum:"50000000" doc:"Total number of domains that you intend to delete in this series of requests. Required to delete more than 100 within an hour; without it, the request fails with the code confirmation_required."`
-}) (*deleteDomainResponse, error) {
+	ConfirmCount int `query:"confirm_count" minimum:"0" maximum:"50000000" doc:"Number of domains that you intend to delete. Beyond 100 in an hour, requests without it fail with confirmation_required."`
+}
+
+func (h *API) deleteDomain(ctx context.Context, in *removeDomainInput) (*deleteDomainResponse, error) {
+	id, err := h.removeDomain(ctx, in, state.DeleteDomain{})
+	if err != nil {
+		return nil, err
+	}
+	st := h.Replica.State()
+	if d, ok := st.Domain(id); ok {
+		return &deleteDomainResponse{http.StatusOK, &newDomainResponse(ctx, st, d).Body}, nil
+	}
+	return &deleteDomainResponse{Status: http.StatusNoContent}, nil
+}
+
+func (h *API) purgeDomain(ctx context.Context, in *removeDomainInput) (*struct{}, error) {
+	if in.Reason == "" {
+		return nil, request.InvalidField("reason", "a reason is required to purge a domain")
+	}
+	_, err := h.removeDomain(ctx, in, state.DeleteDomain{Immediate: true})
+	return nil, err
+}
+
+// removeDomain applies command to the domain that in names, and returns that domain's ID.
+func (h *API) removeDomain(ctx context.Context, in *removeDomainInput, command state.DeleteDomain) (state.ID, error) {
 	req := request.FromContext(ctx)
 	if previous, done, err := h.PreviousIdempotentResult(ctx, in.WaitParam); done {
-		return h.respondDeleted(ctx, previous.ID, err)
+		return previous.ID, err
 	}
 	d, err := req.FindDomain(in.Domain)
 	if err != nil {
-		return nil, err
+		return state.ID{}, err
 	}
-	if in.Now && !req.Caller.IsAdmin() {
-		return nil, request.Forbidden("now", "only an admin can delete a domain immediately: omit now")
-	}
-	if in.Now && in.ReasonParam.Reason == "" {
-		return nil, request.InvalidField("reason", "a reason is required to delete a domain immediately")
-	}
-	if d.State != state.DomainDeleting || in.Now {
+	if d.State != state.DomainDeleting || command.Immediate {
 		if p := h.removalLimiter.allow(req.Caller.ID, d.Tenant, in.ConfirmCount, h.now()); p != nil {
-			return nil, p
+			return d.ID, p
 		}
 	}
-	result, err := h.Write(ctx, in.WaitParam, in.ReasonParam.Reason, state.DeleteDomain{ID: d.ID, Immediate: in.Now})
+	command.ID = d.ID
+	result, err := h.Write(ctx, in.WaitParam, in.Reason, command)
 	if result.Changed {
 		h.removalLimiter.deletionCounter.Inc()
 	}
-	return h.respondDeleted(ctx, d.ID, err)
-}
-
-// respondDeleted returns the response for a deletion, or err if it failed. The response has no body
-// if the domain no longer exists.
-func (h *API) respondDeleted(ctx context.Context, id state.ID, err error) (*deleteDomainResponse, error) {
-	if err != nil {
-		return nil, err
-	}
-	out := &deleteDomainResponse{Status: http.StatusNoContent}
-	if resp, err := domainResponseAfterWrite(ctx, h.Writer, id, nil); err == nil {
-		out.Status, out.Body = http.StatusOK, &resp.Body
-	}
-	return out, nil
+	return d.ID, err
 }
 
 func (h *API) restoreDomain(ctx context.Context, in *struct {

@@ -232,7 +232,7 @@ func TestDeleteAndRestoreDomain(t *testing.T) {
 func TestImmediateDeletionCannotBeRestored(t *testing.T) {
 	h := newFixture(t)
 	d := h.AddDelegatedDomain("acme", "send.customer.example")
-	a := h.MustDo(http.StatusNoContent, "DELETE", "/v1/domains/"+d.ID+"?now=true&reason=fraud", "")
+	a := h.MustDo(http.StatusNoContent, "POST", "/v1/domains/"+d.ID+"/purge?reason=fraud", "")
 	if a.Body.Len() != 0 {
 		t.Errorf("response body = %s, want none", a.Body)
 	}

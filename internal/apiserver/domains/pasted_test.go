@@ -1,7 +1,6 @@
 package domains_test
 
 import (
-	"net/http"
 	"strings"
 	"testing"
 
@@ -49,7 +48,7 @@ func TestImportedPastedKeyDomainRequiresCNAMEs(t *testing.T) {
 	target := strings.TrimSuffix(d.Records[0].Value, ".")
 	for name, text := range map[string]string{
 		"the problems":    servertest.MustJSON(t, d.Problems),
-		"the snippet":     h.MustDo(http.StatusOK, "GET", "/v1/domains/"+d.ID+"/record-snippet", "").Body.String(),
+		"the snippet":     h.Snippet(d.ID, "text"),
 		"the page's data": h.RequestSetup(h.AddSetupLink(d.Name)).Body.String(),
 	} {
 		if !strings.Contains(text, target) {

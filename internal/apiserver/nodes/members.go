@@ -47,7 +47,6 @@ type Node interface {
 	Issues() []cluster.Issue
 	StorageVersion(ctx context.Context) cluster.StorageVersionStatus
 	Invite(ctx context.Context, actor cluster.Actor, m cluster.Member) (cluster.JoinToken, time.Time, error)
-	CheckConsistency(ctx context.Context) (cluster.ConsistencyReport, error)
 	ConfirmTime(ctx context.Context, actor cluster.Actor, confirmed time.Time) error
 }
 
@@ -95,46 +94,11 @@ func (h *API) Register(routes *request.Routes) {
 		Description: "First make sure that the node is stopped, or that its address has been absent from all address lists for longer than their TTL.",
 	}, h.removeNode)
 	request.Register(routes, huma.Operation{
-		OperationID: "transfer-leadership", Method: http.MethodPost, Path: "/v1/cluster/leader", Tags: tags, Summary: "Transfer leadership to another voter",
-	}, func(ctx context.Context, in *struct{ Body *api.LeadershipTransfer }) (*clusterResponse, error) {
-		var body api.LeadershipTransfer
-		if in.Body != nil {
-			body = *in.Body
-		}
-		if err := toMembershipError(h.Members.TransferLeadership(ctx, body.NewLeaderID)); err != nil {
-			return nil, err
-		}
-		return h.viewCluster(ctx), nil
-	})
-	request.Register(routes, huma.Operation{
-		OperationID: "check-consistency", Method: http.MethodPost, Path: "/v1/cluster/consistency-check", Tags: tags,
-		Summary: "Compare the state of all nodes now",
-		Description: "This check also runs automatically every hour. A node whose state differs from that of a majority of the voters fences " +
-			"itself. If nodes differ and there is no majority, no node is fenced, but writes stop.",
-	}, h.checkConsistency)
-	request.Register(routes, huma.Operation{
 		OperationID: "confirm-time", Method: http.MethodPost, Path: "/v1/cluster/time-confirmation", Tags: tags, DefaultStatus: http.StatusNoContent,
 		Summary: "Confirm that the nodes' clocks are correct after a large jump",
 		Description: "The cluster does not follow its clocks across a long interval that no node has measured, such as an outage of all nodes for " +
 			"more than a day. This operation makes it do so. It cannot be undone, because cluster time never moves back.",
 	}, h.confirmTime)
-}
-
-// consistencyCheckTimeout limits the time to compare the states of all nodes.
-const consistencyCheckTimeout = 12 * time.Second
-
-func (h *API) checkConsistency(ctx context.Context, _ *struct{}) (*struct{ Body api.ConsistencyCheck }, error) {
-	ctx, cancel := context.WithTimeout(ctx, consistencyCheckTimeout)
-	defer cancel()
-	r, err := h.Node.CheckConsistency(ctx)
-	if err != nil {
-		return nil, request.FromProposeError(err)
-	}
-	out := api.ConsistencyCheck{LogIndex: r.Index, Result: string(r.Verdict), Nodes: []api.NodeChecksum{}}
-	for _, n := range r.Nodes {
-		out.Nodes = append(out.Nodes, api.NodeChecksum{NodeID: n.ID, Checksum: n.Checksum, MatchesMajority: n.MatchesMajority})
-	}
-	return &struct{ Body api.ConsistencyCheck }{out}, nil
 }
 
 func (h *API) viewCluster(ctx context.Context) *clusterResponse {

@@ -34,9 +34,6 @@ func TestListMoveAndRemoveMembers(t *testing.T) {
 	if resp := env.Do("DELETE", "/v1/cluster/nodes/node-1", ""); resp.Code != http.StatusConflict || !strings.Contains(resp.Problem.Detail, "last voter") {
 		t.Errorf("remove the last voter = %d %s, want 409", resp.Code, resp.Body)
 	}
-	if resp := env.Do("POST", "/v1/cluster/leader", ""); resp.Code != http.StatusServiceUnavailable || resp.Problem.Code != "no_leader" {
-		t.Errorf("transfer leadership without another voter = %d %s, want 503 no_leader", resp.Code, resp.Body)
-	}
 }
 
 func newInvitationRequest(body string) *http.Request {
@@ -85,7 +82,7 @@ func TestSnapshotSavesAndRestores(t *testing.T) {
 	if saved.Header().Get("Content-Type") != "application/octet-stream" || saved.Body.Len() == 0 {
 		t.Fatalf("snapshot response has header %v, want application/octet-stream and a nonempty body", saved.Header())
 	}
-	env.MustDo(http.StatusNoContent, "DELETE", "/v1/domains/"+d.ID+"?now=true&reason=test", "")
+	env.MustDo(http.StatusNoContent, "POST", "/v1/domains/"+d.ID+"/purge?reason=test", "")
 	env.IsFollower = true // a follower must accept the request too
 	env.MustDo(http.StatusOK, "POST", "/v1/cluster/restore", saved.Body.String())
 	// The state must equal the saved one, plus an audit event for the restore.

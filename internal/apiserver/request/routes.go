@@ -5,7 +5,6 @@ import (
 	"context"
 	"encoding/json"
 	"log/slog"
-	"maps"
 	"net/http"
 	"reflect"
 	"regexp"
@@ -31,12 +30,8 @@ type Routes struct {
 	mux              *http.ServeMux
 	API              huma.API
 	byPattern        map[string]route // keyed by mux pattern
-	// OpenAPIDocuments maps the URL path of each OpenAPI document to a function that returns it.
-	// [Routes.RegisterOpenAPIRoutes] sets it.
-	OpenAPIDocuments map[string]func() []byte
-	// omittedPropertiesBySchema maps the name of a schema to the properties that the documents
-	// leave out.
-	omittedPropertiesBySchema map[string][]string
+	// OpenAPIDocument returns the OpenAPI document. Call it after all operations are registered.
+	OpenAPIDocument func() []byte
 }
 
 // A RoutesConfig configures [NewRoutes].
@@ -64,43 +59,22 @@ type route struct {
 	noBody                bool   // the operation takes no body
 }
 
-// OpenAPI tags of the operations for applications. Nearly every application needs TagCustomers.
-// TagSetup is for those with their own setup page.
+// Each operation has the OpenAPI tag of one audience.
 const (
-	TagCustomers = "Customers"
+	TagCustomers = "Applications"
 	TagSetup     = "Setup page"
+	tagSigners   = "Signers"
+	tagOperators = "Operators"
 )
-
-// An openAPISection is a section of an OpenAPI document. Each operation has the tag of one section.
-type openAPISection struct{ tag, description string }
-
-// applicationOpenAPISections returns the sections of openapi.json.
-func applicationOpenAPISections() []openAPISection {
-	return []openAPISection{
-		{TagCustomers, "Add, inspect and delete customers' domains, rotate their keys, and receive events. See docs/how-to/api.md for a walkthrough."},
-		{TagSetup, "Operations for building your own setup page. Most platforms send customers a link to the built-in page instead."},
-	}
-}
-
-// operatorOpenAPISections returns the sections of openapi-operators.json.
-func operatorOpenAPISections() []openAPISection {
-	return []openAPISection{
-		{"Domains", "Further operations on customers' domains: DNS checks, extra records, imports and mail diagnostics."},
-		{"Keys", "The DKIM keys of a domain, and bulk rotations."},
-		{"Webhooks", "Delivery of events to your application."},
-		{"Signing", "Signing keys and signatures for mail servers and their agents."},
-		{"Platform", "The resources that customers' records point to: platform zones, name servers and pools of shared settings."},
-		{"Operations", "Nodes, access tokens, backups, metrics and the audit log."},
-	}
-}
 
 // NewRoutes returns an empty set of routes.
 func NewRoutes(c RoutesConfig) *Routes {
-	rs := &Routes{config: c, AdmissionControl: newAdmission(c.MaxConcurrentDecodes), mux: http.NewServeMux(), byPattern: map[string]route{}, omittedPropertiesBySchema: map[string][]string{}}
+	rs := &Routes{config: c, AdmissionControl: newAdmission(c.MaxConcurrentDecodes), mux: http.NewServeMux(), byPattern: map[string]route{}}
 	rs.API = humago.New(rs.mux, newHumaConfig((&strictDecoder{rs.AdmissionControl.DecodeSlots}).decodeLimited))
 	rs.API.OpenAPI().Components.Responses = map[string]*huma.Response{"Problem": {
 		Description: "An error, as a problem document (RFC 9457)", Content: map[string]*huma.MediaType{"application/problem+json": {Schema: rs.Schema(api.Problem{})}},
 	}}
+	rs.registerOpenAPI()
 	return rs
 }
 
@@ -118,9 +92,15 @@ func (rs *Routes) Patterns() map[string]string {
 func newHumaConfig(decode func(data []byte, v any) error) huma.Config {
 	c := huma.DefaultConfig("authd", "1")
 	c.Info.Description = "authd is an authoritative DNS server for platforms that send mail on behalf of their customers. This API manages zones, " +
-		"pools, tenants, domains and their DKIM keys. `/openapi.json` describes the operations for applications, and " +
-		"`/openapi-operators.json` all others. Errors are problem documents (RFC 9457). The `Authd-Raft-Index` header of every response " +
+		"pools, tenants, domains and their DKIM keys. " +
+		"Errors are problem documents (RFC 9457). The `Authd-Raft-Index` header of every response " +
 		"holds the index of the replicated log that the response reflects."
+	c.Tags = []*huma.Tag{
+		{Name: TagCustomers, Description: "Tenants, their domains, and how to send their mail."},
+		{Name: TagSetup, Description: "For your own setup page. The token is the secret of a setup link."},
+		{Name: tagSigners, Description: "Keys and signatures for mail servers."},
+		{Name: tagOperators, Description: "The platform's configuration, and the cluster."},
+	}
 	c.Servers = []*huma.Server{{URL: "/", Description: "The node that served this document. All nodes serve the same API."}}
 	c.Components.SecuritySchemes = map[string]*huma.SecurityScheme{
 		"token": {Type: "http", Scheme: "bearer", Description: "An access token (`authd_…`) with a role such as `admin`, `app`, `staff` or `signer`. For `/v1/setup`, use " +
@@ -195,6 +175,7 @@ func (rs *Routes) addRoute(op *huma.Operation) {
 	if r.usesBulkTimeout {
 		op.BodyReadTimeout = bulkRouteTimeout
 	}
+	documentAudience(op, access)
 	op.Security = []map[string][]string{} // an empty list means that no token is needed
 	if access != public {
 		op.Security = append(op.Security, map[string][]string{"token": {}})
@@ -226,22 +207,6 @@ func (rs *Routes) Schema(v any) *huma.Schema {
 	return rs.API.OpenAPI().Components.Schemas.Schema(t, true, t.Name())
 }
 
-// OmitProperties leaves properties of v's schema out of the OpenAPI documents. Requests may still
-// have them.
-func (rs *Routes) OmitProperties(v any, properties ...string) {
-	rs.omittedPropertiesBySchema[reflect.TypeOf(v).Name()] = properties
-}
-
-// documentedSchema returns the named schema without its omitted properties.
-func (rs *Routes) documentedSchema(name string) *huma.Schema {
-	s := *rs.API.OpenAPI().Components.Schemas.Map()[name]
-	s.Properties = maps.Clone(s.Properties)
-	for _, property := range rs.omittedPropertiesBySchema[name] {
-		delete(s.Properties, property)
-	}
-	return &s
-}
-
 // DocumentExtraResponse returns a value for [huma.Operation.Responses] that documents an additional
 // status with a JSON body.
 func (rs *Routes) DocumentExtraResponse(status int, description string, body any) map[string]*huma.Response {
@@ -253,28 +218,59 @@ func JSONContent(s *huma.Schema) map[string]*huma.MediaType {
 	return map[string]*huma.MediaType{"application/json": {Schema: s}}
 }
 
-// RegisterOpenAPIRoutes registers the routes that serve the OpenAPI documents. It must be called
-// after all other routes have been registered.
-func (rs *Routes) RegisterOpenAPIRoutes() {
-	rs.OpenAPIDocuments = map[string]func() []byte{}
-	for _, d := range []struct {
-		id, path, summary string
-		sections          []openAPISection
-	}{
-		{"get-openapi", "/openapi.json", "Get the OpenAPI document for applications", applicationOpenAPISections()},
-		{"get-openapi-operators", "/openapi-operators.json", "Get the OpenAPI document for operators", operatorOpenAPISections()},
-	} {
-		text := sync.OnceValue(func() []byte { return rs.buildOpenAPI(d.sections) }) // built lazily, because it is rarely requested
-		rs.OpenAPIDocuments[d.path] = text
-		rs.RegisterRaw(huma.Operation{
-			OperationID: d.id, Method: http.MethodGet, Path: d.path, Tags: []string{"Operations"}, Summary: d.summary,
-			Responses: map[string]*huma.Response{"200": {Description: "An OpenAPI 3.1 document", Content: JSONContent(&huma.Schema{Type: huma.TypeObject})}},
-		}, func(w http.ResponseWriter, _ *http.Request) {
-			w.Header().Set("Content-Type", "application/json")
-			// An error means that the client has disconnected.
-			_, _ = w.Write(text())
-		})
+// patternDescriptionRegexp matches a schema member that huma uses for error messages and that is
+// not valid OpenAPI.
+var patternDescriptionRegexp = regexp.MustCompile(`"patternDescription":"(?:[^"\\]|\\.)*",`)
+
+// Op returns an operation for [Register]. The pattern is a method and a path, such as
+// "GET /v1/domains". The lines of the description are joined with spaces.
+func Op(id, pattern, summary string, description ...string) huma.Operation {
+	method, path, _ := strings.Cut(pattern, " ")
+	return huma.Operation{
+		OperationID: id,
+		Method:      method,
+		Path:        path,
+		Summary:     summary,
+		Description: strings.Join(description, " "),
 	}
+}
+
+// documentAudience derives the tag of op, and the list of its roles, from the route table.
+func documentAudience(op *huma.Operation, a access) {
+	switch a & (app | link | signer) {
+	case app:
+		op.Tags = []string{TagCustomers}
+	case link:
+		op.Tags = []string{TagSetup}
+	case signer:
+		op.Tags = []string{tagSigners}
+	default:
+		op.Tags = []string{tagOperators}
+	}
+	roles := []string{}
+	for role, bit := range accessByRole {
+		if a&bit != 0 {
+			roles = append(roles, string(role))
+		}
+	}
+	slices.Sort(roles)
+	op.Extensions = map[string]any{"x-roles": roles}
+}
+
+func (rs *Routes) registerOpenAPI() {
+	rs.OpenAPIDocument = sync.OnceValue(rs.buildOpenAPI)
+	op := Op("get-openapi", "GET /openapi.json", "Get the OpenAPI document")
+	op.Responses = map[string]*huma.Response{
+		"200": {Description: "OK", Content: JSONContent(&huma.Schema{Type: huma.TypeObject})},
+	}
+	rs.RegisterRaw(op, func(w http.ResponseWriter, _ *http.Request) {
+		w.Header().Set("Content-Type", "application/json")
+		_, _ = w.Write(rs.OpenAPIDocument()) // an error means that the client has disconnected
+	})
+}
+
+// Finish completes the schemas. Call it once, after all operations are registered.
+func (rs *Routes) Finish() {
 	for _, s := range rs.API.OpenAPI().Components.Schemas.Map() {
 		for name, property := range s.Properties {
 			if !slices.Contains(s.Required, name) && property.Type == huma.TypeArray {
@@ -284,63 +280,14 @@ func (rs *Routes) RegisterOpenAPIRoutes() {
 	}
 }
 
-// patternDescriptionRegexp matches a schema member that huma uses for error messages and that is
-// not valid OpenAPI.
-var patternDescriptionRegexp = regexp.MustCompile(`"patternDescription":"(?:[^"\\]|\\.)*",`)
-
-var schemaRefPattern = regexp.MustCompile(`"#/components/schemas/([^"]+)"`)
-
-// buildOpenAPI returns an OpenAPI document with the given sections. The output is deterministic.
-func (rs *Routes) buildOpenAPI(sections []openAPISection) []byte {
-	full := rs.API.OpenAPI()
-	doc, components := *full, *full.Components
-	components.Schemas = huma.NewMapRegistry("#/components/schemas/", huma.DefaultSchemaNamer)
-	doc.Components, doc.Tags = &components, nil
-	for _, c := range sections {
-		doc.Tags = append(doc.Tags, &huma.Tag{Name: c.tag, Description: c.description})
+func (rs *Routes) buildOpenAPI() []byte {
+	data, err := json.Marshal(rs.API.OpenAPI())
+	if err != nil {
+		panic(err) // tests ensure that every API type has a schema
 	}
-	inSections := func(op *huma.Operation) bool {
-		return slices.ContainsFunc(sections, func(c openAPISection) bool { return slices.Contains(op.Tags, c.tag) })
+	var b bytes.Buffer
+	if err := json.Indent(&b, patternDescriptionRegexp.ReplaceAll(data, nil), "", "  "); err != nil {
+		panic(err)
 	}
-	doc.Paths = filterPaths(full.Paths, inSections)
-	doc.Webhooks = filterPaths(full.Webhooks, inSections)
-	for {
-		data, err := json.Marshal(&doc)
-		if err != nil {
-			panic(err) // tests ensure that every API type has a schema
-		}
-		numSchemas := len(components.Schemas.Map())
-		for _, ref := range schemaRefPattern.FindAllSubmatch(data, -1) {
-			// Add the referenced schemas, and repeat until they reference no new ones.
-			components.Schemas.Map()[string(ref[1])] = rs.documentedSchema(string(ref[1]))
-		}
-		if len(components.Schemas.Map()) > numSchemas {
-			continue
-		}
-		var b bytes.Buffer
-		if err := json.Indent(&b, patternDescriptionRegexp.ReplaceAll(data, nil), "", "  "); err != nil {
-			panic(err)
-		}
-		b.WriteByte('\n')
-		return b.Bytes()
-	}
-}
-
-// filterPaths returns a copy of paths with only the operations for which keep returns true.
-func filterPaths(paths map[string]*huma.PathItem, keep func(*huma.Operation) bool) map[string]*huma.PathItem {
-	filtered := map[string]*huma.PathItem{}
-	for path, item := range paths {
-		kept := *item
-		hasOperation := false
-		for _, op := range []**huma.Operation{&kept.Get, &kept.Put, &kept.Post, &kept.Patch, &kept.Delete} {
-			if *op != nil && !keep(*op) {
-				*op = nil
-			}
-			hasOperation = hasOperation || *op != nil
-		}
-		if hasOperation {
-			filtered[path] = &kept
-		}
-	}
-	return filtered
+	return append(b.Bytes(), '\n')
 }

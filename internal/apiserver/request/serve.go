@@ -12,7 +12,7 @@ import (
 	"authd/cluster/state"
 )
 
-const openAPIHint = "see /openapi.json for application operations and /openapi-operators.json for all others"
+const openAPIHint = "see /openapi.json"
 
 // PathNotFound returns the 404 error for an unknown URL path.
 func PathNotFound() *Error { return NotFound("", "unknown path; %s", openAPIHint) }

@@ -263,15 +263,6 @@ func (r *Replica) Issues() []cluster.Issue { return r.NodeIssues }
 // Stats returns r.NodeStats.
 func (r *Replica) Stats() cluster.Stats { return r.NodeStats }
 
-// CheckConsistency reports that the only node agrees with itself, or returns r.ProposeErr.
-func (r *Replica) CheckConsistency(context.Context) (cluster.ConsistencyReport, error) {
-	if r.ProposeErr != nil {
-		return cluster.ConsistencyReport{}, r.ProposeErr
-	}
-	sum := fmt.Sprintf("%016x", uint64(r.State().Checksum()))
-	return cluster.ConsistencyReport{Index: r.State().Index(), Verdict: cluster.VerdictAgreed, Nodes: []cluster.NodeChecksum{{ID: "node-1", Checksum: sum, MatchesMajority: true}}}, nil
-}
-
 // RecordKeyRead appends read to r.KeyReads, or returns r.KeyReadErr.
 func (r *Replica) RecordKeyRead(read auditlog.KeyRead) error {
 	r.Mutex.Lock()

@@ -5,6 +5,7 @@ import (
 
 	"authd/api"
 	"authd/cluster/state/accounts"
+	"authd/internal/snippet"
 )
 
 // AddSigningDomain adds a domain for the tenant acme, enables DNS verification, publishes the
@@ -60,4 +61,14 @@ func (e *Env) GetSetup() api.Setup {
 		e.Fatalf("GET /v1/setup = %d %s, want 200", resp.Code, resp.Body)
 	}
 	return Decode[api.Setup](e, resp)
+}
+
+// Snippet returns a domain's records as "authd domain show --records" prints them.
+func (e *Env) Snippet(domain, format string) string {
+	e.Helper()
+	text, err := snippet.Render(e.GetDetails(domain).Setup, format, snippet.Options{})
+	if err != nil {
+		e.Fatal(err)
+	}
+	return text
 }

@@ -1,6 +1,6 @@
 // Package setup serves the API behind the setup page, on which customers see and check the DNS
 // records that they must add. It also serves setup links, one-click setup through Domain Connect,
-// record snippets and the platform's appearance.
+// a domain's details and the platform's appearance.
 //
 // It returns only data. Package setuppage renders that data as HTML.
 //

@@ -94,7 +94,7 @@ func TestInvalidLinksGetIdenticalResponses(t *testing.T) {
 	if a := h.Do("POST", "/v1/domains/"+d.ID+"/setup-links", `{}`); a.Code != http.StatusConflict {
 		t.Errorf("new link for a domain scheduled for deletion = %d %s, want 409", a.Code, a.Body)
 	}
-	h.MustDo(http.StatusNoContent, "DELETE", "/v1/domains/"+d.ID+"?now=true&reason=x", "")
+	h.MustDo(http.StatusNoContent, "POST", "/v1/domains/"+d.ID+"/purge?reason=x", "")
 	checkRejected("deleted domain", good)
 	if !strings.Contains(h.LogBuffer.String(), "revoked or expired setup link") {
 		t.Errorf("log does not mention the invalid links: %s", h.LogBuffer)

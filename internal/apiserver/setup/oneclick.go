@@ -5,13 +5,10 @@ import (
 	"context"
 	"errors"
 	"fmt"
-	"net/http"
 	"net/url"
 	"slices"
 	"sync"
 	"time"
-
-	"github.com/danielgtaylor/huma/v2"
 
 	"authd/api"
 	"authd/cluster/fairqueue"
@@ -37,30 +34,17 @@ type oneClickHandler struct {
 	offers map[offerKey]*offer
 }
 
-func (h *oneClickHandler) Register(routes *request.Routes) {
-	h.registerDomainConnectRoutes(routes)
-	tags := []string{"Domains"}
-	request.Register(routes, huma.Operation{
-		OperationID: "get-domain-connect-template", Method: http.MethodGet, Path: "/v1/domains/{domain}/domain-connect-template", Tags: tags,
-		Summary: "Get the Domain Connect template for a domain",
-		Description: "The template also applies to all domains that use the same record names. It has the format of the public Domain Connect " +
-			"template repository, where the file is named `providerId.serviceId.json`.",
-	}, func(ctx context.Context, in *request.DomainPath) (*struct{ Body api.DomainConnectTemplate }, error) {
-		req := request.FromContext(ctx)
-		d, err := req.FindDomain(in.Domain)
-		if err != nil {
-			return nil, err
-		}
-		k, err := h.loadDomainConnectKey()
-		if err != nil {
-			return nil, err
-		}
-		a, err := h.newTemplateApplyRequest(req.State, d, k, d.CustomerZoneApex().Host())
-		if err != nil {
-			return nil, request.Errorf(http.StatusConflict, api.CodeConflict, "domain", "%s", err)
-		}
-		return &struct{ Body api.DomainConnectTemplate }{a.Template}, nil
-	})
+// template returns the template for d, or nil if one-click setup is off or d has custom names.
+func (h *oneClickHandler) template(st state.State, d *state.Domain) *api.DomainConnectTemplate {
+	k, err := h.loadDomainConnectKey()
+	if err != nil {
+		return nil
+	}
+	a, err := h.newTemplateApplyRequest(st, d, k, d.CustomerZoneApex().Host())
+	if err != nil {
+		return nil
+	}
+	return &a.Template
 }
 
 // newTemplateApplyRequest returns the Domain Connect template for d together with the values that

@@ -67,8 +67,7 @@ func (h *fixture) servedRecords(apex string) (records []api.RRset) {
 }
 
 func (h *fixture) getTemplate(d api.Domain) api.DomainConnectTemplate {
-	resp := h.MustDo(http.StatusOK, "GET", "/v1/domains/"+d.ID+"/domain-connect-template", "")
-	return servertest.Decode[api.DomainConnectTemplate](h, resp)
+	return *h.GetDetails(d.ID).DomainConnectTemplate
 }
 
 // oneClickURL returns the URL on d's setup page, once the provider's last answer has expired.
@@ -161,7 +160,7 @@ func TestSlowTenantDoesNotStarveOneClick(t *testing.T) {
 		h.AddDomainWithSetupLink("acme", fmt.Sprintf("slow%d.example", i), api.ModeCNAME)
 		h.GetSetup()
 	}
-	p.template = h.getTemplate(h.AddDomainWithSetupLink("globex", "customer.example", api.ModeCNAME))
+	p.template = *h.GetDetails(h.AddDomain("acme", "send.globex.example", api.ModeDelegated).ID).DomainConnectTemplate
 	servertest.Eventually(t, "another tenant's one-click URL", func() bool { return h.GetSetup().OneClickURL != "" })
 }
 
@@ -200,7 +199,7 @@ func TestSetupPageOffersOneClick(t *testing.T) {
 	p := h.startDNSProvider()
 	h.MustDo(http.StatusOK, "PUT", "/v1/domain-connect", `{"provider_id":"acme.example"}`)
 	h.MustDo(http.StatusOK, "PATCH", "/v1/appearance", `{"name":"Acme","color":"#1d56c9","setup_base_url":"https://setup.acme.example"}`)
-	p.template = servertest.Decode[api.DomainConnectTemplate](h, h.MustDo(http.StatusOK, "GET", "/v1/domains/"+h.AddDomain("acme", "send.globex.example", api.ModeDelegated).ID+"/domain-connect-template", ""))
+	p.template = *h.GetDetails(h.AddDomain("acme", "send.globex.example", api.ModeDelegated).ID).DomainConnectTemplate
 	if p.template.ProviderName != "Acme" || p.template.SyncRedirectDomain != "setup.acme.example" {
 		t.Errorf("template = %+v, want provider name Acme and redirect domain setup.acme.example", p.template)
 	}

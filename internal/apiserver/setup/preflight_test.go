@@ -46,7 +46,7 @@ func TestConflictsStopOneClickAndAppearInSnippets(t *testing.T) {
 		if (s.OneClickURL == "") != (c.warning != "") {
 			t.Errorf("%s, %q: one-click URL = %q, want one only without a warning", c.mode, c.warning, s.OneClickURL)
 		}
-		for _, format := range api.SnippetFormats {
+		for _, format := range snippet.Formats {
 			text, err := snippet.Render(s, format, snippet.Options{})
 			if err != nil || !strings.Contains(text, c.warning) {
 				t.Errorf("%s: Render(%s) = %q, %v, want %q", c.mode, format, text, err, c.warning)

@@ -22,10 +22,12 @@ type setupResponse struct{ Body api.Setup }
 
 // Register adds all operations of this package to routes.
 func (h *API) Register(routes *request.Routes) {
-	h.oneClick.Register(routes)
+	h.oneClick.registerDomainConnectRoutes(routes)
 	h.linkHandler.Register(routes)
 	h.registerAppearance(routes)
-	h.registerSnippets(routes)
+	request.Register(routes, request.Op("get-domain-details", "GET /v1/domains/{domain}/details",
+		"Get a domain's keys, grants, reports and instructions",
+	), h.showDetails)
 	op := func(id, method, path, summary, doc string) huma.Operation {
 		return huma.Operation{OperationID: id, Method: method, Path: path, Tags: []string{request.TagSetup}, Summary: summary, Description: doc}
 	}
@@ -40,6 +42,18 @@ func (h *API) Register(routes *request.Routes) {
 		func(ctx context.Context, in *struct{ Body api.SetSetupModeRequest }) (*setupResponse, error) {
 			return h.changeMode(ctx, in.Body.Mode)
 		})
+}
+
+func (h *API) showDetails(ctx context.Context, in *request.DomainPath) (*struct{ Body api.DomainDetails }, error) {
+	req := request.FromContext(ctx)
+	d, err := req.FindDomain(in.Domain)
+	if err != nil {
+		return nil, err
+	}
+	out := domains.ViewDetails(req.State, d, req.Language(), h.now())
+	out.Setup = viewSetup(req.State, d, req.Language())
+	out.DomainConnectTemplate = h.oneClick.template(req.State, d)
+	return &struct{ Body api.DomainDetails }{out}, nil
 }
 
 // showSetup returns the setup page's data for the domain of the caller's link.

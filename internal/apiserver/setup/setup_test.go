@@ -222,7 +222,7 @@ func TestSnippetMatchesSetupPage(t *testing.T) {
 		if err != nil {
 			t.Fatal(err)
 		}
-		if got := servertest.Decode[api.RecordSnippet](h, h.MustDo(http.StatusOK, "GET", "/v1/domains/"+d.ID+"/record-snippet", "")).Text; got != want || !strings.Contains(got, "send mail as customer.example\n") {
+		if got := h.Snippet(d.ID, "text"); got != want || !strings.Contains(got, "send mail as customer.example\n") {
 			t.Errorf("%s: snippet =\n%s\nwant the page's instructions for customer.example:\n%s", mode, got, want)
 		}
 	}
