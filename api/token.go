@@ -38,8 +38,11 @@ type AddTokenRequest struct {
 	Tracked                bool     `json:"tracked,omitempty" doc:"Set for one signer that copies keys, as to files."`
 	KeyLocation            string   `json:"key_location,omitempty" enum:"nodes" doc:"Set to nodes to keep private keys on the nodes, which then sign on behalf of the mail servers using this signer token. A compromised mail server then exposes no keys."`
 	MaxSignaturesPerMinute uint32   `json:"max_signatures_per_minute,omitempty" example:"1000" doc:"With key_location=nodes, the maximum number of signatures per minute that each node creates for the token. A message needs one signature per algorithm. Unlimited by default."`
+}
 
-	LocalMilter string `json:"local_milter,omitempty" enum:"get,add" doc:"Only for root on a node. Returns the token of that machine's milter with its secret. If there is none, get fails with 404, and add adds it. Deleting the node revokes it."`
+// MilterTokenRequest is the body of POST /v1/tokens/milter.
+type MilterTokenRequest struct {
+	AllowedSubnets []string `json:"allowed_subnets,omitempty" maxItems:"32" nullable:"false"`
 }
 
 // A CreatedToken is a new access token with its secret.

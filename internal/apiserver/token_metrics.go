@@ -57,15 +57,11 @@ func (h *Handler) recordUnauthorized(st state.State, r *http.Request) {
 	if t, ok := st.Accounts().TokenByHash(sha256.Sum256([]byte(token))); ok {
 		detail = "the token is not valid from this address"
 		tokenID = t.ID
-		if t.ExpiresAt != 0 && h.now().Unix() >= t.ExpiresAt {
+		if t.IsExpired(h.now().Unix()) {
 			detail = "the token has expired"
 		}
 	}
-	source := request.ClientAddress(r).String()
-	if request.IsFromUnixSocket(r) {
-		source = request.LocalActorID
-	}
-	h.recordAuthFailure(authReasonBadToken, detail, tokenID, source)
+	h.recordAuthFailure(authReasonBadToken, detail, tokenID, request.Source(r))
 }
 
 // recordAuthFailure counts a rejected request. It logs at most one per minute for each combination

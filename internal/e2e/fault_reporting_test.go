@@ -100,6 +100,7 @@ sed -i '/^\[api\]/a cert_file = "node-3/api.pem"\nkey_file = "node-3/api.key"' n
 func (env *faultEnv) signingFaults() []injectedFault {
 	return []injectedFault{
 		{"Customers come, and no mail server asks for keys", "no_mail_server", func() {
+			env.mustRequest(1, "POST", "/v1/tenants", map[string]any{"id": "default"}, nil)
 			for i := range numFaultEnvCustomers {
 				env.mustRequest(1, "POST", "/v1/domains", map[string]any{"domain": fmt.Sprintf("c%d.test", i), "tenant": "default", "mode": "cname"}, nil)
 			}

@@ -86,7 +86,7 @@ func (a *Accounts) GreetTenant(w apply.Writer, c GreetTenant) (changed bool, r *
 	{"cluster/state/stored_domain.go", "func (d *Domain) formatVersion() byte {\n", "func (d *Domain) formatVersion() byte {\n\tif d.Colour != \"\" {\n\t\treturn 2\n\t}\n"},
 	{"cluster/state/stored_domain.go", "func (d *Domain) codeLifecycle(c *domainCodec) {\n", "func (d *Domain) codeLifecycle(c *domainCodec) {\n\tif c.formatVersion >= 2 {\n\t\tc.string(&d.Colour)\n\t}\n"},
 	// Change behavior at storage version 2.
-	{"cluster/state/accounts/tenant.go", "\ta.storeTenant(added)\n", "\tif w.StorageVersion() >= 2 {\n\t\tadded.Language = \"en\"\n\t}\n\ta.storeTenant(added)\n"},
+	{"cluster/state/accounts/tenant.go", "\ta.storeTenant(added)\n", "\tif w.StorageVersion() >= 2 {\n\t\tadded.CreatedAt++\n\t}\n\ta.storeTenant(added)\n"},
 	// Change the signature of setup links, which every node must be able to verify.
 	{"internal/apiserver/setup/links.go", "func linkMAC(", `func linkOwner(st state.State, d *state.Domain) *state.Domain {
 	if st.StorageVersion().Number < 2 {

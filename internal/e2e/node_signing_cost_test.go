@@ -89,7 +89,7 @@ type signatureClient struct {
 func newSignatureClient(l *lab) *signatureClient {
 	l.Helper()
 	s := &signatureClient{cluster: l.startAuthdDev(l.buildAuthd("")), Domain: "news.shop.example"}
-	if out, err := s.runCLI(1, "domain", "add", s.Domain, "--tenant", "shop"); err != nil {
+	if out, err := s.runCLI(1, "domain", "add", s.Domain, "--tenant", "acme"); err != nil {
 		l.Fatalf("authd domain add %s: %v\n%s", s.Domain, err, out)
 	}
 	s.waitForStandbyOf(s.Domain)

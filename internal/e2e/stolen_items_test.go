@@ -393,7 +393,7 @@ func (e *theftEnv) attack(domain string) (got theftResults) {
 		c := e.client(token)
 		_, err := c.AddToken(ctx, api.AddTokenRequest{Role: "staff"})
 		got.write = got.write || err == nil
-		if _, err := c.AddToken(ctx, api.AddTokenRequest{Role: "signer", LocalMilter: "add"}); err == nil {
+		if _, err := c.AddMilterToken(ctx, api.MilterTokenRequest{}); err == nil {
 			e.Error("an access token has read the milter's token")
 		}
 		doc, _ := c.GetSigningKeys(ctx, "", domain)

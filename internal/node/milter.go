@@ -156,7 +156,7 @@ func (in *Installer) addMilterToken(ctx context.Context, admin *api.Client) erro
 	if fileExists(filepath.Join(in.DataDir, milterTokenAddedFile)) {
 		return nil
 	}
-	if _, err := admin.AddToken(ctx, milterTokenRequest(in.config, in.PublicIP)); err != nil {
+	if _, err := admin.AddMilterToken(ctx, milterTokenRequest(in.config, in.PublicIP)); err != nil {
 		return err
 	}
 	return in.setMarker(milterTokenAddedFile, true)

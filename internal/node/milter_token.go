@@ -76,13 +76,12 @@ func (c *WriteMilterTokenCmd) loadToken(env *cmdenv.Env, config *nodeConfig) ([]
 	defer admin.Close()
 	ctx, cancel := context.WithTimeout(env.Ctx, milterTokenTimeout)
 	defer cancel()
-	request := milterTokenRequest(config, netip.Addr{})
-	if !c.add {
-		request.LocalMilter = "get" // an intruder in the milter can make its unit restart
-	}
-	created, nodeErr := admin.AddToken(ctx, request)
-	if nodeErr != nil && c.add {
-		return nil, nodeErr
+	created, nodeErr := admin.GetMilterToken(ctx)
+	if c.add { // never at a start, because an intruder in the milter can make its unit restart
+		created, nodeErr = admin.AddMilterToken(ctx, milterTokenRequest(config, netip.Addr{}))
+		if nodeErr != nil {
+			return nil, nodeErr
+		}
 	}
 	token := []byte(created.Secret)
 
@@ -113,8 +112,8 @@ func (c *WriteMilterTokenCmd) loadToken(env *cmdenv.Env, config *nodeConfig) ([]
 
 // milterTokenRequest asks for a token that works only from this machine. Other nodes may see any
 // of its addresses. publicIP may be zero.
-func milterTokenRequest(c *nodeConfig, publicIP netip.Addr) api.AddTokenRequest {
-	r := api.AddTokenRequest{Role: "signer", EnforcesFrom: true, LocalMilter: "add"}
+func milterTokenRequest(c *nodeConfig, publicIP netip.Addr) api.MilterTokenRequest {
+	var r api.MilterTokenRequest
 	peer := hostIP(c.peerAddress())
 	for _, ip := range []netip.Addr{c.localAPIAddr().Addr(), interfaceAddress(peer), peer, publicIP} {
 		subnet := netip.PrefixFrom(ip, ip.BitLen()).String()

@@ -58,6 +58,9 @@ type AccessToken struct {
 	Cursor keys.Time `cbor:"15,keyasint,omitempty"`
 }
 
+// IsExpired reports whether t has expired at the Unix time now.
+func (t *AccessToken) IsExpired(now int64) bool { return t.ExpiresAt != 0 && t.ExpiresAt <= now }
+
 // Token returns the access token with the given ID.
 func (a *Accounts) Token(id string) (*AccessToken, bool) { return a.tokens.Get(id) }
 
@@ -125,7 +128,7 @@ func (a *Accounts) AddAccessToken(w apply.Writer, c AddAccessToken) (changed boo
 	switch {
 	case t.Hash == [32]byte{}:
 		return false, apply.Invalid("id", "token %s has no hash", apply.Quote(t.ID))
-	case t.ExpiresAt < 0 || t.ExpiresAt != 0 && t.ExpiresAt <= w.Time():
+	case t.IsExpired(w.Time()):
 		return false, apply.Invalid("expires_at", "the expiry time of token %s is in the past", apply.Quote(t.ID))
 	}
 	if old, ok := a.Token(t.ID); ok {

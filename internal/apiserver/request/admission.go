@@ -27,13 +27,17 @@ type AdmissionControl struct {
 }
 
 func newAdmission(processors int) *AdmissionControl {
-	return &AdmissionControl{fairqueue.NewSemaphore(maxRequestsInFlight), fairqueue.NewSemaphore(maxBodyBytesInFlight), make(chan struct{}, processors)}
+	return &AdmissionControl{
+		RequestSlots: fairqueue.NewSemaphore(maxRequestsInFlight),
+		BodyBytes:    fairqueue.NewSemaphore(maxBodyBytesInFlight),
+		DecodeSlots:  make(chan struct{}, processors),
+	}
 }
 
-// Errors of [AdmissionControl.tryAcquire].
+// The errors of tryAcquire are also the reasons in the metric for rejections.
 var (
-	errRequestLimit = errors.New("too many requests in progress")
-	errBodyLimit    = errors.New("too many request body bytes in memory")
+	errRequestLimit = errors.New("concurrent_requests")
+	errBodyLimit    = errors.New("request_body_bytes")
 )
 
 // tryAcquire admits a request with a body of the given size, and returns a function that releases
@@ -72,7 +76,8 @@ func (l *ScanLimiter) Acquire(ctx context.Context) (release func(), err error) {
 	defer cancel()
 	if l.Queue.Acquire(waitCtx, FromContext(ctx).Caller.FairQueueFlow(), true) != nil {
 		l.OnReject("concurrent_lists")
-		return nil, Errorf(http.StatusTooManyRequests, api.CodeTooManyRequests, "", "too many list requests are in progress; retry when some have finished").WithHeader("Retry-After", "1")
+		return nil, retryLater(http.StatusTooManyRequests, api.CodeTooManyRequests,
+			"too many list requests are in progress; retry when some have finished")
 	}
 	return l.Queue.Release, nil
 }

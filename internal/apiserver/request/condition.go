@@ -15,7 +15,8 @@ import (
 
 // OpenAPI descriptions of the headers for conditional writes.
 const (
-	ifMatchDoc = "Perform the request only if the resource has not changed since a GET or a write returned this ETag. Otherwise the response is " +
+	ifMatchDoc = "Perform the request only if the resource has not changed since a GET or a write returned " +
+		"this ETag. Otherwise the response is " +
 		"412 with the code `precondition_failed`; read the resource again. Accepts a list of ETags, or `*` for any existing resource (RFC 9110, " +
 		"section 13.1.1)."
 	ifNoneMatchDoc = "Set to `*` to perform the request only if the resource does not exist. Otherwise the response is 412 (RFC 9110, section " +
@@ -33,7 +34,8 @@ func FormatETag(t apply.ETag) string {
 // documentPreconditions adds the If-Match and If-None-Match headers to the documentation of op.
 func documentPreconditions(op *huma.Operation) {
 	addHeader := func(name, doc string) {
-		op.Parameters = append(op.Parameters, &huma.Param{Name: name, In: "header", Description: doc, Schema: &huma.Schema{Type: huma.TypeString}})
+		op.Parameters = append(op.Parameters, &huma.Param{Name: name, In: "header",
+			Description: doc, Schema: &huma.Schema{Type: huma.TypeString}})
 	}
 	addHeader(state.IfMatchField, ifMatchDoc)
 	if isUpsert(op) {
@@ -73,7 +75,8 @@ func parsePrecondition(r *http.Request, rt route) (c state.Precondition, p *Erro
 	if len(ifNoneMatch) > 0 {
 		c.Absent = strings.Join(ifNoneMatch, ",") == "*"
 		if !c.Absent {
-			return c, NotImplemented(state.IfNoneMatchField, "If-None-Match supports only *; to update a specific version, send its ETag in If-Match")
+			return c, NotImplemented(state.IfNoneMatchField,
+				"If-None-Match supports only *; to update a specific version, send its ETag in If-Match")
 		}
 	}
 	if len(ifMatch) == 0 {
@@ -100,7 +103,9 @@ func parseETags(text string) (tags []apply.ETag, p *Error) {
 		opaque, after, closed := strings.Cut(strings.TrimPrefix(strong, `"`), `"`)
 		after = strings.TrimLeft(after, " \t")
 		if !strings.HasPrefix(strong, `"`) || !closed || after != "" && after[0] != ',' {
-			return nil, InvalidField(state.IfMatchField, "invalid ETag %s: send it exactly as it was returned, including the quotation marks", TruncateInput(text))
+			return nil, InvalidField(state.IfMatchField,
+				"invalid ETag %s: send it exactly as it was returned, including the quotation marks",
+				TruncateInput(text))
 		}
 		tag, ok := apply.ParseETag(opaque)
 		if weak || !ok {
@@ -109,7 +114,8 @@ func parseETags(text string) (tags []apply.ETag, p *Error) {
 		tags, rest = append(tags, tag), after
 	}
 	if len(tags) == 0 || len(tags) > state.MaxPreconditionETags {
-		return nil, InvalidField(state.IfMatchField, "If-Match has %d ETags, but must have 1 to %d", len(tags), state.MaxPreconditionETags)
+		return nil, InvalidField(state.IfMatchField,
+			"If-Match has %d ETags, but must have 1 to %d", len(tags), state.MaxPreconditionETags)
 	}
 	return tags, nil
 }
@@ -134,6 +140,7 @@ func Edit[I, O any](wr *Writer, handler func(context.Context, *I) (*O, error)) f
 			}
 			req.State = wr.Replica.State()
 		}
-		return nil, Errorf(http.StatusConflict, api.CodeConflict, "", "nothing was changed, because other clients keep changing the same object: try again")
+		return nil, Errorf(http.StatusConflict, api.CodeConflict, "",
+			"nothing was changed, because other clients keep changing the same object: try again")
 	}
 }

@@ -4,13 +4,12 @@
 //
 // Each of those packages adds its operations to [Routes] with [Register]. A handler gets the
 // [Request] from [FromContext], changes the replicated state with a [Writer], and returns an
-// [*Error] to reject the request. The caller's [Identity] is the only authority on which objects
-// the handler may show or change.
+// [*Error] to reject the request. One route table says which roles may call each operation.
 //
 // # Path of a request
 //
 //   - [Authenticate] maps the token to an [Identity].
-//   - [Routes.Serve] checks the route's [Access] and [AdmissionControl], reads the preconditions
+//   - [Routes.Serve] checks the route table and [AdmissionControl], reads the preconditions
 //     and the idempotency key, and calls the handler.
 //   - The handler parses its input with functions such as [ParseHost], [FindDomain] and [Paginate].
 //   - [Edit] calls the handler again if another request has changed the object that it read.

@@ -74,6 +74,10 @@ func NotImplemented(field, detail string) *Error {
 	return Errorf(http.StatusNotImplemented, api.CodeNotImplemented, field, "%s", detail)
 }
 
+func retryLater(status int, code, detail string) *Error {
+	return Errorf(status, code, "", "%s", detail).WithHeader("Retry-After", "1")
+}
+
 // WithHeader sets a header of the error response and returns e.
 func (e *Error) WithHeader(name, value string) *Error {
 	if e.headers == nil {
@@ -130,8 +134,8 @@ func FromProposeError(err error) *Error {
 	switch {
 	case errors.Is(err, cluster.ErrOutcomeUnknown): // takes precedence, because part of the write may have been applied
 	case errors.Is(err, cluster.ErrNoLeader):
-		return Errorf(http.StatusServiceUnavailable, api.CodeNoLeader, "",
-			"the cluster has no leader, so this attempt changed nothing; try again").WithHeader("Retry-After", "1")
+		return retryLater(http.StatusServiceUnavailable, api.CodeNoLeader,
+			"the cluster has no leader, so this attempt changed nothing; try again")
 	case errors.Is(err, cluster.ErrWritesStopped):
 		return Errorf(http.StatusServiceUnavailable, api.CodeWritesStopped, "", "this attempt changed nothing: %s", err).WithHeader("Retry-After", "60")
 	case errors.Is(err, cluster.ErrBusy):
@@ -139,8 +143,8 @@ func FromProposeError(err error) *Error {
 	case errors.Is(err, cluster.ErrStorageVersionTooLow):
 		return Errorf(http.StatusNotImplemented, api.CodeNotImplemented, "", "this attempt changed nothing: %s", err)
 	case errors.Is(err, cluster.ErrNotCommitted):
-		return Errorf(http.StatusServiceUnavailable, api.CodeNotCommitted, "",
-			"the write was not committed, so this attempt changed nothing; try again").WithHeader("Retry-After", "1")
+		return retryLater(http.StatusServiceUnavailable, api.CodeNotCommitted,
+			"the write was not committed, so this attempt changed nothing; try again")
 	}
 	return Errorf(http.StatusServiceUnavailable, api.CodeOutcomeUnknown, "",
 		"the change may or may not have been applied. If the request had an Idempotency-Key, retry with the same key, and the change is applied only once. Otherwise, check the resource before you retry")

@@ -13,6 +13,7 @@ import (
 
 	"authd/api"
 	"authd/cluster/state"
+	"authd/cluster/state/apply"
 	"authd/zone"
 )
 
@@ -23,8 +24,10 @@ const maxIdempotencyKeyLen = 255
 const replayedHeader = "Idempotent-Replayed"
 
 // idempotencyDoc is the OpenAPI description of the Idempotency-Key header.
-const idempotencyDoc = "Makes retries safe. For one hour, repeating a request with the same key has no further effect and returns the original " +
-	"response, as far as it can be reconstructed. A different request with the same key returns 422. A request that was rejected " +
+const idempotencyDoc = "Makes retries safe. For one hour, " +
+	"repeating a request with the same key has no further effect and returns the original " +
+	"response, as far as it can be reconstructed. A different request with the same key returns 422. " +
+	"A request that was rejected " +
 	"is evaluated again."
 
 // IsWrite reports whether an HTTP method can change data.
@@ -49,11 +52,14 @@ func (req *Request) readIdempotencyKey(w http.ResponseWriter, r *http.Request, p
 		return nil
 	}
 	key := values[0]
-	if len(values) > 1 || len(key) == 0 || len(key) > maxIdempotencyKeyLen || strings.Trim(key, printableASCII) != "" {
-		return InvalidField(state.IdempotencyKeyHeader, "Idempotency-Key must be a single value of 1 to %d printable ASCII characters, such as a UUID", maxIdempotencyKeyLen)
+	if len(values) > 1 || len(key) == 0 || len(key) > maxIdempotencyKeyLen || !apply.IsPrintableASCII(key) {
+		return InvalidField(state.IdempotencyKeyHeader,
+			"Idempotency-Key must be a single value of 1 to %d printable ASCII characters, such as a UUID",
+			maxIdempotencyKeyLen)
 	}
 	if rejectsIdempotencyKey(pattern) {
-		return NotImplemented(state.IdempotencyKeyHeader, "this operation does not support Idempotency-Key, and is safe to repeat without it; omit the header")
+		return NotImplemented(state.IdempotencyKeyHeader,
+			"this operation does not support Idempotency-Key, and is safe to repeat without it; omit the header")
 	}
 	if rt.usesBulkTimeout {
 		return nil // an import recognizes existing domains by tenant, name and mode
@@ -61,14 +67,16 @@ func (req *Request) readIdempotencyKey(w http.ResponseWriter, r *http.Request, p
 	body, err := io.ReadAll(http.MaxBytesReader(w, r.Body, rt.maxBodySize))
 	if err != nil {
 		if _, tooLarge := errors.AsType[*http.MaxBytesError](err); tooLarge {
-			return Errorf(http.StatusRequestEntityTooLarge, api.CodeTooLarge, "", "the request body exceeds the limit of %d bytes", rt.maxBodySize).WithHeader("Connection", "close")
+			return Errorf(http.StatusRequestEntityTooLarge, api.CodeTooLarge, "",
+				"the request body exceeds the limit of %d bytes", rt.maxBodySize).WithHeader("Connection", "close")
 		}
 		return Errorf(http.StatusBadRequest, api.CodeMalformed, "", "the request body could not be read")
 	}
 	r.Body = io.NopCloser(bytes.NewReader(body))
 	query := r.URL.Query()
 	query.Del("wait") // waiting does not affect the change
-	req.Idempotency = state.NewIdempotency(req.Caller.ID, key, []byte(r.Method), []byte(r.URL.EscapedPath()), []byte(query.Encode()), body)
+	req.Idempotency = state.NewIdempotency(req.Caller.ID, key, []byte(r.Method), []byte(r.URL.EscapedPath()),
+		[]byte(query.Encode()), body)
 	previous, ok := req.State.CachedIdempotentResult(req.Idempotency)
 	switch {
 	case ok && previous.Rejection != nil:
@@ -78,8 +86,6 @@ func (req *Request) readIdempotencyKey(w http.ResponseWriter, r *http.Request, p
 	}
 	return nil
 }
-
-const printableASCII = " !\"#$%&'()*+,-./0123456789:;<=>?@ABCDEFGHIJKLMNOPQRSTUVWXYZ[\\]^_`abcdefghijklmnopqrstuvwxyz{|}~"
 
 // NewObjectID returns an ID for an object that the request creates. If the request has an
 // Idempotency-Key, the ID is derived from the request, so that a retry gets the same one. Otherwise

@@ -2,16 +2,17 @@ package request
 
 import (
 	"crypto/sha256"
-	"crypto/subtle"
 	"net"
 	"net/http"
 	"net/netip"
+	"slices"
 	"strings"
 	"time"
 
 	"authd/api"
 	"authd/cluster/state"
 	"authd/cluster/state/accounts"
+	"authd/keys"
 )
 
 // A SetupLink holds the authenticated contents of a setup link's secret.
@@ -28,12 +29,13 @@ const LocalActorID = "local"
 // link.
 const SetupLinkActorPrefix = "setup-link:"
 
-// An Identity is the authenticated caller of a request.
+// An Identity is the authenticated caller of a request. Signers and setup links may act for only
+// some domains, so their operations must check ActsFor. The zero Identity acts for nothing.
 type Identity struct {
 	ID          string
 	Role        accounts.Role
 	ActsFor     state.DomainFilter    // the domains that the caller may act for
-	ClientAddr  string                // client address
+	ClientAddr  string                // see Source
 	Token       *accounts.AccessToken // nil for the local socket and for setup links
 	SetupLink   *SetupLink            // nil unless the caller holds a setup link
 	QuotaBucket string                // for a setup link, its tenant's quota bucket; see TenantQuotaBucket
@@ -58,6 +60,41 @@ func (i Identity) IsStaff() bool {
 	return i.IsAdmin() || i.Role == accounts.RoleStaff
 }
 
+// Rights returns the caller's token, or one with the same role for a caller that has none.
+func (i Identity) Rights() *accounts.AccessToken {
+	if i.Token == nil {
+		return &accounts.AccessToken{ID: i.ID, Role: i.Role}
+	}
+	return i.Token
+}
+
+// CanAccessTenant reports whether i acts for tenant. The empty tenant stands for the platform.
+func (i Identity) CanAccessTenant(tenant string) bool { return i.ActsFor.AllowsTenant(tenant) }
+
+// CanUseKey reports whether i may read k, a key of d, or have a node sign with it. See
+// [state.State.CanUseKey].
+func (i Identity) CanUseKey(st state.State, d *state.Domain, k keys.Key) bool {
+	return st.CanUseKey(i.Rights(), d, k)
+}
+
+// SenderFor returns the set of domains that may sign a message from tenant, and reports whether i
+// may ask for that tenant. If tenant is empty, the token itself must identify the sender. Otherwise
+// any user of the platform could put a customer's address in From and get the customer's signature
+// (CERT VU#244112).
+func (i Identity) SenderFor(tenant string) (s state.DomainFilter, ok bool) {
+	s = i.ActsFor
+	if tenant == "" {
+		return s, i.ImpliesSendingTenant()
+	}
+	return s.NarrowToTenant(tenant), i.CanAccessTenant(tenant)
+}
+
+// ImpliesSendingTenant reports whether i may request keys without naming the sending tenant. A
+// limit to pools is not enough, because many tenants share one.
+func (i Identity) ImpliesSendingTenant() bool {
+	return i.Role != accounts.RoleSigner || i.Token.SignerEnforcesFromDomains || i.ActsFor.Tenant != ""
+}
+
 // maxTokenLen exceeds the length of any token that authd issues. Longer input is not hashed.
 const maxTokenLen = 256
 
@@ -68,45 +105,36 @@ const maxTokenLen = 256
 // Looking the token up by its hash is safe from timing attacks, because the token has 256 random
 // bits.
 func Authenticate(st state.State, r *http.Request, now time.Time) (Identity, *Error) {
-	source := ClientAddress(r).String()
-	if IsFromUnixSocket(r) {
-		source = LocalActorID
+	secret, source := BearerToken(r), Source(r)
+	switch {
+	case secret == "" && source == LocalActorID:
+		return localRoot(), nil
+	case !st.Bootstrapped():
+		const detail = "this node has no data yet, so it cannot check tokens; see /ready for details"
+		return Identity{}, retryLater(http.StatusServiceUnavailable, api.CodeNoLeader, detail)
+	case secret == "":
+		return Identity{}, unauthorizedError("missing access token: send the header Authorization: Bearer authd_…, " +
+			"or for /v1/setup, the secret of a setup link")
 	}
-	hash := sha256.Sum256([]byte(BearerToken(r)))
-	token, ok := st.Accounts().TokenByHash(hash)
-	if !ok {
-		token = &accounts.AccessToken{} // keep the comparison below for unknown tokens too
-	}
-	hashMatches := subtle.ConstantTimeCompare(token.Hash[:], hash[:]) == 1
-	if IsFromUnixSocket(r) && BearerToken(r) == "" {
-		return Identity{
-			ID:         LocalActorID,
-			Role:       accounts.RoleAdmin,
-			ActsFor:    state.AllDomainsFilter(),
-			ClientAddr: LocalActorID,
-		}, nil
-	}
-	if !st.Bootstrapped() {
-		return Identity{}, Errorf(http.StatusServiceUnavailable, api.CodeNoLeader, "",
-			"this node has no data yet, so it cannot check tokens. It is waiting for a majority of the initial nodes to start, or to be added to a cluster (authd node add); see /ready for details").
-			WithHeader("Retry-After", "1")
-	}
-	if BearerToken(r) == "" {
-		return Identity{}, unauthorizedError("missing access token: send the header Authorization: Bearer authd_…, or for /v1/setup, the secret of a setup link")
-	}
+	hash := sha256.Sum256([]byte(secret))
+	t, ok := st.Accounts().TokenByHash(hash)
 	// A signer believes a single node, so the log decides on its expiry, not this node's clock.
 	// No key changes without a log entry.
-	isExpiredSigner := token.Role == accounts.RoleSigner && token.ExpiresAt != 0 && token.ExpiresAt <= st.Time()
+	isExpiredSigner := ok && t.Role == accounts.RoleSigner && t.IsExpired(st.Time())
 	if isExpiredSigner || !ok && st.Accounts().IsRevokedSigner(hash) {
 		p := unauthorizedError("the token was revoked or has expired: delete its keys, and get a new one")
 		p.Code = api.CodeTokenRevoked
 		return Identity{}, p
 	}
-	if !isTokenUsable(token, source, now) || !hashMatches || !ok {
+	if !ok || !isTokenUsable(t, source, now) {
 		return Identity{}, Unauthorized()
 	}
-	caller := Identity{ID: token.ID, Role: token.Role, ClientAddr: source, Token: token, ActsFor: state.TokenDomainFilter(token)}
-	return caller, nil
+	return Identity{ID: t.ID, Role: t.Role, ClientAddr: source, Token: t, ActsFor: state.TokenDomainFilter(t)}, nil
+}
+
+func localRoot() Identity {
+	all := state.AllDomainsFilter()
+	return Identity{ID: LocalActorID, Role: accounts.RoleAdmin, ActsFor: all, ClientAddr: LocalActorID}
 }
 
 // Reauthenticate replaces the request's state with st, and returns an error if the token is no
@@ -116,7 +144,8 @@ func (r *Request) Reauthenticate(st state.State, now time.Time) error {
 	if r.Caller.Token == nil {
 		return nil
 	}
-	if token, ok := st.Accounts().TokenByHash(r.Caller.Token.Hash); !ok || !isTokenUsable(token, r.Caller.ClientAddr, now) {
+	token, ok := st.Accounts().TokenByHash(r.Caller.Token.Hash)
+	if !ok || !isTokenUsable(token, r.Caller.ClientAddr, now) {
 		return Unauthorized()
 	}
 	return nil
@@ -124,7 +153,8 @@ func (r *Request) Reauthenticate(st state.State, now time.Time) error {
 
 // Unauthorized returns the error for every invalid token or setup link.
 func Unauthorized() *Error {
-	return unauthorizedError("invalid token or setup link: it is unknown, expired, revoked or not allowed from your IP address. Ask the operator for a new one")
+	return unauthorizedError("invalid token or setup link: it is unknown, expired, " +
+		"revoked or not allowed from your IP address. Ask the operator for a new one")
 }
 
 func unauthorizedError(detail string) *Error {
@@ -151,30 +181,22 @@ func BearerToken(r *http.Request) string {
 // isTokenUsable reports whether t is unexpired and may be used from the source address. The local
 // socket satisfies any address restriction.
 func isTokenUsable(t *accounts.AccessToken, source string, now time.Time) bool {
-	if t.ExpiresAt != 0 && now.Unix() >= t.ExpiresAt {
+	if t.IsExpired(now.Unix()) {
 		return false
 	}
+	if len(t.AllowedSubnets) == 0 || source == LocalActorID {
+		return true
+	}
 	addr, _ := netip.ParseAddr(source)
-	for _, subnet := range t.AllowedSubnets {
-		if subnet.Contains(addr) {
-			return true
-		}
-	}
-	return len(t.AllowedSubnets) == 0 || source == LocalActorID
+	return slices.ContainsFunc(t.AllowedSubnets, func(p netip.Prefix) bool { return p.Contains(addr) })
 }
 
-// ClientAddress returns the remote address of the connection. It ignores forwarding headers, which
-// any client can forge.
-func ClientAddress(r *http.Request) netip.Addr {
-	ap, err := netip.ParseAddrPort(r.RemoteAddr)
-	if err != nil {
-		return netip.Addr{}
+// Source returns the client's IP address, or [LocalActorID] on the node's Unix socket. It ignores
+// forwarding headers, which any client can forge.
+func Source(r *http.Request) string {
+	if local, ok := r.Context().Value(http.LocalAddrContextKey).(net.Addr); ok && local.Network() == "unix" {
+		return LocalActorID
 	}
-	return ap.Addr().Unmap().WithZone("")
-}
-
-// IsFromUnixSocket reports whether r arrived on the node's Unix socket.
-func IsFromUnixSocket(r *http.Request) bool {
-	address, ok := r.Context().Value(http.LocalAddrContextKey).(net.Addr)
-	return ok && address.Network() == "unix"
+	remote, _ := netip.ParseAddrPort(r.RemoteAddr)
+	return remote.Addr().Unmap().WithZone("").String()
 }

@@ -32,7 +32,8 @@ func (p PageParams) LastSeenID() (string, error) {
 	decoded, err := base64.RawURLEncoding.DecodeString(p.Cursor)
 	id, ok := strings.CutPrefix(string(decoded), cursorPrefix)
 	if err != nil || !ok {
-		return "", InvalidField("cursor", "invalid cursor %q: use the value of next from the previous page, or omit it", TruncateInput(p.Cursor))
+		return "", InvalidField("cursor",
+			"invalid cursor %q: use the value of next from the previous page, or omit it", TruncateInput(p.Cursor))
 	}
 	return id, nil
 }

@@ -50,7 +50,7 @@ func (l *RateLimiter) Spend(key string, hourlyLimit int, now time.Time) (wait ti
 	b, ok := l.buckets[key]
 	if !ok {
 		l.prune(now)
-		b = &tokenBucket{updatedAt: now, peakAllowance: burstSecondsAtPeakRate, sustainedAllowance: sustainedCapacitySeconds}
+		b = &tokenBucket{now, burstSecondsAtPeakRate, sustainedCapacitySeconds}
 		l.buckets[key] = b
 	}
 	elapsed := max(0, now.Sub(b.updatedAt).Seconds()) // the clock may have been set back
@@ -81,10 +81,15 @@ const (
 //
 // An attacker can create hundreds of accounts, so new tenants in the same quota bucket also share
 // one allowance, apart from a few changes each.
-func (l *RateLimiter) SpendTenant(kind string, unitsPerChange int, t *accounts.Tenant, now time.Time) (wait time.Duration) {
+func (l *RateLimiter) SpendTenant(
+	kind string, unitsPerChange int, t *accounts.Tenant, now time.Time,
+) (wait time.Duration) {
 	wait = l.Spend(kind+t.ID, unitsPerChange*t.HourlyChangeLimit(), now)
-	if wait > 0 || !t.HasReducedLimits() || l.Spend(kind+newTenantAllowanceKeyPrefix+t.ID, unitsPerChange*newTenantChangesPerHour, now) == 0 {
+	if wait > 0 || !t.HasReducedLimits() {
 		return wait
+	}
+	if l.Spend(kind+newTenantAllowanceKeyPrefix+t.ID, unitsPerChange*newTenantChangesPerHour, now) == 0 {
+		return 0
 	}
 	return l.Spend(kind+sharedAllowanceKeyPrefix+t.QuotaBucketKey(), unitsPerChange*sharedHourlyLimit(t), now)
 }
@@ -104,7 +109,8 @@ func sharedHourlyLimit(t *accounts.Tenant) int {
 func (l *RateLimiter) ChargeTenantExtra(kind string, unitsPerChange int, t *accounts.Tenant, cost float64) {
 	l.chargeUnconditionally(kind+t.ID, unitsPerChange*t.HourlyChangeLimit(), cost)
 	if t.HasReducedLimits() {
-		l.chargeUnconditionally(kind+sharedAllowanceKeyPrefix+t.QuotaBucketKey(), unitsPerChange*sharedHourlyLimit(t), cost)
+		l.chargeUnconditionally(kind+sharedAllowanceKeyPrefix+t.QuotaBucketKey(), unitsPerChange*sharedHourlyLimit(t),
+			cost)
 	}
 }
 
@@ -115,8 +121,8 @@ func (l *RateLimiter) chargeUnconditionally(key string, hourlyLimit int, cost fl
 	defer l.mu.Unlock()
 	if b, ok := l.buckets[key]; ok {
 		peakCost, sustainedCost := secondsPerChange(hourlyLimit)
-		b.peakAllowance = b.peakAllowance - cost*peakCost
-		b.sustainedAllowance = b.sustainedAllowance - cost*sustainedCost
+		b.peakAllowance -= cost * peakCost
+		b.sustainedAllowance -= cost * sustainedCost
 	}
 }
 

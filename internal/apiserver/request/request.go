@@ -7,7 +7,6 @@ import (
 	"net/http"
 	"strconv"
 
-	"authd/api"
 	"authd/cluster/state"
 	"authd/internal/i18n"
 )
@@ -42,7 +41,7 @@ func (r *Request) attachTo(ctx context.Context) context.Context {
 // ContextWithNodeAsCaller returns a context with a [Request] whose caller is the node itself, so
 // that background work can use a [Writer].
 func ContextWithNodeAsCaller(ctx context.Context, st state.State) context.Context {
-	return (&Request{Caller: Identity{ID: LocalActorID, ActsFor: state.AllDomainsFilter(), ClientAddr: LocalActorID}, State: st, writer: NewRecorder()}).attachTo(ctx)
+	return (&Request{Caller: localRoot(), State: st, writer: NewRecorder()}).attachTo(ctx)
 }
 
 // Language returns the language that the caller prefers for texts that customers read.
@@ -52,9 +51,6 @@ func (r *Request) Language() *i18n.Language { return r.catalog.Negotiate("", r.A
 func (r *Request) SetLogIndexHeader(index uint64) {
 	r.writer.Header().Set("Authd-Raft-Index", strconv.FormatUint(index, 10))
 }
-
-// AddWarningHeader adds a warning header to the response.
-func (r *Request) AddWarningHeader(text string) { r.writer.Header().Add(api.WarningHeader, text) }
 
 // A StatusWriter is an [http.ResponseWriter] that records the status code.
 type StatusWriter struct {

@@ -1,7 +1,6 @@
 package request
 
 import (
-	"errors"
 	"io"
 	"mime"
 	"net/http"
@@ -83,13 +82,11 @@ func (rt route) checkRequest(w http.ResponseWriter, r *http.Request, req *Reques
 		return Errorf(http.StatusRequestEntityTooLarge, api.CodeTooLarge, "",
 			"the request body has %d bytes, but the limit is %d", r.ContentLength, rt.maxBodySize).WithHeader("Connection", "close")
 	}
-	if contentType := r.Header.Get("Content-Type"); contentType != "" && r.ContentLength != 0 && !rt.acceptsMediaType(contentType) {
-		want := "Content-Type: application/json"
-		if rt.mediaType != "" {
-			want = "Content-Type: " + rt.mediaType
-		}
+	// A route whose body is not JSON, such as a backup, accepts any type.
+	needsJSON := rt.mediaType == "" && r.ContentLength != 0
+	if contentType := r.Header.Get("Content-Type"); needsJSON && contentType != "" && !isJSON(contentType) {
 		return Errorf(http.StatusUnsupportedMediaType, api.CodeUnsupportedMediaType, "Content-Type",
-			"unsupported content type %q; send %s", TruncateInput(contentType), want)
+			"unsupported content type %q; send Content-Type: application/json", TruncateInput(contentType))
 	}
 	if rt.usesBulkTimeout {
 		deadline := time.Now().Add(bulkRouteTimeout)
@@ -98,12 +95,6 @@ func (rt route) checkRequest(w http.ResponseWriter, r *http.Request, req *Reques
 		_, _ = c.SetReadDeadline(deadline), c.SetWriteDeadline(deadline)
 	}
 	return nil
-}
-
-// acceptsMediaType reports whether the route accepts a body with the given Content-Type. Routes
-// whose body is not JSON, such as the one for snapshots, accept any type.
-func (rt route) acceptsMediaType(contentType string) bool {
-	return rt.mediaType != "" || isJSON(contentType)
 }
 
 // isJSON reports whether contentType is a JSON media type (RFC 6839, section 3.1).
@@ -132,7 +123,7 @@ func rejectUnexpectedBody(r *http.Request, rt route) *Error {
 // admit reserves capacity for r, and returns a function that releases it. Public routes and
 // /metrics are exempt, so that health checks and monitoring work during overload.
 func (rs *Routes) admit(r *http.Request, rt route, caller Identity) (release func(), p *Error) {
-	if rt.access&public != 0 || r.URL.Path == "/metrics" {
+	if rt.access&(public|metrics) != 0 {
 		return func() {}, nil
 	}
 	size := r.ContentLength
@@ -143,14 +134,10 @@ func (rs *Routes) admit(r *http.Request, rt route, caller Identity) (release fun
 		size = 0 // the body is streamed, not held in memory
 	}
 	release, err := rs.AdmissionControl.tryAcquire(caller, size)
-	switch {
-	case err == nil:
+	if err == nil {
 		return release, nil
-	case errors.Is(err, errBodyLimit):
-		rs.config.OnReject("request_body_bytes")
-	default:
-		rs.config.OnReject("concurrent_requests")
 	}
-	return nil, Errorf(http.StatusTooManyRequests, api.CodeTooManyRequests, "",
-		"this token or its tenant has too many requests in progress, so this attempt changed nothing; try again when some have finished").WithHeader("Retry-After", "1")
+	rs.config.OnReject(err.Error())
+	return nil, retryLater(http.StatusTooManyRequests, api.CodeTooManyRequests,
+		"this token or its tenant has too many requests in progress, so this attempt changed nothing; try again when some have finished")
 }

@@ -58,26 +58,23 @@ type Writer struct {
 	Logger           *slog.Logger
 }
 
-// Propose replicates commands as one batch, and returns their results and log index. A rejection is
-// a result, not an error. Propose also sets the index header of the response.
-func (wr *Writer) Propose(ctx context.Context, reason string, commands ...state.Command) ([]state.Result, uint64, error) {
-	return wr.ProposeAs(ctx, FromContext(ctx).Caller.Actor(reason), commands...)
-}
-
 // Actor returns the identity as the log records it. The state machine authorizes it again.
 func (i Identity) Actor(reason string) cluster.Actor {
 	kind := state.ActorToken
 	switch {
 	case i.SetupLink != nil:
 		kind = state.ActorSetupLink
-	case i.Token == nil && i.ID == LocalActorID:
+	case i.IsLocalRoot():
 		kind = state.ActorNode
 	}
 	return cluster.Actor{ID: i.ID, Kind: kind, ClientAddress: i.ClientAddr, Reason: reason}
 }
 
-// ProposeAs is like [Writer.Propose], but records actor instead of the request's caller.
-func (wr *Writer) ProposeAs(ctx context.Context, actor cluster.Actor, commands ...state.Command) ([]state.Result, uint64, error) {
+// Propose replicates commands as one batch, and returns their results and log index. A rejection is
+// a result, not an error. Propose also sets the index header of the response.
+func (wr *Writer) Propose(
+	ctx context.Context, reason string, commands ...state.Command,
+) ([]state.Result, uint64, error) {
 	req := FromContext(ctx)
 	warnings, confirmErr := wr.requireConfirmation(req, commands)
 	if confirmErr != nil {
@@ -85,6 +82,7 @@ func (wr *Writer) ProposeAs(ctx context.Context, actor cluster.Actor, commands .
 	}
 	proposeCtx, cancel := context.WithTimeout(ctx, ProposeTimeout)
 	defer cancel()
+	actor := req.Caller.Actor(reason)
 	actor.Idempotency = req.Idempotency
 	actor.Precondition = req.Precondition
 	if req.isEdit {
@@ -96,7 +94,8 @@ func (wr *Writer) ProposeAs(ctx context.Context, actor cluster.Actor, commands .
 		if p.Code == api.CodeTooManyRequests {
 			wr.OnReject("write_queue")
 		}
-		if req.Caller.SetupLink != nil && slices.Contains([]string{api.CodeTooManyRequests, api.CodeWritesStopped, api.CodeNotImplemented}, p.Code) {
+		codesWithInternals := []string{api.CodeTooManyRequests, api.CodeWritesStopped, api.CodeNotImplemented}
+		if req.Caller.SetupLink != nil && slices.Contains(codesWithInternals, p.Code) {
 			p.Detail = "this attempt changed nothing: the platform is temporarily not accepting changes"
 		}
 		wr.Logger.Warn("write not confirmed", "code", p.Code, "error", err)
@@ -112,7 +111,7 @@ func (wr *Writer) ProposeAs(ctx context.Context, actor cluster.Actor, commands .
 	req.isPartlyCommitted = true
 	req.SetLogIndexHeader(index)
 	for _, text := range warnings {
-		req.AddWarningHeader(text)
+		req.writer.Header().Add(api.WarningHeader, text)
 	}
 	if len(results) > 0 {
 		req.setReplayedHeader(results[0])
@@ -142,7 +141,9 @@ func (wr *Writer) Write(ctx context.Context, w WaitParam, reason string, command
 
 // WriteAll is like [Writer.Write] for a batch of commands. It returns the first rejection as an
 // error, although other commands in the batch may have been applied.
-func (wr *Writer) WriteAll(ctx context.Context, w WaitParam, reason string, commands ...state.Command) ([]state.Result, error) {
+func (wr *Writer) WriteAll(
+	ctx context.Context, w WaitParam, reason string, commands ...state.Command,
+) ([]state.Result, error) {
 	results, index, err := wr.Propose(ctx, reason, commands...)
 	if err != nil {
 		return nil, err
@@ -152,7 +153,8 @@ func (wr *Writer) WriteAll(ctx context.Context, w WaitParam, reason string, comm
 			return nil, FromRejection(r.Rejection)
 		}
 	}
-	return results, wr.AwaitPropagationIfRequested(ctx, w, index, wr.PropagationQuestions(ctx, w, commands, results)...)
+	questions := wr.PropagationQuestions(ctx, w, commands, results)
+	return results, wr.AwaitPropagationIfRequested(ctx, w, index, questions...)
 }
 
 // DryRun applies batch to a copy of st and returns the first rejection. Call it before
@@ -177,7 +179,9 @@ const maxPropagationQuestions = 32
 
 // PropagationQuestions returns the DNS questions whose answers the commands changed. It returns nil
 // if the caller does not wait for propagation.
-func (wr *Writer) PropagationQuestions(ctx context.Context, w WaitParam, commands []state.Command, results []state.Result) (list []zone.Question) {
+func (wr *Writer) PropagationQuestions(
+	ctx context.Context, w WaitParam, commands []state.Command, results []state.Result,
+) (list []zone.Question) {
 	if w.Wait == "" {
 		return nil
 	}
@@ -193,7 +197,9 @@ func (wr *Writer) PropagationQuestions(ctx context.Context, w WaitParam, command
 
 // AwaitPropagationIfRequested does nothing unless the request has ?wait=propagated. In that case, it
 // waits until every serving node has applied index and answers the questions as this node does.
-func (wr *Writer) AwaitPropagationIfRequested(ctx context.Context, w WaitParam, index uint64, questions ...zone.Question) error {
+func (wr *Writer) AwaitPropagationIfRequested(
+	ctx context.Context, w WaitParam, index uint64, questions ...zone.Question,
+) error {
 	if w.Wait == "" {
 		return nil
 	}
@@ -201,7 +207,8 @@ func (wr *Writer) AwaitPropagationIfRequested(ctx context.Context, w WaitParam, 
 	defer cancel()
 	if err := wr.WaitPropagated(waitCtx, index, questions...); err != nil {
 		return Errorf(http.StatusGatewayTimeout, api.CodePropagationTimeout, "wait",
-			"the change was committed at Raft index %d, but not every serving node has confirmed that it serves it: %s", index, err)
+			"the change was committed at Raft index %d, "+
+				"but not every serving node has confirmed that it serves it: %s", index, err)
 	}
 	return nil
 }

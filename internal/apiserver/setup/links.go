@@ -122,14 +122,13 @@ func (h *linkHandler) authenticate(st state.State, r *http.Request, text string)
 	if t, ok := st.Accounts().Tenant(d.Tenant); ok && t.Suspended {
 		return request.Identity{}, request.Errorf(http.StatusForbidden, api.CodeTenantSuspended, "", "this account is suspended, so its domains cannot be set up: contact %s", platformAppearance(st).Name)
 	}
-	address := request.ClientAddress(r)
 	id := request.SetupLinkActorPrefix + l.Domain.String()
 	return request.Identity{
 		ID:          id,
 		Role:        "setup link",
 		ActsFor:     state.TenantDomainFilter(d.Tenant),
 		QuotaBucket: request.TenantQuotaBucket(st, d.Tenant),
-		ClientAddr:  address.String(),
+		ClientAddr:  request.Source(r),
 		SetupLink:   &l,
 	}, nil
 }

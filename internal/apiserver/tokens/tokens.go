@@ -3,12 +3,12 @@
 package tokens
 
 import (
+	"cmp"
 	"context"
 	"crypto/rand"
 	"crypto/sha256"
 	"encoding/base64"
 	"encoding/hex"
-	"errors"
 	"net/http"
 	"net/netip"
 	"strings"
@@ -45,84 +45,77 @@ type API struct {
 
 // Register adds the operations for access tokens to routes.
 func (h *API) Register(routes *request.Routes) {
-	tags := []string{"Operations"}
-	request.Register(routes, huma.Operation{
-		OperationID: "list-tokens", Method: http.MethodGet, Path: "/v1/tokens", Tags: tags, Summary: "List access tokens",
-	}, func(ctx context.Context, in *request.PageParams) (*struct{ Body api.TokenList }, error) {
-		var out struct{ Body api.TokenList }
-		var err error
-		out.Body.Items, out.Body.NextCursor, err = request.Paginate(*in, request.FromContext(ctx).State.Accounts().Tokens(), func(t *accounts.AccessToken) string { return t.ID }, viewToken)
-		return &out, err
-	})
-	request.Register(routes, huma.Operation{
-		OperationID: "get-current-token", Method: http.MethodGet, Path: "/v1/tokens/self", Tags: tags, Summary: "Get the access token used for this request, without its secret",
-	}, func(ctx context.Context, _ *struct{}) (*struct{ Body api.Token }, error) {
-		caller := request.FromContext(ctx).Caller
-		if caller.Token == nil {
-			// The request came through the local socket.
-			return &struct{ Body api.Token }{api.Token{ID: caller.ID, Role: string(caller.Role), AllowedSubnets: []string{}}}, nil
+	op := func(id, method, path, summary string) huma.Operation {
+		o := huma.Operation{OperationID: id, Method: method, Path: "/v1/tokens" + path, Summary: summary}
+		o.Tags = []string{"Operations"}
+		if method == http.MethodPost {
+			o.DefaultStatus = http.StatusCreated
 		}
-		return &struct{ Body api.Token }{viewToken(caller.Token)}, nil
-	})
-	request.Register(routes, huma.Operation{
-		OperationID: "add-token", Method: http.MethodPost, Path: "/v1/tokens", Tags: tags, DefaultStatus: http.StatusCreated,
-		Summary:     "Add an access token",
-		Description: "The token's secret is shown only in this response.",
-	}, h.addToken)
-	request.Register(routes, huma.Operation{
-		OperationID: "revoke-token", Method: http.MethodDelete, Path: "/v1/tokens/{id}", Tags: tags, Summary: "Revoke an access token",
-	}, func(ctx context.Context, in *struct {
-		ID string `path:"id" maxLength:"64"`
-		request.WaitParam
-		request.ReasonParam
-	}) (*struct{}, error) {
-		_, err := h.Write(ctx, in.WaitParam, in.ReasonParam.Reason, accounts.RevokeAccessToken{ID: in.ID})
-		return nil, err
-	})
+		return o
+	}
+	request.Register(routes, op("list-tokens", "GET", "", "List access tokens"), h.list)
+	request.Register(routes, op("add-token", "POST", "", "Add an access token, and show its secret once"), h.add)
+	request.Register(routes, op("get-current-token", "GET", "/self", "Get this request's access token"), h.getCurrent)
+	request.Register(routes, op("revoke-token", "DELETE", "/{id}", "Revoke an access token"), h.revoke)
+	request.Register(routes, op("get-milter-token", "GET", "/milter", "Get the local milter's token"), h.getMilter)
+	request.Register(routes, op("add-milter-token", "POST", "/milter", "Give the local milter a token"), h.addMilter)
 }
 
-type createdResponse struct {
-	request.LocationHeader
-	Body api.CreatedToken
+func (h *API) list(ctx context.Context, in *request.PageParams) (*struct{ Body api.TokenList }, error) {
+	all := request.FromContext(ctx).State.Accounts().Tokens()
+	items, next, err := request.Paginate(*in, all, func(t *accounts.AccessToken) string { return t.ID }, viewToken)
+	return &struct{ Body api.TokenList }{api.TokenList{Items: items, NextCursor: next}}, err
 }
 
-func (h *API) addToken(ctx context.Context, in *struct {
+func (h *API) getCurrent(ctx context.Context, _ *struct{}) (*struct{ Body api.Token }, error) {
+	return &struct{ Body api.Token }{viewToken(request.FromContext(ctx).Caller.Rights())}, nil
+}
+
+func (h *API) revoke(ctx context.Context, in *struct {
+	ID string `path:"id" maxLength:"64"`
+	request.WaitParam
+	request.ReasonParam
+}) (*struct{}, error) {
+	_, err := h.Write(ctx, in.WaitParam, in.Reason, accounts.RevokeAccessToken{ID: in.ID})
+	return nil, err
+}
+
+type secretOutput struct{ Body api.CreatedToken }
+
+func withSecret(t *accounts.AccessToken, secret string) *secretOutput {
+	return &secretOutput{api.CreatedToken{Secret: api.SecretString(secret), Details: viewToken(t)}}
+}
+
+func (h *API) add(ctx context.Context, in *struct {
 	request.WaitParam
 	request.ReasonParam
 	Body api.AddTokenRequest
-}) (*createdResponse, error) {
+}) (*secretOutput, error) {
 	req := request.FromContext(ctx)
-	if req.PreviousResult != nil && in.Body.LocalMilter == "" {
+	if req.PreviousResult != nil {
 		return nil, secretUnavailableError(req.NewObjectID())
 	}
-	access, err := h.parseNewToken(req.State, in.Body)
+	t, err := parseToken(req.State, in.Body, h.Now())
 	if err != nil {
 		return nil, err
 	}
-	if in.Body.LocalMilter != "" {
-		if access.Role != accounts.RoleSigner {
-			return nil, request.InvalidField("local_milter", "a milter's token must have role signer")
-		}
-		created, err := h.milterToken(ctx, access, in.Body.LocalMilter == "add")
-		return &createdResponse{request.LocationHeader{Location: "/v1/tokens/" + created.Details.ID}, created}, err
-	}
-	secret := GenerateSecret(&access)
-	access.ID = req.NewObjectID()
-	results, err := h.WriteAll(ctx, in.WaitParam, in.ReasonParam.Reason, accounts.AddAccessToken{Token: access})
-	created := api.CreatedToken{Secret: api.SecretString(secret), Details: viewToken(&access)}
-	if apiErr, ok := errors.AsType[*request.Error](err); ok && apiErr.Code == api.CodePropagationTimeout {
-		created.PropagationWarning = apiErr.Detail
+	secret := GenerateSecret(t)
+	t.ID = req.NewObjectID()
+	out := withSecret(t, secret)
+	results, err := h.WriteAll(ctx, in.WaitParam, in.Reason, accounts.AddAccessToken{Token: *t})
+	if p := request.AsClientError(err); p != nil && p.Code == api.CodePropagationTimeout {
+		out.Body.PropagationWarning = p.Detail
 	} else if err != nil {
 		return nil, err
 	}
 	if results[0].FirstAppliedIndex != 0 {
-		return nil, secretUnavailableError(req.NewObjectID())
+		return nil, secretUnavailableError(t.ID)
 	}
-	if access.Role == accounts.RoleAdmin && !(req.Caller.ID == request.LocalActorID && strings.HasSuffix(access.Note, api.SSOTokenNoteSuffix)) {
-		// Tokens for staff logins are not counted, because they are created every day.
+	isConsoleLogin := req.Caller.IsLocalRoot() && strings.HasSuffix(t.Note, api.SSOTokenNoteSuffix)
+	if t.Role == accounts.RoleAdmin && !isConsoleLogin {
 		h.OnAdminTokenCreated()
 	}
-	return &createdResponse{request.LocationHeader{Location: "/v1/tokens/" + access.ID}, created}, nil
+	return out, nil
 }
 
 // secretUnavailableError returns the error for a repeated request that has already created the
@@ -130,7 +123,8 @@ func (h *API) addToken(ctx context.Context, in *struct {
 // it for a usable token.
 func secretUnavailableError(id string) *request.Error {
 	return request.Errorf(http.StatusConflict, api.CodeConflict, state.IdempotencyKeyHeader,
-		"an earlier request with this Idempotency-Key added token %s, and its secret cannot be shown again; revoke %s, and add another token with a new Idempotency-Key", id, id)
+		"an earlier request with this Idempotency-Key added token %s, and its secret cannot be shown again; "+
+			"revoke %s, and add another token with a new Idempotency-Key", id, id)
 }
 
 // GenerateSecret returns a new token secret, which is a recognizable prefix followed by 256 random
@@ -145,76 +139,161 @@ func GenerateSecret(access *accounts.AccessToken) string {
 	return secret
 }
 
-func (h *API) parseNewToken(st state.State, in api.AddTokenRequest) (accounts.AccessToken, error) {
-	now := h.Now()
-	out := accounts.AccessToken{
-		Role: accounts.Role(in.Role), Note: in.Note, CreatedAt: now.Unix(), Tracked: in.Tracked,
-		Tenant: in.Tenant, Pools: in.Pools, SignerEnforcesFromDomains: in.EnforcesFrom, RemoteSigningOnly: in.KeyLocation != "", MaxSignaturesPerMinute: in.MaxSignaturesPerMinute,
-	}
-	for _, limit := range []struct {
-		field string
-		isSet bool
-	}{{"tenant", in.Tenant != ""}, {"pools", len(in.Pools) > 0}, {"enforces_from", in.EnforcesFrom}, {"key_location", in.KeyLocation != ""}} {
-		if limit.isSet && out.Role != accounts.RoleSigner {
-			return out, request.InvalidField(limit.field, "%s applies only to tokens with role signer, not to role %s", limit.field, request.TruncateInput(in.Role))
+func (h *API) getMilter(ctx context.Context, _ *struct{}) (*secretOutput, error) {
+	for t := range request.FromContext(ctx).State.Accounts().Tokens() {
+		if t.Note != accounts.MilterNotePrefix+h.NodeID {
+			continue
+		}
+		if secret, err := h.milterSecret(t.ID); err == nil && sha256.Sum256([]byte(secret)) == t.Hash {
+			return withSecret(t, secret), nil
 		}
 	}
-	if _, ok := st.Accounts().Tenant(in.Tenant); in.Tenant != "" && !ok {
-		return out, request.InvalidField("tenant", "tenant %q not found; specify exactly one tenant from authd tenant list", request.TruncateInput(in.Tenant))
+	return nil, request.NotFound("", "the milter has no token. Once it is safe, run: authd node add-milter-token")
+}
+
+func (h *API) addMilter(ctx context.Context, in *struct{ Body api.MilterTokenRequest }) (*secretOutput, error) {
+	if existing, err := h.getMilter(ctx, nil); err == nil {
+		return existing, nil
 	}
-	if in.KeyLocation != "" && !in.EnforcesFrom && in.Tenant == "" {
-		return out, request.InvalidField("key_location", "remote signing requires a known sending tenant: limit the token to one tenant, or set enforces_from if your mail servers restrict each tenant to its own From domains")
+	req := request.FromContext(ctx)
+	t, err := parseToken(req.State, api.AddTokenRequest{
+		Role:           string(accounts.RoleSigner),
+		EnforcesFrom:   true,
+		AllowedSubnets: in.Body.AllowedSubnets,
+		Note:           accounts.MilterNotePrefix + h.NodeID,
+	}, h.Now())
+	if err != nil {
+		return nil, err
 	}
-	if in.MaxSignaturesPerMinute > 0 && in.KeyLocation == "" {
-		return out, request.InvalidField("max_signatures_per_minute", "max_signatures_per_minute requires key_location=nodes, because authd cannot limit a mail server that has the private keys")
+	t.ID = req.NewObjectID()
+	secret, err := h.milterSecret(t.ID)
+	if err != nil {
+		return nil, err
+	}
+	t.Hash = sha256.Sum256([]byte(secret))
+	_, err = h.Write(ctx, request.WaitParam{}, "", accounts.AddAccessToken{Token: *t})
+	return withSecret(t, secret), err
+}
+
+// milterSecret derives the secret of a milter's token from the root secret, so that no disk has to
+// store it, and a node with the KEK can repeat it without a leader.
+func (h *API) milterSecret(tokenID string) (string, error) {
+	key, err := h.DerivedKey("milter token " + tokenID)
+	if err != nil {
+		return "", request.Errorf(http.StatusServiceUnavailable, api.CodeNoLeader, "",
+			"this node cannot derive the milter's token: %v", err).WithHeader("Retry-After", "1")
+	}
+	return secretPrefix + base64.RawURLEncoding.EncodeToString(key[:]), nil
+}
+
+func parseToken(st state.State, in api.AddTokenRequest, now time.Time) (*accounts.AccessToken, error) {
+	expiresAt, err := parseExpiry(in, now)
+	if err := cmp.Or(checkSignerOptions(st, in), err); err != nil {
+		return nil, err
+	}
+	t := &accounts.AccessToken{
+		Role:                      accounts.Role(in.Role),
+		Note:                      in.Note,
+		CreatedAt:                 now.Unix(),
+		ExpiresAt:                 expiresAt,
+		Tenant:                    in.Tenant,
+		Pools:                     in.Pools,
+		Tracked:                   in.Tracked,
+		SignerEnforcesFromDomains: in.EnforcesFrom,
+		RemoteSigningOnly:         in.KeyLocation != "",
+		MaxSignaturesPerMinute:    in.MaxSignaturesPerMinute,
 	}
 	for i, text := range in.AllowedSubnets {
+		field := request.IndexedField("allowed_subnets", i)
 		p, err := netip.ParsePrefix(text)
 		if err != nil {
-			return out, request.InvalidField(request.IndexedField("allowed_subnets", i), "invalid subnet %q: must be in CIDR notation, such as 192.0.2.0/24", request.TruncateInput(text))
+			const format = "invalid subnet %q: must be in CIDR notation, such as 192.0.2.0/24"
+			return nil, request.InvalidField(field, format, request.TruncateInput(text))
 		}
 		if p != p.Masked() {
-			return out, request.InvalidField(request.IndexedField("allowed_subnets", i), "%s has host bits set; use %s", p, p.Masked())
+			return nil, request.InvalidField(field, "%s has host bits set; use %s", p, p.Masked())
 		}
-		out.AllowedSubnets = append(out.AllowedSubnets, p)
+		t.AllowedSubnets = append(t.AllowedSubnets, p)
 	}
+	return t, nil
+}
+
+func checkSignerOptions(st state.State, in api.AddTokenRequest) error {
+	var option string
 	switch {
-	case in.TTL != "" && (in.ExpiresAt != nil || in.NeverExpires):
-		return out, request.InvalidField("ttl", "ttl cannot be combined with expires_at or never_expires")
+	case in.Tenant != "":
+		option = "tenant"
+	case len(in.Pools) > 0:
+		option = "pools"
+	case in.EnforcesFrom:
+		option = "enforces_from"
+	case in.KeyLocation != "":
+		option = "key_location"
+	}
+	_, tenantExists := st.Accounts().Tenant(in.Tenant)
+	switch {
+	case option != "" && in.Role != string(accounts.RoleSigner):
+		return request.InvalidField(option,
+			"%s applies only to tokens with role signer, not to role %s", option, in.Role)
+	case in.Tenant != "" && !tenantExists:
+		return request.InvalidField("tenant",
+			"tenant %q not found; specify exactly one tenant from authd tenant list", in.Tenant)
+	case in.KeyLocation != "" && !in.EnforcesFrom && in.Tenant == "":
+		return request.InvalidField("key_location",
+			"remote signing requires a known sending tenant: limit the token to one tenant, "+
+				"or set enforces_from if your mail servers restrict each tenant to its own From domains")
+	case in.MaxSignaturesPerMinute > 0 && in.KeyLocation == "":
+		return request.InvalidField("max_signatures_per_minute",
+			"max_signatures_per_minute requires key_location=nodes, "+
+				"because authd cannot limit a mail server that has the private keys")
+	}
+	return nil
+}
+
+// parseExpiry returns when a new token expires, in Unix seconds, or 0 for never.
+func parseExpiry(in api.AddTokenRequest, now time.Time) (int64, error) {
+	switch at := in.ExpiresAt; {
+	case in.TTL != "" && (at != nil || in.NeverExpires):
+		return 0, request.InvalidField("ttl", "ttl cannot be combined with expires_at or never_expires")
 	case in.TTL != "":
 		ttl, err := time.ParseDuration(in.TTL)
 		if err != nil || ttl < time.Second {
-			return out, request.InvalidField("ttl", "invalid ttl %q: must be a duration of at least 1s, such as 720h", request.TruncateInput(in.TTL))
+			return 0, request.InvalidField("ttl",
+				"invalid ttl %q: must be a duration of at least 1s, such as 720h", request.TruncateInput(in.TTL))
 		}
-		out.ExpiresAt = now.Add(ttl).Unix()
-	case in.ExpiresAt != nil && in.NeverExpires:
-		return out, request.InvalidField("never_expires", "expires_at (%s) and never_expires cannot be combined", in.ExpiresAt.Format(time.RFC3339))
-	case in.ExpiresAt == nil && !in.NeverExpires && out.Role == accounts.RoleAdmin:
-		out.ExpiresAt = now.Add(DefaultAdminTokenTTL).Unix()
+		return now.Add(ttl).Unix(), nil
+	case at == nil && !in.NeverExpires && in.Role == string(accounts.RoleAdmin):
+		return now.Add(DefaultAdminTokenTTL).Unix(), nil
+	case at == nil:
+		return 0, nil
+	case in.NeverExpires:
+		return 0, request.InvalidField("never_expires", "expires_at and never_expires cannot be combined")
+	case !at.After(now):
+		return 0, request.InvalidField("expires_at", "%s is in the past", at.Format(time.RFC3339))
+	case at.UTC().Year() > maxRFC3339Year:
+		return 0, request.InvalidField("expires_at",
+			"%s is after the year %d; set never_expires instead", at.Format(time.RFC3339), maxRFC3339Year)
 	}
-	if in.ExpiresAt != nil {
-		if !in.ExpiresAt.After(now) {
-			return out, request.InvalidField("expires_at", "%s is in the past", in.ExpiresAt.Format(time.RFC3339))
-		}
-		if in.ExpiresAt.UTC().Year() > maxRFC3339Year {
-			return out, request.InvalidField("expires_at", "%s is after the year %d; set never_expires for a token that is valid until it is revoked", in.ExpiresAt.Format(time.RFC3339), maxRFC3339Year)
-		}
-		out.ExpiresAt = in.ExpiresAt.Unix()
-	}
-	return out, nil
+	return in.ExpiresAt.Unix(), nil
 }
 
 func viewToken(t *accounts.AccessToken) api.Token {
 	out := api.Token{
-		ID: t.ID, Role: string(t.Role), AllowedSubnets: []string{}, ExpiresAt: request.UnixTimeOrNil(t.ExpiresAt),
-		CreatedAt: request.UnixTime(t.CreatedAt), Note: t.Note, Tenant: t.Tenant, Pools: t.Pools, EnforcesFrom: t.SignerEnforcesFromDomains, MaxSignaturesPerMinute: t.MaxSignaturesPerMinute,
-		Tracked: t.Tracked, Signer: t.Signer,
+		ID:                     t.ID,
+		Role:                   string(t.Role),
+		AllowedSubnets:         request.Strings(t.AllowedSubnets),
+		ExpiresAt:              request.UnixTimeOrNil(t.ExpiresAt),
+		CreatedAt:              request.UnixTime(t.CreatedAt),
+		Note:                   t.Note,
+		Tenant:                 t.Tenant,
+		Pools:                  t.Pools,
+		EnforcesFrom:           t.SignerEnforcesFromDomains,
+		MaxSignaturesPerMinute: t.MaxSignaturesPerMinute,
+		Tracked:                t.Tracked,
+		Signer:                 t.Signer,
 	}
 	if t.RemoteSigningOnly {
 		out.KeyLocation = "nodes"
-	}
-	for _, s := range t.AllowedSubnets {
-		out.AllowedSubnets = append(out.AllowedSubnets, s.String())
 	}
 	return out
 }

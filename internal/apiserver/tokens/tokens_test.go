@@ -87,27 +87,26 @@ func TestSignerTokenRequiresOneExistingTenant(t *testing.T) {
 
 func TestGetDoesNotReplaceRevokedMilterToken(t *testing.T) {
 	env := servertest.New(t)
-	send := func(action string, want int) (created api.CreatedToken) {
+	send := func(method string, want int) (created api.CreatedToken) {
 		t.Helper()
-		body := `{"role":"signer","enforces_from":true,"local_milter":"` + action + `"}`
-		r := servertest.NewRequest("POST", "/v1/tokens", body)
+		r := servertest.NewRequest(method, "/v1/tokens/milter", "{}")
 		r.Header.Set("Content-Type", "application/json")
 		resp := env.Send(servertest.OnLocalSocket(r))
 		if resp.Code != want {
-			t.Fatalf("%s the milter's token = %d %s, want %d", action, resp.Code, resp.Body, want)
+			t.Fatalf("%s the milter's token = %d %s, want %d", method, resp.Code, resp.Body, want)
 		}
-		if want == http.StatusCreated {
+		if want != http.StatusNotFound {
 			created = servertest.Decode[api.CreatedToken](env, resp)
 		}
 		return created
 	}
-	first := send("add", http.StatusCreated)
-	if send("get", http.StatusCreated).Secret != first.Secret {
+	first := send("POST", http.StatusCreated)
+	if send("GET", http.StatusOK).Secret != first.Secret {
 		t.Error("get returned another secret than add")
 	}
 	env.Do("DELETE", "/v1/tokens/"+first.Details.ID, "")
-	send("get", http.StatusNotFound)
-	if send("add", http.StatusCreated).Secret == first.Secret {
+	send("GET", http.StatusNotFound)
+	if send("POST", http.StatusCreated).Secret == first.Secret {
 		t.Error("add returned the revoked secret")
 	}
 }
