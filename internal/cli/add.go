@@ -12,14 +12,15 @@ import (
 
 // domainAddCmd implements "authd domain add".
 type domainAddCmd struct {
-	Domain      string         `arg:"" help:"Customer's domain name, or an email address at that domain."`
-	Tenant      string         `default:"default" placeholder:"ID" help:"Tenant that owns the domain: the account ID in your application (default: ${default}, which is added on first use)."`
-	Mode        api.DomainMode `placeholder:"MODE" enum:"delegated,cname," default:"" help:"Setup mode. With cname, the customer adds a few CNAME records. With delegated, the customer adds NS records for a subdomain such as send.customer.example (default: the pool's mode, usually cname)."`
-	Pool        string         `placeholder:"ID" help:"Pool that provides the domain's SPF record, mail hosts and rotation policy (default: the tenant's pool)."`
-	DMARCPolicy string         `placeholder:"POLICY" help:"DMARC policy of the domain (default: the parent domain's policy applies)."`
+	Domain      string `arg:"" help:"Customer's domain name, or an email address at that domain."`
+	Tenant      string `default:"default" placeholder:"ID" help:"Owner (default: default, added on first use)."`
+	Pool        string `placeholder:"ID" help:"Pool with the SPF, host and rotation settings (default: the tenant's)."`
+	DMARCPolicy string `placeholder:"POLICY" help:"DMARC policy (default: the parent domain's policy applies)."`
 
-	Labels              api.CNAMELabels `embed:"" prefix:"cname-labels-"`
-	AllowApexDelegation bool            `help:"Allow the delegation of an entire registered domain. Requires the admin role."`
+	Mode   api.DomainMode  `placeholder:"MODE" enum:"delegated,cname," default:"" help:"cname (default) or delegated."`
+	Labels api.CNAMELabels `embed:"" prefix:"cname-labels-"`
+
+	AllowApexDelegation bool `help:"Allow the delegation of an entire registered domain. Requires the admin role."`
 }
 
 func (domainAddCmd) Help() string {
@@ -27,7 +28,8 @@ func (domainAddCmd) Help() string {
 same records and verifies them. The records never change. Repeating the command prints the existing
 domain with a new link.
 
-Examples:
+In cname mode, the customer adds a few CNAME records. In delegated mode, the customer adds NS records
+for a subdomain such as send.customer.example.
 
     authd domain add customer.example
     authd domain add news.customer.example --tenant 7731
@@ -75,7 +77,8 @@ func (c *domainAddCmd) Run(s *session) error {
 		if added.SetupURL == "" {
 			fmt.Fprintln(w, "Ask the customer to add these DNS records:")
 		} else {
-			fmt.Fprintf(w, "Send this setup link to the customer:\n  %s\nOr ask the customer to add these DNS records:\n", added.SetupURL)
+			fmt.Fprintf(w, "Send this setup link to the customer:\n  %s\n"+
+				"Or ask the customer to add these DNS records:\n", added.SetupURL)
 		}
 		for _, r := range added.Records {
 			writeRow(w, "  "+fqdn(r.Name), r.Type, r.Value)

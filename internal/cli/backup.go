@@ -45,7 +45,8 @@ with age-keygen, from the Debian package age.
 
 func (c *backupSaveCmd) Run(s *session) error {
 	if text, set := os.LookupEnv("AUTHD_BACKUP_RECIPIENT"); set && text == "" && len(c.Recipient) == 0 {
-		return cmdenv.Usagef("AUTHD_BACKUP_RECIPIENT is empty, so the backup would not be encrypted: set it to an age public key, or unset it")
+		return cmdenv.Usagef("AUTHD_BACKUP_RECIPIENT is empty, so the backup would not be encrypted: " +
+			"set it to an age public key, or unset it")
 	}
 	recipients, err := node.ParseRecipients(c.Recipient)
 	if err != nil {
@@ -74,7 +75,8 @@ func (c *backupSaveCmd) Run(s *session) error {
 		return fmt.Errorf("%s was saved, but %w", c.File, err)
 	}
 	if err != nil { // the backup is valid even if this fails
-		fmt.Fprintf(s.Stderr, "authd: warning: the backup was saved, but the cluster did not record it and may report that backups are overdue: %v\n", err)
+		fmt.Fprintf(s.Stderr, "authd: warning: the backup was saved, "+
+			"but the cluster did not record it and may report that backups are overdue: %v\n", err)
 	}
 	_, err = fmt.Fprintf(s.Stdout, "%s: %d bytes, %s\n", c.File, size, summary)
 	return err

@@ -125,10 +125,13 @@ func errorHint(err error) string {
 	problem, _ := errors.AsType[*api.Problem](err)
 	switch {
 	case api.HasStatus(err, http.StatusUnauthorized):
-		return "Provide an API token with --token-file FILE or AUTHD_TOKEN. For the demo cluster, run: . authd-dev/env\n" +
-			"  If the token is lost, root on a node needs none: use --addr unix:/var/lib/authd-dns/api.sock (in the node's data_dir)."
+		return "Provide an API token with --token-file FILE or AUTHD_TOKEN. For the demo cluster, run: . " +
+			"authd-dev/env\n" +
+			"  If the token is lost, root on a node needs none: " +
+			"use --addr unix:/var/lib/authd-dns/api.sock (in the node's data_dir)."
 	case api.HasStatus(err, http.StatusForbidden):
-		return "The token's role does not allow this operation. Use a token with the admin role, or ask an administrator."
+		return "The token's role does not allow this operation. " +
+			"Use a token with the admin role, or ask an administrator."
 	case api.HasStatus(err, http.StatusBadRequest) && api.HasCode(err, ""):
 		// net/http rejects plain HTTP on a TLS port with status 400 and no authd error code.
 		return "The node may require TLS. Use --addr https://…"
@@ -146,7 +149,8 @@ func errorHint(err error) string {
 			return "The node on this machine is not running. To start it, run: systemctl start authd-dns\n" +
 				"  If it exits again, check its log: journalctl -u authd-dns"
 		}
-		return "No node is listening at this address. Specify another with --addr or AUTHD_ADDR. For the demo cluster, run: . authd-dev/env"
+		return "No node is listening at this address. Specify another with --addr or AUTHD_ADDR. " +
+			"For the demo cluster, run: . authd-dev/env"
 	}
 	if parseErr, ok := errors.AsType[*kong.ParseError](err); ok {
 		return parseErrorHint(parseErr.Error())

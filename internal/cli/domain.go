@@ -21,7 +21,7 @@ type domainCmd struct {
 	List     domainListCmd     `cmd:"" help:"List domains and their problems."`
 	Show     domainShowCmd     `cmd:"" help:"Show a domain's records, keys and problems."`
 	Verify   domainVerifyCmd   `cmd:"" help:"Check a customer's DNS now, and show the domain's problems."`
-	Set      domainSetCmd      `cmd:"" help:"Change a domain's From domains, pool, DMARC policy, mode or signing scope."`
+	Set      domainSetCmd      `cmd:"" help:"Change the From domains, pool, DMARC policy, mode or signing scope."`
 	AddLink  domainAddLinkCmd  `cmd:"" help:"Create a secret link to the customer's setup page."`
 	Rotate   domainRotateCmd   `cmd:"" help:"Switch a domain to its next DKIM key."`
 	Transfer domainTransferCmd `cmd:"" help:"Give a domain to another tenant."`
@@ -155,17 +155,19 @@ func relativeNames(d *api.Domain) (names []string) {
 func fqdn(name string) string { return strings.TrimSuffix(name, ".") + "." }
 
 type domainSetCmd struct {
-	Domain       string         `arg:"" help:"Domain name or ID."`
-	FromDomains  []string       `alone:"" placeholder:"NAME" help:"Domains of the From addresses that the tenant uses, at most ten. They replace the list."`
-	Pool         *string        `help:"Move the domain to this pool. A planned rotation replaces the key that the old pool's signers hold."`
-	DMARCPolicy  *string        `placeholder:"POLICY" help:"DMARC policy of the domain. An empty value removes it."`
-	Mode         api.DomainMode `enum:"delegated,cname," default:"" placeholder:"MODE" help:"Setup mode: delegated or cname. It can be changed only until the domain is first verified, and changes the records that the customer must add."`
-	SigningScope *string        `placeholder:"NAME" help:"Highest parent domain in From: addresses for which this domain signs. An empty value permits the highest that the customer's DNS allows."`
-	Reason       string         `with:"from-domains," help:"Reason to record in the audit log."`
+	Domain       string   `arg:"" help:"Domain name or ID."`
+	FromDomains  []string `placeholder:"NAME" help:"All domains of the tenant's From addresses, at most ten."`
+	Pool         *string  `help:"New pool. A planned rotation replaces the key that the old pool's signers hold."`
+	DMARCPolicy  *string  `placeholder:"POLICY" help:"DMARC policy of the domain. An empty value removes it."`
+	SigningScope *string  `placeholder:"NAME" help:"Highest parent domain in From: addresses for which it signs."`
+	Reason       string   `help:"Reason to record in the audit log."`
+
+	Mode *api.DomainMode `enum:"delegated,cname" placeholder:"MODE" help:"delegated or cname."`
 }
 
 func (domainSetCmd) Help() string {
-	return `Examples:
+	return `The mode can be changed only until the domain is first verified, and changes the records that the
+customer must add. An empty signing scope permits the highest that the customer's DNS allows.
 
     authd domain set send.customer.example --pool bulk
     authd domain set customer.example --dmarc-policy "v=DMARC1; p=none; rua=mailto:dmarc@customer.example"
@@ -177,25 +179,24 @@ func (domainSetCmd) Help() string {
 
 func (c *domainSetCmd) Run(s *session) (err error) {
 	reason := api.WithReason(c.Reason)
-	body := api.DomainPatch{Pool: c.Pool, DMARCPolicy: c.DMARCPolicy, SigningScope: c.SigningScope}
-	if c.Mode != "" {
-		body.Mode = &c.Mode
-	}
+	body := api.DomainPatch{Pool: c.Pool, DMARCPolicy: c.DMARCPolicy, SigningScope: c.SigningScope, Mode: c.Mode}
 	var d api.Domain
 	switch {
+	case len(c.FromDomains) > 0 && body != api.DomainPatch{}:
+		return cmdenv.Usagef("--from-domains cannot be combined with other changes")
 	case len(c.FromDomains) > 0:
 		d, err = s.api.SetFromDomains(s.Ctx, c.Domain, c.FromDomains, reason)
 	case body != api.DomainPatch{}:
 		d, err = s.api.UpdateDomain(s.Ctx, c.Domain, body, reason)
 	default:
-		return cmdenv.Usagef("nothing to change: specify --from-domains, --pool, --dmarc-policy, --mode, " +
+		return cmdenv.Usagef("nothing to change: specify --from-domains, --pool, --dmarc-policy, --mode " +
 			"or --signing-scope")
 	}
 	if err != nil {
 		return err
 	}
 	return s.printTableOrJSON(d, func(w io.Writer) {
-		if c.Mode != "" {
+		if c.Mode != nil {
 			printDomain(w, &d)
 			return
 		}

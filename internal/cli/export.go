@@ -66,7 +66,8 @@ func (c *exportZonesAndKeysCmd) Run(s *session) error {
 	if err := os.WriteFile(readme, text, 0o600); err != nil {
 		return err
 	}
-	return s.printLineOrJSON(nil, "Wrote %s and the private keys of %s. Anyone who can read %s can sign mail as your customers.\nFor instructions, see %s",
+	return s.printLineOrJSON(nil, "Wrote %s and the private keys of %s. "+
+		"Anyone who can read %s can sign mail as your customers.\nFor instructions, see %s",
 		pluralize(len(zones), "zone file"), pluralize(keys, "domain"), c.Dir, readme)
 }
 

@@ -7,7 +7,6 @@ import (
 	"net/http"
 	"net/http/httptest"
 	"os"
-	"path/filepath"
 	"slices"
 	"strings"
 	"sync/atomic"
@@ -72,17 +71,12 @@ func TestGrammar(t *testing.T) {
 
 // localFlags lists the flags that the command line interprets itself, so they name no field.
 var localFlags = strings.Fields(`compare-node compare-with copy-command follow identity recipient save skip-invalid
-	skip-ownership-check within allow-gaps`)
+	skip-ownership-check within allow-gaps logo-url`)
 
 func TestFlagsHaveNamesOfFields(t *testing.T) {
-	files, _ := filepath.Glob("../../api/openapi*.json")
-	var spec []byte
-	for _, file := range files {
-		text, err := os.ReadFile(file)
-		if err != nil {
-			t.Fatal(err)
-		}
-		spec = append(spec, text...)
+	spec, err := os.ReadFile("../../api/openapi.json")
+	if err != nil {
+		t.Fatal(err)
 	}
 	for _, c := range NewCommandParser(t.Context()).Model.Leaves(false) {
 		for _, f := range c.Flags {
@@ -122,8 +116,10 @@ func TestReadingCommandsNeverWrite(t *testing.T) {
 	t.Setenv("AUTHD_ADDR", server.URL)
 	t.Chdir(t.TempDir())
 	for name, text := range map[string]string{
-		"token":      env.Tokens["signer"],
-		"agent.toml": fmt.Sprintf("nodes = [%q]\ntoken_file = \"token\"\n", server.URL),
+		"token":  env.Tokens["signer"],
+		"client": strings.Repeat("x", 32),
+		"agent.toml": fmt.Sprintf("nodes = [%q]\ntoken_file = \"token\"\n", server.URL) +
+			"listen = [\"127.0.0.1:8200\"]\nclient_token_file = \"client\"\n",
 	} {
 		if err := os.WriteFile(name, []byte(text), 0o600); err != nil {
 			t.Fatal(err)

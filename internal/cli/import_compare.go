@@ -54,7 +54,8 @@ func (c *domainImportCmd) compareAnswers(s *session, rows []api.ImportItem) (out
 		}
 	}
 	if len(questions) == 0 {
-		return out, fmt.Errorf("%s has no targets to compare: list the customers' CNAMEs in the column cname_targets", c.File)
+		return out, fmt.Errorf("%s has no targets to compare: list the customers' CNAMEs in the column cname_targets",
+			c.File)
 	}
 	client := zone.NewClient(nil)
 	defer client.Close()
@@ -163,7 +164,8 @@ func dnsAddrFromAPIAddr(addr string) (string, error) {
 	}
 	u, err := url.Parse(addr)
 	if err != nil || u.Hostname() == "" {
-		return "", fmt.Errorf("API address %q has no host: specify the address of an authd name server", truncateInput(addr))
+		return "", fmt.Errorf("API address %q has no host: specify the address of an authd name server",
+			truncateInput(addr))
 	}
 	return net.JoinHostPort(u.Hostname(), "53"), nil
 }

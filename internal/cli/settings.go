@@ -15,9 +15,8 @@ import (
 type settingsCmd struct {
 	clientFlags
 
-	Show           settingsShowCmd           `cmd:"" help:"Show the platform's settings, branding and storage version."`
-	Set            settingsSetCmd            `cmd:"" help:"Change the platform's settings, branding or storage version."`
-	ExportTemplate settingsExportTemplateCmd `cmd:"" help:"Write the Domain Connect template to submit to DNS providers."`
+	Show settingsShowCmd `cmd:"" help:"Show the platform's settings, branding and storage version."`
+	Set  settingsSetCmd  `cmd:"" help:"Change the platform's settings, branding or storage version."`
 }
 
 func (settingsCmd) Help() string {

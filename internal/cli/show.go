@@ -2,6 +2,7 @@ package cli
 
 import (
 	"cmp"
+	"errors"
 	"fmt"
 	"io"
 	"strings"
@@ -14,10 +15,12 @@ import (
 
 // domainShowCmd implements "authd domain show".
 type domainShowCmd struct {
-	Name string `arg:"" name:"domain" help:"Domain name or ID."`
+	Domain string `arg:"" help:"Domain name or ID."`
 
-	Records  string `placeholder:"FORMAT" enum:"text,zone,cloudflare,route53," default:"" help:"Print only the records that the customer must add, in this format: text (instructions), zone (zone file), cloudflare or route53 (Terraform)."`
-	Language string `with:"records" placeholder:"TAG" help:"With --records, the language, such as de or pt-BR (default: the tenant's language)."`
+	Records string `enum:"text,zone,cloudflare,route53,domain-connect," default:"" placeholder:"FORMAT" help:"Print only the records."`
+
+	Language string `with:"records" placeholder:"TAG" help:"Language of --records, such as de or pt-BR (default: en)."`
+	LogoURL  string `placeholder:"URL" help:"JPEG, PNG or SVG logo for a Domain Connect template."`
 }
 
 func (domainShowCmd) Help() string {
@@ -30,21 +33,27 @@ send.customer.example. If several tenants have the name, use the domain's ID.
     authd domain show send.customer.example
     authd domain show send.customer.example --records zone >> customer.example.zone
 
+The formats of --records are text (instructions), zone (a zone file), cloudflare and route53
+(Terraform), and domain-connect (a template; see docs/how-to/one-click.md).
+
 A standby key is published, an active key signs, and a retired key stays published for mail in
 transit until it is revoked.
 `
 }
 
 func (c *domainShowCmd) Run(s *session) error {
-	name := c.Name
 	switch {
+	case c.Records == "domain-connect":
+		return c.printTemplate(s)
+	case c.LogoURL != "":
+		return cmdenv.Usagef("--logo-url requires --records domain-connect")
 	case c.Records != "":
-		return c.printRecordSnippet(s, name)
+		return c.printRecordSnippet(s)
 	}
-	d, err := s.api.GetDomainDetails(s.Ctx, name)
+	d, err := s.api.GetDomainDetails(s.Ctx, c.Domain)
 	if api.HasCode(err, api.CodeForbidden) {
 		// An application's token may read only the domain itself.
-		d.Domain, err = s.api.GetDomain(s.Ctx, name)
+		d.Domain, err = s.api.GetDomain(s.Ctx, c.Domain)
 	}
 	if err != nil {
 		return err
@@ -66,7 +75,7 @@ func (c *domainShowCmd) Run(s *session) error {
 
 // printRecordSnippet prints the records that the customer must add, in the format given by
 // --records.
-func (c *domainShowCmd) printRecordSnippet(s *session, name string) error {
+func (c *domainShowCmd) printRecordSnippet(s *session) error {
 	catalog, err := i18n.Load("")
 	if err != nil {
 		return err
@@ -75,7 +84,7 @@ func (c *domainShowCmd) printRecordSnippet(s *session, name string) error {
 	if language == nil {
 		return cmdenv.Usagef("--language must be one of %s", strings.Join(catalog.Tags(), ", "))
 	}
-	d, err := s.api.GetDomainDetails(s.Ctx, name, api.WithLanguage(language.Tag))
+	d, err := s.api.GetDomainDetails(s.Ctx, c.Domain, api.WithLanguage(language.Tag))
 	if err != nil {
 		return err
 	}
@@ -88,6 +97,21 @@ func (c *domainShowCmd) printRecordSnippet(s *session, name string) error {
 	}
 	_, err = io.WriteString(s.Stdout, text)
 	return err
+}
+
+func (c *domainShowCmd) printTemplate(s *session) error {
+	d, err := s.api.GetDomainDetails(s.Ctx, c.Domain)
+	if err != nil {
+		return err
+	}
+	t := d.DomainConnectTemplate
+	if t == nil {
+		return errors.New("no template: one-click setup is off, or the domain has custom record names. " +
+			"See docs/how-to/one-click.md")
+	}
+	t.LogoURL = c.LogoURL
+	fmt.Fprintln(s.Stderr, "Save this template as", t.FileName())
+	return printJSON(s.Stdout, t)
 }
 
 type domainAddLinkCmd struct {
@@ -109,10 +133,10 @@ func (c *domainAddLinkCmd) Run(s *session) error {
 		return err
 	}
 	if link.URL == "" && !s.outputJSON {
-		fmt.Fprintln(s.Stderr, "authd: the setup pages have no base URL yet, so only the part of the link after /s/ is shown")
+		fmt.Fprintln(s.Stderr, "authd: the setup pages have no base URL yet, "+
+			"so only the part of the link after /s/ is shown")
 		fmt.Fprintln(s.Stderr, "  try: authd settings set --setup-base-url https://setup.example.com")
-		_, err := fmt.Fprintln(s.Stdout, string(link.Secret))
-		return err
+		link.URL = string(link.Secret)
 	}
 	return s.printLineOrJSON(link, "%s", link.URL)
 }

@@ -45,8 +45,8 @@ func (rec *cliRequestRecorder) recordRequest(r *http.Request) (body []byte) {
 // numberPattern matches numbers and durations, which vary between runs.
 var numberPattern = regexp.MustCompile(`\d+(\.\d+)?(ms|s|m)?\b`)
 
-// runCommand runs a command line. It returns a summary of its effects (exit code, requests, output
-// and JSON files) and the exit code.
+// runCommand runs a command line. It returns a summary of its effects (exit code, requests and
+// output) and the exit code.
 func (rec *cliRequestRecorder) runCommand(args []string) (effects string, code int) {
 	rec.requests = nil
 	var out bytes.Buffer
@@ -56,14 +56,6 @@ func (rec *cliRequestRecorder) runCommand(args []string) (effects string, code i
 	rec.mu.Lock()
 	defer rec.mu.Unlock()
 	slices.Sort(rec.requests)
-	jsonFiles, _ := filepath.Glob("*.json") // such as the Domain Connect template
-	for _, name := range jsonFiles {
-		text, err := os.ReadFile(name)
-		if err != nil {
-			rec.Fatal(err)
-		}
-		out.Write(text)
-	}
 	return fmt.Sprint(code, strings.Join(slices.Compact(rec.requests), "\n"), numberPattern.ReplaceAllString(out.String(), "N")), code
 }
 

@@ -89,7 +89,8 @@ func mapColumns(line int, cells []string) (columns []string, err error) {
 		}
 		for _, name := range knownColumns {
 			if !slices.Contains(columns, name) && isMisspelling(names[i], name) {
-				return nil, fmt.Errorf("line %d: unknown column %q: if it is %q, correct it; otherwise, rename or remove it",
+				return nil, fmt.Errorf("line %d: unknown column %q: if it is %q, correct it; "+
+					"otherwise, rename or remove it",
 					line, truncate(cell), name)
 			}
 		}
