@@ -2,15 +2,21 @@ package cli
 
 import (
 	"cmp"
+	"context"
+	"errors"
 	"fmt"
 	"io"
 	"slices"
+	"strconv"
 	"strings"
+	"time"
 
 	"golang.org/x/net/publicsuffix"
 
 	"authd/api"
 	"authd/internal/cmdenv"
+	"authd/internal/i18n"
+	"authd/internal/snippet"
 )
 
 // domainCmd implements "authd domain".
@@ -43,7 +49,266 @@ func (domainCmd) Help() string {
 `
 }
 
-// domainVerifyCmd implements "authd domain verify".
+type domainAddCmd struct {
+	Domain      string `arg:"" help:"Customer's domain name, or an email address at that domain."`
+	Tenant      string `default:"default" placeholder:"ID" help:"Owner (default: default, added on first use)."`
+	Pool        string `placeholder:"ID" help:"Pool with the SPF, host and rotation settings (default: the tenant's)."`
+	DMARCPolicy string `placeholder:"POLICY" help:"DMARC policy (default: the parent domain's policy applies)."`
+
+	Mode   api.DomainMode  `placeholder:"MODE" enum:"delegated,cname," default:"" help:"cname (default) or delegated."`
+	Labels api.CNAMELabels `embed:"" prefix:"cname-labels-"`
+
+	AllowApexDelegation bool `help:"Allow the delegation of an entire registered domain. Requires the admin role."`
+}
+
+func (domainAddCmd) Help() string {
+	return `Prints a setup link for the customer, followed by the DNS records to add. The setup page lists the
+same records and verifies them. The records never change. Repeating the command prints the existing
+domain with a new link.
+
+In cname mode, the customer adds a few CNAME records. In delegated mode, the customer adds NS records
+for a subdomain such as send.customer.example.
+
+    authd domain add customer.example
+    authd domain add news.customer.example --tenant 7731
+    authd domain add customer.example --tenant 7731 --mode delegated
+    authd domain add customer.example --tenant 7731 --cname-labels-dkim s1,s2
+`
+}
+
+// firstCheckTimeout limits the wait for the name servers of a new domain.
+const firstCheckTimeout = 5 * time.Second
+
+func (c *domainAddCmd) Run(s *session) error {
+	if err := s.addTenantIfDefault(c.Tenant); err != nil {
+		return err
+	}
+	body := api.NewDomain{
+		Tenant:              c.Tenant,
+		FromAddress:         c.Domain,
+		Mode:                c.Mode,
+		Pool:                c.Pool,
+		DMARCPolicy:         c.DMARCPolicy,
+		AllowApexDelegation: c.AllowApexDelegation,
+	}
+	if c.AllowApexDelegation { // use the name as given, without deriving a subdomain
+		body.FromAddress = ""
+		body.Domain = c.Domain
+		body.Mode = api.ModeDelegated
+	}
+	if l := &c.Labels; len(l.DKIM) > 0 || l.Bounce != "" || l.Tracking != "" {
+		body.CNAMELabels = l
+	}
+	added, err := s.api.AddDomain(s.Ctx, body)
+	if err != nil {
+		return err
+	}
+	if !s.outputJSON && added.HasProblem("preflight_wildcard_unchecked") {
+		// Find the records that the new ones would break. If that fails, the problems say so.
+		ctx, cancel := context.WithTimeout(s.Ctx, firstCheckTimeout)
+		defer cancel()
+		if d, err := s.api.VerifyDomain(ctx, added.ID); err == nil {
+			added.Domain = d
+		}
+	}
+	return s.printTableOrJSON(added, func(w io.Writer) {
+		if added.SetupURL == "" {
+			fmt.Fprintln(w, "Ask the customer to add these DNS records:")
+		} else {
+			fmt.Fprintf(w, "Send this setup link to the customer:\n  %s\n"+
+				"Or ask the customer to add these DNS records:\n", added.SetupURL)
+		}
+		for _, r := range added.Records {
+			writeRow(w, "  "+fqdn(r.Name), r.Type, r.Value)
+		}
+		if zoneName := added.Zone(); zoneName != registeredDomain(added.Name) {
+			fmt.Fprintf(w, "The records belong in the DNS zone %s.\n", zoneName)
+		}
+		isListedAbove := func(p api.DomainProblem) bool { return p.Code == "record_missing" }
+		printProblems(w, slices.DeleteFunc(added.Problems, isListedAbove))
+	})
+}
+
+type domainListCmd struct {
+	Tenant   string           `placeholder:"ID" help:"List only domains of this tenant."`
+	Pool     string           `placeholder:"ID" help:"List only domains in this pool."`
+	State    api.DomainState  `placeholder:"STATE" enum:"pending,verified,lost,deleting," default:"" help:"List only domains in this state."`
+	Status   api.DomainStatus `placeholder:"STATUS" enum:"ready,waiting,needs_operator,needs_customer," default:"" help:"List only domains with this status."`
+	Problem  string           `placeholder:"CODE" help:"List only domains with this problem, such as key_copied."`
+	Rotation string           `placeholder:"ID" help:"List only domains for which this rotation still waits."`
+}
+
+func (domainListCmd) Help() string {
+	return `The status says who must act:
+
+    ready           nobody
+    waiting         nobody; the problems end by themselves
+    needs_operator  you
+    needs_customer  the owner of the domain's DNS
+
+The state says whether the tenant may use the name:
+
+    pending     the records have never been found
+    verified    the records were found
+    lost        the records have been missing for three days; mail is no longer signed
+    deleting    scheduled for deletion; "authd domain restore" restores the domain
+
+Examples:
+
+    authd domain list
+    authd domain list --status needs_customer --state verified
+    authd domain list --tenant acme --state pending -o json
+`
+}
+
+func (c *domainListCmd) Run(s *session) error {
+	items, err := collectAll(s.api.ListDomains(s.Ctx, api.DomainFilter{
+		Tenant:   c.Tenant,
+		Pool:     c.Pool,
+		State:    c.State,
+		Status:   c.Status,
+		Problem:  c.Problem,
+		Rotation: c.Rotation,
+	}))
+	if err != nil {
+		return err
+	}
+	slices.SortStableFunc(items, api.Domain.CompareNames)
+	return s.printTableOrJSON(items, func(w io.Writer) {
+		writeRow(w, "DOMAIN", "TENANT", "MODE", "POOL", "STATE", "STATUS", "ID", "PROBLEM")
+		for _, d := range items {
+			writeRow(w, d.Name, d.Tenant, d.Mode, d.Pool, d.State, d.Status, d.ID, d.WorstProblem())
+		}
+	})
+}
+
+type domainShowCmd struct {
+	Domain string `arg:"" help:"Domain name or ID."`
+
+	Records string `enum:"text,zone,cloudflare,route53,domain-connect," default:"" placeholder:"FORMAT" help:"Print only the records."`
+
+	Language string `with:"records" placeholder:"TAG" help:"Language of --records, such as de or pt-BR (default: en)."`
+	LogoURL  string `placeholder:"URL" help:"JPEG, PNG or SVG logo for a Domain Connect template."`
+}
+
+func (domainShowCmd) Help() string {
+	return `Prints the records that the customer must add, the domain's problems, its keys, and its grants:
+everything that allows a sender to pass DMARC as the domain.
+
+All commands also accept the name that the customer entered: customer.example matches
+send.customer.example. If several tenants have the name, use the domain's ID.
+
+    authd domain show send.customer.example
+    authd domain show send.customer.example --records zone >> customer.example.zone
+
+The formats of --records are text (instructions), zone (a zone file), cloudflare and route53
+(Terraform), and domain-connect (a template; see docs/how-to/one-click.md).
+
+A standby key is published, an active key signs, and a retired key stays published for mail in
+transit until it is revoked.
+`
+}
+
+func (c *domainShowCmd) Run(s *session) error {
+	switch {
+	case c.Records == "domain-connect":
+		return c.printTemplate(s)
+	case c.LogoURL != "":
+		return cmdenv.Usagef("--logo-url requires --records domain-connect")
+	case c.Records != "":
+		return c.printRecordSnippet(s)
+	}
+	d, err := s.api.GetDomainDetails(s.Ctx, c.Domain)
+	if api.HasCode(err, api.CodeForbidden) {
+		// An application's token may read only the domain itself.
+		d.Domain, err = s.api.GetDomain(s.Ctx, c.Domain)
+	}
+	if err != nil {
+		return err
+	}
+	return s.printTableOrJSON(d, func(w io.Writer) {
+		printDomain(w, &d.Domain)
+		if d.ReplyHostMissing {
+			fmt.Fprintf(w, "\nnote: no mail host receives replies to mail from %s, so they are lost. "+
+				"To set one, run: authd pool set %s --reply-host HOST\n", d.Domain.Name, d.Domain.Pool)
+		}
+		if len(d.Keys) > 0 {
+			fmt.Fprintf(w, "\nKeys, which sign for %s and its subdomains:\n\n", d.SigningScope)
+			printKeys(w, d.Keys)
+		}
+		printDMARCResults(w, &d)
+		printGrants(w, "Grants that allow sending as this domain:", d.Grants)
+	})
+}
+
+// printRecordSnippet prints the records that the customer must add, in the format given by
+// --records.
+func (c *domainShowCmd) printRecordSnippet(s *session) error {
+	catalog, err := i18n.Load("")
+	if err != nil {
+		return err
+	}
+	language := catalog.Find(cmp.Or(c.Language, "en"))
+	if language == nil {
+		return cmdenv.Usagef("--language must be one of %s", strings.Join(catalog.Tags(), ", "))
+	}
+	d, err := s.api.GetDomainDetails(s.Ctx, c.Domain, api.WithLanguage(language.Tag))
+	if err != nil {
+		return err
+	}
+	text, err := snippet.Render(d.Setup, c.Records, snippet.Options{Language: language})
+	if err != nil {
+		return err
+	}
+	if s.outputJSON {
+		return printJSON(s.Stdout, map[string]string{"format": c.Records, "text": text})
+	}
+	_, err = io.WriteString(s.Stdout, text)
+	return err
+}
+
+func (c *domainShowCmd) printTemplate(s *session) error {
+	d, err := s.api.GetDomainDetails(s.Ctx, c.Domain)
+	if err != nil {
+		return err
+	}
+	t := d.DomainConnectTemplate
+	if t == nil {
+		return errors.New("no template: one-click setup is off, or the domain has custom record names. " +
+			"See docs/how-to/one-click.md")
+	}
+	t.LogoURL = c.LogoURL
+	fmt.Fprintln(s.Stderr, "Save this template as", t.FileName())
+	return printJSON(s.Stdout, t)
+}
+
+type domainAddLinkCmd struct {
+	Domain string `arg:"" help:"Domain name or ID."`
+	api.AddSetupLinkRequest
+}
+
+func (domainAddLinkCmd) Help() string {
+	return `Anyone who has the link can open the setup page without logging in.
+
+    authd domain add-link send.customer.example
+    authd domain add-link send.customer.example --language de --expires-at 2027-03-30T00:00:00Z
+`
+}
+
+func (c *domainAddLinkCmd) Run(s *session) error {
+	link, err := s.api.AddSetupLink(s.Ctx, c.Domain, c.AddSetupLinkRequest)
+	if err != nil {
+		return err
+	}
+	if link.URL == "" && !s.outputJSON {
+		fmt.Fprintln(s.Stderr, "authd: the setup pages have no base URL yet, "+
+			"so only the part of the link after /s/ is shown")
+		fmt.Fprintln(s.Stderr, "  try: authd settings set --setup-base-url https://setup.example.com")
+		link.URL = string(link.Secret)
+	}
+	return s.printLineOrJSON(link, "%s", link.URL)
+}
+
 type domainVerifyCmd struct {
 	Domain string `arg:"" help:"Domain name or ID."`
 }
@@ -78,6 +343,346 @@ func errorUnlessReady(d *api.Domain) error {
 		return fmt.Errorf("%s is not ready: its status is %s", d.Name, d.Status)
 	}
 	return nil
+}
+
+type domainSetCmd struct {
+	Domain       string   `arg:"" help:"Domain name or ID."`
+	FromDomains  []string `placeholder:"NAME" help:"All domains of the tenant's From addresses, at most ten."`
+	Pool         *string  `help:"New pool. A planned rotation replaces the key that the old pool's signers hold."`
+	DMARCPolicy  *string  `placeholder:"POLICY" help:"DMARC policy of the domain. An empty value removes it."`
+	SigningScope *string  `placeholder:"NAME" help:"Highest parent domain in From: addresses for which it signs."`
+	Reason       string   `help:"Reason to record in the audit log."`
+
+	Mode *api.DomainMode `enum:"delegated,cname" placeholder:"MODE" help:"delegated or cname."`
+}
+
+func (domainSetCmd) Help() string {
+	return `The mode can be changed only until the domain is first verified, and changes the records that the
+customer must add. An empty signing scope permits the highest that the customer's DNS allows.
+
+    authd domain set send.customer.example --pool bulk
+    authd domain set customer.example --dmarc-policy "v=DMARC1; p=none; rua=mailto:dmarc@customer.example"
+    authd domain set customer.example --dmarc-policy ""
+    authd domain set customer.example --from-domains customer.example,news.customer.example
+    authd domain set customer.example --mode cname
+`
+}
+
+func (c *domainSetCmd) Run(s *session) (err error) {
+	reason := api.WithReason(c.Reason)
+	body := api.DomainPatch{Pool: c.Pool, DMARCPolicy: c.DMARCPolicy, SigningScope: c.SigningScope, Mode: c.Mode}
+	var d api.Domain
+	switch {
+	case len(c.FromDomains) > 0 && body != api.DomainPatch{}:
+		return cmdenv.Usagef("--from-domains cannot be combined with other changes")
+	case len(c.FromDomains) > 0:
+		d, err = s.api.SetFromDomains(s.Ctx, c.Domain, c.FromDomains, reason)
+	case body != api.DomainPatch{}:
+		d, err = s.api.UpdateDomain(s.Ctx, c.Domain, body, reason)
+	default:
+		return cmdenv.Usagef("nothing to change: specify --from-domains, --pool, --dmarc-policy, --mode " +
+			"or --signing-scope")
+	}
+	if err != nil {
+		return err
+	}
+	return s.printTableOrJSON(d, func(w io.Writer) {
+		if c.Mode != nil {
+			printDomain(w, &d)
+			return
+		}
+		fmt.Fprintf(w, "%s updated\n", d.Name)
+		if len(c.FromDomains) > 0 {
+			printProblems(w, d.Problems)
+		}
+		setsPolicy := c.DMARCPolicy != nil && *c.DMARCPolicy != ""
+		if parent := registeredDomain(d.Name); setsPolicy && d.Mode == api.ModeDelegated && parent != d.Name {
+			fmt.Fprintf(w, "If the customer added the optional DMARC CNAME record, "+
+				"the policy also applies to all mail from %s\n", parent)
+		}
+	})
+}
+
+type domainRotateCmd struct {
+	Domain string `arg:"" help:"Domain name or ID."`
+	Reason string `help:"Reason to record in the audit log."`
+}
+
+func (domainRotateCmd) Help() string {
+	return `Switches to the next key. The old one stays in DNS for mail in transit, and the customer need not
+act. If the next key cannot sign yet, the output says why and until when, and the switch follows by
+itself. If a key was stolen, use "authd rotation start-emergency".
+
+    authd domain rotate send.customer.example
+`
+}
+
+func (c *domainRotateCmd) Run(s *session) error {
+	r, err := s.api.RotateKey(s.Ctx, c.Domain, api.WithReason(c.Reason))
+	if err != nil {
+		return err
+	}
+	return s.printTableOrJSON(r, func(w io.Writer) {
+		switch {
+		case r.Rotated:
+			fmt.Fprintf(w, "%s rotated\n", r.Name)
+		case r.NextRotationAt != nil:
+			fmt.Fprintf(w, "%s will rotate at %s: %s\n", r.Name, formatTime(r.NextRotationAt), r.WaitReason)
+		default:
+			fmt.Fprintf(w, "%s will rotate later: %s\n", r.Name, r.WaitReason)
+		}
+		fmt.Fprintln(w)
+		writeObjects(w, r.Keys, "selector", "algorithm", "bits", "stage", "since")
+	})
+}
+
+type domainTransferCmd struct {
+	Domain string `arg:"" help:"Domain name or ID."`
+	Tenant string `required:"" placeholder:"ID" help:"The new tenant."`
+	Reason string `help:"Reason to record in the audit log."`
+}
+
+func (domainTransferCmd) Help() string {
+	return `Replaces the domain's keys as in an emergency, and ends its extra records and setup links. The
+customer's DNS needs no change.
+
+    authd domain transfer send.customer.example --tenant zeta --reason "new reseller"
+`
+}
+
+func (c *domainTransferCmd) Run(s *session) error {
+	r, err := s.api.TransferDomain(s.Ctx, c.Domain, c.Tenant, api.WithReason(c.Reason))
+	if err != nil {
+		return err
+	}
+	return s.printTableOrJSON(r, func(w io.Writer) {
+		fmt.Fprintf(w, "%s transferred to tenant %s\n", r.Name, r.Tenant)
+		printExposure(w, &r.Exposure)
+		if len(r.DeletedRecords) == 0 {
+			return
+		}
+		fmt.Fprint(w, "\nThese records were deleted. Use \"authd record set\" to restore any that the owner needs:\n\n")
+		writeRow(w, "NAME", "TTL", "TYPE", "VALUE")
+		for _, set := range r.DeletedRecords {
+			for _, value := range set.Values {
+				writeRow(w, set.Name, set.TTL, set.Type, value)
+			}
+		}
+	})
+}
+
+// deletionArgs selects the domains to delete or purge.
+type deletionArgs struct {
+	Domains      []string `arg:"" optional:"" name:"domain" help:"Domain names or IDs."`
+	Tenant       string   `help:"Select all domains of this tenant."`
+	ConfirmCount int      `placeholder:"N" help:"Confirm in advance that N domains will be deleted."`
+}
+
+func (a *deletionArgs) find(s *session) (list []api.Domain, err error) {
+	if (len(a.Domains) == 0) == (a.Tenant == "") {
+		return nil, cmdenv.Usagef("specify either domains or --tenant")
+	}
+	if a.Tenant != "" {
+		return collectAll(s.api.ListDomains(s.Ctx, api.DomainFilter{Tenant: a.Tenant}))
+	}
+	for _, name := range a.Domains {
+		d, err := s.api.GetDomain(s.Ctx, name)
+		if err != nil {
+			return nil, fmt.Errorf("%s: %w", name, err)
+		}
+		list = append(list, d)
+	}
+	return list, nil
+}
+
+// deleteAll calls del for each domain, and returns the name of the domain or their number. Unless
+// one domain was named, the user must confirm the number, because a wrong list would stop the mail
+// of all those customers.
+func (a *deletionArgs) deleteAll(s *session, list []api.Domain, del func(id string) error) (string, error) {
+	if len(a.Domains) == 1 {
+		return list[0].Name, del(list[0].ID)
+	}
+	n := len(list)
+	count := pluralize(n, "domain")
+	switch {
+	case n == 0, a.ConfirmCount == n:
+	case a.ConfirmCount != 0:
+		const format = "nothing was changed: --confirm-count is %d, but the command would delete %s"
+		return "", fmt.Errorf(format, a.ConfirmCount, count)
+	default:
+		tenants := map[string]bool{}
+		for _, d := range list {
+			tenants[d.Tenant] = true
+		}
+		const prompt = "This deletes %s of %s. Signing stops immediately.\nType %d to continue: "
+		answer, err := s.Prompt(fmt.Sprintf(prompt, count, pluralize(len(tenants), "tenant"), n))
+		if answer != strconv.Itoa(n) {
+			const format = "nothing was changed: to confirm, type %d or pass --confirm-count %[1]d"
+			return "", errors.Join(fmt.Errorf(format, n), err)
+		}
+		a.ConfirmCount = n
+	}
+	bar := newProgressBar(s.Stderr, "deleted", n)
+	defer bar.finish()
+	for i, d := range list {
+		if err := del(d.ID); err != nil {
+			return "", fmt.Errorf("deleted %d of %d, then failed at %s: %w", i, n, d.Name, err)
+		}
+		bar.update(i + 1)
+	}
+	return count, nil
+}
+
+type domainDeleteCmd struct {
+	deletionArgs
+	Reason string `help:"Reason to record in the audit log."`
+}
+
+func (domainDeleteCmd) Help() string {
+	return `Signing stops immediately. The domain's keys, SPF record and mail hosts remain in DNS until mail in
+transit has been delivered. You can restore the domain for at least 16 days with
+"authd domain restore". After that, its names are never reused.
+
+Deleting several domains needs confirmation, as does deleting more than 100 within an hour.
+
+    authd domain delete send.customer.example
+    authd domain delete --tenant acme --reason "the contract ended"
+`
+}
+
+func (c *domainDeleteCmd) Run(s *session) error {
+	list, err := c.find(s)
+	if err != nil {
+		return err
+	}
+	if len(c.Domains) != 1 {
+		list = slices.DeleteFunc(list, func(d api.Domain) bool { return d.State == api.DomainDeleting })
+	}
+	var d api.Domain
+	what, err := c.deleteAll(s, list, func(id string) (err error) {
+		d, err = s.api.DeleteDomain(s.Ctx, id, api.WithReason(c.Reason), api.WithConfirmCount(c.ConfirmCount))
+		return err
+	})
+	switch {
+	case err != nil:
+		return err
+	case len(list) == 0:
+		return s.printLineOrJSON(nil, "no domains to delete")
+	case len(c.Domains) == 1:
+		const format = "%s is scheduled for deletion. To restore it, run: authd domain restore %[1]s"
+		return s.printLineOrJSON(d, format, what)
+	}
+	return s.printLineOrJSON(nil, "%s scheduled for deletion. To undo this, use: authd domain restore", what)
+}
+
+type domainPurgeCmd struct {
+	deletionArgs
+	Reason string `required:"" help:"Reason to record in the audit log."`
+}
+
+func (domainPurgeCmd) Help() string {
+	return `The keys and records leave DNS at once, so mail in transit fails. The domain cannot be restored.
+
+    authd domain purge send.customer.example --reason "claimed by mistake"
+`
+}
+
+func (c *domainPurgeCmd) Run(s *session) error {
+	list, err := c.find(s)
+	if err != nil {
+		return err
+	}
+	what, err := c.deleteAll(s, list, func(id string) error {
+		return s.api.PurgeDomain(s.Ctx, id, c.Reason, api.WithConfirmCount(c.ConfirmCount))
+	})
+	if err != nil {
+		return err
+	}
+	return s.printLineOrJSON(nil, "%s permanently deleted", what)
+}
+
+type domainRestoreCmd struct {
+	Domains []string       `arg:"" optional:"" name:"domain" help:"Domain names or IDs."`
+	Tenant  string         `help:"Restore the domains of this tenant."`
+	Actor   string         `placeholder:"TOKEN" help:"Restore the domains that this token ID deleted."`
+	Within  *time.Duration `placeholder:"DURATION" help:"Restore the domains deleted within this period, such as 2h."`
+}
+
+func (domainRestoreCmd) Help() string {
+	return `A restored domain keeps its names, so the customer's records need no change. Its mail waits until
+authd has checked them again, which "authd domain verify" does at once.
+
+With --tenant, --actor or --within, the command restores every removed domain that matches all the
+given flags.
+
+    authd domain restore send.customer.example
+    authd domain restore --actor 4be0643f1d98573b --within 2h
+    authd domain restore --tenant acme
+`
+}
+
+func (c *domainRestoreCmd) Run(s *session) error {
+	if c.Within != nil && *c.Within <= 0 {
+		return cmdenv.Usagef("--within must be positive: specify a duration such as 2h, or omit the flag")
+	}
+	hasFilter := c.Tenant != "" || c.Actor != "" || c.Within != nil
+	if (len(c.Domains) == 0) != hasFilter {
+		return cmdenv.Usagef("specify either domains or at least one of --tenant, --actor and --within")
+	}
+	if len(c.Domains) == 1 {
+		d, err := s.api.RestoreDomain(s.Ctx, c.Domains[0])
+		if err != nil {
+			return err
+		}
+		const format = "%s restored. Its mail waits for a DNS check. To check now, run: authd domain verify %[1]s"
+		if !slices.ContainsFunc(d.Keys, func(k api.Key) bool { return k.Stage == api.KeyActive }) {
+			return s.printLineOrJSON(d, format, d.Name)
+		}
+		return s.printLineOrJSON(d, "%s restored", d.Name)
+	}
+	ids := c.Domains
+	if hasFilter {
+		var err error
+		if ids, err = c.findDeletingDomains(s); err != nil {
+			return err
+		}
+	}
+	bar := newProgressBar(s.Stderr, "restored", len(ids))
+	failed := 0
+	for i, id := range ids {
+		if _, err := s.api.RestoreDomain(s.Ctx, id); err != nil {
+			if s.Ctx.Err() != nil {
+				return err
+			}
+			failed++
+			fmt.Fprintf(s.Stderr, "%s: %v\n", id, err)
+		}
+		bar.update(i + 1)
+	}
+	bar.finish()
+	if failed > 0 {
+		return fmt.Errorf("%s restored, %d failed: run the same command again to retry",
+			pluralize(len(ids)-failed, "domain"), failed)
+	}
+	return s.printLineOrJSON(nil, "%s restored. Mail resumes after a DNS check.", pluralize(len(ids), "domain"))
+}
+
+// findDeletingDomains returns the IDs of the deleted domains that match the command's flags.
+func (c *domainRestoreCmd) findDeletingDomains(s *session) (ids []string, err error) {
+	for d, err := range s.api.ListDomains(s.Ctx, api.DomainFilter{State: api.DomainDeleting, Tenant: c.Tenant}) {
+		var details api.DomainDetails
+		if err == nil && (c.Within != nil || c.Actor != "") {
+			details, err = s.api.GetDomainDetails(s.Ctx, d.ID)
+		}
+		if err != nil {
+			return nil, err
+		}
+		inWindow := c.Within == nil || details.DeletedAt != nil && time.Since(*details.DeletedAt) <= *c.Within
+		if inWindow && (c.Actor == "" || details.DeletedBy == c.Actor) {
+			ids = append(ids, d.ID)
+		}
+	}
+	return ids, nil
 }
 
 // printDomain prints a domain with its records and problems.
@@ -154,67 +759,69 @@ func relativeNames(d *api.Domain) (names []string) {
 // fqdn returns name with a trailing dot, so that a zone file does not treat it as relative.
 func fqdn(name string) string { return strings.TrimSuffix(name, ".") + "." }
 
-type domainSetCmd struct {
-	Domain       string   `arg:"" help:"Domain name or ID."`
-	FromDomains  []string `placeholder:"NAME" help:"All domains of the tenant's From addresses, at most ten."`
-	Pool         *string  `help:"New pool. A planned rotation replaces the key that the old pool's signers hold."`
-	DMARCPolicy  *string  `placeholder:"POLICY" help:"DMARC policy of the domain. An empty value removes it."`
-	SigningScope *string  `placeholder:"NAME" help:"Highest parent domain in From: addresses for which it signs."`
-	Reason       string   `help:"Reason to record in the audit log."`
-
-	Mode *api.DomainMode `enum:"delegated,cname" placeholder:"MODE" help:"delegated or cname."`
-}
-
-func (domainSetCmd) Help() string {
-	return `The mode can be changed only until the domain is first verified, and changes the records that the
-customer must add. An empty signing scope permits the highest that the customer's DNS allows.
-
-    authd domain set send.customer.example --pool bulk
-    authd domain set customer.example --dmarc-policy "v=DMARC1; p=none; rua=mailto:dmarc@customer.example"
-    authd domain set customer.example --dmarc-policy ""
-    authd domain set customer.example --from-domains customer.example,news.customer.example
-    authd domain set customer.example --mode cname
-`
-}
-
-func (c *domainSetCmd) Run(s *session) (err error) {
-	reason := api.WithReason(c.Reason)
-	body := api.DomainPatch{Pool: c.Pool, DMARCPolicy: c.DMARCPolicy, SigningScope: c.SigningScope, Mode: c.Mode}
-	var d api.Domain
-	switch {
-	case len(c.FromDomains) > 0 && body != api.DomainPatch{}:
-		return cmdenv.Usagef("--from-domains cannot be combined with other changes")
-	case len(c.FromDomains) > 0:
-		d, err = s.api.SetFromDomains(s.Ctx, c.Domain, c.FromDomains, reason)
-	case body != api.DomainPatch{}:
-		d, err = s.api.UpdateDomain(s.Ctx, c.Domain, body, reason)
-	default:
-		return cmdenv.Usagef("nothing to change: specify --from-domains, --pool, --dmarc-policy, --mode " +
-			"or --signing-scope")
-	}
-	if err != nil {
-		return err
-	}
-	return s.printTableOrJSON(d, func(w io.Writer) {
-		if c.Mode != nil {
-			printDomain(w, &d)
-			return
-		}
-		fmt.Fprintf(w, "%s updated\n", d.Name)
-		if len(c.FromDomains) > 0 {
-			printProblems(w, d.Problems)
-		}
-		setsPolicy := c.DMARCPolicy != nil && *c.DMARCPolicy != ""
-		if parent := registeredDomain(d.Name); setsPolicy && d.Mode == api.ModeDelegated && parent != d.Name {
-			fmt.Fprintf(w, "If the customer added the optional DMARC CNAME record, "+
-				"the policy also applies to all mail from %s\n", parent)
-		}
-	})
-}
-
 // registeredDomain returns the domain that name's owner has registered, or "" if name is a public
 // suffix.
 func registeredDomain(name string) string {
 	registered, _ := publicsuffix.EffectiveTLDPlusOne(name)
 	return registered
+}
+
+func printKeys(w io.Writer, keys []api.KeyDetails) {
+	writeRow(w, "SELECTOR", "ALGORITHM", "BITS", "STAGE", "SINCE", "UNTIL")
+	for _, k := range keys {
+		stage := string(k.Stage)
+		if k.Imported {
+			stage += ", imported"
+		}
+		if k.Leaked {
+			stage += ", leaked"
+		}
+		writeRow(w, k.Selector, k.Algorithm, k.Bits, stage, formatTime(&k.Since), formatTime(k.Until))
+	}
+}
+
+// printDMARCResults prints a summary of the DMARC reports for a domain, if there are any.
+func printDMARCResults(w io.Writer, d *api.DomainDetails) {
+	r := d.DMARCResults
+	if r == nil {
+		return
+	}
+	fmt.Fprintf(w, "\nDMARC reports through %s:\n", formatDate(r.LastReportedDay))
+	for _, k := range d.Keys {
+		if text := k.DMARCSummary(); text != "" {
+			fmt.Fprintf(w, "  %s: %s\n", k.Selector, text)
+		}
+	}
+	if text := r.FailureMessage(); text != "" {
+		fmt.Fprintf(w, "  %s\n", text)
+	}
+	if r.FailedMessages == 0 {
+		return
+	}
+	fmt.Fprintf(w, "  Since %s, %s failed DMARC. Top sources:\n",
+		formatDate(*r.FailedCountSince), pluralize(int(r.FailedMessages), "message"))
+	for _, s := range r.TopFailedSources {
+		fmt.Fprintf(w, "    %s  %d  %s\n", s.Address, s.FailedMessages, dmarcSourceOwnerLabels[s.OwnerKind])
+	}
+}
+
+// dmarcSourceOwnerLabels maps the owner of a sending server in a DMARC report to its display text.
+var dmarcSourceOwnerLabels = map[string]string{
+	"platform": "your server",
+	"other":    "third party",
+	"unknown":  "unknown owner",
+}
+
+func formatDate(t time.Time) string { return t.UTC().Format(time.DateOnly) }
+
+// printGrants prints a table of grants under a heading, or nothing if there are none.
+func printGrants(w io.Writer, heading string, grants []api.SendAsGrant) {
+	if len(grants) == 0 {
+		return
+	}
+	fmt.Fprintf(w, "\n%s\n\n", heading)
+	writeRow(w, "GRANT", "NAME", "TYPE", "USABLE BY")
+	for _, g := range grants {
+		writeRow(w, g.Kind, g.RecordName, g.RecordType, g.DescribeHolder())
+	}
 }

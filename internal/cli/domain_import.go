@@ -1,0 +1,550 @@
+package cli
+
+import (
+	"fmt"
+	"io"
+	"maps"
+	"net"
+	"net/url"
+	"os"
+	"path/filepath"
+	"slices"
+	"strings"
+	"time"
+	"unicode/utf8"
+
+	"authd/api"
+	"authd/internal/importfile"
+	"authd/mailauth"
+	"authd/zone"
+)
+
+// domainImportCmd implements "authd domain import", which adds many domains from a CSV file.
+type domainImportCmd struct {
+	File        string `arg:"" help:"CSV file with a header row, or - for standard input."`
+	DryRun      bool   `help:"Validate the file without making changes."`
+	SkipInvalid bool   `help:"Import the valid lines and skip the invalid ones. Mail from skipped domains is not signed."`
+
+	CompareWith string `with:"dry-run" placeholder:"ADDRESS" help:"Old name server whose answers must match authd's."`
+	CompareNode string `with:"compare-with" placeholder:"ADDRESS" help:"Node to query (default: the one in --addr)."`
+}
+
+func (domainImportCmd) Help() string {
+	return `The entire file is validated first. If any line is invalid, the command lists all errors and makes
+no changes. Domains are then added in batches. If the import is interrupted, rerun the command to
+continue. Missing tenants are created, but pools must already exist. For existing domains, the
+command lists the differences from the file, and changes nothing.
+
+Columns may appear in any order, separated by commas, semicolons or tabs. Unknown columns are
+rejected. To ignore a column, prefix its name with #.
+
+    tenant, domain    required
+    mode              cname or delegated (default: the same as for "authd domain add")
+    pool              pool ID (default: default)
+    signing_scope     with key_file, the highest From: domain that the key signs for
+                      (default: the domain itself)
+    cname_targets     in CNAME mode, the customer's existing CNAMEs and their targets;
+                      empty if the key is published as a TXT record
+    key_file          existing private key in PEM format, relative to the CSV file
+    selector          selector of that key
+
+    tenant,domain,mode,pool
+    acme,send.acme.example,delegated,default
+    globex,globex.example,cname,bulk
+
+To migrate customers who already have your CNAMEs without changing their DNS, put the CNAMEs in
+"cname_targets" and the current signing key in "key_file":
+
+    tenant,domain,mode,cname_targets,key_file,selector
+    acme,acme.example,cname,s1=s1.u42.old.test;s2=s2.u42.old.test;bounce:em42=u42.old.test;tracking:url42=c.u42.old.test,42.pem,s1
+
+If CNAMEs point into a zone that authd does not serve, the command lists them with their new values.
+If you own that zone, customers need not act. Either add the zone before the import, so that authd
+serves the old names, or keep it where it is and make each old name a CNAME for the new one (see
+docs/how-to/script.md). Names that several customers share, such as a common DKIM name or tracking host,
+are left unchanged (see docs/how-to/coming-from.md).
+
+Customers' DNS records are checked after the import, which can take hours. "authd domain show DOMAIN"
+shows the result.
+
+Before you move a zone to authd, add --compare-with to a dry run. It queries the old name server and
+authd for every target in the file. The command fails if any answer differs.
+
+Examples:
+
+    authd domain import customers.csv --dry-run
+    authd domain import customers.csv
+    authd domain import customers.csv --dry-run --compare-with 192.0.2.53
+    export-customers | authd domain import -
+`
+}
+
+// importRetryTimeout is how long an import retries a request while the cluster is busy or has no
+// leader.
+const importRetryTimeout = time.Minute
+
+// An importReport is the output of "authd domain import".
+type importReport struct {
+	Changes       []importfile.RecordChange `json:"records_to_change,omitempty"`
+	Differences   []importfile.Difference   `json:"differing_domains,omitempty"`
+	SharedTargets map[string]int            `json:"domain_count_by_shared_target,omitempty"`
+	Comparison    answerComparison          `json:"comparison,omitzero"`
+
+	Added    int  `json:"added_count"`
+	Existing int  `json:"existing_count"`
+	Rejected int  `json:"rejected_count"` // passed validation, but failed when applied
+	Invalid  int  `json:"invalid_line_count"`
+	DryRun   bool `json:"dry_run"`
+}
+
+func (c *domainImportCmd) Run(s *session) error {
+	list, err := s.startImport(c.File)
+	if err != nil {
+		return err
+	}
+	r := importReport{DryRun: c.DryRun}
+	if c.CompareWith != "" { // before the dry run clears shared targets
+		if r.Comparison, err = c.compareAnswers(s, list.Items); err != nil {
+			return err
+		}
+	}
+	bar := newProgressBar(s.Stderr, "checked", len(list.Items))
+	result, err := importfile.DryRun(s.Ctx, s.api, list.Items, bar.update)
+	bar.finish()
+	if err != nil {
+		return fmt.Errorf("checking %s: %w", c.File, err)
+	}
+	bad := slices.Concat(list.BadLines, result.BadLines)
+	printBadLines(s.Stderr, bad)
+	if len(bad) > 0 && !c.SkipInvalid {
+		const format = "%d of %s failed validation, so nothing was changed: " +
+			"fix the errors, or import the valid lines with --skip-invalid"
+		return fmt.Errorf(format, len(bad), pluralize(len(bad)+len(result.Accepted), "line"))
+	}
+	r.Invalid = len(bad)
+	r.Differences = result.Differences
+	r.SharedTargets = result.SharedTargets
+	if !c.DryRun {
+		result, err = s.importDomains("imported", result.Accepted)
+		printBadLines(s.Stderr, result.BadLines)
+		if err != nil {
+			return err
+		}
+		r.Rejected = len(result.BadLines)
+	}
+	r.Added = result.Added
+	r.Existing = len(result.Accepted) - result.Added
+	r.Changes = result.Changes
+	err = s.printTableOrJSON(r, r.print)
+	if n := len(r.Comparison.Differences); n > 0 {
+		return fmt.Errorf("%d of %s did not match", n, pluralize(r.Comparison.NumQueries, "answer"))
+	}
+	if r.Rejected > 0 {
+		return fmt.Errorf("%s passed validation but could not be imported", pluralize(r.Rejected, "line"))
+	}
+	return err
+}
+
+func (r *importReport) print(w io.Writer) {
+	verb := "added"
+	if r.DryRun {
+		verb = "would be added"
+	}
+	fmt.Fprintf(w, "%s %s, %d already present", pluralize(r.Added, "domain"), verb, r.Existing)
+	if r.Invalid > 0 {
+		fmt.Fprintf(w, ", %s skipped", pluralize(r.Invalid, "invalid line"))
+	}
+	if r.Added+r.Rejected+len(r.Differences) == 0 {
+		fmt.Fprint(w, ": nothing to change")
+	}
+	fmt.Fprintln(w)
+	if r.Invalid > 0 {
+		fmt.Fprint(w, `
+authd does not sign mail from the domains on the skipped lines. Before you switch your mail servers, import these
+domains too, or keep signing for them with your own keys. See docs/how-to/script.md, "Customers with short keys".
+`)
+	}
+	if len(r.SharedTargets) > 0 {
+		fmt.Fprint(w, `
+These CNAME targets are shared by several customers. Keep their existing records. authd cannot rotate a shared key.
+Rotation starts for each customer who adds their own CNAME records (authd domain list --status needs_customer).
+
+`)
+		writeRow(w, "NAME", "DOMAINS")
+		for _, name := range slices.Sorted(maps.Keys(r.SharedTargets)) {
+			writeRow(w, name, r.SharedTargets[name])
+		}
+	}
+	if len(r.Differences) > 0 {
+		fmt.Fprint(w, "\nThese domains differ from the file. To change one, use \"authd domain set\".\n\n")
+		writeObjects(w, r.Differences, "line", "domain", "field", "current_value")
+	}
+	if len(r.Changes) > 0 {
+		fmt.Fprintf(w, `
+%s must change, because authd does not serve the old targets. If you own those names, customers need
+not act: make each old target a CNAME for the new one (see docs/how-to/script.md).
+`, pluralize(len(r.Changes), "record"))
+		if r.DryRun {
+			fmt.Fprintln(w, "Alternatively, have the nodes serve the old targets. "+
+				"Before the import, run: authd zone add ZONE --no-used-for-new-domains")
+		}
+		writeRow(w, "\nLINE", "NAME", "TYPE", "CURRENT TARGET", "REQUIRED TARGET")
+		for _, c := range r.Changes {
+			writeRow(w, c.Line, c.Name, c.Type, c.OldValue, c.NewValue)
+		}
+	}
+	if r.Comparison.NumQueries > 0 {
+		fmt.Fprintln(w)
+		printComparison(w, &r.Comparison)
+	}
+}
+
+// startImport makes the session retry for importRetryTimeout, and parses file, or standard input if
+// file is "-". The paths of key files are relative to the file's directory.
+func (s *session) startImport(file string) (list importfile.List, err error) {
+	s.config.RetryTimeout = importRetryTimeout
+	if s.api, err = api.NewClient(s.config); err != nil {
+		return list, err
+	}
+	in := s.Stdin
+	if file != "-" {
+		f, err := os.Open(file)
+		if err != nil {
+			return list, err
+		}
+		defer f.Close()
+		in = f
+	}
+	list, err = importfile.Read(in, func(path string) (string, error) {
+		if !filepath.IsAbs(path) {
+			path = filepath.Join(filepath.Dir(file), path)
+		}
+		return readKeyFile(path)
+	})
+	if err != nil {
+		err = fmt.Errorf("reading %s: %w", file, err)
+	}
+	return list, err
+}
+
+// importDomains adds items, and shows a progress bar with the given label.
+func (s *session) importDomains(label string, items []api.ImportItem) (importfile.Result, error) {
+	bar := newProgressBar(s.Stderr, label, len(items))
+	defer bar.finish()
+	result, err := importfile.Import(s.Ctx, s.api, items, bar.update)
+	if err != nil {
+		const format = "%w\n  %s %s or already present; run the same command again to continue"
+		err = fmt.Errorf(format, err, pluralize(len(result.Accepted), "domain"), label)
+	}
+	return result, err
+}
+
+func printBadLines(w io.Writer, bad []importfile.BadLine) {
+	slices.SortStableFunc(bad, func(a, b importfile.BadLine) int { return a.Line - b.Line })
+	for _, b := range bad {
+		fmt.Fprintf(w, "line %d: %s\n", b.Line, b.Reason)
+	}
+}
+
+// maxKeyFileSize limits the size of a key file. A 4096-bit key in PEM needs 3.3 KiB.
+const maxKeyFileSize = 16 << 10
+
+// readKeyFile reads a key file. It does not parse the key, because the server detects the format.
+func readKeyFile(path string) (string, error) {
+	f, err := os.Open(path)
+	if err != nil {
+		return "", fmt.Errorf("reading key: %w", err)
+	}
+	defer f.Close()
+	data, err := io.ReadAll(io.LimitReader(f, maxKeyFileSize+1))
+	if err != nil {
+		return "", fmt.Errorf("reading key from %s: %w", path, err)
+	}
+	if len(data) > maxKeyFileSize {
+		return "", fmt.Errorf("reading key from %s: file is too large for a key (limit: %d bytes)",
+			path, maxKeyFileSize)
+	}
+	if !utf8.Valid(data) { // JSON cannot carry it
+		return "", fmt.Errorf("reading key from %s: file is not plain text: want a key in PEM or base64", path)
+	}
+	return string(data), nil
+}
+
+// An answerComparison is the result of querying two name servers for the targets in an import file.
+type answerComparison struct {
+	NumQueries  int                `json:"query_count"`
+	Differences []answerDifference `json:"differences"`
+}
+
+// An answerDifference is a query that the old name server and authd answer differently.
+type answerDifference struct {
+	ImportFileLine  int    `json:"line"`
+	Domain          string `json:"domain"`
+	Name            string `json:"name"`
+	Type            string `json:"type"`
+	OldServerAnswer string `json:"old_server_answer"`
+	AuthdAnswer     string `json:"authd_answer"`
+}
+
+// compareAnswers queries the old name server and an authd node for every target in rows.
+func (c *domainImportCmd) compareAnswers(s *session, rows []api.ImportItem) (out answerComparison, err error) {
+	oldAddr, err := addDefaultDNSPort(c.CompareWith)
+	if err != nil {
+		return out, fmt.Errorf("--compare-with: %w", err)
+	}
+	ownAddr, err := addDefaultDNSPort(c.CompareNode)
+	if c.CompareNode == "" {
+		ownAddr, err = dnsAddrFromAPIAddr(s.addr)
+	}
+	if err != nil {
+		return out, fmt.Errorf("--compare-node: %w", err)
+	}
+	var questions []zone.Question
+	var questionRows []*api.ImportItem
+	for i := range rows {
+		list, err := questionsForCNAMETargets(rows[i].CNAMETargets)
+		if err != nil {
+			return out, fmt.Errorf("line %d: %w", rows[i].Line, err)
+		}
+		for _, q := range list {
+			questions = append(questions, q)
+			questionRows = append(questionRows, &rows[i])
+		}
+	}
+	if len(questions) == 0 {
+		return out, fmt.Errorf("%s has no targets to compare: list the customers' CNAMEs in the column cname_targets",
+			c.File)
+	}
+	client := zone.NewClient(nil)
+	defer client.Close()
+	diffs, err := client.Compare(s.Ctx, oldAddr, ownAddr, questions)
+	if err != nil {
+		return out, hintError{err, "check that --compare-with is the old name server and --compare-node is an authd name server, and include the port if it is not 53"}
+	}
+	out = answerComparison{NumQueries: len(questions), Differences: []answerDifference{}}
+	for _, d := range diffs {
+		q, r := questions[d.Index], questionRows[d.Index]
+		if q.Type == zone.TypeTXT && isCompatibleDKIMRecord(d.Old, d.New) {
+			continue
+		}
+		out.Differences = append(out.Differences,
+			answerDifference{r.Line, r.Domain, q.Name.Host(), q.Type.String(), d.Old, d.New})
+	}
+	return out, nil
+}
+
+func printComparison(w io.Writer, c *answerComparison) {
+	if len(c.Differences) == 0 {
+		fmt.Fprintf(w, "%s compared, no differences\n", pluralize(c.NumQueries, "answer"))
+		return
+	}
+	writeRow(w, "LINE", "NAME", "TYPE", "OLD SERVER", "AUTHD")
+	for _, d := range c.Differences {
+		writeRow(w, d.ImportFileLine, d.Name, d.Type, truncateMiddle(d.OldServerAnswer), truncateMiddle(d.AuthdAnswer))
+	}
+}
+
+// truncateMiddle shortens long text by removing its middle. It keeps the end, because public keys
+// share a common prefix.
+func truncateMiddle(text string) string {
+	const maxLen, tailLen = 60, 24
+	if len(text) <= maxLen {
+		return text
+	}
+	return text[:maxLen-tailLen] + "…" + text[len(text)-tailLen:]
+}
+
+// questionsForCNAMETargets returns the DNS questions that mail receivers and link clicks generate
+// for the CNAME targets in t.
+func questionsForCNAMETargets(t *api.CNAMETargets) (list []zone.Question, err error) {
+	if t == nil {
+		return nil, nil
+	}
+	add := func(host string, types ...zone.Type) {
+		if host == "" || err != nil {
+			return
+		}
+		var n zone.Name
+		if n, err = zone.ParseHost(host); err != nil {
+			err = fmt.Errorf("cname_targets: %w", err)
+			return
+		}
+		for _, qtype := range types {
+			list = append(list, zone.Question{Name: n, Type: qtype})
+		}
+	}
+	for _, key := range t.DKIM {
+		add(key, zone.TypeTXT)
+	}
+	add(t.Bounce, zone.TypeMX, zone.TypeTXT)
+	add(t.Tracking, zone.TypeA, zone.TypeAAAA)
+	return list, err
+}
+
+// isCompatibleDKIMRecord reports whether the DKIM record new can replace old. That is the case if
+// both have the same public key, regardless of formatting, or if old has no key, because authd may
+// already publish the next key there.
+func isCompatibleDKIMRecord(old, new string) bool {
+	oldKey, oldOK := parseDKIMPublicKey(old)
+	newKey, newOK := parseDKIMPublicKey(new)
+	return oldOK && newOK && (oldKey == "" || oldKey == newKey)
+}
+
+// parseDKIMPublicKey returns the p= tag of a DKIM record without white space, or "" if the key is
+// revoked or there is no record. For any other text, ok is false.
+func parseDKIMPublicKey(text string) (key string, ok bool) {
+	key, ok = mailauth.DKIMKeyTag(text)
+	return key, ok || text == zone.NoRecords
+}
+
+// addDefaultDNSPort returns the address of a name server as host:port, using port 53 if it has
+// none.
+func addDefaultDNSPort(address string) (string, error) {
+	host, port, err := net.SplitHostPort(address)
+	if err != nil {
+		host, port = strings.Trim(address, "[]"), "53"
+	}
+	if host == "" || strings.ContainsAny(host+port, "/ ") {
+		return "", fmt.Errorf("%q is not a valid name server address, such as 192.0.2.53", truncateInput(address))
+	}
+	return net.JoinHostPort(host, port), nil
+}
+
+// dnsAddrFromAPIAddr returns port 53 on the host of the first API address in the comma-separated
+// list addr. A Unix socket maps to 127.0.0.1.
+func dnsAddrFromAPIAddr(addr string) (string, error) {
+	addr, _, _ = strings.Cut(addr, ",")
+	if strings.HasPrefix(addr, "unix:") {
+		return "127.0.0.1:53", nil
+	}
+	if !strings.Contains(addr, "://") {
+		addr = "https://" + addr
+	}
+	u, err := url.Parse(addr)
+	if err != nil || u.Hostname() == "" {
+		return "", fmt.Errorf("API address %q has no host: specify the address of an authd name server",
+			truncateInput(addr))
+	}
+	return net.JoinHostPort(u.Hostname(), "53"), nil
+}
+
+// truncateInput shortens user input for use in an error message.
+func truncateInput(text string) string {
+	const maxLen = 100
+	if len(text) > maxLen {
+		return text[:maxLen] + "…"
+	}
+	return text
+}
+
+type domainRecoverCmd struct {
+	File               string `arg:"" help:"CSV file of tenants and domains, in the format of \"authd domain import\"."`
+	DryRun             bool   `help:"Show what would be recovered, without making changes."`
+	SkipOwnershipCheck bool   `help:"Trust the file for the ownership of each domain ID. Use this if the old key-encryption key is lost."`
+}
+
+func (domainRecoverCmd) Help() string {
+	return `Use this command if all nodes and all backups are lost. It reads the domain IDs from your customers'
+DNS records and recreates the domains with the same IDs and new keys. Customers do not need to
+change anything.
+
+Create the new cluster with the old key-encryption key (the file kek). That key authenticates the
+owner of each ID, so a tenant cannot gain a domain by copying another tenant's records. If the key
+is also lost, add --skip-ownership-check. The command then skips and lists all domains that share an ID.
+
+First restore your brand, name servers, zones and pools, as described in docs/how-to/runbook.md. If a
+customer's records depend on a missing zone or name server, the command reports it and makes no
+changes.
+
+Existing CNAME targets that you bound to a domain, and keys that customers published as TXT records,
+contain no ID. For those domains, the file needs the column cname_targets, or the columns key_file and
+selector. The command lists every domain that it cannot recover, and you can rerun it at any time to
+continue. List a transferred CNAME domain under its original tenant, whose ID is part of the record
+names, and transfer it again afterwards.
+
+    authd domain recover customers.csv --dry-run
+    authd domain recover customers.csv
+`
+}
+
+// A domainRecoverResult is the output of "authd domain recover".
+type domainRecoverResult struct {
+	NumRecovered       int                      `json:"recovered_count"`
+	NumAlreadyExisting int                      `json:"existing_count"`
+	NotRecovered       []importfile.SkippedLine `json:"not_recovered"` // with the reason for each
+	DryRun             bool                     `json:"dry_run"`
+}
+
+func (c *domainRecoverCmd) Run(s *session) error {
+	list, err := s.startImport(c.File)
+	if err != nil {
+		return err
+	}
+	bar := newProgressBar(s.Stderr, "looked up", len(list.Items))
+	found, err := importfile.PlanRecovery(s.Ctx, s.api, list.Items, c.SkipOwnershipCheck, bar.update)
+	bar.finish()
+	if err != nil {
+		return fmt.Errorf("looking up domain IDs in customers' DNS: %w", err)
+	}
+	if missing := found.SortedMissingResources(); len(missing) > 0 {
+		for _, resource := range missing {
+			fmt.Fprintf(s.Stderr, "missing %s: required by the DNS records of %s\n",
+				resource, pluralize(found.MissingResources[resource], "domain"))
+		}
+		kind, name, _ := strings.Cut(missing[0], " ")
+		if kind == "nameserver" {
+			name += " ADDRESS"
+		}
+		const format = "nothing was changed: add the zones and name servers listed above first, starting with: authd %s"
+		return fmt.Errorf(format, kind+" add "+name)
+	}
+	result := domainRecoverResult{
+		NumRecovered:       len(found.Items),
+		NumAlreadyExisting: found.ExistingCount,
+		NotRecovered:       append([]importfile.SkippedLine{}, found.Skipped...),
+		DryRun:             c.DryRun,
+	}
+	for _, b := range list.BadLines {
+		result.NotRecovered = append(result.NotRecovered, importfile.SkippedLine{Line: b.Line, Reason: b.Reason})
+	}
+	if !c.DryRun {
+		imported, err := s.importDomains("recovered", found.Items)
+		if err != nil {
+			return err
+		}
+		result.NumRecovered = imported.Added
+		for _, b := range imported.BadLines {
+			i := slices.IndexFunc(found.Items, func(item api.ImportItem) bool { return item.Line == b.Line })
+			item := found.Items[i]
+			result.NotRecovered = append(result.NotRecovered,
+				importfile.SkippedLine{Line: b.Line, Tenant: item.Tenant, Domain: item.Domain, Reason: b.Reason})
+		}
+	}
+	slices.SortStableFunc(result.NotRecovered, func(a, b importfile.SkippedLine) int { return a.Line - b.Line })
+	if err := s.printTableOrJSON(result, result.printTable); err != nil {
+		return err
+	}
+	if len(result.NotRecovered) > 0 {
+		return partialSuccessError(pluralize(len(result.NotRecovered), "line") + " not recovered: see above")
+	}
+	return nil
+}
+
+func (r *domainRecoverResult) printTable(w io.Writer) {
+	verb := "recovered"
+	if r.DryRun {
+		verb = "can be recovered"
+	}
+	fmt.Fprintf(w, "%s %s, %d already present\n", pluralize(r.NumRecovered, "domain"), verb, r.NumAlreadyExisting)
+	if r.NumRecovered > 0 && !r.DryRun {
+		fmt.Fprintln(w, "New keys start to sign in about an hour, when receivers' caches have dropped the old ones.")
+	}
+	if len(r.NotRecovered) == 0 {
+		return
+	}
+	fmt.Fprintln(w)
+	writeRow(w, "LINE", "TENANT", "DOMAIN", "REASON NOT RECOVERED")
+	for _, l := range r.NotRecovered {
+		writeRow(w, l.Line, l.Tenant, l.Domain, l.Reason)
+	}
+}
