@@ -118,12 +118,12 @@ func TestConcurrentDuplicatesApplyOnce(t *testing.T) {
 	wg.Wait()
 	numEvents := 0
 	for e := range c.waitForLeader().State().AuditLog().EventsAfter(0) {
-		if e.Type == "tenant.added" {
+		if e.Type == "tenant" {
 			numEvents++
 		}
 	}
 	if numEvents != 1 || rejected.Load() > 0 {
-		t.Errorf("got %d tenant.added events and %d rejections, want 1 and 0", numEvents, rejected.Load())
+		t.Errorf("got %d tenant events and %d rejections, want 1 and 0", numEvents, rejected.Load())
 	}
 }
 

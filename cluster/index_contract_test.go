@@ -347,7 +347,7 @@ func TestReplayedRestoreForcesSnapshotAndKeepsAuditEvents(t *testing.T) {
 	if err != nil || len(files) != 1 {
 		t.Fatalf("audit files = %v, %v, want exactly one", files, err)
 	}
-	if text, err := os.ReadFile(files[0]); err != nil || !strings.Contains(string(text), `"id":"gone"`) || !strings.Contains(string(text), `"cluster.restored"`) {
+	if text, err := os.ReadFile(files[0]); err != nil || !strings.Contains(string(text), `"id":"gone"`) || !strings.Contains(string(text), `"restored_from"`) {
 		t.Errorf("audit log = %s, %v, want the last tenant before the restore and the restore event", text, err)
 	}
 }

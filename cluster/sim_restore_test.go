@@ -13,6 +13,7 @@ import (
 	"testing"
 	"time"
 
+	"authd/api"
 	"authd/cluster/state"
 )
 
@@ -240,7 +241,7 @@ func (sim *simCluster) resolveLastRestore(n *Node) {
 		sim.t.Errorf("%s: a restore took effect although it returned %v", sim.elapsed(), attempt.err)
 	}
 	for e := range n.State().AuditLog().EventsAfter(0) {
-		if e.Actor == "test" && e.Type == "cluster.restored" {
+		if e.Actor == "test" && api.Event(*e).Decode().Updates("restored_from") {
 			attempt.index = e.RaftIndex
 		}
 	}

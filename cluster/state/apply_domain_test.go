@@ -376,7 +376,7 @@ func TestNewClaimEvictsUnprovenClaim(t *testing.T) {
 	f.mustApply(newAddDomain(testID(2002), contested, zone.ModeDelegated, "zeta"))
 	f.checkEvicted(testID(8), "older claim of the tenant with two")
 	for e := range f.st.AuditLog().EventsOfDomain(testID(8).String()) {
-		if e.Type == "domain.deleted" && (e.Actor != clusterActorName || e.ClientAddress != "" || e.Reason != "") {
+		if e.Type == "domain.purged" && (e.Actor != clusterActorName || e.ClientAddress != "" || e.Reason != "") {
 			t.Errorf("eviction event = %+v, want no details of the new claimant", e)
 		}
 	}

@@ -2,13 +2,19 @@ package state
 
 import (
 	"bytes"
+	"encoding/base64"
+	"encoding/hex"
 	"encoding/json"
 	"fmt"
+	"path/filepath"
 	"reflect"
 	"slices"
 	"strings"
 	"testing"
 
+	"pgregory.net/rapid"
+
+	"authd/api"
 	"authd/cluster/state/accounts"
 	"authd/cluster/state/apply"
 	"authd/cluster/state/audit"
@@ -33,9 +39,8 @@ func TestChangeEmitsAuditEvent(t *testing.T) {
 	want := audit.Event{
 		Seq: before + 1, RaftIndex: f.raftIndex, Time: e.Time, Type: "domain.added", Domain: "send.customer.test", DomainID: testID(1).String(), Tenant: "acme",
 		Actor: "a1", ClientAddress: "192.0.2.9", Reason: "new customer", Hash: e.Hash,
-		Data: json.RawMessage(`{"state":"pending","mode":"delegated","pool":"default","status":"needs_customer",` +
-			`"problems":["record_missing","preflight_wildcard_unchecked","preflight_subdomains_unknown"],` +
-			`"delete_at":"2026-01-15T00:00:00Z","signing_scope":"send.customer.test"}`),
+		Data: json.RawMessage(`{"object":"domain","after":{"delete_at":"2026-01-15T00:00:00Z","mode":"delegated",` +
+			`"pool":"default","signing_scope":"send.customer.test","state":"pending","tenant":"acme"}}`),
 	}
 	if !reflect.DeepEqual(*e, want) || e.Time.Unix() != f.now {
 		t.Errorf("event:\n%+v\n%s\nwant:\n%+v", *e, e.Data, want)
@@ -52,12 +57,11 @@ func TestRejectionsAndNoOpsEmitNoEvents(t *testing.T) {
 	}
 }
 
-// eventsAfter returns the domain's events with a sequence number above after, each formatted as
-// "type data".
+// eventsAfter returns the domain's events with a sequence number above after, as summaries.
 func (f *fixture) eventsAfter(id ID, after uint64) (list []string) {
 	for e := range f.st.AuditLog().EventsOfDomain(id.String()) {
 		if e.Seq > after {
-			list = append(list, e.Type+" "+string(e.Data))
+			list = append(list, api.Event(*e).Summary())
 		}
 	}
 	return list
@@ -70,20 +74,21 @@ func TestKeyStageChangesEmitEvents(t *testing.T) {
 	old := f.signingKey(testID(1))
 	f.startRotation(emergencyFor(testID(1), LeakSigned))
 	f.runFor(day)
-	var types []string
-	var last string
-	for _, e := range f.eventsAfter(testID(1), before) {
-		if rest, ok := strings.CutPrefix(e, "key."); ok {
-			typ, data, _ := strings.Cut(rest, " ")
-			types, last = append(types, typ), data
+	var steps []string
+	var last api.KeyEvent
+	for e := range f.st.AuditLog().EventsAfter(before) {
+		if data := api.Event(*e).Decode(); data.Key != nil {
+			steps = append(steps, e.Type+":"+data.After["stage"])
+			last = *data.Key
 		}
 	}
-	if want := strings.Fields("published retired activated published revoked"); !slices.Equal(types, want) {
-		t.Errorf("key events = %v, want %v", types, want)
+	wantSteps := strings.Fields("key:standby key:retired key.activated:active key:standby key.revoked:")
+	if !slices.Equal(steps, wantSteps) {
+		t.Errorf("key events = %v, want %v", steps, wantSteps)
 	}
-	want := `{"selector":"acme1-cxas","algorithm":"rsa","fingerprint":"` + old.Key.Fingerprint() + `","leaked":true}`
+	want := api.KeyEvent{Selector: old.Selector, Algorithm: "rsa", Fingerprint: old.Key.Fingerprint(), Leaked: true}
 	if last != want {
-		t.Errorf("last key event = %s, want %s", last, want)
+		t.Errorf("last key event = %+v, want %+v", last, want)
 	}
 }
 
@@ -93,29 +98,129 @@ func TestDomainRemovalEventIncludesName(t *testing.T) {
 	f.entryTemplate.Reason = "fraud"
 	f.mustApply(DeleteDomain{ID: testID(1), Immediate: true})
 	last := allEvents(f.st)[len(allEvents(f.st))-1]
-	if last.Type != "domain.deleted" || last.Domain != "customer.test" || last.Tenant != "acme" || last.Reason != "fraud" {
-		t.Errorf("last event = %+v, want domain.deleted with the domain's name, tenant and reason", last)
+	if last.Type != "domain.purged" || last.Domain != "customer.test" || last.Tenant != "acme" || last.Reason != "fraud" {
+		t.Errorf("last event = %+v, want domain.purged with the domain's name, tenant and reason", last)
 	}
 }
 
-func TestAuditLogContainsNoSecrets(t *testing.T) {
-	f := newFixture(t)
-	for _, c := range exampleCommands() {
-		f.apply(c)
+// isBookkeeping reports whether c may store progress or observations without an audit entry.
+func isBookkeeping(c Command) bool {
+	switch c.(type) {
+	case AdvanceTime, Reschedule, Reseal, RaiseSerial, AcknowledgeChanges, RecordWatermarks, AdvanceDomain,
+		AdvanceRotations, RecordDNSCheck, RecordDMARCReport, nodes.RecordKeyAccessHead, nodes.EndJoin,
+		platform.RecordParentStatus, accounts.EndSession, accounts.RecordDeliveries:
+		return true
 	}
-	for _, c := range commandsCreatingEverything() {
-		f.apply(c)
+	return false
+}
+
+// auditedFacts returns, by domain ID, what no command may change without an entry for that domain.
+func auditedFacts(st State) map[string]string {
+	facts := map[string]string{}
+	for d := range st.Domains(ID{}) {
+		text := fmt.Sprint(d.Name, d.Tenant, d.Pool, d.State, d.DMARC, d.Records, d.SigningScope(), d.Status())
+		for s := range d.Slots() {
+			text += fmt.Sprint(s.Selector, s.Stage, s.Key.Fingerprint())
+		}
+		facts[d.ID.String()] = text
 	}
-	f.advanceClock(day)
-	f.mustApply(nodes.SetCookieSecret{Secret: fakeCookieSecret(7)})
-	for e := range f.st.AuditLog().EventsAfter(0) {
-		text := fmt.Sprintf("%+v %s", *e, e.Data)
-		for _, secret := range []string{"sealed key", "AAAA", "BBBB", strings.Repeat("\x07", 4), string(make([]byte, 8))} {
-			if strings.Contains(text, secret) {
-				t.Errorf("secret %q appears in event %q", secret, text)
+	return facts
+}
+
+// secretsIn returns the usual encodings of the keys, hashes and other opaque bytes in v.
+func secretsIn(v reflect.Value) (list []string) {
+	switch v.Kind() {
+	case reflect.Pointer:
+		return secretsIn(v.Elem())
+	case reflect.Struct:
+		for field, value := range v.Fields() {
+			if strings.HasPrefix(field.Name, "Sealed") && value.Kind() == reflect.String {
+				value = reflect.ValueOf([]byte(value.String()))
+			}
+			if v.Type() != reflect.TypeFor[zone.RRset]() {
+				list = append(list, secretsIn(value)...)
+			}
+		}
+	case reflect.Slice, reflect.Array:
+		var b []byte
+		for _, elem := range v.Seq2() {
+			if elem.Kind() == reflect.Uint8 {
+				b = append(b, byte(elem.Uint()))
+			}
+			list = append(list, secretsIn(elem)...)
+		}
+		if len(b) >= 8 {
+			list = append(list, string(b), hex.EncodeToString(b), base64.RawStdEncoding.EncodeToString(b))
+		}
+	}
+	return list
+}
+
+// An auditChecker applies entries, and compares what they change with what they log.
+type auditChecker struct {
+	st      State
+	secrets []string
+}
+
+func (c *auditChecker) apply(t rapid.TB, entry Entry) {
+	entry.Idempotency = Idempotency{}
+	index := c.st.Index() + 1
+	idle, _, _ := c.st.Apply(index, []Entry{{At: entry.At, Command: CheckConsistency{}}})
+	c.st, _, _ = c.st.Apply(index, []Entry{entry})
+	c.secrets = append(c.secrets, secretsIn(reflect.ValueOf(entry.Command))...)
+
+	namesActor := false
+	logged := map[string]bool{}
+	for e := range c.st.AuditLog().EventsAfter(lastEventSeq(idle)) {
+		namesActor = namesActor || e.Actor == entry.Actor && e.Reason == entry.Reason
+		logged[e.DomainID] = true
+		isWebhookType := slices.ContainsFunc(api.EventTypes(), func(k api.EventType) bool { return k.Name == e.Type })
+		if !isWebhookType && e.Type != string(api.Event(*e).Decode().Object) {
+			t.Fatalf("%T emitted the undeclared type %s", entry.Command, e.Type)
+		}
+		for _, secret := range c.secrets {
+			if bytes.Contains(e.Data, []byte(secret)) {
+				t.Fatalf("%T logged the secret %q: %s", entry.Command, secret, e.Data)
 			}
 		}
 	}
+	if !namesActor && !isBookkeeping(entry.Command) && c.st.Checksum() != idle.Checksum() {
+		t.Fatalf("%T changed the state, but no entry has its actor and reason", entry.Command)
+	}
+	before, after := auditedFacts(idle), auditedFacts(c.st)
+	for _, facts := range []map[string]string{before, after} {
+		for id := range facts {
+			if before[id] != after[id] && !logged[id] {
+				t.Fatalf("%T changed a domain without an entry:\n%s\n%s", entry.Command, before[id], after[id])
+			}
+		}
+	}
+}
+
+func TestEveryChangeIsAuditedWithoutSecrets(t *testing.T) {
+	// The recorded log has every type of command.
+	recorded := auditChecker{st: Empty(), secrets: []string{"sealed key", "key=abc", "AAAA", "BBBB"}}
+	path := filepath.Join(historyDir, fmt.Sprintf("state-%d.log", MaxStorageVersion))
+	for _, entry := range slices.Concat(readLogFile(t, path)...) {
+		recorded.apply(t, entry)
+	}
+	events := allEvents(recorded.st)
+	for _, k := range api.EventTypes() {
+		isEmitted := slices.ContainsFunc(events, func(e *audit.Event) bool { return e.Type == k.Name })
+		if !isEmitted && k.Name != api.EventsMissed {
+			t.Errorf("no recorded command emits %s", k.Name)
+		}
+	}
+	rapid.Check(t, func(t *rapid.T) {
+		c := auditChecker{st: Empty()}
+		for _, command := range bootstrapCommands() {
+			c.apply(t, Entry{At: startTime, Actor: "admin-1", Command: command})
+		}
+		g := commandGenerator{t: t, now: startTime}
+		for range 100 {
+			c.apply(t, g.entry(c.st))
+		}
+	})
 }
 
 func TestReadSnapshotRejectsForgedEvent(t *testing.T) {
@@ -139,7 +244,7 @@ func TestReadSnapshotRejectsForgedEvent(t *testing.T) {
 func TestEventWithInvalidUTF8RoundTrips(t *testing.T) {
 	f := newFixture(t)
 	f.entryTemplate.Reason = "caf\xe9 \x00 \u2028 <&>"
-	f.mustApply(accounts.PatchTenant{ID: "acme", Suspended: new(true)})
+	f.mustApply(accounts.PatchTenant{ID: "acme", Name: new("a \u2028 é")})
 	all := allEvents(f.st)
 	e := all[len(all)-1]
 	line, err := json.Marshal(e)

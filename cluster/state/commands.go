@@ -15,8 +15,8 @@ import (
 var commandsByCode = newCommandTable(
 	commandDef[SetSettings]{apply: adaptRule(clusterRules.setSettings), currentETag: func(t *tables, _ SetSettings) apply.ETag { return State{t: t}.SettingsETag() }},
 	commandDef[Reschedule]{apply: adaptRule(clusterRules.reschedule)},
-	commandDef[CheckConsistency]{apply: adaptRule(clusterRules.requestConsistencyCheck), emitsNoEvent: true},
-	commandDef[AdvanceTime]{apply: adaptRule(clusterRules.advanceTime), emitsNoEvent: true},
+	commandDef[CheckConsistency]{apply: adaptRule(clusterRules.requestConsistencyCheck)},
+	commandDef[AdvanceTime]{apply: adaptRule(clusterRules.advanceTime)},
 	commandDef[nodes.SetCookieSecret]{apply: auditSecret("dns-cookies", adaptNodesRule((*nodes.Nodes).SetCookieSecret))},
 	commandDef[SetKEK]{apply: adaptRule(clusterRules.setKEK)},
 	commandDef[SetStorageVersion]{apply: adaptRule(clusterRules.setStorageVersion), currentETag: func(t *tables, _ SetStorageVersion) apply.ETag { return State{t: t}.SettingsETag() }},
@@ -24,8 +24,8 @@ var commandsByCode = newCommandTable(
 		return t.accounts.PlatformAppearance().ETag()
 	}},
 	commandDef[nodes.PutSecret]{apply: adaptNodesRule((*nodes.Nodes).PutSecret)},
-	commandDef[Reseal]{apply: adaptRule(clusterRules.reseal), emitsNoEvent: true},
-	commandDef[nodes.RecordKeyAccessHead]{apply: adaptNodesRule((*nodes.Nodes).RecordKeyAccessHead), emitsNoEvent: true},
+	commandDef[Reseal]{apply: adaptRule(clusterRules.reseal)},
+	commandDef[nodes.RecordKeyAccessHead]{apply: adaptNodesRule((*nodes.Nodes).RecordKeyAccessHead)},
 	commandDef[RecordClusterEvent]{apply: adaptRule(clusterRules.recordClusterEvent)},
 
 	commandDef[nodes.SetCA]{apply: auditSecret("node-ca", adaptNodesRule((*nodes.Nodes).SetCA))},
@@ -36,13 +36,13 @@ var commandsByCode = newCommandTable(
 	commandDef[platform.PutZone]{apply: adaptPlatformRule((*platform.Config).PutZone), createsObject: true, currentETag: func(t *tables, c platform.PutZone) apply.ETag { return t.zoneETag(c.Apex) }},
 	commandDef[platform.RemoveZone]{apply: adaptPlatformRule((*platform.Config).RemoveZone), currentETag: func(t *tables, c platform.RemoveZone) apply.ETag { return t.zoneETag(c.Apex) }},
 	commandDef[platform.RecordZoneStatus]{apply: adaptPlatformRule((*platform.Config).RecordZoneStatus)},
-	commandDef[platform.RecordParentStatus]{apply: adaptPlatformRule((*platform.Config).RecordParentStatus), emitsNoEvent: true},
+	commandDef[platform.RecordParentStatus]{apply: adaptPlatformRule((*platform.Config).RecordParentStatus)},
 	commandDef[platform.PutNameServer]{apply: adaptPlatformRule((*platform.Config).PutNameServer), createsObject: true, currentETag: func(t *tables, c platform.PutNameServer) apply.ETag { return t.nameServerETag(c.Label) }},
 	commandDef[platform.RemoveNameServer]{apply: adaptPlatformRule((*platform.Config).RemoveNameServer), currentETag: func(t *tables, c platform.RemoveNameServer) apply.ETag { return t.nameServerETag(c.Label) }},
 	commandDef[platform.PutSecondary]{apply: adaptPlatformRule((*platform.Config).PutSecondary), createsObject: true, currentETag: func(t *tables, c platform.PutSecondary) apply.ETag { return t.secondaryETag(c.Name) }},
 	commandDef[platform.RemoveSecondary]{apply: adaptPlatformRule((*platform.Config).RemoveSecondary), currentETag: func(t *tables, c platform.RemoveSecondary) apply.ETag { return t.secondaryETag(c.Name) }},
 	commandDef[platform.RecordSecondaryStatus]{apply: adaptPlatformRule((*platform.Config).RecordSecondaryStatus), currentETag: func(t *tables, c platform.RecordSecondaryStatus) apply.ETag { return t.secondaryETag(c.Name) }},
-	commandDef[RaiseSerial]{apply: adaptRule(clusterRules.raiseSerial), emitsNoEvent: true},
+	commandDef[RaiseSerial]{apply: adaptRule(clusterRules.raiseSerial)},
 	commandDef[platform.PutPool]{apply: adaptPlatformRule((*platform.Config).PutPool), createsObject: true, currentETag: func(t *tables, c platform.PutPool) apply.ETag { return t.poolETag(c.ID) }},
 	commandDef[platform.RemovePool]{apply: (*writer).removePool, currentETag: func(t *tables, c platform.RemovePool) apply.ETag { return t.poolETag(c.ID) }},
 
@@ -54,13 +54,13 @@ var commandsByCode = newCommandTable(
 	},
 	commandDef[accounts.AddAccessToken]{apply: adaptAccountsRule((*accounts.Accounts).AddAccessToken)},
 	commandDef[accounts.RevokeAccessToken]{apply: adaptAccountsRule((*accounts.Accounts).RevokeAccessToken)},
-	commandDef[AcknowledgeChanges]{apply: (*writer).acknowledgeChanges, emitsNoEvent: true},
-	commandDef[accounts.EndSession]{apply: adaptAccountsRule((*accounts.Accounts).EndSession), emitsNoEvent: true},
+	commandDef[AcknowledgeChanges]{apply: (*writer).acknowledgeChanges},
+	commandDef[accounts.EndSession]{apply: adaptAccountsRule((*accounts.Accounts).EndSession)},
 
 	commandDef[accounts.AddWebhook]{apply: adaptAccountsRule((*accounts.Accounts).AddWebhook)},
 	commandDef[accounts.RemoveWebhook]{apply: adaptAccountsRule((*accounts.Accounts).RemoveWebhook)},
 	commandDef[accounts.ReplayWebhook]{apply: adaptAccountsRule((*accounts.Accounts).ReplayWebhook)},
-	commandDef[accounts.RecordDeliveries]{apply: adaptAccountsRule((*accounts.Accounts).RecordDeliveries), emitsNoEvent: true},
+	commandDef[accounts.RecordDeliveries]{apply: adaptAccountsRule((*accounts.Accounts).RecordDeliveries)},
 
 	commandDef[AddDomain]{apply: adaptRule(domainRules.addDomain)},
 	commandDef[PatchDomain]{apply: adaptRule(domainRules.patchDomain), currentETag: func(t *tables, c PatchDomain) apply.ETag { return t.domainETag(c.ID) }},
@@ -79,7 +79,7 @@ var commandsByCode = newCommandTable(
 	commandDef[SetRecords]{apply: adaptRule(recordRules.setRecords), createsObject: true, currentETag: func(t *tables, c SetRecords) apply.ETag { return t.recordsETag(c) }},
 
 	commandDef[AdvanceDomain]{apply: adaptRule(keyRules.advanceDomain)},
-	commandDef[RecordWatermarks]{apply: adaptRule(keyRules.recordWatermarks), emitsNoEvent: true},
+	commandDef[RecordWatermarks]{apply: adaptRule(keyRules.recordWatermarks)},
 	commandDef[RequestRotation]{apply: adaptRule(keyRules.requestRotation)},
 	commandDef[StartRotation]{apply: adaptRule(keyRules.startRotation)},
 	commandDef[AdvanceRotations]{apply: adaptRule(keyRules.advanceRotations)},
@@ -90,9 +90,6 @@ var commandsByCode = newCommandTable(
 type commandDef[C Command] struct {
 	// apply validates the command and then applies it.
 	apply func(*writer, C) Result
-	// emitsNoEvent is set for bookkeeping commands. All others emit at least one event whenever
-	// they change something.
-	emitsNoEvent bool
 	// currentETag returns the current ETag of the object that the command changes, or 0 if it does
 	// not exist. It is nil if the command accepts no Condition.
 	currentETag func(*tables, C) apply.ETag
@@ -109,7 +106,6 @@ type commandInfo struct {
 	name               string
 	decode             func(body []byte) (Command, error)
 	apply              func(*writer, Command) Result
-	emitsNoEvent       bool
 	currentETag        func(*tables, Command) apply.ETag
 	createsObject      bool
 	minStorageVersion  uint16
@@ -119,7 +115,7 @@ type commandInfo struct {
 func (e commandDef[C]) info() (apply.Code, commandInfo) {
 	var c C
 	out := commandInfo{
-		name: reflect.TypeFor[C]().Name(), decode: decodeCommandBody[C], emitsNoEvent: e.emitsNoEvent, createsObject: e.createsObject,
+		name: reflect.TypeFor[C]().Name(), decode: decodeCommandBody[C], createsObject: e.createsObject,
 		minStorageVersion: e.minStorageVersion, hasVersionedFields: hasVersionTags(reflect.TypeFor[C](), map[reflect.Type]bool{}),
 		apply: func(w *writer, c Command) Result { return e.apply(w, c.(C)) },
 	}

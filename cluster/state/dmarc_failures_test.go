@@ -7,6 +7,7 @@ import (
 	"strings"
 	"testing"
 
+	"authd/api"
 	"authd/keys"
 	"authd/zone"
 )
@@ -33,13 +34,13 @@ func approximateVerdict(passed, failed uint32) DKIMPassVerdict {
 	return VerdictMostlyPassing
 }
 
-// mailFailureEvents returns the domain's domain.dkim_failing events, one per line, in the reverse
+// mailFailureEvents returns the domain's dkim_failure events, one per line, in the reverse
 // order of EventsOfDomain.
 func (f *fixture) mailFailureEvents(id ID) string {
 	var list []string
 	for e := range f.st.AuditLog().EventsOfDomain(id.String()) {
-		if e.Type == "domain.dkim_failing" {
-			list = append(list, e.Type+" "+string(e.Data))
+		if e.Type == "dkim_failure" {
+			list = append(list, api.Event(*e).Summary())
 		}
 	}
 	slices.Reverse(list)
@@ -77,8 +78,8 @@ func TestMailFailingWithNewKeyEmitsEvent(t *testing.T) {
 	f.mustApply(f.newReceiverReport(id, "large.test", 2, 3, 40))
 	f.advanceClock(day)
 	f.mustApply(f.newReceiverReport(id, "large.test", 2, 0, 40))
-	want := `domain.dkim_failing {"selector":"` + f.signingKey(id).Selector +
-		`","key_is_new":true,"receiver":"dmarc@large.test","passed_messages":3,"failed_messages":40}`
+	want := "dkim failure added; failed_messages: 40; key_is_new: true; passed_messages: 3; " +
+		"receiver: dmarc@large.test; selector: " + f.signingKey(id).Selector
 	if got := f.mailFailureEvents(id); got != want {
 		t.Errorf("events:\n%s\nwant:\n%s", got, want)
 	}
@@ -115,8 +116,8 @@ func TestPassingDMARCReportClearsMailFailure(t *testing.T) {
 		}
 		f.advanceClock(day)
 	}
-	want := `domain.dkim_failing {"selector":"` + f.signingKey(id).Selector +
-		`","receiver":"dmarc@large.test","failed_messages":90}`
+	want := "dkim failure added; failed_messages: 90; passed_messages: 0; " +
+		"receiver: dmarc@large.test; selector: " + f.signingKey(id).Selector
 	if got := f.mailFailureEvents(id); got != want {
 		t.Errorf("events:\n%s\nwant:\n%s", got, want)
 	}
@@ -152,7 +153,7 @@ func TestExistingFailureNotBlamedOnNewKey(t *testing.T) {
 	}
 	f.advanceClock(day)
 	f.mustApply(f.newReceiverReport(id, "large.test", 2, 0, 90))
-	if got := f.mailFailureEvents(id); strings.Count(got, "domain.dkim_failing") != 2 || strings.Contains(got, "key_is_new") || f.st.CountDomainsWithFailingMail(true, 99) != 0 {
+	if got := f.mailFailureEvents(id); strings.Count(got, "dkim failure") != 2 || strings.Contains(got, "key_is_new") || f.st.CountDomainsWithFailingMail(true, 99) != 0 {
 		t.Errorf("want two failure events, neither blaming a new key; events:\n%s", got)
 	}
 	f.checkInvariants()

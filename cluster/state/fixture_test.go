@@ -12,7 +12,6 @@ import (
 	"authd/cluster/state/accounts"
 	"authd/cluster/state/apply"
 	"authd/cluster/state/health"
-	"authd/cluster/state/nodes"
 	"authd/cluster/state/platform"
 	"authd/keys"
 	"authd/zone"
@@ -245,26 +244,17 @@ func (f *fixture) apply(c Command) Result {
 	return results[0]
 }
 
-// checkEventsMatchChange checks that c emitted events if and only if it changed the state. Commands
-// that have emitsNoEvent set in the command table must emit none.
+// checkEventsMatchChange checks that c emitted events if and only if it changed the state.
 func (f *fixture) checkEventsMatchChange(c Command, r Result, next State) {
 	f.t.Helper()
 	before, _ := f.st.AuditLog().Head()
 	after, _ := next.AuditLog().Head()
-	emitsNoEvent := commandsByCode[c.Code()].emitsNoEvent
 	emitted := after - before
 	if r.FirstAppliedIndex != 0 {
 		r.Changed = false // the original command emitted the events
 	}
-	mayBeSilent := emitsNoEvent
-	switch c.(type) {
-	case Reschedule, AdvanceDomain, AdvanceRotations, RecordDNSCheck, RecordDMARCReport:
-		mayBeSilent = true // only some of their changes matter to clients
-	case nodes.EndJoin:
-		mayBeSilent = true // when it reserves a removed node's name
-	}
-	if emitted > 0 && (emitsNoEvent || !r.Changed) || r.Changed && emitted == 0 && !mayBeSilent {
-		f.t.Errorf("%T: Changed = %t with %d events; want events exactly for changes, unless emitsNoEvent is set", c, r.Changed, emitted)
+	if emitted > 0 && !r.Changed || r.Changed && emitted == 0 && !isBookkeeping(c) {
+		f.t.Errorf("%T: Changed = %t with %d events; want events exactly for changes", c, r.Changed, emitted)
 	}
 }
 

@@ -110,7 +110,7 @@ func TestAuditLogDescribesChanges(t *testing.T) {
 		{"PATCH", "/v1/nameservers/copy", `{"addresses":["192.0.2.5"]}`, "added; addresses: 192.0.2.5"},
 		{"PATCH", "/v1/nameservers/copy?reason=x", `{"marked_down":true}`, "; marked_down: false -> true"},
 		{"DELETE", "/v1/nameservers/copy", "", "deleted; addresses: 192.0.2.5"},
-		{"POST", "/v1/tokens", `{"role":"staff"}`, "added, role staff"},
+		{"POST", "/v1/tokens", `{"role":"staff"}`, "added; role: staff"},
 	} {
 		resp := env.Do(c.method, c.path, c.body)
 		if _, got := env.lastChange(); resp.Code >= 300 || !strings.Contains(got, c.want) {

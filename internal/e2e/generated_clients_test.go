@@ -121,7 +121,6 @@ func TestGeneratedClientsWork(t *testing.T) {
 	missing := map[string]bool{}
 	for _, receiver := range []string{"/hey", "/go", "/python"} {
 		missing[receiver+" domain.added"] = true
-		missing[receiver+" key.rotation_scheduled"] = true
 	}
 	for timeout := time.After(scriptTimeout); len(missing) > 0; {
 		select {

@@ -58,7 +58,7 @@ func TestStolenItems(t *testing.T) {
 		{"backup", (*theftEnv).stealBackup, theftResults{}, nil},
 		{"milter", (*theftEnv).stealMilterToken, theftResults{readKey: true}, (*theftEnv).deleteSecondNode},
 		{"forgery", (*theftEnv).forgeBackup, theftResults{write: true}, (*theftEnv).recoverCluster},
-		{"admin", (*theftEnv).stealAdminToken, everything, (*theftEnv).revokeAdminToken},
+		{"admin", (*theftEnv).stealAdminToken, theftResults{true, true, false, true}, (*theftEnv).revokeAdminToken},
 		{"join", (*theftEnv).stealJoinToken, everything, (*theftEnv).recoverCluster},
 		{"disk+KEK", func(e *theftEnv) { e.stealDisk(kekOnDisk) }, everything, (*theftEnv).recoverCluster},
 		{"backup+KEK", func(e *theftEnv) { e.stealBackup(); e.stealFiles("node-1/kek") }, everything, (*theftEnv).recoverCluster},

@@ -118,8 +118,8 @@ func TestAuditLogFiltersByTypeAndActor(t *testing.T) {
 		for query, matches := range map[string]func(api.Event) bool{
 			"type=domain.*":                   func(e api.Event) bool { return strings.HasPrefix(e.Type, "domain.") },
 			"type=domain.updated":             func(e api.Event) bool { return e.Type == "domain.updated" },
-			"type=key.*&actor=" + admin:       func(e api.Event) bool { return strings.HasPrefix(e.Type, "key.") && e.Actor == admin },
-			"actor=" + admin + "&type=zone.*": func(e api.Event) bool { return strings.HasPrefix(e.Type, "zone.") && e.Actor == admin },
+			"type=key.*&actor=" + admin:       func(e api.Event) bool { return strings.HasPrefix(e.Type, "key") && e.Actor == admin },
+			"actor=" + admin + "&type=zone.*": func(e api.Event) bool { return strings.HasPrefix(e.Type, "zone") && e.Actor == admin },
 		} {
 			want := 0
 			for _, e := range servertest.Decode[api.AuditPage](h, h.MustDo(http.StatusOK, "GET", "/v1/audit?limit=1000", "")).Items {

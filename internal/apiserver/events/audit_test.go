@@ -28,8 +28,8 @@ func TestAuditLogRecordsActorAndReason(t *testing.T) {
 		t.Fatalf("audit page = %+v, want one event and no next page", page)
 	}
 	e := page.Items[0]
-	if e.Seq != last+1 || e.Type != "tenant.suspended" || e.Tenant != "acme" || e.Reason != "late payment" || e.ClientAddress != "192.0.2.1" || e.Actor == "" || e.Hash != page.HeadHash {
-		t.Errorf("event = %+v, want the latest event, tenant.suspended for acme, with its reason, source and actor", e)
+	if e.Seq != last+1 || e.Type != "tenant.updated" || e.Tenant != "acme" || e.Reason != "late payment" || e.ClientAddress != "192.0.2.1" || e.Actor == "" || e.Hash != page.HeadHash {
+		t.Errorf("event = %+v, want the latest event, tenant.updated for acme, with its reason, source and actor", e)
 	}
 }
 

@@ -51,7 +51,7 @@ func TestKEKRotationRequiresKeyOnAllNodes(t *testing.T) {
 	for e := range env.State().AuditLog().EventsAfter(0) {
 		last = *e
 	}
-	if last.Type != "cluster.kek_rotated" || last.Reason != "an operator left" {
-		t.Errorf("last audit event = %+v, want cluster.kek_rotated with the reason", last)
+	if !api.Event(last).Decode().Updates("kek_version") || last.Reason != "an operator left" {
+		t.Errorf("last audit event = %+v, want a new kek_version with the reason", last)
 	}
 }

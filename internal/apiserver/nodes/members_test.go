@@ -94,8 +94,8 @@ func TestSnapshotSavesAndRestores(t *testing.T) {
 	var event *audit.Event
 	for event = range env.State().AuditLog().EventsAfter(head) {
 	}
-	if event == nil || event.Type != "cluster.restored" || event.Seq != head+1 {
-		t.Fatalf("last event = %+v, want cluster.restored with seq %d", event, head+1)
+	if event == nil || !api.Event(*event).Decode().Updates("restored_from") || event.Seq != head+1 {
+		t.Fatalf("last event = %+v, want the restore with seq %d", event, head+1)
 	}
 	want, _, _ = want.Apply(event.RaftIndex, []state.Entry{{
 		At: env.ClusterTime, Actor: event.Actor, Source: event.ClientAddress, Command: state.RecordClusterEvent{Action: state.ClusterRestored},
@@ -115,10 +115,11 @@ func TestMembershipChangesAreAudited(t *testing.T) {
 	env.MustDo(http.StatusOK, "DELETE", "/v1/cluster/nodes/node-2?reason=broken", "")
 	var got []string
 	for e := range env.State().AuditLog().EventsAfter(head) {
-		got = append(got, e.Type+" "+string(e.Data)+" "+e.Reason)
+		got = append(got, api.Event(*e).Summary()+" "+e.Reason)
 	}
-	if len(got) != 2 || got[0] != `node.updated {"id":"node-2","peer_address":"192.0.2.2:7300"} moved` || got[1] != `node.deleted {"id":"node-2"} broken` {
-		t.Errorf("audit events = %q, want node.updated and node.deleted with their reasons", got)
+	if len(got) != 2 || got[0] != "node node-2 updated; peer_address: (none) -> 192.0.2.2:7300 moved" ||
+		got[1] != "node node-2 deleted broken" {
+		t.Errorf("audit events = %q, want the move and the deletion with their reasons", got)
 	}
 }
 
@@ -165,8 +166,8 @@ func TestMarkNodeDownAndUp(t *testing.T) {
 	for e := range env.State().AuditLog().EventsAfter(0) {
 		last = *e
 	}
-	if last.Type != "node.marked_down" || string(last.Data) != `{"id":"node-2"}` || last.Reason != "its host is dead" {
-		t.Errorf("last audit event = %+v, want node.marked_down with the reason", last)
+	if c := api.Event(last).Decode(); c.ID != "node-2" || !c.Updates("marked_down") || last.Reason != "its host is dead" {
+		t.Errorf("last audit event = %+v, want marked_down with the reason", last)
 	}
 	patchNode("node-1/off?reason=dead", 409, "the only node that serves DNS")
 	patchNode("node-2/on", 409, "is unreachable")

@@ -216,12 +216,12 @@ func TestReportsDetectWrongKeyAfterRotation(t *testing.T) {
 
 	var failing []string
 	for e := range m.State().AuditLog().EventsAfter(0) {
-		if e.Type == "domain.dkim_failing" {
+		if e.Type == "dkim_failure" {
 			failing = append(failing, e.Domain)
 		}
 	}
 	if !slices.Equal(failing, domains[badIndex:badIndex+1]) {
-		t.Errorf("domains with a domain.dkim_failing event = %v, want only %s", failing, domains[badIndex])
+		t.Errorf("domains with a dkim_failure event = %v, want only %s", failing, domains[badIndex])
 	}
 	list := servertest.Decode[api.DomainList](m.fixture, m.MustDo(http.StatusOK, "GET", "/v1/domains?problem=dkim_failing", ""))
 	if len(list.Items) != 1 || !strings.Contains(m.GetDetails(list.Items[0].ID).DMARCResults.FailureMessage(), "mail signed with new key "+m.signingKey(domains[badIndex]).Selector+" has failed DKIM at receivers where it used to pass, as reported by noreply-dmarc-support@google.com") {
