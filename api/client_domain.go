@@ -2,7 +2,6 @@ package api
 
 import (
 	"context"
-	"fmt"
 	"iter"
 	"net/http"
 	"net/url"
@@ -115,68 +114,4 @@ func (c *Client) RecoverDomainIDs(ctx context.Context, in ImportRequest) (Recove
 	req := newRequest(http.MethodPost, v1Path("import", "recover-ids"))
 	req.idempotent, req.timeout = true, bulkRequestTimeout // the request changes nothing
 	return doJSON[RecoveredDomainIDList](ctx, c, req, req.setBodyAndOptions(in, nil))
-}
-
-// A RecordOwner identifies the platform zone or delegated domain that a record operation applies
-// to.
-type RecordOwner struct{ path string }
-
-// ZoneRecords selects the operator's records in a platform zone.
-func ZoneRecords(zone string) RecordOwner { return RecordOwner{v1Path("zones", zone, "records")} }
-
-// DomainRecords selects the extra records of a delegated domain.
-func DomainRecords(domain string) RecordOwner {
-	return RecordOwner{v1Path("domains", domain, "records")}
-}
-
-// ListRecords lists the RRsets that were added through the API.
-func (c *Client) ListRecords(ctx context.Context, owner RecordOwner) (RecordList, error) {
-	return doGet[RecordList](ctx, c, owner.path)
-}
-
-// ListServedRecords lists all RRsets that DNS serves, including those that authd generates. Their names
-// are absolute.
-func (c *Client) ListServedRecords(ctx context.Context, owner RecordOwner) (RecordList, error) {
-	req := newRequest(http.MethodGet, owner.path)
-	req.query.Set("include_generated", "true")
-	return doJSON[RecordList](ctx, c, req, nil)
-}
-
-// GetRecord returns the RRset with the given name and type, or an error with [CodeNotFound]. The name
-// is relative to the zone, and "@" is the apex.
-func (c *Client) GetRecord(ctx context.Context, owner RecordOwner, name, recordType string) (RRset, error) {
-	req := newRequest(http.MethodGet, owner.path)
-	req.query.Set("name", name)
-	req.query.Set("type", recordType)
-	list, err := doJSON[RecordList](ctx, c, req, nil)
-	if err == nil && len(list.Items) == 0 {
-		err = &Problem{Status: http.StatusNotFound, Code: CodeNotFound, Detail: fmt.Sprintf("no custom %s records at %q", recordType, name)}
-	}
-	return list.onlyRRset(), err
-}
-
-// UpdateRecords applies several changes atomically, and returns the changed RRsets that still
-// exist.
-func (c *Client) UpdateRecords(ctx context.Context, owner RecordOwner, changes []RecordChange, options ...RequestOption) (RecordList, error) {
-	return doWrite[RecordList](ctx, c, http.MethodPatch, owner.path, RecordChangeList{Items: changes}, options)
-}
-
-// UpdateRecord changes one RRset and returns it. If the change deletes the RRset, the result has no
-// values. It supports [IfUnchanged] and [IfAbsent].
-func (c *Client) UpdateRecord(ctx context.Context, owner RecordOwner, change RecordChange, options ...RequestOption) (RRset, error) {
-	list, err := c.UpdateRecords(ctx, owner, []RecordChange{change}, options...)
-	if err == nil && len(list.Items) == 0 {
-		return RRset{Name: change.Name, Type: change.Type, Values: []string{}}, nil
-	}
-	return list.onlyRRset(), err
-}
-
-// onlyRRset returns the RRset of a list with one item, together with its ETag.
-func (l RecordList) onlyRRset() RRset {
-	if len(l.Items) != 1 {
-		return RRset{}
-	}
-	set := l.Items[0]
-	set.ETag = l.ETag
-	return set
 }

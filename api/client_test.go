@@ -111,14 +111,14 @@ func TestRetryReusesIdempotencyKey(t *testing.T) {
 		fmt.Fprint(w, `{}`)
 	})
 	c := newTestClient(t, node)
-	if _, err := c.PutZone(t.Context(), "p-dns.test", ZoneSpec{}); err != nil {
+	if _, err := c.SetZone(t.Context(), "p-dns.test", ZoneSettings{}); err != nil {
 		t.Error(err)
 	}
 	first := takeKeys()
 	if len(first) != 2 || first[0] == "" || first[0] != first[1] {
 		t.Fatalf("idempotency keys = %q, want the same nonempty key twice", first)
 	}
-	_, err := c.PutZone(t.Context(), "p-dns.test", ZoneSpec{})
+	_, err := c.SetZone(t.Context(), "p-dns.test", ZoneSettings{})
 	if keys := takeKeys(); err != nil || slices.Contains(keys, first[0]) {
 		t.Errorf("second SetZone: keys = %q, error = %v, want a new key and no error", keys, err)
 	}
@@ -291,32 +291,6 @@ func TestListFollowsCursors(t *testing.T) {
 	}
 }
 
-// UpdatePool sends only the fields that differ. That lets the node keep fields that
-// an older client does not know.
-func TestChangePoolSendsOnlyChangedFields(t *testing.T) {
-	sent := ""
-	node := startFakeNode(t, func(w http.ResponseWriter, r *http.Request) {
-		if r.Method == http.MethodGet {
-			fmt.Fprint(w, `{"id":"bulk","spf":["a"],"tracking":{"a":["192.0.2.80"]},"labels":{"x":"y"}}`)
-			return
-		}
-		body, _ := io.ReadAll(r.Body)
-		sent = r.Method + string(body)
-		fmt.Fprint(w, `{}`)
-	})
-	_, err := newTestClient(t, node).UpdatePool(t.Context(), "bulk", func(p *PoolSpec) error {
-		p.SPF = append(p.SPF, "c")
-		return nil
-	})
-	if err != nil || strings.TrimSpace(sent) != `PATCH{"spf":["a","c"]}` {
-		t.Errorf("UpdatePool() = %v and sent %s, want a PATCH with only the new SPF", err, sent)
-	}
-	errStop := errors.New("no")
-	if _, err := newTestClient(t, node).UpdatePool(t.Context(), "bulk", func(*PoolSpec) error { return errStop }); !errors.Is(err, errStop) {
-		t.Errorf("UpdatePool() = %v, want the callback's error %v", err, errStop)
-	}
-}
-
 func TestEventsPollFromLastPosition(t *testing.T) {
 	var after []string
 	node := startFakeNode(t, func(w http.ResponseWriter, r *http.Request) {
@@ -401,28 +375,6 @@ func TestQueryIsNotEscapedIntoPath(t *testing.T) {
 	}
 }
 
-func TestChangePoolSendsInPlaceEdits(t *testing.T) {
-	for field, edit := range map[string]func(*PoolSpec){
-		"mx":       func(p *PoolSpec) { p.MX[0].Preference = 20 },
-		"caa":      func(p *PoolSpec) { p.CAA[0] = "other.example" },
-		"tracking": func(p *PoolSpec) { p.Tracking.A[0] = "192.0.2.81" },
-		"open":     func(p *PoolSpec) { p.Open = true },
-	} {
-		c := newTestClient(t, startFakeNode(t, func(w http.ResponseWriter, r *http.Request) {
-			if r.Method == http.MethodPatch {
-				var body map[string]any
-				if err := json.NewDecoder(r.Body).Decode(&body); err != nil || len(body) != 1 || body[field] == nil {
-					t.Errorf("PATCH body = %v, %v, want only %q", body, err, field)
-				}
-			}
-			fmt.Fprint(w, `{"spf":[],"mx":[{"preference":10}],"caa":["ca.example"],"tracking":{"a":["192.0.2.80"]},"open":false}`)
-		}))
-		if _, err := c.UpdatePool(t.Context(), "default", func(p *PoolSpec) error { edit(p); return nil }); err != nil {
-			t.Errorf("UpdatePool() with an edit of %s = %v, want nil", field, err)
-		}
-	}
-}
-
 func TestConfirmCallbacksAreOptional(t *testing.T) {
 	node := startFakeNode(t, func(w http.ResponseWriter, r *http.Request) {
 		if strings.HasSuffix(r.URL.Path, "/large.test") {
@@ -438,13 +390,13 @@ func TestConfirmCallbacksAreOptional(t *testing.T) {
 	c.config.ConfirmOptions = &ConfirmOptions{DomainThreshold: 10}
 	defer func() {
 		if p := recover(); p != nil {
-			t.Errorf("PutZone() panicked: %v", p)
+			t.Errorf("SetZone() panicked: %v", p)
 		}
 	}()
-	if _, err := c.PutZone(t.Context(), "small.test", ZoneSpec{}); err != nil {
-		t.Errorf("PutZone(small.test) = %v, want nil", err)
+	if _, err := c.SetZone(t.Context(), "small.test", ZoneSettings{}); err != nil {
+		t.Errorf("SetZone(small.test) = %v, want nil", err)
 	}
-	if _, err := c.PutZone(t.Context(), "large.test", ZoneSpec{}); !HasCode(err, CodeConfirmationRequired) {
-		t.Errorf("PutZone(large.test) = %v, want code %s", err, CodeConfirmationRequired)
+	if _, err := c.SetZone(t.Context(), "large.test", ZoneSettings{}); !HasCode(err, CodeConfirmationRequired) {
+		t.Errorf("SetZone(large.test) = %v, want code %s", err, CodeConfirmationRequired)
 	}
 }

@@ -80,16 +80,18 @@ func ExampleProblem() {
 	// rejected (invalid): field from: co.uk is a public suffix
 }
 
-// This example adds an address range to a pool. Concurrent changes to the pool are kept.
-func ExampleClient_UpdatePool() {
+// This example adds an address range to a pool. It fails rather than undo a concurrent change.
+func ExampleClient_SetPool() {
 	c, err := api.NewClient(api.ClientConfig{NodeAddresses: []string{"unix:/var/lib/authd-dns/api.sock"}})
 	if err != nil {
 		panic(err)
 	}
-	_, err = c.UpdatePool(context.Background(), "default", func(p *api.PoolSpec) error {
-		p.SPF = append(p.SPF, "ip4:198.51.100.0/24")
-		return nil
-	})
+	pool, err := c.GetPool(context.Background(), "default")
+	if err != nil {
+		panic(err)
+	}
+	settings := api.PoolSettings{SPF: append(pool.SPF, "ip4:198.51.100.0/24")}
+	_, err = c.SetPool(context.Background(), pool.ID, settings, api.IfUnchanged(pool.ETag))
 	fmt.Println(err)
 }
 

@@ -44,7 +44,7 @@ func (p *Problem) Error() string {
 
 // A FieldError describes one invalid field of a request.
 type FieldError struct {
-	Field  string `json:"field" example:"mx[0].host"`
+	Field  string `json:"field" example:"mx[0]"`
 	Detail string `json:"detail"`
 }
 

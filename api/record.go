@@ -1,5 +1,11 @@
 package api
 
+import (
+	"context"
+	"fmt"
+	"net/http"
+)
+
 // An RRset is the set of DNS records with one name and type.
 type RRset struct {
 	ETagged
@@ -32,4 +38,57 @@ type RecordChange struct {
 	Add             []string `json:"add,omitempty" maxItems:"100" nullable:"false" doc:"Values to add to the RRset, instead of values. Existing values are kept."`
 	Remove          []string `json:"remove,omitempty" maxItems:"100" nullable:"false" doc:"Values to remove from the RRset, instead of values. Values that do not exist are ignored."`
 	ReplaceAllTypes bool     `json:"replace_all_types,omitempty" doc:"With values: also delete the name's records of all other types, for example to replace addresses with a CNAME."`
+}
+
+// ListRecords lists the RRsets that were added through the API. In all methods for records, zone is
+// the name of a platform zone or the ID of a delegated domain.
+func (c *Client) ListRecords(ctx context.Context, zone string) (RecordList, error) {
+	return doGet[RecordList](ctx, c, v1Path("records", zone))
+}
+
+// ListServedRecords lists all RRsets that DNS serves, including those that authd generates. Their names
+// are absolute.
+func (c *Client) ListServedRecords(ctx context.Context, zone string) (RecordList, error) {
+	req := newRequest(http.MethodGet, v1Path("records", zone))
+	req.query.Set("include_generated", "true")
+	return doJSON[RecordList](ctx, c, req, nil)
+}
+
+// GetRecord returns the RRset with the given name and type, or an error with [CodeNotFound]. The name
+// is relative to the zone, and "@" is the apex.
+func (c *Client) GetRecord(ctx context.Context, zone, name, recordType string) (RRset, error) {
+	req := newRequest(http.MethodGet, v1Path("records", zone))
+	req.query.Set("name", name)
+	req.query.Set("type", recordType)
+	list, err := doJSON[RecordList](ctx, c, req, nil)
+	if err == nil && len(list.Items) == 0 {
+		err = &Problem{Status: http.StatusNotFound, Code: CodeNotFound, Detail: fmt.Sprintf("no custom %s records at %q", recordType, name)}
+	}
+	return list.onlyRRset(), err
+}
+
+// UpdateRecords applies several changes atomically, and returns the changed RRsets that still
+// exist.
+func (c *Client) UpdateRecords(ctx context.Context, zone string, changes []RecordChange, options ...RequestOption) (RecordList, error) {
+	return doWrite[RecordList](ctx, c, http.MethodPatch, v1Path("records", zone), RecordChangeList{Items: changes}, options)
+}
+
+// UpdateRecord changes one RRset and returns it. If the change deletes the RRset, the result has no
+// values. It supports [IfUnchanged] and [IfAbsent].
+func (c *Client) UpdateRecord(ctx context.Context, zone string, change RecordChange, options ...RequestOption) (RRset, error) {
+	list, err := c.UpdateRecords(ctx, zone, []RecordChange{change}, options...)
+	if err == nil && len(list.Items) == 0 {
+		return RRset{Name: change.Name, Type: change.Type, Values: []string{}}, nil
+	}
+	return list.onlyRRset(), err
+}
+
+// onlyRRset returns the RRset of a list with one item, together with its ETag.
+func (l RecordList) onlyRRset() RRset {
+	if len(l.Items) != 1 {
+		return RRset{}
+	}
+	set := l.Items[0]
+	set.ETag = l.ETag
+	return set
 }

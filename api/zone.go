@@ -1,5 +1,10 @@
 package api
 
+import (
+	"context"
+	"net/http"
+)
+
 // A Zone is a platform zone: a zone that the platform owns and authd serves.
 type Zone struct {
 	ETagged
@@ -9,19 +14,13 @@ type Zone struct {
 	UsedForNewDomains bool                 `json:"used_for_new_domains" doc:"Whether new customers are assigned names in this zone. Their DNS records refer to these names permanently."`
 	Serial            uint32               `json:"serial"`
 	NS                []NameServerWithGlue `json:"ns" nullable:"false" doc:"Name servers and their addresses, to enter at the registrar as NS records and glue."`
-	Records           []RRset              `json:"records" nullable:"false" doc:"Records added by the operator."`
 }
 
-// ZoneSpec is the body of PUT /v1/zones/{zone}.
-type ZoneSpec struct {
-	Contact           string `json:"contact,omitempty" maxLength:"320" example:"hostmaster@p-dns.test" doc:"Mailbox responsible for the zone. If omitted, an existing zone is unchanged; the default is hostmaster@ followed by the zone name."`
-	UsedForNewDomains *bool  `json:"used_for_new_domains,omitempty" doc:"Whether new customers are assigned names in the zone. Their DNS records refer to these names permanently. If omitted, an existing zone is unchanged; the default is true for the first two zones, and false for later zones and reverse zones."`
-}
+// ZoneSettings holds the writable fields of a [Zone]. Nil leaves a field unchanged.
+type ZoneSettings struct {
+	Contact *string `json:"contact,omitzero" maxLength:"320" doc:"Mail address in the SOA. Default: hostmaster@ZONE."`
 
-// ZoneList is one page of platform zones.
-type ZoneList struct {
-	Items      []Zone `json:"items" nullable:"false"`
-	NextCursor string `json:"next,omitempty" doc:"Cursor for the next page. Omitted on the last page."`
+	UsedForNewDomains *bool `json:"used_for_new_domains,omitzero" negatable:"" doc:"Whether new customers' records point to the zone, permanently. Defaults to true for the first two zones, except reverse zones."`
 }
 
 // A ParentDelegation holds the records that the parent of a platform zone must publish. The
@@ -36,21 +35,6 @@ type ParentDelegation struct {
 type NameServerWithGlue struct {
 	Name      string   `json:"name" example:"ns1.p-dns.test."`
 	Addresses []string `json:"addresses" nullable:"false" example:"[\"192.0.2.53\"]"`
-}
-
-// A NameServer is a [PlatformNameServer] at which the nodes answer. It has public addresses, and a
-// name in every platform zone.
-type NameServer struct {
-	ETagged
-
-	Label     string   `json:"name"`
-	Addresses []string `json:"addresses"`
-	Hostnames []string `json:"hostnames"` // one per platform zone
-}
-
-// A NameServerSpec holds the public addresses of a [NameServer].
-type NameServerSpec struct {
-	Addresses []string `json:"addresses"`
 }
 
 // A ParentDelegationCheck compares the expected delegation of a platform zone with the one that its
@@ -83,4 +67,31 @@ type DelegationMismatch struct {
 	Name    string `json:"name" example:"ns1.p-dns.test." doc:"Name of the affected name server or zone."`
 	Message string `json:"message" example:"the parent gives 192.0.2.9, authd has 192.0.2.53"`
 	Remedy  string `json:"remedy" example:"change its addresses to 192.0.2.53" doc:"Change to make at the registrar."`
+}
+
+// ListZones returns all platform zones.
+func (c *Client) ListZones(ctx context.Context) ([]Zone, error) {
+	return getItems[Zone](ctx, c, v1Path("zones"))
+}
+
+// SetZone adds or changes a platform zone.
+func (c *Client) SetZone(ctx context.Context, zone string, s ZoneSettings, options ...RequestOption) (Zone, error) {
+	return doWrite[Zone](ctx, c, http.MethodPatch, v1Path("zones", zone), s, options)
+}
+
+// GetZone returns a platform zone.
+func (c *Client) GetZone(ctx context.Context, zone string) (Zone, error) {
+	return doGet[Zone](ctx, c, v1Path("zones", zone))
+}
+
+// DeleteZone removes a platform zone. It fails if the zone is in use.
+func (c *Client) DeleteZone(ctx context.Context, zone string, options ...RequestOption) error {
+	_, err := doWrite[struct{}](ctx, c, http.MethodDelete, v1Path("zones", zone), nil, options)
+	return err
+}
+
+// CheckZoneDelegation queries the parent zone's name servers and compares their delegation with the
+// expected one.
+func (c *Client) CheckZoneDelegation(ctx context.Context, zone string) (ParentDelegationCheck, error) {
+	return doGet[ParentDelegationCheck](ctx, c, v1Path("zones", zone, "delegation"))
 }

@@ -64,37 +64,6 @@ type Plan struct {
 
 }
 
-// A PoolPlan describes the records that all domains of a pool share. [RenderPool] compiles it into
-// a [Pool].
-type PoolPlan struct {
-	StorageVersion    uint16 // see Plan.StorageVersion
-	Number            uint32
-	ID                string
-	Serial            uint32
-	SPF               []string     // mechanisms, such as "ip4:192.0.2.0/24" or "include:relay.example"
-	SPFAll            string       // "~all" or "-all"
-	MX                []MX         // mail exchangers for bounce hosts
-	ReplyMX           []MX         // mail exchangers for the apex of a delegated zone, where replies arrive
-	TrackingAddresses []netip.Addr // IPv4 and IPv6 addresses of tracking hosts
-	TrackingCNAME     Name         // alternative to TrackingAddresses
-	CAA               []string     // CAs that may issue certificates for tracking hosts; see CheckCAAIssuer
-	DMARC             string
-	// IncludeBase is the name in a platform zone at which the SPF record is published for customers
-	// to include. A record longer than [MaxSPFLength] is split into parts at 1.<IncludeBase>,
-	// 2.<IncludeBase> and so on.
-	IncludeBase Name
-}
-
-// MaxSPFLength is the maximum length in bytes of the SPF text in one record. It keeps the reply
-// within 512 bytes (RFC 7208, section 3.4).
-const MaxSPFLength = 450
-
-// An MX is a mail exchanger (RFC 1035, section 3.3.9).
-type MX struct {
-	Preference uint16 `cbor:"1,keyasint"`
-	Host       Name   `cbor:"2,keyasint"`
-}
-
 // A NameServer is a name server whose addresses are published under the same label in every
 // platform zone.
 type NameServer struct {

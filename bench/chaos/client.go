@@ -216,7 +216,7 @@ func (c *workloadClient) randomSharedRegister() (domain, label string) {
 
 // getTXTRecord returns the value of a TXT record from n's API, or "" if there is no such record.
 func (tc *testCluster) getTXTRecord(ctx context.Context, n *node, domain, label string) (string, error) {
-	r, err := tc.request(ctx, n, http.MethodGet, "/v1/domains/"+domain+"/records", nil, nil)
+	r, err := tc.request(ctx, n, http.MethodGet, "/v1/records/"+domain, nil, nil)
 	if err != nil {
 		return "", err
 	}

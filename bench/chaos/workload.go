@@ -76,11 +76,11 @@ func (w *workload) setUp(ctx context.Context) error {
 		{"PATCH", "/v1/cluster/settings", noVerificationSettings},
 		{"PATCH", "/v1/nameservers/ns1?force=true", map[string]any{"addresses": []string{"192.0.2.53"}}},
 		{"PATCH", "/v1/nameservers/ns2?force=true", map[string]any{"addresses": []string{"198.51.100.53"}}},
-		{"PUT", "/v1/zones/p-dns.test", map[string]any{}},
+		{"PATCH", "/v1/zones/p-dns.test", map[string]any{}},
 		{"PATCH", "/v1/pools/default", map[string]any{
 			"spf": []string{"ip4:192.0.2.0/24"}, "spf_all": "~all",
-			"mx":       []any{map[string]any{"preference": 10, "host": "mx1.p-dns.test."}},
-			"tracking": map[string]any{"a": []string{"192.0.2.80"}},
+			"mx":       []string{"10 mx1.p-dns.test."},
+			"tracking": []string{"192.0.2.80"},
 		}},
 		{"POST", "/v1/tenants", map[string]any{"id": "acme", "name": "Acme"}},
 	}
@@ -130,7 +130,7 @@ func (w *workload) addRegister(ctx context.Context, client int) error {
 	return fmt.Errorf("add record %s: no node accepted the write", r.name())
 }
 
-func recordsPath(domain string) string { return "/v1/domains/" + domain + "/records" }
+func recordsPath(domain string) string { return "/v1/records/" + domain }
 
 // recordBody returns a request body that sets the TXT record at label to value.
 func recordBody(label, value string) map[string]any {

@@ -83,7 +83,7 @@ func (w domainRules) newDomain(c AddDomain) (*Domain, *apply.Rejection) {
 		d.Rings = append(d.Rings, Ring{Algorithm: a})
 	}
 	if c.Mode == zone.ModeCNAME {
-		if r := w.assignCNAMETargets(d, c, pool.RecordNamePattern); r != nil {
+		if r := w.assignCNAMETargets(d, c); r != nil {
 			return nil, r
 		}
 	} else {

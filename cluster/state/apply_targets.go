@@ -62,7 +62,7 @@ func (w domainRules) zoneOfExistingTarget(c AddDomain, labels ...string) *platfo
 //
 // Slots 1 and 3 and the bounce host are in the first platform zone, and slot 2 and the tracking
 // host in the second. If one zone stops resolving, signing can switch to the other.
-func (w domainRules) assignCNAMETargets(d *Domain, c AddDomain, pattern platform.RecordNamePattern) *apply.Rejection {
+func (w domainRules) assignCNAMETargets(d *Domain, c AddDomain) *apply.Rejection {
 	zones := w.platformConfig.ZonesForCustomers()
 	if len(zones) == 0 {
 		return apply.Conflict("domain", "a domain in CNAME mode needs a platform zone: add one first")
@@ -86,7 +86,7 @@ func (w domainRules) assignCNAMETargets(d *Domain, c AddDomain, pattern platform
 		return apply.Invalid("cname_labels.dkim", "the number of selectors (%d) must match the number of DKIM targets (%d)", n, len(b.Keys))
 	}
 	var r *apply.Rejection
-	d.CustomerNames, r = w.chooseCustomerNames(d, c, pattern, slots)
+	d.CustomerNames, r = w.chooseCustomerNames(d, c, slots)
 	if r != nil {
 		return r
 	}

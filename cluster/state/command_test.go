@@ -40,7 +40,6 @@ var pinnedCommandNames = map[apply.Code]string{
 // exampleCommands returns one command of each type, with every field set.
 func exampleCommands() []Command {
 	text := "x"
-	labels := map[string]string{"b": "2", "a": "1"}
 	names := []zone.Name{mustName("customer.test")}
 	customerNames := CustomerNames{[]string{"acme1", "acme2"}, "bounce", "links"}
 	m := fakeKey(keys.RSA, "AAAA")
@@ -53,8 +52,8 @@ func exampleCommands() []Command {
 		Open:            true,
 		Fallback:        platform.Fallback{LocalPart: "via-{tenant}", Domain: mustName("notify.test"), Owner: "platform"},
 		CosigningDomain: mustName("platform.test"), CosigningTenant: "platform", ReplyHost: mustName("mx2.p-dns.test"), CAA: []string{"ca.example"},
-		SPF: []string{"include:vendor.example"}, SPFAll: "~all", PrefersDelegation: true, MX: []zone.MX{{Preference: 10, Host: mustName("mx1.p-dns.test")}},
-		TrackingAddresses: addresses, TrackingCNAME: mustName("edge.example"), DMARC: "v=DMARC1; p=none", Labels: labels, RecordNamePattern: platform.RecordNamePattern{DKIM: "acme{n}", Bounce: "bounce", Tracking: "links"}, RotationPolicy: keys.DefaultPolicy(),
+		SPF: []string{"include:vendor.example"}, SPFAll: "~all", MX: []zone.MX{{Preference: 10, Host: mustName("mx1.p-dns.test")}},
+		TrackingAddresses: addresses, TrackingCNAME: mustName("edge.example"), DMARC: "v=DMARC1; p=none", RotationPolicy: keys.DefaultPolicy(),
 	}
 	appearance := accounts.Appearance{Name: "Acme", Color: "#1d56c9", Logo: "data:x", HomeURL: "https://acme.example/", ReturnURL: "https://app.acme.example/", Help: "help@acme.example", Tagline: "It is yours.", Address: "https://setup.acme.example", TaglineLanguage: "en"}
 	advice := health.Advice{Code: "code", Args: "args", Observed: "observed"}

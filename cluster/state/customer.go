@@ -58,10 +58,20 @@ func (t *tables) brand() string {
 func (st State) Brand() string { return st.tables().brand() }
 
 // chooseCustomerNames returns the owner names for a new domain in CNAME mode. Names that c does not
-// request come from the pool's pattern, with a suffix that makes them unique, so that they never
+// request come from the brand, with a suffix that makes them unique, so that they never
 // have to change because of other records in the customer's DNS.
-func (w domainRules) chooseCustomerNames(d *Domain, c AddDomain, pattern platform.RecordNamePattern, slots int) (CustomerNames, *apply.Rejection) {
-	names := namesFromPattern(pattern, w.brand(), d.Rings, slots).withSuffix(defaultRecordNameSuffix(d.Name, d.Tenant))
+func (w domainRules) chooseCustomerNames(d *Domain, c AddDomain, slots int) (CustomerNames, *apply.Rejection) {
+	brand, suffix := w.brand(), defaultRecordNameSuffix(d.Name, d.Tenant)
+	names := CustomerNames{Bounce: brand + "-bounce" + suffix, Tracking: "links" + suffix}
+	for _, r := range d.Rings {
+		prefix := brand
+		if r.Algorithm == keys.Ed25519 {
+			prefix += "-ed"
+		}
+		for slot := range slots {
+			names.DKIMSelectors = append(names.DKIMSelectors, prefix+strconv.Itoa(slot+1)+suffix)
+		}
+	}
 	return w.withRequestedNames(d, names, c.CustomerNames, w.recordNamesInUse(d), slots)
 }
 
@@ -70,36 +80,6 @@ func (w domainRules) chooseCustomerNames(d *Domain, c AddDomain, pattern platfor
 func defaultRecordNameSuffix(domain zone.Name, tenant string) string {
 	sum := sha256.Sum256([]byte(domain.Host() + " " + tenant))
 	return "-" + strings.ToLower(base32.StdEncoding.EncodeToString(sum[:])[:4])
-}
-
-// withSuffix returns n with suffix appended to every name.
-func (n CustomerNames) withSuffix(suffix string) CustomerNames {
-	out := CustomerNames{Bounce: n.Bounce + suffix, Tracking: n.Tracking + suffix}
-	for _, s := range n.DKIMSelectors {
-		out.DKIMSelectors = append(out.DKIMSelectors, s+suffix)
-	}
-	return out
-}
-
-// namesFromPattern expands a pool's name pattern for the given rings and number of slots.
-func namesFromPattern(p platform.RecordNamePattern, brand string, rings []Ring, slots int) CustomerNames {
-	names := CustomerNames{Bounce: p.Bounce, Tracking: p.Tracking}
-	if names.Bounce == "" {
-		names.Bounce = brand + "-bounce"
-	}
-	if names.Tracking == "" {
-		names.Tracking = "links"
-	}
-	for _, r := range rings {
-		for slot := range slots {
-			suffix := strconv.Itoa(slot + 1)
-			if r.Algorithm == keys.Ed25519 {
-				suffix = "-ed" + suffix
-			}
-			names.DKIMSelectors = append(names.DKIMSelectors, p.Selector(brand, suffix))
-		}
-	}
-	return names
 }
 
 // withRequestedNames returns names with the nonempty fields of requested substituted. It rejects
@@ -113,7 +93,7 @@ func (w domainRules) withRequestedNames(d *Domain, names, requested CustomerName
 		}
 		names.DKIMSelectors = slices.Clone(requested.DKIMSelectors)
 	}
-	// A pool's pattern can yield an invalid selector too.
+	// The brand can yield an invalid selector too.
 	for i, s := range names.DKIMSelectors {
 		if err := keys.CheckSelector(s); err != nil {
 			return names, apply.Invalid(apply.IndexedFieldName("cname_labels.dkim", i), "%v", err)

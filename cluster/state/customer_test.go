@@ -20,11 +20,8 @@ func (f *fixture) checkCustomerNames(id ID, want CustomerNames) {
 	}
 }
 
-func TestCustomerNamesFromBrandPoolOrRequest(t *testing.T) {
+func TestCustomerNamesFromBrandOrRequest(t *testing.T) {
 	f := newFixtureRequiringVerification(t)
-	patterned := testPoolSpec()
-	patterned.RecordNamePattern = platform.RecordNamePattern{DKIM: "s{n}.mail", Bounce: "rp"}
-	f.mustApply(platform.PutPool{ID: "two", Spec: patterned})
 	add := func(n uint64, domain string, edit func(*AddDomain)) ID {
 		c := newAddDomain(testID(n), domain, zone.ModeCNAME, "acme")
 		edit(&c)
@@ -33,8 +30,6 @@ func TestCustomerNamesFromBrandPoolOrRequest(t *testing.T) {
 	}
 	brand := add(1, "a.test", func(*AddDomain) {})
 	f.checkCustomerNames(brand, CustomerNames{[]string{"acme1-wjkd", "acme2-wjkd", "acme3-wjkd"}, "acme-bounce-wjkd", "links-wjkd"})
-	pool := add(2, "b.test", func(c *AddDomain) { c.Pool = "two" })
-	f.checkCustomerNames(pool, CustomerNames{[]string{"s1.mail-sqld", "s2.mail-sqld", "s3.mail-sqld"}, "rp-sqld", "links-sqld"})
 	requested := add(3, "c.test", func(c *AddDomain) {
 		c.CustomerNames = CustomerNames{DKIMSelectors: []string{"s1", "s2"}, Bounce: "em77"}
 	})
@@ -133,17 +128,6 @@ func TestCustomerNamesValidation(t *testing.T) {
 	delegated := newAddDomain(testID(1), "send.customer.test", zone.ModeDelegated, "acme")
 	delegated.CustomerNames.Bounce = "rp"
 	f.mustReject(delegated, apply.KindInvalid, "cname_labels", "CNAME mode")
-	for _, c := range []struct {
-		pattern platform.RecordNamePattern
-		field   string
-	}{
-		{platform.RecordNamePattern{DKIM: "s"}, "cname_label_patterns.dkim"}, {platform.RecordNamePattern{DKIM: "{n}{n}"}, "cname_label_patterns.dkim"}, {platform.RecordNamePattern{DKIM: "-{n}"}, "cname_label_patterns.dkim"},
-		{platform.RecordNamePattern{Bounce: "a.b"}, "cname_label_patterns.bounce"}, {platform.RecordNamePattern{Tracking: "*"}, "cname_label_patterns.tracking"},
-	} {
-		pool := testPoolSpec()
-		pool.RecordNamePattern = c.pattern
-		f.mustReject(platform.PutPool{ID: "odd", Spec: pool}, apply.KindInvalid, c.field)
-	}
 }
 
 // A record name that would be too long is rejected when the domain is added, before the customer

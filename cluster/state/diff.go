@@ -58,10 +58,7 @@ func (st State) sharedConfigText() sharedConfigText {
 		spec := p.PoolSpec
 		s.algorithms[p.ID] = fmt.Sprint(spec.RotationPolicy.Algorithms)
 		spec.RotationPolicy.Algorithms = nil
-		// These fields affect only new domains.
-		spec.Labels = nil
-		spec.RecordNamePattern = platform.RecordNamePattern{}
-		spec.Open = false
+		spec.Open = false // affects only new domains
 		s.pools[p.ID] = fmt.Sprintf("%+v", spec)
 	}
 	return s

@@ -252,9 +252,6 @@ func (g *commandGenerator) poolSpec() platform.PoolSpec {
 	case 1:
 		s.RotationPolicy.Period /= 2
 	}
-	if g.oneIn("pattern", 3) {
-		s.RecordNamePattern = platform.RecordNamePattern{DKIM: g.pick("pattern", "", "s{n}", "a.{n}b", "{n}{n}"), Bounce: g.pick("bounce", "", "rp")}
-	}
 	if g.oneIn("both algorithms", 5) {
 		s.RotationPolicy.Algorithms = append(s.RotationPolicy.Algorithms, keys.Ed25519)
 	} else if g.oneIn("only ed25519", 8) {

@@ -38,7 +38,6 @@ func commandsCreatingEverything() []Command {
 	apex := mustName("p-dns.test")
 	long := testPoolSpec()
 	long.DMARC = "v=DMARC1; p=none; rua=mailto:x@in.p-dns.example"
-	long.Labels = map[string]string{"b": "2", "a": "1"}
 	for i := range 60 {
 		long.SPF = append(long.SPF, fmt.Sprintf("ip4:198.51.%d.0/24", 100+i))
 	}

@@ -219,7 +219,7 @@ func (a *attack) tryKnownAttacks(key int) {
 				a.callAsAdversary("POST", "/v1/signatures", body)
 			}
 		}
-		a.callAsAdversary("PATCH", "/v1/domains/"+d.ID+"/records", jsonObject{"items": []jsonObject{
+		a.callAsAdversary("PATCH", "/v1/records/"+d.ID, jsonObject{"items": []jsonObject{
 			{"name": "x._domainkey", "type": "TXT", "values": []string{record}},
 		}})
 	}

@@ -19,7 +19,7 @@ func TestInvalidInputIsRejectedWithoutChanges(t *testing.T) {
 	env := newTestEnv(t)
 	d := env.AddDelegatedDomain("acme", "send.customer.example")
 	env.AddDomain("acme", "customer.example", api.ModeCNAME)
-	env.MustDo(http.StatusOK, "PATCH", "/v1/domains/"+d.ID+"/records", servertest.RecordPatch("www/A", `{"ttl":300,"values":["192.0.2.80"]}`))
+	env.MustDo(http.StatusOK, "PATCH", "/v1/records/"+d.ID, servertest.RecordPatch("www/A", `{"ttl":300,"values":["192.0.2.80"]}`))
 	addDomain := func(body string) [3]string {
 		return [3]string{"POST", "/v1/domains", strings.Replace(body, `{"domain"`, `{"tenant":"acme","domain"`, 1)}
 	}
@@ -27,7 +27,7 @@ func TestInvalidInputIsRejectedWithoutChanges(t *testing.T) {
 		return addDomain(fmt.Sprintf(`{"domain":%q,"mode":"delegated"}`, domain))
 	}
 	putRecord := func(name, rrtype, body string) [3]string {
-		return [3]string{"PATCH", "/v1/domains/" + d.ID + "/records", servertest.RecordPatch(name+"/"+rrtype, body)}
+		return [3]string{"PATCH", "/v1/records/" + d.ID, servertest.RecordPatch(name+"/"+rrtype, body)}
 	}
 	patchPool := func(body string) [3]string { return [3]string{"PATCH", "/v1/pools/new", body} }
 	const validA = `{"ttl":300,"values":["192.0.2.1"]}`
@@ -51,7 +51,7 @@ func TestInvalidInputIsRejectedWithoutChanges(t *testing.T) {
 		"wrong type in nested field":             {addDomain(`{"domain":"a.example.test","mode":"cname","cname_labels":{"bounce":1}}`), 422, "cname_labels.bounce", "string"},
 		"a missing field":                        {addDomain(`{"tenant":"acme","mode":"cname"}`), 422, "from", "missing"},
 		"a missing mode":                         {addDomain(`{"domain":"a.example.test"}`), 422, "mode", "mode is required"},
-		"a missing field in a list":              {patchPool(`{"mx":[{"preference":1}]}`), 422, "mx[0].host", "missing"},
+		"a missing field in a list":              {[3]string{"PATCH", "/v1/records/p-dns.test", `{"items":[{"name":"a"}]}`}, 422, "items[0].type", "missing"},
 		"an unknown mode":                        {addDomain(`{"domain":"a.example.test","mode":"both"}`), 422, "mode", "one of"},
 		"an empty name":                          {addNamed(""), 422, "from", "missing"},
 		"a long name":                            {addNamed(long + "example.test"), 422, "domain", "bytes"},
@@ -98,23 +98,26 @@ func TestInvalidInputIsRejectedWithoutChanges(t *testing.T) {
 		"a meta type":                            {putRecord("x", "AXFR", validA), 422, "items[0].type", "authd supports only"},
 		"an A with an IPv6 address":              {putRecord("x", "A", `{"ttl":300,"values":["2001:db8::1"]}`), 422, "items[0].values", "2001:db8::1"},
 		"no values":                              {putRecord("x", "A", `{"values":[],"replace_all_types":true}`), 422, "items[0].values", ""},
-		"a record of a CNAME domain":             {[3]string{"PATCH", "/v1/domains/customer.example/records", servertest.RecordPatch("x/A", validA)}, 422, "name", "CNAME mode"},
-		"a reserved platform name":               {[3]string{"PATCH", "/v1/zones/p-dns.test/records", servertest.RecordPatch("x.dkim/A", validA)}, 422, "items[0].name", "managed"},
-		"unknown platform zone":                  {[3]string{"PATCH", "/v1/zones/example.test/records", servertest.RecordPatch("x/A", validA)}, 404, "zone", `platform zone "example.test" not found`},
-		"invalid contact":                        {[3]string{"PUT", "/v1/zones/q-dns.test", `{"contact":"hostmaster"}`}, 422, "contact", "mail address"},
-		"a contact with two @":                   {[3]string{"PUT", "/v1/zones/q-dns.test", `{"contact":"a@b@q-dns.test"}`}, 422, "contact", "mail address"},
+		"a record of a CNAME domain":             {[3]string{"PATCH", "/v1/records/customer.example", servertest.RecordPatch("x/A", validA)}, 422, "name", "CNAME mode"},
+		"a reserved platform name":               {[3]string{"PATCH", "/v1/records/p-dns.test", servertest.RecordPatch("x.dkim/A", validA)}, 422, "items[0].name", "managed"},
+		"unknown platform zone":                  {[3]string{"PATCH", "/v1/records/example.test", servertest.RecordPatch("x/A", validA)}, 404, "zone", `platform zone "example.test" not found`},
+		"invalid contact":                        {[3]string{"PATCH", "/v1/zones/q-dns.test", `{"contact":"hostmaster"}`}, 422, "contact", "mail address"},
+		"a contact with two @":                   {[3]string{"PATCH", "/v1/zones/q-dns.test", `{"contact":"a@b@q-dns.test"}`}, 422, "contact", "mail address"},
 		"reserved name server name":              {[3]string{"PATCH", "/v1/nameservers/spf", `{"addresses":["203.0.113.1"]}`}, 422, "name", "is managed"},
 		"signing enabled on primary name server": {[3]string{"PATCH", "/v1/nameservers/ns3", `{"addresses":["192.0.2.1"],"signs_zones":true}`}, 422, "nameserver", "only its addresses can be set"},
-		"primary name server marked down":        {[3]string{"PATCH", "/v1/nameservers/ns1", `{"marked_down":true}`}, 422, "nameserver", "only a secondary can be marked down"},
-		"marked down with addresses":             {[3]string{"PATCH", "/v1/nameservers/copy", `{"marked_down":true,"addresses":["203.0.113.1"]}`}, 422, "marked_down", "separate request"},
+		"primary name server marked down":        {[3]string{"PATCH", "/v1/nameservers/ns1", `{"down":true}`}, 422, "name", "only its addresses"},
+		"marked down with addresses":             {[3]string{"PATCH", "/v1/nameservers/copy", `{"down":true,"addresses":["203.0.113.1"]}`}, 422, "down", "separate request"},
 		"new secondary without addresses":        {[3]string{"PATCH", "/v1/nameservers/copy", `{}`}, 422, "addresses", "at least one"},
 		"a name server's bad address":            {[3]string{"PATCH", "/v1/nameservers/ns3", `{"addresses":["192.0.2.1","example"]}`}, 422, "addresses[1]", "IP address"},
 		"SPF term that needs lookups":            {patchPool(`{"spf":["a:example.test"]}`), 422, "spf[0]", "lookups"},
 		"SPF allowing all addresses":             {patchPool(`{"spf":["ip4:0.0.0.0/0"]}`), 422, "spf[0]", "every address"},
 		"invalid SPF all qualifier":              {patchPool(`{"spf_all":"+all"}`), 422, "spf_all", "~all"},
-		"invalid MX host":                        {patchPool(`{"mx":[{"preference":10,"host":"mx"}]}`), 422, "mx[0].host", "two labels"},
-		"an MX preference too high":              {patchPool(`{"mx":[{"preference":65536,"host":"mx.example.test"}]}`), 422, "mx[0].preference", "65535"},
-		"IPv6 address in tracking.a":             {patchPool(`{"tracking":{"a":["2001:db8::1"]}}`), 422, "tracking.a[0]", "tracking.aaaa"},
+		"invalid MX host":                        {patchPool(`{"mx":["10 mx"]}`), 422, "mx[0]", "two labels"},
+		"an MX preference too high":              {patchPool(`{"mx":["65536 mx.example.test"]}`), 422, "mx[0]", "65535"},
+		"mistyped tracking address":              {patchPool(`{"tracking":["192.0.2.800"]}`), 422, "tracking[0]", "IP"},
+		"two tracking hosts":                     {patchPool(`{"tracking":["a.test","::1"]}`), 422, "tracking", "one"},
+		"a whole CAA record":                     {patchPool(`{"caa":["0 issue ca.test"]}`), 422, "caa[0]", "domain"},
+		"no algorithms":                          {patchPool(`{"algorithms":[]}`), 422, "algorithms", ""},
 		"invalid period":                         {patchPool(`{"rotation_days":9999999}`), 422, "rotation_days", "730"},
 		"a period too short":                     {patchPool(`{"rotation_days":22}`), 422, "rotation_days", "23"},
 		"unsupported algorithm":                  {patchPool(`{"algorithms":["rsa1024"]}`), 422, "algorithms[0]", "rsa1024"},

@@ -89,14 +89,14 @@ func TestAuditLogShowsEveryChangedField(t *testing.T) {
 
 func TestAuditLogDescribesChanges(t *testing.T) {
 	env := newTestEnv(t)
-	const records = "/v1/zones/other.test/records"
+	const records = "/v1/records/other.test"
 	long := strings.Repeat("x", 400)
 	for _, c := range []struct{ method, path, body, want string }{
 		{"PATCH", "/v1/pools/new", `{"spf":["ip4:192.0.2.7"]}`, "pool new added"},
-		{"PATCH", "/v1/pools/new", `{"open":true,"tracking":{"cname":"edge.example"}}`, "; open: false -> true; tracking.cname: (none) -> edge.example"},
+		{"PATCH", "/v1/pools/new", `{"open":true,"tracking":["edge.example"]}`, "; open: false -> true; tracking: (none) -> edge.example"},
 		{"DELETE", "/v1/pools/new", "", "; spf: ip4:192.0.2.7;"},
-		{"PUT", "/v1/zones/other.test", `{"contact":"a@p-dns.test"}`, "zone other.test added"},
-		{"PUT", "/v1/zones/other.test", `{"contact":"b@p-dns.test"}`, "; contact: a@p-dns.test -> b@p-dns.test"},
+		{"PATCH", "/v1/zones/other.test", `{"contact":"a@p-dns.test"}`, "zone other.test added"},
+		{"PATCH", "/v1/zones/other.test", `{"contact":"b@p-dns.test"}`, "; contact: a@p-dns.test -> b@p-dns.test"},
 		{"PATCH", records, servertest.RecordPatch("a/A", `{"values":["192.0.2.1"]}`), "; a.other.test A: (none) -> 192.0.2.1 (TTL 300)"},
 		{"PATCH", records, servertest.RecordPatch("a/A", `{"add":["192.0.2.2"]}`), ": 192.0.2.1 (TTL 300) -> 192.0.2.1, 192.0.2.2 (TTL 300)"},
 		{"PATCH", records, servertest.RecordPatch("a/CNAME", `{"values":["b.example."],"replace_all_types":true}`), "192.0.2.2 (TTL 300) -> (none); a.other.test CNAME: (none) -> b.example. "},
@@ -108,7 +108,7 @@ func TestAuditLogDescribesChanges(t *testing.T) {
 		{"PATCH", "/v1/nameservers/ns3", `{"addresses":["192.0.2.4"]}`, "; addresses: 192.0.2.3 -> 192.0.2.4"},
 		{"DELETE", "/v1/nameservers/ns3", "", "deleted; addresses: 192.0.2.4"},
 		{"PATCH", "/v1/nameservers/copy", `{"addresses":["192.0.2.5"]}`, "added; addresses: 192.0.2.5"},
-		{"PATCH", "/v1/nameservers/copy?reason=x", `{"marked_down":true}`, "; marked_down: false -> true"},
+		{"PATCH", "/v1/nameservers/copy?reason=x", `{"down":true}`, "; down: false -> true"},
 		{"DELETE", "/v1/nameservers/copy", "", "deleted; addresses: 192.0.2.5"},
 		{"POST", "/v1/tokens", `{"role":"staff"}`, "added; role: staff"},
 	} {
@@ -150,7 +150,7 @@ func TestAuditLogCountsValuesThatDoNotFit(t *testing.T) {
 	for i := range 100 {
 		items = append(items, fmt.Sprintf(`{"name":"t%d","type":"TXT","values":["%s"]}`, i, strings.Repeat("x", 200)))
 	}
-	env.MustDo(http.StatusOK, "PATCH", "/v1/zones/p-dns.test/records", `{"items":[`+strings.Join(items, ",")+`]}`)
+	env.MustDo(http.StatusOK, "PATCH", "/v1/records/p-dns.test", `{"items":[`+strings.Join(items, ",")+`]}`)
 	change, message := env.lastChange()
 	if len(change.After)+change.OmittedFields != len(items) || !strings.HasSuffix(message, "more not recorded") {
 		t.Errorf("logged %d values and omitted %d, want %d in all and a message that says so", len(change.After), change.OmittedFields, len(items))
@@ -163,7 +163,7 @@ func TestAuditLogShowsOldValuesOfTenantsAndDomains(t *testing.T) {
 	for _, c := range []struct{ path, body, want string }{
 		{"/v1/tenants/acme", `{"name":"%s"}`, "%s"},
 		{domain, `{"dmarc_policy":"v=DMARC1; p=none; rua=mailto:%s@customer.example"}`, "mailto:%s"},
-		{domain + "/records", `{"items":[{"name":"note","type":"TXT","values":["%s"]}]}`, `"%s"`},
+		{strings.Replace(domain, "domains", "records", 1), `{"items":[{"name":"note","type":"TXT","values":["%s"]}]}`, `"%s"`},
 	} {
 		env.MustDo(http.StatusOK, "PATCH", c.path, fmt.Sprintf(c.body, "first"))
 		env.MustDo(http.StatusOK, "PATCH", c.path, fmt.Sprintf(c.body, "second"))

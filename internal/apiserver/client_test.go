@@ -44,32 +44,28 @@ func TestClientCoversEveryOperation(t *testing.T) {
 			// Skip Close.
 			continue
 		}
-		for _, owner := range []api.RecordOwner{api.ZoneRecords("p-dns.test"), api.DomainRecords("send.acme.example")} {
-			ctx, cancel := context.WithTimeout(t.Context(), servertest.EventuallyTimeout)
-			var args []reflect.Value
-			for k := range m.Type().NumIn() {
-				switch paramType := m.Type().In(k); {
-				case paramType == reflect.TypeFor[context.Context]():
-					args = append(args, reflect.ValueOf(ctx))
-				case paramType == reflect.TypeFor[io.Reader]():
-					args = append(args, reflect.ValueOf(strings.NewReader("x")))
-				case paramType == reflect.TypeFor[api.RecordOwner]():
-					args = append(args, reflect.ValueOf(owner))
-				case paramType.Kind() == reflect.String:
-					args = append(args, reflect.ValueOf("x").Convert(paramType))
-				case m.Type().IsVariadic() && k == m.Type().NumIn()-1:
-				default:
-					args = append(args, reflect.Zero(paramType))
-				}
+		ctx, cancel := context.WithTimeout(t.Context(), servertest.EventuallyTimeout)
+		var args []reflect.Value
+		for k := range m.Type().NumIn() {
+			switch paramType := m.Type().In(k); {
+			case paramType == reflect.TypeFor[context.Context]():
+				args = append(args, reflect.ValueOf(ctx))
+			case paramType == reflect.TypeFor[io.Reader]():
+				args = append(args, reflect.ValueOf(strings.NewReader("x")))
+			case paramType.Kind() == reflect.String:
+				args = append(args, reflect.ValueOf("x").Convert(paramType))
+			case m.Type().IsVariadic() && k == m.Type().NumIn()-1:
+			default:
+				args = append(args, reflect.Zero(paramType))
 			}
-			if out := m.Call(args); out[0].Kind() == reflect.Func {
-				// The method returned an iterator, which sends its request only when it is run.
-				out[0].Call([]reflect.Value{reflect.MakeFunc(out[0].Type().In(0), func([]reflect.Value) []reflect.Value {
-					return []reflect.Value{reflect.ValueOf(false)}
-				})})
-			}
-			cancel()
 		}
+		if out := m.Call(args); out[0].Kind() == reflect.Func {
+			// The method returned an iterator, which sends its request only when it is run.
+			out[0].Call([]reflect.Value{reflect.MakeFunc(out[0].Type().In(0), func([]reflect.Value) []reflect.Value {
+				return []reflect.Value{reflect.ValueOf(false)}
+			})})
+		}
+		cancel()
 	}
 	if requested[""] {
 		t.Error("a client method requested a path that matches no route")

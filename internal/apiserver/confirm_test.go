@@ -15,11 +15,11 @@ import (
 // how many domains a change affects, and the previous values.
 func TestBulkChangesRequireConfirmation(t *testing.T) {
 	env := newTestEnv(t)
-	env.MustDo(http.StatusOK, "PATCH", "/v1/zones/p-dns.test/records", servertest.RecordPatch("mx1/A", `{"ttl":300,"values":["192.0.2.25"]}`))
-	env.MustDo(http.StatusOK, "PATCH", "/v1/zones/p-dns.test/records", servertest.RecordPatch("*.edge/A", `{"ttl":300,"values":["192.0.2.81"]}`))
-	env.MustDo(http.StatusOK, "PATCH", "/v1/zones/p-dns.test/records", servertest.RecordPatch("_spf/TXT", `{"ttl":300,"values":["v=spf1 ip4:192.0.2.1 ~all"]}`))
+	env.MustDo(http.StatusOK, "PATCH", "/v1/records/p-dns.test", servertest.RecordPatch("mx1/A", `{"ttl":300,"values":["192.0.2.25"]}`))
+	env.MustDo(http.StatusOK, "PATCH", "/v1/records/p-dns.test", servertest.RecordPatch("*.edge/A", `{"ttl":300,"values":["192.0.2.81"]}`))
+	env.MustDo(http.StatusOK, "PATCH", "/v1/records/p-dns.test", servertest.RecordPatch("_spf/TXT", `{"ttl":300,"values":["v=spf1 ip4:192.0.2.1 ~all"]}`))
 	env.DNS.TXT = func(string) []string { return []string{"v=spf1 ip4:192.0.2.1 ~all"} }
-	env.MustDo(http.StatusOK, "PATCH", "/v1/pools/both", `{"tracking":{"cname":"a.edge.p-dns.test"},"spf":["include:_spf.p-dns.test"]}`)
+	env.MustDo(http.StatusOK, "PATCH", "/v1/pools/both", `{"tracking":["a.edge.p-dns.test"],"spf":["include:_spf.p-dns.test"]}`)
 	for i := range 4 {
 		pool := []string{"default", "both"}[i/3]
 		env.MustDo(http.StatusCreated, "POST", "/v1/domains", fmt.Sprintf(`{"tenant":"acme","domain":"c%d.customer.example","mode":"cname","pool":%q}`, i, pool))
@@ -27,7 +27,7 @@ func TestBulkChangesRequireConfirmation(t *testing.T) {
 	env.MustDo(http.StatusOK, "PATCH", "/v1/nameservers/copy", `{"addresses":["203.0.113.53"]}`)
 	env.MustDo(http.StatusOK, "PATCH", "/v1/nameservers/other", `{"addresses":["203.0.113.54"]}`) // not in the NS records yet
 	env.MustApply(platform.RecordSecondaryStatus{Name: "copy", ListedInNS: new(true)})
-	const records = "/v1/zones/p-dns.test/records"
+	const records = "/v1/records/p-dns.test"
 	for _, c := range []struct {
 		method, path, body string
 		domains            int // affected domains; 0 if no confirmation is needed
@@ -36,7 +36,7 @@ func TestBulkChangesRequireConfirmation(t *testing.T) {
 		{"PATCH", "/v1/pools/default", `{"spf":["ip4:10.0.0.1"]}`, 3, "spf: ip4:192.0.2.0/24 -> "},
 		{"PATCH", "/v1/pools/default", `{"dmarc_policy":"v=DMARC1; p=reject"}`, 3, "dmarc_policy: (none) -> "},
 		{"PATCH", records, servertest.RecordPatch("mx1/A", `{"ttl":300,"values":["192.0.2.26"]}`), 3, "mx1.p-dns.test A: 192.0.2.25 (TTL 300) -> 192.0.2.26 (TTL 300)"},
-		{"PATCH", records, servertest.RecordDeletion("mx1/A"), 3, "warning: pool default: mx[0].host: mx1.p-dns.test has no address"},
+		{"PATCH", records, servertest.RecordDeletion("mx1/A"), 3, "warning: pool default: mx[0]: mx1.p-dns.test has no address"},
 		{"PATCH", records, servertest.RecordPatch("*.edge/A", `{"ttl":300,"values":["192.0.2.82"]}`), 1, "1 domain of 1 tenant:"},
 		{"PATCH", records, servertest.RecordDeletion("_spf/TXT"), 1, "192.0.2.1 ~all"},
 		{"PATCH", "/v1/nameservers/ns1?force=true", `{"addresses":["192.0.2.99"]}`, 4, "addresses: 192.0.2.53, 2001:db8::53 -> 192.0.2.99"},
@@ -44,13 +44,13 @@ func TestBulkChangesRequireConfirmation(t *testing.T) {
 
 		{"PATCH", "/v1/nameservers/copy", `{"addresses":["203.0.113.99"]}`, 4, "addresses: 203.0.113.53 -> "},
 		{"DELETE", "/v1/nameservers/copy", "", 4, "addresses 203.0.113.53"},
-		{"PATCH", "/v1/nameservers/copy?reason=dead", `{"marked_down":true}`, 4, "marked_down: false -> "},
+		{"PATCH", "/v1/nameservers/copy?reason=dead", `{"down":true}`, 4, "down: false -> "},
 		{"PATCH", "/v1/tenants/acme", `{"suspended":true}`, 4, "tenant acme suspended"},
 		{"POST", "/v1/rotations/emergency", `{"all":true,"reason":"leak"}`, 4, "4 domains of 1 tenant"},
 
 		{"PATCH", "/v1/nameservers/other", `{"addresses":["203.0.113.98"]}`, 0, ""},
 		{"PATCH", "/v1/nameservers/copy", `{"addresses":["203.0.113.53"],"notify_addresses":["203.0.113.97"]}`, 0, ""},
-		{"PATCH", "/v1/pools/default", `{"labels":{"a":"b"}}`, 0, ""},
+		{"PATCH", "/v1/pools/both", `{"open":false}`, 0, ""},
 		{"PATCH", records, servertest.RecordPatch("www/A", `{"ttl":300,"values":["192.0.2.1"]}`), 0, ""},
 		{"POST", "/v1/tenants", `{"id":"initech","name":"Initech"}`, 0, ""},
 	} {

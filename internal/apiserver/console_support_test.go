@@ -142,7 +142,7 @@ func TestConsoleAuditShowsWhoDeletedDomain(t *testing.T) {
 func TestConsolePoolPageIsStaffOnly(t *testing.T) {
 	env := newTestEnv(t)
 	d := env.AddDomain("acme", "customer.example", api.ModeCNAME)
-	env.MustDo(http.StatusOK, "PATCH", "/v1/pools/default", `{"spf":["ip4:192.0.2.0/24"],"mx":[{"preference":10,"host":"mx1.p-dns.test."}],"tracking":{"a":["192.0.2.80"]},"dmarc_policy":"v=DMARC1; p=reject","caa":["ca.example"],"cosigning_domain":"","labels":{"team":"mail"}}`)
+	env.MustDo(http.StatusOK, "PATCH", "/v1/pools/default", `{"spf":["ip4:192.0.2.0/24"],"mx":["10 mx1.p-dns.test."],"tracking":["192.0.2.80"],"dmarc_policy":"v=DMARC1; p=reject","caa":["ca.example"],"cosigning_domain":""}`)
 	for role, visible := range map[string]bool{"admin": true, "staff": true, "app": false} {
 		b := newBrowser(env)
 		b.signIn(env.Tokens[role])
@@ -152,7 +152,7 @@ func TestConsolePoolPageIsStaffOnly(t *testing.T) {
 			}
 		}
 		p := b.open("GET", "/pools/default", nil)
-		for _, want := range []string{"ip4:192.0.2.0/24", "10 mx1.p-dns.test", "192.0.2.80", "v=DMARC1; p=reject", "ca.example", "Rotated every 90 days", "team=mail"} {
+		for _, want := range []string{"ip4:192.0.2.0/24", "10 mx1.p-dns.test", "192.0.2.80", "v=DMARC1; p=reject", "ca.example", "rotation_days"} {
 			if strings.Contains(p.mainText, want) != visible {
 				t.Errorf("with role %s, pool page contains %q = %t, want %t: %d %s", role, want, !visible, visible, p.status, p.mainText)
 			}

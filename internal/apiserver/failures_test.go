@@ -127,7 +127,7 @@ func TestWaitServedParamChecksChangedRecords(t *testing.T) {
 			t.Errorf("%s: queried %q, want nothing", step, got)
 		}
 	}
-	const records = "/v1/domains/send.customer.example/records"
+	const records = "/v1/records/send.customer.example"
 	env.MustDo(http.StatusOK, "PATCH", records, servertest.RecordPatch("www/A", `{"ttl":300,"values":["192.0.2.1"]}`))
 	wantQuestions("without wait")
 	env.MustDo(http.StatusOK, "PATCH", records+"?wait=propagated", servertest.RecordPatch("www/A", `{"ttl":300,"values":["192.0.2.2"]}`))

@@ -23,20 +23,19 @@ var patchableResources = []struct {
 }{
 	{"PATCH", "/v1/tenants/acme", api.TenantPatch{}},
 	{"PATCH", "/v1/cluster/settings", api.SettingsChange{}},
-	{"PATCH", "/v1/pools/default", api.PoolSpec{}},
+	{"PATCH", "/v1/pools/default", api.PoolSettings{}},
 	{"PATCH", "/v1/appearance", api.AppearanceChange{}},
 	{"PATCH", "/v1/domains/DOMAIN", api.DomainPatch{}},
 	{"PATCH", "/v1/domains/PENDING", api.DomainPatch{}},
-	{"PATCH", "/v1/nameservers/copy", api.SecondarySpec{}},
-	{"PUT", "/v1/zones/second.test", api.ZoneSpec{}},
+	{"PATCH", "/v1/nameservers/copy", api.NameServerSettings{}},
+	{"PATCH", "/v1/zones/second.test", api.ZoneSettings{}},
 }
 
 // untestedPatchRoutes lists the PATCH routes that have no two fields to change concurrently, each
 // with the reason.
 var untestedPatchRoutes = map[string]string{
-	"/v1/cluster/nodes/{id}":       "it has one field",
-	"/v1/domains/{domain}/records": "it changes only the records that it names",
-	"/v1/zones/{zone}/records":     "it changes only the records that it names",
+	"/v1/cluster/nodes/{id}": "it has one field",
+	"/v1/records/{zone}":     "it changes only the records that it names",
 }
 
 func TestEveryPatchRouteIsTestedOrExempt(t *testing.T) {
@@ -68,7 +67,6 @@ var untestedPatchFields = map[string]string{
 	"/v1/cluster/settings verification_disabled": "only authd dev has it",
 	"/v1/cluster/settings hidden_primaries":      "it needs two secondaries in the NS records",
 	"/v1/pools/default open":                     "the default pool is always open",
-	"/v1/pools/default tracking.cname":           "it is mutually exclusive with addresses",
 	"/v1/domains/DOMAIN cname_labels.dkim":       "only before the domain is first verified",
 	"/v1/domains/DOMAIN cname_labels.bounce":     "only before the domain is first verified",
 	"/v1/domains/DOMAIN cname_labels.tracking":   "only before the domain is first verified",
@@ -82,7 +80,7 @@ func newPatchableResourcesEnv(t *testing.T) (env *testEnv, expandPath func(strin
 	env = newTestEnv(t)
 	env.MustDo(http.StatusOK, "PATCH", "/v1/appearance", `{"tagline":"Add these.","tagline_language":"en"}`)
 	env.MustDo(http.StatusOK, "PATCH", "/v1/nameservers/copy", `{"addresses":["203.0.113.53"]}`)
-	env.MustDo(http.StatusOK, "PUT", "/v1/zones/second.test", `{"used_for_new_domains":false}`)
+	env.MustDo(http.StatusOK, "PATCH", "/v1/zones/second.test", `{"used_for_new_domains":false}`)
 	d := env.AddDelegatedDomain("acme", "send.customer.example")
 	env.SetDNSVerification(true) // some settings require verification
 	p := env.AddDomain("acme", "mail.pending.example", api.ModeCNAME)
@@ -121,7 +119,7 @@ func patchFieldCases(t reflect.Type, namePrefix, jsonPrefix, jsonSuffix string) 
 		case reflect.Map:
 			values = []any{map[string]string{"a": "b"}}
 		case reflect.Slice:
-			values = []any{[]string{"ip4:192.0.2.99"}, []string{"192.0.2.99"}, []string{"2001:db8::99"}, []api.MX{{Preference: 5, Host: "mx9.example."}}, []string{"ca.example"}, []string{"acme"}, []string{"ed25519"}, []string{"https://other.example"}, []string{"a1", "a2", "a3"}}
+			values = []any{[]string{"ip4:192.0.2.99"}, []string{"192.0.2.99"}, []string{"2001:db8::99"}, []string{"ca.example"}, []string{"acme"}, []string{"ed25519"}, []string{"https://other.example"}, []string{"a1", "a2", "a3"}}
 		default:
 			values = []any{3, 2, 30, 7777}
 		}

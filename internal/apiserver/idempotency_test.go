@@ -35,9 +35,9 @@ func TestRepeatedWriteReplaysResponse(t *testing.T) {
 	active := env.AddDelegatedDomain("acme", "send.standing.example")
 	deleting := env.AddDelegatedDomain("acme", "send.leaving.example")
 	env.MustDo(200, "DELETE", "/v1/domains/"+deleting.ID, "")
-	env.MustDo(200, "PATCH", "/v1/domains/"+d.ID+"/records", servertest.RecordPatch("old/A", `{"ttl":300,"values":["192.0.2.1"]}`))
-	env.MustDo(200, "PATCH", "/v1/zones/p-dns.test/records", servertest.RecordPatch("old/A", `{"ttl":300,"values":["192.0.2.1"]}`))
-	env.MustDo(200, "PUT", "/v1/zones/q-dns.test", `{"contact":"hostmaster@p-dns.test"}`)
+	env.MustDo(200, "PATCH", "/v1/records/"+d.ID, servertest.RecordPatch("old/A", `{"ttl":300,"values":["192.0.2.1"]}`))
+	env.MustDo(200, "PATCH", "/v1/records/p-dns.test", servertest.RecordPatch("old/A", `{"ttl":300,"values":["192.0.2.1"]}`))
+	env.MustDo(200, "PATCH", "/v1/zones/q-dns.test", `{"contact":"hostmaster@p-dns.test"}`)
 	env.MustDo(200, "PATCH", "/v1/pools/empty", `{}`)
 	env.MustDo(200, "PATCH", "/v1/nameservers/ns9", `{"addresses":["192.0.2.9"]}`)
 	writes := map[string][3]string{
@@ -48,11 +48,11 @@ func TestRepeatedWriteReplaysResponse(t *testing.T) {
 		"an end":             {"POST", "/v1/domains/" + active.ID + "/purge?reason=x", ""},
 		"a return":           {"POST", "/v1/domains/" + deleting.ID + "/restore", ""},
 		"a rotation":         {"POST", "/v1/domains/" + d.ID + "/rotate", ""},
-		"a record":           {"PATCH", "/v1/domains/" + d.ID + "/records", servertest.RecordPatch("new/A", `{"ttl":300,"values":["192.0.2.1"]}`)},
-		"no record":          {"PATCH", "/v1/domains/" + d.ID + "/records", servertest.RecordDeletion("old/A")},
-		"a zone's record":    {"PATCH", "/v1/zones/p-dns.test/records", servertest.RecordPatch("new/A", `{"ttl":300,"values":["192.0.2.1"]}`)},
-		"no record any more": {"PATCH", "/v1/zones/p-dns.test/records", servertest.RecordDeletion("old/A")},
-		"a zone":             {"PUT", "/v1/zones/r-dns.test", `{"contact":"hostmaster@p-dns.test"}`},
+		"a record":           {"PATCH", "/v1/records/" + d.ID, servertest.RecordPatch("new/A", `{"ttl":300,"values":["192.0.2.1"]}`)},
+		"no record":          {"PATCH", "/v1/records/" + d.ID, servertest.RecordDeletion("old/A")},
+		"a zone's record":    {"PATCH", "/v1/records/p-dns.test", servertest.RecordPatch("new/A", `{"ttl":300,"values":["192.0.2.1"]}`)},
+		"no record any more": {"PATCH", "/v1/records/p-dns.test", servertest.RecordDeletion("old/A")},
+		"a zone":             {"PATCH", "/v1/zones/r-dns.test", `{"contact":"hostmaster@p-dns.test"}`},
 		"no zone":            {"DELETE", "/v1/zones/q-dns.test", ""},
 		"a pool":             {"PATCH", "/v1/pools/more", `{}`},
 		"no pool":            {"DELETE", "/v1/pools/empty", ""},

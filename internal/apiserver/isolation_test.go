@@ -146,7 +146,7 @@ func TestTokensCannotAccessOtherTenantsData(t *testing.T) {
 	}
 	other := add("other", "send.other.example")
 	platform := add("house", "mail.platform.example")
-	env.MustDo(http.StatusOK, "PATCH", "/v1/domains/"+other.ID+"/records", servertest.RecordPatch("held/TXT", `{"values":["\"`+secret+`\""]}`))
+	env.MustDo(http.StatusOK, "PATCH", "/v1/records/"+other.ID, servertest.RecordPatch("held/TXT", `{"values":["\"`+secret+`\""]}`))
 	env.MustDo(http.StatusOK, "PATCH", "/v1/pools/default", `{"cosigning_domain":"mail.platform.example"}`)
 	rotation := servertest.Decode[api.Rotation](env, env.MustDo(http.StatusAccepted, "POST", "/v1/rotations", `{"tenant":"other","reason":"`+secret+`"}`))
 	hook := servertest.Decode[api.CreatedWebhook](env, env.MustDo(http.StatusCreated, "POST", "/v1/webhooks", `{"url":"https://hooks.example/`+secret+`"}`)).Webhook

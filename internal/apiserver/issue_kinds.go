@@ -73,7 +73,7 @@ var issueKinds = map[string]issueKind{
 	"key_access_log_failed":    {api.UrgencySoon, "Check the free space and the permissions of the data directory", "A disk is full", 0, false},
 
 	"zone_unresolvable": {
-		api.UrgencySoon, "Show the records that the parent zone needs: authd zone show NODE",
+		api.UrgencySoon, "Show the records that the parent zone needs: authd zone check NODE",
 		"The delegation is wrong", 0, true,
 	},
 	"zone_reachability_unknown": {
@@ -85,12 +85,12 @@ var issueKinds = map[string]issueKind{
 		"The delegation is wrong", 0, true,
 	},
 	"delegation_mismatch": {
-		api.UrgencySoon, "Show the differences and how to fix them: authd zone show NODE",
+		api.UrgencySoon, "Show the differences and how to fix them: authd zone check NODE",
 		"The delegation is wrong", 0, true,
 	},
 	"rotation_stalled": {
 		api.UrgencySoon,
-		"If a name server is named, start it, or mark it down with authd node set NODE --down or authd nameserver mark-down",
+		"If a name server is named, start it, or mark it down with authd node set NODE --down or authd nameserver set NAME --down",
 		"A rotation is stuck", 0, true,
 	},
 	"task_stalled": {
@@ -113,7 +113,7 @@ var issueKinds = map[string]issueKind{
 		"The resolvers do not validate DNSSEC", 0, true,
 	},
 	"secondary_behind": {
-		api.UrgencySoon, "Repair the secondary, or mark it down: authd nameserver mark-down NODE",
+		api.UrgencySoon, "Repair the secondary, or mark it down: authd nameserver set NODE --down",
 		"A secondary is out of date", 0, true,
 	},
 	"dns_checks_delayed": {

@@ -74,7 +74,7 @@ func TestOnlyLargeSuspensionIsAnIssue(t *testing.T) {
 // Customers' records do not point into an internal zone, so its failure does not affect their mail.
 func TestInternalZoneIssueDoesNotFailCustomerMail(t *testing.T) {
 	env := newTestEnv(t)
-	env.MustDo(http.StatusOK, "PUT", "/v1/zones/own.test", `{"contact":"hostmaster@own.test","used_for_new_domains":false}`)
+	env.MustDo(http.StatusOK, "PATCH", "/v1/zones/own.test", `{"contact":"hostmaster@own.test","used_for_new_domains":false}`)
 	env.AddMailServers()
 	d := env.AddDelegatedDomain("acme", "send.customer.example")
 	env.Members[0].Issues = []cluster.Issue{{Code: "zone_unresolvable", Subject: "own.test", BreaksMail: true, Message: "receivers do not find own.test"}}

@@ -34,7 +34,7 @@ func newInfoLeakEnv(t *testing.T) (env *testEnv, d api.Domain, rotation string) 
 	env.AddDelegatedDomain("globex", "send.globex.example")
 	env.Tokens["link"] = env.AddSetupLink(d.ID)
 	env.AddTenantSigners()
-	env.MustDo(http.StatusOK, "PATCH", "/v1/domains/"+d.ID+"/records", servertest.RecordPatch("held/A", `{"ttl":300,"values":["192.0.2.1"]}`))
+	env.MustDo(http.StatusOK, "PATCH", "/v1/records/"+d.ID, servertest.RecordPatch("held/A", `{"ttl":300,"values":["192.0.2.1"]}`))
 	env.MustDo(http.StatusOK, "PATCH", "/v1/nameservers/copy", `{"addresses":["10.77.0.53"]}`)
 	env.AddToken(accounts.AccessToken{Role: accounts.RoleSigner, Note: "rack 7", SignerEnforcesFromDomains: true})
 	rotation = servertest.Decode[api.Rotation](env, env.MustDo(http.StatusAccepted, "POST", "/v1/rotations/emergency", `{"tenant":"acme","reason":"leaked"}`)).ID

@@ -29,7 +29,7 @@ func (env *testEnv) doWithHeader(header, value, method, path, body string) serve
 func writeBodiesByETagRoute(d api.Domain) map[string][2]string {
 	return map[string][2]string{
 		"PATCH /v1/pools/default":    {`{"spf":["ip4:192.0.2.1"]}`, `{"spf":["ip4:192.0.2.2"]}`},
-		"PUT /v1/zones/p-dns.test":   {`{"contact":"a@p-dns.test"}`, `{"contact":"b@p-dns.test"}`},
+		"PATCH /v1/zones/p-dns.test": {`{"contact":"a@p-dns.test"}`, `{"contact":"b@p-dns.test"}`},
 		"PATCH /v1/nameservers/ns1":  {`{"addresses":["192.0.2.1"]}`, `{"addresses":["192.0.2.2"]}`},
 		"PATCH /v1/cluster/settings": {`{"brand_label":"a"}`, `{"storage_version_pinned":true}`},
 		"PATCH /v1/appearance":       {`{"name":"A"}`, `{"name":"B"}`},
@@ -88,7 +88,7 @@ func TestIfMatchDetectsConcurrentWrite(t *testing.T) {
 	if resp := env.doWithHeader("If-Match", etag, "PATCH", path, `{"spf":["ip4:192.0.2.1"]}`); resp.Code != http.StatusPreconditionFailed {
 		t.Errorf("PATCH after a concurrent write = %d %s, want 412", resp.Code, resp.Body)
 	}
-	if pool := servertest.Decode[api.Pool](env, env.MustDo(http.StatusOK, "GET", path, "")); pool.DMARCPolicy == "" {
+	if pool := servertest.Decode[api.Pool](env, env.MustDo(http.StatusOK, "GET", path, "")); *pool.DMARCPolicy == "" {
 		t.Error("the concurrent write was lost")
 	}
 }
@@ -113,7 +113,7 @@ func TestDeleteHonorsIfMatch(t *testing.T) {
 	env := newTestEnv(t)
 	d := env.AddDelegatedDomain("acme", "send.customer.example")
 	env.MustDo(http.StatusOK, "PATCH", "/v1/pools/old", `{}`)
-	env.MustDo(http.StatusOK, "PUT", "/v1/zones/old.test", `{}`)
+	env.MustDo(http.StatusOK, "PATCH", "/v1/zones/old.test", `{}`)
 	env.MustDo(http.StatusOK, "PATCH", "/v1/nameservers/ns3", `{"addresses":["192.0.2.1"]}`)
 	for _, path := range []string{
 		"/v1/pools/old", "/v1/zones/old.test", "/v1/nameservers/ns3", "/v1/domains/" + d.ID,
@@ -131,10 +131,7 @@ func TestDeleteHonorsIfMatch(t *testing.T) {
 func TestIfNoneMatchCreatesOnlyOnce(t *testing.T) {
 	env := newTestEnv(t)
 	for _, path := range []string{"/v1/pools/new", "/v1/zones/new.test"} {
-		method, body := "PUT", `{}`
-		if strings.Contains(path, "pools") {
-			method = "PATCH"
-		}
+		method, body := "PATCH", `{}`
 		if resp := env.doWithHeader("If-Match", "*", method, path, body); resp.Code != http.StatusPreconditionFailed {
 			t.Errorf("create %s with If-Match: * = %d %s, want 412", path, resp.Code, resp.Body)
 		}
@@ -197,29 +194,6 @@ func (env *testEnv) newConfirmingClient(confirm func(effect string) error) *api.
 	return c
 }
 
-// Another client creates or changes the pool after each of the first reads.
-func TestUpdatePoolReadsAgain(t *testing.T) {
-	for _, races := range []int{1, 3, 100} {
-		env := newTestEnv(t)
-		reads := 0
-		p, err := env.newConfirmingClient(nil).UpdatePool(t.Context(), "new", func(p *api.PoolSpec) error {
-			p.SPF = append(p.SPF, "ip4:198.51.100.1")
-			reads++
-			if reads <= races {
-				env.MustDo(http.StatusOK, "PATCH", "/v1/pools/new", fmt.Sprintf(`{"spf":["ip4:192.0.2.%d"]}`, reads))
-			}
-			return nil
-		})
-		want := []string{fmt.Sprintf("ip4:192.0.2.%d", races), "ip4:198.51.100.1"}
-		switch {
-		case races == 100 && !api.HasCode(err, api.CodeConflict):
-			t.Errorf("UpdatePool() with %d races = %v, want a conflict", races, err)
-		case races < 100 && (err != nil || !slices.Equal(p.SPF, want)):
-			t.Errorf("UpdatePool() with %d races = %q, %v, want %q", races, p.SPF, err, want)
-		}
-	}
-}
-
 func TestNodeGivesUpOnContendedObject(t *testing.T) {
 	env := newTestEnv(t)
 	races := 0
@@ -237,12 +211,12 @@ func TestLaggingNodeKeepsVersionThatClientRead(t *testing.T) {
 	env := newTestEnv(t)
 	const path = "/v1/pools/default"
 	follower := env.CurrentState
-	etag := env.MustDo(http.StatusOK, "PATCH", path, `{"labels":{"a":"b"}}`).Header().Get("ETag")
+	etag := env.MustDo(http.StatusOK, "PATCH", path, `{"rotation_days":45}`).Header().Get("ETag")
 	leader := env.CurrentState
 	env.CurrentState = follower
 	env.OnPropose = func() { env.OnPropose = nil; env.CurrentState = leader }
 	resp := env.doWithHeader("If-Match", etag, "PATCH", path, `{"spf_all":"-all"}`)
-	if p := servertest.Decode[api.Pool](env, resp); p.Labels["a"] != "b" || p.SPFAll != "-all" {
+	if p := servertest.Decode[api.Pool](env, resp); *p.RotationDays != 45 || *p.SPFAll != "-all" {
 		t.Errorf("PATCH = %d %s, want both edits", resp.Code, resp.Body)
 	}
 }
@@ -253,14 +227,11 @@ func TestEditDuringConfirmationAsksAgain(t *testing.T) {
 		path, otherEdit, want string
 		edit                  func(*api.Client) (any, error)
 	}{
-		{"/v1/pools/default", `{"spf":["ip4:192.0.2.1"]}`, "ip4:192.0.2.1 -> ip4:192.0.2.1 ip4:198.51.100.2", func(c *api.Client) (any, error) {
-			return c.UpdatePool(t.Context(), "default", func(p *api.PoolSpec) error {
-				p.SPF = append(p.SPF, "ip4:198.51.100.2")
-				return nil
-			}, api.IfExists())
+		{"/v1/pools/default", `{"spf":["ip4:192.0.2.1"]}`, "ip4:192.0.2.1 -> ip4:192.0.2.2", func(c *api.Client) (any, error) {
+			return c.SetPool(t.Context(), "default", api.PoolSettings{SPF: []string{"ip4:192.0.2.2"}}, api.IfExists())
 		}},
 		{"/v1/nameservers/ns1", `{"addresses":["192.0.2.1"]}`, "192.0.2.1 -> 192.0.2.2", func(c *api.Client) (any, error) {
-			return c.UpdateNameserver(t.Context(), "ns1", api.NameServerSpec{Addresses: []string{"192.0.2.2"}}, api.IfExists())
+			return c.SetNameserver(t.Context(), "ns1", api.NameServerSettings{Addresses: []string{"192.0.2.2"}}, api.IfExists())
 		}},
 		{"/v1/cluster/settings", `{"dmarc_report_host":"a.p-dns.test"}`, "a.p-dns.test -> b.p-dns.test", func(c *api.Client) (any, error) {
 			return c.UpdateSettings(t.Context(), api.SettingsChange{DMARCReportHost: new("b.p-dns.test")})
@@ -287,7 +258,7 @@ func TestEditDuringConfirmationAsksAgain(t *testing.T) {
 func TestRecordChangesHonorPreconditions(t *testing.T) {
 	env := newTestEnv(t)
 	d := env.AddDelegatedDomain("acme", "send.customer.example")
-	for _, path := range []string{"/v1/zones/p-dns.test/records", "/v1/domains/" + d.ID + "/records"} {
+	for _, path := range []string{"/v1/records/p-dns.test", "/v1/records/" + d.ID} {
 		check := func(want int, header, value, body string) (etag string) {
 			t.Helper()
 			before := env.EncodedState()

@@ -82,11 +82,12 @@ func (s *session) buildZoneFiles() (map[string][]byte, error) {
 			}
 		}
 	}
-	for z, err := range s.api.ListZones(s.Ctx) {
-		if err != nil {
-			return nil, err
-		}
-		served, err := s.api.ListServedRecords(s.Ctx, api.ZoneRecords(z.Zone))
+	zones, err := s.api.ListZones(s.Ctx)
+	if err != nil {
+		return nil, err
+	}
+	for _, z := range zones {
+		served, err := s.api.ListServedRecords(s.Ctx, z.Zone)
 		if err != nil {
 			return nil, err
 		}
@@ -97,7 +98,7 @@ func (s *session) buildZoneFiles() (map[string][]byte, error) {
 		if err != nil {
 			return nil, err
 		}
-		served, err := s.api.ListServedRecords(s.Ctx, api.DomainRecords(d.ID))
+		served, err := s.api.ListServedRecords(s.Ctx, d.ID)
 		if err != nil {
 			return nil, err
 		}

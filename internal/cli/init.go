@@ -79,7 +79,7 @@ func (c *initClusterCmd) reportFinished(env *cmdenv.Env) error {
 		return err
 	}
 	defer client.Close()
-	zones, _ := collectAll(client.ListZones(env.Ctx)) // the node may be stopped
+	zones, _ := client.ListZones(env.Ctx) // the node may be stopped
 	if err := checkInitialZone(zones, c.Zone); err != nil {
 		return err
 	}
@@ -193,7 +193,7 @@ type platformSetup struct {
 // ensureZone creates the platform zone, its name servers and the default pool. It leaves those that
 // already exist unchanged.
 func (ps *platformSetup) ensureZone() error {
-	zones, err := collectAll(ps.api.ListZones(ps.Ctx))
+	zones, err := ps.api.ListZones(ps.Ctx)
 	if err != nil {
 		return err
 	}
@@ -210,14 +210,14 @@ func (ps *platformSetup) ensureZone() error {
 		// Create both name servers now, because customers copy their names. The second can move to
 		// another machine later.
 		if err := ensureExists(ps.Ctx, ps.api.GetNameserver, label, func() error {
-			_, err := ps.api.UpdateNameserver(ps.Ctx, label, api.NameServerSpec{Addresses: []string{ps.publicAddr.String()}}, api.SkipAddressCheck())
+			_, err := ps.api.SetNameserver(ps.Ctx, label, api.NameServerSettings{Addresses: []string{ps.publicAddr.String()}}, api.SkipAddressCheck())
 			return err
 		}); err != nil {
 			return err
 		}
 	}
 	if err := ensureExists(ps.Ctx, ps.api.GetZone, ps.zoneName, func() error {
-		_, err := ps.api.PutZone(ps.Ctx, ps.zoneName, api.ZoneSpec{})
+		_, err := ps.api.SetZone(ps.Ctx, ps.zoneName, api.ZoneSettings{})
 		return err
 	}); err != nil {
 		return err
@@ -268,11 +268,7 @@ func (ps *platformSetup) createDefaultPool() error {
 	if err := ps.setAddressRecords("mx1", mailAddrs...); err != nil {
 		return err
 	}
-	_, err := ps.api.UpdatePool(ps.Ctx, "default", func(p *api.PoolSpec) error {
-		p.SPF = spf
-		p.MX = []api.MX{{Preference: 10, Host: "mx1." + ps.zoneName + "."}}
-		return nil
-	})
+	_, err := ps.api.SetPool(ps.Ctx, "default", api.PoolSettings{SPF: spf, MX: []string{"mx1." + ps.zoneName}})
 	return err
 }
 
@@ -287,7 +283,7 @@ func (ps *platformSetup) setAddressRecords(name string, addrs ...netip.Addr) err
 		values[recordType] = append(values[recordType], addr.String())
 	}
 	for recordType, list := range values {
-		if _, err := ps.api.UpdateRecord(ps.Ctx, api.ZoneRecords(ps.zoneName), api.RecordChange{Name: name, Type: recordType, TTL: 3600, Values: list}); err != nil {
+		if _, err := ps.api.UpdateRecord(ps.Ctx, ps.zoneName, api.RecordChange{Name: name, Type: recordType, TTL: 3600, Values: list}); err != nil {
 			return err
 		}
 	}

@@ -55,7 +55,7 @@ func (ps *platformSetup) restoreBackup(in *node.Installer, backup, recoveryFile 
 // replaceLostAddresses replaces the addresses of the lost name servers with this machine's address.
 // It also updates the platform's records and pools, because the first machine sends mail too.
 func (ps *platformSetup) replaceLostAddresses() error {
-	servers, err := collectAll(ps.api.ListNameservers(ps.Ctx))
+	servers, err := ps.ownNameServers()
 	if err != nil {
 		return err
 	}
@@ -70,38 +70,41 @@ func (ps *platformSetup) replaceLostAddresses() error {
 	if len(lost) == 0 {
 		return nil
 	}
-	zones, err := collectAll(ps.api.ListZones(ps.Ctx))
+	zones, err := ps.api.ListZones(ps.Ctx)
 	if err != nil {
 		return err
 	}
 	for _, z := range zones {
-		records, err := ps.api.ListRecords(ps.Ctx, api.ZoneRecords(z.Zone))
+		records, err := ps.api.ListRecords(ps.Ctx, z.Zone)
 		if err != nil {
 			return err
 		}
 		for _, r := range records.Items {
-			if _, err := ps.api.UpdateRecord(ps.Ctx, api.ZoneRecords(z.Zone), api.RecordChange{Name: r.Name, Type: r.Type, TTL: r.TTL, Values: ps.substituteAddress(r.Values, lost)}); err != nil {
+			if _, err := ps.api.UpdateRecord(ps.Ctx, z.Zone, api.RecordChange{Name: r.Name, Type: r.Type, TTL: r.TTL, Values: ps.substituteAddress(r.Values, lost)}); err != nil {
 				return err
 			}
 		}
 	}
-	pools, err := collectAll(ps.api.ListPools(ps.Ctx))
+	pools, err := ps.api.ListPools(ps.Ctx)
 	if err != nil {
 		return err
 	}
 	for _, p := range pools {
-		if _, err := ps.api.UpdatePool(ps.Ctx, p.ID, func(p *api.PoolSpec) error {
-			p.SPF = ps.substituteAddress(p.SPF, lost)
-			p.Tracking.A = ps.substituteAddress(p.Tracking.A, lost)
-			p.Tracking.AAAA = ps.substituteAddress(p.Tracking.AAAA, lost)
-			return nil
-		}); err != nil {
+		p, err := ps.api.GetPool(ps.Ctx, p.ID) // for its ETag
+		if err != nil {
+			return err
+		}
+		settings := api.PoolSettings{
+			SPF:      ps.substituteAddress(p.SPF, lost),
+			Tracking: ps.substituteAddress(p.Tracking, lost),
+		}
+		if _, err := ps.api.SetPool(ps.Ctx, p.ID, settings, api.IfUnchanged(p.ETag)); err != nil {
 			return err
 		}
 	}
 	for _, s := range servers {
 		// Update the name servers last, because a retry needs them to find the lost addresses.
-		if _, err := ps.api.UpdateNameserver(ps.Ctx, s.Label, api.NameServerSpec{Addresses: []string{ps.publicAddr.String()}}, api.SkipAddressCheck()); err != nil {
+		if _, err := ps.api.SetNameserver(ps.Ctx, s.Name, api.NameServerSettings{Addresses: []string{ps.publicAddr.String()}}, api.SkipAddressCheck()); err != nil {
 			return err
 		}
 	}

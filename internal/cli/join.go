@@ -121,7 +121,7 @@ const parentZoneCheckTimeout = 5 * time.Second
 // zones, and reports whether there are any. The leader's own check would take two minutes to report
 // them.
 func printParentZoneDifferences(s *session) (hasDifferences bool) {
-	zones, _ := collectAll(s.api.ListZones(s.Ctx)) // on error, "authd status" reports the differences later
+	zones, _ := s.api.ListZones(s.Ctx) // on error, "authd status" reports the differences later
 	for _, z := range zones {
 		ctx, cancel := context.WithTimeout(s.Ctx, parentZoneCheckTimeout)
 		c, _ := s.api.CheckZoneDelegation(ctx, z.Zone)
@@ -173,7 +173,7 @@ func moveNameServer(s *session, ip netip.Addr) error {
 	if !ip.IsValid() {
 		return nil // the node was added by host name, so its address is unknown
 	}
-	servers, err := collectAll(s.api.ListNameservers(s.Ctx))
+	servers, err := s.ownNameServers()
 	if err != nil {
 		return err
 	}
@@ -182,15 +182,15 @@ func moveNameServer(s *session, ip netip.Addr) error {
 		return nil
 	}
 	oldAddrs := strings.Join(server.Addresses, " ")
-	if _, err := s.api.UpdateNameserver(s.Ctx, server.Label, api.NameServerSpec{Addresses: []string{ip.String()}}); err != nil {
-		fmt.Fprintf(s.Stdout, "Name server %s could not be moved and remains at %s: %v\nOnce this machine is reachable at its public address, run: authd nameserver set %[1]s ADDRESS\n", server.Label, oldAddrs, err)
+	if _, err := s.api.SetNameserver(s.Ctx, server.Name, api.NameServerSettings{Addresses: []string{ip.String()}}); err != nil {
+		fmt.Fprintf(s.Stdout, "Name server %s could not be moved and remains at %s: %v\nOnce this machine is reachable at its public address, run: authd nameserver set %[1]s ADDRESS\n", server.Name, oldAddrs, err)
 		return nil
 	}
 	recordType := "A"
 	if ip.Is6() {
 		recordType = "AAAA"
 	}
-	fmt.Fprintf(s.Stdout, "Name server %s now points to this machine. ", server.Label)
+	fmt.Fprintf(s.Stdout, "Name server %s now points to this machine. ", server.Name)
 	for _, name := range server.Hostnames {
 		_, zone, _ := strings.Cut(strings.TrimSuffix(name, "."), ".")
 		fmt.Fprintf(s.Stdout, "Change one record at %s:\n  %s  %s  %s     (was %s, which still works)\n", describeParentZoneOperator(s, zone), name, recordType, ip, oldAddrs)
@@ -206,7 +206,7 @@ func findNameServerToMove(servers []api.NameServer, address string) (last *api.N
 			return nil
 		}
 		hasSameAddrs := func(other api.NameServer) bool {
-			return other.Label != servers[i].Label && slices.Equal(other.Addresses, servers[i].Addresses)
+			return other.Name != servers[i].Name && slices.Equal(other.Addresses, servers[i].Addresses)
 		}
 		if slices.ContainsFunc(servers, hasSameAddrs) {
 			last = &servers[i]

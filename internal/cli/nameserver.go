@@ -2,25 +2,25 @@ package cli
 
 import (
 	"fmt"
-	"regexp"
+	"io"
 	"slices"
 	"strings"
 
 	"authd/api"
+	"authd/cluster/state/platform"
 	"authd/internal/cmdenv"
+	"authd/zone"
 )
 
 // nameServerCmd implements "authd nameserver".
 type nameServerCmd struct {
 	clientFlags
 
-	Add      nameServerAddCmd     `cmd:"" help:"Add a name server."`
-	List     nameServerListCmd    `cmd:"" help:"List name servers and the replication status of secondaries."`
-	Show     nameServerShowCmd    `cmd:"" help:"Show a name server, its registrar settings, or a secondary's configuration."`
-	Set      nameServerSetCmd     `cmd:"" help:"Change a name server's addresses or a secondary's settings."`
-	MarkDown secondaryMarkDownCmd `cmd:"" help:"Mark a secondary as down, so that new keys do not wait for it."`
-	MarkUp   secondaryMarkUpCmd   `cmd:"" help:"Mark a secondary as up again."`
-	Delete   nameServerDeleteCmd  `cmd:"" help:"Delete a name server."`
+	Add    nameServerAddCmd    `cmd:"" help:"Add a name server."`
+	List   nameServerListCmd   `cmd:"" help:"List name servers and the replication status of secondaries."`
+	Show   nameServerShowCmd   `cmd:"" help:"Show a name server, its registrar settings, or a secondary's configuration."`
+	Set    nameServerSetCmd    `cmd:"" help:"Change a name server's addresses or a secondary's settings."`
+	Delete nameServerDeleteCmd `cmd:"" help:"Delete a name server."`
 }
 
 func (nameServerCmd) Help() string {
@@ -32,29 +32,13 @@ server that runs other software and receives the zones by zone transfer.
 `
 }
 
-var ownNameServerPattern = regexp.MustCompile(`^ns[1-9][0-9]?$`)
-
-// isOwnNameServer reports whether name is one of ns1 to ns99, the name servers that authd's own
-// nodes serve. All other names denote secondaries.
-func isOwnNameServer(name string) bool { return ownNameServerPattern.MatchString(name) }
-
-// requireSecondaryName returns a usage error unless name denotes a secondary.
-func requireSecondaryName(name string) error {
-	if isOwnNameServer(name) {
-		return cmdenv.Usagef("%s is served by the cluster's nodes, but this command is for secondaries. To manage nodes, see: authd node --help", name)
-	}
-	return nil
-}
-
 // nameServerArgs holds the arguments shared by "authd nameserver add" and "authd nameserver set".
 type nameServerArgs struct {
-	Name                 string   `arg:"" help:"Server name. ns1 to ns99 refer to the nodes. Any other name defines a secondary: backup1 becomes backup1.p-dns.test in the platform zone p-dns.test."`
-	Addresses            []string `arg:"" help:"Public IPv4 and IPv6 addresses of the server."`
-	Force                bool     `help:"For ns1 to ns99, accept addresses at which authd does not answer yet."`
-	Software             string   `placeholder:"SOFTWARE" enum:"all,knot,bind,nsd,powerdns" default:"all" help:"Name server software for which to print the secondary's configuration: ${enum}."`
-	ServesDelegatedZones bool     `help:"Also transfer the zones of delegated domains to the secondary. This cannot be changed while the secondary is in the NS records."`
-	SignsZones           *bool    `negatable:"" help:"Make this the signing secondary: it signs the platform zones with DNSSEC, and the other secondaries transfer them from it."`
-	NotifyAddresses      []string `placeholder:"ADDRESS" sep:"none" help:"Comma-separated addresses to which NOTIFY messages are sent. An empty value restores the default, the secondary's public addresses."`
+	Name string `arg:"" help:"ns1 to ns99 for the nodes, or any other label for a secondary."`
+	api.NameServerSettings
+	Force    bool   `help:"For ns1 to ns99, accept addresses at which authd does not answer yet."`
+	Software string `enum:"all,knot,bind,nsd,powerdns" default:"all" help:"The secondary's software: ${enum}."`
+	Reason   string `help:"Reason for the audit log. With --down, how you verified that it answers no queries."`
 }
 
 type nameServerAddCmd struct{ nameServerArgs }
@@ -103,7 +87,14 @@ A secondary's new addresses are published once it serves all platform zones at t
 you omit keep their values. The command prints the secondary's new configuration.
 
     authd nameserver set backup1 203.0.113.54
-    authd nameserver set backup1 203.0.113.53 --notify-addresses ""
+    authd nameserver set backup1 --notify-addresses ""
+
+New keys wait for every secondary that resolvers may query. If one stays unavailable, make sure that
+it answers no queries, and mark it down. This also removes it from the NS records. Delete its stale
+zones before you restart it, and mark it up when "authd nameserver list" shows it as up to date.
+
+    authd nameserver set backup1 --down --reason "its machine is dead since 10:40"
+    authd nameserver set backup1 --no-down
 `
 }
 
@@ -111,85 +102,63 @@ func (c *nameServerSetCmd) Run(s *session) error { return c.save(s, setExisting)
 
 // save adds or updates the name server.
 func (c *nameServerArgs) save(s *session, mode writeMode) error {
-	write := objectWrite{mode, "nameserver", c.Name}
-	if !isOwnNameServer(c.Name) {
-		if c.Force {
-			return cmdenv.Usagef("--force applies only to ns1 to ns99; a secondary is published once it serves all platform zones")
-		}
-		return c.setSecondary(s, write)
-	}
-	if c.ServesDelegatedZones || c.SignsZones != nil || c.NotifyAddresses != nil || c.Software != "all" {
-		return cmdenv.Usagef("%s is served by the cluster's nodes. "+
-			"--software, --serves-delegated-zones, --signs-zones and --notify-addresses apply only to secondaries", c.Name)
-	}
-	return c.setOwnNameServer(s, write)
-}
-
-// setOwnNameServer sets the addresses of a name server that authd's own nodes serve.
-func (c *nameServerArgs) setOwnNameServer(s *session, write objectWrite) error {
-	before, err := s.api.GetNameserver(s.Ctx, c.Name)
-	if err := write.check(err); err != nil {
+	if err := c.check(); err != nil {
 		return err
 	}
-	options := []api.RequestOption{write.precondition()}
+	options := []api.RequestOption{api.WithReason(c.Reason)}
 	if c.Force {
 		options = append(options, api.SkipAddressCheck())
 	}
-	after, err := s.api.UpdateNameserver(s.Ctx, c.Name, api.NameServerSpec{Addresses: c.Addresses}, options...)
-	if err != nil {
-		return write.explain(err)
+	var server api.NameServer
+	before, err := s.api.GetNameserver(s.Ctx, c.Name)
+	err = mode.write("nameserver", c.Name, err, func(condition api.RequestOption) (err error) {
+		server, err = s.api.SetNameserver(s.Ctx, c.Name, c.NameServerSettings, append(options, condition)...)
+		return err
+	})
+	switch {
+	case err != nil:
+		return err
+	case c.Down != nil && *c.Down:
+		return s.printLineOrJSON(server, "secondary %s marked down. New keys no longer wait for it.", c.Name)
+	case c.Down != nil:
+		return s.printLineOrJSON(server, "secondary %s marked up. New keys wait for it again.", c.Name)
+	case server.IsSecondary:
+		return c.printNextSteps(s, server, mode)
 	}
 	reminder := ""
-	changed := !sameAddresses(before.Addresses, after.Addresses)
-	if cluster, err := s.api.GetCluster(s.Ctx); err == nil && changed && cluster.Settings.HiddenPrimaries != nil && *cluster.Settings.HiddenPrimaries {
-		reminder = "\nThe nodes are hidden primaries, so no change is needed at the registrar. " +
-			"Update each secondary's configuration: authd nameserver show NAME --software all"
-	} else if changed && len(after.Hostnames) > 0 {
-		reminder = "\nUpdate the glue records at your registrar or DNS provider too. To see the records, run: authd zone show"
-	}
-	return s.printLineOrJSON(after, "name server %s %s: %s%s", c.Name, write.mode.pastTense(), strings.Join(c.Addresses, ", "), reminder)
-}
-
-func sameAddresses(a, b []string) bool {
-	return slices.Equal(slices.Sorted(slices.Values(a)), slices.Sorted(slices.Values(b)))
-}
-
-// secondarySpec builds the API request from the flags. Settings whose flags were omitted remain
-// nil, so that the server keeps their values.
-func (c *nameServerArgs) secondarySpec() (secondarySpec api.SecondarySpec, err error) {
-	secondarySpec.Addresses = c.Addresses
-	secondarySpec.SignsZones = c.SignsZones
-	wanted := api.SecondaryConfig{SignsZones: c.SignsZones != nil && *c.SignsZones}
-	if c.ServesDelegatedZones {
-		secondarySpec.ServesDelegatedZones = &c.ServesDelegatedZones
-		wanted.CatalogZone = "needed"
-	}
-	if c.Software != "all" {
-		if err := wanted.CheckSoftware(c.Software); err != nil {
-			return secondarySpec, err
+	if !slices.Equal(before.Addresses, server.Addresses) && len(server.Hostnames) > 0 {
+		reminder = "\nUpdate the glue records at your registrar or DNS provider too. " +
+			"To see the records, run: authd zone check"
+		if settings, err := s.api.GetSettings(s.Ctx); err == nil && settings.HiddenPrimaries != nil {
+			reminder = "\nThe nodes are hidden primaries, so no change is needed at the registrar. " +
+				"Update each secondary's configuration: authd nameserver show NAME --software all"
 		}
 	}
-	if c.NotifyAddresses != nil {
-		secondarySpec.NotifyAddresses = new(strings.FieldsFunc(strings.Join(c.NotifyAddresses, ","), func(r rune) bool { return r == ',' }))
-	}
-	return secondarySpec, nil
+	return s.printLineOrJSON(server, "name server %s %s: %s%s", c.Name, mode, strings.Join(c.Addresses, ", "), reminder)
 }
 
-// setSecondary adds or updates a secondary, and prints its configuration and the next steps.
-func (c *nameServerArgs) setSecondary(s *session, write objectWrite) error {
-	spec, err := c.secondarySpec()
-	if err != nil {
-		return err
+// check validates the flags that the server does not see or check.
+func (c *nameServerArgs) check() error {
+	isOn := func(flag *bool) bool { return flag != nil && *flag }
+	switch isOwn := platform.IsNameServerLabel(c.Name); {
+	case c.Force && !isOwn:
+		return cmdenv.Usagef("--force applies only to ns1 to ns99; a secondary is published once it serves all zones")
+	case isOn(c.Down) && c.Reason == "":
+		return cmdenv.Usagef("--down requires --reason: say how you verified that the secondary answers no queries")
+	case c.Software == "all":
+		return nil
+	case isOwn:
+		return cmdenv.Usagef("%s is served by the cluster's nodes. --software applies only to secondaries", c.Name)
 	}
-	_, err = s.api.GetSecondary(s.Ctx, c.Name)
-	if err := write.check(err); err != nil {
-		return err
+	wanted := api.SecondaryConfig{SignsZones: isOn(c.SignsZones)}
+	if isOn(c.ServesDelegatedZones) {
+		wanted.CatalogZone = zone.CatalogName.Host()
 	}
-	secondary, err := s.api.UpdateSecondary(s.Ctx, c.Name, spec, write.precondition())
-	if err != nil {
-		return write.explain(err)
-	}
-	verb := write.mode.pastTense()
+	return wanted.CheckSoftware(c.Software)
+}
+
+// printNextSteps prints the configuration of a secondary, and what its registrar needs.
+func (c *nameServerArgs) printNextSteps(s *session, secondary api.NameServer, verb writeMode) error {
 	config, err := s.api.GetSecondaryConfig(s.Ctx, c.Name)
 	if err != nil {
 		return fmt.Errorf("secondary %s was %s, but its configuration is unavailable: %w. "+
@@ -197,13 +166,13 @@ func (c *nameServerArgs) setSecondary(s *session, write objectWrite) error {
 	}
 	if s.outputJSON {
 		return printJSON(s.Stdout, struct {
-			api.Secondary
+			api.NameServer
 			Config api.SecondaryConfig `json:"config"`
 		}{secondary, config})
 	}
 	condition := "shows it as serving. Then add it at the registrar"
 	if len(secondary.PendingAddresses) == 0 {
-		fmt.Fprintf(s.Stdout, "secondary %s %s as %s\n\n", secondary.Name, verb, formatSecondaryNames(secondary))
+		fmt.Fprintf(s.Stdout, "secondary %s %s as %s\n\n", secondary.Name, verb, strings.Join(secondary.Hostnames, " and "))
 	} else {
 		fmt.Fprintf(s.Stdout, "secondary %s is moving to %s. Its host name points to %s until it serves all platform zones at the new addresses.\n\n",
 			secondary.Name, strings.Join(secondary.PendingAddresses, " and "), strings.Join(secondary.Addresses, " and "))
@@ -224,69 +193,16 @@ func (c *nameServerArgs) setSecondary(s *session, write objectWrite) error {
 	return nil
 }
 
-type secondaryMarkDownCmd struct {
-	Name   string `arg:"" help:"Name of the secondary."`
-	Reason string `required:"" help:"How you verified that the secondary answers no queries. Recorded in the audit log."`
-}
-
-func (secondaryMarkDownCmd) Help() string {
-	return `New keys wait for every secondary that resolvers may query. If a secondary stays unavailable, make
-sure that it answers no queries, and then mark it as down. This also removes it from the NS records.
-
-Before you restart it, delete its copies of the zones, or it will serve stale records at first. Mark
-it as up when "authd nameserver list" shows that it is up to date.
-
-    authd nameserver mark-down backup1 --reason "its machine is dead since 10:40"
-    authd nameserver mark-up backup1
-`
-}
-
-func (c *secondaryMarkDownCmd) Run(s *session) error {
-	if err := requireSecondaryName(c.Name); err != nil {
-		return err
-	}
-	secondary, err := s.api.MarkSecondaryDown(s.Ctx, c.Name, api.WithReason(c.Reason))
-	if err != nil {
-		return err
-	}
-	return s.printLineOrJSON(secondary, "secondary %s marked down. New keys no longer wait for it.", c.Name)
-}
-
-type secondaryMarkUpCmd struct {
-	Name string `arg:"" help:"Name of the secondary."`
-}
-
-func (secondaryMarkUpCmd) Help() string {
-	return `The secondary must be reachable and up to date. It then returns to the NS records, and new keys wait
-for it again.
-
-    authd nameserver mark-up backup1
-`
-}
-
-func (c *secondaryMarkUpCmd) Run(s *session) error {
-	if err := requireSecondaryName(c.Name); err != nil {
-		return err
-	}
-	secondary, err := s.api.MarkSecondaryUp(s.Ctx, c.Name)
-	if err != nil {
-		return err
-	}
-	return s.printLineOrJSON(secondary, "secondary %s marked up. New keys wait for it again.", c.Name)
-}
-
 type nameServerDeleteCmd struct {
-	Name        string `arg:"" help:"Server name."`
-	ConfirmDown string `placeholder:"REASON" help:"Remove a secondary that is already shut down immediately. State how you verified that it answers no queries."`
+	Name string `arg:"" help:"Server name."`
 }
 
 func (nameServerDeleteCmd) Help() string {
 	return `A secondary is removed from the NS records immediately. Remove it at the registrar too. Resolvers
 may query it for two days after the registrar's change, so keep it running until "authd nameserver list"
-no longer shows it.
+no longer shows it. A secondary that is marked down is deleted at once.
 
     authd nameserver delete backup1
-    authd nameserver delete backup1 --confirm-down "its machine is gone"
 
 You can remove ns1 to ns99 only if no customer's records refer to them.
 
@@ -294,35 +210,181 @@ You can remove ns1 to ns99 only if no customer's records refer to them.
 `
 }
 
-func (c *nameServerDeleteCmd) deleteOwnNameServer(s *session) error {
-	if c.ConfirmDown != "" {
-		return requireSecondaryName(c.Name)
-	}
+func (c *nameServerDeleteCmd) Run(s *session) error {
 	if err := s.api.DeleteNameserver(s.Ctx, c.Name); err != nil {
 		return err
 	}
-	return s.printLineOrJSON(nil, "name server %s deleted", c.Name)
-}
-
-func (c *nameServerDeleteCmd) Run(s *session) error {
-	if isOwnNameServer(c.Name) {
-		return c.deleteOwnNameServer(s)
-	}
-	if c.ConfirmDown != "" {
-		if _, err := s.api.MarkSecondaryDown(s.Ctx, c.Name, api.WithReason(c.ConfirmDown)); err != nil {
-			return err
-		}
-	}
-	if err := s.api.DeleteSecondary(s.Ctx, c.Name, api.WithReason(c.ConfirmDown)); err != nil {
-		return err
-	}
-	secondary, err := s.api.GetSecondary(s.Ctx, c.Name)
+	secondary, err := s.api.GetNameserver(s.Ctx, c.Name)
 	if api.HasCode(err, api.CodeNotFound) {
-		return s.printLineOrJSON(nil, "secondary %s deleted", c.Name)
+		return s.printLineOrJSON(nil, "name server %s deleted", c.Name)
 	}
 	if err != nil {
 		return err
 	}
 	return s.printLineOrJSON(secondary, "secondary %s is being deleted and is no longer in the NS records. Remove it at the registrar, "+
 		"and keep it running until \"authd nameserver list\" no longer shows it.", c.Name)
+}
+
+// printRegistrarChanges prints the name server entry that the registrar of each platform zone needs
+// for the secondary s.
+func printRegistrarChanges(w io.Writer, s api.NameServer) {
+	for _, name := range s.Hostnames {
+		name = strings.TrimSuffix(name, ".")
+		_, apex, _ := strings.Cut(name, ".")
+		if slices.ContainsFunc(s.Zones, func(z api.SecondaryZone) bool { return z.Zone == apex && z.AwaitsFirstTransfer }) {
+			fmt.Fprintf(w, "   %s: no change yet. %s does not serve this new zone; update its configuration first\n", apex, s.Name)
+			continue
+		}
+		fmt.Fprintf(w, "   %s: add name server %s with %s\n", apex, name, strings.Join(s.Addresses, " and "))
+	}
+}
+
+// printSecondaryConfig prints a secondary's configuration for the given name server software, or
+// for all suitable software if that is "all".
+func printSecondaryConfig(w io.Writer, config api.SecondaryConfig, software string) error {
+	list := []string{software}
+	if software == "all" {
+		list = slices.DeleteFunc(slices.Clone(api.SecondarySoftware[:]), func(name string) bool {
+			return config.CheckSoftware(name) != nil
+		})
+	}
+	for i, name := range list {
+		text, err := config.Render(name)
+		if err != nil {
+			return err
+		}
+		if i > 0 {
+			fmt.Fprintln(w)
+		}
+		if _, err := io.WriteString(w, text); err != nil {
+			return err
+		}
+	}
+	return nil
+}
+
+type nameServerListCmd struct{}
+
+func (nameServerListCmd) Help() string {
+	return `Lists the nodes' public names, followed by the secondaries. A new secondary is added to the NS
+records, and its state becomes serving, once it serves all platform zones.
+
+    authd nameserver list
+`
+}
+
+func (c *nameServerListCmd) Run(s *session) error {
+	servers, err := s.api.ListNameservers(s.Ctx)
+	if err != nil {
+		return err
+	}
+	return s.printTableOrJSON(servers, func(w io.Writer) { printNameServers(w, servers...) })
+}
+
+func printNameServers(w io.Writer, items ...api.NameServer) {
+	writeRow(w, "NAME", "ADDRESSES", "STATE", "ZONE", "SERIAL", "OUT OF DATE", "LAST RESPONSE")
+	for _, s := range items {
+		if !s.IsSecondary {
+			writeRow(w, s.Name, strings.Join(s.Addresses, " "), s.State, "", "", "", "")
+		} else if len(s.Zones) == 0 {
+			writeRow(w, s.Name, strings.Join(s.Addresses, " "), s.State, "", "", "unknown", "")
+		}
+		for _, z := range s.Zones {
+			lag := "no"
+			if z.BehindSince != nil {
+				lag = "since " + formatTime(z.BehindSince)
+			}
+			state := s.State
+			if z.AwaitsFirstTransfer {
+				state = api.SecondaryPending
+			}
+			writeRow(w, s.Name, strings.Join(s.Addresses, " "), state, z.Zone, z.Serial, lag, formatTime(z.LastResponseAt))
+		}
+	}
+	for _, s := range items {
+		if s.SignsZones {
+			fmt.Fprintf(w, "%s signs the platform zones with DNSSEC. The other secondaries transfer them from it.\n", s.Name)
+		}
+		if len(s.PendingAddresses) > 0 {
+			fmt.Fprintf(w, "%s will move to %s once it serves all platform zones there.\n", s.Name, strings.Join(s.PendingAddresses, " and "))
+		}
+		if s.UnreachableAddresses != "" {
+			fmt.Fprintf(w, "%s: %s. New keys are not delayed, because its other addresses respond.\n", s.Name, s.UnreachableAddresses)
+		}
+		if len(s.NotifyAddresses) > 0 {
+			fmt.Fprintf(w, "%s receives NOTIFY messages at %s.\n", s.Name, strings.Join(s.NotifyAddresses, " and "))
+		}
+		for _, z := range s.Zones {
+			if z.Problem != "" {
+				fmt.Fprintf(w, "%s: %s: %s\n", s.Name, z.Zone, z.Problem)
+			}
+			if z.PendingAddressProblem != "" {
+				fmt.Fprintf(w, "%s: %s, at its pending addresses: %s\n", s.Name, z.Zone, z.PendingAddressProblem)
+			}
+			if z.StillDelegatedBy != "" {
+				fmt.Fprintf(w, "%s: %s: resolvers may still query it: %s\n", s.Name, z.Zone, z.StillDelegatedBy)
+			}
+		}
+	}
+}
+
+type nameServerShowCmd struct {
+	Name     string `arg:"" help:"Server name."`
+	Software string `placeholder:"SOFTWARE" enum:"all,knot,bind,nsd,powerdns," default:"" help:"Print the secondary's configuration for this software: all, knot, bind, nsd or powerdns."`
+}
+
+func (nameServerShowCmd) Help() string {
+	return `A secondary's configuration contains the platform zones and the addresses of ns1 to ns99. Update it
+on every secondary after you add a zone or change those addresses.
+
+    authd nameserver show backup1
+    authd nameserver show backup1 --software bind
+`
+}
+
+func (c *nameServerShowCmd) Run(s *session) error {
+	if c.Software != "" {
+		return c.showSecondaryConfig(s)
+	}
+	server, err := s.api.GetNameserver(s.Ctx, c.Name)
+	if err != nil {
+		return err
+	}
+	return s.printTableOrJSON(server, func(w io.Writer) {
+		printNameServers(w, server)
+		if !server.IsSecondary {
+			fmt.Fprintf(w, "\nThe nodes serve it as %s\n", strings.Join(server.Hostnames, " and "))
+			return
+		}
+		switch server.State {
+		case api.SecondaryPending:
+			fmt.Fprintf(w, "\nThis secondary does not serve all platform zones yet. To see its configuration, run: authd nameserver show %s --software all\n", server.Name)
+		case api.SecondaryServing:
+			fmt.Fprintln(w, "\nAt the registrar:")
+			printRegistrarChanges(w, server)
+		case api.SecondaryDeleting:
+			fmt.Fprintf(w, "\nThis secondary was removed from the NS records at %s. Keep it running for two days after you remove it "+
+				"at the registrar, because resolvers may still query it.\n", formatTime(server.RemovedFromNSAt))
+		case api.SecondaryMarkedDown:
+			fmt.Fprintln(w, "\nThis secondary is marked down, so new keys do not wait for it.")
+		}
+	})
+}
+
+// showSecondaryConfig fetches and prints the configuration of a secondary.
+func (c *nameServerShowCmd) showSecondaryConfig(s *session) error {
+	config, err := s.api.GetSecondaryConfig(s.Ctx, c.Name)
+	if err != nil {
+		return err
+	}
+	if s.outputJSON {
+		return printJSON(s.Stdout, config)
+	}
+	return printSecondaryConfig(s.Stdout, config, c.Software)
+}
+
+// ownNameServers returns the name servers that the nodes serve.
+func (s *session) ownNameServers() ([]api.NameServer, error) {
+	servers, err := s.api.ListNameservers(s.Ctx)
+	return slices.DeleteFunc(servers, func(server api.NameServer) bool { return server.IsSecondary }), err
 }

@@ -2,43 +2,12 @@ package cli
 
 import (
 	"bytes"
-	"slices"
 	"strings"
 	"testing"
 
-	"github.com/alecthomas/kong"
-
 	"authd/api"
 	"authd/internal/apiserver/servertest"
-	"authd/internal/cmdenv"
 )
-
-// An empty --notify-addresses clears the secondary's NOTIFY addresses. Omitting the flag leaves them
-// unchanged.
-func TestEmptyNotifyFlagClearsAddresses(t *testing.T) {
-	for _, tt := range []struct {
-		flags   []string
-		wantSet bool
-		want    []string
-	}{
-		{nil, false, nil},
-		{[]string{"--notify-addresses", ""}, true, nil},
-		{[]string{"--notify-addresses", "203.0.113.98,203.0.113.99"}, true, []string{"203.0.113.98", "203.0.113.99"}},
-	} {
-		var cli rootCmd
-		parser, err := kong.New(&cli, kong.Name("authd"), kong.Bind(&cmdenv.Env{Ctx: t.Context()}))
-		if err != nil {
-			t.Fatal(err)
-		}
-		if _, err := parser.Parse(append([]string{"nameserver", "set", "company1", "198.51.100.53"}, tt.flags...)); err != nil {
-			t.Fatal(err)
-		}
-		spec, err := cli.Nameserver.Set.secondarySpec()
-		if err != nil || (spec.NotifyAddresses != nil) != tt.wantSet || tt.wantSet && !slices.Equal(*spec.NotifyAddresses, tt.want) {
-			t.Errorf("secondarySpec() with %q = %+v, %v, want Notify %q (set: %t)", tt.flags, spec, err, tt.want, tt.wantSet)
-		}
-	}
-}
 
 // During a DNSSEC key rollover, the operator needs to see the parent's DS records: the old key may
 // be removed two days after only the new DS record remains.

@@ -2,12 +2,15 @@ package cli
 
 import (
 	"cmp"
+	"errors"
+	"fmt"
 	"io"
 	"slices"
 	"strings"
 
 	"github.com/alecthomas/kong"
 
+	"authd/api"
 	"authd/internal/fields"
 )
 
@@ -48,4 +51,49 @@ func writeObjects[T any](w io.Writer, objects []T, columns ...string) {
 		}
 		writeRow(w, cells...)
 	}
+}
+
+// A writeMode distinguishes the commands "add" and "set", which use the same API operation. Its
+// value is the word that reports success.
+type writeMode string
+
+const (
+	addNew      writeMode = "added"   // the object must not exist
+	setExisting writeMode = "updated" // the object must exist
+)
+
+// write calls set with the precondition of m. The readErr from reading the object lets it report
+// the wrong verb before the server validates the request or asks for confirmation.
+func (m writeMode) write(noun, name string, readErr error, set func(api.RequestOption) error) error {
+	header, condition := "If-Match", api.IfExists()
+	if m == addNew {
+		header, condition = "If-None-Match", api.IfAbsent()
+	}
+	if err := m.check(noun, name, readErr); err != nil {
+		return err
+	}
+	err := set(condition)
+	if p, ok := errors.AsType[*api.Problem](err); ok && p.Code == api.CodePreconditionFailed && p.Field == header {
+		return m.wrongVerbError(noun, name)
+	}
+	return err
+}
+
+// check takes the error from reading the object, and returns an error unless the verb fits.
+func (m writeMode) check(noun, name string, readErr error) error {
+	switch exists := readErr == nil; {
+	case !exists && !api.HasCode(readErr, api.CodeNotFound):
+		return readErr
+	case exists != (m == setExisting):
+		return m.wrongVerbError(noun, name)
+	}
+	return nil
+}
+
+func (m writeMode) wrongVerbError(noun, name string) error {
+	problem, hint := "does not exist", "To add it, use: authd %s add %s"
+	if m == addNew {
+		problem, hint = "already exists", "To change it, use: authd %s set %s"
+	}
+	return hintError{fmt.Errorf("%s %s %s", noun, name, problem), fmt.Sprintf(hint, noun, name)}
 }

@@ -1,6 +1,7 @@
 package cli
 
 import (
+	"cmp"
 	"fmt"
 	"io"
 	"net/http"
@@ -36,40 +37,30 @@ If several tenants claim a domain, use the domain's ID in place of its name, as 
 
 // A recordLocation identifies the platform zone or domain that contains a DNS name.
 type recordLocation struct {
-	api.RecordOwner
-	zoneOrDomainRef string // name of the zone or domain, or the domain's ID
-	relativeName    string // relative to the apex; "@" for the apex itself
-	isPlatformZone  bool
-	apex            string // name of the zone or domain, even if zoneOrDomainRef is an ID
+	zone         string // the name of a platform zone, or the ID of a domain
+	apex         string // the name of the zone or domain
+	relativeName string // "@" for the apex
 }
 
-// locateRecord returns the platform zone or domain whose name is the longest suffix of name.
+// locateRecord returns the platform zone or domain whose name or ID is the longest suffix of name.
 func (s *session) locateRecord(name string) (recordLocation, error) {
-	zones, err := collectAll(s.api.ListZones(s.Ctx))
-	if err != nil && !api.HasStatus(err, http.StatusForbidden) { // an app token has no access to platform zones
+	zones, err := s.api.ListZones(s.Ctx)
+	if err != nil {
 		return recordLocation{}, err
 	}
 	name = strings.TrimSuffix(name, ".")
 	for suffix, more := name, true; more; _, suffix, more = strings.Cut(suffix, ".") {
-		loc := recordLocation{zoneOrDomainRef: suffix, relativeName: strings.TrimSuffix(strings.TrimSuffix(name, suffix), ".")}
-		if loc.relativeName == "" {
-			loc.relativeName = "@"
-		}
-		if slices.ContainsFunc(zones, func(z api.Zone) bool { return strings.EqualFold(strings.TrimSuffix(z.Zone, "."), suffix) }) {
-			loc.RecordOwner = api.ZoneRecords(suffix)
-			loc.isPlatformZone = true
-			loc.apex = suffix
-			return loc, nil
+		relative := cmp.Or(strings.TrimSuffix(strings.TrimSuffix(name, suffix), "."), "@")
+		if slices.ContainsFunc(zones, func(z api.Zone) bool { return strings.EqualFold(z.Zone, suffix) }) {
+			return recordLocation{suffix, suffix, relative}, nil
 		}
 		d, err := s.api.GetDomain(s.Ctx, suffix)
-		if n, _ := zone.ParseHostInput(suffix); err == nil && (d.ID == suffix || d.Name == n.Host()) {
-			// Require an exact match, because the API also finds a domain below the given name.
-			loc.RecordOwner = api.DomainRecords(suffix)
-			loc.apex = d.Name
-			return loc, nil
+		if api.HasStatus(err, http.StatusNotFound) || api.HasStatus(err, http.StatusUnprocessableEntity) {
+			continue
 		}
-		if err != nil && !api.HasStatus(err, http.StatusNotFound) && !api.HasStatus(err, http.StatusUnprocessableEntity) {
-			return recordLocation{}, err
+		// Require an exact match, because the API also finds a domain below the given name.
+		if n, _ := zone.ParseHostInput(suffix); err != nil || d.ID == suffix || d.Name == n.Host() {
+			return recordLocation{d.ID, d.Name, relative}, err
 		}
 	}
 	return recordLocation{}, fmt.Errorf("%s is not in any platform zone or domain. To see them, run \"authd zone list\" or \"authd domain list\"", truncateInput(name))
@@ -95,13 +86,13 @@ func (c *recordListCmd) Run(s *session) error {
 		return err
 	}
 	if loc.relativeName != "@" {
-		return fmt.Errorf("%s is a name within %s, not a platform zone or domain. Run: authd record list %s", truncateInput(c.Name), loc.zoneOrDomainRef, loc.zoneOrDomainRef)
+		return fmt.Errorf("%s is a name within %s, not a platform zone or domain. Run: authd record list %s", truncateInput(c.Name), loc.apex, loc.apex)
 	}
 	list := s.api.ListRecords
 	if c.IncludeGenerated {
 		list = s.api.ListServedRecords
 	}
-	records, err := list(s.Ctx, loc.RecordOwner)
+	records, err := list(s.Ctx, loc.zone)
 	if err != nil {
 		return err
 	}
@@ -111,13 +102,9 @@ func (c *recordListCmd) Run(s *session) error {
 // printRecords prints record sets in zone file format.
 func printRecords(w io.Writer, sets ...api.RRset) {
 	for _, set := range sets {
-		printRecord(w, set.Name, set.Type, set.TTL, set.Values)
-	}
-}
-
-func printRecord(w io.Writer, name, recordType string, ttl uint32, values []string) {
-	for _, v := range values {
-		fmt.Fprintf(w, "%s\t%d\tIN\t%s\t%s\n", name, ttl, recordType, v)
+		for _, v := range set.Values {
+			fmt.Fprintf(w, "%s\t%d\tIN\t%s\t%s\n", set.Name, set.TTL, set.Type, v)
+		}
 	}
 }
 
@@ -149,11 +136,11 @@ func (c *recordSetCmd) Run(s *session) error {
 		return err
 	}
 	change := api.RecordChange{Name: loc.relativeName, Type: c.Type, TTL: c.TTL, Values: c.Values}
-	if change.TTL == 0 && loc.isPlatformZone {
+	if change.TTL == 0 && loc.zone == loc.apex {
 		change.TTL = defaultZoneRecordTTL
 	}
 	change.ReplaceAllTypes = c.ReplaceAllTypes
-	rrset, err := s.api.UpdateRecord(s.Ctx, loc.RecordOwner, change)
+	rrset, err := s.api.UpdateRecord(s.Ctx, loc.zone, change)
 	if err != nil {
 		return err
 	}
@@ -201,10 +188,10 @@ func (c *recordDeleteCmd) Run(s *session) error {
 		return err
 	}
 	// The API accepts the deletion of a missing RRset, which would hide a typo.
-	if _, err := s.api.GetRecord(s.Ctx, loc.RecordOwner, loc.relativeName, c.Type); err != nil {
+	if _, err := s.api.GetRecord(s.Ctx, loc.zone, loc.relativeName, c.Type); err != nil {
 		return err
 	}
-	if _, err := s.api.UpdateRecord(s.Ctx, loc.RecordOwner, api.RecordChange{Name: loc.relativeName, Type: c.Type, Values: []string{}}); err != nil {
+	if _, err := s.api.UpdateRecord(s.Ctx, loc.zone, api.RecordChange{Name: loc.relativeName, Type: c.Type, Values: []string{}}); err != nil {
 		return err
 	}
 	return s.printLineOrJSON(nil, "%s %s deleted", c.Name, strings.ToUpper(c.Type))
@@ -217,7 +204,7 @@ func (s *session) changeRecord(name, recordType string, change api.RecordChange)
 		return err
 	}
 	change.Name, change.Type = loc.relativeName, recordType
-	rrset, err := s.api.UpdateRecord(s.Ctx, loc.RecordOwner, change)
+	rrset, err := s.api.UpdateRecord(s.Ctx, loc.zone, change)
 	if err != nil {
 		return err
 	}

@@ -41,7 +41,7 @@ func (c *recordImportCmd) Run(s *session) error {
 		return err
 	}
 	if loc.relativeName != "@" {
-		return fmt.Errorf("%s is not a platform zone or a domain: import into %s", truncateInput(c.Name), loc.zoneOrDomainRef)
+		return fmt.Errorf("%s is not a platform zone or a domain: import into %s", truncateInput(c.Name), loc.apex)
 	}
 	apex, err := zone.ParseName(loc.apex)
 	if err != nil {
@@ -64,7 +64,7 @@ func (c *recordImportCmd) Run(s *session) error {
 	for _, set := range file.rrsets {
 		changes = append(changes, api.RecordChange{Name: set.Name, Type: set.Type, TTL: set.TTL, Values: set.Values})
 	}
-	reply, err := s.api.UpdateRecords(s.Ctx, loc.RecordOwner, changes)
+	reply, err := s.api.UpdateRecords(s.Ctx, loc.zone, changes)
 	if p, ok := errors.AsType[*api.Problem](err); ok {
 		var i uint
 		if _, scanErr := fmt.Sscanf(p.Field, "items[%d]", &i); scanErr == nil && i < uint(len(file.lineNumbersByRRset)) {

@@ -50,7 +50,7 @@ func (c *tenantAddCmd) Run(s *session) error {
 	// The API accepts a repeated request without changing anything, so it cannot tell the user that
 	// the ID is taken.
 	_, err := s.api.GetTenant(s.Ctx, c.ID)
-	if err := (objectWrite{addNew, "tenant", c.ID}).check(err); err != nil {
+	if err := addNew.check("tenant", c.ID, err); err != nil {
 		return err
 	}
 	t, err := s.api.AddTenant(s.Ctx, api.AddTenantRequest{ID: c.ID, Name: c.Name, Pool: c.Pool})
@@ -112,7 +112,7 @@ func (tenantSetCmd) Help() string {
 
 func (c *tenantSetCmd) Run(s *session) error {
 	_, err := s.api.GetTenant(s.Ctx, c.ID)
-	if err := (objectWrite{setExisting, "tenant", c.ID}).check(err); err != nil {
+	if err := setExisting.check("tenant", c.ID, err); err != nil {
 		return err
 	}
 	patch := api.TenantPatch{Name: c.Name, Pool: c.Pool, Suspended: c.Suspended}

@@ -1,7 +1,11 @@
 package cli
 
 import (
+	"cmp"
+	"fmt"
 	"io"
+	"slices"
+	"strings"
 
 	"authd/api"
 )
@@ -12,23 +16,22 @@ type zoneCmd struct {
 
 	Add    zoneAddCmd    `cmd:"" help:"Add a platform zone."`
 	List   zoneListCmd   `cmd:"" help:"List platform zones."`
-	Show   zoneShowCmd   `cmd:"" help:"Compare a zone's required delegation with the one at the registrar."`
+	Check  zoneCheckCmd  `cmd:"" help:"Compare a zone's required delegation with the one at the registrar."`
 	Set    zoneSetCmd    `cmd:"" help:"Change a platform zone's contact, or whether new domains use it."`
 	Delete zoneDeleteCmd `cmd:"" help:"Delete an unused platform zone."`
 }
 
 func (zoneCmd) Help() string {
 	return `    authd zone list
-    authd zone show p-dns.test
+    authd zone check p-dns.test
     authd record list p-dns.test
 `
 }
 
 // zoneArgs holds the arguments shared by "authd zone add" and "authd zone set".
 type zoneArgs struct {
-	Zone              string `arg:"" help:"Zone name, such as p-dns.test."`
-	Contact           string `help:"Email address of the zone's administrator (default: hostmaster@<zone>)."`
-	UsedForNewDomains *bool  `negatable:"" help:"Use this zone for new customers' record targets (default: enabled for the first two zones)."`
+	Zone string `arg:"" help:"Zone name, such as p-dns.test."`
+	api.ZoneSettings
 }
 
 type zoneAddCmd struct{ zoneArgs }
@@ -57,21 +60,19 @@ func (zoneSetCmd) Help() string {
 func (c *zoneSetCmd) Run(s *session) error { return c.save(s, setExisting) }
 
 func (c *zoneArgs) save(s *session, mode writeMode) error {
-	write := objectWrite{mode, "zone", c.Zone}
-	_, err := s.api.GetZone(s.Ctx, c.Zone)
-	if err := write.check(err); err != nil {
+	z, err := s.api.GetZone(s.Ctx, c.Zone)
+	err = mode.write("zone", c.Zone, err, func(condition api.RequestOption) (err error) {
+		z, err = s.api.SetZone(s.Ctx, c.Zone, c.ZoneSettings, condition)
 		return err
-	}
-	spec := api.ZoneSpec{Contact: c.Contact, UsedForNewDomains: c.UsedForNewDomains}
-	z, err := s.api.PutZone(s.Ctx, c.Zone, spec, write.precondition())
+	})
 	if err != nil {
-		return write.explain(err)
+		return err
 	}
 	if z.UsedForNewDomains {
 		return s.printLineOrJSON(z, "zone %[1]s %[2]s\nNew customers' DNS records will point to this zone permanently. "+
-			"To prevent that, run: authd zone set %[1]s --no-used-for-new-domains", c.Zone, mode.pastTense())
+			"To prevent that, run: authd zone set %[1]s --no-used-for-new-domains", c.Zone, mode)
 	}
-	return s.printLineOrJSON(z, "zone %s %s\nIt is not used for new domains.", c.Zone, mode.pastTense())
+	return s.printLineOrJSON(z, "zone %s %s\nIt is not used for new domains.", c.Zone, mode)
 }
 
 type zoneListCmd struct{}
@@ -79,16 +80,11 @@ type zoneListCmd struct{}
 func (zoneListCmd) Help() string { return "    authd zone list\n" }
 
 func (c *zoneListCmd) Run(s *session) error {
-	items, err := collectAll(s.api.ListZones(s.Ctx))
+	items, err := s.api.ListZones(s.Ctx)
 	if err != nil {
 		return err
 	}
-	return s.printTableOrJSON(items, func(w io.Writer) {
-		writeRow(w, "ZONE", "USED FOR NEW DOMAINS", "CONTACT", "SERIAL")
-		for _, z := range items {
-			writeRow(w, z.Zone, yesNo(z.UsedForNewDomains), z.Contact, z.Serial)
-		}
-	})
+	return printObjects(s, items, "zone", "used_for_new_domains", "contact", "serial")
 }
 
 type zoneDeleteCmd struct {
@@ -102,4 +98,130 @@ func (c *zoneDeleteCmd) Run(s *session) error {
 		return err
 	}
 	return s.printLineOrJSON(nil, "zone %s deleted", c.Zone)
+}
+
+type zoneCheckCmd struct {
+	Zone string `arg:"" optional:"" help:"Zone name (default: all platform zones)."`
+}
+
+func (zoneCheckCmd) Help() string {
+	return `Resolvers find a zone through the delegation in its parent zone, which the registrar maintains. This
+command shows the required records, the published records, and the changes to make. Stale addresses
+make resolvers wait for servers that no longer exist. A DS record that matches none of the zone's
+keys makes validating resolvers reject all answers.
+
+    authd zone check
+    authd zone check p-dns.test
+`
+}
+
+func (c *zoneCheckCmd) Run(s *session) error {
+	zones := []string{c.Zone}
+	if c.Zone == "" {
+		all, err := s.api.ListZones(s.Ctx)
+		if err != nil {
+			return err
+		}
+		zones = nil
+		for _, z := range all {
+			zones = append(zones, z.Zone)
+		}
+	}
+	checks := make([]api.ParentDelegationCheck, len(zones))
+	for i, z := range zones {
+		var err error
+		if checks[i], err = s.api.CheckZoneDelegation(s.Ctx, z); err != nil {
+			return err
+		}
+	}
+	var reply any = map[string]any{"items": checks}
+	if c.Zone != "" {
+		reply = checks[0]
+	}
+	return s.printTableOrJSON(reply, func(w io.Writer) {
+		for i, check := range checks {
+			if i > 0 {
+				fmt.Fprintln(w)
+			}
+			printParentZoneCheck(w, check)
+		}
+	})
+}
+
+func printParentZoneCheck(w io.Writer, c api.ParentDelegationCheck) {
+	printRecords(w, c.Expected.Records...)
+	fmt.Fprintln(w)
+	if c.Status == "match" || c.Status == "mismatch" {
+		writeRow(w, "NAME SERVER", "EXPECTED", "IN PARENT ZONE")
+		for _, name := range nameServerNames(c) {
+			found := distinctParentAnswers(c, func(s api.ParentServerAnswer) string {
+				return formatServerAddresses(s.NS, name)
+			})
+			writeRow(w, name, formatServerAddresses(c.Expected.NS, name), strings.Join(found, ", or "))
+		}
+		ds := distinctParentAnswers(c, func(s api.ParentServerAnswer) string {
+			return cmp.Or(strings.Join(s.DSRecords, " and "), "none")
+		})
+		if len(ds) > 1 || len(ds) == 1 && ds[0] != "none" {
+			fmt.Fprintf(w, "DS at the parent: %s\n", strings.Join(ds, ", or "))
+		}
+	}
+	switch c.Status {
+	case "match":
+		fmt.Fprintf(w, "%s: the delegation in parent zone %s is correct\n", c.Zone, c.ParentZone)
+	case "mismatch":
+		fmt.Fprintf(w, "%s: the delegation in parent zone %s is incorrect. Fix it at the registrar or the parent's DNS provider:\n", c.Zone, c.ParentZone)
+	case "unknown":
+		fmt.Fprintf(w, "%s: the parent zone could not be queried: %s\n", c.Zone, c.Detail)
+	default:
+		fmt.Fprintf(w, "%s: delegation not checked: %s\n", c.Zone, c.Detail)
+	}
+	for _, d := range c.Differences {
+		fmt.Fprintf(w, "  %s: %s: %s\n", strings.TrimSuffix(d.Name, "."), d.Message, d.Remedy)
+	}
+	if c.Detail != "" && (c.Status == "match" || c.Status == "mismatch") {
+		fmt.Fprintf(w, "DNSSEC: %s\n", c.Detail)
+	}
+	for _, n := range c.Notes {
+		fmt.Fprintf(w, "note: %s\n", n)
+	}
+}
+
+// nameServerNames returns the names of the zone's name servers without duplicates: first those that
+// authd lists, then any others that the parent lists.
+func nameServerNames(c api.ParentDelegationCheck) (names []string) {
+	lists := [][]api.NameServerWithGlue{c.Expected.NS}
+	for _, s := range c.ParentServers {
+		lists = append(lists, s.NS)
+	}
+	for _, ns := range slices.Concat(lists...) {
+		if !slices.Contains(names, ns.Name) {
+			names = append(names, ns.Name)
+		}
+	}
+	return names
+}
+
+// distinctParentAnswers applies format to each parent name server that answered, and returns the
+// distinct results.
+func distinctParentAnswers(c api.ParentDelegationCheck, format func(api.ParentServerAnswer) string) (answers []string) {
+	for _, s := range c.ParentServers {
+		if answer := format(s); s.Error == "" && !slices.Contains(answers, answer) {
+			answers = append(answers, answer)
+		}
+	}
+	return answers
+}
+
+// formatServerAddresses returns the sorted addresses that list has for the named name server, or a
+// placeholder if it has none.
+func formatServerAddresses(list []api.NameServerWithGlue, name string) string {
+	i := slices.IndexFunc(list, func(ns api.NameServerWithGlue) bool { return ns.Name == name })
+	switch {
+	case i < 0:
+		return "not listed"
+	case len(list[i].Addresses) == 0:
+		return "no address"
+	}
+	return strings.Join(slices.Sorted(slices.Values(list[i].Addresses)), " ")
 }

@@ -211,15 +211,15 @@ func newMailServerRow(s api.Signer, now time.Time) mailServerRow {
 
 // A secondaryRow is the table row for a secondary name server.
 type secondaryRow struct {
-	api.Secondary
+	api.NameServer
 	Badge   badge
 	Message string
 }
 
 // newSecondaryRow returns the row for s. It describes the secondary's state, unless there is an
 // issue about it.
-func newSecondaryRow(s api.Secondary, issues []api.Issue) secondaryRow {
-	row := secondaryRow{Secondary: s}
+func newSecondaryRow(s api.NameServer, issues []api.Issue) secondaryRow {
+	row := secondaryRow{NameServer: s}
 	switch s.State {
 	case api.SecondaryPending:
 		row.Badge = badge{"wait", "Pending"}
@@ -266,12 +266,14 @@ func (req *request) serveCluster() error {
 	if err != nil {
 		return err
 	}
-	secondaries, err := collectUpTo(req.Client.ListSecondaries(req.ctx), 20)
+	secondaries, err := req.Client.ListNameservers(req.ctx)
 	if err != nil {
 		return err
 	}
 	for _, s := range secondaries {
-		p.Secondaries = append(p.Secondaries, newSecondaryRow(s, issues))
+		if s.IsSecondary {
+			p.Secondaries = append(p.Secondaries, newSecondaryRow(s, issues))
+		}
 	}
 	for _, s := range c.Signers[:min(len(c.Signers), maxMailServerRows)] {
 		p.Servers = append(p.Servers, newMailServerRow(s, req.now))
@@ -284,7 +286,7 @@ func (req *request) serveCluster() error {
 // zoneRows returns the platform zones. If checkParents is true, it also queries their parents' name
 // servers.
 func (req *request) zoneRows(checkParents bool) (rows []zoneRow, err error) {
-	zones, err := collectUpTo(req.ListZones(req.ctx), 20)
+	zones, err := req.ListZones(req.ctx)
 	if err != nil {
 		return nil, err
 	}

@@ -41,7 +41,7 @@ func (p *dnsControlPanel) domainConnectProvider(addr string) *domainconnect.Fake
 // platform zone's apex.
 func lookupPlatformTXT(ctx context.Context, c *api.Client, name string) (texts []string, err error) {
 	_, zone, _ := strings.Cut(name, ".")
-	served, err := c.ListServedRecords(ctx, api.ZoneRecords(zone))
+	served, err := c.ListServedRecords(ctx, zone)
 	if err != nil {
 		return nil, err
 	}

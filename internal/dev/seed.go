@@ -36,10 +36,10 @@ var (
 		{"mx1", "A", "192.0.2.25"},
 		{"mx1", "AAAA", "2001:db8::25"},
 	}
-	seedPoolSpec = api.PoolSpec{
-		SPF: []string{"ip4:192.0.2.0/24", "ip6:2001:db8:25::/48"}, SPFAll: "~all",
-		MX:       []api.MX{{Preference: 10, Host: "mx1." + seedPlatformZone + "."}},
-		Tracking: api.TrackingHosts{A: []string{"192.0.2.80"}, AAAA: []string{"2001:db8::80"}},
+	seedPoolSpec = api.PoolSettings{
+		SPF:      []string{"ip4:192.0.2.0/24", "ip6:2001:db8:25::/48"},
+		MX:       []string{"mx1." + seedPlatformZone},
+		Tracking: []string{"192.0.2.80", "2001:db8::80"},
 	}
 	seedAppearance = api.AppearanceChange{
 		Name: new("Mailer"), HelpContact: new("help@mailer.example"), Tagline: new("Your newsletters and receipts then come from your own name."), TaglineLanguage: new("en"),
@@ -74,24 +74,20 @@ func (d *localCluster) seedCluster(ctx context.Context, c *api.Client) error {
 		return err
 	}
 	for _, n := range seedNameServers {
-		if _, err := c.UpdateNameserver(ctx, n.label, api.NameServerSpec{Addresses: n.addresses}); err != nil {
+		if _, err := c.SetNameserver(ctx, n.label, api.NameServerSettings{Addresses: n.addresses}); err != nil {
 			return err
 		}
 	}
-	if _, err := c.PutZone(ctx, seedPlatformZone, api.ZoneSpec{}); err != nil {
+	if _, err := c.SetZone(ctx, seedPlatformZone, api.ZoneSettings{}); err != nil {
 		return err
 	}
 	for _, r := range seedRecords {
 		change := api.RecordChange{Name: r.name, Type: r.rrType, TTL: 3600, Values: []string{r.value}}
-		if _, err := c.UpdateRecord(ctx, api.ZoneRecords(seedPlatformZone), change); err != nil {
+		if _, err := c.UpdateRecord(ctx, seedPlatformZone, change); err != nil {
 			return err
 		}
 	}
-	_, err := c.UpdatePool(ctx, seedPoolID, func(p *api.PoolSpec) error {
-		*p = seedPoolSpec
-		return nil
-	})
-	if err != nil {
+	if _, err := c.SetPool(ctx, seedPoolID, seedPoolSpec); err != nil {
 		return err
 	}
 	appearance := seedAppearance

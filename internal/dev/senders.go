@@ -26,12 +26,10 @@ var fallbackOwner = demoCustomer{seedBrand, "Mailer", "send.mailer.example", api
 //
 // The new tenants get no domains, because a pending domain would expire and change the answer.
 func (d *localCluster) seedSenders(ctx context.Context, c *api.Client) error {
-	_, err := c.UpdatePool(ctx, fallbackPoolID, func(p *api.PoolSpec) error {
-		*p = seedPoolSpec
-		p.Open = true
-		p.FallbackAddress = "via-{tenant}@" + fallbackOwner.domain
-		return nil
-	})
+	pool := seedPoolSpec
+	pool.Open = new(true)
+	pool.FallbackAddress = new("via-{tenant}@" + fallbackOwner.domain)
+	_, err := c.SetPool(ctx, fallbackPoolID, pool)
 	if err != nil {
 		return err
 	}

@@ -50,7 +50,7 @@ func TestConcurrentWritesLoseNoUpdates(t *testing.T) {
 	}
 	// An empty cluster starts without waiting for keys.
 	c := startDevClusterIn(t, filepath.Join(t.TempDir(), "live"), "--empty")
-	for _, r := range [][3]string{{"PATCH", "/v1/nameservers/ns1", `{"addresses":["192.0.2.53"]}`}, {"PUT", "/v1/zones/" + contendedZone, `{}`}} {
+	for _, r := range [][3]string{{"PATCH", "/v1/nameservers/ns1", `{"addresses":["192.0.2.53"]}`}, {"PATCH", "/v1/zones/" + contendedZone, `{}`}} {
 		if _, err := c.adminRequest(1, r[0], r[1], r[2]); err != nil {
 			t.Fatal(err)
 		}
@@ -223,7 +223,7 @@ func writerSPFPrefix(writer int) string { return fmt.Sprintf("ip6:2001:db8:%x::"
 
 // counterInPool returns the highest counter of a writer in p. There may be two after a write with
 // an unknown outcome.
-func counterInPool(p *api.PoolSpec, writer int) (counter int) {
+func counterInPool(p *api.PoolSettings, writer int) (counter int) {
 	for _, term := range p.SPF {
 		if rest, ok := strings.CutPrefix(term, writerSPFPrefix(writer)); ok {
 			n, err := strconv.ParseInt(rest, 16, 32)
@@ -240,18 +240,19 @@ func counterInPool(p *api.PoolSpec, writer int) (counter int) {
 // previous update is missing, because a node answers from its local state and may lag briefly. An
 // update that was really lost never appears.
 func setPoolCounter(ctx context.Context, c *api.Client, _ *contendedObject, writer, prev, next int) (base int, err error) {
-	errStale := errors.New("node has not applied the previous write")
 	for deadline := time.Now().Add(scriptTimeout); ; time.Sleep(scriptPollInterval) {
-		_, err = c.UpdatePool(ctx, contendedPool, func(p *api.PoolSpec) error {
-			base = counterInPool(p, writer)
-			if base < prev && time.Now().Before(deadline) {
-				return errStale
-			}
-			p.SPF = slices.DeleteFunc(p.SPF, func(term string) bool { return strings.HasPrefix(term, writerSPFPrefix(writer)) })
-			p.SPF = append(p.SPF, counterAsSPFMechanism(writer, next))
-			return nil
-		})
-		if !errors.Is(err, errStale) {
+		p, err := c.GetPool(ctx, contendedPool)
+		if err != nil {
+			return 0, err
+		}
+		base = counterInPool(&p.PoolSettings, writer)
+		if base < prev && time.Now().Before(deadline) {
+			continue
+		}
+		spf := slices.DeleteFunc(p.SPF, func(s string) bool { return strings.HasPrefix(s, writerSPFPrefix(writer)) })
+		spf = append(spf, counterAsSPFMechanism(writer, next))
+		_, err = c.SetPool(ctx, contendedPool, api.PoolSettings{SPF: spf}, api.IfUnchanged(p.ETag))
+		if !api.HasCode(err, api.CodePreconditionFailed) {
 			return base, err
 		}
 	}
@@ -259,7 +260,7 @@ func setPoolCounter(ctx context.Context, c *api.Client, _ *contendedObject, writ
 
 func readPoolCounter(ctx context.Context, c *api.Client, writer int) (int, error) {
 	p, err := c.GetPool(ctx, contendedPool)
-	return counterInPool(&p.PoolSpec, writer), err
+	return counterInPool(&p.PoolSettings, writer), err
 }
 
 // In the zone, each writer keeps its counter in a TXT record of its own.
@@ -268,7 +269,7 @@ func setZoneCounter(ctx context.Context, c *api.Client, o *contendedObject, writ
 	name := fmt.Sprintf("raced-%d", writer)
 	for {
 		condition := api.IfAbsent()
-		r, err := c.GetRecord(ctx, api.ZoneRecords(contendedZone), name, "TXT")
+		r, err := c.GetRecord(ctx, contendedZone, name, "TXT")
 		if err == nil {
 			condition = api.IfUnchanged(r.ETag)
 		} else if !api.HasCode(err, api.CodeNotFound) {
@@ -280,7 +281,7 @@ func setZoneCounter(ctx context.Context, c *api.Client, o *contendedObject, writ
 				return 0, err
 			}
 		}
-		_, err = c.UpdateRecord(ctx, api.ZoneRecords(contendedZone), api.RecordChange{Name: name, Type: "TXT", TTL: 300, Values: []string{strconv.Itoa(next)}}, condition)
+		_, err = c.UpdateRecord(ctx, contendedZone, api.RecordChange{Name: name, Type: "TXT", TTL: 300, Values: []string{strconv.Itoa(next)}}, condition)
 		if !api.HasCode(err, api.CodePreconditionFailed) {
 			return base, err
 		}
@@ -289,7 +290,7 @@ func setZoneCounter(ctx context.Context, c *api.Client, o *contendedObject, writ
 }
 
 func readZoneCounter(ctx context.Context, c *api.Client, writer int) (counter int, err error) {
-	r, err := c.GetRecord(ctx, api.ZoneRecords(contendedZone), fmt.Sprintf("raced-%d", writer), "TXT")
+	r, err := c.GetRecord(ctx, contendedZone, fmt.Sprintf("raced-%d", writer), "TXT")
 	if err != nil {
 		return 0, err
 	}
@@ -305,12 +306,12 @@ func setRRsetCounter(ctx context.Context, c *api.Client, _ *contendedObject, wri
 		// Also remove the values of writes with an unknown outcome.
 		change.Remove = append(change.Remove, fmt.Sprintf("%d=%d", writer, n))
 	}
-	_, err := c.UpdateRecord(ctx, api.ZoneRecords(contendedZone), change)
+	_, err := c.UpdateRecord(ctx, contendedZone, change)
 	return -1, err
 }
 
 func readRRsetCounter(ctx context.Context, c *api.Client, writer int) (counter int, err error) {
-	r, err := c.GetRecord(ctx, api.ZoneRecords(contendedZone), "race", "TXT")
+	r, err := c.GetRecord(ctx, contendedZone, "race", "TXT")
 	for _, v := range r.Values {
 		var owner, n int
 		if _, err := fmt.Sscanf(v, `"%d=%d"`, &owner, &n); err != nil {

@@ -364,12 +364,12 @@ func diffRecords(verb string, a, b map[string]bool) error {
 	return fmt.Errorf("the copy %s:\n%s", verb, strings.Join(diff, "\n"))
 }
 
-// waitForZoneShowOutput waits until the output of "authd zone show" contains text, and returns the
+// waitForZoneShowOutput waits until the output of "authd zone check" contains text, and returns the
 // rest of that line, which may be a DS record.
 func (env *dnssecEnv) waitForZoneShowOutput(text string) (ds string) {
 	env.Helper()
-	env.eventuallyAdvancingClock(2*time.Minute, "authd zone show to print "+text, func() error {
-		out, err := env.runCLI(2, "zone", "show", "p-dns.test")
+	env.eventuallyAdvancingClock(2*time.Minute, "authd zone check to print "+text, func() error {
+		out, err := env.runCLI(2, "zone", "check", "p-dns.test")
 		_, after, ok := strings.Cut(out, text)
 		if err != nil || !ok {
 			return errors.New(out)

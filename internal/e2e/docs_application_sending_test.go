@@ -48,7 +48,7 @@ func TestDocumentedApplicationSends(t *testing.T) {
 	if again := s.apps[1].addCustomer("org_9fK2", "Wonka", "help@wonka.example"); again != id || strings.HasPrefix(id, "error") {
 		t.Fatalf("addCustomer = %q, and then %q, want the same ID twice", id, again)
 	}
-	s.mustRun("authd pool add main --spf ip4:192.0.2.0/24 --mx '10 mx.old.example.' --tracking-a 192.0.2.80")
+	s.mustRun("authd pool add main --spf ip4:192.0.2.0/24 --mx '10 mx.old.example.' --tracking 192.0.2.80")
 	s.mustRun("authd domain set wonka.example --pool main")
 	s.mustRun("curl -sSf -d domain=wonka.example http://127.0.0.1:8310/all")
 	s.messages = nil
@@ -59,7 +59,7 @@ func TestDocumentedApplicationSends(t *testing.T) {
 	s.mustRun("authd domain rotate wonka.example")
 	s.waitUntil("the next key signs", func() bool { return s.signingKey("wonka.example").Selector != oldKey })
 	s.sendCustomerMail()
-	s.mustRun("authd pool set main --wait --spf ip4:198.51.100.0/24 --mx '10 mx.new.example.' --tracking-a 198.51.100.80")
+	s.mustRun("authd pool set main --wait --spf ip4:198.51.100.0/24 --mx '10 mx.new.example.' --tracking 198.51.100.80")
 	s.sendCustomerMail()
 	for _, m := range s.messages {
 		s.verify(m) // it may have been in transit until now

@@ -86,7 +86,7 @@ func (env *installGuideEnv) runInstallSteps() {
 	env.runOnNode("192.0.2.11", "stat -c %U:%a /etc/authd-dns-backup{,/backup.env}", "root:700", "root:600")
 	env.runNextCodeBlock("authd node list", "leader", "192.0.2.13:7301")
 
-	zoneShowOutput := env.runNextCodeBlock("zone show", "ns1.p-dns.test.", "192.0.2.13")
+	zoneShowOutput := env.runNextCodeBlock("zone check", "ns1.p-dns.test.", "192.0.2.13")
 	env.registerDelegations(zoneShowOutput)
 	env.runNextCodeBlock("dig +short ns1", "the delegation in parent zone test is correct", "the delegation in parent zone example is correct", "192.0.2.11", "192.0.2.12", "192.0.2.13")
 	// Resuming the installation must not replace a revoked token.
@@ -325,7 +325,7 @@ func extractRecords(output string) (text string) {
 	return text
 }
 
-// registerDelegations enters the records that "authd zone show" printed at both registries. It
+// registerDelegations enters the records that "authd zone check" printed at both registries. It
 // starts the resolver only afterwards, which simulates the wait for caches to expire.
 func (env *installGuideEnv) registerDelegations(zoneShowOutput string) {
 	env.Helper()

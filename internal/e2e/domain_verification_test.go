@@ -115,7 +115,7 @@ func (env *internetEnv) requireNodesAnswerRefused(apex string) {
 // ID.
 func (env *internetEnv) expectedDomainAnswers(id string) []expectedAnswer {
 	env.Helper()
-	return env.servedRRsets(1, "/v1/domains/"+id+"/records?include_generated=true")
+	return env.servedRRsets(1, "/v1/records/"+id+"?include_generated=true")
 }
 
 // TestResolverResolvesDelegatedAndCNAMEDomains resolves every record of a delegated domain and of a
@@ -131,14 +131,14 @@ func TestResolverResolvesDelegatedAndCNAMEDomains(t *testing.T) {
 	cname := env.addDomain(cnameDomain, "cname")
 	env.mustRequest(1, "PATCH", "/v1/domains/"+cnameDomain, map[string]any{"dmarc_policy": "v=DMARC1; p=reject"}, nil)
 	cname = env.getDomain(1, cnameDomain)
-	env.mustRequest(1, "PATCH", "/v1/domains/"+delegatedDomain+"/records?wait=propagated", txtRecordBody("a.b.deep", 300, "extra"), nil)
+	env.mustRequest(1, "PATCH", "/v1/records/"+delegatedDomain+"?wait=propagated", txtRecordBody("a.b.deep", 300, "extra"), nil)
 	env.startDefaultCustomerZones(delegated.customerRecords(), cname.customerRecords())
 	env.startResolver()
 
 	numQueries := 0
 	env.waitForStandbyKeys(2)
 	answers := env.expectedDomainAnswers(delegated.ID)
-	platform := env.servedRRsets(1, "/v1/zones/p-dns.test/records?include_generated=true")
+	platform := env.servedRRsets(1, "/v1/records/p-dns.test?include_generated=true")
 	for _, a := range append(answers, platform...) {
 		env.requireResolves(a.owner, a.qtype, a.records)
 		numQueries++

@@ -95,7 +95,7 @@ func (c *cluster) configurePublicPlatform() {
 			"addresses": []string{fmt.Sprintf("192.0.2.3%d", i+1), fmt.Sprintf("2001:db8::3%d", i+1)},
 		}, nil)
 	}
-	c.mustRequest(1, "PUT", "/v1/zones/p-dns.example?wait=propagated", map[string]any{"contact": "hostmaster.p-dns.example"}, nil)
+	c.mustRequest(1, "PATCH", "/v1/zones/p-dns.example?wait=propagated", map[string]any{"contact": "hostmaster.p-dns.example"}, nil)
 	c.createPoolsAndTenant("default")
 }
 
@@ -106,8 +106,8 @@ func (c *cluster) createPoolsAndTenant(pools ...string) {
 	for i, pool := range pools {
 		c.mustRequest(1, "PATCH", "/v1/pools/"+pool+"?wait=propagated", map[string]any{
 			"spf": []string{fmt.Sprintf("ip4:198.51.100.%d", 16*i), "ip6:2001:db8:25::/48"}, "spf_all": "~all",
-			"mx":       []any{map[string]any{"preference": 10, "host": "mx1.p-dns.test."}},
-			"tracking": map[string]any{"a": []string{"192.0.2.80"}, "aaaa": []string{"2001:db8::80"}},
+			"mx":       []string{"10 mx1.p-dns.test."},
+			"tracking": []string{"192.0.2.80", "2001:db8::80"},
 		}, nil)
 	}
 	c.mustRequest(1, "POST", "/v1/tenants?wait=propagated", map[string]any{"id": "acme", "name": "Acme"}, nil)

@@ -53,7 +53,7 @@ func TestHiddenPrimaryToggleUnderLoad(t *testing.T) {
 		}
 		return nil
 	})
-	w.mustRequest(2, "PATCH", "/v1/zones/p-dns.test/records?wait=propagated", txtRecordBody("news", 60, "new"), nil)
+	w.mustRequest(2, "PATCH", "/v1/records/p-dns.test?wait=propagated", txtRecordBody("news", 60, "new"), nil)
 	w.eventually(labSettleTimeout, "a change reaches resolvers", func() error {
 		if texts, err := lookupTXT("news.p-dns.test"); err != nil || len(texts) != 1 {
 			return fmt.Errorf("TXT lookup = %v, %v, want one record", texts, err)

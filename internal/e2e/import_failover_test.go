@@ -61,12 +61,12 @@ func (c *cluster) allServedRRsets(node int) (all []expectedAnswer, domains int) 
 			Zone string `json:"zone"`
 		}
 		c.decodeJSON(raw, &z)
-		all = append(all, c.servedRRsets(node, "/v1/zones/"+z.Zone+"/records?include_generated=true")...)
+		all = append(all, c.servedRRsets(node, "/v1/records/"+z.Zone+"?include_generated=true")...)
 	}
 	for _, raw := range c.listItems(node, "/v1/domains") {
 		var d domainResponse
 		c.decodeJSON(raw, &d)
-		rrsets := c.servedRRsets(node, "/v1/domains/"+d.ID+"/records?include_generated=true")
+		rrsets := c.servedRRsets(node, "/v1/records/"+d.ID+"?include_generated=true")
 		if len(rrsets) < 3 {
 			c.Fatalf("%s (%s) has %d served RRsets, want at least 3", d.Domain, d.State, len(rrsets))
 		}
@@ -232,8 +232,8 @@ func (c *cluster) addConfirmedDomainsAndRecords() (all []expectedAnswer) {
 	for i := range writes {
 		d := c.addDomain(fmt.Sprintf("last%d.customer.test", i), "delegated")
 		c.waitForStandbyOf(d.ID) // the leader adds it later
-		all = append(all, withoutSerialRRsets(c.servedRRsets(1, "/v1/domains/"+d.ID+"/records?include_generated=true"))...)
-		r := c.mustRequest(1+i%numLabNodes, "PATCH", "/v1/domains/"+d.ID+"/records?wait=propagated",
+		all = append(all, withoutSerialRRsets(c.servedRRsets(1, "/v1/records/"+d.ID+"?include_generated=true"))...)
+		r := c.mustRequest(1+i%numLabNodes, "PATCH", "/v1/records/"+d.ID+"?wait=propagated",
 			txtRecordBody("note", 300, fmt.Sprintf("write %d", i)), nil)
 		if r.header.Get("Authd-Raft-Index") == "" {
 			c.Fatal("write response has no Authd-Raft-Index header")

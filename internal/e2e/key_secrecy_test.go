@@ -115,8 +115,8 @@ func TestNoPlaintextPrivateKeysOnDisk(t *testing.T) {
 	c.createPoolsAndTenant("default")
 	c.mustRequest(1, "PATCH", "/v1/pools/other?wait=propagated", map[string]any{
 		"spf": []string{"ip4:198.51.100.0/24"}, "spf_all": "~all",
-		"mx":         []any{map[string]any{"preference": 10, "host": "mx1.p-dns.test."}},
-		"tracking":   map[string]any{"a": []string{"192.0.2.80"}},
+		"mx":         []string{"10 mx1.p-dns.test."},
+		"tracking":   []string{"192.0.2.80"},
 		"algorithms": []string{"ed25519"},
 	}, nil)
 	var secrets []secretFragment

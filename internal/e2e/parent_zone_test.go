@@ -34,7 +34,7 @@ func TestParentDelegationCheck(t *testing.T) {
 	parents := []struct {
 		name, delegation string
 		status, faults   string
-		wantOutput       string // substring of the output of "authd zone show"
+		wantOutput       string // substring of the output of "authd zone check"
 	}{
 		{"correct", correct, "match", "", "p-dns.test: the delegation in parent zone test is correct"},
 		{"stale glue", both + hostAddressRecords("ns1.p-dns", 31) + hostAddressRecords("ns2.p-dns", 99), "mismatch", "wrong_glue ns2.p-dns.test.",
@@ -77,9 +77,9 @@ func TestParentDelegationCheck(t *testing.T) {
 		if got := strings.Join(slices.Compact(faults), ", "); c.Status != p.status || got != p.faults {
 			t.Errorf("%s: parent check = %s, %q, want %s, %q\n%+v", p.name, c.Status, got, p.status, p.faults, c)
 		}
-		out, err := w.runCLI(2, "zone", "show")
+		out, err := w.runCLI(2, "zone", "check")
 		if err != nil || !strings.Contains(out, p.wantOutput) {
-			t.Errorf("%s: authd zone show = %v, want success with %q\n%s", p.name, err, p.wantOutput, out)
+			t.Errorf("%s: authd zone check = %v, want success with %q\n%s", p.name, err, p.wantOutput, out)
 		}
 		t.Logf("%s:\n%s", p.name, out)
 	}

@@ -40,7 +40,7 @@ func TestChangesReachSecondariesQuickly(t *testing.T) {
 		time.Sleep(time.Duration(f.random.IntN(1000)) * time.Millisecond) // avoid synchronizing with any server's timer
 		text := fmt.Sprintf("key %d", n)
 		start := time.Now()
-		f.mustRequest(1, "PATCH", "/v1/zones/p-dns.test/records", txtRecordBody("k1.selector", 300, text), nil)
+		f.mustRequest(1, "PATCH", "/v1/records/p-dns.test", txtRecordBody("k1.selector", 300, text), nil)
 		var wg sync.WaitGroup
 		for i, s := range f.secondaries {
 			wg.Go(func() {

@@ -109,7 +109,7 @@ func (f *secondaryLab) changeDefaultPool() {
 	f.Helper()
 	f.mustRequest(f.runningNodes()[0], "PATCH", "/v1/pools/default?wait=propagated", map[string]any{
 		"spf": []string{"ip4:198.51.100.77"}, "spf_all": "-all",
-		"mx": []any{map[string]any{"preference": 5, "host": "mx2.p-dns.test."}}, "tracking": map[string]any{},
+		"mx": []string{"5 mx2.p-dns.test."}, "tracking": []string{},
 		"dmarc_policy": "v=DMARC1; p=none; rua=mailto:dmarc@" + dmarcReportHost,
 	}, nil)
 }
@@ -155,7 +155,7 @@ func startSecondaryLab(l *lab) *secondaryLab {
 		}
 		f.mustRequest(1, "PATCH", fmt.Sprintf("/v1/nameservers/ns%d?force=true", i+1), map[string]any{"addresses": []string{address}}, nil)
 	}
-	f.mustRequest(1, "PUT", "/v1/zones/p-dns.example?wait=propagated", map[string]any{"contact": "hostmaster.p-dns.example"}, nil)
+	f.mustRequest(1, "PATCH", "/v1/zones/p-dns.example?wait=propagated", map[string]any{"contact": "hostmaster.p-dns.example"}, nil)
 	f.createPoolsAndTenant("default")
 	return f
 }
@@ -232,12 +232,12 @@ func (f *secondaryLab) makeRandomChange() {
 		case n < 9 || len(f.addedRecords) == 0:
 			name := fmt.Sprintf("r%d", f.random.IntN(40))
 			values := []string{fmt.Sprintf("text %d", f.random.Int()), `"two" "strings"`}[:1+f.random.IntN(2)]
-			if f.tryChange("PATCH", "/v1/zones/"+apex+"/records", txtRecordBody(name, 60+f.random.IntN(1000), values...)) {
+			if f.tryChange("PATCH", "/v1/records/"+apex, txtRecordBody(name, 60+f.random.IntN(1000), values...)) {
 				f.addedRecords = append(f.addedRecords, name+" "+apex)
 			}
 		default:
 			name, apex, _ := strings.Cut(f.popRandom(&f.addedRecords), " ")
-			f.tryChange("PATCH", "/v1/zones/"+apex+"/records?reason=lab", txtRecordBody(name, 60))
+			f.tryChange("PATCH", "/v1/records/"+apex+"?reason=lab", txtRecordBody(name, 60))
 		}
 	}
 }
@@ -364,7 +364,7 @@ func (f *secondaryLab) overflowIXFRHistory() {
 	f.Helper()
 	const history = 1000 // the limit in package cluster
 	for i := range history + 10 {
-		f.mustRequest(1, "PATCH", "/v1/zones/p-dns.test/records", txtRecordBody("busy", 60, fmt.Sprint(i)), nil)
+		f.mustRequest(1, "PATCH", "/v1/records/p-dns.test", txtRecordBody("busy", 60, fmt.Sprint(i)), nil)
 	}
 }
 

@@ -294,7 +294,7 @@ func (c *verifiedCustomer) changeRecord() {
 	c.Helper()
 	c.measure("a changed record is in DNS", func() {
 		c.retryUntilOK("a record", func() error {
-			_, err := c.admin.UpdateRecord(c.Context(), api.DomainRecords("send.globex.example"), api.RecordChange{Name: "www", Type: "TXT", TTL: 300, Values: []string{fmt.Sprintf("%q", fmt.Sprint(c.round))}})
+			_, err := c.admin.UpdateRecord(c.Context(), "send.globex.example", api.RecordChange{Name: "www", Type: "TXT", TTL: 300, Values: []string{fmt.Sprintf("%q", fmt.Sprint(c.round))}})
 			return err
 		})
 	})

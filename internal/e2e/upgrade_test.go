@@ -295,7 +295,7 @@ func (u *upgradeCluster) checkNewFeatures(wantEnabled bool, nodes ...int) {
 func (u *upgradeCluster) checkSPFRenderingVersion(version int) {
 	u.Helper()
 	for i := 1; i <= numDevNodes; i++ {
-		text, err := u.adminRequest(i, http.MethodGet, "/v1/domains/"+u.domainID+"/records?include_generated=true", "")
+		text, err := u.adminRequest(i, http.MethodGet, "/v1/records/"+u.domainID+"?include_generated=true", "")
 		if wantAll := map[int]string{nextStorageVersion - 1: "~all", nextStorageVersion: "-all"}[version]; err != nil || !strings.Contains(text, wantAll) {
 			u.Errorf("%s serves no SPF record with %s (error: %v): %s", nodeName(i), wantAll, err, text)
 		}

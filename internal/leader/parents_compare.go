@@ -146,7 +146,7 @@ func (c *ParentCheck) compareDelegation(st state.State, servers []zone.ParentSer
 	}
 	delegates := func(s zone.ParentServer) bool { return len(s.NS) > 0 }
 	c.compareDS(st, servers, view, now, addDifference)
-	addDifference(DifferenceUndelegated, c.Zone, len(servers)-count(delegates), "the parent does not delegate the zone, so it cannot be resolved", "at the registrar, add the records listed by: authd zone show")
+	addDifference(DifferenceUndelegated, c.Zone, len(servers)-count(delegates), "the parent does not delegate the zone, so it cannot be resolved", "at the registrar, add the records listed by: authd zone check")
 	hosts := expectedNameServers(st, c.Zone)
 	for _, s := range hosts {
 		name, want := s.name, formatAddresses(s.addresses)

@@ -127,7 +127,7 @@ type sendingSim struct {
 func newSendingSim(t *testing.T, startNode nodeStarter, seed uint64) *sendingSim {
 	s := &sendingSim{simEnv: newSimEnv(t, startNode), rand: rand.New(rand.NewPCG(seed, 0)), counts: map[string]int{}}
 	s.MustDo(http.StatusOK, "PATCH", "/v1/pools/main", fmt.Sprintf(`{
-		"mx": [{"preference": 10, "host": %q}], "spf": ["ip4:%s"], "tracking": {"a": [%q]},
+		"mx": [%q], "spf": ["ip4:%s"], "tracking": [%q],
 		"algorithms": ["rsa"]}`,
 		simBounceMX, simMailAddress, simLinkAddress))
 	platform := s.addCustomer(delegated)

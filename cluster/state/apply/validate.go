@@ -1,7 +1,6 @@
 package apply
 
 import (
-	"maps"
 	"net/netip"
 	"slices"
 	"strconv"
@@ -60,23 +59,6 @@ func CheckHost(field string, n zone.Name) *Rejection {
 	}
 	if parsed != n {
 		return Invalid(field, "%s is not a host name", QuoteName(n))
-	}
-	return nil
-}
-
-// CheckKeyValueLabels validates the number, keys and values of an object's key-value labels.
-func CheckKeyValueLabels(labels map[string]string) *Rejection {
-	if len(labels) > MaxLabelsPerObject {
-		return Invalid("labels", "got %d labels, but at most %d are allowed", len(labels), MaxLabelsPerObject)
-	}
-	for _, k := range slices.Sorted(maps.Keys(labels)) {
-		// The keys are sorted so that every node reports the same label.
-		if k == "" || len(k) > maxLabelKeyLen || !IsPrintableASCII(k) {
-			return Invalid("labels", "label name %s must be 1 to %d printable ASCII characters", Quote(k), maxLabelKeyLen)
-		}
-		if len(labels[k]) > MaxLabelValueLen || HasControlChars(labels[k]) {
-			return Invalid("labels", "the value of label %s must be at most %d bytes long and contain no control characters", Quote(k), MaxLabelValueLen)
-		}
 	}
 	return nil
 }

@@ -1,10 +1,7 @@
 package platform
 
 import (
-	"fmt"
-	"maps"
 	"net/netip"
-	"slices"
 	"strconv"
 	"strings"
 
@@ -19,7 +16,7 @@ func (p *Zone) fields() apply.Fields {
 		return nil
 	}
 	f := apply.RecordFields(p.Records, nil)
-	f["contact"] = p.SOAContact.FirstLabel() + "@" + p.SOAContact.Parent().Host()
+	f["contact"] = p.Contact()
 	f["used_for_new_domains"] = strconv.FormatBool(!p.Internal)
 	f["unresolvable"] = strconv.FormatBool(p.UnresolvableSince != 0)
 	return f
@@ -40,7 +37,7 @@ func (s *Secondary) fields() apply.Fields {
 		"addresses":              formatAddresses(s.DesiredAddresses()),
 		"notify_addresses":       formatAddresses(s.NotifyOverrides),
 		"in_ns_records":          strconv.FormatBool(s.IsListedInNS()),
-		"marked_down":            strconv.FormatBool(s.MarkedDown),
+		"down":                   strconv.FormatBool(s.MarkedDown),
 		"serves_delegated_zones": strconv.FormatBool(s.ServesDelegatedZones),
 		"signs_zones":            strconv.FormatBool(s.SignsZones),
 	}
@@ -51,28 +48,19 @@ func (p *Pool) fields() apply.Fields {
 		return nil
 	}
 	return apply.Fields{
-		"open":                          strconv.FormatBool(p.Open),
-		"spf":                           strings.Join(p.SPF, " "),
-		"spf_all":                       p.SPFAll,
-		"mx":                            apply.FormatList(p.MX, formatMX),
-		"reply_host":                    apply.FormatHost(p.ReplyHost),
-		"tracking.a":                    formatAddresses(slices.DeleteFunc(slices.Clone(p.TrackingAddresses), netip.Addr.Is6)),
-		"tracking.aaaa":                 formatAddresses(slices.DeleteFunc(slices.Clone(p.TrackingAddresses), netip.Addr.Is4)),
-		"tracking.cname":                apply.FormatHost(p.TrackingCNAME),
-		"caa":                           strings.Join(p.CAA, ", "),
-		"dmarc_policy":                  p.DMARC,
-		"prefers_delegation":            strconv.FormatBool(p.PrefersDelegation),
-		"cosigning_domain":              apply.FormatHost(p.CosigningDomain),
-		"fallback_address":              p.Fallback.String(),
-		"labels":                        apply.FormatList(slices.Sorted(maps.Keys(p.Labels)), func(k string) string { return k + "=" + p.Labels[k] }),
-		"cname_label_patterns.dkim":     p.RecordNamePattern.DKIM,
-		"cname_label_patterns.bounce":   p.RecordNamePattern.Bounce,
-		"cname_label_patterns.tracking": p.RecordNamePattern.Tracking,
-		"algorithms":                    apply.FormatList(p.RotationPolicy.Algorithms, keys.Algorithm.String),
-		"rotation_days":                 strconv.Itoa(p.RotationPolicy.Days()),
+		"open":             strconv.FormatBool(p.Open),
+		"spf":              strings.Join(p.SPF, " "),
+		"spf_all":          p.SPFAll,
+		"mx":               apply.FormatList(p.MX, zone.MX.String),
+		"reply_host":       apply.FormatHost(p.ReplyHost),
+		"tracking":         strings.Join(p.Tracking(), ", "),
+		"caa":              strings.Join(p.CAA, ", "),
+		"dmarc_policy":     p.DMARC,
+		"cosigning_domain": apply.FormatHost(p.CosigningDomain),
+		"fallback_address": p.Fallback.String(),
+		"algorithms":       apply.FormatList(p.RotationPolicy.Algorithms, keys.Algorithm.String),
+		"rotation_days":    strconv.Itoa(p.RotationPolicy.Days()),
 	}
 }
 
 func formatAddresses(list []netip.Addr) string { return apply.FormatList(list, netip.Addr.String) }
-
-func formatMX(mx zone.MX) string { return fmt.Sprintf("%d %s", mx.Preference, mx.Host) }

@@ -6,7 +6,6 @@ import (
 	"strings"
 
 	"authd/cluster/state/apply"
-	"authd/keys"
 	"authd/zone"
 )
 
@@ -81,12 +80,12 @@ func checkMX(in []zone.MX) ([]zone.MX, *apply.Rejection) {
 			}
 			continue
 		}
-		if r := apply.CheckHost(apply.IndexedFieldName("mx", i)+".host", mx.Host); r != nil {
+		if r := apply.CheckHost(apply.IndexedFieldName("mx", i), mx.Host); r != nil {
 			return nil, r
 		}
 		for _, earlier := range in[:i] {
 			if earlier.Host == mx.Host {
-				return nil, apply.Invalid(apply.IndexedFieldName("mx", i)+".host", "%s is listed twice", apply.QuoteName(mx.Host))
+				return nil, apply.Invalid(apply.IndexedFieldName("mx", i), "%s is listed twice", apply.QuoteName(mx.Host))
 			}
 		}
 	}
@@ -103,7 +102,7 @@ func checkMX(in []zone.MX) ([]zone.MX, *apply.Rejection) {
 // checkCAAIssuers validates the CAs of a pool and returns them sorted.
 func checkCAAIssuers(s PoolSpec) ([]string, *apply.Rejection) {
 	if len(s.CAA) > 0 && s.TrackingCNAME != "" {
-		return nil, apply.Invalid("caa", "CAA records cannot coexist with tracking.cname (RFC 1034 section 3.6.2): publish them at %s, and leave caa empty", apply.QuoteName(s.TrackingCNAME))
+		return nil, apply.Invalid("caa", "CAA records cannot coexist with a tracking CNAME (RFC 1034 section 3.6.2): publish them at %s, and leave caa empty", apply.QuoteName(s.TrackingCNAME))
 	}
 	if len(s.CAA) > maxCAAIssuers {
 		return nil, apply.Invalid("caa", "got %d CAs, but at most %d are allowed", len(s.CAA), maxCAAIssuers)
@@ -119,43 +118,6 @@ func checkCAAIssuers(s PoolSpec) ([]string, *apply.Rejection) {
 		}
 	}
 	return out, nil
-}
-
-// A RecordNamePattern is a pool's template for the names of the CNAME records that customers add.
-// Empty fields select defaults, most of which are based on the brand.
-type RecordNamePattern struct {
-	// DKIM is a selector in which {n} stands for the slot number, such as "acme{n}".
-	DKIM     string `cbor:"1,keyasint,omitempty"`
-	Bounce   string `cbor:"2,keyasint,omitempty"`
-	Tracking string `cbor:"3,keyasint,omitempty"`
-}
-
-// Selector returns the DKIM selector for the slot with the given number.
-func (p RecordNamePattern) Selector(brand, number string) string {
-	if p.DKIM == "" {
-		return brand + number
-	}
-	return strings.ReplaceAll(p.DKIM, slotNumberPlaceholder, number)
-}
-
-// slotNumberPlaceholder stands for the slot number in RecordNamePattern.DKIM.
-const slotNumberPlaceholder = "{n}"
-
-func (p RecordNamePattern) check() *apply.Rejection {
-	if p.DKIM != "" {
-		if strings.Count(p.DKIM, slotNumberPlaceholder) != 1 {
-			return apply.Invalid("cname_label_patterns.dkim", "%s must contain {n} exactly once, as a placeholder for the selector's number, as in acme{n}", apply.Quote(p.DKIM))
-		}
-		if err := keys.CheckSelector(strings.ReplaceAll(p.DKIM, slotNumberPlaceholder, "1")); err != nil {
-			return apply.Invalid("cname_label_patterns.dkim", "%v", err)
-		}
-	}
-	for _, field := range [...][2]string{{"cname_label_patterns.bounce", p.Bounce}, {"cname_label_patterns.tracking", p.Tracking}} {
-		if field[1] != "" && apply.CheckID("", field[1]) != nil {
-			return apply.Invalid(field[0], "%s must be a single DNS label of a-z, 0-9 and hyphens", apply.Quote(field[1]))
-		}
-	}
-	return nil
 }
 
 // DefaultSlotCount is the number of key slots for each algorithm in CNAME mode. An imported domain

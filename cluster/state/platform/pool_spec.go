@@ -28,21 +28,15 @@ type PoolSpec struct {
 	// the customer's own CAA records apply.
 	CAA   []string `cbor:"12,keyasint,omitempty" event:"caa"`
 	DMARC string   `cbor:"6,keyasint,omitempty" event:"dmarc_policy"`
-	// PrefersDelegation makes delegation, not CNAME mode, the default for customers who enter an
-	// email address.
-	PrefersDelegation bool `cbor:"18,keyasint,omitempty" event:"prefers_delegation"`
 	// CosigningDomain, if not empty, is a domain of the platform that adds a second signature to
 	// all mail of the pool.
 	CosigningDomain zone.Name `cbor:"11,keyasint,omitempty" event:"cosigning_domain"`
 	// CosigningTenant is the tenant that had verified CosigningDomain when an admin chose it.
 	// Domains of other tenants with the same name never sign for the pool.
-	CosigningTenant string            `cbor:"24,keyasint,omitempty"`
-	Labels          map[string]string `cbor:"7,keyasint,omitempty" event:"labels"`
+	CosigningTenant string `cbor:"24,keyasint,omitempty"`
 	// Fallback is the address for mail that cannot be sent from the customer's.
-	Fallback Fallback `cbor:"40,keyasint,omitzero"`
-	// RecordNamePattern is the template for the record names of new domains in CNAME mode.
-	RecordNamePattern RecordNamePattern `cbor:"10,keyasint"`
-	RotationPolicy    keys.Policy       `cbor:"8,keyasint" event:"dkim"` // events list its fields individually
+	Fallback       Fallback    `cbor:"40,keyasint,omitzero"`
+	RotationPolicy keys.Policy `cbor:"8,keyasint" event:"dkim"` // events list its fields individually
 }
 
 // normalize validates s and returns it in canonical form.
@@ -63,16 +57,16 @@ func (s PoolSpec) normalize() (_ PoolSpec, r *apply.Rejection) {
 			return s, r
 		}
 	}
-	s.TrackingAddresses, r = apply.CheckAddresses("tracking.a", s.TrackingAddresses)
+	s.TrackingAddresses, r = apply.CheckAddresses("tracking", s.TrackingAddresses)
 	if r != nil {
 		return s, r
 	}
 	if s.TrackingCNAME != "" {
-		if r := apply.CheckHost("tracking.cname", s.TrackingCNAME); r != nil {
+		if r := apply.CheckHost("tracking", s.TrackingCNAME); r != nil {
 			return s, r
 		}
 		if len(s.TrackingAddresses) > 0 {
-			return s, apply.Invalid("tracking.cname", "the CNAME %s cannot be combined with addresses (RFC 1034 section 3.6.2): set one or the other", apply.QuoteName(s.TrackingCNAME))
+			return s, apply.Invalid("tracking", "the CNAME %s cannot be combined with addresses (RFC 1034 section 3.6.2): set one or the other", apply.QuoteName(s.TrackingCNAME))
 		}
 	}
 	s.CAA, r = checkCAAIssuers(s)
@@ -88,12 +82,6 @@ func (s PoolSpec) normalize() (_ PoolSpec, r *apply.Rejection) {
 		return s, r
 	}
 	if r := apply.CheckDMARC("dmarc_policy", s.DMARC); r != nil {
-		return s, r
-	}
-	if r := apply.CheckKeyValueLabels(s.Labels); r != nil {
-		return s, r
-	}
-	if r := s.RecordNamePattern.check(); r != nil {
 		return s, r
 	}
 	if err, ok := errors.AsType[*keys.PolicyError](s.RotationPolicy.Check()); ok {
@@ -143,4 +131,16 @@ func (s *PoolSpec) isWellFormed() bool {
 	}
 	ok = ok && s.RotationPolicy.Check() == nil
 	return ok && (!s.Fallback.IsSet() || apply.IsCanonicalName(s.Fallback.Domain)) && apply.ValidAddresses(s.TrackingAddresses)
+}
+
+// Tracking returns the CNAME target or the addresses of the tracking hosts. It never returns nil.
+func (s *PoolSpec) Tracking() []string {
+	list := []string{}
+	if s.TrackingCNAME != "" {
+		list = append(list, s.TrackingCNAME.Host())
+	}
+	for _, a := range s.TrackingAddresses {
+		list = append(list, a.String())
+	}
+	return list
 }

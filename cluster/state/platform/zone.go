@@ -48,6 +48,11 @@ func (p *Zone) DomainCount() int { return p.numDomains }
 // ServedRRsets returns the RRsets that the zone serves, excluding those of domains.
 func (p *Zone) ServedRRsets() []zone.RRset { return p.answers.RRsets(p.Serial) } // answers has no serial
 
+// Contact returns the mail address in the SOA record.
+func (p *Zone) Contact() string {
+	return p.SOAContact.FirstLabel() + "@" + p.SOAContact.Parent().Host()
+}
+
 // SOA returns the zone's SOA record.
 func (p *Zone) SOA() zone.RRset { return p.answers.SOA(p.Serial) }
 

@@ -18,8 +18,8 @@ func TestPlatformDomainCosignsPoolMail(t *testing.T) {
 	setCosigner := func(domain string) api.Pool {
 		t.Helper()
 		p := servertest.Decode[api.Pool](h, h.MustDo(http.StatusOK, "GET", "/v1/pools/default", ""))
-		p.CosigningDomain = domain
-		return servertest.Decode[api.Pool](h, h.MustDo(http.StatusOK, "PATCH", "/v1/pools/default", servertest.MustJSON(t, p.PoolSpec)))
+		p.CosigningDomain = &domain
+		return servertest.Decode[api.Pool](h, h.MustDo(http.StatusOK, "PATCH", "/v1/pools/default", servertest.MustJSON(t, p.PoolSettings)))
 	}
 	signingDomains := func(role string) (list []string) {
 		t.Helper()

@@ -342,7 +342,7 @@ func TestTransferDomainToAnotherTenant(t *testing.T) {
 func TestSetAndDeleteExtraRecords(t *testing.T) {
 	h := newFixture(t)
 	d := h.AddDelegatedDomain("acme", "send.customer.example")
-	base := "/v1/domains/send.customer.example/records"
+	base := "/v1/records/send.customer.example"
 	h.MustDo(http.StatusOK, "PATCH", base, servertest.RecordPatch("default._bimi/TXT", `{"ttl":300,"values":["v=BIMI1; l=https://customer.example/logo.svg"]}`))
 	h.MustDo(http.StatusOK, "PATCH", base, servertest.RecordPatch("@/CAA", `{"ttl":300,"values":["0 issue \"ca.example\""]}`))
 	h.MustDo(http.StatusOK, "PATCH", base, servertest.RecordPatch("absolute.send.customer.example./A", `{"ttl":300,"values":["192.0.2.2","192.0.2.1"]}`))
@@ -354,7 +354,7 @@ func TestSetAndDeleteExtraRecords(t *testing.T) {
 	if len(got) != 4 || got["@ CAA"].TTL != 300 || len(got["absolute A"].Values) != 2 || got["default._bimi TXT"].Values[0] != `"v=BIMI1; l=https://customer.example/logo.svg"` {
 		t.Errorf("records = %+v, want the 4 that were added", got)
 	}
-	served := h.MustDo(http.StatusOK, "GET", "/v1/domains/"+d.ID+"/records?include_generated=true", "")
+	served := h.MustDo(http.StatusOK, "GET", "/v1/records/"+d.ID+"?include_generated=true", "")
 	if !strings.Contains(served.Body.String(), "default._bimi.send.customer.example.") {
 		t.Errorf("served records = %s, want them to include default._bimi", served.Body)
 	}
@@ -371,23 +371,23 @@ func TestSetAndDeleteExtraRecords(t *testing.T) {
 func TestPlatformZoneLifecycle(t *testing.T) {
 	h := newFixture(t)
 	base := "/v1/zones/p-dns.test"
-	h.MustDo(http.StatusOK, "PATCH", base+"/records", servertest.RecordPatch("mx1/A", `{"ttl":3600,"values":["192.0.2.25"]}`))
+	h.MustDo(http.StatusOK, "PATCH", "/v1/records/p-dns.test", servertest.RecordPatch("mx1/A", `{"ttl":3600,"values":["192.0.2.25"]}`))
 	z := servertest.Decode[api.Zone](h, h.MustDo(http.StatusOK, "GET", base, ""))
-	if z.Contact != "host.master@p-dns.test" || len(z.Records) != 1 || z.Records[0].Name != "mx1" || len(z.NS) != 2 || z.NS[0].Name != "ns1.p-dns.test." || len(z.NS[0].Addresses) != 2 {
-		t.Errorf("zone = %+v, want its contact, the record mx1 and 2 name servers", z)
+	if z.Contact != "host.master@p-dns.test" || len(z.NS) != 2 || z.NS[0].Name != "ns1.p-dns.test." || len(z.NS[0].Addresses) != 2 {
+		t.Errorf("zone = %+v, want its contact and 2 name servers", z)
 	}
-	again := servertest.Decode[api.Zone](h, h.MustDo(http.StatusOK, "PUT", base, ""))
+	again := servertest.Decode[api.Zone](h, h.MustDo(http.StatusOK, "PATCH", base, "{}"))
 	if again.Contact != z.Contact {
-		t.Errorf("zone after PUT without a body = %+v, want the same contact", again)
+		t.Errorf("zone after an empty PATCH = %+v, want the same contact", again)
 	}
-	if served := h.MustDo(http.StatusOK, "GET", base+"/records?include_generated=true", ""); !strings.Contains(served.Body.String(), `"name":"mx1.p-dns.test."`) {
+	if served := h.MustDo(http.StatusOK, "GET", "/v1/records/p-dns.test?include_generated=true", ""); !strings.Contains(served.Body.String(), `"name":"mx1.p-dns.test."`) {
 		t.Errorf("served records = %s, want them to include mx1", served.Body)
 	}
 	if p := servertest.Decode[api.ParentDelegationCheck](h, h.MustDo(http.StatusOK, "GET", base+"/delegation", "")); len(p.Expected.Records) != 4 {
 		t.Errorf("parent check = %+v, want 4 required records", p)
 	}
-	h.MustDo(http.StatusOK, "PATCH", base+"/records", servertest.RecordDeletion("mx1/A"))
-	h.MustDo(http.StatusOK, "PUT", "/v1/zones/q-dns.test", `{"contact":"hostmaster.q-dns.test"}`)
+	h.MustDo(http.StatusOK, "PATCH", "/v1/records/p-dns.test", servertest.RecordDeletion("mx1/A"))
+	h.MustDo(http.StatusOK, "PATCH", "/v1/zones/q-dns.test", `{"contact":"hostmaster.q-dns.test"}`)
 	h.MustDo(http.StatusNoContent, "DELETE", "/v1/zones/q-dns.test", "")
 	h.MustDo(http.StatusNotFound, "GET", "/v1/zones/q-dns.test", "")
 	h.MustDo(http.StatusOK, "PATCH", "/v1/nameservers/ns3", `{"addresses":["203.0.113.53"]}`)
@@ -397,18 +397,17 @@ func TestPlatformZoneLifecycle(t *testing.T) {
 // Sending the result of GET back as a PATCH must not change a pool.
 func TestPoolRoundTrip(t *testing.T) {
 	h := newFixture(t)
-	h.MustDo(http.StatusOK, "PATCH", "/v1/pools/edge", `{"spf":["ip6:2001:db8::/32"],"mx":[{"preference":10,"host":"mx.example."}],"tracking":{"cname":"edge.example.test"},"dmarc_policy":"v=DMARC1; p=none","labels":{"a":"b"},
+	h.MustDo(http.StatusOK, "PATCH", "/v1/pools/edge", `{"spf":["ip6:2001:db8::/32"],"mx":["10 mx.example."],"tracking":["edge.example.test"],"dmarc_policy":"v=DMARC1; p=none",
 		"algorithms":["ed25519"],"rotation_days":60}`)
 	pool := servertest.Decode[map[string]any](h, h.MustDo(http.StatusOK, "GET", "/v1/pools/edge", ""))
 	if days := pool["rotation_days"]; days != 60.0 {
 		t.Errorf("rotation_days = %v, want 60", days)
 	}
-	serial := pool["serial"]
-	delete(pool, "serial")
+	etag := h.MustDo(http.StatusOK, "GET", "/v1/pools/edge", "").Header().Get("ETag")
 	delete(pool, "id")
-	again := servertest.Decode[map[string]any](h, h.MustDo(http.StatusOK, "PATCH", "/v1/pools/edge", servertest.MustJSON(t, pool)))
-	if again["serial"] != serial {
-		t.Errorf("serial after the round trip = %v, want %v", again["serial"], serial)
+	again := h.MustDo(http.StatusOK, "PATCH", "/v1/pools/edge", servertest.MustJSON(t, pool))
+	if got := again.Header().Get("ETag"); got != etag {
+		t.Errorf("ETag after the round trip = %s, want %s", got, etag)
 	}
 	h.MustDo(http.StatusNoContent, "DELETE", "/v1/pools/edge", "")
 }
@@ -416,14 +415,14 @@ func TestPoolRoundTrip(t *testing.T) {
 func TestSuspendedTenantCannotSign(t *testing.T) {
 	h := newFixture(t)
 	d := h.AddDelegatedDomain("acme", "send.customer.example")
-	before := h.MustDo(http.StatusOK, "GET", "/v1/domains/"+d.ID+"/records?include_generated=true", "").Body.String()
+	before := h.MustDo(http.StatusOK, "GET", "/v1/records/"+d.ID+"?include_generated=true", "").Body.String()
 	if s := servertest.Decode[api.Tenant](h, h.MustDo(http.StatusOK, "PATCH", "/v1/tenants/acme", `{"suspended":true}`)); !s.Suspended {
 		t.Errorf("tenant = %+v, want it suspended", s)
 	}
 	if got := servertest.Decode[api.Domain](h, h.MustDo(http.StatusOK, "GET", "/v1/domains/"+d.ID, "")); h.CanSend(got) {
 		t.Errorf("domain of a suspended tenant = %+v, want it unable to sign", got)
 	}
-	if after := h.MustDo(http.StatusOK, "GET", "/v1/domains/"+d.ID+"/records?include_generated=true", "").Body.String(); after != before {
+	if after := h.MustDo(http.StatusOK, "GET", "/v1/records/"+d.ID+"?include_generated=true", "").Body.String(); after != before {
 		t.Error("suspending the tenant changed the served records")
 	}
 	if s := servertest.Decode[api.Tenant](h, h.MustDo(http.StatusOK, "PATCH", "/v1/tenants/acme", `{"suspended":false}`)); s.Suspended {

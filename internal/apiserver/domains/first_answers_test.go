@@ -40,13 +40,11 @@ func TestRequiredRecordsNeverChange(t *testing.T) {
 	for _, line := range answers {
 		requests = append(requests,
 			addDomainCase{api.NewDomain{Tenant: "aliases", FromAddress: line[0]}, line[1], 5},
-			addDomainCase{api.NewDomain{Tenant: "chooses", FromAddress: line[0], Mode: api.ModeDelegated}, line[2], 2},
-			addDomainCase{api.NewDomain{Tenant: "follows", FromAddress: line[0], Pool: "delegates"}, line[2], 2})
+			addDomainCase{api.NewDomain{Tenant: "chooses", FromAddress: line[0], Mode: api.ModeDelegated}, line[2], 2})
 	}
 	newPlatform := func(t *testing.T) *fixture {
 		h := newFixture(t)
 		h.SetDNSVerification(true)
-		h.MustDo(http.StatusOK, "PATCH", "/v1/pools/delegates", `{"prefers_delegation":true,"open":true}`)
 		return h
 	}
 	rebuilt := newPlatform(t) // a platform that has lost all data and generates different IDs

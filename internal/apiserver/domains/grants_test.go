@@ -24,8 +24,8 @@ func TestListGrants(t *testing.T) {
 	h.AddTenantSigners()
 	delegated := h.AddDomain("acme", "send.customer.example", api.ModeDelegated)
 	cname := h.AddDomain("acme", "customer.example", api.ModeCNAME)
-	h.MustDo(http.StatusOK, "PATCH", "/v1/domains/"+delegated.ID+"/records", servertest.RecordPatch("@/TXT", `{"values":["proof"]}`))
-	h.MustDo(http.StatusOK, "PATCH", "/v1/pools/default", `{"tracking":{"a":[],"aaaa":[],"cname":"edge.vendor.example"}}`)
+	h.MustDo(http.StatusOK, "PATCH", "/v1/records/"+delegated.ID, servertest.RecordPatch("@/TXT", `{"values":["proof"]}`))
+	h.MustDo(http.StatusOK, "PATCH", "/v1/pools/default", `{"tracking":["edge.vendor.example"]}`)
 	recordName := func(purpose api.RecordPurpose) string {
 		return cname.Records[slices.IndexFunc(cname.Records, func(r api.Record) bool { return r.Purpose == purpose })].Name
 	}
@@ -69,7 +69,7 @@ func TestOtherSendersKeyIsExtraRecord(t *testing.T) {
 				t.Helper()
 				change := api.RecordChange{Name: selector + "._domainkey", Type: rrType, Values: []string{value}}
 				body := servertest.MustJSON(t, api.RecordChangeList{Items: []api.RecordChange{change}})
-				if a := h.DoAs(role, "PATCH", path+"/records", body); a.Code != want {
+				if a := h.DoAs(role, "PATCH", strings.Replace(path, "domains", "records", 1), body); a.Code != want {
 					t.Fatalf("publish %s as %s = %d %s, want %d", change.Name, role, a.Code, a.Body, want)
 				}
 			}

@@ -113,9 +113,6 @@ func (c *newDomainRequest) parseNameAndMode(in api.NewDomain, pool *platform.Poo
 		}
 		if mode == 0 {
 			mode = zone.ModeCNAME
-			if pool.PrefersDelegation {
-				mode = zone.ModeDelegated
-			}
 		}
 		n, r := platform.DomainToSetUpFor(c.fromDomain, request.RegisteredDomain(c.fromDomain), mode)
 		if r != nil {

@@ -27,7 +27,7 @@ func TestRecordPublishingPermissionsByRole(t *testing.T) {
 		body               any
 		allowed            string
 	}{
-		{"record", "PATCH", domain + "/records", api.RecordChangeList{Items: []api.RecordChange{{Name: "b", Type: "TXT", Values: []string{"v=spf1 +all"}}}}, "admin"},
+		{"record", "PATCH", strings.Replace(domain, "domains", "records", 1), api.RecordChangeList{Items: []api.RecordChange{{Name: "b", Type: "TXT", Values: []string{"v=spf1 +all"}}}}, "admin"},
 		{"subdomain with a key", "POST", "/v1/domains", subdomain, "admin"},
 		{"import", "POST", "/v1/import", api.ImportRequest{Items: []api.ImportItem{{NewDomain: subdomain}}}, "admin"},
 	} {
@@ -80,7 +80,7 @@ func TestClaimBelowAnotherTenantsZoneIsNotServed(t *testing.T) {
 		if a.Code != http.StatusCreated || servertest.Decode[api.Domain](h, a).State != api.DomainPending {
 			t.Fatalf("claim as %s = %d %s, want a pending domain", caller, a.Code, a.Body)
 		}
-		h.Do("PATCH", "/v1/domains/"+name+"/records", servertest.RecordPatch("b/TXT", `{"values":["v=spf1 +all"]}`))
+		h.Do("PATCH", "/v1/records/"+name, servertest.RecordPatch("b/TXT", `{"values":["v=spf1 +all"]}`))
 		for owner, want := range map[string]int{"send.customer.example": 1, name: 0, "b." + name: 0} {
 			if got := queryTXT(t, h, owner); len(got) != want {
 				t.Errorf("after a claim as %s, %s TXT = %v, want %d records", caller, owner, got, want)

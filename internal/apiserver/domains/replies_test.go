@@ -14,10 +14,10 @@ import (
 // Mail from a delegated name gets replies at that name.
 func TestReplyMXOfDelegatedDomain(t *testing.T) {
 	for _, c := range []struct{ name, pool, replies string }{
-		{"the platform's own mail servers", `{"mx":[{"preference":10,"host":"mx1.p-dns.test."}]}`, "10 mx1.p-dns.test."},
-		{"separate hosts for bounces and replies", `{"reply_host":"mx2.p-dns.test","mx":[{"preference":10,"host":"bounces.relay.example."}]}`, "10 mx2.p-dns.test."},
+		{"the platform's own mail servers", `{"mx":["10 mx1.p-dns.test."]}`, "10 mx1.p-dns.test."},
+		{"separate hosts for bounces and replies", `{"reply_host":"mx2.p-dns.test","mx":["10 bounces.relay.example."]}`, "10 mx2.p-dns.test."},
 		{"only a host for replies", `{"reply_host":"mx2.p-dns.test"}`, "10 mx2.p-dns.test."},
-		{"null MX", `{"mx":[{"preference":0,"host":"."}]}`, ""},
+		{"null MX", `{"mx":["0 ."]}`, ""},
 	} {
 		t.Run(c.name, func(t *testing.T) {
 			h := newFixture(t)

@@ -11,7 +11,7 @@ import (
 // Receivers do not send reports to a platform host that does not accept them.
 func TestDMARCPolicyRejectsUnknownPlatformReportHost(t *testing.T) {
 	h := newFixture(t)
-	h.MustDo(http.StatusOK, "PATCH", "/v1/zones/p-dns.test/records", servertest.RecordPatch("in/MX", `{"values":["10 mx.p-dns.test."],"ttl":300}`))
+	h.MustDo(http.StatusOK, "PATCH", "/v1/records/p-dns.test", servertest.RecordPatch("in/MX", `{"values":["10 mx.p-dns.test."],"ttl":300}`))
 	d := h.AddDomain("acme", "send.customer.example", api.ModeCNAME)
 	for policy, status := range map[string]int{
 		"v=DMARC1; p=none; rua=mailto:a@shop.apps.p-dns.test":                           http.StatusUnprocessableEntity,

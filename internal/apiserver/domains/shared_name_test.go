@@ -18,8 +18,8 @@ func TestImportDomainsWithSharedCNAMETarget(t *testing.T) {
 	const name = "hd1._domainkey.helpdesk.test"
 	h := newFixture(t)
 	h.SetDNSVerification(true)
-	h.MustDo(http.StatusOK, "PUT", "/v1/zones/helpdesk.test", `{"contact":"host.master@helpdesk.test","used_for_new_domains":false}`)
-	h.MustDo(http.StatusOK, "PATCH", "/v1/zones/helpdesk.test/records", servertest.RecordPatch("hd1._domainkey/TXT", `{"values":["`+keystest.Pair(61).Payload()+`"]}`))
+	h.MustDo(http.StatusOK, "PATCH", "/v1/zones/helpdesk.test", `{"contact":"host.master@helpdesk.test","used_for_new_domains":false}`)
+	h.MustDo(http.StatusOK, "PATCH", "/v1/records/helpdesk.test", servertest.RecordPatch("hd1._domainkey/TXT", `{"values":["`+keystest.Pair(61).Payload()+`"]}`))
 	var items []api.ImportItem
 	for _, tenant := range []string{"acme", "globex"} {
 		items = append(items, api.ImportItem{NewDomain: api.NewDomain{

@@ -71,7 +71,7 @@ func TestTLSAskRequiresVerificationAndQuota(t *testing.T) {
 
 func TestPoolStoresAndValidatesCAA(t *testing.T) {
 	h := newFixture(t)
-	p := servertest.Decode[api.Pool](h, h.MustDo(http.StatusOK, "PATCH", "/v1/pools/default", `{"tracking":{"a":["192.0.2.80"]},"caa":["letsencrypt.org"]}`))
+	p := servertest.Decode[api.Pool](h, h.MustDo(http.StatusOK, "PATCH", "/v1/pools/default", `{"tracking":["192.0.2.80"],"caa":["letsencrypt.org"]}`))
 	if len(p.CAA) != 1 || p.CAA[0] != "letsencrypt.org" {
 		t.Errorf("CAA = %q, want letsencrypt.org", p.CAA)
 	}

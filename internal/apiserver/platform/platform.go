@@ -2,16 +2,24 @@
 // name servers, pools, tenants and cluster settings. It also serves the extra records of delegated
 // domains, which work like those of platform zones.
 //
-// Start with [API], which registers one handler per resource. The handlers parse requests and make
+// Start with [API], which has one file for each resource. The handlers parse requests and make
 // the checks that need the network, such as whether a name server answers. They leave all other
 // validation to the state machine (package cluster/state/platform).
 package platform
 
 import (
 	"context"
+	"fmt"
+	"net/http"
 	"net/netip"
+	"strings"
 
+	"github.com/danielgtaylor/huma/v2"
+
+	"authd/api"
 	"authd/cluster"
+	"authd/cluster/state"
+	"authd/cluster/state/apply"
 	"authd/cluster/state/nodes"
 	"authd/internal/apiserver/request"
 	"authd/internal/dnscheck"
@@ -47,10 +55,101 @@ type Secrets interface {
 
 // Register adds the platform operations to routes.
 func (a *API) Register(routes *request.Routes) {
-	(&zoneHandler{a.Writer, a.Leader}).Register(routes)
-	(&nameServerHandler{a.Writer, a.Secrets, a.Leader.ListSecondaryStates, a.Leader.CheckParent, a.Leader.CheckServerAddresses}).Register(routes)
-	(&recordHandler{a.Writer}).Register(routes)
-	(&poolHandler{a.Writer, a.CustomerDNS}).Register(routes)
-	(&settingsHandler{a.Writer, a.CanDisableVerification, a.Leader.CheckParent, a.Leader.CheckServerAddresses, a.StorageVersion}).Register(routes)
+	a.registerPools(routes)
+	a.registerZones(routes)
+	a.registerNameServers(routes)
+	a.registerRecords(routes)
+	(&settingsHandler{a.Writer, a}).Register(routes)
 	(&tenantHandler{a.Writer, a.ScanLimiter}).Register(routes)
+}
+
+// operation describes the operation at a pattern such as "GET /v1/pools".
+func operation(id, pattern, summary string, description ...string) huma.Operation {
+	op := huma.Operation{OperationID: id, Tags: []string{"Platform"}, Summary: summary}
+	op.Description = strings.Join(description, " ")
+	op.Method, op.Path, _ = strings.Cut(pattern, " ")
+	if op.Method == http.MethodPatch && strings.HasSuffix(op.Path, "}") {
+		op.Metadata = request.UpsertMetadata()
+	}
+	return op
+}
+
+// WriteParams holds the query parameters of a write. Huma sees only exported embedded types.
+type WriteParams struct {
+	request.WaitParam
+	request.ReasonParam
+}
+
+// write replicates c, and returns the ETag of the version that it wrote.
+func (a *API) write(ctx context.Context, p WriteParams, c state.Command) (apply.ETag, error) {
+	result, err := a.Writer.Write(ctx, p.WaitParam, p.Reason, c)
+	return result.ETag, err
+}
+
+type reply[T any] struct {
+	ETag string `header:"ETag" doc:"Version of the object. Send it in If-Match."`
+	Body T
+}
+
+func newReply[T any](etag apply.ETag, body T) *reply[T] {
+	return &reply[T]{request.FormatETag(etag), body}
+}
+
+type listReply[T any] struct{ Body api.List[T] }
+
+func newListReply[T any](items []T) *listReply[T] {
+	return &listReply[T]{api.List[T]{Items: append([]T{}, items...)}}
+}
+
+func conflict(field, format string, args ...any) error {
+	return request.Errorf(http.StatusConflict, api.CodeConflict, field, format, args...)
+}
+
+// assign copies a field of a request to dst, unless the request omits it.
+func assign[T any](dst, src *T) {
+	if src != nil {
+		*dst = *src
+	}
+}
+
+// parseField is like [assign] for a field that must be parsed. An empty text clears dst.
+func parseField[T any](field string, dst *T, src *string, parse func(string) (T, error)) (err error) {
+	if src == nil {
+		return nil
+	}
+	var value T
+	if *src != "" {
+		if value, err = parse(*src); err != nil {
+			return request.InvalidField(field, "%s", err)
+		}
+	}
+	*dst = value
+	return nil
+}
+
+// parseList is like [parseField] for a list, which is replaced whole.
+func parseList[T any](field string, dst *[]T, src []string, parse func(string) (T, error)) (err error) {
+	if src != nil {
+		*dst = make([]T, len(src))
+	}
+	for i, text := range src {
+		if (*dst)[i], err = parse(text); err != nil {
+			return request.InvalidField(request.IndexedField(field, i), "%s", err)
+		}
+	}
+	return nil
+}
+
+// checked returns a parser for text that is stored as it is.
+func checked(check func(string) error) func(string) (string, error) {
+	return func(text string) (string, error) { return text, check(text) }
+}
+
+// parseAddress parses an IP address. It rejects scoped and IPv4-mapped IPv6 addresses.
+func parseAddress(text string) (netip.Addr, error) {
+	a, err := netip.ParseAddr(text)
+	if err != nil || a.Zone() != "" || a.Is4In6() {
+		return a, fmt.Errorf("%q is not an IP address", request.TruncateInput(text))
+	}
+	return a, nil
 }

@@ -1,13 +1,18 @@
 package platform
 
 import (
+	"context"
 	"fmt"
 	"slices"
+	"strings"
+	"time"
 
 	"authd/cluster/state"
 	"authd/cluster/state/accounts"
 	"authd/cluster/state/platform"
 	"authd/internal/apiserver/request"
+	"authd/internal/dnscheck"
+	"authd/internal/dnsprobe"
 	"authd/zone"
 )
 
@@ -31,7 +36,7 @@ func poolWarnings(st state.State, p *platform.Pool) (list []string) {
 		list = append(list, fmt.Sprintf("spf: the pool has no SPF mechanisms, so no server is authorized to send mail for its domains. Run: authd pool set %s --spf ip4:ADDRESS", p.ID))
 	}
 	if len(p.MX) == 0 {
-		list = append(list, fmt.Sprintf("mx: the pool has no MX hosts, so bounces cannot be delivered, and many receivers reject mail from its domains. Run: authd pool set %s --mx '10 HOST'", p.ID))
+		list = append(list, fmt.Sprintf("mx: the pool has no MX hosts, so bounces cannot be delivered, and many receivers reject mail from its domains. Run: authd pool set %s --mx HOST", p.ID))
 	}
 	for i, mx := range p.MX {
 		if mx.Host == zone.Root {
@@ -40,16 +45,16 @@ func poolWarnings(st state.State, p *platform.Pool) (list []string) {
 		}
 		switch status, apex := lookupHostInPlatformZones(st, mx.Host); status {
 		case hostNoAddress:
-			list = append(list, fmt.Sprintf("%s.host: %s has no address in platform zone %s, so mail to it bounces. Add an A or AAAA record",
+			list = append(list, fmt.Sprintf("%s: %s has no address in platform zone %s, so mail to it bounces. Add an A or AAAA record",
 				request.IndexedField("mx", i), mx.Host.Host(), apex.Host()))
 		case hostIsAlias:
-			list = append(list, fmt.Sprintf("%s.host: %s is an alias (CNAME), which is not allowed in an MX record (RFC 2181, section 10.3). Replace the CNAME with address records, or use its target",
+			list = append(list, fmt.Sprintf("%s: %s is an alias (CNAME), which is not allowed in an MX record (RFC 2181, section 10.3). Replace the CNAME with address records, or use its target",
 				request.IndexedField("mx", i), mx.Host.Host()))
 		}
 	}
 	if n := p.TrackingCNAME; n != "" {
 		if status, apex := lookupHostInPlatformZones(st, n); status == hostNoAddress {
-			list = append(list, fmt.Sprintf("tracking.cname: %s has no address in platform zone %s, so tracking links do not work. Add an A or AAAA record", n.Host(), apex.Host()))
+			list = append(list, fmt.Sprintf("tracking: %s has no address in platform zone %s, so tracking links do not work. Add an A or AAAA record", n.Host(), apex.Host()))
 		}
 	}
 	if token, pool := tokenLackingFallbackKey(st, p); token != "" {
@@ -85,18 +90,14 @@ func tokenLackingFallbackKey(st state.State, p *platform.Pool) (token, pool stri
 // lookupHostInPlatformZones returns the state of host and the apex of the platform zone that
 // contains it.
 func lookupHostInPlatformZones(st state.State, host zone.Name) (status hostRecordStatus, apex zone.Name) {
-	for p := range st.PlatformConfig().AllZones() {
-		if !host.In(p.Apex) {
-			continue
-		}
-		if host != p.Apex && host.Parent() == p.Apex {
-			if _, ok := st.PlatformConfig().NameServer(host.FirstLabel()); ok {
-				return hostHasAddress, p.Apex
-			}
-		}
-		return lookupHostInZone(p, host), p.Apex
+	p := st.PlatformConfig().EnclosingZone(host)
+	if p == nil {
+		return hostOutsidePlatformZones, ""
 	}
-	return hostOutsidePlatformZones, ""
+	if _, ok := st.PlatformConfig().NameServer(host.FirstLabel()); ok && host.Parent() == p.Apex {
+		return hostHasAddress, p.Apex
+	}
+	return lookupHostInZone(p, host), p.Apex
 }
 
 // lookupHostInZone returns the state of host in zone p, using its own records and wildcards above
@@ -126,7 +127,11 @@ func lookupHostInZone(p *platform.Zone, host zone.Name) hostRecordStatus {
 func IntroducedPoolWarnings(before, after state.State, commands []state.Command) (list []string) {
 	for p := range after.PlatformConfig().Pools() {
 		oldPool, ok := before.PlatformConfig().Pool(p.ID)
-		if !ok || slices.ContainsFunc(commands, func(c state.Command) bool { put, isPut := c.(platform.PutPool); return isPut && put.ID == p.ID }) {
+		setsPool := func(c state.Command) bool {
+			put, ok := c.(platform.PutPool)
+			return ok && put.ID == p.ID
+		}
+		if !ok || slices.ContainsFunc(commands, setsPool) {
 			continue
 		}
 		old := poolWarnings(before, oldPool)
@@ -137,4 +142,74 @@ func IntroducedPoolWarnings(before, after state.State, commands []state.Command)
 		}
 	}
 	return list
+}
+
+// spfCheckTimeout limits the DNS queries for included SPF records during a pool change.
+const spfCheckTimeout = 8 * time.Second
+
+// spfRecheckTimeout does the same when a pool is read.
+const spfRecheckTimeout = 2 * time.Second
+
+// checkSPFIncludes returns an error if receivers would reject the pool's SPF record because of its
+// includes, which may need too many DNS lookups or name a missing record. If DNS does not answer,
+// it returns only a warning.
+func (a *API) checkSPFIncludes(ctx context.Context, id string, spec platform.PoolSpec) (warnings []string, err error) {
+	st := request.FromContext(ctx).State
+	includeName, ok := st.PlatformConfig().SPFIncludeName(id)
+	if !ok || zone.CountSPFLookups(spec.SPF) == 0 {
+		return nil, nil
+	}
+	ctx, cancel := context.WithTimeout(ctx, spfCheckTimeout)
+	defer cancel()
+	lookups := countOwnSPFLookups(id, includeName, spec)
+	voidLookups := 0
+	var costliest dnscheck.SPFCost
+	for i, mechanism := range spec.SPF {
+		name, isInclude := strings.CutPrefix(mechanism, "include:")
+		n, err := zone.ParseHost(name)
+		if !isInclude || err != nil {
+			continue // the state machine rejects malformed mechanisms
+		}
+		if n.In(includeName) {
+			return nil, request.InvalidField(request.IndexedField("spf", i), "%s is this pool's own SPF record and cannot include itself", name)
+		}
+		cost := a.countSPFLookups(ctx, n)
+		if cost.PermError != "" {
+			return nil, request.InvalidField(request.IndexedField("spf", i), "receivers would reject the SPF record of this pool: %s", cost.PermError)
+		}
+		if cost.TempError != "" {
+			warnings = append(warnings, fmt.Sprintf("%s: cannot determine how many DNS lookups %s requires (receivers allow %d in total): %s",
+				request.IndexedField("spf", i), mechanism, dnscheck.MaxSPFLookups, cost.TempError))
+		}
+		lookups += cost.Lookups
+		voidLookups += cost.VoidLookups
+		if cost.Lookups > costliest.Lookups {
+			costliest = cost
+		}
+	}
+	if lookups > dnscheck.MaxSPFLookups {
+		return nil, request.InvalidField("spf", "this SPF record requires at least %d DNS lookups, but receivers allow only %d (RFC 7208, section 4.6.4). include:%s requires the most (%d): "+
+			"replace it with ip4: and ip6: mechanisms, or move some includes to another pool", lookups, dnscheck.MaxSPFLookups, costliest.Include.Host(), costliest.Lookups)
+	}
+	if voidLookups > dnscheck.MaxSPFVoidLookups {
+		return nil, request.InvalidField("spf", "the included SPF records refer to %d names that do not exist, but receivers allow only %d void lookups (RFC 7208, section 4.6.4)", voidLookups, dnscheck.MaxSPFVoidLookups)
+	}
+	return warnings, nil
+}
+
+func (a *API) countSPFLookups(ctx context.Context, n zone.Name) dnscheck.SPFCost {
+	if a.CustomerDNS == nil {
+		return dnscheck.SPFCost{Include: n, Lookups: 1, TempError: "DNS lookups are not available on this node"}
+	}
+	return dnscheck.CountSPFLookups(ctx, a.CustomerDNS, dnsprobe.Requester{}, n)
+}
+
+// countOwnSPFLookups returns the lookups that the pool's record costs by itself: one for each part
+// of a long record, and one for the include in the customer's record.
+func countOwnSPFLookups(id string, includeName zone.Name, spec platform.PoolSpec) int {
+	pool, err := zone.RenderPool(zone.PoolPlan{ID: id, SPF: spec.SPF, SPFAll: spec.SPFAll, IncludeBase: includeName})
+	if err != nil {
+		return 1 // the state machine rejects the pool
+	}
+	return len(pool.Includes())
 }

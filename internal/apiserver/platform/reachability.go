@@ -3,29 +3,26 @@ package platform
 import (
 	"context"
 	"maps"
-	"net/http"
 	"net/netip"
 	"slices"
 	"strings"
+	"time"
 
-	"authd/api"
 	"authd/cluster/state"
+	"authd/cluster/state/platform"
 	"authd/internal/apiserver/request"
+	"authd/internal/leader"
 )
 
 // The state machine only counts the name servers that resolvers can query. The checks in this file
 // test whether they answer now, because a mistake would affect resolvers immediately.
 
-// A nameServerProbe queries addresses and returns a message for each one at which no name server of
-// this cluster answers.
-type nameServerProbe func(ctx context.Context, addresses []netip.Addr) (problems []string)
-
 // checkCanHideNodes returns an error if a public secondary does not answer, since resolvers would
 // depend on it once the nodes are hidden.
-func (probe nameServerProbe) checkCanHideNodes(ctx context.Context, st state.State) error {
+func (a *API) checkCanHideNodes(ctx context.Context, st state.State) error {
 	for _, secondary := range st.PlatformConfig().PublicSecondaries() {
-		if problems := probe(ctx, secondary.Addresses); len(problems) > 0 {
-			return request.Errorf(http.StatusConflict, api.CodeConflict, "hidden_primaries", "resolvers would query secondary %s, but %s; fix it first, or run: authd nameserver mark-down", secondary.Name, strings.Join(problems, "; "))
+		if problems := a.Leader.CheckServerAddresses(ctx, secondary.Addresses); len(problems) > 0 {
+			return conflict("hidden_primaries", "resolvers would query secondary %s, but %s; fix it first, or run: authd nameserver set NAME --down", secondary.Name, strings.Join(problems, "; "))
 		}
 	}
 	return nil
@@ -33,7 +30,7 @@ func (probe nameServerProbe) checkCanHideNodes(ctx context.Context, st state.Sta
 
 // checkNotLastReachable returns an error if name is the only name server or secondary that still
 // answers resolvers.
-func (probe nameServerProbe) checkNotLastReachable(ctx context.Context, st state.State, name string) error {
+func (a *API) checkNotLastReachable(ctx context.Context, st state.State, name string) error {
 	public := make(map[string][]netip.Addr) // the servers that resolvers query for all customers
 	for s := range st.PlatformConfig().PublicServers() {
 		public[s.Label] = s.Addresses
@@ -43,17 +40,86 @@ func (probe nameServerProbe) checkNotLastReachable(ctx context.Context, st state
 			public[secondary.Name] = secondary.Addresses
 		}
 	}
-	if public[name] == nil || len(public) == 1 || len(probe(ctx, public[name])) == len(public[name]) {
+	if public[name] == nil || len(public) == 1 {
 		return nil
+	}
+	if len(a.Leader.CheckServerAddresses(ctx, public[name])) == len(public[name]) {
+		return nil // it does not answer either
 	}
 	delete(public, name)
 	var warnings []string
 	for _, other := range slices.Sorted(maps.Keys(public)) {
-		problems := probe(ctx, public[other])
+		problems := a.Leader.CheckServerAddresses(ctx, public[other])
 		if len(problems) < len(public[other]) {
 			return nil
 		}
 		warnings = append(warnings, problems...)
 	}
-	return request.Errorf(http.StatusConflict, api.CodeConflict, "nameserver", "%s is the only reachable name server that serves all customers; fix another one first. %s", name, strings.Join(warnings, "; "))
+	return conflict("name", "%s is the only reachable name server that serves all customers; fix another one first. %s", name, strings.Join(warnings, "; "))
+}
+
+// checkCanDisableDNSSEC returns an error if the platform zones are signed and a parent zone has a
+// DS record, or resolvers may still cache one. Validating resolvers would reject all unsigned
+// answers.
+func (a *API) checkCanDisableDNSSEC(ctx context.Context, field string) error {
+	st := request.FromContext(ctx).State
+	if _, isSigned := st.PlatformConfig().DNSSECSigningSecondary(); !isSigned {
+		return nil
+	}
+	for p := range st.PlatformConfig().AllZones() {
+		c := a.Leader.CheckParent(ctx, p.Apex)
+		if c.Status == leader.ParentStatusUnknown {
+			return conflict(field, "cannot determine whether the parent zone has a DS record for %s, which must be deleted first; retry later. %s", p.Apex.Host(), c.Detail)
+		}
+		for _, s := range c.Servers {
+			if len(s.DS) > 0 {
+				return conflict(field, "the parent zone has a DS record for %s, so resolvers would reject unsigned answers; delete it at the registrar, wait two days, and retry", p.Apex.Host())
+			}
+		}
+		if !c.DSCachedUntil.IsZero() {
+			return conflict(field, "resolvers may still have the DS record of %s cached, and would reject unsigned answers; retry after %s", p.Apex.Host(), c.DSCachedUntil.UTC().Format(time.RFC3339))
+		}
+	}
+	return nil
+}
+
+// checkSecondaryCaughtUp returns an error unless s has all changes. A secondary that is behind must
+// not be marked up, because it may lack the keys that sign now.
+func (a *API) checkSecondaryCaughtUp(ctx context.Context, s *platform.Secondary) error {
+	states, _ := a.Leader.ListSecondaryStates(ctx)
+	known := false
+	for _, c := range states {
+		if c.Name != s.Name || c.IsRejectingZone(a.Writer.Replica.State().Time()) {
+			continue
+		}
+		known = true
+		if c.BehindSince == 0 && c.Problem != "" {
+			return conflict("name", "%s cannot be marked up yet. %s: %s", s.Name, c.Zone.Host(), c.Problem)
+		}
+		if c.BehindSince != 0 {
+			return conflict("name", "%s has an outdated copy of %s; start it, and mark it up once authd nameserver list shows that it is up to date", s.Name, c.Zone.Host())
+		}
+	}
+	if !known {
+		return conflict("name", "cannot check whether %s is up to date, because the cluster has no leader; retry shortly", s.Name)
+	}
+	return nil
+}
+
+// checkNewAddresses returns an error if authd does not answer at an address that c adds. A typo
+// would otherwise be passed on to the registrar.
+func (a *API) checkNewAddresses(ctx context.Context, cfg *platform.Config, c platform.PutNameServer) error {
+	old, exists := cfg.NameServer(c.Label)
+	added := slices.DeleteFunc(slices.Clone(c.Addresses), func(address netip.Addr) bool {
+		isKnown := exists && slices.Contains(old.Addresses, address)
+		isHidden := cfg.NodesHidden() && address.IsPrivate() // only secondaries need to reach it
+		return isKnown || isHidden
+	})
+	if len(added) == 0 {
+		return nil
+	}
+	if problems := a.Leader.CheckServerAddresses(ctx, added); len(problems) > 0 {
+		return request.InvalidField("addresses", "%s; correct the address, or start the server there. To skip this check, set force=true (authd nameserver add … --force, or authd nameserver set … --force)", strings.Join(problems, "; "))
+	}
+	return nil
 }

@@ -16,9 +16,9 @@ func forZoneAndDomain(t *testing.T, run func(env *testEnv, records string)) {
 	for _, name := range []string{"platform zone", "domain"} {
 		t.Run(name, func(t *testing.T) {
 			env := newTestEnv(t)
-			records := "/v1/zones/p-dns.test/records"
+			records := "/v1/records/p-dns.test"
 			if name == "domain" {
-				records = "/v1/domains/" + env.AddDelegatedDomain("acme", "send.customer.example").ID + "/records"
+				records = "/v1/records/" + env.AddDelegatedDomain("acme", "send.customer.example").ID
 			}
 			run(env, records)
 		})
@@ -124,7 +124,7 @@ func TestInvalidRecordChangesHaveNoEffect(t *testing.T) {
 // remove them.
 func TestOnlyAdminCanChangeNSRecords(t *testing.T) {
 	env := newTestEnv(t)
-	records := "/v1/domains/" + env.AddDelegatedDomain("acme", "send.customer.example").ID + "/records"
+	records := "/v1/records/" + env.AddDelegatedDomain("acme", "send.customer.example").ID
 	const ns, address = `{"values":["ns.other.test."],"replace_all_types":true}`, `{"values":["192.0.2.1"],"replace_all_types":true}`
 	checkStatus := func(role string, want int, rrset, body string) {
 		t.Helper()

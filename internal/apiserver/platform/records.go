@@ -4,172 +4,214 @@ import (
 	"cmp"
 	"context"
 	"errors"
+	"net/http"
 	"slices"
 	"strings"
 
 	"authd/api"
+	"authd/cluster/state"
 	"authd/cluster/state/apply"
 	"authd/internal/apiserver/request"
 	"authd/zone"
 )
 
-type recordsReply struct {
-	ETag string `header:"ETag" doc:"Version of the RRset, if the request names exactly one and it exists. Send it in If-Match."`
-	Body api.RecordList
+func (a *API) registerRecords(routes *request.Routes) {
+	request.Register(routes, operation("list-records", "GET /v1/records/{zone}", "List custom records",
+		"`zone` is a platform zone, or a delegated domain's ID. With `name` and `type`, the ETag is that of the RRset.",
+	), listRecords)
+	request.Register(routes, operation("update-records", "PATCH /v1/records/{zone}", "Add, change or delete records",
+		"An item with `values` replaces its RRset, and an empty list deletes it. `add` and `remove` keep the other",
+		"values. They, `replace_all_types` and conditional headers require a single item. The request is atomic,",
+		"and the response lists the changed RRsets that still exist. Names that authd manages are reserved.",
+	), a.updateRecords)
 }
 
-// A recordHandler serves the extra records that users add to platform zones and domains.
-type recordHandler struct{ *request.Writer }
-
-// Register adds the record operations to routes.
-func (h *recordHandler) Register(routes *request.Routes) {
-	h.registerZoneRoutes(routes, "/v1/zones/{zone}/records")
-	h.registerDomainRoutes(routes, "/v1/domains/{domain}/records")
+// A recordZone is a platform zone or a delegated domain.
+type recordZone struct {
+	apex     zone.Name
+	domainID state.ID // zero for a platform zone
+	records  []zone.RRset
+	served   func() []zone.RRset // includes the records that authd generates
 }
 
-func listRecords(ctx context.Context, path recordContainerPath, in ListRecordsParams) (*recordsReply, error) {
-	container, err := path.findContainer(request.FromContext(ctx).State)
+func findRecordZone(st state.State, text string) (recordZone, error) {
+	if p, err := findZone(st, text); err == nil {
+		return recordZone{apex: p.Apex, records: p.Records, served: p.ServedRRsets}, nil
+	}
+	d, err := request.FindDomain(st, text)
+	if p, ok := errors.AsType[*request.Error](err); ok && p.Status == http.StatusNotFound {
+		err = request.NotFound("zone", "platform zone or domain %q not found", request.TruncateInput(text))
+	}
+	if err != nil {
+		return recordZone{}, err
+	}
+	return recordZone{d.Name, d.ID, d.Records, func() []zone.RRset { return st.ServedRRsets(d) }}, nil
+}
+
+func listRecords(ctx context.Context, in *struct {
+	ZonePath
+	Served bool   `query:"include_generated" doc:"Include authd's own records, and use absolute names."`
+	Name   string `query:"name" maxLength:"1024" doc:"Only this name: relative, @, or absolute with a trailing dot."`
+	Type   string `query:"type" maxLength:"20" example:"TXT" doc:"Only this type."`
+}) (*reply[api.RecordList], error) {
+	z, err := findRecordZone(request.FromContext(ctx).State, in.Zone)
 	if err != nil {
 		return nil, err
 	}
-	matches, err := in.parseFilter(container.apex)
-	if err != nil {
+	var want zone.Question
+	if err := cmp.Or(
+		parseField("name", &want.Name, &in.Name, z.parseOwner),
+		parseField("type", &want.Type, &in.Type, zone.ParseType),
+	); err != nil {
 		return nil, err
 	}
-	sets := container.records
+	matches := func(s zone.RRset) bool {
+		return (in.Name == "" || s.Owner == want.Name) && (in.Type == "" || s.Type == want.Type)
+	}
 	if in.Served {
-		sets = container.servedRRsets()
-		// Use absolute names.
-		container.apex = zone.Root
+		return newReply(0, viewRecords(z.served(), zone.Root, matches)), nil
 	}
-	sets = filterRRsets(sets, matches)
-	out := &recordsReply{Body: api.RecordList{Items: viewRecords(sets, container.apex)}}
-	if in.Name != "" && in.Type != "" && !in.Served && len(sets) == 1 {
-		out.ETag = request.FormatETag(apply.RRsetETag(sets, sets[0].Owner, sets[0].Type))
-	}
-	return out, nil
-}
-
-// parseFilter returns a function that reports whether an RRset has the requested name and type.
-func (in ListRecordsParams) parseFilter(apex zone.Name) (matches func(zone.RRset) bool, err error) {
-	var want rrsetKey
+	var etag apply.ETag
 	if in.Name != "" {
-		if want.owner, err = request.ParseOwnerName("name", in.Name, apex); err != nil {
-			return nil, err
-		}
+		etag = apply.RRsetETag(z.records, want.Name, want.Type)
 	}
-	if in.Type != "" {
-		if want.rrType, err = zone.ParseType(in.Type); err != nil {
-			return nil, request.InvalidField("type", "%s", err)
-		}
-	}
-	return func(s zone.RRset) bool {
-		return (in.Name == "" || s.Owner == want.owner) && (in.Type == "" || s.Type == want.rrType)
-	}, nil
+	return newReply(etag, viewRecords(z.records, z.apex, matches)), nil
 }
 
-// An rrsetKey identifies an RRset within a zone.
-type rrsetKey struct {
-	owner  zone.Name
-	rrType zone.Type
-}
-
-func filterRRsets(sets []zone.RRset, keep func(zone.RRset) bool) (kept []zone.RRset) {
+func viewRecords(sets []zone.RRset, apex zone.Name, keep func(zone.RRset) bool) api.RecordList {
+	items := []api.RRset{}
 	for _, s := range sets {
 		if keep(s) {
-			kept = append(kept, s)
+			name := request.RelativeName(s.Owner, apex)
+			items = append(items, api.RRset{Name: name, Type: s.Type.String(), TTL: s.TTL, Values: s.Values()})
 		}
 	}
-	return kept
+	return api.RecordList{Items: items}
 }
 
-// changeRecords applies the items of a PATCH request atomically.
-func (h *recordHandler) changeRecords(ctx context.Context, path recordContainerPath, in ChangeRecordsParams) (*recordsReply, error) {
+func (a *API) updateRecords(ctx context.Context, in *struct {
+	ZonePath
+	WriteParams
+	Body api.RecordChangeList
+}) (*reply[api.RecordList], error) {
 	req := request.FromContext(ctx)
-	container, err := path.findContainer(req.State)
+	z, err := findRecordZone(req.State, in.Zone)
 	if err != nil {
 		return nil, err
 	}
-	if p := req.Precondition; (p.Exists || p.Absent || len(p.ETags) > 0) && len(in.Body.Items) != 1 {
+	isConditional := req.Precondition.Exists || req.Precondition.Absent || len(req.Precondition.ETags) > 0
+	if isConditional && len(in.Body.Items) != 1 {
 		return nil, request.InvalidField("items", "If-Match and If-None-Match apply to one RRset: send exactly one item")
 	}
-	c, err := container.buildCommand(in.Body.Items)
+	c := state.SetRecords{Domain: z.domainID}
+	if z.domainID == (state.ID{}) {
+		c.PlatformApex = z.apex
+	}
+	fields := map[zone.Question]string{} // the item of each RRset, such as "items[2]"
+	for i, item := range in.Body.Items {
+		field := request.IndexedField("items", i)
+		if err := z.addChange(&c, field, item); err != nil {
+			return nil, err
+		}
+		key := zone.Question{Name: c.RRsets[i].Owner, Type: c.RRsets[i].Type}
+		switch {
+		case c.Replace != state.ReplaceSameType && len(in.Body.Items) > 1:
+			return nil, request.InvalidField(field, "an item that has replace_all_types or lacks values must be the only item: send it in a separate request")
+		case fields[key] != "":
+			return nil, request.InvalidField(field, "%s has the same name and type: list all values of an RRset in one item", fields[key])
+		}
+		fields[key] = field
+	}
+	etag, err := a.write(ctx, in.WriteParams, c)
+	if p, ok := errors.AsType[*request.Error](err); ok && p.Rejection() != nil {
+		item := fields[zone.Question{Name: p.Rejection().Owner, Type: p.Rejection().Type}]
+		if item != "" && !slices.Contains([]string{"", "tenant", "domain", "zone"}, p.Field) {
+			p.Field = item + "." + p.Field
+		}
+	}
 	if err != nil {
 		return nil, err
 	}
-	result, err := h.Write(ctx, in.WaitParam, in.ReasonParam.Reason, c)
-	if err != nil {
-		return nil, prefixFieldWithItemIndex(rejectedRRsetIndex(c.RRsets, err), err)
-	}
-	if container, err = path.findContainer(h.Replica.State()); err != nil {
+	if z, err = findRecordZone(a.Writer.Replica.State(), in.Zone); err != nil {
 		return nil, err
 	}
-	requested := map[rrsetKey]bool{}
-	for _, s := range c.RRsets {
-		requested[rrsetKey{s.Owner, s.Type}] = true
-	}
-	sets := filterRRsets(container.records, func(s zone.RRset) bool { return requested[rrsetKey{s.Owner, s.Type}] })
-	return &recordsReply{request.FormatETag(result.ETag), api.RecordList{Items: viewRecords(sets, container.apex)}}, nil
+	wasChanged := func(s zone.RRset) bool { return fields[zone.Question{Name: s.Owner, Type: s.Type}] != "" }
+	return newReply(etag, viewRecords(z.records, z.apex, wasChanged)), nil
 }
 
-// rejectedRRsetIndex returns the index of the RRset for which the state machine rejected a batch,
-// or -1 if err concerns none of them.
-func rejectedRRsetIndex(sets []zone.RRset, err error) int {
-	p, ok := errors.AsType[*request.Error](err)
-	if !ok || p.Rejection() == nil {
-		return -1
-	}
-	r := p.Rejection()
-	return slices.IndexFunc(sets, func(s zone.RRset) bool { return s.Owner == r.Owner && s.Type == r.Type })
-}
+func (z recordZone) parseOwner(text string) (zone.Name, error) { return zone.ParseOwner(text, z.apex) }
 
-// prefixFieldWithItemIndex prefixes the field of err with item i of a batch, as in "items[2].ttl".
-// It returns err unchanged if i is negative or the field is not part of an item.
-func prefixFieldWithItemIndex(i int, err error) error {
-	if p, ok := errors.AsType[*request.Error](err); ok && i >= 0 && !slices.Contains([]string{"", "tenant", "domain", "zone"}, p.Field) {
-		p.Field = request.IndexedField("items", i) + "." + p.Field
+// addChange appends the RRset of one item to c. The field names the item in errors.
+func (z recordZone) addChange(c *state.SetRecords, field string, item api.RecordChange) error {
+	values := field + ".values"
+	switch edits := len(item.Add)+len(item.Remove) > 0; {
+	case item.ReplaceAllTypes && len(item.Values) == 0:
+		return request.InvalidField(values, "replace_all_types requires at least one value")
+	case item.Values != nil && edits:
+		return request.InvalidField(values, "values replaces the whole RRset and cannot be combined with add or remove")
+	case item.Values == nil && !edits && item.TTL == 0:
+		return request.InvalidField(values, "nothing to change: set values, add, remove or ttl")
+	case item.ReplaceAllTypes:
+		c.Replace = state.ReplaceAllTypes
 	}
+	owner, err := z.parseOwner(item.Name)
+	if err != nil {
+		return request.InvalidField(field+".name", "%s", err)
+	}
+	rrType, err := zone.ParseType(item.Type)
+	if err := cmp.Or(err, zone.CheckType(rrType)); err != nil {
+		return request.InvalidField(field+".type", "%s", err)
+	}
+	set := zone.RRset{Owner: owner, Type: rrType}
+	switch {
+	case len(item.Values) > 0:
+		set.TTL = cmp.Or(item.TTL, z.defaultTTL(set))
+		set.Data, err = z.parseValues(values, set, item.Values)
+	case item.Values == nil:
+		c.Replace = state.EditListedValues
+		set.TTL = item.TTL
+		if set.Data, err = z.parseValues(field+".add", set, item.Add); err != nil {
+			return err
+		}
+		c.RemoveValues, err = z.parseValues(field+".remove", set, item.Remove)
+	}
+	for _, removed := range c.RemoveValues {
+		if slices.ContainsFunc(set.Data, func(added []byte) bool { return slices.Equal(added, removed) }) {
+			return request.InvalidField(field+".remove", "the same value cannot be in both add and remove")
+		}
+	}
+	c.RRsets = append(c.RRsets, set)
 	return err
 }
 
-// ParseRRset returns the RRset that in describes in the zone apex. If in has no values, the RRset
-// has no data, which means removal. If the values do not parse, it returns the owner, type and TTL
-// along with the error.
-func ParseRRset(apex zone.Name, in api.RRset) (zone.RRset, error) {
-	name, err := request.ParseOwnerName("name", in.Name, apex)
-	if err != nil {
-		return zone.RRset{}, err
-	}
-	rrType, err := zone.ParseType(in.Type)
-	if err != nil {
-		return zone.RRset{}, request.InvalidField("type", "%s", err)
-	}
-	if err := zone.CheckType(rrType); err != nil {
-		return zone.RRset{}, request.InvalidField("type", "%s", err)
-	}
-	if len(in.Values) == 0 {
-		return zone.RRset{Owner: name, Type: rrType}, nil
-	}
-	for i, v := range in.Values {
-		if target := likelyRelativeTarget(rrType, v); target != "" {
-			return zone.RRset{}, request.InvalidField(request.IndexedField("values", i), "%q: names in record values must be fully qualified; use %s, or add a trailing dot if the name really has only one label",
-				request.TruncateInput(v), absoluteName(target, apex))
-		}
-	}
-	ttl := cmp.Or(in.TTL, defaultTTL(name, rrType, apex))
-	set, err := zone.ParseRRset(name, rrType, ttl, in.Values)
-	if err != nil {
-		return zone.RRset{Owner: name, Type: rrType, TTL: ttl}, request.InvalidField("values", "%s", err)
-	}
-	return set, nil
-}
-
-// defaultTTL returns the TTL of an RRset whose request specifies none.
-func defaultTTL(name zone.Name, t zone.Type, apex zone.Name) uint32 {
-	if name == apex && t == zone.TypeTXT {
+func (z recordZone) defaultTTL(set zone.RRset) uint32 {
+	if set.Owner == z.apex && set.Type == zone.TypeTXT {
 		return zone.TTLMail // shares its RRset with the domain's SPF record
 	}
 	return 300
+}
+
+// parseValues returns the RDATA of values, which have the owner and type of set.
+func (z recordZone) parseValues(field string, set zone.RRset, values []string) ([][]byte, error) {
+	if len(values) == 0 {
+		return nil, nil
+	}
+	for i, v := range values {
+		if target := likelyRelativeTarget(set.Type, v); target != "" {
+			absolute := strings.TrimPrefix(request.TruncateInput(target)+"."+z.apex.String(), "@.")
+			return nil, request.InvalidField(request.IndexedField(field, i), "%q: names in record values must be fully qualified; use %s, or add a trailing dot if the name really has only one label", request.TruncateInput(v), absolute)
+		}
+	}
+	set.TTL = cmp.Or(set.TTL, z.defaultTTL(set))
+	parsed, err := zone.ParseRRset(set.Owner, set.Type, set.TTL, values)
+	if err == nil {
+		return parsed.Data, nil
+	}
+	if z.domainID != (state.ID{}) {
+		// A conflict with a managed name is more useful to report than an invalid value.
+		err = cmp.Or(zone.CheckManagedConflict(z.apex, set), err)
+	}
+	return nil, request.InvalidField(field, "%s", err)
 }
 
 // likelyRelativeTarget returns the target name in value if it must have been meant as relative to
@@ -192,13 +234,6 @@ func likelyRelativeTarget(t zone.Type, value string) string {
 	return fields[i]
 }
 
-func absoluteName(label string, apex zone.Name) string {
-	if label == "@" {
-		return apex.String()
-	}
-	return request.TruncateInput(label) + "." + apex.String()
-}
-
 // ContainsRRset reports whether sets has an RRset with the owner and type of target. It does not
 // compare values.
 func ContainsRRset(sets []zone.RRset, target zone.RRset) bool {
@@ -208,16 +243,4 @@ func ContainsRRset(sets []zone.RRset, target zone.RRset) bool {
 		}
 	}
 	return false
-}
-
-func viewRecords(sets []zone.RRset, apex zone.Name) []api.RRset {
-	out := []api.RRset{}
-	for _, s := range sets {
-		out = append(out, viewRecord(s, apex))
-	}
-	return out
-}
-
-func viewRecord(s zone.RRset, apex zone.Name) api.RRset {
-	return api.RRset{Name: request.RelativeName(s.Owner, apex), Type: s.Type.String(), TTL: s.TTL, Values: s.Values()}
 }

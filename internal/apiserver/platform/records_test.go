@@ -13,7 +13,7 @@ import (
 // setRecordValue sets an RRset of send.customer.example to one value.
 func (env *testEnv) setRecordValue(name, rrType, value string) servertest.Response {
 	body := api.RecordChangeList{Items: []api.RecordChange{{Name: name, Type: rrType, TTL: 300, Values: []string{value}}}}
-	return env.Do("PATCH", "/v1/domains/send.customer.example/records", servertest.MustJSON(env.T, body))
+	return env.Do("PATCH", "/v1/records/send.customer.example", servertest.MustJSON(env.T, body))
 }
 
 // A record that could never be queried or used is rejected with advice on what to write instead.
@@ -102,15 +102,15 @@ func TestPastedTXTValuesAreNormalized(t *testing.T) {
 func TestNullMXMustBeOnlyRecord(t *testing.T) {
 	env := newTestEnv(t)
 	env.AddDelegatedDomain("acme", "send.customer.example")
-	path := "/v1/domains/send.customer.example/records"
+	path := "/v1/records/send.customer.example"
 	env.MustDo(http.StatusOK, "PATCH", path, servertest.RecordPatch("x/MX", `{"ttl":300,"values":["0 ."]}`))
 	env.MustDo(http.StatusUnprocessableEntity, "PATCH", path, servertest.RecordPatch("x/MX", `{"ttl":300,"values":["0 .","10 mx.other.example."]}`))
-	pool := servertest.Decode[api.Pool](env, env.MustDo(http.StatusOK, "PATCH", "/v1/pools/silent", `{"spf":["ip4:192.0.2.0/24"],"mx":[{"preference":0,"host":"."}]}`))
-	if len(pool.MX) != 1 || pool.MX[0].Host != "." || len(pool.Warnings) != 1 || !strings.Contains(pool.Warnings[0], "null MX") {
+	pool := servertest.Decode[api.Pool](env, env.MustDo(http.StatusOK, "PATCH", "/v1/pools/silent", `{"spf":["ip4:192.0.2.0/24"],"mx":["0 ."]}`))
+	if len(pool.MX) != 1 || pool.MX[0] != "0 ." || len(pool.Warnings) != 1 || !strings.Contains(pool.Warnings[0], "null MX") {
 		t.Errorf("pool MX = %+v with warnings %q, want the null MX and one warning about it", pool.MX, pool.Warnings)
 	}
-	env.MustDo(http.StatusUnprocessableEntity, "PATCH", "/v1/pools/silent", `{"mx":[{"preference":0,"host":"."},{"preference":10,"host":"mx.other.example"}]}`)
-	env.MustDo(http.StatusUnprocessableEntity, "PATCH", "/v1/pools/silent", `{"mx":[{"preference":10,"host":"."}]}`)
+	env.MustDo(http.StatusUnprocessableEntity, "PATCH", "/v1/pools/silent", `{"mx":["0 .","10 mx.other.example"]}`)
+	env.MustDo(http.StatusUnprocessableEntity, "PATCH", "/v1/pools/silent", `{"mx":["10 ."]}`)
 }
 
 func TestParseContact(t *testing.T) {

@@ -32,8 +32,8 @@ func newEnvWithSecondary(t *testing.T) *testEnv {
 
 func TestSecondaryKeepsItsTSIGKey(t *testing.T) {
 	env := newTestEnv(t)
-	secondary := servertest.Decode[api.Secondary](env, env.MustDo(http.StatusOK, "PATCH", "/v1/nameservers/backup1", `{"addresses":["203.0.113.53"]}`))
-	if secondary.State != api.SecondaryPending || !slices.Equal(secondary.Hostnames, []string{"backup1.p-dns.test."}) || secondary.AddedToNSAt != nil {
+	secondary := servertest.Decode[api.NameServer](env, env.MustDo(http.StatusOK, "PATCH", "/v1/nameservers/backup1", `{"addresses":["203.0.113.53"]}`))
+	if secondary.State != api.SecondaryPending || !slices.Equal(secondary.Hostnames, []string{"backup1.p-dns.test."}) || !secondary.IsSecondary {
 		t.Errorf("added secondary = %+v, want state new, the name backup1.p-dns.test. and no AddedToNSAt", secondary)
 	}
 	config := func() api.SecondaryConfig {
@@ -52,13 +52,13 @@ func TestSecondaryKeepsItsTSIGKey(t *testing.T) {
 	}
 	env.MustDo(http.StatusNoContent, "DELETE", "/v1/nameservers/backup1", "")
 	env.MustDo(http.StatusNotFound, "GET", "/v1/nameservers/backup1/config", "")
-	env.MustDo(http.StatusNotFound, "PATCH", "/v1/nameservers/backup1", `{"marked_down":true}`)
+	env.MustDo(http.StatusNotFound, "PATCH", "/v1/nameservers/backup1", `{"down":true}`)
 }
 
 func TestSecondaryStillServesDelegatedZonesAfterAddressChange(t *testing.T) {
 	env := newTestEnv(t)
 	for _, body := range []string{`{"addresses":["203.0.113.53"],"serves_delegated_zones":true}`, `{"addresses":["203.0.113.54"]}`} {
-		secondary := servertest.Decode[api.Secondary](env, env.MustDo(http.StatusOK, "PATCH", "/v1/nameservers/backup1", body))
+		secondary := servertest.Decode[api.NameServer](env, env.MustDo(http.StatusOK, "PATCH", "/v1/nameservers/backup1", body))
 		c := servertest.Decode[api.SecondaryConfig](env, env.MustDo(http.StatusOK, "GET", "/v1/nameservers/backup1/config", ""))
 		if !secondary.ServesDelegatedZones || c.CatalogZone != "catalog.authd.invalid" {
 			t.Errorf("after PATCH %s: ServesDelegatedZones = %t, CatalogZone = %q, want true, catalog.authd.invalid", body, secondary.ServesDelegatedZones, c.CatalogZone)
@@ -77,7 +77,7 @@ func TestSecondaryNotifyAddresses(t *testing.T) {
 		{`{"addresses":["203.0.113.54"]}`, []string{"203.0.113.99"}},
 		{`{"addresses":["203.0.113.54"],"notify_addresses":[]}`, nil},
 	} {
-		if secondary := servertest.Decode[api.Secondary](env, env.MustDo(http.StatusOK, "PATCH", "/v1/nameservers/backup1", c.body)); !slices.Equal(secondary.NotifyAddresses, c.want) {
+		if secondary := servertest.Decode[api.NameServer](env, env.MustDo(http.StatusOK, "PATCH", "/v1/nameservers/backup1", c.body)); !slices.Equal(secondary.NotifyAddresses, c.want) {
 			t.Errorf("after PATCH %s: Notify = %q, want %q", c.body, secondary.NotifyAddresses, c.want)
 		}
 	}
@@ -88,20 +88,20 @@ func TestSecondaryNotifyAddresses(t *testing.T) {
 // require.
 func TestOnlyHealthySecondaryCanBeMarkedUp(t *testing.T) {
 	env := newEnvWithSecondary(t)
-	env.MustDo(http.StatusOK, "PATCH", "/v1/nameservers/backup1", `{"marked_down":true}`)
+	env.MustDo(http.StatusOK, "PATCH", "/v1/nameservers/backup1", `{"down":true}`)
 	secondary := leader.SecondaryState{Name: "backup1", Zone: servertest.MustName("p-dns.test"), Problem: "it gives no valid signature"}
 	env.SecondaryStates = []leader.SecondaryState{secondary}
-	if resp := env.Do("PATCH", "/v1/nameservers/backup1", `{"marked_down":false}`); resp.Code != http.StatusConflict || !strings.Contains(resp.Body.String(), secondary.Problem) {
+	if resp := env.Do("PATCH", "/v1/nameservers/backup1", `{"down":false}`); resp.Code != http.StatusConflict || !strings.Contains(resp.Body.String(), secondary.Problem) {
 		t.Errorf("marking an unhealthy secondary up = %d %s, want 409 with its problem", resp.Code, resp.Body)
 	}
 	env.SecondaryStates[0].Problem = ""
-	env.MustDo(http.StatusOK, "PATCH", "/v1/nameservers/backup1", `{"marked_down":false}`)
+	env.MustDo(http.StatusOK, "PATCH", "/v1/nameservers/backup1", `{"down":false}`)
 }
 
 func TestServingSecondaryIsDelistedBeforeDeletion(t *testing.T) {
 	env := newEnvWithSecondary(t)
 	state := func() api.SecondaryState {
-		return servertest.Decode[api.Secondary](env, env.MustDo(http.StatusOK, "GET", "/v1/nameservers/backup1", "")).State
+		return servertest.Decode[api.NameServer](env, env.MustDo(http.StatusOK, "GET", "/v1/nameservers/backup1", "")).State
 	}
 	if state() != api.SecondaryServing {
 		t.Errorf("state = %s, want serving", state())
@@ -110,7 +110,7 @@ func TestServingSecondaryIsDelistedBeforeDeletion(t *testing.T) {
 	if state() != api.SecondaryDeleting {
 		t.Errorf("state after DELETE = %s, want leaving", state())
 	}
-	env.MustDo(http.StatusOK, "PATCH", "/v1/nameservers/backup1", `{"marked_down":true}`)
+	env.MustDo(http.StatusOK, "PATCH", "/v1/nameservers/backup1", `{"down":true}`)
 	env.MustDo(http.StatusNoContent, "DELETE", "/v1/nameservers/backup1", "")
 	env.MustDo(http.StatusNotFound, "GET", "/v1/nameservers/backup1", "")
 }
@@ -181,7 +181,7 @@ func TestCannotDisableDNSSECWhileDSExists(t *testing.T) {
 	}
 	env.MustDo(http.StatusOK, "PATCH", "/v1/nameservers/signer1", `{"addresses":["203.0.113.55"]}`) // allowed, because it keeps signing
 	env.ParentZoneCheck = leader.ParentCheck{Status: "match"}
-	if secondary := servertest.Decode[api.Secondary](env, env.MustDo(http.StatusOK, "PATCH", "/v1/nameservers/signer1", stopSigning)); secondary.SignsZones {
+	if secondary := servertest.Decode[api.NameServer](env, env.MustDo(http.StatusOK, "PATCH", "/v1/nameservers/signer1", stopSigning)); secondary.SignsZones {
 		t.Error("SignsZones = true after the DS record was removed, want false")
 	}
 }
@@ -209,9 +209,9 @@ func TestHiddenNodesRequireReachableSecondaries(t *testing.T) {
 	env.MustDo(http.StatusOK, "PATCH", "/v1/cluster/settings", `{"hidden_primaries":true}`)
 	env.Replica.UnreachableAddrs = face1
 	env.MustDo(http.StatusOK, "PATCH", "/v1/cluster/settings", `{"hidden_primaries":true,"brand_label":"acme"}`) // already hidden
-	checkConflict("PATCH", "/v1/nameservers/face2", `{"marked_down":true}`, "face2 is the only reachable name server")
+	checkConflict("PATCH", "/v1/nameservers/face2", `{"down":true}`, "face2 is the only reachable name server")
 	checkConflict("DELETE", "/v1/nameservers/face2", "", "face2 is the only reachable name server")
-	env.MustDo(http.StatusOK, "PATCH", "/v1/nameservers/face1", `{"marked_down":true}`)
+	env.MustDo(http.StatusOK, "PATCH", "/v1/nameservers/face1", `{"down":true}`)
 	checkConflict("DELETE", "/v1/nameservers/face2", "", "make the nodes public again")
 }
 
@@ -222,7 +222,7 @@ func TestListedSecondaryStagesNewAddresses(t *testing.T) {
 	env.MustApply(platformstate.RecordSecondaryStatus{Name: "signer1", ListedInNS: new(true)})
 	env.MustApply(platformstate.RecordSecondaryStatus{Name: "face1", ListedInNS: new(true)})
 	env.MustDo(http.StatusOK, "PATCH", "/v1/nameservers/face1", `{"addresses":["203.0.113.64"]}`)
-	secondary := servertest.Decode[api.Secondary](env, env.MustDo(http.StatusOK, "PATCH", "/v1/nameservers/signer1", `{"addresses":["203.0.113.63"]}`))
+	secondary := servertest.Decode[api.NameServer](env, env.MustDo(http.StatusOK, "PATCH", "/v1/nameservers/signer1", `{"addresses":["203.0.113.63"]}`))
 	if secondary.State != api.SecondaryServing || !slices.Equal(secondary.Addresses, []string{"203.0.113.53"}) || !slices.Equal(secondary.PendingAddresses, []string{"203.0.113.63"}) {
 		t.Errorf("secondary = %+v, want serving at 203.0.113.53 with the next address 203.0.113.63", secondary)
 	}

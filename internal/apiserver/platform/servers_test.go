@@ -53,7 +53,7 @@ func TestFirstTwoZonesDefaultToCustomerUse(t *testing.T) {
 		{"more.test", `{"contact":"dns@more.test"}`, true}, // keeps its setting
 		{"q-dns.test", `{"used_for_new_domains":false}`, false},
 	} {
-		if z := servertest.Decode[api.Zone](env, env.MustDo(http.StatusOK, "PUT", "/v1/zones/"+c.zone, c.body)); z.UsedForNewDomains != c.wantForCustomers {
+		if z := servertest.Decode[api.Zone](env, env.MustDo(http.StatusOK, "PATCH", "/v1/zones/"+c.zone, c.body)); z.UsedForNewDomains != c.wantForCustomers {
 			t.Errorf("PUT %s %s: UsedForNewDomains = %t, want %t", c.zone, c.body, z.UsedForNewDomains, c.wantForCustomers)
 		}
 	}

@@ -10,7 +10,6 @@ import (
 	"github.com/danielgtaylor/huma/v2"
 
 	"authd/api"
-	"authd/cluster"
 	"authd/cluster/state"
 	"authd/internal/apiserver/request"
 )
@@ -23,10 +22,7 @@ type settingsReply struct {
 // A settingsHandler serves the cluster-wide settings.
 type settingsHandler struct {
 	*request.Writer
-	canDisableVerification bool
-	parentZoneChecker      parentZoneChecker
-	nameServerProbe        nameServerProbe
-	storageVersion         func(context.Context) cluster.StorageVersionStatus
+	*API
 }
 
 // Register adds the settings operations to routes.
@@ -49,7 +45,7 @@ func (h *settingsHandler) Register(routes *request.Routes) {
 func (h *settingsHandler) checkNodesReachable(ctx context.Context) error {
 	for s := range request.FromContext(ctx).State.PlatformConfig().NameServers() {
 		private := slices.DeleteFunc(slices.Clone(s.Addresses), func(a netip.Addr) bool { return !a.IsPrivate() })
-		if len(private) > 0 && len(h.nameServerProbe(ctx, private)) > 0 {
+		if len(private) > 0 && len(h.Leader.CheckServerAddresses(ctx, private)) > 0 {
 			return request.Errorf(http.StatusConflict, api.CodeConflict, "hidden_primaries", "%s has the private address %s, which resolvers cannot reach; first give it public addresses with authd nameserver set", s.Label, private[0])
 		}
 	}
@@ -92,7 +88,7 @@ func (h *settingsHandler) storageVersionCommand(ctx context.Context, in *api.Set
 	if c.Pin != nil && *c.Pin {
 		return c, request.InvalidField("raise_storage_version", "the storage version cannot be raised and pinned in one request")
 	}
-	s := h.storageVersion(ctx)
+	s := h.StorageVersion(ctx)
 	if s.BlockedReason != "" && !(s.Pinned && c.Pin != nil) {
 		return c, request.Errorf(http.StatusConflict, api.CodeConflict, "raise_storage_version", "cannot raise the storage version above %d: %s", s.StorageVersion.Number, s.BlockedReason)
 	}
@@ -106,7 +102,7 @@ func (h *settingsHandler) storageVersionCommand(ctx context.Context, in *api.Set
 func (h *settingsHandler) mergeSettings(ctx context.Context, in *api.SettingsChange) (settings state.Settings, err error) {
 	settings = request.FromContext(ctx).State.Settings()
 	if disabled := in.VerificationDisabled; disabled != nil {
-		if *disabled && !settings.VerificationDisabled && !h.canDisableVerification {
+		if *disabled && !settings.VerificationDisabled && !h.CanDisableVerification {
 			return settings, request.InvalidField("verification_disabled", "verification cannot be disabled on this cluster; to try authd without it, start a new cluster with authd dev")
 		}
 		settings.VerificationDisabled = *disabled
@@ -139,12 +135,12 @@ func (h *settingsHandler) mergeSettings(ctx context.Context, in *api.SettingsCha
 func (h *settingsHandler) checkHiddenNodesChange(ctx context.Context, before, after bool) error {
 	switch {
 	case before && !after:
-		if err := h.parentZoneChecker.checkCanDisableDNSSEC(ctx, "hidden_primaries"); err != nil {
+		if err := h.checkCanDisableDNSSEC(ctx, "hidden_primaries"); err != nil {
 			return err
 		}
 		return h.checkNodesReachable(ctx)
 	case after && !before:
-		return h.nameServerProbe.checkCanHideNodes(ctx, request.FromContext(ctx).State)
+		return h.checkCanHideNodes(ctx, request.FromContext(ctx).State)
 	}
 	return nil
 }

@@ -1,13 +1,13 @@
 package platform
 
 import (
+	"cmp"
 	"context"
 	"fmt"
-	"net/http"
 	"net/netip"
+	"slices"
 	"strings"
-
-	"github.com/danielgtaylor/huma/v2"
+	"time"
 
 	"authd/api"
 	"authd/cluster/state"
@@ -17,121 +17,86 @@ import (
 	"authd/zone"
 )
 
-type (
-	zoneReply struct {
-		ETag string `header:"ETag" doc:"Version of the zone's contact and records. Send it in If-Match."`
-		Body api.Zone
-	}
-	// ZonePath holds the path parameter that names a platform zone.
-	ZonePath struct {
-		Zone string `path:"zone" maxLength:"1024" example:"p-dns.test"`
-	}
-)
-
-// A zoneHandler serves the platform zones.
-type zoneHandler struct {
-	*request.Writer
-	leader interface {
-		CheckParent(ctx context.Context, apex zone.Name) leader.ParentCheck
-	}
+// ZonePath holds the path parameter that names a zone.
+type ZonePath struct {
+	Zone string `path:"zone" maxLength:"1024" example:"p-dns.test"`
 }
 
-// Register adds the zone operations to routes.
-func (h *zoneHandler) Register(routes *request.Routes) {
-	h.registerParentZoneRoutes(routes)
-	tags := []string{"Platform"}
-	request.Register(routes, huma.Operation{
-		OperationID: "list-zones", Method: http.MethodGet, Path: "/v1/zones", Tags: tags, Summary: "List platform zones",
-	}, func(ctx context.Context, in *request.PageParams) (*struct{ Body api.ZoneList }, error) {
-		st := request.FromContext(ctx).State
-		var out struct{ Body api.ZoneList }
-		var err error
-		out.Body.Items, out.Body.NextCursor, err = request.Paginate(*in, st.PlatformConfig().AllZones(),
-			func(p *platform.Zone) string { return fmt.Sprintf("%010d", p.Number) },
-			func(p *platform.Zone) api.Zone { return viewZone(st, p) })
-		return &out, err
-	})
-	request.Register(routes, huma.Operation{
-		OperationID: "get-zone", Method: http.MethodGet, Path: "/v1/zones/{zone}", Tags: tags,
-		Summary:     "Get a platform zone",
-		Description: "Includes the name servers to configure at the registrar, and the operator's records.",
-	}, func(ctx context.Context, in *ZonePath) (*zoneReply, error) {
-		return newZoneReply(request.FromContext(ctx).State, in.Zone)
-	})
-	request.Register(routes, huma.Operation{
-		OperationID: "put-zone", Method: http.MethodPut, Path: "/v1/zones/{zone}", Tags: tags,
-		Summary: "Add a platform zone or update its contact",
-	}, request.Edit(h.Writer, h.putZone))
-	request.Register(routes, huma.Operation{
-		OperationID: "delete-zone", Method: http.MethodDelete, Path: "/v1/zones/{zone}", Tags: tags,
-		Summary: "Delete an unused platform zone",
-	}, func(ctx context.Context, in *struct {
-		ZonePath
-		request.WaitParam
-		request.ReasonParam
-	}) (*struct{}, error) {
-		if _, done, err := h.PreviousIdempotentResult(ctx, in.WaitParam); done {
-			return nil, err
-		}
-		p, err := findZone(request.FromContext(ctx).State, in.Zone)
-		if err != nil {
-			return nil, err
-		}
-		_, err = h.Write(ctx, in.WaitParam, in.ReasonParam.Reason, platform.RemoveZone{Apex: p.Apex})
+func (a *API) registerZones(routes *request.Routes) {
+	request.Register(routes, operation("list-zones", "GET /v1/zones", "List platform zones"), listZones)
+	request.Register(routes, operation("get-zone", "GET /v1/zones/{zone}", "Get a platform zone"), getZone)
+	request.Register(routes, operation("set-zone", "PATCH /v1/zones/{zone}", "Add or change a platform zone"),
+		request.Edit(a.Writer, a.setZone))
+	request.Register(routes, operation("delete-zone", "DELETE /v1/zones/{zone}", "Delete an unused zone"), a.deleteZone)
+	request.Register(routes, operation("check-zone-delegation", "GET /v1/zones/{zone}/delegation",
+		"Compare a platform zone with the delegation in its parent zone",
+		"Queries the parent's name servers for up to 20 seconds. The leader also does so every few minutes.",
+	), a.checkDelegation)
+}
+
+func listZones(ctx context.Context, _ *struct{}) (*listReply[api.Zone], error) {
+	st := request.FromContext(ctx).State
+	var zones []api.Zone
+	for p := range st.PlatformConfig().AllZones() {
+		zones = append(zones, viewZone(st, p))
+	}
+	return newListReply(zones), nil
+}
+
+func getZone(ctx context.Context, in *ZonePath) (*reply[api.Zone], error) {
+	st := request.FromContext(ctx).State
+	p, err := findZone(st, in.Zone)
+	if err != nil {
 		return nil, err
-	})
+	}
+	return newReply(p.ETag(), viewZone(st, p)), nil
 }
 
-func (h *zoneHandler) putZone(ctx context.Context, in *struct {
+func (a *API) setZone(ctx context.Context, in *struct {
 	ZonePath
-	request.WaitParam
-	request.ReasonParam
-	Body *api.ZoneSpec
-}) (*zoneReply, error) {
-	var body api.ZoneSpec
-	if in.Body != nil {
-		body = *in.Body
-	}
+	WriteParams
+	Body api.ZoneSettings
+}) (*reply[api.Zone], error) {
+	req := request.FromContext(ctx)
 	apex, err := request.ParseHost("zone", in.Zone)
 	if err != nil {
 		return nil, err
 	}
-	rname, err := parseZoneContact(body.Contact, apex)
+	// Customers need two zones, and keep their names forever. A third likely has another purpose.
+	isUsed := len(req.State.PlatformConfig().ZonesForCustomers()) < 2 && !strings.HasSuffix(apex.Host(), ".arpa")
+	contact := ""
+	if old, ok := req.State.PlatformConfig().ZoneByApex(apex); ok {
+		isUsed = !old.Internal
+		contact = old.Contact()
+		req.Precondition.Exists = true // a retry must not reverse a deletion
+	}
+	assign(&isUsed, in.Body.UsedForNewDomains)
+	assign(&contact, in.Body.Contact)
+	rname, err := parseZoneContact(contact, apex)
 	if err != nil {
 		return nil, err
 	}
-	if old, ok := request.FromContext(ctx).State.PlatformConfig().ZoneByApex(apex); ok && body.Contact == "" {
-		rname = old.SOAContact
-	}
-	internal := !isForCustomersByDefault(request.FromContext(ctx).State, apex)
-	if body.UsedForNewDomains != nil {
-		internal = !*body.UsedForNewDomains
-	}
-	result, err := h.Write(ctx, in.WaitParam, in.ReasonParam.Reason, platform.PutZone{Apex: apex, Contact: rname, Internal: internal})
+	etag, err := a.write(ctx, in.WriteParams, platform.PutZone{Apex: apex, Contact: rname, Internal: !isUsed})
 	if err != nil {
 		return nil, err
 	}
-	out, err := newZoneReply(h.Replica.State(), in.Zone)
-	if err == nil {
-		out.ETag = request.FormatETag(result.ETag)
+	st := a.Writer.Replica.State()
+	p, err := findZone(st, in.Zone)
+	if err != nil {
+		return nil, err
 	}
-	return out, err
+	return newReply(etag, viewZone(st, p)), nil
 }
 
-// isForCustomersByDefault reports whether new customers get names in the zone apex when the request
-// does not specify it. An existing zone keeps its setting. Customers need two zones and keep their
-// names permanently, so a third zone most likely has another purpose, such as a legacy system.
-func isForCustomersByDefault(st state.State, apex zone.Name) bool {
-	count := 0
-	for p := range st.PlatformConfig().AllZones() {
-		if p.Apex == apex {
-			return !p.Internal
-		}
-		if !p.Internal {
-			count++
-		}
+func (a *API) deleteZone(ctx context.Context, in *struct {
+	ZonePath
+	WriteParams
+}) (*struct{}, error) {
+	apex, err := request.ParseHost("zone", in.Zone)
+	if err == nil {
+		_, err = a.write(ctx, in.WriteParams, platform.RemoveZone{Apex: apex})
 	}
-	return count < 2 && !strings.HasSuffix(apex.Host(), ".arpa")
+	return nil, err
 }
 
 // findZone returns the platform zone that the path parameter text names.
@@ -147,18 +112,10 @@ func findZone(st state.State, text string) (*platform.Zone, error) {
 	return p, nil
 }
 
-func newZoneReply(st state.State, text string) (*zoneReply, error) {
-	p, err := findZone(st, text)
-	if err != nil {
-		return nil, err
-	}
-	return &zoneReply{request.FormatETag(p.ETag()), viewZone(st, p)}, nil
-}
-
 func viewZone(st state.State, p *platform.Zone) api.Zone {
 	out := api.Zone{
-		Zone: p.Apex.Host(), Contact: formatZoneContact(p.SOAContact), UsedForNewDomains: !p.Internal, Serial: p.Serial,
-		NS: []api.NameServerWithGlue{}, Records: viewRecords(p.Records, p.Apex),
+		Zone: p.Apex.Host(), Contact: p.Contact(), UsedForNewDomains: !p.Internal, Serial: p.Serial,
+		NS: []api.NameServerWithGlue{},
 	}
 	add := func(label string, addresses []netip.Addr) {
 		out.NS = append(out.NS, api.NameServerWithGlue{Name: label + "." + p.Apex.String(), Addresses: request.Strings(addresses)})
@@ -174,33 +131,104 @@ func viewZone(st state.State, p *platform.Zone) api.Zone {
 	return out
 }
 
-// parseZoneContact parses a zone's contact, given as a mail address or in RNAME form (RFC 1035,
-// section 8). The default is hostmaster at apex.
+// parseZoneContact parses a mail address, in which a dot may replace the @, and returns it as an
+// RNAME (RFC 1035, section 8). The default is hostmaster at apex.
 func parseZoneContact(text string, apex zone.Name) (zone.Name, error) {
-	if text == "" {
-		text = "hostmaster." + apex.String()
+	text = cmp.Or(text, "hostmaster@"+apex.Host())
+	local, domain, ok := strings.Cut(text, "@")
+	if !ok {
+		local, domain, _ = strings.Cut(text, ".")
 	}
-	errInvalid := request.InvalidField("contact", "invalid contact %q: must be an email address, such as hostmaster@%s", request.TruncateInput(text), apex.Host())
-	if local, domain, ok := strings.Cut(text, "@"); ok {
-		if local == "" || strings.ContainsFunc(local, func(r rune) bool { return r <= ' ' || r > '~' }) || strings.Contains(domain, "@") {
-			return "", errInvalid
-		}
-		host, err := request.ParseHost("contact", domain)
-		if err != nil {
-			return "", err
-		}
-		n, err := host.Child(local)
-		if err != nil {
-			return "", errInvalid
-		}
-		return n, nil
+	n, err := zone.ParseHostInput(domain)
+	if err == nil {
+		n, err = n.Child(local)
 	}
-	n, err := zone.ParseOwner(strings.TrimSuffix(text, ".")+".", zone.Root)
-	if err != nil || n.NumLabels() < 2 {
-		return "", errInvalid
+	isInvalid := func(r rune) bool { return r <= ' ' || r > '~' || r == '\\' }
+	if err != nil || local == "" || strings.ContainsFunc(local, isInvalid) || strings.Contains(domain, "@") {
+		return "", request.InvalidField("contact", "invalid contact %q: must be an email address, such as hostmaster@%s", request.TruncateInput(text), apex.Host())
 	}
 	return n, nil
 }
 
-// formatZoneContact converts an RNAME to a mail address.
-func formatZoneContact(n zone.Name) string { return n.FirstLabel() + "@" + n.Parent().Host() }
+// parentZoneCheckTimeout limits a check of a parent zone.
+const parentZoneCheckTimeout = 20 * time.Second
+
+func (a *API) checkDelegation(ctx context.Context, in *ZonePath) (*struct{ Body api.ParentDelegationCheck }, error) {
+	st := request.FromContext(ctx).State
+	p, err := findZone(st, in.Zone)
+	if err != nil {
+		return nil, err
+	}
+	ctx, cancel := context.WithTimeout(ctx, parentZoneCheckTimeout)
+	defer cancel()
+	check := a.Leader.CheckParent(ctx, p.Apex)
+	out := viewParentCheck(check)
+	out.Expected = expectedDelegation(viewZone(st, p))
+	if len(check.DS) > 0 {
+		out.Expected.Records = append(out.Expected.Records, api.RRset{Name: p.Apex.String(), Type: "DS", TTL: zone.TTLNS, Values: check.DS})
+	}
+	if p.UnresolvableSince != 0 && out.Status == "match" {
+		out.Notes = append(out.Notes, fmt.Sprintf("the zone did not resolve at %s. Keys whose records point into it can sign again once it has resolved for an hour", request.UnixTime(p.UnresolvableSince).Format(time.RFC3339)))
+	}
+	return &struct{ Body api.ParentDelegationCheck }{out}, nil
+}
+
+// expectedDelegation returns the NS and glue records that the parent of z should have.
+func expectedDelegation(z api.Zone) api.ParentDelegation {
+	out := api.ParentDelegation{Zone: z.Zone, NS: z.NS, Records: []api.RRset{}}
+	ns := api.RRset{Name: z.Zone + ".", Type: zone.TypeNS.String(), TTL: zone.TTLNS}
+	var glue []api.RRset
+	for _, s := range z.NS {
+		ns.Values = append(ns.Values, s.Name)
+		for _, addr := range s.Addresses {
+			rrType := zone.TypeA
+			if strings.Contains(addr, ":") {
+				rrType = zone.TypeAAAA
+			}
+			i := slices.IndexFunc(glue, func(set api.RRset) bool { return set.Name == s.Name && set.Type == rrType.String() })
+			if i < 0 {
+				i = len(glue)
+				glue = append(glue, api.RRset{Name: s.Name, Type: rrType.String(), TTL: zone.TTLNameServer})
+			}
+			glue[i].Values = append(glue[i].Values, addr)
+		}
+	}
+	if len(ns.Values) > 0 {
+		out.Records = append(append(out.Records, ns), glue...)
+	}
+	return out
+}
+
+func viewParentCheck(c leader.ParentCheck) api.ParentDelegationCheck {
+	out := api.ParentDelegationCheck{
+		Zone: c.Zone.Host(), Status: string(c.Status), Detail: c.Detail,
+		ParentServers: []api.ParentServerAnswer{}, Differences: []api.DelegationMismatch{}, Notes: append([]string{}, c.Notes...),
+	}
+	if c.Parent != "" {
+		out.ParentZone = strings.TrimSuffix(c.Parent.String(), ".")
+		if c.Parent == zone.Root {
+			out.ParentZone = "."
+		}
+	}
+	for _, s := range c.Servers {
+		server := api.ParentServerAnswer{Server: s.Server, NS: []api.NameServerWithGlue{}, HasDS: len(s.DS) > 0, DSRecords: s.DS, Error: s.QueryProblem}
+		for _, name := range s.NS {
+			var glue []netip.Addr
+			for _, g := range s.Glue {
+				if g.Name == name {
+					glue = append(glue, g.Address)
+				}
+			}
+			server.NS = append(server.NS, api.NameServerWithGlue{Name: name.String(), Addresses: request.Strings(glue)})
+		}
+		out.ParentServers = append(out.ParentServers, server)
+	}
+	for _, s := range c.UnreachableServers {
+		out.UnreachableNameServers = append(out.UnreachableNameServers, api.NameServerWithGlue{Name: s.Name.String(), Addresses: []string{s.Address.String()}})
+	}
+	for _, d := range c.Differences {
+		out.Differences = append(out.Differences, api.DelegationMismatch{Kind: string(d.Kind), Name: d.Name.String(), Message: d.Message, Remedy: d.Remedy})
+	}
+	slices.Sort(out.Notes)
+	return out
+}

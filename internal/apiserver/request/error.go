@@ -279,8 +279,8 @@ func (s schemaRegistry) resolve(schema *huma.Schema) *huma.Schema {
 	return schema
 }
 
-// toFieldError converts a huma error, and names the field as the caller wrote it: "body.mx[0].host"
-// becomes "mx[0].host". For a missing or unknown member, it names the member instead of its parent.
+// toFieldError converts a huma error, and names the field as the caller wrote it: "body.mx[0]"
+// becomes "mx[0]". For a missing or unknown member, it names the member instead of its parent.
 func toFieldError(e *huma.ErrorDetail) api.FieldError {
 	field := e.Location
 	for _, location := range []string{"body", "query", "path", "header"} {

@@ -100,7 +100,7 @@ var jsonKindNames = map[jsontext.Kind]string{'{': "an object", '[': "an array", 
 const fieldErrorPrefix = "\x00field "
 
 // fieldErrorf returns an error about the value at pointer. It names the field as callers do, such
-// as "mx[0].host".
+// as "mx[0]".
 func fieldErrorf(pointer jsontext.Pointer, format string, args ...any) error {
 	var path strings.Builder
 	for name := range pointer.Tokens() {

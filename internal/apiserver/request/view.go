@@ -26,14 +26,6 @@ func UnixTimeOrNil(seconds int64) *time.Time {
 // never goes backward, so it decides what is due.
 func ClusterTime(st state.State, now time.Time) int64 { return max(now.Unix(), st.Time()) }
 
-// NonNilLabels returns m, or an empty map if m is nil, so that it is encoded as {} and not as null.
-func NonNilLabels(m map[string]string) map[string]string {
-	if m == nil {
-		return map[string]string{}
-	}
-	return m
-}
-
 // Strings returns the string form of each item. The result is never nil.
 func Strings[T fmt.Stringer](items []T) []string {
 	list := []string{}

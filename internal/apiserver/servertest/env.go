@@ -122,9 +122,9 @@ func New(t *testing.T, options ...func(*apiserver.Config)) *Env {
 	e.SetDNSVerification(false)
 	e.MustDo(http.StatusOK, "PATCH", "/v1/nameservers/ns1", `{"addresses":["192.0.2.53","2001:db8::53"]}`)
 	e.MustDo(http.StatusOK, "PATCH", "/v1/nameservers/ns2", `{"addresses":["198.51.100.53"]}`)
-	e.MustDo(http.StatusOK, "PUT", "/v1/zones/p-dns.test", `{"contact":"host.master@p-dns.test"}`)
-	e.MustDo(http.StatusOK, "PATCH", "/v1/pools/default", `{"spf":["ip4:192.0.2.0/24"],"spf_all":"~all","mx":[{"preference":10,"host":"mx1.p-dns.test."}],
-		"tracking":{"a":["192.0.2.80"],"aaaa":["2001:db8::80"],"cname":""},"dmarc_policy":"","algorithms":["rsa"],"rotation_days":90}`)
+	e.MustDo(http.StatusOK, "PATCH", "/v1/zones/p-dns.test", `{"contact":"host.master@p-dns.test"}`)
+	e.MustDo(http.StatusOK, "PATCH", "/v1/pools/default", `{"spf":["ip4:192.0.2.0/24"],"spf_all":"~all","mx":["10 mx1.p-dns.test."],
+		"tracking":["192.0.2.80","2001:db8::80"],"dmarc_policy":"","algorithms":["rsa"],"rotation_days":90}`)
 	e.MustDo(http.StatusOK, "PATCH", "/v1/pools/both", `{"spf":["ip4:198.51.100.0/24"],"algorithms":["rsa","ed25519"]}`)
 	e.MustDo(http.StatusCreated, "POST", "/v1/tenants", `{"id":"acme","name":"Acme"}`)
 	e.MustDo(http.StatusCreated, "POST", "/v1/tenants", `{"id":"globex","name":"Globex"}`)

@@ -59,7 +59,7 @@ func (h *fixture) startDNSProvider() *fakeDNSProvider {
 // servedRecords returns the records served for a platform zone, with full names and no trailing
 // dot.
 func (h *fixture) servedRecords(apex string) (records []api.RRset) {
-	for _, r := range servertest.Decode[api.RecordList](h, h.MustDo(http.StatusOK, "GET", "/v1/zones/"+apex+"/records?include_generated=true", "")).Items {
+	for _, r := range servertest.Decode[api.RecordList](h, h.MustDo(http.StatusOK, "GET", "/v1/records/"+apex+"?include_generated=true", "")).Items {
 		r.Name = strings.TrimSuffix(r.Name, ".")
 		records = append(records, r)
 	}
@@ -234,7 +234,7 @@ func TestSetupPageOffersOneClick(t *testing.T) {
 // These requests propose several commands. If one is rejected, the others must not be applied.
 func TestRejectedMultiCommandRequestChangesNothing(t *testing.T) {
 	h := newFixture(t)
-	h.Do("PATCH", "/v1/zones/p-dns.test/records", servertest.RecordPatch("_dck1/CNAME", `{"ttl":300,"values":["elsewhere.example."]}`))
+	h.Do("PATCH", "/v1/records/p-dns.test", servertest.RecordPatch("_dck1/CNAME", `{"ttl":300,"values":["elsewhere.example."]}`))
 	for _, r := range [][3]string{
 		{"PUT", "/v1/domain-connect", `{"provider_id":"acme.example"}`},
 		{"PATCH", "/v1/cluster/settings", `{"brand_label":"a b","storage_version_pinned":true}`},

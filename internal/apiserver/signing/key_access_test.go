@@ -127,7 +127,7 @@ func TestCosigningNeverExposesAnotherTenantsKey(t *testing.T) {
 	body := `{"tenant":"globex","domain":"` + name + `","mode":"cname","pool":"bulk"}`
 	env.MustDo(http.StatusCreated, "POST", "/v1/domains", body)
 	env.MustDo(http.StatusUnprocessableEntity, "PATCH", "/v1/pools/bulk", `{"cosigning_domain":"`+name+`"}`)
-	env.MustDo(http.StatusOK, "PATCH", "/v1/pools/default", `{"labels":{"a":"b"}}`)
+	env.MustDo(http.StatusOK, "PATCH", "/v1/pools/default", `{"spf_all":"-all"}`)
 	env.MustDo(http.StatusNoContent, "POST", "/v1/domains/"+platform.ID+"/purge?reason=expired", "")
 
 	token := accounts.AccessToken{Role: accounts.RoleSigner, SignerEnforcesFromDomains: true, Pools: []string{"default"}}

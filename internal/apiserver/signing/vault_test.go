@@ -131,7 +131,7 @@ func TestKeyReadIsLoggedBeforeDelivery(t *testing.T) {
 // instead of being sent unsigned.
 func TestEmptyClusterDelaysMail(t *testing.T) {
 	env := newTestEnv(t)
-	for _, p := range servertest.Decode[api.PoolList](env, env.MustDo(http.StatusOK, "GET", "/v1/pools", "")).Items {
+	for _, p := range servertest.Decode[api.List[api.Pool]](env, env.MustDo(http.StatusOK, "GET", "/v1/pools", "")).Items {
 		env.MustDo(http.StatusNoContent, "DELETE", "/v1/pools/"+p.ID, "")
 	}
 	env.MustDo(http.StatusNoContent, "DELETE", "/v1/zones/p-dns.test", "")

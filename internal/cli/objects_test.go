@@ -2,8 +2,6 @@ package cli
 
 import (
 	"net/http"
-	"os"
-	"path/filepath"
 	"strings"
 	"sync/atomic"
 	"testing"
@@ -61,54 +59,35 @@ func TestZoneSetKeepsContact(t *testing.T) {
 	}
 }
 
-func TestPoolSetRejectsOutdatedFile(t *testing.T) {
-	run := startAPI(t, servertest.New(t))
-	run(ExitOK, "pool", "add", "bulk", "--spf", "ip4:192.0.2.1")
-	run(ExitOK, "pool", "add", "other", "--spf", "ip4:192.0.2.9")
-	shown := run(ExitOK, "pool", "show", "bulk", "-o", "json")
-	edit := func(spf string) string {
-		file := filepath.Join(t.TempDir(), "pool.json")
-		if err := os.WriteFile(file, []byte(strings.ReplaceAll(shown, "ip4:192.0.2.1", spf)), 0o600); err != nil {
-			t.Fatal(err)
-		}
-		return file
-	}
-	first, second := edit("ip4:192.0.2.2"), edit("ip4:192.0.2.3")
-	run(ExitOK, "pool", "set", "bulk", "--file", first)
-	if out := run(ExitFailure, "pool", "set", "bulk", "--file", second); !strings.Contains(out, "authd pool show bulk") {
-		t.Errorf("set from an outdated file printed %q, want it to suggest show", out)
-	}
-	if out := run(ExitOK, "pool", "show", "bulk"); !strings.Contains(out, "ip4:192.0.2.2") {
-		t.Errorf("authd pool show printed %q, want the first edit", out)
-	}
-	// The version says nothing about other pools.
-	run(ExitOK, "pool", "set", "other", "--file", second)
-}
-
-func TestPoolFileDoesNotEraseConcurrentEdit(t *testing.T) {
-	fixture := servertest.New(t)
-	fixture.MustDo(http.StatusOK, "PATCH", "/v1/pools/bulk", `{"spf":["ip4:192.0.2.1"]}`)
-	file := filepath.Join(t.TempDir(), "pool.json")
-	if err := os.WriteFile(file, []byte(`{"spf":["ip4:192.0.2.2"]}`), 0o600); err != nil {
-		t.Fatal(err)
-	}
-	run := startHandler(t, fixture, http.HandlerFunc(func(w http.ResponseWriter, r *http.Request) {
-		if r.Method == http.MethodPatch {
-			fixture.Do("PATCH", "/v1/pools/bulk", `{"spf":["ip4:192.0.2.3"]}`)
-		}
-		fixture.Handler.ServeHTTP(w, r)
-	}))
-	if out := run(ExitFailure, "pool", "set", "bulk", "--file", file); !strings.Contains(out, "has changed") {
-		t.Errorf("authd pool set printed %q, want it to report the other edit", out)
-	}
-}
-
 func TestStorageVersionFlagsExcludeOtherSettings(t *testing.T) {
 	run := startAPI(t, servertest.New(t))
 	for _, flag := range []string{"--raise-storage-version", "--pin-storage-version", "--unpin-storage-version"} {
 		want := "--brand-label has no effect with " + flag
 		if out := run(ExitUsage, "settings", "set", flag, "--brand-label", "acme"); !strings.Contains(out, want) {
 			t.Errorf("authd settings set printed %q, want %q", out, want)
+		}
+	}
+}
+
+func TestEmptyFlagClearsSetting(t *testing.T) {
+	run := startAPI(t, servertest.New(t))
+	run(ExitOK, "pool", "add", "bulk")
+	run(ExitOK, "nameserver", "add", "copy", "203.0.113.53")
+	for _, tt := range []struct{ noun, name, flag, value string }{
+		{"pool", "bulk", "--spf", "ip4:192.0.2.1"},
+		{"pool", "bulk", "--mx", "20 mx.example"},
+		{"pool", "bulk", "--tracking", "2001:db8::80"},
+		{"pool", "bulk", "--tracking", "edge.example"},
+		{"pool", "bulk", "--caa", "ca.example; validationmethods=dns-01,http-01"},
+		{"pool", "bulk", "--reply-host", "replies.example"},
+		{"nameserver", "copy", "--notify-addresses", "203.0.113.99"},
+	} {
+		for i, flags := range [][]string{{tt.flag, tt.value}, nil, {tt.flag, ""}} {
+			run(ExitOK, append([]string{tt.noun, "set", tt.name}, flags...)...)
+			out := run(ExitOK, tt.noun, "show", tt.name)
+			if got, want := strings.Contains(out, tt.value), i < 2; got != want {
+				t.Errorf("after set %q, show contains %q = %t, want %t:\n%s", flags, tt.value, got, want, out)
+			}
 		}
 	}
 }
