@@ -22,6 +22,10 @@ func (h *vaultHandler) serveMetrics(w http.ResponseWriter) {
 	if h.milterFilter != nil {
 		unavailable += h.milterFilter.numDeferredUnavailable.Load()
 		writeMetric("authd_agent_messages_signed_total", "counter", "Messages signed by this agent.", h.milterFilter.numSigned.Load())
+		writeMetricHeader("authd_agent_messages_unsigned_total", "counter", "Messages that passed the milter unsigned. The reason is unknown_domain, or untrusted_client, which includes incoming mail.")
+		const unsigned = "authd_agent_messages_unsigned_total{reason=%q} %d\n"
+		fmt.Fprintf(&b, unsigned, "unknown_domain", h.milterFilter.numUnknownDomain.Load())
+		fmt.Fprintf(&b, unsigned, "untrusted_client", h.milterFilter.numUntrustedClient.Load())
 	}
 	writeMetric("authd_agent_key_unavailable_total", "counter", "Key requests that failed and messages that were deferred because no node was reachable.", unavailable)
 	if len(h.writers) > 0 {

@@ -66,7 +66,11 @@ type mailFilter struct {
 	logger             *slog.Logger
 	alignmentApprovals alignmentApprovalCache
 
-	numSigned, numDeferredUnavailable atomic.Uint64 // numbers of messages signed, and deferred because no node answered
+	// These count messages.
+	numSigned              atomic.Uint64
+	numDeferredUnavailable atomic.Uint64 // deferred because no node answered
+	numUntrustedClient     atomic.Uint64 // passed unsigned, like all incoming mail
+	numUnknownDomain       atomic.Uint64 // passed unsigned, because no domain signs for From:
 }
 
 // maxMilterConns limits concurrent milter connections. Further connections wait. Postfix opens one
@@ -78,15 +82,19 @@ const skippedMilterSteps = milter.OptNoHelo | milter.OptNoRcptTo | milter.OptNoD
 	milter.OptNoConnReply | milter.OptNoHeaderReply | milter.OptNoEOHReply | milter.OptNoBodyReply
 
 func (f *mailFilter) newServer() *milter.Server {
-	return milter.NewServer(milter.WithAction(milter.OptAddHeader), milter.WithProtocol(skippedMilterSteps), milter.WithNegotiationCallback(negotiateMilterOptions),
-		milter.WithMilter(func() milter.Milter { return &milterSession{filter: f} }))
+	return milter.NewServer(
+		milter.WithAction(milter.OptAddHeader|milter.OptChangeHeader),
+		milter.WithProtocol(skippedMilterSteps),
+		milter.WithNegotiationCallback(negotiateMilterOptions),
+		milter.WithMilter(func() milter.Milter { return &milterSession{filter: f} }),
+	)
 }
 
 // negotiateMilterOptions accepts whichever protocol options the mail server offers. The library's
 // default would reject old mail servers that lack some of them.
 func negotiateMilterOptions(version, maxVersion uint32, offeredActions, wantedActions milter.OptAction, offeredProtocol, wantedProtocol milter.OptProtocol, size milter.DataSize) (uint32, milter.OptAction, milter.OptProtocol, milter.DataSize, error) {
 	if offeredActions&wantedActions != wantedActions {
-		return 0, 0, 0, 0, errors.New("the mail server does not allow milters to add header fields")
+		return 0, 0, 0, 0, errors.New("the mail server does not allow milters to add and change header fields")
 	}
 	return min(version, maxVersion), wantedActions, offeredProtocol & wantedProtocol, size, nil
 }
@@ -189,12 +197,12 @@ type milterSession struct {
 	trustedClient bool // the client's mail is signed even without a login
 
 	// The remaining fields describe the current message.
-	login              string      // the SMTP AUTH user, or "" if there is none
-	mailFrom           string      // the envelope sender, without angle brackets
-	header             *mailHeader // nil if the message passes unchanged
-	rejection          *smtpRejection
-	signer             *messageSigner // nil if the message is not being signed
-	trailingSpaceBytes int            // white space at the end of the body so far
+	login     string      // the SMTP AUTH user, or "" if there is none
+	mailFrom  string      // the envelope sender, without angle brackets
+	header    *mailHeader // nil if the message passes unchanged
+	rejection *smtpRejection
+	signer    *messageSigner // nil if the message is not being signed
+	body      bodyChecker
 }
 
 func (s *milterSession) NewConnection(milter.Modifier) error {
@@ -233,6 +241,7 @@ func (s *milterSession) MailFrom(address, _ string, m milter.Modifier) (*milter.
 	s.mailFrom = address
 	s.login = m.Get(milter.MacroAuthAuthen)
 	if !s.trustedClient && s.login == "" {
+		s.filter.numUntrustedClient.Add(1)
 		return milter.RespAccept, nil
 	}
 	s.header = &mailHeader{fieldCountByName: map[string]int{}}
@@ -255,13 +264,16 @@ func (s *milterSession) Headers(milter.Modifier) (*milter.Response, error) {
 	}
 	keys, rejection := s.selectKeys()
 	if rejection == nil && len(keys) > 0 {
-		s.signer, rejection = s.header.newMessageSigner(keys)
+		if s.signer, rejection = s.header.newMessageSigner(keys); rejection != nil {
+			s.logUnsignable(rejection)
+		}
 	}
 	s.rejection = rejection
 	switch {
 	case rejection != nil:
 		return rejection.response(), nil
 	case len(keys) == 0:
+		s.filter.numUnknownDomain.Add(1)
 		s.header = nil
 		return milter.RespAccept, nil
 	}
@@ -280,24 +292,19 @@ func (s *milterSession) selectKeys() ([]dkimKey, *smtpRejection) {
 	return s.filter.keysFor(keyQuery{FromDomain: from})
 }
 
-// maxTrailingSpaceBytes limits a run of blank lines in a body. The DKIM library buffers such lines,
-// because they are signed only if text follows them.
-const maxTrailingSpaceBytes = 1 << 20
-
 func (s *milterSession) BodyChunk(chunk []byte, _ milter.Modifier) (*milter.Response, error) {
-	// Once a chunk has been skipped, the signature cannot be valid, even if text follows.
-	if s.signer == nil || s.trailingSpaceBytes > maxTrailingSpaceBytes {
-		return milter.RespContinue, nil
-	}
-	trailing := countTrailingSpace(chunk)
-	if trailing < len(chunk) {
-		s.trailingSpaceBytes = 0
-	}
-	s.trailingSpaceBytes += trailing
-	if s.trailingSpaceBytes <= maxTrailingSpaceBytes {
-		s.signer.write(chunk)
+	if s.signer != nil && s.rejection == nil {
+		if s.rejection = s.body.check(chunk); s.rejection != nil {
+			s.logUnsignable(s.rejection)
+		} else {
+			s.signer.write(chunk)
+		}
 	}
 	return milter.RespContinue, nil
+}
+
+func (s *milterSession) logUnsignable(r *smtpRejection) {
+	s.filter.logger.Warn("mail is rejected: it cannot be signed", "mail_from", s.mailFrom, "reason", r.text)
 }
 
 func (s *milterSession) EndOfMessage(m milter.Modifier) (*milter.Response, error) {
@@ -310,13 +317,16 @@ func (s *milterSession) EndOfMessage(m milter.Modifier) (*milter.Response, error
 	case s.signer == nil:
 		s.filter.logger.Error("mail is deferred: the mail server did not signal the end of the header")
 		return milter.RespTempFail, nil
-	case s.trailingSpaceBytes > maxTrailingSpaceBytes:
-		return (&smtpRejection{smtpPermFail, "5.6.0 The message has too many blank lines."}).response(), nil
 	}
 	values, err := s.signer.finish()
 	if err != nil {
 		s.filter.logger.Error("mail is deferred: signing failed", "error", err)
 		return milter.RespTempFail, nil
+	}
+	for _, field := range s.header.folded {
+		if err := m.ChangeHeader(field.index, field.name, field.value); err != nil {
+			return nil, err
+		}
 	}
 	for _, value := range values {
 		if err := m.InsertHeader(0, "DKIM-Signature", value); err != nil {
@@ -342,5 +352,5 @@ func (s *milterSession) resetMessage() {
 	s.header = nil
 	s.rejection = nil
 	s.signer = nil
-	s.trailingSpaceBytes = 0
+	s.body = bodyChecker{}
 }

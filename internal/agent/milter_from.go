@@ -39,7 +39,7 @@ func (h *mailHeader) tenantAuthor() (localPart, domain string, rejection *smtpRe
 		return "", "", rejection
 	}
 	if h.hasStrayLineBreak {
-		return "", "", &smtpRejection{smtpPermFail, "5.6.0 A header field contains a bare CR or LF. End each line with CRLF."}
+		return "", "", rejectContent("A header field contains a bare CR or LF. End each line with CRLF.")
 	}
 	localPart, domain, ok := parseMailbox(from)
 	if !ok {

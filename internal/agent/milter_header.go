@@ -16,12 +16,23 @@ type mailHeader struct {
 	size             int            // total bytes of all fields, including unsigned ones
 
 	hasStrayLineBreak bool // some field contains a bare CR or LF
+
+	folded     []foldedField  // signed fields whose lines were too long
+	unsignable *smtpRejection // set if a signed field cannot be repaired
+}
+
+// A foldedField is the new value of a header field.
+type foldedField struct {
+	index       int // among the fields of this name, from 1
+	name, value string
 }
 
 const (
 	// maxMailHeaderBytes limits the size of a message's header. Postfix accepts up to 100 KB for
 	// one field.
 	maxMailHeaderBytes = 1 << 20
+	// maxSignedFieldBytes limits a signed field. Postfix shows a milter only the first 60,000 bytes.
+	maxSignedFieldBytes = 50_000
 	// maxSignedFieldListBytes limits a signature's h= tag. The tag is one line, and mail servers
 	// break lines of more than 998 bytes. Only a message with repeated fields can exceed the limit.
 	maxSignedFieldListBytes = 900
@@ -64,8 +75,19 @@ func (h *mailHeader) add(name, value string) {
 	if !slices.ContainsFunc(signedFields[:], func(f string) bool { return strings.EqualFold(f, name) }) {
 		return
 	}
-	value = headerUnfolder.Replace(value)
 	h.fieldCountByName[strings.ToLower(name)]++
+	if len(value) <= maxSignedFieldBytes && hasLongLine(name, value) {
+		value = foldField(name, value)
+		h.folded = append(h.folded, foldedField{h.fieldCountByName[strings.ToLower(name)], name, value})
+		if hasLongLine(name, value) {
+			h.unsignable = rejectContent("%s: has a line of more than %d bytes without a space at which to fold it, "+
+				"so its DKIM signature would break.", name, maxLineBytes)
+		}
+	}
+	if len(value) > maxSignedFieldBytes {
+		h.unsignable = rejectContent("%s: is longer than %d bytes, so it cannot be signed.", name, maxSignedFieldBytes)
+	}
+	value = headerUnfolder.Replace(value)
 	h.signedFieldsText.WriteString(name + ":" + value + "\r\n")
 	if strings.EqualFold(name, "From") {
 		h.fromValues = append(h.fromValues, value)
@@ -91,7 +113,7 @@ const badFromFieldReply = "5.6.0 The message must have one From: field, with an 
 // fromField returns the value of the only From: field.
 func (h *mailHeader) fromField() (string, *smtpRejection) {
 	if h.size > maxMailHeaderBytes {
-		return "", &smtpRejection{smtpPermFail, "5.6.0 The message header is too long."}
+		return "", rejectContent("The message header is too long.")
 	}
 	if len(h.fromValues) != 1 {
 		return "", &smtpRejection{smtpPermFail, badFromFieldReply}
@@ -126,7 +148,7 @@ func (h *mailHeader) authorDomain() (domain string, rejection *smtpRejection) {
 		case len(name) > maxDomainLength:
 			return "", rejection
 		case i > 0 && name != domain:
-			return "", &smtpRejection{smtpPermFail, "5.6.0 The addresses in From: must be in the same domain."}
+			return "", rejectContent("The addresses in From: must be in the same domain.")
 		}
 		domain = name
 	}
@@ -154,9 +176,12 @@ func parseFromWithUnquotedName(from string) (addrs []*mail.Address, err error) {
 // newMessageSigner returns a signer that signs the message with each of keys, or the reason to
 // reject the message.
 func (h *mailHeader) newMessageSigner(keys []dkimKey) (*messageSigner, *smtpRejection) {
+	if h.unsignable != nil {
+		return nil, h.unsignable
+	}
 	fieldNames := h.signedFieldNames()
 	if len(strings.Join(fieldNames, ":")) > maxSignedFieldListBytes {
-		return nil, &smtpRejection{smtpPermFail, "5.6.0 The message repeats header fields that may appear only once."}
+		return nil, rejectContent("The message repeats header fields that may appear only once.")
 	}
 	return &messageSigner{keys: keys, fieldNames: fieldNames, pendingHeader: h.signedFieldsText.String() + "\r\n"}, nil
 }

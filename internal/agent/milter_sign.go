@@ -1,7 +1,6 @@
 package agent
 
 import (
-	"bytes"
 	"crypto"
 	"crypto/x509"
 	"encoding/json"
@@ -156,6 +155,3 @@ func (s *messageSigner) abort() {
 		}
 	}
 }
-
-// countTrailingSpace returns the number of white space bytes at the end of text.
-func countTrailingSpace(text []byte) int { return len(text) - len(bytes.TrimRight(text, " \t\r\n")) }

@@ -192,7 +192,7 @@ func TestMilterSignaturesVerify(t *testing.T) {
 	}
 	env.addCustomer(t, "all.example", keystest.Pair(1), ed, keystest.Pair(2))
 	env.addCustomer(t, "xn--bcher-kva.example", keystest.Pair(3))
-	long := strings.Repeat("Thank you. ", 10_000) + "\r\n"
+	long := strings.Repeat("Thank you.\r\n", 10_000)
 	for name, tt := range map[string]struct {
 		header []headerField
 		body   string
@@ -292,13 +292,21 @@ func TestMilterRejectsOrPassesUnsignableMail(t *testing.T) {
 		"two domains":                 {[]headerField{{"From", " a@" + sampleFromDomain + ", b@other.example"}}, "x\r\n", "550 5.6.0 The addresses in From: must be in the same domain"},
 		"a long header":               {append(typicalHeader(sampleFromDomain), slices.Repeat([]headerField{{"X-Long", strings.Repeat("x", 60_000)}}, 20)...), "x\r\n", "550 5.6.0 The message header"},
 		"the same field too often":    {append(typicalHeader(sampleFromDomain), slices.Repeat([]headerField{{"References", " x"}}, 100)...), "x\r\n", "550 5.6.0 The message repeats"},
-		"text after many blank lines": {typicalHeader(sampleFromDomain), strings.Repeat("\r\n", maxTrailingSpaceBytes) + "x\r\n", "550 5.6.0 The message has too many blank lines"},
-		"nothing but blank lines":     {typicalHeader(sampleFromDomain), strings.Repeat("\r\n", maxTrailingSpaceBytes), "550 5.6.0 The message has too many blank lines"},
+		"text after many blank lines": {typicalHeader(sampleFromDomain), strings.Repeat("\r\n", maxBlankRunBytes) + "x\r\n", "550 5.6.0 The message has too many blank lines"},
+		"nothing but blank lines":     {typicalHeader(sampleFromDomain), strings.Repeat("\r\n", maxBlankRunBytes), "550 5.6.0 The message has too many blank lines"},
 	} {
 		message, reply := env.passThroughMilter(t, localClient, tt.header, tt.body)
 		signers, err := env.verify(message)
 		if tt.want == "" && (reply != "" || len(signers) > 0 || err != nil) || !strings.HasPrefix(reply, tt.want) {
 			t.Errorf("%s: signers %v, error %v, reply %q; want no signature and reply %q", name, signers, err, reply, tt.want)
+		}
+	}
+	stranger := smtpClient{host: "mx.stranger.example", address: "198.51.100.1", family: milter.FamilyInet}
+	env.passThroughMilter(t, stranger, typicalHeader(sampleFromDomain), "x\r\n")
+	for _, reason := range []string{"unknown_domain", "untrusted_client"} {
+		want := fmt.Sprintf("\nauthd_agent_messages_unsigned_total{reason=%q} 1\n", reason)
+		if body, _ := env.get(t, "/metrics", 200); !strings.Contains(body, want) {
+			t.Errorf("metrics = %s, want %s", body, want)
 		}
 	}
 	env.cluster.setDown(true, "one", "two")

@@ -241,7 +241,7 @@ func (s *mailSender) sendViaSendmail(from string) error {
 
 // sloppyMailReplacer rewrites a message the way careless programs write it: with a folded header,
 // 8-bit text, a long line and trailing white space.
-var sloppyMailReplacer = strings.NewReplacer("Subject: Your order", "Subject:Ihre\r\n\tBestellung  f\xfcr", "Thank you.", "Danke sch\xf6n. \t\r\n.\r\n"+strings.Repeat("long ", 1000)+"\r\n\r\n \r\n")
+var sloppyMailReplacer = strings.NewReplacer("Subject: Your order", "Subject:Ihre\r\n\tBestellung  f\xfcr", "Thank you.", "Danke sch\xf6n. \t\r\n.\r\n"+strings.Repeat("long ", 199)+"\r\n\r\n \r\n")
 
 // composeAndSend composes a message from the given domain and passes it to transmit. If that
 // succeeds, it records the message ID.

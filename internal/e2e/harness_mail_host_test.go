@@ -309,7 +309,6 @@ func (h *mailHost) startMilterWithPostfix() {
 	h.Helper()
 	h.startAgent("\n" + replaceOnce(h.lab, signingDocExample(h.lab, "[milter]"), "127.0.0.1", h.address))
 	h.startPostfix("inet:" + h.address + ":8891")
-	h.runShell("postconf smtp_line_length_limit=0")
 }
 
 // startOpenDKIMWithPostfix starts OpenDKIM, the agent and Postfix. OpenDKIM starts first, and is

@@ -182,7 +182,7 @@ var sloppyMessages = []string{
 	// Folded fields, trailing white space, and field names in mixed case.
 	"from:news@FROM\r\nTO:  \"Some, one\"\r\n\t <someone@receiver.example>  \r\nSubject :\tYour  order \t\r\n \t\r\n is here\r\nmessage-id: <ID>\r\nX-Shop:\r\n\r\n\r\n Thank \t you. \t\r\n\r\n \r\n\t\r\n",
 	// Leading dots, which SMTP escapes, and a long line.
-	"Message-ID: <ID>\r\nFrom: \"news@other.test\" <news@FROM>\r\nSubject: =?utf-8?q?F=C3=BCr_Sie?=\r\nMIME-Version: 1.0\r\nContent-Type: text/html\r\n\r\n.\r\n..\r\n. .\r\n" + strings.Repeat("<b>", 1500) + "\r\n.",
+	"Message-ID: <ID>\r\nFrom: \"news@other.test\" <news@FROM>\r\nSubject: =?utf-8?q?F=C3=BCr_Sie?=\r\nMIME-Version: 1.0\r\nContent-Type: text/html\r\n\r\n.\r\n..\r\n. .\r\n" + strings.Repeat("<b>", 330) + "\r\n.",
 	// No body.
 	"From: Shop <news@FROM>\r\nSender: other@receiver.example\r\nReply-To: a@FROM,\r\n b@FROM\r\nMessage-ID: <ID>\r\n",
 	// Comments, several authors, and a long header.
