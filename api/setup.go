@@ -114,10 +114,6 @@ func (c *Client) UpdateAppearance(ctx context.Context, a AppearanceChange, optio
 	return doWrite[Appearance](ctx, c, http.MethodPatch, v1Path("appearance"), a, options)
 }
 
-func forTenant(tenant string) RequestOption {
-	return func(r *request) { r.query.Set("tenant", tenant) }
-}
-
 // AddSetupLink creates a link to a domain's setup page.
 func (c *Client) AddSetupLink(ctx context.Context, domain string, l AddSetupLinkRequest, options ...RequestOption) (SetupLink, error) {
 	return doWrite[SetupLink](ctx, c, http.MethodPost, v1Path("domains", domain, "setup-links"), l, options)

@@ -23,9 +23,11 @@ func (w domainRules) addSetupLink(c AddSetupLink) Result {
 	}
 	switch {
 	case d.State == DomainDeleting:
-		result.Rejection = domainConflict([]ID{d.ID}, "domain", "%s is scheduled for deletion, so it cannot get a setup link: restore it first", apply.QuoteName(d.Name))
+		result.Rejection = domainConflict([]ID{d.ID}, "domain",
+			"%s is scheduled for deletion, so it cannot get a setup link: restore it first", apply.QuoteName(d.Name))
 	case c.ExpiresAt <= w.time || c.ExpiresAt > w.time+MaxSetupLinkTTL+setupLinkMaxClockSkew:
-		result.Rejection = apply.Invalid("expires_at", "a setup link must expire in the future, and within %d days", MaxSetupLinkTTL/(24*3600))
+		result.Rejection = apply.Invalid("expires_at",
+			"a setup link must expire in the future, and within %d days", MaxSetupLinkTTL/(24*3600))
 	default:
 		w.auditDomain(api.ObjectSetupLink, d, nil, apply.Fields{"expires_at": apply.FormatTime(c.ExpiresAt)})
 		result.Changed = true

@@ -7,7 +7,7 @@ import (
 )
 
 // A pool's SPF record is a grant: an attacker who moves a domain into a pool with the attacker's
-// address passes DMARC for it. This file decides who may choose which pool.
+// address passes DMARC for it.
 
 // TenantPool returns the ID of the pool for a tenant's new domains. The tenant need not exist.
 func (st State) TenantPool(tenant string) string {
@@ -22,13 +22,16 @@ func (st State) TenantPool(tenant string) string {
 // every caller the tenant's pool. Only an admin learns whether a rejected pool exists.
 func (st State) ChoosePool(id, tenant string, role accounts.Role) (*platform.Pool, *apply.Rejection) {
 	pool, ok := st.PlatformConfig().Pool(id)
+	isOpenToRole := ok && pool.Open && role == accounts.RoleApp
 	switch {
-	case ok && (role == accounts.RoleAdmin || role == accounts.RoleApp && pool.Open || id == st.TenantPool(tenant)):
+	case ok && (role == accounts.RoleAdmin || isOpenToRole || id == st.TenantPool(tenant)):
 		return pool, nil
 	case role == accounts.RoleAdmin:
 		return nil, apply.Invalid("pool", "no pool %s: add it first", apply.Quote(id))
 	}
-	return nil, apply.Invalid("pool", "there is no pool %s that this token can choose for tenant %s: omit the pool, or ask an admin to place the tenant in it", apply.Quote(id), apply.Quote(tenant))
+	return nil, apply.Invalid("pool",
+		"there is no pool %s that this token can choose for tenant %s: omit the pool, "+
+			"or ask an admin to place the tenant in it", apply.Quote(id), apply.Quote(tenant))
 }
 
 // choosePool calls [State.ChoosePool] for the actor of the current entry.
@@ -64,7 +67,9 @@ func (w *writer) patchTenant(c accounts.PatchTenant) Result {
 func (w *writer) removePool(c platform.RemovePool) Result {
 	for t := range w.accounts.Tenants("") {
 		if t.Pool != "" && t.Pool == c.ID {
-			return rejected(apply.Conflict("pool", "pool %s cannot be deleted while it is the pool of tenant %s. Run: authd tenant set %s --pool OTHER", c.ID, t.ID, t.ID))
+			return rejected(apply.Conflict("pool",
+				"pool %s cannot be deleted while it is the pool of tenant %s. Run: authd tenant set %s --pool OTHER",
+				c.ID, t.ID, t.ID))
 		}
 	}
 	changed, r := w.platformConfig.RemovePool(w, c)

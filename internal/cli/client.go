@@ -129,7 +129,7 @@ func errorHint(err error) string {
 			"authd-dev/env\n" +
 			"  If the token is lost, root on a node needs none: " +
 			"use --addr unix:/var/lib/authd-dns/api.sock (in the node's data_dir)."
-	case api.HasStatus(err, http.StatusForbidden):
+	case api.HasStatus(err, http.StatusForbidden) && !strings.Contains(err.Error(), "root on a node"):
 		return "The token's role does not allow this operation. " +
 			"Use a token with the admin role, or ask an administrator."
 	case api.HasStatus(err, http.StatusBadRequest) && api.HasCode(err, ""):

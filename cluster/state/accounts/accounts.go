@@ -10,8 +10,26 @@
 package accounts
 
 import (
+	"slices"
+	"strings"
+
 	"authd/cluster/state/apply"
 	"authd/cluster/state/cow"
+)
+
+// These limits are far above practical needs and far below what would overload a node.
+const (
+	MaxTenants         = 10_000_000
+	maxSubnetsPerToken = 64
+	MaxTokens          = 100_000
+	// MaxRememberedRevokedTokens is how many revoked tokens can still be reported as compromised.
+	MaxRememberedRevokedTokens = 500
+	// maxEndedSessions limits the logouts that are remembered within the 12 hours that a session
+	// lasts. Beyond it, the sessions that expire first are forgotten.
+	maxEndedSessions = 10_000
+	// TenantChangesPerHour is the [Tenant.HourlyChangeLimit] of an established tenant: one change per
+	// second on each node.
+	TenantChangesPerHour = 3600
 )
 
 // Accounts is one version of the replicated tenants, tokens and webhooks. Callers must not modify
@@ -83,12 +101,13 @@ func (a *Accounts) LoadHeader(h SnapshotHeader) bool {
 	a.platformAppearance = h.Appearance
 	a.endedSessions = h.EndedSessions
 	a.revokedTokens = h.RevokedTokens
-	return validWebhooks(h.Webhooks) && h.Appearance.check() == nil && len(h.EndedSessions) <= maxEndedSessions && len(h.RevokedTokens) <= MaxRememberedRevokedTokens
+	return validWebhooks(h.Webhooks) && h.Appearance.check() == nil && len(h.EndedSessions) <= maxEndedSessions &&
+		len(h.RevokedTokens) <= MaxRememberedRevokedTokens
 }
 
 // LoadTenant adds a tenant from a snapshot, and reports whether it is valid and not a duplicate.
 func (a *Accounts) LoadTenant(t *Tenant) bool {
-	if a.CheckNewTenantID("id", t.ID) != nil {
+	if a.checkNewTenantID(t.ID) != nil {
 		return false
 	}
 	a.storeTenant(t)
@@ -98,3 +117,47 @@ func (a *Accounts) LoadTenant(t *Tenant) bool {
 // LoadToken adds an access token from a snapshot, and reports whether its role is valid and it is
 // not a duplicate.
 func (a *Accounts) LoadToken(t *AccessToken) bool { return t.checkRole() == nil && a.storeToken(t) }
+
+// KeepLiveTokens copies the access tokens and ended sessions of the live cluster into a, which was
+// read from a backup.
+//
+// If the backup is of the same cluster, its tokens are discarded, because restoring them would
+// revive revoked ones. A new cluster keeps the backup's tokens, which the platform's programs
+// still hold. It drops the backup's admin tokens, however, because they may have been revoked since
+// and it has its own. It also drops those of the lost nodes' milters.
+func (a *Accounts) KeepLiveTokens(live *Accounts, sameCluster bool) {
+	for _, t := range slices.Collect(a.Tokens()) {
+		if sameCluster || t.Role == RoleAdmin || strings.HasPrefix(t.Note, MilterNotePrefix) {
+			a.dropToken(t)
+		}
+	}
+	for t := range live.Tokens() {
+		a.storeToken(t)
+	}
+	a.endedSessions = live.endedSessions
+	if sameCluster {
+		a.revokedTokens = live.revokedTokens
+	}
+}
+
+// ReplaceOrDisableWebhooks adjusts the webhooks of a, which was read from a backup. If the backup
+// is of the same cluster, the live cluster's webhooks replace them. Otherwise they are disabled, so
+// that a copy of a platform does not notify its customers. Delivery continues after the event
+// lastEvent.
+func (a *Accounts) ReplaceOrDisableWebhooks(live *Accounts, sameCluster bool, lastEvent uint64, now int64) {
+	if sameCluster {
+		a.webhooks = live.webhooks
+	}
+	a.webhooks = slices.Clone(a.webhooks)
+	for i := range a.webhooks {
+		h := &a.webhooks[i]
+		h.LastDeliveredSeq = lastEvent
+		h.FailingSince = 0
+		h.RestoreNoticePending = true
+		h.CursorRevision++
+		if !sameCluster && h.DisabledReason == "" {
+			h.DisabledReason = "it was restored from another cluster's backup"
+			h.FailingSince = now
+		}
+	}
+}

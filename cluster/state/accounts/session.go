@@ -2,6 +2,7 @@ package accounts
 
 import (
 	"slices"
+	"sort"
 
 	"authd/cluster/state/apply"
 )
@@ -25,11 +26,10 @@ func (a *Accounts) EndSession(w apply.Writer, c EndSession) (changed bool, r *ap
 	if c.Session.ExpiresAt <= w.Time() || a.SessionEnded(c.Session.CookieHash) {
 		return false, nil
 	}
-	ended := slices.DeleteFunc(slices.Clone(a.endedSessions), func(s EndedSession) bool { return s.ExpiresAt <= w.Time() })
-	if len(ended) >= maxEndedSessions {
-		ended = slices.Delete(ended, 0, len(ended)-maxEndedSessions+1)
-	}
-	i, _ := slices.BinarySearchFunc(ended, c.Session, func(s, t EndedSession) int { return int(min(max(s.ExpiresAt-t.ExpiresAt, -1), 1)) })
+	isExpired := func(s EndedSession) bool { return s.ExpiresAt <= w.Time() }
+	ended := slices.DeleteFunc(slices.Clone(a.endedSessions), isExpired)
+	ended = ended[max(0, len(ended)+1-maxEndedSessions):]
+	i := sort.Search(len(ended), func(i int) bool { return ended[i].ExpiresAt >= c.Session.ExpiresAt })
 	a.endedSessions = slices.Insert(ended, i, c.Session)
 	return true, nil
 }

@@ -68,7 +68,8 @@ func (t *Tenant) QuotaBucketKey() string {
 		return "tenant " + t.ID
 	}
 	for i := range uint32(registeredDomainBitmapBits) {
-		if pos := (t.Number + i) % registeredDomainBitmapBits; t.RegisteredDomainBitmap[pos/64]&(1<<(pos%64)) != 0 {
+		pos := (t.Number + i) % registeredDomainBitmapBits
+		if t.RegisteredDomainBitmap[pos/64]&(1<<(pos%64)) != 0 {
 			return fmt.Sprint("registered domain ", pos)
 		}
 	}
@@ -111,27 +112,25 @@ func (a *Accounts) TenantCount() (n int) {
 	return n
 }
 
-// IsValidTenantID reports whether id matches [A-Za-z0-9_-]{1,63}. It need not be a host name label.
-func IsValidTenantID(id string) bool {
-	const alphabet = "ABCDEFGHIJKLMNOPQRSTUVWXYZabcdefghijklmnopqrstuvwxyz0123456789_-"
-	return len(id) >= 1 && len(id) <= 63 && strings.TrimLeft(id, alphabet) == ""
-}
-
-// CheckNewTenantID rejects id if it is invalid, or equals a tenant's ID when case is ignored.
+// checkNewTenantID rejects id if it is invalid, or equals a tenant's ID when case is ignored.
 // Systems that ignore case, as many do for SMTP logins, could otherwise confuse two tenants.
-func (a *Accounts) CheckNewTenantID(field, id string) *apply.Rejection {
-	if !IsValidTenantID(id) {
-		return apply.Invalid(field, "%s must be 1 to 63 characters from A-Z, a-z, 0-9, underscores and hyphens", apply.Quote(id))
+func (a *Accounts) checkNewTenantID(id string) *apply.Rejection {
+	const alphabet = "ABCDEFGHIJKLMNOPQRSTUVWXYZabcdefghijklmnopqrstuvwxyz0123456789_-"
+	if id == "" || len(id) > 63 || strings.TrimLeft(id, alphabet) != "" {
+		return apply.Invalid("id",
+			"%s must be 1 to 63 characters from A-Z, a-z, 0-9, underscores and hyphens", apply.Quote(id))
 	}
 	other := strings.ToLower(id)
 	if mixed, ok := a.mixedCaseTenantIDs.Get(other); ok {
 		other = mixed
 	}
 	if a.IsDeletedTenant(other) {
-		return apply.Conflict(field, "tenant %s was deleted, and IDs are never reused: choose another ID", other)
+		return apply.Conflict("id", "tenant %s was deleted, and IDs are never reused: choose another ID", other)
 	}
 	if _, ok := a.tenants.Get(other); ok {
-		return apply.Conflict(field, "tenant %s already exists, and IDs cannot differ only in case: use that spelling, or choose another ID", other)
+		return apply.Conflict("id",
+			"tenant %s already exists, and IDs cannot differ only in case: use that spelling, or choose another ID",
+			other)
 	}
 	return nil
 }
@@ -145,17 +144,21 @@ func (a *Accounts) AddTenant(w apply.Writer, c AddTenant) (changed bool, r *appl
 	switch old, ok := a.Tenant(c.ID); {
 	case !ok:
 	case old.Name != c.Name:
-		return false, apply.Conflict("id", "tenant %s already exists with the name %s: update that tenant, or choose another ID", c.ID, apply.Quote(old.Name))
+		return false, apply.Conflict("id",
+			"tenant %s already exists with the name %s: update that tenant, or choose another ID",
+			c.ID, apply.Quote(old.Name))
 	case c.Pool != "" && c.Pool != old.Pool:
-		return false, apply.Conflict("pool", "tenant %s already exists with a different pool: update the tenant instead", c.ID)
+		return false, apply.Conflict("pool",
+			"tenant %s already exists with a different pool: update the tenant instead", c.ID)
 	default:
 		return false, nil
 	}
-	if r := a.CheckNewTenantID("id", c.ID); r != nil {
+	if r := a.checkNewTenantID(c.ID); r != nil {
 		return false, r
 	}
 	if a.tenants.Len() >= MaxTenants {
-		return false, apply.Invalid("id", "the cluster already has %d tenants, and at most %d are allowed", a.tenants.Len(), MaxTenants)
+		return false, apply.Invalid("id",
+			"the cluster has reached its limit of %d current and deleted tenants", MaxTenants)
 	}
 	a.lastTenantNumber++
 	added := &Tenant{Number: a.lastTenantNumber, ID: c.ID, Name: c.Name, Pool: c.Pool, CreatedAt: w.Time()}
@@ -164,32 +167,22 @@ func (a *Accounts) AddTenant(w apply.Writer, c AddTenant) (changed bool, r *appl
 	return true, nil
 }
 
-// updateTenant applies update to a copy of the tenant and stores it.
-func (a *Accounts) updateTenant(w apply.Writer, id string, update func(*Tenant)) (changed bool, r *apply.Rejection) {
-	old, ok := a.Tenant(id)
-	if !ok {
-		return false, apply.NotFound("tenant", "no tenant %s", apply.Quote(id))
-	}
-	next := *old
-	update(&next)
-	if next == *old {
-		return false, nil
-	}
-	a.storeTenant(&next)
-	w.EmitTenant(api.TenantEvent{Tenant: id}, old.fields(), next.fields())
-	return true, nil
-}
-
 // PatchTenant updates a tenant.
 func (a *Accounts) PatchTenant(w apply.Writer, c PatchTenant) (changed bool, r *apply.Rejection) {
-	if r := apply.CheckDisplayText("name", valueOrZero(c.Name)); r != nil {
+	old, ok := a.Tenant(c.ID)
+	if !ok {
+		return false, apply.NotFound("tenant", "no tenant %s", apply.Quote(c.ID))
+	}
+	t := *old
+	setIfPresent(&t.Name, c.Name)
+	setIfPresent(&t.Pool, c.Pool)
+	setIfPresent(&t.Suspended, c.Suspended)
+	if r := apply.CheckDisplayText("name", t.Name); r != nil || t == *old {
 		return false, r
 	}
-	return a.updateTenant(w, c.ID, func(t *Tenant) {
-		setIfPresent(&t.Name, c.Name)
-		setIfPresent(&t.Pool, c.Pool)
-		setIfPresent(&t.Suspended, c.Suspended)
-	})
+	a.storeTenant(&t)
+	w.EmitTenant(api.TenantEvent{Tenant: t.ID}, old.fields(), t.fields())
+	return true, nil
 }
 
 // DeleteTenant replaces a tenant that has no domains or tokens by a tombstone.
@@ -213,12 +206,6 @@ func (a *Accounts) DeleteTenant(w apply.Writer, c DeleteTenant) (changed bool, r
 	return true, nil
 }
 
-// valueOrZero returns *field, or the zero value, which passes all validation, if field is nil.
-func valueOrZero[T any](field *T) (v T) {
-	setIfPresent(&v, field)
-	return v
-}
-
 // setIfPresent copies *field to *dst unless field is nil.
 func setIfPresent[T any](dst, field *T) {
 	if field != nil {
@@ -228,12 +215,12 @@ func setIfPresent[T any](dst, field *T) {
 
 // AdjustDomainCount adds delta to a tenant's count of domains.
 func (a *Accounts) AdjustDomainCount(tenant string, delta int) {
-	a.updateTenantWithoutEvent(tenant, func(t *Tenant) { t.DomainCount += delta })
+	a.updateCounters(tenant, func(t *Tenant) { t.DomainCount += delta })
 }
 
 // AdjustUnprovenDomainCount adds delta to a tenant's count of domains that were never verified.
 func (a *Accounts) AdjustUnprovenDomainCount(tenant string, delta int) {
-	a.updateTenantWithoutEvent(tenant, func(t *Tenant) { t.UnprovenDomainCount += delta })
+	a.updateCounters(tenant, func(t *Tenant) { t.UnprovenDomainCount += delta })
 }
 
 // MarkRegisteredDomainVerified records that a tenant has verified a name under the given registered
@@ -242,13 +229,12 @@ func (a *Accounts) MarkRegisteredDomainVerified(tenant string, registered zone.N
 	hash := xxhash.Sum64String(string(registered))
 	pos, bit := hash/64%4, uint64(1)<<(hash%64)
 	if t, ok := a.tenants.Get(tenant); ok && t.RegisteredDomainBitmap[pos]&bit == 0 {
-		a.updateTenantWithoutEvent(tenant, func(t *Tenant) { t.RegisteredDomainBitmap[pos] |= bit })
+		a.updateCounters(tenant, func(t *Tenant) { t.RegisteredDomainBitmap[pos] |= bit })
 	}
 }
 
-// updateTenantWithoutEvent applies update to a copy of the tenant and stores it, without emitting
-// an event.
-func (a *Accounts) updateTenantWithoutEvent(tenant string, update func(*Tenant)) {
+// updateCounters applies update to a copy of the tenant and stores it.
+func (a *Accounts) updateCounters(tenant string, update func(*Tenant)) {
 	if old, ok := a.tenants.Get(tenant); ok {
 		next := *old
 		update(&next)

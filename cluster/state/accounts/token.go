@@ -113,16 +113,13 @@ func (t *AccessToken) checksum() apply.Checksum { return apply.HashObject(apply.
 // AddAccessToken validates and stores an access token. Adding the same token again changes nothing.
 func (a *Accounts) AddAccessToken(w apply.Writer, c AddAccessToken) (changed bool, r *apply.Rejection) {
 	t := c.Token
-	if r := apply.CheckID("id", t.ID); r != nil {
-		return false, r
-	}
-	if r := t.checkRole(); r != nil {
-		return false, r
-	}
-	if r := apply.CheckDisplayText("note", t.Note); r != nil {
-		return false, r
-	}
-	if r := checkSubnets(t.AllowedSubnets); r != nil {
+	r = cmp.Or(
+		apply.CheckID("id", t.ID),
+		t.checkRole(),
+		apply.CheckDisplayText("note", t.Note),
+		checkSubnets(t.AllowedSubnets),
+	)
+	if r != nil {
 		return false, r
 	}
 	switch {
@@ -141,7 +138,8 @@ func (a *Accounts) AddAccessToken(w apply.Writer, c AddAccessToken) (changed boo
 		return false, apply.Conflict("id", "token %s has the same secret as another token", apply.Quote(t.ID))
 	}
 	if a.tokens.Len() >= MaxTokens {
-		return false, apply.Invalid("id", "the cluster already has %d tokens, and at most %d are allowed", a.tokens.Len(), MaxTokens)
+		return false, apply.Invalid("id",
+			"the cluster already has %d tokens, and at most %d are allowed", a.tokens.Len(), MaxTokens)
 	}
 	t.CreatedAt = w.Time()
 	t.AllowedSubnets = slices.Clone(t.AllowedSubnets)
@@ -165,16 +163,19 @@ func (t *AccessToken) checkRole() *apply.Rejection {
 	case RoleAdmin, RoleApp, RoleStaff, RoleSigner, RoleBackup, RoleTLSProxy, RoleMetrics:
 		return nil
 	}
-	return apply.Invalid("role", "unknown role %s: use admin, app, staff, signer, backup, tls_proxy or metrics", apply.Quote(string(t.Role)))
+	return apply.Invalid("role",
+		"unknown role %s: use admin, app, staff, signer, backup, tls_proxy or metrics", apply.Quote(string(t.Role)))
 }
 
 func checkSubnets(subnets []netip.Prefix) *apply.Rejection {
 	if len(subnets) > maxSubnetsPerToken {
-		return apply.Invalid("allowed_subnets", "got %d subnets, but at most %d are allowed", len(subnets), maxSubnetsPerToken)
+		return apply.Invalid("allowed_subnets",
+			"got %d subnets, but at most %d are allowed", len(subnets), maxSubnetsPerToken)
 	}
 	for i, p := range subnets {
 		if !p.IsValid() || p != p.Masked() {
-			return apply.Invalid(apply.IndexedFieldName("allowed_subnets", i), "%s must be a network prefix with no host bits set", apply.Quote(p.String()))
+			return apply.Invalid(apply.IndexedFieldName("allowed_subnets", i),
+				"%s must be a network prefix with no host bits set", apply.Quote(p.String()))
 		}
 	}
 	return nil

@@ -168,7 +168,6 @@ func (h *API) inviteNode(ctx context.Context, in *struct {
 	request.ReasonParam
 	Body api.InviteNodeRequest
 }) (*struct{ Body api.CreatedInvitation }, error) {
-	// A join token gives access to the KEK, which only a caller on the local socket already has.
 	members := h.Members.Status(ctx)
 	self := slices.IndexFunc(members, func(s cluster.MemberStatus) bool { return s.ID == h.NodeID })
 	if self < 0 {

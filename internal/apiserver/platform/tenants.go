@@ -73,7 +73,10 @@ func (h *tenantHandler) listTenants(ctx context.Context, in *struct {
 	}
 	text := strings.ToLower(strings.TrimSpace(in.Query))
 	matches := func(t *accounts.Tenant) bool {
-		return in.Query == "" || text != "" && (strings.Contains(strings.ToLower(t.ID), text) || strings.Contains(strings.ToLower(t.Name), text))
+		if text == "" {
+			return in.Query == ""
+		}
+		return strings.Contains(strings.ToLower(t.ID), text) || strings.Contains(strings.ToLower(t.Name), text)
 	}
 	out := &tenantsPage{Body: api.TenantList{Items: []api.Tenant{}}}
 	if in.Query != "" {
@@ -111,7 +114,8 @@ func (h *tenantHandler) addTenant(ctx context.Context, in *struct {
 	if name == "" {
 		name = in.Body.ID
 	}
-	if _, err := h.Write(ctx, in.WaitParam, "", accounts.AddTenant{ID: in.Body.ID, Name: name, Pool: in.Body.Pool}); err != nil {
+	command := accounts.AddTenant{ID: in.Body.ID, Name: name, Pool: in.Body.Pool}
+	if _, err := h.Write(ctx, in.WaitParam, "", command); err != nil {
 		return nil, err
 	}
 	t, err := h.currentTenant(in.Body.ID)
@@ -124,13 +128,8 @@ func (h *tenantHandler) addTenant(ctx context.Context, in *struct {
 	}{request.LocationHeader{Location: "/v1/tenants/" + in.Body.ID}, t.Body}, nil
 }
 
-func (h *tenantHandler) showTenant(ctx context.Context, in *TenantPath) (*tenantReply, error) {
-	req := request.FromContext(ctx)
-	t, ok := req.State.Accounts().Tenant(in.Tenant)
-	if !ok {
-		return nil, request.TenantNotFound(in.Tenant)
-	}
-	return &tenantReply{request.FormatETag(t.ETag()), ViewTenant(t)}, nil
+func (h *tenantHandler) showTenant(_ context.Context, in *TenantPath) (*tenantReply, error) {
+	return h.currentTenant(in.Tenant)
 }
 
 func (h *tenantHandler) patchTenant(ctx context.Context, in *struct {
@@ -164,7 +163,7 @@ func (h *tenantHandler) deleteTenant(ctx context.Context, in *struct {
 func (h *tenantHandler) currentTenant(id string) (*tenantReply, error) {
 	t, ok := h.Replica.State().Accounts().Tenant(id)
 	if !ok {
-		return nil, request.TenantNotFound(id)
+		return nil, request.NotFound("tenant", "tenant %q not found", id)
 	}
 	return &tenantReply{request.FormatETag(t.ETag()), ViewTenant(t)}, nil
 }

@@ -59,11 +59,6 @@ func NotFound(field, format string, args ...any) *Error {
 	return Errorf(http.StatusNotFound, api.CodeNotFound, field, format, args...)
 }
 
-// TenantNotFound returns a 404 error for an unknown tenant.
-func TenantNotFound(id string) *Error {
-	return NotFound("tenant", "tenant %q not found", TruncateInput(id))
-}
-
 // Forbidden returns a 403 error for an action that the caller may not take.
 func Forbidden(field, format string, args ...any) *Error {
 	return Errorf(http.StatusForbidden, api.CodeForbidden, field, format, args...)

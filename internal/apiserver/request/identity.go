@@ -110,7 +110,8 @@ func Authenticate(st state.State, r *http.Request, now time.Time) (Identity, *Er
 	case secret == "" && source == LocalActorID:
 		return localRoot(), nil
 	case !st.Bootstrapped():
-		const detail = "this node has no data yet, so it cannot check tokens; see /ready for details"
+		const detail = "this node has no data yet, so it cannot check tokens. " +
+			"It is waiting to be added to a cluster (authd node add); see /ready for details"
 		return Identity{}, retryLater(http.StatusServiceUnavailable, api.CodeNoLeader, detail)
 	case secret == "":
 		return Identity{}, unauthorizedError("missing access token: send the header Authorization: Bearer authd_…, " +

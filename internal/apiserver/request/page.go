@@ -40,7 +40,9 @@ func (p PageParams) LastSeenID() (string, error) {
 
 // Paginate returns page p of seq, with each item converted by view, and the cursor for the next
 // page. seq must be sorted by key.
-func Paginate[S, T any](p PageParams, seq iter.Seq[*S], key func(*S) string, view func(*S) T) (items []T, next string, err error) {
+func Paginate[S, T any](
+	p PageParams, seq iter.Seq[*S], key func(*S) string, view func(*S) T,
+) (items []T, next string, err error) {
 	after, err := p.LastSeenID()
 	if err != nil {
 		return nil, "", err

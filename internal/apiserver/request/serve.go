@@ -25,7 +25,8 @@ func (rs *Routes) Match(r *http.Request) (pattern string, _ *Error) {
 	recorder := NewRecorder()
 	rs.mux.ServeHTTP(recorder, r)
 	if recorder.Status == http.StatusMethodNotAllowed {
-		return "", Errorf(http.StatusMethodNotAllowed, api.CodeMethodNotAllowed, "", "method %s is not allowed for this path; "+openAPIHint, TruncateInput(r.Method)).
+		return "", Errorf(http.StatusMethodNotAllowed, api.CodeMethodNotAllowed, "",
+			"method %s is not allowed for this path; "+openAPIHint, TruncateInput(r.Method)).
 			WithHeader("Allow", recorder.header.Get("Allow"))
 	}
 	return "", PathNotFound()
@@ -34,7 +35,9 @@ func (rs *Routes) Match(r *http.Request) (pattern string, _ *Error) {
 // Serve checks r against the route's access and limits, and calls the route's handler. st is the
 // current state. If Serve returns an error, it has not called the handler, and the caller must
 // write the error.
-func (rs *Routes) Serve(w http.ResponseWriter, r *http.Request, pattern string, st state.State, caller Identity) *Error {
+func (rs *Routes) Serve(
+	w http.ResponseWriter, r *http.Request, pattern string, st state.State, caller Identity,
+) *Error {
 	req := &Request{State: st, Caller: caller, writer: w, catalog: rs.config.Catalog}
 	req.AcceptLanguage = r.Header.Get("Accept-Language")
 	rt := rs.byPattern[pattern]
@@ -60,12 +63,13 @@ func (rs *Routes) Serve(w http.ResponseWriter, r *http.Request, pattern string, 
 // precondition and confirmation headers into req. It also extends the deadlines of bulk requests.
 func (rt route) checkRequest(w http.ResponseWriter, r *http.Request, req *Request) (p *Error) {
 	if !rt.access.allows(req.Caller) {
-		p := Forbidden("", "the token's role %q does not allow %s", req.Caller.Role, r.Method+" "+TruncateInput(r.URL.Path))
+		p := Forbidden("",
+			"the token's role %q does not allow %s", req.Caller.Role, r.Method+" "+TruncateInput(r.URL.Path))
 		switch rt.access {
 		case link:
 			p.Detail += ": use the secret of a setup link instead"
 		case root:
-			p.Detail += ": only root on a node may do this, without a token"
+			p.Detail += ": run this as root on a node, without AUTHD_ADDR or a token"
 		}
 		return p
 	}
@@ -80,7 +84,8 @@ func (rt route) checkRequest(w http.ResponseWriter, r *http.Request, req *Reques
 	}
 	if r.ContentLength > rt.maxBodySize {
 		return Errorf(http.StatusRequestEntityTooLarge, api.CodeTooLarge, "",
-			"the request body has %d bytes, but the limit is %d", r.ContentLength, rt.maxBodySize).WithHeader("Connection", "close")
+			"the request body has %d bytes, but the limit is "+
+				"%d", r.ContentLength, rt.maxBodySize).WithHeader("Connection", "close")
 	}
 	// A route whose body is not JSON, such as a backup, accepts any type.
 	needsJSON := rt.mediaType == "" && r.ContentLength != 0
@@ -115,7 +120,8 @@ func rejectUnexpectedBody(r *http.Request, rt route) *Error {
 		return Errorf(http.StatusBadRequest, api.CodeMalformed, "", "the request body could not be read")
 	}
 	if body := strings.TrimSpace(string(text)); body != "" && body != "{}" && body != "null" {
-		return InvalidField("", "this operation does not accept a request body; pass parameters in the query string; "+openAPIHint)
+		return InvalidField("",
+			"this operation does not accept a request body; pass parameters in the query string; "+openAPIHint)
 	}
 	return nil
 }
@@ -139,5 +145,6 @@ func (rs *Routes) admit(r *http.Request, rt route, caller Identity) (release fun
 	}
 	rs.config.OnReject(err.Error())
 	return nil, retryLater(http.StatusTooManyRequests, api.CodeTooManyRequests,
-		"this token or its tenant has too many requests in progress, so this attempt changed nothing; try again when some have finished")
+		"this token or its tenant has too many requests in progress, so this attempt changed nothing; "+
+			"try again when some have finished")
 }

@@ -100,7 +100,7 @@ var routeTable = map[string]access{
 	"list-audit-events":         admin | staff,
 	"check-certificate-allowed": admin | staff | tlsProxy,
 
-	"invite-node":      root,
+	"invite-node":      root, // a join token carries the KEK
 	"update-node":      admin,
 	"set-node-address": admin,
 	"delete-node":      admin,

@@ -86,7 +86,9 @@ func parseLinkSecret(text string) (l request.SetupLink, raw []byte, ok bool) {
 // verifyLinkSecret verifies the secret of a link and returns the link and its domain. It returns
 // the same error for a forged link as for a deleted or transferred domain. Only an
 // authentic link yields the "expired" error.
-func verifyLinkSecret(key [32]byte, st state.State, text string, now time.Time) (request.SetupLink, *state.Domain, *request.Error) {
+func verifyLinkSecret(
+	key [32]byte, st state.State, text string, now time.Time,
+) (request.SetupLink, *state.Domain, *request.Error) {
 	l, raw, ok := parseLinkSecret(text)
 	d, exists := st.Domain(l.Domain)
 	if !exists {
@@ -113,14 +115,16 @@ func (h *linkHandler) authenticate(st state.State, r *http.Request, text string)
 	key, err := h.keyring.DerivedKey(linkKeyPurpose)
 	if err != nil {
 		h.Logger.Error("cannot derive the key for setup links", "error", err)
-		return request.Identity{}, request.Errorf(http.StatusServiceUnavailable, api.CodeNoLeader, "", "this node cannot verify setup links right now: try again").WithHeader("Retry-After", "1")
+		return request.Identity{}, request.Errorf(http.StatusServiceUnavailable, api.CodeNoLeader, "",
+			"this node cannot verify setup links right now: try again").WithHeader("Retry-After", "1")
 	}
 	l, d, p := verifyLinkSecret(key, st, text, h.now())
 	if p != nil {
 		return request.Identity{}, p
 	}
 	if t, ok := st.Accounts().Tenant(d.Tenant); ok && t.Suspended {
-		return request.Identity{}, request.Errorf(http.StatusForbidden, api.CodeTenantSuspended, "", "this account is suspended, so its domains cannot be set up: contact %s", platformAppearance(st).Name)
+		return request.Identity{}, request.Errorf(http.StatusForbidden, api.CodeTenantSuspended, "",
+			"this account is suspended, so its domains cannot be set up: contact %s", platformAppearance(st).Name)
 	}
 	id := request.SetupLinkActorPrefix + l.Domain.String()
 	return request.Identity{
@@ -135,9 +139,11 @@ func (h *linkHandler) authenticate(st state.State, r *http.Request, text string)
 
 func (h *linkHandler) Register(routes *request.Routes) {
 	request.Register(routes, huma.Operation{
-		OperationID: "add-setup-link", Method: http.MethodPost, Path: "/v1/domains/{domain}/setup-links", Tags: []string{request.TagCustomers}, DefaultStatus: http.StatusCreated,
-		Summary:     "Add a setup link for a domain",
-		Description: "Returns a secret URL of the domain's setup page, to send to the customer. Existing links remain valid.",
+		OperationID: "add-setup-link", Method: http.MethodPost, Path: "/v1/domains/{domain}/setup-links",
+		Tags: []string{request.TagCustomers}, DefaultStatus: http.StatusCreated,
+		Summary: "Add a setup link for a domain",
+		Description: "Returns a secret URL of the domain's setup page, to send to the customer. " +
+			"Existing links remain valid.",
 	}, h.addLink)
 }
 
@@ -151,11 +157,15 @@ func (h *linkHandler) addLink(ctx context.Context, in *struct {
 	if err != nil {
 		return nil, err
 	}
-	command := state.AddSetupLink{Domain: d.ID} // the default expiry uses cluster time, because this node's clock may be wrong
+	// The default expiry uses cluster time, because this node's clock may be wrong.
+	command := state.AddSetupLink{Domain: d.ID}
 	expiresAt, now := in.Body.ExpiresAt, h.now()
 	if expiresAt != nil {
-		if latest := now.Add(state.MaxSetupLinkTTL * time.Second); !expiresAt.After(now) || expiresAt.After(latest) {
-			return nil, request.InvalidField("expires_at", "%s is in the past or too far in the future: a setup link must expire by %s", expiresAt.UTC().Format(time.RFC3339), latest.UTC().Format(time.RFC3339))
+		latest := now.Add(state.MaxSetupLinkTTL * time.Second)
+		if !expiresAt.After(now) || expiresAt.After(latest) {
+			return nil, request.InvalidField("expires_at",
+				"%s is in the past or too far in the future: a setup link must expire by %s",
+				expiresAt.UTC().Format(time.RFC3339), latest.UTC().Format(time.RFC3339))
 		}
 		command.ExpiresAt = expiresAt.Unix()
 	}
@@ -183,7 +193,11 @@ func (h *linkHandler) newLink(
 		return api.SetupLink{}, err
 	}
 	secret := signedLinkSecret(key, d, expiresAt)
-	return api.SetupLink{Secret: api.SecretString(secret), ExpiresAt: request.UnixTime(expiresAt), URL: linkURL(st, secret, language)}, nil
+	return api.SetupLink{
+		Secret:    api.SecretString(secret),
+		ExpiresAt: request.UnixTime(expiresAt),
+		URL:       linkURL(st, secret, language),
+	}, nil
 }
 
 // linkURL returns the URL of the setup page for secret. Without a language, the browser decides.
