@@ -31,7 +31,7 @@ func (webhookCmd) Help() string {
 
 type webhookAddCmd struct {
 	URL           string   `arg:"" help:"URL that receives the events, such as https://hooks.example/authd."`
-	EventTypes    []string `placeholder:"TYPE" help:"Deliver only these event types, such as domain.*,key.revoked (default: all)."`
+	EventTypes    []string `placeholder:"TYPE" help:"Types to deliver, such as domain.*,key.revoked (default: all)."`
 	StartAfterSeq *uint64  `placeholder:"N" help:"Start delivery after event N (default: start with the next event)."`
 	Note          string   `help:"Description of the webhook's purpose."`
 }
@@ -53,7 +53,8 @@ Examples:
 }
 
 func (c *webhookAddCmd) Run(s *session) error {
-	created, err := s.api.AddWebhook(s.Ctx, api.NewWebhook{URL: c.URL, EventTypes: c.EventTypes, StartAfterSeq: c.StartAfterSeq, Note: c.Note})
+	hook := api.NewWebhook{URL: c.URL, EventTypes: c.EventTypes, StartAfterSeq: c.StartAfterSeq, Note: c.Note}
+	created, err := s.api.AddWebhook(s.Ctx, hook)
 	if err != nil {
 		return err
 	}
@@ -133,7 +134,8 @@ func (c *webhookTestCmd) Run(s *session) error {
 	if a.HTTPStatus == 0 && !s.outputJSON {
 		return fmt.Errorf("no response from the endpoint: %s", a.Error)
 	}
-	if err := s.printLineOrJSON(a, "the endpoint responded with %s after %.3f s", formatWebhookResponse(a), a.DurationSeconds); err != nil || a.Accepted {
+	err = s.printLineOrJSON(a, "the endpoint responded with %s after %.3f s", formatWebhookResponse(a), a.DurationSeconds)
+	if err != nil || a.Accepted {
 		return err
 	}
 	return errors.New("the endpoint did not accept the message: it must respond with a 2xx status")
@@ -141,7 +143,7 @@ func (c *webhookTestCmd) Run(s *session) error {
 
 type webhookReplayCmd struct {
 	ID     string  `arg:"" help:"Webhook ID, as shown by \"authd webhook list\"."`
-	After  *uint64 `placeholder:"N" help:"Redeliver all events after event N (default: continue from the webhook's current position)."`
+	After  *uint64 `placeholder:"N" help:"Redeliver all events after event N (default: continue where it stopped)."`
 	Reason string  `help:"Reason to record in the audit log."`
 }
 

@@ -78,7 +78,11 @@ func findDNSFailures(now time.Time, events []api.Event) (rows []dnsFailureRow) {
 		case verifiedAt.IsZero(), verifiedAt.Equal(e.Time): // the customer is still adding the records
 		case status == api.StatusNeedsCustomer:
 			listed[e.DomainID] = true
-			rows = append(rows, dnsFailureRow{eventRow: newEventRow(now, e, nil), Path: "/domains/" + e.DomainID, RepairedAt: repaired[e.DomainID]})
+			rows = append(rows, dnsFailureRow{
+				eventRow:   newEventRow(now, e, nil),
+				Path:       "/domains/" + e.DomainID,
+				RepairedAt: repaired[e.DomainID],
+			})
 		case status != api.StatusNeedsOperator:
 			repaired[e.DomainID] = &e.Time // ends as the earliest recovery after the failure
 		}

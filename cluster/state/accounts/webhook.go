@@ -94,11 +94,13 @@ func (a *Accounts) AddWebhook(w apply.Writer, c AddWebhook) (changed bool, r *ap
 	}
 	switch {
 	case len(a.webhooks) >= MaxWebhooks:
-		return false, apply.Conflict("id", "the cluster has reached the limit of %d webhooks: delete one first", len(a.webhooks))
+		return false, apply.Conflict("id", "the cluster has reached the limit of %d webhooks: delete one first",
+			len(a.webhooks))
 	case h.LastDeliveredSeq > w.LastEventSeq():
 		return false, futureEvent(w, "start_after_seq", h.LastDeliveredSeq)
 	}
-	h = Webhook{ID: h.ID, URL: h.URL, Types: h.Types, Note: h.Note, LastDeliveredSeq: h.LastDeliveredSeq, CreatedAt: w.Time()}
+	h = Webhook{ID: h.ID, URL: h.URL, Types: h.Types, Note: h.Note, LastDeliveredSeq: h.LastDeliveredSeq}
+	h.CreatedAt = w.Time()
 	a.webhooks = slices.Insert(slices.Clone(a.webhooks), i, h)
 	w.Audit(api.ObjectWebhook, h.ID, nil, h.fields())
 	return true, nil
@@ -114,10 +116,13 @@ func (h *Webhook) check() *apply.Rejection {
 		return r
 	}
 	if h.URL == "" || len(h.URL) > maxWebhookURLLen || apply.HasControlChars(h.URL) {
-		return apply.Invalid("url", "%s must be 1 to %d bytes long and contain no control characters", apply.Quote(h.URL), maxWebhookURLLen)
+		return apply.Invalid("url", "%s must be 1 to %d bytes long and contain no control characters",
+			apply.Quote(h.URL), maxWebhookURLLen)
 	}
 	if len(h.Types) > maxWebhookEventTypes {
-		return apply.Invalid("event_types", "got %d event types, but at most %d are allowed: use a pattern such as domain.* to match several", len(h.Types), maxWebhookEventTypes)
+		return apply.Invalid("event_types",
+			"got %d event types, but at most %d are allowed: use a pattern such as domain.* to match several",
+			len(h.Types), maxWebhookEventTypes)
 	}
 	for i, t := range h.Types {
 		if t == "" || len(t) > maxEventTypeLen || apply.HasControlChars(t) {

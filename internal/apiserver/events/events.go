@@ -40,35 +40,24 @@ type Replica interface {
 
 // Register adds the operations for events and webhooks to routes.
 func (h *API) Register(routes *request.Routes) {
-	op := func(id, method, path, summary, description string) huma.Operation {
-		return huma.Operation{
-			OperationID: id,
-			Method:      method,
-			Path:        path,
-			Tags:        []string{"Webhooks"},
-			Summary:     summary,
-			Description: description,
-		}
-	}
-	audit := op("list-audit-events", "GET", "/v1/audit", "List audit log events, oldest first",
-		"The cluster retains the last 100,000 events, and every node writes all events to files. "+
-			"To follow the log, poll with `after` and `after_hash` set to the last `newest_seq` and `head_hash`. "+
-			"Returns 410 if the next events are no longer retained, or if a restore has replaced that event.")
-	audit.Tags = []string{"Operations"}
+	op := request.Op
+	audit := op("list-audit-events", "GET /v1/audit", "List audit log events, oldest first",
+		"The cluster retains the last 100,000 events, and every node writes all events to files.",
+		"To follow the log, poll with `after` and `after_hash` set to the last `newest_seq` and `head_hash`.",
+		"Returns 410 if the next events are no longer retained, or if a restore has replaced that event.")
 	request.Register(routes, audit, h.listAudit)
 
-	add := op("add-webhook", "POST", "/v1/webhooks", "Add a webhook",
-		"Events of one domain are delivered in order, at least once. Any status other than 2xx is retried for "+
-			"five days, except that 410 disables the webhook.")
+	add := op("add-webhook", "POST /v1/webhooks", "Add a webhook",
+		"Events of one domain are delivered in order, at least once. Any status other than 2xx is retried for",
+		"five days, except that 410 disables the webhook.")
 	add.DefaultStatus = http.StatusCreated
 	request.Register(routes, add, h.addWebhook)
-	request.Register(routes, op("list-webhooks", "GET", "/v1/webhooks", "List webhooks", ""), h.listWebhooks)
-	const path = "/v1/webhooks/{id}"
-	request.Register(routes, op("get-webhook", "GET", path, "Get a webhook and its recent attempts", ""), h.getWebhook)
-	request.Register(routes, op("delete-webhook", "DELETE", path, "Delete a webhook", ""), h.deleteWebhook)
-	request.Register(routes, op("test-webhook", "POST", path+"/test", "Send a test message to a webhook",
+	request.Register(routes, op("list-webhooks", "GET /v1/webhooks", "List webhooks"), h.listWebhooks)
+	request.Register(routes, op("get-webhook", "GET /v1/webhooks/{id}", "Get a webhook"), h.getWebhook)
+	request.Register(routes, op("delete-webhook", "DELETE /v1/webhooks/{id}", "Delete a webhook"), h.deleteWebhook)
+	request.Register(routes, op("test-webhook", "POST /v1/webhooks/{id}/test", "Send a test message",
 		"Its type is `webhook.test`. The status is 200 even if the delivery fails."), h.testWebhook)
-	request.Register(routes, op("replay-webhook", "POST", path+"/replay", "Replay events or resume delivery",
+	request.Register(routes, op("replay-webhook", "POST /v1/webhooks/{id}/replay", "Replay or resume deliveries",
 		"Enables the webhook and retries at once, by default at its current position."), h.replayWebhook)
 
 	header := func(name, doc string) *huma.Param {
