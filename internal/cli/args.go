@@ -84,34 +84,32 @@ func isFlag(node *kong.Node, arg string) bool {
 // checkFlagCombinations rejects a flag that would have no effect with the rest of the command line.
 // Flags declare their constraints in struct tags:
 //
-//	with:"setup-link,records"   requires one of these flags or arguments
-//	with:"setup-link,"          is allowed with --setup-link, but does not require it
-//	alone:""              excludes all flags that do not list this one in their with tag
+//	with:"records"  requires that flag or argument
+//	with:"follow,"  is allowed with --follow, but does not require it
+//	alone:""        excludes all flags that do not list this one in their with tag
 func checkFlagCombinations(parsed *kong.Context) error {
-	type argument struct {
-		name, label string
-		tag         *kong.Tag
-	}
-	var given []argument
-	aloneIndex := -1
+	var flags []*kong.Flag
+	given := map[string]bool{"": true}
+	alone := ""
 	for _, p := range parsed.Path {
-		switch {
+		switch f := p.Flag; {
 		case p.Positional != nil:
-			given = append(given, argument{p.Positional.Name, "the " + p.Positional.Name, p.Positional.Tag})
-		case p.Flag != nil && (p.Flag.Group == nil || p.Flag.Group.Key != "api"):
-			if p.Flag.Tag.Has("alone") {
-				aloneIndex = len(given)
+			given[p.Positional.Name] = true
+		case f != nil && f.Tag.Group != "api":
+			given[f.Name] = true
+			flags = append(flags, f)
+			if f.Tag.Has("alone") {
+				alone = f.Name
 			}
-			given = append(given, argument{p.Flag.Name, "--" + p.Flag.Name, p.Flag.Tag})
 		}
 	}
-	for i, entry := range given {
-		with := strings.Split(entry.tag.Get("with"), ",")
+	for _, f := range flags {
+		with := strings.Split(f.Tag.Get("with"), ",")
 		switch {
-		case aloneIndex >= 0 && i != aloneIndex && !slices.Contains(with, given[aloneIndex].name) && (entry.tag.Has("with") || !entry.tag.Arg):
-			return cmdenv.Usagef("%s has no effect with %s", entry.label, given[aloneIndex].label)
-		case !slices.Contains(with, "") && !slices.ContainsFunc(given, func(other argument) bool { return slices.Contains(with, other.name) }):
-			return cmdenv.Usagef("%s requires --%s", entry.label, strings.Join(with, " or --"))
+		case alone != "" && f.Name != alone && !slices.Contains(with, alone):
+			return cmdenv.Usagef("--%s has no effect with --%s", f.Name, alone)
+		case !slices.ContainsFunc(with, func(name string) bool { return given[name] }):
+			return cmdenv.Usagef("--%s requires --%s", f.Name, strings.Join(with, " or --"))
 		}
 	}
 	return nil

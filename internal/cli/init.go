@@ -2,7 +2,6 @@ package cli
 
 import (
 	"cmp"
-	"context"
 	"errors"
 	"fmt"
 	"io"
@@ -113,7 +112,8 @@ func (c *initClusterCmd) confirmZone(env *cmdenv.Env) error {
 	if !isRegistrableDomain(name) {
 		question += "\nA short, dedicated domain is better, but its registrar may take up to a day to delegate it."
 	}
-	question += "\nThis machine's clock shows " + time.Now().UTC().Format("2006-01-02 15:04 UTC") + ". If that is wrong, correct it first: cluster time never moves back."
+	question += "\nThis machine's clock shows " + time.Now().UTC().Format("2006-01-02 15:04 UTC") +
+		". If that is wrong, correct it first: cluster time never moves back."
 	question += "\nThe setup page gets a certificate from Let's Encrypt. By continuing, you accept their terms."
 	answer, err := env.Prompt(question + " Continue? (y/n) ")
 	if !strings.HasPrefix(strings.ToLower(answer), "y") {
@@ -209,20 +209,28 @@ func (ps *platformSetup) ensureZone() error {
 	for _, label := range []string{"ns1", "ns2"} {
 		// Create both name servers now, because customers copy their names. The second can move to
 		// another machine later.
-		if err := ensureExists(ps.Ctx, ps.api.GetNameserver, label, func() error {
-			_, err := ps.api.SetNameserver(ps.Ctx, label, api.NameServerSettings{Addresses: []string{ps.publicAddr.String()}}, api.SkipAddressCheck())
-			return err
-		}); err != nil {
+		_, err := ps.api.GetNameserver(ps.Ctx, label)
+		if api.HasCode(err, api.CodeNotFound) {
+			err = ps.setNameServerAddress(label, ps.publicAddr, api.SkipAddressCheck())
+		}
+		if err != nil {
 			return err
 		}
 	}
-	if err := ensureExists(ps.Ctx, ps.api.GetZone, ps.zoneName, func() error {
-		_, err := ps.api.SetZone(ps.Ctx, ps.zoneName, api.ZoneSettings{})
-		return err
-	}); err != nil {
+	if len(zones) == 0 {
+		if _, err := ps.api.SetZone(ps.Ctx, ps.zoneName, api.ZoneSettings{}); err != nil {
+			return err
+		}
+	}
+	if _, err := ps.api.GetPool(ps.Ctx, "default"); !api.HasCode(err, api.CodeNotFound) {
 		return err
 	}
-	return ensureExists(ps.Ctx, ps.api.GetPool, "default", ps.createDefaultPool)
+	return ps.createDefaultPool()
+}
+
+func (s *session) setNameServerAddress(name string, ip netip.Addr, options ...api.RequestOption) error {
+	_, err := s.api.SetNameserver(s.Ctx, name, api.NameServerSettings{Addresses: []string{ip.String()}}, options...)
+	return err
 }
 
 // letsEncryptDirectoryURL is the ACME directory of the CA that issues the setup page's certificate.
@@ -242,14 +250,6 @@ func (ps *platformSetup) enableSetupPage() error {
 	return err
 }
 
-// ensureExists calls add if get reports that the resource with the given ID does not exist.
-func ensureExists[T any](ctx context.Context, get func(context.Context, string) (T, error), id string, add func() error) error {
-	if _, err := get(ctx, id); !api.HasCode(err, api.CodeNotFound) {
-		return err
-	}
-	return add()
-}
-
 // createDefaultPool creates the default pool, with the mail server's addresses in SPF and mx1 as
 // the MX host for bounces.
 func (ps *platformSetup) createDefaultPool() error {
@@ -258,36 +258,23 @@ func (ps *platformSetup) createDefaultPool() error {
 		mailAddrs = []netip.Addr{ps.publicAddr}
 	}
 	var spf []string
+	values := map[string][]string{}
 	for _, addr := range mailAddrs {
-		prefix := "ip4:"
+		prefix, recordType := "ip4:", "A"
 		if addr.Is6() {
-			prefix = "ip6:"
+			prefix, recordType = "ip6:", "AAAA"
 		}
 		spf = append(spf, prefix+addr.String())
-	}
-	if err := ps.setAddressRecords("mx1", mailAddrs...); err != nil {
-		return err
-	}
-	_, err := ps.api.SetPool(ps.Ctx, "default", api.PoolSettings{SPF: spf, MX: []string{"mx1." + ps.zoneName}})
-	return err
-}
-
-// setAddressRecords sets the A and AAAA records of a name in the platform zone.
-func (ps *platformSetup) setAddressRecords(name string, addrs ...netip.Addr) error {
-	values := map[string][]string{}
-	for _, addr := range addrs {
-		recordType := "A"
-		if addr.Is6() {
-			recordType = "AAAA"
-		}
 		values[recordType] = append(values[recordType], addr.String())
 	}
 	for recordType, list := range values {
-		if _, err := ps.api.UpdateRecord(ps.Ctx, ps.zoneName, api.RecordChange{Name: name, Type: recordType, TTL: 3600, Values: list}); err != nil {
+		change := api.RecordChange{Name: "mx1", Type: recordType, TTL: 3600, Values: list}
+		if _, err := ps.api.UpdateRecord(ps.Ctx, ps.zoneName, change); err != nil {
 			return err
 		}
 	}
-	return nil
+	_, err := ps.api.SetPool(ps.Ctx, "default", api.PoolSettings{SPF: spf, MX: []string{"mx1." + ps.zoneName}})
+	return err
 }
 
 // parentDomain returns the domain that contains the platform zone, or "" if the zone is registered
@@ -369,7 +356,8 @@ func (c *initClusterCmd) printNextSteps(ps *platformSetup) error {
 	}
 	if c.Restore == "" {
 		// The operator's own domain is the easiest one to try.
-		text += "\nAdd your first customer:  authd domain add news." + cmp.Or(ps.parentDomain(), "customer.example") + "\n"
+		text += "\nAdd your first customer:  authd domain add news." +
+			cmp.Or(ps.parentDomain(), "customer.example") + "\n"
 	}
 	_, err := fmt.Fprint(ps.Stdout, text)
 	return err

@@ -22,7 +22,8 @@ func (ps *platformSetup) restoreBackup(in *node.Installer, backup, recoveryFile 
 		return err
 	}
 	if len(cluster.Nodes) > 1 {
-		return cmdenv.Usagef("--restore requires a single-node cluster, but this one has %d nodes. To replace its data, use: authd backup restore", len(cluster.Nodes))
+		return cmdenv.Usagef("--restore requires a single-node cluster, but this one has %d nodes. "+
+			"To replace its data, use: authd backup restore", len(cluster.Nodes))
 	}
 	hasDomains := false // an interrupted attempt may have restored them already
 	for _, err := range ps.api.ListDomains(ps.Ctx, api.DomainFilter{}) {
@@ -47,7 +48,8 @@ func (ps *platformSetup) restoreBackup(in *node.Installer, backup, recoveryFile 
 		if err := c.Run(ps.session); err != nil {
 			return err
 		}
-		fmt.Fprintln(ps.Stdout, "API tokens that were revoked after the backup are valid again. Find and revoke them: authd token list")
+		fmt.Fprintln(ps.Stdout, "API tokens that were revoked after the backup are valid again. "+
+			"Find and revoke them: authd token list")
 	}
 	return ps.replaceLostAddresses()
 }
@@ -62,7 +64,9 @@ func (ps *platformSetup) replaceLostAddresses() error {
 	var lost []string
 	for _, s := range servers {
 		for _, addr := range s.Addresses {
-			if ip, err := netip.ParseAddr(addr); err == nil && ip != ps.publicAddr && ip.Is4() == ps.publicAddr.Is4() && !slices.Contains(lost, addr) {
+			ip, err := netip.ParseAddr(addr)
+			sameFamily := err == nil && ip.Is4() == ps.publicAddr.Is4()
+			if sameFamily && ip != ps.publicAddr && !slices.Contains(lost, addr) {
 				lost = append(lost, addr)
 			}
 		}
@@ -80,7 +84,8 @@ func (ps *platformSetup) replaceLostAddresses() error {
 			return err
 		}
 		for _, r := range records.Items {
-			if _, err := ps.api.UpdateRecord(ps.Ctx, z.Zone, api.RecordChange{Name: r.Name, Type: r.Type, TTL: r.TTL, Values: ps.substituteAddress(r.Values, lost)}); err != nil {
+			change := api.RecordChange{Name: r.Name, Type: r.Type, TTL: r.TTL, Values: ps.substituteAddress(r.Values, lost)}
+			if _, err := ps.api.UpdateRecord(ps.Ctx, z.Zone, change); err != nil {
 				return err
 			}
 		}
@@ -104,11 +109,12 @@ func (ps *platformSetup) replaceLostAddresses() error {
 	}
 	for _, s := range servers {
 		// Update the name servers last, because a retry needs them to find the lost addresses.
-		if _, err := ps.api.SetNameserver(ps.Ctx, s.Name, api.NameServerSettings{Addresses: []string{ps.publicAddr.String()}}, api.SkipAddressCheck()); err != nil {
+		if err := ps.setNameServerAddress(s.Name, ps.publicAddr, api.SkipAddressCheck()); err != nil {
 			return err
 		}
 	}
-	_, err = fmt.Fprintf(ps.Stdout, "Name servers, records and SPF that used %s now use %s.\n", strings.Join(lost, " or "), ps.publicAddr)
+	_, err = fmt.Fprintf(ps.Stdout, "Name servers, records and SPF that used %s now use %s.\n",
+		strings.Join(lost, " or "), ps.publicAddr)
 	return err
 }
 

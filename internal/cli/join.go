@@ -104,12 +104,14 @@ func (c *joinClusterCmd) finishJoin(s *session) error {
 		// A node is down or is a permanent non-voter. "authd status" has the details.
 		return nil
 	}
-	tolerance := fmt.Sprintf("the cluster tolerates the failure of any %s of its %s nodes", spellNumber(countVoters(&cluster)/2), spellNumber(len(cluster.Nodes)))
+	tolerance := fmt.Sprintf("the cluster tolerates the failure of any %s of its %s nodes",
+		spellNumber(countVoters(&cluster)/2), spellNumber(len(cluster.Nodes)))
 	if !printParentZoneDifferences(s) {
 		_, err = fmt.Fprintf(s.Stdout, "Now %s.\n", tolerance)
 		return err
 	}
-	_, err = fmt.Fprintf(s.Stdout, "Once you have made this change and the old record's TTL has expired, %s.\n", tolerance)
+	_, err = fmt.Fprintf(s.Stdout, "Once you have made this change and the old record's TTL has expired, %s.\n",
+		tolerance)
 	return err
 }
 
@@ -127,7 +129,8 @@ func printParentZoneDifferences(s *session) (hasDifferences bool) {
 		c, _ := s.api.CheckZoneDelegation(ctx, z.Zone)
 		cancel()
 		for _, d := range c.Differences {
-			fmt.Fprintf(s.Stdout, "The parent zone %s has incorrect records for %s: %s: %s\n", c.ParentZone, strings.TrimSuffix(d.Name, "."), d.Message, d.Remedy)
+			fmt.Fprintf(s.Stdout, "The parent zone %s has incorrect records for %s: %s: %s\n",
+				c.ParentZone, strings.TrimSuffix(d.Name, "."), d.Message, d.Remedy)
 			hasDifferences = true
 		}
 	}
@@ -136,7 +139,8 @@ func printParentZoneDifferences(s *session) (hasDifferences bool) {
 
 // spellNumber returns n as an English word if it is less than ten, and as digits otherwise.
 func spellNumber(n int) string {
-	if numerals := []string{"no", "one", "two", "three", "four", "five", "six", "seven", "eight", "nine"}; n < len(numerals) {
+	numerals := strings.Fields("no one two three four five six seven eight nine")
+	if n < len(numerals) {
 		return numerals[n]
 	}
 	return strconv.Itoa(n)
@@ -182,8 +186,10 @@ func moveNameServer(s *session, ip netip.Addr) error {
 		return nil
 	}
 	oldAddrs := strings.Join(server.Addresses, " ")
-	if _, err := s.api.SetNameserver(s.Ctx, server.Name, api.NameServerSettings{Addresses: []string{ip.String()}}); err != nil {
-		fmt.Fprintf(s.Stdout, "Name server %s could not be moved and remains at %s: %v\nOnce this machine is reachable at its public address, run: authd nameserver set %[1]s ADDRESS\n", server.Name, oldAddrs, err)
+	if err := s.setNameServerAddress(server.Name, ip); err != nil {
+		fmt.Fprintf(s.Stdout, "Name server %s could not be moved and remains at %s: %v\n"+
+			"Once this machine is reachable at its public address, run: authd nameserver set %[1]s ADDRESS\n",
+			server.Name, oldAddrs, err)
 		return nil
 	}
 	recordType := "A"
@@ -193,7 +199,8 @@ func moveNameServer(s *session, ip netip.Addr) error {
 	fmt.Fprintf(s.Stdout, "Name server %s now points to this machine. ", server.Name)
 	for _, name := range server.Hostnames {
 		_, zone, _ := strings.Cut(strings.TrimSuffix(name, "."), ".")
-		fmt.Fprintf(s.Stdout, "Change one record at %s:\n  %s  %s  %s     (was %s, which still works)\n", describeParentZoneOperator(s, zone), name, recordType, ip, oldAddrs)
+		fmt.Fprintf(s.Stdout, "Change one record at %s:\n  %s  %s  %s     (was %s, which still works)\n",
+			describeParentZoneOperator(s, zone), name, recordType, ip, oldAddrs)
 	}
 	return nil
 }

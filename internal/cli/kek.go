@@ -46,7 +46,8 @@ func kekVersions(status *api.KEKStatus) []uint16 {
 // progress, or a reachable node is missing a version.
 func shouldShowKEKStatus(status *api.KEKStatus) bool {
 	versions := kekVersions(status)
-	return len(versions) > 1 || status.KeysToReencrypt > 0 || slices.ContainsFunc(status.Nodes, func(n api.NodeKEKVersions) bool { return n.Reachable && len(n.Versions) < len(versions) })
+	lacksVersion := func(n api.NodeKEKVersions) bool { return n.Reachable && len(n.Versions) < len(versions) }
+	return len(versions) > 1 || status.KeysToReencrypt > 0 || slices.ContainsFunc(status.Nodes, lacksVersion)
 }
 
 func printKEKStatus(out io.Writer, status *api.KEKStatus) {
@@ -58,10 +59,12 @@ func printKEKStatus(out io.Writer, status *api.KEKStatus) {
 				nodeIDs = append(nodeIDs, n.NodeID)
 			}
 		}
-		writeRow(out, fmt.Sprintf("version %d", v), status.KeyCountByVersion[strconv.Itoa(int(v))], strings.Join(nodeIDs, " "))
+		version := fmt.Sprint(v)
+		writeRow(out, "version "+version, status.KeyCountByVersion[version], strings.Join(nodeIDs, " "))
 	}
 	if status.KeysToReencrypt > 0 {
-		fmt.Fprintf(out, "%s still to be re-encrypted with KEK version %d\n", pluralize(status.KeysToReencrypt, "private key"), status.CurrentVersion)
+		fmt.Fprintf(out, "%s still to be re-encrypted with KEK version %d\n",
+			pluralize(status.KeysToReencrypt, "private key"), status.CurrentVersion)
 	}
 	if ids := nodesWithOldCA(status); len(ids) > 0 {
 		fmt.Fprintf(out, "Keep the old KEK version: %s may still need it to connect.\n", strings.Join(ids, ", "))
@@ -109,7 +112,6 @@ func (c *kekRotateCmd) Run(s *session) error {
 		return err
 	}
 	bar := newProgressBar(s.Stderr, "re-encrypted", status.KeysToReencrypt)
-	total := status.KeysToReencrypt
 	deadline := time.Now().Add(caStorageTimeout)
 	for status.KeysToReencrypt > 0 || len(nodesWithOldCA(&status)) > 0 && time.Now().Before(deadline) {
 		if err := s.Sleep(200 * time.Millisecond); err != nil {
@@ -120,7 +122,7 @@ func (c *kekRotateCmd) Run(s *session) error {
 			return fmt.Errorf("re-encryption continues in the background, but its progress could not be read: %w", err)
 		}
 		status = cluster.KEK
-		bar.update(max(0, total-status.KeysToReencrypt))
+		bar.update(max(0, bar.total-status.KeysToReencrypt))
 	}
 	bar.finish()
 	return s.printTableOrJSON(status, func(out io.Writer) {

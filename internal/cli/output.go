@@ -7,11 +7,15 @@ import (
 	"fmt"
 	"io"
 	"iter"
+	"regexp"
 	"sort"
 	"strings"
 	"text/tabwriter"
 	"time"
 )
+
+// trailingSpaces matches the padding that tabwriter leaves at the end of a line.
+var trailingSpaces = regexp.MustCompile(`(?m) +$`)
 
 // printTableOrJSON prints reply as JSON if the user requested that. Otherwise it calls writeTable
 // with a writer that aligns tab-separated columns.
@@ -25,7 +29,7 @@ func (s *session) printTableOrJSON(reply any, writeTable func(w io.Writer)) erro
 	if err := w.Flush(); err != nil {
 		return err
 	}
-	_, err := s.Stdout.Write(trimTrailingSpaces(b.Bytes()))
+	_, err := s.Stdout.Write(trailingSpaces.ReplaceAll(b.Bytes(), nil))
 	return err
 }
 
@@ -69,15 +73,6 @@ func writeRow(w io.Writer, cells ...any) {
 		row = append(row, cmp.Or(fmt.Sprint(c), "-"))
 	}
 	fmt.Fprintln(w, strings.Join(row, "\t"))
-}
-
-// trimTrailingSpaces removes the padding that tabwriter leaves at the end of each line.
-func trimTrailingSpaces(text []byte) []byte {
-	lines := bytes.Split(text, []byte("\n"))
-	for i := range lines {
-		lines[i] = bytes.TrimRight(lines[i], " ")
-	}
-	return bytes.Join(lines, []byte("\n"))
 }
 
 // formatLabels formats labels as sorted pairs, such as "a=b c=d".

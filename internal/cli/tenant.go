@@ -2,9 +2,6 @@ package cli
 
 import (
 	"cmp"
-	"errors"
-	"io"
-	"strconv"
 
 	"authd/api"
 )
@@ -31,7 +28,7 @@ func (tenantCmd) Help() string {
 // tenantAddCmd implements "authd tenant add".
 type tenantAddCmd struct {
 	ID   string `arg:"" help:"Permanent tenant ID, consisting of A-Z, a-z, 0-9, underscores and hyphens."`
-	Name string `placeholder:"TEXT" help:"Display name shown to the tenant's customers. Without it, they see only that the request comes from one of your customers."`
+	Name string `placeholder:"TEXT" help:"Name on the setup page. Without it, the page names no sender."`
 	Pool string `placeholder:"ID" help:"Pool of the tenant's domains (default: default)."`
 }
 
@@ -53,7 +50,7 @@ func (c *tenantAddCmd) Run(s *session) error {
 	if err := addNew.check("tenant", c.ID, err); err != nil {
 		return err
 	}
-	t, err := s.api.AddTenant(s.Ctx, api.AddTenantRequest{ID: c.ID, Name: c.Name, Pool: c.Pool})
+	t, err := s.api.AddTenant(s.Ctx, api.AddTenantRequest(*c))
 	if err != nil {
 		return err
 	}
@@ -69,14 +66,7 @@ func (c *tenantListCmd) Run(s *session) error {
 	if err != nil {
 		return err
 	}
-	return s.printTableOrJSON(items, func(w io.Writer) { printTenants(w, items...) })
-}
-
-func printTenants(w io.Writer, tenants ...api.Tenant) {
-	writeRow(w, "ID", "NAME", "DOMAINS", "SUSPENDED", "CREATED", "POOL")
-	for _, t := range tenants {
-		writeRow(w, t.ID, t.Name, strconv.Itoa(t.DomainCount), yesNo(t.Suspended), formatTime(&t.CreatedAt), cmp.Or(t.Pool, "default"))
-	}
+	return printObjects(s, items, "id", "name", "domain_count", "suspended", "created_at", "pool")
 }
 
 type tenantShowCmd struct {
@@ -90,14 +80,14 @@ func (c *tenantShowCmd) Run(s *session) error {
 	if err != nil {
 		return err
 	}
-	return s.printTableOrJSON(t, func(w io.Writer) { printTenants(w, t) })
+	return s.printObject(t)
 }
 
 type tenantSetCmd struct {
 	ID        string  `arg:"" help:"Tenant ID."`
-	Name      *string `placeholder:"TEXT" help:"Display name shown to the tenant's customers. Without it, they see only that the request comes from one of your customers."`
+	Name      *string `placeholder:"TEXT" help:"Name on the setup page. Without it, the page names no sender."`
 	Pool      *string `placeholder:"ID" help:"Pool of the tenant's new domains. Existing domains stay in their pools."`
-	Suspended *bool   `negatable:"" help:"Stop delivering the tenant's keys to signers. Its DNS records are still served, so mail in transit verifies."`
+	Suspended *bool   `negatable:"" help:"Withhold its keys from signers. DNS still serves mail in transit."`
 	Reason    string  `help:"Reason to record in the audit log."`
 }
 
@@ -150,7 +140,7 @@ func (c *tenantDeleteCmd) Run(s *session) error {
 	if err := s.api.DeleteTenant(s.Ctx, c.ID, api.WithReason(c.Reason)); err != nil {
 		return err
 	}
-	return s.printLineOrJSON(map[string]string{"id": c.ID}, "tenant %s deleted", c.ID)
+	return s.printLineOrJSON(nil, "tenant %s deleted", c.ID)
 }
 
 // addTenantIfDefault adds the tenant "default" on first use, so that a first domain takes one
@@ -160,7 +150,7 @@ func (s *session) addTenantIfDefault(id string) error {
 		return nil
 	}
 	_, err := s.api.GetTenant(s.Ctx, id)
-	if p, ok := errors.AsType[*api.Problem](err); ok && p.Code == api.CodeNotFound {
+	if api.HasCode(err, api.CodeNotFound) {
 		_, err = s.api.AddTenant(s.Ctx, api.AddTenantRequest{ID: id})
 	}
 	return err
