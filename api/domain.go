@@ -245,22 +245,12 @@ type AddDomainResult struct {
 	Domain
 }
 
-// A NewDomain is the body of POST /v1/domains. It specifies the domain either as the customer typed
-// it, in FromAddress, or exactly, in Domain and Mode.
+// A NewDomain is the body of POST /v1/domains.
 type NewDomain struct {
-	Tenant string `json:"tenant,omitempty" maxLength:"63" example:"7731" doc:"Your application's ID for the account that will send mail from the domain."`
-
-	FromAddress         string               `json:"from,omitempty" maxLength:"1024" example:"customer.example" doc:"Customer's input: a domain, an email address or a URL. For an email address, the part after the @ is used. Specify either from or domain."`
-	Domain              string               `json:"domain,omitempty" maxLength:"1024" example:"send.customer.example" doc:"Exact domain name to add. Use it with mode."`
-	Mode                DomainMode           `json:"mode,omitempty" enum:"delegated,cname" doc:"delegated: the customer adds NS records, and authd serves the whole zone. cname: the customer adds a few CNAMEs, and authd serves their targets. Defaults to the pool's mode, usually cname. With from, a registered domain such as customer.example is delegated as send.customer.example."`
-	Pool                string               `json:"pool,omitempty" maxLength:"63" example:"default" doc:"ID of the domain's pool. Defaults to the tenant's pool. An app token may also choose any open pool. Other pools require the admin role."`
-	DMARCPolicy         string               `json:"dmarc_policy,omitempty" maxLength:"1000" doc:"DMARC policy specific to this domain. It also applies to the parent of a delegated domain if the customer added the DMARC record that authd offers."`
-	AllowApexDelegation bool                 `json:"allow_apex_delegation,omitempty" doc:"Whether to allow a public suffix, or the delegation of a registered domain itself. Requires the admin role."`
-	CNAMELabels         *CNAMELabels         `json:"cname_labels,omitempty" doc:"Customer's names that point to authd, in CNAME mode. Each defaults to a name that begins with the platform's brand and ends with a unique suffix."`
-	CNAMETargets        *CNAMETargets        `json:"cname_targets,omitempty" doc:"Names in a platform zone to which the customer's CNAMEs already point, in CNAME mode. Defaults to generated names. Requires the admin role."`
-	ExistingKeys        []ExistingPrivateKey `json:"existing_keys,omitempty" maxItems:"2" nullable:"false" doc:"Existing private keys to import, one per algorithm. They are assumed to be in use, so the domain is verified until a DNS check shows otherwise. Defaults to generated keys. Requires the admin role."`
-
-	SigningScope string `json:"signing_scope,omitempty" maxLength:"1024" doc:"Highest From domain that the imported keys sign for. Applies only with existing_keys. Defaults to the domain itself."`
+	Tenant      string     `json:"tenant" minLength:"1" maxLength:"63" example:"7731" doc:"ID of an existing tenant."`
+	FromAddress string     `json:"from" minLength:"1" maxLength:"1024" example:"customer.example" doc:"What the customer typed: a domain, an email address or a URL."`
+	Mode        DomainMode `json:"mode,omitempty" enum:"delegated,cname" doc:"cname, the default: the customer adds a few CNAMEs. delegated: the customer adds NS records. A registered domain such as customer.example is delegated as send.customer.example."`
+	Pool        string     `json:"pool,omitempty" maxLength:"63" example:"default" doc:"Defaults to the tenant's pool. Any other must be open, unless an admin chooses it."`
 }
 
 // CNAMELabels holds the labels, relative to the domain, at which a customer in CNAME mode adds
@@ -282,9 +272,7 @@ type CNAMETargets struct {
 
 // A DomainPatch is the body of PATCH /v1/domains/{domain}. Nil fields are left unchanged.
 type DomainPatch struct {
-	Pool         *string      `json:"pool,omitempty" maxLength:"63"`
-	DMARCPolicy  *string      `json:"dmarc_policy,omitempty" maxLength:"1000" doc:"DMARC policy specific to this domain. An empty string clears it."`
-	SigningScope *string      `json:"signing_scope,omitempty" maxLength:"1024" doc:"Upper limit on the From domains that this domain signs for. If empty, only the customer's DNS determines the limit."`
-	CNAMELabels  *CNAMELabels `json:"cname_labels,omitempty" doc:"Customer's names that point to authd. Can be changed only until the domain is first verified."`
-	Mode         *DomainMode  `json:"mode,omitempty" enum:"delegated,cname" doc:"New mode. Can be changed only until the domain is first verified, and cannot be combined with other fields. The customer must add different records, and custom names revert to the pool's. The ID is unchanged."`
+	Pool         *string `json:"pool,omitempty" maxLength:"63"`
+	DMARCPolicy  *string `json:"dmarc_policy,omitempty" maxLength:"1000" doc:"DMARC policy specific to this domain. An empty string clears it."`
+	SigningScope *string `json:"signing_scope,omitempty" maxLength:"1024" doc:"Upper limit on the From domains that this domain signs for. If empty, only the customer's DNS determines the limit."`
 }

@@ -39,7 +39,7 @@ func Example() {
 	}
 	defer c.Close()
 
-	d, err := c.AddDomain(context.Background(), api.NewDomain{Tenant: "7731", Domain: "send.initech.example", Mode: api.ModeDelegated})
+	d, err := c.AddDomain(context.Background(), api.NewDomain{Tenant: "7731", FromAddress: "send.initech.example", Mode: api.ModeDelegated})
 	if err != nil {
 		log.Fatal(err)
 	}

@@ -6,15 +6,25 @@ type ImportRequest struct {
 	DryRun bool         `json:"dry_run,omitempty" doc:"Whether to report the results without making changes."`
 }
 
-// An ImportItem is one domain to import. Its tenant is created if necessary. If the item has no
-// mode, its domain is interpreted like [NewDomain.FromAddress].
+// An ImportItem is one domain to import.
 type ImportItem struct {
-	Line int `json:"line,omitempty" doc:"Line number in your source file, echoed in the result."`
-	// RecoveredID and ExistingTargetNames come from a [RecoveredDomainID].
-	RecoveredID         string   `json:"recovered_id,omitempty" doc:"For recovery after total data loss, the domain ID found in the customer's DNS. Reusing it keeps the customer's records valid." example:"b6tk3kfkxn4hnxvvwmrgjm4jwa"`
-	ExistingTargetNames []string `json:"existing_target_names,omitempty" doc:"With recovered_id, the target names containing that ID to which the customer's records point."`
-	TenantName          string   `json:"tenant_name,omitempty" maxLength:"200" doc:"Display name of the tenant."`
-	NewDomain
+	Line        int        `json:"line,omitempty" doc:"Line number in your source file, echoed in the result."`
+	Tenant      string     `json:"tenant" doc:"The tenant is created if it does not exist."`
+	TenantName  string     `json:"tenant_name,omitempty"`
+	Domain      string     `json:"domain" doc:"With mode, the exact name. Otherwise it is read like from in POST /v1/domains."`
+	Mode        DomainMode `json:"mode,omitempty" enum:"delegated,cname"`
+	Pool        string     `json:"pool,omitempty" doc:"Defaults to the tenant's pool."`
+	DMARCPolicy string     `json:"dmarc_policy,omitempty"`
+
+	AllowApexDelegation bool          `json:"allow_apex_delegation,omitempty" doc:"Whether to allow a public suffix, or the delegation of a registered domain itself."`
+	CNAMELabels         *CNAMELabels  `json:"cname_labels,omitempty" doc:"Names of the customer's CNAMEs. Omitted ones are generated."`
+	CNAMETargets        *CNAMETargets `json:"cname_targets,omitempty" doc:"Names to which those CNAMEs already point."`
+
+	ExistingKeys []ExistingPrivateKey `json:"existing_keys,omitempty" maxItems:"2" doc:"One private key per algorithm. They are assumed to be in use, so the domain is verified until a DNS check shows otherwise."`
+	SigningScope string               `json:"signing_scope,omitempty" doc:"Highest From domain that existing_keys sign for. Defaults to the domain itself."`
+
+	RecoveredID         string   `json:"recovered_id,omitempty" doc:"After a total data loss, the ID found in the customer's DNS. Reusing it keeps the customer's records valid."`
+	ExistingTargetNames []string `json:"existing_target_names,omitempty" doc:"With recovered_id, the names to which the customer's records point."`
 }
 
 // A RecoveredDomainIDList is the response to POST /v1/import/recover-ids.

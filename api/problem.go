@@ -16,7 +16,7 @@ type Problem struct {
 	Code                string `json:"code" example:"invalid" doc:"Stable, machine-readable error code."`
 	Detail              string `json:"detail" doc:"Human-readable description of the error, including the offending input and any remedy."`
 	Field               string `json:"field,omitempty" example:"domain" doc:"Body field, path parameter, query parameter or header that caused the error."`
-	InvalidDomainReason string `json:"invalid_domain_reason,omitempty" enum:"invalid_name,public_suffix,apex_delegation,mailbox_provider" doc:"Machine-readable reason why a new domain's name is invalid. invalid_name: mail cannot be sent from the name. public_suffix: it is a public suffix, such as co.uk. apex_delegation: the entire domain would be delegated; use a subdomain or cname mode. mailbox_provider: it belongs to a mail provider, such as gmail.com."`
+	InvalidDomainReason string `json:"invalid_domain_reason,omitempty" enum:"invalid_name,public_suffix,mailbox_provider" doc:"Machine-readable reason why a new domain's name is invalid. invalid_name: mail cannot be sent from the name. public_suffix: it is a public suffix, such as co.uk. mailbox_provider: it belongs to a mail provider, such as gmail.com."`
 	// Errors lists all errors if the request has more than one.
 	Errors               []FieldError `json:"errors,omitempty" doc:"All errors, if there is more than one."`
 	ConflictingDomainIDs []string     `json:"conflicting_domain_ids,omitempty" doc:"IDs of the conflicting domains."`
@@ -52,7 +52,6 @@ type FieldError struct {
 const (
 	ReasonInvalidName     = "invalid_name"
 	ReasonPublicSuffix    = "public_suffix"
-	ReasonApexDelegation  = "apex_delegation"
 	ReasonMailboxProvider = "mailbox_provider"
 )
 

@@ -279,7 +279,7 @@ func (c *workloadClient) addOrDeleteContestedDomain(ctx context.Context) outcome
 	op := operation{client: c.id, key: name, kind: opAddDomain}
 	var node int
 	if id == "" {
-		r, node, o = c.sendOnce(ctx, http.MethodPost, "/v1/domains", map[string]any{"tenant": "acme", "domain": name, "mode": api.ModeCNAME}, "")
+		r, node, o = c.sendOnce(ctx, http.MethodPost, "/v1/domains", map[string]any{"tenant": "acme", "from": name, "mode": api.ModeCNAME}, "")
 		switch {
 		case o == outcomeApplied:
 			op.value = parseDomainID(r)
@@ -314,7 +314,7 @@ func (c *workloadClient) addOrDeleteContestedDomain(ctx context.Context) outcome
 func (c *workloadClient) addUniqueDomain(ctx context.Context) outcome {
 	name := fmt.Sprintf("u%d-%d.claims.test", c.id, c.workload.uniqueValueCounter.Add(1))
 	start := time.Now()
-	r, _, o := c.sendWithRetry(ctx, http.MethodPost, "/v1/domains", map[string]any{"tenant": "acme", "domain": name, "mode": api.ModeCNAME})
+	r, _, o := c.sendWithRetry(ctx, http.MethodPost, "/v1/domains", map[string]any{"tenant": "acme", "from": name, "mode": api.ModeCNAME})
 	op := operation{client: c.id, key: name, kind: opAddDomain, start: start, end: time.Now(), outcome: o}
 	if o == outcomeApplied {
 		op.value = parseDomainID(r)

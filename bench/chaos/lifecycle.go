@@ -202,7 +202,7 @@ func (l *lifecycleTest) addDomain(ctx context.Context, i int, pool string, mode 
 	name = strings.TrimSuffix(name, ".")
 	n := l.cluster.nodes[i%numNodes]
 	var v apiDomain
-	if err := l.cluster.retryRequest(ctx, n, http.MethodPost, "/v1/domains?wait=propagated", map[string]any{"tenant": "acme", "domain": name, "mode": mode, "pool": pool}, &v); err != nil {
+	if err := l.cluster.retryRequest(ctx, n, http.MethodPost, "/v1/domains?wait=propagated", map[string]any{"tenant": "acme", "from": name, "mode": mode, "pool": pool}, &v); err != nil {
 		return err
 	}
 	customer, err := l.customerDNS.addCustomer(i, v.Records)

@@ -88,7 +88,7 @@ func (w *workload) setUp(ctx context.Context) error {
 		steps = append(steps, struct {
 			method, path string
 			body         any
-		}{"POST", "/v1/domains?wait=propagated", map[string]any{"tenant": "acme", "domain": delegatedDomainName(i), "mode": api.ModeDelegated}})
+		}{"POST", "/v1/domains?wait=propagated", map[string]any{"tenant": "acme", "from": delegatedDomainName(i), "mode": api.ModeDelegated}})
 	}
 	for _, s := range steps {
 		if err := w.cluster.retryRequest(ctx, n, s.method, s.path, s.body, nil); err != nil {

@@ -5,7 +5,6 @@ import (
 
 	"authd/api"
 	"authd/cluster/state/apply"
-	"authd/cluster/state/health"
 	"authd/keys"
 	"authd/zone"
 )
@@ -277,29 +276,7 @@ func (w domainRules) applyPatch(d, old *Domain, c PatchDomain) (r *apply.Rejecti
 			d.ScopeLimitLabelCount = uint8(top.NumLabels())
 		}
 	}
-	if c.CustomerNames != nil {
-		d.CustomerNames, r = w.patchedCustomerNames(old, *c.CustomerNames)
-		if r != nil {
-			return r
-		}
-		if !slices.Equal(d.CustomerNames.relativeNames(), old.CustomerNames.relativeNames()) {
-			d.nameSlots()
-			d.health = health.Health{}
-		}
-	}
 	return nil
-}
-
-// patchedCustomerNames returns the customer's names for d with the requested ones substituted. The
-// names cannot change once the domain has been verified.
-func (w domainRules) patchedCustomerNames(d *Domain, requested CustomerNames) (CustomerNames, *apply.Rejection) {
-	if d.Mode != zone.ModeCNAME {
-		return d.CustomerNames, apply.Invalid("cname_labels", "CNAME labels apply only to CNAME mode, not to a delegated domain")
-	}
-	if d.VerifiedAt != 0 || d.hasSigned() {
-		return d.CustomerNames, apply.Conflict("cname_labels", "the CNAME labels of %s cannot be changed, because the domain has been verified with them", apply.QuoteName(d.Name))
-	}
-	return w.withRequestedNames(d, d.CustomerNames, requested, w.recordNamesInUse(d), len(d.Targets.Keys)/len(d.Rings))
 }
 
 // serialAfterPoolMove returns the serial that d needs after moving to pool, so that the zone's SOA

@@ -99,9 +99,6 @@ type PatchDomain struct {
 	// SigningScope limits the highest name for which the domain signs. An empty name removes the
 	// limit, so that only the customer's DNS decides.
 	SigningScope *zone.Name `cbor:"6,keyasint"`
-	// CustomerNames replaces the owner names of the customer's records. It is rejected once the
-	// domain has been verified.
-	CustomerNames *CustomerNames `cbor:"7,keyasint"`
 }
 
 func (PatchDomain) Code() apply.Code { return 38 }

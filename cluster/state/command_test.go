@@ -71,7 +71,7 @@ func exampleCommands() []Command {
 			Keys:         []keys.Key{m}, ImportedKeys: []ImportedKey{{"old", m}},
 			CustomerNames: customerNames, SigningScope: names[0], PurchasedDomain: mustName("customer.test"), RecoveredTargets: names,
 		},
-		PatchDomain{ID: testID(1), Pool: &text, DMARC: &text, SigningScope: &names[0], CustomerNames: &customerNames},
+		PatchDomain{ID: testID(1), Pool: &text, DMARC: &text, SigningScope: &names[0]},
 		RecordDNSCheck{testID(1), 1, health.Check{
 			Findings: []health.Finding{{Subject: health.Bounce, Result: health.Bad, Advice: advice, CopyOf: 1, TTL: 2}},
 			Tips:     []health.Advice{advice}, Blind: true, Requested: true, MayConfirm: true, PointsToOtherTenant: true,

@@ -155,11 +155,10 @@ func (t *tables) domainETag(id ID) apply.ETag {
 // ETag returns the ETag of d, which covers what [PatchDomain] and [SetFromNames] can change.
 func (d *Domain) ETag() apply.ETag {
 	patch := PatchDomain{
-		ID:            d.ID,
-		Pool:          &d.Pool,
-		DMARC:         &d.DMARC,
-		SigningScope:  new(d.signingScopeLimit()),
-		CustomerNames: &d.CustomerNames,
+		ID:           d.ID,
+		Pool:         &d.Pool,
+		DMARC:        &d.DMARC,
+		SigningScope: new(d.signingScopeLimit()),
 	}
 	return apply.NewETag(apply.HashObject(apply.SeedETag, []any{patch, d.FromNames}))
 }

@@ -119,12 +119,3 @@ func TestETagHasCanonicalText(t *testing.T) {
 		}
 	}
 }
-
-func TestDomainETagCoversCustomerNames(t *testing.T) {
-	f, id := newFixtureWithPendingCNAMEDomain(t)
-	before := f.domain(id).ETag()
-	f.mustApply(PatchDomain{ID: id, CustomerNames: &CustomerNames{Bounce: "em77"}})
-	if f.domain(id).ETag() == before {
-		t.Error("changing the customer names did not change the domain's ETag")
-	}
-}

@@ -138,21 +138,6 @@ func TestAddDomainRejectsOverlongRecordNames(t *testing.T) {
 	f.mustReject(newAddDomain(testID(1), long, zone.ModeCNAME, "acme"), apply.KindInvalid, "domain", "too long")
 }
 
-func TestCustomerNamesFixedAfterVerification(t *testing.T) {
-	f := newFixtureRequiringVerification(t)
-	f.mustApply(newAddDomain(testID(1), "customer.test", zone.ModeCNAME, "acme"))
-	f.mustApply(newAddDomain(testID(2), "customer.test", zone.ModeCNAME, "zeta"))
-	f.mustApply(f.newDNSCheck(testID(1), health.Bad))
-	f.mustApply(PatchDomain{ID: testID(1), CustomerNames: &CustomerNames{DKIMSelectors: []string{"x1", "x2", "x3"}, Tracking: "go"}})
-	f.checkCustomerNames(testID(1), CustomerNames{[]string{"x1", "x2", "x3"}, "acme-bounce-cxas", "go"})
-	f.mustReject(PatchDomain{ID: testID(1), CustomerNames: &CustomerNames{DKIMSelectors: []string{"x1", "x2"}}}, apply.KindInvalid, "cname_labels.dkim", "3 are required")
-	f.verifyDomain(testID(1))
-	f.mustReject(PatchDomain{ID: testID(2), CustomerNames: &CustomerNames{Tracking: "go"}}, apply.KindConflict, "cname_labels", testID(1).String())
-	f.mustReject(PatchDomain{ID: testID(1), CustomerNames: &CustomerNames{Tracking: "links"}}, apply.KindConflict, "cname_labels", "cannot be changed")
-	f.mustApply(f.newDNSCheck(testID(1), health.Bad))
-	f.mustReject(PatchDomain{ID: testID(1), CustomerNames: &CustomerNames{Tracking: "links"}}, apply.KindConflict, "cname_labels", "cannot be changed")
-}
-
 func TestTargetsUseOneOrTwoPlatformZones(t *testing.T) {
 	f := newFixtureRequiringVerification(t)
 	f.mustApply(platform.RemoveZone{Apex: mustName("p-dns.example")})

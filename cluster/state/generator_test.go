@@ -425,10 +425,6 @@ func (g *commandGenerator) patchDomain(st State) Command {
 		}
 		c.SigningScope = &scope
 	}
-	if g.oneIn("names", 6) {
-		names := g.customerNames(1)
-		c.CustomerNames = &names
-	}
 	return c
 }
 

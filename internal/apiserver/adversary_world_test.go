@@ -100,8 +100,8 @@ func newAdversaryFixture(t *testing.T) *adversaryFixture {
 	w.MustDo(http.StatusOK, "PATCH", "/v1/pools/shared", `{"open":true,"spf":["ip4:198.51.100.0/24"],`+rsaOnly+`}`)
 	w.MustDo(http.StatusOK, "PATCH", "/v1/pools/dedicated", `{"spf":["ip4:`+attackerAddress+`"],`+rsaOnly+`}`)
 	w.MustDo(http.StatusOK, "PATCH", "/v1/tenants/evil", `{"pool":"dedicated"}`)
-	imported := func(tenant, name, pool string, p *keys.Pair) api.NewDomain {
-		return api.NewDomain{
+	imported := func(tenant, name, pool string, p *keys.Pair) api.ImportItem {
+		return api.ImportItem{
 			Tenant: tenant, Domain: name, Mode: api.ModeCNAME, Pool: pool,
 			ExistingKeys: []api.ExistingPrivateKey{{PrivateKey: api.SecretString(p.PKCS8()), Selector: importedSelector}},
 		}
@@ -109,7 +109,7 @@ func newAdversaryFixture(t *testing.T) *adversaryFixture {
 	// The other imported keys are pasted. authd serves this one, and therefore must revoke it.
 	served := imported("old", "send.old.example", "default", takePair())
 	served.Mode = api.ModeDelegated
-	for _, in := range []api.NewDomain{
+	for _, in := range []api.ImportItem{
 		{Tenant: "bank", Domain: "bank.example", Mode: api.ModeCNAME, Pool: "both"},
 		{Tenant: "bank", Domain: "paste.example", Mode: api.ModeCNAME, Pool: "default"},
 		{Tenant: "bank", Domain: "send.shop.example", Mode: api.ModeDelegated, Pool: "default"},
@@ -124,8 +124,14 @@ func newAdversaryFixture(t *testing.T) *adversaryFixture {
 		imported("evil", "evil-old.example", "bulk", shared),
 		imported("evil", "evil-early.example", "bulk", early),
 	} {
-		reply := w.MustDo(http.StatusCreated, "POST", "/v1/domains", servertest.MustJSON(t, in))
-		d := servertest.Decode[api.Domain](t, reply)
+		var d api.Domain
+		if len(in.ExistingKeys) > 0 {
+			d = w.MustImport(in)
+		} else {
+			body := api.NewDomain{Tenant: in.Tenant, FromAddress: in.Domain, Mode: in.Mode, Pool: in.Pool}
+			reply := w.MustDo(http.StatusCreated, "POST", "/v1/domains", servertest.MustJSON(t, body))
+			d = servertest.Decode[api.Domain](t, reply)
+		}
 		f.initialDomains = append(f.initialDomains, d)
 		f.targetDomainNames = append(f.targetDomainNames, d.Name)
 		f.customers.addRequiredRecords(w.GetDetails(d.ID), d.Name == "paste.example")

@@ -103,19 +103,6 @@ func TestTokenIsValidUntilExpiry(t *testing.T) {
 	}
 }
 
-// Using an admin-only field in an otherwise permitted operation is also forbidden.
-func TestAppCannotSetAdminOnlyFields(t *testing.T) {
-	env := newTestEnv(t)
-	for field, body := range map[string]string{
-		"allow_apex_delegation": `{"tenant":"acme","domain":"customer.example","mode":"delegated","allow_apex_delegation":true}`,
-		"cname_targets":         `{"tenant":"acme","domain":"customer.example","mode":"cname","cname_targets":{"bounce":"b.p-dns.test"}}`,
-	} {
-		if resp := env.DoAs("app", "POST", "/v1/domains", body); resp.Code != http.StatusForbidden || resp.Problem.Field != field {
-			t.Errorf("add domain with %s as app = %d %s, want 403 for that field", field, resp.Code, resp.Body)
-		}
-	}
-}
-
 func TestListsAreFilteredByTenant(t *testing.T) {
 	env := newTestEnv(t)
 	own := env.AddDomain("acme", "send.customer.example", api.ModeDelegated)

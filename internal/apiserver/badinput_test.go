@@ -2,6 +2,7 @@ package apiserver_test
 
 import (
 	"bytes"
+	"cmp"
 	"fmt"
 	"net/http"
 	"net/http/httptest"
@@ -21,10 +22,13 @@ func TestInvalidInputIsRejectedWithoutChanges(t *testing.T) {
 	env.AddDomain("acme", "customer.example", api.ModeCNAME)
 	env.MustDo(http.StatusOK, "PATCH", "/v1/records/"+d.ID, servertest.RecordPatch("www/A", `{"ttl":300,"values":["192.0.2.80"]}`))
 	addDomain := func(body string) [3]string {
-		return [3]string{"POST", "/v1/domains", strings.Replace(body, `{"domain"`, `{"tenant":"acme","domain"`, 1)}
+		return [3]string{"POST", "/v1/domains", strings.Replace(body, `{"from"`, `{"tenant":"acme","from"`, 1)}
+	}
+	importItem := func(fields string) [3]string {
+		return [3]string{"POST", "/v1/import", `{"items":[{"tenant":"acme",` + fields + `}]}`}
 	}
 	addNamed := func(domain string) [3]string {
-		return addDomain(fmt.Sprintf(`{"domain":%q,"mode":"delegated"}`, domain))
+		return addDomain(fmt.Sprintf(`{"from":%q,"mode":"delegated"}`, domain))
 	}
 	putRecord := func(name, rrtype, body string) [3]string {
 		return [3]string{"PATCH", "/v1/records/" + d.ID, servertest.RecordPatch(name+"/"+rrtype, body)}
@@ -39,48 +43,44 @@ func TestInvalidInputIsRejectedWithoutChanges(t *testing.T) {
 		field   string
 		message string
 	}{
-		"malformed JSON":                         {addDomain(`{"domain":`), 400, "", "ends in the middle"},
+		"malformed JSON":                         {addDomain(`{"from":`), 400, "", "ends in the middle"},
 		"no body":                                {addDomain(``), 400, "", "required"},
 		"an array":                               {addDomain(`[]`), 422, "", "object"},
-		"trailing data":                          {addDomain(`{"domain":"a.example.test","mode":"cname"} 1`), 400, "", "after the JSON"},
-		"duplicate JSON member":                  {addDomain(`{"domain":"a.example.test","domain":"b.example.test","mode":"cname"}`), 400, "domain", "more than once"},
-		"an unknown field":                       {addDomain(`{"domain":"a.example.test","mode":"cname","color":"red"}`), 422, "color", "unknown field"},
-		"field name in wrong case":               {addDomain(`{"Domain":"a.example.test","mode":"cname"}`), 422, "Domain", "not a field"},
+		"trailing data":                          {addDomain(`{"from":"a.example.test","mode":"cname"} 1`), 400, "", "after the JSON"},
+		"duplicate JSON member":                  {addDomain(`{"from":"a.example.test","from":"b.example.test","mode":"cname"}`), 400, "from", "more than once"},
+		"an unknown field":                       {addDomain(`{"from":"a.example.test","mode":"cname","color":"red"}`), 422, "color", "unknown field"},
+		"field name in wrong case":               {addDomain(`{"tenant":"acme","From":"a.example.test","mode":"cname"}`), 422, "From", "not a field"},
 		"an unknown query parameter":             {[3]string{"GET", "/v1/domains?colour=red", ""}, 422, "colour", "unknown"},
-		"a wrong type":                           {addDomain(`{"domain":7,"mode":"cname"}`), 422, "domain", "string"},
-		"wrong type in nested field":             {addDomain(`{"domain":"a.example.test","mode":"cname","cname_labels":{"bounce":1}}`), 422, "cname_labels.bounce", "string"},
+		"a wrong type":                           {addDomain(`{"from":7,"mode":"cname"}`), 422, "from", "string"},
 		"a missing field":                        {addDomain(`{"tenant":"acme","mode":"cname"}`), 422, "from", "missing"},
-		"a missing mode":                         {addDomain(`{"domain":"a.example.test"}`), 422, "mode", "mode is required"},
 		"a missing field in a list":              {[3]string{"PATCH", "/v1/records/p-dns.test", `{"items":[{"name":"a"}]}`}, 422, "items[0].type", "missing"},
-		"an unknown mode":                        {addDomain(`{"domain":"a.example.test","mode":"both"}`), 422, "mode", "one of"},
-		"an empty name":                          {addNamed(""), 422, "from", "missing"},
-		"a long name":                            {addNamed(long + "example.test"), 422, "domain", "bytes"},
-		"a long label":                           {addNamed(label + ".example.test"), 422, "domain", "63"},
-		"two dots":                               {addNamed("a..example.test"), 422, "domain", "empty label"},
-		"a leading dot":                          {addNamed(".example.test"), 422, "domain", "empty label"},
-		"one label":                              {addNamed("localhost"), 422, "domain", "two labels"},
-		"a wildcard":                             {addNamed("*.example.test"), 422, "domain", "wildcard"},
-		"a blank in a name":                      {addNamed("bü cher.example.test"), 422, "domain", "(A-label) form"},
-		"a space":                                {addNamed("a b.example.test"), 422, "domain", "not allowed"},
-		"a NUL":                                  {addDomain(`{"domain":"a\u0000.example.test","mode":"cname"}`), 400, "", "NUL"},
-		"an address":                             {addNamed("192.0.2.1"), 422, "domain", "address"},
-		"a public suffix":                        {addNamed("co.uk"), 422, "domain", "public suffix"},
-		"the registrable domain":                 {addNamed("customer.co.uk"), 422, "domain", "registered domain"},
-		"a platform zone":                        {addNamed("x.p-dns.test"), 409, "domain", "platform zone"},
-		"an unknown pool":                        {addDomain(`{"domain":"a.example.test","mode":"cname","pool":"nope"}`), 422, "pool", "no pool"},
-		"existing domain with different pool":    {addDomain(`{"domain":"send.customer.example","mode":"delegated","pool":"both"}`), 409, "pool", "already exists"},
-		"invalid ID for new tenant":              {[3]string{"POST", "/v1/domains", `{"tenant":"No Body","domain":"a.example.test","mode":"cname"}`}, 422, "tenant", "1 to 63 characters from A-Z, a-z"},
-		"a bad selector":                         {addDomain(`{"domain":"a.example.test","mode":"cname","cname_labels":{"dkim":["s1","-x","s3"]}}`), 422, "cname_labels.dkim[1]", "letter or digit"},
-		"one selector":                           {addDomain(`{"domain":"a.example.test","mode":"cname","cname_labels":{"dkim":["s1"]}}`), 422, "cname_labels.dkim", "2 or 3"},
-		"names of a delegated domain":            {addDomain(`{"domain":"a.example.test","mode":"delegated","cname_labels":{"bounce":"b"}}`), 422, "cname_labels", "CNAME mode"},
-		"signing_scope without a key":            {addDomain(`{"domain":"a.example.test","mode":"cname","signing_scope":"example.test"}`), 422, "signing_scope", "keys"},
-		"invalid DMARC policy":                   {addDomain(`{"domain":"a.example.test","mode":"cname","dmarc_policy":"p=reject"}`), 422, "dmarc_policy", ""},
+		"an unknown mode":                        {addDomain(`{"from":"a.example.test","mode":"both"}`), 422, "mode", "one of"},
+		"a long name":                            {addNamed(long + "example.test"), 422, "from", "bytes"},
+		"a long label":                           {addNamed(label + ".example.test"), 422, "from", "63"},
+		"two dots":                               {addNamed("a..example.test"), 422, "from", "empty label"},
+		"a leading dot":                          {addNamed(".example.test"), 422, "from", "empty label"},
+		"one label":                              {addNamed("localhost"), 422, "from", "two labels"},
+		"a wildcard":                             {addNamed("*.example.test"), 422, "from", "wildcard"},
+		"a blank in a name":                      {addNamed("bü cher.example.test"), 422, "from", "(A-label) form"},
+		"a space":                                {addNamed("a b.example.test"), 422, "from", "not allowed"},
+		"a NUL":                                  {addDomain(`{"from":"a\u0000.example.test","mode":"cname"}`), 400, "", "NUL"},
+		"an address":                             {addNamed("192.0.2.1"), 422, "from", "address"},
+		"a public suffix":                        {addNamed("co.uk"), 422, "from", "public suffix"},
+		"the registrable domain":                 {importItem(`"domain":"customer.co.uk","mode":"delegated"`), 422, "domain", "registered domain"},
+		"a platform zone":                        {addNamed("x.p-dns.test"), 409, "from", "platform zone"},
+		"an unknown pool":                        {addDomain(`{"from":"a.example.test","mode":"cname","pool":"nope"}`), 422, "pool", "no pool"},
+		"existing domain with different pool":    {addDomain(`{"from":"send.customer.example","mode":"delegated","pool":"both"}`), 409, "pool", "already exists"},
+		"invalid ID for new tenant":              {[3]string{"POST", "/v1/domains", `{"tenant":"No Body","from":"a.example.test","mode":"cname"}`}, 422, "tenant", "1 to 63 characters from A-Z, a-z"},
+		"a bad selector":                         {importItem(`"domain":"a.example.test","mode":"cname","cname_labels":{"dkim":["s1","-x","s3"]}`), 422, "cname_labels.dkim[1]", "letter or digit"},
+		"one selector":                           {importItem(`"domain":"a.example.test","mode":"cname","cname_labels":{"dkim":["s1"]}`), 422, "cname_labels.dkim", "2 or 3"},
+		"names of a delegated domain":            {importItem(`"domain":"a.example.test","mode":"delegated","cname_labels":{"bounce":"b"}`), 422, "cname_labels", "CNAME mode"},
+		"signing_scope without a key":            {importItem(`"domain":"a.example.test","mode":"cname","signing_scope":"example.test"`), 422, "signing_scope", "keys"},
+		"invalid DMARC policy":                   {importItem(`"domain":"a.example.test","mode":"cname","dmarc_policy":"p=reject"`), 422, "dmarc_policy", ""},
 		"a changed policy with psd":              {[3]string{"PATCH", "/v1/domains/" + d.ID, `{"dmarc_policy":"v=DMARC1; p=none; psd=y"}`}, 422, "dmarc_policy", "psd"},
 		"a pool's policy without p":              {patchPool(`{"dmarc_policy":"v=DMARC1"}`), 422, "dmarc_policy", "p=none"},
 		"truncated pool DMARC policy":            {patchPool(`{"dmarc_policy":"v=DMARC1; p="}`), 422, "dmarc_policy", "name=value"},
-		"targets in delegated mode":              {addDomain(`{"domain":"a.example.test","mode":"delegated","cname_targets":{"bounce":"b.p-dns.test"}}`), 422, "cname_targets", ""},
-		"target outside platform zones":          {addDomain(`{"domain":"a.example.test","mode":"cname","cname_targets":{"bounce":"b.example.test"}}`), 422, "cname_targets.bounce", "platform zone"},
-		"private key not in PEM":                 {addDomain(`{"domain":"a.example.test","mode":"cname","existing_keys":[{"selector":"s","private_key":"MIIB"}]}`), 422, "existing_keys[0].private_key", ""},
+		"targets in delegated mode":              {importItem(`"domain":"a.example.test","mode":"delegated","cname_targets":{"bounce":"b.p-dns.test"}`), 422, "cname_targets", ""},
+		"private key not in PEM":                 {importItem(`"domain":"a.example.test","mode":"cname","existing_keys":[{"selector":"s","private_key":"MIIB"}]`), 422, "existing_keys[0].private_key", ""},
 		"a record outside the domain":            {putRecord("www.customer.example.", "A", validA), 422, "items[0].name", "outside"},
 		"a record with a doubled name":           {putRecord("www.customer.example", "A", validA), 422, "items[0].name", "relative"},
 		"a managed name":                         {putRecord("_dmarc", "TXT", `{"ttl":300,"values":["v=DMARC1"]}`), 422, "items[0].values", "managed"},
@@ -160,6 +160,10 @@ func TestInvalidInputIsRejectedWithoutChanges(t *testing.T) {
 			before := env.EncodedState()
 			resp := env.Do(c.request[0], c.request[1], c.request[2])
 			p := resp.Problem
+			if c.request[1] == "/v1/import" && resp.Code == http.StatusOK {
+				p = *cmp.Or(servertest.Decode[api.ImportBatchResult](t, resp).Results[0].Problem, &p)
+				resp.Code = p.Status
+			}
 			if resp.Code != c.status || p.Field != c.field || !strings.Contains(p.Detail, c.message) {
 				t.Errorf("got %d for field %q: %s\nwant %d for field %q, containing: %s", resp.Code, p.Field, resp.Body, c.status, c.field, c.message)
 			}
@@ -274,9 +278,9 @@ func TestErrorsDoNotEchoRequestBody(t *testing.T) {
 		`{"domain":"a.example.test","mode":"cname","existing_keys":[{"private_key":"SECRET-HALF"}]`,
 		`{"domain":"a.example.test","mode":"cname","existing_keys":[{"private_key":"SECRET-HALF","selector":1}]}`,
 	} {
-		resp := env.Do("POST", "/v1/domains", body)
+		resp := env.Do("POST", "/v1/import", `{"items":[`+body+`]}`)
 		if resp.Code < 400 || strings.Contains(resp.Body.String(), "SECRET-HALF") {
-			t.Errorf("POST /v1/domains = %d %s, want an error without the private key", resp.Code, resp.Body)
+			t.Errorf("import = %d %s, want an error without the private key", resp.Code, resp.Body)
 		}
 	}
 	if strings.Contains(env.LogBuffer.String(), "SECRET-HALF") {

@@ -22,7 +22,7 @@ func TestBulkChangesRequireConfirmation(t *testing.T) {
 	env.MustDo(http.StatusOK, "PATCH", "/v1/pools/both", `{"tracking":["a.edge.p-dns.test"],"spf":["include:_spf.p-dns.test"]}`)
 	for i := range 4 {
 		pool := []string{"default", "both"}[i/3]
-		env.MustDo(http.StatusCreated, "POST", "/v1/domains", fmt.Sprintf(`{"tenant":"acme","domain":"c%d.customer.example","mode":"cname","pool":%q}`, i, pool))
+		env.MustDo(http.StatusCreated, "POST", "/v1/domains", fmt.Sprintf(`{"tenant":"acme","from":"c%d.customer.example","mode":"cname","pool":%q}`, i, pool))
 	}
 	env.MustDo(http.StatusOK, "PATCH", "/v1/nameservers/copy", `{"addresses":["203.0.113.53"]}`)
 	env.MustDo(http.StatusOK, "PATCH", "/v1/nameservers/other", `{"addresses":["203.0.113.54"]}`) // not in the NS records yet

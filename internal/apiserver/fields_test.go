@@ -67,10 +67,6 @@ var untestedPatchFields = map[string]string{
 	"/v1/cluster/settings verification_disabled": "only authd dev has it",
 	"/v1/cluster/settings hidden_primaries":      "it needs two secondaries in the NS records",
 	"/v1/pools/default open":                     "the default pool is always open",
-	"/v1/domains/DOMAIN cname_labels.dkim":       "only before the domain is first verified",
-	"/v1/domains/DOMAIN cname_labels.bounce":     "only before the domain is first verified",
-	"/v1/domains/DOMAIN cname_labels.tracking":   "only before the domain is first verified",
-	"/v1/domains/DOMAIN mode":                    "only before the domain is first verified",
 	"/v1/domains/PENDING signing_scope":          "only after the domain is verified",
 }
 

@@ -37,8 +37,8 @@ func TestOperationsAcceptAllDomainSpellings(t *testing.T) {
 	}
 	addMethods := map[string]struct{ path, body string }{
 		"as the customer typed it": {"/v1/domains", `{"tenant":"acme","from":%q}`},
-		"with CNAMEs":              {"/v1/domains", `{"tenant":"acme","domain":%q,"mode":"cname"}`},
-		"delegated":                {"/v1/domains", `{"tenant":"acme","domain":%q,"mode":"delegated","allow_apex_delegation":true}`},
+		"with CNAMEs":              {"/v1/domains", `{"tenant":"acme","from":%q,"mode":"cname"}`},
+		"delegated":                {"/v1/import", `{"items":[{"tenant":"acme","domain":%q,"mode":"delegated","allow_apex_delegation":true}]}`},
 		"by import":                {"/v1/import", `{"items":[{"tenant":"acme","domain":%q,"mode":"cname"}]}`},
 	}
 	for addMethod, req := range addMethods {
@@ -89,11 +89,11 @@ func TestNameLookupMatchesOnlyIntendedDomains(t *testing.T) {
 		return servertest.Decode[api.Domain](env, env.MustDo(http.StatusCreated, "POST", "/v1/domains", body))
 	}
 	typed := add(`{"tenant":"acme","from":"shop.example","mode":"delegated"}`)
-	otherTenant := add(`{"tenant":"globex","domain":"shop.example","mode":"cname"}`)
+	otherTenant := add(`{"tenant":"globex","from":"shop.example","mode":"cname"}`)
 	news := add(`{"tenant":"acme","from":"news.shop.example"}`)
-	only := add(`{"tenant":"acme","domain":"news.only.example","mode":"cname"}`)
+	only := add(`{"tenant":"acme","from":"news.only.example","mode":"cname"}`)
 	both := add(`{"tenant":"acme","from":"both.example","mode":"delegated"}`)
-	exact := add(`{"tenant":"acme","domain":"both.example","mode":"cname"}`)
+	exact := add(`{"tenant":"acme","from":"both.example","mode":"cname"}`)
 	for _, c := range []struct{ name, want string }{
 		{"shop.example", typed.ID + " " + otherTenant.ID}, // another tenant's claim must not hide the customer's domain
 		{"send.shop.example", typed.ID},

@@ -43,7 +43,7 @@ func TestRepeatedWriteReplaysResponse(t *testing.T) {
 	writes := map[string][3]string{
 		"a tenant":           {"POST", "/v1/tenants", `{"id":"new"}`},
 		"suspending":         {"PATCH", "/v1/tenants/globex", `{"suspended":true}`},
-		"a domain":           {"POST", "/v1/domains", `{"tenant":"acme","domain":"customer2.example","mode":"cname","pool":"default"}`},
+		"a domain":           {"POST", "/v1/domains", `{"tenant":"acme","from":"customer2.example","mode":"cname","pool":"default"}`},
 		"a change":           {"PATCH", "/v1/domains/" + d.ID, `{"dmarc_policy":"v=DMARC1; p=none"}`},
 		"an end":             {"POST", "/v1/domains/" + active.ID + "/purge?reason=x", ""},
 		"a return":           {"POST", "/v1/domains/" + deleting.ID + "/restore", ""},
@@ -131,7 +131,7 @@ func TestIdempotencyKeyIsBoundToRequest(t *testing.T) {
 // The first request commits, but its result is lost. The retry must return the same domain.
 func TestRetryAfterUnknownOutcomeReturnsSameDomain(t *testing.T) {
 	env := newTestEnv(t)
-	const path, body = "/v1/domains", `{"tenant":"acme","domain":"send.customer.example","mode":"delegated","pool":"default"}`
+	const path, body = "/v1/domains", `{"tenant":"acme","from":"send.customer.example","mode":"delegated","pool":"default"}`
 	env.ProposeErr = cluster.ErrOutcomeUnknown
 	env.ApplyDespiteProposeErr = true
 	first := env.doWithIdempotencyKey("k", "POST", path, body)
@@ -156,7 +156,7 @@ func TestConcurrentRequestsWithOneKeyCreateOneDomain(t *testing.T) {
 	ids := make([]string, 8)
 	for i := range ids {
 		wg.Go(func() {
-			resp := env.doWithIdempotencyKey("k", "POST", "/v1/domains", `{"tenant":"acme","domain":"send.customer.example","mode":"delegated","pool":"default"}`)
+			resp := env.doWithIdempotencyKey("k", "POST", "/v1/domains", `{"tenant":"acme","from":"send.customer.example","mode":"delegated","pool":"default"}`)
 			var d api.Domain
 			if err := json.Unmarshal(resp.Body.Bytes(), &d); err != nil || resp.Code != 201 {
 				t.Errorf("POST /v1/domains = %d %s, want 201", resp.Code, resp.Body)
@@ -177,11 +177,11 @@ func TestRejectedRequestCanBeRetriedWithSameKey(t *testing.T) {
 	if resp := env.doWithIdempotencyKey("k", "DELETE", "/v1/pools/both", ""); resp.Code != 204 {
 		t.Fatalf("DELETE pool = %d %s, want 204", resp.Code, resp.Body)
 	}
-	if resp := env.doWithIdempotencyKey("l", "POST", "/v1/domains", `{"tenant":"acme","domain":"x.customer.example","mode":"delegated","pool":"both"}`); resp.Code != 422 {
+	if resp := env.doWithIdempotencyKey("l", "POST", "/v1/domains", `{"tenant":"acme","from":"x.customer.example","mode":"delegated","pool":"both"}`); resp.Code != 422 {
 		t.Fatalf("add domain to a missing pool = %d %s, want 422", resp.Code, resp.Body)
 	}
 	env.MustDo(200, "PATCH", "/v1/pools/both", `{}`)
-	if resp := env.doWithIdempotencyKey("l", "POST", "/v1/domains", `{"tenant":"acme","domain":"x.customer.example","mode":"delegated","pool":"both"}`); resp.Code != 201 {
+	if resp := env.doWithIdempotencyKey("l", "POST", "/v1/domains", `{"tenant":"acme","from":"x.customer.example","mode":"delegated","pool":"both"}`); resp.Code != 201 {
 		t.Errorf("retry after the pool was created = %d %s, want 201", resp.Code, resp.Body)
 	}
 }

@@ -141,8 +141,10 @@ func TestTokensCannotAccessOtherTenantsData(t *testing.T) {
 	env.MustDo(http.StatusOK, "PATCH", "/v1/pools/bulk", `{}`)
 	const policy = "v=DMARC1; p=none; rua=mailto:" + secret + "@other.example"
 	add := func(tenant, domain string) api.Domain {
-		return servertest.Decode[api.Domain](env, env.MustDo(http.StatusCreated, "POST", "/v1/domains?reason="+secret,
-			fmt.Sprintf(`{"tenant":%q,"domain":%q,"mode":"delegated","pool":"bulk","dmarc_policy":%q}`, tenant, domain, policy)))
+		d := servertest.Decode[api.Domain](env, env.MustDo(http.StatusCreated, "POST", "/v1/domains?reason="+secret,
+			fmt.Sprintf(`{"tenant":%q,"from":%q,"mode":"delegated","pool":"bulk"}`, tenant, domain)))
+		env.MustDo(http.StatusOK, "PATCH", "/v1/domains/"+d.ID, `{"dmarc_policy":"`+policy+`"}`)
+		return d
 	}
 	other := add("other", "send.other.example")
 	platform := add("house", "mail.platform.example")

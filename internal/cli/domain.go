@@ -27,7 +27,7 @@ type domainCmd struct {
 	List     domainListCmd     `cmd:"" help:"List domains and their problems."`
 	Show     domainShowCmd     `cmd:"" help:"Show a domain's records, keys and problems."`
 	Verify   domainVerifyCmd   `cmd:"" help:"Check a customer's DNS now, and show the domain's problems."`
-	Set      domainSetCmd      `cmd:"" help:"Change the From domains, pool, DMARC policy, mode or signing scope."`
+	Set      domainSetCmd      `cmd:"" help:"Change the From domains, pool, DMARC policy or signing scope."`
 	AddLink  domainAddLinkCmd  `cmd:"" help:"Create a secret link to the customer's setup page."`
 	Rotate   domainRotateCmd   `cmd:"" help:"Switch a domain to its next DKIM key."`
 	Transfer domainTransferCmd `cmd:"" help:"Give a domain to another tenant."`
@@ -50,15 +50,11 @@ func (domainCmd) Help() string {
 }
 
 type domainAddCmd struct {
-	Domain      string `arg:"" help:"Customer's domain name, or an email address at that domain."`
-	Tenant      string `default:"default" placeholder:"ID" help:"Owner (default: default, added on first use)."`
-	Pool        string `placeholder:"ID" help:"Pool with the SPF, host and rotation settings (default: the tenant's)."`
-	DMARCPolicy string `placeholder:"POLICY" help:"DMARC policy (default: the parent domain's policy applies)."`
+	Domain string `arg:"" help:"Customer's domain name, or an email address at that domain."`
+	Tenant string `default:"default" placeholder:"ID" help:"Owner (default: default, added on first use)."`
+	Pool   string `placeholder:"ID" help:"Pool with the SPF, host and rotation settings (default: the tenant's)."`
 
-	Mode   api.DomainMode  `placeholder:"MODE" enum:"delegated,cname," default:"" help:"cname (default) or delegated."`
-	Labels api.CNAMELabels `embed:"" prefix:"cname-labels-"`
-
-	AllowApexDelegation bool `help:"Allow the delegation of an entire registered domain. Requires the admin role."`
+	Mode api.DomainMode `placeholder:"MODE" enum:"delegated,cname," default:"" help:"cname (default) or delegated."`
 }
 
 func (domainAddCmd) Help() string {
@@ -72,7 +68,6 @@ for a subdomain such as send.customer.example.
     authd domain add customer.example
     authd domain add news.customer.example --tenant 7731
     authd domain add customer.example --tenant 7731 --mode delegated
-    authd domain add customer.example --tenant 7731 --cname-labels-dkim s1,s2
 `
 }
 
@@ -83,22 +78,7 @@ func (c *domainAddCmd) Run(s *session) error {
 	if err := s.addTenantIfDefault(c.Tenant); err != nil {
 		return err
 	}
-	body := api.NewDomain{
-		Tenant:              c.Tenant,
-		FromAddress:         c.Domain,
-		Mode:                c.Mode,
-		Pool:                c.Pool,
-		DMARCPolicy:         c.DMARCPolicy,
-		AllowApexDelegation: c.AllowApexDelegation,
-	}
-	if c.AllowApexDelegation { // use the name as given, without deriving a subdomain
-		body.FromAddress = ""
-		body.Domain = c.Domain
-		body.Mode = api.ModeDelegated
-	}
-	if l := &c.Labels; len(l.DKIM) > 0 || l.Bounce != "" || l.Tracking != "" {
-		body.CNAMELabels = l
-	}
+	body := api.NewDomain{Tenant: c.Tenant, FromAddress: c.Domain, Mode: c.Mode, Pool: c.Pool}
 	added, err := s.api.AddDomain(s.Ctx, body)
 	if err != nil {
 		return err
@@ -352,25 +332,21 @@ type domainSetCmd struct {
 	DMARCPolicy  *string  `placeholder:"POLICY" help:"DMARC policy of the domain. An empty value removes it."`
 	SigningScope *string  `placeholder:"NAME" help:"Highest parent domain in From: addresses for which it signs."`
 	Reason       string   `help:"Reason to record in the audit log."`
-
-	Mode *api.DomainMode `enum:"delegated,cname" placeholder:"MODE" help:"delegated or cname."`
 }
 
 func (domainSetCmd) Help() string {
-	return `The mode can be changed only until the domain is first verified, and changes the records that the
-customer must add. An empty signing scope permits the highest that the customer's DNS allows.
+	return `An empty signing scope permits the highest that the customer's DNS allows.
 
     authd domain set send.customer.example --pool bulk
     authd domain set customer.example --dmarc-policy "v=DMARC1; p=none; rua=mailto:dmarc@customer.example"
     authd domain set customer.example --dmarc-policy ""
     authd domain set customer.example --from-domains customer.example,news.customer.example
-    authd domain set customer.example --mode cname
 `
 }
 
 func (c *domainSetCmd) Run(s *session) (err error) {
 	reason := api.WithReason(c.Reason)
-	body := api.DomainPatch{Pool: c.Pool, DMARCPolicy: c.DMARCPolicy, SigningScope: c.SigningScope, Mode: c.Mode}
+	body := api.DomainPatch{Pool: c.Pool, DMARCPolicy: c.DMARCPolicy, SigningScope: c.SigningScope}
 	var d api.Domain
 	switch {
 	case len(c.FromDomains) > 0 && body != api.DomainPatch{}:
@@ -380,17 +356,12 @@ func (c *domainSetCmd) Run(s *session) (err error) {
 	case body != api.DomainPatch{}:
 		d, err = s.api.UpdateDomain(s.Ctx, c.Domain, body, reason)
 	default:
-		return cmdenv.Usagef("nothing to change: specify --from-domains, --pool, --dmarc-policy, --mode " +
-			"or --signing-scope")
+		return cmdenv.Usagef("nothing to change: specify --from-domains, --pool, --dmarc-policy or --signing-scope")
 	}
 	if err != nil {
 		return err
 	}
 	return s.printTableOrJSON(d, func(w io.Writer) {
-		if c.Mode != nil {
-			printDomain(w, &d)
-			return
-		}
 		fmt.Fprintf(w, "%s updated\n", d.Name)
 		if len(c.FromDomains) > 0 {
 			printProblems(w, d.Problems)

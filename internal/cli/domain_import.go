@@ -47,6 +47,8 @@ rejected. To ignore a column, prefix its name with #.
                       empty if the key is published as a TXT record
     key_file          existing private key in PEM format, relative to the CSV file
     selector          selector of that key
+    allow_apex_delegation
+                      true to delegate an entire registered domain
 
     tenant,domain,mode,pool
     acme,send.acme.example,delegated,default

@@ -55,9 +55,9 @@ func TestVerificationUsesCustomerNameServers(t *testing.T) {
 	}
 	env.mustRequest(1, "POST", "/v1/tenants?wait=propagated", map[string]any{"id": "rival", "name": "Rival"}, nil)
 	var rival domainResponse
-	env.mustRequest(1, "POST", "/v1/domains?wait=propagated", map[string]any{"tenant": "rival", "domain": delegatedDomain, "mode": "delegated", "pool": "default"}, &rival)
+	env.mustRequest(1, "POST", "/v1/domains?wait=propagated", map[string]any{"tenant": "rival", "from": delegatedDomain, "mode": "delegated", "pool": "default"}, &rival)
 	var squatter domainResponse
-	env.mustRequest(1, "POST", "/v1/domains?wait=propagated", map[string]any{"tenant": "rival", "domain": cnameDomain, "mode": "cname", "pool": "default"}, &squatter)
+	env.mustRequest(1, "POST", "/v1/domains?wait=propagated", map[string]any{"tenant": "rival", "from": cnameDomain, "mode": "cname", "pool": "default"}, &squatter)
 	cname := env.addDomain(cnameDomain, "cname")
 	env.startDefaultCustomerZones(domain.customerRecords(), cname.customerRecords())
 	env.startResolver()

@@ -102,7 +102,7 @@ func (env *faultEnv) signingFaults() []injectedFault {
 		{"Customers come, and no mail server asks for keys", "no_mail_server", func() {
 			env.mustRequest(1, "POST", "/v1/tenants", map[string]any{"id": "default"}, nil)
 			for i := range numFaultEnvCustomers {
-				env.mustRequest(1, "POST", "/v1/domains", map[string]any{"domain": fmt.Sprintf("c%d.test", i), "tenant": "default", "mode": "cname"}, nil)
+				env.mustRequest(1, "POST", "/v1/domains", map[string]any{"from": fmt.Sprintf("c%d.test", i), "tenant": "default", "mode": "cname"}, nil)
 			}
 		}},
 		{"A key is stolen", "compromised_keys", func() {

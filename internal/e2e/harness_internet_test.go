@@ -116,7 +116,7 @@ func (c *cluster) createPoolsAndTenant(pools ...string) {
 // addDomain adds a domain for the tenant acme and returns the API's response.
 func (c *cluster) addDomain(domain, mode string) (d domainResponse) {
 	c.Helper()
-	c.mustRequest(1, "POST", "/v1/domains?wait=propagated", map[string]any{"tenant": "acme", "domain": domain, "mode": mode, "pool": "default"}, &d)
+	c.mustRequest(1, "POST", "/v1/domains?wait=propagated", map[string]any{"tenant": "acme", "from": domain, "mode": mode, "pool": "default"}, &d)
 	return d
 }
 

@@ -385,7 +385,7 @@ func TestAnswersUnchangedAfterLeaderKill(t *testing.T) {
 	c.killNode(leader)
 	for attempt := 0; ; attempt++ {
 		l.requireAnswers("without the leader", all, c.dnsAddr(survivors[0]), c.dnsAddr(survivors[1]))
-		r, err := c.tryRequestWithIdempotencyKey(survivors[0], "late", "POST", "/v1/domains", map[string]any{"tenant": "acme", "domain": "send.late.example", "mode": "delegated", "pool": "default"})
+		r, err := c.tryRequestWithIdempotencyKey(survivors[0], "late", "POST", "/v1/domains", map[string]any{"tenant": "acme", "from": "send.late.example", "mode": "delegated", "pool": "default"})
 		if err != nil {
 			l.Fatal(err)
 		}

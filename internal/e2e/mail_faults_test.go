@@ -51,7 +51,7 @@ func (m *mailLab) addOtherTenantSubdomain(parent string) (records string) {
 	m.mustRunCLI("tenant", "add", "other")
 	m.otherTenantSubdomain = "team." + parent
 	var d domainResponse
-	m.mustRequest(1, "POST", "/v1/domains?wait=propagated", map[string]any{"tenant": "other", "domain": m.otherTenantSubdomain, "mode": "cname", "pool": "default"}, &d)
+	m.mustRequest(1, "POST", "/v1/domains?wait=propagated", map[string]any{"tenant": "other", "from": m.otherTenantSubdomain, "mode": "cname", "pool": "default"}, &d)
 	m.otherTenantSubdomainID = d.ID
 	return d.customerRecords()
 }

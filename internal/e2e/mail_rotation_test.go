@@ -261,7 +261,7 @@ func TestPostfixMailVerifiesAcrossRotation(t *testing.T) {
 // addDomainWithStandby adds a domain that needs no verification, and waits for its standby keys.
 func (c *cluster) addDomainWithStandby(domain, mode, pool string) (d domainResponse) {
 	c.Helper()
-	body := map[string]any{"tenant": "acme", "domain": domain, "mode": mode, "pool": pool}
+	body := map[string]any{"tenant": "acme", "from": domain, "mode": mode, "pool": pool}
 	c.mustRequest(1, "POST", "/v1/domains?wait=propagated", body, &d)
 	c.waitForStandbyOf(domain)
 	return d

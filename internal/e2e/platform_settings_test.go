@@ -60,7 +60,7 @@ func (o *singleNode) checkBranding(domain, tenant string) {
 func (o *singleNode) checkFallbackAddress(tenant string) {
 	o.Helper()
 	o.mustRunCLI("tenant", "add", "platform")
-	o.mustRunCLI("domain", "add", "notify-platform.example", "--tenant", "platform", "--allow-apex-delegation")
+	o.mustRunCLI("domain", "add", "notify-platform.example", "--tenant", "platform")
 	o.mustRunCLI("pool", "set", "default", "--fallback-address", "via-{tenant}@notify-platform.example")
 	request, err := http.NewRequestWithContext(o.Context(), "GET", "https://"+loopbackAddr(o.apiPort)+"/v1/tenants/"+tenant+"/senders/new-customer.example", nil)
 	if err != nil {

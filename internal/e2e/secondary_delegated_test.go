@@ -81,7 +81,7 @@ func (f *secondaryLab) addDelegatedAndCNAMECustomers(prefix string, count int) {
 	for i := range count {
 		for _, mode := range []string{"delegated", "cname"} {
 			domain := fmt.Sprintf("%s-%s%d.customer.test", prefix, mode, i)
-			f.mustRequest(1, "POST", "/v1/domains", map[string]any{"tenant": "acme", "domain": domain, "mode": mode, "pool": "default"}, nil)
+			f.mustRequest(1, "POST", "/v1/domains", map[string]any{"tenant": "acme", "from": domain, "mode": mode, "pool": "default"}, nil)
 		}
 	}
 }

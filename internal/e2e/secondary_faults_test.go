@@ -88,7 +88,7 @@ func (f *secondaryLab) addCustomersAndCompare(prefix string, count int) {
 	var ids []string
 	for i := range count {
 		var created domainResponse
-		f.mustRequest(1, "POST", "/v1/domains", map[string]any{"tenant": "acme", "domain": fmt.Sprintf("%s%d.customer.test", prefix, i), "mode": "cname", "pool": "default"}, &created)
+		f.mustRequest(1, "POST", "/v1/domains", map[string]any{"tenant": "acme", "from": fmt.Sprintf("%s%d.customer.test", prefix, i), "mode": "cname", "pool": "default"}, &created)
 		ids = append(ids, created.ID)
 	}
 	for _, id := range ids {

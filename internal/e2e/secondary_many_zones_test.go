@@ -54,7 +54,7 @@ func TestManyDelegatedZonesAtOneSecondary(t *testing.T) {
 	m.addRow("memory of Knot, and of a node", "", formatGiB(m.memoryKiB(9, "VmRSS"))+", "+formatGiB(m.memoryKiB(1, "VmRSS")))
 
 	start = time.Now()
-	f.mustRequest(1, "POST", "/v1/domains", map[string]any{"tenant": "acme", "domain": "new.fleet.test", "mode": "delegated", "pool": "default"}, nil)
+	f.mustRequest(1, "POST", "/v1/domains", map[string]any{"tenant": "acme", "from": "new.fleet.test", "mode": "delegated", "pool": "default"}, nil)
 	f.waitZonesTransferred(knot, []string{"new.fleet.test"}, nil)
 	m.addRow("a new customer's zone", "", time.Since(start).Round(10*time.Millisecond).String())
 

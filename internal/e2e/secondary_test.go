@@ -216,7 +216,7 @@ func (f *secondaryLab) makeRandomChange() {
 		case n < 3 || len(f.domains) == 0:
 			domain := fmt.Sprintf("c%d.customer.test", f.random.IntN(1e9))
 			mode := []string{"cname", "cname", "delegated"}[f.random.IntN(3)]
-			if f.tryChange("POST", "/v1/domains", map[string]any{"tenant": "acme", "domain": domain, "mode": mode, "pool": "default"}) {
+			if f.tryChange("POST", "/v1/domains", map[string]any{"tenant": "acme", "from": domain, "mode": mode, "pool": "default"}) {
 				f.domains = append(f.domains, domain)
 			}
 		case n < 4:

@@ -14,7 +14,7 @@ func (env *browserEnv) testSetupPageIsShort(t *testing.T) {
 		screenHeight = 664 // of a 390 by 844 phone, without the browser's toolbars
 		maxHeight    = 2000
 	)
-	d, err := env.admin.AddDomain(t.Context(), api.NewDomain{Tenant: "initech", Domain: "phone.example", Mode: api.ModeCNAME})
+	d, err := env.admin.AddDomain(t.Context(), api.NewDomain{Tenant: "initech", FromAddress: "phone.example", Mode: api.ModeCNAME})
 	if err != nil {
 		t.Fatal(err)
 	}

@@ -218,7 +218,7 @@ func (f *fairnessFixture) addTenantWithDomain(tenant, domain string) {
 	var d api.AddDomainResult
 	f.retryUntilOK(domain, func() (err error) {
 		// On a busy machine, the node may have no spare key yet.
-		d, err = f.admin.AddDomain(ctx, api.NewDomain{Tenant: tenant, Domain: domain, Mode: api.ModeCNAME})
+		d, err = f.admin.AddDomain(ctx, api.NewDomain{Tenant: tenant, FromAddress: domain, Mode: api.ModeCNAME})
 		return err
 	})
 	f.dnsProvider.addRequiredRecords(f.T, &d.Domain)
@@ -253,7 +253,7 @@ func (f *fairnessFixture) addVerifiedCustomer() *verifiedCustomer {
 	f.Helper()
 	f.addTenantWithDomain("globex", "globex.example")
 	c := &verifiedCustomer{fairnessFixture: f, client: f.clientWithToken(f.appToken)}
-	d, err := f.admin.AddDomain(f.Context(), api.NewDomain{Tenant: "globex", Domain: "send.globex.example", Mode: api.ModeDelegated})
+	d, err := f.admin.AddDomain(f.Context(), api.NewDomain{Tenant: "globex", FromAddress: "send.globex.example", Mode: api.ModeDelegated})
 	if err != nil {
 		f.Fatal(err)
 	}
@@ -318,7 +318,7 @@ func (c *verifiedCustomer) addDomainForMailServer() {
 	var d api.AddDomainResult
 	c.measure("a new domain is added", func() {
 		c.retryUntilOK(name, func() (err error) {
-			d, err = c.client.AddDomain(c.Context(), api.NewDomain{Tenant: "globex", Domain: name, Mode: api.ModeCNAME})
+			d, err = c.client.AddDomain(c.Context(), api.NewDomain{Tenant: "globex", FromAddress: name, Mode: api.ModeCNAME})
 			return err
 		})
 	})
@@ -442,7 +442,7 @@ func (a *attacker) attackOnce(n int) (op string, status int) {
 	case 1: // changes the mail server's tables
 		return "change", a.requestStatus("PATCH", domainPath, fmt.Sprintf(`{"signing_scope": %q}`, []string{a.domain, "evil.example"}[n/10%2]))
 	case 2:
-		return "claim", a.requestStatus("POST", "/v1/domains", fmt.Sprintf(`{"tenant": %q, "domain": "c%d-%d.free.example", "mode": "cname"}`, a.tenant, a.index, n))
+		return "claim", a.requestStatus("POST", "/v1/domains", fmt.Sprintf(`{"tenant": %q, "from": "c%d-%d.free.example", "mode": "cname"}`, a.tenant, a.index, n))
 	case 3:
 		return "list", a.requestStatus("GET", "/v1/domains?limit=1000&tenant="+a.tenant, "")
 	case 4:

@@ -3,11 +3,13 @@ package importfile
 import (
 	"bufio"
 	"bytes"
+	"cmp"
 	"encoding/binary"
 	"errors"
 	"fmt"
 	"io"
 	"slices"
+	"strconv"
 	"strings"
 	"unicode/utf16"
 	"unicode/utf8"
@@ -115,6 +117,9 @@ func (p *parser) parseRow(n int, text string) (*api.ImportItem, error) {
 	item.Mode = api.DomainMode(strings.ToLower(row["mode"]))
 	item.Pool = row["pool"]
 	item.SigningScope = row["signing_scope"]
+	if item.AllowApexDelegation, err = strconv.ParseBool(cmp.Or(row["allow_apex_delegation"], "false")); err != nil {
+		return nil, errors.New("allow_apex_delegation: must be true or false")
+	}
 	if item.CNAMELabels, item.CNAMETargets, err = parseTargets(row["cname_targets"]); err != nil {
 		return nil, fmt.Errorf("cname_targets: %w", err)
 	}

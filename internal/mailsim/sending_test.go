@@ -148,7 +148,7 @@ func (s *sendingSim) addCustomer(kind customerKind) *simCustomer {
 		c.domain = "mail." + apex
 	}
 	s.MustDo(http.StatusCreated, "POST", "/v1/tenants", `{"id":"`+tenant+`"}`)
-	body := servertest.MustJSON(s.T, api.NewDomain{Tenant: tenant, Domain: c.domain, Mode: mode, Pool: "main"})
+	body := servertest.MustJSON(s.T, api.NewDomain{Tenant: tenant, FromAddress: c.domain, Mode: mode, Pool: "main"})
 	c.records = servertest.Decode[api.Domain](s, s.MustDo(http.StatusCreated, "POST", "/v1/domains", body)).Records
 	if kind == delegated {
 		c.from = c.domain

@@ -76,31 +76,30 @@ type Config struct {
 type API struct {
 	*request.Writer
 	*request.ScanLimiter
-	addDomainBuilder *addDomainBuilder
-	dnsChecker       *DNSChecker
-	removalLimiter   *removalLimiter
-	newSetupLink     func(state.State, *state.Domain, int64, string) (api.SetupLink, error)
-	now              func() time.Time
-	handlers         []interface{ Register(*request.Routes) }
+	keyring        Keyring
+	dnsChecker     *DNSChecker
+	removalLimiter *removalLimiter
+	newSetupLink   func(state.State, *state.Domain, int64, string) (api.SetupLink, error)
+	now            func() time.Time
+	handlers       []interface{ Register(*request.Routes) }
 }
 
 // New returns an API that uses the dependencies in c.
 func New(c Config) *API {
 	w := c.Writer
-	builder := &addDomainBuilder{c.Keyring}
 	checker := newDNSChecker(c)
 	return &API{
-		Writer:           w,
-		ScanLimiter:      c.ScanLimiter,
-		addDomainBuilder: builder,
-		dnsChecker:       checker,
-		removalLimiter:   newRemovalLimiter(),
-		newSetupLink:     c.NewSetupLink,
-		now:              c.Now,
+		Writer:         w,
+		ScanLimiter:    c.ScanLimiter,
+		keyring:        c.Keyring,
+		dnsChecker:     checker,
+		removalLimiter: newRemovalLimiter(),
+		newSetupLink:   c.NewSetupLink,
+		now:            c.Now,
 		handlers: []interface{ Register(*request.Routes) }{
 			&senderHandler{c.Replica, c.Now},
 			&certPermissionHandler{c.Now},
-			&importer{Writer: w, builder: builder, prober: c.Prober},
+			&importer{Writer: w, keyring: c.Keyring, prober: c.Prober},
 			&rotationHandler{c, checker},
 		},
 	}

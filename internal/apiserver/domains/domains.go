@@ -106,19 +106,9 @@ func (h *API) patchDomain(ctx context.Context, in *struct {
 	if err != nil {
 		return nil, err
 	}
-	if mode := in.Body.Mode; mode != nil {
-		if in.Body != (api.DomainPatch{Mode: mode}) {
-			return nil, request.InvalidField("mode", "changing the mode recreates the domain, so it cannot be combined with other changes: send a separate request")
-		}
-		err := h.ChangeMode(ctx, in.WaitParam, in.ReasonParam.Reason, d, *mode)
-		return domainResponseAfterWrite(ctx, h.Writer, d.ID, err)
-	}
 	command := state.PatchDomain{ID: d.ID, Pool: in.Body.Pool, DMARC: in.Body.DMARCPolicy}
 	if command.DMARC != nil {
-		if err := request.CheckDMARCPolicy(*command.DMARC); err != nil {
-			return nil, err
-		}
-		if err := checkDMARCReportHosts(request.FromContext(ctx).State, *command.DMARC, request.FromContext(ctx).Caller.IsAdmin()); err != nil {
+		if err := checkDMARCPolicy(request.FromContext(ctx).State, *command.DMARC); err != nil {
 			return nil, err
 		}
 	}
@@ -130,9 +120,6 @@ func (h *API) patchDomain(ctx context.Context, in *struct {
 			}
 		}
 		command.SigningScope = &scope
-	}
-	if in.Body.CNAMELabels != nil {
-		command.CustomerNames = new(toCustomerNames(in.Body.CNAMELabels))
 	}
 	result, err := h.Write(ctx, in.WaitParam, in.ReasonParam.Reason, command)
 	out, err := domainResponseAfterWrite(ctx, h.Writer, d.ID, err)
@@ -205,12 +192,14 @@ func (h *API) restoreDomain(ctx context.Context, in *struct {
 	return domainResponseAfterWrite(ctx, h.Writer, d.ID, err)
 }
 
-// ChangeMode switches d to the named mode, which changes the records that its customer must add.
-func (h *API) ChangeMode(ctx context.Context, wait request.WaitParam, reason string, d *state.Domain, modeName api.DomainMode) error {
-	mode, err := parseMode(modeName)
-	if err != nil {
+// checkDMARCPolicy validates a domain's own policy, which may be empty.
+func checkDMARCPolicy(st state.State, text string) error {
+	if err := request.CheckDMARCPolicy(text); err != nil {
 		return err
 	}
-	_, err = h.Write(ctx, wait, reason, state.ChangeMode{Domain: d.ID, Mode: mode})
-	return err
+	if host, ok := st.PlatformConfig().UnauthorizedReportHost(text); ok {
+		return request.InvalidField("dmarc_policy", "%s does not accept DMARC reports, so receivers would not "+
+			"send any: first add an MX record for it with authd record set", host.Host())
+	}
+	return nil
 }

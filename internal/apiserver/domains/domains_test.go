@@ -33,15 +33,14 @@ func TestInvalidDomainNameHasReasonCode(t *testing.T) {
 		{"google._domainkey.customer.example", api.ModeCNAME, api.ReasonInvalidName},
 		{"co.uk", api.ModeCNAME, api.ReasonPublicSuffix},
 		{"co.uk", api.ModeDelegated, api.ReasonPublicSuffix},
-		{"customer.example", api.ModeDelegated, api.ReasonApexDelegation},
 	} {
-		a := h.Do("POST", "/v1/domains", servertest.MustJSON(t, api.NewDomain{Tenant: "acme", Domain: c.domain, Mode: c.mode}))
+		a := h.Do("POST", "/v1/domains", servertest.MustJSON(t, api.NewDomain{Tenant: "acme", FromAddress: c.domain, Mode: c.mode}))
 		if a.Code != http.StatusUnprocessableEntity || a.Problem.Code != api.CodeInvalid || a.Problem.InvalidDomainReason != c.reason {
 			t.Errorf("adding %s in mode %s = %d %s, want 422 with reason %s", c.domain, c.mode, a.Code, a.Body, c.reason)
 		}
 	}
-	if a := h.Do("POST", "/v1/domains", `{"tenant":"acme","domain":"co.uk","mode":"cname","dmarc_policy":"x"}`); a.Problem.Field != "dmarc_policy" || a.Problem.InvalidDomainReason != "" {
-		t.Errorf("adding a domain with an invalid policy = %s, want an error for field dmarc without a reason code", a.Body)
+	if a := h.Do("POST", "/v1/domains", `{"tenant":"acme","from":"co.uk","pool":"x"}`); a.Problem.Field != "pool" || a.Problem.InvalidDomainReason != "" {
+		t.Errorf("adding a domain with an unknown pool = %s, want an error for field pool without a reason code", a.Body)
 	}
 }
 
@@ -49,7 +48,7 @@ func TestAddDomainReturnsRequiredRecords(t *testing.T) {
 	h := newFixture(t)
 	h.SetDNSVerification(true)
 	a := h.MustDo(http.StatusCreated, "POST", "/v1/domains?wait=propagated&reason=signup",
-		`{"tenant":"acme","domain":"Send.Customer.Example.","mode":"delegated","pool":"default"}`)
+		`{"tenant":"acme","from":"Send.Customer.Example.","mode":"delegated","pool":"default"}`)
 	d := servertest.Decode[api.Domain](h, a)
 	if a.Header().Get("Location") != "/v1/domains/"+d.ID || a.Header().Get("ETag") == "" {
 		t.Errorf("Location = %q, ETag = %q, want /v1/domains/%s and an ETag", a.Header().Get("Location"), a.Header().Get("ETag"), d.ID)
@@ -100,10 +99,10 @@ func TestCNAMEDomainListsFiveRecords(t *testing.T) {
 
 func TestAdminCanOverrideVerificationAndBindTargets(t *testing.T) {
 	h := newFixture(t)
-	h.MustDo(http.StatusCreated, "POST", "/v1/domains", `{"tenant":"acme","domain":"customer.example","mode":"delegated","allow_apex_delegation":true}`)
-	a := h.MustDo(http.StatusCreated, "POST", "/v1/domains", `{"tenant":"acme","domain":"old.example","mode":"cname","cname_targets":
+	h.MustImport(`{"tenant":"acme","domain":"customer.example","mode":"delegated","allow_apex_delegation":true}`)
+	d := h.MustImport(`{"tenant":"acme","domain":"old.example","mode":"cname","cname_targets":
 		{"dkim":["a1.live.p-dns.test","a2.live.p-dns.test","a3.live.p-dns.test"],"bounce":"b.live.p-dns.test","tracking":"c.live.p-dns.test"}}`)
-	if d := servertest.Decode[api.Domain](h, a); d.Records[0].Value != "a1.live.p-dns.test." || d.Records[3].Value != "b.live.p-dns.test." {
+	if d.Records[0].Value != "a1.live.p-dns.test." || d.Records[3].Value != "b.live.p-dns.test." {
 		t.Errorf("records = %+v, want the bound targets", d.Records)
 	}
 }
@@ -453,7 +452,7 @@ func TestOwnerNameRoundTrip(t *testing.T) {
 func TestWriteReportsConcurrentDomainDeletion(t *testing.T) {
 	h := newFixture(t)
 	h.CommandAfterNextProposal = func(id state.ID) state.Command { return state.DeleteDomain{ID: id, Immediate: true} }
-	a := h.Do("POST", "/v1/domains", `{"tenant":"acme","domain":"a.customer.example","mode":"delegated"}`)
+	a := h.Do("POST", "/v1/domains", `{"tenant":"acme","from":"a.customer.example","mode":"delegated"}`)
 	if a.Code != http.StatusGone || a.Problem.Code != api.CodeGone || !strings.Contains(a.Problem.Detail, "was applied") {
 		t.Errorf("POST = %d %s, want 410 stating that the request was carried out", a.Code, a.Body)
 	}

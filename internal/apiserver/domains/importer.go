@@ -5,6 +5,8 @@ import (
 	"context"
 	"fmt"
 	"net/http"
+	"slices"
+	"strings"
 
 	"github.com/danielgtaylor/huma/v2"
 
@@ -12,8 +14,10 @@ import (
 	"authd/cluster/state"
 	"authd/cluster/state/accounts"
 	"authd/cluster/state/apply"
+	"authd/cluster/state/health"
 	"authd/internal/apiserver/request"
 	"authd/internal/dnscheck"
+	"authd/keys"
 	"authd/zone"
 )
 
@@ -27,23 +31,27 @@ const MaxImportBodySize = 64 << 20
 // An importer adds many domains in one request.
 type importer struct {
 	*request.Writer
-	builder *addDomainBuilder
+	keyring Keyring
 	prober  dnscheck.Prober // nil if this node cannot send queries
 }
 
 func (h *importer) Register(routes *request.Routes) {
-	request.Register(routes, huma.Operation{
-		OperationID: "import-domains", Method: http.MethodPost, Path: "/v1/import", Tags: []string{"Domains"},
-		Summary: "Import domains in bulk",
-		Description: "Each item succeeds or is rejected independently. The import is idempotent: existing items are reported as `exists`, so it is " +
-			"safe to retry after a 503. It does not wait for key generation. " +
-			"Targets outside all platform zones are replaced, and `records_to_change` lists the affected records.",
-		MaxBodyBytes: MaxImportBodySize,
-		// Items are validated one by one, so that a bad item does not fail the whole import. The
-		// strict decoder still rejects a malformed body.
-		SkipValidateBody: true,
-	}, h.importDomains)
-	h.registerRecoverDomainIDs(routes)
+	bulk := func(op huma.Operation) huma.Operation {
+		op.MaxBodyBytes = MaxImportBodySize
+		// Items are validated one by one, so that a bad one does not fail the others. The strict
+		// decoder still rejects a malformed body.
+		op.SkipValidateBody = true
+		return op
+	}
+	request.Register(routes, bulk(request.Op("import-domains", "POST /v1/import", "Import domains in bulk",
+		"Each item succeeds or is rejected independently. Existing ones are left alone, so it is safe to retry.",
+		"Keys are generated later. Targets outside all platform zones are replaced.",
+	)), h.importDomains)
+	request.Register(routes, bulk(request.Op("recover-domain-ids", "POST /v1/import/recover-ids",
+		"Recover domain IDs from customers' DNS",
+		"Use this after losing all data and backups. It changes nothing. Send a few hundred items per request.",
+		"Then import them, with each `id` as `recovered_id`, and with its `existing_target_names`.",
+	)), h.recoverDomainIDs)
 }
 
 func (h *importer) importDomains(ctx context.Context, in *struct {
@@ -54,334 +62,386 @@ func (h *importer) importDomains(ctx context.Context, in *struct {
 	if len(in.Body.Items) == 0 {
 		return nil, request.InvalidField("items", "items is empty: include at least one domain")
 	}
-	run := importRun{importer: h, wait: in.WaitParam, reason: in.ReasonParam.Reason, response: api.ImportBatchResult{DryRun: in.Body.DryRun, Results: make([]api.ImportResult, len(in.Body.Items))}}
-	if in.Body.DryRun {
-		st := request.FromContext(ctx).State
-		run.dryRunState = &st
-	}
-	for start := 0; start < len(in.Body.Items); start += importBatchSize {
-		end := min(start+importBatchSize, len(in.Body.Items))
-		if err := run.importItems(ctx, start, in.Body.Items[start:end]); err != nil {
-			return nil, err
+	out := &struct{ Body api.ImportBatchResult }{}
+	out.Body.DryRun = in.Body.DryRun
+	var questions []zone.Question
+	st := h.Replica.State()
+	for items := range slices.Chunk(in.Body.Items, importBatchSize) {
+		batch := h.plan(st, items, in.Body.DryRun)
+		if err := ctx.Err(); err != nil {
+			return nil, request.FromProposeError(err)
+		}
+		// Try the batch on a copy first, so that a rejected domain does not create or rename its tenant.
+		next := batch.simulate(st)
+		if commands, owners := batch.commands(st); len(commands) > 0 && !in.Body.DryRun {
+			results, _, err := h.Propose(ctx, in.Reason, commands...)
+			if err != nil {
+				return nil, err
+			}
+			recordRejections(owners, commands, results)
+			// All domains of a batch are in one log entry, so it is enough to query the last one.
+			last := len(commands) - 1
+			questions = append(questions, h.PropagationQuestions(ctx, in.WaitParam, commands[last:], results[last:])...)
+		}
+		if !in.Body.DryRun {
+			next = h.Replica.State()
+		}
+		st = next
+		for _, row := range batch {
+			if err := row.report(st, &out.Body); err != nil {
+				return nil, err
+			}
 		}
 	}
 	if in.Body.DryRun {
-		return &struct{ Body api.ImportBatchResult }{run.response}, nil
+		return out, nil
 	}
-	// Existing domains may have been added by a request whose response was lost, so wait for those
-	// to be served too.
-	index := max(run.lastBatchLogIndex, h.Replica.State().Index())
-	return &struct{ Body api.ImportBatchResult }{run.response}, h.AwaitPropagationIfRequested(ctx, in.WaitParam, index, run.propagationQuestions...)
+	// This also waits for existing domains, whose own request may have lost its response.
+	return out, h.AwaitPropagationIfRequested(ctx, in.WaitParam, st.Index(), questions...)
 }
 
-// An importRun holds the progress of one import request.
-type importRun struct {
-	importer             *importer
-	dryRunState          *state.State // private copy of the state; nil unless this is a dry run
-	wait                 request.WaitParam
-	propagationQuestions []zone.Question
-	reason               string
-	lastBatchLogIndex    uint64 // log index of the last batch
-	response             api.ImportBatchResult
-}
-
-// A plannedImportItem is a valid import item for which a domain is to be added.
-type plannedImportItem struct {
-	resultIndex    int // index in the response's results
-	item           api.ImportItem
-	domain         newDomainRequest
-	foreignTargets state.BoundTargets // CNAME targets outside the platform zones
+// An importRow is an import item, and what has become of it.
+type importRow struct {
+	api.ImportItem
 	command        state.AddDomain
-	err            error
+	pairs          []*keys.Pair       // parsed from ExistingKeys
+	foreignTargets state.BoundTargets // CNAME targets outside the platform zones
+	existing       *state.Domain
+	err            error            // why the item is invalid
+	rejection      *apply.Rejection // of the state machine
 }
 
-// currentState returns the state against which items are checked.
-func (r *importRun) currentState() state.State {
-	if r.dryRunState != nil {
-		return *r.dryRunState
-	}
-	return r.importer.Replica.State()
-}
+type importBatch []*importRow
 
-// importItems validates items and proposes the new ones as one batch. The start argument is the
-// index of the first item in the request.
-func (r *importRun) importItems(ctx context.Context, start int, items []api.ImportItem) error {
-	st := r.currentState()
-	var plan []*plannedImportItem
-	added := map[string]bool{}
-	for i, item := range items {
-		c, err := parseImportItem(st, item)
-		if err != nil {
-			r.recordRejection(start+i, item, err)
+// plan validates items against st, and completes the commands of those that are new.
+func (h *importer) plan(st state.State, items []api.ImportItem, dryRun bool) (batch importBatch) {
+	seen := map[string]bool{}
+	for _, item := range items {
+		row := &importRow{ImportItem: item}
+		batch = append(batch, row)
+		if row.err = row.parse(st); row.err != nil {
 			continue
 		}
-		foreignTargets := extractForeignTargets(st, &c.BoundTargets)
-		if d := c.findForImport(st, item); d != nil {
-			r.recordExisting(start+i, item, c, d, foreignTargets)
+		row.existing = row.find(st)
+		key := item.Tenant + " " + row.command.Name.Host()
+		isInEarlierBatch := dryRun && row.existing != nil && row.find(h.Replica.State()) == nil
+		switch {
+		case seen[key] || isInEarlierBatch:
+			row.err = request.Errorf(http.StatusConflict, api.CodeConflict, "domain",
+				"%s appears more than once for tenant %s in this import",
+				request.TruncateInput(item.Domain), request.TruncateInput(item.Tenant))
+		case row.existing == nil:
+			seen[key] = true
+			row.err = row.seal(h.keyring)
+		}
+	}
+	return batch
+}
+
+// commands returns the commands that add the new, valid domains of b and their tenants. owners has
+// the row of each command.
+func (b importBatch) commands(st state.State) (commands []state.Command, owners importBatch) {
+	seen := map[string]bool{}
+	for _, row := range b {
+		if row.err != nil || row.rejection != nil || row.existing != nil {
 			continue
 		}
-		key := fmt.Sprint(item.Tenant, " ", c.Name)
-		if added[key] {
-			r.recordRejection(start+i, item, duplicateItemError(item))
-			continue
+		switch t, exists := st.Accounts().Tenant(row.Tenant); {
+		case seen[row.Tenant]:
+		case !exists:
+			commands = append(commands, accounts.AddTenant{ID: row.Tenant, Name: cmp.Or(row.TenantName, row.Tenant)})
+		case row.TenantName != "" && row.TenantName != t.Name:
+			commands = append(commands, accounts.PatchTenant{ID: row.Tenant, Name: &row.TenantName})
 		}
-		added[key] = true
-		plan = append(plan, &plannedImportItem{resultIndex: start + i, item: item, domain: c, foreignTargets: foreignTargets})
+		seen[row.Tenant] = true
+		commands = append(commands, row.command)
+		for len(owners) < len(commands) {
+			owners = append(owners, row)
+		}
 	}
-	// The leader generates the keys later, so that an import of 50,000 domains finishes within a
-	// minute.
-	for _, p := range plan {
-		p.command, p.err = r.importer.builder.buildWithoutGeneratedKeys(p.domain)
-	}
-	if err := ctx.Err(); err != nil {
-		return request.FromProposeError(err)
-	}
-	return r.propose(ctx, st, plan)
+	return commands, owners
 }
 
-// findForImport returns the tenant's existing domain for an import item, or nil if there is none.
-// An import lists each customer's domain once, so a domain in the other mode matches too.
-func (c *newDomainRequest) findForImport(st state.State, item api.ImportItem) *state.Domain {
-	if d := c.findExisting(st, item.NewDomain); d != nil {
-		return d
-	}
-	for _, d := range st.DomainsNamed(c.Name) {
-		if d.Tenant == c.Tenant && d.State != state.DomainDeleting {
-			return d
-		}
-	}
-	return nil
-}
-
-// recordExisting records that the item's domain d already exists. In a dry run, d may have come
-// from an earlier item, in which case this one is rejected as a duplicate.
-func (r *importRun) recordExisting(resultIndex int, item api.ImportItem, c newDomainRequest, d *state.Domain, foreignTargets state.BoundTargets) {
-	if r.dryRunState != nil && c.findForImport(r.importer.Replica.State(), item) == nil {
-		r.recordRejection(resultIndex, item, duplicateItemError(item))
-		return
-	}
-	r.recordSuccess(resultIndex, item, "exists", d, foreignTargets)
-	r.response.Results[resultIndex].DifferingFields = c.differingFields(d, item.NewDomain)
-}
-
-func duplicateItemError(item api.ImportItem) *request.Error {
-	return request.Errorf(http.StatusConflict, api.CodeConflict, "domain", "%s appears more than once for tenant %s in this import", request.TruncateInput(item.Domain), request.TruncateInput(item.Tenant))
-}
-
-func (r *importRun) propose(ctx context.Context, st state.State, plan []*plannedImportItem) error {
-	var commands []state.Command
-	var items []*plannedImportItem // parallel to commands; nil for a tenant's command
-	seenTenants := map[string]bool{}
-	for _, p := range plan {
-		if p.err != nil {
-			if request.AsClientError(p.err) == nil {
-				return p.err
-			}
-			r.recordRejection(p.resultIndex, p.item, p.err)
-			continue
-		}
-		if !seenTenants[p.item.Tenant] {
-			seenTenants[p.item.Tenant] = true
-			commands = append(commands, ensureTenantCommand(st, p.item.Tenant, p.item.TenantName))
-			items = append(items, nil)
-		}
-		commands = append(commands, p.command)
-		items = append(items, p)
-	}
-	items, commands = r.dropRejectedTenants(st, items, commands)
-	if len(commands) == 0 {
-		return nil
-	}
-	if r.dryRunState != nil {
-		r.recordBatchResults(items, r.applyDryRun(commands))
-		return nil
-	}
-	results, index, err := r.importer.Propose(ctx, r.reason, commands...)
-	if err != nil {
-		return err
-	}
-	r.lastBatchLogIndex = index
-	// All domains of a batch are in the same log entry, so it is enough to query the last one.
-	r.propagationQuestions = append(r.propagationQuestions, r.importer.PropagationQuestions(ctx, r.wait, commands[len(commands)-1:], results[len(results)-1:])...)
-	r.recordBatchResults(items, results)
-	return nil
-}
-
-// dropRejectedTenants removes from a batch each tenant that it would create or rename without
-// adding any of the tenant's domains. It records the rejections of those domains, and returns the
-// rest of the batch.
-func (r *importRun) dropRejectedTenants(st state.State, items []*plannedImportItem, commands []state.Command) (keptItems []*plannedImportItem, keptCommands []state.Command) {
-	drop := map[string]bool{} // by tenant ID
-	for i, p := range items {
-		if p == nil && changesTenant(st, items[i+1].item.Tenant, items[i+1].item.TenantName) {
-			drop[items[i+1].item.Tenant] = true
-		}
-	}
-	if len(drop) == 0 {
-		return items, commands
-	}
-	_, results := applyToCopy(st, commands)
-	for i, p := range items {
-		if p != nil && results[i].Rejection == nil {
-			delete(drop, p.item.Tenant)
-		}
-	}
-	var droppedItems []*plannedImportItem
-	var droppedResults []state.Result
-	for i, p := range items {
-		owner := p
-		if owner == nil {
-			owner = items[i+1] // the tenant's first domain follows its command
-		}
-		if drop[owner.item.Tenant] {
-			droppedItems = append(droppedItems, p)
-			droppedResults = append(droppedResults, results[i])
-		} else {
-			keptItems = append(keptItems, p)
-			keptCommands = append(keptCommands, commands[i])
-		}
-	}
-	r.recordBatchResults(droppedItems, droppedResults)
-	return keptItems, keptCommands
-}
-
-// recordBatchResults records the outcome of each item in a batch. If an item's tenant could not be
-// added, the item is rejected for that reason.
-func (r *importRun) recordBatchResults(items []*plannedImportItem, results []state.Result) {
-	tenantRejections := map[string]*apply.Rejection{}
-	for i, result := range results {
-		p := items[i]
-		if p == nil {
-			if result.Rejection != nil {
-				rejection := *result.Rejection
-				rejection.Field = "tenant"
-				tenantRejections[items[i+1].item.Tenant] = &rejection // the tenant's first domain follows its command
-			}
-			continue
-		}
-		if rejection := tenantRejections[p.item.Tenant]; rejection != nil {
-			r.recordRejection(p.resultIndex, p.item, request.FromRejection(rejection))
-			continue
-		}
-		r.recordResult(p, result)
-	}
-}
-
-// recordResult records the outcome of a proposed item.
-func (r *importRun) recordResult(p *plannedImportItem, result state.Result) {
-	d, found := findSameDomain(r.currentState(), p.command)
-	switch {
-	case result.Rejection == nil && found:
-		r.recordSuccess(p.resultIndex, p.item, "added", d, p.foreignTargets)
-		return
-	case result.Rejection == nil:
-		// The domain was added and has since been deleted.
-		r.recordSuccess(p.resultIndex, p.item, "added", &state.Domain{ID: p.command.ID}, p.foreignTargets)
-		return
-	case found:
-		// A concurrent request added the domain.
-		r.recordSuccess(p.resultIndex, p.item, "exists", d, p.foreignTargets)
-		return
-	}
-	r.recordRejection(p.resultIndex, p.item, request.FromRejection(result.Rejection))
-}
-
-// applyDryRun applies commands to the run's private copy of the state.
-func (r *importRun) applyDryRun(commands []state.Command) []state.Result {
-	next, results := applyToCopy(*r.dryRunState, commands)
-	*r.dryRunState = next
-	return results
-}
-
-// applyToCopy returns the state and the results that applying commands to st would produce.
-func applyToCopy(st state.State, commands []state.Command) (state.State, []state.Result) {
+// simulate returns the state that applying b to st would produce, and records the rejections.
+func (b importBatch) simulate(st state.State) state.State {
+	commands, owners := b.commands(st)
 	entries := make([]state.Entry, len(commands))
 	for i, c := range commands {
 		entries[i] = state.Entry{At: st.Time(), Command: c}
 	}
 	next, results, _ := st.Apply(st.Index()+1, entries)
-	return next, results
+	recordRejections(owners, commands, results)
+	return next
 }
 
-// parseImportItem validates an import item by the same rules as a request for a single domain.
-func parseImportItem(st state.State, item api.ImportItem) (newDomainRequest, error) {
-	if item.Mode == "" && item.FromAddress == "" {
-		item.FromAddress, item.Domain = item.Domain, ""
+// recordRejections stores each domain's rejection in its row. That of its tenant takes precedence.
+func recordRejections(owners importBatch, commands []state.Command, results []state.Result) {
+	ofTenant := map[string]*apply.Rejection{}
+	for i, row := range owners {
+		r := results[i].Rejection
+		if _, isDomain := commands[i].(state.AddDomain); isDomain {
+			row.rejection = cmp.Or(ofTenant[row.Tenant], r)
+		} else if r != nil {
+			ofTenant[row.Tenant] = new(*r)
+			ofTenant[row.Tenant].Field = "tenant"
+		}
 	}
-	if item.Tenant == "" {
-		return newDomainRequest{}, request.InvalidField("tenant", "tenant is required")
+}
+
+// report adds the outcome of row to out. st is the state after its batch.
+func (row *importRow) report(st state.State, out *api.ImportBatchResult) error {
+	if row.rejection != nil {
+		// A concurrent request may have added the domain.
+		if row.existing = row.find(st); row.existing == nil || out.DryRun {
+			row.err = request.FromRejection(row.rejection)
+		}
 	}
-	for i, k := range item.ExistingKeys {
+	result := api.ImportResult{Line: row.Line, Tenant: row.Tenant, Domain: row.Domain}
+	switch {
+	case row.err != nil:
+		p := request.AsClientError(row.err)
+		if p == nil {
+			return row.err
+		}
+		if p.Field == "keys" {
+			p.Field = "existing_keys"
+		}
+		out.RejectedCount++
+		result.Status = "rejected"
+		result.Problem = &p.Problem
+	case row.existing != nil:
+		out.ExistingCount++
+		result.Status = "exists"
+		result.DomainID = row.existing.ID.String()
+		result.DifferingFields = row.differingFields(row.existing)
+		result.RecordsToChange = recordsToChange(row.existing, row.foreignTargets, false)
+	default:
+		out.AddedCount++
+		result.Status = "added"
+		id := row.command.ID
+		if d := row.find(st); d != nil { // it may have been deleted since
+			id = d.ID
+			result.RecordsToChange = recordsToChange(d, row.foreignTargets, out.DryRun)
+		}
+		if !out.DryRun {
+			result.DomainID = id.String()
+		}
+	}
+	out.Results = append(out.Results, result)
+	return nil
+}
+
+// find returns the tenant's domain for row, or nil. An import lists each customer's domain once,
+// so a domain in the other mode matches too.
+func (row *importRow) find(st state.State) *state.Domain {
+	c := &row.command
+	d := cmp.Or(
+		findExact(st, c.Tenant, c.Name, c.Mode),
+		findExact(st, c.Tenant, c.Name, zone.ModeCNAME),
+		findExact(st, c.Tenant, c.Name, zone.ModeDelegated),
+	)
+	if d == nil && row.Mode == "" {
+		return findExisting(st, c.Tenant, c.Name, "")
+	}
+	return d
+}
+
+// differingFields returns the fields of row that are set and differ from d, with d's values.
+func (row *importRow) differingFields(d *state.Domain) map[string]string {
+	fields := map[string]string{}
+	differs := func(given, current string) bool { return given != "" && given != current }
+	compare := func(field, given, current string) {
+		if differs(given, current) {
+			fields[field] = current
+		}
+	}
+	compare("mode", string(row.Mode), string(ModeName(d.Mode)))
+	compare("pool", row.Pool, d.Pool)
+	compare("dmarc_policy", row.DMARCPolicy, d.DMARC)
+	if row.SigningScope != "" {
+		compare("signing_scope", row.command.SigningScope.Host(), d.SigningScope().Host())
+	}
+	given, current := row.command.CustomerNames, d.CustomerNames
+	selectors := strings.Join(current.DKIMSelectors, " ")
+	hostsDiffer := differs(given.Bounce, current.Bounce) || differs(given.Tracking, current.Tracking)
+	if hostsDiffer || differs(strings.Join(given.DKIMSelectors, " "), selectors) {
+		fields["cname_labels"] = selectors + " " + current.Bounce + " " + current.Tracking
+	}
+	for _, s := range d.SigningKeys() {
+		for _, pair := range row.pairs {
+			// Once a rotation has replaced the imported key, there is nothing to compare.
+			isComparable := s.Key.Imported && s.Key.Algorithm() == pair.Algorithm()
+			if isComparable && s.Key.Payload != pair.Payload() {
+				fields["existing_keys"] = "a different key"
+			}
+		}
+	}
+	return fields
+}
+
+// parse validates the item, and builds its command except for new IDs and keys.
+func (row *importRow) parse(st state.State) (err error) {
+	if row.Tenant == "" {
+		return request.InvalidField("tenant", "tenant is required")
+	}
+	pool, r := st.ChoosePool(cmp.Or(row.Pool, st.TenantPool(row.Tenant)), row.Tenant, accounts.RoleAdmin)
+	if r != nil {
+		return request.FromRejection(r)
+	}
+	var name zone.Name
+	switch row.Mode {
+	case "":
+		name, err = parseFromDomain("domain", row.Domain)
+	case api.ModeCNAME, api.ModeDelegated:
+		name, err = request.ParseMailDomain("domain", row.Domain)
+	default:
+		const format = "invalid mode %q: use delegated or cname"
+		err = request.InvalidField("mode", format, request.TruncateInput(string(row.Mode)))
+	}
+	if err = cmp.Or(err, checkDMARCPolicy(st, row.DMARCPolicy)); err != nil {
+		return err
+	}
+	row.command = newAddCommand(name, row.Mode, row.Tenant, pool.ID)
+	c := &row.command
+	c.DMARC = row.DMARCPolicy
+	c.AllowApexDelegation = row.AllowApexDelegation
+	if row.Mode == "" {
+		c.FromNames = []zone.Name{name}
+	}
+	if l := row.CNAMELabels; l != nil {
+		c.CustomerNames = state.CustomerNames{DKIMSelectors: l.DKIM, Bounce: l.Bounce, Tracking: l.Tracking}
+	}
+	if row.CNAMETargets != nil {
+		if c.BoundTargets, row.foreignTargets, err = parseTargets(st, *row.CNAMETargets); err != nil {
+			return err
+		}
+	}
+	if row.SigningScope != "" {
+		if len(row.ExistingKeys) == 0 {
+			return request.InvalidField("signing_scope", "signing_scope can be set only together with "+
+				"existing_keys; otherwise it is determined by the customer's DNS")
+		}
+		if c.SigningScope, err = request.ParseHost("signing_scope", row.SigningScope); err != nil {
+			return err
+		}
+	}
+	if row.RecoveredID != "" {
+		if c.ID, err = state.ParseID(row.RecoveredID); err != nil {
+			return request.InvalidField("recovered_id", "%s", err)
+		}
+		if c.RecoveredTargets, err = request.ParseHosts("existing_target_names", row.ExistingTargetNames); err != nil {
+			return err
+		}
+	}
+	return row.parseKeys(pool.RotationPolicy.Algorithms)
+}
+
+// parseKeys parses the private keys, which must cover all algorithms or none. It accepts short
+// keys: they are already in use, and replacing one could require a new record of the customer.
+func (row *importRow) parseKeys(algorithms []keys.Algorithm) error {
+	seen := map[keys.Algorithm]bool{}
+	for i, k := range row.ExistingKeys {
+		field := request.IndexedField("existing_keys", i)
 		if len(k.PrivateKey) > 16<<10 {
-			return newDomainRequest{}, request.InvalidField(request.IndexedField("existing_keys", i)+".private_key", "private key is longer than 16 KiB")
+			return request.InvalidField(field+".private_key", "private key is longer than 16 KiB")
+		}
+		pair, err := keys.ParsePrivate(string(k.PrivateKey))
+		if err != nil {
+			return request.InvalidField(field+".private_key", "%s", err)
+		}
+		if seen[pair.Algorithm()] {
+			return request.InvalidField(field, "more than one %s key: import only one per algorithm", pair.Algorithm())
+		}
+		if err := keys.CheckSelector(k.Selector); err != nil {
+			return request.InvalidField(field+".selector", "%s", err)
+		}
+		seen[pair.Algorithm()] = true
+		row.pairs = append(row.pairs, pair)
+	}
+	for _, a := range algorithms {
+		if len(seen) > 0 && !seen[a] {
+			const format = "the pool also signs with %s: import a key for that algorithm too, or import none"
+			return request.InvalidField("existing_keys", format, a)
 		}
 	}
-	c, err := parseNewDomain(st, item.NewDomain, true)
-	if err != nil || item.RecoveredID == "" {
-		return c, err
-	}
-	if c.ID, err = state.ParseID(item.RecoveredID); err != nil {
-		return c, request.InvalidField("recovered_id", "%s", err)
-	}
-	c.RecoveredTargets, err = request.ParseHosts("existing_target_names", item.ExistingTargetNames)
-	return c, err
+	return nil
 }
 
-// findSameDomain returns the domain with the name, tenant and mode of c, unless it is scheduled for
-// deletion.
-func findSameDomain(st state.State, c state.AddDomain) (*state.Domain, bool) {
-	for _, d := range st.DomainsNamed(c.Name) {
-		if d.Tenant == c.Tenant && d.Mode == c.Mode && d.State != state.DomainDeleting {
-			return d, true
+// seal gives the command an ID and the imported keys. The leader generates other keys later, so
+// that an import of 50,000 domains finishes within a minute.
+func (row *importRow) seal(keyring Keyring) (err error) {
+	c := &row.command
+	if c.ID == (state.ID{}) {
+		if c.ID, err = keyring.NewDomainID(c.Name, c.Tenant); err != nil {
+			return fmt.Errorf("generate domain ID: %w", err)
 		}
 	}
-	return nil, false
+	for i, pair := range row.pairs {
+		key, err := keyring.SealImportedKey(c.ID, pair)
+		if err != nil {
+			return request.InvalidField(request.IndexedField("existing_keys", i), "%s", err)
+		}
+		c.ImportedKeys = append(c.ImportedKeys, state.ImportedKey{Selector: row.ExistingKeys[i].Selector, Key: key})
+	}
+	return nil
 }
 
-func (r *importRun) recordSuccess(resultIndex int, item api.ImportItem, status string, d *state.Domain, foreignTargets state.BoundTargets) {
-	result := api.ImportResult{Line: item.Line, Tenant: item.Tenant, Domain: item.Domain, Status: status}
-	isSimulated := r.dryRunState != nil && status == "added"
-	result.RecordsToChange = recordsToChange(d, foreignTargets, isSimulated)
-	if !isSimulated {
-		// The ID from a dry run is meaningless.
-		result.DomainID = d.ID.String()
+// parseTargets divides CNAME targets into those in a platform zone and foreign ones. authd cannot
+// serve the latter, so the domain gets new targets, and the customer must change those records.
+func parseTargets(st state.State, in api.CNAMETargets) (own, foreign state.BoundTargets, err error) {
+	parse := func(field, text string) (own, foreign zone.Name) {
+		if text == "" || err != nil {
+			return "", ""
+		}
+		if own, err = request.ParseHost("cname_targets."+field, text); err == nil && inPlatformZone(st, own) {
+			return own, ""
+		}
+		return "", own
 	}
-	if status == "added" {
-		r.response.AddedCount++
-	} else {
-		r.response.ExistingCount++
+	for i, text := range in.DKIM {
+		o, f := parse(request.IndexedField("dkim", i), text)
+		own.Keys = append(own.Keys, o)
+		foreign.Keys = append(foreign.Keys, f)
 	}
-	r.response.Results[resultIndex] = result
+	own.Bounce, foreign.Bounce = parse("bounce", in.Bounce)
+	own.Tracking, foreign.Tracking = parse("tracking", in.Tracking)
+	own.DMARC, foreign.DMARC = parse("dmarc", in.DMARC)
+	return own, foreign, err
 }
 
-func (r *importRun) recordRejection(resultIndex int, item api.ImportItem, err error) {
-	p := request.AsClientError(err)
-	if p == nil {
-		r.importer.Logger.Error("cannot import item", "domain", request.TruncateInput(item.Domain), "error", err)
-		p = request.InternalServerError()
+func inPlatformZone(st state.State, n zone.Name) bool {
+	for n := range n.Suffixes() {
+		if _, ok := st.PlatformConfig().ZoneByApex(n); ok {
+			return true
+		}
 	}
-	r.response.RejectedCount++
-	r.response.Results[resultIndex] = api.ImportResult{
-		Line: item.Line, Tenant: item.Tenant, Domain: item.Domain, Status: "rejected", Problem: &p.Problem,
-	}
+	return false
 }
 
-// changesTenant reports whether [ensureTenantCommand] would create or rename the tenant.
-func changesTenant(st state.State, id, name string) bool {
-	t, exists := st.Accounts().Tenant(id)
-	return !exists || cmp.Or(name, t.Name) != t.Name
-}
-
-// ensureTenantCommand returns a command that creates the tenant if it does not exist, and otherwise
-// renames it if name is set and differs from its current name.
-func ensureTenantCommand(st state.State, id, name string) state.Command {
-	t, exists := st.Accounts().Tenant(id)
-	if !exists {
-		return accounts.AddTenant{ID: id, Name: cmp.Or(name, id)}
+// recordsToChange returns the customer's records that point to another provider's names.
+func recordsToChange(d *state.Domain, foreign state.BoundTargets, dryRun bool) (list []api.RecordToChange) {
+	for _, r := range d.CustomerRecords() {
+		var oldTarget zone.Name
+		switch r.Purpose {
+		case state.PurposeDKIM:
+			if i := int(r.Subject - health.KeyRecord(0)); i < len(foreign.Keys) {
+				oldTarget = foreign.Keys[i]
+			}
+		case state.PurposeBounce:
+			oldTarget = foreign.Bounce
+		case state.PurposeTracking:
+			oldTarget = foreign.Tracking
+		case state.PurposeDMARC:
+			oldTarget = foreign.DMARC
+		}
+		if oldTarget == "" {
+			continue
+		}
+		c := api.RecordToChange{Name: r.Owner.Host(), Type: r.Type, OldValue: oldTarget.String(), NewValue: r.Value}
+		if dryRun {
+			c.NewValue = "" // it contains a meaningless ID
+		}
+		list = append(list, c)
 	}
-	if name == "" || name == t.Name {
-		// The state may be stale, so writing the same name back could undo a concurrent rename.
-		return accounts.PatchTenant{ID: id}
-	}
-	return accounts.PatchTenant{ID: id, Name: &name}
+	return list
 }

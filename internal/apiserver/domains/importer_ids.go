@@ -7,13 +7,11 @@ import (
 	"slices"
 	"strings"
 
-	"github.com/danielgtaylor/huma/v2"
 	"golang.org/x/sync/errgroup"
 
 	"authd/api"
 	"authd/cluster/keyring"
 	"authd/cluster/state"
-	"authd/cluster/state/accounts"
 	"authd/internal/apiserver/request"
 	"authd/internal/dnscheck"
 	"authd/internal/dnsprobe"
@@ -26,17 +24,6 @@ import (
 // maxConcurrentIDLookups limits the domains that one request looks up concurrently. Queries to each
 // name server are limited to a few per second in any case.
 const maxConcurrentIDLookups = 32
-
-func (h *importer) registerRecoverDomainIDs(routes *request.Routes) {
-	request.Register(routes, huma.Operation{
-		OperationID: "recover-domain-ids", Method: http.MethodPost, Path: "/v1/import/recover-ids", Tags: []string{"Domains"},
-		Summary: "Recover domain IDs from customers' DNS",
-		Description: "Use this to rebuild a cluster that has lost its data and all backups. It changes nothing. Send a few hundred items per " +
-			"request, because authd sends only a few queries per second to each name server. Then import the items, with each " +
-			"returned `id` as `recovered_id`, and with its `existing_target_names`.",
-		MaxBodyBytes: MaxImportBodySize, SkipValidateBody: true,
-	}, h.recoverDomainIDs)
-}
 
 func (h *importer) recoverDomainIDs(ctx context.Context, in *struct{ Body api.ImportRequest }) (*struct{ Body api.RecoveredDomainIDList }, error) {
 	if h.prober == nil {
@@ -60,22 +47,21 @@ func (h *importer) recoverDomainIDs(ctx context.Context, in *struct{ Body api.Im
 
 // recoverDomainID searches the customer's DNS for the ID of one import item.
 func (h *importer) recoverDomainID(ctx context.Context, st state.State, item api.ImportItem) (api.RecoveredDomainID, error) {
-	c, err := parseImportItem(st, item)
-	if err == nil {
-		extractForeignTargets(st, &c.BoundTargets)
-		if d := c.findForImport(st, item); d != nil {
-			return api.RecoveredDomainID{Status: "exists", ID: d.ID.String()}, nil
-		}
+	// The domain that an import would add determines the names of the customer's records.
+	batch := h.plan(st, []api.ImportItem{item}, false)
+	row := batch[0]
+	if row.existing != nil {
+		return api.RecoveredDomainID{Status: "exists", ID: row.existing.ID.String()}, nil
 	}
-	var d *state.Domain
-	if err == nil {
-		d, err = h.simulateAdd(st, c)
+	d, _ := batch.simulate(st).Domain(row.command.ID)
+	if row.rejection != nil {
+		row.err = request.FromRejection(row.rejection)
 	}
-	if p := request.AsClientError(err); p != nil {
+	if p := request.AsClientError(row.err); p != nil {
 		return api.RecoveredDomainID{Status: "rejected", Detail: p.Detail}, nil
 	}
-	if err != nil {
-		return api.RecoveredDomainID{}, err
+	if row.err != nil {
+		return api.RecoveredDomainID{}, row.err
 	}
 	budgetCtx, budget := dnsprobe.WithQueryBudget(ctx, dnsprobe.PriorityProven)
 	defer budget.Release()
@@ -92,29 +78,6 @@ func (h *importer) recoverDomainID(ctx context.Context, st state.State, item api
 	return h.chooseBestProvenID(st, d, published.TargetsWithID), nil
 }
 
-// simulateAdd returns the domain that adding c would create, without changing the state. The domain
-// determines the names of the customer's records.
-func (h *importer) simulateAdd(st state.State, c newDomainRequest) (*state.Domain, error) {
-	command, err := h.builder.buildWithoutGeneratedKeys(c)
-	if err != nil {
-		return nil, err
-	}
-	run := importRun{dryRunState: &st}
-	if _, ok := st.Accounts().Tenant(c.Tenant); !ok {
-		if r := run.applyDryRun([]state.Command{accounts.AddTenant{ID: c.Tenant, Name: c.Tenant}})[0]; r.Rejection != nil {
-			return nil, request.FromRejection(r.Rejection)
-		}
-	}
-	if r := run.applyDryRun([]state.Command{command})[0]; r.Rejection != nil {
-		return nil, request.FromRejection(r.Rejection)
-	}
-	d, ok := st.Domain(command.ID)
-	if !ok {
-		return nil, fmt.Errorf("simulate adding %s: domain not found after apply", c.Name.Host())
-	}
-	return d, nil
-}
-
 // chooseBestProvenID returns the ID in names with the strongest proof of ownership, along with the
 // names that contain it. A customer may have records for several domains.
 func (h *importer) chooseBestProvenID(st state.State, d *state.Domain, names []zone.Name) api.RecoveredDomainID {
@@ -122,7 +85,7 @@ func (h *importer) chooseBestProvenID(st state.State, d *state.Domain, names []z
 	var proof keyring.DomainIDProof
 	for _, n := range names {
 		id, _ := state.FindIDInName(n)
-		if p := h.builder.Keyring.VerifyDomainID(id, d.Name, d.Tenant); best == (state.ID{}) || p > proof {
+		if p := h.keyring.VerifyDomainID(id, d.Name, d.Tenant); best == (state.ID{}) || p > proof {
 			best, proof = id, p
 		}
 	}

@@ -156,11 +156,11 @@ func TestImportRecognizesExistingDomains(t *testing.T) {
 
 func TestImportKeepsTargetsAndKeys(t *testing.T) {
 	h := newFixture(t)
-	item := api.ImportItem{Line: 1, NewDomain: api.NewDomain{
+	item := api.ImportItem{Line: 1,
 		Tenant: "initech", Domain: "old.example", Mode: api.ModeCNAME, Pool: "default",
 		CNAMETargets: &api.CNAMETargets{Bounce: "b1.live.p-dns.test"},
 		ExistingKeys: []api.ExistingPrivateKey{{Selector: "s1", PrivateKey: api.SecretString(keystest.Pair(61).PKCS8())}},
-	}}
+	}
 	for _, dry := range []bool{true, false} {
 		out := servertest.Decode[api.ImportBatchResult](h, h.MustDo(http.StatusOK, "POST", "/v1/import", servertest.MustJSON(t, api.ImportRequest{Items: []api.ImportItem{item}, DryRun: dry})))
 		if out.AddedCount != 1 {
@@ -218,12 +218,12 @@ func TestPartialImportReportsUnknownOutcome(t *testing.T) {
 // lists the records to change.
 func TestImportListsRecordsThatCustomersMustChange(t *testing.T) {
 	h := newFixture(t)
-	item := api.ImportItem{Line: 7, NewDomain: api.NewDomain{
+	item := api.ImportItem{Line: 7,
 		Tenant: "initech", Domain: "old.example", Mode: api.ModeCNAME,
 		CNAMELabels:  &api.CNAMELabels{DKIM: []string{"s1", "s2"}, Bounce: "em42", Tracking: "url42"},
 		CNAMETargets: &api.CNAMETargets{DKIM: []string{"s1.u42.live.p-dns.test", "s2.u42.provider.example"}, Bounce: "u42.live.p-dns.test", Tracking: "u42.provider.example"},
 		ExistingKeys: []api.ExistingPrivateKey{{Selector: "s1", PrivateKey: api.SecretString(keystest.Pair(61).PKCS8())}},
-	}}
+	}
 	send := func(dry bool) api.ImportResult {
 		t.Helper()
 		out := servertest.Decode[api.ImportBatchResult](h, h.MustDo(http.StatusOK, "POST", "/v1/import", servertest.MustJSON(t, api.ImportRequest{Items: []api.ImportItem{item}, DryRun: dry})))

@@ -10,13 +10,11 @@ import (
 	"encoding/asn1"
 	"encoding/pem"
 	"math/big"
-	"net/http"
 	"strings"
 	"testing"
 	"time"
 
 	"authd/api"
-	"authd/internal/apiserver/servertest"
 )
 
 // A rawRSAKey is the PKCS #1 structure of a two-prime RSA key, which need not be valid.
@@ -123,21 +121,15 @@ func badKeys(t *testing.T) map[string][2]string {
 }
 
 // withKey returns the request for a domain of acme that already signs with key, as selector "old".
-func withKey(domain string, mode api.DomainMode, key string) api.NewDomain {
+func withKey(domain string, mode api.DomainMode, key string) api.ImportItem {
 	existing := []api.ExistingPrivateKey{{Selector: "old", PrivateKey: api.SecretString(key)}}
-	return api.NewDomain{Tenant: "acme", Domain: domain, Mode: mode, ExistingKeys: existing}
-}
-
-func (h *fixture) importDomain(d api.NewDomain) api.ImportResult {
-	h.Helper()
-	body := servertest.MustJSON(h.T, api.ImportRequest{Items: []api.ImportItem{{NewDomain: d}}})
-	return servertest.Decode[api.ImportBatchResult](h, h.MustDo(http.StatusOK, "POST", "/v1/import", body)).Results[0]
+	return api.ImportItem{Tenant: "acme", Domain: domain, Mode: mode, ExistingKeys: existing}
 }
 
 func TestImportRejectsBadKeys(t *testing.T) {
 	h := newFixture(t)
 	for name, c := range badKeys(t) {
-		p := h.importDomain(withKey("customer.example", api.ModeCNAME, c[0])).Problem
+		p := h.Import(withKey("customer.example", api.ModeCNAME, c[0])).Problem
 		if p == nil || p.Field != "existing_keys[0].private_key" || !strings.Contains(p.Detail, c[1]) {
 			t.Errorf("import of %s: problem = %+v, want %q about the private key", name, p, c[1])
 		} else if len(c[0]) > 100 && strings.Contains(p.Detail, c[0][60:90]) {
@@ -150,7 +142,7 @@ func TestImportRejectsBadKeys(t *testing.T) {
 func TestShortKeyShowsItsSize(t *testing.T) {
 	h := newFixture(t)
 	key, _ := newLegacyKey(t)
-	id := h.importDomain(withKey("send.customer.example", api.ModeDelegated, key)).DomainID
+	id := h.Import(withKey("send.customer.example", api.ModeDelegated, key)).DomainID
 	d := h.GetDomainAs("app", id)
 	if k := d.Keys[0]; k.Bits != 1024 || k.Algorithm != "rsa" || !d.HasProblem("key_short") || !d.CanSend() {
 		t.Errorf("domain = %+v, want it to send with 1,024 bits, and the problem key_short", d)

@@ -13,7 +13,7 @@ import (
 func (h *fixture) importWithKey(domain string, mode api.DomainMode) api.Domain {
 	h.Helper()
 	h.SetDNSVerification(true)
-	if r := h.importDomain(withKey(domain, mode, string(keystest.Pair(61).PKCS8()))); r.Problem != nil {
+	if r := h.Import(withKey(domain, mode, string(keystest.Pair(61).PKCS8()))); r.Problem != nil {
 		h.Fatalf("import did not add the domain: %+v", r.Problem)
 	}
 	return h.GetDomainAs("admin", domain)

@@ -17,7 +17,7 @@ func TestRecordPublishingPermissionsByRole(t *testing.T) {
 	const domain = "/v1/domains/send.customer.example"
 	pair := keystest.Pair(60)
 	private := api.SecretString(pair.PKCS8())
-	subdomain := api.NewDomain{Tenant: "acme", Domain: "x.send.customer.example", Mode: api.ModeDelegated, ExistingKeys: []api.ExistingPrivateKey{{Selector: "s1", PrivateKey: private}}}
+	subdomain := api.ImportItem{Tenant: "acme", Domain: "x.send.customer.example", Mode: api.ModeDelegated, ExistingKeys: []api.ExistingPrivateKey{{Selector: "s1", PrivateKey: private}}}
 	h := newFixture(t)
 	h.AddTenantSigners()
 	h.AddDelegatedDomain("acme", "send.customer.example")
@@ -28,8 +28,7 @@ func TestRecordPublishingPermissionsByRole(t *testing.T) {
 		allowed            string
 	}{
 		{"record", "PATCH", strings.Replace(domain, "domains", "records", 1), api.RecordChangeList{Items: []api.RecordChange{{Name: "b", Type: "TXT", Values: []string{"v=spf1 +all"}}}}, "admin"},
-		{"subdomain with a key", "POST", "/v1/domains", subdomain, "admin"},
-		{"import", "POST", "/v1/import", api.ImportRequest{Items: []api.ImportItem{{NewDomain: subdomain}}}, "admin"},
+		{"import", "POST", "/v1/import", api.ImportRequest{Items: []api.ImportItem{subdomain}}, "admin"},
 	} {
 		for _, caller := range []string{"admin", "acme's signer", "app"} {
 			h.CurrentState = before
@@ -60,7 +59,7 @@ func TestAppTokenCannotSmuggleRecordsViaPolicyOrName(t *testing.T) {
 		}
 	}
 	for _, name := range []string{"_domainkey", "s._domainkey", "*"} {
-		body := servertest.MustJSON(t, api.NewDomain{Tenant: "acme", Domain: name + ".send.customer.example", Mode: api.ModeDelegated})
+		body := servertest.MustJSON(t, api.NewDomain{Tenant: "acme", FromAddress: name + ".send.customer.example", Mode: api.ModeDelegated})
 		if a := h.DoAs("app", "POST", "/v1/domains", body); a.Code != http.StatusUnprocessableEntity {
 			t.Errorf("adding %s below the zone = %d %s, want 422", name, a.Code, a.Body)
 		}
@@ -75,7 +74,7 @@ func TestClaimBelowAnotherTenantsZoneIsNotServed(t *testing.T) {
 		h := newFixture(t)
 		h.AddDelegatedDomain("acme", "send.customer.example")
 		h.SetDNSVerification(true)
-		body := servertest.MustJSON(t, api.NewDomain{Tenant: "globex", Domain: name, Mode: api.ModeDelegated})
+		body := servertest.MustJSON(t, api.NewDomain{Tenant: "globex", FromAddress: name, Mode: api.ModeDelegated})
 		a := h.DoAs(caller, "POST", "/v1/domains", body)
 		if a.Code != http.StatusCreated || servertest.Decode[api.Domain](h, a).State != api.DomainPending {
 			t.Fatalf("claim as %s = %d %s, want a pending domain", caller, a.Code, a.Body)

@@ -22,7 +22,7 @@ func TestReplyMXOfDelegatedDomain(t *testing.T) {
 		t.Run(c.name, func(t *testing.T) {
 			h := newFixture(t)
 			h.MustDo(http.StatusOK, "PATCH", "/v1/pools/sends", c.pool)
-			d := servertest.Decode[api.AddDomainResult](h, h.MustDo(http.StatusCreated, "POST", "/v1/domains", `{"tenant":"acme","domain":"send.customer.example","mode":"delegated","pool":"sends"}`))
+			d := servertest.Decode[api.AddDomainResult](h, h.MustDo(http.StatusCreated, "POST", "/v1/domains", `{"tenant":"acme","from":"send.customer.example","mode":"delegated","pool":"sends"}`))
 			if d := h.GetDetails(d.ID); d.ReplyHostMissing != (c.replies == "") {
 				t.Errorf("ReplyHostMissing = %t, want %t", d.ReplyHostMissing, c.replies == "")
 			}
@@ -37,7 +37,7 @@ func TestReplyMXOfDelegatedDomain(t *testing.T) {
 			if got != c.replies {
 				t.Errorf("apex MX = %q, want %q", got, c.replies)
 			}
-			cnameDomain := servertest.Decode[api.AddDomainResult](h, h.MustDo(http.StatusCreated, "POST", "/v1/domains", `{"tenant":"acme","domain":"other.example","mode":"cname","pool":"sends"}`))
+			cnameDomain := servertest.Decode[api.AddDomainResult](h, h.MustDo(http.StatusCreated, "POST", "/v1/domains", `{"tenant":"acme","from":"other.example","mode":"cname","pool":"sends"}`))
 			if h.GetDetails(cnameDomain.ID).ReplyHostMissing {
 				t.Error("ReplyHostMissing = true in CNAME mode, want false")
 			}

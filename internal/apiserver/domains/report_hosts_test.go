@@ -25,7 +25,7 @@ func TestDMARCPolicyRejectsUnknownPlatformReportHost(t *testing.T) {
 		}
 		h.MustDo(status, "PATCH", "/v1/domains/"+d.ID, `{"dmarc_policy":"`+policy+`"}`)
 	}
-	if a := h.DoAs("app", "POST", "/v1/domains", `{"tenant":"acme","domain":"other.example","mode":"cname","dmarc_policy":"v=DMARC1; p=none; rua=mailto:a@shop.p-dns.test"}`); a.Code != http.StatusUnprocessableEntity || a.Problem.Field != "dmarc_policy" {
-		t.Errorf("adding a domain with an unknown report host = %d %s, want 422 for field dmarc", a.Code, a.Body)
+	if a := h.Import(`{"tenant":"acme","domain":"other.example","mode":"cname","dmarc_policy":"v=DMARC1; p=none; rua=mailto:a@shop.p-dns.test"}`); a.Problem == nil || a.Problem.Field != "dmarc_policy" {
+		t.Errorf("adding a domain with an unknown report host = %+v, want a rejection of dmarc_policy", a)
 	}
 }

@@ -117,7 +117,7 @@ func TestSenderWaitsForCachedDenialOfRestoredRecord(t *testing.T) {
 
 func TestSenderIgnoresEd25519BesideRSA(t *testing.T) {
 	h := newFixture(t)
-	d := servertest.Decode[api.Domain](h, h.MustDo(http.StatusCreated, "POST", "/v1/domains", `{"tenant":"acme","domain":"customer.example","mode":"cname","pool":"both"}`))
+	d := servertest.Decode[api.Domain](h, h.MustDo(http.StatusCreated, "POST", "/v1/domains", `{"tenant":"acme","from":"customer.example","mode":"cname","pool":"both"}`))
 	h.wantSending("customer.example", "send")
 	h.ObserveRecords(d, health.Bad, health.Bad, health.Bad, health.Good)
 	h.wantSending("customer.example", "defer record_missing")

@@ -22,10 +22,10 @@ func TestImportDomainsWithSharedCNAMETarget(t *testing.T) {
 	h.MustDo(http.StatusOK, "PATCH", "/v1/records/helpdesk.test", servertest.RecordPatch("hd1._domainkey/TXT", `{"values":["`+keystest.Pair(61).Payload()+`"]}`))
 	var items []api.ImportItem
 	for _, tenant := range []string{"acme", "globex"} {
-		items = append(items, api.ImportItem{NewDomain: api.NewDomain{
+		items = append(items, api.ImportItem{
 			Tenant: tenant, Domain: tenant + ".example", Mode: api.ModeCNAME, CNAMELabels: &api.CNAMELabels{DKIM: []string{"hd1", "hd2"}},
 			ExistingKeys: []api.ExistingPrivateKey{{Selector: "hd1", PrivateKey: api.SecretString(keystest.Pair(61).PKCS8())}},
-		}})
+		})
 	}
 	if out := servertest.Decode[api.ImportBatchResult](h, h.MustDo(http.StatusOK, "POST", "/v1/import", servertest.MustJSON(t, api.ImportRequest{Items: items}))); out.AddedCount != 2 {
 		t.Fatalf("import = %+v, want 2 domains added", out)
@@ -45,7 +45,7 @@ func TestImportDomainsWithSharedCNAMETarget(t *testing.T) {
 	}
 
 	// An attacker claims another customer's domain with the shared selector, which proves nothing.
-	h.MustDo(http.StatusCreated, "POST", "/v1/domains", `{"tenant":"globex","domain":"victim.example","mode":"cname","cname_labels":{"dkim":["hd1","hd2"]}}`)
+	h.AddDomainWithSelectors(api.NewDomain{Tenant: "globex", FromAddress: "victim.example"}, "hd1", "hd2")
 	if got := stateAndSlot("victim.example"); got != "pending " {
 		t.Errorf("state and active slot of the attacker's claim = %q, want pending without a key", got)
 	}

@@ -34,7 +34,7 @@ func TestTenantIDKeepsItsCase(t *testing.T) {
 		h.MustDo(http.StatusNotFound, "GET", "/v1/tenants/"+lower, "")
 		h.MustDo(http.StatusConflict, "POST", "/v1/tenants", `{"id":"`+lower+`"}`)
 		item := func(tenant string) string { return `{"tenant":"` + tenant + `","domain":"new.example","mode":"cname"}` }
-		h.MustDo(http.StatusConflict, "POST", "/v1/domains", item(lower))
+		h.MustDo(http.StatusConflict, "POST", "/v1/tenants", `{"id":"`+lower+`"}`)
 		for _, dryRun := range []bool{true, false} {
 			got := h.Do("POST", "/v1/import", fmt.Sprintf(`{"dry_run":%t,"items":[%s,%s,%s]}`, dryRun, item(lower), item("New"), item("NEW")))
 			if servertest.Decode[api.ImportBatchResult](t, got).AddedCount != 1 || strings.Count(got.Body.String(), "only in case") != 2 {

@@ -115,6 +115,14 @@ func hostNames(names []zone.Name) []string {
 	return hosts
 }
 
+// ModeNamed is the inverse of [ModeName]. The default is CNAME mode.
+func ModeNamed(name api.DomainMode) zone.Mode {
+	if name == api.ModeDelegated {
+		return zone.ModeDelegated
+	}
+	return zone.ModeCNAME
+}
+
 // ModeName returns the name of m in the API.
 func ModeName(m zone.Mode) api.DomainMode {
 	if m == zone.ModeCNAME {

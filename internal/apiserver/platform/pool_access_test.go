@@ -15,7 +15,7 @@ func TestClosedPoolRejectsOtherTenants(t *testing.T) {
 	env.MustDo(http.StatusOK, "PATCH", "/v1/pools/dedicated", `{"spf":["ip4:203.0.113.7"]}`)
 	claim := func(role, pool string) servertest.Response {
 		env.Helper()
-		return env.DoAs(role, "POST", "/v1/domains", fmt.Sprintf(`{"tenant":"acme","domain":"send.customer.example","mode":"cname","pool":%q}`, pool))
+		return env.DoAs(role, "POST", "/v1/domains", fmt.Sprintf(`{"tenant":"acme","from":"send.customer.example","mode":"cname","pool":%q}`, pool))
 	}
 	numIDs := env.NumGeneratedIDs
 	limitedResp := claim("app", "dedicated")

@@ -255,12 +255,41 @@ func (e *Env) EncodedState() []byte {
 func (e *Env) AddDomain(tenant, domain string, mode api.DomainMode) api.Domain {
 	e.Helper()
 	e.AddTenants(tenant)
-	body := api.NewDomain{Tenant: tenant, Domain: domain, Mode: mode, Pool: "default"}
+	body := api.NewDomain{Tenant: tenant, FromAddress: domain, Mode: mode, Pool: "default"}
 	if mode == api.ModeCNAME && len(e.State().DomainsNamed(MustName(domain))) == 0 {
-		// Use short, predictable labels that tests can refer to.
-		body.CNAMELabels = &api.CNAMELabels{DKIM: []string{"k1", "k2", "k3"}, Bounce: "k-bounce", Tracking: "links"}
+		return e.AddDomainWithSelectors(body, "k1", "k2", "k3")
 	}
 	return Decode[api.Domain](e, e.MustDo(http.StatusCreated, "POST", "/v1/domains", MustJSON(e.T, body)))
+}
+
+// AddDomainWithSelectors adds a domain whose CNAMEs have names that tests can refer to. Unlike an
+// imported domain, it has a key at once.
+func (e *Env) AddDomainWithSelectors(body api.NewDomain, selectors ...string) api.Domain {
+	e.Helper()
+	e.customerNames = &state.CustomerNames{DKIMSelectors: selectors, Bounce: "k-bounce", Tracking: "links"}
+	defer func() { e.customerNames = nil }()
+	return Decode[api.Domain](e, e.MustDo(http.StatusCreated, "POST", "/v1/domains", MustJSON(e.T, body)))
+}
+
+// Import imports one item, which is an [api.ImportItem] or its JSON text.
+func (e *Env) Import(item any) api.ImportResult {
+	e.Helper()
+	text, ok := item.(string)
+	if !ok {
+		text = MustJSON(e.T, item)
+	}
+	resp := e.MustDo(http.StatusOK, "POST", "/v1/import", `{"items":[`+text+`]}`)
+	return Decode[api.ImportBatchResult](e, resp).Results[0]
+}
+
+// MustImport is like [Env.Import], but fails the test unless the domain is added.
+func (e *Env) MustImport(item any) api.Domain {
+	e.Helper()
+	result := e.Import(item)
+	if result.Status != "added" {
+		e.Fatalf("import of %s = %s, %v, want added", result.Domain, result.Status, result.Problem)
+	}
+	return e.GetDomainAs("admin", result.DomainID)
 }
 
 // AddTenants adds those of the tenants that do not exist.

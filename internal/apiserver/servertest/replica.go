@@ -29,6 +29,8 @@ import (
 // implements the interfaces in [apiserver.Config]. Its fields control the results of its methods,
 // and record their arguments.
 type Replica struct {
+	customerNames *state.CustomerNames // see [Env.AddDomainWithSelectors]
+
 	NodeIssues              []cluster.Issue // returned by Issues
 	NodeStats               cluster.Stats
 	OmitDefaultBackupStatus bool       // Status reports only the backups in Members
@@ -181,6 +183,10 @@ func (r *Replica) Propose(_ context.Context, actor cluster.Actor, commands ...st
 	}
 	entries := []state.Entry{}
 	for i, c := range commands {
+		if add, ok := c.(state.AddDomain); ok && r.customerNames != nil {
+			add.CustomerNames = *r.customerNames
+			c = add
+		}
 		entries = append(entries, state.Entry{At: r.ClusterTime, Actor: actor.ID, ActorKind: actor.Kind, Source: actor.ClientAddress, Reason: actor.Reason, Idempotency: actor.Idempotency.ForCommand(i), Precondition: actor.Precondition, Command: c})
 	}
 	next, results, _ := r.CurrentState.Apply(r.CurrentState.Index()+1, entries)

@@ -45,7 +45,6 @@ type API struct {
 	*request.Writer
 	dnsChecker  *domains.DNSChecker
 	oneClick    *oneClickHandler
-	domains     *domains.API
 	pageTracker pageTracker
 	linkHandler *linkHandler
 	limiter     *request.RateLimiter
@@ -75,7 +74,6 @@ func New(c Config) (*API, error) {
 		Writer:      w,
 		dnsChecker:  checker,
 		oneClick:    connect,
-		domains:     c.Domains,
 		linkHandler: links,
 		limiter:     c.RateLimiter,
 		catalog:     c.Catalog,

@@ -211,7 +211,8 @@ func (h *API) changeMode(ctx context.Context, mode api.DomainMode) (*setupRespon
 			return nil, request.Errorf(http.StatusTooManyRequests, api.CodeTooManyRequests, "mode", "too many setup changes by this tenant's customers: try again in %s", wait).
 				WithHeader("Retry-After", fmt.Sprint(int(wait.Seconds())))
 		}
-		if err := h.domains.ChangeMode(ctx, request.WaitParam{}, "selected on the setup page", d, mode); err != nil {
+		command := state.ChangeMode{Domain: d.ID, Mode: domains.ModeNamed(mode)}
+		if _, err := h.Write(ctx, request.WaitParam{}, "selected on the setup page", command); err != nil {
 			return nil, err
 		}
 	}

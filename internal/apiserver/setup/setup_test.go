@@ -130,13 +130,6 @@ func TestCustomerCanChangeMode(t *testing.T) {
 			t.Errorf("PUT %s = %d %s, want 422 for field %s", body, a.Code, a.Body, field)
 		}
 	}
-	// The platform can change the mode with PATCH.
-	if a := h.DoAs("app", "PATCH", "/v1/domains/"+d.ID, `{"mode":"delegated"}`); a.Code != http.StatusOK || servertest.Decode[api.Domain](h, a).Mode != api.ModeDelegated {
-		t.Errorf("mode change by PATCH = %d %s, want 200 in mode delegated", a.Code, a.Body)
-	}
-	if a := h.Do("PATCH", "/v1/domains/"+d.ID, `{"mode":"cname","pool":"both"}`); a.Code != http.StatusUnprocessableEntity || a.Problem.Field != "mode" {
-		t.Errorf("mode change combined with another = %d %s, want 422 for field mode", a.Code, a.Body)
-	}
 	h.AddDomainWithSetupLink("acme", "whole.example", api.ModeCNAME)
 	if s := h.GetSetup(); !slices.Equal(s.AvailableModes, []api.DomainMode{api.ModeDelegated, api.ModeCNAME}) {
 		t.Errorf("modes for a registered domain = %v, want delegated and cname", s.AvailableModes)
@@ -336,7 +329,7 @@ func TestCustomerChangesShareTenantLimit(t *testing.T) {
 	if a := h.DoAs("link", "PUT", "/v1/setup/mode", `{"mode":"cname"}`); a.Code != http.StatusTooManyRequests {
 		t.Errorf("mode change over the customers' limit = %d %s, want 429", a.Code, a.Body)
 	}
-	if a := h.DoAs("app", "POST", "/v1/domains", `{"tenant":"acme","domain":"more.customer.example","mode":"cname"}`); a.Code != http.StatusCreated {
+	if a := h.DoAs("app", "POST", "/v1/domains", `{"tenant":"acme","from":"more.customer.example","mode":"cname"}`); a.Code != http.StatusCreated {
 		t.Errorf("change by the application = %d %s, want 201", a.Code, a.Body)
 	}
 	h.AddDomainWithSetupLink("globex", "mail.customer.example", api.ModeDelegated)

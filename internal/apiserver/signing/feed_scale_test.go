@@ -68,7 +68,7 @@ func TestFeedWithManyDomains(t *testing.T) {
 	if items != 2*domains {
 		t.Fatalf("initial list has %d From: domains, want %d", items, 2*domains)
 	}
-	env.MustDo(http.StatusCreated, "POST", "/v1/domains", `{"tenant":"acme","domain":"send.last.example","mode":"delegated"}`)
+	env.MustDo(http.StatusCreated, "POST", "/v1/domains", `{"tenant":"acme","from":"send.last.example","mode":"delegated"}`)
 	requestStart := time.Now()
 	page, _ := readPage(after)
 	t.Logf("read one further change in %s", time.Since(requestStart).Round(10*time.Microsecond))

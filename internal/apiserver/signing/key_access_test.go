@@ -18,8 +18,8 @@ import (
 func (env *testEnv) addDomainWithImportedKey(tenant, domain, pool string, key int) {
 	env.Helper()
 	k := api.ExistingPrivateKey{PrivateKey: api.SecretString(keystest.Pair(key).PKCS8()), Selector: "old"}
-	in := api.NewDomain{Tenant: tenant, Domain: domain, Mode: api.ModeDelegated, Pool: pool, ExistingKeys: []api.ExistingPrivateKey{k}}
-	env.MustDo(http.StatusCreated, "POST", "/v1/domains", servertest.MustJSON(env.T, in))
+	in := api.ImportItem{Tenant: tenant, Domain: domain, Mode: api.ModeDelegated, Pool: pool, ExistingKeys: []api.ExistingPrivateKey{k}}
+	env.MustImport(in)
 }
 
 // canUseKey reports whether any route lets caller obtain the key of the signing domain (d=), or a
@@ -124,7 +124,7 @@ func TestCosigningNeverExposesAnotherTenantsKey(t *testing.T) {
 	env.MustDo(http.StatusCreated, "POST", "/v1/tenants", `{"id":"house"}`)
 	platform := env.AddDomain("house", name, api.ModeCNAME)
 	env.MustDo(http.StatusOK, "PATCH", "/v1/pools/default", `{"cosigning_domain":"`+name+`"}`)
-	body := `{"tenant":"globex","domain":"` + name + `","mode":"cname","pool":"bulk"}`
+	body := `{"tenant":"globex","from":"` + name + `","mode":"cname","pool":"bulk"}`
 	env.MustDo(http.StatusCreated, "POST", "/v1/domains", body)
 	env.MustDo(http.StatusUnprocessableEntity, "PATCH", "/v1/pools/bulk", `{"cosigning_domain":"`+name+`"}`)
 	env.MustDo(http.StatusOK, "PATCH", "/v1/pools/default", `{"spf_all":"-all"}`)

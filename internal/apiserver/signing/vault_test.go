@@ -96,7 +96,7 @@ func TestErrorsUseVaultFormat(t *testing.T) {
 // returned.
 func TestKeyReadIsLoggedBeforeDelivery(t *testing.T) {
 	env := newTestEnv(t)
-	env.MustDo(http.StatusCreated, "POST", "/v1/domains", `{"tenant":"acme","domain":"both.example","mode":"cname","cname_labels":{"dkim":["k1","k2","k3","k-ed1","k-ed2","k-ed3"]},"pool":"both"}`)
+	env.MustDo(http.StatusCreated, "POST", "/v1/domains", `{"tenant":"acme","from":"both.example","mode":"cname","pool":"both"}`)
 	paths := map[string]int{"/v1/dkim/both.example": 2, "/v1/dkim/both.example?tenant=acme": 2}
 	for path, numKeys := range paths {
 		env.KeyReads = nil
