@@ -20,9 +20,9 @@ func (c *Client) GetReadiness(ctx context.Context) (Health, error) {
 	return doGet[Health](ctx, c, "/ready")
 }
 
-// GetCluster returns the status of the cluster and its nodes.
-func (c *Client) GetCluster(ctx context.Context) (Cluster, error) {
-	return doGet[Cluster](ctx, c, v1Path("cluster"))
+// GetStatus returns the issues, nodes, mail servers and domain counts.
+func (c *Client) GetStatus(ctx context.Context) (Status, error) {
+	return doGet[Status](ctx, c, v1Path("status"))
 }
 
 // InviteNode creates a join token for a new node. It works only on a node's local socket.
@@ -31,25 +31,29 @@ func (c *Client) InviteNode(ctx context.Context, n InviteNodeRequest, options ..
 }
 
 // SetNodeAddress sets the peer address of a member, as host:port. It works without a leader.
-func (c *Client) SetNodeAddress(ctx context.Context, id, address string, options ...RequestOption) (Cluster, error) {
+func (c *Client) SetNodeAddress(ctx context.Context, id, address string, options ...RequestOption) error {
 	path := v1Path("cluster", "nodes", id, "address")
-	return doControlRequest[Cluster](ctx, c, http.MethodPost, path, NodeAddress{PeerAddress: address}, options...)
+	_, err := doControlRequest[struct{}](ctx, c, http.MethodPost, path, NodeAddress{PeerAddress: address}, options...)
+	return err
 }
 
 // DeleteNode removes a node from the cluster.
-func (c *Client) DeleteNode(ctx context.Context, id string, options ...RequestOption) (Cluster, error) {
-	return doControlRequest[Cluster](ctx, c, http.MethodDelete, v1Path("cluster", "nodes", id), nil, options...)
+func (c *Client) DeleteNode(ctx context.Context, id string, options ...RequestOption) error {
+	_, err := doControlRequest[struct{}](ctx, c, http.MethodDelete, v1Path("cluster", "nodes", id), nil, options...)
+	return err
 }
 
 // MarkNodeDown declares that a node receives no DNS queries, so that changes do not wait for it. It
 // requires [WithReason].
-func (c *Client) MarkNodeDown(ctx context.Context, id string, options ...RequestOption) (Cluster, error) {
-	return doControlRequest[Cluster](ctx, c, http.MethodPatch, v1Path("cluster", "nodes", id), NodeChange{MarkedDown: true}, options...)
+func (c *Client) MarkNodeDown(ctx context.Context, id string, options ...RequestOption) error {
+	_, err := doControlRequest[struct{}](ctx, c, http.MethodPatch, v1Path("cluster", "nodes", id), NodeChange{MarkedDown: true}, options...)
+	return err
 }
 
 // MarkNodeUp reverses [Client.MarkNodeDown].
-func (c *Client) MarkNodeUp(ctx context.Context, id string, options ...RequestOption) (Cluster, error) {
-	return doControlRequest[Cluster](ctx, c, http.MethodPatch, v1Path("cluster", "nodes", id), NodeChange{}, options...)
+func (c *Client) MarkNodeUp(ctx context.Context, id string, options ...RequestOption) error {
+	_, err := doControlRequest[struct{}](ctx, c, http.MethodPatch, v1Path("cluster", "nodes", id), NodeChange{}, options...)
+	return err
 }
 
 // ConfirmTime confirms that the nodes' clocks are correct, so that cluster time jumps to them.
@@ -115,7 +119,7 @@ func (c *Client) ConfirmBackup(ctx context.Context, kekVersion uint16) error {
 // RestoreBackup replaces the cluster's state with a snapshot. If withoutKeys is true, it accepts
 // a snapshot whose private keys this cluster cannot decrypt, and every domain gets new keys. If
 // unsealed is true, it accepts a snapshot that cannot be authenticated as the cluster's own.
-func (c *Client) RestoreBackup(ctx context.Context, snapshot io.Reader, withoutKeys, unsealed bool) (Cluster, error) {
+func (c *Client) RestoreBackup(ctx context.Context, snapshot io.Reader, withoutKeys, unsealed bool) error {
 	req := newRequest(http.MethodPost, v1Path("cluster", "restore"))
 	req.bodyStream, req.timeout = snapshot, bulkRequestTimeout
 	req.header.Set("Content-Type", "application/octet-stream")
@@ -125,7 +129,8 @@ func (c *Client) RestoreBackup(ctx context.Context, snapshot io.Reader, withoutK
 	if unsealed {
 		req.query.Set("skip_integrity_check", "true")
 	}
-	return doJSON[Cluster](ctx, c, req, nil)
+	_, err := doJSON[struct{}](ctx, c, req, nil)
+	return err
 }
 
 // openStream sends req, with retries, and returns the response with its body unread.

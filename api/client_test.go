@@ -250,7 +250,7 @@ func TestErrorResponsesBecomeProblems(t *testing.T) {
 			w.WriteHeader(http.StatusTeapot)
 			fmt.Fprint(w, body)
 		})
-		if _, err := newTestClient(t, node).GetCluster(t.Context()); err == nil || err.Error() != want {
+		if _, err := newTestClient(t, node).GetStatus(t.Context()); err == nil || err.Error() != want {
 			t.Errorf("error for body %q = %v, want %q", body, err, want)
 		}
 	}
@@ -352,13 +352,13 @@ func TestSnapshotsBypassRequestTimeout(t *testing.T) {
 	c := newTestClient(t, "127.0.0.1")
 	recorder := &deadlineRecorder{}
 	c.nodes[0].http.Transport = recorder
-	if _, err := c.GetCluster(t.Context()); err != nil {
+	if _, err := c.GetStatus(t.Context()); err != nil {
 		t.Error(err)
 	}
 	if _, err := c.GetBackup(t.Context()); err != nil {
 		t.Error(err)
 	}
-	if _, err := c.RestoreBackup(t.Context(), strings.NewReader("x"), false, false); err != nil {
+	if err := c.RestoreBackup(t.Context(), strings.NewReader("x"), false, false); err != nil {
 		t.Error(err)
 	}
 	if !slices.Equal(recorder.timeouts, []time.Duration{readRequestTimeout, 0, bulkRequestTimeout}) {

@@ -1,15 +1,20 @@
 package api
 
-import "time"
+import (
+	"slices"
+	"time"
+)
 
-// A Cluster is the status of the cluster, as seen by the responding node.
-type Cluster struct {
+// A Status describes the cluster, as seen by the responding node.
+type Status struct {
+	Issues  []Issue      `json:"issues" nullable:"false" doc:"Current issues, the most severe first."`
+	Domains DomainCounts `json:"domains"`
+
 	ID            string   `json:"id" doc:"Permanent ID of the cluster."`
 	LeaderID      string   `json:"leader_id" example:"node-1" doc:"ID of the leader, or empty if there is no leader."`
 	Nodes         []Member `json:"nodes" nullable:"false"`
 	Settings      Settings `json:"settings"`
 	AppliedIndex  uint64   `json:"applied_index" doc:"Applied log index of the responding node."`
-	DomainCount   int      `json:"domain_count"`
 	RecoveryEpoch uint32   `json:"recovery_epoch" doc:"Counter that increases when the cluster is rebuilt from one surviving node. Nodes from an earlier epoch are rejected."`
 
 	StorageVersion StorageVersion `json:"storage_version"`
@@ -18,6 +23,20 @@ type Cluster struct {
 	KeyAccessLogs []KeyAccessLogHead `json:"key_access_logs,omitempty" doc:"End of each node's local log of private key deliveries, at most a minute old, including some deleted nodes. authd audit verify --node ID compares the log files with it."`
 
 	Signers []Signer `json:"signers" nullable:"false" doc:"Mail servers, those with problems first."`
+}
+
+// IssuesOf returns the issues that have one of the given severities.
+func (s *Status) IssuesOf(severities ...IssueSeverity) []Issue {
+	return slices.DeleteFunc(slices.Clone(s.Issues), func(i Issue) bool {
+		return !slices.Contains(severities, i.Severity)
+	})
+}
+
+// DomainCounts holds the number of domains with each status and in each state.
+type DomainCounts struct {
+	Total    int                  `json:"total"`
+	ByStatus map[DomainStatus]int `json:"by_status"`
+	ByState  map[DomainState]int  `json:"by_state"`
 }
 
 // A Member is the status of one node of the cluster.
@@ -43,7 +62,7 @@ type Settings struct {
 	DMARCReportHost      *string `json:"dmarc_report_host,omitempty" maxLength:"253" example:"reports.p-dns.test" doc:"Host name, in a platform zone, to which receivers send DMARC reports. Nodes with a [dmarc_reports] section in their configuration accept its mail. Empty if no host is configured."`
 	ACMEDirectory        *string `json:"acme_directory,omitempty" maxLength:"500" example:"https://acme-v02.api.letsencrypt.org/directory" doc:"ACME directory URL of the CA that issues the nodes' public certificate for setup.ZONE and api.ZONE. Setting it accepts the CA's terms of service. If empty, no certificate is requested."`
 
-	StorageVersionPinned bool `json:"storage_version_pinned,omitempty" doc:"Whether the storage version is pinned, so that nodes can still be downgraded. Otherwise the leader raises it once all nodes have supported the next version for a day. GET /v1/cluster shows the version."`
+	StorageVersionPinned bool `json:"storage_version_pinned,omitempty" doc:"Whether the storage version is pinned, so that nodes can still be downgraded. Otherwise the leader raises it once all nodes have supported the next version for a day. GET /v1/status shows the version."`
 }
 
 // A SettingsChange is the body of PATCH /v1/cluster/settings. Nil fields are left unchanged.

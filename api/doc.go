@@ -35,7 +35,7 @@
 //
 // Operators configure each platform [Zone] and each [Pool] of settings that domains share. They
 // replace keys with [Client.RotateKey] and [Client.StartRotation], and watch the cluster with
-// [Client.ListIssues].
+// [Client.GetStatus].
 //
 // The package does not serve the API; see [authd/internal/apiserver]. For clients in other
 // languages, every node serves an OpenAPI document at /openapi.json.json for operators.

@@ -1,51 +1,56 @@
 package api
 
-import (
-	"context"
-	"time"
-)
+import "time"
 
-// An Urgency tells how soon an [Issue] needs attention.
-type Urgency string
-
-// The values of [Urgency].
-const (
-	// UrgencyNow means that mail that used to work fails, or will fail within a day. Only this
-	// level should page an operator.
-	UrgencyNow Urgency = "now"
-	// UrgencySoon means that mail will fail on a known date or after one more failure.
-	UrgencySoon Urgency = "soon"
-	// UrgencyLater means that the feature has never worked, so nothing depends on it yet.
-	UrgencyLater Urgency = "later"
-)
-
-// An Issue is an operational problem of the platform. "authd status", the console, /ready, the
-// metrics and the alerts all show the same issues.
+// An Issue is an operational problem of the platform. One cause gives one issue, whose severity
+// follows from its effect.
 type Issue struct {
-	Diagnosis
-	Subject string     `json:"subject,omitempty" example:"node-3" doc:"Affected node, tenant, zone or other resource. Omitted if the issue affects the whole platform."`
-	Urgency Urgency    `json:"urgency" enum:"now,soon,later" doc:"now: previously working mail is failing or will fail within a day. soon: mail will fail on a known date or after one more failure. later: the affected feature has never worked, so nothing depends on it."`
-	Since   *time.Time `json:"since,omitempty" doc:"Time at which the issue began or, if that is unknown, at which the responding node first listed it. Can be missing only in /health."`
+	Kind     IssueKind     `json:"kind" example:"node_down" doc:"The cause. The runbook has a section for each kind."`
+	Subject  string        `json:"subject,omitempty" example:"node-3" doc:"Affected node, zone, token or other part."`
+	Severity IssueSeverity `json:"severity" enum:"critical,warning,info" doc:"Only critical should page an operator."`
+	Message  string        `json:"message"`
+	Remedy   string        `json:"remedy"`
+	Since    *time.Time    `json:"since,omitempty" doc:"Time at which the issue began, if known."`
+	Until    *time.Time    `json:"until,omitempty" doc:"Time at which it will end by itself, if known."`
 }
 
-// An IssueList holds all current issues.
-type IssueList struct {
-	Items []Issue `json:"items" nullable:"false" doc:"Current issues, most urgent first."`
-}
+// An IssueSeverity says how an [Issue] affects mail.
+type IssueSeverity string
 
-// ListIssues returns the platform's current issues, the most urgent first.
-func (c *Client) ListIssues(ctx context.Context) (IssueList, error) {
-	return doGet[IssueList](ctx, c, v1Path("issues"))
-}
+// The values of [IssueSeverity].
+const (
+	IssueCritical IssueSeverity = "critical" // mail, DNS or revocation fails, or is about to
+	IssueWarning  IssueSeverity = "warning"  // they still work
+	IssueInfo     IssueSeverity = "info"     // a step of the installation remains
+)
 
-// A Diagnosis describes a problem, who must fix it, and how.
-type Diagnosis struct {
-	Code          string           `json:"code" example:"record_missing" doc:"Machine-readable problem code."`
-	Message       string           `json:"message" doc:"One-sentence description of the problem."`
-	Responsible   ResponsibleParty `json:"responsible" enum:"customer,operator,mail_admin,none" doc:"Party that must act. customer: the owner of the domain's DNS. operator: the operator of authd. mail_admin: the administrator of the mail server. none: the problem resolves itself."`
-	Remedy        string           `json:"remedy" doc:"One-sentence description of the remedy."`
-	ExpectedEndAt *time.Time       `json:"expected_end_at,omitempty" doc:"Time at which the problem will end, if known."`
-}
+// An IssueKind names the cause of an [Issue]. Later releases may add kinds.
+type IssueKind string
+
+// The values of [IssueKind]. Each is the heading of a section in docs/how-to/runbook.md.
+const (
+	IssueNodeDown           IssueKind = "node_down"
+	IssueNodeDiverged       IssueKind = "node_diverged"
+	IssueDiskFailing        IssueKind = "disk_failing"
+	IssueKEKUnavailable     IssueKind = "kek_unavailable"
+	IssueNodeFenced         IssueKind = "node_fenced"
+	IssueConfigNotApplied   IssueKind = "config_not_applied"
+	IssueNodeNotServing     IssueKind = "node_not_serving"
+	IssueNoLeader           IssueKind = "no_leader"
+	IssueClockWrong         IssueKind = "clock_wrong"
+	IssueSecondaryBehind    IssueKind = "secondary_behind"
+	IssueDelegationWrong    IssueKind = "delegation_wrong"
+	IssueDNSChecksFailing   IssueKind = "dns_checks_failing"
+	IssueSignerFailing      IssueKind = "signer_failing"
+	IssueCredentialExpiring IssueKind = "credential_expiring"
+	IssueFallbackUnusable   IssueKind = "fallback_unusable"
+	IssueManyDomainsFailing IssueKind = "many_domains_failing"
+	IssueCompromisedKeys    IssueKind = "compromised_keys"
+	IssueRotationStalled    IssueKind = "rotation_stalled"
+	IssueBackupOverdue      IssueKind = "backup_overdue"
+	IssueWebhookFailing     IssueKind = "webhook_failing"
+	IssueInstallIncomplete  IssueKind = "install_incomplete"
+)
 
 // A ResponsibleParty identifies who must act to fix a problem.
 type ResponsibleParty string

@@ -61,15 +61,11 @@ func (c *Client) CheckMail(ctx context.Context, from, tenant string) (MailCheck,
 	if out.Sender, err = c.GetSender(ctx, out.Tenant, from); err != nil {
 		return out, err
 	}
-	issues, err := c.ListIssues(ctx)
+	status, err := c.GetStatus(ctx)
 	if err != nil && !HasCode(err, CodeForbidden) {
 		return out, err
 	}
-	for _, issue := range issues.Items {
-		if issue.Urgency == UrgencyNow {
-			out.Issues = append(out.Issues, issue)
-		}
-	}
+	out.Issues = append(out.Issues, status.IssuesOf(IssueCritical)...)
 	return out, nil
 }
 

@@ -8,18 +8,6 @@ import (
 	"time"
 )
 
-// An Overview holds the number of domains.
-type Overview struct {
-	Total    int                  `json:"total"`
-	ByStatus map[DomainStatus]int `json:"by_status"`
-	ByState  map[DomainState]int  `json:"by_state"`
-}
-
-// GetOverview returns the number of domains with each status and in each state.
-func (c *Client) GetOverview(ctx context.Context) (Overview, error) {
-	return doGet[Overview](ctx, c, v1Path("overview"))
-}
-
 // SearchTenants returns the first tenants whose ID or name contains text.
 func (c *Client) SearchTenants(ctx context.Context, text string, limit int) (TenantList, error) {
 	return getPage[TenantList](ctx, c, v1Path("tenants"), url.Values{"q": {text}}, "", limit)

@@ -6,6 +6,7 @@ import (
 	"log/slog"
 	"os"
 	"path/filepath"
+	"slices"
 	"strings"
 	"testing"
 	"time"
@@ -66,7 +67,7 @@ func TestFailedRenewalIsReported(t *testing.T) {
 	must(t, os.Remove(n.config.CAFile))
 	c.now = func() time.Time { return time.Now().Add(61 * day) }
 	c.refresh()
-	if issue := issuesWithCode(n, "node_certificate_problem"); !strings.Contains(issue, "valid until") || c.Current() != old {
+	if issue := issuesOfKind(n, "credential_expiring"); !strings.Contains(issue, "valid until") || c.Current() != old {
 		t.Errorf("issue after a failed renewal = %q, want the expiry of the old certificate", issue)
 	}
 }
@@ -110,7 +111,9 @@ func TestNodeWithoutKEKWaitsForIt(t *testing.T) {
 		n := sim.nodes[id]
 		addTenant(t, leader, "later")
 		sim.waitUntil("both nodes to report the issue", 2*time.Hour, func() bool {
-			return issuesWithCode(n, "node_certificate_missing") != "" && strings.Contains(issuesWithCode(leader, "node_certificate_missing"), id)
+			lacksCertificate := func(m MemberStatus) bool { return m.ID == id && m.NoCertificate }
+			isNoticed := slices.ContainsFunc(leader.Members.Status(t.Context()), lacksCertificate)
+			return issuesOfKind(n, "kek_unavailable") != "" && isNoticed
 		})
 		sim.waitUntil("its listeners", time.Hour, n.ServingNodes.listening.Load)
 		wantTenants(t, n, "acme")
@@ -119,7 +122,7 @@ func TestNodeWithoutKEKWaitsForIt(t *testing.T) {
 		}
 		must(t, os.WriteFile(path, []byte(firstKEKLine), 0o600))
 		sim.waitUntil("the node to catch up", time.Hour, func() bool {
-			return hasTenant(n, "later") && issuesWithCode(n, "node_certificate_missing")+issuesWithCode(leader, "node_certificate_missing") == ""
+			return hasTenant(n, "later") && issuesOfKind(n, "kek_unavailable") == ""
 		})
 	})
 }

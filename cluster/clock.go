@@ -8,6 +8,7 @@ import (
 	"sync"
 	"time"
 
+	"authd/api"
 	"authd/cluster/state"
 	"authd/keys"
 )
@@ -267,7 +268,8 @@ func skewIssue(id string, skew time.Duration, reference string) Issue {
 	if skew < 0 {
 		direction = "behind"
 	}
-	return Issue{Code: "clock_skew", Subject: id, Message: fmt.Sprintf("the clock of %s is %s %s %s", id, formatClockOffset(skew.Abs()), direction, reference)}
+	message := fmt.Sprintf("the clock of %s is %s %s %s", id, formatClockOffset(skew.Abs()), direction, reference)
+	return Issue{Kind: api.IssueClockWrong, Subject: id, Message: message}
 }
 
 // unconfirmedJumpIssue describes clocks that show to at the cluster time from. It omits their time,
@@ -283,7 +285,8 @@ func unconfirmedJumpIssue(from, to time.Time) Issue {
 			"Cluster time runs at half speed until they agree, so tokens expire and keys rotate late"
 	}
 	offset := formatClockOffset(to.Sub(from).Abs())
-	return Issue{Code: "clock_jump_unconfirmed", Message: fmt.Sprintf(format, offset, from.UTC().Format(confirmedTimeLayout))}
+	message := fmt.Sprintf(format, offset, from.UTC().Format(confirmedTimeLayout))
+	return Issue{Kind: api.IssueClockWrong, Message: message}
 }
 
 // confirmedTimeLayout is RFC 3339 without seconds.

@@ -1,6 +1,7 @@
 package cluster
 
 import (
+	"cmp"
 	"fmt"
 	"slices"
 	"strings"
@@ -28,16 +29,12 @@ func (sim *simCluster) setAllClocks(skew time.Duration) {
 	}
 }
 
-// clockIssueCodes returns the sorted codes of all nodes' issues about clocks, with the subjects of
-// those that concern one node.
-func (sim *simCluster) clockIssueCodes() string {
+// wrongClocks returns the sorted subjects of all issues about clocks, with "jump" for the cluster.
+func (sim *simCluster) wrongClocks() string {
 	var list []string
 	for _, n := range sim.nodes {
 		for _, issue := range n.clockIssues() {
-			if issue.Code == "clock_skew" {
-				issue.Code += ":" + issue.Subject
-			}
-			list = append(list, issue.Code)
+			list = append(list, cmp.Or(issue.Subject, "jump"))
 		}
 	}
 	slices.Sort(list)
@@ -46,7 +43,7 @@ func (sim *simCluster) clockIssueCodes() string {
 
 func (sim *simCluster) waitClockIssues(want string) {
 	sim.t.Helper()
-	sim.waitUntil(fmt.Sprintf("the clock issues %q", want), 2*time.Minute, func() bool { return sim.clockIssueCodes() == want })
+	sim.waitUntil(fmt.Sprintf("the clock issues %q", want), 2*time.Minute, func() bool { return sim.wrongClocks() == want })
 }
 
 func (sim *simCluster) wantTrueTime() {
@@ -64,7 +61,7 @@ func TestWrongClockIsReportedUntilCorrected(t *testing.T) {
 		for _, id := range []string{leader, sim.memberIDsExcept(leader)[0]} {
 			for _, skew := range []time.Duration{time.Minute, -400 * day} {
 				sim.clocks[id].setSkew(skew)
-				sim.waitClockIssues("clock_skew:" + id)
+				sim.waitClockIssues(id)
 				sim.wantTrueTime()
 				sim.clocks[id].setSkew(0)
 				sim.waitClockIssues("")
@@ -81,7 +78,7 @@ func TestWrongClocksDoNotBlockEmergencies(t *testing.T) {
 			shortenCaches(t, sim.waitLeader())
 			id := addDomain(t, sim.waitLeader(), "send.customer.test.")
 			sim.setAllClocks(skew)
-			sim.waitClockIssues("clock_jump_unconfirmed")
+			sim.waitClockIssues("jump")
 			time.Sleep(2 * sim.tuning.certificateCheckInterval)
 			for _, id := range sim.memberIDs() {
 				sim.stop(id)
@@ -120,7 +117,7 @@ func TestClusterResumesAfterMonthsWithoutPower(t *testing.T) {
 		}
 		time.Sleep(200 * day)
 		sim.startAll()
-		sim.waitClockIssues("clock_jump_unconfirmed")
+		sim.waitClockIssues("jump")
 		leader := sim.waitLeader()
 		mustCommit(t, leader, state.RequestRotation{Domain: id})
 		time.Sleep(time.Minute)
@@ -150,7 +147,7 @@ func TestClusterTimeNeverMovesBack(t *testing.T) {
 		confirmed := leader.Now()
 
 		sim.setAllClocks(0)
-		sim.waitClockIssues("clock_jump_unconfirmed")
+		sim.waitClockIssues("jump")
 		if err := leader.ConfirmTime(t.Context(), Actor{ID: "test"}, time.Now()); err == nil || !strings.Contains(err.Error(), "never moves back") {
 			t.Errorf("ConfirmTime(a year before cluster time) = %v, want a refusal", err)
 		}
@@ -206,7 +203,7 @@ func TestRollingRestartDoesNotConfirmJump(t *testing.T) {
 			time.Sleep(2 * time.Minute)
 		}
 		sim.wantTrueTime()
-		sim.waitClockIssues("clock_jump_unconfirmed")
+		sim.waitClockIssues("jump")
 	})
 }
 
@@ -217,13 +214,13 @@ func TestCorrectClockIsNotBlamed(t *testing.T) {
 		for _, skew := range []time.Duration{10 * time.Minute, 366 * day, -day} {
 			sim.clocks[voter].setSkew(skew)
 			time.Sleep(2 * time.Minute)
-			sim.waitClockIssues("clock_skew:" + voter)
+			sim.waitClockIssues(voter)
 			sim.wantTrueTime()
 		}
 	})
 	runSim(t, hourScaleTuning(), func(t *testing.T, sim *simCluster) {
 		sim.clocks["node-1"].setSkew(366 * day)
 		sim.clocks["node-2"].setSkew(366 * day)
-		sim.waitClockIssues("clock_jump_unconfirmed clock_skew:node-1 clock_skew:node-2")
+		sim.waitClockIssues("jump node-1 node-2")
 	})
 }

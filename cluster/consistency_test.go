@@ -58,7 +58,7 @@ func TestConsistencyCheckAgrees(t *testing.T) {
 		if r.Verdict != VerdictAgreed || len(r.Nodes) != 3 || r.Nodes[0].Checksum == "" || r.Nodes[0].Checksum != r.Nodes[2].Checksum {
 			t.Errorf("%s: CheckConsistency() = %+v, want 3 equal checksums", n.config.ID, r)
 		}
-		if issue := issuesWithCode(n, "node_diverged"); n.fence.err() != nil || issue != "" {
+		if issue := issuesOfKind(n, "node_diverged"); n.fence.err() != nil || issue != "" {
 			t.Errorf("%s: fence error = %v, node_diverged issue = %q, want neither", n.config.ID, n.fence.err(), issue)
 		}
 	}
@@ -106,7 +106,7 @@ func testDivergedNode(t *testing.T, wantLeader bool, choose func(leader *Node, c
 
 	// A restart changes nothing.
 	c.start(id)
-	if n := c.nodes[id]; issuesWithCode(n, "node_diverged") == "" || n.State().DomainCount() != 1 {
+	if n := c.nodes[id]; issuesOfKind(n, "node_diverged") == "" || n.State().DomainCount() != 1 {
 		t.Errorf("after a restart: issues %q and %d domains, want a diverged node that keeps its data", issueMessages(n), n.State().DomainCount())
 	}
 	if _, err := next.ServingNodes.ConfirmApplied(timeoutContext(t, testTimeout), c.member(id), 1); err == nil {
@@ -250,7 +250,7 @@ func TestScrubDetectsMemoryCorruption(t *testing.T) {
 	seedPlatform(t, n)
 	addDomain(t, n, "send.customer.test.")
 	eventually(t, "two scrubs", func() bool { return n.consistencyCounts().Scrubs > 1 })
-	if issue := issuesWithCode(n, "node_fenced"); issue != "" {
+	if issue := issuesOfKind(n, "node_fenced"); issue != "" {
 		t.Fatalf("memory issue before the corruption = %q, want none", issue)
 	}
 	c.waitInitialWritesApplied(n)
@@ -261,8 +261,8 @@ func TestScrubDetectsMemoryCorruption(t *testing.T) {
 	tenant, _ := bad.Accounts().Tenant("acme")
 	tenant.Name = "Acne" // modifies immutable data
 	n.fsm.currentState.Store(&bad)
-	eventually(t, "the memory issue", func() bool { return issuesWithCode(n, "node_fenced") != "" })
-	if issue := issuesWithCode(n, "node_fenced"); !strings.Contains(issue, "test the machine's memory") {
+	eventually(t, "the memory issue", func() bool { return issuesOfKind(n, "node_fenced") != "" })
+	if issue := issuesOfKind(n, "node_fenced"); !strings.Contains(issue, "test the machine's memory") {
 		t.Errorf("memory issue = %q, want the remedy to test the memory", issue)
 	}
 }

@@ -183,7 +183,7 @@ func TestDamagedSnapshottedEntryDoesNotFenceLeader(t *testing.T) {
 	if damaged, _ := leader.disk.Log.CorruptReads(); damaged == 0 {
 		t.Fatal("leader never read the damaged entry, so the test proves nothing")
 	}
-	if issue := issuesWithCode(leader, "disk_failing"); !strings.Contains(issue, "is corrupt") {
+	if issue := issuesOfKind(leader, "disk_failing"); !strings.Contains(issue, "is corrupt") {
 		t.Errorf("log issue = %q, want it to mention the damaged entry", issue)
 	}
 	c.compactLogs() // deletes the damaged entry

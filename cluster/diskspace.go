@@ -185,7 +185,7 @@ func (d *diskMonitor) checkWritable() error {
 	return d.quorumErr
 }
 
-// problems returns the messages for the issue with the code "disk_space_low".
+// problems describes any lack of space.
 func (d *diskMonitor) problems() []string {
 	d.mu.Lock()
 	defer d.mu.Unlock()

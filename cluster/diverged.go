@@ -12,6 +12,7 @@ import (
 	"sync"
 	"time"
 
+	"authd/api"
 	"authd/cluster/disk"
 )
 
@@ -161,7 +162,7 @@ func (n *Node) divergenceIssues() (list []Issue) {
 		reasons[""] = err.Error()
 	}
 	for _, subject := range slices.Sorted(maps.Keys(reasons)) {
-		list = append(list, Issue{Code: "node_diverged", Subject: subject, Message: reasons[subject]})
+		list = append(list, Issue{Kind: api.IssueNodeDiverged, Subject: subject, Message: reasons[subject]})
 	}
 	return list
 }

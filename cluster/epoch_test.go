@@ -56,7 +56,7 @@ func TestOldEpochNodesCannotElectLeader(t *testing.T) {
 			n.QueryCatchUpIndex(timeoutContext(t, 5*time.Second)) // as a starting process does
 			return n.fence.err() != nil
 		})
-		if issue := issuesWithCode(n, "node_diverged"); !strings.Contains(issue, "epoch 1, local epoch 0") {
+		if issue := issuesOfKind(n, "node_diverged"); !strings.Contains(issue, "epoch 1, local epoch 0") {
 			t.Errorf("%s: issue = %q, want both epochs", id, issue)
 		}
 		if hasTenant(n, "after") {
@@ -66,7 +66,7 @@ func TestOldEpochNodesCannotElectLeader(t *testing.T) {
 	if n := survivor; n.fence.err() != nil || !hasTenant(n, "after") || n.State().Index() < index {
 		t.Errorf("recovered node: fence error %v at index %d, want none and the write at index %d", n.fence.err(), n.State().Index(), index)
 	}
-	if issue := issuesWithCode(survivor, "node_diverged"); issue != "" {
+	if issue := issuesOfKind(survivor, "node_diverged"); issue != "" {
 		t.Errorf("nonmembers raised the issue %q, want none", issue)
 	}
 	if stats := survivor.Stats(); survivor.State().RecoveryEpoch() != 1 || stats.PeerRejections == 0 {

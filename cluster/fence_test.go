@@ -112,7 +112,7 @@ func TestUnreadableEntryFencesNode(t *testing.T) {
 		t.Error("unreadable entry was skipped, want the state to stay before it")
 	}
 	c.kill("node-1")
-	if issue := issuesWithCode(c.openNode("node-1"), "no_leader"); !strings.Contains(issue, "cannot decode log entry") {
+	if issue := issuesOfKind(c.openNode("node-1"), "no_leader"); !strings.Contains(issue, "cannot decode log entry") {
 		t.Errorf("no_leader in the next process = %q, want it to name the entry", issue)
 	}
 }
@@ -140,13 +140,13 @@ func TestStalledLeaderIsReplaced(t *testing.T) {
 func wantNotStalled(t *testing.T, n *Node) {
 	t.Helper()
 	time.Sleep(n.tuning.diskStallTimeout + 10*time.Millisecond) // longer than a write may block
-	if issue := issuesWithCode(n, "disk_failing"); issue != "" || n.isDiskStalled() {
+	if issue := issuesOfKind(n, "disk_failing"); issue != "" || n.isDiskStalled() {
 		t.Errorf("fenced node counts as stalled or has log issue %q, want neither", issue)
 	}
 	if issues := issueMessages(n); strings.Contains(issues, "hangs") {
 		t.Errorf("issues = %q, want no stalled disk", issues)
 	}
-	if issue := issuesWithCode(n, "no_leader"); issue != "" {
+	if issue := issuesOfKind(n, "no_leader"); issue != "" {
 		t.Errorf("leader issue on a fenced node = %q, want none", issue)
 	}
 }

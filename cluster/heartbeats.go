@@ -6,6 +6,8 @@ import (
 	"time"
 
 	"github.com/hashicorp/raft"
+
+	"authd/api"
 )
 
 // A heartbeatTracker records which members are failing to respond to this leader's heartbeats.
@@ -99,17 +101,11 @@ func (ms *Members) unresponsiveNodeIssues() (list []Issue) {
 		if _, down := st.Nodes().MarkedDown(m.ID); !failing || down || ms.now().Sub(since) < unresponsiveTimeout || isJoiningMember(st, m) && ms.now().Sub(since) < joinStartupTimeout {
 			continue
 		}
-		if _, ok := ms.withoutCertificate.Load(m.ID); ok {
-			// Monitoring cannot reach that node, because its API has no valid certificate either.
-			text := m.ID + " is running without a certificate, probably because it lacks the KEK. It receives no updates, and may still serve revoked keys"
-			list = append(list, Issue{Code: "node_certificate_missing", Subject: m.ID, Since: since.Unix(), Message: text})
-			continue
-		}
 		text := fmt.Sprintf("%s is unreachable at %s", m.ID, m.Address)
 		if isJoiningMember(st, m) || ms.heartbeats.newlyAddedNodes[m.ID] && !ms.knownPeers.contains(m.ID) {
 			text = fmt.Sprintf("%s was added, but has not responded at %s yet. If it is a voter, its vote is missing until it does", m.ID, m.Address)
 		}
-		list = append(list, Issue{Code: "node_unreachable", Subject: m.ID, Since: since.Unix(), Message: text})
+		list = append(list, Issue{Kind: api.IssueNodeDown, Subject: m.ID, Since: since.Unix(), Message: text})
 	}
 	return list
 }

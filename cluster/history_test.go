@@ -152,6 +152,6 @@ func TestOriginIsRandomAndPermanent(t *testing.T) {
 // reportsDiverged reports whether n names subject as diverged. An empty subject is n itself.
 func reportsDiverged(n *Node, subject string) bool {
 	return slices.ContainsFunc(n.Issues(), func(i Issue) bool {
-		return i.Code == "node_diverged" && i.Subject == subject
+		return i.Kind == "node_diverged" && i.Subject == subject
 	})
 }

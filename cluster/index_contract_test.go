@@ -162,11 +162,11 @@ func TestNodeWithDamagedSnapshotAndNoLogDoesNotVote(t *testing.T) {
 	if !n.mustAbstainFromElections() {
 		t.Fatal("mustAbstainFromElections() = false after losing acknowledged entries, want true")
 	}
-	if issues := issuesWithCode(n, "catching_up"); !strings.Contains(issues, "has applied only") {
+	if issues := issuesOfKind(n, "node_not_serving"); !strings.Contains(issues, "has applied only") {
 		t.Errorf("issues = %q, want one about unapplied entries", issues)
 	}
-	if issuesWithCode(n, "voting_suspended") == "" {
-		t.Errorf("issues = %q, want voting_suspended", issueMessages(n))
+	if !n.Condition().Abstains {
+		t.Errorf("issues = %q, want the node to abstain", issueMessages(n))
 	}
 	must(t, n.Start())
 	if required := n.QueryCatchUpIndex(timeoutContext(t, testTimeout)); required < index {

@@ -3,85 +3,152 @@ package cluster
 import (
 	"cmp"
 	"fmt"
+	"slices"
 	"strings"
+	"time"
+
+	"authd/api"
 )
 
-// An Issue is an operational problem, as described by the node that detected it. Package
-// internal/apiserver maps its code to a severity and a remedy.
-type Issue struct {
-	Code       string `cbor:"1,keyasint"`
-	Subject    string `cbor:"2,keyasint,omitempty"` // the affected node, zone or other object; empty for the reporting node or the whole cluster
-	Message    string `cbor:"3,keyasint"`
-	Since      int64  `cbor:"4,keyasint,omitempty"` // in Unix seconds, or 0 if unknown
-	BreaksMail bool   `cbor:"5,keyasint,omitempty"` // mail that used to work now fails
+// A Condition says which of its duties a node cannot perform. The zero value is a healthy node.
+type Condition struct {
+	Fenced        bool `cbor:"6,keyasint,omitempty"`  // it has left Raft
+	Diverged      bool `cbor:"7,keyasint,omitempty"`  // it is fenced, and its log may not be the cluster's
+	Abstains      bool `cbor:"9,keyasint,omitempty"`  // it has lost committed entries, and does not vote
+	Disowned      bool `cbor:"10,keyasint,omitempty"` // peers have deleted it, or contradict its history
+	CatchingUp    bool `cbor:"11,keyasint,omitempty"` // it lacks data that it needs to answer DNS
+	NoLeader      bool `cbor:"12,keyasint,omitempty"` // it knows no leader
+	NoCertificate bool `cbor:"13,keyasint,omitempty"` // peers and API clients reject it
+	NoKEK         bool `cbor:"14,keyasint,omitempty"` // it cannot open private keys
 }
 
-// Issues returns the issues that this node has detected, always in the same order. Add new kinds of
-// issue here or, if only the leader can detect them, to the implementation of [LeaderJobs.Issues].
+// IsDetached reports whether a fault of the node itself keeps its data from being the cluster's.
+func (c Condition) IsDetached() bool { return c.Fenced || c.Disowned || c.CatchingUp }
+
+// MayLackChanges reports whether the node has any reason to doubt that its data is current.
+func (c Condition) MayLackChanges() bool {
+	return c.IsDetached() || c.NoLeader || c.NoCertificate || c.Abstains
+}
+
+// Condition returns this node's condition.
+func (n *Node) Condition() Condition {
+	return Condition{
+		Fenced:        n.fence.err() != nil,
+		Diverged:      n.divergence() != nil,
+		Abstains:      n.mustAbstainFromElections(),
+		Disowned:      n.checkNotDeleted() != nil || n.divergenceReports.recent()[""] != "",
+		CatchingUp:    n.checkHasServingData() != nil,
+		NoLeader:      n.Leader() == "",
+		NoCertificate: n.Certificates.checkIssued() != nil,
+		NoKEK:         n.Keyring.CheckSealing() != nil,
+	}
+}
+
+// hasPartialLog reports whether this node is new, and has only the beginning of the log.
+func (n *Node) hasPartialLog() bool { return n.State().Index() > 0 && n.awaitsOwnAdmission() }
+
+// checkHasServingData returns an error if this node must catch up before it answers DNS.
+func (n *Node) checkHasServingData() error {
+	if n.hasPartialLog() {
+		return fmt.Errorf("%s is new, and has not received all of the cluster's data yet", n.config.ID)
+	}
+	if index, required := n.State().Index(), n.boot.minServingIndex; index < required {
+		return fmt.Errorf("this node is catching up and has applied only %d of %d log entries", index, required)
+	}
+	return nil
+}
+
+// An Issue is a fault as one node sees it. The API server merges the issues of all nodes by cause,
+// and decides which of them page.
+type Issue struct {
+	Kind api.IssueKind `cbor:"1,keyasint"`
+	// Subject is the affected node, zone or other object. If it is empty, a kind that concerns one
+	// machine refers to the reporting node, and any other kind to the whole cluster.
+	Subject    string `cbor:"2,keyasint,omitempty"`
+	Message    string `cbor:"3,keyasint"`
+	Since      int64  `cbor:"4,keyasint,omitempty"` // in Unix seconds, or 0 if unknown
+	BreaksMail bool   `cbor:"5,keyasint,omitempty"` // mail, DNS or revocation fails, or is about to
+}
+
+// ExpiryPagePeriod is how long before its expiry a credential that mail needs is about to break it.
+const ExpiryPagePeriod = 24 * time.Hour
+
+// Issues returns the issues that this node has detected, always in the same order.
 func (n *Node) Issues() (list []Issue) {
-	add := func(code, text string) {
-		if text != "" {
-			list = append(list, Issue{Code: code, Message: text})
+	add := func(kind api.IssueKind, messages ...string) {
+		for _, message := range messages {
+			if message != "" {
+				list = append(list, Issue{Kind: kind, Message: message})
+			}
 		}
 	}
-	addError := func(code string, err error) {
-		if err != nil {
-			add(code, err.Error())
+	addErrors := func(kind api.IssueKind, errs ...error) {
+		for _, err := range errs {
+			if err != nil {
+				add(kind, err.Error())
+			}
 		}
 	}
-	messageIf := func(cond bool, format string, args ...any) string {
-		if !cond {
-			return ""
-		}
-		return fmt.Sprintf(format, args...)
+	c := n.Condition()
+
+	addErrors(api.IssueNodeDown, n.reachability.check(cmp.Or(n.config.Advertise, n.config.Bind)))
+	addErrors(api.IssueNodeNotServing, n.checkHasServingData())
+	if c.Abstains {
+		add(api.IssueNodeNotServing,
+			"this node has lost committed log entries and does not vote until it has caught up")
 	}
-	index := n.fsm.current().Index()
-	hasPartialLog := index > 0 && n.awaitsOwnAdmission()
-	if hasPartialLog {
-		add("catching_up", "this node is new, and has not received all of the cluster's data yet")
-	} else if required := n.boot.minServingIndex; index < required {
-		add("catching_up",
-			fmt.Sprintf("this node is catching up and has applied only %d of %d log entries", index, required))
+	if c.Fenced && !c.Diverged {
+		const format = "this node is fenced: %v. It still answers DNS queries, but receives no updates"
+		add(api.IssueNodeFenced, fmt.Sprintf(format, n.fence.err()))
 	}
-	cause := n.fence.err()
-	add("node_fenced", messageIf(cause != nil && n.divergence() == nil,
-		"this node is fenced: %v. It still answers DNS queries, but receives no updates", cause))
-	list = append(list, n.divergenceIssues()...)
-	addError("node_marked_down", n.ServingNodes.checkNotMarkedDown())
-	takesPart := cause == nil && !hasPartialLog && n.checkNotDeleted() == nil && n.Certificates.checkIssued() == nil
-	if takesPart && n.Leader() == "" {
-		// Without a leader, the node does not reach such an entry, and is not fenced.
-		undecodable := messageIf(index < n.boot.undecodableIndex, ". %s cannot decode log entry %d. Install the release that wrote the entry, or skip it with: authd node recover", n.config.ID, n.boot.undecodableIndex)
-		add("no_leader", "the cluster has no leader, so no changes are possible. Running nodes still answer DNS queries"+undecodable)
+
+	add(api.IssueDiskFailing, n.diskMonitor.problems()...)
+	if n.isDiskStalled() {
+		add(api.IssueDiskFailing, "a disk write in "+n.config.DataDir+" is stalled")
+	} else if _, index := n.disk.Log.CorruptReads(); index > 0 {
+		const format = "Raft log entry %d in %s is corrupt. A snapshot contains its changes, so no data is lost"
+		add(api.IssueDiskFailing, fmt.Sprintf(format, index, n.config.DataDir))
 	}
-	add("voting_suspended", messageIf(n.mustAbstainFromElections(), "this node has lost committed log entries and does not vote until it has caught up"))
-	addError("inbound_peers_blocked", n.reachability.check(cmp.Or(n.config.Advertise, n.config.Bind)))
-	list = append(list, n.Members.unresponsiveNodeIssues()...)
-	list = append(list, n.markedDownIssues()...)
-	list = append(list, n.Members.slowJoinIssues()...)
-	_, damagedIndex := n.disk.Log.CorruptReads()
-	switch {
-	case n.isDiskStalled():
-		add("disk_failing", "a disk write in "+n.config.DataDir+" is stalled")
-	case damagedIndex > 0:
-		add("disk_failing", fmt.Sprintf("Raft log entry %d in %s is corrupt. A snapshot contains its changes, so no data is lost", damagedIndex, n.config.DataDir))
-	}
-	add("disk_space_low", strings.Join(n.diskMonitor.problems(), "; "))
-	list = append(list, n.clockIssues()...)
-	addError("peer_listen_failed", n.peerTransport.ListenErr())
+	addErrors(api.IssueDiskFailing, n.auditLogs.writeErr())
+	add(api.IssueDiskFailing, n.KeyAccessLog.Problems()...)
+
+	addErrors(api.IssueConfigNotApplied, n.peerTransport.ListenErr())
 	if n.config.ConfigProblems != nil {
-		add("config_not_applied", n.config.ConfigProblems())
+		add(api.IssueConfigNotApplied, n.config.ConfigProblems())
 	}
-	addError("node_certificate_missing", n.Certificates.checkIssued())
-	addError("node_certificate_problem", n.Certificates.checkRenewal())
-	addError("kek_unavailable", n.Keyring.CheckSealing())
-	addError("kek_file_invalid", n.Keyring.CheckKEKFile())
-	addError("kek_command_failed", n.Keyring.CheckKEKCommand())
-	addError("key_generation_failed", n.Keyring.CheckGenerator())
-	list = append(list, n.leaderJobRunner.jobs.Issues()...)
-	addError("audit_log_write_failed", n.auditLogs.writeErr())
-	add("key_access_log_failed", strings.Join(n.KeyAccessLog.Problems(), "; "))
-	return list
+
+	addErrors(api.IssueKEKUnavailable, n.Keyring.CheckKEKFile(), n.Keyring.CheckKEKCommand())
+	addErrors(api.IssueKEKUnavailable, cmp.Or(n.Certificates.checkIssued(), n.Keyring.CheckSealing()))
+	addErrors(api.IssueRotationStalled, n.Keyring.CheckGenerator())
+	if err := n.Certificates.checkRenewal(); err != nil {
+		list = append(list, Issue{
+			Kind:       api.IssueCredentialExpiring,
+			Subject:    n.config.ID,
+			Message:    err.Error(),
+			BreaksMail: n.Certificates.Expiry().Sub(n.Now()) < ExpiryPagePeriod,
+		})
+	}
+
+	isExcluded := c.Fenced || c.NoCertificate || n.hasPartialLog() || n.checkNotDeleted() != nil
+	if c.NoLeader && !isExcluded {
+		list = append(list, n.noLeaderIssue())
+	}
+	return slices.Concat(list, n.divergenceIssues(), n.clockIssues(),
+		n.Members.unresponsiveNodeIssues(), n.Members.slowJoinIssues(), n.leaderJobRunner.jobs.Issues())
+}
+
+func (n *Node) noLeaderIssue() Issue {
+	message := "the cluster has no leader, so no changes are possible. Running nodes still answer DNS queries"
+	if index := n.boot.undecodableIndex; n.State().Index() < index {
+		// Without a leader, the node does not reach that entry, and is not fenced.
+		message += fmt.Sprintf(". %s cannot decode log entry %d. Install the release that wrote the entry, "+
+			"or skip it with: authd node recover", n.config.ID, index)
+	}
+	elapsed := time.Since(n.openedAt)
+	if r := n.raft(); r != nil {
+		elapsed = min(elapsed, time.Since(r.LastContact()))
+	}
+	return Issue{Kind: api.IssueNoLeader, Message: message, Since: n.Now().Add(-elapsed).Unix()}
 }
 
 // SetExtraIssues sets a source of issues outside this package, such as the API server. The node
@@ -101,18 +168,6 @@ func (n *Node) issuesForPeers() []Issue {
 	for i := range list {
 		text := &list[i].Message
 		*text = strings.ToValidUTF8((*text)[:min(len(*text), maxIssueMessageLen)], "")
-	}
-	return list
-}
-
-// markedDownIssues returns an issue for each node that an operator has marked down, as a reminder.
-// It returns nil on a follower.
-func (n *Node) markedDownIssues() (list []Issue) {
-	if !n.isLeader() {
-		return nil
-	}
-	for _, o := range n.State().Nodes().DownNodes() {
-		list = append(list, Issue{Code: "node_marked_down", Subject: o.ID, Since: o.Since, Message: fmt.Sprintf("%s is marked down, so changes do not wait for it. Reason: %s", o.ID, o.Reason)})
 	}
 	return list
 }

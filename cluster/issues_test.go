@@ -23,9 +23,9 @@ func TestNodeReportsIssues(t *testing.T) {
 		t.Errorf("Stats() = %+v, want a nonzero disk size", stats)
 	}
 	d.setFree(n.config.DataDir, 1)
-	eventually(t, "the disk issue", func() bool { return issuesWithCode(n, "disk_space_low") != "" })
+	eventually(t, "the disk issue", func() bool { return issuesOfKind(n, "disk_failing") != "" })
 	n.fence.trip(errors.New("a test"))
-	if issuesWithCode(n, "node_fenced") == "" {
+	if issuesOfKind(n, "node_fenced") == "" {
 		t.Errorf("issues = %q, want a fence issue", issueMessages(n))
 	}
 }
@@ -41,8 +41,8 @@ func TestLeaderReportsUnresponsiveNode(t *testing.T) {
 			stopped, other = n, stopped
 		}
 	}
-	if issues := issuesWithCode(leader, "node_unreachable"); issues != "" {
-		t.Errorf("node_unreachable issue with all nodes running = %q, want none", issues)
+	if issues := issuesOfKind(leader, "node_down"); issues != "" {
+		t.Errorf("node_down issue with all nodes running = %q, want none", issues)
 	}
 	if err := stopped.Close(t.Context()); err != nil {
 		t.Fatal(err)
@@ -52,17 +52,17 @@ func TestLeaderReportsUnresponsiveNode(t *testing.T) {
 		defer leader.Members.heartbeats.mu.Unlock()
 		return !leader.Members.heartbeats.failingSinceByNode[stopped.config.ID].IsZero()
 	})
-	if issues := issuesWithCode(leader, "node_unreachable"); issues != "" {
-		t.Errorf("node_unreachable issue before %s = %q, want none", unresponsiveTimeout, issues)
+	if issues := issuesOfKind(leader, "node_down"); issues != "" {
+		t.Errorf("node_down issue before %s = %q, want none", unresponsiveTimeout, issues)
 	}
 	leader.Members.heartbeats.mu.Lock()
 	leader.Members.heartbeats.failingSinceByNode[stopped.config.ID] = leader.config.Now().Add(-unresponsiveTimeout)
 	leader.Members.heartbeats.mu.Unlock()
-	if issues := issuesWithCode(leader, "node_unreachable"); !strings.HasPrefix(issues, stopped.config.ID+" ") || strings.Contains(issues, other.config.ID) {
-		t.Errorf("node_unreachable issue = %q, want only %s", issues, stopped.config.ID)
+	if issues := issuesOfKind(leader, "node_down"); !strings.HasPrefix(issues, stopped.config.ID+" ") || strings.Contains(issues, other.config.ID) {
+		t.Errorf("node_down issue = %q, want only %s", issues, stopped.config.ID)
 	}
-	if issues := issuesWithCode(other, "node_unreachable"); issues != "" {
-		t.Errorf("node_unreachable issue on a follower = %q, want none", issues)
+	if issues := issuesOfKind(other, "node_down"); issues != "" {
+		t.Errorf("node_down issue on a follower = %q, want none", issues)
 	}
 	for _, s := range other.Members.Status(t.Context()) {
 		if reported := len(s.Issues) == 1 && s.Issues[0].Subject == stopped.config.ID; reported != (s.ID == leader.config.ID) {
@@ -70,8 +70,8 @@ func TestLeaderReportsUnresponsiveNode(t *testing.T) {
 		}
 	}
 	mustCommit(t, leader, nodes.MarkDown{Node: stopped.config.ID, Down: true})
-	if issues := issuesWithCode(leader, "node_unreachable"); issues != "" {
-		t.Errorf("node_unreachable issue for a node marked down = %q, want none", issues)
+	if issues := issuesOfKind(leader, "node_down"); issues != "" {
+		t.Errorf("node_down issue for a node marked down = %q, want none", issues)
 	}
 }
 
@@ -95,7 +95,7 @@ func TestLateHeartbeatFailureClears(t *testing.T) {
 		follower := raft.ServerID(sim.memberIDsExcept(leader.config.ID)[0])
 		leader.Members.heartbeats.observe(raft.FailedHeartbeatObservation{PeerID: follower}, leader.Now())
 		time.Sleep(2 * unresponsiveTimeout)
-		if got := issuesWithCode(leader, "node_unreachable"); got != "" {
+		if got := issuesOfKind(leader, "node_down"); got != "" {
 			t.Errorf("issues = %q, want none about a node that responds", got)
 		}
 	})

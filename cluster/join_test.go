@@ -107,14 +107,14 @@ func TestUnreachableNewMemberIsReported(t *testing.T) {
 		}
 		return true
 	})
-	if issue := issuesWithCode(leader, "node_unreachable"); strings.Count(issue, " was added, but has not responded at ") != 3 {
-		t.Errorf("node_unreachable issues = %q, want 3 nodes that were added and have not answered", issue)
+	if issue := issuesOfKind(leader, "node_down"); strings.Count(issue, " was added, but has not responded at ") != 3 {
+		t.Errorf("node_down issues = %q, want 3 nodes that were added and have not answered", issue)
 	}
 	leader.Members.heartbeats.mu.Lock()
 	leader.Members.heartbeats.failingSinceByNode = map[string]time.Time{"node-4": leader.config.Now().Add(-joinStartupTimeout / 2)}
 	leader.Members.heartbeats.mu.Unlock()
-	if issue := issuesWithCode(leader, "node_unreachable"); strings.Contains(issue, "node-4") {
-		t.Errorf("node_unreachable issues = %q, want none for node-4 within joinStartupTimeout", issue)
+	if issue := issuesOfKind(leader, "node_down"); strings.Contains(issue, "node-4") {
+		t.Errorf("node_down issues = %q, want none for node-4 within joinStartupTimeout", issue)
 	}
 	for _, s := range leader.Members.Status(timeoutContext(t, testTimeout)) {
 		if joining := s.ID == "node-4" || s.ID == "node-5"; s.Joining != joining || joining == s.Healthy && s.ID != "node-6" {
@@ -138,8 +138,8 @@ func TestUnreachableNewMemberIsReported(t *testing.T) {
 		leader.Members.heartbeats.failingSinceByNode[id] = leader.config.Now().Add(-time.Hour)
 	}
 	leader.Members.heartbeats.mu.Unlock()
-	if issue := issuesWithCode(leader, "node_unreachable"); !strings.Contains(issue, "node-4 is unreachable") || !strings.Contains(issue, "node-5 is unreachable") {
-		t.Errorf("node_unreachable issues = %q, want node-4 and node-5 as unreachable", issue)
+	if issue := issuesOfKind(leader, "node_down"); !strings.Contains(issue, "node-4 is unreachable") || !strings.Contains(issue, "node-5 is unreachable") {
+		t.Errorf("node_down issues = %q, want node-4 and node-5 as unreachable", issue)
 	}
 }
 

@@ -7,6 +7,7 @@ import (
 	"strings"
 	"testing"
 
+	"authd/api"
 	"authd/keys"
 	"authd/keys/keystest"
 )
@@ -28,10 +29,10 @@ func issueMessages(n *Node) string {
 	return text
 }
 
-// issuesWithCode returns the messages of the issues of n that have the given code, one per line.
-func issuesWithCode(n *Node, code string) (text string) {
+// issuesOfKind returns the messages of the issues of n that have the given code, one per line.
+func issuesOfKind(n *Node, kind api.IssueKind) (text string) {
 	for _, issue := range n.Issues() {
-		if issue.Code == code {
+		if issue.Kind == kind {
 			text += issue.Message + "\n"
 		}
 	}
@@ -45,13 +46,13 @@ func TestWrongKEKIsReported(t *testing.T) {
 	c.startAll()
 	n := c.waitForLeader()
 	seedPlatform(t, n)
-	if issue := issuesWithCode(n, "kek_unavailable"); issue != "" {
+	if issue := issuesOfKind(n, "kek_unavailable"); issue != "" {
 		t.Errorf("kek issue without any domain = %q, want none", issue)
 	}
 	for _, name := range []string{"a.customer.test.", "b.customer.test."} {
 		addDomain(t, n, name)
 	}
-	if issue := issuesWithCode(n, "kek_unavailable"); issue != "" {
+	if issue := issuesOfKind(n, "kek_unavailable"); issue != "" {
 		t.Errorf("kek issue with the correct KEK = %q, want none", issue)
 	}
 	correctKEKs := c.keks
@@ -66,7 +67,7 @@ func TestWrongKEKIsReported(t *testing.T) {
 		c.keks = tc.keks
 		c.start("node-1")
 		n := c.waitForLeader()
-		if issue := issuesWithCode(n, "kek_unavailable"); !strings.Contains(issue, tc.want) {
+		if issue := issuesOfKind(n, "kek_unavailable"); !strings.Contains(issue, tc.want) {
 			t.Errorf("kek issue = %q, want it to contain %q", issue, tc.want)
 		}
 	}
@@ -83,8 +84,8 @@ func TestKeyGeneratorFailureIsReported(t *testing.T) {
 	c := newTestCluster(t, 1)
 	c.keySource = brokenKeyGenerator{keystest.NewSource()}
 	c.startAll()
-	if issue := issuesWithCode(c.waitForLeader(), "key_generation_failed"); !strings.Contains(issue, "no entropy today") {
-		t.Errorf("key_generation_failed issue = %q, want the generator's error", issue)
+	if issue := issuesOfKind(c.waitForLeader(), "rotation_stalled"); !strings.Contains(issue, "no entropy today") {
+		t.Errorf("rotation_stalled issue = %q, want the generator's error", issue)
 	}
 }
 
@@ -116,7 +117,7 @@ func TestBrokenKEKFileIsReported(t *testing.T) {
 		if err != nil {
 			t.Fatal(err)
 		}
-		issue := issuesWithCode(n, "kek_file_invalid")
+		issue := issuesOfKind(n, "kek_unavailable")
 		if (issue == "") != tc.ok || !tc.ok && !strings.Contains(issue, "deliver keys to mail servers") {
 			t.Errorf("kek_file issue for contents %q = %q, want an issue with the remedy: %t", tc.content, issue, !tc.ok)
 		}
@@ -133,7 +134,7 @@ func TestKEKCommandFailureIsReported(t *testing.T) {
 	c.keks = failedCommandKEKs{c.keks}
 	c.startAll()
 	const want = "exit status 7; this node still has the KEK"
-	if got := issuesWithCode(c.waitForLeader(), "kek_command_failed"); !strings.Contains(got, want) {
+	if got := issuesOfKind(c.waitForLeader(), "kek_unavailable"); !strings.Contains(got, want) {
 		t.Errorf("kek_command = %q, want it to contain %q", got, want)
 	}
 }

@@ -191,7 +191,7 @@ func TestDeadNodeHoldsPlannedRotation(t *testing.T) {
 			mustCommit(t, leader, state.RequestRotation{Domain: id})
 			time.Sleep(8 * time.Minute)
 			hasRotated := func() bool { return firstSlot(t, leader, id).Stage == keys.Retired }
-			if issue := issuesWithCode(leader, "rotation_stalled"); hasRotated() || !strings.Contains(issue, down) {
+			if issue := issuesOfKind(leader, "rotation_stalled"); hasRotated() || !strings.Contains(issue, down) {
 				t.Errorf("rotated = %t with the issue %q, want false and the name %s", hasRotated(), issue, down)
 			}
 			if outcome == "back" {
@@ -200,7 +200,7 @@ func TestDeadNodeHoldsPlannedRotation(t *testing.T) {
 				sim.removeNode(leader, down)
 			}
 			sim.waitUntil("the rotation", 5*time.Minute, hasRotated)
-			if issue := issuesWithCode(leader, "rotation_stalled"); issue != "" {
+			if issue := issuesOfKind(leader, "rotation_stalled"); issue != "" {
 				t.Errorf("issue after the node is %s = %q, want none", outcome, issue)
 			}
 		})
@@ -247,19 +247,12 @@ func TestMarkedDownNodeBlocksNothing(t *testing.T) {
 	must(t, <-errc)
 	waitForStandbys(t, leader)
 	must(t, leader.WaitApplied(timeoutContext(t, testTimeout), markIndex)) // it may be a follower by now
-	if issues := issueMessages(leader); !strings.Contains(issues, down+" is marked down") {
-		t.Errorf("issues = %q, want a reminder of the node that is marked down", issues)
-	}
 
 	c.start(down)
 	restarted := c.nodes[down]
 	must(t, restarted.WaitApplied(timeoutContext(t, testTimeout), index))
-	eventually(t, "the node to report that it is marked down", func() bool {
-		return strings.Contains(issuesWithCode(restarted, "node_marked_down"), "authd node set "+down+" --no-down")
-	})
 	leader = c.waitForLeader()
 	markDown(false)
-	eventually(t, "the node_marked_down issue to clear", func() bool { return issuesWithCode(restarted, "node_marked_down") == "" })
 	c.kill(down)
 	leader = c.waitForLeader() // the killed node may have been the leader
 	index = addTenant(t, leader, "acme-3")

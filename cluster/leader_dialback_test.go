@@ -159,7 +159,7 @@ func TestFormerLeaderDropsUnreachableIssue(t *testing.T) {
 		n.reachability.recordRound(true, dialBackResult{numVoters: 3, numReachedBy: 1})
 	}
 	n.checkOwnReachability()
-	if got := issuesWithCode(n, "inbound_peers_blocked"); got != "" {
+	if got := issuesOfKind(n, "node_down"); got != "" {
 		t.Errorf("issue on a node that does not lead = %q, want none", got)
 	}
 }

@@ -159,6 +159,8 @@ func pollMembers[Reply any](ctx context.Context, ms *Members, members []Member, 
 // A MemberStatus describes a member as observed from this node.
 type MemberStatus struct {
 	Member
+	// If the member did not respond, only NoCertificate can be set.
+	Condition
 	Leader       bool
 	Healthy      bool   // it responded within a second and is not fenced
 	Joining      bool   // it has used its join token but has not caught up, or if not Healthy has not started
@@ -173,8 +175,9 @@ type MemberStatus struct {
 	LastBackupAt time.Time // when a backup was last saved through it, or zero if unknown
 	// OldestBackupKEKVersion is the oldest KEK version that the last backup needs.
 	OldestBackupKEKVersion uint16
-	// Signers lists the mail servers that have contacted the member.
+	// Signers lists the mail servers that have contacted the member during its Uptime.
 	Signers []SignerContact
+	Uptime  time.Duration
 }
 
 // Status returns the status of every member. It waits at most a second for their responses.
@@ -191,11 +194,23 @@ func (ms *Members) Status(ctx context.Context) []MemberStatus {
 	statuses := make([]MemberStatus, len(members))
 	for i, m := range members {
 		r, ok := replies[m.ID]
+		if !ok {
+			_, r.NoCertificate = ms.withoutCertificate.Load(m.ID)
+		}
 		statuses[i] = MemberStatus{
-			Member: m, Leader: m.ID == leader, Joining: isJoiningMember(ms.replica.State(), m),
-			Healthy: ok && !r.Fenced, ServingDNS: r.ServingDNS, AppliedIndex: r.AppliedIndex, KEKVersions: r.KEKVersions, Issues: r.Issues, Release: r.Release,
+			Member:       m,
+			Condition:    r.Condition,
+			Leader:       m.ID == leader,
+			Healthy:      ok && !r.Fenced,
+			Joining:      isJoiningMember(ms.replica.State(), m),
+			ServingDNS:   r.ServingDNS,
+			AppliedIndex: r.AppliedIndex,
+			KEKVersions:  r.KEKVersions,
 			CAKEKVersion: r.CAKEKVersion,
+			Issues:       r.Issues,
+			Release:      r.Release,
 			Signers:      r.Signers,
+			Uptime:       r.Uptime,
 		}
 		if r.LastBackupAt > 0 {
 			statuses[i].LastBackupAt = time.Unix(r.LastBackupAt, 0)

@@ -99,6 +99,7 @@ type Node struct {
 	freshness          freshnessTracker
 	signers            signerContacts
 
+	openedAt    time.Time
 	extraIssues atomic.Pointer[func() []Issue]
 
 	diskFaultHooks struct{ log, applied, snapshots diskFaultHook } // used only by tests
@@ -124,6 +125,7 @@ func openWithTuning(c Config, t nodeTuning) (n *Node, err error) {
 		return nil, err
 	}
 	n = &Node{config: c, tuning: t, logger: c.Logger, processID: newProcessID(), fence: newFence(c.Logger)}
+	n.openedAt = time.Now()
 	n.invitations = invitations{sem: make(chan struct{}, 1), byHash: make(map[[32]byte]invitation)}
 	n.ctx, n.cancel = context.WithCancel(context.Background())
 	n.Certificates = &Certificates{config: &n.config, state: n.State, now: n.Now}

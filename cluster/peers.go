@@ -76,10 +76,8 @@ type statusResponse struct {
 	Members      []Member `cbor:"3,keyasint"`
 	// CallerHasParticipated is set if the caller has taken part in the cluster with a log before.
 	CallerHasParticipated bool `cbor:"5,keyasint"`
-	Fenced                bool `cbor:"6,keyasint"`
-	Diverged              bool `cbor:"7,keyasint,omitempty"` // AppliedIndex may not refer to the cluster's log
 	IsLeader              bool `cbor:"8,keyasint,omitempty"`
-	Abstains              bool `cbor:"9,keyasint,omitempty"` // it takes no part in elections
+	Condition
 	// KEKVersions lists the KEK versions that the node holds.
 	KEKVersions []uint16 `cbor:"43,keyasint"`
 	// CAKEKVersion is the KEK version that seals the CA on the node's disk.
@@ -105,6 +103,7 @@ type statusResponse struct {
 	OldestBackupKEKVersion uint16 `cbor:"79,keyasint,omitempty"`
 	// Signers lists the mail servers that have contacted the node.
 	Signers []SignerContact `cbor:"90,keyasint,omitempty"`
+	Uptime  time.Duration   `cbor:"91,keyasint,omitempty"`
 }
 
 // handleStatus handles a status request.
@@ -120,10 +119,9 @@ func (n *Node) localStatus(peerID string) statusResponse {
 		AppliedIndex:          n.fsm.current().Index(),
 		ServingDNS:            n.ServingNodes.listening.Load(),
 		CallerHasParticipated: n.Members.knownPeers.contains(peerID),
-		Fenced:                n.fence.err() != nil,
-		Diverged:              n.divergence() != nil,
+		Condition:             n.Condition(),
 		IsLeader:              n.isLeader(),
-		Abstains:              n.mustAbstainFromElections(),
+		Uptime:                time.Since(n.openedAt),
 		KEKVersions:           n.config.KEKs.Versions(),
 		CAKEKVersion:          n.Certificates.savedKEKVersion(),
 		DiskLow:               n.diskMonitor.isLow(),

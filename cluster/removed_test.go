@@ -34,7 +34,7 @@ func TestRunningNodeLearnsOfRemoval(t *testing.T) {
 		if err := v.pollMembership(removed, 5*time.Minute); !strings.Contains(errorText(err), "not a member of the cluster") && !errors.Is(err, errRemovedInLog) {
 			t.Errorf("CheckMembership() of a removed node = %v, want its removal", err)
 		}
-		if issuesWithCode(removed, "node_diverged") == "" {
+		if issuesOfKind(removed, "node_diverged") == "" {
 			t.Error("removed node has no member issue, want one")
 		}
 		// Once it is added again, the node hears from the leader and is a member immediately.
@@ -125,7 +125,7 @@ func TestPeerRemovalClaimIgnoredWhileLeaderIsKnown(t *testing.T) {
 			}
 			time.Sleep(time.Second)
 		}
-		if issue := issuesWithCode(n, "node_diverged"); issue != "" {
+		if issue := issuesOfKind(n, "node_diverged"); issue != "" {
 			t.Errorf("member issue = %q, want none", issue)
 		}
 	})

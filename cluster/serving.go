@@ -2,11 +2,9 @@ package cluster
 
 import (
 	"context"
-	"fmt"
 	"net/netip"
 	"slices"
 	"sync/atomic"
-	"time"
 
 	"authd/cluster/disk"
 	"authd/cluster/state"
@@ -48,15 +46,4 @@ func (s *ServingNodes) List() []Member {
 		return all
 	}
 	return serving
-}
-
-// checkNotMarkedDown returns an error if an operator has marked this node down.
-// Changes do not wait for such a node, so it must receive no traffic.
-func (s *ServingNodes) checkNotMarkedDown() error {
-	o, down := s.state().Nodes().MarkedDown(s.nodeID)
-	if !down {
-		return nil
-	}
-	return fmt.Errorf("this node was marked down at %s (reason: %q), so changes do not wait for it. Send it no queries until you have run: authd node set %s --no-down",
-		time.Unix(o.Since, 0).UTC().Format(time.RFC3339), o.Reason, s.nodeID)
 }

@@ -68,7 +68,7 @@ func TestStuckJoinIsReported(t *testing.T) {
 		must(t, leader.Members.Add(timeoutContext(t, sim.maxElectionDuration()), Member{ID: newID, Address: sim.member(newID).Address}))
 		for _, wantIssue := range []bool{false, true} {
 			time.Sleep(slowJoinWarningDelay * 2 / 3)
-			if issues := issuesWithCode(leader, "task_stalled"); strings.Contains(issues, "authd node delete "+newID) != wantIssue {
+			if issues := issuesOfKind(leader, "node_not_serving"); strings.Contains(issues, "authd node delete "+newID) != wantIssue {
 				t.Errorf("%s: waits issue = %q, want the new node reported: %t", sim.elapsed(), issues, wantIssue)
 			}
 		}
@@ -128,7 +128,7 @@ func (sim *simCluster) wantMembershipSettled() {
 	sim.t.Helper()
 	sim.waitAllAreVoters()
 	leader := sim.waitLeader()
-	if issues := issuesWithCode(leader, "task_stalled") + issuesWithCode(leader, "rotation_stalled") + issuesWithCode(leader, "node_unreachable"); issues != "" {
+	if issues := issuesOfKind(leader, "node_not_serving") + issuesOfKind(leader, "rotation_stalled") + issuesOfKind(leader, "node_down"); issues != "" {
 		sim.t.Errorf("%s: leader's issues with all nodes running = %q, want none", sim.elapsed(), issues)
 	}
 	for _, m := range leader.Members.list() {
@@ -262,7 +262,7 @@ func (sim *simCluster) joinBeforeRemovingDeadNode(r *rand.Rand) {
 	sim.waitAllAreVoters()
 	time.Sleep(3 * time.Hour)
 	leader = sim.waitLeader()
-	if leader.Members.isVoter(dead) || !strings.Contains(issuesWithCode(leader, "node_unreachable"), dead) {
+	if leader.Members.isVoter(dead) || !strings.Contains(issuesOfKind(leader, "node_down"), dead) {
 		sim.t.Errorf("%s: dead node %s: isVoter() = %t, want a nonvoter that is reported as unresponsive; issues: %s", sim.elapsed(), dead, leader.Members.isVoter(dead), issueMessages(leader))
 	}
 	sim.removeNode(leader, dead)

@@ -364,7 +364,7 @@ func (sim *simCluster) checkClusterTime(leader *Node, name string) {
 	if lag := time.Since(time.Unix(leader.State().Time(), 0)); lag.Abs() > clockTolerance {
 		sim.t.Errorf("%s: cluster time is %s behind the true time, want it to ignore the wrong clock", sim.elapsed(), lag)
 	}
-	if issuesWithCode(leader, "clock_skew") == "" {
+	if issuesOfKind(leader, "clock_wrong") == "" {
 		sim.t.Errorf("%s: issues = %q, want one about the clock", sim.elapsed(), issueMessages(leader))
 	}
 }

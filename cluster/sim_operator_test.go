@@ -63,7 +63,7 @@ func (sim *mistakeSim) followAdvice() {
 func (sim *mistakeSim) restartNodes() map[string]error {
 	errs := make(map[string]error)
 	for _, id := range sim.memberIDs() {
-		if n := sim.nodes[id]; n != nil && issuesWithCode(n, "node_fenced") != "" {
+		if n := sim.nodes[id]; n != nil && issuesOfKind(n, "node_fenced") != "" {
 			sim.stop(id)
 		}
 		if sim.nodes[id] == nil {
@@ -89,18 +89,20 @@ func (sim *mistakeSim) handleIssues(leader *Node) (problems []string) {
 		}
 		for _, issue := range n.Issues() {
 			ctx, cancel := context.WithTimeout(sim.t.Context(), 20*time.Second)
-			switch issue.Code {
+			switch issue.Kind {
 			case "node_diverged":
 				if strings.HasPrefix(issue.Subject, "the duplicate") {
 					sim.stopClone()
 				} else if issue.Subject == "" && leader != nil {
 					sim.replace(id, leader)
 				}
-			case "clock_jump_unconfirmed":
-				sim.note("confirming the time: %v", n.ConfirmTime(ctx, Actor{ID: "test"}, time.Now()))
-			case "no_leader", "node_unreachable":
+			case "clock_wrong":
+				if issue.Subject == "" {
+					sim.note("confirming the time: %v", n.ConfirmTime(ctx, Actor{ID: "test"}, time.Now()))
+				}
+			case "no_leader", "node_down":
 				sim.setMovedAddresses(ctx, n)
-			case "node_fenced", "clock_skew", "catching_up", "voting_suspended", "node_certificate_problem", "node_certificate_missing":
+			case "node_fenced", "node_not_serving", "credential_expiring", "kek_unavailable":
 			default:
 				cancel()
 				continue // the damage is harmless, as in an audit log

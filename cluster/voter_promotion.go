@@ -7,6 +7,7 @@ import (
 	"slices"
 	"time"
 
+	"authd/api"
 	"authd/cluster/state"
 	"authd/cluster/state/nodes"
 )
@@ -45,7 +46,7 @@ func (ms *Members) slowJoinIssues() (list []Issue) {
 		i, _ := st.Nodes().JoinFor(m.ID)
 		if _, down := st.Nodes().MarkedDown(m.ID); !down && isJoiningMember(st, m) && ms.now().Sub(time.Unix(i.AdmittedAt, 0)) >= slowJoinWarningDelay {
 			message := fmt.Sprintf("the new node %s has not caught up or does not answer DNS queries yet. To cancel adding it, run: authd node delete %s", m.ID, m.ID)
-			list = append(list, Issue{Code: "task_stalled", Subject: m.ID, Since: i.AdmittedAt, Message: message})
+			list = append(list, Issue{Kind: api.IssueNodeNotServing, Subject: m.ID, Since: i.AdmittedAt, Message: message})
 		}
 	}
 	return list

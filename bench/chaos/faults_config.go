@@ -74,12 +74,12 @@ func breakConfig(ctx context.Context, t *trial) (err error) {
 func (t *trial) waitUsingOlderConfig(ctx context.Context, want bool) error {
 	for _, n := range t.nodes {
 		err := waitFor(ctx, recoveryTimeout, n.id()+" to report its configuration status", func() error {
-			r, err := n.cluster.request(ctx, n, http.MethodGet, "/ready", nil, nil)
+			r, err := n.cluster.request(ctx, n, http.MethodGet, "/v1/status", nil, nil)
 			if err != nil {
 				return err
 			}
 			if got := strings.Contains(string(r.body), "previous configuration"); got != want {
-				return fmt.Errorf("/ready returned: %s", r.body)
+				return fmt.Errorf("/v1/status returned: %s", r.body)
 			}
 			return nil
 		})

@@ -175,7 +175,7 @@ func (n *node) setClockOffset(offset time.Duration) error {
 	return os.WriteFile(n.clockOffsetFile(), fmt.Appendf(nil, "%d\n", int64(offset.Seconds())), 0o600)
 }
 
-// A clusterStatus is a node's response to GET /v1/cluster.
+// A clusterStatus is a node's response to GET /v1/status.
 type clusterStatus struct {
 	Leader string `json:"leader_id"`
 	Nodes  []struct {
@@ -188,7 +188,7 @@ type clusterStatus struct {
 }
 
 func (n *node) fetchClusterStatus(ctx context.Context) (v clusterStatus, err error) {
-	r, err := n.cluster.request(ctx, n, http.MethodGet, "/v1/cluster", nil, nil)
+	r, err := n.cluster.request(ctx, n, http.MethodGet, "/v1/status", nil, nil)
 	if err != nil {
 		return v, err
 	}

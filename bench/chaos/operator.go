@@ -33,15 +33,17 @@ var errOnlyCopyLost = errors.New("the only copy of the data is unreadable")
 // isExpectedIssue reports whether the issue needs no action, or results from the workload or from
 // the lack of an Internet.
 func isExpectedIssue(issue api.Issue) bool {
-	return issue.Urgency == api.UrgencyLater || strings.Contains(issue.Message, "no data is lost") || slices.Contains([]string{
-		"compromised_keys", "no_mail_server", "outbound_dns_blocked", "resolvers_not_validating", "zone_unresolvable", "delegation_mismatch",
-	}, issue.Code)
+	switch issue.Kind {
+	case api.IssueInstallIncomplete, api.IssueCompromisedKeys, api.IssueDNSChecksFailing, api.IssueDelegationWrong:
+		return true
+	}
+	return strings.HasSuffix(issue.Message, "no data is lost.")
 }
 
 func (n *node) socketAddr() string { return "unix:" + filepath.Join(n.dataDir(), "api.sock") }
 
 // fetchStatus returns what "authd status" shows on n's machine, without the expected issues.
-func (n *node) fetchStatus(ctx context.Context) (cluster api.Cluster, issues []api.Issue, err error) {
+func (n *node) fetchStatus(ctx context.Context) (cluster api.Status, issues []api.Issue, err error) {
 	ctx, cancel := context.WithTimeout(ctx, requestTimeout)
 	defer cancel()
 	client, err := api.NewClient(api.ClientConfig{NodeAddresses: []string{n.socketAddr()}, RetryTimeout: -1})
@@ -49,19 +51,15 @@ func (n *node) fetchStatus(ctx context.Context) (cluster api.Cluster, issues []a
 		return cluster, nil, err
 	}
 	defer client.Close()
-	list, err := client.ListIssues(ctx)
-	if err != nil {
-		return cluster, nil, err
-	}
-	cluster, err = client.GetCluster(ctx)
-	return cluster, slices.DeleteFunc(list.Items, isExpectedIssue), err
+	cluster, err = client.GetStatus(ctx)
+	return cluster, slices.DeleteFunc(cluster.Issues, isExpectedIssue), err
 }
 
-// checkHasIssue returns an error unless n lists an issue with the given code.
-func (n *node) checkHasIssue(ctx context.Context, code string) error {
+// checkHasIssue returns an error unless n lists an issue with the given kind.
+func (n *node) checkHasIssue(ctx context.Context, kind api.IssueKind) error {
 	_, issues, err := n.fetchStatus(ctx)
-	if err == nil && !slices.ContainsFunc(issues, func(i api.Issue) bool { return i.Code == code }) {
-		err = fmt.Errorf("%s does not report %s", n, code)
+	if err == nil && !slices.ContainsFunc(issues, func(i api.Issue) bool { return i.Kind == kind }) {
+		err = fmt.Errorf("%s does not report %s", n, kind)
 	}
 	return err
 }
@@ -96,7 +94,7 @@ func (t *trial) inspect(ctx context.Context) inspection {
 		in.hasLeader = in.hasLeader || cluster.LeaderID == n.id()
 		in.members[n] = cluster.Nodes
 		for _, issue := range issues {
-			in.advice[n] += fmt.Sprintf("%s (%s): %s %s\n", issue.Code, issue.Subject, issue.Message, issue.Remedy)
+			in.advice[n] += fmt.Sprintf("%s (%s): %s %s\n", issue.Kind, issue.Subject, issue.Message, issue.Remedy)
 		}
 	}
 	return in
@@ -164,7 +162,7 @@ func (t *trial) applyRemedy(ctx context.Context, n *node, in inspection, hasStab
 			return nil
 		}
 		return t.replaceNode(ctx, n)
-	case advises("node_fenced (" + n.id() + ")"):
+	case regexp.MustCompile(`\(` + n.id() + `\): .*node is fenced`).MatchString(in.advice[n]):
 		t.notef("%s is restarted", n)
 		return errors.Join(n.stop(), n.start())
 	case advises("stopped: "):

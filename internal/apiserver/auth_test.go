@@ -53,13 +53,13 @@ func TestInvalidTokensGetIdenticalResponses(t *testing.T) {
 // status 401, and returns the response body.
 func unauthorizedBody(env *testEnv, name, header string) string {
 	env.Helper()
-	r := httptest.NewRequest("GET", "/v1/cluster", nil)
+	r := httptest.NewRequest("GET", "/v1/status", nil)
 	if header != "" {
 		r.Header.Set("Authorization", header)
 	}
 	resp := env.Send(r)
 	if resp.Code != http.StatusUnauthorized || resp.Header().Get("WWW-Authenticate") == "" {
-		env.Errorf("%s: GET /v1/cluster = %d %s, want 401 with WWW-Authenticate", name, resp.Code, resp.Body)
+		env.Errorf("%s: GET /v1/status = %d %s, want 401 with WWW-Authenticate", name, resp.Code, resp.Body)
 	}
 	return resp.Body.String()
 }
@@ -69,9 +69,9 @@ func TestNodeWithoutStateReturnsUnavailable(t *testing.T) {
 	env.Replica.Mutex.Lock()
 	env.CurrentState = state.Empty()
 	env.Replica.Mutex.Unlock()
-	resp := env.Send(httptest.NewRequest("GET", "/v1/cluster", nil))
+	resp := env.Send(httptest.NewRequest("GET", "/v1/status", nil))
 	if resp.Code != http.StatusServiceUnavailable || resp.Header().Get("Retry-After") == "" || !strings.Contains(resp.Body.String(), "no data yet") {
-		t.Errorf("GET /v1/cluster = %d %s, want 503 \"no data yet\" with Retry-After", resp.Code, resp.Body)
+		t.Errorf("GET /v1/status = %d %s, want 503 \"no data yet\" with Retry-After", resp.Code, resp.Body)
 	}
 }
 
@@ -81,7 +81,7 @@ func TestTokenIsRestrictedToItsSubnets(t *testing.T) {
 	for address, want := range map[string]int{
 		"192.0.2.7:1000": 200, "[::ffff:192.0.2.7]:1000": 200, "[2001:db8::7]:1000": 200, "192.0.3.7:1000": 401, "[2001:db9::7]:1": 401, "nonsense": 401,
 	} {
-		r := httptest.NewRequest("GET", "/v1/cluster", nil)
+		r := httptest.NewRequest("GET", "/v1/status", nil)
 		r.RemoteAddr = address
 		r.Header.Set("X-Forwarded-For", "192.0.2.7") // must be ignored
 		r.Header.Set("Authorization", "bearer "+env.Tokens["admin"])
@@ -97,7 +97,7 @@ func TestTokenIsValidUntilExpiry(t *testing.T) {
 	env.AddToken(accounts.AccessToken{Role: "admin", ExpiresAt: env.ClusterTime + 600})
 	for after, want := range map[int64]int{599: 200, 600: 401} {
 		env.SetTime(time.Unix(env.ClusterTime+after, 0))
-		if resp := env.Do("GET", "/v1/cluster", ""); resp.Code != want {
+		if resp := env.Do("GET", "/v1/status", ""); resp.Code != want {
 			t.Errorf("request after %d s = %d, want %d", after, resp.Code, want)
 		}
 	}
@@ -131,8 +131,8 @@ func TestExpiringTokenIsReportedAsIssue(t *testing.T) {
 	env := newTestEnv(t)
 	tokenIssues := func() string {
 		text := ""
-		for _, issue := range servertest.Decode[api.IssueList](env, env.DoAs("staff", "GET", "/v1/issues", "")).Items {
-			if issue.Code == "token_expiring" {
+		for _, issue := range servertest.Decode[api.Status](env, env.DoAs("staff", "GET", "/v1/status", "")).Issues {
+			if issue.Kind == "credential_expiring" {
 				text += issue.Message + " " + issue.Remedy + "\n"
 			}
 		}

@@ -302,7 +302,7 @@ func (w *keyTheftSimulation) checkWarnings() {
 
 // readWarnings checks that authd warns of f, which verifies, and notes the ends that it states.
 func (w *keyTheftSimulation) readWarnings(v *theftVictim, f *forgedMail) {
-	f.noteEnd(w.findIssue("compromised_keys").ExpectedEndAt)
+	f.noteEnd(w.findIssue("compromised_keys").Until)
 	d, exists := w.State().Domain(v.id)
 	if !exists {
 		w.exposures["deleted"]++
@@ -338,8 +338,8 @@ func TestCompromisedKeyWarningEndsWithoutWrite(t *testing.T) {
 	env.RunKeyJobs()
 	env.AdvanceTime(11 * time.Minute)
 	env.RunKeyJobs()
-	env.AdvanceTime(env.findIssue("compromised_keys").ExpectedEndAt.Sub(env.Now) - time.Second)
-	env.wantIssues("soon compromised_keys")
+	env.AdvanceTime(env.findIssue("compromised_keys").Until.Sub(env.Now) - time.Second)
+	env.wantIssues("warning compromised_keys")
 	env.AdvanceTime(time.Second)
 	env.wantIssues()
 }

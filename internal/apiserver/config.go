@@ -35,6 +35,7 @@ type Replica interface {
 	LastCaughtUp(ctx context.Context) time.Time
 	CatchUp(ctx context.Context) error
 	RecordSigner(c cluster.SignerContact)
+	Condition() cluster.Condition
 	Issues() []cluster.Issue
 	Stats() cluster.Stats
 

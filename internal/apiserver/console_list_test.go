@@ -62,7 +62,7 @@ func TestListFiltersByStatus(t *testing.T) {
 	}
 	const want = "{5 map[needs_customer:2 needs_operator:1 ready:1 waiting:1] " +
 		"map[deleting:1 lost:0 pending:1 verified:3]}"
-	if got := fmt.Sprint(servertest.Decode[api.Overview](env, env.Do("GET", "/v1/overview", ""))); got != want {
+	if got := fmt.Sprint(servertest.Decode[api.Status](env, env.Do("GET", "/v1/status", "")).Domains); got != want {
 		t.Errorf("overview = %s, want %s", got, want)
 	}
 	if line := `authd_domains_by_status{status="needs_customer"} 2`; !env.HasMetric(line) {

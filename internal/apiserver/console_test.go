@@ -454,11 +454,11 @@ func TestConsoleOverviewListsClusterIssues(t *testing.T) {
 	env := newTestEnv(t)
 	env.SetDNSVerification(true)
 	var messages []string
-	for _, issue := range servertest.Decode[api.IssueList](env, env.MustDo(http.StatusOK, "GET", "/v1/issues", "")).Items {
+	for _, issue := range servertest.Decode[api.Status](env, env.MustDo(http.StatusOK, "GET", "/v1/status", "")).Issues {
 		messages = append(messages, issue.Message)
 	}
 	if len(messages) == 0 {
-		t.Fatal("GET /v1/issues returned no issues, want at least one")
+		t.Fatal("GET /v1/status returned no issues, want at least one")
 	}
 	b := newBrowser(env)
 	b.signIn(env.Tokens["admin"])

@@ -34,8 +34,8 @@
 //   - nodes: cluster members and backups.
 //   - tokens: access tokens.
 //
-// The operations that span all resources are in this package: the list of issues ([issueTracker]),
-// the health checks and the metrics.
+// The operations that span all resources are in this package: the status with its issues
+// ([listIssues]), the health checks and the metrics.
 //
 // Read package cluster next.
 package apiserver

@@ -11,21 +11,11 @@ import (
 // This file exports internals for the tests in package apiserver_test.
 
 const (
-	CertExpiryWarningPeriod  = certExpiryWarningPeriod
-	AuthReasonBadToken       = authReasonBadToken
-	AuthReasonWrongRole      = authReasonWrongRole
-	AuthReasonNoToken        = authReasonNoToken
-	MinMassSuspensionDomains = minMassSuspensionDomains
+	CertExpiryWarningPeriod = expiryWarningPeriod
+	AuthReasonBadToken      = authReasonBadToken
+	AuthReasonWrongRole     = authReasonWrongRole
+	AuthReasonNoToken       = authReasonNoToken
 )
-
-// RunbookSections returns the runbook section for each issue code.
-func RunbookSections() map[string]string {
-	sections := map[string]string{}
-	for code, k := range issueKinds {
-		sections[code] = k.runbookSection
-	}
-	return sections
-}
 
 func (h *Handler) Routes() *request.Routes { return h.routes }
 

@@ -100,7 +100,7 @@ func TestHandlerRecoversFromPanic(t *testing.T) {
 	if resp.Code != http.StatusInternalServerError || resp.Problem.Code != "internal" || !strings.Contains(env.LogBuffer.String(), "stack") {
 		t.Errorf("POST = %d %s, want 500 internal and a logged stack trace", resp.Code, resp.Body)
 	}
-	env.MustDo(http.StatusOK, "GET", "/v1/cluster", "")
+	env.MustDo(http.StatusOK, "GET", "/v1/status", "")
 }
 
 // With wait=propagated, the propagation check queries the records that the write changed. Without it,

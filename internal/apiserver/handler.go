@@ -46,8 +46,7 @@ type Handler struct {
 	tokenMetrics          *tokenMetrics
 	dmarcReports          *reports.API
 	metrics               *metrics
-	health                *healthChecker
-	issueTracker          *issueTracker
+	status                *statusHandler
 	shutdown              chan struct{} // closed when the server shuts down
 	endLongPolls          func()        // closes shutdown
 }
@@ -63,16 +62,8 @@ func New(c Config) (*Handler, error) {
 		replica: c.Replica, logger: c.Logger, now: c.Now,
 		snapshotDownloadSlots: fairqueue.NewSemaphore(nodes.MaxConcurrentSnapshotSaves), rateLimiter: rateLimiter, tokenMetrics: newTokenMetrics(), catalog: c.Catalog,
 		shutdown: make(chan struct{}),
-		health:   &healthChecker{replica: c.Replica, notReadyReasons: c.NotReadyReasons, nodeID: c.NodeID, version: c.Version, now: c.Now},
+		status:   &statusHandler{Config: &c},
 	}
-	h.issueTracker = &issueTracker{
-		replica: c.Replica,
-		health:  h.health,
-		members: c.Members,
-		nodeID:  c.NodeID,
-		now:     c.Now,
-	}
-	h.health.issues = h.issueTracker
 	h.routes = request.NewRoutes(request.RoutesConfig{
 		Catalog:              c.Catalog,
 		MaxConcurrentDecodes: c.MaxProcs,
@@ -80,7 +71,7 @@ func New(c Config) (*Handler, error) {
 		OnReject:             h.RecordRejection,
 		Logger:               c.Logger,
 	})
-	h.metrics = newMetrics(&c, h.issueTracker.listForMetrics, h.tokenMetrics.authFailures, h.tokenMetrics.adminTokensCreated)
+	h.metrics = newMetrics(&c, h.status.issues, h.tokenMetrics.authFailures, h.tokenMetrics.adminTokensCreated)
 	h.scanLimiter = &request.ScanLimiter{Queue: fairqueue.New(c.MaxProcs), OnReject: h.RecordRejection}
 	h.endLongPolls = sync.OnceFunc(func() { close(h.shutdown) })
 	resources, err := h.newRouteGroups(&c)
@@ -96,7 +87,7 @@ func New(c Config) (*Handler, error) {
 
 // LocalIssues returns the issues of this node's API and DNS servers, so that other nodes can report
 // them.
-func (h *Handler) LocalIssues() []cluster.Issue { return h.health.localIssues() }
+func (h *Handler) LocalIssues() []cluster.Issue { return h.status.localIssues() }
 
 // Catalog returns the translated texts for customers.
 func (h *Handler) Catalog() *i18n.Catalog { return h.catalog }
@@ -105,7 +96,7 @@ func (h *Handler) Catalog() *i18n.Catalog { return h.catalog }
 // when the certificate in use expires, and the error, if any, that prevents loading newer
 // certificate files.
 func (h *Handler) WatchCertificate(status func() (notAfter time.Time, err error)) {
-	h.health.certStatus.Store(&status)
+	h.status.certStatus.Store(&status)
 }
 
 // DMARCReports returns the API that processes DMARC reports received by mail.

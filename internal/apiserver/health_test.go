@@ -2,43 +2,46 @@ package apiserver_test
 
 import (
 	"crypto/tls"
+	"fmt"
 	"net/http"
 	"os"
 	"path/filepath"
-	"regexp"
 	"strings"
 	"testing"
 	"time"
 
-	"authd/api"
 	"authd/cluster"
+	"authd/cluster/state/nodes"
 	"authd/internal/apiserver"
 	"authd/internal/apiserver/listen"
 	"authd/internal/apiserver/servertest"
 )
 
-func TestReadyStatusByIssueCode(t *testing.T) {
-	for code, want := range map[string]struct {
-		dnsCode, apiCode int
-		status           string
-	}{
-		"":                {http.StatusOK, http.StatusOK, "ok"},
-		"disk_space_low":  {http.StatusOK, http.StatusOK, "degraded"},
-		"kek_unavailable": {http.StatusOK, http.StatusServiceUnavailable, "degraded"},
-		"node_fenced":     {http.StatusServiceUnavailable, http.StatusServiceUnavailable, "not_ready"},
-	} {
-		env := newTestEnv(t)
-		if code != "" {
-			env.NodeIssues = []cluster.Issue{{Code: code, Message: "something"}}
-		}
-		resp := env.DoAs("staff", "GET", "/ready", "")
-		if out := servertest.Decode[api.Health](env, resp); resp.Code != want.dnsCode || out.Status != want.status || len(out.Issues) != len(env.NodeIssues) {
-			t.Errorf("with issue %q, GET /ready = %d %s, want %d with status %q", code, resp.Code, resp.Body, want.dnsCode, want.status)
-		}
-		if resp := env.DoAs("staff", "GET", "/ready?traffic=api", ""); resp.Code != want.apiCode {
-			t.Errorf("with issue %q, GET /ready?traffic=api = %d %s, want %d", code, resp.Code, resp.Body, want.apiCode)
+func TestReadinessFollowsCondition(t *testing.T) {
+	env := newTestEnv(t)
+	check := func(want [2]int) {
+		t.Helper()
+		got := [2]int{env.DoAs("", "GET", "/ready", "").Code, env.DoAs("", "GET", "/ready?traffic=api", "").Code}
+		if got != want {
+			t.Errorf("with %+v, readiness for DNS and the API = %d, want %d", env.NodeCondition, got, want)
 		}
 	}
+	for c, want := range map[cluster.Condition][2]int{
+		{}:                               {200, 200},
+		{NoLeader: true, Abstains: true}: {200, 200},
+		{NoKEK: true}:                    {200, 503},
+		{NoCertificate: true}:            {200, 503},
+		{Fenced: true}:                   {503, 503},
+		{Fenced: true, Diverged: true}:   {503, 503},
+		{Disowned: true}:                 {503, 503},
+		{CatchingUp: true}:               {503, 503},
+	} {
+		env.NodeCondition = c
+		check(want)
+	}
+	env.NodeCondition = cluster.Condition{}
+	env.MustApply(nodes.MarkDown{Node: "node-1", Down: true})
+	check([2]int{503, 200})
 }
 
 func TestMetricsIncludeNodeStats(t *testing.T) {
@@ -82,8 +85,8 @@ func TestReadyReportsAPICertificateExpiry(t *testing.T) {
 		if resp := env.DoAs("staff", "GET", "/ready", ""); resp.Code != http.StatusOK {
 			t.Errorf("GET /ready = %d, want 200", resp.Code)
 		}
-		for _, issue := range servertest.Decode[api.Health](env, resp).Issues {
-			message += issue.Code + ": " + issue.Message + " " + issue.Remedy
+		for _, issue := range env.Handler.LocalIssues() {
+			message += fmt.Sprintf("%s, pages %t: %s", issue.Kind, issue.BreaksMail, issue.Message)
 		}
 		return message
 	}
@@ -92,8 +95,8 @@ func TestReadyReportsAPICertificateExpiry(t *testing.T) {
 		t.Errorf("issues before the warning period = %q, want none", got)
 	}
 	env.SetTime(notAfter.Add(-apiserver.CertExpiryWarningPeriod + time.Hour))
-	if got := check(http.StatusOK); !strings.HasPrefix(got, "api_certificate_expiring: ") || !strings.Contains(got, "has not been renewed") {
-		t.Errorf("issues in the warning period = %q, want api_certificate_expiring, not replaced", got)
+	if got := check(http.StatusOK); !strings.HasPrefix(got, "credential_expiring, pages false") {
+		t.Errorf("issues in the warning period = %q, want a warning", got)
 	}
 	if err := os.WriteFile(keyFile, []byte("half a key"), 0o600); err != nil {
 		t.Fatal(err)
@@ -102,18 +105,7 @@ func TestReadyReportsAPICertificateExpiry(t *testing.T) {
 		t.Errorf("issues with an invalid key file = %q, want \"cannot be used\"", got)
 	}
 	env.SetTime(notAfter)
-	if got := check(http.StatusServiceUnavailable); !strings.HasPrefix(got, "api_certificate_expired: ") {
-		t.Errorf("issues after expiry = %q, want api_certificate_expired", got)
-	}
-}
-
-// A secondary may lag in two zones. Two series with equal labels would fail the node's whole
-// scrape.
-func TestMetricsMergeIssuesWithEqualLabels(t *testing.T) {
-	env := newTestEnv(t)
-	env.NodeIssues = []cluster.Issue{{Code: "secondary_behind", Subject: "ns3", Message: "it lacks changes in p-dns.test"}, {Code: "secondary_behind", Subject: "ns3", Message: "it lacks changes in p-dns.example"}}
-	got := env.MustDo(http.StatusOK, "GET", "/metrics", "").Body.String()
-	if !regexp.MustCompile(`(?m)^authd_issue\{code="secondary_behind",.*subject="ns3",.*\} 2$`).MatchString(got) {
-		t.Errorf("metrics = %s, want one secondary_behind series with value 2", got)
+	if got := check(http.StatusServiceUnavailable); !strings.HasPrefix(got, "credential_expiring, pages true") {
+		t.Errorf("issues after expiry = %q, want a page", got)
 	}
 }

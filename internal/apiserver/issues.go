@@ -2,410 +2,574 @@ package apiserver
 
 import (
 	"cmp"
-	"context"
 	"fmt"
-	"iter"
-	"net/http"
+	"net/netip"
 	"slices"
 	"strings"
-	"sync"
 	"time"
-
-	"github.com/danielgtaylor/huma/v2"
 
 	"authd/api"
 	"authd/cluster"
 	"authd/cluster/state"
 	"authd/cluster/state/accounts"
 	"authd/internal/apiserver/domains"
-	"authd/internal/apiserver/nodes"
 	"authd/internal/apiserver/request"
 	"authd/internal/i18n"
 )
 
-// An issueTracker builds the list of the platform's issues. It is the single source for everything
-// that displays them.
-//
-// It combines the issues that each node detects about itself (package cluster), those that only the
-// leader can detect (package leader), and those that follow from the replicated state. [issueKinds]
-// defines the urgency and the remedy for each code.
-type issueTracker struct {
-	replica interface {
-		State() state.State
-		Leader() string
-		Issues() []cluster.Issue
-	}
-	health  *healthChecker
-	members nodes.Members
-	nodeID  string // the local node
-	now     func() time.Time
-
-	mu       sync.Mutex // guards the fields below
-	cachedAt time.Time
-	cached   []api.Issue
+// remedies has the remedy for each kind of issue, in which SUBJECT stands for the issue's subject.
+// Remedies are labels of a metric, so all other details belong in the message.
+var remedies = map[api.IssueKind]string{
+	api.IssueNodeDown: "On SUBJECT, run: systemctl start authd-dns. If it is running, check the firewalls. " +
+		"If it has moved, run: authd node set SUBJECT --address HOST:PORT. " +
+		"If it will not return, run: authd node delete SUBJECT",
+	api.IssueNodeDiverged: "Stop authd on SUBJECT. On a healthy node, run: authd node add ADDRESS; then, with the " +
+		"printed token, run on the stopped machine: authd join --replace. " +
+		"If no leader remains, first choose which data to keep",
+	api.IssueDiskFailing: "Free up space, check the permissions of the data directory, or replace the disk. " +
+		"If the node is fenced, then restart it",
+	api.IssueKEKUnavailable:   "Give SUBJECT the KEK file of the other nodes, or repair its keys.kek_command",
+	api.IssueNodeFenced:       "Fix the cause, and restart the node: systemctl restart authd-dns",
+	api.IssueConfigNotApplied: "Correct any errors in authd.toml, and restart the node: systemctl restart authd-dns",
+	api.IssueNodeNotServing:   "Unless the node is catching up, check its log: journalctl -u authd-dns",
+	api.IssueNoLeader: "Start a majority of the voters. If they are running at new addresses, run: " +
+		"authd node set NODE --address HOST:PORT. If a majority is permanently lost, see: authd node recover --help",
+	api.IssueClockWrong:      "Compare the clocks with an independent source, and correct them: timedatectl",
+	api.IssueSecondaryBehind: "Repair the secondary, or mark it down: authd nameserver set SUBJECT --down",
+	api.IssueDelegationWrong: "Show the differences and how to fix them: authd zone check SUBJECT",
+	api.IssueDNSChecksFailing: "Give each node DNSSEC-validating resolvers in dns_checks.resolvers, " +
+		"and unfiltered access to UDP and TCP port 53 on the Internet",
+	api.IssueSignerFailing: "Start the milter or the agent, and run on its machine: authd agent check. " +
+		"If the mail server is retired, run: authd token revoke SUBJECT",
+	api.IssueCredentialExpiring: "Replace the token or the certificate, or fix what prevents its renewal",
+	api.IssueFallbackUnusable:   "To find the cause, run authd domain show with the address's domain",
+	api.IssueManyDomainsFailing: "Lift a mistaken suspension with: authd tenant set --no-suspended TENANT. " +
+		"List failing keys with: authd domain list --problem dkim_failing",
+	api.IssueCompromisedKeys: "List the domains with authd domain list --problem key_compromised, " +
+		"and with --problem stolen_key_published",
+	api.IssueRotationStalled: "Repair any name server that is named, or check the log: journalctl -u authd-dns",
+	api.IssueBackupOverdue: "Save a backup: authd backup save FILE. " +
+		"If the nightly backup is failing, check: systemctl status authd-dns-backup",
+	api.IssueWebhookFailing:    "Show the endpoint's recent responses: authd webhook list",
+	api.IssueInstallIncomplete: "Do so before customers depend on the cluster",
 }
 
-func (tr *issueTracker) Register(routes *request.Routes) {
-	request.Register(routes, huma.Operation{
-		OperationID: "list-issues", Method: http.MethodGet, Path: "/v1/issues", Tags: []string{"Operations"},
-		Summary: "List operational issues, most urgent first",
-	}, func(ctx context.Context, _ *struct{}) (*struct{ Body api.IssueList }, error) {
-		return &struct{ Body api.IssueList }{api.IssueList{Items: tr.listAll(ctx)}}, nil
-	})
-}
-
-// newIssuef returns an issue that is derived from the replicated state. since is in Unix seconds,
-// or 0 if it is unknown.
-func newIssuef(code, subject string, since int64, format string, args ...any) api.Issue {
-	return toAPIIssue(cluster.Issue{Code: code, Subject: subject, Since: since, Message: fmt.Sprintf(format, args...)}, "")
+// nodeKinds lists the kinds that concern one machine. Only the first that applies is shown.
+var nodeKinds = []api.IssueKind{
+	api.IssueNodeDown, api.IssueNodeDiverged, api.IssueDiskFailing, api.IssueKEKUnavailable,
+	api.IssueNodeFenced, api.IssueConfigNotApplied, api.IssueNodeNotServing,
 }
 
 const (
-	// maxNamesPerIssue limits the names in an issue that affects many domains or tenants.
-	maxNamesPerIssue = 3
-	// maxDomainsScannedPerIssue limits the domains examined to find those names, because a metrics
-	// scrape must not scan a million domains.
-	maxDomainsScannedPerIssue = 10_000
+	maxLeaderlessTime   = 15 * time.Minute
+	maxBackupAge        = 30 * time.Hour // backups are saved nightly
+	expiryWarningPeriod = 14 * 24 * time.Hour
+	// minManyDomains is the smallest number of failing domains that is an issue. They must also be
+	// a tenth of the verified ones, because platforms suspend spammers every day.
+	minManyDomains = 10
+	// maxCountedDomains limits a scan, because every scrape of the metrics lists the issues.
+	maxCountedDomains = 1000
+	// maxDetails limits the names in a message, and the messages in an issue.
+	maxDetails = 3
 )
 
-// formatCountWithNames formats a count followed by the first few names, such as "12 domains
-// (a.example, b.example, c.example, …)".
-func formatCountWithNames(n int, noun string, names []string) string {
-	names = slices.Clone(names[:min(len(names), maxNamesPerIssue)])
-	if len(names) == 0 {
-		return i18n.FormatCount(n, noun)
-	} else if n > len(names) {
-		names = append(names, "…")
-	}
-	return i18n.FormatCount(n, noun) + " (" + strings.Join(names, ", ") + ")"
+// facts holds everything from which the issues follow.
+type facts struct {
+	st      state.State
+	now     time.Time
+	self    cluster.MemberStatus // also if it is not a member
+	members []cluster.MemberStatus
+	signers []api.Signer
 }
 
-// describeDomains is like [formatCountWithNames] for the n domains in seq that satisfy match.
-func describeDomains(n int, seq iter.Seq[*state.Domain], match func(*state.Domain) bool) string {
-	var names []string
-	scanned := 0
-	for d := range seq {
-		if match(d) {
-			names = append(names, d.Name.Host())
-		}
-		scanned++
-		if len(names) == min(n, maxNamesPerIssue) || scanned == maxDomainsScannedPerIssue {
-			break
-		}
+// listIssues returns one issue for each cause, the most severe first. It does no I/O.
+func listIssues(f facts) []api.Issue {
+	l := issueList{facts: f}
+	l.addNodeReports()
+	l.addUnreachableNodes()
+	if l.has(api.IssueNoLeader, api.IssueNodeDown, api.IssueNodeDiverged, api.IssueNodeFenced,
+		api.IssueNodeNotServing, api.IssueSecondaryBehind) || slices.ContainsFunc(f.members, lacksKEK) {
+		l.remove(func(i *api.Issue) bool { return i.Kind == api.IssueRotationStalled })
 	}
-	return formatCountWithNames(n, "domain", names)
+	l.pageForNodes()
+	l.addCompromisedKeys()
+	// A node with outdated data would report what the operator has already fixed.
+	if len(f.members) > 0 && (!f.self.IsDetached() || len(f.members) == 1) {
+		l.addMarkedDownNodes()
+		l.addTokens()
+		l.addSigners()
+		l.addFallbacks()
+		l.addFailingDomains()
+		l.addWebhooks()
+		l.addRedundancy()
+	}
+	return l.merge()
 }
 
-// checkUpToDate returns an error if this node may lack the newest domains. Tenants' mail servers
-// see the error, so it omits the issue's message, which can name nodes and addresses.
-func (tr *issueTracker) checkUpToDate() error {
-	for _, issue := range tr.replica.Issues() {
-		if issueKinds[issue.Code].blockedTraffic&blocksAPITraffic != 0 && issue.Subject == "" || issue.Code == "no_leader" {
-			return fmt.Errorf("authd status reports %s", issue.Code)
-		}
-	}
-	return nil
+// An issueList collects findings, of which several may have the same cause.
+type issueList struct {
+	facts
+	found []*api.Issue
 }
 
-// localNodeIssues returns the issues that the local node has detected.
-func (tr *issueTracker) localNodeIssues() (list []api.Issue) {
-	for _, issue := range append(tr.health.localIssues(), tr.replica.Issues()...) {
-		list = append(list, toAPIIssue(issue, tr.nodeID))
+// add records a finding that does not page.
+func (l *issueList) add(kind api.IssueKind, subject, format string, args ...any) *api.Issue {
+	i := &api.Issue{Kind: kind, Subject: subject, Severity: api.IssueWarning}
+	i.Message = i18n.ToSentence(fmt.Sprintf(format, args...))
+	if kind == api.IssueInstallIncomplete {
+		i.Severity = api.IssueInfo
 	}
-	return list
+	l.found = append(l.found, i)
+	return i
 }
 
-// listAll returns all issues, the most urgent first, and caches the result. It queries every node,
-// which takes at most a second.
-func (tr *issueTracker) listAll(ctx context.Context) []api.Issue {
-	st := tr.replica.State()
-	members := tr.members.Status(ctx)
-	list := slices.Concat(memberIssues(st, members, tr.replica.Leader()), suspendedTenantIssues(st),
-		sendingIssues(st, tr.now()), expiringTokenIssues(st, tr.now()), compromisedKeyIssues(st, tr.now()),
-		backgroundJobIssues(st), redundancyIssues(st, members, tr.now()), signerIssues(st, members, tr.now().Unix()))
-	if !slices.ContainsFunc(members, func(m cluster.MemberStatus) bool { return m.ID == tr.nodeID }) {
-		// This node is waiting for the cluster's data, or has been deleted.
-		list = append(list, tr.localNodeIssues()...)
+func pageIf(i *api.Issue, breaksMail bool) {
+	if breaksMail {
+		i.Severity = api.IssueCritical
 	}
-	seen := map[[2]string]bool{}
-	list = slices.DeleteFunc(list, func(issue api.Issue) bool {
-		key := [2]string{issue.Code, issue.Subject}
-		isDuplicate := seen[key]
-		seen[key] = true
-		return isDuplicate
+}
+
+func (l *issueList) remove(match func(*api.Issue) bool) { l.found = slices.DeleteFunc(l.found, match) }
+
+func (l *issueList) has(kinds ...api.IssueKind) bool {
+	return slices.ContainsFunc(l.found, func(i *api.Issue) bool { return slices.Contains(kinds, i.Kind) })
+}
+
+func (l *issueList) hasAbout(subject string, kinds ...api.IssueKind) bool {
+	return slices.ContainsFunc(l.found, func(i *api.Issue) bool {
+		return i.Subject == subject && slices.Contains(kinds, i.Kind)
 	})
-	urgencies := []api.Urgency{api.UrgencyNow, api.UrgencySoon, api.UrgencyLater}
-	slices.SortStableFunc(list, func(a, b api.Issue) int {
-		return slices.Index(urgencies, a.Urgency) - slices.Index(urgencies, b.Urgency)
+}
+
+// merge joins the findings that have one cause. The result pages if any of them would.
+func (l *issueList) merge() []api.Issue {
+	type cause struct {
+		kind    api.IssueKind
+		subject string
+	}
+	// The first finding of each cause names the issue.
+	slices.SortStableFunc(l.found, func(a, b *api.Issue) int {
+		rank := slices.Index(nodeKinds, a.Kind) - slices.Index(nodeKinds, b.Kind)
+		return cmp.Or(cmp.Compare(a.Subject, b.Subject), rank)
 	})
-	tr.mu.Lock()
-	defer tr.mu.Unlock()
-	for i := range list {
-		// An issue without a start time dates from when this node first listed it.
-		if issue := &list[i]; issue.Since == nil {
-			issue.Since = request.UnixTimeOrNil(tr.now().Unix())
-			if i := slices.IndexFunc(tr.cached, func(other api.Issue) bool { return other.Code == issue.Code && other.Subject == issue.Subject }); i >= 0 {
-				issue.Since = tr.cached[i].Since
+	byCause := make(map[cause][]*api.Issue)
+	for _, i := range l.found {
+		c := cause{i.Kind, i.Subject}
+		switch {
+		case i.Kind == api.IssueNodeDown && l.has(api.IssueNoLeader):
+			c = cause{kind: api.IssueNoLeader}
+		case slices.Contains(nodeKinds, i.Kind):
+			c.kind = nodeKinds[0]
+		case i.Kind == api.IssueClockWrong && l.hasAbout("", i.Kind):
+			c.subject = ""
+		}
+		byCause[c] = append(byCause[c], i)
+	}
+
+	list := []api.Issue{}
+	for _, findings := range byCause {
+		issue := *findings[0]
+		var messages []string
+		for _, i := range findings {
+			pages := i.Severity == api.IssueCritical
+			pageIf(&issue, pages)
+			if (pages || len(messages) < maxDetails) && !slices.Contains(messages, i.Message) {
+				messages = append(messages, i.Message)
 			}
 		}
+		issue.Message = strings.Join(messages, " ")
+		// A node with a newer release may report an unknown kind.
+		remedy := strings.ReplaceAll(cmp.Or(remedies[issue.Kind], "Upgrade all nodes"), "SUBJECT", issue.Subject)
+		issue.Remedy = fmt.Sprintf("%s. See docs/how-to/runbook.md#%s.", remedy, issue.Kind)
+		list = append(list, issue)
 	}
-	tr.cached, tr.cachedAt = list, tr.now()
+	order := []api.IssueSeverity{api.IssueCritical, api.IssueWarning, api.IssueInfo}
+	slices.SortFunc(list, func(a, b api.Issue) int {
+		rank := slices.Index(order, a.Severity) - slices.Index(order, b.Severity)
+		return cmp.Or(rank, cmp.Compare(a.Kind, b.Kind), cmp.Compare(a.Subject, b.Subject))
+	})
 	return list
 }
 
-// issueCacheTTL is how long frequent callers reuse the list of issues.
-const issueCacheTTL = 10 * time.Second
-
-// listCached is like listAll, but reuses a result that is younger than [issueCacheTTL].
-func (tr *issueTracker) listCached(ctx context.Context) []api.Issue {
-	tr.mu.Lock()
-	cached, fresh := tr.cached, tr.now().Sub(tr.cachedAt) < issueCacheTTL
-	tr.mu.Unlock()
-	if fresh {
-		return cached
+// node returns the status of this node or of a member, or the zero value for any other machine.
+func (f *facts) node(id string) cluster.MemberStatus {
+	if id == f.self.ID {
+		return f.self
 	}
-	return tr.listAll(ctx)
-}
-
-// listForMetrics returns the issues to export as metrics. The leader exports all issues, and a
-// follower only its own, so that a lagging node does not export stale issues about the platform.
-func (tr *issueTracker) listForMetrics() (list []api.Issue) {
-	list = tr.localNodeIssues()
-	if tr.replica.Leader() != tr.nodeID {
-		return slices.DeleteFunc(list, func(issue api.Issue) bool { return issue.Subject != tr.nodeID })
-	}
-	ctx, cancel := context.WithTimeout(context.Background(), request.PeerQueryTimeout)
-	defer cancel()
-	for _, issue := range tr.listCached(ctx) {
-		if !slices.ContainsFunc(list, func(other api.Issue) bool { return other.Code == issue.Code && other.Subject == issue.Subject }) {
-			list = append(list, issue)
+	for _, m := range f.members {
+		if m.ID == id {
+			return m
 		}
 	}
-	return list
+	return cluster.MemberStatus{}
 }
 
-// memberIssues returns the issues that the members report, and an issue for each unresponsive
-// member.
-func memberIssues(st state.State, members []cluster.MemberStatus, leader string) (list []api.Issue) {
-	for _, s := range members {
-		for _, issue := range s.Issues {
-			if issue.Code != "no_leader" || leader == "" {
-				list = append(list, toAPIIssue(issue, s.ID))
+func (f *facts) isMarkedDown(id string) bool {
+	_, down := f.st.Nodes().MarkedDown(id)
+	return down
+}
+
+func hasResponded(m cluster.MemberStatus) bool { return m.Healthy || m.Fenced }
+func lacksKEK(m cluster.MemberStatus) bool     { return m.NoKEK || m.NoCertificate }
+func deliversKeys(m cluster.MemberStatus) bool { return hasResponded(m) && !lacksKEK(m) }
+
+// addNodeReports adds what the nodes have detected themselves.
+func (l *issueList) addNodeReports() {
+	others := slices.DeleteFunc(slices.Clone(l.members), func(m cluster.MemberStatus) bool { return m.ID == l.self.ID })
+	for _, m := range append(others, l.self) {
+		for _, r := range m.Issues {
+			if r.Kind == api.IssueNoLeader && !l.self.NoLeader {
+				continue // the leader reports that node as unreachable
 			}
+			if slices.Contains(nodeKinds, r.Kind) {
+				r.Subject = cmp.Or(r.Subject, m.ID)
+			}
+			i := l.add(r.Kind, r.Subject, "%s", r.Message)
+			i.Since = request.UnixTimeOrNil(r.Since)
+			pageIf(i, r.BreaksMail)
 		}
 	}
-	for _, s := range members {
-		if _, down := st.Nodes().MarkedDown(s.ID); !down && !s.Healthy && !s.Joining && len(s.Issues) == 0 {
-			list = append(list, toAPIIssue(cluster.Issue{Code: "node_unreachable", Subject: s.ID, Message: fmt.Sprintf("%s is unreachable at %s", s.ID, s.Address)}, ""))
-		}
-	}
-	for i := range list {
-		issue := &list[i]
-		if issue.Code == "node_unreachable" || issue.Code == "node_marked_down" {
-			issue.Message += quorumAdvice(st, members, issue.Subject)
-		}
-		if issue.Code == "node_unreachable" && st.Settings().VerificationDisabled {
-			// The cluster is run by "authd dev".
-			issue.Remedy = "Restart it from the demo's data directory: authd serve --config " + issue.Subject + ".toml"
-		}
-	}
-	return list
 }
 
-// quorumAdvice returns a sentence about how the absence of the given node affects the quorum. It
-// returns "" if the node is not a voter or there is nothing to advise.
-func quorumAdvice(st state.State, members []cluster.MemberStatus, absentID string) string {
-	voters := 0
-	healthyVoters := 0
-	isVoter := false
-	successor := ""
-	for _, s := range members {
-		if s.Voter {
+// addUnreachableNodes adds the members that have not responded, unless the reason is known.
+func (l *issueList) addUnreachableNodes() {
+	isRejected := l.self.NoCertificate || l.self.Diverged || l.self.Disowned
+	for _, m := range l.members {
+		switch {
+		case hasResponded(m) || isRejected || l.isMarkedDown(m.ID):
+		case m.NoCertificate:
+			l.add(api.IssueKEKUnavailable, m.ID, "%s is running without a certificate, probably because it lacks "+
+				"the KEK. It receives no updates, and may still serve revoked keys", m.ID)
+		case !m.Joining && !l.hasAbout(m.ID, api.IssueNodeDown):
+			l.add(api.IssueNodeDown, m.ID, "%s is unreachable at %s", m.ID, m.Address)
+		}
+		// Each of these faults can make a running node miss the leader's heartbeats.
+		if l.hasAbout(m.ID, api.IssueNodeDiverged, api.IssueDiskFailing, api.IssueKEKUnavailable,
+			api.IssueNodeFenced, api.IssueConfigNotApplied) {
+			l.remove(func(i *api.Issue) bool { return i.Kind == api.IssueNodeDown && i.Subject == m.ID })
+		}
+	}
+	for _, i := range l.found {
+		if i.Kind != api.IssueNodeDown {
+			continue
+		}
+		i.Message += l.quorumAdvice(i.Subject)
+		if l.st.Settings().VerificationDisabled {
+			i.Message += " In the demo's data directory, run: authd serve --config " + i.Subject + ".toml."
+		}
+	}
+}
+
+func (l *issueList) addMarkedDownNodes() {
+	for _, mark := range l.st.Nodes().DownNodes() {
+		const format = "%[1]s is marked down (%[2]s), so changes do not wait for it. " +
+			"When it has caught up, run: authd node set %[1]s --no-down"
+		i := l.add(api.IssueNodeDown, mark.ID, format, mark.ID, mark.Reason)
+		i.Message += l.quorumAdvice(mark.ID)
+		i.Since = request.UnixTimeOrNil(mark.Since)
+	}
+}
+
+// quorumAdvice returns a sentence about how the absence of a node affects the quorum, or "".
+func (f *facts) quorumAdvice(absent string) string {
+	var voters, healthyVoters int
+	var successor string
+	for _, m := range f.members {
+		if m.Voter {
 			voters++
 		}
 		switch {
-		case s.ID == absentID:
-			isVoter = s.Voter
-		case s.Healthy && s.Voter:
+		case m.ID == absent || !m.Healthy:
+		case m.Voter:
 			healthyVoters++
-		case s.Healthy && !st.Nodes().IsPermanentNonvoter(s.ID):
-			successor = cmp.Or(successor, s.ID)
+		case !f.st.Nodes().IsPermanentNonvoter(m.ID):
+			successor = cmp.Or(successor, m.ID)
 		}
 	}
 	switch spare := healthyVoters - (voters/2 + 1); {
-	case !isVoter || spare < 0:
-		// Without a quorum, the node cannot be removed.
-		return ""
+	case !f.node(absent).Voter || spare < 0:
 	case successor != "":
 		return " If you delete it, " + successor + " becomes a voter."
 	case spare == 0:
-		return " If one more voter fails, the cluster loses its quorum and rejects all changes. Add a node before you delete this one."
+		return " If one more voter fails, the cluster loses its quorum and rejects all changes. " +
+			"Add a node before you delete this one."
 	}
 	return ""
 }
 
-// Platforms suspend spammers every day, but suspending a tenth of all domains in use is probably a
-// mistake. A suspension is an issue if it affects at least 1/massSuspensionDivisor of those
-// domains, and at least minMassSuspensionDomains.
-const (
-	massSuspensionDivisor    = 10
-	minMassSuspensionDomains = 10
-)
-
-// suspendedTenantIssues returns an issue for each suspended tenant with a large share of the
-// domains in use, and one more if the other suspended tenants together have such a share.
-func suspendedTenantIssues(st state.State) (list []api.Issue) {
-	inUse := st.DomainCountInState(state.DomainVerified)
-	isMassSuspension := func(n int) bool { return n >= minMassSuspensionDomains && n*massSuspensionDivisor >= inUse }
-	var others []string
-	total := 0
-	for t := range st.Accounts().Tenants("") {
-		if n := t.DomainCount - t.UnprovenDomainCount; t.Suspended && isMassSuspension(n) {
-			description := describeDomains(n, st.DomainsOfTenant(t.ID, state.ID{}), func(d *state.Domain) bool { return d.State != state.DomainPending })
-			diagnosis := request.Diagnosisf(api.CodeTenantSuspended, api.ResponsibleOperator,
-				"To lift the suspension, run: authd tenant set --no-suspended "+t.ID,
-				"Tenant %s is suspended, so applications must reject mail from %s.", t.ID, description)
-			list = append(list, api.Issue{Diagnosis: *diagnosis, Subject: t.ID, Urgency: api.UrgencyNow})
-		} else if t.Suspended && n > 0 {
-			others, total = append(others, t.ID), total+n
+// pageForNodes decides which faults of nodes and secondaries affect mail.
+func (l *issueList) pageForNodes() {
+	isDNSDown := l.has(api.IssueNodeDown, api.IssueNodeNotServing, api.IssueSecondaryBehind) && !l.anyServerAnswers()
+	if isDNSDown {
+		l.remove(isUnresolvableZone)
+	}
+	for _, i := range l.found {
+		m := l.node(i.Subject)
+		mayServe := (m.ServingDNS || !hasResponded(m)) && !l.isMarkedDown(i.Subject)
+		switch i.Kind {
+		case api.IssueNodeDown, api.IssueNodeNotServing, api.IssueSecondaryBehind:
+			pageIf(i, isDNSDown)
+		case api.IssueNodeDiverged, api.IssueNodeFenced:
+			pageIf(i, mayServe)
+		case api.IssueKEKUnavailable:
+			pageIf(i, m.NoCertificate && mayServe)
+			pageIf(i, !slices.ContainsFunc(l.members, deliversKeys))
+		case api.IssueNoLeader:
+			pageIf(i, i.Since != nil && l.now.Sub(*i.Since) >= maxLeaderlessTime)
 		}
 	}
-	if isMassSuspension(total) {
-		diagnosis := request.Diagnosisf("tenant_suspended", api.ResponsibleOperator, "To resume a tenant, run: authd tenant set --no-suspended TENANT",
-			"%s are suspended, so applications must reject mail from %s.", formatCountWithNames(len(others), "tenant", others), i18n.FormatCount(total, "domain"))
-		list = append(list, api.Issue{Diagnosis: *diagnosis, Urgency: api.UrgencyNow})
-	}
-	return list
 }
 
-// maxCountedCompromisedDomains limits the domains with compromised keys that are examined and
-// counted.
-const maxCountedCompromisedDomains = 1000
-
-// compromisedKeyIssues returns a single issue for all compromised keys that still verify. It pages
-// an operator once they have outlasted the promised time.
-func compromisedKeyIssues(st state.State, now time.Time) []api.Issue {
-	s := st.SummarizeExposures(request.ClusterTime(st, now), maxCountedCompromisedDomains)
-	if !s.Exposed() {
-		return nil
-	}
-	var subjects []string
-	if len(s.Domains) > 0 {
-		var names []string
-		for _, d := range s.Domains[:min(len(s.Domains), maxNamesPerIssue)] {
-			names = append(names, d.Name.Host())
-		}
-		subject := formatCountWithNames(len(s.Domains), "domain", names)
-		if s.HasMore {
-			subject = "more than " + subject
-		}
-		subjects = append(subjects, subject)
-	}
-	if s.Marking {
-		subjects = append(subjects, "the domains that an emergency rotation has not processed yet")
-	}
-	if len(subjects) == 0 {
-		subjects = append(subjects, "domains whose old records are still cached")
-	}
-	issue := newIssuef("compromised_keys", "", 0, "receivers may still accept compromised keys of %s. %s",
-		strings.Join(subjects, " and of "), domains.DescribeExposureEnd(s.Until, s.HasPasted))
-	issue.ExpectedEndAt = request.UnixTimeOrNil(s.Until)
-	if s.Overdue {
-		issue.Urgency = api.UrgencyNow
-	}
-	return []api.Issue{issue}
+func isUnresolvableZone(i *api.Issue) bool {
+	return i.Kind == api.IssueDelegationWrong && i.Severity == api.IssueCritical
 }
 
-// backgroundJobIssues returns the issues for failing webhooks, and for new keys whose mail fails.
-func backgroundJobIssues(st state.State) (list []api.Issue) {
-	for _, hook := range st.Accounts().Webhooks() {
-		if status := hook.State(); status != "ok" {
-			list = append(list, newIssuef("webhook_failing", hook.ID, hook.FailingSince, "event deliveries to %s have failed. The webhook is %s", hook.DisplayURL(), status))
+// anyServerAnswers reports whether one of the name servers in the NS records is known to work.
+func (l *issueList) anyServerAnswers() bool {
+	config := l.st.PlatformConfig()
+	for s := range config.Secondaries() {
+		if s.MayBeQueried() && !l.hasAbout(s.Name, api.IssueSecondaryBehind) {
+			return true
 		}
 	}
-	const maxFailingDomains = 1000
-	if n := st.CountDomainsWithFailingMail(true, maxFailingDomains); n > 0 {
-		description := describeDomains(n, st.DomainsWithFailingMail(state.ID{}), func(d *state.Domain) bool { _, isNew, ok := st.KeyWithFailingMail(d); return ok && isNew })
-		list = append(list, newIssuef("new_key_failing_dkim", "", 0, "mail from %s has been failing DKIM at receivers since a new key was activated", description))
-	}
-	return list
-}
-
-// maxBackupAge is the age at which the last backup becomes an issue. Backups are saved nightly.
-const maxBackupAge = 30 * time.Hour
-
-// redundancyIssues returns issues for too few nodes and for missing or outdated backups, which the
-// operator should resolve before customers depend on the cluster.
-func redundancyIssues(st state.State, members []cluster.MemberStatus, now time.Time) (list []api.Issue) {
-	switch len(members) {
-	case 0:
-		return nil // this node has no data yet
-	case 1:
-		list = append(list, newIssuef("too_few_nodes", "", 0, "the cluster has only one node. If it goes down, receivers cannot verify your customers' mail"))
-	case 2:
-		voter := members[max(0, slices.IndexFunc(members, func(s cluster.MemberStatus) bool { return s.Voter }))]
-		list = append(list, newIssuef("too_few_nodes", "", 0, "the cluster has only two nodes. If %s goes down, DNS keeps working, but no changes can be made", voter.ID))
-	}
-	switch last := slices.MaxFunc(members, func(a, b cluster.MemberStatus) int { return a.LastBackupAt.Compare(b.LastBackupAt) }); {
-	case last.LastBackupAt.IsZero():
-		// This also happens if the node that saved the backups is lost.
-		issue := newIssuef("backup_overdue", "", 0, "no running node has a record of a backup")
-		if st.Settings().VerificationDisabled || st.DomainCountInState(state.DomainVerified) == 0 {
-			issue.Urgency = api.UrgencyLater // no customer depends on the cluster yet
+	for s := range config.PublicServers() {
+		nodes := slices.DeleteFunc(slices.Clone(l.members), func(m cluster.MemberStatus) bool {
+			peer, err := netip.ParseAddrPort(m.Address)
+			return err != nil || !slices.Contains(s.Addresses, peer.Addr())
+		})
+		if len(nodes) == 0 {
+			nodes = l.members // with NAT or anycast, any node may be behind the address
 		}
-		list = append(list, issue)
-	case now.Sub(last.LastBackupAt) >= maxBackupAge:
-		list = append(list, newIssuef("backup_overdue", "", last.LastBackupAt.Add(maxBackupAge).Unix(), "the last backup was saved on %s", last.LastBackupAt.UTC().Format(time.DateOnly)))
-	case last.OldestBackupKEKVersion == 0 && st.KEKVersion() != 0:
-		list = append(list, newIssuef("backup_uses_old_kek", "", 0, "the last backup may require an earlier version of the key-encryption key (KEK); the current version is %d", st.KEKVersion()))
-	case st.KEKVersion() != 0 && last.OldestBackupKEKVersion != st.KEKVersion():
-		list = append(list, newIssuef("backup_uses_old_kek", "", 0, "the last backup requires version %d of the key-encryption key (KEK), but the current version is %d", last.OldestBackupKEKVersion, st.KEKVersion()))
+		if slices.ContainsFunc(nodes, func(m cluster.MemberStatus) bool { return m.ServingDNS }) {
+			return true
+		}
 	}
-	return list
+	_, hasZone := config.FirstZone()
+	return !hasZone // nothing depends on a node without data
 }
 
-// tokenExpiryWarningPeriod is how long before its expiry the last token for a purpose becomes an
-// issue.
-const tokenExpiryWarningPeriod = 14 * 24 * time.Hour
-
-// expiringTokenIssues returns an issue for each purpose whose last token expires soon or has
-// recently expired. A purpose is administration, or one of the platform's programs, such as a mail
-// server. A token is ignored if a later one exists for the same purpose. A program's token that was
-// issued for at most two weeks is ignored too, because its creator expects the expiry.
-func expiringTokenIssues(st state.State, now time.Time) (list []api.Issue) {
-	latest := map[string]*accounts.AccessToken{}
-	for t := range st.Accounts().Tokens() {
+// addTokens adds the tokens that expire without a successor for the same purpose.
+func (l *issueList) addTokens() {
+	latest := make(map[string]*accounts.AccessToken)
+	for t := range l.st.Accounts().Tokens() {
 		purpose := string(t.Role)
 		if t.Role != accounts.RoleAdmin {
-			purpose += " " + t.Note + " " + t.Tenant + " " + strings.Join(t.Pools, " ")
+			purpose = fmt.Sprintln(t.Role, t.Note, t.Tenant, t.Pools)
 		}
-		if prev := latest[purpose]; prev == nil || prev.ExpiresAt != 0 && (t.ExpiresAt == 0 || t.ExpiresAt > prev.ExpiresAt) {
+		old := latest[purpose]
+		if old == nil || t.ExpiresAt == 0 || old.ExpiresAt != 0 && t.ExpiresAt > old.ExpiresAt {
 			latest[purpose] = t
 		}
 	}
 	for _, t := range latest {
 		expiry := time.Unix(t.ExpiresAt, 0)
-		if t.ExpiresAt == 0 || expiry.Sub(now) >= tokenExpiryWarningPeriod {
+		remaining := expiry.Sub(l.now)
+		isShortLived := expiry.Sub(time.Unix(t.CreatedAt, 0)) <= expiryWarningPeriod
+		switch {
+		case t.ExpiresAt == 0 || remaining >= expiryWarningPeriod:
+		case t.Role == accounts.RoleAdmin:
+			const format = "the last admin token %s. Add one with: authd token add --role admin " +
+				"(as root on a node: --addr unix:DATA_DIR/api.sock)"
+			l.add(api.IssueCredentialExpiring, t.ID, format, describeExpiry(expiry, l.now))
+		case !isShortLived && remaining > -expiryWarningPeriod:
+			const format = "token %s (%s) %s. Give its client a new one from authd token add --role %s, and revoke it"
+			note := cmp.Or(t.Note, "no note")
+			i := l.add(api.IssueCredentialExpiring, t.ID, format, t.ID, note, describeExpiry(expiry, l.now), t.Role)
+			sendsMail := t.Role == accounts.RoleApp || t.Role == accounts.RoleSigner && t.Tenant == ""
+			pageIf(i, sendsMail && remaining < cluster.ExpiryPagePeriod)
+		}
+	}
+}
+
+func describeExpiry(expiry, now time.Time) string {
+	if expiry.After(now) {
+		return "expires on " + expiry.UTC().Format(time.DateOnly)
+	}
+	return "expired on " + expiry.UTC().Format(time.DateOnly)
+}
+
+// addSigners adds the platform's tokens whose mail servers do not follow changes of keys.
+func (l *issueList) addSigners() {
+	// Signers may be using nodes that this one cannot see, or have none to use.
+	if l.self.NoLeader || !slices.ContainsFunc(l.members, deliversKeys) {
+		return
+	}
+	if len(l.signers) == 0 && l.st.DomainCount() > 0 && !l.has(api.IssueNodeDown) {
+		l.add(api.IssueInstallIncomplete, "mail server",
+			"no mail server has fetched keys recently. Connect one as in docs/how-to/signing.md")
+	}
+	byToken := make(map[string][]api.Signer)
+	for _, s := range l.signers {
+		if s.Tenant == "" {
+			byToken[s.TokenID] = append(byToken[s.TokenID], s)
+		}
+	}
+	for id, signers := range byToken {
+		t, _ := l.st.Accounts().Token(id)
+		node, isMilter := t.MilterNode()
+		isMachineDown := isMilter && !hasResponded(l.node(node)) && l.hasAbout(node, api.IssueNodeDown)
+		isLockedOut := l.hasAbout(id, api.IssueCredentialExpiring) && t.ExpiresAt <= l.now.Unix()
+		if isMachineDown || isLockedOut {
 			continue
 		}
-		when := "expires on "
-		if !expiry.After(now) {
-			when = "expired on "
-		}
-		when += expiry.UTC().Format(time.DateOnly)
-		diagnosis := request.Diagnosisf("token_expiring", api.ResponsibleOperator, "Add a new token: authd token add --role admin (as root on a node: --addr unix:DATA_DIR/api.sock). Then revoke the old one.", "The last admin token %s.", when)
-		if t.Role != accounts.RoleAdmin {
-			if t.ExpiresAt-t.CreatedAt <= int64(tokenExpiryWarningPeriod.Seconds()) || now.Sub(expiry) >= tokenExpiryWarningPeriod {
-				continue
+		// A silent server whose token others still use has usually been retired.
+		allSilent := !slices.ContainsFunc(signers, l.isActive)
+		var names []string
+		usesRevokedKeys := false
+		for _, s := range signers {
+			if s.State == api.SignerBehind || s.State == api.SignerSilent && allSilent {
+				names = append(names, fmt.Sprintf("%s is %s", s.Name, s.State))
+				usesRevokedKeys = usesRevokedKeys || l.hasMissedEmergency(s)
 			}
-			label := t.ID
-			if t.Note != "" {
-				label += " (" + t.Note + ")"
-			}
-			diagnosis = request.Diagnosisf("token_expiring", api.ResponsibleOperator, "Add a new token and configure its client to use it: authd token add --role "+string(t.Role), "Token %s %s.", label, when)
 		}
-		list = append(list, api.Issue{Diagnosis: *diagnosis, Subject: t.ID, Urgency: api.UrgencySoon})
+		if len(names) == 0 {
+			continue
+		}
+		servers := countWithNames("mail server", names)
+		i := l.add(api.IssueSignerFailing, id, "changes of keys do not reach %s", servers)
+		if allSilent {
+			i.Message += " While a milter or an agent is stopped, its mail server defers all mail."
+		}
+		if t.Tracked {
+			i.Message += " Planned revocations wait for it."
+		}
+		if usesRevokedKeys {
+			i.Message += " An emergency has revoked keys that may still sign there."
+		}
+		pageIf(i, allSilent || usesRevokedKeys)
 	}
-	slices.SortFunc(list, func(a, b api.Issue) int { return cmp.Compare(a.Subject, b.Subject) })
-	return list
+}
+
+// isActive reports whether s is still running, as far as the nodes can tell.
+func (f *facts) isActive(s api.Signer) bool {
+	if s.State == api.SignerOnDemand {
+		return s.LastRequestAt != nil && f.now.Sub(*s.LastRequestAt) < time.Hour
+	}
+	return s.State != api.SignerSilent
+}
+
+// hasMissedEmergency reports whether s may lack changes of an emergency whose grace period is over.
+// An emergency replaces keys until it has finished.
+func (f *facts) hasMissedEmergency(s api.Signer) bool {
+	return s.SyncedAt != nil && slices.ContainsFunc(f.st.Rotations(), func(r *state.Rotation) bool {
+		missed := r.FinishedAt == 0 || s.SyncedAt.Unix() <= r.FinishedAt
+		return r.IsEmergency() && missed && f.now.Unix()-r.StartedAt > int64(f.st.KeyTiming().Grace)
+	})
+}
+
+func (l *issueList) addFallbacks() {
+	if slices.ContainsFunc(l.found, isUnresolvableZone) {
+		return
+	}
+	for p := range l.st.PlatformConfig().Pools() {
+		if p.Fallback.IsSet() && l.st.FallbackRoute(p, request.ClusterTime(l.st, l.now)).Signer == nil {
+			const format = "the fallback address %s of pool %s is unusable, so mail that needs it is deferred"
+			l.add(api.IssueFallbackUnusable, p.ID, format, p.Fallback, p.ID).Severity = api.IssueCritical
+		}
+	}
+}
+
+// addFailingDomains adds suspensions and failing keys that are too many to be the customers' fault.
+func (l *issueList) addFailingDomains() {
+	many := max(minManyDomains, l.st.DomainCountInState(state.DomainVerified)/10)
+	proven := func(t *accounts.Tenant) int { return t.DomainCount - t.UnprovenDomainCount }
+	var largest *accounts.Tenant
+	suspended := 0
+	for t := range l.st.Accounts().Tenants("") {
+		if !t.Suspended {
+			continue
+		}
+		suspended += proven(t)
+		if largest == nil || proven(t) > proven(largest) {
+			largest = t
+		}
+	}
+	if suspended >= many {
+		const format = "applications must reject mail from %d domains of suspended tenants. Tenant %s has %d of them"
+		i := l.add(api.IssueManyDomainsFailing, "suspended tenants", format, suspended, largest.ID, proven(largest))
+		i.Severity = api.IssueCritical
+	}
+	if n := l.st.CountDomainsWithFailingMail(true, maxCountedDomains); n >= min(many, maxCountedDomains) {
+		const format = "mail from at least %d domains has been failing DKIM at receivers since new keys were activated"
+		l.add(api.IssueManyDomainsFailing, "new keys", format, n).Severity = api.IssueCritical
+	}
+}
+
+func (l *issueList) addCompromisedKeys() {
+	s := l.st.SummarizeExposures(request.ClusterTime(l.st, l.now), maxCountedDomains)
+	if !s.Exposed() {
+		return
+	}
+	var names, owners []string
+	for _, d := range s.Domains {
+		names = append(names, d.Name.Host())
+	}
+	if s.HasMore {
+		owners = append(owners, "more than "+countWithNames("domain", names))
+	} else if len(names) > 0 {
+		owners = append(owners, countWithNames("domain", names))
+	}
+	if s.Marking {
+		owners = append(owners, "the domains that an emergency rotation has not processed yet")
+	}
+	i := l.add(api.IssueCompromisedKeys, "", "receivers may still accept compromised keys of %s. %s",
+		cmp.Or(strings.Join(owners, " and of "), "domains whose old records are still cached"),
+		domains.DescribeExposureEnd(s.Until, s.HasPasted))
+	i.Until = request.UnixTimeOrNil(s.Until)
+	pageIf(i, s.Overdue)
+}
+
+func (l *issueList) addWebhooks() {
+	for _, hook := range l.st.Accounts().Webhooks() {
+		if hook.FailingSince != 0 {
+			i := l.add(api.IssueWebhookFailing, hook.ID, "event deliveries to %s are failing", hook.DisplayURL())
+			i.Since = request.UnixTimeOrNil(hook.FailingSince)
+		}
+	}
+}
+
+// addRedundancy adds missing nodes and backups.
+func (l *issueList) addRedundancy() {
+	const addNodes = "Add nodes until there are three: authd node add ADDRESS"
+	switch len(l.members) {
+	case 1:
+		l.add(api.IssueInstallIncomplete, "nodes", "the cluster has only one node. "+
+			"If it goes down, receivers cannot verify your customers' mail. "+addNodes)
+	case 2:
+		l.add(api.IssueInstallIncomplete, "nodes", "the cluster has only two nodes. "+
+			"If the voter goes down, DNS keeps working, but no changes can be made. "+addNodes)
+	}
+
+	last := slices.MaxFunc(l.members, func(a, b cluster.MemberStatus) int {
+		return a.LastBackupAt.Compare(b.LastBackupAt)
+	})
+	// Only the node that has saved a backup knows of it.
+	mayBeUnknown := slices.ContainsFunc(l.members, func(m cluster.MemberStatus) bool {
+		return !hasResponded(m) && !m.Joining && !l.isMarkedDown(m.ID)
+	})
+	hasCustomers := l.st.DomainCountInState(state.DomainVerified) > 0 && !l.st.Settings().VerificationDisabled
+	switch kek := l.st.KEKVersion(); {
+	case mayBeUnknown:
+	case last.LastBackupAt.IsZero() && !hasCustomers:
+		l.add(api.IssueInstallIncomplete, "backup",
+			"no running node has a record of a backup. Save one: authd backup save FILE")
+	case last.LastBackupAt.IsZero():
+		l.add(api.IssueBackupOverdue, "", "no running node has a record of a backup")
+	case l.now.Sub(last.LastBackupAt) >= maxBackupAge:
+		day := last.LastBackupAt.UTC().Format(time.DateOnly)
+		l.add(api.IssueBackupOverdue, "", "the last backup was saved on %s", day)
+	case kek != 0 && last.OldestBackupKEKVersion != kek:
+		l.add(api.IssueBackupOverdue, "", "the last backup may need an earlier version of the key-encryption key "+
+			"(KEK) than %d. Keep both in the recovery file, and wait until all keys are re-encrypted", kek)
+	}
+}
+
+// countWithNames formats a count with the first names, as in "12 domains (a.test, b.test, …)".
+func countWithNames(noun string, names []string) string {
+	n := len(names)
+	shown := strings.Join(names[:min(n, maxDetails)], ", ")
+	if n > maxDetails {
+		shown += ", …"
+	}
+	return i18n.FormatCount(n, noun) + " (" + shown + ")"
 }

@@ -4,13 +4,19 @@ import (
 	"fmt"
 	"net/http"
 	"slices"
+	"strings"
 	"testing"
 	"time"
 
 	"authd/api"
 	"authd/cluster"
+	"authd/cluster/state"
+	"authd/cluster/state/accounts"
 	"authd/internal/apiserver"
+	"authd/internal/apiserver/servertest"
 )
+
+// These tests cover combinations of facts. Package mailsim causes each fault in a real cluster.
 
 func (env *testEnv) wantIssues(want ...string) {
 	env.Helper()
@@ -19,32 +25,74 @@ func (env *testEnv) wantIssues(want ...string) {
 	}
 }
 
-// An unreachable node is a single issue, however many nodes report it. It is never urgent, because
-// the reporting node may itself be partitioned.
-func TestUnreachableNodeIsReportedOnce(t *testing.T) {
-	node := func(id string, up bool, issues ...cluster.Issue) cluster.MemberStatus {
-		return cluster.MemberStatus{Member: cluster.Member{ID: id, Address: id + ":7301", Voter: true}, Healthy: up, ServingDNS: up, Issues: issues}
+// findIssue returns the first issue of the given kind. It fails the test if there is none.
+func (env *testEnv) findIssue(kind api.IssueKind) api.Issue {
+	env.Helper()
+	list := servertest.Decode[api.Status](env, env.MustDo(http.StatusOK, "GET", "/v1/status", "")).Issues
+	i := slices.IndexFunc(list, func(issue api.Issue) bool { return issue.Kind == kind })
+	if i < 0 {
+		env.Fatalf("issues = %+v, want %s", list, kind)
 	}
-	diverged := cluster.Issue{Code: "node_diverged", Subject: "node-3", Message: "x"}
-	unreachable := func(id string) cluster.Issue {
-		return cluster.Issue{Code: "node_unreachable", Subject: id, Message: id + " does not answer"}
+	return list[i]
+}
+
+// setVoters makes members the voters node-1, node-2 and so on.
+func (env *testEnv) setVoters(members ...cluster.MemberStatus) {
+	for i := range members {
+		members[i].Member = cluster.Member{ID: fmt.Sprint("node-", i+1), Voter: true}
 	}
-	for name, c := range map[string]struct {
-		nodes []cluster.MemberStatus
-		want  []string
-	}{
-		"one node down":                         {[]cluster.MemberStatus{node("node-1", true, unreachable("node-3")), node("node-2", true), node("node-3", false)}, []string{"soon node_unreachable node-3"}},
-		"two nodes down":                        {[]cluster.MemberStatus{node("node-1", true, unreachable("node-3")), node("node-2", false), node("node-3", false)}, []string{"soon node_unreachable node-3", "soon node_unreachable node-2"}},
-		"node unreachable only from the leader": {[]cluster.MemberStatus{node("node-1", true, unreachable("node-3")), node("node-2", true), node("node-3", true)}, []string{"soon node_unreachable node-3"}},
-		"node down and disk full":               {[]cluster.MemberStatus{node("node-1", true, cluster.Issue{Code: "disk_space_low", Message: "1 MiB free"}), node("node-2", true), node("node-3", false)}, []string{"soon disk_space_low node-1", "soon node_unreachable node-3"}},
-		"port 53 is closed":                     {[]cluster.MemberStatus{node("node-1", true), node("node-2", true, cluster.Issue{Code: "outbound_dns_blocked", Message: "x"}), node("node-3", true)}, []string{"soon outbound_dns_blocked node-2"}},
-		"two clusters":                          {[]cluster.MemberStatus{node("node-1", true, diverged), node("node-2", true, diverged)}, []string{"now node_diverged node-3"}},
+	env.Members = members
+}
+
+// reporting returns a healthy member with issues in the form "kind" or "kind subject".
+func reporting(issues ...string) cluster.MemberStatus {
+	m := cluster.MemberStatus{Healthy: true, ServingDNS: true}
+	for _, text := range issues {
+		kind, subject, _ := strings.Cut(text, " ")
+		m.Issues = append(m.Issues, cluster.Issue{Kind: api.IssueKind(kind), Subject: subject, Message: text})
+	}
+	return m
+}
+
+func TestOneCauseGivesOneIssue(t *testing.T) {
+	var down cluster.MemberStatus
+	up := reporting()
+	fullDisk := reporting("node_fenced", "disk_failing")
+	fullDisk.Healthy = false
+	fullDisk.Fenced = true
+	notServing := fullDisk
+	notServing.ServingDNS = false
+	noKEK := reporting("kek_unavailable")
+	noKEK.NoKEK = true
+	type members = []cluster.MemberStatus
+	env := newTestEnv(t)
+	for want, members := range map[string]members{
+		"warning node_down node-3":        {reporting("node_down node-3", "rotation_stalled"), up, down},
+		"warning node_down node-2":        {reporting("node_down node-2"), reporting("no_leader"), up},
+		"critical disk_failing node-3":    {reporting("node_down node-3"), up, fullDisk},
+		"warning disk_failing node-3":     {reporting("node_down node-3"), up, notServing},
+		"critical node_diverged x":        {reporting("node_diverged x"), reporting("node_diverged x")},
+		"warning kek_unavailable node-1":  {noKEK, up},
+		"critical kek_unavailable node-1": {noKEK},
+		"warning clock_wrong":             {reporting("clock_wrong node-1", "clock_wrong")},
+		"warning secondary_behind ns3":    {reporting("secondary_behind ns3", "secondary_behind ns3")},
+		"warning newer_kind":              {reporting("newer_kind")},
+
+		"warning disk_failing node-1,warning node_down node-3": {reporting("disk_failing"), up, down},
 	} {
-		env := newTestEnv(t)
-		env.Members = c.nodes
-		if got := env.ListIssues(); !slices.Equal(got, c.want) {
-			t.Errorf("%s: ListIssues() = %q, want %q", name, got, c.want)
+		env.setVoters(members...)
+		env.wantIssues(strings.Split(want, ",")...)
+	}
+}
+
+func TestNodeDownExplainsQuorum(t *testing.T) {
+	env := newTestEnv(t)
+	env.setVoters(reporting(), reporting(), cluster.MemberStatus{})
+	for _, want := range []string{"If one more voter fails", "node-4 becomes a voter"} {
+		if got := env.findIssue(api.IssueNodeDown).Message; !strings.Contains(got, want) {
+			t.Errorf("message = %q, want %q", got, want)
 		}
+		env.Members = append(env.Members, cluster.MemberStatus{Member: cluster.Member{ID: "node-4"}, Healthy: true})
 	}
 }
 
@@ -54,50 +102,76 @@ func TestNonMemberListsItsOwnIssues(t *testing.T) {
 	env.Configure(func(c *apiserver.Config) { c.NotReadyReasons = func() []string { return []string{"no data"} } })
 	for _, members := range [][]cluster.MemberStatus{nil, {{Member: cluster.Member{ID: "node-2"}, Healthy: true}}} {
 		env.Members = members
-		env.wantIssues("soon dns_not_serving node-1")
+		env.findIssue(api.IssueNodeNotServing)
 	}
 }
 
 // Platforms suspend spammers every day, but suspending most customers is probably a mistake.
 func TestOnlyLargeSuspensionIsAnIssue(t *testing.T) {
 	env := newTestEnv(t)
-	for i := range 2 * apiserver.MinMassSuspensionDomains {
+	for i := range 9 {
 		env.AddDelegatedDomain("acme", fmt.Sprintf("send.c%d.example", i))
 	}
 	env.AddDelegatedDomain("globex", "send.globex.example")
-	env.MustDo(http.StatusOK, "PATCH", "/v1/tenants/globex", `{"suspended":true}`)
-	env.wantIssues()
 	env.MustDo(http.StatusOK, "PATCH", "/v1/tenants/acme", `{"suspended":true}`)
-	env.wantIssues("now tenant_suspended acme")
+	env.wantIssues()
+	env.MustDo(http.StatusOK, "PATCH", "/v1/tenants/globex", `{"suspended":true}`)
+	env.wantIssues("critical many_domains_failing suspended tenants")
 }
 
-// Customers' records do not point into an internal zone, so its failure does not affect their mail.
-func TestInternalZoneIssueDoesNotFailCustomerMail(t *testing.T) {
+func TestBackupMustExistAndUseCurrentKEK(t *testing.T) {
 	env := newTestEnv(t)
-	env.MustDo(http.StatusOK, "PATCH", "/v1/zones/own.test", `{"contact":"hostmaster@own.test","used_for_new_domains":false}`)
-	env.AddMailServers()
-	d := env.AddDelegatedDomain("acme", "send.customer.example")
-	env.Members[0].Issues = []cluster.Issue{{Code: "zone_unresolvable", Subject: "own.test", BreaksMail: true, Message: "receivers do not find own.test"}}
-	env.wantIssues("now zone_unresolvable own.test")
-	if d := env.GetDomainAs("admin", d.ID); d.Status != api.StatusReady {
-		t.Errorf("problems = %+v, want the status ready", d.Problems)
+	env.OmitDefaultBackupStatus = true
+	env.wantIssues() // no customer depends on the cluster
+	env.AddDelegatedDomain("acme", "send.a.example")
+	env.SetDNSVerification(true)
+	env.wantIssues("warning backup_overdue")
+	env.Members[0].LastBackupAt = env.Now.Add(-29 * time.Hour)
+	env.Members[0].OldestBackupKEKVersion = 1
+	env.wantIssues()
+	env.MustApply(state.SetKEK{Version: 2})
+	env.wantIssues("warning backup_overdue")
+}
+
+func TestRetiredMailServerIsNoIssue(t *testing.T) {
+	env := newTestEnv(t)
+	env.AddMailServer(env.Now, "shared")
+	poll := func(address string) {
+		now := env.Now.Unix()
+		env.RecordSigner(cluster.SignerContact{TokenID: "shared", Address: address, LastRequestAt: now, Polls: true})
+	}
+	poll("192.0.2.26")
+	env.AdvanceTime(2 * time.Hour)
+	env.wantIssues("critical signer_failing shared")
+	poll("192.0.2.27")
+	env.wantIssues()
+}
+
+func TestMilterThatNeverStartsPages(t *testing.T) {
+	env := newTestEnv(t)
+	token := accounts.AccessToken{ID: "milter", Hash: [32]byte{1}, Role: accounts.RoleSigner, Note: "milter on node-1"}
+	env.MustApply(accounts.AddAccessToken{Token: token})
+	env.AdvanceTime(time.Hour)
+	env.wantIssues() // the node has just started
+	env.Members[0].Uptime = 3 * time.Minute
+	env.wantIssues("critical signer_failing milter")
+	for _, address := range []string{"127.0.0.1", "192.0.2.11"} {
+		env.RecordSigner(cluster.SignerContact{TokenID: "milter", Address: address, LastRequestAt: env.Now.Unix()})
+	}
+	env.wantIssues()
+	if got := servertest.Decode[api.Status](env, env.Do("GET", "/v1/status", "")).Signers; len(got) != 1 {
+		t.Errorf("signers = %+v, want one milter", got)
 	}
 }
 
-// An issue keeps its start time across requests until it is resolved.
-func TestIssueKeepsStartTimeUntilResolved(t *testing.T) {
+func TestSignerThatStallsDuringEmergencyPages(t *testing.T) {
 	env := newTestEnv(t)
-	diskFull := []cluster.Issue{{Code: "disk_space_low", Message: "1 MiB free"}}
-	for range 2 {
-		env.Members[0].Issues = diskFull
-		start := env.Now
-		for range 2 {
-			if issue := env.findIssue("disk_space_low"); issue.Since == nil || !issue.Since.Equal(start) {
-				t.Errorf("Since = %v, want %v", issue.Since, start)
-			}
-			env.AdvanceTime(time.Minute)
-		}
-		env.Members[0].Issues = nil
-		env.wantIssues()
-	}
+	env.AddDelegatedDomain("acme", "send.a.example")
+	env.AddMailServer(env.Now, "mx")
+	env.MustDo(http.StatusAccepted, "POST", "/v1/rotations/emergency", `{"tenant":"acme","reason":"stolen"}`)
+	contact := cluster.SignerContact{TokenID: "mx", Polls: true, SyncedAt: env.ClusterTime + 60}
+	env.AdvanceTime(time.Hour)
+	contact.LastRequestAt = env.Now.Unix()
+	env.RecordSigner(contact)
+	env.wantIssues("critical signer_failing mx", "warning compromised_keys")
 }

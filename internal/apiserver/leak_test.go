@@ -27,9 +27,9 @@ var staffOnlyStrings = []string{
 func newInfoLeakEnv(t *testing.T) (env *testEnv, d api.Domain, rotation string) {
 	env = newTestEnv(t, func(c *apiserver.Config) { c.NodeID = "fra-1" })
 	env.Members = []cluster.MemberStatus{{Member: cluster.Member{ID: "fra-1", Address: "10.77.0.1:7301", Voter: true}, Healthy: true, ServingDNS: true}}
-	for _, name := range []string{"disk_space_low", "no_leader", "node_fenced"} {
-		env.NodeIssues = append(env.NodeIssues, cluster.Issue{Code: name, Message: "fra-2 at 10.77.0.2 has no room in /var/lib, and mx-inner waits"})
-	}
+	env.NodeCondition = cluster.Condition{Fenced: true, NoLeader: true}
+	const message = "fra-2 at 10.77.0.2 has no room in /var/lib, and mx-inner waits"
+	env.Members[0].Issues = []cluster.Issue{{Kind: api.IssueDiskFailing, Message: message}}
 	d = env.AddDelegatedDomain("acme", "send.customer.example")
 	env.AddDelegatedDomain("globex", "send.globex.example")
 	env.Tokens["link"] = env.AddSetupLink(d.ID)

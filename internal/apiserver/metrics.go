@@ -138,14 +138,10 @@ func (sink metricSink) addCounters(d *prometheus.Desc, counts map[string]uint64)
 }
 
 func (sink metricSink) addIssues(issues []api.Issue) {
-	// Merge issues with equal labels, because a duplicate series would fail the whole scrape.
-	counts := map[[4]string]float64{}
-	for _, issue := range issues {
-		counts[[4]string{issue.Code, issue.Subject, string(issue.Urgency), issue.Remedy}]++
-	}
-	d := newDesc("issue", "Open issues, as listed by authd status. The leader exports all issues, and a follower only its own.", "code", "subject", "urgency", "remedy")
-	for labels, n := range counts {
-		sink.addGauge(d, n, labels[:]...)
+	d := newDesc("issue", "Always 1 for each issue that authd status lists on this node.",
+		"kind", "subject", "severity", "remedy")
+	for _, i := range issues {
+		sink.addGauge(d, 1, string(i.Kind), i.Subject, string(i.Severity), i.Remedy)
 	}
 }
 

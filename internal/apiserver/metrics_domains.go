@@ -2,7 +2,6 @@ package apiserver
 
 import (
 	"authd/cluster/state"
-	"authd/internal/apiserver/domains"
 )
 
 // addDomainStats adds the progress of rotations and the number of domains in each state. Every
@@ -21,7 +20,7 @@ func (sink metricSink) addDomainStats(st state.State) {
 	remaining := newDesc("rotation_domains_remaining", "Domains that unfinished rotations wait for.", "kind")
 	sink.addGauge(remaining, float64(planned), "planned")
 	sink.addGauge(remaining, float64(emergency), "emergency")
-	counts := domains.Count(st)
+	counts := countDomains(st)
 	byState := newDesc("domains", "Number of domains, by verification state.", "state")
 	for s, n := range counts.ByState {
 		sink.addGauge(byState, float64(n), string(s))

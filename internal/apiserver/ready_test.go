@@ -40,10 +40,10 @@ func TestHealthReadyAndMetricsEndpoints(t *testing.T) {
 		t.Errorf("GET /ready = %d %s, want 200", resp.Code, resp.Body)
 	}
 	reasons = []string{"DNS listeners are not open"}
-	if resp := env.DoAs("staff", "GET", "/ready", ""); resp.Code != http.StatusServiceUnavailable || servertest.Decode[api.Health](env, resp).NotReadyCodes[0] != "dns_not_serving" {
+	if resp := env.DoAs("staff", "GET", "/ready", ""); resp.Code != http.StatusServiceUnavailable || servertest.Decode[api.Health](env, resp).NotReadyCodes[0] != "not_listening" {
 		t.Errorf("GET /ready without DNS listeners = %d %s, want 503 with problem dns", resp.Code, resp.Body)
 	}
-	env.DoAs("", "GET", "/v1/cluster", "")
+	env.DoAs("", "GET", "/v1/status", "")
 	metrics := env.DoAs("metrics", "GET", "/metrics", "").Body.String()
 	for _, line := range []string{
 		`authd_dns_requests_total{family="ipv4",proto="udp",type="TXT"} 3`, `authd_dns_responses_total{proto="udp",rcode="NOERROR"} 3`,

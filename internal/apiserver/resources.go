@@ -30,7 +30,6 @@ func (h *Handler) newRouteGroups(c *Config) ([]routeGroup, error) {
 	signing := &signing.API{
 		Writer: w, ScanLimiter: h.scanLimiter, Replica: c.Replica, Now: c.Now, Shutdown: h.shutdown,
 		OpenKey: c.Keyring.OpenKey, RecordKeyRead: c.KeyAccessLog.RecordKeyRead, Sign: c.DigestSigner.Sign,
-		CheckUpToDate: h.issueTracker.checkUpToDate,
 	}
 	h.domains = domains.New(domains.Config{
 		Writer:        w,
@@ -75,7 +74,7 @@ func (h *Handler) newOperatorRouteGroups(c *Config, w *request.Writer) []routeGr
 			DerivedKey:          func(purpose string) ([32]byte, error) { return c.Keyring.DerivedKey(purpose) },
 			OnAdminTokenCreated: h.tokenMetrics.adminTokensCreated.Inc,
 		},
-		h.health, h.issueTracker, h.metrics,
+		h.status, h.metrics,
 		&nodes.API{
 			Writer: w, Node: c.Replica, Members: c.Members, Snapshots: c.Snapshots, BackupHistory: c.BackupHistory, SnapshotDownloadSlots: h.snapshotDownloadSlots,
 			NodeID: c.NodeID, Now: c.Now,

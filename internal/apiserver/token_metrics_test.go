@@ -21,12 +21,12 @@ func TestRejectedTokensAreCountedAndLogged(t *testing.T) {
 	elsewhere := env.AddToken(accounts.AccessToken{Role: "staff", AllowedSubnets: []netip.Prefix{netip.MustParsePrefix("198.51.100.0/24")}})
 	env.SetTime(env.Now.Add(3600 * 1e9))
 	for _, token := range []string{"", "authd_unknown", expired, elsewhere, valid} {
-		r := httptest.NewRequest("GET", "/v1/cluster", nil)
+		r := httptest.NewRequest("GET", "/v1/status", nil)
 		if token != "" {
 			r.Header.Set("Authorization", "Bearer "+token)
 		}
 		if resp := env.Send(r); resp.Code != http.StatusUnauthorized && resp.Code != http.StatusForbidden {
-			t.Errorf("GET /v1/cluster = %d %s, want 401 or 403", resp.Code, resp.Body)
+			t.Errorf("GET /v1/status = %d %s, want 401 or 403", resp.Code, resp.Body)
 		}
 	}
 	for reason, n := range map[string]int{apiserver.AuthReasonNoToken: 1, apiserver.AuthReasonBadToken: 3, apiserver.AuthReasonWrongRole: 1} {
@@ -53,7 +53,7 @@ func TestTokenGuessingDoesNotFloodLogOrMetrics(t *testing.T) {
 	series := strings.Count(env.DoAs("metrics", "GET", "/metrics", "").Body.String(), "\n")
 	before := env.LogBuffer.Len()
 	for i := range 3000 {
-		r := httptest.NewRequest("GET", "/v1/cluster", nil)
+		r := httptest.NewRequest("GET", "/v1/status", nil)
 		r.RemoteAddr = fmt.Sprintf("[2001:db8::%x]:1000", i)
 		r.Header.Set("Authorization", fmt.Sprintf("Bearer authd_%d", i))
 		env.Send(r)

@@ -145,7 +145,7 @@ func verifyLogFiles(names []string, keyLog *api.KeyAccessLogHead) (*auditlog.Ver
 }
 
 func fetchKeyAccessLog(s *session, node string) (*api.KeyAccessLogHead, error) {
-	cluster, err := s.api.GetCluster(s.Ctx)
+	cluster, err := s.api.GetStatus(s.Ctx)
 	if err != nil {
 		return nil, err
 	}

@@ -121,7 +121,7 @@ func (c *backupRestoreCmd) Run(s *session) error {
 			return err
 		}
 	}
-	if _, err := s.api.RestoreBackup(s.Ctx, f, c.WithoutKeys, c.SkipIntegrityCheck); err != nil {
+	if err := s.api.RestoreBackup(s.Ctx, f, c.WithoutKeys, c.SkipIntegrityCheck); err != nil {
 		return err
 	}
 	_, err = fmt.Fprintf(s.Stdout, `restored %s

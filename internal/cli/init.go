@@ -345,7 +345,7 @@ func (c *initClusterCmd) printNextSteps(ps *platformSetup) error {
 	if _, err := os.Stat(c.RecoveryFile); err == nil {
 		text += "Copy " + c.RecoveryFile + " to a safe place. You need it to restore a backup.\n"
 	}
-	if cluster, err := ps.api.GetCluster(ps.Ctx); err == nil && len(cluster.Nodes) == 1 {
+	if cluster, err := ps.api.GetStatus(ps.Ctx); err == nil && len(cluster.Nodes) == 1 {
 		text += "This cluster has only one node. While it is down, receivers cannot verify your customers' mail.\n" +
 			"Add two more nodes before production use. See: authd node add --help\n"
 	}

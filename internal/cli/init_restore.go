@@ -17,7 +17,7 @@ const restoreInPlaceAdvice = "To replace the cluster's data, run: authd backup r
 // created: an empty zone would deny that the customers' keys exist, and receivers would reject mail
 // that they would otherwise retry.
 func (ps *platformSetup) restoreBackup(in *node.Installer, backup, recoveryFile string) error {
-	cluster, err := ps.api.GetCluster(ps.Ctx)
+	cluster, err := ps.api.GetStatus(ps.Ctx)
 	if err != nil {
 		return err
 	}

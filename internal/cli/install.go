@@ -47,7 +47,7 @@ func startNode(env *cmdenv.Env, in *node.Installer) (*session, error) {
 	if err != nil {
 		return nil, err
 	}
-	_, err = waitForCluster(s, nodeStartTimeout, func(cluster *api.Cluster) bool {
+	_, err = waitForCluster(s, nodeStartTimeout, func(cluster *api.Status) bool {
 		return slices.ContainsFunc(cluster.Nodes, func(m api.Member) bool {
 			return m.ID == in.ID() && m.Healthy && m.ServesDNS && !m.Joining
 		})
@@ -56,9 +56,9 @@ func startNode(env *cmdenv.Env, in *node.Installer) (*session, error) {
 }
 
 // waitForCluster polls the cluster's status until isReady accepts it or the timeout expires.
-func waitForCluster(s *session, timeout time.Duration, isReady func(*api.Cluster) bool) (api.Cluster, error) {
+func waitForCluster(s *session, timeout time.Duration, isReady func(*api.Status) bool) (api.Status, error) {
 	for deadline := time.Now().Add(timeout); ; {
-		cluster, err := s.api.GetCluster(s.Ctx)
+		cluster, err := s.api.GetStatus(s.Ctx)
 		if err == nil && isReady(&cluster) {
 			return cluster, nil
 		}

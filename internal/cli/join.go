@@ -82,7 +82,7 @@ func (c *joinClusterCmd) Run(env *cmdenv.Env) (err error) {
 // finishJoin moves a name server to the new node, and starts its milter. It then prints how many
 // node failures the cluster tolerates.
 func (c *joinClusterCmd) finishJoin(s *session) error {
-	cluster, err := s.api.GetCluster(s.Ctx)
+	cluster, err := s.api.GetStatus(s.Ctx)
 	if err != nil {
 		return err
 	}
@@ -97,7 +97,7 @@ func (c *joinClusterCmd) finishJoin(s *session) error {
 	if err := c.Finish(); err != nil || len(cluster.Nodes)%2 == 0 {
 		return err
 	}
-	cluster, err = waitForCluster(s, voterPromotionTimeout, func(cluster *api.Cluster) bool {
+	cluster, err = waitForCluster(s, voterPromotionTimeout, func(cluster *api.Status) bool {
 		return countVoters(cluster) == len(cluster.Nodes)
 	})
 	if err != nil || len(cluster.Nodes) == 1 {
@@ -148,7 +148,7 @@ func spellNumber(n int) string {
 
 // describeWhenNodeVotes returns a sentence that explains when a new node becomes a voter, or "" if
 // it need not wait. Nodes are promoted in pairs.
-func describeWhenNodeVotes(cluster *api.Cluster) string {
+func describeWhenNodeVotes(cluster *api.Status) string {
 	if lost := slices.IndexFunc(cluster.Nodes, func(n api.Member) bool { return n.IsVoter && !n.Healthy }); lost >= 0 {
 		return fmt.Sprintf(" It replaces %s, which is unreachable, as a voter.", cluster.Nodes[lost].ID)
 	}
@@ -162,7 +162,7 @@ func describeWhenNodeVotes(cluster *api.Cluster) string {
 	return " It becomes a voter when " + next + " node joins."
 }
 
-func countVoters(cluster *api.Cluster) (count int) {
+func countVoters(cluster *api.Status) (count int) {
 	for _, n := range cluster.Nodes {
 		if n.IsVoter {
 			count++

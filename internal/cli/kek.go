@@ -117,7 +117,7 @@ func (c *kekRotateCmd) Run(s *session) error {
 		if err := s.Sleep(200 * time.Millisecond); err != nil {
 			return err
 		}
-		cluster, err := s.api.GetCluster(s.Ctx)
+		cluster, err := s.api.GetStatus(s.Ctx)
 		if err != nil {
 			return fmt.Errorf("re-encryption continues in the background, but its progress could not be read: %w", err)
 		}

@@ -123,11 +123,12 @@ func checkSignature(message *dkimdiag.Message, d *api.DomainDetails) (text strin
 		}
 	}
 	if len(records) > 0 {
-		_, text, diagnosis := message.Check(records)
-		if diagnosis != nil {
-			return text + "\n" + diagnosis.Remedy, true
+		_, text, failed = message.Check(records)
+		if failed {
+			text += "\nMake sure that this file is the unedited source of a recent message. Then check the mail " +
+				"server that signed it, and any mailing list, forwarder or scanner that handled it later."
 		}
-		return text, false
+		return text, failed
 	}
 	for _, name := range message.Keys {
 		if selector, ok := strings.CutSuffix(name, suffix); ok {

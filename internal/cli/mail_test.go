@@ -33,7 +33,7 @@ func TestCheckDiagnosesBrokenSignature(t *testing.T) {
 		_ = json.NewEncoder(w).Encode(map[string]any{
 			"/v1/domains":                            api.DomainList{Items: []api.Domain{details.Domain}},
 			"/v1/domains/x/details":                  details,
-			"/v1/issues":                             api.IssueList{},
+			"/v1/status":                             api.Status{},
 			"/v1/tenants/t/senders/customer.example": api.Sender{Action: api.ActionSend},
 		}[r.URL.Path])
 	}))

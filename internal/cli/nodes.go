@@ -3,7 +3,6 @@ package cli
 import (
 	"fmt"
 	"io"
-	"slices"
 
 	"authd/api"
 	"authd/internal/cmdenv"
@@ -13,7 +12,6 @@ import (
 // nodeCmd implements "authd node".
 type nodeCmd struct {
 	Add    nodeAddCmd    `cmd:"" help:"Print a one-time command that joins another machine to the cluster."`
-	List   nodeListCmd   `cmd:"" help:"List nodes."`
 	Delete nodeDeleteCmd `cmd:"" help:"Delete a node permanently."`
 	Set    nodeSetCmd    `cmd:"" help:"Mark a node as down or up, or set its address."`
 
@@ -29,53 +27,8 @@ func (nodeCmd) Help() string {
 any one.
 
     authd node add 192.0.2.12
-    authd node list
     authd node set node-3 --down --reason "awaits a new disk"
 `
-}
-
-type nodeListCmd struct{ clientFlags }
-
-func (nodeListCmd) Help() string {
-	return `Shows the leader, the voters and each node's replication progress. "authd status" also reports
-issues and how to resolve them.
-
-    authd node list
-`
-}
-
-func (c *nodeListCmd) Run(s *session) error {
-	reply, err := s.api.GetCluster(s.Ctx)
-	if err != nil {
-		return err
-	}
-	return s.printTableOrJSON(reply, func(w io.Writer) { printNodes(w, &reply) })
-}
-
-func printNodes(w io.Writer, c *api.Cluster) {
-	writeRow(w, "NODE", "ADDRESS", "ROLE", "HEALTHY", "SERVING", "APPLIED INDEX", "VERSION")
-	for _, n := range c.Nodes {
-		role := "non-voter"
-		if n.IsVoter {
-			role = "voter"
-		}
-		if n.ID == c.LeaderID && n.Healthy { // the other nodes may not have noticed yet that the leader is down
-			role = "leader"
-		}
-		healthy := yesNo(n.Healthy)
-		serving := yesNo(n.ServesDNS)
-		if n.Joining && !n.Healthy {
-			healthy = "joining"
-		}
-		if n.MarkedDown != nil {
-			serving = "marked down"
-		}
-		writeRow(w, n.ID, n.PeerAddress, role, healthy, serving, n.AppliedIndex, n.SoftwareVersion)
-	}
-	// Two-node clusters and unhealthy nodes need no note here, because they are reported as issues.
-	if votes := countVoters(c); votes >= 3 && votes == len(c.Nodes)-1 && !slices.ContainsFunc(c.Nodes, func(n api.Member) bool { return !n.Healthy }) {
-		fmt.Fprintln(w, "Nodes become voters in pairs. Unless the non-voter is permanent, it is promoted when another node joins.")
-	}
 }
 
 type nodeDeleteCmd struct {
@@ -100,12 +53,12 @@ Its milter's token is revoked, so first move its mail to another machine.
 }
 
 func (c *nodeDeleteCmd) Run(s *session) error {
-	reply, err := s.api.DeleteNode(s.Ctx, c.ID)
+	err := s.api.DeleteNode(s.Ctx, c.ID)
 	if err != nil {
 		return err
 	}
 	s.updateLocalMilter()
-	return s.printLineOrJSON(reply, "%s deleted. Erase its disk: by default, it holds the key-encryption key. "+
+	return s.printLineOrJSON(nil, "%s deleted. Erase its disk: by default, it holds the key-encryption key. "+
 		"Its milter no longer receives keys.", c.ID)
 }
 
@@ -187,17 +140,17 @@ func (c *nodeSetCmd) Run(s *session) (err error) {
 	var result string
 	switch {
 	case c.Address != "":
-		_, err = s.api.SetNodeAddress(s.Ctx, c.ID, c.Address)
+		err = s.api.SetNodeAddress(s.Ctx, c.ID, c.Address)
 		result = "address of " + c.ID + " set to " + c.Address
 	case c.Down == nil:
 		return cmdenv.Usagef("nothing to change: specify --down, --no-down or --address")
 	case !*c.Down:
-		_, err = s.api.MarkNodeUp(s.Ctx, c.ID, api.WithReason(c.Reason))
+		err = s.api.MarkNodeUp(s.Ctx, c.ID, api.WithReason(c.Reason))
 		result = c.ID + " marked up. Changes wait for it again."
 	case c.Reason == "":
 		return cmdenv.Usagef("--down requires --reason")
 	default:
-		_, err = s.api.MarkNodeDown(s.Ctx, c.ID, api.WithReason(c.Reason))
+		err = s.api.MarkNodeDown(s.Ctx, c.ID, api.WithReason(c.Reason))
 		result = c.ID + " marked down. Changes no longer wait for it."
 	}
 	if api.HasCode(err, api.CodeNotFound) {

@@ -38,7 +38,7 @@ func (c *settingsShowCmd) Run(s *session) error {
 		platformSettings
 		Storage api.StorageVersion `json:"storage"`
 	}
-	cluster, err := s.api.GetCluster(s.Ctx)
+	cluster, err := s.api.GetStatus(s.Ctx)
 	if err != nil {
 		return err
 	}

@@ -16,7 +16,7 @@ func (c *settingsSetCmd) changeStorageVersion(s *session) error {
 	if _, err := s.api.UpdateSettings(s.Ctx, change, api.WithReason(c.Reason)); err != nil {
 		return err
 	}
-	cluster, err := s.api.GetCluster(s.Ctx)
+	cluster, err := s.api.GetStatus(s.Ctx)
 	if err != nil {
 		return fmt.Errorf("the change was applied, but the storage version cannot be read: %w", err)
 	}

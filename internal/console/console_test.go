@@ -118,12 +118,3 @@ func TestPagesNameCommands(t *testing.T) {
 		}
 	}
 }
-
-func TestWebhookIssueLinkRespectsRole(t *testing.T) {
-	for role, want := range map[string]string{"admin": "/webhooks#x", "staff": "/webhooks#x"} {
-		req := &request{token: api.Token{Role: role}}
-		if got := req.issueAttentionItems([]api.Issue{{Diagnosis: api.Diagnosis{Code: "webhook_failing"}, Subject: "x", Urgency: api.UrgencySoon}}); len(got) != 1 || got[0].ActionURL != want {
-			t.Errorf("role %s: issueAttentionItems() = %+v, want one item that links to %s", role, got, want)
-		}
-	}
-}

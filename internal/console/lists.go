@@ -69,7 +69,7 @@ var domainListFilters = []struct {
 
 // domainFilterLinks returns a link for each of [domainListFilters] that keeps the tenant and the
 // pool of current. counts may be nil.
-func domainFilterLinks(current api.DomainFilter, counts *api.Overview) (links []filterLink) {
+func domainFilterLinks(current api.DomainFilter, counts *api.DomainCounts) (links []filterLink) {
 	for _, f := range domainListFilters {
 		query := url.Values{
 			"status": {string(f.status)},
@@ -114,13 +114,13 @@ func (req *request) serveDomains() error {
 	cursor := query.Get("cursor")
 	query.Del("cursor")
 	p.CSVURL = urlWithQuery("/domains.csv", query)
-	var counts *api.Overview
+	var counts *api.DomainCounts
 	if p.Tenant == "" && p.Pool == "" {
-		overview, err := req.GetOverview(req.ctx)
+		status, err := req.GetStatus(req.ctx)
 		if err != nil {
 			return err
 		}
-		counts = &overview
+		counts = &status.Domains
 	}
 	p.StateFilters = domainFilterLinks(filter, counts)
 	for i, link := range p.StateFilters {

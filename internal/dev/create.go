@@ -166,7 +166,7 @@ func (d *localCluster) waitForVoters(ctx context.Context, root *api.Client, numS
 				return err
 			}
 		}
-		cluster, err := root.GetCluster(ctx)
+		cluster, err := root.GetStatus(ctx)
 		voters := slices.DeleteFunc(cluster.Nodes, func(m api.Member) bool { return !m.IsVoter })
 		if err == nil && cluster.LeaderID != "" && len(voters) >= want {
 			return nil

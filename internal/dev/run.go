@@ -60,7 +60,7 @@ func (d *localCluster) waitForNode(ctx context.Context, i int) error {
 			return err
 		}
 		_, err := c.GetReadiness(ctx)
-		switch reply, clusterErr := c.GetCluster(ctx); {
+		switch reply, clusterErr := c.GetStatus(ctx); {
 		case clusterErr != nil:
 			err = clusterErr
 		case reply.LeaderID == "":
@@ -90,7 +90,7 @@ func isNotReadyError(err error) bool {
 
 // isServingButMarkedDown reports whether a node answers DNS but has been marked down. Such a node
 // never reports that it is ready.
-func isServingButMarkedDown(c *api.Cluster, id string) bool {
+func isServingButMarkedDown(c *api.Status, id string) bool {
 	return slices.ContainsFunc(c.Nodes, func(m api.Member) bool { return m.ID == id && m.MarkedDown != nil && m.ServesDNS })
 }
 
@@ -134,7 +134,7 @@ func (d *localCluster) reportNodeExit(e nodeExit) {
 // updateLeaderSymlink points DIR/leader at the data directory of the current leader, and prints an
 // event if the leader has changed.
 func (d *localCluster) updateLeaderSymlink(ctx context.Context, c *api.Client) error {
-	cluster, err := c.GetCluster(ctx)
+	cluster, err := c.GetStatus(ctx)
 	if err != nil || cluster.LeaderID == "" || cluster.LeaderID == d.leaderID {
 		return err
 	}

@@ -188,7 +188,7 @@ func (d *localCluster) waitForReplication(ctx context.Context) error {
 		return err
 	}
 	for {
-		cluster, err := c.GetCluster(ctx)
+		cluster, err := c.GetStatus(ctx)
 		if err != nil {
 			return err
 		}

@@ -128,8 +128,8 @@ func TestCheckIgnoresOversizedKeyRecord(t *testing.T) {
 		t.Fatal(err)
 	}
 	record := testKeyTXTRecord() + "; n=" + strings.Repeat("a", maxKeyRecordLen)
-	if valid, _, diagnosis := m.Check(map[string]string{testKeyDNSName: record}); valid || diagnosis != nil {
-		t.Errorf("Check(record of %d bytes) = %t, %v, want no verdict", len(record), valid, diagnosis)
+	if valid, _, failed := m.Check(map[string]string{testKeyDNSName: record}); valid || failed {
+		t.Errorf("Check(record of %d bytes) = %t, %v, want no verdict", len(record), valid, failed)
 	}
 }
 

@@ -20,8 +20,6 @@ import (
 	"strings"
 
 	"github.com/emersion/go-msgauth/dkim"
-
-	"authd/api"
 )
 
 // A Message is a parsed mail message whose DKIM signatures can be checked.
@@ -51,9 +49,6 @@ const (
 	// maxKeyRecordLen bounds a key record, and with it the cost of RSA. An 8,192-bit key fits.
 	maxKeyRecordLen = 2 << 10
 )
-
-// CodeSignatureInvalid is the code of the diagnosis that [Message.Check] returns.
-const CodeSignatureInvalid = "signature_invalid"
 
 // ReadMessage reads a message, or only its header section, from in. It rejects a bounce, whose
 // sender and signatures are not those of the message in question.
@@ -163,11 +158,11 @@ func parseSignature(value string) (s signature, ok bool) {
 }
 
 // Check verifies the message's signatures against records, which maps the names in m.Keys to their
-// TXT records. One valid signature is enough. If there is none, diagnosis has the library's
-// verdict on the first, or is nil if no signature could be checked.
-func (m *Message) Check(records map[string]string) (valid bool, explanation string, diagnosis *api.Diagnosis) {
+// TXT records. One valid signature is enough. If there is none, failed reports whether any could be
+// checked, and explanation has the library's verdict on the first.
+func (m *Message) Check(records map[string]string) (valid bool, explanation string, failed bool) {
 	if m.tooCostlyToVerify {
-		return false, "The signatures were not verified because the message has too many headers, very long headers, or thousands of empty lines.", nil
+		return false, "The signatures were not verified because the message has too many headers, very long headers, or thousands of empty lines.", false
 	}
 	explanation = "No signature in the message could be verified."
 	hasBody := len(bytes.TrimSpace(m.body)) > 0
@@ -178,21 +173,16 @@ func (m *Message) Check(records map[string]string) (valid bool, explanation stri
 		}
 		switch err := m.verify(s, record); {
 		case err == nil:
-			return true, "The signature with the key " + s.selector + " is valid: the message has not changed since it was signed.", nil
-		case diagnosis != nil:
+			return true, "The signature with the key " + s.selector + " is valid: the message has not changed since it was signed.", false
+		case failed:
 		case !hasBody && strings.Contains(err.Error(), "body hash did not verify"):
 			explanation = "The signature was not verified because only the message headers were provided."
 		default:
 			explanation = fmt.Sprintf("The signature with the key %s is not valid: %s.", s.selector, SanitizedErrorText(err))
-			diagnosis = &api.Diagnosis{
-				Code:        CodeSignatureInvalid,
-				Responsible: api.ResponsibleMailAdmin,
-				Message:     explanation,
-				Remedy:      "Make sure that this file is the unedited source of a recent message. Then check the mail server that signed it, and any mailing list, forwarder or scanner that handled it later.",
-			}
+			failed = true
 		}
 	}
-	return false, explanation, diagnosis
+	return false, explanation, failed
 }
 
 // verify checks one signature as receivers do. It copies the signature to the top, so that the

@@ -63,7 +63,7 @@ func TestACMEIssuesAndRenewsNodeCertificate(t *testing.T) {
 		env.mustRequest(i, "GET", "/health", nil, nil) // clients that trust only ca.pem still work
 	}
 	for _, host := range []string{"api.p-dns.test", "setup.p-dns.test"} {
-		for _, path := range []string{"/health", "/v1/cluster", "/login"} {
+		for _, path := range []string{"/health", "/v1/status", "/login"} {
 			if _, err := fetchServedCertificate(roots, "127.0.0.1:443", host, path, ""); err == nil || !strings.Contains(err.Error(), "404 Not Found") {
 				t.Errorf("fetching %s%s on port 443 = %v, want status 404", host, path, err)
 			}

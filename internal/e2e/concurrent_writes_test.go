@@ -196,8 +196,8 @@ func (o *contendedObject) lostUpdates(t *testing.T) (problems []string) {
 func (env *contentionEnv) killLeader() {
 	env.Helper()
 	for i := 1; i <= numDevNodes; i++ {
-		text, err := env.adminRequest(i, http.MethodGet, "/v1/cluster", "")
-		var status api.Cluster
+		text, err := env.adminRequest(i, http.MethodGet, "/v1/status", "")
+		var status api.Status
 		if err := errors.Join(err, json.Unmarshal([]byte(text), &status)); err != nil {
 			env.Fatal(err)
 		}

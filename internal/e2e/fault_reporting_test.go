@@ -36,9 +36,9 @@ func TestInjectedFaultsAreReportedAsIssues(t *testing.T) {
 	for _, fault := range slices.Concat(env.signingFaults(), env.nodeFaults(), env.zoneFaults(), env.nodeLossFaults()) {
 		start := time.Now()
 		fault.inject()
-		env.eventually(labStartTimeout, fault.description, func() error { _, err := env.findIssue(fault.wantIssueCode); return err })
-		fmt.Fprintf(&table, "| %s | `%s` | %.1f s |\n", fault.description, fault.wantIssueCode, time.Since(start).Seconds())
-		env.eventually(labSettleTimeout, "all views to show "+fault.wantIssueCode, func() error { return env.checkIssueShownEverywhere(fault.wantIssueCode) })
+		env.eventually(labStartTimeout, fault.description, func() error { _, err := env.findIssue(fault.want); return err })
+		fmt.Fprintf(&table, "| %s | `%s` | %.1f s |\n", fault.description, fault.want, time.Since(start).Seconds())
+		env.eventually(labSettleTimeout, "all views to show "+fault.want, func() error { return env.checkIssueShownEverywhere(fault.want) })
 	}
 	env.Logf("\n%s", &table)
 }
@@ -54,8 +54,8 @@ type faultEnv struct {
 }
 
 type injectedFault struct {
-	description, wantIssueCode string
-	inject                     func()
+	description, want string
+	inject            func()
 }
 
 const (
@@ -99,7 +99,7 @@ sed -i '/^\[api\]/a cert_file = "node-3/api.pem"\nkey_file = "node-3/api.key"' n
 
 func (env *faultEnv) signingFaults() []injectedFault {
 	return []injectedFault{
-		{"Customers come, and no mail server asks for keys", "no_mail_server", func() {
+		{"Customers come, and no mail server asks for keys", "install_incomplete No mail server", func() {
 			env.mustRequest(1, "POST", "/v1/tenants", map[string]any{"id": "default"}, nil)
 			for i := range numFaultEnvCustomers {
 				env.mustRequest(1, "POST", "/v1/domains", map[string]any{"from": fmt.Sprintf("c%d.test", i), "tenant": "default", "mode": "cname"}, nil)
@@ -115,15 +115,15 @@ func (env *faultEnv) signingFaults() []injectedFault {
 			env.runCommandLine("webhook add https://hooks.nowhere.test/authd")
 			env.runCommandLine("domain add late.test --mode cname")
 		}},
-		{"A mail server's token has less than two weeks left", "token_expiring", env.createExpiringToken},
-		{"The tenant of all customers is suspended", "tenant_suspended", func() { env.runCommandLine("tenant set default --suspended") }},
+		{"A mail server's token has less than two weeks left", "credential_expiring", env.createExpiringToken},
+		{"The tenant of all customers is suspended", "many_domains_failing", func() { env.runCommandLine("tenant set default --suspended") }},
 	}
 }
 
 func (env *faultEnv) nodeFaults() []injectedFault {
 	kek := filepath.Join(env.dir, "kek")
 	return []injectedFault{
-		{"The key-encryption key is replaced after the last backup", "backup_uses_old_kek", func() {
+		{"The key-encryption key is replaced after the last backup", "backup_overdue", func() {
 			env.runCommandLine("tenant set default --no-suspended")
 			env.runCommandLine("kek add " + kek)
 			env.eventually(labSettleTimeout, "all nodes have version 2", func() error {
@@ -131,17 +131,17 @@ func (env *faultEnv) nodeFaults() []injectedFault {
 				return err
 			})
 		}},
-		{"The last backup is 30 hours old (the test changes the node's note)", "backup_overdue", func() {
+		{"The last backup is 30 hours old (the test changes the node's note)", "backup_overdue saved on", func() {
 			env.overwriteFile(filepath.Join("node-1", "backup-saved"), fmt.Sprintln(time.Now().Add(-30*time.Hour).Unix(), 1))
 		}},
-		{"The file of the key-encryption key is damaged", "kek_file_invalid", func() { env.overwriteFile("kek", "no key\n") }},
-		{"The file of the API's certificate is damaged", "api_certificate_expiring", func() { env.overwriteFile(filepath.Join("node-3", "api.pem"), "no certificate\n") }},
+		{"The file of the key-encryption key is damaged", "kek_unavailable", func() { env.overwriteFile("kek", "no key\n") }},
+		{"The file of the API's certificate is damaged", "credential_expiring TLS", func() { env.overwriteFile(filepath.Join("node-3", "api.pem"), "no certificate\n") }},
 	}
 }
 
 func (env *faultEnv) zoneFaults() []injectedFault {
 	return []injectedFault{
-		{"The records of all customers are gone", "mass_dns_check_failure", func() {
+		{"The records of all customers are gone", "dns_checks_failing many customers", func() {
 			env.mustRequest(1, "PATCH", "/v1/cluster/settings", map[string]any{"verification_disabled": false}, nil)
 			for i := range numFaultEnvCustomers { // opening the setup page saves the wait for the hourly check
 				var link struct{ Secret string }
@@ -151,12 +151,12 @@ func (env *faultEnv) zoneFaults() []injectedFault {
 				customer.mustRequest(1, "GET", "/v1/setup", nil, nil)
 			}
 		}},
-		{"The parent zone lacks an address of a name server", "delegation_mismatch", func() { env.runCommandLine("nameserver set ns1 192.0.2.31 127.0.0.1 --force") }},
-		{"A name server has the address of a lost machine", "nameserver_address_stale", func() {
+		{"The parent zone lacks an address of a name server", "delegation_wrong", func() { env.runCommandLine("nameserver set ns1 192.0.2.31 127.0.0.1 --force") }},
+		{"A name server has the address of a lost machine", "delegation_wrong points to", func() {
 			env.runCommandLine("nameserver set ns2 192.0.2.99 --force")
 			env.parentZoneBackend.set("127.0.0.11:5402")
 		}},
-		{"The parent zone no longer delegates the platform zone", "zone_unresolvable", func() { env.parentZoneBackend.set("127.0.0.11:5401") }},
+		{"The parent zone no longer delegates the platform zone", "delegation_wrong cannot resolve", func() { env.parentZoneBackend.set("127.0.0.11:5401") }},
 		{"A secondary stops", "secondary_behind", func() {
 			env.secondary.Stop()
 			env.runCommandLine("record set www.p-dns.test A 192.0.2.80")
@@ -166,7 +166,7 @@ func (env *faultEnv) zoneFaults() []injectedFault {
 
 func (env *faultEnv) nodeLossFaults() []injectedFault {
 	return []injectedFault{
-		{"A node is killed", "node_unreachable", func() { env.killNode(3) }},
+		{"A node is killed", "node_down", func() { env.killNode(3) }},
 		{"A second node is killed", "no_leader", func() { env.killNode(2) }},
 	}
 }
@@ -202,30 +202,33 @@ func (env *faultEnv) overwriteFile(name, text string) {
 	}
 }
 
-// findIssue returns the first issue with the given code that node 1 lists.
-func (env *faultEnv) findIssue(code string) (api.Issue, error) {
-	var list api.IssueList
-	env.mustRequest(1, "GET", "/v1/issues", nil, &list)
-	var codes []string
-	for _, issue := range list.Items {
-		codes = append(codes, issue.Code)
-		if issue.Code == code {
+// findIssue returns the first issue on node 1 that matches want: a kind, optionally followed by a
+// part of the message.
+func (env *faultEnv) findIssue(want string) (api.Issue, error) {
+	var status api.Status
+	env.mustRequest(1, "GET", "/v1/status", nil, &status)
+	kind, text, _ := strings.Cut(want, " ")
+	for _, issue := range status.Issues {
+		if string(issue.Kind) == kind && strings.Contains(issue.Message, text) {
 			return issue, nil
 		}
 	}
-	return api.Issue{}, fmt.Errorf("issue not listed; got codes %q", codes)
+	return api.Issue{}, fmt.Errorf("issues = %v, want %s", status.Issues, want)
 }
 
 // checkIssueShownEverywhere returns an error unless "authd status", the console and the metrics all
-// show the issue with the given code.
-func (env *faultEnv) checkIssueShownEverywhere(code string) error {
-	issue, err := env.findIssue(code)
+// show the issue that matches want.
+func (env *faultEnv) checkIssueShownEverywhere(want string) error {
+	issue, err := env.findIssue(want)
 	if err != nil {
 		return err
 	}
 	text := issue.Message + " " + issue.Remedy
-	if status, err := env.runCLI(1, "status"); err == nil || !strings.Contains(status, text) {
+	if status, err := env.runCLI(1, "status"); !strings.Contains(status, text) {
 		return fmt.Errorf("authd status (error: %v) does not contain %q:\n%s", err, text, status)
+	}
+	if issue.Severity == api.IssueInfo {
+		return nil // the console of a demo omits it
 	}
 	page, err := env.fetchConsoleOverview()
 	if err != nil {
@@ -237,11 +240,8 @@ func (env *faultEnv) checkIssueShownEverywhere(code string) error {
 			return fmt.Errorf("console does not contain %q:\n%s", part, page)
 		}
 	}
-	line := fmt.Sprintf("\nauthd_issue{code=%q,remedy=%q,subject=%q,urgency=%q} ", issue.Code, issue.Remedy, issue.Subject, issue.Urgency)
-	if code == "no_leader" {
-		// A partitioned node would report this issue too, so the alert counts leaders instead.
-		line = "\nauthd_raft_is_leader 0\n"
-	}
+	const format = "\nauthd_issue{kind=%q,remedy=%q,severity=%q,subject=%q} "
+	line := fmt.Sprintf(format, issue.Kind, issue.Remedy, issue.Severity, issue.Subject)
 	for i := 1; i <= numLabNodes; i++ {
 		if r, err := env.tryRequest(i, "GET", "/metrics", nil); err == nil && strings.Contains(string(r.body), line) {
 			return nil

@@ -239,7 +239,7 @@ func (c *cluster) waitForLeader(nodes ...int) (leaderNode int) {
 		var err error
 		for _, i := range nodes {
 			var r *apiResponse
-			if r, err = c.tryRequest(i, "GET", "/v1/cluster", nil); err != nil {
+			if r, err = c.tryRequest(i, "GET", "/v1/status", nil); err != nil {
 				continue
 			}
 			var status struct {
@@ -350,7 +350,7 @@ func (c *cluster) waitForReplication(nodes ...int) {
 				Serving bool   `json:"serves_dns"`
 			} `json:"nodes"`
 		}
-		r, err := c.tryRequest(nodes[0], "GET", "/v1/cluster", nil)
+		r, err := c.tryRequest(nodes[0], "GET", "/v1/status", nil)
 		if err == nil {
 			err = json.Unmarshal(r.body, &status)
 		}

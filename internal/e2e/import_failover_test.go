@@ -106,7 +106,7 @@ func (c *cluster) checkAllAnswers(phase string, nodes ...int) (all []expectedAns
 // appliedIndex returns a node's applied index, from the Authd-Raft-Index header.
 func (c *cluster) appliedIndex(node int) string {
 	c.Helper()
-	return c.mustRequest(node, "GET", "/v1/cluster", nil, nil).header.Get("Authd-Raft-Index")
+	return c.mustRequest(node, "GET", "/v1/status", nil, nil).header.Get("Authd-Raft-Index")
 }
 
 // listItems returns the items on all pages of an API list.

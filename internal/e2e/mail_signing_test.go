@@ -213,8 +213,8 @@ func (m *mailLab) rotateFourTimes(customers []*mailCustomer) {
 func (m *mailLab) waitForSigners(changedAt time.Time) {
 	m.Helper()
 	m.eventually(labSettleTimeout, "all mail servers to be current", func() error {
-		var status api.Cluster
-		m.mustRequest(1, "GET", "/v1/cluster", nil, &status)
+		var status api.Status
+		m.mustRequest(1, "GET", "/v1/status", nil, &status)
 		for _, sender := range m.senders {
 			if !slices.ContainsFunc(status.Signers, func(s api.Signer) bool {
 				isCurrent := s.SyncedAt != nil && s.SyncedAt.Sub(changedAt) > 18*time.Second

@@ -16,7 +16,7 @@ func TestRemovedNodeStopsServingDNS(t *testing.T) {
 	markLongParallel(t)
 	c := startDevCluster(t)
 	removed := 3
-	if text, err := c.adminRequest(1, http.MethodGet, "/v1/cluster", ""); err != nil {
+	if text, err := c.adminRequest(1, http.MethodGet, "/v1/status", ""); err != nil {
 		t.Fatal(err)
 	} else if strings.Contains(text, `"leader_id":"node-3"`) {
 		removed = 2
@@ -42,8 +42,12 @@ func TestRemovedNodeStopsServingDNS(t *testing.T) {
 		return nil
 	})
 	c.waitFor("/ready to report the removal", func() error {
-		if err := c.checkReady(removed); err == nil || !strings.HasPrefix(err.Error(), "503") || !strings.Contains(err.Error(), "was removed from the cluster and does not serve DNS: ") {
-			return fmt.Errorf("GET /ready = %v, want 503 with the removal as the reason", err)
+		if err := c.checkReady(removed); err == nil || !strings.HasPrefix(err.Error(), "503") {
+			return fmt.Errorf("GET /ready = %v, want 503", err)
+		}
+		text, err := c.adminRequest(removed, http.MethodGet, "/v1/status", "")
+		if !strings.Contains(text, "was removed from the cluster and does not serve DNS: ") {
+			return fmt.Errorf("status = %s, %v; want the removal as the reason", text, err)
 		}
 		return nil
 	})

@@ -27,38 +27,38 @@ type startupFault struct {
 	injectScript string
 	needsMount   bool
 	busyPort     int // port on the node's address that another program holds, or 0
-	// wantIssueCode is the code of the issue that the node must report, or "" for none.
+	// wantKind is the code of the issue that the node must report, or "" for none.
 	// wantIssueMessage is a substring of that issue's message.
-	wantIssueCode, wantIssueMessage string
+	wantKind, wantIssueMessage string
 }
 
 // startupFaults breaks, one at a time, everything that a node needs at startup besides its data. In
 // each case the node must answer DNS queries and report an issue. For missing peers, see
 // cluster/sim_test.go.
 var startupFaults = []startupFault{
-	{name: "no fault", wantIssueCode: ""},
-	{name: "unknown configuration key", injectScript: `echo 'nonsense = 1' >>node/authd.toml`, wantIssueCode: "config_not_applied", wantIssueMessage: "nonsense"},
-	{name: "invalid TOML", injectScript: `echo '[[[' >>node/authd.toml`, wantIssueCode: "config_not_applied", wantIssueMessage: "authd.toml:"},
-	{name: "no configuration", injectScript: `rm node/authd.toml`, wantIssueCode: "config_not_applied", wantIssueMessage: "no such file"},
-	{name: "no resolv.conf", injectScript: `mount --bind /dev/null /etc/resolv.conf`, needsMount: true, wantIssueCode: "config_not_applied", wantIssueMessage: "resolv.conf"},
-	{name: "world-readable key", injectScript: `chmod 644 node/key.pem`, wantIssueCode: "config_not_applied", wantIssueMessage: "chmod 600"},
-	{name: "no CA", injectScript: `rm node/authority.pem`, wantIssueCode: "config_not_applied", wantIssueMessage: "peer.encrypted_ca_file"},
-	{name: "broken copy of the CA", injectScript: `echo >data/authority.pem`, wantIssueCode: ""},
-	{name: "wrong key-encryption key", injectScript: `echo "1 $(openssl rand -base64 32)" >node/kek`, wantIssueCode: "node_certificate_missing", wantIssueMessage: "KEK"},
-	{name: "no key-encryption key", injectScript: `rm node/kek`, wantIssueCode: "kek_file_invalid", wantIssueMessage: "kek"},
-	{name: "no pages certificate", injectScript: `rm node/pages.pem`, wantIssueCode: "config_not_applied", wantIssueMessage: "web.cert_file"},
-	{name: "no login secret", injectScript: `rm node/provider.secret`, wantIssueCode: "config_not_applied", wantIssueMessage: "web.oidc.client_secret_file"},
-	{name: "no custom texts", injectScript: `rm -r node/words`, wantIssueCode: "config_not_applied", wantIssueMessage: "web.translations_dir"},
-	{name: "no PID directory", injectScript: `rm -r run; touch run`, wantIssueCode: ""},
-	{name: "no audit directory", injectScript: `rm -rf data/audit; touch data/audit`, wantIssueCode: "audit_log_write_failed", wantIssueMessage: "audit"},
-	{name: "no key access directory", injectScript: `rm -rf data/reads; touch data/reads`, wantIssueCode: "key_access_log_failed", wantIssueMessage: "reads"},
-	{name: "API port in use", busyPort: 28301, wantIssueCode: "config_not_applied", wantIssueMessage: "address already in use"},
-	{name: "pages port in use", busyPort: 28311, wantIssueCode: "config_not_applied", wantIssueMessage: "address already in use"},
-	{name: "reports port in use", busyPort: 20025, wantIssueCode: "config_not_applied", wantIssueMessage: "reports"},
-	{name: "peer port in use", busyPort: 27301, wantIssueCode: "peer_listen_failed", wantIssueMessage: "address already in use"},
-	{name: "nonlocal API address", injectScript: `sed -i "s/$IP:28301/192.0.2.1:28301/" node/authd.toml`, wantIssueCode: "config_not_applied", wantIssueMessage: "api.listen must be an address of this machine"},
-	{name: "one nonlocal DNS address", injectScript: `sed -i "s/$IP:20053/192.0.2.1:20053\", \"$IP:20053/" node/authd.toml`, wantIssueCode: "config_not_applied", wantIssueMessage: "192.0.2.1:20053"},
-	{name: "full disk", injectScript: `cp -a data full; mount -t tmpfs -o size=96m tmpfs data; cp -a full/. data; cat /dev/zero >data/fill || true`, needsMount: true, wantIssueCode: "disk_space_low", wantIssueMessage: "free"},
+	{name: "no fault", wantKind: ""},
+	{name: "unknown configuration key", injectScript: `echo 'nonsense = 1' >>node/authd.toml`, wantKind: "config_not_applied", wantIssueMessage: "nonsense"},
+	{name: "invalid TOML", injectScript: `echo '[[[' >>node/authd.toml`, wantKind: "config_not_applied", wantIssueMessage: "authd.toml:"},
+	{name: "no configuration", injectScript: `rm node/authd.toml`, wantKind: "config_not_applied", wantIssueMessage: "no such file"},
+	{name: "no resolv.conf", injectScript: `mount --bind /dev/null /etc/resolv.conf`, needsMount: true, wantKind: "config_not_applied", wantIssueMessage: "resolv.conf"},
+	{name: "world-readable key", injectScript: `chmod 644 node/key.pem`, wantKind: "config_not_applied", wantIssueMessage: "chmod 600"},
+	{name: "no CA", injectScript: `rm node/authority.pem`, wantKind: "config_not_applied", wantIssueMessage: "peer.encrypted_ca_file"},
+	{name: "broken copy of the CA", injectScript: `echo >data/authority.pem`, wantKind: ""},
+	{name: "wrong key-encryption key", injectScript: `echo "1 $(openssl rand -base64 32)" >node/kek`, wantKind: "kek_unavailable", wantIssueMessage: "KEK"},
+	{name: "no key-encryption key", injectScript: `rm node/kek`, wantKind: "kek_unavailable", wantIssueMessage: "kek"},
+	{name: "no pages certificate", injectScript: `rm node/pages.pem`, wantKind: "config_not_applied", wantIssueMessage: "web.cert_file"},
+	{name: "no login secret", injectScript: `rm node/provider.secret`, wantKind: "config_not_applied", wantIssueMessage: "web.oidc.client_secret_file"},
+	{name: "no custom texts", injectScript: `rm -r node/words`, wantKind: "config_not_applied", wantIssueMessage: "web.translations_dir"},
+	{name: "no PID directory", injectScript: `rm -r run; touch run`, wantKind: ""},
+	{name: "no audit directory", injectScript: `rm -rf data/audit; touch data/audit`, wantKind: "disk_failing", wantIssueMessage: "audit"},
+	{name: "no key access directory", injectScript: `rm -rf data/reads; touch data/reads`, wantKind: "disk_failing", wantIssueMessage: "reads"},
+	{name: "API port in use", busyPort: 28301, wantKind: "config_not_applied", wantIssueMessage: "address already in use"},
+	{name: "pages port in use", busyPort: 28311, wantKind: "config_not_applied", wantIssueMessage: "address already in use"},
+	{name: "reports port in use", busyPort: 20025, wantKind: "config_not_applied", wantIssueMessage: "reports"},
+	{name: "peer port in use", busyPort: 27301, wantKind: "config_not_applied", wantIssueMessage: "address already in use"},
+	{name: "nonlocal API address", injectScript: `sed -i "s/$IP:28301/192.0.2.1:28301/" node/authd.toml`, wantKind: "config_not_applied", wantIssueMessage: "api.listen must be an address of this machine"},
+	{name: "one nonlocal DNS address", injectScript: `sed -i "s/$IP:20053/192.0.2.1:20053\", \"$IP:20053/" node/authd.toml`, wantKind: "config_not_applied", wantIssueMessage: "192.0.2.1:20053"},
+	{name: "full disk", injectScript: `cp -a data full; mount -t tmpfs -o size=96m tmpfs data; cp -a full/. data; cat /dev/zero >data/fill || true`, needsMount: true, wantKind: "disk_failing", wantIssueMessage: "free"},
 }
 
 // A startupFixture is the directory of a single-node cluster, which subtests copy.
@@ -126,7 +126,7 @@ func TestCheckFindsErrorsBeforeRestart(t *testing.T) {
 	f := newStartupFixture(t, ip)
 	f.writeConfig(f.dir, ip)
 	f.startNode(f.dir, "")
-	f.waitForHealth(f.dir, ip, checkNoIssues)
+	f.waitForStatus(f.dir, ip, checkNoIssues)
 	busy, err := net.Listen("tcp", ip+":28309")
 	if err != nil {
 		t.Fatal(err)
@@ -153,7 +153,7 @@ func TestCheckFindsErrorsBeforeRestart(t *testing.T) {
 		f.writeConfig(f.dir, ip)
 	}
 	f.runShell(f.dir, ip, f.binary+" serve --check --config node/authd.toml")
-	f.waitForHealth(f.dir, ip, checkNoIssues)
+	f.waitForStatus(f.dir, ip, checkNoIssues)
 }
 
 // Anycast routes and load balancers follow /ready, so it must speak for all addresses.
@@ -168,7 +168,7 @@ func TestNodeWithoutAllDNSAddressesIsNotReady(t *testing.T) {
 	}
 	waitForReadiness := func(pattern string) {
 		t.Helper()
-		f.runShell(f.dir, ip, `until curl -s -w %{http_code} --unix-socket data/api.sock http://node/ready | tr -d '\n' | tee reply | grep -q '`+pattern+`'; do
+		f.runShell(f.dir, ip, `until curl -s -w %{http_code} --unix-socket data/api.sock http://node/v1/status | tr -d '\n' | tee reply | grep -q '`+pattern+`'; do
 	[ $SECONDS -lt 120 ] || { cat reply log; exit 1; }
 	sleep 0.2
 done`)
@@ -186,8 +186,8 @@ done`)
 	}
 	busy.Close()
 	waitForReadiness("200$")
-	f.waitForHealth(f.dir, ip, checkNoIssues)
-	f.waitForHealth(f.dir, secondIP, checkNoIssues)
+	f.waitForStatus(f.dir, ip, checkNoIssues)
+	f.waitForStatus(f.dir, secondIP, checkNoIssues)
 	stop()
 
 	startWith(`"192.0.2.1:20053"`)
@@ -204,17 +204,17 @@ openssl req -x509 -newkey ec -pkeyopt ec_paramgen_curve:P-256 -nodes -subj /CN=p
 	f.writeConfig(f.dir, ip)
 	f.runShell(f.dir, ip, f.binary+" init --no-start --config node/authd.toml --recovery-file recovery.key")
 	stop := f.startNode(f.dir, "")
-	f.waitForHealth(f.dir, ip, checkNoIssues)
+	f.waitForStatus(f.dir, ip, checkNoIssues)
 	stop()
 	return f
 }
 
 // checkNoIssues returns an error for the first issue in h. It ignores issues about resolvers,
 // which depend on the machine.
-func checkNoIssues(h api.Health) error {
+func checkNoIssues(h api.Status) error {
 	for _, issue := range h.Issues {
-		if issue.Code != "resolvers_not_validating" {
-			return fmt.Errorf("unexpected issue %s: %s", issue.Code, issue.Message)
+		if issue.Kind != api.IssueDNSChecksFailing && issue.Severity != api.IssueInfo {
+			return fmt.Errorf("unexpected issue %s: %s", issue.Kind, issue.Message)
 		}
 	}
 	return nil
@@ -301,27 +301,27 @@ func (f *startupFixture) checkStartWithFault(fault startupFault, ip string) {
 		defer socket.Close()
 	}
 	f.startNode(dir, mounts)
-	f.waitForHealth(dir, ip, func(h api.Health) error {
+	f.waitForStatus(dir, ip, func(h api.Status) error {
 		for _, issue := range h.Issues {
-			if issue.Code == fault.wantIssueCode && strings.Contains(issue.Message, fault.wantIssueMessage) {
+			if string(issue.Kind) == fault.wantKind && strings.Contains(issue.Message, fault.wantIssueMessage) {
 				return nil
 			}
 		}
-		if fault.wantIssueCode == "" {
+		if fault.wantKind == "" {
 			return checkNoIssues(h)
 		}
-		return fmt.Errorf("want an issue %s that contains %q, got %v", fault.wantIssueCode, fault.wantIssueMessage, h.Issues)
+		return fmt.Errorf("want an issue %s that contains %q, got %v", fault.wantKind, fault.wantIssueMessage, h.Issues)
 	})
 }
 
-// waitForHealth waits until the node answers DNS queries and check accepts its health report.
-func (f *startupFixture) waitForHealth(dir, ip string, check func(api.Health) error) {
+// waitForStatus waits until the node answers DNS queries and check accepts its status.
+func (f *startupFixture) waitForStatus(dir, ip string, check func(api.Status) error) {
 	f.Helper()
 	poll := func() error {
 		if err := f.checkAnswersDNS(ip); err != nil {
 			return err
 		}
-		h, err := f.fetchHealth()
+		h, err := f.fetchStatus()
 		if err != nil {
 			return err
 		}
@@ -356,12 +356,12 @@ func (f *startupFixture) checkAnswersDNS(ip string) error {
 	return nil
 }
 
-// fetchHealth requests /ready over the node's Unix socket.
-func (f *startupFixture) fetchHealth() (h api.Health, err error) {
+// fetchStatus requests the status over the node's Unix socket.
+func (f *startupFixture) fetchStatus() (h api.Status, err error) {
 	client := http.Client{Timeout: 5 * time.Second, Transport: &http.Transport{DisableKeepAlives: true, DialContext: func(ctx context.Context, _, _ string) (net.Conn, error) {
 		return new(net.Dialer).DialContext(ctx, "unix", fmt.Sprintf("/proc/%d/cwd/data/api.sock", f.pid)) // through /proc, because the node may have its own mounts
 	}}}
-	reply, err := client.Get("http://node/ready")
+	reply, err := client.Get("http://node/v1/status")
 	if err != nil {
 		return h, err
 	}

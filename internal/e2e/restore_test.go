@@ -246,8 +246,8 @@ func (node *singleNode) postSnapshot(snapshot []byte, length int) (status int, t
 	}
 	defer reply.Body.Close()
 	body, err := io.ReadAll(reply.Body)
-	if err != nil || reply.Header.Get("Content-Type") != "application/problem+json" && reply.StatusCode != http.StatusOK {
-		node.Errorf("POST /v1/cluster/restore = %s %s, %v, want 200 or a problem document", reply.Status, body, err)
+	if err != nil || reply.Header.Get("Content-Type") != "application/problem+json" && reply.StatusCode != http.StatusNoContent {
+		node.Errorf("POST /v1/cluster/restore = %s %s, %v, want 204 or a problem document", reply.Status, body, err)
 	}
 	return reply.StatusCode, string(body)
 }
@@ -265,8 +265,8 @@ func TestFirstBackupIsSealed(t *testing.T) {
 	if err != nil {
 		t.Fatal(err)
 	}
-	if status, text := node.postSnapshot(snapshot, len(snapshot)); status != http.StatusOK {
-		t.Errorf("restoring the first backup: status %d, want 200\n%s", status, text)
+	if status, text := node.postSnapshot(snapshot, len(snapshot)); status != http.StatusNoContent {
+		t.Errorf("restoring the first backup: status %d, want 204\n%s", status, text)
 	}
 }
 
@@ -467,7 +467,7 @@ func checkInvalidBackupsRejected(t *testing.T, node *singleNode, snapshot []byte
 			t.Errorf("%s: backup restore succeeded, want an error:\n%s", tt.name, out)
 		}
 	}
-	if status, text := node.postSnapshot(snapshot[:len(snapshot)/2], len(snapshot)); status == http.StatusOK {
+	if status, text := node.postSnapshot(snapshot[:len(snapshot)/2], len(snapshot)); status == http.StatusNoContent {
 		t.Errorf("interrupted upload = %d %s, want a failure", status, text)
 	}
 	if after := state(); after != before {

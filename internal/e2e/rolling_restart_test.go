@@ -301,7 +301,7 @@ func TestLeaderShutdownTransfersLeadershipAndDrains(t *testing.T) {
 	c := startDevCluster(t)
 	waitForLeader := func(node int) (leader string) {
 		c.waitFor("a leader", func() error {
-			text, err := c.adminRequest(node, http.MethodGet, "/v1/cluster", "")
+			text, err := c.adminRequest(node, http.MethodGet, "/v1/status", "")
 			if err != nil {
 				return err
 			}
@@ -428,9 +428,9 @@ func runFullDiskScenario(t *testing.T, dir string) {
 		if addTenant(fmt.Sprintf("t%d", written)) == nil {
 			written++
 		}
-		text, err := c.adminRequest(2, http.MethodGet, "/metrics", "")
-		if err == nil && !strings.Contains(text, `authd_issue{code="node_fenced"`) {
-			err = errors.New("the metrics report no fence issue")
+		text, err := c.adminRequest(2, http.MethodGet, "/v1/status", "")
+		if err == nil && !strings.Contains(text, "node is fenced") {
+			err = errors.New("the status reports no fence")
 		}
 		return err
 	})

@@ -401,7 +401,7 @@ func (e *theftEnv) attack(domain string) (got theftResults) {
 		if invitation, err := c.InviteNode(ctx, api.InviteNodeRequest{NodeAddress: e.peerAddr(3)}); err == nil {
 			l.joinTokens = append(l.joinTokens, string(invitation.JoinToken))
 		}
-		_, err = c.DeleteNode(ctx, e.admitVictim())
+		err = c.DeleteNode(ctx, e.admitVictim())
 		got.stopNode = got.stopNode || err == nil
 		c.Close()
 	}
@@ -443,7 +443,7 @@ func (e *theftEnv) proposeAsNode(storageVersion uint16, c state.Command) {
 	e.must(err)
 	roots := x509.NewCertPool()
 	roots.AppendCertsFromPEM(ca)
-	status, err := e.root.GetCluster(e.Context())
+	status, err := e.root.GetStatus(e.Context())
 	e.must(err)
 	transport, err := peer.New(peer.Config{
 		TLS: &tls.Config{

@@ -91,7 +91,7 @@ func (u *upgradeCluster) restartWithBinary(binary string, nodes ...int) {
 func (u *upgradeCluster) makeLeader(i int) {
 	u.Helper()
 	u.waitFor(nodeName(i)+" to become the leader", func() error {
-		text, err := u.adminRequest(i, http.MethodGet, "/v1/cluster", "")
+		text, err := u.adminRequest(i, http.MethodGet, "/v1/status", "")
 		if err != nil || strings.Contains(text, fmt.Sprintf(`"leader_id":%q`, nodeName(i))) {
 			return err
 		}
@@ -315,7 +315,7 @@ func (u *upgradeCluster) storageVersionRequest(patch string) string {
 				return err
 			}
 		}
-		text, err := u.adminRequest(1, http.MethodGet, "/v1/cluster", "")
+		text, err := u.adminRequest(1, http.MethodGet, "/v1/status", "")
 		if err != nil {
 			return err
 		}
@@ -475,7 +475,6 @@ func (u *upgradeCluster) checkClientsWork(binary string, i int) {
 	for _, args := range [][]string{
 		{"domain", "set", u.domainID, "--dmarc-policy", "v=DMARC1; p=none"},
 		{"pool", "set", "default", "--spf", fmt.Sprintf("ip4:192.0.2.%d", u.numWrites%256)},
-		{"node", "list"},
 		{"audit", "list"},
 		{"token", "add", "--role", "signer", "--enforces-from", "--tracked", "--save", filepath.Join(dir, "token")},
 	} {
@@ -611,7 +610,7 @@ func TestOldBinaryRejectsNewerStorageVersion(t *testing.T) {
 		u.waitForExit(pid)
 		u.startNode(i)
 		u.waitFor(nodeName(i)+" to see a leader", func() error { // a new process briefly knows no leader
-			text, err := u.adminRequest(i, http.MethodGet, "/v1/cluster", "")
+			text, err := u.adminRequest(i, http.MethodGet, "/v1/status", "")
 			if err == nil && !strings.Contains(text, `"leader_id":"node-`) {
 				err = errors.New(text)
 			}

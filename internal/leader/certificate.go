@@ -14,6 +14,7 @@ import (
 
 	"github.com/fxamacker/cbor/v2"
 
+	"authd/api"
 	"authd/cluster"
 	"authd/cluster/keyring"
 	"authd/cluster/state"
@@ -114,8 +115,9 @@ type CertificateResult struct {
 type certRenewer struct {
 	term *term
 
-	mu      sync.Mutex // guards lastErr
-	lastErr error      // result of the last renewIfDue
+	mu        sync.Mutex // guards the fields below
+	lastErr   error      // result of the last renewIfDue
+	expiresAt time.Time  // zero if there is no certificate
 }
 
 func (c *certRenewer) run() {
@@ -130,11 +132,18 @@ func (c *certRenewer) run() {
 	}
 }
 
-// lastError returns the reason why the certificate is missing or overdue, or nil if it is not.
-func (c *certRenewer) lastError() error {
+// issues says why the certificate is missing or overdue. Applications may need it to reach the API.
+func (c *certRenewer) issues() []cluster.Issue {
 	c.mu.Lock()
 	defer c.mu.Unlock()
-	return c.lastErr
+	if c.lastErr == nil {
+		return nil
+	}
+	return []cluster.Issue{{
+		Kind:       api.IssueCredentialExpiring,
+		Message:    c.lastErr.Error(),
+		BreaksMail: !c.expiresAt.IsZero() && c.expiresAt.Sub(c.term.WallClock()) < cluster.ExpiryPagePeriod,
+	}}
 }
 
 // renewIfDue obtains a certificate if one is due. It returns an error if the certificate is still
@@ -156,6 +165,9 @@ func (c *certRenewer) renewIfDue() error {
 	}
 	names := platform.SetupAndAPIHosts(p.Apex)
 	renewAt, expiresAt := cert.renewalWindow(names)
+	c.mu.Lock()
+	c.expiresAt = expiresAt
+	c.mu.Unlock()
 	if cert.CA == ca && c.term.WallClock().Before(renewAt) {
 		return nil
 	}

@@ -10,6 +10,7 @@ import (
 	"sync/atomic"
 	"time"
 
+	"authd/api"
 	"authd/cluster"
 	"authd/cluster/fairqueue"
 	"authd/cluster/state"
@@ -462,21 +463,21 @@ func (c *dnsChecker) issues() (list []cluster.Issue) {
 	c.mu.Lock()
 	defer c.mu.Unlock()
 	if c.blindSince != 0 {
-		const message = "this node cannot check customers' DNS: not even the servers of a top-level domain answer it"
-		list = append(list, cluster.Issue{Code: "outbound_dns_blocked", Since: c.blindSince, Message: message})
+		const message = "the leader cannot check customers' DNS: not even the servers of a top-level domain answer it"
+		list = append(list, cluster.Issue{Kind: api.IssueDNSChecksFailing, Since: c.blindSince, Message: message})
 	}
 	if c.numHeld > 0 {
 		message := "the DNS records of many customers appear to be broken. In case its own checks are at fault, " +
 			"authd still sends the mail of " + i18n.FormatCount(c.numHeld, "such domain")
-		list = append(list, cluster.Issue{Code: "mass_dns_check_failure", Message: message})
+		list = append(list, cluster.Issue{Kind: api.IssueDNSChecksFailing, Message: message})
 	}
 	if c.lag > maxDNSCheckLag {
 		message := fmt.Sprintf("DNS checks of new or failing domains are delayed by %s", c.lag.Round(time.Minute))
-		list = append(list, cluster.Issue{Code: "dns_checks_delayed", Message: message})
+		list = append(list, cluster.Issue{Kind: api.IssueDNSChecksFailing, Message: message})
 	}
 	isDevelopment := c.term.Node.State().Settings().VerificationDisabled
 	if err := c.resolverErr.Load(); err != nil && *err != nil && !isDevelopment {
-		list = append(list, cluster.Issue{Code: "resolvers_not_validating", Message: (*err).Error()})
+		list = append(list, cluster.Issue{Kind: api.IssueDNSChecksFailing, Message: (*err).Error()})
 	}
 	return list
 }

@@ -53,7 +53,7 @@ func (tc *testCluster) stopped(ids []state.ID) []state.ID {
 
 func (tc *testCluster) wantIssues(want string) {
 	tc.t.Helper()
-	if got := issueCodes(tc.checker().issues()); got != want {
+	if got := issueKinds(tc.checker().issues()); got != want {
 		tc.t.Errorf("issues = %q, want %q", got, want)
 	}
 }
@@ -174,7 +174,7 @@ func TestMassFailureStopsOldestDomainsFirst(t *testing.T) {
 		if got := tc.stopped(ids); !slices.Equal(got, ids[:3*minFailuresPerWindow]) {
 			t.Errorf("%d domains stopped in three hours, want the oldest %d", len(got), 3*minFailuresPerWindow)
 		}
-		tc.wantIssues("mass_dns_check_failure")
+		tc.wantIssues("dns_checks_failing")
 		if _, err := tc.leader.VerifyDomain(t.Context(), ids[99]); err != nil || tc.canSend(ids[99]) {
 			t.Errorf("VerifyDomain() = %v with %v, want the failure confirmed", err, tc.domain(ids[99]).Problems())
 		}
@@ -272,7 +272,7 @@ func TestOwnFirewallIsTheOperatorsProblem(t *testing.T) {
 				t.Errorf("checkedRecently() = %t after %s, want true only after a day", got, wait)
 			}
 		}
-		tc.wantIssues("outbound_dns_blocked")
+		tc.wantIssues("dns_checks_failing")
 		status, entries := tc.domain(claim).Status(), tc.proposedCommandCount()
 		if status != health.NeedsOperator || entries != 1 || len(tc.stopped(ids)) > 0 {
 			t.Errorf("the claim is %s after %d entries, want needs_operator and no other change", status, entries)
@@ -303,7 +303,7 @@ func TestKeyStepWaitsForCommittedCheck(t *testing.T) {
 		if d := tc.waitFor(25*hour, "the timeout", isChecked); d < day {
 			t.Errorf("a result that was not committed counts after %s, want a day", d)
 		}
-		tc.wantIssues("dns_checks_delayed")
+		tc.wantIssues("dns_checks_failing")
 		setQuorum(true)
 		tc.waitFor(time.Minute, "another attempt", func() bool { return tc.domain(id).Status() != health.Ready })
 	})

@@ -10,6 +10,7 @@ import (
 	"sync/atomic"
 	"time"
 
+	"authd/api"
 	"authd/cluster"
 	"authd/cluster/fairqueue"
 	"authd/cluster/state"
@@ -286,5 +287,5 @@ func (j *keyJob) issues() []cluster.Issue {
 	if now.Sub(oldest.since) < maxTaskFailure {
 		return nil
 	}
-	return []cluster.Issue{{Code: "rotation_stalled", Since: oldest.since.Unix(), Message: oldest.message}}
+	return []cluster.Issue{{Kind: api.IssueRotationStalled, Since: oldest.since.Unix(), Message: oldest.message}}
 }

@@ -350,10 +350,6 @@ func (l *Leader) Issues() []cluster.Issue {
 	if t == nil {
 		return nil
 	}
-	list := slices.Concat(t.parentChecker.issues(t.Now()), t.dnsChecker.issues(), t.secondaryMonitor.issues(),
-		t.watermarkJob.issues(), t.keyJob.issues())
-	if err := t.certRenewer.lastError(); err != nil {
-		list = append(list, cluster.Issue{Code: "acme_renewal_failed", Message: err.Error()})
-	}
-	return list
+	return slices.Concat(t.parentChecker.issues(t.Now()), t.dnsChecker.issues(), t.secondaryMonitor.issues(),
+		t.watermarkJob.issues(), t.keyJob.issues(), t.certRenewer.issues())
 }

@@ -153,8 +153,8 @@ func TestLeaderReportsItsIssues(t *testing.T) {
 	apex := parseName(t, "p-dns.test.")
 	tm.certRenewer.lastErr = errors.New("the CA does not answer")
 	tm.dnsChecker.lag = time.Hour
-	want := "dns_checks_delayed, acme_renewal_failed"
-	if got := issueCodes(l.Issues()); got != want {
+	want := "dns_checks_failing, credential_expiring"
+	if got := issueKinds(l.Issues()); got != want {
 		t.Errorf("issue codes = %s, want %s", got, want)
 	}
 
@@ -162,12 +162,12 @@ func TestLeaderReportsItsIssues(t *testing.T) {
 	// where no name server has a node's address, that cannot be detected.
 	checker := tm.parentChecker
 	checker.historyByZone = map[zone.Name]*parentCheckHistory{apex: {lastAnsweredCheck: ParentCheck{UnreachableServers: []unreachableServer{{Address: netip.MustParseAddr("192.0.2.53")}}}}}
-	if got := issueCodes(checker.issues(now)); got != "" {
+	if got := issueKinds(checker.issues(now)); got != "" {
 		t.Errorf("issues behind NAT = %s, want none", got)
 	}
 	n.peerAddress = "192.0.2.54:7301"
-	if got := issueCodes(checker.issues(now)); got != "nameserver_address_stale ns1" {
-		t.Errorf("issues after losing a machine = %s, want nameserver_address_stale ns1", got)
+	if got := issueKinds(checker.issues(now)); got != "delegation_wrong p-dns.test" {
+		t.Errorf("issues after losing a machine = %s, want delegation_wrong p-dns.test", got)
 	}
 
 	// Behind NAT, no node may ever reach the public addresses. If the delegation is correct, the
@@ -175,12 +175,12 @@ func TestLeaderReportsItsIssues(t *testing.T) {
 	view := zone.ParentView{Hosts: []zone.ParentHost{{Address: netip.MustParseAddr("192.0.2.53"), QueryProblem: "no reply"}}}
 	unreached := ParentCheck{Zone: apex, Status: ParentStatusSame}
 	unreached.checkResolvable(n.State(), []zone.ParentServer{parentServerWith(t, "ns1=192.0.2.53")}, &view, now)
-	for want, differences := range map[string][]ParentDifference{"zone_reachability_unknown p-dns.test": nil, "delegation_mismatch p-dns.test": {{Kind: DifferenceGlue, Name: apex}}} {
+	for want, differences := range map[string][]ParentDifference{"install_incomplete p-dns.test": nil, "delegation_wrong p-dns.test": {{Kind: DifferenceGlue, Name: apex}}} {
 		checker.historyByZone = map[zone.Name]*parentCheckHistory{apex: {}}
 		unreached.Differences = differences
 		checker.recordCheck(unreached, now)
 		checker.recordCheck(unreached, now)
-		if got := issueCodes(checker.issues(now)); got != want {
+		if got := issueKinds(checker.issues(now)); got != want {
 			t.Errorf("issues for a zone that was never reached = %q, want %q", got, want)
 		}
 	}
@@ -203,16 +203,16 @@ func TestLeaderReportsItsIssues(t *testing.T) {
 		down.resolvableFromOtherNode = c.elsewhere
 		checker.recordCheck(down, now)
 		checker.recordCheck(down, now)
-		if got := checker.issues(now); issueCodes(got) != "zone_unresolvable p-dns.test" || got[0].BreaksMail != c.breaksMail {
-			t.Errorf("%+v: issues = %+v, want zone_unresolvable with BreaksMail = %t", c, got, c.breaksMail)
+		if got := checker.issues(now); issueKinds(got) != "delegation_wrong p-dns.test" || got[0].BreaksMail != c.breaksMail {
+			t.Errorf("%+v: issues = %+v, want delegation_wrong with BreaksMail = %t", c, got, c.breaksMail)
 		}
 	}
 }
 
-func issueCodes(list []cluster.Issue) string {
+func issueKinds(list []cluster.Issue) string {
 	var parts []string
 	for _, issue := range list {
-		parts = append(parts, strings.TrimSpace(issue.Code+" "+issue.Subject))
+		parts = append(parts, strings.TrimSpace(string(issue.Kind)+" "+issue.Subject))
 	}
 	return strings.Join(parts, ", ")
 }

@@ -8,6 +8,7 @@ import (
 	"sync"
 	"time"
 
+	"authd/api"
 	"authd/cluster"
 	"authd/cluster/state"
 	"authd/zone"
@@ -220,22 +221,29 @@ func (pc *parentChecker) issues(now time.Time) (list []cluster.Issue) {
 			continue
 		}
 		apex := p.Apex.Host()
-		list = append(list, pc.deadAddressIssues(st, p.Apex, z.lastAnsweredCheck.UnreachableServers)...)
-		if z.isDown(p, now) {
-			list = append(list, cluster.Issue{
-				Code:       "zone_unresolvable",
-				Subject:    apex,
-				BreaksMail: p.HasEverResolved && !z.lastAnsweredCheck.resolvableFromOtherNode,
-				Message:    "receivers cannot resolve " + apex + ": " + z.lastAnsweredCheck.downReason,
-			})
-		} else if z.unansweredReason != "" && now.Sub(z.unansweredSince) >= parentUnreachableIssueDelay {
-			list = append(list, cluster.Issue{Code: "delegation_mismatch", Subject: apex, Since: z.unansweredSince.Unix(), Message: fmt.Sprintf("cannot check the delegation of %s, because no server of the parent zone has responded for a day: %s", apex, z.unansweredReason)})
-		} else if len(z.confirmedDifferences) > 0 {
+		check := &z.lastAnsweredCheck
+		list = append(list, pc.deadAddressIssues(st, p.Apex, check.UnreachableServers)...)
+		issue := cluster.Issue{Kind: api.IssueDelegationWrong, Subject: apex}
+		switch {
+		case z.isDown(p, now):
+			issue.Message = "receivers cannot resolve " + apex + ": " + check.downReason
+			issue.BreaksMail = p.HasEverResolved && !check.resolvableFromOtherNode
+		case z.unansweredReason != "" && now.Sub(z.unansweredSince) >= parentUnreachableIssueDelay:
+			issue.Message = "cannot check the delegation of " + apex +
+				", because no server of the parent zone has responded for a day: " + z.unansweredReason
+			issue.Since = z.unansweredSince.Unix()
+		case len(z.confirmedDifferences) > 0:
 			d := z.confirmedDifferences[0]
-			list = append(list, cluster.Issue{Code: "delegation_mismatch", Subject: apex, Message: fmt.Sprintf("the delegation of %s does not match authd's configuration: %s: %s", apex, d.Name.Host(), d.Message)})
-		} else if z.health.isFailing(now) && !z.lastAnsweredCheck.resolvableFromOtherNode {
-			list = append(list, cluster.Issue{Code: "zone_reachability_unknown", Subject: apex, Message: "cannot confirm that " + apex + " resolves from the Internet, because no node has ever reached its public addresses. This is normal behind NAT"})
+			const format = "the delegation of %s does not match authd's configuration: %s: %s"
+			issue.Message = fmt.Sprintf(format, apex, d.Name.Host(), d.Message)
+		case z.health.isFailing(now) && !check.resolvableFromOtherNode:
+			issue.Kind = api.IssueInstallIncomplete
+			issue.Message = "no node has ever reached the public addresses of " + apex + ", which is normal " +
+				"behind NAT. On a machine outside your network, run: dig +trace SOA " + apex
+		default:
+			continue
 		}
+		list = append(list, issue)
 	}
 	return list
 }
@@ -257,8 +265,10 @@ func (pc *parentChecker) deadAddressIssues(st state.State, apex zone.Name, unrea
 			return isNodeAddr[a] || !slices.ContainsFunc(unreachable, func(s unreachableServer) bool { return s.Address == a })
 		}
 		if !slices.ContainsFunc(s.Addresses, isAlive) {
-			list = append(list, cluster.Issue{Code: "nameserver_address_stale", Subject: s.Label,
-				Message: fmt.Sprintf("%s.%s points to %s, which does not respond, so many lookups are slow or fail", s.Label, apex.Host(), s.Addresses[0])})
+			const format = "%[1]s.%[2]s points to %[3]s, which does not respond, so many lookups are slow or fail. " +
+				"Point it at a running node: authd nameserver set %[1]s ADDRESS"
+			message := fmt.Sprintf(format, s.Label, apex.Host(), s.Addresses[0])
+			list = append(list, cluster.Issue{Kind: api.IssueDelegationWrong, Subject: apex.Host(), Message: message})
 		}
 	}
 	if !anyNodeAddr {

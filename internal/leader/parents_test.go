@@ -235,7 +235,7 @@ func TestParentDifferenceNeedsTwoAnsweredChecks(t *testing.T) {
 	if s := check(stale, nil); s.Differences != 1 || s.Unknown {
 		t.Errorf("after two checks with stale glue: %+v, want one confirmed difference", s)
 	}
-	if issues := l.Issues(); len(issues) == 0 || issues[0].Code != "delegation_mismatch" || !strings.Contains(issues[0].Message, "192.0.2.9") {
+	if issues := l.Issues(); len(issues) == 0 || issues[0].Kind != "delegation_wrong" || !strings.Contains(issues[0].Message, "192.0.2.9") {
 		t.Errorf("Issues() = %+v, want a parents issue that names 192.0.2.9", issues)
 	}
 	if s := check("", errors.New("SERVFAIL")); s.Differences != 1 || !s.Unknown {

@@ -7,6 +7,7 @@ import (
 	"slices"
 	"time"
 
+	"authd/api"
 	"authd/cluster"
 	"authd/cluster/state/platform"
 )
@@ -60,7 +61,8 @@ func (s *secondaryMonitor) zoneStatesAtAddresses(sec *platform.Secondary) (list 
 func (s *secondaryMonitor) issues() (list []cluster.Issue) {
 	st, now := s.term.Node.State(), s.term.Now()
 	add := func(name string, since int64, format string, args ...any) {
-		list = append(list, cluster.Issue{Code: "secondary_behind", Subject: name, Since: since, Message: fmt.Sprintf(format, args...)})
+		message := fmt.Sprintf(format, args...)
+		list = append(list, cluster.Issue{Kind: api.IssueSecondaryBehind, Subject: name, Since: since, Message: message})
 	}
 	for _, status := range s.listStates() {
 		sec, ok := st.PlatformConfig().Secondary(status.Name)

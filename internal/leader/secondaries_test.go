@@ -587,7 +587,7 @@ func putTestSecondaryCommand() state.Command {
 // formatIssues returns the code and message of each issue, one per line.
 func formatIssues(list []cluster.Issue) (text string) {
 	for _, issue := range list {
-		text += issue.Code + ": " + issue.Message + "\n"
+		text += string(issue.Kind) + ": " + issue.Message + "\n"
 	}
 	return text
 }

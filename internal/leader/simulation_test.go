@@ -100,7 +100,7 @@ func (sim *simulation) runFaultyPeriod(episode int) {
 			current[a.kind+a.subject] = since
 			if time.Since(since) > a.maxUnreportedDuration && !reported[a.subject] && !sim.wasReported(a) {
 				reported[a.subject] = true
-				sim.t.Errorf("episode %d: anomaly unreported for %s: %s: %s; issues: %q", episode, time.Since(since), a.kind, a.subject, issueCodes(sim.leader.Issues()))
+				sim.t.Errorf("episode %d: anomaly unreported for %s: %s: %s; issues: %q", episode, time.Since(since), a.kind, a.subject, issueKinds(sim.leader.Issues()))
 			}
 		}
 		firstSeen = current
@@ -271,7 +271,7 @@ type anomaly struct {
 	kind, subject         string
 	domain                *state.Domain
 	maxUnreportedDuration time.Duration // how long it may last without being reported
-	issueCode             string        // issue that reports it
+	issueKind             string        // issue that reports it
 }
 
 // countCustomerRecords returns how many of d's key and delegation records exist in the customer's
@@ -320,7 +320,7 @@ func (sim *simulation) seesDNS() bool {
 // wasReported reports whether an issue reveals the anomaly.
 func (sim *simulation) wasReported(a anomaly) bool {
 	return slices.ContainsFunc(sim.leader.Issues(), func(issue cluster.Issue) bool {
-		return issue.Code == a.issueCode || issue.Code == "outbound_dns_blocked" // tasks wait for checks
+		return string(issue.Kind) == a.issueKind || issue.Kind == "dns_checks_failing" // tasks wait for checks
 	})
 }
 
@@ -352,7 +352,7 @@ func (sim *simulation) remainingAnomalies() (list []anomaly) {
 	}
 	list = append(list, sim.currentAnomalies()...)
 	for _, issue := range sim.leader.Issues() {
-		add("unexpected issue "+issue.Code, "%s", issue.Message)
+		add("unexpected issue "+string(issue.Kind), "%s", issue.Message)
 	}
 	for _, s := range sim.leader.term.Load().secondaryMonitor.listStates() {
 		if s.BehindSince != 0 && now-s.BehindSince > 3600 {
@@ -449,7 +449,7 @@ func TestOnlyFailingRotationRaisesIssue(t *testing.T) {
 				sim.mustApply(state.StartRotation{ID: state.ID{i + 1}, RotationSpec: spec})
 				time.Sleep(50 * time.Minute)
 			}
-			if got := issueCodes(sim.leader.Issues()); got != want {
+			if got := issueKinds(sim.leader.Issues()); got != want {
 				t.Errorf("issues = %q, want %q", got, want)
 			}
 		})
@@ -463,11 +463,11 @@ func TestDeletedZoneClearsSecondaryIssue(t *testing.T) {
 		sim.mustApply(state.PatchDomain{ID: d.ID, DMARC: new("v=DMARC1; p=none")})
 		sim.mustApply(state.DeleteDomain{ID: d.ID})
 		time.Sleep(hour)
-		if got := issueCodes(sim.leader.Issues()); !strings.Contains(got, "secondary_behind") {
+		if got := issueKinds(sim.leader.Issues()); !strings.Contains(got, "secondary_behind") {
 			t.Errorf("issues while the secondary rejects the zone = %q, want secondary_behind", got)
 		}
 		time.Sleep(23 * day)
-		if got := issueCodes(sim.leader.Issues()); strings.Contains(got, "secondary_behind") {
+		if got := issueKinds(sim.leader.Issues()); strings.Contains(got, "secondary_behind") {
 			t.Errorf("issues after the zone was deleted = %q, want no secondary_behind", got)
 		}
 	})

@@ -8,6 +8,7 @@ import (
 	"sync"
 	"time"
 
+	"authd/api"
 	"authd/cluster"
 	"authd/cluster/state"
 	"authd/cluster/state/platform"
@@ -212,7 +213,7 @@ func (j *watermarkJob) issues() []cluster.Issue {
 		return nil
 	}
 	return []cluster.Issue{{
-		Code:    "rotation_stalled",
+		Kind:    api.IssueRotationStalled,
 		Since:   j.term.Now().Add(-waited).Unix(),
 		Message: "planned rotations wait until all name servers have the new keys: " + blocker.Error(),
 	}}

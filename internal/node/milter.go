@@ -86,7 +86,7 @@ func UpdateMilterNodes(ctx context.Context, admin *api.Client, joining ...string
 	if err != nil {
 		return err
 	}
-	status, err := admin.GetCluster(ctx)
+	status, err := admin.GetStatus(ctx)
 	if err != nil {
 		return err
 	}

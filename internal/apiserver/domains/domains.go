@@ -48,7 +48,6 @@ func (h *API) registerDomains(routes *request.Routes) {
 		"Each is the domain's name, a name below it, or one above it up to the registered domain.",
 		"authd checks the DMARC policy of a new name before it approves mail from there.",
 	), h.setFromDomains)
-	registerOverview(routes)
 }
 
 func (h *API) showDomain(ctx context.Context, in *request.DomainPath) (*domainResponse, error) {

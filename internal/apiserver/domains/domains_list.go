@@ -124,10 +124,15 @@ func (in *listDomainsInput) candidates(st state.State, id state.ID, name zone.Na
 	case in.Status == api.StatusNeedsCustomer && in.State == "":
 		return st.DomainsWithStatus(health.NeedsCustomer, id)
 	}
-	for _, s := range domainStates {
+	for _, s := range States() {
 		if s != state.DomainVerified && s.String() == string(in.State) {
 			return st.DomainsInState(s, id)
 		}
 	}
 	return st.DomainsSortedByName(name, id)
+}
+
+// States returns the states that a domain can be in.
+func States() []state.DomainState {
+	return []state.DomainState{state.DomainPending, state.DomainVerified, state.DomainLost, state.DomainDeleting}
 }

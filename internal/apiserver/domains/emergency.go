@@ -286,11 +286,8 @@ func (h *rotationHandler) staleServers(ctx context.Context, st state.State, now,
 			names = append(names, m.ID)
 		}
 		for _, issue := range m.Issues {
-			switch issue.Code {
-			case "duplicate_node":
-				names = append(names, "the duplicate of "+issue.Subject)
-			case "history_conflict", "split_brain":
-				names = append(names, "a node with conflicting data")
+			if issue.Kind == api.IssueNodeDiverged {
+				names = append(names, cmp.Or(issue.Subject, m.ID))
 			}
 		}
 	}

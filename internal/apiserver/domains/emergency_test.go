@@ -128,14 +128,8 @@ func TestExposureHasNoEndWithStaleNodes(t *testing.T) {
 			t.Errorf("exposure = %+v, want no end because of %s", e, want)
 		}
 	}
-	for code, want := range map[string]string{
-		"duplicate_node":   "the duplicate of node-3",
-		"history_conflict": "conflicting data",
-		"split_brain":      "conflicting data",
-	} {
-		h.Members[0].Issues = []cluster.Issue{{Code: code, Subject: "node-3"}}
-		check(want)
-	}
+	h.Members[0].Issues = []cluster.Issue{{Kind: api.IssueNodeDiverged, Subject: "the duplicate of node-3"}}
+	check("the duplicate of node-3")
 	h.Members[0].Issues = nil
 	h.Members = append(h.Members, cluster.MemberStatus{Member: cluster.Member{ID: "node-2"}, ServingDNS: true})
 	check("node-2")

@@ -137,10 +137,10 @@ func TestKeyFetchDistinguishesPendingFromUnknown(t *testing.T) {
 	}
 
 	// A node that is behind may not know a new domain yet.
-	for _, issue := range []cluster.Issue{{Code: "no_leader", Message: "no leader"}, {Code: "catching_up", Message: "behind"}} {
-		h.NodeIssues = []cluster.Issue{issue}
+	for _, c := range []cluster.Condition{{NoLeader: true}, {CatchingUp: true}} {
+		h.NodeCondition = c
 		if a := h.DoAs("signer", "GET", "/v1/dkim/nobody.example", ""); a.Code != http.StatusServiceUnavailable || a.Header().Get("Retry-After") == "" {
-			t.Errorf("key fetch during issue %s = %d %s, want 503 with Retry-After", issue.Code, a.Code, a.Body)
+			t.Errorf("key fetch with %+v = %d %s, want 503 with Retry-After", c, a.Code, a.Body)
 		}
 		checkDeferred("send.customer.example")
 	}

@@ -200,8 +200,8 @@ func TestAPIOverTLS(t *testing.T) {
 		t.Cleanup(func() { resp.Body.Close() })
 		return resp
 	}
-	if r := do("GET", "/v1/cluster", nil); r.StatusCode != http.StatusOK || r.ProtoMajor != 2 {
-		t.Errorf("GET /v1/cluster = %s %s, want HTTP/2 and 200", r.Proto, r.Status)
+	if r := do("GET", "/v1/status", nil); r.StatusCode != http.StatusOK || r.ProtoMajor != 2 {
+		t.Errorf("GET /v1/status = %s %s, want HTTP/2 and 200", r.Proto, r.Status)
 	}
 	oversized := io.MultiReader(strings.NewReader(`{"id":"x","name":"`), io.LimitReader(servertest.InfiniteSpaceReader{}, 8<<20))
 	if r := do("POST", "/v1/tenants", oversized); r.StatusCode != http.StatusRequestEntityTooLarge || r.Header.Get("Content-Type") != "application/problem+json" {
@@ -211,8 +211,8 @@ func TestAPIOverTLS(t *testing.T) {
 	if err != nil {
 		t.Fatal(err)
 	}
-	if r := do("POST", "/v1/cluster/restore", bytes.NewReader(saved)); r.StatusCode != http.StatusOK {
-		t.Errorf("restore snapshot = %s, want 200", r.Status)
+	if r := do("POST", "/v1/cluster/restore", bytes.NewReader(saved)); r.StatusCode != http.StatusNoContent {
+		t.Errorf("restore snapshot = %s, want 204", r.Status)
 	}
 }
 

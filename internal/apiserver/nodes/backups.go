@@ -60,7 +60,7 @@ func (h *API) registerBackups(routes *request.Routes) {
 	request.Register(routes, huma.Operation{
 		OperationID: "confirm-backup", Method: http.MethodPost, Path: "/v1/cluster/backup/confirm", Tags: tags,
 		Summary: "Confirm that a backup is complete and safely stored",
-		Description: "`GET /v1/issues` reports an issue if the last confirmed backup is old, or requires a key-encryption key that has been " +
+		Description: "`GET /v1/status` reports an issue if the last confirmed backup is old, or requires a key-encryption key that has been " +
 			"replaced. `authd backup save` calls this operation automatically.",
 	}, func(ctx context.Context, in *confirmBackupRequest) (*struct{}, error) {
 		h.awaitElection(ctx)
@@ -89,7 +89,7 @@ func (h *API) registerBackups(routes *request.Routes) {
 			Schema: &huma.Schema{Type: huma.TypeBoolean},
 		}},
 		RequestBody: &huma.RequestBody{Required: true, Content: binary},
-		Responses:   map[string]*huma.Response{"200": {Description: "The restored cluster", Content: request.JSONContent(routes.Schema(api.Cluster{}))}},
+		Responses:   map[string]*huma.Response{"204": {Description: "The backup is restored"}},
 	}, h.restoreBackup)
 }
 
@@ -110,14 +110,9 @@ func (h *API) awaitElection(ctx context.Context) {
 // checkDataIsCurrent returns an error if this node knows that its data may not be the cluster's. Its
 // backups then do not count. It still delivers them, because it may hold the only good copy.
 func (h *API) checkDataIsCurrent() error {
-	for _, issue := range h.Node.Issues() {
-		if issue.Subject != "" {
-			continue // it concerns another machine
-		}
-		switch issue.Code {
-		case "node_diverged", "node_fenced", "catching_up", "voting_suspended", "no_leader":
-			return request.Errorf(http.StatusConflict, api.CodeConflict, "", "the backup may lack changes, because %s reports %s. Save another one from a healthy node", h.NodeID, issue.Code)
-		}
+	if h.Node.Condition().MayLackChanges() {
+		return request.Errorf(http.StatusConflict, api.CodeConflict, "", "the backup may lack changes, because %s "+
+			"is not up to date; see authd status. Save another one from a healthy node", h.NodeID)
 	}
 	return nil
 }
@@ -188,7 +183,7 @@ func (h *API) restoreBackup(w http.ResponseWriter, r *http.Request) {
 		return
 	}
 	req.SetLogIndexHeader(index)
-	request.WriteJSON(w, http.StatusOK, h.viewCluster(r.Context()).Body)
+	w.WriteHeader(http.StatusNoContent)
 }
 
 // acquireLeadership makes this node the leader. Any node accepts a restore request, but only the

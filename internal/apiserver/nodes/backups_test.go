@@ -32,12 +32,12 @@ func TestBackupIsRecordedOnlyWhenConfirmed(t *testing.T) {
 }
 
 func TestBackupOfStaleNodeIsNotRecorded(t *testing.T) {
-	for _, code := range []string{"node_diverged", "no_leader"} {
-		t.Run(code, func(t *testing.T) {
+	for name, c := range map[string]cluster.Condition{"fenced": {Fenced: true}, "no leader": {NoLeader: true}} {
+		t.Run(name, func(t *testing.T) {
 			env := servertest.New(t)
 			history := &fakeBackupHistory{}
 			env.Configure(func(c *apiserver.Config) { c.BackupHistory = history })
-			env.NodeIssues = []cluster.Issue{{Code: code}}
+			env.NodeCondition = c
 			env.MustDo(http.StatusOK, "GET", "/v1/cluster/backup", "")
 			env.MustDo(http.StatusConflict, "POST", "/v1/cluster/backup/confirm", "")
 			if !history.savedAt.IsZero() {
@@ -130,8 +130,8 @@ func TestOnlyLocalRootCanSkipSeal(t *testing.T) {
 		path := "/v1/cluster/restore?" + option + "=true"
 		env.MustDo(http.StatusForbidden, "POST", path, string(env.EncodedState()))
 		r := httptest.NewRequest("POST", path, bytes.NewReader(env.EncodedState()))
-		if resp := env.Send(servertest.OnLocalSocket(r)); resp.Code != http.StatusOK {
-			t.Errorf("POST %s as root = %d %s, want 200", path, resp.Code, resp.Body)
+		if resp := env.Send(servertest.OnLocalSocket(r)); resp.Code != http.StatusNoContent {
+			t.Errorf("POST %s as root = %d %s, want 204", path, resp.Code, resp.Body)
 		}
 	}
 }

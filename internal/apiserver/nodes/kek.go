@@ -21,11 +21,12 @@ func (h *API) registerKEK(routes *request.Routes) {
 		OperationID: "rotate-kek", Method: http.MethodPost, Path: "/v1/cluster/kek", Tags: tags,
 		Summary: "Re-encrypt all private keys with another version of the key-encryption key",
 		Description: "Rejected unless every node confirms over its peer connection that it holds the version. Re-encryption runs in the background " +
-			"and continues across leader changes. `GET /v1/cluster` shows the progress.",
+			"and continues across leader changes. `GET /v1/status` shows the progress.",
 	}, h.rotateKEK)
 }
 
-func viewKEK(st state.State, members []cluster.MemberStatus) api.KEKStatus {
+// ViewKEK returns the versions of the key-encryption key that st needs, and that members hold.
+func ViewKEK(st state.State, members []cluster.MemberStatus) api.KEKStatus {
 	out := api.KEKStatus{CurrentVersion: st.KEKVersion(), KeyCountByVersion: map[string]int{}, KeysToReencrypt: st.NumKeysToReseal(), Nodes: []api.NodeKEKVersions{}}
 	for v, count := range st.SealedCountByKEK() {
 		out.KeyCountByVersion[strconv.Itoa(int(v))] = count
@@ -58,5 +59,5 @@ func (h *API) rotateKEK(ctx context.Context, in *struct {
 	if _, err := h.Write(ctx, in.WaitParam, in.Body.Reason, state.SetKEK{Version: in.Body.TargetVersion}); err != nil {
 		return nil, err
 	}
-	return &struct{ Body api.KEKStatus }{viewKEK(h.Replica.State(), h.Members.Status(ctx))}, nil
+	return &struct{ Body api.KEKStatus }{ViewKEK(h.Replica.State(), h.Members.Status(ctx))}, nil
 }

@@ -34,7 +34,7 @@ func TestKEKRotationRequiresKeyOnAllNodes(t *testing.T) {
 	rotate(http.StatusOK, `"keys_to_reencrypt":1`)
 	rotate(http.StatusOK, `"current_version":2`)
 	env.MustDo(http.StatusConflict, "POST", "/v1/cluster/kek", `{"target_version":1}`)
-	got := servertest.Decode[api.Cluster](env, env.MustDo(http.StatusOK, "GET", "/v1/cluster", "")).KEK
+	got := servertest.Decode[api.Status](env, env.MustDo(http.StatusOK, "GET", "/v1/status", "")).KEK
 	if got.CurrentVersion != 2 || got.KeyCountByVersion["1"] != 1 || got.KeysToReencrypt != 1 || len(got.Nodes) != 2 {
 		t.Errorf("KEK status = %+v, want version 2, 1 key left under version 1, and 2 nodes", got)
 	}

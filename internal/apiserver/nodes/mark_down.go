@@ -9,7 +9,6 @@ import (
 
 	"authd/api"
 	"authd/cluster"
-	"authd/cluster/state"
 	"authd/cluster/state/nodes"
 	"authd/internal/apiserver/request"
 )
@@ -33,7 +32,7 @@ func (h *API) registerMarkDown(routes *request.Routes) {
 	}, h.setNodeDown)
 }
 
-func (h *API) setNodeDown(ctx context.Context, in *MarkDownRequest) (*clusterResponse, error) {
+func (h *API) setNodeDown(ctx context.Context, in *MarkDownRequest) (*struct{}, error) {
 	st, down := h.Replica.State(), in.Body.MarkedDown
 	var node *cluster.MemberStatus
 	otherServing := 0
@@ -59,15 +58,5 @@ func (h *API) setNodeDown(ctx context.Context, in *MarkDownRequest) (*clusterRes
 	if _, err := h.Write(ctx, in.WaitParam, in.ReasonParam.Reason, nodes.MarkDown{Node: in.ID, Down: down}); err != nil {
 		return nil, err
 	}
-	return h.viewCluster(ctx), nil
-}
-
-// viewMarkedDown returns when and why an operator marked the node down, or nil if it is not marked
-// down.
-func viewMarkedDown(st state.State, id string) *api.NodeDownMark {
-	mark, down := st.Nodes().MarkedDown(id)
-	if !down {
-		return nil
-	}
-	return &api.NodeDownMark{Since: request.UnixTime(mark.Since), Reason: mark.Reason}
+	return nil, nil
 }

@@ -12,7 +12,6 @@ import (
 	"net/http"
 	"slices"
 	"strconv"
-	"sync"
 	"time"
 
 	"github.com/danielgtaylor/huma/v2"
@@ -24,10 +23,7 @@ import (
 	"authd/cluster/state/apply"
 	"authd/cluster/state/nodes"
 	"authd/internal/apiserver/request"
-	"authd/internal/apiserver/signing"
 )
-
-type clusterResponse struct{ Body api.Cluster }
 
 // An API serves the operations that manage the cluster. Its fields are its dependencies.
 type API struct {
@@ -44,8 +40,7 @@ type API struct {
 // Node is the subset of [cluster.Node] that this package uses. The methods are documented there.
 type Node interface {
 	Leader() string
-	Issues() []cluster.Issue
-	StorageVersion(ctx context.Context) cluster.StorageVersionStatus
+	Condition() cluster.Condition
 	Invite(ctx context.Context, actor cluster.Actor, m cluster.Member) (cluster.JoinToken, time.Time, error)
 	ConfirmTime(ctx context.Context, actor cluster.Actor, confirmed time.Time) error
 }
@@ -75,10 +70,6 @@ func (h *API) Register(routes *request.Routes) {
 	h.registerKEK(routes)
 	tags := []string{"Operations"}
 	request.Register(routes, huma.Operation{
-		OperationID: "get-cluster", Method: http.MethodGet, Path: "/v1/cluster", Tags: tags,
-		Summary: "Get the cluster's nodes, leader, storage version and key-encryption key versions",
-	}, func(ctx context.Context, _ *struct{}) (*clusterResponse, error) { return h.viewCluster(ctx), nil })
-	request.Register(routes, huma.Operation{
 		OperationID: "set-node-address", Method: http.MethodPost, Path: "/v1/cluster/nodes/{id}/address", Tags: tags,
 		Summary: "Set the peer address of a node that has moved",
 	}, h.setNodeAddress)
@@ -101,43 +92,11 @@ func (h *API) Register(routes *request.Routes) {
 	}, h.confirmTime)
 }
 
-func (h *API) viewCluster(ctx context.Context) *clusterResponse {
-	st := h.Replica.State()
-	out := api.Cluster{
-		ID: st.Settings().ClusterID, Nodes: []api.Member{},
-		Settings: request.ViewSettings(st), AppliedIndex: st.Index(), DomainCount: st.DomainCount(), RecoveryEpoch: st.RecoveryEpoch(),
-	}
-	var storage sync.WaitGroup // both calls poll all nodes
-	storage.Go(func() { out.StorageVersion = viewStorageVersion(h.Node.StorageVersion(ctx)) })
-	members := h.Members.Status(ctx)
-	out.Signers = signing.ListSigners(st, members, h.Now().Unix())
-	storage.Wait()
-	out.KEK = viewKEK(st, members)
-	// Read the leader last. Status waits a second for an unreachable node, and the leader may
-	// change meanwhile.
-	out.LeaderID = h.Node.Leader()
-	for _, s := range members {
-		if out.LeaderID == "" && s.Leader && s.Healthy && isFenced(members, h.NodeID) {
-			out.LeaderID = s.ID
-		}
-	}
-	for _, s := range members {
-		out.Nodes = append(out.Nodes, api.Member{
-			ID: s.ID, PeerAddress: s.Address, IsVoter: s.Voter, IsLeader: s.ID == out.LeaderID,
-			ServesDNS: s.ServingDNS, AppliedIndex: s.AppliedIndex, SoftwareVersion: s.Release, Healthy: s.Healthy, Joining: s.Joining, MarkedDown: viewMarkedDown(st, s.ID),
-		})
-	}
-	for _, r := range st.Nodes().KeyAccessHeads() {
-		out.KeyAccessLogs = append(out.KeyAccessLogs, api.KeyAccessLogHead{Node: r.Node, EntryCount: r.Seq, HeadHash: r.LastEntryHash.String(), RepeatReadCount: r.RepeatedFetches, ReportedAt: request.UnixTime(r.RecordedAt)})
-	}
-	return &clusterResponse{out}
-}
-
 func (h *API) setNodeAddress(ctx context.Context, in *struct {
 	request.ReasonParam
 	ID   string `path:"id" maxLength:"63"`
 	Body api.NodeAddress
-}) (*clusterResponse, error) {
+}) (*struct{}, error) {
 	if name, port, err := net.SplitHostPort(in.Body.PeerAddress); err != nil || name == "" || port == "" {
 		return nil, request.InvalidField("peer_address", "invalid peer address %q: must be host:port", request.TruncateInput(in.Body.PeerAddress))
 	}
@@ -157,7 +116,7 @@ func (h *API) setNodeAddress(ctx context.Context, in *struct {
 		Address: m.Address,
 		Voter:   m.Voter,
 	})
-	return h.viewCluster(ctx), nil
+	return nil, nil
 }
 
 func (h *API) actor(ctx context.Context, reason string) cluster.Actor {
@@ -229,7 +188,7 @@ func (h *API) confirmTime(ctx context.Context, in *struct {
 func (h *API) removeNode(ctx context.Context, in *struct {
 	ID string `path:"id" maxLength:"63"`
 	request.ReasonParam
-}) (*clusterResponse, error) {
+}) (*struct{}, error) {
 	found := false
 	for _, s := range h.Members.Status(ctx) {
 		found = found || s.ID == in.ID
@@ -241,7 +200,7 @@ func (h *API) removeNode(ctx context.Context, in *struct {
 		return nil, err
 	}
 	h.recordClusterEvent(ctx, in.ReasonParam.Reason, state.RecordClusterEvent{Action: state.NodeDeleted, Node: in.ID})
-	return h.viewCluster(ctx), nil
+	return nil, nil
 }
 
 // recordClusterEvent adds an event to the audit log for a change that was made outside the state
@@ -263,9 +222,4 @@ func toMembershipError(err error) error {
 		return request.FromProposeError(err)
 	}
 	return request.Errorf(http.StatusConflict, api.CodeConflict, "", "%s", err)
-}
-
-// isFenced reports whether the local node, which always responds, is fenced.
-func isFenced(members []cluster.MemberStatus, localID string) bool {
-	return slices.ContainsFunc(members, func(s cluster.MemberStatus) bool { return s.ID == localID && !s.Healthy })
 }

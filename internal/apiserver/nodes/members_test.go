@@ -16,18 +16,20 @@ import (
 
 func TestListMoveAndRemoveMembers(t *testing.T) {
 	env := servertest.New(t)
-	c := servertest.Decode[api.Cluster](env, env.MustDo(http.StatusOK, "GET", "/v1/cluster", ""))
+	c := servertest.Decode[api.Status](env, env.MustDo(http.StatusOK, "GET", "/v1/status", ""))
 	if c.LeaderID != "node-1" || len(c.Nodes) != 1 || !reflect.DeepEqual(c.Nodes[0], api.Member{ID: "node-1", PeerAddress: "127.0.0.1:7301", IsVoter: true, IsLeader: true, ServesDNS: true, AppliedIndex: 7, Healthy: true, Joining: false, MarkedDown: nil}) || !c.Settings.VerificationDisabled || c.Settings.BrandLabel != "k" {
 		t.Errorf("cluster = %+v, want node-1 as its only member and leader, and the initial settings", c)
 	}
 	const path, body = "/v1/cluster/nodes/node-2/address", `{"peer_address":"192.0.2.12:7301"}`
 	env.MustDo(http.StatusNotFound, "POST", path, body) // only a join adds a node
 	env.Members = append(env.Members, cluster.MemberStatus{Member: cluster.Member{ID: "node-2"}})
-	c = servertest.Decode[api.Cluster](env, env.MustDo(http.StatusOK, "POST", path, body))
+	env.MustDo(http.StatusNoContent, "POST", path, body)
+	c = servertest.Decode[api.Status](env, env.Do("GET", "/v1/status", ""))
 	if len(c.Nodes) != 2 || c.Nodes[1].PeerAddress != "192.0.2.12:7301" || c.Nodes[1].IsVoter {
 		t.Errorf("cluster after moving node-2 = %+v, want a nonvoter at the new address", c)
 	}
-	c = servertest.Decode[api.Cluster](env, env.MustDo(http.StatusOK, "DELETE", "/v1/cluster/nodes/node-2", ""))
+	env.MustDo(http.StatusNoContent, "DELETE", "/v1/cluster/nodes/node-2", "")
+	c = servertest.Decode[api.Status](env, env.Do("GET", "/v1/status", ""))
 	if len(c.Nodes) != 1 {
 		t.Errorf("cluster after removing node-2 = %+v, want one member", c)
 	}
@@ -84,7 +86,7 @@ func TestSnapshotSavesAndRestores(t *testing.T) {
 	}
 	env.MustDo(http.StatusNoContent, "POST", "/v1/domains/"+d.ID+"/purge?reason=test", "")
 	env.IsFollower = true // a follower must accept the request too
-	env.MustDo(http.StatusOK, "POST", "/v1/cluster/restore", saved.Body.String())
+	env.MustDo(http.StatusNoContent, "POST", "/v1/cluster/restore", saved.Body.String())
 	// The state must equal the saved one, plus an audit event for the restore.
 	want, err := state.ReadUntrustedSnapshot(saved.Body)
 	if err != nil {
@@ -111,8 +113,8 @@ func TestMembershipChangesAreAudited(t *testing.T) {
 	env := servertest.New(t)
 	head, _ := env.State().AuditLog().Head()
 	env.Members = append(env.Members, cluster.MemberStatus{Member: cluster.Member{ID: "node-2"}})
-	env.MustDo(http.StatusOK, "POST", "/v1/cluster/nodes/node-2/address?reason=moved", `{"peer_address":"192.0.2.2:7300"}`)
-	env.MustDo(http.StatusOK, "DELETE", "/v1/cluster/nodes/node-2?reason=broken", "")
+	env.MustDo(http.StatusNoContent, "POST", "/v1/cluster/nodes/node-2/address?reason=moved", `{"peer_address":"192.0.2.2:7300"}`)
+	env.MustDo(http.StatusNoContent, "DELETE", "/v1/cluster/nodes/node-2?reason=broken", "")
 	var got []string
 	for e := range env.State().AuditLog().EventsAfter(head) {
 		got = append(got, api.Event(*e).Summary()+" "+e.Reason)
@@ -158,7 +160,8 @@ func TestMarkNodeDownAndUp(t *testing.T) {
 	if len(env.State().Nodes().DownNodes()) != 0 {
 		t.Fatal("a rejected request marked a node down")
 	}
-	c := servertest.Decode[api.Cluster](env, patchNode("node-2/off?reason=its+host+is+dead", 200, ""))
+	patchNode("node-2/off?reason=its+host+is+dead", 204, "")
+	c := servertest.Decode[api.Status](env, env.Do("GET", "/v1/status", ""))
 	if mark := c.Nodes[1].MarkedDown; mark == nil || mark.Reason != "its host is dead" || mark.Since.IsZero() || c.Nodes[0].MarkedDown != nil {
 		t.Errorf("nodes = %+v, want only node-2 marked down, with the reason and a time", c.Nodes)
 	}
@@ -174,7 +177,8 @@ func TestMarkNodeDownAndUp(t *testing.T) {
 	env.Members[1].Healthy = true
 	patchNode("node-2/on", 409, "only up to index 0 of")
 	env.Members[1].AppliedIndex = env.State().Index()
-	if c := servertest.Decode[api.Cluster](env, patchNode("node-2/on", 200, "")); c.Nodes[1].MarkedDown != nil {
+	patchNode("node-2/on", 204, "")
+	if c := servertest.Decode[api.Status](env, env.Do("GET", "/v1/status", "")); c.Nodes[1].MarkedDown != nil {
 		t.Errorf("node-2 = %+v, want it no longer marked down", c.Nodes[1])
 	}
 }

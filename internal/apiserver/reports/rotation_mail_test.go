@@ -227,8 +227,8 @@ func TestReportsDetectWrongKeyAfterRotation(t *testing.T) {
 	if len(list.Items) != 1 || !strings.Contains(m.GetDetails(list.Items[0].ID).DMARCResults.FailureMessage(), "mail signed with new key "+m.signingKey(domains[badIndex]).Selector+" has failed DKIM at receivers where it used to pass, as reported by noreply-dmarc-support@google.com") {
 		t.Errorf("domains with failing mail = %+v, want only %s, failing with its new key", list.Items, domains[badIndex])
 	}
-	if issues := m.MustDo(http.StatusOK, "GET", "/v1/issues", "").Body.String(); !slices.Contains(m.ListIssues(), "soon new_key_failing_dkim") || !strings.Contains(issues, "1 domain ("+domains[badIndex]+")") {
-		t.Errorf("issues = %s, want new_key_failing_dkim for %s", issues, domains[badIndex])
+	if issues := m.ListIssues(); slices.Contains(issues, "critical many_domains_failing new keys") {
+		t.Errorf("issues = %q, want no page for one domain", issues)
 	}
 	for _, domain := range domains {
 		for _, k := range m.GetDetails(domain).Keys {

@@ -116,9 +116,6 @@ var routeTable = map[string]access{
 	"get-health":    public,
 
 	// These operations are being merged into those above.
-	"get-overview":          admin | staff,
-	"list-issues":           admin | staff,
-	"get-cluster":           admin | staff,
 	"get-domain-connect":    admin | staff,
 	"update-domain-connect": admin,
 	"update-appearance":     admin | conditional,

@@ -63,8 +63,3 @@ func ViewSettings(st state.State) api.Settings {
 	}
 	return out
 }
-
-// Diagnosisf returns an [api.Diagnosis] with a formatted message.
-func Diagnosisf(code string, responsible api.ResponsibleParty, remedy, format string, args ...any) *api.Diagnosis {
-	return &api.Diagnosis{Code: code, Message: fmt.Sprintf(format, args...), Responsible: responsible, Remedy: remedy}
-}

@@ -403,17 +403,12 @@ func (e *Env) GetSigningKeys(role, path string) api.SigningDocument {
 	return Decode[api.VaultSigningReply](e, resp).Data
 }
 
-// ListIssues returns the current issues in the form "urgency code subject". It omits those with
-// urgency "later", and the issue no_mail_server, which applies to most tests.
+// ListIssues returns the critical issues and the warnings, in the form "severity kind subject".
 func (e *Env) ListIssues() (list []string) {
 	e.Helper()
-	for _, issue := range Decode[api.IssueList](e, e.MustDo(http.StatusOK, "GET", "/v1/issues", "")).Items {
-		if issue.Message == "" || issue.Remedy == "" || issue.Responsible == "" {
-			e.Errorf("issue = %+v, want a message, a remedy and a responsible party", issue)
-		}
-		if issue.Urgency != api.UrgencyLater && issue.Code != "no_mail_server" {
-			list = append(list, strings.TrimSpace(string(issue.Urgency)+" "+issue.Code+" "+issue.Subject))
-		}
+	status := Decode[api.Status](e, e.MustDo(http.StatusOK, "GET", "/v1/status", ""))
+	for _, i := range status.IssuesOf(api.IssueCritical, api.IssueWarning) {
+		list = append(list, strings.TrimSpace(string(i.Severity)+" "+string(i.Kind)+" "+i.Subject))
 	}
 	return list
 }

@@ -31,7 +31,7 @@ import (
 type Replica struct {
 	customerNames *state.CustomerNames // see [Env.AddDomainWithSelectors]
 
-	NodeIssues              []cluster.Issue // returned by Issues
+	NodeCondition           cluster.Condition
 	NodeStats               cluster.Stats
 	OmitDefaultBackupStatus bool       // Status reports only the backups in Members
 	Mutex                   sync.Mutex // guards the fields below
@@ -263,8 +263,11 @@ func (r *Replica) Leader() string {
 	return "node-1"
 }
 
-// Issues returns r.NodeIssues.
-func (r *Replica) Issues() []cluster.Issue { return r.NodeIssues }
+// Issues returns none. Those of a member are in r.Members.
+func (r *Replica) Issues() []cluster.Issue { return nil }
+
+// Condition returns r.NodeCondition.
+func (r *Replica) Condition() cluster.Condition { return r.NodeCondition }
 
 // Stats returns r.NodeStats.
 func (r *Replica) Stats() cluster.Stats { return r.NodeStats }

@@ -55,7 +55,7 @@ func TestLinkWorksWithoutAccessTokens(t *testing.T) {
 	if a := h.RequestSetup(secret); a.Code != http.StatusOK {
 		t.Errorf("request with a setup link = %d %s, want 200", a.Code, a.Body)
 	}
-	if a := h.Do("GET", "/v1/cluster", ""); a.Code != http.StatusUnauthorized {
+	if a := h.Do("GET", "/v1/status", ""); a.Code != http.StatusUnauthorized {
 		t.Errorf("request with a revoked token = %d %s, want 401", a.Code, a.Body)
 	}
 }

@@ -2,7 +2,6 @@ package signing
 
 import (
 	"context"
-	"errors"
 	"net/http"
 	"strings"
 
@@ -17,7 +16,7 @@ import (
 // An alignmentHandler tells mail servers whether a tenant's message would pass DMARC as another
 // tenant.
 type alignmentHandler struct {
-	checkUpToDate func() error // see [API.CheckUpToDate]
+	replica Replica
 }
 
 func (h *alignmentHandler) Register(routes *request.Routes) {
@@ -55,13 +54,9 @@ func (h *alignmentHandler) checkAlignment(ctx context.Context, in *alignmentQuer
 
 	// A stale node would treat a new domain as unknown, which would let an attacker forge it.
 	req := request.FromContext(ctx)
-	staleErr := h.checkUpToDate()
-	if _, ok := req.State.PlatformConfig().FirstZone(); !ok {
-		staleErr = errors.New("the cluster has no data yet")
-	}
-	if staleErr != nil {
+	if _, hasData := req.State.PlatformConfig().FirstZone(); !hasData || h.replica.Condition().MayLackChanges() {
 		return nil, request.Errorf(http.StatusServiceUnavailable, api.CodeNoLeader, "",
-			"this node's data may be out of date; retry on another node: %s", staleErr).WithHeader("Retry-After", "5")
+			"this node's data may be out of date; retry on another node").WithHeader("Retry-After", "5")
 	}
 
 	tenant := in.Tenant

@@ -6,7 +6,6 @@ import (
 	"testing"
 
 	"authd/api"
-	"authd/cluster"
 	"authd/cluster/state/accounts"
 	"authd/internal/apiserver/servertest"
 )
@@ -95,7 +94,7 @@ func TestAlignmentOfClaims(t *testing.T) {
 
 func TestAlignmentNeedsCurrentData(t *testing.T) {
 	env := newTestEnv(t)
-	env.NodeIssues = []cluster.Issue{{Code: "no_leader", Message: "there is no leader"}}
+	env.NodeCondition.NoLeader = true
 	if resp := env.DoAs("signer", "GET", "/v1/alignment?tenant=acme&from=new.example", ""); resp.Code != http.StatusServiceUnavailable {
 		t.Errorf("GET /v1/alignment without a leader = %d %s, want 503", resp.Code, resp.Body)
 	}

@@ -78,9 +78,9 @@ const reasonAwaitingRecords = "the domain's records are missing from the custome
 // writeNoSigningDomain replies that no domain signs for the requested name, which allows the mail
 // server to reject the message. A node that may be missing recent domains replies 503 instead.
 func (h *keyHandler) writeNoSigningDomain(w http.ResponseWriter, unsigned state.UnsignedReason) {
-	if err := h.CheckUpToDate(); err != nil {
+	if h.Replica.Condition().MayLackChanges() {
 		w.Header().Set("Retry-After", "5")
-		api.WriteVaultErrors(w, http.StatusServiceUnavailable, "this node's data may be out of date; retry on another node. "+err.Error())
+		api.WriteVaultErrors(w, http.StatusServiceUnavailable, "this node's data may be out of date; retry on another node")
 		return
 	}
 	if _, hasZone := h.Replica.State().PlatformConfig().FirstZone(); !hasZone {

@@ -12,9 +12,12 @@ import (
 	"authd/internal/apiserver/request"
 )
 
-// maxSignerLag is how long a mail server may be silent or behind before operators are told, in
+// These limits say how long a mail server may be silent or behind before operators are told, in
 // seconds. A working one polls every twenty seconds.
-const maxSignerLag = 600
+const (
+	maxSignerSilence = 120
+	maxSignerLag     = 600
+)
 
 // recordContact completes c with the caller's identity, and records it if that is a mail server.
 func (a *API) recordContact(ctx context.Context, c cluster.SignerContact) {
@@ -30,7 +33,7 @@ func (a *API) recordContact(ctx context.Context, c cluster.SignerContact) {
 	a.Replica.RecordSigner(c)
 }
 
-// ListSigners returns the mail servers that have a tracked token or that the members have seen,
+// ListSigners returns the mail servers that are tracked, run on a node or have contacted one,
 // those with problems first. It omits those whose tokens were revoked.
 func ListSigners(st state.State, members []cluster.MemberStatus, now int64) []api.Signer {
 	type signerKey struct {
@@ -39,10 +42,10 @@ func ListSigners(st state.State, members []cluster.MemberStatus, now int64) []ap
 	}
 	contacts := make(map[signerKey]cluster.SignerContact)
 	for t := range st.Accounts().Tokens() {
-		if !t.Tracked {
+		c := cluster.SignerContact{Polls: shouldHavePolled(t, members, now)}
+		if !t.Tracked && !c.Polls {
 			continue
 		}
-		var c cluster.SignerContact
 		if t.Cursor != 0 {
 			c.SyncedAt = st.UnixTime(t.Cursor)
 		}
@@ -55,7 +58,9 @@ func ListSigners(st state.State, members []cluster.MemberStatus, now int64) []ap
 				continue
 			}
 			key := signerKey{token: t}
-			if !t.Tracked {
+			if _, isMilter := t.MilterNode(); isMilter {
+				c.Address = t.Note // each node sees another of its addresses
+			} else if !t.Tracked {
 				key.address = c.Address
 			}
 			contacts[key] = c.Merge(contacts[key])
@@ -65,7 +70,7 @@ func ListSigners(st state.State, members []cluster.MemberStatus, now int64) []ap
 	for key, c := range contacts {
 		t := key.token
 		list = append(list, api.Signer{
-			Name:          cmp.Or(t.Signer, t.Tenant, c.Address, t.ID),
+			Name:          cmp.Or(t.Signer, t.Tenant, c.Address, t.Note, t.ID),
 			TokenID:       t.ID,
 			TokenNote:     t.Note,
 			Tenant:        t.Tenant,
@@ -87,12 +92,22 @@ func ListSigners(st state.State, members []cluster.MemberStatus, now int64) []ap
 	return list
 }
 
+// shouldHavePolled reports whether t belongs to the milter of a node that has run for a while.
+// Nodes forget their contacts in a reboot, so a milter that then fails to start is never seen.
+func shouldHavePolled(t *accounts.AccessToken, members []cluster.MemberStatus, now int64) bool {
+	node, isMilter := t.MilterNode()
+	isNew := now-t.CreatedAt <= maxSignerLag
+	return isMilter && !isNew && slices.ContainsFunc(members, func(m cluster.MemberStatus) bool {
+		return m.ID == node && m.Uptime.Seconds() > maxSignerSilence
+	})
+}
+
 func signerState(st state.State, t *accounts.AccessToken, c cluster.SignerContact, now int64) api.SignerState {
 	follows := c.Polls && c.SyncedAt != 0
 	delaysRevocations := t.Tracked && t.Cursor <= st.Watermarks().LastRetired
 	lags := now-max(c.SyncedAt, t.CreatedAt) > maxSignerLag
 	switch {
-	case c.Polls && now-c.LastRequestAt > maxSignerLag:
+	case c.Polls && now-c.LastRequestAt > maxSignerSilence:
 		return api.SignerSilent
 	case lags && (follows || delaysRevocations):
 		return api.SignerBehind

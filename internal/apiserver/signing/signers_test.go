@@ -209,17 +209,17 @@ func TestOperatorsSeeFailingSigners(t *testing.T) {
 		token         accounts.AccessToken
 		before, after func(*feedClient)
 		emergency     bool
-		want          string // the states of the signers, and the urgencies of their issues
+		want          string // the states of the signers, and the severities of their issues
 	}{
 		{leasedToken, fetch, stop, true, "[on_demand]"},
 		{leasedToken, follow, follow, true, "[current]"},
-		{leasedToken, follow, poll, false, "[behind soon]"},
-		{leasedToken, follow, stop, false, "[silent now]"},
+		{leasedToken, follow, poll, false, "[behind warning]"},
+		{leasedToken, follow, stop, false, "[silent critical]"},
 		{tenantToken, follow, stop, true, "[silent]"},
 		{trackedToken, load, load, true, "[current]"},
-		{trackedToken, load, follow, false, "[behind soon]"},
-		{trackedToken, load, follow, true, "[behind now]"},
-		{trackedToken, stop, stop, false, "[behind soon]"},
+		{trackedToken, load, follow, false, "[behind warning]"},
+		{trackedToken, load, follow, true, "[behind critical]"},
+		{trackedToken, stop, stop, false, "[behind warning]"},
 		{trackedToken, load, revoke, true, "[]"},
 	} {
 		env := newTestEnv(t)
@@ -237,12 +237,12 @@ func TestOperatorsSeeFailingSigners(t *testing.T) {
 		env.SetTime(time.Unix(env.ClusterTime, 0))
 		tt.after(f)
 		var got []any
-		for _, s := range servertest.Decode[api.Cluster](env, env.Do("GET", "/v1/cluster", "")).Signers {
+		for _, s := range servertest.Decode[api.Status](env, env.Do("GET", "/v1/status", "")).Signers {
 			got = append(got, s.State)
 		}
-		for _, issue := range servertest.Decode[api.IssueList](env, env.Do("GET", "/v1/issues", "")).Items {
-			if issue.Code == "signer_failing" {
-				got = append(got, issue.Urgency)
+		for _, issue := range servertest.Decode[api.Status](env, env.Do("GET", "/v1/status", "")).Issues {
+			if issue.Kind == "signer_failing" {
+				got = append(got, issue.Severity)
 			}
 		}
 		if fmt.Sprint(got) != tt.want {

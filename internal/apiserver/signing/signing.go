@@ -39,9 +39,6 @@ type API struct {
 	OpenKey       func(*state.Domain, keys.Key) (*keys.Pair, error)
 	RecordKeyRead func(auditlog.KeyRead) error
 	Sign          func(ctx context.Context, tokenID string, private, digest []byte) ([]byte, error)
-
-	// CheckUpToDate returns an error if this node may lack the newest domains.
-	CheckUpToDate func() error
 }
 
 // Replica is the subset of *cluster.Node that this package uses. That type documents the methods.
@@ -50,6 +47,7 @@ type Replica interface {
 	WaitApplied(ctx context.Context, index uint64) error
 	CatchUp(ctx context.Context) error
 	LastCaughtUp(ctx context.Context) time.Time
+	Condition() cluster.Condition
 	Stats() cluster.Stats
 	RecordSigner(c cluster.SignerContact)
 }
@@ -60,5 +58,5 @@ func (a *API) Register(routes *request.Routes) {
 	keyServer.Register(routes)
 	(&signatureHandler{keyHandler: keyServer}).Register(routes)
 	(&keyFeedHandler{a}).Register(routes)
-	(&alignmentHandler{checkUpToDate: a.CheckUpToDate}).Register(routes)
+	(&alignmentHandler{a.Replica}).Register(routes)
 }

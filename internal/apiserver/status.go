@@ -1,0 +1,242 @@
+package apiserver
+
+import (
+	"context"
+	"fmt"
+	"net/http"
+	"slices"
+	"strings"
+	"sync"
+	"sync/atomic"
+	"time"
+
+	"github.com/danielgtaylor/huma/v2"
+
+	"authd/api"
+	"authd/cluster"
+	"authd/cluster/state"
+	"authd/cluster/state/health"
+	"authd/internal/apiserver/domains"
+	"authd/internal/apiserver/nodes"
+	"authd/internal/apiserver/request"
+	"authd/internal/apiserver/signing"
+)
+
+// A statusHandler serves the status of the cluster, and the liveness and readiness of this node.
+type statusHandler struct {
+	*Config
+	// certStatus returns when the API's certificate expires, and the error that prevents loading
+	// newer files. It is nil if the API uses no certificate or the node's own.
+	certStatus atomic.Pointer[func() (notAfter time.Time, err error)]
+}
+
+func (h *statusHandler) Register(routes *request.Routes) {
+	const summary = "Get the issues, nodes, mail servers and domain counts"
+	request.Register(routes, request.Op("get-status", "GET /v1/status", summary), h.getStatus)
+	content := request.JSONContent(routes.Schema(api.Health{}))
+	routes.RegisterRaw(huma.Operation{
+		OperationID: "get-health", Method: http.MethodGet, Path: "/health",
+		Summary:   "Check liveness: returns 200 while the process runs",
+		Responses: map[string]*huma.Response{"200": {Description: "The node is running", Content: content}},
+	}, func(w http.ResponseWriter, r *http.Request) { h.writeHealth(w, r, []string{}) })
+	routes.RegisterRaw(huma.Operation{
+		OperationID: "get-readiness", Method: http.MethodGet, Path: "/ready",
+		Summary: "Check readiness: returns 200 if the node can take traffic, and 503 otherwise",
+		Parameters: []*huma.Param{{
+			Name:        "traffic",
+			In:          "query",
+			Description: "The kind of traffic: DNS queries (`dns`, the default) or API requests (`api`).",
+			Schema:      &huma.Schema{Type: huma.TypeString, Enum: []any{"dns", "api"}},
+		}},
+		Responses: map[string]*huma.Response{
+			"200": {Description: "The node is ready", Content: content},
+			"503": {Description: "The node is not ready", Content: content},
+		},
+	}, h.serveReady)
+}
+
+// gatherFacts queries every member, which takes at most a second.
+func (h *statusHandler) gatherFacts(ctx context.Context) facts {
+	members := h.Members.Status(ctx)
+	f := facts{st: h.Replica.State(), now: h.Now(), members: members}
+	f.signers = signing.ListSigners(f.st, members, f.now.Unix())
+	if i := slices.IndexFunc(members, func(m cluster.MemberStatus) bool { return m.ID == h.NodeID }); i >= 0 {
+		f.self = members[i]
+		return f
+	}
+	// This node is waiting for the cluster's data, or has been deleted.
+	f.self.ID = h.NodeID
+	f.self.Condition = h.Replica.Condition()
+	f.self.Healthy = !f.self.Fenced
+	f.self.ServingDNS = h.dnsProblem() == ""
+	f.self.Issues = append(h.Replica.Issues(), h.localIssues()...)
+	return f
+}
+
+// issues returns the issues for the metrics.
+func (h *statusHandler) issues() []api.Issue { return listIssues(h.gatherFacts(context.Background())) }
+
+func (h *statusHandler) getStatus(ctx context.Context, _ *struct{}) (*struct{ Body api.Status }, error) {
+	var storage cluster.StorageVersionStatus
+	var wg sync.WaitGroup
+	wg.Go(func() { storage = h.Replica.StorageVersion(ctx) }) // it queries every member too
+	f := h.gatherFacts(ctx)
+	wg.Wait()
+	out := api.Status{
+		Issues:         listIssues(f),
+		ID:             f.st.Settings().ClusterID,
+		LeaderID:       h.Replica.Leader(),
+		Nodes:          []api.Member{},
+		Signers:        f.signers,
+		Domains:        countDomains(f.st),
+		Settings:       request.ViewSettings(f.st),
+		AppliedIndex:   f.st.Index(),
+		RecoveryEpoch:  f.st.RecoveryEpoch(),
+		StorageVersion: viewStorageVersion(storage),
+		KEK:            nodes.ViewKEK(f.st, f.members),
+	}
+	for _, m := range f.members {
+		if f.self.Fenced && m.Leader && m.Healthy {
+			out.LeaderID = m.ID // a fenced node receives no heartbeats
+		}
+		node := api.Member{
+			ID:              m.ID,
+			PeerAddress:     m.Address,
+			IsVoter:         m.Voter,
+			IsLeader:        m.ID == out.LeaderID,
+			ServesDNS:       m.ServingDNS,
+			AppliedIndex:    m.AppliedIndex,
+			SoftwareVersion: m.Release,
+			Healthy:         m.Healthy,
+			Joining:         m.Joining,
+		}
+		if mark, down := f.st.Nodes().MarkedDown(m.ID); down {
+			node.MarkedDown = &api.NodeDownMark{Since: request.UnixTime(mark.Since), Reason: mark.Reason}
+		}
+		out.Nodes = append(out.Nodes, node)
+	}
+	for _, head := range f.st.Nodes().KeyAccessHeads() {
+		out.KeyAccessLogs = append(out.KeyAccessLogs, api.KeyAccessLogHead{
+			Node:            head.Node,
+			EntryCount:      head.Seq,
+			HeadHash:        head.LastEntryHash.String(),
+			RepeatReadCount: head.RepeatedFetches,
+			ReportedAt:      request.UnixTime(head.RecordedAt),
+		})
+	}
+	return &struct{ Body api.Status }{out}, nil
+}
+
+func viewStorageVersion(s cluster.StorageVersionStatus) api.StorageVersion {
+	out := api.StorageVersion{
+		StorageVersion:    s.StorageVersion.Number,
+		Pinned:            s.Pinned,
+		MaxSupportedByAll: s.HighestCommon.Number,
+		BlockedBy:         s.BlockedReason,
+		Nodes:             []api.NodeStorageVersion{},
+	}
+	if !s.RaiseAt.IsZero() {
+		out.AutoRaiseAt = &s.RaiseAt
+	}
+	for _, n := range s.Nodes {
+		node := api.NodeStorageVersion{NodeID: n.ID, MaxSupported: n.MaxSupported, SoftwareVersion: n.Release}
+		out.Nodes = append(out.Nodes, node)
+	}
+	return out
+}
+
+// countDomains reads only counters.
+func countDomains(st state.State) api.DomainCounts {
+	out := api.DomainCounts{ByStatus: map[api.DomainStatus]int{}, ByState: map[api.DomainState]int{}}
+	for s := range health.NumStatuses {
+		out.ByStatus[api.DomainStatus(s.String())] = st.DomainCountWithStatus(s)
+		out.Total += st.DomainCountWithStatus(s)
+	}
+	for _, s := range domains.States() {
+		out.ByState[api.DomainState(s.String())] = st.DomainCountInState(s)
+	}
+	return out
+}
+
+func (h *statusHandler) serveReady(w http.ResponseWriter, r *http.Request) {
+	codes := []string{}
+	note := func(code string, applies bool) {
+		if applies {
+			codes = append(codes, code)
+		}
+	}
+	c := h.Replica.Condition()
+	note("diverged", c.Diverged || c.Disowned)
+	note("fenced", c.Fenced && !c.Diverged)
+	note("catching_up", c.CatchingUp)
+	switch traffic := r.URL.Query().Get("traffic"); traffic {
+	case "", "dns":
+		// A missing KEK does not count, or an outage of its source would withdraw all nodes.
+		_, isMarkedDown := h.Replica.State().Nodes().MarkedDown(h.NodeID)
+		note("marked_down", isMarkedDown)
+		note("not_listening", h.dnsProblem() != "")
+	case "api":
+		expiry, _ := h.certificate()
+		note("no_kek", c.NoKEK || c.NoCertificate)
+		note("certificate_expired", !expiry.IsZero() && !expiry.After(h.Now()))
+	default:
+		const format = "invalid traffic %q: must be dns or api"
+		request.InvalidField("traffic", format, request.TruncateInput(traffic)).Write(w)
+		return
+	}
+	h.writeHealth(w, r, codes)
+}
+
+func (h *statusHandler) writeHealth(w http.ResponseWriter, r *http.Request, notReadyCodes []string) {
+	out := api.Health{Status: "ok", NotReadyCodes: notReadyCodes}
+	if request.FromContext(r.Context()).Caller.IsStaff() {
+		out.Node = h.NodeID
+		out.Version = h.Version
+		out.LeaderID = h.Replica.Leader()
+		out.AppliedIndex = h.Replica.State().Index()
+	}
+	status := http.StatusOK
+	if len(notReadyCodes) > 0 {
+		out.Status = "not_ready"
+		status = http.StatusServiceUnavailable
+	}
+	request.WriteJSON(w, status, out)
+}
+
+// dnsProblem says why this node does not answer DNS queries, or returns "" if it does.
+func (h *statusHandler) dnsProblem() string {
+	if h.NotReadyReasons == nil {
+		return ""
+	}
+	return strings.Join(h.NotReadyReasons(), "; ")
+}
+
+// certificate returns the result of certStatus, or zero values if there is none.
+func (h *statusHandler) certificate() (expiry time.Time, err error) {
+	if status := h.certStatus.Load(); status != nil {
+		return (*status)()
+	}
+	return time.Time{}, nil
+}
+
+// localIssues returns the issues of this node's API and DNS servers.
+func (h *statusHandler) localIssues() (list []cluster.Issue) {
+	if problem := h.dnsProblem(); problem != "" {
+		list = append(list, cluster.Issue{Kind: api.IssueNodeNotServing, Message: problem})
+	}
+	expiry, err := h.certificate()
+	remaining := expiry.Sub(h.Now())
+	if err == nil && (expiry.IsZero() || remaining >= expiryWarningPeriod) {
+		return list
+	}
+	message := "the API's TLS certificate " + describeExpiry(expiry, h.Now())
+	if err != nil {
+		message += fmt.Sprintf(", and its files cannot be loaded (%v)", err)
+	}
+	return append(list, cluster.Issue{
+		Kind:       api.IssueCredentialExpiring,
+		Subject:    h.NodeID,
+		Message:    message + ". The node reloads api.cert_file and api.key_file when they change",
+		BreaksMail: remaining < cluster.ExpiryPagePeriod,
+	})
+}
