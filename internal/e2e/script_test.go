@@ -401,7 +401,7 @@ func TestScriptsUseDistinctDomains(t *testing.T) {
 	if err != nil || len(files) == 0 {
 		t.Fatalf("found no scripts: %v", err)
 	}
-	addPattern := regexp.MustCompile(`(?:authd (?:domain )?add|add-domain\.sh) (?:send\.)?([a-z0-9][a-z0-9.-]*)`)
+	addPattern := regexp.MustCompile(`(?:authd domain add|add-domain\.sh) (?:send\.)?([a-z0-9][a-z0-9.-]*)`)
 	owner := map[string]string{}
 	for _, file := range files {
 		text, err := os.ReadFile(file)

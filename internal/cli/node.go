@@ -106,7 +106,8 @@ func (c *nodeAddCmd) Run(s *session) error {
 		if id := invitation.Replaces; id != "" {
 			fmt.Fprintf(w, "WARNING: This replaces %s, which has that address. Joining deletes it.\n", id)
 		}
-		fmt.Fprintln(w, "Run this on the new machine within 1 hour. Keep it secret: it gives access to all private keys.")
+		fmt.Fprintln(w, "Run this on the new machine within 1 hour. "+
+			"Keep it secret: it gives access to all private keys.")
 		fmt.Fprintf(w, "  authd join %s %s\n", node.TrimDefaultPeerPort(invitation.JoinAddress), secret)
 	})
 }
@@ -169,6 +170,7 @@ func (s *session) updateLocalMilter(joining ...string) {
 		return
 	}
 	if err := node.UpdateMilterNodes(s.Ctx, s.api, joining...); err != nil {
-		fmt.Fprintf(s.Stderr, "authd: warning: %v. Correct nodes in %s, and restart the milter\n", err, node.MilterConfigPath)
+		fmt.Fprintf(s.Stderr, "authd: warning: %v. Correct nodes in %s, and restart the milter\n",
+			err, node.MilterConfigPath)
 	}
 }
