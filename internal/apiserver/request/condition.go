@@ -15,12 +15,10 @@ import (
 
 // OpenAPI descriptions of the headers for conditional writes.
 const (
-	ifMatchDoc = "Perform the request only if the resource has not changed since a GET or a write returned " +
-		"this ETag. Otherwise the response is " +
-		"412 with the code `precondition_failed`; read the resource again. Accepts a list of ETags, or `*` for any existing resource (RFC 9110, " +
-		"section 13.1.1)."
-	ifNoneMatchDoc = "Set to `*` to perform the request only if the resource does not exist. Otherwise the response is 412 (RFC 9110, section " +
-		"13.1.2). Lists of ETags are not supported."
+	ifMatchDoc = "Perform the request only if the resource still has one of these ETags, or with `*`, if it exists. " +
+		"Otherwise the response is 412; read the resource again (RFC 9110, section 13.1.1)."
+	ifNoneMatchDoc = "Set to `*` to perform the request only if the resource does not exist. " +
+		"Otherwise the response is 412 (RFC 9110, section 13.1.2)."
 )
 
 // FormatETag returns t as the value of an ETag header, or "" if t is zero.

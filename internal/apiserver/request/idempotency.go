@@ -24,11 +24,9 @@ const maxIdempotencyKeyLen = 255
 const replayedHeader = "Idempotent-Replayed"
 
 // idempotencyDoc is the OpenAPI description of the Idempotency-Key header.
-const idempotencyDoc = "Makes retries safe. For one hour, " +
-	"repeating a request with the same key has no further effect and returns the original " +
-	"response, as far as it can be reconstructed. A different request with the same key returns 422. " +
-	"A request that was rejected " +
-	"is evaluated again."
+const idempotencyDoc = "Makes retries safe. For one hour, repeating a request with the same key has no further " +
+	"effect and returns the original response, as far as it can be reconstructed. A different request with the " +
+	"same key returns 422. A request that was rejected is evaluated again."
 
 // IsWrite reports whether an HTTP method can change data.
 func IsWrite(method string) bool { return method != http.MethodGet && method != http.MethodHead }

@@ -84,8 +84,8 @@ func (rt route) checkRequest(w http.ResponseWriter, r *http.Request, req *Reques
 	}
 	if r.ContentLength > rt.maxBodySize {
 		return Errorf(http.StatusRequestEntityTooLarge, api.CodeTooLarge, "",
-			"the request body has %d bytes, but the limit is "+
-				"%d", r.ContentLength, rt.maxBodySize).WithHeader("Connection", "close")
+			"the request body has %d bytes, but the limit is %d", r.ContentLength, rt.maxBodySize).
+			WithHeader("Connection", "close")
 	}
 	// A route whose body is not JSON, such as a backup, accepts any type.
 	needsJSON := rt.mediaType == "" && r.ContentLength != 0

@@ -48,7 +48,7 @@ func TestPoolChoice(t *testing.T) {
 	}
 }
 
-func TestOnlyAdminChangesSharedDomain(t *testing.T) {
+func TestOnlyAdminAffectsPlatformTenant(t *testing.T) {
 	const name = "notify.platform.example"
 	fallback, cosigned := testPoolSpec(), testPoolSpec()
 	fallback.Fallback = platform.Fallback{LocalPart: "via-{tenant}", Domain: mustName(name), Owner: "acme"}
@@ -60,10 +60,15 @@ func TestOnlyAdminChangesSharedDomain(t *testing.T) {
 		f.mustApply(newAddDomain(testID(2), name, zone.ModeCNAME, "zeta"))
 		spec.Open = true
 		f.mustApply(platform.PutPool{ID: "open", Spec: spec})
-		commands := []Command{PatchDomain{ID: id, Pool: new("open")}, DeleteDomain{ID: id}, DeleteDomain{ID: id, Immediate: true}}
+		commands := []Command{
+			PatchDomain{ID: id, Pool: new("open")},
+			accounts.PatchTenant{ID: "acme", Suspended: new(true)},
+			DeleteDomain{ID: id},
+			DeleteDomain{ID: id, Immediate: true},
+		}
 		f.withActor(f.addToken("app", accounts.AccessToken{Role: accounts.RoleApp}), func() {
-			for _, c := range commands {
-				f.mustReject(c, apply.KindForbidden, "domain", "only an admin")
+			for _, c := range append(enablingCommands(id), commands...) {
+				f.mustReject(c, apply.KindForbidden, "tenant", "only an admin")
 			}
 			f.mustApply(DeleteDomain{ID: testID(2)}) // another tenant's domain of the same name
 		})
@@ -71,4 +76,32 @@ func TestOnlyAdminChangesSharedDomain(t *testing.T) {
 			f.mustApply(c)
 		}
 	}
+}
+
+// enablingCommands returns commands that could help acme to send. It owns the domain id, and
+// another tenant owns testID(2).
+func enablingCommands(id ID) []Command {
+	return []Command{
+		newAddDomain(testID(3), "new.example", zone.ModeCNAME, "acme"),
+		TransferDomain{testID(2), "acme"},
+		RestoreDomain{id},
+		SetFromNames{ID: id},
+		AddSetupLink{Domain: id},
+		ChangeMode{id, zone.ModeCNAME},
+		RequestRotation{id},
+		SetRecords{Domain: id, RRsets: []zone.RRset{{Data: [][]byte{{0}}}}},
+	}
+}
+
+func TestSuspendedTenantGainsNothingEvenFromAdmin(t *testing.T) {
+	f := newFixture(t)
+	id := f.addDelegatedDomain(1, "send.customer.example", "acme")
+	f.addDelegatedDomain(2, "send.other.example", "zeta")
+	f.mustApply(accounts.PatchTenant{ID: "acme", Suspended: new(true)})
+	for _, c := range enablingCommands(id) {
+		f.mustReject(c, apply.KindSuspended, "tenant")
+	}
+	removal := zone.RRset{Owner: mustName("x.send.customer.example"), Type: zone.TypeTXT}
+	f.mustApply(SetRecords{Domain: id, RRsets: []zone.RRset{removal}})
+	f.mustApply(TransferDomain{id, "zeta"})
 }
