@@ -67,16 +67,6 @@ func (c *Client) RotateKEK(ctx context.Context, k RotateKEKRequest, options ...R
 	return doControlRequest[KEKStatus](ctx, c, http.MethodPost, v1Path("cluster", "kek"), k, options...)
 }
 
-// GetSettings returns the cluster-wide settings.
-func (c *Client) GetSettings(ctx context.Context) (Settings, error) {
-	return doGet[Settings](ctx, c, v1Path("cluster", "settings"))
-}
-
-// UpdateSettings updates the cluster-wide settings that are not nil in s.
-func (c *Client) UpdateSettings(ctx context.Context, s SettingsChange, options ...RequestOption) (Settings, error) {
-	return doWrite[Settings](ctx, c, http.MethodPatch, v1Path("cluster", "settings"), s, options)
-}
-
 // KEKVersionHeader is the response header that holds the oldest version of the key-encryption key
 // that a snapshot needs.
 const KEKVersionHeader = "Authd-Kek-Version"

@@ -10,12 +10,12 @@ type Status struct {
 	Issues  []Issue      `json:"issues" nullable:"false" doc:"Current issues, the most severe first."`
 	Domains DomainCounts `json:"domains"`
 
-	ID            string   `json:"id" doc:"Permanent ID of the cluster."`
-	LeaderID      string   `json:"leader_id" example:"node-1" doc:"ID of the leader, or empty if there is no leader."`
-	Nodes         []Member `json:"nodes" nullable:"false"`
-	Settings      Settings `json:"settings"`
-	AppliedIndex  uint64   `json:"applied_index" doc:"Applied log index of the responding node."`
-	RecoveryEpoch uint32   `json:"recovery_epoch" doc:"Counter that increases when the cluster is rebuilt from one surviving node. Nodes from an earlier epoch are rejected."`
+	ID                   string   `json:"id" doc:"Permanent ID of the cluster."`
+	LeaderID             string   `json:"leader_id" example:"node-1" doc:"ID of the leader, or empty if there is no leader."`
+	Nodes                []Member `json:"nodes" nullable:"false"`
+	VerificationDisabled bool     `json:"verification_disabled,omitempty" doc:"Set in authd dev."`
+	AppliedIndex         uint64   `json:"applied_index" doc:"Applied log index of the responding node."`
+	RecoveryEpoch        uint32   `json:"recovery_epoch" doc:"Counter that increases when the cluster is rebuilt from one surviving node. Nodes from an earlier epoch are rejected."`
 
 	StorageVersion StorageVersion `json:"storage_version"`
 	KEK            KEKStatus      `json:"kek"`
@@ -52,29 +52,6 @@ type Member struct {
 	Joining         bool   `json:"joining,omitempty" doc:"Whether the node has joined but not yet caught up. If healthy is false, the node has not been started yet."`
 	// NodeDownMark is nil unless an operator has marked the node down.
 	MarkedDown *NodeDownMark `json:"marked_down,omitempty" doc:"Present if an operator marked the node down. Changes do not wait for such a node."`
-}
-
-// Settings holds the cluster-wide settings, on which all nodes must agree.
-type Settings struct {
-	VerificationDisabled bool    `json:"verification_disabled" doc:"Whether DNS verification is disabled, so that all required customer records are treated as found. Only authd dev disables it."`
-	BrandLabel           string  `json:"brand_label,omitempty" maxLength:"20" example:"mailer" doc:"Prefix of the names that customers add to their DNS. If empty, the first label of the first platform zone is used."`
-	HiddenPrimaries      *bool   `json:"hidden_primaries,omitempty" doc:"Whether resolvers query only the secondaries, so that the nodes need no public addresses. Defaults to false."`
-	DMARCReportHost      *string `json:"dmarc_report_host,omitempty" maxLength:"253" example:"reports.p-dns.test" doc:"Host name, in a platform zone, to which receivers send DMARC reports. Nodes with a [dmarc_reports] section in their configuration accept its mail. Empty if no host is configured."`
-	ACMEDirectory        *string `json:"acme_directory,omitempty" maxLength:"500" example:"https://acme-v02.api.letsencrypt.org/directory" doc:"ACME directory URL of the CA that issues the nodes' public certificate for setup.ZONE and api.ZONE. Setting it accepts the CA's terms of service. If empty, no certificate is requested."`
-
-	StorageVersionPinned bool `json:"storage_version_pinned,omitempty" doc:"Whether the storage version is pinned, so that nodes can still be downgraded. Otherwise the leader raises it once all nodes have supported the next version for a day. GET /v1/status shows the version."`
-}
-
-// A SettingsChange is the body of PATCH /v1/cluster/settings. Nil fields are left unchanged.
-type SettingsChange struct {
-	VerificationDisabled *bool   `json:"verification_disabled,omitempty"`
-	BrandLabel           *string `json:"brand_label,omitempty" maxLength:"20"`
-	HiddenPrimaries      *bool   `json:"hidden_primaries,omitempty"`
-	DMARCReportHost      *string `json:"dmarc_report_host,omitempty" maxLength:"253"`
-	ACMEDirectory        *string `json:"acme_directory,omitempty" maxLength:"500"`
-
-	StorageVersionPinned *bool `json:"storage_version_pinned,omitempty"`
-	RaiseStorageVersion  bool  `json:"raise_storage_version,omitempty" doc:"Set to true to raise the storage version immediately to the highest that all nodes support. You cannot downgrade afterward."`
 }
 
 // A NodeAddress is the body of POST /v1/cluster/nodes/{id}/address.

@@ -1,8 +1,6 @@
 package api
 
 import (
-	"context"
-	"net/http"
 	"strings"
 )
 
@@ -35,21 +33,4 @@ type DomainConnectRecord struct {
 	Host     string `json:"host" example:"send"`
 	PointsTo string `json:"pointsTo" example:"%id%.ns1.p-dns.test"`
 	TTL      uint32 `json:"ttl"`
-}
-
-// DomainConnectSettings holds the platform's identity as a Domain Connect service provider.
-type DomainConnectSettings struct {
-	ProviderID       string `json:"provider_id" maxLength:"64" example:"acme.example" doc:"Platform's own domain, used in the names of its templates."`
-	PublicKeyDNSName string `json:"public_key_dns_name" readOnly:"true" example:"_dck1.p-dns.test" doc:"DNS name of the public key for verifying signed links."`
-}
-
-// GetDomainConnect returns the platform's Domain Connect settings.
-func (c *Client) GetDomainConnect(ctx context.Context) (DomainConnectSettings, error) {
-	return doGet[DomainConnectSettings](ctx, c, v1Path("domain-connect"))
-}
-
-// UpdateDomainConnect sets the platform's provider ID and creates a new key for signing
-// Domain Connect URLs. The previous key stays in DNS.
-func (c *Client) UpdateDomainConnect(ctx context.Context, provider string, options ...RequestOption) (DomainConnectSettings, error) {
-	return doWrite[DomainConnectSettings](ctx, c, http.MethodPut, v1Path("domain-connect"), DomainConnectSettings{ProviderID: provider}, options)
 }

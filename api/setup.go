@@ -6,35 +6,6 @@ import (
 	"time"
 )
 
-// An Appearance is the branding of the setup pages and the console.
-type Appearance struct {
-	ETagged
-
-	Name        string `json:"name" maxLength:"60" example:"Acme" doc:"Name of the platform, as shown to customers."`
-	Color       string `json:"color" pattern:"^#[0-9a-f]{6}$" example:"#1d56c9" doc:"Background color of the primary button. Its text is white or black, whichever has more contrast."`
-	Logo        string `json:"logo,omitempty" maxLength:"50000" doc:"Logo as a PNG or SVG data URL, such as data:image/png;base64,... A logo at least twice as wide as it is high replaces the name. Defaults to the first letter of the name."`
-	HomeURL     string `json:"home_url,omitempty" maxLength:"500" example:"https://acme.example/" doc:"URL to which the logo links."`
-	ReturnURL   string `json:"return_url,omitempty" maxLength:"500" example:"https://app.acme.example/" doc:"URL to which customers return after setup. In the platform's appearance, this site may also embed the setup pages of all tenants."`
-	HelpContact string `json:"help_contact,omitempty" maxLength:"500" example:"help@acme.example" doc:"Email address or URL for customer support."`
-	Tagline     string `json:"tagline,omitempty" maxLength:"300" example:"Your newsletters and receipts then come from your own name." doc:"One sentence that describes the benefit to the customer."`
-	// TaglineLanguage lets pages in other languages omit the tagline.
-	TaglineLanguage string `json:"tagline_language,omitempty" maxLength:"35" example:"en" doc:"Language of tagline. Customers who view the page in another language see a built-in sentence instead."`
-	SetupBaseURL    string `json:"setup_base_url,omitempty" maxLength:"500" example:"https://setup.acme.example" doc:"Public base URL of the setup pages, used in setup links."`
-}
-
-// An AppearanceChange is the body of PATCH /v1/appearance. Nil fields are left unchanged.
-type AppearanceChange struct {
-	Name            *string `json:"name,omitempty" maxLength:"60"`
-	Color           *string `json:"color,omitempty" pattern:"^(#[0-9a-f]{6})?$"`
-	Logo            *string `json:"logo,omitempty" maxLength:"50000"`
-	HomeURL         *string `json:"home_url,omitempty" maxLength:"500"`
-	ReturnURL       *string `json:"return_url,omitempty" maxLength:"500"`
-	HelpContact     *string `json:"help_contact,omitempty" maxLength:"500"`
-	Tagline         *string `json:"tagline,omitempty" maxLength:"300"`
-	TaglineLanguage *string `json:"tagline_language,omitempty" maxLength:"35" doc:"Language of tagline. Required if tagline is set."`
-	SetupBaseURL    *string `json:"setup_base_url,omitempty" maxLength:"500"`
-}
-
 // AddSetupLinkRequest is the body of POST /v1/domains/{domain}/setup-links.
 type AddSetupLinkRequest struct {
 	ExpiresAt *time.Time `json:"expires_at,omitempty" doc:"Expiration time of the link, at most 90 days from now. Defaults to 30 days from now."`
@@ -43,7 +14,7 @@ type AddSetupLinkRequest struct {
 
 // A SetupLink is a secret URL of a domain's setup page.
 type SetupLink struct {
-	URL       string       `json:"url,omitempty" example:"https://setup.acme.example/s/…" doc:"Setup link to send to the customer. Anyone who has it can view the required records and trigger a DNS check. Omitted if the address of the setup pages is not set (PATCH /v1/appearance)."`
+	URL       string       `json:"url,omitempty" example:"https://setup.acme.example/s/…" doc:"Setup link to send to the customer. Anyone who has it can view the required records and trigger a DNS check. Omitted if the address of the setup pages is not set (PATCH /v1/settings)."`
 	Secret    SecretString `json:"secret" doc:"Last part of the URL. Your own page can use it as a token to call GET /v1/setup."`
 	ExpiresAt time.Time    `json:"expires_at"`
 }
@@ -102,16 +73,6 @@ type ExistingRecord struct {
 // A SetSetupModeRequest is the body of PUT /v1/setup/mode.
 type SetSetupModeRequest struct {
 	Mode DomainMode `json:"mode" enum:"delegated,cname"`
-}
-
-// GetAppearance returns the platform's branding. It needs no token.
-func (c *Client) GetAppearance(ctx context.Context) (Appearance, error) {
-	return doGet[Appearance](ctx, c, v1Path("appearance"))
-}
-
-// UpdateAppearance updates the platform's branding.
-func (c *Client) UpdateAppearance(ctx context.Context, a AppearanceChange, options ...RequestOption) (Appearance, error) {
-	return doWrite[Appearance](ctx, c, http.MethodPatch, v1Path("appearance"), a, options)
 }
 
 // AddSetupLink creates a link to a domain's setup page.

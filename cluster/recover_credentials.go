@@ -45,6 +45,10 @@ func (r *Recovery) ReplaceCredentials(keks keys.KEKStore) (nodes.CA, error) {
 		return nodes.CA{}, err
 	}
 	commands := []state.Command{state.SetKEK{Version: version}, nodes.SetCA{CA: ca}}
+	if s := st.Settings(); s.DomainConnect != (platform.DomainConnect{}) {
+		s.DomainConnect = platform.DomainConnect{} // withdraws the stolen key from DNS
+		commands = append(commands, state.SetSettings{Settings: s})
+	}
 	names := []string{nodes.RootSecretName}
 	for s := range st.PlatformConfig().Secondaries() {
 		names = append(names, platform.SecondarySecretName(s.Name))

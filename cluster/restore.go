@@ -123,7 +123,7 @@ func (b *Backups) stageSnapshot(ctx context.Context, src io.Reader, opts Restore
 	current := b.replica.State().StorageVersion()
 	required := st.StorageVersion()
 	if required.Number > current.Number {
-		return nil, fmt.Errorf("the backup has storage version %d, but the cluster has version %d; upgrade all nodes, then run: authd settings set --raise-storage-version", required.Number, current.Number)
+		return nil, fmt.Errorf("the backup has storage version %d, but the cluster has version %d; upgrade all nodes, and wait a day for the version to rise, or restore it into a new cluster", required.Number, current.Number)
 	}
 	if st.Settings().VerificationDisabled && !b.replica.State().Settings().VerificationDisabled {
 		return nil, errors.New("the backup comes from authd dev, which does not verify domains: restore it into authd dev, or add its domains to this cluster with authd domain import")

@@ -61,7 +61,7 @@ type storageVersionTracker struct {
 // resulting status.
 func (n *Node) StorageVersion(ctx context.Context) StorageVersionStatus {
 	st := n.State()
-	s := StorageVersionStatus{StorageVersion: st.StorageVersion(), Pinned: st.StorageVersionPinned()}
+	s := StorageVersionStatus{StorageVersion: st.StorageVersion(), Pinned: st.Settings().StorageVersionPinned}
 	replies := n.Members.pollStatus(ctx, n.Members.listOthers())
 	replies[n.config.ID] = n.localStatus(n.config.ID)
 	for _, member := range n.Members.list() {
@@ -104,7 +104,7 @@ func (s *StorageVersionStatus) evaluate(localMax uint16, st state.State) {
 	case len(st.Nodes().Joins()) > 0:
 		s.BlockedReason = "a new node has not caught up yet"
 	case s.Pinned:
-		s.BlockedReason = "it is pinned; to unpin it, run: authd settings set --unpin-storage-version"
+		s.BlockedReason = "it is pinned; to unpin it, run: authd settings set --no-storage-version-pinned"
 	}
 }
 

@@ -15,7 +15,8 @@ func TestStorageVersionBlockedReason(t *testing.T) {
 	now := time.Date(2026, 3, 1, 0, 0, 0, 0, time.UTC)
 	st := state.Empty()
 	joining, _, _ := st.Apply(1, []state.Entry{{At: now.Unix(), Command: nodes.AdmitNode{ID: "node-4", Address: "192.0.2.14:7301"}}})
-	pinned, _, _ := st.Apply(1, []state.Entry{{At: now.Unix(), Command: state.SetStorageVersion{Pin: new(true)}}})
+	pin := state.SetSettings{Settings: state.Settings{ClusterID: "test", StorageVersionPinned: true}}
+	pinned, _, _ := st.Apply(1, []state.Entry{{At: now.Unix(), Command: pin}})
 	for _, tc := range []struct {
 		name       string
 		state      state.State
@@ -28,7 +29,7 @@ func TestStorageVersionBlockedReason(t *testing.T) {
 		{"join pending", joining, [3]uint16{2, 2, 2}, "a new node"},
 		{"pinned", pinned, [3]uint16{2, 2, 2}, "it is pinned"},
 	} {
-		s := StorageVersionStatus{StorageVersion: tc.state.StorageVersion(), Pinned: tc.state.StorageVersionPinned()}
+		s := StorageVersionStatus{StorageVersion: tc.state.StorageVersion(), Pinned: tc.state.Settings().StorageVersionPinned}
 		for i, supported := range tc.supported {
 			s.Nodes = append(s.Nodes, NodeStorageVersion{ID: []string{"node-1", "node-2", "node-3"}[i], MaxSupported: supported})
 		}

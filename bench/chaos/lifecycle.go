@@ -151,7 +151,7 @@ func (l *lifecycleTest) setUp(ctx context.Context, domains, watched int) error {
 		method, path string
 		body         any
 	}{
-		{"PATCH", "/v1/cluster/settings", map[string]any{"verification_disabled": false, "brand_label": "k"}},
+		{"PATCH", "/v1/settings", map[string]any{"verification_disabled": false, "brand_label": "k"}},
 		{"PATCH", "/v1/nameservers/ns1?force=true", map[string]any{"addresses": []string{clientFacingAddr(1), clientFacingAddr(2), clientFacingAddr(3)}}},
 		{"PATCH", "/v1/zones/p-dns.test", map[string]any{}},
 		{"POST", "/v1/tenants", map[string]any{"id": "acme", "name": "Acme"}},

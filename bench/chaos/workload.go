@@ -73,7 +73,7 @@ func (w *workload) setUp(ctx context.Context) error {
 		method, path string
 		body         any
 	}{
-		{"PATCH", "/v1/cluster/settings", noVerificationSettings},
+		{"PATCH", "/v1/settings", noVerificationSettings},
 		{"PATCH", "/v1/nameservers/ns1?force=true", map[string]any{"addresses": []string{"192.0.2.53"}}},
 		{"PATCH", "/v1/nameservers/ns2?force=true", map[string]any{"addresses": []string{"198.51.100.53"}}},
 		{"PATCH", "/v1/zones/p-dns.test", map[string]any{}},

@@ -156,7 +156,7 @@ func TestShortTimingRunsTheSameRules(t *testing.T) {
 	f := newFixture(t)
 	settings := f.st.Settings()
 	settings.KeyTiming = keys.Timing{Cache: 20, PropagationTimeout: 5, Grace: 5, Lease: 60, Transit: 300}
-	f.mustApply(SetSettings{settings})
+	f.mustApply(SetSettings{Settings: settings})
 	id := f.addDelegatedDomain(1, "send.customer.test", "acme")
 	old := f.signingKey(id)
 	f.mustApply(RequestRotation{id})
@@ -172,7 +172,7 @@ func TestShortTimingRunsTheSameRules(t *testing.T) {
 		t.Error("the retired key outlasts its lease and transit time")
 	}
 	settings.KeyTiming = keys.Timing{}
-	f.mustReject(SetSettings{settings}, apply.KindConflict, "")
+	f.mustReject(SetSettings{Settings: settings}, apply.KindConflict, "")
 }
 
 func TestSelectorsAreUniqueAndPermanent(t *testing.T) {
@@ -182,7 +182,7 @@ func TestSelectorsAreUniqueAndPermanent(t *testing.T) {
 	}
 	before, settings := f.st, f.st.Settings()
 	settings.Brand = "other"
-	f.mustApply(SetSettings{settings})
+	f.mustApply(SetSettings{Settings: settings})
 	for old := range before.Domains(ID{}) {
 		f.mustApply(TransferDomain{old.ID, "zeta"})
 		f.reloadFromSnapshot()

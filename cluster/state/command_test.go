@@ -23,7 +23,7 @@ import (
 // because running clusters have them in their logs and snapshots.
 var pinnedCommandNames = map[apply.Code]string{
 	1: "SetSettings", 2: "Reschedule", 3: "CheckConsistency", 4: "SetCookieSecret", 5: "SetKEK",
-	6: "SetStorageVersion", 7: "SetAppearance", 8: "PutSecret", 9: "Reseal", 10: "RecordKeyAccessHead",
+	6: "SetStorageVersion", 8: "PutSecret", 9: "Reseal", 10: "RecordKeyAccessHead",
 	11: "RecordClusterEvent", 12: "SetCA", 14: "AdmitNode", 15: "EndJoin",
 	16: "MarkDown", 17: "PutZone", 18: "RemoveZone", 19: "RecordZoneStatus", 20: "PutNameServer",
 	21: "RemoveNameServer", 22: "PutSecondary", 23: "RemoveSecondary", 24: "RecordSecondaryStatus", 25: "RaiseSerial",
@@ -55,7 +55,7 @@ func exampleCommands() []Command {
 		SPF: []string{"include:vendor.example"}, SPFAll: "~all", MX: []zone.MX{{Preference: 10, Host: mustName("mx1.p-dns.test")}},
 		TrackingAddresses: addresses, TrackingCNAME: mustName("edge.example"), DMARC: "v=DMARC1; p=none", RotationPolicy: keys.DefaultPolicy(),
 	}
-	appearance := accounts.Appearance{Name: "Acme", Color: "#1d56c9", Logo: "data:x", HomeURL: "https://acme.example/", ReturnURL: "https://app.acme.example/", Help: "help@acme.example", Tagline: "It is yours.", Address: "https://setup.acme.example", TaglineLanguage: "en"}
+	appearance := Appearance{Name: "Acme", Color: "#1d56c9", Logo: "data:x", HomeURL: "https://acme.example/", ReturnURL: "https://app.acme.example/", HelpContact: "help@acme.example", Tagline: "It is yours.", SetupBaseURL: "https://setup.acme.example", TaglineLanguage: "en"}
 	advice := health.Advice{Code: "code", Args: "args", Observed: "observed"}
 	return []Command{
 		SetSettings{Settings: settings},
@@ -83,7 +83,7 @@ func exampleCommands() []Command {
 		AddSetupLink{testID(1), 5},
 		accounts.DeleteTenant{ID: "acme"},
 		ChangeMode{testID(1), zone.ModeCNAME},
-		accounts.SetAppearance{Appearance: appearance},
+		SetSettings{Settings: Settings{Appearance: appearance}, DomainConnectKey: []byte{1}},
 		DeleteDomain{testID(1), true},
 		RestoreDomain{testID(1)},
 		SetFromNames{testID(1), names},
@@ -101,7 +101,7 @@ func exampleCommands() []Command {
 		AdvanceRotations{},
 		CancelRotation{testID(1)},
 		SetKEK{2},
-		SetStorageVersion{StorageVersion{1, "v1.1.0"}, new(true)},
+		SetStorageVersion{StorageVersion{1, "v1.1.0"}},
 		Reseal{[]ResealedKey{{testID(1), []byte{0, 1}, []byte{0, 2}, "root"}}},
 		nodes.PutSecret{Secret: nodes.Secret{Name: "root", Sealed: bytes.Repeat([]byte{1}, keys.SealedOverhead+32)}, Replace: true},
 		nodes.RecordKeyAccessHead{Node: "node-1", Seq: 5, HeadHash: audit.Hash{1}, RepeatedFetches: 7},

@@ -19,10 +19,7 @@ var commandsByCode = newCommandTable(
 	commandDef[AdvanceTime]{apply: adaptRule(clusterRules.advanceTime)},
 	commandDef[nodes.SetCookieSecret]{apply: auditSecret("dns-cookies", adaptNodesRule((*nodes.Nodes).SetCookieSecret))},
 	commandDef[SetKEK]{apply: adaptRule(clusterRules.setKEK)},
-	commandDef[SetStorageVersion]{apply: adaptRule(clusterRules.setStorageVersion), currentETag: func(t *tables, _ SetStorageVersion) apply.ETag { return State{t: t}.SettingsETag() }},
-	commandDef[accounts.SetAppearance]{apply: adaptAccountsRule((*accounts.Accounts).SetAppearance), currentETag: func(t *tables, c accounts.SetAppearance) apply.ETag {
-		return t.accounts.PlatformAppearance().ETag()
-	}},
+	commandDef[SetStorageVersion]{apply: adaptRule(clusterRules.setStorageVersion)},
 	commandDef[nodes.PutSecret]{apply: adaptNodesRule((*nodes.Nodes).PutSecret)},
 	commandDef[Reseal]{apply: adaptRule(clusterRules.reseal)},
 	commandDef[nodes.RecordKeyAccessHead]{apply: adaptNodesRule((*nodes.Nodes).RecordKeyAccessHead)},

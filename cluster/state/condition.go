@@ -67,9 +67,9 @@ func (st State) ETag(c Command) apply.ETag {
 	return info.currentETag(st.tables(), c)
 }
 
-// SettingsETag returns the ETag of the settings, including whether the storage version is pinned.
+// SettingsETag returns the ETag of the settings.
 func (st State) SettingsETag() apply.ETag {
-	return apply.NewETag(apply.HashObject(apply.SeedETag, []any{st.Settings(), st.StorageVersionPinned()}))
+	return apply.NewETag(apply.HashObject(apply.SeedETag, st.Settings()))
 }
 
 // etagAfterCommand returns the ETag of the object that c has just changed, which the client can use

@@ -167,7 +167,11 @@ func (g *commandGenerator) nonDomainCommand() Command {
 		return RecordClusterEvent{Action: ClusterAction(rapid.IntRange(0, int(TimeConfirmed)).Draw(g.t, "action")), Node: g.pick("node", "node-2", strings.Repeat("x", apply.MaxDisplayTextLen+1))}
 	case 13:
 		if g.oneIn("appearance", 3) {
-			return accounts.SetAppearance{Appearance: accounts.Appearance{Name: g.pick("name", "Acme", "", "A\n"), Logo: strings.Repeat("x", rapid.SampledFrom([]int{0, 9, 50_000 + 1}).Draw(g.t, "logo"))}}
+			s := Settings{ClusterID: "test", VerificationDisabled: true}
+			s.Appearance.Name = g.pick("name", "Acme", "", "A\n")
+			s.Appearance.Logo = strings.Repeat("x", rapid.SampledFrom([]int{0, 9, maxLogoSize + 1}).Draw(g.t, "logo"))
+			s.DomainConnect.PublicKey = g.pick("key", "", "p=1 p=2")
+			return SetSettings{Settings: s}
 		}
 		if g.oneIn("secret", 2) {
 			sealed := bytes.Repeat([]byte{byte(rapid.IntRange(0, 3).Draw(g.t, "sealed"))}, keys.SealedOverhead+rapid.IntRange(-1, 32).Draw(g.t, "size"))
@@ -176,7 +180,7 @@ func (g *commandGenerator) nonDomainCommand() Command {
 		return nodes.SetCookieSecret{Secret: zone.CookieSecret{byte(rapid.IntRange(0, 3).Draw(g.t, "secret"))}}
 	case 14:
 		if g.oneIn("storage version", 2) {
-			return SetStorageVersion{StorageVersion: StorageVersion{Number: MaxStorageVersion}, Pin: new(g.oneIn("pin", 2))}
+			return SetStorageVersion{StorageVersion: StorageVersion{Number: MaxStorageVersion}}
 		}
 	case 12:
 		role := accounts.Role(g.pick("role", "admin", "signer", "staff", "app", "root"))

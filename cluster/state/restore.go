@@ -71,7 +71,7 @@ func (rs *PendingRestore) Finish(current State) (State, *zone.Index) {
 // into the backup in w. Serials and tombstones are compared only for changes after the state since.
 func (w *writer) keepLiveDataOnRestore(since, live *tables) {
 	w.keepLiveKeyData(live)
-	w.versionPinned = live.versionPinned
+	w.nonPlatformSettings.StorageVersionPinned = live.nonPlatformSettings.StorageVersionPinned
 	if live.storageVersion() > w.storageVersion() {
 		if r := w.raiseStorageVersion(live.storedVersion); r != nil {
 			panic("render backup under the cluster's storage version: " + r.Error())

@@ -113,7 +113,7 @@ func (s *scenario) do(verb string, args []string) (got string) {
 		}
 		settings := s.st.Settings()
 		settings.HideNodesBehindSecondaries = len(args) > 0
-		s.mustApply(SetSettings{settings})
+		s.mustApply(SetSettings{Settings: settings})
 	case "backup":
 		s.backup = s.st
 	case "rebuild":

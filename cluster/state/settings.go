@@ -1,10 +1,15 @@
 package state
 
 import (
+	"crypto/sha256"
+	"fmt"
+	"maps"
+	"slices"
 	"strconv"
 
 	"authd/api"
 	"authd/cluster/state/apply"
+	"authd/cluster/state/nodes"
 	"authd/cluster/state/platform"
 	"authd/keys"
 )
@@ -12,22 +17,47 @@ import (
 // Settings holds the cluster-wide configuration on which all nodes must agree.
 type Settings struct {
 	// VerificationDisabled treats all customers' records as found. Only authd dev sets it.
-	VerificationDisabled bool `cbor:"1,keyasint,omitempty" json:"verification_disabled"`
+	VerificationDisabled bool `cbor:"1,keyasint,omitempty"`
 	// ClusterID identifies the cluster. It never changes once it is set.
-	ClusterID string `cbor:"2,keyasint" json:"cluster_id"`
+	ClusterID string `cbor:"2,keyasint"`
 	// Brand is the prefix of the record names that customers add, which keeps them distinct from
 	// other senders' records. It defaults to the first label of the first platform zone.
-	Brand string `cbor:"3,keyasint,omitempty" json:"brand_label"`
+	Brand string `cbor:"3,keyasint,omitempty"`
 
 	// The embedded settings affect the platform zones, and are stored in [platform.Config].
 	platform.Settings
 
 	// AlwaysVerifyTenant names a tenant whose domains are verified despite VerificationDisabled. It
 	// may be empty or VerifyAllTenants.
-	AlwaysVerifyTenant string `cbor:"9,keyasint,omitempty" json:"demo_tenant,omitempty"`
+	AlwaysVerifyTenant string `cbor:"9,keyasint,omitempty"`
 	// KeyTiming replaces [keys.DefaultTiming], unless it is zero. Only authd dev sets it.
-	KeyTiming keys.Timing `cbor:"20,keyasint,omitzero" json:"-"`
+	KeyTiming keys.Timing `cbor:"20,keyasint,omitzero"`
+	// StorageVersionPinned keeps the leader from raising the storage version.
+	StorageVersionPinned bool       `cbor:"4,keyasint,omitempty"`
+	Appearance           Appearance `cbor:"5,keyasint,omitzero"`
 }
+
+// An Appearance is the branding of the pages that customers see. The fields are documented at
+// api.Appearance, and the API validates their contents.
+type Appearance struct {
+	Name            string `cbor:"1,keyasint,omitempty"`
+	Color           string `cbor:"2,keyasint,omitempty"`
+	Logo            string `cbor:"3,keyasint,omitempty"`
+	HomeURL         string `cbor:"4,keyasint,omitempty"`
+	ReturnURL       string `cbor:"5,keyasint,omitempty"`
+	HelpContact     string `cbor:"6,keyasint,omitempty"`
+	Tagline         string `cbor:"7,keyasint,omitempty"`
+	TaglineLanguage string `cbor:"8,keyasint,omitempty"`
+	SetupBaseURL    string `cbor:"9,keyasint,omitempty"`
+}
+
+const (
+	maxLogoSize   = 50_000 // in bytes; every page inlines the logo
+	maxSettingLen = 1000   // in bytes, for all other text
+)
+
+// DomainConnectSecretName names the secret that signs Domain Connect URLs: an RSA key in PKCS #1.
+const DomainConnectSecretName = "domain-connect"
 
 // VerifyAllTenants is the AlwaysVerifyTenant of a cluster in which authd dev simulates the DNS of
 // all customers.
@@ -35,7 +65,8 @@ const VerifyAllTenants = "*"
 
 // RequiresVerification reports whether d must be verified by a check of the customer's DNS.
 func (s Settings) RequiresVerification(d *Domain) bool {
-	return !s.VerificationDisabled || s.AlwaysVerifyTenant == VerifyAllTenants || s.AlwaysVerifyTenant != "" && d.Tenant == s.AlwaysVerifyTenant
+	isNamed := s.AlwaysVerifyTenant != "" && d.Tenant == s.AlwaysVerifyTenant
+	return !s.VerificationDisabled || s.AlwaysVerifyTenant == VerifyAllTenants || isNamed
 }
 
 // Settings returns the cluster's settings.
@@ -74,6 +105,24 @@ func (w clusterRules) setSettings(c SetSettings) Result {
 	if s.KeyTiming != old.KeyTiming && w.domains.Len() > 0 {
 		return rejected(apply.Conflict("", "the timing of keys cannot change while there are domains"))
 	}
+	fields := s.fields()
+	for _, name := range slices.Sorted(maps.Keys(fields)) {
+		if text := fields[name]; len(text) > maxSettingLen || apply.HasControlChars(text) {
+			return rejected(apply.Invalid(name, "%s must be at most %d bytes long and contain no control characters", apply.Quote(text), maxSettingLen))
+		}
+	}
+	if logo := s.Appearance.Logo; len(logo) > maxLogoSize || !apply.IsPrintableASCII(logo) {
+		return rejected(apply.Invalid("logo", "the logo must be an ASCII data URL of at most %d bytes", maxLogoSize))
+	}
+	secrets := w.nodes
+	if s.DomainConnect.Provider == "" {
+		secrets.RemoveSecret(DomainConnectSecretName)
+	} else if c.DomainConnectKey != nil {
+		key := nodes.Secret{Name: DomainConnectSecretName, Sealed: c.DomainConnectKey}
+		if _, r := secrets.StoreSecret(key, true); r != nil {
+			return rejected(r)
+		}
+	}
 	s.Settings = s.Settings.WithDerivedDMARCPolicyName(old.Settings)
 	if s == old {
 		return resultUnchanged
@@ -81,22 +130,38 @@ func (w clusterRules) setSettings(c SetSettings) Result {
 	if r := w.platformConfig.SetSettings(w, s.Settings); r != nil {
 		return rejected(r)
 	}
+	w.nodes = secrets
 	w.storeNonPlatformSettings(s)
 	checksSameDomains := s.VerificationDisabled == old.VerificationDisabled &&
 		s.AlwaysVerifyTenant == old.AlwaysVerifyTenant
 	if !checksSameDomains && w.domains.Len() > 0 {
 		w.queueReschedule(rescheduleAllPools)
 	}
-	w.Audit(api.ObjectSettings, "", old.fields(), s.fields())
+	w.Audit(api.ObjectSettings, "", old.fields(), fields)
 	return resultChanged
 }
 
 func (s Settings) fields() apply.Fields {
+	logo := "" // the audit log has room only for a hash
+	if s.Appearance.Logo != "" {
+		logo = fmt.Sprintf("image %.4x", sha256.Sum256([]byte(s.Appearance.Logo)))
+	}
 	return apply.Fields{
-		"verification_disabled": strconv.FormatBool(s.VerificationDisabled),
-		"brand_label":           s.Brand,
-		"hidden_primaries":      strconv.FormatBool(s.HideNodesBehindSecondaries),
-		"dmarc_report_host":     apply.FormatHost(s.DMARCReportHost),
-		"acme_directory":        s.ACMEDirectoryURL,
+		"verification_disabled":   strconv.FormatBool(s.VerificationDisabled),
+		"brand_label":             s.Brand,
+		"hidden_primaries":        strconv.FormatBool(s.HideNodesBehindSecondaries),
+		"dmarc_report_host":       apply.FormatHost(s.DMARCReportHost),
+		"acme_directory":          s.ACMEDirectoryURL,
+		"domain_connect_provider": s.DomainConnect.Provider,
+		"storage_version_pinned":  strconv.FormatBool(s.StorageVersionPinned),
+		"logo":                    logo,
+		"name":                    s.Appearance.Name,
+		"color":                   s.Appearance.Color,
+		"home_url":                s.Appearance.HomeURL,
+		"return_url":              s.Appearance.ReturnURL,
+		"help_contact":            s.Appearance.HelpContact,
+		"tagline":                 s.Appearance.Tagline,
+		"tagline_language":        s.Appearance.TaglineLanguage,
+		"setup_base_url":          s.Appearance.SetupBaseURL,
 	}
 }

@@ -88,8 +88,7 @@ type snapshotCore struct {
 	Time            int64                   `cbor:"2,keyasint"`
 	Epoch           uint32                  `cbor:"3,keyasint,omitempty"`
 	StorageVersion  StorageVersion          `cbor:"4,keyasint,omitzero"` // zero means FirstStorageVersion
-	VersionPinned   bool                    `cbor:"5,keyasint,omitempty"`
-	Settings        Settings                `cbor:"6,keyasint"` // without the part that PlatformConfig holds
+	Settings        Settings                `cbor:"6,keyasint"`          // without the part that PlatformConfig holds
 	KEKVersion      uint16                  `cbor:"7,keyasint,omitempty"`
 	Audit           *audit.ChainEnds        `cbor:"8,keyasint,omitempty"` // nil if there has been no event
 	Accounts        accounts.SnapshotHeader `cbor:"9,keyasint"`
@@ -185,7 +184,7 @@ func (sw *snapshotWriter) writeTables(t *tables) {
 // coreSnapshot returns the small parts of t for a snapshot.
 func (t *tables) coreSnapshot() snapshotCore {
 	return snapshotCore{
-		Index: t.raftIndex, Time: t.time, TimeJumps: t.timeJumps, Epoch: t.epoch, StorageVersion: t.storedVersion, VersionPinned: t.versionPinned,
+		Index: t.raftIndex, Time: t.time, TimeJumps: t.timeJumps, Epoch: t.epoch, StorageVersion: t.storedVersion,
 		Position: t.position, EarlierTerms: t.earlierTerms, Origin: t.origin, AllMemberIDs: t.allMemberIDs,
 		Settings: t.nonPlatformSettings, KEKVersion: t.kekVersion, Audit: t.audit.ChainEnds(),
 		Accounts: t.accounts.SnapshotHeader(), Nodes: t.nodes.SnapshotHeader(), PlatformConfig: t.platformConfig.SnapshotHeader(),

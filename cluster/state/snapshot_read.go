@@ -238,7 +238,6 @@ func (w *writer) loadSnapshotItem(section byte, item string) error {
 			w.origin, w.allMemberIDs = core.Origin, core.AllMemberIDs
 			w.epoch = core.Epoch
 			w.storedVersion = core.StorageVersion
-			w.versionPinned = core.VersionPinned
 			w.leaksCachedUntil = core.LeaksCachedUntil
 			w.storeNonPlatformSettings(core.Settings)
 			w.kekVersion = core.KEKVersion

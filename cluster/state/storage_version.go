@@ -3,9 +3,11 @@ package state
 import (
 	"errors"
 	"fmt"
+	"reflect"
 	"strconv"
 	"strings"
 
+	"authd/api"
 	"authd/cluster/state/apply"
 )
 
@@ -94,4 +96,137 @@ func ParseStorageVersion(text string) (v StorageVersion, err error) {
 		return v, fmt.Errorf("invalid storage version %s", apply.Quote(text))
 	}
 	return StorageVersion{Number: uint16(n), Release: release[:min(len(release), maxReleaseNameLen)]}, nil
+}
+
+// SetStorageVersion is the command that raises the storage version.
+type SetStorageVersion struct {
+	StorageVersion StorageVersion `cbor:"1,keyasint"`
+}
+
+// Code implements Command.
+func (SetStorageVersion) Code() apply.Code { return 6 }
+
+// setStorageVersion raises the storage version, but never lowers it. The proposer
+// has checked that all nodes support the new version. A node that does not stops before this entry,
+// in decodeCommandBody.
+func (w clusterRules) setStorageVersion(c SetStorageVersion) Result {
+	switch {
+	case c.StorageVersion.Number <= w.storageVersion():
+		return resultUnchanged
+	case len(c.StorageVersion.Release) > maxReleaseNameLen:
+		return rejected(apply.Invalid("release", "the release name has %d bytes, and at most %d are allowed", len(c.StorageVersion.Release), maxReleaseNameLen))
+	case w.nonPlatformSettings.StorageVersionPinned:
+		return rejected(apply.Conflict("storage_version", "the storage version is pinned at %d. To unpin it, run: authd settings set --no-storage-version-pinned", w.storageVersion()))
+	}
+	before := w.versionFields()
+	if r := w.raiseStorageVersion(c.StorageVersion); r != nil {
+		return rejected(r)
+	}
+	w.Audit(api.ObjectCluster, "", before, w.versionFields())
+	return resultChanged
+}
+
+func (t *tables) versionFields() apply.Fields {
+	return apply.Fields{
+		"kek_version":     strconv.Itoa(int(t.kekVersion)),
+		"storage_version": strconv.Itoa(int(t.storageVersion())),
+	}
+}
+
+// raiseStorageVersion renders the pools and platform zones under the new storage version, as every
+// node will when it next starts. Domains keep their answers until they change, because there may be
+// a million of them. Their due times are recomputed in batches.
+func (w *writer) raiseStorageVersion(version StorageVersion) *apply.Rejection {
+	saved := w.tables
+	w.tables = saved.fork()
+	w.storedVersion = version
+	if r := w.platformConfig.RaiseStorageVersion(w); r != nil {
+		w.tables = saved
+		return r
+	}
+	w.queueReschedule(rescheduleAllPools)
+	return nil
+}
+
+func (t *tables) storageVersion() uint16 {
+	return max(t.storedVersion.Number, FirstStorageVersion.Number)
+}
+
+// storageVersionTag is the struct tag, such as `since:"2"`, that marks a field added in a later
+// storage version than its command. Such a field must be omitted from the encoding when it is
+// empty.
+const storageVersionTag = "since"
+
+// RequiredStorageVersion returns the storage version that the cluster must have before entries can
+// be written to the log. It is the highest version of their commands and nonzero fields.
+func RequiredStorageVersion(entries []Entry) uint16 {
+	required := FirstStorageVersion.Number
+	for i := range entries {
+		c, ok := lookupCommand(entries[i].Command.Code())
+		if !ok {
+			continue // encoding or applying the entry fails later
+		}
+		required = max(required, c.minStorageVersion)
+		if c.hasVersionedFields {
+			required = max(required, storageVersionOf(reflect.ValueOf(entries[i].Command)))
+		}
+	}
+	return required
+}
+
+// storageVersionOf returns the highest storage version of any nonzero field in v, at any depth.
+func storageVersionOf(v reflect.Value) (version uint16) {
+	switch v.Kind() {
+	case reflect.Pointer, reflect.Interface:
+		if !v.IsNil() {
+			version = storageVersionOf(v.Elem())
+		}
+	case reflect.Slice, reflect.Array:
+		for i := range v.Len() {
+			version = max(version, storageVersionOf(v.Index(i)))
+		}
+	case reflect.Map:
+		for _, value := range v.Seq2() {
+			version = max(version, storageVersionOf(value))
+		}
+	case reflect.Struct:
+		for i := range v.NumField() {
+			if f := v.Field(i); !f.IsZero() {
+				version = max(version, fieldStorageVersion(v.Type().Field(i)), storageVersionOf(f))
+			}
+		}
+	}
+	return version
+}
+
+// fieldStorageVersion returns the version in the storageVersionTag of f, or 0 if it has none.
+func fieldStorageVersion(f reflect.StructField) uint16 {
+	text, ok := f.Tag.Lookup(storageVersionTag)
+	if !ok {
+		return 0
+	}
+	version, err := strconv.ParseUint(text, 10, 16)
+	if err != nil || version > MaxStorageVersion {
+		panic(fmt.Sprintf("field %s has invalid tag since:%q: MaxStorageVersion is %d", f.Name, text, MaxStorageVersion))
+	}
+	return uint16(version)
+}
+
+// hasVersionTags reports whether t has a field with a storageVersionTag, at any depth.
+func hasVersionTags(t reflect.Type, seen map[reflect.Type]bool) bool {
+	if seen[t] {
+		return false
+	}
+	seen[t] = true
+	switch t.Kind() {
+	case reflect.Pointer, reflect.Slice, reflect.Array, reflect.Map:
+		return hasVersionTags(t.Elem(), seen)
+	case reflect.Struct:
+		for i := range t.NumField() {
+			if f := t.Field(i); fieldStorageVersion(f) > 0 || hasVersionTags(f.Type, seen) {
+				return true
+			}
+		}
+	}
+	return false
 }

@@ -42,14 +42,16 @@ func applyStorageVersion(st State, c SetStorageVersion) (State, *apply.Rejection
 func TestStorageVersionMonotonicAndPinnable(t *testing.T) {
 	next := StorageVersion{2, "v1.1.0"}
 	f := newFixture(t)
-	f.mustApply(SetStorageVersion{Pin: new(true)})
+	unpinned, settings := f.st, f.st.Settings()
+	settings.StorageVersionPinned = true
+	f.mustApply(SetSettings{Settings: settings})
 	pinned, r := applyStorageVersion(f.st, SetStorageVersion{StorageVersion: next})
 	if r == nil || r.Kind != apply.KindConflict || pinned.StorageVersion() != FirstStorageVersion {
 		t.Errorf("raising a pinned storage version: rejection = %v, want a conflict and no change", r)
 	}
-	st, _ := applyStorageVersion(f.st, SetStorageVersion{StorageVersion: next, Pin: new(false)})
+	st, _ := applyStorageVersion(unpinned, SetStorageVersion{StorageVersion: next})
 	st, _ = applyStorageVersion(st, SetStorageVersion{StorageVersion: FirstStorageVersion})
-	if st.StorageVersion() != next || st.StorageVersionPinned() {
+	if st.StorageVersion() != next || st.Settings().StorageVersionPinned {
 		t.Errorf("StorageVersion() = %+v, want %+v, unpinned", st.StorageVersion(), next)
 	}
 }

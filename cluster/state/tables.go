@@ -30,10 +30,8 @@ type tables struct {
 	origin       Origin
 	// allMemberIDs lists the current and former members, sorted. The slice is replaced, never modified.
 	allMemberIDs []string
-	// storedVersion is zero for FirstStorageVersion. versionPinned is set if an operator has
-	// forbidden raising it.
+	// storedVersion is zero for FirstStorageVersion.
 	storedVersion StorageVersion
-	versionPinned bool
 
 	domains      cow.Table[string, storedDomain]
 	indexes      [numIndexes]domainIndex // secondary indexes of domains

@@ -53,7 +53,7 @@ func TestAuditLogShowsEveryChangedField(t *testing.T) {
 		}
 		env, _ := newPatchableResourcesEnv(t)
 		// The log omits defaults, which GET fills in.
-		env.MustDo(http.StatusOK, "PATCH", "/v1/appearance", `{"name":"Mailer","color":"#000001"}`)
+		env.MustDo(http.StatusOK, "PATCH", "/v1/settings", `{"name":"Mailer","color":"#000001"}`)
 		get := func() string { return env.getWithoutSerials(c.path) }
 		send := func(body string) servertest.Response { return env.Do(c.method, c.path, body) }
 		check := func(body string, logged map[string]string) {

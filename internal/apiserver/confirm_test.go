@@ -40,7 +40,7 @@ func TestBulkChangesRequireConfirmation(t *testing.T) {
 		{"PATCH", records, servertest.RecordPatch("*.edge/A", `{"ttl":300,"values":["192.0.2.82"]}`), 1, "1 domain of 1 tenant:"},
 		{"PATCH", records, servertest.RecordDeletion("_spf/TXT"), 1, "192.0.2.1 ~all"},
 		{"PATCH", "/v1/nameservers/ns1?force=true", `{"addresses":["192.0.2.99"]}`, 4, "addresses: 192.0.2.53, 2001:db8::53 -> 192.0.2.99"},
-		{"PATCH", "/v1/cluster/settings", `{"dmarc_report_host":"reports.p-dns.test"}`, 4, "dmarc_report_host: (none) -> "},
+		{"PATCH", "/v1/settings", `{"dmarc_report_host":"reports.p-dns.test"}`, 4, "dmarc_report_host: (none) -> "},
 
 		{"PATCH", "/v1/nameservers/copy", `{"addresses":["203.0.113.99"]}`, 4, "addresses: 203.0.113.53 -> "},
 		{"DELETE", "/v1/nameservers/copy", "", 4, "addresses 203.0.113.53"},

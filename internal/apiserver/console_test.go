@@ -35,7 +35,7 @@ func newBrowser(env *testEnv) *browser { return newBrowserWithConfig(env, func(*
 func newBrowserWithConfig(env *testEnv, configure func(*console.Config)) *browser {
 	env.Helper()
 	config := console.Config{
-		Config:       webui.Config{APITransport: env.Handler.InProcessTransport, Logger: slog.New(slog.NewTextHandler(env.LogBuffer, nil)), Now: func() time.Time { return env.Now }, Catalog: env.Handler.Catalog()},
+		Config:       webui.Config{APITransport: env.Handler.InProcessTransport, Appearance: env.Handler.Appearance, Logger: slog.New(slog.NewTextHandler(env.LogBuffer, nil)), Now: func() time.Time { return env.Now }, Catalog: env.Handler.Catalog()},
 		SessionEnded: env.Handler.SessionEnded, EndSession: env.Handler.EndSession,
 		DeriveKey: func(purpose string) (key [32]byte, err error) {
 			copy(key[:], purpose)

@@ -22,9 +22,8 @@ var patchableResources = []struct {
 	body         any
 }{
 	{"PATCH", "/v1/tenants/acme", api.TenantPatch{}},
-	{"PATCH", "/v1/cluster/settings", api.SettingsChange{}},
+	{"PATCH", "/v1/settings", api.SettingsChange{}},
 	{"PATCH", "/v1/pools/default", api.PoolSettings{}},
-	{"PATCH", "/v1/appearance", api.AppearanceChange{}},
 	{"PATCH", "/v1/domains/DOMAIN", api.DomainPatch{}},
 	{"PATCH", "/v1/domains/PENDING", api.DomainPatch{}},
 	{"PATCH", "/v1/nameservers/copy", api.NameServerSettings{}},
@@ -63,18 +62,17 @@ func TestEveryPatchRouteIsTestedOrExempt(t *testing.T) {
 // untestedPatchFields lists the fields that the tests cannot change in isolation, each with the
 // reason.
 var untestedPatchFields = map[string]string{
-	"/v1/cluster/settings raise_storage_version": "it needs a newer release",
-	"/v1/cluster/settings verification_disabled": "only authd dev has it",
-	"/v1/cluster/settings hidden_primaries":      "it needs two secondaries in the NS records",
-	"/v1/pools/default open":                     "the default pool is always open",
-	"/v1/domains/PENDING signing_scope":          "only after the domain is verified",
+	"/v1/settings verification_disabled": "only authd dev has it",
+	"/v1/settings hidden_primaries":      "it needs two secondaries in the NS records",
+	"/v1/pools/default open":             "the default pool is always open",
+	"/v1/domains/PENDING signing_scope":  "only after the domain is verified",
 }
 
 // newPatchableResourcesEnv returns an environment with one of each resource in
 // [patchableResources], and a function that fills in the domain IDs in their paths.
 func newPatchableResourcesEnv(t *testing.T) (env *testEnv, expandPath func(string) string) {
 	env = newTestEnv(t)
-	env.MustDo(http.StatusOK, "PATCH", "/v1/appearance", `{"tagline":"Add these.","tagline_language":"en"}`)
+	env.MustDo(http.StatusOK, "PATCH", "/v1/settings", `{"tagline":"Add these.","tagline_language":"en"}`)
 	env.MustDo(http.StatusOK, "PATCH", "/v1/nameservers/copy", `{"addresses":["203.0.113.53"]}`)
 	env.MustDo(http.StatusOK, "PATCH", "/v1/zones/second.test", `{"used_for_new_domains":false}`)
 	d := env.AddDelegatedDomain("acme", "send.customer.example")

@@ -19,6 +19,7 @@ import (
 	"authd/internal/apiserver/domains"
 	"authd/internal/apiserver/listen"
 	"authd/internal/apiserver/nodes"
+	"authd/internal/apiserver/platform"
 	"authd/internal/apiserver/reports"
 	"authd/internal/apiserver/request"
 	"authd/internal/apiserver/setup"
@@ -194,12 +195,8 @@ func (h *Handler) identify(st state.State, r *http.Request) (request.Identity, *
 	return request.Authenticate(st, r, h.now())
 }
 
-// requiresToken reports whether r needs a token of any role. Reading the platform's appearance
-// does not, because public pages show it.
+// requiresToken reports whether r needs a token of any role.
 func requiresToken(r *http.Request) bool {
-	if r.URL.Path == "/v1/appearance" && !request.IsWrite(r.Method) {
-		return false
-	}
 	return strings.HasPrefix(r.URL.Path, "/v1/") || r.URL.Path == "/v1" || r.URL.Path == "/metrics"
 }
 
@@ -234,3 +231,6 @@ func (h *Handler) handlePanic(w *request.StatusWriter, r *http.Request, v any) {
 	}
 	request.InternalServerError().Write(w)
 }
+
+// Appearance returns the platform's branding, for pages whose visitors have no token.
+func (h *Handler) Appearance() api.Appearance { return platform.Appearance(h.replica.State()) }

@@ -31,8 +31,7 @@ func writeBodiesByETagRoute(d api.Domain) map[string][2]string {
 		"PATCH /v1/pools/default":    {`{"spf":["ip4:192.0.2.1"]}`, `{"spf":["ip4:192.0.2.2"]}`},
 		"PATCH /v1/zones/p-dns.test": {`{"contact":"a@p-dns.test"}`, `{"contact":"b@p-dns.test"}`},
 		"PATCH /v1/nameservers/ns1":  {`{"addresses":["192.0.2.1"]}`, `{"addresses":["192.0.2.2"]}`},
-		"PATCH /v1/cluster/settings": {`{"brand_label":"a"}`, `{"storage_version_pinned":true}`},
-		"PATCH /v1/appearance":       {`{"name":"A"}`, `{"name":"B"}`},
+		"PATCH /v1/settings":         {`{"brand_label":"a"}`, `{"storage_version_pinned":true}`},
 		"PATCH /v1/tenants/acme":     {`{"name":"A"}`, `{"name":"B"}`},
 		"PATCH /v1/domains/" + d.ID:  {`{"dmarc_policy":"v=DMARC1; p=none"}`, `{"dmarc_policy":"v=DMARC1; p=reject"}`},
 	}
@@ -203,7 +202,7 @@ func TestNodeGivesUpOnContendedObject(t *testing.T) {
 		settings.Brand = fmt.Sprint("brand", races)
 		env.CommandBeforeNextProposal = state.SetSettings{Settings: settings}
 	}
-	env.MustDo(http.StatusConflict, "PATCH", "/v1/cluster/settings", `{"brand_label":"mine"}`)
+	env.MustDo(http.StatusConflict, "PATCH", "/v1/settings", `{"brand_label":"mine"}`)
 }
 
 // The client's ETag is current, but the node fills in the omitted fields from an older version.
@@ -233,7 +232,7 @@ func TestEditDuringConfirmationAsksAgain(t *testing.T) {
 		{"/v1/nameservers/ns1", `{"addresses":["192.0.2.1"]}`, "192.0.2.1 -> 192.0.2.2", func(c *api.Client) (any, error) {
 			return c.SetNameserver(t.Context(), "ns1", api.NameServerSettings{Addresses: []string{"192.0.2.2"}}, api.IfExists())
 		}},
-		{"/v1/cluster/settings", `{"dmarc_report_host":"a.p-dns.test"}`, "a.p-dns.test -> b.p-dns.test", func(c *api.Client) (any, error) {
+		{"/v1/settings", `{"dmarc_report_host":"a.p-dns.test"}`, "a.p-dns.test -> b.p-dns.test", func(c *api.Client) (any, error) {
 			return c.UpdateSettings(t.Context(), api.SettingsChange{DMARCReportHost: new("b.p-dns.test")})
 		}},
 	} {

@@ -13,18 +13,18 @@ import (
 func TestDisablingVerificationRequiresLabMode(t *testing.T) {
 	env := newTestEnv(t)
 	env.SetDNSVerification(false)
-	env.MustDo(http.StatusOK, "PATCH", "/v1/cluster/settings", `{"verification_disabled":true}`) // allowed, because it changes nothing
-	env.MustDo(http.StatusOK, "PATCH", "/v1/cluster/settings", `{"verification_disabled":false}`)
-	env.MustDo(http.StatusUnprocessableEntity, "PATCH", "/v1/cluster/settings", `{"verification_disabled":true}`)
+	env.MustDo(http.StatusOK, "PATCH", "/v1/settings", `{"verification_disabled":true}`) // allowed, because it changes nothing
+	env.MustDo(http.StatusOK, "PATCH", "/v1/settings", `{"verification_disabled":false}`)
+	env.MustDo(http.StatusUnprocessableEntity, "PATCH", "/v1/settings", `{"verification_disabled":true}`)
 
 	env.Configure(func(c *apiserver.Config) { c.LabMode = true })
-	if s := servertest.Decode[api.Settings](env, env.MustDo(http.StatusOK, "PATCH", "/v1/cluster/settings", `{"verification_disabled":true}`)); !s.VerificationDisabled {
+	if s := servertest.Decode[api.Settings](env, env.MustDo(http.StatusOK, "PATCH", "/v1/settings", `{"verification_disabled":true}`)); !s.VerificationDisabled {
 		t.Errorf("settings = %+v, want verification disabled", s)
 	}
 	if d := env.AddDomain("acme", "send.customer.example", api.ModeDelegated); d.State != api.DomainVerified {
 		t.Errorf("new domain = %+v, want state verified", d)
 	}
-	if s := servertest.Decode[api.Settings](env, env.MustDo(http.StatusOK, "PATCH", "/v1/cluster/settings", `{"verification_disabled":false}`)); s.VerificationDisabled {
+	if s := servertest.Decode[api.Settings](env, env.MustDo(http.StatusOK, "PATCH", "/v1/settings", `{"verification_disabled":false}`)); s.VerificationDisabled {
 		t.Errorf("settings = %+v, want verification enabled", s)
 	}
 }

@@ -129,7 +129,7 @@ func newSetupCustomer(t *testing.T, zones customerZones, domain, mode, language 
 	env.SetDNSVerification(true)
 	c := &setupCustomer{browser: newBrowser(env), dns: zones, domain: domain, mode: mode, language: language}
 	added := servertest.Decode[api.AddDomainResult](env, env.MustDo(http.StatusCreated, "POST", "/v1/domains", fmt.Sprintf(`{"tenant":"acme","from":%q,"mode":%q}`, domain, mode)))
-	env.MustDo(http.StatusOK, "PUT", "/v1/domain-connect", `{"provider_id":"acme.example"}`)
+	env.MustDo(http.StatusOK, "PATCH", "/v1/settings", `{"domain_connect_provider":"acme.example"}`)
 	c.domainID, c.setupLink = added.ID, env.AddSetupLink(added.ID)
 	env.Tokens["link"] = c.setupLink
 	// Omit the DKIM records, because only a DNS check reveals whether a third party serves their

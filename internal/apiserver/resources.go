@@ -58,7 +58,6 @@ func (h *Handler) newRouteGroups(c *Config) ([]routeGroup, error) {
 		h.dmarcReports,
 		&platform.API{
 			Writer: w, ScanLimiter: h.scanLimiter, Leader: c.Leader, Secrets: c.Keyring, CustomerDNS: c.CustomerDNS, Catalog: c.Catalog, CanDisableVerification: c.LabMode,
-			StorageVersion: c.Replica.StorageVersion,
 		},
 	}, h.newOperatorRouteGroups(c, w)...), nil
 }

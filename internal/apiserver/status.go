@@ -83,17 +83,17 @@ func (h *statusHandler) getStatus(ctx context.Context, _ *struct{}) (*struct{ Bo
 	f := h.gatherFacts(ctx)
 	wg.Wait()
 	out := api.Status{
-		Issues:         listIssues(f),
-		ID:             f.st.Settings().ClusterID,
-		LeaderID:       h.Replica.Leader(),
-		Nodes:          []api.Member{},
-		Signers:        f.signers,
-		Domains:        countDomains(f.st),
-		Settings:       request.ViewSettings(f.st),
-		AppliedIndex:   f.st.Index(),
-		RecoveryEpoch:  f.st.RecoveryEpoch(),
-		StorageVersion: viewStorageVersion(storage),
-		KEK:            nodes.ViewKEK(f.st, f.members),
+		Issues:               listIssues(f),
+		ID:                   f.st.Settings().ClusterID,
+		LeaderID:             h.Replica.Leader(),
+		Nodes:                []api.Member{},
+		Signers:              f.signers,
+		Domains:              countDomains(f.st),
+		VerificationDisabled: f.st.Settings().VerificationDisabled,
+		AppliedIndex:         f.st.Index(),
+		RecoveryEpoch:        f.st.RecoveryEpoch(),
+		StorageVersion:       viewStorageVersion(storage),
+		KEK:                  nodes.ViewKEK(f.st, f.members),
 	}
 	for _, m := range f.members {
 		if f.self.Fenced && m.Leader && m.Healthy {

@@ -58,9 +58,6 @@ func newParser(env *cmdenv.Env, cli any, exit func(int)) *kong.Kong {
 	groups := []kong.Group{
 		{Key: "api", Title: "API:"},
 		{Key: "node", Title: "This node:"},
-		{Key: "look", Title: "Branding:"},
-		{Key: "one-click", Title: "One-click setup (Domain Connect):"},
-		{Key: "storage", Title: "Storage version:"},
 	}
 	parser, err := kong.New(cli,
 		kong.Name("authd"),

@@ -239,14 +239,14 @@ const letsEncryptDirectoryURL = "https://acme-v02.api.letsencrypt.org/directory"
 // enableSetupPage sets the public address of the setup page and enables its certificate, unless an
 // address is already set. The zone must be delegated first, so that the CA can resolve it.
 func (ps *platformSetup) enableSetupPage() error {
-	appearance, err := ps.api.GetAppearance(ps.Ctx)
+	appearance, err := ps.api.GetSettings(ps.Ctx)
 	if err != nil || appearance.SetupBaseURL != "" {
 		return err
 	}
-	if _, err := ps.api.UpdateSettings(ps.Ctx, api.SettingsChange{ACMEDirectory: new(letsEncryptDirectoryURL)}); err != nil {
-		return err
-	}
-	_, err = ps.api.UpdateAppearance(ps.Ctx, api.AppearanceChange{SetupBaseURL: new("https://setup." + ps.zoneName)})
+	_, err = ps.api.UpdateSettings(ps.Ctx, api.SettingsChange{
+		ACMEDirectory: new(letsEncryptDirectoryURL),
+		SetupBaseURL:  new("https://setup." + ps.zoneName),
+	})
 	return err
 }
 

@@ -129,7 +129,7 @@ func (c *nameServerArgs) save(s *session, mode writeMode) error {
 	if !slices.Equal(before.Addresses, server.Addresses) && len(server.Hostnames) > 0 {
 		reminder = "\nUpdate the glue records at your registrar or DNS provider too. " +
 			"To see the records, run: authd zone check"
-		if settings, err := s.api.GetSettings(s.Ctx); err == nil && settings.HiddenPrimaries != nil {
+		if settings, err := s.api.GetSettings(s.Ctx); err == nil && settings.HiddenPrimaries {
 			reminder = "\nThe nodes are hidden primaries, so no change is needed at the registrar. " +
 				"Update each secondary's configuration: authd nameserver show NAME --software all"
 		}

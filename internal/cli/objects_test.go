@@ -59,16 +59,6 @@ func TestZoneSetKeepsContact(t *testing.T) {
 	}
 }
 
-func TestStorageVersionFlagsExcludeOtherSettings(t *testing.T) {
-	run := startAPI(t, servertest.New(t))
-	for _, flag := range []string{"--raise-storage-version", "--pin-storage-version", "--unpin-storage-version"} {
-		want := "--brand-label has no effect with " + flag
-		if out := run(ExitUsage, "settings", "set", flag, "--brand-label", "acme"); !strings.Contains(out, want) {
-			t.Errorf("authd settings set printed %q, want %q", out, want)
-		}
-	}
-}
-
 func TestEmptyFlagClearsSetting(t *testing.T) {
 	run := startAPI(t, servertest.New(t))
 	run(ExitOK, "pool", "add", "bulk")

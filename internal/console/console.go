@@ -9,7 +9,6 @@ import (
 	"time"
 
 	"authd/api"
-	"authd/internal/webui"
 )
 
 // A consoleFrame holds the data for the header and footer that surround every page after login.
@@ -195,7 +194,7 @@ func (req *request) render(sectionPath, name string, data any) error {
 
 func (req *request) renderStatus(status int, sectionPath, name string, data any) {
 	req.frame.CurrentSection = sectionPath
-	req.h.render(req.w, status, name, webui.FetchAppearance(req.ctx, req.Client), &req.frame, data)
+	req.h.render(req.w, status, name, req.h.config.Appearance(), &req.frame, data)
 }
 
 // redirect redirects to path, which may contain untrusted input. It always returns nil.

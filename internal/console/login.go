@@ -9,7 +9,6 @@ import (
 	"time"
 
 	"authd/api"
-	"authd/internal/webui"
 )
 
 // A loginForm is the data of the login page.
@@ -63,7 +62,7 @@ func (h *Handler) serveLogout(w http.ResponseWriter, r *http.Request) {
 
 func (h *Handler) renderLogin(w http.ResponseWriter, r *http.Request, status int, form loginForm) {
 	form.HasProvider = h.config.Provider != nil
-	h.render(w, status, "login", webui.FetchAppearance(r.Context(), h.config.Client(r, "")), nil, form)
+	h.render(w, status, "login", h.config.Appearance(), nil, form)
 }
 
 // safeRedirectPath returns next if it is a path within the console, and otherwise "/". That
@@ -155,7 +154,7 @@ func (h *Handler) serveLoginCode(w http.ResponseWriter, r *http.Request) {
 // renderPostLoginRedirect renders a page that immediately refreshes to next.
 func (h *Handler) renderPostLoginRedirect(w http.ResponseWriter, r *http.Request, next string) {
 	w.Header().Set("Refresh", "0; url="+next)
-	h.render(w, http.StatusOK, "signed-in", webui.FetchAppearance(r.Context(), h.config.Client(r, "")), nil, nil)
+	h.render(w, http.StatusOK, "signed-in", h.config.Appearance(), nil, nil)
 }
 
 // isCrossOrigin reports whether r is a form submission from another origin.

@@ -77,7 +77,7 @@ func (req *request) serveOverview() error {
 		}
 	}
 	numDomains := len(p.Todo)
-	if !status.Settings.VerificationDisabled { // a demo needs no reminders
+	if !status.VerificationDisabled { // a demo needs no reminders
 		p.RemainingSteps = status.IssuesOf(api.IssueInfo)
 	}
 	for _, row := range nodeRows(&status) {

@@ -42,10 +42,10 @@ const applicationHint = "To test your application, use the token in %s and the t
 func (d *localCluster) printGuide(ctx context.Context, c *api.Client) error {
 	// Setup links begin with this address. Update it, because the ports may have changed since the
 	// last start.
-	if appearance, err := c.GetAppearance(ctx); err != nil {
+	if appearance, err := c.GetSettings(ctx); err != nil {
 		return err
 	} else if address := d.scheme() + d.pagesProxyAddr(); appearance.SetupBaseURL != address {
-		if _, err := c.UpdateAppearance(ctx, api.AppearanceChange{SetupBaseURL: &address}); err != nil {
+		if _, err := c.UpdateSettings(ctx, api.SettingsChange{SetupBaseURL: &address}); err != nil {
 			return err
 		}
 	}

@@ -41,7 +41,7 @@ var (
 		MX:       []string{"mx1." + seedPlatformZone},
 		Tracking: []string{"192.0.2.80", "2001:db8::80"},
 	}
-	seedAppearance = api.AppearanceChange{
+	seedAppearance = api.SettingsChange{
 		Name: new("Mailer"), HelpContact: new("help@mailer.example"), Tagline: new("Your newsletters and receipts then come from your own name."), TaglineLanguage: new("en"),
 	}
 	defaultCustomers = []demoCustomer{
@@ -92,7 +92,7 @@ func (d *localCluster) seedCluster(ctx context.Context, c *api.Client) error {
 	}
 	appearance := seedAppearance
 	appearance.SetupBaseURL = new(d.scheme() + d.pagesProxyAddr())
-	if _, err := c.UpdateAppearance(ctx, appearance); err != nil {
+	if _, err := c.UpdateSettings(ctx, appearance); err != nil {
 		return err
 	}
 	if d.simulateDNS {
@@ -112,7 +112,7 @@ func (d *localCluster) seedCluster(ctx context.Context, c *api.Client) error {
 // seedCustomers adds the simulated customers. Without --examples, it also publishes the DNS records
 // of all but the demo customer, which are left for the user to add.
 func (d *localCluster) seedCustomers(ctx context.Context, c *api.Client) error {
-	if _, err := c.UpdateDomainConnect(ctx, seedPlatformZone); err != nil {
+	if _, err := c.UpdateSettings(ctx, api.SettingsChange{DomainConnectProvider: new(seedPlatformZone)}); err != nil {
 		return err
 	}
 	customers := append(slices.Clip(defaultCustomers), fallbackOwner)

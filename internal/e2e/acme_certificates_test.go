@@ -35,13 +35,13 @@ func TestACMEIssuesAndRenewsNodeCertificate(t *testing.T) {
 	roots := env.startPebble(60)
 	env.restartWithLabResolver()
 	patchSettings := func(change map[string]any) {
-		env.mustRequest(1, "PATCH", "/v1/cluster/settings?wait=propagated", change, nil)
+		env.mustRequest(1, "PATCH", "/v1/settings?wait=propagated", change, nil)
 	}
 	const directory = "https://127.0.0.1:14000/dir"
-	if resp, err := env.tryRequest(1, "PATCH", "/v1/cluster/settings", map[string]any{"acme_directory": directory}); err != nil || resp.status != http.StatusUnprocessableEntity {
+	if resp, err := env.tryRequest(1, "PATCH", "/v1/settings", map[string]any{"acme_directory": directory}); err != nil || resp.status != http.StatusUnprocessableEntity {
 		t.Errorf("enabling ACME with verification off = %v, %v; want status 422", resp, err)
 	}
-	env.mustRequest(1, "PATCH", "/v1/cluster/settings", map[string]any{"verification_disabled": false}, nil)
+	env.mustRequest(1, "PATCH", "/v1/settings", map[string]any{"verification_disabled": false}, nil)
 	start := time.Now()
 	patchSettings(map[string]any{"acme_directory": directory})
 

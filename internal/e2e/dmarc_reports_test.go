@@ -71,7 +71,7 @@ func TestDMARCReportsArriveByMail(t *testing.T) {
 		}
 	}
 	env.restartWithLabResolver()
-	env.mustRequest(1, "PATCH", "/v1/cluster/settings", map[string]any{"verification_disabled": false}, nil)
+	env.mustRequest(1, "PATCH", "/v1/settings", map[string]any{"verification_disabled": false}, nil)
 	env.mustRunCLI("settings", "set", "--dmarc-report-host", "reports.p-dns.test")
 	d := env.addDomain(cnameDomain, "cname")
 	h := env.newMailHost("receiver", "127.0.0.53", "Debian-exim")

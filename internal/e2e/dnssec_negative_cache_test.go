@@ -34,7 +34,7 @@ func TestFirstKeyWaitsForAggressiveNSECCaches(t *testing.T) {
 	env.createPoolsAndTenant("default")
 	customers, resolver := env.startSignedCustomerZones("shop", "plain")
 	env.restartWithLabResolver()
-	env.mustRequest(1, "PATCH", "/v1/cluster/settings", map[string]any{"verification_disabled": false}, nil)
+	env.mustRequest(1, "PATCH", "/v1/settings", map[string]any{"verification_disabled": false}, nil)
 
 	trusted := env.addDomain("send.shop.test", "delegated")
 	plain := env.addDomain("send.plain.test", "delegated")

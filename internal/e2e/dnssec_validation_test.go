@@ -124,7 +124,7 @@ func startDNSSECEnv(t *testing.T, signerSoftware, replicaSoftware string) *dnsse
 	env.mustRunCLI("settings", "set", "--hidden-primaries")
 	env.updateDelegation()
 	env.restartWithLabResolver()
-	env.mustRequest(1, "PATCH", "/v1/cluster/settings", map[string]any{"verification_disabled": false}, nil)
+	env.mustRequest(1, "PATCH", "/v1/settings", map[string]any{"verification_disabled": false}, nil)
 	env.waitForReplication(1, 2, 3)
 	return env
 }

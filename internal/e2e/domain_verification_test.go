@@ -48,7 +48,7 @@ func TestVerificationUsesCustomerNameServers(t *testing.T) {
 	}
 	env := startInternetEnv(l.startAuthdDev(l.buildAuthd("")))
 	env.restartWithLabResolver()
-	env.mustRequest(1, "PATCH", "/v1/cluster/settings", map[string]any{"verification_disabled": false}, nil)
+	env.mustRequest(1, "PATCH", "/v1/settings", map[string]any{"verification_disabled": false}, nil)
 	domain := env.addDomain(delegatedDomain, "delegated")
 	if domain.State != api.DomainPending {
 		l.Fatalf("state of an unproven domain = %s, want pending", domain.State)

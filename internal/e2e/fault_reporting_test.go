@@ -142,7 +142,7 @@ func (env *faultEnv) nodeFaults() []injectedFault {
 func (env *faultEnv) zoneFaults() []injectedFault {
 	return []injectedFault{
 		{"The records of all customers are gone", "dns_checks_failing many customers", func() {
-			env.mustRequest(1, "PATCH", "/v1/cluster/settings", map[string]any{"verification_disabled": false}, nil)
+			env.mustRequest(1, "PATCH", "/v1/settings", map[string]any{"verification_disabled": false}, nil)
 			for i := range numFaultEnvCustomers { // opening the setup page saves the wait for the hourly check
 				var link struct{ Secret string }
 				env.mustRequest(1, "POST", fmt.Sprintf("/v1/domains/c%d.test/setup-links", i), map[string]any{}, &link)

@@ -32,7 +32,7 @@ func TestImportDoesNotWaitForKeys(t *testing.T) {
 	}
 	w := startInternetEnv(l.startAuthdDev(l.buildAuthd("")))
 	w.restartWithLabResolver()
-	w.mustRequest(1, "PATCH", "/v1/cluster/settings", map[string]any{"verification_disabled": false}, nil)
+	w.mustRequest(1, "PATCH", "/v1/settings", map[string]any{"verification_disabled": false}, nil)
 	var file strings.Builder
 	file.WriteString("tenant,domain,mode\n")
 	for i := range count - 1 {

@@ -202,7 +202,7 @@ func TestPostfixMailVerifiesAcrossRotation(t *testing.T) {
 	m := &mailLab{internetEnv: startInternetEnv(l.startAuthdDev(l.buildAuthd("lab")), "shop")}
 	m.startUnbound(rootHints, "cache-max-ttl: 0", "cache-max-negative-ttl: 0", "infra-host-ttl: 2")
 	m.restartWithLabResolver()
-	m.mustRequest(1, "PATCH", "/v1/cluster/settings", map[string]any{"verification_disabled": false}, nil)
+	m.mustRequest(1, "PATCH", "/v1/settings", map[string]any{"verification_disabled": false}, nil)
 
 	const importedDomain = cnameDomain
 	domains := []string{delegatedDomain, "shop.test", importedDomain}

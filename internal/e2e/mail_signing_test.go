@@ -96,7 +96,7 @@ func startMailLab(l *lab, customers []*mailCustomer, startServers func(*mailLab)
 	m := &mailLab{internetEnv: startInternetEnv(l.startAuthdDev(l.buildAuthd("lab")), names...), customers: customers, keySwitchDelaysByServer: map[string][]time.Duration{}}
 	m.startUnbound(rootHints, "cache-max-ttl: 0", "cache-max-negative-ttl: 0", "infra-host-ttl: 2")
 	m.restartWithLabResolver()
-	m.mustRequest(1, "PATCH", "/v1/cluster/settings", map[string]any{"verification_disabled": false}, nil)
+	m.mustRequest(1, "PATCH", "/v1/settings", map[string]any{"verification_disabled": false}, nil)
 
 	m.mustRunCLI("pool", "set", "default", "--algorithms", "rsa,ed25519")
 	m.inbox = l.startInbox()

@@ -39,7 +39,7 @@ func TestMigrationFromLegacyNameServer(t *testing.T) {
 	t.Setenv("AUTHD_LAB_PRIMES", l.writeFile("primes", generatePrimes(l, 8)))
 	w := startInternetEnv(l.startAuthdDev(l.buildAuthd("lab")))
 	w.restartWithLabResolver()
-	w.mustRequest(1, "PATCH", "/v1/cluster/settings", map[string]any{"verification_disabled": false}, nil)
+	w.mustRequest(1, "PATCH", "/v1/settings", map[string]any{"verification_disabled": false}, nil)
 	w.startDefaultCustomerZones("", legacyCNAMEs)
 	resolver := w.startResolver()
 	checkVerifies := func(phase string, message []byte) {

@@ -61,7 +61,7 @@ func TestParentDelegationCheck(t *testing.T) {
 	if c := w.checkParentDelegation(); c.Status != "not_applicable" || !strings.Contains(c.Detail, "authd dev") {
 		t.Errorf("parent check with verification off = %+v, want status not_applicable and a mention of authd dev", c)
 	}
-	w.mustRequest(1, "PATCH", "/v1/cluster/settings", map[string]any{"verification_disabled": false}, nil)
+	w.mustRequest(1, "PATCH", "/v1/settings", map[string]any{"verification_disabled": false}, nil)
 	w.waitForReplication(1, 2, 3)
 	for i, p := range parents {
 		addr := fmt.Sprintf("127.0.0.11:%d", 5400+i)

@@ -55,8 +55,8 @@ func TestScreenshots(t *testing.T) {
 
 // setDemoBrand gives the platform the name that the documentation uses.
 func (s *browserEnv) setDemoBrand(t *testing.T) {
-	a := api.AppearanceChange{Name: new("Acme"), HelpContact: new("help@acme.example")}
-	if _, err := s.admin.UpdateAppearance(t.Context(), a); err != nil {
+	a := api.SettingsChange{Name: new("Acme"), HelpContact: new("help@acme.example")}
+	if _, err := s.admin.UpdateSettings(t.Context(), a); err != nil {
 		t.Fatal(err)
 	}
 }

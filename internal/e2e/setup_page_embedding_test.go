@@ -50,7 +50,7 @@ func (s *browserEnv) checkEmbeddedSetupPage(t *testing.T) {
 		}
 	}))
 	t.Cleanup(platform.Close)
-	if _, err := s.admin.UpdateAppearance(t.Context(), api.AppearanceChange{ReturnURL: new(platform.URL + "/back")}); err != nil {
+	if _, err := s.admin.UpdateSettings(t.Context(), api.SettingsChange{ReturnURL: new(platform.URL + "/back")}); err != nil {
 		t.Fatal(err)
 	}
 	created, err := s.admin.AddSetupLink(t.Context(), domain, api.AddSetupLinkRequest{})

@@ -38,7 +38,7 @@ func TestDomainRecoveryAfterTotalLoss(t *testing.T) {
 	l.Setenv("AUTHD_LAB_CLOCK", l.writeFile("clock", "0"))
 	w := startInternetEnv(l.startAuthdDev(l.buildAuthd("lab")))
 	verificationOn := map[string]any{"verification_disabled": false}
-	w.mustRequest(1, "PATCH", "/v1/cluster/settings", verificationOn, nil)
+	w.mustRequest(1, "PATCH", "/v1/settings", verificationOn, nil)
 	var list strings.Builder
 	list.WriteString("tenant,domain,mode\n")
 	for i := range count {
@@ -82,7 +82,7 @@ func TestDomainRecoveryAfterTotalLoss(t *testing.T) {
 	}
 	w.cluster = l.startAuthdDevIn(w.binary, filepath.Join(l.dir, "new"))
 	w.restartWithLabResolver()
-	w.mustRequest(1, "PATCH", "/v1/cluster/settings", verificationOn, nil)
+	w.mustRequest(1, "PATCH", "/v1/settings", verificationOn, nil)
 	w.mustRequest(1, "PATCH", "/v1/pools/default", map[string]any{"spf": []string{"ip4:198.51.100.0"}, "spf_all": "~all"}, nil)
 	if out, err := w.runCLI(1, "domain", "recover", file); err == nil || !strings.Contains(out, "authd zone add p-dns.example") || len(w.listItems(1, "/v1/domains")) > 0 {
 		t.Fatalf("domain recover with a platform zone missing = %v, want an error that names the zone, and no domains added\n%s", err, out)

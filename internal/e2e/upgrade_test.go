@@ -311,7 +311,7 @@ func (u *upgradeCluster) storageVersionRequest(patch string) string {
 	}
 	u.waitFor("the storage version request", func() error {
 		if patch != "" {
-			if _, err := u.adminRequest(1, http.MethodPatch, "/v1/cluster/settings", patch); err != nil {
+			if _, err := u.adminRequest(1, http.MethodPatch, "/v1/settings", patch); err != nil {
 				return err
 			}
 		}
@@ -683,8 +683,8 @@ func (u *upgradeCluster) checkNewerBackupRejected() {
 	}
 	u.makeLeader(1)
 	_, err = u.adminRequest(1, http.MethodPost, "/v1/cluster/restore", string(text))
-	if err == nil || !strings.Contains(err.Error(), "--raise-storage-version") {
-		u.Errorf("restoring a backup of a newer storage version = %v, want an error that asks to raise the storage version", err)
+	if err == nil || !strings.Contains(err.Error(), "upgrade all nodes") {
+		u.Errorf("restoring a backup of a newer storage version = %v, want an error that asks to upgrade", err)
 	}
 	u.logStep("a newer backup was rejected")
 }

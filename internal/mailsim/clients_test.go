@@ -118,6 +118,7 @@ func newViewSim(sim *sendingSim, host *realHost, kind customerKind) *viewSim {
 
 	config := webui.Config{
 		APITransport: s.Handler.InProcessTransport,
+		Appearance:   s.Handler.Appearance,
 		Logger:       s.logger,
 		Now:          time.Now,
 		Catalog:      s.Handler.Catalog(),

@@ -27,7 +27,7 @@ import (
 // to everyone, so it gets only the setup pages.
 func (p *process) startWebPages(ctx context.Context, apiHandler *apiserver.Handler) error {
 	c := p.config.Web
-	shared := webui.Config{APITransport: apiHandler.InProcessTransport, Logger: p.logger, Now: p.node.Now, Catalog: apiHandler.Catalog()}
+	shared := webui.Config{APITransport: apiHandler.InProcessTransport, Appearance: apiHandler.Appearance, Logger: p.logger, Now: p.node.Now, Catalog: apiHandler.Catalog()}
 	config := console.Config{
 		Config: shared, DeriveKey: p.node.Keyring.DerivedKey, SessionEnded: apiHandler.SessionEnded, EndSession: apiHandler.EndSession,
 		RedeemLoginCode: func(code string) (string, bool) { return redeemLoginCode(p.config.DataDir, code) },

@@ -126,7 +126,7 @@ func (h *Handler) renderError(w http.ResponseWriter, r *http.Request, err error)
 		h.config.Logger.Warn("load setup page", "error", err)
 		w.Header().Set("Retry-After", "10")
 	}
-	h.templates.Render(w, status, name, h.newPage(r, webui.FetchAppearance(r.Context(), h.apiClient(r)), data))
+	h.templates.Render(w, status, name, h.newPage(r, h.config.Appearance(), data))
 }
 
 // setupPath returns the URL path and query of the setup page.

@@ -126,7 +126,6 @@ func checkPageInvariants(t *testing.T, root *html.Node) {
 }
 
 func TestErrorPages(t *testing.T) {
-	appearance := delegatedSetup().Appearance
 	for name, c := range map[string]struct {
 		response any
 		status   int
@@ -139,7 +138,7 @@ func TestErrorPages(t *testing.T) {
 		"no leader":        {&api.Problem{Status: 503, Title: "Service Unavailable", Code: api.CodeNoLeader}, http.StatusServiceUnavailable, "We cannot show this page now"},
 		"too many guesses": {&api.Problem{Status: 429, Title: "Too Many Requests", Code: api.CodeTooManyRequests}, http.StatusTooManyRequests, "We cannot show this page now"},
 	} {
-		f := &webuitest.FakeAPI{Responses: map[string]any{"GET /v1/setup": c.response, "GET /v1/appearance": appearance}}
+		f := &webuitest.FakeAPI{Responses: map[string]any{"GET /v1/setup": c.response}}
 		w := webuitest.Browse(newFakeHandler(t, f), "/s/secret", nil)
 		root := webuitest.Parse(t, w.Body.String())
 		checkPageInvariants(t, root)
@@ -151,7 +150,7 @@ func TestErrorPages(t *testing.T) {
 }
 
 func TestExpiredPageShowsHelpContact(t *testing.T) {
-	f := &webuitest.FakeAPI{Responses: map[string]any{"GET /v1/setup": &api.Problem{Status: 401, Title: "Unauthorized", Code: api.CodeSetupLinkExpired}, "GET /v1/appearance": delegatedSetup().Appearance}}
+	f := &webuitest.FakeAPI{Responses: map[string]any{"GET /v1/setup": &api.Problem{Status: 401, Title: "Unauthorized", Code: api.CodeSetupLinkExpired}}}
 	for _, path := range []string{"/s/secret", "/s/secret?language=en"} {
 		body := webuitest.Browse(newFakeHandler(t, f), path, nil).Body.String()
 		root := webuitest.Parse(t, body)

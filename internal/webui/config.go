@@ -1,7 +1,6 @@
 package webui
 
 import (
-	"context"
 	"errors"
 	"log/slog"
 	"net/http"
@@ -16,6 +15,8 @@ type Config struct {
 	// APITransport returns a transport that calls the API on behalf of the browser at client
 	// (host:port).
 	APITransport func(client string) http.RoundTripper
+	// Appearance returns the platform's branding. Visitors without a token cannot ask the API.
+	Appearance func() api.Appearance
 	// Logger receives server-side errors.
 	Logger *slog.Logger
 	// Catalog holds the translations of the text that customers read.
@@ -26,8 +27,8 @@ type Config struct {
 
 // Validate returns an error if a field is missing.
 func (c Config) Validate() error {
-	if c.APITransport == nil || c.Logger == nil || c.Catalog == nil || c.Now == nil {
-		return errors.New("APITransport, Logger, Catalog and Now are required")
+	if c.APITransport == nil || c.Appearance == nil || c.Logger == nil || c.Catalog == nil || c.Now == nil {
+		return errors.New("APITransport, Appearance, Logger, Catalog and Now are required")
 	}
 	return nil
 }
@@ -51,13 +52,4 @@ func (c Config) Client(r *http.Request, token string) *api.Client {
 		panic(err) // the node URL above is invalid
 	}
 	return client
-}
-
-// FetchAppearance returns the platform's appearance, or a neutral one if the API call fails.
-func FetchAppearance(ctx context.Context, c *api.Client) api.Appearance {
-	a, err := c.GetAppearance(ctx)
-	if err != nil {
-		return api.Appearance{Name: "Mail DNS", Color: "#1d56c9"}
-	}
-	return a
 }

@@ -40,8 +40,6 @@ type Accounts struct {
 	// mixedCaseTenantIDs holds the tenant IDs that contain upper-case letters, by their lower-case
 	// form. It is derived from tenants.
 	mixedCaseTenantIDs cow.Table[string, string]
-	// platformAppearance is the platform's default branding.
-	platformAppearance Appearance
 
 	tokens        cow.Table[string, *AccessToken]
 	tokenIDByHash cow.Table[string, string] // token IDs by the SHA-256 of the token text
@@ -83,14 +81,13 @@ func (a *Accounts) RecomputeEntryChecksums(add func(apply.Checksum) bool) {
 type SnapshotHeader struct {
 	LastTenantNumber uint32         `cbor:"1,keyasint,omitempty"`
 	Webhooks         []Webhook      `cbor:"2,keyasint,omitempty"`
-	Appearance       Appearance     `cbor:"3,keyasint,omitzero"`
 	EndedSessions    []EndedSession `cbor:"4,keyasint,omitempty"`
 	RevokedTokens    []AccessToken  `cbor:"5,keyasint,omitempty"`
 }
 
 // SnapshotHeader returns everything in a except the tenants and tokens, for a snapshot.
 func (a *Accounts) SnapshotHeader() SnapshotHeader {
-	return SnapshotHeader{a.lastTenantNumber, a.webhooks, a.platformAppearance, a.endedSessions, a.revokedTokens}
+	return SnapshotHeader{a.lastTenantNumber, a.webhooks, a.endedSessions, a.revokedTokens}
 }
 
 // LoadHeader restores the header of a snapshot, and reports whether it is valid. It must be called
@@ -98,10 +95,9 @@ func (a *Accounts) SnapshotHeader() SnapshotHeader {
 func (a *Accounts) LoadHeader(h SnapshotHeader) bool {
 	a.lastTenantNumber = h.LastTenantNumber
 	a.webhooks = h.Webhooks
-	a.platformAppearance = h.Appearance
 	a.endedSessions = h.EndedSessions
 	a.revokedTokens = h.RevokedTokens
-	return validWebhooks(h.Webhooks) && h.Appearance.check() == nil && len(h.EndedSessions) <= maxEndedSessions &&
+	return validWebhooks(h.Webhooks) && len(h.EndedSessions) <= maxEndedSessions &&
 		len(h.RevokedTokens) <= MaxRememberedRevokedTokens
 }
 

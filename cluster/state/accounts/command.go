@@ -88,10 +88,3 @@ type RecordDeliveries struct {
 }
 
 func (RecordDeliveries) Code() apply.Code { return 36 }
-
-// SetAppearance is the command that changes the branding of the platform.
-type SetAppearance struct {
-	Appearance Appearance `cbor:"1,keyasint"`
-}
-
-func (SetAppearance) Code() apply.Code { return 7 }

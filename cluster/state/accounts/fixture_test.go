@@ -29,8 +29,6 @@ func (f *fixture) apply(env *applytest.Env, c any) (changed bool, r *apply.Rejec
 		return f.accounts.AddTenant(env, c)
 	case PatchTenant:
 		return f.accounts.PatchTenant(env, c)
-	case SetAppearance:
-		return f.accounts.SetAppearance(env, c)
 	case AddAccessToken:
 		return f.accounts.AddAccessToken(env, c)
 	case RevokeAccessToken:

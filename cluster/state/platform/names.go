@@ -27,7 +27,7 @@ func IsNameServerLabel(label string) bool {
 
 // isReservedName reports whether authd may generate records at n, a name in the platform zone apex.
 // That covers the subtrees nsN, dkim, bounce, click, dmarc and spf, and the names that authorize
-// DMARC reports.
+// DMARC reports or publish the Domain Connect key.
 func isReservedName(n, apex zone.Name) bool {
 	top := n
 	for suffix := range n.SuffixesBelow(apex) {
@@ -40,7 +40,7 @@ func isReservedName(n, apex zone.Name) bool {
 	case DKIMSubtreeLabel, BounceSubtreeLabel, TrackingSubtreeLabel, DMARCSubtreeLabel, LabelSPF:
 		return true
 	default:
-		return IsNameServerLabel(label)
+		return IsNameServerLabel(label) || n != apex && strings.HasPrefix(label, domainConnectKeyPrefix)
 	}
 }
 

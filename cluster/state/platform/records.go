@@ -22,7 +22,7 @@ func (cfg *Config) PutRecords(w Writer, apex zone.Name, sets ...zone.RRset) (cha
 			return false, r.WithRRset(set)
 		}
 		if isReservedName(set.Owner, apex) {
-			return false, apply.Invalid("name", "%s is managed by authd, which reserves ns1 to ns99, dkim, bounce, click, dmarc, spf and the names below them", apply.QuoteName(set.Owner)).WithRRset(set)
+			return false, apply.Invalid("name", "%s is managed by authd, which reserves ns1 to ns99, dkim, bounce, click, dmarc, spf, _dck* and the names below them", apply.QuoteName(set.Owner)).WithRRset(set)
 		}
 		if s := cfg.SecondaryOwningName(set.Owner, apex); s != nil {
 			return false, apply.Conflict("name", "%s is reserved for the addresses of the secondary %s: choose another name", apply.QuoteName(set.Owner), s.Name).WithRRset(set)

@@ -1,6 +1,8 @@
 package platform
 
 import (
+	"slices"
+
 	"authd/cluster/state/apply"
 	"authd/zone"
 )
@@ -65,13 +67,16 @@ func (cfg *Config) zonePlan(p *Zone, version uint16) zone.PlatformPlan {
 		}
 		plan.Secondaries = append(plan.Secondaries, zone.NameServer{Label: s.Name, Addresses: s.Addresses})
 	}
-	first, _ := cfg.FirstZone()
-	cfg.pools.Scan(func(_ string, pool *Pool) bool {
-		if first.Number == p.Number {
-			plan.Includes = append(plan.Includes, pool.answers.Includes()...)
-		}
-		return true
-	})
+	if first, ok := cfg.FirstZone(); ok && first.Number != p.Number {
+		return plan
+	}
+	for pool := range cfg.Pools() {
+		plan.Includes = append(plan.Includes, pool.answers.Includes()...)
+	}
+	if d := cfg.settings.DomainConnect; d.PublicKey != "" {
+		plan.Records = append(plan.Records, d.keyRecord(p.Apex))
+		slices.SortFunc(plan.Records, apply.CompareRRsets)
+	}
 	return plan
 }
 

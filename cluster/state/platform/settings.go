@@ -1,6 +1,11 @@
 package platform
 
 import (
+	"crypto/sha256"
+	"fmt"
+	"slices"
+	"strings"
+
 	"authd/cluster/state/apply"
 	"authd/zone"
 )
@@ -9,19 +14,45 @@ import (
 // in state.Settings.
 type Settings struct {
 	// HideNodesBehindSecondaries makes resolvers query only secondaries. See [Config.NodesHidden].
-	HideNodesBehindSecondaries bool `cbor:"7,keyasint,omitempty" json:"hidden_primaries,omitempty"`
+	HideNodesBehindSecondaries bool `cbor:"7,keyasint,omitempty"`
 	// DMARCReportHost, if not empty, is the mail host at which the nodes receive DMARC reports.
-	DMARCReportHost zone.Name `cbor:"8,keyasint,omitempty" json:"dmarc_report_host,omitempty"`
+	DMARCReportHost zone.Name `cbor:"8,keyasint,omitempty"`
 	// DMARCPolicyName is the owner of the default DMARC policy, _dmarc.<DMARCReportHost>. It is
 	// kept when DMARCReportHost is cleared, because customers' records point to it.
 	// [Settings.WithDerivedDMARCPolicyName] sets it.
-	DMARCPolicyName zone.Name `cbor:"10,keyasint,omitempty" json:"-"`
+	DMARCPolicyName zone.Name `cbor:"10,keyasint,omitempty"`
 	// ACMEDirectoryURL, if not empty, identifies the CA that issues the nodes' public certificate
 	// (RFC 8555, section 7.1.1).
-	ACMEDirectoryURL string `cbor:"11,keyasint,omitempty" json:"acme_directory,omitempty"`
+	ACMEDirectoryURL string        `cbor:"11,keyasint,omitempty"`
+	DomainConnect    DomainConnect `cbor:"12,keyasint,omitzero"`
 }
 
-const maxACMEURLLen = 500
+// DomainConnect identifies the platform to DNS providers. The zero value disables one-click setup.
+type DomainConnect struct {
+	Provider string `cbor:"1,keyasint"` // the platform's own domain
+	// PublicKey holds the TXT values that publish the key in the first zone, separated by spaces.
+	PublicKey string `cbor:"2,keyasint"`
+}
+
+const (
+	domainConnectKeyPrefix = "_dck"
+	domainConnectKeyTTL    = 300 // in seconds
+)
+
+// KeyLabel returns the label of the public key. Each key has its own, because providers cache it.
+func (d DomainConnect) KeyLabel() string {
+	return fmt.Sprintf("%s%.4x", domainConnectKeyPrefix, sha256.Sum256([]byte(d.PublicKey)))
+}
+
+func (d DomainConnect) keyRecord(apex zone.Name) zone.RRset {
+	owner, _ := apex.Child(d.KeyLabel()) // PutZone ensures that the label fits
+	set := zone.RRset{Owner: owner, Type: zone.TypeTXT, TTL: domainConnectKeyTTL}
+	for text := range strings.SplitSeq(d.PublicKey, " ") {
+		set.Data = append(set.Data, zone.TextRRset(owner, set.TTL, text).Data...)
+	}
+	slices.SortFunc(set.Data, slices.Compare)
+	return set
+}
 
 // WithDerivedDMARCPolicyName returns s with the DMARCPolicyName that results when s replaces prev.
 func (s Settings) WithDerivedDMARCPolicyName(prev Settings) Settings {
@@ -43,9 +74,6 @@ func (cfg *Config) SetSettings(w Writer, s Settings) *apply.Rejection {
 	}
 	if r := cfg.checkCanHideNodes(s); r != nil {
 		return r
-	}
-	if len(s.ACMEDirectoryURL) > maxACMEURLLen {
-		return apply.Invalid("acme_directory", "the URL %s is longer than %d characters", apply.Quote(s.ACMEDirectoryURL), maxACMEURLLen)
 	}
 	if s.DMARCReportHost != prev.DMARCReportHost {
 		r := cfg.checkReportHost(w, s.DMARCReportHost)

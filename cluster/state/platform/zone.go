@@ -213,6 +213,9 @@ func (cfg *Config) RemoveZone(w Writer, c RemoveZone) (changed bool, r *apply.Re
 	if first, _ := cfg.FirstZone(); first.Number == p.Number && cfg.pools.Len() > 0 {
 		return false, apply.Conflict("zone", "%s cannot be deleted, because it serves the SPF includes of %s: delete all pools first", c.Apex.Host(), apply.Pluralize(cfg.pools.Len(), "pool"))
 	}
+	if first, _ := cfg.FirstZone(); first == p && cfg.settings.DomainConnect.PublicKey != "" {
+		return false, apply.Conflict("zone", "%s publishes the Domain Connect key: clear domain_connect_provider first", c.Apex.Host())
+	}
 	// The default policy outlives the report host, as an operator's record.
 	policy := cfg.settings.DMARCPolicyName
 	if slices.ContainsFunc(p.Records, func(s zone.RRset) bool { return s.Owner == policy }) {

@@ -15,7 +15,7 @@ import (
 func TestAddDomainReturnsSetupLink(t *testing.T) {
 	h := newFixture(t)
 	h.SetDNSVerification(true)
-	h.MustDo(http.StatusOK, "PATCH", "/v1/appearance", `{"setup_base_url":"https://setup.acme.example"}`)
+	h.MustDo(http.StatusOK, "PATCH", "/v1/settings", `{"setup_base_url":"https://setup.acme.example"}`)
 	h.MustDo(http.StatusCreated, "POST", "/v1/tenants", `{"id":"7731","name":"Initech"}`)
 	const body = `{"tenant":"7731","from":"  Info@Initech.example "}`
 	first := servertest.Decode[api.AddDomainResult](h, h.MustDo(http.StatusCreated, "POST", "/v1/domains", body))

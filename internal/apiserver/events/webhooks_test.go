@@ -145,7 +145,7 @@ func TestWebhookLifeCycle(t *testing.T) {
 func TestActionableEventsIncludeSetupLink(t *testing.T) {
 	env := newTestEnv(t)
 	env.SetDNSVerification(true)
-	env.MustDo(http.StatusOK, "PATCH", "/v1/appearance", `{"setup_base_url":"https://setup.acme.test"}`)
+	env.MustDo(http.StatusOK, "PATCH", "/v1/settings", `{"setup_base_url":"https://setup.acme.test"}`)
 	url, nextRequest := servertest.NewWebhookReceiver(t, http.StatusNoContent)
 	created := servertest.Decode[api.CreatedWebhook](env, env.MustDo(http.StatusCreated, "POST", "/v1/webhooks", `{"url":"`+url+`","event_types":["domain.*"]}`))
 	env.MustDo(http.StatusOK, "PATCH", "/v1/tenants/acme", `{"language":"ja"}`)

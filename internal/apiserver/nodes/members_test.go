@@ -17,7 +17,7 @@ import (
 func TestListMoveAndRemoveMembers(t *testing.T) {
 	env := servertest.New(t)
 	c := servertest.Decode[api.Status](env, env.MustDo(http.StatusOK, "GET", "/v1/status", ""))
-	if c.LeaderID != "node-1" || len(c.Nodes) != 1 || !reflect.DeepEqual(c.Nodes[0], api.Member{ID: "node-1", PeerAddress: "127.0.0.1:7301", IsVoter: true, IsLeader: true, ServesDNS: true, AppliedIndex: 7, Healthy: true, Joining: false, MarkedDown: nil}) || !c.Settings.VerificationDisabled || c.Settings.BrandLabel != "k" {
+	if c.LeaderID != "node-1" || len(c.Nodes) != 1 || !reflect.DeepEqual(c.Nodes[0], api.Member{ID: "node-1", PeerAddress: "127.0.0.1:7301", IsVoter: true, IsLeader: true, ServesDNS: true, AppliedIndex: 7, Healthy: true, Joining: false, MarkedDown: nil}) || !c.VerificationDisabled {
 		t.Errorf("cluster = %+v, want node-1 as its only member and leader, and the initial settings", c)
 	}
 	const path, body = "/v1/cluster/nodes/node-2/address", `{"peer_address":"192.0.2.12:7301"}`

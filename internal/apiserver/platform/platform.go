@@ -12,12 +12,10 @@ import (
 	"fmt"
 	"net/http"
 	"net/netip"
-	"strings"
 
 	"github.com/danielgtaylor/huma/v2"
 
 	"authd/api"
-	"authd/cluster"
 	"authd/cluster/state"
 	"authd/cluster/state/apply"
 	"authd/cluster/state/nodes"
@@ -37,7 +35,6 @@ type API struct {
 	CustomerDNS            dnscheck.Prober // resolves included SPF records; nil if this node cannot
 	Catalog                *i18n.Catalog   // the languages available to customers
 	CanDisableVerification bool            // set only in lab builds
-	StorageVersion         func(context.Context) cluster.StorageVersionStatus
 }
 
 // Leader is the subset of [leader.Leader] that this package uses. That type documents the methods.
@@ -47,7 +44,7 @@ type Leader interface {
 	ListSecondaryStates(ctx context.Context) ([]leader.SecondaryState, bool)
 }
 
-// Secrets encrypts and decrypts the TSIG keys that the nodes share with secondaries.
+// Secrets encrypts and decrypts the TSIG keys of secondaries, and the Domain Connect key.
 type Secrets interface {
 	OpenSecret(name string) ([]byte, error)
 	SealSecret(name string, plaintext []byte) (nodes.Secret, error)
@@ -59,18 +56,14 @@ func (a *API) Register(routes *request.Routes) {
 	a.registerZones(routes)
 	a.registerNameServers(routes)
 	a.registerRecords(routes)
-	(&settingsHandler{a.Writer, a}).Register(routes)
+	a.registerSettings(routes)
 	(&tenantHandler{a.Writer, a.ScanLimiter}).Register(routes)
 }
 
-// operation describes the operation at a pattern such as "GET /v1/pools".
-func operation(id, pattern, summary string, description ...string) huma.Operation {
-	op := huma.Operation{OperationID: id, Tags: []string{"Platform"}, Summary: summary}
-	op.Description = strings.Join(description, " ")
-	op.Method, op.Path, _ = strings.Cut(pattern, " ")
-	if op.Method == http.MethodPatch && strings.HasSuffix(op.Path, "}") {
-		op.Metadata = request.UpsertMetadata()
-	}
+// upsert is like [request.Op] for an operation that adds its object if it does not exist.
+func upsert(id, pattern, summary string, description ...string) huma.Operation {
+	op := request.Op(id, pattern, summary, description...)
+	op.Metadata = request.UpsertMetadata()
 	return op
 }
 

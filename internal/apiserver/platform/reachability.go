@@ -28,6 +28,21 @@ func (a *API) checkCanHideNodes(ctx context.Context, st state.State) error {
 	return nil
 }
 
+// checkCanPublishNodes returns an error if resolvers could not use the hidden nodes, which do not
+// sign and may have moved to private addresses.
+func (a *API) checkCanPublishNodes(ctx context.Context, st state.State) error {
+	if err := a.checkCanDisableDNSSEC(ctx, "hidden_primaries"); err != nil {
+		return err
+	}
+	for s := range st.PlatformConfig().NameServers() {
+		private := slices.DeleteFunc(slices.Clone(s.Addresses), func(a netip.Addr) bool { return !a.IsPrivate() })
+		if len(private) > 0 && len(a.Leader.CheckServerAddresses(ctx, private)) > 0 {
+			return conflict("hidden_primaries", "%s has the private address %s, which resolvers cannot reach; first give it public addresses with authd nameserver set", s.Label, private[0])
+		}
+	}
+	return nil
+}
+
 // checkNotLastReachable returns an error if name is the only name server or secondary that still
 // answers resolvers.
 func (a *API) checkNotLastReachable(ctx context.Context, st state.State, name string) error {

@@ -16,10 +16,10 @@ import (
 )
 
 func (a *API) registerRecords(routes *request.Routes) {
-	request.Register(routes, operation("list-records", "GET /v1/records/{zone}", "List custom records",
+	request.Register(routes, request.Op("list-records", "GET /v1/records/{zone}", "List custom records",
 		"`zone` is a platform zone, or a delegated domain's ID. With `name` and `type`, the ETag is that of the RRset.",
 	), listRecords)
-	request.Register(routes, operation("update-records", "PATCH /v1/records/{zone}", "Add, change or delete records",
+	request.Register(routes, upsert("update-records", "PATCH /v1/records/{zone}", "Add, change or delete records",
 		"An item with `values` replaces its RRset, and an empty list deletes it. `add` and `remove` keep the other",
 		"values. They, `replace_all_types` and conditional headers require a single item. The request is atomic,",
 		"and the response lists the changed RRsets that still exist. Names that authd manages are reserved.",
@@ -232,15 +232,4 @@ func likelyRelativeTarget(t zone.Type, value string) string {
 		return ""
 	}
 	return fields[i]
-}
-
-// ContainsRRset reports whether sets has an RRset with the owner and type of target. It does not
-// compare values.
-func ContainsRRset(sets []zone.RRset, target zone.RRset) bool {
-	for _, s := range sets {
-		if s.Owner == target.Owner && s.Type == target.Type {
-			return true
-		}
-	}
-	return false
 }

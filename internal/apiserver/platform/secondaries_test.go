@@ -204,11 +204,11 @@ func TestHiddenNodesRequireReachableSecondaries(t *testing.T) {
 	}
 	face1 := []netip.Addr{netip.MustParseAddr("203.0.113.61")}
 	env.Replica.UnreachableAddrs = face1
-	checkConflict("PATCH", "/v1/cluster/settings", `{"hidden_primaries":true}`, "face1, but no name server answers at 203.0.113.61")
+	checkConflict("PATCH", "/v1/settings", `{"hidden_primaries":true}`, "face1, but no name server answers at 203.0.113.61")
 	env.Replica.UnreachableAddrs = nil
-	env.MustDo(http.StatusOK, "PATCH", "/v1/cluster/settings", `{"hidden_primaries":true}`)
+	env.MustDo(http.StatusOK, "PATCH", "/v1/settings", `{"hidden_primaries":true}`)
 	env.Replica.UnreachableAddrs = face1
-	env.MustDo(http.StatusOK, "PATCH", "/v1/cluster/settings", `{"hidden_primaries":true,"brand_label":"acme"}`) // already hidden
+	env.MustDo(http.StatusOK, "PATCH", "/v1/settings", `{"hidden_primaries":true,"brand_label":"acme"}`) // already hidden
 	checkConflict("PATCH", "/v1/nameservers/face2", `{"down":true}`, "face2 is the only reachable name server")
 	checkConflict("DELETE", "/v1/nameservers/face2", "", "face2 is the only reachable name server")
 	env.MustDo(http.StatusOK, "PATCH", "/v1/nameservers/face1", `{"down":true}`)
@@ -247,11 +247,11 @@ func TestNodesWithPrivateAddressesStayHidden(t *testing.T) {
 		env.MustDo(http.StatusOK, "PATCH", "/v1/nameservers/"+name, `{"addresses":["`+address+`"],"serves_delegated_zones":true}`)
 		env.MustApply(platformstate.RecordSecondaryStatus{Name: name, ListedInNS: new(true)})
 	}
-	env.MustDo(http.StatusOK, "PATCH", "/v1/cluster/settings", `{"hidden_primaries":true}`)
+	env.MustDo(http.StatusOK, "PATCH", "/v1/settings", `{"hidden_primaries":true}`)
 	env.MustDo(http.StatusOK, "PATCH", "/v1/nameservers/ns1", `{"addresses":["10.0.0.11"]}`)
-	if resp := env.Do("PATCH", "/v1/cluster/settings", `{"hidden_primaries":false}`); resp.Code != http.StatusConflict || !strings.Contains(resp.Problem.Detail, "ns1 has the private address 10.0.0.11") {
+	if resp := env.Do("PATCH", "/v1/settings", `{"hidden_primaries":false}`); resp.Code != http.StatusConflict || !strings.Contains(resp.Problem.Detail, "ns1 has the private address 10.0.0.11") {
 		t.Errorf("unhiding nodes with a private address = %d %s, want 409 naming the address", resp.Code, resp.Body)
 	}
 	env.MustDo(http.StatusOK, "PATCH", "/v1/nameservers/ns1", `{"addresses":["192.0.2.53"]}`)
-	env.MustDo(http.StatusOK, "PATCH", "/v1/cluster/settings", `{"hidden_primaries":false}`)
+	env.MustDo(http.StatusOK, "PATCH", "/v1/settings", `{"hidden_primaries":false}`)
 }

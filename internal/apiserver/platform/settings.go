@@ -1,158 +1,200 @@
 package platform
 
 import (
+	"cmp"
 	"context"
-	"net/http"
-	"net/netip"
+	"crypto/rand"
+	"crypto/rsa"
+	"crypto/x509"
+	"errors"
+	"fmt"
+	"net/mail"
 	"net/url"
-	"slices"
-
-	"github.com/danielgtaylor/huma/v2"
+	"strings"
 
 	"authd/api"
 	"authd/cluster/state"
+	"authd/cluster/state/apply"
 	"authd/internal/apiserver/request"
+	"authd/internal/domainconnect"
+	"authd/zone"
 )
 
-type settingsReply struct {
-	ETag string `header:"ETag" doc:"Version of the settings. Send it in If-Match."`
-	Body api.Settings
+func (a *API) registerSettings(routes *request.Routes) {
+	request.Register(routes, request.Op("get-settings", "GET /v1/settings", "Get the settings"), getSettings)
+	request.Register(routes, request.Op("update-settings", "PATCH /v1/settings", "Change the settings",
+		"Omitted fields keep their values, and an empty string restores the default.",
+		"Setting `domain_connect_provider` creates a signing key, and clearing it deletes the key.",
+	), request.Edit(a.Writer, a.updateSettings))
 }
 
-// A settingsHandler serves the cluster-wide settings.
-type settingsHandler struct {
-	*request.Writer
-	*API
+func getSettings(ctx context.Context, _ *struct{}) (*reply[api.Settings], error) {
+	st := request.FromContext(ctx).State
+	return newReply(st.SettingsETag(), viewSettings(st)), nil
 }
 
-// Register adds the settings operations to routes.
-func (h *settingsHandler) Register(routes *request.Routes) {
-	request.Register(routes, huma.Operation{
-		OperationID: "get-settings", Method: http.MethodGet, Path: "/v1/cluster/settings", Tags: []string{"Operations"}, Summary: "Get the cluster's settings",
-	}, func(ctx context.Context, _ *struct{}) (*settingsReply, error) {
-		st := request.FromContext(ctx).State
-		return &settingsReply{request.FormatETag(st.SettingsETag()), request.ViewSettings(st)}, nil
-	})
-	request.Register(routes, huma.Operation{
-		OperationID: "update-settings", Method: http.MethodPatch, Path: "/v1/cluster/settings", Tags: []string{"Operations"},
-		Summary:     "Update the cluster's settings",
-		Description: "Omitted fields keep their values. The response schema describes each setting.",
-	}, request.Edit(h.Writer, h.patchSettings))
-}
-
-// checkNodesReachable returns an error if a name server has a private address that does not answer.
-// Nodes may move to such addresses while they are hidden.
-func (h *settingsHandler) checkNodesReachable(ctx context.Context) error {
-	for s := range request.FromContext(ctx).State.PlatformConfig().NameServers() {
-		private := slices.DeleteFunc(slices.Clone(s.Addresses), func(a netip.Addr) bool { return !a.IsPrivate() })
-		if len(private) > 0 && len(h.Leader.CheckServerAddresses(ctx, private)) > 0 {
-			return request.Errorf(http.StatusConflict, api.CodeConflict, "hidden_primaries", "%s has the private address %s, which resolvers cannot reach; first give it public addresses with authd nameserver set", s.Label, private[0])
-		}
-	}
-	return nil
-}
-
-func (h *settingsHandler) patchSettings(ctx context.Context, in *struct {
-	request.WaitParam
-	request.ReasonParam
+func (a *API) updateSettings(ctx context.Context, in *struct {
+	WriteParams
 	Body api.SettingsChange
-}) (*settingsReply, error) {
-	settings, err := h.mergeSettings(ctx, &in.Body)
+}) (*reply[api.Settings], error) {
+	st := request.FromContext(ctx).State
+	old := st.Settings()
+	s, err := a.patchSettings(old, in.Body)
+	switch hidden := s.HideNodesBehindSecondaries; {
+	case err != nil, hidden == old.HideNodesBehindSecondaries:
+	case hidden:
+		err = a.checkCanHideNodes(ctx, st)
+	default:
+		err = a.checkCanPublishNodes(ctx, st)
+	}
 	if err != nil {
 		return nil, err
 	}
-	st := request.FromContext(ctx).State
-	var command state.Command = state.SetSettings{Settings: settings}
-	pin := in.Body.StorageVersionPinned
-	if in.Body.RaiseStorageVersion || pin != nil && *pin != st.StorageVersionPinned() {
-		if settings != st.Settings() {
-			return nil, request.InvalidField("", "the storage version cannot be changed together with other settings: send a separate request")
-		}
-		if command, err = h.storageVersionCommand(ctx, &in.Body); err != nil {
+	c := state.SetSettings{Settings: s}
+	_, hasKey := st.Nodes().Secret(state.DomainConnectSecretName)
+	if s.DomainConnect.Provider == "" {
+		c.Settings.DomainConnect.PublicKey = ""
+	} else if !hasKey && in.Body.DomainConnectProvider != nil {
+		if err := a.addDomainConnectKey(&c); err != nil {
 			return nil, err
 		}
 	}
-	result, err := h.Write(ctx, in.WaitParam, in.ReasonParam.Reason, command)
+	etag, err := a.write(ctx, in.WriteParams, c)
 	if err != nil {
 		return nil, err
 	}
-	return &settingsReply{request.FormatETag(result.ETag), request.ViewSettings(h.Replica.State())}, nil
+	return newReply(etag, viewSettings(a.Writer.Replica.State())), nil
 }
 
-// storageVersionCommand returns the command that raises, pins or unpins the storage version.
-func (h *settingsHandler) storageVersionCommand(ctx context.Context, in *api.SettingsChange) (state.SetStorageVersion, error) {
-	c := state.SetStorageVersion{Pin: in.StorageVersionPinned}
-	if !in.RaiseStorageVersion {
-		return c, nil
+// patchSettings returns old with the fields that the request sets. The branding ends up in pages
+// that customers trust, so each value is checked.
+func (a *API) patchSettings(old state.Settings, in api.SettingsChange) (state.Settings, error) {
+	s := old
+	look := &s.Appearance
+	assign(&s.Brand, in.BrandLabel)
+	assign(&s.HideNodesBehindSecondaries, in.HiddenPrimaries)
+	assign(&s.StorageVersionPinned, in.StorageVersionPinned)
+	assign(&s.VerificationDisabled, in.VerificationDisabled)
+	assign(&look.Color, in.Color)
+	assign(&look.Tagline, in.Tagline)
+	assign(&look.TaglineLanguage, in.TaglineLanguage)
+	err := cmp.Or(
+		parseField("dmarc_report_host", &s.DMARCReportHost, in.DMARCReportHost, zone.ParseHostInput),
+		parseField("acme_directory", &s.ACMEDirectoryURL, in.ACMEDirectory, checked(checkACMEDirectory)),
+		parseField("domain_connect_provider", &s.DomainConnect.Provider, in.DomainConnectProvider, parseProviderID),
+		parseField("name", &look.Name, in.Name, parsePlatformName),
+		parseField("logo", &look.Logo, in.Logo, checked(checkLogo)),
+		parseField("home_url", &look.HomeURL, in.HomeURL, checked(checkWebURL)),
+		parseField("return_url", &look.ReturnURL, in.ReturnURL, checked(checkWebURL)),
+		parseField("help_contact", &look.HelpContact, in.HelpContact, checked(checkHelpContact)),
+		parseField("setup_base_url", &look.SetupBaseURL, in.SetupBaseURL, parseOrigin),
+	)
+	switch language := a.Catalog.Find(look.TaglineLanguage); {
+	case err != nil:
+	case s.VerificationDisabled && !old.VerificationDisabled && !a.CanDisableVerification:
+		err = request.InvalidField("verification_disabled", "verification cannot be disabled on this cluster; to try authd without it, start a new cluster with authd dev")
+	case s.VerificationDisabled && in.ACMEDirectory != nil && *in.ACMEDirectory != "":
+		err = request.InvalidField("acme_directory", "authd dev does not support ACME")
+	case look.Tagline == "":
+		look.TaglineLanguage = ""
+	case language != nil:
+		look.TaglineLanguage = language.Tag
+	case in.Tagline != nil || in.TaglineLanguage != nil:
+		err = request.InvalidField("tagline_language", "tagline_language must be the language of the tagline, one of: %s", strings.Join(a.Catalog.Tags(), ", "))
 	}
-	if c.Pin != nil && *c.Pin {
-		return c, request.InvalidField("raise_storage_version", "the storage version cannot be raised and pinned in one request")
-	}
-	s := h.StorageVersion(ctx)
-	if s.BlockedReason != "" && !(s.Pinned && c.Pin != nil) {
-		return c, request.Errorf(http.StatusConflict, api.CodeConflict, "raise_storage_version", "cannot raise the storage version above %d: %s", s.StorageVersion.Number, s.BlockedReason)
-	}
-	if s.HighestCommon.Number > s.StorageVersion.Number {
-		c.StorageVersion = s.HighestCommon
-	}
-	return c, nil
+	return s, err
 }
 
-// mergeSettings validates in and returns the current settings with its changes applied.
-func (h *settingsHandler) mergeSettings(ctx context.Context, in *api.SettingsChange) (settings state.Settings, err error) {
-	settings = request.FromContext(ctx).State.Settings()
-	if disabled := in.VerificationDisabled; disabled != nil {
-		if *disabled && !settings.VerificationDisabled && !h.CanDisableVerification {
-			return settings, request.InvalidField("verification_disabled", "verification cannot be disabled on this cluster; to try authd without it, start a new cluster with authd dev")
-		}
-		settings.VerificationDisabled = *disabled
-	}
-	if in.BrandLabel != nil {
-		settings.Brand = *in.BrandLabel
-	}
-	if hidden := in.HiddenPrimaries; hidden != nil {
-		if err := h.checkHiddenNodesChange(ctx, settings.HideNodesBehindSecondaries, *hidden); err != nil {
-			return settings, err
-		}
-		settings.HideNodesBehindSecondaries = *hidden
-	}
-	if host := in.DMARCReportHost; host != nil {
-		settings.DMARCReportHost = ""
-		if *host != "" {
-			if settings.DMARCReportHost, err = request.ParseHost("dmarc_report_host", *host); err != nil {
-				return settings, err
-			}
-		}
-	}
-	if in.ACMEDirectory != nil {
-		settings.ACMEDirectoryURL, err = validateACMEDirectory(*in.ACMEDirectory, settings.VerificationDisabled)
-	}
-	return settings, err
-}
-
-// checkHiddenNodesChange returns an error if hiding or unhiding the nodes would leave resolvers
-// without a working name server.
-func (h *settingsHandler) checkHiddenNodesChange(ctx context.Context, before, after bool) error {
-	switch {
-	case before && !after:
-		if err := h.checkCanDisableDNSSEC(ctx, "hidden_primaries"); err != nil {
-			return err
-		}
-		return h.checkNodesReachable(ctx)
-	case after && !before:
-		return h.checkCanHideNodes(ctx, request.FromContext(ctx).State)
+func checkACMEDirectory(text string) error {
+	if u, err := url.Parse(text); err != nil || u.Scheme != "https" || u.Host == "" {
+		return fmt.Errorf("%q must be an https URL, such as https://acme-v02.api.letsencrypt.org/directory", request.TruncateInput(text))
 	}
 	return nil
 }
 
-// validateACMEDirectory returns address if it is empty or a valid URL of an ACME directory.
-func validateACMEDirectory(address string, isDev bool) (string, error) {
-	switch u, err := url.Parse(address); {
-	case address == "":
-	case isDev:
-		return "", request.InvalidField("acme_directory", "authd dev does not support ACME")
-	case err != nil || u.Scheme != "https" || u.Host == "":
-		return "", request.InvalidField("acme_directory", "invalid ACME directory %s: must be an https URL, such as https://acme-v02.api.letsencrypt.org/directory", request.TruncateInput(address))
+func parseProviderID(text string) (string, error) {
+	const maxLen = 64 // the limit of the public template repository
+	n, err := zone.ParseHostInput(text)
+	if err != nil {
+		return "", err
 	}
-	return address, nil
+	if len(n.Host()) > maxLen {
+		return "", fmt.Errorf("%s is longer than %d characters", request.TruncateInput(n.Host()), maxLen)
+	}
+	return n.Host(), nil
+}
+
+func parsePlatformName(text string) (string, error) {
+	if name := strings.TrimSpace(text); name != "" {
+		return name, nil
+	}
+	return "", errors.New("the name is blank: use one that customers recognize")
+}
+
+func checkLogo(text string) error {
+	_, err := api.ParseLogo(text)
+	return err
+}
+
+func checkWebURL(text string) error {
+	if request.ParseWebURL(text) == nil {
+		return fmt.Errorf("%q is not a web URL: it must begin with https://", request.TruncateInput(text))
+	}
+	return nil
+}
+
+func checkHelpContact(text string) error {
+	a, err := mail.ParseAddress(text)
+	isSafeInMailto := err == nil && a.Address == text && !strings.ContainsAny(text, `?&%"`)
+	if !isSafeInMailto && checkWebURL(text) != nil {
+		return fmt.Errorf("%q is not an email address or a web URL", request.TruncateInput(text))
+	}
+	return nil
+}
+
+func parseOrigin(text string) (string, error) {
+	if origin := strings.TrimSuffix(text, "/"); request.IsWebOrigin(origin) {
+		return origin, nil
+	}
+	return "", fmt.Errorf("%q must be https:// followed by a host name, with no path", request.TruncateInput(text))
+}
+
+// addDomainConnectKey generates the key that signs Domain Connect URLs, and adds it to c.
+func (a *API) addDomainConnectKey(c *state.SetSettings) error {
+	key, err := rsa.GenerateKey(rand.Reader, 2048)
+	if err != nil {
+		return fmt.Errorf("generate Domain Connect key: %w", err)
+	}
+	texts, err := domainconnect.PublicKeyRecords(key.Public())
+	if err != nil {
+		return err
+	}
+	plaintext := x509.MarshalPKCS1PrivateKey(key)
+	defer clear(plaintext)
+	secret, err := a.Secrets.SealSecret(state.DomainConnectSecretName, plaintext)
+	c.DomainConnectKey = secret.Sealed
+	c.Settings.DomainConnect.PublicKey = strings.Join(texts, " ")
+	return err
+}
+
+func viewSettings(st state.State) api.Settings {
+	s := st.Settings()
+	return api.Settings{
+		BrandLabel:            s.Brand,
+		HiddenPrimaries:       s.HideNodesBehindSecondaries,
+		DMARCReportHost:       apply.FormatHost(s.DMARCReportHost),
+		ACMEDirectory:         s.ACMEDirectoryURL,
+		DomainConnectProvider: s.DomainConnect.Provider,
+		StorageVersionPinned:  s.StorageVersionPinned,
+		VerificationDisabled:  s.VerificationDisabled,
+		Appearance:            Appearance(st),
+	}
+}
+
+// Appearance returns the platform's branding, with defaults filled in.
+func Appearance(st state.State) api.Appearance {
+	a, brand := api.Appearance(st.Settings().Appearance), st.Brand()
+	a.Name = cmp.Or(a.Name, strings.ToUpper(brand[:1])+brand[1:])
+	a.Color = cmp.Or(a.Color, "#1d56c9")
+	return a
 }

@@ -207,8 +207,8 @@ func TestInvalidReportsAreNotCounted(t *testing.T) {
 
 func TestReportHostSetting(t *testing.T) {
 	h := newFixture(t)
-	const settings = "/v1/cluster/settings"
-	if s := servertest.Decode[api.Settings](h, h.MustDo(http.StatusOK, "PATCH", settings, `{"dmarc_report_host":"reports.p-dns.test"}`)); s.DMARCReportHost == nil || *s.DMARCReportHost != "reports.p-dns.test" {
+	const settings = "/v1/settings"
+	if s := servertest.Decode[api.Settings](h, h.MustDo(http.StatusOK, "PATCH", settings, `{"dmarc_report_host":"reports.p-dns.test"}`)); s.DMARCReportHost != "reports.p-dns.test" {
 		t.Errorf("settings = %+v, want report host reports.p-dns.test", s)
 	}
 	for name, value := range map[string]string{"outside the platform zones": "reports.example", "the zone itself": "p-dns.test", "invalid name": "a b"} {
@@ -216,7 +216,7 @@ func TestReportHostSetting(t *testing.T) {
 			t.Errorf("%s: PATCH = %d %s, want 422 for field reports", name, a.Code, a.Body)
 		}
 	}
-	if s := servertest.Decode[api.Settings](h, h.MustDo(http.StatusOK, "PATCH", settings, `{"dmarc_report_host":""}`)); s.DMARCReportHost != nil {
+	if s := servertest.Decode[api.Settings](h, h.MustDo(http.StatusOK, "PATCH", settings, `{"dmarc_report_host":""}`)); s.DMARCReportHost != "" {
 		t.Errorf("settings = %+v, want no report host", s)
 	}
 }

@@ -114,12 +114,6 @@ var routeTable = map[string]access{
 	"get-metrics":   admin | staff | metrics,
 	"get-openapi":   public,
 	"get-health":    public,
-
-	// These operations are being merged into those above.
-	"get-domain-connect":    admin | staff,
-	"update-domain-connect": admin,
-	"update-appearance":     admin | conditional,
-	"get-appearance":        public,
 }
 
 var accessByRole = map[accounts.Role]access{

@@ -4,7 +4,6 @@ import (
 	"fmt"
 	"time"
 
-	"authd/api"
 	"authd/cluster/state"
 )
 
@@ -45,21 +44,4 @@ func Pluralize(n uint32, singular string, plural ...string) string {
 		return fmt.Sprintf("%d %s", n, plural[0])
 	}
 	return fmt.Sprintf("%d %ss", n, singular)
-}
-
-// ViewSettings converts the cluster's settings to their API form.
-func ViewSettings(st state.State) api.Settings {
-	s := st.Settings()
-	out := api.Settings{VerificationDisabled: s.VerificationDisabled, BrandLabel: s.Brand}
-	out.StorageVersionPinned = st.StorageVersionPinned()
-	if s.HideNodesBehindSecondaries {
-		out.HiddenPrimaries = &s.HideNodesBehindSecondaries
-	}
-	if s.DMARCReportHost != "" {
-		out.DMARCReportHost = new(s.DMARCReportHost.Host())
-	}
-	if s.ACMEDirectoryURL != "" {
-		out.ACMEDirectory = &s.ACMEDirectoryURL
-	}
-	return out
 }

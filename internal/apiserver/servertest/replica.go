@@ -240,7 +240,7 @@ func (r *Replica) Status(context.Context) []cluster.MemberStatus {
 
 // StorageVersion returns the state's storage version, with no upgrade available.
 func (r *Replica) StorageVersion(context.Context) cluster.StorageVersionStatus {
-	return cluster.StorageVersionStatus{StorageVersion: r.State().StorageVersion(), HighestCommon: r.State().StorageVersion(), Pinned: r.State().StorageVersionPinned()}
+	return cluster.StorageVersionStatus{StorageVersion: r.State().StorageVersion(), HighestCommon: r.State().StorageVersion(), Pinned: r.State().Settings().StorageVersionPinned}
 }
 
 // LastCaughtUp returns the time r.Lag ago.

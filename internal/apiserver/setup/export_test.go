@@ -10,7 +10,6 @@ import (
 const (
 	CustomerLimitKeyPrefix = customerLimitKeyPrefix
 	MinDNSCheckInterval    = minDNSCheckInterval
-	DefaultBrandColor      = defaultBrandColor
 	LinkSecretLength       = linkSecretLength
 )
 

@@ -37,7 +37,7 @@ func TestAdviceHonorsAcceptLanguage(t *testing.T) {
 func TestLinkURLIncludesLanguage(t *testing.T) {
 	h := newFixture(t)
 	d := h.AddDomain("acme", "send.customer.example", api.ModeDelegated)
-	h.MustDo(http.StatusOK, "PATCH", "/v1/appearance", `{"setup_base_url":"https://setup.acme.example"}`)
+	h.MustDo(http.StatusOK, "PATCH", "/v1/settings", `{"setup_base_url":"https://setup.acme.example"}`)
 	l := servertest.Decode[api.SetupLink](h, h.Do("POST", "/v1/domains/"+d.ID+"/setup-links", `{"language":"pt-br"}`))
 	if !strings.HasSuffix(l.URL, string(l.Secret)+"?language=pt-BR") {
 		t.Errorf("link URL = %s, want it to end with ?language=pt-BR", l.URL)

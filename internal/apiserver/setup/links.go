@@ -14,6 +14,7 @@ import (
 
 	"authd/api"
 	"authd/cluster/state"
+	"authd/internal/apiserver/platform"
 	"authd/internal/apiserver/request"
 	"authd/internal/i18n"
 )
@@ -124,7 +125,7 @@ func (h *linkHandler) authenticate(st state.State, r *http.Request, text string)
 	}
 	if t, ok := st.Accounts().Tenant(d.Tenant); ok && t.Suspended {
 		return request.Identity{}, request.Errorf(http.StatusForbidden, api.CodeTenantSuspended, "",
-			"this account is suspended, so its domains cannot be set up: contact %s", platformAppearance(st).Name)
+			"this account is suspended, so its domains cannot be set up: contact %s", platform.Appearance(st).Name)
 	}
 	id := request.SetupLinkActorPrefix + l.Domain.String()
 	return request.Identity{
@@ -203,7 +204,7 @@ func (h *linkHandler) newLink(
 // linkURL returns the URL of the setup page for secret. Without a language, the browser decides.
 // It returns "" if the address of the setup pages is not configured.
 func linkURL(st state.State, secret, language string) string {
-	address := platformAppearance(st).SetupBaseURL
+	address := platform.Appearance(st).SetupBaseURL
 	if address == "" {
 		return ""
 	}

@@ -166,7 +166,7 @@ func TestLinkExpiryIgnoresNodeClockSkew(t *testing.T) {
 	const decade = 10 * 365 * 24 * time.Hour
 	for _, skew := range []time.Duration{-decade, decade} {
 		h := newFixture(t)
-		h.MustDo(http.StatusOK, "PATCH", "/v1/appearance", `{"name":"Platform","setup_base_url":"https://setup.platform.example"}`)
+		h.MustDo(http.StatusOK, "PATCH", "/v1/settings", `{"name":"Platform","setup_base_url":"https://setup.platform.example"}`)
 		trueTime := h.Now
 		h.SetTime(trueTime.Add(skew))
 		added := servertest.Decode[api.AddDomainResult](h, h.MustDo(http.StatusCreated, "POST", "/v1/domains", `{"tenant":"acme","from":"customer.example"}`))

@@ -3,6 +3,7 @@ package setup
 import (
 	"cmp"
 	"context"
+	"crypto/x509"
 	"errors"
 	"fmt"
 	"net/url"
@@ -14,9 +15,9 @@ import (
 	"authd/cluster/fairqueue"
 	"authd/cluster/state"
 	"authd/internal/apiserver/domains"
+	"authd/internal/apiserver/platform"
 	"authd/internal/apiserver/request"
 	"authd/internal/domainconnect"
-	"authd/keys"
 )
 
 // A oneClickHandler lets customers have their DNS provider add the records, using the Domain
@@ -36,11 +37,7 @@ type oneClickHandler struct {
 
 // template returns the template for d, or nil if one-click setup is off or d has custom names.
 func (h *oneClickHandler) template(st state.State, d *state.Domain) *api.DomainConnectTemplate {
-	k, err := h.loadDomainConnectKey()
-	if err != nil {
-		return nil
-	}
-	a, err := h.newTemplateApplyRequest(st, d, k, d.CustomerZoneApex().Host())
+	a, err := h.newTemplateApplyRequest(st, d, d.CustomerZoneApex().Host())
 	if err != nil {
 		return nil
 	}
@@ -49,9 +46,14 @@ func (h *oneClickHandler) template(st state.State, d *state.Domain) *api.DomainC
 
 // newTemplateApplyRequest returns the Domain Connect template for d together with the values that
 // the DNS provider needs to apply it.
-func (h *oneClickHandler) newTemplateApplyRequest(st state.State, d *state.Domain, k domainConnectKey, zone string) (domainconnect.ApplyRequest, error) {
-	brand := platformAppearance(st)
-	p := domainconnect.Platform{ProviderID: k.Provider, Name: brand.Name, KeyDomain: k.Zone.Host()}
+func (h *oneClickHandler) newTemplateApplyRequest(st state.State, d *state.Domain, zone string) (domainconnect.ApplyRequest, error) {
+	provider := st.Settings().DomainConnect.Provider
+	keyZone, ok := st.PlatformConfig().FirstZone()
+	if !ok || provider == "" {
+		return domainconnect.ApplyRequest{}, errors.New("one-click setup is off")
+	}
+	brand := platform.Appearance(st)
+	p := domainconnect.Platform{ProviderID: provider, Name: brand.Name, KeyDomain: keyZone.Apex.Host()}
 	if u, err := url.Parse(brand.SetupBaseURL); err == nil {
 		p.RedirectHost = u.Hostname()
 	}
@@ -176,24 +178,16 @@ func (h *oneClickHandler) queryProvider(
 // pageURL returns the one-click URL for d's setup page, or "" if the provider does not support the
 // template that d needs.
 func (h *oneClickHandler) pageURL(ctx context.Context, st state.State, d *state.Domain) string {
-	if _, ok := st.Nodes().Secret(domainConnectSecretName); !ok {
-		return ""
-	}
-	k, err := h.loadDomainConnectKey()
+	a, err := h.newTemplateApplyRequest(st, d, d.CustomerZoneApex().Host())
 	if err != nil {
-		h.Logger.Error("cannot read the Domain Connect key; one-click setup is unavailable", "error", err)
-		return ""
-	}
-	a, err := h.newTemplateApplyRequest(st, d, k, d.CustomerZoneApex().Host())
-	if err != nil {
-		return "" // the domain has custom record names, which no template covers
+		return "" // it is off, or no template covers the domain's record names
 	}
 	provider := h.findProvider(ctx, st, d.Tenant, a)
 	if provider == nil {
 		return ""
 	}
 	returnURL := ""
-	if address := platformAppearance(st).SetupBaseURL; address != "" {
+	if address := platform.Appearance(st).SetupBaseURL; address != "" {
 		key, err := h.keyring.DerivedKey(linkKeyPurpose)
 		if err != nil {
 			return ""
@@ -204,7 +198,7 @@ func (h *oneClickHandler) pageURL(ctx context.Context, st state.State, d *state.
 			returnURL += "?language=" + req.Language().Tag
 		}
 	}
-	signed, err := k.signedURL(*provider, a, returnURL)
+	signed, err := h.signedURL(st, *provider, a, returnURL)
 	if err != nil {
 		h.Logger.Error("cannot sign the one-click URL for a setup page", "error", err)
 	}
@@ -212,10 +206,17 @@ func (h *oneClickHandler) pageURL(ctx context.Context, st state.State, d *state.
 }
 
 // signedURL returns the signed URL at which the DNS provider applies a.
-func (k domainConnectKey) signedURL(s domainconnect.Settings, a domainconnect.ApplyRequest, returnURL string) (string, error) {
-	pair, err := keys.PairFromCompactKey(k.Public, k.Private)
+func (h *oneClickHandler) signedURL(
+	st state.State, s domainconnect.Settings, a domainconnect.ApplyRequest, returnURL string,
+) (string, error) {
+	plaintext, err := h.keyring.OpenSecret(state.DomainConnectSecretName)
 	if err != nil {
-		return "", fmt.Errorf("parse Domain Connect key: %w", err)
+		return "", fmt.Errorf("decrypt Domain Connect key: %w", err)
 	}
-	return domainconnect.Key{Host: domainConnectKeyLabel(k.Number), Private: pair.Signer()}.SignedURL(s, a, returnURL)
+	defer clear(plaintext)
+	key, err := x509.ParsePKCS1PrivateKey(plaintext)
+	if err != nil {
+		return "", fmt.Errorf("decode Domain Connect key: %w", err)
+	}
+	return domainconnect.Key{Host: st.Settings().DomainConnect.KeyLabel(), Private: key}.SignedURL(s, a, returnURL)
 }

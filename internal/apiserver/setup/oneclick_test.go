@@ -12,6 +12,7 @@ import (
 	"time"
 
 	"authd/api"
+	"authd/cluster/state"
 	"authd/cluster/state/health"
 	"authd/internal/apiserver/servertest"
 	"authd/internal/domainconnect"
@@ -80,16 +81,15 @@ func TestOneClickAddsRecords(t *testing.T) {
 	h := newFixture(t)
 	h.SetDNSVerification(true)
 	p := h.startDNSProvider()
-	for i, mode := range []api.DomainMode{api.ModeDelegated, api.ModeCNAME} {
+	for _, mode := range []api.DomainMode{api.ModeDelegated, api.ModeCNAME} {
 		d := h.AddDomain("acme", "send.customer.example", mode)
-		h.MustDo(map[int]int{0: http.StatusNotFound, 1: http.StatusOK}[i], "GET", "/v1/domain-connect", "")
-		h.MustDo(http.StatusOK, "PUT", "/v1/domain-connect", `{"provider_id":"acme.example"}`)
+		h.MustDo(http.StatusOK, "PATCH", "/v1/settings", `{"domain_connect_provider":"acme.example"}`)
 		if link := h.oneClickURL(d); link != "" {
 			t.Errorf("%s: one-click URL = %s, want none because the template is unknown", mode, link)
 		}
 		p.template = h.getTemplate(d)
 		before := h.oneClickURL(d)
-		h.MustDo(http.StatusOK, "PUT", "/v1/domain-connect", `{"provider_id":"acme.example"}`) // rotate the key
+		h.MustDo(http.StatusOK, "PATCH", "/v1/settings", `{"domain_connect_provider":"acme.example"}`) // keeps the key
 		for _, link := range []string{before, h.oneClickURL(d)} {
 			p.addedRecords = nil
 			r, err := http.PostForm(link, url.Values{"agree": {"yes"}})
@@ -116,7 +116,7 @@ func TestOneClickHidesProviderErrors(t *testing.T) {
 	h := newFixture(t)
 	h.SetDNSVerification(true)
 	h.startDNSProvider()
-	h.MustDo(http.StatusOK, "PUT", "/v1/domain-connect", `{"provider_id":"acme.example"}`)
+	h.MustDo(http.StatusOK, "PATCH", "/v1/settings", `{"domain_connect_provider":"acme.example"}`)
 	d := h.AddDomain("acme", "send.customer.example", api.ModeDelegated)
 	const host = "127.0.0.1:1"
 	h.DNS.TXT = func(name string) []string {
@@ -132,7 +132,7 @@ func TestOneClickHidesProviderErrors(t *testing.T) {
 func TestOneClickIsNotOfferedForNameInUse(t *testing.T) {
 	h := newFixture(t)
 	p := h.startDNSProvider()
-	h.MustDo(http.StatusOK, "PUT", "/v1/domain-connect", `{"provider_id":"acme.example"}`)
+	h.MustDo(http.StatusOK, "PATCH", "/v1/settings", `{"domain_connect_provider":"acme.example"}`)
 	d := h.AddDomainWithSetupLink("acme", "customer.example", api.ModeCNAME)
 	p.template = h.getTemplate(d)
 	servertest.Eventually(t, "the one-click URL", func() bool { return h.GetSetup().OneClickURL != "" })
@@ -146,7 +146,7 @@ func TestOneClickIsNotOfferedForNameInUse(t *testing.T) {
 func TestSlowTenantDoesNotStarveOneClick(t *testing.T) {
 	h := newFixture(t)
 	p := h.startDNSProvider()
-	h.MustDo(http.StatusOK, "PUT", "/v1/domain-connect", `{"provider_id":"acme.example"}`)
+	h.MustDo(http.StatusOK, "PATCH", "/v1/settings", `{"domain_connect_provider":"acme.example"}`)
 	lookup := h.DNS.TXT
 	h.DNS.TXT = func(name string) []string {
 		if strings.HasPrefix(name, "_domainconnect.slow") {
@@ -164,41 +164,14 @@ func TestSlowTenantDoesNotStarveOneClick(t *testing.T) {
 	servertest.Eventually(t, "another tenant's one-click URL", func() bool { return h.GetSetup().OneClickURL != "" })
 }
 
-func TestDomainConnectKeyRotationKeepsPreviousKey(t *testing.T) {
-	h := newFixture(t)
-	for i := range 4 {
-		got := servertest.Decode[api.DomainConnectSettings](h, h.MustDo(http.StatusOK, "PUT", "/v1/domain-connect", `{"provider_id":"Acme.example"}`))
-		if got.ProviderID != "acme.example" || got.PublicKeyDNSName != fmt.Sprintf("_dck%d.p-dns.test", i+1) {
-			t.Errorf("settings = %+v, want provider acme.example with key _dck%d", got, i+1)
-		}
-		var names []string
-		for _, r := range h.servedRecords("p-dns.test") {
-			if strings.HasPrefix(r.Name, "_dck") {
-				names = append(names, r.Name)
-			}
-		}
-		if want := []string{fmt.Sprintf("_dck%d.p-dns.test", i), got.PublicKeyDNSName}; !slices.Equal(names, want[min(1, max(0, 1-i)):]) {
-			t.Errorf("published keys = %q, want those of %q that were created", names, want)
-		}
-	}
-	for _, bad := range []string{`{}`, `{"provider_id":""}`, `{"provider_id":"acme"}`, `{"provider_id":"a b.example"}`, `{"provider_id":"` + strings.Repeat("a", 60) + `.example"}`} {
-		h.MustDo(http.StatusUnprocessableEntity, "PUT", "/v1/domain-connect", bad)
-	}
-	for _, role := range []string{"staff", "app", "signer"} {
-		if a := h.DoAs(role, "PUT", "/v1/domain-connect", `{"provider_id":"acme.example"}`); a.Code != http.StatusForbidden {
-			t.Errorf("PUT /v1/domain-connect as %s = %d, want 403", role, a.Code)
-		}
-	}
-}
-
 // The first page that a customer opens must already have the one-click URL. The URL reappears
 // whenever records are missing.
 func TestSetupPageOffersOneClick(t *testing.T) {
 	h := newFixture(t)
 	h.SetDNSVerification(true)
 	p := h.startDNSProvider()
-	h.MustDo(http.StatusOK, "PUT", "/v1/domain-connect", `{"provider_id":"acme.example"}`)
-	h.MustDo(http.StatusOK, "PATCH", "/v1/appearance", `{"name":"Acme","color":"#1d56c9","setup_base_url":"https://setup.acme.example"}`)
+	h.MustDo(http.StatusOK, "PATCH", "/v1/settings", `{"domain_connect_provider":"acme.example"}`)
+	h.MustDo(http.StatusOK, "PATCH", "/v1/settings", `{"name":"Acme","color":"#1d56c9","setup_base_url":"https://setup.acme.example"}`)
 	p.template = *h.GetDetails(h.AddDomain("acme", "send.globex.example", api.ModeDelegated).ID).DomainConnectTemplate
 	if p.template.ProviderName != "Acme" || p.template.SyncRedirectDomain != "setup.acme.example" {
 		t.Errorf("template = %+v, want provider name Acme and redirect domain setup.acme.example", p.template)
@@ -231,18 +204,39 @@ func TestSetupPageOffersOneClick(t *testing.T) {
 	}
 }
 
-// These requests propose several commands. If one is rejected, the others must not be applied.
-func TestRejectedMultiCommandRequestChangesNothing(t *testing.T) {
+func TestClearingProviderDeletesDomainConnectKey(t *testing.T) {
 	h := newFixture(t)
-	h.Do("PATCH", "/v1/records/p-dns.test", servertest.RecordPatch("_dck1/CNAME", `{"ttl":300,"values":["elsewhere.example."]}`))
-	for _, r := range [][3]string{
-		{"PUT", "/v1/domain-connect", `{"provider_id":"acme.example"}`},
-		{"PATCH", "/v1/cluster/settings", `{"brand_label":"a b","storage_version_pinned":true}`},
-		{"POST", "/v1/tenants", `{"id":"new","name":"a\u0007"}`},
-	} {
-		before := h.State().Index()
-		if a := h.Do(r[0], r[1], r[2]); a.Code/100 != 4 || h.State().Index() != before {
-			t.Errorf("%s %s = %d %s with applied index %d, want 4xx and index %d", r[0], r[1], a.Code, a.Body, h.State().Index(), before)
+	set := func(status int, provider string) (published []string) {
+		h.MustDo(status, "PATCH", "/v1/settings", `{"domain_connect_provider":"`+provider+`"}`)
+		for _, r := range h.servedRecords("p-dns.test") {
+			if strings.HasPrefix(r.Name, "_dck") {
+				published = append(published, r.Name)
+			}
 		}
+		if _, stored := h.State().Nodes().Secret(state.DomainConnectSecretName); stored != (published != nil) {
+			t.Errorf("with provider %q, key stored = %t, but published at %q", provider, stored, published)
+		}
+		return published
+	}
+	first := set(http.StatusOK, "Acme.example")
+	cleared := set(http.StatusOK, "")
+	second := set(http.StatusOK, "acme.example")
+	if len(first) != 1 || cleared != nil || len(second) != 1 || first[0] == second[0] {
+		t.Fatalf("published keys = %q, %q and %q, want one, none and another", first, cleared, second)
+	}
+	for _, bad := range []string{"acme", "a b.example", strings.Repeat("a", 60) + ".example"} {
+		set(http.StatusUnprocessableEntity, bad)
+	}
+	overwrite := servertest.RecordPatch(second[0]+"./TXT", `{"values":["x"]}`)
+	h.MustDo(http.StatusUnprocessableEntity, "PATCH", "/v1/records/p-dns.test", overwrite)
+}
+
+func TestRejectedSettingsChangeNothing(t *testing.T) {
+	h := newFixture(t)
+	before := h.EncodedState()
+	h.MustDo(http.StatusUnprocessableEntity, "PATCH", "/v1/settings", `{"name":"Acme","storage_version_pinned":true,
+		"domain_connect_provider":"acme.example","dmarc_report_host":"elsewhere.example"}`)
+	if !slices.Equal(h.EncodedState(), before) {
+		t.Error("a rejected request changed the state")
 	}
 }

@@ -38,7 +38,7 @@ func TestConflictsStopOneClickAndAppearInSnippets(t *testing.T) {
 	} {
 		h := newFixture(t)
 		p := h.startDNSProvider()
-		h.MustDo(http.StatusOK, "PUT", "/v1/domain-connect", `{"provider_id":"acme.example"}`)
+		h.MustDo(http.StatusOK, "PATCH", "/v1/settings", `{"domain_connect_provider":"acme.example"}`)
 		c.change(h.DNS)
 		d := h.AddDomainWithSetupLink("acme", "shop.customer.example", c.mode)
 		p.template = h.getTemplate(d)

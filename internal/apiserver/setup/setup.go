@@ -13,6 +13,7 @@ import (
 	"authd/api"
 	"authd/cluster/state"
 	"authd/internal/apiserver/domains"
+	"authd/internal/apiserver/platform"
 	"authd/internal/apiserver/request"
 	"authd/internal/dnsprovider"
 	"authd/internal/i18n"
@@ -22,9 +23,7 @@ type setupResponse struct{ Body api.Setup }
 
 // Register adds all operations of this package to routes.
 func (h *API) Register(routes *request.Routes) {
-	h.oneClick.registerDomainConnectRoutes(routes)
 	h.linkHandler.Register(routes)
-	h.registerAppearance(routes)
 	request.Register(routes, request.Op("get-domain-details", "GET /v1/domains/{domain}/details",
 		"Get a domain's keys, grants, reports and instructions",
 	), h.showDetails)
@@ -70,7 +69,7 @@ func (h *API) showSetup(ctx context.Context) (*setupResponse, error) {
 	for _, mode := range st.AvailableModes(d) {
 		out.AvailableModes = append(out.AvailableModes, domains.ModeName(mode))
 	}
-	if site := request.ParseWebURL(st.Accounts().PlatformAppearance().ReturnURL); site != nil {
+	if site := request.ParseWebURL(st.Settings().Appearance.ReturnURL); site != nil {
 		// The platform's own site may embed the page for any tenant.
 		out.FrameAncestors = []string{site.Scheme + "://" + site.Host}
 	}
@@ -111,7 +110,7 @@ func (h *API) loadCheckedDomain(ctx context.Context, id state.ID) (state.State, 
 func viewSetup(st state.State, d *state.Domain, l *i18n.Language) api.Setup {
 	apex := d.CustomerZoneApex()
 	out := api.Setup{
-		Appearance:     platformAppearance(st),
+		Appearance:     platform.Appearance(st),
 		Domain:         domains.ViewDomainIn(st, d, l),
 		TenantName:     tenantDisplayName(st, d.Tenant),
 		FromDomain:     d.ExpectedSigningScope(apex).Host(),

@@ -238,8 +238,8 @@ func TestAdviceTrailingDotDependsOnProvider(t *testing.T) {
 
 func TestAppearanceIsValidated(t *testing.T) {
 	h := newFixture(t)
-	if a := servertest.Decode[api.Appearance](h, h.DoAs("", "GET", "/v1/appearance", "")); a.Name != "K" || a.Color != setup.DefaultBrandColor {
-		t.Errorf("default appearance = %+v, want name K and color %s", a, setup.DefaultBrandColor)
+	if a := servertest.Decode[api.Appearance](h, h.Do("GET", "/v1/settings", "")); a.Name != "K" || a.Color != "#1d56c9" {
+		t.Errorf("default appearance = %+v, want name K and color %s", a, "#1d56c9")
 	}
 	logo := func(width, height int) string {
 		var b bytes.Buffer
@@ -252,14 +252,14 @@ func TestAppearanceIsValidated(t *testing.T) {
 		Name: "Acmé", Color: "#1d56c9", Logo: logo(64, 64), HomeURL: "https://acme.example/", ReturnURL: "https://app.acme.example/mail?x=1", HelpContact: "help@acme.example",
 		Tagline: "It is yours.", TaglineLanguage: "en", SetupBaseURL: "https://setup.acme.example/",
 	}
-	h.MustDo(http.StatusOK, "PATCH", "/v1/appearance", servertest.MustJSON(t, good))
-	got := servertest.Decode[api.Appearance](h, h.DoAs("", "GET", "/v1/appearance", ""))
+	h.MustDo(http.StatusOK, "PATCH", "/v1/settings", servertest.MustJSON(t, good))
+	got := servertest.Decode[api.Appearance](h, h.Do("GET", "/v1/settings", ""))
 	good.SetupBaseURL = "https://setup.acme.example"
 	if got != good {
 		t.Errorf("appearance = %+v, want %+v", got, good)
 	}
-	h.MustDo(http.StatusOK, "PATCH", "/v1/appearance", `{"tagline":""}`) // a client may know only some fields
-	got = servertest.Decode[api.Appearance](h, h.DoAs("", "GET", "/v1/appearance", ""))
+	h.MustDo(http.StatusOK, "PATCH", "/v1/settings", `{"tagline":""}`) // a client may know only some fields
+	got = servertest.Decode[api.Appearance](h, h.Do("GET", "/v1/settings", ""))
 	good.Tagline, good.TaglineLanguage = "", ""
 	if got != good {
 		t.Errorf("appearance after removing the tagline = %+v, want %+v", got, good)
@@ -292,7 +292,7 @@ func TestAppearanceIsValidated(t *testing.T) {
 	} {
 		a := good
 		bad.change(&a)
-		if r := h.Do("PATCH", "/v1/appearance", servertest.MustJSON(t, a)); r.Code != http.StatusUnprocessableEntity || r.Problem.Field != bad.field {
+		if r := h.Do("PATCH", "/v1/settings", servertest.MustJSON(t, a)); r.Code != http.StatusUnprocessableEntity || r.Problem.Field != bad.field {
 			t.Errorf("PATCH %+v = %d %s, want 422 for field %s", a, r.Code, r.Body, bad.field)
 		}
 	}
@@ -301,7 +301,7 @@ func TestAppearanceIsValidated(t *testing.T) {
 // The platform's own site does not have to be allowed for each tenant.
 func TestPlatformSiteMayEmbedAllPages(t *testing.T) {
 	h := newFixture(t)
-	h.MustDo(http.StatusOK, "PATCH", "/v1/appearance", `{"return_url":"https://app.p-dns.test/domains?from=authd"}`)
+	h.MustDo(http.StatusOK, "PATCH", "/v1/settings", `{"return_url":"https://app.p-dns.test/domains?from=authd"}`)
 	for tenant, want := range map[string]string{"acme": "https://app.p-dns.test", "globex": "https://app.p-dns.test"} {
 		h.AddDomain(tenant, tenant+".example", api.ModeCNAME)
 		if got := strings.Join(servertest.Decode[api.Setup](h, h.RequestSetup(h.AddSetupLink(tenant+".example"))).FrameAncestors, " "); got != want {

@@ -71,9 +71,12 @@ func Config(t testing.TB, f *FakeAPI) webui.Config {
 	}
 	return webui.Config{
 		APITransport: func(string) http.RoundTripper { return f },
-		Logger:       slog.New(slog.DiscardHandler),
-		Catalog:      catalog,
-		Now:          Now,
+		Appearance: func() api.Appearance {
+			return api.Appearance{Name: "Acme", Color: "#1d56c9", HelpContact: "help@acme.example"}
+		},
+		Logger:  slog.New(slog.DiscardHandler),
+		Catalog: catalog,
+		Now:     Now,
 	}
 }
 
