@@ -51,14 +51,15 @@ type ClientConfig struct {
 
 // Timeouts and limits of requests.
 const (
-	defaultRetryTimeout = 15 * time.Second
-	connectTimeout      = 5 * time.Second
-	readRequestTimeout  = 25 * time.Second // exceeds the server's time limit for reads
-	writeRequestTimeout = 45 * time.Second // exceeds the server's time limit for writes, including all waits
-	bulkRequestTimeout  = 11 * time.Minute // for imports and snapshots
-	maxResponseSize     = 256 << 20
-	minRetryBackoff     = 50 * time.Millisecond // doubles after each round of attempts
-	maxRetryBackoff     = time.Second
+	defaultRetryTimeout  = 15 * time.Second
+	connectTimeout       = 5 * time.Second
+	senderRequestTimeout = 2 * time.Second  // mail waits meanwhile
+	readRequestTimeout   = 25 * time.Second // exceeds the server's time limit for reads
+	writeRequestTimeout  = 45 * time.Second // exceeds the server's time limit for writes, including all waits
+	bulkRequestTimeout   = 11 * time.Minute // for imports and snapshots
+	maxResponseSize      = 256 << 20
+	minRetryBackoff      = 50 * time.Millisecond // doubles after each round of attempts
+	maxRetryBackoff      = time.Second
 )
 
 // A Client calls the API. It is safe for concurrent use.

@@ -2,6 +2,7 @@ package api
 
 import (
 	"context"
+	"net/http"
 )
 
 // A SendAction tells an application what to do with a message.
@@ -41,5 +42,7 @@ type Sender struct {
 // GetSender returns how tenant should send mail from addresses at domain. The caller may reuse the
 // result for a minute, and [ActionSend] and [ActionFallback] for a day while no node responds.
 func (c *Client) GetSender(ctx context.Context, tenant, domain string) (Sender, error) {
-	return doGet[Sender](ctx, c, v1Path("tenants", tenant, "senders", domain))
+	req := newRequest(http.MethodGet, v1Path("tenants", tenant, "senders", domain))
+	req.timeout = senderRequestTimeout
+	return doJSON[Sender](ctx, c, req, nil)
 }

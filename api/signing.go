@@ -78,3 +78,24 @@ func (c *Client) SignDigest(ctx context.Context, m SignRequest) (SignResponse, e
 	req.idempotent = true
 	return doJSON[SignResponse](ctx, c, req, req.setBodyAndOptions(m, nil))
 }
+
+// A VaultReply is the envelope of a Vault response. Some clients fail if a member is missing.
+type VaultReply[T any] struct {
+	RequestID     string   `json:"request_id"`
+	LeaseID       string   `json:"lease_id"`
+	Renewable     bool     `json:"renewable"`
+	LeaseDuration int      `json:"lease_duration"`
+	Data          T        `json:"data"`
+	WrapInfo      any      `json:"wrap_info"`
+	Warnings      []string `json:"warnings"`
+	Auth          any      `json:"auth"`
+}
+
+// A VaultSigningReply holds the current signing keys, in the format of Vault's KV version 1.
+type VaultSigningReply VaultReply[SigningDocument]
+
+// VaultErrors is the body of an error response in Vault's format. An empty list means that the
+// secret does not exist.
+type VaultErrors struct {
+	Errors []string `json:"errors" nullable:"false"`
+}

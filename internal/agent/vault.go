@@ -23,6 +23,7 @@ import (
 	"golang.org/x/net/idna"
 
 	"authd/api"
+	"authd/internal/vault"
 )
 
 // A vaultHandler serves keys to the mail server with versions 1 and 2 of HashiCorp Vault's KV API.
@@ -83,7 +84,7 @@ func normalizeDomain(text string) string {
 
 func (h *vaultHandler) ServeHTTP(w http.ResponseWriter, r *http.Request) {
 	if err := checkLocalOrigin(r); err != nil {
-		api.WriteVaultErrors(w, http.StatusForbidden, "permission denied: "+err.Error())
+		vault.WriteErrors(w, http.StatusForbidden, "permission denied: "+err.Error())
 		return
 	}
 	switch {
@@ -91,19 +92,19 @@ func (h *vaultHandler) ServeHTTP(w http.ResponseWriter, r *http.Request) {
 		h.serveMetrics(w)
 		return
 	case !h.isAuthorized(r):
-		api.WriteVaultErrors(w, http.StatusForbidden, "permission denied: send the header X-Vault-Token with the contents of the agent's client_token_file, or with any value if none is configured")
+		vault.WriteErrors(w, http.StatusForbidden, "permission denied: send the header X-Vault-Token with the contents of the agent's client_token_file, or with any value if none is configured")
 		return
 	case r.Method != http.MethodGet && r.Method != http.MethodHead:
-		api.WriteVaultErrors(w, http.StatusMethodNotAllowed, "unsupported operation: the agent supports only GET and HEAD; send other requests to a node")
+		vault.WriteErrors(w, http.StatusMethodNotAllowed, "unsupported operation: the agent supports only GET and HEAD; send other requests to a node")
 		return
 	}
 	if mount, ok := strings.CutPrefix(r.URL.Path, "/v1/sys/internal/ui/mounts/"); ok {
-		api.WriteVaultMount(w, mount)
+		vault.WriteMount(w, mount)
 		return
 	}
 	req, ok := parseVaultPath(r.URL.Path)
 	if !ok {
-		api.WriteVaultErrors(w, http.StatusNotFound)
+		vault.WriteErrors(w, http.StatusNotFound)
 		return
 	}
 	set, age, err := h.store.get(r.Context(), req.keyQuery)
@@ -112,7 +113,7 @@ func (h *vaultHandler) ServeHTTP(w http.ResponseWriter, r *http.Request) {
 		return
 	}
 	if set.signsRemotely {
-		api.WriteVaultErrors(w, http.StatusForbidden, errKeysStayOnNodes.Error())
+		vault.WriteErrors(w, http.StatusForbidden, errKeysStayOnNodes.Error())
 		return
 	}
 	body := set.signingJSON
@@ -125,12 +126,12 @@ func (h *vaultHandler) ServeHTTP(w http.ResponseWriter, r *http.Request) {
 	// See RFC 9111, section 5.1.
 	w.Header()["Age"] = []string{strconv.FormatInt(int64(age/time.Second), 10)}
 	if req.isKVv2 {
-		if body, err = json.Marshal(api.NewVaultVersioned(json.RawMessage(body), set.confirmedAt)); err != nil {
+		if body, err = json.Marshal(vault.NewVersioned(json.RawMessage(body), set.confirmedAt)); err != nil {
 			h.writeError(w, err)
 			return
 		}
 	}
-	api.WriteVaultReply(w, body)
+	vault.WriteReply(w, body)
 }
 
 // checkLocalOrigin returns an error if a request may not come from a local program configured to
@@ -223,13 +224,13 @@ func (h *vaultHandler) writeError(w http.ResponseWriter, err error) {
 			h.numUnavailableReplies.Add(1)
 		}
 		if p.Detail == "" {
-			api.WriteVaultErrors(w, p.Status)
+			vault.WriteErrors(w, p.Status)
 			return
 		}
-		api.WriteVaultErrors(w, p.Status, p.Detail)
+		vault.WriteErrors(w, p.Status, p.Detail)
 	default:
 		h.numUnavailableReplies.Add(1)
 		w.Header().Set("Retry-After", "5")
-		api.WriteVaultErrors(w, http.StatusServiceUnavailable, err.Error())
+		vault.WriteErrors(w, http.StatusServiceUnavailable, err.Error())
 	}
 }

@@ -63,7 +63,7 @@ func TestInvalidInputIsRejectedWithoutChanges(t *testing.T) {
 		"a wildcard":                             {addNamed("*.example.test"), 422, "from", "wildcard"},
 		"a blank in a name":                      {addNamed("bü cher.example.test"), 422, "from", "(A-label) form"},
 		"a space":                                {addNamed("a b.example.test"), 422, "from", "not allowed"},
-		"a NUL":                                  {addDomain(`{"from":"a\u0000.example.test","mode":"cname"}`), 400, "", "NUL"},
+		"a NUL":                                  {addDomain(`{"from":"a\u0000.example.test","mode":"cname"}`), 400, "from", "NUL"},
 		"an address":                             {addNamed("192.0.2.1"), 422, "from", "address"},
 		"a public suffix":                        {addNamed("co.uk"), 422, "from", "public suffix"},
 		"the registrable domain":                 {importItem(`"domain":"customer.co.uk","mode":"delegated"`), 422, "domain", "registered domain"},

@@ -2,8 +2,6 @@ package e2e
 
 import (
 	"encoding/json"
-	"net/http"
-	"net/http/httptest"
 	"os"
 	"os/exec"
 	"path/filepath"
@@ -93,16 +91,6 @@ func TestGeneratedClientsWork(t *testing.T) {
 	run(oapiCodegen, "-generate", "types,client", "-package", "main", "-o", "with-oapi-codegen/client.gen.go", spec)
 	run("go", "-C", "with-oapi-codegen", "build", "-o", "built", ".")
 
-	events := make(chan string, 100)
-	receiver := httptest.NewServer(http.HandlerFunc(func(_ http.ResponseWriter, r *http.Request) {
-		var message api.WebhookMessage
-		if err := json.NewDecoder(r.Body).Decode(&message); err != nil {
-			t.Errorf("decoding webhook message: %v", err)
-		}
-		events <- r.URL.Path + " " + message.Type
-	}))
-	defer receiver.Close()
-	t.Setenv("RECEIVER", receiver.URL)
 	startNodeForAPIClients(t)
 	for program, wants := range map[string][]string{
 		"node built/with-openapi-fetch.js": {"._domainkey.fetch.example k3.", "link https://setup.acme.example/s/", "ready true", "removed"},
@@ -116,18 +104,6 @@ func TestGeneratedClientsWork(t *testing.T) {
 			if !strings.Contains(out, want) {
 				t.Errorf("%s printed:\n%s\nwant it to contain %q", program, out, want)
 			}
-		}
-	}
-	missing := map[string]bool{}
-	for _, receiver := range []string{"/hey", "/go", "/python"} {
-		missing[receiver+" domain.added"] = true
-	}
-	for timeout := time.After(scriptTimeout); len(missing) > 0; {
-		select {
-		case event := <-events:
-			delete(missing, event)
-		case <-timeout:
-			t.Fatalf("timed out waiting for webhook events %v", missing)
 		}
 	}
 }

@@ -1,12 +1,12 @@
 // Example use of the client that Hey API generates.
-import { addDomain, addWebhook, rotateKey } from "./hey-api";
+import { addDomain, addTenant, rotateKey } from "./hey-api";
 import { client } from "./hey-api/client.gen";
 
 client.setConfig({ baseUrl: process.env.AUTHD_ADDR, auth: () => process.env.AUTHD_TOKEN });
 
 async function main() {
-  const hook = await addWebhook({ body: { url: `${process.env.RECEIVER}/hey`, event_types: ["domain.*", "key.*"] } });
-  if (hook.error) throw new Error(hook.error.detail);
+  const tenant = await addTenant({ body: { id: "hey" } });
+  if (tenant.error) throw new Error(tenant.error.detail);
 
   const added = await addDomain({ body: { tenant: "hey", from: "hey.example", mode: "delegated" } });
   if (added.error) throw new Error(added.error.detail);

@@ -8,7 +8,9 @@ const authd = createClient<paths>({
 });
 
 async function main() {
-  const added = await authd.POST("/v1/domains", { body: { tenant: "fetch", tenant_name: "Fetch Ltd", from: "fetch.example" } });
+  const tenant = await authd.POST("/v1/tenants", { body: { id: "fetch", name: "Fetch Ltd" } });
+  if (tenant.error) throw new Error(tenant.error.detail);
+  const added = await authd.POST("/v1/domains", { body: { tenant: "fetch", from: "fetch.example" } });
   if (added.error) throw new Error(added.error.detail);
   for (const record of added.data.records) console.log(record.type, record.name, record.value);
   const params = { path: { domain: added.data.id } };

@@ -1,11 +1,11 @@
 # Example use of the Python client that Redocly generates.
 import os
 
-from authd import Client, NewDomain, NewWebhook
+from authd import AddTenantRequest, Client, NewDomain
 
 client = Client(os.environ["AUTHD_ADDR"], auth={"bearer": os.environ["AUTHD_TOKEN"]})
 
-client.add_webhook(NewWebhook(url=os.environ["RECEIVER"] + "/python", event_types=["domain.*", "key.*"]))
+client.add_tenant(AddTenantRequest(id="python"))
 
 added = client.add_domain(NewDomain(tenant="python", from_="python.example", mode="delegated"))
 for record in added.records:

@@ -138,8 +138,7 @@ func describeOtherAccess(t *accounts.AccessToken) string {
 	case accounts.RoleAdmin:
 		return "The token could publish records, change pools, and add tokens and webhooks." + review
 	case accounts.RoleApp:
-		return "The token could add and delete domains, change their pools and DMARC policies, " +
-			"and add setup links." + review
+		return "The token could add and delete tenants and domains, suspend tenants, and add setup links." + review
 	case accounts.RoleStaff:
 		return "The token could add setup links." + review
 	case accounts.RoleBackup:

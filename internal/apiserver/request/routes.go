@@ -57,6 +57,8 @@ type route struct {
 	supportsPreconditions bool   // honors If-Match and If-None-Match
 	mediaType             string // of the body, if it is not JSON
 	noBody                bool   // the operation takes no body
+	// rawQuery holds the query parameters of a handler for which huma does not check them.
+	rawQuery map[string]*huma.Schema
 }
 
 // Each operation has the OpenAPI tag of one audience.
@@ -141,6 +143,15 @@ func Register[I, O any](rs *Routes, op huma.Operation, handle func(context.Conte
 // RegisterRaw adds an operation that is served by a plain HTTP handler. huma only documents it.
 func (rs *Routes) RegisterRaw(op huma.Operation, handle http.HandlerFunc) {
 	rs.addRoute(&op)
+	r := rs.byPattern[op.Method+" "+op.Path]
+	r.noBody = op.RequestBody == nil
+	r.rawQuery = map[string]*huma.Schema{}
+	for _, p := range op.Parameters {
+		if p.In == "query" {
+			r.rawQuery[p.Name] = p.Schema
+		}
+	}
+	rs.byPattern[op.Method+" "+op.Path] = r
 	rs.mux.HandleFunc(op.Method+" "+op.Path, handle)
 	op.Path = strings.ReplaceAll(op.Path, "...}", "}") // OpenAPI has no multi-segment wildcards
 	for _, part := range strings.Split(op.Path, "/") {

@@ -4,8 +4,12 @@ import (
 	"io"
 	"mime"
 	"net/http"
+	"net/url"
 	"strings"
 	"time"
+	"unicode/utf8"
+
+	"github.com/danielgtaylor/huma/v2"
 
 	"authd/api"
 	"authd/cluster/state"
@@ -73,6 +77,9 @@ func (rt route) checkRequest(w http.ResponseWriter, r *http.Request, req *Reques
 		}
 		return p
 	}
+	if p := rt.checkQuery(r.URL.RawQuery); p != nil {
+		return p
+	}
 	req.supportsPreconditions = rt.supportsPreconditions
 	req.Precondition, p = parsePrecondition(r, rt)
 	if p != nil {
@@ -98,6 +105,33 @@ func (rt route) checkRequest(w http.ResponseWriter, r *http.Request, req *Reques
 		c := http.NewResponseController(w)
 		// Some writers, such as those in tests, do not support deadlines.
 		_, _ = c.SetReadDeadline(deadline), c.SetWriteDeadline(deadline)
+	}
+	return nil
+}
+
+// checkQuery rejects a query of which a handler would ignore a part, such as a misspelled tenant.
+func (rt route) checkQuery(text string) *Error {
+	seen := map[string]bool{}
+	for pair := range strings.FieldsFuncSeq(text, func(c rune) bool { return c == '&' }) {
+		rawName, rawValue, _ := strings.Cut(pair, "=")
+		name, nameErr := url.QueryUnescape(rawName)
+		value, valueErr := url.QueryUnescape(rawValue)
+		isEscaped := nameErr == nil && valueErr == nil && !strings.Contains(pair, ";")
+		isText := utf8.ValidString(value) && !strings.Contains(value, "\x00")
+		field := TruncateInput(rawName)
+		switch schema := rt.rawQuery[name]; {
+		case !isEscaped || !isText:
+			const format = "query parameter %q must be percent-encoded UTF-8, without NUL"
+			return Errorf(http.StatusBadRequest, api.CodeMalformed, field, format, field)
+		case seen[name]:
+			return Errorf(http.StatusBadRequest, api.CodeMalformed, field, "query parameter %q is repeated", field)
+		case rt.rawQuery == nil:
+		case schema == nil:
+			return InvalidField(field, "unknown query parameter %q", field)
+		case schema.Type == huma.TypeBoolean && value != "true" && value != "false":
+			return InvalidField(field, "%q must be true or false", field)
+		}
+		seen[name] = true
 	}
 	return nil
 }

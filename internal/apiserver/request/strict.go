@@ -55,7 +55,7 @@ func (s *strictDecoder) decode(data []byte, v any) error {
 		case errors.Is(err, io.ErrUnexpectedEOF):
 			return errors.New("the body ends in the middle of a JSON value")
 		}
-		return fmt.Errorf("the body is not valid JSON: %s", TruncateInput(jsonErr.Error()))
+		return fieldErrorf(jsonErr.JSONPointer, "is not valid JSON: %s", TruncateInput(jsonErr.Error()))
 	}
 	return err
 }
@@ -74,7 +74,7 @@ func checkJSONLimits(data []byte) error {
 		case err != nil:
 			return err
 		case hasNUL && token.Kind() == '"' && strings.Contains(token.String(), "\x00"):
-			return errors.New(`the body contains a NUL character (\u0000), which is not allowed`)
+			return fieldErrorf(d.StackPointer(), `contains a NUL character (\u0000), which is not allowed`)
 		}
 		depth := d.StackDepth()
 		if depth == 0 {

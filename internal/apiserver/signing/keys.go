@@ -12,6 +12,7 @@ import (
 	"authd/cluster/auditlog"
 	"authd/cluster/state"
 	"authd/internal/apiserver/request"
+	"authd/internal/vault"
 	"authd/keys"
 	"authd/mailauth"
 )
@@ -59,9 +60,9 @@ func (h *keyHandler) Register(routes *request.Routes) {
 // sender, it writes an error response and returns false.
 func resolveSender(w http.ResponseWriter, r *http.Request, tenant string) (s state.DomainFilter, ok bool) {
 	if s, ok = request.FromContext(r.Context()).Caller.SenderFor(tenant); !ok && tenant != "" {
-		api.WriteVaultErrors(w, http.StatusNotFound) // do not reveal that other tenants exist
+		vault.WriteErrors(w, http.StatusNotFound) // do not reveal that other tenants exist
 	} else if !ok {
-		api.WriteVaultErrors(w, http.StatusForbidden, noSenderDetail)
+		vault.WriteErrors(w, http.StatusForbidden, noSenderDetail)
 	}
 	return s, ok
 }
@@ -80,19 +81,19 @@ const reasonAwaitingRecords = "the domain's records are missing from the custome
 func (h *keyHandler) writeNoSigningDomain(w http.ResponseWriter, unsigned state.UnsignedReason) {
 	if h.Replica.Condition().MayLackChanges() {
 		w.Header().Set("Retry-After", "5")
-		api.WriteVaultErrors(w, http.StatusServiceUnavailable, "this node's data may be out of date; retry on another node")
+		vault.WriteErrors(w, http.StatusServiceUnavailable, "this node's data may be out of date; retry on another node")
 		return
 	}
 	if _, hasZone := h.Replica.State().PlatformConfig().FirstZone(); !hasZone {
 		w.Header().Set("Retry-After", "5")
-		api.WriteVaultErrors(w, http.StatusServiceUnavailable, "the cluster has no data yet; a backup restore may be in progress")
+		vault.WriteErrors(w, http.StatusServiceUnavailable, "the cluster has no data yet; a backup restore may be in progress")
 		return
 	}
 	if unsigned == state.UnsignedSuspended {
-		api.WriteVaultErrors(w, http.StatusNotFound, api.SuspendedDetailPrefix+": the tenant that owns this domain is suspended")
+		vault.WriteErrors(w, http.StatusNotFound, api.SuspendedDetailPrefix+": the tenant that owns this domain is suspended")
 		return
 	}
-	api.WriteVaultErrors(w, http.StatusNotFound, api.CodeNoSigningDomain+": no registered domain can sign for this From domain")
+	vault.WriteErrors(w, http.StatusNotFound, api.CodeNoSigningDomain+": no registered domain can sign for this From domain")
 }
 
 // setBounceAndTrackingHosts sets the bounce and tracking hosts that currently work for d. SPF is
@@ -278,11 +279,11 @@ func (h *keyHandler) authorizeAndDecrypt(req *request.Request, d *state.Domain, 
 func (h *keyHandler) writeKeyError(w http.ResponseWriter, err error) {
 	if errors.Is(err, auditlog.ErrKeyReadNotRecorded) {
 		w.Header().Set("Retry-After", "5")
-		api.WriteVaultErrors(w, http.StatusServiceUnavailable,
+		vault.WriteErrors(w, http.StatusServiceUnavailable,
 			"this node cannot write its key access log, so it returns only keys that this token has fetched before; retry on another node, and see /health for the cause")
 		return
 	}
-	api.WriteVaultErrors(w, http.StatusServiceUnavailable, "this node cannot decrypt the domain's keys; retry on another node, and check this node's key-encryption key with: authd status")
+	vault.WriteErrors(w, http.StatusServiceUnavailable, "this node cannot decrypt the domain's keys; retry on another node, and check this node's key-encryption key with: authd status")
 }
 
 // publicKeyTag returns the value of the p= tag in a DKIM key record, or "" if there is none.

@@ -3,7 +3,6 @@ package signing
 import (
 	"bytes"
 	"net/http"
-	"net/url"
 	"slices"
 	"strings"
 
@@ -11,6 +10,7 @@ import (
 	"authd/cluster"
 	"authd/cluster/state"
 	"authd/internal/apiserver/request"
+	"authd/internal/vault"
 	"authd/zone"
 )
 
@@ -47,7 +47,7 @@ func WriteError(w http.ResponseWriter, path string, p *request.Error) {
 	for name, values := range p.GetHeaders() {
 		w.Header()[name] = values
 	}
-	api.WriteVaultErrors(w, status, detail)
+	vault.WriteErrors(w, status, detail)
 }
 
 // serveCached writes the cached reply to q, if it is still valid, and reports whether it did. It
@@ -70,7 +70,7 @@ func (h *keyHandler) serveCached(w http.ResponseWriter, req *request.Request, q 
 func writeWithLease(w http.ResponseWriter, doc []byte, lease api.Lease) {
 	members := bytes.TrimSuffix(doc, []byte("}"))
 	value := bytes.TrimSpace(request.EncodeJSON(lease))
-	api.WriteVaultReply(w, slices.Concat(members, []byte(`,"lease":`), value, []byte("}")))
+	vault.WriteReply(w, slices.Concat(members, []byte(`,"lease":`), value, []byte("}")))
 }
 
 // serveKeys writes the signing keys of a From: domain.
@@ -82,9 +82,9 @@ func (h *keyHandler) serveKeys(w http.ResponseWriter, r *http.Request) {
 		return
 	}
 	// A request whose tenant got lost must not fall back to the domains of all tenants.
-	query, err := url.ParseQuery(r.URL.RawQuery)
-	if err != nil || len(query["tenant"]) > 1 || query.Has("tenant") && query.Get("tenant") == "" {
-		api.WriteVaultErrors(w, http.StatusBadRequest, "the query must name one tenant, or be omitted")
+	query := r.URL.Query()
+	if query.Has("tenant") && query.Get("tenant") == "" {
+		vault.WriteErrors(w, http.StatusBadRequest, "the query must name one tenant, or be omitted")
 		return
 	}
 	req := &keyRequest{Request: request.FromContext(r.Context())}
@@ -119,5 +119,5 @@ func (h *keyHandler) serveKeys(w http.ResponseWriter, r *http.Request) {
 		return
 	}
 	doc.Lease = lease
-	request.WriteJSON(w, http.StatusOK, api.NewVaultReply(doc))
+	vault.WriteReply(w, bytes.TrimSpace(request.EncodeJSON(doc)))
 }

@@ -22,15 +22,15 @@ func main() {
 		log.Fatal(err)
 	}
 	ctx := context.Background()
-	hook, err := authd.AddWebhookWithResponse(ctx, nil, NewWebhook{Url: os.Getenv("RECEIVER") + "/go", EventTypes: &[]string{"domain.*", "key.*"}})
+	tenant, err := authd.AddTenantWithResponse(ctx, nil, AddTenantRequest{Id: "go"})
 	if err != nil {
 		log.Fatal(err)
 	}
-	if hook.JSON201 == nil {
-		log.Fatal(string(hook.Body))
+	if tenant.JSON201 == nil {
+		log.Fatal(string(tenant.Body))
 	}
-	tenant, from, mode := "go", "go.example", NewDomainModeDelegated
-	added, err := authd.AddDomainWithResponse(ctx, nil, NewDomain{Tenant: &tenant, From: &from, Mode: &mode})
+	mode := NewDomainModeDelegated
+	added, err := authd.AddDomainWithResponse(ctx, nil, NewDomain{Tenant: "go", From: "go.example", Mode: &mode})
 	if err != nil {
 		log.Fatal(err)
 	}

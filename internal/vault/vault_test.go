@@ -1,4 +1,4 @@
-package api
+package vault
 
 import (
 	"encoding/json"
@@ -6,32 +6,34 @@ import (
 	"net/http/httptest"
 	"reflect"
 	"testing"
+
+	"authd/api"
 )
 
 // Data that is already encoded must get the same envelope as data that is not.
-func TestWriteVaultReplyMatchesNewVaultReply(t *testing.T) {
+func TestWriteReplyWritesEnvelope(t *testing.T) {
 	w := httptest.NewRecorder()
-	WriteVaultReply(w, []byte(`{"domain":"ID.example"}`))
-	var got VaultReply[any]
+	WriteReply(w, []byte(`{"domain":"ID.example"}`))
+	var got api.VaultReply[any]
 	if err := json.Unmarshal(w.Body.Bytes(), &got); err != nil {
 		t.Fatalf("decode response: %v: %s", err, w.Body)
 	}
-	want := NewVaultReply(map[string]any{"domain": "ID.example"})
+	want := api.VaultReply[any]{RequestID: newRequestID(), Data: map[string]any{"domain": "ID.example"}}
 	if len(got.RequestID) != len(want.RequestID) || got.RequestID == want.RequestID {
 		t.Errorf("request IDs = %q and %q, want different IDs of the same length", got.RequestID, want.RequestID)
 	}
 	got.RequestID = want.RequestID
 	if !reflect.DeepEqual(got, want) {
-		t.Errorf("WriteVaultReply wrote %+v, want %+v", got, want)
+		t.Errorf("WriteReply wrote %+v, want %+v", got, want)
 	}
 }
 
 func TestVaultErrorsAreNeverNull(t *testing.T) {
 	for want, errs := range map[string][]string{"{\"errors\":[]}\n": nil, "{\"errors\":[\"no\"]}\n": {"no"}} {
 		w := httptest.NewRecorder()
-		WriteVaultErrors(w, http.StatusNotFound, errs...)
+		WriteErrors(w, http.StatusNotFound, errs...)
 		if w.Code != http.StatusNotFound || w.Body.String() != want {
-			t.Errorf("WriteVaultErrors wrote %d %s, want 404 %s", w.Code, w.Body, want)
+			t.Errorf("WriteErrors wrote %d %s, want 404 %s", w.Code, w.Body, want)
 		}
 	}
 }
