@@ -28,11 +28,8 @@ const (
 	// udpBufferSize is the requested size of the send and receive buffers. It holds about 20 ms of
 	// traffic at 500,000 queries per second.
 	udpBufferSize = 4 << 20
-	// maxReceiveAttempts limits the consecutive socket errors that a worker ignores before it polls
-	// again.
-	maxReceiveAttempts = 3
-	// pollRetryDelay is the delay after poll fails because the kernel is short of memory.
-	pollRetryDelay = time.Millisecond
+	// receiveRetryDelay is the delay after a read fails, as when the kernel is short of memory.
+	receiveRetryDelay = time.Millisecond
 	// maxDrainBatches limits the batches that a closing worker answers. It exceeds the capacity of
 	// the receive buffer. The socket may never become empty if stopReceiving has failed.
 	maxDrainBatches = 1024
@@ -50,7 +47,7 @@ type mmsghdr struct {
 }
 
 // A udpSocket is a UDP socket that is not registered with the runtime's network poller. Its worker
-// waits for it in the kernel, and uses MSG_DONTWAIT for all reads and writes.
+// blocks in the kernel to read from it.
 type udpSocket struct {
 	*os.File
 	address netip.AddrPort
@@ -85,8 +82,6 @@ type udpWorker struct {
 	server              *Server
 	socket              *udpSocket
 	raw                 syscall.RawConn
-	wakeEventFD         *os.File // an eventfd that interrupts waitReadable
-	pollFDs             [2]unix.PollFd
 	responder           *Responder
 	counters            *socketCounters
 	boundToWildcardAddr bool
@@ -106,12 +101,8 @@ func (s *Server) newUDPWorker(socket *udpSocket, address netip.AddrPort) (*udpWo
 	if err != nil {
 		return nil, err
 	}
-	wake, err := unix.Eventfd(0, unix.EFD_CLOEXEC)
-	if err != nil {
-		return nil, os.NewSyscallError("eventfd", err)
-	}
 	w := &udpWorker{
-		server: s, socket: socket, raw: raw, wakeEventFD: os.NewFile(uintptr(wake), "wake"),
+		server: s, socket: socket, raw: raw,
 		responder:           s.makeResponder(),
 		counters:            s.newCounters("udp", address),
 		boundToWildcardAddr: address.Addr().IsUnspecified(),
@@ -134,13 +125,13 @@ func (s *Server) newUDPWorker(socket *udpSocket, address netip.AddrPort) (*udpWo
 	return w, nil
 }
 
-// interrupt wakes the worker if it is waiting for a datagram.
-func (w *udpWorker) interrupt() { w.wakeEventFD.Write([]byte{7: 1}) } // nonzero in either byte order
-
-func (w *udpWorker) close() {
-	w.socket.Close()
-	w.wakeEventFD.Close()
+// interrupt wakes the worker, and keeps its reads from blocking again. Linux does that even if it
+// reports that the socket is not connected.
+func (w *udpWorker) interrupt() {
+	w.raw.Control(func(fd uintptr) { unix.Shutdown(int(fd), unix.SHUT_RD) })
 }
+
+func (w *udpWorker) close() { w.socket.Close() }
 
 // stopReceiving makes the kernel refuse new datagrams as if the socket were closed, while those
 // already queued can still be answered. Otherwise a datagram that arrives between the last read and
@@ -175,35 +166,18 @@ func (w *udpWorker) run() {
 	raiseThreadPriority()
 	defer w.close()
 	w.raw.Control(func(fd uintptr) {
-		raw, err := w.wakeEventFD.SyscallConn()
-		if err != nil {
-			return // already closed
+		for !w.server.stopReading.Load() {
+			w.serveBatch(fd, unix.MSG_WAITFORONE)
 		}
-		raw.Control(func(wake uintptr) { w.serve(fd, wake) })
+		for i := 0; i < maxDrainBatches && w.serveBatch(fd, unix.MSG_DONTWAIT); i++ {
+		}
 	})
 }
 
-func (w *udpWorker) serve(fd, wake uintptr) {
-	w.pollFDs = [2]unix.PollFd{{Fd: int32(fd), Events: unix.POLLIN}, {Fd: int32(wake), Events: unix.POLLIN}}
-	for !w.server.stopReading.Load() {
-		if !w.serveBatch(fd) {
-			w.waitReadable()
-		}
-	}
-	for i := 0; i < maxDrainBatches && w.serveBatch(fd); i++ {
-	}
-}
-
-// waitReadable blocks until a datagram arrives or interrupt is called.
-func (w *udpWorker) waitReadable() {
-	if _, err := unix.Poll(w.pollFDs[:], -1); err != nil && err != unix.EINTR {
-		time.Sleep(pollRetryDelay)
-	}
-}
-
-// serveBatch answers one batch of datagrams. It returns false if none were queued.
-func (w *udpWorker) serveBatch(fd uintptr) bool {
-	n := w.receiveBatch(fd)
+// serveBatch answers one batch of datagrams, and reports whether there were any. The flags are
+// those of recvmmsg(2).
+func (w *udpWorker) serveBatch(fd, flags uintptr) bool {
+	n := w.receiveBatch(fd, flags)
 	if n == 0 {
 		return false
 	}
@@ -216,28 +190,27 @@ func (w *udpWorker) serveBatch(fd uintptr) bool {
 	return true
 }
 
-// receiveBatch reads up to udpBatchSize datagrams without blocking and returns their number. It
-// uses RawSyscall6 because the call never blocks, and involving the scheduler would cost more than
-// the call itself.
-func (w *udpWorker) receiveBatch(fd uintptr) int {
+// receiveBatch reads up to udpBatchSize datagrams and returns their number.
+func (w *udpWorker) receiveBatch(fd, flags uintptr) int {
 	for i := range w.lastBatchSize {
 		w.recvHeaders[i].header.Namelen = unix.SizeofSockaddrInet6
 		if w.boundToWildcardAddr {
 			w.recvHeaders[i].header.SetControllen(controlMessageWords * 8)
 		}
 	}
-	w.lastBatchSize = 0
-	for range maxReceiveAttempts {
-		n, _, errno := unix.RawSyscall6(unix.SYS_RECVMMSG, fd, uintptr(unsafe.Pointer(&w.recvHeaders[0])), udpBatchSize, unix.MSG_DONTWAIT, 0, 0)
-		if errno == 0 {
-			w.lastBatchSize = int(n)
-			return w.lastBatchSize
+	first := &w.recvHeaders[0]
+	n, _, errno := unix.Syscall6(unix.SYS_RECVMMSG, fd, uintptr(unsafe.Pointer(first)), udpBatchSize, flags, 0, 0)
+	if errno != 0 {
+		if !errno.Temporary() {
+			time.Sleep(receiveRetryDelay)
 		}
-		if errno == unix.EAGAIN {
-			break
-		}
+		return 0
 	}
-	return 0
+	w.lastBatchSize = int(n)
+	if n == 1 && first.header.Namelen == 0 {
+		return 0 // interrupt looks like an empty datagram without a sender
+	}
+	return int(n)
 }
 
 // answerBatch prepares the replies to the first n messages and returns the number of replies.
@@ -314,7 +287,7 @@ func (w *udpWorker) setReplySource(i int) bool {
 }
 
 // sendBatch sends the first n replies. It drops any reply that the kernel rejects; the client will
-// retry.
+// retry. The call never blocks, so it need not involve the scheduler.
 func (w *udpWorker) sendBatch(fd uintptr, n int) {
 	for i := 0; i < n; {
 		sent, _, errno := unix.RawSyscall6(unix.SYS_SENDMMSG, fd, uintptr(unsafe.Pointer(&w.sendHeaders[i])), uintptr(n-i), unix.MSG_DONTWAIT, 0, 0)

@@ -10,6 +10,7 @@ import (
 	"testing"
 
 	"github.com/miekg/dns"
+	"golang.org/x/sys/unix"
 )
 
 // newUnstartedWorker returns a worker that is not running, so datagrams queue in its socket until
@@ -32,7 +33,7 @@ func newUnstartedWorker(t *testing.T, address string) *udpWorker {
 
 func (w *udpWorker) serveQueuedBatches() (n int) {
 	w.raw.Control(func(fd uintptr) {
-		for w.serveBatch(fd) {
+		for w.serveBatch(fd, unix.MSG_DONTWAIT) {
 			n++
 		}
 	})
@@ -115,7 +116,7 @@ func TestServeBatchDoesNotAllocate(t *testing.T) {
 	message := packTestQuery(t, "short.p-dns.test.", dns.TypeTXT)
 	buffer := make([]byte, MaxUDPSize)
 	var answered bool
-	serve := func(fd uintptr) { answered = w.serveBatch(fd) }
+	serve := func(fd uintptr) { answered = w.serveBatch(fd, unix.MSG_DONTWAIT) }
 	allocations := testing.AllocsPerRun(100, func() {
 		conn.Write(message)
 		w.raw.Control(serve)
