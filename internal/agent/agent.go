@@ -8,6 +8,7 @@ import (
 	"net"
 	"net/http"
 	"path/filepath"
+	"runtime"
 	"slices"
 	"strings"
 	"sync"
@@ -31,6 +32,11 @@ const (
 	maxHTTPHeaderBytes = 16 << 10
 	shutdownTimeout    = 2 * time.Second // for requests in progress
 )
+
+// minHeapHeadroom is the number of bytes that may be allocated between garbage collections. The
+// milter and DKIM libraries copy a message three times, so an agent with few keys would otherwise
+// collect several times for a large one. A higher GOGC would multiply the memory for many keys.
+const minHeapHeadroom = 16 << 20
 
 // Run runs the agent until ctx is done or a listener fails.
 func Run(ctx context.Context, opts Options) error {
@@ -64,6 +70,8 @@ func Run(ctx context.Context, opts Options) error {
 			f.nodes.FollowChanges(ctx, f.state.FeedCursor, logger, f.applyChangesThrottled, f.handleFeedError)
 		})
 	}
+	ballast := make([]byte, minHeapHeadroom) // never touched, so it occupies no memory itself
+	defer runtime.KeepAlive(ballast)
 	return a.serve(ctx, c)
 }
 
