@@ -126,7 +126,7 @@ func (t *tables) sendingDomain(q SendQuery) (best *Domain) {
 		return order > 0 || order == 0 && d.isBetterSigner(best, q.From)
 	}
 	compared := 0
-	for _, id := range ids {
+	for _, id := range slices.Compact(ids) { // usually, all lookups have found the same domain
 		if head, _ := t.domainBasicFields(id); head.Tenant != q.Tenant || compared == maxSigningCandidates {
 			continue
 		}
