@@ -10,8 +10,9 @@
 # make lint       Runs gofmt, go vet and staticcheck.
 # make fuzz-short Fuzzes the parsers of network input for FUZZTIME each. .ci/run uses it.
 # make fuzz       Runs every fuzz target for FUZZTIME.
-# make bench      Compares authd with Knot, NSD, BIND and miekg/dns, and updates bench/RESULTS.md.
-#                 It installs them with apt. "bench/run -h" lists the options for BENCHFLAGS.
+# make bench      Compares authd with other programs, which it installs with apt, and prints the
+#                 table of bench/RESULTS.md. It needs two idle processors for ten minutes.
+#                 BENCH='-rounds 10 signing dns sender emergency' selects rows; -h lists the flags.
 # make chaos      Injects faults into a real cluster for an hour, as root, and prints the results.
 #                 CHAOS=fault,fault, RUNS=n and SEED=s select a shorter run.
 #                 RATE=50 CHAOSFLAGS='-busy -think 300ms' suits a machine with other work.
@@ -280,10 +281,13 @@ fuzz:
 	  done; \
 	done
 
-bench:
-	bench/setup
-	bench/run measure $(BENCHFLAGS)
-	bench/report
+bench: PROGRAMS := knotd:knot nsd:nsd opendkim:opendkim dnsperf:dnsperf wrk:wrk ip:iproute2 pgrep:procps \
+                   gcc:gcc /usr/include/stdio.h:libc6-dev
+bench: export CGO_ENABLED := 0
+bench: packages $(TOOLS)/mailservers
+	$(GO) build -trimpath -o $(TOOLS)/bench/ ./cmd/authd ./bench/compare
+	$(GO) build -trimpath -tags lab -o $(TOOLS)/bench/lab/ ./cmd/authd ./bench/data
+	$(TOOLS)/bench/compare $(BENCH)
 
 CHAOS ?=
 RUNS  ?= 0

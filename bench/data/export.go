@@ -40,7 +40,7 @@ func (g *generator) exportZones() error {
 }
 
 // exportPlatformZone writes the platform zone's own records. They must match [zone.RenderPlatform],
-// which bench/agree verifies.
+// which bench/compare verifies.
 func (g *generator) exportPlatformZone(out *bufio.Writer) error {
 	p, ok := g.st.PlatformConfig().ZoneByApex(mustParseName(platformApex))
 	if !ok {

@@ -1,15 +1,14 @@
 //go:build lab
 
-// Command data generates the input for the name server benchmarks. It uses authd's state machine to
+// Command data generates the input for the benchmarks. It uses authd's state machine to
 // build a state with a platform zone, domains in CNAME mode and delegated domains. From that state
 // it writes a snapshot for each node of an authd cluster, equivalent zone files and configurations
-// for the other name servers, and the query files.
+// for the other name servers, and a file of queries.
 //
 // The DKIM keys are fakes: they have production size and are sealed like real keys, but cannot
 // sign. Generating them requires the lab build tag.
 //
-// The command starts no servers and sends no queries; bench/run does that. Read the generator type
-// first.
+// The command starts no servers and sends no queries; bench/compare does that.
 package main
 
 import (
@@ -89,7 +88,7 @@ func (g *generator) writeAuxiliaryFiles(logProgress func(string)) error {
 		return err
 	}
 	logProgress("zone files")
-	if err := g.writeQueryFiles(); err != nil {
+	if err := g.writeQueries(); err != nil {
 		return err
 	}
 	logProgress("queries")

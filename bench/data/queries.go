@@ -3,8 +3,6 @@
 package main
 
 import (
-	"bufio"
-	"errors"
 	"fmt"
 	"os"
 	"path/filepath"
@@ -20,37 +18,14 @@ var queryMix = [...]struct {
 // for the standby key, which stands in for the retired key after a rotation.
 const activeKeyQueryFraction = 0.8
 
-// writeQueryFiles writes the query files for dnsperf. Each line has the form "name TYPE". Names
+// writeQueries writes the file "queries" for dnsperf. Each line has the form "name TYPE". Names
 // that begin with "nx-" do not exist, and all others have records of the given type.
-func (g *generator) writeQueryFiles() error {
-	if err := os.MkdirAll(filepath.Join(g.outputDir, "q"), 0o755); err != nil {
-		return err
+func (g *generator) writeQueries() error {
+	var text []byte
+	for range g.numQueries {
+		text = fmt.Appendln(text, g.queryLine(g.random.IntN(len(g.domains)), g.randomQueryKind()))
 	}
-	total := len(g.domains)
-	uniform := func() string { return g.queryLine(g.random.IntN(total), g.randomQueryKind()) }
-	if err := g.writeQueryFile("uniform", g.numQueries, uniform); err != nil {
-		return err
-	}
-	// A server has finished loading once it answers for the first and last domain of each mode.
-	boundaries := []int{0, g.numCNAMEDomains - 1, g.numCNAMEDomains, total - 1}
-	pos := 0
-	return g.writeQueryFile("ready", len(boundaries), func() string {
-		pos++
-		return g.queryLine(boundaries[pos-1], "active")
-	})
-}
-
-func (g *generator) writeQueryFile(name string, count int, next func() string) error {
-	f, err := os.Create(filepath.Join(g.outputDir, "q", name+".q"))
-	if err != nil {
-		return err
-	}
-	defer f.Close()
-	out := bufio.NewWriterSize(f, 1<<20)
-	for range count {
-		fmt.Fprintln(out, next())
-	}
-	return errors.Join(out.Flush(), f.Close())
+	return os.WriteFile(filepath.Join(g.outputDir, "queries"), text, 0o644)
 }
 
 // randomQueryKind returns a kind of query, drawn according to queryMix.
@@ -89,8 +64,6 @@ func (g *generator) queryLine(i int, kind string) string {
 		owner["nx"] = fmt.Sprintf("nx-%x._domainkey.%s", g.random.Uint32(), z)
 	}
 	switch kind {
-	case "active":
-		return owner["dkim"] + " TXT"
 	case "mx":
 		return owner["spf"] + " MX"
 	case "click":

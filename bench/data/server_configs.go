@@ -9,8 +9,8 @@ import (
 	"text/template"
 )
 
-// writeServerConfigs configures the other name servers. All have the same zones, one worker,
-// minimal responses, no rate limiting and no query log. The ports must match those in bench/run.
+// writeServerConfigs configures the other name servers. Both have the same zones, one worker,
+// minimal responses, no rate limiting and no query log. The ports must match bench/compare.
 func (g *generator) writeServerConfigs() error {
 	zones := make([]string, g.numDelegatedDomains)
 	for i := range zones {
@@ -20,7 +20,7 @@ func (g *generator) writeServerConfigs() error {
 		Dir, Apex string
 		Zones     []string
 	}{g.outputDir, platformApex, zones}
-	for _, dir := range []string{"conf", "run/knot", "run/nsd", "run/bind"} {
+	for _, dir := range []string{"conf", "run/knot", "run/nsd"} {
 		if err := os.MkdirAll(filepath.Join(g.outputDir, filepath.FromSlash(dir)), 0o755); err != nil {
 			return err
 		}
@@ -90,24 +90,6 @@ zone:
 zone:
   name: {{.}}
   include-pattern: deleg
-{{- end}}
-`,
-	"bind.conf": `options {
-  directory "{{.Dir}}/run/bind";
-  listen-on port 5503 { 127.0.0.1; };
-  listen-on-v6 { none; };
-  pid-file "{{.Dir}}/run/bind/pid";
-  session-keyfile "{{.Dir}}/run/bind/session.key";
-  recursion no;
-  minimal-responses yes;
-  notify no;
-  dnssec-validation no;
-};
-controls { };
-logging { category default { default_stderr; }; };
-zone "{{.Apex}}" { type primary; file "{{.Dir}}/zones/{{.Apex}}.zone"; };
-{{- $dir := .Dir}}{{range .Zones}}
-zone "{{.}}" { type primary; file "{{$dir}}/zones/d/{{.}}.zone"; };
 {{- end}}
 `,
 }

@@ -94,8 +94,8 @@ func (g *generator) readMembers() ([]member, error) {
 		id := strings.TrimSuffix(filepath.Base(file), ".toml")
 		list = append(list, member{id, string(match[1])})
 	}
-	if len(list) != 3 {
-		return nil, fmt.Errorf("%d nodes in %s, want 3: run `authd dev --empty --data-dir %[2]s` and stop it", len(list), g.clusterDir)
+	if len(list) == 0 {
+		return nil, fmt.Errorf("no nodes in %s: run `authd dev --empty --data-dir %[1]s` and stop it", g.clusterDir)
 	}
 	return list, nil
 }

@@ -15,7 +15,6 @@ import (
 	"strings"
 	"sync"
 	"sync/atomic"
-	"syscall"
 	"testing"
 )
 
@@ -153,12 +152,6 @@ func startAttack(t *testing.T, config *attacker) *attackProcess {
 		t.Fatal(err)
 	}
 	return a
-}
-
-func (a *attackProcess) signal(sig syscall.Signal) {
-	if err := a.process.Process.Signal(sig); err != nil {
-		a.t.Fatal(err)
-	}
 }
 
 func (a *attackProcess) stop() (stats attackStats) {

@@ -13,7 +13,6 @@ import (
 	"net/textproto"
 	"slices"
 	"strings"
-	"sync/atomic"
 	"testing"
 	"time"
 
@@ -29,8 +28,7 @@ import (
 // send DMARC reports.
 type mailSimulation struct {
 	*fixture
-	inboxAddr           string        // SMTP address at which the node accepts reports
-	numInboxMessages    atomic.Uint64 // messages received at inboxAddr
+	inboxAddr           string // SMTP address at which the node accepts reports
 	reportSigningKey    ed25519.PrivateKey
 	pendingReportRows   map[[2]string]string  // rows of the next reports, by receiver and domain
 	passFailCountsByKey map[[2]string][2]uint // messages that passed and failed, by domain and selector
@@ -47,7 +45,6 @@ func newMailSimulation(t *testing.T) *mailSimulation {
 	server, err := inbox.Listen(inbox.Config{
 		Listen: []netip.AddrPort{netip.MustParseAddrPort("127.0.0.1:0")}, Host: func() string { return reportsHost },
 		HandleMessage: func(ctx context.Context, network string, message []byte) error {
-			m.numInboxMessages.Add(1)
 			return m.Handler.DMARCReports().ReceiveMail(ctx, network, message)
 		},
 	})

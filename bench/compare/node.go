@@ -1,0 +1,152 @@
+//go:build linux
+
+package main
+
+import (
+	"context"
+	"encoding/json"
+	"fmt"
+	"io"
+	"log"
+	"math/rand/v2"
+	"net/http"
+	"slices"
+	"strings"
+	"time"
+
+	"github.com/miekg/dns"
+
+	"authd/api"
+)
+
+// measureDNS compares the CPU time per query at a fixed rate, and then the memory.
+func measureDNS() {
+	const rate, perRound, numCompared = 50_000, 25_000, 3000
+	node, _ := startLargeNode()
+	node.address = nodeDNSPort
+	run("gcc", "-O2", "-o", "echo", "peers/echo.c")
+	echo := start("echo", "5503", serverCPU, "./echo")
+	knot := start("Knot", "5501", serverCPU, "knotd", "-c", "large/conf/knot.conf")
+	nsd := start("NSD", "5502", serverCPU, "nsd", "-d", "-c", "large/conf/nsd.conf")
+	defer stop(node, echo, knot, nsd)
+
+	queries := slices.Collect(strings.Lines(readFile("large/queries")))
+	for _, peer := range []server{knot, nsd} {
+		peer.waitUntilIdle()
+		for _, q := range queries[:numCompared] {
+			if ours, theirs := lookUp(node, q), lookUp(peer, q); !slices.Equal(ours, theirs) {
+				log.Fatalf("%q: authd answers %q, but %s answers %q", q, ours, peer.name, theirs)
+			}
+		}
+	}
+	cpu, _ := interleave([]server{node, echo, knot, nsd}, func(s server) result {
+		first := rand.N(len(queries) - perRound)
+		writeFile("queries", strings.Join(queries[first:first+perRound], ""))
+		// The queries in flight must fit into every server's receive buffer.
+		output := run("dnsperf", "-p", s.address, "-d", "queries", "-e", "-b4096", "-q150", fmt.Sprint("-Q", rate))
+		if got := numberAfter("Queries per second:", output); got < 0.9*rate {
+			log.Printf("%s answered only %.0f queries a second", s.name, got)
+		}
+		return result{operations: numberAfter("Queries completed:", output)}
+	})
+	printRows("DNS query", "%.1f µs", cpu[0], cpu[1:]...)
+	printRows("Memory", "%.0f MiB", node.memory(), knot.memory(), nsd.memory())
+}
+
+// lookUp returns the sorted answers to a query of bench/data, or the SOA record if there are none.
+func lookUp(s server, query string) (records []string) {
+	name, qtype, _ := strings.Cut(strings.TrimSpace(query), " ")
+	m := new(dns.Msg).SetQuestion(name+".", dns.StringToType[qtype]).SetEdns0(1232, false)
+	r := must(dns.Exchange(m, "127.0.0.1:"+s.address))
+	section, rcode := r.Answer, dns.RcodeSuccess
+	if strings.HasPrefix(name, "nx-") {
+		section, rcode = r.Ns, dns.RcodeNameError
+	}
+	if r.Rcode != rcode || !r.Authoritative || len(section) == 0 {
+		log.Fatalf("unexpected reply from %s:\n%v", s.name, r)
+	}
+	for _, record := range section {
+		records = append(records, record.String())
+	}
+	slices.Sort(records)
+	return records
+}
+
+// measureSender compares the sender request at saturation with a constant reply of the same size.
+func measureSender() {
+	ctx := context.Background()
+	node, client := startLargeNode()
+	token := must(client.AddToken(ctx, api.AddTokenRequest{Role: "app"})).Secret
+	sender := must(client.GetSender(ctx, "tenant0", "k0000000.test"))
+	reply := must(json.Marshal(sender))
+	if sender.Action != "send" {
+		log.Fatalf("the domains cannot send: %s", reply)
+	}
+	bare := start("net/http", "http://"+bareAddress, serverCPU, "/proc/1/exe", "serve-http", string(reply))
+	defer stop(node, bare)
+	bare.waitUntilIdle()
+	cpu, p99 := interleave([]server{node, bare}, func(s server) result {
+		output := run("wrk", "-t1", "-c16", "-d2s", "-H", "Authorization: Bearer "+string(token),
+			"-s", "peers/sender.lua", s.address, fmt.Sprint(*numDomains))
+		if numberAfter("failed:", output) > 0 {
+			log.Fatalf("requests to %s failed:\n%s", s.name, output)
+		}
+		return result{numberAfter("requests:", output), numberAfter("p99:", output) / 1000}
+	})
+	printRows("Sender request", "%.0f µs", cpu[0], cpu[1])
+	printRows("Its p99 at saturation", "%.1f ms", p99[0], p99[1])
+	fmt.Printf("| Memory under that load | %.0f MiB | | | |\n", node.memory().values[0])
+}
+
+const bareAddress = "127.0.0.1:8400"
+
+// serveHTTP answers every request with reply. It does not return.
+func serveHTTP(reply string) {
+	log.Fatal(http.ListenAndServe(bareAddress, http.HandlerFunc(func(w http.ResponseWriter, _ *http.Request) {
+		w.Header().Set("Content-Type", "application/json")
+		io.WriteString(w, reply)
+	})))
+}
+
+// measureEmergency reports how soon three nodes with fake keys switch all domains to their standbys.
+func measureEmergency() {
+	delegated := *numDomains / 10
+	generateCluster("emergency", 3, *numDomains-delegated, delegated)
+	nodes, client := startCluster("emergency", "lab/authd", "http", bothCPUs)
+	defer stop(nodes...)
+	began := time.Now()
+	runEmergency(client)
+	fmt.Printf("| Emergency for %d domains | %.0f s | | | |\n", *numDomains, time.Since(began).Seconds())
+}
+
+// measureStandbyKeys reports how soon real keys replace the standbys that an emergency has used. It
+// extrapolates from a hundredth of the domains.
+func measureStandbyKeys() {
+	const scale = 100
+	ctx := context.Background()
+	n := *numDomains / scale
+	generateCluster("standby", 3, n-1, 1)
+	nodes, client := startCluster("standby", "authd", "http", bothCPUs)
+	defer stop(nodes...)
+	began := time.Now()
+	runEmergency(client)
+	for d, err := range client.ListDomains(ctx, api.DomainFilter{}) {
+		check(err)
+		waitFor("a standby key of "+d.Name, func() bool {
+			keys := must(client.GetDomain(ctx, d.ID)).Keys
+			return slices.ContainsFunc(keys, func(k api.Key) bool { return k.Stage == "standby" })
+		})
+	}
+	fmt.Printf("| New standby keys, extrapolated from %d | %.0f min | | | |\n", n, scale*time.Since(began).Minutes())
+}
+
+// runEmergency reports all active keys as leaked, and waits until other keys sign.
+func runEmergency(client *api.Client) {
+	ctx := context.Background()
+	request := api.StartEmergencyRequest{Selection: api.Selection{All: true}, Reason: "benchmark"}
+	must(client.StartEmergency(ctx, request))
+	waitFor("the emergency", func() bool {
+		r := must(client.ListRotations(ctx))[0]
+		return r.TotalDomains > 0 && r.DoneDomains == r.TotalDomains
+	})
+}

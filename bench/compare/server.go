@@ -1,0 +1,188 @@
+//go:build linux
+
+package main
+
+import (
+	"context"
+	"fmt"
+	"log"
+	"os"
+	"os/exec"
+	"path/filepath"
+	"regexp"
+	"slices"
+	"strconv"
+	"strings"
+	"time"
+
+	"golang.org/x/sys/unix"
+
+	"authd/api"
+)
+
+const (
+	waitTimeout  = 10 * time.Minute
+	pollInterval = 250 * time.Millisecond
+
+	// These are the addresses of the first node of "authd dev".
+	nodeDNSPort = "5301"
+	nodeAPI     = "127.0.0.1:8301"
+)
+
+// A server is a running program.
+type server struct {
+	name    string
+	address string // in the form that its client needs
+	pids    []int  // of the processes whose costs count, without their descendants
+}
+
+// start starts a server on the given CPUs. Its output goes to the file NAME.log.
+func start(name, address, cpus string, command ...string) server {
+	output := must(os.Create(strings.ReplaceAll(name, "/", "-") + ".log"))
+	defer output.Close()
+	cmd := exec.Command("taskset", append([]string{"-c", cpus}, command...)...)
+	cmd.Stdout = output
+	cmd.Stderr = output
+	check(cmd.Start())
+	go func() {
+		if err := cmd.Wait(); cmd.ProcessState.ExitCode() > 0 {
+			log.Fatalf("%s: %v; see %s", name, err, output.Name())
+		}
+	}()
+	return server{name, address, []int{cmd.Process.Pid}}
+}
+
+// stop kills servers.
+func stop(servers ...server) {
+	for _, s := range servers {
+		for _, pid := range s.processes() {
+			unix.Kill(pid, unix.SIGKILL)
+		}
+		s.waitForExit()
+	}
+}
+
+func (s server) waitForExit() {
+	waitFor(s.name+" to exit", func() bool { return unix.Kill(s.pids[0], 0) != nil })
+}
+
+// waitUntilIdle waits for the end of the work that follows a start.
+func (s server) waitUntilIdle() {
+	waitFor(s.name+" to become idle", func() bool {
+		pids := s.processes()
+		before := cpuTime(pids)
+		time.Sleep(time.Second)
+		return cpuTime(pids)-before < 20*time.Millisecond
+	})
+}
+
+// processes returns s.pids and their descendants.
+func (s server) processes() []int {
+	pids := slices.Clone(s.pids)
+	for i := 0; i < len(pids); i++ {
+		children, _ := exec.Command("pgrep", "-P", strconv.Itoa(pids[i])).Output() // fails if there are none
+		for _, child := range strings.Fields(string(children)) {
+			pids = append(pids, must(strconv.Atoi(child)))
+		}
+	}
+	return pids
+}
+
+// memory returns the proportional set size in MiB, in which shared pages count once.
+func (s server) memory() series {
+	kiB := 0.0
+	for _, pid := range s.processes() {
+		kiB += numberAfter("Pss:", readFile(fmt.Sprintf("/proc/%d/smaps_rollup", pid)))
+	}
+	return series{s.name, []float64{kiB / 1024}}
+}
+
+// cpuTime returns the time that processes have run, in the kernel or not.
+func cpuTime(pids []int) (sum time.Duration) {
+	for _, pid := range pids {
+		var t unix.Timespec
+		check(unix.ClockGettime(int32(^pid<<3|2), &t)) // as clock_getcpuclockid(3) computes it
+		sum += time.Duration(t.Nano())
+	}
+	return sum
+}
+
+// createCluster leaves a stopped cluster in DIR/authd. The flags are those of "authd dev".
+func createCluster(dir string, flags ...string) {
+	command := []string{*binDir + "/authd", "dev", "--empty", "--data-dir", dir + "/authd"}
+	dev := start("dev", "", bothCPUs, append(command, flags...)...)
+	waitFor("authd dev", func() bool { return strings.Contains(readFile("dev.log"), "\nready\n") })
+	check(unix.Kill(dev.pids[0], unix.SIGINT))
+	dev.waitForExit()
+}
+
+// generateCluster creates a cluster with the domains of bench/data, unless dir exists.
+func generateCluster(dir string, nodes, cnames, delegated int) {
+	if _, err := os.Stat(dir); err == nil {
+		return
+	}
+	createCluster(dir, "--nodes", strconv.Itoa(nodes))
+	run("taskset", "-c", bothCPUs, *binDir+"/lab/data", "-dir", dir,
+		fmt.Sprint("-n=", cnames), fmt.Sprint("-m=", delegated))
+	run("sync", "-f", dir)
+}
+
+// startCluster starts the nodes in dir. It returns them, and an admin's client for the first.
+func startCluster(dir, program, scheme, cpus string) ([]server, *api.Client) {
+	url := scheme + "://" + nodeAPI
+	var nodes []server
+	for _, file := range must(filepath.Glob(dir + "/authd/node-*.toml")) {
+		name := strings.TrimSuffix(file, ".toml")
+		nodes = append(nodes, start(name, url, cpus, *binDir+"/"+program, "serve", "--config", file))
+	}
+	token := strings.TrimSpace(readFile(dir + "/authd/admin.token"))
+	config := api.ClientConfig{NodeAddresses: []string{url}, Token: token}
+	if scheme == "https" {
+		config.RootCAsPEM = []byte(readFile(dir + "/authd/ca.pem"))
+	}
+	client := must(api.NewClient(config))
+	waitFor("the API", func() bool {
+		_, err := client.ListRotations(context.Background())
+		return err == nil
+	})
+	for _, n := range nodes {
+		n.waitUntilIdle()
+	}
+	return nodes, client
+}
+
+// startLargeNode starts a cluster of one node with many domains, in the directory "large".
+func startLargeNode() (server, *api.Client) {
+	generateCluster("large", 1, *numDomains, *numDomains/10)
+	nodes, client := startCluster("large", "authd", "http", serverCPU)
+	return nodes[0], client
+}
+
+func waitFor(what string, isDone func() bool) {
+	for start := time.Now(); !isDone(); time.Sleep(pollInterval) {
+		if time.Since(start) > waitTimeout {
+			log.Fatal("timed out waiting for ", what)
+		}
+	}
+}
+
+// run runs a program and returns its output.
+func run(program string, args ...string) string {
+	output, err := exec.Command(program, args...).CombinedOutput()
+	if err != nil {
+		log.Fatalf("%s %s: %v\n%s", program, args, err, output)
+	}
+	return string(output)
+}
+
+// numberAfter returns the integer that follows label in text.
+func numberAfter(label, text string) float64 {
+	match := regexp.MustCompile(label + `\s+(\d+)`).FindStringSubmatch(text)
+	if match == nil {
+		log.Fatalf("no %q in:\n%s", label, text)
+	}
+	return must(strconv.ParseFloat(match[1], 64))
+}
+
+func readFile(name string) string { return string(must(os.ReadFile(name))) }
+func writeFile(name, text string) { check(os.WriteFile(name, []byte(text), 0o600)) }

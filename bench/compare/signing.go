@@ -1,0 +1,206 @@
+//go:build linux
+
+package main
+
+import (
+	"bufio"
+	"context"
+	"crypto/rand"
+	"crypto/rsa"
+	"crypto/x509"
+	"encoding/base64"
+	"encoding/binary"
+	"encoding/pem"
+	"fmt"
+	"io"
+	"log"
+	"net"
+	"os"
+	"path/filepath"
+	"runtime"
+	"slices"
+	"strings"
+
+	"github.com/d--j/go-milter"
+	"github.com/emersion/go-msgauth/dkim"
+
+	"authd/api"
+)
+
+const (
+	fromDomain = "news.shop.example"
+	header     = "From: Shop <news@" + fromDomain + ">\r\n" +
+		"To: reader@receiver.example\r\n" +
+		"Subject: Your order\r\n" +
+		"Date: Thu, 1 Jan 2026 00:00:00 +0000\r\n" +
+		"Message-ID: <1@" + fromDomain + ">\r\n" +
+		"MIME-Version: 1.0\r\n" +
+		"Content-Type: multipart/mixed; boundary=part\r\n"
+)
+
+// newBody returns a body of about size bytes: 3 kB of text, and an attachment.
+func newBody(size int) []byte {
+	text := strings.Repeat("Thank you for your order, which we will send soon.\r\n", 60)
+	body := []byte("--part\r\n\r\n" + text +
+		"--part\r\nContent-Type: application/octet-stream\r\nContent-Transfer-Encoding: base64\r\n\r\n")
+	for line := make([]byte, 57); len(body) < size; {
+		rand.Read(line)
+		body = append(base64.StdEncoding.AppendEncode(body, line), "\r\n"...)
+	}
+	return append(body, "--part--\r\n"...)
+}
+
+// measureSigning compares the CPU time per message. All signers use the same RSA-2048 key.
+func measureSigning() {
+	ctx := context.Background()
+	createCluster("signing", "--nodes=1", "--tls")
+	nodes, client := startCluster("signing", "authd", "https", serverCPU)
+	must(client.AddTenant(ctx, api.AddTenantRequest{ID: "shop"}))
+	must(client.AddDomain(ctx, api.NewDomain{Tenant: "shop", FromAddress: fromDomain, Mode: "cname"}))
+	keyPEM := must(client.GetSigningKeys(ctx, "shop", fromDomain)).Selectors[0].PrivateKey
+	writeFile("key.pem", string(keyPEM))
+	block, _ := pem.Decode([]byte(keyPEM))
+	key := must(x509.ParsePKCS8PrivateKey(block.Bytes)).(*rsa.PrivateKey)
+
+	agent := startAgent(client, "agent", "")
+	keyless := startAgent(client, "keyless", "nodes")
+	keyless.pids = append(keyless.pids, nodes[0].pids...)
+	openDKIM := start("OpenDKIM", "opendkim.sock", serverCPU, "opendkim", "-f", "-x", "peers/opendkim.conf")
+	rspamd := startRspamd()
+	library := server{name: "go-msgauth", pids: []int{os.Getpid()}}
+	defer runtime.KeepAlive(make([]byte, 16<<20)) // gives the library the agent's heap headroom
+	defer stop(agent, keyless, openDKIM, rspamd, nodes[0])
+	keyless.waitUntilIdle()
+	rspamd.waitUntilIdle()
+
+	compare := func(title string, size, perRound int, signers ...server) {
+		body := newBody(size)
+		sign := func(s server) string {
+			if s.name == library.name {
+				return signWithLibrary(key, body)
+			}
+			return signWithMilter(s, body)
+		}
+		for _, s := range signers {
+			verify(s, key, sign(s)+header+"\r\n"+string(body))
+		}
+		cpu, _ := interleave(signers, func(s server) result {
+			for range perRound {
+				sign(s)
+			}
+			return result{operations: float64(perRound)}
+		})
+		printRows(title, "%.0f µs", cpu[0], cpu[1:]...)
+	}
+	compare("Signing 4 kB", 4000, 60, agent, openDKIM, rspamd, library)
+	compare("The same, with keys on the nodes", 4000, 60, keyless, openDKIM)
+	compare("Signing 100 kB", 100_000, 40, agent, openDKIM, rspamd, library)
+	compare("Signing 2 MB", 2_000_000, 6, agent, openDKIM, rspamd, library)
+}
+
+const agentConfig = `nodes = ["https://` + nodeAPI + `"]
+ca_file = "signing/authd/ca.pem"
+token_file = "%s.token"
+milter.listen = ["unix:%s"]
+`
+
+func startAgent(client *api.Client, name, keyLocation string) server {
+	request := api.AddTokenRequest{Role: "signer", EnforcesFrom: true, KeyLocation: keyLocation}
+	writeFile(name+".token", string(must(client.AddToken(context.Background(), request)).Secret))
+	socket := must(filepath.Abs(name + ".sock"))
+	writeFile(name+".toml", fmt.Sprintf(agentConfig, name, socket))
+	return start(name, socket, serverCPU, *binDir+"/authd", "agent", "run", "--config", name+".toml")
+}
+
+func startRspamd() server {
+	usr := *mailServers + "/usr"
+	libraries := append(must(filepath.Glob(usr+"/lib/*")), usr+"/lib")
+	return start("rspamd", "rspamd.sock", serverCPU, "env", "LD_LIBRARY_PATH="+strings.Join(libraries, ":"),
+		usr+"/bin/rspamd", "--no-fork", "--insecure", "--config=peers/rspamd.conf", "--var=DBDIR=.",
+		"--var=SHAREDIR="+usr+"/share/rspamd", "--var=LUALIBDIR="+usr+"/share/rspamd/lualib")
+}
+
+// verify checks that message has one signature, which is valid for key.
+func verify(s server, key *rsa.PrivateKey, message string) {
+	record := "p=" + base64.StdEncoding.EncodeToString(must(x509.MarshalPKIXPublicKey(key.Public())))
+	options := &dkim.VerifyOptions{LookupTXT: func(string) ([]string, error) { return []string{record}, nil }}
+	results := must(dkim.VerifyWithOptions(strings.NewReader(message), options))
+	if len(results) != 1 || results[0].Err != nil {
+		log.Fatalf("%s did not add one valid signature:\n%.2000s", s.name, message)
+	}
+}
+
+// signWithLibrary returns the DKIM-Signature field that go-msgauth computes in this process.
+func signWithLibrary(key *rsa.PrivateKey, body []byte) string {
+	signer := must(dkim.NewSigner(&dkim.SignOptions{
+		Domain:                 fromDomain,
+		Selector:               "k1",
+		Signer:                 key,
+		HeaderCanonicalization: dkim.CanonicalizationRelaxed,
+		BodyCanonicalization:   dkim.CanonicalizationRelaxed,
+	}))
+	must(io.WriteString(signer, header+"\r\n"))
+	must(signer.Write(body))
+	check(signer.Close())
+	return signer.Signature()
+}
+
+// signWithMilter passes a message to s over a new connection, and returns the signatures that it
+// adds. Like Postfix, and unlike go-milter's client, it buffers commands until it needs a reply.
+func signWithMilter(s server, body []byte) (fields string) {
+	conn := must(net.Dial("unix", s.address))
+	defer conn.Close()
+	in, out := bufio.NewReader(conn), bufio.NewWriterSize(conn, 128<<10)
+	send := func(packet string) {
+		check(binary.Write(out, binary.BigEndian, uint32(len(packet))))
+		must(out.WriteString(packet))
+	}
+	receive := func() []byte {
+		check(out.Flush())
+		var size uint32
+		check(binary.Read(in, binary.BigEndian, &size))
+		packet := make([]byte, size)
+		must(io.ReadFull(in, packet))
+		return packet
+	}
+	// Offer version 6, all actions, and all options but that of keeping a field's leading space.
+	send("O\x00\x00\x00\x06\x00\x00\x01\xff\x00\x0f\xff\xff")
+	options := milter.OptProtocol(binary.BigEndian.Uint32(receive()[9:]))
+	step := func(packet string, skip, noReply milter.OptProtocol) {
+		if options&skip == 0 {
+			send(packet)
+		}
+		if options&(skip|noReply) == 0 {
+			if reply := receive(); reply[0] != 'c' {
+				log.Fatalf("%s replied %q to command %c", s.name, reply, packet[0])
+			}
+		}
+	}
+	step("Clocalhost\x004\x04\x00127.0.0.1\x00", milter.OptNoConnect, milter.OptNoConnReply)
+	step("Hlocalhost\x00", milter.OptNoHelo, milter.OptNoHeloReply)
+	send("DMi\x00QUEUEID\x00")
+	step("M<bounces@"+fromDomain+">\x00", milter.OptNoMailFrom, milter.OptNoMailReply)
+	step("R<reader@receiver.example>\x00", milter.OptNoRcptTo, milter.OptNoRcptReply)
+	step("T", milter.OptNoData, milter.OptNoDataReply)
+	for line := range strings.Lines(header) {
+		name, value, _ := strings.Cut(strings.TrimSpace(line), ": ")
+		step("L"+name+"\x00"+value+"\x00", milter.OptNoHeaders, milter.OptNoHeaderReply)
+	}
+	step("N", milter.OptNoEOH, milter.OptNoEOHReply)
+	for chunk := range slices.Chunk(body, int(milter.DataSize64K)) {
+		step("B"+string(chunk), milter.OptNoBody, milter.OptNoBodyReply)
+	}
+	send("E")
+	reply := receive()
+	for ; strings.Contains("him", string(reply[0])); reply = receive() { // changes to the header
+		if _, value, ok := strings.Cut(string(reply), "DKIM-Signature\x00"); ok {
+			fields += "DKIM-Signature: " + strings.TrimSuffix(value, "\x00") + "\r\n"
+		}
+	}
+	if fields == "" {
+		log.Fatalf("%s replied %q without signing", s.name, reply)
+	}
+	send("Q")
+	check(out.Flush())
+	return fields
+}
