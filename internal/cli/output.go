@@ -8,7 +8,6 @@ import (
 	"io"
 	"iter"
 	"regexp"
-	"sort"
 	"strings"
 	"text/tabwriter"
 	"time"
@@ -73,16 +72,6 @@ func writeRow(w io.Writer, cells ...any) {
 		row = append(row, cmp.Or(fmt.Sprint(c), "-"))
 	}
 	fmt.Fprintln(w, strings.Join(row, "\t"))
-}
-
-// formatLabels formats labels as sorted pairs, such as "a=b c=d".
-func formatLabels(labels map[string]string) string {
-	parts := make([]string, 0, len(labels))
-	for k, v := range labels {
-		parts = append(parts, k+"="+v)
-	}
-	sort.Strings(parts)
-	return strings.Join(parts, " ")
 }
 
 func yesNo(b bool) string {
