@@ -10,6 +10,7 @@ import (
 	"errors"
 	"fmt"
 	"io"
+	"iter"
 	"maps"
 	"net"
 	"net/http"
@@ -121,8 +122,13 @@ func NewClient(c ClientConfig) (*Client, error) {
 func newNodeEndpoint(address string, tlsConfig *tls.Config) (*nodeEndpoint, error) {
 	dialer := &net.Dialer{Timeout: connectTimeout}
 	transport := &http.Transport{
-		Proxy: http.ProxyFromEnvironment, DialContext: dialer.DialContext, TLSClientConfig: tlsConfig,
-		TLSHandshakeTimeout: connectTimeout, MaxIdleConnsPerHost: 8, IdleConnTimeout: 30 * time.Second, ForceAttemptHTTP2: true,
+		Proxy:               http.ProxyFromEnvironment,
+		DialContext:         dialer.DialContext,
+		TLSClientConfig:     tlsConfig,
+		TLSHandshakeTimeout: connectTimeout,
+		MaxIdleConnsPerHost: 8,
+		IdleConnTimeout:     30 * time.Second,
+		ForceAttemptHTTP2:   true,
 	}
 	rawURL := address
 	if path, ok := strings.CutPrefix(address, "unix:"); ok {
@@ -166,18 +172,24 @@ func (c *Client) Close() {
 type RequestOption func(*request)
 
 // WithReason sets the reason for a change, which is stored in the audit log.
-func WithReason(reason string) RequestOption {
-	return func(r *request) {
-		if reason != "" {
-			r.query.Set("reason", reason)
-		}
-	}
-}
+func WithReason(reason string) RequestOption { return withQuery("reason", reason) }
 
 // WithLanguage overrides [ClientConfig.Language].
 func WithLanguage(tag string) RequestOption {
 	return func(r *request) { r.header.Set("Accept-Language", tag) }
 }
+
+// withQuery sets a query parameter, unless value is empty.
+func withQuery(name, value string) RequestOption {
+	return func(r *request) {
+		if value != "" {
+			r.query.Set(name, value)
+		}
+	}
+}
+
+// repeatable marks a request that can be retried without an idempotency key.
+func repeatable(r *request) { r.idempotent = true }
 
 // IfUnchanged makes a write conditional on the object still having the given ETag. If the object
 // has changed, the error is a [*Problem] with [CodePreconditionFailed].
@@ -253,8 +265,8 @@ func v1Path(segments ...string) string {
 }
 
 // doGet sends a GET request for path and decodes the response.
-func doGet[T any](ctx context.Context, c *Client, path string) (T, error) {
-	return doJSON[T](ctx, c, newRequest(http.MethodGet, path), nil)
+func doGet[T any](ctx context.Context, c *Client, path string, options ...RequestOption) (T, error) {
+	return doControlRequest[T](ctx, c, http.MethodGet, path, nil, options...)
 }
 
 // doWrite sends a replicated write and decodes the response.
@@ -265,7 +277,9 @@ func doWrite[T any](ctx context.Context, c *Client, method, path string, body an
 
 // doControlRequest sends a request that is not a single replicated command, such as a membership
 // change. It has no idempotency key, so it is not retried if a node may have carried it out.
-func doControlRequest[T any](ctx context.Context, c *Client, method, path string, body any, options ...RequestOption) (T, error) {
+func doControlRequest[T any](
+	ctx context.Context, c *Client, method, path string, body any, options ...RequestOption,
+) (T, error) {
 	req := newRequest(method, path)
 	return doJSON[T](ctx, c, req, req.setBodyAndOptions(body, options))
 }
@@ -276,7 +290,9 @@ func doJSON[T any](ctx context.Context, c *Client, req *request, err error) (out
 	if err != nil {
 		return out, err
 	}
-	r, err := withRetries(ctx, c, req, func(n *nodeEndpoint) (response, error) { return c.attemptOnNode(ctx, n, req) })
+	r, err := withRetries(ctx, c, req, func(n *nodeEndpoint) (response, error) {
+		return c.attemptOnNode(ctx, n, req)
+	})
 	if err != nil {
 		return out, err
 	}
@@ -417,4 +433,263 @@ func joinHealthProblems(data []byte) string {
 		return ""
 	}
 	return strings.Join(h.NotReadyCodes, "; ")
+}
+
+// openStream sends req, with retries, and returns the response with its body unread.
+func (c *Client) openStream(ctx context.Context, req *request) (*http.Response, error) {
+	return withRetries(ctx, c, req, func(n *nodeEndpoint) (*http.Response, error) { return c.send(ctx, n, req) })
+}
+
+// MaxBodySize is the maximum size of a request body in bytes, except for bulk operations.
+const MaxBodySize = 1 << 20
+
+// listAll iterates over the items of a paginated list, fetching pages as needed. It stops after the
+// first error.
+func listAll[T any](ctx context.Context, c *Client, path string, query url.Values) iter.Seq2[T, error] {
+	return func(yield func(T, error) bool) {
+		cursor := ""
+		for {
+			options := []RequestOption{withQuery("limit", "500"), withQuery("cursor", cursor)}
+			for name := range query {
+				options = append(options, withQuery(name, query.Get(name)))
+			}
+			page, err := doGet[struct {
+				Items []T    `json:"items"`
+				Next  string `json:"next"`
+			}](ctx, c, path, options...)
+			if err != nil {
+				var zero T
+				yield(zero, err)
+				return
+			}
+			for _, item := range page.Items {
+				if !yield(item, nil) {
+					return
+				}
+			}
+			cursor = page.Next
+			if cursor == "" {
+				return
+			}
+		}
+	}
+}
+
+// A List holds the items of a collection that is not paged.
+type List[T any] struct {
+	Items []T `json:"items" nullable:"false"`
+}
+
+func getItems[T any](ctx context.Context, c *Client, path string) ([]T, error) {
+	list, err := doGet[List[T]](ctx, c, path)
+	return list.Items, err
+}
+
+// withRetries calls try for one node after another, with backoff between rounds, until it succeeds,
+// the error cannot be retried, or [ClientConfig.RetryTimeout] expires.
+func withRetries[T any](ctx context.Context, c *Client, req *request, try func(*nodeEndpoint) (T, error)) (T, error) {
+	start, backoff := time.Now(), minRetryBackoff
+	var unknownErr error // from the first attempt whose outcome is unknown
+	for attempts := 1; ; attempts++ {
+		index := c.preferredNodeIndex.Load()
+		out, err := try(c.nodes[index])
+		if err == nil {
+			return out, nil
+		}
+		if unknownErr == nil && req.mayHaveApplied(err) {
+			unknownErr = err
+		}
+		retry, wait := req.shouldRetry(err)
+		if !retry || ctx.Err() != nil || c.config.RetryTimeout < 0 {
+			return out, errorAfterRetries(unknownErr, err)
+		}
+		c.preferredNodeIndex.CompareAndSwap(index, (index+1)%uint32(len(c.nodes)))
+		if attempts%len(c.nodes) != 0 && wait == 0 {
+			continue // try the next node without waiting
+		}
+		wait = max(wait, backoff)
+		if time.Since(start)+wait > c.config.RetryTimeout {
+			return out, errorAfterRetries(unknownErr, err)
+		}
+		select {
+		case <-time.After(wait):
+		case <-ctx.Done():
+			return out, errorAfterRetries(unknownErr, err)
+		}
+		backoff = min(2*backoff, maxRetryBackoff)
+	}
+}
+
+// mayHaveApplied reports whether the write r may have been carried out even though the attempt
+// returned err.
+func (r *request) mayHaveApplied(err error) bool {
+	if r.method == http.MethodGet || errors.Is(err, ErrUnreachable) {
+		return false
+	}
+	p, isProblem := errors.AsType[*Problem](err)
+	// A 5xx response without a code comes from a proxy, which may have forwarded the request.
+	return !isProblem || p.Code == CodeOutcomeUnknown || p.Code == "" && p.Status >= http.StatusInternalServerError
+}
+
+// errorAfterRetries returns the error to report after the last attempt. A response that says
+// nothing was changed covers only its own attempt, so an earlier unknown outcome takes precedence
+// unless lastErr is definitive.
+func errorAfterRetries(unknownErr, lastErr error) error {
+	if unknownErr == nil || isDefinitiveRejection(lastErr) {
+		return lastErr
+	}
+	if !HasCode(unknownErr, CodeOutcomeUnknown) {
+		unknownErr = fmt.Errorf("it is unknown whether the change was applied: %w", unknownErr)
+	}
+	if HasCode(lastErr, CodeOutcomeUnknown) || errors.Is(unknownErr, lastErr) {
+		return unknownErr
+	}
+	return fmt.Errorf("%w; last attempt: %v", unknownErr, lastErr)
+}
+
+// isDefinitiveRejection reports whether err is the cluster's decision on the change itself. Such a
+// decision covers all attempts, because they share an idempotency key.
+func isDefinitiveRejection(err error) bool {
+	p, isProblem := errors.AsType[*Problem](err)
+	if !isProblem || p.Code == "" {
+		return false
+	}
+	switch p.Code {
+	case CodePropagationTimeout:
+		return true
+	case CodeUnauthorized, CodeSetupLinkExpired, CodeForbidden, CodeTooManyRequests:
+		return false // rejected before the change was examined
+	}
+	return p.Status < http.StatusInternalServerError
+}
+
+// An unsentError is an error that occurred before the request was sent. It matches
+// [ErrUnreachable].
+type unsentError struct{ error }
+
+func (e unsentError) Unwrap() error        { return e.error }
+func (e unsentError) Is(target error) bool { return target == ErrUnreachable }
+
+// shouldRetry reports whether r may be sent again after err, and how long the client should wait
+// first.
+func (r *request) shouldRetry(err error) (retry bool, wait time.Duration) {
+	if r.bodyStream != nil {
+		return false, 0
+	}
+	if errors.Is(err, ErrUnreachable) {
+		return true, 0
+	}
+	p, isProblem := errors.AsType[*Problem](err)
+	if !isProblem {
+		return r.idempotent, 0 // the connection failed, so the outcome is unknown
+	}
+	switch p.Code {
+	case CodeNoLeader, CodeNotCommitted, CodeNoKeys:
+		return true, p.RetryAfter // nothing was changed
+	case CodeTooManyRequests:
+		return true, max(p.RetryAfter, minRetryBackoff)
+	case CodeOutcomeUnknown:
+		return r.idempotent, 0
+	}
+	return false, 0
+}
+
+// maxEditAttempts limits how often a write starts again because its object has changed. An attempt
+// fails only if another write has succeeded, so there is no need to wait between them.
+const maxEditAttempts = 10
+
+// newContentionProblem returns the error for a write that has used up [maxEditAttempts].
+func newContentionProblem() *Problem {
+	return &Problem{
+		Status: http.StatusConflict,
+		Code:   CodeConflict,
+		Detail: "nothing was changed, because other clients keep changing the same object: try again",
+	}
+}
+
+// hasETag reports whether r applies only to a specific version of its object.
+func (r *request) hasETag() bool {
+	condition := r.header.Get("If-Match")
+	return condition != "" && condition != "*"
+}
+
+// failedPrecondition reports whether err says that the condition in header did not hold.
+func failedPrecondition(err error, header string) bool {
+	p, ok := errors.AsType[*Problem](err)
+	return ok && p.Code == CodePreconditionFailed && p.Field == header
+}
+
+// ConfirmOptions lets the caller review a change that affects many domains before the cluster makes
+// it.
+type ConfirmOptions struct {
+	// DomainThreshold is the number of affected domains at or above which a change needs
+	// confirmation.
+	DomainThreshold int
+	// Confirm is called with a description of the change. If it returns an error, the change is not
+	// made. If Confirm is nil, such a change fails with [CodeConfirmationRequired].
+	Confirm func(effect string) error
+	// Warn, if not nil, is called with each warning about something that the change broke.
+	Warn func(text string)
+}
+
+// HTTP headers for confirming changes that affect many domains.
+const (
+	// ConfirmThresholdHeader is a request header that holds a number of domains. The server rejects
+	// a change that affects at least that many with [CodeConfirmationRequired].
+	ConfirmThresholdHeader = "Authd-Confirm-Threshold"
+	// WarningHeader is a response header that describes something that a change broke. It may be
+	// repeated.
+	WarningHeader = "Authd-Warning"
+)
+
+// NeverConfirm is the value of [ConfirmThresholdHeader] that asks only for warnings.
+const NeverConfirm = 1<<31 - 1
+
+// ReachedConfirmThreshold reports whether the change was rejected because of
+// [ConfirmThresholdHeader], so that repeating it without the header confirms it.
+func (p *Problem) ReachedConfirmThreshold() bool {
+	return p.Code == CodeConfirmationRequired && p.Field == ConfirmThresholdHeader
+}
+
+func (o *ConfirmOptions) setThresholdHeader(req *request) {
+	if o != nil {
+		req.header.Set(ConfirmThresholdHeader, strconv.Itoa(o.DomainThreshold))
+	}
+}
+
+func (o *ConfirmOptions) reportWarnings(header http.Header) {
+	if o != nil && o.Warn != nil {
+		for _, text := range header.Values(WarningHeader) {
+			o.Warn(text)
+		}
+	}
+}
+
+// doJSONWithConfirm is like [doJSON], but if the server requires confirmation, it calls
+// [ConfirmOptions.Confirm] and repeats the request without the threshold. A confirmation covers
+// only the version of the object that it described. If that changes, the user is asked again.
+func doJSONWithConfirm[T any](ctx context.Context, c *Client, req *request, buildErr error) (out T, err error) {
+	for range maxEditAttempts {
+		out, err = doJSON[T](ctx, c, req, buildErr)
+		p, ok := errors.AsType[*Problem](err)
+		canAsk := c.config.ConfirmOptions != nil && c.config.ConfirmOptions.Confirm != nil
+		if !ok || !p.ReachedConfirmThreshold() || !canAsk {
+			return out, err
+		}
+		if err := c.config.ConfirmOptions.Confirm(p.Detail); err != nil {
+			return out, err
+		}
+		confirmed := *req
+		confirmed.header = req.header.Clone()
+		confirmed.header.Del(ConfirmThresholdHeader)
+		if p.etag == "" || req.hasETag() {
+			return doJSON[T](ctx, c, &confirmed, nil)
+		}
+		confirmed.header.Set("If-Match", p.etag)
+		out, err = doJSON[T](ctx, c, &confirmed, nil)
+		if !failedPrecondition(err, "If-Match") {
+			return out, err
+		}
+	}
+	return out, newContentionProblem()
 }

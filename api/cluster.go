@@ -1,29 +1,13 @@
 package api
 
 import (
+	"context"
+	"io"
+	"net/http"
 	"slices"
+	"strconv"
 	"time"
 )
-
-// A Status describes the cluster, as seen by the responding node.
-type Status struct {
-	Issues  []Issue      `json:"issues" nullable:"false" doc:"Current issues, the most severe first."`
-	Domains DomainCounts `json:"domains"`
-
-	ID                   string   `json:"id" doc:"Permanent ID of the cluster."`
-	LeaderID             string   `json:"leader_id" example:"node-1" doc:"ID of the leader, or empty if there is no leader."`
-	Nodes                []Member `json:"nodes" nullable:"false"`
-	VerificationDisabled bool     `json:"verification_disabled,omitempty" doc:"Set in authd dev."`
-	AppliedIndex         uint64   `json:"applied_index" doc:"Applied log index of the responding node."`
-	RecoveryEpoch        uint32   `json:"recovery_epoch" doc:"Counter that increases when the cluster is rebuilt from one surviving node. Nodes from an earlier epoch are rejected."`
-
-	StorageVersion StorageVersion `json:"storage_version"`
-	KEK            KEKStatus      `json:"kek"`
-
-	KeyAccessLogs []KeyAccessLogHead `json:"key_access_logs,omitempty" doc:"End of each node's local log of private key deliveries, at most a minute old, including some deleted nodes. authd audit verify --node ID compares the log files with it."`
-
-	Signers []Signer `json:"signers" nullable:"false" doc:"Mail servers, those with problems first."`
-}
 
 // IssuesOf returns the issues that have one of the given severities.
 func (s *Status) IssuesOf(severities ...IssueSeverity) []Issue {
@@ -37,21 +21,6 @@ type DomainCounts struct {
 	Total    int                  `json:"total"`
 	ByStatus map[DomainStatus]int `json:"by_status"`
 	ByState  map[DomainState]int  `json:"by_state"`
-}
-
-// A Member is the status of one node of the cluster.
-type Member struct {
-	ID              string `json:"id" example:"node-1"`
-	PeerAddress     string `json:"peer_address" example:"192.0.2.10:7301" doc:"Peer address, at which the other nodes connect to this node."`
-	IsVoter         bool   `json:"voter"`
-	IsLeader        bool   `json:"leader"`
-	ServesDNS       bool   `json:"serves_dns" doc:"Whether the node's DNS listeners are open."`
-	AppliedIndex    uint64 `json:"applied_index" doc:"Applied log index of the node, or 0 if it did not respond."`
-	SoftwareVersion string `json:"software_version,omitempty" example:"v1.0.0" doc:"Release of authd that the node runs. Omitted if the node did not respond."`
-	Healthy         bool   `json:"healthy" doc:"Whether the node responded within one second and is not fenced."`
-	Joining         bool   `json:"joining,omitempty" doc:"Whether the node has joined but not yet caught up. If healthy is false, the node has not been started yet."`
-	// NodeDownMark is nil unless an operator has marked the node down.
-	MarkedDown *NodeDownMark `json:"marked_down,omitempty" doc:"Present if an operator marked the node down. Changes do not wait for such a node."`
 }
 
 // A NodeAddress is the body of POST /v1/cluster/nodes/{id}/address.
@@ -79,34 +48,9 @@ type TimeConfirmation struct {
 	CurrentTime time.Time `json:"current_time" doc:"Current time according to a source other than the nodes. It must be within an hour of their clocks."`
 }
 
-// NodeDownMark records when and why an operator marked a node down. Changes do not wait for such a
-// node.
-type NodeDownMark struct {
-	Since  time.Time `json:"since"`
-	Reason string    `json:"reason" doc:"Operator's explanation of why the node is known to receive no queries."`
-}
-
 // NodeChange is the body of PATCH /v1/cluster/nodes/{id}.
 type NodeChange struct {
 	MarkedDown bool `json:"marked_down" doc:"Set to true, with a reason, to mark down a node that receives no queries; changes then stop waiting for it. Set to false when the node responds again and has caught up."`
-}
-
-// StorageVersion describes the format version of the replicated data. A release that does not
-// support the version cannot read the data.
-type StorageVersion struct {
-	StorageVersion    uint16               `json:"storage_version"`
-	Pinned            bool                 `json:"pinned" doc:"Whether an operator has pinned the storage version."`
-	MaxSupportedByAll uint16               `json:"max_supported_by_all" doc:"Highest storage version that all nodes support."`
-	BlockedBy         string               `json:"blocked_by,omitempty" doc:"Reason why the storage version cannot be raised yet."`
-	AutoRaiseAt       *time.Time           `json:"auto_raise_at,omitempty" doc:"Time at which the leader will raise the storage version."`
-	Nodes             []NodeStorageVersion `json:"nodes" nullable:"false"`
-}
-
-// A NodeStorageVersion is the highest storage version that one node supports.
-type NodeStorageVersion struct {
-	NodeID          string `json:"id" example:"node-1"`
-	MaxSupported    uint16 `json:"max_supported" doc:"Highest storage version that the node supports, or 0 if it did not respond."`
-	SoftwareVersion string `json:"software_version,omitempty" example:"v1.0.0"`
 }
 
 // KEKStatus reports which versions of the key-encryption key seal the stored private keys, and the
@@ -130,4 +74,106 @@ type NodeKEKVersions struct {
 type RotateKEKRequest struct {
 	TargetVersion uint16 `json:"target_version" minimum:"1" doc:"Version of the key-encryption key to switch to. Every node must already have it."`
 	Reason        string `json:"reason,omitempty" maxLength:"500" doc:"Reason for the change, recorded in the audit log."`
+}
+
+// InviteNode creates a join token for a new node. It works only on a node's local socket.
+func (c *Client) InviteNode(
+	ctx context.Context, n InviteNodeRequest, options ...RequestOption,
+) (CreatedInvitation, error) {
+	return doControlRequest[CreatedInvitation](ctx, c, http.MethodPost, v1Path("cluster", "invitations"), n, options...)
+}
+
+// SetNodeAddress sets the peer address of a member, as host:port. It works without a leader.
+func (c *Client) SetNodeAddress(ctx context.Context, id, address string, options ...RequestOption) error {
+	path := v1Path("cluster", "nodes", id, "address")
+	_, err := doControlRequest[struct{}](ctx, c, http.MethodPost, path, NodeAddress{PeerAddress: address}, options...)
+	return err
+}
+
+// DeleteNode removes a node from the cluster.
+func (c *Client) DeleteNode(ctx context.Context, id string, options ...RequestOption) error {
+	_, err := doControlRequest[struct{}](ctx, c, http.MethodDelete, v1Path("cluster", "nodes", id), nil, options...)
+	return err
+}
+
+// MarkNodeDown declares that a node receives no DNS queries, so that changes do not wait for it. It
+// requires [WithReason].
+func (c *Client) MarkNodeDown(ctx context.Context, id string, options ...RequestOption) error {
+	_, err := doControlRequest[struct{}](ctx, c, http.MethodPatch, v1Path("cluster", "nodes", id),
+		NodeChange{MarkedDown: true}, options...)
+	return err
+}
+
+// MarkNodeUp reverses [Client.MarkNodeDown].
+func (c *Client) MarkNodeUp(ctx context.Context, id string, options ...RequestOption) error {
+	_, err := doControlRequest[struct{}](ctx, c, http.MethodPatch, v1Path("cluster", "nodes", id), NodeChange{},
+		options...)
+	return err
+}
+
+// ConfirmTime confirms that the nodes' clocks are correct, so that cluster time jumps to them.
+func (c *Client) ConfirmTime(ctx context.Context, t TimeConfirmation, options ...RequestOption) error {
+	_, err := doControlRequest[struct{}](ctx, c, http.MethodPost, v1Path("cluster", "time-confirmation"), t, options...)
+	return err
+}
+
+// RotateKEK reseals all private keys under another version of the key-encryption key.
+func (c *Client) RotateKEK(ctx context.Context, k RotateKEKRequest, options ...RequestOption) (KEKStatus, error) {
+	return doControlRequest[KEKStatus](ctx, c, http.MethodPost, v1Path("cluster", "kek"), k, options...)
+}
+
+// KEKVersionHeader is the response header that holds the oldest version of the key-encryption key
+// that a snapshot needs.
+const KEKVersionHeader = "Authd-Kek-Version"
+
+// A SnapshotReader reads a snapshot from a node.
+type SnapshotReader struct {
+	io.ReadCloser
+	// KEKVersion is the oldest version of the key-encryption key that the snapshot needs, or 0 if
+	// that is unknown.
+	KEKVersion uint16
+}
+
+// GetBackup streams a snapshot of the cluster's state, in the format that
+// [Client.RestoreBackup] accepts. The caller must close the reader. The snapshot is complete only
+// if it was read to EOF without an error.
+func (c *Client) GetBackup(ctx context.Context) (*SnapshotReader, error) {
+	r, err := c.openStream(ctx, newRequest(http.MethodGet, v1Path("cluster", "backup")))
+	if err != nil {
+		return nil, err
+	}
+	snapshot := &SnapshotReader{ReadCloser: r.Body}
+	if version, err := strconv.ParseUint(r.Header.Get(KEKVersionHeader), 10, 16); err == nil {
+		snapshot.KEKVersion = uint16(version)
+	}
+	return snapshot, nil
+}
+
+// ConfirmBackup tells the cluster that a complete snapshot has been stored. The cluster
+// reports an [Issue] when the latest such backup is too old, or needs a key-encryption key that was
+// replaced. kekVersion is the snapshot's [SnapshotReader.KEKVersion].
+func (c *Client) ConfirmBackup(ctx context.Context, kekVersion uint16) error {
+	req := newRequest(http.MethodPost, v1Path("cluster", "backup", "confirm"))
+	if kekVersion != 0 {
+		req.query.Set("kek_version", strconv.Itoa(int(kekVersion)))
+	}
+	_, err := doJSON[struct{}](ctx, c, req, nil)
+	return err
+}
+
+// RestoreBackup replaces the cluster's state with a snapshot. If withoutKeys is true, it accepts
+// a snapshot whose private keys this cluster cannot decrypt, and every domain gets new keys. If
+// unsealed is true, it accepts a snapshot that cannot be authenticated as the cluster's own.
+func (c *Client) RestoreBackup(ctx context.Context, snapshot io.Reader, withoutKeys, unsealed bool) error {
+	req := newRequest(http.MethodPost, v1Path("cluster", "restore"))
+	req.bodyStream, req.timeout = snapshot, bulkRequestTimeout
+	req.header.Set("Content-Type", "application/octet-stream")
+	if withoutKeys {
+		req.query.Set("without_keys", "true")
+	}
+	if unsealed {
+		req.query.Set("skip_integrity_check", "true")
+	}
+	_, err := doJSON[struct{}](ctx, c, req, nil)
+	return err
 }

@@ -2,7 +2,12 @@ package api
 
 import (
 	"cmp"
+	"context"
+	"iter"
+	"net/http"
+	"net/url"
 	"slices"
+	"strconv"
 	"strings"
 	"time"
 )
@@ -159,21 +164,6 @@ func (p DomainProblem) IsAboutExistingRecords() bool {
 	return slices.ContainsFunc(prefixes, func(prefix string) bool { return strings.HasPrefix(p.Code, prefix) })
 }
 
-// DomainDetails is a domain together with what only operators need.
-type DomainDetails struct {
-	Domain           Domain        `json:"domain"`
-	SigningScope     string        `json:"signing_scope" example:"customer.example" doc:"Highest From domain that mail servers may sign for with this domain's keys."`
-	Keys             []KeyDetails  `json:"keys" nullable:"false"`
-	Grants           []SendAsGrant `json:"grants" nullable:"false" doc:"Everything that lets a sender pass DMARC as the domain."`
-	DMARCResults     *DMARCResults `json:"dmarc_results,omitempty" doc:"Summary of DMARC reports. Omitted until a report has been received."`
-	ReplyHostMissing bool          `json:"reply_host_missing,omitempty" doc:"Whether replies to this delegated domain are undeliverable, because its pool has no reply_host."`
-	DeletedAt        *time.Time    `json:"deleted_at,omitempty" doc:"Time at which the domain was scheduled for deletion."`
-	DeletedBy        string        `json:"deleted_by,omitempty" doc:"Token that scheduled the deletion, or local for root on a node."`
-
-	Setup                 Setup                  `json:"setup" doc:"What the customer is told, without the parts that depend on a link."`
-	DomainConnectTemplate *DomainConnectTemplate `json:"domain_connect_template,omitempty" doc:"Omitted unless one-click setup is on, and the domain has the default record names."`
-}
-
 // FromDomains is the body of PUT /v1/domains/{domain}/from-domains.
 type FromDomains struct {
 	FromDomains []string `json:"from_domains" minItems:"1" maxItems:"10" nullable:"false" example:"[\"customer.example\",\"news.customer.example\"]" doc:"Names that replace the list."`
@@ -253,26 +243,134 @@ type NewDomain struct {
 	Pool        string     `json:"pool,omitempty" maxLength:"63" example:"default" doc:"Defaults to the tenant's pool. Any other must be open, unless an admin chooses it."`
 }
 
-// CNAMELabels holds the labels, relative to the domain, at which a customer in CNAME mode adds
-// records.
-type CNAMELabels struct {
-	DKIM     []string `json:"dkim,omitempty" maxItems:"6" nullable:"false" example:"[\"s1\",\"s2\"]" doc:"DKIM selectors, two or three per algorithm."`
-	Bounce   string   `json:"bounce,omitempty" maxLength:"63" example:"em77" doc:"Name of the bounce host."`
-	Tracking string   `json:"tracking,omitempty" maxLength:"63" example:"links" doc:"Name of the tracking host."`
-}
-
-// CNAMETargets holds CNAME targets that an admin has chosen for a new domain. authd generates those
-// that are empty.
-type CNAMETargets struct {
-	DKIM     []string `json:"dkim,omitempty" maxItems:"6" nullable:"false" doc:"CNAME targets for DKIM keys, two or three per algorithm, in selector order. Empty names are generated."`
-	Bounce   string   `json:"bounce,omitempty"`
-	Tracking string   `json:"tracking,omitempty"`
-	DMARC    string   `json:"dmarc,omitempty"`
-}
-
 // A DomainPatch is the body of PATCH /v1/domains/{domain}. Nil fields are left unchanged.
 type DomainPatch struct {
 	Pool         *string `json:"pool,omitempty" maxLength:"63"`
 	DMARCPolicy  *string `json:"dmarc_policy,omitempty" maxLength:"1000" doc:"DMARC policy specific to this domain. An empty string clears it."`
 	SigningScope *string `json:"signing_scope,omitempty" maxLength:"1024" doc:"Upper limit on the From domains that this domain signs for. If empty, only the customer's DNS determines the limit."`
+}
+
+// A KeyStage is a DKIM key's position in its life cycle.
+type KeyStage string
+
+// The values of [KeyStage], in the order in which a key passes through them. A retired key is
+// finally revoked (RFC 6376, section 3.6.1), which frees its selector for another key.
+const (
+	KeyStandby KeyStage = "standby" // published, but not signing yet
+	KeyActive  KeyStage = "active"  // signing
+	KeyRetired KeyStage = "retired" // still published, but no longer signing
+)
+
+// A Key is a published DKIM key of a domain.
+type Key struct {
+	Selector  string    `json:"selector" example:"mailer1-x7k2" doc:"Later keys reuse the selector."`
+	Algorithm string    `json:"algorithm" enum:"rsa,ed25519"`
+	Bits      int       `json:"bits" example:"2048" doc:"Size of the public key."`
+	Stage     KeyStage  `json:"stage" enum:"standby,active,retired" doc:"Only an active key signs."`
+	Since     time.Time `json:"since" doc:"Time at which the stage began."`
+	Imported  bool      `json:"imported" doc:"Whether the key was generated outside authd."`
+}
+
+// KeyDetails is what operators see of a key.
+type KeyDetails struct {
+	Key
+	Until     *time.Time `json:"until" doc:"Expected end of the stage. Null if someone must act first."`
+	Leaked    bool       `json:"leaked" doc:"Whether an emergency is replacing the key."`
+	PublicKey string     `json:"public_key" doc:"Value of the TXT record that publishes the key."`
+
+	DMARCResults *KeyDMARCResults `json:"dmarc_results,omitempty" doc:"Omitted until a report has been received."`
+}
+
+// An ExistingPrivateKey is the key with which an imported domain already signs.
+type ExistingPrivateKey struct {
+	Selector   string       `json:"selector" maxLength:"63" doc:"Selector under which the key is published."`
+	PrivateKey SecretString `json:"private_key" maxLength:"16384" doc:"Unencrypted RSA or Ed25519 key: PEM or base64."`
+}
+
+// The methods below accept a domain's name or its ID. If several tenants have added the same
+// name, they return [CodeAmbiguousDomain], and the caller must use the ID.
+
+// AddDomain adds a customer's domain. The result contains the
+// setup link and the records that the customer must add. Repeating the call returns the same domain
+// with a new link.
+func (c *Client) AddDomain(ctx context.Context, d NewDomain, options ...RequestOption) (AddDomainResult, error) {
+	return doWrite[AddDomainResult](ctx, c, http.MethodPost, v1Path("domains"), d, options)
+}
+
+// GetDomain returns the domain with the given name or ID.
+func (c *Client) GetDomain(ctx context.Context, domain string, options ...RequestOption) (Domain, error) {
+	return doGet[Domain](ctx, c, v1Path("domains", domain), options...)
+}
+
+// SetFromDomains replaces the list of names from which a domain's tenant sends mail.
+func (c *Client) SetFromDomains(
+	ctx context.Context, domain string, names []string, options ...RequestOption,
+) (Domain, error) {
+	path := v1Path("domains", domain, "from-domains")
+	return doWrite[Domain](ctx, c, http.MethodPut, path, FromDomains{names}, options)
+}
+
+// A DomainFilter selects domains for a list. Fields with zero values are ignored.
+type DomainFilter struct {
+	// Query searches by name prefix, parent domain or ID, and selects only the best matches.
+	Query string
+
+	Tenant, Pool string
+	State        DomainState
+	Status       DomainStatus
+	Problem      string // the code of a problem that the domain has
+	Rotation     string // the ID of a rotation for which the domain still waits
+}
+
+func (f DomainFilter) query() url.Values {
+	return url.Values{
+		"q":        {f.Query},
+		"tenant":   {f.Tenant},
+		"pool":     {f.Pool},
+		"state":    {string(f.State)},
+		"status":   {string(f.Status)},
+		"problem":  {f.Problem},
+		"rotation": {f.Rotation},
+	}
+}
+
+// ListDomains iterates over the domains that match f, in the order of GET /v1/domains.
+func (c *Client) ListDomains(ctx context.Context, f DomainFilter) iter.Seq2[Domain, error] {
+	return listAll[Domain](ctx, c, v1Path("domains"), f.query())
+}
+
+// UpdateDomain updates the fields of a domain that are not nil in p.
+func (c *Client) UpdateDomain(
+	ctx context.Context, domain string, p DomainPatch, options ...RequestOption,
+) (Domain, error) {
+	return doWrite[Domain](ctx, c, http.MethodPatch, v1Path("domains", domain), p, options)
+}
+
+// DeleteDomain schedules a domain for deletion. The domain stops signing immediately and can be
+// restored for at least 16 days.
+func (c *Client) DeleteDomain(ctx context.Context, domain string, options ...RequestOption) (Domain, error) {
+	return doWrite[Domain](ctx, c, http.MethodDelete, v1Path("domains", domain), nil, options)
+}
+
+// WithConfirmCount confirms how many domains the caller intends to remove in a row. Without it, a
+// token may remove 100 domains per hour, and further removals fail with [CodeConfirmationRequired].
+func WithConfirmCount(domains int) RequestOption {
+	return withQuery("confirm_count", strconv.Itoa(domains))
+}
+
+// PurgeDomain deletes a domain immediately and permanently.
+func (c *Client) PurgeDomain(ctx context.Context, domain, reason string, options ...RequestOption) error {
+	options = append([]RequestOption{WithReason(reason)}, options...)
+	_, err := doWrite[struct{}](ctx, c, http.MethodPost, v1Path("domains", domain, "purge"), nil, options)
+	return err
+}
+
+// RestoreDomain cancels the scheduled deletion of a domain.
+func (c *Client) RestoreDomain(ctx context.Context, domain string, options ...RequestOption) (Domain, error) {
+	return doWrite[Domain](ctx, c, http.MethodPost, v1Path("domains", domain, "restore"), nil, options)
+}
+
+// VerifyDomain checks the customer's DNS now, stores the result, and returns the domain.
+func (c *Client) VerifyDomain(ctx context.Context, domain string, options ...RequestOption) (Domain, error) {
+	return doWrite[Domain](ctx, c, http.MethodPost, v1Path("domains", domain, "verify"), nil, options)
 }

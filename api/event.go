@@ -2,10 +2,13 @@ package api
 
 import (
 	"cmp"
+	"context"
 	"encoding/json"
 	"fmt"
+	"iter"
 	"maps"
 	"slices"
+	"strconv"
 	"strings"
 	"time"
 )
@@ -222,4 +225,71 @@ type KeyAccessLogHead struct {
 	HeadHash        string    `json:"head_hash" doc:"Hash of the last log entry."`
 	RepeatReadCount uint64    `json:"repeat_read_count" doc:"Number of repeat deliveries, which are counted but not logged."`
 	ReportedAt      time.Time `json:"reported_at"`
+}
+
+// ListAuditEvents returns one page of the audit log, starting after the event with sequence number
+// after. If after is negative, it starts with the oldest retained event.
+func (c *Client) ListAuditEvents(ctx context.Context, f AuditFilter, after int64, limit int) (AuditPage, error) {
+	req := f.toRequest(limit)
+	if after >= 0 {
+		req.query.Set("after", strconv.FormatInt(after, 10))
+	}
+	return doJSON[AuditPage](ctx, c, req, nil)
+}
+
+// eventPollInterval is how long [Client.Events] waits after it has reached the newest event.
+const eventPollInterval = 500 * time.Millisecond
+
+// Events yields the events that follow sequence number after, or only new events if after is
+// negative. It polls the audit log on any node, and neither loses nor repeats an event. It ends
+// with an error if no node responds within [ClientConfig.RetryTimeout], or with [CodeGone] if the
+// next event is no longer retained or the cluster was restored from a backup.
+func (c *Client) Events(ctx context.Context, after int64) iter.Seq2[Event, error] {
+	return func(yield func(Event, error) bool) {
+		if err := c.pollEvents(ctx, after, func(e Event) bool { return yield(e, nil) }); err != nil {
+			yield(Event{}, err)
+		}
+	}
+}
+
+// pollEvents passes events to yield until it returns false or a request fails.
+func (c *Client) pollEvents(ctx context.Context, after int64, yield func(Event) bool) error {
+	const pageSize = 1000
+	seq, hash := uint64(after), ""
+	if after < 0 {
+		page, err := doJSON[AuditPage](ctx, c, new(AuditFilter).toRequest(1), nil)
+		if err != nil {
+			return err
+		}
+		seq, hash = page.NewestSeq, page.HeadHash
+	}
+	for {
+		req := new(AuditFilter).toRequest(pageSize)
+		req.query.Set("after", strconv.FormatUint(seq, 10))
+		if hash != "" {
+			req.query.Set("after_hash", hash)
+		}
+		page, err := doJSON[AuditPage](ctx, c, req, nil)
+		if err != nil {
+			return err
+		}
+		for _, e := range page.Items {
+			if !yield(e) {
+				return nil
+			}
+			seq, hash = e.Seq, e.Hash
+		}
+		if page.NextCursor != nil {
+			if seq != *page.NextCursor {
+				seq, hash = *page.NextCursor, "" // the page ended at an event of another tenant
+			}
+			continue
+		}
+		seq, hash = page.NewestSeq, page.HeadHash
+		select {
+		case <-time.After(eventPollInterval):
+		case <-ctx.Done():
+			return ctx.Err()
+		}
+	}
 }

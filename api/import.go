@@ -1,5 +1,10 @@
 package api
 
+import (
+	"context"
+	"net/http"
+)
+
 // ImportRequest is the body of POST /v1/import.
 type ImportRequest struct {
 	Items  []ImportItem `json:"items" nullable:"false"`
@@ -73,5 +78,36 @@ type RecordToChange struct {
 	NewValue string `json:"new_value,omitempty" doc:"Required target of the record. Omitted in a dry run."`
 }
 
-// MaxBodySize is the maximum size of a request body in bytes, except for bulk operations.
-const MaxBodySize = 1 << 20
+// ImportDomains adds many domains in one request. It skips domains that already exist.
+func (c *Client) ImportDomains(
+	ctx context.Context, in ImportRequest, options ...RequestOption,
+) (ImportBatchResult, error) {
+	req, err := c.newWriteRequest(http.MethodPost, v1Path("import"), in, options)
+	req.timeout = bulkRequestTimeout
+	return doJSON[ImportBatchResult](ctx, c, req, err)
+}
+
+// RecoverDomainIDs looks up the former IDs of domains in their customers' DNS, for use after all
+// data has been lost.
+func (c *Client) RecoverDomainIDs(ctx context.Context, in ImportRequest) (RecoveredDomainIDList, error) {
+	req := newRequest(http.MethodPost, v1Path("import", "recover-ids"))
+	req.idempotent, req.timeout = true, bulkRequestTimeout // the request changes nothing
+	return doJSON[RecoveredDomainIDList](ctx, c, req, req.setBodyAndOptions(in, nil))
+}
+
+// CNAMELabels holds the labels, relative to the domain, at which a customer in CNAME mode adds
+// records.
+type CNAMELabels struct {
+	DKIM     []string `json:"dkim,omitempty" maxItems:"6" nullable:"false" example:"[\"s1\",\"s2\"]" doc:"DKIM selectors, two or three per algorithm."`
+	Bounce   string   `json:"bounce,omitempty" maxLength:"63" example:"em77" doc:"Name of the bounce host."`
+	Tracking string   `json:"tracking,omitempty" maxLength:"63" example:"links" doc:"Name of the tracking host."`
+}
+
+// CNAMETargets holds CNAME targets that an admin has chosen for a new domain. authd generates those
+// that are empty.
+type CNAMETargets struct {
+	DKIM     []string `json:"dkim,omitempty" maxItems:"6" nullable:"false" doc:"CNAME targets for DKIM keys, two or three per algorithm, in selector order. Empty names are generated."`
+	Bounce   string   `json:"bounce,omitempty"`
+	Tracking string   `json:"tracking,omitempty"`
+	DMARC    string   `json:"dmarc,omitempty"`
+}

@@ -2,6 +2,7 @@ package api
 
 import (
 	"cmp"
+	"errors"
 	"fmt"
 	"strings"
 	"time"
@@ -91,3 +92,15 @@ const (
 	CodeOutcomeUnknown        = "outcome_unknown"        // 503: the write may have happened
 	CodePropagationTimeout    = "propagation_timeout"    // 504: committed, but not yet confirmed by every serving node
 )
+
+// HasCode reports whether err wraps a [*Problem] with the given code.
+func HasCode(err error, code string) bool {
+	p, ok := errors.AsType[*Problem](err)
+	return ok && p.Code == code
+}
+
+// HasStatus reports whether err wraps a [*Problem] with the given HTTP status.
+func HasStatus(err error, status int) bool {
+	p, ok := errors.AsType[*Problem](err)
+	return ok && p.Status == status
+}

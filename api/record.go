@@ -62,20 +62,29 @@ func (c *Client) GetRecord(ctx context.Context, zone, name, recordType string) (
 	req.query.Set("type", recordType)
 	list, err := doJSON[RecordList](ctx, c, req, nil)
 	if err == nil && len(list.Items) == 0 {
-		err = &Problem{Status: http.StatusNotFound, Code: CodeNotFound, Detail: fmt.Sprintf("no custom %s records at %q", recordType, name)}
+		err = &Problem{
+			Status: http.StatusNotFound,
+			Code:   CodeNotFound,
+			Detail: fmt.Sprintf("no custom %s records at %q", recordType, name),
+		}
 	}
 	return list.onlyRRset(), err
 }
 
 // UpdateRecords applies several changes atomically, and returns the changed RRsets that still
 // exist.
-func (c *Client) UpdateRecords(ctx context.Context, zone string, changes []RecordChange, options ...RequestOption) (RecordList, error) {
-	return doWrite[RecordList](ctx, c, http.MethodPatch, v1Path("records", zone), RecordChangeList{Items: changes}, options)
+func (c *Client) UpdateRecords(
+	ctx context.Context, zone string, changes []RecordChange, options ...RequestOption,
+) (RecordList, error) {
+	return doWrite[RecordList](ctx, c, http.MethodPatch, v1Path("records", zone), RecordChangeList{Items: changes},
+		options)
 }
 
 // UpdateRecord changes one RRset and returns it. If the change deletes the RRset, the result has no
 // values. It supports [IfUnchanged] and [IfAbsent].
-func (c *Client) UpdateRecord(ctx context.Context, zone string, change RecordChange, options ...RequestOption) (RRset, error) {
+func (c *Client) UpdateRecord(
+	ctx context.Context, zone string, change RecordChange, options ...RequestOption,
+) (RRset, error) {
 	list, err := c.UpdateRecords(ctx, zone, []RecordChange{change}, options...)
 	if err == nil && len(list.Items) == 0 {
 		return RRset{Name: change.Name, Type: change.Type, Values: []string{}}, nil

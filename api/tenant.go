@@ -1,6 +1,11 @@
 package api
 
-import "time"
+import (
+	"context"
+	"iter"
+	"net/http"
+	"time"
+)
 
 // Tenant is an account at the platform, with its own domains.
 type Tenant struct {
@@ -32,4 +37,32 @@ type TenantPatch struct {
 	Name      *string `json:"name,omitempty" minLength:"1" maxLength:"200" example:"Initech" doc:"Display name shown to the tenant's customers. If it equals the ID, no name is shown."`
 	Pool      *string `json:"pool,omitempty" maxLength:"63" example:"default" doc:"Pool of the tenant's new domains. Existing domains stay in their pools. An empty string selects the pool named default."`
 	Suspended *bool   `json:"suspended,omitempty" doc:"Set to true to suspend the tenant: its keys are no longer delivered and its domains get no setup links. DNS is unchanged. Set to false to resume."`
+}
+
+// AddTenant creates a tenant. Repeating the call with the same name has no effect.
+func (c *Client) AddTenant(ctx context.Context, t AddTenantRequest, options ...RequestOption) (Tenant, error) {
+	return doWrite[Tenant](ctx, c, http.MethodPost, v1Path("tenants"), t, options)
+}
+
+// GetTenant returns the tenant with the given ID.
+func (c *Client) GetTenant(ctx context.Context, tenant string) (Tenant, error) {
+	return doGet[Tenant](ctx, c, v1Path("tenants", tenant))
+}
+
+// ListTenants iterates over the tenants.
+func (c *Client) ListTenants(ctx context.Context) iter.Seq2[Tenant, error] {
+	return listAll[Tenant](ctx, c, v1Path("tenants"), nil)
+}
+
+// UpdateTenant updates the fields of a tenant that are not nil in p.
+func (c *Client) UpdateTenant(
+	ctx context.Context, tenant string, p TenantPatch, options ...RequestOption,
+) (Tenant, error) {
+	return doWrite[Tenant](ctx, c, http.MethodPatch, v1Path("tenants", tenant), p, options)
+}
+
+// DeleteTenant deletes a tenant that no domain, token or pool names. Its ID is never reused.
+func (c *Client) DeleteTenant(ctx context.Context, tenant string, options ...RequestOption) error {
+	_, err := doWrite[struct{}](ctx, c, http.MethodDelete, v1Path("tenants", tenant), nil, options)
+	return err
 }

@@ -1,6 +1,14 @@
 package api
 
-import "time"
+import (
+	"context"
+	"fmt"
+	"io"
+	"iter"
+	"log/slog"
+	"net/http"
+	"time"
+)
 
 // A Token describes an access token. Its secret is returned only once, in a [CreatedToken].
 type Token struct {
@@ -59,3 +67,37 @@ type TokenList struct {
 	Items      []Token `json:"items" nullable:"false"`
 	NextCursor string  `json:"next,omitempty" doc:"Cursor for the next page. Omitted on the last page."`
 }
+
+// AddToken creates an access token. The secret is returned only by this call.
+func (c *Client) AddToken(ctx context.Context, t AddTokenRequest, options ...RequestOption) (CreatedToken, error) {
+	return doWrite[CreatedToken](ctx, c, http.MethodPost, v1Path("tokens"), t, options)
+}
+
+// ListTokens iterates over the access tokens. It does not return their secrets.
+func (c *Client) ListTokens(ctx context.Context) iter.Seq2[Token, error] {
+	return listAll[Token](ctx, c, v1Path("tokens"), nil)
+}
+
+// RevokeToken revokes an access token.
+func (c *Client) RevokeToken(ctx context.Context, id string, options ...RequestOption) error {
+	_, err := doWrite[struct{}](ctx, c, http.MethodDelete, v1Path("tokens", id), nil, options)
+	return err
+}
+
+// A SecretString is a private key or token in a request or response. It is encoded normally in
+// JSON, but is redacted when printed or logged.
+type SecretString string
+
+// String returns a placeholder instead of the secret.
+func (SecretString) String() string { return redactedPlaceholder }
+
+// GoString returns a placeholder instead of the secret.
+func (SecretString) GoString() string { return redactedPlaceholder }
+
+// Format writes a placeholder instead of the secret, for every verb.
+func (SecretString) Format(f fmt.State, _ rune) { _, _ = io.WriteString(f, redactedPlaceholder) }
+
+// LogValue returns a placeholder instead of the secret.
+func (SecretString) LogValue() slog.Value { return slog.StringValue(redactedPlaceholder) }
+
+const redactedPlaceholder = "(private)"

@@ -62,13 +62,13 @@ func newMetrics(c *Config, issues func() []api.Issue, extra ...prometheus.Collec
 }
 
 func (m *metrics) Register(routes *request.Routes) {
-	routes.RegisterRaw(huma.Operation{
-		OperationID: "get-metrics", Method: http.MethodGet, Path: "/metrics", Tags: []string{"Operations"}, Summary: "Get metrics in the Prometheus text format",
-		Description: "Requires a token with the `metrics` role, because the metrics name nodes, mail servers and secondaries.",
-		Responses: map[string]*huma.Response{"200": {Description: "The node's metrics", Content: map[string]*huma.MediaType{
-			"text/plain": {Schema: &huma.Schema{Type: huma.TypeString}},
-		}}},
-	}, m.handler)
+	op := request.Op("get-metrics", "GET /metrics", "Get metrics in the Prometheus text format",
+		"Requires a token with the `metrics` role, because the metrics name nodes, mail servers and secondaries.",
+	)
+	op.Responses = map[string]*huma.Response{"200": {Description: "The node's metrics", Content: map[string]*huma.MediaType{
+		"text/plain": {Schema: &huma.Schema{Type: huma.TypeString}},
+	}}}
+	routes.RegisterRaw(op, m.handler)
 }
 
 func (m *metrics) recordRequest(route string, status int) {

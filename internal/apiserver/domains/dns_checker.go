@@ -142,7 +142,9 @@ func (c *DNSChecker) LookupTXT(ctx context.Context, name string) ([]string, erro
 }
 
 // LookupTXTChargedTo is like [DNSChecker.LookupTXT], but charges the queries to requester.
-func (c *DNSChecker) LookupTXTChargedTo(ctx context.Context, requester dnsprobe.Requester, name string) ([]string, error) {
+func (c *DNSChecker) LookupTXTChargedTo(
+	ctx context.Context, requester dnsprobe.Requester, name string,
+) ([]string, error) {
 	if c.prober == nil {
 		return nil, errors.New("this node cannot query name servers")
 	}
@@ -150,7 +152,11 @@ func (c *DNSChecker) LookupTXTChargedTo(ctx context.Context, requester dnsprobe.
 	if err != nil {
 		return nil, err
 	}
-	traces, err := c.prober.Trace(ctx, dnsprobe.TraceRequest{Questions: []zone.Question{{Name: n, Type: zone.TypeTXT}}, ServersPerZone: 1, Requester: requester})
+	traces, err := c.prober.Trace(ctx, dnsprobe.TraceRequest{
+		Questions:      []zone.Question{{Name: n, Type: zone.TypeTXT}},
+		ServersPerZone: 1,
+		Requester:      requester,
+	})
 	if err != nil {
 		return nil, err
 	}

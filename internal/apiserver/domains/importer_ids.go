@@ -25,9 +25,12 @@ import (
 // name server are limited to a few per second in any case.
 const maxConcurrentIDLookups = 32
 
-func (h *importer) recoverDomainIDs(ctx context.Context, in *struct{ Body api.ImportRequest }) (*struct{ Body api.RecoveredDomainIDList }, error) {
+func (h *importer) recoverDomainIDs(
+	ctx context.Context, in *struct{ Body api.ImportRequest },
+) (*struct{ Body api.RecoveredDomainIDList }, error) {
 	if h.prober == nil {
-		return nil, request.Errorf(http.StatusBadGateway, api.CodeUpstreamDNSFailure, "", "this node cannot query customers' name servers: see its log for the cause")
+		return nil, request.Errorf(http.StatusBadGateway, api.CodeUpstreamDNSFailure, "",
+			"this node cannot query customers' name servers: see its log for the cause")
 	}
 	st := request.FromContext(ctx).State
 	out := api.RecoveredDomainIDList{Results: make([]api.RecoveredDomainID, len(in.Body.Items))}
@@ -46,7 +49,9 @@ func (h *importer) recoverDomainIDs(ctx context.Context, in *struct{ Body api.Im
 }
 
 // recoverDomainID searches the customer's DNS for the ID of one import item.
-func (h *importer) recoverDomainID(ctx context.Context, st state.State, item api.ImportItem) (api.RecoveredDomainID, error) {
+func (h *importer) recoverDomainID(
+	ctx context.Context, st state.State, item api.ImportItem,
+) (api.RecoveredDomainID, error) {
 	// The domain that an import would add determines the names of the customer's records.
 	batch := h.plan(st, []api.ImportItem{item}, false)
 	row := batch[0]

@@ -48,7 +48,8 @@ var operatorTemplates = map[string][2]string{
 	health.CodeFromOfAnotherTenant: {
 		"Mail from {name} belongs to another tenant.",
 		"If the customer has left that tenant, delete its domain, which otherwise keeps the name for three days " +
-			"after its records are gone. To send only from other names, run: authd domain set {id} --from-domains {listed}",
+			"after its records are gone. To send only from other names, run: authd domain set {id} " +
+			"--from-domains {listed}",
 	},
 	health.CodeFromOutsideScope: {
 		"{name} is outside the signing scope of {domain}.",

@@ -8,8 +8,6 @@ import (
 	"slices"
 	"time"
 
-	"github.com/danielgtaylor/huma/v2"
-
 	"authd/api"
 	"authd/cluster/state"
 	"authd/internal/apiserver/request"
@@ -35,49 +33,55 @@ type rotationHandler struct {
 }
 
 func (h *rotationHandler) Register(routes *request.Routes) {
-	op := func(id, method, path, summary string) huma.Operation {
-		return huma.Operation{OperationID: id, Method: method, Path: path, Tags: []string{"Keys"}, Summary: summary}
-	}
-	rotate := op("rotate-key", http.MethodPost, "/v1/domains/{domain}/rotate", "Switch a domain to its next key")
-	rotate.Tags = []string{request.TagCustomers}
-	rotate.Description = "If the next key cannot sign yet, the response says why and until when, and the switch " +
-		"follows by itself. Repeating the request meanwhile changes nothing."
+	rotate := request.Op("rotate-key", "POST /v1/domains/{domain}/rotate",
+		"Switch a domain to its next key",
+		"If the next key cannot sign yet, the response says why and until when, and the switch follows by itself.",
+		"Repeating the request meanwhile changes nothing.",
+	)
 	rotate.Responses = routes.DocumentExtraResponse(http.StatusAccepted, "The switch must wait", api.RotateResult{})
 	request.Register(routes, rotate, h.rotate)
 
-	start := op("start-rotation", http.MethodPost, "/v1/rotations", "Rotate the keys of many domains")
-	start.Description = "Set exactly one of `domains`, `tenant`, `pool` and `all`. Each domain switches as soon as " +
-		"its next key can sign. Domains that are added later are not included."
+	start := request.Op("start-rotation", "POST /v1/rotations", "Rotate the keys of many domains",
+		"Set exactly one of `domains`, `tenant`, `pool` and `all`. Each domain switches as soon as its next key",
+		"can sign. Domains that are added later are not included.",
+	)
 	start.DefaultStatus = http.StatusAccepted
 	request.Register(routes, start, h.startRotation)
 
-	emergency := op("start-emergency", http.MethodPost, "/v1/rotations/emergency", "Replace and revoke leaked keys")
-	emergency.Description = "Selects domains like `start-rotation`. By default, all keys that have signed count as " +
-		"leaked. They are revoked ten minutes after they last signed, even if mail is in transit."
+	emergency := request.Op("start-emergency", "POST /v1/rotations/emergency",
+		"Replace and revoke leaked keys",
+		"Selects domains like `start-rotation`. By default, all keys that have signed count as leaked. They are",
+		"revoked ten minutes after they last signed, even if mail is in transit.",
+	)
 	emergency.DefaultStatus = http.StatusAccepted
 	request.Register(routes, emergency, h.startEmergency)
 
-	list := op("list-rotations", http.MethodGet, "/v1/rotations", "List recent rotations, newest first")
+	list := request.Op("list-rotations", "GET /v1/rotations",
+		"List recent rotations, newest first")
 	request.Register(routes, list, h.listRotations)
 
-	get := op("get-rotation", http.MethodGet, "/v1/rotations/{id}", "Get the progress of a rotation")
-	get.Description = "`GET /v1/domains?rotation=ID` lists the domains that it waits for."
+	get := request.Op("get-rotation", "GET /v1/rotations/{id}", "Get the progress of a rotation",
+		"`GET /v1/domains?rotation=ID` lists the domains that it waits for.",
+	)
 	request.Register(routes, get, h.getRotation)
 
-	cancel := op("cancel-rotation", http.MethodPost, "/v1/rotations/{id}/cancel", "Cancel a planned rotation")
-	cancel.Description = "Domains that have switched keep their new keys. An emergency cannot be canceled."
+	cancel := request.Op("cancel-rotation", "POST /v1/rotations/{id}/cancel",
+		"Cancel a planned rotation",
+		"Domains that have switched keep their new keys. An emergency cannot be canceled.",
+	)
 	request.Register(routes, cancel, h.cancelRotation)
 
-	transfer := op("transfer-domain", http.MethodPost, "/v1/domains/{domain}/transfer", "Change a domain's tenant")
-	transfer.Tags = []string{"Domains"}
-	transfer.Description = "Treats the keys that have signed as leaked, and ends extra records and setup links. " +
-		"The customer's records stay the same."
+	transfer := request.Op("transfer-domain", "POST /v1/domains/{domain}/transfer",
+		"Change a domain's tenant",
+		"Treats the keys that have signed as leaked, and ends extra records and setup links. The customer's",
+		"records stay the same.",
+	)
 	request.Register(routes, transfer, h.transfer)
 
-	revoke := op("revoke-compromised-token", http.MethodPost, "/v1/tokens/{id}/revoke-compromised",
-		"Revoke a stolen token, and the keys that it could use")
-	revoke.Tags = []string{"Operations"}
-	revoke.Description = "Starts an emergency. The token may already be expired or recently revoked."
+	revoke := request.Op("revoke-compromised-token", "POST /v1/tokens/{id}/revoke-compromised",
+		"Revoke a stolen token, and the keys that it could use",
+		"Starts an emergency. The token may already be expired or recently revoked.",
+	)
 	revoke.DefaultStatus = http.StatusAccepted
 	request.Register(routes, revoke, h.revokeCompromisedToken)
 }

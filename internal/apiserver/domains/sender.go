@@ -2,12 +2,9 @@ package domains
 
 import (
 	"context"
-	"net/http"
 	"net/url"
 	"slices"
 	"time"
-
-	"github.com/danielgtaylor/huma/v2"
 
 	"authd/api"
 	"authd/cluster/state"
@@ -36,16 +33,12 @@ type senderHandler struct {
 }
 
 func (h *senderHandler) Register(routes *request.Routes) {
-	request.Register(routes, huma.Operation{
-		OperationID: "get-sender",
-		Method:      http.MethodGet,
-		Path:        "/v1/tenants/{tenant}/senders/{domain}",
-		Tags:        []string{request.TagCustomers},
-		Summary:     "Find out how to send a message from a domain",
-		Description: "Call this before each message. Any node responds from memory, even without a quorum. " +
-			"Follow `Cache-Control` in your own cache, never in a CDN, and defer the message if you have no " +
-			"answer. An unknown tenant gets `defer`, because an error would not replace a cached `send`.",
-	}, h.getSender)
+	request.Register(routes, request.Op("get-sender", "GET /v1/tenants/{tenant}/senders/{domain}",
+		"Find out how to send a message from a domain",
+		"Call this before each message. Any node responds from memory, even without a quorum. Follow",
+		"`Cache-Control` in your own cache, never in a CDN, and defer the message if you have no answer. An",
+		"unknown tenant gets `defer`, because an error would not replace a cached `send`.",
+	), h.getSender)
 }
 
 type senderInput struct {

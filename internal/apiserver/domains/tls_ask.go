@@ -5,8 +5,6 @@ import (
 	"net/http"
 	"time"
 
-	"github.com/danielgtaylor/huma/v2"
-
 	"authd/api"
 	"authd/internal/apiserver/request"
 	"authd/zone"
@@ -17,15 +15,17 @@ import (
 type certPermissionHandler struct{ now func() time.Time }
 
 func (h *certPermissionHandler) Register(routes *request.Routes) {
-	request.Register(routes, huma.Operation{
-		OperationID: "check-certificate-allowed", Method: http.MethodGet, Path: "/v1/tls/certificate-allowed", Tags: []string{"Platform"}, DefaultStatus: http.StatusOK,
-		Summary: "Check whether a TLS certificate may be issued for a name",
-		Description: "Returns 200 if the name is the tracking host of a verified domain and its record was found in the customer's DNS, and 403 " +
-			"otherwise. At most 50 new names per week are allowed under one registered domain, so that one customer cannot exhaust your " +
-			"quota at the CA. Any node responds from its local state, even without a quorum. Caddy calls this operation before it orders a " +
-			"certificate (`on_demand_tls`). The responses reveal who your customers are, so a token with the `tls_proxy` role is required, and " +
-			"Caddy must call through a proxy that adds it. See docs/how-to/links.md.",
-	}, func(ctx context.Context, in *struct {
+	op := request.Op("check-certificate-allowed", "GET /v1/tls/certificate-allowed",
+		"Check whether a TLS certificate may be issued for a name",
+		"Returns 200 if the name is the tracking host of a verified domain and its record was found in the",
+		"customer's DNS, and 403 otherwise. At most 50 new names per week are allowed under one registered",
+		"domain, so that one customer cannot exhaust your quota at the CA. Any node responds from its local",
+		"state, even without a quorum. Caddy calls this operation before it orders a certificate",
+		"(`on_demand_tls`). The responses reveal who your customers are, so a token with the `tls_proxy` role is",
+		"required, and Caddy must call through a proxy that adds it. See docs/how-to/links.md.",
+	)
+	op.DefaultStatus = http.StatusOK
+	request.Register(routes, op, func(ctx context.Context, in *struct {
 		Domain string `query:"domain" required:"true" maxLength:"1024" example:"links.customer.example" doc:"The host name that the browser requested."`
 	}) (*struct{}, error) {
 		n, err := zone.ParseHost(in.Domain)
@@ -36,10 +36,13 @@ func (h *certPermissionHandler) Register(routes *request.Routes) {
 		d, ok := st.DomainOfTrackingHost(n)
 		if !ok {
 			return nil, request.Errorf(http.StatusForbidden, api.CodeForbidden, "domain",
-				"%s is not the tracking host of a verified domain, or its record was not found in the customer's DNS", n.Host())
+				"%s is not the tracking host of a verified domain, or its record was not found in the customer's DNS",
+				n.Host())
 		}
 		if at := st.TrackingCertAllowedAt(d); at > h.now().Unix() {
-			p := request.Errorf(http.StatusForbidden, api.CodeTooEarly, "domain", "too many new tracking hosts under %s this week: a certificate for %s is allowed from %s", d.RegisteredDomain.Host(), n.Host(), request.UnixTime(at).Format(time.RFC3339))
+			p := request.Errorf(http.StatusForbidden, api.CodeTooEarly, "domain",
+				"too many new tracking hosts under %s this week: a certificate for %s is allowed from %s",
+				d.RegisteredDomain.Host(), n.Host(), request.UnixTime(at).Format(time.RFC3339))
 			p.RetryAt = request.UnixTimeOrNil(at)
 			return nil, p
 		}

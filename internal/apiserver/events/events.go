@@ -70,7 +70,7 @@ func (h *API) Register(routes *request.Routes) {
 	doc.Webhooks = map[string]*huma.PathItem{"event": {Post: &huma.Operation{
 		OperationID: "receive-event",
 		Summary:     "Event delivered to your webhook receiver",
-		Tags:        []string{request.TagCustomers},
+		Tags:        []string{request.TagApplications},
 		Security:    []map[string][]string{}, // Messages are signed and carry no token.
 		Parameters: []*huma.Param{
 			header("webhook-id", "Message ID, identical for all delivery attempts. Use it to discard duplicates."),

@@ -28,7 +28,8 @@ const MaxConcurrentSnapshotSaves = 4
 // Snapshots is the subset of [cluster.Backups] that the API uses. The methods are documented there.
 type Snapshots interface {
 	Save(ctx context.Context, w io.Writer) (index uint64, err error)
-	Restore(ctx context.Context, actor cluster.Actor, r io.Reader, opts cluster.RestoreOptions) (index uint64, err error)
+	Restore(ctx context.Context, actor cluster.Actor, r io.Reader, opts cluster.RestoreOptions) (index uint64,
+		err error)
 }
 
 var _ Snapshots = (*cluster.Backups)(nil)
@@ -46,23 +47,29 @@ type confirmBackupRequest struct {
 }
 
 func (h *API) registerBackups(routes *request.Routes) {
-	tags := []string{"Operations"}
-	binary := map[string]*huma.MediaType{"application/octet-stream": {Schema: &huma.Schema{Type: huma.TypeString, Format: "binary"}}}
-	routes.RegisterRaw(huma.Operation{
-		OperationID: "get-backup", Method: http.MethodGet, Path: "/v1/cluster/backup", Tags: tags, MaxBodyBytes: api.MaxBodySize,
-		Summary: "Download a backup of the cluster's state",
-		Description: "Private keys in the backup are encrypted, so a restore also requires the key-encryption key. The backup ends with a seal, " +
-			"which proves during a restore that the cluster created it. A truncated download is unusable, and fails its checksum.",
-		Responses: map[string]*huma.Response{"200": {Description: "The backup", Content: binary, Headers: map[string]*huma.Param{
-			api.KEKVersionHeader: {Description: "The oldest version of the key-encryption key that the backup needs.", Schema: &huma.Schema{Type: huma.TypeInteger}},
-		}}},
-	}, h.getBackup)
-	request.Register(routes, huma.Operation{
-		OperationID: "confirm-backup", Method: http.MethodPost, Path: "/v1/cluster/backup/confirm", Tags: tags,
-		Summary: "Confirm that a backup is complete and safely stored",
-		Description: "`GET /v1/status` reports an issue if the last confirmed backup is old, or requires a key-encryption key that has been " +
-			"replaced. `authd backup save` calls this operation automatically.",
-	}, func(ctx context.Context, in *confirmBackupRequest) (*struct{}, error) {
+	binary := map[string]*huma.MediaType{"application/octet-stream": {
+		Schema: &huma.Schema{Type: huma.TypeString, Format: "binary"},
+	}}
+	op := request.Op("get-backup", "GET /v1/cluster/backup",
+		"Download a backup of the cluster's state",
+		"Private keys in the backup are encrypted, so a restore also requires the key-encryption key. The backup",
+		"ends with a seal, which proves during a restore that the cluster created it. A truncated download is",
+		"unusable, and fails its checksum.",
+	)
+	op.MaxBodyBytes = api.MaxBodySize
+	op.Responses = map[string]*huma.Response{"200": {Description: "The backup", Content: binary,
+		Headers: map[string]*huma.Param{
+			api.KEKVersionHeader: {
+				Description: "The oldest version of the key-encryption key that the backup needs.",
+				Schema:      &huma.Schema{Type: huma.TypeInteger},
+			},
+		}}}
+	routes.RegisterRaw(op, h.getBackup)
+	request.Register(routes, request.Op("confirm-backup", "POST /v1/cluster/backup/confirm",
+		"Confirm that a backup is complete and safely stored",
+		"`GET /v1/status` reports an issue if the last confirmed backup is old, or requires a key-encryption key",
+		"that has been replaced. `authd backup save` calls this operation automatically.",
+	), func(ctx context.Context, in *confirmBackupRequest) (*struct{}, error) {
 		h.awaitElection(ctx)
 		if err := h.checkDataIsCurrent(); err != nil {
 			return nil, err
@@ -72,25 +79,32 @@ func (h *API) registerBackups(routes *request.Routes) {
 		}
 		return nil, h.BackupHistory.RecordBackup(h.Now(), in.KEKVersion)
 	})
-	routes.RegisterRaw(huma.Operation{
-		OperationID: "restore-backup", Method: http.MethodPost, Path: "/v1/cluster/restore", Tags: tags, MaxBodyBytes: maxSnapshotSize,
-		Summary: "Restore the cluster's state from a backup",
-		Description: "Replaces the entire state, with the same outcome on all nodes. The backup is rejected if this node cannot decrypt its " +
-			"private keys, so install its key-encryption key on every node first. Writes are accepted during the restore, but those " +
-			"acknowledged before the state is replaced are lost. After any error other than `outcome_unknown`, nothing has changed. " +
-			"Only root can use the two parameters, on a node's local socket and without an access token.",
-		Parameters: []*huma.Param{{
-			Name: "without_keys", In: "query", Description: "Restore even if the private keys cannot be decrypted. Only DNS is restored: signers receive no key for a domain until it is " +
-				"rotated. Use this on a new cluster. A cluster that has lost its own key-encryption key keeps a root secret that it cannot " +
-				"decrypt, and cannot generate keys even after this restore.",
-			Schema: &huma.Schema{Type: huma.TypeBoolean},
-		}, {
-			Name: "skip_integrity_check", In: "query", Description: "Restore even if the seal is missing or invalid. Such a backup may have been forged, and may contain an attacker's access tokens.",
-			Schema: &huma.Schema{Type: huma.TypeBoolean},
-		}},
-		RequestBody: &huma.RequestBody{Required: true, Content: binary},
-		Responses:   map[string]*huma.Response{"204": {Description: "The backup is restored"}},
-	}, h.restoreBackup)
+	op = request.Op("restore-backup", "POST /v1/cluster/restore",
+		"Restore the cluster's state from a backup",
+		"Replaces the entire state, with the same outcome on all nodes. The backup is rejected if this node",
+		"cannot decrypt its private keys, so install its key-encryption key on every node first. Writes are",
+		"accepted during the restore, but those acknowledged before the state is replaced are lost. After any",
+		"error other than `outcome_unknown`, nothing has changed. Only root can use the two parameters, on a",
+		"node's local socket and without an access token.",
+	)
+	op.MaxBodyBytes = maxSnapshotSize
+	op.Parameters = []*huma.Param{{
+		Name: "without_keys", In: "query", Description: "Restore even if the private keys cannot be " +
+			"decrypted. Only DNS is restored: signers receive no key for a domain until it is " +
+			"rotated. Use this on a new cluster. A cluster that has lost its own key-encryption key keeps a " +
+			"root secret that it cannot " +
+			"decrypt, and cannot generate keys even after this restore.",
+		Schema: &huma.Schema{Type: huma.TypeBoolean},
+	}, {
+		Name: "skip_integrity_check",
+		In:   "query",
+		Description: "Restore even if the seal is missing or invalid. Such a backup may have been forged, " +
+			"and may contain an attacker's access tokens.",
+		Schema: &huma.Schema{Type: huma.TypeBoolean},
+	}}
+	op.RequestBody = &huma.RequestBody{Required: true, Content: binary}
+	op.Responses = map[string]*huma.Response{"204": {Description: "The backup is restored"}}
+	routes.RegisterRaw(op, h.restoreBackup)
 }
 
 const (
@@ -133,7 +147,9 @@ func (h *API) getBackup(w http.ResponseWriter, r *http.Request) {
 	caller := request.FromContext(r.Context()).Caller
 	if !h.SnapshotDownloadSlots.TryAcquire(caller.ID, 1) {
 		h.OnReject("concurrent_backups")
-		request.Errorf(http.StatusTooManyRequests, api.CodeTooManyRequests, "", "too many backups are being downloaded; retry when one has finished").WithHeader("Retry-After", "60").Write(w)
+		request.Errorf(http.StatusTooManyRequests, api.CodeTooManyRequests, "",
+			"too many backups are being downloaded; retry when one has finished").WithHeader("Retry-After",
+			"60").Write(w)
 		return
 	}
 	defer h.SnapshotDownloadSlots.Release(caller.ID, 1)
@@ -164,12 +180,17 @@ func (h *API) restoreBackup(w http.ResponseWriter, r *http.Request) {
 		io.Copy(io.Discard, body)
 		h.writeError(w, toAPIError(err))
 	}
-	opts := cluster.RestoreOptions{AllowMissingKeys: r.URL.Query().Get("without_keys") == "true", AllowUnsealed: r.URL.Query().Get("skip_integrity_check") == "true"}
+	opts := cluster.RestoreOptions{
+		AllowMissingKeys: r.URL.Query().Get("without_keys") == "true",
+		AllowUnsealed:    r.URL.Query().Get("skip_integrity_check") == "true",
+	}
 	// Both options can skip the seal, and a forged backup can plant credentials that outlive the
 	// caller's token.
 	if (opts.AllowMissingKeys || opts.AllowUnsealed) && !request.FromContext(r.Context()).Caller.IsLocalRoot() {
 		io.Copy(io.Discard, body)
-		request.Errorf(http.StatusForbidden, api.CodeForbidden, "", "an access token cannot restore a backup without its keys or its integrity check; run the command as root on a node, without AUTHD_ADDR or a token").Write(w)
+		request.Errorf(http.StatusForbidden, api.CodeForbidden, "",
+			"an access token cannot restore a backup without its keys or its integrity check; run the "+
+				"command as root on a node, without AUTHD_ADDR or a token").Write(w)
 		return
 	}
 	if err := h.acquireLeadership(r.Context()); err != nil {
@@ -194,7 +215,8 @@ func (h *API) acquireLeadership(ctx context.Context) error {
 		return nil
 	}
 	if err := h.Members.TransferLeadership(ctx, id); err != nil {
-		return fmt.Errorf("this node is not the leader and could not become the leader; send the request to node %s: %w", h.Node.Leader(), err)
+		return fmt.Errorf("this node is not the leader and could not become the leader; send the request to "+
+			"node %s: %w", h.Node.Leader(), err)
 	}
 	ctx, cancel := context.WithTimeout(ctx, acquireLeadershipTimeout)
 	defer cancel()
@@ -222,7 +244,8 @@ func toRestoreError(err error) error {
 	var tooLarge *http.MaxBytesError
 	switch {
 	case errors.As(err, &tooLarge):
-		return request.Errorf(http.StatusRequestEntityTooLarge, api.CodeTooLarge, "", "the backup exceeds the limit of %d bytes", tooLarge.Limit)
+		return request.Errorf(http.StatusRequestEntityTooLarge, api.CodeTooLarge, "",
+			"the backup exceeds the limit of %d bytes", tooLarge.Limit)
 	case errors.Is(err, cluster.ErrOutcomeUnknown):
 		return request.FromProposeError(err)
 	case errors.Is(err, cluster.ErrNoLeader):
@@ -233,7 +256,8 @@ func toRestoreError(err error) error {
 
 // toNoLeaderError returns the API error for a restore that failed because this node does not lead.
 func toNoLeaderError(err error) error {
-	return request.Errorf(http.StatusServiceUnavailable, api.CodeNoLeader, "", "nothing was changed: %s", err).WithHeader("Retry-After", "1")
+	return request.Errorf(http.StatusServiceUnavailable, api.CodeNoLeader, "", "nothing was changed: %s", err).
+		WithHeader("Retry-After", "1")
 }
 
 // writeError writes an error response for a handler that bypasses Huma. It logs an internal error

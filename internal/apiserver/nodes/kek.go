@@ -6,8 +6,6 @@ import (
 	"slices"
 	"strconv"
 
-	"github.com/danielgtaylor/huma/v2"
-
 	"authd/api"
 	"authd/cluster"
 	"authd/cluster/state"
@@ -16,23 +14,31 @@ import (
 )
 
 func (h *API) registerKEK(routes *request.Routes) {
-	tags := []string{"Operations"}
-	request.Register(routes, huma.Operation{
-		OperationID: "rotate-kek", Method: http.MethodPost, Path: "/v1/cluster/kek", Tags: tags,
-		Summary: "Re-encrypt all private keys with another version of the key-encryption key",
-		Description: "Rejected unless every node confirms over its peer connection that it holds the version. Re-encryption runs in the background " +
-			"and continues across leader changes. `GET /v1/status` shows the progress.",
-	}, h.rotateKEK)
+	request.Register(routes, request.Op("rotate-kek", "POST /v1/cluster/kek",
+		"Re-encrypt all private keys with another version of the key-encryption key",
+		"Rejected unless every node confirms over its peer connection that it holds the version. Re-encryption",
+		"runs in the background and continues across leader changes. `GET /v1/status` shows the progress.",
+	), h.rotateKEK)
 }
 
 // ViewKEK returns the versions of the key-encryption key that st needs, and that members hold.
 func ViewKEK(st state.State, members []cluster.MemberStatus) api.KEKStatus {
-	out := api.KEKStatus{CurrentVersion: st.KEKVersion(), KeyCountByVersion: map[string]int{}, KeysToReencrypt: st.NumKeysToReseal(), Nodes: []api.NodeKEKVersions{}}
+	out := api.KEKStatus{
+		CurrentVersion:    st.KEKVersion(),
+		KeyCountByVersion: map[string]int{},
+		KeysToReencrypt:   st.NumKeysToReseal(),
+		Nodes:             []api.NodeKEKVersions{},
+	}
 	for v, count := range st.SealedCountByKEK() {
 		out.KeyCountByVersion[strconv.Itoa(int(v))] = count
 	}
 	for _, s := range members {
-		out.Nodes = append(out.Nodes, api.NodeKEKVersions{NodeID: s.ID, Reachable: s.KEKVersions != nil, Versions: append([]uint16{}, s.KEKVersions...), CAVersion: s.CAKEKVersion})
+		out.Nodes = append(out.Nodes, api.NodeKEKVersions{
+			NodeID:    s.ID,
+			Reachable: s.KEKVersions != nil,
+			Versions:  append([]uint16{}, s.KEKVersions...),
+			CAVersion: s.CAKEKVersion,
+		})
 	}
 	return out
 }
@@ -44,16 +50,19 @@ func (h *API) rotateKEK(ctx context.Context, in *struct {
 	st := h.Replica.State()
 	if current := max(st.KEKVersion(), keys.SealingKEKVersion(st.Nodes().CA().SealedKey)); in.Body.TargetVersion < current {
 		return nil, request.Errorf(http.StatusConflict, api.CodeConflict, "target_version",
-			"the cluster already uses KEK version %d, and older versions may have been stolen; add a new one with: authd kek add", current)
+			"the cluster already uses KEK version %d, and older versions may have been stolen; add a new "+
+				"one with: authd kek add", current)
 	}
 	for _, s := range h.Members.Status(ctx) {
 		switch {
 		case s.KEKVersions == nil:
 			return nil, request.Errorf(http.StatusConflict, api.CodeConflict, "target_version",
-				"%s is unreachable, so authd cannot confirm that it has KEK version %d; start the node, or delete it from the cluster", s.ID, in.Body.TargetVersion)
+				"%s is unreachable, so authd cannot confirm that it has KEK version %d; start the node, or "+
+					"delete it from the cluster", s.ID, in.Body.TargetVersion)
 		case !slices.Contains(s.KEKVersions, in.Body.TargetVersion):
 			return nil, request.Errorf(http.StatusConflict, api.CodeConflict, "target_version",
-				"%s does not have KEK version %d; add that version to its KEK file, or add it to the output of its keys.kek_command and restart the node", s.ID, in.Body.TargetVersion)
+				"%s does not have KEK version %d; add that version to its KEK file, or add it to the output "+
+					"of its keys.kek_command and restart the node", s.ID, in.Body.TargetVersion)
 		}
 	}
 	if _, err := h.Write(ctx, in.WaitParam, in.Body.Reason, state.SetKEK{Version: in.Body.TargetVersion}); err != nil {

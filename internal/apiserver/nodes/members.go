@@ -12,9 +12,8 @@ import (
 	"net/http"
 	"slices"
 	"strconv"
+	"strings"
 	"time"
-
-	"github.com/danielgtaylor/huma/v2"
 
 	"authd/api"
 	"authd/cluster"
@@ -65,31 +64,38 @@ var _ Certificates = (*cluster.Certificates)(nil)
 
 // Register adds the operations that manage the cluster to routes.
 func (h *API) Register(routes *request.Routes) {
-	h.registerMarkDown(routes)
+	request.Register(routes, request.Op("update-node", "PATCH /v1/cluster/nodes/{id}",
+		"Mark a node as down, or clear the mark",
+		"Every serving node must serve a change before a key can be activated, and before a write with",
+		"`wait=propagated` is confirmed. A stopped node would block both indefinitely, so nodes that are marked",
+		"down are skipped. authd does not mark nodes automatically, because only an operator can know that a node",
+		"receives no more queries. The node remains a member of the cluster, and its `/ready` returns 503.",
+	), h.setNodeDown)
 	h.registerBackups(routes)
 	h.registerKEK(routes)
-	tags := []string{"Operations"}
-	request.Register(routes, huma.Operation{
-		OperationID: "set-node-address", Method: http.MethodPost, Path: "/v1/cluster/nodes/{id}/address", Tags: tags,
-		Summary: "Set the peer address of a node that has moved",
-	}, h.setNodeAddress)
-	request.Register(routes, huma.Operation{
-		OperationID: "invite-node", Method: http.MethodPost, Path: "/v1/cluster/invitations", Tags: tags, DefaultStatus: http.StatusCreated,
-		Summary: "Create a join token for a new node",
-		Description: "Only root can call this operation, on a node's local socket and without an access token. The join token works once, " +
-			"at the responding node, for an hour or until that node restarts. Nodes are promoted to voters in pairs, once they have caught up.",
-	}, h.inviteNode)
-	request.Register(routes, huma.Operation{
-		OperationID: "delete-node", Method: http.MethodDelete, Path: "/v1/cluster/nodes/{id}", Tags: tags,
-		Summary:     "Delete a node from the cluster",
-		Description: "First make sure that the node is stopped, or that its address has been absent from all address lists for longer than their TTL.",
-	}, h.removeNode)
-	request.Register(routes, huma.Operation{
-		OperationID: "confirm-time", Method: http.MethodPost, Path: "/v1/cluster/time-confirmation", Tags: tags, DefaultStatus: http.StatusNoContent,
-		Summary: "Confirm that the nodes' clocks are correct after a large jump",
-		Description: "The cluster does not follow its clocks across a long interval that no node has measured, such as an outage of all nodes for " +
-			"more than a day. This operation makes it do so. It cannot be undone, because cluster time never moves back.",
-	}, h.confirmTime)
+	request.Register(routes, request.Op("set-node-address", "POST /v1/cluster/nodes/{id}/address",
+		"Set the peer address of a node that has moved"), h.setNodeAddress)
+	op := request.Op("invite-node", "POST /v1/cluster/invitations",
+		"Create a join token for a new node",
+		"Only root can call this operation, on a node's local socket and without an access token. The join token",
+		"works once, at the responding node, for an hour or until that node restarts. Nodes are promoted to",
+		"voters in pairs, once they have caught up.",
+	)
+	op.DefaultStatus = http.StatusCreated
+	request.Register(routes, op, h.inviteNode)
+	request.Register(routes, request.Op("delete-node", "DELETE /v1/cluster/nodes/{id}",
+		"Delete a node from the cluster",
+		"First make sure that the node is stopped, or that its address has been absent from all address lists for",
+		"longer than their TTL.",
+	), h.removeNode)
+	op = request.Op("confirm-time", "POST /v1/cluster/time-confirmation",
+		"Confirm that the nodes' clocks are correct after a large jump",
+		"The cluster does not follow its clocks across a long interval that no node has measured, such as an",
+		"outage of all nodes for more than a day. This operation makes it do so. It cannot be undone, because",
+		"cluster time never moves back.",
+	)
+	op.DefaultStatus = http.StatusNoContent
+	request.Register(routes, op, h.confirmTime)
 }
 
 func (h *API) setNodeAddress(ctx context.Context, in *struct {
@@ -98,7 +104,8 @@ func (h *API) setNodeAddress(ctx context.Context, in *struct {
 	Body api.NodeAddress
 }) (*struct{}, error) {
 	if name, port, err := net.SplitHostPort(in.Body.PeerAddress); err != nil || name == "" || port == "" {
-		return nil, request.InvalidField("peer_address", "invalid peer address %q: must be host:port", request.TruncateInput(in.Body.PeerAddress))
+		return nil, request.InvalidField("peer_address",
+			"invalid peer address %q: must be host:port", request.TruncateInput(in.Body.PeerAddress))
 	}
 	members := h.Members.Status(ctx)
 	i := slices.IndexFunc(members, func(s cluster.MemberStatus) bool { return s.ID == in.ID })
@@ -110,7 +117,7 @@ func (h *API) setNodeAddress(ctx context.Context, in *struct {
 	if err := toMembershipError(h.Members.Add(ctx, m)); err != nil {
 		return nil, err
 	}
-	h.recordClusterEvent(ctx, in.ReasonParam.Reason, state.RecordClusterEvent{
+	h.recordClusterEvent(ctx, in.Reason, state.RecordClusterEvent{
 		Action:  state.NodeMoved,
 		Node:    m.ID,
 		Address: m.Address,
@@ -130,14 +137,15 @@ func (h *API) inviteNode(ctx context.Context, in *struct {
 	members := h.Members.Status(ctx)
 	self := slices.IndexFunc(members, func(s cluster.MemberStatus) bool { return s.ID == h.NodeID })
 	if self < 0 {
-		return nil, request.Errorf(http.StatusConflict, api.CodeConflict, "", "%s is not a member of the cluster; send the request to another node", h.NodeID)
+		return nil, request.Errorf(http.StatusConflict, api.CodeConflict, "",
+			"%s is not a member of the cluster; send the request to another node", h.NodeID)
 	}
 	address, err := withDefaultPort(in.Body.NodeAddress, members[self].Address)
 	if err != nil {
 		return nil, err
 	}
 	m := cluster.Member{ID: in.Body.NodeID, Address: address, Voter: !in.Body.NonVoter}
-	token, expiresAt, err := h.Node.Invite(ctx, h.actor(ctx, in.ReasonParam.Reason), m)
+	token, expiresAt, err := h.Node.Invite(ctx, h.actor(ctx, in.Reason), m)
 	if rejection, ok := errors.AsType[*apply.Rejection](err); ok {
 		return nil, request.FromRejection(rejection)
 	}
@@ -182,7 +190,7 @@ func (h *API) confirmTime(ctx context.Context, in *struct {
 	request.ReasonParam
 	Body api.TimeConfirmation
 }) (*struct{}, error) {
-	return nil, toMembershipError(h.Node.ConfirmTime(ctx, h.actor(ctx, in.ReasonParam.Reason), in.Body.CurrentTime))
+	return nil, toMembershipError(h.Node.ConfirmTime(ctx, h.actor(ctx, in.Reason), in.Body.CurrentTime))
 }
 
 func (h *API) removeNode(ctx context.Context, in *struct {
@@ -199,7 +207,7 @@ func (h *API) removeNode(ctx context.Context, in *struct {
 	if err := toMembershipError(h.Members.Remove(ctx, in.ID)); err != nil {
 		return nil, err
 	}
-	h.recordClusterEvent(ctx, in.ReasonParam.Reason, state.RecordClusterEvent{Action: state.NodeDeleted, Node: in.ID})
+	h.recordClusterEvent(ctx, in.Reason, state.RecordClusterEvent{Action: state.NodeDeleted, Node: in.ID})
 	return nil, nil
 }
 
@@ -208,7 +216,8 @@ func (h *API) removeNode(ctx context.Context, in *struct {
 // the event locally.
 func (h *API) recordClusterEvent(ctx context.Context, reason string, event state.RecordClusterEvent) {
 	if _, _, err := h.Propose(ctx, reason, event); err != nil {
-		h.Logger.Error("cannot record change in audit log", "actor", request.FromContext(ctx).Caller.ID, "action", event.Action, "peer", event.Node, "reason", reason)
+		h.Logger.Error("cannot record change in audit log", "actor", request.FromContext(ctx).Caller.ID, "action",
+			event.Action, "peer", event.Node, "reason", reason)
 	}
 }
 
@@ -222,4 +231,47 @@ func toMembershipError(err error) error {
 		return request.FromProposeError(err)
 	}
 	return request.Errorf(http.StatusConflict, api.CodeConflict, "", "%s", err)
+}
+
+// A markDownRequest asks to mark a node down, or to mark it up again.
+type markDownRequest struct {
+	ID string `path:"id" maxLength:"63"`
+	request.WaitParam
+	request.ReasonParam
+	Body api.NodeChange
+}
+
+func (h *API) setNodeDown(ctx context.Context, in *markDownRequest) (*struct{}, error) {
+	st, down := h.Replica.State(), in.Body.MarkedDown
+	var node *cluster.MemberStatus
+	otherServing := 0
+	for _, s := range h.Members.Status(ctx) {
+		if s.ID == in.ID {
+			node = &s
+		} else if _, down := st.Nodes().MarkedDown(s.ID); !down {
+			otherServing++
+		}
+	}
+	switch {
+	case node == nil:
+		return nil, request.NotFound("id", "node %q not found", request.TruncateInput(in.ID))
+	case down && strings.TrimSpace(in.Reason) == "":
+		return nil, request.InvalidField("reason",
+			"a reason is required: state why %s receives no more DNS queries, for example because it is "+
+				"powered off, or its address was deleted from DNS more than one TTL ago", in.ID)
+	case down && otherServing == 0:
+		return nil, request.Errorf(http.StatusConflict, api.CodeConflict, "id",
+			"%s cannot be marked down, because it is the only node that serves DNS", in.ID)
+	case !down && !node.Healthy:
+		return nil, request.Errorf(http.StatusConflict, api.CodeConflict, "id",
+			"%s is unreachable; start it before you mark it up, because changes would otherwise wait for it", in.ID)
+	case !down && node.AppliedIndex < st.Index():
+		return nil, request.Errorf(http.StatusConflict, api.CodeConflict, "id",
+			"%s has applied the Raft log only up to index %d of %d; mark it up once it has caught up",
+			in.ID, node.AppliedIndex, st.Index())
+	}
+	if _, err := h.Write(ctx, in.WaitParam, in.Reason, nodes.MarkDown{Node: in.ID, Down: down}); err != nil {
+		return nil, err
+	}
+	return nil, nil
 }

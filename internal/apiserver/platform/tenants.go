@@ -5,8 +5,6 @@ import (
 	"net/http"
 	"strings"
 
-	"github.com/danielgtaylor/huma/v2"
-
 	"authd/api"
 	"authd/cluster/state/accounts"
 	"authd/internal/apiserver/request"
@@ -33,30 +31,18 @@ type tenantHandler struct {
 
 // Register adds the tenant operations to routes.
 func (h *tenantHandler) Register(routes *request.Routes) {
-	tags := []string{request.TagCustomers}
-	request.Register(routes, huma.Operation{
-		OperationID: "list-tenants", Method: http.MethodGet, Path: "/v1/tenants", Tags: tags,
-		Summary: "List tenants, sorted by ID",
-	}, h.listTenants)
-	request.Register(routes, huma.Operation{
-		OperationID: "add-tenant", Method: http.MethodPost, Path: "/v1/tenants", Tags: tags,
-		Summary: "Add a tenant", DefaultStatus: http.StatusCreated,
-		Description: "Repeating the request with the same name has no effect.",
-	}, h.addTenant)
-	request.Register(routes, huma.Operation{
-		OperationID: "get-tenant", Method: http.MethodGet, Path: "/v1/tenants/{tenant}", Tags: tags,
-		Summary: "Get a tenant",
-	}, h.showTenant)
-	request.Register(routes, huma.Operation{
-		OperationID: "update-tenant", Method: http.MethodPatch, Path: "/v1/tenants/{tenant}", Tags: tags,
-		Summary: "Update or suspend a tenant",
-	}, h.patchTenant)
-	request.Register(routes, huma.Operation{
-		OperationID: "delete-tenant", Method: http.MethodDelete, Path: "/v1/tenants/{tenant}", Tags: tags,
-		Summary: "Delete a tenant",
-		Description: "Fails while a domain, token or pool names the tenant. Deleted domains count until they are " +
-			"purged, so suspend it first. The ID is never reused, and its sender requests get `reject`.",
-	}, h.deleteTenant)
+	request.Register(routes, request.Op("list-tenants", "GET /v1/tenants", "List tenants, sorted by ID"), h.listTenants)
+	op := request.Op("add-tenant", "POST /v1/tenants", "Add a tenant",
+		"Repeating the request with the same name has no effect.",
+	)
+	op.DefaultStatus = http.StatusCreated
+	request.Register(routes, op, h.addTenant)
+	request.Register(routes, request.Op("get-tenant", "GET /v1/tenants/{tenant}", "Get a tenant"), h.showTenant)
+	request.Register(routes, request.Op("update-tenant", "PATCH /v1/tenants/{tenant}", "Update or suspend a tenant"), h.patchTenant)
+	request.Register(routes, request.Op("delete-tenant", "DELETE /v1/tenants/{tenant}", "Delete a tenant",
+		"Fails while a domain, token or pool names the tenant. Deleted domains count until they are purged, so",
+		"suspend it first. The ID is never reused, and its sender requests get `reject`.",
+	), h.deleteTenant)
 }
 
 // maxScannedTenants limits the tenants that are examined for one page of a search.

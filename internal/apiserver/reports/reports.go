@@ -99,17 +99,18 @@ const messageContentType = "message/rfc822"
 
 // Register adds the operation that submits a report to routes.
 func (h *API) Register(routes *request.Routes) {
-	request.Register(routes, huma.Operation{
-		OperationID: "submit-dmarc-report", Method: http.MethodPost, Path: "/v1/dmarc-reports", Tags: []string{"Signing"},
-		Summary: "Submit a DMARC aggregate report",
-		Description: "The body is the raw email message in which a receiver sent the report (RFC 7489, RFC 9990). If its sender is authenticated, " +
-			"the report's counts are added to the totals of the domains that it covers. A report is counted only once, so it is safe to " +
-			"resubmit. Returns 502 if a DNS failure prevents authenticating the sender; retry later.",
-		MaxBodyBytes: maxMessageSize,
-		RequestBody: &huma.RequestBody{Required: true, Content: map[string]*huma.MediaType{
-			messageContentType: {Schema: &huma.Schema{Type: huma.TypeString}},
-		}},
-	}, h.submitReport)
+	op := request.Op("submit-dmarc-report", "POST /v1/dmarc-reports",
+		"Submit a DMARC aggregate report",
+		"The body is the raw email message in which a receiver sent the report (RFC 7489, RFC 9990). If its",
+		"sender is authenticated, the report's counts are added to the totals of the domains that it covers. A",
+		"report is counted only once, so it is safe to resubmit. Returns 502 if a DNS failure prevents",
+		"authenticating the sender; retry later.",
+	)
+	op.MaxBodyBytes = maxMessageSize
+	op.RequestBody = &huma.RequestBody{Required: true, Content: map[string]*huma.MediaType{
+		messageContentType: {Schema: &huma.Schema{Type: huma.TypeString}},
+	}}
+	request.Register(routes, op, h.submitReport)
 }
 
 // submitReport accepts a report from one of the platform's mail servers. It takes priority over

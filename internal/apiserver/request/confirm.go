@@ -14,8 +14,10 @@ import (
 // counts the domains whose mail or DNS answers differ; see [state.State.DomainsAffectedBy].
 
 // confirmThresholdDoc is the OpenAPI description of [api.ConfirmThresholdHeader].
-const confirmThresholdDoc = "Reject the change if it affects at least this many domains. The response is then 409 with the code `confirmation_required`, and " +
-	"describes the change's effects. If it has an ETag, send that in If-Match to confirm only the version that it describes. Without this header, every change is applied immediately. With it, the response header " + api.WarningHeader + " reports any problems that an applied change caused."
+const confirmThresholdDoc = "Reject the change if it affects at least this many domains. The response is " +
+	"then 409 with the code `confirmation_required`, and " +
+	"describes the change's effects. If it has an ETag, send that in If-Match to confirm only the version " +
+	"that it describes. Without this header, every change is applied immediately. With it, the response header " + api.WarningHeader + " reports any problems that an applied change caused."
 
 // maxConfirmationPreviewEvents limits the events that are described in a request for confirmation.
 const maxConfirmationPreviewEvents = 10
@@ -66,8 +68,10 @@ func (wr *Writer) requireConfirmation(req *Request, commands []state.Command) (w
 	for _, text := range warnings {
 		lines = append(lines, "warning: "+text)
 	}
-	p := Errorf(http.StatusConflict, api.CodeConfirmationRequired, api.ConfirmThresholdHeader, "this change affects %s of %s:\n  %s",
-		Pluralize(uint32(len(affected)), "domain"), Pluralize(uint32(len(tenants)), "tenant"), strings.Join(lines, "\n  "))
+	p := Errorf(http.StatusConflict, api.CodeConfirmationRequired, api.ConfirmThresholdHeader,
+		"this change affects %s of %s:\n  %s",
+		Pluralize(uint32(len(affected)), "domain"), Pluralize(uint32(len(tenants)), "tenant"), strings.Join(lines,
+			"\n  "))
 	if req.supportsPreconditions && len(commands) == 1 {
 		if etag := req.State.ETag(commands[0]); etag != 0 {
 			p.WithHeader("ETag", FormatETag(etag))

@@ -63,18 +63,24 @@ type route struct {
 
 // Each operation has the OpenAPI tag of one audience.
 const (
-	TagCustomers = "Applications"
-	TagSetup     = "Setup page"
-	tagSigners   = "Signers"
-	tagOperators = "Operators"
+	TagApplications = "Applications"
+	tagSetup        = "Setup page"
+	tagSigners      = "Signers"
+	tagOperators    = "Operators"
 )
 
 // NewRoutes returns an empty set of routes.
 func NewRoutes(c RoutesConfig) *Routes {
-	rs := &Routes{config: c, AdmissionControl: newAdmission(c.MaxConcurrentDecodes), mux: http.NewServeMux(), byPattern: map[string]route{}}
+	rs := &Routes{
+		config:           c,
+		AdmissionControl: newAdmission(c.MaxConcurrentDecodes),
+		mux:              http.NewServeMux(),
+		byPattern:        map[string]route{},
+	}
 	rs.API = humago.New(rs.mux, newHumaConfig((&strictDecoder{rs.AdmissionControl.DecodeSlots}).decodeLimited))
 	rs.API.OpenAPI().Components.Responses = map[string]*huma.Response{"Problem": {
-		Description: "An error, as a problem document (RFC 9457)", Content: map[string]*huma.MediaType{"application/problem+json": {Schema: rs.Schema(api.Problem{})}},
+		Description: "An error, as a problem document (RFC 9457)",
+		Content:     map[string]*huma.MediaType{"application/problem+json": {Schema: rs.Schema(api.Problem{})}},
 	}}
 	rs.registerOpenAPI()
 	return rs
@@ -93,19 +99,24 @@ func (rs *Routes) Patterns() map[string]string {
 // serves none of huma's own pages.
 func newHumaConfig(decode func(data []byte, v any) error) huma.Config {
 	c := huma.DefaultConfig("authd", "1")
-	c.Info.Description = "authd is an authoritative DNS server for platforms that send mail on behalf of their customers. This API manages zones, " +
+	c.Info.Description = "authd is an authoritative DNS server for platforms that send mail on behalf of " +
+		"their customers. This API manages zones, " +
 		"pools, tenants, domains and their DKIM keys. " +
 		"Errors are problem documents (RFC 9457). The `Authd-Raft-Index` header of every response " +
 		"holds the index of the replicated log that the response reflects."
 	c.Tags = []*huma.Tag{
-		{Name: TagCustomers, Description: "Tenants, their domains, and how to send their mail."},
-		{Name: TagSetup, Description: "For your own setup page. The token is the secret of a setup link."},
+		{Name: TagApplications, Description: "Tenants, their domains, and how to send their mail."},
+		{Name: tagSetup, Description: "For your own setup page. The token is the secret of a setup link."},
 		{Name: tagSigners, Description: "Keys and signatures for mail servers."},
 		{Name: tagOperators, Description: "The platform's configuration, and the cluster."},
 	}
-	c.Servers = []*huma.Server{{URL: "/", Description: "The node that served this document. All nodes serve the same API."}}
+	c.Servers = []*huma.Server{{
+		URL:         "/",
+		Description: "The node that served this document. All nodes serve the same API.",
+	}}
 	c.Components.SecuritySchemes = map[string]*huma.SecurityScheme{
-		"token": {Type: "http", Scheme: "bearer", Description: "An access token (`authd_…`) with a role such as `admin`, `app`, `staff` or `signer`. For `/v1/setup`, use " +
+		"token": {Type: "http", Scheme: "bearer", Description: "An access token (`authd_…`) with a role " +
+			"such as `admin`, `app`, `staff` or `signer`. For `/v1/setup`, use " +
 			"the secret of a setup link instead."},
 	}
 	format := huma.Format{Marshal: huma.DefaultJSONFormat.Marshal, Unmarshal: decode}
@@ -125,7 +136,8 @@ func newHumaConfig(decode func(data []byte, v any) error) huma.Config {
 func Register[I, O any](rs *Routes, op huma.Operation, handle func(context.Context, *I) (*O, error)) {
 	rs.addRoute(&op)
 	r := rs.byPattern[op.Method+" "+op.Path]
-	r.noBody = op.RequestBody == nil && !slices.ContainsFunc(reflect.VisibleFields(reflect.TypeFor[I]()), func(f reflect.StructField) bool { return f.Name == "Body" || f.Name == "RawBody" })
+	r.noBody = op.RequestBody == nil && !slices.ContainsFunc(reflect.VisibleFields(reflect.TypeFor[I]()),
+		func(f reflect.StructField) bool { return f.Name == "Body" || f.Name == "RawBody" })
 	rs.byPattern[op.Method+" "+op.Path] = r
 	huma.Register(rs.API, op, func(ctx context.Context, in *I) (*O, error) {
 		out, err := handle(ctx, in)
@@ -157,7 +169,10 @@ func (rs *Routes) RegisterRaw(op huma.Operation, handle http.HandlerFunc) {
 	for _, part := range strings.Split(op.Path, "/") {
 		if name, ok := strings.CutPrefix(part, "{"); ok {
 			op.Parameters = append(op.Parameters, &huma.Param{
-				Name: strings.TrimSuffix(name, "}"), In: "path", Required: true, Schema: &huma.Schema{Type: huma.TypeString},
+				Name:     strings.TrimSuffix(name, "}"),
+				In:       "path",
+				Required: true,
+				Schema:   &huma.Schema{Type: huma.TypeString},
 			})
 		}
 	}
@@ -171,7 +186,12 @@ func (rs *Routes) addRoute(op *huma.Operation) {
 	if !ok {
 		panic("request: the route table lacks " + op.OperationID)
 	}
-	r := route{id: op.OperationID, access: access, maxBodySize: api.MaxBodySize, supportsPreconditions: access&conditional != 0}
+	r := route{
+		id:                    op.OperationID,
+		access:                access,
+		maxBodySize:           api.MaxBodySize,
+		supportsPreconditions: access&conditional != 0,
+	}
 	if op.RequestBody != nil {
 		for media := range op.RequestBody.Content {
 			r.mediaType = media // there is only one
@@ -192,12 +212,20 @@ func (rs *Routes) addRoute(op *huma.Operation) {
 		op.Security = append(op.Security, map[string][]string{"token": {}})
 	}
 	if IsWrite(op.Method) && access&^(conditional|app) == admin {
-		op.Parameters = append(op.Parameters, &huma.Param{Name: api.ConfirmThresholdHeader, In: "header", Description: confirmThresholdDoc, Schema: &huma.Schema{Type: huma.TypeInteger}})
+		op.Parameters = append(op.Parameters, &huma.Param{
+			Name:        api.ConfirmThresholdHeader,
+			In:          "header",
+			Description: confirmThresholdDoc,
+			Schema:      &huma.Schema{Type: huma.TypeInteger},
+		})
 	}
 	if IsWrite(op.Method) && access != public && !rejectsIdempotencyKey(op.Method+" "+op.Path) {
 		maxLen := maxIdempotencyKeyLen
 		op.Parameters = append(op.Parameters, &huma.Param{
-			Name: state.IdempotencyKeyHeader, In: "header", Description: idempotencyDoc, Schema: &huma.Schema{Type: huma.TypeString, MaxLength: &maxLen},
+			Name:        state.IdempotencyKeyHeader,
+			In:          "header",
+			Description: idempotencyDoc,
+			Schema:      &huma.Schema{Type: huma.TypeString, MaxLength: &maxLen},
 		})
 	}
 	if r.supportsPreconditions {
@@ -221,7 +249,10 @@ func (rs *Routes) Schema(v any) *huma.Schema {
 // DocumentExtraResponse returns a value for [huma.Operation.Responses] that documents an additional
 // status with a JSON body.
 func (rs *Routes) DocumentExtraResponse(status int, description string, body any) map[string]*huma.Response {
-	return map[string]*huma.Response{strconv.Itoa(status): {Description: description, Content: JSONContent(rs.Schema(body))}}
+	return map[string]*huma.Response{strconv.Itoa(status): {
+		Description: description,
+		Content:     JSONContent(rs.Schema(body)),
+	}}
 }
 
 // JSONContent returns the OpenAPI description of a JSON body with schema s.
@@ -250,9 +281,9 @@ func Op(id, pattern, summary string, description ...string) huma.Operation {
 func documentAudience(op *huma.Operation, a access) {
 	switch a & (app | link | signer) {
 	case app:
-		op.Tags = []string{TagCustomers}
+		op.Tags = []string{TagApplications}
 	case link:
-		op.Tags = []string{TagSetup}
+		op.Tags = []string{tagSetup}
 	case signer:
 		op.Tags = []string{tagSigners}
 	default:

@@ -93,7 +93,8 @@ func checkJSONLimits(data []byte) error {
 	}
 }
 
-var jsonKindNames = map[jsontext.Kind]string{'{': "an object", '[': "an array", '"': "a string", 't': "true or false", 'f': "true or false", 'n': "null", '0': "a number"}
+var jsonKindNames = map[jsontext.Kind]string{'{': "an object", '[': "an array", '"': "a string",
+	't': "true or false", 'f': "true or false", 'n': "null", '0': "a number"}
 
 // fieldErrorPrefix marks an error about a single field. huma passes on only the text of an error,
 // so the field's name is encoded in it.
@@ -116,7 +117,8 @@ func fieldErrorf(pointer jsontext.Pointer, format string, args ...any) error {
 	if path.Len() == 0 {
 		return fmt.Errorf("the body "+format, args...)
 	}
-	return errors.New(fieldErrorPrefix + strconv.Quote(TruncateInput(path.String())) + " " + fmt.Sprintf(format, args...))
+	return errors.New(fieldErrorPrefix + strconv.Quote(TruncateInput(path.String())) + " " + fmt.Sprintf(format,
+		args...))
 }
 
 // cutFieldError splits the text of an error from [fieldErrorf] into the field's name and the

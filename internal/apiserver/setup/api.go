@@ -55,7 +55,10 @@ type API struct {
 // New returns an API that uses the dependencies in c.
 func New(c Config) (*API, error) {
 	w, checker := c.Domains.Writer, c.Domains.DNSChecker()
-	finder, err := domainconnect.NewFinder(domainconnect.Config{LookupTXT: checker.LookupTXT, AllowedNetworks: c.AllowedNetworks})
+	finder, err := domainconnect.NewFinder(domainconnect.Config{
+		LookupTXT:       checker.LookupTXT,
+		AllowedNetworks: c.AllowedNetworks,
+	})
 	if err != nil {
 		return nil, err
 	}
@@ -96,7 +99,9 @@ func (h *API) AuthenticateSetupLink(st state.State, r *http.Request, secret stri
 // SetupURLForWebhook returns the URL of d's setup page for use in a webhook payload, or "" if no
 // URL can be built. Calls with the same createdAt return the same URL. The deriveKey argument is
 // [Keyring.DerivedKey].
-func SetupURLForWebhook(deriveKey func(purpose string) ([32]byte, error), st state.State, d *state.Domain, createdAt time.Time) string {
+func SetupURLForWebhook(
+	deriveKey func(purpose string) ([32]byte, error), st state.State, d *state.Domain, createdAt time.Time,
+) string {
 	key, err := deriveKey(linkKeyPurpose)
 	if err != nil {
 		return ""

@@ -10,8 +10,6 @@ import (
 	"net/http"
 	"time"
 
-	"github.com/danielgtaylor/huma/v2"
-
 	"authd/api"
 	"authd/cluster/state"
 	"authd/internal/apiserver/platform"
@@ -139,13 +137,12 @@ func (h *linkHandler) authenticate(st state.State, r *http.Request, text string)
 }
 
 func (h *linkHandler) Register(routes *request.Routes) {
-	request.Register(routes, huma.Operation{
-		OperationID: "add-setup-link", Method: http.MethodPost, Path: "/v1/domains/{domain}/setup-links",
-		Tags: []string{request.TagCustomers}, DefaultStatus: http.StatusCreated,
-		Summary: "Add a setup link for a domain",
-		Description: "Returns a secret URL of the domain's setup page, to send to the customer. " +
-			"Existing links remain valid.",
-	}, h.addLink)
+	op := request.Op("add-setup-link", "POST /v1/domains/{domain}/setup-links",
+		"Add a setup link for a domain",
+		"Returns a secret URL of the domain's setup page, to send to the customer. Existing links remain valid.",
+	)
+	op.DefaultStatus = http.StatusCreated
+	request.Register(routes, op, h.addLink)
 }
 
 func (h *linkHandler) addLink(ctx context.Context, in *struct {
@@ -174,7 +171,7 @@ func (h *linkHandler) addLink(ctx context.Context, in *struct {
 	if err != nil {
 		return nil, err
 	}
-	if _, err := h.Write(ctx, in.WaitParam, in.ReasonParam.Reason, command); err != nil {
+	if _, err := h.Write(ctx, in.WaitParam, in.Reason, command); err != nil {
 		return nil, err
 	}
 	st := h.Replica.State()

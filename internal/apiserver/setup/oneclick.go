@@ -46,7 +46,9 @@ func (h *oneClickHandler) template(st state.State, d *state.Domain) *api.DomainC
 
 // newTemplateApplyRequest returns the Domain Connect template for d together with the values that
 // the DNS provider needs to apply it.
-func (h *oneClickHandler) newTemplateApplyRequest(st state.State, d *state.Domain, zone string) (domainconnect.ApplyRequest, error) {
+func (h *oneClickHandler) newTemplateApplyRequest(
+	st state.State, d *state.Domain, zone string,
+) (domainconnect.ApplyRequest, error) {
 	provider := st.Settings().DomainConnect.Provider
 	keyZone, ok := st.PlatformConfig().FirstZone()
 	if !ok || provider == "" {
@@ -57,7 +59,8 @@ func (h *oneClickHandler) newTemplateApplyRequest(st state.State, d *state.Domai
 	if u, err := url.Parse(brand.SetupBaseURL); err == nil {
 		p.RedirectHost = u.Hostname()
 	}
-	return domainconnect.NewApplyRequest(p, cmp.Or(tenantDisplayName(st, d.Tenant), "account "+d.Tenant), domains.ViewDomain(st, d), zone)
+	return domainconnect.NewApplyRequest(p, cmp.Or(tenantDisplayName(st, d.Tenant), "account "+d.Tenant),
+		domains.ViewDomain(st, d), zone)
 }
 
 // tenantDisplayName returns the tenant's name as shown to customers. It returns "" if the tenant

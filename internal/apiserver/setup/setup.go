@@ -6,9 +6,8 @@ import (
 	"net/http"
 	"slices"
 	"strings"
+	"sync"
 	"time"
-
-	"github.com/danielgtaylor/huma/v2"
 
 	"authd/api"
 	"authd/cluster/state"
@@ -17,6 +16,7 @@ import (
 	"authd/internal/apiserver/request"
 	"authd/internal/dnsprovider"
 	"authd/internal/i18n"
+	"authd/zone"
 )
 
 type setupResponse struct{ Body api.Setup }
@@ -27,20 +27,20 @@ func (h *API) Register(routes *request.Routes) {
 	request.Register(routes, request.Op("get-domain-details", "GET /v1/domains/{domain}/details",
 		"Get a domain's keys, grants, reports and instructions",
 	), h.showDetails)
-	op := func(id, method, path, summary, doc string) huma.Operation {
-		return huma.Operation{OperationID: id, Method: method, Path: path, Tags: []string{request.TagSetup}, Summary: summary, Description: doc}
-	}
-	request.Register(routes, op("get-setup", http.MethodGet, "/v1/setup", "Get the contents of a setup page",
-		"Authenticate with the secret of a setup link. While this operation is being polled, authd checks the customer's DNS every minute."),
-		func(ctx context.Context, _ *struct{}) (*setupResponse, error) { return h.showSetup(ctx) })
-	request.Register(routes, op("check-setup", http.MethodPost, "/v1/setup/check", "Check the customer's DNS now",
-		"If the last check was only a few seconds ago, its result is returned instead."),
-		func(ctx context.Context, _ *struct{}) (*setupResponse, error) { return h.checkDNSNow(ctx) })
-	request.Register(routes, op("update-setup-mode", http.MethodPut, "/v1/setup/mode", "Choose between delegation and CNAME mode",
-		"Allowed until the domain is first verified. The mode determines the required records, so the customer should choose it before adding any."),
-		func(ctx context.Context, in *struct{ Body api.SetSetupModeRequest }) (*setupResponse, error) {
-			return h.changeMode(ctx, in.Body.Mode)
-		})
+	request.Register(routes, request.Op("get-setup", "GET /v1/setup", "Get the contents of a setup page",
+		"Authenticate with the secret of a setup link. While this operation is being polled, authd checks the",
+		"customer's DNS every minute.",
+	), func(ctx context.Context, _ *struct{}) (*setupResponse, error) { return h.showSetup(ctx) })
+	request.Register(routes, request.Op("check-setup", "POST /v1/setup/check", "Check the customer's DNS now",
+		"If the last check was only a few seconds ago, its result is returned instead.",
+	), func(ctx context.Context, _ *struct{}) (*setupResponse, error) { return h.checkDNSNow(ctx) })
+	request.Register(routes, request.Op("update-setup-mode", "PUT /v1/setup/mode",
+		"Choose between delegation and CNAME mode",
+		"Allowed until the domain is first verified. The mode determines the required records, so the customer",
+		"should choose it before adding any.",
+	), func(ctx context.Context, in *struct{ Body api.SetSetupModeRequest }) (*setupResponse, error) {
+		return h.changeMode(ctx, in.Body.Mode)
+	})
 }
 
 func (h *API) showDetails(ctx context.Context, in *request.DomainPath) (*struct{ Body api.DomainDetails }, error) {
@@ -198,16 +198,20 @@ const (
 )
 
 func (h *API) changeMode(ctx context.Context, mode api.DomainMode) (*setupResponse, error) {
-	d, ok := request.FromContext(ctx).State.Domain(request.FromContext(ctx).Caller.SetupLink.Domain)
+	req := request.FromContext(ctx)
+	d, ok := req.State.Domain(req.Caller.SetupLink.Domain)
 	if !ok {
-		return nil, domains.ConcurrentDeletionError(request.FromContext(ctx).Caller.SetupLink.Domain)
+		return nil, domains.ConcurrentDeletionError(req.Caller.SetupLink.Domain)
 	}
 	if mode != domains.ModeName(d.Mode) {
 		if !h.pageTracker.allow(pageAction{domain: d.ID, kind: actionChangeMode}, minModeChangeInterval, h.now()) {
-			return nil, request.Errorf(http.StatusTooManyRequests, api.CodeTooManyRequests, "mode", "the setup mode was just changed: try again in %s", minModeChangeInterval).WithHeader("Retry-After", "5")
+			return nil, request.Errorf(http.StatusTooManyRequests, api.CodeTooManyRequests, "mode",
+				"the setup mode was just changed: try again in %s",
+				minModeChangeInterval).WithHeader("Retry-After", "5")
 		}
-		if wait := h.chargeCustomerChange(request.FromContext(ctx).State, d.Tenant); wait > 0 {
-			return nil, request.Errorf(http.StatusTooManyRequests, api.CodeTooManyRequests, "mode", "too many setup changes by this tenant's customers: try again in %s", wait).
+		if wait := h.chargeCustomerChange(req.State, d.Tenant); wait > 0 {
+			return nil, request.Errorf(http.StatusTooManyRequests, api.CodeTooManyRequests, "mode",
+				"too many setup changes by this tenant's customers: try again in %s", wait).
 				WithHeader("Retry-After", fmt.Sprint(int(wait.Seconds())))
 		}
 		command := state.ChangeMode{Domain: d.ID, Mode: domains.ModeNamed(mode)}
@@ -229,4 +233,62 @@ func (h *API) chargeCustomerChange(st state.State, tenant string) (wait time.Dur
 		return 0
 	}
 	return h.limiter.SpendTenant(customerLimitKeyPrefix, 1, account, h.now())
+}
+
+// A pageTracker limits how often each domain's setup page can cause work on one node.
+type pageTracker struct {
+	mu           sync.Mutex // guards lastActionAt
+	lastActionAt map[pageAction]time.Time
+}
+
+// A pageAction identifies a rate-limited action on one domain's setup page.
+type pageAction struct {
+	domain state.ID
+	kind   uint8
+	mode   zone.Mode // only for actionOpen, because each mode has its own records
+}
+
+const (
+	actionOpen       uint8 = iota // load the page, which causes a check
+	actionCheck                   // check the DNS now
+	actionChangeMode              // switch between delegated and CNAME mode
+)
+
+const maxPageTrackerEntries = 10_000
+
+// allow reports whether at least interval has passed since the last such action. If so, it records
+// the action.
+func (t *pageTracker) allow(key pageAction, interval time.Duration, now time.Time) bool {
+	t.mu.Lock()
+	defer t.mu.Unlock()
+	if t.lastActionAt == nil {
+		t.lastActionAt = map[pageAction]time.Time{}
+	}
+	if last, ok := t.lastActionAt[key]; ok && now.Sub(last) < interval && !now.Before(last) {
+		return false
+	}
+	if _, ok := t.lastActionAt[key]; !ok {
+		evictIfFull(t.lastActionAt, func(t time.Time) bool { return now.Sub(t) >= time.Minute })
+	}
+	t.lastActionAt[key] = now
+	return true
+}
+
+// evictIfFull makes room for a new entry if m has maxPageTrackerEntries. It deletes expired entries
+// first, and then arbitrary ones.
+func evictIfFull[K comparable, V any](m map[K]V, isExpired func(V) bool) {
+	if len(m) < maxPageTrackerEntries {
+		return
+	}
+	for k, v := range m {
+		if isExpired(v) {
+			delete(m, k)
+		}
+	}
+	for k := range m {
+		if len(m) < maxPageTrackerEntries {
+			return
+		}
+		delete(m, k)
+	}
 }

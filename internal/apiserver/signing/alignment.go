@@ -5,8 +5,6 @@ import (
 	"net/http"
 	"strings"
 
-	"github.com/danielgtaylor/huma/v2"
-
 	"authd/api"
 	"authd/cluster/state"
 	"authd/internal/apiserver/request"
@@ -20,13 +18,12 @@ type alignmentHandler struct {
 }
 
 func (h *alignmentHandler) Register(routes *request.Routes) {
-	request.Register(routes, huma.Operation{
-		OperationID: "check-alignment", Method: http.MethodGet, Path: "/v1/alignment", Tags: []string{"Signing"},
-		Summary: "Check whether a tenant may send a message with these sender domains",
-		Description: "Tenants share SPF addresses, so an unsigned message can pass DMARC as another customer. Call this before you accept a " +
-			"tenant's message, and defer the message if no node responds. The domains of all tenants are protected, even if the token is " +
-			"limited to one tenant or to some pools.",
-	}, h.checkAlignment)
+	request.Register(routes, request.Op("check-alignment", "GET /v1/alignment",
+		"Check whether a tenant may send a message with these sender domains",
+		"Tenants share SPF addresses, so an unsigned message can pass DMARC as another customer. Call this before",
+		"you accept a tenant's message, and defer the message if no node responds. The domains of all tenants are",
+		"protected, even if the token is limited to one tenant or to some pools.",
+	), h.checkAlignment)
 }
 
 type alignmentQuery struct {
@@ -35,7 +32,9 @@ type alignmentQuery struct {
 	MailFrom string `query:"mail_from" maxLength:"1024" doc:"The domain in MAIL FROM. Omit it for the null sender."`
 }
 
-func (h *alignmentHandler) checkAlignment(ctx context.Context, in *alignmentQuery) (*struct{ Body api.AlignmentResponse }, error) {
+func (h *alignmentHandler) checkAlignment(
+	ctx context.Context, in *alignmentQuery,
+) (*struct{ Body api.AlignmentResponse }, error) {
 	var mail state.DMARCIdentifiers
 	var err error
 	fromDomain := in.From

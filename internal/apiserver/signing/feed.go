@@ -8,8 +8,6 @@ import (
 	"strings"
 	"time"
 
-	"github.com/danielgtaylor/huma/v2"
-
 	"authd/api"
 	"authd/cluster"
 	"authd/cluster/state"
@@ -40,23 +38,22 @@ const (
 type keyFeedHandler struct{ *API }
 
 func (h *keyFeedHandler) Register(routes *request.Routes) {
-	request.Register(routes, huma.Operation{
-		OperationID: "list-signing-changes", Method: http.MethodGet, Path: feedPath, Tags: []string{"Signing"},
-		Summary: "Watch the signing keys of all From domains",
-		Description: "Omit `after` in the first request to list all From domains. Then poll any node, setting `after` to the `next` value of the " +
-			"previous response. If nothing has changed, the node waits up to `wait` seconds and returns no items. Each item replaces the " +
-			"previous item for its From domain. Status 410 means that the changes since that cursor are no longer retained: start again " +
-			"without `after`. Items contain no private keys; fetch them from `GET /v1/dkim/{domain}`. If that response has different " +
-			"fingerprints than the item, the node is lagging: retry the request.",
-	}, h.followChanges)
-	request.Register(routes, huma.Operation{
-		OperationID: "acknowledge-changes", Method: http.MethodPost, Path: ackPath, Tags: []string{"Signing"},
-		Summary: "Confirm that a tracked signer has loaded the keys in the feed",
-		Description: "Planned revocations wait until every tracked token has acknowledged the key's replacement. " +
-			"Before you copy any key, call this without a cursor to claim the token. Status 409 means that the " +
-			"token is not tracked, or belongs to another signer. For a token that is limited to a tenant, the " +
-			"request succeeds and has no effect.",
-	}, h.acknowledge)
+	request.Register(routes, request.Op("list-signing-changes", "GET "+feedPath,
+		"Watch the signing keys of all From domains",
+		"Omit `after` in the first request to list all From domains. Then poll any node, setting `after` to the",
+		"`next` value of the previous response. If nothing has changed, the node waits up to `wait` seconds and",
+		"returns no items. Each item replaces the previous item for its From domain. Status 410 means that the",
+		"changes since that cursor are no longer retained: start again without `after`. Items contain no private",
+		"keys; fetch them from `GET /v1/dkim/{domain}`. If that response has different fingerprints than the",
+		"item, the node is lagging: retry the request.",
+	), h.followChanges)
+	request.Register(routes, request.Op("acknowledge-changes", "POST "+ackPath,
+		"Confirm that a tracked signer has loaded the keys in the feed",
+		"Planned revocations wait until every tracked token has acknowledged the key's replacement. Before you",
+		"copy any key, call this without a cursor to claim the token. Status 409 means that the token is not",
+		"tracked, or belongs to another signer. For a token that is limited to a tenant, the request succeeds and",
+		"has no effect.",
+	), h.acknowledge)
 }
 
 // A feedCursor is a client's position in the feed.
@@ -119,7 +116,8 @@ func parseFeedCursor(text string) (c feedCursor, ok bool) {
 	c.eventHashPrefix = parts[1]
 	if len(parts) == 4 {
 		c.scanKind = parts[2]
-		if c.nextDomainID, err = state.ParseID(parts[3]); err != nil || c.scanKind != scanKindAllSigningDomains && c.scanKind != scanKindEventDomains {
+		isScan := c.scanKind == scanKindAllSigningDomains || c.scanKind == scanKindEventDomains
+		if c.nextDomainID, err = state.ParseID(parts[3]); err != nil || !isScan {
 			return c, false
 		}
 	}
@@ -159,7 +157,12 @@ func (h *keyFeedHandler) followChanges(ctx context.Context, in *struct {
 		if cursor, err = h.readPage(ctx, f, cursor); err != nil {
 			return nil, err
 		}
-		out := api.SigningChanges{Items: f.items, NextCursor: cursor.String(), StartsFullList: in.After == "", FullListComplete: cursor.scanKind != scanKindAllSigningDomains}
+		out := api.SigningChanges{
+			Items:            f.items,
+			NextCursor:       cursor.String(),
+			StartsFullList:   in.After == "",
+			FullListComplete: cursor.scanKind != scanKindAllSigningDomains,
+		}
 		// A client with a backlog knows less than this node.
 		if now := h.Now().Unix(); out.FullListComplete {
 			lease.AgeSeconds = max(lease.AgeSeconds, now-st.SyncedAt(cursor.lastCompleteSeq(), now))

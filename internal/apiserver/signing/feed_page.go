@@ -34,7 +34,16 @@ type tenantFromDomain struct {
 }
 
 func newFeedPageBuilder(st state.State, caller request.Identity, limit int) *feedPageBuilder {
-	f := &feedPageBuilder{st: st, caller: caller, sender: caller.ActsFor, clientNamesTenant: !caller.ImpliesSendingTenant(), limit: limit, listedNames: map[tenantFromDomain]bool{}, items: []api.FromDomainKeys{}, usableCosigningDomains: map[tenantFromDomain]bool{}}
+	f := &feedPageBuilder{
+		st:                     st,
+		caller:                 caller,
+		sender:                 caller.ActsFor,
+		clientNamesTenant:      !caller.ImpliesSendingTenant(),
+		limit:                  limit,
+		listedNames:            map[tenantFromDomain]bool{},
+		items:                  []api.FromDomainKeys{},
+		usableCosigningDomains: map[tenantFromDomain]bool{},
+	}
 	if caller.ActsFor.AnyTenant {
 		for p := range st.PlatformConfig().Pools() {
 			if p.CosigningDomain != "" && caller.ActsFor.AllowsPool(p.ID) {
@@ -80,7 +89,8 @@ func (f *feedPageBuilder) fillFromCursor(c feedCursor) (feedCursor, error) {
 }
 
 func cursorExpiredError() *request.Error {
-	return request.Errorf(http.StatusGone, api.CodeGone, "after", "the changes since this cursor are no longer retained; start again without after")
+	return request.Errorf(http.StatusGone, api.CodeGone, "after",
+		"the changes since this cursor are no longer retained; start again without after")
 }
 
 // affectsManyDomains reports whether e may change the signing keys of many domains.

@@ -1,20 +1,25 @@
 package signing
 
 import (
+	"bytes"
 	"errors"
 	"fmt"
 	"net/http"
 	"slices"
+	"strconv"
+	"strings"
 
 	"github.com/danielgtaylor/huma/v2"
 
 	"authd/api"
+	"authd/cluster"
 	"authd/cluster/auditlog"
 	"authd/cluster/state"
 	"authd/internal/apiserver/request"
 	"authd/internal/vault"
 	"authd/keys"
 	"authd/mailauth"
+	"authd/zone"
 )
 
 // A keyRequest is a request whose reply contains private keys.
@@ -31,29 +36,25 @@ type keyHandler struct {
 }
 
 func (h *keyHandler) Register(routes *request.Routes) {
-	schema := routes.Schema(api.VaultSigningReply{})
-	responses := map[string]*huma.Response{
-		"200": {Description: "The signing keys. If there are no selectors, no key is active yet: defer the message", Content: request.JSONContent(schema)},
-		"403": {Description: "The token is missing or does not permit this request", Content: request.JSONContent(routes.Schema(api.VaultErrors{}))},
-		"404": {Description: "No keys were found. Reject the message only if the error begins with `no_signing_domain`, which means that signing for this name is not permitted", Content: request.JSONContent(routes.Schema(api.VaultErrors{}))},
-		"503": {Description: "The node cannot respond at present. Try another node, or defer the message", Content: request.JSONContent(routes.Schema(api.VaultErrors{}))},
+	errorBody := request.JSONContent(routes.Schema(api.VaultErrors{}))
+	op := request.Op("get-signing-keys", "GET /v1/dkim/{domain}",
+		"Get the current signing keys for a From domain (HashiCorp Vault KV version 1)",
+		"Any node responds from its local state, even without a quorum. The customer's DNS determines the signing",
+		"domain. The token must identify the sender (see `tenant` and `enforces_from` in `POST /v1/tokens`);",
+		"otherwise, set `tenant`. Reject a message only if the status is 404 and the error begins with",
+		"`no_signing_domain`, which means that signing for this name is not permitted. Defer the message after",
+		"any other response without keys, or if there is no response: the customer's records may not be published",
+		"yet, or a setting may be wrong. The token may also be sent in the `X-Vault-Token` header.",
+	)
+	op.Parameters = []*huma.Param{{
+		Name: "tenant", In: "query", Description: "ID of the sending tenant.",
+		Schema: &huma.Schema{Type: huma.TypeString},
+	}}
+	op.Responses = routes.DocumentExtraResponse(http.StatusOK, "The keys, if any are active", api.VaultSigningReply{})
+	for _, status := range []int{http.StatusForbidden, http.StatusNotFound, http.StatusServiceUnavailable} {
+		op.Responses[strconv.Itoa(status)] = &huma.Response{Description: http.StatusText(status), Content: errorBody}
 	}
-	routes.RegisterRaw(huma.Operation{
-		OperationID: "get-signing-keys", Method: http.MethodGet, Path: "/v1/dkim/{domain}", Tags: []string{"Signing"},
-		Summary: "Get the current signing keys for a From domain (HashiCorp Vault KV version 1)",
-		Description: "Any node responds from its local state, even without a quorum. The customer's DNS determines the signing domain. The token " +
-			"must identify the sender (see `tenant` and `enforces_from` in `POST /v1/tokens`); otherwise, set " +
-			"`tenant`. Reject a message only if the status is 404 and the error begins with `" +
-			api.CodeNoSigningDomain + "`, which means that signing for this name is not permitted. " +
-			"Defer the message after any other response without keys, or if " +
-			"there is no response: the customer's records may not be published yet, or a setting may be wrong. The token may also be sent " +
-			"in the `X-Vault-Token` header.",
-		Parameters: []*huma.Param{{
-			Name: "tenant", In: "query", Description: "ID of the sending tenant.",
-			Schema: &huma.Schema{Type: huma.TypeString},
-		}},
-		Responses: responses,
-	}, h.serveKeys)
+	routes.RegisterRaw(op, h.serveKeys)
 }
 
 // resolveSender returns the sender whose domains may sign for r. If r identifies no permitted
@@ -68,7 +69,8 @@ func resolveSender(w http.ResponseWriter, r *http.Request, tenant string) (s sta
 }
 
 // noSenderDetail is the error message for a request that does not identify the sending tenant.
-const noSenderDetail = api.CodeSendingTenantRequired + ": the request does not identify the sending tenant, so one tenant's mail could be signed with another's key; " +
+const noSenderDetail = api.CodeSendingTenantRequired + ": the request does not identify the sending tenant, " +
+	"so one tenant's mail could be signed with another's key; " +
 	"add ?tenant=TENANT (at the agent: /v1/tenants/TENANT/dkim/DOMAIN), " +
 	"or use a signer token that is limited to one tenant. If your mail servers restrict each tenant to its own " +
 	"From domains, add the token with authd token add --enforces-from"
@@ -81,19 +83,23 @@ const reasonAwaitingRecords = "the domain's records are missing from the custome
 func (h *keyHandler) writeNoSigningDomain(w http.ResponseWriter, unsigned state.UnsignedReason) {
 	if h.Replica.Condition().MayLackChanges() {
 		w.Header().Set("Retry-After", "5")
-		vault.WriteErrors(w, http.StatusServiceUnavailable, "this node's data may be out of date; retry on another node")
+		vault.WriteErrors(w, http.StatusServiceUnavailable,
+			"this node's data may be out of date; retry on another node")
 		return
 	}
 	if _, hasZone := h.Replica.State().PlatformConfig().FirstZone(); !hasZone {
 		w.Header().Set("Retry-After", "5")
-		vault.WriteErrors(w, http.StatusServiceUnavailable, "the cluster has no data yet; a backup restore may be in progress")
+		vault.WriteErrors(w, http.StatusServiceUnavailable,
+			"the cluster has no data yet; a backup restore may be in progress")
 		return
 	}
 	if unsigned == state.UnsignedSuspended {
-		vault.WriteErrors(w, http.StatusNotFound, api.SuspendedDetailPrefix+": the tenant that owns this domain is suspended")
+		vault.WriteErrors(w, http.StatusNotFound, api.SuspendedDetailPrefix+": the tenant that owns this "+
+			"domain is suspended")
 		return
 	}
-	vault.WriteErrors(w, http.StatusNotFound, api.CodeNoSigningDomain+": no registered domain can sign for this From domain")
+	vault.WriteErrors(w, http.StatusNotFound, api.CodeNoSigningDomain+": no registered domain can sign for "+
+		"this From domain")
 }
 
 // setBounceAndTrackingHosts sets the bounce and tracking hosts that currently work for d. SPF is
@@ -112,7 +118,8 @@ func (h *keyHandler) fillSigningDocument(req *keyRequest, out *api.SigningDocume
 		return err
 	}
 	if len(out.Selectors) == 0 && out.NoKeyReason == "" {
-		out.NoKeyReason = "no key is active yet: a key is activated once the customer has its record and all nodes serve it"
+		out.NoKeyReason = "no key is active yet: a key is activated once the customer has its record and " +
+			"all nodes serve it"
 	}
 	h.addCosigningKeys(req, out, d)
 	setBounceAndTrackingHosts(out, d)
@@ -184,7 +191,8 @@ func keyDeniedError(d *state.Domain, k keys.Slot) error {
 	if !k.Key.Imported {
 		return fmt.Errorf("%w %s of %s", errKeyDenied, k.Selector, d.Name.Host())
 	}
-	return fmt.Errorf("%w %s of %s: the key was imported and may be shared with other domains, but the token is limited to a tenant or to pools. "+
+	return fmt.Errorf("%w %s of %s: the key was imported and may be shared with other domains, but the "+
+		"token is limited to a tenant or to pools. "+
 		"Replace the key (authd domain rotate %[3]s), or use a signer token without such a limit",
 		errKeyDenied, k.Selector, d.Name.Host())
 }
@@ -280,10 +288,13 @@ func (h *keyHandler) writeKeyError(w http.ResponseWriter, err error) {
 	if errors.Is(err, auditlog.ErrKeyReadNotRecorded) {
 		w.Header().Set("Retry-After", "5")
 		vault.WriteErrors(w, http.StatusServiceUnavailable,
-			"this node cannot write its key access log, so it returns only keys that this token has fetched before; retry on another node, and see /health for the cause")
+			"this node cannot write its key access log, so it returns only keys that this token has fetched "+
+				"before; retry on another node, and see /health for the cause")
 		return
 	}
-	vault.WriteErrors(w, http.StatusServiceUnavailable, "this node cannot decrypt the domain's keys; retry on another node, and check this node's key-encryption key with: authd status")
+	vault.WriteErrors(w, http.StatusServiceUnavailable,
+		"this node cannot decrypt the domain's keys; retry on another node, and check this node's "+
+			"key-encryption key with: authd status")
 }
 
 // publicKeyTag returns the value of the p= tag in a DKIM key record, or "" if there is none.
@@ -301,4 +312,112 @@ func cosigningDomain(st state.State, caller request.Identity, d *state.Domain) *
 	}
 	cosigner, _ := st.CosigningDomain(pool) // a missing domain is reported in the pool's warnings
 	return cosigner
+}
+
+// Signing keys are served at the paths of HashiCorp Vault's KV version 1. Errors below these paths
+// also use Vault's format, so that clients find the "errors" member. The agent (package
+// internal/agent) serves clients that support only version 2.
+
+// vaultPath is the prefix of the Vault-compatible paths.
+const vaultPath = "/v1/dkim"
+
+func isVaultPath(path string) bool {
+	if path == feedPath || path == ackPath {
+		return false // the feed is not part of the Vault API
+	}
+	rest, ok := strings.CutPrefix(path, vaultPath)
+	return ok && (rest == "" || rest[0] == '/')
+}
+
+// WriteError writes p in the format that clients of path expect. On Vault-compatible paths it turns
+// 401 into 403, because Vault never sends 401.
+func WriteError(w http.ResponseWriter, path string, p *request.Error) {
+	if !isVaultPath(path) {
+		p.Write(w)
+		return
+	}
+	status, detail := p.Status, p.Detail
+	if status == http.StatusUnauthorized {
+		status = http.StatusForbidden
+		detail = "permission denied"
+	}
+	if p.Code == api.CodeTokenRevoked {
+		detail = p.Code + ": " + p.Detail
+	}
+	for name, values := range p.GetHeaders() {
+		w.Header()[name] = values
+	}
+	vault.WriteErrors(w, status, detail)
+}
+
+// serveCached writes the cached reply to q, if it is still valid, and reports whether it did. It
+// records the delivery of the keys every time.
+func (h *keyHandler) serveCached(w http.ResponseWriter, req *request.Request, q replyCacheKey, lease api.Lease) bool {
+	reply := h.cache.getReply(req.State, q)
+	if reply == nil {
+		return false
+	}
+	for _, k := range reply.keys {
+		if h.recordDelivery(req, k) != nil {
+			return false // the uncached path reports the error
+		}
+	}
+	writeWithLease(w, reply.body, lease)
+	return true
+}
+
+// writeWithLease writes doc, an encoded [api.SigningDocument] without a lease, and adds the lease.
+func writeWithLease(w http.ResponseWriter, doc []byte, lease api.Lease) {
+	members := bytes.TrimSuffix(doc, []byte("}"))
+	value := bytes.TrimSpace(request.EncodeJSON(lease))
+	vault.WriteReply(w, slices.Concat(members, []byte(`,"lease":`), value, []byte("}")))
+}
+
+// serveKeys writes the signing keys of a From: domain.
+func (h *keyHandler) serveKeys(w http.ResponseWriter, r *http.Request) {
+	h.recordContact(r.Context(), cluster.SignerContact{})
+	lease, p := h.newLease(r.Context())
+	if p != nil {
+		WriteError(w, r.URL.Path, p)
+		return
+	}
+	// A request whose tenant got lost must not fall back to the domains of all tenants.
+	query := r.URL.Query()
+	if query.Has("tenant") && query.Get("tenant") == "" {
+		vault.WriteErrors(w, http.StatusBadRequest, "the query must name one tenant, or be omitted")
+		return
+	}
+	req := &keyRequest{Request: request.FromContext(r.Context())}
+	q := replyCacheKey{req.Caller.ID, query.Get("tenant"), r.PathValue("domain")}
+	if h.serveCached(w, req.Request, q, lease) {
+		return
+	}
+	sender, ok := resolveSender(w, r, q.tenant)
+	if !ok {
+		return
+	}
+	n, err := zone.ParseMailDomain(q.fromDomain)
+	if err != nil {
+		h.writeNoSigningDomain(w, state.UnsignedNoDomain)
+		return
+	}
+	doc := api.SigningDocument{Selectors: []api.SigningKey{}, Domain: n.Host()}
+	switch d, unsigned := req.State.SigningDomainFor(n, sender); {
+	case d != nil:
+		if err := h.fillSigningDocument(req, &doc, d); err != nil {
+			h.writeKeyError(w, err)
+			return
+		}
+	case unsigned == state.UnsignedAwaitingRecords:
+		doc.NoKeyReason = reasonAwaitingRecords
+	default:
+		h.writeNoSigningDomain(w, unsigned)
+		return
+	}
+	if len(doc.Selectors) > 0 && !req.hasWithheldKey {
+		writeWithLease(w, h.cache.putReply(req.State, q, &doc, req.deliveredKeys).body, lease)
+		return
+	}
+	doc.Lease = lease
+	vault.WriteReply(w, bytes.TrimSpace(request.EncodeJSON(doc)))
 }

@@ -8,8 +8,6 @@ import (
 	"sync"
 	"time"
 
-	"github.com/danielgtaylor/huma/v2"
-
 	"authd/api"
 	"authd/cluster/state"
 	"authd/cluster/state/accounts"
@@ -36,13 +34,12 @@ type signatureHandler struct {
 }
 
 func (h *signatureHandler) Register(routes *request.Routes) {
-	request.Register(routes, huma.Operation{
-		OperationID: "sign-digest", Method: http.MethodPost, Path: "/v1/signatures", Tags: []string{"Signing"},
-		Summary: "Sign a message digest, for mail servers that hold no private keys",
-		Description: "Requires a token with `key_location` set to `nodes`. " +
-			"`GET /v1/dkim/{domain}` returns the active keys. Any node that was up to date " +
-			"within the last ten seconds can sign. Returns 409 if the key is no longer active: fetch the keys again.",
-	}, h.sign)
+	request.Register(routes, request.Op("sign-digest", "POST /v1/signatures",
+		"Sign a message digest, for mail servers that hold no private keys",
+		"Requires a token with `key_location` set to `nodes`. `GET /v1/dkim/{domain}` returns the active keys.",
+		"Any node that was up to date within the last ten seconds can sign. Returns 409 if the key is no longer",
+		"active: fetch the keys again.",
+	), h.sign)
 }
 
 // allowSignature counts a signature request and reports whether t is within its limit for the
@@ -58,21 +55,28 @@ func (h *signatureHandler) allowSignature(t *accounts.AccessToken) bool {
 	return t.MaxSignaturesPerMinute == 0 || h.signaturesThisMinuteByToken[t.ID] <= t.MaxSignaturesPerMinute
 }
 
-func (h *signatureHandler) sign(ctx context.Context, in *struct{ Body api.SignRequest }) (*struct{ Body api.SignResponse }, error) {
+func (h *signatureHandler) sign(
+	ctx context.Context, in *struct{ Body api.SignRequest },
+) (*struct{ Body api.SignResponse }, error) {
 	req := request.FromContext(ctx)
 	if !req.Caller.SignsRemotely() {
-		return nil, request.Forbidden("", "remote signing requires a token with key_location=nodes; with this token, fetch the private keys (GET /v1/dkim/{domain}) and sign on the mail server")
+		return nil, request.Forbidden("",
+			"remote signing requires a token with key_location=nodes; with this token, fetch the private "+
+				"keys (GET /v1/dkim/{domain}) and sign on the mail server")
 	}
 	private, err := h.authorize(ctx, req, &in.Body)
 	if err != nil {
 		return nil, err
 	}
 	if !h.allowSignature(req.Caller.Token) {
-		return nil, request.Errorf(http.StatusTooManyRequests, api.CodeTooManyRequests, "", "this token has reached its limit of signatures per minute on this node (%d); try again in the next minute", req.Caller.Token.MaxSignaturesPerMinute).WithHeader("Retry-After", "60")
+		return nil, request.Errorf(http.StatusTooManyRequests, api.CodeTooManyRequests, "",
+			"this token has reached its limit of signatures per minute on this node (%d); try again in the "+
+				"next minute", req.Caller.Token.MaxSignaturesPerMinute).WithHeader("Retry-After", "60")
 	}
 	signature, err := h.Sign(ctx, req.Caller.Token.ID, []byte(private), in.Body.Digest)
 	if errors.Is(err, keys.ErrBusy) {
-		return nil, request.Errorf(http.StatusServiceUnavailable, api.CodeTooManyRequests, "", "%s; retry on another node", err).WithHeader("Retry-After", "1")
+		return nil, request.Errorf(http.StatusServiceUnavailable, api.CodeTooManyRequests, "",
+			"%s; retry on another node", err).WithHeader("Retry-After", "1")
 	}
 	if err != nil {
 		return nil, err

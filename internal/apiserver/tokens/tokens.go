@@ -47,7 +47,6 @@ type API struct {
 func (h *API) Register(routes *request.Routes) {
 	op := func(id, method, path, summary string) huma.Operation {
 		o := huma.Operation{OperationID: id, Method: method, Path: "/v1/tokens" + path, Summary: summary}
-		o.Tags = []string{"Operations"}
 		if method == http.MethodPost {
 			o.DefaultStatus = http.StatusCreated
 		}

@@ -1,0 +1,192 @@
+package api
+
+import (
+	"context"
+	"fmt"
+	"strconv"
+	"strings"
+	"time"
+)
+
+// DomainDetails is a domain together with what only operators need.
+type DomainDetails struct {
+	Domain           Domain        `json:"domain"`
+	SigningScope     string        `json:"signing_scope" example:"customer.example" doc:"Highest From domain that mail servers may sign for with this domain's keys."`
+	Keys             []KeyDetails  `json:"keys" nullable:"false"`
+	Grants           []SendAsGrant `json:"grants" nullable:"false" doc:"Everything that lets a sender pass DMARC as the domain."`
+	DMARCResults     *DMARCResults `json:"dmarc_results,omitempty" doc:"Summary of DMARC reports. Omitted until a report has been received."`
+	ReplyHostMissing bool          `json:"reply_host_missing,omitempty" doc:"Whether replies to this delegated domain are undeliverable, because its pool has no reply_host."`
+	DeletedAt        *time.Time    `json:"deleted_at,omitempty" doc:"Time at which the domain was scheduled for deletion."`
+	DeletedBy        string        `json:"deleted_by,omitempty" doc:"Token that scheduled the deletion, or local for root on a node."`
+
+	Setup                 Setup                  `json:"setup" doc:"What the customer is told, without the parts that depend on a link."`
+	DomainConnectTemplate *DomainConnectTemplate `json:"domain_connect_template,omitempty" doc:"Omitted unless one-click setup is on, and the domain has the default record names."`
+}
+
+// GetDomainDetails returns a domain with its public keys, grants and DMARC results.
+func (c *Client) GetDomainDetails(ctx context.Context, domain string, options ...RequestOption) (DomainDetails, error) {
+	return doGet[DomainDetails](ctx, c, v1Path("domains", domain, "details"), options...)
+}
+
+// The kinds of a [SendAsGrant].
+const (
+	GrantKindKey    = "key"
+	GrantKindRecord = "record"
+	GrantKindSPF    = "spf"
+)
+
+// A SendAsGrant is something in DNS that can let its holder pass DMARC as a domain.
+type SendAsGrant struct {
+	Kind                 string   `json:"kind" enum:"key,record,spf" doc:"key: a DKIM key that has signed or was imported. record: an extra record of any type, because it can contain or point to a key or an SPF record. spf: the pool's SPF record, or its CNAME for the tracking host, whose target can publish one."`
+	RecordName           string   `json:"record_name" example:"mailer1-x7k2._domainkey.send.customer.example" doc:"DNS name that receivers look up. It can be a wildcard."`
+	RecordType           string   `json:"record_type" example:"TXT"`
+	RecordValues         []string `json:"record_values" nullable:"false" doc:"Values of the record. Empty for a revoked key."`
+	Selector             string   `json:"selector,omitempty" example:"mailer1-x7k2"`
+	KeyStage             KeyStage `json:"key_stage,omitempty" enum:"standby,active,retired" doc:"Omitted for a revoked key."`
+	Imported             bool     `json:"imported,omitempty" doc:"Whether the key was generated outside authd, so that third parties may have it."`
+	CustomerHasTXTCopy   bool     `json:"customer_has_txt_copy,omitempty" doc:"Whether the customer's DNS has a copy of the key, which only the customer can remove."`
+	HolderTokenIDs       []string `json:"holder_token_ids,omitempty" doc:"IDs of up to 100 unexpired tokens that can read the key or sign with it. Returned only for the admin, read and support roles."`
+	FormerHolderTokenIDs []string `json:"former_holder_token_ids,omitempty" doc:"IDs of up to 100 tokens that may have read the key before they were revoked or expired, or before the domain left their pool. Returned only for the admin, read and support roles."`
+	OmittedTokenCount    int      `json:"omitted_token_count,omitempty" doc:"Number of tokens omitted from holder_token_ids and former_holder_token_ids."`
+}
+
+// DescribeHolder describes who can use g, in one line.
+func (g SendAsGrant) DescribeHolder() string {
+	switch g.Kind {
+	case GrantKindRecord:
+		return "anyone that the record authorizes: " + abbreviateRecordValue(strings.Join(g.RecordValues, " "))
+	case GrantKindSPF:
+		return "the pool's senders: " + abbreviateRecordValue(strings.Join(g.RecordValues, " "))
+	}
+	var parts []string
+	if len(g.HolderTokenIDs) == 0 {
+		parts = append(parts, "the platform's mail servers")
+	} else {
+		parts = append(parts, summarizeTokenIDs(g.HolderTokenIDs, g.OmittedTokenCount))
+	}
+	if len(g.FormerHolderTokenIDs) > 0 {
+		parts = append(parts, "formerly "+summarizeTokenIDs(g.FormerHolderTokenIDs, 0))
+	}
+	if g.Imported {
+		parts = append(parts, "anyone who had the key before it was imported")
+	}
+	if g.CustomerHasTXTCopy {
+		parts = append(parts, "valid until the customer deletes the TXT record")
+	}
+	return strings.Join(parts, "; ")
+}
+
+// summarizeTokenIDs names the first few tokens, and counts the rest together with more unlisted
+// ones.
+func summarizeTokenIDs(ids []string, more int) string {
+	const maxShown = 5
+	if len(ids) == 1 && more == 0 {
+		return "token " + ids[0]
+	}
+	shown := ids[:min(len(ids), maxShown)]
+	text := "tokens " + strings.Join(shown, ", ")
+	more += len(ids) - len(shown)
+	if more > 0 {
+		text += " and " + formatCount(more, "other")
+	}
+	return text
+}
+
+// abbreviateRecordValue shortens a record's value for a table. Values in presentation format are
+// ASCII.
+func abbreviateRecordValue(value string) string {
+	const maxLen = 60
+	if len(value) > maxLen {
+		return value[:maxLen] + "…"
+	}
+	return value
+}
+
+// DMARCResults summarizes the DMARC aggregate reports that authd has counted for a domain.
+type DMARCResults struct {
+	LastReportedDay time.Time `json:"last_reported_day" doc:"Last day covered by a report."`
+
+	FailedMessages   uint32               `json:"failed_messages" doc:"Number of messages that failed DMARC in recent weeks, including any sent by third parties."`
+	FailedCountSince *time.Time           `json:"failed_count_since"`
+	TopFailedSources []DMARCFailureSource `json:"top_failed_sources" nullable:"false" doc:"Servers that sent the most failing messages."`
+
+	DKIMFailure *DKIMFailure `json:"dkim_failure" doc:"Present if mail fails DKIM at a receiver where it previously passed."`
+}
+
+// A DKIMFailure indicates that a domain's own mail fails DKIM at receivers where it used to pass.
+// Only receivers whose reports have been accurate for three weeks count.
+type DKIMFailure struct {
+	FailingSince       time.Time `json:"failing_since"`
+	Selector           string    `json:"selector" example:"mailer1-x7k2" doc:"Selector of the key that signs the failing mail."`
+	KeyIsNew           bool      `json:"key_is_new" doc:"Whether the key had been active for less than a week, and mail passed with the previous key."`
+	ReportingReceivers []string  `json:"reporting_receivers" nullable:"false" example:"[\"noreply-dmarc-support@google.com\"]" doc:"Receivers that reported the failures."`
+}
+
+// FailureMessage describes the DKIM failure in one sentence. It returns "" if r is nil or there is
+// no failure.
+func (r *DMARCResults) FailureMessage() string {
+	if r == nil || r.DKIMFailure == nil {
+		return ""
+	}
+	key := "key " + r.DKIMFailure.Selector
+	if r.DKIMFailure.KeyIsNew {
+		key = "new key " + r.DKIMFailure.Selector
+	}
+	return fmt.Sprintf("Since %s, mail signed with %s has failed DKIM at receivers where it used to pass, "+
+		"as reported by %s.", r.DKIMFailure.FailingSince.Format("2 January 2006"), key,
+		strings.Join(r.DKIMFailure.ReportingReceivers, " and "))
+}
+
+// A DMARCFailureSource is a sending address whose mail failed DMARC.
+type DMARCFailureSource struct {
+	Address        string `json:"address" example:"203.0.113.9"`
+	FailedMessages uint32 `json:"failed_messages"`
+	OwnerKind      string `json:"owner_kind" enum:"platform,other,unknown" doc:"Owner of the address. platform: it is in the SPF record of the domain's pool. other: it is not. unknown: a record that the pool includes may list it, or the pool lists no addresses."`
+}
+
+// KeyDMARCResults counts the messages signed with one key, according to DMARC reports.
+type KeyDMARCResults struct {
+	FirstReportedDay time.Time `json:"first_reported_day" doc:"First day covered by a report."`
+	PassedMessages   uint32    `json:"passed_messages" doc:"Number of messages with a valid signature."`
+	FailedMessages   uint32    `json:"failed_messages" doc:"Number of messages with an invalid signature. A few failures are normal, because mailing lists and forwarders modify messages."`
+}
+
+// DMARCSummary describes the key's DMARC results in one sentence. It returns "" if there are none
+// yet.
+func (k *KeyDetails) DMARCSummary() string {
+	r := k.DMARCResults
+	if r == nil {
+		return ""
+	}
+	const date = "2 January 2006"
+	since := r.FirstReportedDay.Format(date)
+	if k.Stage == KeyActive && r.FirstReportedDay.Before(k.Since) { // the first report covers the day of the switch
+		since = "the key switch on " + k.Since.UTC().Format(date)
+	}
+	passed := formatCount(int(r.PassedMessages), "message")
+	failed := formatNumber(int(r.FailedMessages))
+	if r.PassedMessages == 0 {
+		passed = "no messages"
+	}
+	if r.FailedMessages == 0 {
+		failed = "none"
+	}
+	return fmt.Sprintf("Since %s, %s passed and %s failed.", since, passed, failed)
+}
+
+// formatNumber formats n with English thousands separators, as in "18,204".
+func formatNumber(n int) string {
+	text := strconv.Itoa(n)
+	for i := len(text) - 3; i > 0 && text[i-1] != '-'; i -= 3 {
+		text = text[:i] + "," + text[i:]
+	}
+	return text
+}
+
+// formatCount formats n followed by noun or its plural, as in "1 domain" or "18,204 domains".
+func formatCount(n int, noun string) string {
+	if n == 1 {
+		return "1 " + noun
+	}
+	return formatNumber(n) + " " + noun + "s"
+}

@@ -1,0 +1,250 @@
+package api
+
+import (
+	"context"
+	"net/http"
+	"net/url"
+	"strconv"
+	"time"
+)
+
+// A Status describes the cluster, as seen by the responding node.
+type Status struct {
+	Issues  []Issue      `json:"issues" nullable:"false" doc:"Current issues, the most severe first."`
+	Domains DomainCounts `json:"domains"`
+
+	ID                   string   `json:"id" doc:"Permanent ID of the cluster."`
+	LeaderID             string   `json:"leader_id" example:"node-1" doc:"ID of the leader, or empty if there is no leader."`
+	Nodes                []Member `json:"nodes" nullable:"false"`
+	VerificationDisabled bool     `json:"verification_disabled,omitempty" doc:"Set in authd dev."`
+	AppliedIndex         uint64   `json:"applied_index" doc:"Applied log index of the responding node."`
+	RecoveryEpoch        uint32   `json:"recovery_epoch" doc:"Counter that increases when the cluster is rebuilt from one surviving node. Nodes from an earlier epoch are rejected."`
+
+	StorageVersion StorageVersion `json:"storage_version"`
+	KEK            KEKStatus      `json:"kek"`
+
+	KeyAccessLogs []KeyAccessLogHead `json:"key_access_logs,omitempty" doc:"End of each node's local log of private key deliveries, at most a minute old, including some deleted nodes. authd audit verify --node ID compares the log files with it."`
+
+	Signers []Signer `json:"signers" nullable:"false" doc:"Mail servers, those with problems first."`
+}
+
+// A Member is the status of one node of the cluster.
+type Member struct {
+	ID              string `json:"id" example:"node-1"`
+	PeerAddress     string `json:"peer_address" example:"192.0.2.10:7301" doc:"Peer address, at which the other nodes connect to this node."`
+	IsVoter         bool   `json:"voter"`
+	IsLeader        bool   `json:"leader"`
+	ServesDNS       bool   `json:"serves_dns" doc:"Whether the node's DNS listeners are open."`
+	AppliedIndex    uint64 `json:"applied_index" doc:"Applied log index of the node, or 0 if it did not respond."`
+	SoftwareVersion string `json:"software_version,omitempty" example:"v1.0.0" doc:"Release of authd that the node runs. Omitted if the node did not respond."`
+	Healthy         bool   `json:"healthy" doc:"Whether the node responded within one second and is not fenced."`
+	Joining         bool   `json:"joining,omitempty" doc:"Whether the node has joined but not yet caught up. If healthy is false, the node has not been started yet."`
+	// NodeDownMark is nil unless an operator has marked the node down.
+	MarkedDown *NodeDownMark `json:"marked_down,omitempty" doc:"Present if an operator marked the node down. Changes do not wait for such a node."`
+}
+
+// NodeDownMark records when and why an operator marked a node down. Changes do not wait for such a
+// node.
+type NodeDownMark struct {
+	Since  time.Time `json:"since"`
+	Reason string    `json:"reason" doc:"Operator's explanation of why the node is known to receive no queries."`
+}
+
+// StorageVersion describes the format version of the replicated data. A release that does not
+// support the version cannot read the data.
+type StorageVersion struct {
+	StorageVersion    uint16               `json:"storage_version"`
+	Pinned            bool                 `json:"pinned" doc:"Whether an operator has pinned the storage version."`
+	MaxSupportedByAll uint16               `json:"max_supported_by_all" doc:"Highest storage version that all nodes support."`
+	BlockedBy         string               `json:"blocked_by,omitempty" doc:"Reason why the storage version cannot be raised yet."`
+	AutoRaiseAt       *time.Time           `json:"auto_raise_at,omitempty" doc:"Time at which the leader will raise the storage version."`
+	Nodes             []NodeStorageVersion `json:"nodes" nullable:"false"`
+}
+
+// A NodeStorageVersion is the highest storage version that one node supports.
+type NodeStorageVersion struct {
+	NodeID          string `json:"id" example:"node-1"`
+	MaxSupported    uint16 `json:"max_supported" doc:"Highest storage version that the node supports, or 0 if it did not respond."`
+	SoftwareVersion string `json:"software_version,omitempty" example:"v1.0.0"`
+}
+
+// An Issue is an operational problem of the platform. One cause gives one issue, whose severity
+// follows from its effect.
+type Issue struct {
+	Kind     IssueKind     `json:"kind" example:"node_down" doc:"The cause. The runbook has a section for each kind."`
+	Subject  string        `json:"subject,omitempty" example:"node-3" doc:"Affected node, zone, token or other part."`
+	Severity IssueSeverity `json:"severity" enum:"critical,warning,info" doc:"Only critical should page an operator."`
+	Message  string        `json:"message"`
+	Remedy   string        `json:"remedy"`
+	Since    *time.Time    `json:"since,omitempty" doc:"Time at which the issue began, if known."`
+	Until    *time.Time    `json:"until,omitempty" doc:"Time at which it will end by itself, if known."`
+}
+
+// An IssueSeverity says how an [Issue] affects mail.
+type IssueSeverity string
+
+// The values of [IssueSeverity].
+const (
+	IssueCritical IssueSeverity = "critical" // mail, DNS or revocation fails, or is about to
+	IssueWarning  IssueSeverity = "warning"  // they still work
+	IssueInfo     IssueSeverity = "info"     // a step of the installation remains
+)
+
+// An IssueKind names the cause of an [Issue]. Later releases may add kinds.
+type IssueKind string
+
+// The values of [IssueKind]. Each is the heading of a section in docs/how-to/runbook.md.
+const (
+	IssueNodeDown           IssueKind = "node_down"
+	IssueNodeDiverged       IssueKind = "node_diverged"
+	IssueDiskFailing        IssueKind = "disk_failing"
+	IssueKEKUnavailable     IssueKind = "kek_unavailable"
+	IssueNodeFenced         IssueKind = "node_fenced"
+	IssueConfigNotApplied   IssueKind = "config_not_applied"
+	IssueNodeNotServing     IssueKind = "node_not_serving"
+	IssueNoLeader           IssueKind = "no_leader"
+	IssueClockWrong         IssueKind = "clock_wrong"
+	IssueSecondaryBehind    IssueKind = "secondary_behind"
+	IssueDelegationWrong    IssueKind = "delegation_wrong"
+	IssueDNSChecksFailing   IssueKind = "dns_checks_failing"
+	IssueSignerFailing      IssueKind = "signer_failing"
+	IssueCredentialExpiring IssueKind = "credential_expiring"
+	IssueFallbackUnusable   IssueKind = "fallback_unusable"
+	IssueManyDomainsFailing IssueKind = "many_domains_failing"
+	IssueCompromisedKeys    IssueKind = "compromised_keys"
+	IssueRotationStalled    IssueKind = "rotation_stalled"
+	IssueBackupOverdue      IssueKind = "backup_overdue"
+	IssueWebhookFailing     IssueKind = "webhook_failing"
+	IssueInstallIncomplete  IssueKind = "install_incomplete"
+)
+
+// A ResponsibleParty identifies who must act to fix a problem.
+type ResponsibleParty string
+
+// The values of [ResponsibleParty].
+const (
+	ResponsibleCustomer  ResponsibleParty = "customer"   // the owner of the domain's DNS
+	ResponsibleOperator  ResponsibleParty = "operator"   // the operator of authd
+	ResponsibleMailAdmin ResponsibleParty = "mail_admin" // the operator of the mail server
+	ResponsibleNone      ResponsibleParty = "none"       // the problem resolves itself
+)
+
+// SearchTenants returns the first tenants whose ID or name contains text.
+func (c *Client) SearchTenants(ctx context.Context, text string, limit int) (TenantList, error) {
+	return getPage[TenantList](ctx, c, v1Path("tenants"), url.Values{"q": {text}}, "", limit)
+}
+
+// GetMilterToken returns the token of the milter on the node's machine, with its secret. It works
+// only on the node's local socket.
+func (c *Client) GetMilterToken(ctx context.Context) (CreatedToken, error) {
+	return doGet[CreatedToken](ctx, c, v1Path("tokens", "milter"))
+}
+
+// AddMilterToken is like [Client.GetMilterToken], but adds the token if there is none. Deleting the
+// node revokes it.
+func (c *Client) AddMilterToken(ctx context.Context, t MilterTokenRequest) (CreatedToken, error) {
+	return doWrite[CreatedToken](ctx, c, http.MethodPost, v1Path("tokens", "milter"), t, nil)
+}
+
+// GetCurrentToken returns the description of the access token that c uses.
+func (c *Client) GetCurrentToken(ctx context.Context) (Token, error) {
+	return doGet[Token](ctx, c, v1Path("tokens", "self"))
+}
+
+// ListDomainsPage returns one page of the domains that match f. cursor is the NextCursor of the previous
+// page, or "" for the first page.
+func (c *Client) ListDomainsPage(ctx context.Context, f DomainFilter, cursor string, limit int) (DomainList, error) {
+	return getPage[DomainList](ctx, c, v1Path("domains"), f.query(), cursor, limit)
+}
+
+// ListTenantsPage returns one page of the tenants.
+func (c *Client) ListTenantsPage(ctx context.Context, cursor string, limit int) (TenantList, error) {
+	return getPage[TenantList](ctx, c, v1Path("tenants"), url.Values{}, cursor, limit)
+}
+
+func getPage[T any](
+	ctx context.Context, c *Client, path string, query url.Values, cursor string, limit int,
+) (T, error) {
+	req := newRequest(http.MethodGet, path)
+	for name, values := range query {
+		if values[0] != "" {
+			req.query[name] = values
+		}
+	}
+	req.query.Set("limit", strconv.Itoa(limit))
+	if cursor != "" {
+		req.query.Set("cursor", cursor)
+	}
+	return doJSON[T](ctx, c, req, nil)
+}
+
+// An AuditFilter selects events from the audit log. Fields with zero values are ignored.
+type AuditFilter struct {
+	Type  string // an event type, or a prefix pattern such as "key.*"
+	Actor string // the ID of an access token
+	// Domain is a domain's name or ID. It also matches deleted domains.
+	Domain     string
+	ManualOnly bool // omits changes that authd made automatically
+	// Since and Until bound the time of the events.
+	Since, Until time.Time
+}
+
+func (f *AuditFilter) toRequest(limit int) *request {
+	req := newRequest(http.MethodGet, v1Path("audit"))
+	for name, value := range map[string]string{"type": f.Type, "actor": f.Actor, "domain": f.Domain} {
+		if value != "" {
+			req.query.Set(name, value)
+		}
+	}
+	if f.ManualOnly {
+		req.query.Set("manual", "true")
+	}
+	for name, at := range map[string]time.Time{"since": f.Since, "until": f.Until} {
+		if !at.IsZero() {
+			req.query.Set(name, at.Format(time.RFC3339))
+		}
+	}
+	req.query.Set("limit", strconv.Itoa(limit))
+	return req
+}
+
+// ListLatestAuditEvents returns the events that precede sequence number before, newest first. If before
+// is zero, it starts with the newest event.
+func (c *Client) ListLatestAuditEvents(
+	ctx context.Context, f AuditFilter, before uint64, limit int,
+) (AuditPage, error) {
+	req := f.toRequest(limit)
+	req.query.Set("newest_first", "true")
+	if before > 0 {
+		req.query.Set("before", strconv.FormatUint(before, 10))
+	}
+	return doJSON[AuditPage](ctx, c, req, nil)
+}
+
+// Health is the response of /health and /ready. /health returns status 200 as long as the process
+// runs. Unless the request has an operator's token or uses the node's local socket, only Status and
+// NotReadyCodes are set, which is enough for a load balancer.
+type Health struct {
+	Status        string   `json:"status" enum:"ok,not_ready"`
+	Node          string   `json:"node,omitempty" example:"node-1" doc:"ID of the node. All fields except status and not_ready_codes require an operator's token or the node's local socket."`
+	Version       string   `json:"version,omitempty"`
+	LeaderID      string   `json:"leader_id,omitempty" doc:"ID of the leader. Omitted if there is none, in which case writes wait but DNS queries are still answered."`
+	AppliedIndex  uint64   `json:"applied_index,omitempty"`
+	NotReadyCodes []string `json:"not_ready_codes" nullable:"false" example:"[\"fenced\"]" doc:"Codes of the reasons why the node is not ready. Do not route traffic to the node while any is present."`
+}
+
+// GetHealth returns the health of a node. Without an operator's token, the result has no details.
+func (c *Client) GetHealth(ctx context.Context) (Health, error) {
+	return doGet[Health](ctx, c, "/health")
+}
+
+// GetReadiness checks whether a node should receive DNS queries. If it should not, the error is a
+// [*Problem] with status 503. Details require an operator's token.
+func (c *Client) GetReadiness(ctx context.Context) (Health, error) {
+	return doGet[Health](ctx, c, "/ready")
+}
+
+// GetStatus returns the issues, nodes, mail servers and domain counts.
+func (c *Client) GetStatus(ctx context.Context) (Status, error) {
+	return doGet[Status](ctx, c, v1Path("status"))
+}
