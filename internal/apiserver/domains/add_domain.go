@@ -61,7 +61,8 @@ func (h *API) addDomain(ctx context.Context, in *addDomainInput) (*addDomainResp
 // domain's ID and the HTTP status.
 func (h *API) ensureDomain(ctx context.Context, in *addDomainInput) (id state.ID, status int, err error) {
 	req := request.FromContext(ctx)
-	if previous, ok := req.State.CachedIdempotentResult(req.Idempotency.ForCommand(0)); ok && previous.Rejection == nil {
+	previous, ok := req.State.CachedIdempotentResult(req.Idempotency.ForCommand(0))
+	if ok && previous.Rejection == nil {
 		return previous.ID, http.StatusCreated, h.MarkReplayed(ctx, in.WaitParam, previous)
 	}
 	body := in.Body

@@ -48,7 +48,8 @@ func (h *API) rotateKEK(ctx context.Context, in *struct {
 	Body api.RotateKEKRequest
 }) (*struct{ Body api.KEKStatus }, error) {
 	st := h.Replica.State()
-	if current := max(st.KEKVersion(), keys.SealingKEKVersion(st.Nodes().CA().SealedKey)); in.Body.TargetVersion < current {
+	current := max(st.KEKVersion(), keys.SealingKEKVersion(st.Nodes().CA().SealedKey))
+	if in.Body.TargetVersion < current {
 		return nil, request.Errorf(http.StatusConflict, api.CodeConflict, "target_version",
 			"the cluster already uses KEK version %d, and older versions may have been stolen; add a new "+
 				"one with: authd kek add", current)

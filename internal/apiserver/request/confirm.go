@@ -17,7 +17,8 @@ import (
 const confirmThresholdDoc = "Reject the change if it affects at least this many domains. The response is " +
 	"then 409 with the code `confirmation_required`, and " +
 	"describes the change's effects. If it has an ETag, send that in If-Match to confirm only the version " +
-	"that it describes. Without this header, every change is applied immediately. With it, the response header " + api.WarningHeader + " reports any problems that an applied change caused."
+	"that it describes. Without this header, every change is applied immediately. With it, the response header " +
+	api.WarningHeader + " reports any problems that an applied change caused."
 
 // maxConfirmationPreviewEvents limits the events that are described in a request for confirmation.
 const maxConfirmationPreviewEvents = 10

@@ -204,7 +204,9 @@ func (f *feedPageBuilder) hasCosigningDomain(tenant string) bool {
 func (f *feedPageBuilder) addDomain(d *state.Domain) {
 	top := d.ExpectedSigningScope(d.RegisteredDomain)
 	for n := range d.Name.Suffixes() {
-		if item := f.itemFor(n, d.Tenant); item.signingDomain != nil && item.signingDomain.ID == d.ID || item.NoKeyAction != "" {
+		item := f.itemFor(n, d.Tenant)
+		signs := item.signingDomain != nil && item.signingDomain.ID == d.ID
+		if signs || item.NoKeyAction != "" {
 			f.addItem(n, d.Tenant, item)
 		}
 		if n == top {
