@@ -335,7 +335,7 @@ func (n *Node) ConfirmTime(ctx context.Context, actor Actor, confirmed time.Time
 		return fmt.Errorf("the nodes' clocks show %s, not %s; correct them if they are wrong", target.UTC().Format(confirmedTimeLayout), confirmed.UTC().Format(confirmedTimeLayout))
 	}
 	if offset < -maxClockSkew {
-		return fmt.Errorf(`cluster time is %s ahead of the nodes' clocks, and never moves back: see "A clock is wrong" in the runbook`, formatClockOffset(-offset))
+		return fmt.Errorf(`cluster time is %s ahead of the nodes' clocks, and never moves back: see clock_wrong in the runbook`, formatClockOffset(-offset))
 	}
 	if offset <= clockTolerance {
 		return nil

@@ -1,5 +1,5 @@
-# Prometheus alerting rules. Scrape /metrics on every node, with job="authd" and a token with the
-# role metrics (see docs/how-to/cluster.md). Each rule links to its section in docs/how-to/runbook.md.
+# Prometheus alerting rules for the job in prometheus.yml. Each rule names its section in
+# docs/how-to/runbook.md.
 groups:
   - name: authd
     rules:
@@ -7,69 +7,61 @@ groups:
       # during which the checks restart. It is shorter than "for", so that a single bad sample does
       # not fire.
       - alert: AuthdCriticalIssue
-        expr: max by (code, subject, remedy) (max_over_time(authd_issue{urgency="now"}[3m])) > 0
+        expr: max by (kind, subject, remedy) (max_over_time(authd_issue{severity="critical"}[3m])) > 0
         for: 5m
         labels: {severity: critical}
         annotations:
-          summary: "mail is failing, or will fail within a day: {{ $labels.code }} {{ $labels.subject }}. {{ $labels.remedy }}"
-          runbook: "Issues and alerts"
+          summary: "mail is at risk: {{ $labels.kind }} {{ $labels.subject }}. {{ $labels.remedy }}"
+          runbook: "Issues"
       - alert: AuthdWarningIssue
-        expr: max by (code, subject, remedy) (max_over_time(authd_issue{urgency="soon"}[3m])) > 0
+        expr: max by (kind, subject, remedy) (max_over_time(authd_issue{severity="warning"}[3m])) > 0
         for: 1h
         labels: {severity: warning}
         annotations:
-          summary: "mail still works, but an issue needs attention: {{ $labels.code }} {{ $labels.subject }}. {{ $labels.remedy }}"
-          runbook: "Issues and alerts"
-      # No single node can report how many nodes answer DNS.
-      - alert: AuthdTooFewNodesServing
-        expr: >-
-          absent(up{job="authd"} == 1 unless on (instance) authd_issue{code=~"dns_not_serving|catching_up"})
-          or count(up{job="authd"} == 1 unless on (instance) authd_issue{code=~"dns_not_serving|catching_up"}) == 1 and count(up{job="authd"}) > 2
+          summary: "needs attention: {{ $labels.kind }} {{ $labels.subject }}. {{ $labels.remedy }}"
+          runbook: "Issues"
+      # A dead cluster reports no issues. Nor does one without its KEK, which has no certificates.
+      - alert: AuthdClusterDown
+        expr: absent(up{job="authd"} == 1)
         for: 5m
         labels: {severity: critical}
         annotations:
-          summary: "at most one node is serving DNS: if none is, receivers cannot verify any mail"
-          runbook: "Quorum is lost"
-      - alert: AuthdNodeDown
-        expr: up{job="authd"} == 0
+          summary: "no node can be scraped: all are down, lack the KEK, or reject the metrics token"
+          runbook: "node_down"
+      - alert: AuthdScrapeFailing
+        expr: >-
+          up{job="authd"} == 0 and on () up{job="authd"} == 1
+          unless on () authd_issue{kind=~"node_down|no_leader|kek_unavailable"}
         for: 15m
         labels: {severity: warning}
         annotations:
-          summary: "{{ $labels.instance }} cannot be scraped: it is down, or it rejects the metrics token"
-          runbook: "A node is lost"
-      - alert: AuthdNoLeader
-        expr: sum(authd_raft_is_leader) < 1
-        for: 5m
-        labels: {severity: warning}
-        annotations:
-          summary: "the cluster has no leader: changes are blocked, but running nodes still serve DNS"
-          runbook: "Quorum is lost"
+          summary: "{{ $labels.instance }} cannot be scraped, although the other nodes reach it"
+          runbook: "Requests fail"
       - alert: AuthdDiskFillingUp
         expr: predict_linear(authd_disk_free_bytes[6h], 86400) < authd_disk_reserve_bytes
         for: 1h
         labels: {severity: warning}
         annotations:
           summary: "{{ $labels.instance }} will be low on disk space within a day"
-          runbook: "A disk is full"
+          runbook: "disk_failing"
       # These two alerts use blackbox_exporter with blackbox.yml and job="authd-probe", so they do not
       # depend on what the nodes report. Resolvers begin with UDP, so TCP alone is not enough.
       - alert: AuthdDNSDown
-        expr: absent(probe_success{job="authd-probe",module="soa_udp"} == 1)
+        expr: count(up{job="authd-probe"}) unless count(probe_success{job="authd-probe",module="soa_udp"} == 1)
         for: 5m
         labels: {severity: critical}
         annotations:
           summary: "no name server answers the probe, or the probe is not running: without DNS, receivers cannot verify any mail"
-          runbook: "A DNS probe fails"
+          runbook: "DNS does not answer"
       - alert: AuthdProbeFailing
         expr: probe_success{job="authd-probe"} == 0 or up{job="authd-probe"} == 0
         for: 15m
         labels: {severity: warning}
         annotations:
           summary: "the probe {{ $labels.module }} of {{ $labels.instance }} is failing"
-          runbook: "A DNS probe fails"
-      # These metrics come from "authd agent" on the mail servers. An agent hears from a node every
-      # ten seconds. An emergency rotation waits ten minutes for an agent, so the first alert fires
-      # before that.
+          runbook: "DNS does not answer"
+      # These alerts need the agents' own metrics, which are optional: the nodes report a silent agent
+      # or milter themselves. The first fires before an emergency has revoked the agent's keys.
       - alert: AuthdAgentOutOfSync
         expr: >-
           time() - authd_agent_last_reply_timestamp_seconds > 180
@@ -78,20 +70,20 @@ groups:
         labels: {severity: warning}
         annotations:
           summary: "the agent on {{ $labels.instance }} is not receiving key updates: its mail server keeps signing with cached keys for at most seven days"
-          runbook: "A mail server has old keys"
+          runbook: "signer_failing"
       - alert: AuthdAgentKeysUnavailable
         expr: increase(authd_agent_key_unavailable_total[10m]) > 0
         labels: {severity: critical}
         annotations:
           summary: "the agent on {{ $labels.instance }} has no valid keys: mail is deferred or sent unsigned"
-          runbook: "A mail server has old keys"
+          runbook: "signer_failing"
       # Actions by people and programs.
       - alert: AuthdManyDomainsDeleted
         expr: sum(increase(authd_api_domains_deleted_total[1h])) > 100
         labels: {severity: critical}
         annotations:
           summary: "more than 100 domains were deleted within an hour: their mail is no longer signed"
-          runbook: "Many domains were deleted"
+          runbook: "A change was a mistake"
       - alert: AuthdAdminTokenAdded
         expr: sum by (instance) (increase(authd_api_admin_tokens_added_total[15m])) > 0
         labels: {severity: warning}
@@ -103,11 +95,11 @@ groups:
         labels: {severity: warning}
         annotations:
           summary: "{{ $labels.instance }} is rejecting many access tokens ({{ $labels.reason }})"
-          runbook: "Authentication fails"
+          runbook: "Requests fail"
       - alert: AuthdAPIOverloaded
         expr: sum by (instance, reason) (rate(authd_api_limit_rejections_total[10m])) > 1
         for: 10m
         labels: {severity: warning}
         annotations:
           summary: "{{ $labels.instance }} is rejecting requests at the limit for {{ $labels.reason }}"
-          runbook: "The API is overloaded"
+          runbook: "Requests fail"

@@ -211,7 +211,7 @@ var (
 )
 
 // recoverFromBestNode rebuilds the cluster from the node with the longest intact log, as described
-// in docs/how-to/runbook.md, "A node has diverged".
+// in docs/how-to/runbook.md, "node_diverged".
 func (t *trial) recoverFromBestNode(ctx context.Context) error {
 	if err := forEach(t.nodes, (*node).stop); err != nil {
 		return err

@@ -72,7 +72,7 @@ func New(c Config) (*Handler, error) {
 		OnReject:             h.RecordRejection,
 		Logger:               c.Logger,
 	})
-	h.metrics = newMetrics(&c, h.status.issues, h.tokenMetrics.authFailures, h.tokenMetrics.adminTokensCreated)
+	h.metrics = newMetrics(h.status, h.tokenMetrics.authFailures, h.tokenMetrics.adminTokensCreated)
 	h.scanLimiter = &request.ScanLimiter{Queue: fairqueue.New(c.MaxProcs), OnReject: h.RecordRejection}
 	h.endLongPolls = sync.OnceFunc(func() { close(h.shutdown) })
 	resources, err := h.newRouteGroups(&c)

@@ -1,6 +1,7 @@
 package apiserver
 
 import (
+	"context"
 	"net/http"
 	"strconv"
 	"strings"
@@ -39,7 +40,7 @@ type metrics struct {
 }
 
 // newMetrics returns the metrics of a node, including those of the extra collectors.
-func newMetrics(c *Config, issues func() []api.Issue, extra ...prometheus.Collector) *metrics {
+func newMetrics(status *statusHandler, extra ...prometheus.Collector) *metrics {
 	m := &metrics{
 		requests: prometheus.NewCounterVec(prometheus.CounterOpts{
 			Name: "authd_api_requests_total", Help: "API requests, by route and HTTP status code.",
@@ -53,7 +54,7 @@ func newMetrics(c *Config, issues func() []api.Issue, extra ...prometheus.Collec
 		m.rejectionsByReason.WithLabelValues(reason)
 	}
 	r := prometheus.NewRegistry()
-	r.MustRegister(m.requests, m.rejectionsByReason, &nodeCollector{*c, issues},
+	r.MustRegister(m.requests, m.rejectionsByReason, &nodeCollector{status},
 		collectors.NewGoCollector(), collectors.NewProcessCollector(collectors.ProcessCollectorOpts{}))
 	r.MustRegister(extra...)
 	m.registry = r
@@ -77,8 +78,7 @@ func (m *metrics) recordRequest(route string, status int) {
 
 // A nodeCollector reads the node's counters and gauges on each scrape.
 type nodeCollector struct {
-	config Config
-	issues func() []api.Issue
+	status *statusHandler
 }
 
 // Describe implements [prometheus.Collector]. It describes no metrics, so the registry checks each
@@ -87,7 +87,7 @@ func (*nodeCollector) Describe(chan<- *prometheus.Desc) {}
 
 // Collect implements [prometheus.Collector].
 func (c *nodeCollector) Collect(ch chan<- prometheus.Metric) {
-	sink, cfg := metricSink(ch), &c.config
+	sink, cfg := metricSink(ch), c.status.Config
 	st := cfg.Replica.State()
 	sink.addGauge(newDesc("raft_applied_index", "Index of the last Raft log entry that this node has applied."), float64(st.Index()))
 	if expiry := cfg.Certificates.Expiry(); !expiry.IsZero() {
@@ -104,7 +104,12 @@ func (c *nodeCollector) Collect(ch chan<- prometheus.Metric) {
 		isLeader = 1
 	}
 	sink.addGauge(newDesc("raft_is_leader", "Whether this node is the Raft leader (1) or not (0)."), isLeader)
-	sink.addIssues(c.issues())
+	isServing := 0.0
+	if c.status.dnsProblem() == "" {
+		isServing = 1
+	}
+	sink.addGauge(newDesc("dns_serving", "Whether this node answers DNS queries (1) or not (0)."), isServing)
+	sink.addIssues(listIssues(c.status.gatherFacts(context.Background())))
 	sink.addNodeStats(cfg.Replica.Stats())
 	sink.addLeaderStats(cfg.Leader)
 	sink.addDomainStats(st)

@@ -73,9 +73,6 @@ func (h *statusHandler) gatherFacts(ctx context.Context) facts {
 	return f
 }
 
-// issues returns the issues for the metrics.
-func (h *statusHandler) issues() []api.Issue { return listIssues(h.gatherFacts(context.Background())) }
-
 func (h *statusHandler) getStatus(ctx context.Context, _ *struct{}) (*struct{ Body api.Status }, error) {
 	var storage cluster.StorageVersionStatus
 	var wg sync.WaitGroup

@@ -84,6 +84,7 @@ func (env *installGuideEnv) runInstallSteps() {
 	env.runNextCodeBlock("nft -f")
 	env.runNextCodeBlock("authd init", "node-3 has a full copy")
 	env.runOnNode("192.0.2.11", "stat -c %U:%a /etc/authd-dns-backup{,/backup.env}", "root:700", "root:600")
+	env.pendingCodeBlocks[0] = strings.TrimSpace(env.pendingCodeBlocks[0]) + " || [ $? = 3 ]\n" // no resolver runs yet
 	env.runNextCodeBlock("authd status", "leader", "192.0.2.13:7301")
 
 	zoneShowOutput := env.runNextCodeBlock("zone check", "ns1.p-dns.test.", "192.0.2.13")

@@ -106,28 +106,27 @@ func (c *cluster) checkHTTPVersion(node, major int) error {
 // A prometheusAPI is the base URL of a running Prometheus server's HTTP API.
 type prometheusAPI string
 
-// startPrometheus starts Debian's Prometheus with the rules in deploy/alerts.yml. It scrapes every
-// node with default settings, except for the CA, the token and one-second intervals.
+// startPrometheus starts Debian's Prometheus with deploy/prometheus.yml and deploy/alerts.yml. It
+// changes only the addresses and the intervals.
 func (c *cluster) startPrometheus() prometheusAPI {
 	c.Helper()
-	alerts, err := filepath.Abs("../../deploy/alerts.yml")
-	if err != nil {
-		c.Fatal(err)
+	read := func(path string) string {
+		text, err := os.ReadFile(path)
+		if err != nil {
+			c.Fatal(err)
+		}
+		return string(text)
 	}
-	var targets []string
-	for i := range numLabNodes {
-		targets = append(targets, strings.TrimPrefix(c.apiURL(i+1), "https://"))
+	var token struct{ Secret string }
+	c.mustRequest(1, "POST", "/v1/tokens", map[string]string{"role": "metrics"}, &token)
+	c.writeFile("prometheus/authd.token", token.Secret)
+	c.writeFile("prometheus/authd-ca.pem", read(c.caFile()))
+	c.writeFile("prometheus/authd-alerts.yml", read("../../deploy/alerts.yml"))
+	text := read("../../deploy/prometheus.yml") + "global: {scrape_interval: 2s, evaluation_interval: 1s}\n"
+	for i := 1; i <= numLabNodes; i++ {
+		text = strings.Replace(text, fmt.Sprintf("192.0.2.1%d:8301", i), strings.TrimPrefix(c.apiURL(i), "https://"), 1)
 	}
-	config := c.writeFile("prometheus/prometheus.yml", fmt.Sprintf(`
-global: {scrape_interval: 1s, scrape_timeout: 1s, evaluation_interval: 1s}
-rule_files: [%q]
-scrape_configs:
-  - job_name: authd
-    scheme: https
-    tls_config: {ca_file: %q}
-    authorization: {credentials: %q}
-    static_configs: [{targets: [%s]}]
-`, alerts, c.caFile(), c.token, strings.Join(targets, ", ")))
+	config := c.writeFile("prometheus/prometheus.yml", text)
 	const addr = "127.0.0.1:9090"
 	c.startProcess("prometheus", exec.Command(c.requiredProgramPath("prometheus"), "--config.file="+config,
 		"--storage.tsdb.path="+filepath.Join(filepath.Dir(config), "data"), "--web.listen-address="+addr))
@@ -191,18 +190,18 @@ func (p prometheusAPI) checkNoAlertsSince(since time.Time) error {
 	for _, group := range reply.Groups {
 		for _, rule := range group.Rules {
 			rules++
-			// Three alerts are tolerated. The lab's zones have no parent, and nothing probes them.
+			// Two alerts are tolerated. The lab's zones have no parent.
 			// The disk is shared with the rest of the machine, so its first minute of usage does
 			// not predict a day.
-			tolerated := rule.Name == "AuthdWarningIssue" && rule.State == "pending" || rule.Name == "AuthdDNSDown" || rule.Name == "AuthdDiskFillingUp"
+			tolerated := rule.Name == "AuthdWarningIssue" && rule.State == "pending" || rule.Name == "AuthdDiskFillingUp"
 			idle := rule.State == "inactive" || tolerated
 			if !idle || rule.Health != "ok" || !rule.LastEvaluation.After(since) {
 				errs = append(errs, fmt.Errorf("alert %s is %s (health %s, last error: %s), want inactive and freshly evaluated", rule.Name, rule.State, rule.Health, rule.LastError))
 			}
 		}
 	}
-	if rules < 14 {
-		errs = append(errs, fmt.Errorf("loaded %d rules, want at least 14", rules))
+	if rules < 13 {
+		errs = append(errs, fmt.Errorf("loaded %d rules, want at least 13", rules))
 	}
 	return errors.Join(errs...)
 }

@@ -118,7 +118,7 @@ func (env *freshHostEnv) waitOnMachine(commands string) {
 
 func (env *freshHostEnv) waitForThreeHealthyVoters() {
 	env.Helper()
-	env.waitOnMachine(`authd status; [ $(authd status -o json | grep -cE '"(voter|healthy|serves_dns)": true') = 9 ]`)
+	env.waitOnMachine(`authd status || true; [ $(authd status -o json | grep -cE '"(voter|healthy|serves_dns)": true') = 9 ]`)
 }
 
 const submitMailScript = `printf 'From: hello@news.acme.example\nSubject: Test\n\nHello\n' | sendmail -f hello@news.acme.example ` + recipientAddress

@@ -17,7 +17,7 @@ tests:
         alertname: AuthdDiskFillingUp
         exp_alerts:
           - exp_labels: {severity: warning, instance: a, job: authd}
-            exp_annotations: {summary: a will be low on disk space within a day, runbook: A disk is full}
+            exp_annotations: {summary: a will be low on disk space within a day, runbook: disk_failing}
 
   - name: an admin token is added on one of two nodes
     interval: 1m
@@ -44,7 +44,7 @@ tests:
         alertname: AuthdAuthFailures
         exp_alerts:
           - exp_labels: {severity: warning, instance: a, reason: invalid_token}
-            exp_annotations: {summary: a is rejecting many access tokens (invalid_token), runbook: Authentication fails}
+            exp_annotations: {summary: a is rejecting many access tokens (invalid_token), runbook: Requests fail}
 
   - name: agents that reach no node or have stale files
     interval: 1m
@@ -62,18 +62,18 @@ tests:
           - exp_labels: {severity: warning, instance: mx-2}
             exp_annotations:
               summary: "the agent on mx-2 is not receiving key updates: its mail server keeps signing with cached keys for at most seven days"
-              runbook: A mail server has old keys
+              runbook: signer_failing
           - exp_labels: {severity: warning, instance: mx-3, signer: mx-3}
             exp_annotations:
               summary: "the agent on mx-3 is not receiving key updates: its mail server keeps signing with cached keys for at most seven days"
-              runbook: A mail server has old keys
+              runbook: signer_failing
       - eval_time: 40m
         alertname: AuthdAgentKeysUnavailable
         exp_alerts:
           - exp_labels: {severity: critical, instance: mx-2}
             exp_annotations:
               summary: "the agent on mx-2 has no valid keys: mail is deferred or sent unsigned"
-              runbook: A mail server has old keys
+              runbook: signer_failing
 
   - name: deleting ten domains does not fire, and deleting hundreds does
     interval: 1m
@@ -88,7 +88,7 @@ tests:
           - exp_labels: {severity: critical}
             exp_annotations:
               summary: "more than 100 domains were deleted within an hour: their mail is no longer signed"
-              runbook: Many domains were deleted
+              runbook: A change was a mistake
 
   - name: rejected requests
     interval: 1m
@@ -100,11 +100,12 @@ tests:
         alertname: AuthdAPIOverloaded
         exp_alerts:
           - exp_labels: {severity: warning, instance: a, reason: concurrent_requests}
-            exp_annotations: {summary: "a is rejecting requests at the limit for concurrent_requests", runbook: The API is overloaded}
+            exp_annotations: {summary: "a is rejecting requests at the limit for concurrent_requests", runbook: Requests fail}
 
   - name: one name server stops answering, and then the other answers only over TCP
     interval: 1m
     input_series:
+      - {series: 'up{job="authd-probe"}', values: '1x45'}
       - {series: 'probe_success{job="authd-probe",instance="a",module="soa_udp"}', values: '1x5 0x40'}
       - {series: 'probe_success{job="authd-probe",instance="b",module="soa_udp"}', values: '1x30 0x15'}
       - {series: 'probe_success{job="authd-probe",instance="b",module="soa_tcp"}', values: '1x45'}
@@ -114,81 +115,61 @@ tests:
         alertname: AuthdProbeFailing
         exp_alerts:
           - exp_labels: {severity: warning, job: authd-probe, instance: a, module: soa_udp}
-            exp_annotations: {summary: the probe soa_udp of a is failing, runbook: A DNS probe fails}
+            exp_annotations: {summary: the probe soa_udp of a is failing, runbook: DNS does not answer}
       - {eval_time: 33m, alertname: AuthdDNSDown, exp_alerts: []}
       - eval_time: 37m
         alertname: AuthdDNSDown
-        exp_alerts: &down
+        exp_alerts:
           - exp_labels: {severity: critical}
             exp_annotations:
               summary: "no name server answers the probe, or the probe is not running: without DNS, receivers cannot verify any mail"
-              runbook: A DNS probe fails
+              runbook: DNS does not answer
 
   - name: the probe was never configured
     interval: 1m
     input_series: [{series: 'up{job="authd",instance="a"}', values: '1x10'}]
-    alert_rule_test: [{eval_time: 6m, alertname: AuthdDNSDown, exp_alerts: *down}]
+    alert_rule_test: [{eval_time: 6m, alertname: AuthdDNSDown, exp_alerts: []}]
 
   - name: a single bad sample does not fire, and a lasting issue keeps firing across a leader change
     interval: 30s
     input_series:
-      - {series: 'authd_issue{instance="a",code="zone_unresolvable",subject="p-dns.test",urgency="now",remedy="Look."}', values: '_x4 1 _x95'}
-      - {series: 'authd_issue{instance="a",code="signer_failing",subject="mx1",urgency="now",remedy="Ask."}', values: '_x10 1x20 stale'}
-      - {series: 'authd_issue{instance="b",code="signer_failing",subject="mx1",urgency="now",remedy="Ask."}', values: '_x34 1x60'}
-      - {series: 'authd_issue{instance="a",code="node_unreachable",subject="node-3",urgency="soon",remedy="Start it."}', values: '1x200'}
+      - {series: 'authd_issue{instance="a",kind="delegation_wrong",subject="p-dns.test",severity="critical",remedy="Look."}', values: '_x4 1 _x95'}
+      - {series: 'authd_issue{instance="a",kind="signer_failing",subject="mx1",severity="critical",remedy="Ask."}', values: '_x10 1x20 stale'}
+      - {series: 'authd_issue{instance="b",kind="signer_failing",subject="mx1",severity="critical",remedy="Ask."}', values: '_x34 1x60'}
+      - {series: 'authd_issue{instance="a",kind="node_down",subject="node-3",severity="warning",remedy="Start it."}', values: '1x200'}
     alert_rule_test:
       - {eval_time: 8m, alertname: AuthdCriticalIssue, exp_alerts: []}
       - eval_time: 17m
         alertname: AuthdCriticalIssue
         exp_alerts:
-          - exp_labels: {severity: critical, code: signer_failing, subject: mx1, remedy: Ask.}
-            exp_annotations: {summary: "mail is failing, or will fail within a day: signer_failing mx1. Ask.", runbook: Issues and alerts}
+          - exp_labels: {severity: critical, kind: signer_failing, subject: mx1, remedy: Ask.}
+            exp_annotations: {summary: "mail is at risk: signer_failing mx1. Ask.", runbook: Issues}
       - {eval_time: 50m, alertname: AuthdWarningIssue, exp_alerts: []}
       - eval_time: 70m
         alertname: AuthdWarningIssue
         exp_alerts:
-          - exp_labels: {severity: warning, code: node_unreachable, subject: node-3, remedy: Start it.}
-            exp_annotations: {summary: "mail still works, but an issue needs attention: node_unreachable node-3. Start it.", runbook: Issues and alerts}
+          - exp_labels: {severity: warning, kind: node_down, subject: node-3, remedy: Start it.}
+            exp_annotations: {summary: "needs attention: node_down node-3. Start it.", runbook: Issues}
 
-  - name: one of three nodes is lost, then a second, then the last
+  - name: a scrape fails, then its node, and then the last node
     interval: 1m
     input_series:
-      - {series: 'up{job="authd",instance="a"}', values: '1x60 0x30'}
-      - {series: 'up{job="authd",instance="b"}', values: '1x30 0x60'}
-      - {series: 'up{job="authd",instance="c"}', values: '1x10 0x80'}
-      - {series: 'authd_raft_is_leader{instance="a"}', values: '1x60 stale'}
+      - {series: 'up{job="authd",instance="a"}', values: '1x40 0x30'}
+      - {series: 'up{job="authd",instance="b"}', values: '0x70'}
+      - {series: 'authd_issue{instance="a",kind="node_down"}', values: '_x25 1x15 stale'}
     alert_rule_test:
-      - {eval_time: 29m, alertname: AuthdTooFewNodesServing, exp_alerts: []}
-      - eval_time: 40m
-        alertname: AuthdTooFewNodesServing
+      - eval_time: 20m
+        alertname: AuthdScrapeFailing
+        exp_alerts:
+          - exp_labels: {severity: warning, job: authd, instance: b}
+            exp_annotations: {summary: "b cannot be scraped, although the other nodes reach it", runbook: Requests fail}
+      - {eval_time: 30m, alertname: AuthdScrapeFailing, exp_alerts: []}
+      - {eval_time: 40m, alertname: AuthdClusterDown, exp_alerts: []}
+      - {eval_time: 65m, alertname: AuthdScrapeFailing, exp_alerts: []}
+      - eval_time: 47m
+        alertname: AuthdClusterDown
         exp_alerts:
           - exp_labels: {severity: critical}
-            exp_annotations: &lost {summary: "at most one node is serving DNS: if none is, receivers cannot verify any mail", runbook: Quorum is lost}
-      - eval_time: 80m
-        alertname: AuthdTooFewNodesServing
-        exp_alerts:
-          - exp_labels: {severity: critical}
-            exp_annotations: *lost
-      - {eval_time: 80m, alertname: AuthdNoLeader, exp_alerts: []}
-
-  - name: a single-node cluster
-    interval: 1m
-    input_series: [{series: 'up{job="authd",instance="a"}', values: '1x60'}]
-    alert_rule_test: [{eval_time: 50m, alertname: AuthdTooFewNodesServing, exp_alerts: []}]
-
-  - name: all nodes are up, but none serves DNS
-    interval: 1m
-    input_series:
-      - {series: 'up{job="authd",instance="a"}', values: '1x60'}
-      - {series: 'up{job="authd",instance="b"}', values: '1x60'}
-      - {series: 'up{job="authd",instance="c"}', values: '1x60'}
-      - {series: 'authd_issue{instance="a",code="dns_not_serving",subject="a",urgency="soon"}', values: '_x10 1x50'}
-      - {series: 'authd_issue{instance="b",code="dns_not_serving",subject="b",urgency="soon"}', values: '_x30 1x30'}
-      - {series: 'authd_issue{instance="c",code="dns_not_serving",subject="c",urgency="soon"}', values: '_x40 1x20'}
-    alert_rule_test:
-      - {eval_time: 29m, alertname: AuthdTooFewNodesServing, exp_alerts: []}
-      - eval_time: 55m
-        alertname: AuthdTooFewNodesServing
-        exp_alerts:
-          - exp_labels: {severity: critical}
-            exp_annotations: *lost
+            exp_annotations:
+              summary: "no node can be scraped: all are down, lack the KEK, or reject the metrics token"
+              runbook: node_down
