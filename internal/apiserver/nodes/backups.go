@@ -28,8 +28,7 @@ const MaxConcurrentSnapshotSaves = 4
 // Snapshots is the subset of [cluster.Backups] that the API uses. The methods are documented there.
 type Snapshots interface {
 	Save(ctx context.Context, w io.Writer) (index uint64, err error)
-	Restore(ctx context.Context, actor cluster.Actor, r io.Reader, opts cluster.RestoreOptions) (index uint64,
-		err error)
+	Restore(ctx context.Context, actor cluster.Actor, r io.Reader, o cluster.RestoreOptions) (index uint64, err error)
 }
 
 var _ Snapshots = (*cluster.Backups)(nil)
@@ -57,13 +56,16 @@ func (h *API) registerBackups(routes *request.Routes) {
 		"unusable, and fails its checksum.",
 	)
 	op.MaxBodyBytes = api.MaxBodySize
-	op.Responses = map[string]*huma.Response{"200": {Description: "The backup", Content: binary,
+	op.Responses = map[string]*huma.Response{"200": {
+		Description: "The backup",
+		Content:     binary,
 		Headers: map[string]*huma.Param{
 			api.KEKVersionHeader: {
 				Description: "The oldest version of the key-encryption key that the backup needs.",
 				Schema:      &huma.Schema{Type: huma.TypeInteger},
 			},
-		}}}
+		},
+	}}
 	routes.RegisterRaw(op, h.getBackup)
 	request.Register(routes, request.Op("confirm-backup", "POST /v1/cluster/backup/confirm",
 		"Confirm that a backup is complete and safely stored",
@@ -89,11 +91,12 @@ func (h *API) registerBackups(routes *request.Routes) {
 	)
 	op.MaxBodyBytes = maxSnapshotSize
 	op.Parameters = []*huma.Param{{
-		Name: "without_keys", In: "query", Description: "Restore even if the private keys cannot be " +
-			"decrypted. Only DNS is restored: signers receive no key for a domain until it is " +
-			"rotated. Use this on a new cluster. A cluster that has lost its own key-encryption key keeps a " +
-			"root secret that it cannot " +
-			"decrypt, and cannot generate keys even after this restore.",
+		Name: "without_keys",
+		In:   "query",
+		Description: "Restore even if the private keys cannot be decrypted. Only DNS is restored: signers " +
+			"receive no key for a domain until it is rotated. Use this on a new cluster. A cluster that " +
+			"has lost its own key-encryption key keeps a root secret that it cannot decrypt, and cannot " +
+			"generate keys even after this restore.",
 		Schema: &huma.Schema{Type: huma.TypeBoolean},
 	}, {
 		Name: "skip_integrity_check",
@@ -148,8 +151,8 @@ func (h *API) getBackup(w http.ResponseWriter, r *http.Request) {
 	if !h.SnapshotDownloadSlots.TryAcquire(caller.ID, 1) {
 		h.OnReject("concurrent_backups")
 		request.Errorf(http.StatusTooManyRequests, api.CodeTooManyRequests, "",
-			"too many backups are being downloaded; retry when one has finished").WithHeader("Retry-After",
-			"60").Write(w)
+			"too many backups are being downloaded; retry when one has finished").
+			WithHeader("Retry-After", "60").Write(w)
 		return
 	}
 	defer h.SnapshotDownloadSlots.Release(caller.ID, 1)

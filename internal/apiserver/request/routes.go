@@ -100,10 +100,9 @@ func (rs *Routes) Patterns() map[string]string {
 func newHumaConfig(decode func(data []byte, v any) error) huma.Config {
 	c := huma.DefaultConfig("authd", "1")
 	c.Info.Description = "authd is an authoritative DNS server for platforms that send mail on behalf of " +
-		"their customers. This API manages zones, " +
-		"pools, tenants, domains and their DKIM keys. " +
-		"Errors are problem documents (RFC 9457). The `Authd-Raft-Index` header of every response " +
-		"holds the index of the replicated log that the response reflects."
+		"their customers. This API manages zones, pools, tenants, domains and their DKIM keys. Errors are " +
+		"problem documents (RFC 9457). The `Authd-Raft-Index` header of every response holds the index of " +
+		"the replicated log that the response reflects."
 	c.Tags = []*huma.Tag{
 		{Name: TagApplications, Description: "Tenants, their domains, and how to send their mail."},
 		{Name: tagSetup, Description: "For your own setup page. The token is the secret of a setup link."},

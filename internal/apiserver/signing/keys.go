@@ -69,11 +69,11 @@ func resolveSender(w http.ResponseWriter, r *http.Request, tenant string) (s sta
 }
 
 // noSenderDetail is the error message for a request that does not identify the sending tenant.
-const noSenderDetail = api.CodeSendingTenantRequired + ": the request does not identify the sending tenant, " +
-	"so one tenant's mail could be signed with another's key; " +
-	"add ?tenant=TENANT (at the agent: /v1/tenants/TENANT/dkim/DOMAIN), " +
-	"or use a signer token that is limited to one tenant. If your mail servers restrict each tenant to its own " +
-	"From domains, add the token with authd token add --enforces-from"
+const noSenderDetail = api.CodeSendingTenantRequired + ": the request does not identify the sending " +
+	"tenant, so one tenant's mail could be signed with another's key; add ?tenant=TENANT (at the agent: " +
+	"/v1/tenants/TENANT/dkim/DOMAIN), or use a signer token that is limited to one tenant. If your mail " +
+	"servers restrict each tenant to its own From domains, add the token with authd token add " +
+	"--enforces-from"
 
 // reasonAwaitingRecords explains why the signing document of an unverified domain has no keys.
 const reasonAwaitingRecords = "the domain's records are missing from the customer's DNS"
@@ -192,8 +192,8 @@ func keyDeniedError(d *state.Domain, k keys.Slot) error {
 		return fmt.Errorf("%w %s of %s", errKeyDenied, k.Selector, d.Name.Host())
 	}
 	return fmt.Errorf("%w %s of %s: the key was imported and may be shared with other domains, but the "+
-		"token is limited to a tenant or to pools. "+
-		"Replace the key (authd domain rotate %[3]s), or use a signer token without such a limit",
+		"token is limited to a tenant or to pools. Replace the key (authd domain rotate %[3]s), or use a "+
+		"signer token without such a limit",
 		errKeyDenied, k.Selector, d.Name.Host())
 }
 
