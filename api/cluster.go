@@ -99,15 +99,15 @@ func (c *Client) DeleteNode(ctx context.Context, id string, options ...RequestOp
 // MarkNodeDown declares that a node receives no DNS queries, so that changes do not wait for it. It
 // requires [WithReason].
 func (c *Client) MarkNodeDown(ctx context.Context, id string, options ...RequestOption) error {
-	_, err := doControlRequest[struct{}](ctx, c, http.MethodPatch, v1Path("cluster", "nodes", id),
-		NodeChange{MarkedDown: true}, options...)
+	path := v1Path("cluster", "nodes", id)
+	_, err := doControlRequest[struct{}](ctx, c, http.MethodPatch, path, NodeChange{MarkedDown: true}, options...)
 	return err
 }
 
 // MarkNodeUp reverses [Client.MarkNodeDown].
 func (c *Client) MarkNodeUp(ctx context.Context, id string, options ...RequestOption) error {
-	_, err := doControlRequest[struct{}](ctx, c, http.MethodPatch, v1Path("cluster", "nodes", id), NodeChange{},
-		options...)
+	path := v1Path("cluster", "nodes", id)
+	_, err := doControlRequest[struct{}](ctx, c, http.MethodPatch, path, NodeChange{}, options...)
 	return err
 }
 

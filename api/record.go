@@ -76,8 +76,8 @@ func (c *Client) GetRecord(ctx context.Context, zone, name, recordType string) (
 func (c *Client) UpdateRecords(
 	ctx context.Context, zone string, changes []RecordChange, options ...RequestOption,
 ) (RecordList, error) {
-	return doWrite[RecordList](ctx, c, http.MethodPatch, v1Path("records", zone), RecordChangeList{Items: changes},
-		options)
+	path := v1Path("records", zone)
+	return doWrite[RecordList](ctx, c, http.MethodPatch, path, RecordChangeList{Items: changes}, options)
 }
 
 // UpdateRecord changes one RRset and returns it. If the change deletes the RRset, the result has no

@@ -117,8 +117,8 @@ func fieldErrorf(pointer jsontext.Pointer, format string, args ...any) error {
 	if path.Len() == 0 {
 		return fmt.Errorf("the body "+format, args...)
 	}
-	return errors.New(fieldErrorPrefix + strconv.Quote(TruncateInput(path.String())) + " " + fmt.Sprintf(format,
-		args...))
+	field := strconv.Quote(TruncateInput(path.String()))
+	return errors.New(fieldErrorPrefix + field + " " + fmt.Sprintf(format, args...))
 }
 
 // cutFieldError splits the text of an error from [fieldErrorf] into the field's name and the
