@@ -92,7 +92,8 @@ func newAwkwardMessage(seed uint64, id, from string) *awkwardMessage {
 		isList := name == "To" && unit == "a@b.test," || name == "References" && unit == "<a@b.test>"
 		canFold := strings.Contains(unit, " ") || isList
 		endsHeader := strings.HasSuffix(m.text, "\n\n") || strings.HasSuffix(m.text, "\n\r\n") // the next field is body
-		m.mayBeRefused = m.mayBeRefused || (length > 990 && !canFold) || length > 50_000 || endsHeader
+		isHuge := length > 50_000 || (name == "To" && length > 2100)                           // Postfix appends its domain to each word
+		m.mayBeRefused = m.mayBeRefused || (length > 990 && !canFold) || isHuge || endsHeader
 	}
 	m.text += pick("\r\n", "\r\n", "\n", "no blank line\r\n",
 		"Content-Type: multipart/mixed; boundary=b\r\n\r\n--b\r\n",
