@@ -106,3 +106,28 @@ func (c *Client) DeleteNameserver(ctx context.Context, label string, options ...
 func (c *Client) GetSecondaryConfig(ctx context.Context, name string) (SecondaryConfig, error) {
 	return doGet[SecondaryConfig](ctx, c, v1Path("nameservers", name, "config"))
 }
+
+// A SecondaryConfig holds the settings that a secondary needs for zone transfers.
+type SecondaryConfig struct {
+	Name string `json:"name" example:"backup1"`
+	// TSIGKeyName is the name of the TSIG key (RFC 8945) that signs all messages between the
+	// secondary and the nodes.
+	TSIGKeyName           string       `json:"tsig_key_name" example:"authd-backup1" doc:"Name of the TSIG key."`
+	TSIGAlgorithm         string       `json:"tsig_algorithm" example:"hmac-sha256"`
+	TSIGSecret            SecretString `json:"tsig_secret" doc:"Base64-encoded TSIG secret. It grants read access to all platform zones."`
+	Primaries             []string     `json:"primaries" nullable:"false" example:"[\"192.0.2.53\"]" doc:"Addresses of the nodes' name servers. Each serves all zones."`
+	Zones                 []string     `json:"zones" nullable:"false" example:"[\"p-dns.test\"]"`
+	CatalogZone           string       `json:"catalog_zone,omitempty" example:"catalog.authd.invalid" doc:"Catalog zone (RFC 9432) that lists the zones of delegated domains. Omitted if the secondary does not transfer them."`
+	SignsZones            bool         `json:"signs_zones,omitempty" doc:"Whether the secondary signs the platform zones with DNSSEC."`
+	DownstreamSecondaries []string     `json:"downstream_secondaries,omitempty" nullable:"false" example:"[\"198.51.100.53\"]" doc:"For the signing secondary, the addresses of the other secondaries that transfer the signed zones from it."`
+	// SigningSecondary is nil if the secondary transfers all zones from the nodes.
+	SigningSecondary *SigningSecondary `json:"signing_secondary,omitempty" doc:"Signing secondary from which to transfer the platform zones, instead of from the nodes."`
+}
+
+// A SigningSecondary is the secondary that signs the platform zones with DNSSEC. The other
+// secondaries transfer those zones from it.
+type SigningSecondary struct {
+	TSIGKeyName string       `json:"tsig_key_name" example:"authd-signer1" doc:"Name of the signing secondary's TSIG key."`
+	TSIGSecret  SecretString `json:"tsig_secret" doc:"Base64-encoded TSIG secret of the signing secondary."`
+	Addresses   []string     `json:"addresses" nullable:"false" example:"[\"203.0.113.53\"]"`
+}

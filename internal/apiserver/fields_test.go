@@ -12,6 +12,7 @@ import (
 
 	"authd/api"
 	"authd/internal/apiserver/servertest"
+	"authd/internal/logo"
 )
 
 // patchableResources lists the resources whose fields can be changed individually. The tests find
@@ -109,7 +110,7 @@ func patchFieldCases(t reflect.Type, namePrefix, jsonPrefix, jsonSuffix string) 
 		case reflect.Bool:
 			values = []any{true, false}
 		case reflect.String:
-			values = []any{cmp.Or(f.Tag.Get("example"), "globex"), "globex", "other.p-dns.test", "via-{tenant}@send.customer.example", "https://other.example", "#123456", "2000h", "-all", "v=DMARC1; p=reject", "de", "both", "send.customer.example", "delegated", api.LogoSVGPrefix + "PHN2ZyB4bWxucz0iaHR0cDovL3d3dy53My5vcmcvMjAwMC9zdmciIHZpZXdCb3g9IjAgMCAzMiAzMiIvPg=="}
+			values = []any{cmp.Or(f.Tag.Get("example"), "globex"), "globex", "other.p-dns.test", "via-{tenant}@send.customer.example", "https://other.example", "#123456", "2000h", "-all", "v=DMARC1; p=reject", "de", "both", "send.customer.example", "delegated", logo.SVGPrefix + "PHN2ZyB4bWxucz0iaHR0cDovL3d3dy53My5vcmcvMjAwMC9zdmciIHZpZXdCb3g9IjAgMCAzMiAzMiIvPg=="}
 		case reflect.Map:
 			values = []any{map[string]string{"a": "b"}}
 		case reflect.Slice:

@@ -9,6 +9,7 @@ import (
 	"authd/api"
 	"authd/cluster/state/platform"
 	"authd/internal/cmdenv"
+	"authd/internal/secondaryconf"
 	"authd/zone"
 )
 
@@ -150,7 +151,7 @@ func (c *nameServerArgs) check() error {
 	case isOwn:
 		return cmdenv.Usagef("%s is served by the cluster's nodes. --software applies only to secondaries", c.Name)
 	}
-	wanted := api.SecondaryConfig{SignsZones: isOn(c.SignsZones)}
+	wanted := secondaryconf.Config{SignsZones: isOn(c.SignsZones)}
 	if isOn(c.ServesDelegatedZones) {
 		wanted.CatalogZone = zone.CatalogName.Host()
 	}
@@ -179,7 +180,7 @@ func (c *nameServerArgs) printNextSteps(s *session, secondary api.NameServer, ve
 		condition = "shows its new addresses. Then change them at the registrar"
 	}
 	fmt.Fprintf(s.Stdout, "1. Configure the secondary. Allow traffic to port 53 in both directions between it and %s:\n\n", strings.Join(config.Primaries, ", "))
-	if err := printSecondaryConfig(s.Stdout, config, c.Software); err != nil {
+	if err := printSecondaryConfig(s.Stdout, secondaryconf.Config(config), c.Software); err != nil {
 		return err
 	}
 	if config.SignsZones && len(config.DownstreamSecondaries) > 0 {
@@ -241,10 +242,10 @@ func printRegistrarChanges(w io.Writer, s api.NameServer) {
 
 // printSecondaryConfig prints a secondary's configuration for the given name server software, or
 // for all suitable software if that is "all".
-func printSecondaryConfig(w io.Writer, config api.SecondaryConfig, software string) error {
+func printSecondaryConfig(w io.Writer, config secondaryconf.Config, software string) error {
 	list := []string{software}
 	if software == "all" {
-		list = slices.DeleteFunc(slices.Clone(api.SecondarySoftware[:]), func(name string) bool {
+		list = slices.DeleteFunc(slices.Clone(secondaryconf.Software[:]), func(name string) bool {
 			return config.CheckSoftware(name) != nil
 		})
 	}
@@ -380,7 +381,7 @@ func (c *nameServerShowCmd) showSecondaryConfig(s *session) error {
 	if s.outputJSON {
 		return printJSON(s.Stdout, config)
 	}
-	return printSecondaryConfig(s.Stdout, config, c.Software)
+	return printSecondaryConfig(s.Stdout, secondaryconf.Config(config), c.Software)
 }
 
 // ownNameServers returns the name servers that the nodes serve.

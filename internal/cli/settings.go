@@ -9,6 +9,7 @@ import (
 
 	"authd/api"
 	"authd/internal/cmdenv"
+	"authd/internal/logo"
 )
 
 // settingsCmd implements "authd settings".
@@ -108,8 +109,8 @@ func (c *settingsSetCmd) Run(s *session) (err error) {
 }
 
 func (s *session) printSettings(settings api.Settings) error {
-	if logo, err := api.ParseLogoSize(settings.Logo); err == nil && !s.outputJSON {
-		settings.Logo = fmt.Sprintf("%s, %d bytes", logo.Format, logo.SizeBytes)
+	if l, err := logo.ParseSize(settings.Logo); err == nil && !s.outputJSON {
+		settings.Logo = fmt.Sprintf("%s, %d bytes", l.Format, l.SizeBytes)
 	}
 	return s.printObject(settings)
 }
@@ -135,9 +136,9 @@ func readLogo(file string) (string, error) {
 	if len(b) > maxLogoSize {
 		return "", fmt.Errorf("logo %s is larger than %d bytes: use a smaller image (128 x 128 pixels is enough)", file, maxLogoSize)
 	}
-	prefix := api.LogoPNGPrefix
+	prefix := logo.PNGPrefix
 	if bytes.HasPrefix(bytes.TrimSpace(b), []byte("<")) {
-		prefix = api.LogoSVGPrefix
+		prefix = logo.SVGPrefix
 	}
 	return prefix + base64.StdEncoding.EncodeToString(b), nil
 }

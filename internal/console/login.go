@@ -31,7 +31,7 @@ func (h *Handler) registerLogin(mux *http.ServeMux) {
 		case r.FormValue("cookie_rejected") != "":
 			form.ErrorText = "Your browser did not store the session cookie. Open this page over HTTPS and allow cookies for it."
 		}
-		h.renderLogin(w, r, http.StatusOK, form)
+		h.renderLogin(w, http.StatusOK, form)
 	})
 	mux.HandleFunc("POST /login", h.serveLogin)
 	mux.HandleFunc("GET /login/{code}", h.serveLoginCode)
@@ -54,13 +54,13 @@ func (h *Handler) serveLogout(w http.ResponseWriter, r *http.Request) {
 	}
 	if err != nil && !errors.Is(err, errInvalidSession) {
 		h.config.Logger.Warn("logout not recorded in the cluster; copies of the session cookie stay valid", "error", err)
-		h.renderLogin(w, r, http.StatusServiceUnavailable, loginForm{NextPath: "/", ErrorText: "You are signed out in this browser, but the cluster is not accepting changes, so a copy of your session cookie would remain valid for up to 12 hours. If the cookie may have been copied, revoke your access token."})
+		h.renderLogin(w, http.StatusServiceUnavailable, loginForm{NextPath: "/", ErrorText: "You are signed out in this browser, but the cluster is not accepting changes, so a copy of your session cookie would remain valid for up to 12 hours. If the cookie may have been copied, revoke your access token."})
 		return
 	}
 	http.Redirect(w, r, "/login", http.StatusSeeOther)
 }
 
-func (h *Handler) renderLogin(w http.ResponseWriter, r *http.Request, status int, form loginForm) {
+func (h *Handler) renderLogin(w http.ResponseWriter, status int, form loginForm) {
 	form.HasProvider = h.config.Provider != nil
 	h.render(w, status, "login", h.config.Appearance(), nil, form)
 }
@@ -84,7 +84,7 @@ func (h *Handler) serveLogin(w http.ResponseWriter, r *http.Request) {
 	form := loginForm{NextPath: safeRedirectPath(r.PostFormValue("next"))}
 	reject := func(status int, format string, args ...any) {
 		form.ErrorText = fmt.Sprintf(format, args...)
-		h.renderLogin(w, r, status, form)
+		h.renderLogin(w, status, form)
 	}
 	token := strings.TrimSpace(r.PostFormValue("token"))
 	if token == "" {
@@ -145,14 +145,14 @@ func (h *Handler) serveLoginCode(w http.ResponseWriter, r *http.Request) {
 		ok = h.startSession(w, r, token) == nil
 	}
 	if _, err := h.sessionFromRequest(r); !ok && errors.Is(err, errInvalidSession) {
-		h.renderLogin(w, r, http.StatusOK, loginForm{NextPath: "/", ErrorText: "This sign-in link was already used, and it works only once. Sign in with a token."})
+		h.renderLogin(w, http.StatusOK, loginForm{NextPath: "/", ErrorText: "This sign-in link was already used, and it works only once. Sign in with a token."})
 		return
 	}
-	h.renderPostLoginRedirect(w, r, "/")
+	h.renderPostLoginRedirect(w, "/")
 }
 
 // renderPostLoginRedirect renders a page that immediately refreshes to next.
-func (h *Handler) renderPostLoginRedirect(w http.ResponseWriter, r *http.Request, next string) {
+func (h *Handler) renderPostLoginRedirect(w http.ResponseWriter, next string) {
 	w.Header().Set("Refresh", "0; url="+next)
 	h.render(w, http.StatusOK, "signed-in", h.config.Appearance(), nil, nil)
 }
@@ -163,5 +163,5 @@ func isCrossOrigin(r *http.Request) bool {
 }
 
 func (h *Handler) rejectForgedForm(w http.ResponseWriter, r *http.Request) {
-	h.renderLogin(w, r, http.StatusForbidden, loginForm{NextPath: "/", ErrorText: "This form has expired or was submitted from another site. Nothing was changed. Go back, reload the page and try again."})
+	h.renderLogin(w, http.StatusForbidden, loginForm{NextPath: "/", ErrorText: "This form has expired or was submitted from another site. Nothing was changed. Go back, reload the page and try again."})
 }

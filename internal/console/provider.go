@@ -123,7 +123,7 @@ func (h *Handler) rejectIfLoginRateLimited(w http.ResponseWriter, r *http.Reques
 	}
 	seconds := int((wait + time.Second - 1) / time.Second)
 	w.Header().Set("Retry-After", fmt.Sprint(seconds))
-	h.renderLogin(w, r, http.StatusTooManyRequests, loginForm{NextPath: "/", ErrorText: fmt.Sprintf(
+	h.renderLogin(w, http.StatusTooManyRequests, loginForm{NextPath: "/", ErrorText: fmt.Sprintf(
 		"Too many failed sign-in attempts from your IP address. Sign in with a token, or try again in %s.", webui.FormatDuration(time.Duration(seconds)*time.Second))})
 	return true
 }
@@ -159,7 +159,7 @@ func (h *Handler) serveSSOCallback(w http.ResponseWriter, r *http.Request) {
 	if state == "" {
 		// Any web page can send a browser here, even through an image, so this does not count as a
 		// failure.
-		h.renderLogin(w, r, http.StatusForbidden, loginForm{NextPath: "/", ErrorText: "This login expired or was started in another browser. Log in again."})
+		h.renderLogin(w, http.StatusForbidden, loginForm{NextPath: "/", ErrorText: "This login expired or was started in another browser. Log in again."})
 		return
 	}
 	if h.rejectIfLoginRateLimited(w, r) {
@@ -176,16 +176,16 @@ func (h *Handler) serveSSOCallback(w http.ResponseWriter, r *http.Request) {
 		return
 	}
 	h.ssoLoginLimiter.recordSuccess(r.RemoteAddr)
-	h.renderPostLoginRedirect(w, r, next)
+	h.renderPostLoginRedirect(w, next)
 }
 
 // renderSSOError logs why a provider login failed, and shows the login page with an explanation.
 func (h *Handler) renderSSOError(w http.ResponseWriter, r *http.Request, err error) {
 	if p, ok := errors.AsType[*api.Problem](err); ok && p.Code == api.CodeForbidden {
 		h.config.Logger.Warn("identity provider login denied", "error", err)
-		h.renderLogin(w, r, p.Status, loginForm{NextPath: "/", ErrorText: p.Detail})
+		h.renderLogin(w, p.Status, loginForm{NextPath: "/", ErrorText: p.Detail})
 		return
 	}
 	h.config.Logger.Warn("identity provider login failed", "error", err)
-	h.renderLogin(w, r, http.StatusBadGateway, loginForm{NextPath: "/", ErrorText: "Single sign-on failed. Try again, or sign in with a token. See the node’s log for details."})
+	h.renderLogin(w, http.StatusBadGateway, loginForm{NextPath: "/", ErrorText: "Single sign-on failed. Try again, or sign in with a token. See the node’s log for details."})
 }

@@ -18,6 +18,7 @@ import (
 	"github.com/miekg/dns"
 
 	"authd/api"
+	"authd/internal/secondaryconf"
 	"authd/zone/zonetest"
 )
 
@@ -135,7 +136,7 @@ func (f *secondaryLab) killLeaderAndWrite() (leader int) {
 // startWithSecondaries starts a cluster and one secondary of each supported implementation.
 func startWithSecondaries(l *lab) *secondaryLab {
 	f := startSecondaryLab(l)
-	for i, software := range api.SecondarySoftware {
+	for i, software := range secondaryconf.Software {
 		f.secondaries = append(f.secondaries, f.addSecondary(fmt.Sprintf("far%d", i+1), software, fmt.Sprintf("192.0.2.%d", 61+i)))
 	}
 	return f

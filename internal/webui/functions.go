@@ -8,8 +8,8 @@ import (
 	"unicode"
 	"unicode/utf8"
 
-	"authd/api"
 	"authd/internal/i18n"
+	"authd/internal/logo"
 )
 
 // templateFuncs are available in the templates of every site.
@@ -89,7 +89,7 @@ type logoView struct {
 
 // newLogoView parses a logo's data URL. It returns nil if the URL is empty or invalid.
 func newLogoView(url string) *logoView {
-	l, err := api.ParseLogoSize(url)
+	l, err := logo.ParseSize(url)
 	if err != nil {
 		return nil
 	}

@@ -18,9 +18,6 @@ const (
 	// MaxAddressesPerHost is the maximum number of addresses of a name server or tracking host, so
 	// that an answer fits in one datagram.
 	MaxAddressesPerHost = 16
-	MaxLabelsPerObject  = 32  // per domain or pool
-	maxLabelKeyLen      = 63  // in bytes
-	MaxLabelValueLen    = 255 // in bytes
 	MaxDisplayTextLen   = 255 // in bytes; for tenant names, token notes and cluster IDs
 )
 

@@ -17,6 +17,7 @@ import (
 	"authd/cluster/state/apply"
 	"authd/internal/apiserver/request"
 	"authd/internal/domainconnect"
+	"authd/internal/logo"
 	"authd/zone"
 )
 
@@ -132,7 +133,7 @@ func parsePlatformName(text string) (string, error) {
 }
 
 func checkLogo(text string) error {
-	_, err := api.ParseLogo(text)
+	_, err := logo.Parse(text)
 	return err
 }
 

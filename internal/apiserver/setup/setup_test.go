@@ -16,6 +16,7 @@ import (
 	"authd/cluster/state"
 	"authd/internal/apiserver/servertest"
 	"authd/internal/apiserver/setup"
+	"authd/internal/logo"
 	"authd/internal/snippet"
 	"authd/zone"
 )
@@ -246,7 +247,7 @@ func TestAppearanceIsValidated(t *testing.T) {
 		if err := png.Encode(&b, image.NewGray(image.Rect(0, 0, width, height))); err != nil {
 			t.Fatal(err)
 		}
-		return api.LogoPNGPrefix + base64.StdEncoding.EncodeToString(b.Bytes())
+		return logo.PNGPrefix + base64.StdEncoding.EncodeToString(b.Bytes())
 	}
 	good := api.Appearance{
 		Name: "Acmé", Color: "#1d56c9", Logo: logo(64, 64), HomeURL: "https://acme.example/", ReturnURL: "https://app.acme.example/mail?x=1", HelpContact: "help@acme.example",

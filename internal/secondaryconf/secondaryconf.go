@@ -1,4 +1,5 @@
-package api
+// Package secondaryconf writes the configuration of a secondary for Knot, BIND, NSD and PowerDNS.
+package secondaryconf
 
 import (
 	"errors"
@@ -6,57 +7,37 @@ import (
 	"net/netip"
 	"slices"
 	"strings"
+
+	"authd/api"
 )
 
-// SecondarySoftware lists the name server programs that [SecondaryConfig.Render] supports.
-var SecondarySoftware = [...]string{"knot", "bind", "nsd", "powerdns"}
+// Software lists the name server programs that [Config.Render] supports.
+var Software = [...]string{"knot", "bind", "nsd", "powerdns"}
 
-// A SecondaryConfig holds the settings that a secondary needs for zone transfers.
-type SecondaryConfig struct {
-	Name string `json:"name" example:"backup1"`
-	// TSIGKeyName is the name of the TSIG key (RFC 8945) that signs all messages between the
-	// secondary and the nodes.
-	TSIGKeyName           string       `json:"tsig_key_name" example:"authd-backup1" doc:"Name of the TSIG key."`
-	TSIGAlgorithm         string       `json:"tsig_algorithm" example:"hmac-sha256"`
-	TSIGSecret            SecretString `json:"tsig_secret" doc:"Base64-encoded TSIG secret. It grants read access to all platform zones."`
-	Primaries             []string     `json:"primaries" nullable:"false" example:"[\"192.0.2.53\"]" doc:"Addresses of the nodes' name servers. Each serves all zones."`
-	Zones                 []string     `json:"zones" nullable:"false" example:"[\"p-dns.test\"]"`
-	CatalogZone           string       `json:"catalog_zone,omitempty" example:"catalog.authd.invalid" doc:"Catalog zone (RFC 9432) that lists the zones of delegated domains. Omitted if the secondary does not transfer them."`
-	SignsZones            bool         `json:"signs_zones,omitempty" doc:"Whether the secondary signs the platform zones with DNSSEC."`
-	DownstreamSecondaries []string     `json:"downstream_secondaries,omitempty" nullable:"false" example:"[\"198.51.100.53\"]" doc:"For the signing secondary, the addresses of the other secondaries that transfer the signed zones from it."`
-	// SigningSecondary is nil if the secondary transfers all zones from the nodes.
-	SigningSecondary *SigningSecondary `json:"signing_secondary,omitempty" doc:"Signing secondary from which to transfer the platform zones, instead of from the nodes."`
-}
-
-// A SigningSecondary is the secondary that signs the platform zones with DNSSEC. The other
-// secondaries transfer those zones from it.
-type SigningSecondary struct {
-	TSIGKeyName string       `json:"tsig_key_name" example:"authd-signer1" doc:"Name of the signing secondary's TSIG key."`
-	TSIGSecret  SecretString `json:"tsig_secret" doc:"Base64-encoded TSIG secret of the signing secondary."`
-	Addresses   []string     `json:"addresses" nullable:"false" example:"[\"203.0.113.53\"]"`
-}
+// A Config holds the settings that the API returns for a secondary.
+type Config api.SecondaryConfig
 
 // transferSource returns the addresses and TSIG key with which the secondary transfers the platform
 // zones.
-func (c SecondaryConfig) transferSource() SigningSecondary {
+func (c Config) transferSource() api.SigningSecondary {
 	if c.SigningSecondary != nil {
 		return *c.SigningSecondary
 	}
-	return SigningSecondary{TSIGKeyName: c.TSIGKeyName, TSIGSecret: c.TSIGSecret, Addresses: c.Primaries}
+	return api.SigningSecondary{TSIGKeyName: c.TSIGKeyName, TSIGSecret: c.TSIGSecret, Addresses: c.Primaries}
 }
 
 // tsigKeys returns the TSIG keys that the secondary needs, starting with its own.
-func (c SecondaryConfig) tsigKeys() []SigningSecondary {
-	list := []SigningSecondary{{TSIGKeyName: c.TSIGKeyName, TSIGSecret: c.TSIGSecret}}
+func (c Config) tsigKeys() []api.SigningSecondary {
+	list := []api.SigningSecondary{{TSIGKeyName: c.TSIGKeyName, TSIGSecret: c.TSIGSecret}}
 	if c.SigningSecondary != nil {
 		list = append(list, *c.SigningSecondary)
 	}
 	return list
 }
 
-// Render returns the configuration text for software, which must be in [SecondarySoftware].
+// Render returns the configuration text for software, which must be in [Software].
 // Comments in the text explain where to install it.
-func (c SecondaryConfig) Render(software string) (string, error) {
+func (c Config) Render(software string) (string, error) {
 	err := c.validate()
 	if err == nil {
 		err = c.CheckSoftware(software)
@@ -77,8 +58,8 @@ func (c SecondaryConfig) Render(software string) (string, error) {
 
 // CheckSoftware returns an error if authd cannot render a configuration for software that covers
 // all of this secondary's roles.
-func (c SecondaryConfig) CheckSoftware(software string) error {
-	supported, qualifier := SecondarySoftware[:], ""
+func (c Config) CheckSoftware(software string) error {
+	supported, qualifier := Software[:], ""
 	switch {
 	// Test the strictest role first: each list is a subset of the next.
 	case c.SignsZones:
@@ -96,7 +77,7 @@ func (c SecondaryConfig) CheckSoftware(software string) error {
 
 // validate checks that c is complete, and that its names, addresses and secrets cannot inject text
 // into a configuration file.
-func (c SecondaryConfig) validate() error {
+func (c Config) validate() error {
 	if len(c.Zones) == 0 {
 		return errors.New("there is no platform zone yet: add one with authd zone add")
 	}
@@ -118,7 +99,7 @@ func (c SecondaryConfig) validate() error {
 			return fmt.Errorf("%q is not an IP address", a)
 		}
 	}
-	for _, secret := range []SecretString{c.TSIGSecret, source.TSIGSecret} {
+	for _, secret := range []api.SecretString{c.TSIGSecret, source.TSIGSecret} {
 		if secret == "" || strings.Trim(string(secret), "ABCDEFGHIJKLMNOPQRSTUVWXYZabcdefghijklmnopqrstuvwxyz0123456789+/=") != "" {
 			return errors.New("the TSIG secret is not valid base64")
 		}
@@ -129,7 +110,7 @@ func (c SecondaryConfig) validate() error {
 // retransferCommands returns command, repeated for each platform zone, to force full zone
 // transfers. The secondary's primary may have changed, and incremental transfers from the new one
 // would leave signatures missing or stale.
-func (c SecondaryConfig) retransferCommands(command string) (commands string) {
+func (c Config) retransferCommands(command string) (commands string) {
 	if c.SignsZones {
 		return "" // a signing secondary would lose its signatures meanwhile
 	}
@@ -140,7 +121,7 @@ func (c SecondaryConfig) retransferCommands(command string) (commands string) {
 }
 
 // renderBIND returns a configuration for BIND 9.16 or later. Delegated domains need 9.18.3.
-func (c SecondaryConfig) renderBIND() string {
+func (c Config) renderBIND() string {
 	var b strings.Builder
 	line := func(format string, args ...any) { fmt.Fprintf(&b, format+"\n", args...) }
 	if c.CatalogZone != "" {
@@ -192,7 +173,7 @@ func (c SecondaryConfig) renderBIND() string {
 }
 
 // writeBINDZones writes a zone statement for each platform zone.
-func (c SecondaryConfig) writeBINDZones(line func(format string, args ...any), primariesName, keys string) {
+func (c Config) writeBINDZones(line func(format string, args ...any), primariesName, keys string) {
 	for _, z := range c.Zones {
 		line("zone %q {", z)
 		line("    type secondary;")
@@ -215,7 +196,7 @@ func (c SecondaryConfig) writeBINDZones(line func(format string, args ...any), p
 }
 
 // formatBINDAlsoNotify formats the other secondaries as the contents of a BIND also-notify list.
-func formatBINDAlsoNotify(c SecondaryConfig) string {
+func formatBINDAlsoNotify(c Config) string {
 	var list []string
 	for _, a := range c.DownstreamSecondaries {
 		list = append(list, fmt.Sprintf("%s key %q;", a, c.TSIGKeyName))
@@ -228,7 +209,7 @@ func formatBINDAlsoNotify(c SecondaryConfig) string {
 const nsdZoneWriteSeconds = 5
 
 // renderNSD returns a configuration for NSD 4.3 or later.
-func (c SecondaryConfig) renderNSD() string {
+func (c Config) renderNSD() string {
 	var b strings.Builder
 	line := func(format string, args ...any) { fmt.Fprintf(&b, format+"\n", args...) }
 	line("# NSD: write this to /etc/nsd/nsd.conf.d/authd.conf. Then run: systemctl restart nsd%s", c.retransferCommands("; nsd-control force_transfer"))
@@ -269,7 +250,7 @@ func (c SecondaryConfig) renderNSD() string {
 // The commands leave IXFR disabled. After an incremental transfer, PowerDNS answers NXDOMAIN for
 // empty non-terminals such as ID.dkim.ZONE, and resolvers then do not look for keys below them (RFC
 // 8020).
-func (c SecondaryConfig) renderPowerDNS() string {
+func (c Config) renderPowerDNS() string {
 	var b strings.Builder
 	line := func(format string, args ...any) { fmt.Fprintf(&b, format+"\n", args...) }
 	line("# PowerDNS requires a database. These commands are for SQLite (launch=gsqlite3 in pdns.conf). For another backend, replace gsqlite3.")
@@ -307,4 +288,109 @@ func isConfigSafeName(name string) bool {
 	return name != "" && !strings.ContainsFunc(name, func(c rune) bool {
 		return (c < 'a' || c > 'z') && (c < 'A' || c > 'Z') && (c < '0' || c > '9') && c != '-' && c != '_' && c != '.'
 	})
+}
+
+// A knotConfigBuilder builds a Knot DNS configuration.
+type knotConfigBuilder struct{ strings.Builder }
+
+func (b *knotConfigBuilder) writeLine(format string, args ...any) {
+	fmt.Fprintf(b, format+"\n", args...)
+}
+
+// writeRemotes writes a remote for each address, and returns their IDs separated by commas.
+func (b *knotConfigBuilder) writeRemotes(name, key string, addresses []string) string {
+	var list []string
+	for i, a := range addresses {
+		list = append(list, fmt.Sprintf("%s%d", name, i+1))
+		b.writeLine("  - id: %s", list[i])
+		b.writeLine("    address: %s", a)
+		b.writeLine("    key: %s", key)
+	}
+	return strings.Join(list, ", ")
+}
+
+// renderKnot returns a configuration for Knot DNS 3.0 or later. Delegated domains need 3.2.
+func (c Config) renderKnot() string {
+	b := new(knotConfigBuilder)
+	b.writeLine("# Knot DNS: add this to /etc/knot/knot.conf, replacing any earlier configuration from authd. Then run: knotc reload%s", c.retransferCommands("; knotc zone-retransfer"))
+	b.writeLine("# The server section needs a listen address, such as listen: 0.0.0.0@53. Restart Knot after changing it.")
+	b.writeLine("key:")
+	for _, k := range c.tsigKeys() {
+		b.writeLine("  - id: %s", k.TSIGKeyName)
+		b.writeLine("    algorithm: %s", c.TSIGAlgorithm)
+		b.writeLine("    secret: %s", string(k.TSIGSecret))
+	}
+	b.writeLine("remote:")
+	nodes := b.writeRemotes("authd", c.TSIGKeyName, c.Primaries)
+	followers := b.writeRemotes("follower", c.TSIGKeyName, c.DownstreamSecondaries)
+	signer := ""
+	if c.SigningSecondary != nil {
+		signer = b.writeRemotes("signer", c.SigningSecondary.TSIGKeyName, c.SigningSecondary.Addresses)
+	}
+	b.writeLine("acl:")
+	b.writeLine("  - id: authd")
+	b.writeLine("    key: %s", c.TSIGKeyName)
+	b.writeLine("    action: [notify, query, transfer]")
+	template := "authd"
+	switch {
+	case c.SigningSecondary != nil:
+		template = "signed"
+		b.writeLine("  - id: signer")
+		b.writeLine("    key: %s", c.SigningSecondary.TSIGKeyName)
+		b.writeLine("    action: notify")
+	case c.SignsZones:
+		template = "signed"
+		b.writeLine("policy:")
+		b.writeLine("  - id: authd")
+		b.writeLine("    single-type-signing: on")
+		b.writeLine("    nsec3: on") // NSEC would let anyone enumerate the domain IDs
+		b.writeLine("    nsec3-iterations: 0")
+		b.writeLine("    nsec3-salt-length: 0")
+		b.writeLine("    rrsig-refresh: 7d") // lets the other secondaries answer for a week without this server
+	}
+	b.writeLine("template:")
+	b.writeLine("  - id: authd")
+	b.writeLine("    master: [%s]", nodes)
+	b.writeLine("    acl: authd")
+	switch {
+	case c.SigningSecondary != nil:
+		b.writeLine("  - id: signed")
+		b.writeLine("    master: [%s]", signer)
+		b.writeLine("    acl: [authd, signer]")
+	case c.SignsZones:
+		b.writeSigningTemplate(nodes, followers)
+	}
+	b.writeLine("zone:")
+	for _, z := range c.Zones {
+		b.writeLine("  - domain: %s", z)
+		b.writeLine("    template: %s", template)
+	}
+	c.writeKnotCatalog(b)
+	return b.String()
+}
+
+// writeSigningTemplate writes the template for the zones that this server signs.
+func (b *knotConfigBuilder) writeSigningTemplate(nodes, followers string) {
+	b.writeLine("  - id: signed")
+	b.writeLine("    master: [%s]", nodes)
+	b.writeLine("    acl: authd")
+	if followers != "" {
+		b.writeLine("    notify: [%s]", followers)
+	}
+	b.writeLine("    dnssec-signing: on")
+	b.writeLine("    dnssec-policy: authd")
+	b.writeLine("    serial-policy: unixtime")
+}
+
+// writeKnotCatalog writes the catalog zone that lists the delegated domains, if c has one.
+func (c Config) writeKnotCatalog(b *knotConfigBuilder) {
+	if c.CatalogZone == "" {
+		return
+	}
+	b.writeLine("  - domain: %s", c.CatalogZone)
+	b.writeLine("    template: authd")
+	b.writeLine("    catalog-role: interpret")
+	b.writeLine("    catalog-template: authd")
+	b.writeLine("# With more than 10,000 delegated domains, add this to the server section and restart Knot:")
+	b.writeLine("#     remote-pool-limit: 16")
 }

@@ -1,4 +1,4 @@
-package api_test
+package secondaryconf
 
 import (
 	"os"
@@ -11,8 +11,8 @@ import (
 	"authd/zone/zonetest"
 )
 
-func testSecondaryConfig() api.SecondaryConfig {
-	return api.SecondaryConfig{
+func testSecondaryConfig() Config {
+	return Config{
 		Name: "backup1", TSIGKeyName: "authd-backup1", TSIGAlgorithm: "hmac-sha256", TSIGSecret: "c2VjcmV0IG9mIGEgc2Vjb25kYXJ5IGZvciB0ZXN0cyE=",
 		Primaries: []string{"192.0.2.53", "2001:db8::53"}, Zones: []string{"p-dns.test", "q-dns.test"},
 	}
@@ -31,7 +31,7 @@ func TestSecondaryConfigPassesServerCheckers(t *testing.T) {
 	followerWithoutCatalog.CatalogZone = ""
 	for _, c := range []struct {
 		name, software string
-		config         api.SecondaryConfig
+		config         Config
 		command        []string
 	}{
 		{"knot", "knot", testSecondaryConfig(), []string{"knotc", "-c", "FILE", "conf-check"}},
@@ -66,7 +66,7 @@ func TestSecondaryConfigPassesServerCheckers(t *testing.T) {
 
 func TestSecondaryConfigListsPrimariesAndZones(t *testing.T) {
 	c := testSecondaryConfig()
-	for _, software := range api.SecondarySoftware {
+	for _, software := range Software {
 		text, err := c.Render(software)
 		if err != nil {
 			t.Fatal(err)
@@ -80,13 +80,13 @@ func TestSecondaryConfigListsPrimariesAndZones(t *testing.T) {
 }
 
 func TestSecondaryConfigRejectsInvalidInput(t *testing.T) {
-	for want, change := range map[string]func(*api.SecondaryConfig){
-		`"p-dns.test; };" is not a valid name`:  func(c *api.SecondaryConfig) { c.Zones = []string{"p-dns.test; };"} },
-		`"192.0.2.53 # x" is not an IP address`: func(c *api.SecondaryConfig) { c.Primaries = []string{"192.0.2.53 # x"} },
-		"the TSIG secret is not valid base64":   func(c *api.SecondaryConfig) { c.TSIGSecret = "a\nb" },
-		"there is no platform zone yet":         func(c *api.SecondaryConfig) { c.Zones = nil },
-		"no name server has an address":         func(c *api.SecondaryConfig) { c.Primaries = nil },
-		`"$(id)" is not a valid name`:           func(c *api.SecondaryConfig) { c.TSIGKeyName = "$(id)" },
+	for want, change := range map[string]func(*Config){
+		`"p-dns.test; };" is not a valid name`:  func(c *Config) { c.Zones = []string{"p-dns.test; };"} },
+		`"192.0.2.53 # x" is not an IP address`: func(c *Config) { c.Primaries = []string{"192.0.2.53 # x"} },
+		"the TSIG secret is not valid base64":   func(c *Config) { c.TSIGSecret = "a\nb" },
+		"there is no platform zone yet":         func(c *Config) { c.Zones = nil },
+		"no name server has an address":         func(c *Config) { c.Primaries = nil },
+		`"$(id)" is not a valid name`:           func(c *Config) { c.TSIGKeyName = "$(id)" },
 	} {
 		c := testSecondaryConfig()
 		change(&c)

@@ -1,4 +1,4 @@
-package api
+package logo
 
 import (
 	"bytes"
@@ -9,18 +9,18 @@ import (
 	"testing"
 )
 
-func TestParseLogo(t *testing.T) {
+func TestParse(t *testing.T) {
 	pngURL := func(width, height int) string {
 		var b bytes.Buffer
 		if err := png.Encode(&b, image.NewGray(image.Rect(0, 0, width, height))); err != nil {
 			t.Fatal(err)
 		}
-		return LogoPNGPrefix + base64.StdEncoding.EncodeToString(b.Bytes())
+		return PNGPrefix + base64.StdEncoding.EncodeToString(b.Bytes())
 	}
 	svgURL := func(content string) string {
-		return LogoSVGPrefix + base64.StdEncoding.EncodeToString([]byte(`<?xml version="1.0"?><!DOCTYPE svg PUBLIC "x" "y"><svg xmlns="http://www.w3.org/2000/svg" xmlns:xlink="http://www.w3.org/1999/xlink" viewBox="0 0 120,30">`+content+`</svg>`))
+		return SVGPrefix + base64.StdEncoding.EncodeToString([]byte(`<?xml version="1.0"?><!DOCTYPE svg PUBLIC "x" "y"><svg xmlns="http://www.w3.org/2000/svg" xmlns:xlink="http://www.w3.org/1999/xlink" viewBox="0 0 120,30">`+content+`</svg>`))
 	}
-	rawSVGURL := func(s string) string { return LogoSVGPrefix + base64.StdEncoding.EncodeToString([]byte(s)) }
+	rawSVGURL := func(s string) string { return SVGPrefix + base64.StdEncoding.EncodeToString([]byte(s)) }
 	for name, c := range map[string]struct {
 		url      string
 		wordmark bool
@@ -35,8 +35,8 @@ func TestParseLogo(t *testing.T) {
 		"not a number":       {rawSVGURL(`<svg xmlns="http://www.w3.org/2000/svg" viewBox="0 0 NaN NaN"/>`), false, "viewBox"},
 		"infinite size":      {rawSVGURL(`<svg xmlns="http://www.w3.org/2000/svg" viewBox="0 0 Inf Inf"/>`), false, "viewBox"},
 		"not a data URL":     {"https://acme.example/logo.png", false, "must be a PNG or SVG data URL"},
-		"newline in base64":  {LogoPNGPrefix + "A\nAA", false, "not valid base64"},
-		"not an image":       {LogoPNGPrefix + "AAAA", false, "not a PNG"},
+		"newline in base64":  {PNGPrefix + "A\nAA", false, "not valid base64"},
+		"not an image":       {PNGPrefix + "AAAA", false, "not a PNG"},
 		"text":               {rawSVGURL("hello"), false, "not an SVG"},
 		"HTML":               {rawSVGURL(`<html xmlns="http://www.w3.org/1999/xhtml"/>`), false, "root element is html"},
 		"no size":            {rawSVGURL(`<svg xmlns="http://www.w3.org/2000/svg" width="10"/>`), false, "viewBox"},
@@ -55,29 +55,29 @@ func TestParseLogo(t *testing.T) {
 		"external image":     {svgURL(`<image href="https://tracker.example/x.png"/>`), false, "tracker.example"},
 		"entities":           {rawSVGURL(`<!DOCTYPE svg [<!ENTITY a "aaaa">]><svg xmlns="http://www.w3.org/2000/svg" viewBox="0 0 9 9"/>`), false, "entities"},
 	} {
-		l, err := ParseLogo(c.url)
+		l, err := Parse(c.url)
 		if c.want == "" && (err != nil || l.IsWordmark() != c.wordmark) || c.want != "" && (err == nil || !strings.Contains(err.Error(), c.want)) {
-			t.Errorf("%s: ParseLogo() = %+v, %v, want wordmark %t and error %q", name, l, err, c.wordmark, c.want)
+			t.Errorf("%s: Parse() = %+v, %v, want wordmark %t and error %q", name, l, err, c.wordmark, c.want)
 		}
 	}
 }
 
 // Unauthenticated clients can request pages with a logo at any rate, so finding its size must be
 // cheap.
-func TestParseLogoSizeSkipsSVGBody(t *testing.T) {
+func TestParseSizeSkipsSVGBody(t *testing.T) {
 	svg := `<svg xmlns="http://www.w3.org/2000/svg" viewBox="0 0 20 10">` + strings.Repeat(`<g a="b"/>`, 3500) + `</svg>`
-	url := LogoSVGPrefix + base64.StdEncoding.EncodeToString([]byte(svg))
-	full, err := ParseLogo(url)
-	size, sizeErr := ParseLogoSize(url)
+	url := SVGPrefix + base64.StdEncoding.EncodeToString([]byte(svg))
+	full, err := Parse(url)
+	size, sizeErr := ParseSize(url)
 	if err != nil || sizeErr != nil || size != full || !size.IsWordmark() {
-		t.Errorf("ParseLogo() = %+v, %v and ParseLogoSize() = %+v, %v, want the same wordmark", full, err, size, sizeErr)
+		t.Errorf("Parse() = %+v, %v and ParseSize() = %+v, %v, want the same wordmark", full, err, size, sizeErr)
 	}
-	if n := testing.AllocsPerRun(10, func() { _, _ = ParseLogoSize(url) }); n > 100 {
-		t.Errorf("ParseLogoSize made %v allocations, want at most 100", n)
+	if n := testing.AllocsPerRun(10, func() { _, _ = ParseSize(url) }); n > 100 {
+		t.Errorf("ParseSize made %v allocations, want at most 100", n)
 	}
-	for _, bad := range []string{"", "javascript:alert(1)", LogoSVGPrefix + "PGcvPg==", LogoSVGPrefix + "!"} {
-		if _, err := ParseLogoSize(bad); err == nil {
-			t.Errorf("ParseLogoSize(%q) succeeded, want error", bad)
+	for _, bad := range []string{"", "javascript:alert(1)", SVGPrefix + "PGcvPg==", SVGPrefix + "!"} {
+		if _, err := ParseSize(bad); err == nil {
+			t.Errorf("ParseSize(%q) succeeded, want error", bad)
 		}
 	}
 }

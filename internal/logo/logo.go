@@ -1,4 +1,5 @@
-package api
+// Package logo validates the image that brands the pages.
+package logo
 
 import (
 	"bytes"
@@ -14,7 +15,7 @@ import (
 	"strings"
 )
 
-// A Logo describes the image in the data URL of [Appearance.Logo].
+// A Logo describes the image in a data URL.
 type Logo struct {
 	Format        string // PNG or SVG
 	SizeBytes     int
@@ -23,8 +24,8 @@ type Logo struct {
 
 // Prefixes of the data URLs that are accepted as logos.
 const (
-	LogoPNGPrefix = "data:image/png;base64,"
-	LogoSVGPrefix = "data:image/svg+xml;base64,"
+	PNGPrefix = "data:image/png;base64,"
+	SVGPrefix = "data:image/svg+xml;base64,"
 )
 
 // Limits on a logo's dimensions, so that it fits in a page's header.
@@ -36,27 +37,27 @@ const (
 // IsWordmark reports whether the logo is wide enough to be assumed to contain the platform's name.
 func (l Logo) IsWordmark() bool { return l.Width >= 2*l.Height }
 
-// ParseLogo parses the data URL of a logo. It rejects images that pages cannot display, and SVGs
+// Parse parses the data URL of a logo. It rejects images that pages cannot display, and SVGs
 // with scripts or external references that are easy to detect.
 //
 // An accepted SVG is still not safe to inline in HTML. Show logos only in an <img> element, where
 // browsers neither run an SVG's scripts nor load its resources.
-func ParseLogo(url string) (l Logo, err error) { return parseLogo(url, parseSVG) }
+func Parse(url string) (l Logo, err error) { return parseLogo(url, parseSVG) }
 
-// ParseLogoSize is like [ParseLogo], but parses only as much as it needs to find the size. Use it
+// ParseSize is like [Parse], but parses only as much as it needs to find the size. Use it
 // for logos that were validated earlier, because unauthenticated clients can request pages with
 // logos at any rate.
-func ParseLogoSize(url string) (l Logo, err error) { return parseLogo(url, parseSVGSize) }
+func ParseSize(url string) (l Logo, err error) { return parseLogo(url, parseSVGSize) }
 
 func parseLogo(url string, parseSVGFunc func(raw []byte) (Logo, error)) (l Logo, err error) {
 	parse := parsePNG
-	encoded, ok := strings.CutPrefix(url, LogoPNGPrefix)
+	encoded, ok := strings.CutPrefix(url, PNGPrefix)
 	if !ok {
 		parse = parseSVGFunc
-		encoded, ok = strings.CutPrefix(url, LogoSVGPrefix)
+		encoded, ok = strings.CutPrefix(url, SVGPrefix)
 	}
 	if !ok {
-		return l, fmt.Errorf("the logo must be a PNG or SVG data URL that begins with %s or %s", LogoPNGPrefix, LogoSVGPrefix)
+		return l, fmt.Errorf("the logo must be a PNG or SVG data URL that begins with %s or %s", PNGPrefix, SVGPrefix)
 	}
 	raw, err := base64.StdEncoding.Strict().DecodeString(encoded)
 	if err != nil || strings.ContainsAny(encoded, "\r\n") {
