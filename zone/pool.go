@@ -60,7 +60,8 @@ type Pool struct {
 // RenderPool validates and compiles the plan of a pool.
 func RenderPool(p PoolPlan) (*Pool, error) {
 	out := &Pool{number: p.Number, serial: p.Serial}
-	for _, step := range []func(*PoolPlan) error{out.renderSPF, out.renderMX, out.renderTrackingHost, out.renderCAA, out.renderDMARC} {
+	steps := []func(*PoolPlan) error{out.renderSPF, out.renderMX, out.renderTrackingHost, out.renderCAA, out.renderDMARC}
+	for _, step := range steps {
 		if err := step(&p); err != nil {
 			return nil, fmt.Errorf("rendering pool %s: %w", quoteInput(p.ID), err)
 		}
@@ -101,15 +102,18 @@ func (p *Pool) renderSPF(plan *PoolPlan) error {
 	text := formatSPF(plan.SPF, plan.SPFAll)
 	if len(text) > MaxSPFLength {
 		if plan.IncludeBase == "" {
-			return fmt.Errorf("spf: the record is too long (%d bytes) and cannot be split without a platform zone", len(text))
+			return fmt.Errorf("spf: the record is too long (%d bytes) and cannot be split without a platform zone",
+				len(text))
 		}
 		var err error
 		if text, err = p.splitSPF(plan); err != nil {
 			return err
 		}
 	}
-	if lookups := CountSPFLookups(plan.SPF) + len(p.spfIncludes); lookups > maxPoolSPFLookups || len(text) > MaxSPFLength {
-		return fmt.Errorf("spf: %d mechanisms need %d includes, but the limit is %d (RFC 7208 section 4.6.4): merge address ranges, or use fewer includes",
+	lookups := CountSPFLookups(plan.SPF) + len(p.spfIncludes)
+	if lookups > maxPoolSPFLookups || len(text) > MaxSPFLength {
+		return fmt.Errorf("spf: %d mechanisms need %d includes, but the limit is %d (RFC 7208 section 4.6.4): "+
+			"merge address ranges, or use fewer includes",
 			len(plan.SPF), lookups, maxPoolSPFLookups)
 	}
 	p.spf = newWireTXT(TTLMail, text)
@@ -131,8 +135,11 @@ func checkPoolSPFMechanism(m string) error {
 	}
 	address, prefix, hasPrefix := strings.Cut(text, "/")
 	ip, err := netip.ParseAddr(address)
-	if err != nil || ip.Zone() != "" || (family != "ip4" || !ip.Is4()) && (family != "ip6" || !ip.Is6() || ip.Is4In6()) {
-		return fmt.Errorf("spf mechanism %s: must have the form ip4:192.0.2.0/24, ip6:2001:db8::/32 or include:relay.example", quoteInput(m))
+	isOfFamily := family == "ip4" && ip.Is4() || family == "ip6" && ip.Is6() && !ip.Is4In6()
+	if err != nil || ip.Zone() != "" || !isOfFamily {
+		return fmt.Errorf(
+			"spf mechanism %s: must have the form ip4:192.0.2.0/24, ip6:2001:db8::/32 or include:relay.example",
+			quoteInput(m))
 	}
 	if !hasPrefix {
 		return nil
@@ -193,7 +200,8 @@ func newMXRRset(list []MX) (wireRRset, error) {
 			return wireRRset{}, fmt.Errorf("mx: host %q is not a valid name", mx.Host)
 		}
 		if mx.Host == Root && len(list) > 1 {
-			return wireRRset{}, fmt.Errorf("mx: a null MX cannot be combined with other MX records (RFC 7505 section 3)")
+			return wireRRset{}, fmt.Errorf(
+				"mx: a null MX cannot be combined with other MX records (RFC 7505 section 3)")
 		}
 		data = append(data, append([]byte{byte(mx.Preference >> 8), byte(mx.Preference)}, mx.Host...))
 	}

@@ -97,10 +97,12 @@ func (w clusterRules) setSettings(c SetSettings) Result {
 		return rejected(r)
 	}
 	if old.ClusterID != "" && s.ClusterID != old.ClusterID {
-		return rejected(apply.Conflict("cluster_id", "the cluster ID is %s and cannot be changed to %s", apply.Quote(old.ClusterID), apply.Quote(s.ClusterID)))
+		return rejected(apply.Conflict("cluster_id", "the cluster ID is %s and cannot be changed to %s",
+			apply.Quote(old.ClusterID), apply.Quote(s.ClusterID)))
 	}
 	if s.Brand != "" && (!isValidLabel(s.Brand) || len(s.Brand) > maxBrandLen) {
-		return rejected(apply.Invalid("brand_label", "%s must be a single label of at most %d letters, digits and hyphens", apply.Quote(s.Brand), maxBrandLen))
+		return rejected(apply.Invalid("brand_label",
+			"%s must be a single label of at most %d letters, digits and hyphens", apply.Quote(s.Brand), maxBrandLen))
 	}
 	if s.KeyTiming != old.KeyTiming && w.domains.Len() > 0 {
 		return rejected(apply.Conflict("", "the timing of keys cannot change while there are domains"))
@@ -108,7 +110,8 @@ func (w clusterRules) setSettings(c SetSettings) Result {
 	fields := s.fields()
 	for _, name := range slices.Sorted(maps.Keys(fields)) {
 		if text := fields[name]; len(text) > maxSettingLen || apply.HasControlChars(text) {
-			return rejected(apply.Invalid(name, "%s must be at most %d bytes long and contain no control characters", apply.Quote(text), maxSettingLen))
+			return rejected(apply.Invalid(name, "%s must be at most %d bytes long and contain no control characters",
+				apply.Quote(text), maxSettingLen))
 		}
 	}
 	if logo := s.Appearance.Logo; len(logo) > maxLogoSize || !apply.IsPrintableASCII(logo) {

@@ -61,13 +61,15 @@ func (v StorageVersion) Check() error {
 	if v.Release != "" {
 		release = "authd " + v.Release + " or later"
 	}
-	return fmt.Errorf("%w: the data has storage version %d, but this program supports only up to %d: install %s", ErrReleaseTooOld, v.Number, MaxStorageVersion, release)
+	return fmt.Errorf("%w: the data has storage version %d, but this program supports only up to %d: install %s",
+		ErrReleaseTooOld, v.Number, MaxStorageVersion, release)
 }
 
 // incompatibleReleaseError returns an error that wraps ErrIncompatibleRelease, for data from an
 // unknown release.
 func incompatibleReleaseError(format string, args ...any) error {
-	return fmt.Errorf("%w: %w: install the release that the other nodes run", ErrIncompatibleRelease, fmt.Errorf(format, args...))
+	return fmt.Errorf("%w: %w: install the release that the other nodes run",
+		ErrIncompatibleRelease, fmt.Errorf(format, args...))
 }
 
 const (
@@ -114,9 +116,12 @@ func (w clusterRules) setStorageVersion(c SetStorageVersion) Result {
 	case c.StorageVersion.Number <= w.storageVersion():
 		return resultUnchanged
 	case len(c.StorageVersion.Release) > maxReleaseNameLen:
-		return rejected(apply.Invalid("release", "the release name has %d bytes, and at most %d are allowed", len(c.StorageVersion.Release), maxReleaseNameLen))
+		return rejected(apply.Invalid("release", "the release name has %d bytes, and at most %d are allowed",
+			len(c.StorageVersion.Release), maxReleaseNameLen))
 	case w.nonPlatformSettings.StorageVersionPinned:
-		return rejected(apply.Conflict("storage_version", "the storage version is pinned at %d. To unpin it, run: authd settings set --no-storage-version-pinned", w.storageVersion()))
+		return rejected(apply.Conflict("storage_version",
+			"the storage version is pinned at %d. To unpin it, run: authd settings set --no-storage-version-pinned",
+			w.storageVersion()))
 	}
 	before := w.versionFields()
 	if r := w.raiseStorageVersion(c.StorageVersion); r != nil {
@@ -207,7 +212,8 @@ func fieldStorageVersion(f reflect.StructField) uint16 {
 	}
 	version, err := strconv.ParseUint(text, 10, 16)
 	if err != nil || version > MaxStorageVersion {
-		panic(fmt.Sprintf("field %s has invalid tag since:%q: MaxStorageVersion is %d", f.Name, text, MaxStorageVersion))
+		panic(fmt.Sprintf("field %s has invalid tag since:%q: MaxStorageVersion is %d",
+			f.Name, text, MaxStorageVersion))
 	}
 	return uint16(version)
 }

@@ -19,7 +19,7 @@ type nameServerCmd struct {
 
 	Add    nameServerAddCmd    `cmd:"" help:"Add a name server."`
 	List   nameServerListCmd   `cmd:"" help:"List name servers and the replication status of secondaries."`
-	Show   nameServerShowCmd   `cmd:"" help:"Show a name server, its registrar settings, or a secondary's configuration."`
+	Show   nameServerShowCmd   `cmd:"" help:"Show a name server or a secondary's configuration."`
 	Set    nameServerSetCmd    `cmd:"" help:"Change a name server's addresses or a secondary's settings."`
 	Delete nameServerDeleteCmd `cmd:"" help:"Delete a name server."`
 }
@@ -173,18 +173,24 @@ func (c *nameServerArgs) printNextSteps(s *session, secondary api.NameServer, ve
 	}
 	condition := "shows it as serving. Then add it at the registrar"
 	if len(secondary.PendingAddresses) == 0 {
-		fmt.Fprintf(s.Stdout, "secondary %s %s as %s\n\n", secondary.Name, verb, strings.Join(secondary.Hostnames, " and "))
+		fmt.Fprintf(s.Stdout, "secondary %s %s as %s\n\n",
+			secondary.Name, verb, strings.Join(secondary.Hostnames, " and "))
 	} else {
-		fmt.Fprintf(s.Stdout, "secondary %s is moving to %s. Its host name points to %s until it serves all platform zones at the new addresses.\n\n",
-			secondary.Name, strings.Join(secondary.PendingAddresses, " and "), strings.Join(secondary.Addresses, " and "))
+		fmt.Fprintf(s.Stdout, "secondary %s is moving to %s. "+
+			"Its host name points to %s until it serves all platform zones at the new addresses.\n\n",
+			secondary.Name, strings.Join(secondary.PendingAddresses, " and "),
+			strings.Join(secondary.Addresses, " and "))
 		condition = "shows its new addresses. Then change them at the registrar"
 	}
-	fmt.Fprintf(s.Stdout, "1. Configure the secondary. Allow traffic to port 53 in both directions between it and %s:\n\n", strings.Join(config.Primaries, ", "))
+	fmt.Fprintf(s.Stdout,
+		"1. Configure the secondary. Allow traffic to port 53 in both directions between it and %s:\n\n",
+		strings.Join(config.Primaries, ", "))
 	if err := printSecondaryConfig(s.Stdout, secondaryconf.Config(config), c.Software); err != nil {
 		return err
 	}
 	if config.SignsZones && len(config.DownstreamSecondaries) > 0 {
-		fmt.Fprintf(s.Stdout, "\nThe other secondaries transfer the signed zones from this one. Update the configuration of each: authd nameserver show NAME --software all\n")
+		fmt.Fprintf(s.Stdout, "\nThe other secondaries transfer the signed zones from this one. "+
+			"Update the configuration of each: authd nameserver show NAME --software all\n")
 	}
 	fmt.Fprintf(s.Stdout, "\n2. Wait until \"authd nameserver list\" %s:\n\n", condition)
 	if len(secondary.PendingAddresses) > 0 {
@@ -222,8 +228,9 @@ func (c *nameServerDeleteCmd) Run(s *session) error {
 	if err != nil {
 		return err
 	}
-	return s.printLineOrJSON(secondary, "secondary %s is being deleted and is no longer in the NS records. Remove it at the registrar, "+
-		"and keep it running until \"authd nameserver list\" no longer shows it.", c.Name)
+	return s.printLineOrJSON(secondary,
+		"secondary %s is being deleted and is no longer in the NS records. Remove it at the registrar, "+
+			"and keep it running until \"authd nameserver list\" no longer shows it.", c.Name)
 }
 
 // printRegistrarChanges prints the name server entry that the registrar of each platform zone needs
@@ -232,8 +239,11 @@ func printRegistrarChanges(w io.Writer, s api.NameServer) {
 	for _, name := range s.Hostnames {
 		name = strings.TrimSuffix(name, ".")
 		_, apex, _ := strings.Cut(name, ".")
-		if slices.ContainsFunc(s.Zones, func(z api.SecondaryZone) bool { return z.Zone == apex && z.AwaitsFirstTransfer }) {
-			fmt.Fprintf(w, "   %s: no change yet. %s does not serve this new zone; update its configuration first\n", apex, s.Name)
+		if slices.ContainsFunc(s.Zones, func(z api.SecondaryZone) bool {
+			return z.Zone == apex && z.AwaitsFirstTransfer
+		}) {
+			fmt.Fprintf(w, "   %s: no change yet. %s does not serve this new zone; update its configuration first\n",
+				apex, s.Name)
 			continue
 		}
 		fmt.Fprintf(w, "   %s: add name server %s with %s\n", apex, name, strings.Join(s.Addresses, " and "))
@@ -299,18 +309,22 @@ func printNameServers(w io.Writer, items ...api.NameServer) {
 			if z.AwaitsFirstTransfer {
 				state = api.SecondaryPending
 			}
-			writeRow(w, s.Name, strings.Join(s.Addresses, " "), state, z.Zone, z.Serial, lag, formatTime(z.LastResponseAt))
+			writeRow(w, s.Name, strings.Join(s.Addresses, " "), state, z.Zone, z.Serial, lag,
+				formatTime(z.LastResponseAt))
 		}
 	}
 	for _, s := range items {
 		if s.SignsZones {
-			fmt.Fprintf(w, "%s signs the platform zones with DNSSEC. The other secondaries transfer them from it.\n", s.Name)
+			fmt.Fprintf(w, "%s signs the platform zones with DNSSEC. The other secondaries transfer them from it.\n",
+				s.Name)
 		}
 		if len(s.PendingAddresses) > 0 {
-			fmt.Fprintf(w, "%s will move to %s once it serves all platform zones there.\n", s.Name, strings.Join(s.PendingAddresses, " and "))
+			fmt.Fprintf(w, "%s will move to %s once it serves all platform zones there.\n",
+				s.Name, strings.Join(s.PendingAddresses, " and "))
 		}
 		if s.UnreachableAddresses != "" {
-			fmt.Fprintf(w, "%s: %s. New keys are not delayed, because its other addresses respond.\n", s.Name, s.UnreachableAddresses)
+			fmt.Fprintf(w, "%s: %s. New keys are not delayed, because its other addresses respond.\n",
+				s.Name, s.UnreachableAddresses)
 		}
 		if len(s.NotifyAddresses) > 0 {
 			fmt.Fprintf(w, "%s receives NOTIFY messages at %s.\n", s.Name, strings.Join(s.NotifyAddresses, " and "))
@@ -331,12 +345,13 @@ func printNameServers(w io.Writer, items ...api.NameServer) {
 
 type nameServerShowCmd struct {
 	Name     string `arg:"" help:"Server name."`
-	Software string `placeholder:"SOFTWARE" enum:"all,knot,bind,nsd,powerdns," default:"" help:"Print the secondary's configuration for this software: all, knot, bind, nsd or powerdns."`
+	Software string `enum:"all,knot,bind,nsd,powerdns," default:"" help:"Print the configuration for it."`
 }
 
 func (nameServerShowCmd) Help() string {
 	return `A secondary's configuration contains the platform zones and the addresses of ns1 to ns99. Update it
-on every secondary after you add a zone or change those addresses.
+on every secondary after you add a zone or change those addresses. --software prints it for knot,
+bind, nsd, powerdns or all.
 
     authd nameserver show backup1
     authd nameserver show backup1 --software bind
@@ -359,12 +374,14 @@ func (c *nameServerShowCmd) Run(s *session) error {
 		}
 		switch server.State {
 		case api.SecondaryPending:
-			fmt.Fprintf(w, "\nThis secondary does not serve all platform zones yet. To see its configuration, run: authd nameserver show %s --software all\n", server.Name)
+			fmt.Fprintf(w, "\nThis secondary does not serve all platform zones yet. To see its configuration, run: "+
+				"authd nameserver show %s --software all\n", server.Name)
 		case api.SecondaryServing:
 			fmt.Fprintln(w, "\nAt the registrar:")
 			printRegistrarChanges(w, server)
 		case api.SecondaryDeleting:
-			fmt.Fprintf(w, "\nThis secondary was removed from the NS records at %s. Keep it running for two days after you remove it "+
+			fmt.Fprintf(w, "\nThis secondary was removed from the NS records at %s. "+
+				"Keep it running for two days after you remove it "+
 				"at the registrar, because resolvers may still query it.\n", formatTime(server.RemovedFromNSAt))
 		case api.SecondaryMarkedDown:
 			fmt.Fprintln(w, "\nThis secondary is marked down, so new keys do not wait for it.")

@@ -63,7 +63,9 @@ func (s *session) locateRecord(name string) (recordLocation, error) {
 			return recordLocation{d.ID, d.Name, relative}, err
 		}
 	}
-	return recordLocation{}, fmt.Errorf("%s is not in any platform zone or domain. To see them, run \"authd zone list\" or \"authd domain list\"", truncateInput(name))
+	return recordLocation{}, fmt.Errorf(
+		"%s is not in any platform zone or domain. To see them, run \"authd zone list\" or \"authd domain list\"",
+		truncateInput(name))
 }
 
 type recordListCmd struct {
@@ -86,7 +88,8 @@ func (c *recordListCmd) Run(s *session) error {
 		return err
 	}
 	if loc.relativeName != "@" {
-		return fmt.Errorf("%s is a name within %s, not a platform zone or domain. Run: authd record list %s", truncateInput(c.Name), loc.apex, loc.apex)
+		return fmt.Errorf("%s is a name within %s, not a platform zone or domain. Run: authd record list %s",
+			truncateInput(c.Name), loc.apex, loc.apex)
 	}
 	list := s.api.ListRecords
 	if c.IncludeGenerated {
@@ -109,11 +112,11 @@ func printRecords(w io.Writer, sets ...api.RRset) {
 }
 
 type recordSetCmd struct {
-	Name            string   `arg:"" help:"Fully qualified record name, such as mx1.p-dns.test or www.send.customer.example."`
+	Name            string   `arg:"" help:"Fully qualified record name, such as mx1.p-dns.test."`
 	Type            string   `arg:"" help:"Record type, such as TXT or CAA."`
 	Values          []string `arg:"" help:"Values in zone file format. Domain names must end with a dot."`
 	TTL             uint32   `name:"ttl" placeholder:"SECONDS" help:"TTL in seconds, from 60 to 86400."`
-	ReplaceAllTypes bool     `help:"Also remove records of other types at this name, for example to replace addresses with a CNAME."`
+	ReplaceAllTypes bool     `help:"Also remove the other types at this name, as a CNAME requires."`
 }
 
 func (recordSetCmd) Help() string {
@@ -151,7 +154,7 @@ type recordAddCmd struct {
 	Name   string   `arg:"" help:"Fully qualified record name."`
 	Type   string   `arg:"" help:"Record type, such as TXT or CAA."`
 	Values []string `arg:"" help:"Values to add, in zone file format. Domain names must end with a dot."`
-	TTL    uint32   `name:"ttl" placeholder:"SECONDS" help:"TTL of the entire record set, in seconds (default: unchanged, or 300 for a new record set)."`
+	TTL    uint32   `name:"ttl" placeholder:"SECONDS" help:"TTL of the whole set (default: unchanged, or 300)."`
 }
 
 func (recordAddCmd) Help() string {
@@ -191,7 +194,8 @@ func (c *recordDeleteCmd) Run(s *session) error {
 	if _, err := s.api.GetRecord(s.Ctx, loc.zone, loc.relativeName, c.Type); err != nil {
 		return err
 	}
-	if _, err := s.api.UpdateRecord(s.Ctx, loc.zone, api.RecordChange{Name: loc.relativeName, Type: c.Type, Values: []string{}}); err != nil {
+	deletion := api.RecordChange{Name: loc.relativeName, Type: c.Type, Values: []string{}}
+	if _, err := s.api.UpdateRecord(s.Ctx, loc.zone, deletion); err != nil {
 		return err
 	}
 	return s.printLineOrJSON(nil, "%s %s deleted", c.Name, strings.ToUpper(c.Type))
@@ -208,5 +212,6 @@ func (s *session) changeRecord(name, recordType string, change api.RecordChange)
 	if err != nil {
 		return err
 	}
-	return s.printLineOrJSON(rrset, "%s %s now has %s", name, strings.ToUpper(recordType), pluralize(len(rrset.Values), "value"))
+	return s.printLineOrJSON(rrset, "%s %s now has %s", name, strings.ToUpper(recordType),
+		pluralize(len(rrset.Values), "value"))
 }

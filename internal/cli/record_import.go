@@ -67,7 +67,8 @@ func (c *recordImportCmd) Run(s *session) error {
 	reply, err := s.api.UpdateRecords(s.Ctx, loc.zone, changes)
 	if p, ok := errors.AsType[*api.Problem](err); ok {
 		var i uint
-		if _, scanErr := fmt.Sscanf(p.Field, "items[%d]", &i); scanErr == nil && i < uint(len(file.lineNumbersByRRset)) {
+		_, scanErr := fmt.Sscanf(p.Field, "items[%d]", &i)
+		if scanErr == nil && i < uint(len(file.lineNumbersByRRset)) {
 			p.Field = "" // The line numbers replace it.
 			lines := strings.Join(slices.Compact(file.lineNumbersByRRset[i]), ", ")
 			return fmt.Errorf("nothing was imported: %s: line %s: %w", source, lines, err)
@@ -128,12 +129,15 @@ func readZoneFile(in io.Reader, apex zone.Name) (*zoneFile, error) {
 		case h.Class != dns.ClassINET:
 			return nil, fmt.Errorf("line %d: class %s is not supported, only IN", r.lastByteLine, dns.Class(h.Class))
 		case owner == apex && (key.Type == zone.TypeSOA || key.Type == zone.TypeNS):
-			file.skippedRecordNotes = append(file.skippedRecordNotes, fmt.Sprintf("line %d: skipped %s %s, which authd manages", r.lastByteLine, owner, key.Type))
+			file.skippedRecordNotes = append(file.skippedRecordNotes, fmt.Sprintf(
+				"line %d: skipped %s %s, which authd manages", r.lastByteLine, owner, key.Type))
 			continue
 		case h.Ttl == 0: // The API would substitute its default.
-			return nil, fmt.Errorf("line %d: the TTL is missing or 0: use a value from %d to %d", r.lastByteLine, zone.MinTTL, zone.MaxTTL)
+			return nil, fmt.Errorf("line %d: the TTL is missing or 0: use a value from %d to %d",
+				r.lastByteLine, zone.MinTTL, zone.MaxTTL)
 		case seen && h.Ttl != file.rrsets[i].TTL:
-			return nil, fmt.Errorf("line %d: TTL %d differs from TTL %d on line %s: records with the same name and type must have the same TTL",
+			return nil, fmt.Errorf("line %d: TTL %d differs from TTL %d on line %s: "+
+				"records with the same name and type must have the same TTL",
 				r.lastByteLine, h.Ttl, file.rrsets[i].TTL, file.lineNumbersByRRset[i][0])
 		case !seen:
 			i = len(file.rrsets)

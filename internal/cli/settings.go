@@ -134,7 +134,8 @@ func readLogo(file string) (string, error) {
 		return "", fmt.Errorf("reading the logo: %w", err)
 	}
 	if len(b) > maxLogoSize {
-		return "", fmt.Errorf("logo %s is larger than %d bytes: use a smaller image (128 x 128 pixels is enough)", file, maxLogoSize)
+		return "", fmt.Errorf("logo %s is larger than %d bytes: use a smaller image (128 x 128 pixels is enough)",
+			file, maxLogoSize)
 	}
 	prefix := logo.PNGPrefix
 	if bytes.HasPrefix(bytes.TrimSpace(b), []byte("<")) {
@@ -162,9 +163,10 @@ func printStorageVersionSummary(w io.Writer, version *api.StorageVersion) {
 	if version.BlockedBy != "" {
 		fmt.Fprintf(w, "The storage version cannot be raised: %s.\n", version.BlockedBy)
 	} else if version.Pinned {
-		fmt.Fprintln(w, "The storage version is pinned. To unpin it, run: authd settings set --no-storage-version-pinned")
-	}
-	if version.MaxSupportedByAll > version.StorageVersion && version.AutoRaiseAt != nil && version.BlockedBy == "" && !version.Pinned {
-		fmt.Fprintf(w, "It will be raised to %d at %s. Until then, you can downgrade to the previous release.\n", version.MaxSupportedByAll, formatTime(version.AutoRaiseAt))
+		fmt.Fprintln(w,
+			"The storage version is pinned. To unpin it, run: authd settings set --no-storage-version-pinned")
+	} else if version.MaxSupportedByAll > version.StorageVersion && version.AutoRaiseAt != nil {
+		fmt.Fprintf(w, "It will be raised to %d at %s. Until then, you can downgrade to the previous release.\n",
+			version.MaxSupportedByAll, formatTime(version.AutoRaiseAt))
 	}
 }

@@ -69,8 +69,9 @@ func (c *zoneArgs) save(s *session, mode writeMode) error {
 		return err
 	}
 	if z.UsedForNewDomains {
-		return s.printLineOrJSON(z, "zone %[1]s %[2]s\nNew customers' DNS records will point to this zone permanently. "+
-			"To prevent that, run: authd zone set %[1]s --no-used-for-new-domains", c.Zone, mode)
+		return s.printLineOrJSON(z,
+			"zone %[1]s %[2]s\nNew customers' DNS records will point to this zone permanently. "+
+				"To prevent that, run: authd zone set %[1]s --no-used-for-new-domains", c.Zone, mode)
 	}
 	return s.printLineOrJSON(z, "zone %s %s\nIt is not used for new domains.", c.Zone, mode)
 }
@@ -170,7 +171,8 @@ func printParentZoneCheck(w io.Writer, c api.ParentDelegationCheck) {
 	case "match":
 		fmt.Fprintf(w, "%s: the delegation in parent zone %s is correct\n", c.Zone, c.ParentZone)
 	case "mismatch":
-		fmt.Fprintf(w, "%s: the delegation in parent zone %s is incorrect. Fix it at the registrar or the parent's DNS provider:\n", c.Zone, c.ParentZone)
+		fmt.Fprintf(w, "%s: the delegation in parent zone %s is incorrect. "+
+			"Fix it at the registrar or the parent's DNS provider:\n", c.Zone, c.ParentZone)
 	case "unknown":
 		fmt.Fprintf(w, "%s: the parent zone could not be queried: %s\n", c.Zone, c.Detail)
 	default:

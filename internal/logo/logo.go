@@ -68,7 +68,8 @@ func parseLogo(url string, parseSVGFunc func(raw []byte) (Logo, error)) (l Logo,
 	}
 	l.SizeBytes = len(raw)
 	if l.Width < l.Height || l.Width > maxLogoAspectRatio*l.Height {
-		return l, fmt.Errorf("the logo is %g x %g pixels: its width must be between 1 and %d times its height", l.Width, l.Height, maxLogoAspectRatio)
+		return l, fmt.Errorf("the logo is %g x %g pixels: its width must be between 1 and %d times its height",
+			l.Width, l.Height, maxLogoAspectRatio)
 	}
 	return l, nil
 }
@@ -79,7 +80,8 @@ func parsePNG(raw []byte) (Logo, error) {
 		return Logo{}, fmt.Errorf("the logo is not a PNG: %w", err)
 	}
 	if max(size.Width, size.Height) > maxLogoSidePixels {
-		return Logo{}, fmt.Errorf("the logo is %d x %d pixels: the maximum is %d in each direction", size.Width, size.Height, maxLogoSidePixels)
+		return Logo{}, fmt.Errorf("the logo is %d x %d pixels: the maximum is %d in each direction",
+			size.Width, size.Height, maxLogoSidePixels)
 	}
 	return Logo{Format: "PNG", Width: float64(size.Width), Height: float64(size.Height)}, nil
 }
@@ -132,7 +134,8 @@ func parseSVG(raw []byte) (l Logo, err error) {
 // which refers to a part of the same image and is common in SVGs.
 var (
 	externalStylePattern = regexp.MustCompile(`(?i)@import|url\(\s*["']?\s*[^"'#\s]`)
-	errExternalStyle     = errors.New("the SVG has a style that loads an external resource (@import or url): convert its text to paths, and export it again")
+	errExternalStyle     = errors.New("the SVG has a style that loads an external resource (@import or url): " +
+		"convert its text to paths, and export it again")
 )
 
 // checkSVGElement returns an error if e can run a script, embed another document, or load an
@@ -141,7 +144,8 @@ func checkSVGElement(e xml.StartElement) error {
 	kind := strings.ToLower(e.Name.Local)
 	switch kind {
 	case "script", "foreignobject", "iframe", "embed", "object":
-		return fmt.Errorf("the SVG contains the element %s: export it without scripts and embedded documents", e.Name.Local)
+		return fmt.Errorf("the SVG contains the element %s: export it without scripts and embedded documents",
+			e.Name.Local)
 	}
 	if kind == "a" || kind == "set" || strings.HasPrefix(kind, "animate") { // these can produce a javascript: URL
 		return fmt.Errorf("the SVG contains the element %s: export it without links and animations", e.Name.Local)
@@ -150,13 +154,16 @@ func checkSVGElement(e xml.StartElement) error {
 		name := strings.ToLower(a.Name.Local)
 		value := strings.TrimSpace(a.Value)
 		if strings.HasPrefix(name, "on") {
-			return fmt.Errorf("the SVG has a script in attribute %s of element %s: export it without scripts", a.Name.Local, e.Name.Local)
+			return fmt.Errorf("the SVG has a script in attribute %s of element %s: export it without scripts",
+				a.Name.Local, e.Name.Local)
 		}
 		if externalStylePattern.MatchString(value) {
 			return errExternalStyle
 		}
-		if name == "href" && !strings.HasPrefix(value, "#") && !strings.HasPrefix(value, "data:image/png;") && !strings.HasPrefix(value, "data:image/jpeg;") {
-			return fmt.Errorf("the SVG refers to %.100q, which browsers do not load for a logo: export it with all resources embedded", a.Value)
+		isInline := strings.HasPrefix(value, "data:image/png;") || strings.HasPrefix(value, "data:image/jpeg;")
+		if name == "href" && !strings.HasPrefix(value, "#") && !isInline {
+			return fmt.Errorf("the SVG refers to %.100q, which browsers do not load for a logo: "+
+				"export it with all resources embedded", a.Value)
 		}
 	}
 	return nil

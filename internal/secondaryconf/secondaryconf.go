@@ -70,7 +70,8 @@ func (c Config) CheckSoftware(software string) error {
 		qualifier = " with delegated domains"
 	}
 	if !slices.Contains(supported, software) {
-		return fmt.Errorf("authd cannot generate a configuration for %s%s: choose one of %s", software, qualifier, strings.Join(supported, ", "))
+		return fmt.Errorf("authd cannot generate a configuration for %s%s: choose one of %s",
+			software, qualifier, strings.Join(supported, ", "))
 	}
 	return nil
 }
@@ -100,7 +101,8 @@ func (c Config) validate() error {
 		}
 	}
 	for _, secret := range []api.SecretString{c.TSIGSecret, source.TSIGSecret} {
-		if secret == "" || strings.Trim(string(secret), "ABCDEFGHIJKLMNOPQRSTUVWXYZabcdefghijklmnopqrstuvwxyz0123456789+/=") != "" {
+		const alphabet = "ABCDEFGHIJKLMNOPQRSTUVWXYZabcdefghijklmnopqrstuvwxyz0123456789+/="
+		if secret == "" || strings.Trim(string(secret), alphabet) != "" {
 			return errors.New("the TSIG secret is not valid base64")
 		}
 	}
@@ -131,7 +133,8 @@ func (c Config) renderBIND() string {
 		line("//     allow-transfer { key %q; };", c.TSIGKeyName)
 		line("//     flush-zones-on-shutdown yes;")
 	}
-	line("// BIND: add this to /etc/bind/named.conf.local, replacing any earlier configuration from authd. Then run: rndc reconfig%s", c.retransferCommands("; rndc retransfer"))
+	line("// BIND: add this to /etc/bind/named.conf.local, replacing any earlier configuration from authd. "+
+		"Then run: rndc reconfig%s", c.retransferCommands("; rndc retransfer"))
 	for _, k := range c.tsigKeys() {
 		line("key %q { algorithm %s; secret %q; };", k.TSIGKeyName, c.TSIGAlgorithm, string(k.TSIGSecret))
 	}
@@ -212,7 +215,8 @@ const nsdZoneWriteSeconds = 5
 func (c Config) renderNSD() string {
 	var b strings.Builder
 	line := func(format string, args ...any) { fmt.Fprintf(&b, format+"\n", args...) }
-	line("# NSD: write this to /etc/nsd/nsd.conf.d/authd.conf. Then run: systemctl restart nsd%s", c.retransferCommands("; nsd-control force_transfer"))
+	line("# NSD: write this to /etc/nsd/nsd.conf.d/authd.conf. Then run: systemctl restart nsd%s",
+		c.retransferCommands("; nsd-control force_transfer"))
 	line("server:")
 	line("    zonefiles-write: %d", nsdZoneWriteSeconds)
 	for _, k := range c.tsigKeys() {
@@ -253,8 +257,11 @@ func (c Config) renderNSD() string {
 func (c Config) renderPowerDNS() string {
 	var b strings.Builder
 	line := func(format string, args ...any) { fmt.Fprintf(&b, format+"\n", args...) }
-	line("# PowerDNS requires a database. These commands are for SQLite (launch=gsqlite3 in pdns.conf). For another backend, replace gsqlite3.")
-	line("# With SQLite, concurrent zone transfers can fail and leave a new zone missing until the next catalog change, so use one retrieval thread.")
+	line("# PowerDNS requires a database. These commands are for SQLite (launch=gsqlite3 in pdns.conf). " +
+		"For another backend, replace gsqlite3.")
+	line("# With SQLite, " +
+		"concurrent zone transfers can fail and leave a new zone missing until the next catalog change, " +
+		"so use one retrieval thread.")
 	line("printf '%%s\\n' secondary=yes retrieval-threads=1 gsqlite3-dnssec=yes >/etc/powerdns/pdns.d/authd.conf")
 	for _, k := range c.tsigKeys() {
 		line("pdnsutil import-tsig-key %s %s %s", k.TSIGKeyName, c.TSIGAlgorithm, string(k.TSIGSecret))
@@ -270,9 +277,13 @@ func (c Config) renderPowerDNS() string {
 		line("pdnsutil set-meta %s TSIG-ALLOW-AXFR %s", z, c.TSIGKeyName)
 	}
 	if c.CatalogZone != "" {
-		line("# PowerDNS does not apply the TSIG key to a catalog's member zones, so a database trigger adds it. This one is for SQLite;")
+		line("# PowerDNS does not apply the TSIG key to a catalog's member zones, so a database trigger adds it. " +
+			"This one is for SQLite;")
 		line("# adapt it for other databases:")
-		line(`sqlite3 /var/lib/powerdns/pdns.sqlite3 "CREATE TRIGGER IF NOT EXISTS authd AFTER UPDATE OF catalog ON domains WHEN NEW.catalog = '%s' AND OLD.catalog IS NOT NEW.catalog BEGIN INSERT INTO domainmetadata (domain_id, kind, content) VALUES (NEW.id, 'AXFR-MASTER-TSIG', '%s'); END"`, c.CatalogZone, c.TSIGKeyName)
+		line(`sqlite3 /var/lib/powerdns/pdns.sqlite3 "CREATE TRIGGER IF NOT EXISTS authd `+
+			`AFTER UPDATE OF catalog ON domains WHEN NEW.catalog = '%s' AND OLD.catalog IS NOT NEW.catalog `+
+			`BEGIN INSERT INTO domainmetadata (domain_id, kind, content) `+
+			`VALUES (NEW.id, 'AXFR-MASTER-TSIG', '%s'); END"`, c.CatalogZone, c.TSIGKeyName)
 		secondary(c.CatalogZone, c.Primaries)
 		line("pdnsutil set-kind %s consumer", c.CatalogZone)
 		line("pdnsutil set-meta %s AXFR-MASTER-TSIG %s", c.CatalogZone, c.TSIGKeyName)
@@ -312,8 +323,10 @@ func (b *knotConfigBuilder) writeRemotes(name, key string, addresses []string) s
 // renderKnot returns a configuration for Knot DNS 3.0 or later. Delegated domains need 3.2.
 func (c Config) renderKnot() string {
 	b := new(knotConfigBuilder)
-	b.writeLine("# Knot DNS: add this to /etc/knot/knot.conf, replacing any earlier configuration from authd. Then run: knotc reload%s", c.retransferCommands("; knotc zone-retransfer"))
-	b.writeLine("# The server section needs a listen address, such as listen: 0.0.0.0@53. Restart Knot after changing it.")
+	b.writeLine("# Knot DNS: add this to /etc/knot/knot.conf, replacing any earlier configuration from authd. "+
+		"Then run: knotc reload%s", c.retransferCommands("; knotc zone-retransfer"))
+	b.writeLine(
+		"# The server section needs a listen address, such as listen: 0.0.0.0@53. Restart Knot after changing it.")
 	b.writeLine("key:")
 	for _, k := range c.tsigKeys() {
 		b.writeLine("  - id: %s", k.TSIGKeyName)

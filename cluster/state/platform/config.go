@@ -8,16 +8,13 @@
 // The package does not store domains. It only counts them, so that objects in use cannot be
 // removed. It asks a [Writer] for anything else it needs to know about domains, and reports its
 // changes there.
-//
-// # Hidden nodes
-//
-// If resolvers should query only secondaries, the server names that customers have copied resolve
-// to the secondaries' addresses. In the stored data, ns1 and ns2 keep the nodes' addresses.
-// Secondaries transfer zones from there, and a recovery uses them to check whether the old cluster
-// is still running.
 package platform
 
 import (
+	"errors"
+	"fmt"
+	"slices"
+
 	"authd/cluster/state/apply"
 	"authd/cluster/state/cow"
 	"authd/cluster/state/nodes"
@@ -83,4 +80,191 @@ func (cfg *Config) Checksum() (sum apply.Checksum) {
 	cfg.nameServersByLabel.Scan(func(_ string, s *NameServer) bool { return add(s) })
 	cfg.pools.Scan(func(_ string, p *Pool) bool { return add(p) })
 	return sum
+}
+
+// These limits are far above practical needs and far below what would overload a node.
+const (
+	// MaxZones limits the platform zones, all of which are rendered again when a name server
+	// changes.
+	MaxZones = 16
+	// MaxZoneRRsets and maxZoneSize limit the number and the size in bytes of the operator's RRsets
+	// in one platform zone. All are rendered again whenever one changes.
+	MaxZoneRRsets = 5000
+	maxZoneSize   = 1 << 20
+	// maxNameServers limits authd's own name servers. A customer delegates to at most four.
+	maxNameServers = 16
+	// MaxPools limits the pools, whose table is consulted by DNS queries.
+	MaxPools = 1000
+	// MaxSPFMechanisms limits a pool's SPF mechanisms. More would need so many include records that
+	// receivers would exceed their limit of ten lookups (RFC 7208, section 4.6.4).
+	MaxSPFMechanisms = 200
+	maxMXHosts       = 16
+	// maxCAAIssuers limits the CAs of a pool, and maxCAAIssuerLen the length of each entry.
+	maxCAAIssuers   = 8
+	maxCAAIssuerLen = 255
+)
+
+// DefaultSlotCount is the number of key slots for each algorithm in CNAME mode. An imported domain
+// may have two instead.
+const DefaultSlotCount = 3
+
+// Package state maintains these reference counts, so that objects that domains use cannot be
+// removed.
+
+// AdjustPoolDomainCounts adds domains to a pool's domain count, and slots to its count of domains
+// in CNAME mode. Both may be negative.
+func (cfg *Config) AdjustPoolDomainCounts(id string, domains, slots int) {
+	if p, ok := cfg.pools.Get(id); ok {
+		next := *p
+		next.numDomains += domains
+		next.numCNAMEDomains += slots
+		cfg.pools.Set(id, &next)
+	}
+}
+
+// AdjustNameServerDomainCount adds domains, which may be negative, to the count of domains that use
+// a name server.
+func (cfg *Config) AdjustNameServerDomainCount(label string, domains int) {
+	if s, ok := cfg.nameServersByLabel.Get(label); ok {
+		next := *s
+		next.domains += domains
+		cfg.nameServersByLabel.Set(label, &next)
+	}
+}
+
+// AdjustZoneDomainCount adds domains, which may be negative, to the count of domains that have
+// names in a platform zone.
+func (cfg *Config) AdjustZoneDomainCount(number uint32, domains int) {
+	if p, ok := cfg.zones.Get(number); ok {
+		next := *p
+		next.numDomains += domains
+		cfg.zones.Set(number, &next)
+	}
+}
+
+// A SnapshotHeader is the part of a [Config] that a snapshot stores in addition to the platform
+// zones, name servers and pools.
+type SnapshotHeader struct {
+	Settings       Settings    `cbor:"1,keyasint,omitzero"`
+	LastZoneNumber uint32      `cbor:"2,keyasint,omitempty"`
+	LastPoolNumber uint32      `cbor:"3,keyasint,omitempty"`
+	Secondaries    []Secondary `cbor:"4,keyasint,omitempty"`
+	CatalogSerial  uint32      `cbor:"5,keyasint,omitempty"`
+}
+
+// SnapshotHeader returns everything in cfg except the platform zones, name servers and pools, for a
+// snapshot.
+func (cfg *Config) SnapshotHeader() SnapshotHeader {
+	return SnapshotHeader{cfg.settings, cfg.lastZoneNumber, cfg.lastPoolNumber, cfg.secondaries, cfg.catalogSerial}
+}
+
+// LoadHeader restores the header of a snapshot, and reports whether it is valid. It must be called
+// before the other Load methods.
+func (cfg *Config) LoadHeader(h SnapshotHeader) bool {
+	cfg.settings = h.Settings
+	cfg.secondaries = h.Secondaries
+	cfg.catalogSerial = h.CatalogSerial
+	cfg.lastZoneNumber = h.LastZoneNumber
+	cfg.lastPoolNumber = h.LastPoolNumber
+	return validSecondaries(h.Secondaries)
+}
+
+// LoadZone adds a platform zone from a snapshot, and reports whether it is valid and not a
+// duplicate.
+func (cfg *Config) LoadZone(p *Zone) bool {
+	if !apply.IsCanonicalName(p.Apex) || !apply.IsCanonicalName(p.SOAContact) || !apply.ValidOwnerNames(p.Records) {
+		return false
+	}
+	_, duplicate := cfg.zones.Set(p.Number, p)
+	return !duplicate && p.Number > 0 && p.Number <= cfg.lastZoneNumber
+}
+
+// LoadNameServer adds a name server from a snapshot, and reports whether it is valid and not a
+// duplicate.
+func (cfg *Config) LoadNameServer(s *NameServer) bool {
+	_, duplicate := cfg.nameServersByLabel.Set(s.Label, s)
+	return !duplicate && IsNameServerLabel(s.Label) && apply.ValidAddresses(s.Addresses)
+}
+
+// LoadPool adds a pool from a snapshot, and reports whether it is valid and not a duplicate.
+func (cfg *Config) LoadPool(p *Pool) bool {
+	_, r := p.normalize()
+	_, numberTaken := cfg.PoolByNumber(p.Number)
+	_, duplicate := cfg.pools.Set(p.ID, p)
+	return !duplicate && !numberTaken && p.Number > 0 && p.Number <= cfg.lastPoolNumber && r == nil
+}
+
+// Render builds the answers of all pools and platform zones after they have been loaded from a
+// snapshot.
+func (cfg *Config) Render(version uint16) (err error) {
+	base, ok := cfg.FirstZone()
+	if !ok && cfg.pools.Len() > 0 {
+		return errors.New("snapshot has pools but no platform zone")
+	}
+	for p := range cfg.Pools() {
+		if r := p.render(base.Apex, version); r != nil {
+			return fmt.Errorf("pool %s: %w", apply.Quote(p.ID), r)
+		}
+	}
+	for p := range cfg.AllZones() {
+		if p.answers, err = zone.RenderPlatform(cfg.zonePlan(p, version)); err != nil {
+			return fmt.Errorf("platform zone %s: %w", apply.QuoteName(p.Apex), err)
+		}
+	}
+	return nil
+}
+
+// KeepLiveSecondaries replaces the secondaries of cfg, which was read from a backup of the same
+// cluster, with those of the live cluster. They are still running, and registrars still list them.
+// A secondary is dropped only if its name or addresses conflict with the backup. Their TSIG keys
+// are copied from liveNodes.
+func (cfg *Config) KeepLiveSecondaries(w Writer, live *Config, liveNodes *nodes.Nodes) {
+	backupSecondaries := cfg.secondaries
+	backupNodes := *w.Secrets()
+	cfg.settings.HideNodesBehindSecondaries = live.settings.HideNodesBehindSecondaries
+	w.Secrets().RemoveSecretsWithPrefix(SecondarySecretName(""))
+	var list []Secondary
+	for _, s := range live.secondaries {
+		server, _ := cfg.serverWithAddress(slices.Concat(s.Addresses, s.PendingAddresses))
+		if server != nil || cfg.checkSecondaryName(w, s.Name) != nil {
+			continue
+		}
+		if secret, ok := liveNodes.Secret(SecondarySecretName(s.Name)); ok {
+			if _, r := w.Secrets().StoreSecret(secret, true); r != nil {
+				continue
+			}
+		}
+		for p := range cfg.AllZones() {
+			if _, existed := live.ZoneByApex(p.Apex); !existed && s.ListedInNSAt != 0 && !s.IsZonePending(p.Apex) {
+				s.ZonesNotYetLoaded = append(slices.Clip(s.ZonesNotYetLoaded), p.Apex)
+			}
+		}
+		list = append(list, s)
+	}
+	if r := cfg.setSecondaries(w, list, "name"); r != nil {
+		cfg.secondaries = backupSecondaries
+		*w.Secrets() = backupNodes
+	}
+	for _, p := range cfg.zones.Values() {
+		if current, ok := live.ZoneByApex(p.Apex); ok {
+			// Resolvers have cached the parent's current records, not those from the time of the
+			// backup.
+			next := *p
+			next.HasDS = current.HasDS
+			next.DSChangedAt = current.DSChangedAt
+			next.AllServersSignSince = current.AllServersSignSince
+			cfg.zones.Set(next.Number, &next)
+		}
+	}
+	cfg.renderAllZones(w, "", func() {}) // whether the nodes are hidden may have changed
+}
+
+// RaisePoolSerial adds delta to the serial of a pool, which must exist.
+func (cfg *Config) RaisePoolSerial(w Writer, id string, delta uint32) {
+	p, _ := cfg.pools.Get(id)
+	next := *p
+	next.Serial += delta
+	if r := cfg.storePool(w, p, &next); r != nil {
+		panic("render pool " + id + " with a new serial: " + r.Error())
+	}
 }

@@ -2,14 +2,138 @@ package platform
 
 import (
 	"bytes"
+	"cmp"
+	"errors"
 	"iter"
+	"net/netip"
 	"slices"
+	"strconv"
 	"strings"
 
 	"authd/api"
 	"authd/cluster/state/apply"
+	"authd/keys"
 	"authd/zone"
 )
+
+// A PoolSpec holds the settings of a pool. A new one is validated in normalize, audited in fields,
+// and, if it affects DNS, passed on in render.
+type PoolSpec struct {
+	// Open lets the platform's application choose the pool for any tenant. Only an admin can place a
+	// tenant or a domain in a closed pool, because its SPF record lets its addresses pass DMARC.
+	Open   bool      `cbor:"1,keyasint,omitempty"`
+	SPF    []string  `cbor:"2,keyasint,omitempty"`
+	SPFAll string    `cbor:"3,keyasint,omitempty"`
+	MX     []zone.MX `cbor:"4,keyasint,omitempty"`
+	// ReplyHost receives replies to mail from delegated domains. See [PoolSpec.ReplyMX] for the
+	// default.
+	ReplyHost         zone.Name    `cbor:"5,keyasint,omitempty"`
+	TrackingAddresses []netip.Addr `cbor:"6,keyasint,omitempty"`
+	TrackingCNAME     zone.Name    `cbor:"7,keyasint,omitempty"`
+	// CAA is the sorted list of CAs that may issue certificates for tracking hosts. If it is empty,
+	// the customer's own CAA records apply.
+	CAA   []string `cbor:"8,keyasint,omitempty"`
+	DMARC string   `cbor:"9,keyasint,omitempty"`
+	// CosigningDomain, if not empty, is a domain of the platform that adds a second signature to
+	// all mail of the pool.
+	CosigningDomain zone.Name `cbor:"10,keyasint,omitempty"`
+	// CosigningTenant is the tenant that had verified CosigningDomain when an admin chose it.
+	// Domains of other tenants with the same name never sign for the pool.
+	CosigningTenant string `cbor:"11,keyasint,omitempty"`
+	// Fallback is the address for mail that cannot be sent from the customer's.
+	Fallback       Fallback    `cbor:"12,keyasint,omitzero"`
+	RotationPolicy keys.Policy `cbor:"13,keyasint"`
+}
+
+// normalize validates s and returns it in canonical form.
+func (s PoolSpec) normalize() (_ PoolSpec, r *apply.Rejection) {
+	if s.SPF, r = checkSPF(s.SPF); r != nil {
+		return s, r
+	}
+	if s.SPFAll != "~all" && s.SPFAll != "-all" {
+		return s, apply.Invalid("spf_all", "%s must be ~all or -all", apply.Quote(s.SPFAll))
+	}
+	if s.MX, r = checkMX(s.MX); r != nil {
+		return s, r
+	}
+	if s.TrackingAddresses, r = apply.CheckAddresses("tracking", s.TrackingAddresses); r != nil {
+		return s, r
+	}
+	if s.TrackingCNAME != "" && len(s.TrackingAddresses) > 0 {
+		return s, apply.Invalid("tracking", "a CNAME cannot be combined with addresses (RFC 1034 section 3.6.2)")
+	}
+	if err, ok := errors.AsType[*keys.PolicyError](s.RotationPolicy.Check()); ok {
+		return s, apply.Invalid(err.Field, "%s", err.Message)
+	}
+	r = cmp.Or(
+		checkOptionalHost("reply_host", s.ReplyHost),
+		checkOptionalHost("tracking", s.TrackingCNAME),
+		checkOptionalHost("cosigning_domain", s.CosigningDomain),
+		s.Fallback.check(),
+		apply.CheckDMARC("dmarc_policy", s.DMARC),
+	)
+	if r == nil {
+		s.CAA, r = checkCAAIssuers(s)
+	}
+	return s, r
+}
+
+func checkOptionalHost(field string, n zone.Name) *apply.Rejection {
+	if n == "" {
+		return nil
+	}
+	return apply.CheckHost(field, n)
+}
+
+// ReplyMX returns the MX records for the apex of the pool's delegated domains. These point to
+// ReplyHost if it is set, and otherwise to the pool's mail hosts.
+func (s *PoolSpec) ReplyMX() []zone.MX {
+	switch {
+	case s.ReplyHost != "":
+		return []zone.MX{{Preference: 10, Host: s.ReplyHost}}
+	case len(s.MX) > 0 && s.MX[0].Host == zone.Root:
+		return nil
+	}
+	return s.MX
+}
+
+// marshal returns a deterministic encoding of the fields that clients can set, for comparison and
+// hashing.
+func (s PoolSpec) marshal() []byte {
+	return apply.MustMarshal(s)
+}
+
+// Tracking returns the CNAME target or the addresses of the tracking hosts. It never returns nil.
+func (s *PoolSpec) Tracking() []string {
+	list := []string{}
+	if s.TrackingCNAME != "" {
+		list = append(list, s.TrackingCNAME.Host())
+	}
+	for _, a := range s.TrackingAddresses {
+		list = append(list, a.String())
+	}
+	return list
+}
+
+func (p *Pool) fields() apply.Fields {
+	if p == nil {
+		return nil
+	}
+	return apply.Fields{
+		"open":             strconv.FormatBool(p.Open),
+		"spf":              strings.Join(p.SPF, " "),
+		"spf_all":          p.SPFAll,
+		"mx":               apply.FormatList(p.MX, zone.MX.String),
+		"reply_host":       apply.FormatHost(p.ReplyHost),
+		"tracking":         strings.Join(p.Tracking(), ", "),
+		"caa":              strings.Join(p.CAA, ", "),
+		"dmarc_policy":     p.DMARC,
+		"cosigning_domain": apply.FormatHost(p.CosigningDomain),
+		"fallback_address": p.Fallback.String(),
+		"algorithms":       apply.FormatList(p.RotationPolicy.Algorithms, keys.Algorithm.String),
+		"rotation_days":    strconv.Itoa(p.RotationPolicy.Days()),
+	}
+}
 
 // DefaultPool is the ID of the pool for tenants that have no other. It is always open.
 const DefaultPool = "default"
@@ -104,7 +228,8 @@ func (cfg *Config) PutPool(w Writer, c PutPool) (changed bool, r *apply.Rejectio
 		next.numDomains = old.numDomains
 		next.numCNAMEDomains = old.numCNAMEDomains
 	} else if cfg.pools.Len() >= MaxPools {
-		return false, apply.Invalid("pool", "the cluster already has %d pools, and at most %d are allowed", cfg.pools.Len(), MaxPools)
+		return false, apply.Invalid("pool", "the cluster already has %d pools, and at most %d are allowed",
+			cfg.pools.Len(), MaxPools)
 	}
 	if r := cfg.storePool(w, old, next); r != nil {
 		return false, r
@@ -122,12 +247,21 @@ func (p *Pool) render(base zone.Name, version uint16) *apply.Rejection {
 	if err != nil {
 		return apply.Invalid("pool", "%v", err)
 	}
-	plan := p.sharedRecordPlan()
-	plan.StorageVersion = version
-	plan.Number = p.Number
-	plan.ID = p.ID
-	plan.Serial = p.Serial
-	plan.IncludeBase = include
+	plan := zone.PoolPlan{
+		StorageVersion:    version,
+		IncludeBase:       include,
+		ReplyMX:           p.ReplyMX(),
+		Number:            p.Number,
+		ID:                p.ID,
+		Serial:            p.Serial,
+		SPF:               p.SPF,
+		SPFAll:            p.SPFAll,
+		MX:                p.MX,
+		TrackingAddresses: p.TrackingAddresses,
+		TrackingCNAME:     p.TrackingCNAME,
+		CAA:               p.CAA,
+		DMARC:             p.DMARC,
+	}
 	if p.answers, err = zone.RenderPool(plan); err != nil {
 		return apply.Invalid("spf", "%v", err)
 	}
@@ -188,7 +322,9 @@ func (cfg *Config) RemovePool(w Writer, c RemovePool) (changed bool, r *apply.Re
 		return false, apply.NotFound("pool", "no pool %s", apply.Quote(c.ID))
 	}
 	if p.numDomains > 0 {
-		return false, apply.Conflict("pool", "pool %s cannot be deleted while it has %s: move its domains to another pool first", p.ID, apply.Pluralize(int(p.numDomains), "domain"))
+		return false, apply.Conflict("pool",
+			"pool %s cannot be deleted while it has %s: move its domains to another pool first",
+			p.ID, apply.Pluralize(int(p.numDomains), "domain"))
 	}
 	cfg.pools.Delete(p.ID)
 	if r := cfg.rerenderZonesIfAffected(w, p, nil, "pool", func() { cfg.pools.Set(p.ID, p) }); r != nil {
@@ -216,4 +352,193 @@ func (s *PoolSpec) HasRecordPointingTo(target zone.Name) bool {
 		}
 	}
 	return s.TrackingCNAME != "" && matches(s.TrackingCNAME) || s.ReplyHost != "" && matches(s.ReplyHost)
+}
+
+// checkSPF validates SPF mechanisms and returns them in canonical form. It allows ip4, ip6 and
+// include. Other mechanisms would use up the receiver's ten lookups (RFC 7208, section 4.6.4).
+func checkSPF(in []string) ([]string, *apply.Rejection) {
+	if len(in) > MaxSPFMechanisms {
+		return nil, apply.Invalid("spf", "got %d mechanisms, but at most %d are allowed", len(in), MaxSPFMechanisms)
+	}
+	out := make([]string, 0, len(in))
+	for i, mechanism := range in {
+		canonical, r := checkSPFMechanism(apply.IndexedFieldName("spf", i), mechanism)
+		if r != nil {
+			return nil, r
+		}
+		if slices.Contains(out, canonical) {
+			return nil, apply.Invalid(apply.IndexedFieldName("spf", i), "%s is listed twice", apply.Quote(mechanism))
+		}
+		out = append(out, canonical)
+	}
+	return out, nil
+}
+
+// checkSPFMechanism validates one SPF mechanism and returns it in canonical form.
+func checkSPFMechanism(field, mechanism string) (string, *apply.Rejection) {
+	kind, text, _ := strings.Cut(mechanism, ":")
+	if kind == "include" {
+		n, err := zone.ParseHost(text)
+		if err != nil {
+			return "", apply.Invalid(field, "%v", err)
+		}
+		return "include:" + n.Host(), nil
+	}
+	prefix, err := parsePrefix(text)
+	switch {
+	case kind != "ip4" && kind != "ip6":
+		return "", apply.Invalid(field, "%s is not supported, because it costs receivers extra DNS lookups: "+
+			"use ip4:ADDRESS[/LENGTH], ip6:ADDRESS[/LENGTH] or include:NAME", apply.Quote(mechanism))
+	case err != nil || prefix.Addr().Is4() != (kind == "ip4"):
+		return "", apply.Invalid(field, "%s does not contain a valid address or prefix of its IP version",
+			apply.Quote(mechanism))
+	case prefix != prefix.Masked():
+		return "", apply.Invalid(field, "%s: host bits are set: did you mean %s?",
+			apply.Quote(mechanism), prefix.Masked())
+	case prefix.Bits() == 0:
+		return "", apply.Invalid(field, "%s would authorize every address on the Internet to send mail",
+			apply.Quote(mechanism))
+	case prefix.IsSingleIP():
+		return kind + ":" + prefix.Addr().String(), nil
+	}
+	return kind + ":" + prefix.String(), nil
+}
+
+func parsePrefix(text string) (netip.Prefix, error) {
+	if strings.Contains(text, "/") {
+		return netip.ParsePrefix(text)
+	}
+	a, err := netip.ParseAddr(text)
+	if err != nil {
+		return netip.Prefix{}, err
+	}
+	if a.Zone() != "" || a.Is4In6() {
+		return netip.Prefix{}, apply.ErrCorrupt
+	}
+	return netip.PrefixFrom(a, a.BitLen()), nil
+}
+
+func checkMX(in []zone.MX) ([]zone.MX, *apply.Rejection) {
+	if len(in) > maxMXHosts {
+		return nil, apply.Invalid("mx", "got %d hosts, but at most %d are allowed", len(in), maxMXHosts)
+	}
+	for i, mx := range in {
+		field := apply.IndexedFieldName("mx", i)
+		if mx.Host == zone.Root {
+			if len(in) > 1 || mx.Preference != 0 {
+				return nil, apply.Invalid(field,
+					"a null MX must be written as \"0 .\" and be the only MX record (RFC 7505 section 3)")
+			}
+			continue
+		}
+		if r := apply.CheckHost(field, mx.Host); r != nil {
+			return nil, r
+		}
+		for _, earlier := range in[:i] {
+			if earlier.Host == mx.Host {
+				return nil, apply.Invalid(field, "%s is listed twice", apply.QuoteName(mx.Host))
+			}
+		}
+	}
+	out := slices.Clone(in)
+	slices.SortFunc(out, func(a, b zone.MX) int {
+		return cmp.Or(cmp.Compare(a.Preference, b.Preference), cmp.Compare(a.Host, b.Host))
+	})
+	return out, nil
+}
+
+// checkCAAIssuers validates the CAs of a pool and returns them sorted.
+func checkCAAIssuers(s PoolSpec) ([]string, *apply.Rejection) {
+	if len(s.CAA) > 0 && s.TrackingCNAME != "" {
+		return nil, apply.Invalid("caa", "CAA records cannot coexist with a tracking CNAME (RFC 1034 section "+
+			"3.6.2): publish them at %s, and leave caa empty", apply.QuoteName(s.TrackingCNAME))
+	}
+	if len(s.CAA) > maxCAAIssuers {
+		return nil, apply.Invalid("caa", "got %d CAs, but at most %d are allowed", len(s.CAA), maxCAAIssuers)
+	}
+	out := slices.Clone(s.CAA)
+	slices.Sort(out)
+	for i, ca := range out {
+		if ca == "" || len(ca) > maxCAAIssuerLen || !apply.IsPrintableASCII(ca) {
+			return nil, apply.Invalid("caa", "%s must be 1 to %d printable ASCII characters",
+				apply.Quote(ca), maxCAAIssuerLen)
+		}
+		if i > 0 && ca == out[i-1] {
+			return nil, apply.Invalid("caa", "%s is listed twice", apply.Quote(ca))
+		}
+	}
+	return out, nil
+}
+
+// A Fallback is the address from which a pool's tenants send while their own addresses are
+// unusable. The zero value means that there is none.
+type Fallback struct {
+	// LocalPart contains the placeholder {tenant} once, as in "via-{tenant}".
+	LocalPart string    `cbor:"1,keyasint,omitempty"`
+	Domain    zone.Name `cbor:"2,keyasint,omitempty"`
+	// Owner is the tenant that had verified Domain when an admin chose it. Domains of other tenants
+	// with the same name never sign fallback mail.
+	Owner string `cbor:"3,keyasint,omitempty"`
+}
+
+const (
+	tenantPlaceholder = "{tenant}"
+	maxLocalPartLen   = 64 // RFC 5321, section 4.5.3.1.1
+)
+
+// IsSet reports whether there is a fallback address.
+func (f Fallback) IsSet() bool { return f.Domain != "" }
+
+// String returns the address with its placeholder, or "" if there is none.
+func (f Fallback) String() string { return f.AddressFor(tenantPlaceholder) }
+
+// AddressFor returns the fallback address of tenant, or "" if there is none.
+func (f Fallback) AddressFor(tenant string) string {
+	if !f.IsSet() {
+		return ""
+	}
+	return f.LocalPartFor(tenant) + "@" + f.Domain.Host()
+}
+
+// LocalPartFor returns the local part of the fallback address of tenant.
+func (f Fallback) LocalPartFor(tenant string) string {
+	return strings.Replace(f.LocalPart, tenantPlaceholder, tenant, 1)
+}
+
+// Fits reports whether the address of tenant is short enough for SMTP.
+func (f Fallback) Fits(tenant string) bool { return len(f.LocalPartFor(tenant)) <= maxLocalPartLen }
+
+func (f Fallback) check() *apply.Rejection {
+	const field = "fallback_address"
+	if f == (Fallback{}) {
+		return nil
+	}
+	if strings.Count(f.LocalPart, tenantPlaceholder) != 1 {
+		return apply.Invalid(field, "%s must contain %s once, as in via-%[2]s@notify.platform.example",
+			apply.Quote(f.LocalPart), tenantPlaceholder)
+	}
+	if !f.Fits("t") {
+		return apply.Invalid(field, "the part before @ must be at most %d characters long, including the tenant ID",
+			maxLocalPartLen)
+	}
+	for atom := range strings.SplitSeq(f.LocalPartFor("t"), ".") {
+		if atom == "" || strings.Trim(atom, "abcdefghijklmnopqrstuvwxyz0123456789+-_") != "" {
+			return apply.Invalid(field, "%s may contain only a-z, 0-9, +, -, _ and single dots between them",
+				apply.Quote(f.LocalPart))
+		}
+	}
+	return apply.CheckHost(field, f.Domain)
+}
+
+// checkFallbackIsUnambiguous rejects f for the pool id if another pool uses a different pattern in
+// the same domain. With "via-{tenant}" and "{tenant}", the tenants x and via-x would share an address.
+func (cfg *Config) checkFallbackIsUnambiguous(id string, f Fallback) *apply.Rejection {
+	for p := range cfg.Pools() {
+		if p.ID != id && p.Fallback.Domain == f.Domain && p.Fallback.LocalPart != f.LocalPart {
+			return apply.Conflict("fallback_address", "pool %s uses %s, "+
+				"and a second pattern could give two tenants one address: use the same address, or another domain",
+				p.ID, p.Fallback)
+		}
+	}
+	return nil
 }

@@ -1,9 +1,12 @@
 package platform
 
 import (
+	"net/netip"
 	"slices"
+	"strings"
 
 	"authd/cluster/state/apply"
+	"authd/mailauth"
 	"authd/zone"
 )
 
@@ -97,4 +100,276 @@ func (cfg *Config) RaiseStorageVersion(w Writer) *apply.Rejection {
 		w.PoolChanged(p, &next)
 	}
 	return cfg.renderAllZones(w, "storage_version", func() {})
+}
+
+// If Settings.ACMEDirectoryURL is set, the names setup and api in each platform zone resolve to the
+// nodes. An operator's addresses at these names, such as those of a proxy, take precedence.
+// Secondaries and domains cannot use the names.
+
+const (
+	setupHostLabel = "setup"
+	apiHostLabel   = "api"
+	// setupAndAPIRecordTTL is the TTL of the setup and api records, in seconds. It is short because
+	// nodes come and go.
+	setupAndAPIRecordTTL = 300
+)
+
+// SetupAndAPIHosts returns the host names of the setup pages and the API in the platform zone apex.
+func SetupAndAPIHosts(apex zone.Name) (names []zone.Name) {
+	for _, label := range []string{setupHostLabel, apiHostLabel} {
+		if n, err := apex.Child(label); err == nil {
+			// PutZone ensures that the label fits.
+			names = append(names, n)
+		}
+	}
+	return names
+}
+
+// withSetupAndAPIRecords adds the address records of the [SetupAndAPIHosts] of p to sets, and
+// returns the sorted result.
+func (cfg *Config) withSetupAndAPIRecords(p *Zone, sets []zone.RRset) []zone.RRset {
+	if cfg.settings.ACMEDirectoryURL == "" || cfg.NodesHidden() {
+		return sets
+	}
+	a, aaaa := cfg.nodeAddresses()
+	for _, n := range SetupAndAPIHosts(p.Apex) {
+		overridden := slices.ContainsFunc(p.Records, func(s zone.RRset) bool {
+			return s.Owner == n && (s.Type == zone.TypeA || s.Type == zone.TypeAAAA || s.Type == zone.TypeCNAME)
+		})
+		if overridden || p.isBelowCut(n) {
+			continue
+		}
+		for _, s := range []zone.RRset{
+			{Owner: n, Type: zone.TypeA, TTL: setupAndAPIRecordTTL, Data: a},
+			{Owner: n, Type: zone.TypeAAAA, TTL: setupAndAPIRecordTTL, Data: aaaa},
+		} {
+			if len(s.Data) > 0 {
+				sets = append(sets, s)
+			}
+		}
+	}
+	slices.SortFunc(sets, apply.CompareRRsets)
+	return sets
+}
+
+// nodeAddresses returns the nodes' public addresses as the RDATA of A and AAAA records.
+func (cfg *Config) nodeAddresses() (a, aaaa [][]byte) {
+	var addrs []netip.Addr
+	for _, s := range cfg.sortedServers() {
+		addrs = append(addrs, s.Addresses...)
+	}
+	slices.SortFunc(addrs, netip.Addr.Compare)
+	for _, address := range slices.Compact(addrs) {
+		// Two name servers can share an address.
+		data := address.AsSlice()
+		if address.Is4() {
+			a = append(a, data)
+		} else {
+			aaaa = append(aaaa, data)
+		}
+	}
+	return a, aaaa
+}
+
+// If Settings.DMARCReportHost is set, receivers send DMARC reports to that host in a platform zone,
+// and authd generates its records. Its MX records point to the name servers, unless the nodes are
+// hidden. It also has a DMARC policy to which customers without their own can point a CNAME.
+//
+// Receivers query <domain>._report._dmarc.<host> to check that a host in another zone accepts
+// reports about a domain (RFC 9990, section 4). One wildcard answers for all domains. With one
+// record for each domain, a signed zone would reveal the list of customers, because domain names
+// are easy to guess from their NSEC3 hashes.
+
+// SharedDMARCPolicy returns the name of the DMARC policy to which customers can point a CNAME, and
+// the email address that receives the reports. Both are empty if there is no report host or it
+// cannot receive mail.
+func (cfg *Config) SharedDMARCPolicy() (policy zone.Name, address string) {
+	host := cfg.settings.DMARCReportHost
+	if host == "" {
+		return "", ""
+	}
+	if p := cfg.EnclosingZone(host); p == nil || !hasOperatorMailRecord(p, host) && len(cfg.reportHostMXData(p)) == 0 {
+		return "", ""
+	}
+	policy, _ = host.Child("_dmarc") // checkReportHost has verified that a longer name fits
+	return policy, dmarcReportAddress(host)
+}
+
+func dmarcReportAddress(host zone.Name) string { return "dmarc@" + host.Host() }
+
+// hasOperatorMailRecord reports whether the operator has added an MX or CNAME record at host.
+func hasOperatorMailRecord(p *Zone, host zone.Name) bool {
+	return slices.ContainsFunc(p.Records, func(s zone.RRset) bool {
+		return s.Owner == host && (s.Type == zone.TypeMX || s.Type == zone.TypeCNAME)
+	})
+}
+
+// reportHostMXData returns the RDATA of the report host's MX records, which point to the nodes. It
+// returns nil if the nodes are hidden.
+func (cfg *Config) reportHostMXData(p *Zone) (servers [][]byte) {
+	if cfg.NodesHidden() {
+		return nil
+	}
+	for _, s := range cfg.sortedServers() {
+		if n, err := p.Apex.Child(s.Label); err == nil {
+			servers = append(servers, append([]byte{0, 10}, n...))
+		}
+	}
+	slices.SortFunc(servers, slices.Compare)
+	return servers
+}
+
+// dmarcReportRecordTTL is the TTL of the records generated for the report host, in seconds.
+const dmarcReportRecordTTL = 3600
+
+// withDMARCReportRecords returns the operator's records of p together with those generated for
+// DMARC reports. An operator's MX or CNAME record takes precedence.
+func (cfg *Config) withDMARCReportRecords(p *Zone) []zone.RRset {
+	sets := slices.Clone(p.Records)
+	for _, host := range cfg.authorizedReportHosts(p) {
+		if wildcard, err := host.Child("*", "_report", "_dmarc"); err == nil && !p.isBelowCut(wildcard) {
+			sets = append(sets, zone.RRset{
+				Owner: wildcard,
+				Type:  zone.TypeTXT,
+				TTL:   dmarcReportRecordTTL,
+				Data:  [][]byte{[]byte("\x08v=DMARC1")},
+			})
+		}
+	}
+	slices.SortFunc(sets, apply.CompareRRsets)
+	host := cfg.settings.DMARCReportHost
+	if host == "" || !host.In(p.Apex) {
+		return sets
+	}
+	if policy := sharedDMARCPolicyRRset(p, host); policy != nil {
+		sets = append(sets, *policy)
+	}
+	if servers := cfg.reportHostMXData(p); len(servers) > 0 && !hasOperatorMailRecord(p, host) {
+		sets = append(sets, zone.RRset{Owner: host, Type: zone.TypeMX, TTL: dmarcReportRecordTTL, Data: servers})
+	}
+	slices.SortFunc(sets, apply.CompareRRsets)
+	return sets
+}
+
+// authorizedReportHosts returns the hosts in p that accept DMARC reports about any domain: the
+// configured report host, hosts with an operator's MX record, and hosts named in pools' policies.
+func (cfg *Config) authorizedReportHosts(p *Zone) (hosts []zone.Name) {
+	add := func(host zone.Name) {
+		if host != "" && host.In(p.Apex) && !slices.Contains(hosts, host) {
+			hosts = append(hosts, host)
+		}
+	}
+	add(cfg.settings.DMARCReportHost)
+	for _, s := range p.Records {
+		if s.Type == zone.TypeMX && s.Owner.FirstLabel() != "*" {
+			add(s.Owner)
+		}
+	}
+	cfg.pools.Scan(func(_ string, pool *Pool) bool {
+		for _, host := range parseReportHosts(pool.DMARC) {
+			add(host)
+		}
+		return true
+	})
+	return hosts
+}
+
+// sharedDMARCPolicyRRset returns the generated DMARC policy at _dmarc.<host>, or nil if the
+// operator has a record there.
+func sharedDMARCPolicyRRset(p *Zone, host zone.Name) *zone.RRset {
+	owner, err := host.Child("_dmarc")
+	if err != nil || slices.ContainsFunc(p.Records, func(s zone.RRset) bool { return s.Owner == owner }) {
+		return nil
+	}
+	text := "v=DMARC1; p=none; rua=mailto:" + dmarcReportAddress(host)
+	return &zone.RRset{
+		Owner: owner,
+		Type:  zone.TypeTXT,
+		TTL:   dmarcReportRecordTTL,
+		Data:  [][]byte{append([]byte{byte(len(text))}, text...)},
+	}
+}
+
+// preserveSharedDMARCPolicy turns the generated policy of a former report host into an operator's
+// record, because unknown customers' CNAMEs may point to it. It does not render the zone. It
+// returns the previous version of the zone, or nil if nothing changed.
+func (cfg *Config) preserveSharedDMARCPolicy(host zone.Name) (old *Zone, r *apply.Rejection) {
+	if host == "" {
+		return nil, nil
+	}
+	p := cfg.EnclosingZone(host) // never nil: RemoveZone rejects the report host's zone
+	policy := sharedDMARCPolicyRRset(p, host)
+	if policy == nil {
+		return nil, nil
+	}
+	next, size := *p, apply.TotalRRsetSize(p.Records)
+	if _, r := apply.UpdateRRsets(&next.Records, &size, *policy, MaxZoneRRsets, maxZoneSize); r != nil {
+		return nil, r
+	}
+	cfg.zones.Set(next.Number, &next)
+	return p, nil
+}
+
+// checkReportHost rejects a report host that is not below a platform zone, or whose names are in
+// use.
+func (cfg *Config) checkReportHost(w Writer, host zone.Name) *apply.Rejection {
+	if host == "" {
+		return nil
+	}
+	if r := apply.CheckHost("dmarc_report_host", host); r != nil {
+		return r
+	}
+	p := cfg.EnclosingZone(host)
+	if p == nil || host == p.Apex {
+		return apply.Invalid("dmarc_report_host",
+			"%s is not below a platform zone. To list the zones, run: authd zone list", apply.QuoteName(host))
+	}
+	_, err := host.Child("*", "_report", "_dmarc")
+	policy, _ := host.Child("_dmarc") // shorter than the name above
+	isBound := err == nil && (w.DomainsBoundTo(host, false) != nil || w.DomainsBoundTo(policy, false) != nil)
+	if err != nil || isReservedName(host, p.Apex) || cfg.SecondaryOwningName(host, p.Apex) != nil || isBound {
+		return apply.Conflict("dmarc_report_host", "%s is already in use: choose another name, such as reports.%s",
+			apply.QuoteName(host), p.Apex.Host())
+	}
+	return nil
+}
+
+// maxReportHosts limits the report hosts taken from one policy. Receivers are only required to send
+// to two.
+const maxReportHosts = 8
+
+// parseReportHosts returns the hosts of the mailto URIs in the rua and ruf tags of a DMARC policy,
+// in order and without duplicates.
+func parseReportHosts(policy string) (hosts []zone.Name) {
+	for _, tag := range mailauth.DMARCTags(policy) {
+		if tag.Name != "rua" && tag.Name != "ruf" {
+			continue
+		}
+		for uri := range strings.SplitSeq(tag.Value, ",") {
+			scheme, address, _ := strings.Cut(strings.TrimSpace(uri), ":")
+			if !strings.EqualFold(scheme, "mailto") {
+				continue
+			}
+			address, _, _ = strings.Cut(address, "?") // drop header fields (RFC 6068, section 2)
+			host := address[strings.LastIndexByte(address, '@')+1:]
+			host, _, _ = strings.Cut(host, "!")
+			n, err := zone.ParseHost(host)
+			if err != nil || len(hosts) == maxReportHosts || slices.Contains(hosts, n) {
+				continue
+			}
+			hosts = append(hosts, n)
+		}
+	}
+	return hosts
+}
+
+// UnauthorizedReportHost returns a report host of the DMARC policy that is in a platform zone but
+// does not accept reports. It reports false if there is none.
+func (cfg *Config) UnauthorizedReportHost(policy string) (host zone.Name, ok bool) {
+	for _, host := range parseReportHosts(policy) {
+		if p := cfg.EnclosingZone(host); p != nil && !slices.Contains(cfg.authorizedReportHosts(p), host) {
+			return host, true
+		}
+	}
+	return "", false
 }

@@ -1,11 +1,14 @@
 package platform
 
 import (
+	"bytes"
 	"iter"
 	"net/netip"
 	"slices"
+	"strconv"
 	"strings"
 
+	"authd/api"
 	"authd/cluster/state/apply"
 	"authd/zone"
 )
@@ -53,7 +56,13 @@ func (s *Secondary) DesiredAddresses() []netip.Addr {
 
 // AsPutCommand returns the command that describes the current configuration of s.
 func (s *Secondary) AsPutCommand() PutSecondary {
-	return PutSecondary{Name: s.Name, Addresses: s.DesiredAddresses(), ServesDelegatedZones: s.ServesDelegatedZones, SignsZones: s.SignsZones, NotifyTargets: s.NotifyOverrides}
+	return PutSecondary{
+		Name:                 s.Name,
+		Addresses:            s.DesiredAddresses(),
+		ServesDelegatedZones: s.ServesDelegatedZones,
+		SignsZones:           s.SignsZones,
+		NotifyTargets:        s.NotifyOverrides,
+	}
 }
 
 // AtPendingAddresses returns s as a new, unlisted secondary at its PendingAddresses. It reports
@@ -92,19 +101,26 @@ func (s *Secondary) MayBeQueried() bool { return s.ListedInNSAt != 0 && !s.Marke
 
 // clearPendingZone removes apex from s.PendingZones.
 func (s *Secondary) clearPendingZone(apex zone.Name) {
-	s.ZonesNotYetLoaded = slices.DeleteFunc(slices.Clone(s.ZonesNotYetLoaded), func(a zone.Name) bool { return a == apex })
+	s.ZonesNotYetLoaded = slices.DeleteFunc(slices.Clone(s.ZonesNotYetLoaded), func(a zone.Name) bool {
+		return a == apex
+	})
 }
 
 func (s *Secondary) equal(other *Secondary) bool {
-	return s.Name == other.Name && slices.Equal(s.Addresses, other.Addresses) && s.AddedAt == other.AddedAt &&
-		s.ListedInNSAt == other.ListedInNSAt && s.DeletingSince == other.DeletingSince && s.MarkedDown == other.MarkedDown && s.ServesDelegatedZones == other.ServesDelegatedZones && s.SignsZones == other.SignsZones &&
-		slices.Equal(s.NotifyOverrides, other.NotifyOverrides) && slices.Equal(s.PendingAddresses, other.PendingAddresses) && slices.Equal(s.ZonesNotYetLoaded, other.ZonesNotYetLoaded)
+	return bytes.Equal(apply.MustMarshal(s), apply.MustMarshal(other))
 }
 
 // ETag returns the ETag of s. It covers the operator's settings and DeletingSince, so that the
 // final deletion fails if the removal was canceled.
 func (s *Secondary) ETag() apply.ETag {
-	return apply.NewETag(apply.HashObject(apply.SeedETag, Secondary{Addresses: s.DesiredAddresses(), DeletingSince: s.DeletingSince, MarkedDown: s.MarkedDown, ServesDelegatedZones: s.ServesDelegatedZones, SignsZones: s.SignsZones, NotifyOverrides: s.NotifyOverrides}))
+	return apply.NewETag(apply.HashObject(apply.SeedETag, Secondary{
+		Addresses:            s.DesiredAddresses(),
+		DeletingSince:        s.DeletingSince,
+		MarkedDown:           s.MarkedDown,
+		ServesDelegatedZones: s.ServesDelegatedZones,
+		SignsZones:           s.SignsZones,
+		NotifyOverrides:      s.NotifyOverrides,
+	}))
 }
 
 // TSIGKeyName returns the name of the TSIG key that s shares with the nodes.
@@ -134,7 +150,9 @@ func (cfg *Config) Secondary(name string) (*Secondary, bool) {
 }
 
 func (cfg *Config) findSecondary(name string) (int, bool) {
-	return slices.BinarySearchFunc(cfg.secondaries, name, func(s Secondary, name string) int { return strings.Compare(s.Name, name) })
+	return slices.BinarySearchFunc(cfg.secondaries, name, func(s Secondary, name string) int {
+		return strings.Compare(s.Name, name)
+	})
 }
 
 // IsInNSRRset reports whether the NS records of the platform zone apex include s. If the nodes are
@@ -171,4 +189,328 @@ func (cfg *Config) SecondaryOwningName(n, apex zone.Name) *Secondary {
 		return &cfg.secondaries[i]
 	}
 	return nil
+}
+
+func (s *Secondary) fields() apply.Fields {
+	if s == nil {
+		return nil
+	}
+	return apply.Fields{
+		"addresses":              formatAddresses(s.DesiredAddresses()),
+		"notify_addresses":       formatAddresses(s.NotifyOverrides),
+		"in_ns_records":          strconv.FormatBool(s.IsListedInNS()),
+		"down":                   strconv.FormatBool(s.MarkedDown),
+		"serves_delegated_zones": strconv.FormatBool(s.ServesDelegatedZones),
+		"signs_zones":            strconv.FormatBool(s.SignsZones),
+	}
+}
+
+const (
+	// maxSecondaries is far above the two or three that a platform needs. Each one enlarges the NS
+	// RRsets of the platform zones.
+	maxSecondaries = 8
+	// maxSecondaryNameLen leaves room for the prefix that SecondarySecretName adds.
+	maxSecondaryNameLen = 50
+)
+
+// PutSecondary adds a secondary with its TSIG key, or updates one. Updating a secondary that is
+// being deleted cancels the deletion.
+func (cfg *Config) PutSecondary(w Writer, c PutSecondary) (changed bool, r *apply.Rejection) {
+	if r := cfg.checkSecondaryName(w, c.Name); r != nil {
+		return false, r
+	}
+	pos, found := cfg.findSecondary(c.Name)
+	addresses, r := cfg.checkSecondaryAddresses(c)
+	if r != nil {
+		return false, r
+	}
+	notify, r := apply.CheckAddresses("notify_addresses", c.NotifyTargets)
+	if r != nil {
+		return false, r
+	}
+	switch {
+	case c.Secret == nil && !found:
+		return false, apply.NotFound("name", "no secondary %s", apply.Quote(c.Name))
+	case !found && len(cfg.secondaries) >= maxSecondaries:
+		return false, apply.Invalid("name", "the cluster already has %d secondaries, and at most %d are allowed",
+			len(cfg.secondaries), maxSecondaries)
+	case c.Secret != nil && c.Secret.Name != SecondarySecretName(c.Name):
+		return false, apply.Invalid("secret", "the TSIG key of %s must be stored as secret %s, not %s",
+			apply.Quote(c.Name), SecondarySecretName(c.Name), apply.Quote(c.Secret.Name))
+	}
+	next := Secondary{Name: c.Name, Addresses: addresses, AddedAt: w.Time()}
+	if found {
+		next = cfg.secondaries[pos]
+		if c.ServesDelegatedZones != next.ServesDelegatedZones && next.ListedInNSAt != 0 {
+			return false, apply.Conflict("serves_delegated_zones", "this setting cannot be changed while %s is in "+
+				"the NS records: add another secondary, and delete this one once the new one is serving",
+				apply.Quote(c.Name))
+		}
+		if next.ListedInNSAt != 0 && !slices.Equal(addresses, next.Addresses) {
+			next.PendingAddresses = addresses
+		} else {
+			next.Addresses = addresses
+			next.PendingAddresses = nil
+			next.DeletingSince = 0
+		}
+	}
+	if s, ok := cfg.DNSSECSigningSecondary(); c.SignsZones && ok && s.Name != c.Name {
+		return false, apply.Conflict("signs_zones", "%s already signs the zones, and only one secondary can: "+
+			"two would use different DNSSEC keys, so validating resolvers would reject the answers of one",
+			apply.Quote(s.Name))
+	}
+	next.ServesDelegatedZones = c.ServesDelegatedZones
+	next.SignsZones = c.SignsZones
+	next.NotifyOverrides = notify
+	secrets, keyChanged := *w.Secrets(), false
+	if c.Secret != nil {
+		if keyChanged, r = secrets.StoreSecret(*c.Secret, true); r != nil {
+			return false, r
+		}
+	}
+	if found && !keyChanged && next.equal(&cfg.secondaries[pos]) {
+		return false, nil
+	}
+	startsSigning := next.SignsZones && (!found || !cfg.secondaries[pos].SignsZones)
+	list := slices.Clone(cfg.secondaries)
+	var old *Secondary
+	if found {
+		old = &cfg.secondaries[pos]
+		list[pos] = next
+	} else {
+		list = slices.Insert(list, pos, next)
+	}
+	if r := cfg.setSecondaries(w, list, "addresses"); r != nil {
+		return false, r
+	}
+	*w.Secrets() = secrets
+	if next.ServesDelegatedZones && cfg.catalogSerial == 0 {
+		cfg.catalogSerial = uint32(w.Time())
+	}
+	if startsSigning {
+		cfg.resetAllServersSignSince()
+	}
+	if keyChanged {
+		w.Audit(api.ObjectSecret, c.Secret.Name, apply.Fields{}, apply.Fields{})
+	}
+	w.Audit(api.ObjectNameServer, next.Name, old.fields(), next.fields())
+	return true, nil
+}
+
+// setSecondaries replaces the list of secondaries, and renders the platform zones again if their
+// records are affected.
+func (cfg *Config) setSecondaries(w Writer, list []Secondary, field string) *apply.Rejection {
+	old := cfg.secondaries
+	cfg.secondaries = list
+	if slices.EqualFunc(old, list, func(a, b Secondary) bool {
+		return a.Name == b.Name && a.IsListedInNS() == b.IsListedInNS() &&
+			slices.Equal(a.Addresses, b.Addresses) && slices.Equal(a.ZonesNotYetLoaded, b.ZonesNotYetLoaded)
+	}) {
+		return nil
+	}
+	return cfg.renderAllZones(w, field, func() { cfg.secondaries = old })
+}
+
+// checkSecondaryName rejects a label that is invalid, reserved, or already in use in any platform
+// zone.
+func (cfg *Config) checkSecondaryName(w Writer, label string) *apply.Rejection {
+	if r := apply.CheckID("name", label); r != nil {
+		return r
+	}
+	if len(label) > maxSecondaryNameLen {
+		return apply.Invalid("name", "secondary name %s can have at most %d characters",
+			apply.Quote(label), maxSecondaryNameLen)
+	}
+	if zone.IsReservedLabel(label) {
+		return apply.Invalid("name", "%s is managed by authd, which reserves ns1 to ns99, dkim, bounce, click, "+
+			"dmarc and spf in each platform zone: choose another name", apply.Quote(label))
+	}
+	if label == setupHostLabel || label == apiHostLabel {
+		return apply.Invalid("name", "%s is reserved for the addresses of the nodes: choose another name",
+			apply.Quote(label))
+	}
+	if w.IsDomainID(label) {
+		return apply.Invalid("name", "%s looks like a domain's ID: choose another name", apply.Quote(label))
+	}
+	for _, p := range cfg.zones.Values() {
+		host, err := p.Apex.Child(label)
+		if err != nil {
+			return apply.Invalid("name", "%v", err)
+		}
+		for i := range p.Records {
+			if s := &p.Records[i]; s.Owner.In(host) {
+				return apply.Conflict("name",
+					"%s has %s records in the platform zone: delete them first, or choose another name",
+					apply.QuoteName(s.Owner), s.Type)
+			}
+		}
+		if holders := w.DomainsBoundTo(host, true); holders != nil {
+			return apply.DomainConflict(holders, "name",
+				"%s or a name below it is a CNAME target of domain %s: choose another name",
+				apply.QuoteName(host), apply.JoinTruncated(holders))
+		}
+		if w.WasBound(host) {
+			return apply.Conflict("name", "%s was a CNAME target of a deleted domain, "+
+				"and a customer's CNAME may still point there: choose another name", apply.QuoteName(host))
+		}
+	}
+	return nil
+}
+
+// checkSecondaryAddresses validates the addresses in c and returns them sorted. It rejects the
+// addresses of authd's own name servers, which receive queries for delegated zones that a secondary
+// may not have.
+func (cfg *Config) checkSecondaryAddresses(c PutSecondary) ([]netip.Addr, *apply.Rejection) {
+	addresses, r := apply.CheckAddresses("addresses", c.Addresses)
+	if r != nil {
+		return nil, r
+	}
+	if len(addresses) == 0 {
+		return nil, apply.Invalid("addresses", "%s needs at least one address", apply.Quote(c.Name))
+	}
+	if s, a := cfg.serverWithAddress(addresses); s != nil {
+		return nil, apply.Conflict("addresses", "%s is an address of the nodes (%s), "+
+			"and a secondary cannot share an address with them: give the secondary its own address", a, s.Label)
+	}
+	return addresses, nil
+}
+
+// serverWithAddress returns a name server that has one of the addresses, and that address. It
+// returns nil if there is none.
+func (cfg *Config) serverWithAddress(addresses []netip.Addr) (*NameServer, netip.Addr) {
+	for _, s := range cfg.sortedServers() {
+		for _, a := range addresses {
+			if slices.Contains(s.Addresses, a) {
+				return s, a
+			}
+		}
+	}
+	return nil, netip.Addr{}
+}
+
+// secondaryWithAddress returns a secondary that has, or is moving to, one of the addresses, and
+// that address. It returns nil if there is none.
+func (cfg *Config) secondaryWithAddress(addresses []netip.Addr) (*Secondary, netip.Addr) {
+	for i := range cfg.secondaries {
+		for _, a := range addresses {
+			if s := &cfg.secondaries[i]; slices.Contains(s.Addresses, a) || slices.Contains(s.PendingAddresses, a) {
+				return &cfg.secondaries[i], a
+			}
+		}
+	}
+	return nil, netip.Addr{}
+}
+
+// RemoveSecondary removes a secondary from the NS records. It also deletes it if it receives no
+// queries: it was never listed, it is marked down, or c.Immediate is set.
+func (cfg *Config) RemoveSecondary(w Writer, c RemoveSecondary) (changed bool, r *apply.Rejection) {
+	pos, found := cfg.findSecondary(c.Name)
+	if !found {
+		return false, apply.NotFound("name", "no secondary %s", apply.Quote(c.Name))
+	}
+	next := cfg.secondaries[pos]
+	if c.Immediate || next.MarkedDown || next.ListedInNSAt == 0 {
+		list := slices.Delete(slices.Clone(cfg.secondaries), pos, pos+1)
+		if r := cfg.checkPublicSecondaryRemains(list); r != nil {
+			return false, r
+		}
+		if r := cfg.setSecondaries(w, list, "name"); r != nil {
+			return false, r
+		}
+		w.Secrets().RemoveSecret(SecondarySecretName(c.Name))
+		w.Audit(api.ObjectNameServer, next.Name, next.fields(), nil)
+		return true, nil
+	}
+	if next.DeletingSince != 0 && len(next.PendingAddresses) == 0 {
+		return false, nil
+	}
+	next.PendingAddresses = nil
+	if next.DeletingSince == 0 {
+		next.DeletingSince = w.Time()
+	}
+	return cfg.replaceSecondary(w, pos, next)
+}
+
+// RecordSecondaryStatus stores whether a secondary serves the platform zones, whether it answers at
+// its next addresses, and whether an operator has marked it down.
+func (cfg *Config) RecordSecondaryStatus(w Writer, c RecordSecondaryStatus) (changed bool, r *apply.Rejection) {
+	pos, found := cfg.findSecondary(c.Name)
+	if !found {
+		return false, apply.NotFound("name", "no secondary %s", apply.Quote(c.Name))
+	}
+	next := cfg.secondaries[pos]
+	if c.MarkedDown != nil {
+		next.MarkedDown = *c.MarkedDown
+	}
+	if c.ListedInNS != nil && *c.ListedInNS != (next.ListedInNSAt != 0) {
+		next.ListedInNSAt = 0
+		next.ZonesNotYetLoaded = c.PendingZones
+		if *c.ListedInNS {
+			next.ListedInNSAt = w.Time()
+		}
+	}
+	if len(c.VerifiedAddresses) > 0 && slices.Equal(c.VerifiedAddresses, next.PendingAddresses) {
+		// A mismatch means that an operator has changed the addresses again since the check.
+		next.Addresses = next.PendingAddresses
+		next.PendingAddresses = nil
+		next.DeletingSince = 0
+		next.ZonesNotYetLoaded = c.PendingZones
+	}
+	if c.LoadedZone != "" {
+		next.clearPendingZone(c.LoadedZone)
+	}
+	if next.equal(&cfg.secondaries[pos]) {
+		return false, nil
+	}
+	return cfg.replaceSecondary(w, pos, next)
+}
+
+func (cfg *Config) replaceSecondary(w Writer, pos int, next Secondary) (changed bool, r *apply.Rejection) {
+	list := slices.Clone(cfg.secondaries)
+	old := list[pos]
+	list[pos] = next
+	if r := cfg.checkPublicSecondaryRemains(list); r != nil {
+		return false, r
+	}
+	if r := cfg.setSecondaries(w, list, "name"); r != nil {
+		return false, r
+	}
+	w.Audit(api.ObjectNameServer, next.Name, old.fields(), next.fields())
+	return true, nil
+}
+
+// validSecondaries reports whether the secondaries in a snapshot are well formed, sorted and within
+// the limit.
+func validSecondaries(list []Secondary) bool {
+	for i, s := range list {
+		isLabel := apply.CheckID("name", s.Name) == nil && len(s.Name) <= maxSecondaryNameLen
+		hasAddresses := len(s.Addresses) > 0 && apply.ValidAddresses(s.Addresses)
+		isSorted := i == 0 || list[i-1].Name < s.Name
+		if !isLabel || zone.IsReservedLabel(s.Name) || !isSorted {
+			return false
+		}
+		if !hasAddresses || !apply.ValidAddresses(s.PendingAddresses) {
+			return false
+		}
+	}
+	return len(list) <= maxSecondaries
+}
+
+// addPendingZone records that the listed secondaries have not loaded the new platform zone apex
+// yet.
+func (cfg *Config) addPendingZone(apex zone.Name) {
+	cfg.secondaries = slices.Clone(cfg.secondaries)
+	for i := range cfg.secondaries {
+		if s := &cfg.secondaries[i]; s.ListedInNSAt != 0 {
+			s.ZonesNotYetLoaded = append(slices.Clip(s.ZonesNotYetLoaded), apex)
+		}
+	}
+}
+
+// removePendingZone removes a deleted platform zone from the PendingZones of all secondaries.
+func (cfg *Config) removePendingZone(apex zone.Name) {
+	cfg.secondaries = slices.Clone(cfg.secondaries)
+	for i := range cfg.secondaries {
+		cfg.secondaries[i].clearPendingZone(apex)
+	}
 }

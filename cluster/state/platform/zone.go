@@ -3,6 +3,7 @@ package platform
 import (
 	"iter"
 	"slices"
+	"strconv"
 
 	"authd/api"
 	"authd/cluster/state/apply"
@@ -136,10 +137,13 @@ func (cfg *Config) PutZone(w Writer, c PutZone) (changed bool, r *apply.Rejectio
 		return false, r
 	}
 	if !apply.IsCanonicalName(c.Contact) || c.Contact.NumLabels() < 2 {
-		return false, apply.Invalid("contact", "%s is not a mailbox in domain name form, such as hostmaster.%s", apply.QuoteName(c.Contact), c.Apex.Host())
+		return false, apply.Invalid("contact", "%s is not a mailbox in domain name form, such as hostmaster.%s",
+			apply.QuoteName(c.Contact), c.Apex.Host())
 	}
 	if first, ok := cfg.FirstZone(); c.Internal && (!ok || first.Apex == c.Apex) {
-		return false, apply.Conflict("used_for_new_domains", "%s is the first platform zone, which all customers' records point to, so it must be used for new domains: add the zone for customers first", c.Apex.Host())
+		return false, apply.Conflict("used_for_new_domains", "%s is the first platform zone, "+
+			"which all customers' records point to, so it must be used for new domains: "+
+			"add the zone for customers first", c.Apex.Host())
 	}
 	if p, ok := cfg.ZoneByApex(c.Apex); ok {
 		if p.SOAContact == c.Contact && p.Internal == c.Internal {
@@ -159,7 +163,13 @@ func (cfg *Config) PutZone(w Writer, c PutZone) (changed bool, r *apply.Rejectio
 	}
 	// Starting the serial at the current time puts it past that of an earlier zone with the same
 	// name.
-	next := &Zone{Number: cfg.lastZoneNumber + 1, Apex: c.Apex, SOAContact: c.Contact, Internal: c.Internal, Serial: uint32(w.Time())}
+	next := &Zone{
+		Number:     cfg.lastZoneNumber + 1,
+		Apex:       c.Apex,
+		SOAContact: c.Contact,
+		Internal:   c.Internal,
+		Serial:     uint32(w.Time()),
+	}
 	before := cfg.secondaries
 	cfg.addPendingZone(c.Apex)
 	if r := cfg.renderZone(w, next, "zone"); r != nil {
@@ -175,17 +185,21 @@ func (cfg *Config) PutZone(w Writer, c PutZone) (changed bool, r *apply.Rejectio
 // or a domain.
 func (cfg *Config) checkNewZone(w Writer, apex zone.Name) *apply.Rejection {
 	if cfg.zones.Len() >= MaxZones {
-		return apply.Invalid("zone", "the cluster already has %d platform zones, and at most %d are allowed", cfg.zones.Len(), MaxZones)
+		return apply.Invalid("zone", "the cluster already has %d platform zones, and at most %d are allowed",
+			cfg.zones.Len(), MaxZones)
 	}
 	// Leave room for generated names such as ke1.ID.dkim.<apex>.
 	if len(apex) > maxZoneNameLen {
-		return apply.Invalid("zone", "%s is too long: a platform zone's name can have at most %d bytes, so that the names below it fit", apply.QuoteName(apex), maxZoneNameLen)
+		return apply.Invalid("zone",
+			"%s is too long: a platform zone's name can have at most %d bytes, so that the names below it fit",
+			apply.QuoteName(apex), maxZoneNameLen)
 	}
 	if p := cfg.OverlappingZone(apex); p != nil {
 		return apply.Conflict("zone", "%s overlaps the platform zone %s", apply.QuoteName(apex), p.Apex.Host())
 	}
 	if conflicts := w.OverlappingDomains(apex); conflicts != nil {
-		return apply.DomainConflict(conflicts, "zone", "%s overlaps a customer's domain: %s", apply.QuoteName(apex), apply.JoinTruncated(conflicts))
+		return apply.DomainConflict(conflicts, "zone", "%s overlaps a customer's domain: %s",
+			apply.QuoteName(apex), apply.JoinTruncated(conflicts))
 	}
 	return nil
 }
@@ -205,21 +219,28 @@ func (cfg *Config) RemoveZone(w Writer, c RemoveZone) (changed bool, r *apply.Re
 		return false, apply.NotFound("zone", "no platform zone %s", apply.QuoteName(c.Apex))
 	}
 	if p.numDomains > 0 {
-		return false, apply.Conflict("zone", "%s cannot be deleted, because the DNS records of %s point to it", c.Apex.Host(), apply.Pluralize(int(p.numDomains), "domain"))
+		return false, apply.Conflict("zone", "%s cannot be deleted, because the DNS records of %s point to it",
+			c.Apex.Host(), apply.Pluralize(int(p.numDomains), "domain"))
 	}
 	if cfg.settings.DMARCReportHost.In(p.Apex) && cfg.settings.DMARCReportHost != "" {
-		return false, apply.Conflict("zone", "%s cannot be deleted, because it contains the DMARC report host. To clear that, run: authd settings set --dmarc-report-host \"\"", c.Apex.Host())
+		return false, apply.Conflict("zone", "%s cannot be deleted, because it contains the DMARC report host. "+
+			"To clear that, run: authd settings set --dmarc-report-host \"\"", c.Apex.Host())
 	}
 	if first, _ := cfg.FirstZone(); first.Number == p.Number && cfg.pools.Len() > 0 {
-		return false, apply.Conflict("zone", "%s cannot be deleted, because it serves the SPF includes of %s: delete all pools first", c.Apex.Host(), apply.Pluralize(cfg.pools.Len(), "pool"))
+		return false, apply.Conflict("zone",
+			"%s cannot be deleted, because it serves the SPF includes of %s: delete all pools first",
+			c.Apex.Host(), apply.Pluralize(cfg.pools.Len(), "pool"))
 	}
 	if first, _ := cfg.FirstZone(); first == p && cfg.settings.DomainConnect.PublicKey != "" {
-		return false, apply.Conflict("zone", "%s publishes the Domain Connect key: clear domain_connect_provider first", c.Apex.Host())
+		return false, apply.Conflict("zone",
+			"%s publishes the Domain Connect key: clear domain_connect_provider first", c.Apex.Host())
 	}
 	// The default policy outlives the report host, as an operator's record.
 	policy := cfg.settings.DMARCPolicyName
 	if slices.ContainsFunc(p.Records, func(s zone.RRset) bool { return s.Owner == policy }) {
-		return false, apply.Conflict("zone", "%s cannot be deleted, because customers' records may point to its default DMARC policy: delete the record %s first", c.Apex.Host(), policy.Host())
+		return false, apply.Conflict("zone", "%s cannot be deleted, "+
+			"because customers' records may point to its default DMARC policy: delete the record %s first",
+			c.Apex.Host(), policy.Host())
 	}
 	cfg.zones.Delete(p.Number)
 	cfg.removePendingZone(c.Apex)
@@ -283,3 +304,143 @@ func (cfg *Config) resetAllServersSignSince() {
 		}
 	}
 }
+
+// fields includes the records, because deleting a zone deletes them.
+func (p *Zone) fields() apply.Fields {
+	if p == nil {
+		return nil
+	}
+	f := apply.RecordFields(p.Records, nil)
+	f["contact"] = p.Contact()
+	f["used_for_new_domains"] = strconv.FormatBool(!p.Internal)
+	f["unresolvable"] = strconv.FormatBool(p.UnresolvableSince != 0)
+	return f
+}
+
+// PutRecords atomically stores the operator's RRsets in a platform zone. An RRset without data is
+// removed.
+func (cfg *Config) PutRecords(w Writer, apex zone.Name, sets ...zone.RRset) (changed bool, r *apply.Rejection) {
+	if !apply.IsCanonicalName(apex) {
+		return false, apply.Invalid("zone", "%s is not a domain name", apply.Quote(string(apex)))
+	}
+	p, ok := cfg.ZoneByApex(apex)
+	if !ok {
+		return false, apply.NotFound("zone", "no platform zone %s: add it first", apply.QuoteName(apex))
+	}
+	next, size := *p, apply.TotalRRsetSize(p.Records)
+	for _, set := range sets {
+		if r := apply.CheckRRset(set, apex); r != nil {
+			return false, r.WithRRset(set)
+		}
+		if isReservedName(set.Owner, apex) {
+			return false, apply.Invalid("name", "%s is managed by authd, which reserves ns1 to ns99, dkim, bounce, "+
+				"click, dmarc, spf, _dck* and the names below them", apply.QuoteName(set.Owner)).WithRRset(set)
+		}
+		if s := cfg.SecondaryOwningName(set.Owner, apex); s != nil {
+			return false, apply.Conflict("name",
+				"%s is reserved for the addresses of the secondary %s: choose another name",
+				apply.QuoteName(set.Owner), s.Name).WithRRset(set)
+		}
+		edited, r := apply.UpdateRRsets(&next.Records, &size, set, MaxZoneRRsets, maxZoneSize)
+		if r != nil {
+			return false, r.WithRRset(set)
+		}
+		if edited && len(set.Data) > 0 {
+			if r := checkNameNeverBound(w, set); r != nil {
+				return false, r.WithRRset(set)
+			}
+		}
+		changed = changed || edited
+	}
+	if !changed {
+		return false, nil
+	}
+	if r := apply.CheckCNAMEExclusive(next.Records, sets); r != nil {
+		return false, r
+	}
+	if r := cfg.renderZone(w, &next, "values"); r != nil {
+		return false, r
+	}
+	before := apply.RecordFields(p.Records, next.Records)
+	w.Audit(api.ObjectRecords, apex.Host(), before, apply.RecordFields(next.Records, p.Records))
+	return true, nil
+}
+
+// checkNameNeverBound rejects records at a name that is or was bound to a domain, because a
+// customer's CNAME may still point there. It also rejects a delegation above a bound name.
+func checkNameNeverBound(w Writer, set zone.RRset) *apply.Rejection {
+	if holders := w.DomainsBoundTo(set.Owner, false); holders != nil {
+		return apply.DomainConflict(holders, "name", "%s is a CNAME target of domain %s",
+			apply.QuoteName(set.Owner), apply.JoinTruncated(holders))
+	}
+	if w.WasBound(set.Owner) {
+		return apply.Conflict("name", "%s was a CNAME target of a deleted domain and cannot have records, "+
+			"because a customer's CNAME may still point there", apply.QuoteName(set.Owner))
+	}
+	if set.Type != zone.TypeNS {
+		return nil
+	}
+	if below := w.DomainsBoundTo(set.Owner, true); below != nil {
+		return apply.DomainConflict(below, "name", "%s %s would hide a CNAME target of domain %s",
+			apply.QuoteName(set.Owner), set.Type, apply.JoinTruncated(below))
+	}
+	return nil
+}
+
+// A ZoneSerial is the apex and current SOA serial of a zone that secondaries transfer.
+type ZoneSerial struct {
+	Apex   zone.Name
+	Serial uint32
+}
+
+// ZonesTransferredBy iterates over the zones that s must keep up to date: the platform zones, and
+// the catalog zone if s serves delegated zones.
+func (cfg *Config) ZonesTransferredBy(s *Secondary) iter.Seq[ZoneSerial] {
+	return func(yield func(ZoneSerial) bool) {
+		for p := range cfg.AllZones() {
+			if !yield(ZoneSerial{p.Apex, p.Serial}) {
+				return
+			}
+		}
+		if s.ServesDelegatedZones {
+			yield(ZoneSerial{zone.CatalogName, cfg.catalogSerial})
+		}
+	}
+}
+
+// CatalogSerial returns the serial of the catalog zone, or 0 if there is no catalog.
+func (cfg *Config) CatalogSerial() uint32 { return cfg.catalogSerial }
+
+// CatalogSOA returns the SOA record of the catalog zone.
+func (cfg *Config) CatalogSOA() zone.RRset { return zone.CatalogSOA(cfg.catalogSerial) }
+
+// SerialOf returns the serial of the platform zone or catalog zone with the given apex.
+func (cfg *Config) SerialOf(apex zone.Name) (serial uint32, ok bool) {
+	if apex == zone.CatalogName {
+		return cfg.catalogSerial, cfg.catalogSerial != 0
+	}
+	p, ok := cfg.ZoneByApex(apex)
+	if !ok {
+		return 0, false
+	}
+	return p.Serial, true
+}
+
+// Package state decides when serials increase, because most increases are caused by domains.
+
+// SetSerials sets the serial of each platform zone to the result of next, and returns the numbers
+// of the zones whose serial changed.
+func (cfg *Config) SetSerials(next func(*Zone) uint32) (changed []uint32) {
+	for _, p := range cfg.zones.Values() {
+		if serial := next(p); serial != p.Serial {
+			n := *p
+			n.Serial = serial
+			cfg.zones.Set(n.Number, &n)
+			changed = append(changed, n.Number)
+		}
+	}
+	return changed
+}
+
+// SetCatalogSerial sets the serial of the catalog zone.
+func (cfg *Config) SetCatalogSerial(serial uint32) { cfg.catalogSerial = serial }

@@ -80,7 +80,8 @@ func (a *API) setNameServer(ctx context.Context, in *setNameServerInput) (*reply
 	var err error
 	switch isOwn := platform.IsNameServerLabel(in.Name); {
 	case isOwn && (configuresSecondary || s.Down != nil):
-		err = request.InvalidField("name", "%s is served by the cluster's nodes, so only its addresses can be set; a secondary has another name, such as backup1", in.Name)
+		err = request.InvalidField("name", "%s is served by the cluster's nodes, so only its addresses can be set; "+
+			"a secondary has another name, such as backup1", in.Name)
 	case isOwn:
 		c, err = a.nameServerCommand(ctx, in)
 	case s.Down == nil:
@@ -225,7 +226,11 @@ func (a *API) getSecondaryConfig(ctx context.Context, in *NameServerPath) (*stru
 			if err != nil {
 				return nil, err
 			}
-			out.SigningSecondary = &api.SigningSecondary{TSIGKeyName: other.TSIGKeyName(), TSIGSecret: secret, Addresses: request.Strings(other.DesiredAddresses())}
+			out.SigningSecondary = &api.SigningSecondary{
+				TSIGKeyName: other.TSIGKeyName(),
+				TSIGSecret:  secret,
+				Addresses:   request.Strings(other.DesiredAddresses()),
+			}
 		}
 	}
 	return &struct{ Body api.SecondaryConfig }{out}, nil
@@ -241,7 +246,13 @@ func (a *API) openTSIGKey(s *platform.Secondary) (api.SecretString, error) {
 }
 
 func viewNameServer(st state.State, name string, addresses []netip.Addr) api.NameServer {
-	out := api.NameServer{Name: name, Addresses: request.Strings(addresses), Hostnames: []string{}, State: api.SecondaryServing, Zones: []api.SecondaryZone{}}
+	out := api.NameServer{
+		Name:      name,
+		Addresses: request.Strings(addresses),
+		Hostnames: []string{},
+		State:     api.SecondaryServing,
+		Zones:     []api.SecondaryZone{},
+	}
 	for p := range st.PlatformConfig().AllZones() {
 		out.Hostnames = append(out.Hostnames, name+"."+p.Apex.String())
 	}
@@ -269,8 +280,15 @@ func viewSecondary(st state.State, s *platform.Secondary, states []leader.Second
 		if c.Name == s.Name && (!c.IsDelegatedZone || c.IsRejectingZone(st.Time())) {
 			out.UnreachableAddresses = cmp.Or(out.UnreachableAddresses, c.IgnoredAddresses)
 			out.Zones = append(out.Zones, api.SecondaryZone{
-				Zone: c.Zone.Host(), AwaitsFirstTransfer: s.IsZonePending(c.Zone), Serial: c.Serial, PrimarySerial: c.PrimarySerial, BehindSince: request.UnixTimeOrNil(c.BehindSince),
-				LastResponseAt: request.UnixTimeOrNil(c.AnsweredAt), Problem: c.Problem, PendingAddressProblem: c.NewAddressesProblem, StillDelegatedBy: c.StillReferredBy,
+				Zone:                  c.Zone.Host(),
+				AwaitsFirstTransfer:   s.IsZonePending(c.Zone),
+				Serial:                c.Serial,
+				PrimarySerial:         c.PrimarySerial,
+				BehindSince:           request.UnixTimeOrNil(c.BehindSince),
+				LastResponseAt:        request.UnixTimeOrNil(c.AnsweredAt),
+				Problem:               c.Problem,
+				PendingAddressProblem: c.NewAddressesProblem,
+				StillDelegatedBy:      c.StillReferredBy,
 			})
 		}
 	}

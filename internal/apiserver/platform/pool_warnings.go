@@ -33,36 +33,46 @@ const (
 // poolWarnings describes the settings of p that cannot work in the current state.
 func poolWarnings(st state.State, p *platform.Pool) (list []string) {
 	if len(p.SPF) == 0 {
-		list = append(list, fmt.Sprintf("spf: the pool has no SPF mechanisms, so no server is authorized to send mail for its domains. Run: authd pool set %s --spf ip4:ADDRESS", p.ID))
+		list = append(list, fmt.Sprintf("spf: the pool has no SPF mechanisms, "+
+			"so no server is authorized to send mail for its domains. Run: authd pool set %s --spf ip4:ADDRESS", p.ID))
 	}
 	if len(p.MX) == 0 {
-		list = append(list, fmt.Sprintf("mx: the pool has no MX hosts, so bounces cannot be delivered, and many receivers reject mail from its domains. Run: authd pool set %s --mx HOST", p.ID))
+		list = append(list, fmt.Sprintf("mx: the pool has no MX hosts, so bounces cannot be delivered, "+
+			"and many receivers reject mail from its domains. Run: authd pool set %s --mx HOST", p.ID))
 	}
 	for i, mx := range p.MX {
 		if mx.Host == zone.Root {
-			list = append(list, request.IndexedField("mx", i)+": a null MX declares that the domain accepts no bounces, so receivers may reject its mail (RFC 7505, section 4.2). Specify a mail host")
+			list = append(list, request.IndexedField("mx", i)+": a null MX declares that the domain accepts no "+
+				"bounces, so receivers may reject its mail (RFC 7505, section 4.2). Specify a mail host")
 			continue
 		}
 		switch status, apex := lookupHostInPlatformZones(st, mx.Host); status {
 		case hostNoAddress:
-			list = append(list, fmt.Sprintf("%s: %s has no address in platform zone %s, so mail to it bounces. Add an A or AAAA record",
+			list = append(list, fmt.Sprintf(
+				"%s: %s has no address in platform zone %s, so mail to it bounces. Add an A or AAAA record",
 				request.IndexedField("mx", i), mx.Host.Host(), apex.Host()))
 		case hostIsAlias:
-			list = append(list, fmt.Sprintf("%s: %s is an alias (CNAME), which is not allowed in an MX record (RFC 2181, section 10.3). Replace the CNAME with address records, or use its target",
+			list = append(list, fmt.Sprintf("%s: %s is an alias (CNAME), "+
+				"which is not allowed in an MX record (RFC 2181, section 10.3). "+
+				"Replace the CNAME with address records, or use its target",
 				request.IndexedField("mx", i), mx.Host.Host()))
 		}
 	}
 	if n := p.TrackingCNAME; n != "" {
 		if status, apex := lookupHostInPlatformZones(st, n); status == hostNoAddress {
-			list = append(list, fmt.Sprintf("tracking: %s has no address in platform zone %s, so tracking links do not work. Add an A or AAAA record", n.Host(), apex.Host()))
+			list = append(list, fmt.Sprintf("tracking: %s has no address in platform zone %s, "+
+				"so tracking links do not work. Add an A or AAAA record", n.Host(), apex.Host()))
 		}
 	}
 	if token, pool := tokenLackingFallbackKey(st, p); token != "" {
-		list = append(list, fmt.Sprintf("fallback_address: token %s signs for this pool, but not for %s in pool %s, so its mail servers defer fallback mail. Give them a token for both pools", token, p.Fallback.Domain.Host(), pool))
+		list = append(list, fmt.Sprintf("fallback_address: token %s signs for this pool, but not for %s in pool %s, "+
+			"so its mail servers defer fallback mail. Give them a token for both pools",
+			token, p.Fallback.Domain.Host(), pool))
 	}
 	switch cosigner, err := st.CosigningDomain(p); {
 	case err != nil:
-		list = append(list, fmt.Sprintf("cosigning_domain: %v, so mail is not cosigned. Fix that domain, or clear cosigning_domain and set it again", err))
+		list = append(list, fmt.Sprintf("cosigning_domain: %v, so mail is not cosigned. Fix that domain, "+
+			"or clear cosigning_domain and set it again", err))
 	case cosigner != nil && !cosigner.SignaturesVerifiable():
 		const format = "cosigning_domain: receivers currently cannot verify signatures of %s. " +
 			"For the cause, run: authd domain show %[1]s"
@@ -80,7 +90,8 @@ func tokenLackingFallbackKey(st state.State, p *platform.Pool) (token, pool stri
 	}
 	for t := range st.Accounts().Tokens() {
 		filter := state.TokenDomainFilter(t)
-		if t.Role == accounts.RoleSigner && filter.AnyTenant && filter.AllowsPool(p.ID) && !filter.Allows(route.Signer) {
+		signsForPool := t.Role == accounts.RoleSigner && filter.AnyTenant && filter.AllowsPool(p.ID)
+		if signsForPool && !filter.Allows(route.Signer) {
 			return t.ID, route.Signer.Pool
 		}
 	}
@@ -171,14 +182,17 @@ func (a *API) checkSPFIncludes(ctx context.Context, id string, spec platform.Poo
 			continue // the state machine rejects malformed mechanisms
 		}
 		if n.In(includeName) {
-			return nil, request.InvalidField(request.IndexedField("spf", i), "%s is this pool's own SPF record and cannot include itself", name)
+			return nil, request.InvalidField(request.IndexedField("spf", i),
+				"%s is this pool's own SPF record and cannot include itself", name)
 		}
 		cost := a.countSPFLookups(ctx, n)
 		if cost.PermError != "" {
-			return nil, request.InvalidField(request.IndexedField("spf", i), "receivers would reject the SPF record of this pool: %s", cost.PermError)
+			return nil, request.InvalidField(request.IndexedField("spf", i),
+				"receivers would reject the SPF record of this pool: %s", cost.PermError)
 		}
 		if cost.TempError != "" {
-			warnings = append(warnings, fmt.Sprintf("%s: cannot determine how many DNS lookups %s requires (receivers allow %d in total): %s",
+			warnings = append(warnings, fmt.Sprintf(
+				"%s: cannot determine how many DNS lookups %s requires (receivers allow %d in total): %s",
 				request.IndexedField("spf", i), mechanism, dnscheck.MaxSPFLookups, cost.TempError))
 		}
 		lookups += cost.Lookups
@@ -188,11 +202,15 @@ func (a *API) checkSPFIncludes(ctx context.Context, id string, spec platform.Poo
 		}
 	}
 	if lookups > dnscheck.MaxSPFLookups {
-		return nil, request.InvalidField("spf", "this SPF record requires at least %d DNS lookups, but receivers allow only %d (RFC 7208, section 4.6.4). include:%s requires the most (%d): "+
-			"replace it with ip4: and ip6: mechanisms, or move some includes to another pool", lookups, dnscheck.MaxSPFLookups, costliest.Include.Host(), costliest.Lookups)
+		return nil, request.InvalidField("spf", "this SPF record requires at least %d DNS lookups, "+
+			"but receivers allow only %d (RFC 7208, section 4.6.4). include:%s requires the most (%d): "+
+			"replace it with ip4: and ip6: mechanisms, or move some includes to another pool",
+			lookups, dnscheck.MaxSPFLookups, costliest.Include.Host(), costliest.Lookups)
 	}
 	if voidLookups > dnscheck.MaxSPFVoidLookups {
-		return nil, request.InvalidField("spf", "the included SPF records refer to %d names that do not exist, but receivers allow only %d void lookups (RFC 7208, section 4.6.4)", voidLookups, dnscheck.MaxSPFVoidLookups)
+		return nil, request.InvalidField("spf", "the included SPF records refer to %d names that do not exist, "+
+			"but receivers allow only %d void lookups (RFC 7208, section 4.6.4)",
+			voidLookups, dnscheck.MaxSPFVoidLookups)
 	}
 	return warnings, nil
 }

@@ -29,7 +29,8 @@ func (a *API) registerPools(routes *request.Routes) {
 	request.Register(routes, upsert("set-pool", "PATCH /v1/pools/{pool}", "Add or change a pool",
 		"A change applies to all its domains at once. Omitted fields keep their values, and lists are replaced whole.",
 	), request.Edit(a.Writer, a.setPool))
-	request.Register(routes, request.Op("delete-pool", "DELETE /v1/pools/{pool}", "Delete an unused pool"), a.deletePool)
+	request.Register(routes, request.Op("delete-pool", "DELETE /v1/pools/{pool}", "Delete an unused pool"),
+		a.deletePool)
 }
 
 func listPools(ctx context.Context, _ *struct{}) (*listReply[api.Pool], error) {
@@ -167,7 +168,8 @@ func parseMX(text string) (mx zone.MX, err error) {
 		words = words[1:]
 	}
 	if err != nil || len(words) != 1 {
-		return mx, fmt.Errorf("%q must be a host, optionally after a preference from 0 to 65535", request.TruncateInput(text))
+		return mx, fmt.Errorf("%q must be a host, optionally after a preference from 0 to 65535",
+			request.TruncateInput(text))
 	}
 	mx = zone.MX{Preference: uint16(preference), Host: zone.Root}
 	if words[0] != "." {
@@ -212,12 +214,15 @@ func findDomainOwner(st state.State, field string, n zone.Name) (string, error) 
 			continue
 		}
 		if tenant != "" && tenant != d.Tenant {
-			return "", request.InvalidField(field, "tenants %s and %s have both verified %s; delete the domain that is not yours", tenant, d.Tenant, n.Host())
+			return "", request.InvalidField(field,
+				"tenants %s and %s have both verified %s; delete the domain that is not yours",
+				tenant, d.Tenant, n.Host())
 		}
 		tenant = d.Tenant
 	}
 	if tenant == "" {
-		return "", request.InvalidField(field, "%s is not a verified domain; add it for one of your own tenants, and publish its DNS records", n.Host())
+		return "", request.InvalidField(field,
+			"%s is not a verified domain; add it for one of your own tenants, and publish its DNS records", n.Host())
 	}
 	return tenant, nil
 }

@@ -101,7 +101,8 @@ func (a *API) updateRecords(ctx context.Context, in *struct {
 	}
 	isConditional := req.Precondition.Exists || req.Precondition.Absent || len(req.Precondition.ETags) > 0
 	if isConditional && len(in.Body.Items) != 1 {
-		return nil, request.InvalidField("items", "If-Match and If-None-Match apply to one RRset: send exactly one item")
+		return nil, request.InvalidField("items",
+			"If-Match and If-None-Match apply to one RRset: send exactly one item")
 	}
 	c := state.SetRecords{Domain: z.domainID}
 	if z.domainID == (state.ID{}) {
@@ -116,9 +117,11 @@ func (a *API) updateRecords(ctx context.Context, in *struct {
 		key := zone.Question{Name: c.RRsets[i].Owner, Type: c.RRsets[i].Type}
 		switch {
 		case c.Replace != state.ReplaceSameType && len(in.Body.Items) > 1:
-			return nil, request.InvalidField(field, "an item that has replace_all_types or lacks values must be the only item: send it in a separate request")
+			return nil, request.InvalidField(field, "an item that has replace_all_types or lacks values must be the "+
+				"only item: send it in a separate request")
 		case fields[key] != "":
-			return nil, request.InvalidField(field, "%s has the same name and type: list all values of an RRset in one item", fields[key])
+			return nil, request.InvalidField(field,
+				"%s has the same name and type: list all values of an RRset in one item", fields[key])
 		}
 		fields[key] = field
 	}
@@ -199,7 +202,9 @@ func (z recordZone) parseValues(field string, set zone.RRset, values []string) (
 	for i, v := range values {
 		if target := likelyRelativeTarget(set.Type, v); target != "" {
 			absolute := strings.TrimPrefix(request.TruncateInput(target)+"."+z.apex.String(), "@.")
-			return nil, request.InvalidField(request.IndexedField(field, i), "%q: names in record values must be fully qualified; use %s, or add a trailing dot if the name really has only one label", request.TruncateInput(v), absolute)
+			return nil, request.InvalidField(request.IndexedField(field, i), "%q: names in record values must be "+
+				"fully qualified; use %s, or add a trailing dot if the name really has only one label",
+				request.TruncateInput(v), absolute)
 		}
 	}
 	set.TTL = cmp.Or(set.TTL, z.defaultTTL(set))

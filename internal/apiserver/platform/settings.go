@@ -93,7 +93,8 @@ func (a *API) patchSettings(old state.Settings, in api.SettingsChange) (state.Se
 	switch language := a.Catalog.Find(look.TaglineLanguage); {
 	case err != nil:
 	case s.VerificationDisabled && !old.VerificationDisabled && !a.CanDisableVerification:
-		err = request.InvalidField("verification_disabled", "verification cannot be disabled on this cluster; to try authd without it, start a new cluster with authd dev")
+		err = request.InvalidField("verification_disabled", "verification cannot be disabled on this cluster; "+
+			"to try authd without it, start a new cluster with authd dev")
 	case s.VerificationDisabled && in.ACMEDirectory != nil && *in.ACMEDirectory != "":
 		err = request.InvalidField("acme_directory", "authd dev does not support ACME")
 	case look.Tagline == "":
@@ -101,14 +102,16 @@ func (a *API) patchSettings(old state.Settings, in api.SettingsChange) (state.Se
 	case language != nil:
 		look.TaglineLanguage = language.Tag
 	case in.Tagline != nil || in.TaglineLanguage != nil:
-		err = request.InvalidField("tagline_language", "tagline_language must be the language of the tagline, one of: %s", strings.Join(a.Catalog.Tags(), ", "))
+		err = request.InvalidField("tagline_language",
+			"tagline_language must be the language of the tagline, one of: %s", strings.Join(a.Catalog.Tags(), ", "))
 	}
 	return s, err
 }
 
 func checkACMEDirectory(text string) error {
 	if u, err := url.Parse(text); err != nil || u.Scheme != "https" || u.Host == "" {
-		return fmt.Errorf("%q must be an https URL, such as https://acme-v02.api.letsencrypt.org/directory", request.TruncateInput(text))
+		return fmt.Errorf("%q must be an https URL, such as https://acme-v02.api.letsencrypt.org/directory",
+			request.TruncateInput(text))
 	}
 	return nil
 }

@@ -27,7 +27,8 @@ func (a *API) registerZones(routes *request.Routes) {
 	request.Register(routes, request.Op("get-zone", "GET /v1/zones/{zone}", "Get a platform zone"), getZone)
 	request.Register(routes, upsert("set-zone", "PATCH /v1/zones/{zone}", "Add or change a platform zone"),
 		request.Edit(a.Writer, a.setZone))
-	request.Register(routes, request.Op("delete-zone", "DELETE /v1/zones/{zone}", "Delete an unused zone"), a.deleteZone)
+	request.Register(routes, request.Op("delete-zone", "DELETE /v1/zones/{zone}", "Delete an unused zone"),
+		a.deleteZone)
 	request.Register(routes, request.Op("check-zone-delegation", "GET /v1/zones/{zone}/delegation",
 		"Compare a platform zone with the delegation in its parent zone",
 		"Queries the parent's name servers for up to 20 seconds. The leader also does so every few minutes.",
@@ -118,7 +119,10 @@ func viewZone(st state.State, p *platform.Zone) api.Zone {
 		NS: []api.NameServerWithGlue{},
 	}
 	add := func(label string, addresses []netip.Addr) {
-		out.NS = append(out.NS, api.NameServerWithGlue{Name: label + "." + p.Apex.String(), Addresses: request.Strings(addresses)})
+		out.NS = append(out.NS, api.NameServerWithGlue{
+			Name:      label + "." + p.Apex.String(),
+			Addresses: request.Strings(addresses),
+		})
 	}
 	for s := range st.PlatformConfig().PublicServers() {
 		add(s.Label, s.Addresses)
@@ -145,7 +149,9 @@ func parseZoneContact(text string, apex zone.Name) (zone.Name, error) {
 	}
 	isInvalid := func(r rune) bool { return r <= ' ' || r > '~' || r == '\\' }
 	if err != nil || local == "" || strings.ContainsFunc(local, isInvalid) || strings.Contains(domain, "@") {
-		return "", request.InvalidField("contact", "invalid contact %q: must be an email address, such as hostmaster@%s", request.TruncateInput(text), apex.Host())
+		return "", request.InvalidField("contact",
+			"invalid contact %q: must be an email address, such as hostmaster@%s",
+			request.TruncateInput(text), apex.Host())
 	}
 	return n, nil
 }
@@ -165,10 +171,17 @@ func (a *API) checkDelegation(ctx context.Context, in *ZonePath) (*struct{ Body 
 	out := viewParentCheck(check)
 	out.Expected = expectedDelegation(viewZone(st, p))
 	if len(check.DS) > 0 {
-		out.Expected.Records = append(out.Expected.Records, api.RRset{Name: p.Apex.String(), Type: "DS", TTL: zone.TTLNS, Values: check.DS})
+		out.Expected.Records = append(out.Expected.Records, api.RRset{
+			Name:   p.Apex.String(),
+			Type:   "DS",
+			TTL:    zone.TTLNS,
+			Values: check.DS,
+		})
 	}
 	if p.UnresolvableSince != 0 && out.Status == "match" {
-		out.Notes = append(out.Notes, fmt.Sprintf("the zone did not resolve at %s. Keys whose records point into it can sign again once it has resolved for an hour", request.UnixTime(p.UnresolvableSince).Format(time.RFC3339)))
+		out.Notes = append(out.Notes, fmt.Sprintf("the zone did not resolve at %s. "+
+			"Keys whose records point into it can sign again once it has resolved for an hour",
+			request.UnixTime(p.UnresolvableSince).Format(time.RFC3339)))
 	}
 	return &struct{ Body api.ParentDelegationCheck }{out}, nil
 }
@@ -185,7 +198,9 @@ func expectedDelegation(z api.Zone) api.ParentDelegation {
 			if strings.Contains(addr, ":") {
 				rrType = zone.TypeAAAA
 			}
-			i := slices.IndexFunc(glue, func(set api.RRset) bool { return set.Name == s.Name && set.Type == rrType.String() })
+			i := slices.IndexFunc(glue, func(set api.RRset) bool {
+				return set.Name == s.Name && set.Type == rrType.String()
+			})
 			if i < 0 {
 				i = len(glue)
 				glue = append(glue, api.RRset{Name: s.Name, Type: rrType.String(), TTL: zone.TTLNameServer})
@@ -202,7 +217,9 @@ func expectedDelegation(z api.Zone) api.ParentDelegation {
 func viewParentCheck(c leader.ParentCheck) api.ParentDelegationCheck {
 	out := api.ParentDelegationCheck{
 		Zone: c.Zone.Host(), Status: string(c.Status), Detail: c.Detail,
-		ParentServers: []api.ParentServerAnswer{}, Differences: []api.DelegationMismatch{}, Notes: append([]string{}, c.Notes...),
+		ParentServers: []api.ParentServerAnswer{},
+		Differences:   []api.DelegationMismatch{},
+		Notes:         append([]string{}, c.Notes...),
 	}
 	if c.Parent != "" {
 		out.ParentZone = strings.TrimSuffix(c.Parent.String(), ".")
@@ -211,7 +228,13 @@ func viewParentCheck(c leader.ParentCheck) api.ParentDelegationCheck {
 		}
 	}
 	for _, s := range c.Servers {
-		server := api.ParentServerAnswer{Server: s.Server, NS: []api.NameServerWithGlue{}, HasDS: len(s.DS) > 0, DSRecords: s.DS, Error: s.QueryProblem}
+		server := api.ParentServerAnswer{
+			Server:    s.Server,
+			NS:        []api.NameServerWithGlue{},
+			HasDS:     len(s.DS) > 0,
+			DSRecords: s.DS,
+			Error:     s.QueryProblem,
+		}
 		for _, name := range s.NS {
 			var glue []netip.Addr
 			for _, g := range s.Glue {
@@ -224,10 +247,18 @@ func viewParentCheck(c leader.ParentCheck) api.ParentDelegationCheck {
 		out.ParentServers = append(out.ParentServers, server)
 	}
 	for _, s := range c.UnreachableServers {
-		out.UnreachableNameServers = append(out.UnreachableNameServers, api.NameServerWithGlue{Name: s.Name.String(), Addresses: []string{s.Address.String()}})
+		out.UnreachableNameServers = append(out.UnreachableNameServers, api.NameServerWithGlue{
+			Name:      s.Name.String(),
+			Addresses: []string{s.Address.String()},
+		})
 	}
 	for _, d := range c.Differences {
-		out.Differences = append(out.Differences, api.DelegationMismatch{Kind: string(d.Kind), Name: d.Name.String(), Message: d.Message, Remedy: d.Remedy})
+		out.Differences = append(out.Differences, api.DelegationMismatch{
+			Kind:    string(d.Kind),
+			Name:    d.Name.String(),
+			Message: d.Message,
+			Remedy:  d.Remedy,
+		})
 	}
 	slices.Sort(out.Notes)
 	return out
