@@ -43,9 +43,9 @@ func TestBulkChangesRequireConfirmation(t *testing.T) {
 		{"PATCH", "/v1/settings", `{"dmarc_report_host":"reports.p-dns.test"}`, 4, "dmarc_report_host: (none) -> "},
 
 		{"PATCH", "/v1/nameservers/copy", `{"addresses":["203.0.113.99"]}`, 4, "addresses: 203.0.113.53 -> "},
-		{"DELETE", "/v1/nameservers/copy", "", 4, "addresses 203.0.113.53"},
+		{"DELETE", "/v1/nameservers/copy", "", 4, "in_ns_records: true -> false"},
 		{"PATCH", "/v1/nameservers/copy?reason=dead", `{"down":true}`, 4, "down: false -> "},
-		{"PATCH", "/v1/tenants/acme", `{"suspended":true}`, 4, "tenant acme suspended"},
+		{"PATCH", "/v1/tenants/acme", `{"suspended":true}`, 4, "tenant acme updated; suspended: false -> true"},
 		{"POST", "/v1/rotations/emergency", `{"all":true,"reason":"leak"}`, 4, "4 domains of 1 tenant"},
 
 		{"PATCH", "/v1/nameservers/other", `{"addresses":["203.0.113.98"]}`, 0, ""},

@@ -58,7 +58,8 @@ func TestDNSChangeIsAttributedToAuthdNotUser(t *testing.T) {
 			}
 		}
 	}
-	if p := b.open("GET", "/domains/"+d.ID+"/history", nil); !changed || !strings.Contains(p.mainText, "Verified authd") {
+	p := b.open("GET", "/domains/"+d.ID+"/history", nil)
+	if !changed || !strings.Contains(p.mainText, "Domain verified; status: waiting authd") {
 		t.Errorf("found domain.verified = %t, history page = %s; want the event, attributed to authd", changed, p.mainText)
 	}
 }
