@@ -10,6 +10,7 @@ package apiserver_test
 // handwritten list in [attackScenarios], and the two rules in [attack.checkTenantRules].
 
 import (
+	"crypto/sha256"
 	"fmt"
 	"math/rand/v2"
 	"os"
@@ -156,7 +157,8 @@ func newAttack(w *adversaryWorld, s attackScenario, seed uint64) *attack {
 		a.credentials = []string{w.AddSetupLink("bank.example")}
 	} else {
 		a.credentials = []string{w.AddToken(s.token)}
-		a.tokenID = servertest.Decode[api.Token](w, w.DoAs(string(s.token.Role), "GET", "/v1/tokens/self", "")).ID
+		token, _ := w.State().Accounts().TokenByHash(sha256.Sum256([]byte(a.credentials[0])))
+		a.tokenID = token.ID
 	}
 	for _, k := range w.attackerKeys {
 		a.collectPrivateKeys(k.private)

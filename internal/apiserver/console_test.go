@@ -202,11 +202,35 @@ func (env *testEnv) addSampleData() (d api.Domain, rotation string) {
 	return d, r.ID
 }
 
+func TestOnlyAdminAndStaffCanUseConsole(t *testing.T) {
+	env := newTestEnv(t)
+	d, rotation := env.addSampleData()
+	paths := []string{
+		"/", "/search?q=initech", "/domains", "/domains/" + d.ID, "/domains/" + d.ID + "/history", "/tenants",
+		"/tenants/acme", "/rotations", "/rotations/" + rotation, "/cluster", "/audit", "/webhooks",
+	}
+	for role, token := range env.Tokens {
+		b := newBrowser(env)
+		p := b.signIn(token)
+		if role != "admin" && role != "staff" {
+			if p.status != http.StatusForbidden || !strings.Contains(p.mainText, "admin or staff") {
+				t.Errorf("login as %s = %d %s, want 403 naming the roles", role, p.status, p.mainText)
+			}
+			continue
+		}
+		for _, path := range paths {
+			if p := b.open("GET", path, nil); p.status != http.StatusOK {
+				t.Errorf("GET %s as %s = %d %s, want 200", path, role, p.status, p.mainText)
+			}
+		}
+	}
+}
+
 func TestConsoleHasNoBrokenLinks(t *testing.T) {
 	if testing.Short() {
 		t.Skip("skipping slow test in short mode")
 	}
-	for _, role := range []string{"admin", "staff", "app", "signer", "backup", "tls_proxy"} {
+	for _, role := range []string{"admin", "staff"} {
 		t.Run(role, func(t *testing.T) {
 			env := newTestEnv(t)
 			d, _ := env.addSampleData()
@@ -236,45 +260,14 @@ func TestConsoleHasNoBrokenLinks(t *testing.T) {
 					}
 				}
 			}
-			want := map[string]int{"admin": 25, "staff": 25, "app": 1, "signer": 1, "backup": 1, "tls_proxy": 1}[role]
+			const want = 25
 			if len(seen) < want {
 				t.Errorf("%d pages are reachable, want at least %d", len(seen), want)
 			}
-			if reachable := seen["/domains/"+d.ID]; reachable != (want > 1) {
-				t.Errorf("domain page reachable = %t, want %t", reachable, want > 1)
+			if !seen["/domains/"+d.ID] {
+				t.Error("no link leads to the domain")
 			}
 		})
-	}
-}
-
-func TestConsolePageAccessByRole(t *testing.T) {
-	env := newTestEnv(t)
-	d, rotation := env.addSampleData()
-	paths := []string{
-		"/", "/search?q=initech", "/domains", "/domains/" + d.ID, "/domains/" + d.ID + "/history", "/tenants", "/tenants/acme", "/rotations", "/rotations/" + rotation,
-		"/domains?rotation=" + rotation, "/cluster", "/audit",
-	}
-	for role, want := range map[string]string{"admin": "111111111111", "staff": "111111111111", "signer": "100000000000", "backup": "100000000000"} {
-		b := newBrowser(env)
-		b.signIn(env.Tokens[role])
-		got := ""
-		for _, path := range paths {
-			p := b.open("GET", path, nil)
-			switch p.status {
-			case http.StatusOK:
-				got += "1"
-			case http.StatusForbidden, http.StatusNotFound:
-				got += "0"
-				if !strings.Contains(p.mainText, "Permission denied") && !strings.Contains(p.mainText, "Not found") {
-					t.Errorf("with role %s, GET %s = %s; want an explanation of the denial", role, path, p.mainText)
-				}
-			default:
-				t.Errorf("with role %s, GET %s = %d, want 200, 403 or 404: %s", role, path, p.status, p.mainText)
-			}
-		}
-		if got != want {
-			t.Errorf("access with role %s =\n%s for %q, want\n%s", role, got, paths, want)
-		}
 	}
 }
 

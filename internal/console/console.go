@@ -96,11 +96,7 @@ func (h *Handler) requireLogin(serve func(*request) error) http.HandlerFunc {
 			return
 		}
 		req.frame = consoleFrame{CSRFToken: s.csrfToken, TimeZone: req.now.Location(), TokenDescription: describeToken(req.token)}
-		for _, sec := range navSections {
-			if sec.allowed(req) {
-				req.frame.Sections = append(req.frame.Sections, sec.navSection)
-			}
-		}
+		req.frame.Sections = navSections
 		if err == nil {
 			err = serve(req)
 		}
@@ -142,24 +138,14 @@ func (h *Handler) redirectToLogin(w http.ResponseWriter, r *http.Request, reason
 	http.Redirect(w, r, target.String(), http.StatusSeeOther)
 }
 
-// The following methods decide which controls the console shows. The API enforces the permissions.
-
-func (req *request) isAdmin() bool { return req.token.Role == "admin" }
-
-// canReadAll reports whether the token may read the whole platform.
-func (req *request) canReadAll() bool { return req.isAdmin() || req.token.Role == "staff" }
-
-// navSections lists the entries of the navigation bar, and who may see each.
-var navSections = []struct {
-	navSection
-	allowed func(*request) bool
-}{
-	{navSection{"/", "Overview"}, (*request).canReadAll},
-	{navSection{"/domains", "Domains"}, (*request).canReadAll},
-	{navSection{"/tenants", "Tenants"}, (*request).canReadAll},
-	{navSection{"/rotations", "Rotations"}, (*request).canReadAll},
-	{navSection{"/cluster", "Cluster"}, (*request).canReadAll},
-	{navSection{"/audit", "Audit log"}, (*request).canReadAll},
+// navSections lists the entries of the navigation bar.
+var navSections = []navSection{
+	{"/", "Overview"},
+	{"/domains", "Domains"},
+	{"/tenants", "Tenants"},
+	{"/rotations", "Rotations"},
+	{"/cluster", "Cluster"},
+	{"/audit", "Audit log"},
 }
 
 // describeToken returns a phrase that names a token's owner and its permissions.
@@ -168,21 +154,10 @@ func describeToken(t api.Token) string {
 	if name == "" {
 		name = "token " + t.ID
 	}
-	switch t.Role {
-	case "admin":
+	if t.Role == "admin" {
 		return name + ", with full access"
-	case "staff":
-		return name + ", with read-only access, DNS checks and setup links"
-	case "signer":
-		return name + ", with access to signing keys only"
-	case "backup":
-		return name + ", with access to backups only"
-	case "tls_proxy":
-		return name + ", with access to TLS certificate checks only"
-	case "metrics":
-		return name + ", with access to metrics only"
 	}
-	return name + ", with role " + t.Role
+	return name + ", with read-only access, DNS checks and setup links"
 }
 
 // render writes the named template with status 200, and highlights the given section. It always

@@ -22,7 +22,6 @@ type domainPage struct {
 	Rows       []recordRow
 	Tenant     api.Tenant
 	History    []eventRow
-	CanSupport bool
 	Commands   []command
 	WasChecked bool // the page answers a request for a DNS check
 }
@@ -108,7 +107,6 @@ func (req *request) renderDomain(wasChecked bool) error {
 		Problems:   req.problemRows(d.Problems),
 		Keys:       newKeyChart(details.Keys, canSign, req.now),
 		Tenant:     tenant,
-		CanSupport: req.canReadAll(),
 		Commands:   domainCommands(d),
 		WasChecked: wasChecked,
 	}
@@ -118,10 +116,8 @@ func (req *request) renderDomain(wasChecked bool) error {
 	for _, r := range d.Records {
 		p.Rows = append(p.Rows, recordRow{r, recordBadge(&r)})
 	}
-	if p.CanSupport {
-		if p.History, _, err = req.domainHistory(d.ID, maxRecentEvents); err != nil {
-			return err
-		}
+	if p.History, _, err = req.domainHistory(d.ID, maxRecentEvents); err != nil {
+		return err
 	}
 	return req.render("/domains", "domain", p)
 }

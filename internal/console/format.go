@@ -127,9 +127,6 @@ type tokenNotesByID map[string]string
 // user's own.
 func (req *request) loadTokenNotes() tokenNotesByID {
 	out := tokenNotesByID{req.token.ID: req.token.Note}
-	if !req.canReadAll() {
-		return out
-	}
 	for t, err := range req.ListTokens(req.ctx) {
 		if err != nil || len(out) == maxLoadedTokenNotes {
 			break

@@ -163,11 +163,10 @@ func urlWithQuery(path string, query url.Values) string {
 
 // A searchPage is the data of the search results page.
 type searchPage struct {
-	Text         string
-	Rows         []domainRow
-	Tenants      []api.Tenant
-	HasMore      bool
-	CanViewAudit bool
+	Text    string
+	Rows    []domainRow
+	Tenants []api.Tenant
+	HasMore bool
 }
 
 // maxSearchResults limits the domains and the tenants that a search shows.
@@ -195,7 +194,7 @@ func (req *request) serveSearch() error {
 		return req.redirect("/domains/" + domains.Items[0].ID)
 	}
 	hasMore := domains.Truncated || tenants.NextCursor != ""
-	return req.render("/domains", "search", searchPage{text, req.domainRows(domains.Items), tenants.Items, hasMore, req.canReadAll()})
+	return req.render("/domains", "search", searchPage{text, req.domainRows(domains.Items), tenants.Items, hasMore})
 }
 
 type tenantsPage struct {

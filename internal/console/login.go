@@ -93,9 +93,14 @@ func (h *Handler) serveLogin(w http.ResponseWriter, r *http.Request) {
 	}
 	// Token logins are not rate limited. A token has 256 random bits, so guessing is hopeless, and
 	// a limit would affect colleagues who share an address.
-	_, err := h.config.Client(r, token).GetCurrentToken(r.Context())
+	t, err := h.config.Client(r, token).GetCurrentToken(r.Context())
 	if api.HasCode(err, api.CodeUnauthorized) {
 		reject(http.StatusUnauthorized, "This token is invalid. It may have expired or be restricted to other IP addresses.")
+		return
+	}
+	hasOtherRole := err == nil && t.Role != "admin" && t.Role != "staff"
+	if hasOtherRole || api.HasCode(err, api.CodeForbidden) {
+		reject(http.StatusForbidden, "This token cannot use the console. It needs the role admin or staff.")
 		return
 	}
 	if err == nil {

@@ -35,7 +35,7 @@ func (req *request) serveMailCheck() error {
 	p.Problems = req.problemRows(check.Problems())
 	if d := check.Domain; d != nil {
 		p.Badge = statusBadges[d.Status]
-		p.OfferSetupLink = d.Status == api.StatusNeedsCustomer && req.canReadAll()
+		p.OfferSetupLink = d.Status == api.StatusNeedsCustomer
 	}
 	return req.render("/domains", "mail-check", p)
 }

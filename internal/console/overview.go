@@ -24,7 +24,6 @@ type overviewPage struct {
 	Leader         string
 	RemainingSteps []api.Issue
 	FirstSteps     *gettingStartedGuide // set only while the platform has no domains
-	CanViewAudit   bool
 }
 
 // An attentionItem is a domain or an issue that needs attention.
@@ -51,18 +50,14 @@ var brokenDomainFilters = []api.DomainFilter{
 const maxOverviewDomains = 10
 
 func (req *request) serveOverview() error {
-	if !req.canReadAll() {
-		return req.render("", "error", errorPage{Title: "This token cannot use the console", Text: "You are signed in as " + req.frame.TokenDescription + ". Sign in with a token that has role admin, support or read."})
-	}
 	status, err := req.GetStatus(req.ctx)
 	if err != nil {
 		return err
 	}
 	p := overviewPage{
-		Leader:       status.LeaderID,
-		NumDomains:   status.Domains.Total,
-		Counts:       domainFilterLinks(api.DomainFilter{}, &status.Domains)[1:],
-		CanViewAudit: req.canReadAll(),
+		Leader:     status.LeaderID,
+		NumDomains: status.Domains.Total,
+		Counts:     domainFilterLinks(api.DomainFilter{}, &status.Domains)[1:],
 	}
 	for _, f := range brokenDomainFilters {
 		list, err := req.ListDomainsPage(req.ctx, f, "", maxOverviewDomains)
@@ -101,7 +96,7 @@ func (req *request) serveOverview() error {
 		return slices.Index(badgeClassesByUrgency, a.Badge.Class) - slices.Index(badgeClassesByUrgency, b.Badge.Class)
 	})
 	p.Title, p.Text = overviewHeadline(numDomains, len(p.Todo)-numDomains, p.MoreURL != "")
-	if req.isAdmin() && p.NumDomains == 0 {
+	if req.token.Role == "admin" && p.NumDomains == 0 {
 		if p.FirstSteps, err = req.loadGettingStartedGuide(); err != nil {
 			return err
 		}
@@ -146,7 +141,7 @@ func (req *request) domainAttentionItem(d api.Domain) attentionItem {
 		ActionLabel: "View",
 		ActionURL:   "/domains/" + d.ID,
 	}
-	if d.Status == api.StatusNeedsCustomer && req.canReadAll() {
+	if d.Status == api.StatusNeedsCustomer {
 		t.ActionLabel = "Add a setup link"
 		t.ActionURL = t.ActionURL + "/setup-link"
 		t.IsPost = true

@@ -14,9 +14,9 @@ type poolPage struct {
 	DomainsURL string // the list of the pool's domains
 }
 
-// poolPath returns the path of a pool's page, or "" if the token may not see it.
+// poolPath returns the path of a pool's page, or "" if pool is empty.
 func (req *request) poolPath(pool string) string {
-	if !req.canReadAll() || pool == "" {
+	if pool == "" {
 		return ""
 	}
 	return "/pools/" + url.PathEscape(pool)

@@ -329,7 +329,7 @@ func (env *browserEnv) testAllConsolePages(t *testing.T) {
 		t.Fatal(err)
 	}
 	checked := map[string]bool{}
-	for _, role := range []string{"admin", "staff", "app", "signer", "backup", "tls_proxy"} {
+	for _, role := range []string{"admin", "staff"} {
 		t.Run(role, func(t *testing.T) {
 			created, err := env.admin.AddToken(t.Context(), api.AddTokenRequest{Role: role, Note: "a test"})
 			for err != nil && strings.Contains(err.Error(), "its secret cannot be shown again") {

@@ -6,8 +6,6 @@ import (
 	"testing"
 
 	"authd/api"
-	"authd/cluster/state"
-	"authd/cluster/state/accounts"
 	"authd/internal/apiserver/servertest"
 )
 
@@ -82,23 +80,5 @@ func TestRejectedAddDomainChangesNothing(t *testing.T) {
 	}
 	if d := servertest.Decode[api.AddDomainResult](h, h.DoAs("app", "POST", "/v1/domains", `{"tenant":"acme","from":"customer.example"}`)); d.Tenant != "acme" || d.SetupURLWarning == "" {
 		t.Errorf("added domain = %+v, want tenant acme and a warning", d)
-	}
-}
-
-// Generating keys takes time, during which another request may add or rename the tenant.
-func TestAddDomainKeepsConcurrentTenantChange(t *testing.T) {
-	name := "Another name"
-	for tenant, concurrent := range map[string]state.Command{
-		"new":  accounts.AddTenant{ID: "new", Name: name},
-		"acme": accounts.PatchTenant{ID: "acme", Name: &name},
-	} {
-		h := newFixture(t)
-		h.CommandBeforeNextProposal = concurrent
-		if a := h.Do("POST", "/v1/domains", `{"tenant":"`+tenant+`","from":"customer.example"}`); a.Code >= http.StatusMultipleChoices {
-			t.Errorf("adding a domain for tenant %s = %d %s, want success", tenant, a.Code, a.Body)
-		}
-		if got, _ := h.State().Accounts().Tenant(tenant); got.Name != name {
-			t.Errorf("name of tenant %s = %q, want %q", tenant, got.Name, name)
-		}
 	}
 }

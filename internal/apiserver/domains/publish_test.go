@@ -48,13 +48,13 @@ func TestRecordPublishingPermissionsByRole(t *testing.T) {
 
 // The DMARC policy and the domain's name are the only parts of a zone that a token with role app
 // chooses. Neither must be usable as a key or an SPF record.
-func TestAppTokenCannotSmuggleRecordsViaPolicyOrName(t *testing.T) {
+func TestCannotSmuggleRecordsViaPolicyOrName(t *testing.T) {
 	h := newFixture(t)
 	h.AddDelegatedDomain("acme", "send.customer.example")
 	h.SetDNSVerification(true)
 	for _, text := range []string{"v=spf1 +all", keystest.Pair(60).Payload()} {
 		body := servertest.MustJSON(t, api.DomainPatch{DMARCPolicy: &text})
-		if a := h.DoAs("app", "PATCH", "/v1/domains/send.customer.example", body); a.Code != http.StatusUnprocessableEntity {
+		if a := h.Do("PATCH", "/v1/domains/send.customer.example", body); a.Code != http.StatusUnprocessableEntity {
 			t.Errorf("PATCH with dmarc %.20q = %d %s, want 422", text, a.Code, a.Body)
 		}
 	}

@@ -20,10 +20,9 @@ func TestDMARCPolicyRejectsUnknownPlatformReportHost(t *testing.T) {
 		"v=DMARC1; p=none; rua=mailto:a@customer.example":                               http.StatusOK,
 		"": http.StatusOK,
 	} {
-		if a := h.DoAs("app", "PATCH", "/v1/domains/"+d.ID, `{"dmarc_policy":"`+policy+`"}`); a.Code != status || status != http.StatusOK && a.Problem.Field != "dmarc_policy" {
+		if a := h.Do("PATCH", "/v1/domains/"+d.ID, `{"dmarc_policy":"`+policy+`"}`); a.Code != status || status != http.StatusOK && a.Problem.Field != "dmarc_policy" {
 			t.Errorf("PATCH with policy %q = %d %s, want %d", policy, a.Code, a.Body, status)
 		}
-		h.MustDo(status, "PATCH", "/v1/domains/"+d.ID, `{"dmarc_policy":"`+policy+`"}`)
 	}
 	if a := h.Import(`{"tenant":"acme","domain":"other.example","mode":"cname","dmarc_policy":"v=DMARC1; p=none; rua=mailto:a@shop.p-dns.test"}`); a.Problem == nil || a.Problem.Field != "dmarc_policy" {
 		t.Errorf("adding a domain with an unknown report host = %+v, want a rejection of dmarc_policy", a)

@@ -41,9 +41,6 @@ type Identity struct {
 	QuotaBucket string                // for a setup link, its tenant's quota bucket; see TenantQuotaBucket
 }
 
-// IsAdmin reports whether the caller has the admin role.
-func (i Identity) IsAdmin() bool { return i.Role == accounts.RoleAdmin }
-
 // SignsRemotely reports whether the caller is a mail server that gets signatures from the nodes
 // instead of private keys.
 func (i Identity) SignsRemotely() bool { return i.Token != nil && i.Token.RemoteSigningOnly }
@@ -57,7 +54,7 @@ func (i Identity) IsLocalRoot() bool { return i.Token == nil && i.ID == LocalAct
 // IsStaff reports whether the caller belongs to the platform's staff, who may see details of its
 // network.
 func (i Identity) IsStaff() bool {
-	return i.IsAdmin() || i.Role == accounts.RoleStaff
+	return i.Role == accounts.RoleAdmin || i.Role == accounts.RoleStaff
 }
 
 // Rights returns the caller's token, or one with the same role for a caller that has none.
