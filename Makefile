@@ -1,74 +1,25 @@
-# make test       Runs the quick tests, which need only Go. Unchanged packages are skipped.
-# make test-all   Adds the slower tests, and those with real name servers, mail servers and a
-#                 browser. It installs these programs with apt.
-# make test-rest  Runs only the tests that test-all adds. .ci/run uses it.
-# make test-race  Runs the quick tests of package cluster with the race detector. It needs gcc.
-# make test-long  Runs what takes too long for CI: all quick tests with the race detector, long
-#                 simulations, large random samples, and the Debian package under systemd, which
-#                 needs root and writable cgroups. Unchanged packages are skipped, and -j2 runs
-#                 two parts at once.
-# make lint       Runs gofmt, go vet and staticcheck.
-# make fuzz-short Fuzzes the parsers of network input for FUZZTIME each. .ci/run uses it.
-# make fuzz       Runs every fuzz target for FUZZTIME.
-# make bench      Compares authd with other programs, which it installs with apt, and prints the
-#                 table of bench/RESULTS.md. It needs two idle processors for ten minutes.
-#                 BENCH='-rounds 10 signing dns sender emergency' selects rows; -h lists the flags.
-# make chaos      Injects faults into a real cluster for an hour, as root, and prints the results.
-#                 CHAOS=fault,fault, RUNS=n and SEED=s select a shorter run.
-#                 RATE=50 CHAOSFLAGS='-busy -think 300ms' suits a machine with other work.
-#                 QUERIES=1000000 RATE=6000 repeats each fault until that many queries have been
-#                 sent to the unaffected nodes. LIFE=10000 instead runs that many rotations in
-#                 accelerated time, and verifies mail through worst-case caches (15 minutes).
-# make gobench    Runs the Go benchmarks.
-# make screenshots
-#                 Regenerates docs/pictures from a cluster with half a year of simulated history.
-# make build      Builds ./authd.
-# make release    Writes Debian and Red Hat packages, archives (including one for macOS), container
-#                 images, checksums, an SBOM and release notes to dist/. It needs no network once
-#                 the modules are downloaded. SIGNING_KEY=FILE signs the checksums with an SSH key.
-# make release-twice
-#                 Builds the release in two clones and checks that the files are identical.
-# make module-path PATH=example.com/authd
-#                 Changes the module path everywhere.
-# make licence NAME=Apache-2.0 TEXT=FILE
-#                 Records the project's licence in every file that names it.
-# make notices    Regenerates THIRD_PARTY_NOTICES, the licences of all code in the program.
+# make build        Builds ./authd.
+# make test         Runs the quick tests, which need only Go. Unchanged packages are skipped.
+# make test-all     Adds the tests with real servers and a browser, which it installs with apt.
+# make test-long    Runs the race detector, long simulations, and the package under systemd, as root.
+# make lint         Runs gofmt, go vet and staticcheck.
+# make fuzz         Runs every fuzz target for FUZZTIME.
+# make bench        Prints the table of bench/RESULTS.md. It needs two idle processors for ten
+#                   minutes. BENCH=-h lists its flags.
+# make chaos        Injects faults into a real cluster for an hour, as root. testdata/README.md
+#                   describes other runs. CHAOSFLAGS=-h lists its flags.
+# make screenshots  Regenerates docs/pictures.
+# make notices      Regenerates THIRD_PARTY_NOTICES.
+# make release      Writes packages, archives and container images to dist/. SIGNING_KEY=FILE signs
+#                   their checksums with an SSH key. release-twice checks that they are reproducible.
+# make module-path PATH=example.com/authd  Changes the module path everywhere.
+# make licence NAME=Apache-2.0 TEXT=FILE   Records the project's licence.
 
-SHELL       := bash
-GO          ?= go
-STATICCHECK := honnef.co/go/tools/cmd/staticcheck@v0.8.2
-TOOLS       := $(CURDIR)/.tools
-FUZZTIME    ?= 10s
+SHELL := bash
+GO    ?= go
+TOOLS := $(CURDIR)/.tools
 
-# An accessibility checker for the pages (MPL 2.0). Only tests use it.
-AXE     := axe-core@4.14.1
-AXE_SUM := 29348999450cdf2849a8e70b7912fc2da85a849da39c0d0d5394f51d4a9ed95c
-BENCHTIME   ?= 1s
-
-# An ACME server for tests (MPL 2.0).
-PEBBLE := github.com/letsencrypt/pebble/v2/cmd/pebble@v2.10.1
-
-# Generates a Go client from api/openapi.json (Apache 2.0).
-OAPI := github.com/oapi-codegen/oapi-codegen/v2/cmd/oapi-codegen@v2.9.0
-
-# An S3 server for the backup tests (Apache 2.0).
-S3 := github.com/versity/versitygw/cmd/versitygw@v1.8.0
-
-# Programs that tests run, each with its Debian package.
-PROGRAMS := dig:bind9-dnsutils named-checkzone:bind9-utils kzonecheck:knot-dnssecutils knotd:knot nsd:nsd unbound:unbound ip:iproute2 \
-            promtool:prometheus prometheus-blackbox-exporter:prometheus-blackbox-exporter \
-            nft:nftables haproxy:haproxy curl:curl openssl:openssl gcc:gcc /usr/include/stdio.h:libc6-dev ssh-keygen:openssh-client \
-            /usr/lib/python3/dist-packages/dkim/__init__.py:python3-dkim \
-            /usr/lib/python3/dist-packages/httpx/__init__.py:python3-httpx /usr/lib/python3/dist-packages/spf.py:python3-spf chromium:chromium npm:npm caddy:caddy opendkim:opendkim \
-            named:bind9 dnsviz:dnsviz zonemaster-cli:zonemaster-cli pdns_server:pdns-server /usr/share/doc/pdns-backend-sqlite3/schema.sqlite3.sql:pdns-backend-sqlite3 sqlite3:sqlite3 \
-            rpm:rpm skopeo:skopeo lintian:lintian debootstrap:debootstrap /usr/share/perl5/Mail/DMARC.pm:libmail-dmarc-perl \
-            /usr/share/keyrings/debian-archive-keyring.gpg:debian-archive-keyring age:age rclone:rclone glewlwyd:glewlwyd
-
-# Debian's mail servers. They are unpacked instead of installed, because the machine may run its own
-# mail server, and because the Postfix and Exim packages conflict.
-MAILSERVERS := postfix rspamd opendkim exim4-daemon-light
-
-.PHONY: build release release-twice module-path licence notices lint test test-all test-rest test-race test-long test-long-race test-long-samples test-long-systemd programs packages screenshots fuzz fuzz-short bench chaos gobench clean
+.PHONY: build release release-twice module-path licence notices lint test test-all test-rest test-race test-long test-long-race test-long-samples test-long-systemd programs packages screenshots fuzz fuzz-short bench chaos clean
 
 # The values that "authd version" prints. The date is that of the commit, so that builds are
 # reproducible. All three are empty outside a git repository.
@@ -129,11 +80,13 @@ lint: $(TOOLS)/staticcheck-v0.8.2
 BUILT := '^TestScripts$$'
 
 # These targets share compiled packages, also between checkouts (-trimpath), because they use the same
-# settings. The compiler is faster without debug information and with a larger initial heap, and
-# tests and the linker are faster with fewer garbage collections. Releases use no cgo, so neither do
-# the tests, except for the race detector.
+# settings. The compiler is faster without debug information, with a larger initial heap, and without
+# inlining, on which only the core depends. Tests and the linker are faster with fewer garbage
+# collections. Releases use no cgo, so neither do the tests, except for the race detector.
 TESTING := lint test test-all test-rest test-race test-long test-long-race test-long-samples test-long-systemd programs fuzz-short
-$(TESTING): export GOFLAGS := $(shell $(GO) env GOFLAGS) -trimpath '-gcflags=all=-dwarf=false -d=gcstart=128'
+GCFLAGS := -dwarf=false -d=gcstart=128
+$(TESTING): export GOFLAGS := $(shell $(GO) env GOFLAGS) -trimpath '-gcflags=all=$(GCFLAGS)' \
+  '-gcflags=$(shell $(GO) list -m)/internal/...=$(GCFLAGS) -l'
 $(TESTING): export GOGC ?= 300
 $(TESTING): export CGO_ENABLED := 0
 
@@ -189,95 +142,19 @@ test-all test-rest: programs
 	$(GO) -C deploy/release test -count=1 ./...
 	$(GO) -C examples test -vet=off ./...
 
-# This fails if a program cannot be installed. With -j2, Go compiles while apt installs.
-programs: packages $(TOOLS)/versitygw-v1.8.0 $(TOOLS)/pebble-v2.10.1 $(TOOLS)/oapi-codegen-v2.9.0
-	@$(MAKE) --no-print-directory $(TOOLS)/debian $(TOOLS)/axe-core.js $(TOOLS)/clients/installed $(TOOLS)/mailservers
-	@$(GO) -C deploy/release mod download # tests build a release without network access
-	@$(GO) -C examples mod download
-	@$(GO) -C testdata/clients/with-oapi-codegen mod download
-
-# The temporary policy-rc.d keeps Debian from starting the installed servers.
-packages:
-	@missing=; for pair in $(PROGRAMS); do \
-	  program=$${pair%%:*}; \
-	  case $$program in \
-	    /*) [ -e "$$program" ] ;; \
-	    *) PATH="$$PATH:/usr/sbin:/sbin" command -v "$$program" >/dev/null ;; \
-	  esac || missing="$$missing $${pair##*:}"; \
-	done; \
-	if [ -n "$$missing" ]; then \
-	  echo "installing$$missing"; \
-	  sudo=; [ "$$(id -u)" = 0 ] || sudo=sudo; \
-	  policy=/usr/sbin/policy-rc.d; \
-	  [ -e $$policy ] || { trap "$$sudo rm -f $$policy" EXIT; printf '#!/bin/sh\nexit 101\n' | $$sudo install -m 755 /dev/stdin $$policy; }; \
-	  install="$$sudo env DEBIAN_FRONTEND=noninteractive apt-get install -y --no-install-recommends"; \
-	  $$install $$missing || { $$sudo apt-get update && $$install $$missing; }; \
-	fi
-
-$(TOOLS)/pebble-v2.10.1:
-	@mkdir -p $(TOOLS)
-	GOBIN=$(TOOLS) $(GO) install $(PEBBLE)
-	mv $(TOOLS)/pebble $@
-
-# versitygw is large and does little work in tests, so it is built without optimization.
-$(TOOLS)/versitygw-v1.8.0:
-	@mkdir -p $(TOOLS)
-	GOBIN=$(TOOLS) $(GO) install -gcflags='github.com/...=-N -l -dwarf=false' $(S3)
-	mv $(TOOLS)/versitygw $@
-
-$(TOOLS)/oapi-codegen-v2.9.0:
-	@mkdir -p $(TOOLS)
-	GOBIN=$(TOOLS) $(GO) install $(OAPI)
-	mv $(TOOLS)/oapi-codegen $@
-
-$(TOOLS)/mailservers:
-	@rm -rf $@.new $@.packages && mkdir -p $@.new $@.packages/partial
-	for server in $(MAILSERVERS); do \
-	  apt-get install -qq --yes --no-install-recommends --reinstall --download-only -o Debug::NoLocking=true \
-	    -o APT::Sandbox::User=root -o Dir::Cache::archives=$@.packages $$server || exit; \
-	done
-	for package in $@.packages/*.deb; do dpkg --extract $$package $@.new || exit; done
-	rm -rf $@.packages && mv $@.new $@
-
-# Minimal Debian root file systems, into which tests install the packages.
-$(TOOLS)/debian-systemd: EXTRA := ,systemd,dbus,postfix
-$(TOOLS)/debian $(TOOLS)/debian-systemd:
-	@mkdir -p $(TOOLS)
-	sudo=; [ "$$(id -u)" = 0 ] || sudo=sudo; \
-	$$sudo rm -rf $@.new && $$sudo debootstrap --variant=minbase --include=curl,iproute2,nftables$(EXTRA) bookworm $@.new >$@.log && $$sudo mv $@.new $@
-
 screenshots: PROGRAMS += /usr/share/fonts/opentype/inter:fonts-inter /usr/share/fonts/truetype/jetbrains-mono:fonts-jetbrains-mono \
                          /usr/share/fonts/opentype/ipafont-gothic:fonts-ipafont-gothic
 screenshots: programs
 	$(GO) test -count=1 -v -run TestScreenshots ./internal/e2e -screenshots
 
-# Client generators and a linter for api/openapi.json. Only tests use them. They must run on
-# Debian's Node.js 18.
-$(TOOLS)/clients/installed: testdata/clients/package.json
-	@mkdir -p $(TOOLS)/clients
-	cp $< $(TOOLS)/clients
-	cd $(TOOLS)/clients && npm install --silent --no-audit --no-fund --no-package-lock --ignore-scripts
-	touch $@
-
-$(TOOLS)/axe-core.js: Makefile
-	@mkdir -p $(TOOLS)
-	cd $(TOOLS) && tar -xzOf "$$(npm pack --silent $(AXE))" package/axe.min.js >axe-core.new
-	echo '$(AXE_SUM)  $(TOOLS)/axe-core.new' | sha256sum --check --quiet
-	mv $(TOOLS)/axe-core.new $@
-
-$(TOOLS)/staticcheck-v0.8.2:
-	@mkdir -p $(TOOLS)
-	GOBIN=$(TOOLS) $(GO) install $(STATICCHECK)
-	mv $(TOOLS)/staticcheck $@
-
 fuzz-short:
-	FUZZTIME=$(FUZZTIME) .ci/fuzz
+	.ci/fuzz
 
 fuzz:
 	@set -e; for package in $$($(GO) list ./...); do \
 	  for target in $$($(GO) test -list '^Fuzz' $$package | grep '^Fuzz' || true); do \
 	    echo "$$package $$target"; \
-	    $(GO) test -run '^$$' -fuzz "^$$target\$$" -fuzztime $(FUZZTIME) -fuzzminimizetime 1s $$package; \
+	    $(GO) test -run '^$$' -fuzz "^$$target\$$" -fuzztime $(or $(FUZZTIME),10s) -fuzzminimizetime 1s $$package; \
 	  done; \
 	done
 
@@ -289,24 +166,15 @@ bench: packages $(TOOLS)/mailservers
 	$(GO) build -trimpath -tags lab -o $(TOOLS)/bench/lab/ ./cmd/authd ./bench/data
 	$(TOOLS)/bench/compare $(BENCH)
 
-CHAOS ?=
-RUNS  ?= 0
-RATE  ?= 1000
-QUERIES ?= 0
-SEED  ?= 0
-LIMIT ?= 55m
-LIFE  ?= 0
-CHAOSFLAGS ?=
-
 chaos:
 	@mkdir -p $(TOOLS)
 	$(GO) build -tags lab -o $(TOOLS)/chaos-authd ./cmd/authd
 	$(GO) build -o $(TOOLS)/chaos ./bench/chaos
-	$(TOOLS)/chaos -binary $(TOOLS)/chaos-authd -dir $(TOOLS)/chaos-run -faults '$(CHAOS)' -runs $(RUNS) -rate $(RATE) -queries $(QUERIES) -seed $(SEED) -limit $(LIMIT) -life $(LIFE) \
+	$(TOOLS)/chaos -binary $(TOOLS)/chaos-authd -dir $(TOOLS)/chaos-run -faults '$(CHAOS)' -runs $(or $(RUNS),0) \
+	  -rate $(or $(RATE),1000) -queries $(or $(QUERIES),0) -seed $(or $(SEED),0) -limit $(or $(LIMIT),55m) -life $(or $(LIFE),0) \
 	  $(CHAOSFLAGS) -commit "$$(git describe --always --dirty)"
-
-gobench:
-	$(GO) test -run '^$$' -bench . -benchmem -benchtime $(BENCHTIME) ./...
 
 clean:
 	rm -rf authd dist $(TOOLS)
+
+include .ci/programs.mk

@@ -1,0 +1,85 @@
+# Installs the programs that the slow tests need. The Makefile includes this file.
+
+# An accessibility checker for the pages (MPL 2.0). Only tests use it.
+AXE     := axe-core@4.14.1
+AXE_SUM := 29348999450cdf2849a8e70b7912fc2da85a849da39c0d0d5394f51d4a9ed95c
+
+# Programs that tests run, each with its Debian package.
+PROGRAMS := dig:bind9-dnsutils named-checkzone:bind9-utils kzonecheck:knot-dnssecutils knotd:knot nsd:nsd unbound:unbound ip:iproute2 \
+            promtool:prometheus prometheus-blackbox-exporter:prometheus-blackbox-exporter \
+            nft:nftables haproxy:haproxy curl:curl openssl:openssl gcc:gcc /usr/include/stdio.h:libc6-dev ssh-keygen:openssh-client \
+            /usr/lib/python3/dist-packages/dkim/__init__.py:python3-dkim \
+            /usr/lib/python3/dist-packages/httpx/__init__.py:python3-httpx /usr/lib/python3/dist-packages/spf.py:python3-spf chromium:chromium npm:npm caddy:caddy opendkim:opendkim \
+            named:bind9 dnsviz:dnsviz zonemaster-cli:zonemaster-cli pdns_server:pdns-server /usr/share/doc/pdns-backend-sqlite3/schema.sqlite3.sql:pdns-backend-sqlite3 sqlite3:sqlite3 \
+            rpm:rpm skopeo:skopeo lintian:lintian debootstrap:debootstrap /usr/share/perl5/Mail/DMARC.pm:libmail-dmarc-perl \
+            /usr/share/keyrings/debian-archive-keyring.gpg:debian-archive-keyring age:age rclone:rclone glewlwyd:glewlwyd
+
+# Debian's mail servers. They are unpacked instead of installed, because the machine may run its own
+# mail server, and because the Postfix and Exim packages conflict.
+MAILSERVERS := postfix rspamd opendkim exim4-daemon-light
+
+# This fails if a program cannot be installed. With -j2, Go compiles while apt installs.
+programs: packages $(TOOLS)/versitygw-v1.8.0 $(TOOLS)/pebble-v2.10.1 $(TOOLS)/oapi-codegen-v2.9.0
+	@$(MAKE) --no-print-directory $(TOOLS)/debian $(TOOLS)/axe-core.js $(TOOLS)/clients/installed $(TOOLS)/mailservers
+	@$(GO) -C deploy/release mod download # tests build a release without network access
+	@$(GO) -C examples mod download
+	@$(GO) -C testdata/clients/with-oapi-codegen mod download
+
+# The temporary policy-rc.d keeps Debian from starting the installed servers.
+packages:
+	@missing=; for pair in $(PROGRAMS); do \
+	  program=$${pair%%:*}; \
+	  case $$program in \
+	    /*) [ -e "$$program" ] ;; \
+	    *) PATH="$$PATH:/usr/sbin:/sbin" command -v "$$program" >/dev/null ;; \
+	  esac || missing="$$missing $${pair##*:}"; \
+	done; \
+	if [ -n "$$missing" ]; then \
+	  echo "installing$$missing"; \
+	  sudo=; [ "$$(id -u)" = 0 ] || sudo=sudo; \
+	  policy=/usr/sbin/policy-rc.d; \
+	  [ -e $$policy ] || { trap "$$sudo rm -f $$policy" EXIT; printf '#!/bin/sh\nexit 101\n' | $$sudo install -m 755 /dev/stdin $$policy; }; \
+	  install="$$sudo env DEBIAN_FRONTEND=noninteractive apt-get install -y --no-install-recommends"; \
+	  $$install $$missing || { $$sudo apt-get update && $$install $$missing; }; \
+	fi
+
+$(TOOLS)/mailservers:
+	@rm -rf $@.new $@.packages && mkdir -p $@.new $@.packages/partial
+	for server in $(MAILSERVERS); do \
+	  apt-get install -qq --yes --no-install-recommends --reinstall --download-only -o Debug::NoLocking=true \
+	    -o APT::Sandbox::User=root -o Dir::Cache::archives=$@.packages $$server || exit; \
+	done
+	for package in $@.packages/*.deb; do dpkg --extract $$package $@.new || exit; done
+	rm -rf $@.packages && mv $@.new $@
+
+# Minimal Debian root file systems, into which tests install the packages.
+$(TOOLS)/debian-systemd: EXTRA := ,systemd,dbus,postfix
+$(TOOLS)/debian $(TOOLS)/debian-systemd:
+	@mkdir -p $(TOOLS)
+	sudo=; [ "$$(id -u)" = 0 ] || sudo=sudo; \
+	$$sudo rm -rf $@.new && $$sudo debootstrap --variant=minbase --include=curl,iproute2,nftables$(EXTRA) bookworm $@.new >$@.log && $$sudo mv $@.new $@
+
+# Client generators and a linter for api/openapi.json. Only tests use them. They must run on
+# Debian's Node.js 18.
+$(TOOLS)/clients/installed: testdata/clients/package.json
+	@mkdir -p $(TOOLS)/clients
+	cp $< $(TOOLS)/clients
+	cd $(TOOLS)/clients && npm install --silent --no-audit --no-fund --no-package-lock --ignore-scripts
+	touch $@
+
+$(TOOLS)/axe-core.js: .ci/programs.mk
+	@mkdir -p $(TOOLS)
+	cd $(TOOLS) && tar -xzOf "$$(npm pack --silent $(AXE))" package/axe.min.js >axe-core.new
+	echo '$(AXE_SUM)  $(TOOLS)/axe-core.new' | sha256sum --check --quiet
+	mv $(TOOLS)/axe-core.new $@
+
+# A linter, an ACME server (MPL 2.0), a client generator and an S3 server (both Apache 2.0). The last
+# is large and does little work in tests, so it is built without optimization.
+$(TOOLS)/staticcheck-v0.8.2:  PACKAGE := honnef.co/go/tools/cmd/staticcheck
+$(TOOLS)/pebble-v2.10.1:      PACKAGE := github.com/letsencrypt/pebble/v2/cmd/pebble
+$(TOOLS)/oapi-codegen-v2.9.0: PACKAGE := github.com/oapi-codegen/oapi-codegen/v2/cmd/oapi-codegen
+$(TOOLS)/versitygw-v1.8.0:    PACKAGE := github.com/versity/versitygw/cmd/versitygw
+$(TOOLS)/versitygw-v1.8.0:    INSTALLFLAGS := -gcflags='github.com/...=-N -l -dwarf=false'
+$(addprefix $(TOOLS)/,staticcheck-v0.8.2 pebble-v2.10.1 oapi-codegen-v2.9.0 versitygw-v1.8.0):
+	GOBIN=$(TOOLS) $(GO) install $(INSTALLFLAGS) $(PACKAGE)@$(lastword $(subst -, ,$@))
+	mv $(TOOLS)/$(notdir $(PACKAGE)) $@
