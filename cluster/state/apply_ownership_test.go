@@ -82,8 +82,8 @@ func TestDomainLostEventEmittedOnce(t *testing.T) {
 	check.Check.PointsToOtherTenant = true
 	f.mustApply(check)
 	f.verifyDomain(b)
-	if events := strings.Join(f.eventsAfter(a, 0), "\n"); !strings.Contains(events, "state: lost") || f.domain(a).VerifiedAt != 0 {
-		t.Errorf("want an event with the state lost and a zero VerifiedAt; events:\n%s", events)
+	if events := strings.Join(f.eventsAfter(a, 0), "\n"); strings.Count(events, "state: lost") != 1 || f.domain(a).VerifiedAt != 0 {
+		t.Errorf("want exactly one event with the state lost and a zero VerifiedAt; events:\n%s", events)
 	}
 }
 

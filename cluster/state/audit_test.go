@@ -39,7 +39,8 @@ func TestChangeEmitsAuditEvent(t *testing.T) {
 	want := audit.Event{
 		Seq: before + 1, RaftIndex: f.raftIndex, Time: e.Time, Type: "domain.added", Domain: "send.customer.test", DomainID: testID(1).String(), Tenant: "acme",
 		Actor: "a1", ClientAddress: "192.0.2.9", Reason: "new customer", Hash: e.Hash,
-		Data: json.RawMessage(`{"object":"domain","after":{"delete_at":"2026-01-15T00:00:00Z","mode":"delegated",` +
+		Data: json.RawMessage(`{"object":"domain","after":{"delete_at":"2026-01-15T00:00:00Z",` +
+			`"from_domains":"send.customer.test","mode":"delegated",` +
 			`"pool":"default","signing_scope":"send.customer.test","state":"pending","tenant":"acme"}}`),
 	}
 	if !reflect.DeepEqual(*e, want) || e.Time.Unix() != f.now {

@@ -117,6 +117,7 @@ func commandsOfRemainingTypes(f *fixture) []Command {
 		DeleteDomain{ID: testID(2)},
 		RestoreDomain{ID: testID(2)},
 		dnsCheck,
+		accounts.PatchTenant{ID: "zeta", Suspended: new(false)},
 		TransferDomain{testID(3), "zeta"},
 		SetRecords{Domain: testID(1), RRsets: []zone.RRset{mustRRset("www.send.customer.test", zone.TypeA, 300, "192.0.2.3")}},
 		SetRecords{PlatformApex: mustName("p-dns.test"), Replace: EditListedValues, RRsets: []zone.RRset{mustRRset("proof.p-dns.test", zone.TypeTXT, 300, "a", "b")}, RemoveValues: [][]byte{{1, 'b'}}},
@@ -178,7 +179,6 @@ func commandsForRemainingEventTypes(f *fixture) []Command {
 	return []Command{
 		lost,
 		f.newDNSCheck(testID(3)),
-		accounts.PatchTenant{ID: "zeta", Suspended: new(false)},
 		nodes.MarkDown{Node: "node-3", Down: true}, nodes.MarkDown{Node: "node-3", Down: false},
 		platform.PutNameServer{Label: "ns1", Addresses: []netip.Addr{netip.MustParseAddr("192.0.2.99")}},
 		platform.PutZone{Apex: mustName("p-dns.test"), Contact: mustName("dns.p-dns.test"), Internal: false},
