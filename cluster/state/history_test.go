@@ -22,7 +22,7 @@ import (
 	"authd/zone"
 )
 
-var updateHistoryFlag = flag.Bool("update", false, "rewrite the snapshot and logs of the newest storage version in testdata/history")
+var updateHistoryFlag = flag.Bool("update", false, "rewrite the golden files of the newest storage version")
 
 const historyDir = "../../testdata/history"
 

@@ -16,7 +16,9 @@ import (
 //
 //   - Set minStorageVersion in the command table for a new command. Codes are never changed or
 //     reused.
-//   - Give a new field the struct tag since:"2" and omitempty.
+//   - Give a new field the struct tag since:"2" and omitzero, and run TestStoredFields with -update.
+//     The leader refuses a command that sets it too early. A field that the state machine sets or
+//     audits by itself is changed behavior.
 //   - Make changed behavior conditional on the version, which [State.StorageVersion], zone.Plan and
 //     keys.Policy provide.
 //   - Do the same for new formats that a client may take to another node: setup links, cookies,

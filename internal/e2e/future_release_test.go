@@ -74,7 +74,7 @@ func (a *Accounts) GreetTenant(w apply.Writer, c GreetTenant) (changed bool, r *
 	name := in.Body.Name
 `},
 	// Add a field to PatchDomain and to Domain.
-	{"cluster/state/command.go", "}\n\nfunc (PatchDomain)", "\tColour string `cbor:\"90,keyasint,omitempty\" since:\"2\"`\n}\n\nfunc (PatchDomain)"},
+	{"cluster/state/command.go", "}\n\nfunc (PatchDomain)", "\tColour string `cbor:\"90,keyasint,omitzero\" since:\"2\"`\n}\n\nfunc (PatchDomain)"},
 	{"internal/apiserver/domains/domains.go", "	if command.DMARC != nil {\n", `	if in.ReasonParam.Reason == "blue" {
 		command.Colour = "blue"
 	}

@@ -81,7 +81,7 @@ func (a *API) setNameServer(ctx context.Context, in *setNameServerInput) (*reply
 	switch isOwn := platform.IsNameServerLabel(in.Name); {
 	case isOwn && (configuresSecondary || s.Down != nil):
 		err = request.InvalidField("name", "%s is served by the cluster's nodes, so only its addresses can be set; "+
-			"a secondary has another name, such as backup1", in.Name)
+			"a secondary has another name, such as backup1. To mark a node down, use authd node set", in.Name)
 	case isOwn:
 		c, err = a.nameServerCommand(ctx, in)
 	case s.Down == nil:

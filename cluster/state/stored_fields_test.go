@@ -1,0 +1,200 @@
+package state
+
+import (
+	"encoding"
+	"errors"
+	"fmt"
+	"io/fs"
+	"maps"
+	"os"
+	"path/filepath"
+	"reflect"
+	"regexp"
+	"slices"
+	"strconv"
+	"strings"
+	"testing"
+
+	"authd/api"
+	"authd/cluster/state/accounts"
+	"authd/cluster/state/apply"
+	"authd/cluster/state/audit"
+	"authd/cluster/state/platform"
+)
+
+const (
+	storedFieldsFile = "../../testdata/stored-fields.txt"
+	// pinnedStorageVersion is the newest version whose fields must not change. A release raises it to
+	// MaxStorageVersion.
+	pinnedStorageVersion = 1
+)
+
+const pinnedFieldsAdvice = `Nodes of the previous release would be fenced during an upgrade, so -update refuses this.
+To add a field, give it the tags since:"%[1]d" and omitzero; to add a command, set minStorageVersion: %[1]d.
+Set MaxStorageVersion to %[1]d, follow storage_version.go, and run this test with -update.
+If you only renamed something in Go, edit its line in %[2]s.
+If no release has been published yet, you may instead delete that file, and run this test with -update.`
+
+// TestStoredFields compares all that nodes store or hash with the list in storedFieldsFile.
+func TestStoredFields(t *testing.T) {
+	list := listStoredFields(t)
+	for _, problem := range list.problems {
+		t.Error(problem)
+	}
+	got := list.lines()
+	text, err := os.ReadFile(storedFieldsFile)
+	want := slices.Collect(strings.Lines(string(text)))
+	pinned, unpinned := diffStoredFields(got, want)
+	startsOver := *updateHistoryFlag && errors.Is(err, fs.ErrNotExist)
+	switch {
+	case err != nil && !startsOver:
+		t.Fatal(err)
+	case pinned != "" && !startsOver:
+		advice := fmt.Sprintf(pinnedFieldsAdvice, pinnedStorageVersion+1, storedFieldsFile)
+		t.Errorf("a pinned storage version has changed:\n%s%s", pinned, advice)
+	case *updateHistoryFlag && !t.Failed():
+		if err := os.WriteFile(storedFieldsFile, []byte(strings.Join(got, "")), 0o644); err != nil {
+			t.Fatal(err)
+		}
+	case unpinned != "":
+		t.Errorf("the next storage version has changed; run this test with -update:\n%s", unpinned)
+	}
+}
+
+// A new section of a snapshot must not escape TestStoredFields.
+func TestStoredFieldsCoverAllCBORTypes(t *testing.T) {
+	listed := strings.Join(listStoredFields(t).lines(), "")
+	declaration := regexp.MustCompile("(?m)^type (\\w+) struct \\{\n(\t.*\n|\n)*?\t.*`cbor:")
+	files, _ := filepath.Glob("../state/*.go")
+	below, _ := filepath.Glob("*/*.go")
+	for _, file := range slices.Concat(files, below) {
+		source, err := os.ReadFile(file)
+		if err != nil {
+			t.Fatal(err)
+		}
+		for _, match := range declaration.FindAllSubmatch(source, -1) {
+			name := filepath.Base(filepath.Dir(file)) + "." + string(match[1])
+			if !strings.HasSuffix(file, "_test.go") && !strings.Contains(listed, " cbor "+name+".") {
+				t.Errorf("%s has CBOR tags, but listStoredFields does not reach it: add it there", name)
+			}
+		}
+	}
+}
+
+func listStoredFields(t *testing.T) *storedFieldList {
+	list := &storedFieldList{versions: map[string]int{}}
+	for code, info := range commandsByCode {
+		if _, ok := lookupCommand(apply.Code(code)); !ok {
+			continue
+		}
+		c, err := info.decode(apply.MustMarshal(nil))
+		if err != nil {
+			t.Fatal(err)
+		}
+		version := max(1, int(info.minStorageVersion))
+		list.versions[fmt.Sprintf("command %T %d", c, code)] = version
+		list.add("cbor", reflect.TypeOf(c), version)
+	}
+	for format, roots := range map[string][]any{
+		"cbor": {
+			entryEnvelope{}, snapshotCore{}, platform.Zone{}, platform.NameServer{}, platform.Pool{},
+			accounts.Tenant{}, accounts.AccessToken{}, Rotation{}, snapshotIdempotentResult{},
+		},
+		"json":   {audit.Event{}, api.EventData{}},
+		"domain": {Domain{}},
+	} {
+		for _, root := range roots {
+			list.add(format, reflect.TypeOf(root), 1)
+		}
+	}
+	return list
+}
+
+// A storedFieldList collects the fields of stored types.
+type storedFieldList struct {
+	versions map[string]int // by the field's format, name, type and key
+	problems []string
+}
+
+// add lists the fields that t reaches. They have at least the given version. The format is the
+// struct tag that the encoder reads, or "domain" for the hand-written encoding.
+func (l *storedFieldList) add(format string, t reflect.Type, version int) {
+	switch t.Kind() {
+	case reflect.Pointer, reflect.Slice, reflect.Array, reflect.Map:
+		l.add(format, t.Elem(), version)
+	case reflect.Interface:
+		l.problems = append(l.problems, fmt.Sprintf("%s hides its fields: store a concrete type", t))
+	}
+	if t.Kind() != reflect.Struct || t.Implements(reflect.TypeFor[encoding.BinaryMarshaler]()) {
+		return
+	}
+	marker, _ := t.FieldByName("_")
+	isArray := strings.Contains(marker.Tag.Get(format), "toarray")
+	for f := range t.Fields() {
+		key := f.Tag.Get(format)
+		isVisible := f.IsExported() || f.Anonymous || format == "domain"
+		if key == "-" || !isVisible {
+			continue
+		}
+		if isArray {
+			key = fmt.Sprint(f.Index)
+		}
+		since, _ := strconv.Atoi(f.Tag.Get(storageVersionTag))
+		if since > version && format != "domain" && !strings.Contains(key, "omitzero") {
+			const problem = "older nodes would see %s.%s even if it is unset: it needs omitzero, and no toarray"
+			l.problems = append(l.problems, fmt.Sprintf(problem, t, f.Name))
+		}
+		if since > MaxStorageVersion {
+			l.problems = append(l.problems, fmt.Sprintf("%s.%s needs MaxStorageVersion %d", t, f.Name, since))
+		}
+		since = max(since, version)
+		line := strings.TrimSpace(fmt.Sprintf("%s %s.%s %s %s", format, t, f.Name, storedType(f.Type), key))
+		if known, ok := l.versions[line]; !ok || since < known {
+			l.versions[line] = since
+			l.add(format, f.Type, since)
+		}
+	}
+}
+
+// storedType describes t by its underlying types, which determine the encoding.
+func storedType(t reflect.Type) string {
+	switch t.Kind() {
+	case reflect.Pointer:
+		return "*" + storedType(t.Elem())
+	case reflect.Slice:
+		return "[]" + storedType(t.Elem())
+	case reflect.Array:
+		return fmt.Sprintf("[%d]%s", t.Len(), storedType(t.Elem()))
+	case reflect.Map:
+		return fmt.Sprintf("map[%s]%s", storedType(t.Key()), storedType(t.Elem()))
+	case reflect.Struct:
+		return t.String()
+	}
+	return t.Kind().String()
+}
+
+func (l *storedFieldList) lines() (lines []string) {
+	for _, field := range slices.Sorted(maps.Keys(l.versions)) {
+		lines = append(lines, fmt.Sprintln(l.versions[field], field))
+	}
+	return lines
+}
+
+// diffStoredFields returns the added and removed lines of the pinned versions, and of later ones.
+func diffStoredFields(got, want []string) (pinned, unpinned string) {
+	report := func(sign string, lines, others []string) {
+		for _, line := range lines {
+			first, _, _ := strings.Cut(line, " ")
+			switch version, _ := strconv.Atoi(first); {
+			case slices.Contains(others, line):
+			case version <= pinnedStorageVersion:
+				pinned += sign + line
+			default:
+				unpinned += sign + line
+			}
+		}
+	}
+	report("- ", want, got)
+	report("+ ", got, want)
+	return pinned, unpinned
+}
