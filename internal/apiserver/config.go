@@ -1,17 +1,18 @@
 package apiserver
 
 import (
+	"cmp"
 	"context"
 	"errors"
 	"log/slog"
 	"net/netip"
 	"runtime"
+	"slices"
 	"time"
 
 	"authd/api"
 	"authd/cluster"
 	"authd/cluster/auditlog"
-	"authd/cluster/keyring"
 	"authd/cluster/state"
 	"authd/internal/apiserver/domains"
 	"authd/internal/apiserver/events"
@@ -43,23 +44,17 @@ type Replica interface {
 	ConfirmTime(ctx context.Context, actor cluster.Actor, confirmed time.Time) error
 }
 
-var _ Replica = (*cluster.Node)(nil)
-
 // A PropagationWaiter waits until the serving nodes serve a change. It is implemented by
 // [cluster.ServingNodes].
 type PropagationWaiter interface {
 	WaitPropagated(ctx context.Context, index uint64, questions ...zone.Question) error
 }
 
-var _ PropagationWaiter = (*cluster.ServingNodes)(nil)
-
 // A KeyAccessLog records who fetched which private key. It is implemented by
 // [auditlog.KeyAccessLog].
 type KeyAccessLog interface {
 	RecordKeyRead(r auditlog.KeyRead) error
 }
-
-var _ KeyAccessLog = (*auditlog.KeyAccessLog)(nil)
 
 // Keyring is the subset of [keyring.Keyring] that the API uses. The methods are documented there.
 type Keyring interface {
@@ -68,15 +63,11 @@ type Keyring interface {
 	OpenKey(d *state.Domain, k keys.Key) (*keys.Pair, error)
 }
 
-var _ Keyring = (*keyring.Keyring)(nil)
-
 // A DigestSigner signs a message digest with a private key. It is implemented by
 // [keys.SigningService].
 type DigestSigner interface {
 	Sign(ctx context.Context, caller string, private, digest []byte) ([]byte, error)
 }
-
-var _ DigestSigner = (*keys.SigningService)(nil)
 
 // Leader is the subset of [leader.Leader] that the API uses. The methods are documented there.
 type Leader interface {
@@ -87,8 +78,6 @@ type Leader interface {
 	CheckServerAddresses(ctx context.Context, addresses []netip.Addr) (problems []string)
 	RecentWebhookAttempts(ctx context.Context, webhook string) ([]api.WebhookAttempt, bool)
 }
-
-var _ Leader = (*leader.Leader)(nil)
 
 // Config holds the dependencies and settings of a [Handler].
 type Config struct {
@@ -147,39 +136,18 @@ type Config struct {
 	BodyReadTimeout time.Duration
 }
 
-const defaultSwitchTimeout = 10 * time.Second
-
 // validateAndSetDefaults checks that the required fields are set, and assigns defaults to the
 // others.
 func (c *Config) validateAndSetDefaults() error {
-	switch {
-	case c.Replica == nil:
-		return errors.New("missing Config.Replica")
-	case c.Members == nil || c.Propagation == nil:
-		return errors.New("missing Config.Members or Config.Propagation")
-	case c.Certificates == nil || c.Snapshots == nil || c.KeyAccessLog == nil:
-		return errors.New("missing Config.Certificates, Config.Snapshots or Config.KeyAccessLog")
-	case c.Keyring == nil || c.DigestSigner == nil:
-		return errors.New("missing Config.Keyring or Config.DigestSigner")
-	case c.Leader == nil:
-		return errors.New("missing Config.Leader")
-	case c.Logger == nil:
-		return errors.New("missing Config.Logger")
-	case c.Now == nil:
-		return errors.New("missing Config.Now")
-	case c.Webhooks == nil || c.Webhooks.Sender == nil || c.Webhooks.DeriveKey == nil || c.Webhooks.Now == nil || c.Webhooks.ViewDomain == nil || c.Webhooks.SetupLink == nil:
-		return errors.New("missing or incomplete Config.Webhooks")
-	case c.Catalog == nil:
-		return errors.New("missing Config.Catalog")
+	required := []any{
+		c.Replica, c.Members, c.Propagation, c.Certificates, c.Snapshots,
+		c.KeyAccessLog, c.Keyring, c.DigestSigner, c.Leader,
 	}
-	if c.MaxProcs == 0 {
-		c.MaxProcs = runtime.GOMAXPROCS(0)
+	if slices.Contains(required, nil) || c.Logger == nil || c.Now == nil || c.Webhooks == nil || c.Catalog == nil {
+		return errors.New("a required field of Config is nil")
 	}
-	if c.SwitchTimeout == 0 {
-		c.SwitchTimeout = defaultSwitchTimeout
-	}
-	if c.BodyReadTimeout == 0 {
-		c.BodyReadTimeout = listen.DefaultLimits().ReadTimeout
-	}
+	c.MaxProcs = cmp.Or(c.MaxProcs, runtime.GOMAXPROCS(0))
+	c.SwitchTimeout = cmp.Or(c.SwitchTimeout, 10*time.Second)
+	c.BodyReadTimeout = cmp.Or(c.BodyReadTimeout, listen.DefaultLimits().ReadTimeout)
 	return nil
 }

@@ -21,11 +21,11 @@
 // then be read on its own.
 //
 // [Handler.ServeHTTP] authenticates and routes each request. Each resource is served by a separate
-// type whose fields list its dependencies. [Handler.newRouteGroups] creates these types, and
+// type whose fields list its dependencies. [Handler.registerResources] creates these types, and
 // thereby shows how they depend on each other. Package listen accepts the connections.
 //
 // The resources are in these subpackages:
-//   - domains: customers' domains, their DNS checks and keys, and the diagnosis of mail failures.
+//   - domains: customers' domains, their DNS checks and keys.
 //   - setup: the operations for customers who add their DNS records.
 //   - signing: keys for mail servers.
 //   - platform: records, and the settings that domains share.

@@ -6,6 +6,7 @@ import (
 	"io"
 	"log/slog"
 	"net/http"
+	"net/url"
 	"runtime/debug"
 	"strconv"
 	"strings"
@@ -58,12 +59,16 @@ func New(c Config) (*Handler, error) {
 	if err := c.validateAndSetDefaults(); err != nil {
 		return nil, fmt.Errorf("create API handler: %w", err)
 	}
-	rateLimiter := request.NewRateLimiter()
 	h := &Handler{
-		replica: c.Replica, logger: c.Logger, now: c.Now,
-		snapshotDownloadSlots: fairqueue.NewSemaphore(nodes.MaxConcurrentSnapshotSaves), rateLimiter: rateLimiter, tokenMetrics: newTokenMetrics(), catalog: c.Catalog,
-		shutdown: make(chan struct{}),
-		status:   &statusHandler{Config: &c},
+		replica:               c.Replica,
+		logger:                c.Logger,
+		now:                   c.Now,
+		snapshotDownloadSlots: fairqueue.NewSemaphore(nodes.MaxConcurrentSnapshotSaves),
+		rateLimiter:           request.NewRateLimiter(),
+		tokenMetrics:          newTokenMetrics(),
+		catalog:               c.Catalog,
+		shutdown:              make(chan struct{}),
+		status:                &statusHandler{Config: &c},
 	}
 	h.routes = request.NewRoutes(request.RoutesConfig{
 		Catalog:              c.Catalog,
@@ -75,14 +80,9 @@ func New(c Config) (*Handler, error) {
 	h.metrics = newMetrics(h.status, h.tokenMetrics.authFailures, h.tokenMetrics.adminTokensCreated)
 	h.scanLimiter = &request.ScanLimiter{Queue: fairqueue.New(c.MaxProcs), OnReject: h.RecordRejection}
 	h.endLongPolls = sync.OnceFunc(func() { close(h.shutdown) })
-	resources, err := h.newRouteGroups(&c)
-	if err != nil {
+	if err := h.registerResources(&c); err != nil {
 		return nil, fmt.Errorf("create API handler: %w", err)
 	}
-	for _, res := range resources {
-		res.Register(h.routes)
-	}
-	h.routes.Finish()
 	return h, nil
 }
 
@@ -173,7 +173,8 @@ func (h *Handler) ServeHTTP(w http.ResponseWriter, r *http.Request) {
 	if p != nil {
 		if p.Status == http.StatusForbidden {
 			// The operation has not started, so the token's role is the cause.
-			h.recordAuthFailure(authReasonWrongRole, "role "+string(caller.Role)+" does not allow the operation", caller.ID, caller.ClientAddr)
+			h.recordAuthFailure(authReasonWrongRole, "role "+string(caller.Role)+" does not allow the operation",
+				caller.ID, caller.ClientAddr)
 		}
 		signing.WriteError(out, r.URL.Path, p)
 	}
@@ -203,7 +204,8 @@ func requiresToken(r *http.Request) bool {
 // validateRequest returns an error if r is unacceptable for every route.
 func validateRequest(r *http.Request) *request.Error {
 	if len(r.RequestURI) > maxURILen {
-		return request.Errorf(http.StatusRequestURITooLong, api.CodeTooLarge, "", "the URI is longer than %d bytes", maxURILen)
+		return request.Errorf(http.StatusRequestURITooLong, api.CodeTooLarge, "",
+			"the URI is longer than %d bytes", maxURILen)
 	}
 	if encoding := r.Header.Get("Content-Encoding"); encoding != "" && !strings.EqualFold(encoding, "identity") {
 		return request.Errorf(http.StatusUnsupportedMediaType, api.CodeUnsupportedMediaType, "Content-Encoding",
@@ -224,7 +226,8 @@ func (h *Handler) handlePanic(w *request.StatusWriter, r *http.Request, v any) {
 	if err, ok := v.(error); ok && errors.Is(err, http.ErrAbortHandler) {
 		panic(v)
 	}
-	h.logger.Error("panic while serving request", "method", r.Method, "path", r.URL.Path, "panic", v, "stack", string(debug.Stack()))
+	h.logger.Error("panic while serving request", "method", r.Method, "path", r.URL.Path, "panic", v,
+		"stack", string(debug.Stack()))
 	if w.Status != 0 {
 		// The response has started. Abort it, so that it does not look complete.
 		panic(http.ErrAbortHandler)
@@ -234,3 +237,39 @@ func (h *Handler) handlePanic(w *request.StatusWriter, r *http.Request, v any) {
 
 // Appearance returns the platform's branding, for pages whose visitors have no token.
 func (h *Handler) Appearance() api.Appearance { return platform.Appearance(h.replica.State()) }
+
+// cleanPath collapses repeated slashes in the path of u, and reports whether the path is
+// acceptable. One signer's example configuration produces such paths, and that signer does not
+// follow redirects. cleanPath rejects dot segments, to which [http.ServeMux] would reply with a
+// redirect.
+func cleanPath(u *url.URL) bool {
+	isClean := !strings.Contains(u.Path, "//") && !strings.Contains(u.Path, "/.")
+	if isClean && u.RawPath == "" && strings.HasPrefix(u.Path, "/") {
+		return true
+	}
+	escaped := u.EscapedPath()
+	if !strings.HasPrefix(escaped, "/") {
+		return false
+	}
+	segments := strings.Split(escaped, "/")
+	kept := make([]string, 0, len(segments))
+	for i, s := range segments {
+		unescaped, err := url.PathUnescape(s)
+		if err != nil || unescaped == "." || unescaped == ".." {
+			return false
+		}
+		if s != "" || i == 0 || i == len(segments)-1 && len(kept) > 1 {
+			kept = append(kept, s)
+		}
+	}
+	escaped = strings.Join(kept, "/")
+	if escaped == "" {
+		escaped = "/"
+	}
+	unescaped, err := url.PathUnescape(escaped)
+	if err != nil {
+		return false
+	}
+	u.Path, u.RawPath = unescaped, escaped
+	return true
+}

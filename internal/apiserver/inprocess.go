@@ -7,7 +7,10 @@ import (
 	"net/http"
 	"net/url"
 	"strconv"
+	"time"
 
+	"authd/cluster"
+	"authd/cluster/state/accounts"
 	"authd/internal/apiserver/request"
 )
 
@@ -54,4 +57,23 @@ func (t inProcessTransport) RoundTrip(r *http.Request) (*http.Response, error) {
 		Proto: "HTTP/1.1", ProtoMajor: 1, ProtoMinor: 1,
 		Header: rec.Header(), Body: io.NopCloser(&rec.Body), ContentLength: int64(rec.Body.Len()), Request: r,
 	}, nil
+}
+
+// SessionEnded reports whether the user has logged out of a console session on any node. session is
+// the SHA-256 hash of the session cookie.
+func (h *Handler) SessionEnded(session [32]byte) bool {
+	return h.replica.State().Accounts().SessionEnded(session)
+}
+
+// EndSession ends a console session on all nodes. expiresAt is when the session would have expired
+// anyway.
+func (h *Handler) EndSession(ctx context.Context, session [32]byte, expiresAt time.Time) error {
+	ctx, cancel := context.WithTimeout(ctx, request.ProposeTimeout)
+	defer cancel()
+	ended := accounts.EndedSession{CookieHash: session, ExpiresAt: expiresAt.Unix()}
+	_, _, err := h.replica.Propose(ctx, cluster.Actor{ID: request.LocalActorID}, accounts.EndSession{Session: ended})
+	if err != nil {
+		return request.FromProposeError(err)
+	}
+	return nil
 }

@@ -12,6 +12,8 @@ import (
 	"github.com/prometheus/client_golang/prometheus/promhttp"
 
 	"authd/api"
+	"authd/cluster"
+	"authd/cluster/state"
 	"authd/internal/apiserver/request"
 	"authd/zone"
 )
@@ -47,7 +49,8 @@ func newMetrics(status *statusHandler, extra ...prometheus.Collector) *metrics {
 		}, []string{"route", "code"}),
 	}
 	m.rejectionsByReason = prometheus.NewCounterVec(prometheus.CounterOpts{
-		Name: "authd_api_limit_rejections_total", Help: "Connections closed and requests rejected with status 429, by the limit that was exceeded.",
+		Name: "authd_api_limit_rejections_total",
+		Help: "Connections closed and requests rejected with status 429, by the limit that was exceeded.",
 	}, []string{"reason"})
 	for _, reason := range rejectionReasons {
 		// Create the series now, so that its first increment is visible as a change.
@@ -66,9 +69,10 @@ func (m *metrics) Register(routes *request.Routes) {
 	op := request.Op("get-metrics", "GET /metrics", "Get metrics in the Prometheus text format",
 		"Requires a token with the `metrics` role, because the metrics name nodes, mail servers and secondaries.",
 	)
-	op.Responses = map[string]*huma.Response{"200": {Description: "The node's metrics", Content: map[string]*huma.MediaType{
-		"text/plain": {Schema: &huma.Schema{Type: huma.TypeString}},
-	}}}
+	op.Responses = map[string]*huma.Response{"200": {
+		Description: "OK",
+		Content:     map[string]*huma.MediaType{"text/plain": {Schema: &huma.Schema{Type: huma.TypeString}}},
+	}}
 	routes.RegisterRaw(op, m.handler)
 }
 
@@ -89,16 +93,21 @@ func (*nodeCollector) Describe(chan<- *prometheus.Desc) {}
 func (c *nodeCollector) Collect(ch chan<- prometheus.Metric) {
 	sink, cfg := metricSink(ch), c.status.Config
 	st := cfg.Replica.State()
-	sink.addGauge(newDesc("raft_applied_index", "Index of the last Raft log entry that this node has applied."), float64(st.Index()))
+	sink.addGauge(newDesc("raft_applied_index",
+		"Index of the last Raft log entry that this node has applied."), float64(st.Index()))
 	if expiry := cfg.Certificates.Expiry(); !expiry.IsZero() {
-		sink.addGauge(newDesc("node_certificate_expiry_timestamp_seconds", "Expiry time of this node's certificate, which is renewed after two thirds of its lifetime."), float64(expiry.Unix()))
+		sink.addGauge(newDesc("node_certificate_expiry_timestamp_seconds",
+			"Expiry time of this node's certificate, which is renewed after two thirds of its lifetime."),
+			float64(expiry.Unix()))
 	}
 	if cfg.BackupHistory != nil {
 		if savedAt, _ := cfg.BackupHistory.LastBackup(); !savedAt.IsZero() {
-			sink.addGauge(newDesc("last_backup_timestamp_seconds", "Time when a backup was last saved through this node. Absent if unknown."), float64(savedAt.Unix()))
+			sink.addGauge(newDesc("last_backup_timestamp_seconds",
+				"Time when a backup was last saved through this node. Absent if unknown."), float64(savedAt.Unix()))
 		}
 	}
-	sink.addGauge(newDesc("build_info", "Always 1, labeled with the running version and the node ID.", "version", "node"), 1, cfg.Version, cfg.NodeID)
+	sink.addGauge(newDesc("build_info",
+		"Always 1, labeled with the running version and the node ID.", "version", "node"), 1, cfg.Version, cfg.NodeID)
 	isLeader := 0.0
 	if cfg.NodeID != "" && cfg.Replica.Leader() == cfg.NodeID {
 		isLeader = 1
@@ -151,12 +160,18 @@ func (sink metricSink) addIssues(issues []api.Issue) {
 }
 
 func (sink metricSink) addDNSStats(s zone.Stats) {
-	sink.addCounters(newDesc("dns_requests_total", "DNS queries received, by protocol, address family and query type.", "proto", "family", "type"), s.Queries)
-	sink.addCounters(newDesc("dns_responses_total", "DNS responses sent, by protocol and RCODE.", "proto", "rcode"), s.Responses)
-	sink.addCounters(newDesc("dns_rate_limited_total", "Responses that exceeded a rate limit. Answers are truncated (TC), and errors are sent without EDNS options.", "limit"), s.RateLimited)
+	sink.addCounters(newDesc("dns_requests_total",
+		"DNS queries received, by protocol, address family and query type.", "proto", "family", "type"), s.Queries)
+	sink.addCounters(newDesc("dns_responses_total",
+		"DNS responses sent, by protocol and RCODE.", "proto", "rcode"), s.Responses)
+	sink.addCounters(newDesc("dns_rate_limited_total",
+		"Responses that exceeded a rate limit. Answers are truncated (TC), and errors are sent without EDNS options.",
+		"limit"), s.RateLimited)
 	sink.addCounter(newDesc("dns_dropped_total",
-		"UDP datagrams that the kernel dropped because the receive buffer was full. Indicates a flood or too few CPUs."), s.KernelDropped)
-	durations := newDesc("dns_request_duration_seconds", "Time from reading a batch of queries to writing its responses.", "proto")
+		"UDP datagrams that the kernel dropped from a full receive buffer. Indicates a flood or too few CPUs."),
+		s.KernelDropped)
+	durations := newDesc("dns_request_duration_seconds",
+		"Time from reading a batch of queries to writing its responses.", "proto")
 	for proto, d := range s.Durations {
 		sink <- newCumulativeHistogram(durations, d, proto)
 	}
@@ -174,4 +189,61 @@ func newCumulativeHistogram(desc *prometheus.Desc, d zone.DurationHistogram, lab
 		}
 	}
 	return prometheus.MustNewConstHistogram(desc, total, d.Sum.Seconds(), buckets, labels...)
+}
+
+// addNodeStats adds the statistics of the node's log, disk, key generator, peer connections and
+// clock.
+func (sink metricSink) addNodeStats(s cluster.Stats) {
+	sink.addGauge(newDesc("raft_log_entries_since_snapshot",
+		"Raft log entries since the last snapshot, which a restart would replay."), float64(s.LogTailEntries))
+	sink.addGauge(newDesc("raft_log_since_snapshot_bytes",
+		"Size of the Raft log entries since the last snapshot."), float64(s.LogTailBytes))
+	sink.addGauge(newDesc("disk_free_bytes",
+		"Free space on the file system of the data directory."), float64(s.Disk.Free))
+	sink.addGauge(newDesc("disk_reserve_bytes",
+		"Free space below which the node gives up leadership."), float64(s.Disk.Reserve))
+	sink.addGauge(newDesc("pregenerated_keys",
+		"RSA keys that were generated in advance and are available for use."), float64(s.PregeneratedKeys))
+	sink.addCounter(newDesc("peer_rejections_total",
+		"Connections and messages from other nodes that were rejected."), s.PeerRejections)
+	sink.addGauge(newDesc("clock_offset_seconds", "This node's clock minus the cluster time."), s.ClockOffset.Seconds())
+}
+
+// addLeaderStats adds the age of the leader's oldest propagation wait and the results of its DNS
+// checks.
+func (sink metricSink) addLeaderStats(l Leader) {
+	sink.addGauge(newDesc("key_propagation_max_wait_seconds",
+		"Time for which a name server has held up new keys, or 0. Leader only."), l.PropagationWait().Seconds())
+	c := l.DNSCheckStats()
+	sink.addCounters(newDesc("dns_checks_total",
+		"DNS checks of customers' records, by result. Leader only.", "result"), c.Results)
+	sink.addGauge(newDesc("dns_check_lag_seconds",
+		"Time by which the oldest DNS check of a new or failing domain is overdue. Leader only."), c.Lag.Seconds())
+}
+
+// addDomainStats adds the progress of rotations and the number of domains in each state. Every
+// series is always exported, so that the first rotation is visible as a change.
+func (sink metricSink) addDomainStats(st state.State) {
+	planned, emergency := 0, 0
+	for _, r := range st.Rotations() {
+		switch {
+		case r.FinishedAt != 0:
+		case r.IsEmergency():
+			emergency += st.RotationProgress(r).Waiting
+		default:
+			planned += st.RotationProgress(r).Waiting
+		}
+	}
+	remaining := newDesc("rotation_domains_remaining", "Domains that unfinished rotations wait for.", "kind")
+	sink.addGauge(remaining, float64(planned), "planned")
+	sink.addGauge(remaining, float64(emergency), "emergency")
+	counts := countDomains(st)
+	byState := newDesc("domains", "Number of domains, by verification state.", "state")
+	for s, n := range counts.ByState {
+		sink.addGauge(byState, float64(n), string(s))
+	}
+	byStatus := newDesc("domains_by_status", "Number of domains, by who must act.", "status")
+	for s, n := range counts.ByStatus {
+		sink.addGauge(byStatus, float64(n), string(s))
+	}
 }

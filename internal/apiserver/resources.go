@@ -17,16 +17,15 @@ import (
 	"authd/internal/webhook"
 )
 
-// A routeGroup is a group of related API operations. Its fields are its dependencies: a
-// [request.Writer] if it changes the state, a [request.ScanLimiter] if it serves long lists, and
-// other resources.
-type routeGroup interface {
-	Register(routes *request.Routes)
-}
-
-// newRouteGroups creates all resources of the API.
-func (h *Handler) newRouteGroups(c *Config) ([]routeGroup, error) {
-	w := &request.Writer{Replica: c.Replica, WaitPropagated: c.Propagation.WaitPropagated, DescribeBreakage: platform.IntroducedPoolWarnings, Logger: c.Logger, OnReject: h.RecordRejection}
+// registerResources creates all resources of the API, and adds their operations.
+func (h *Handler) registerResources(c *Config) error {
+	w := &request.Writer{
+		Replica:          c.Replica,
+		WaitPropagated:   c.Propagation.WaitPropagated,
+		DescribeBreakage: platform.IntroducedPoolWarnings,
+		Logger:           c.Logger,
+		OnReject:         h.RecordRejection,
+	}
 	signing := &signing.API{
 		Writer: w, ScanLimiter: h.scanLimiter, Replica: c.Replica, Now: c.Now, Shutdown: h.shutdown,
 		OpenKey: c.Keyring.OpenKey, RecordKeyRead: c.KeyAccessLog.RecordKeyRead, Sign: c.DigestSigner.Sign,
@@ -48,25 +47,37 @@ func (h *Handler) newRouteGroups(c *Config) ([]routeGroup, error) {
 	})
 	h.metrics.registry.MustRegister(h.domains.DeletionCounter())
 	var err error
-	if h.setup, err = setup.New(setup.Config{Domains: h.domains, RateLimiter: h.rateLimiter, Keyring: c.Keyring, AllowedNetworks: c.AllowedNetworks, Catalog: c.Catalog, Now: c.Now}); err != nil {
-		return nil, err
+	h.setup, err = setup.New(setup.Config{
+		Domains:         h.domains,
+		RateLimiter:     h.rateLimiter,
+		Keyring:         c.Keyring,
+		AllowedNetworks: c.AllowedNetworks,
+		Catalog:         c.Catalog,
+		Now:             c.Now,
+	})
+	if err != nil {
+		return err
 	}
 	h.dmarcReports = reports.New(w, h.domains.DNSChecker().LookupTXTChargedTo, h.rateLimiter, c.SaveDMARCReport, c.Now)
 	h.metrics.registry.MustRegister(h.dmarcReports.ResultCounter)
-	return append([]routeGroup{
+	resources := []interface{ Register(*request.Routes) }{
 		h.domains, h.setup, signing,
 		h.dmarcReports,
 		&platform.API{
-			Writer: w, ScanLimiter: h.scanLimiter, Leader: c.Leader, Secrets: c.Keyring, CustomerDNS: c.CustomerDNS, Catalog: c.Catalog, CanDisableVerification: c.LabMode,
+			Writer:                 w,
+			ScanLimiter:            h.scanLimiter,
+			Leader:                 c.Leader,
+			Secrets:                c.Keyring,
+			CustomerDNS:            c.CustomerDNS,
+			Catalog:                c.Catalog,
+			CanDisableVerification: c.LabMode,
 		},
-	}, h.newOperatorRouteGroups(c, w)...), nil
-}
-
-// newOperatorRouteGroups creates the resources for events, access tokens and the cluster itself.
-func (h *Handler) newOperatorRouteGroups(c *Config, w *request.Writer) []routeGroup {
-	return []routeGroup{
 		&events.API{
-			Writer: w, ScanLimiter: h.scanLimiter, Replica: c.Replica, Webhooks: c.Webhooks, RecentDeliveryAttempts: c.Leader.RecentWebhookAttempts,
+			Writer:                 w,
+			ScanLimiter:            h.scanLimiter,
+			Replica:                c.Replica,
+			Webhooks:               c.Webhooks,
+			RecentDeliveryAttempts: c.Leader.RecentWebhookAttempts,
 		},
 		&tokens.API{
 			Writer: w, Now: c.Now, NodeID: c.NodeID,
@@ -75,15 +86,27 @@ func (h *Handler) newOperatorRouteGroups(c *Config, w *request.Writer) []routeGr
 		},
 		h.status, h.metrics,
 		&nodes.API{
-			Writer: w, Node: c.Replica, Members: c.Members, Snapshots: c.Snapshots, BackupHistory: c.BackupHistory, SnapshotDownloadSlots: h.snapshotDownloadSlots,
-			NodeID: c.NodeID, Now: c.Now,
+			Writer:                w,
+			Node:                  c.Replica,
+			Members:               c.Members,
+			Snapshots:             c.Snapshots,
+			BackupHistory:         c.BackupHistory,
+			SnapshotDownloadSlots: h.snapshotDownloadSlots,
+			NodeID:                c.NodeID, Now: c.Now,
 		},
 	}
+	for _, r := range resources {
+		r.Register(h.routes)
+	}
+	h.routes.Finish()
+	return nil
 }
 
 // NewWebhooks returns an [events.Webhooks] that builds messages and posts them with sender.
 // deriveKey derives the webhook secrets; see [keyring.Keyring.DerivedKey].
-func NewWebhooks(sender *webhook.Sender, deriveKey func(purpose string) ([32]byte, error), now func() time.Time) *events.Webhooks {
+func NewWebhooks(
+	sender *webhook.Sender, deriveKey func(purpose string) ([32]byte, error), now func() time.Time,
+) *events.Webhooks {
 	return &events.Webhooks{
 		Sender: sender, DeriveKey: deriveKey, Now: now, ViewDomain: domains.ViewDomain,
 		SetupLink: func(st state.State, d *state.Domain, createdAt time.Time) string {

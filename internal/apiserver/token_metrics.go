@@ -30,7 +30,8 @@ type tokenMetrics struct {
 func newTokenMetrics() *tokenMetrics {
 	m := &tokenMetrics{
 		authFailures: prometheus.NewCounterVec(prometheus.CounterOpts{
-			Name: "authd_api_auth_failures_total", Help: "Requests rejected because the token was missing, invalid or had an insufficient role.",
+			Name: "authd_api_auth_failures_total",
+			Help: "Requests rejected because the token was missing, invalid or had an insufficient role.",
 		}, []string{"reason"}),
 		adminTokensCreated: prometheus.NewCounter(prometheus.CounterOpts{
 			Name: "authd_api_admin_tokens_added_total", Help: "Admin tokens added through this node.",
@@ -69,6 +70,7 @@ func (h *Handler) recordUnauthorized(st state.State, r *http.Request) {
 func (h *Handler) recordAuthFailure(reason, detail, tokenID, source string) {
 	h.tokenMetrics.authFailures.WithLabelValues(reason).Inc()
 	if suppressed, ok := h.tokenMetrics.logLimiter.Allow(source + " " + detail + " " + tokenID); ok {
-		h.logger.Warn("request authentication failed", "reason", detail, "token", tokenID, "from", source, "suppressed", suppressed)
+		h.logger.Warn("request authentication failed", "reason", detail, "token", tokenID, "from", source,
+			"suppressed", suppressed)
 	}
 }

@@ -1,6 +1,7 @@
 package console
 
 import (
+	"fmt"
 	"html/template"
 	"regexp"
 	"strings"
@@ -66,13 +67,8 @@ func formatDayWithTimeIfToday(now, t time.Time) string {
 	if text := formatDay(now, t); text != "today" {
 		return text
 	}
-	return "today at " + formatTimeOfDay(now, t)
+	return "today at " + t.In(now.Location()).Format("15:04")
 }
-
-func formatTimeOfDay(now, t time.Time) string { return t.In(now.Location()).Format("15:04") }
-
-// formatDate returns the date of t, including the year.
-func formatDate(now, t time.Time) string { return t.In(now.Location()).Format("2 January 2006") }
 
 // formatOnDay returns a phrase that can follow a verb, such as "on 2 January" or "today at 10:12".
 func formatOnDay(now, t time.Time) string {
@@ -90,7 +86,8 @@ func timestampElement(now, t time.Time) template.HTML {
 	if t.Year() != now.Year() {
 		layout = "2 Jan 2006, 15:04"
 	}
-	return template.HTML(`<time datetime="` + webui.ISOTime(t) + `" title="` + t.UTC().Format(time.DateTime) + ` UTC">` + t.Format(layout) + `</time>`)
+	const format = `<time datetime="%s" title="%s UTC">%s</time>`
+	return template.HTML(fmt.Sprintf(format, webui.ISOTime(t), t.UTC().Format(time.DateTime), t.Format(layout)))
 }
 
 // timestampPattern matches the RFC 3339 timestamps in the API's messages.
@@ -112,19 +109,10 @@ func (req *request) formatSentence(text string) string {
 	return localizeTimes(req.now, i18n.ToSentence(text))
 }
 
-// systemActorNames maps the actors that are not access tokens to display names.
-var systemActorNames = map[string]string{
-	"key-rotator": "authd", "dns-checks": "authd (DNS check)", "secondary-monitor": "authd", "certificate-renewal": "authd", "membership": "authd", "audit-log": "authd", "consistency-check": "authd", "cluster": "authd",
-	"storage-version": "authd", "webhooks": "authd", "node-join": "joining node",
-	"local": "root (on a node)", "node-recover": "root (on a node)",
-}
-
 // tokenNotesByID maps token IDs to their notes, so that pages can show people's names instead of
 // IDs.
 type tokenNotesByID map[string]string
 
-// loadTokenNotes returns the notes of all tokens if the user may list them, and otherwise only the
-// user's own.
 func (req *request) loadTokenNotes() tokenNotesByID {
 	out := tokenNotesByID{req.token.ID: req.token.Note}
 	for t, err := range req.ListTokens(req.ctx) {
@@ -140,8 +128,16 @@ const maxLoadedTokenNotes = 500
 
 // actorName returns the display name for the actor of an event.
 func (n tokenNotesByID) actorName(actor string) string {
-	if name, ok := systemActorNames[actor]; ok {
-		return name
+	switch actor {
+	case "key-rotator", "secondary-monitor", "certificate-renewal", "membership", "audit-log",
+		"consistency-check", "cluster", "storage-version", "webhooks":
+		return "authd"
+	case "dns-checks":
+		return "authd (DNS check)"
+	case "node-join":
+		return "joining node"
+	case "local", "node-recover":
+		return "root (on a node)"
 	}
 	if note := n[actor]; note != "" {
 		return note
@@ -164,7 +160,14 @@ type eventRow struct {
 }
 
 func newEventRow(now time.Time, e api.Event, n tokenNotesByID) eventRow {
-	return eventRow{At: e.Time, Description: localizeTimes(now, capitalize(e.Summary())), Actor: n.actorName(e.Actor), Reason: e.Reason, Domain: e.Domain, ID: e.DomainID}
+	return eventRow{
+		At:          e.Time,
+		Description: localizeTimes(now, capitalize(e.Summary())),
+		Actor:       n.actorName(e.Actor),
+		Reason:      e.Reason,
+		Domain:      e.Domain,
+		ID:          e.DomainID,
+	}
 }
 
 // An eventTable is the data of the template "eventRows". ShowDomains is set if the rows cover
@@ -175,11 +178,17 @@ type eventTable struct {
 	ShowDomains bool
 }
 
-func newEventTable(now time.Time, list []eventRow, showDomains bool) eventTable {
-	return eventTable{now, list, showDomains}
-}
-
-// columnHeadings returns its arguments as a slice, for the template "columns".
-func columnHeadings(names ...string) []string { return names }
-
 func capitalize(text string) string { return strings.ToUpper(text[:1]) + text[1:] }
+
+// templateFuncs are available in the templates, in addition to those of package webui.
+var templateFuncs = template.FuncMap{
+	"eventTable":    func(now time.Time, rows []eventRow, all bool) eventTable { return eventTable{now, rows, all} },
+	"timestamp":     timestampElement,
+	"columns":       func(names ...string) []string { return names },
+	"date":          func(now, t time.Time) string { return t.In(now.Location()).Format("2 January 2006") },
+	"formatCount":   i18n.FormatCount,
+	"number":        i18n.FormatNumber,
+	"sentence":      i18n.ToSentence,
+	"trimDot":       func(name string) string { return strings.TrimSuffix(name, ".") },
+	"fitsOnOneLine": func(domain string) bool { return len(domain) <= 40 },
+}

@@ -1,7 +1,9 @@
 package console
 
 import (
-	"iter"
+	"bytes"
+	"encoding/csv"
+	"fmt"
 	"maps"
 	"net/http"
 	"net/url"
@@ -9,7 +11,9 @@ import (
 	"strings"
 
 	"authd/api"
+	"authd/internal/fields"
 	"authd/internal/i18n"
+	"authd/internal/webui"
 )
 
 const listPageSize = 100
@@ -23,8 +27,7 @@ type domainsPage struct {
 	Tenant          string
 	Pool            string
 	CSVURL          string
-	PoolPath        string // set if the list is filtered by a pool that the token may see
-	EmptyButHasMore bool   // no domain matched so far, but the scan continues on the next page
+	EmptyButHasMore bool // no domain matched so far, but the scan continues on the next page
 }
 
 type domainRow struct {
@@ -149,7 +152,6 @@ func (req *request) serveDomains() error {
 		p.Title += " for tenant " + p.Tenant
 	case p.Pool != "":
 		p.Title += " in pool " + p.Pool
-		p.PoolPath = req.poolPath(p.Pool)
 	}
 	return req.render("/domains", "domains", p)
 }
@@ -178,8 +180,7 @@ func (req *request) serveSearch() error {
 		return req.redirect("/domains")
 	}
 	if strings.Contains(text, "@") {
-		http.Redirect(req.w, req.r, urlWithQuery("/mail-check", url.Values{"from": {text}}), http.StatusSeeOther)
-		return nil
+		return req.redirect(urlWithQuery("/mail-check", url.Values{"from": {text}}))
 	}
 	req.frame.SearchQuery = text
 	domains, err := req.ListDomainsPage(req.ctx, api.DomainFilter{Query: text}, "", maxSearchResults)
@@ -222,7 +223,7 @@ type tenantPage struct {
 }
 
 func (req *request) serveTenant() error {
-	t, err := req.Client.GetTenant(req.ctx, req.r.PathValue("tenant"))
+	t, err := req.GetTenant(req.ctx, req.r.PathValue("tenant"))
 	if err != nil {
 		return err
 	}
@@ -231,31 +232,63 @@ func (req *request) serveTenant() error {
 		return err
 	}
 	slices.SortFunc(list.Items, api.Domain.CompareNames)
-	p := tenantPage{Tenant: t, Domains: req.domainRows(list.Items), HasMore: list.NextCursor != "", Commands: tenantCommands(t)}
-	return req.render("/tenants", "tenant", p)
-}
-
-// collectUpTo returns at most limit items of seq, and stops at the first error.
-func collectUpTo[T any](seq iter.Seq2[T, error], limit int) (items []T, err error) {
-	for item, err := range seq {
-		if err != nil || len(items) == limit {
-			return items, err
-		}
-		items = append(items, item)
+	p := tenantPage{
+		Tenant:   t,
+		Domains:  req.domainRows(list.Items),
+		HasMore:  list.NextCursor != "",
+		Commands: tenantCommands(t),
 	}
-	return items, nil
+	return req.render("/tenants", "tenant", p)
 }
 
 // badParamError returns the error for an invalid URL parameter, which the console's own links never
 // contain.
 func badParamError(name, text string) error {
-	return &api.Problem{Status: http.StatusBadRequest, Code: api.CodeInvalid, Detail: "invalid " + name + " in the URL: " + truncate(text)}
+	detail := fmt.Sprintf("invalid %s in the URL: %.60s", name, text)
+	return &api.Problem{Status: http.StatusBadRequest, Code: api.CodeInvalid, Detail: detail}
 }
 
-// truncate shortens text to 60 bytes and an ellipsis, without splitting a character.
-func truncate(text string) string {
-	if len(text) > 60 {
-		return strings.ToValidUTF8(text[:60], "") + "…"
+const maxExportedDomains = 20_000
+
+// serveDomainsCSV sends all domains that match the request's filter as a CSV file.
+func (req *request) serveDomainsCSV() error {
+	var out bytes.Buffer
+	w := csv.NewWriter(&out)
+	// authd domain import skips the columns whose names start with "#".
+	_ = w.Write([]string{"domain", "tenant", "pool", "mode", "#state", "#status", "#created_at", "#id", "#problem"})
+	count := 0
+	for d, err := range req.ListDomains(req.ctx, req.domainFilter()) {
+		if err != nil {
+			return err
+		}
+		count++
+		if count > maxExportedDomains {
+			detail := "this list has more than " + i18n.FormatCount(maxExportedDomains, "domain") +
+				": filter it, for example by tenant, or use the API"
+			return &api.Problem{Status: http.StatusUnprocessableEntity, Code: api.CodeInvalid, Detail: detail}
+		}
+		_ = w.Write([]string{d.Name, d.Tenant, d.Pool, string(d.Mode), string(d.State), string(d.Status),
+			webui.ISOTime(d.CreatedAt), d.ID, d.WorstProblem()})
 	}
-	return text
+	w.Flush() // writing to a bytes.Buffer cannot fail
+	req.w.Header().Set("Content-Type", "text/csv; charset=utf-8")
+	req.w.Header().Set("Content-Disposition", `attachment; filename="domains.csv"`)
+	_, _ = req.w.Write(out.Bytes()) // an error means that the browser has disconnected
+	return nil
+}
+
+// A poolPage is the data of the page that shows a pool's settings, like "authd pool show".
+type poolPage struct {
+	api.Pool
+	Settings   []fields.Field
+	DomainsURL string // the list of the pool's domains
+}
+
+func (req *request) servePool() error {
+	pool, err := req.GetPool(req.ctx, req.r.PathValue("pool"))
+	if err != nil {
+		return err
+	}
+	domainsURL := urlWithQuery("/domains", url.Values{"pool": {pool.ID}})
+	return req.render("/domains", "pool", poolPage{pool, fields.Of(pool.PoolSettings), domainsURL})
 }

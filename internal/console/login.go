@@ -2,7 +2,6 @@ package console
 
 import (
 	"errors"
-	"fmt"
 	"net/http"
 	"net/url"
 	"strings"
@@ -29,7 +28,8 @@ func (h *Handler) registerLogin(mux *http.ServeMux) {
 		case r.FormValue("expired") != "":
 			form.ErrorText = "Your session has ended. Sign in again to continue."
 		case r.FormValue("cookie_rejected") != "":
-			form.ErrorText = "Your browser did not store the session cookie. Open this page over HTTPS and allow cookies for it."
+			form.ErrorText = "Your browser did not store the session cookie. Open this page over HTTPS and " +
+				"allow cookies for it."
 		}
 		h.renderLogin(w, http.StatusOK, form)
 	})
@@ -45,7 +45,7 @@ func (h *Handler) registerLogin(mux *http.ServeMux) {
 func (h *Handler) serveLogout(w http.ResponseWriter, r *http.Request) {
 	s, err := h.sessionFromRequest(r)
 	if err == nil && !s.hasValidCSRFToken(r) {
-		h.rejectForgedForm(w, r)
+		h.rejectForgedForm(w)
 		return
 	}
 	clearSessionCookie(w, r)
@@ -53,8 +53,12 @@ func (h *Handler) serveLogout(w http.ResponseWriter, r *http.Request) {
 		err = h.config.EndSession(r.Context(), s.id, h.config.Now().Add(sessionTTL))
 	}
 	if err != nil && !errors.Is(err, errInvalidSession) {
-		h.config.Logger.Warn("logout not recorded in the cluster; copies of the session cookie stay valid", "error", err)
-		h.renderLogin(w, http.StatusServiceUnavailable, loginForm{NextPath: "/", ErrorText: "You are signed out in this browser, but the cluster is not accepting changes, so a copy of your session cookie would remain valid for up to 12 hours. If the cookie may have been copied, revoke your access token."})
+		h.config.Logger.Warn("logout not recorded in the cluster; copies of the session cookie stay valid",
+			"error", err)
+		h.renderLoginError(w, http.StatusServiceUnavailable,
+			"You are signed out in this browser, but the cluster is not accepting changes, so a copy of "+
+				"your session cookie would remain valid for up to 12 hours. If the cookie may have been "+
+				"copied, revoke your access token.")
 		return
 	}
 	http.Redirect(w, r, "/login", http.StatusSeeOther)
@@ -62,15 +66,20 @@ func (h *Handler) serveLogout(w http.ResponseWriter, r *http.Request) {
 
 func (h *Handler) renderLogin(w http.ResponseWriter, status int, form loginForm) {
 	form.HasProvider = h.config.Provider != nil
-	h.render(w, status, "login", h.config.Appearance(), nil, form)
+	h.render(w, status, "login", nil, form)
+}
+
+func (h *Handler) renderLoginError(w http.ResponseWriter, status int, text string) {
+	h.renderLogin(w, status, loginForm{NextPath: "/", ErrorText: text})
 }
 
 // safeRedirectPath returns next if it is a path within the console, and otherwise "/". That
 // prevents open redirects.
 func safeRedirectPath(next string) string {
 	u, err := url.Parse(next)
-	if err != nil || u.Scheme != "" || u.Host != "" || !strings.HasPrefix(next, "/") || strings.HasPrefix(next, "//") ||
-		strings.Contains(next, `\`) || strings.HasPrefix(next, "/login") || strings.HasPrefix(next, "/logout") {
+	isLocal := strings.HasPrefix(next, "/") && !strings.HasPrefix(next, "//") && !strings.Contains(next, `\`)
+	isLogin := strings.HasPrefix(next, "/login") || strings.HasPrefix(next, "/logout")
+	if err != nil || u.Scheme != "" || u.Host != "" || !isLocal || isLogin {
 		return "/"
 	}
 	return u.RequestURI()
@@ -78,12 +87,12 @@ func safeRedirectPath(next string) string {
 
 func (h *Handler) serveLogin(w http.ResponseWriter, r *http.Request) {
 	if isCrossOrigin(r) {
-		h.rejectForgedForm(w, r)
+		h.rejectForgedForm(w)
 		return
 	}
 	form := loginForm{NextPath: safeRedirectPath(r.PostFormValue("next"))}
-	reject := func(status int, format string, args ...any) {
-		form.ErrorText = fmt.Sprintf(format, args...)
+	reject := func(status int, text string) {
+		form.ErrorText = text
 		h.renderLogin(w, status, form)
 	}
 	token := strings.TrimSpace(r.PostFormValue("token"))
@@ -95,7 +104,8 @@ func (h *Handler) serveLogin(w http.ResponseWriter, r *http.Request) {
 	// a limit would affect colleagues who share an address.
 	t, err := h.config.Client(r, token).GetCurrentToken(r.Context())
 	if api.HasCode(err, api.CodeUnauthorized) {
-		reject(http.StatusUnauthorized, "This token is invalid. It may have expired or be restricted to other IP addresses.")
+		reject(http.StatusUnauthorized,
+			"This token is invalid. It may have expired or be restricted to other IP addresses.")
 		return
 	}
 	hasOtherRole := err == nil && t.Role != "admin" && t.Role != "staff"
@@ -150,7 +160,8 @@ func (h *Handler) serveLoginCode(w http.ResponseWriter, r *http.Request) {
 		ok = h.startSession(w, r, token) == nil
 	}
 	if _, err := h.sessionFromRequest(r); !ok && errors.Is(err, errInvalidSession) {
-		h.renderLogin(w, http.StatusOK, loginForm{NextPath: "/", ErrorText: "This sign-in link was already used, and it works only once. Sign in with a token."})
+		h.renderLoginError(w, http.StatusOK,
+			"This sign-in link was already used, and it works only once. Sign in with a token.")
 		return
 	}
 	h.renderPostLoginRedirect(w, "/")
@@ -159,7 +170,7 @@ func (h *Handler) serveLoginCode(w http.ResponseWriter, r *http.Request) {
 // renderPostLoginRedirect renders a page that immediately refreshes to next.
 func (h *Handler) renderPostLoginRedirect(w http.ResponseWriter, next string) {
 	w.Header().Set("Refresh", "0; url="+next)
-	h.render(w, http.StatusOK, "signed-in", h.config.Appearance(), nil, nil)
+	h.render(w, http.StatusOK, "signed-in", nil, nil)
 }
 
 // isCrossOrigin reports whether r is a form submission from another origin.
@@ -167,6 +178,8 @@ func isCrossOrigin(r *http.Request) bool {
 	return new(http.CrossOriginProtection).Check(r) != nil
 }
 
-func (h *Handler) rejectForgedForm(w http.ResponseWriter, r *http.Request) {
-	h.renderLogin(w, http.StatusForbidden, loginForm{NextPath: "/", ErrorText: "This form has expired or was submitted from another site. Nothing was changed. Go back, reload the page and try again."})
+func (h *Handler) rejectForgedForm(w http.ResponseWriter) {
+	h.renderLoginError(w, http.StatusForbidden,
+		"This form has expired or was submitted from another site. Nothing was changed. Go back, reload the "+
+			"page and try again.")
 }

@@ -135,7 +135,7 @@ type zoneRow struct {
 }
 
 func (req *request) serveCluster() error {
-	c, err := req.Client.GetStatus(req.ctx)
+	c, err := req.GetStatus(req.ctx)
 	if err != nil {
 		return err
 	}
@@ -202,13 +202,11 @@ func (req *request) serveZoneDelegation() error {
 
 // Badge returns the badge that shows whether the zone's delegation is correct.
 func (z zoneRow) Badge() badge {
-	if z.Check == nil {
-		return badge{"wait", "Unknown"}
-	}
-	switch z.Check.Status {
-	case "match":
+	switch {
+	case z.Check == nil:
+	case z.Check.Status == "match":
 		return badge{"good", "OK"}
-	case "mismatch":
+	case z.Check.Status == "mismatch":
 		return badge{"bad", "Mismatch"}
 	}
 	return badge{"wait", "Unknown"}

@@ -12,7 +12,7 @@ import (
 	"time"
 
 	"authd/api"
-	"authd/internal/webui"
+	"authd/internal/i18n"
 )
 
 // An IdentityProvider lets staff log in with their accounts at the platform's single sign-on
@@ -123,8 +123,9 @@ func (h *Handler) rejectIfLoginRateLimited(w http.ResponseWriter, r *http.Reques
 	}
 	seconds := int((wait + time.Second - 1) / time.Second)
 	w.Header().Set("Retry-After", fmt.Sprint(seconds))
-	h.renderLogin(w, http.StatusTooManyRequests, loginForm{NextPath: "/", ErrorText: fmt.Sprintf(
-		"Too many failed sign-in attempts from your IP address. Sign in with a token, or try again in %s.", webui.FormatDuration(time.Duration(seconds)*time.Second))})
+	h.renderLoginError(w, http.StatusTooManyRequests, fmt.Sprintf(
+		"Too many failed sign-in attempts from your IP address. Sign in with a token, or try again in %s.",
+		i18n.FormatCount(seconds, "second")))
 	return true
 }
 
@@ -137,7 +138,7 @@ func (h *Handler) serveSSOLogin(w http.ResponseWriter, r *http.Request) {
 		state, err = h.sealCookie(ssoLoginKeyPurpose, safeRedirectPath(r.FormValue("next"))+"\n"+state, ssoLoginTTL)
 	}
 	if err != nil {
-		h.renderSSOError(w, r, err)
+		h.renderSSOError(w, err)
 		return
 	}
 	h.ssoLoginLimiter.recordSuccess(r.RemoteAddr)
@@ -159,7 +160,8 @@ func (h *Handler) serveSSOCallback(w http.ResponseWriter, r *http.Request) {
 	if state == "" {
 		// Any web page can send a browser here, even through an image, so this does not count as a
 		// failure.
-		h.renderLogin(w, http.StatusForbidden, loginForm{NextPath: "/", ErrorText: "This login expired or was started in another browser. Log in again."})
+		h.renderLoginError(w, http.StatusForbidden,
+			"This login expired or was started in another browser. Log in again.")
 		return
 	}
 	if h.rejectIfLoginRateLimited(w, r) {
@@ -172,7 +174,7 @@ func (h *Handler) serveSSOCallback(w http.ResponseWriter, r *http.Request) {
 		err = h.startSession(w, r, token)
 	}
 	if err != nil {
-		h.renderSSOError(w, r, err)
+		h.renderSSOError(w, err)
 		return
 	}
 	h.ssoLoginLimiter.recordSuccess(r.RemoteAddr)
@@ -180,12 +182,13 @@ func (h *Handler) serveSSOCallback(w http.ResponseWriter, r *http.Request) {
 }
 
 // renderSSOError logs why a provider login failed, and shows the login page with an explanation.
-func (h *Handler) renderSSOError(w http.ResponseWriter, r *http.Request, err error) {
+func (h *Handler) renderSSOError(w http.ResponseWriter, err error) {
 	if p, ok := errors.AsType[*api.Problem](err); ok && p.Code == api.CodeForbidden {
 		h.config.Logger.Warn("identity provider login denied", "error", err)
-		h.renderLogin(w, p.Status, loginForm{NextPath: "/", ErrorText: p.Detail})
+		h.renderLoginError(w, p.Status, p.Detail)
 		return
 	}
 	h.config.Logger.Warn("identity provider login failed", "error", err)
-	h.renderLogin(w, http.StatusBadGateway, loginForm{NextPath: "/", ErrorText: "Single sign-on failed. Try again, or sign in with a token. See the node’s log for details."})
+	h.renderLoginError(w, http.StatusBadGateway,
+		"Single sign-on failed. Try again, or sign in with a token. See the node’s log for details.")
 }

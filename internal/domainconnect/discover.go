@@ -1,6 +1,7 @@
 package domainconnect
 
 import (
+	"cmp"
 	"context"
 	"encoding/json"
 	"errors"
@@ -49,11 +50,15 @@ func NewFinder(c Config) (*Finder, error) {
 		return nil, errors.New("invalid Domain Connect configuration: LookupTXT is required")
 	}
 	f := &Finder{config: c}
-	dialer := &net.Dialer{Timeout: requestTimeout, Control: dnsprobe.Allowlist(c.AllowedNetworks).DialControl(errors.New("provider has no public address"))}
+	control := dnsprobe.Allowlist(c.AllowedNetworks).DialControl(errors.New("provider has no public address"))
+	dialer := &net.Dialer{Timeout: requestTimeout, Control: control}
 	f.client = &http.Client{
 		Timeout: requestTimeout,
 		Transport: &http.Transport{ // no proxy, which would bypass the address check
-			DialContext: dialer.DialContext, TLSHandshakeTimeout: requestTimeout, DisableKeepAlives: true, MaxResponseHeaderBytes: maxResponseSize,
+			DialContext:            dialer.DialContext,
+			TLSHandshakeTimeout:    requestTimeout,
+			DisableKeepAlives:      true,
+			MaxResponseHeaderBytes: maxResponseSize,
 		},
 		CheckRedirect: func(*http.Request, []*http.Request) error { return http.ErrUseLastResponse },
 	}
@@ -101,10 +106,7 @@ func (f *Finder) DiscoverSettings(ctx context.Context, zone string) (Settings, e
 	if err != nil {
 		return Settings{}, fmt.Errorf("invalid Domain Connect settings of %s: %w", zone, err)
 	}
-	if s.DisplayName != "" {
-		s.Name = s.DisplayName
-	}
-	s.Name = SanitizeName(s.Name)
+	s.Name = SanitizeName(cmp.Or(s.DisplayName, s.Name))
 	return s, nil
 }
 

@@ -2,12 +2,21 @@ package domainconnect
 
 import (
 	"context"
+	"crypto"
+	"crypto/rsa"
+	"crypto/sha256"
+	"crypto/x509"
 	_ "embed"
+	"encoding/base64"
 	"encoding/json"
+	"errors"
 	"fmt"
 	"html/template"
 	"net/http"
 	"net/url"
+	"slices"
+	"strconv"
+	"strings"
 
 	"authd/api"
 )
@@ -48,7 +57,9 @@ func (p *FakeProvider) ServeHTTP(w http.ResponseWriter, r *http.Request) {
 			return
 		}
 		w.Header().Set("Content-Type", "application/json")
-		_ = json.NewEncoder(w).Encode(map[string]string{"providerId": "dns.example", "providerName": p.Name, "urlSyncUX": p.URL, "urlAPI": p.URL})
+		_ = json.NewEncoder(w).Encode(map[string]string{
+			"providerId": "dns.example", "providerName": p.Name, "urlSyncUX": p.URL, "urlAPI": p.URL,
+		})
 	})
 	const templates = "/v2/domainTemplates/providers/{provider}/services/{service}"
 	mux.HandleFunc("GET "+templates, func(w http.ResponseWriter, r *http.Request) {
@@ -130,4 +141,124 @@ func (p *FakeProvider) render(w http.ResponseWriter, status int, page consentPag
 	w.Header().Set("Content-Security-Policy", "default-src 'none'; style-src 'unsafe-inline'; frame-ancestors 'none'")
 	w.WriteHeader(status)
 	_ = consentTemplate.Execute(w, page) // fails only if the client has disconnected
+}
+
+// verifySignature verifies a query string as a provider does, given the TXT records of the public
+// key. The signature covers all parameters except key and sig.
+func verifySignature(query string, texts []string) error {
+	var signed []string
+	signature := ""
+	for part := range strings.SplitSeq(query, "&") {
+		switch name, value, _ := strings.Cut(part, "="); name {
+		case "sig":
+			signature = value
+		case "key":
+		default:
+			signed = append(signed, part)
+		}
+	}
+	text, err := url.QueryUnescape(signature)
+	if err != nil {
+		return fmt.Errorf("decode signature: %w", err)
+	}
+	raw, err := base64.StdEncoding.DecodeString(text)
+	if err != nil {
+		return fmt.Errorf("decode signature: %w", err)
+	}
+	key, err := parsePublicKeyRecords(texts)
+	if err != nil {
+		return err
+	}
+	digest := sha256.Sum256([]byte(strings.Join(signed, "&")))
+	if err := rsa.VerifyPKCS1v15(key, crypto.SHA256, digest[:], raw); err != nil {
+		return errors.New("invalid signature")
+	}
+	return nil
+}
+
+// parsePublicKeyRecords reassembles a public key from its TXT records, which may be in any order.
+func parsePublicKeyRecords(texts []string) (*rsa.PublicKey, error) {
+	parts := map[int]string{}
+	for _, text := range texts {
+		number, data := 0, ""
+		for field := range strings.SplitSeq(text, ",") {
+			switch name, value, _ := strings.Cut(field, "="); name {
+			case "p":
+				number, _ = strconv.Atoi(value) // 0 for an unrelated record
+			case "d":
+				data = value
+			}
+		}
+		if number > 0 {
+			parts[number] = data
+		}
+	}
+	encoded := ""
+	for i := range len(parts) {
+		encoded += parts[i+1]
+	}
+	der, err := base64.StdEncoding.DecodeString(encoded)
+	if err != nil || encoded == "" {
+		return nil, errors.New("no public key found in DNS")
+	}
+	public, err := x509.ParsePKIXPublicKey(der)
+	if err != nil {
+		return nil, fmt.Errorf("parse public key from DNS: %w", err)
+	}
+	key, ok := public.(*rsa.PublicKey)
+	if !ok {
+		return nil, errors.New("public key in DNS is not an RSA key")
+	}
+	return key, nil
+}
+
+// ExpandRecords returns the records that a provider adds for the template t, given the values of
+// its variables.
+func ExpandRecords(
+	t api.DomainConnectTemplate, domain, host string, values func(variable string) string,
+) ([]api.Record, error) {
+	parent := strings.TrimPrefix(host+"."+domain, ".")
+	var out []api.Record
+	for _, r := range t.Records {
+		if r.Host == "" || r.Host == "@" {
+			return nil, errors.New("cannot add a CNAME or NS record at the base name")
+		}
+		pointsTo, err := expandVariables(r.PointsTo, values)
+		if err != nil {
+			return nil, err
+		}
+		host, err := expandVariables(r.Host, values)
+		if err != nil {
+			return nil, err
+		}
+		out = append(out, api.Record{Name: host + "." + parent, Type: r.Type, Value: pointsTo + ".", TTL: r.TTL})
+	}
+	return out, nil
+}
+
+// expandVariables replaces each %name% in text with the value of that variable.
+func expandVariables(text string, values func(string) string) (string, error) {
+	parts := strings.Split(text, "%")
+	if len(parts)%2 == 0 {
+		return "", fmt.Errorf("%q has an unterminated variable", text)
+	}
+	for i := 1; i < len(parts); i += 2 {
+		value := values(parts[i])
+		if value == "" {
+			return "", fmt.Errorf("variable %s has no value", parts[i])
+		}
+		parts[i] = value
+	}
+	return strings.Join(parts, ""), nil
+}
+
+// MergeRecords returns existing plus added, without the existing records that conflict. An NS
+// record replaces everything at and below its name, and a CNAME record everything at its name.
+func MergeRecords(existing, added []api.Record) []api.Record {
+	existing = slices.DeleteFunc(slices.Clone(existing), func(p api.Record) bool {
+		return slices.ContainsFunc(added, func(a api.Record) bool {
+			return p.Name == a.Name || a.Type == "NS" && strings.HasSuffix(p.Name, "."+a.Name)
+		})
+	})
+	return append(existing, added...)
 }

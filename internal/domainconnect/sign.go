@@ -2,7 +2,6 @@ package domainconnect
 
 import (
 	"crypto"
-	"crypto/rsa"
 	"crypto/sha256"
 	"crypto/x509"
 	"encoding/base64"
@@ -11,7 +10,6 @@ import (
 	"net/url"
 	"slices"
 	"strconv"
-	"strings"
 
 	"authd/api"
 )
@@ -78,73 +76,4 @@ func (k Key) SignedURL(s Settings, a ApplyRequest, redirectURI string) (string, 
 // TemplatePath returns the URL path of a template at a provider.
 func TemplatePath(t api.DomainConnectTemplate) string {
 	return "/v2/domainTemplates/providers/" + url.PathEscape(t.ProviderID) + "/services/" + url.PathEscape(t.ServiceID)
-}
-
-// verifySignature verifies a query string as a provider does, given the TXT records of the public
-// key. The signature covers all parameters except key and sig.
-func verifySignature(query string, texts []string) error {
-	var signed []string
-	signature := ""
-	for part := range strings.SplitSeq(query, "&") {
-		switch name, value, _ := strings.Cut(part, "="); name {
-		case "sig":
-			signature = value
-		case "key":
-		default:
-			signed = append(signed, part)
-		}
-	}
-	text, err := url.QueryUnescape(signature)
-	if err != nil {
-		return fmt.Errorf("decode signature: %w", err)
-	}
-	raw, err := base64.StdEncoding.DecodeString(text)
-	if err != nil {
-		return fmt.Errorf("decode signature: %w", err)
-	}
-	key, err := parsePublicKeyRecords(texts)
-	if err != nil {
-		return err
-	}
-	digest := sha256.Sum256([]byte(strings.Join(signed, "&")))
-	if err := rsa.VerifyPKCS1v15(key, crypto.SHA256, digest[:], raw); err != nil {
-		return errors.New("invalid signature")
-	}
-	return nil
-}
-
-// parsePublicKeyRecords reassembles a public key from its TXT records, which may be in any order.
-func parsePublicKeyRecords(texts []string) (*rsa.PublicKey, error) {
-	parts := map[int]string{}
-	for _, text := range texts {
-		number, data := 0, ""
-		for field := range strings.SplitSeq(text, ",") {
-			switch name, value, _ := strings.Cut(field, "="); name {
-			case "p":
-				number, _ = strconv.Atoi(value) // 0 for an unrelated record
-			case "d":
-				data = value
-			}
-		}
-		if number > 0 {
-			parts[number] = data
-		}
-	}
-	encoded := ""
-	for i := range len(parts) {
-		encoded += parts[i+1]
-	}
-	der, err := base64.StdEncoding.DecodeString(encoded)
-	if err != nil || encoded == "" {
-		return nil, errors.New("no public key found in DNS")
-	}
-	public, err := x509.ParsePKIXPublicKey(der)
-	if err != nil {
-		return nil, fmt.Errorf("parse public key from DNS: %w", err)
-	}
-	key, ok := public.(*rsa.PublicKey)
-	if !ok {
-		return nil, errors.New("public key in DNS is not an RSA key")
-	}
-	return key, nil
 }

@@ -3,9 +3,7 @@ package domainconnect
 import (
 	"crypto/sha256"
 	"encoding/base32"
-	"errors"
 	"fmt"
-	"slices"
 	"strings"
 
 	"authd/api"
@@ -58,16 +56,24 @@ func NewApplyRequest(p Platform, account string, d api.Domain, zone string) (App
 	if d.Mode == api.ModeDelegated {
 		_, base, _ = strings.Cut(d.Name, ".") // providers do not add NS records at the base name itself
 	}
-	app := ApplyRequest{Domain: zone, ID: d.ID, LabelSuffix: commonLabelSuffix(d.Records), Account: SanitizeName(account)}
+	app := ApplyRequest{
+		Domain:      zone,
+		ID:          d.ID,
+		LabelSuffix: commonLabelSuffix(d.Records),
+		Account:     SanitizeName(account),
+	}
 	var ok bool
 	if app.Host, ok = relativeName(base, zone); !ok {
 		return app, fmt.Errorf("build template for %s: the customer would have to delegate all of %s", d.Name, zone)
 	}
 	app.Template = api.DomainConnectTemplate{
 		ProviderID: p.ProviderID, ProviderName: p.Name, ServiceName: "Mail from your own domain", Version: 1,
-		Description:         "Lets the platform send mail as the customer's domain. Keys and addresses change behind these records.",
-		VariableDescription: idTemplateVariable + ": a random ID of the domain, chosen by the platform. " + suffixTemplateVariable + ": characters that no other name of the domain ends with. The customer's records contain both permanently.",
-		SyncPubKeyDomain:    p.KeyDomain, SyncRedirectDomain: p.RedirectHost,
+		Description: "Lets the platform send mail as the customer's domain. Keys and addresses change " +
+			"behind these records.",
+		VariableDescription: idTemplateVariable + ": a random ID of the domain, chosen by the platform. " +
+			suffixTemplateVariable + ": characters that no other name of the domain ends with. " +
+			"The customer's records contain both permanently.",
+		SyncPubKeyDomain: p.KeyDomain, SyncRedirectDomain: p.RedirectHost,
 		Shared: true, SharedProviderName: true,
 	}
 	hash := sha256.New()
@@ -83,13 +89,21 @@ func NewApplyRequest(p Platform, account string, d api.Domain, zone string) (App
 		if app.LabelSuffix != "" {
 			host = strings.Replace(host, "-"+app.LabelSuffix, "-%"+suffixTemplateVariable+"%", 1)
 		}
-		app.Template.Records = append(app.Template.Records, api.DomainConnectRecord{Type: r.Type, Host: host, PointsTo: pointsTo, TTL: r.TTL})
+		app.Template.Records = append(app.Template.Records, api.DomainConnectRecord{
+			Type:     r.Type,
+			Host:     host,
+			PointsTo: pointsTo,
+			TTL:      r.TTL,
+		})
 		fmt.Fprintln(hash, r.Type, host, pointsTo)
 	}
 	if len(app.Template.Records) == 0 {
 		return app, fmt.Errorf("build template for %s: no records to add", d.Name)
 	}
-	prefix := map[bool]string{true: "mail-zone-", false: "mail-names-"}[d.Mode == api.ModeDelegated]
+	prefix := "mail-names-"
+	if d.Mode == api.ModeDelegated {
+		prefix = "mail-zone-"
+	}
 	app.Template.ServiceID = prefix + strings.ToLower(base32.StdEncoding.EncodeToString(hash.Sum(nil)[:5]))
 	return app, nil
 }
@@ -118,53 +132,4 @@ func relativeName(name, parent string) (string, bool) {
 		return "", true
 	}
 	return strings.CutSuffix(name, "."+parent)
-}
-
-// ExpandRecords returns the records that a provider adds for the template t, given the values of
-// its variables.
-func ExpandRecords(t api.DomainConnectTemplate, domain, host string, values func(variable string) string) ([]api.Record, error) {
-	parent := strings.TrimPrefix(host+"."+domain, ".")
-	var out []api.Record
-	for _, r := range t.Records {
-		if r.Host == "" || r.Host == "@" {
-			return nil, errors.New("cannot add a CNAME or NS record at the base name")
-		}
-		pointsTo, err := expandVariables(r.PointsTo, values)
-		if err != nil {
-			return nil, err
-		}
-		host, err := expandVariables(r.Host, values)
-		if err != nil {
-			return nil, err
-		}
-		out = append(out, api.Record{Name: host + "." + parent, Type: r.Type, Value: pointsTo + ".", TTL: r.TTL})
-	}
-	return out, nil
-}
-
-// expandVariables replaces each %name% in text with the value of that variable.
-func expandVariables(text string, values func(string) string) (string, error) {
-	parts := strings.Split(text, "%")
-	if len(parts)%2 == 0 {
-		return "", fmt.Errorf("%q has an unterminated variable", text)
-	}
-	for i := 1; i < len(parts); i += 2 {
-		value := values(parts[i])
-		if value == "" {
-			return "", fmt.Errorf("variable %s has no value", parts[i])
-		}
-		parts[i] = value
-	}
-	return strings.Join(parts, ""), nil
-}
-
-// MergeRecords returns existing plus added, without the existing records that conflict. An NS
-// record replaces everything at and below its name, and a CNAME record everything at its name.
-func MergeRecords(existing, added []api.Record) []api.Record {
-	existing = slices.DeleteFunc(slices.Clone(existing), func(p api.Record) bool {
-		return slices.ContainsFunc(added, func(a api.Record) bool {
-			return p.Name == a.Name || a.Type == "NS" && strings.HasSuffix(p.Name, "."+a.Name)
-		})
-	})
-	return append(existing, added...)
 }

@@ -64,7 +64,8 @@ func readLanguageFile(fsys fs.FS, name string) (*Language, error) {
 
 // languageTagPattern matches the BCP 47 tags that browsers accept: a language with an optional
 // script, region and variants. Any other tag would make the page's script fail.
-var languageTagPattern = regexp.MustCompile(`(?i)^[a-z]{2,3}(-[a-z]{4})?(-([a-z]{2}|[0-9]{3}))?(-([a-z0-9]{5,8}|[0-9][a-z0-9]{3}))*$`)
+var languageTagPattern = regexp.MustCompile(
+	`(?i)^[a-z]{2,3}(-[a-z]{4})?(-([a-z]{2}|[0-9]{3}))?(-([a-z0-9]{5,8}|[0-9][a-z0-9]{3}))*$`)
 
 func checkLanguageTag(tag string) error {
 	if languageTagPattern.MatchString(tag) {
@@ -107,11 +108,14 @@ func (l *Language) dropInvalidTemplates() error {
 	var errs []error
 	for _, code := range slices.Sorted(maps.Keys(l.templates)) {
 		english, ok := English().templates[code]
+		want := placeholders(english)
 		if !ok {
-			errs = append(errs, fmt.Errorf("%s.json has the code %q, which this release does not use: internal/i18n/en.json has all codes", l.Tag, code))
-		} else if want := placeholders(english); !slices.Equal(placeholders(l.templates[code]), want) && code != "tagline" {
+			errs = append(errs, fmt.Errorf("%s.json has the code %q, which this release does not use: "+
+				"internal/i18n/en.json has all codes", l.Tag, code))
+		} else if !slices.Equal(placeholders(l.templates[code]), want) && code != "tagline" {
 			// An operator may replace the placeholder in "tagline" with fixed text.
-			errs = append(errs, fmt.Errorf("%s.json: template %q must have the placeholders %s, and no others", l.Tag, code, strings.Join(want, " ")))
+			errs = append(errs, fmt.Errorf("%s.json: template %q must have the placeholders %s, and no others",
+				l.Tag, code, strings.Join(want, " ")))
 			delete(l.templates, code)
 		}
 	}
@@ -148,7 +152,8 @@ func (c *Catalog) Negotiate(requested, header string) *Language {
 		tag, weight, ok := strings.Cut(part, ";")
 		p := preference{strings.TrimSpace(tag), 1}
 		if ok {
-			p.weight, _ = strconv.ParseFloat(strings.TrimPrefix(strings.TrimSpace(weight), "q="), 64) // an invalid weight counts as 0
+			// An invalid weight counts as 0.
+			p.weight, _ = strconv.ParseFloat(strings.TrimPrefix(strings.TrimSpace(weight), "q="), 64)
 		}
 		preferences = append(preferences, p)
 	}

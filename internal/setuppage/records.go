@@ -182,13 +182,15 @@ type conflictRow struct {
 // listed, the result has one placeholder row.
 func delegationConflicts(s *api.Setup, l *i18n.Language) (list []conflictRow) {
 	for _, e := range s.Conflicts {
-		name := e.Name
-		if short, ok := strings.CutSuffix(e.Name, "."+s.Zone); ok {
-			name = short
-		}
+		name := strings.TrimSuffix(e.Name, "."+s.Zone)
 		for _, text := range e.Records {
 			rrType, value, _ := strings.Cut(text, " ")
-			row := conflictRow{Type: rrType, Name: name, Value: webui.TruncateValue(strings.TrimSuffix(value, ".")), FullName: unicodeName(e.Name)}
+			row := conflictRow{
+				Type:     rrType,
+				Name:     name,
+				Value:    webui.TruncateValue(strings.TrimSuffix(value, ".")),
+				FullName: unicodeName(e.Name),
+			}
 			switch rrType {
 			case "NS":
 				continue
@@ -211,10 +213,5 @@ func delegationConflicts(s *api.Setup, l *i18n.Language) (list []conflictRow) {
 
 // WouldBreakMail reports whether the delegation would hide an MX record.
 func (v *setupView) WouldBreakMail() bool {
-	for _, r := range v.Conflicts {
-		if r.Type == "MX" {
-			return true
-		}
-	}
-	return false
+	return slices.ContainsFunc(v.Conflicts, func(r conflictRow) bool { return r.Type == "MX" })
 }

@@ -1,6 +1,7 @@
 package setuppage
 
 import (
+	"cmp"
 	"net/url"
 	"slices"
 	"strconv"
@@ -64,10 +65,7 @@ func newSetupView(s *api.Setup, linkSecret string, params pageParams, l *i18n.La
 		Setup: s, Params: params, LinkSecret: linkSecret, lang: l, Mode: string(s.Domain.Mode),
 		Name: unicodeName(s.Domain.Name), SendsAs: unicodeName(s.FromDomain), Zone: unicodeName(s.Zone),
 	}
-	v.ProviderName = s.DNSProvider
-	if v.ProviderName == "" {
-		v.ProviderName = l.Text("provider")
-	}
+	v.ProviderName = cmp.Or(s.DNSProvider, l.Text("provider"))
 	v.addModeChoices()
 	v.addRecordRows()
 	if v.Mode == modeDelegated && v.NumFound == 0 {
@@ -143,7 +141,12 @@ func (v *setupView) NumRemaining() int { return len(v.Records) - v.NumFound }
 // addModeChoices lists the available setup modes, if there is more than one.
 func (v *setupView) addModeChoices() {
 	for _, m := range [][2]string{{modeCNAME, "CNAME"}, {modeDelegated, "NS"}} {
-		choice := modeChoice{Mode: m[0], Title: v.lang.Text("mode-title", "type", m[1]), Text: v.lang.Text("mode-" + m[0]), Current: m[0] == v.Mode}
+		choice := modeChoice{
+			Mode:    m[0],
+			Title:   v.lang.Text("mode-title", "type", m[1]),
+			Text:    v.lang.Text("mode-" + m[0]),
+			Current: m[0] == v.Mode,
+		}
 		if choice.Current || slices.Contains(v.Setup.AvailableModes, api.DomainMode(choice.Mode)) {
 			v.ModeChoices = append(v.ModeChoices, choice)
 		}
@@ -197,8 +200,10 @@ func (v *setupView) CanChoose(mode string) bool {
 
 // MailtoURL returns a mailto URL that drafts an email with the setup link for a colleague.
 func (v *setupView) MailtoURL() string {
-	return "mailto:?subject=" + mailtoEscape(v.lang.Text("mail-subject", "zone", v.Zone)) + "&body=" + mailtoEscape(v.lang.Text("mail-body",
-		"platform", v.Appearance.Name, "domain", v.SendsAs, "link", v.ShareURL, "date", v.LinkExpiresAt.UTC().Format(v.lang.Text("date"))))
+	subject := v.lang.Text("mail-subject", "zone", v.Zone)
+	body := v.lang.Text("mail-body", "platform", v.Appearance.Name, "domain", v.SendsAs,
+		"link", v.ShareURL, "date", v.LinkExpiresAt.UTC().Format(v.lang.Text("date")))
+	return "mailto:?subject=" + mailtoEscape(subject) + "&body=" + mailtoEscape(body)
 }
 
 // mailtoEscape escapes text for a mailto URL, in which a space must not be a plus sign (RFC 6068,

@@ -1,6 +1,7 @@
 package snippet
 
 import (
+	"cmp"
 	"fmt"
 	"slices"
 	"strconv"
@@ -14,10 +15,7 @@ import (
 // colleague of the customer who has no background on the request.
 func (s renderer) renderInstructions(records []record, o Options) string {
 	var b strings.Builder
-	l := o.Language
-	if l == nil {
-		l = i18n.English()
-	}
+	l := cmp.Or(o.Language, i18n.English())
 	write := func(code string, pairs ...string) { b.WriteString(l.Text(code, pairs...) + "\n") }
 	write("title", "platform", s.platformName(), "domain", s.FromDomain)
 	if s.IsUnproven() {
@@ -55,12 +53,15 @@ func (s renderer) renderInstructions(records []record, o Options) string {
 	if !done {
 		s.writePanelHints(&b, l, missing)
 	}
+	help := singleLine(s.Appearance.HelpContact)
+	if !done && o.SetupURL+help != "" {
+		b.WriteString("\n")
+	}
 	if o.SetupURL != "" {
-		b.WriteString(choose(done, "", "\n"))
 		write("text-check-link", "link", singleLine(o.SetupURL), "date", s.LinkExpiresAt.UTC().Format(l.Text("date")))
 	}
-	if help := singleLine(s.Appearance.HelpContact); help != "" {
-		fmt.Fprintf(&b, "%s%s %s\n", choose(o.SetupURL == "" && !done, "\n", ""), l.Text("questions"), help)
+	if help != "" {
+		fmt.Fprintln(&b, l.Text("questions"), help)
 	}
 	return b.String()
 }
@@ -86,7 +87,8 @@ func (s renderer) writePanelHints(b *strings.Builder, l *i18n.Language, missing 
 	}) {
 		write("text-name", "zone", s.Zone)
 	}
-	if s.DNSProvider == "Cloudflare" && slices.ContainsFunc(missing, func(l record) bool { return l.rrType == "CNAME" }) {
+	hasCNAME := slices.ContainsFunc(missing, func(l record) bool { return l.rrType == "CNAME" })
+	if s.DNSProvider == "Cloudflare" && hasCNAME {
 		write("text-proxy")
 	}
 	write("text-ttl")
@@ -124,11 +126,4 @@ func (s renderer) writeStep(b *strings.Builder, l *i18n.Language, number int, r 
 		fmt.Fprintf(b, "   %s\n", singleLine(r.problem.Text()))
 	}
 	b.WriteString("\n")
-}
-
-func choose[T any](cond bool, a, b T) T {
-	if cond {
-		return a
-	}
-	return b
 }

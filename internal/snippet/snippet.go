@@ -4,8 +4,10 @@
 package snippet
 
 import (
+	"cmp"
 	"fmt"
 	"strings"
+	"unicode"
 
 	"authd/api"
 	"authd/internal/i18n"
@@ -92,17 +94,14 @@ func (s renderer) unprovenNoteArgs() []string {
 }
 
 func (s renderer) platformName() string {
-	if name := singleLine(s.Appearance.Name); name != "" {
-		return name
-	}
-	return "your mail platform"
+	return cmp.Or(singleLine(s.Appearance.Name), "your mail platform")
 }
 
 // singleLine replaces each run of spaces, control characters and line separators in untrusted text
 // with one space.
 func singleLine(text string) string {
 	return strings.Join(strings.FieldsFunc(text, func(c rune) bool {
-		return c < ' ' || c == 0x7f || c >= 0x80 && c < 0xa0 || c == ' ' || c == 0x2028 || c == 0x2029
+		return unicode.IsControl(c) || c == ' ' || c == 0x2028 || c == 0x2029
 	}), " ")
 }
 
@@ -120,4 +119,51 @@ func needsNoEscaping(name string) bool {
 	return name != "" && !strings.ContainsFunc(name, func(c rune) bool {
 		return (c < 'a' || c > 'z') && (c < 'A' || c > 'Z') && (c < '0' || c > '9') && c != '-' && c != '_' && c != '.'
 	})
+}
+
+// warnings returns what the customer must know before adding the records: which existing records
+// they would hide, and where they would have no effect.
+func (s renderer) warnings() (list []string) {
+	for _, p := range s.Domain.Problems {
+		if p.IsAboutExistingRecords() || p.Code == "dns_at_other_provider" {
+			list = append(list, p.Text())
+		}
+	}
+	return list
+}
+
+// headerComments returns the notes at the top of a machine-readable snippet, as comment lines that
+// begin with prefix. User-supplied text cannot break out of its line.
+func (s renderer) headerComments(prefix string, lines []record) string {
+	var b strings.Builder
+	comment := func(text string) { b.WriteString(prefix + " " + singleLine(text) + "\n") }
+	comment("These DNS records let " + s.platformName() + " send mail as " + s.FromDomain + ".")
+	comment("Add them to the DNS zone " + s.Zone + ", and leave them there.")
+	l := i18n.English()
+	if s.IsUnproven() {
+		comment(l.Text(s.UnprovenMessageCode(), s.unprovenNoteArgs()...))
+	}
+	for _, text := range s.warnings() {
+		comment(text)
+	}
+	for _, line := range lines {
+		if line.inOtherZone {
+			comment(line.problem.Text())
+		}
+		if line.nameInUse {
+			comment("The record " + line.name + " is not included below. " + line.problem.Text())
+		}
+	}
+	return b.String()
+}
+
+// recordsSafeToAdd returns the records that can safely be added to the customer's zone. A record
+// that belongs in another zone would have no effect, and some programs reject it.
+func recordsSafeToAdd(lines []record) (list []record) {
+	for _, l := range lines {
+		if !l.inOtherZone && !l.nameInUse {
+			list = append(list, l)
+		}
+	}
+	return list
 }

@@ -21,7 +21,10 @@ func (s renderer) renderCloudflare(records []record) string {
 	for _, l := range records {
 		attributes := [][2]string{
 			{"zone_id", "data.cloudflare_zone." + zone + ".zone_id"},
-			{"name", quoteHCL(l.name)}, {"type", quoteHCL(l.rrType)}, {"content", quoteHCL(l.target)}, {"ttl", strconv.Itoa(int(l.ttl))},
+			{"name", quoteHCL(l.name)},
+			{"type", quoteHCL(l.rrType)},
+			{"content", quoteHCL(l.target)},
+			{"ttl", strconv.Itoa(int(l.ttl))},
 		}
 		if l.rrType == "CNAME" {
 			attributes = append(attributes, [2]string{"proxied", "false"})
@@ -39,24 +42,23 @@ func (s renderer) renderRoute53(records []record) string {
 	records = recordsSafeToAdd(records)
 	fmt.Fprintf(&b, "\ndata \"aws_route53_zone\" %q {\n  name = %s\n}\n", zone, quoteHCL(s.Zone))
 	names := resourceNamer{}
-	for i, first := range records {
-		var values []string
-		for j, l := range records {
-			if l.name != first.name || l.rrType != first.rrType {
-				continue
-			}
-			if j < i {
-				values = nil // already written with the RRset's first record
-				break
-			}
-			values = append(values, quoteHCL(l.target))
+	valuesBySet := map[[2]string][]string{}
+	for _, r := range records {
+		set := [2]string{r.name, r.rrType}
+		valuesBySet[set] = append(valuesBySet[set], quoteHCL(r.target))
+	}
+	for _, first := range records {
+		set := [2]string{first.name, first.rrType}
+		values := valuesBySet[set]
+		if values == nil {
+			continue // already written
 		}
-		if len(values) == 0 {
-			continue
-		}
+		delete(valuesBySet, set)
 		writeResource(&b, "aws_route53_record", names.next(first.name, first.rrType), [][2]string{
 			{"zone_id", "data.aws_route53_zone." + zone + ".zone_id"},
-			{"name", quoteHCL(first.name)}, {"type", quoteHCL(first.rrType)}, {"ttl", strconv.Itoa(int(first.ttl))},
+			{"name", quoteHCL(first.name)},
+			{"type", quoteHCL(first.rrType)},
+			{"ttl", strconv.Itoa(int(first.ttl))},
 			{"records", "[\n    " + strings.Join(values, ",\n    ") + ",\n  ]"},
 		})
 	}

@@ -1,9 +1,9 @@
 package webui
 
 import (
-	"bytes"
 	_ "embed"
 	"html"
+	"math"
 	"mime"
 	"net/http"
 	"path"
@@ -11,12 +11,6 @@ import (
 	"strings"
 	"time"
 )
-
-// An asset is a static file that pages load.
-type asset struct {
-	mediaType string
-	body      []byte
-}
 
 var (
 	//go:embed static/pages.css
@@ -26,28 +20,24 @@ var (
 )
 
 // bundleAssets returns the shared style sheet and script, each followed by those of the sites.
-func bundleAssets(sites []Site) map[string]asset {
+func bundleAssets(sites []Site) map[string]string {
 	allCSS, allJS := sharedCSS, sharedJS
 	for _, site := range sites {
 		css, js := site.Assets()
 		allCSS += "\n" + css
 		allJS += "\n" + js
 	}
-	return map[string]asset{
-		"pages.css": {mime.TypeByExtension(".css"), []byte(allCSS)},
-		"pages.js":  {mime.TypeByExtension(".js"), []byte(allJS)},
-	}
+	return map[string]string{"pages.css": allCSS, "pages.js": allJS}
 }
 
 func (h *handler) serveAsset(w http.ResponseWriter, r *http.Request) {
-	a, ok := h.assets[r.PathValue("file")]
+	text, ok := h.assets[r.PathValue("file")]
 	if !ok {
 		http.NotFound(w, r)
 		return
 	}
-	w.Header().Set("Content-Type", a.mediaType)
 	w.Header().Set("Cache-Control", "max-age=300")
-	http.ServeContent(w, r, "", time.Time{}, bytes.NewReader(a.body))
+	http.ServeContent(w, r, r.PathValue("file"), time.Time{}, strings.NewReader(text))
 }
 
 // brandedFileHandler returns a handler that renders the named template with the color and name in
@@ -83,7 +73,7 @@ func textColorOn(color string) string {
 		if err != nil {
 			return "#ffffff"
 		}
-		luminance += weight * gammaExpand(float64(n)/255)
+		luminance += weight * math.Pow(float64(n)/255, 2.2)
 	}
 	// The contrast ratio is (a+0.05)/(b+0.05), where a is the luminance of the lighter color.
 	if 1.05/(luminance+0.05) >= (luminance+0.05)/0.05 {

@@ -11,6 +11,10 @@ import (
 	"runtime/debug"
 	"strings"
 	"text/template"
+	"time"
+
+	"authd/api"
+	"authd/internal/i18n"
 )
 
 //go:embed templates
@@ -32,7 +36,7 @@ type handler struct {
 	logger         *slog.Logger
 	mux            *http.ServeMux
 	brandTemplates *template.Template // files that contain the platform's color
-	assets         map[string]asset   // by file name
+	assets         map[string]string  // by file name
 }
 
 // NewHandler returns a handler that serves the pages of sites, and their static files under
@@ -55,8 +59,9 @@ func NewHandler(logger *slog.Logger, sites ...Site) (http.Handler, error) {
 // ContentSecurityPolicy returns a policy that lets a page load resources only from its own origin.
 // frameAncestors is the source list of the origins that may embed the page.
 func ContentSecurityPolicy(frameAncestors string) string {
-	return "default-src 'none'; script-src 'self'; style-src 'self'; img-src 'self' data:; connect-src 'self'; form-action 'self'; " +
-		"base-uri 'none'; frame-ancestors " + frameAncestors + "; require-trusted-types-for 'script'; trusted-types 'none'"
+	return "default-src 'none'; script-src 'self'; style-src 'self'; img-src 'self' data:; " +
+		"connect-src 'self'; form-action 'self'; base-uri 'none'; frame-ancestors " + frameAncestors +
+		"; require-trusted-types-for 'script'; trusted-types 'none'"
 }
 
 // ServeHTTP implements http.Handler.
@@ -73,7 +78,8 @@ func (h *handler) ServeHTTP(w http.ResponseWriter, r *http.Request) {
 			if err, ok := recovered.(error); ok && errors.Is(err, http.ErrAbortHandler) {
 				panic(recovered)
 			}
-			h.logger.Error("panic while serving a page", "method", r.Method, "page", r.Pattern, "panic", recovered, "stack", string(debug.Stack()))
+			h.logger.Error("panic while serving a page", "method", r.Method, "page", r.Pattern, "panic", recovered,
+				"stack", string(debug.Stack()))
 			http.Error(w, "Internal server error. See the node's log for details.", http.StatusInternalServerError)
 		}
 	}()
@@ -88,4 +94,57 @@ func IsLoopback(host string) bool {
 	}
 	address, err := netip.ParseAddr(strings.Trim(name, "[]"))
 	return name == "localhost" || strings.HasSuffix(name, ".localhost") || err == nil && address.IsLoopback()
+}
+
+// Origin returns the scheme and host at which the sender of r reached the pages. Plain HTTP for
+// another host than this machine comes from a proxy that terminates TLS.
+func Origin(r *http.Request) string {
+	if r.TLS == nil && IsLoopback(r.Host) {
+		return "http://" + r.Host
+	}
+	return "https://" + r.Host
+}
+
+// Config holds the dependencies that every [Site] has. All fields are required.
+type Config struct {
+	// APITransport returns a transport that calls the API on behalf of the browser at client
+	// (host:port).
+	APITransport func(client string) http.RoundTripper
+	// Appearance returns the platform's branding. Visitors without a token cannot ask the API.
+	Appearance func() api.Appearance
+	// Logger receives server-side errors.
+	Logger *slog.Logger
+	// Catalog holds the translations of the text that customers read.
+	Catalog *i18n.Catalog
+	// Now returns the current time.
+	Now func() time.Time
+}
+
+// Validate returns an error if a field is missing.
+func (c Config) Validate() error {
+	if c.APITransport == nil || c.Appearance == nil || c.Logger == nil || c.Catalog == nil || c.Now == nil {
+		return errors.New("APITransport, Appearance, Logger, Catalog and Now are required")
+	}
+	return nil
+}
+
+// Language returns the language that r asks for in its query, or else in Accept-Language.
+func (c Config) Language(r *http.Request) *i18n.Language {
+	return c.Catalog.Negotiate(r.URL.Query().Get("language"), r.Header.Get("Accept-Language"))
+}
+
+// Client returns a client that calls the API with token on behalf of the sender of r.
+func (c Config) Client(r *http.Request, token string) *api.Client {
+	client, err := api.NewClient(api.ClientConfig{
+		NodeAddresses: []string{"http://localhost"},
+		Transport:     c.APITransport(r.RemoteAddr),
+		Token:         token,
+		UserAgent:     "authd-pages",
+		RetryTimeout:  2 * time.Second,
+		Language:      c.Language(r).Tag, // for problems, and for the DNS provider's return URL
+	})
+	if err != nil {
+		panic(err) // the node URL above is invalid
+	}
+	return client
 }

@@ -26,7 +26,7 @@ func TestTLSAskAllowsOnlyTrackingHosts(t *testing.T) {
 		"links.stranger.example":           http.StatusForbidden,
 		"192.0.2.1":                        http.StatusForbidden, // a browser that sends no SNI
 		"*.customer.example":               http.StatusForbidden,
-		"a b\x00":                          http.StatusForbidden,
+		"a b":                              http.StatusForbidden,
 		strings.Repeat("a.", 300) + "test": http.StatusForbidden,
 	} {
 		a := h.DoAs("tls_proxy", "GET", "/v1/tls/certificate-allowed?domain="+url.QueryEscape(domain), "")

@@ -34,7 +34,13 @@ type connTracker struct {
 }
 
 func newConnTracker(l Limits, onReject func(reason string)) *connTracker {
-	return &connTracker{limits: l, onReject: onReject, anonymousRequestSlots: fairqueue.NewSemaphore(int64(l.MaxAnonymousRequests)), openConns: map[*trackedConn]struct{}{}, countByAddr: map[netip.Addr]int{}}
+	return &connTracker{
+		limits:                l,
+		onReject:              onReject,
+		anonymousRequestSlots: fairqueue.NewSemaphore(int64(l.MaxAnonymousRequests)),
+		openConns:             map[*trackedConn]struct{}{},
+		countByAddr:           map[netip.Addr]int{},
+	}
 }
 
 // A limitListener enforces the connection limits as it accepts connections.
@@ -117,10 +123,11 @@ func (t *connTracker) admit(c *trackedConn) (evicted *trackedConn, err error) {
 // is a connection of the bucket of setup links that holds the most. The last is a connection of a
 // token that holds more than half of the limit, because that token may be stolen.
 func (t *connTracker) chooseConnToEvict(client netip.Addr) (oldest *trackedConn) {
+	isCandidate := func(c *trackedConn) bool { return !client.IsValid() || c.client == client }
 	earliest := int64(0)
 	for c := range t.openConns {
 		idleSince := c.idleSince.Load()
-		if idleSince != 0 && (oldest == nil || idleSince < earliest) && (!client.IsValid() || c.client == client) {
+		if idleSince != 0 && (oldest == nil || idleSince < earliest) && isCandidate(c) {
 			oldest, earliest = c, idleSince
 		}
 	}
@@ -129,7 +136,8 @@ func (t *connTracker) chooseConnToEvict(client netip.Addr) (oldest *trackedConn)
 	}
 	victim := fairqueue.ChooseEvictionVictim(func(yield func(*trackedConn) bool) {
 		for c := range t.openConns {
-			if bucket, _ := c.quotaBucket.Load().(string); strings.HasPrefix(bucket, setupLinkBucketPrefix) && (!client.IsValid() || c.client == client) && !yield(c) {
+			bucket, _ := c.quotaBucket.Load().(string)
+			if strings.HasPrefix(bucket, setupLinkBucketPrefix) && isCandidate(c) && !yield(c) {
 				return
 			}
 		}
@@ -144,7 +152,7 @@ func (t *connTracker) chooseConnToEvict(client netip.Addr) (oldest *trackedConn)
 	}
 	for c := range t.openConns {
 		bucket, _ := c.quotaBucket.Load().(string)
-		if !client.IsValid() || c.client == client {
+		if isCandidate(c) {
 			count[bucket]++
 			if bucket != "" && count[bucket] > half {
 				return c

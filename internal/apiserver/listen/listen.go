@@ -10,6 +10,7 @@
 package listen
 
 import (
+	"cmp"
 	"context"
 	"crypto/tls"
 	"errors"
@@ -18,8 +19,11 @@ import (
 	"net"
 	"net/http"
 	"net/netip"
+	"net/url"
 	"os"
+	"path/filepath"
 	"slices"
+	"strings"
 	"sync"
 	"time"
 )
@@ -51,8 +55,16 @@ const (
 // for a slow proposal followed by ?wait=propagated.
 func DefaultLimits() Limits {
 	return Limits{
-		ReadHeaderTimeout: 5 * time.Second, ReadTimeout: 15 * time.Second, WriteTimeout: 30 * time.Second, IdleTimeout: 60 * time.Second,
-		MaxHeaderBytes: 16 << 10, MaxConns: 1024, MaxConnsPerAddr: 128, MaxStreamsPerConn: 100, MaxAnonymousRequests: 1024, CertReloadInterval: 10 * time.Second,
+		ReadHeaderTimeout:    5 * time.Second,
+		ReadTimeout:          15 * time.Second,
+		WriteTimeout:         30 * time.Second,
+		IdleTimeout:          60 * time.Second,
+		MaxHeaderBytes:       16 << 10,
+		MaxConns:             1024,
+		MaxConnsPerAddr:      128,
+		MaxStreamsPerConn:    100,
+		MaxAnonymousRequests: 1024,
+		CertReloadInterval:   10 * time.Second,
 	}
 }
 
@@ -109,12 +121,8 @@ func Open(c Config) (*Server, error) {
 	if c.Handler == nil || c.Logger == nil || len(c.Addrs) == 0 {
 		return nil, errors.New("open HTTP server: addresses, handler and logger are required")
 	}
-	if c.Name == "" {
-		c.Name = "the API"
-	}
-	if c.Limits == (Limits{}) {
-		c.Limits = DefaultLimits()
-	}
+	c.Name = cmp.Or(c.Name, "the API")
+	c.Limits = cmp.Or(c.Limits, DefaultLimits())
 	s := &Server{closing: make(chan struct{})}
 	conns := newConnTracker(c.Limits, func(string) {})
 	if h, ok := c.Handler.(interface{ RecordRejection(reason string) }); ok {
@@ -203,8 +211,13 @@ func (s *Server) configureHTTP(c Config, conns *connTracker) {
 		handler = RequireLoopbackHost(handler)
 	}
 	s.http = http.Server{
-		Handler: handler, ReadHeaderTimeout: l.ReadHeaderTimeout, ReadTimeout: l.ReadTimeout, WriteTimeout: l.WriteTimeout, IdleTimeout: l.IdleTimeout,
-		MaxHeaderBytes: l.MaxHeaderBytes, HTTP2: &http.HTTP2Config{
+		Handler:           handler,
+		ReadHeaderTimeout: l.ReadHeaderTimeout,
+		ReadTimeout:       l.ReadTimeout,
+		WriteTimeout:      l.WriteTimeout,
+		IdleTimeout:       l.IdleTimeout,
+		MaxHeaderBytes:    l.MaxHeaderBytes,
+		HTTP2: &http.HTTP2Config{
 			MaxConcurrentStreams: l.MaxStreamsPerConn, MaxReadFrameSize: maxHTTP2FrameSize,
 			MaxReceiveBufferPerStream: maxHTTP2StreamBuffer, MaxReceiveBufferPerConnection: maxHTTP2ConnBuffer,
 			// WriteTimeout applies to a request, not to a connection whose peer has stopped
@@ -223,10 +236,20 @@ func (s *Server) configureHTTP(c Config, conns *connTracker) {
 func (s *Server) configureTLS(c Config) error {
 	getOwnCert := func(*tls.ClientHelloInfo) (*tls.Certificate, error) { return c.GetCertificate(), nil }
 	if c.CertFile != "" || c.KeyFile != "" {
-		cert, err := newCertReloader(&c)
+		cert := &certReloader{
+			certFile:    c.CertFile,
+			keyFile:     c.KeyFile,
+			interval:    c.Limits.CertReloadInterval,
+			logger:      c.Logger,
+			getFallback: c.GetCertificate,
+			checkedAt:   time.Now(),
+		}
+		err := cert.load(cert.statFiles())
 		if err != nil && c.GetCertificate != nil {
-			c.Logger.Error("cannot load certificate; using a fallback that clients may reject", "listener", c.Name, "error", err)
-			cert = &certReloader{certFile: c.CertFile, keyFile: c.KeyFile, interval: c.Limits.CertReloadInterval, logger: c.Logger, getFallback: c.GetCertificate, loadedFileStamps: [2]fileStamp{{size: -1}}}
+			c.Logger.Error("cannot load certificate; using a fallback that clients may reject",
+				"listener", c.Name, "error", err)
+			cert.checkedAt = time.Time{}
+			cert.loadedFileStamps[0].size = -1 // differs even from a missing file
 		} else if err != nil {
 			return err
 		}
@@ -279,7 +302,8 @@ func (s *Server) serveUnixSocket(c Config) {
 
 func listenOn(name string, addr netip.AddrPort, useTLS bool) (net.Listener, error) {
 	if !useTLS && !addr.Addr().Unmap().IsLoopback() {
-		return nil, fmt.Errorf("listen for %s on %s: plain HTTP is allowed only on loopback addresses; configure a certificate", name, addr)
+		return nil, fmt.Errorf("listen for %s on %s: plain HTTP is allowed only on loopback addresses; "+
+			"configure a certificate", name, addr)
 	}
 	// Specify the address family, so that the server can listen on both 0.0.0.0 and [::].
 	network := "tcp6"
@@ -336,16 +360,6 @@ type fileStamp struct {
 	size    int64
 }
 
-func newCertReloader(cfg *Config) (*certReloader, error) {
-	c := &certReloader{certFile: cfg.CertFile, keyFile: cfg.KeyFile, interval: cfg.Limits.CertReloadInterval, logger: cfg.Logger}
-	stamps := c.statFiles()
-	if err := c.load(stamps); err != nil {
-		return nil, err
-	}
-	c.checkedAt = time.Now()
-	return c, nil
-}
-
 func (c *certReloader) statFiles() (s [2]fileStamp) {
 	for i, name := range []string{c.certFile, c.keyFile} {
 		if info, err := os.Stat(name); err == nil {
@@ -392,7 +406,8 @@ func (c *certReloader) reloadLocked() {
 	if stamps := c.statFiles(); stamps != c.loadedFileStamps {
 		c.loadErr = c.load(stamps)
 		if c.loadErr != nil {
-			c.logger.Error("cannot reload certificate; keeping the previous one", "file", c.certFile, "error", c.loadErr)
+			c.logger.Error("cannot reload certificate; keeping the previous one",
+				"file", c.certFile, "error", c.loadErr)
 		}
 	}
 }
@@ -404,4 +419,61 @@ func (c *certReloader) status() (notAfter time.Time, err error) {
 	defer c.mu.Unlock()
 	c.reloadLocked()
 	return c.certificateLocked().Leaf.NotAfter, c.loadErr
+}
+
+// maxSocketPathLen is the longest socket path that unix(7) allows.
+const maxSocketPathLen = 107
+
+var errSocketPathTooLong = errors.New("path is too long")
+
+// listenUnixSocket opens the API's Unix socket, to which only the node's own user and root can
+// connect. Requests on it need no token, because those users can read the state and the
+// key-encryption key anyway. A socket that a previous process left at path is replaced atomically.
+func listenUnixSocket(path string) (_ net.Listener, err error) {
+	// Create the socket in a private directory, so that it is unreachable until its mode is set.
+	tmpDir, err := os.MkdirTemp(filepath.Dir(path), ".api-")
+	if err != nil {
+		return nil, fmt.Errorf("open local API socket: %w", err)
+	}
+	defer func() { err = errors.Join(err, os.RemoveAll(tmpDir)) }()
+	tmpPath := filepath.Join(tmpDir, "s")
+	if len(tmpPath) > maxSocketPathLen {
+		return nil, fmt.Errorf("open local API socket: %w: %s has %d bytes, but the limit is %d; choose a "+
+			"shorter data_dir", errSocketPathTooLong, tmpPath, len(tmpPath), maxSocketPathLen)
+	}
+	ln, err := net.ListenUnix("unix", &net.UnixAddr{Name: tmpPath, Net: "unix"})
+	if err != nil {
+		return nil, fmt.Errorf("open local API socket: %w", err)
+	}
+	ln.SetUnlinkOnClose(false)
+	if err = os.Chmod(tmpPath, 0o600); err == nil {
+		err = os.Rename(tmpPath, path)
+	}
+	if err != nil {
+		return nil, errors.Join(fmt.Errorf("open local API socket: %w", err), ln.Close())
+	}
+	return ln, nil
+}
+
+// RequireLoopbackHost returns a handler that rejects plain HTTP requests unless their Host header
+// is "localhost" or a loopback address. Without it, a web page could point its own host name at
+// 127.0.0.1 and use the server as a same-origin site (DNS rebinding).
+//
+// Requests over TLS or a Unix socket pass: a browser checks the certificate, and cannot reach the
+// socket.
+func RequireLoopbackHost(next http.Handler) http.Handler {
+	return http.HandlerFunc(func(w http.ResponseWriter, r *http.Request) {
+		_, isUnix := r.Context().Value(http.LocalAddrContextKey).(*net.UnixAddr)
+		if r.TLS == nil && !isUnix && !isLoopbackHost(r.Host) {
+			http.Error(w, "unknown host: use 127.0.0.1 or localhost", http.StatusMisdirectedRequest)
+			return
+		}
+		next.ServeHTTP(w, r)
+	})
+}
+
+func isLoopbackHost(hostport string) bool {
+	host := (&url.URL{Host: hostport}).Hostname()
+	addr, err := netip.ParseAddr(host)
+	return strings.EqualFold(host, "localhost") || err == nil && addr.IsLoopback()
 }

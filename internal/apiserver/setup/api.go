@@ -48,7 +48,6 @@ type API struct {
 	pageTracker pageTracker
 	linkHandler *linkHandler
 	limiter     *request.RateLimiter
-	catalog     *i18n.Catalog
 	now         func() time.Time
 }
 
@@ -79,7 +78,6 @@ func New(c Config) (*API, error) {
 		oneClick:    connect,
 		linkHandler: links,
 		limiter:     c.RateLimiter,
-		catalog:     c.Catalog,
 		now:         c.Now,
 	}, nil
 }
