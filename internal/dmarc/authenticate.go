@@ -46,7 +46,8 @@ func memoizeLookup(lookup LookupTXT) LookupTXT {
 func PrefetchKeys(ctx context.Context, raw []byte, lookup LookupTXT) LookupTXT {
 	var mu sync.Mutex // guards names; signatures are verified concurrently
 	var names []string
-	authenticateMessage(ctx, dkimdiag.HeaderSection(dkimdiag.StripMboxFromLine(raw)), func(_ context.Context, name string) ([]string, error) {
+	header := dkimdiag.HeaderSection(dkimdiag.StripMboxFromLine(raw))
+	authenticateMessage(ctx, header, func(_ context.Context, name string) ([]string, error) {
 		mu.Lock()
 		defer mu.Unlock()
 		names = append(names, name)

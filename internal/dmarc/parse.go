@@ -3,6 +3,7 @@ package dmarc
 import (
 	"bufio"
 	"cmp"
+	"encoding/binary"
 	"errors"
 	"fmt"
 	"io"
@@ -56,9 +57,9 @@ func (e *reportExtractor) parseXML(r *bufio.Reader, format fileFormat) (api.DMAR
 	in := &utf8Reader{r: r}
 	switch format {
 	case formatUTF16LE:
-		in.decodeUTF16 = func(b [2]byte) rune { return rune(b[0]) | rune(b[1])<<8 }
+		in.utf16Order = binary.LittleEndian
 	case formatUTF16BE:
-		in.decodeUTF16 = func(b [2]byte) rune { return rune(b[1]) | rune(b[0])<<8 }
+		in.utf16Order = binary.BigEndian
 	}
 	scanner := tagScanner{in: in}
 	p := &parser{extractor: e, totalsByKey: map[api.DMARCReportKeyCounts]*api.DMARCReportKeyCounts{}}
@@ -296,9 +297,9 @@ func parseUnixTime(text string) (time.Time, error) {
 // XML forbids. Other encodings work too, because everything significant in a report is ASCII.
 type utf8Reader struct {
 	r                 *bufio.Reader
-	decodeUTF16       func([2]byte) rune // nil unless the input is UTF-16
-	pending           []byte             // unread bytes of the current character
-	bytesSinceLastTag int                // bytes since the last tag
+	utf16Order        binary.ByteOrder // nil unless the input is UTF-16
+	pending           []byte           // unread bytes of the current character
+	bytesSinceLastTag int              // bytes since the last tag
 }
 
 func (u *utf8Reader) ReadByte() (byte, error) {
@@ -307,7 +308,7 @@ func (u *utf8Reader) ReadByte() (byte, error) {
 		return 0, fmt.Errorf("more than %d KiB without a tag", maxXMLTokenSize>>10)
 	}
 	for len(u.pending) == 0 {
-		if u.decodeUTF16 == nil { // fast path for ASCII, which dominates the running time
+		if u.utf16Order == nil { // fast path for ASCII, which dominates the running time
 			switch b, err := u.r.ReadByte(); {
 			case err != nil:
 				return 0, err
@@ -330,7 +331,7 @@ func (u *utf8Reader) ReadByte() (byte, error) {
 }
 
 func (u *utf8Reader) readRune() (rune, error) {
-	if u.decodeUTF16 == nil {
+	if u.utf16Order == nil {
 		r, size, err := u.r.ReadRune()
 		if r == utf8.RuneError && size == 1 && u.r.UnreadRune() == nil {
 			b, err := u.r.ReadByte() // treat invalid UTF-8 as Latin-1
@@ -342,7 +343,7 @@ func (u *utf8Reader) readRune() (rune, error) {
 	if _, err := io.ReadFull(u.r, b[:]); err != nil {
 		return 0, io.EOF
 	}
-	if r := u.decodeUTF16(b); !utf16.IsSurrogate(r) {
+	if r := rune(u.utf16Order.Uint16(b[:])); !utf16.IsSurrogate(r) {
 		return r, nil
 	}
 	return utf8.RuneError, nil

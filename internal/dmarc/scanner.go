@@ -21,7 +21,7 @@ type tag struct {
 	isStart, isEnd bool
 }
 
-// next returns the next tag and leaves the text that precedes it in s.text.
+// next returns the next tag and leaves the text that precedes it in s.textBeforeTag.
 func (s *tagScanner) next() (tag, error) {
 	s.in.bytesSinceLastTag, s.textBeforeTag = 0, s.textBeforeTag[:0]
 	for {
@@ -87,7 +87,9 @@ func parseTag(text string) (t tag) {
 	}
 	name = strings.ToLower(name[strings.IndexByte(name, ':')+1:])
 	for i, c := range []byte(name) {
-		if letter := c >= 'a' && c <= 'z' || c == '_'; !letter && (i == 0 || !(c >= '0' && c <= '9') && c != '-' && c != '.') {
+		mayStart := c >= 'a' && c <= 'z' || c == '_'
+		mayFollow := c >= '0' && c <= '9' || c == '-' || c == '.'
+		if !mayStart && (i == 0 || !mayFollow) {
 			return t
 		}
 	}

@@ -71,7 +71,7 @@ var conflictingRRTypes = [...]zone.Type{zone.TypeMX, zone.TypeA, zone.TypeAAAA, 
 func (c *checker) queryConflictingRecords(ctx context.Context) {
 	var questions []zone.Question
 	for _, r := range c.records {
-		exists := slices.ContainsFunc(c.traces[questionFor(r.CustomerRecord)].Views, func(v dnsprobe.ServerView) bool { return v.Outcome == dnsprobe.OutcomeNoData })
+		exists := c.hasOutcome(r.question(), dnsprobe.OutcomeNoData)
 		if r.status != statusMissing || !exists {
 			continue
 		}
@@ -89,7 +89,7 @@ func (c *checker) queryConflictingRecords(ctx context.Context) {
 func (c *checker) describeExistingRecords(n zone.Name) (text string, wildcard bool) {
 	var parts []string
 	for _, t := range conflictingRRTypes {
-		for _, v := range c.traces[zone.Question{Name: n, Type: t}].Views {
+		for _, v := range c.views(n, t) {
 			if v.Outcome == dnsprobe.OutcomeOwnZone && v.FromWildcardOrDNAME { // synthesized from the customer's *._domainkey record
 				continue
 			}
@@ -160,7 +160,7 @@ func (c *checker) chooseAdvice(r *record) health.Advice {
 	case misconfigTruncatedKey: // this control panel needs the text split into strings
 		return c.messageAboutRecord(r, "key-truncated", "type", "TXT", "value", quoteTXT(c.keyToRepair(r)))
 	case misconfigMissingSPF:
-		if v, _ := c.firstServerAnswer(r.Owner, questionFor(r.CustomerRecord).Type); len(v.Aliases) > 0 {
+		if v, _ := c.firstServerAnswer(r.Owner, r.question().Type); len(v.Aliases) > 0 {
 			break // no TXT record can be added beside an alias, so its target must change
 		}
 		if include, ok := c.st.PlatformConfig().SPFIncludeName(c.domain.Pool); ok {
@@ -332,15 +332,11 @@ func (c *checker) keyToRepair(r *record) string {
 // quoteTXT splits text into quoted strings of at most 255 bytes, a format that all control panels
 // accept. It returns "" if text is empty.
 func quoteTXT(text string) string {
-	if text == "" {
-		return ""
-	}
 	var parts []string
-	for len(text) > maxTXTStringLen {
-		parts = append(parts, `"`+text[:maxTXTStringLen]+`"`)
-		text = text[maxTXTStringLen:]
+	for chunk := range slices.Chunk([]byte(text), maxTXTStringLen) {
+		parts = append(parts, `"`+string(chunk)+`"`)
 	}
-	return strings.Join(append(parts, `"`+text+`"`), " ")
+	return strings.Join(parts, " ")
 }
 
 const maxTXTStringLen = 255 // RFC 1035, section 3.3
@@ -377,7 +373,7 @@ func (c *checker) adviseSilentServers(ctx context.Context) health.Advice {
 	// The reason for each server's failure is left out, because it varies between checks.
 	var servers []string
 	for _, r := range c.records {
-		for _, failure := range c.traces[questionFor(r.CustomerRecord)].ServerFailures {
+		for _, failure := range c.traces[r.question()].ServerFailures {
 			servers = append(servers, serverHost(failure))
 		}
 	}

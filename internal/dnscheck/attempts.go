@@ -88,7 +88,7 @@ func (c *checker) mayBeProxied() bool {
 func (c *checker) keyHasProxyAddresses() bool {
 	var key, exactKey, bounce bool
 	for _, r := range c.records {
-		for _, v := range c.traces[zone.Question{Name: r.Owner, Type: zone.TypeA}].Views {
+		for _, v := range c.views(r.Owner, zone.TypeA) {
 			hasAddresses := v.Outcome == dnsprobe.OutcomeRecords
 			key = key || hasAddresses && r.Purpose == state.PurposeDKIM
 			exactKey = exactKey || hasAddresses && r.Purpose == state.PurposeDKIM && !v.FromWildcardOrDNAME

@@ -183,12 +183,7 @@ func (c *checker) findZone(ctx context.Context) error {
 // checkRecords queries and classifies the required records.
 func (c *checker) checkRecords(ctx context.Context) error {
 	required := c.st.CheckedRecords(c.domain)
-	var questions []zone.Question
-	for _, r := range required {
-		if q := questionFor(r); !slices.Contains(questions, q) {
-			questions = append(questions, q)
-		}
-	}
+	questions := questionsFor(required)
 	if c.domain.Mode == zone.ModeDelegated {
 		questions = append(questions, zone.Question{Name: c.domain.Name, Type: zone.TypeDS})
 	}
@@ -217,7 +212,7 @@ func (c *checker) checkRecords(ctx context.Context) error {
 // isActiveKeyUnanswered reports whether r leads to a key that signs, and no server answered for it.
 // That is silence, which stops mail after a day, and not a missing record, which does so in minutes.
 func (c *checker) isActiveKeyUnanswered(r record) bool {
-	trace := c.traces[questionFor(r.CustomerRecord)]
+	trace := c.traces[r.question()]
 	if c.domain.State != state.DomainVerified || len(trace.Views) > 0 {
 		return false
 	}
@@ -232,8 +227,7 @@ func (c *checker) isActiveKeyUnanswered(r record) bool {
 // there instead of an alias. With an alias, receivers get the pool's SPF record.
 func (c *checker) queryBounceSPF(ctx context.Context, required []state.CustomerRecord) error {
 	for _, r := range required {
-		hasRecords := func(v dnsprobe.ServerView) bool { return v.Outcome == dnsprobe.OutcomeRecords }
-		if r.Purpose == state.PurposeBounce && slices.ContainsFunc(c.traces[questionFor(r)].Views, hasRecords) {
+		if r.Purpose == state.PurposeBounce && c.hasOutcome(questionFor(r), dnsprobe.OutcomeRecords) {
 			if err := c.trace(ctx, c.serversPerZone, zone.Question{Name: r.Owner, Type: zone.TypeTXT}); err != nil {
 				return err
 			}
@@ -244,7 +238,7 @@ func (c *checker) queryBounceSPF(ctx context.Context, required []state.CustomerR
 }
 
 func (c *checker) hasSPF(n zone.Name) bool {
-	return slices.ContainsFunc(c.traces[zone.Question{Name: n, Type: zone.TypeTXT}].Views, func(v dnsprobe.ServerView) bool { return slices.ContainsFunc(joinTXTRecords(v.Records), zone.IsSPF) })
+	return slices.ContainsFunc(c.views(n, zone.TypeTXT), func(v dnsprobe.ServerView) bool { return slices.ContainsFunc(joinTXTRecords(v.Records), zone.IsSPF) })
 }
 
 // queryTrackingHost queries the addresses of the pool's external tracking host, such as a CDN, if
@@ -255,7 +249,7 @@ func (c *checker) queryTrackingHost(ctx context.Context, required []state.Custom
 		return nil
 	}
 	for _, r := range required {
-		flattened := slices.ContainsFunc(c.traces[questionFor(r)].Views, func(v dnsprobe.ServerView) bool { return v.Outcome == dnsprobe.OutcomeRecords })
+		flattened := c.hasOutcome(questionFor(r), dnsprobe.OutcomeRecords)
 		if r.Purpose == state.PurposeTracking && flattened {
 			return c.trace(ctx, 1, zone.Question{Name: pool.TrackingCNAME, Type: zone.TypeA})
 		}
@@ -284,9 +278,7 @@ func (c *checker) traceUnresolvedQuestions(ctx context.Context, r dnsprobe.Trace
 		_, done := c.traces[q]
 		return done || q.Name == ""
 	})
-	for len(questions) > 0 {
-		r.Questions = questions[:min(len(questions), maxQuestionsPerTrace)]
-		questions = questions[len(r.Questions):]
+	for r.Questions = range slices.Chunk(questions, maxQuestionsPerTrace) {
 		traces, err := c.prober.Trace(ctx, r)
 		if err != nil {
 			return err
@@ -327,6 +319,18 @@ func (c *checker) addTrace(t dnsprobe.Trace) {
 	c.traces[t.Question] = t
 }
 
+func (r *record) question() zone.Question { return questionFor(r.CustomerRecord) }
+
+// questionsFor returns the distinct questions for records.
+func questionsFor(records []state.CustomerRecord) (questions []zone.Question) {
+	for _, r := range records {
+		if q := questionFor(r); !slices.Contains(questions, q) {
+			questions = append(questions, q)
+		}
+	}
+	return questions
+}
+
 // questionFor returns the question that a mail receiver would ask at the record's name.
 func questionFor(r state.CustomerRecord) zone.Question {
 	q := zone.Question{Name: r.Owner, Type: zone.TypeTXT}
@@ -364,7 +368,7 @@ func (c *checker) findNSECDenialTTL(ctx context.Context) (time.Duration, error) 
 		_, hadProblem := c.domain.Problems().About(r.Subject)
 		mayBeNew := hadProblem || c.domain.State != state.DomainVerified
 		if mayBeNew && r.Subject.LeadsToKey() && r.status == statusFound {
-			return c.prober.NSECDenialTTL(ctx, c.requester(), c.traces[questionFor(r.CustomerRecord)].Zone, r.Owner)
+			return c.prober.NSECDenialTTL(ctx, c.requester(), c.traces[r.question()].Zone, r.Owner)
 		}
 	}
 	return 0, nil
@@ -392,7 +396,7 @@ func (c *checker) checkDNSSEC(ctx context.Context) {
 			if bogus {
 				r.status = statusWrong
 				r.misconfig = misconfigBogusDNSSEC
-				r.ttl = c.traces[questionFor(r.CustomerRecord)].Views[0].TTL
+				r.ttl = c.traces[r.question()].Views[0].TTL
 				break
 			}
 		}
@@ -405,7 +409,7 @@ func (c *checker) questionsToValidate(r *record) []zone.Question {
 	if r.Purpose == state.PurposeDelegation {
 		return []zone.Question{{Name: r.Owner, Type: zone.TypeDS}}
 	}
-	questions := c.questionsAlongAliases(questionFor(r.CustomerRecord))
+	questions := c.questionsAlongAliases(r.question())
 	if n := len(questions); n > 0 && questions[n-1].Type == zone.TypeMX { // a bounce host also has SPF
 		questions = append(questions, zone.Question{Name: questions[n-1].Name, Type: zone.TypeTXT})
 	}

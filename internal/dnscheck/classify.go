@@ -257,7 +257,7 @@ func (c *checker) classifyDelegation(v *classification, r state.CustomerRecord, 
 	var others []string
 	for _, rr := range records {
 		names = append(names, rr.TargetName)
-		if !slices.ContainsFunc(c.domain.Servers, func(s zone.ServerName) bool { return s.Name == rr.TargetName }) {
+		if !c.isOwnNS(rr) {
 			others = append(others, rr.TargetName.String())
 		} else {
 			v.ownServers = append(v.ownServers, rr.TargetName)
@@ -274,11 +274,9 @@ func (c *checker) classifyDelegation(v *classification, r state.CustomerRecord, 
 		}
 		return
 	}
-	for _, view := range c.traces[zone.Question{Name: c.domain.Name, Type: zone.TypeDS}].Views {
-		if view.Outcome == dnsprobe.OutcomeRecords {
-			v.misconfig = misconfigUnexpectedDS
-			return
-		}
+	if c.hasOutcome(zone.Question{Name: c.domain.Name, Type: zone.TypeDS}, dnsprobe.OutcomeRecords) {
+		v.misconfig = misconfigUnexpectedDS
+		return
 	}
 	v.status = statusMissing
 	if slices.Contains(names, r.Target) {
@@ -287,12 +285,18 @@ func (c *checker) classifyDelegation(v *classification, r state.CustomerRecord, 
 	}
 }
 
+// isOwnNS reports whether rr names one of the domain's name servers.
+func (c *checker) isOwnNS(rr dnsprobe.RR) bool {
+	return slices.ContainsFunc(c.domain.Servers, func(s zone.ServerName) bool { return s.Name == rr.TargetName })
+}
+
 // areDeletedDomainServers reports whether all servers are authd's name server names for deleted
 // domains. Those names no longer exist, so resolvers use the remaining servers.
 func (c *checker) areDeletedDomainServers(servers []string) bool {
 	return !slices.ContainsFunc(servers, func(server string) bool {
 		n := parseNameOrEmpty(strings.TrimSuffix(server, "."))
-		if n == "" || !slices.ContainsFunc(c.domain.Servers, func(s zone.ServerName) bool { return s.Name.Parent() == n.Parent() }) {
+		isSibling := func(s zone.ServerName) bool { return s.Name.Parent() == n.Parent() }
+		if n == "" || !slices.ContainsFunc(c.domain.Servers, isSibling) {
 			return true
 		}
 		_, exists := c.st.DomainOfTarget(n)
@@ -378,7 +382,8 @@ const minTruncatedKeyLen = 60
 // publicKeyTag returns the p= tag of a DKIM key record without white space (RFC 6376, section
 // 3.6.1). It returns "" if receivers would not accept the text as a key record.
 func publicKeyTag(record string) (p string) {
-	if r, err := mailauth.ParseDKIM(record); err == nil && r.CheckUsable() == nil && (r.KeyType == "ed25519") == (len(r.Key) == ed25519.PublicKeySize) {
+	r, err := mailauth.ParseDKIM(record)
+	if err == nil && r.CheckUsable() == nil && (r.KeyType == "ed25519") == (len(r.Key) == ed25519.PublicKeySize) {
 		p, _ = mailauth.DKIMKeyTag(record)
 	}
 	return p
@@ -393,7 +398,7 @@ func (c *checker) matchesAliasTarget(r state.CustomerRecord, records []dnsprobe.
 		return false
 	}
 	addresses := slices.Clone(pool.TrackingAddresses)
-	for _, view := range c.traces[zone.Question{Name: pool.TrackingCNAME, Type: zone.TypeA}].Views {
+	for _, view := range c.views(pool.TrackingCNAME, zone.TypeA) {
 		for _, rr := range view.Records {
 			addresses = append(addresses, rr.Address)
 		}
@@ -433,13 +438,13 @@ func describeView(v dnsprobe.ServerView) string {
 	for _, r := range v.Records {
 		parts = append(parts, r.String())
 	}
-	return truncateAnswer(decodeUTF8Escapes(strings.Join(parts, ", ")))
+	return truncate(decodeUTF8Escapes(strings.Join(parts, ", ")), maxAnswerTextLen)
 }
 
 // describeHosts lists host names in an order that does not depend on that of the answers.
 func describeHosts(servers []string) string {
 	slices.Sort(servers)
-	return truncateAnswer(strings.Join(slices.Compact(servers), ", "))
+	return truncate(strings.Join(slices.Compact(servers), ", "), maxAnswerTextLen)
 }
 
 // serverHost returns the host name in a string that starts with "name/address".
@@ -448,9 +453,9 @@ func serverHost(server string) string {
 	return strings.TrimSuffix(name, ".")
 }
 
-func truncateAnswer(text string) string {
-	if len(text) > maxAnswerTextLen {
-		text = strings.ToValidUTF8(text[:maxAnswerTextLen], "") + "…"
+func truncate(text string, maxLen int) string {
+	if len(text) > maxLen {
+		text = strings.ToValidUTF8(text[:maxLen], "") + "…"
 	}
 	return text
 }

@@ -162,7 +162,8 @@ func (c *checker) checkDMARC(ctx context.Context, from zone.Name) {
 		c.noteDMARCLocation(ctx, owner) // for the advice of the From name
 	case reports != "" && quoteRecord(policy.Text) == policy.Text && c.resolvesThrough(q, q.Name):
 		uri := "mailto:" + reports
-		if !slices.ContainsFunc(policy.ReportURIs, func(u string) bool { return strings.HasPrefix(strings.ToLower(u), uri) }) {
+		isOurs := func(u string) bool { return strings.HasPrefix(strings.ToLower(u), uri) }
+		if !slices.ContainsFunc(policy.ReportURIs, isOurs) {
 			c.addTip("dmarc-add-report-address", "zone", owner.Host(), "name", c.relativeToCustomerZone(q.Name),
 				"value", withRUAAddress(policy.Text, uri))
 			c.noteDMARCLocation(ctx, owner)

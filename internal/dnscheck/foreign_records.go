@@ -40,7 +40,7 @@ func (c *checker) isForeignRecord(r *record) bool {
 // the domain's keys. A control panel may split a long value into several records.
 func (c *checker) hasOnlyOwnKey(r *record) bool {
 	key := c.keyInSlot(r.CustomerRecord)
-	for _, view := range c.traces[questionFor(r.CustomerRecord)].Views {
+	for _, view := range c.traces[r.question()].Views {
 		for _, rr := range view.Records {
 			text := strings.Join(rr.TXTStrings, "")
 			isOwn := strings.Contains(key, text) || strings.Contains(text, publicKeyTag(key))

@@ -182,11 +182,7 @@ func (c *checker) describeCopies(n zone.Name, records []string) string {
 
 // joinCopies joins the records to copy, and truncates the list to maxCopiesTextLen.
 func joinCopies(lines []string) string {
-	text := strings.Join(lines, "; ")
-	if len(text) > maxCopiesTextLen {
-		text = strings.ToValidUTF8(text[:maxCopiesTextLen], "") + "…"
-	}
-	return text
+	return truncate(strings.Join(lines, "; "), maxCopiesTextLen)
 }
 
 // firstSuffixesBelow returns n and its closest ancestors below apex, at most limit names in all.

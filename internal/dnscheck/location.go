@@ -108,7 +108,7 @@ func (c *checker) locateMissingRecords(ctx context.Context) {
 		if !r.needsFix() || r.misplacementAdviceCode != "" {
 			continue
 		}
-		r.whereToAdd = c.locateQuestion(ctx, questionFor(r.CustomerRecord))
+		r.whereToAdd = c.locateQuestion(ctx, r.question())
 		if r.whereToAdd.Zone == r.Owner && r.answer == "" { // a CNAME record cannot be added at a zone apex
 			r.answer = "NS " + strings.Join(r.whereToAdd.Servers, ", NS ")
 		}
@@ -122,7 +122,7 @@ func (c *checker) adviseOtherZone(r *record) health.Advice {
 	switch {
 	case r.whereToAdd.Zone == "", r.whereToAdd.Zone == r.Owner, r.whereToAdd.Zone == defaultLoc.Zone && r.whereToAdd.NameInControlPanel == defaultLoc.NameInControlPanel:
 		return health.Advice{}
-	case r.answer != "" && dnameTarget(c.traces[questionFor(r.CustomerRecord)]) == "":
+	case r.answer != "" && dnameTarget(c.traces[r.question()]) == "":
 		// Another record occupies the name.
 		return health.Advice{}
 	}

@@ -3,6 +3,7 @@ package dnscheck
 import (
 	"context"
 	"errors"
+	"slices"
 	"strings"
 
 	"authd/cluster/state/platform"
@@ -76,4 +77,22 @@ func joinTXTRecords(records []dnsprobe.RR) (texts []string) {
 		texts = append(texts, strings.Join(r.TXTStrings, ""))
 	}
 	return texts
+}
+
+// views returns the servers' answers to an earlier query.
+func (c *checker) views(n zone.Name, t zone.Type) []dnsprobe.ServerView {
+	return c.traces[zone.Question{Name: n, Type: t}].Views
+}
+
+// hasOutcome reports whether any server's answer to an earlier query had the outcome o.
+func (c *checker) hasOutcome(q zone.Question, o dnsprobe.Outcome) bool {
+	return slices.ContainsFunc(c.traces[q].Views, func(v dnsprobe.ServerView) bool { return v.Outcome == o })
+}
+
+// atOwner returns v without what follows its first alias.
+func atOwner(v dnsprobe.ServerView) dnsprobe.ServerView {
+	if len(v.Aliases) > 0 {
+		v.Aliases, v.Records = v.Aliases[:1], nil
+	}
+	return v
 }

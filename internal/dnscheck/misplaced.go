@@ -16,7 +16,7 @@ type misplacement struct {
 	// wrongName returns the name at which the record would end up, or "" if this misplacement
 	// cannot affect it.
 	wrongName  func(c *checker, correct zone.Name) zone.Name
-	adviceCode string // advice code
+	adviceCode string
 }
 
 var commonMisplacements = [...]misplacement{
@@ -135,7 +135,8 @@ func (c *checker) markMisplaced(ctx context.Context, records []*record) (found b
 			continue
 		}
 		for _, s := range commonMisplacements {
-			if moved, ok := c.withMisplacedName(r, s); ok && c.existsWithoutWildcard(moved) && !c.mayBelongToOtherDomain(r, moved) {
+			moved, ok := c.withMisplacedName(r, s)
+			if ok && c.existsWithoutWildcard(moved) && !c.mayBelongToOtherDomain(r, moved) {
 				r.misplacementAdviceCode = s.adviceCode
 				r.misplacedAt = moved.Owner
 				found = true
@@ -157,9 +158,9 @@ func (c *checker) existsWithoutWildcard(r state.CustomerRecord) bool {
 // customer's domains, since MX and address records are the same for all domains. A name that merely
 // has extra labels appended always belongs to this domain.
 func (c *checker) mayBelongToOtherDomain(r *record, moved state.CustomerRecord) bool {
-	hasRecords := func(v dnsprobe.ServerView) bool { return v.Outcome == dnsprobe.OutcomeRecords }
-	return (r.Purpose == state.PurposeBounce || r.Purpose == state.PurposeTracking) && !strings.HasPrefix(moved.Owner.String(), r.Owner.String()) &&
-		slices.ContainsFunc(c.traces[questionFor(moved)].Views, hasRecords)
+	isShared := r.Purpose == state.PurposeBounce || r.Purpose == state.PurposeTracking
+	hasExtraLabels := strings.HasPrefix(moved.Owner.String(), r.Owner.String())
+	return isShared && !hasExtraLabels && c.hasOutcome(questionFor(moved), dnsprobe.OutcomeRecords)
 }
 
 // withMisplacedName returns a copy of r at the name that s would produce, and reports whether that
@@ -194,11 +195,12 @@ func (c *checker) hasNameAndValueSwapped(r *record) bool {
 // to the whole zone, so authd's name server is queried for a zone that it does not serve. While no
 // NS record is at the correct name, one at the apex marks all of them.
 func (c *checker) detectNSAtApex(r *record) {
-	t := c.traces[questionFor(r.CustomerRecord)]
+	t := c.traces[r.question()]
 	isOurs := func(server string) bool {
 		return strings.HasPrefix(server, r.Target.String()+"/") || len(r.ownServers) == 0 && c.isOwnServer(server)
 	}
-	if slices.ContainsFunc(t.ServerFailures, isOurs) || slices.ContainsFunc(t.Views, func(v dnsprobe.ServerView) bool { return isOurs(v.Server) }) {
+	isOurView := func(v dnsprobe.ServerView) bool { return isOurs(v.Server) }
+	if slices.ContainsFunc(t.ServerFailures, isOurs) || slices.ContainsFunc(t.Views, isOurView) {
 		if r.status != statusFound {
 			r.misconfig = misconfigUnrelatedOrAbsent
 		}
@@ -225,12 +227,7 @@ func (c *checker) hasReplacedNameServers(ctx context.Context) bool {
 	if err != nil {
 		return false
 	}
-	for _, v := range traces[0].Views {
-		if slices.ContainsFunc(v.Records, func(rr dnsprobe.RR) bool {
-			return slices.ContainsFunc(c.domain.Servers, func(s zone.ServerName) bool { return s.Name == rr.TargetName })
-		}) {
-			return true
-		}
-	}
-	return false
+	return slices.ContainsFunc(traces[0].Views, func(v dnsprobe.ServerView) bool {
+		return slices.ContainsFunc(v.Records, c.isOwnNS)
+	})
 }

@@ -105,7 +105,7 @@ func (c *checker) isOwnDelegation(r dnsprobe.RR) bool {
 // isNXDomain reports whether n does not exist, which means that no name below it exists either (RFC
 // 8020).
 func (c *checker) isNXDomain(n zone.Name) bool {
-	return slices.ContainsFunc(c.traces[zone.Question{Name: n, Type: zone.TypeMX}].Views, func(v dnsprobe.ServerView) bool { return v.Outcome == dnsprobe.OutcomeNXDomain && len(v.Aliases) == 0 })
+	return slices.ContainsFunc(c.views(n, zone.TypeMX), func(v dnsprobe.ServerView) bool { return v.Outcome == dnsprobe.OutcomeNXDomain && len(v.Aliases) == 0 })
 }
 
 // addConflictsAt adds the records at names to the conflicts. It ignores wildcard matches, which an
@@ -115,13 +115,11 @@ func (c *checker) addConflictsAt(ctx context.Context, names ...zone.Name) {
 	for _, n := range names {
 		e := conflict{name: n.Host()}
 		for _, t := range conflictingRRTypes {
-			for _, v := range c.traces[zone.Question{Name: n, Type: t}].Views {
+			for _, v := range c.views(n, t) {
 				if v.FromWildcardOrDNAME || v.Outcome == dnsprobe.OutcomeOwnZone || c.isSetupAttempt(n, v) {
 					continue
 				}
-				if len(v.Aliases) > 0 {
-					v.Aliases, v.Records = v.Aliases[:1], nil
-				}
+				v = atOwner(v)
 				if text := describeView(v); text != "" && !slices.Contains(e.records, text) {
 					e.records = append(e.records, text)
 				}

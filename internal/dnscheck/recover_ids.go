@@ -25,13 +25,9 @@ type PublishedIDs struct {
 // collects the targets that contain a domain ID.
 func FindPublishedIDs(ctx context.Context, prober Prober, st state.State, d *state.Domain) (result PublishedIDs, err error) {
 	c := newChecker(prober, st, d)
-	var questions []zone.Question
-	for _, r := range d.CustomerRecords() {
-		if q := questionFor(r); !slices.Contains(questions, q) {
-			questions = append(questions, q)
-		}
-	}
-	if err := c.traceUnresolvedQuestions(ctx, dnsprobe.TraceRequest{Questions: questions, ServersPerZone: 1, ZoneHint: d.RegisteredDomain}); err != nil {
+	questions := questionsFor(d.CustomerRecords())
+	r := dnsprobe.TraceRequest{Questions: questions, ServersPerZone: 1, ZoneHint: d.RegisteredDomain}
+	if err := c.traceUnresolvedQuestions(ctx, r); err != nil {
 		return result, err
 	}
 	for _, q := range questions {

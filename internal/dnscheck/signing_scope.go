@@ -43,7 +43,7 @@ func (c *checker) findHighestSignableName(ctx context.Context) {
 			cuts = slices.DeleteFunc(cuts, func(cut zone.Name) bool { return cut == d.Name })
 		}
 		if err != nil {
-			cuts = append(cuts, c.traces[questionFor(r.CustomerRecord)].Zone)
+			cuts = append(cuts, c.traces[r.question()].Zone)
 		}
 		orgDomain := c.organizationalDomain(ctx)
 		isComplete = isComplete && err == nil && orgDomain != ""

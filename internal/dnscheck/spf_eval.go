@@ -47,11 +47,12 @@ func evaluateSPFInclude(ctx context.Context, lookup lookupFunc, include string, 
 func (c *checker) evaluateSPFIncludeWithCost(ctx context.Context, include string, n zone.Name) spf.Result {
 	// A record that costs no more than including the pool's own needs no further queries.
 	const lookupsThroughPool = 2
-	if result := evaluateSPFInclude(ctx, c.lookup, include, n, spf.OverrideLookupLimit(lookupsThroughPool)); result != spf.PermError {
+	result := evaluateSPFInclude(ctx, c.lookup, include, n, spf.OverrideLookupLimit(lookupsThroughPool))
+	if result != spf.PermError {
 		return result
 	}
 	cost := CountSPFLookups(ctx, c.prober, c.requester(), parseNameOrEmpty(strings.TrimPrefix(include, "include:")))
-	result := evaluateSPFInclude(ctx, c.lookup, include, n,
+	result = evaluateSPFInclude(ctx, c.lookup, include, n,
 		spf.OverrideLookupLimit(uint(max(0, MaxSPFLookups-(cost.Lookups-1)))),
 		spf.OverrideVoidLookupLimit(uint(max(0, MaxSPFVoidLookups-cost.VoidLookups))))
 	if result == spf.Pass && cost.TempError != "" {
@@ -68,7 +69,8 @@ func (c *checker) evaluateIncludeOrCopy(ctx context.Context, include string, n z
 	if result == spf.Pass {
 		return result
 	}
-	if flat := c.evaluateFlattenedSPF(ctx, include, n); flat == spf.Pass || flat == spf.TempError && result != spf.PermError {
+	flat := c.evaluateFlattenedSPF(ctx, include, n)
+	if flat == spf.Pass || flat == spf.TempError && result != spf.PermError {
 		return flat
 	}
 	return result

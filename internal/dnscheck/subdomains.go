@@ -53,7 +53,7 @@ func (c *checker) detectSubdomains(ctx context.Context) (code string) {
 
 // isDelegated reports whether the customer's zone delegates n.
 func (c *checker) isDelegated(n zone.Name) bool {
-	return slices.ContainsFunc(c.traces[zone.Question{Name: n, Type: zone.TypeNS}].Views, func(v dnsprobe.ServerView) bool {
+	return slices.ContainsFunc(c.views(n, zone.TypeNS), func(v dnsprobe.ServerView) bool {
 		return v.Outcome == dnsprobe.OutcomeRecords && len(v.Aliases) == 0
 	})
 }
@@ -70,7 +70,7 @@ func conflictQuestions(names ...zone.Name) (questions []zone.Question) {
 
 // firstServerAnswer returns the first server's answer to an earlier query for n and t.
 func (c *checker) firstServerAnswer(n zone.Name, t zone.Type) (v dnsprobe.ServerView, ok bool) {
-	views := c.traces[zone.Question{Name: n, Type: t}].Views
+	views := c.views(n, t)
 	if len(views) == 0 {
 		return v, false
 	}
@@ -102,9 +102,7 @@ func (c *checker) addWildcardConflict(randomSibling, randomChild zone.Name) {
 	for _, t := range conflictingRRTypes {
 		inherited, _ := c.firstServerAnswer(randomSibling, t)
 		v, _ := c.firstServerAnswer(randomChild, t)
-		if len(v.Aliases) > 0 {
-			v.Aliases, v.Records = v.Aliases[:1], nil
-		}
+		v = atOwner(v)
 		text := describeView(v)
 		isOwn := text != "" && !v.Equivalent(inherited) && describeView(inherited) != text
 		if isOwn && !slices.Contains(e.records, text) {
@@ -129,9 +127,7 @@ func (c *checker) probeCommonSubdomains(ctx context.Context) {
 	c.queryAdvice(ctx, false, questions)
 	for _, q := range questions {
 		v, _ := c.firstServerAnswer(q.Name, q.Type)
-		if len(v.Aliases) > 0 {
-			v.Aliases, v.Records = v.Aliases[:1], nil
-		}
+		v = atOwner(v)
 		if text := describeView(v); text != "" {
 			c.conflicts = append(c.conflicts, conflict{q.Name.Host(), []string{text}})
 		}

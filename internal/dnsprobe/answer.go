@@ -92,8 +92,8 @@ type responseParser struct {
 
 // parse follows the alias chain in m as far as the responding server is authoritative for it.
 func (p responseParser) parse(m *dns.Msg) (a answer) {
-	if m.Rcode != dns.RcodeSuccess && m.Rcode != dns.RcodeNameError {
-		return answer{err: fmt.Errorf("answers %s", rcodeName(m.Rcode))}
+	if err := checkRcode(m); err != nil {
+		return answer{err: err}
 	}
 	if !m.Authoritative {
 		return p.parseReferral(m)

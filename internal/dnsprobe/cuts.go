@@ -100,8 +100,8 @@ func (p *Prober) queryCutAt(ctx context.Context, s server, requester Requester, 
 		if errors.Is(err, errNotPublic) {
 			return nil, err
 		}
-		if err == nil && m.Rcode != dns.RcodeSuccess && m.Rcode != dns.RcodeNameError {
-			err = fmt.Errorf("answers %s", rcodeName(m.Rcode))
+		if err == nil {
+			err = checkRcode(m)
 		}
 		if err != nil {
 			return nil, fmt.Errorf("%s: %w", s, err)

@@ -4,7 +4,6 @@ import (
 	"cmp"
 	"context"
 	"net/netip"
-	"slices"
 	"strings"
 	"time"
 
@@ -68,7 +67,7 @@ func (p *Prober) mayHaveDS(ctx context.Context, apex zone.Name) bool {
 		return true
 	}
 	m, err := p.resolve(ctx, apex, dns.TypeDS)
-	return err != nil || slices.ContainsFunc(m.Answer, func(rr dns.RR) bool { return rr.Header().Rrtype == dns.TypeDS })
+	return err != nil || hasDS(m)
 }
 
 // randomLabelPrefixLen is the number of leading characters of a random label that identify an NSEC

@@ -45,12 +45,12 @@ func (p *Prober) isBogusAt(ctx context.Context, c query) (bool, error) {
 			return false, err
 		}
 		switch failed := m.Rcode == dns.RcodeServerFailure; {
-		case !failed && m.Rcode != dns.RcodeSuccess && m.Rcode != dns.RcodeNameError:
-			return false, fmt.Errorf("answers %s", rcodeName(m.Rcode))
+		case !failed && checkRcode(m) != nil:
+			return false, checkRcode(m)
 		case failed && c.checkingDisabled:
 			return false, errors.New("answers SERVFAIL even with checking disabled")
 		case !failed && !c.checkingDisabled:
-			return c.qtype == dns.TypeDS && slices.ContainsFunc(m.Answer, func(rr dns.RR) bool { return rr.Header().Rrtype == dns.TypeDS }), nil
+			return c.qtype == dns.TypeDS && hasDS(m), nil
 		}
 	}
 	return true, nil
@@ -76,9 +76,6 @@ func (p *Prober) anyResolver(test func(to netip.AddrPort) (bool, error)) (bool, 
 	if err != nil {
 		return false, err
 	}
-	if len(resolvers) == 0 {
-		return false, errors.New("no resolver is configured")
-	}
 	var errs []error
 	for i, to := range resolvers {
 		ok, err := test(to)
@@ -93,4 +90,8 @@ func (p *Prober) anyResolver(test func(to netip.AddrPort) (bool, error)) (bool, 
 		return false, nil
 	}
 	return false, joinFirstErrors(errs)
+}
+
+func hasDS(m *dns.Msg) bool {
+	return slices.ContainsFunc(m.Answer, func(rr dns.RR) bool { return rr.Header().Rrtype == dns.TypeDS })
 }

@@ -1,6 +1,7 @@
 package dnsprobe
 
 import (
+	"cmp"
 	"context"
 	"errors"
 	"fmt"
@@ -145,10 +146,7 @@ func (p *Prober) resolveServers(ctx context.Context, h *nextHop) (*zoneServers, 
 		}
 	}
 	if len(z.servers) == 0 {
-		if err := joinFirstErrors(errs); err != nil {
-			return nil, fmt.Errorf("resolve name servers of %s: %w", h.childZone, err)
-		}
-		return nil, fmt.Errorf("resolve name servers of %s: %w", h.childZone, errNotPublic)
+		return nil, fmt.Errorf("resolve name servers of %s: %w", h.childZone, cmp.Or(joinFirstErrors(errs), errNotPublic))
 	}
 	return z, nil
 }

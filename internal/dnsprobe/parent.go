@@ -54,7 +54,8 @@ func (p *Prober) lookupDelegation(ctx context.Context, apex zone.Name) (zone.Par
 		}
 		view.Parent = parent.apex
 		view.Servers = parallelMap(parent.servers, func(s server) zone.ParentServer { return p.queryDelegation(ctx, s, parent.apex, apex) })
-		if !parent.fromCache || slices.ContainsFunc(view.Servers, func(s zone.ParentServer) bool { return s.QueryProblem == "" }) {
+		hasAnswered := func(s zone.ParentServer) bool { return s.QueryProblem == "" }
+		if !parent.fromCache || slices.ContainsFunc(view.Servers, hasAnswered) {
 			break
 		}
 		p.evictZone(parent) // its servers may have changed
@@ -131,11 +132,12 @@ func formatDS(ds *dns.DS) string {
 // because registrars expect those. The preferred result is the one that the server publishes as
 // CDS, or "" if there is none.
 func (p *Prober) ValidDSRecords(ctx context.Context, addr netip.Addr, apex zone.Name) (valid []string, preferred string, err error) {
-	m, err := p.queryServer(ctx, server{name: apex, address: addr}, Requester{}, zone.Question{Name: apex, Type: zone.Type(dns.TypeDNSKEY)})
+	s := server{name: apex, address: addr}
+	m, err := p.queryServer(ctx, s, Requester{}, zone.Question{Name: apex, Type: zone.Type(dns.TypeDNSKEY)})
 	if err != nil {
 		return nil, "", err
 	}
-	cdsResponse, err := p.queryServer(ctx, server{name: apex, address: addr}, Requester{}, zone.Question{Name: apex, Type: zone.Type(dns.TypeCDS)})
+	cdsResponse, err := p.queryServer(ctx, s, Requester{}, zone.Question{Name: apex, Type: zone.Type(dns.TypeCDS)})
 	if err != nil {
 		return nil, "", err
 	}

@@ -17,6 +17,7 @@
 package dnsprobe
 
 import (
+	"cmp"
 	"context"
 	"errors"
 	"fmt"
@@ -95,24 +96,18 @@ type Prober struct {
 
 // New returns a Prober, or an error if c is invalid.
 func New(c Config) (*Prober, error) {
-	if c.Timeout == 0 {
-		c.Timeout = defaultTimeout
-	}
+	c.Timeout = cmp.Or(c.Timeout, defaultTimeout)
 	if c.Timeout < 0 || c.Timeout > maxTimeout {
 		return nil, fmt.Errorf("invalid prober configuration: Timeout %s is not between 0 and %s", c.Timeout, maxTimeout)
 	}
-	if c.ServerPort == 0 {
-		c.ServerPort = dnsPort
-	}
+	c.ServerPort = cmp.Or(c.ServerPort, dnsPort)
 	for _, r := range c.Resolvers {
 		if !r.IsValid() || r.Port() == 0 {
 			return nil, fmt.Errorf("invalid prober configuration: resolver %s is not an address with a port", r)
 		}
 	}
 	c.Resolvers = slices.Clone(c.Resolvers[:min(len(c.Resolvers), maxResolvers)])
-	if c.DNSSECTestName == "" {
-		c.DNSSECTestName = zone.Root
-	}
+	c.DNSSECTestName = cmp.Or(c.DNSSECTestName, zone.Root)
 	if c.Exchange == nil {
 		c.Exchange = func(ctx context.Context, proto string, question *dns.Msg, to netip.AddrPort) (*dns.Msg, error) {
 			client := dns.Client{Net: proto, Timeout: c.Timeout}
@@ -191,8 +186,8 @@ func (p *Prober) queryResolvers(ctx context.Context, c query) (*dns.Msg, error) 
 		i = (i + last) % len(resolvers)
 		c.serverAddr = resolvers[i]
 		m, err := p.exchange(ctx, c)
-		if err == nil && m.Rcode != dns.RcodeSuccess && m.Rcode != dns.RcodeNameError {
-			err = fmt.Errorf("answers %s", rcodeName(m.Rcode))
+		if err == nil {
+			err = checkRcode(m)
 		}
 		if err == nil {
 			p.lastGoodResolverIndex.Store(int32(i))
@@ -357,4 +352,12 @@ func rcodeName(rcode int) string {
 		return text
 	}
 	return fmt.Sprintf("RCODE%d", rcode)
+}
+
+// checkRcode returns an error for any RCODE other than NOERROR and NXDOMAIN.
+func checkRcode(m *dns.Msg) error {
+	if m.Rcode == dns.RcodeSuccess || m.Rcode == dns.RcodeNameError {
+		return nil
+	}
+	return fmt.Errorf("answers %s", rcodeName(m.Rcode))
 }

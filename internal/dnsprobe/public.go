@@ -95,10 +95,22 @@ func (l Allowlist) DialControl(errForbidden error) func(network, address string,
 // specialPurposePrefixes lists networks that are not globally reachable, from IANA's
 // special-purpose address registries (RFC 6890).
 var specialPurposePrefixes = [...]netip.Prefix{
-	mustPrefix("0.0.0.0/8"), mustPrefix("10.0.0.0/8"), mustPrefix("100.64.0.0/10"), mustPrefix("127.0.0.0/8"), mustPrefix("169.254.0.0/16"),
-	mustPrefix("172.16.0.0/12"), mustPrefix("192.0.0.0/24"), mustPrefix("192.0.2.0/24"), mustPrefix("192.88.99.0/24"), mustPrefix("192.168.0.0/16"),
-	mustPrefix("198.18.0.0/15"), mustPrefix("198.51.100.0/24"), mustPrefix("203.0.113.0/24"), mustPrefix("224.0.0.0/3"), // multicast and above
-	mustPrefix("2001::/23"), mustPrefix("2001:db8::/32"), mustPrefix("3fff::/20"), // Teredo and other protocols; documentation
+	mustPrefix("0.0.0.0/8"),
+	mustPrefix("10.0.0.0/8"),
+	mustPrefix("100.64.0.0/10"),
+	mustPrefix("127.0.0.0/8"),
+	mustPrefix("169.254.0.0/16"),
+	mustPrefix("172.16.0.0/12"),
+	mustPrefix("192.0.0.0/24"),
+	mustPrefix("192.0.2.0/24"),
+	mustPrefix("192.88.99.0/24"),
+	mustPrefix("192.168.0.0/16"),
+	mustPrefix("198.18.0.0/15"),
+	mustPrefix("198.51.100.0/24"),
+	mustPrefix("203.0.113.0/24"),
+	mustPrefix("224.0.0.0/3"),                            // multicast and above
+	mustPrefix("2001::/23"),                              // Teredo and other protocols
+	mustPrefix("2001:db8::/32"), mustPrefix("3fff::/20"), // documentation
 }
 
 var (
@@ -127,10 +139,5 @@ func IsPublicAddr(a netip.Addr) bool {
 			return false
 		}
 	}
-	for _, s := range specialPurposePrefixes {
-		if s.Contains(a) {
-			return false
-		}
-	}
-	return true
+	return !slices.ContainsFunc(specialPurposePrefixes[:], func(p netip.Prefix) bool { return p.Contains(a) })
 }

@@ -289,7 +289,8 @@ func (q *serverQueue) priorityForSpareSlot() Priority {
 
 // remove deletes the waiter with the given channel from the queue, if it is still there.
 func (q *serverQueue) remove(priority Priority, ready chan struct{}) {
-	if i := slices.IndexFunc(q.waitersByPriority[priority], func(w *waiter) bool { return w.ready == ready }); i >= 0 {
+	isWaiter := func(w *waiter) bool { return w.ready == ready }
+	if i := slices.IndexFunc(q.waitersByPriority[priority], isWaiter); i >= 0 {
 		q.waitersByPriority[priority] = slices.Delete(q.waitersByPriority[priority], i, i+1)
 		q.numWaiting--
 	}

@@ -12,7 +12,6 @@ import (
 	"sync/atomic"
 
 	"github.com/miekg/dns"
-	"golang.org/x/sync/errgroup"
 
 	"authd/zone"
 )
@@ -139,23 +138,15 @@ func (p *Prober) Trace(ctx context.Context, r TraceRequest) ([]Trace, error) {
 	}
 	ctx, _, release := ensureBudget(ctx)
 	defer release()
-	w := &traceSession{prober: p, TraceRequest: r, failuresByServer: map[netip.Addr]int{}, wildcardProbes: map[wildcardProbeKey]*wildcardProbe{}}
-	traces := make([]Trace, len(r.Questions))
+	s := &traceSession{prober: p, TraceRequest: r, failuresByServer: map[netip.Addr]int{}, wildcardProbes: map[wildcardProbeKey]*wildcardProbe{}}
 	if len(r.Questions) > 1 {
-		_, _ = w.zoneToQuery(ctx, r.Questions[0]) // warm the cache; most questions share a zone
+		_, _ = s.zoneToQuery(ctx, r.Questions[0]) // warm the cache; most questions share a zone
 	}
-	var group errgroup.Group
-	group.SetLimit(maxParallelQueries)
-	for i, q := range r.Questions {
-		group.Go(func() error {
-			tr := &questionTracer{traceSession: w}
-			tr.queriesLeft.Store(maxQueriesPerQuestion)
-			traces[i] = tr.trace(ctx, q)
-			return nil
-		})
-	}
-	_ = group.Wait() // always nil
-	return traces, nil
+	return parallelMap(r.Questions, func(q zone.Question) Trace {
+		tr := &questionTracer{traceSession: s}
+		tr.queriesLeft.Store(maxQueriesPerQuestion)
+		return tr.trace(ctx, q)
+	}), nil
 }
 
 // validateQuestion returns an error if q is incomplete or asks for the delegation of the root.
@@ -180,12 +171,12 @@ type traceSession struct {
 }
 
 // zoneToQuery is like [Prober.zoneToQuery], but uses the request's ZoneHint where it applies.
-func (w *traceSession) zoneToQuery(ctx context.Context, q zone.Question) (*zoneServers, error) {
-	isInHint := w.ZoneHint != "" && q.Name.In(w.ZoneHint) && !isParentSideType(q.Type)
+func (s *traceSession) zoneToQuery(ctx context.Context, q zone.Question) (*zoneServers, error) {
+	isInHint := s.ZoneHint != "" && q.Name.In(s.ZoneHint) && !isParentSideType(q.Type)
 	if isInHint && !isPrivateQuestion(q) && startZone(ctx, q) == nil {
-		return w.prober.enclosingZone(ctx, w.ZoneHint) // its servers refer to any child zone
+		return s.prober.enclosingZone(ctx, s.ZoneHint) // its servers refer to any child zone
 	}
-	return w.prober.zoneToQuery(ctx, q)
+	return s.prober.zoneToQuery(ctx, q)
 }
 
 // maxFailuresPerServer is the number of unanswered queries after which a trace skips a server. One
@@ -230,7 +221,9 @@ func (tr *questionTracer) traceAt(ctx context.Context, z *zoneServers, q zone.Qu
 	followedHops := map[string][]ServerView{} // so that a hop shared by several servers is followed once
 	for _, a := range answers {
 		if !a.isUsable() {
-			if reason := a.failureReason(); !slices.Contains(t.ServerFailures, reason) && !(answered && errors.Is(a.err, errNoRoute)) && a.hasPublicServer() == public {
+			reason := a.failureReason()
+			isHarmless := answered && errors.Is(a.err, errNoRoute)
+			if !isHarmless && a.hasPublicServer() == public && !slices.Contains(t.ServerFailures, reason) {
 				t.ServerFailures = append(t.ServerFailures, reason)
 			}
 			continue
@@ -342,7 +335,8 @@ func (tr *questionTracer) queryAndDetectWildcard(ctx context.Context, s server, 
 	}
 	a := responseParser{q, apex, visited, tr.UnqueriedZones, tr.prober}.parse(m)
 	a.server, a.view.Server = s, s.String()
-	if tr.DetectWildcards && a.isUsable() && len(visited) == 0 && a.hasRecords() && !a.view.FromWildcardOrDNAME && q.Name != apex {
+	mayBeWildcard := a.isUsable() && a.hasRecords() && !a.view.FromWildcardOrDNAME && q.Name != apex
+	if tr.DetectWildcards && len(visited) == 0 && mayBeWildcard {
 		b := tr.probeWildcard(ctx, s, apex, q)
 		if b.queryErr != nil {
 			return answer{server: s, err: fmt.Errorf("wildcard probe: %w", b.queryErr)}

@@ -32,6 +32,8 @@ import (
 // failures, and this way the next leader backs off as long as the current one.
 
 const (
+	// certActor names the job in the audit log.
+	certActor = "certificate-renewal"
 	// certCheckInterval is how often the leader checks whether the certificate is due for renewal.
 	certCheckInterval = 5 * time.Second
 	// certAttemptTimeout limits one attempt to obtain a certificate.
@@ -207,12 +209,13 @@ func (c *certRenewer) requestCertificate(cert Certificate, ca string, apex zone.
 	ctx, cancel := context.WithTimeout(c.term.ctx, certAttemptTimeout)
 	defer cancel()
 	var challenges []zone.RRset
-	reply, err := c.term.ObtainCertificate(ctx, CertificateRequest{CA: ca, Names: names, PublishChallenges: func(ctx context.Context, texts map[string]string) (err error) {
+	publish := func(ctx context.Context, texts map[string]string) (err error) {
 		if challenges, err = acmeChallengeRRsets(texts); err == nil {
 			err = c.publishChallenges(ctx, apex, challenges)
 		}
 		return err
-	}})
+	}
+	reply, err := c.term.ObtainCertificate(ctx, CertificateRequest{CA: ca, Names: names, PublishChallenges: publish})
 	if err != nil {
 		cert.LastError = strings.ToValidUTF8(err.Error()[:min(len(err.Error()), maxCertErrorLen)], "")
 		cert.NextAttemptAt = max(cert.NextAttemptAt, c.term.Now().Add(reply.RetryAfter).Unix())
@@ -260,7 +263,7 @@ func acmeChallengeRRsets(texts map[string]string) (list []zone.RRset, err error)
 // publishChallenges publishes the challenge records and waits until all nodes and secondaries serve
 // them.
 func (c *certRenewer) publishChallenges(ctx context.Context, apex zone.Name, challenges []zone.RRset) error {
-	index, err := c.propose(state.SetRecords{PlatformApex: apex, RRsets: challenges})
+	index, err := c.term.commit(cluster.Actor{ID: certActor}, state.SetRecords{PlatformApex: apex, RRsets: challenges})
 	if err != nil {
 		return err
 	}
@@ -309,18 +312,7 @@ func (c *certRenewer) storeCertificate(cert Certificate, others ...state.Command
 	if err != nil {
 		return err
 	}
-	_, err = c.propose(append([]state.Command{nodes.PutSecret{Secret: sealed, Replace: true}}, others...)...)
+	commands := append([]state.Command{nodes.PutSecret{Secret: sealed, Replace: true}}, others...)
+	_, err = c.term.commit(cluster.Actor{ID: certActor}, commands...)
 	return err
-}
-
-func (c *certRenewer) propose(commands ...state.Command) (index uint64, err error) {
-	ctx, cancel := context.WithTimeout(c.term.ctx, proposeTimeout)
-	defer cancel()
-	results, index, err := c.term.Node.Propose(ctx, cluster.Actor{ID: "certificate-renewal"}, commands...)
-	for _, r := range results {
-		if err == nil && r.Rejection != nil {
-			err = r.Rejection
-		}
-	}
-	return index, err
 }

@@ -1,6 +1,7 @@
 package leader
 
 import (
+	"cmp"
 	"context"
 	"errors"
 	"io"
@@ -16,7 +17,6 @@ import (
 
 	"authd/cluster"
 	"authd/cluster/fairqueue"
-	"authd/cluster/keyring"
 	"authd/cluster/state"
 	"authd/cluster/state/nodes"
 	"authd/cluster/state/platform"
@@ -38,16 +38,12 @@ type Node interface {
 	SetLeaderJobs(l cluster.LeaderJobs)
 }
 
-var _ Node = (*cluster.Node)(nil)
-
 // ServingNodes is the part of [cluster.ServingNodes] that the leader's jobs use. See that type for
 // the contracts.
 type ServingNodes interface {
 	List() []cluster.Member
 	ConfirmApplied(ctx context.Context, m cluster.Member, index uint64) (server string, err error)
 }
-
-var _ ServingNodes = (*cluster.ServingNodes)(nil)
 
 // Keyring is the part of [keyring.Keyring] that the leader's jobs use. See that type for the
 // contracts.
@@ -58,8 +54,6 @@ type Keyring interface {
 	OpenSecret(name string) ([]byte, error)
 	SealSecret(name string, plain []byte) (nodes.Secret, error)
 }
-
-var _ Keyring = (*keyring.Keyring)(nil)
 
 // Config configures a [Leader]. All fields are required unless noted otherwise.
 type Config struct {
@@ -123,8 +117,6 @@ type Leader struct {
 	checkCounts        [numCheckResults]atomic.Uint64
 }
 
-var _ cluster.LeaderJobs = (*Leader)(nil)
-
 // New returns a Leader and registers it with cfg.Node.
 func New(cfg Config) (*Leader, error) {
 	switch {
@@ -143,9 +135,7 @@ func New(cfg Config) (*Leader, error) {
 	case cfg.Random == nil:
 		return nil, errors.New("creating leader: Random is not set")
 	}
-	if cfg.MaxRoundInterval == 0 {
-		cfg.MaxRoundInterval = defaultMaxRoundInterval
-	}
+	cfg.MaxRoundInterval = cmp.Or(cfg.MaxRoundInterval, defaultMaxRoundInterval)
 	l := &Leader{cfg: cfg}
 	cfg.Node.SetLeaderJobs(l)
 	return l, nil
@@ -232,14 +222,35 @@ func (t *term) repeat(round func(state.State) time.Duration) {
 				continue
 			}
 			due := time.After(min(max(delay, t.minRoundInterval), t.MaxRoundInterval))
-			t.sleep(minIdlePause)
-			select {
-			case <-changed:
-			case <-due:
-			case <-t.ctx.Done():
-			}
+			waitForChange(t.ctx, changed, due)
 		}
 	})
+}
+
+// waitForChange waits for minIdlePause, and then for either channel.
+func waitForChange(ctx context.Context, changed <-chan struct{}, due <-chan time.Time) {
+	select {
+	case <-time.After(minIdlePause):
+	case <-ctx.Done():
+	}
+	select {
+	case <-changed:
+	case <-due:
+	case <-ctx.Done():
+	}
+}
+
+// commit proposes commands as one log entry, and returns its index. A rejection is an error.
+func (t *term) commit(actor cluster.Actor, commands ...state.Command) (uint64, error) {
+	ctx, cancel := context.WithTimeout(t.ctx, proposeTimeout)
+	defer cancel()
+	results, index, err := t.Node.Propose(ctx, actor, commands...)
+	for _, r := range results {
+		if err == nil && r.Rejection != nil {
+			err = r.Rejection
+		}
+	}
+	return index, err
 }
 
 // propose proposes commands as one log entry. It returns nil if there are none, or if the entry may
@@ -280,8 +291,8 @@ type leaderRequestKind uint8
 const (
 	requestVerify          leaderRequestKind = 1 // check the domain now
 	requestDNSCheckSoon    leaderRequestKind = 2 // check the domain soon
-	requestWebhookAttempts leaderRequestKind = 4 // get a webhook's recent deliveries
-	requestSecondaryStates leaderRequestKind = 5 // get the secondaries' serials
+	requestWebhookAttempts leaderRequestKind = 3 // get a webhook's recent deliveries
+	requestSecondaryStates leaderRequestKind = 4 // get the secondaries' serials
 )
 
 // HandleLeaderCall implements [cluster.LeaderJobs]. It serves a request from another node.

@@ -120,9 +120,7 @@ func (pc *parentChecker) run() {
 			}
 			pc.commitZoneStatus(pc.term.Now())
 		}
-		select {
-		case <-time.After(dueParentChecksPollInterval):
-		case <-pc.term.ctx.Done():
+		if !pc.term.sleep(dueParentChecksPollInterval) {
 			return
 		}
 	}
@@ -164,7 +162,7 @@ func (pc *parentChecker) recordCheck(c ParentCheck, now time.Time) {
 	if z == nil {
 		return // the zone was removed during the check
 	}
-	z.nextCheckAt = now.Add(parentCheckInterval - parentCheckInterval/5 + pc.randomDurationBelow(2*parentCheckInterval/5))
+	z.nextCheckAt = now.Add(4*parentCheckInterval/5 + pc.randomDurationBelow(2*parentCheckInterval/5))
 	z.health.recordCheck(c, now)
 	if c.Status == ParentStatusUnknown {
 		if z.unansweredReason == "" {
@@ -175,7 +173,8 @@ func (pc *parentChecker) recordCheck(c ParentCheck, now time.Time) {
 	}
 	z.unansweredReason, z.confirmedDifferences = "", nil
 	for _, d := range c.Differences {
-		if slices.ContainsFunc(z.lastAnsweredCheck.Differences, func(b ParentDifference) bool { return b.Kind == d.Kind && b.Name == d.Name }) {
+		isSame := func(b ParentDifference) bool { return b.Kind == d.Kind && b.Name == d.Name }
+		if slices.ContainsFunc(z.lastAnsweredCheck.Differences, isSame) {
 			z.confirmedDifferences = append(z.confirmedDifferences, d)
 		}
 	}

@@ -151,7 +151,8 @@ func (c *ParentCheck) compareDelegation(st state.State, servers []zone.ParentSer
 	for _, s := range hosts {
 		name, want := s.name, formatAddresses(s.addresses)
 		if s.required {
-			addDifference(DifferenceMissing, name, count(func(s zone.ParentServer) bool { return delegates(s) && !slices.Contains(s.NS, name) }),
+			n := count(func(s zone.ParentServer) bool { return delegates(s) && !slices.Contains(s.NS, name) })
+			addDifference(DifferenceMissing, name, n,
 				"this name server is missing from the delegation", c.glueMismatchRemedy(st, view, s, nil, "add it, with "+want))
 		}
 		var parentGlue []netip.Addr
@@ -178,35 +179,35 @@ func (c *ParentCheck) compareDelegation(st state.State, servers []zone.ParentSer
 			if _, ok := st.PlatformConfig().NameServer(name.FirstLabel()); ok && name.Parent() == c.Zone {
 				text = "this name server is in the delegation, but the nodes are hidden primaries"
 			}
-			addDifference(DifferenceExtra, name, count(func(s zone.ParentServer) bool { return slices.Contains(s.NS, name) }), text, "delete it")
+			n := count(func(s zone.ParentServer) bool { return slices.Contains(s.NS, name) })
+			addDifference(DifferenceExtra, name, n, text, "delete it")
 		}
 	}
 }
 
 // An expectedNameServer is a name server that the parent of a platform zone may list.
 type expectedNameServer struct {
-	name                 zone.Name
-	addresses            []netip.Addr
-	required             bool   // the parent must list it
-	changeAddressCommand string // the command that changes its address
+	name      zone.Name
+	addresses []netip.Addr
+	required  bool // the parent must list it
 }
 
 // expectedNameServers returns the cluster's public name servers and the secondaries that are not
 // being removed. A secondary is required in the parent zone once it is in the zone's own NS
 // records.
 func expectedNameServers(st state.State, apex zone.Name) (servers []expectedNameServer) {
-	add := func(label string, addresses []netip.Addr, required bool, moveCommand string) {
+	add := func(label string, addresses []netip.Addr, required bool) {
 		if name, err := apex.Child(label); err == nil {
 			// An invalid name is not served either.
-			servers = append(servers, expectedNameServer{name, addresses, required, moveCommand})
+			servers = append(servers, expectedNameServer{name, addresses, required})
 		}
 	}
 	for s := range st.PlatformConfig().PublicServers() {
-		add(s.Label, s.Addresses, true, "authd nameserver set")
+		add(s.Label, s.Addresses, true)
 	}
 	for s := range st.PlatformConfig().Secondaries() {
 		if s.DeletingSince == 0 {
-			add(s.Name, s.Addresses, st.PlatformConfig().IsInNSRRset(s, apex), "authd nameserver set")
+			add(s.Name, s.Addresses, st.PlatformConfig().IsInNSRRset(s, apex))
 		}
 	}
 	return servers
@@ -227,11 +228,7 @@ func formatAddresses(addrs []netip.Addr) string {
 		return "no address"
 	}
 	sorted := slices.SortedFunc(slices.Values(addrs), netip.Addr.Compare)
-	texts := make([]string, len(sorted))
-	for i, a := range sorted {
-		texts[i] = a.String()
-	}
-	return strings.Join(texts, " ")
+	return strings.Trim(fmt.Sprint(sorted), "[]")
 }
 
 // findLameServers adds a difference for each configured address at which a foreign server answers,
@@ -247,7 +244,7 @@ func (c *ParentCheck) findLameServers(st state.State, hosts []zone.ParentHost) {
 				c.UnreachableServers = append(c.UnreachableServers, unreachableServer{name, h.Address})
 				c.Notes = append(c.Notes, fmt.Sprintf("%s (%s) did not respond to this node, but may be reachable from elsewhere: %s", h.Address, name.Host(), oneLine(h.QueryProblem)))
 			} else if err := checkOwnServer(st, c.Zone, h); err != nil {
-				c.Differences = append(c.Differences, ParentDifference{DifferenceLame, name, err.Error(), "no change at the registrar; check which server responds at that address, or change the address with " + s.changeAddressCommand})
+				c.Differences = append(c.Differences, ParentDifference{DifferenceLame, name, err.Error(), "no change at the registrar; check which server responds at that address, or change the address with authd nameserver set"})
 			}
 		}
 	}

@@ -128,11 +128,12 @@ func (c *ParentCheck) compareDS(st state.State, servers []zone.ParentServer, vie
 		c.Detail = "the zone is signed, but do not add a DS record yet: " + notReady.Error()
 	case st.PlatformConfig().NodesHidden():
 		c.DS = []string{wantDS}
+		isPublished := slices.ContainsFunc(servers, func(s zone.ParentServer) bool {
+			return slices.ContainsFunc(s.DS, func(ds string) bool { return dsKeyID(ds) == dsKeyID(wantDS) })
+		})
 		if numWithDS == 0 {
 			c.Detail = "the zone is signed, but resolvers do not validate it yet; at the registrar, add DS " + wantDS
-		} else if numWithDS > numAllStale && !slices.ContainsFunc(servers, func(s zone.ParentServer) bool {
-			return slices.ContainsFunc(s.DS, func(ds string) bool { return dsKeyID(ds) == dsKeyID(wantDS) })
-		}) {
+		} else if numWithDS > numAllStale && !isPublished {
 			c.Detail = "a DNSSEC key rollover is in progress. Keep the old key for two more days, and replace the old DS record with DS " + wantDS
 		}
 	case numWithDS > numAllStale:
@@ -205,7 +206,8 @@ func checkHostSigned(s *platform.Secondary, h zone.ParentHost, now time.Time) er
 // zone.
 func (w *secondaryWatcher) checkSignatures(st state.State, sec *platform.Secondary, apex zone.Name) error {
 	now := w.term.Now()
-	if _, isSigned := st.PlatformConfig().DNSSECSigningSecondary(); !isSigned || w.term.QueryZoneHost == nil || dsCachedUntil(st, apex, now).IsZero() {
+	_, isSigned := st.PlatformConfig().DNSSECSigningSecondary()
+	if !isSigned || w.term.QueryZoneHost == nil || dsCachedUntil(st, apex, now).IsZero() {
 		return nil
 	}
 	for _, a := range sec.Addresses {
@@ -299,14 +301,17 @@ func (pc *parentChecker) parentStatusChanges(st state.State) (list []platform.Re
 	_, isSigned := st.PlatformConfig().DNSSECSigningSecondary()
 	for apex, z := range pc.historyByZone {
 		p, ok := st.PlatformConfig().ZoneByApex(apex)
-		if !ok || z.unansweredReason != "" || z.lastAnsweredCheck.Status != ParentStatusSame && z.lastAnsweredCheck.Status != ParentStatusDiffers {
+		check := &z.lastAnsweredCheck
+		wasCompared := check.Status == ParentStatusSame || check.Status == ParentStatusDiffers
+		if !ok || z.unansweredReason != "" || !wasCompared {
 			continue
 		}
-		_, hasUnsigned := findUnsignedServer(st, apex, z.lastAnsweredCheck.Servers)
-		ds := slices.ContainsFunc(z.lastAnsweredCheck.Servers, func(s zone.ParentServer) bool { return len(s.DS) > 0 })
+		_, hasUnsigned := findUnsignedServer(st, apex, check.Servers)
+		ds := slices.ContainsFunc(check.Servers, func(s zone.ParentServer) bool { return len(s.DS) > 0 })
 		_, resolved := pc.resolvedZones.Load(apex)
-		status := platform.RecordParentStatus{Apex: apex, HasDS: isSigned && ds, AllServersSign: isSigned && st.PlatformConfig().NodesHidden() && !hasUnsigned, Resolvable: z.lastAnsweredCheck.resolvable || resolved}
-		if status.HasDS != p.HasDS || status.AllServersSign != (p.AllServersSignSince != 0) || status.Resolvable && !p.HasEverResolved {
+		status := platform.RecordParentStatus{Apex: apex, HasDS: isSigned && ds, AllServersSign: isSigned && st.PlatformConfig().NodesHidden() && !hasUnsigned, Resolvable: check.resolvable || resolved}
+		signingChanged := status.HasDS != p.HasDS || status.AllServersSign != (p.AllServersSignSince != 0)
+		if signingChanged || status.Resolvable && !p.HasEverResolved {
 			list = append(list, status)
 		}
 	}

@@ -2,12 +2,10 @@ package leader
 
 import (
 	"cmp"
-	"context"
 	"errors"
 	"slices"
 	"time"
 
-	"authd/cluster"
 	"authd/cluster/state"
 	"authd/cluster/state/platform"
 	"authd/zone"
@@ -165,17 +163,9 @@ func (pc *parentChecker) commitZoneStatus(now time.Time) {
 		if c.Unresolvable {
 			pc.term.Logger.Error("platform zone is unresolvable; the keys in it cannot sign", "zone", c.Apex.Host())
 		}
-		pc.proposeZoneStatus(c.Apex, c)
+		pc.term.propose(ActorDNSChecks, c)
 	}
 	for _, c := range pc.parentStatusChanges(st) {
-		pc.proposeZoneStatus(c.Apex, c)
-	}
-}
-
-func (pc *parentChecker) proposeZoneStatus(apex zone.Name, c state.Command) {
-	ctx, cancel := context.WithTimeout(pc.term.ctx, proposeTimeout)
-	defer cancel()
-	if _, _, err := pc.term.Node.Propose(ctx, cluster.Actor{ID: ActorDNSChecks}, c); err != nil && pc.term.ctx.Err() == nil {
-		pc.term.Logger.Warn("platform zone status was not committed; the leader will retry", "zone", apex.Host(), "error", err)
+		pc.term.propose(ActorDNSChecks, c)
 	}
 }

@@ -104,7 +104,8 @@ func (l *Leader) queryAddressesMissingFromGlue(ctx context.Context, st state.Sta
 	var unlisted []netip.Addr
 	add := func(addresses []netip.Addr) {
 		for _, a := range addresses {
-			if !slices.Contains(unlisted, a) && !slices.ContainsFunc(view.Hosts, func(h zone.ParentHost) bool { return h.Address == a }) {
+			isQueried := func(h zone.ParentHost) bool { return h.Address == a }
+			if !slices.Contains(unlisted, a) && !slices.ContainsFunc(view.Hosts, isQueried) {
 				unlisted = append(unlisted, a)
 			}
 		}
@@ -137,7 +138,8 @@ func (c *ParentCheck) glueMismatchRemedy(st state.State, view *zone.ParentView, 
 		}
 	}
 	for _, a := range glue {
-		if slices.ContainsFunc(view.Hosts, func(h zone.ParentHost) bool { return h.Address == a && isOwnServer(st, c.Zone, h) }) {
+		isServing := func(h zone.ParentHost) bool { return h.Address == a && isOwnServer(st, c.Zone, h) }
+		if slices.ContainsFunc(view.Hosts, isServing) {
 			working = append(working, a)
 		}
 	}
@@ -145,8 +147,8 @@ func (c *ParentCheck) glueMismatchRemedy(st state.State, view *zone.ParentView, 
 	case len(broken) == 0:
 		return defaultRemedy
 	case len(glue) > 0 && len(working) == len(glue):
-		return fmt.Sprintf("no change at the registrar; authd responds at %s but not at %s, so correct the address in authd: %s %s %s",
-			formatAddresses(glue), formatAddresses(broken), s.changeAddressCommand, s.name.FirstLabel(), formatAddresses(glue))
+		return fmt.Sprintf("no change at the registrar; authd responds at %s but not at %s, so correct the address in authd: authd nameserver set %s %s",
+			formatAddresses(glue), formatAddresses(broken), s.name.FirstLabel(), formatAddresses(glue))
 	}
-	return fmt.Sprintf("no change at the registrar yet, because authd does not respond at %s; start the server at that address, or correct the address with %s", formatAddresses(broken), s.changeAddressCommand)
+	return fmt.Sprintf("no change at the registrar yet, because authd does not respond at %s; start the server at that address, or correct the address with authd nameserver set", formatAddresses(broken))
 }

@@ -9,6 +9,8 @@ import (
 	"sync"
 	"time"
 
+	"golang.org/x/sync/errgroup"
+
 	"authd/cluster"
 	"authd/cluster/state"
 	"authd/cluster/state/platform"
@@ -90,7 +92,7 @@ func (s SecondaryState) IsRejectingZone(now int64) bool {
 // hasChange reports whether the secondary has a change that was made at the given cluster time. The
 // serial argument is the zone's serial on the calling node.
 func (s SecondaryState) hasChange(at int64, serial uint32) bool {
-	return s.Zone != zone.CatalogName && s.Serial != 0 && int32(serial-s.Serial) <= 0 || s.SyncedUntil > at
+	return s.Zone != zone.CatalogName && s.Serial != 0 && !isLaterSerial(serial, s.Serial) || s.SyncedUntil > at
 }
 
 // A secondaryMonitor runs a secondaryWatcher for each secondary during one term.
@@ -98,26 +100,26 @@ type secondaryMonitor struct {
 	term *term
 
 	mu       sync.Mutex // guards watchers and their contents
-	watchers map[secondaryAtAddresses]*secondaryWatcher
+	watchers map[secondarySite]*secondaryWatcher
 }
 
-// A secondaryAtAddresses identifies a secondary at one set of addresses. A secondary that is moving
+// A secondarySite identifies a secondary at one set of addresses. A secondary that is moving
 // has two sites.
-type secondaryAtAddresses struct{ name, addresses string }
+type secondarySite struct{ name, addresses string }
 
-func secondaryAtAddressesOf(s *platform.Secondary) secondaryAtAddresses {
-	return secondaryAtAddresses{s.Name, fmt.Sprint(s.Addresses)}
+func siteOf(s *platform.Secondary) secondarySite {
+	return secondarySite{s.Name, fmt.Sprint(s.Addresses)}
 }
 
-// secondariesByAddresses returns all secondaries by site. One that is moving also appears as a new
+// secondariesBySite returns all secondaries by site. One that is moving also appears as a new
 // secondary at its future addresses.
-func secondariesByAddresses(st state.State) map[secondaryAtAddresses]*platform.Secondary {
-	bySite := make(map[secondaryAtAddresses]*platform.Secondary)
+func secondariesBySite(st state.State) map[secondarySite]*platform.Secondary {
+	bySite := make(map[secondarySite]*platform.Secondary)
 	for sec := range st.PlatformConfig().Secondaries() {
 		if moved, ok := sec.AtPendingAddresses(); ok {
-			bySite[secondaryAtAddressesOf(&moved)] = &moved
+			bySite[siteOf(&moved)] = &moved
 		}
-		bySite[secondaryAtAddressesOf(sec)] = sec
+		bySite[siteOf(sec)] = sec
 	}
 	return bySite
 }
@@ -126,7 +128,7 @@ func secondariesByAddresses(st state.State) map[secondaryAtAddresses]*platform.S
 // it.
 type secondaryWatcher struct {
 	*secondaryMonitor
-	secondaryAtAddresses
+	secondarySite
 	zones map[zone.Name]*secondaryZone
 	delegatedZoneSync
 
@@ -166,17 +168,17 @@ type secondaryZone struct {
 }
 
 func newSecondaryMonitor(t *term) *secondaryMonitor {
-	return &secondaryMonitor{term: t, watchers: make(map[secondaryAtAddresses]*secondaryWatcher)}
+	return &secondaryMonitor{term: t, watchers: make(map[secondarySite]*secondaryWatcher)}
 }
 
 // run starts a watcher for each new secondary site, until the term ends.
 func (s *secondaryMonitor) run() {
 	for {
 		changed := s.term.Node.StateChanged()
-		for site := range secondariesByAddresses(s.term.Node.State()) {
+		for site := range secondariesBySite(s.term.Node.State()) {
 			s.mu.Lock()
 			if s.watchers[site] == nil {
-				w := &secondaryWatcher{secondaryMonitor: s, secondaryAtAddresses: site, zones: make(map[zone.Name]*secondaryZone)}
+				w := &secondaryWatcher{secondaryMonitor: s, secondarySite: site, zones: make(map[zone.Name]*secondaryZone)}
 				s.watchers[site] = w
 				s.term.wg.Go(w.run)
 			}
@@ -198,7 +200,7 @@ func (w *secondaryWatcher) run() {
 	for {
 		changed := w.term.Node.StateChanged()
 		st := w.term.Node.State()
-		sec, ok := secondariesByAddresses(st)[w.secondaryAtAddresses]
+		sec, ok := secondariesBySite(st)[w.secondarySite]
 		if !ok {
 			if w.unregisterIfRemoved() {
 				return
@@ -224,16 +226,23 @@ func (w *secondaryWatcher) run() {
 func (w *secondaryWatcher) unregisterIfRemoved() bool {
 	w.mu.Lock()
 	defer w.mu.Unlock()
-	if _, ok := secondariesByAddresses(w.term.Node.State())[w.secondaryAtAddresses]; ok {
+	if _, ok := secondariesBySite(w.term.Node.State())[w.secondarySite]; ok {
 		return false
 	}
-	delete(w.watchers, w.secondaryAtAddresses)
+	delete(w.watchers, w.secondarySite)
 	return true
+}
+
+// isLaterSerial reports whether a follows b in serial number arithmetic (RFC 1982, section 3.2).
+func isLaterSerial(a, b uint32) bool { return int32(a-b) > 0 }
+
+func (w *secondaryWatcher) maxPollInterval() time.Duration {
+	return max(maxSerialPollInterval, w.term.minRoundInterval)
 }
 
 // nextPollTime returns the time at which the next zone is due to be polled.
 func (w *secondaryWatcher) nextPollTime() time.Time {
-	earliest := w.term.Now().Add(max(maxSerialPollInterval, w.term.minRoundInterval))
+	earliest := w.term.Now().Add(w.maxPollInterval())
 	switch {
 	case w.catalogUnreachable || len(w.staleZones) == 0:
 	case len(w.zonesLeftInPass) > 0:
@@ -298,7 +307,7 @@ func (z *secondaryZone) setPrimarySerial(st state.State, p platform.ZoneSerial, 
 		z.BehindSince, z.awaitedAt = 0, 0
 		return false
 	}
-	if z.Serial != 0 && int32(z.awaitedSerial-z.Serial) <= 0 {
+	if z.Serial != 0 && !isLaterSerial(z.awaitedSerial, z.Serial) {
 		z.SyncedUntil = max(z.SyncedUntil, z.awaitedAt)
 		z.awaitedAt = 0
 	}
@@ -314,28 +323,24 @@ func (z *secondaryZone) setPrimarySerial(st state.State, p platform.ZoneSerial, 
 	return wasCurrent
 }
 
-// isBehind reports whether the secondary's serial is older than the nodes' (RFC 1982, section 3.2).
-func (z *secondaryZone) isBehind() bool { return z.Serial == 0 || int32(z.PrimarySerial-z.Serial) > 0 }
+// isBehind reports whether the secondary's serial is older than the nodes'.
+func (z *secondaryZone) isBehind() bool {
+	return z.Serial == 0 || isLaterSerial(z.PrimarySerial, z.Serial)
+}
 
 // waitForAllNodes waits until all serving nodes have applied index, and reports whether they did so
 // in time. A secondary that queried a lagging node would conclude that it is up to date.
 func (w *secondaryWatcher) waitForAllNodes(index uint64) bool {
 	ctx, cancel := context.WithTimeout(w.term.ctx, secondaryQueryTimeout)
 	defer cancel()
-	var wg sync.WaitGroup
-	missing := make(chan struct{}, 1)
+	var group errgroup.Group
 	for _, member := range w.term.Serving.List() {
-		wg.Go(func() {
-			if _, err := w.term.Serving.ConfirmApplied(ctx, member, index); err != nil {
-				select {
-				case missing <- struct{}{}:
-				default:
-				}
-			}
+		group.Go(func() error {
+			_, err := w.term.Serving.ConfirmApplied(ctx, member, index)
+			return err
 		})
 	}
-	wg.Wait()
-	return len(missing) == 0
+	return group.Wait() == nil
 }
 
 // checkZone notifies the secondary if it is behind, and polls its serial.
@@ -387,9 +392,9 @@ func (w *secondaryWatcher) checkZone(st state.State, sec *platform.Secondary, p 
 	}
 	if z.isBehind() || err != nil {
 		z.nextPollAt = now.Add(z.pollBackoff)
-		z.pollBackoff = min(max(2*z.pollBackoff, minSerialPollInterval), max(maxSerialPollInterval, w.term.minRoundInterval))
+		z.pollBackoff = min(max(2*z.pollBackoff, minSerialPollInterval), w.maxPollInterval())
 	} else {
-		z.nextPollAt = now.Add(max(maxSerialPollInterval, w.term.minRoundInterval))
+		z.nextPollAt = now.Add(w.maxPollInterval())
 		z.pollBackoff = minSerialPollInterval
 	}
 	w.mu.Unlock()
@@ -402,7 +407,7 @@ func (w *secondaryWatcher) checkZone(st state.State, sec *platform.Secondary, p 
 // secondary, which would otherwise never transfer the zone again.
 func (w *secondaryWatcher) raiseSerialIfAhead(z *secondaryZone, apex zone.Name, serial uint32) {
 	ours, ok := w.term.Node.State().PlatformConfig().SerialOf(apex)
-	if !ok || int32(serial-ours) <= 0 {
+	if !ok || !isLaterSerial(serial, ours) {
 		z.serialAheadOfPrimary = 0
 		return
 	}
@@ -418,13 +423,8 @@ func (w *secondaryWatcher) raiseSerialIfAhead(z *secondaryZone, apex zone.Name, 
 func (w *secondaryWatcher) propose(c state.Command) { w.proposeIf(state.Precondition{}, c) }
 
 func (w *secondaryWatcher) proposeIf(condition state.Precondition, c state.Command) {
-	ctx, cancel := context.WithTimeout(w.term.ctx, proposeTimeout)
-	defer cancel()
-	results, _, err := w.term.Node.Propose(ctx, cluster.Actor{ID: "secondary-monitor", Precondition: condition}, c)
-	switch {
-	case err != nil && w.term.ctx.Err() == nil:
-		w.term.Logger.Warn("change to a secondary was not committed; the leader will retry", "secondary", w.name, "error", err)
-	case err == nil && results[0].Rejection != nil:
-		w.term.Logger.Warn("change to a secondary was rejected", "secondary", w.name, "reason", results[0].Rejection.Message)
+	_, err := w.term.commit(cluster.Actor{ID: "secondary-monitor", Precondition: condition}, c)
+	if err != nil && w.term.ctx.Err() == nil {
+		w.term.Logger.Warn("change to a secondary not confirmed; the leader will retry", "secondary", w.name, "error", err)
 	}
 }

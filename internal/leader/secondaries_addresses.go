@@ -24,23 +24,11 @@ var ErrNoAnswer = errors.New("no response")
 // first family, and only the second counts. In any other case all addresses count, because an
 // unreachable one may belong to a separate server with an older copy.
 func effectiveAddresses(addresses []netip.Addr, isUnreachable func(netip.Addr) bool) []netip.Addr {
-	var reachable, unreachable [2]int // counts for IPv4 and IPv6
-	family := func(a netip.Addr) int {
-		if a.Is4() {
-			return 0
-		}
-		return 1
-	}
-	for _, a := range addresses {
-		if isUnreachable(a) {
-			unreachable[family(a)]++
-		} else {
-			reachable[family(a)]++
-		}
-	}
-	for fam := range reachable {
-		if reachable[fam] > 0 && unreachable[fam] == 0 && reachable[1-fam] == 0 {
-			return slices.DeleteFunc(slices.Clone(addresses), func(a netip.Addr) bool { return family(a) != fam })
+	reachable := slices.DeleteFunc(slices.Clone(addresses), isUnreachable)
+	for _, isOtherFamily := range []func(netip.Addr) bool{netip.Addr.Is4, netip.Addr.Is6} {
+		family := slices.DeleteFunc(slices.Clone(addresses), isOtherFamily)
+		if len(family) > 0 && slices.Equal(family, reachable) {
+			return family
 		}
 	}
 	return addresses
@@ -82,25 +70,20 @@ func (w *secondaryWatcher) querySerials(sec *platform.Secondary, apex zone.Name)
 	return results
 }
 
-// queryOldestSerial returns the oldest serial of apex among the secondary's addresses. It fails if
-// any of the queries fails.
-func (w *secondaryWatcher) queryOldestSerial(sec *platform.Secondary, apex zone.Name) (uint32, error) {
-	return oldestSerial(w.querySerials(sec, apex))
-}
-
+// oldestSerial returns the oldest serial in results, or the first error.
 func oldestSerial(results []serialResult) (serial uint32, err error) {
 	for i, r := range results {
 		if r.err != nil {
 			return 0, r.err
 		}
-		if i == 0 || int32(serial-r.serial) > 0 {
+		if i == 0 || isLaterSerial(serial, r.serial) {
 			serial = r.serial
 		}
 	}
 	return serial, nil
 }
 
-// queryEffectiveSerial is like queryOldestSerial, but uses only the addresses that count. It stores
+// queryEffectiveSerial returns the oldest serial at the addresses that count. It stores
 // those in w.effectiveAddrs, and returns the errors of the others in ignored.
 func (w *secondaryWatcher) queryEffectiveSerial(sec *platform.Secondary, apex zone.Name) (serial uint32, ignored string, err error) {
 	results := w.querySerials(sec, apex)

@@ -1,6 +1,7 @@
 package leader
 
 import (
+	"cmp"
 	"context"
 	"fmt"
 	"maps"
@@ -105,7 +106,8 @@ func (w *secondaryWatcher) updateSyncPoint() {
 	if len(w.staleZones) > delegatedZonePollBatchSize*maxDelegatedZonePollBatches {
 		return // scanning up to 100,000 zones on every call would be too slow
 	}
-	w.syncedLogIndex, w.syncedUntil = w.lastDiffedState.Index(), w.lastDiffedState.Time()+1 // includes the changes of that second
+	w.syncedLogIndex = w.lastDiffedState.Index()
+	w.syncedUntil = w.lastDiffedState.Time() + 1 // includes the changes of that second
 	for _, z := range w.staleZones {
 		w.syncedLogIndex = min(w.syncedLogIndex, z.syncedLogIndex)
 		if !w.isIndividuallyStale(z) {
@@ -154,7 +156,7 @@ func (w *secondaryWatcher) checkDelegatedZones(sec *platform.Secondary) {
 		if len(w.zonesLeftInPass) == 0 && !now.Before(w.nextPassAt) {
 			w.zonesLeftInPass = slices.Collect(maps.Keys(w.staleZones))
 			w.nextPassAt = now.Add(w.passBackoff)
-			w.passBackoff = min(2*w.passBackoff, max(maxSerialPollInterval, w.term.minRoundInterval))
+			w.passBackoff = min(2*w.passBackoff, w.maxPollInterval())
 		}
 		if len(w.zonesLeftInPass) == 0 || w.catalogUnreachable {
 			return
@@ -195,11 +197,11 @@ func (w *secondaryWatcher) checkDelegatedZone(sec *platform.Secondary, apex zone
 	}
 	if z.staleSince == 0 || z.problem != "" {
 		// Skip the poll for a new change, of which the secondary has not been notified yet.
-		serial, err := w.queryOldestSerial(sec, apex)
+		serial, err := oldestSerial(w.querySerials(sec, apex))
 		switch {
 		case err == nil && serial == z.primarySerial:
 			return staleZone{upToDate: true}
-		case err == nil && int32(serial-z.primarySerial) > 0:
+		case err == nil && isLaterSerial(serial, z.primarySerial):
 			z.problem = fmt.Sprintf("it has serial %d, which is ahead of the nodes' serial %d; delete its copy of this zone", serial, z.primarySerial)
 		case err == nil:
 			z.problem = fmt.Sprintf("it has serial %d, but the nodes have %d", serial, z.primarySerial)
@@ -249,7 +251,7 @@ func (d *delegatedZoneSync) mergeIntoCatalogState(s *SecondaryState) {
 		switch {
 		case z.staleSince == 0:
 			numUnchecked++
-		case oldest.staleSince == 0 || z.staleSince < oldest.staleSince || z.staleSince == oldest.staleSince && apex < oldestApex:
+		case oldest.staleSince == 0, cmp.Or(cmp.Compare(z.staleSince, oldest.staleSince), cmp.Compare(apex, oldestApex)) < 0:
 			oldest, oldestApex = z, apex
 		}
 	}

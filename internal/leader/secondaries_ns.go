@@ -10,8 +10,6 @@ import (
 	"authd/zone"
 )
 
-// This file adds secondaries to the NS records of the zones, and removes them again.
-
 // addToNSIfReady adds the secondary, or its new addresses, to the NS records once it serves the
 // zones. Resolvers query it from then on. A zone that it rejects does not keep it out of the other
 // zones' NS records.
@@ -22,7 +20,8 @@ func (w *secondaryWatcher) addToNSIfReady(sec *platform.Secondary) {
 	w.mu.Lock()
 	rejected, healthy := w.rejectedZones()
 	// Index 1 requires that it has had every delegated zone at some point.
-	if sec.ListedInNSAt != 0 || sec.DeletingSince != 0 || !healthy || sec.ServesDelegatedZones && !w.hasDelegatedZonesAt(1) {
+	isCandidate := sec.ListedInNSAt == 0 && sec.DeletingSince == 0 && healthy
+	if !isCandidate || sec.ServesDelegatedZones && !w.hasDelegatedZonesAt(1) {
 		w.aboutToJoinNS = false
 		w.mu.Unlock()
 		return
@@ -39,7 +38,7 @@ func (w *secondaryWatcher) addToNSIfReady(sec *platform.Secondary) {
 	ready := !sec.ServesDelegatedZones || w.hasDelegatedZonesAt(w.logIndexRequiredToJoin)
 	for apex, serial := range w.serialsRequiredToJoin {
 		z := w.zones[apex]
-		ready = ready && (z == nil || int32(serial-z.Serial) <= 0 || slices.Contains(rejected, apex))
+		ready = ready && (z == nil || !isLaterSerial(serial, z.Serial) || slices.Contains(rejected, apex))
 	}
 	w.mu.Unlock()
 	if !ready {
@@ -69,7 +68,7 @@ func (w *secondaryWatcher) addToPendingZonesNS(sec *platform.Secondary) {
 			z.aboutToJoinNS = true
 			z.serialRequiredToJoin, _ = w.term.Node.State().PlatformConfig().SerialOf(apex)
 		}
-		ready := int32(z.serialRequiredToJoin-z.Serial) <= 0
+		ready := !isLaterSerial(z.serialRequiredToJoin, z.Serial)
 		w.mu.Unlock()
 		if ready {
 			w.propose(platform.RecordSecondaryStatus{Name: w.name, LoadedZone: apex})
@@ -138,7 +137,8 @@ func (w *secondaryWatcher) removeIfCachesExpired(st state.State, sec *platform.S
 
 // proposeRemoval deletes the secondary, unless it has been modified in the meantime.
 func (w *secondaryWatcher) proposeRemoval(sec *platform.Secondary) {
-	w.proposeIf(state.Precondition{ETags: []apply.ETag{sec.ETag()}}, platform.RemoveSecondary{Name: w.name, Immediate: true})
+	unmodified := state.Precondition{ETags: []apply.ETag{sec.ETag()}}
+	w.proposeIf(unmodified, platform.RemoveSecondary{Name: w.name, Immediate: true})
 }
 
 // findRemainingReferrals describes, for each zone, the server that still refers resolvers to a

@@ -12,8 +12,6 @@ import (
 	"authd/cluster/state/platform"
 )
 
-// This file reports the status of secondaries.
-
 // listStates returns the state of every zone on every secondary, sorted by secondary and zone.
 func (s *secondaryMonitor) listStates() (list []SecondaryState) {
 	st := s.term.Node.State()
@@ -45,7 +43,7 @@ func (s *secondaryMonitor) listStates() (list []SecondaryState) {
 // zoneStatesAtAddresses returns the zone states of a secondary at the addresses in sec. The caller
 // must hold s.mu.
 func (s *secondaryMonitor) zoneStatesAtAddresses(sec *platform.Secondary) (list []SecondaryState) {
-	w := s.watchers[secondaryAtAddressesOf(sec)]
+	w := s.watchers[siteOf(sec)]
 	if w == nil {
 		return nil
 	}

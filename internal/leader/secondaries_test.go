@@ -226,8 +226,8 @@ func TestWatcherContinuesIfSecondaryIsAddedAgain(t *testing.T) {
 		tm.ctx = ctx
 		defer tm.wg.Wait()
 		defer cancel()
-		w := &secondaryWatcher{secondaryMonitor: tm.secondaryMonitor, secondaryAtAddresses: secondaryAtAddressesOf(&sec)}
-		tm.secondaryMonitor.watchers[w.secondaryAtAddresses] = w
+		w := &secondaryWatcher{secondaryMonitor: tm.secondaryMonitor, secondarySite: siteOf(&sec)}
+		tm.secondaryMonitor.watchers[w.secondarySite] = w
 		tm.wg.Go(w.run)
 		synctest.Wait()
 		if notifies, _ := s.takeCounts(); notifies == 0 {

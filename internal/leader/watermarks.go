@@ -128,7 +128,7 @@ func (t *term) checkNode(ctx context.Context, st state.State, m cluster.Member) 
 // checkSerial returns an error unless server has at least the given serial of a zone.
 func (t *term) checkSerial(ctx context.Context, server string, apex zone.Name, want uint32) error {
 	serial, err := t.QuerySOA(ctx, server, apex)
-	if err == nil && int32(want-serial) > 0 {
+	if err == nil && isLaterSerial(want, serial) {
 		return fmt.Errorf("%s returns serial %d of %s instead of %d", server, serial, apex.Host(), want)
 	}
 	return err
@@ -145,7 +145,7 @@ type secondaryProgress struct {
 func (s *secondaryMonitor) progress(st state.State) (list []secondaryProgress) {
 	s.mu.Lock()
 	defer s.mu.Unlock()
-	for site, sec := range secondariesByAddresses(st) {
+	for site, sec := range secondariesBySite(st) {
 		w := s.watchers[site]
 		isJoining := w != nil && w.aboutToJoinNS && !sec.MarkedDown
 		if !sec.MayBeQueried() && !isJoining {

@@ -10,7 +10,6 @@ import (
 	"time"
 
 	"authd/api"
-	"authd/cluster"
 	"authd/cluster/state"
 	"authd/cluster/state/accounts"
 	"authd/cluster/state/audit"
@@ -18,8 +17,6 @@ import (
 )
 
 const (
-	// webhookPollInterval is the shortest time between two looks at the state while idle.
-	webhookPollInterval = 100 * time.Millisecond
 	// webhookCommitInterval is the shortest time between two commits of a webhook's progress. The
 	// next leader repeats the deliveries since the last commit.
 	webhookCommitInterval = time.Second
@@ -66,7 +63,7 @@ func (w *webhookDispatcher) run() {
 	for w.term.ctx.Err() == nil {
 		changed := w.term.Node.StateChanged()
 		w.updateSenders(w.term.Node.State().Accounts())
-		waitForWebhookWork(w.term.ctx, changed, nil)
+		waitForChange(w.term.ctx, changed, nil)
 	}
 }
 
@@ -86,19 +83,6 @@ func (w *webhookDispatcher) updateSenders(a *accounts.Accounts) {
 			w.senders[h.ID] = s
 			w.term.wg.Go(s.run)
 		}
-	}
-}
-
-// waitForWebhookWork waits for webhookPollInterval, and then for either channel.
-func waitForWebhookWork(ctx context.Context, changed <-chan struct{}, timer <-chan time.Time) {
-	select {
-	case <-time.After(webhookPollInterval):
-	case <-ctx.Done():
-	}
-	select {
-	case <-changed:
-	case <-timer:
-	case <-ctx.Done():
 	}
 }
 
@@ -173,13 +157,13 @@ func (s *webhookSender) run() {
 		switch {
 		case sent:
 		case s.progress != s.committed:
-			waitForWebhookWork(s.ctx, changed, time.After(webhookCommitInterval))
+			waitForChange(s.ctx, changed, time.After(webhookCommitInterval))
 		case s.progress.Gone:
 			return
 		case len(s.queue) > 0:
-			waitForWebhookWork(s.ctx, changed, time.After(minWebhookBackoff))
+			waitForChange(s.ctx, changed, time.After(minWebhookBackoff))
 		default:
-			waitForWebhookWork(s.ctx, changed, nil)
+			waitForChange(s.ctx, changed, nil)
 		}
 	}
 }
@@ -320,11 +304,7 @@ func (s *webhookSender) commit() {
 		return
 	}
 	s.nextCommit = s.term.Now().Add(webhookCommitInterval)
-	ctx, cancel := context.WithTimeout(s.ctx, proposeTimeout)
-	defer cancel()
-	if _, _, err := s.term.Node.Propose(ctx, cluster.Actor{ID: "webhooks"}, s.progress); err != nil {
-		s.term.Logger.Info("webhook progress was not committed; a new leader would repeat deliveries", "error", err)
-		return
+	if len(s.term.propose("webhooks", s.progress)) > 0 {
+		s.committed = s.progress
 	}
-	s.committed = s.progress
 }

@@ -98,7 +98,8 @@ func (h *API) chargeReportToSender(st state.State, address string) time.Duration
 	isLarge := largeReceiverID(address) != 0
 	limit := hourlyReportLimit(st.DomainCountInState(state.DomainVerified), isLarge)
 	if !isLarge {
-		if wait := h.limiter.Spend("reports at "+registryDomainOf(address), addressLimitsPerSenderDomain*limit, h.now()); wait > 0 {
+		key := "reports at " + registryDomainOf(address)
+		if wait := h.limiter.Spend(key, addressLimitsPerSenderDomain*limit, h.now()); wait > 0 {
 			return wait
 		}
 	}
@@ -235,25 +236,25 @@ func signingKeyID(st state.State, d *state.Domain, selector string, end int64) u
 }
 
 // addRow adds a row's failed messages to the totals of the domain that signs for its From domain.
-func (t *reportTotals) addRow(addRow *api.DMARCReportRow) {
-	d, cached := t.signingDomainsByFrom[addRow.FromDomain]
+func (t *reportTotals) addRow(row *api.DMARCReportRow) {
+	d, cached := t.signingDomainsByFrom[row.FromDomain]
 	if !cached {
-		if n, err := zone.ParseHost(addRow.FromDomain); err == nil && n.In(t.policyDomain) {
+		if n, err := zone.ParseHost(row.FromDomain); err == nil && n.In(t.policyDomain) {
 			d = t.st.BestSigningDomain(n, state.AllDomainsFilter())
 		}
-		t.signingDomainsByFrom[addRow.FromDomain] = d
+		t.signingDomainsByFrom[row.FromDomain] = d
 	}
-	t.reclassifyUnalignedFailures(addRow)
-	source, err := netip.ParseAddr(addRow.SourceIP)
+	t.reclassifyUnalignedFailures(row)
+	source, err := netip.ParseAddr(row.SourceIP)
 	if d == nil || err != nil {
 		return
 	}
 	totals := t.totalsFor(d)
-	if addRow.PassesDMARC() {
+	if row.PassesDMARC() {
 		return
 	}
-	totals.Failed = clampUint32(uint64(totals.Failed) + addRow.MessageCount)
-	t.failuresBySource[failingSource{d, source}] += addRow.MessageCount
+	totals.Failed = clampUint32(uint64(totals.Failed) + row.MessageCount)
+	t.failuresBySource[failingSource{d, source}] += row.MessageCount
 }
 
 // reclassifyUnalignedFailures moves the row's failed signatures from Failed to
@@ -268,8 +269,8 @@ func (t *reportTotals) reclassifyUnalignedFailures(row *api.DMARCReportRow) {
 		}
 		k := &t.totalsFor(pos.domain).Keys[pos.index]
 		n := min(k.Failed, clampUint32(row.MessageCount))
-		k.Failed = k.Failed - n
-		k.FailedFromOtherServers = k.FailedFromOtherServers + n
+		k.Failed -= n
+		k.FailedFromOtherServers += n
 	}
 }
 

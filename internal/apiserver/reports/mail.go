@@ -17,7 +17,8 @@ func (h *API) ReceiveMail(ctx context.Context, network string, message []byte) (
 			h.Logger.Error("panic while processing a DMARC report", "panic", v, "stack", string(debug.Stack()))
 		}
 	}()
-	if _, err := h.processMessage(request.ContextWithNodeAsCaller(ctx, h.Replica.State()), fairqueue.Flow{Bucket: network}, false, message); isTemporary(err) {
+	ctx = request.ContextWithNodeAsCaller(ctx, h.Replica.State())
+	if _, err := h.processMessage(ctx, fairqueue.Flow{Bucket: network}, false, message); isTemporary(err) {
 		return inbox.ErrTryLater
 	}
 	return nil

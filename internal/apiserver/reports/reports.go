@@ -43,9 +43,10 @@ type API struct {
 	// A report passes through authenticationQueue for authentication, and is then parsed in
 	// largeReceiverQueue if it is from a large receiver, or else in smallSenderQueue.
 	authenticationQueue, largeReceiverQueue, smallSenderQueue *fairqueue.Queue
-	storeMessage                                              func(message []byte) error // nil if messages are not saved
-	now                                                       func() time.Time
-	lastSaveErrorAt                                           atomic.Int64 // Unix time at which a failure to save was last logged
+
+	storeMessage    func(message []byte) error // nil if messages are not saved
+	now             func() time.Time
+	lastSaveErrorAt atomic.Int64 // Unix time at which a failure to save was last logged
 }
 
 // These limit the size of a report's message and the time spent on it. Sending mail servers wait
@@ -71,7 +72,10 @@ const (
 )
 
 func newReportCounter() *prometheus.CounterVec {
-	c := prometheus.NewCounterVec(prometheus.CounterOpts{Name: "authd_dmarc_reports_total", Help: "DMARC reports received by this node, by result."}, []string{"result"})
+	c := prometheus.NewCounterVec(prometheus.CounterOpts{
+		Name: "authd_dmarc_reports_total",
+		Help: "DMARC reports received by this node, by result.",
+	}, []string{"result"})
 	for _, r := range []reportResult{reportCounted, reportCountedNotSaved, reportDuplicate, reportUnauthenticated, reportNoVerifiedDomain, reportTooOld, reportUnreadable, reportDeferred} {
 		c.WithLabelValues(string(r)) // export zero, so that the first report shows as an increase
 	}
@@ -215,7 +219,10 @@ func (h *API) parseMessage(ctx context.Context, flow fairqueue.Flow, urgent bool
 	keys := dmarc.PrefetchKeys(lookupCtx, message, func(ctx context.Context, name string) ([]string, error) { return h.lookupKeyRecord(ctx, flow, name) })
 	queueCtx, cancel := context.WithTimeout(ctx, queueTimeout)
 	defer cancel()
-	if err := runThrottled(queueCtx, h.authenticationQueue, flow, urgent, func() { out.sender = dmarc.Authenticate(ctx, message, keys) }); err != nil || !out.sender.Authenticated {
+	err = runThrottled(queueCtx, h.authenticationQueue, flow, urgent, func() {
+		out.sender = dmarc.Authenticate(ctx, message, keys)
+	})
+	if err != nil || !out.sender.Authenticated {
 		return out, err
 	}
 	st := request.FromContext(ctx).State
@@ -273,7 +280,7 @@ func (h *API) lookupKeyRecord(ctx context.Context, flow fairqueue.Flow, name str
 	return texts, nil
 }
 
-// saveMessage passes the message to h.save, if set, and reports whether that succeeded. An attacker
+// saveMessage passes the message to h.storeMessage, if set, and reports whether that succeeded. An attacker
 // can fill the storage, so failures are logged at most once an hour.
 func (h *API) saveMessage(message []byte) bool {
 	if h.storeMessage == nil {
