@@ -23,7 +23,8 @@ const (
 // TooCostlyToVerify reports whether the DKIM library would take too long to verify the message raw.
 func TooCostlyToVerify(raw []byte) bool {
 	header := HeaderSection(raw)
-	if len(header) > maxHeaderSize || bytes.Count(header, []byte("\n")) > maxHeaderLines || bytes.Count(header, []byte(":")) > maxColonsInHeader {
+	if len(header) > maxHeaderSize || bytes.Count(header, []byte("\n")) > maxHeaderLines ||
+		bytes.Count(header, []byte(":")) > maxColonsInHeader {
 		return true
 	}
 	newlines := 0

@@ -90,7 +90,8 @@ func ReadMessage(in io.Reader) (*Message, error) {
 	return m, err
 }
 
-var errBounce = errors.New("this is a bounce, not the message that was sent: its text gives the receiver's reason. To check the original, save the attached message or headers, and pass that file")
+var errBounce = errors.New("this is a bounce, not the message that was sent: its text gives the receiver's reason. " +
+	"To check the original, save the attached message or headers, and pass that file")
 
 // indicatesBounce reports whether a header field marks a delivery status notification (RFC 3464)
 // or one of the older forms of bounce.
@@ -162,7 +163,8 @@ func parseSignature(value string) (s signature, ok bool) {
 // checked, and explanation has the library's verdict on the first.
 func (m *Message) Check(records map[string]string) (valid bool, explanation string, failed bool) {
 	if m.tooCostlyToVerify {
-		return false, "The signatures were not verified because the message has too many headers, very long headers, or thousands of empty lines.", false
+		return false, "The signatures were not verified because the message has too many headers, " +
+			"very long headers, or thousands of empty lines.", false
 	}
 	explanation = "No signature in the message could be verified."
 	hasBody := len(bytes.TrimSpace(m.body)) > 0
@@ -173,12 +175,14 @@ func (m *Message) Check(records map[string]string) (valid bool, explanation stri
 		}
 		switch err := m.verify(s, record); {
 		case err == nil:
-			return true, "The signature with the key " + s.selector + " is valid: the message has not changed since it was signed.", false
+			return true, "The signature with the key " + s.selector +
+				" is valid: the message has not changed since it was signed.", false
 		case failed:
 		case !hasBody && strings.Contains(err.Error(), "body hash did not verify"):
 			explanation = "The signature was not verified because only the message headers were provided."
 		default:
-			explanation = fmt.Sprintf("The signature with the key %s is not valid: %s.", s.selector, SanitizedErrorText(err))
+			explanation = fmt.Sprintf("The signature with the key %s is not valid: %s.", s.selector,
+				SanitizedErrorText(err))
 			failed = true
 		}
 	}

@@ -77,7 +77,10 @@ var errNotPrefetched = errors.New("key was not prefetched")
 // authenticates it. A bare report file, without its message, is never authenticated.
 func Authenticate(ctx context.Context, raw []byte, lookup LookupTXT) api.DMARCReportSender {
 	if detectFormat(raw) != formatUnknown {
-		return api.DMARCReportSender{AuthFailureReason: "the report is a bare file; submit the whole email message, which carries the DKIM signature"}
+		return api.DMARCReportSender{
+			AuthFailureReason: "the report is a bare file; submit the whole email message, " +
+				"which carries the DKIM signature",
+		}
 	}
 	return authenticateMessage(ctx, dkimdiag.StripMboxFromLine(raw), lookup)
 }
@@ -89,7 +92,10 @@ func Authenticate(ctx context.Context, raw []byte, lookup LookupTXT) api.DMARCRe
 // send arbitrary content with that provider's valid signature.
 func authenticateMessage(ctx context.Context, raw []byte, lookup LookupTXT) api.DMARCReportSender {
 	if dkimdiag.TooCostlyToVerify(raw) {
-		return api.DMARCReportSender{AuthFailureReason: "the message's signatures were not checked, because it has too many headers, oversized headers or thousands of empty lines"}
+		return api.DMARCReportSender{
+			AuthFailureReason: "the message's signatures were not checked, because it has too many headers, " +
+				"oversized headers or thousands of empty lines",
+		}
 	}
 	message, err := mail.ReadMessage(bytes.NewReader(dkimdiag.HeaderSection(raw)))
 	if err != nil {
@@ -122,7 +128,8 @@ func authenticateMessage(ctx context.Context, raw []byte, lookup LookupTXT) api.
 		if signature.Err == nil {
 			return api.DMARCReportSender{Address: address, Authenticated: true}
 		}
-		sender.AuthFailureReason = fmt.Sprintf("the message's DKIM signature from %s is not valid: %s", dkimdiag.Sanitize(signature.Domain), dkimdiag.SanitizedErrorText(signature.Err))
+		sender.AuthFailureReason = fmt.Sprintf("the message's DKIM signature from %s is not valid: %s",
+			dkimdiag.Sanitize(signature.Domain), dkimdiag.SanitizedErrorText(signature.Err))
 		sender.AuthRetryable = sender.AuthRetryable || dkim.IsTempFail(signature.Err)
 	}
 	return sender

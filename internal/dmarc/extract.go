@@ -94,7 +94,8 @@ func (e *reportExtractor) readPart(header textproto.MIMEHeader, body io.Reader, 
 		return e.readMessage(raw, depth+1)
 	}
 	err := e.readFile(body, 0)
-	isCoverNote := mediaType == "" || mediaType == "text/plain" || mediaType == "text/html" || strings.HasPrefix(mediaType, "image/")
+	isCoverNote := mediaType == "" || mediaType == "text/plain" || mediaType == "text/html" ||
+		strings.HasPrefix(mediaType, "image/")
 	if depth > 0 && isCoverNote && errors.Is(err, errNotReport) {
 		return nil
 	}
@@ -358,7 +359,8 @@ func (e *reportExtractor) readZip(in io.Reader, depth int) error {
 			e.reject(e.readZipEntry(f, depth))
 		}
 	}
-	if bytes.Count(unread, []byte(zipEntrySignature)) > len(archive.File) || bytes.Contains(unread, []byte(gzipSignature)) {
+	if bytes.Count(unread, []byte(zipEntrySignature)) > len(archive.File) ||
+		bytes.Contains(unread, []byte(gzipSignature)) {
 		return errors.New("zip archive has files that its directory does not list")
 	}
 	return checkNoXMLReportIn(unread)

@@ -129,8 +129,9 @@ func (p *parser) handleTag(next tag, text []byte) error {
 
 // sectionElements is the set of elements that determine the meaning of their descendants.
 var sectionElements = map[string]bool{
-	"report_metadata": true, "date_range": true, "policy_published": true, "row": true, "policy_evaluated": true, "reason": true,
-	"identifiers": true, "identities": true, "auth_results": true, "dkim": true, "spf": true,
+	"report_metadata": true, "date_range": true, "policy_published": true, "row": true,
+	"policy_evaluated": true, "reason": true, "identifiers": true, "identities": true,
+	"auth_results": true, "dkim": true, "spf": true,
 }
 
 // currentSection returns the innermost open section, or "" if there is none.
@@ -278,7 +279,8 @@ func (p *parser) finish() (api.DMARCReport, error) {
 		r.Keys = append(r.Keys, *key)
 	}
 	slices.SortFunc(r.Keys, func(a, b api.DMARCReportKeyCounts) int {
-		return cmp.Or(cmp.Compare(b.Passed+b.Failed, a.Passed+a.Failed), cmp.Compare(a.Domain, b.Domain), cmp.Compare(a.Selector, b.Selector))
+		return cmp.Or(cmp.Compare(b.Passed+b.Failed, a.Passed+a.Failed), cmp.Compare(a.Domain, b.Domain),
+			cmp.Compare(a.Selector, b.Selector))
 	})
 	return *r, nil
 }

@@ -53,7 +53,9 @@ func (r *record) isListedNS() bool { return slices.Contains(r.ownServers, r.Targ
 // omitOtherOwnServers removes the domain's other name servers from the answer of the NS record r.
 func (c *checker) omitOtherOwnServers(r *record) {
 	r.answer = strings.Join(slices.DeleteFunc(strings.Split(r.answer, ", "), func(part string) bool {
-		return slices.ContainsFunc(c.domain.Servers, func(s zone.ServerName) bool { return s.Name != r.Target && part == "NS "+s.Name.String() })
+		return slices.ContainsFunc(c.domain.Servers, func(s zone.ServerName) bool {
+			return s.Name != r.Target && part == "NS "+s.Name.String()
+		})
 	}), ", ")
 }
 
@@ -90,7 +92,8 @@ func (c *checker) describeExistingRecords(n zone.Name) (text string, wildcard bo
 	var parts []string
 	for _, t := range conflictingRRTypes {
 		for _, v := range c.views(n, t) {
-			if v.Outcome == dnsprobe.OutcomeOwnZone && v.FromWildcardOrDNAME { // synthesized from the customer's *._domainkey record
+			if v.Outcome == dnsprobe.OutcomeOwnZone && v.FromWildcardOrDNAME {
+				// Synthesized from the customer's *._domainkey record.
 				continue
 			}
 			if text := describeView(v); text != "" && !slices.Contains(parts, text) {
@@ -133,7 +136,8 @@ func (c *checker) chooseAdvice(r *record) health.Advice {
 		return newAdvice("nameservers-unreachable")
 	case strings.HasSuffix(r.answer, "CNAME "+strings.TrimSuffix(r.Value, ".")+"."+c.zone.String()):
 		return c.messageAboutRecord(r, "value-without-trailing-dot", "zone", zone)
-	case c.isEnteredAsTXT(r) && !r.answerHasValueAsTXT(): // the advice for the other record at this name fixes the TXT record
+	case c.isEnteredAsTXT(r) && !r.answerHasValueAsTXT():
+		// The advice for the other record at this name fixes the TXT record.
 		return c.messageAboutRecord(r, "record-missing")
 	case c.isEnteredAsTXT(r):
 		return c.messageAboutRecord(r, "wrong-type-txt")
@@ -204,7 +208,8 @@ func (c *checker) simpleAdviceCode(r *record) string {
 	case misconfigBogusDNSSEC:
 		return "dnssec-broken"
 	case misconfigCNAMEForNS:
-		if r.Target != c.domain.Servers[0].Name { // a name has only one CNAME, which the advice for the first NS record replaces
+		if r.Target != c.domain.Servers[0].Name {
+			// A name has only one CNAME, which the advice for the first NS record replaces.
 			return "record-missing"
 		}
 		return "wrong-type-cname"
@@ -283,7 +288,10 @@ func (c *checker) findMistypedNS(r *record) string {
 			continue
 		}
 		_, want, _ := strings.Cut(o.Value, ".")
-		i := slices.IndexFunc(unmatched, func(other string) bool { _, server, _ := strings.Cut(other, "."); return server == want })
+		i := slices.IndexFunc(unmatched, func(other string) bool {
+			_, server, _ := strings.Cut(other, ".")
+			return server == want
+		})
 		switch {
 		case i < 0:
 			missing = append(missing, o.Value)

@@ -28,7 +28,8 @@ func (c *checker) isSetupAttempt(n zone.Name, v dnsprobe.ServerView) bool {
 	case zone.TypeMX:
 		return c.matchesAliasTarget(state.CustomerRecord{Purpose: state.PurposeBounce}, v.Records)
 	case zone.TypeTXT:
-		return isDomainKeyName(n) || c.mentionsPoolSPF(v.Records) || !slices.ContainsFunc(v.Records, func(r dnsprobe.RR) bool { return !c.isPlatformName(nameFromTXT(r)) })
+		return isDomainKeyName(n) || c.mentionsPoolSPF(v.Records) ||
+			!slices.ContainsFunc(v.Records, func(r dnsprobe.RR) bool { return !c.isPlatformName(nameFromTXT(r)) })
 	}
 	return c.mayBeProxied() || c.matchesAliasTarget(state.CustomerRecord{Purpose: state.PurposeTracking}, v.Records)
 }

@@ -238,7 +238,9 @@ func (c *checker) queryBounceSPF(ctx context.Context, required []state.CustomerR
 }
 
 func (c *checker) hasSPF(n zone.Name) bool {
-	return slices.ContainsFunc(c.views(n, zone.TypeTXT), func(v dnsprobe.ServerView) bool { return slices.ContainsFunc(joinTXTRecords(v.Records), zone.IsSPF) })
+	return slices.ContainsFunc(c.views(n, zone.TypeTXT), func(v dnsprobe.ServerView) bool {
+		return slices.ContainsFunc(joinTXTRecords(v.Records), zone.IsSPF)
+	})
 }
 
 // queryTrackingHost queries the addresses of the pool's external tracking host, such as a CDN, if
@@ -260,7 +262,11 @@ func (c *checker) queryTrackingHost(ctx context.Context, required []state.Custom
 // trace resolves questions at the given number of servers per zone. If servers is 0, it queries all
 // of them and also detects wildcards.
 func (c *checker) trace(ctx context.Context, servers int, questions ...zone.Question) error {
-	return c.traceUnresolvedQuestions(ctx, dnsprobe.TraceRequest{Questions: questions, ServersPerZone: servers, DetectWildcards: servers == 0})
+	return c.traceUnresolvedQuestions(ctx, dnsprobe.TraceRequest{
+		Questions:       questions,
+		ServersPerZone:  servers,
+		DetectWildcards: servers == 0,
+	})
 }
 
 // queryAdvice resolves questions at one server. Without their answers, advice is only less precise.

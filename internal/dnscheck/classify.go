@@ -159,7 +159,8 @@ func (c *checker) classifyServerView(r state.CustomerRecord, view dnsprobe.Serve
 	switch {
 	case view.Outcome == dnsprobe.OutcomeUnknown:
 		v.status = statusUnknown
-	case r.Purpose == state.PurposeDelegation && (view.Outcome == dnsprobe.OutcomeOwnZone || slices.ContainsFunc(view.Aliases, c.isPlatformName)):
+	case r.Purpose == state.PurposeDelegation &&
+		(view.Outcome == dnsprobe.OutcomeOwnZone || slices.ContainsFunc(view.Aliases, c.isPlatformName)):
 		v.misconfig = misconfigCNAMEForNS
 	case r.Purpose == state.PurposeDelegation && len(view.Aliases) > 0: // the name is already in use
 	case view.Outcome == dnsprobe.OutcomeAliasLoop:

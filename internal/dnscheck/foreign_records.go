@@ -23,7 +23,8 @@ func (c *checker) isForeignRecord(r *record) bool {
 		return false
 	}
 	switch r.misconfig {
-	case misconfigSwappedTarget, misconfigDeletedDomain, misconfigCopiedKey, misconfigCorruptKey, misconfigTruncatedKey, misconfigUnexpectedDS, misconfigBogusDNSSEC, misconfigMissingSPF, misconfigInconsistentServers:
+	case misconfigSwappedTarget, misconfigDeletedDomain, misconfigCopiedKey, misconfigCorruptKey, misconfigTruncatedKey,
+		misconfigUnexpectedDS, misconfigBogusDNSSEC, misconfigMissingSPF, misconfigInconsistentServers:
 		return false
 	case misconfigMultipleTXT:
 		return !c.hasOnlyOwnKey(r)

@@ -16,7 +16,9 @@ import (
 // takes the records of *.brand.test away from that name and all names below it.
 
 // inheritedRRTypes lists the types that are looked for in a wildcard.
-var inheritedRRTypes = [...]zone.Type{zone.TypeMX, zone.TypeA, zone.TypeAAAA, zone.TypeTXT, zone.TypeCAA, zone.TypeSRV, zone.TypeHTTPS}
+var inheritedRRTypes = [...]zone.Type{
+	zone.TypeMX, zone.TypeA, zone.TypeAAAA, zone.TypeTXT, zone.TypeCAA, zone.TypeSRV, zone.TypeHTTPS,
+}
 
 // maxInheritingNames limits the ancestors of a domain that are tested for a wildcard match.
 const maxInheritingNames = 8
@@ -105,7 +107,8 @@ func (c *checker) noteLostWildcard(ctx context.Context) {
 func (c *checker) siblingWildcardRecords(ctx context.Context, n zone.Name) []string {
 	// Some providers never answer NXDOMAIN, so try two types before querying all of them.
 	wildcard := childName(n.Parent(), "*")
-	if c.trace(ctx, 1, mxQuestion(wildcard), zone.Question{Name: wildcard, Type: zone.TypeA}) != nil || !c.hasRecords(wildcard) {
+	if c.trace(ctx, 1, mxQuestion(wildcard), zone.Question{Name: wildcard, Type: zone.TypeA}) != nil ||
+		!c.hasRecords(wildcard) {
 		return nil
 	}
 	records, _ := c.wildcardRecords(ctx, wildcard) // there is nothing to note without an answer
@@ -120,10 +123,13 @@ func missingCopies(inherited, existing []string) (missing []string, isIndependen
 	for _, r := range existing {
 		rrType, _, _ := strings.Cut(r, " ")
 		isOwn := !slices.Contains(inherited, r)
-		if isOwn && (slices.Contains([]string{"MX", "A", "AAAA", "CNAME"}, rrType) || strings.HasPrefix(inherited[0], "CNAME ")) {
+		if isOwn && (slices.Contains([]string{"MX", "A", "AAAA", "CNAME"}, rrType) ||
+			strings.HasPrefix(inherited[0], "CNAME ")) {
 			return nil, true
 		}
-		missing = slices.DeleteFunc(missing, func(m string) bool { return m == r || isOwn && strings.HasPrefix(m, rrType+" ") })
+		missing = slices.DeleteFunc(missing, func(m string) bool {
+			return m == r || isOwn && strings.HasPrefix(m, rrType+" ")
+		})
 	}
 	return missing, false
 }
@@ -141,7 +147,8 @@ func (c *checker) wildcardRecords(ctx context.Context, n zone.Name) (records []s
 		}
 		v, ok := c.firstServerAnswer(n, t)
 		switch {
-		case !ok && (t == zone.TypeMX || t == zone.TypeA), !ok && len(records) == 0 && slices.Contains(conflictingRRTypes[:], t):
+		case !ok && (t == zone.TypeMX || t == zone.TypeA),
+			!ok && len(records) == 0 && slices.Contains(conflictingRRTypes[:], t):
 			return nil, fmt.Errorf("%w: query for wildcard records", errNoResponse)
 		case !ok && len(records) > 0: // some servers drop queries for rarer types
 			records = append(records, t.String()+" …")

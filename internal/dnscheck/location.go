@@ -120,13 +120,15 @@ func (c *checker) locateMissingRecords(ctx context.Context) {
 func (c *checker) adviseOtherZone(r *record) health.Advice {
 	defaultLoc := c.defaultLocation(r.Owner)
 	switch {
-	case r.whereToAdd.Zone == "", r.whereToAdd.Zone == r.Owner, r.whereToAdd.Zone == defaultLoc.Zone && r.whereToAdd.NameInControlPanel == defaultLoc.NameInControlPanel:
+	case r.whereToAdd.Zone == "", r.whereToAdd.Zone == r.Owner,
+		r.whereToAdd.Zone == defaultLoc.Zone && r.whereToAdd.NameInControlPanel == defaultLoc.NameInControlPanel:
 		return health.Advice{}
 	case r.answer != "" && dnameTarget(c.traces[r.question()]) == "":
 		// Another record occupies the name.
 		return health.Advice{}
 	}
-	return c.messageAboutRecord(r, "record-at-wrong-provider", "zone", r.whereToAdd.Zone.Host(), "provider", r.whereToAdd.providerName(), "name", r.whereToAdd.NameInControlPanel,
+	return c.messageAboutRecord(r, "record-at-wrong-provider", "zone", r.whereToAdd.Zone.Host(),
+		"provider", r.whereToAdd.providerName(), "name", r.whereToAdd.NameInControlPanel,
 		"value", formatTargetForProvider(r.Value, r.whereToAdd.Servers))
 }
 

@@ -21,7 +21,10 @@ type misplacement struct {
 
 var commonMisplacements = [...]misplacement{
 	{(*checker).withZoneAppended, "name-has-zone-twice"},
-	{func(_ *checker, n zone.Name) zone.Name { return parseNameOrEmpty(withoutUnderscore(n.Host())) }, "name-without-underscore"},
+	{
+		func(_ *checker, n zone.Name) zone.Name { return parseNameOrEmpty(withoutUnderscore(n.Host())) },
+		"name-without-underscore",
+	},
 	{func(c *checker, n zone.Name) zone.Name { return parseNameOrEmpty(c.withoutSubdomain(n)) }, "name-too-short"},
 	{func(c *checker, n zone.Name) zone.Name {
 		if short := c.withoutSubdomain(n); short != n.Host() {
@@ -212,7 +215,9 @@ func (c *checker) detectNSAtApex(r *record) {
 // isOwnServer reports whether server, in "name/address" form, is one of the domain's own name
 // servers.
 func (c *checker) isOwnServer(server string) bool {
-	return slices.ContainsFunc(c.domain.Servers, func(s zone.ServerName) bool { return strings.HasPrefix(server, s.Name.String()+"/") })
+	return slices.ContainsFunc(c.domain.Servers, func(s zone.ServerName) bool {
+		return strings.HasPrefix(server, s.Name.String()+"/")
+	})
 }
 
 // hasReplacedNameServers reports whether the customer entered authd's name servers at the registrar,
@@ -222,7 +227,10 @@ func (c *checker) hasReplacedNameServers(ctx context.Context) bool {
 		return false
 	}
 	traces, err := c.prober.Trace(ctx, dnsprobe.TraceRequest{
-		Questions: []zone.Question{{Name: c.domain.RegisteredDomain, Type: zone.TypeNS}}, UnqueriedZones: c.platformZones, Requester: c.requester(), ServersPerZone: 1,
+		Questions:      []zone.Question{{Name: c.domain.RegisteredDomain, Type: zone.TypeNS}},
+		UnqueriedZones: c.platformZones,
+		Requester:      c.requester(),
+		ServersPerZone: 1,
 	})
 	if err != nil {
 		return false

@@ -105,7 +105,9 @@ func (c *checker) isOwnDelegation(r dnsprobe.RR) bool {
 // isNXDomain reports whether n does not exist, which means that no name below it exists either (RFC
 // 8020).
 func (c *checker) isNXDomain(n zone.Name) bool {
-	return slices.ContainsFunc(c.views(n, zone.TypeMX), func(v dnsprobe.ServerView) bool { return v.Outcome == dnsprobe.OutcomeNXDomain && len(v.Aliases) == 0 })
+	return slices.ContainsFunc(c.views(n, zone.TypeMX), func(v dnsprobe.ServerView) bool {
+		return v.Outcome == dnsprobe.OutcomeNXDomain && len(v.Aliases) == 0
+	})
 }
 
 // addConflictsAt adds the records at names to the conflicts. It ignores wildcard matches, which an

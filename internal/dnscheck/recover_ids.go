@@ -23,7 +23,9 @@ type PublishedIDs struct {
 
 // FindPublishedIDs queries each required record of d at one of the customer's name servers, and
 // collects the targets that contain a domain ID.
-func FindPublishedIDs(ctx context.Context, prober Prober, st state.State, d *state.Domain) (result PublishedIDs, err error) {
+func FindPublishedIDs(
+	ctx context.Context, prober Prober, st state.State, d *state.Domain,
+) (result PublishedIDs, err error) {
 	c := newChecker(prober, st, d)
 	questions := questionsFor(d.CustomerRecords())
 	r := dnsprobe.TraceRequest{Questions: questions, ServersPerZone: 1, ZoneHint: d.RegisteredDomain}
@@ -33,7 +35,8 @@ func FindPublishedIDs(ctx context.Context, prober Prober, st state.State, d *sta
 	for _, q := range questions {
 		t := c.traces[q]
 		if len(t.Views) == 0 {
-			result.Failures = append(result.Failures, append(t.ServerFailures, "no name server answered for "+q.Name.Host())[0])
+			result.Failures = append(result.Failures,
+				append(t.ServerFailures, "no name server answered for "+q.Name.Host())[0])
 			continue
 		}
 		view := t.Views[0]

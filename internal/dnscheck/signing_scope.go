@@ -23,7 +23,9 @@ func (c *checker) findHighestSignableName(ctx context.Context) {
 	d := c.domain
 	i := slices.IndexFunc(c.records, func(r record) bool { return c.showsOwnership(r) && !r.fromWildcard })
 	if i < 0 {
-		i = slices.IndexFunc(c.records, func(r record) bool { return r.Subject.LeadsToKey() && r.status == statusFound })
+		i = slices.IndexFunc(c.records, func(r record) bool {
+			return r.Subject.LeadsToKey() && r.status == statusFound
+		})
 	}
 	if i < 0 && d.State == state.DomainVerified {
 		i = slices.IndexFunc(c.records, func(r record) bool { return r.Subject.LeadsToKey() })

@@ -37,7 +37,11 @@ func CountSPFLookups(ctx context.Context, prober Prober, requester dnsprobe.Requ
 	cache := map[zone.Question]dnsprobe.Trace{}
 	lookup := func(ctx context.Context, q zone.Question) ([]dnsprobe.RR, error) {
 		if _, ok := cache[q]; !ok {
-			traces, err := prober.Trace(ctx, dnsprobe.TraceRequest{Questions: []zone.Question{q}, ServersPerZone: 1, Requester: requester})
+			traces, err := prober.Trace(ctx, dnsprobe.TraceRequest{
+				Questions:      []zone.Question{q},
+				ServersPerZone: 1,
+				Requester:      requester,
+			})
 			if err != nil {
 				return nil, err
 			}

@@ -25,14 +25,18 @@ func unlistedAddr() netip.Addr { return netip.AddrFrom4([4]byte{240, 0, 0, 1}) }
 
 // evaluateSPF returns the SPF result for mail from ip with the MAIL FROM domain n. The error gives
 // the reason for the result, which need not be a failure.
-func evaluateSPF(ctx context.Context, lookup lookupFunc, ip netip.Addr, n zone.Name, options ...spf.Option) (spf.Result, error) {
+func evaluateSPF(
+	ctx context.Context, lookup lookupFunc, ip netip.Addr, n zone.Name, options ...spf.Option,
+) (spf.Result, error) {
 	options = append(options, spf.WithContext(ctx), spf.WithResolver(spfResolver{lookup, ip}))
 	return spf.CheckHostWithSender(ip.AsSlice(), n.Host(), "postmaster@"+n.Host(), options...)
 }
 
 // evaluateSPFInclude returns the SPF result at n for a server that only the given include mechanism
 // authorizes. It does not count the lookups within the included record.
-func evaluateSPFInclude(ctx context.Context, lookup lookupFunc, include string, n zone.Name, options ...spf.Option) spf.Result {
+func evaluateSPFInclude(
+	ctx context.Context, lookup lookupFunc, include string, n zone.Name, options ...spf.Option,
+) spf.Result {
 	result, _ := evaluateSPF(ctx, func(ctx context.Context, q zone.Question) ([]dnsprobe.RR, error) {
 		if q.Type == zone.TypeTXT && "include:"+q.Name.Host() == include {
 			return txtRRset("v=spf1 +all"), nil
@@ -211,7 +215,8 @@ func (r spfResolver) LookupTXT(ctx context.Context, name string) ([]string, erro
 	}
 	for term := range strings.FieldsSeq(texts[0]) {
 		if len(term) > maxSPFMacroTermLen && strings.Contains(term, "%") {
-			return nil, fmt.Errorf("the SPF record of %s has a term of more than %d characters", name, maxSPFMacroTermLen)
+			return nil, fmt.Errorf("the SPF record of %s has a term of more than %d characters", name,
+				maxSPFMacroTermLen)
 		}
 	}
 	if err := zone.CheckSPFSyntax(texts[0]); err != nil {

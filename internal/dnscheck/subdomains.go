@@ -17,8 +17,13 @@ import (
 // These labels are commonly used below a domain. They are tried only if subdomains exist that have
 // not been identified.
 var (
-	commonSubdomainLabels = [...]string{"shop", "app", "api", "blog", "portal", "login", "m", "cdn", "img", "static", "help", "support", "status", "test", "dev"}
-	commonSelectors       = [...]string{"google", "selector1", "selector2", "s1", "s2", "k1", "k2", "default", "mail", "dkim"}
+	commonSubdomainLabels = [...]string{
+		"shop", "app", "api", "blog", "portal", "login", "m", "cdn", "img", "static", "help", "support", "status",
+		"test", "dev",
+	}
+	commonSelectors = [...]string{
+		"google", "selector1", "selector2", "s1", "s2", "k1", "k2", "default", "mail", "dkim",
+	}
 )
 
 // detectSubdomains adds the names below the domain's that it can guess to the conflicts. It returns
@@ -122,7 +127,10 @@ func (c *checker) probeCommonSubdomains(ctx context.Context) {
 		questions = append(questions, zone.Question{Name: childName(c.domain.Name, label), Type: zone.TypeA})
 	}
 	for _, label := range commonSelectors {
-		questions = append(questions, zone.Question{Name: parseNameOrEmpty(label + "._domainkey." + c.domain.Name.Host()), Type: zone.TypeTXT})
+		questions = append(questions, zone.Question{
+			Name: parseNameOrEmpty(label + "._domainkey." + c.domain.Name.Host()),
+			Type: zone.TypeTXT,
+		})
 	}
 	c.queryAdvice(ctx, false, questions)
 	for _, q := range questions {

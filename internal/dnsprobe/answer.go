@@ -36,7 +36,8 @@ const (
 )
 
 func (r RR) equal(other RR) bool {
-	return r.Type == other.Type && r.Value == other.Value && r.TargetName == other.TargetName && slices.Equal(r.TXTStrings, other.TXTStrings)
+	return r.Type == other.Type && r.Value == other.Value && r.TargetName == other.TargetName &&
+		slices.Equal(r.TXTStrings, other.TXTStrings)
 }
 
 // MayBeTruncated reports whether Value has reached its length limit.
@@ -104,7 +105,8 @@ func (p responseParser) parse(m *dns.Msg) (a answer) {
 			a.view.Outcome = OutcomeRecords
 			a.view.Records = found
 			a.setNameTTL(ttl)
-			a.view.FromWildcardOrDNAME = a.view.FromWildcardOrDNAME || p.Type == zone.TypeCNAME && hasCoveringDNAME(m.Answer, name)
+			a.view.FromWildcardOrDNAME = a.view.FromWildcardOrDNAME ||
+				p.Type == zone.TypeCNAME && hasCoveringDNAME(m.Answer, name)
 			return a
 		}
 		target, ttl, synthesized := aliasTarget(m.Answer, name)
@@ -119,7 +121,8 @@ func (p responseParser) parse(m *dns.Msg) (a answer) {
 			a.view.Outcome = OutcomeNoData
 			return a
 		}
-		isLoop := target == p.Name || slices.Contains(p.visitedAliases, target) || slices.Contains(a.view.Aliases, target)
+		isLoop := target == p.Name || slices.Contains(p.visitedAliases, target) ||
+			slices.Contains(a.view.Aliases, target)
 		if isLoop || len(p.visitedAliases)+len(a.view.Aliases) == maxAliases {
 			a.view.Outcome = OutcomeAliasLoop
 			return a
@@ -205,7 +208,9 @@ func (p responseParser) parseReferral(m *dns.Msg) (a answer) {
 	}
 	for _, rr := range m.Ns {
 		if rr.Header().Rrtype == dns.TypeNS {
-			return answer{err: fmt.Errorf("refers to %s instead of answering for %s", strings.ToLower(rr.Header().Name), p.apex)}
+			return answer{
+				err: fmt.Errorf("refers to %s instead of answering for %s", strings.ToLower(rr.Header().Name), p.apex),
+			}
 		}
 	}
 	return answer{err: fmt.Errorf("is not authoritative for %s", p.apex)}

@@ -21,7 +21,8 @@ const maxCutSearchLabels = 16
 // ZoneCuts returns an error if no server of a zone answers, because a cut may then go unnoticed.
 // It still returns the cuts above that zone, whose owner could otherwise hide them.
 func (p *Prober) ZoneCuts(ctx context.Context, requester Requester, name, ancestor zone.Name) ([]zone.Name, error) {
-	if ancestor == "" || name == ancestor || !name.In(ancestor) || name.NumLabels()-ancestor.NumLabels() > maxCutSearchLabels {
+	if ancestor == "" || name == ancestor || !name.In(ancestor) ||
+		name.NumLabels()-ancestor.NumLabels() > maxCutSearchLabels {
 		return nil, fmt.Errorf("find zone cuts: %s is not 1 to %d labels below %s", name, maxCutSearchLabels, ancestor)
 	}
 	if isPrivateName(name) {
@@ -93,7 +94,9 @@ func (p *Prober) findCutAt(ctx context.Context, requester Requester, z *zoneServ
 // queryCutAt is like [Prober.findCutAt] for a single server. A server that hosts both parent and
 // child answers from the child zone, which its NS or SOA records reveal. Both types are tried,
 // because a zone may lack either.
-func (p *Prober) queryCutAt(ctx context.Context, s server, requester Requester, z *zoneServers, at zone.Name) (*nextHop, error) {
+func (p *Prober) queryCutAt(
+	ctx context.Context, s server, requester Requester, z *zoneServers, at zone.Name,
+) (*nextHop, error) {
 	for _, t := range []zone.Type{zone.TypeNS, zone.TypeSOA} {
 		q := zone.Question{Name: at, Type: t}
 		m, err := p.queryServer(ctx, s, requester, q)

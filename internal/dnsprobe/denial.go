@@ -45,7 +45,13 @@ func (p *Prober) NSECDenialTTL(ctx context.Context, requester Requester, apex, n
 		}
 		to := netip.AddrPortFrom(s.address, cmp.Or(s.port, p.config.ServerPort))
 		// Wildcards have no NS records, so this query always gets a negative answer.
-		m, err := p.exchange(ctx, query{serverAddr: to, name: randomName, qtype: dns.TypeNS, requester: requester, dnssecOK: true})
+		m, err := p.exchange(ctx, query{
+			serverAddr: to,
+			name:       randomName,
+			qtype:      dns.TypeNS,
+			requester:  requester,
+			dnssecOK:   true,
+		})
 		if err == nil {
 			ttl := nsecRangeTTL(m, randomName)
 			if ttl > 0 && !p.mayHaveDS(ctx, apex) {

@@ -60,7 +60,12 @@ func (p *Prober) isBogusAt(ctx context.Context, c query) (bool, error) {
 // [Config.DNSSECTestName]. It returns an error if no resolver answers.
 func (p *Prober) HasValidatingResolver(ctx context.Context) (bool, error) {
 	validates, err := p.anyResolver(func(to netip.AddrPort) (bool, error) {
-		m, err := p.exchange(ctx, query{serverAddr: to, name: p.config.DNSSECTestName, qtype: dns.TypeSOA, recursionDesired: true})
+		m, err := p.exchange(ctx, query{
+			serverAddr:       to,
+			name:             p.config.DNSSECTestName,
+			qtype:            dns.TypeSOA,
+			recursionDesired: true,
+		})
 		return err == nil && m.AuthenticatedData, err
 	})
 	if err != nil {

@@ -47,7 +47,10 @@ func (p *Prober) zoneToQuery(ctx context.Context, q zone.Question) (*zoneServers
 // enclosingZone returns the zone that contains name. It uses the resolvers, except in a stub zone.
 func (p *Prober) enclosingZone(ctx context.Context, name zone.Name) (*zoneServers, error) {
 	if s := p.config.Stub; s.zoneOf(name) != "" {
-		return &zoneServers{apex: s.zoneOf(name), servers: []server{{s.Server, s.Address.Addr(), s.Address.Port()}}}, nil
+		return &zoneServers{
+			apex:    s.zoneOf(name),
+			servers: []server{{s.Server, s.Address.Addr(), s.Address.Port()}},
+		}, nil
 	}
 	if z := startZone(ctx, zone.Question{Name: name}); z != nil && z.apex == name {
 		return z, nil
@@ -146,7 +149,8 @@ func (p *Prober) resolveServers(ctx context.Context, h *nextHop) (*zoneServers, 
 		}
 	}
 	if len(z.servers) == 0 {
-		return nil, fmt.Errorf("resolve name servers of %s: %w", h.childZone, cmp.Or(joinFirstErrors(errs), errNotPublic))
+		return nil, fmt.Errorf("resolve name servers of %s: %w", h.childZone,
+			cmp.Or(joinFirstErrors(errs), errNotPublic))
 	}
 	return z, nil
 }

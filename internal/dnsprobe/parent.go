@@ -53,7 +53,9 @@ func (p *Prober) lookupDelegation(ctx context.Context, apex zone.Name) (zone.Par
 			return zone.ParentView{}, fmt.Errorf("find parent zone of %s: %w", apex, err)
 		}
 		view.Parent = parent.apex
-		view.Servers = parallelMap(parent.servers, func(s server) zone.ParentServer { return p.queryDelegation(ctx, s, parent.apex, apex) })
+		view.Servers = parallelMap(parent.servers, func(s server) zone.ParentServer {
+			return p.queryDelegation(ctx, s, parent.apex, apex)
+		})
 		hasAnswered := func(s zone.ParentServer) bool { return s.QueryProblem == "" }
 		if !parent.fromCache || slices.ContainsFunc(view.Servers, hasAnswered) {
 			break
@@ -131,7 +133,9 @@ func formatDS(ds *dns.DS) string {
 // returns the RDATA of every DS record that matches a key-signing key, with SHA-256 digests first
 // because registrars expect those. The preferred result is the one that the server publishes as
 // CDS, or "" if there is none.
-func (p *Prober) ValidDSRecords(ctx context.Context, addr netip.Addr, apex zone.Name) (valid []string, preferred string, err error) {
+func (p *Prober) ValidDSRecords(
+	ctx context.Context, addr netip.Addr, apex zone.Name,
+) (valid []string, preferred string, err error) {
 	s := server{name: apex, address: addr}
 	m, err := p.queryServer(ctx, s, Requester{}, zone.Question{Name: apex, Type: zone.Type(dns.TypeDNSKEY)})
 	if err != nil {
@@ -199,7 +203,12 @@ func (p *Prober) QueryZoneHost(ctx context.Context, addr netip.Addr, apex zone.N
 		host.QueryProblem = errNotPublic.Error()
 		return host
 	}
-	m, err := p.exchange(ctx, query{serverAddr: netip.AddrPortFrom(addr, p.config.ServerPort), name: apex, qtype: dns.TypeSOA, dnssecOK: true})
+	m, err := p.exchange(ctx, query{
+		serverAddr: netip.AddrPortFrom(addr, p.config.ServerPort),
+		name:       apex,
+		qtype:      dns.TypeSOA,
+		dnssecOK:   true,
+	})
 	switch {
 	case err != nil:
 		host.QueryProblem = err.Error()

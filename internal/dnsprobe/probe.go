@@ -98,7 +98,8 @@ type Prober struct {
 func New(c Config) (*Prober, error) {
 	c.Timeout = cmp.Or(c.Timeout, defaultTimeout)
 	if c.Timeout < 0 || c.Timeout > maxTimeout {
-		return nil, fmt.Errorf("invalid prober configuration: Timeout %s is not between 0 and %s", c.Timeout, maxTimeout)
+		return nil, fmt.Errorf("invalid prober configuration: Timeout %s is not between 0 and %s", c.Timeout,
+			maxTimeout)
 	}
 	c.ServerPort = cmp.Or(c.ServerPort, dnsPort)
 	for _, r := range c.Resolvers {

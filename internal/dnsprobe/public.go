@@ -13,7 +13,8 @@ import (
 
 // errNotPublic deliberately omits the server's name and address, so that users cannot learn about
 // networks that only the nodes can reach.
-var errNotPublic = errors.New("name server not queried because it has no public address: make it reachable from the Internet, or allow it with dns_checks.allowed_private_networks")
+var errNotPublic = errors.New("name server not queried because it has no public address: " +
+	"make it reachable from the Internet, or allow it with dns_checks.allowed_private_networks")
 
 // errResolversFailed stands in for any failure of the node's own resolvers, whose details customers
 // must not see.
@@ -33,7 +34,10 @@ func redactLookupError(err error) string {
 // privateZones lists zones whose names resolve only in private networks, if at all. They are from
 // RFC 6761, 6762, 7686, 8375 and 9476, except that ICANN reserved "internal" and does not delegate
 // the remaining ones.
-var privateZones = [...]string{"alt.", "corp.", "home.", "home.arpa.", "internal.", "intranet.", "invalid.", "lan.", "local.", "localdomain.", "localhost.", "mail.", "onion.", "private."}
+var privateZones = [...]string{
+	"alt.", "corp.", "home.", "home.arpa.", "internal.", "intranet.", "invalid.", "lan.", "local.", "localdomain.",
+	"localhost.", "mail.", "onion.", "private.",
+}
 
 // isPrivateQuestion reports whether q must not be sent because its name is off limits. Questions
 // about the root's delegation of a top-level domain are allowed.

@@ -48,7 +48,11 @@ const (
 // priorityByRateSlot assigns each of the ten slots in a second to a priority, which guarantees
 // every priority a minimum rate. A slot that its priority does not need goes to another; see
 // [serverQueue.priorityForSpareSlot].
-var priorityByRateSlot = [maxQueriesPerSecond]Priority{PriorityProvenInteractive, PriorityUnprovenInteractive, PriorityUnproven, PriorityUnprovenInteractive, PriorityProven, PriorityUnprovenInteractive, PriorityUnproven, PriorityUnprovenInteractive, PriorityProven, PriorityLow}
+var priorityByRateSlot = [maxQueriesPerSecond]Priority{
+	PriorityProvenInteractive, PriorityUnprovenInteractive, PriorityUnproven, PriorityUnprovenInteractive,
+	PriorityProven, PriorityUnprovenInteractive, PriorityUnproven, PriorityUnprovenInteractive, PriorityProven,
+	PriorityLow,
+}
 
 // A Requester identifies on whose behalf a query is sent. The rate limiter is fair among both
 // tenants and registered domains. A tenant with a thousand domains gets no more slots than a tenant
@@ -92,7 +96,9 @@ type waiter struct {
 // goesBefore reports whether w should be released before o, because its requester was served less
 // recently.
 func (w *waiter) goesBefore(o *waiter) bool {
-	return cmp.Or(cmp.Compare(max(w.tenantLastServedSeq, w.domainLastServedSeq), max(o.tenantLastServedSeq, o.domainLastServedSeq)), cmp.Compare(w.tenantLastServedSeq, o.tenantLastServedSeq)) < 0
+	own := max(w.tenantLastServedSeq, w.domainLastServedSeq)
+	other := max(o.tenantLastServedSeq, o.domainLastServedSeq)
+	return cmp.Or(cmp.Compare(own, other), cmp.Compare(w.tenantLastServedSeq, o.tenantLastServedSeq)) < 0
 }
 
 // wait blocks until a query may be sent to the given address. It returns errServerBusy if the queue
@@ -200,7 +206,12 @@ func (q *serverQueue) enqueue(priority Priority, req Requester, admitted bool) c
 	if !admitted && q.isFullFor(priority, req) {
 		return nil
 	}
-	w := &waiter{requester: req, ready: make(chan struct{}), tenantLastServedSeq: q.numGranted, domainLastServedSeq: q.numGranted}
+	w := &waiter{
+		requester:           req,
+		ready:               make(chan struct{}),
+		tenantLastServedSeq: q.numGranted,
+		domainLastServedSeq: q.numGranted,
+	}
 	if q.numGranted > 0 { // a newcomer goes before the bucket that was served last
 		w.bucketLastServedSeq = q.numGranted - 1
 	}
@@ -247,7 +258,8 @@ func (q *serverQueue) dequeue(priority Priority) chan struct{} {
 	}
 	best := q.waitersByPriority[priority][0]
 	for _, w := range q.waitersByPriority[priority] {
-		if w.bucketLastServedSeq < best.bucketLastServedSeq || w.bucketLastServedSeq == best.bucketLastServedSeq && w.goesBefore(best) {
+		if w.bucketLastServedSeq < best.bucketLastServedSeq ||
+			w.bucketLastServedSeq == best.bucketLastServedSeq && w.goesBefore(best) {
 			best = w
 		}
 	}

@@ -71,7 +71,8 @@ type ServerView struct {
 
 // Equivalent reports whether two views have the same outcome, aliases and records. TTLs may differ.
 func (v ServerView) Equivalent(other ServerView) bool {
-	return v.Outcome == other.Outcome && slices.Equal(v.Aliases, other.Aliases) && slices.EqualFunc(v.Records, other.Records, RR.equal)
+	return v.Outcome == other.Outcome && slices.Equal(v.Aliases, other.Aliases) &&
+		slices.EqualFunc(v.Records, other.Records, RR.equal)
 }
 
 // FinalName returns the last name in the alias chain, or qname if there are no aliases.
@@ -129,7 +130,8 @@ const (
 // failures are recorded in the traces; an error means that the request is invalid.
 func (p *Prober) Trace(ctx context.Context, r TraceRequest) ([]Trace, error) {
 	if len(r.Questions) > maxQuestionsPerTrace {
-		return nil, fmt.Errorf("trace names: %d questions exceed the limit of %d", len(r.Questions), maxQuestionsPerTrace)
+		return nil, fmt.Errorf("trace names: %d questions exceed the limit of %d", len(r.Questions),
+			maxQuestionsPerTrace)
 	}
 	for _, q := range r.Questions {
 		if err := validateQuestion(q); err != nil {
@@ -138,7 +140,12 @@ func (p *Prober) Trace(ctx context.Context, r TraceRequest) ([]Trace, error) {
 	}
 	ctx, _, release := ensureBudget(ctx)
 	defer release()
-	s := &traceSession{prober: p, TraceRequest: r, failuresByServer: map[netip.Addr]int{}, wildcardProbes: map[wildcardProbeKey]*wildcardProbe{}}
+	s := &traceSession{
+		prober:           p,
+		TraceRequest:     r,
+		failuresByServer: map[netip.Addr]int{},
+		wildcardProbes:   map[wildcardProbeKey]*wildcardProbe{},
+	}
 	if len(r.Questions) > 1 {
 		_, _ = s.zoneToQuery(ctx, r.Questions[0]) // warm the cache; most questions share a zone
 	}
@@ -201,7 +208,9 @@ func (tr *questionTracer) trace(ctx context.Context, q zone.Question) Trace {
 
 // traceAt resolves q starting at the servers of z. The visited names are those that precede q in
 // the alias chain.
-func (tr *questionTracer) traceAt(ctx context.Context, z *zoneServers, q zone.Question, visited []zone.Name, referrals int) Trace {
+func (tr *questionTracer) traceAt(
+	ctx context.Context, z *zoneServers, q zone.Question, visited []zone.Name, referrals int,
+) Trace {
 	t := Trace{Question: q, Zone: z.apex}
 	answers := tr.queryServers(ctx, z, q, visited)
 	if !slices.ContainsFunc(answers, answer.isUsable) && z.fromCache {
@@ -238,7 +247,8 @@ func (tr *questionTracer) traceAt(ctx context.Context, z *zoneServers, q zone.Qu
 		key := a.nextHop.equivalenceKey()
 		rest, followed := followedHops[key]
 		if !followed {
-			rest = tr.followHop(ctx, a.nextHop, q.Type, slices.Concat(visited, a.view.chainWithoutFinalName(q.Name)), referrals)
+			rest = tr.followHop(ctx, a.nextHop, q.Type, slices.Concat(visited, a.view.chainWithoutFinalName(q.Name)),
+				referrals)
 			followedHops[key] = rest
 		}
 		for _, r := range rest {
@@ -258,7 +268,9 @@ func (tr *questionTracer) traceAt(ctx context.Context, z *zoneServers, q zone.Qu
 // followHop continues resolution at h and returns the distinct views, at least one. If there are
 // too many, it returns a single unknown view instead of truncating, which would let the zone's
 // owner choose the views that are reported.
-func (tr *questionTracer) followHop(ctx context.Context, h *nextHop, t zone.Type, visited []zone.Name, referrals int) []ServerView {
+func (tr *questionTracer) followHop(
+	ctx context.Context, h *nextHop, t zone.Type, visited []zone.Name, referrals int,
+) []ServerView {
 	var z *zoneServers
 	var err error
 	q := zone.Question{Name: h.name, Type: t}
@@ -303,7 +315,9 @@ func commonReferral(answers []answer) (child *nextHop) {
 
 // queryServers queries the servers of z until ServersPerZone of them have answered or none are
 // left.
-func (tr *questionTracer) queryServers(ctx context.Context, z *zoneServers, q zone.Question, visited []zone.Name) []answer {
+func (tr *questionTracer) queryServers(
+	ctx context.Context, z *zoneServers, q zone.Question, visited []zone.Name,
+) []answer {
 	var answers []answer
 	servers, wanted := z.servers, tr.ServersPerZone
 	if wanted <= 0 {
@@ -315,7 +329,9 @@ func (tr *questionTracer) queryServers(ctx context.Context, z *zoneServers, q zo
 	for wanted > 0 && len(servers) > 0 {
 		batch := servers[:min(wanted, len(servers))]
 		servers = servers[len(batch):]
-		results := parallelMap(batch, func(s server) answer { return tr.queryAndDetectWildcard(ctx, s, z.apex, q, visited) })
+		results := parallelMap(batch, func(s server) answer {
+			return tr.queryAndDetectWildcard(ctx, s, z.apex, q, visited)
+		})
 		for _, a := range results {
 			if a.isUsable() {
 				wanted--
@@ -328,7 +344,9 @@ func (tr *questionTracer) queryServers(ctx context.Context, z *zoneServers, q zo
 
 // queryAndDetectWildcard queries one server. If the request asks for wildcard detection, it also
 // checks whether the server returns the same answer for a random sibling name.
-func (tr *questionTracer) queryAndDetectWildcard(ctx context.Context, s server, apex zone.Name, q zone.Question, visited []zone.Name) answer {
+func (tr *questionTracer) queryAndDetectWildcard(
+	ctx context.Context, s server, apex zone.Name, q zone.Question, visited []zone.Name,
+) answer {
 	m, err := tr.exchange(ctx, s, q)
 	if err != nil {
 		return answer{server: s, err: err}
@@ -341,7 +359,8 @@ func (tr *questionTracer) queryAndDetectWildcard(ctx context.Context, s server, 
 		if b.queryErr != nil {
 			return answer{server: s, err: fmt.Errorf("wildcard probe: %w", b.queryErr)}
 		}
-		a.view.FromWildcardOrDNAME = b.isUsable() && b.view.Equivalent(a.view) && b.nextHop.equivalenceKey() == a.nextHop.equivalenceKey()
+		a.view.FromWildcardOrDNAME = b.isUsable() && b.view.Equivalent(a.view) &&
+			b.nextHop.equivalenceKey() == a.nextHop.equivalenceKey()
 	}
 	return a
 }

@@ -60,45 +60,68 @@ var knownProviders = [...]struct {
 	// https://learn.microsoft.com/microsoft-365/admin/dns/create-dns-records-at-cloudflare,
 	// 2026-12-21
 	{".ns.cloudflare.com.", Provider{
-		Name: "Cloudflare", ProxiesCNAMEs: true, HelpURL: "https://developers.cloudflare.com/dns/manage-dns-records/how-to/create-dns-records/",
-		FieldLabels: map[string]string{"CNAME": "Target", "TXT": "Content", "MX": "Mail server"},
+		Name:          "Cloudflare",
+		ProxiesCNAMEs: true,
+		HelpURL:       "https://developers.cloudflare.com/dns/manage-dns-records/how-to/create-dns-records/",
+		FieldLabels:   map[string]string{"CNAME": "Target", "TXT": "Content", "MX": "Mail server"},
 	}},
 	// https://www.godaddy.com/help/add-a-txt-record-19232, 2026-12-21
-	{".domaincontrol.com.", Provider{Name: "GoDaddy", AppendsZoneName: true, HelpURL: "https://www.godaddy.com/help/manage-dns-records-680"}},
+	{
+		".domaincontrol.com.", Provider{
+			Name:            "GoDaddy",
+			AppendsZoneName: true,
+			HelpURL:         "https://www.godaddy.com/help/manage-dns-records-680",
+		},
+	},
 	// https://www.namecheap.com/support/knowledgebase/article.aspx/9646/2237/how-to-create-a-cname-record-for-your-domain/,
 	// 2026-12-21
 	{".registrar-servers.com.", Provider{
-		Name: "Namecheap", AppendsZoneName: true, HelpURL: "https://www.namecheap.com/support/knowledgebase/article.aspx/9646/2237/how-to-create-a-cname-record-for-your-domain/",
-		FieldLabels: map[string]string{"name": "Host"},
+		Name:            "Namecheap",
+		AppendsZoneName: true,
+		HelpURL:         "https://www.namecheap.com/support/knowledgebase/article.aspx/9646/2237/how-to-create-a-cname-record-for-your-domain/",
+		FieldLabels:     map[string]string{"name": "Host"},
 	}},
 	// https://www.ionos.com/help/domains/configuring-cname-records-for-subdomains/configuring-a-cname-record-for-a-subdomain/
 	// and, for MX records,
 	// https://learn.microsoft.com/microsoft-365/admin/dns/create-dns-records-at-ionos-com,
 	// 2026-12-21
 	{".ui-dns.", Provider{
-		Name: "IONOS", HelpURL: "https://www.ionos.com/help/domains/configuring-cname-records-for-subdomains/configuring-a-cname-record-for-a-subdomain/",
+		Name:        "IONOS",
+		HelpURL:     "https://www.ionos.com/help/domains/configuring-cname-records-for-subdomains/configuring-a-cname-record-for-a-subdomain/",
 		FieldLabels: map[string]string{"name": "Host name", "CNAME": "Points to", "MX": "Points to"},
 	}},
 	// https://docs.ovhcloud.com/en/guides/web-cloud/domains/dns-zone-edit and, for the fields,
 	// https://learn.microsoft.com/microsoft-365/admin/dns/create-dns-records-at-ovh, 2026-12-21
 	{".ovh.net.", Provider{
-		Name: "OVHcloud", NeedsTrailingDot: true, HelpURL: "https://docs.ovhcloud.com/en/guides/web-cloud/domains/dns-zone-edit",
-		FieldLabels: map[string]string{"name": "Sub-domain", "CNAME": "Target", "MX": "Target"},
+		Name:             "OVHcloud",
+		NeedsTrailingDot: true,
+		HelpURL:          "https://docs.ovhcloud.com/en/guides/web-cloud/domains/dns-zone-edit",
+		FieldLabels:      map[string]string{"name": "Sub-domain", "CNAME": "Target", "MX": "Target"},
 	}},
 	// https://docs.aws.amazon.com/Route53/latest/DeveloperGuide/resource-record-sets-values-basic.html,
 	// 2026-12-21
 	{".awsdns-", Provider{
-		Name: "Amazon Route 53", HelpURL: "https://docs.aws.amazon.com/Route53/latest/DeveloperGuide/resource-record-sets-creating.html",
+		Name:        "Amazon Route 53",
+		HelpURL:     "https://docs.aws.amazon.com/Route53/latest/DeveloperGuide/resource-record-sets-creating.html",
 		FieldLabels: map[string]string{"name": "Record name"},
 	}},
 	// https://www.hostinger.com/support/10085192-cname-vs-alias-records-at-hostinger/, 2026-12-21.
 	// The lack of NS records for subdomains is undocumented; customers reported it.
 	{".dns-parking.com.", Provider{
-		Name: "Hostinger", AppendsZoneName: true, DelegationUnsupported: true, HelpURL: "https://www.hostinger.com/support/4738777-how-to-manage-cname-records-on-hpanel",
-		FieldLabels: map[string]string{"CNAME": "Target"},
+		Name:                  "Hostinger",
+		AppendsZoneName:       true,
+		DelegationUnsupported: true,
+		HelpURL:               "https://www.hostinger.com/support/4738777-how-to-manage-cname-records-on-hpanel",
+		FieldLabels:           map[string]string{"CNAME": "Target"},
 	}},
 	// https://docs.gandi.net/en/domain_names/common_operations/dns_records.html, 2026-12-21
-	{".gandi.net.", Provider{Name: "Gandi", NeedsTrailingDot: true, HelpURL: "https://docs.gandi.net/en/domain_names/common_operations/dns_records.html"}},
+	{
+		".gandi.net.", Provider{
+			Name:             "Gandi",
+			NeedsTrailingDot: true,
+			HelpURL:          "https://docs.gandi.net/en/domain_names/common_operations/dns_records.html",
+		},
+	},
 	// https://docs.hetzner.com/networking/dns/faq/records, 2026-12-21
 	{".ns.hetzner.com.", hetznerProvider},
 	{".ns.hetzner.de.", hetznerProvider},
@@ -106,7 +129,10 @@ var knownProviders = [...]struct {
 	// https://www.strato.de/faq/domains/so-aendern-sie-den-cname-eintrag-fuer-ihre-subdomain/,
 	// 2026-12-21
 	{".rzone.de.", Provider{
-		Name: "STRATO", AppendsZoneName: true, NeedsTrailingDot: true, HelpURL: "https://www.strato.de/faq/domains/so-aendern-sie-den-cname-eintrag-fuer-ihre-subdomain/",
+		Name:             "STRATO",
+		AppendsZoneName:  true,
+		NeedsTrailingDot: true,
+		HelpURL:          "https://www.strato.de/faq/domains/so-aendern-sie-den-cname-eintrag-fuer-ihre-subdomain/",
 	}},
 
 	// For the following providers, where the help page could not be read, its URL comes from the
@@ -114,22 +140,35 @@ var knownProviders = [...]struct {
 	// https://learn.microsoft.com/microsoft-365/admin/dns/, in create-dns-records-at-dreamhost,
 	// -wix, -network-solutions, -name-com, -bluehost, -hover, -dnsmadeeasy, -123-reg-co-uk and
 	// -for-azure-dns-zones, 2026-12-21.
-	{".dreamhost.com.", Provider{Name: "DreamHost", NeedsTrailingDot: true, HelpURL: "https://help.dreamhost.com/hc/en-us/articles/214694348-Basic-DNS-records"}},
+	{
+		".dreamhost.com.", Provider{
+			Name:             "DreamHost",
+			NeedsTrailingDot: true,
+			HelpURL:          "https://help.dreamhost.com/hc/en-us/articles/214694348-Basic-DNS-records",
+		},
+	},
 	{".wixdns.net.", Provider{
 		Name: "Wix", HelpURL: "https://support.wix.com/en/article/managing-dns-records-in-your-wix-account",
-		FieldLabels: map[string]string{"name": "Host Name", "CNAME": "Points to", "MX": "Points to", "TXT": "TXT Value"},
+		FieldLabels: map[string]string{
+			"name": "Host Name", "CNAME": "Points to", "MX": "Points to", "TXT": "TXT Value",
+		},
 	}},
 	{".worldnic.com.", Provider{
-		Name: "Network Solutions", NeedsTrailingDot: true, HelpURL: "https://www.networksolutions.com/help/article/manage-dns-adns-records",
-		FieldLabels: map[string]string{"CNAME": "Other Host", "MX": "Mail Server", "TXT": "Text"},
+		Name:             "Network Solutions",
+		NeedsTrailingDot: true,
+		HelpURL:          "https://www.networksolutions.com/help/article/manage-dns-adns-records",
+		FieldLabels:      map[string]string{"CNAME": "Other Host", "MX": "Mail Server", "TXT": "Text"},
 	}},
 	{".name.com.", Provider{
 		Name: "Name.com", HelpURL: "https://www.name.com/support/articles/115004895548-adding-a-cname-record",
 		FieldLabels: map[string]string{"name": "Host", "CNAME": "Answer", "MX": "Answer", "TXT": "Answer"},
 	}},
 	{".bluehost.com.", Provider{
-		Name: "Bluehost", HelpURL: "https://www.bluehost.com/help/article/dns-management-add-edit-or-delete-dns-entries",
-		FieldLabels: map[string]string{"name": "Host Record", "CNAME": "Points To", "MX": "Points To", "TXT": "TXT Value"},
+		Name:    "Bluehost",
+		HelpURL: "https://www.bluehost.com/help/article/dns-management-add-edit-or-delete-dns-entries",
+		FieldLabels: map[string]string{
+			"name": "Host Record", "CNAME": "Points To", "MX": "Points To", "TXT": "TXT Value",
+		},
 	}},
 	{".azure-dns.", Provider{
 		Name: "Azure DNS", HelpURL: "https://learn.microsoft.com/azure/dns/dns-operations-recordsets-portal",
@@ -139,25 +178,50 @@ var knownProviders = [...]struct {
 		Name: "Hover", FieldLabels: map[string]string{"name": "Hostname", "CNAME": "Target Host", "MX": "Hostname"},
 	}},
 	{".dnsmadeeasy.com.", Provider{
-		Name: "DNS Made Easy", NeedsTrailingDot: true, FieldLabels: map[string]string{"CNAME": "Alias to", "MX": "Server"},
+		Name:             "DNS Made Easy",
+		NeedsTrailingDot: true,
+		FieldLabels:      map[string]string{"CNAME": "Alias to", "MX": "Server"},
 	}},
 	{".123-reg.co.uk.", Provider{
 		Name: "123 Reg", NeedsTrailingDot: true,
-		FieldLabels: map[string]string{"name": "Hostname", "CNAME": "Destination CNAME", "MX": "Destination MX", "TXT": "Destination TXT/SPF"},
+		FieldLabels: map[string]string{
+			"name": "Hostname", "CNAME": "Destination CNAME", "MX": "Destination MX", "TXT": "Destination TXT/SPF",
+		},
 	}},
 	// https://learn.microsoft.com/microsoft-365/admin/dns/create-dns-records-at-register-com,
 	// 2026-12-21. That page has no label for the name field of a CNAME record.
 	{".register.com.", Provider{
-		Name: "Register.com", FieldLabels: map[string]string{"CNAME": "Points to", "MX": "Mail Server", "TXT": "TXT Record"},
+		Name:        "Register.com",
+		FieldLabels: map[string]string{"CNAME": "Points to", "MX": "Mail Server", "TXT": "TXT Record"},
 	}},
-	{".squarespacedns.com.", Provider{Name: "Squarespace", HelpURL: "https://support.squarespace.com/hc/en-us/articles/360002101888"}},
-	{".ns.porkbun.com.", Provider{Name: "Porkbun", HelpURL: "https://kb.porkbun.com/article/231-how-to-add-dns-records-on-porkbun"}},
-	{".digitalocean.com.", Provider{Name: "DigitalOcean", HelpURL: "https://docs.digitalocean.com/products/networking/dns/how-to/manage-records/"}},
+	{
+		".squarespacedns.com.", Provider{
+			Name:    "Squarespace",
+			HelpURL: "https://support.squarespace.com/hc/en-us/articles/360002101888",
+		},
+	},
+	{
+		".ns.porkbun.com.", Provider{
+			Name:    "Porkbun",
+			HelpURL: "https://kb.porkbun.com/article/231-how-to-add-dns-records-on-porkbun",
+		},
+	},
+	{
+		".digitalocean.com.", Provider{
+			Name:    "DigitalOcean",
+			HelpURL: "https://docs.digitalocean.com/products/networking/dns/how-to/manage-records/",
+		},
+	},
 	// https://vercel.com/docs/cli/dns points to this page, 2026-12-21
 	{".vercel-dns.com.", Provider{Name: "Vercel", HelpURL: "https://vercel.com/docs/domains/managing-dns-records"}},
 
-	{".googledomains.com.", Provider{Name: "Google Cloud DNS / Squarespace"}},    // two control panels share these servers
+	// Two control panels share these servers.
+	{".googledomains.com.", Provider{Name: "Google Cloud DNS / Squarespace"}},
 	{".example-dns.test.", Provider{Name: "Example DNS", AppendsZoneName: true}}, // simulated by "authd dev"
 }
 
-var hetznerProvider = Provider{Name: "Hetzner", NeedsTrailingDot: true, HelpURL: "https://docs.hetzner.com/networking/dns/faq/records"}
+var hetznerProvider = Provider{
+	Name:             "Hetzner",
+	NeedsTrailingDot: true,
+	HelpURL:          "https://docs.hetzner.com/networking/dns/faq/records",
+}

@@ -91,7 +91,8 @@ func (c *Certificate) renewalWindow(names []zone.Name) (renewAt, expiresAt time.
 		return renewAt, expiresAt
 	}
 	leaf, err := x509.ParseCertificate(c.Chain[0])
-	if err != nil || slices.ContainsFunc(names, func(n zone.Name) bool { return leaf.VerifyHostname(n.Host()) != nil }) {
+	isMissing := func(n zone.Name) bool { return leaf.VerifyHostname(n.Host()) != nil }
+	if err != nil || slices.ContainsFunc(names, isMissing) {
 		return renewAt, expiresAt
 	}
 	return leaf.NotBefore.Add(leaf.NotAfter.Sub(leaf.NotBefore) * 2 / 3), leaf.NotAfter
@@ -175,10 +176,12 @@ func (c *certRenewer) renewIfDue() error {
 	}
 	status := "no public certificate has been issued yet"
 	if !expiresAt.IsZero() {
-		status = "the public certificate expires on " + expiresAt.UTC().Format(time.DateOnly) + " and has not been renewed"
+		status = "the public certificate expires on " + expiresAt.UTC().Format(time.DateOnly) +
+			" and has not been renewed"
 	}
 	if cert.AttemptedCA == ca && now.Unix() < cert.NextAttemptAt {
-		return fmt.Errorf("%s: %s. The next attempt is at %s", status, cert.LastError, time.Unix(cert.NextAttemptAt, 0).UTC().Format(time.RFC3339))
+		return fmt.Errorf("%s: %s. The next attempt is at %s", status, cert.LastError,
+			time.Unix(cert.NextAttemptAt, 0).UTC().Format(time.RFC3339))
 	}
 	if err := c.term.parentChecker.checkZoneUp(p.Apex, now); err != nil {
 		return fmt.Errorf("%s: the CA cannot resolve %s: %w", status, p.Apex.Host(), err)
@@ -226,7 +229,8 @@ func (c *certRenewer) requestCertificate(cert Certificate, ca string, apex zone.
 			// Back off as after a failure, or the next orders would exhaust the CA's rate limit.
 			issued.NumFailures = cert.NumFailures
 			issued.NextAttemptAt = cert.NextAttemptAt
-			issued.LastError = "the last certificate from the CA is missing a name, or was already due for renewal according to the leader's clock"
+			issued.LastError = "the last certificate from the CA is missing a name, " +
+				"or was already due for renewal according to the leader's clock"
 		}
 		cert = issued
 		c.term.Logger.Info("obtained new public certificate", "ca", ca)

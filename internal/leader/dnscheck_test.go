@@ -97,8 +97,12 @@ func TestFlakyDNSCausesNoFalseOrMissedRemovals(t *testing.T) {
 			return map[int]serverBehavior{3: serverRefusing, 12: serverOutdated}[server%20]
 		}
 		ids := tc.addDomains("acme", 60, true)
+		removed := ids[:20]
+		if testing.Short() {
+			removed = ids[:5]
+		}
 		tc.startTerm()
-		for i, id := range ids[:20] {
+		for i, id := range removed {
 			tc.removeCustomerRecords(id)
 			for range 9 {
 				time.Sleep(10 * time.Minute)

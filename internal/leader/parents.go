@@ -54,7 +54,11 @@ func (l *Leader) CheckParent(ctx context.Context, apex zone.Name) ParentCheck {
 	case res := <-check:
 		return res.Val.(ParentCheck)
 	case <-ctx.Done():
-		return ParentCheck{Zone: apex, Status: ParentStatusUnknown, Detail: "the delegation check has not finished yet: " + ctx.Err().Error()}
+		return ParentCheck{
+			Zone:   apex,
+			Status: ParentStatusUnknown,
+			Detail: "the delegation check has not finished yet: " + ctx.Err().Error(),
+		}
 	}
 }
 
@@ -203,7 +207,8 @@ func (pc *parentChecker) checkNotListed(apex, server zone.Name) error {
 	}
 	for _, s := range z.lastAnsweredCheck.Servers {
 		if slices.Contains(s.NS, server) {
-			return fmt.Errorf("it is still in the delegation in the parent zone %s; delete it at the registrar", z.lastAnsweredCheck.Parent.Host())
+			return fmt.Errorf("it is still in the delegation in the parent zone %s; delete it at the registrar",
+				z.lastAnsweredCheck.Parent.Host())
 		}
 	}
 	return nil
@@ -250,7 +255,9 @@ func (pc *parentChecker) issues(now time.Time) (list []cluster.Issue) {
 // deadAddressIssues returns an issue for each name server that seems to point at a lost machine:
 // none of its addresses answers or belongs to a node. If no name server has a node's address, as
 // behind NAT, that cannot be determined, and it returns nil.
-func (pc *parentChecker) deadAddressIssues(st state.State, apex zone.Name, unreachable []unreachableServer) (list []cluster.Issue) {
+func (pc *parentChecker) deadAddressIssues(
+	st state.State, apex zone.Name, unreachable []unreachableServer,
+) (list []cluster.Issue) {
 	isNodeAddr := map[netip.Addr]bool{}
 	for _, n := range pc.term.Serving.List() {
 		if addrPort, err := netip.ParseAddrPort(n.Address); err == nil {
@@ -261,7 +268,9 @@ func (pc *parentChecker) deadAddressIssues(st state.State, apex zone.Name, unrea
 	for s := range st.PlatformConfig().PublicServers() {
 		anyNodeAddr = anyNodeAddr || slices.ContainsFunc(s.Addresses, func(a netip.Addr) bool { return isNodeAddr[a] })
 		isAlive := func(a netip.Addr) bool {
-			return isNodeAddr[a] || !slices.ContainsFunc(unreachable, func(s unreachableServer) bool { return s.Address == a })
+			return isNodeAddr[a] || !slices.ContainsFunc(unreachable, func(s unreachableServer) bool {
+				return s.Address == a
+			})
 		}
 		if !slices.ContainsFunc(s.Addresses, isAlive) {
 			const format = "%[1]s.%[2]s points to %[3]s, which does not respond, so many lookups are slow or fail. " +

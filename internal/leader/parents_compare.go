@@ -87,7 +87,13 @@ const (
 
 // compareParentWithConfig compares the parent zone's view of apex with the configuration in st.
 func compareParentWithConfig(st state.State, apex zone.Name, view zone.ParentView, now time.Time) ParentCheck {
-	c := ParentCheck{Zone: apex, Parent: view.Parent, Status: ParentStatusSame, Servers: view.Servers, DSCachedUntil: dsCachedUntil(st, apex, now)}
+	c := ParentCheck{
+		Zone:          apex,
+		Parent:        view.Parent,
+		Status:        ParentStatusSame,
+		Servers:       view.Servers,
+		DSCachedUntil: dsCachedUntil(st, apex, now),
+	}
 	var servers []zone.ParentServer
 	var unreachable []string
 	servesChild := false
@@ -104,11 +110,13 @@ func compareParentWithConfig(st state.State, apex zone.Name, view zone.ParentVie
 	switch {
 	case len(servers) == 0 && servesChild:
 		c.Status = ParentStatusNone
-		c.Detail = "the servers of the parent zone " + view.Parent.Host() + " also serve this zone, so the delegation cannot be checked"
+		c.Detail = "the servers of the parent zone " + view.Parent.Host() +
+			" also serve this zone, so the delegation cannot be checked"
 		return c
 	case len(servers) == 0:
 		c.Status = ParentStatusUnknown
-		c.Detail = "no server of " + view.Parent.Host() + " returned a usable response: " + strings.Join(unreachable, "; ")
+		c.Detail = "no server of " + view.Parent.Host() + " returned a usable response: " +
+			strings.Join(unreachable, "; ")
 		return c
 	}
 	c.Notes = unreachable
@@ -126,7 +134,9 @@ func oneLine(text string) string { return strings.ReplaceAll(text, "\n", ", ") }
 
 // compareDelegation compares the DS, NS and glue records on the parent's servers with the
 // configuration. It adds each difference once, however many servers show it.
-func (c *ParentCheck) compareDelegation(st state.State, servers []zone.ParentServer, view *zone.ParentView, now time.Time) {
+func (c *ParentCheck) compareDelegation(
+	st state.State, servers []zone.ParentServer, view *zone.ParentView, now time.Time,
+) {
 	count := func(match func(zone.ParentServer) bool) (n int) {
 		for _, s := range servers {
 			if match(s) {
@@ -140,20 +150,24 @@ func (c *ParentCheck) compareDelegation(st state.State, servers []zone.ParentSer
 			return
 		}
 		if n < len(servers) {
-			text += fmt.Sprintf(" (on %d of the %d responding servers of %s; a change may still be propagating)", n, len(servers), c.Parent.Host())
+			text += fmt.Sprintf(" (on %d of the %d responding servers of %s; a change may still be propagating)", n,
+				len(servers), c.Parent.Host())
 		}
 		c.Differences = append(c.Differences, ParentDifference{kind, name, text, remedy})
 	}
 	delegates := func(s zone.ParentServer) bool { return len(s.NS) > 0 }
 	c.compareDS(st, servers, view, now, addDifference)
-	addDifference(DifferenceUndelegated, c.Zone, len(servers)-count(delegates), "the parent does not delegate the zone, so it cannot be resolved", "at the registrar, add the records listed by: authd zone check")
+	addDifference(DifferenceUndelegated, c.Zone, len(servers)-count(delegates),
+		"the parent does not delegate the zone, so it cannot be resolved",
+		"at the registrar, add the records listed by: authd zone check")
 	hosts := expectedNameServers(st, c.Zone)
 	for _, s := range hosts {
 		name, want := s.name, formatAddresses(s.addresses)
 		if s.required {
 			n := count(func(s zone.ParentServer) bool { return delegates(s) && !slices.Contains(s.NS, name) })
 			addDifference(DifferenceMissing, name, n,
-				"this name server is missing from the delegation", c.glueMismatchRemedy(st, view, s, nil, "add it, with "+want))
+				"this name server is missing from the delegation",
+				c.glueMismatchRemedy(st, view, s, nil, "add it, with "+want))
 		}
 		var parentGlue []netip.Addr
 		n := count(func(p zone.ParentServer) bool {
@@ -163,7 +177,9 @@ func (c *ParentCheck) compareDelegation(st state.State, servers []zone.ParentSer
 			}
 			return false
 		})
-		addDifference(DifferenceGlue, name, n, "the parent's glue has "+formatAddresses(parentGlue)+", but authd has "+want, c.glueMismatchRemedy(st, view, s, parentGlue, "change its addresses to "+want))
+		addDifference(DifferenceGlue, name, n,
+			"the parent's glue has "+formatAddresses(parentGlue)+", but authd has "+want,
+			c.glueMismatchRemedy(st, view, s, parentGlue, "change its addresses to "+want))
 	}
 	var listed []zone.Name
 	for _, s := range servers {
@@ -242,9 +258,13 @@ func (c *ParentCheck) findLameServers(st state.State, hosts []zone.ParentHost) {
 			}
 			if h.QueryProblem != "" {
 				c.UnreachableServers = append(c.UnreachableServers, unreachableServer{name, h.Address})
-				c.Notes = append(c.Notes, fmt.Sprintf("%s (%s) did not respond to this node, but may be reachable from elsewhere: %s", h.Address, name.Host(), oneLine(h.QueryProblem)))
+				c.Notes = append(c.Notes, fmt.Sprintf("%s (%s) did not respond to this node, "+
+					"but may be reachable from elsewhere: %s", h.Address, name.Host(), oneLine(h.QueryProblem)))
 			} else if err := checkOwnServer(st, c.Zone, h); err != nil {
-				c.Differences = append(c.Differences, ParentDifference{DifferenceLame, name, err.Error(), "no change at the registrar; check which server responds at that address, or change the address with authd nameserver set"})
+				c.Differences = append(c.Differences, ParentDifference{
+					DifferenceLame, name, err.Error(), "no change at the registrar; " +
+						"check which server responds at that address, or change the address with authd nameserver set",
+				})
 			}
 		}
 	}

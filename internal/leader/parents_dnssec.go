@@ -46,7 +46,9 @@ func (l *Leader) querySigningSecondary(ctx context.Context, st state.State, apex
 
 // checkSecondariesHaveKey returns an error if a secondary's copy of the zone lacks the key for ds,
 // so that validating resolvers would reject its answers.
-func (l *Leader) checkSecondariesHaveKey(ctx context.Context, st state.State, apex zone.Name, ds string, view *zone.ParentView) error {
+func (l *Leader) checkSecondariesHaveKey(
+	ctx context.Context, st state.State, apex zone.Name, ds string, view *zone.ParentView,
+) error {
 	for s := range st.PlatformConfig().Secondaries() {
 		for _, a := range effectiveAddresses(s.Addresses, unreachableAddrPredicate(view)) {
 			if !s.MayBeQueried() || s.SignsZones {
@@ -80,7 +82,10 @@ func hasOnlyStaleDS(st state.State, s zone.ParentServer, view *zone.ParentView) 
 
 // compareDS compares the parent's DS records with the zone's keys. It reports differences through
 // addDifference, and sets c.DS and the next step in c.Detail.
-func (c *ParentCheck) compareDS(st state.State, servers []zone.ParentServer, view *zone.ParentView, now time.Time, addDifference func(kind DifferenceKind, name zone.Name, n int, text, remedy string)) {
+func (c *ParentCheck) compareDS(
+	st state.State, servers []zone.ParentServer, view *zone.ParentView, now time.Time,
+	addDifference func(kind DifferenceKind, name zone.Name, n int, text, remedy string),
+) {
 	signer, isSigned := st.PlatformConfig().DNSSECSigningSecondary()
 	numWithDS := 0
 	numAllStale := 0
@@ -105,11 +110,13 @@ func (c *ParentCheck) compareDS(st state.State, servers []zone.ParentServer, vie
 	slices.Sort(old)
 	staleText := strings.Join(slices.Compact(old), " and ")
 	if !isSigned {
-		addDifference(DifferenceDS, c.Zone, numAllStale, "the parent has a DS record, but the zone is not signed, so validating resolvers reject every answer", "delete the DS record")
+		addDifference(DifferenceDS, c.Zone, numAllStale, "the parent has a DS record, but the zone is not signed, "+
+			"so validating resolvers reject every answer", "delete the DS record")
 		return
 	}
 	if view.KeysProblem != "" {
-		c.Notes = append(c.Notes, "cannot get the DNSKEY records from signing secondary "+signer.Name+": "+view.KeysProblem)
+		c.Notes = append(c.Notes, "cannot get the DNSKEY records from signing secondary "+signer.Name+": "+
+			view.KeysProblem)
 		return
 	}
 	if len(view.MatchingDS) == 0 {
@@ -121,8 +128,10 @@ func (c *ParentCheck) compareDS(st state.State, servers []zone.ParentServer, vie
 	if notReady != nil {
 		replaceRemedy = "delete it"
 	}
-	addDifference(DifferenceDS, c.Zone, numAllStale, "the DS record "+staleText+" matches no key of the zone, so validating resolvers reject every answer", replaceRemedy)
-	addDifference(DifferenceDS, c.Zone, numSomeStale, "the DS record "+staleText+" no longer matches a key of the zone; without the other, correct DS record, resolvers would reject every answer", "delete it")
+	addDifference(DifferenceDS, c.Zone, numAllStale, "the DS record "+staleText+
+		" matches no key of the zone, so validating resolvers reject every answer", replaceRemedy)
+	addDifference(DifferenceDS, c.Zone, numSomeStale, "the DS record "+staleText+" no longer matches a key of the "+
+		"zone; without the other, correct DS record, resolvers would reject every answer", "delete it")
 	switch {
 	case st.PlatformConfig().NodesHidden() && notReady != nil && numWithDS == numAllStale:
 		c.Detail = "the zone is signed, but do not add a DS record yet: " + notReady.Error()
@@ -134,12 +143,16 @@ func (c *ParentCheck) compareDS(st state.State, servers []zone.ParentServer, vie
 		if numWithDS == 0 {
 			c.Detail = "the zone is signed, but resolvers do not validate it yet; at the registrar, add DS " + wantDS
 		} else if numWithDS > numAllStale && !isPublished {
-			c.Detail = "a DNSSEC key rollover is in progress. Keep the old key for two more days, and replace the old DS record with DS " + wantDS
+			c.Detail = "a DNSSEC key rollover is in progress. Keep the old key for two more days, " +
+				"and replace the old DS record with DS " + wantDS
 		}
 	case numWithDS > numAllStale:
-		addDifference(DifferenceDS, c.Zone, numWithDS-numAllStale, "the parent has a DS record, but the nodes also serve the zone, unsigned, so validating resolvers reject their answers", "hide the nodes with authd settings set --hidden-primaries, or delete the DS record")
+		addDifference(DifferenceDS, c.Zone, numWithDS-numAllStale, "the parent has a DS record, "+
+			"but the nodes also serve the zone, unsigned, so validating resolvers reject their answers",
+			"hide the nodes with authd settings set --hidden-primaries, or delete the DS record")
 	default:
-		c.Detail = "secondary " + signer.Name + " signs the zone, but the nodes do not; make the nodes hidden primaries before you add a DS record"
+		c.Detail = "secondary " + signer.Name +
+			" signs the zone, but the nodes do not; make the nodes hidden primaries before you add a DS record"
 	}
 }
 
@@ -165,9 +178,12 @@ func wantedDS(servers []zone.ParentServer, view *zone.ParentView) string {
 
 // checkReadyForDS returns an error if a DS record that the parent published now would make
 // validating resolvers reject answers.
-func (c *ParentCheck) checkReadyForDS(st state.State, servers []zone.ParentServer, view *zone.ParentView, now time.Time) error {
+func (c *ParentCheck) checkReadyForDS(
+	st state.State, servers []zone.ParentServer, view *zone.ParentView, now time.Time,
+) error {
 	if name, ok := findUnsignedServer(st, c.Zone, servers); ok {
-		return fmt.Errorf("the delegation includes %s, which serves the zone unsigned. Delete it at the registrar, and wait two days", name.Host())
+		return fmt.Errorf("the delegation includes %s, which serves the zone unsigned. Delete it at the registrar, "+
+			"and wait two days", name.Host())
 	}
 	p, ok := st.PlatformConfig().ZoneByApex(c.Zone)
 	if !ok || !st.PlatformConfig().NodesHidden() || p.AllServersSignSince == 0 {
@@ -198,7 +214,8 @@ func checkHostSigned(s *platform.Secondary, h zone.ParentHost, now time.Time) er
 	case h.QueryProblem != "":
 		return fmt.Errorf("is unreachable at %s: %s", h.Address, oneLine(h.QueryProblem))
 	}
-	return fmt.Errorf("returns no valid signature at %s. Reinstall its configuration from: authd nameserver show %s --software all", h.Address, s.Name)
+	return fmt.Errorf("returns no valid signature at %s. Reinstall its configuration from: "+
+		"authd nameserver show %s --software all", h.Address, s.Name)
 }
 
 // checkSignatures returns an error if validating resolvers would reject the secondary's answers for
@@ -240,14 +257,17 @@ func (c *ParentCheck) checkSignatureExpiry(st state.State, view *zone.ParentView
 			expiry, problem := time.Unix(h.SignedUntil, 0), ""
 			switch {
 			case h.SignedUntil == 0:
-				problem = fmt.Sprintf("the parent has a DS record, but %s returns unsigned answers, which validating resolvers reject", a)
+				problem = fmt.Sprintf("the parent has a DS record, but %s returns unsigned answers, "+
+					"which validating resolvers reject", a)
 			case expiry.Sub(now) < minRRSIGValidityLeft:
-				problem = fmt.Sprintf("the signatures at %s are not being refreshed and expire at %s, after which validating resolvers reject every answer", a, expiry.UTC().Format(time.RFC3339))
+				problem = fmt.Sprintf("the signatures at %s are not being refreshed and expire at %s, "+
+					"after which validating resolvers reject every answer", a, expiry.UTC().Format(time.RFC3339))
 			default:
 				continue
 			}
 			c.Differences = append(c.Differences, ParentDifference{DifferenceDS, name, problem,
-				"no change at the registrar; check that " + signer.Name + " is running and signing, and that " + s.Name + " transfers the zone from it"})
+				"no change at the registrar; check that " + signer.Name + " is running and signing, and that " +
+					s.Name + " transfers the zone from it"})
 		}
 	}
 }
@@ -309,7 +329,12 @@ func (pc *parentChecker) parentStatusChanges(st state.State) (list []platform.Re
 		_, hasUnsigned := findUnsignedServer(st, apex, check.Servers)
 		ds := slices.ContainsFunc(check.Servers, func(s zone.ParentServer) bool { return len(s.DS) > 0 })
 		_, resolved := pc.resolvedZones.Load(apex)
-		status := platform.RecordParentStatus{Apex: apex, HasDS: isSigned && ds, AllServersSign: isSigned && st.PlatformConfig().NodesHidden() && !hasUnsigned, Resolvable: check.resolvable || resolved}
+		status := platform.RecordParentStatus{
+			Apex:           apex,
+			HasDS:          isSigned && ds,
+			AllServersSign: isSigned && st.PlatformConfig().NodesHidden() && !hasUnsigned,
+			Resolvable:     check.resolvable || resolved,
+		}
 		signingChanged := status.HasDS != p.HasDS || status.AllServersSign != (p.AllServersSignSince != 0)
 		if signingChanged || status.Resolvable && !p.HasEverResolved {
 			list = append(list, status)

@@ -31,7 +31,9 @@ const (
 
 // checkResolvable determines whether resolvers can resolve the zone, and sets c.resolvable or
 // c.downReason unless the result is inconclusive.
-func (c *ParentCheck) checkResolvable(st state.State, servers []zone.ParentServer, view *zone.ParentView, now time.Time) {
+func (c *ParentCheck) checkResolvable(
+	st state.State, servers []zone.ParentServer, view *zone.ParentView, now time.Time,
+) {
 	bogus := true
 	undelegated := true
 	validated := true
@@ -62,7 +64,9 @@ func (c *ParentCheck) checkResolvable(st state.State, servers []zone.ParentServe
 		c.downReason = "the parent zone has a DS record, but its signatures have expired"
 	case len(view.Hosts) > 0:
 		c.downReason = "no server of this cluster responds at the addresses in its delegation"
-		c.downOnlyByTimeouts = !slices.ContainsFunc(view.Hosts, func(h zone.ParentHost) bool { return h.QueryProblem == "" })
+		c.downOnlyByTimeouts = !slices.ContainsFunc(view.Hosts, func(h zone.ParentHost) bool {
+			return h.QueryProblem == ""
+		})
 	}
 }
 

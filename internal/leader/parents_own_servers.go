@@ -67,7 +67,8 @@ func checkOwnServer(st state.State, apex zone.Name, h zone.ParentHost) error {
 	case h.Answer != "":
 		return fmt.Errorf("the server at %s does not serve %s: %s", h.Address, apex.Host(), h.Answer)
 	case !isOwnServer(st, apex, h):
-		return fmt.Errorf("the server at %s is not authd: its SOA record has the primary %s", h.Address, h.Primary.Host())
+		return fmt.Errorf("the server at %s is not authd: its SOA record has the primary %s", h.Address,
+			h.Primary.Host())
 	}
 	return nil
 }
@@ -87,7 +88,8 @@ func (l *Leader) CheckServerAddresses(ctx context.Context, addresses []netip.Add
 	}
 	for _, h := range l.querySOAAtAddresses(ctx, apex, addresses) {
 		if h.QueryProblem != "" {
-			problems = append(problems, fmt.Sprintf("no name server responds at %s (%s)", h.Address, oneLine(h.QueryProblem)))
+			problems = append(problems, fmt.Sprintf("no name server responds at %s (%s)", h.Address,
+				oneLine(h.QueryProblem)))
 		} else if err := checkOwnServer(st, apex, h); err != nil && apex != zone.Root {
 			problems = append(problems, err.Error())
 		}
@@ -97,7 +99,9 @@ func (l *Leader) CheckServerAddresses(ctx context.Context, addresses []netip.Add
 
 // queryAddressesMissingFromGlue queries the configured name server addresses that are missing from
 // the parent's glue, and stores the results in view.
-func (l *Leader) queryAddressesMissingFromGlue(ctx context.Context, st state.State, apex zone.Name, view *zone.ParentView) {
+func (l *Leader) queryAddressesMissingFromGlue(
+	ctx context.Context, st state.State, apex zone.Name, view *zone.ParentView,
+) {
 	if l.cfg.QueryZoneHost == nil {
 		return
 	}
@@ -127,9 +131,13 @@ func (l *Leader) queryAddressesMissingFromGlue(ctx context.Context, st state.Sta
 // glueMismatchRemedy returns the advice for a name server whose glue differs from its configured
 // addresses. If the configuration appears to be right, that is defaultRemedy, the change to make at
 // the registrar.
-func (c *ParentCheck) glueMismatchRemedy(st state.State, view *zone.ParentView, s expectedNameServer, glue []netip.Addr, defaultRemedy string) string {
+func (c *ParentCheck) glueMismatchRemedy(
+	st state.State, view *zone.ParentView, s expectedNameServer, glue []netip.Addr, defaultRemedy string,
+) string {
 	notServing := func(a netip.Addr, hosts []zone.ParentHost) bool {
-		return slices.ContainsFunc(hosts, func(h zone.ParentHost) bool { return h.Address == a && !isOwnServer(st, c.Zone, h) })
+		return slices.ContainsFunc(hosts, func(h zone.ParentHost) bool {
+			return h.Address == a && !isOwnServer(st, c.Zone, h)
+		})
 	}
 	var broken, working []netip.Addr
 	for _, a := range s.addresses {
@@ -147,8 +155,10 @@ func (c *ParentCheck) glueMismatchRemedy(st state.State, view *zone.ParentView, 
 	case len(broken) == 0:
 		return defaultRemedy
 	case len(glue) > 0 && len(working) == len(glue):
-		return fmt.Sprintf("no change at the registrar; authd responds at %s but not at %s, so correct the address in authd: authd nameserver set %s %s",
+		return fmt.Sprintf("no change at the registrar; authd responds at %s but not at %s, "+
+			"so correct the address in authd: authd nameserver set %s %s",
 			formatAddresses(glue), formatAddresses(broken), s.name.FirstLabel(), formatAddresses(glue))
 	}
-	return fmt.Sprintf("no change at the registrar yet, because authd does not respond at %s; start the server at that address, or correct the address with authd nameserver set", formatAddresses(broken))
+	return fmt.Sprintf("no change at the registrar yet, because authd does not respond at %s; "+
+		"start the server at that address, or correct the address with authd nameserver set", formatAddresses(broken))
 }

@@ -47,7 +47,10 @@ const (
 // ErrUnsignedReply means that a secondary answers queries without TSIG and does not acknowledge
 // NOTIFY. The public servers of a DNS provider may behave this way and still transfer the zones
 // periodically.
-var ErrUnsignedReply = errors.New("its responses are not signed with TSIG, so it is not notified of changes. If a DNS provider operates it, ask which address accepts NOTIFY, and run: authd nameserver set NAME ADDRESS --notify-addresses OTHER-ADDRESS. Otherwise, install the TSIG key from: authd nameserver show NAME --software all")
+var ErrUnsignedReply = errors.New("its responses are not signed with TSIG, so it is not notified of changes. " +
+	"If a DNS provider operates it, ask which address accepts NOTIFY, and run: " +
+	"authd nameserver set NAME ADDRESS --notify-addresses OTHER-ADDRESS. Otherwise, install the TSIG key from: " +
+	"authd nameserver show NAME --software all")
 
 // A SecondaryState describes a secondary's copy of one platform zone, or of the catalog zone
 // together with the delegated zones in it. If only a few delegated zones are stale, each has a
@@ -178,7 +181,11 @@ func (s *secondaryMonitor) run() {
 		for site := range secondariesBySite(s.term.Node.State()) {
 			s.mu.Lock()
 			if s.watchers[site] == nil {
-				w := &secondaryWatcher{secondaryMonitor: s, secondarySite: site, zones: make(map[zone.Name]*secondaryZone)}
+				w := &secondaryWatcher{
+					secondaryMonitor: s,
+					secondarySite:    site,
+					zones:            make(map[zone.Name]*secondaryZone),
+				}
 				s.watchers[site] = w
 				s.term.wg.Go(w.run)
 			}
@@ -416,7 +423,8 @@ func (w *secondaryWatcher) raiseSerialIfAhead(z *secondaryZone, apex zone.Name, 
 		z.nextPollAt = w.term.Now().Add(minSerialPollInterval)
 		return
 	}
-	w.term.Logger.Warn("secondary has a later serial than the nodes; raising theirs past it", "secondary", w.name, "zone", apex.Host(), "serial", serial, "primary_serial", ours)
+	w.term.Logger.Warn("secondary has a later serial than the nodes; raising theirs past it", "secondary", w.name,
+		"zone", apex.Host(), "serial", serial, "primary_serial", ours)
 	w.propose(state.RaiseSerial{Apex: apex, ReportedSerial: serial})
 }
 
@@ -425,6 +433,7 @@ func (w *secondaryWatcher) propose(c state.Command) { w.proposeIf(state.Precondi
 func (w *secondaryWatcher) proposeIf(condition state.Precondition, c state.Command) {
 	_, err := w.term.commit(cluster.Actor{ID: "secondary-monitor", Precondition: condition}, c)
 	if err != nil && w.term.ctx.Err() == nil {
-		w.term.Logger.Warn("change to a secondary not confirmed; the leader will retry", "secondary", w.name, "error", err)
+		w.term.Logger.Warn("change to a secondary not confirmed; the leader will retry",
+			"secondary", w.name, "error", err)
 	}
 }

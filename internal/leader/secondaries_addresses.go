@@ -45,7 +45,9 @@ func (w *secondaryWatcher) effectiveSecondary(sec *platform.Secondary) *platform
 	if w.effectiveAddrs != nil {
 		out.Addresses = w.effectiveAddrs
 	}
-	out.ZonesNotYetLoaded = slices.DeleteFunc(slices.Clone(sec.ZonesNotYetLoaded), func(apex zone.Name) bool { return w.zones[apex] != nil && w.zones[apex].aboutToJoinNS })
+	out.ZonesNotYetLoaded = slices.DeleteFunc(slices.Clone(sec.ZonesNotYetLoaded), func(apex zone.Name) bool {
+		return w.zones[apex] != nil && w.zones[apex].aboutToJoinNS
+	})
 	return &out
 }
 
@@ -85,10 +87,14 @@ func oldestSerial(results []serialResult) (serial uint32, err error) {
 
 // queryEffectiveSerial returns the oldest serial at the addresses that count. It stores
 // those in w.effectiveAddrs, and returns the errors of the others in ignored.
-func (w *secondaryWatcher) queryEffectiveSerial(sec *platform.Secondary, apex zone.Name) (serial uint32, ignored string, err error) {
+func (w *secondaryWatcher) queryEffectiveSerial(
+	sec *platform.Secondary, apex zone.Name,
+) (serial uint32, ignored string, err error) {
 	results := w.querySerials(sec, apex)
 	resultAt := func(a netip.Addr) serialResult { return results[slices.Index(sec.Addresses, a)] }
-	effective := effectiveAddresses(sec.Addresses, func(a netip.Addr) bool { return errors.Is(resultAt(a).err, ErrNoAnswer) })
+	effective := effectiveAddresses(sec.Addresses, func(a netip.Addr) bool {
+		return errors.Is(resultAt(a).err, ErrNoAnswer)
+	})
 	w.mu.Lock()
 	w.effectiveAddrs = effective
 	w.mu.Unlock()

@@ -202,7 +202,8 @@ func (w *secondaryWatcher) checkDelegatedZone(sec *platform.Secondary, apex zone
 		case err == nil && serial == z.primarySerial:
 			return staleZone{upToDate: true}
 		case err == nil && isLaterSerial(serial, z.primarySerial):
-			z.problem = fmt.Sprintf("it has serial %d, which is ahead of the nodes' serial %d; delete its copy of this zone", serial, z.primarySerial)
+			z.problem = fmt.Sprintf("it has serial %d, which is ahead of the nodes' serial %d; "+
+				"delete its copy of this zone", serial, z.primarySerial)
 		case err == nil:
 			z.problem = fmt.Sprintf("it has serial %d, but the nodes have %d", serial, z.primarySerial)
 		default:
@@ -226,7 +227,15 @@ func (w *secondaryWatcher) checkDelegatedZone(sec *platform.Secondary, apex zone
 func (d *delegatedZoneSync) individuallyStaleStates(name string) (list []SecondaryState) {
 	for apex, z := range d.staleZones {
 		if d.isIndividuallyStale(z) {
-			list = append(list, SecondaryState{Name: name, Zone: apex, PrimarySerial: z.primarySerial, BehindSince: z.staleSince, SyncedUntil: z.syncedUntil, Problem: z.problem, IsDelegatedZone: true})
+			list = append(list, SecondaryState{
+				Name:            name,
+				Zone:            apex,
+				PrimarySerial:   z.primarySerial,
+				BehindSince:     z.staleSince,
+				SyncedUntil:     z.syncedUntil,
+				Problem:         z.problem,
+				IsDelegatedZone: true,
+			})
 		}
 	}
 	return list
@@ -251,7 +260,8 @@ func (d *delegatedZoneSync) mergeIntoCatalogState(s *SecondaryState) {
 		switch {
 		case z.staleSince == 0:
 			numUnchecked++
-		case oldest.staleSince == 0, cmp.Or(cmp.Compare(z.staleSince, oldest.staleSince), cmp.Compare(apex, oldestApex)) < 0:
+		case oldest.staleSince == 0,
+			cmp.Or(cmp.Compare(z.staleSince, oldest.staleSince), cmp.Compare(apex, oldestApex)) < 0:
 			oldest, oldestApex = z, apex
 		}
 	}
@@ -261,8 +271,10 @@ func (d *delegatedZoneSync) mergeIntoCatalogState(s *SecondaryState) {
 	switch {
 	case s.Problem != "" || numStale == 0:
 	case oldest.staleSince != 0:
-		s.Problem = fmt.Sprintf("it is out of date for %s, including %s: %s", i18n.FormatCount(numStale-numUnchecked, "delegated zone"), oldestApex.Host(), oldest.problem)
+		s.Problem = fmt.Sprintf("it is out of date for %s, including %s: %s",
+			i18n.FormatCount(numStale-numUnchecked, "delegated zone"), oldestApex.Host(), oldest.problem)
 	default:
-		s.Problem = fmt.Sprintf("the leader has not checked %s on it yet", i18n.FormatCount(numUnchecked, "delegated zone"))
+		s.Problem = fmt.Sprintf("the leader has not checked %s on it yet",
+			i18n.FormatCount(numUnchecked, "delegated zone"))
 	}
 }

@@ -45,7 +45,11 @@ func (w *secondaryWatcher) addToNSIfReady(sec *platform.Secondary) {
 		return
 	}
 	if current, ok := w.term.Node.State().PlatformConfig().Secondary(w.name); ok && current.ListedInNSAt != 0 {
-		w.propose(platform.RecordSecondaryStatus{Name: w.name, VerifiedAddresses: sec.Addresses, PendingZones: rejected})
+		w.propose(platform.RecordSecondaryStatus{
+			Name:              w.name,
+			VerifiedAddresses: sec.Addresses,
+			PendingZones:      rejected,
+		})
 	} else {
 		w.propose(platform.RecordSecondaryStatus{Name: w.name, ListedInNS: new(true), PendingZones: rejected})
 	}

@@ -27,7 +27,8 @@ func (s *secondaryMonitor) listStates() (list []SecondaryState) {
 				if atNew.Zone == z.Zone {
 					z.NewAddressesProblem = atNew.Problem
 					if z.NewAddressesProblem == "" && atNew.BehindSince != 0 {
-						z.NewAddressesProblem = fmt.Sprintf("it has serial %d, and the nodes have %d", atNew.Serial, atNew.PrimarySerial)
+						z.NewAddressesProblem = fmt.Sprintf("it has serial %d, and the nodes have %d", atNew.Serial,
+							atNew.PrimarySerial)
 					}
 				}
 			}
@@ -60,23 +61,33 @@ func (s *secondaryMonitor) issues() (list []cluster.Issue) {
 	st, now := s.term.Node.State(), s.term.Now()
 	add := func(name string, since int64, format string, args ...any) {
 		message := fmt.Sprintf(format, args...)
-		list = append(list, cluster.Issue{Kind: api.IssueSecondaryBehind, Subject: name, Since: since, Message: message})
+		list = append(list, cluster.Issue{
+			Kind:    api.IssueSecondaryBehind,
+			Subject: name,
+			Since:   since,
+			Message: message,
+		})
 	}
 	for _, status := range s.listStates() {
 		sec, ok := st.PlatformConfig().Secondary(status.Name)
 		switch apex := status.Zone.Host(); {
 		case !ok || sec.ListedInNSAt == 0:
 		case sec.SignsZones && status.AnsweredAt != 0 && now.Sub(time.Unix(status.AnsweredAt, 0)) >= maxSecondaryLag:
-			add(status.Name, status.AnsweredAt, "signing secondary %s is not responding for %s. New keys are blocked, and the DNSSEC signatures will expire", status.Name, apex)
-		case !sec.MayBeQueried() || status.BehindSince == 0 || now.Sub(time.Unix(status.BehindSince, 0)) < maxSecondaryLag:
+			add(status.Name, status.AnsweredAt, "signing secondary %s is not responding for %s. "+
+				"New keys are blocked, and the DNSSEC signatures will expire", status.Name, apex)
+		case !sec.MayBeQueried() || status.BehindSince == 0 ||
+			now.Sub(time.Unix(status.BehindSince, 0)) < maxSecondaryLag:
 		case status.IsDelegatedZone:
 			add(status.Name, status.BehindSince,
 				"%s has not transferred the zone %s, whose mail may fail: %s. Check its log",
 				status.Name, apex, status.Problem)
 		case sec.IsZonePending(status.Zone) && !st.PlatformConfig().NodesHidden():
-			add(status.Name, status.BehindSince, "%s does not serve the new platform zone %s yet. Reinstall its configuration from: authd nameserver show %s --software all", status.Name, apex, status.Name)
+			add(status.Name, status.BehindSince, "%s does not serve the new platform zone %s yet. "+
+				"Reinstall its configuration from: authd nameserver show %s --software all", status.Name, apex,
+				status.Name)
 		default:
-			problem := cmp.Or(status.Problem, fmt.Sprintf("it has serial %d, but the nodes have %d", status.Serial, status.PrimarySerial))
+			problem := cmp.Or(status.Problem, fmt.Sprintf("it has serial %d, but the nodes have %d", status.Serial,
+				status.PrimarySerial))
 			add(status.Name, status.BehindSince, "%s is out of date for %s, which delays new keys: %s",
 				status.Name, apex, problem)
 		}

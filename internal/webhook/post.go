@@ -189,7 +189,8 @@ func (s *Sender) parseRetryAfter(text string) time.Duration {
 
 // errNotPublic reveals neither whether the name exists nor what it resolves to, so that a webhook
 // cannot be used to probe networks that only the nodes can reach.
-var errNotPublic = errors.New("the webhook's host has no public address; it must be reachable from the Internet on port 443, or be in webhooks.allowed_private_networks")
+var errNotPublic = errors.New("the webhook's host has no public address; " +
+	"it must be reachable from the Internet on port 443, or be in webhooks.allowed_private_networks")
 
 var errPlainHTTP = errors.New("plain HTTP is allowed only for hosts in webhooks.allowed_private_networks; use https")
 
@@ -206,7 +207,8 @@ func (s *Sender) CheckURL(text string) error {
 	case u.Scheme != "https" && !(u.Scheme == "http" && hasAllowlist):
 		return fmt.Errorf("unsupported URL scheme %q: use https, so that events are encrypted in transit", u.Scheme+":")
 	case u.User != nil:
-		return errors.New("the URL must not contain a user name or password; receivers authenticate events by their signature")
+		return errors.New("the URL must not contain a user name or password; " +
+			"receivers authenticate events by their signature")
 	case u.Fragment != "":
 		return errors.New("the URL must not contain a fragment (#), which is never sent to the receiver")
 	case port != "" && port != "443" && !hasAllowlist:

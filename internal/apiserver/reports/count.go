@@ -39,7 +39,9 @@ func recordReportCommand(st state.State, r *api.DMARCReport) (c state.RecordDMAR
 
 // countReport adds a report to the totals of the domains in it. If the report is not counted,
 // reason explains why to the caller.
-func (h *API) countReport(ctx context.Context, c state.RecordDMARCReport, saveMessage func() bool) (outcome reportResult, reason string, err error) {
+func (h *API) countReport(
+	ctx context.Context, c state.RecordDMARCReport, saveMessage func() bool,
+) (outcome reportResult, reason string, err error) {
 	st := request.FromContext(ctx).State
 	now := st.Time()
 	switch {
@@ -47,13 +49,16 @@ func (h *API) countReport(ctx context.Context, c state.RecordDMARCReport, saveMe
 		return reportNoVerifiedDomain, "the report covers no verified domain", nil
 	case c.End < now-state.MaxDMARCReportAge:
 		day := time.Unix(c.End, 0).UTC().Format("2 January 2006")
-		return reportTooOld, fmt.Sprintf("the report covers %s, and reports older than %d days are ignored", day, state.MaxDMARCReportAge/(24*60*60)), nil
+		return reportTooOld, fmt.Sprintf("the report covers %s, and reports older than %d days are ignored", day,
+			state.MaxDMARCReportAge/(24*60*60)), nil
 	case st.HasCountedDMARCReport(&c):
 		// Anyone can replay a genuine report.
 		return reportDuplicate, duplicateReportReason, nil
 	}
 	if wait := h.chargeReportToSender(st, c.Sender); wait > 0 {
-		return reportDeferred, "", request.Errorf(http.StatusTooManyRequests, api.CodeTooManyRequests, "", "%s has sent too many reports; resubmit this one later", request.TruncateInput(c.Sender)).WithHeader("Retry-After", fmt.Sprint(int(wait.Seconds())))
+		return reportDeferred, "", request.Errorf(http.StatusTooManyRequests, api.CodeTooManyRequests, "",
+			"%s has sent too many reports; resubmit this one later",
+			request.TruncateInput(c.Sender)).WithHeader("Retry-After", fmt.Sprint(int(wait.Seconds())))
 	}
 	// Save the message before the write. If the leader changes now, the outcome is unknown, and a
 	// second delivery may be dropped as a duplicate.
@@ -118,7 +123,8 @@ func registryDomainOf(address string) string {
 // reportHash returns a hash that identifies r. It covers more than the report ID, which some
 // receivers omit.
 func reportHash(r *api.DMARCReport) uint32 {
-	sum := sha256.Sum256(fmt.Appendf(nil, "%q %q %q %d %d %d", r.Sender.Address, r.ID, r.Domain, r.Begin.Unix(), r.End.Unix(), r.MessageCount))
+	sum := sha256.Sum256(fmt.Appendf(nil, "%q %q %q %d %d %d", r.Sender.Address, r.ID, r.Domain, r.Begin.Unix(),
+		r.End.Unix(), r.MessageCount))
 	return binary.BigEndian.Uint32(sum[:])
 }
 
@@ -131,8 +137,12 @@ func reportedDomains(st state.State, r *api.DMARCReport) (domains []state.DMARCR
 		return nil, false
 	}
 	t := &reportTotals{
-		st: st, policyDomain: policy, domainsByName: map[string][]*state.Domain{}, signingDomainsByFrom: map[string]*state.Domain{}, failuresBySource: map[failingSource]uint64{},
-		keyPositions: map[api.DMARCReportKeyCounts]keyTotalsPosition{},
+		st:                   st,
+		policyDomain:         policy,
+		domainsByName:        map[string][]*state.Domain{},
+		signingDomainsByFrom: map[string]*state.Domain{},
+		failuresBySource:     map[failingSource]uint64{},
+		keyPositions:         map[api.DMARCReportKeyCounts]keyTotalsPosition{},
 	}
 	for _, k := range r.Keys {
 		t.addKey(&k, r.End.Unix())
@@ -142,7 +152,10 @@ func reportedDomains(st state.State, r *api.DMARCReport) (domains []state.DMARCR
 	}
 	for source, n := range t.failuresBySource {
 		totals := t.totalsFor(source.domain)
-		totals.Sources = append(totals.Sources, state.DMARCFailureSource{Address: source.address, Failed: clampUint32(n)})
+		totals.Sources = append(totals.Sources, state.DMARCFailureSource{
+			Address: source.address,
+			Failed:  clampUint32(n),
+		})
 	}
 	for i := range t.domains {
 		t.domains[i].Sources = state.TopFailureSources(t.domains[i].Sources)
@@ -196,7 +209,9 @@ func (t *reportTotals) addKey(k *api.DMARCReportKeyCounts, end int64) {
 	if !cached {
 		if n, err := zone.ParseHost(k.Domain); err == nil && (n.In(t.policyDomain) || t.policyDomain.In(n)) {
 			domains = slices.DeleteFunc(t.st.DomainsNamed(n), func(d *state.Domain) bool { return !t.st.CanSign(d) })
-			slices.SortStableFunc(domains, func(a, b *state.Domain) int { return cmp.Compare(verifiableRank(b), verifiableRank(a)) })
+			slices.SortStableFunc(domains, func(a, b *state.Domain) int {
+				return cmp.Compare(verifiableRank(b), verifiableRank(a))
+			})
 		}
 		t.domainsByName[k.Domain] = domains
 	}
@@ -212,7 +227,8 @@ func (t *reportTotals) addKey(k *api.DMARCReportKeyCounts, end int64) {
 			key := &totals.Keys[index]
 			key.Passed = clampUint32(uint64(key.Passed) + k.Passed)
 			key.Failed = clampUint32(uint64(key.Failed) + k.Failed)
-			t.keyPositions[api.DMARCReportKeyCounts{Domain: k.Domain, Selector: k.Selector}] = keyTotalsPosition{d, index}
+			name := api.DMARCReportKeyCounts{Domain: k.Domain, Selector: k.Selector}
+			t.keyPositions[name] = keyTotalsPosition{d, index}
 			return
 		}
 	}

@@ -76,7 +76,8 @@ func newReportCounter() *prometheus.CounterVec {
 		Name: "authd_dmarc_reports_total",
 		Help: "DMARC reports received by this node, by result.",
 	}, []string{"result"})
-	for _, r := range []reportResult{reportCounted, reportCountedNotSaved, reportDuplicate, reportUnauthenticated, reportNoVerifiedDomain, reportTooOld, reportUnreadable, reportDeferred} {
+	for _, r := range []reportResult{reportCounted, reportCountedNotSaved, reportDuplicate, reportUnauthenticated,
+		reportNoVerifiedDomain, reportTooOld, reportUnreadable, reportDeferred} {
 		c.WithLabelValues(string(r)) // export zero, so that the first report shows as an increase
 	}
 	return c
@@ -84,9 +85,17 @@ func newReportCounter() *prometheus.CounterVec {
 
 // New returns an API that looks up senders' DKIM keys with lookupTXT. If save is not nil, it is
 // called once with each message that has a report that is to be counted.
-func New(w *request.Writer, lookupTXT lookupTXTFunc, limiter *request.RateLimiter, save func(message []byte) error, now func() time.Time) *API {
+func New(
+	w *request.Writer, lookupTXT lookupTXTFunc, limiter *request.RateLimiter, save func(message []byte) error,
+	now func() time.Time,
+) *API {
 	return &API{
-		Writer: w, lookupTXT: lookupTXT, limiter: limiter, storeMessage: save, now: now, ResultCounter: newReportCounter(),
+		Writer:              w,
+		lookupTXT:           lookupTXT,
+		limiter:             limiter,
+		storeMessage:        save,
+		now:                 now,
+		ResultCounter:       newReportCounter(),
 		authenticationQueue: fairqueue.New(1), largeReceiverQueue: fairqueue.New(1), smallSenderQueue: fairqueue.New(1),
 	}
 }
@@ -119,7 +128,9 @@ func (h *API) Register(routes *request.Routes) {
 
 // submitReport accepts a report from one of the platform's mail servers. It takes priority over
 // reports that arrive by SMTP.
-func (h *API) submitReport(ctx context.Context, in *struct{ RawBody []byte }) (*struct{ Body api.SubmitDMARCReportResponse }, error) {
+func (h *API) submitReport(
+	ctx context.Context, in *struct{ RawBody []byte },
+) (*struct{ Body api.SubmitDMARCReportResponse }, error) {
 	out, err := h.processMessage(ctx, request.FromContext(ctx).Caller.FairQueueFlow(), true, in.RawBody)
 	if err != nil {
 		return nil, err
@@ -130,7 +141,9 @@ func (h *API) submitReport(ctx context.Context, in *struct{ RawBody []byte }) (*
 // processMessage authenticates a message, and counts each report in it or logs why it does not.
 // Messages are queued fairly by flow, and urgent ones go first. After a temporary error, the sender
 // must resend the whole message, and the reports that were already counted are duplicates.
-func (h *API) processMessage(ctx context.Context, flow fairqueue.Flow, urgent bool, message []byte) (out api.SubmitDMARCReportResponse, err error) {
+func (h *API) processMessage(
+	ctx context.Context, flow fairqueue.Flow, urgent bool, message []byte,
+) (out api.SubmitDMARCReportResponse, err error) {
 	defer func() {
 		if isTemporary(err) {
 			h.ResultCounter.WithLabelValues(string(reportDeferred)).Inc()
@@ -141,7 +154,9 @@ func (h *API) processMessage(ctx context.Context, flow fairqueue.Flow, urgent bo
 		return out, err
 	}
 	if m.sender.AuthRetryable {
-		return out, request.Errorf(http.StatusBadGateway, api.CodeUpstreamDNSFailure, "", "a DNS failure prevents authenticating the sender of this report; resubmit it later").WithHeader("Retry-After", "600")
+		return out, request.Errorf(http.StatusBadGateway, api.CodeUpstreamDNSFailure, "",
+			"a DNS failure prevents authenticating the sender of this report; resubmit it later",
+		).WithHeader("Retry-After", "600")
 	}
 	var reasons []string
 	reject := func(result reportResult, reason string) {
@@ -190,7 +205,8 @@ func (h *API) logRejection(sender api.DMARCReportSender, result reportResult, re
 	if h.limiter.Spend(key, maxLoggedRejectionsPerHour, h.now()) == 0 {
 		h.Logger.Info("DMARC report not counted", "sender", sender.Address, "result", result, "reason", reason)
 	} else if h.limiter.Spend(key+" overflow", 1, h.now()) == 0 {
-		h.Logger.Warn("too many rejected DMARC reports to log each one; see authd_dmarc_reports_total", "result", result)
+		h.Logger.Warn("too many rejected DMARC reports to log each one; see authd_dmarc_reports_total",
+			"result", result)
 	}
 }
 
@@ -211,12 +227,16 @@ type parsedReport struct {
 // parseMessage looks up the sender's DKIM keys, authenticates the message and parses the reports in
 // it. It does the lookups before it enters a queue, because an attacker chooses which name servers
 // are queried and could stall it.
-func (h *API) parseMessage(ctx context.Context, flow fairqueue.Flow, urgent bool, message []byte) (out parsedMessage, err error) {
+func (h *API) parseMessage(
+	ctx context.Context, flow fairqueue.Flow, urgent bool, message []byte,
+) (out parsedMessage, err error) {
 	lookupCtx, cancel := context.WithTimeout(ctx, keyLookupTimeout)
 	defer cancel()
 	lookupCtx, budget := dnsprobe.WithQueryBudget(lookupCtx, dnsprobe.PriorityLow) // DNS checks take precedence
 	defer budget.Release()
-	keys := dmarc.PrefetchKeys(lookupCtx, message, func(ctx context.Context, name string) ([]string, error) { return h.lookupKeyRecord(ctx, flow, name) })
+	keys := dmarc.PrefetchKeys(lookupCtx, message, func(ctx context.Context, name string) ([]string, error) {
+		return h.lookupKeyRecord(ctx, flow, name)
+	})
 	queueCtx, cancel := context.WithTimeout(ctx, queueTimeout)
 	defer cancel()
 	err = runThrottled(queueCtx, h.authenticationQueue, flow, urgent, func() {
@@ -239,7 +259,8 @@ func (h *API) parseMessage(ctx context.Context, flow fairqueue.Flow, urgent bool
 			command, isPartial := recordReportCommand(st, &r)
 			out.reports = append(out.reports, parsedReport{name, command})
 			if isPartial {
-				out.rejected = append(out.rejected, fmt.Errorf("totals beyond %d domains skipped: %s", state.MaxDomainsPerDMARCReport, name))
+				out.rejected = append(out.rejected,
+					fmt.Errorf("totals beyond %d domains skipped: %s", state.MaxDomainsPerDMARCReport, name))
 			}
 		}
 	})
@@ -262,7 +283,8 @@ const (
 // cooldown, after which the queue is released.
 func runThrottled(ctx context.Context, queue *fairqueue.Queue, flow fairqueue.Flow, urgent bool, work func()) error {
 	if queue.Acquire(ctx, flow, urgent) != nil {
-		return request.Errorf(http.StatusTooManyRequests, api.CodeTooManyRequests, "", "too many reports are being processed; retry later").WithHeader("Retry-After", "10")
+		return request.Errorf(http.StatusTooManyRequests, api.CodeTooManyRequests, "",
+			"too many reports are being processed; retry later").WithHeader("Retry-After", "10")
 	}
 	start := time.Now()
 	defer func() { time.AfterFunc(min(queueIdleToWorkRatio*time.Since(start), maxQueueCooldown), queue.Release) }()

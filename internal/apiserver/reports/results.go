@@ -15,13 +15,23 @@ func ViewDMARCResults(st state.State, d *state.Domain) *api.DMARCResults {
 	if d.DMARCTotals.LastReportDay == 0 {
 		return nil
 	}
-	out := &api.DMARCResults{LastReportedDay: request.UnixTime(d.DMARCTotals.LastReportDay), FailedMessages: d.DMARCTotals.Failed, FailedCountSince: request.UnixTimeOrNil(d.DMARCTotals.FailedCountSince), TopFailedSources: []api.DMARCFailureSource{}, DKIMFailure: viewDKIMFailure(st, d)}
+	out := &api.DMARCResults{
+		LastReportedDay:  request.UnixTime(d.DMARCTotals.LastReportDay),
+		FailedMessages:   d.DMARCTotals.Failed,
+		FailedCountSince: request.UnixTimeOrNil(d.DMARCTotals.FailedCountSince),
+		TopFailedSources: []api.DMARCFailureSource{},
+		DKIMFailure:      viewDKIMFailure(st, d),
+	}
 	if len(d.DMARCTotals.TopFailureSources) == 0 {
 		return out
 	}
 	classifier := poolSourceClassifier(st, d.Pool)
 	for _, s := range d.DMARCTotals.TopFailureSources {
-		out.TopFailedSources = append(out.TopFailedSources, api.DMARCFailureSource{Address: s.Address.String(), FailedMessages: s.Failed, OwnerKind: classifier.Classify(s.Address)})
+		out.TopFailedSources = append(out.TopFailedSources, api.DMARCFailureSource{
+			Address:        s.Address.String(),
+			FailedMessages: s.Failed,
+			OwnerKind:      classifier.Classify(s.Address),
+		})
 	}
 	return out
 }
@@ -63,5 +73,9 @@ func ViewKeyDMARCResults(d *state.Domain, keyID uint32) *api.KeyDMARCResults {
 		return nil
 	}
 	totals := d.DMARCTotals.Keys[i]
-	return &api.KeyDMARCResults{FirstReportedDay: request.UnixTime(totals.Since), PassedMessages: totals.Passed, FailedMessages: totals.Failed}
+	return &api.KeyDMARCResults{
+		FirstReportedDay: request.UnixTime(totals.Since),
+		PassedMessages:   totals.Passed,
+		FailedMessages:   totals.Failed,
+	}
 }

@@ -62,7 +62,14 @@ type limits struct {
 
 // defaultLimits lets a node accept five million reports a day. The largest known reports are under
 // 1 MiB compressed.
-var defaultLimits = limits{maxConns: 200, maxMessageSize: 3 << 20, maxMemory: 48 << 20, readTimeout: time.Minute, maxConnLifetime: 5 * time.Minute, minIOInterval: time.Millisecond}
+var defaultLimits = limits{
+	maxConns:        200,
+	maxMessageSize:  3 << 20,
+	maxMemory:       48 << 20,
+	readTimeout:     time.Minute,
+	maxConnLifetime: 5 * time.Minute,
+	minIOInterval:   time.Millisecond,
+}
 
 // maxReadSize limits the bytes returned by one read from a connection.
 const maxReadSize = 4 << 10
@@ -89,7 +96,12 @@ func Listen(c Config) (*Server, error) {
 	if c.limits == (limits{}) {
 		c.limits = defaultLimits
 	}
-	s := &Server{Config: c, messageMemory: fairqueue.NewSemaphore(c.limits.maxMemory), ioQueue: fairqueue.New(1), conns: map[*limitedConn]struct{}{}}
+	s := &Server{
+		Config:        c,
+		messageMemory: fairqueue.NewSemaphore(c.limits.maxMemory),
+		ioQueue:       fairqueue.New(1),
+		conns:         map[*limitedConn]struct{}{},
+	}
 	s.smtp = smtp.NewServer(smtp.BackendFunc(func(c *smtp.Conn) (smtp.Session, error) {
 		return &session{server: s, clientNetwork: networkOf(c.Conn().RemoteAddr()).String()}, nil
 	}))
@@ -101,7 +113,10 @@ func Listen(c Config) (*Server, error) {
 	s.smtp.WriteTimeout = c.limits.readTimeout
 	s.smtp.ErrorLog = log.New(io.Discard, "", 0) // attackers could flood the log
 	if c.Certificate != nil {
-		s.smtp.TLSConfig = &tls.Config{MinVersion: tls.VersionTLS12, GetCertificate: func(*tls.ClientHelloInfo) (*tls.Certificate, error) { return c.Certificate(), nil }}
+		s.smtp.TLSConfig = &tls.Config{
+			MinVersion:     tls.VersionTLS12,
+			GetCertificate: func(*tls.ClientHelloInfo) (*tls.Certificate, error) { return c.Certificate(), nil },
+		}
 	}
 	for _, addr := range c.Listen {
 		network := "tcp6"
@@ -149,7 +164,11 @@ type session struct {
 // go-smtp v0.26.0 leaks a goroutine for each "BDAT 1" that is followed by RSET.
 func (s *session) Mail(string, *smtp.MailOptions) error {
 	if s.inMessage.Load() {
-		return &smtp.SMTPError{Code: 421, EnhancedCode: smtp.EnhancedCode{4, 5, 0}, Message: "Use a new connection for the next message"}
+		return &smtp.SMTPError{
+			Code:         421,
+			EnhancedCode: smtp.EnhancedCode{4, 5, 0},
+			Message:      "Use a new connection for the next message",
+		}
 	}
 	return nil
 }
@@ -160,10 +179,18 @@ func (*session) Logout() error { return nil }
 func (s *session) Rcpt(to string, _ *smtp.RcptOptions) error {
 	host := s.server.Host()
 	if host == "" {
-		return &smtp.SMTPError{Code: 550, EnhancedCode: smtp.EnhancedCode{5, 7, 1}, Message: "This server does not accept mail"}
+		return &smtp.SMTPError{
+			Code:         550,
+			EnhancedCode: smtp.EnhancedCode{5, 7, 1},
+			Message:      "This server does not accept mail",
+		}
 	}
 	if !strings.EqualFold(strings.TrimSuffix(to[strings.LastIndexByte(to, '@')+1:], "."), host) {
-		return &smtp.SMTPError{Code: 550, EnhancedCode: smtp.EnhancedCode{5, 7, 1}, Message: "This server accepts mail only for " + host}
+		return &smtp.SMTPError{
+			Code:         550,
+			EnhancedCode: smtp.EnhancedCode{5, 7, 1},
+			Message:      "This server accepts mail only for " + host,
+		}
 	}
 	s.inMessage.Store(true)
 	return nil
@@ -220,7 +247,12 @@ func (l *limitListener) Accept() (net.Conn, error) {
 		return nil, err
 	}
 	time.Sleep(l.server.limits.minIOInterval)
-	c := &limitedConn{Conn: conn, server: l.server, clientNetwork: networkOf(conn.RemoteAddr()).String(), deadline: time.Now().Add(l.server.limits.maxConnLifetime)}
+	c := &limitedConn{
+		Conn:          conn,
+		server:        l.server,
+		clientNetwork: networkOf(conn.RemoteAddr()).String(),
+		deadline:      time.Now().Add(l.server.limits.maxConnLifetime),
+	}
 	c.lastReadUnixNano.Store(time.Now().UnixNano())
 	if evicted := l.server.addConn(c); evicted != nil {
 		_ = evicted.Conn.Close() // its session fails and cleans up
@@ -234,7 +266,9 @@ func (s *Server) addConn(c *limitedConn) (evicted *limitedConn) {
 	s.mu.Lock()
 	defer s.mu.Unlock()
 	if int64(len(s.conns)) >= s.limits.maxConns {
-		evicted = fairqueue.ChooseEvictionVictim(maps.Keys(s.conns), func(c *limitedConn) (string, int64) { return c.clientNetwork, c.lastReadUnixNano.Load() })
+		evicted = fairqueue.ChooseEvictionVictim(maps.Keys(s.conns), func(c *limitedConn) (string, int64) {
+			return c.clientNetwork, c.lastReadUnixNano.Load()
+		})
 		delete(s.conns, evicted)
 	}
 	s.conns[c] = struct{}{}
