@@ -1,4 +1,4 @@
-# Three nodes of authd in Kubernetes. They need no public addresses: docs/how-to/kubernetes.md explains this file.
+# Three nodes of authd in Kubernetes. They need no public addresses: docs/how-to/containers.md explains this file.
 
 # The nodes find each other by these names: authd-0.authd, authd-1.authd, authd-2.authd.
 apiVersion: v1

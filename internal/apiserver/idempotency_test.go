@@ -81,7 +81,8 @@ func TestRepeatedWriteReplaysResponse(t *testing.T) {
 					t.Errorf("first request = %d %s\nrepetition = %d %s\nwant the same response with Idempotent-Replayed", first.Code, first.Body, replay.Code, replay.Body)
 				}
 			}
-			other := env.doWithIdempotencyKey("key "+name, c[0], c[1]+sep+"reason=other", c[2]+" ")
+			path, _, _ := strings.Cut(c[1], "?")
+			other := env.doWithIdempotencyKey("key "+name, c[0], path+"?reason=other", c[2]+" ")
 			if other.Code != 422 || other.Problem.Field != "Idempotency-Key" {
 				t.Errorf("different request with the same key = %d %s, want 422 for Idempotency-Key", other.Code, other.Body)
 			}

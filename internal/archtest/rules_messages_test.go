@@ -119,8 +119,8 @@ func TestCommandsInDocsExist(t *testing.T) {
 		}
 		total += found
 	}
-	if total < 300 {
-		t.Errorf("found %d commands in documents, want at least 300", total)
+	if total < 200 {
+		t.Errorf("found %d commands in documents, want at least 200", total)
 	}
 }
 

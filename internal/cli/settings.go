@@ -69,7 +69,7 @@ The --dmarc-report-host flag publishes the host's MX record and the record that 
 reports there. Nodes with a [dmarc_reports] section in authd.toml receive the reports.
 
 The --acme-directory flag obtains and renews a certificate for setup.ZONE and api.ZONE (see
-docs/how-to/certificates.md). By setting it, you agree to the CA's terms of service.
+docs/how-to/install.md). By setting it, you agree to the CA's terms of service.
 
     authd settings set --acme-directory https://acme-v02.api.letsencrypt.org/directory
 
@@ -78,7 +78,7 @@ An empty name restores the platform's branding.
 
 
 With one-click setup (Domain Connect), the customer's DNS provider adds all records. See
-docs/how-to/one-click.md for the procedure.
+docs/how-to/customers.md for the procedure.
 
     authd settings set --domain-connect-provider acme.example
 

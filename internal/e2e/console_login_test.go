@@ -81,7 +81,7 @@ func (user *consoleUser) mustGetPage(target string, status int, want string) (te
 
 var csrfTokenPattern = regexp.MustCompile(`name="csrf" value="([^"]+)"`)
 
-// TestConsoleLoginWithOIDCProvider configures a node as docs/how-to/staff.md describes, and logs in
+// TestConsoleLoginWithOIDCProvider configures a node as docs/how-to/operations.md describes, and logs in
 // through a real OpenID Connect provider.
 func TestConsoleLoginWithOIDCProvider(t *testing.T) {
 	markLongParallel(t)

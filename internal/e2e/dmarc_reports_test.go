@@ -47,7 +47,7 @@ begin retry
 * * F,2h,1s
 `
 
-// TestDMARCReportsArriveByMail configures the nodes as docs/how-to/reports.md describes. Debian's
+// TestDMARCReportsArriveByMail configures the nodes as docs/how-to/operations.md describes. Debian's
 // Exim finds them in DNS and mails them reports, as large receivers do. The test then checks the
 // totals that an operator sees.
 func TestDMARCReportsArriveByMail(t *testing.T) {

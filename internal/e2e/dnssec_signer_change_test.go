@@ -6,7 +6,7 @@ import (
 	"testing"
 )
 
-// TestDNSSECRecoversFromLostSigningKeys follows docs/how-to/dnssec.md after the signing secondary
+// TestDNSSECRecoversFromLostSigningKeys follows docs/how-to/secondaries.md after the signing secondary
 // is lost together with its keys. It turns DNSSEC off, and then on again with different software.
 // Names must resolve throughout. By default BIND replaces Knot; with AUTHD_SIGNER=bind, Knot
 // replaces BIND.

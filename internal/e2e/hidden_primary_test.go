@@ -13,7 +13,7 @@ import (
 	"authd/api"
 )
 
-// TestHiddenPrimaryToggleUnderLoad follows docs/how-to/hidden.md to turn the nodes into hidden
+// TestHiddenPrimaryToggleUnderLoad follows docs/how-to/secondaries.md to turn the nodes into hidden
 // primaries behind two Knot secondaries, and back. Throughout, a resolver with a one-second cache
 // must answer every query for customers' records.
 func TestHiddenPrimaryToggleUnderLoad(t *testing.T) {

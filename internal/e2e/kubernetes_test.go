@@ -100,7 +100,7 @@ func TestKubernetesManifestRunsCluster(t *testing.T) {
 	}
 }
 
-// followGuide runs the commands with which docs/how-to/kubernetes.md creates the cluster.
+// followGuide runs the commands with which docs/how-to/containers.md creates the cluster.
 func (k *fakeKubelet) followGuide() {
 	k.Helper()
 	for name, p := range k.processByPod {
@@ -112,7 +112,7 @@ func (k *fakeKubelet) followGuide() {
 		})
 	}
 	token := ""
-	for _, line := range commandsInSection(k.lab, "../../docs/how-to/kubernetes.md", "## Create the cluster") {
+	for _, line := range commandsInSection(k.lab, "../../docs/how-to/containers.md", "### Create the cluster") {
 		line, _, _ = strings.Cut(strings.ReplaceAll(line, "K7Q2…", token), " >")
 		words := strings.Fields(line) // kubectl exec POD -- authd ARGUMENT...
 		var out string

@@ -17,7 +17,7 @@ import (
 // settings".
 
 // checkBranding sets the appearance for the platform and then for one tenant, as
-// docs/how-to/setup-page.md describes, and checks that the setup page shows each.
+// docs/how-to/customers.md describes, and checks that the setup page shows each.
 func (o *singleNode) checkBranding(domain, tenant string) {
 	o.Helper()
 	logo := filepath.Join(o.dir, "logo.svg")

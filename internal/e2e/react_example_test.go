@@ -31,7 +31,7 @@ func (d *openAPIDocument) resolveRef(s openAPISchema) openAPISchema {
 	return s
 }
 
-// reactVariableSchemas maps the variables in docs/how-to/react.md to the names of their schemas.
+// reactVariableSchemas maps the variables in examples/nextjs to the names of their schemas.
 var reactVariableSchemas = map[string]string{
 	"setup": "Setup", "record": "Record", "problem": "DomainProblem", "data": "SetupLink", "error": "Problem",
 }
@@ -80,13 +80,18 @@ func (d *openAPIDocument) findInvalidUses(document string) (invalid []string, nu
 	return invalid, numChecked
 }
 
-// TestReactExampleMatchesOpenAPI compares the calls, fields and values in docs/how-to/react.md with
+// TestReactExampleMatchesOpenAPI compares the calls, fields and values in examples/nextjs with
 // the OpenAPI document, because that code is not compiled.
 func TestReactExampleMatchesOpenAPI(t *testing.T) {
-	text, err := os.ReadFile("../../docs/how-to/react.md")
+	text, err := os.ReadFile("../../examples/nextjs/app/page.tsx")
 	if err != nil {
 		t.Fatal(err)
 	}
+	route, err := os.ReadFile("../../examples/nextjs/app/mail-domain/route.ts")
+	if err != nil {
+		t.Fatal(err)
+	}
+	text = append(text, route...)
 	raw, err := os.ReadFile("../../api/openapi.json")
 	if err != nil {
 		t.Fatal(err)

@@ -40,7 +40,7 @@ func findTrackingHost(d *domainResponse) string {
 }
 
 // TestCaddyGetsTrackingHostCertificates runs Debian's Caddy with the configuration from
-// docs/how-to/links.md. The CA resolves the tracking host through the customer's own DNS.
+// docs/how-to/operations.md. The CA resolves the tracking host through the customer's own DNS.
 func TestCaddyGetsTrackingHostCertificates(t *testing.T) {
 	if _, err := zonetest.FindProgram("caddy"); err != nil {
 		zonetest.FailUnlessShort(t, "%v: apt-get install caddy", err)

@@ -55,7 +55,7 @@ func (p *process) openDMARCInbox(handler *apiserver.Handler) (err error) {
 		HandleMessage: handler.DMARCReports().ReceiveMail,
 	})
 	if errors.Is(err, syscall.EADDRINUSE) {
-		err = fmt.Errorf("%w: if a mail server runs on this machine, configure it to forward the reports (see docs/how-to/reports.md)", err)
+		err = fmt.Errorf("%w: if a mail server runs on this machine, configure it to forward the reports (see docs/how-to/operations.md)", err)
 	}
 	if err != nil {
 		return fmt.Errorf("this node cannot receive DMARC reports by mail: %w", err)

@@ -262,7 +262,7 @@ func (cfg *Config) checkPublicSecondaryRemains(next []Secondary) *apply.Rejectio
 	if cfg.NodesHidden() && !servesAll {
 		return apply.Conflict("name", "the nodes are hidden primaries, "+
 			"and no other secondary serves all customers' zones: first add a secondary that serves delegated zones, "+
-			"or make the nodes public again (see docs/how-to/hidden.md)")
+			"or make the nodes public again (see docs/how-to/secondaries.md)")
 	}
 	return nil
 }

@@ -22,7 +22,7 @@ func (h *certPermissionHandler) Register(routes *request.Routes) {
 		"domain, so that one customer cannot exhaust your quota at the CA. Any node responds from its local",
 		"state, even without a quorum. Caddy calls this operation before it orders a certificate",
 		"(`on_demand_tls`). The responses reveal who your customers are, so a token with the `tls_proxy` role is",
-		"required, and Caddy must call through a proxy that adds it. See docs/how-to/links.md.",
+		"required, and Caddy must call through a proxy that adds it. See docs/how-to/operations.md.",
 	)
 	op.DefaultStatus = http.StatusOK
 	request.Register(routes, op, func(ctx context.Context, in *struct {
