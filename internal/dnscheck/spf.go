@@ -1,8 +1,14 @@
 package dnscheck
 
 import (
+	"cmp"
 	"context"
 	"errors"
+	"fmt"
+	"net"
+	"net/netip"
+	"slices"
+	"strings"
 
 	"blitiri.com.ar/go/spf"
 
@@ -69,4 +75,239 @@ func CountSPFLookups(ctx context.Context, prober Prober, requester dnsprobe.Requ
 		break
 	}
 	return c
+}
+
+// A lookupFunc returns the records for a question, or an error if it could not be resolved.
+type lookupFunc func(context.Context, zone.Question) ([]dnsprobe.RR, error)
+
+// unlistedAddr returns a reserved address that no SPF record lists, so that its evaluation visits
+// every term.
+func unlistedAddr() netip.Addr { return netip.AddrFrom4([4]byte{240, 0, 0, 1}) }
+
+// evaluateSPF returns the SPF result for mail from ip with the MAIL FROM domain n. The error gives
+// the reason for the result, which need not be a failure.
+func evaluateSPF(
+	ctx context.Context, lookup lookupFunc, ip netip.Addr, n zone.Name, options ...spf.Option,
+) (spf.Result, error) {
+	options = append(options, spf.WithContext(ctx), spf.WithResolver(spfResolver{lookup, ip}))
+	return spf.CheckHostWithSender(ip.AsSlice(), n.Host(), "postmaster@"+n.Host(), options...)
+}
+
+// evaluateSPFInclude returns the SPF result at n for a server that only the given include mechanism
+// authorizes. It does not count the lookups within the included record.
+func evaluateSPFInclude(
+	ctx context.Context, lookup lookupFunc, include string, n zone.Name, options ...spf.Option,
+) spf.Result {
+	result, _ := evaluateSPF(ctx, func(ctx context.Context, q zone.Question) ([]dnsprobe.RR, error) {
+		if q.Type == zone.TypeTXT && "include:"+q.Name.Host() == include {
+			return txtRRset("v=spf1 +all"), nil
+		}
+		return lookup(ctx, q)
+	}, unlistedAddr(), n, options...)
+	return result
+}
+
+// evaluateSPFIncludeWithCost is like [evaluateSPFInclude], but counts the lookups that receivers need
+// to reach the last server in the included record.
+func (c *checker) evaluateSPFIncludeWithCost(ctx context.Context, include string, n zone.Name) spf.Result {
+	// A record that costs no more than including the pool's own needs no further queries.
+	const lookupsThroughPool = 2
+	result := evaluateSPFInclude(ctx, c.lookup, include, n, spf.OverrideLookupLimit(lookupsThroughPool))
+	if result != spf.PermError {
+		return result
+	}
+	cost := CountSPFLookups(ctx, c.prober, c.requester(), parseNameOrEmpty(strings.TrimPrefix(include, "include:")))
+	result = evaluateSPFInclude(ctx, c.lookup, include, n,
+		spf.OverrideLookupLimit(uint(max(0, MaxSPFLookups-(cost.Lookups-1)))),
+		spf.OverrideVoidLookupLimit(uint(max(0, MaxSPFVoidLookups-cost.VoidLookups))))
+	if result == spf.Pass && cost.TempError != "" {
+		return spf.TempError
+	}
+	return result
+}
+
+// evaluateIncludeOrCopy returns the SPF result at n for the servers of an include mechanism. The
+// record at n may have the mechanism itself, or a flattened copy. An error in the included record
+// is not the customer's to fix.
+func (c *checker) evaluateIncludeOrCopy(ctx context.Context, include string, n zone.Name) spf.Result {
+	result := c.evaluateSPFIncludeWithCost(ctx, include, n)
+	if result == spf.Pass {
+		return result
+	}
+	flat := c.evaluateFlattenedSPF(ctx, include, n)
+	if flat == spf.Pass || flat == spf.TempError && result != spf.PermError {
+		return flat
+	}
+	return result
+}
+
+// evaluateFlattenedSPF returns Pass if the SPF record at n authorizes the addresses that the include
+// mechanism does, and otherwise the first other result. It returns None if either has no addresses.
+func (c *checker) evaluateFlattenedSPF(ctx context.Context, include string, n zone.Name) spf.Result {
+	if own, _ := c.spfAddresses(ctx, n); len(own) == 0 {
+		return spf.None // without any queries for the included record
+	}
+	ctx, release := dnsprobe.WithOptionalQueries(ctx)
+	defer release()
+	included := parseNameOrEmpty(strings.TrimPrefix(include, "include:"))
+	addresses, answered := c.spfAddresses(ctx, included)
+	if !answered {
+		return spf.TempError
+	}
+	result := spf.None
+	for _, ip := range addresses {
+		switch original, _ := evaluateSPF(ctx, c.lookup, ip, included); original {
+		case spf.TempError:
+			return original
+		case spf.Pass:
+			if result, _ = evaluateSPF(ctx, c.lookup, ip, n); result != spf.Pass {
+				return result
+			}
+		}
+	}
+	return result
+}
+
+// maxSPFAddresses limits the addresses with which a flattened copy is tested.
+const maxSPFAddresses = 256
+
+// spfAddresses returns the hosts' addresses and the ends of the ranges that the SPF record at n
+// mentions, directly or through other records. It also reports whether all queries were answered.
+func (c *checker) spfAddresses(ctx context.Context, n zone.Name) (addresses []netip.Addr, answered bool) {
+	collect := func(ctx context.Context, q zone.Question) ([]dnsprobe.RR, error) {
+		records, err := c.lookup(ctx, q)
+		for _, rr := range records {
+			if rr.Address.IsValid() {
+				addresses = append(addresses, rr.Address)
+			}
+			if text := strings.Join(rr.TXTStrings, ""); zone.IsSPF(text) {
+				for term := range strings.FieldsSeq(text) {
+					_, value, _ := strings.Cut(term, ":")
+					addresses = append(addresses, rangeEnds(value)...)
+				}
+			}
+		}
+		return records, err
+	}
+	result, _ := evaluateSPF(ctx, collect, unlistedAddr(), n)
+	return addresses[:min(len(addresses), maxSPFAddresses)], result != spf.TempError
+}
+
+// evaluatePoolSPF returns Pass if the SPF record at n authorizes the servers of the domain's pool,
+// and otherwise the first other result. It tests both ends of each address range.
+func (c *checker) evaluatePoolSPF(ctx context.Context, n zone.Name) spf.Result {
+	pool, ok := c.st.PlatformConfig().Pool(c.domain.Pool)
+	if !ok {
+		return spf.None
+	}
+	for _, mechanism := range pool.SPF {
+		kind, value, _ := strings.Cut(mechanism, ":")
+		if kind == "include" {
+			if result := c.evaluateIncludeOrCopy(ctx, mechanism, n); result != spf.Pass {
+				return result
+			}
+		}
+		for _, ip := range rangeEnds(value) {
+			if result, _ := evaluateSPF(ctx, c.lookup, ip, n); result != spf.Pass {
+				return result
+			}
+		}
+	}
+	return spf.Pass
+}
+
+// rangeEnds returns the first and last address of a prefix or single address, and nil for any other
+// text.
+func rangeEnds(text string) []netip.Addr {
+	if ip, err := netip.ParseAddr(text); err == nil {
+		return []netip.Addr{ip}
+	}
+	prefix, err := netip.ParsePrefix(text)
+	if err != nil {
+		return nil
+	}
+	b := prefix.Addr().AsSlice()
+	for i := prefix.Bits(); i < 8*len(b); i++ {
+		b[i/8] |= 0x80 >> (i % 8)
+	}
+	last, _ := netip.AddrFromSlice(b)
+	return []netip.Addr{prefix.Masked().Addr(), last}
+}
+
+// An spfResolver implements [spf.DNSResolver] for mail from one address.
+type spfResolver struct {
+	lookup lookupFunc
+	ip     netip.Addr
+}
+
+func (r spfResolver) records(ctx context.Context, name string, t zone.Type) ([]dnsprobe.RR, error) {
+	n, err := zone.ParseName(name)
+	if err != nil || n == zone.Root {
+		return nil, nil // such a name does not exist (RFC 7208, section 4.3)
+	}
+	if err := ctx.Err(); err != nil { // neither the library nor a cached lookup checks it
+		return nil, &net.DNSError{Err: err.Error(), Name: n.Host(), IsTemporary: true}
+	}
+	records, err := r.lookup(ctx, zone.Question{Name: n, Type: t})
+	if err != nil {
+		return nil, &net.DNSError{Err: err.Error(), Name: n.Host(), IsTemporary: true}
+	}
+	return records, nil
+}
+
+// maxSPFMacroTermLen limits a term with macros, which the library expands in quadratic time. It
+// leaves room for the longest domain name.
+const maxSPFMacroTermLen = 300
+
+// LookupTXT returns the SPF record of name, or an error that the library treats as permanent. It
+// checks the syntax, because the library stops reading at the first match, whereas receivers reject
+// a record with an error anywhere (RFC 7208, section 4.6).
+func (r spfResolver) LookupTXT(ctx context.Context, name string) ([]string, error) {
+	records, err := r.records(ctx, name, zone.TypeTXT)
+	if err != nil {
+		return nil, err
+	}
+	texts := slices.DeleteFunc(joinTXTRecords(records), func(text string) bool { return !zone.IsSPF(text) })
+	if len(texts) == 0 {
+		return nil, fmt.Errorf("%.253s has no SPF record", name)
+	}
+	if len(texts) > 1 {
+		return nil, fmt.Errorf("%s has %d SPF records, but only one is allowed", name, len(texts))
+	}
+	for term := range strings.FieldsSeq(texts[0]) {
+		if len(term) > maxSPFMacroTermLen && strings.Contains(term, "%") {
+			return nil, fmt.Errorf("the SPF record of %s has a term of more than %d characters", name,
+				maxSPFMacroTermLen)
+		}
+	}
+	if err := zone.CheckSPFSyntax(texts[0]); err != nil {
+		return nil, fmt.Errorf("the SPF record of %s is invalid: %w", name, err)
+	}
+	return texts, nil
+}
+
+func (r spfResolver) LookupMX(ctx context.Context, name string) (hosts []*net.MX, err error) {
+	records, err := r.records(ctx, name, zone.TypeMX)
+	for _, rr := range records {
+		hosts = append(hosts, &net.MX{Host: cmp.Or(rr.TargetName, zone.Root).String()})
+	}
+	return hosts, err
+}
+
+func (r spfResolver) LookupIPAddr(ctx context.Context, name string) (addresses []net.IPAddr, err error) {
+	t := zone.TypeA
+	if r.ip.Is6() {
+		t = zone.TypeAAAA
+	}
+	records, err := r.records(ctx, name, t)
+	for _, rr := range records {
+		// The prober withholds addresses that are not public.
+		addresses = append(addresses, net.IPAddr{IP: cmp.Or(rr.Address, netip.IPv4Unspecified()).AsSlice()})
+	}
+	return addresses, err
+}
+
+// LookupAddr makes the ptr mechanism cost a lookup, but never match.
+func (spfResolver) LookupAddr(context.Context, string) ([]string, error) {
+	return nil, errors.ErrUnsupported
 }

@@ -1,18 +1,22 @@
 package leader
 
 import (
+	"cmp"
 	"context"
 	"errors"
 	"fmt"
 	"net/netip"
 	"slices"
+	"strings"
 	"sync"
 	"time"
 
 	"golang.org/x/sync/errgroup"
 
+	"authd/api"
 	"authd/cluster"
 	"authd/cluster/state"
+	"authd/cluster/state/apply"
 	"authd/cluster/state/platform"
 	"authd/zone"
 )
@@ -436,4 +440,358 @@ func (w *secondaryWatcher) proposeIf(condition state.Precondition, c state.Comma
 		w.term.Logger.Warn("change to a secondary not confirmed; the leader will retry",
 			"secondary", w.name, "error", err)
 	}
+}
+
+// Most secondaries have both an IPv4 and an IPv6 address, but many nodes have only IPv4. Such a
+// node cannot query the IPv6 address, so the IPv4 address alone determines whether the secondary
+// has a change.
+
+// ErrNoAnswer indicates that an address of a secondary did not respond to a query.
+var ErrNoAnswer = errors.New("no response")
+
+// effectiveAddresses returns the addresses of a name server whose answers count. If all addresses
+// of one IP family are unreachable and all of the other answer, this node has no route for the
+// first family, and only the second counts. In any other case all addresses count, because an
+// unreachable one may belong to a separate server with an older copy.
+func effectiveAddresses(addresses []netip.Addr, isUnreachable func(netip.Addr) bool) []netip.Addr {
+	reachable := slices.DeleteFunc(slices.Clone(addresses), isUnreachable)
+	for _, isOtherFamily := range []func(netip.Addr) bool{netip.Addr.Is4, netip.Addr.Is6} {
+		family := slices.DeleteFunc(slices.Clone(addresses), isOtherFamily)
+		if len(family) > 0 && slices.Equal(family, reachable) {
+			return family
+		}
+	}
+	return addresses
+}
+
+// effectiveSecondary returns a copy of sec with only the addresses that count, and without the
+// pending zones whose keys already wait for it. If w is nil, it returns sec. The caller must hold
+// the mutex or be the watcher's goroutine.
+func (w *secondaryWatcher) effectiveSecondary(sec *platform.Secondary) *platform.Secondary {
+	if w == nil {
+		return sec
+	}
+	out := *sec
+	if w.effectiveAddrs != nil {
+		out.Addresses = w.effectiveAddrs
+	}
+	out.ZonesNotYetLoaded = slices.DeleteFunc(slices.Clone(sec.ZonesNotYetLoaded), func(apex zone.Name) bool {
+		return w.zones[apex] != nil && w.zones[apex].aboutToJoinNS
+	})
+	return &out
+}
+
+// A serialResult is the result of querying one address of a secondary for a zone's serial.
+type serialResult struct {
+	serial uint32
+	err    error
+}
+
+// querySerials queries all addresses of a secondary concurrently for the serial of apex.
+func (w *secondaryWatcher) querySerials(sec *platform.Secondary, apex zone.Name) []serialResult {
+	results := make([]serialResult, len(sec.Addresses))
+	var wg sync.WaitGroup
+	for i, address := range sec.Addresses {
+		wg.Go(func() {
+			ctx, cancel := context.WithTimeout(w.term.ctx, secondaryQueryTimeout)
+			defer cancel()
+			results[i].serial, results[i].err = w.term.QuerySerial(ctx, address, sec, apex)
+		})
+	}
+	wg.Wait()
+	return results
+}
+
+// oldestSerial returns the oldest serial in results, or the first error.
+func oldestSerial(results []serialResult) (serial uint32, err error) {
+	for i, r := range results {
+		if r.err != nil {
+			return 0, r.err
+		}
+		if i == 0 || isLaterSerial(serial, r.serial) {
+			serial = r.serial
+		}
+	}
+	return serial, nil
+}
+
+// queryEffectiveSerial returns the oldest serial at the addresses that count. It stores
+// those in w.effectiveAddrs, and returns the errors of the others in ignored.
+func (w *secondaryWatcher) queryEffectiveSerial(
+	sec *platform.Secondary, apex zone.Name,
+) (serial uint32, ignored string, err error) {
+	results := w.querySerials(sec, apex)
+	resultAt := func(a netip.Addr) serialResult { return results[slices.Index(sec.Addresses, a)] }
+	effective := effectiveAddresses(sec.Addresses, func(a netip.Addr) bool {
+		return errors.Is(resultAt(a).err, ErrNoAnswer)
+	})
+	w.mu.Lock()
+	w.effectiveAddrs = effective
+	w.mu.Unlock()
+	var counted []serialResult
+	var reasons []string
+	for _, a := range sec.Addresses {
+		if slices.Contains(effective, a) {
+			counted = append(counted, resultAt(a))
+		} else {
+			reasons = append(reasons, oneLine(resultAt(a).err.Error()))
+		}
+	}
+	serial, err = oldestSerial(counted)
+	return serial, strings.Join(reasons, ", "), err
+}
+
+// unreachableAddrPredicate returns a function that reports whether an address failed to answer
+// during the check that produced view.
+func unreachableAddrPredicate(view *zone.ParentView) func(netip.Addr) bool {
+	return func(a netip.Addr) bool { return queriedHostAt(view, a).QueryProblem != "" }
+}
+
+// addToNSIfReady adds the secondary, or its new addresses, to the NS records once it serves the
+// zones. Resolvers query it from then on. A zone that it rejects does not keep it out of the other
+// zones' NS records.
+//
+// The secondary must have every key that may sign. New keys therefore start to wait for it first,
+// and it must then catch up with all changes up to that point.
+func (w *secondaryWatcher) addToNSIfReady(sec *platform.Secondary) {
+	w.mu.Lock()
+	rejected, healthy := w.rejectedZones()
+	// Index 1 requires that it has had every delegated zone at some point.
+	isCandidate := sec.ListedInNSAt == 0 && sec.DeletingSince == 0 && healthy
+	if !isCandidate || sec.ServesDelegatedZones && !w.hasDelegatedZonesAt(1) {
+		w.aboutToJoinNS = false
+		w.mu.Unlock()
+		return
+	}
+	if !w.aboutToJoinNS {
+		w.aboutToJoinNS = true
+		w.serialsRequiredToJoin = make(map[zone.Name]uint32)
+		st := w.term.Node.State()
+		for p := range st.PlatformConfig().ZonesTransferredBy(sec) {
+			w.serialsRequiredToJoin[p.Apex] = p.Serial
+		}
+		w.logIndexRequiredToJoin = st.Index()
+	}
+	ready := !sec.ServesDelegatedZones || w.hasDelegatedZonesAt(w.logIndexRequiredToJoin)
+	for apex, serial := range w.serialsRequiredToJoin {
+		z := w.zones[apex]
+		ready = ready && (z == nil || !isLaterSerial(serial, z.Serial) || slices.Contains(rejected, apex))
+	}
+	w.mu.Unlock()
+	if !ready {
+		return
+	}
+	if current, ok := w.term.Node.State().PlatformConfig().Secondary(w.name); ok && current.ListedInNSAt != 0 {
+		w.propose(platform.RecordSecondaryStatus{
+			Name:              w.name,
+			VerifiedAddresses: sec.Addresses,
+			PendingZones:      rejected,
+		})
+	} else {
+		w.propose(platform.RecordSecondaryStatus{Name: w.name, ListedInNS: new(true), PendingZones: rejected})
+	}
+}
+
+// addToPendingZonesNS adds the secondary to the NS records of each new platform zone once it serves
+// that zone.
+func (w *secondaryWatcher) addToPendingZonesNS(sec *platform.Secondary) {
+	for _, apex := range sec.ZonesNotYetLoaded {
+		w.mu.Lock()
+		z := w.zones[apex]
+		if z == nil || !z.isServed() {
+			if z != nil {
+				z.aboutToJoinNS = false
+			}
+			w.mu.Unlock()
+			continue
+		}
+		if !z.aboutToJoinNS {
+			z.aboutToJoinNS = true
+			z.serialRequiredToJoin, _ = w.term.Node.State().PlatformConfig().SerialOf(apex)
+		}
+		ready := !isLaterSerial(z.serialRequiredToJoin, z.Serial)
+		w.mu.Unlock()
+		if ready {
+			w.propose(platform.RecordSecondaryStatus{Name: w.name, LoadedZone: apex})
+		}
+	}
+}
+
+// rejectedZones returns the platform zones that the secondary has failed to serve for so long that
+// it must be rejecting them. The healthy result reports whether it serves all other zones,
+// including at least one platform zone.
+func (w *secondaryWatcher) rejectedZones() (list []zone.Name, healthy bool) {
+	for apex, z := range w.zones {
+		switch {
+		case z.isServed():
+			healthy = healthy || apex != zone.CatalogName
+		case apex == zone.CatalogName || z.BehindSince == 0 || !w.isOverdue(z.BehindSince):
+			return nil, false
+		default:
+			list = append(list, apex)
+		}
+	}
+	slices.Sort(list)
+	return list, healthy
+}
+
+// isOverdue reports whether a transfer that has been due since the given Unix time has failed.
+func (w *secondaryWatcher) isOverdue(since int64) bool {
+	return w.term.Now().Sub(time.Unix(since, 0)) >= maxSecondaryLag
+}
+
+func (z *secondaryZone) isServed() bool {
+	return z.Serial != 0 && (z.Problem == "" || z.replyLacksTSIG)
+}
+
+// removeIfCachesExpired completes the removal of a secondary once no resolver can have it cached.
+func (w *secondaryWatcher) removeIfCachesExpired(st state.State, sec *platform.Secondary) {
+	if sec.DeletingSince == 0 || len(sec.PendingAddresses) > 0 {
+		// It is not being removed, or it is returning at new addresses.
+		w.unreferencedSince = time.Time{}
+		return
+	}
+	if sec.MarkedDown {
+		// Resolvers no longer query it.
+		w.proposeRemoval(sec)
+		return
+	}
+	now := w.term.Now()
+	refs := w.findRemainingReferrals(st, sec)
+	w.mu.Lock()
+	for apex, z := range w.zones {
+		z.StillReferredBy = refs[apex]
+	}
+	w.mu.Unlock()
+	switch {
+	case len(refs) > 0:
+		w.unreferencedSince = time.Time{}
+	case w.unreferencedSince.IsZero():
+		if w.waitForAllNodes(st.Index()) {
+			// A lagging node would still list it.
+			w.unreferencedSince = now
+		}
+	case now.Sub(w.unreferencedSince) >= assumedDelegationTTL:
+		w.proposeRemoval(sec)
+	}
+}
+
+// proposeRemoval deletes the secondary, unless it has been modified in the meantime.
+func (w *secondaryWatcher) proposeRemoval(sec *platform.Secondary) {
+	unmodified := state.Precondition{ETags: []apply.ETag{sec.ETag()}}
+	w.proposeIf(unmodified, platform.RemoveSecondary{Name: w.name, Immediate: true})
+}
+
+// findRemainingReferrals describes, for each zone, the server that still refers resolvers to a
+// secondary that is being removed. That is the parent zone, or another secondary whose copy
+// predates the removal.
+func (w *secondaryWatcher) findRemainingReferrals(st state.State, sec *platform.Secondary) map[zone.Name]string {
+	refs := make(map[zone.Name]string)
+	for p := range st.PlatformConfig().AllZones() {
+		host, err := p.Apex.Child(w.name)
+		if err != nil {
+			continue
+		}
+		if err := w.term.parentChecker.checkNotListed(p.Apex, host); err != nil {
+			refs[p.Apex] = err.Error()
+		}
+	}
+	for _, s := range w.listStates() {
+		p, exists := st.PlatformConfig().ZoneByApex(s.Zone)
+		other, ok := st.PlatformConfig().Secondary(s.Name)
+		servesZone := ok && exists && other.MayBeQueried() && !other.IsZonePending(s.Zone)
+		if servesZone && !s.hasChange(sec.DeletingSince, p.Serial) && refs[s.Zone] == "" {
+			refs[s.Zone] = "secondary " + s.Name + " still serves an older copy of the zone that lists it"
+		}
+	}
+	return refs
+}
+
+// listStates returns the state of every zone on every secondary, sorted by secondary and zone.
+func (s *secondaryMonitor) listStates() (list []SecondaryState) {
+	st := s.term.Node.State()
+	s.mu.Lock()
+	defer s.mu.Unlock()
+	for sec := range st.PlatformConfig().Secondaries() {
+		moved, isMoving := sec.AtPendingAddresses()
+		for _, z := range s.zoneStatesAtAddresses(sec) {
+			if isMoving {
+				z.NewAddressesProblem = "it has not been checked at the new addresses yet"
+			}
+			for _, atNew := range s.zoneStatesAtAddresses(&moved) {
+				if atNew.Zone == z.Zone {
+					z.NewAddressesProblem = atNew.Problem
+					if z.NewAddressesProblem == "" && atNew.BehindSince != 0 {
+						z.NewAddressesProblem = fmt.Sprintf("it has serial %d, and the nodes have %d", atNew.Serial,
+							atNew.PrimarySerial)
+					}
+				}
+			}
+			list = append(list, z)
+		}
+	}
+	slices.SortFunc(list, func(a, b SecondaryState) int {
+		return cmp.Or(cmp.Compare(a.Name, b.Name), cmp.Compare(a.Zone.Host(), b.Zone.Host()))
+	})
+	return list
+}
+
+// zoneStatesAtAddresses returns the zone states of a secondary at the addresses in sec. The caller
+// must hold s.mu.
+func (s *secondaryMonitor) zoneStatesAtAddresses(sec *platform.Secondary) (list []SecondaryState) {
+	w := s.watchers[siteOf(sec)]
+	if w == nil {
+		return nil
+	}
+	for _, z := range w.zones {
+		status := z.SecondaryState
+		w.mergeIntoCatalogState(&status)
+		list = append(list, status)
+	}
+	return append(list, w.individuallyStaleStates(sec.Name)...)
+}
+
+// issues returns an issue for each zone in which a listed secondary has been behind for too long.
+func (s *secondaryMonitor) issues() (list []cluster.Issue) {
+	st, now := s.term.Node.State(), s.term.Now()
+	add := func(name string, since int64, format string, args ...any) {
+		message := fmt.Sprintf(format, args...)
+		list = append(list, cluster.Issue{
+			Kind:    api.IssueSecondaryBehind,
+			Subject: name,
+			Since:   since,
+			Message: message,
+		})
+	}
+	for _, status := range s.listStates() {
+		sec, ok := st.PlatformConfig().Secondary(status.Name)
+		switch apex := status.Zone.Host(); {
+		case !ok || sec.ListedInNSAt == 0:
+		case sec.SignsZones && status.AnsweredAt != 0 && now.Sub(time.Unix(status.AnsweredAt, 0)) >= maxSecondaryLag:
+			add(status.Name, status.AnsweredAt, "signing secondary %s is not responding for %s. "+
+				"New keys are blocked, and the DNSSEC signatures will expire", status.Name, apex)
+		case !sec.MayBeQueried() || status.BehindSince == 0 ||
+			now.Sub(time.Unix(status.BehindSince, 0)) < maxSecondaryLag:
+		case status.IsDelegatedZone:
+			add(status.Name, status.BehindSince,
+				"%s has not transferred the zone %s, whose mail may fail: %s. Check its log",
+				status.Name, apex, status.Problem)
+		case sec.IsZonePending(status.Zone) && !st.PlatformConfig().NodesHidden():
+			add(status.Name, status.BehindSince, "%s does not serve the new platform zone %s yet. "+
+				"Reinstall its configuration from: authd nameserver show %s --software all", status.Name, apex,
+				status.Name)
+		default:
+			problem := cmp.Or(status.Problem, fmt.Sprintf("it has serial %d, but the nodes have %d", status.Serial,
+				status.PrimarySerial))
+			add(status.Name, status.BehindSince, "%s is out of date for %s, which delays new keys: %s",
+				status.Name, apex, problem)
+		}
+	}
+	return list
+}
+
+// ListSecondaryStates asks the leader for the state of all secondaries. If no leader answers, ok is
+// false.
+func (l *Leader) ListSecondaryStates(ctx context.Context) (list []SecondaryState, ok bool) {
+	return callLeader[[]SecondaryState](ctx, l, leaderRequest{Kind: requestSecondaryStates})
 }

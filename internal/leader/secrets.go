@@ -1,6 +1,8 @@
 package leader
 
 import (
+	"io"
+	"slices"
 	"time"
 
 	"authd/cluster/keyring"
@@ -45,4 +47,111 @@ func (t *term) resealSecrets(st state.State) (list []state.ResealedKey) {
 		list = append(list, resealed)
 	}
 	return list
+}
+
+// All nodes need the same DNS cookie secrets, so the secrets are replicated. They are not
+// encrypted, because they protect only rate limits. The leader generates a new one each day, and
+// the previous one stays valid. A node that does not have the newest yet treats new cookies as
+// outdated, and still answers.
+
+// renewDNSCookieSecret proposes a new DNS cookie secret if there is none or the current one is due
+// for rotation.
+func (t *term) renewDNSCookieSecret(st state.State) {
+	due := st.Nodes().CookieSecrets().NextRotationAt()
+	if t.Now().Unix() < due {
+		return
+	}
+	var c nodes.SetCookieSecret
+	if _, err := io.ReadFull(t.Random, c.Secret[:]); err != nil {
+		t.Logger.Error("generating DNS cookie secret", "error", err)
+		return
+	}
+	t.propose(keyActor, c)
+}
+
+// A rotation of the key-encryption key (KEK) consists of a target version and a count of the
+// private keys that are not yet sealed under it. Both are replicated, so the rotation continues
+// across leader changes until the count is zero.
+//
+// A sealed key is replaced only if it has not changed since it was opened. A KEK version may be
+// deleted from the nodes' files once nothing is sealed under it, and every node has stored the
+// resealed CA.
+//
+// This is also how a revoked DKIM key is destroyed. Revocation removes the sealed key from the
+// state and from new snapshots, but it remains in the Raft log until compaction, in the last two
+// snapshots, in backups, and in freed pages of the log file. Those copies become unreadable when
+// their KEK is deleted. Overwriting freed pages would double the writes of a compaction, and
+// guarantees nothing on flash storage.
+
+const (
+	// maxDomainsPerResealScan limits the domains that are scanned for one batch. Each takes a few
+	// microseconds.
+	maxDomainsPerResealScan = 5000
+	// resealRetryDelay is the delay after a batch that failed or was rejected.
+	resealRetryDelay = time.Second
+)
+
+// reseal reseals a batch of the keys that are not under the current KEK version. It returns the
+// time until the next round.
+func (t *term) reseal(st state.State) time.Duration {
+	if st.NumKeysToReseal() == 0 {
+		t.resealCursor = state.ID{}
+		return t.MaxRoundInterval
+	}
+	next, ok := t.resealBatch(st, t.resealCursor)
+	t.resealCursor = next
+	if !ok {
+		t.sleep(resealRetryDelay)
+	}
+	return 0
+}
+
+// resealBatch proposes the next batch of resealed keys. It returns the domain at which to continue,
+// and false if the caller should back off. After the last domain the cursor returns to zero, to
+// pick up keys that changed behind it.
+func (t *term) resealBatch(st state.State, cursor state.ID) (next state.ID, ok bool) {
+	if _, err := keyring.CheckKEK(st, t.KEKs); err != nil {
+		t.Logger.Error("resealing private keys", "error", err)
+		return cursor, false
+	}
+	// The root secret goes into the first batch, so that the next leader can use it to verify the
+	// new KEK.
+	c := state.Reseal{Keys: append(t.resealCAKey(st), t.resealSecrets(st)...)}
+	scanned := 0
+	for d := range st.Domains(cursor) {
+		numKeys := len(slices.Collect(d.Slots()))
+		if scanned == maxDomainsPerResealScan || len(c.Keys)+numKeys > state.MaxResealBatch {
+			next = d.ID
+			break
+		}
+		scanned++
+		resealed, err := keyring.ResealDomainKeys(t.KEKs, t.Random, st.KEKVersion(), d)
+		if err != nil {
+			t.Logger.Error("resealing private key", "domain", d.Name.String(), "error", err)
+		}
+		c.Keys = append(c.Keys, resealed...)
+	}
+	if len(c.Keys) == 0 {
+		return next, next != (state.ID{})
+	}
+	results := t.propose(keyActor, c)
+	if len(results) != 1 || results[0].Rejection != nil {
+		return cursor, false
+	}
+	return next, true
+}
+
+// resealCAKey reseals the key of the cluster CA, unless it is already under the current KEK
+// version.
+func (t *term) resealCAKey(st state.State) []state.ResealedKey {
+	a := st.Nodes().CA()
+	if len(a.SealedKey) == 0 || keys.SealingKEKVersion(a.SealedKey) == st.KEKVersion() {
+		return nil
+	}
+	resealed, err := keyring.Reseal(t.KEKs, t.Random, st.KEKVersion(), keyring.CASealBinding(), a.SealedKey)
+	if err != nil {
+		t.Logger.Error("resealing cluster CA key", "error", err)
+		return nil
+	}
+	return []state.ResealedKey{resealed}
 }
