@@ -84,9 +84,10 @@ func TestHealthAfterRandomCommands(t *testing.T) {
 			for d := range st.Domains(ID{}) {
 				old, existed := before.Domain(d.ID)
 				wasOwner := existed && old.State == DomainVerified && old.Tenant == d.Tenant
+				isNewlyLost := existed && old.State != DomainLost && d.State == DomainLost
 				for typ, isDue := range map[string]bool{
 					"domain.verified":         d.State == DomainVerified && !wasOwner,
-					"domain.problems_changed": existed && old.Problems().Differs(d.Problems()),
+					"domain.problems_changed": isNewlyLost || existed && old.Problems().Differs(d.Problems()),
 				} {
 					if n := events[d.ID.String()+typ]; n > 1 || isDue != (n == 1) {
 						t.Fatalf("%T emitted %s %d times for %s, want once: %t", e.Command, typ, n, d.Name, isDue)

@@ -134,10 +134,11 @@ func (w clusterRules) setStorageVersion(c SetStorageVersion) Result {
 }
 
 func (t *tables) versionFields() apply.Fields {
-	return apply.Fields{
-		"kek_version":     strconv.Itoa(int(t.kekVersion)),
-		"storage_version": strconv.Itoa(int(t.storageVersion())),
+	f := apply.Fields{"storage_version": strconv.Itoa(int(t.storageVersion()))}
+	if t.kekVersion != 0 { // The state has no version before the first rotation.
+		f["kek_version"] = strconv.Itoa(int(t.kekVersion))
 	}
+	return f
 }
 
 // raiseStorageVersion renders the pools and platform zones under the new storage version, as every

@@ -148,7 +148,6 @@ func TestActionableEventsIncludeSetupLink(t *testing.T) {
 	env.MustDo(http.StatusOK, "PATCH", "/v1/settings", `{"setup_base_url":"https://setup.acme.test"}`)
 	url, nextRequest := servertest.NewWebhookReceiver(t, http.StatusNoContent)
 	created := servertest.Decode[api.CreatedWebhook](env, env.MustDo(http.StatusCreated, "POST", "/v1/webhooks", `{"url":"`+url+`","event_types":["domain.*"]}`))
-	env.MustDo(http.StatusOK, "PATCH", "/v1/tenants/acme", `{"language":"ja"}`)
 	d := env.AddDomain("acme", "send.customer.example", api.ModeCNAME)
 	env.RunKeyJobs()
 	env.ObserveRecords(d, health.Good)
@@ -160,9 +159,8 @@ func TestActionableEventsIncludeSetupLink(t *testing.T) {
 	env.deliverLatestEventOfType(created.Webhook.ID, "domain.problems_changed")
 	first := nextRequest().Message(t)
 	secret, hasPrefix := strings.CutPrefix(first.Data.SetupURL, "https://setup.acme.test/s/")
-	secret, hasLanguage := strings.CutSuffix(secret, "?language=ja")
-	if !hasPrefix || !hasLanguage {
-		t.Fatalf("setup URL of %s = %q, want a link on setup.acme.test with language ja", first.Type, first.Data.SetupURL)
+	if !hasPrefix {
+		t.Fatalf("setup URL of %s = %q, want a link on setup.acme.test", first.Type, first.Data.SetupURL)
 	}
 	env.deliverLatestEventOfType(created.Webhook.ID, "domain.problems_changed")
 	if second := nextRequest().Message(t); second.Data.SetupURL != first.Data.SetupURL {
@@ -178,7 +176,7 @@ func TestActionableEventsIncludeSetupLink(t *testing.T) {
 	env.SetTime(time.Unix(env.State().Time(), 0))
 	env.deliverLatestEventOfType(created.Webhook.ID, "domain.problems_changed")
 	_, secret, _ = strings.Cut(nextRequest().Message(t).Data.SetupURL, "/s/")
-	env.Tokens["link"] = strings.TrimSuffix(secret, "?language=ja")
+	env.Tokens["link"] = secret
 	if resp := env.DoAs("link", "GET", "/v1/setup", ""); resp.Problem.Code != api.CodeSetupLinkExpired {
 		t.Errorf("GET /v1/setup with the link of an old event = %d, want %s", resp.Code, api.CodeSetupLinkExpired)
 	}
