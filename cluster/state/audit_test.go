@@ -209,7 +209,7 @@ func TestEveryChangeIsAuditedWithoutSecrets(t *testing.T) {
 	for _, k := range api.EventTypes() {
 		isEmitted := slices.ContainsFunc(events, func(e *audit.Event) bool { return e.Type == k.Name })
 		if !isEmitted && k.Name != api.EventsMissed {
-			t.Errorf("no recorded command emits %s", k.Name)
+			t.Fatalf("no recorded command emits %s", k.Name)
 		}
 	}
 	rapid.Check(t, func(t *rapid.T) {
