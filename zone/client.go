@@ -6,19 +6,17 @@ import (
 	"encoding/binary"
 	"errors"
 	"fmt"
-	"io"
 	"net"
 	"sync"
+	"sync/atomic"
 	"time"
 
 	"github.com/miekg/dns"
 )
 
 const (
-	// maxClientQueriesPerBatch limits the queries that are sent at once. A connection is replaced
-	// after maxClientQueriesPerConn queries, because servers limit how many they accept on one
-	// connection.
-	maxClientQueriesPerBatch, maxClientQueriesPerConn = 1024, 2048
+	// maxClientQueriesPerBatch limits the queries that one caller sends at once.
+	maxClientQueriesPerBatch = 1024
 	// clientWriteTimeout limits the time to write a batch of queries.
 	clientWriteTimeout = 2 * time.Second
 	// clientQueryTimeout limits each call of [Client.Query]. A connection that has delivered no
@@ -51,39 +49,25 @@ func (q Question) packQuery(id uint16) ([]byte, error) {
 // pipelines the queries of all callers on it (RFC 7766, section 6.2.1.1). It is safe for concurrent
 // use.
 type Client struct {
-	localResponders sync.Pool // of *localResponder
+	index  *Index
+	ctx    context.Context // done once the client is closed
+	cancel context.CancelFunc
 
-	// mu guards the fields below.
-	mu            sync.Mutex
-	connsByServer map[string]*serverConnEntry
-	closed        bool
-}
-
-// A serverConnEntry holds a [Client]'s connection to one server.
-type serverConnEntry struct {
-	dialSem chan struct{} // semaphore that is held while dialing
-	conn    *clientConn   // nil before the first dial; guarded by Client.mu
+	mu sync.Mutex // guards conns
+	// conns holds the latest connection to each server, or nil. A caller takes it out of the channel
+	// while it dials, so that the others wait.
+	conns map[string]chan *clientConn
 }
 
 // NewClient returns a client whose propagation checks compare replies with those of the given
 // index. The caller must close it.
 func NewClient(idx *Index) *Client {
-	c := &Client{connsByServer: make(map[string]*serverConnEntry)}
-	c.localResponders.New = func() any { return &localResponder{NewResponder(idx, ""), make([]byte, 0, MaxTCPSize)} }
-	return c
+	ctx, cancel := context.WithCancel(context.Background())
+	return &Client{index: idx, ctx: ctx, cancel: cancel, conns: map[string]chan *clientConn{}}
 }
 
 // Close closes the client's connections.
-func (c *Client) Close() {
-	c.mu.Lock()
-	defer c.mu.Unlock()
-	c.closed = true
-	for _, s := range c.connsByServer {
-		if s.conn != nil {
-			s.conn.conn.Close()
-		}
-	}
-}
+func (c *Client) Close() { c.cancel() }
 
 // Query sends questions to server and returns the replies in the same order, in wire format and
 // with their IDs set to 0. If it returns an error, it returns no replies.
@@ -91,242 +75,134 @@ func (c *Client) Query(ctx context.Context, server string, questions []Question)
 	ctx, cancel := context.WithTimeout(ctx, clientQueryTimeout)
 	defer cancel()
 	var replies [][]byte
-	for len(questions) > 0 {
-		batch := questions[:min(len(questions), maxClientQueriesPerBatch)]
-		batchReplies, err := c.queryWithRetry(ctx, server, batch)
+	for rest := questions; len(rest) > 0; rest = questions[len(replies):] {
+		cc, err := c.connect(ctx, server)
 		if err != nil {
 			return nil, fmt.Errorf("query DNS server %s: %w", server, err)
 		}
-		replies = append(replies, batchReplies...)
-		questions = questions[len(batch):]
+		got, err := cc.exchange(ctx, rest[:min(len(rest), maxClientQueriesPerBatch)])
+		replies = append(replies, got...)
+		// Servers close a working connection when it is idle, or has carried many queries.
+		canResume := errors.Is(err, errConnClosed) && cc.numReplies.Load() > 0
+		if err != nil && !canResume {
+			return nil, fmt.Errorf("query DNS server %s: %w", server, err)
+		}
 	}
 	return replies, nil
 }
 
-// queryWithRetry sends one batch of questions. It retries if a reused connection fails, because the
-// server may have closed it.
-func (c *Client) queryWithRetry(ctx context.Context, server string, questions []Question) ([][]byte, error) {
-	for {
-		cc, reused, err := c.getConn(ctx, server, len(questions))
-		if err != nil {
-			return nil, err
-		}
-		replies, err := cc.exchange(ctx, questions)
-		if err == nil || !reused || ctx.Err() != nil {
-			return replies, err
-		}
+// connect returns the open connection to server, or dials one.
+func (c *Client) connect(ctx context.Context, server string) (*clientConn, error) {
+	if c.ctx.Err() != nil {
+		return nil, net.ErrClosed
 	}
-}
+	c.mu.Lock()
+	latest := c.conns[server]
+	if latest == nil {
+		latest = make(chan *clientConn, 1)
+		latest <- nil
+		c.conns[server] = latest
+	}
+	c.mu.Unlock()
 
-// getConn returns a connection to server with capacity for numQueries more queries, and reports
-// whether it was reused rather than dialed.
-func (c *Client) getConn(ctx context.Context, server string, numQueries int) (cc *clientConn, reused bool, err error) {
-	s, cc := c.reusableConn(server, numQueries)
-	if cc != nil {
-		return cc, true, nil
-	}
+	var cc *clientConn
 	select {
-	case s.dialSem <- struct{}{}: // only one of several concurrent callers dials
-		defer func() { <-s.dialSem }()
+	case cc = <-latest:
+		defer func() { latest <- cc }()
 	case <-ctx.Done():
-		return nil, false, ctx.Err()
+		return nil, ctx.Err()
 	}
-	if _, cc := c.reusableConn(server, numQueries); cc != nil {
-		return cc, true, nil
+	if cc != nil && cc.ctx.Err() == nil {
+		return cc, nil
 	}
-	var dialer net.Dialer
-	conn, err := dialer.DialContext(ctx, "tcp", server)
+	conn, err := new(net.Dialer).DialContext(ctx, "tcp", server)
 	if err != nil {
-		return nil, false, err
+		return nil, err
 	}
-	cc = &clientConn{conn: conn, numQueries: numQueries, numReserved: numQueries, pendingByID: make(map[uint16]pendingQuery), readLoopDone: make(chan struct{})}
-	c.mu.Lock()
-	defer c.mu.Unlock()
-	if c.closed {
-		conn.Close()
-		return nil, false, net.ErrClosed
-	}
-	s.conn = cc
-	go cc.readLoop()
-	return cc, false, nil
-}
-
-// reusableConn returns the entry for server, and its open connection if numQueries queries could be
-// reserved on it. Otherwise the connection is nil.
-func (c *Client) reusableConn(server string, numQueries int) (*serverConnEntry, *clientConn) {
-	c.mu.Lock()
-	defer c.mu.Unlock()
-	s := c.connsByServer[server]
-	if s == nil {
-		s = &serverConnEntry{dialSem: make(chan struct{}, 1)}
-		c.connsByServer[server] = s
-	}
-	if s.conn == nil || !s.conn.reserveQueries(numQueries) {
-		return s, nil
-	}
-	return s, s.conn
+	cc = &clientConn{conn: conn}
+	cc.ctx, cc.close = context.WithCancel(c.ctx)
+	context.AfterFunc(cc.ctx, func() { conn.Close() })
+	go cc.readReplies()
+	return cc, nil
 }
 
 // A clientConn is a TCP connection that carries pipelined queries.
 type clientConn struct {
-	conn         net.Conn
-	readLoopDone chan struct{} // closed when readLoop exits
-
-	writeMu sync.Mutex // serializes writes to conn
-
-	// mu guards the fields below.
-	mu          sync.Mutex
-	numQueries  int // queries counted against maxClientQueriesPerConn
-	numReserved int // queries that are reserved but not yet in pendingByID
-	lastQueryID uint16
-	lastReplyAt time.Time
-	pendingByID map[uint16]pendingQuery
+	conn       net.Conn
+	ctx        context.Context // done once close is called
+	close      context.CancelFunc
+	numQueries atomic.Uint64 // its low bits are the latest ID
+	numReplies atomic.Uint64
+	pending    sync.Map // of pendingQuery, by ID
 }
 
-// A pendingQuery is a query that awaits its reply. The caller owns the batch's replies once all of
-// them have arrived.
+// A pendingQuery is a query that awaits its reply.
 type pendingQuery struct {
-	question     []byte // the query as sent, without its header
-	batch        *queryBatch
-	indexInBatch int
+	question []byte // the query as sent, without its header
+	reply    chan []byte
 }
 
-type queryBatch struct {
-	replies       [][]byte
-	numUnanswered int
-	done          chan struct{}
-}
+var errConnClosed = errors.New("connection closed before all replies arrived")
 
-// reserveQueries reserves capacity for n more queries and reports whether it succeeded. If the
-// connection is exhausted, it is closed as soon as no queries are reserved or pending.
-func (cc *clientConn) reserveQueries(n int) bool {
-	cc.mu.Lock()
-	defer cc.mu.Unlock()
-	select {
-	case <-cc.readLoopDone:
-		return false
-	default:
-	}
-	if cc.numQueries+n > maxClientQueriesPerConn {
-		cc.numQueries = maxClientQueriesPerConn
-		cc.closeIfExhausted()
-		return false
-	}
-	cc.numQueries += n
-	cc.numReserved += n
-	return true
-}
-
-// closeIfExhausted closes the connection if it has reached maxClientQueriesPerConn and no queries
-// are reserved or pending. The caller must hold cc.mu.
-func (cc *clientConn) closeIfExhausted() {
-	if cc.numQueries >= maxClientQueriesPerConn && cc.numReserved == 0 && len(cc.pendingByID) == 0 {
-		cc.conn.Close()
-	}
-}
-
-func (cc *clientConn) exchange(ctx context.Context, questions []Question) ([][]byte, error) {
-	b := &queryBatch{replies: make([][]byte, len(questions)), numUnanswered: len(questions), done: make(chan struct{})}
-	out, ids, err := cc.registerQueries(b, questions)
-	if err != nil {
-		return nil, err
-	}
-	start := time.Now()
-	cc.writeMu.Lock()
-	err = cc.conn.SetWriteDeadline(start.Add(clientWriteTimeout))
-	if err == nil {
-		_, err = cc.conn.Write(out)
-	}
-	cc.writeMu.Unlock()
-	if err != nil {
-		cc.conn.Close()
-		return nil, err
-	}
-	select {
-	case <-b.done:
-		return b.replies, nil
-	case <-ctx.Done():
-		err = ctx.Err()
-	case <-cc.readLoopDone:
-		select {
-		case <-b.done:
-			return b.replies, nil
-		default:
-			err = errors.New("connection closed before all replies arrived")
-		}
-	}
-	cc.mu.Lock()
-	defer cc.mu.Unlock()
-	for _, id := range ids {
-		delete(cc.pendingByID, id)
-	}
-	cc.closeIfExhausted()
-	if cc.lastReplyAt.Before(start) && time.Since(start) > clientStallTimeout {
-		cc.conn.Close()
-	}
-	return nil, err
-}
-
-// registerQueries assigns IDs to questions, which the caller must have reserved, and marks them as
-// pending. It returns the length-prefixed queries and their IDs.
-func (cc *clientConn) registerQueries(b *queryBatch, questions []Question) (out []byte, ids []uint16, err error) {
-	cc.mu.Lock()
-	defer cc.mu.Unlock()
-	cc.numReserved -= len(questions)
-	for i, q := range questions {
-		cc.lastQueryID++ // the connection is replaced long before IDs wrap around
-		wire, err := q.packQuery(cc.lastQueryID)
+// exchange sends questions, and returns their replies up to the first one that is missing.
+func (cc *clientConn) exchange(ctx context.Context, questions []Question) (replies [][]byte, err error) {
+	var out []byte
+	var queries []pendingQuery
+	for _, q := range questions {
+		id := uint16(cc.numQueries.Add(1))
+		wire, err := q.packQuery(id)
 		if err != nil {
-			return nil, nil, err
+			return nil, err
 		}
-		cc.pendingByID[cc.lastQueryID] = pendingQuery{wire[headerSize:], b, i}
-		ids = append(ids, cc.lastQueryID)
+		query := pendingQuery{wire[headerSize:], make(chan []byte, 1)}
+		cc.pending.Store(id, query)
+		queries = append(queries, query)
 		out = append(binary.BigEndian.AppendUint16(out, uint16(len(wire))), wire...)
 	}
-	return out, ids, nil
+	start := time.Now()
+	repliesBefore := cc.numReplies.Load()
+	timeout := time.AfterFunc(clientWriteTimeout, cc.close)
+	cc.conn.Write(out) // if this fails, so does readReplies
+	timeout.Stop()
+	for _, query := range queries {
+		select {
+		case reply := <-query.reply:
+			replies = append(replies, reply)
+		case <-cc.ctx.Done():
+			if len(query.reply) == 0 {
+				return replies, errConnClosed
+			}
+			replies = append(replies, <-query.reply)
+		case <-ctx.Done():
+			if cc.numReplies.Load() == repliesBefore && time.Since(start) > clientStallTimeout {
+				cc.close()
+			}
+			return replies, ctx.Err()
+		}
+	}
+	return replies, nil
 }
 
-// readLoop delivers replies to the waiting callers until the connection fails.
-func (cc *clientConn) readLoop() {
-	defer close(cc.readLoopDone)
-	defer cc.conn.Close()
+// readReplies delivers replies until the connection fails, or a reply does not repeat the question
+// that was sent with its ID.
+func (cc *clientConn) readReplies() {
+	defer cc.close()
+	framed := dns.Conn{Conn: cc.conn}
 	for {
-		var size [lengthPrefixSize]byte
-		if _, err := io.ReadFull(cc.conn, size[:]); err != nil {
+		var header dns.Header
+		reply, err := framed.ReadMsgHeader(&header)
+		if err != nil {
 			return
 		}
-		reply := make([]byte, binary.BigEndian.Uint16(size[:]))
-		if _, err := io.ReadFull(cc.conn, reply); err != nil || len(reply) < headerSize {
+		value, _ := cc.pending.LoadAndDelete(header.Id)
+		query, ok := value.(pendingQuery)
+		if !ok || !bytes.HasPrefix(reply[headerSize:], query.question) {
 			return
 		}
-		if !cc.deliverReply(binary.BigEndian.Uint16(reply), reply) {
-			return
-		}
+		clear(reply[:2])
+		cc.numReplies.Add(1)
+		query.reply <- reply
 	}
-}
-
-// deliverReply stores a reply in its batch. It returns false if the reply does not repeat the
-// question that was sent with that ID.
-func (cc *clientConn) deliverReply(id uint16, reply []byte) bool {
-	cc.mu.Lock()
-	defer cc.mu.Unlock()
-	pq, ok := cc.pendingByID[id]
-	if !ok {
-		return true // the caller is no longer waiting
-	}
-	if !bytes.HasPrefix(reply[headerSize:], pq.question) {
-		return false
-	}
-	delete(cc.pendingByID, id)
-	cc.lastReplyAt = time.Now()
-	reply[0], reply[1] = 0, 0
-	pq.batch.replies[pq.indexInBatch] = reply
-	pq.batch.numUnanswered--
-	if pq.batch.numUnanswered == 0 {
-		close(pq.batch.done)
-	}
-	cc.closeIfExhausted()
-	return true
 }
 
 // QuerySOA returns the serial of the zone apex, for which server must be authoritative.

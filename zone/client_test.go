@@ -9,7 +9,6 @@ import (
 	"strings"
 	"sync"
 	"testing"
-	"time"
 )
 
 func newTestClient(t testing.TB, idx *Index) (*Client, context.Context) {
@@ -79,34 +78,19 @@ func TestClientReconnectsAfterServerCloses(t *testing.T) {
 	}
 	defaultServer := startTestServer(t, defaultLimits(), "127.0.0.1")
 	var questions []Question
-	for len(questions) < 3*maxClientQueriesPerConn {
+	for len(questions) < defaultLimits().maxQueriesPerConn {
 		questions = append(questions, sampleQuestions(t)...)
 	}
-	if replies, err := client.Query(ctx, defaultServer.Addresses()[0].String(), questions); err != nil || len(replies) != len(questions) {
-		t.Errorf("Query returned %d replies, error %v; want %d replies", len(replies), err, len(questions))
+	var wg sync.WaitGroup
+	for range 3 { // they exhaust each other's connections
+		wg.Go(func() {
+			replies, err := client.Query(ctx, defaultServer.Addresses()[0].String(), questions)
+			if err != nil || len(replies) != len(questions) {
+				t.Errorf("Query returned %d replies, error %v; want %d replies", len(replies), err, len(questions))
+			}
+		})
 	}
-}
-
-// Other callers may exhaust a connection before the caller that dialed it has sent its queries.
-func TestClientKeepsExhaustedConnectionForReservedQueries(t *testing.T) {
-	client, ctx := newTestClient(t, NewIndex())
-	server := startFakeTCPServer(t, func(query []byte) []byte { return query })
-	questions := sampleQuestions(t)
-	cc, _, err := client.getConn(ctx, server, len(questions))
-	if err != nil {
-		t.Fatal(err)
-	}
-	if cc.reserveQueries(maxClientQueriesPerConn) {
-		t.Fatal("reserveQueries(maxClientQueriesPerConn) = true, want false")
-	}
-	if _, err := cc.exchange(ctx, questions); err != nil {
-		t.Fatalf("exchange() = %v, want nil", err)
-	}
-	select {
-	case <-cc.readLoopDone:
-	case <-ctx.Done():
-		t.Error("the exhausted connection is open after its last reply, want it closed")
-	}
+	wg.Wait()
 }
 
 // startFakeTCPServer starts a TCP server that replies to each query with the result of answer, or
@@ -166,30 +150,16 @@ func TestClientRejectsMismatchedReply(t *testing.T) {
 // reuse it.
 func TestClientDropsUnresponsiveConnection(t *testing.T) {
 	client, ctx := newTestClient(t, newPacketTestIndex(t))
-	unresponsive := true
-	var mu sync.Mutex
 	server := startFakeTCPServer(t, func(query []byte) []byte {
-		mu.Lock()
-		defer mu.Unlock()
-		if unresponsive {
-			return nil
+		if strings.Contains(string(query), "nothing") {
+			<-ctx.Done() // this connection never answers again
 		}
-		query[2] |= 0x80
 		return query
 	})
-	shortCtx, cancel := context.WithTimeout(ctx, clientStallTimeout+100*time.Millisecond)
+	shortCtx, cancel := context.WithTimeout(ctx, 2*clientStallTimeout)
 	defer cancel()
-	if _, err := client.Query(shortCtx, server, sampleQuestions(t)[:1]); err == nil {
+	if _, err := client.Query(shortCtx, server, sampleQuestions(t)[2:]); err == nil {
 		t.Fatal("Query to an unresponsive server succeeded, want an error")
-	}
-	mu.Lock()
-	unresponsive = false
-	mu.Unlock()
-	deadline := time.Now().Add(testTimeout)
-	for time.Now().Before(deadline) {
-		if _, c := client.reusableConn(server, 0); c == nil {
-			break
-		}
 	}
 	if _, err := client.Query(ctx, server, sampleQuestions(t)[:1]); err != nil {
 		t.Errorf("Query after the server recovered: %v", err)

@@ -19,12 +19,6 @@ type PropagationCheck struct {
 	pendingQuestions []propagationQuestion // questions that have not passed yet
 }
 
-// A localResponder computes the replies that a server of the local [Index] would send.
-type localResponder struct {
-	responder *Responder
-	buf       []byte
-}
-
 type propagationQuestion struct {
 	question                    Question
 	localAnswers, remoteAnswers []string // as returned by normalizeReply
@@ -55,9 +49,6 @@ func (e *MismatchError) Error() string {
 // otherwise a [*MismatchError] for the first that has not. Any other error means that the server
 // could not be queried.
 func (pc *PropagationCheck) Poll(ctx context.Context) error {
-	if len(pc.pendingQuestions) == 0 {
-		return nil
-	}
 	questions := make([]Question, len(pc.pendingQuestions))
 	for i, cq := range pc.pendingQuestions {
 		questions[i] = cq.question
@@ -66,15 +57,15 @@ func (pc *PropagationCheck) Poll(ctx context.Context) error {
 	if err != nil {
 		return err
 	}
-	lr := pc.client.localResponders.Get().(*localResponder)
-	defer pc.client.localResponders.Put(lr)
+	responder := NewResponder(pc.client.index, "")
 	var mismatch error
 	var stillPending []propagationQuestion
 	for i, cq := range pc.pendingQuestions {
-		localReply, err := lr.answer(cq.question)
+		query, err := cq.question.packQuery(0)
 		if err != nil {
 			return err
 		}
+		localReply := responder.Reply(nil, query, true)
 		if string(localReply) == string(replies[i]) {
 			continue
 		}
@@ -114,27 +105,15 @@ func rememberAnswer(list []string, answer string) []string {
 	return append(list, answer)
 }
 
-// answer returns the local reply to q over TCP, with ID 0. The result is only valid until the next
-// call.
-func (lr *localResponder) answer(q Question) ([]byte, error) {
-	wire, err := q.packQuery(0)
-	if err != nil {
-		return nil, err
-	}
-	return lr.responder.Reply(lr.buf[:0], wire, true), nil
-}
-
 // normalizeReply returns reply as text with all SOA serials set to zero, and a short summary of it.
 func normalizeReply(reply []byte) (text, summary string, err error) {
 	var m dns.Msg
 	if err := m.Unpack(reply); err != nil {
 		return "", "", err
 	}
-	for _, section := range [][]dns.RR{m.Answer, m.Ns, m.Extra} {
-		for _, rr := range section {
-			if soa, ok := rr.(*dns.SOA); ok {
-				soa.Serial = 0
-			}
+	for _, rr := range slices.Concat(m.Answer, m.Ns) {
+		if soa, ok := rr.(*dns.SOA); ok {
+			soa.Serial = 0
 		}
 	}
 	summary = dns.RcodeToString[m.Rcode]
