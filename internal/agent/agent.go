@@ -227,7 +227,7 @@ func listenAndServe(ctx context.Context, server interface {
 	}
 	shutdownCtx, cancel := context.WithTimeout(context.WithoutCancel(ctx), shutdownTimeout)
 	defer cancel()
-	if shutdownErr := server.Shutdown(shutdownCtx); shutdownErr != nil && !errors.Is(shutdownErr, context.DeadlineExceeded) {
+	if shutdownErr := server.Shutdown(shutdownCtx); !errors.Is(shutdownErr, context.DeadlineExceeded) {
 		err = errors.Join(err, shutdownErr)
 	}
 	return err

@@ -17,6 +17,8 @@ import (
 	"strings"
 	"sync/atomic"
 	"time"
+
+	"authd/api"
 )
 
 // A diskCache stores key sets on disk, so that a restarted agent can serve them while no node is
@@ -37,20 +39,16 @@ type diskCache struct {
 
 const (
 	cacheSuffix      = ".sealed"
-	lastFeedReadFile = "news"
+	lastFeedReadFile = "news" + cacheSuffix
 )
 
 // A cacheEntry is the stored form of a [keySet].
 type cacheEntry struct {
-	Tenant        string          `json:"tenant,omitempty"`
-	FromDomain    string          `json:"from"`
-	ConfirmedAt   time.Time       `json:"at"`
-	MaxAgeSeconds int64           `json:"max_age_seconds"`
-	SigningDomain string          `json:"domain"`
-	Fingerprint   string          `json:"names"`
-	RenewedByFeed bool            `json:"followed,omitempty"`
-	SignsRemotely bool            `json:"keyless,omitempty"`
-	SigningJSON   json.RawMessage `json:"body"`
+	Query         keyQuery
+	ConfirmedAt   time.Time
+	MaxAge        time.Duration
+	RenewedByFeed bool
+	SigningJSON   json.RawMessage
 }
 
 // openDiskCache returns a cache in dir, and creates the encryption key if it does not exist. It
@@ -91,17 +89,18 @@ func (c *diskCache) load() (sets []*keySet, err error) {
 		return nil, fmt.Errorf("reading cache: %w", err)
 	}
 	var feedConfirmedAt time.Time
-	err = c.readSealed(lastFeedReadFile+cacheSuffix, &feedConfirmedAt)
+	err = c.readSealed(lastFeedReadFile, &feedConfirmedAt)
 	if err != nil && !errors.Is(err, fs.ErrNotExist) {
-		c.logger.Info("ignoring a cache file that is damaged or encrypted with another key", "file", lastFeedReadFile+cacheSuffix)
+		c.logger.Info("ignoring a cache file that is damaged or encrypted with another key", "file", lastFeedReadFile)
 	}
 	unreadable := 0
 	for _, e := range entries {
-		if !strings.HasSuffix(e.Name(), cacheSuffix) || e.Name() == lastFeedReadFile+cacheSuffix {
+		if !strings.HasSuffix(e.Name(), cacheSuffix) || e.Name() == lastFeedReadFile {
 			continue
 		}
 		var entry cacheEntry
-		if err := c.readSealed(e.Name(), &entry); err != nil {
+		var signing api.SigningDocument
+		if c.readSealed(e.Name(), &entry) != nil || json.Unmarshal(entry.SigningJSON, &signing) != nil {
 			unreadable++
 			if err := root.Remove(e.Name()); err != nil {
 				return nil, fmt.Errorf("reading cache: %w", err)
@@ -111,20 +110,12 @@ func (c *diskCache) load() (sets []*keySet, err error) {
 		if entry.RenewedByFeed && feedConfirmedAt.After(entry.ConfirmedAt) {
 			entry.ConfirmedAt = feedConfirmedAt
 		}
-		set := &keySet{
-			keyQuery:          keyQuery{entry.Tenant, entry.FromDomain},
-			signingJSON:       entry.SigningJSON,
-			confirmedAt:       entry.ConfirmedAt,
-			hasKeys:           true,
-			signsRemotely:     entry.SignsRemotely,
-			signingDomain:     entry.SigningDomain,
-			fingerprint:       entry.Fingerprint,
-			dkimKeys:          lazyDKIMKeys(entry.SigningJSON),
-			maxAge:            time.Duration(entry.MaxAgeSeconds) * time.Second,
-			renewedByFeed:     entry.RenewedByFeed,
-			lastRequestedUnix: new(atomic.Int64),
+		set, err := newKeySet(entry.Query, signing, entry.ConfirmedAt)
+		if err != nil {
+			return nil, err
 		}
-		set.lastRequestedUnix.Store(entry.ConfirmedAt.Unix())
+		set.maxAge = entry.MaxAge
+		set.renewedByFeed = entry.RenewedByFeed
 		sets = append(sets, set)
 	}
 	if unreadable > 0 {
@@ -137,23 +128,14 @@ func (c *diskCache) put(set *keySet) {
 	if c == nil {
 		return
 	}
-	c.writeSealed(c.fileName(set.keyQuery), cacheEntry{
-		Tenant:        set.Tenant,
-		FromDomain:    set.FromDomain,
-		ConfirmedAt:   set.confirmedAt,
-		MaxAgeSeconds: int64(set.maxAge / time.Second),
-		SigningDomain: set.signingDomain,
-		Fingerprint:   set.fingerprint,
-		RenewedByFeed: set.renewedByFeed,
-		SignsRemotely: set.signsRemotely,
-		SigningJSON:   set.signingJSON,
-	})
+	entry := cacheEntry{set.keyQuery, set.confirmedAt, set.maxAge, set.renewedByFeed, set.signingJSON}
+	c.writeSealed(c.fileName(set.keyQuery), entry)
 }
 
 // saveLastFeedRead stores the start of the lease from the change feed.
 func (c *diskCache) saveLastFeedRead(at time.Time) {
 	if c != nil {
-		c.writeSealed(lastFeedReadFile+cacheSuffix, at)
+		c.writeSealed(lastFeedReadFile, at)
 	}
 }
 
@@ -229,11 +211,6 @@ func loadOrCreateKey(path string) ([]byte, error) {
 		return nil, err
 	}
 	key := make([]byte, cacheKeySize)
-	if _, err := rand.Read(key); err != nil {
-		return nil, err
-	}
-	if err := privateDir(filepath.Dir(path)).WriteFile(filepath.Base(path), []byte(hex.EncodeToString(key)+"\n")); err != nil {
-		return nil, err
-	}
-	return key, nil
+	rand.Read(key) // never fails
+	return key, privateDir(filepath.Dir(path)).WriteFile(filepath.Base(path), fmt.Appendf(nil, "%x\n", key))
 }

@@ -163,7 +163,9 @@ func probeNodes(ctx context.Context, cfg api.ClientConfig, logger *slog.Logger, 
 			continue
 		}
 		domains = items
-		if _, err := fmt.Fprintf(w, "%s responded in %s: %s\n", n.address, time.Since(start).Round(time.Millisecond), i18n.FormatCount(len(items), "From: domain")); err != nil {
+		took := time.Since(start).Round(time.Millisecond)
+		_, err = fmt.Fprintf(w, "%s responded in %s: %s\n", n.address, took, i18n.FormatCount(len(items), "From: domain"))
+		if err != nil {
 			return domains, problems, err
 		}
 	}

@@ -81,9 +81,7 @@ func resolveTrustedPrefix(path string) (trusted, rest string, err error) {
 			return trusted, filepath.Join(remaining...), nil
 		case err != nil:
 			return "", "", err
-		case checkNoOtherWriters(parent, os.Geteuid()) != nil && !(parent.Mode()&fs.ModeSticky != 0 && isOwnedBy(info, 0, os.Geteuid())):
-			// Another user could replace the next element. In a sticky directory such as /tmp, only
-			// the element's owner can.
+		case othersCanReplace(parent, info):
 			return trusted, filepath.Join(remaining...), nil
 		case info.Mode().Type() != fs.ModeSymlink:
 			trusted, remaining = next, remaining[1:]
@@ -103,6 +101,13 @@ func resolveTrustedPrefix(path string) (trusted, rest string, err error) {
 		remaining = append(split(target), remaining[1:]...)
 	}
 	return trusted, ".", nil
+}
+
+// othersCanReplace reports whether a user other than root and the process's could replace an entry
+// of dir. In a sticky directory such as /tmp, only the entry's owner can.
+func othersCanReplace(dir, entry fs.FileInfo) bool {
+	isProtected := dir.Mode()&fs.ModeSticky != 0 && isOwnedBy(entry, 0, os.Geteuid())
+	return !isProtected && checkNoOtherWriters(dir, os.Geteuid()) != nil
 }
 
 // mkdirAll creates a directory and its missing parents. Only users who may read the files can enter
@@ -142,7 +147,8 @@ func (d *atomicDir) ReadFile(root *os.Root, name string) ([]byte, error) {
 		return nil, err
 	}
 	group := info.Sys().(*syscall.Stat_t).Gid
-	if !info.Mode().IsRegular() || info.Mode().Perm() != d.FileMode || d.UID >= 0 && !isOwnedBy(info, d.UID) || d.GID >= 0 && int(group) != d.GID {
+	hasOtherOwner := d.UID >= 0 && !isOwnedBy(info, d.UID) || d.GID >= 0 && int(group) != d.GID
+	if !info.Mode().IsRegular() || info.Mode().Perm() != d.FileMode || hasOtherOwner {
 		return nil, fmt.Errorf("%s has an unexpected mode or owner: %s", name, info.Mode())
 	}
 	return root.ReadFile(name)
@@ -244,6 +250,7 @@ func isPrivateGroup(gid, uid int) bool {
 		// In a container, the user may have no name.
 		name = u.Username
 	}
+	isOther := func(member string) bool { return member != "" && member != "root" && member != name }
 	for _, path := range [...]string{"/etc/passwd", "/etc/group"} {
 		text, err := os.ReadFile(path)
 		if err != nil {
@@ -257,9 +264,7 @@ func isPrivateGroup(gid, uid int) bool {
 			case len(fields) < minFields:
 			case path == "/etc/passwd" && fields[3] == id && fields[2] != "0" && fields[2] != strconv.Itoa(uid):
 				return false
-			case path == "/etc/group" && fields[2] == id && slices.ContainsFunc(strings.Split(fields[3], ","), func(member string) bool {
-				return member != "" && member != "root" && member != name
-			}):
+			case path == "/etc/group" && fields[2] == id && slices.ContainsFunc(strings.Split(fields[3], ","), isOther):
 				return false
 			}
 		}
@@ -269,7 +274,8 @@ func isPrivateGroup(gid, uid int) bool {
 
 // isSafeFileName reports whether s can neither escape a directory nor break a line of a key table.
 func isSafeFileName(s string) bool {
-	return s != "" && s[0] != '.' && strings.Trim(s, "abcdefghijklmnopqrstuvwxyzABCDEFGHIJKLMNOPQRSTUVWXYZ0123456789._-") == ""
+	const allowed = "abcdefghijklmnopqrstuvwxyzABCDEFGHIJKLMNOPQRSTUVWXYZ0123456789._-"
+	return s != "" && s[0] != '.' && strings.Trim(s, allowed) == ""
 }
 
 // privateDir returns a directory whose files only the process's user can read. It is not durable.

@@ -13,10 +13,9 @@ import (
 	"path/filepath"
 	"slices"
 	"strings"
+	"sync"
 	"sync/atomic"
 	"time"
-
-	"golang.org/x/sync/errgroup"
 
 	"authd/api"
 )
@@ -305,16 +304,13 @@ func (f *fileWriter) writeKeys(ctx context.Context, changed map[string]api.FromD
 	for batch := range slices.Chunk(domains, maxConcurrentFetches) {
 		fetched := make([]api.SigningDocument, len(batch))
 		errs := make([]error, len(batch))
-		var g errgroup.Group
+		var wg sync.WaitGroup
 		for i, from := range batch {
 			if len(changed[from].Selectors) > 0 {
-				g.Go(func() error {
-					fetched[i], errs[i] = fetchUntilFingerprintMatches(ctx, f.fetchKeys, from, feedFingerprint(changed[from]))
-					return nil
-				})
+				wg.Go(func() { fetched[i], errs[i] = f.fetchListedKeys(ctx, changed[from]) })
 			}
 		}
-		_ = g.Wait() // the errors are in errs
+		wg.Wait()
 		for i, from := range batch {
 			if errs[i] != nil {
 				missing[from] = errs[i]
@@ -424,8 +420,8 @@ func (f *fileWriter) reloadMailServer(ctx context.Context) error {
 		defer cancel()
 		output, err := exec.CommandContext(ctx, f.ReloadCommand[0], f.ReloadCommand[1:]...).CombinedOutput()
 		if err != nil {
-			const maxOutputBytes = 300
-			return fmt.Errorf("reload_command: %s: %w: %s", strings.Join(f.ReloadCommand, " "), err, bytes.TrimSpace(output[:min(len(output), maxOutputBytes)]))
+			command := strings.Join(f.ReloadCommand, " ")
+			return fmt.Errorf("reload_command: %s: %w: %.300s", command, err, bytes.TrimSpace(output))
 		}
 		return nil
 	})

@@ -19,20 +19,11 @@ import (
 // is short, it checks ten times per lease instead.
 const fileVerifyInterval = time.Minute
 
-// clone returns a copy of s whose From, Missing and Checksums maps are non-nil and may be modified.
+// clone returns a copy of s whose domains and checksums may be modified.
 func (s outputDirState) clone() outputDirState {
-	s.TableDomains = maps.Clone(s.TableDomains)
-	s.DomainsMissingKeys = maps.Clone(s.DomainsMissingKeys)
-	s.ChecksumByKeyFile = maps.Clone(s.ChecksumByKeyFile)
-	if s.TableDomains == nil {
-		s.TableDomains = map[string]lookupTableDomain{}
-	}
-	if s.DomainsMissingKeys == nil {
-		s.DomainsMissingKeys = map[string]api.FromDomainKeys{}
-	}
-	if s.ChecksumByKeyFile == nil {
-		s.ChecksumByKeyFile = map[string]string{}
-	}
+	s.TableDomains = maps.Collect(maps.All(s.TableDomains))
+	s.DomainsMissingKeys = maps.Collect(maps.All(s.DomainsMissingKeys))
+	s.ChecksumByKeyFile = maps.Collect(maps.All(s.ChecksumByKeyFile))
 	return s
 }
 
@@ -137,7 +128,8 @@ func (f *fileWriter) domainsWithDamagedKeys(s *outputDirState) map[string]bool {
 	for from, entry := range s.TableDomains {
 		for _, k := range entry.Selectors {
 			name := f.keyFileName(k.Domain, k.Selector, k.Fingerprint)
-			if text, err := f.outputDir.ReadFile(root, name); err != nil || fileChecksum(text) != s.ChecksumByKeyFile[name] {
+			text, err := f.outputDir.ReadFile(root, name)
+			if err != nil || fileChecksum(text) != s.ChecksumByKeyFile[name] {
 				damaged[from] = true
 			}
 		}

@@ -30,12 +30,13 @@ func feedFingerprint(s api.FromDomainKeys) string {
 	return strings.Join(parts, " ")
 }
 
-// fetchUntilFingerprintMatches calls fetch until it returns keys with the fingerprint want, because
-// a lagging node may return older ones. It gives up after a few attempts.
-func fetchUntilFingerprintMatches(ctx context.Context, fetch func(ctx context.Context, from string) (api.SigningDocument, error), from, want string) (s api.SigningDocument, err error) {
+// fetchListedKeys fetches keys until they are those that item lists, because a lagging node may
+// return older ones. It gives up after a few attempts.
+func (f *fileWriter) fetchListedKeys(ctx context.Context, item api.FromDomainKeys) (s api.SigningDocument, err error) {
+	want := feedFingerprint(item)
 	const maxAttempts, retryDelay = 5, 100 * time.Millisecond
 	for range maxAttempts {
-		if s, err = fetch(ctx, from); err != nil || keysFingerprint(s) == want {
+		if s, err = f.fetchKeys(ctx, item.From); err != nil || keysFingerprint(s) == want {
 			return s, err
 		}
 		select {

@@ -27,7 +27,8 @@ type milterConfig struct {
 
 func (c *milterConfig) validate() error {
 	for _, l := range c.Listen {
-		if err := validateLocalListenAddress(l, "127.0.0.1:8891", "the milter signs mail for any client that reaches it"); err != nil {
+		err := validateLocalListenAddress(l, "127.0.0.1:8891", "the milter signs mail for any client that reaches it")
+		if err != nil {
 			return fmt.Errorf("listen: %w", err)
 		}
 	}
@@ -38,7 +39,7 @@ func (c *milterConfig) validate() error {
 	return err
 }
 
-// parseNetworks parses c.Networks, whose entries are CIDR prefixes or single addresses.
+// parseNetworks parses c.TrustedNetworks, whose entries are CIDR prefixes or single addresses.
 func (c *milterConfig) parseNetworks() (prefixes []netip.Prefix, err error) {
 	for _, text := range c.TrustedNetworks {
 		network, err := netip.ParsePrefix(text)
@@ -113,20 +114,16 @@ func (f *mailFilter) checkTokenNeedsNoTenant(ctx context.Context) error {
 	return nil // if no node answers now, the problem shows up with each message
 }
 
-// SMTP reply codes (RFC 5321, section 4.2.3).
-const (
-	smtpTempFail = 451
-	smtpPermFail = 550
-)
-
-// An smtpRejection is the reply with which the mail server defers or rejects a message.
-type smtpRejection struct {
-	code uint16
-	text string
-}
+// An smtpRejection is the reply with which the mail server defers or rejects a message. The text
+// begins with an enhanced status code (RFC 3463), whose class is 4 to defer, or 5 to reject.
+type smtpRejection struct{ text string }
 
 func (r *smtpRejection) response() *milter.Response {
-	out, err := milter.RejectWithCodeAndReason(r.code, r.text)
+	code := uint16(451) // RFC 5321, section 4.2.3
+	if strings.HasPrefix(r.text, "5.") {
+		code = 550
+	}
+	out, err := milter.RejectWithCodeAndReason(code, r.text)
 	if err != nil {
 		return milter.RespTempFail // the text is too long
 	}
@@ -147,31 +144,30 @@ func (f *mailFilter) keysFor(q keyQuery) ([]dkimKey, *smtpRejection) {
 	set, _, err := f.store.get(context.Background(), q)
 	if err == nil && !set.hasKeys && set.imported {
 		f.logger.Warn("mail is deferred: the domain's key was imported, and the agent's token is restricted. Rotate the key, or use a token that is not restricted to a tenant or to pools", "from", from)
-		return nil, &smtpRejection{smtpTempFail, "4.7.0 This server may not use the imported DKIM key of " + from + ". Try again later."}
+		return nil, &smtpRejection{"4.7.0 This server may not use the imported DKIM key of " + from + ". Try again later."}
 	}
 	if err == nil && !set.hasKeys {
-		return nil, &smtpRejection{smtpTempFail, "4.7.0 " + from + " cannot send yet, because its DNS records are new or missing. Try again later."}
+		return nil, &smtpRejection{"4.7.0 " + from + " cannot send yet, because its DNS records are new or missing. Try again later."}
 	}
 	if err == nil {
-		var keys []dkimKey
-		if keys, err = set.dkimKeys(); err == nil {
-			if set.signsRemotely {
-				keys, err = f.attachRemoteSigners(q, keys)
-			}
+		keys, err := set.dkimKeys()
+		if err == nil && set.signsRemotely {
+			keys, err = f.attachRemoteSigners(q, keys)
 		}
 		if err == nil {
 			return keys, nil
 		}
 		f.logger.Error("mail is deferred: cannot load the signing keys", "from", from, "error", err)
 	}
-	if p, ok := errors.AsType[*api.Problem](err); ok && p.Status == http.StatusNotFound && (p.Code == api.CodeNoSigningDomain || q.Tenant != "") {
+	p, ok := errors.AsType[*api.Problem](err)
+	if ok && p.Status == http.StatusNotFound && (p.Code == api.CodeNoSigningDomain || q.Tenant != "") {
 		if strings.HasPrefix(p.Detail, api.SuspendedDetailPrefix) {
-			return nil, &smtpRejection{smtpPermFail, "5.7.1 " + from + " may not send mail now, because its account is suspended."}
+			return nil, &smtpRejection{"5.7.1 " + from + " may not send mail now, because its account is suspended."}
 		}
 		return nil, nil
 	}
 	f.numDeferredUnavailable.Add(1)
-	return nil, &smtpRejection{smtpTempFail, "4.7.0 The DKIM key of " + from + " is not available now. Try again later."}
+	return nil, &smtpRejection{"4.7.0 The DKIM key of " + from + " is not available now. Try again later."}
 }
 
 // attachRemoteSigners returns a copy of keys in which each key signs by calling the nodes, with
@@ -179,7 +175,7 @@ func (f *mailFilter) keysFor(q keyQuery) ([]dkimKey, *smtpRejection) {
 func (f *mailFilter) attachRemoteSigners(q keyQuery, keys []dkimKey) (remote []dkimKey, err error) {
 	sign := func(ctx context.Context, m api.SignRequest) (api.SignResponse, error) {
 		m.Tenant = q.Tenant
-		return callWithFailover(ctx, f.store.nodes, requestTimeout, func(ctx context.Context, c *api.Client) (api.SignResponse, error) { return c.SignDigest(ctx, m) })
+		return f.store.nodes.SignDigest(ctx, m)
 	}
 	for _, k := range keys {
 		if k.private, err = k.remoteKey.RemoteSigner(q.FromDomain, sign); err != nil {

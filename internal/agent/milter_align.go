@@ -35,7 +35,7 @@ func (f *mailFilter) keysForTenantMessage(login string, header *mailHeader, reve
 	}
 	mailFrom, ok := envelopeDomain(reversePath)
 	if !ok {
-		return nil, &smtpRejection{smtpPermFail, "5.1.7 MAIL FROM must be empty, or a plain address such as bounces@customer.example. Write an international domain in its xn-- form."}
+		return nil, &smtpRejection{"5.1.7 MAIL FROM must be empty, or a plain address such as bounces@customer.example. Write an international domain in its xn-- form."}
 	}
 	m := tenantSender{tenant: login, fromDomain: from, envelopeDomain: mailFrom}
 	if len(login) > maxLoginLength {
@@ -50,14 +50,14 @@ func (f *mailFilter) keysForTenantMessage(login string, header *mailHeader, reve
 		keys, rejection := f.keysFor(keyQuery{Tenant: m.tenant, FromDomain: from})
 		if rejection == nil && len(keys) == 0 {
 			f.logger.Warn("mail is rejected: the agent's token cannot fetch a key for the tenant's domain", "login", m.tenant, "from", from)
-			rejection = &smtpRejection{smtpPermFail, "5.7.1 This mail server cannot sign for " + from + "."}
+			rejection = &smtpRejection{"5.7.1 This mail server cannot sign for " + from + "."}
 		}
 		return keys, rejection
 	case api.AlignmentFallbackAddress:
 		keys, rejection := f.keysFor(keyQuery{FromDomain: from})
 		if rejection == nil && len(keys) == 0 {
 			f.logger.Warn("mail is deferred: the agent's token cannot fetch the key of the fallback address", "login", m.tenant, "from", from)
-			rejection = &smtpRejection{smtpTempFail, "4.7.0 This mail server cannot sign for " + from + ". Try again later."}
+			rejection = &smtpRejection{"4.7.0 This mail server cannot sign for " + from + ". Try again later."}
 		}
 		return keys, rejection
 	case api.AlignmentForeignMailFrom:
@@ -66,11 +66,11 @@ func (f *mailFilter) keysForTenantMessage(login string, header *mailHeader, reve
 	case api.AlignmentForeignFrom:
 		f.logger.Warn("mail is rejected: the login is not an active tenant that owns the domain. If the login belongs to your own application, add it to trusted_logins in [milter]",
 			"login", m.tenant, "domain", foreignDomain)
-		return nil, &smtpRejection{smtpPermFail, "5.7.1 Your login may not send as " + foreignDomain + "."}
+		return nil, &smtpRejection{"5.7.1 Your login may not send as " + foreignDomain + "."}
 	}
 	f.numDeferredUnavailable.Add(1)
 	f.logger.Warn("mail is deferred: cannot check whether the login may use the domain", "login", m.tenant, "from", from, "error", err)
-	return nil, &smtpRejection{smtpTempFail, "4.7.0 The sender cannot be checked now. Try again later."}
+	return nil, &smtpRejection{"4.7.0 The sender cannot be checked now. Try again later."}
 }
 
 // envelopeDomain returns the domain of a MAIL FROM address, or "" for the null sender. It rejects
@@ -109,9 +109,7 @@ func (f *mailFilter) checkAlignment(m tenantSender, localPart string) (api.Align
 	if approved && nodes.AllNodesUnreachable() {
 		return api.AlignmentOwnDomain, nil
 	}
-	reply, err := callWithFailover(context.Background(), nodes, requestTimeout, func(ctx context.Context, c *api.Client) (api.AlignmentResponse, error) {
-		return c.CheckAlignment(ctx, m.tenant, localPart+"@"+m.fromDomain, m.envelopeDomain)
-	})
+	reply, err := nodes.CheckAlignment(context.Background(), m.tenant, localPart+"@"+m.fromDomain, m.envelopeDomain)
 	switch {
 	case err == nil && reply.Result == api.AlignmentOwnDomain:
 		f.alignmentApprovals.add(m, now)
@@ -155,7 +153,8 @@ func (c *alignmentApprovalCache) add(m tenantSender, now time.Time) {
 		}
 	}
 	// The strings may be parts of a large header, which must not stay in memory.
-	c.approvedAt[tenantSender{strings.Clone(m.tenant), strings.Clone(m.fromDomain), strings.Clone(m.envelopeDomain)}] = now
+	m = tenantSender{strings.Clone(m.tenant), strings.Clone(m.fromDomain), strings.Clone(m.envelopeDomain)}
+	c.approvedAt[m] = now
 }
 
 func (c *alignmentApprovalCache) remove(m tenantSender) {

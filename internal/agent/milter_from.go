@@ -43,7 +43,7 @@ func (h *mailHeader) tenantAuthor() (localPart, domain string, rejection *smtpRe
 	}
 	localPart, domain, ok := parseMailbox(from)
 	if !ok {
-		return "", "", &smtpRejection{smtpPermFail, `5.6.0 From: must be one plain address with an optional name, such as "Doe, Jane" <jane@customer.example>. ` +
+		return "", "", &smtpRejection{`5.6.0 From: must be one plain address with an optional name, such as "Doe, Jane" <jane@customer.example>. ` +
 			"Quote a name that has punctuation, and put no second address in it."}
 	}
 	return localPart, domain, nil

@@ -116,13 +116,13 @@ func (h *mailHeader) fromField() (string, *smtpRejection) {
 		return "", rejectContent("The message header is too long.")
 	}
 	if len(h.fromValues) != 1 {
-		return "", &smtpRejection{smtpPermFail, badFromFieldReply}
+		return "", &smtpRejection{badFromFieldReply}
 	}
 	return h.fromValues[0], nil
 }
 
 // authorDomain returns the normalized domain in From:. It is lenient, so it is only for senders
-// that may use any domain. For tenants, use [mailHeader.tenantAuthorDomain].
+// that may use any domain. For tenants, use [mailHeader.tenantAuthor].
 //
 // From: may contain several addresses, possibly as a group (RFC 5322, section 3.6.2, and RFC 6854).
 // If they share a domain, its signature covers them all. Otherwise receivers check each domain (RFC
@@ -133,7 +133,7 @@ func (h *mailHeader) authorDomain() (domain string, rejection *smtpRejection) {
 	if rejection != nil {
 		return "", rejection
 	}
-	rejection = &smtpRejection{smtpPermFail, badFromFieldReply}
+	rejection = &smtpRejection{badFromFieldReply}
 	from = strings.ToValidUTF8(from, "?")
 	addrs, err := lenientAddressParser.ParseList(from)
 	if err != nil {

@@ -99,5 +99,5 @@ func (c *bodyChecker) check(chunk []byte) *smtpRejection {
 
 // rejectContent returns a permanent rejection of a malformed message (RFC 3463, section 3.7).
 func rejectContent(format string, args ...any) *smtpRejection {
-	return &smtpRejection{smtpPermFail, "5.6.0 " + fmt.Sprintf(format, args...)}
+	return &smtpRejection{"5.6.0 " + fmt.Sprintf(format, args...)}
 }

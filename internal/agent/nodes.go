@@ -45,7 +45,8 @@ func newFailoverClient(c api.ClientConfig, logger *slog.Logger) (*failoverClient
 	n := &failoverClient{logger: logger}
 	for _, address := range c.NodeAddresses {
 		nodeConfig := c
-		nodeConfig.NodeAddresses, nodeConfig.RetryTimeout = []string{address}, -1 // fail over to the next node instead of retrying
+		nodeConfig.NodeAddresses = []string{address}
+		nodeConfig.RetryTimeout = -1 // fail over to the next node instead of retrying
 		client, err := api.NewClient(nodeConfig)
 		if err != nil {
 			return nil, err
@@ -67,23 +68,25 @@ func (n *failoverClient) AllNodesUnreachable() bool {
 	return time.Now().UnixNano() < n.unreachableUntil.Load()
 }
 
-// callWithFailover invokes call for one node after another until one answers. The timeout applies
-// to each node separately. A rejection that the other nodes would repeat counts as an answer.
-func callWithFailover[T any](ctx context.Context, n *failoverClient, timeout time.Duration, call func(context.Context, *api.Client) (T, error)) (T, error) {
-	var zero T
+// A nodeCall sends a request to one node.
+type nodeCall func(context.Context, *api.Client) error
+
+// try invokes call for one node after another until one answers. The timeout applies to each node
+// separately. A rejection that the other nodes would repeat counts as an answer.
+func (n *failoverClient) try(ctx context.Context, timeout time.Duration, call nodeCall) error {
 	if n.tokenRevoked.Load() {
-		return zero, errTokenRevoked
+		return errTokenRevoked
 	}
 	var errs, deniedErr error
 	first := n.preferredNodeIndex.Load()
 	for i := range n.nodes {
 		index := (first + uint32(i)) % uint32(len(n.nodes))
 		reqCtx, cancel := context.WithTimeout(ctx, timeout)
-		out, err := call(reqCtx, n.nodes[index].api)
+		err := call(reqCtx, n.nodes[index].api)
 		cancel()
 		if p, ok := errors.AsType[*api.Problem](err); ok && p.Code == api.CodeTokenRevoked {
 			n.tokenRevoked.Store(true)
-			return zero, errTokenRevoked
+			return errTokenRevoked
 		}
 		switch {
 		case err == nil || isRejected(err) && !isAuthError(err):
@@ -92,31 +95,51 @@ func callWithFailover[T any](ctx context.Context, n *failoverClient, timeout tim
 			if n.unreachableUntil.Swap(0) != 0 {
 				n.logger.Info("a node is reachable again", "address", n.nodes[index].address)
 			}
-			return out, err
+			return err
 		case isAuthError(err):
 			// A lagging node may not know a new token yet.
 			deniedErr = err
 		}
 		errs = errors.Join(errs, fmt.Errorf("%s: %w", n.nodes[index].address, err))
 		if ctx.Err() != nil {
-			return zero, errs
+			return errs
 		}
 	}
 	if deniedErr != nil {
-		return zero, deniedErr
+		return deniedErr
 	}
 	if n.unreachableUntil.Swap(time.Now().Add(unreachableBackoff).UnixNano()) == 0 {
 		n.logger.Warn("no node is reachable: continuing with the keys fetched so far", "error", errs)
 	}
-	return zero, errs
+	return errs
 }
 
 // SigningKeys returns the keys that currently sign mail from a domain. If tenant is empty, the
 // token determines the sender.
-func (n *failoverClient) SigningKeys(ctx context.Context, tenant, from string) (api.SigningDocument, error) {
-	return callWithFailover(ctx, n, requestTimeout, func(ctx context.Context, c *api.Client) (api.SigningDocument, error) {
-		return c.GetSigningKeys(ctx, tenant, from)
+func (n *failoverClient) SigningKeys(ctx context.Context, tenant, from string) (out api.SigningDocument, err error) {
+	err = n.try(ctx, requestTimeout, func(ctx context.Context, c *api.Client) error {
+		out, err = c.GetSigningKeys(ctx, tenant, from)
+		return err
 	})
+	return out, err
+}
+
+// SignDigest calls [api.Client.SignDigest].
+func (n *failoverClient) SignDigest(ctx context.Context, in api.SignRequest) (out api.SignResponse, err error) {
+	err = n.try(ctx, requestTimeout, func(ctx context.Context, c *api.Client) error {
+		out, err = c.SignDigest(ctx, in)
+		return err
+	})
+	return out, err
+}
+
+// CheckAlignment calls [api.Client.CheckAlignment].
+func (n *failoverClient) CheckAlignment(ctx context.Context, tenant, from, mailFrom string) (out api.AlignmentResponse, err error) {
+	err = n.try(ctx, requestTimeout, func(ctx context.Context, c *api.Client) error {
+		out, err = c.CheckAlignment(ctx, tenant, from, mailFrom)
+		return err
+	})
+	return out, err
 }
 
 // LastReplyUnix returns the Unix time at which a node last answered, or 0 if none has.
@@ -124,10 +147,9 @@ func (n *failoverClient) LastReplyUnix() int64 { return n.lastReplyAt.Load() }
 
 // Acknowledge calls [api.Client.AcknowledgeChanges].
 func (n *failoverClient) Acknowledge(ctx context.Context, in api.Acknowledgment) error {
-	_, err := callWithFailover(ctx, n, requestTimeout, func(ctx context.Context, c *api.Client) (struct{}, error) {
-		return struct{}{}, c.AcknowledgeChanges(ctx, in)
+	return n.try(ctx, requestTimeout, func(ctx context.Context, c *api.Client) error {
+		return c.AcknowledgeChanges(ctx, in)
 	})
-	return err
 }
 
 // leaseStart returns when the data in a reply was last known to be current.
@@ -167,14 +189,13 @@ const (
 // NextChanges reads the page of the change feed that follows the cursor after, waiting up to wait
 // seconds for changes. If the cursor has expired, it restarts the feed from the beginning.
 func (n *failoverClient) NextChanges(ctx context.Context, after string, wait int) (api.SigningChanges, error) {
-	read := func(after string) (api.SigningChanges, error) {
-		return callWithFailover(ctx, n, feedTimeout, func(ctx context.Context, c *api.Client) (api.SigningChanges, error) {
-			return c.ListSigningChanges(ctx, after, wait)
-		})
-	}
-	page, err := read(after)
+	var page api.SigningChanges
+	err := n.try(ctx, feedTimeout, func(ctx context.Context, c *api.Client) (err error) {
+		page, err = c.ListSigningChanges(ctx, after, wait)
+		return err
+	})
 	if p, ok := errors.AsType[*api.Problem](err); ok && p.Code == api.CodeGone && after != "" {
-		return read("")
+		return n.NextChanges(ctx, "", wait)
 	}
 	if isStale(page.Lease) {
 		n.preferredNodeIndex.Add(1) // another node may know more

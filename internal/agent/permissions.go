@@ -1,7 +1,6 @@
 package agent
 
 import (
-	"bufio"
 	"errors"
 	"fmt"
 	"io/fs"
@@ -62,20 +61,18 @@ func (o *outputConfig) checkMailServerAccess() (errs []error) {
 // readOpenDKIMConfig returns the settings in an OpenDKIM configuration file, by lower-case name. If
 // a name is repeated, the last value wins (opendkim.conf(5)).
 func readOpenDKIMConfig(path string) (map[string]string, error) {
-	f, err := os.Open(path)
+	text, err := os.ReadFile(path)
 	if err != nil {
 		return nil, err
 	}
-	defer f.Close()
 	settings := map[string]string{}
-	scanner := bufio.NewScanner(f)
-	for scanner.Scan() {
-		line, _, _ := strings.Cut(scanner.Text(), "#")
+	for line := range strings.Lines(string(text)) {
+		line, _, _ := strings.Cut(line, "#")
 		if words := strings.Fields(line); len(words) > 1 {
 			settings[strings.ToLower(words[0])] = strings.Join(words[1:], " ")
 		}
 	}
-	return settings, scanner.Err()
+	return settings, nil
 }
 
 // checkOpenDKIMTablePaths returns an error for each table that OpenDKIM's configuration expects at
@@ -197,7 +194,8 @@ func (u mailServerUser) checkAccess(path string, info fs.FileInfo) error {
 	if err := checkNoOtherWriters(info, u.uid); err != nil {
 		return fmt.Errorf("%s: %w, so OpenDKIM rejects keys below it: fix the permissions, or use a different dir", path, err)
 	}
-	if mode := info.Mode(); mode.IsRegular() && (mode&0o004 != 0 || mode&0o040 != 0 && !isPrivateGroup(int(stat.Gid), u.uid)) {
+	othersCanRead := info.Mode()&0o004 != 0 || info.Mode()&0o040 != 0 && !isPrivateGroup(int(stat.Gid), u.uid)
+	if info.Mode().IsRegular() && othersCanRead {
 		return fmt.Errorf("%s: other users can read it, so OpenDKIM rejects this key: set mode to 0600, and owner to the mail server's user", path)
 	}
 	return nil

@@ -133,7 +133,7 @@ func (p *keyPrefetcher) remove(q keyQuery) {
 	}
 }
 
-// lookup returns the prefetched keys for q.From or its closest parent domain, or nil if there are
+// lookup returns the prefetched keys for q.FromDomain or its closest parent domain, or nil if there are
 // none. A nil prefetcher has no keys.
 func (p *keyPrefetcher) lookup(q keyQuery) (found *keySet) {
 	if p == nil {

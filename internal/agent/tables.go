@@ -121,7 +121,9 @@ func openDKIMTables(items []api.FromDomainKeys, fallback string, keyPath keyPath
 	// OpenDKIM uses the first matching line, so exact names precede wildcards, and longer names
 	// precede shorter ones.
 	items = slices.Clone(items)
-	slices.SortStableFunc(items, func(a, b api.FromDomainKeys) int { return strings.Count(b.From, ".") - strings.Count(a.From, ".") })
+	slices.SortStableFunc(items, func(a, b api.FromDomainKeys) int {
+		return strings.Count(b.From, ".") - strings.Count(a.From, ".")
+	})
 	// With MultipleSignatures, OpenDKIM uses all matching lines instead of the first. See
 	// docs/how-to/signing.md.
 	multipleSignatures := false
