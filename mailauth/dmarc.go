@@ -63,8 +63,9 @@ func ParseDMARC(text string) (r DMARCRecord, ok bool) {
 	r.Policy = values["p"]
 	for _, tag := range tags {
 		// Receivers skip elements such as "p:reject" and "policy=reject".
+		isSkipped := tag.Name == "" || !hasPolicy
 		for _, policy := range []string{"quarantine", "reject"} {
-			if (tag.Name == "" || !hasPolicy) && policy != r.Policy && strings.HasSuffix(strings.ToLower(tag.Value), policy) {
+			if isSkipped && policy != r.Policy && strings.HasSuffix(strings.ToLower(tag.Value), policy) {
 				r.Malformed = true
 			}
 		}

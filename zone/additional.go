@@ -8,17 +8,17 @@ func (idx *Index) addAdditional(res *lookupResult) {
 	for i := range firstAdditional {
 		r := &res.rrsetRefs[i]
 		offset, ok := rdataTargetOffset(r.rrtype)
-		if !ok || r.kind != refKindStoredRecords || r.rrtype == TypeCNAME || r.rrtype == TypePTR {
+		if !ok || r.rrtype == TypeCNAME || r.rrtype == TypePTR {
 			continue
 		}
 		for off := 0; off < len(r.wire); {
 			data := off + recordHeaderSize
-			off = data + int(r.wire[off+10])<<8 + int(r.wire[off+11])
+			off = data + bigEndian16(r.wire[off+10:])
 			p := &res.scratchHostName
 			owner := nameLocation{rrsetRefIndex: int16(i), offset: uint16(data + offset)}
 			switch target := r.wire[data+offset:]; {
 			case target[0] != 0:
-				p.setName(target[:wireNameLength(target)])
+				p.setName(target[:nameLength(target)])
 			case !r.rrtype.hasSVCBLayout() || r.wire[data:data+offset] == "\x00\x00":
 				continue // a root target means no such host or service (RFC 9460, section 2.5.1)
 			default:
@@ -38,7 +38,7 @@ func (idx *Index) addAdditional(res *lookupResult) {
 // are already in the additional section or belong to another tenant.
 func (idx *Index) addHostAddresses(res *lookupResult, firstAdditional int, p *hashedName, owner nameLocation, referrerType Type) {
 	res.labelsFollowed += p.numLabels
-	host := p.suffixHashes[p.numLabels]
+	host := p.hash()
 	for i := firstAdditional; i < res.numRefs; i++ {
 		if res.rrsetRefs[i].hostHash == host {
 			return
@@ -46,14 +46,15 @@ func (idx *Index) addHostAddresses(res *lookupResult, firstAdditional int, p *ha
 	}
 	var v zoneView
 	n, _, ok := idx.locateName(&v, p, false)
-	if !ok || v.anchor.kind != anchorPlatformZone && (!res.hasChainTenant || readUint32(v.block, blockOffsetTenant) != res.chainTenant) {
+	isSameTenant := ok && res.hasChainTenant && readUint32(v.block, blockOffsetTenant) == res.chainTenant
+	if !ok || v.anchor.kind != anchorPlatformZone && !isSameTenant {
 		return
 	}
 	if !n.isValid() || n.hasFlag(nodeFlagAtOrBelowCut) && res.outcome != OutcomeReferral {
 		return // data below a zone cut is only served as glue in a referral
 	}
 	types := [maxRRsetsPerHost]Type{TypeA, TypeAAAA}
-	if referrerType.hasSVCBLayout() && host != res.currentName.suffixHashes[res.currentName.numLabels] {
+	if referrerType.hasSVCBLayout() && host != res.currentName.hash() {
 		types[2] = referrerType // also add the target's own SVCB or HTTPS records (RFC 9460, section 4.1)
 	}
 	for _, typ := range types {

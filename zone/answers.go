@@ -44,13 +44,12 @@ func (b Answers) LookupTXT(owner Name) (string, bool) {
 		if !owner.In(Name(a.name)) {
 			continue
 		}
-		n, ok := findNode(recordBlock(b), i, p.suffixHashes[p.numLabels], p.name[:p.length-len(a.name)])
+		n, ok := findNode(recordBlock(b), i, p.hash(), p.name[:p.length-len(a.name)])
 		if !ok {
 			continue
 		}
 		if r := n.findRRset(TypeTXT); r.numRecords > 0 {
-			length := int(r.wire[10])<<8 | int(r.wire[11])
-			return joinTXTStrings(r.wire[recordHeaderSize : recordHeaderSize+length]), true
+			return joinTXTStrings(firstRDATA(r.wire)), true
 		}
 	}
 	return "", false

@@ -1,5 +1,9 @@
 package zone
 
+import (
+	"strings"
+)
+
 // A recordBlock is the memory layout of a domain's [Answers] or of a platform zone. It is a single
 // allocation without pointers, made of these sections:
 //
@@ -84,7 +88,7 @@ func readAnchor(b recordBlock, off int) (a anchor, next int) {
 
 // firstAnchorOffset returns the offset of the first anchor in b.
 func firstAnchorOffset(b recordBlock) int {
-	return blockHeaderSize + int(readUint32(b, blockOffsetNumNodes))*nodeIndexEntrySize
+	return blockHeaderSize + countNodes(b)*nodeIndexEntrySize
 }
 
 // findAnchor returns the anchor whose name equals suffix. It skips unproven zones.
@@ -92,7 +96,7 @@ func findAnchor(b recordBlock, suffix []byte) (anchor, bool) {
 	off := firstAnchorOffset(b)
 	for i := range readUint16(b, blockOffsetNumAnchors) {
 		a, next := readAnchor(b, off)
-		if len(a.name) == len(suffix) && a.name == string(suffix) && a.kind != anchorUnprovenZone {
+		if a.name == string(suffix) && a.kind != anchorUnprovenZone {
 			a.indexInBlock = i
 			return a, true
 		}
@@ -132,7 +136,7 @@ func (n node) relativeName() string {
 	return n.block[off : off+int(n.block[n.offset+6])]
 }
 
-// isNameServerLabel returns the label of the name server whose addresses the node serves. The node
+// nameServerLabel returns the label of the name server whose addresses the node serves. The node
 // must have the nodeFlagNameServer flag.
 func (n node) nameServerLabel() string {
 	off := n.offset + nodeHeaderSize + int(n.block[n.offset+6])
@@ -161,10 +165,10 @@ func (n node) findRRset(t Type) wireRRset {
 	off := n.rrsetsOffset()
 	for range n.numRRsets() {
 		r, next := readRRset(n.block, off)
-		if r.rrtype >= t { // RRsets are sorted by type
-			if r.rrtype == t {
-				return r
-			}
+		if r.rrtype == t {
+			return r
+		}
+		if r.rrtype > t { // RRsets are sorted by type
 			break
 		}
 		off = next
@@ -177,6 +181,13 @@ func readRRset(b recordBlock, off int) (r wireRRset, next int) {
 	return wireRRset{rrtype: Type(readUint16(b, off)), numRecords: uint16(readUint16(b, off+2)), wire: b[off+rrsetHeaderSize : next]}, next
 }
 
+func countNodes(b recordBlock) int { return int(readUint32(b, blockOffsetNumNodes)) }
+
+// nodeAt returns the node at position i of b's node index.
+func nodeAt(b recordBlock, i int) node {
+	return node{b, int(readUint32(b, blockHeaderSize+i*nodeIndexEntrySize+4))}
+}
+
 // nodeHash returns the 32 bits of a name's hash that a block's node index stores.
 func nodeHash(h uint64) uint32 { return uint32(h >> 16) }
 
@@ -185,7 +196,7 @@ func nodeHash(h uint64) uint32 { return uint32(h >> 16) }
 // half of the branches.
 func searchNodeIndex(b recordBlock, h uint32) int {
 	first := 0
-	remaining := int(readUint32(b, blockOffsetNumNodes))
+	remaining := countNodes(b)
 	for remaining > 0 {
 		half := (remaining + 1) / 2
 		next := first
@@ -201,17 +212,17 @@ func searchNodeIndex(b recordBlock, h uint32) int {
 // nodeWithHashAt returns the node at position i of b's node index, and reports whether there is
 // such a node and its hash is h.
 func nodeWithHashAt(b recordBlock, i int, h uint32) (node, bool) {
-	if i >= int(readUint32(b, blockOffsetNumNodes)) || readUint32(b, blockHeaderSize+i*nodeIndexEntrySize) != h {
+	if i >= countNodes(b) || readUint32(b, blockHeaderSize+i*nodeIndexEntrySize) != h {
 		return node{}, false
 	}
-	return node{block: b, offset: int(readUint32(b, blockHeaderSize+i*nodeIndexEntrySize+4))}, true
+	return nodeAt(b, i), true
 }
 
 // nodeEndOffset returns the offset at which the node at position i of the node index ends. Nodes
 // are stored in index order.
 func nodeEndOffset(b recordBlock, i int) int {
-	if i+1 < int(readUint32(b, blockOffsetNumNodes)) {
-		return int(readUint32(b, blockHeaderSize+(i+1)*nodeIndexEntrySize+4))
+	if i+1 < countNodes(b) {
+		return nodeAt(b, i+1).offset
 	}
 	return len(b)
 }
@@ -240,7 +251,8 @@ func findWildcard(b recordBlock, a int, parent uint64, labels []byte) (node, boo
 		if !ok {
 			return node{}, false
 		}
-		if l := n.relativeName(); n.anchorIndex() == a && len(l) == len(labels)+2 && l[:2] == "\x01*" && l[2:] == string(labels) {
+		rest, isWildcard := strings.CutPrefix(n.relativeName(), "\x01*")
+		if isWildcard && n.anchorIndex() == a && rest == string(labels) {
 			return n, true
 		}
 	}

@@ -1,12 +1,10 @@
 package zone
 
 import (
-	"bytes"
 	"cmp"
 	"encoding/binary"
 	"fmt"
 	"slices"
-	"strings"
 )
 
 // A blockBuilder collects the anchors and nodes of a block and then encodes them.
@@ -15,62 +13,18 @@ type blockBuilder struct {
 	poolNumber   uint32
 	serial       uint32
 	anchors      []anchor
-	nodes        draftNodeSet
+	nodes        []*draftNode // in order of creation, so that errors are deterministic
+	nodesByName  map[Name]*draftNode
 	hasCuts      bool // some node has the nodeFlagZoneCut flag
 }
 
 type draftNode struct {
 	name            Name
+	hash            uint32 // see nodeHash
 	anchorIndex     int
 	flags           int
 	nameServerLabel string // set if flags has nodeFlagNameServer
 	rrsets          []RRset
-}
-
-// A draftNodeSet finds nodes by name. A domain has about ten nodes, which are allocated together
-// and searched linearly. A platform zone may have thousands, which need a map.
-type draftNodeSet struct {
-	list   []*draftNode
-	arena  []draftNode
-	byName map[Name]*draftNode // only used beyond maxLinearSearchNodes
-}
-
-const maxLinearSearchNodes = 16
-
-// find returns the node named n, or nil if there is none.
-func (s *draftNodeSet) find(n Name) *draftNode {
-	if s.byName != nil {
-		return s.byName[n]
-	}
-	for _, bn := range s.list {
-		if bn.name == n {
-			return bn
-		}
-	}
-	return nil
-}
-
-// add adds n, whose name must not be in the set yet, and returns the stored node.
-func (s *draftNodeSet) add(n draftNode) *draftNode {
-	if s.list == nil {
-		s.list = make([]*draftNode, 0, maxLinearSearchNodes)
-		s.arena = make([]draftNode, 0, maxLinearSearchNodes)
-	}
-	if len(s.arena) == cap(s.arena) {
-		s.arena = make([]draftNode, 0, maxLinearSearchNodes)
-	}
-	s.arena = append(s.arena, n)
-	bn := &s.arena[len(s.arena)-1]
-	s.list = append(s.list, bn)
-	if s.byName != nil {
-		s.byName[n.name] = bn
-	} else if len(s.list) > maxLinearSearchNodes {
-		s.byName = make(map[Name]*draftNode)
-		for _, bn := range s.list {
-			s.byName[bn.name] = bn
-		}
-	}
-	return bn
 }
 
 // addAnchor adds an anchor named n unless it already exists, and returns the node at that name.
@@ -91,10 +45,17 @@ func (b *blockBuilder) addAnchor(kind anchorKind, platform uint32, n Name) *draf
 // ensureNode returns the node named n, which is at or below the given anchor. If necessary, it
 // creates the node and the empty non-terminals above it (RFC 8020).
 func (b *blockBuilder) ensureNode(anchor int, n Name) *draftNode {
-	if bn := b.nodes.find(n); bn != nil {
+	if bn := b.nodesByName[n]; bn != nil {
 		return bn
 	}
-	bn := b.nodes.add(draftNode{name: n, anchorIndex: anchor})
+	var p hashedName
+	p.setName(string(n))
+	bn := &draftNode{name: n, hash: nodeHash(p.hash()), anchorIndex: anchor}
+	b.nodes = append(b.nodes, bn)
+	if b.nodesByName == nil {
+		b.nodesByName = map[Name]*draftNode{}
+	}
+	b.nodesByName[n] = bn
 	if string(n) != b.anchors[anchor].name {
 		b.ensureNode(anchor, n.Parent()).flags |= nodeFlagAlwaysExists
 	}
@@ -123,15 +84,15 @@ func (b *blockBuilder) checkNameLimit() error {
 	if b.anchors[0].kind == anchorPlatformZone {
 		limit = maxNamesPerPlatformZone
 	}
-	if len(b.nodes.list) >= limit {
-		return fmt.Errorf("the zone has %d names, including empty non-terminals, and the limit is %d: delete some records, or use names with fewer labels", len(b.nodes.list), limit)
+	if len(b.nodes) >= limit {
+		return fmt.Errorf("the zone has %d names, including empty non-terminals, and the limit is %d: delete some records, or use names with fewer labels", len(b.nodes), limit)
 	}
 	return nil
 }
 
 // checkHashCollisions returns an error if more than maxHashCollisions nodes share a hash. The nodes
 // must be sorted by hash.
-func checkHashCollisions(nodes []hashedNode) error {
+func checkHashCollisions(nodes []*draftNode) error {
 	for i := maxHashCollisions; i < len(nodes); i++ {
 		if nodes[i-maxHashCollisions].hash == nodes[i].hash {
 			return fmt.Errorf("%s has a hash collision with %d other names, which suggests crafted names: choose another name", nodes[i].name, maxHashCollisions)
@@ -142,10 +103,8 @@ func checkHashCollisions(nodes []hashedNode) error {
 
 // add adds s to the node. It returns an error if the node already has that type, or too many types.
 func (bn *draftNode) add(s RRset) error {
-	for _, existing := range bn.rrsets {
-		if existing.Type == s.Type {
-			return fmt.Errorf("%s %s appears twice", s.Owner, s.Type)
-		}
+	if bn.hasType(s.Type) {
+		return fmt.Errorf("%s %s appears twice", s.Owner, s.Type)
 	}
 	if len(bn.rrsets) == maxTypesPerName {
 		return fmt.Errorf("%s %s: the name already has %d record types, and the limit is %d", s.Owner, s.Type, len(bn.rrsets), maxTypesPerName)
@@ -160,42 +119,8 @@ func (bn *draftNode) hasType(t Type) bool {
 	return slices.ContainsFunc(bn.rrsets, func(s RRset) bool { return s.Type == t })
 }
 
-// A hashedNode is a node together with the hash of its name.
-type hashedNode struct {
-	hash uint32
-	*draftNode
-}
-
-// sortedNodes returns the nodes sorted by hash and then by name, so that the order does not depend
-// on how they were added.
-func (b *blockBuilder) sortedNodes() []hashedNode {
-	var p hashedName
-	list := make([]hashedNode, 0, len(b.nodes.list))
-	for _, bn := range b.nodes.list {
-		p.setName(string(bn.name))
-		list = append(list, hashedNode{nodeHash(p.suffixHashes[p.numLabels]), bn})
-	}
-	slices.SortFunc(list, func(x, y hashedNode) int {
-		return cmp.Or(cmp.Compare(x.hash, y.hash), strings.Compare(string(x.name), string(y.name)))
-	})
-	return list
-}
-
 // maxAnchorsPerBlock limits the anchors of one block, which are searched linearly.
 const maxAnchorsPerBlock = 64
-
-// estimateSize estimates the size of the encoded block, so that its buffer rarely has to grow.
-func (b *blockBuilder) estimateSize(nodes []hashedNode) int {
-	size := blockHeaderSize + len(nodes)*(nodeIndexEntrySize+48)
-	for _, bn := range nodes {
-		for _, s := range bn.rrsets {
-			for _, data := range s.Data {
-				size += len(data) + 32
-			}
-		}
-	}
-	return size
-}
 
 // build encodes the block.
 func (b *blockBuilder) build() (recordBlock, error) {
@@ -205,11 +130,15 @@ func (b *blockBuilder) build() (recordBlock, error) {
 	if b.hasCuts {
 		b.markNodesBelowCuts()
 	}
-	nodes := b.sortedNodes()
+	nodes := b.nodes
+	slices.SortFunc(nodes, func(x, y *draftNode) int {
+		return cmp.Or(cmp.Compare(x.hash, y.hash), cmp.Compare(x.name, y.name))
+	})
 	if err := checkHashCollisions(nodes); err != nil {
 		return "", err
 	}
-	out := make([]byte, blockHeaderSize+len(nodes)*nodeIndexEntrySize, b.estimateSize(nodes))
+	const typicalSize = 2048
+	out := slices.Grow(make([]byte, blockHeaderSize+len(nodes)*nodeIndexEntrySize), typicalSize)
 	out[blockOffsetFormat] = blockFormatVersion
 	le := binary.LittleEndian
 	le.PutUint16(out[blockOffsetNumAnchors:], uint16(len(b.anchors)))
@@ -226,7 +155,7 @@ func (b *blockBuilder) build() (recordBlock, error) {
 	for i, bn := range nodes {
 		le.PutUint32(out[blockHeaderSize+i*nodeIndexEntrySize:], bn.hash)
 		le.PutUint32(out[blockHeaderSize+i*nodeIndexEntrySize+4:], uint32(len(out)))
-		out = b.appendNode(out, bn.draftNode)
+		out = b.appendNode(out, bn)
 	}
 	return recordBlock(out), nil
 }
@@ -234,10 +163,10 @@ func (b *blockBuilder) build() (recordBlock, error) {
 // markNodesBelowCuts flags every node at or below a zone cut, so that a lookup can tell from a
 // single node whether it must return a referral.
 func (b *blockBuilder) markNodesBelowCuts() {
-	for _, bn := range b.nodes.list {
+	for _, bn := range b.nodes {
 		apex := Name(b.anchors[bn.anchorIndex].name)
 		for ancestor := range bn.name.SuffixesBelow(apex) {
-			if b.nodes.find(ancestor).flags&nodeFlagZoneCut != 0 {
+			if b.nodesByName[ancestor].flags&nodeFlagZoneCut != 0 {
 				bn.flags |= nodeFlagAtOrBelowCut
 			}
 		}
@@ -277,26 +206,34 @@ func newWireRRset(t Type, ttl uint32, data [][]byte) wireRRset {
 }
 
 func appendRecords(out []byte, t Type, ttl uint32, data [][]byte) []byte {
-	be := binary.BigEndian
 	for _, d := range data {
-		out = be.AppendUint16(out, questionNamePointer)
-		out = be.AppendUint16(out, uint16(t))
-		out = be.AppendUint16(out, classIN)
-		out = be.AppendUint32(out, ttl)
-		out = be.AppendUint16(out, uint16(len(d)))
-		out = append(out, d...)
+		out = append(appendRecordHeader(out, questionNamePointer, t, ttl, len(d)), d...)
 	}
 	return out
 }
 
+// appendRecordHeader appends the fields of a record that precede its RDATA. The owner is a
+// compression pointer.
+func appendRecordHeader(out []byte, owner uint16, t Type, ttl uint32, length int) []byte {
+	be := binary.BigEndian
+	out = be.AppendUint16(out, owner)
+	out = be.AppendUint16(out, uint16(t))
+	out = be.AppendUint16(out, classIN)
+	out = be.AppendUint32(out, ttl)
+	return be.AppendUint16(out, uint16(length))
+}
+
+// firstRDATA returns the data of the first record that appendRecords wrote to wire.
+func firstRDATA(wire string) string { return wire[recordHeaderSize:][:bigEndian16(wire[10:])] }
+
 // decode converts r back to an [RRset] with the given owner.
 func (r wireRRset) decode(owner Name) RRset {
 	s := RRset{Owner: owner, Type: r.rrtype}
-	for off := 0; off < len(r.wire); {
-		length := int(r.wire[off+10])<<8 | int(r.wire[off+11])
-		s.TTL = uint32(r.wire[off+6])<<24 | uint32(r.wire[off+7])<<16 | uint32(r.wire[off+8])<<8 | uint32(r.wire[off+9])
-		s.Data = append(s.Data, bytes.Clone([]byte(r.wire[off+recordHeaderSize:off+recordHeaderSize+length])))
-		off += recordHeaderSize + length
+	for rest := r.wire; rest != ""; {
+		data := firstRDATA(rest)
+		s.TTL = binary.BigEndian.Uint32([]byte(rest[6:10]))
+		s.Data = append(s.Data, []byte(data))
+		rest = rest[recordHeaderSize+len(data):]
 	}
 	return s
 }

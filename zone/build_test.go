@@ -18,7 +18,7 @@ func collidingLabels(t testing.TB, parent Name, n int) (labels []string) {
 	for i := uint64(1); len(labels) < n; i++ {
 		label := make([]byte, 16)
 		binary.LittleEndian.PutUint64(label, i*0x0101010101010101|0x8080808080808080)
-		binary.LittleEndian.PutUint64(label[8:], mixHash(p.suffixHashes[p.numLabels]^binary.LittleEndian.Uint64(label), hashMultiplier)^1)
+		binary.LittleEndian.PutUint64(label[8:], mixHash(p.hash()^binary.LittleEndian.Uint64(label), hashMultiplier)^1)
 		if !strings.ContainsFunc(string(label), func(r rune) bool { return r >= 'A' && r <= 'Z' }) && len(labels) < n {
 			labels = append(labels, string(label))
 		}
@@ -92,5 +92,5 @@ func TestRenderLimitsNamesPerZone(t *testing.T) {
 func nameHash(n Name) uint64 {
 	var p hashedName
 	p.setName(string(n))
-	return p.suffixHashes[p.numLabels]
+	return p.hash()
 }

@@ -25,7 +25,8 @@ func (e *Editor) bulkLoadParallel(numWorkers int, list []Answers) {
 	var wg sync.WaitGroup
 	for i := range workers {
 		c := &sharedTables{poolsByNumber: e.shared.poolsByNumber, platforms: e.shared.platforms}
-		w := &bulkLoadWorker{Editor: Editor{index: e.index, shared: c, entCountDeltas: make(map[Name]int32)}, firstSlotByShard: make([]int32, shardCount+1)}
+		w := &bulkLoadWorker{Editor: *e.index.Edit(), firstSlotByShard: make([]int32, shardCount+1)}
+		w.shared = c
 		workers[i] = w
 		chunk := list[len(list)*i/numWorkers : len(list)*(i+1)/numWorkers]
 		wg.Go(func() { w.collectSlots(chunk) })

@@ -42,20 +42,27 @@ func caaIssueData(issuer string) []byte { return append([]byte("\x00\x05issue"),
 // parameters, as in "ca.example; accounturi=https://ca.example/acct/1". Like [CheckRecord], it is
 // for the API only and must not be called by the state machine.
 func CheckCAAIssuer(text string) error {
+	if err := checkCAAIssuer(text); err != nil {
+		return fmt.Errorf("CA %s: %w", quoteInput(text), err)
+	}
+	return nil
+}
+
+func checkCAAIssuer(text string) error {
 	for _, c := range text {
 		if c < ' ' || c > '~' {
-			return fmt.Errorf("CA %s: invalid character %q: only printable ASCII is allowed", quoteInput(text), c)
+			return fmt.Errorf("invalid character %q: only printable ASCII is allowed", c)
 		}
 	}
 	issuer, rest, hasParams := strings.Cut(text, ";")
 	if strings.TrimSpace(issuer) == "" {
-		return fmt.Errorf("CA %s: must begin with the CA's domain, such as letsencrypt.org", quoteInput(text))
+		return fmt.Errorf("must begin with the CA's domain, such as letsencrypt.org")
 	}
 	if strings.ContainsAny(strings.TrimSpace(issuer), ` "`) {
-		return fmt.Errorf("CA %s: specify only the CA's domain, such as letsencrypt.org, not the whole record", quoteInput(text))
+		return fmt.Errorf("specify only the CA's domain, such as letsencrypt.org, not the whole record")
 	}
 	if err := checkCAA(caaIssueData(text)); err != nil {
-		return fmt.Errorf("CA %s: %w", quoteInput(text), err)
+		return err
 	}
 	if !hasParams {
 		return nil
@@ -65,10 +72,10 @@ func CheckCAAIssuer(text string) error {
 		name = strings.TrimSpace(name)
 		value = strings.TrimSpace(value)
 		if !ok || name == "" || value == "" || strings.Contains(value, " ") {
-			return fmt.Errorf("CA %s: parameters must be name=value pairs separated by semicolons (RFC 8659 section 4.2)", quoteInput(text))
+			return fmt.Errorf("parameters must be name=value pairs separated by semicolons (RFC 8659 section 4.2)")
 		}
 		if u, err := url.Parse(value); name == "accounturi" && (err != nil || u.Scheme == "" || u.Host == "") {
-			return fmt.Errorf("CA %s: accounturi must be the URL of your account at the CA (RFC 8657 section 3)", quoteInput(text))
+			return fmt.Errorf("accounturi must be the URL of your account at the CA (RFC 8657 section 3)")
 		}
 	}
 	return nil

@@ -20,7 +20,7 @@ const (
 // CatalogSOA returns the SOA record of the catalog zone with the given serial.
 func CatalogSOA(serial uint32) RRset {
 	s := soaRecord{mname: catalogNameServer, rname: catalogNameServer, serial: serial}
-	return RRset{Owner: CatalogName, Type: TypeSOA, TTL: TTLSOA, Data: [][]byte{s.appendData(nil)}}
+	return s.rrset(CatalogName)
 }
 
 // CatalogBaseRecords returns the NS and version records that every version of the catalog zone

@@ -24,7 +24,7 @@ func (b *blockBuilder) addPlanRecords(p *Plan, m managedNames) error {
 		if err := m.checkConflict(p.Zone, s); err != nil {
 			return &RRsetError{s.Owner, s.Type, err}
 		}
-		if err := b.addUserRRset(0, s); err != nil {
+		if err := b.addUserRRset(s); err != nil {
 			return &RRsetError{s.Owner, s.Type, err}
 		}
 	}
@@ -93,14 +93,14 @@ func checkTXTBesideSPF(s RRset) error {
 
 // addUserRRset adds a user-supplied RRset, after the checks that do not need the complete zone. If
 // it returns an error, it may leave an empty node for the owner name.
-func (b *blockBuilder) addUserRRset(anchor int, s RRset) error {
+func (b *blockBuilder) addUserRRset(s RRset) error {
 	if err := checkStoredRRset(s); err != nil {
 		return err
 	}
 	if err := b.checkNameLimit(); err != nil {
 		return fmt.Errorf("%s %s: %w", s.Owner, s.Type, err)
 	}
-	bn := b.ensureNode(anchor, s.Owner)
+	bn := b.ensureNode(0, s.Owner)
 	if s.Owner.FirstLabel() == "*" && (s.Type == TypeNS || s.Type == TypeDS) {
 		return fmt.Errorf("%s %s: a wildcard cannot be delegated (RFC 4592 sections 4.2 and 4.4)", s.Owner, s.Type)
 	}
@@ -113,10 +113,7 @@ func (b *blockBuilder) addUserRRset(anchor int, s RRset) error {
 	if err := bn.add(s); err != nil {
 		return err
 	}
-	if string(s.Owner) == b.anchors[anchor].name {
-		return nil
-	}
-	if s.Type == TypeNS {
+	if s.Type == TypeNS && string(s.Owner) != b.anchors[0].name {
 		bn.flags |= nodeFlagZoneCut
 		b.hasCuts = true
 	}
@@ -134,7 +131,7 @@ func (b *blockBuilder) checkCuts(sets []RRset) error {
 	if !b.hasCuts {
 		return nil
 	}
-	for _, bn := range b.nodes.list {
+	for _, bn := range b.nodes {
 		for _, s := range bn.rrsets {
 			if err := b.checkNotHiddenByCut(s); err != nil {
 				return &RRsetError{s.Owner, s.Type, err}
@@ -146,7 +143,7 @@ func (b *blockBuilder) checkCuts(sets []RRset) error {
 
 // checkCut validates s against the delegation at its owner name, if there is one.
 func (b *blockBuilder) checkCut(s RRset) error {
-	bn := b.nodes.find(s.Owner)
+	bn := b.nodesByName[s.Owner]
 	isAddress := s.Type == TypeA || s.Type == TypeAAAA
 	switch {
 	case s.Type == TypeDS && bn.flags&nodeFlagZoneCut == 0:
@@ -175,9 +172,9 @@ func checkReferralLimits(s RRset) error {
 // checkNotHiddenByCut returns an error if s lies below a zone cut and is not glue. It considers
 // only s, so that the error can be attributed to one line of a zone file.
 func (b *blockBuilder) checkNotHiddenByCut(s RRset) error {
-	apex := b.anchors[b.nodes.find(s.Owner).anchorIndex].name
+	apex := b.anchors[b.nodesByName[s.Owner].anchorIndex].name
 	for ancestor := range s.Owner.Parent().SuffixesBelow(Name(apex)) {
-		if b.nodes.find(ancestor).flags&nodeFlagZoneCut != 0 && s.Type != TypeA && s.Type != TypeAAAA {
+		if b.nodesByName[ancestor].flags&nodeFlagZoneCut != 0 && s.Type != TypeA && s.Type != TypeAAAA {
 			return fmt.Errorf("%s %s: hidden by the delegation at %s", s.Owner, s.Type, ancestor)
 		}
 	}

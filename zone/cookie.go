@@ -61,29 +61,25 @@ func (s *CookieSecrets) verify(reply *[fullCookieSize]byte, cookie []byte, from 
 	state := cookieClientOnly
 	if len(cookie) > clientCookieSize {
 		state = cookieInvalid
-		if len(cookie) == fullCookieSize && cookie[clientCookieSize] == cookieVersion {
-			issuedAt := binary.BigEndian.Uint32(cookie[clientCookieSize+4:])
-			age := int32(now - issuedAt) // serial number arithmetic (RFC 1982); the timestamp wraps in 2106
-			if age <= maxCookieAge && age >= -maxCookieClockSkew {
-				got := binary.LittleEndian.Uint64(cookie[fullCookieSize-8:])
-				switch {
-				case got == s.Current.hash(cookie, from):
-					state = cookieValid
-					if age <= cookieRenewAge {
-						copy(reply[:], cookie)
-						return state
-					}
-				case s.Previous != CookieSecret{} && got == s.Previous.hash(cookie, from):
-					state = cookieValid
-				}
+	}
+	if len(cookie) == fullCookieSize && cookie[clientCookieSize] == cookieVersion {
+		issuedAt := binary.BigEndian.Uint32(cookie[clientCookieSize+4:])
+		age := int32(now - issuedAt) // serial number arithmetic (RFC 1982); the timestamp wraps in 2106
+		got := binary.LittleEndian.Uint64(cookie[fullCookieSize-8:])
+		switch {
+		case age > maxCookieAge || age < -maxCookieClockSkew:
+		case got == s.Current.hash(cookie, from):
+			state = cookieValid
+			if age <= cookieRenewAge {
+				copy(reply[:], cookie)
+				return state
 			}
+		case s.Previous != CookieSecret{} && got == s.Previous.hash(cookie, from):
+			state = cookieValid
 		}
 	}
+	*reply = [fullCookieSize]byte{clientCookieSize: cookieVersion}
 	copy(reply[:clientCookieSize], cookie)
-	reply[8] = cookieVersion
-	reply[9] = 0
-	reply[10] = 0
-	reply[11] = 0
 	binary.BigEndian.PutUint32(reply[12:], now)
 	binary.LittleEndian.PutUint64(reply[fullCookieSize-8:], s.Current.hash(reply[:], from))
 	return state
@@ -111,16 +107,14 @@ func sipHash(key *CookieSecret, data []byte) uint64 {
 	for ; len(data) >= 8; data = data[8:] {
 		word := binary.LittleEndian.Uint64(data)
 		v3 ^= word
-		v0, v1, v2, v3 = sipRound(v0, v1, v2, v3)
-		v0, v1, v2, v3 = sipRound(v0, v1, v2, v3)
+		v0, v1, v2, v3 = sipRound(sipRound(v0, v1, v2, v3))
 		v0 ^= word
 	}
 	for i, c := range data {
 		last |= uint64(c) << (8 * i)
 	}
 	v3 ^= last
-	v0, v1, v2, v3 = sipRound(v0, v1, v2, v3)
-	v0, v1, v2, v3 = sipRound(v0, v1, v2, v3)
+	v0, v1, v2, v3 = sipRound(sipRound(v0, v1, v2, v3))
 	v0 ^= last
 	v2 ^= 0xff
 	for range 4 {

@@ -97,7 +97,9 @@ func checkReportURI(uri string) error {
 	if _, err := ParseHost(host); local == "" || err != nil {
 		return errors.New("mailto: must be followed by a complete address, such as mailto:dmarc@customer.example")
 	}
-	if digits := strings.TrimRight(strings.ToLower(size), "kmgt"); hasSize && (digits == "" || !allDigits(digits) || len(size)-len(digits) > 1) {
+	digits := strings.TrimRight(strings.ToLower(size), "kmgt")
+	isValidSize := digits != "" && allDigits(digits) && len(size)-len(digits) <= 1
+	if hasSize && !isValidSize {
 		return errors.New("the size limit after ! must be a number with an optional unit k, m, g or t, such as !10m")
 	}
 	return nil

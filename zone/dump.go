@@ -1,8 +1,10 @@
 package zone
 
 import (
+	"bytes"
 	"cmp"
 	"encoding/binary"
+	"reflect"
 	"slices"
 	"strings"
 )
@@ -20,7 +22,7 @@ func ServedRRsets(b Answers, pool *Pool, platforms []*Platform) []RRset {
 	}
 	views := make(map[int]*zoneView)
 	for _, a := range b.servedAnchors() {
-		v := &zoneView{block: recordBlock(b), anchor: a, pool: pool, shared: c, platform: c.findPlatform(a.platformZoneNumber)}
+		v := &zoneView{block: recordBlock(b), anchor: a, pool: pool, platform: c.findPlatform(a.platformZoneNumber)}
 		if v.platform != nil || a.kind == anchorDelegatedZone {
 			views[a.indexInBlock] = v
 		}
@@ -31,30 +33,25 @@ func ServedRRsets(b Answers, pool *Pool, platforms []*Platform) []RRset {
 // RRsets returns the platform zone's own RRsets with the given serial, in canonical order. They do
 // not include the names of domains within the zone.
 func (p *Platform) RRsets(serial uint32) []RRset {
-	v := &zoneView{block: p.block, anchor: listAnchors(p.block)[0], platform: p.withSerial(serial), shared: &sharedTables{}}
+	v := &zoneView{block: p.block, anchor: listAnchors(p.block)[0], platform: p.withSerial(serial)}
 	return blockRRsets(p.block, map[int]*zoneView{0: v})
 }
 
 // SOA returns the zone's SOA record with the given serial.
 func (p *Platform) SOA(serial uint32) RRset {
-	v := &zoneView{anchor: anchor{kind: anchorPlatformZone}, platform: &platformEntry{Platform: p, serial: serial}}
-	var s soaRecord
-	v.fillSOA(&s, TTLSOA)
-	return RRset{Owner: p.apex, Type: TypeSOA, TTL: TTLSOA, Data: [][]byte{s.appendData(nil)}}
+	s := soaRecord{mname: p.mname, rname: p.soaContact, serial: serial}
+	return s.rrset(p.apex)
 }
 
 // VisitTargetRRsets calls yield for each RRset that b serves within the platform zone: its CNAME
 // targets and its name server names. If yield returns false, it stops and returns false.
 func (p *Platform) VisitTargetRRsets(b Answers, pool *Pool, yield func(RRset) bool) bool {
 	anchors := listAnchors(recordBlock(b))
-	if !slices.ContainsFunc(anchors, p.containsTarget) {
-		return true
-	}
 	entry := &platformEntry{Platform: p}
-	for i := range int(readUint32(recordBlock(b), blockOffsetNumNodes)) {
-		n := node{block: recordBlock(b), offset: int(readUint32(recordBlock(b), blockHeaderSize+i*nodeIndexEntrySize+4))}
+	for i := range countNodes(recordBlock(b)) {
+		n := nodeAt(recordBlock(b), i)
 		a := anchors[n.anchorIndex()]
-		if !p.containsTarget(a) {
+		if a.kind != anchorCNAMETarget || a.platformZoneNumber != p.number {
 			continue
 		}
 		v := zoneView{block: recordBlock(b), anchor: a, pool: pool, platform: entry}
@@ -68,11 +65,6 @@ func (p *Platform) VisitTargetRRsets(b Answers, pool *Pool, yield func(RRset) bo
 		}
 	}
 	return true
-}
-
-// containsTarget reports whether a is a target in this platform zone.
-func (p *Platform) containsTarget(a anchor) bool {
-	return a.kind == anchorCNAMETarget && a.platformZoneNumber == p.number
 }
 
 // Zone returns the apex of the delegated zone that b serves, or "" if the domain is in CNAME mode
@@ -89,10 +81,7 @@ func (b Answers) Zone() Name {
 }
 
 // SameTargets reports whether both pools serve the same records at CNAME targets.
-func (p *Pool) SameTargets(other *Pool) bool {
-	return p == other || p.bounceMX == other.bounceMX && p.spf == other.spf && p.trackingA == other.trackingA && p.trackingAAAA == other.trackingAAAA &&
-		p.trackingCNAME == other.trackingCNAME && p.trackingCAA == other.trackingCAA
-}
+func (p *Pool) SameTargets(other *Pool) bool { return p.targetRRsets == other.targetRRsets }
 
 // SameAnswers reports whether both pools serve the same records for all domains.
 func (p *Pool) SameAnswers(other *Pool) bool {
@@ -102,10 +91,8 @@ func (p *Pool) SameAnswers(other *Pool) bool {
 // SameRecords reports whether both platform zones have the same records, ignoring their serials and
 // the names of domains.
 func (p *Platform) SameRecords(other *Platform) bool {
-	return p == other || p.mname == other.mname && p.soaContact == other.soaContact && (p.block == other.block ||
-		slices.EqualFunc(p.RRsets(0), other.RRsets(0), func(a, b RRset) bool {
-			return a.Owner == b.Owner && a.Type == b.Type && a.TTL == b.TTL && slices.EqualFunc(a.Data, b.Data, slices.Equal)
-		}))
+	sameSOA := p.mname == other.mname && p.soaContact == other.soaContact
+	return sameSOA && (p.block == other.block || reflect.DeepEqual(p.RRsets(0), other.RRsets(0)))
 }
 
 // ChangedPlatformZones returns the numbers of the platform zones in which old and new have
@@ -117,7 +104,7 @@ func ChangedPlatformZones(old, new Answers) (changed []uint32) {
 	before := old.fingerprintsByPlatformZone()
 	after := new.fingerprintsByPlatformZone()
 	for number, fingerprint := range before {
-		if after[number] != fingerprint {
+		if !bytes.Equal(after[number], fingerprint) {
 			changed = append(changed, number)
 		}
 	}
@@ -131,15 +118,15 @@ func ChangedPlatformZones(old, new Answers) (changed []uint32) {
 
 // fingerprintsByPlatformZone returns, by platform zone number, a comparable encoding of the records
 // that b has in that zone.
-func (b Answers) fingerprintsByPlatformZone() map[uint32]string {
+func (b Answers) fingerprintsByPlatformZone() map[uint32][]byte {
 	if b == "" {
 		return nil
 	}
 	const sharedFlags = nodeFlagPoolMail | nodeFlagPoolTracking | nodeFlagPoolDMARC | nodeFlagNameServer
 	fingerprints := make(map[uint32][]byte)
 	anchors := listAnchors(recordBlock(b))
-	for i := range int(readUint32(recordBlock(b), blockOffsetNumNodes)) {
-		n := node{block: recordBlock(b), offset: int(readUint32(recordBlock(b), blockHeaderSize+i*nodeIndexEntrySize+4))}
+	for i := range countNodes(recordBlock(b)) {
+		n := nodeAt(recordBlock(b), i)
 		a := anchors[n.anchorIndex()]
 		if a.kind != anchorCNAMETarget || n.numRRsets() == 0 && !n.hasFlag(sharedFlags) {
 			continue
@@ -149,21 +136,18 @@ func (b Answers) fingerprintsByPlatformZone() map[uint32]string {
 		if n.hasFlag(sharedFlags &^ nodeFlagNameServer) {
 			fingerprint = binary.LittleEndian.AppendUint32(fingerprint, b.Pool())
 		}
-		fingerprints[a.platformZoneNumber] = append(fingerprint, b[n.offset+nodeHeaderSize+len(n.relativeName()):nodeEndOffset(recordBlock(b), i)]...)
+		records := b[n.offset+nodeHeaderSize+len(n.relativeName()) : nodeEndOffset(n.block, i)]
+		fingerprints[a.platformZoneNumber] = append(fingerprint, records...)
 	}
-	out := make(map[uint32]string, len(fingerprints))
-	for number, fingerprint := range fingerprints {
-		out[number] = string(fingerprint)
-	}
-	return out
+	return fingerprints
 }
 
 // blockRRsets returns, in canonical order, the RRsets of all nodes in b whose anchor has an entry
 // in views.
 func blockRRsets(b recordBlock, views map[int]*zoneView) []RRset {
 	var out []RRset
-	for i := range int(readUint32(b, blockOffsetNumNodes)) {
-		n := node{block: b, offset: int(readUint32(b, blockHeaderSize+i*nodeIndexEntrySize+4))}
+	for i := range countNodes(b) {
+		n := nodeAt(b, i)
 		if v := views[n.anchorIndex()]; v != nil && v.nodeExists(n) {
 			out = append(out, v.nodeRRsets(n)...)
 		}
@@ -199,7 +183,7 @@ func (v *zoneView) nodeRRsets(n node) []RRset {
 	if n.hasFlag(nodeFlagApex) {
 		var s soaRecord
 		v.fillSOA(&s, TTLSOA)
-		out = append(out, RRset{Owner: owner, Type: TypeSOA, TTL: TTLSOA, Data: [][]byte{s.appendData(nil)}})
+		out = append(out, s.rrset(owner))
 	}
 	for _, t := range types {
 		set := v.sharedRRset(n, t).decode(owner)

@@ -9,13 +9,13 @@ import (
 // An Editor collects changes to an [Index] and publishes them on [Editor.Commit]. It is not safe
 // for concurrent use, and an index may have only one open editor at a time.
 type Editor struct {
-	index                 *Index
-	shared                *sharedTables       // a private copy, which Commit publishes
-	sharedTablesCopied    bool                // shared.pools and shared.platforms have been copied too
-	poolOrPlatformChanged bool                // a pool or platform zone was replaced; see recountENTs
-	modifiedShards        map[int]*indexShard // private copies of the modified shards
-	entCountDeltas        map[Name]int32      // pending changes to Index.entCounts
-	scratchName           hashedName
+	index              *Index
+	shared             *sharedTables       // a private copy, which Commit publishes
+	sharedTablesCopied bool                // its pools and platform zones have been copied too
+	poolChanged        bool                // a pool was replaced; see recountENTs
+	modifiedShards     map[int]*indexShard // private copies of the modified shards
+	entCountDeltas     map[Name]int32      // pending changes to Index.entCounts
+	scratchName        hashedName
 }
 
 // Edit returns a new editor for idx.
@@ -33,9 +33,6 @@ func (e *Editor) copySharedTables() {
 	e.sharedTablesCopied = true
 	e.shared.platforms = slices.Clone(e.shared.platforms)
 	e.shared.poolsByNumber = maps.Clone(e.shared.poolsByNumber)
-	if e.shared.poolsByNumber == nil {
-		e.shared.poolsByNumber = make(map[uint32]*Pool)
-	}
 }
 
 // Put replaces the answers old with new under all of their anchors. Either may be empty. old must
@@ -50,15 +47,13 @@ func (e *Editor) Put(old, new Answers) {
 		if old != "" && new != "" && old.Pool() == new.Pool() {
 			return // the common case: the empty non-terminals are unchanged
 		}
-		e.adjustENTCounts(old, -1)
-		e.adjustENTCounts(new, 1)
-		return
-	}
-	for _, key := range e.registerAnchorKeys(before) {
-		e.mutableShard(key).remove(key, old)
-	}
-	for _, key := range e.registerAnchorKeys(after) {
-		e.mutableShard(key).insert(key, new)
+	} else {
+		for _, key := range e.registerAnchorKeys(before) {
+			e.mutableShard(key).remove(key, old)
+		}
+		for _, key := range e.registerAnchorKeys(after) {
+			e.mutableShard(key).insert(key, new)
+		}
 	}
 	e.adjustENTCounts(old, -1)
 	e.adjustENTCounts(new, 1)
@@ -86,7 +81,7 @@ func (e *Editor) registerAnchorKeys(list []anchor) []uint64 {
 // SetPool adds or replaces the pool with the given number. If p is nil, it removes the pool.
 func (e *Editor) SetPool(number uint32, p *Pool) {
 	e.copySharedTables()
-	e.poolOrPlatformChanged = true
+	e.poolChanged = true
 	if p == nil {
 		delete(e.shared.poolsByNumber, number)
 		return
@@ -98,8 +93,9 @@ func (e *Editor) SetPool(number uint32, p *Pool) {
 // plan. If p is nil, it removes the zone.
 func (e *Editor) SetPlatform(number uint32, p *Platform) {
 	e.copySharedTables()
-	e.poolOrPlatformChanged = true
-	e.shared.platforms = slices.DeleteFunc(e.shared.platforms, func(entry *platformEntry) bool { return entry.number == number })
+	e.shared.platforms = slices.DeleteFunc(e.shared.platforms, func(entry *platformEntry) bool {
+		return entry.number == number
+	})
 	if p == nil {
 		return
 	}
@@ -187,7 +183,8 @@ func (s *indexShard) remove(key uint64, b Answers) {
 	}
 	for i := s.nextSlot(gap); s.slots[i].answers != ""; i = s.nextSlot(i) {
 		// An entry may move into the gap if its home slot is at or before the gap.
-		if home := s.homeSlot(s.slots[i].hash); (i-home+len(s.slots))%len(s.slots) >= (i-gap+len(s.slots))%len(s.slots) {
+		home, size := s.homeSlot(s.slots[i].hash), len(s.slots)
+		if (i-home+size)%size >= (i-gap+size)%size {
 			s.slots[gap] = s.slots[i]
 			gap = i
 		}

@@ -1,7 +1,5 @@
 package zone
 
-import "fmt"
-
 // An empty non-terminal (ENT) is a name that has no records but has descendants that do (RFC 8020).
 // Each block stores its own ENTs. The code below tracks those that exist because of another block's
 // records, such as dkim.<platform zone> while any domain has a key below it. This makes authd agree
@@ -30,7 +28,7 @@ func (e *Editor) adjustENTCountsWith(c *sharedTables, b Answers, delta int32) {
 		e.scratchName.setName(a.name)
 		parent := Name(a.name).Parent()
 		if a.kind == anchorCNAMETarget {
-			n, ok := findNode(v.block, a.indexInBlock, e.scratchName.suffixHashes[e.scratchName.numLabels], nil)
+			n, ok := findNode(v.block, a.indexInBlock, e.scratchName.hash(), nil)
 			if !ok || n.hasFlag(nodeFlagNameServer) || !v.nodeExists(n) {
 				continue // the parent of a server name, such as ns1, has addresses and is no ENT
 			}
@@ -55,18 +53,21 @@ func (e *Editor) adjustAncestorCounts(n Name, delta int32) {
 // recountENTs corrects the counts for all domains whose pool has gained or lost its mail or
 // tracking host records. That is rare, and requires a scan of the whole index.
 func (e *Editor) recountENTs() {
-	if !e.poolOrPlatformChanged {
+	if !e.poolChanged {
 		return
 	}
 	old := e.index.shared.Load()
-	before := old.poolRecordPresence()
-	after := e.shared.poolRecordPresence()
-	for number, presence := range before {
-		if current, ok := after[number]; !ok || current == presence {
-			delete(before, number)
+	affected := map[uint32]bool{}
+	for number, p := range old.poolsByNumber {
+		next := e.shared.poolsByNumber[number]
+		if next == nil {
+			continue
+		}
+		if p.hasMailRecords() != next.hasMailRecords() || p.hasTrackingHost() != next.hasTrackingHost() {
+			affected[number] = true
 		}
 	}
-	if len(before) == 0 {
+	if len(affected) == 0 {
 		return
 	}
 	for i := range shardCount {
@@ -81,22 +82,13 @@ func (e *Editor) recountENTs() {
 			if entry.answers == "" || isEmptyNonTerminal(entry.answers) {
 				continue
 			}
-			if _, ok := before[entry.answers.Pool()]; ok && e.registerAnchorKeys(entry.answers.servedAnchors())[0] == entry.hash { // visit each domain only under its first key
+			// Visit each domain only under its first key.
+			if affected[entry.answers.Pool()] && e.registerAnchorKeys(entry.answers.servedAnchors())[0] == entry.hash {
 				e.adjustENTCountsWith(old, entry.answers, -1)
 				e.adjustENTCountsWith(e.shared, entry.answers, 1)
 			}
 		}
 	}
-}
-
-// poolRecordPresence returns, by pool number, a comparable summary of whether the pool has mail
-// records and tracking host records.
-func (c *sharedTables) poolRecordPresence() map[uint32]string {
-	presence := make(map[uint32]string, len(c.poolsByNumber))
-	for number, p := range c.poolsByNumber {
-		presence[number] = fmt.Sprint(p.hasMailRecords(), p.hasTrackingHost())
-	}
-	return presence
 }
 
 // commitENTCount adds delta to the count of n, and inserts or removes n's placeholder in the index

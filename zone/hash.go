@@ -53,6 +53,9 @@ func (p *hashedName) splitLabels() {
 	}
 }
 
+// hash returns the hash of the full name.
+func (p *hashedName) hash() uint64 { return p.suffixHashes[p.numLabels] }
+
 // suffix returns the suffix at depth d in wire format.
 func (p *hashedName) suffix(d int) []byte { return p.name[p.suffixOffsets[d]:p.length] }
 
@@ -113,7 +116,7 @@ func (p *hashedName) domainIDKey(d int) (uint64, bool) {
 		return p.cachedIDKey, true
 	}
 	id := p.label(d)
-	if !isReservedLabel(string(p.label(d-1))) || !isDomainIDLabel(id) {
+	if !IsReservedLabel(string(p.label(d-1))) || !isDomainIDLabel(id) {
 		return 0, false
 	}
 	p.cachedIDDepth = d
@@ -141,8 +144,9 @@ func isDomainIDLabel(label []byte) bool {
 		return false
 	}
 	le := binary.LittleEndian
-	return domainIDCharMask(le.Uint64(label))&domainIDCharMask(le.Uint64(label[8:]))&
-		domainIDCharMask(le.Uint64(label[16:]))&domainIDCharMask(le.Uint64(label[domainIDLength-8:])) == highBitOfEachByte
+	head := domainIDCharMask(le.Uint64(label)) & domainIDCharMask(le.Uint64(label[8:]))
+	tail := domainIDCharMask(le.Uint64(label[16:])) & domainIDCharMask(le.Uint64(label[domainIDLength-8:]))
+	return head&tail == highBitOfEachByte
 }
 
 // domainIDCharMask returns a word with the high bit set in each byte of x that is a valid ID
@@ -161,11 +165,7 @@ const (
 
 // IsReservedLabel reports whether authd reserves label directly below the apex of a platform zone.
 // The reserved labels are dkim, bounce, click, dmarc, spf, ns1, ns2 and so on.
-func IsReservedLabel(label string) bool { return isReservedLabel(label) }
-
-// isReservedLabel reports whether label, directly below the apex of a platform zone, is a parent of
-// CNAME targets or the name of a name server.
-func isReservedLabel(label string) bool {
+func IsReservedLabel(label string) bool {
 	switch label {
 	case "dkim", "bounce", "click", "dmarc", "spf":
 		return true

@@ -1,5 +1,9 @@
 package zone
 
+import (
+	"slices"
+)
+
 // A zoneView is the part of the [Index] in which a name is looked up: a delegated zone, a platform
 // zone, or a domain's CNAME target within a platform zone.
 type zoneView struct {
@@ -38,7 +42,7 @@ func (idx *Index) lookup(q *parsedQuery, res *lookupResult) {
 		}
 		if !ok || !res.confineChainToTenant(&v) {
 			if res.cnameHops > 0 {
-				res.setOutcome(OutcomeAlias, rcodeSuccess)
+				res.outcome = OutcomeAlias
 			}
 			break
 		}
@@ -140,11 +144,11 @@ func (idx *Index) setViewToAnchor(v *zoneView, b Answers, an anchor, p *hashedNa
 	v.block, v.anchor = recordBlock(b), an
 	v.anchorDepth, v.apexDepth = d, d
 	v.platform = c.findPlatform(an.platformZoneNumber)
-	v.pool = c.poolsByNumber[readUint32(recordBlock(b), blockOffsetPool)]
+	v.pool = c.poolsByNumber[b.Pool()]
 	v.shared = c
 	v.answersChildDSQuery = false
 	if an.kind == anchorCNAMETarget {
-		if v.platform == nil || v.platform.apexDepth > d || v.platform.apexHash != p.suffixHashes[v.platform.apexDepth] {
+		if z := v.platform; z == nil || z.apexDepth > d || z.apexHash != p.suffixHashes[z.apexDepth] {
 			return false // the target's platform zone does not exist
 		}
 		v.apexDepth = v.platform.apexDepth
@@ -178,7 +182,9 @@ func (idx *Index) searchZone(q *parsedQuery, res *lookupResult, v *zoneView, n n
 	}
 	if d > knownDepth && n.hasFlag(nodeFlagAtOrBelowCut) {
 		cutDepth := v.findCutDepth(p, knownDepth, d)
-		if cut := v.nodeAtDepth(p, cutDepth); cut.isValid() && cut.hasFlag(nodeFlagZoneCut) && (cutDepth < p.numLabels || q.qtype != TypeDS) {
+		cut := v.nodeAtDepth(p, cutDepth)
+		wantsParentSide := cutDepth == p.numLabels && q.qtype == TypeDS
+		if cut.isValid() && cut.hasFlag(nodeFlagZoneCut) && !wantsParentSide {
 			return v.addReferral(res, cut, cutDepth)
 		}
 	}
@@ -187,7 +193,7 @@ func (idx *Index) searchZone(q *parsedQuery, res *lookupResult, v *zoneView, n n
 	}
 	encloser := idx.closestEncloserDepth(v, p, d) // RFC 4592, section 3.3.1
 	if encloser == p.numLabels || v.answersChildDSQuery {
-		return v.addNegativeAnswer(res, OutcomeNoData, rcodeSuccess)
+		return v.addNegativeAnswer(res, OutcomeNoData)
 	}
 	labels := p.name[p.suffixOffsets[encloser] : p.length-len(v.anchor.name)]
 	if n, ok := findWildcard(v.block, v.anchor.indexInBlock, p.suffixHashes[encloser], labels); ok {
@@ -195,7 +201,7 @@ func (idx *Index) searchZone(q *parsedQuery, res *lookupResult, v *zoneView, n n
 		return v.answerFromNode(q, res, n)
 	}
 	res.setRateLimitKey(p.suffixHashes[v.apexDepth])
-	return v.addNegativeAnswer(res, OutcomeNXDomain, rcodeNXDomain)
+	return v.addNegativeAnswer(res, OutcomeNXDomain)
 }
 
 // closestEncloserDepth returns the depth of p's closest encloser, given that its deepest node in v
@@ -315,7 +321,7 @@ func (v *zoneView) answerFromNode(q *parsedQuery, res *lookupResult, n node) loo
 	}
 	if res.add(alias, res.currentNameLocation) {
 		if q.qtype == TypeCNAME || q.qtype == TypeANY { // the CNAME is the answer (RFC 8482, section 4.2)
-			res.setOutcome(OutcomeFound, rcodeSuccess)
+			res.outcome = OutcomeFound
 			return lookupDone
 		}
 		res.currentName.setName(alias.wire[recordHeaderSize:])
@@ -323,10 +329,10 @@ func (v *zoneView) answerFromNode(q *parsedQuery, res *lookupResult, n node) loo
 	}
 	if q.qtype == TypeANY {
 		if !v.hasData(n) {
-			return v.addNegativeAnswer(res, OutcomeNoData, rcodeSuccess)
+			return v.addNegativeAnswer(res, OutcomeNoData)
 		}
 		res.isMinimalANY = true
-		res.setOutcome(OutcomeFound, rcodeSuccess)
+		res.outcome = OutcomeFound
 		return lookupDone
 	}
 	found := false
@@ -337,9 +343,9 @@ func (v *zoneView) answerFromNode(q *parsedQuery, res *lookupResult, n node) loo
 	found = res.add(v.sharedRRset(n, q.qtype), res.currentNameLocation) || found
 	found = res.add(n.findRRset(q.qtype), res.currentNameLocation) || found
 	if !found {
-		return v.addNegativeAnswer(res, OutcomeNoData, rcodeSuccess)
+		return v.addNegativeAnswer(res, OutcomeNoData)
 	}
-	res.setOutcome(OutcomeFound, rcodeSuccess)
+	res.outcome = OutcomeFound
 	return lookupDone
 }
 
@@ -356,21 +362,19 @@ func (v *zoneView) hasData(n node) bool {
 	return false
 }
 
-// followCNAME advances the chain to res.name, the target of the CNAME that was just added. It ends
+// followCNAME advances the chain to res.currentName, the target of the CNAME that was just added. It ends
 // the lookup if the chain loops or reaches a limit.
 func (res *lookupResult) followCNAME() lookupStep {
 	res.currentNameLocation = nameLocation{rrsetRefIndex: int16(res.numRefs - 1), offset: recordHeaderSize}
 	res.cnameHops++
-	hash := res.currentName.suffixHashes[res.currentName.numLabels]
-	for _, visited := range res.chainHashes[:res.cnameHops] {
-		if visited == hash {
-			res.setOutcome(OutcomeAlias, rcodeSuccess) // a CNAME loop; answer with the records found so far
-			return lookupDone
-		}
+	hash := res.currentName.hash()
+	if slices.Contains(res.chainHashes[:res.cnameHops], hash) {
+		res.outcome = OutcomeAlias // a CNAME loop; answer with the records found so far
+		return lookupDone
 	}
 	res.labelsFollowed += res.currentName.numLabels
 	if res.cnameHops == maxCNAMEHops || res.labelsFollowed > maxFollowedLabels {
-		res.setOutcome(OutcomeAlias, rcodeSuccess)
+		res.outcome = OutcomeAlias
 		return lookupDone
 	}
 	res.chainHashes[res.cnameHops] = hash
@@ -387,24 +391,24 @@ func (v *zoneView) addReferral(res *lookupResult, n node, d int) lookupStep {
 	if res.cnameHops == 0 {
 		res.authoritative = false
 	}
-	res.setOutcome(OutcomeReferral, rcodeSuccess)
+	res.outcome = OutcomeReferral
 	return lookupDone
 }
 
 // addNegativeAnswer completes a negative answer by adding the zone's SOA record to the authority
 // section (RFC 2308, section 2).
-func (v *zoneView) addNegativeAnswer(res *lookupResult, o Outcome, rcode uint8) lookupStep {
+func (v *zoneView) addNegativeAnswer(res *lookupResult, o Outcome) lookupStep {
 	res.numAnswerRefs = res.numRefs
 	v.addSOA(res, TTLNegative)
 	res.numAuthorityRefs = 1
-	res.setOutcome(o, rcode)
+	res.outcome = o
 	return lookupDone
 }
 
 func (v *zoneView) addSOA(res *lookupResult, ttl uint32) {
 	v.fillSOA(&res.soa, ttl)
 	res.add(wireRRset{rrtype: TypeSOA, numRecords: 1}, res.suffixLocation(v.apexDepth))
-	res.rrsetRefs[res.numRefs-1].kind = refKindSOA
+	res.rrsetRefs[res.numRefs-1].isSOA = true
 }
 
 // fillSOA sets s to the SOA record of v's zone, with its current serial.

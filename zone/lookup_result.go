@@ -16,8 +16,7 @@ const (
 // and platform zones. It has a fixed size and is reused between queries.
 type lookupResult struct {
 	outcome       Outcome
-	rcode         uint8 // RCODE for the last name of the CNAME chain (RFC 6604, section 3)
-	authoritative bool  // the server is authoritative for the first name (RFC 1034, section 4.3.1)
+	authoritative bool // the server is authoritative for the first name (RFC 1034, section 4.3.1)
 	// isMinimalANY is set for an ANY query if the name has data. appendRecordSections then writes
 	// no answer records, and the caller adds a single HINFO record (RFC 8482, section 4.2).
 	isMinimalANY bool
@@ -29,7 +28,7 @@ type lookupResult struct {
 	soa              soaRecord
 
 	chainTenant    uint32 // the tenant to whose zones the CNAME chain is confined
-	hasChainTenant bool   // the chain has entered a tenant's data, so tenant is valid
+	hasChainTenant bool   // the chain has entered a tenant's data, so chainTenant is valid
 	cnameHops      int
 	labelsFollowed int                      // total labels of the CNAME targets and hosts followed so far
 	chainHashes    [maxCNAMEHops + 1]uint64 // hashes of the names in the CNAME chain, to detect loops
@@ -39,7 +38,7 @@ type lookupResult struct {
 
 	currentName         *hashedName // last name of the CNAME chain; points to nameBuf or to a prefetched name
 	nameBuf             hashedName
-	currentNameLocation nameLocation // location of name in the message
+	currentNameLocation nameLocation // location of currentName in the message
 	scratchHostName     hashedName   // scratch space for a host in the additional section
 }
 
@@ -68,19 +67,11 @@ type nameLocation struct {
 
 const refIndexQuestion = -1
 
-// An rrsetRefKind selects how an rrsetRef is written to the reply.
-type rrsetRefKind uint8
-
-const (
-	refKindStoredRecords rrsetRefKind = iota // copy the stored wire-format records
-	refKindSOA                               // encode lookupResult.soa
-)
-
 // An rrsetRef refers to an RRset that belongs in the reply. An RRset whose records come from both a
 // pool and a domain takes two of them.
 type rrsetRef struct {
 	wireRRset
-	kind         rrsetRefKind
+	isSOA        bool // the record is encoded from lookupResult.soa, and not copied
 	owner        nameLocation
 	isGlue       bool   // an additional record that must not be omitted (RFC 9471, section 3.1)
 	hostHash     uint64 // hash of the owner name; only set in the additional section
@@ -99,7 +90,6 @@ type soaRecord struct {
 
 func (res *lookupResult) reset(q *parsedQuery) {
 	res.outcome = OutcomeRefused
-	res.rcode = rcodeRefused
 	res.authoritative = false
 	res.isMinimalANY = false
 	res.numRefs = 0
@@ -114,7 +104,7 @@ func (res *lookupResult) reset(q *parsedQuery) {
 		res.currentName = &res.nameBuf
 		res.currentName.setQueryName(q.qname)
 	}
-	res.chainHashes[0] = res.currentName.suffixHashes[res.currentName.numLabels]
+	res.chainHashes[0] = res.currentName.hash()
 	res.rateLimitKey = res.chainHashes[0]
 	res.currentNameLocation = nameLocation{rrsetRefIndex: refIndexQuestion}
 }
@@ -126,7 +116,7 @@ func (res *lookupResult) add(r wireRRset, owner nameLocation) bool {
 	}
 	dst := &res.rrsetRefs[res.numRefs]
 	dst.wireRRset, dst.owner = r, owner
-	dst.kind = refKindStoredRecords
+	dst.isSOA = false
 	dst.isGlue = false
 	dst.hostHash = 0
 	res.numRefs++
@@ -142,10 +132,18 @@ func (res *lookupResult) setRateLimitKey(hash uint64) {
 
 // suffixLocation returns the location in the reply of the current name's suffix at depth d.
 func (res *lookupResult) suffixLocation(d int) nameLocation {
-	return nameLocation{rrsetRefIndex: res.currentNameLocation.rrsetRefIndex, offset: res.currentNameLocation.offset + uint16(res.currentName.suffixOffsets[d])}
+	location := res.currentNameLocation
+	location.offset += uint16(res.currentName.suffixOffsets[d])
+	return location
 }
 
-// setOutcome records the final outcome and RCODE of the lookup.
-func (res *lookupResult) setOutcome(o Outcome, rcode uint8) {
-	res.outcome, res.rcode = o, rcode
+// rcode returns the RCODE for the last name of the CNAME chain (RFC 6604, section 3).
+func (res *lookupResult) rcode() uint8 {
+	switch res.outcome {
+	case OutcomeNXDomain:
+		return rcodeNXDomain
+	case OutcomeRefused:
+		return rcodeRefused
+	}
+	return rcodeSuccess
 }

@@ -36,7 +36,7 @@ func TestLookupDoesNotAllocate(t *testing.T) {
 		buffer := make([]byte, 0, MaxTCPSize)
 		allocations := testing.AllocsPerRun(100, func() {
 			idx.lookup(q, res)
-			appendRecordSections(appendQuestion(buffer, q), 0, q, res, MaxUDPSize)
+			appendRecordSections(appendQuestion(buffer, q), 0, res, MaxUDPSize)
 		})
 		if allocations != 0 || res.outcome != c.outcome {
 			t.Errorf("lookup(%s %s): %v allocations, outcome %d; want 0 allocations, outcome %d", c.name, c.t, allocations, res.outcome, c.outcome)
@@ -150,7 +150,7 @@ func BenchmarkLookup(b *testing.B) {
 		i = i*1664525 + 1013904223 // pick a random domain, to defeat the CPU caches
 		q := questions[int(uint64(i)*uint64(len(questions))>>32)]
 		idx.lookup(q, res)
-		appendRecordSections(appendQuestion(buffer, q), 0, q, res, MaxUDPSize)
+		appendRecordSections(appendQuestion(buffer, q), 0, res, MaxUDPSize)
 	}
 }
 

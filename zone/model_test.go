@@ -44,7 +44,7 @@ func newModel(platforms []*PlatformPlan, pools []*PoolPlan, plans []*Plan) *refe
 		for _, s := range p.Records {
 			z.add(s)
 		}
-		z.add(RRset{Owner: mustChild(p.Apex, "_serial", "dkim"), Type: TypeTXT, TTL: TTLSerial, Data: serialTXTData(p.Serial)})
+		z.add(RRset{Owner: mustChild(p.Apex, "_serial", "dkim"), Type: TypeTXT, TTL: TTLSerial, Data: [][]byte{encodeTXT(fmt.Sprint(p.Serial))}})
 	}
 	for _, p := range plans {
 		for _, s := range p.Servers {

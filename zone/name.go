@@ -57,7 +57,7 @@ func ParseName(text string) (Name, error) {
 	return Name(wire), nil
 }
 
-// finishLabel fills in the length byte at wire[messageStart] for the label that extends to the end
+// finishLabel fills in the length byte at wire[start] for the label that extends to the end
 // of wire.
 func finishLabel(wire []byte, start int) error {
 	switch n := len(wire) - start - 1; {
@@ -323,6 +323,12 @@ func readName(wire []byte) (Name, bool) {
 		folded[i] = toLowerASCII(wire[i])
 	}
 	return Name(folded), true
+}
+
+// isCanonical reports whether n is well formed and in lower case.
+func (n Name) isCanonical() bool {
+	folded, ok := readName([]byte(n))
+	return ok && folded == n
 }
 
 // toLowerASCII converts an ASCII letter to lower case (RFC 4343). Label length bytes are below 64

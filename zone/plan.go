@@ -61,7 +61,6 @@ type Plan struct {
 	Keys    []KeyRecord
 	DMARC   string  // the domain's own policy; if empty, a delegated zone serves the pool's
 	Records []RRset // user-supplied records within Zone (delegated mode only)
-
 }
 
 // A NameServer is a name server whose addresses are published under the same label in every

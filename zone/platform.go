@@ -1,6 +1,7 @@
 package zone
 
 import (
+	"cmp"
 	"fmt"
 	"slices"
 )
@@ -42,10 +43,10 @@ func (p *Platform) findNameServer(label string) *nameServerRRsets {
 // that conflict with managed ones: NS, CNAME and DS at the apex, and any record at or below a
 // reserved label (see [IsReservedLabel]).
 func RenderPlatform(p PlatformPlan) (*Platform, error) {
-	if p.Apex == "" || p.Apex.NumLabels() < 2 {
+	if p.Apex.NumLabels() < 2 {
 		return nil, fmt.Errorf("rendering %q: a platform zone needs at least two labels", p.Apex)
 	}
-	if n, ok := readName([]byte(p.Contact)); !ok || n != p.Contact {
+	if !p.Contact.isCanonical() {
 		return nil, fmt.Errorf("rendering %s: contact %q is not a valid name", p.Apex, p.Contact)
 	}
 	out := &Platform{number: p.Number, apex: p.Apex, apexDepth: p.Apex.NumLabels(),
@@ -61,7 +62,7 @@ func RenderPlatform(p PlatformPlan) (*Platform, error) {
 	}
 	var apex hashedName
 	apex.setName(string(p.Apex))
-	out.apexHash = apex.suffixHashes[apex.numLabels]
+	out.apexHash = apex.hash()
 
 	b := blockBuilder{serial: p.Serial}
 	b.addAnchor(anchorPlatformZone, p.Number, p.Apex).flags |= nodeFlagApex
@@ -90,7 +91,7 @@ func renderSerialTXT(b *blockBuilder, plan *PlatformPlan) error {
 // renderNameServers adds the apex NS RRset and the addresses of the name servers and secondaries.
 func (p *Platform) renderNameServers(b *blockBuilder, plan *PlatformPlan) error {
 	if len(plan.NS) > 0 {
-		if err := b.nodes.find(plan.Apex).add(newNameRRset(plan.Apex, TypeNS, TTLNS, plan.NS)); err != nil {
+		if err := b.nodesByName[plan.Apex].add(newNameRRset(plan.Apex, TypeNS, TTLNS, plan.NS)); err != nil {
 			return err
 		}
 	}
@@ -98,55 +99,40 @@ func (p *Platform) renderNameServers(b *blockBuilder, plan *PlatformPlan) error 
 		if !isNameServerLabel(s.Label) || p.findNameServer(s.Label) != nil {
 			return fmt.Errorf("name server %s: the label must be unique and of the form ns1, ns2, …", quoteInput(s.Label))
 		}
-		n, err := plan.Apex.Child(s.Label)
-		if err != nil {
-			return err
-		}
-		ipv4, ipv6, err := addressesToRDATA(s.Addresses)
+		bn, err := b.addServerAddresses(plan.Apex, s)
 		if err != nil {
 			return fmt.Errorf("name server %s: %w", s.Label, err)
 		}
-		rrsets := nameServerRRsets{label: s.Label}
-		if rrsets.a, rrsets.aaaa, err = newAddressRRsets(TTLNameServer, slices.Concat(s.Addresses, plan.DelegatedSecondaryAddrs)); err != nil {
+		bn.flags |= nodeFlagAlwaysExists
+		a, aaaa, err := newAddressRRsets(TTLNameServer, slices.Concat(s.Addresses, plan.DelegatedSecondaryAddrs))
+		if err != nil {
 			return fmt.Errorf("name server %s with secondaries for delegated domains: %w", s.Label, err)
 		}
-		p.nameServers = append(p.nameServers, rrsets)
-		b.ensureNode(0, n).flags |= nodeFlagAlwaysExists
-		if err := b.addServerAddresses(n, ipv4, ipv6); err != nil {
-			return err
-		}
+		p.nameServers = append(p.nameServers, nameServerRRsets{s.Label, a, aaaa})
 	}
-	return renderSecondaries(b, plan)
-}
-
-// renderSecondaries adds the address records of the secondaries.
-func renderSecondaries(b *blockBuilder, plan *PlatformPlan) error {
 	for _, s := range plan.Secondaries {
-		if isReservedLabel(s.Label) {
+		if IsReservedLabel(s.Label) {
 			return fmt.Errorf("secondary %s: this label is reserved", quoteInput(s.Label))
 		}
-		n, err := plan.Apex.Child(s.Label)
-		if err != nil {
-			return err
-		}
-		ipv4, ipv6, err := addressesToRDATA(s.Addresses)
-		if err != nil {
+		if _, err := b.addServerAddresses(plan.Apex, s); err != nil {
 			return fmt.Errorf("secondary %s: %w", s.Label, err)
-		}
-		if err := b.addServerAddresses(n, ipv4, ipv6); err != nil {
-			return err
 		}
 	}
 	return nil
 }
 
-// addServerAddresses adds the A and AAAA records of the name server n.
-func (b *blockBuilder) addServerAddresses(n Name, ipv4, ipv6 [][]byte) error {
-	bn := b.ensureNode(0, n)
-	if err := bn.add(RRset{Owner: n, Type: TypeA, TTL: TTLNameServer, Data: ipv4}); err != nil {
-		return err
+// addServerAddresses adds the A and AAAA records of s below apex, and returns their node.
+func (b *blockBuilder) addServerAddresses(apex Name, s NameServer) (*draftNode, error) {
+	n, err := apex.Child(s.Label)
+	if err != nil {
+		return nil, err
 	}
-	return bn.add(RRset{Owner: n, Type: TypeAAAA, TTL: TTLNameServer, Data: ipv6})
+	ipv4, ipv6, err := addressesToRDATA(s.Addresses)
+	if err != nil {
+		return nil, err
+	}
+	bn := b.ensureNode(0, n)
+	return bn, cmp.Or(bn.add(RRset{n, TypeA, TTLNameServer, ipv4}), bn.add(RRset{n, TypeAAAA, TTLNameServer, ipv6}))
 }
 
 func renderSPFIncludes(b *blockBuilder, plan *PlatformPlan) error {
@@ -158,7 +144,7 @@ func renderSPFIncludes(b *blockBuilder, plan *PlatformPlan) error {
 		if !s.Owner.In(base) {
 			return fmt.Errorf("include %s: not below %s", s.Owner, base)
 		}
-		if err := b.addUserRRset(0, s); err != nil {
+		if err := b.addUserRRset(s); err != nil {
 			return err
 		}
 	}
@@ -175,7 +161,7 @@ func renderDefaultDMARC(b *blockBuilder, plan *PlatformPlan) error {
 	if err != nil {
 		return err
 	}
-	return b.addUserRRset(0, newNameRRset(n, TypeCNAME, TTLDMARC, []Name{plan.DefaultDMARCTarget}))
+	return b.addUserRRset(newNameRRset(n, TypeCNAME, TTLDMARC, []Name{plan.DefaultDMARCTarget}))
 }
 
 func renderOperatorRecords(b *blockBuilder, plan *PlatformPlan) error {
@@ -183,7 +169,7 @@ func renderOperatorRecords(b *blockBuilder, plan *PlatformPlan) error {
 		if err := checkOperatorRecord(plan.Apex, s); err != nil {
 			return &RRsetError{s.Owner, s.Type, err}
 		}
-		if err := b.addUserRRset(0, s); err != nil {
+		if err := b.addUserRRset(s); err != nil {
 			return &RRsetError{s.Owner, s.Type, err}
 		}
 	}
@@ -203,7 +189,7 @@ func checkOperatorRecord(apex Name, s RRset) error {
 		return nil
 	}
 	child := s.Owner.Suffix(apex.NumLabels() + 1)
-	if isReservedLabel(child.FirstLabel()) {
+	if IsReservedLabel(child.FirstLabel()) {
 		return fmt.Errorf("%s %s: %s and its subdomains are reserved", s.Owner, s.Type, child)
 	}
 	return nil

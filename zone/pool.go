@@ -44,17 +44,17 @@ func (mx MX) String() string { return fmt.Sprintf("%d %s", mx.Preference, mx.Hos
 // A Pool holds the wire-format RRsets that the domains of a pool share, as returned by
 // [RenderPool]. It is immutable.
 type Pool struct {
-	number        uint32
-	serial        uint32
-	bounceMX      wireRRset
-	replyMX       wireRRset
-	spf           wireRRset
-	trackingA     wireRRset
-	trackingAAAA  wireRRset
-	trackingCNAME wireRRset
-	trackingCAA   wireRRset // served at tracking hosts
-	dmarc         wireRRset
-	spfIncludes   []RRset
+	number uint32
+	serial uint32
+	targetRRsets
+	replyMX, dmarc wireRRset
+	spfIncludes    []RRset
+}
+
+// targetRRsets holds the records that a pool also serves at CNAME targets.
+type targetRRsets struct {
+	bounceMX, spf                                       wireRRset
+	trackingA, trackingAAAA, trackingCNAME, trackingCAA wireRRset
 }
 
 // RenderPool validates and compiles the plan of a pool.
@@ -144,8 +144,7 @@ func checkPoolSPFMechanism(m string) error {
 	if !hasPrefix {
 		return nil
 	}
-	bits, err := strconv.Atoi(prefix)
-	if err != nil || bits < 1 || bits > ip.BitLen() || strconv.Itoa(bits) != prefix {
+	if prefix == "0" || !isValidPrefixLength(prefix, ip.BitLen()) {
 		return fmt.Errorf("spf mechanism %s: prefix length must be 1 to %d", quoteInput(m), ip.BitLen())
 	}
 	return nil
@@ -165,7 +164,7 @@ func formatSPF(mechanisms []string, all string) string {
 	return strings.Join(append(append([]string{"v=spf1"}, mechanisms...), all), " ")
 }
 
-// splitSPF distributes the mechanisms over several records, adds them to p.includes, and returns an
+// splitSPF distributes the mechanisms over several records, adds them to p.spfIncludes, and returns an
 // SPF record that includes them all. Each part ends in -all, because an include only matches on a
 // pass (RFC 7208, section 5.2).
 func (p *Pool) splitSPF(plan *PoolPlan) (string, error) {
@@ -196,7 +195,7 @@ func (p *Pool) renderMX(plan *PoolPlan) (err error) {
 func newMXRRset(list []MX) (wireRRset, error) {
 	var data [][]byte
 	for _, mx := range list {
-		if n, ok := readName([]byte(mx.Host)); !ok || n != mx.Host {
+		if !mx.Host.isCanonical() {
 			return wireRRset{}, fmt.Errorf("mx: host %q is not a valid name", mx.Host)
 		}
 		if mx.Host == Root && len(list) > 1 {
@@ -216,7 +215,7 @@ func (p *Pool) renderTrackingHost(plan *PoolPlan) error {
 		if len(plan.TrackingAddresses) > 0 {
 			return fmt.Errorf("tracking: specify either addresses or a CNAME, not both (RFC 1034 section 3.6.2)")
 		}
-		if n, ok := readName([]byte(plan.TrackingCNAME)); !ok || n != plan.TrackingCNAME || n == Root {
+		if !plan.TrackingCNAME.isCanonical() || plan.TrackingCNAME == Root {
 			return fmt.Errorf("tracking: CNAME %q is not a valid host name", plan.TrackingCNAME)
 		}
 		p.trackingCNAME = newWireRRset(TypeCNAME, TTLTracking, [][]byte{[]byte(plan.TrackingCNAME)})

@@ -107,7 +107,7 @@ func (pq *queryPrefetchState) parseName(p *hashedName, message []byte, c *shared
 		return
 	}
 	p.setQueryName(message[headerSize : headerSize+length])
-	pq.nodeHash = nodeHash(p.suffixHashes[p.numLabels])
+	pq.nodeHash = nodeHash(p.hash())
 	for d := c.anchorDepths.largestAtMost(p.numLabels); d > 0; d = c.anchorDepths.largestAtMost(d - 1) {
 		if key, ok := p.domainIDKey(d); ok {
 			pq.anchorIndexKey = key

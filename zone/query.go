@@ -9,7 +9,7 @@ import (
 type parsedQuery struct {
 	id               uint16
 	opcode           uint8
-	recursionDesired bool // recursion desired; copied to the reply (RFC 1035, section 4.1.1)
+	recursionDesired bool // copied to the reply (RFC 1035, section 4.1.1)
 
 	prefetchedName *hashedName // the name as parsed by Responder.Prefetch, or nil; parse does not reset it
 	qname          []byte      // in wire format, in its original case
@@ -144,7 +144,7 @@ func (q *parsedQuery) parse(message []byte) queryVerdict {
 // findOPT parses only the OPT record of a message with an unsupported opcode, such as NOTIFY or
 // UPDATE. A reply without one would imply that the server lacks EDNS (RFC 6891, section 7).
 func (q *parsedQuery) findOPT(message []byte) {
-	count := func(off int) int { return int(binary.BigEndian.Uint16(message[off:])) }
+	count := func(off int) int { return bigEndian16(message[off:]) }
 	questions := count(4)
 	firstAdditional := questions + count(6) + count(8)
 	rest := message[headerSize:]
@@ -154,7 +154,7 @@ func (q *parsedQuery) findOPT(message []byte) {
 		if i < questions {
 			end = owner + 4
 		} else if end <= len(rest) {
-			end += int(binary.BigEndian.Uint16(rest[end-2:]))
+			end += bigEndian16(rest[end-2:])
 		}
 		if owner == 0 || end > len(rest) {
 			return
@@ -229,7 +229,7 @@ func (q *parsedQuery) parseRecords(message []byte, authority, additional int) bo
 			return false
 		}
 		data := fixed + recordFixedSize
-		off = data + int(binary.BigEndian.Uint16(message[data-2:]))
+		off = data + bigEndian16(message[data-2:])
 		t := Type(binary.BigEndian.Uint16(message[fixed:]))
 		isLast := i == authority+additional-1
 		ok := off <= len(message)
@@ -267,19 +267,19 @@ func (q *parsedQuery) parseOPT(record []byte) bool {
 	return q.ednsVersion != 0 || q.parseOptions(record[recordFixedSize:])
 }
 
-// parseKeyValueFields parses the options of an OPT record and reports whether they are valid. It
+// parseOptions parses the options of an OPT record and reports whether they are valid. It
 // ignores unknown options, all cookies but the first (RFC 7873, section 5.2), and the data of a
 // keepalive option, which clients must leave empty (RFC 7828, section 3.2.1).
-func (q *parsedQuery) parseOptions(parseOptions []byte) bool {
-	for len(parseOptions) > 0 {
-		if len(parseOptions) < optionHeaderSize {
+func (q *parsedQuery) parseOptions(options []byte) bool {
+	for len(options) > 0 {
+		if len(options) < optionHeaderSize {
 			return false
 		}
-		next := optionHeaderSize + int(binary.BigEndian.Uint16(parseOptions[2:]))
-		if next > len(parseOptions) {
+		next := optionHeaderSize + bigEndian16(options[2:])
+		if next > len(options) {
 			return false
 		}
-		switch binary.BigEndian.Uint16(parseOptions) {
+		switch binary.BigEndian.Uint16(options) {
 		case optionNSID:
 			q.wantsNSID = true
 		case optionKeepalive:
@@ -291,9 +291,9 @@ func (q *parsedQuery) parseOptions(parseOptions []byte) bool {
 			if !isValidCookieLength(next - optionHeaderSize) {
 				return false // leave q.cookie unset, because a reply needs a complete client cookie
 			}
-			q.cookie = parseOptions[optionHeaderSize:next]
+			q.cookie = options[optionHeaderSize:next]
 		}
-		parseOptions = parseOptions[next:]
+		options = options[next:]
 	}
 	return true
 }
@@ -311,13 +311,13 @@ func (q *parsedQuery) parseTSIG(key, record []byte) bool {
 	if algorithm == 0 || len(rest) < timeAndFudgeSize+macSize+tailSize {
 		return false
 	}
-	mac := int(binary.BigEndian.Uint16(rest[timeAndFudgeSize:]))
+	mac := bigEndian16(rest[timeAndFudgeSize:])
 	after := rest[timeAndFudgeSize+macSize:]
 	if len(after) < mac+tailSize {
 		return false
 	}
 	after = after[mac:]
-	if len(after) != tailSize+int(binary.BigEndian.Uint16(after[4:])) {
+	if len(after) != tailSize+bigEndian16(after[4:]) {
 		return false
 	}
 	q.tsig = tsigFields{keyName: key, algorithm: data[:algorithm], timeAndFudge: rest[:timeAndFudgeSize], originalID: after[:2]}
@@ -328,7 +328,7 @@ func (q *parsedQuery) parseTSIG(key, record []byte) bool {
 // label. It returns 0 if the name is truncated or too long, or contains a compression pointer or a
 // reserved label type. The first name in a message cannot be compressed, because a pointer must
 // refer to a prior occurrence (RFC 1035, section 4.1.4).
-func nameLength(b []byte) int {
+func nameLength[T string | []byte](b T) int {
 	for off := 0; off < len(b) && off < maxNameLength; {
 		label := int(b[off])
 		if label == 0 {
@@ -382,10 +382,6 @@ func copyNameLowercase(dst *[256]byte, name []byte) {
 		binary.LittleEndian.PutUint64(dst[i:], x|upper>>2)
 	}
 	for ; i < len(name); i++ {
-		c := name[i]
-		if 'A' <= c && c <= 'Z' {
-			c += 'a' - 'A'
-		}
-		dst[i] = c
+		dst[i] = toLowerASCII(name[i])
 	}
 }

@@ -153,7 +153,7 @@ func oracleVerdict(message []byte) (queryVerdict, *dns.Msg) {
 	if header.Opcode != dns.OpcodeQuery {
 		return verdictNotImplemented, header
 	}
-	count := func(off int) int { return int(binary.BigEndian.Uint16(message[off:])) }
+	count := func(off int) int { return bigEndian16(message[off:]) }
 	if count(4) > 1 {
 		return verdictMalformed, header
 	}
@@ -260,7 +260,7 @@ func stripPartsParserIgnores(message []byte) (readable bool, cleaned []byte) {
 	cleaned = slices.Clone(message[:off])
 	records := 0
 	for _, count := range []int{6, 8, 10} {
-		records += int(binary.BigEndian.Uint16(message[count:]))
+		records += bigEndian16(message[count:])
 	}
 	for range min(records, 8) { // higher counts are rejected anyway
 		length, uncompressed := skipOwnerName(message[off:])
@@ -269,7 +269,7 @@ func stripPartsParserIgnores(message []byte) (readable bool, cleaned []byte) {
 			return false, nil // difference 3, or truncated
 		}
 		owner := message[off:fixed]
-		end := fixed + 10 + int(binary.BigEndian.Uint16(message[fixed+8:]))
+		end := fixed + 10 + bigEndian16(message[fixed+8:])
 		if end > len(message) {
 			return false, nil
 		}
@@ -328,11 +328,11 @@ func isCompleteTSIG(data []byte) bool {
 	if len(data) < 16 {
 		return false
 	}
-	mac := int(binary.BigEndian.Uint16(data[8:]))
+	mac := bigEndian16(data[8:])
 	if len(data) < 16+mac {
 		return false
 	}
-	return len(data) == 16+mac+int(binary.BigEndian.Uint16(data[14+mac:]))
+	return len(data) == 16+mac+bigEndian16(data[14+mac:])
 }
 
 // keepKnownOptions returns the EDNS options in data that authd uses, with the data of keepalive
@@ -342,7 +342,7 @@ func keepKnownOptions(data []byte) (kept []byte, ok bool) {
 		if len(data) < 4 {
 			return nil, false
 		}
-		end := 4 + int(binary.BigEndian.Uint16(data[2:]))
+		end := 4 + bigEndian16(data[2:])
 		if end > len(data) {
 			return nil, false
 		}

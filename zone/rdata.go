@@ -1,7 +1,6 @@
 package zone
 
 import (
-	"encoding/binary"
 	"fmt"
 	"net/netip"
 	"slices"
@@ -203,7 +202,7 @@ func checkNullMX(data []byte) error {
 	return nil
 }
 
-func bigEndian16(data []byte) int { return int(binary.BigEndian.Uint16(data)) }
+func bigEndian16[T string | []byte](data T) int { return int(data[0])<<8 | int(data[1]) }
 
 // checkDigestLength returns an error if length differs from want[algorithm]. It accepts any length
 // for an algorithm that is not in want.
@@ -215,10 +214,11 @@ func checkDigestLength(name string, length int, want map[byte]int, algorithm byt
 }
 
 func checkDS(data []byte) error {
-	if !slices.Contains([]byte{1, 2, 4}, data[3]) {
+	lengths := map[byte]int{1: 20, 2: 32, 4: 48}
+	if lengths[data[3]] == 0 {
 		return fmt.Errorf("unsupported digest type %d: use the child zone's DS record with type 2 (SHA-256) or 4 (SHA-384)", data[3])
 	}
-	return checkDigestLength("a digest of type", len(data)-4, map[byte]int{1: 20, 2: 32, 4: 48}, data[3])
+	return checkDigestLength("a digest of type", len(data)-4, lengths, data[3])
 }
 
 func checkTLSA(data []byte) error {

@@ -56,9 +56,6 @@ var innerQuotesPattern = regexp.MustCompile(`[^\\]"[ \t]+"`)
 
 // parseQuotedStrings converts a sequence of quoted strings to TXT RDATA.
 func parseQuotedStrings(text string) ([]byte, error) {
-	if data, ok := parsePlainTXT(text); ok {
-		return data, checkStoredRDATA(TypeTXT, data)
-	}
 	if err := checkSingleRecord(text); err != nil {
 		return nil, err
 	}

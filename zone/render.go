@@ -2,6 +2,7 @@ package zone
 
 import (
 	"fmt"
+	"slices"
 )
 
 // Render validates a plan and compiles it into [Answers]. It rejects records that are outside the
@@ -53,7 +54,7 @@ const maxNameServersPerDelegation = 4
 
 func (b *blockBuilder) addDelegatedDomain(p *Plan) error {
 	switch {
-	case p.Zone == "" || p.Zone.NumLabels() < 2:
+	case p.Zone.NumLabels() < 2:
 		return fmt.Errorf("the zone %q needs at least two labels", p.Zone)
 	case len(p.Servers) == 0 || len(p.Servers) > maxNameServersPerDelegation:
 		return fmt.Errorf("got %d name servers, but a delegated domain needs 1 to %d", len(p.Servers), maxNameServersPerDelegation)
@@ -118,16 +119,14 @@ func newManagedNames(apex Name) (m managedNames) {
 // addManagedNames adds the names that every delegated zone has: the bounce and tracking hosts, the
 // DMARC policy and the DKIM keys.
 func (b *blockBuilder) addManagedNames(p *Plan) (m managedNames, err error) {
-	for _, c := range []struct {
-		label string
-		name  *Name
-		flags int
-	}{{labelBounce, &m.bounce, nodeFlagPoolMail}, {labelTracking, &m.tracking, nodeFlagPoolTracking}, {labelDMARC, &m.dmarc, nodeFlagPoolDMARC}, {labelDomainKey, &m.domainKeyParent, nodeFlagAlwaysExists}} {
-		if *c.name, err = p.Zone.Child(c.label); err != nil {
-			return m, err
-		}
-		b.ensureNode(0, *c.name).flags |= c.flags
+	if _, err := p.Zone.Child(labelDomainKey); err != nil { // the longest label
+		return m, err
 	}
+	m = newManagedNames(p.Zone)
+	b.ensureNode(0, m.bounce).flags |= nodeFlagPoolMail
+	b.ensureNode(0, m.tracking).flags |= nodeFlagPoolTracking
+	b.ensureNode(0, m.dmarc).flags |= nodeFlagPoolDMARC
+	b.ensureNode(0, m.domainKeyParent).flags |= nodeFlagAlwaysExists
 	if p.DMARC != "" {
 		if err := b.addDMARC(b.ensureNode(0, m.dmarc), p.DMARC); err != nil {
 			return m, err
@@ -179,8 +178,8 @@ func (b *blockBuilder) addCNAMEDomain(p *Plan) error {
 		}
 	}
 	for _, k := range p.Keys {
-		bn := b.nodes.find(k.Owner)
-		if bn == nil || !hasTarget(p.Targets.Keys, k.Owner) {
+		bn := b.nodesByName[k.Owner]
+		if bn == nil || !slices.ContainsFunc(p.Targets.Keys, func(t Target) bool { return t.Name == k.Owner }) {
 			return fmt.Errorf("key %s: not one of the targets", k.Owner)
 		}
 		if err := b.addDKIMKey(bn, k); err != nil {
@@ -219,19 +218,10 @@ func (b *blockBuilder) addDMARCTarget(p *Plan) error {
 	return b.addDMARC(bn, p.DMARC)
 }
 
-func hasTarget(list []Target, n Name) bool {
-	for _, t := range list {
-		if t.Name == n {
-			return true
-		}
-	}
-	return false
-}
-
 // addTarget adds the node for a CNAME target. The key slots of a domain share their parent,
 // <id>.dkim.<platform zone>, as their anchor. Any other target is its own anchor.
 func (b *blockBuilder) addTarget(t Target) (*draftNode, error) {
-	if b.nodes.find(t.Name) != nil || t.Name.NumLabels() < 3 {
+	if b.nodesByName[t.Name] != nil || t.Name.NumLabels() < 3 {
 		return nil, fmt.Errorf("target %s: used twice, or not below a platform zone", t.Name)
 	}
 	parent := t.Name.Parent()
@@ -239,5 +229,5 @@ func (b *blockBuilder) addTarget(t Target) (*draftNode, error) {
 		return b.addAnchor(anchorCNAMETarget, t.Platform, t.Name), nil
 	}
 	b.addAnchor(anchorCNAMETarget, t.Platform, parent)
-	return b.ensureNode(b.nodes.find(parent).anchorIndex, t.Name), nil
+	return b.ensureNode(b.nodesByName[parent].anchorIndex, t.Name), nil
 }

@@ -15,7 +15,7 @@ import "encoding/binary"
 // that to ARCOUNT. Additional records that do not fit are omitted. If any other record or any glue
 // does not fit (RFC 9471, section 3.1), the message is reduced to its header and question, with TC
 // set.
-func appendRecordSections(dst []byte, start int, q *parsedQuery, res *lookupResult, limit int) []byte {
+func appendRecordSections(dst []byte, start int, res *lookupResult, limit int) []byte {
 	var w replyWriter
 	w.out, w.messageStart, w.maxOutLen, w.lookup = dst, start, start+limit, res
 	questionEnd := len(dst)
@@ -46,7 +46,7 @@ func appendRecordSections(dst []byte, start int, q *parsedQuery, res *lookupResu
 	if !fits {
 		h[2] |= flagTC
 	}
-	h[3] = h[3]&^0x0f | res.rcode
+	h[3] = h[3]&^0x0f | res.rcode()
 	for i, n := range counts {
 		binary.BigEndian.PutUint16(h[offsetANCount+2*i:], n)
 	}
@@ -67,16 +67,17 @@ type replyWriter struct {
 	lookup       *lookupResult
 }
 
-// writeRRset appends the RRset w.res.refs[i] and reports whether it fit. If it does not fit,
+// writeRRset appends the RRset at index i of the lookup and reports whether it fit. If it does not fit,
 // nothing is appended.
 func (w *replyWriter) writeRRset(i int) bool {
 	r := &w.lookup.rrsetRefs[i]
 	r.outputOffset = len(w.out)
-	if w.messageOffset(r.owner) > maxPointerOffset {
+	owner := w.messageOffset(r.owner)
+	if owner > maxPointerOffset {
 		return false
 	}
-	pointer := w.compressionPointerTo(r.owner)
-	if r.kind == refKindSOA {
+	pointer := 0xc000 | uint16(owner)
+	if r.isSOA {
 		return w.writeSOA(pointer)
 	}
 	off := len(w.out)
@@ -89,7 +90,7 @@ func (w *replyWriter) writeRRset(i int) bool {
 	}
 	for off < len(w.out) {
 		binary.BigEndian.PutUint16(w.out[off:], pointer)
-		off += recordHeaderSize + int(binary.BigEndian.Uint16(w.out[off+10:]))
+		off += recordHeaderSize + bigEndian16(w.out[off+10:])
 	}
 	return true
 }
@@ -106,10 +107,6 @@ func (w *replyWriter) messageOffset(loc nameLocation) int {
 // 4.1.4). The question, CNAME chains and referral hosts always lie below it. Only the target of an
 // SVCB or HTTPS record can lie beyond it, because their parameters can be long.
 const maxPointerOffset = 0x3fff
-
-func (w *replyWriter) compressionPointerTo(loc nameLocation) uint16 {
-	return 0xc000 | uint16(w.messageOffset(loc))
-}
 
 // SOA timers in seconds (RFC 1035, section 3.3.13), which secondaries rely on if they miss a
 // NOTIFY, and the size of the SOA record's five numeric fields in bytes.
@@ -138,7 +135,7 @@ func (w *replyWriter) writeSOA(pointer uint16) bool {
 	if len(w.out)+recordHeaderSize+length > w.maxOutLen {
 		return false
 	}
-	w.writeRecordHeader(pointer, TypeSOA, s.ttl, length)
+	w.out = appendRecordHeader(w.out, pointer, TypeSOA, s.ttl, length)
 	w.writeName(s.mname, s.mnamePrefixLen, pointer)
 	w.writeName(s.rname, s.rnamePrefixLen, rnamePointer)
 	w.out = s.appendNumbers(w.out)
@@ -156,11 +153,10 @@ func (w *replyWriter) writeName(n Name, prefixLen int, pointer uint16) {
 	w.out = binary.BigEndian.AppendUint16(w.out, pointer)
 }
 
-// appendData appends the uncompressed RDATA of s to out.
-func (s *soaRecord) appendData(out []byte) []byte {
-	out = append(out, s.mname...)
-	out = append(out, s.rname...)
-	return s.appendNumbers(out)
+// rrset returns s as the SOA RRset of the zone at apex.
+func (s *soaRecord) rrset(apex Name) RRset {
+	data := s.appendNumbers([]byte(s.mname + s.rname))
+	return RRset{Owner: apex, Type: TypeSOA, TTL: TTLSOA, Data: [][]byte{data}}
 }
 
 func (s *soaRecord) appendNumbers(out []byte) []byte {
@@ -168,14 +164,4 @@ func (s *soaRecord) appendNumbers(out []byte) []byte {
 		out = binary.BigEndian.AppendUint32(out, n)
 	}
 	return out
-}
-
-// writeRecordHeader appends the fields of a record that precede its RDATA.
-func (w *replyWriter) writeRecordHeader(pointer uint16, t Type, ttl uint32, length int) {
-	be := binary.BigEndian
-	w.out = be.AppendUint16(w.out, pointer)
-	w.out = be.AppendUint16(w.out, uint16(t))
-	w.out = be.AppendUint16(w.out, classIN)
-	w.out = be.AppendUint32(w.out, ttl)
-	w.out = be.AppendUint16(w.out, uint16(length))
 }

@@ -131,7 +131,7 @@ func (r *Responder) reply(dst, message []byte, from *querySource) []byte {
 	rcode := v.rcode()
 	if v == verdictStandardQuery {
 		r.index.lookup(q, &r.result)
-		rcode = int(r.result.rcode)
+		rcode = int(r.result.rcode())
 	} else if r.tsigHandler != nil {
 		if out, ok := r.dispatchTSIG(v, dst, message, from); ok {
 			return out
@@ -185,7 +185,7 @@ func (r *Responder) appendSections(dst []byte, start, limit int) []byte {
 	if q.hasEDNS {
 		capacity -= r.optLength()
 	}
-	dst = appendRecordSections(dst, start, q, a, capacity)
+	dst = appendRecordSections(dst, start, a, capacity)
 	if a.isMinimalANY {
 		dst = appendHINFO(dst, start)
 	}
@@ -320,7 +320,8 @@ func (r *Responder) appendOPT(dst []byte, start, rcode int) []byte {
 		do = ednsFlagDO
 	}
 	length, o := r.optLength()-optSize, &r.options
-	dst = append(dst, 0, 0, byte(typeOPT), MaxUDPSize>>8, MaxUDPSize&0xff, byte(rcode>>4), 0, do, 0, byte(length>>8), byte(length))
+	dst = append(dst, 0, 0, byte(typeOPT), MaxUDPSize>>8, MaxUDPSize&0xff, byte(rcode>>4), 0, do, 0)
+	dst = binary.BigEndian.AppendUint16(dst, uint16(length))
 	if o.nsid {
 		dst = append(dst, 0, optionNSID, 0, byte(len(r.nsid)))
 		dst = append(dst, r.nsid...)
@@ -373,8 +374,8 @@ func (r *Responder) appendServerID(dst []byte, start int) []byte {
 // appendHINFO appends the synthesized HINFO record that answers an ANY query (RFC 8482, section
 // 4.2).
 func appendHINFO(dst []byte, start int) []byte {
-	dst = append(dst, 0xc0, headerSize, 0, byte(typeHINFO), 0, classIN, 0, 0, ttlHINFO>>8, ttlHINFO&0xff, 0, 9)
-	dst = append(dst, "\x07RFC8482\x00"...)
+	const data = "\x07RFC8482\x00"
+	dst = append(appendRecordHeader(dst, questionNamePointer, typeHINFO, ttlHINFO, len(data)), data...)
 	incrementSectionCount(dst[start:], offsetANCount)
 	return dst
 }

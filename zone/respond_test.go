@@ -269,7 +269,7 @@ func TestTruncationAtExactSizeLimit(t *testing.T) {
 			t.Fatalf("%s: outcome = %d, want %d", c.name, res.outcome, c.outcome)
 		}
 		reply := func(limit int) ([]byte, bool) {
-			out := appendRecordSections(appendQuestion(make([]byte, 0, MaxTCPSize), q), 0, q, res, limit)
+			out := appendRecordSections(appendQuestion(make([]byte, 0, MaxTCPSize), q), 0, res, limit)
 			return out, out[2]&flagTC != 0
 		}
 		full, _ := reply(MaxTCPSize)

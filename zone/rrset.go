@@ -150,11 +150,7 @@ func checkStoredRDATA(t Type, data []byte) error {
 			return fmt.Errorf("address has %d bytes, want %d", len(data), want)
 		}
 	case TypeTXT:
-		off := 0
-		for off < len(data) {
-			off += int(data[off]) + 1
-		}
-		if off != len(data) || off == 0 {
+		if _, ok := rdataFieldStrings.size(data); !ok {
 			return fmt.Errorf("record data is not a sequence of character strings")
 		}
 	default:
@@ -231,7 +227,14 @@ func parseRDATAWithMiekg(t Type, text string) ([]byte, error) {
 	if err != nil || rr == nil || rr.Header().Rrtype != uint16(t) {
 		return nil, invalidDataError(t)
 	}
-	return packRDATA(t, rr)
+	wire := make([]byte, dns.Len(rr)+1) // the library needs a spare byte after an empty string
+	end, err := dns.PackRR(rr, wire, 0, nil, false)
+	if err != nil {
+		return nil, invalidDataError(t)
+	}
+	data := wire[len(Root)+recordFixedSize : end]
+	lowercaseRDATANames(t, data)
+	return data, checkStoredRDATA(t, data)
 }
 
 // invalidDataError returns the error for an invalid value of type t. It includes an example of a
@@ -239,59 +242,6 @@ func parseRDATAWithMiekg(t Type, text string) ([]byte, error) {
 func invalidDataError(t Type) error {
 	return fmt.Errorf("invalid %s data: expected a value such as %s", t, rdataLayouts[t].example)
 }
-
-// parsePlainTXT converts quoted strings of printable characters without escapes to RDATA, and
-// returns false for any other input. It is a fast path for nearly all TXT values: miekg/dns takes
-// fifty times as long, and values are parsed on every record change.
-func parsePlainTXT(text string) ([]byte, bool) {
-	data := make([]byte, 0, len(text))
-	for {
-		if text == "" || text[0] != '"' {
-			return nil, false
-		}
-		end := 1
-		for end < len(text) && isPlainTXTChar(text[end]) {
-			end++
-		}
-		if end == len(text) || text[end] != '"' || end == 1 || end > 256 {
-			return nil, false
-		}
-		data = append(append(data, byte(end-1)), text[1:end]...)
-		if end+1 == len(text) {
-			return data, true
-		}
-		text = text[end+1:]
-		if text[0] != ' ' {
-			return nil, false
-		}
-		text = strings.TrimLeft(text, " ")
-	}
-}
-
-// formatPlainTXT is the inverse of parsePlainTXT.
-func formatPlainTXT(data []byte) (string, bool) {
-	text := make([]byte, 0, len(data)+8)
-	for len(data) > 0 {
-		end := int(data[0]) + 1
-		if end == 1 || end > len(data) {
-			return "", false
-		}
-		for _, c := range data[1:end] {
-			if !isPlainTXTChar(c) {
-				return "", false
-			}
-		}
-		if len(text) > 0 {
-			text = append(text, ' ')
-		}
-		text = append(append(append(text, '"'), data[1:end]...), '"')
-		data = data[end:]
-	}
-	return string(text), len(text) > 0
-}
-
-// isPlainTXTChar reports whether c needs no escaping in a quoted string.
-func isPlainTXTChar(c byte) bool { return c >= ' ' && c <= '~' && c != '"' && c != '\\' }
 
 // parseGenericRDATA parses the generic form of RFC 3597, section 5: a length followed by
 // hexadecimal data. It does not use miekg/dns, which re-encodes known types and can lose bytes in
@@ -312,10 +262,7 @@ func parseGenericRDATA(t Type, fields []string) ([]byte, error) {
 		return nil, fmt.Errorf(`\# length is %d, but the data length is %d`, length, len(data))
 	}
 	lowercaseRDATANames(t, data)
-	if err := checkStoredRDATA(t, data); err != nil {
-		return nil, err
-	}
-	return data, nil
+	return data, checkStoredRDATA(t, data)
 }
 
 // checkSingleRecord returns an error if a zone file parser would not read text as the data of
@@ -346,26 +293,6 @@ func checkSingleRecord(text string) error {
 	return nil
 }
 
-// packRDATA returns the uncompressed RDATA of rr, with its target name in lower case.
-func packRDATA(t Type, rr dns.RR) ([]byte, error) {
-	buf := make([]byte, 512) // enough for nearly all records, and cheap to zero
-	end, err := dns.PackRR(rr, buf, 0, nil, false)
-	if err != nil {
-		buf = make([]byte, maxRRsetSize+64)
-		end, err = dns.PackRR(rr, buf, 0, nil, false)
-	}
-	if err != nil {
-		return nil, invalidDataError(t)
-	}
-	const headerLen = 1 + 10 // root owner name, then type, class, TTL and length
-	data := slices.Clone(buf[headerLen:end])
-	lowercaseRDATANames(t, data)
-	if err := checkStoredRDATA(t, data); err != nil {
-		return nil, err
-	}
-	return data, nil
-}
-
 // sortRDATA sorts data in canonical order (RFC 4034, section 6.3) and removes duplicates.
 func sortRDATA(data [][]byte) [][]byte {
 	slices.SortFunc(data, bytes.Compare)
@@ -385,11 +312,6 @@ func (s RRset) Values() []string {
 // formatRDATA returns data in the presentation format of type t. If that would not parse back to
 // the same bytes, it uses the generic form (RFC 3597, section 5).
 func formatRDATA(t Type, data []byte) string {
-	if t == TypeTXT {
-		if text, ok := formatPlainTXT(data); ok {
-			return text
-		}
-	}
 	if text, ok := formatTypedRDATA(t, data); ok {
 		if parsed, err := parseRDATA(t, text); err == nil && bytes.Equal(parsed, data) {
 			return text
@@ -469,6 +391,7 @@ func encodeTXT(text string) []byte {
 // joinTXTStrings returns the concatenated strings of one TXT record's RDATA.
 func joinTXTStrings(data string) string {
 	var b strings.Builder
+	b.Grow(len(data))
 	for len(data) > 0 {
 		n := min(int(data[0])+1, len(data))
 		b.WriteString(data[1:n])

@@ -1,6 +1,9 @@
 package zone
 
-import "fmt"
+import (
+	"fmt"
+	"strings"
+)
 
 // checkRRsetConflicts returns an error if the records of s are invalid in combination, such as two
 // SPF records, or if s is a CNAME to itself. Two users may each add a record that is valid alone,
@@ -36,7 +39,7 @@ func checkDuplicateMailPolicies(s RRset) error {
 		if IsSPF(text) {
 			numSPF++
 		}
-		if s.Owner.FirstLabel() == labelDMARC && len(text) >= len(dmarcVersion) && text[:len(dmarcVersion)] == dmarcVersion {
+		if s.Owner.FirstLabel() == labelDMARC && strings.HasPrefix(text, dmarcVersion) {
 			numDMARC++
 		}
 	}

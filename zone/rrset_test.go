@@ -5,8 +5,6 @@ import (
 	"net/netip"
 	"strings"
 	"testing"
-
-	"github.com/miekg/dns"
 )
 
 func TestParseRRsetSortsAndDeduplicates(t *testing.T) {
@@ -34,36 +32,6 @@ func TestLongTXTIsSplitIntoStrings(t *testing.T) {
 	}
 	if e := TextRRset(mustParseName(t, "a.test"), 300, ""); len(e.Data[0]) != 1 || e.Values()[0] != `""` {
 		t.Errorf("TextRRset of an empty text = %q, want one empty string", e.Data)
-	}
-}
-
-// The TXT fast path must parse and format values exactly as miekg/dns does.
-func TestPlainTXTFastPathMatchesMiekg(t *testing.T) {
-	long := strings.Repeat("k", 255)
-	for value, plain := range map[string]bool{
-		`"a"`: true, `"a" "b c"`: true, `"a"   "b"`: true, `"v=1; p=x" "(y)" "@"`: true, `"` + long + `" "` + long + `"`: true,
-		`"a""b"`: false, `""`: false, `"a" ""`: false, `"a\"b"`: false, `"a\\"`: false, `"a\065"`: false, "\"a\tb\"": false, `"ä"`: false,
-		`"` + long + `k"`: false, "\"a\"\t\"b\"": false,
-	} {
-		library, err := parseRDATAWithMiekg(TypeTXT, value)
-		if err != nil {
-			t.Fatalf("parseRDATAWithMiekg(%s): %v", value, err)
-		}
-		fast, ok := parsePlainTXT(value)
-		if ok != plain || ok && !bytes.Equal(fast, library) {
-			t.Errorf("parsePlainTXT(%s) = %q, %t; want %q, %t", value, fast, ok, library, plain)
-		}
-		if data, err := parseRDATA(TypeTXT, value); err != nil || !bytes.Equal(data, library) {
-			t.Errorf("parseRDATA(%s) = %q, %v; want %q", value, data, err, library)
-		}
-		formatted, ok := formatPlainTXT(library)
-		rr, _, err := dns.UnpackRRWithHeader(dns.RR_Header{Name: ".", Rrtype: dns.TypeTXT, Class: dns.ClassINET, Rdlength: uint16(len(library))}, library, 0)
-		if err != nil {
-			t.Fatal(err)
-		}
-		if want := strings.TrimPrefix(rr.String(), rr.Header().String()); ok && formatted != want || formatRDATA(TypeTXT, library) != want {
-			t.Errorf("formatPlainTXT(%q) = %s, formatRDATA = %s; want %s", library, formatted, formatRDATA(TypeTXT, library), want)
-		}
 	}
 }
 
@@ -137,12 +105,6 @@ func FuzzRRset(f *testing.F) {
 		f.Add(c.t, c.value)
 	}
 	f.Fuzz(func(t *testing.T, typ uint16, value string) {
-		if fast, ok := parsePlainTXT(value); ok && len(fast) <= maxRRsetSize {
-			library, err := parseRDATAWithMiekg(TypeTXT, value)
-			if err != nil || !bytes.Equal(fast, library) {
-				t.Fatalf("parsePlainTXT(%q) = %x, want %x as from miekg/dns (error %v)", value, fast, library, err)
-			}
-		}
 		s, err := ParseRRset("\x01a\x00", Type(typ), 300, []string{value})
 		if err != nil {
 			return

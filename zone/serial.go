@@ -10,29 +10,13 @@ import (
 // also publishes its own serial in a TXT record.
 
 // SerialName returns the name of the TXT record that holds the serial of the platform zone at apex.
-// The label begins with an underscore, because many platforms have a name below dkim for each
-// customer (see BoundTargets in cluster/state), and a customer could be called "serial".
+// Its label begins with an underscore, so that it cannot be the imported target of a customer.
 func SerialName(apex Name) (Name, error) { return apex.Child("_serial", "dkim") }
 
-// SerialRRset returns the TXT RRset that publishes serial in the platform zone, and reports whether
-// the zone has such a record.
-func (p *Platform) SerialRRset(serial uint32) (set RRset, ok bool) {
-	n, err := SerialName(p.apex)
-	if err != nil {
-		return set, false
-	}
-	var hashed hashedName
-	hashed.setName(string(n))
-	labels := n[:len(n)-len(p.apex)]
-	if found, ok := findNode(p.block, 0, hashed.suffixHashes[hashed.numLabels], []byte(labels)); !ok || !found.hasFlag(nodeFlagSerialTXT) {
-		return set, false
-	}
-	return RRset{Owner: n, Type: TypeTXT, TTL: TTLSerial, Data: serialTXTData(serial)}, true
-}
-
-func serialTXTData(serial uint32) [][]byte {
-	text := strconv.FormatUint(uint64(serial), 10)
-	return [][]byte{append([]byte{byte(len(text))}, text...)}
+// SerialRRset returns the TXT RRset that publishes serial in the platform zone.
+func (p *Platform) SerialRRset(serial uint32) RRset {
+	n, _ := SerialName(p.apex) // RenderPlatform has checked it
+	return TextRRset(n, TTLSerial, fmt.Sprint(serial))
 }
 
 // ParseSerial parses the text of the TXT record that holds a zone's serial.

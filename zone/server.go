@@ -1,6 +1,7 @@
 package zone
 
 import (
+	"cmp"
 	"context"
 	"errors"
 	"fmt"
@@ -131,15 +132,9 @@ func listen(c ServerConfig, l serverLimits) (*Server, error) {
 	if err := c.validate(); err != nil {
 		return nil, fmt.Errorf("invalid DNS server configuration: %w", err)
 	}
-	if c.Processors == 0 {
-		c.Processors = runtime.GOMAXPROCS(0)
-	}
-	if c.Workers == 0 {
-		c.Workers = min(c.Processors, MaxWorkers)
-	}
-	if l.maxActiveConns == 0 {
-		l.maxActiveConns = activeConnsPerCPU * c.Processors
-	}
+	c.Processors = cmp.Or(c.Processors, runtime.GOMAXPROCS(0))
+	c.Workers = cmp.Or(c.Workers, min(c.Processors, MaxWorkers))
+	l.maxActiveConns = cmp.Or(l.maxActiveConns, activeConnsPerCPU*c.Processors)
 	if !supportsReusePort {
 		c.Workers = 1
 	}

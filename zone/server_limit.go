@@ -1,10 +1,12 @@
 package zone
 
 import (
+	"cmp"
 	"crypto/rand"
 	"encoding/binary"
 	"fmt"
 	"net/netip"
+	"slices"
 	"sync/atomic"
 	"time"
 )
@@ -73,12 +75,7 @@ func (c *RateLimit) isExempt(a netip.Addr) bool {
 	if c.Exempt == nil {
 		return a.IsLoopback()
 	}
-	for _, p := range c.Exempt {
-		if p.Contains(a) {
-			return true
-		}
-	}
-	return false
+	return slices.ContainsFunc(c.Exempt, func(p netip.Prefix) bool { return p.Contains(a) })
 }
 
 // A rateLimitClass is a category of replies with its own rate limit.
@@ -133,12 +130,8 @@ type gcraRate struct {
 // worth of replies at once.
 const nanosPerSecond = int64(time.Second)
 
-func newGCRARate(n, defaultRate int, burst int64, sticky bool) gcraRate {
-	if n == 0 {
-		n = defaultRate
-	}
-	interval := nanosPerSecond / int64(n)
-	return gcraRate{interval: interval, burst: max(burst, interval), blocksUntilRateDrops: sticky}
+func newGCRARate(perSecond int, sticky bool) gcraRate {
+	return gcraRate{interval: nanosPerSecond / int64(perSecond), burst: nanosPerSecond, blocksUntilRateDrops: sticky}
 }
 
 func newRateLimiter(c RateLimit) *rateLimiter {
@@ -148,13 +141,16 @@ func newRateLimiter(c RateLimit) *rateLimiter {
 	var seed [8]byte
 	rand.Read(seed[:]) // never fails
 	l := &rateLimiter{config: c, hashSeed: binary.LittleEndian.Uint64(seed[:])}
-	l.rateByClass[rateClassAnswer] = newGCRARate(c.Answers, defaultAnswerRate, nanosPerSecond, true)
-	l.rateByClass[rateClassNXDomain] = newGCRARate(c.NXDomains, defaultNXDomainRate, nanosPerSecond, true)
-	l.rateByClass[rateClassError] = newGCRARate(c.Errors, defaultErrorRate, nanosPerSecond, true)
+	l.rateByClass[rateClassAnswer] = newGCRARate(cmp.Or(c.Answers, defaultAnswerRate), true)
+	l.rateByClass[rateClassNXDomain] = newGCRARate(cmp.Or(c.NXDomains, defaultNXDomainRate), true)
+	l.rateByClass[rateClassError] = newGCRARate(cmp.Or(c.Errors, defaultErrorRate), true)
 	// The total limit is not sticky, so that a large resolver retries only its excess queries over
 	// TCP rather than all of them.
-	l.totalRate = newGCRARate(c.Total, defaultTotalRate, nanosPerSecond, false)
-	slowest := max(l.rateByClass[rateClassAnswer].interval, l.rateByClass[rateClassNXDomain].interval, l.rateByClass[rateClassError].interval)
+	l.totalRate = newGCRARate(cmp.Or(c.Total, defaultTotalRate), false)
+	var slowest int64
+	for _, rate := range l.rateByClass {
+		slowest = max(slowest, rate.interval)
+	}
 	l.busyPrefixThreshold = gcraRate{interval: slowest, burst: nanosPerSecond / 4, blocksUntilRateDrops: true}
 	return l
 }

@@ -482,8 +482,15 @@ func (s *Server) numBusyConns() int {
 func TestEphemeralPortsAreNotShared(t *testing.T) {
 	var servers []*Server
 	taken := map[netip.AddrPort]bool{}
+	config := ServerConfig{
+		Listen:    []netip.AddrPort{netip.MustParseAddrPort("127.0.0.1:0")},
+		Workers:   2,
+		Index:     NewIndex(),
+		RateLimit: RateLimit{Off: true}, // its tables are large
+		Logger:    slog.New(slog.DiscardHandler),
+	}
 	for range 300 { // enough for a collision in most runs if ports could be shared
-		s, err := Listen(ServerConfig{Listen: []netip.AddrPort{netip.MustParseAddrPort("127.0.0.1:0")}, Workers: 2, Index: NewIndex(), Logger: slog.New(slog.DiscardHandler)})
+		s, err := Listen(config)
 		if err != nil {
 			t.Fatal(err)
 		}

@@ -19,9 +19,8 @@ func checkMailTXT(owner Name, text string) error {
 	}
 	// Also recognize an SPF record that begins with stray quotes or white space.
 	trimmed := strings.TrimLeft(text, " \t\r\n\\\"'“”„‘’\ufeff\u00a0")
-	version, _, _ := strings.Cut(trimmed, " ")
 	switch {
-	case !strings.EqualFold(version, spfVersion):
+	case !IsSPF(trimmed):
 		return nil
 	case trimmed != text:
 		return fmt.Errorf("receivers ignore an SPF record that does not begin with %s: delete the characters before it", spfVersion)
@@ -154,7 +153,7 @@ func checkSPFAddress(family, text string) error {
 	case err != nil || a.Zone() != "":
 		return errors.New("an IP address is required, such as ip4:192.0.2.0/24")
 	case a.Is4() != (family == "ip4"):
-		return errors.New("wrong address family: use " + map[bool]string{true: "ip4:", false: "ip6:"}[a.Is4()] + escapeInput(text))
+		return errors.New("wrong address family: " + suggestSPFTerm(text))
 	case hasPrefix && !isValidPrefixLength(prefix, a.BitLen()):
 		return fmt.Errorf("the prefix length must be from 0 to %d", a.BitLen())
 	}
@@ -206,7 +205,8 @@ func checkSPFDomain(text string) error {
 	}
 	name := strings.TrimSuffix(text, ".")
 	tld := name[strings.LastIndexByte(name, '.')+1:]
-	if tld == name || tld == "" || allDigits(tld) || strings.Trim(strings.ToLower(tld), "abcdefghijklmnopqrstuvwxyz0123456789-") != "" || tld[0] == '-' || tld[len(tld)-1] == '-' {
+	isLabel := strings.Trim(strings.ToLower(tld), "abcdefghijklmnopqrstuvwxyz0123456789-") == ""
+	if tld == name || allDigits(tld) || !isLabel || strings.Trim(tld, "-") != tld {
 		return errors.New("a fully qualified domain is required, such as other.example")
 	}
 	return nil

@@ -119,21 +119,15 @@ func queryTypeGroup(t Type) int {
 	return 0
 }
 
-func typeGroupNames() [numQueryTypeGroups]string {
-	return [numQueryTypeGroups]string{"other", "A", "NS", "CNAME", "SOA", "MX", "TXT", "AAAA", "HTTPS", "DS", "ANY", "XFR"}
+var typeGroupNames = [numQueryTypeGroups]string{"other", "A", "NS", "CNAME", "SOA", "MX", "TXT", "AAAA", "HTTPS", "DS", "ANY", "XFR"}
+
+var rcodeNames = [numRcodeCounters]string{
+	rcodeSuccess: "NOERROR", rcodeFormErr: "FORMERR", rcodeServFail: "SERVFAIL", rcodeNXDomain: "NXDOMAIN",
+	rcodeNotImp: "NOTIMP", rcodeRefused: "REFUSED", rcodeNotAuth: "NOTAUTH", rcodeBadVers: "BADVERS",
+	rcodeBadCookie: "BADCOOKIE",
 }
 
-func rcodeNames() [numRcodeCounters]string {
-	return [numRcodeCounters]string{
-		rcodeSuccess: "NOERROR", rcodeFormErr: "FORMERR", rcodeServFail: "SERVFAIL", rcodeNXDomain: "NXDOMAIN",
-		rcodeNotImp: "NOTIMP", rcodeRefused: "REFUSED", rcodeNotAuth: "NOTAUTH", rcodeBadVers: "BADVERS",
-		rcodeBadCookie: "BADCOOKIE",
-	}
-}
-
-func rateLimitNames() [numRateLimitCounters]string {
-	return [numRateLimitCounters]string{rateClassAnswer: "answer", rateClassNXDomain: "nxdomain", rateClassError: "error", numRateLimitClasses: "total"}
-}
+var rateLimitNames = [numRateLimitCounters]string{rateClassAnswer: "answer", rateClassNXDomain: "nxdomain", rateClassError: "error", numRateLimitClasses: "total"}
 
 // Stats returns the server's counters. The maps contain every type group and response code, even
 // those with a count of zero.
@@ -143,11 +137,8 @@ func (s *Server) Stats() Stats {
 		RateLimited: map[string]uint64{}, Durations: map[string]DurationHistogram{},
 		Connections: s.connectionStats(),
 	}
-	groups := typeGroupNames()
-	rcodes := rcodeNames()
-	limits := rateLimitNames()
 	for _, w := range s.workers {
-		merged.KernelDropped += kernelDropCount(w.socket)
+		merged.KernelDropped += w.kernelDropCount()
 	}
 	for _, c := range s.counters {
 		merge := func(dst map[string]uint64, prefix string, names []string, first int) {
@@ -157,9 +148,9 @@ func (s *Server) Stats() Stats {
 				}
 			}
 		}
-		merge(merged.Queries, c.proto+"/"+c.family+"/", groups[:], firstTypeCounter)
-		merge(merged.Responses, c.proto+"/", rcodes[:], firstRcodeCounter)
-		merge(merged.RateLimited, "", limits[:], firstRateLimitCounter)
+		merge(merged.Queries, c.proto+"/"+c.family+"/", typeGroupNames[:], firstTypeCounter)
+		merge(merged.Responses, c.proto+"/", rcodeNames[:], firstRcodeCounter)
+		merge(merged.RateLimited, "", rateLimitNames[:], firstRateLimitCounter)
 		merged.Dropped += c.values[droppedCounterIndex].Load()
 		merged.Durations[c.proto] = c.addDurations(merged.Durations[c.proto])
 	}

@@ -139,7 +139,8 @@ func (s *Server) registerConn(c *tcpConn) bool {
 	s.mu.Lock()
 	defer s.mu.Unlock()
 	ok := true
-	if siblings := s.connsByPrefix[prefix]; len(siblings) >= s.limits.maxConnsPerPrefix && !s.config.RateLimit.isExempt(c.from.addr().Unmap()) {
+	siblings := s.connsByPrefix[prefix]
+	if len(siblings) >= s.limits.maxConnsPerPrefix && !s.config.RateLimit.isExempt(c.from.addr().Unmap()) {
 		ok = s.evictOneConn(siblings)
 	}
 	if ok && len(s.conns) >= s.limits.maxConns {
@@ -234,7 +235,8 @@ func (s *Server) closeIdleConns() {
 	defer s.mu.Unlock()
 	for c := range s.conns {
 		state := c.state.Load()
-		if isIdleState(state) && state&waitFlagServedBefore == 0 && time.Since(s.shared.startTime)-time.Duration(state>>waitFlagBits) < closingReadTimeout {
+		waited := time.Since(s.shared.startTime) - time.Duration(state>>waitFlagBits)
+		if isIdleState(state) && state&waitFlagServedBefore == 0 && waited < closingReadTimeout {
 			c.conn.SetReadDeadline(time.Now().Add(closingReadTimeout))
 			continue
 		}
@@ -267,17 +269,12 @@ func (s *Server) readMore(c *tcpConn) bool {
 	}
 	state := encodeWaitingConnState(start.Sub(s.shared.startTime), !isIdle, c.numQueries > 0)
 	c.state.Store(state)
-	if isIdle {
-		if s.closing.Load() {
-			if c.numQueries > 0 {
-				return false
-			}
-			deadline = start.Add(closingReadTimeout) // accepted during shutdown
-		}
-	}
 	c.conn.SetReadDeadline(deadline)
-	if isIdle && s.closing.Load() && deadline.Sub(start) > closingReadTimeout {
-		c.conn.SetReadDeadline(start.Add(closingReadTimeout)) // the call above may have overridden closeIdleConns
+	if isIdle && s.closing.Load() { // closeIdleConns may have run before the two calls above
+		if c.numQueries > 0 {
+			return false
+		}
+		c.conn.SetReadDeadline(start.Add(closingReadTimeout))
 	}
 	n, err := c.conn.Read(c.buffer[c.bufferedBytes:])
 	if !c.state.CompareAndSwap(state, connBusy) {
@@ -362,7 +359,7 @@ func (s *Server) appendReplies(c *tcpConn, out *[]byte, off int) (next int, more
 	defer c.counters.addAndResetBatch(&r.batchStats)
 	r.beginBatch(time.Now())
 	for c.numQueries < s.limits.maxQueriesPerConn && c.bufferedBytes-off >= lengthPrefixSize {
-		length := int(binary.BigEndian.Uint16(c.buffer[off:]))
+		length := bigEndian16(c.buffer[off:])
 		size := min(length, maxTCPQuerySize)
 		if c.bufferedBytes-off-lengthPrefixSize < size {
 			break

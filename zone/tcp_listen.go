@@ -55,10 +55,14 @@ func limitSocketBuffers(l *net.TCPListener) error {
 	var optErr error
 	err = raw.Control(func(fd uintptr) {
 		optErr = errors.Join(
-			os.NewSyscallError("setsockopt SO_SNDBUF", unix.SetsockoptInt(int(fd), unix.SOL_SOCKET, unix.SO_SNDBUF, tcpBufferSize)),
-			os.NewSyscallError("setsockopt SO_RCVBUF", unix.SetsockoptInt(int(fd), unix.SOL_SOCKET, unix.SO_RCVBUF, tcpBufferSize)))
+			setSocketOption(int(fd), "SO_SNDBUF", unix.SOL_SOCKET, unix.SO_SNDBUF, tcpBufferSize),
+			setSocketOption(int(fd), "SO_RCVBUF", unix.SOL_SOCKET, unix.SO_RCVBUF, tcpBufferSize))
 	})
 	return errors.Join(err, optErr)
+}
+
+func setSocketOption(fd int, name string, level, option, value int) error {
+	return os.NewSyscallError("setsockopt "+name, unix.SetsockoptInt(fd, level, option, value))
 }
 
 func (l *tcpListener) port() uint16 {

@@ -133,6 +133,18 @@ func (w *udpWorker) interrupt() {
 
 func (w *udpWorker) close() { w.socket.Close() }
 
+// kernelDropCount returns the number of datagrams that the kernel has dropped on the socket, usually
+// because its receive buffer was full. It returns 0 for a closed socket, and before Linux 4.12.
+func (w *udpWorker) kernelDropCount() uint64 {
+	var info [unix.SK_MEMINFO_VARS]uint32
+	length := uint32(unsafe.Sizeof(info))
+	w.raw.Control(func(fd uintptr) {
+		unix.Syscall6(unix.SYS_GETSOCKOPT, fd, unix.SOL_SOCKET, unix.SO_MEMINFO,
+			uintptr(unsafe.Pointer(&info)), uintptr(unsafe.Pointer(&length)), 0)
+	})
+	return uint64(info[unix.SK_MEMINFO_DROPS])
+}
+
 // stopReceiving makes the kernel refuse new datagrams as if the socket were closed, while those
 // already queued can still be answered. Otherwise a datagram that arrives between the last read and
 // the close would be lost silently. It connects the socket to itself, after which the socket
@@ -272,11 +284,14 @@ func (w *udpWorker) setReplySource(i int) bool {
 	h := &w.recvHeaders[i].header
 	c := (*unix.Cmsghdr)(unsafe.Pointer(h.Control))
 	data := unsafe.Add(unsafe.Pointer(c), unix.CmsgLen(0))
+	holds := func(level, kind int32, size int) bool {
+		return int(h.Controllen) >= unix.CmsgLen(size) && c.Level == level && c.Type == kind
+	}
 	switch {
-	case int(h.Controllen) >= unix.CmsgLen(unix.SizeofInet4Pktinfo) && c.Level == unix.IPPROTO_IP && c.Type == unix.IP_PKTINFO:
+	case holds(unix.IPPROTO_IP, unix.IP_PKTINFO, unix.SizeofInet4Pktinfo):
 		(*unix.Inet4Pktinfo)(data).Ifindex = 0
 		return true
-	case int(h.Controllen) >= unix.CmsgLen(unix.SizeofInet6Pktinfo) && c.Level == unix.IPPROTO_IPV6 && c.Type == unix.IPV6_PKTINFO:
+	case holds(unix.IPPROTO_IPV6, unix.IPV6_PKTINFO, unix.SizeofInet6Pktinfo):
 		info := (*unix.Inet6Pktinfo)(data)
 		if !netip.AddrFrom16(info.Addr).IsLinkLocalUnicast() {
 			info.Ifindex = 0
@@ -351,12 +366,12 @@ func withFD(c syscall.RawConn, set func(fd int) error) (err error) {
 }
 
 func setReusePort(fd int) error {
-	return os.NewSyscallError("setsockopt SO_REUSEPORT", unix.SetsockoptInt(fd, unix.SOL_SOCKET, unix.SO_REUSEPORT, 1))
+	return setSocketOption(fd, "SO_REUSEPORT", unix.SOL_SOCKET, unix.SO_REUSEPORT, 1)
 }
 
 // setFreeBind lets a socket of either family bind an address that the machine does not have yet.
 func setFreeBind(fd int) error {
-	return os.NewSyscallError("setsockopt IP_FREEBIND", unix.SetsockoptInt(fd, unix.IPPROTO_IP, unix.IP_FREEBIND, 1))
+	return setSocketOption(fd, "IP_FREEBIND", unix.IPPROTO_IP, unix.IP_FREEBIND, 1)
 }
 
 func setUDPOptions(fd int, ipv4, isWildcard bool) error {
@@ -377,7 +392,7 @@ func setUDPOptions(fd int, ipv4, isWildcard bool) error {
 	case !isWildcard:
 		return nil
 	case ipv4:
-		return os.NewSyscallError("setsockopt IP_PKTINFO", unix.SetsockoptInt(fd, unix.IPPROTO_IP, unix.IP_PKTINFO, 1))
+		return setSocketOption(fd, "IP_PKTINFO", unix.IPPROTO_IP, unix.IP_PKTINFO, 1)
 	}
-	return os.NewSyscallError("setsockopt IPV6_RECVPKTINFO", unix.SetsockoptInt(fd, unix.IPPROTO_IPV6, unix.IPV6_RECVPKTINFO, 1))
+	return setSocketOption(fd, "IPV6_RECVPKTINFO", unix.IPPROTO_IPV6, unix.IPV6_RECVPKTINFO, 1)
 }

@@ -50,6 +50,9 @@ func (w *udpWorker) close() { w.socket.Close() }
 
 func (w *udpWorker) stopReceiving() {}
 
+// kernelDropCount returns 0, because only Linux reports drops per socket.
+func (w *udpWorker) kernelDropCount() uint64 { return 0 }
+
 func (w *udpWorker) run() {
 	defer w.close()
 	query := make([]byte, maxUDPQuerySize)

@@ -23,7 +23,7 @@ func (v *AnswersValidator) Check(b Answers) error {
 	}
 	v.block = recordBlock(b)
 	numAnchors := readUint16(v.block, blockOffsetNumAnchors)
-	numNodes := int(readUint32(v.block, blockOffsetNumNodes))
+	numNodes := countNodes(v.block)
 	end := len(b)
 	if numAnchors > maxAnchorsPerBlock || numNodes > (end-blockHeaderSize)/(nodeIndexEntrySize+nodeHeaderSize) {
 		return fmt.Errorf("%w: header counts exceed the size", errDamagedAnswers)
@@ -36,7 +36,8 @@ func (v *AnswersValidator) Check(b Answers) error {
 			return fmt.Errorf("%w: anchor %d", errDamagedAnswers, k)
 		}
 		a, next := readAnchor(v.block, off)
-		if a.kind < anchorDelegatedZone || a.kind > anchorUnprovenZone || wireNameLength(a.name) != len(a.name) || len(a.name) < 2 {
+		isOfDomain := a.kind >= anchorDelegatedZone && a.kind <= anchorUnprovenZone
+		if !isOfDomain || nameLength(a.name) != len(a.name) || len(a.name) < 2 {
 			return fmt.Errorf("%w: anchor %d", errDamagedAnswers, k)
 		}
 		hasZone = hasZone || a.kind == anchorDelegatedZone
@@ -66,8 +67,8 @@ func (v *AnswersValidator) isValidNode(off, end int, anchors []string, hash uint
 	}
 	n := node{v.block, off}
 	size := int(v.block[off+6])
-	if n.anchorIndex() >= len(anchors) || off+nodeHeaderSize+size > end || n.hasFlag(nodeFlagSerialTXT) { // only platform zones serve their serial as TXT
-		return false
+	if n.anchorIndex() >= len(anchors) || off+nodeHeaderSize+size > end || n.hasFlag(nodeFlagSerialTXT) {
+		return false // only platform zones serve their serial as TXT
 	}
 	labels := n.relativeName()
 	anchor := anchors[n.anchorIndex()]
@@ -77,7 +78,7 @@ func (v *AnswersValidator) isValidNode(off, end int, anchors []string, hash uint
 	v.scratchName.length = copy(v.scratchName.name[:maxNameLength], labels)
 	v.scratchName.length += copy(v.scratchName.name[v.scratchName.length:maxNameLength], anchor)
 	v.scratchName.splitLabels()
-	if nodeHash(v.scratchName.suffixHashes[v.scratchName.numLabels]) != hash {
+	if nodeHash(v.scratchName.hash()) != hash {
 		return false
 	}
 	off += nodeHeaderSize + size
@@ -106,7 +107,7 @@ func (v *AnswersValidator) hasValidRRsets(n node, off, end int) bool {
 	return true
 }
 
-// isValidWireRRset reports whether r holds exactly r.count records of its type, and whether every
+// isValidWireRRset reports whether r holds exactly r.numRecords records of its type, and whether every
 // target name that a lookup follows is well formed.
 func isValidWireRRset(r wireRRset) bool {
 	offset, hasTarget := rdataTargetOffset(r.rrtype)
@@ -118,13 +119,14 @@ func isValidWireRRset(r wireRRset) bool {
 		if off+recordHeaderSize > len(r.wire) {
 			return false
 		}
-		next := off + recordHeaderSize + int(r.wire[off+10])<<8 + int(r.wire[off+11])
-		if next > len(r.wire) || int(r.wire[off])<<8+int(r.wire[off+1]) != questionNamePointer || int(r.wire[off+2])<<8+int(r.wire[off+3]) != int(r.rrtype) {
+		next := off + recordHeaderSize + bigEndian16(r.wire[off+10:])
+		owner, rrtype := bigEndian16(r.wire[off:]), bigEndian16(r.wire[off+2:])
+		if next > len(r.wire) || owner != questionNamePointer || rrtype != int(r.rrtype) {
 			return false
 		}
 		if hasTarget {
 			name := min(off+recordHeaderSize+offset, next)
-			length := wireNameLength(r.wire[name:next])
+			length := nameLength(r.wire[name:next])
 			if length == 0 || length != next-name && !r.rrtype.hasSVCBLayout() {
 				return false
 			}
@@ -132,20 +134,6 @@ func isValidWireRRset(r wireRRset) bool {
 		off = next
 	}
 	return off == len(r.wire)
-}
-
-// wireNameLength returns the length of the uncompressed name at the start of s, or 0 if s does not
-// begin with a valid name.
-func wireNameLength(s string) int {
-	for off := 0; off < len(s) && off < maxNameLength; off += int(s[off]) + 1 {
-		if s[off] == 0 {
-			return off + 1
-		}
-		if s[off] > maxLabelLength {
-			return 0
-		}
-	}
-	return 0
 }
 
 // isValidRelativeName reports whether s is a sequence of complete labels without the root label.

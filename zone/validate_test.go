@@ -72,7 +72,7 @@ func TestCorruptNodeFlagsAreRejectedOrSafe(t *testing.T) {
 		for _, set := range ServedRRsets(intact, mustRenderPool(t, testPool(t)), []*Platform{mustRenderPlatform(t, testPlatform(t))}) {
 			names = append(names, set.Owner)
 		}
-		for i := range int(readUint32(recordBlock(intact), blockOffsetNumNodes)) {
+		for i := range countNodes(recordBlock(intact)) {
 			off := int(readUint32(recordBlock(intact), blockHeaderSize+i*nodeIndexEntrySize+4)) + 2
 			for flag := range 16 {
 				data := []byte(intact)

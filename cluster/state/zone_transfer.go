@@ -91,10 +91,9 @@ func (st State) PlatformZoneChanges(old State, apex zone.Name) (removed, added [
 	if curZone.Answers() != prevZone.Answers() {
 		curRecords.add(nonDomainRecords(curZone))
 		prevRecords.add(nonDomainRecords(prevZone))
-	} else if serialSet, ok := curZone.Answers().SerialRRset(curZone.Serial); ok {
-		before, _ := prevZone.Answers().SerialRRset(prevZone.Serial)
-		curRecords.add([]zone.RRset{serialSet})
-		prevRecords.add([]zone.RRset{before})
+	} else {
+		curRecords.add([]zone.RRset{curZone.Answers().SerialRRset(curZone.Serial)})
+		prevRecords.add([]zone.RRset{prevZone.Answers().SerialRRset(prevZone.Serial)})
 	}
 	return prevRecords.without(curRecords), curRecords.without(prevRecords), true
 }

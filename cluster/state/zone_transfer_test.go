@@ -269,9 +269,8 @@ func serialMayRiseWithoutChange(before, after State, entries []Entry) bool {
 func stripSerial(st State, p *platform.Zone, all recordSet) (soa zone.RRset, records recordSet) {
 	e, _ := st.tables().platformConfig.ZoneByNumber(p.Number)
 	records = maps.Clone(all)
-	if text, ok := e.Answers().SerialRRset(p.Serial); ok {
-		delete(records, encodeRecord(text, text.Data[0]))
-	}
+	text := e.Answers().SerialRRset(p.Serial)
+	delete(records, encodeRecord(text, text.Data[0]))
 	return e.Answers().SOA(0), records
 }
 

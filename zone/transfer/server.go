@@ -165,7 +165,8 @@ func (s *Server) findZone(r *request, tcp bool) (z Zone, rcode int) {
 		return z, dns.RcodeBadVers
 	case r.qtype == dns.TypeAXFR && !tcp, r.qtype == dns.TypeIXFR && !hasSerial:
 		return z, dns.RcodeFormatError
-	case r.Question[0].Qclass != dns.ClassINET, r.qtype != dns.TypeSOA && r.qtype != dns.TypeAXFR && r.qtype != dns.TypeIXFR:
+	case r.Question[0].Qclass != dns.ClassINET,
+		r.qtype != dns.TypeSOA && r.qtype != dns.TypeAXFR && r.qtype != dns.TypeIXFR:
 		return z, dns.RcodeRefused
 	}
 	z, ok := s.config.Source.Zone(r.questionName, r.tsigKeyName)

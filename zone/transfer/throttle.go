@@ -33,7 +33,5 @@ func (t *throttle) wait(records int) {
 	t.nextSendAt = t.nextSendAt.Add(time.Duration(records) * t.timePerRecord)
 	ahead := t.nextSendAt.Sub(now) - throttleBurst
 	t.mu.Unlock()
-	if ahead > 0 {
-		time.Sleep(ahead)
-	}
+	time.Sleep(ahead)
 }

@@ -4,7 +4,6 @@ import (
 	"context"
 	"fmt"
 	"net/netip"
-	"strings"
 
 	"github.com/miekg/dns"
 
@@ -20,14 +19,13 @@ func QuerySourceSerialUnsigned(ctx context.Context, server netip.AddrPort, apex 
 	}
 	ctx, cancel := context.WithTimeout(ctx, exchangeTimeout)
 	defer cancel()
-	reply, _, err := (&dns.Client{Net: "tcp"}).ExchangeContext(ctx, new(dns.Msg).SetQuestion(name.Host()+".", dns.TypeTXT), server.String())
+	client := dns.Client{Net: "tcp"}
+	reply, _, err := client.ExchangeContext(ctx, new(dns.Msg).SetQuestion(name.String(), dns.TypeTXT), server.String())
 	if err != nil {
 		return 0, fmt.Errorf("querying %s for %s TXT: %w", server, name.Host(), err)
 	}
-	for _, rr := range reply.Answer {
-		if text, ok := rr.(*dns.TXT); ok {
-			return zone.ParseSerial(strings.Join(text.Txt, ""))
-		}
+	if text := firstTXTText(reply.Answer); text != "" {
+		return zone.ParseSerial(text)
 	}
 	return 0, fmt.Errorf("%s does not have %s TXT, which holds the serial of its copy of %s", server, name.Host(), apex.Host())
 }

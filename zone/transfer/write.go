@@ -18,11 +18,11 @@ type transferWriter struct {
 	throttle *throttle
 
 	pendingRecords []dns.RR
-	pendingBytes   int // uncompressed size of pending, in bytes
+	pendingBytes   int // uncompressed size of pendingRecords, in bytes
 }
 
-func (w *transferWriter) writeRRsets(writeRRsets ...zone.RRset) error {
-	for _, set := range writeRRsets {
+func (w *transferWriter) writeRRsets(sets ...zone.RRset) error {
+	for _, set := range sets {
 		for _, data := range set.Data {
 			size := len(set.Owner) + recordFixedSize + len(data)
 			if w.pendingBytes > 0 && w.pendingBytes+size > flushThreshold {
