@@ -36,7 +36,9 @@ func (idx *Index) addAdditional(res *lookupResult) {
 
 // addHostAddresses adds the addresses of host p, which a record of referrerType names, unless they
 // are already in the additional section or belong to another tenant.
-func (idx *Index) addHostAddresses(res *lookupResult, firstAdditional int, p *hashedName, owner nameLocation, referrerType Type) {
+func (idx *Index) addHostAddresses(
+	res *lookupResult, firstAdditional int, p *hashedName, owner nameLocation, referrerType Type,
+) {
 	res.labelsFollowed += p.numLabels
 	host := p.hash()
 	for i := firstAdditional; i < res.numRefs; i++ {

@@ -83,7 +83,11 @@ type anchor struct {
 // readAnchor decodes the anchor at offset off and returns it with the offset of the next anchor.
 func readAnchor(b recordBlock, off int) (a anchor, next int) {
 	next = off + anchorHeaderSize + int(b[off+5])
-	return anchor{kind: anchorKind(b[off]), platformZoneNumber: readUint32(b, off+1), name: b[off+anchorHeaderSize : next]}, next
+	return anchor{
+		kind:               anchorKind(b[off]),
+		platformZoneNumber: readUint32(b, off+1),
+		name:               b[off+anchorHeaderSize : next],
+	}, next
 }
 
 // firstAnchorOffset returns the offset of the first anchor in b.
@@ -178,7 +182,11 @@ func (n node) findRRset(t Type) wireRRset {
 
 func readRRset(b recordBlock, off int) (r wireRRset, next int) {
 	next = off + rrsetHeaderSize + readUint16(b, off+4)
-	return wireRRset{rrtype: Type(readUint16(b, off)), numRecords: uint16(readUint16(b, off+2)), wire: b[off+rrsetHeaderSize : next]}, next
+	return wireRRset{
+		rrtype:     Type(readUint16(b, off)),
+		numRecords: uint16(readUint16(b, off+2)),
+		wire:       b[off+rrsetHeaderSize : next],
+	}, next
 }
 
 func countNodes(b recordBlock) int { return int(readUint32(b, blockOffsetNumNodes)) }

@@ -85,7 +85,8 @@ func (b *blockBuilder) checkNameLimit() error {
 		limit = maxNamesPerPlatformZone
 	}
 	if len(b.nodes) >= limit {
-		return fmt.Errorf("the zone has %d names, including empty non-terminals, and the limit is %d: delete some records, or use names with fewer labels", len(b.nodes), limit)
+		return fmt.Errorf("the zone has %d names, including empty non-terminals, and the limit is %d: "+
+			"delete some records, or use names with fewer labels", len(b.nodes), limit)
 	}
 	return nil
 }
@@ -95,7 +96,8 @@ func (b *blockBuilder) checkNameLimit() error {
 func checkHashCollisions(nodes []*draftNode) error {
 	for i := maxHashCollisions; i < len(nodes); i++ {
 		if nodes[i-maxHashCollisions].hash == nodes[i].hash {
-			return fmt.Errorf("%s has a hash collision with %d other names, which suggests crafted names: choose another name", nodes[i].name, maxHashCollisions)
+			return fmt.Errorf("%s has a hash collision with %d other names, which suggests crafted names: "+
+				"choose another name", nodes[i].name, maxHashCollisions)
 		}
 	}
 	return nil
@@ -107,7 +109,8 @@ func (bn *draftNode) add(s RRset) error {
 		return fmt.Errorf("%s %s appears twice", s.Owner, s.Type)
 	}
 	if len(bn.rrsets) == maxTypesPerName {
-		return fmt.Errorf("%s %s: the name already has %d record types, and the limit is %d", s.Owner, s.Type, len(bn.rrsets), maxTypesPerName)
+		return fmt.Errorf("%s %s: the name already has %d record types, and the limit is %d",
+			s.Owner, s.Type, len(bn.rrsets), maxTypesPerName)
 	}
 	if len(s.Data) > 0 {
 		bn.rrsets = append(bn.rrsets, s)

@@ -41,7 +41,8 @@ func CheckManagedConflict(apex Name, s RRset) error {
 func (m managedNames) checkConflict(apex Name, s RRset) error {
 	switch {
 	case m.isReserved(apex, s.Owner, s.Type):
-		return fmt.Errorf("%s %s is managed by authd, which generates it from the pool and the keys: change the pool, or choose another name", s.Owner, s.Type)
+		return fmt.Errorf("%s %s is managed by authd, which generates it from the pool and the keys: "+
+			"change the pool, or choose another name", s.Owner, s.Type)
 	case s.Owner == apex && (s.Type == TypeCNAME || s.Type == TypeDS):
 		return fmt.Errorf("%s %s: not allowed at the apex of a zone", s.Owner, s.Type)
 	case s.Owner == apex && s.Type == TypeTXT:
@@ -57,7 +58,8 @@ func (m managedNames) checkConflict(apex Name, s RRset) error {
 // that are not published yet, and resolvers would cache those answers.
 func checkThirdPartyDKIMRecord(s RRset) error {
 	if s.Type != TypeTXT && s.Type != TypeCNAME {
-		return fmt.Errorf("%s %s: only DKIM keys (TXT or CNAME records) are allowed below %s", s.Owner, s.Type, labelDomainKey)
+		return fmt.Errorf("%s %s: only DKIM keys (TXT or CNAME records) are allowed below %s",
+			s.Owner, s.Type, labelDomainKey)
 	}
 	if s.Owner.FirstLabel() == "*" {
 		return fmt.Errorf("%s %s: a wildcard would match every selector: use a specific selector", s.Owner, s.Type)
@@ -80,12 +82,14 @@ func (m managedNames) isReserved(apex, owner Name, t Type) bool {
 // checkTXTBesideSPF validates TXT records that will share an RRset with the pool's SPF record.
 func checkTXTBesideSPF(s RRset) error {
 	if s.TTL != TTLMail {
-		return fmt.Errorf("%s TXT: TTL %d must match the SPF record at the same name, whose TTL is %d (RFC 2181 section 5.2)", s.Owner, s.TTL, TTLMail)
+		return fmt.Errorf("%s TXT: TTL %d must match the SPF record at the same name, "+
+			"whose TTL is %d (RFC 2181 section 5.2)", s.Owner, s.TTL, TTLMail)
 	}
 	for _, d := range s.Data {
 		// Receivers treat two SPF records as a permanent error (RFC 7208, section 4.5).
 		if IsSPF(joinTXTStrings(string(d))) {
-			return fmt.Errorf("%s TXT: an SPF record already exists, and only one is allowed (RFC 7208 section 4.5)", s.Owner)
+			return fmt.Errorf("%s TXT: an SPF record already exists, and only one is allowed (RFC 7208 section 4.5)",
+				s.Owner)
 		}
 	}
 	return nil
@@ -105,7 +109,8 @@ func (b *blockBuilder) addUserRRset(s RRset) error {
 		return fmt.Errorf("%s %s: a wildcard cannot be delegated (RFC 4592 sections 4.2 and 4.4)", s.Owner, s.Type)
 	}
 	if bn.flags&nodeFlagDKIMKey != 0 {
-		return fmt.Errorf("%s %s: conflicts with a DKIM key managed by authd: omit the record, or use another selector", s.Owner, s.Type)
+		return fmt.Errorf("%s %s: conflicts with a DKIM key managed by authd: "+
+			"omit the record, or use another selector", s.Owner, s.Type)
 	}
 	if len(bn.rrsets) > 0 && (s.Type == TypeCNAME || bn.hasType(TypeCNAME)) && !bn.hasType(s.Type) {
 		return fmt.Errorf("%s: a CNAME cannot coexist with other records (RFC 1034 section 3.6.2)", s.Owner)
@@ -164,7 +169,9 @@ func checkReferralLimits(s RRset) error {
 		labels += Name(d).NumLabels()
 	}
 	if len(s.Data) > maxAdditionalHosts || labels > maxFollowedLabels {
-		return fmt.Errorf("%s NS: too many name servers (%d) or labels in their names (%d): use at most %d name servers and %d labels", s.Owner, len(s.Data), labels, maxAdditionalHosts, maxFollowedLabels)
+		return fmt.Errorf("%s NS: too many name servers (%d) or labels in their names (%d): "+
+			"use at most %d name servers and %d labels", s.Owner, len(s.Data), labels, maxAdditionalHosts,
+			maxFollowedLabels)
 	}
 	return nil
 }

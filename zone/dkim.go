@@ -18,7 +18,8 @@ func checkDKIMRecord(text string) error {
 	}
 	r, err := mailauth.ParseDKIM(text)
 	if err != nil {
-		return fmt.Errorf("the DKIM record is truncated or damaged (%s): copy the whole record", escapeInput(err.Error()))
+		return fmt.Errorf("the DKIM record is truncated or damaged (%s): copy the whole record",
+			escapeInput(err.Error()))
 	}
 	isDamaged := r.KeyType == "ed25519" && len(r.Key) != 32
 	if r.KeyType == "rsa" {

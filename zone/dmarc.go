@@ -20,7 +20,8 @@ const dmarcVersion = "v=DMARC1"
 func CheckDMARCPolicy(text string) error {
 	for _, c := range text {
 		if c < ' ' || c > '~' {
-			return fmt.Errorf("DMARC policy %s: invalid character %q: only printable ASCII is allowed", quoteInput(text), c)
+			return fmt.Errorf("DMARC policy %s: invalid character %q: only printable ASCII is allowed",
+				quoteInput(text), c)
 		}
 	}
 	if err := checkDMARCLength(text); err != nil {
@@ -34,7 +35,8 @@ func CheckDMARCPolicy(text string) error {
 	for _, tag := range mailauth.DMARCTags(text) {
 		name, value := tag.Name, tag.Value
 		if name == "" || value == "" {
-			return fmt.Errorf("DMARC policy %s: tags must be name=value pairs separated by semicolons", quoteInput(text))
+			return fmt.Errorf("DMARC policy %s: tags must be name=value pairs separated by semicolons",
+				quoteInput(text))
 		}
 		if seen[name] {
 			return fmt.Errorf("DMARC policy %s: tag %s appears twice", quoteInput(text), quoteInput(name))

@@ -21,7 +21,12 @@ type Editor struct {
 // Edit returns a new editor for idx.
 func (idx *Index) Edit() *Editor {
 	c := *idx.shared.Load()
-	return &Editor{index: idx, shared: &c, modifiedShards: make(map[int]*indexShard), entCountDeltas: make(map[Name]int32)}
+	return &Editor{
+		index:          idx,
+		shared:         &c,
+		modifiedShards: make(map[int]*indexShard),
+		entCountDeltas: make(map[Name]int32),
+	}
 }
 
 // copySharedTables copies the pool and platform tables before their first modification, because

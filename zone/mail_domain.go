@@ -26,11 +26,17 @@ func CheckMailDomain(n Name) error {
 	}
 	switch label := underscored.FirstLabel(); {
 	case label == "_domainkey":
-		return fmt.Errorf("%s is not a mail domain: it holds the DKIM keys of every service that sends as %s, and those keys would stop working: %s", n.Host(), parent.Host(), remedy)
+		return fmt.Errorf("%s is not a mail domain: "+
+			"it holds the DKIM keys of every service that sends as %s, and those keys would stop working: %s",
+			n.Host(), parent.Host(), remedy)
 	case label == "_dmarc":
-		return fmt.Errorf("%s is not a mail domain: it holds the DMARC policy of %s: %s", n.Host(), parent.Host(), remedy)
+		return fmt.Errorf("%s is not a mail domain: it holds the DMARC policy of %s: %s",
+			n.Host(), parent.Host(), remedy)
 	case strings.HasPrefix(label, "_"):
-		return fmt.Errorf("%s is not a mail domain: names that begin with an underscore are for DNS records about %s: %s", n.Host(), parent.Host(), remedy)
+		return fmt.Errorf("%s is not a mail domain: "+
+			"names that begin with an underscore are for DNS records about %s: %s", n.Host(), parent.Host(), remedy)
 	}
-	return fmt.Errorf("%s is not a mail domain: the domain of an email address cannot contain an underscore (RFC 5321 section 4.1.2): use another name, such as %s", n.Host(), strings.ReplaceAll(n.Host(), "_", "-"))
+	return fmt.Errorf("%s is not a mail domain: "+
+		"the domain of an email address cannot contain an underscore (RFC 5321 section 4.1.2): "+
+		"use another name, such as %s", n.Host(), strings.ReplaceAll(n.Host(), "_", "-"))
 }

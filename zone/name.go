@@ -52,7 +52,8 @@ func ParseName(text string) (Name, error) {
 		wire = append(wire, 0)
 	}
 	if len(wire) > maxNameLength {
-		return "", fmt.Errorf("parsing name %s: %d bytes exceeds the name limit of %d", quoteInput(text), len(wire), maxNameLength)
+		return "", fmt.Errorf("parsing name %s: %d bytes exceeds the name limit of %d",
+			quoteInput(text), len(wire), maxNameLength)
 	}
 	return Name(wire), nil
 }
@@ -107,9 +108,11 @@ func ParseHost(text string) (Name, error) {
 	for i := 0; i < len(text); i++ {
 		switch c := text[i]; {
 		case c == '*':
-			return "", fmt.Errorf("parsing host name %s: wildcards are not allowed: use a specific name", quoteInput(text))
+			return "", fmt.Errorf("parsing host name %s: wildcards are not allowed: use a specific name",
+				quoteInput(text))
 		case !isHostChar(c):
-			return "", fmt.Errorf("parsing host name %s: %q is not allowed: use only letters, digits, hyphens and underscores", quoteInput(text), c)
+			return "", fmt.Errorf("parsing host name %s: %q is not allowed: "+
+				"use only letters, digits, hyphens and underscores", quoteInput(text), c)
 		}
 	}
 	n, err := ParseName(text)
@@ -117,7 +120,8 @@ func ParseHost(text string) (Name, error) {
 		return "", err
 	}
 	if n.NumLabels() < 2 {
-		return "", fmt.Errorf("parsing host name %s: it needs at least two labels, such as customer.example", quoteInput(text))
+		return "", fmt.Errorf("parsing host name %s: it needs at least two labels, such as customer.example",
+			quoteInput(text))
 	}
 	tld := ""
 	for rest := range n.Suffixes() {
@@ -262,12 +266,14 @@ func (n Name) Child(labels ...string) (Name, error) {
 	size := len(n)
 	for _, l := range labels {
 		if l == "" || len(l) > maxLabelLength {
-			return "", fmt.Errorf("extending %s by %s: a label must have 1 to %d bytes", n, quoteInput(l), maxLabelLength)
+			return "", fmt.Errorf("extending %s by %s: a label must have 1 to %d bytes",
+				n, quoteInput(l), maxLabelLength)
 		}
 		size += len(l) + 1
 	}
 	if size > maxNameLength {
-		return "", fmt.Errorf("extending %s by %s: %d bytes exceeds the name limit of %d", n, quoteInput(strings.Join(labels, ".")), size, maxNameLength)
+		return "", fmt.Errorf("extending %s by %s: %d bytes exceeds the name limit of %d",
+			n, quoteInput(strings.Join(labels, ".")), size, maxNameLength)
 	}
 	var buf [maxNameLength]byte
 	wire := buf[:0]

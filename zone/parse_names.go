@@ -35,7 +35,8 @@ func ParseOwner(text string, apex Name) (Name, error) {
 	// origin would be appended.
 	for ancestor := range apex.Suffixes() {
 		if ancestor.NumLabels() > 1 && n.In(ancestor) {
-			return "", fmt.Errorf("%s is relative to %s and would become %s.%s: omit %s, or use the full name with a trailing dot",
+			return "", fmt.Errorf("%s is relative to %s and would become %s.%s: "+
+				"omit %s, or use the full name with a trailing dot",
 				quoteInput(text), apex, n.Host(), apex, ancestor.Host())
 		}
 	}
@@ -62,9 +63,11 @@ func parseNameFromInput(text string) (Name, error) {
 		case err != nil:
 			return "", fmt.Errorf("parsing name %s: %w", quoteInput(text), err)
 		case size > 1 && c != '.' && isHostChar(c):
-			return "", fmt.Errorf(`%s: %s is the character %c, which needs no escape: use %c (\052 in a zone export usually means the wildcard *)`, quoteInput(text), text[i:i+size], c, c)
+			return "", fmt.Errorf(`%s: %s is the character %c, which needs no escape: `+
+				`use %c (\052 in a zone export usually means the wildcard *)`, quoteInput(text), text[i:i+size], c, c)
 		case c == '*' && size == 1 && (i != 0 || len(text) > 1 && text[1] != '.'):
-			return "", fmt.Errorf("%s: a wildcard must be the entire first label (RFC 4592 section 2.1.1): use *.example.net, or \\* for a literal asterisk", quoteInput(text))
+			return "", fmt.Errorf("%s: a wildcard must be the entire first label (RFC 4592 section 2.1.1): "+
+				"use *.example.net, or \\* for a literal asterisk", quoteInput(text))
 		case size == 1 && !isHostChar(c) && c != '*' && c != '/': // RFC 2317 names contain a slash
 			return "", fmt.Errorf("%s: %q is not allowed in a name", quoteInput(text), c)
 		}
@@ -78,7 +81,8 @@ func parseNameFromInput(text string) (Name, error) {
 func checkLooksLikeName(text string) error {
 	text = strings.TrimSuffix(text, ".")
 	if _, err := netip.ParseAddr(strings.Trim(text, "[]")); err == nil {
-		return errors.New("expected a host name, not an IP address: add an A or AAAA record for a host, and use that host's name")
+		return errors.New("expected a host name, not an IP address: " +
+			"add an A or AAAA record for a host, and use that host's name")
 	}
 	if i := strings.IndexFunc(text, func(r rune) bool { return r >= utf8.RuneSelf }); i >= 0 {
 		return errors.New("an internationalized name must be in Punycode (A-label) form: " + toALabels(text))

@@ -66,7 +66,9 @@ func RenderPlatform(p PlatformPlan) (*Platform, error) {
 
 	b := blockBuilder{serial: p.Serial}
 	b.addAnchor(anchorPlatformZone, p.Number, p.Apex).flags |= nodeFlagApex
-	for _, step := range []func(*blockBuilder, *PlatformPlan) error{renderSerialTXT, out.renderNameServers, renderSPFIncludes, renderDefaultDMARC, renderOperatorRecords} {
+	for _, step := range []func(*blockBuilder, *PlatformPlan) error{
+		renderSerialTXT, out.renderNameServers, renderSPFIncludes, renderDefaultDMARC, renderOperatorRecords,
+	} {
 		if err := step(&b, &p); err != nil {
 			return nil, fmt.Errorf("rendering %s: %w", p.Apex, err)
 		}
@@ -97,7 +99,8 @@ func (p *Platform) renderNameServers(b *blockBuilder, plan *PlatformPlan) error 
 	}
 	for _, s := range plan.Servers {
 		if !isNameServerLabel(s.Label) || p.findNameServer(s.Label) != nil {
-			return fmt.Errorf("name server %s: the label must be unique and of the form ns1, ns2, …", quoteInput(s.Label))
+			return fmt.Errorf("name server %s: the label must be unique and of the form ns1, ns2, …",
+				quoteInput(s.Label))
 		}
 		bn, err := b.addServerAddresses(plan.Apex, s)
 		if err != nil {

@@ -60,7 +60,9 @@ type targetRRsets struct {
 // RenderPool validates and compiles the plan of a pool.
 func RenderPool(p PoolPlan) (*Pool, error) {
 	out := &Pool{number: p.Number, serial: p.Serial}
-	steps := []func(*PoolPlan) error{out.renderSPF, out.renderMX, out.renderTrackingHost, out.renderCAA, out.renderDMARC}
+	steps := []func(*PoolPlan) error{
+		out.renderSPF, out.renderMX, out.renderTrackingHost, out.renderCAA, out.renderDMARC,
+	}
 	for _, step := range steps {
 		if err := step(&p); err != nil {
 			return nil, fmt.Errorf("rendering pool %s: %w", quoteInput(p.ID), err)

@@ -320,7 +320,12 @@ func (q *parsedQuery) parseTSIG(key, record []byte) bool {
 	if len(after) != tailSize+bigEndian16(after[4:]) {
 		return false
 	}
-	q.tsig = tsigFields{keyName: key, algorithm: data[:algorithm], timeAndFudge: rest[:timeAndFudgeSize], originalID: after[:2]}
+	q.tsig = tsigFields{
+		keyName:      key,
+		algorithm:    data[:algorithm],
+		timeAndFudge: rest[:timeAndFudgeSize],
+		originalID:   after[:2],
+	}
 	return true
 }
 

@@ -216,7 +216,8 @@ func checkDigestLength(name string, length int, want map[byte]int, algorithm byt
 func checkDS(data []byte) error {
 	lengths := map[byte]int{1: 20, 2: 32, 4: 48}
 	if lengths[data[3]] == 0 {
-		return fmt.Errorf("unsupported digest type %d: use the child zone's DS record with type 2 (SHA-256) or 4 (SHA-384)", data[3])
+		return fmt.Errorf("unsupported digest type %d: "+
+			"use the child zone's DS record with type 2 (SHA-256) or 4 (SHA-384)", data[3])
 	}
 	return checkDigestLength("a digest of type", len(data)-4, lengths, data[3])
 }
@@ -227,7 +228,8 @@ func checkTLSA(data []byte) error {
 		limit byte
 	}{{"usage", 3}, {"selector", 1}, {"matching type", 2}} {
 		if data[i] > field.limit && data[i] != 255 {
-			return fmt.Errorf("%s %d is not assigned: use 0 to %d (RFC 6698 section 2.1)", field.name, data[i], field.limit)
+			return fmt.Errorf("%s %d is not assigned: use 0 to %d (RFC 6698 section 2.1)",
+				field.name, data[i], field.limit)
 		}
 	}
 	return checkDigestLength("a digest of matching type", len(data)-3, map[byte]int{1: 32, 2: 64}, data[2])
@@ -239,7 +241,8 @@ func checkCAA(data []byte) error {
 	tag := strings.ToLower(string(data[2 : 2+size]))
 	value := string(data[2+size:])
 	if tag == "" || len(tag) > 15 || strings.Trim(tag, "abcdefghijklmnopqrstuvwxyz0123456789") != "" {
-		return fmt.Errorf("tag %s: must be 1 to 15 letters and digits, such as issue, issuewild or iodef (RFC 8659 section 4.1)", quoteInput(tag))
+		return fmt.Errorf("tag %s: must be 1 to 15 letters and digits, such as issue, "+
+			"issuewild or iodef (RFC 8659 section 4.1)", quoteInput(tag))
 	}
 	switch tag {
 	case "issue", "issuewild":
@@ -249,12 +252,14 @@ func checkCAA(data []byte) error {
 			return fmt.Errorf("issuer %s: %w", quoteInput(issuer), err)
 		}
 		if i := strings.IndexFunc(issuer, func(r rune) bool { return !isHostChar(byte(r)) }); i >= 0 {
-			return fmt.Errorf(`issuer %s: must be the domain of one CA, such as "ca.example", or ";" for none (RFC 8659 section 4.2)`, quoteInput(issuer))
+			return fmt.Errorf(`issuer %s: must be the domain of one CA, such as "ca.example", `+
+				`or ";" for none (RFC 8659 section 4.2)`, quoteInput(issuer))
 		}
 	case "iodef":
 		scheme, rest, _ := strings.Cut(value, ":")
 		if !slices.Contains([]string{"mailto", "http", "https"}, strings.ToLower(scheme)) || rest == "" {
-			return fmt.Errorf(`iodef %s: must be a URL, such as "mailto:security@customer.example" (RFC 8659 section 4.4)`, quoteInput(value))
+			return fmt.Errorf(`iodef %s: must be a URL, `+
+				`such as "mailto:security@customer.example" (RFC 8659 section 4.4)`, quoteInput(value))
 		}
 	}
 	return nil

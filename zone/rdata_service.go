@@ -21,7 +21,8 @@ const (
 func checkSVCB(data []byte) error {
 	rest := data[2+nameLength(data[2:]):]
 	if bigEndian16(data) == 0 && len(rest) > 0 {
-		return fmt.Errorf("priority 0 (AliasMode) does not allow parameters (RFC 9460 section 2.4.2): use priority 1, or omit them")
+		return fmt.Errorf("priority 0 (AliasMode) does not allow parameters (RFC 9460 section 2.4.2): " +
+			"use priority 1, or omit them")
 	}
 	values := make(map[int][]byte)
 	for prevKey := -1; len(rest) > 0; {
@@ -49,7 +50,8 @@ func checkSVCB(data []byte) error {
 			return fmt.Errorf("mandatory lists itself, or has duplicate or unordered keys (RFC 9460 section 8)")
 		}
 		if _, ok := values[key]; !ok {
-			return fmt.Errorf("mandatory lists %s, which is missing (RFC 9460 section 8): add it, or delete it from mandatory", svcKeyName(key))
+			return fmt.Errorf("mandatory lists %s, which is missing (RFC 9460 section 8): "+
+				"add it, or delete it from mandatory", svcKeyName(key))
 		}
 		prevKey = key
 	}

@@ -57,7 +57,8 @@ func (b *blockBuilder) addDelegatedDomain(p *Plan) error {
 	case p.Zone.NumLabels() < 2:
 		return fmt.Errorf("the zone %q needs at least two labels", p.Zone)
 	case len(p.Servers) == 0 || len(p.Servers) > maxNameServersPerDelegation:
-		return fmt.Errorf("got %d name servers, but a delegated domain needs 1 to %d", len(p.Servers), maxNameServersPerDelegation)
+		return fmt.Errorf("got %d name servers, but a delegated domain needs 1 to %d",
+			len(p.Servers), maxNameServersPerDelegation)
 	case len(p.Targets.Keys) > 0 || p.Targets.Bounce.Name != "" || p.Targets.Tracking.Name != "":
 		return fmt.Errorf("a delegated domain cannot have CNAME targets other than the DMARC target")
 	}
@@ -70,7 +71,8 @@ func (b *blockBuilder) addDelegatedDomain(p *Plan) error {
 	names := make([]Name, 0, maxNameServersPerDelegation)
 	for _, s := range p.Servers {
 		if s.Name == "" || s.Name.In(p.Zone) || !isNameServerLabel(s.Server) {
-			return fmt.Errorf("server name %q for %q: must be in a platform zone and refer to a name server ns1, ns2, …", s.Name, s.Server)
+			return fmt.Errorf("server name %q for %q: "+
+				"must be in a platform zone and refer to a name server ns1, ns2, …", s.Name, s.Server)
 		}
 		bn := b.addAnchor(anchorCNAMETarget, s.Platform, s.Name)
 		if bn.flags&nodeFlagNameServer != 0 {

@@ -92,7 +92,8 @@ func ParseRRset(owner Name, t Type, ttl uint32, values []string) (RRset, error) 
 		return RRset{}, err
 	}
 	if len(values) > maxRRsetRecords {
-		return RRset{}, fmt.Errorf("reading %s records: %d values exceed the limit of %d", t, len(values), maxRRsetRecords)
+		return RRset{}, fmt.Errorf("reading %s records: %d values exceed the limit of %d",
+			t, len(values), maxRRsetRecords)
 	}
 	for _, v := range values {
 		data, err := parseRDATA(t, v)
@@ -129,9 +130,11 @@ func checkStoredRRset(s RRset) error {
 	case len(s.Data) == 0:
 		return fmt.Errorf("checking %s %s: no values", s.Owner, s.Type)
 	case s.Type == TypeCNAME && len(s.Data) > 1:
-		return fmt.Errorf("checking %s %s: a name can have only one CNAME record (RFC 2181 section 10.1)", s.Owner, s.Type)
+		return fmt.Errorf("checking %s %s: a name can have only one CNAME record (RFC 2181 section 10.1)",
+			s.Owner, s.Type)
 	case len(s.Data) > maxRRsetRecords || size > maxRRsetSize:
-		return fmt.Errorf("checking %s %s: record set is too large (count %d, %d bytes): the limits are %d records and %d bytes", s.Owner, s.Type, len(s.Data), size, maxRRsetRecords, maxRRsetSize)
+		return fmt.Errorf("checking %s %s: record set is too large (count %d, %d bytes): "+
+			"the limits are %d records and %d bytes", s.Owner, s.Type, len(s.Data), size, maxRRsetRecords, maxRRsetSize)
 	case s.TTL < MinTTL || s.TTL > MaxTTL:
 		return fmt.Errorf("checking %s %s: TTL %d, must be %d to %d", s.Owner, s.Type, s.TTL, MinTTL, MaxTTL)
 	}
@@ -212,7 +215,8 @@ func parseAddress(t Type, text string) ([]byte, error) {
 	a, err := netip.ParseAddr(text)
 	switch {
 	case err != nil || a.Zone() != "":
-		return nil, fmt.Errorf("not an IP address: use an address such as %s, or a CNAME record to point to a name", rdataLayouts[t].example)
+		return nil, fmt.Errorf("not an IP address: use an address such as %s, or a CNAME record to point to a name",
+			rdataLayouts[t].example)
 	case t == TypeA && !a.Is4():
 		return nil, fmt.Errorf("this is an IPv6 address: use an AAAA record")
 	case t == TypeAAAA && a.Is4():

@@ -14,7 +14,8 @@ func checkRRsetConflicts(s RRset) error {
 	case TypeMX:
 		for _, d := range s.Data {
 			if len(s.Data) > 1 && string(d[2:]) == string(Root) {
-				return fmt.Errorf("%s MX: a null MX cannot be combined with other MX records (RFC 7505 section 3): delete either 0 . or the other hosts", s.Owner)
+				return fmt.Errorf("%s MX: a null MX cannot be combined with other MX records (RFC 7505 section 3): "+
+					"delete either 0 . or the other hosts", s.Owner)
 			}
 		}
 	case TypeCNAME:
@@ -47,7 +48,8 @@ func checkDuplicateMailPolicies(s RRset) error {
 		return fmt.Errorf("%s TXT: only one SPF record is allowed (RFC 7208 section 4.5): merge them", s.Owner)
 	}
 	if numDMARC > 1 {
-		return fmt.Errorf("%s TXT: receivers ignore multiple DMARC policies at one name (RFC 7489 section 6.6.3): keep only one", s.Owner)
+		return fmt.Errorf("%s TXT: receivers ignore multiple DMARC policies at one name (RFC 7489 section 6.6.3): "+
+			"keep only one", s.Owner)
 	}
 	return nil
 }

@@ -85,8 +85,18 @@ type serverLimits struct {
 }
 
 func defaultLimits() serverLimits {
-	return serverLimits{maxConns: 4096, maxConnsPerPrefix: 64, maxQueriesPerConn: 4096, messageTimeout: 2 * time.Second, evictionGracePeriod: 250 * time.Millisecond, idleTimeout: 10 * time.Second, writeTimeout: 2 * time.Second, udpDrainDuration: udpDrainDuration,
-		transferTimeout: 30 * time.Minute, transferWriteTimeout: 10 * time.Second}
+	return serverLimits{
+		maxConns:             4096,
+		maxConnsPerPrefix:    64,
+		maxQueriesPerConn:    4096,
+		messageTimeout:       2 * time.Second,
+		evictionGracePeriod:  250 * time.Millisecond,
+		idleTimeout:          10 * time.Second,
+		writeTimeout:         2 * time.Second,
+		udpDrainDuration:     udpDrainDuration,
+		transferTimeout:      30 * time.Minute,
+		transferWriteTimeout: 10 * time.Second,
+	}
 }
 
 const activeConnsPerCPU = 2
@@ -165,7 +175,11 @@ func newServer(c ServerConfig, l serverLimits) *Server {
 	s := &Server{
 		config: c, limits: l, closeStarted: make(chan struct{}), activeConnSem: make(chan struct{}, l.maxActiveConns),
 		conns: map[*tcpConn]struct{}{}, connsByPrefix: map[uint64]map[*tcpConn]struct{}{},
-		shared: &responderShared{limiter: newRateLimiter(c.RateLimit), startTime: time.Now(), keepaliveTimeout: uint16(l.idleTimeout / (time.Second / 10))},
+		shared: &responderShared{
+			limiter:          newRateLimiter(c.RateLimit),
+			startTime:        time.Now(),
+			keepaliveTimeout: uint16(l.idleTimeout / (time.Second / 10)),
+		},
 	}
 	s.responders.New = func() any { return s.makeResponder() }
 	s.replyBuffers.New = func() any {

@@ -54,7 +54,12 @@ func (c *RateLimit) Check() error {
 	for _, n := range []struct {
 		key  string
 		rate int
-	}{{"responses_per_second", c.Answers}, {"nxdomains_per_second", c.NXDomains}, {"errors_per_second", c.Errors}, {"total_per_second", c.Total}} {
+	}{
+		{"responses_per_second", c.Answers},
+		{"nxdomains_per_second", c.NXDomains},
+		{"errors_per_second", c.Errors},
+		{"total_per_second", c.Total},
+	} {
 		if n.rate < 0 || n.rate > maxConfigurableRate {
 			return fmt.Errorf("%s: %d is not between 0 and %d", n.key, n.rate, maxConfigurableRate)
 		}

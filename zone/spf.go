@@ -23,7 +23,8 @@ func checkMailTXT(owner Name, text string) error {
 	case !IsSPF(trimmed):
 		return nil
 	case trimmed != text:
-		return fmt.Errorf("receivers ignore an SPF record that does not begin with %s: delete the characters before it", spfVersion)
+		return fmt.Errorf("receivers ignore an SPF record that does not begin with %s: "+
+			"delete the characters before it", spfVersion)
 	}
 	return checkSPFRecord(text, true)
 }
@@ -68,7 +69,8 @@ func checkSPFRecord(text string, strict bool) error {
 		}
 	}
 	if strict && lookups > maxSPFLookups {
-		return fmt.Errorf("SPF record: %d DNS lookups exceed the limit of %d (RFC 7208 section 4.6.4): list addresses with ip4: and ip6: instead", lookups, maxSPFLookups)
+		return fmt.Errorf("SPF record: %d DNS lookups exceed the limit of %d (RFC 7208 section 4.6.4): "+
+			"list addresses with ip4: and ip6: instead", lookups, maxSPFLookups)
 	}
 	return nil
 }
@@ -95,7 +97,8 @@ func analyzeSPFTerm(term string) (needsLookup bool, err error) {
 		case "v":
 			return false, errors.New("duplicate version tag: delete it")
 		case "ip4", "ip6", "include", "a", "mx", "exists", "ptr", "all":
-			return false, errors.New("a mechanism takes a colon, not an equals sign: use " + name + ":" + escapeInput(value))
+			return false, errors.New("a mechanism takes a colon, not an equals sign: use " + name + ":" +
+				escapeInput(value))
 		}
 		return false, checkSPFMacros(value)
 	}
@@ -128,7 +131,8 @@ func analyzeSPFTerm(term string) (needsLookup bool, err error) {
 		}
 		return true, err
 	}
-	return false, errors.New("unknown mechanism, which makes receivers reject the whole record: " + suggestSPFTerm(bare))
+	return false, errors.New("unknown mechanism, which makes receivers reject the whole record: " +
+		suggestSPFTerm(bare))
 }
 
 // suggestSPFTerm returns advice for an unknown SPF term, which is often a bare address or name.

@@ -119,7 +119,9 @@ func queryTypeGroup(t Type) int {
 	return 0
 }
 
-var typeGroupNames = [numQueryTypeGroups]string{"other", "A", "NS", "CNAME", "SOA", "MX", "TXT", "AAAA", "HTTPS", "DS", "ANY", "XFR"}
+var typeGroupNames = [numQueryTypeGroups]string{
+	"other", "A", "NS", "CNAME", "SOA", "MX", "TXT", "AAAA", "HTTPS", "DS", "ANY", "XFR",
+}
 
 var rcodeNames = [numRcodeCounters]string{
 	rcodeSuccess: "NOERROR", rcodeFormErr: "FORMERR", rcodeServFail: "SERVFAIL", rcodeNXDomain: "NXDOMAIN",
@@ -127,7 +129,12 @@ var rcodeNames = [numRcodeCounters]string{
 	rcodeBadCookie: "BADCOOKIE",
 }
 
-var rateLimitNames = [numRateLimitCounters]string{rateClassAnswer: "answer", rateClassNXDomain: "nxdomain", rateClassError: "error", numRateLimitClasses: "total"}
+var rateLimitNames = [numRateLimitCounters]string{
+	rateClassAnswer:     "answer",
+	rateClassNXDomain:   "nxdomain",
+	rateClassError:      "error",
+	numRateLimitClasses: "total",
+}
 
 // Stats returns the server's counters. The maps contain every type group and response code, even
 // those with a count of zero.

@@ -224,7 +224,12 @@ func (s *Server) chooseConnToEvict(set map[*tcpConn]struct{}) (chosen *tcpConn, 
 func (s *Server) connectionStats() ConnectionStats {
 	s.mu.Lock()
 	defer s.mu.Unlock()
-	return ConnectionStats{Open: len(s.conns), Accepted: s.numAcceptedConns, Evicted: s.numEvictedConns, Rejected: s.numRejectedConns}
+	return ConnectionStats{
+		Open:     len(s.conns),
+		Accepted: s.numAcceptedConns,
+		Evicted:  s.numEvictedConns,
+		Rejected: s.numRejectedConns,
+	}
 }
 
 // closeIdleConns closes the connections that are idle or in a zone transfer, which another node can

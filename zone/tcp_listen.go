@@ -102,7 +102,8 @@ func (l *tcpListener) run() {
 			}
 			l.startDrain()
 		default:
-			l.server.config.Logger.Error("accepting DNS connection", "address", l.listener.Addr().String(), "error", err)
+			l.server.config.Logger.Error("accepting DNS connection",
+				"address", l.listener.Addr().String(), "error", err)
 			select {
 			case <-time.After(acceptRetryDelay):
 			case <-l.server.closeStarted:

@@ -305,7 +305,8 @@ func (w *udpWorker) setReplySource(i int) bool {
 // retry. The call never blocks, so it need not involve the scheduler.
 func (w *udpWorker) sendBatch(fd uintptr, n int) {
 	for i := 0; i < n; {
-		sent, _, errno := unix.RawSyscall6(unix.SYS_SENDMMSG, fd, uintptr(unsafe.Pointer(&w.sendHeaders[i])), uintptr(n-i), unix.MSG_DONTWAIT, 0, 0)
+		sent, _, errno := unix.RawSyscall6(unix.SYS_SENDMMSG, fd, uintptr(unsafe.Pointer(&w.sendHeaders[i])),
+			uintptr(n-i), unix.MSG_DONTWAIT, 0, 0)
 		switch {
 		case errno == unix.EINTR:
 		case errno != 0 || sent == 0:

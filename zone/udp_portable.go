@@ -40,7 +40,12 @@ func listenUDP(address netip.AddrPort) (*udpSocket, error) {
 }
 
 func (s *Server) newUDPWorker(socket *udpSocket, address netip.AddrPort) (*udpWorker, error) {
-	return &udpWorker{server: s, socket: socket, responder: s.makeResponder(), counters: s.newCounters("udp", address)}, nil
+	return &udpWorker{
+		server:    s,
+		socket:    socket,
+		responder: s.makeResponder(),
+		counters:  s.newCounters("udp", address),
+	}, nil
 }
 
 // interrupt wakes the worker if it is waiting for a datagram.

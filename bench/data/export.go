@@ -46,7 +46,8 @@ func (g *generator) exportPlatformZone(out *bufio.Writer) error {
 	if !ok {
 		return errors.New("no platform zone")
 	}
-	fmt.Fprintf(out, "%[1]s. %[2]d IN SOA ns1.%[1]s. %[3]s %[4]d 7200 1800 1209600 %[5]d\n", platformApex, zone.TTLSOA, p.SOAContact, p.Serial, zone.TTLNegative)
+	fmt.Fprintf(out, "%[1]s. %[2]d IN SOA ns1.%[1]s. %[3]s %[4]d 7200 1800 1209600 %[5]d\n",
+		platformApex, zone.TTLSOA, p.SOAContact, p.Serial, zone.TTLNegative)
 	for s := range g.st.PlatformConfig().NameServers() {
 		fmt.Fprintf(out, "%[1]s. %[2]d IN NS %[3]s.%[1]s.\n", platformApex, zone.TTLNS, s.Label)
 		for _, a := range s.Addresses {

@@ -35,13 +35,16 @@ type options struct {
 func main() {
 	var o options
 	flag.StringVar(&o.outputDir, "dir", "", "output directory")
-	flag.StringVar(&o.clusterDir, "cluster", "", "directory of a stopped authd dev, whose nodes get the snapshot (default DIR/authd)")
+	flag.StringVar(&o.clusterDir, "cluster", "",
+		"directory of a stopped authd dev, whose nodes get the snapshot (default DIR/authd)")
 	flag.IntVar(&o.numCNAMEDomains, "n", 100_000, "number of domains in CNAME mode")
 	flag.IntVar(&o.numDelegatedDomains, "m", 10_000, "number of delegated zones")
 	flag.IntVar(&o.numQueries, "q", 1_000_000, "number of queries")
 	flag.Uint64Var(&o.seed, "seed", 1, "random seed")
-	flag.BoolVar(&o.skipAuxiliaryFiles, "bare", false, "write only the snapshots and a sample of names (DIR/names), without zone files or queries")
-	flag.StringVar(&o.nodeWithoutDomains, "behind", "", "give this node the state without domains, so that the leader sends it a snapshot")
+	flag.BoolVar(&o.skipAuxiliaryFiles, "bare", false,
+		"write only the snapshots and a sample of names (DIR/names), without zone files or queries")
+	flag.StringVar(&o.nodeWithoutDomains, "behind", "",
+		"give this node the state without domains, so that the leader sends it a snapshot")
 	flag.Parse()
 	if err := generateBenchmarkData(o); err != nil {
 		fmt.Fprintln(os.Stderr, "data:", err)

@@ -28,7 +28,10 @@ func (g *generator) installSnapshots() error {
 	}
 	var members raft.Configuration
 	for _, n := range nodes {
-		members.Servers = append(members.Servers, raft.Server{ID: raft.ServerID(n.id), Address: peer.RaftAddress(n.id, n.addr)})
+		members.Servers = append(members.Servers, raft.Server{
+			ID:      raft.ServerID(n.id),
+			Address: peer.RaftAddress(n.id, n.addr),
+		})
 	}
 	for _, n := range nodes {
 		dir := filepath.Join(g.clusterDir, n.id)

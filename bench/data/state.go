@@ -74,24 +74,45 @@ func (g *generator) bootstrap(token []byte) error {
 	hash := sha256.Sum256(token)
 	commands := []state.Command{
 		state.SetSettings{Settings: state.Settings{ClusterID: "bench", VerificationDisabled: true}},
-		accounts.AddAccessToken{Token: accounts.AccessToken{ID: "bench", Hash: hash, Role: accounts.RoleAdmin, CreatedAt: g.now}},
+		accounts.AddAccessToken{Token: accounts.AccessToken{
+			ID:        "bench",
+			Hash:      hash,
+			Role:      accounts.RoleAdmin,
+			CreatedAt: g.now,
+		}},
 		platform.PutZone{Apex: mustParseName(platformApex), Contact: mustParseName("hostmaster." + platformApex)},
-		platform.PutNameServer{Label: "ns1", Addresses: []netip.Addr{netip.MustParseAddr("198.51.100.1"), netip.MustParseAddr("2001:db8::1")}},
-		platform.PutNameServer{Label: "ns2", Addresses: []netip.Addr{netip.MustParseAddr("198.51.100.2"), netip.MustParseAddr("2001:db8::2")}},
+		platform.PutNameServer{
+			Label:     "ns1",
+			Addresses: []netip.Addr{netip.MustParseAddr("198.51.100.1"), netip.MustParseAddr("2001:db8::1")},
+		},
+		platform.PutNameServer{
+			Label:     "ns2",
+			Addresses: []netip.Addr{netip.MustParseAddr("198.51.100.2"), netip.MustParseAddr("2001:db8::2")},
+		},
 	}
 	for i, host := range []string{"mx1", "mx2"} {
-		set, err := zone.ParseRRset(mustParseName(host+"."+platformApex), zone.TypeA, 3600, []string{fmt.Sprintf("198.51.100.%d", 11+i)})
+		set, err := zone.ParseRRset(mustParseName(host+"."+platformApex), zone.TypeA, 3600,
+			[]string{fmt.Sprintf("198.51.100.%d", 11+i)})
 		if err != nil {
 			return err
 		}
-		commands = append(commands, state.SetRecords{PlatformApex: mustParseName(platformApex), RRsets: []zone.RRset{set}})
+		commands = append(commands, state.SetRecords{
+			PlatformApex: mustParseName(platformApex),
+			RRsets:       []zone.RRset{set},
+		})
 	}
 	for i := range numPools {
 		commands = append(commands, platform.PutPool{ID: poolID(i), Spec: platform.PoolSpec{
 			SPF: []string{fmt.Sprintf("ip4:198.51.100.%d/28", i*16)}, SPFAll: "~all",
-			MX:                []zone.MX{{Preference: 10, Host: mustParseName("mx1." + platformApex)}, {Preference: 20, Host: mustParseName("mx2." + platformApex)}},
-			TrackingAddresses: []netip.Addr{netip.AddrFrom4([4]byte{203, 0, 113, byte(i)}), netip.MustParseAddr(fmt.Sprintf("2001:db8:113::%x", i+1))},
-			RotationPolicy:    keys.DefaultPolicy(),
+			MX: []zone.MX{
+				{Preference: 10, Host: mustParseName("mx1." + platformApex)},
+				{Preference: 20, Host: mustParseName("mx2." + platformApex)},
+			},
+			TrackingAddresses: []netip.Addr{
+				netip.AddrFrom4([4]byte{203, 0, 113, byte(i)}),
+				netip.MustParseAddr(fmt.Sprintf("2001:db8:113::%x", i+1)),
+			},
+			RotationPolicy: keys.DefaultPolicy(),
 		}})
 	}
 	for i := range numTenants {
@@ -151,7 +172,8 @@ func (g *generator) addDomains() error {
 			return err
 		}
 		g.now++
-		if err := g.apply([]state.Command{state.RecordWatermarks{Servers: keys.Never, Signers: keys.Never}}); err != nil {
+		err := g.apply([]state.Command{state.RecordWatermarks{Servers: keys.Never, Signers: keys.Never}})
+		if err != nil {
 			return err
 		}
 		g.now += simulatedSeconds/int64(len(passes)) - 1

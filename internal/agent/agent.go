@@ -136,7 +136,9 @@ func newAgent(c *config, logger *slog.Logger) (*agent, error) {
 	a.handler = &vaultHandler{store: a.store, mailServerTokenHash: token, writers: a.writers}
 	if len(c.Milter.Listen) > 0 {
 		if slices.ContainsFunc(c.Nodes, func(node string) bool { return strings.HasPrefix(node, "unix:") }) {
-			logger.Warn("the milter uses a node's admin socket, so a flaw in the milter would expose the whole cluster. Run it as its own user, with an https address in nodes and a signer token")
+			logger.Warn("the milter uses a node's admin socket, " +
+				"so a flaw in the milter would expose the whole cluster. " +
+				"Run it as its own user, with an https address in nodes and a signer token")
 		}
 		a.handler.milterFilter = &mailFilter{store: a.store, trustedLogins: c.Milter.TrustedLogins, logger: logger}
 		a.handler.milterFilter.trustedNetworks, err = c.Milter.parseNetworks()
@@ -174,8 +176,11 @@ func (a *agent) serve(ctx context.Context, c *config) error {
 	g, ctx := errgroup.WithContext(ctx)
 	g.Go(func() error {
 		server := &http.Server{
-			Handler: a.handler, ReadHeaderTimeout: readHeaderTimeout, IdleTimeout: httpIdleTimeout, MaxHeaderBytes: maxHTTPHeaderBytes,
-			ErrorLog: slog.NewLogLogger(a.logger.Handler(), slog.LevelWarn),
+			Handler:           a.handler,
+			ReadHeaderTimeout: readHeaderTimeout,
+			IdleTimeout:       httpIdleTimeout,
+			MaxHeaderBytes:    maxHTTPHeaderBytes,
+			ErrorLog:          slog.NewLogLogger(a.logger.Handler(), slog.LevelWarn),
 		}
 		return listenAndServe(ctx, server, c.Listen, func(l net.Listener) net.Listener {
 			a.logger.Info("serving keys", "address", l.Addr().String())

@@ -188,7 +188,8 @@ func (c *diskCache) logWriteResult(err error) {
 		return
 	}
 	if err != nil {
-		c.logger.Error("writing the cache failed: if the agent restarts while no node is reachable, it will have no keys", "error", err)
+		c.logger.Error("writing the cache failed: "+
+			"if the agent restarts while no node is reachable, it will have no keys", "error", err)
 		return
 	}
 	c.logger.Info("cache writes succeed again")
@@ -203,7 +204,8 @@ func loadOrCreateKey(path string) ([]byte, error) {
 	if err == nil {
 		key, err := hex.DecodeString(strings.TrimSpace(string(text)))
 		if err != nil || len(key) != cacheKeySize {
-			return nil, fmt.Errorf("%s must have %d hexadecimal digits and nothing else; delete it, and a new one is created at the next start", path, 2*cacheKeySize)
+			return nil, fmt.Errorf("%s must have %d hexadecimal digits and nothing else; "+
+				"delete it, and a new one is created at the next start", path, 2*cacheKeySize)
 		}
 		return key, nil
 	}

@@ -149,7 +149,9 @@ const maxDomainsShown = 20
 // probeNodes lists the token's domains at every node and writes a line for each node that answers.
 // It returns the last list and a problem for each node that failed. The error is for other
 // failures.
-func probeNodes(ctx context.Context, cfg api.ClientConfig, logger *slog.Logger, w io.Writer) (domains []api.FromDomainKeys, problems []Problem, err error) {
+func probeNodes(
+	ctx context.Context, cfg api.ClientConfig, logger *slog.Logger, w io.Writer,
+) (domains []api.FromDomainKeys, problems []Problem, err error) {
 	nodes, err := newFailoverClient(cfg, logger)
 	if err != nil {
 		return nil, nil, err
@@ -164,7 +166,8 @@ func probeNodes(ctx context.Context, cfg api.ClientConfig, logger *slog.Logger, 
 		}
 		domains = items
 		took := time.Since(start).Round(time.Millisecond)
-		_, err = fmt.Fprintf(w, "%s responded in %s: %s\n", n.address, took, i18n.FormatCount(len(items), "From: domain"))
+		_, err = fmt.Fprintf(w, "%s responded in %s: %s\n", n.address, took,
+			i18n.FormatCount(len(items), "From: domain"))
 		if err != nil {
 			return domains, problems, err
 		}

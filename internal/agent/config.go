@@ -87,7 +87,8 @@ func (c *config) validate() error {
 		c.CacheTTL = tomlfile.Duration(defaultMaxAge)
 	}
 	if len(c.Listen)+len(c.Milter.Listen)+len(c.Outputs) == 0 {
-		return fmt.Errorf("listen: missing: set an address for the mail server, such as 127.0.0.1:8200, or add a [milter] or [[output]] section")
+		return fmt.Errorf("listen: missing: set an address for the mail server, such as 127.0.0.1:8200, " +
+			"or add a [milter] or [[output]] section")
 	}
 	dirs := map[string]bool{}
 	names := map[string]bool{}
@@ -100,15 +101,18 @@ func (c *config) validate() error {
 			return fmt.Errorf("output: dir: %s is used twice", o.Dir)
 		}
 		if names[o.SignerName] {
-			return fmt.Errorf("output: signer_name: %s is used twice: each mail server needs a unique name", o.SignerName)
+			return fmt.Errorf("output: signer_name: %s is used twice: each mail server needs a unique name",
+				o.SignerName)
 		}
 		dirs[o.Dir], names[o.SignerName] = true, true
 	}
 	if c.CacheDir != "" && c.CacheKeyFile == "" {
-		return fmt.Errorf("cache_key_file: missing: the cache is encrypted, so it needs a key file. Use a path that is not on the same disk, such as /run/authd-dns-agent/cache.key")
+		return fmt.Errorf("cache_key_file: missing: the cache is encrypted, so it needs a key file. " +
+			"Use a path that is not on the same disk, such as /run/authd-dns-agent/cache.key")
 	}
 	if c.CacheDir != "" && filepath.Dir(c.CacheKeyFile) == filepath.Clean(c.CacheDir) {
-		return fmt.Errorf("cache_key_file: the file is in cache_dir, so anyone who copies the cache has its key too. Use a path that is not on the same disk, such as /run/authd-dns-agent/cache.key")
+		return fmt.Errorf("cache_key_file: the file is in cache_dir, so anyone who copies the cache has its key too. " +
+			"Use a path that is not on the same disk, such as /run/authd-dns-agent/cache.key")
 	}
 	return nil
 }
@@ -127,7 +131,8 @@ func validateLocalListenAddress(address, example, risk string) error {
 		return fmt.Errorf("%q is not an address such as %s or unix:/run/authd-dns-agent/keys.sock", address, example)
 	}
 	if !addrPort.Addr().IsLoopback() {
-		return fmt.Errorf("%s can be reached from other machines, and %s: use a loopback address such as %s, and run an agent on each mail server", address, risk, example)
+		return fmt.Errorf("%s can be reached from other machines, and %s: "+
+			"use a loopback address such as %s, and run an agent on each mail server", address, risk, example)
 	}
 	return nil
 }
@@ -142,7 +147,8 @@ func (c *config) nodeClientConfig() (api.ClientConfig, error) {
 			return client, err
 		}
 	} else if slices.ContainsFunc(c.Nodes, isRemote) {
-		return client, errors.New("token_file: missing: set a file that contains a token; create one with authd token add --role signer --save FILE")
+		return client, errors.New("token_file: missing: set a file that contains a token; " +
+			"create one with authd token add --role signer --save FILE")
 	}
 	if c.CAFile != "" {
 		if client.RootCAsPEM, err = os.ReadFile(c.CAFile); err != nil {
@@ -215,7 +221,8 @@ func readToken(path string) (string, error) {
 		return "", fmt.Errorf("token_file: %w", err)
 	}
 	if !strings.HasPrefix(token, "authd_") || strings.ContainsAny(token, " \t\r\n") {
-		return "", fmt.Errorf("token_file: %s must contain one token and nothing else: create it with authd token add --role signer --save FILE", path)
+		return "", fmt.Errorf("token_file: %s must contain one token and nothing else: "+
+			"create it with authd token add --role signer --save FILE", path)
 	}
 	return token, nil
 }

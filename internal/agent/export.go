@@ -29,7 +29,8 @@ func Export(ctx context.Context, cfg api.ClientConfig, dir string) (domains int,
 		return 0, err
 	}
 	if len(f.state.DomainsMissingKeys) > 0 {
-		return 0, fmt.Errorf("could not fetch the keys of %s: try again", i18n.FormatCount(len(f.state.DomainsMissingKeys), "domain"))
+		return 0, fmt.Errorf("could not fetch the keys of %s: try again",
+			i18n.FormatCount(len(f.state.DomainsMissingKeys), "domain"))
 	}
 	for _, from := range f.state.TableDomains {
 		if len(from.Selectors) > 0 {

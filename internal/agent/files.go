@@ -249,7 +249,9 @@ func (f *fileWriter) applyChanges(ctx context.Context, page api.SigningChanges) 
 
 // updateFiles writes the keys of the changed domains and the tables, and makes the mail server
 // reload.
-func (f *fileWriter) updateFiles(ctx context.Context, next *outputDirState, changed map[string]api.FromDomainKeys) error {
+func (f *fileWriter) updateFiles(
+	ctx context.Context, next *outputDirState, changed map[string]api.FromDomainKeys,
+) error {
 	missing, err := f.writeKeys(ctx, changed, next.ChecksumByKeyFile)
 	if err != nil {
 		return err

@@ -108,10 +108,12 @@ func (f *fileWriter) verifyIfDue(next *outputDirState) bool {
 		next.TableDomains[from] = missingKeyEntry(from)
 	}
 	if len(damaged) > 0 {
-		f.logger.Warn("key files were modified or deleted: writing them again", "directory", f.Dir, "domains", len(damaged))
+		f.logger.Warn("key files were modified or deleted: writing them again",
+			"directory", f.Dir, "domains", len(damaged))
 	}
 	if numExpired > 0 {
-		f.logger.Error("keys expired because no node confirmed them: their mail is deferred", "directory", f.Dir, "domains", numExpired)
+		f.logger.Error("keys expired because no node confirmed them: their mail is deferred",
+			"directory", f.Dir, "domains", numExpired)
 	}
 	return true
 }

@@ -51,7 +51,8 @@ func (c *milterConfig) parseNetworks() (prefixes []netip.Prefix, err error) {
 			return nil, fmt.Errorf("trusted_networks: %q is not a network such as 192.0.2.0/24", text)
 		}
 		if network.Bits() == 0 {
-			return nil, fmt.Errorf("trusted_networks: %s is the whole Internet, so anyone's mail would be signed: list only the networks of your applications", text)
+			return nil, fmt.Errorf("trusted_networks: %s is the whole Internet, so anyone's mail would be signed: "+
+				"list only the networks of your applications", text)
 		}
 		prefixes = append(prefixes, network)
 	}
@@ -93,7 +94,10 @@ func (f *mailFilter) newServer() *milter.Server {
 
 // negotiateMilterOptions accepts whichever protocol options the mail server offers. The library's
 // default would reject old mail servers that lack some of them.
-func negotiateMilterOptions(version, maxVersion uint32, offeredActions, wantedActions milter.OptAction, offeredProtocol, wantedProtocol milter.OptProtocol, size milter.DataSize) (uint32, milter.OptAction, milter.OptProtocol, milter.DataSize, error) {
+func negotiateMilterOptions(
+	version, maxVersion uint32, offeredActions, wantedActions milter.OptAction,
+	offeredProtocol, wantedProtocol milter.OptProtocol, size milter.DataSize,
+) (uint32, milter.OptAction, milter.OptProtocol, milter.DataSize, error) {
 	if offeredActions&wantedActions != wantedActions {
 		return 0, 0, 0, 0, errors.New("the mail server does not allow milters to add and change header fields")
 	}
@@ -101,7 +105,12 @@ func negotiateMilterOptions(version, maxVersion uint32, offeredActions, wantedAc
 }
 
 func (f *mailFilter) wrapListener(l net.Listener) net.Listener {
-	return &validatingMilterListener{Listener: netutil.LimitListener(l, maxMilterConns), midMessageTimeout: milterMidMessageTimeout, idleTimeout: milterIdleTimeout, logger: f.logger}
+	return &validatingMilterListener{
+		Listener:          netutil.LimitListener(l, maxMilterConns),
+		midMessageTimeout: milterMidMessageTimeout,
+		idleTimeout:       milterIdleTimeout,
+		logger:            f.logger,
+	}
 }
 
 // checkTokenNeedsNoTenant returns an error if the agent's token requires each request to name a
@@ -143,11 +152,14 @@ func (f *mailFilter) keysFor(q keyQuery) ([]dkimKey, *smtpRejection) {
 	from := q.FromDomain
 	set, _, err := f.store.get(context.Background(), q)
 	if err == nil && !set.hasKeys && set.imported {
-		f.logger.Warn("mail is deferred: the domain's key was imported, and the agent's token is restricted. Rotate the key, or use a token that is not restricted to a tenant or to pools", "from", from)
-		return nil, &smtpRejection{"4.7.0 This server may not use the imported DKIM key of " + from + ". Try again later."}
+		f.logger.Warn("mail is deferred: the domain's key was imported, and the agent's token is restricted. "+
+			"Rotate the key, or use a token that is not restricted to a tenant or to pools", "from", from)
+		return nil, &smtpRejection{"4.7.0 This server may not use the imported DKIM key of " + from +
+			". Try again later."}
 	}
 	if err == nil && !set.hasKeys {
-		return nil, &smtpRejection{"4.7.0 " + from + " cannot send yet, because its DNS records are new or missing. Try again later."}
+		return nil, &smtpRejection{"4.7.0 " + from + " cannot send yet, because its DNS records are new or missing. " +
+			"Try again later."}
 	}
 	if err == nil {
 		keys, err := set.dkimKeys()
@@ -229,7 +241,8 @@ func (f *mailFilter) isTrustedClient(host, address string, m milter.Macros) bool
 			return true
 		}
 	}
-	return ip.IsLoopback() || slices.ContainsFunc(f.trustedNetworks, func(n netip.Prefix) bool { return n.Contains(ip) })
+	hasClient := func(n netip.Prefix) bool { return n.Contains(ip) }
+	return ip.IsLoopback() || slices.ContainsFunc(f.trustedNetworks, hasClient)
 }
 
 func (s *milterSession) MailFrom(address, _ string, m milter.Modifier) (*milter.Response, error) {

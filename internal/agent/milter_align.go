@@ -28,14 +28,17 @@ type tenantSender struct {
 
 // keysForTenantMessage returns the keys for a message from a tenant's login, or the reason to
 // reject it. It returns neither if no tenant has a domain that aligns with the message.
-func (f *mailFilter) keysForTenantMessage(login string, header *mailHeader, reversePath string) ([]dkimKey, *smtpRejection) {
+func (f *mailFilter) keysForTenantMessage(
+	login string, header *mailHeader, reversePath string,
+) ([]dkimKey, *smtpRejection) {
 	localPart, from, rejection := header.tenantAuthor()
 	if rejection != nil {
 		return nil, rejection
 	}
 	mailFrom, ok := envelopeDomain(reversePath)
 	if !ok {
-		return nil, &smtpRejection{"5.1.7 MAIL FROM must be empty, or a plain address such as bounces@customer.example. Write an international domain in its xn-- form."}
+		return nil, &smtpRejection{"5.1.7 MAIL FROM must be empty, " +
+			"or a plain address such as bounces@customer.example. Write an international domain in its xn-- form."}
 	}
 	m := tenantSender{tenant: login, fromDomain: from, envelopeDomain: mailFrom}
 	if len(login) > maxLoginLength {
@@ -49,14 +52,16 @@ func (f *mailFilter) keysForTenantMessage(login string, header *mailHeader, reve
 	case api.AlignmentOwnDomain:
 		keys, rejection := f.keysFor(keyQuery{Tenant: m.tenant, FromDomain: from})
 		if rejection == nil && len(keys) == 0 {
-			f.logger.Warn("mail is rejected: the agent's token cannot fetch a key for the tenant's domain", "login", m.tenant, "from", from)
+			f.logger.Warn("mail is rejected: the agent's token cannot fetch a key for the tenant's domain",
+				"login", m.tenant, "from", from)
 			rejection = &smtpRejection{"5.7.1 This mail server cannot sign for " + from + "."}
 		}
 		return keys, rejection
 	case api.AlignmentFallbackAddress:
 		keys, rejection := f.keysFor(keyQuery{FromDomain: from})
 		if rejection == nil && len(keys) == 0 {
-			f.logger.Warn("mail is deferred: the agent's token cannot fetch the key of the fallback address", "login", m.tenant, "from", from)
+			f.logger.Warn("mail is deferred: the agent's token cannot fetch the key of the fallback address",
+				"login", m.tenant, "from", from)
 			rejection = &smtpRejection{"4.7.0 This mail server cannot sign for " + from + ". Try again later."}
 		}
 		return keys, rejection
@@ -64,12 +69,14 @@ func (f *mailFilter) keysForTenantMessage(login string, header *mailHeader, reve
 		foreignDomain = mailFrom
 		fallthrough
 	case api.AlignmentForeignFrom:
-		f.logger.Warn("mail is rejected: the login is not an active tenant that owns the domain. If the login belongs to your own application, add it to trusted_logins in [milter]",
+		f.logger.Warn("mail is rejected: the login is not an active tenant that owns the domain. "+
+			"If the login belongs to your own application, add it to trusted_logins in [milter]",
 			"login", m.tenant, "domain", foreignDomain)
 		return nil, &smtpRejection{"5.7.1 Your login may not send as " + foreignDomain + "."}
 	}
 	f.numDeferredUnavailable.Add(1)
-	f.logger.Warn("mail is deferred: cannot check whether the login may use the domain", "login", m.tenant, "from", from, "error", err)
+	f.logger.Warn("mail is deferred: cannot check whether the login may use the domain",
+		"login", m.tenant, "from", from, "error", err)
 	return nil, &smtpRejection{"4.7.0 The sender cannot be checked now. Try again later."}
 }
 

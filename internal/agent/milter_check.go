@@ -24,7 +24,8 @@ func (c *milterConfig) checkSigning(w io.Writer, domains []api.FromDomainKeys) (
 			break
 		}
 		keys, signErr := signTestMessage(address, domains[i].From)
-		result := fmt.Sprintf("%s signed a test message from %s with %s", address, domains[i].From, strings.Join(keys, " "))
+		result := fmt.Sprintf("%s signed a test message from %s with %s",
+			address, domains[i].From, strings.Join(keys, " "))
 		switch {
 		case errors.Is(signErr, syscall.ECONNREFUSED) || errors.Is(signErr, fs.ErrNotExist):
 			result = address + " will sign mail once the agent is running"

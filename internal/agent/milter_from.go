@@ -25,8 +25,10 @@ const (
 )
 
 var (
-	displayNamePattern = regexp.MustCompile(`^(?:` + displayNameCharExpr + `|` + quotedDisplayNameExpr + `|\(` + displayNameCharExpr + `*\))*$`)
-	addressPattern     = regexp.MustCompile(`^` + localPartAtomExpr + `(?:\.` + localPartAtomExpr + `)*@` + domainLabelExpr + `(?:\.` + domainLabelExpr + `)*$`)
+	displayNamePattern = regexp.MustCompile(`^(?:` + displayNameCharExpr + `|` + quotedDisplayNameExpr + `|\(` +
+		displayNameCharExpr + `*\))*$`)
+	addressPattern = regexp.MustCompile(`^` + localPartAtomExpr + `(?:\.` + localPartAtomExpr + `)*@` +
+		domainLabelExpr + `(?:\.` + domainLabelExpr + `)*$`)
 	encodedWordPattern = regexp.MustCompile(`=\?[\w*-]+\?[BbQq]\?[^?"\\<>() \t]*\?=`)
 )
 
@@ -43,7 +45,8 @@ func (h *mailHeader) tenantAuthor() (localPart, domain string, rejection *smtpRe
 	}
 	localPart, domain, ok := parseMailbox(from)
 	if !ok {
-		return "", "", &smtpRejection{`5.6.0 From: must be one plain address with an optional name, such as "Doe, Jane" <jane@customer.example>. ` +
+		return "", "", &smtpRejection{`5.6.0 From: must be one plain address with an optional name, ` +
+			`such as "Doe, Jane" <jane@customer.example>. ` +
 			"Quote a name that has punctuation, and put no second address in it."}
 	}
 	return localPart, domain, nil

@@ -51,8 +51,9 @@ const (
 var signedFields = [...]string{
 	"From", "Reply-To", "Subject", "To", "Cc", "Content-Type",
 
-	"Date", "Message-ID", "Sender", "In-Reply-To", "References", "MIME-Version", "Content-Transfer-Encoding", "Feedback-ID",
-	"List-ID", "List-Help", "List-Unsubscribe", "List-Unsubscribe-Post", "List-Subscribe", "List-Post", "List-Owner", "List-Archive",
+	"Date", "Message-ID", "Sender", "In-Reply-To", "References", "MIME-Version", "Content-Transfer-Encoding",
+	"Feedback-ID", "List-ID", "List-Help", "List-Unsubscribe", "List-Unsubscribe-Post", "List-Subscribe",
+	"List-Post", "List-Owner", "List-Archive",
 	"Resent-Date", "Resent-From", "Resent-To", "Resent-Cc", "CFBL-Address", "CFBL-Feedback-ID",
 }
 
@@ -106,7 +107,9 @@ func (h *mailHeader) signedFieldNames() (names []string) {
 
 // lenientAddressParser parses From: fields as they occur in practice, with display names in any
 // character set.
-var lenientAddressParser = mail.AddressParser{WordDecoder: &mime.WordDecoder{CharsetReader: func(_ string, in io.Reader) (io.Reader, error) { return in, nil }}}
+var lenientAddressParser = mail.AddressParser{WordDecoder: &mime.WordDecoder{
+	CharsetReader: func(_ string, in io.Reader) (io.Reader, error) { return in, nil },
+}}
 
 const badFromFieldReply = "5.6.0 The message must have one From: field, with an address such as news@customer.example."
 
@@ -165,7 +168,8 @@ func parseFromWithUnquotedName(from string) (addrs []*mail.Address, err error) {
 	if err != nil {
 		return nil, err
 	}
-	for _, word := range strings.FieldsFunc(name, func(r rune) bool { return strings.ContainsRune(" \t\"'(),:;[]\\=?", r) }) {
+	isSeparator := func(r rune) bool { return strings.ContainsRune(" \t\"'(),:;[]\\=?", r) }
+	for _, word := range strings.FieldsFunc(name, isSeparator) {
 		if strings.Contains(word, "@") {
 			addrs = append(addrs, &mail.Address{Address: word})
 		}

@@ -44,7 +44,12 @@ func (l *validatingMilterListener) Accept() (net.Conn, error) {
 	if err != nil {
 		return nil, err
 	}
-	return &validatingMilterConn{Conn: c, listener: l, in: bufio.NewReaderSize(c, maxSMTPCommandPacketBytes), inMessage: true}, nil
+	return &validatingMilterConn{
+		Conn:      c,
+		listener:  l,
+		in:        bufio.NewReaderSize(c, maxSMTPCommandPacketBytes),
+		inMessage: true,
+	}, nil
 }
 
 type validatingMilterConn struct {
@@ -104,7 +109,8 @@ func (c *validatingMilterConn) awaitPacket() error {
 	}
 	command := rune(head[lengthPrefixBytes])
 	c.unreadPacketBytes = lengthPrefixBytes + int(size)
-	c.inMessage = !strings.ContainsRune("CHMRTEA", command) // after these commands, the mail server waits for its client
+	// After these commands, the mail server waits for its client.
+	c.inMessage = !strings.ContainsRune("CHMRTEA", command)
 	if !strings.ContainsRune("CMR", command) {
 		return nil
 	}

@@ -88,7 +88,10 @@ func (s *messageSigner) start() {
 	for _, k := range s.keys {
 		sig := &pendingSignature{}
 		sig.Signer, sig.err = dkim.NewSigner(&dkim.SignOptions{
-			Domain: k.domain, Selector: k.selector, Signer: &abortableSigner{k.private, &s.aborted}, HeaderKeys: s.fieldNames,
+			Domain:                 k.domain,
+			Selector:               k.selector,
+			Signer:                 &abortableSigner{k.private, &s.aborted},
+			HeaderKeys:             s.fieldNames,
 			HeaderCanonicalization: dkim.CanonicalizationRelaxed, BodyCanonicalization: dkim.CanonicalizationRelaxed,
 		})
 		s.signatures = append(s.signatures, sig)

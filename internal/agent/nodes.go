@@ -134,7 +134,9 @@ func (n *failoverClient) SignDigest(ctx context.Context, in api.SignRequest) (ou
 }
 
 // CheckAlignment calls [api.Client.CheckAlignment].
-func (n *failoverClient) CheckAlignment(ctx context.Context, tenant, from, mailFrom string) (out api.AlignmentResponse, err error) {
+func (n *failoverClient) CheckAlignment(
+	ctx context.Context, tenant, from, mailFrom string,
+) (out api.AlignmentResponse, err error) {
 	err = n.try(ctx, requestTimeout, func(ctx context.Context, c *api.Client) error {
 		out, err = c.CheckAlignment(ctx, tenant, from, mailFrom)
 		return err
@@ -241,4 +243,6 @@ func (n *failoverClient) FollowChanges(ctx context.Context, after string, logger
 
 // errTokenRequiresTenant means that the token needs a tenant with each request. It cannot be used
 // where a key is selected by the From: domain alone, as it is by key files and the milter.
-var errTokenRequiresTenant = errors.New("the token does not identify the sending tenant, and key files and the milter protocol cannot either: create one with authd token add --role signer --enforces-from, or with --tenant for a single tenant")
+var errTokenRequiresTenant = errors.New("the token does not identify the sending tenant, " +
+	"and key files and the milter protocol cannot either: " +
+	"create one with authd token add --role signer --enforces-from, or with --tenant for a single tenant")

@@ -41,10 +41,12 @@ func (o *outputConfig) validate() error {
 		o.SignerName = host
 	}
 	if !isSafeFileName(o.SignerName) {
-		return fmt.Errorf("signer_name: %q may contain only letters, digits, dots, hyphens and underscores", o.SignerName)
+		return fmt.Errorf("signer_name: %q may contain only letters, digits, dots, hyphens and underscores",
+			o.SignerName)
 	}
 	if len(o.ReloadCommand) > 0 && !filepath.IsAbs(o.ReloadCommand[0]) {
-		return fmt.Errorf("reload_command: %q must be a program's absolute path, such as /usr/bin/systemctl, with each argument as a separate string", o.ReloadCommand[0])
+		return fmt.Errorf("reload_command: %q must be a program's absolute path, such as /usr/bin/systemctl, "+
+			"with each argument as a separate string", o.ReloadCommand[0])
 	}
 	_, err := o.fileMode()
 	return err
@@ -59,7 +61,8 @@ func (o *outputConfig) fileMode() (fs.FileMode, error) {
 		return 0, fmt.Errorf("mode: %q is not a mode such as 0600 or 0640", o.Mode)
 	}
 	if mode&0o007 != 0 {
-		return 0, fmt.Errorf("mode: %s lets all users on this machine access the private keys: use 0600 or 0640", o.Mode)
+		return 0, fmt.Errorf("mode: %s lets all users on this machine access the private keys: use 0600 or 0640",
+			o.Mode)
 	}
 	return fs.FileMode(mode), nil
 }

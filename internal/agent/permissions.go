@@ -89,7 +89,8 @@ func (o *outputConfig) checkOpenDKIMTablePaths(config map[string]string) (errs [
 			path, ok = got, strings.HasPrefix(got, "/")
 		}
 		if !ok || !sameFile(path, filepath.Join(o.Dir, t.name)) {
-			errs = append(errs, fmt.Errorf("%s has %q as %s: change it to %s %s", openDKIMConfigPath, got, t.name, t.name, want))
+			errs = append(errs,
+				fmt.Errorf("%s has %q as %s: change it to %s %s", openDKIMConfigPath, got, t.name, t.name, want))
 		}
 	}
 	return errs
@@ -186,17 +187,20 @@ func (u mailServerUser) checkAccess(path string, info fs.FileInfo) error {
 		mode >>= 3
 	}
 	if mode&need == 0 {
-		return fmt.Errorf("%s: the mail server's user %s cannot %s it: run the agent as this user, or set owner or group", path, u.name, verb)
+		return fmt.Errorf("%s: the mail server's user %s cannot %s it: "+
+			"run the agent as this user, or set owner or group", path, u.name, verb)
 	}
 	if !u.requiresSafeKeys {
 		return nil
 	}
 	if err := checkNoOtherWriters(info, u.uid); err != nil {
-		return fmt.Errorf("%s: %w, so OpenDKIM rejects keys below it: fix the permissions, or use a different dir", path, err)
+		return fmt.Errorf("%s: %w, so OpenDKIM rejects keys below it: fix the permissions, or use a different dir",
+			path, err)
 	}
 	othersCanRead := info.Mode()&0o004 != 0 || info.Mode()&0o040 != 0 && !isPrivateGroup(int(stat.Gid), u.uid)
 	if info.Mode().IsRegular() && othersCanRead {
-		return fmt.Errorf("%s: other users can read it, so OpenDKIM rejects this key: set mode to 0600, and owner to the mail server's user", path)
+		return fmt.Errorf("%s: other users can read it, so OpenDKIM rejects this key: "+
+			"set mode to 0600, and owner to the mail server's user", path)
 	}
 	return nil
 }

@@ -54,8 +54,15 @@ const (
 
 func newKeyPrefetcher(n *failoverClient, c *diskCache, logger *slog.Logger) (*keyPrefetcher, error) {
 	p := &keyPrefetcher{
-		nodes: n, cache: c, logger: logger, now: time.Now, sets: map[keyQuery]*keySet{}, pendingFingerprints: map[keyQuery]string{}, suspendedDomains: map[keyQuery]bool{}, capacity: fairqueue.NewSemaphore(maxKeySets),
-		wake: make(chan struct{}, 1),
+		nodes:               n,
+		cache:               c,
+		logger:              logger,
+		now:                 time.Now,
+		sets:                map[keyQuery]*keySet{},
+		pendingFingerprints: map[keyQuery]string{},
+		suspendedDomains:    map[keyQuery]bool{},
+		capacity:            fairqueue.NewSemaphore(maxKeySets),
+		wake:                make(chan struct{}, 1),
 	}
 	cached, err := c.load()
 	for _, set := range cached {

@@ -92,10 +92,12 @@ func (h *vaultHandler) ServeHTTP(w http.ResponseWriter, r *http.Request) {
 		h.serveMetrics(w)
 		return
 	case !h.isAuthorized(r):
-		vault.WriteErrors(w, http.StatusForbidden, "permission denied: send the header X-Vault-Token with the contents of the agent's client_token_file, or with any value if none is configured")
+		vault.WriteErrors(w, http.StatusForbidden, "permission denied: send the header X-Vault-Token with the "+
+			"contents of the agent's client_token_file, or with any value if none is configured")
 		return
 	case r.Method != http.MethodGet && r.Method != http.MethodHead:
-		vault.WriteErrors(w, http.StatusMethodNotAllowed, "unsupported operation: the agent supports only GET and HEAD; send other requests to a node")
+		vault.WriteErrors(w, http.StatusMethodNotAllowed,
+			"unsupported operation: the agent supports only GET and HEAD; send other requests to a node")
 		return
 	}
 	if mount, ok := strings.CutPrefix(r.URL.Path, "/v1/sys/internal/ui/mounts/"); ok {
@@ -201,7 +203,8 @@ func privateKeyPEM(k api.SigningKey) (api.SecretString, error) {
 	}
 	seed, err := base64.StdEncoding.DecodeString(string(k.PrivateKey))
 	if err != nil || len(seed) != ed25519.SeedSize {
-		return "", fmt.Errorf("the Ed25519 key %s of %s is not base64 of %d bytes", k.Selector, k.Domain, ed25519.SeedSize)
+		return "", fmt.Errorf("the Ed25519 key %s of %s is not base64 of %d bytes",
+			k.Selector, k.Domain, ed25519.SeedSize)
 	}
 	der, err := x509.MarshalPKCS8PrivateKey(ed25519.NewKeyFromSeed(seed))
 	if err != nil {
@@ -211,7 +214,8 @@ func privateKeyPEM(k api.SigningKey) (api.SecretString, error) {
 }
 
 // errKeysStayOnNodes means that the agent's token cannot fetch private keys.
-var errKeysStayOnNodes = errors.New("the agent's token was created with --key-location nodes, so private keys stay on the nodes: use the milter, or another token")
+var errKeysStayOnNodes = errors.New("the agent's token was created with --key-location nodes, " +
+	"so private keys stay on the nodes: use the milter, or another token")
 
 // writeError replies with the reason why no keys are available. Status 503 makes a mail server
 // retry later, and 404 means that the domain is unknown.

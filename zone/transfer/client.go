@@ -72,7 +72,8 @@ func QuerySourceSerial(ctx context.Context, server netip.AddrPort, k Key, apex z
 		serial, err = zone.ParseSerial(firstTXTText(m.Answer))
 	}
 	if err != nil {
-		return 0, fmt.Errorf("query %s for %s TXT, which holds the serial of its copy of %s: %w", server, name.Host(), apex.Host(), err)
+		return 0, fmt.Errorf("query %s for %s TXT, which holds the serial of its copy of %s: %w",
+			server, name.Host(), apex.Host(), err)
 	}
 	return serial, nil
 }
@@ -111,7 +112,9 @@ func firstTXTText(section []dns.RR) string {
 
 // exchange sends one signed message and verifies the reply. It does not use [dns.Client], which
 // accepts unsigned replies and gives up at the first stray datagram that it cannot parse.
-func exchange(ctx context.Context, network string, server netip.AddrPort, from []netip.Addr, k Key, query *dns.Msg) (*dns.Msg, error) {
+func exchange(
+	ctx context.Context, network string, server netip.AddrPort, from []netip.Addr, k Key, query *dns.Msg,
+) (*dns.Msg, error) {
 	ctx, cancel := context.WithTimeout(ctx, exchangeTimeout)
 	defer cancel()
 	conn, err := dial(ctx, network, server, from)

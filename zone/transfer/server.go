@@ -87,7 +87,13 @@ func New(c Config) (*Server, error) {
 	if c.Source == nil || c.OnReject == nil {
 		return nil, errors.New("invalid zone transfer configuration: Source and OnReject are required")
 	}
-	return &Server{config: c, transferSem: make(chan struct{}, maxConcurrentTransfers), transferSlotTimeout: transferSlotTimeout, throttle: throttle{timePerRecord: throttleTimePerRecord}, transferSemByKey: make(map[zone.Name]chan struct{})}, nil
+	return &Server{
+		config:              c,
+		transferSem:         make(chan struct{}, maxConcurrentTransfers),
+		transferSlotTimeout: transferSlotTimeout,
+		throttle:            throttle{timePerRecord: throttleTimePerRecord},
+		transferSemByKey:    make(map[zone.Name]chan struct{}),
+	}, nil
 }
 
 // HasKey reports whether the source has a key with the given wire-format name.
@@ -140,7 +146,8 @@ func (s *Server) Reply(dst, wire []byte, from netip.Addr, tcp bool) ([]byte, zon
 		serial, _ := r.ixfrSerial()
 		switch {
 		case rcode != dns.RcodeSuccess:
-			s.reportRejectionf(from, "a signed request for %s of %s, which this server does not answer", zone.Type(r.qtype), r.questionName)
+			s.reportRejectionf(from, "a signed request for %s of %s, which this server does not answer",
+				zone.Type(r.qtype), r.questionName)
 		case r.qtype == dns.TypeAXFR, r.qtype == dns.TypeIXFR && tcp && isNewerSerial(z.serial(), serial):
 			return dst, func(write func([]byte) error) error { return s.sendTransfer(r, signer, z, from, write) }
 		default:
@@ -181,7 +188,8 @@ func (s *Server) sendTransfer(r *request, k tsigSigner, z Zone, from netip.Addr,
 	w := transferWriter{request: r, signer: k, write: write, throttle: &s.throttle}
 	release, ok := s.acquireTransferSlot(k.key.Name)
 	if !ok {
-		s.reportRejectionf(from, "too many concurrent zone transfers: the limit is %d per secondary and %d in total", maxTransfersPerKey, maxConcurrentTransfers)
+		s.reportRejectionf(from, "too many concurrent zone transfers: the limit is %d per secondary and %d in total",
+			maxTransfersPerKey, maxConcurrentTransfers)
 		return w.send(r.newReply(dns.RcodeRefused))
 	}
 	defer release()

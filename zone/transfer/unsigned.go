@@ -27,5 +27,6 @@ func QuerySourceSerialUnsigned(ctx context.Context, server netip.AddrPort, apex 
 	if text := firstTXTText(reply.Answer); text != "" {
 		return zone.ParseSerial(text)
 	}
-	return 0, fmt.Errorf("%s does not have %s TXT, which holds the serial of its copy of %s", server, name.Host(), apex.Host())
+	return 0, fmt.Errorf("%s does not have %s TXT, which holds the serial of its copy of %s",
+		server, name.Host(), apex.Host())
 }
