@@ -3,7 +3,9 @@ package zone
 import (
 	"cmp"
 	"maps"
+	"runtime"
 	"slices"
+	"sync"
 )
 
 // An Editor collects changes to an [Index] and publishes them on [Editor.Commit]. It is not safe
@@ -233,5 +235,233 @@ func (s *indexShard) resize(size int) {
 			i = s.nextSlot(i)
 		}
 		s.slots[i] = entry
+	}
+}
+
+// An empty non-terminal (ENT) is a name that has no records but has descendants that do (RFC 8020).
+// Each block stores its own ENTs. The code below tracks those that exist because of another block's
+// records, such as dkim.<platform zone> while any domain has a key below it. This makes authd agree
+// with its secondaries, which derive ENTs from the transferred records.
+
+// minENTLabels is the smallest number of labels in an empty non-terminal, given that every zone
+// apex has at least two.
+const minENTLabels = 3
+
+// adjustENTCounts adds delta to the counts of the empty non-terminals above each anchor of b.
+func (e *Editor) adjustENTCounts(b Answers, delta int32) {
+	if b == "" {
+		return
+	}
+	c := e.shared
+	if published := e.index.shared.Load(); published.poolsByNumber[b.Pool()] != nil {
+		c = published // recountENTs later accounts for changes to the pool
+	}
+	e.adjustENTCountsWith(c, b, delta)
+}
+
+// adjustENTCountsWith is like adjustENTCounts, but takes the domain's pool from c.
+func (e *Editor) adjustENTCountsWith(c *sharedTables, b Answers, delta int32) {
+	v := zoneView{block: recordBlock(b), pool: c.poolsByNumber[b.Pool()]}
+	for _, a := range b.servedAnchors() {
+		e.scratchName.setName(a.name)
+		parent := Name(a.name).Parent()
+		if a.kind == anchorCNAMETarget {
+			n, ok := findNode(v.block, a.indexInBlock, e.scratchName.hash(), nil)
+			if !ok || n.hasFlag(nodeFlagNameServer) || !v.nodeExists(n) {
+				continue // the parent of a server name, such as ns1, has addresses and is no ENT
+			}
+			if _, ok := e.scratchName.domainIDKey(e.scratchName.numLabels); ok {
+				e.entCountDeltas[parent] += delta // the next ancestor is the zone apex
+				continue
+			}
+		}
+		e.adjustAncestorCounts(parent, delta)
+	}
+}
+
+// adjustAncestorCounts adds delta to the counts of n and its ancestors.
+func (e *Editor) adjustAncestorCounts(n Name, delta int32) {
+	for suffix := range n.Suffixes() {
+		if suffix.NumLabels() >= minENTLabels {
+			e.entCountDeltas[suffix] += delta
+		}
+	}
+}
+
+// recountENTs corrects the counts for all domains whose pool has gained or lost its mail or
+// tracking host records. That is rare, and requires a scan of the whole index.
+func (e *Editor) recountENTs() {
+	if !e.poolChanged {
+		return
+	}
+	old := e.index.shared.Load()
+	affected := map[uint32]bool{}
+	for number, p := range old.poolsByNumber {
+		next := e.shared.poolsByNumber[number]
+		if next == nil {
+			continue
+		}
+		if p.hasMailRecords() != next.hasMailRecords() || p.hasTrackingHost() != next.hasTrackingHost() {
+			affected[number] = true
+		}
+	}
+	if len(affected) == 0 {
+		return
+	}
+	for i := range shardCount {
+		s := e.index.shards[i].Load()
+		if modified, ok := e.modifiedShards[i]; ok {
+			s = modified
+		}
+		if s == nil {
+			continue
+		}
+		for _, entry := range s.slots {
+			if entry.answers == "" || isEmptyNonTerminal(entry.answers) {
+				continue
+			}
+			// Visit each domain only under its first key.
+			if affected[entry.answers.Pool()] && e.registerAnchorKeys(entry.answers.servedAnchors())[0] == entry.hash {
+				e.adjustENTCountsWith(old, entry.answers, -1)
+				e.adjustENTCountsWith(e.shared, entry.answers, 1)
+			}
+		}
+	}
+}
+
+// commitENTCount adds delta to the count of n, and inserts or removes n's placeholder in the index
+// if the count changes from or to zero.
+func (e *Editor) commitENTCount(n Name, delta int32) {
+	before := e.index.entCounts[n]
+	after := before + delta
+	if after == 0 {
+		delete(e.index.entCounts, n)
+	} else {
+		e.index.entCounts[n] = after
+	}
+	if (before == 0) == (after == 0) {
+		return
+	}
+	e.scratchName.setName(string(n))
+	d := e.scratchName.numLabels
+	e.shared.hashedDepths.add(d)
+	key := e.scratchName.suffixHashes[d]
+	if after == 0 {
+		e.mutableShard(key).remove(key, emptyNonTerminalPlaceholder(n))
+	} else {
+		e.mutableShard(key).insert(key, emptyNonTerminalPlaceholder(n))
+	}
+}
+
+// BulkLoad is equivalent to calling Put("", b) for each b in list. If the index is empty and the
+// list is long, it uses all CPUs, which matters when a node starts with a million domains.
+func (e *Editor) BulkLoad(list []Answers) {
+	numWorkers := runtime.GOMAXPROCS(0)
+	if len(list) < 1000*numWorkers || !e.isEmpty() {
+		for _, b := range list {
+			e.Put("", b)
+		}
+		return
+	}
+	e.bulkLoadParallel(numWorkers, list)
+}
+
+// bulkLoadParallel loads list into an empty editor using numWorkers goroutines.
+func (e *Editor) bulkLoadParallel(numWorkers int, list []Answers) {
+	workers := make([]*bulkLoadWorker, numWorkers)
+	var wg sync.WaitGroup
+	for i := range workers {
+		c := &sharedTables{poolsByNumber: e.shared.poolsByNumber, platforms: e.shared.platforms}
+		w := &bulkLoadWorker{Editor: *e.index.Edit(), firstSlotByShard: make([]int32, shardCount+1)}
+		w.shared = c
+		workers[i] = w
+		chunk := list[len(list)*i/numWorkers : len(list)*(i+1)/numWorkers]
+		wg.Go(func() { w.collectSlots(chunk) })
+	}
+	wg.Wait()
+	for _, w := range workers {
+		for k := range w.shared.hashedDepths {
+			e.shared.anchorDepths[k] |= w.shared.anchorDepths[k]
+			e.shared.hashedDepths[k] |= w.shared.hashedDepths[k]
+		}
+		for n, delta := range w.entCountDeltas {
+			e.entCountDeltas[n] += delta
+		}
+	}
+	shards := make([]*indexShard, shardCount)
+	for i := range numWorkers {
+		from := shardCount * i / numWorkers
+		to := shardCount * (i + 1) / numWorkers
+		wg.Go(func() { buildShards(workers, shards, from, to) })
+	}
+	wg.Wait()
+	for i, s := range shards {
+		if s != nil {
+			e.modifiedShards[i] = s
+		}
+	}
+}
+
+// isEmpty reports whether neither the index nor the editor has any shard.
+func (e *Editor) isEmpty() bool {
+	if len(e.modifiedShards) > 0 {
+		return false
+	}
+	for i := range e.index.shards {
+		if e.index.shards[i].Load() != nil {
+			return false
+		}
+	}
+	return true
+}
+
+// A bulkLoadWorker prepares the index slots for one chunk of a bulk load, grouped by shard. Its
+// Editor only collects depths and ENT counts and is never committed.
+type bulkLoadWorker struct {
+	Editor
+	slots            []indexSlot
+	firstSlotByShard []int32 // index of each shard's first slot, followed by len(slots)
+}
+
+func (w *bulkLoadWorker) collectSlots(list []Answers) {
+	unsorted := make([]indexSlot, 0, len(list)+len(list)/2)
+	for _, b := range list {
+		anchors := b.servedAnchors()
+		for _, key := range w.registerAnchorKeys(anchors) {
+			unsorted = append(unsorted, indexSlot{key, b})
+			w.firstSlotByShard[shardIndex(key)+1]++
+		}
+		w.adjustENTCounts(b, 1)
+	}
+	for i := range shardCount {
+		w.firstSlotByShard[i+1] += w.firstSlotByShard[i]
+	}
+	next := slices.Clone(w.firstSlotByShard)
+	w.slots = make([]indexSlot, len(unsorted))
+	for _, s := range unsorted {
+		i := shardIndex(s.hash)
+		w.slots[next[i]] = s
+		next[i]++
+	}
+}
+
+// buildShards builds shards[from:to] from the slots that the workers collected. It sizes each shard
+// to the average load factor that individual inserts would produce.
+func buildShards(workers []*bulkLoadWorker, shards []*indexShard, from, to int) {
+	for i := from; i < to; i++ {
+		used := 0
+		for _, w := range workers {
+			used += int(w.firstSlotByShard[i+1] - w.firstSlotByShard[i])
+		}
+		if used == 0 {
+			continue
+		}
+		s := &indexShard{slots: make([]indexSlot, max(minShardSlots, used*3/2+1))}
+		for _, w := range workers {
+			for _, entry := range w.slots[w.firstSlotByShard[i]:w.firstSlotByShard[i+1]] {
+				s.insert(entry.hash, entry.answers)
+			}
+		}
+		shards[i] = s
 	}
 }

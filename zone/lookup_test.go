@@ -2,8 +2,12 @@ package zone
 
 import (
 	"fmt"
+	"slices"
+	"strings"
 	"sync"
 	"testing"
+
+	"github.com/miekg/dns"
 )
 
 // The query path must not allocate, whatever the outcome of the lookup.
@@ -205,5 +209,101 @@ func BenchmarkRenderAndPublishDomain(b *testing.B) {
 				current = next
 			}
 		})
+	}
+}
+
+// RFC 2308, section 3: "The TTL of this record is set from the minimum of the MINIMUM field of the
+// SOA record and the TTL of the SOA itself". This applies to NXDOMAIN and NODATA, in delegated and
+// platform zones.
+func TestRFC2308NegativeAnswerTTL(t *testing.T) {
+	r := NewResponder(newTestIndex(t, delegatedPlan(t, "example.test", testDomainID), cnamePlan(t, otherDomainID)), "")
+	const delegatedSOA = "authority example.test. 300 SOA " + testDomainID + ".ns1.p.example. hostmaster.p.example. 105 7200 1800 1209600 300"
+	const platformSOA = "authority p.example. 300 SOA ns1.p.example. hostmaster.p.example. 7 7200 1800 1209600 300"
+	for question, want := range map[string][]string{
+		"nothing.example.test":              {"reply NXDOMAIN aa", delegatedSOA},
+		"bounce.example.test":               {"reply NOERROR aa", delegatedSOA},
+		"nothing.p.example":                 {"reply NXDOMAIN aa", platformSOA},
+		otherDomainID + ".bounce.p.example": {"reply NOERROR aa", platformSOA},
+	} {
+		if got := sortedReplyLines(t, r, mustParseName(t, question), TypeA); !slices.Equal(got, want) {
+			t.Errorf("%s A: reply = %q, want %q", question, got, want)
+		}
+	}
+}
+
+// The zone and queries are those of RFC 4592, section 2.2.1, with a different apex.
+func TestRFC4592WildcardExamples(t *testing.T) {
+	const zone = "example.test"
+	p := delegatedPlan(t, zone, testDomainID)
+	p.Records = []RRset{
+		mustRRset(t, "*."+zone, TypeTXT, 3600, "this is a wildcard"),
+		mustRRset(t, "*."+zone, TypeMX, 3600, "10 host1."+zone+"."),
+		mustRRset(t, "sub.*."+zone, TypeTXT, 3600, "this is not a wildcard"),
+		mustRRset(t, "host1."+zone, TypeA, 3600, "192.0.2.1"),
+		mustRRset(t, "_ssh._tcp.host1."+zone, TypeSRV, 3600, "0 5 22 host1."+zone+"."),
+		mustRRset(t, "_ssh._tcp.host2."+zone, TypeSRV, 3600, "0 5 22 host1."+zone+"."),
+		mustRRset(t, "subdel."+zone, TypeNS, 3600, "ns.elsewhere.test."),
+	}
+	idx := newTestIndex(t, p)
+	for _, c := range []struct {
+		qname   string
+		qtype   Type
+		outcome Outcome
+		rfcText string
+	}{
+		{"host3", TypeMX, OutcomeFound, "the answer will be a \"host3.example. IN MX ...\""},
+		{"host3", TypeA, OutcomeNoData, "the answer will reflect \"no error, but no data\" because there is no A RRSet at *.example."},
+		{"foo.bar", TypeTXT, OutcomeFound, "the answer will be \"foo.bar.example. IN TXT ...\" because bar.example. does not exist, but the wildcard does"},
+		{"host1", TypeMX, OutcomeNoData, "because host1.example. exists"},
+		{"sub.*", TypeMX, OutcomeNoData, "because sub.*.example. exists"},
+		{"_telnet._tcp.host1", TypeSRV, OutcomeNXDomain, "because _tcp.host1.example. exists (without data)"},
+		{"host.subdel", TypeA, OutcomeReferral, "because subdel.example. exists (and is a zone cut)"},
+		{"ghost.*", TypeMX, OutcomeNXDomain, "because *.example. exists"},
+	} {
+		q := newParsedQuery(t, c.qname+"."+zone, c.qtype)
+		res := new(lookupResult)
+		idx.lookup(q, res)
+		if res.outcome != c.outcome {
+			t.Errorf("%s %s: outcome %d, want %d: %s", c.qname, c.qtype, res.outcome, c.outcome, c.rfcText)
+		}
+	}
+}
+
+// RFC 4592, section 4.2, leaves NS records at a wildcard undefined, so [Render] rejects them.
+func TestRFC4592WildcardNSIsRejected(t *testing.T) {
+	p := delegatedPlan(t, "example.test", testDomainID)
+	p.Records = []RRset{mustRRset(t, "*.example.test", TypeNS, 3600, "elsewhere.test.")}
+	_, err := Render(p)
+	checkErrorContains(t, "a wildcard NS", err, "wildcard")
+}
+
+// RFC 9471, section 3.1: "it MUST include all available glue records for the in-domain name servers
+// in the additional section". [Render] rejects a delegation whose glue would exceed the lookup
+// limits.
+func TestRFC9471ReferralIncludesAllGlue(t *testing.T) {
+	for _, c := range []struct {
+		servers, labels int // labels is the number of labels in each server's name
+		wantRejected    bool
+	}{{1, 100, false}, {13, 5, false}, {maxAdditionalHosts, maxFollowedLabels / maxAdditionalHosts, false}, {maxAdditionalHosts, maxFollowedLabels/maxAdditionalHosts + 1, true}, {maxAdditionalHosts + 1, 5, true}} {
+		p := delegatedPlan(t, "customer.test", testDomainID)
+		var names []string
+		for i := range c.servers {
+			names = append(names, fmt.Sprintf("%sns%d.cut.customer.test", strings.Repeat("x.", c.labels-4), i))
+			p.Records = append(p.Records, mustRRset(t, names[i], TypeA, 300, "192.0.2.1"), mustRRset(t, names[i], TypeAAAA, 300, "2001:db8::1"))
+		}
+		p.Records = append(p.Records, mustRRset(t, "cut.customer.test", TypeNS, 300, names...), mustRRset(t, "alias.customer.test", TypeCNAME, 300, strings.Repeat("y.", 110)+"cut.customer.test"))
+		if _, err := Render(p); err != nil || c.wantRejected {
+			if !c.wantRejected || err == nil || !strings.Contains(err.Error(), "at most") {
+				t.Errorf("Render with %d name servers of %d labels: error = %v, want a limit error = %t", c.servers, c.labels, err, c.wantRejected)
+			}
+			continue
+		}
+		idx := newTestIndex(t, p)
+		for _, name := range []string{"www.cut.customer.test.", "alias.customer.test."} {
+			m := replyFromIndex(t, idx, packTestQuery(t, name, dns.TypeA), true)
+			if len(m.Ns) != c.servers || len(m.Extra) != 2*c.servers || m.Truncated {
+				t.Errorf("%s: referral to %d name servers of %d labels has %d addresses, TC %t; want two per server and no TC", name, c.servers, c.labels, len(m.Extra), m.Truncated)
+			}
+		}
 	}
 }

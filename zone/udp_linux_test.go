@@ -6,6 +6,7 @@ import (
 	"log/slog"
 	"net"
 	"net/netip"
+	"runtime"
 	"sync"
 	"testing"
 
@@ -134,5 +135,98 @@ func TestListenOpensAddressesThatMachineLacks(t *testing.T) {
 	s := startTestServer(t, defaultLimits(), "192.0.2.99", "127.0.0.1")
 	if got := s.Addresses(); len(got) != 2 {
 		t.Errorf("Addresses() = %v, want both addresses", got)
+	}
+}
+
+// onOwnThread runs f on a thread that exits afterwards, so that its scheduling attributes affect no
+// other test. Because f runs in a new goroutine, it must not call t.Fatal.
+func onOwnThread(f func()) {
+	var wg sync.WaitGroup
+	wg.Go(func() {
+		runtime.LockOSThread()
+		f()
+	})
+	wg.Wait()
+}
+
+func TestRaiseThreadPriorityOnlyShortensSlice(t *testing.T) {
+	onOwnThread(func() {
+		before, err := unix.SchedGetAttr(0, 0)
+		if err != nil {
+			t.Error(err)
+			return
+		}
+		raiseThreadPriority()
+		after, err := unix.SchedGetAttr(0, 0)
+		if err != nil {
+			t.Error(err)
+			return
+		}
+		if after.Policy != before.Policy || after.Nice != before.Nice {
+			t.Errorf("policy, nice = %d, %d; want them unchanged at %d, %d", after.Policy, after.Nice, before.Policy, before.Nice)
+		}
+		// Kernels before 6.12 neither report nor accept a time slice.
+		if before.Runtime != 0 && after.Runtime != workerTimeSlice {
+			t.Errorf("time slice = %d ns, want %d", after.Runtime, workerTimeSlice)
+		}
+	})
+}
+
+func TestRaiseThreadPriorityKeepsCustomPolicy(t *testing.T) {
+	onOwnThread(func() {
+		batch := &unix.SchedAttr{Size: unix.SizeofSchedAttr, Policy: unix.SCHED_BATCH}
+		if err := unix.SchedSetAttr(0, batch, 0); err != nil {
+			t.Error(err)
+			return
+		}
+		before, err := unix.SchedGetAttr(0, 0)
+		if err != nil {
+			t.Error(err)
+			return
+		}
+		raiseThreadPriority()
+		if after, err := unix.SchedGetAttr(0, 0); err != nil || *after != *before {
+			t.Errorf("SchedGetAttr = %+v, %v; want %+v", after, err, before)
+		}
+	})
+}
+
+// The kernel drops and counts the datagrams that do not fit into the receive buffer. The server
+// answers the others, and later queries too.
+func TestKernelDropsAreCounted(t *testing.T) {
+	w := newUnstartedWorker(t, "127.0.0.1")
+	if err := withFD(w.raw, func(fd int) error { return unix.SetsockoptInt(fd, unix.SOL_SOCKET, unix.SO_RCVBUF, 64<<10) }); err != nil {
+		t.Fatal(err)
+	}
+	w.server.workers = []*udpWorker{w}
+	address := w.socket.address
+	question := packTestQuery(t, "key.p-dns.test.", dns.TypeTXT)
+	const numQueries = 2_000
+	flood := mustDial(t, "udp", address)
+	for range numQueries {
+		if _, err := flood.Write(question); err != nil {
+			t.Fatal(err)
+		}
+	}
+	dropped := w.server.Stats().KernelDropped
+	w.serveQueuedBatches()
+	answered := w.server.Stats().Responses["udp/NOERROR"]
+	if dropped == 0 || answered == 0 || dropped+answered+w.server.Stats().Dropped != numQueries {
+		t.Errorf("%d queries dropped and %d answered, want some of each and %d in total", dropped, answered, numQueries)
+	}
+	later := mustDial(t, "udp", address)
+	if _, err := later.Write(question); err != nil {
+		t.Fatal(err)
+	}
+	w.serveQueuedBatches()
+	if _, err := later.Read(make([]byte, 1500)); err != nil {
+		t.Errorf("reading the reply after the overflow: %v", err)
+	}
+	if after := w.server.Stats().KernelDropped; after != dropped {
+		t.Errorf("KernelDropped = %d after a later query, want still %d", after, dropped)
+	}
+	w.close()
+	if n := w.server.Stats().KernelDropped; n != 0 {
+		t.Errorf("KernelDropped = %d for a closed socket, want 0", n)
 	}
 }

@@ -6,13 +6,17 @@ import (
 	"errors"
 	"fmt"
 	"io"
+	"io/fs"
 	"log/slog"
 	"net/http"
 	"os"
+	"regexp"
 	"slices"
 	"strings"
 	"syscall"
 	"time"
+
+	"github.com/d--j/go-milter"
 
 	"authd/api"
 	"authd/internal/i18n"
@@ -207,3 +211,75 @@ func (p Problem) Hint() string {
 	}
 	return ""
 }
+
+// checkSigning has the running agent sign a test message on each milter address, and writes the
+// results to w. The message is never delivered.
+func (c *milterConfig) checkSigning(w io.Writer, domains []api.FromDomainKeys) (problems []Problem, err error) {
+	i := slices.IndexFunc(domains, func(d api.FromDomainKeys) bool { return len(d.Selectors) > 0 })
+	for _, address := range c.Listen {
+		if i < 0 {
+			break
+		}
+		keys, signErr := signTestMessage(address, domains[i].From)
+		result := fmt.Sprintf("%s signed a test message from %s with %s",
+			address, domains[i].From, strings.Join(keys, " "))
+		switch {
+		case errors.Is(signErr, syscall.ECONNREFUSED) || errors.Is(signErr, fs.ErrNotExist):
+			result = address + " will sign mail once the agent is running"
+		case signErr != nil:
+			problems = append(problems, Problem{Subject: "milter " + address, Err: signErr})
+			continue
+		}
+		if _, err := fmt.Fprintln(w, result); err != nil {
+			return problems, err
+		}
+	}
+	return problems, nil
+}
+
+// signTestMessage submits a message to the milter at address as a mail server would, and returns
+// the DNS names of the keys that signed it.
+func signTestMessage(address, from string) (keys []string, err error) {
+	network := "tcp"
+	if path, ok := strings.CutPrefix(address, "unix:"); ok {
+		network, address = "unix", path
+	}
+	s, err := milter.NewClient(network, address).Session(nil)
+	if err != nil {
+		return nil, err
+	}
+	defer s.Close()
+	for _, step := range [...]func() (*milter.Action, error){
+		func() (*milter.Action, error) { return s.Conn("localhost", milter.FamilyInet, 25, "127.0.0.1") },
+		func() (*milter.Action, error) { return s.Helo("localhost") },
+		func() (*milter.Action, error) { return s.Mail("", "") },
+		func() (*milter.Action, error) { return s.Rcpt("test@authd.invalid", "") },
+		func() (*milter.Action, error) { return s.DataStart() },
+		func() (*milter.Action, error) { return s.HeaderField("From", "test@"+from, nil) },
+		func() (*milter.Action, error) { return s.HeaderEnd() },
+		func() (*milter.Action, error) { return s.BodyChunk([]byte("Test\r\n")) },
+	} {
+		if action, err := step(); err != nil {
+			return nil, err
+		} else if action.StopProcessing() {
+			return nil, errors.New(action.SMTPReply)
+		}
+	}
+	changes, action, err := s.End()
+	if err != nil {
+		return nil, err
+	}
+	for _, c := range changes {
+		if tags := signatureTagsPattern.FindStringSubmatch(c.HeaderValue); tags != nil {
+			keys = append(keys, tags[2]+"._domainkey."+tags[1])
+		}
+	}
+	if len(keys) == 0 {
+		return nil, fmt.Errorf("milter did not sign a test message from %s: %s", from, action.SMTPReply)
+	}
+	return keys, nil
+}
+
+// signatureTagsPattern matches the d= and s= tags of a DKIM signature. The signer writes tags in
+// alphabetical order.
+var signatureTagsPattern = regexp.MustCompile(`(?s)\bd=([^;\s]+);.*\bs=([^;\s]+);`)
