@@ -23,6 +23,7 @@ import (
 type inputDocument struct {
 	Paths map[string]map[string]struct {
 		OperationID string
+		Security    []any
 		Roles       []string `json:"x-roles"`
 		Parameters  []struct {
 			Name, In string
@@ -174,8 +175,10 @@ func TestEveryOperationRejectsBadInput(t *testing.T) {
 					}
 				}
 			}
+			// Like an MX, the intake of reports accepts any mail. Public operations never read a body.
+			acceptsAnyBody := op.OperationID == "submit-dmarc-report" || len(op.Security) == 0
 			for _, body := range []string{`{"a":`, `{} {}`, `[]`, strings.Repeat("[", 1000)} {
-				if op.OperationID != "submit-dmarc-report" { // like an MX, it accepts any mail
+				if !acceptsAnyBody {
 					reject(route, body, "")
 				}
 			}

@@ -155,7 +155,7 @@ func Register[I, O any](rs *Routes, op huma.Operation, handle func(context.Conte
 func (rs *Routes) RegisterRaw(op huma.Operation, handle http.HandlerFunc) {
 	rs.addRoute(&op)
 	r := rs.byPattern[op.Method+" "+op.Path]
-	r.noBody = op.RequestBody == nil
+	r.noBody = op.RequestBody == nil && r.access != public // never wait for an anonymous body
 	r.rawQuery = map[string]*huma.Schema{}
 	for _, p := range op.Parameters {
 		if p.In == "query" {
@@ -312,7 +312,11 @@ func (rs *Routes) registerOpenAPI() {
 
 // Finish completes the schemas. Call it once, after all operations are registered.
 func (rs *Routes) Finish() {
-	for _, s := range rs.API.OpenAPI().Components.Schemas.Map() {
+	schemas := rs.API.OpenAPI().Components.Schemas.Map()
+	// convertHumaError replaces these.
+	delete(schemas, "ErrorModel")
+	delete(schemas, "ErrorDetail")
+	for _, s := range schemas {
 		for name, property := range s.Properties {
 			if !slices.Contains(s.Required, name) && property.Type == huma.TypeArray {
 				property.Nullable = false // an empty list is omitted, never null
