@@ -10,7 +10,7 @@ import (
 // AddSetupLinkRequest is the body of POST /v1/domains/{domain}/setup-links.
 type AddSetupLinkRequest struct {
 	ExpiresAt *time.Time `json:"expires_at,omitempty" doc:"Expiration time of the link, at most 90 days from now. Defaults to 30 days from now."`
-	Language  string     `json:"language,omitempty" maxLength:"35" example:"de" doc:"Initial language of the page, which the customer can change. Defaults to the tenant's language, and then to the browser's."`
+	Language  string     `json:"language,omitempty" maxLength:"35" example:"de" doc:"Initial language of the page, which the customer can change. Defaults to the browser's."`
 }
 
 // A SetupLink is a secret URL of a domain's setup page.

@@ -14,6 +14,7 @@ import (
 	"authd/cluster/auditlog"
 	"authd/cluster/state/audit"
 	"authd/internal/cmdenv"
+	"authd/internal/i18n"
 )
 
 // auditCmd implements "authd audit".
@@ -216,11 +217,11 @@ func (c *auditVerifyCmd) Run(s *session) (err error) {
 	}
 	seq, hash := chain.Head()
 	result := map[string]any{"entries": chain.NumEntries, "first": chain.FirstSeq, "last": seq, "hash": hash.String(), "gaps": len(chain.Gaps)}
-	if err := s.printLineOrJSON(result, "verified %s (%d to %d): the hash chain is intact%s; last hash %s", pluralize(chain.NumEntries, noun), chain.FirstSeq, seq, describeUnverifiedPrefix(noun, chain.FirstSeq), hash); err != nil {
+	if err := s.printLineOrJSON(result, "verified %s (%d to %d): the hash chain is intact%s; last hash %s", i18n.FormatCount(chain.NumEntries, noun), chain.FirstSeq, seq, describeUnverifiedPrefix(noun, chain.FirstSeq), hash); err != nil {
 		return err
 	}
 	if len(chain.Gaps) > 0 && !c.AllowGaps {
-		return fmt.Errorf("the files record %s; to accept gaps, add --allow-gaps", pluralize(len(chain.Gaps), "gap"))
+		return fmt.Errorf("the files record %s; to accept gaps, add --allow-gaps", i18n.FormatCount(len(chain.Gaps), "gap"))
 	}
 	return nil
 }

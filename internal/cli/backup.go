@@ -27,7 +27,7 @@ func (backupCmd) Help() string {
 type backupSaveCmd struct {
 	clientFlags
 	File        string   `arg:"" help:"Path of the backup file to create."`
-	Recipient   []string `env:"AUTHD_BACKUP_RECIPIENT" placeholder:"age1..." help:"Encrypt the backup to these comma-separated age public keys. Each recipient can decrypt it."`
+	Recipient   []string `env:"AUTHD_BACKUP_RECIPIENT" placeholder:"KEY" help:"Encrypt the backup to these comma-separated age public keys. Each recipient can decrypt it."`
 	CopyCommand string   `env:"AUTHD_BACKUP_COPY_COMMAND" placeholder:"COMMAND" help:"Shell command that copies $$FILE to another location after it is saved. If the command fails, the backup is not recorded as saved."`
 }
 

@@ -474,7 +474,7 @@ func (a *deletionArgs) deleteAll(s *session, list []api.Domain, del func(id stri
 		return list[0].Name, del(list[0].ID)
 	}
 	n := len(list)
-	count := pluralize(n, "domain")
+	count := i18n.FormatCount(n, "domain")
 	switch {
 	case n == 0, a.ConfirmCount == n:
 	case a.ConfirmCount != 0:
@@ -486,7 +486,7 @@ func (a *deletionArgs) deleteAll(s *session, list []api.Domain, del func(id stri
 			tenants[d.Tenant] = true
 		}
 		const prompt = "This deletes %s of %s. Signing stops immediately.\nType %d to continue: "
-		answer, err := s.Prompt(fmt.Sprintf(prompt, count, pluralize(len(tenants), "tenant"), n))
+		answer, err := s.Prompt(fmt.Sprintf(prompt, count, i18n.FormatCount(len(tenants), "tenant"), n))
 		if answer != strconv.Itoa(n) {
 			const format = "nothing was changed: to confirm, type %d or pass --confirm-count %[1]d"
 			return "", errors.Join(fmt.Errorf(format, n), err)
@@ -633,9 +633,9 @@ func (c *domainRestoreCmd) Run(s *session) error {
 	bar.finish()
 	if failed > 0 {
 		return fmt.Errorf("%s restored, %d failed: run the same command again to retry",
-			pluralize(len(ids)-failed, "domain"), failed)
+			i18n.FormatCount(len(ids)-failed, "domain"), failed)
 	}
-	return s.printLineOrJSON(nil, "%s restored. Mail resumes after a DNS check.", pluralize(len(ids), "domain"))
+	return s.printLineOrJSON(nil, "%s restored. Mail resumes after a DNS check.", i18n.FormatCount(len(ids), "domain"))
 }
 
 // findDeletingDomains returns the IDs of the deleted domains that match the command's flags.
@@ -770,7 +770,7 @@ func printDMARCResults(w io.Writer, d *api.DomainDetails) {
 		return
 	}
 	fmt.Fprintf(w, "  Since %s, %s failed DMARC. Top sources:\n",
-		formatDate(*r.FailedCountSince), pluralize(int(r.FailedMessages), "message"))
+		formatDate(*r.FailedCountSince), i18n.FormatCount(int(r.FailedMessages), "message"))
 	for _, s := range r.TopFailedSources {
 		fmt.Fprintf(w, "    %s  %d  %s\n", s.Address, s.FailedMessages, dmarcSourceOwnerLabels[s.OwnerKind])
 	}

@@ -15,6 +15,7 @@ import (
 	"authd/api"
 	"authd/internal/agent"
 	"authd/internal/cmdenv"
+	"authd/internal/i18n"
 )
 
 // exportZonesAndKeysCmd implements "authd export".
@@ -68,7 +69,7 @@ func (c *exportZonesAndKeysCmd) Run(s *session) error {
 	}
 	return s.printLineOrJSON(nil, "Wrote %s and the private keys of %s. "+
 		"Anyone who can read %s can sign mail as your customers.\nFor instructions, see %s",
-		pluralize(len(zones), "zone file"), pluralize(keys, "domain"), c.Dir, readme)
+		i18n.FormatCount(len(zones), "zone file"), i18n.FormatCount(keys, "domain"), c.Dir, readme)
 }
 
 // buildZoneFiles returns the text of a zone file for each zone that authd serves, keyed by zone

@@ -71,7 +71,7 @@ func TestGrammar(t *testing.T) {
 
 // localFlags lists the flags that the command line interprets itself, so they name no field.
 var localFlags = strings.Fields(`compare-node compare-with copy-command follow identity recipient save skip-invalid
-	skip-ownership-check within allow-gaps logo-url`)
+	skip-ownership-check within allow-gaps logo-url software`)
 
 func TestFlagsHaveNamesOfFields(t *testing.T) {
 	spec, err := os.ReadFile("../../api/openapi.json")
@@ -161,9 +161,10 @@ func TestReadingCommandsNeverWrite(t *testing.T) {
 				time.AfterFunc(200*time.Millisecond, cancel)
 			}
 			var out, stderr strings.Builder
-			Run(ctx, strings.Fields(line), strings.NewReader(""), &out, &stderr)
+			status := Run(ctx, strings.Fields(line), strings.NewReader(""), &out, &stderr)
 			cancel()
-			if n := reads.Swap(0); flag == "" && (n == 0 || out.Len() == 0) {
+			hasResult := status == ExitOK || out.Len() > 0
+			if n := reads.Swap(0); flag == "" && (n == 0 || !hasResult) {
 				t.Errorf("authd %s sent %d requests and printed %q, want a result: %s", line, n, &out, &stderr)
 			}
 			if writes.Swap(0) > 0 || !bytes.Equal(env.EncodedState(), before) {

@@ -9,6 +9,7 @@ import (
 	"time"
 
 	"authd/api"
+	"authd/internal/i18n"
 	"authd/internal/node"
 )
 
@@ -64,7 +65,7 @@ func printKEKStatus(out io.Writer, status *api.KEKStatus) {
 	}
 	if status.KeysToReencrypt > 0 {
 		fmt.Fprintf(out, "%s still to be re-encrypted with KEK version %d\n",
-			pluralize(status.KeysToReencrypt, "private key"), status.CurrentVersion)
+			i18n.FormatCount(status.KeysToReencrypt, "private key"), status.CurrentVersion)
 	}
 	if ids := nodesWithOldCA(status); len(ids) > 0 {
 		fmt.Fprintf(out, "Keep the old KEK version: %s may still need it to connect.\n", strings.Join(ids, ", "))

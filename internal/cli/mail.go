@@ -10,6 +10,7 @@ import (
 	"authd/api"
 	"authd/internal/cmdenv"
 	"authd/internal/dkimdiag"
+	"authd/internal/i18n"
 	"authd/zone"
 )
 
@@ -90,7 +91,7 @@ func (c *mailCheckCmd) Run(s *session) (err error) {
 	case signatureFailed:
 		return fmt.Errorf("the message has no valid signature by a key of %s", reply.Domain.Name)
 	case len(reply.Issues) > 0:
-		return errors.New("the cluster has " + pluralize(len(reply.Issues), "urgent issue"))
+		return errors.New("the cluster has " + i18n.FormatCount(len(reply.Issues), "urgent issue"))
 	case reply.Domain != nil:
 		return errorUnlessReady(reply.Domain)
 	}

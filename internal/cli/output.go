@@ -81,14 +81,6 @@ func yesNo(b bool) string {
 	return "no"
 }
 
-// pluralize returns n followed by the matching form of noun, such as "1 domain" or "2 domains".
-func pluralize(n int, noun string) string {
-	if n == 1 {
-		return "1 " + noun
-	}
-	return fmt.Sprintf("%d %ss", n, noun)
-}
-
 // formatTime formats t in UTC as RFC 3339. It returns "" if t is nil or zero.
 func formatTime(t *time.Time) string {
 	if t == nil || t.IsZero() {

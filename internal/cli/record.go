@@ -9,6 +9,7 @@ import (
 	"strings"
 
 	"authd/api"
+	"authd/internal/i18n"
 	"authd/zone"
 )
 
@@ -213,5 +214,5 @@ func (s *session) changeRecord(name, recordType string, change api.RecordChange)
 		return err
 	}
 	return s.printLineOrJSON(rrset, "%s %s now has %s", name, strings.ToUpper(recordType),
-		pluralize(len(rrset.Values), "value"))
+		i18n.FormatCount(len(rrset.Values), "value"))
 }

@@ -7,6 +7,7 @@ import (
 	"strings"
 
 	"authd/api"
+	"authd/internal/i18n"
 )
 
 // statusCmd implements "authd status".
@@ -34,7 +35,7 @@ func (c *statusCmd) Run(s *session) error {
 		return err
 	}
 	if n := len(status.IssuesOf(api.IssueCritical, api.IssueWarning)); n > 0 {
-		return partialSuccessError(pluralize(n, "issue"))
+		return partialSuccessError(i18n.FormatCount(n, "issue"))
 	}
 	return nil
 }
