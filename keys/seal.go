@@ -201,7 +201,7 @@ const maxKEKFileSize = 64 << 10
 
 // readKEKFile checks the permissions of a KEK file and reads it once.
 func readKEKFile(path string) (*memoryKEKs, fs.FileInfo, error) {
-	f, err := os.Open(path)
+	f, err := os.OpenFile(path, os.O_RDONLY|syscall.O_NONBLOCK, 0) // a FIFO would block
 	if err != nil {
 		return nil, nil, fmt.Errorf("opening KEK file: %w", err)
 	}

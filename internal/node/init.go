@@ -171,7 +171,7 @@ func (in *Installer) ensureRecoveryFile(env *cmdenv.Env, flags InitFlags, cluste
 		keks, err = runKEKCommandFlag(env.Ctx, in.KEKCommand)
 	case kekFile != "":
 		err = asNodeUser(in.Config, func() error {
-			if r.kek, err = os.ReadFile(kekFile); err == nil {
+			if r.kek, err = readRegularFile(kekFile); err == nil {
 				keks, err = keys.OpenKEKFile(kekFile)
 			}
 			return err

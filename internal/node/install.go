@@ -257,7 +257,7 @@ func (in *Installer) newConfig(address string) []byte {
 // file, or nil if the node has its own source. The caller must act as the node's user.
 func (in *Installer) writeFiles(env *cmdenv.Env, ca nodes.CA, kek []byte) error {
 	kekFile := in.config.Keys.KEKFile
-	if old, _ := os.ReadFile(kekFile); kek != nil && !bytes.Equal(old, kek) {
+	if old, _ := readRegularFile(kekFile); kek != nil && !bytes.Equal(old, kek) {
 		// Data that was set aside may need the old keys.
 		if err := renewSecretFile(env, "KEK file", kekFile, kek); err != nil {
 			return err

@@ -324,5 +324,5 @@ func (p *process) kekFileForJoiningNode() ([]byte, error) {
 	if p.kekCommandStore != nil {
 		return nil, errors.New("the KEK comes from keys.kek_command and must not be written to the new node's disk: run authd join with --kek-command")
 	}
-	return os.ReadFile(p.config.Keys.KEKFile)
+	return readRegularFile(p.config.Keys.KEKFile)
 }

@@ -96,7 +96,7 @@ func (c *RecoverCompromisedCmd) loadKEKs(ctx context.Context, config *nodeConfig
 	if config.Keys.KEKFile == "" {
 		return nil, nil, nil, errors.New("this node uses keys.kek_command: add a new version at its source, and pass the program as --kek-command")
 	}
-	old, err := os.ReadFile(config.Keys.KEKFile)
+	old, err := readRegularFile(config.Keys.KEKFile)
 	if err == nil {
 		keks, err = keys.ParseKEKs(old)
 	}
