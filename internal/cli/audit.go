@@ -216,12 +216,22 @@ func (c *auditVerifyCmd) Run(s *session) (err error) {
 		noun = "key read"
 	}
 	seq, hash := chain.Head()
-	result := map[string]any{"entries": chain.NumEntries, "first": chain.FirstSeq, "last": seq, "hash": hash.String(), "gaps": len(chain.Gaps)}
-	if err := s.printLineOrJSON(result, "verified %s (%d to %d): the hash chain is intact%s; last hash %s", i18n.FormatCount(chain.NumEntries, noun), chain.FirstSeq, seq, describeUnverifiedPrefix(noun, chain.FirstSeq), hash); err != nil {
+	result := map[string]any{
+		"entries": chain.NumEntries,
+		"first":   chain.FirstSeq,
+		"last":    seq,
+		"hash":    hash.String(),
+		"gaps":    len(chain.Gaps),
+	}
+	err = s.printLineOrJSON(result, "verified %s (%d to %d): the hash chain is intact%s; last hash %s",
+		i18n.FormatCount(chain.NumEntries, noun), chain.FirstSeq, seq,
+		describeUnverifiedPrefix(noun, chain.FirstSeq), hash)
+	if err != nil {
 		return err
 	}
 	if len(chain.Gaps) > 0 && !c.AllowGaps {
-		return fmt.Errorf("the files record %s; to accept gaps, add --allow-gaps", i18n.FormatCount(len(chain.Gaps), "gap"))
+		return fmt.Errorf("the files record %s; to accept gaps, add --allow-gaps",
+			i18n.FormatCount(len(chain.Gaps), "gap"))
 	}
 	return nil
 }
@@ -262,7 +272,8 @@ func verifyClusterAuditLog(s *session) (*auditlog.Verifier, error) {
 		}
 	}
 	if seq, hash := chain.Head(); seq != page.NewestSeq || hash.String() != page.HeadHash {
-		return nil, fmt.Errorf("the chain ends at entry %d with hash %s, but the cluster reports entry %d with hash %s", seq, hash, page.NewestSeq, page.HeadHash)
+		return nil, fmt.Errorf("the chain ends at entry %d with hash %s, "+
+			"but the cluster reports entry %d with hash %s", seq, hash, page.NewestSeq, page.HeadHash)
 	}
 	return &chain, nil
 }
@@ -288,7 +299,8 @@ func verifyLogFiles(names []string, keyLog *api.KeyAccessLogHead) (*auditlog.Ver
 	}
 	if !matchesHead {
 		seq, _ := chain.Head()
-		return nil, fmt.Errorf("the cluster recorded entry %d of %s with hash %s, but the files do not contain it and end at entry %d", keyLog.EntryCount, keyLog.Node, keyLog.HeadHash, seq)
+		return nil, fmt.Errorf("the cluster recorded entry %d of %s with hash %s, "+
+			"but the files do not contain it and end at entry %d", keyLog.EntryCount, keyLog.Node, keyLog.HeadHash, seq)
 	}
 	return chain, nil
 }

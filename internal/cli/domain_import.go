@@ -322,7 +322,9 @@ func (c *domainImportCmd) compareAnswers(s *session, rows []api.ImportItem) (out
 	defer client.Close()
 	diffs, err := client.Compare(s.Ctx, oldAddr, ownAddr, questions)
 	if err != nil {
-		return out, hintError{err, "check that --compare-with is the old name server and --compare-node is an authd name server, and include the port if it is not 53"}
+		return out, hintError{err,
+			"check that --compare-with is the old name server and --compare-node is an authd name server, " +
+				"and include the port if it is not 53"}
 	}
 	out = answerComparison{NumQueries: len(questions), Differences: []answerDifference{}}
 	for _, d := range diffs {
@@ -538,7 +540,8 @@ func (r *domainRecoverResult) printTable(w io.Writer) {
 	if r.DryRun {
 		verb = "can be recovered"
 	}
-	fmt.Fprintf(w, "%s %s, %d already present\n", i18n.FormatCount(r.NumRecovered, "domain"), verb, r.NumAlreadyExisting)
+	fmt.Fprintf(w, "%s %s, %d already present\n", i18n.FormatCount(r.NumRecovered, "domain"), verb,
+		r.NumAlreadyExisting)
 	if r.NumRecovered > 0 && !r.DryRun {
 		fmt.Fprintln(w, "New keys start to sign in about an hour, when receivers' caches have dropped the old ones.")
 	}

@@ -140,7 +140,8 @@ func (s *session) exportKeys(dir string) (domains int, err error) {
 // directory.
 const exportReadme = `authd export wrote these files at %s.
 
-THIS DIRECTORY CONTAINS PRIVATE KEYS. Anyone who can read them can sign mail as your customers. Delete them when you are done.
+THIS DIRECTORY CONTAINS PRIVATE KEYS. Anyone who can read them can sign mail as your customers.
+Delete them when you are done.
 
 zones/      One zone file for each zone that authd served, named after the zone.
 opendkim/   The private keys that were active at that time, and OpenDKIM's KeyTable and SigningTable.
@@ -157,6 +158,6 @@ To sign with OpenDKIM, add these lines to /etc/opendkim.conf, and run: chown -R 
     KeyTable      %[2]s/opendkim/KeyTable
     SigningTable  refile:%[2]s/opendkim/SigningTable
 
-If you move the files, update the paths in KeyTable too. Other DKIM signers can read the keys directly from the PEM files
-opendkim/keys/DOMAIN/SELECTOR.pem.
+If you move the files, update the paths in KeyTable too.
+Other DKIM signers can read the keys directly from the PEM files opendkim/keys/DOMAIN/SELECTOR.pem.
 `

@@ -436,7 +436,12 @@ func (ps *platformSetup) replaceLostAddresses() error {
 			return err
 		}
 		for _, r := range records.Items {
-			change := api.RecordChange{Name: r.Name, Type: r.Type, TTL: r.TTL, Values: ps.substituteAddress(r.Values, lost)}
+			change := api.RecordChange{
+				Name:   r.Name,
+				Type:   r.Type,
+				TTL:    r.TTL,
+				Values: ps.substituteAddress(r.Values, lost),
+			}
 			if _, err := ps.api.UpdateRecord(ps.Ctx, z.Zone, change); err != nil {
 				return err
 			}

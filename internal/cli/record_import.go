@@ -84,7 +84,8 @@ func (c *recordImportCmd) Run(s *session) error {
 	for _, note := range file.skippedRecordNotes {
 		fmt.Fprintf(s.Stderr, "note: %s: %s\n", source, note)
 	}
-	return s.printLineOrJSON(reply, "%s imported into %s", i18n.FormatCount(len(file.rrsets), "record set"), apex.Host())
+	return s.printLineOrJSON(reply, "%s imported into %s", i18n.FormatCount(len(file.rrsets), "record set"),
+		apex.Host())
 }
 
 // A zoneFile holds the records of a zone file, grouped into RRsets.

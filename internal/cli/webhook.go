@@ -134,7 +134,8 @@ func (c *webhookTestCmd) Run(s *session) error {
 	if a.HTTPStatus == 0 && !s.outputJSON {
 		return fmt.Errorf("no response from the endpoint: %s", a.Error)
 	}
-	err = s.printLineOrJSON(a, "the endpoint responded with %s after %.3f s", formatWebhookResponse(a), a.DurationSeconds)
+	err = s.printLineOrJSON(a, "the endpoint responded with %s after %.3f s",
+		formatWebhookResponse(a), a.DurationSeconds)
 	if err != nil || a.Accepted {
 		return err
 	}

@@ -33,7 +33,8 @@ func normalizeZoneFile(text []byte) (out []byte, ends []int, err error) {
 	}
 	for _, loc := range zoneFileDirectivePattern.FindAllIndex(text, -1) {
 		if !supportedDirectivePattern.Match(text[loc[0]:]) {
-			return fail(loc[0], fmt.Sprintf("%q is not supported: expand it with named-compilezone", truncateInput(string(text[loc[0]:loc[1]]))))
+			return fail(loc[0], fmt.Sprintf("%q is not supported: expand it with named-compilezone",
+				truncateInput(string(text[loc[0]:loc[1]]))))
 		}
 	}
 	var (
@@ -76,7 +77,8 @@ func normalizeZoneFile(text []byte) (out []byte, ends []int, err error) {
 			inQuote = !inQuote
 		case inQuote:
 		case c >= 0x80:
-			return fail(i, `non-ASCII character outside quotes: write names in their xn-- form, and other bytes as \DDD`)
+			return fail(i,
+				`non-ASCII character outside quotes: write names in their xn-- form, and other bytes as \DDD`)
 		case c == ';':
 			inComment = true
 		case c == '(' && depth == 0 && (i == 0 || text[i-1] == '\n'):

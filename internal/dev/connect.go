@@ -15,10 +15,13 @@ import (
 // served at addr.
 func (p *dnsControlPanel) domainConnectProvider(addr string) *domainconnect.FakeProvider {
 	return &domainconnect.FakeProvider{
-		Name: "Example DNS", URL: "http://" + addr, Zone: demoZone,
+		Name: "Example DNS",
+		URL:  "http://" + addr,
+		Zone: demoZone,
 		AddRecords: func(added []api.Record) error {
 			defer p.verifyZone(context.Background(), demoZone)
-			return p.editZone(demoZone, func(records []demoRecord) []demoRecord { return mergeDemoRecords(demoZone, records, added) })
+			return p.editZone(demoZone,
+				func(records []demoRecord) []demoRecord { return mergeDemoRecords(demoZone, records, added) })
 		},
 		LookupTemplate: func(ctx context.Context, path string) (api.DomainConnectTemplate, bool) {
 			id, err := p.demoDomainID(ctx)

@@ -7,7 +7,6 @@ import (
 	"os"
 	"path/filepath"
 	"slices"
-	"time"
 
 	"authd/api"
 	"authd/cluster/state"
@@ -36,6 +35,9 @@ func (d *localCluster) openCluster() error {
 	}
 	if d.adminToken, err = cmdenv.ParseTokenFile(string(token)); err != nil {
 		return fmt.Errorf("%s: %w", d.path("admin.token"), err)
+	}
+	if d.admin, err = d.newClient(d.adminToken, seedTimeout, d.allNodes(d.apiURL)...); err != nil {
+		return err
 	}
 	return d.writeEnvFile()
 }
@@ -127,15 +129,13 @@ func (d *localCluster) createCluster() error {
 		}
 	}
 	// The number of voters is always odd.
-	if err := d.waitForVoters(ctx, root, d.numNodes, (d.numNodes-1)|1); err != nil {
+	if err := d.waitForVoters(ctx, root, (d.numNodes-1)|1); err != nil {
 		return err
 	}
 	// The token does not expire, because the cluster may be resumed months later.
-	token, err := root.AddToken(ctx, api.AddTokenRequest{Role: "admin", Note: "first admin token", NeverExpires: true})
-	if err != nil {
-		return err
-	}
-	return node.CreateSecretFile(d.path("admin.token"), []byte(string(token.Secret)+"\n"))
+	request := api.AddTokenRequest{Role: "admin", Note: "first admin token", NeverExpires: true}
+	_, err = ensureToken(ctx, root, d.path("admin.token"), request)
+	return err
 }
 
 // installNode writes the files of node i, unless it has them. root is a client of node 1.
@@ -147,7 +147,7 @@ func (d *localCluster) installNode(ctx context.Context, root *api.Client, i int)
 	if i == 1 {
 		return in.Init(d.Env, node.InitFlags{BrandLabel: seedBrand, RecoveryFile: d.path("recovery.key")})
 	}
-	if err := d.waitForVoters(ctx, root, i-1, 1); err != nil {
+	if err := d.waitForVoters(ctx, root, 1); err != nil {
 		return err
 	}
 	invitation, err := root.InviteNode(ctx, api.InviteNodeRequest{NodeID: nodeID(i), NodeAddress: d.peerAddr(i)})
@@ -157,32 +157,11 @@ func (d *localCluster) installNode(ctx context.Context, root *api.Client, i int)
 	return in.Join(d.Env, invitation.JoinAddress, string(invitation.JoinToken), false)
 }
 
-// waitForVoters waits until the cluster has a leader and at least want voters. It fails if one of
-// the first numStarted nodes exits.
-func (d *localCluster) waitForVoters(ctx context.Context, root *api.Client, numStarted, want int) error {
-	for {
-		for i := 1; i <= numStarted; i++ {
-			if err := d.checkRunning(i); err != nil {
-				return err
-			}
-		}
-		cluster, err := root.GetStatus(ctx)
-		voters := slices.DeleteFunc(cluster.Nodes, func(m api.Member) bool { return !m.IsVoter })
-		if err == nil && cluster.LeaderID != "" && len(voters) >= want {
-			return nil
-		}
-		select {
-		case <-ctx.Done():
-			return fmt.Errorf("waiting for the voters: %w\n%s", ctx.Err(), d.supervisor.logTail(nodeID(1)))
-		case <-time.After(pollInterval):
-		}
-	}
-}
-
-// checkRunning returns an error with the log of node i if that node has exited.
-func (d *localCluster) checkRunning(i int) error {
-	if exited, status := d.supervisor.exitStatus(nodeID(i)); exited {
-		return fmt.Errorf("%s exited during startup: %s\n%s", nodeID(i), status, d.supervisor.logTail(nodeID(i)))
-	}
-	return nil
+// waitForVoters waits until the cluster has a leader and at least want voters.
+func (d *localCluster) waitForVoters(ctx context.Context, root *api.Client, want int) error {
+	return d.poll(ctx, 1, "the voters", func() (bool, error) {
+		status, err := root.GetStatus(ctx)
+		voters := slices.DeleteFunc(status.Nodes, func(m api.Member) bool { return !m.IsVoter })
+		return status.LeaderID != "" && len(voters) >= want, err
+	})
 }

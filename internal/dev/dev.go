@@ -8,6 +8,7 @@
 package dev
 
 import (
+	"cmp"
 	"errors"
 	"fmt"
 	"net"
@@ -20,6 +21,7 @@ import (
 
 	"golang.org/x/sys/unix"
 
+	"authd/api"
 	"authd/internal/cmdenv"
 	"authd/internal/i18n"
 	"authd/internal/node"
@@ -28,14 +30,14 @@ import (
 // Command is the "authd dev" command, which runs a cluster on the loopback interface. Its fields
 // are the command's flags.
 type Command struct {
-	Nodes       *int    `placeholder:"N" help:"Number of nodes, from 1 to 9 (default: 3)."`
-	DataDir     string  `default:"authd-dev" type:"path" placeholder:"DIR" help:"Data directory of the cluster (default: ./authd-dev)."`
-	DNSPort     *uint16 `name:"dns-port" placeholder:"PORT" help:"DNS port of node 1 (default: 5301). Further nodes use consecutive ports. Each node also uses its DNS port plus 2000 for peer traffic."`
-	APIPort     *uint16 `name:"api-port" placeholder:"PORT" help:"API port of node 1 (default: 8301). Further nodes use consecutive ports. The web pages use this port plus 19."`
-	Examples    bool    `xor:"what" help:"Add example customers with every kind of misconfiguration, for developing integrations. No mail is sent."`
-	Empty       bool    `xor:"what" help:"Start without customers, and send no mail."`
-	KeyLocation string  `placeholder:"nodes" enum:"nodes," default:"" help:"Set to nodes to sign on the nodes, so that the mail server holds no private keys."`
-	TLS         bool    `name:"tls" help:"Serve the API and the web pages over TLS, as in production. The CA certificate is DIR/ca.pem."`
+	Nodes       *int   `placeholder:"N" help:"Number of nodes, from 1 to 9 (default: 3)."`
+	DataDir     string `default:"authd-dev" type:"path" placeholder:"DIR" help:"Data directory of the cluster (default: ./authd-dev)."`
+	DNSPort     *int   `placeholder:"PORT" help:"DNS port of node 1 (default: 5301). Further nodes use consecutive ports. Each node also uses its DNS port plus 2000 for peer traffic."`
+	APIPort     *int   `placeholder:"PORT" help:"API port of node 1 (default: 8301). Further nodes use consecutive ports. The web pages use this port plus 19."`
+	Examples    bool   `xor:"what" help:"Add example customers with every kind of misconfiguration, for developing integrations. No mail is sent."`
+	Empty       bool   `xor:"what" help:"Start without customers, and send no mail."`
+	KeyLocation string `placeholder:"nodes" enum:"nodes," default:"" help:"Set to nodes to sign on the nodes, so that the mail server holds no private keys."`
+	TLS         bool   `help:"Serve the API and the web pages over TLS, as in production. The CA certificate is DIR/ca.pem."`
 }
 
 // Help returns the detailed help text of the command.
@@ -100,8 +102,8 @@ type localCluster struct {
 	*cmdenv.Env
 	dir              string
 	numNodes         int
-	dnsPort          uint16
-	apiPort          uint16
+	dnsPort          int
+	apiPort          int
 	useTLS           bool // the API is served with the nodes' certificates
 	useRemoteSigning bool // the nodes sign, and the mail server has no private keys
 	simulateDNS      bool // Example DNS is running
@@ -109,6 +111,7 @@ type localCluster struct {
 	// then, because the receiver would not find the other tenants' keys.
 	onlyDemoTenantDNS bool
 	leaderID          string
+	admin             *api.Client // for any node
 	adminToken        string
 	display           *statusDisplay
 	supervisor        *supervisor
@@ -127,7 +130,12 @@ func (c *Command) Run(env *cmdenv.Env) (err error) {
 		return err
 	}
 	defer lock.Close()
-	d := &localCluster{Env: env, dir: c.DataDir, display: newStatusDisplay(env.Stdout), useRemoteSigning: c.KeyLocation != ""}
+	d := &localCluster{
+		Env:              env,
+		dir:              c.DataDir,
+		display:          newStatusDisplay(env.Stdout),
+		useRemoteSigning: c.KeyLocation != "",
+	}
 	if err := d.resolveOptions(c); err != nil {
 		return err
 	}
@@ -154,11 +162,16 @@ func (c *Command) Run(env *cmdenv.Env) (err error) {
 	}
 	defer proxy.Close()
 	if d.simulateDNS {
-		panel, err := d.startExampleDNS()
+		addr := netip.MustParseAddrPort(d.exampleDNSAddr())
+		if d.dnsProvider, err = openFakeDNSProvider(d.path("example-dns.json"), addr); err != nil {
+			return err
+		}
+		defer d.dnsProvider.close()
+		panel, err := d.startControlPanel()
 		if err != nil {
 			return err
 		}
-		defer panel.close()
+		defer panel.Close()
 	}
 	if err := d.startCluster(); err != nil {
 		return err
@@ -178,7 +191,8 @@ func lockDirectory(dir string) (*os.File, error) {
 	}
 	if err := unix.Flock(int(f.Fd()), unix.LOCK_EX|unix.LOCK_NB); err != nil {
 		f.Close()
-		return nil, fmt.Errorf("%s is in use by another authd dev: stop it, or specify a different directory with --data-dir", dir)
+		return nil, fmt.Errorf("%s is in use by another authd dev: stop it, "+
+			"or specify a different directory with --data-dir", dir)
 	}
 	return f, nil
 }
@@ -186,12 +200,8 @@ func lockDirectory(dir string) (*os.File, error) {
 // resolveOptions determines the cluster's size, ports and mode. For a new cluster they come from
 // the flags. An existing cluster keeps its own, and conflicting flags are an error.
 func (d *localCluster) resolveOptions(c *Command) error {
-	d.numNodes = 3
-	d.dnsPort = 5301
-	d.apiPort = 8301
-	configPath := d.path("node-1.toml")
-	if _, err := os.Stat(configPath); err == nil {
-		config, err := node.LoadConfig(configPath)
+	if d.exists("node-1.toml") {
+		config, err := node.LoadConfig(d.path("node-1.toml"))
 		if err != nil {
 			return err
 		}
@@ -199,71 +209,51 @@ func (d *localCluster) resolveOptions(c *Command) error {
 		for d.exists(nodeID(d.numNodes+1) + ".toml") {
 			d.numNodes++
 		}
-		d.dnsPort = config.DNS.Listen[0].Port()
-		d.apiPort = config.API.Listen[0].Port()
+		d.dnsPort = int(config.DNS.Listen[0].Port())
+		d.apiPort = int(config.API.Listen[0].Port())
 		d.useTLS = !config.API.PlainHTTP
 		d.simulateDNS = config.Demo.DNS.IsValid()
 		d.onlyDemoTenantDNS = config.Demo.Tenant == demoTenant
 		conflict := ""
 		switch {
 		case c.Nodes != nil && *c.Nodes != d.numNodes:
-			conflict = fmt.Sprintf("--nodes %d", d.numNodes)
+			conflict = fmt.Sprintf("with --nodes %d", d.numNodes)
 		case c.DNSPort != nil && *c.DNSPort != d.dnsPort:
-			conflict = fmt.Sprintf("--dns-port %d", d.dnsPort)
+			conflict = fmt.Sprintf("with --dns-port %d", d.dnsPort)
 		case c.APIPort != nil && *c.APIPort != d.apiPort:
-			conflict = fmt.Sprintf("--api-port %d", d.apiPort)
+			conflict = fmt.Sprintf("with --api-port %d", d.apiPort)
 		case c.TLS && !d.useTLS:
-			return cmdenv.Usagef("%s was created without --tls: omit the flag, or specify a different directory with --data-dir", d.dir)
+			conflict = "without --tls"
 		case c.Examples && !d.onlyDemoTenantDNS:
-			return cmdenv.Usagef("%s was created without --examples: omit the flag, or specify a different directory with --data-dir", d.dir)
+			conflict = "without --examples"
 		}
 		if conflict != "" {
-			return cmdenv.Usagef("%s was created with %s: omit the flag, or specify a different directory with --data-dir", d.dir, conflict)
+			return cmdenv.Usagef("%s was created %s: omit the flag, or specify a different directory with --data-dir",
+				d.dir, conflict)
 		}
 		return nil
 	}
 	d.useTLS = c.TLS
 	d.simulateDNS = !c.Empty
 	d.onlyDemoTenantDNS = c.Examples
-	if c.Nodes != nil {
-		d.numNodes = *c.Nodes
-	}
-	if c.DNSPort != nil {
-		d.dnsPort = *c.DNSPort
-	}
-	if c.APIPort != nil {
-		d.apiPort = *c.APIPort
-	}
+	d.numNodes = *cmp.Or(c.Nodes, new(3))
+	d.dnsPort = *cmp.Or(c.DNSPort, new(5301))
+	d.apiPort = *cmp.Or(c.APIPort, new(8301))
 	if d.numNodes < 1 || d.numNodes > maxNodes {
 		return cmdenv.Usagef("--nodes: %d is not between 1 and %d", d.numNodes, maxNodes)
 	}
 	const maxPort = 65535
-	if distance := int(d.dnsPort) - int(d.apiPort); distance > -node.PagesPortOffset && distance < 2*node.PagesPortOffset {
-		return cmdenv.Usagef("--dns-port, --api-port: %d and %d are too close: DNS needs %d consecutive ports, and the API needs %d", d.dnsPort, d.apiPort, node.PagesPortOffset, 2*node.PagesPortOffset)
+	if distance := d.dnsPort - d.apiPort; distance > -node.PagesPortOffset && distance < 2*node.PagesPortOffset {
+		return cmdenv.Usagef("--dns-port, --api-port: %d and %d are too close: DNS needs %d consecutive ports, "+
+			"and the API needs %d", d.dnsPort, d.apiPort, node.PagesPortOffset, 2*node.PagesPortOffset)
 	}
-	if d.dnsPort == 0 || d.apiPort == 0 ||
-		int(d.dnsPort)+peerPortOffset+d.numNodes > maxPort || int(d.apiPort)+pagesProxyPortOffset > maxPort {
-		return cmdenv.Usagef("--dns-port, --api-port: out of range for a %d-node cluster, which also needs peer ports (DNS ports plus %d) and web ports (up to the API port plus %d)", d.numNodes, peerPortOffset, pagesProxyPortOffset)
+	if d.dnsPort <= 0 || d.apiPort <= 0 ||
+		d.dnsPort+peerPortOffset+d.numNodes > maxPort || d.apiPort+pagesProxyPortOffset > maxPort {
+		return cmdenv.Usagef("--dns-port, --api-port: out of range for a %d-node cluster, "+
+			"which also needs peer ports (DNS ports plus %d) and web ports (up to the API port plus %d)",
+			d.numNodes, peerPortOffset, pagesProxyPortOffset)
 	}
 	return nil
-}
-
-// startExampleDNS starts the simulated DNS provider and its control panel.
-func (d *localCluster) startExampleDNS() (*dnsControlPanel, error) {
-	client, err := d.newAdminClient(0, startupTimeout)
-	if err != nil {
-		return nil, err
-	}
-	provider, err := openFakeDNSProvider(d.path("example-dns.json"), netip.MustParseAddrPort(d.exampleDNSAddr()))
-	if err != nil {
-		return nil, err
-	}
-	d.dnsProvider = provider
-	p, err := d.startControlPanel(client)
-	if err != nil {
-		return nil, errors.Join(err, provider.close())
-	}
-	return p, nil
 }
 
 // checkPortsFree returns an error with advice if any port that the cluster needs is in use.
@@ -275,17 +265,20 @@ func (d *localCluster) checkPortsFree() error {
 			port{"tcp", d.apiAddr(i)}, port{"tcp", d.pagesAddr(i)})
 	}
 	if d.simulateDNS {
-		needed = append(needed, port{"udp", d.exampleDNSAddr()}, port{"tcp", d.exampleDNSAddr()}, port{"tcp", d.controlPanelAddr()})
+		needed = append(needed, port{"udp", d.exampleDNSAddr()}, port{"tcp", d.exampleDNSAddr()},
+			port{"tcp", d.controlPanelAddr()})
 	}
 	for _, p := range needed {
 		err := checkPortFree(p.network, p.address)
 		if err == nil {
 			continue
 		}
-		if _, statErr := os.Stat(d.path("node-1.toml")); statErr == nil {
-			return fmt.Errorf("%s: %s was created with this port: stop the program that uses it, or specify different ports and a different --data-dir", err, d.displayPath())
+		if d.exists("node-1.toml") {
+			return fmt.Errorf("%s: %s was created with this port: stop the program that uses it, "+
+				"or specify different ports and a different --data-dir", err, d.displayPath())
 		}
-		return fmt.Errorf("%s. If another authd dev is running, use different ports and a different directory: authd dev --dns-port 5401 --api-port 8401 --data-dir /tmp/second", err)
+		return fmt.Errorf("%s. If another authd dev is running, use different ports and a different directory: "+
+			"authd dev --dns-port 5401 --api-port 8401 --data-dir /tmp/second", err)
 	}
 	return nil
 }
@@ -332,28 +325,28 @@ func nodeID(i int) string { return "node-" + strconv.Itoa(i) }
 
 // dnsAddr, peerAddr, apiAddr and pagesAddr return the listening addresses of node i. Nodes are
 // numbered from 1.
-func (d *localCluster) dnsAddr(i int) string { return loopbackAddr(int(d.dnsPort) + i - 1) }
+func (d *localCluster) dnsAddr(i int) string { return loopbackAddr(d.dnsPort + i - 1) }
 func (d *localCluster) peerAddr(i int) string {
-	return loopbackAddr(int(d.dnsPort) + peerPortOffset + i - 1)
+	return loopbackAddr(d.dnsPort + peerPortOffset + i - 1)
 }
-func (d *localCluster) apiAddr(i int) string { return loopbackAddr(int(d.apiPort) + i - 1) }
+func (d *localCluster) apiAddr(i int) string { return loopbackAddr(d.apiPort + i - 1) }
 func (d *localCluster) pagesAddr(i int) string {
-	return loopbackAddr(int(d.apiPort) + node.PagesPortOffset + i - 1)
+	return loopbackAddr(d.apiPort + node.PagesPortOffset + i - 1)
 }
 
 // pagesProxyAddr returns the address of the proxy through which browsers reach the nodes' web
 // pages.
 func (d *localCluster) pagesProxyAddr() string {
-	return loopbackAddr(int(d.apiPort) + pagesProxyPortOffset)
+	return loopbackAddr(d.apiPort + pagesProxyPortOffset)
 }
 
 // exampleDNSAddr and controlPanelAddr return the addresses of the simulated DNS provider's name
 // server and control panel.
 func (d *localCluster) exampleDNSAddr() string {
-	return loopbackAddr(int(d.dnsPort) + exampleDNSPortOffset)
+	return loopbackAddr(d.dnsPort + exampleDNSPortOffset)
 }
 func (d *localCluster) controlPanelAddr() string {
-	return loopbackAddr(int(d.apiPort) + exampleDNSPortOffset)
+	return loopbackAddr(d.apiPort + exampleDNSPortOffset)
 }
 
 // apiURL returns the base URL of the API of node i.
@@ -366,16 +359,25 @@ func (d *localCluster) scheme() string {
 	return "http://"
 }
 
-// caFile returns the path of the CA certificate for the API, or "" if TLS is off.
-func (d *localCluster) caFile() string {
-	if d.useTLS {
-		return d.path("ca.pem")
+func loopbackAddr(port int) string { return "127.0.0.1:" + strconv.Itoa(port) }
+
+// allNodes returns the given address of each node.
+func (d *localCluster) allNodes(address func(i int) string) (list []string) {
+	for i := range d.numNodes {
+		list = append(list, address(i+1))
 	}
-	return ""
+	return list
 }
 
-func loopbackAddr(port int) string {
-	return netip.AddrPortFrom(netip.AddrFrom4([4]byte{127, 0, 0, 1}), uint16(port)).String()
+// newClient returns an API client for the given nodes. A negative retryTimeout disables retries.
+func (d *localCluster) newClient(token string, retryTimeout time.Duration, urls ...string) (_ *api.Client, err error) {
+	c := api.ClientConfig{NodeAddresses: urls, Token: token, RetryTimeout: retryTimeout, UserAgent: "authd-dev"}
+	if d.useTLS {
+		if c.RootCAsPEM, err = os.ReadFile(d.path("ca.pem")); err != nil {
+			return nil, err
+		}
+	}
+	return api.NewClient(c)
 }
 
 // writeEnvFile writes the shell script DIR/env, which sets the API addresses and the admin token,
@@ -385,19 +387,13 @@ func (d *localCluster) writeEnvFile() error {
 	if err := os.MkdirAll(filepath.Dir(program), 0o700); err != nil {
 		return err
 	}
-	if err := os.Remove(program); err != nil && !errors.Is(err, os.ErrNotExist) {
+	if err := replaceSymlink(d.supervisor.executable, program); err != nil {
 		return err
 	}
-	if err := os.Symlink(d.supervisor.executable, program); err != nil {
-		return err
-	}
-	var nodes []string
-	for i := range d.numNodes {
-		nodes = append(nodes, d.apiURL(i+1))
-	}
-	env := fmt.Sprintf("export PATH='%s':\"$PATH\"\nexport AUTHD_ADDR=%s\nexport AUTHD_TOKEN=%s\n", filepath.Dir(program), strings.Join(nodes, ","), d.adminToken)
+	env := fmt.Sprintf("export PATH='%s':\"$PATH\"\nexport AUTHD_ADDR=%s\nexport AUTHD_TOKEN=%s\n",
+		filepath.Dir(program), strings.Join(d.allNodes(d.apiURL), ","), d.adminToken)
 	if d.useTLS {
-		env += fmt.Sprintf("export AUTHD_CA_FILE='%s'\n", d.caFile())
+		env += fmt.Sprintf("export AUTHD_CA_FILE='%s'\n", d.path("ca.pem"))
 	}
 	return os.WriteFile(d.path("env"), []byte(env), 0o600)
 }

@@ -249,7 +249,8 @@ func (e *fakeDNSProvider) editZone(zoneName string, edit func([]demoRecord) []de
 	for i := range changed {
 		changed[i].Zone = zoneName
 	}
-	next := append(slices.DeleteFunc(slices.Clone(e.records), func(r demoRecord) bool { return r.Zone == zoneName }), changed...)
+	next := append(slices.DeleteFunc(slices.Clone(e.records), func(r demoRecord) bool { return r.Zone == zoneName }),
+		changed...)
 	if len(sortedZoneNames(next)) > maxDemoZones {
 		return fmt.Errorf("too many domains: Example DNS allows at most %d", maxDemoZones)
 	}
@@ -293,7 +294,9 @@ func (e *fakeDNSProvider) deleteRecord(r demoRecord) error {
 // addRequiredRecords adds all records that the platform requires in a zone, replaces any that
 // conflict, and returns the number added. If two tenants claim the same domain, it uses the newer
 // claim, because neither would verify with the records of both.
-func (e *fakeDNSProvider) addRequiredRecords(ctx context.Context, c *api.Client, zoneName string) (added int, err error) {
+func (e *fakeDNSProvider) addRequiredRecords(
+	ctx context.Context, c *api.Client, zoneName string,
+) (added int, err error) {
 	domains := map[string]api.Domain{}
 	for d, err := range c.ListDomains(ctx, api.DomainFilter{}) {
 		if err != nil {
@@ -317,7 +320,8 @@ func (e *fakeDNSProvider) addRequiredRecords(ctx context.Context, c *api.Client,
 	}
 	return len(required), e.editZone(zoneName, func(records []demoRecord) []demoRecord {
 		return mergeDemoRecords(zoneName, slices.DeleteFunc(records, func(r demoRecord) bool {
-			return slices.ContainsFunc(delegatedSuffixes, func(name string) bool { return strings.HasSuffix("."+r.Name+"."+zoneName, name) })
+			return slices.ContainsFunc(delegatedSuffixes,
+				func(name string) bool { return strings.HasSuffix("."+r.Name+"."+zoneName, name) })
 		}), required)
 	})
 }
@@ -327,7 +331,11 @@ func (e *fakeDNSProvider) addRequiredRecords(ctx context.Context, c *api.Client,
 func mergeDemoRecords(zoneName string, records []demoRecord, added []api.Record) (merged []demoRecord) {
 	var present []api.Record
 	for _, r := range records {
-		present = append(present, api.Record{Name: strings.TrimPrefix(r.Name+"."+zoneName, "@."), Type: r.Type, Value: r.Value})
+		present = append(present, api.Record{
+			Name:  strings.TrimPrefix(r.Name+"."+zoneName, "@."),
+			Type:  r.Type,
+			Value: r.Value,
+		})
 	}
 	for _, r := range domainconnect.MergeRecords(present, added) {
 		name, ok := strings.CutSuffix(r.Name, "."+zoneName)

@@ -39,13 +39,13 @@ Keys follow the production rules, but wait seconds instead of an hour, and minut
 const applicationHint = "To test your application, use the token in %s and the tenants in docs/how-to/api.md.\n"
 
 // printGuide prints how to connect to the cluster and what to try.
-func (d *localCluster) printGuide(ctx context.Context, c *api.Client) error {
+func (d *localCluster) printGuide(ctx context.Context) error {
 	// Setup links begin with this address. Update it, because the ports may have changed since the
 	// last start.
-	if appearance, err := c.GetSettings(ctx); err != nil {
+	if appearance, err := d.admin.GetSettings(ctx); err != nil {
 		return err
 	} else if address := d.scheme() + d.pagesProxyAddr(); appearance.SetupBaseURL != address {
-		if _, err := c.UpdateSettings(ctx, api.SettingsChange{SetupBaseURL: &address}); err != nil {
+		if _, err := d.admin.UpdateSettings(ctx, api.SettingsChange{SetupBaseURL: &address}); err != nil {
 			return err
 		}
 	}
@@ -55,13 +55,17 @@ func (d *localCluster) printGuide(ctx context.Context, c *api.Client) error {
 	}
 	consoleURL := d.scheme() + d.pagesProxyAddr() + "/login/" + code
 	if d.simulateDNS && !d.onlyDemoTenantDNS {
-		_, err := fmt.Fprintf(d.Stdout, demoGuideText, d.displayPath("env"), rotateCommand(defaultCustomers[0].domain), d.controlPanelAddr(),
-			d.displayPath("leader", "pid"), d.controlPanelAddr(), defaultCustomers[1].domain, d.controlPanelAddr(), consoleURL, d.displayPath(appTokenFile))
+		_, err := fmt.Fprintf(d.Stdout, demoGuideText, d.displayPath("env"),
+			rotateCommand(defaultCustomers[0].domain), d.controlPanelAddr(),
+			d.displayPath("leader", "pid"), d.controlPanelAddr(), defaultCustomers[1].domain, d.controlPanelAddr(),
+			consoleURL, d.displayPath(appTokenFile))
 		return err
 	}
-	fmt.Fprintf(d.Stdout, "\nIn a second terminal, first run:  . %s\nConsole (single-use link):  %s\n", d.displayPath("env"), consoleURL)
+	fmt.Fprintf(d.Stdout, "\nIn a second terminal, first run:  . %s\nConsole (single-use link):  %s\n",
+		d.displayPath("env"), consoleURL)
 	if d.simulateDNS {
-		fmt.Fprintf(d.Stdout, "Be a customer:  http://%s/customer\nTheir DNS provider:  http://%[1]s\n", d.controlPanelAddr())
+		fmt.Fprintf(d.Stdout, "Be a customer:  http://%s/customer\nTheir DNS provider:  http://%[1]s\n",
+			d.controlPanelAddr())
 		fmt.Fprintf(d.Stdout, applicationHint, d.displayPath(appTokenFile))
 	}
 	for i := 1; i <= d.numNodes; i++ {
@@ -76,17 +80,13 @@ const autoRotationDelay = 15 * time.Second
 
 // rotateKeyAfterDelay rotates one customer's key after autoRotationDelay, so that a user who only
 // watches also sees a rotation. It does nothing if a key has changed already.
-func (d *localCluster) rotateKeyAfterDelay(c *api.Client) {
-	select {
-	case <-d.Ctx.Done():
-		return
-	case <-time.After(autoRotationDelay):
-	}
-	if d.mailServer.sawKeyChange.Load() {
+func (d *localCluster) rotateKeyAfterDelay() {
+	if d.Sleep(autoRotationDelay) != nil || d.mailServer.sawKeyChange.Load() {
 		return
 	}
 	// An error means that the user has removed the domain or stopped the nodes.
-	if r, err := c.RotateKey(d.Ctx, autoRotatedCustomer.domain); err == nil && r.Rotated {
-		d.display.printEvent("%s: the demo rotated this customer's key automatically. To rotate another:  %s", autoRotatedCustomer.fromDomain(), rotateCommand(defaultCustomers[0].domain))
+	if r, err := d.admin.RotateKey(d.Ctx, autoRotatedCustomer.domain); err == nil && r.Rotated {
+		d.display.printEvent("%s: the demo rotated this customer's key automatically. To rotate another:  %s",
+			autoRotatedCustomer.fromDomain(), rotateCommand(defaultCustomers[0].domain))
 	}
 }

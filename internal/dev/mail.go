@@ -10,7 +10,6 @@ import (
 	"errors"
 	"fmt"
 	"maps"
-	"os"
 	"slices"
 	"strings"
 	"sync"
@@ -59,41 +58,43 @@ type sendingCustomer struct {
 
 // startMailServer starts the simulated mail server. With --examples it follows key changes but
 // sends no mail.
-func (d *localCluster) startMailServer(ctx context.Context, admin *api.Client) error {
-	client, err := d.newMailServerClient(ctx, admin)
+func (d *localCluster) startMailServer(ctx context.Context) error {
+	client, err := d.newMailServerClient(ctx)
 	if err != nil {
 		return err
 	}
-	r := &mailReceiver{dns: zone.NewClient(zone.NewIndex()), providerAddrs: []string{d.exampleDNSAddr()}}
-	for i := range d.numNodes {
-		r.nodeAddrs = append(r.nodeAddrs, d.dnsAddr(i+1))
+	r := &mailReceiver{
+		dns:           zone.NewClient(zone.NewIndex()),
+		providerAddrs: []string{d.exampleDNSAddr()},
+		nodeAddrs:     d.allNodes(d.dnsAddr),
 	}
-	d.mailServer = &mailServer{signerClient: client, adminClient: admin, receiver: r, display: d.display, senders: map[string]*sendingCustomer{}}
+	d.mailServer = &mailServer{
+		signerClient: client,
+		adminClient:  d.admin,
+		receiver:     r,
+		display:      d.display,
+		senders:      map[string]*sendingCustomer{},
+	}
 	go d.mailServer.followKeyChanges(d.Ctx) // runs until the command exits
 	if !d.onlyDemoTenantDNS {
 		go d.mailServer.sendLoop(d.Ctx)
-		go d.rotateKeyAfterDelay(admin)
+		go d.rotateKeyAfterDelay()
 	}
 	return nil
 }
 
-func (d *localCluster) newMailServerClient(ctx context.Context, admin *api.Client) (*api.Client, error) {
+func (d *localCluster) newMailServerClient(ctx context.Context) (*api.Client, error) {
 	path := d.path("mail-server.token")
 	request := api.AddTokenRequest{Role: "signer", EnforcesFrom: true, Note: "simulated mail server of authd dev"}
 	if d.useRemoteSigning {
 		path = d.path("mail-server-without-keys.token")
 		request.KeyLocation = "nodes"
 	}
-	token, err := ensureToken(ctx, admin, path, request)
+	token, err := ensureToken(ctx, d.admin, path, request)
 	if err != nil {
 		return nil, err
 	}
-	c, err := d.clientConfig(0, startupTimeout)
-	if err != nil {
-		return nil, err
-	}
-	c.Token = token
-	return api.NewClient(c)
+	return d.newClient(token, startupTimeout, d.allNodes(d.apiURL)...)
 }
 
 // followKeyChanges keeps the list of senders up to date from the API's feed of signing keys, until
@@ -191,7 +192,8 @@ func (s *mailServer) printVerificationChange(snd *sendingCustomer, selector stri
 		s.display.printEvent("%s: mail is signed with key %s and verifies", snd.fromDomain, selector)
 	case err == nil && snd.lastVerifiedSelector != selector:
 		s.sawKeyChange.Store(true)
-		s.display.printEvent("%s: mail is signed with the new key %s and verifies. The customer did not have to change any DNS record", snd.fromDomain, selector)
+		s.display.printEvent("%s: mail is signed with the new key %s and verifies. "+
+			"The customer did not have to change any DNS record", snd.fromDomain, selector)
 	case err == nil && snd.lastVerificationFailed:
 		s.display.printEvent("%s: mail verifies again", snd.fromDomain)
 	}
@@ -236,12 +238,16 @@ func (s *mailServer) buildSignedMessage(from string, key api.SigningKey) ([]byte
 	if err != nil {
 		return nil, err
 	}
-	text := fmt.Sprintf("From: hello@%s\r\nTo: somebody@receiver.example\r\nSubject: News\r\nDate: %s\r\nMessage-ID: <%s@%s>\r\n\r\nGood news!\r\n",
+	text := fmt.Sprintf("From: hello@%s\r\nTo: somebody@receiver.example\r\nSubject: News\r\nDate: %s\r\n"+
+		"Message-ID: <%s@%s>\r\n\r\nGood news!\r\n",
 		from, time.Now().Format(time.RFC1123Z), rand.Text(), from)
 	var signed bytes.Buffer
 	err = dkim.Sign(&signed, strings.NewReader(text), &dkim.SignOptions{
-		Domain: key.Domain, Selector: key.Selector, Signer: private,
-		HeaderCanonicalization: dkim.CanonicalizationRelaxed, BodyCanonicalization: dkim.CanonicalizationRelaxed,
+		Domain:                 key.Domain,
+		Selector:               key.Selector,
+		Signer:                 private,
+		HeaderCanonicalization: dkim.CanonicalizationRelaxed,
+		BodyCanonicalization:   dkim.CanonicalizationRelaxed,
 	})
 	return signed.Bytes(), err
 }
@@ -256,30 +262,4 @@ func parsePrivateKey(key api.SigningKey) (crypto.Signer, error) {
 		return nil, fmt.Errorf("parse key %s: %w", key.Selector, err)
 	}
 	return private.(crypto.Signer), nil // true for all key types that authd generates
-}
-
-// newAdminClient returns an API client with the admin token for node i, or for any node if i is 0.
-// A negative retryTimeout disables retries.
-func (d *localCluster) newAdminClient(i int, retryTimeout time.Duration) (*api.Client, error) {
-	c, err := d.clientConfig(i, retryTimeout)
-	if err != nil {
-		return nil, err
-	}
-	return api.NewClient(c)
-}
-
-func (d *localCluster) clientConfig(i int, retryTimeout time.Duration) (api.ClientConfig, error) {
-	c := api.ClientConfig{Token: d.adminToken, RetryTimeout: retryTimeout, UserAgent: "authd-dev"}
-	for node := 1; node <= d.numNodes; node++ {
-		if i == 0 || i == node {
-			c.NodeAddresses = append(c.NodeAddresses, d.apiURL(node))
-		}
-	}
-	if d.useTLS {
-		var err error
-		if c.RootCAsPEM, err = os.ReadFile(d.caFile()); err != nil {
-			return c, err
-		}
-	}
-	return c, nil
 }

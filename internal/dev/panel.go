@@ -4,7 +4,6 @@ import (
 	"cmp"
 	"context"
 	_ "embed"
-	"errors"
 	"fmt"
 	"html/template"
 	"net"
@@ -27,14 +26,13 @@ var panelTemplate = template.Must(template.New("panel").Parse(panelHTML))
 // hosts.
 type dnsControlPanel struct {
 	*fakeDNSProvider
-	client     *api.Client // used to look up the records that the platform requires
-	httpServer *http.Server
+	client *api.Client // used to look up the records that the platform requires
 }
 
 // startControlPanel starts the HTTP server for the control panel, Domain Connect, and the demo
 // endpoints /customer and /steal.
-func (d *localCluster) startControlPanel(client *api.Client) (*dnsControlPanel, error) {
-	p := &dnsControlPanel{fakeDNSProvider: d.dnsProvider, client: client}
+func (d *localCluster) startControlPanel() (*http.Server, error) {
+	p := &dnsControlPanel{fakeDNSProvider: d.dnsProvider, client: d.admin}
 	addr := d.controlPanelAddr()
 	mux := http.NewServeMux()
 	mux.HandleFunc("GET /{$}", func(w http.ResponseWriter, r *http.Request) {
@@ -68,16 +66,15 @@ func (d *localCluster) startControlPanel(client *api.Client) (*dnsControlPanel, 
 		return nil, fmt.Errorf("start Example DNS control panel: %w", err)
 	}
 	const maxFormBytes = 64 << 10
-	p.httpServer = &http.Server{
-		Handler:           listen.RequireLoopbackHost(http.MaxBytesHandler(http.NewCrossOriginProtection().Handler(mux), maxFormBytes)),
-		ReadHeaderTimeout: 5 * time.Second, ReadTimeout: 10 * time.Second, WriteTimeout: time.Minute,
+	handler := http.MaxBytesHandler(http.NewCrossOriginProtection().Handler(mux), maxFormBytes)
+	server := &http.Server{
+		Handler:           listen.RequireLoopbackHost(handler),
+		ReadHeaderTimeout: 5 * time.Second,
+		ReadTimeout:       10 * time.Second,
+		WriteTimeout:      time.Minute,
 	}
-	go func() { _ = p.httpServer.Serve(l) }() // Serve returns when the panel is closed
-	return p, nil
-}
-
-func (p *dnsControlPanel) close() error {
-	return errors.Join(p.httpServer.Close(), p.fakeDNSProvider.close())
+	go func() { _ = server.Serve(l) }() // Serve returns when the panel is closed
+	return server, nil
 }
 
 // verifyZone has authd check the domains in a zone, so that the user sees the effect of an edit at
@@ -125,16 +122,18 @@ func (p *dnsControlPanel) writeResult(w http.ResponseWriter, r *http.Request, re
 // that is not empty.
 func (p *dnsControlPanel) renderPage(w http.ResponseWriter, status int, input demoRecord, errText string) {
 	w.Header().Set("Content-Type", "text/html; charset=utf-8")
-	w.Header().Set("Content-Security-Policy", "default-src 'none'; style-src 'unsafe-inline'; form-action 'self'; frame-ancestors 'none'")
+	w.Header().Set("Content-Security-Policy", "default-src 'none'; style-src 'unsafe-inline'; form-action 'self'; "+
+		"frame-ancestors 'none'")
 	w.WriteHeader(status)
 	records := p.listRecords()
-	_ = panelTemplate.Execute(w, struct { // an error means that the browser has disconnected
-		Zone, ErrorText string
-		Input           demoRecord
-		Types           []string
-		Records         []demoRecord
-		Zones           []string
-	}{input.Zone, errText, input, []string{"NS", "CNAME", "TXT", "MX", "A", "AAAA"}, recordsInZone(input.Zone, records), sortedZoneNames(records)})
+	_ = panelTemplate.Execute(w, map[string]any{ // an error means that the browser has disconnected
+		"Zone":      input.Zone,
+		"ErrorText": errText,
+		"Input":     input,
+		"Types":     []string{"NS", "CNAME", "TXT", "MX", "A", "AAAA"},
+		"Records":   recordsInZone(input.Zone, records),
+		"Zones":     sortedZoneNames(records),
+	})
 }
 
 // redirectToSetupPage creates a setup link for the demo customer's domain and redirects the browser

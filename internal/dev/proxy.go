@@ -19,10 +19,7 @@ func (d *localCluster) startPagesProxy() (*pagesProxy, error) {
 	if err != nil {
 		return nil, fmt.Errorf("start proxy for web pages: %w", err)
 	}
-	p := &pagesProxy{Listener: l}
-	for i := range d.numNodes {
-		p.backends = append(p.backends, d.pagesAddr(i+1))
-	}
+	p := &pagesProxy{Listener: l, backends: d.allNodes(d.pagesAddr)}
 	go p.acceptLoop() // returns when the listener is closed
 	return p, nil
 }

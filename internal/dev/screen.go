@@ -32,9 +32,11 @@ type mailCounts struct {
 }
 
 func (c mailCounts) String() string {
-	text := fmt.Sprintf("%s sent · %s verified · %s failed", i18n.FormatNumber(c.sent), i18n.FormatNumber(c.verified), i18n.FormatNumber(c.sent-c.verified))
+	text := fmt.Sprintf("%s sent · %s verified · %s failed",
+		i18n.FormatNumber(c.sent), i18n.FormatNumber(c.verified), i18n.FormatNumber(c.sent-c.verified))
 	if c.forgedAccepted+c.forgedRejected > 0 {
-		text += fmt.Sprintf(" · forged: %s accepted, %s rejected", i18n.FormatNumber(c.forgedAccepted), i18n.FormatNumber(c.forgedRejected))
+		text += fmt.Sprintf(" · forged: %s accepted, %s rejected",
+			i18n.FormatNumber(c.forgedAccepted), i18n.FormatNumber(c.forgedRejected))
 	}
 	return text
 }

@@ -2,12 +2,8 @@ package dev
 
 import (
 	"context"
-	"errors"
-	"fmt"
-	"os"
 	"slices"
 	"strings"
-	"time"
 
 	"authd/api"
 	"authd/internal/node"
@@ -42,7 +38,10 @@ var (
 		Tracking: []string{"192.0.2.80", "2001:db8::80"},
 	}
 	seedAppearance = api.SettingsChange{
-		Name: new("Mailer"), HelpContact: new("help@mailer.example"), Tagline: new("Your newsletters and receipts then come from your own name."), TaglineLanguage: new("en"),
+		Name:            new("Mailer"),
+		HelpContact:     new("help@mailer.example"),
+		Tagline:         new("Your newsletters and receipts then come from your own name."),
+		TaglineLanguage: new("en"),
 	}
 	defaultCustomers = []demoCustomer{
 		{"acme", "Acme", "send.acme.example", api.ModeDelegated},
@@ -66,13 +65,11 @@ func (c demoCustomer) fromDomain() string { return strings.TrimPrefix(c.domain, 
 
 // seedCluster fills a new cluster with sample data. It then writes a marker file, so that later
 // starts change nothing. Every step is idempotent, so an interrupted run can be repeated.
-func (d *localCluster) seedCluster(ctx context.Context, c *api.Client) error {
-	markerPath := d.path("seeded")
-	if _, err := os.Stat(markerPath); err == nil {
+func (d *localCluster) seedCluster(ctx context.Context) error {
+	if d.exists("seeded") {
 		return nil
-	} else if !errors.Is(err, os.ErrNotExist) {
-		return err
 	}
+	c := d.admin
 	for _, n := range seedNameServers {
 		if _, err := c.SetNameserver(ctx, n.label, api.NameServerSettings{Addresses: n.addresses}); err != nil {
 			return err
@@ -103,10 +100,15 @@ func (d *localCluster) seedCluster(ctx context.Context, c *api.Client) error {
 			return err
 		}
 	}
-	if err := d.waitForReplication(ctx); err != nil {
+	err := d.poll(ctx, 1, "all nodes to catch up", func() (bool, error) {
+		status, err := c.GetStatus(ctx)
+		differs := func(m api.Member) bool { return m.AppliedIndex != status.Nodes[0].AppliedIndex }
+		return !slices.ContainsFunc(status.Nodes, differs), err
+	})
+	if err != nil {
 		return err
 	}
-	return node.CreateSecretFile(markerPath, []byte(time.Now().UTC().Format(time.RFC3339)+"\n"))
+	return node.CreateSecretFile(d.path("seeded"), nil)
 }
 
 // seedCustomers adds the simulated customers. Without --examples, it also publishes the DNS records
@@ -137,31 +139,19 @@ func (d *localCluster) seedCustomers(ctx context.Context, c *api.Client) error {
 		}
 	}
 	for _, customer := range customers {
-		if err := waitForStandbyKey(ctx, c, customer.domain); err != nil {
+		err := d.poll(ctx, 1, "the standby key of "+customer.domain, func() (bool, error) {
+			domain, err := c.GetDomain(ctx, customer.domain)
+			has := map[api.KeyStage]bool{}
+			for _, k := range domain.Keys {
+				has[k.Stage] = true
+			}
+			return has[api.KeyActive] && has[api.KeyStandby], err
+		})
+		if err != nil {
 			return err
 		}
 	}
 	return nil
-}
-
-// waitForStandbyKey waits until a domain has an active and a standby key.
-func waitForStandbyKey(ctx context.Context, c *api.Client, domain string) error {
-	for {
-		d, err := c.GetDomain(ctx, domain)
-		if err != nil {
-			return err
-		}
-		hasActive := slices.ContainsFunc(d.Keys, func(k api.Key) bool { return k.Stage == api.KeyActive })
-		hasNext := slices.ContainsFunc(d.Keys, func(k api.Key) bool { return k.Stage == api.KeyStandby })
-		if hasActive && hasNext {
-			return nil
-		}
-		select {
-		case <-ctx.Done():
-			return fmt.Errorf("waiting for the standby key of %s: %w", domain, ctx.Err())
-		case <-time.After(pollInterval):
-		}
-	}
 }
 
 // addCustomer adds a customer's tenant and domain unless they exist, and returns the domain.
@@ -171,39 +161,11 @@ func addCustomer(ctx context.Context, c *api.Client, customer demoCustomer) (api
 	}
 	d, err := c.GetDomain(ctx, customer.domain)
 	if api.HasCode(err, api.CodeNotFound) {
-		from := strings.TrimPrefix(customer.domain, "send.") // what the customer entered
+		from := customer.fromDomain() // what the customer entered
 		add := api.NewDomain{Tenant: customer.tenant, FromAddress: from, Mode: customer.mode, Pool: seedPoolID}
 		if _, err = c.AddDomain(ctx, add); err == nil {
 			d, err = c.GetDomain(ctx, customer.domain)
 		}
 	}
 	return d, err
-}
-
-// waitForReplication waits until all nodes have the same applied index, and therefore give the same
-// answers.
-func (d *localCluster) waitForReplication(ctx context.Context) error {
-	c, err := d.newAdminClient(1, startupTimeout)
-	if err != nil {
-		return err
-	}
-	for {
-		cluster, err := c.GetStatus(ctx)
-		if err != nil {
-			return err
-		}
-		low, high := ^uint64(0), uint64(0)
-		for _, n := range cluster.Nodes {
-			low = min(low, n.AppliedIndex)
-			high = max(high, n.AppliedIndex)
-		}
-		if low == high {
-			return nil
-		}
-		select {
-		case <-ctx.Done():
-			return fmt.Errorf("not all nodes have caught up: %w", ctx.Err())
-		case <-time.After(pollInterval):
-		}
-	}
 }

@@ -45,7 +45,10 @@ func (d *localCluster) seedSenders(ctx context.Context, c *api.Client) error {
 	if _, err := c.UpdateTenant(ctx, suspendedCustomer.tenant, api.TenantPatch{Suspended: new(true)}); err != nil {
 		return err
 	}
-	_, err = ensureToken(ctx, c, d.path(appTokenFile), api.AddTokenRequest{Role: "app", Note: "your application in authd dev"})
+	_, err = ensureToken(ctx, c, d.path(appTokenFile), api.AddTokenRequest{
+		Role: "app",
+		Note: "your application in authd dev",
+	})
 	return err
 }
 

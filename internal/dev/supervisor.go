@@ -1,40 +1,32 @@
 package dev
 
 import (
-	"errors"
+	"context"
 	"fmt"
 	"os"
 	"os/exec"
 	"path/filepath"
 	"slices"
 	"strings"
-	"sync"
 	"syscall"
 	"time"
 
 	"authd/internal/node"
 )
 
-// A supervisor starts and stops the node processes of a local cluster.
+// A supervisor starts and stops the node processes of a local cluster. It is not safe for
+// concurrent use.
 type supervisor struct {
 	executable string
 	dir        string
-	exits      chan nodeExit // receives one value for each process that exits
-
-	mu       sync.Mutex     // guards children
-	children []*nodeProcess // in the order in which they were started
-}
-
-// A nodeExit reports that a node's process has exited.
-type nodeExit struct {
-	name, status string
+	children   map[string]*nodeProcess // by node ID
+	exits      chan *nodeProcess       // receives each process that exits
 }
 
 type nodeProcess struct {
-	name       string
-	cmd        *exec.Cmd
-	done       chan struct{} // closed when the process has exited
-	exitStatus string        // exit status; valid after done is closed
+	name string
+	cmd  *exec.Cmd
+	done chan struct{} // closed when the process has exited; cmd.ProcessState is then valid
 }
 
 func newSupervisor(d *localCluster) (*supervisor, error) {
@@ -43,8 +35,10 @@ func newSupervisor(d *localCluster) (*supervisor, error) {
 		return nil, err
 	}
 	s := &supervisor{
-		executable: binary, dir: d.dir,
-		exits: make(chan nodeExit, maxNodes),
+		executable: binary,
+		dir:        d.dir,
+		exits:      make(chan *nodeProcess, maxNodes),
+		children:   map[string]*nodeProcess{},
 	}
 	for i := 1; i <= d.numNodes; i++ {
 		if pid, ok := s.runningPID(nodeID(i)); ok {
@@ -56,9 +50,9 @@ func newSupervisor(d *localCluster) (*supervisor, error) {
 
 // startNode starts a node in its own process group, so that Ctrl-C reaches only this process, which
 // then shuts the nodes down. If this process is killed, the nodes see EOF on standard input and
-// stop too. It does nothing if the node is running.
+// stop too. It does nothing if it has already started the node.
 func (s *supervisor) startNode(name string) error {
-	if exited, _ := s.exitStatus(name); !exited {
+	if s.children[name] != nil {
 		return nil
 	}
 	log, err := os.OpenFile(filepath.Join(s.dir, name, "log"), os.O_WRONLY|os.O_CREATE|os.O_APPEND, 0o600)
@@ -79,20 +73,13 @@ func (s *supervisor) startNode(name string) error {
 	if err != nil {
 		return fmt.Errorf("starting %s: %w", name, err)
 	}
-	s.mu.Lock()
-	s.children = append(s.children, c)
-	s.mu.Unlock()
-	go s.waitForExit(c)
+	s.children[name] = c
+	go func() {
+		_ = c.cmd.Wait() // ProcessState records how the process ended
+		close(c.done)
+		s.exits <- c
+	}()
 	return nil
-}
-
-// waitForExit waits for a node's process to exit, and reports that on the exits channel.
-func (s *supervisor) waitForExit(c *nodeProcess) {
-	// ProcessState records how the process ended. A killed node is not an error here.
-	_ = c.cmd.Wait()
-	c.exitStatus = c.cmd.ProcessState.String()
-	close(c.done)
-	s.exits <- nodeExit{c.name, c.exitStatus}
 }
 
 func (c *nodeProcess) hasExited() bool {
@@ -104,20 +91,14 @@ func (c *nodeProcess) hasExited() bool {
 	}
 }
 
-// exitStatus reports whether the named node's child process has exited, and if so its status.
-func (s *supervisor) exitStatus(name string) (bool, string) {
-	s.mu.Lock()
-	defer s.mu.Unlock()
-	for _, c := range s.children {
-		if c.name != name {
-			continue
+// checkRunning returns an error with the log of a node that has exited, if there is one.
+func (s *supervisor) checkRunning() error {
+	for name, c := range s.children {
+		if c.hasExited() {
+			return fmt.Errorf("%s exited during startup: %s\n%s", name, c.cmd.ProcessState, s.logTail(name))
 		}
-		if !c.hasExited() {
-			return false, ""
-		}
-		return true, c.exitStatus
 	}
-	return true, "never started"
+	return nil
 }
 
 // logTail returns the last lines of a node's log, indented for use in an error message.
@@ -133,58 +114,31 @@ func (s *supervisor) logTail(name string) string {
 
 // stopAll sends SIGTERM to all nodes, including those that the user restarted manually, and waits
 // for them to exit. After the timeout it kills its own child processes.
-func (s *supervisor) stopAll(timeout time.Duration) error {
-	s.mu.Lock()
-	children := slices.Clone(s.children)
-	s.mu.Unlock()
-	for _, c := range children {
-		// An error means that the process has already exited.
-		_ = c.cmd.Process.Signal(syscall.SIGTERM)
+func (s *supervisor) stopAll(timeout time.Duration) (err error) {
+	var restarted []int
+	for name, c := range s.children {
+		if !c.hasExited() {
+			_ = c.cmd.Process.Signal(syscall.SIGTERM) // it may have just exited
+		} else if pid, ok := s.runningPID(name); ok {
+			_ = syscall.Kill(pid, syscall.SIGTERM)
+			restarted = append(restarted, pid)
+		}
 	}
-	unmanaged := s.unmanagedPIDs()
-	for _, pid := range unmanaged {
-		_ = syscall.Kill(pid, syscall.SIGTERM)
-	}
-	deadline := time.NewTimer(timeout)
-	defer deadline.Stop()
-	var errs []error
-	for _, c := range children {
+	ctx, cancel := context.WithTimeout(context.Background(), timeout)
+	defer cancel()
+	for _, c := range s.children {
 		select {
 		case <-c.done:
-		case <-deadline.C:
-			errs = append(errs, fmt.Errorf("a node did not stop within %s and was killed", timeout))
-			for _, other := range children {
-				_ = other.cmd.Process.Kill()
-			}
+		case <-ctx.Done():
+			err = fmt.Errorf("a node did not stop within %s and was killed", timeout)
+			_ = c.cmd.Process.Kill()
 			<-c.done
 		}
 	}
-	for _, pid := range unmanaged {
-		for end := time.Now().Add(timeout); isProcessAlive(pid) && time.Now().Before(end); {
-			time.Sleep(pollInterval)
-		}
+	for slices.ContainsFunc(restarted, isProcessAlive) && ctx.Err() == nil {
+		time.Sleep(pollInterval)
 	}
-	return errors.Join(errs...)
-}
-
-// unmanagedPIDs returns the process IDs of running nodes in the cluster's directory that the
-// supervisor did not start.
-func (s *supervisor) unmanagedPIDs() []int {
-	files, err := filepath.Glob(filepath.Join(s.dir, "node-*", "pid"))
-	if err != nil {
-		return nil // Glob fails only for a malformed pattern
-	}
-	var pids []int
-	for _, file := range files {
-		name := filepath.Base(filepath.Dir(file))
-		if exited, _ := s.exitStatus(name); !exited {
-			continue
-		}
-		if pid, ok := s.runningPID(name); ok {
-			pids = append(pids, pid)
-		}
-	}
-	return pids
+	return err
 }
 
 // runningPID returns the process ID in a node's PID file, and reports whether the node is running.

@@ -31,7 +31,8 @@ An attacker now signs forged mail with it, and receivers accept that mail as the
   %s`
 
 // noKeyToStealText is the reply to a theft when the private keys stay on the nodes.
-const noKeyToStealText = `The mail server has no private key on disk or in memory. The attacker has only its access token.
+const noKeyToStealText = `The mail server has no private key on disk or in memory.
+The attacker has only its access token.
 Revoke the token, and the nodes stop signing for it:
   authd token list; authd token revoke ID`
 
@@ -64,7 +65,8 @@ func (s *mailServer) stealKey(ctx context.Context, from string) (text string, er
 	s.stolenKey = &keyTheft{fromDomain: from, key: key}
 	s.mu.Unlock()
 	s.display.printEvent("%s: an attacker stole key %s and is signing forged mail with it", from, key.Selector)
-	return fmt.Sprintf(stolenKeyText, key.Selector, from, strings.TrimSpace(string(key.PrivateKey)), emergencyRotateCommand(key.Domain)), nil
+	return fmt.Sprintf(stolenKeyText, key.Selector, from, strings.TrimSpace(string(key.PrivateKey)),
+		emergencyRotateCommand(key.Domain)), nil
 }
 
 // sendForgedMessage signs a message with the stolen key, and counts whether the receiver accepts

@@ -12,6 +12,7 @@ import (
 	"time"
 
 	"authd/api"
+	"authd/internal/i18n"
 )
 
 // TestDomainRecoveryAfterTotalLoss deletes all nodes without a backup. Only the KEK file, the
@@ -91,7 +92,8 @@ func TestDomainRecoveryAfterTotalLoss(t *testing.T) {
 
 	start := time.Now()
 	out, err := w.runCLI(1, "domain", "recover", file)
-	if want := fmt.Sprintf("\n%d domains recovered, 0 already present\n", count); err == nil || !strings.Contains("\n"+out, want) {
+	want := "\n" + i18n.FormatCount(count, "domain") + " recovered, 0 already present\n"
+	if err == nil || !strings.Contains("\n"+out, want) {
 		t.Fatalf("domain recover = %v, want an error for the impostors and the line %q\n%s", err, want, out)
 	}
 	if strings.Count(out, "another domain's ID") != impostors+1 || !strings.Contains(out, "the list must include the domain's CNAME targets or key") {

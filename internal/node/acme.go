@@ -17,7 +17,9 @@ import (
 
 // obtainCertificate gets a certificate through ACME (RFC 8555). All nodes share one account at the
 // CA, because the account key is derived from the root secret.
-func (p *process) obtainCertificate(ctx context.Context, r leader.CertificateRequest) (result leader.CertificateResult, err error) {
+func (p *process) obtainCertificate(
+	ctx context.Context, r leader.CertificateRequest,
+) (result leader.CertificateResult, err error) {
 	seed, err := p.node.Keyring.DerivedKey("ACME account")
 	if err != nil {
 		return result, err
@@ -36,8 +38,11 @@ func (p *process) obtainCertificate(ctx context.Context, r leader.CertificateReq
 
 // orderCertificate generates a key and orders a certificate for it. It returns the DER chain and
 // the key in PKCS #8 form.
-func orderCertificate(ctx context.Context, ca *acme.Client, r leader.CertificateRequest) (chain [][]byte, key []byte, err error) {
-	if _, err := ca.Register(ctx, &acme.Account{}, acme.AcceptTOS); err != nil && !errors.Is(err, acme.ErrAccountAlreadyExists) {
+func orderCertificate(
+	ctx context.Context, ca *acme.Client, r leader.CertificateRequest,
+) (chain [][]byte, key []byte, err error) {
+	_, err = ca.Register(ctx, &acme.Account{}, acme.AcceptTOS)
+	if err != nil && !errors.Is(err, acme.ErrAccountAlreadyExists) {
 		return nil, nil, fmt.Errorf("register ACME account: %w", err)
 	}
 	var hosts []string

@@ -32,7 +32,8 @@ func ParseRecipients(texts []string) (list []age.Recipient, err error) {
 		parsed, err := age.ParseRecipients(strings.NewReader(text))
 		if err != nil {
 			// Do not quote the text, which may be a private key.
-			return nil, cmdenv.Usagef("--recipient is not an age public key (age1...): to derive one from a private key, run: age-keygen -y FILE")
+			return nil, cmdenv.Usagef("--recipient is not an age public key (age1...): " +
+				"to derive one from a private key, run: age-keygen -y FILE")
 		}
 		list = append(list, parsed...)
 	}

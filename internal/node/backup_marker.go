@@ -16,11 +16,7 @@ const backupMarkerFile = "backup-saved"
 
 // RecordBackup records a backup that was saved at the given time and needs KEK version kek.
 func (m *lastBackupMarker) RecordBackup(at time.Time, kek uint16) error {
-	file := filepath.Join(m.dir, backupMarkerFile)
-	if err := os.WriteFile(file+".new", fmt.Appendln(nil, at.Unix(), kek), 0o600); err != nil {
-		return fmt.Errorf("record backup time: %w", err)
-	}
-	return os.Rename(file+".new", file)
+	return writeAndRename(filepath.Join(m.dir, backupMarkerFile), fmt.Appendln(nil, at.Unix(), kek), 0o600)
 }
 
 // LastBackup returns the values last passed to [lastBackupMarker.RecordBackup], or zero values if

@@ -181,11 +181,13 @@ func (c *nodeConfig) resolvePaths(dir string) error {
 	if err != nil {
 		return err
 	}
-	if credentials := os.Getenv("CREDENTIALS_DIRECTORY"); c.Keys.KEKFile == "" && len(c.Keys.KEKCommand) == 0 && credentials != "" {
+	credentials := os.Getenv("CREDENTIALS_DIRECTORY")
+	if c.Keys.KEKFile == "" && len(c.Keys.KEKCommand) == 0 && credentials != "" {
 		c.Keys.KEKFile = filepath.Join(credentials, kekCredentialName)
 	}
 	for _, p := range []*string{
-		&c.DataDir, &c.PIDFile, &c.API.CertFile, &c.API.KeyFile, &c.Web.CertFile, &c.Web.KeyFile, &c.Web.TranslationsDir, &c.Web.OIDC.ClientSecretFile,
+		&c.DataDir, &c.PIDFile, &c.API.CertFile, &c.API.KeyFile, &c.Web.CertFile, &c.Web.KeyFile,
+		&c.Web.TranslationsDir, &c.Web.OIDC.ClientSecretFile,
 		&c.Peer.EncryptedCAFile, &c.Keys.KEKFile, &c.DMARCReports.SaveDir,
 	} {
 		if *p != "" && !filepath.IsAbs(*p) {

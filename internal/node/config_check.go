@@ -3,63 +3,37 @@ package node
 import (
 	"errors"
 	"fmt"
-	"maps"
 	"net"
 	"os"
 	"os/exec"
 	"path/filepath"
 	"slices"
 	"strings"
-	"sync"
 	"syscall"
 
 	"authd/cluster"
 	"authd/internal/cmdenv"
 )
 
-// configProblems tracks the components of a running node that are not working as configured. None
-// of them is needed to answer DNS. The "config_not_applied" health check reports them.
-type configProblems struct {
-	mu          sync.Mutex // guards byComponent
-	byComponent map[string]string
-}
-
-// set records err as the problem of component, or clears the problem if err is nil.
-func (cp *configProblems) set(component string, err error) {
-	cp.mu.Lock()
-	defer cp.mu.Unlock()
-	if cp.byComponent == nil {
-		cp.byComponent = map[string]string{}
-	}
-	delete(cp.byComponent, component)
-	if err != nil {
-		cp.byComponent[component] = err.Error()
-	}
-}
-
 // describeConfigProblems returns all current problems in one line, or "" if there are none.
 func (p *process) describeConfigProblems() string {
-	p.problems.mu.Lock()
-	messages := slices.Sorted(maps.Values(p.problems.byComponent))
-	p.problems.mu.Unlock()
+	var messages []string
+	for _, err := range p.problems.Range {
+		if err != nil {
+			messages = append(messages, fmt.Sprint(err))
+		}
+	}
+	slices.Sort(messages)
 	if err := p.checkResolvers(); err != nil {
 		messages = append(messages, err.Error())
 	}
 	for _, a := range p.config.DNS.Listen {
 		if !a.isAssigned() {
-			messages = append(messages, fmt.Sprintf("dns.listen: %s receives no queries until this machine has that address", a))
+			messages = append(messages, fmt.Sprintf("dns.listen: "+
+				"%s receives no queries until this machine has that address", a))
 		}
 	}
 	return strings.Join(messages, "; ")
-}
-
-// reportListenError records that the API or the pages cannot listen on an address yet. A nil err
-// clears the problem.
-func (p *process) reportListenError(component string, err error) {
-	if errors.Is(err, syscall.EADDRNOTAVAIL) {
-		err = errors.Join(err, errors.New(component+".listen must be an address of this machine"))
-	}
-	p.problems.set(component, err)
 }
 
 // reportConfigProblem logs err and records it as the problem of component. A nil err clears the
@@ -68,11 +42,12 @@ func (p *process) reportConfigProblem(component string, err error) {
 	if err != nil {
 		p.logger.Error("node is degraded but still serves DNS", "error", err)
 	}
-	p.problems.set(component, err)
+	p.problems.Store(component, err)
 }
 
 func invalidConfigError(err error) error {
-	return fmt.Errorf("the configuration file cannot be applied, so this node uses its previous configuration: %w. Fix the file, and restart the node", err)
+	return fmt.Errorf("the configuration file cannot be applied, so this node uses its previous configuration: %w. "+
+		"Fix the file, and restart the node", err)
 }
 
 // checkResolvers returns an error if the node has no resolvers with which to find customers' name
@@ -152,14 +127,15 @@ type listenSetting struct{ configKey, address string }
 
 func (c *nodeConfig) listenSettings() []listenSetting {
 	list := []listenSetting{{"peer.listen", c.Peer.Listen}}
-	for _, l := range []struct {
-		key       string
-		addresses configAddrs
-	}{{"dns.listen", c.DNS.Listen}, {"api.listen", c.API.Listen}, {"web.listen", c.Web.Listen}, {"dmarc_reports.listen", c.DMARCReports.Listen}} {
-		for _, a := range l.addresses {
-			list = append(list, listenSetting{l.key, a.String()})
+	add := func(key string, addrs configAddrs) {
+		for _, a := range addrs {
+			list = append(list, listenSetting{key, a.String()})
 		}
 	}
+	add("dns.listen", c.DNS.Listen)
+	add("api.listen", c.API.Listen)
+	add("web.listen", c.Web.Listen)
+	add("dmarc_reports.listen", c.DMARCReports.Listen)
 	return list
 }
 
@@ -174,7 +150,8 @@ func (l listenSetting) checkAvailable(bound []listenSetting) error {
 		return nil // the service has a capability that the caller lacks
 	}
 	_, port, _ := net.SplitHostPort(l.address)
-	isOwnPort := slices.ContainsFunc(bound, func(b listenSetting) bool { return strings.HasSuffix(b.address, ":"+port) })
+	isOwnPort := slices.ContainsFunc(bound,
+		func(b listenSetting) bool { return strings.HasSuffix(b.address, ":"+port) })
 	if isOwnPort && errors.Is(err, syscall.EADDRINUSE) {
 		return nil
 	}

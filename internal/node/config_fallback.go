@@ -43,7 +43,8 @@ func loadStartConfig(path string) (startConfig, error) {
 		if readErr != nil {
 			continue
 		}
-		if c, decodeErr := decodeConfig(last, text, path); decodeErr == nil && c.DataDir == dir && cluster.HasData(dir) {
+		c, decodeErr := decodeConfig(last, text, path)
+		if decodeErr == nil && c.DataDir == dir && cluster.HasData(dir) {
 			return startConfig{nodeConfig: c, path: last, text: text, loadErr: err}, nil
 		}
 	}
@@ -73,12 +74,7 @@ func (c *startConfig) saveAsLastGood() error {
 	if old, err := os.ReadFile(path); err == nil && string(old) == string(c.text) {
 		return nil
 	}
-	tmp := path + ".new"
-	err := os.WriteFile(tmp, c.text, 0o600)
-	if err == nil {
-		err = os.Rename(tmp, path)
-	}
-	if err != nil {
+	if err := writeAndRename(path, c.text, 0o600); err != nil {
 		return fmt.Errorf("saving a fallback copy of the configuration: %w", err)
 	}
 	return nil

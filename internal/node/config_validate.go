@@ -1,12 +1,14 @@
 package node
 
 import (
+	"cmp"
 	"errors"
 	"fmt"
 	"io"
 	"net"
 	"net/netip"
 	"os"
+	"regexp"
 	"slices"
 	"strconv"
 	"time"
@@ -34,48 +36,35 @@ func (c *nodeConfig) validate() error {
 			return fmt.Errorf("%s: missing", required.key)
 		}
 	}
-	if err := checkNodeID("id", c.ID); err != nil {
-		return err
-	}
 	if c.Keys.KEKFile != "" && len(c.Keys.KEKCommand) > 0 {
 		return errors.New("keys.kek_file and keys.kek_command: set only one of them")
 	}
 	if err := c.Keys.KEKCommand.check(); err != nil {
 		return fmt.Errorf("keys.kek_command: %w", err)
 	}
-	if err := c.checkNumericRanges(); err != nil {
-		return err
-	}
-	if err := checkTLSSettings("api", c.API.CertFile, c.API.KeyFile, c.API.PlainHTTP, c.API.Listen); err != nil {
-		return err
-	}
-	if err := checkTLSSettings("web", c.Web.CertFile, c.Web.KeyFile, c.Web.PlainHTTP, c.Web.Listen); err != nil {
-		return err
-	}
 	for i, host := range c.API.Hosts {
 		if _, err := nodes.ParseAPIHost(host); err != nil {
 			return fmt.Errorf("api.hosts[%d]: %w", i, err)
 		}
 	}
-	if err := checkHostPort("peer.listen", c.Peer.Listen); err != nil {
-		return err
-	}
-	if c.Peer.Advertise != "" {
-		if err := checkHostPort("peer.advertise", c.Peer.Advertise); err != nil {
-			return err
-		}
-	}
 	if _, err := netip.ParseAddrPort(c.DNS.PropagationCheckAddress); err != nil && c.DNS.PropagationCheckAddress != "" {
-		return fmt.Errorf("dns.propagation_check_address: %q is not an IP address and port, such as 192.0.2.10:53", c.DNS.PropagationCheckAddress)
+		return fmt.Errorf("dns.propagation_check_address: %q is not an IP address and port, such as 192.0.2.10:53",
+			c.DNS.PropagationCheckAddress)
 	}
 	if _, err := zone.ParseName(c.DNSChecks.SignedZone); err != nil && c.DNSChecks.SignedZone != "" {
 		return fmt.Errorf("dns_checks.dnssec_test_name: %w", err)
 	}
-	if err := c.checkDemo(); err != nil {
-		return err
-	}
-	_, err := c.Log.newLogger(io.Discard)
-	return err
+	_, logErr := c.Log.newLogger(io.Discard)
+	return cmp.Or(
+		checkNodeID(c.ID),
+		c.checkNumericRanges(),
+		checkTLSSettings("api", c.API.CertFile, c.API.KeyFile, c.API.PlainHTTP, c.API.Listen),
+		checkTLSSettings("web", c.Web.CertFile, c.Web.KeyFile, c.Web.PlainHTTP, c.Web.Listen),
+		checkHostPort("peer.listen", c.Peer.Listen),
+		checkHostPort("peer.advertise", c.peerAddress()),
+		c.checkDemo(),
+		logErr,
+	)
 }
 
 // Lower audit limits are most likely mistakes, because two audit files are always kept.
@@ -89,29 +78,24 @@ func (c *nodeConfig) checkNumericRanges() error {
 	case c.DNS.Workers < 0 || c.DNS.Workers > zone.MaxWorkers:
 		return fmt.Errorf("dns.workers: %d is not between 0 and %d", c.DNS.Workers, zone.MaxWorkers)
 	case c.Keys.BufferedPairs < 1 || c.Keys.BufferedPairs > keys.MaxBufferedPairs:
-		return fmt.Errorf("keys.pregenerated_keys: %d is not between 1 and %d; the default is %d", c.Keys.BufferedPairs, keys.MaxBufferedPairs, keys.DefaultBufferedPairs)
+		return fmt.Errorf("keys.pregenerated_keys: %d is not between 1 and %d; the default is %d",
+			c.Keys.BufferedPairs, keys.MaxBufferedPairs, keys.DefaultBufferedPairs)
 	case c.DNS.CatchUpTimeout < 0:
 		return fmt.Errorf("dns.catch_up_timeout: %s is negative", time.Duration(c.DNS.CatchUpTimeout))
 	case c.DNSChecks.Timeout < 0:
 		return fmt.Errorf("dns_checks.timeout: %s is negative", time.Duration(c.DNSChecks.Timeout))
 	case c.Audit.Retention != 0 && c.Audit.Retention < minAuditRetention:
-		return fmt.Errorf("audit.retention: %s is less than a day; use \"\" for no limit", time.Duration(c.Audit.Retention))
+		return fmt.Errorf("audit.retention: %s is less than a day; use \"\" for no limit",
+			time.Duration(c.Audit.Retention))
 	case c.Audit.MaxSize != 0 && c.Audit.MaxSize < minAuditSize:
-		return fmt.Errorf("audit.max_size: %d bytes is less than the minimum of 256MiB; use \"\" for no limit", c.Audit.MaxSize)
+		return fmt.Errorf("audit.max_size: %d bytes is less than the minimum of 256MiB; use \"\" for no limit",
+			c.Audit.MaxSize)
 	}
 	limit := zone.RateLimit(c.DNS.RateLimit)
 	if err := limit.Check(); err != nil {
 		return fmt.Errorf("dns.rate_limit.%w", err)
 	}
 	return nil
-}
-
-// dnsCheckAllowedNetworks returns the non-public networks that DNS checks may query.
-func (c *nodeConfig) dnsCheckAllowedNetworks() []netip.Prefix {
-	if c.Demo.Enabled {
-		return slices.Concat(c.DNSChecks.AllowedPrivateNetworks, devNetworks)
-	}
-	return c.DNSChecks.AllowedPrivateNetworks
 }
 
 // signedZone returns the zone named by dns_checks.dnssec_test_name, or "" if it is not set.
@@ -140,7 +124,8 @@ func checkTLSSettings(section, cert, key string, plainHTTP bool, listen configAd
 	}
 	for i, a := range listen {
 		if plainHTTP && !a.Addr().IsLoopback() {
-			return fmt.Errorf("%s.listen[%d]: %s is not a loopback address, so it requires TLS: delete %[1]s.plain_http", section, i, a.AddrPort)
+			return fmt.Errorf("%s.listen[%d]: %s is not a loopback address, so it requires TLS: "+
+				"delete %[1]s.plain_http", section, i, a.AddrPort)
 		}
 	}
 	return nil
@@ -171,7 +156,10 @@ func (c *nodeConfig) firstNonLoopbackAddr() (addr netip.AddrPort, ok bool) {
 // checkFilePermissions returns an error if other users can write the node's CA file, which its
 // milter trusts, or its data directory.
 func (c *nodeConfig) checkFilePermissions() error {
-	for _, f := range []struct{ key, path string }{{"peer.encrypted_ca_file", c.Peer.EncryptedCAFile}, {"data_dir", c.DataDir}} {
+	for _, f := range []struct{ key, path string }{
+		{"peer.encrypted_ca_file", c.Peer.EncryptedCAFile},
+		{"data_dir", c.DataDir},
+	} {
 		// A missing path is reported or created when it is opened.
 		if info, err := os.Stat(f.path); err == nil && info.Mode().Perm()&0o002 != 0 {
 			return fmt.Errorf("%s: %s is world-writable: run chmod o-w %s", f.key, f.path, f.path)
@@ -184,26 +172,23 @@ func (c *nodeConfig) checkFilePermissions() error {
 // [keys.OpenKEKFile] makes the same check for keys.kek_file.
 func checkSecretFile(key, path string) error {
 	info, err := os.Stat(path)
-	if err != nil {
-		return fmt.Errorf("%s: %w", key, err)
+	if err == nil {
+		err = keys.CheckSecretFile(path, info)
 	}
-	if err := keys.CheckSecretFile(path, info); err != nil {
+	if err != nil {
 		return fmt.Errorf("%s: %w", key, err)
 	}
 	return nil
 }
 
 // checkNodeID restricts node IDs to a form that is safe in certificates, file names and logs.
-func checkNodeID(key, id string) error {
+func checkNodeID(id string) error {
 	const maxIDLen = 63
 	if id == "" || len(id) > maxIDLen {
-		return fmt.Errorf("%s: %q must have 1 to %d characters", key, id, maxIDLen)
+		return fmt.Errorf("id: %q must have 1 to %d characters", id, maxIDLen)
 	}
-	for i := range len(id) {
-		b := id[i]
-		if ('a' > b || b > 'z') && ('0' > b || b > '9') && (b != '-' || i == 0 || i == len(id)-1) {
-			return fmt.Errorf("%s: %q may contain only a-z, 0-9 and hyphens, and must not begin or end with a hyphen", key, id)
-		}
+	if !regexp.MustCompile(`^[a-z0-9]([a-z0-9-]*[a-z0-9])?$`).MatchString(id) {
+		return fmt.Errorf("id: %q may contain only a-z, 0-9 and hyphens, and must not begin or end with a hyphen", id)
 	}
 	return nil
 }

@@ -23,15 +23,8 @@ func (p *process) syncDNSCookieSecrets(ctx context.Context, dns *zone.Server) {
 	}
 	last := update(zone.CookieSecrets{})
 	p.tasks.Go(func() {
-		tick := time.NewTicker(dnsCookieSecretPollInterval)
-		defer tick.Stop()
-		for {
-			select {
-			case <-ctx.Done():
-				return
-			case <-tick.C:
-				last = update(last)
-			}
+		for sleep(ctx, dnsCookieSecretPollInterval) {
+			last = update(last)
 		}
 	})
 }

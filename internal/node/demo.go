@@ -2,6 +2,7 @@ package node
 
 import (
 	"net/netip"
+	"slices"
 
 	"authd/internal/dnsprobe"
 	"authd/keys"
@@ -20,6 +21,14 @@ const (
 var devNetworks = []netip.Prefix{
 	netip.MustParsePrefix("127.0.0.0/8"), netip.MustParsePrefix("::1/128"),
 	netip.MustParsePrefix("192.0.2.0/24"), netip.MustParsePrefix("2001:db8::/32"),
+}
+
+// withDemoNetworks returns the allowed private networks, plus devNetworks in a demo.
+func (c *nodeConfig) withDemoNetworks(allowed []netip.Prefix) []netip.Prefix {
+	if c.Demo.Enabled {
+		return slices.Concat(allowed, devNetworks)
+	}
+	return allowed
 }
 
 // demoStubZone returns the stub zone that sends queries to the simulated DNS provider at addr. It

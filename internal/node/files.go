@@ -57,10 +57,7 @@ func setEffectiveUser(uid, gid int) error {
 
 // ownerOf returns the user and group that own a file.
 func ownerOf(info fs.FileInfo) (uid, gid int) {
-	s, ok := info.Sys().(*syscall.Stat_t)
-	if !ok {
-		return os.Geteuid(), os.Getegid()
-	}
+	s := info.Sys().(*syscall.Stat_t)
 	return int(s.Uid), int(s.Gid)
 }
 
@@ -108,7 +105,8 @@ func chownTreeToDirOwner(dir string) error {
 			return nil
 		}
 		if s, ok := info.Sys().(*syscall.Stat_t); ok && !info.IsDir() && s.Nlink > 1 {
-			return fmt.Errorf("%s has multiple hard links, which may be outside this directory: change its owner manually", filepath.Join(dir, path))
+			return fmt.Errorf("%s has multiple hard links, which may be outside this directory: "+
+				"change its owner manually", filepath.Join(dir, path))
 		}
 		return root.Lchown(path, uid, gid)
 	})
@@ -189,4 +187,13 @@ func readRegularFile(path string) ([]byte, error) {
 		return nil, fmt.Errorf("%s is not a regular file", path)
 	}
 	return os.ReadFile(path)
+}
+
+// writeAndRename replaces a file so that readers never see a part of it. Unlike replaceFile, it
+// does not wait for the disk.
+func writeAndRename(path string, content []byte, mode fs.FileMode) error {
+	if err := os.WriteFile(path+".new", content, mode); err != nil {
+		return err
+	}
+	return os.Rename(path+".new", path)
 }

@@ -105,10 +105,8 @@ func tuneGC(ctx context.Context, isStarting func() bool) {
 		} else if release.shouldRelease(allocated, live) {
 			debug.FreeOSMemory()
 		}
-		select {
-		case <-ctx.Done():
+		if !sleep(ctx, interval) {
 			return
-		case <-time.After(interval):
 		}
 	}
 }

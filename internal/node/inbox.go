@@ -32,20 +32,19 @@ func (p *process) startDMARCInbox(ctx context.Context, handler *apiserver.Handle
 	}
 	p.tasks.Go(func() {
 		for err != nil {
-			select {
-			case <-time.After(inboxRetryInterval):
-			case <-ctx.Done():
+			if !sleep(ctx, inboxRetryInterval) {
 				return
 			}
 			err = p.openDMARCInbox(handler)
 		}
-		p.problems.set("reports", nil)
+		p.problems.Store("reports", nil)
 	})
 }
 
 func (p *process) openDMARCInbox(handler *apiserver.Handler) (err error) {
 	p.dmarcInbox, err = inbox.Listen(inbox.Config{
-		Listen: p.config.DMARCReports.Listen.addrPorts(), Certificate: p.node.Certificates.Current,
+		Listen:      p.config.DMARCReports.Listen.addrPorts(),
+		Certificate: p.node.Certificates.Current,
 		Host: func() string {
 			if name := p.node.State().Settings().DMARCReportHost; name != "" {
 				return name.Host()
@@ -55,7 +54,8 @@ func (p *process) openDMARCInbox(handler *apiserver.Handler) (err error) {
 		HandleMessage: handler.DMARCReports().ReceiveMail,
 	})
 	if errors.Is(err, syscall.EADDRINUSE) {
-		err = fmt.Errorf("%w: if a mail server runs on this machine, configure it to forward the reports (see docs/how-to/operations.md)", err)
+		err = fmt.Errorf("%w: if a mail server runs on this machine, "+
+			"configure it to forward the reports (see docs/how-to/operations.md)", err)
 	}
 	if err != nil {
 		return fmt.Errorf("this node cannot receive DMARC reports by mail: %w", err)
@@ -63,7 +63,7 @@ func (p *process) openDMARCInbox(handler *apiserver.Handler) (err error) {
 	return nil
 }
 
-// dmarcReportSaver returns a function that saves a report to the directory dmarc_reports.save_dir, or nil if
+// dmarcReportSaver returns a function that saves a report to dmarc_reports.save_dir, or nil if
 // that is not set.
 func (p *process) dmarcReportSaver() func(message []byte) error {
 	if p.config.DMARCReports.SaveDir == "" {
@@ -105,14 +105,16 @@ func (s *dmarcReportStore) save(message []byte, reserve uint64) error {
 		}
 	}
 	if s.remainingBytes < size {
-		return fmt.Errorf("%s has reached its limit of %d MiB: delete the reports that you have processed", s.dir, maxDMARCReportDirBytes>>20)
+		return fmt.Errorf("%s has reached its limit of %d MiB: delete the reports that you have processed",
+			s.dir, maxDMARCReportDirBytes>>20)
 	}
-	free, err := freeDiskSpace(s.dir)
-	if err != nil {
+	var disk unix.Statfs_t
+	if err := unix.Statfs(s.dir, &disk); err != nil {
 		return err
 	}
-	if free < reserve {
-		return fmt.Errorf("the disk that holds %s has %d MiB free, less than the minimum of %d MiB: free up disk space", s.dir, free>>20, reserve>>20)
+	if free := disk.Bavail * uint64(disk.Bsize); free < reserve {
+		return fmt.Errorf("the disk that holds %s has %d MiB free, less than the minimum of %d MiB: "+
+			"free up disk space", s.dir, free>>20, reserve>>20)
 	}
 	name := filepath.Join(s.dir, fmt.Sprintf("%x", sha256.Sum256(message)))
 	if err := os.WriteFile(name, message, 0o640); err != nil {
@@ -126,7 +128,7 @@ func (s *dmarcReportStore) save(message []byte, reserve uint64) error {
 	return os.Rename(name, name+".eml")
 }
 
-// recomputeRemainingBytes recomputes s.remaining from the files in the directory.
+// recomputeRemainingBytes recomputes s.remainingBytes from the files in the directory.
 func (s *dmarcReportStore) recomputeRemainingBytes() error {
 	files, err := os.ReadDir(s.dir)
 	if err != nil {
@@ -141,13 +143,4 @@ func (s *dmarcReportStore) recomputeRemainingBytes() error {
 		}
 	}
 	return nil
-}
-
-// freeDiskSpace returns the bytes available on the file system of dir.
-func freeDiskSpace(dir string) (uint64, error) {
-	var fs unix.Statfs_t
-	if err := unix.Statfs(dir, &fs); err != nil {
-		return 0, err
-	}
-	return fs.Bavail * uint64(fs.Bsize), nil
 }

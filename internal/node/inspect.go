@@ -20,7 +20,8 @@ import (
 func summarizeSnapshot(st state.State) string {
 	timestamp := time.Unix(st.Time(), 0).UTC().Format(time.RFC3339)
 	return fmt.Sprintf("cluster %s at index %d (%s): %s, %s",
-		st.Settings().ClusterID, st.Index(), timestamp, i18n.FormatCount(st.DomainCount(), "domain"), i18n.FormatCount(st.Accounts().TenantCount(), "tenant"))
+		st.Settings().ClusterID, st.Index(), timestamp, i18n.FormatCount(st.DomainCount(), "domain"),
+		i18n.FormatCount(st.Accounts().TenantCount(), "tenant"))
 }
 
 // describeSnapshot returns the details that an operator compares before a restore: object counts,
@@ -151,7 +152,8 @@ func (c *VerifyBackupCmd) openKEKs(ctx context.Context) (store keys.KEKStore, so
 func verifyKEKs(st state.State, needed []uint16, store keys.KEKStore, source string) (string, error) {
 	for _, v := range needed {
 		if !slices.Contains(store.Versions(), v) {
-			return "", fmt.Errorf("%s lacks version %d of the key-encryption key: copy that line from a node's KEK file or from the recovery file", source, v)
+			return "", fmt.Errorf("%s lacks version %d of the key-encryption key: "+
+				"copy that line from a node's KEK file or from the recovery file", source, v)
 		}
 	}
 	found, err := keyring.TryOpenKey(st, store)
@@ -161,7 +163,8 @@ func verifyKEKs(st state.State, needed []uint16, store keys.KEKStore, source str
 	_, err = keyring.CheckKEK(st, store)
 	switch {
 	case err != nil:
-		return "", fmt.Errorf("%s is the key-encryption key of another cluster: it does not decrypt the backup's secrets", source)
+		return "", fmt.Errorf("%s is the key-encryption key of another cluster: "+
+			"it does not decrypt the backup's secrets", source)
 	case found:
 		return "decrypts the private keys", nil
 	}

@@ -28,7 +28,8 @@ automatically. The new key is not used until you run "authd kek rotate".
 func (c *AddKEKCmd) Run(env *cmdenv.Env) error {
 	info, err := os.Stat(c.File)
 	if errors.Is(err, fs.ErrNotExist) {
-		return fmt.Errorf("%w: if the nodes use keys.kek_command, add the new version at that command's source (see docs/how-to/kek.md)", err)
+		return fmt.Errorf("%w: if the nodes use keys.kek_command, "+
+			"add the new version at that command's source (see docs/how-to/kek.md)", err)
 	}
 	if err != nil {
 		return err
@@ -47,6 +48,7 @@ func (c *AddKEKCmd) Run(env *cmdenv.Env) error {
 	if err != nil {
 		return err
 	}
-	_, err = fmt.Fprintf(env.Stdout, "Updated %s with KEK version %d. Copy the file to every node, and then run: authd kek rotate --target-version %d\n", c.File, version, version)
+	_, err = fmt.Fprintf(env.Stdout, "Updated %s with KEK version %d. "+
+		"Copy the file to every node, and then run: authd kek rotate --target-version %d\n", c.File, version, version)
 	return err
 }

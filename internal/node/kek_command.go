@@ -51,7 +51,8 @@ func (c kekCommand) check() error {
 // run runs the command and parses its output. Standard error is discarded, and errors quote neither
 // the output nor the arguments, because all of them may contain secrets.
 func (c kekCommand) run(ctx context.Context) (keys.KEKStore, error) {
-	ctx, cancelTimeout := context.WithTimeoutCause(ctx, kekCommandTimeout, fmt.Errorf("timed out after %v", kekCommandTimeout))
+	ctx, cancelTimeout := context.WithTimeoutCause(ctx, kekCommandTimeout,
+		fmt.Errorf("timed out after %v", kekCommandTimeout))
 	defer cancelTimeout()
 	ctx, cancel := context.WithCancelCause(ctx)
 	defer cancel(nil)
@@ -100,7 +101,8 @@ var errKEKCommandFlagMissing = errors.New("this node uses keys.kek_command: pass
 func parseKEKCommandFlag(flag string) (kekCommand, error) {
 	c := kekCommand(strings.Fields(flag))
 	if len(c) == 0 || strings.ContainsAny(flag, `"'|`) {
-		return nil, cmdenv.Usagef("--kek-command: must be a program and its arguments, without quotes or pipes; use a script if you need them")
+		return nil, cmdenv.Usagef("--kek-command: must be a program and its arguments, without quotes or pipes; " +
+			"use a script if you need them")
 	}
 	if err := c.check(); err != nil {
 		return nil, cmdenv.Usagef("--kek-command: %w", err)
@@ -128,7 +130,8 @@ func runKEKCommandFlag(ctx context.Context, flag string) (keys.KEKStore, error) 
 func (c *startConfig) runKEKCommand(ctx context.Context) (keys.KEKStore, error) {
 	if os.Geteuid() == 0 {
 		if err := c.checkKEKCommandTamperProof(0); err != nil {
-			return nil, fmt.Errorf("refusing to run the command as root: %w: run the node as its own user, or make the path writable only by root", err)
+			return nil, fmt.Errorf("refusing to run the command as root: %w: run the node as its own user, "+
+				"or make the path writable only by root", err)
 		}
 	}
 	return c.Keys.KEKCommand.run(ctx)
@@ -150,7 +153,8 @@ func (c *startConfig) checkKEKCommandTamperProof(uid int) error {
 	if bytes.Equal(text, c.text) {
 		return nil
 	}
-	if current, err := parseConfig(c.path, text); err != nil || !slices.Equal(current.Keys.KEKCommand, c.Keys.KEKCommand) {
+	current, err := parseConfig(c.path, text)
+	if err != nil || !slices.Equal(current.Keys.KEKCommand, c.Keys.KEKCommand) {
 		return fmt.Errorf("%s no longer contains this command", c.path)
 	}
 	return nil
@@ -246,26 +250,17 @@ func (k *commandKEKStore) keepFresh(ctx context.Context, logger *slog.Logger) {
 		case ctx.Err() != nil:
 			return
 		case err != nil:
-			logger.Error("keys.kek_command failed", "error", err, "has_keys", len(k.Versions()) > 0, "retry_in", backoff)
+			logger.Error("keys.kek_command failed", "error", err, "has_keys", len(k.Versions()) > 0, "retry_in",
+				backoff)
 			delay = backoff
 			backoff = min(2*backoff, maxKEKCommandBackoff)
 		case backoff > minKEKCommandBackoff:
 			logger.Info("keys.kek_command works again")
 			backoff = minKEKCommandBackoff
 		}
-		select {
-		case <-time.After(delay):
-		case <-ctx.Done():
+		if !sleep(ctx, delay) {
 			return
 		}
-	}
-}
-
-// awaitFirstRun waits until the command has succeeded or failed once, or ctx is done.
-func (k *commandKEKStore) awaitFirstRun(ctx context.Context) {
-	select {
-	case <-k.firstRunDone:
-	case <-ctx.Done():
 	}
 }
 
@@ -280,7 +275,9 @@ func (k *commandKEKStore) Seal(random io.Reader, b keys.SealBinding, compact []b
 }
 
 // SealWithVersion implements [keys.KEKStore].
-func (k *commandKEKStore) SealWithVersion(random io.Reader, version uint16, b keys.SealBinding, compact []byte) ([]byte, error) {
+func (k *commandKEKStore) SealWithVersion(
+	random io.Reader, version uint16, b keys.SealBinding, compact []byte,
+) ([]byte, error) {
 	return k.store().SealWithVersion(random, version, b, compact)
 }
 
@@ -297,32 +294,29 @@ func (k *commandKEKStore) MAC(version uint16, text []byte) ([32]byte, error) {
 // Versions implements [keys.KEKStore].
 func (k *commandKEKStore) Versions() []uint16 { return k.store().Versions() }
 
-// startKEKCommand runs keys.kek_command in the background, so that DNS does not wait for it.
-func (p *process) startKEKCommand(ctx context.Context) {
-	if p.kekCommandStore != nil {
-		p.tasks.Go(func() { p.kekCommandStore.keepFresh(ctx, p.logger) })
-	}
-}
-
 // awaitKEKCommand waits for the first run of keys.kek_command, because the node cannot catch up
 // without the KEK. A node with data waits only briefly, and then answers DNS from its disk.
 func (p *process) awaitKEKCommand(ctx context.Context) {
 	if p.kekCommandStore == nil {
 		return
 	}
+	var timeout <-chan time.Time
 	if p.hadDataAtStartup {
-		var cancel context.CancelFunc
-		ctx, cancel = context.WithTimeout(ctx, kekStartupTimeout)
-		defer cancel()
+		timeout = time.After(kekStartupTimeout)
 	}
-	p.kekCommandStore.awaitFirstRun(ctx)
+	select {
+	case <-p.kekCommandStore.firstRunDone:
+	case <-timeout:
+	case <-ctx.Done():
+	}
 }
 
 // kekFileForJoiningNode returns the contents of the KEK file for a joining node, which writes them
 // to its disk.
 func (p *process) kekFileForJoiningNode() ([]byte, error) {
 	if p.kekCommandStore != nil {
-		return nil, errors.New("the KEK comes from keys.kek_command and must not be written to the new node's disk: run authd join with --kek-command")
+		return nil, errors.New("the KEK comes from keys.kek_command and must not be written to the new node's disk: " +
+			"run authd join with --kek-command")
 	}
 	return readRegularFile(p.config.Keys.KEKFile)
 }

@@ -31,7 +31,8 @@ func protectKEKsInUse(store keys.KEKStore, currentState func() state.State) {
 			}
 			if _, ok := verified.Load(fingerprint); ok || keyring.CanOpenKEKVersion(st, old, v) {
 				verified.Store(fingerprint, true)
-				return fmt.Errorf("%w: version %d is still in use: restore it in keys.kek_file, or make keys.kek_command print it", keyring.ErrWrongKEK, v)
+				return fmt.Errorf("%w: version %d is still in use: restore it in keys.kek_file, "+
+					"or make keys.kek_command print it", keyring.ErrWrongKEK, v)
 			}
 		}
 		return nil

@@ -29,6 +29,10 @@ func (p *process) startKeyGenerator() (keys.PairSource, error) {
 	if source, err := newLabKeySource(p.logger); source != nil || err != nil {
 		return source, err
 	}
-	p.keyGenerator, err = keys.StartGenerator(keys.GeneratorConfig{Command: []string{program, "generate-keys"}, BufferedPairs: p.config.Keys.BufferedPairs, Logger: p.logger})
+	p.keyGenerator, err = keys.StartGenerator(keys.GeneratorConfig{
+		Command:       []string{program, "generate-keys"},
+		BufferedPairs: p.config.Keys.BufferedPairs,
+		Logger:        p.logger,
+	})
 	return p.keyGenerator, err
 }

@@ -3,7 +3,6 @@ package node
 import (
 	"errors"
 	"fmt"
-	"io"
 	"os"
 	"path/filepath"
 	"strconv"
@@ -29,14 +28,16 @@ func lockDataDir(dir string) (*os.File, error) {
 	f, err := os.OpenFile(filepath.Join(dir, lockFile), os.O_RDWR|os.O_CREATE|unix.O_NOFOLLOW, 0o600)
 	if errors.Is(err, unix.EROFS) {
 		return nil, fmt.Errorf("the file system of data_dir %s is read-only, so the node cannot start. "+
-			"Linux remounts a disk read-only after errors: check dmesg. Remount it read-write, or replace the disk (see docs/how-to/runbook.md)", dir)
+			"Linux remounts a disk read-only after errors: check dmesg. "+
+			"Remount it read-write, or replace the disk (see docs/how-to/runbook.md)", dir)
 	}
 	if err != nil {
 		return nil, fmt.Errorf("lock data directory: %w", err)
 	}
 	err = unix.Flock(int(f.Fd()), unix.LOCK_EX|unix.LOCK_NB)
 	if err == nil {
-		_ = writeLockPID(f) // informational; a full disk must not prevent the start
+		// The PID is informational. It overwrites the same bytes, which works on a full disk.
+		fmt.Fprintf(f, "%-*d\n", lockFileSize-1, os.Getpid())
 		return f, nil
 	}
 	defer f.Close()
@@ -50,15 +51,6 @@ func lockDataDir(dir string) (*os.File, error) {
 		holder = "process " + strconv.Itoa(pid)
 	}
 	return nil, fmt.Errorf("%s is in use by %s: %w", dir, holder, errDataDirLocked)
-}
-
-// writeLockPID writes this process's PID to the lock file. It overwrites the same bytes each time,
-// because a truncated file could not be rewritten on a full disk.
-func writeLockPID(f *os.File) error {
-	if _, err := fmt.Fprintf(io.NewOffsetWriter(f, 0), "%-*d\n", lockFileSize-1, os.Getpid()); err != nil {
-		return fmt.Errorf("write PID to lock file: %w", err)
-	}
-	return nil
 }
 
 // IsDataDirLocked reports whether a process is running a node in dataDir. If none is, it

@@ -1,28 +1,17 @@
 package node
 
 import (
+	"cmp"
 	"fmt"
 	"io"
 	"log/slog"
 )
 
-// parseLevel returns the configured log level, which defaults to info.
-func (c logConfig) parseLevel() (slog.Level, error) {
-	var level slog.Level
-	if c.Level == "" {
-		return level, nil
-	}
-	if err := level.UnmarshalText([]byte(c.Level)); err != nil {
-		return 0, fmt.Errorf("log.level: %q is not debug, info, warn or error", c.Level)
-	}
-	return level, nil
-}
-
 // newLogger returns a logger that writes to w in the configured format.
 func (c logConfig) newLogger(w io.Writer) (*slog.Logger, error) {
-	level, err := c.parseLevel()
-	if err != nil {
-		return nil, err
+	var level slog.Level
+	if level.UnmarshalText([]byte(cmp.Or(c.Level, "info"))) != nil {
+		return nil, fmt.Errorf("log.level: %q is not debug, info, warn or error", c.Level)
 	}
 	options := &slog.HandlerOptions{Level: level}
 	switch c.Format {

@@ -68,7 +68,8 @@ func withMilterNodes(config []byte, local netip.AddrPort, peers []string) []byte
 			urls = append(urls, url)
 		}
 	}
-	return milterNodesPattern.ReplaceAllLiteral(config, []byte("nodes = ["+strings.Join(urls, ", ")+"]"+milterNodesComment))
+	return milterNodesPattern.ReplaceAllLiteral(config,
+		[]byte("nodes = ["+strings.Join(urls, ", ")+"]"+milterNodesComment))
 }
 
 // UpdateMilterNodes makes the milter on this machine, if there is one, use the cluster's members

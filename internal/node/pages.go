@@ -4,7 +4,6 @@ import (
 	"context"
 	"crypto/rand"
 	"crypto/subtle"
-	"errors"
 	"fmt"
 	"net/http"
 	"net/netip"
@@ -12,7 +11,6 @@ import (
 	"path/filepath"
 	"slices"
 	"strings"
-	"syscall"
 
 	"authd/internal/apiserver"
 	"authd/internal/apiserver/listen"
@@ -27,13 +25,23 @@ import (
 // to everyone, so it gets only the setup pages.
 func (p *process) startWebPages(ctx context.Context, apiHandler *apiserver.Handler) error {
 	c := p.config.Web
-	shared := webui.Config{APITransport: apiHandler.InProcessTransport, Appearance: apiHandler.Appearance, Logger: p.logger, Now: p.node.Now, Catalog: apiHandler.Catalog()}
+	shared := webui.Config{
+		APITransport: apiHandler.InProcessTransport,
+		Appearance:   apiHandler.Appearance,
+		Logger:       p.logger,
+		Now:          p.node.Now,
+		Catalog:      apiHandler.Catalog(),
+	}
 	config := console.Config{
-		Config: shared, DeriveKey: p.node.Keyring.DerivedKey, SessionEnded: apiHandler.SessionEnded, EndSession: apiHandler.EndSession,
+		Config:          shared,
+		DeriveKey:       p.node.Keyring.DerivedKey,
+		SessionEnded:    apiHandler.SessionEnded,
+		EndSession:      apiHandler.EndSession,
 		RedeemLoginCode: func(code string) (string, bool) { return redeemLoginCode(p.config.DataDir, code) },
 	}
 	if c.OIDC.Issuer != "" {
-		if provider, err := c.OIDC.newProvider(sso.NewTokenIssuer(apiHandler.RootTransport("local"), p.node.Now)); err == nil {
+		issuer := sso.NewTokenIssuer(apiHandler.RootTransport("local"), p.node.Now)
+		if provider, err := c.OIDC.newProvider(issuer); err == nil {
 			// readConfiguredFiles has already reported any error.
 			config.Provider = provider
 		}
@@ -58,20 +66,13 @@ func (p *process) startWebPages(ctx context.Context, apiHandler *apiserver.Handl
 	if len(c.Listen) == 0 {
 		return nil
 	}
-	listenConfig := listen.Config{
-		Name: "the web pages", Addrs: c.Listen.addrPorts(), CertFile: c.CertFile, KeyFile: c.KeyFile, Handler: trustProxies(c.TrustedProxies, handler), Logger: p.logger,
-		GetPublicCertificate: p.publicCert.forHost, LoopbackHostOnly: p.config.Demo.Enabled,
-	}
-	if !c.PlainHTTP {
-		listenConfig.GetCertificate = p.node.Certificates.Current
-	}
-	if p.hadDataAtStartup {
-		listenConfig.OnListenRetry = func(err error) { p.reportListenError("web", err) }
-	}
-	p.pagesServer, err = listen.Open(listenConfig)
-	if errors.Is(err, syscall.EADDRNOTAVAIL) {
-		err = fmt.Errorf("%w: web.listen must be an address of this machine", err)
-	}
+	p.pagesServer, err = p.listenHTTP("web", c.PlainHTTP, listen.Config{
+		Name:     "the web pages",
+		Addrs:    c.Listen.addrPorts(),
+		CertFile: c.CertFile,
+		KeyFile:  c.KeyFile,
+		Handler:  trustProxies(c.TrustedProxies, handler),
+	})
 	return err
 }
 
@@ -120,15 +121,11 @@ func trustProxies(proxies []netip.Prefix, pages http.Handler) http.Handler {
 // they already have full rights.
 const LoginCodeFile = "login"
 
-// CreateLoginCode writes a new code for token to the [LoginCodeFile] in defaultDataDir and returns
+// CreateLoginCode writes a new code for token to the [LoginCodeFile] in dataDir and returns
 // it. Any earlier code becomes invalid.
 func CreateLoginCode(dataDir, token string) (code string, err error) {
 	code = rand.Text()
-	tmp := filepath.Join(dataDir, LoginCodeFile+".new")
-	if err := os.WriteFile(tmp, []byte(code+" "+token), 0o600); err != nil {
-		return "", fmt.Errorf("write login code: %w", err)
-	}
-	return code, os.Rename(tmp, filepath.Join(dataDir, LoginCodeFile))
+	return code, writeAndRename(filepath.Join(dataDir, LoginCodeFile), []byte(code+" "+token), 0o600)
 }
 
 // redeemLoginCode returns the access token for code and invalidates the code.

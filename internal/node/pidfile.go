@@ -16,19 +16,12 @@ func (p *process) writePIDFile() error {
 	if err := os.MkdirAll(filepath.Dir(path), 0o700); err != nil {
 		return fmt.Errorf("writing pid_file: %w", err)
 	}
-	// Write and rename, so that a reader never sees a partial number.
-	tmp := path + ".new"
-	text := []byte(strconv.Itoa(os.Getpid()) + "\n")
-	if err := os.WriteFile(tmp, text, 0o644); err != nil {
-		if overwriteInPlace(path, text) == nil {
-			return os.Remove(tmp)
-		}
-		return fmt.Errorf("writing pid_file: %w", err)
+	text := fmt.Appendln(nil, os.Getpid())
+	err := writeAndRename(path, text, 0o644)
+	if err != nil && overwriteInPlace(path, text) == nil {
+		return os.RemoveAll(path + ".new")
 	}
-	if err := os.Rename(tmp, path); err != nil {
-		return fmt.Errorf("writing pid_file: %w", err)
-	}
-	return nil
+	return err
 }
 
 // overwriteInPlace replaces a file's contents without allocating disk space, so that it works on a
@@ -50,9 +43,6 @@ func overwriteInPlace(path string, text []byte) error {
 
 // removePIDFile removes the PID file, if this process has written it.
 func (p *process) removePIDFile() error {
-	if p.config.PIDFile == "" {
-		return nil
-	}
 	if pid, err := ReadPIDFile(p.config.PIDFile); err != nil || pid != os.Getpid() {
 		return nil //nolint:nilerr // no file of ours: nothing to remove
 	}

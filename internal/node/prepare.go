@@ -34,11 +34,13 @@ func (p *process) prepare() (keks keys.KEKStore, source keys.PairSource, err err
 // mail depends on DNS answers, so errors in files that DNS does not need are added to
 // p.nonFatalFileErrs instead of being returned.
 func (p *process) readConfiguredFiles() (keks keys.KEKStore, err error) {
+	warn := func(err error) { p.nonFatalFileErrs = append(p.nonFatalFileErrs, err) }
 	if len(p.config.Keys.KEKCommand) > 0 {
 		p.kekCommandStore = newCommandKEKStore(p.config.runKEKCommand)
 		keks = p.kekCommandStore
 	} else if keks, err = keys.OpenKEKFile(p.config.Keys.KEKFile); err != nil {
-		p.nonFatalFileErrs = append(p.nonFatalFileErrs, fmt.Errorf("opening keys.kek_file: %w; without it, this node cannot receive updates or deliver keys to mail servers", err))
+		warn(fmt.Errorf("opening keys.kek_file: %w; without it, "+
+			"this node cannot receive updates or deliver keys to mail servers", err))
 		keks = keys.DeferredKEKFile(p.config.Keys.KEKFile)
 	}
 	if _, err = cluster.ReadCA(p.config.Peer.EncryptedCAFile); err != nil {
@@ -48,7 +50,7 @@ func (p *process) readConfiguredFiles() (keks keys.KEKStore, err error) {
 		if !p.hadDataAtStartup {
 			return nil, err
 		}
-		p.nonFatalFileErrs = append(p.nonFatalFileErrs, err)
+		warn(err)
 	}
 	for _, pair := range []struct{ section, cert, key string }{
 		{"api", p.config.API.CertFile, p.config.API.KeyFile}, {"web", p.config.Web.CertFile, p.config.Web.KeyFile},
@@ -57,18 +59,24 @@ func (p *process) readConfiguredFiles() (keks keys.KEKStore, err error) {
 			continue
 		}
 		if _, err := tls.LoadX509KeyPair(pair.cert, pair.key); err != nil {
-			p.nonFatalFileErrs = append(p.nonFatalFileErrs, fmt.Errorf("reading %s.cert_file and %[1]s.key_file: %w", pair.section, err))
+			warn(fmt.Errorf("reading %s.cert_file and %[1]s.key_file: %w", pair.section, err))
 		} else if err := checkSecretFile(pair.section+".key_file", pair.key); err != nil {
-			p.nonFatalFileErrs = append(p.nonFatalFileErrs, err)
+			warn(err)
 		}
 	}
 	if err := p.config.Web.OIDC.validate(); err != nil {
-		p.nonFatalFileErrs = append(p.nonFatalFileErrs, err)
+		warn(err)
 	}
-	if p.prober, err = dnsprobe.New(dnsprobe.Config{
-		Resolvers: p.config.DNSChecks.Resolvers.addrPorts(), Timeout: time.Duration(p.config.DNSChecks.Timeout), ServerPort: p.config.DNSChecks.NameServerPort, AllowedNetworks: p.config.dnsCheckAllowedNetworks(),
-		DNSSECTestName: p.config.DNSChecks.signedZone(), Stub: demoStubZone(p.config.Demo.DNS),
-	}); err != nil {
+	checks := &p.config.DNSChecks
+	p.prober, err = dnsprobe.New(dnsprobe.Config{
+		Resolvers:       checks.Resolvers.addrPorts(),
+		Timeout:         time.Duration(checks.Timeout),
+		ServerPort:      checks.NameServerPort,
+		AllowedNetworks: p.config.withDemoNetworks(checks.AllowedPrivateNetworks),
+		DNSSECTestName:  checks.signedZone(),
+		Stub:            demoStubZone(p.config.Demo.DNS),
+	})
+	if err != nil {
 		return nil, fmt.Errorf("configure DNS checks: %w", err)
 	}
 	return keks, nil

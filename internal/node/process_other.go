@@ -8,9 +8,6 @@ import "errors"
 // mail.
 func HardenProcess() error { return nil }
 
-// sdNotify does nothing, because this system has no systemd.
-func sdNotify(string) error { return nil }
-
 // requireLinux returns an error, because production nodes run only on Linux.
 func requireLinux() error {
 	return errors.New("a node requires Linux: to try authd on this machine, run authd dev")

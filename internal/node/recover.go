@@ -54,7 +54,8 @@ func (c *RecoverCmd) Run(env *cmdenv.Env) error {
 		if err != nil {
 			return fmt.Errorf("recovering %s: %w", r.Survivor.ID, err)
 		}
-		_, err = fmt.Fprintf(env.Stdout, "The old data is in %s.\nRecovery is complete. Start %s, and then add new nodes with: authd node add\n", setAside, r.Survivor.ID)
+		_, err = fmt.Fprintf(env.Stdout, "The old data is in %s.\nRecovery is complete. "+
+			"Start %s, and then add new nodes with: authd node add\n", setAside, r.Survivor.ID)
 		return err
 	})
 }
@@ -86,16 +87,21 @@ func runRecovery(env *cmdenv.Env, config *nodeConfig, finish func(*nodeConfig, *
 	if err != nil {
 		return err
 	}
-	fmt.Fprintf(env.Stdout, "%s will become a single-node cluster at %s, with %s.\n", r.Survivor.ID, r.Survivor.Address, i18n.FormatCount(r.NumDomains, "domain"))
-	fmt.Fprintf(env.Stdout, "Its applied index is %d, and its log is kept up to index %d. Changes that other nodes committed after index %d will be lost.\n", r.AppliedIndex, r.LastIndex, r.LastIndex)
+	fmt.Fprintf(env.Stdout, "%s will become a single-node cluster at %s, with %s.\n",
+		r.Survivor.ID, r.Survivor.Address, i18n.FormatCount(r.NumDomains, "domain"))
+	fmt.Fprintf(env.Stdout, "Its applied index is %d, and its log is kept up to index %d. "+
+		"Changes that other nodes committed after index %d will be lost.\n", r.AppliedIndex, r.LastIndex, r.LastIndex)
 	if r.IndexBeforeDataLoss > 0 {
-		fmt.Fprintf(env.Stdout, "WARNING: This node's disk has lost changes. It had previously reached index %d. Look for another surviving node first.\n", r.IndexBeforeDataLoss)
+		fmt.Fprintf(env.Stdout, "WARNING: This node's disk has lost changes. It had previously reached index %d. "+
+			"Look for another surviving node first.\n", r.IndexBeforeDataLoss)
 	}
 	for _, e := range r.SkippedEntries {
-		fmt.Fprintf(env.Stdout, "WARNING: Log entry %d is unreadable, so its changes will be lost. They were made after %s. Cause: %v\n", e.Index, e.After.UTC().Format(time.RFC3339), e.Err)
+		fmt.Fprintf(env.Stdout, "WARNING: Log entry %d is unreadable, so its changes will be lost. "+
+			"They were made after %s. Cause: %v\n", e.Index, e.After.UTC().Format(time.RFC3339), e.Err)
 	}
 	for _, m := range r.LostMembers {
-		fmt.Fprintf(env.Stdout, "Will be permanently deleted: %s at %s\n", m.ID, cmp.Or(m.Address, "an unknown address"))
+		fmt.Fprintf(env.Stdout, "Will be permanently deleted: %s at %s\n",
+			m.ID, cmp.Or(m.Address, "an unknown address"))
 	}
 	return finish(config, r)
 }
@@ -126,29 +132,33 @@ func (c *RecoverCmd) checkOldClusterIsGone(env *cmdenv.Env, r *cluster.Recovery)
 // confirm asks the operator to state that the other nodes' disks are destroyed, and to confirm the
 // recovery.
 func (c *RecoverCmd) confirm(env *cmdenv.Env, r *cluster.Recovery) error {
-	prompt := env.Prompt
 	if c.Reason == "" && len(r.LostMembers) > 0 {
 		if c.Yes {
-			return errors.New("nothing was changed: --reason is missing: describe how the other nodes' disks were destroyed, because surviving nodes could form a second cluster")
+			return errors.New("nothing was changed: --reason is missing: " +
+				"describe how the other nodes' disks were destroyed, " +
+				"because surviving nodes could form a second cluster")
 		}
 		var err error
-		c.Reason, err = prompt("Describe how the disks of those nodes were destroyed (recorded in the audit log): ")
+		c.Reason, err = env.Prompt("Describe how the disks of those nodes were destroyed (recorded in the audit log): ")
 		if c.Reason == "" {
-			return errors.Join(errors.New("nothing was changed: you must confirm that the disks are destroyed, because those nodes could otherwise form a second cluster"), err)
+			return errors.Join(errors.New("nothing was changed: you must confirm that the disks are destroyed, "+
+				"because those nodes could otherwise form a second cluster"), err)
 		}
 	}
 	if n := len(c.Reason); n > apply.MaxReasonLen {
-		return fmt.Errorf("nothing was changed: the reason is %d bytes long, but the maximum is %d", n, apply.MaxReasonLen)
+		return fmt.Errorf("nothing was changed: the reason is %d bytes long, but the maximum is %d",
+			n, apply.MaxReasonLen)
 	}
 	if c.Yes {
 		return nil
 	}
-	return confirmSurvivor(prompt, r)
+	return confirmSurvivor(env, r)
 }
 
-func confirmSurvivor(prompt func(string) (string, error), r *cluster.Recovery) error {
-	if id, err := prompt("Type the ID of this node to continue: "); id != r.Survivor.ID {
-		return errors.Join(fmt.Errorf("nothing was changed: %q is not %s; type that ID, or use --yes", id, r.Survivor.ID), err)
+func confirmSurvivor(env *cmdenv.Env, r *cluster.Recovery) error {
+	if id, err := env.Prompt("Type the ID of this node to continue: "); id != r.Survivor.ID {
+		return errors.Join(fmt.Errorf("nothing was changed: %q is not %s; type that ID, or use --yes",
+			id, r.Survivor.ID), err)
 	}
 	return nil
 }

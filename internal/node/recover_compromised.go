@@ -59,13 +59,14 @@ func (c *RecoverCompromisedCmd) Run(env *cmdenv.Env) error {
 		if err != nil {
 			return fmt.Errorf("nothing was changed: %w", err)
 		}
-		fmt.Fprintln(env.Stdout, "All access tokens, webhook secrets, TSIG keys, setup links and copies of ca.pem will stop working.")
+		fmt.Fprintln(env.Stdout, "All access tokens, webhook secrets, TSIG keys, "+
+			"setup links and copies of ca.pem will stop working.")
 		if c.KEKCommand != "" {
 			fmt.Fprintf(env.Stdout, "WARNING: KEK version %d will protect all keys. You must have added it after the "+
 				"theft: the intruder has every version that a node had loaded.\n", slices.Max(keks.Versions()))
 		}
 		if !c.Yes {
-			if err := confirmSurvivor(env.Prompt, r); err != nil {
+			if err := confirmSurvivor(env, r); err != nil {
 				return err
 			}
 		}
@@ -73,10 +74,11 @@ func (c *RecoverCompromisedCmd) Run(env *cmdenv.Env) error {
 			return fmt.Errorf("the recovery is incomplete, so run this command again: %w", err)
 		}
 		if c.KEKCommand != "" {
-			fmt.Fprintf(env.Stdout, "Move all KEK versions below %d from the node's source to your secure storage.\n", slices.Max(keks.Versions()))
+			fmt.Fprintf(env.Stdout, "Move all KEK versions below %d from the node's source to your secure storage.\n",
+				slices.Max(keks.Versions()))
 		}
-		_, err = fmt.Fprintf(env.Stdout, `Copy %s to a safe place. Keep all previous recovery files permanently: only they may
-have the keys that decrypt older backups and prove who owns each domain.
+		_, err = fmt.Fprintf(env.Stdout, `Copy %s to a safe place. Keep all previous recovery files permanently: only
+they may have the keys that decrypt older backups and prove who owns each domain.
 The stolen DKIM keys still work. Start %s, and continue with "A node was compromised" in docs/how-to/runbook.md.
 `, c.RecoveryFile, config.ID)
 		return err
@@ -85,7 +87,9 @@ The stolen DKIM keys still work. Start %s, and continue with "A node was comprom
 
 // loadKEKs returns the node's KEKs with a new version. Unless the operator has added that version,
 // it also returns the lines of a KEK file for all versions, and for the new one.
-func (c *RecoverCompromisedCmd) loadKEKs(ctx context.Context, config *nodeConfig) (keks keys.KEKStore, allLines, newLine []byte, err error) {
+func (c *RecoverCompromisedCmd) loadKEKs(
+	ctx context.Context, config *nodeConfig,
+) (keks keys.KEKStore, allLines, newLine []byte, err error) {
 	if c.KEKCommand != "" {
 		err = asRoot(func() error {
 			keks, err = runKEKCommandFlag(ctx, c.KEKCommand)
@@ -94,7 +98,8 @@ func (c *RecoverCompromisedCmd) loadKEKs(ctx context.Context, config *nodeConfig
 		return keks, nil, nil, err
 	}
 	if config.Keys.KEKFile == "" {
-		return nil, nil, nil, errors.New("this node uses keys.kek_command: add a new version at its source, and pass the program as --kek-command")
+		return nil, nil, nil, errors.New("this node uses keys.kek_command: add a new version at its source, " +
+			"and pass the program as --kek-command")
 	}
 	old, err := readRegularFile(config.Keys.KEKFile)
 	if err == nil {
@@ -110,7 +115,9 @@ func (c *RecoverCompromisedCmd) loadKEKs(ctx context.Context, config *nodeConfig
 }
 
 // commit writes the data and the files. After each step, the node's KEK file can decrypt its data.
-func (c *RecoverCompromisedCmd) commit(env *cmdenv.Env, config *nodeConfig, r *cluster.Recovery, ca nodes.CA, allLines, newLine []byte) error {
+func (c *RecoverCompromisedCmd) commit(
+	env *cmdenv.Env, config *nodeConfig, r *cluster.Recovery, ca nodes.CA, allLines, newLine []byte,
+) error {
 	writeKEKFile := func(lines []byte) error {
 		if c.KEKCommand != "" {
 			return nil
@@ -153,6 +160,7 @@ func setBackupRecipient(path, recipient string) error {
 	if err != nil {
 		return err
 	}
-	text = regexp.MustCompile(`(?m)^AUTHD_BACKUP_RECIPIENT=.*`).ReplaceAllLiteral(text, []byte("AUTHD_BACKUP_RECIPIENT="+recipient))
+	line := regexp.MustCompile(`(?m)^AUTHD_BACKUP_RECIPIENT=.*`)
+	text = line.ReplaceAllLiteral(text, []byte("AUTHD_BACKUP_RECIPIENT="+recipient))
 	return replaceFile(path, text, 0o600)
 }

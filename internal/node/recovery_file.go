@@ -24,8 +24,9 @@ type recoveryFile struct {
 	kek       []byte // the lines of a KEK file, or nil if a program prints them
 }
 
-const recoveryFileHeader = `# Recovery file of your authd cluster. Store it securely and apart from your backups: anyone with both can send mail
-# as any of your customers. If all nodes are lost, copy it to /root/authd-recovery.key on a new machine, and run:
+const recoveryFileHeader = `# Recovery file of your authd cluster.
+# Store it securely and apart from your backups: anyone with both can send mail as any of your customers.
+# If all nodes are lost, copy it to /root/authd-recovery.key on a new machine, and run:
 #   authd init --restore BACKUP
 
 `

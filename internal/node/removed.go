@@ -71,7 +71,9 @@ func (p *process) queryCatchUpIndex(ctx context.Context) (uint64, error) {
 			select {
 			case <-time.After(nodeRemovalPollInterval):
 			case <-p.node.Fenced():
-				return 0, cmp.Or(p.node.CheckReleaseCompatible(), errors.New("this process was fenced (stopped applying changes) before it could serve DNS: see the node's log"))
+				return 0, cmp.Or(p.node.CheckReleaseCompatible(),
+					errors.New("this process was fenced (stopped applying changes) before it could serve DNS: "+
+						"see the node's log"))
 			case <-ctx.Done():
 				return 0, ctx.Err()
 			}

@@ -29,9 +29,9 @@ type zoneTransferSource struct {
 
 	mu   sync.Mutex // guards the fields below
 	keys map[string]cachedTSIGKey
-	// secondariesWithUnsignedReplies records the secondaries that answer queries without signing
+	// unsigned records the secondaries that answer queries without signing
 	// the replies, as the public servers of a DNS provider usually do.
-	secondariesWithUnsignedReplies map[string]bool
+	unsigned map[string]bool
 }
 
 // A cachedTSIGKey is a decrypted TSIG key with its ciphertext. Keys are cached because decrypting
@@ -42,7 +42,12 @@ type cachedTSIGKey struct {
 }
 
 func newZoneTransferSource(n *cluster.Node, logger *slog.Logger) *zoneTransferSource {
-	return &zoneTransferSource{node: n, logger: logger, keys: make(map[string]cachedTSIGKey), secondariesWithUnsignedReplies: make(map[string]bool)}
+	return &zoneTransferSource{
+		node:     n,
+		logger:   logger,
+		keys:     make(map[string]cachedTSIGKey),
+		unsigned: make(map[string]bool),
+	}
 }
 
 // Key returns the TSIG key with the given name. It implements [transfer.Source].
@@ -81,7 +86,8 @@ func (s *zoneTransferSource) tsigKey(secondary *platform.Secondary) (transfer.Ke
 	plaintext, err := s.node.Keyring.OpenSecret(secretName)
 	if err != nil {
 		if _, ok := s.logLimiter.Allow("key " + secondary.Name); ok {
-			s.logger.Error("cannot decrypt TSIG key; this node serves no zone transfers to the secondary", "secondary", secondary.Name, "error", err)
+			s.logger.Error("cannot decrypt TSIG key; this node serves no zone transfers to the secondary",
+				"secondary", secondary.Name, "error", err)
 		}
 		return transfer.Key{}, false
 	}
@@ -100,14 +106,22 @@ func (s *zoneTransferSource) tsigKey(secondary *platform.Secondary) (transfer.Ke
 func (s *zoneTransferSource) Zone(apex, key zone.Name) (transfer.Zone, bool) {
 	st := s.node.State()
 	if p, ok := st.PlatformConfig().ZoneByApex(apex); ok {
-		return transfer.Zone{SOA: p.SOA(), Records: st.PlatformZoneRecords(p), ChangesSince: s.changesSince(st, apex)}, true
+		return transfer.Zone{
+			SOA:          p.SOA(),
+			Records:      st.PlatformZoneRecords(p),
+			ChangesSince: s.changesSince(st, apex),
+		}, true
 	}
 	secondary, ok := secondaryByKeyName(st, key)
 	switch {
 	case !ok || !secondary.ServesDelegatedZones:
 		return transfer.Zone{}, false
 	case apex == zone.CatalogName:
-		return transfer.Zone{SOA: st.PlatformConfig().CatalogSOA(), Records: st.CatalogRecords(), ChangesSince: s.changesSince(st, apex)}, true
+		return transfer.Zone{
+			SOA:          st.PlatformConfig().CatalogSOA(),
+			Records:      st.CatalogRecords(),
+			ChangesSince: s.changesSince(st, apex),
+		}, true
 	}
 	soa, records, ok := st.DelegatedZone(apex)
 	return transfer.Zone{SOA: soa, Records: slices.Values(records)}, ok // too small to benefit from IXFR
@@ -174,7 +188,7 @@ func (s *zoneTransferSource) sendNotify(ctx context.Context, secondary *platform
 	})
 	s.mu.Lock()
 	defer s.mu.Unlock()
-	if err != nil && s.secondariesWithUnsignedReplies[secondary.Name] {
+	if err != nil && s.unsigned[secondary.Name] {
 		return leader.ErrUnsignedReply
 	}
 	return err
@@ -193,7 +207,9 @@ func notifyAll(addresses []netip.Addr, notify func(netip.Addr) error) error {
 }
 
 // querySerial asks the secondary at addr for its serial of the zone apex.
-func (s *zoneTransferSource) querySerial(ctx context.Context, addr netip.Addr, secondary *platform.Secondary, apex zone.Name) (uint32, error) {
+func (s *zoneTransferSource) querySerial(
+	ctx context.Context, addr netip.Addr, secondary *platform.Secondary, apex zone.Name,
+) (uint32, error) {
 	k, ok := s.tsigKey(secondary)
 	if !ok {
 		return 0, keyring.ErrNoSecret
@@ -223,7 +239,7 @@ func (s *zoneTransferSource) querySerial(ctx context.Context, addr netip.Addr, s
 		}
 	}
 	s.mu.Lock()
-	s.secondariesWithUnsignedReplies[secondary.Name] = unsigned
+	s.unsigned[secondary.Name] = unsigned
 	s.mu.Unlock()
 	return serial, err
 }

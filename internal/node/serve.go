@@ -1,6 +1,7 @@
 package node
 
 import (
+	"cmp"
 	"context"
 	"crypto/rand"
 	"errors"
@@ -18,6 +19,7 @@ import (
 
 	"authd/cluster"
 	"authd/cluster/auditlog"
+	"authd/internal/apiserver"
 	"authd/internal/apiserver/events"
 	"authd/internal/apiserver/listen"
 	"authd/internal/buildinfo"
@@ -25,6 +27,7 @@ import (
 	"authd/internal/dmarc/inbox"
 	"authd/internal/dnsprobe"
 	"authd/internal/leader"
+	"authd/internal/webhook"
 	"authd/keys"
 	"authd/zone"
 	"authd/zone/transfer"
@@ -35,9 +38,9 @@ type ServeCmd struct {
 	Config string `required:"" type:"path" placeholder:"FILE" help:"Path of the node's configuration file."`
 	Check  bool   `help:"Validate the configuration and the files that it references, check that this release can read the node's data, and exit."`
 	// StaleOK is meant for the last surviving node, if its disk is damaged.
-	StaleOK bool `name:"stale-ok" help:"Serve DNS even if the disk has lost changes. Use this only if no other node remains."`
+	StaleOK bool `help:"Serve DNS even if the disk has lost changes. Use this only if no other node remains."`
 	// StopOnEOF is used by authd dev.
-	StopOnEOF bool `name:"stop-on-eof" hidden:"" help:"Stop when standard input is closed."`
+	StopOnEOF bool `hidden:"" help:"Stop when standard input is closed."`
 }
 
 func (ServeCmd) Help() string {
@@ -103,8 +106,13 @@ func (c *ServeCmd) Run(env *cmdenv.Env) error {
 		return err
 	}
 	p := &process{
-		config: config, now: now, numCPUs: raiseGOMAXPROCS(), logger: logger, mayServeStaleData: c.StaleOK,
-		exitErr: make(chan error, 2), hadDataAtStartup: cluster.HasData(config.DataDir),
+		config:            config,
+		now:               now,
+		numCPUs:           raiseGOMAXPROCS(),
+		logger:            logger,
+		mayServeStaleData: c.StaleOK,
+		exitErr:           make(chan error, 2),
+		hadDataAtStartup:  cluster.HasData(config.DataDir),
 	}
 	return p.run(env.Ctx)
 }
@@ -132,7 +140,8 @@ type process struct {
 	// hadDataAtStartup is set if the node had data at startup. It then serves DNS even if other
 	// components fail.
 	hadDataAtStartup bool
-	problems         configProblems
+	// problems maps each component to the error that keeps it from working as configured, or to nil.
+	problems sync.Map
 
 	nonFatalFileErrs []error          // errors in files that are not needed to serve DNS
 	kekCommandStore  *commandKEKStore // nil if the keys are in a file
@@ -164,35 +173,23 @@ func (p *process) run(ctx context.Context) error {
 	err := p.start(taskCtx)
 	if err == nil {
 		p.logger.Info("ready", "dns", p.config.DNS.Listen, "api", p.config.API.Listen)
-		if err := sdNotify("READY=1"); err != nil {
-			p.logger.Warn("cannot notify the service manager", "error", err)
-		}
+		p.notifySystemd("READY=1")
 		p.tasks.Go(func() { p.watchRemoval(taskCtx) })
 		p.tasks.Go(func() { p.watchFence(taskCtx) })
 		if p.config.loadErr == nil {
 			p.reportConfigProblem("copy", p.config.saveAsLastGood())
 		}
-		err = p.waitForShutdown(ctx)
+		select {
+		case err = <-p.exitErr:
+		case <-ctx.Done():
+			p.logger.Info("stopping")
+			p.notifySystemd("STOPPING=1")
+		}
 	} else if ctx.Err() != nil {
 		p.logger.Info("stopped before it was ready", "error", err)
 		err = nil
 	}
 	return errors.Join(err, p.stop())
-}
-
-// waitForShutdown returns when the node should stop. An error means that the supervisor should
-// start a new process.
-func (p *process) waitForShutdown(ctx context.Context) error {
-	select {
-	case err := <-p.exitErr:
-		return err
-	case <-ctx.Done():
-	}
-	p.logger.Info("stopping")
-	if err := sdNotify("STOPPING=1"); err != nil {
-		p.logger.Warn("cannot notify the service manager", "error", err)
-	}
-	return nil
 }
 
 // start loads the state from this node's disk, then starts Raft and the API. It starts DNS last,
@@ -204,7 +201,9 @@ func (p *process) start(ctx context.Context) error {
 	if err != nil {
 		return err
 	}
-	p.startKEKCommand(ctx)
+	if p.kekCommandStore != nil {
+		p.tasks.Go(func() { p.kekCommandStore.keepFresh(ctx, p.logger) })
+	}
 	if p.dataDirLock, err = lockDataDir(p.config.DataDir); err != nil {
 		return err
 	}
@@ -220,7 +219,9 @@ func (p *process) start(ctx context.Context) error {
 		return err
 	}
 	protectKEKsInUse(keks, p.node.State)
-	p.webhooks, p.zoneTransferSource = p.newWebhooks(), newZoneTransferSource(p.node, p.logger)
+	sender := webhook.New(p.config.withDemoNetworks(p.config.Webhooks.AllowedPrivateNetworks), p.now)
+	p.webhooks = apiserver.NewWebhooks(sender, p.node.Keyring.DerivedKey, p.now)
+	p.zoneTransferSource = newZoneTransferSource(p.node, p.logger)
 	p.publicCert = &publicCertCache{node: p.node, logger: p.logger}
 	p.leader, err = leader.New(leader.Config{
 		Node:                    p.node,
@@ -267,20 +268,29 @@ func (p *process) checkDemoIsLocal() error {
 	if !isPublic || isLabBuild || !p.node.State().Settings().VerificationDisabled {
 		return nil
 	}
-	return fmt.Errorf("listen on %s: the data in %s comes from authd dev, which does not verify domains: listen on loopback, or create a production cluster with authd init",
+	return fmt.Errorf("listen on %s: the data in %s comes from authd dev, which does not verify domains: "+
+		"listen on loopback, or create a production cluster with authd init",
 		addr, p.config.DataDir)
 }
 
 // startDNS opens the DNS listeners. It retries until it has all of them, or ctx is done.
 func (p *process) startDNS(ctx context.Context) error {
-	transfers, err := transfer.New(transfer.Config{Source: p.zoneTransferSource, OnReject: p.zoneTransferSource.logRefusal})
+	transfers, err := transfer.New(transfer.Config{
+		Source:   p.zoneTransferSource,
+		OnReject: p.zoneTransferSource.logRefusal,
+	})
 	if err != nil {
 		return err
 	}
 	config := zone.ServerConfig{
-		Listen: p.config.DNS.Listen.addrPorts(), Processors: p.numCPUs, Workers: p.config.DNS.Workers,
-		Index: p.node.ZoneIndex(), NSID: p.nsid(), Logger: p.logger,
-		RateLimit: zone.RateLimit(p.config.DNS.RateLimit), TSIGHandler: transfers,
+		Listen:      p.config.DNS.Listen.addrPorts(),
+		Processors:  p.numCPUs,
+		Workers:     p.config.DNS.Workers,
+		Index:       p.node.ZoneIndex(),
+		NSID:        cmp.Or(p.config.DNS.NSID, p.config.ID),
+		Logger:      p.logger,
+		RateLimit:   zone.RateLimit(p.config.DNS.RateLimit),
+		TSIGHandler: transfers,
 	}
 	var dns *zone.Server
 	for {
@@ -308,12 +318,22 @@ func (p *process) startDNS(ctx context.Context) error {
 
 func (p *process) openNode(keks keys.KEKStore, source keys.PairSource) (*cluster.Node, error) {
 	return cluster.Open(cluster.Config{
-		ID: p.config.ID, DataDir: p.config.DataDir, DiskReserveBytes: uint64(p.config.MinFreeDisk), ConfigProblems: p.describeConfigProblems,
-		AuditRetention: auditlog.Retention{MaxAge: time.Duration(p.config.Audit.Retention), MaxBytes: int64(p.config.Audit.MaxSize)},
-		Bind:           p.config.Peer.Listen, Advertise: p.config.Peer.Advertise,
+		ID:               p.config.ID,
+		DataDir:          p.config.DataDir,
+		DiskReserveBytes: uint64(p.config.MinFreeDisk),
+		ConfigProblems:   p.describeConfigProblems,
+		AuditRetention: auditlog.Retention{
+			MaxAge:   time.Duration(p.config.Audit.Retention),
+			MaxBytes: int64(p.config.Audit.MaxSize),
+		},
+		Bind:           p.config.Peer.Listen,
+		Advertise:      p.config.Peer.Advertise,
 		PromoteQuickly: isLabBuild || p.config.Demo.Enabled,
-		CAFile:         p.config.Peer.EncryptedCAFile, Hosts: p.config.certificateHosts(),
-		KEKs: keks, ReadKEKFile: p.kekFileForJoiningNode, KeySource: source,
+		CAFile:         p.config.Peer.EncryptedCAFile,
+		Hosts:          p.config.certificateHosts(),
+		KEKs:           keks,
+		ReadKEKFile:    p.kekFileForJoiningNode,
+		KeySource:      source,
 		Logger:         p.logger,
 		Now:            p.now,
 		TrustWallClock: labSkipsTime() || p.config.Demo.DNS.IsValid(),
@@ -321,13 +341,6 @@ func (p *process) openNode(keks keys.KEKStore, source keys.PairSource) (*cluster
 		Release:        buildinfo.Release(),
 		LastBackup:     (&lastBackupMarker{p.config.DataDir}).LastBackup,
 	})
-}
-
-func (p *process) nsid() string {
-	if p.config.DNS.NSID != "" {
-		return p.config.DNS.NSID
-	}
-	return p.config.ID
 }
 
 // catchUp waits until this node may answer DNS.
@@ -356,10 +369,7 @@ func (p *process) catchUp(ctx context.Context) error {
 			return err
 		}
 	}
-	timeout := time.Duration(p.config.DNS.CatchUpTimeout)
-	if timeout == 0 {
-		timeout = defaultCatchUpTimeout
-	}
+	timeout := cmp.Or(time.Duration(p.config.DNS.CatchUpTimeout), defaultCatchUpTimeout)
 	idleTimeouts := 0
 	for before, _ := p.node.CatchUpProgress(); ; {
 		waitCtx, cancel := context.WithTimeout(ctx, timeout)
@@ -386,10 +396,9 @@ func (p *process) catchUp(ctx context.Context) error {
 // stop closes everything that start opened. It first transfers leadership, so that the cluster can
 // keep accepting writes. It closes DNS last, because DNS depends on nothing else.
 func (p *process) stop() error {
-	ctx := context.Background() // the process's own context may already be done
 	var errs []error
 	if p.node != nil && p.node.Leader() == p.config.ID {
-		transferCtx, cancel := context.WithTimeout(ctx, leadershipTransferTimeout)
+		transferCtx, cancel := context.WithTimeout(context.Background(), leadershipTransferTimeout)
 		if err := p.node.Members.TransferLeadership(transferCtx, ""); err != nil {
 			p.logger.Info("cannot transfer leadership", "error", err)
 		}
@@ -402,21 +411,15 @@ func (p *process) stop() error {
 	}
 	for _, server := range []*listen.Server{p.pagesServer, p.api} {
 		if server != nil {
-			drainCtx, cancel := context.WithTimeout(ctx, drainTimeout)
-			errs = append(errs, server.Close(drainCtx))
-			cancel()
+			errs = append(errs, withTimeout(drainTimeout, server.Close))
 		}
 	}
 	if p.node != nil {
 		p.node.ServingNodes.SetListening(false)
-		closeCtx, cancel := context.WithTimeout(ctx, storeCloseTimeout)
-		errs = append(errs, p.node.Close(closeCtx))
-		cancel()
+		errs = append(errs, withTimeout(storeCloseTimeout, p.node.Close))
 	}
 	if dns := p.dns.Load(); dns != nil {
-		drainCtx, cancel := context.WithTimeout(context.Background(), drainTimeout)
-		errs = append(errs, dns.Close(drainCtx))
-		cancel()
+		errs = append(errs, withTimeout(drainTimeout, dns.Close))
 	}
 	if p.keyGenerator != nil {
 		errs = append(errs, p.keyGenerator.Close())
@@ -426,4 +429,11 @@ func (p *process) stop() error {
 		errs = append(errs, p.removePIDFile(), chownTreeToDirOwner(p.config.DataDir), p.dataDirLock.Close())
 	}
 	return errors.Join(errs...)
+}
+
+// withTimeout calls f with a new context, because the process's own is done while it stops.
+func withTimeout(timeout time.Duration, f func(context.Context) error) error {
+	ctx, cancel := context.WithTimeout(context.Background(), timeout)
+	defer cancel()
+	return f(ctx)
 }

@@ -35,8 +35,13 @@ func (c *oidcConfig) ssoConfig() (sso.Config, error) {
 		return sso.Config{}, fmt.Errorf("web.oidc.client_secret_file: %w", err)
 	}
 	return sso.Config{
-		Issuer: c.Issuer, ClientID: c.ClientID, ClientSecret: strings.TrimSpace(string(secret)), RedirectURL: strings.TrimSuffix(c.ConsoleURL, "/") + "/login/return",
-		GroupsClaim: c.GroupsClaim, ExtraOAuthScopes: c.Scopes, RoleByGroup: c.Groups,
+		Issuer:           c.Issuer,
+		ClientID:         c.ClientID,
+		ClientSecret:     strings.TrimSpace(string(secret)),
+		RedirectURL:      strings.TrimSuffix(c.ConsoleURL, "/") + "/login/return",
+		GroupsClaim:      c.GroupsClaim,
+		ExtraOAuthScopes: c.Scopes,
+		RoleByGroup:      c.Groups,
 	}, nil
 }
 

@@ -4,6 +4,7 @@ import (
 	"context"
 	"errors"
 	"fmt"
+	"net"
 	"os"
 	"os/exec"
 	"path/filepath"
@@ -73,4 +74,20 @@ func (in *Installer) EnableBackups(ctx context.Context, admin *api.Client) error
 		return err
 	}
 	return systemctl(ctx, "authd-dns-backup", "start")
+}
+
+// notifySystemd sends a state change to the service manager, if there is one, like sd_notify(3).
+func (p *process) notifySystemd(state string) {
+	path := os.Getenv("NOTIFY_SOCKET")
+	if path == "" {
+		return
+	}
+	conn, err := net.Dial("unixgram", path)
+	if err == nil {
+		defer conn.Close()
+		_, err = conn.Write([]byte(state))
+	}
+	if err != nil {
+		p.logger.Warn("cannot notify the service manager", "error", err)
+	}
 }

@@ -87,9 +87,7 @@ const (
 // is done. If another program, such as a proxy, has the port, it returns.
 func (p *process) serveHTTPS(ctx context.Context, pages http.Handler) {
 	for p.publicCert.load() == nil {
-		select {
-		case <-time.After(publicCertPollInterval):
-		case <-ctx.Done():
+		if !sleep(ctx, publicCertPollInterval) {
 			return
 		}
 	}
@@ -98,16 +96,19 @@ func (p *process) serveHTTPS(ctx context.Context, pages http.Handler) {
 		addrs = append(addrs, netip.AddrPortFrom(dns.Addr(), httpsPort))
 	}
 	server, err := openUnlessTaken(listen.Config{
-		Name: "the setup pages", Addrs: addrs, GetCertificate: p.node.Certificates.Current, GetPublicCertificate: p.publicCert.forHost, Handler: pages, Logger: p.logger,
+		Name:                 "the setup pages",
+		Addrs:                addrs,
+		GetCertificate:       p.node.Certificates.Current,
+		GetPublicCertificate: p.publicCert.forHost,
+		Handler:              pages,
+		Logger:               p.logger,
 	})
 	if err != nil {
 		p.logger.Info("not listening on port 443", "reason", err)
 		return
 	}
 	<-ctx.Done()
-	drainCtx, cancel := context.WithTimeout(context.WithoutCancel(ctx), drainTimeout)
-	defer cancel()
-	if err := server.Close(drainCtx); err != nil {
+	if err := withTimeout(drainTimeout, server.Close); err != nil {
 		p.logger.Info("requests on port 443 were interrupted by shutdown", "error", err)
 	}
 }

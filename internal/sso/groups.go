@@ -14,22 +14,27 @@ const maxGroupNamesInError = 10
 // an [api.Problem] with a message for the user. The rest of the error is for the log, because only
 // the console's operator can fix the cause.
 func (p *Provider) roleForClaims(claims map[string]any) (role string, err error) {
+	const advice = " Ask the administrator of this console to check the node's log."
 	claim := p.config.GroupsClaim
 	if hasGroupOverage(claims, claim) {
-		return "", fmt.Errorf("%w: the identity provider omitted claim %q, because the user is in too many groups. In Microsoft Entra, "+
-			"choose \"Groups assigned to the application\" under Token configuration, or use app roles and groups_claim = \"roles\"",
-			forbiddenError("Your identity provider did not send your groups, because you are in too many. Ask the administrator of this console to check the node's log."), claim)
+		return "", fmt.Errorf("%w: the identity provider omitted claim %q, because the user is in too many groups. "+
+			"In Microsoft Entra, choose \"Groups assigned to the application\" under Token configuration, "+
+			"or use app roles and groups_claim = \"roles\"",
+			forbiddenError("Your identity provider did not send your groups, "+
+				"because you are in too many."+advice), claim)
 	}
 	value, present := claims[claim]
 	if !present {
-		return "", fmt.Errorf("%w: the identity provider did not send claim %q, only %s. Configure it to send the user's groups, or change groups_claim or scopes",
-			forbiddenError("Your identity provider did not send your groups. Ask the administrator of this console to check the node's log."),
+		return "", fmt.Errorf("%w: the identity provider did not send claim %q, only %s. "+
+			"Configure it to send the user's groups, or change groups_claim or scopes",
+			forbiddenError("Your identity provider did not send your groups."+advice),
 			claim, formatNames(slices.Sorted(maps.Keys(claims))))
 	}
 	groups, ok := parseNamesClaim(value)
 	if !ok {
-		return "", fmt.Errorf("%w: claim %q is not a list of names: %.200q. Set groups_claim to the claim that lists the user's groups",
-			forbiddenError("Your identity provider sent your groups in an unsupported format. Ask the administrator of this console to check the node's log."),
+		return "", fmt.Errorf("%w: claim %q is not a list of names: %.200q. "+
+			"Set groups_claim to the claim that lists the user's groups",
+			forbiddenError("Your identity provider sent your groups in an unsupported format."+advice),
 			claim, fmt.Sprint(value))
 	}
 	for _, role := range grantableRoles {
@@ -41,9 +46,12 @@ func (p *Provider) roleForClaims(claims map[string]any) (role string, err error)
 	}
 	message := "You are not a member of any group"
 	if len(groups) > 0 {
-		message = "None of your groups has access to this console. According to your identity provider, you are in " + formatNames(groups)
+		message = "None of your groups has access to this console. According to your identity provider, you are in " +
+			formatNames(groups)
 	}
-	return "", fmt.Errorf("%w: web.oidc.group_roles lists only %s", forbiddenError(message+". Ask the administrator of this console."), formatNames(slices.Sorted(maps.Keys(p.config.RoleByGroup))))
+	return "", fmt.Errorf("%w: web.oidc.group_roles lists only %s",
+		forbiddenError(message+". Ask the administrator of this console."),
+		formatNames(slices.Sorted(maps.Keys(p.config.RoleByGroup))))
 }
 
 // sameGroup reports whether a group in a claim is the configured group. Keycloak sends full paths,

@@ -87,7 +87,8 @@ func (c *Config) Check() error {
 		return errors.New("client_id and client_secret_file are required: get them from the identity provider")
 	}
 	if len(c.RoleByGroup) == 0 {
-		return errors.New(`group_roles is required, with entries such as dns-admins = "admin": without it, no user can log in`)
+		return errors.New(`group_roles is required, with entries such as dns-admins = "admin": ` +
+			"without it, no user can log in")
 	}
 	for group, role := range c.RoleByGroup {
 		if !slices.Contains(grantableRoles, role) {
@@ -120,7 +121,8 @@ func (p *Provider) BeginLogin(ctx context.Context) (authURL, savedState string, 
 	}
 	ls := loginState{rand.Text(), rand.Text(), oauth2.GenerateVerifier()}
 	text, err := json.Marshal(ls)
-	return client.AuthCodeURL(ls.State, oidc.Nonce(ls.Nonce), oauth2.S256ChallengeOption(ls.Verifier)), string(text), err
+	authURL = client.AuthCodeURL(ls.State, oidc.Nonce(ls.Nonce), oauth2.S256ChallengeOption(ls.Verifier))
+	return authURL, string(text), err
 }
 
 // FinishLogin completes a login with the query parameters of the identity provider's redirect, and
@@ -128,11 +130,13 @@ func (p *Provider) BeginLogin(ctx context.Context) (authURL, savedState string, 
 // message for that user.
 func (p *Provider) FinishLogin(ctx context.Context, savedState string, params url.Values) (token string, err error) {
 	var ls loginState
-	if json.Unmarshal([]byte(savedState), &ls) != nil || ls.State == "" || subtle.ConstantTimeCompare([]byte(params.Get("state")), []byte(ls.State)) != 1 {
+	hasState := json.Unmarshal([]byte(savedState), &ls) == nil && ls.State != ""
+	if !hasState || subtle.ConstantTimeCompare([]byte(params.Get("state")), []byte(ls.State)) != 1 {
 		return "", forbiddenError("This login expired or was started in another browser. Log in again.")
 	}
 	if errCode := params.Get("error"); errCode != "" {
-		return "", fmt.Errorf("identity provider rejected the login: %.200q", errCode+": "+params.Get("error_description"))
+		return "", fmt.Errorf("identity provider rejected the login: %.200q",
+			errCode+": "+params.Get("error_description"))
 	}
 	client, provider, err := p.discover(ctx)
 	if err != nil {
@@ -164,12 +168,15 @@ func (p *Provider) FinishLogin(ctx context.Context, savedState string, params ur
 
 // fetchClaims returns the claims of the ID token. If they lack the groups claim, it adds the claims
 // from the UserInfo endpoint.
-func (p *Provider) fetchClaims(ctx context.Context, provider *oidc.Provider, oauthToken *oauth2.Token, id *oidc.IDToken) (map[string]any, error) {
+func (p *Provider) fetchClaims(
+	ctx context.Context, provider *oidc.Provider, oauthToken *oauth2.Token, id *oidc.IDToken,
+) (map[string]any, error) {
 	claims := map[string]any{}
 	if err := id.Claims(&claims); err != nil {
 		return nil, fmt.Errorf("decode ID token claims: %w", err)
 	}
-	if _, ok := claims[p.config.GroupsClaim]; ok || hasGroupOverage(claims, p.config.GroupsClaim) || provider.UserInfoEndpoint() == "" {
+	_, hasGroups := claims[p.config.GroupsClaim]
+	if hasGroups || hasGroupOverage(claims, p.config.GroupsClaim) || provider.UserInfoEndpoint() == "" {
 		return claims, nil
 	}
 	info, err := provider.UserInfo(ctx, oauth2.StaticTokenSource(oauthToken)) // many providers return groups only here
@@ -207,7 +214,10 @@ func (p *Provider) discover(ctx context.Context) (*oauth2.Config, *oidc.Provider
 		p.cachedDiscovery = discovered
 	}
 	return &oauth2.Config{
-		ClientID: p.config.ClientID, ClientSecret: p.config.ClientSecret, RedirectURL: p.config.RedirectURL, Endpoint: p.cachedDiscovery.Endpoint(),
-		Scopes: append([]string{oidc.ScopeOpenID, "profile", "email"}, p.config.ExtraOAuthScopes...),
+		ClientID:     p.config.ClientID,
+		ClientSecret: p.config.ClientSecret,
+		RedirectURL:  p.config.RedirectURL,
+		Endpoint:     p.cachedDiscovery.Endpoint(),
+		Scopes:       append([]string{oidc.ScopeOpenID, "profile", "email"}, p.config.ExtraOAuthScopes...),
 	}, p.cachedDiscovery, nil
 }

@@ -18,7 +18,11 @@ const tokenTTL = 12 * time.Hour
 // needs no authentication. It also revokes the user's expired tokens from earlier logins.
 func NewTokenIssuer(root http.RoundTripper, now func() time.Time) TokenIssuer {
 	return func(ctx context.Context, user, role string) (string, error) {
-		c, err := api.NewClient(api.ClientConfig{NodeAddresses: []string{"http://localhost"}, Transport: root, UserAgent: "authd-pages"})
+		c, err := api.NewClient(api.ClientConfig{
+			NodeAddresses: []string{"http://localhost"},
+			Transport:     root,
+			UserAgent:     "authd-pages",
+		})
 		if err != nil {
 			return "", err
 		}

@@ -51,7 +51,8 @@ func Parse(path string, text []byte, v any) error {
 		lines := make([]string, len(unknown.Errors))
 		for i := range unknown.Errors {
 			row, column := unknown.Errors[i].Position()
-			lines[i] = fmt.Sprintf("%s:%d:%d: unknown key %q", path, row, column, strings.Join(unknown.Errors[i].Key(), "."))
+			lines[i] = fmt.Sprintf("%s:%d:%d: unknown key %q", path, row, column,
+				strings.Join(unknown.Errors[i].Key(), "."))
 		}
 		return errors.New(strings.Join(lines, "\n"))
 	}
