@@ -1,6 +1,7 @@
 package dev
 
 import (
+	"context"
 	"fmt"
 	"io"
 	"sync"
@@ -8,8 +9,10 @@ import (
 
 	"golang.org/x/term"
 
+	"authd/api"
 	"authd/internal/cmdenv"
 	"authd/internal/i18n"
+	"authd/internal/node"
 )
 
 // A statusDisplay prints events and running message counts. On a terminal, the counts are a status
@@ -103,4 +106,86 @@ func (s *statusDisplay) drawStatusLine() {
 	}
 	fmt.Fprintf(cmdenv.RawWriter(s.out), "\r%s\x1b[K", string(line))
 	s.statusLineVisible = true
+}
+
+// rotateCommand and emergencyRotateCommand return command lines to suggest to the user.
+func rotateCommand(domain string) string { return "authd domain rotate " + domain }
+
+func emergencyRotateCommand(domain string) string {
+	return fmt.Sprintf("authd rotation start-emergency %s --reason stolen", domain)
+}
+
+// demoGuideText is the format string for the list of things that the user can try. It must fit on
+// one screen.
+const demoGuideText = `
+A simulated platform sends mail for four customers. authd manages their DKIM keys and serves their DNS. A receiver
+verifies each message, and the last line shows the totals. One key rotates automatically soon. Things to try:
+
+In a second terminal, in the same directory
+  First                 . %s
+  Rotate a key          %s
+  Steal a key           curl -X POST http://%s/steal
+  Kill the leader       kill -9 $(cat %s)
+In a browser
+  Delete a record       http://%s/?domain=%s
+  Be a new customer     http://%s/customer
+  Open the console      %s
+
+Keys follow the production rules, but wait seconds instead of an hour, and minutes instead of weeks.
+` + applicationHint + "\n"
+
+// applicationHint is the format string for the line that names the app token.
+const applicationHint = "To test your application, use the token in %s and the tenants in docs/how-to/api.md.\n"
+
+// printGuide prints how to connect to the cluster and what to try.
+func (d *localCluster) printGuide(ctx context.Context) error {
+	// Setup links begin with this address. Update it, because the ports may have changed since the
+	// last start.
+	if appearance, err := d.admin.GetSettings(ctx); err != nil {
+		return err
+	} else if address := d.scheme() + d.pagesProxyAddr(); appearance.SetupBaseURL != address {
+		if _, err := d.admin.UpdateSettings(ctx, api.SettingsChange{SetupBaseURL: &address}); err != nil {
+			return err
+		}
+	}
+	code, err := node.CreateLoginCode(d.dir, d.adminToken)
+	if err != nil {
+		return err
+	}
+	consoleURL := d.scheme() + d.pagesProxyAddr() + "/login/" + code
+	if d.simulateDNS && !d.onlyDemoTenantDNS {
+		_, err := fmt.Fprintf(d.Stdout, demoGuideText, d.displayPath("env"),
+			rotateCommand(defaultCustomers[0].domain), d.controlPanelAddr(),
+			d.displayPath("leader", "pid"), d.controlPanelAddr(), defaultCustomers[1].domain, d.controlPanelAddr(),
+			consoleURL, d.displayPath(appTokenFile))
+		return err
+	}
+	fmt.Fprintf(d.Stdout, "\nIn a second terminal, first run:  . %s\nConsole (single-use link):  %s\n",
+		d.displayPath("env"), consoleURL)
+	if d.simulateDNS {
+		fmt.Fprintf(d.Stdout, "Be a customer:  http://%s/customer\nTheir DNS provider:  http://%[1]s\n",
+			d.controlPanelAddr())
+		fmt.Fprintf(d.Stdout, applicationHint, d.displayPath(appTokenFile))
+	}
+	for i := 1; i <= d.numNodes; i++ {
+		fmt.Fprintf(d.Stdout, "%s  DNS %s  API %s\n", nodeID(i), d.dnsAddr(i), d.apiURL(i))
+	}
+	_, err = fmt.Fprintln(d.Stdout, "ready")
+	return err
+}
+
+// autoRotationDelay is the time that the user has to read the guide before the demo rotates a key.
+const autoRotationDelay = 15 * time.Second
+
+// rotateKeyAfterDelay rotates one customer's key after autoRotationDelay, so that a user who only
+// watches also sees a rotation. It does nothing if a key has changed already.
+func (d *localCluster) rotateKeyAfterDelay() {
+	if d.Sleep(autoRotationDelay) != nil || d.mailServer.sawKeyChange.Load() {
+		return
+	}
+	// An error means that the user has removed the domain or stopped the nodes.
+	if r, err := d.admin.RotateKey(d.Ctx, autoRotatedCustomer.domain); err == nil && r.Rotated {
+		d.display.printEvent("%s: the demo rotated this customer's key automatically. To rotate another:  %s",
+			autoRotatedCustomer.fromDomain(), rotateCommand(defaultCustomers[0].domain))
+	}
 }

@@ -4,6 +4,7 @@ import (
 	"cmp"
 	"context"
 	"crypto/rand"
+	"crypto/tls"
 	"errors"
 	"fmt"
 	"io"
@@ -436,4 +437,246 @@ func withTimeout(timeout time.Duration, f func(context.Context) error) error {
 	ctx, cancel := context.WithTimeout(context.Background(), timeout)
 	defer cancel()
 	return f(ctx)
+}
+
+// prepare reads the configured files and starts the key generator. It does not modify the data
+// directory.
+func (p *process) prepare() (keks keys.KEKStore, source keys.PairSource, err error) {
+	if err := cluster.CheckDataDir(p.config.DataDir); err != nil {
+		return nil, nil, err
+	}
+	if keks, err = p.readConfiguredFiles(); err != nil {
+		return nil, nil, err
+	}
+	if err := p.config.loadErr; err != nil {
+		p.nonFatalFileErrs = append(p.nonFatalFileErrs, invalidConfigError(err))
+	}
+	p.reportConfigProblem("file", errors.Join(p.nonFatalFileErrs...))
+	if source, err = p.startKeyGenerator(); err != nil {
+		return nil, nil, fmt.Errorf("start key generator: %w", err)
+	}
+	return keks, source, nil
+}
+
+// readConfiguredFiles reads the files that the configuration names, and writes nothing. Customers'
+// mail depends on DNS answers, so errors in files that DNS does not need are added to
+// p.nonFatalFileErrs instead of being returned.
+func (p *process) readConfiguredFiles() (keks keys.KEKStore, err error) {
+	warn := func(err error) { p.nonFatalFileErrs = append(p.nonFatalFileErrs, err) }
+	if len(p.config.Keys.KEKCommand) > 0 {
+		p.kekCommandStore = newCommandKEKStore(p.config.runKEKCommand)
+		keks = p.kekCommandStore
+	} else if keks, err = keys.OpenKEKFile(p.config.Keys.KEKFile); err != nil {
+		warn(fmt.Errorf("opening keys.kek_file: %w; without it, "+
+			"this node cannot receive updates or deliver keys to mail servers", err))
+		keks = keys.DeferredKEKFile(p.config.Keys.KEKFile)
+	}
+	if _, err = cluster.ReadCA(p.config.Peer.EncryptedCAFile); err != nil {
+		err = fmt.Errorf("reading peer.encrypted_ca_file: %w", err)
+	}
+	if err = errors.Join(err, p.config.checkFilePermissions()); err != nil {
+		if !p.hadDataAtStartup {
+			return nil, err
+		}
+		warn(err)
+	}
+	for _, pair := range []struct{ section, cert, key string }{
+		{"api", p.config.API.CertFile, p.config.API.KeyFile}, {"web", p.config.Web.CertFile, p.config.Web.KeyFile},
+	} {
+		if pair.cert == "" {
+			continue
+		}
+		if _, err := tls.LoadX509KeyPair(pair.cert, pair.key); err != nil {
+			warn(fmt.Errorf("reading %s.cert_file and %[1]s.key_file: %w", pair.section, err))
+		} else if err := checkSecretFile(pair.section+".key_file", pair.key); err != nil {
+			warn(err)
+		}
+	}
+	if err := p.config.Web.OIDC.validate(); err != nil {
+		warn(err)
+	}
+	checks := &p.config.DNSChecks
+	p.prober, err = dnsprobe.New(dnsprobe.Config{
+		Resolvers:       checks.Resolvers.addrPorts(),
+		Timeout:         time.Duration(checks.Timeout),
+		ServerPort:      checks.NameServerPort,
+		AllowedNetworks: p.config.withDemoNetworks(checks.AllowedPrivateNetworks),
+		DNSSECTestName:  checks.signedZone(),
+		Stub:            demoStubZone(p.config.Demo.DNS),
+	})
+	if err != nil {
+		return nil, fmt.Errorf("configure DNS checks: %w", err)
+	}
+	return keks, nil
+}
+
+// KeyGeneratorProcessCmd is the hidden command that runs the key generator process. Only "authd
+// serve" starts it.
+type KeyGeneratorProcessCmd struct{}
+
+// Run generates key pairs for the parent process.
+func (KeyGeneratorProcessCmd) Run(env *cmdenv.Env) error {
+	if err := HardenProcess(); err != nil {
+		return err
+	}
+	return keys.RunGeneratorProcess(env.Ctx)
+}
+
+// startKeyGenerator returns the source of new key pairs. A lab build uses a fast, insecure source
+// instead of the generator.
+func (p *process) startKeyGenerator() (keys.PairSource, error) {
+	program, err := os.Executable()
+	if err != nil {
+		return nil, err
+	}
+	if source, err := newLabKeySource(p.logger); source != nil || err != nil {
+		return source, err
+	}
+	p.keyGenerator, err = keys.StartGenerator(keys.GeneratorConfig{
+		Command:       []string{program, "generate-keys"},
+		BufferedPairs: p.config.Keys.BufferedPairs,
+		Logger:        p.logger,
+	})
+	return p.keyGenerator, err
+}
+
+// dnsCookieSecretPollInterval is how soon a node adopts newly committed DNS cookie secrets. Until
+// then it treats cookies that other nodes made with them as stale, and still answers.
+const dnsCookieSecretPollInterval = time.Second
+
+// syncDNSCookieSecrets passes the cluster's DNS cookie secrets to dns, and keeps them up to date in
+// the background until ctx is done.
+func (p *process) syncDNSCookieSecrets(ctx context.Context, dns *zone.Server) {
+	update := func(last zone.CookieSecrets) zone.CookieSecrets {
+		current := p.node.State().Nodes().CookieSecrets().ForServer()
+		if current != last {
+			dns.SetCookieSecrets(current)
+		}
+		return current
+	}
+	last := update(zone.CookieSecrets{})
+	p.tasks.Go(func() {
+		for sleep(ctx, dnsCookieSecretPollInterval) {
+			last = update(last)
+		}
+	})
+}
+
+const (
+	freedSpacePollInterval = time.Second
+	// maxFullDiskExitDelay spreads the nodes' restarts, because their disks are often freed together.
+	maxFullDiskExitDelay = time.Minute
+)
+
+var errSpaceFreed = errors.New("the full disk has space again: restart this node to resume replication")
+
+// watchFence ends the process of a fenced node in two cases: its release is too old for the
+// cluster's data, or its full disk has space again. Any other fenced node answers DNS until an
+// operator restarts it, because a read-only disk would prevent the next start, and an undecodable
+// entry would stop every node.
+func (p *process) watchFence(ctx context.Context) {
+	select {
+	case <-p.node.Fenced():
+	case <-ctx.Done():
+		return
+	}
+	if err := p.node.CheckReleaseCompatible(); err != nil {
+		p.exitErr <- err
+		return
+	}
+	for sleep(ctx, freedSpacePollInterval) {
+		if !p.node.CanResumeAfterFullDisk() {
+			continue
+		}
+		var random [1]byte
+		rand.Read(random[:])
+		delay := maxFullDiskExitDelay / 256 * time.Duration(random[0])
+		p.logger.Info("the disk has space again, so this process will exit for a restart", "in", delay)
+		if sleep(ctx, delay) && p.node.CanResumeAfterFullDisk() {
+			p.exitErr <- errSpaceFreed
+			return
+		}
+	}
+}
+
+// sleep waits for d, and reports false if ctx is done first.
+func sleep(ctx context.Context, d time.Duration) bool {
+	select {
+	case <-time.After(d):
+		return true
+	case <-ctx.Done():
+		return false
+	}
+}
+
+// A node that was removed from the cluster stops answering DNS, because it no longer receives
+// changes. Its process keeps running, so that /ready can report the reason, until an operator stops
+// it or replaces the node.
+
+// nodeRemovalPollInterval is how often a node checks whether it was removed.
+const nodeRemovalPollInterval = time.Second
+
+// errStillMember ends a process that closed its DNS listeners, so that its supervisor starts a new
+// one.
+var errStillMember = errors.New("this node is a member of the cluster again: restart it to resume serving DNS")
+
+// markRemoved logs that the node was removed, and makes /ready report reason.
+func (p *process) markRemoved(reason string) {
+	p.removalReason.Store(&reason)
+	p.logger.Error("this node was removed from the cluster and does not serve DNS", "reason", reason)
+}
+
+// watchRemoval closes the DNS listeners once the node learns that it was removed, and ends the
+// process if a leader contacts it after all.
+func (p *process) watchRemoval(ctx context.Context) {
+	for sleep(ctx, nodeRemovalPollInterval) {
+		if p.removalReason.Load() != nil {
+			if p.node.Leader() != "" {
+				p.exitErr <- errStillMember
+				return
+			}
+			continue
+		}
+		err := p.node.CheckMembership()
+		if err == nil {
+			continue
+		}
+		p.markRemoved(err.Error())
+		p.node.ServingNodes.SetListening(false)
+		drainCtx, cancel := context.WithTimeout(ctx, drainTimeout)
+		if err := p.dns.Load().Close(drainCtx); err != nil {
+			p.logger.Warn("cannot close the DNS listeners", "error", err)
+		}
+		cancel()
+	}
+}
+
+// queryCatchUpIndex returns the index that this node must apply to catch up with its peers. If they
+// have removed the node, it blocks until a leader contacts it after all.
+func (p *process) queryCatchUpIndex(ctx context.Context) (uint64, error) {
+	for {
+		index := p.node.QueryCatchUpIndex(ctx)
+		if err := ctx.Err(); err != nil {
+			return 0, err
+		}
+		if index != cluster.NeverReachedIndex {
+			p.removalReason.Store(nil)
+			return index, nil
+		}
+		if p.removalReason.Load() == nil {
+			p.markRemoved("the other nodes no longer list it as a member: " +
+				"stop it, or replace it with: authd join --replace")
+		}
+		for p.node.Leader() == "" {
+			select {
+			case <-time.After(nodeRemovalPollInterval):
+			case <-p.node.Fenced():
+				return 0, cmp.Or(p.node.CheckReleaseCompatible(),
+					errors.New("this process was fenced (stopped applying changes) before it could serve DNS: "+
+						"see the node's log"))
+			case <-ctx.Done():
+				return 0, ctx.Err()
+			}
+		}
+	}
 }

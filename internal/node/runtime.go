@@ -2,9 +2,14 @@ package node
 
 import (
 	"context"
+	"fmt"
+	"runtime"
 	"runtime/debug"
 	"runtime/metrics"
 	"time"
+
+	"authd/internal/buildinfo"
+	"authd/internal/cmdenv"
 )
 
 // These constants control how far the heap may grow beyond the live data before a collection.
@@ -109,4 +114,28 @@ func tuneGC(ctx context.Context, isStarting func() bool) {
 			return
 		}
 	}
+}
+
+// extraGOMAXPROCS is how far GOMAXPROCS exceeds the number of processors. It is small because the
+// garbage collector uses a quarter of GOMAXPROCS while it runs.
+const extraGOMAXPROCS = 3
+
+// raiseGOMAXPROCS lets Go run more threads than there are processors, and returns the original
+// GOMAXPROCS. The kernel then schedules the threads and favors a DNS worker that wakes up. With
+// Go's scheduler alone, the worker could wait 10 ms behind a CPU-bound goroutine.
+func raiseGOMAXPROCS() (processors int) {
+	processors = runtime.GOMAXPROCS(0)
+	runtime.GOMAXPROCS(processors + extraGOMAXPROCS)
+	return processors
+}
+
+// VersionCmd implements "authd version", which prints the build information.
+type VersionCmd struct{}
+
+func (VersionCmd) Help() string { return "    authd version\n" }
+
+// Run prints the version.
+func (VersionCmd) Run(env *cmdenv.Env) error {
+	_, err := fmt.Fprintln(env.Stdout, "authd", buildinfo.String())
+	return err
 }

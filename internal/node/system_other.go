@@ -2,7 +2,10 @@
 
 package node
 
-import "errors"
+import (
+	"errors"
+	"net/netip"
+)
 
 // HardenProcess does nothing on this system, where only authd dev runs nodes and keys sign no real
 // mail.
@@ -12,3 +15,5 @@ func HardenProcess() error { return nil }
 func requireLinux() error {
 	return errors.New("a node requires Linux: to try authd on this machine, run authd dev")
 }
+
+func availableDNSAddrs(netip.Addr) ([]netip.AddrPort, error) { return nil, requireLinux() }

@@ -5,6 +5,8 @@ import (
 	"crypto/rand"
 	"os"
 	"path/filepath"
+	"strings"
+	"syscall"
 	"testing"
 
 	"authd/cluster/keyring"
@@ -81,5 +83,19 @@ func TestKEKInUseCannotBeReplaced(t *testing.T) {
 		protectKEKsInUse(file, func() state.State { return st })
 		must(os.WriteFile(path, []byte(tt.next+"\n"), 0o600)) // changes the size, in case the mtime is the same
 		check("Fault()", file, file.(keys.FaultReporter).Fault())
+	}
+}
+
+func TestKEKFileMustNotBeFIFO(t *testing.T) {
+	path := filepath.Join(t.TempDir(), "kek")
+	if err := syscall.Mkfifo(path, 0o600); err != nil {
+		t.Fatal(err)
+	}
+	_, openErr := keys.OpenKEKFile(path)
+	_, readErr := readRegularFile(path)
+	for name, err := range map[string]error{"OpenKEKFile": openErr, "readRegularFile": readErr} {
+		if err == nil || !strings.Contains(err.Error(), "not a regular file") {
+			t.Errorf("%s(FIFO) = %v, want an error that it is not a regular file", name, err)
+		}
 	}
 }

@@ -1,6 +1,8 @@
 package node
 
-import "testing"
+import (
+	"testing"
+)
 
 func TestGCPercentKeepsFixedHeadroom(t *testing.T) {
 	for live, want := range map[uint64]int{
