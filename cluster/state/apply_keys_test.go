@@ -147,7 +147,7 @@ func TestSuspensionBlocksRequestsButNoEmergency(t *testing.T) {
 	f.mustApply(DeleteDomain{ID: testID(2)})
 	f.mustReject(RequestRotation{testID(2)}, apply.KindConflict, "domain", "restore it first")
 	f.mustApply(accounts.PatchTenant{ID: "acme", Suspended: new(true)})
-	f.mustReject(RequestRotation{testID(1)}, apply.KindConflict, "domain", "suspended")
+	f.mustReject(RequestRotation{testID(1)}, apply.KindSuspended, "tenant", "emergency")
 	f.startRotation(emergencyFor(testID(1), LeakSigned))
 	f.wantSwitched(1)
 }

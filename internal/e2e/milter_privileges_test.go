@@ -32,5 +32,5 @@ fails setpriv --reuid 65534 --regid 65534 --clear-groups cat /run/authd-dns-milt
 
 api=$(sed -n 's/^nodes = \["\([^"]*\)".*/\1/p' milter.toml)
 $milter sh -c 'curl -sf --cacert ca.pem -H "Authorization: Bearer $(cat /run/authd-dns-milter/token)" $0/v1/tokens/self' \
-    $api | grep '"scope": *"signer"'
+    $api | grep '"role": *"signer"'
 `

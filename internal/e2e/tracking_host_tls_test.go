@@ -120,7 +120,7 @@ func (w *internetEnv) startCaddy() {
 		w.Fatal(err)
 	}
 	var created struct{ Secret string }
-	w.mustRequest(1, "POST", "/v1/tokens?wait=propagated", map[string]any{"scope": "tls_proxy", "allowed_subnets": []string{"127.0.0.0/8"}}, &created)
+	w.mustRequest(1, "POST", "/v1/tokens?wait=propagated", map[string]any{"role": "tls_proxy", "allowed_subnets": []string{"127.0.0.0/8"}}, &created)
 	config := string(text)
 	for from, to := range map[string]string{
 		"https://192.0.2.11:8301": w.apiURL(1), "https://192.0.2.12:8301": w.apiURL(2), "https://192.0.2.13:8301": w.apiURL(3),

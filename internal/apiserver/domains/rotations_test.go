@@ -177,7 +177,7 @@ func TestInvalidRotationsAreRejected(t *testing.T) {
 	before := h.EncodedState()
 	for _, tt := range []struct{ path, body, field, detail string }{
 		{"domains/deleted.example/rotate", "", "domain", "restore it"},
-		{"domains/suspended.example/rotate", "", "domain", "resume it"},
+		{"domains/suspended.example/rotate", "", "tenant", "lift the suspension"},
 		{"rotations", `{}`, "", "exactly one"},
 		{"rotations", `{"all":true,"pool":"default"}`, "", "exactly one"},
 		{"rotations", `{"tenant":"nobody"}`, "tenant", "nobody"},

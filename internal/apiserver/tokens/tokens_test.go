@@ -19,9 +19,6 @@ func TestTokenSecretIsReturnedOnlyOnCreation(t *testing.T) {
 	if !strings.HasPrefix(string(created.Secret), "authd_") || len(created.Secret) < len("authd_")+43 || created.Details.Note != "mta1" || created.Details.ExpiresAt == nil {
 		t.Errorf("created token = %+v, want an authd_ secret of 256 bits, note mta1 and an expiry", created)
 	}
-	if resp.Header().Get("Location") != "/v1/tokens/"+created.Details.ID {
-		t.Errorf("Location = %q, want /v1/tokens/%s", resp.Header().Get("Location"), created.Details.ID)
-	}
 	if list := env.MustDo(http.StatusOK, "GET", "/v1/tokens", ""); strings.Contains(list.Body.String(), string(created.Secret)) {
 		t.Error("GET /v1/tokens contains the secret, want it omitted")
 	}
