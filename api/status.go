@@ -123,10 +123,9 @@ type ResponsibleParty string
 
 // The values of [ResponsibleParty].
 const (
-	ResponsibleCustomer  ResponsibleParty = "customer"   // the owner of the domain's DNS
-	ResponsibleOperator  ResponsibleParty = "operator"   // the operator of authd
-	ResponsibleMailAdmin ResponsibleParty = "mail_admin" // the operator of the mail server
-	ResponsibleNone      ResponsibleParty = "none"       // the problem resolves itself
+	ResponsibleCustomer ResponsibleParty = "customer" // the owner of the domain's DNS
+	ResponsibleOperator ResponsibleParty = "operator" // the operator of authd
+	ResponsibleNone     ResponsibleParty = "none"     // the problem resolves itself
 )
 
 // SearchTenants returns the first tenants whose ID or name contains text.

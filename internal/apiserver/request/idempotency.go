@@ -122,20 +122,6 @@ func (wr *Writer) MarkReplayed(ctx context.Context, w WaitParam, previous state.
 	return wr.AwaitPropagationIfRequested(ctx, w, previous.FirstAppliedIndex, questions...)
 }
 
-// AlreadyApplied is like [Writer.PreviousIdempotentResult] for a request that consists of several
-// commands. It reports true only if all of them have been applied. Otherwise the handler proposes
-// them again, and the state machine applies the missing ones.
-func (wr *Writer) AlreadyApplied(ctx context.Context, w WaitParam, numCommands int) (bool, error) {
-	req := FromContext(ctx)
-	for i := range numCommands {
-		if r, known := req.State.CachedIdempotentResult(req.Idempotency.ForCommand(i)); !known || r.Rejection != nil {
-			return false, nil
-		}
-	}
-	_, done, err := wr.PreviousIdempotentResult(ctx, w)
-	return done, err
-}
-
 // setReplayedHeader marks the response as a replay if result came from an earlier request.
 func (r *Request) setReplayedHeader(result state.Result) {
 	if result.FirstAppliedIndex != 0 {

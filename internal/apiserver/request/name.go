@@ -84,19 +84,6 @@ func RelativeName(n, apex zone.Name) string {
 	return strings.TrimSuffix(n.String(), "."+apex.String())
 }
 
-// ParseAddresses parses a list of IP addresses. It rejects scoped and IPv4-mapped IPv6 addresses.
-func ParseAddresses(field string, texts []string) ([]netip.Addr, error) {
-	var addrs []netip.Addr
-	for i, text := range texts {
-		a, err := netip.ParseAddr(text)
-		if err != nil || a.Zone() != "" || a.Is4In6() {
-			return nil, InvalidField(IndexedField(field, i), "%q is not an IP address", TruncateInput(text))
-		}
-		addrs = append(addrs, a)
-	}
-	return addrs, nil
-}
-
 // LookupRegistrableDomain returns the registrable domain of n according to this binary's public
 // suffix list. If n is itself a public suffix, it returns n and true. The result must travel in the
 // command, because nodes of different releases have different lists.

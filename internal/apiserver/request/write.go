@@ -29,8 +29,6 @@ type ReasonParam struct {
 const (
 	ProposeTimeout     = 8 * time.Second
 	propagationTimeout = 12 * time.Second // for ?wait=propagated, after the commit
-	// PeerQueryTimeout is how long a request waits for other nodes to report their observations.
-	PeerQueryTimeout = 2 * time.Second
 	// CatchUpTimeout is how long a read waits for this node to apply an index that the client has
 	// seen on another node.
 	CatchUpTimeout = 5 * time.Second
@@ -155,22 +153,6 @@ func (wr *Writer) WriteAll(
 	}
 	questions := wr.PropagationQuestions(ctx, w, commands, results)
 	return results, wr.AwaitPropagationIfRequested(ctx, w, index, questions...)
-}
-
-// DryRun applies batch to a copy of st and returns the first rejection. Call it before
-// [Writer.WriteAll] if applying only part of the batch would do harm.
-func DryRun(st state.State, batch []state.Command) error {
-	entries := make([]state.Entry, len(batch))
-	for i, c := range batch {
-		entries[i] = state.Entry{At: st.Time(), Command: c}
-	}
-	_, results, _ := st.Apply(st.Index()+1, entries)
-	for _, r := range results {
-		if r.Rejection != nil {
-			return FromRejection(r.Rejection)
-		}
-	}
-	return nil
 }
 
 // maxPropagationQuestions limits the DNS queries that verify the propagation of one request. The
