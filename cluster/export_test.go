@@ -4,6 +4,12 @@ import (
 	"context"
 	"io"
 	"log/slog"
+	"path/filepath"
+	"slices"
+	"sync/atomic"
+	"syscall"
+	"testing"
+	"testing/synctest"
 	"time"
 
 	"authd/cluster/state"
@@ -53,7 +59,11 @@ func (c *testCluster) attachLeaderJobs(n *Node) {
 		Node: n, KEKs: n.config.KEKs, Logger: n.logger, Now: n.Now, Random: n.config.Random, MaxRoundInterval: 200 * time.Millisecond,
 	}
 	c.editLeaderConfig(&config)
-	l, err := NewLeader(config)
+	newLeader := NewLeader
+	if c.newLeader != nil {
+		newLeader = c.newLeader
+	}
+	l, err := newLeader(config)
 	must(c.t, err)
 	c.leaderJobs.Store(n, l)
 }
@@ -62,4 +72,85 @@ func (c *testCluster) attachLeaderJobs(n *Node) {
 func (c *testCluster) leaderJobsOf(n *Node) LeaderUnderTest {
 	l, _ := c.leaderJobs.Load(n)
 	return l.(LeaderUnderTest)
+}
+
+// KEKFile is the content of a KEK file for test clusters.
+const KEKFile = firstKEKLine
+
+// A Sim lets tests in package cluster_test break a [simCluster].
+type Sim struct {
+	c        *simCluster
+	fullDisk atomic.Value // the ID of a node
+}
+
+// RunSim runs test in simulated time, on a cluster that has yet to boot.
+func RunSim(t *testing.T, size int, test func(*testing.T, *Sim)) {
+	synctest.Test(t, func(t *testing.T) {
+		s := &Sim{c: newSimCluster(t, size, hourScaleTuning())}
+		s.c.skipInvariants = true
+		s.c.tuning.statfs = func(dir string) (free, total uint64, err error) {
+			if s.fullDisk.Load() == filepath.Base(dir) {
+				return 0, 1 << 40, nil
+			}
+			return 1 << 39, 1 << 40, nil
+		}
+		test(t, s)
+	})
+}
+
+// Boot starts all nodes, and makes node-1 the leader.
+func (s *Sim) Boot(newLeader func(LeaderConfig) (LeaderUnderTest, error), edit func(*Config)) {
+	s.c.newLeader = newLeader
+	base := s.c.editConfig
+	s.c.editConfig = func(c *Config) {
+		base(c)
+		edit(c)
+	}
+	s.c.startAll()
+	s.c.installCA()
+	for n := s.c.waitLeader(); n != s.Node("node-1"); n = s.c.waitLeader() {
+		must(s.c.t, n.Members.TransferLeadership(s.c.t.Context(), "node-1"))
+	}
+	time.Sleep(time.Minute)
+}
+
+func (s *Sim) Node(id string) *Node { return s.c.nodes[id] }
+func (s *Sim) Start(ids ...string)  { s.c.start(ids...) }
+func (s *Sim) Stop(id string)       { s.c.stop(id) }
+func (s *Sim) Replace(id string)    { (&mistakeSim{simCluster: s.c}).replace(id, s.Node("node-1")) }
+
+// FillDisk leaves no space on the given node's disk, and frees all others.
+func (s *Sim) FillDisk(id string) { s.fullDisk.Store(id) }
+
+// StartAt starts a node at a new peer address.
+func (s *Sim) StartAt(id, address string) {
+	s.c.members[slices.Index(s.c.members, s.c.member(id))].Address = address
+	s.Start(id)
+}
+
+func (s *Sim) SetClocks(skew time.Duration, ids ...string) {
+	for _, id := range ids {
+		s.c.clocks[id].setSkew(skew)
+	}
+}
+
+// Corrupt changes a node's state, and runs the hourly comparison.
+func (s *Sim) Corrupt(id string) {
+	corruptState(s.c.t, s.Node(id))
+	_, err := s.Node("node-1").CheckConsistency(s.c.t.Context())
+	must(s.c.t, err)
+}
+
+// FailWrites makes a follower's disk fail during a write.
+func (s *Sim) FailWrites(id string) {
+	fail := func() error { return syscall.EIO }
+	s.Node(id).diskFaultHooks.log.Store(&fail)
+	addTenant(s.c.t, s.Node("node-1"), "unwritten")
+}
+
+// TakePeerPort listens on the address of a stopped node.
+func (s *Sim) TakePeerPort(id string) io.Closer {
+	l, err := s.c.network.forHost(id).Listen(s.c.t.Context(), s.c.member(id).Address)
+	must(s.c.t, err)
+	return l
 }

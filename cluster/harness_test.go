@@ -155,7 +155,8 @@ type testCluster struct {
 	keySource        keys.PairSource // shared by all nodes, so that no key is used twice
 	editConfig       func(*Config)   // called on each node's configuration before it opens
 	editLeaderConfig func(*LeaderConfig)
-	leaderJobs       sync.Map // maps *Node to its LeaderUnderTest
+	newLeader        func(LeaderConfig) (LeaderUnderTest, error) // replaces NewLeader, if not nil
+	leaderJobs       sync.Map                                    // maps *Node to its LeaderUnderTest
 }
 
 func newTestCluster(t testing.TB, size int) *testCluster {

@@ -16,7 +16,7 @@ import (
 	"authd/internal/apiserver/servertest"
 )
 
-// These tests cover combinations of facts. Package mailsim causes each fault in a real cluster.
+// These tests cover combinations of facts. Those of package cluster cause the real faults.
 
 func (env *testEnv) wantIssues(want ...string) {
 	env.Helper()

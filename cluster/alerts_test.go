@@ -1,0 +1,502 @@
+package cluster_test
+
+import (
+	"context"
+	"crypto/rand"
+	"fmt"
+	"net/http"
+	"net/netip"
+	"os"
+	"path/filepath"
+	"regexp"
+	"slices"
+	"strings"
+	"sync"
+	"sync/atomic"
+	"testing"
+	"time"
+
+	"authd/api"
+	"authd/cluster"
+	"authd/cluster/state"
+	"authd/cluster/state/accounts"
+	"authd/cluster/state/health"
+	"authd/cluster/state/platform"
+	"authd/internal/apiserver"
+	"authd/internal/apiserver/servertest"
+	"authd/internal/dnsprobe"
+	"authd/internal/leader"
+	"authd/internal/webhook"
+	"authd/keys"
+	"authd/zone"
+)
+
+const (
+	warns = api.IssueWarning
+	pages = api.IssueCritical
+	day   = 24 * time.Hour
+)
+
+// Each scenario causes a fault in a healthy cluster, expects one issue, and applies the remedy from
+// the runbook. The leader is node-1.
+var faultScenarios = []struct {
+	kind  api.IssueKind
+	nodes int
+	run   func(*world)
+}{
+	{api.IssueNodeDown, 3, func(w *world) {
+		w.sim.Stop("node-3")
+		w.AddDelegatedDomain("acme", "a.example") // its keys wait for the node
+		w.expect(warns)
+		w.do("PATCH /v1/cluster/nodes/node-3?reason=off", `{"marked_down":true}`)
+		w.sim.Start("node-3")
+		w.expect(warns)
+		w.do("PATCH /v1/cluster/nodes/node-3", `{"marked_down":false}`)
+	}},
+	{api.IssueNodeDown, 3, func(w *world) {
+		w.sim.Stop("node-3")
+		w.sim.StartAt("node-3", "192.0.2.53:7300")
+		w.do("PATCH /v1/nameservers/ns2", `{"addresses":["192.0.2.53"]}`)
+		w.expect()
+		w.sim.Stop("node-3") // the only name server
+		w.expect(pages)
+		w.sim.Start("node-3")
+	}},
+	{api.IssueNodeDiverged, 3, func(w *world) {
+		w.sim.Corrupt("node-3")
+		w.expect(pages)
+		w.sim.Replace("node-3")
+	}},
+	{api.IssueDiskFailing, 3, func(w *world) {
+		w.sim.FillDisk("node-3")
+		w.expect(warns)
+		w.sim.FailWrites("node-3")
+		w.expect(pages)
+		w.sim.FillDisk("")
+		w.restart("node-3")
+	}},
+	{api.IssueNodeFenced, 3, func(w *world) {
+		w.sim.FailWrites("node-3")
+		w.expect(pages)
+		w.restart("node-3")
+	}},
+	{api.IssueKEKUnavailable, 3, func(w *world) { w.loseKEK("node-3") }},
+	{api.IssueKEKUnavailable, 1, func(w *world) { w.loseKEK("node-1") }},
+	{api.IssueConfigNotApplied, 1, func(w *world) {
+		w.sim.Stop("node-1")
+		other := w.sim.TakePeerPort("node-1")
+		w.sim.Start("node-1")
+		w.Configure(w.connectAPI)
+		w.expect(warns)
+		w.must(other.Close())
+		w.restart("node-1")
+	}},
+	{api.IssueNodeNotServing, 3, func(w *world) { w.closeDNS(warns) }},
+	{api.IssueNodeNotServing, 1, func(w *world) { w.closeDNS(pages) }},
+	{api.IssueNoLeader, 3, func(w *world) {
+		w.sim.Stop("node-2")
+		w.sim.Stop("node-3")
+		time.Sleep(12 * time.Minute)
+		w.expect(warns)
+		w.expect(pages)
+		w.sim.Start("node-2", "node-3")
+	}},
+	{api.IssueClockWrong, 3, func(w *world) {
+		w.sim.SetClocks(time.Hour, "node-3")
+		w.expect(warns)
+		w.sim.SetClocks(10*day, "node-1", "node-2", "node-3")
+		w.expect(warns)
+		w.sim.SetClocks(0, "node-1", "node-2", "node-3")
+	}},
+	{api.IssueSecondaryBehind, 1, func(w *world) {
+		w.do("PATCH /v1/nameservers/backup1", `{"addresses":["203.0.113.53"]}`)
+		w.expect()
+		w.breakUntilNoticed(warns, func() { w.AddDomain("acme", "a.example", api.ModeCNAME) })
+		w.expect()
+		w.do("PATCH /v1/settings", `{"hidden_primaries":true}`)
+		w.breakUntilNoticed(pages, func() { w.AddDomain("acme", "b.example", api.ModeCNAME) })
+	}},
+	{api.IssueDelegationWrong, 1, func(w *world) {
+		w.SetDNSVerification(true)
+		w.do("PATCH /v1/nameservers/ns2", `{"addresses":["198.51.100.54"]}`)
+		w.expect(warns)
+		w.do("PATCH /v1/nameservers/ns2", `{"addresses":["198.51.100.53"]}`)
+		w.expect()
+		w.breakUntilNoticed(pages, func() {})
+	}},
+	{api.IssueDNSChecksFailing, 1, func(w *world) {
+		w.SetDNSVerification(true)
+		w.breakUntilNoticed(warns, func() { w.AddDelegatedDomain("acme", "a.example") })
+	}},
+	{api.IssueSignerFailing, 1, func(w *world) {
+		stop := w.startSigner()
+		w.expect()
+		stop()
+		w.expect(pages)
+		stop = w.startSigner()
+		w.expect()
+		stop()
+		w.expect(pages)
+		w.do("DELETE /v1/tokens/"+w.signerTokenID(), "") // the server is retired
+	}},
+	{api.IssueCredentialExpiring, 1, func(w *world) {
+		expiry := time.Now().Add(20 * day).Unix()
+		w.AddToken(accounts.AccessToken{Role: accounts.RoleSigner, Note: "mx1", ExpiresAt: expiry})
+		old := w.signerTokenID()
+		w.startSigner()
+		w.skipTo(10 * day)
+		w.saveBackup()
+		w.expect(warns)
+		w.skipTo(20 * day)
+		w.saveBackup()
+		time.Sleep(5 * time.Minute) // the signer is locked out, and falls silent
+		w.expect(pages)
+		w.AddToken(accounts.AccessToken{Role: accounts.RoleSigner, Note: "mx1"})
+		w.do("DELETE /v1/tokens/"+old, "")
+	}},
+	{api.IssueFallbackUnusable, 1, func(w *world) {
+		d := w.AddDelegatedDomain("platform", "notify.p.example")
+		time.Sleep(10 * time.Minute)
+		w.do("PATCH /v1/pools/default", `{"fallback_address":"via-{tenant}@notify.p.example"}`)
+		w.expect()
+		w.ObserveRecords(d, health.Bad)
+		w.expect(pages)
+		w.ObserveRecords(d, health.Good)
+	}},
+	{api.IssueManyDomainsFailing, 1, func(w *world) {
+		for i := range 10 {
+			w.AddDelegatedDomain("acme", fmt.Sprintf("c%d.example", i))
+		}
+		w.do("PATCH /v1/tenants/acme", `{"suspended":true}`)
+		w.expect(pages)
+		w.do("PATCH /v1/tenants/acme", `{"suspended":false}`)
+	}},
+	{api.IssueCompromisedKeys, 1, func(w *world) {
+		d := w.AddDomain("acme", "a.example", api.ModeCNAME)
+		w.expect()
+		w.pasteKey(d)
+		w.do("POST /v1/rotations/emergency", `{"tenant":"acme","reason":"stolen"}`)
+		w.expect(warns)
+		time.Sleep(150 * time.Minute)
+		w.expect(pages)
+		w.ObserveRecords(d, health.Good) // the customer has deleted the copy
+	}},
+	{api.IssueRotationStalled, 1, func(w *world) {
+		w.breakUntilNoticed(warns, func() { w.AddDomain("acme", "a.example", api.ModeCNAME) })
+	}},
+	{api.IssueBackupOverdue, 1, func(w *world) {
+		w.skipTo(31 * time.Hour)
+		w.expect(warns)
+		w.saveBackup()
+	}},
+	{api.IssueWebhookFailing, 1, func(w *world) {
+		w.do("POST /v1/webhooks", `{"url":"http://127.0.0.1:9/"}`)
+		w.breakUntilNoticed(warns, func() { w.AddDelegatedDomain("acme", "a.example") })
+	}},
+	{api.IssueInstallIncomplete, 3, func(w *world) {
+		w.AddDelegatedDomain("acme", "a.example")
+		w.expect(api.IssueInfo)
+		w.startSigner()
+	}},
+}
+
+func TestEachFaultGivesOneIssue(t *testing.T) {
+	for _, s := range faultScenarios {
+		t.Run(string(s.kind), func(t *testing.T) {
+			if testing.Short() && s.nodes > 1 {
+				t.Skip("skipping slow test in short mode")
+			}
+			cluster.RunSim(t, s.nodes, func(t *testing.T, sim *cluster.Sim) {
+				w := newWorld(t, sim, s.kind)
+				w.expect()
+				s.run(w)
+				w.expect()
+			})
+		})
+	}
+}
+
+func TestEachIssueKindHasScenarioAndRunbookSection(t *testing.T) {
+	find := func(path, pattern string) (kinds []string) {
+		text, err := os.ReadFile(path)
+		if err != nil {
+			t.Fatal(err)
+		}
+		for _, m := range regexp.MustCompile(pattern).FindAllStringSubmatch(string(text), -1) {
+			kinds = append(kinds, m[1])
+		}
+		return slices.Sorted(slices.Values(kinds))
+	}
+	var tested []string
+	for _, s := range faultScenarios {
+		tested = append(tested, string(s.kind))
+	}
+	tested = slices.Compact(slices.Sorted(slices.Values(tested)))
+	declared := find("../api/status.go", `IssueKind = "(\w+)"`)
+	documented := find("../docs/how-to/runbook.md", `### ([a-z_]+)\n`)
+	if !slices.Equal(declared, tested) || !slices.Equal(declared, documented) {
+		t.Errorf("kinds differ:\ndeclared   %s\ntested     %s\ndocumented %s", declared, tested, documented)
+	}
+}
+
+// A world is a simulated cluster with the leader's jobs, the API of node-1, and the other parties'
+// servers.
+type world struct {
+	*servertest.Env
+	sim    *cluster.Sim
+	kind   api.IssueKind
+	broken atomic.Bool // the outside server that kind concerns is failing
+	kekDir string
+	backup atomic.Int64 // when the last backup was saved, in Unix seconds
+}
+
+func newWorld(t *testing.T, sim *cluster.Sim, kind api.IssueKind) *world {
+	w := &world{Env: &servertest.Env{T: t}, sim: sim, kind: kind, kekDir: t.TempDir()}
+	for i := range 9 {
+		w.writeKEK(fmt.Sprint("node-", i+1))
+	}
+	sim.Boot(w.newLeader, func(c *cluster.Config) {
+		c.KEKs = keys.DeferredKEKFile(filepath.Join(w.kekDir, c.ID))
+		c.LastBackup = w.LastBackup
+	})
+	w.Env = servertest.New(t, w.connectAPI)
+	w.saveBackup()
+	return w
+}
+
+func (w *world) fails(kind api.IssueKind) bool { return w.kind == kind && w.broken.Load() }
+
+func (w *world) newLeader(c cluster.LeaderConfig) (cluster.LeaderUnderTest, error) {
+	config := leader.Config{
+		Node:            c.Node,
+		Serving:         c.Node.ServingNodes,
+		Keyring:         c.Node.Keyring,
+		KEKs:            c.KEKs,
+		Logger:          c.Logger,
+		Now:             c.Now,
+		Random:          rand.Reader,
+		QueryParentZone: w.queryParent,
+		SendNotify:      func(context.Context, *platform.Secondary, zone.Name) error { return nil },
+	}
+	if w.kind == api.IssueDNSChecksFailing {
+		config.Prober = firewalledDNS{&servertest.FakeCustomerDNS{}, &w.broken}
+	}
+	config.QuerySOA = func(ctx context.Context, server string, apex zone.Name) (uint32, error) {
+		if w.fails(api.IssueRotationStalled) {
+			return 0, os.ErrDeadlineExceeded // a firewall hides the node's DNS port from the leader
+		}
+		return c.QuerySOA(ctx, server, apex)
+	}
+	config.QuerySerial = func(context.Context, netip.Addr, *platform.Secondary, zone.Name) (uint32, error) {
+		if w.fails(api.IssueSecondaryBehind) {
+			return 0, os.ErrDeadlineExceeded
+		}
+		z, _ := c.Node.State().PlatformConfig().FirstZone()
+		return z.Serial, nil
+	}
+	config.DeliverWebhook = func(context.Context, leader.WebhookDelivery) webhook.Result {
+		if w.fails(api.IssueWebhookFailing) {
+			return webhook.Result{Status: http.StatusBadGateway}
+		}
+		return webhook.Result{Status: http.StatusOK}
+	}
+	return leader.New(config)
+}
+
+// queryParent returns the delegation to the name servers of [servertest.New].
+func (w *world) queryParent(_ context.Context, apex zone.Name) (zone.ParentView, error) {
+	view := zone.ParentView{Parent: apex.Parent(), Servers: []zone.ParentServer{{Server: "a.nic.test./192.0.2.1"}}}
+	if w.fails(api.IssueDelegationWrong) {
+		return view, nil // the registration has expired
+	}
+	s := &view.Servers[0]
+	s.NS = []zone.Name{servertest.MustName("ns1.p-dns.test"), servertest.MustName("ns2.p-dns.test")}
+	for i, text := range []string{"192.0.2.53", "2001:db8::53", "198.51.100.53"} {
+		addr := netip.MustParseAddr(text)
+		s.Glue = append(s.Glue, zone.Glue{Name: s.NS[i/2], Address: addr})
+		view.Hosts = append(view.Hosts, zone.ParentHost{Address: addr, Primary: s.NS[0]})
+	}
+	return view, nil
+}
+
+// A firewalledDNS gets no answers while blocked is set.
+type firewalledDNS struct {
+	*servertest.FakeCustomerDNS
+	blocked *atomic.Bool
+}
+
+func (d firewalledDNS) StartAtTLD(ctx context.Context, r dnsprobe.Requester, n zone.Name) (context.Context, error) {
+	return (&servertest.FakeCustomerDNS{Blocked: d.blocked.Load()}).StartAtTLD(ctx, r, n)
+}
+
+func (d firewalledDNS) Trace(ctx context.Context, r dnsprobe.TraceRequest) ([]dnsprobe.Trace, error) {
+	return (&servertest.FakeCustomerDNS{Blocked: d.blocked.Load()}).Trace(ctx, r)
+}
+
+func (w *world) connectAPI(c *apiserver.Config) {
+	n := w.sim.Node("node-1")
+	c.Replica = n
+	c.Members = n.Members
+	c.Keyring = n.Keyring
+	c.Snapshots = n.Backups
+	c.BackupHistory = w
+	c.Now = n.Now
+	c.NotReadyReasons = func() []string {
+		if w.fails(api.IssueNodeNotServing) {
+			return []string{"address already in use"}
+		}
+		return nil
+	}
+}
+
+func (w *world) LastBackup() (time.Time, uint16) { return time.Unix(w.backup.Load(), 0), 1 }
+
+func (w *world) RecordBackup(at time.Time, _ uint16) error {
+	w.backup.Store(at.Unix())
+	return nil
+}
+
+// expect waits until the only issue has w.kind and the given severity or, without one, until there
+// is no issue. That must then hold for two minutes, in the metrics too.
+func (w *world) expect(severity ...api.IssueSeverity) {
+	w.Helper()
+	var issues []api.Issue
+	matches := func() bool {
+		status := servertest.Decode[api.Status](w, w.MustDo(http.StatusOK, "GET", "/v1/status", ""))
+		issues = status.Issues
+		if w.kind != api.IssueInstallIncomplete {
+			issues = status.IssuesOf(warns, pages)
+		}
+		return slices.EqualFunc(issues, severity, func(i api.Issue, s api.IssueSeverity) bool {
+			return i.Kind == w.kind && i.Severity == s
+		})
+	}
+	timeout := 10 * time.Minute
+	if len(severity) == 0 {
+		timeout = 3 * time.Hour // some repairs wait for caches
+	}
+	for deadline := time.Now().Add(timeout); !matches() && time.Now().Before(deadline); {
+		time.Sleep(10 * time.Second)
+	}
+	for range 4 {
+		time.Sleep(30 * time.Second)
+		if !matches() {
+			w.Fatalf("issues = %+v, want only %s with the severity %s", issues, w.kind, severity)
+		}
+	}
+	for _, i := range issues {
+		const format = "authd_issue{kind=%q,remedy=%q,severity=%q,subject=%q} 1"
+		if line := fmt.Sprintf(format, i.Kind, i.Remedy, i.Severity, i.Subject); !w.HasMetric(line) {
+			w.Errorf("the metrics lack %s", line)
+		}
+		if strings.HasPrefix(i.Remedy, "Upgrade") {
+			w.Errorf("%s has the remedy for unknown kinds", i.Kind)
+		}
+		w.Logf("%s: %s %s", i.Severity, i.Message, i.Remedy)
+	}
+}
+
+// breakUntilNoticed makes the outside server fail, calls use, expects the issue, and repairs it.
+func (w *world) breakUntilNoticed(severity api.IssueSeverity, use func()) {
+	w.Helper()
+	w.broken.Store(true)
+	use()
+	w.expect(severity)
+	w.broken.Store(false)
+}
+
+func (w *world) must(err error) {
+	w.Helper()
+	if err != nil {
+		w.Fatal(err)
+	}
+}
+
+func (w *world) do(route, body string) {
+	w.Helper()
+	method, path, _ := strings.Cut(route, " ")
+	if resp := w.Do(method, path, body); resp.Code/100 != 2 {
+		w.Fatalf("%s = %d %s, want success", route, resp.Code, resp.Body)
+	}
+}
+
+func (w *world) saveBackup() {
+	w.do("GET /v1/cluster/backup", "")
+	w.do("POST /v1/cluster/backup/confirm", "")
+}
+
+// skipTo puts the only node's clock ahead by d, and confirms that. Waiting would be expensive.
+func (w *world) skipTo(d time.Duration) {
+	w.sim.SetClocks(d, "node-1")
+	time.Sleep(time.Minute)
+	w.must(w.sim.Node("node-1").ConfirmTime(w.Context(), cluster.Actor{ID: "test"}, time.Now().Add(d)))
+}
+
+func (w *world) restart(id string) {
+	w.sim.Stop(id)
+	w.sim.Start(id)
+	if id == "node-1" {
+		w.Configure(w.connectAPI)
+	}
+}
+
+func (w *world) writeKEK(id string) {
+	w.must(os.WriteFile(filepath.Join(w.kekDir, id), []byte(cluster.KEKFile), 0o600))
+}
+
+func (w *world) loseKEK(id string) {
+	w.AddDelegatedDomain("acme", "a.example")
+	w.must(os.Remove(filepath.Join(w.kekDir, id)))
+	w.expect(warns) // it is still in memory
+	w.restart(id)
+	w.expect(pages)
+	w.writeKEK(id)
+}
+
+func (w *world) closeDNS(severity api.IssueSeverity) {
+	n := w.sim.Node("node-1")
+	n.SetExtraIssues(w.Handler.LocalIssues)
+	w.breakUntilNoticed(severity, func() { n.ServingNodes.SetListening(false) })
+	n.ServingNodes.SetListening(true)
+}
+
+// pasteKey records a check that has found a copy of the active key in place of its CNAME record.
+func (w *world) pasteKey(view api.Domain) {
+	d := w.StoredDomain(view.ID)
+	check := health.Check{Requested: true}
+	for _, k := range w.GetDetails(view.ID).Keys {
+		for _, r := range w.State().CheckedRecords(d) {
+			if k.Stage == api.KeyActive && strings.HasPrefix(r.Owner.Host(), k.Selector+".") {
+				copied := health.Finding{Subject: r.Subject, Result: health.Good, CopyOf: health.HashKey(k.PublicKey)}
+				check.Findings = append(check.Findings, copied)
+			}
+		}
+	}
+	w.MustApply(state.NewDNSCheck(d, check))
+}
+
+func (w *world) signerTokenID() string {
+	return servertest.Decode[api.Token](w, w.DoAs("signer", "GET", "/v1/tokens/self", "")).ID
+}
+
+// startSigner follows the feed of keys, as a milter does.
+func (w *world) startSigner() (stop func()) {
+	ctx, cancel := context.WithCancel(context.Background())
+	token := w.Tokens["signer"]
+	var wg sync.WaitGroup
+	wg.Go(func() {
+		for cursor := ""; ctx.Err() == nil; time.Sleep(time.Second) {
+			r := servertest.NewRequest("GET", "/v1/dkim/changes?wait=20"+cursor, "")
+			r.Header.Set("Authorization", "Bearer "+token)
+			if resp := w.Send(r); resp.Code == http.StatusOK {
+				cursor = "&after=" + servertest.Decode[api.SigningChanges](w, resp).NextCursor
+			}
+		}
+	})
+	stop = func() {
+		cancel()
+		wg.Wait()
+	}
+	w.Cleanup(stop)
+	return stop
+}
