@@ -21,6 +21,7 @@ import (
 // Remedies are labels of a metric, so all other details belong in the message.
 var remedies = map[api.IssueKind]string{
 	api.IssueNodeDown: "On SUBJECT, run: systemctl start authd-dns. If it is running, check the firewalls. " +
+		"For a long outage, run: authd node set SUBJECT --down --reason REASON. " +
 		"If it has moved, run: authd node set SUBJECT --address HOST:PORT. " +
 		"If it will not return, run: authd node delete SUBJECT",
 	api.IssueNodeDiverged: "Stop authd on SUBJECT. On a healthy node, run: authd node add ADDRESS; then, with the " +
@@ -28,14 +29,14 @@ var remedies = map[api.IssueKind]string{
 		"If no leader remains, first choose which data to keep",
 	api.IssueDiskFailing: "Free up space, check the permissions of the data directory, or replace the disk. " +
 		"If the node is fenced, then restart it",
-	api.IssueKEKUnavailable:   "Give SUBJECT the KEK file of the other nodes, or repair its keys.kek_command",
+	api.IssueKEKUnavailable:   "Copy the KEK from another node or the recovery file, or repair keys.kek_command",
 	api.IssueNodeFenced:       "Fix the cause, and restart the node: systemctl restart authd-dns",
 	api.IssueConfigNotApplied: "Correct any errors in authd.toml, and restart the node: systemctl restart authd-dns",
 	api.IssueNodeNotServing:   "Unless the node is catching up, check its log: journalctl -u authd-dns",
 	api.IssueNoLeader: "Start a majority of the voters. If they are running at new addresses, run: " +
 		"authd node set NODE --address HOST:PORT. If a majority is permanently lost, see: authd node recover --help",
 	api.IssueClockWrong:      "Compare the clocks with an independent source, and correct them: timedatectl",
-	api.IssueSecondaryBehind: "Repair the secondary, or mark it down: authd nameserver set SUBJECT --down",
+	api.IssueSecondaryBehind: "Repair it, or stop it and run: authd nameserver set SUBJECT --down --reason REASON",
 	api.IssueDelegationWrong: "Show the differences and how to fix them: authd zone check SUBJECT",
 	api.IssueDNSChecksFailing: "Give each node DNSSEC-validating resolvers in dns_checks.resolvers, " +
 		"and unfiltered access to UDP and TCP port 53 on the Internet",
@@ -87,15 +88,16 @@ func listIssues(f facts) []api.Issue {
 	l := issueList{facts: f}
 	l.addNodeReports()
 	l.addUnreachableNodes()
-	if l.has(api.IssueNoLeader, api.IssueNodeDown, api.IssueNodeDiverged, api.IssueNodeFenced,
-		api.IssueNodeNotServing, api.IssueSecondaryBehind) || slices.ContainsFunc(f.members, lacksKEK) {
+	explainsStall := l.has(api.IssueNoLeader, api.IssueNodeDown, api.IssueNodeDiverged, api.IssueNodeFenced,
+		api.IssueNodeNotServing, api.IssueSecondaryBehind)
+	if explainsStall || slices.ContainsFunc(f.members, lacksKEK) {
 		l.remove(func(i *api.Issue) bool { return i.Kind == api.IssueRotationStalled })
 	}
 	l.pageForNodes()
-	l.addCompromisedKeys()
 	// A node with outdated data would report what the operator has already fixed.
 	if len(f.members) > 0 && (!f.self.IsDetached() || len(f.members) == 1) {
 		l.addMarkedDownNodes()
+		l.addCompromisedKeys()
 		l.addTokens()
 		l.addSigners()
 		l.addFallbacks()
@@ -180,6 +182,9 @@ func (l *issueList) merge() []api.Issue {
 		issue.Message = strings.Join(messages, " ")
 		// A node with a newer release may report an unknown kind.
 		remedy := strings.ReplaceAll(cmp.Or(remedies[issue.Kind], "Upgrade all nodes"), "SUBJECT", issue.Subject)
+		if issue.Kind == api.IssueNodeDown && l.st.Settings().VerificationDisabled {
+			remedy = "Restart it from the demo's data directory: authd serve --config " + issue.Subject + ".toml"
+		}
 		issue.Remedy = fmt.Sprintf("%s. See docs/how-to/runbook.md#%s.", remedy, issue.Kind)
 		list = append(list, issue)
 	}
@@ -250,12 +255,8 @@ func (l *issueList) addUnreachableNodes() {
 		}
 	}
 	for _, i := range l.found {
-		if i.Kind != api.IssueNodeDown {
-			continue
-		}
-		i.Message += l.quorumAdvice(i.Subject)
-		if l.st.Settings().VerificationDisabled {
-			i.Message += " In the demo's data directory, run: authd serve --config " + i.Subject + ".toml."
+		if i.Kind == api.IssueNodeDown {
+			i.Message += l.quorumAdvice(i.Subject)
 		}
 	}
 }
@@ -308,7 +309,10 @@ func (l *issueList) pageForNodes() {
 		mayServe := (m.ServingDNS || !hasResponded(m)) && !l.isMarkedDown(i.Subject)
 		switch i.Kind {
 		case api.IssueNodeDown, api.IssueNodeNotServing, api.IssueSecondaryBehind:
-			pageIf(i, isDNSDown)
+			if isDNSDown {
+				i.Severity = api.IssueCritical
+				i.Message += " No listed name server is known to work."
+			}
 		case api.IssueNodeDiverged, api.IssueNodeFenced:
 			pageIf(i, mayServe)
 		case api.IssueKEKUnavailable:
@@ -372,7 +376,7 @@ func (l *issueList) addTokens() {
 				"(as root on a node: --addr unix:DATA_DIR/api.sock)"
 			l.add(api.IssueCredentialExpiring, t.ID, format, describeExpiry(expiry, l.now))
 		case !isShortLived && remaining > -expiryWarningPeriod:
-			const format = "token %s (%s) %s. Give its client a new one from authd token add --role %s, and revoke it"
+			const format = "token %s (%s) %s. Add its successor with: authd token add --role %s"
 			note := cmp.Or(t.Note, "no note")
 			i := l.add(api.IssueCredentialExpiring, t.ID, format, t.ID, note, describeExpiry(expiry, l.now), t.Role)
 			sendsMail := t.Role == accounts.RoleApp || t.Role == accounts.RoleSigner && t.Tenant == ""

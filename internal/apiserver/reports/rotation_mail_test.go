@@ -177,6 +177,27 @@ func (m *mailSimulation) sendDailyReports() {
 	clear(m.pendingReportRows)
 }
 
+func TestManyWrongKeysPage(t *testing.T) {
+	m := newMailSimulation(t)
+	old := map[string]api.SigningKey{}
+	for i := range 10 {
+		name := m.AddDelegatedDomain("acme", fmt.Sprintf("send.c%d.example", i)).Name
+		old[name] = m.signingKey(name)
+		m.sendCustomerMail(name, old[name].Selector, old[name].PrivateKey)
+	}
+	m.RunKeyJobs()
+	m.sendDailyReports()
+	for name, key := range old {
+		m.MustDo(http.StatusAccepted, "POST", "/v1/domains/"+name+"/rotate", "")
+		m.RunKeyJobs()
+		m.sendCustomerMail(name, m.signingKey(name).Selector, key.PrivateKey)
+	}
+	m.sendDailyReports()
+	if got, want := m.ListIssues(), []string{"critical many_domains_failing new keys"}; !slices.Equal(got, want) {
+		t.Errorf("issues = %q, want %q", got, want)
+	}
+}
+
 // The keys of 200 domains are rotated. For one domain, the mail server signs with the old key under
 // the new selector.
 func TestReportsDetectWrongKeyAfterRotation(t *testing.T) {
