@@ -112,9 +112,16 @@ var faultScenarios = []struct {
 		w.do("PATCH /v1/nameservers/backup1", `{"addresses":["203.0.113.53"]}`)
 		w.expect()
 		w.breakUntilNoticed(warns, func() { w.AddDomain("acme", "a.example", api.ModeCNAME) })
+	}},
+	{api.IssueSecondaryBehind, 1, func(w *world) {
+		w.do("PATCH /v1/nameservers/backup1", `{"addresses":["203.0.113.53"],"serves_delegated_zones":true}`)
+		w.do("PATCH /v1/nameservers/backup2", `{"addresses":["203.0.113.54"],"serves_delegated_zones":true}`)
 		w.expect()
 		w.do("PATCH /v1/settings", `{"hidden_primaries":true}`)
-		w.breakUntilNoticed(pages, func() { w.AddDomain("acme", "b.example", api.ModeCNAME) })
+		w.broken.Store(true)
+		w.AddDomain("acme", "a.example", api.ModeCNAME)
+		w.expect(pages, pages) // both have stopped
+		w.broken.Store(false)
 	}},
 	{api.IssueDelegationWrong, 1, func(w *world) {
 		w.SetDNSVerification(true)
@@ -287,9 +294,12 @@ func (w *world) newLeader(c cluster.LeaderConfig) (cluster.LeaderUnderTest, erro
 		}
 		return c.QuerySOA(ctx, server, apex)
 	}
-	config.QuerySerial = func(context.Context, netip.Addr, *platform.Secondary, zone.Name) (uint32, error) {
+	config.QuerySerial = func(_ context.Context, _ netip.Addr, _ *platform.Secondary, apex zone.Name) (uint32, error) {
 		if w.fails(api.IssueSecondaryBehind) {
 			return 0, os.ErrDeadlineExceeded
+		}
+		if apex == zone.CatalogName {
+			return c.Node.State().PlatformConfig().CatalogSerial(), nil
 		}
 		z, _ := c.Node.State().PlatformConfig().FirstZone()
 		return z.Serial, nil
@@ -356,8 +366,8 @@ func (w *world) RecordBackup(at time.Time, _ uint16) error {
 	return nil
 }
 
-// expect waits until the only issue has w.kind and the given severity or, without one, until there
-// is no issue. That must then hold for two minutes, in the metrics too.
+// expect waits until there is one issue of w.kind for each given severity, and no other.
+// That must then hold for two minutes, in the metrics too.
 func (w *world) expect(severity ...api.IssueSeverity) {
 	w.Helper()
 	var issues []api.Issue

@@ -118,7 +118,7 @@ func (n *Node) Issues() (list []Issue) {
 	}
 
 	addErrors(api.IssueKEKUnavailable, n.Keyring.CheckKEKFile(), n.Keyring.CheckKEKCommand())
-	addErrors(api.IssueKEKUnavailable, cmp.Or(n.Certificates.checkIssued(), n.Keyring.CheckSealing()))
+	addErrors(api.IssueKEKUnavailable, n.Certificates.checkIssued(), n.Keyring.CheckSealing())
 	addErrors(api.IssueRotationStalled, n.Keyring.CheckGenerator())
 	if err := n.Certificates.checkRenewal(); err != nil {
 		list = append(list, Issue{

@@ -44,8 +44,8 @@ var remedies = map[api.IssueKind]string{
 		"If the mail server is retired, run: authd token revoke SUBJECT",
 	api.IssueCredentialExpiring: "Replace the token or the certificate, or fix what prevents its renewal",
 	api.IssueFallbackUnusable:   "To find the cause, run authd domain show with the address's domain",
-	api.IssueManyDomainsFailing: "Lift a mistaken suspension with: authd tenant set --no-suspended TENANT. " +
-		"List failing keys with: authd domain list --problem dkim_failing",
+	api.IssueManyDomainsFailing: "Lift a mistaken suspension with: authd tenant set --no-suspended TENANT; " +
+		"list failing keys with: authd domain list --problem dkim_failing",
 	api.IssueCompromisedKeys: "List the domains with authd domain list --problem key_compromised, " +
 		"and with --problem stolen_key_published",
 	api.IssueRotationStalled: "Repair any name server that is named, or check the log: journalctl -u authd-dns",

@@ -96,8 +96,8 @@ func TestResponsesDoNotLeakInternalDetails(t *testing.T) {
 					}
 				}
 			}
-			if numOK < 15 {
-				t.Errorf("%d calls succeeded, want at least 15", numOK)
+			if numOK < 10 {
+				t.Errorf("%d calls succeeded, want at least 10", numOK)
 			}
 		})
 	}

@@ -109,12 +109,11 @@ func TestRunbookQuotesAppearInSource(t *testing.T) {
 func readMetricsSource(t *testing.T) string {
 	t.Helper()
 	var source strings.Builder
-	for _, path := range []string{"../../internal/apiserver/metrics.go", "../../internal/apiserver/metrics_node.go", "../../internal/apiserver/metrics_domains.go", "../../internal/apiserver/token_metrics.go", "../../internal/apiserver/domains/removals.go", "../../internal/agent/metrics.go"} {
-		b, err := os.ReadFile(path)
-		if err != nil {
-			t.Fatal(err)
+	for _, s := range parsedSources(t) {
+		isMetricsFile := strings.Contains(s.name, "metrics") || strings.Contains(string(s.text), "prometheus.")
+		if isMetricsFile && !s.isTest {
+			source.Write(s.text)
 		}
-		source.Write(b)
 	}
 	return source.String()
 }
