@@ -24,7 +24,9 @@ const (
 // The child lowers its own priority. It must not inherit a low one from the thread that starts it:
 // Go forks with vfork, so that thread cannot be preempted until the child has called exec. If
 // either of them waits for a CPU, the next garbage collection stops the whole node for as long.
-func runChildProcess(ctx context.Context, command []string, communicate func(to io.Writer, from io.Reader) error) error {
+func runChildProcess(
+	ctx context.Context, command []string, communicate func(to io.Writer, from io.Reader) error,
+) error {
 	// The child exits when its standard input is closed, which also happens if this process dies.
 	child := exec.CommandContext(ctx, command[0], command[1:]...)
 	child.Env = []string{"GOTRACEBACK=none"}

@@ -45,7 +45,8 @@ func readPairFrame(r io.Reader) (*Pair, error) {
 	}
 	length := int(binary.BigEndian.Uint16(header[:]))
 	if length <= pairHeaderSize || length > maxPairFrameSize-frameHeaderSize {
-		return nil, fmt.Errorf("invalid frame size %d, want %d to %d", length, pairHeaderSize+1, maxPairFrameSize-frameHeaderSize)
+		return nil, fmt.Errorf("invalid frame size %d, want %d to %d",
+			length, pairHeaderSize+1, maxPairFrameSize-frameHeaderSize)
 	}
 	frame := make([]byte, length)
 	defer clear(frame)

@@ -108,7 +108,8 @@ func StartGenerator(c GeneratorConfig) (*Generator, error) {
 		return nil, errors.New("starting key generator: Logger is nil")
 	}
 	if c.BufferedPairs < 1 || c.BufferedPairs > MaxBufferedPairs {
-		return nil, fmt.Errorf("starting key generator: BufferedPairs is %d, want 1 to %d", c.BufferedPairs, MaxBufferedPairs)
+		return nil, fmt.Errorf("starting key generator: BufferedPairs is %d, want 1 to %d",
+			c.BufferedPairs, MaxBufferedPairs)
 	}
 	if _, err := exec.LookPath(c.Command[0]); err != nil {
 		return nil, fmt.Errorf("starting key generator: %w", err)
@@ -193,8 +194,10 @@ func (g *Generator) Fault() error {
 	switch {
 	case g.lastChildErr != nil:
 		return fmt.Errorf("the key generator process exited: %w", g.lastChildErr)
-	case !g.bufferFull && g.NumReady() < min(minPairsDuringStall, cap(g.readyPairs)) && time.Since(g.lastPairAt) > g.stallTimeout:
-		return fmt.Errorf("the key generator process has produced no key for %s", time.Since(g.lastPairAt).Round(time.Second))
+	case !g.bufferFull && g.NumReady() < min(minPairsDuringStall, cap(g.readyPairs)) &&
+		time.Since(g.lastPairAt) > g.stallTimeout:
+		return fmt.Errorf("the key generator process has produced no key for %s",
+			time.Since(g.lastPairAt).Round(time.Second))
 	}
 	return nil
 }

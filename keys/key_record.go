@@ -66,7 +66,8 @@ func payloadPrefix(a Algorithm) string {
 // Errors do not quote the p= value, because it may be a private key pasted by mistake.
 func ParseRecord(text string) (PublicKey, error) {
 	if len(text) > maxTXTPayloadSize {
-		return PublicKey{}, fmt.Errorf("reading key record: %d bytes exceeds the limit of %d", len(text), maxTXTPayloadSize)
+		return PublicKey{}, fmt.Errorf("reading key record: %d bytes exceeds the limit of %d",
+			len(text), maxTXTPayloadSize)
 	}
 	record, err := mailauth.ParseDKIM(text)
 	if err != nil {

@@ -101,7 +101,11 @@ func newFakePair(compact []byte) *Pair {
 	copy(spki[offset+len(modulus):], spkiSuffix)
 	public := PublicKey{Algorithm: RSA, rsa: &rsa.PublicKey{N: new(big.Int).SetBytes(modulus), E: minRSAExponent}}
 	payload := payloadPrefix(RSA) + base64.StdEncoding.EncodeToString(spki[:])
-	return &Pair{public: public, payload: payload, private: func() *privateKey { return &privateKey{fakeCompact: compact} }}
+	return &Pair{
+		public:  public,
+		payload: payload,
+		private: func() *privateKey { return &privateKey{fakeCompact: compact} },
+	}
 }
 
 // These bytes precede and follow the modulus in the SubjectPublicKeyInfo of a 2048-bit key with

@@ -23,7 +23,8 @@ var (
 const maxKeyTextSize = 16 << 10
 
 // errKeyFormat names the formats that [ParsePrivate] accepts.
-var errKeyFormat = errors.New("want an RSA or Ed25519 private key in PEM or base64 (PKCS #1, PKCS #8, or an Ed25519 seed)")
+var errKeyFormat = errors.New("want an RSA or Ed25519 private key in PEM or base64 (PKCS #1, PKCS #8, " +
+	"or an Ed25519 seed)")
 
 // ParsePrivate parses a private key in one of these formats:
 //
@@ -85,7 +86,8 @@ func parsePrivatePEM(text string) (*Pair, error) {
 	}
 	switch b := append(private, all...)[0]; {
 	case b.Type == "ENCRYPTED PRIVATE KEY" || strings.Contains(b.Headers["Proc-Type"], "ENCRYPTED"):
-		return nil, errors.New("the key is encrypted: decrypt it first, for example with openssl pkey -in FILE -out DECRYPTED")
+		return nil, errors.New("the key is encrypted: decrypt it first, " +
+			"for example with openssl pkey -in FILE -out DECRYPTED")
 	case b.Type == "PRIVATE KEY" || b.Type == "RSA PRIVATE KEY":
 		return parsePrivateDER(b.Bytes)
 	default:
@@ -109,15 +111,18 @@ func parsePrivateDER(der []byte) (*Pair, error) {
 func parseLibsodiumKey(data []byte) (*Pair, error) {
 	key := ed25519.NewKeyFromSeed(data[:ed25519.SeedSize])
 	if !bytes.Equal(key, data) {
-		return nil, errors.New("ed25519 private and public keys do not match: the second 32 bytes are not the public key of the first")
+		return nil, errors.New("ed25519 private and public keys do not match: " +
+			"the second 32 bytes are not the public key of the first")
 	}
 	return newEd25519Pair(key), nil
 }
 
 // unsupportedAlgorithmNames describes, by OID, key algorithms that DKIM does not support.
 var unsupportedAlgorithmNames = map[string]string{
-	"1.2.840.10045.2.1": "an EC key", "1.2.840.10040.4.1": "a DSA key", "1.2.840.113549.1.1.10": "a key restricted to RSASSA-PSS",
-	"1.3.101.110": "an X25519 key", "1.3.101.111": "an X448 key", "1.3.101.113": "an Ed448 key",
+	"1.2.840.10045.2.1":     "an EC key",
+	"1.2.840.10040.4.1":     "a DSA key",
+	"1.2.840.113549.1.1.10": "a key restricted to RSASSA-PSS",
+	"1.3.101.110":           "an X25519 key", "1.3.101.111": "an X448 key", "1.3.101.113": "an Ed448 key",
 }
 
 // unsupportedAlgorithm returns the error for a key whose algorithm, given as an OID, DKIM does not
@@ -208,7 +213,8 @@ func rsaFromNumbers(n, e, d, p, q *big.Int) (*Pair, error) {
 		order := new(big.Int).Sub(prime, big.NewInt(1))
 		product := new(big.Int).Mul(d, e)
 		if product.Mod(product, order).Cmp(big.NewInt(1)) != 0 {
-			return nil, errors.New("rsa private and public keys do not match: the private exponent belongs to another key")
+			return nil, errors.New("rsa private and public keys do not match: " +
+				"the private exponent belongs to another key")
 		}
 	}
 	// The key was rebuilt from one prime, as in [PairFromCompactKey], so both encode to the same

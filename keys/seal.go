@@ -77,7 +77,11 @@ type memoryKEKs struct {
 
 // NewMemoryKEKs returns a store that holds key as version 1. It is intended for tests.
 func NewMemoryKEKs(key [kekSize]byte) KEKStore {
-	return &memoryKEKs{currentVersion: 1, aeadByVersion: map[uint16]cipher.AEAD{1: newAEAD(key[:])}, macKeyByVersion: map[uint16][32]byte{1: deriveMACKey(key[:])}}
+	return &memoryKEKs{
+		currentVersion:  1,
+		aeadByVersion:   map[uint16]cipher.AEAD{1: newAEAD(key[:])},
+		macKeyByVersion: map[uint16][32]byte{1: deriveMACKey(key[:])},
+	}
 }
 
 // deriveMACKey derives the key for [KEKStore.MAC] from a KEK, using HKDF (RFC 5869).
@@ -151,7 +155,8 @@ func (k *memoryKEKs) Open(b SealBinding, sealed []byte) ([]byte, error) {
 		return nil, fmt.Errorf("opening private key %s: it needs KEK version %d, which this node does not have",
 			b.Label, version)
 	}
-	compact, err := aead.Open(nil, sealed[kekVersionSize:kekVersionSize+nonceSize], sealed[kekVersionSize+nonceSize:], b.associatedData(version))
+	compact, err := aead.Open(nil, sealed[kekVersionSize:kekVersionSize+nonceSize], sealed[kekVersionSize+nonceSize:],
+		b.associatedData(version))
 	if err != nil {
 		return nil, fmt.Errorf("opening private key %s: "+
 			"it was altered or sealed for another key, or this node's KEK version %d is wrong", b.Label, version)
@@ -237,7 +242,8 @@ func CheckSecretFile(path string, info fs.FileInfo) error {
 		forbidden = 0o037
 	}
 	if mode := info.Mode().Perm(); mode&forbidden != 0 {
-		return fmt.Errorf("%s has mode %04o, which gives other users access: chmod 600 it, and replace the key if they could have read it", path, mode)
+		return fmt.Errorf("%s has mode %04o, which gives other users access: chmod 600 it, "+
+			"and replace the key if they could have read it", path, mode)
 	}
 	return nil
 }
@@ -282,7 +288,8 @@ func kekLines(text string) iter.Seq2[int, string] {
 			isBegin := strings.HasPrefix(line, "-----BEGIN ")
 			isEnd := strings.HasPrefix(line, "-----END ")
 			inPEM = inPEM && !isEnd || isBegin
-			if inPEM || isEnd || line == "" || strings.HasPrefix(line, "#") || strings.HasPrefix(line, "AGE-SECRET-KEY-") {
+			isComment := line == "" || strings.HasPrefix(line, "#")
+			if inPEM || isEnd || isComment || strings.HasPrefix(line, "AGE-SECRET-KEY-") {
 				continue
 			}
 			if !yield(number, line) {

@@ -65,7 +65,9 @@ func (k *kekFile) loadedKEKs(reload bool) *memoryKEKs {
 	}
 	info, err := os.Stat(k.path)
 	k.reloadErr = err
-	if err != nil || os.SameFile(info, k.fileInfo) && info.ModTime().Equal(k.fileInfo.ModTime()) && info.Size() == k.fileInfo.Size() {
+	isUnchanged := err == nil && os.SameFile(info, k.fileInfo) &&
+		info.ModTime().Equal(k.fileInfo.ModTime()) && info.Size() == k.fileInfo.Size()
+	if err != nil || isUnchanged {
 		return k.keks
 	}
 	keks, newInfo, err := readKEKFile(k.path)

@@ -28,7 +28,8 @@ func CheckSelector(selector string) error {
 		return errors.New("no selector")
 	}
 	if len(selector) > maxSelectorLen {
-		return fmt.Errorf("selector %q has %d bytes, but the limit is %d", truncateForError(selector), len(selector), maxSelectorLen)
+		return fmt.Errorf("selector %q has %d bytes, but the limit is %d",
+			truncateForError(selector), len(selector), maxSelectorLen)
 	}
 	for label := range strings.SplitSeq(selector, ".") {
 		if label == "" {
@@ -36,11 +37,13 @@ func CheckSelector(selector string) error {
 		}
 		for _, c := range []byte(label) {
 			if !isLowerAlnum(c) && c != '-' && c != '_' {
-				return fmt.Errorf("selector %q: %q is not a lower-case letter, digit, hyphen or underscore", selector, c)
+				return fmt.Errorf("selector %q: %q is not a lower-case letter, digit, hyphen or underscore",
+					selector, c)
 			}
 		}
 		if !isLowerAlnum(label[0]) || !isLowerAlnum(label[len(label)-1]) {
-			return fmt.Errorf("selector %q: %q must begin and end with a letter or digit (RFC 6376 section 3.1)", selector, label)
+			return fmt.Errorf("selector %q: %q must begin and end with a letter or digit (RFC 6376 section 3.1)",
+				selector, label)
 		}
 	}
 	return nil

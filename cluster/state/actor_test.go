@@ -22,7 +22,10 @@ func (f *fixture) addToken(id string, t accounts.AccessToken) string {
 func (f *fixture) withActor(token string, fn func()) {
 	saved := f.entryTemplate
 	defer func() { f.entryTemplate = saved }()
-	f.entryTemplate = Entry{Actor: token, ActorKind: ifElse(token == "", ActorNode, ActorToken), Reason: "test"}
+	f.entryTemplate = Entry{Actor: token, Reason: "test"}
+	if token != "" {
+		f.entryTemplate.ActorKind = ActorToken
+	}
 	fn()
 }
 

@@ -67,7 +67,8 @@ func (st State) CheckAlignment(tenant string, mail DMARCIdentifiers) AlignmentRe
 	case slices.Contains(owners, tenant):
 	case fallback != nil:
 		result = AlignmentFallbackFrom
-		if host, _ := fallback.WorkingHostFor(PurposeBounce); mail.MailFrom == mail.From || mail.MailFrom.Host() == host {
+		host, _ := fallback.WorkingHostFor(PurposeBounce)
+		if mail.MailFrom == mail.From || mail.MailFrom.Host() == host {
 			return result
 		}
 	case len(owners) > 0, t.orgDomainHasOtherTenant(mail.From, ownKey), t.hasPlatformZoneIn(mail.FromOrgDomain):
@@ -188,24 +189,17 @@ func (d *Domain) orgDomainVerificationRank() string {
 // than the one with the index key ownKey has a domain. Claims count only if no domain there is
 // active.
 func (t *tables) orgDomainHasOtherTenant(n zone.Name, ownKey string) bool {
-	firstKey := func(start, prefix string) (first string) {
-		t.indexes[indexByOrgDomain].Ascend(start, func(key string, _ struct{}) bool {
-			if strings.HasPrefix(key, prefix) {
-				first = key
-			}
-			return false
-		})
-		return first
-	}
+	index := &t.indexes[indexByOrgDomain]
 	for n := range n.Suffixes() {
 		for _, rank := range [...]string{orgClassFormerlyVerified, orgClassVerified, orgClassBounceOnly} {
 			prefix := n.SortKey() + exactNameSep + rank
-			first := firstKey(prefix, prefix)
+			first := index.firstKey(prefix, prefix)
 			if first == "" {
 				continue
 			}
 			// Each tenant's keys are one range, so any other tenant's are before or after it.
-			if ownKey == "" || !strings.HasPrefix(first, prefix+ownKey) || firstKey(prefix+ownKey+keySuffixAfterAllIDs, prefix) != "" {
+			isFirstOwn := ownKey != "" && strings.HasPrefix(first, prefix+ownKey)
+			if !isFirstOwn || index.firstKey(prefix+ownKey+keySuffixAfterAllIDs, prefix) != "" {
 				return true
 			}
 			if rank == orgClassVerified {

@@ -2,13 +2,10 @@ package state
 
 import (
 	"fmt"
+	"slices"
 
-	"authd/api"
-	"authd/cluster/state/accounts"
 	"authd/cluster/state/apply"
 	"authd/cluster/state/audit"
-	"authd/cluster/state/nodes"
-	"authd/cluster/state/platform"
 )
 
 // Apply applies entries, the commands of the Raft log entry at index. It returns the new state, one
@@ -49,7 +46,7 @@ func (a *Applier) Apply(index uint64, entries []Entry) []Result {
 func (a *Applier) Finish() (State, AnswersDelta) {
 	w := a.w
 	a.w = nil
-	return State{t: w.tables}, w.delta
+	return w.state(), w.delta
 }
 
 // Index returns the Raft index of the last entry applied.
@@ -72,81 +69,36 @@ type writer struct {
 	snapshotAuditChain         *audit.ChainEnds // from the header of the snapshot being read
 }
 
-// These types group the command methods by topic. Shared helpers for the tables, indexes and events
-// are methods of writer itself.
-type (
-	clusterRules struct{ *writer } // cluster settings, the KEK, and serials
-	domainRules  struct{ *writer } // the life cycle of domains
-	recordRules  struct{ *writer } // extra records in platform zones and delegated zones
-	keyRules     struct{ *writer } // keys and rotations
-)
-
-// adaptRule adapts a command method of a type such as domainRules for the command table.
-func adaptRule[R ~struct{ *writer }, C Command](rule func(R, C) Result) func(*writer, C) Result {
-	return func(w *writer, c C) Result { return rule(R{w}, c) }
-}
-
-// adaptAccountsRule adapts a command method of package accounts for the command table.
-// adaptNodesRule and adaptPlatformRule do the same for their packages.
-func adaptAccountsRule[C Command](apply func(*accounts.Accounts, apply.Writer, C) (bool, *apply.Rejection)) func(*writer, C) Result {
-	return func(w *writer, c C) Result {
-		changed, r := apply(&w.accounts, w, c)
-		return Result{Changed: changed, Rejection: r}
-	}
-}
-
-func adaptNodesRule[C Command](apply func(*nodes.Nodes, apply.Writer, C) (bool, *apply.Rejection)) func(*writer, C) Result {
-	return func(w *writer, c C) Result {
-		changed, r := apply(&w.nodes, w, c)
-		return Result{Changed: changed, Rejection: r}
-	}
-}
-
-func adaptPlatformRule[C Command](apply func(*platform.Config, platform.Writer, C) (bool, *apply.Rejection)) func(*writer, C) Result {
-	return func(w *writer, c C) Result {
-		changed, r := apply(&w.platformConfig, w, c)
-		return Result{Changed: changed, Rejection: r}
-	}
-}
-
-// auditSecret wraps a command function so that it records each change of the named secret.
-func auditSecret[C Command](name string, rule func(*writer, C) Result) func(*writer, C) Result {
-	return func(w *writer, c C) Result {
-		result := rule(w, c)
-		if result.Changed {
-			w.Audit(api.ObjectSecret, name, apply.Fields{}, apply.Fields{})
-		}
-		return result
-	}
-}
-
 // These are the results of successful commands that do not concern a domain.
 var (
 	resultChanged   = Result{Changed: true}
 	resultUnchanged = Result{}
 )
 
+func newResult(changed bool, r *apply.Rejection) Result {
+	return Result{Changed: changed, Rejection: r}
+}
+
 func rejected(r *apply.Rejection) Result { return Result{Rejection: r} }
 
 // apply applies one command. If its idempotency key has been seen before, it returns the earlier
 // result instead. The command's method is responsible for emitting events.
 func (w *writer) apply(e Entry) Result {
-	if e.At > w.time {
-		w.time = e.At
-	}
+	w.time = max(w.time, e.At)
 	if previous, ok := w.cachedIdempotentResult(e.Idempotency); ok {
 		return previous
 	}
 	info, ok := lookupCommand(e.Command.Code())
 	if !ok {
-		panic(fmt.Sprintf("apply log index %d: unsupported command type %T: install the release that the other nodes run", w.raftIndex, e.Command))
+		panic(fmt.Sprintf("apply log index %d: unsupported command type %T: "+
+			"install the release that the other nodes run", w.raftIndex, e.Command))
 	}
 	w.entry = e
 	w.healthChanges = w.healthChanges[:0]
 	if r := w.authorize(e.Command); r != nil {
 		return rejected(r)
 	}
-	if r := w.checkPrecondition(e.Precondition, info, e.Command); r != nil {
+	if r := w.checkPrecondition(e.Precondition, e.Command); r != nil {
 		return rejected(r)
 	}
 	result := info.apply(w, e.Command)
@@ -155,14 +107,14 @@ func (w *writer) apply(e Entry) Result {
 	}
 	w.finishHealth()
 	w.beforeEntry.lastCommandAt = w.time
-	result.ETag = w.etagAfterCommand(info, e.Command)
+	result.ETag = w.etagAfterCommand(e.Command)
 	w.cacheResult(e.Idempotency, result)
 	return result
 }
 
 // requestConsistencyCheck marks the current log entry as one after which the nodes compare their
 // checksums.
-func (w clusterRules) requestConsistencyCheck(CheckConsistency) Result {
+func (w *writer) requestConsistencyCheck(CheckConsistency) Result {
 	w.delta.consistencyCheckRequested = true
 	return resultUnchanged
 }
@@ -223,15 +175,9 @@ func (w *writer) putDomain(old, d *Domain) (changed bool) {
 // platformZoneNumbers returns the distinct numbers of the platform zones in which d has names.
 func (d *Domain) platformZoneNumbers() (numbers []uint32) {
 	add := func(number uint32) {
-		if number == 0 {
-			return
+		if number != 0 && !slices.Contains(numbers, number) {
+			numbers = append(numbers, number)
 		}
-		for _, existing := range numbers {
-			if existing == number {
-				return
-			}
-		}
-		numbers = append(numbers, number)
 	}
 	for _, s := range d.Servers {
 		add(s.Platform)
@@ -244,7 +190,3 @@ func (d *Domain) platformZoneNumbers() (numbers []uint32) {
 	add(d.Targets.DMARC.Platform)
 	return numbers
 }
-
-// initialDomainSerial returns the serial for a new domain. Using the current time puts it past the
-// serial of any earlier domain with the same name.
-func (w *writer) initialDomainSerial() uint32 { return uint32(w.time) }

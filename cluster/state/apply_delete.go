@@ -8,7 +8,7 @@ import (
 )
 
 // deleteDomain schedules a domain for deletion, or deletes it at once if c.Immediate is set.
-func (w domainRules) deleteDomain(c DeleteDomain) Result {
+func (w *writer) deleteDomain(c DeleteDomain) Result {
 	old, r := w.requireDomain(c.ID)
 	if r != nil {
 		if c.Immediate && w.idTombstones.Has(c.ID) {
@@ -19,7 +19,9 @@ func (w domainRules) deleteDomain(c DeleteDomain) Result {
 	result := Result{ID: c.ID, Changed: true}
 	if c.Immediate {
 		if w.entry.Reason == "" {
-			return Result{ID: c.ID, Rejection: apply.Invalid("reason", "deleting %s immediately requires a reason, because bounces of mail that was already sent will be lost", apply.QuoteName(old.Name))}
+			return rejected(apply.Invalid("reason",
+				"deleting %s immediately requires a reason, because bounces of mail that was already sent will be lost",
+				apply.QuoteName(old.Name)))
 		}
 		w.purgeDomain(old)
 		return result
@@ -42,7 +44,7 @@ func (w domainRules) deleteDomain(c DeleteDomain) Result {
 }
 
 // restoreDomain cancels the scheduled deletion of a domain.
-func (w domainRules) restoreDomain(c RestoreDomain) Result {
+func (w *writer) restoreDomain(c RestoreDomain) Result {
 	old, r := w.requireDomain(c.ID)
 	if r != nil {
 		return rejected(r)
@@ -70,23 +72,22 @@ func (w domainRules) restoreDomain(c RestoreDomain) Result {
 }
 
 // purgeDomain deletes d permanently. Its ID and bound names become tombstones, so that no other
-// tenant can take over a stale delegation or CNAME. A claim leaves no tombstone.
+// tenant can take over a stale delegation or CNAME. A claim leaves no tombstone, because no record
+// points to its random ID, and free accounts could otherwise consume memory for good.
 func (w *writer) purgeDomain(d *Domain) {
-	if d.isEvictableClaim() {
-		w.deleteClaim(d)
-		return
-	}
 	for _, n := range d.adminBoundTargets() {
 		w.addNameTombstone(n)
 	}
 	w.unregisterDomain(d)
-	w.addIDTombstone(d.ID)
+	if !d.isEvictableClaim() {
+		w.addIDTombstone(d.ID)
+	}
 	w.emitDomain(api.EventDomainPurged, d, d.fields(), nil)
 }
 
 // unregisterDomain removes d from the tables, indexes and counters.
 func (w *writer) unregisterDomain(d *Domain) {
-	if len(State{t: w.tables}.Exposure(d, w.time).Selectors) > 0 {
+	if len(w.state().Exposure(d, w.time).Selectors) > 0 {
 		// A pasted copy cannot be tracked any further, because DNS checks need the domain.
 		w.leaksCachedUntil = max(w.leaksCachedUntil, w.goneFromCaches(w.time))
 	}
@@ -131,5 +132,9 @@ func (w *writer) adjustDomainCounts(d *Domain, delta int) {
 }
 
 func (w *writer) adjustPoolDomainCount(d *Domain, delta int) {
-	w.platformConfig.AdjustPoolDomainCounts(d.Pool, delta, ifElse(d.Mode == zone.ModeCNAME, delta, 0))
+	cnameDelta := 0
+	if d.Mode == zone.ModeCNAME {
+		cnameDelta = delta
+	}
+	w.platformConfig.AdjustPoolDomainCounts(d.Pool, delta, cnameDelta)
 }

@@ -82,7 +82,7 @@ func (t *tables) afterDNSCheck(old *Domain, check *health.Check, now int64) (d *
 }
 
 // recordDNSCheck stores a check. A newly verified delegation may displace other tenants' domains.
-func (w domainRules) recordDNSCheck(c RecordDNSCheck) Result {
+func (w *writer) recordDNSCheck(c RecordDNSCheck) Result {
 	old, r := w.requireDomain(c.ID)
 	switch {
 	case r != nil:
@@ -93,7 +93,7 @@ func (w domainRules) recordDNSCheck(c RecordDNSCheck) Result {
 		r = apply.Stale("domain", "%s changed during its DNS check: check again", apply.QuoteName(old.Name))
 	}
 	if r != nil {
-		return Result{ID: c.ID, Rejection: r}
+		return rejected(r)
 	}
 	d, _ := w.afterDNSCheck(old, &c.Check, w.time)
 	if d == nil {

@@ -1,7 +1,7 @@
 package state
 
 import (
-	"slices"
+	"cmp"
 
 	"authd/api"
 	"authd/cluster/state/apply"
@@ -13,7 +13,7 @@ import (
 //
 // A domain in CNAME mode owns only its targets, so any tenant may add one for any name outside the
 // platform zones. It does not sign until the customer's DNS points to it.
-func (w domainRules) addDomain(c AddDomain) Result {
+func (w *writer) addDomain(c AddDomain) Result {
 	if _, r := w.choosePool(c.Pool, c.Tenant); r != nil {
 		return rejected(r)
 	}
@@ -29,7 +29,7 @@ func (w domainRules) addDomain(c AddDomain) Result {
 }
 
 // insertDomain stores the new domain d. It stores nothing if it returns a rejection.
-func (w domainRules) insertDomain(d *Domain, c AddDomain) *apply.Rejection {
+func (w *writer) insertDomain(d *Domain, c AddDomain) *apply.Rejection {
 	if r := w.platformConfig.CheckDomainModeServable(d.Mode); r != nil {
 		return r
 	}
@@ -43,7 +43,7 @@ func (w domainRules) insertDomain(d *Domain, c AddDomain) *apply.Rejection {
 		w.unverifyOtherTenantsInZone(d)
 	}
 	if domains := w.domainsNamed(d.Name); len(domains) >= maxDomainsPerName {
-		w.withoutActor(func() { w.deleteClaim(claimToEvict(w.tables, domains)) })
+		w.withoutActor(func() { w.purgeDomain(claimToEvict(w.tables, domains)) })
 	}
 	w.adjustDomainCounts(d, 1)
 	w.rotateSharedKeys(d)
@@ -52,14 +52,8 @@ func (w domainRules) insertDomain(d *Domain, c AddDomain) *apply.Rejection {
 }
 
 // newDomain validates c and returns the domain that it describes.
-func (w domainRules) newDomain(c AddDomain) (*Domain, *apply.Rejection) {
-	if r := w.checkIDUnused(c.ID); r != nil {
-		return nil, r
-	}
-	if r := w.checkNewDomain(c); r != nil {
-		return nil, r
-	}
-	if r := apply.CheckDMARC("dmarc_policy", c.DMARC); r != nil {
+func (w *writer) newDomain(c AddDomain) (*Domain, *apply.Rejection) {
+	if r := cmp.Or(w.checkIDUnused(c.ID), w.checkNewDomain(c), apply.CheckDMARC("dmarc_policy", c.DMARC)); r != nil {
 		return nil, r
 	}
 	pool, _ := w.platformConfig.Pool(c.Pool)
@@ -74,7 +68,7 @@ func (w domainRules) newDomain(c AddDomain) (*Domain, *apply.Rejection) {
 		PurchasedDomain:     c.PurchasedDomain,
 		AllowApexDelegation: c.AllowApexDelegation,
 		State:               DomainPending,
-		Serial:              w.initialDomainSerial(),
+		Serial:              uint32(w.time), // past that of any earlier domain with this name
 		CreatedAt:           w.time,
 		DeleteAt:            w.time + pendingDomainTimeout,
 	}
@@ -86,11 +80,13 @@ func (w domainRules) newDomain(c AddDomain) (*Domain, *apply.Rejection) {
 			return nil, r
 		}
 	} else {
-		if len(c.BoundTargets.Keys) > 0 || c.BoundTargets.Bounce != "" || c.BoundTargets.Tracking != "" || c.BoundTargets.DMARC != "" {
-			return nil, apply.Invalid("cname_targets", "CNAME targets apply only to CNAME mode, not to a delegated domain")
+		if b := c.BoundTargets; len(b.Keys) > 0 || cmp.Or(b.Bounce, b.Tracking, b.DMARC) != "" {
+			return nil, apply.Invalid("cname_targets",
+				"CNAME targets apply only to CNAME mode, not to a delegated domain")
 		}
-		if !c.CustomerNames.isEmpty() {
-			return nil, apply.Invalid("cname_labels", "CNAME labels apply only to CNAME mode, not to a delegated domain")
+		if n := c.CustomerNames; len(n.DKIMSelectors) > 0 || cmp.Or(n.Bounce, n.Tracking) != "" {
+			return nil, apply.Invalid("cname_labels",
+				"CNAME labels apply only to CNAME mode, not to a delegated domain")
 		}
 		if r := w.assignNameServers(d, c); r != nil {
 			return nil, r
@@ -104,13 +100,13 @@ func (w domainRules) newDomain(c AddDomain) (*Domain, *apply.Rejection) {
 
 // tenantOwnsParentZone reports whether d is a delegated domain inside a verified zone that authd
 // serves for the same tenant, so that no delegation has to be added.
-func (w domainRules) tenantOwnsParentZone(d *Domain) bool {
+func (w *writer) tenantOwnsParentZone(d *Domain) bool {
 	parent := w.domainOwningEnclosingZone(d.Name.Parent())
 	return d.Mode == zone.ModeDelegated && parent != nil && parent.Tenant == d.Tenant && parent.State == DomainVerified
 }
 
-// signingScopeLimit returns the highest name for which the tenant allows d to sign, or "" if it has
-// set no limit.
+// signingScopeLimit returns the highest name for which an admin allows d to sign, or "" if there
+// is no limit.
 func (d *Domain) signingScopeLimit() zone.Name {
 	if d.ScopeLimitLabelCount == 0 {
 		return ""
@@ -120,16 +116,17 @@ func (d *Domain) signingScopeLimit() zone.Name {
 
 // checkIDUnused rejects an ID that is zero, is or was in use, or shares its prefix with another
 // domain's.
-func (w domainRules) checkIDUnused(id ID) *apply.Rejection {
+func (w *writer) checkIDUnused(id ID) *apply.Rejection {
 	if id == (ID{}) {
 		return apply.Invalid("token", "a domain needs an ID")
 	}
 	switch w.idWithPrefix(id.prefix()) {
 	case ID{}:
 	case id:
-		return domainConflict([]ID{id}, "token", "domain ID %s is already in use", id)
+		return domainConflict(id, "token", "domain ID %s is already in use", id)
 	default:
-		return apply.Conflict("token", "domain ID %s has the same prefix as another domain's ID: retry with a new ID", id)
+		return apply.Conflict("token",
+			"domain ID %s has the same prefix as another domain's ID: retry with a new ID", id)
 	}
 	if w.idTombstones.Has(id) {
 		return apply.Conflict("token", "domain ID %s belonged to a deleted domain and cannot be reused", id)
@@ -139,7 +136,7 @@ func (w domainRules) checkIDUnused(id ID) *apply.Rejection {
 
 // checkNewDomain validates the name, mode, tenant and pool in c, and checks limits and conflicts
 // with existing domains.
-func (w domainRules) checkNewDomain(c AddDomain) *apply.Rejection {
+func (w *writer) checkNewDomain(c AddDomain) *apply.Rejection {
 	if r := apply.CheckHost("domain", c.Name); r != nil {
 		return r
 	}
@@ -168,12 +165,16 @@ func (w domainRules) checkNewDomain(c AddDomain) *apply.Rejection {
 			continue
 		}
 		if other.State == DomainDeleting {
-			return domainConflict([]ID{other.ID}, "domain", "%s is scheduled for deletion and can still be restored: POST /v1/domains/%s/restore", apply.QuoteName(c.Name), other.ID)
+			return domainConflict(other.ID, "domain",
+				"%s is scheduled for deletion and can still be restored: POST /v1/domains/%s/restore",
+				apply.QuoteName(c.Name), other.ID)
 		}
-		return domainConflict([]ID{other.ID}, "domain", "%s already exists in tenant %s as domain %s", apply.QuoteName(c.Name), apply.Quote(c.Tenant), other.ID)
+		return domainConflict(other.ID, "domain",
+			"%s already exists in tenant %s as domain %s", apply.QuoteName(c.Name), apply.Quote(c.Tenant), other.ID)
 	}
 	if len(domains) >= maxDomainsPerName && claimToEvict(w.tables, domains) == nil {
-		return apply.Conflict("domain", "%s is already verified in %d domains, and at most %d are allowed", apply.QuoteName(c.Name), len(domains), maxDomainsPerName)
+		return apply.Conflict("domain", "%s is already verified in %d domains, and at most %d are allowed",
+			apply.QuoteName(c.Name), len(domains), maxDomainsPerName)
 	}
 	return nil
 }
@@ -182,10 +183,13 @@ func (w domainRules) checkNewDomain(c AddDomain) *apply.Rejection {
 // of IDs ever used, which are kept as tombstones.
 func checkClusterDomainLimits(domains, tombstones int) *apply.Rejection {
 	if domains >= maxDomains {
-		return apply.Invalid("domain", "the cluster already has %d domains, and at most %d are allowed", domains, maxDomains)
+		return apply.Invalid("domain",
+			"the cluster already has %d domains, and at most %d are allowed", domains, maxDomains)
 	}
 	if domains+tombstones >= maxTombstones {
-		return apply.Invalid("domain", "the cluster has reached its limit of current (%d) plus deleted (%d) domains, which is %d: restore a deleted domain, or use another cluster", domains, tombstones, maxTombstones)
+		return apply.Invalid("domain",
+			"the cluster has reached its limit of current (%d) plus deleted (%d) domains, which is %d: "+
+				"restore a deleted domain, or use another cluster", domains, tombstones, maxTombstones)
 	}
 	return nil
 }
@@ -193,44 +197,50 @@ func checkClusterDomainLimits(domains, tombstones int) *apply.Rejection {
 // checkPublicSuffixRules prevents claiming a public suffix, or delegating a registered domain, by
 // accident. It relies on the proposer's public suffix list, whose results are in c.
 func checkPublicSuffixRules(c AddDomain) *apply.Rejection {
-	if c.RegisteredDomain != "" && (!apply.IsCanonicalName(c.RegisteredDomain) || !c.Name.In(c.RegisteredDomain)) {
-		return apply.Invalid("domain", "the registrable domain %s must be %s or one of its parents", apply.QuoteName(c.RegisteredDomain), apply.QuoteName(c.Name))
-	}
-	if c.PurchasedDomain != "" && (!apply.IsCanonicalName(c.PurchasedDomain) || !c.Name.In(c.PurchasedDomain)) {
-		return apply.Invalid("domain", "the purchased domain %s must be %s or one of its parents", apply.QuoteName(c.PurchasedDomain), apply.QuoteName(c.Name))
-	}
-	if c.AllowApexDelegation {
-		return nil
+	r := cmp.Or(checkAncestor("domain", c.RegisteredDomain, c.Name), checkAncestor("domain", c.PurchasedDomain, c.Name))
+	if r != nil || c.AllowApexDelegation {
+		return r
 	}
 	if c.IsPublicSuffix {
-		return apply.Invalid("domain", "%s is a public suffix, which no customer owns: use a domain that is registered under it", apply.QuoteName(c.Name))
+		return apply.Invalid("domain",
+			"%s is a public suffix, which no customer owns: use a domain that is registered under it",
+			apply.QuoteName(c.Name))
 	}
 	if c.Mode == zone.ModeDelegated && c.Name == c.RegisteredDomain {
-		return apply.Invalid("domain", "%s is a registered domain, so delegating it would move all of its DNS to authd: use a subdomain such as send.%s, or CNAME mode", apply.QuoteName(c.Name), c.Name.Host())
+		return apply.Invalid("domain",
+			"%s is a registered domain, so delegating it would move all of its DNS to authd: "+
+				"use a subdomain such as send.%s, or CNAME mode", apply.QuoteName(c.Name), c.Name.Host())
+	}
+	return nil
+}
+
+// checkAncestor rejects top unless it is empty, n itself, or a parent of n other than the root.
+func checkAncestor(field string, top, n zone.Name) *apply.Rejection {
+	if top != "" && (!apply.IsCanonicalName(top) || !n.In(top) || top == zone.Root) {
+		return apply.Invalid(field, "%s must be %s or one of its parents", apply.QuoteName(top), apply.QuoteName(n))
 	}
 	return nil
 }
 
 // patchDomain applies the non-nil fields of c to a domain.
-func (w domainRules) patchDomain(c PatchDomain) Result {
+func (w *writer) patchDomain(c PatchDomain) Result {
 	old, r := w.requireDomain(c.ID)
 	if r != nil {
 		return rejected(r)
 	}
 	d := old.clone()
 	if r := w.applyPatch(d, old, c); r != nil {
-		return Result{ID: c.ID, Rejection: r}
+		return rejected(r)
 	}
 	visible := d.Pool != old.Pool || d.DMARC != old.DMARC
-	hasSameNames := slices.Equal(d.CustomerNames.relativeNames(), old.CustomerNames.relativeNames())
-	if !visible && d.ScopeLimitLabelCount == old.ScopeLimitLabelCount && hasSameNames {
+	if !visible && d.ScopeLimitLabelCount == old.ScopeLimitLabelCount {
 		return Result{ID: c.ID}
 	}
 	if visible {
 		d.Serial = w.serialAfterPoolMove(old, d.Pool)
 	}
 	if err := w.checkRenders(d); err != nil {
-		return Result{ID: c.ID, Rejection: apply.Invalid("dmarc_policy", "%v", err)}
+		return rejected(apply.Invalid("dmarc_policy", "%v", err))
 	}
 	var leaked []leakedImport
 	if old.Pool != d.Pool {
@@ -253,7 +263,7 @@ func (w *writer) leavePool(d *Domain, pool string) {
 }
 
 // applyPatch validates the non-nil fields of c and writes them to d, which is a copy of old.
-func (w domainRules) applyPatch(d, old *Domain, c PatchDomain) (r *apply.Rejection) {
+func (w *writer) applyPatch(d, old *Domain, c PatchDomain) (r *apply.Rejection) {
 	if c.Pool != nil && *c.Pool != old.Pool {
 		if _, r := w.choosePool(*c.Pool, old.Tenant); r != nil {
 			return r
@@ -268,8 +278,8 @@ func (w domainRules) applyPatch(d, old *Domain, c PatchDomain) (r *apply.Rejecti
 	}
 	if c.SigningScope != nil {
 		top := *c.SigningScope
-		if top != "" && (!apply.IsCanonicalName(top) || !old.Name.In(top) || top == zone.Root) {
-			return apply.Invalid("signing_scope", "%s must be %s or one of its parents", apply.QuoteName(top), apply.QuoteName(old.Name))
+		if r := checkAncestor("signing_scope", top, old.Name); r != nil {
+			return r
 		}
 		d.ScopeLimitLabelCount = 0
 		if top != "" {
@@ -281,7 +291,7 @@ func (w domainRules) applyPatch(d, old *Domain, c PatchDomain) (r *apply.Rejecti
 
 // serialAfterPoolMove returns the serial that d needs after moving to pool, so that the zone's SOA
 // serial, the sum of the domain's and the pool's, still increases (RFC 1982).
-func (w domainRules) serialAfterPoolMove(d *Domain, pool string) uint32 {
+func (w *writer) serialAfterPoolMove(d *Domain, pool string) uint32 {
 	from, _ := w.platformConfig.Pool(d.Pool)
 	to, _ := w.platformConfig.Pool(pool)
 	if from.Serial > to.Serial {
@@ -296,7 +306,8 @@ func (w *writer) requireDomain(id ID) (*Domain, *apply.Rejection) {
 		return d, nil
 	}
 	if w.idTombstones.Has(id) {
-		return nil, apply.NotFound("domain", "domain %s has been permanently deleted, and its record targets are never reused", id)
+		return nil, apply.NotFound("domain",
+			"domain %s has been permanently deleted, and its record targets are never reused", id)
 	}
 	return nil, apply.NotFound("domain", "no domain %s", id)
 }

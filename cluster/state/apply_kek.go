@@ -32,7 +32,7 @@ func (st State) NumKeysToReseal() (backlog int) {
 
 // setKEK selects the KEK version for sealing private keys. The proposer has checked that every node
 // has it. A node that does not cannot deliver keys, but no data is lost.
-func (w clusterRules) setKEK(c SetKEK) Result {
+func (w *writer) setKEK(c SetKEK) Result {
 	if c.Version == 0 {
 		return rejected(apply.Invalid("version", "the KEK version must be at least 1"))
 	}
@@ -47,9 +47,10 @@ func (w clusterRules) setKEK(c SetKEK) Result {
 
 // reseal replaces sealed keys with the same keys sealed under the current KEK. It skips keys that
 // have changed or been removed since the proposer read them; the leader retries any that remain.
-func (w clusterRules) reseal(c Reseal) Result {
+func (w *writer) reseal(c Reseal) Result {
 	if len(c.Keys) > MaxResealBatch {
-		return rejected(apply.Invalid("halves", "got %d private keys, but at most %d are allowed per batch", len(c.Keys), MaxResealBatch))
+		return rejected(apply.Invalid("keys",
+			"got %d private keys, but at most %d are allowed per batch", len(c.Keys), MaxResealBatch))
 	}
 	changed := false
 	for i := range c.Keys {
@@ -58,7 +59,7 @@ func (w clusterRules) reseal(c Reseal) Result {
 	return Result{Changed: changed}
 }
 
-func (w clusterRules) resealKey(item *ResealedKey) bool {
+func (w *writer) resealKey(item *ResealedKey) bool {
 	if keys.SealingKEKVersion(item.Sealed) != w.kekVersion || len(item.OldCiphertextPrefix) == 0 {
 		return false
 	}
@@ -95,5 +96,5 @@ func (st State) WithoutPrivateKeys() State {
 		w.putDomain(old, d)
 		w.healthChanges = nil
 	}
-	return State{t: w.tables}
+	return w.state()
 }

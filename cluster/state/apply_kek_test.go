@@ -45,7 +45,7 @@ func TestResealIsCompareAndSwap(t *testing.T) {
 		t.Errorf("Reseal changed the serial from %d to %d, although DNS answers are the same", serial, after)
 	}
 	f.mustReject(SetKEK{0}, apply.KindInvalid, "version")
-	f.mustReject(Reseal{make([]ResealedKey, MaxResealBatch+1)}, apply.KindInvalid, "halves")
+	f.mustReject(Reseal{make([]ResealedKey, MaxResealBatch+1)}, apply.KindInvalid, "keys")
 	f.checkInvariants()
 }
 

@@ -21,14 +21,14 @@ type AdvanceDomain struct {
 
 func (AdvanceDomain) Code() apply.Code { return 48 }
 
-func (w keyRules) advanceDomain(c AdvanceDomain) Result {
+func (w *writer) advanceDomain(c AdvanceDomain) Result {
 	result := Result{ID: c.ID}
 	old, ok := w.findDomain(c.ID)
 	if !ok {
 		return result
 	}
-	if result.Rejection = w.checkFreshKeys(old, c.Keys); result.Rejection != nil {
-		return result
+	if r := w.checkFreshKeys(old, c.Keys); r != nil {
+		return rejected(r)
 	}
 	d := old.clone()
 	w.stepKeys(d, c.Keys, c.Rotate)

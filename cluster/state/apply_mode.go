@@ -9,26 +9,24 @@ import (
 
 // changeMode switches an unverified domain between delegation and CNAME mode. Almost every field
 // depends on the mode, so the domain is created again with the same ID.
-func (w domainRules) changeMode(c ChangeMode) Result {
+func (w *writer) changeMode(c ChangeMode) Result {
 	old, r := w.requireDomain(c.Domain)
 	if r != nil {
 		return rejected(r)
 	}
-	result := Result{ID: c.Domain}
 	if old.Mode == c.Mode {
-		return result
+		return Result{ID: c.Domain}
 	}
-	result.Rejection = w.checkModeChange(old)
-	if result.Rejection != nil {
-		return result
+	if r := w.checkModeChange(old); r != nil {
+		return rejected(r)
 	}
 	name := old.Name
 	if c.Mode == zone.ModeCNAME {
 		name = platform.FromDomainOfDelegation(name)
 	}
-	name, result.Rejection = platform.DomainToSetUpFor(name, old.RegisteredDomain, c.Mode)
-	if result.Rejection != nil {
-		return result
+	name, r = platform.DomainToSetUpFor(name, old.RegisteredDomain, c.Mode)
+	if r != nil {
+		return rejected(r)
 	}
 	// Work on a fork, so that a rejection changes nothing.
 	savedTables, savedDelta := w.tables, w.delta
@@ -36,8 +34,10 @@ func (w domainRules) changeMode(c ChangeMode) Result {
 	w.unregisterDomain(old)
 	add := AddDomain{
 		ID: old.ID, Name: name, Mode: c.Mode, Tenant: old.Tenant, Pool: old.Pool, DMARC: old.DMARC,
-		RegisteredDomain: old.RegisteredDomain, PurchasedDomain: old.PurchasedDomain, AllowApexDelegation: old.AllowApexDelegation,
-		FromNames: old.fromNamesFor(name),
+		RegisteredDomain:    old.RegisteredDomain,
+		PurchasedDomain:     old.PurchasedDomain,
+		AllowApexDelegation: old.AllowApexDelegation,
+		FromNames:           old.fromNamesFor(name),
 	}
 	for _, a := range w.rotationPolicy(old).Algorithms {
 		if r := old.ring(a); r != nil {
@@ -51,31 +51,33 @@ func (w domainRules) changeMode(c ChangeMode) Result {
 		d.CreatedAt = old.CreatedAt
 		d.SetupLinkGeneration = old.SetupLinkGeneration
 		d.Serial = max(d.Serial, old.Serial+1)
-		d.ScopeLimitLabelCount = min(old.ScopeLimitLabelCount, uint8(d.Name.NumLabels())) // The new name may be shorter.
+		d.ScopeLimitLabelCount = min(old.ScopeLimitLabelCount, uint8(d.Name.NumLabels())) // it may be shorter now
 		r = w.insertDomain(d, add)
 	}
 	if r != nil {
 		w.tables, w.delta = savedTables, savedDelta
-		result.Rejection = r
-		return result
+		return rejected(r)
 	}
 	w.delta.Merge(savedDelta)
 	w.healthChanges = append([]healthChange{{old, d}}, w.healthChanges...)
 	w.emitDomainUpdated(old, d)
-	result.Changed = true
-	return result
+	return Result{ID: c.Domain, Changed: true}
 }
 
 // checkModeChange rejects recreating d if it has been verified, or if it has bound names or
 // extra records that would be lost.
-func (w domainRules) checkModeChange(d *Domain) *apply.Rejection {
+func (w *writer) checkModeChange(d *Domain) *apply.Rejection {
 	switch {
 	case d.State != DomainPending || d.VerifiedAt != 0 || d.hasSigned():
-		return domainConflict([]ID{d.ID}, "mode", "the mode of %s cannot be changed, because it has been verified: add a separate domain in the other mode", apply.QuoteName(d.Name))
+		return domainConflict(d.ID, "mode",
+			"the mode of %s cannot be changed, because it has been verified: add a separate domain in the other mode",
+			apply.QuoteName(d.Name))
 	case len(d.adminBoundTargets()) > 0:
-		return domainConflict([]ID{d.ID}, "mode", "the mode of %s cannot be changed, because it has custom CNAME targets", apply.QuoteName(d.Name))
+		return domainConflict(d.ID, "mode",
+			"the mode of %s cannot be changed, because it has custom CNAME targets", apply.QuoteName(d.Name))
 	case len(d.Records) > 0:
-		return domainConflict([]ID{d.ID}, "mode", "%s has custom records, which only a delegated domain can have: delete them first", apply.QuoteName(d.Name))
+		return domainConflict(d.ID, "mode",
+			"%s has custom records, which only a delegated domain can have: delete them first", apply.QuoteName(d.Name))
 	}
 	return nil
 }

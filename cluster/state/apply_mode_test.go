@@ -75,7 +75,10 @@ func TestChangeModeRejectedIfDataWouldBeLost(t *testing.T) {
 	add(54, "both.kept.test", zone.ModeDelegated, func(*AddDomain) {})
 	for n := uint64(50); n <= 54; n++ {
 		d := f.domain(testID(n))
-		other := ifElse(d.Mode == zone.ModeCNAME, zone.ModeDelegated, zone.ModeCNAME)
+		other := zone.ModeCNAME
+		if d.Mode == other {
+			other = zone.ModeDelegated
+		}
 		before := mustSnapshot(t, f.st)
 		if r := f.apply(ChangeMode{d.ID, other}); r.Rejection == nil {
 			t.Errorf("%s: change to mode %v was accepted, want a rejection", d.Name, other)

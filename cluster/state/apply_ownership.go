@@ -1,8 +1,6 @@
 package state
 
 import (
-	"strings"
-
 	"authd/cluster/state/apply"
 	"authd/cluster/state/health"
 	"authd/zone"
@@ -23,8 +21,8 @@ func (w *writer) takeOverZone(d *Domain) (displaced []*Domain) {
 			continue
 		}
 		displaced = append(displaced, other)
-		if newSerial, oldSerial := w.delegatedZoneSerial(d), w.delegatedZoneSerial(other); int32(oldSerial-newSerial) >= 0 {
-			d.Serial += oldSerial - newSerial + 1
+		if behind := w.delegatedZoneSerial(other) - w.delegatedZoneSerial(d); int32(behind) >= 0 {
+			d.Serial += behind + 1
 		}
 	}
 	return displaced
@@ -53,20 +51,12 @@ func (t *tables) zonesDisplacedBy(d *Domain) (list []*Domain, ok bool) {
 		}
 		list = append(list, other)
 	}
-	prefix := d.Name.SortKey()
-	for from := prefix + subtreeSep; ; {
-		below := t.indexes[indexByOwnedZone].firstFrom(from, prefix)
-		if len(below) == 0 {
-			return list, true
+	for top := range t.topZonesBelow(d.Name) {
+		if top.Tenant != d.Tenant {
+			list = append(list, t.findDomains(t.indexes[indexByOwnedZone].inSubtree(top.Name, maxDomains))...)
 		}
-		other, _ := t.findDomain(below[0])
-		from = other.Name.SortKey() + subtreeSep
-		if other.Tenant == d.Tenant {
-			from = indexKeyAfterSubtree(other.Name)
-			continue
-		}
-		list = append(list, other)
 	}
+	return list, true
 }
 
 // unverifyOtherTenantsInZone removes the verification of other tenants' domains inside the zone of
@@ -77,23 +67,18 @@ func (t *tables) zonesDisplacedBy(d *Domain) (list []*Domain, ok bool) {
 // would let a domain in CNAME mode sign for three more days. A DNS check can verify them again.
 func (w *writer) unverifyOtherTenantsInZone(d *Domain) {
 	var list []*Domain
-	prefix := d.Name.SortKey()
-	w.indexes[indexByName].Ascend(prefix, func(key string, _ struct{}) bool {
-		if !strings.HasPrefix(key, prefix) {
-			return false
-		}
-		r, _ := w.domains.Get(idAtEndOfKey(key).tableKey())
-		if head := r.decodeBasicFields(); head.ID == d.ID || head.Tenant == d.Tenant || r.verifiedAt() == 0 {
-			return true
+	for id := range w.indexes[indexByName].scan(d.Name.SortKey(), "") {
+		r, _ := w.domains.Get(id.tableKey())
+		if id == d.ID || r.decodeBasicFields().Tenant == d.Tenant || r.verifiedAt() == 0 {
+			continue
 		}
 		other := w.decodeDomain(r)
-		if other.Mode == zone.ModeDelegated && (other.ownsZone() || other.Name == d.Name) {
-			// These are handled by zonesDisplacedBy and takeOverZone.
-			return true
+		// zonesDisplacedBy and takeOverZone handle the rivals.
+		isRival := other.Mode == zone.ModeDelegated && (other.ownsZone() || other.Name == d.Name)
+		if !isRival {
+			list = append(list, other)
 		}
-		list = append(list, other)
-		return true
-	})
+	}
 	w.unverifyDomains(list)
 }
 
@@ -117,35 +102,26 @@ func (t *tables) proofCountsAt(d *Domain) int64 {
 }
 
 // checkZoneOwnershipConflict rejects d if another tenant owns a zone at, above or below its name,
-// so that every subtree has one owner. If owner is not nil, it is the current owner of the name
-// itself, which is about to be displaced and is ignored.
-//
-// The search below d skips the subtree of each zone that it finds, where the invariant already
-// holds. Its cost is thus bounded by the tenant's own zones directly below d. Tenants see the
+// so that every subtree has one owner. It ignores the stored version of d. Tenants see the
 // rejection, so it names the conflicting domain but not its tenant.
-func (t *tables) checkZoneOwnershipConflict(d *Domain, owner *Domain) *apply.Rejection {
-	if other := t.domainOwningEnclosingZone(d.Name); other != nil && other.Tenant != d.Tenant && (owner == nil || other.ID != owner.ID) {
-		return domainConflict([]ID{other.ID}, "domain", "%s is within %s, which another tenant has verified (domain %s)", apply.QuoteName(d.Name), apply.QuoteName(other.Name), other.ID)
+func (t *tables) checkZoneOwnershipConflict(d *Domain) *apply.Rejection {
+	conflict := func(relation string, other *Domain) *apply.Rejection {
+		return domainConflict(other.ID, "domain", "%s is %s %s, which another tenant has verified (domain %s)",
+			apply.QuoteName(d.Name), relation, apply.QuoteName(other.Name), other.ID)
 	}
-	if owner != nil {
-		// The displaced owner hides the zones above it, so search again from the parent.
-		if other := t.domainOwningEnclosingZone(d.Name.Parent()); other != nil && other.Tenant != d.Tenant {
-			return domainConflict([]ID{other.ID}, "domain", "%s is within %s, which another tenant has verified (domain %s)", apply.QuoteName(d.Name), apply.QuoteName(other.Name), other.ID)
+	above := t.domainOwningEnclosingZone(d.Name)
+	if above != nil && above.ID == d.ID {
+		above = t.domainOwningEnclosingZone(d.Name.Parent())
+	}
+	if above != nil && above.Tenant != d.Tenant {
+		return conflict("within", above)
+	}
+	for below := range t.topZonesBelow(d.Name) {
+		if below.Tenant != d.Tenant {
+			return conflict("a parent of", below)
 		}
 	}
-	prefix := d.Name.SortKey()
-	for from := prefix + subtreeSep; ; {
-		below := t.indexes[indexByOwnedZone].firstFrom(from, prefix)
-		if len(below) == 0 {
-			return nil
-		}
-		r, _ := t.domains.Get(below[0].tableKey())
-		other := r.decodeBasicFields()
-		if other.Tenant != d.Tenant {
-			return domainConflict([]ID{other.ID}, "domain", "%s is a parent of %s, which another tenant has verified (domain %s)", apply.QuoteName(d.Name), apply.QuoteName(other.Name), other.ID)
-		}
-		from = indexKeyAfterSubtree(other.Name)
-	}
+	return nil
 }
 
 // ownsZone reports whether d is the verified owner of a delegated zone. A domain that is scheduled

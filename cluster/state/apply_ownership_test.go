@@ -250,7 +250,7 @@ func TestOwnershipCheckCostIgnoresSubzoneRecords(t *testing.T) {
 	below := f.addDelegatedDomain(2, "a.mail.customer.example", "acme")
 	allocs := func() float64 {
 		return testing.AllocsPerRun(10, func() {
-			if r := f.st.tables().checkZoneOwnershipConflict(f.domain(top), nil); r != nil {
+			if r := f.st.tables().checkZoneOwnershipConflict(f.domain(top)); r != nil {
 				t.Fatalf("checkZoneOwnershipConflict = %v, want nil", r)
 			}
 		})

@@ -12,11 +12,12 @@ import (
 // a TTL. It is short because such records, like ACME challenges, tend to be temporary.
 const defaultNewRRsetTTL = 300
 
-// mergeRRsetValues returns the RRset that results from adding the values in c.Sets and removing
-// those in c.Remove.
-func (w recordRules) mergeRRsetValues(c SetRecords) ([]zone.RRset, *apply.Rejection) {
-	if len(c.RRsets) != 1 || len(c.RRsets[0].Data) > apply.MaxRecordsPerRRset || len(c.RemoveValues) > apply.MaxRecordsPerRRset {
-		return nil, apply.Invalid("add", "an edit must change exactly one RRset, adding at most %d values and removing at most %d", apply.MaxRecordsPerRRset, apply.MaxRecordsPerRRset)
+// mergeRRsetValues returns the RRset that results from adding the values in c.RRsets and removing
+// those in c.RemoveValues.
+func (w *writer) mergeRRsetValues(c SetRecords) ([]zone.RRset, *apply.Rejection) {
+	if len(c.RRsets) != 1 || max(len(c.RRsets[0].Data), len(c.RemoveValues)) > apply.MaxRecordsPerRRset {
+		return nil, apply.Invalid("add",
+			"an edit must change exactly one RRset, adding and removing at most %d values", apply.MaxRecordsPerRRset)
 	}
 	next := c.RRsets[0]
 	next.Data = slices.Clone(next.Data)
@@ -31,7 +32,8 @@ func (w recordRules) mergeRRsetValues(c SetRecords) ([]zone.RRset, *apply.Reject
 	}
 	if next.TTL == 0 {
 		next.TTL = defaultNewRRsetTTL
-		if d, ok := w.findDomain(c.Domain); ok && c.PlatformApex == "" && next.Owner == d.Name && next.Type == zone.TypeTXT {
+		d, ok := w.findDomain(c.Domain)
+		if ok && c.PlatformApex == "" && next.Owner == d.Name && next.Type == zone.TypeTXT {
 			next.TTL = zone.TTLMail // it shares an RRset with the SPF record
 		}
 	}
@@ -48,7 +50,7 @@ func (w recordRules) mergeRRsetValues(c SetRecords) ([]zone.RRset, *apply.Reject
 
 // replaceAllTypes returns the changes that leave the single RRset in c as the only one at its owner
 // name.
-func (w recordRules) replaceAllTypes(c SetRecords) ([]zone.RRset, *apply.Rejection) {
+func (w *writer) replaceAllTypes(c SetRecords) ([]zone.RRset, *apply.Rejection) {
 	if len(c.RRsets) != 1 || len(c.RRsets[0].Data) == 0 {
 		return nil, apply.Invalid("values", "replacing all types requires exactly one RRset with at least one value")
 	}

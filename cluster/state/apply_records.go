@@ -2,13 +2,12 @@ package state
 
 import (
 	"authd/api"
-	"authd/cluster/state/accounts"
 	"authd/cluster/state/apply"
 	"authd/zone"
 )
 
 // setRecords changes the extra records of a platform zone or a delegated domain.
-func (w recordRules) setRecords(c SetRecords) Result {
+func (w *writer) setRecords(c SetRecords) Result {
 	sets := c.RRsets
 	var r *apply.Rejection
 	switch c.Replace {
@@ -24,64 +23,53 @@ func (w recordRules) setRecords(c SetRecords) Result {
 	case r != nil:
 		return rejected(r)
 	case c.PlatformApex != "":
-		changed, r := w.platformConfig.PutRecords(w, c.PlatformApex, sets...)
-		return Result{Changed: changed, Rejection: r}
+		return newResult(w.platformConfig.PutRecords(w, c.PlatformApex, sets...))
 	}
 	return w.putDomainRecords(c.Domain, sets...)
 }
 
-// storeRecords renders and stores d after its records have changed, and emits an event. If
-// rendering fails, the rejection names field.
-func (w recordRules) storeRecords(old, d *Domain, field string) *apply.Rejection {
-	if err := w.checkRenders(d); err != nil {
-		return apply.RejectionFromRenderError(field, err)
-	}
-	w.storeDomain(old, d)
-	before := apply.RecordFields(old.Records, d.Records)
-	w.auditDomain(api.ObjectRecords, d, before, apply.RecordFields(d.Records, old.Records))
-	return nil
-}
-
 // putDomainRecords atomically stores extra RRsets of a delegated domain. An RRset without data is
 // removed.
-func (w recordRules) putDomainRecords(id ID, sets ...zone.RRset) Result {
+func (w *writer) putDomainRecords(id ID, sets ...zone.RRset) Result {
 	old, r := w.requireDomain(id)
 	if r != nil {
 		return rejected(r)
 	}
 	d := old.clone()
-	result := Result{ID: id}
 	if d.Mode != zone.ModeDelegated {
-		result.Rejection = apply.Invalid("name", "%s is in CNAME mode, so authd does not serve its zone: add the record at the customer's DNS provider", apply.QuoteName(d.Name))
-		return result
+		return rejected(apply.Invalid("name",
+			"%s is in CNAME mode, so authd does not serve its zone: add the record at the customer's DNS provider",
+			apply.QuoteName(d.Name)))
 	}
 	size := apply.TotalRRsetSize(d.Records)
 	changed := false
 	for _, set := range sets {
 		if r := checkExtraRRset(set, d.Name); r != nil {
-			result.Rejection = r.WithRRset(set)
-			return result
+			return rejected(r.WithRRset(set))
 		}
-		if w.actorRole() != accounts.RoleAdmin {
-			result.Rejection = apply.Forbidden("name", "this token cannot change records of %s; use an admin token", apply.QuoteName(old.Name)).WithRRset(set)
-			return result
+		if !w.actorIsAdminOrNode() {
+			return rejected(apply.Forbidden("name",
+				"this token cannot change records of %s; use an admin token", apply.QuoteName(old.Name)).WithRRset(set))
 		}
 		edited, r := apply.UpdateRRsets(&d.Records, &size, set, MaxDomainRRsets, maxDomainRecordBytes)
 		if r != nil {
-			result.Rejection = r.WithRRset(set)
-			return result
+			return rejected(r.WithRRset(set))
 		}
 		changed = changed || edited
 	}
 	if !changed {
-		return result
+		return Result{ID: id}
 	}
-	result.Rejection = apply.CheckCNAMEExclusive(d.Records, sets)
-	if result.Rejection == nil {
-		result.Rejection = w.storeRecords(old, d, "values")
+	if r := apply.CheckCNAMEExclusive(d.Records, sets); r != nil {
+		return rejected(r)
 	}
-	result.Changed = result.Rejection == nil
-	return result
+	if err := w.checkRenders(d); err != nil {
+		return rejected(apply.RejectionFromRenderError("values", err))
+	}
+	w.storeDomain(old, d)
+	before := apply.RecordFields(old.Records, d.Records)
+	w.auditDomain(api.ObjectRecords, d, before, apply.RecordFields(d.Records, old.Records))
+	return Result{ID: id, Changed: true}
 }
 
 // checkExtraRRset validates s as an extra RRset of the delegated zone apex.
@@ -90,7 +78,9 @@ func checkExtraRRset(s zone.RRset, apex zone.Name) *apply.Rejection {
 		return r
 	}
 	if s.Owner == apex && s.Type == zone.TypeTXT && len(s.Data) > 0 && s.TTL != zone.TTLMail {
-		return apply.Invalid("ttl", "TTL %d is not allowed: TXT records at %s share an RRset with the SPF record, so they must use its TTL of %d (RFC 2181 section 5.2)", s.TTL, apply.QuoteName(apex), zone.TTLMail)
+		return apply.Invalid("ttl",
+			"TTL %d is not allowed: TXT records at %s share an RRset with the SPF record, "+
+				"so they must use its TTL of %d (RFC 2181 section 5.2)", s.TTL, apply.QuoteName(apex), zone.TTLMail)
 	}
 	return nil
 }

@@ -1,6 +1,7 @@
 package state
 
 import (
+	"cmp"
 	"slices"
 
 	"authd/cluster/state/apply"
@@ -11,7 +12,7 @@ import (
 // assignNameServers chooses the NS names of a delegated domain, which never change afterward. There
 // is one for each name server, distributed over the platform zones, which ideally are under
 // different TLDs.
-func (w domainRules) assignNameServers(d *Domain, c AddDomain) *apply.Rejection {
+func (w *writer) assignNameServers(d *Domain, c AddDomain) *apply.Rejection {
 	zones := w.platformConfig.ZonesForCustomers()
 	servers := slices.Collect(w.platformConfig.NameServers())
 	if len(servers) == 0 || len(zones) == 0 {
@@ -23,9 +24,7 @@ func (w domainRules) assignNameServers(d *Domain, c AddDomain) *apply.Rejection 
 		if p == nil && len(c.RecoveredTargets) > 1 {
 			continue // the name server is newer than the customer's records
 		}
-		if p == nil {
-			p = zones[i%len(zones)]
-		}
+		p = cmp.Or(p, zones[i%len(zones)])
 		n, err := id.generatedName(p.Apex, s.Label)
 		if err != nil {
 			return apply.Invalid("domain", "%v", err)
@@ -36,14 +35,15 @@ func (w domainRules) assignNameServers(d *Domain, c AddDomain) *apply.Rejection 
 		}
 	}
 	if len(d.Servers) == 0 {
-		return apply.Conflict("existing_target_names", "the customer's records point to name servers that do not exist in this cluster: add them first")
+		return apply.Conflict("existing_target_names",
+			"the customer's records point to name servers that do not exist in this cluster: add them first")
 	}
 	return nil
 }
 
 // zoneOfExistingTarget returns the platform zone in which the name generated from c.ID and labels
 // is one of c.RecoveredTargets, or nil.
-func (w domainRules) zoneOfExistingTarget(c AddDomain, labels ...string) *platform.Zone {
+func (w *writer) zoneOfExistingTarget(c AddDomain, labels ...string) *platform.Zone {
 	if len(c.RecoveredTargets) == 0 {
 		return nil
 	}
@@ -62,7 +62,7 @@ func (w domainRules) zoneOfExistingTarget(c AddDomain, labels ...string) *platfo
 //
 // Slots 1 and 3 and the bounce host are in the first platform zone, and slot 2 and the tracking
 // host in the second. If one zone stops resolving, signing can switch to the other.
-func (w domainRules) assignCNAMETargets(d *Domain, c AddDomain) *apply.Rejection {
+func (w *writer) assignCNAMETargets(d *Domain, c AddDomain) *apply.Rejection {
 	zones := w.platformConfig.ZonesForCustomers()
 	if len(zones) == 0 {
 		return apply.Conflict("domain", "a domain in CNAME mode needs a platform zone: add one first")
@@ -83,7 +83,8 @@ func (w domainRules) assignCNAMETargets(d *Domain, c AddDomain) *apply.Rejection
 		}
 	}
 	if n := len(c.CustomerNames.DKIMSelectors); n > 0 && len(b.Keys) > 0 && n != len(b.Keys) {
-		return apply.Invalid("cname_labels.dkim", "the number of selectors (%d) must match the number of DKIM targets (%d)", n, len(b.Keys))
+		return apply.Invalid("cname_labels.dkim",
+			"the number of selectors (%d) must match the number of DKIM targets (%d)", n, len(b.Keys))
 	}
 	var r *apply.Rejection
 	d.CustomerNames, r = w.chooseCustomerNames(d, c, slots)
@@ -94,10 +95,7 @@ func (w domainRules) assignCNAMETargets(d *Domain, c AddDomain) *apply.Rejection
 	id := d.ID.label()
 	assign := func(field string, bound zone.Name, nth int, labels ...string) (zone.Target, *apply.Rejection) {
 		if bound == "" {
-			p := w.zoneOfExistingTarget(c, labels...)
-			if p == nil {
-				p = zones[nth%min(len(zones), 2)]
-			}
+			p := cmp.Or(w.zoneOfExistingTarget(c, labels...), zones[nth%min(len(zones), 2)])
 			n, err := id.generatedName(p.Apex, labels...)
 			if err != nil {
 				return zone.Target{}, apply.Invalid("domain", "%v", err)
@@ -140,7 +138,7 @@ func (w domainRules) assignCNAMETargets(d *Domain, c AddDomain) *apply.Rejection
 
 // checkBindable verifies that an admin may bind n to a domain as a target, and returns the platform
 // zone that contains it.
-func (w domainRules) checkBindable(field string, n zone.Name) (*platform.Zone, *apply.Rejection) {
+func (w *writer) checkBindable(field string, n zone.Name) (*platform.Zone, *apply.Rejection) {
 	if !apply.IsCanonicalName(n) {
 		return nil, apply.Invalid(field, "%s is not a domain name", apply.Quote(string(n)))
 	}
@@ -149,34 +147,46 @@ func (w domainRules) checkBindable(field string, n zone.Name) (*platform.Zone, *
 		return nil, apply.Invalid(field, "%s is not below a platform zone", apply.QuoteName(n))
 	}
 	if !platform.IsBindableAsTarget(n, p.Apex) {
-		return nil, apply.Invalid(field, "%s is managed by authd, which reserves ns1 to ns99, dkim, bounce, click, dmarc, spf and the names below spf", apply.QuoteName(n))
+		return nil, apply.Invalid(field,
+			"%s is managed by authd, which reserves ns1 to ns99, dkim, bounce, click, dmarc, "+
+				"spf and the names below spf", apply.QuoteName(n))
 	}
 	serial, _ := zone.SerialName(p.Apex)
-	if reports := w.settings().DMARCReportHost; n == serial || reports != "" && n.In(reports) || slices.ContainsFunc(platform.SetupAndAPIHosts(p.Apex), n.In) {
-		return nil, apply.Conflict(field, "%s is reserved for authd's own records: choose another name", apply.QuoteName(n))
+	reports := w.settings().DMARCReportHost
+	isForReports := reports != "" && n.In(reports)
+	if n == serial || isForReports || slices.ContainsFunc(platform.SetupAndAPIHosts(p.Apex), n.In) {
+		return nil, apply.Conflict(field,
+			"%s is reserved for authd's own records: choose another name", apply.QuoteName(n))
 	}
 	if s := w.platformConfig.SecondaryOwningName(n, p.Apex); s != nil {
 		return nil, apply.Conflict(field, "%s belongs to the secondary %s", apply.QuoteName(n), s.Name)
 	}
 	for rest := range n.SuffixesBelow(p.Apex) {
 		// A label that looks like an ID would be mistaken for a generated name.
-		if _, err := ParseID(rest.FirstLabel()); err == nil || rest.FirstLabel() == "*" {
-			return nil, apply.Invalid(field, "%s cannot be a CNAME target: it must not contain a wildcard or a label that looks like a domain ID (%d base32 characters)", apply.QuoteName(n), IDTextLength)
+		if w.IsDomainID(rest.FirstLabel()) || rest.FirstLabel() == "*" {
+			return nil, apply.Invalid(field,
+				"%s cannot be a CNAME target: it must not contain a wildcard or a label that looks like a "+
+					"domain ID (%d base32 characters)", apply.QuoteName(n), IDTextLength)
 		}
 	}
 	if holders := w.indexes[indexByBoundTarget].lookup(n); holders != nil {
-		return nil, domainConflict(holders, field, "%s is a CNAME target of domain %s", apply.QuoteName(n), formatFirstIDs(holders))
+		return nil, domainConflict(holders[0], field,
+			"%s is a CNAME target of domain %s", apply.QuoteName(n), holders[0])
 	}
-	if w.nameTombstones.Has(truncatedSHA256(string(n))) {
-		return nil, apply.Conflict(field, "%s was a CNAME target of a deleted domain and cannot be reused", apply.QuoteName(n))
+	if w.WasBound(n) {
+		return nil, apply.Conflict(field,
+			"%s was a CNAME target of a deleted domain and cannot be reused", apply.QuoteName(n))
 	}
 	for i := range p.Records {
 		s := &p.Records[i]
 		if s.Owner == n {
-			return nil, apply.Conflict(field, "%s has %s records in the platform zone: delete them first, or omit this target if other customers' CNAMEs also point there", apply.QuoteName(n), s.Type)
+			return nil, apply.Conflict(field,
+				"%s has %s records in the platform zone: delete them first, "+
+					"or omit this target if other customers' CNAMEs also point there", apply.QuoteName(n), s.Type)
 		}
 		if s.Type == zone.TypeNS && n.In(s.Owner) {
-			return nil, apply.Conflict(field, "%s is below the delegation (%s records) at %s", apply.QuoteName(n), s.Type, apply.QuoteName(s.Owner))
+			return nil, apply.Conflict(field,
+				"%s is below the delegation (%s records) at %s", apply.QuoteName(n), s.Type, apply.QuoteName(s.Owner))
 		}
 	}
 	return p, nil

@@ -7,23 +7,21 @@ import (
 
 // transferDomain moves a domain to another tenant and ends all its grants. The records in the
 // customer's own DNS remain valid.
-func (w domainRules) transferDomain(c TransferDomain) Result {
+func (w *writer) transferDomain(c TransferDomain) Result {
 	old, r := w.requireDomain(c.ID)
 	if r != nil {
 		return rejected(r)
 	}
-	result := Result{ID: c.ID}
 	if old.Tenant == c.Tenant {
-		return result
+		return Result{ID: c.ID}
 	}
 	d := old.clone()
 	d.Tenant = c.Tenant
 	d.DMARCTotals = DMARCTotals{}
 	// Invalidate the former tenant's setup links, even if the domain is transferred back.
 	d.SetupLinkGeneration++
-	result.Rejection = w.checkTransfer(old, d)
-	if result.Rejection != nil {
-		return result
+	if r := w.checkTransfer(d); r != nil {
+		return rejected(r)
 	}
 	w.accounts.AdjustDomainCount(old.Tenant, -1)
 	w.accounts.AdjustDomainCount(d.Tenant, 1)
@@ -36,30 +34,32 @@ func (w domainRules) transferDomain(c TransferDomain) Result {
 	if d.ownsZone() {
 		w.unverifyOtherTenantsInZone(d)
 	}
-	result.Changed = true
-	result.DeletedRecords = old.Records
-	return result
+	return Result{ID: c.ID, Changed: true, DeletedRecords: old.Records}
 }
 
 // checkTransfer rejects the transfer if the new tenant, d.Tenant, cannot own the domain.
-func (w domainRules) checkTransfer(old, d *Domain) *apply.Rejection {
+func (w *writer) checkTransfer(d *Domain) *apply.Rejection {
 	if _, ok := w.accounts.Tenant(d.Tenant); !ok {
 		return apply.NotFound("tenant", "no tenant %s: add it first", apply.Quote(d.Tenant))
 	}
-	if old.State == DomainDeleting {
-		return domainConflict([]ID{d.ID}, "domain", "domain %s (%s) is scheduled for deletion: restore it first", d.ID, apply.QuoteName(d.Name))
+	if d.State == DomainDeleting {
+		return domainConflict(d.ID, "domain",
+			"domain %s (%s) is scheduled for deletion: restore it first", d.ID, apply.QuoteName(d.Name))
 	}
-	if pool, _ := w.platformConfig.Pool(d.Pool); !pool.Open && d.Pool != (State{t: w.tables}).TenantPool(d.Tenant) {
+	if pool, _ := w.platformConfig.Pool(d.Pool); !pool.Open && d.Pool != w.state().TenantPool(d.Tenant) {
 		// The pool's addresses may be the former tenant's.
-		return apply.Invalid("pool", "pool %s is closed, and is not the pool of tenant %s: move the domain to another pool first", apply.Quote(d.Pool), apply.Quote(d.Tenant))
+		return apply.Invalid("pool",
+			"pool %s is closed, and is not the pool of tenant %s: move the domain to another pool first",
+			apply.Quote(d.Pool), apply.Quote(d.Tenant))
 	}
 	for _, other := range w.domainsNamed(d.Name) {
 		if other.Tenant == d.Tenant && other.Mode == d.Mode {
-			return domainConflict([]ID{other.ID}, "tenant", "tenant %s already has %s (domain %s)", apply.Quote(d.Tenant), apply.QuoteName(d.Name), other.ID)
+			return domainConflict(other.ID, "tenant",
+				"tenant %s already has %s (domain %s)", apply.Quote(d.Tenant), apply.QuoteName(d.Name), other.ID)
 		}
 	}
 	if d.ownsZone() {
-		return w.checkZoneOwnershipConflict(d, old)
+		return w.checkZoneOwnershipConflict(d)
 	}
 	return nil
 }

@@ -93,7 +93,10 @@ func (st State) DelegatedZonesChangedSince(old State) (list []platform.ZoneSeria
 			return
 		}
 		if apex := r.answers.Zone(); apex != "" {
-			list = append(list, platform.ZoneSerial{Apex: apex, Serial: r.answers.Serial() + pools[r.answers.Pool()].Serial})
+			list = append(list, platform.ZoneSerial{
+				Apex:   apex,
+				Serial: r.answers.Serial() + pools[r.answers.Pool()].Serial,
+			})
 		}
 	}
 	if len(raised) > 0 {

@@ -24,7 +24,7 @@ func QuestionsWithChangedAnswers(before, after State, c Command, r Result) []zon
 	var list []zone.Question
 	switch c := c.(type) {
 	case SetRecords:
-		list = changedRecordQuestions(before, after, c)
+		list = changedRecordQuestions(before, c)
 	case platform.PutZone:
 		list = platformZoneQuestions(c.Apex)
 	case platform.RemoveZone:
@@ -44,7 +44,7 @@ func QuestionsWithChangedAnswers(before, after State, c Command, r Result) []zon
 	return list[:min(len(list), maxChangedQuestions)]
 }
 
-func changedRecordQuestions(before, after State, c SetRecords) (list []zone.Question) {
+func changedRecordQuestions(before State, c SetRecords) (list []zone.Question) {
 	for _, s := range c.RRsets {
 		list = append(list, zone.Question{Name: s.Owner, Type: s.Type})
 	}
@@ -109,7 +109,8 @@ func differingQuestions(oldSets, newSets []zone.RRset) (list []zone.Question) {
 	for _, sides := range [][2][]zone.RRset{{newSets, oldSets}, {oldSets, newSets}} {
 		for _, s := range sides[0] {
 			q := zone.Question{Name: s.Owner, Type: s.Type}
-			if s.Type != zone.TypeSOA && !slices.ContainsFunc(sides[1], func(o zone.RRset) bool { return apply.EqualRRsets(s, o) }) && !slices.Contains(list, q) {
+			isInBoth := slices.ContainsFunc(sides[1], func(o zone.RRset) bool { return apply.EqualRRsets(s, o) })
+			if s.Type != zone.TypeSOA && !isInBoth && !slices.Contains(list, q) {
 				list = append(list, q)
 			}
 		}

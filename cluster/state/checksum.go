@@ -46,7 +46,9 @@ func (st State) RecomputeChecksum(pause func() bool) apply.Checksum {
 	}
 	t.domains.Scan(func(_ string, r storedDomain) bool { return add(r.checksum()) })
 	t.idTombstones.Scan(func(v [16]byte) bool { return add(apply.HashStrings(apply.SeedIDTombstone, string(v[:]))) })
-	t.nameTombstones.Scan(func(v [16]byte) bool { return add(apply.HashStrings(apply.SeedNameTombstone, string(v[:]))) })
+	t.nameTombstones.Scan(func(v [16]byte) bool {
+		return add(apply.HashStrings(apply.SeedNameTombstone, string(v[:])))
+	})
 	t.accounts.RecomputeEntryChecksums(add)
 	t.idempotentResults.byKey.Scan(func(key string, v cachedResult) bool { return add(v.checksum(key)) })
 	return total + t.headerChecksum()

@@ -2,8 +2,6 @@ package state
 
 import (
 	"cmp"
-
-	"authd/api"
 )
 
 // A claim is a domain whose records have never been found in the customer's DNS. Anyone can claim
@@ -26,27 +24,23 @@ func claimToEvict(t *tables, domains []*Domain) (victim *Domain) {
 		tenant, _ := t.accounts.Tenant(d.Tenant)
 		return float64(tenant.UnprovenDomainCount) / float64(1+tenant.RegisteredDomainCount())
 	}
+	isWeaker := func(d *Domain) bool {
+		return cmp.Or(
+			compareBools(victim.State == DomainDeleting, d.State == DomainDeleting),
+			cmp.Compare(claimRatio(victim), claimRatio(d)),
+			cmp.Compare(d.CreatedAt, victim.CreatedAt),
+		) < 0
+	}
 	for _, d := range domains {
-		if !d.isEvictableClaim() {
-			continue
-		}
-		if victim == nil || cmp.Or(-compareBools(d.State == DomainDeleting, victim.State == DomainDeleting), cmp.Compare(claimRatio(victim), claimRatio(d)), cmp.Compare(d.CreatedAt, victim.CreatedAt)) < 0 {
+		if d.isEvictableClaim() && (victim == nil || isWeaker(d)) {
 			victim = d
 		}
 	}
 	return victim
 }
 
-// deleteClaim deletes a claim without leaving a tombstone. No DNS record points to its ID, and IDs
-// are random, so it will not be reused. Tombstones would let free accounts consume memory
-// permanently.
-func (w *writer) deleteClaim(d *Domain) {
-	w.unregisterDomain(d)
-	w.emitDomain(api.EventDomainPurged, d, d.fields(), nil)
-}
-
 // withoutActor calls fn, and omits the actor, source and reason from the events that it emits. It
-// is for side effects on another tenant's domains, because that tenant reads the events.
+// is for side effects that the actor did not ask for, as on another tenant's domains.
 func (w *writer) withoutActor(fn func()) {
 	saved := w.entry
 	w.entry.Actor = clusterActorName

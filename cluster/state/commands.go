@@ -4,6 +4,7 @@ import (
 	"fmt"
 	"reflect"
 
+	"authd/api"
 	"authd/cluster/state/accounts"
 	"authd/cluster/state/apply"
 	"authd/cluster/state/nodes"
@@ -13,128 +14,132 @@ import (
 // commandsByCode is the table of all commands, indexed by code. A new command needs a type with a
 // Code method and an entry here. The test that pins the codes lists the remaining steps.
 var commandsByCode = newCommandTable(
-	commandDef[SetSettings]{apply: adaptRule(clusterRules.setSettings), currentETag: func(t *tables, _ SetSettings) apply.ETag { return State{t: t}.SettingsETag() }},
-	commandDef[Reschedule]{apply: adaptRule(clusterRules.reschedule)},
-	commandDef[CheckConsistency]{apply: adaptRule(clusterRules.requestConsistencyCheck)},
-	commandDef[AdvanceTime]{apply: adaptRule(clusterRules.advanceTime)},
-	commandDef[nodes.SetCookieSecret]{apply: auditSecret("dns-cookies", adaptNodesRule((*nodes.Nodes).SetCookieSecret))},
-	commandDef[SetKEK]{apply: adaptRule(clusterRules.setKEK)},
-	commandDef[SetStorageVersion]{apply: adaptRule(clusterRules.setStorageVersion)},
-	commandDef[nodes.PutSecret]{apply: adaptNodesRule((*nodes.Nodes).PutSecret)},
-	commandDef[Reseal]{apply: adaptRule(clusterRules.reseal)},
-	commandDef[nodes.RecordKeyAccessHead]{apply: adaptNodesRule((*nodes.Nodes).RecordKeyAccessHead)},
-	commandDef[RecordClusterEvent]{apply: adaptRule(clusterRules.recordClusterEvent)},
+	define((*writer).setSettings),
+	define((*writer).reschedule),
+	define((*writer).requestConsistencyCheck),
+	define((*writer).advanceTime),
+	define(auditSecret("dns-cookies", onNodes((*nodes.Nodes).SetCookieSecret))),
+	define((*writer).setKEK),
+	define((*writer).setStorageVersion),
+	define(onNodes((*nodes.Nodes).PutSecret)),
+	define((*writer).reseal),
+	define(onNodes((*nodes.Nodes).RecordKeyAccessHead)),
+	define((*writer).recordClusterEvent),
 
-	commandDef[nodes.SetCA]{apply: auditSecret("node-ca", adaptNodesRule((*nodes.Nodes).SetCA))},
-	commandDef[nodes.AdmitNode]{apply: adaptNodesRule((*nodes.Nodes).AdmitNode)},
-	commandDef[nodes.EndJoin]{apply: adaptNodesRule((*nodes.Nodes).EndJoin)},
-	commandDef[nodes.MarkDown]{apply: adaptNodesRule((*nodes.Nodes).MarkDown)},
+	define(auditSecret("node-ca", onNodes((*nodes.Nodes).SetCA))),
+	define(onNodes((*nodes.Nodes).AdmitNode)),
+	define(onNodes((*nodes.Nodes).EndJoin)),
+	define(onNodes((*nodes.Nodes).MarkDown)),
 
-	commandDef[platform.PutZone]{apply: adaptPlatformRule((*platform.Config).PutZone), createsObject: true, currentETag: func(t *tables, c platform.PutZone) apply.ETag { return t.zoneETag(c.Apex) }},
-	commandDef[platform.RemoveZone]{apply: adaptPlatformRule((*platform.Config).RemoveZone), currentETag: func(t *tables, c platform.RemoveZone) apply.ETag { return t.zoneETag(c.Apex) }},
-	commandDef[platform.RecordZoneStatus]{apply: adaptPlatformRule((*platform.Config).RecordZoneStatus)},
-	commandDef[platform.RecordParentStatus]{apply: adaptPlatformRule((*platform.Config).RecordParentStatus)},
-	commandDef[platform.PutNameServer]{apply: adaptPlatformRule((*platform.Config).PutNameServer), createsObject: true, currentETag: func(t *tables, c platform.PutNameServer) apply.ETag { return t.nameServerETag(c.Label) }},
-	commandDef[platform.RemoveNameServer]{apply: adaptPlatformRule((*platform.Config).RemoveNameServer), currentETag: func(t *tables, c platform.RemoveNameServer) apply.ETag { return t.nameServerETag(c.Label) }},
-	commandDef[platform.PutSecondary]{apply: adaptPlatformRule((*platform.Config).PutSecondary), createsObject: true, currentETag: func(t *tables, c platform.PutSecondary) apply.ETag { return t.secondaryETag(c.Name) }},
-	commandDef[platform.RemoveSecondary]{apply: adaptPlatformRule((*platform.Config).RemoveSecondary), currentETag: func(t *tables, c platform.RemoveSecondary) apply.ETag { return t.secondaryETag(c.Name) }},
-	commandDef[platform.RecordSecondaryStatus]{apply: adaptPlatformRule((*platform.Config).RecordSecondaryStatus), currentETag: func(t *tables, c platform.RecordSecondaryStatus) apply.ETag { return t.secondaryETag(c.Name) }},
-	commandDef[RaiseSerial]{apply: adaptRule(clusterRules.raiseSerial)},
-	commandDef[platform.PutPool]{apply: adaptPlatformRule((*platform.Config).PutPool), createsObject: true, currentETag: func(t *tables, c platform.PutPool) apply.ETag { return t.poolETag(c.ID) }},
-	commandDef[platform.RemovePool]{apply: (*writer).removePool, currentETag: func(t *tables, c platform.RemovePool) apply.ETag { return t.poolETag(c.ID) }},
+	define(onPlatform((*platform.Config).PutZone)),
+	define(onPlatform((*platform.Config).RemoveZone)),
+	define(onPlatform((*platform.Config).RecordZoneStatus)),
+	define(onPlatform((*platform.Config).RecordParentStatus)),
+	define(onPlatform((*platform.Config).PutNameServer)),
+	define(onPlatform((*platform.Config).RemoveNameServer)),
+	define(onPlatform((*platform.Config).PutSecondary)),
+	define(onPlatform((*platform.Config).RemoveSecondary)),
+	define(onPlatform((*platform.Config).RecordSecondaryStatus)),
+	define((*writer).raiseSerial),
+	define(onPlatform((*platform.Config).PutPool)),
+	define((*writer).removePool),
 
-	commandDef[accounts.AddTenant]{apply: (*writer).addTenant},
-	commandDef[accounts.PatchTenant]{apply: (*writer).patchTenant, currentETag: func(t *tables, c accounts.PatchTenant) apply.ETag { return t.tenantETag(c.ID) }},
-	commandDef[accounts.DeleteTenant]{
-		apply:       (*writer).deleteTenant,
-		currentETag: func(t *tables, c accounts.DeleteTenant) apply.ETag { return t.tenantETag(c.ID) },
-	},
-	commandDef[accounts.AddAccessToken]{apply: adaptAccountsRule((*accounts.Accounts).AddAccessToken)},
-	commandDef[accounts.RevokeAccessToken]{apply: adaptAccountsRule((*accounts.Accounts).RevokeAccessToken)},
-	commandDef[AcknowledgeChanges]{apply: (*writer).acknowledgeChanges},
-	commandDef[accounts.EndSession]{apply: adaptAccountsRule((*accounts.Accounts).EndSession)},
+	define((*writer).addTenant),
+	define((*writer).patchTenant),
+	define((*writer).deleteTenant),
+	define(onAccounts((*accounts.Accounts).AddAccessToken)),
+	define(onAccounts((*accounts.Accounts).RevokeAccessToken)),
+	define((*writer).acknowledgeChanges),
+	define(onAccounts((*accounts.Accounts).EndSession)),
 
-	commandDef[accounts.AddWebhook]{apply: adaptAccountsRule((*accounts.Accounts).AddWebhook)},
-	commandDef[accounts.RemoveWebhook]{apply: adaptAccountsRule((*accounts.Accounts).RemoveWebhook)},
-	commandDef[accounts.ReplayWebhook]{apply: adaptAccountsRule((*accounts.Accounts).ReplayWebhook)},
-	commandDef[accounts.RecordDeliveries]{apply: adaptAccountsRule((*accounts.Accounts).RecordDeliveries)},
+	define(onAccounts((*accounts.Accounts).AddWebhook)),
+	define(onAccounts((*accounts.Accounts).RemoveWebhook)),
+	define(onAccounts((*accounts.Accounts).ReplayWebhook)),
+	define(onAccounts((*accounts.Accounts).RecordDeliveries)),
 
-	commandDef[AddDomain]{apply: adaptRule(domainRules.addDomain)},
-	commandDef[PatchDomain]{apply: adaptRule(domainRules.patchDomain), currentETag: func(t *tables, c PatchDomain) apply.ETag { return t.domainETag(c.ID) }},
-	commandDef[SetFromNames]{
-		apply:       adaptRule(domainRules.setFromNames),
-		currentETag: func(t *tables, c SetFromNames) apply.ETag { return t.domainETag(c.ID) },
-	},
-	commandDef[RecordDNSCheck]{apply: adaptRule(domainRules.recordDNSCheck)},
-	commandDef[TransferDomain]{apply: adaptRule(domainRules.transferDomain)},
-	commandDef[AddSetupLink]{apply: adaptRule(domainRules.addSetupLink)},
-	commandDef[ChangeMode]{apply: adaptRule(domainRules.changeMode), currentETag: func(t *tables, c ChangeMode) apply.ETag { return t.domainETag(c.Domain) }},
-	commandDef[DeleteDomain]{apply: adaptRule(domainRules.deleteDomain), currentETag: func(t *tables, c DeleteDomain) apply.ETag { return t.domainETag(c.ID) }},
-	commandDef[RestoreDomain]{apply: adaptRule(domainRules.restoreDomain)},
-	commandDef[RecordDMARCReport]{apply: adaptRule(domainRules.recordDMARCReport)},
+	define((*writer).addDomain),
+	define((*writer).patchDomain),
+	define((*writer).setFromNames),
+	define((*writer).recordDNSCheck),
+	define((*writer).transferDomain),
+	define((*writer).addSetupLink),
+	define((*writer).changeMode),
+	define((*writer).deleteDomain),
+	define((*writer).restoreDomain),
+	define((*writer).recordDMARCReport),
 
-	commandDef[SetRecords]{apply: adaptRule(recordRules.setRecords), createsObject: true, currentETag: func(t *tables, c SetRecords) apply.ETag { return t.recordsETag(c) }},
+	define((*writer).setRecords),
 
-	commandDef[AdvanceDomain]{apply: adaptRule(keyRules.advanceDomain)},
-	commandDef[RecordWatermarks]{apply: adaptRule(keyRules.recordWatermarks)},
-	commandDef[RequestRotation]{apply: adaptRule(keyRules.requestRotation)},
-	commandDef[StartRotation]{apply: adaptRule(keyRules.startRotation)},
-	commandDef[AdvanceRotations]{apply: adaptRule(keyRules.advanceRotations)},
-	commandDef[CancelRotation]{apply: adaptRule(keyRules.cancelRotation)},
+	define((*writer).advanceDomain),
+	define((*writer).recordWatermarks),
+	define((*writer).requestRotation),
+	define((*writer).startRotation),
+	define((*writer).advanceRotations),
+	define((*writer).cancelRotation),
 )
 
-// A commandDef describes how to apply commands of type C.
-type commandDef[C Command] struct {
-	// apply validates the command and then applies it.
-	apply func(*writer, C) Result
-	// currentETag returns the current ETag of the object that the command changes, or 0 if it does
-	// not exist. It is nil if the command accepts no Condition.
-	currentETag func(*tables, C) apply.ETag
-	// createsObject is set if the command creates a missing object, instead of rejecting it as not
-	// found.
-	createsObject bool
-	// minStorageVersion is the storage version that introduced the command, or 0 for the first.
-	// Fields that were added later have a storageVersionTag.
-	minStorageVersion uint16
-}
-
-// A commandInfo is a commandDef with the command's type erased.
+// A commandInfo describes how to decode and apply one type of command.
 type commandInfo struct {
+	code               apply.Code
 	name               string
 	decode             func(body []byte) (Command, error)
 	apply              func(*writer, Command) Result
-	currentETag        func(*tables, Command) apply.ETag
-	createsObject      bool
-	minStorageVersion  uint16
-	hasVersionedFields bool // some field has a storageVersionTag
+	minStorageVersion  uint16 // the version that introduced the command, or 0 for the first
+	hasVersionedFields bool   // some field has a storageVersionTag
 }
 
-func (e commandDef[C]) info() (apply.Code, commandInfo) {
-	var c C
-	out := commandInfo{
-		name: reflect.TypeFor[C]().Name(), decode: decodeCommandBody[C], createsObject: e.createsObject,
-		minStorageVersion: e.minStorageVersion, hasVersionedFields: hasVersionTags(reflect.TypeFor[C](), map[reflect.Type]bool{}),
-		apply: func(w *writer, c Command) Result { return e.apply(w, c.(C)) },
+// define describes the command that rule validates and then applies. A command that a later storage
+// version introduces has a MinStorageVersion method.
+func define[C Command](rule func(*writer, C) Result) commandInfo {
+	var zero C
+	info := commandInfo{
+		code:               zero.Code(),
+		name:               reflect.TypeFor[C]().Name(),
+		decode:             decodeCommandBody[C],
+		apply:              func(w *writer, c Command) Result { return rule(w, c.(C)) },
+		hasVersionedFields: hasVersionTags(reflect.TypeFor[C](), map[reflect.Type]bool{}),
 	}
-	if e.currentETag != nil {
-		out.currentETag = func(t *tables, c Command) apply.ETag { return e.currentETag(t, c.(C)) }
+	if c, ok := any(zero).(interface{ MinStorageVersion() uint16 }); ok {
+		info.minStorageVersion = c.MinStorageVersion()
 	}
-	return c.Code(), out
+	return info
 }
 
-func newCommandTable(entries ...interface {
-	info() (apply.Code, commandInfo)
-}) []commandInfo {
-	var table []commandInfo
-	for _, e := range entries {
-		code, c := e.info()
-		for int(code) >= len(table) {
+// A subRule is a method by which T, the data of a subpackage, applies the command C.
+type subRule[T, W, C any] = func(*T, W, C) (changed bool, r *apply.Rejection)
+
+func onAccounts[C Command](rule subRule[accounts.Accounts, apply.Writer, C]) func(*writer, C) Result {
+	return func(w *writer, c C) Result { return newResult(rule(&w.accounts, w, c)) }
+}
+
+func onNodes[C Command](rule subRule[nodes.Nodes, apply.Writer, C]) func(*writer, C) Result {
+	return func(w *writer, c C) Result { return newResult(rule(&w.nodes, w, c)) }
+}
+
+func onPlatform[C Command](rule subRule[platform.Config, platform.Writer, C]) func(*writer, C) Result {
+	return func(w *writer, c C) Result { return newResult(rule(&w.platformConfig, w, c)) }
+}
+
+// auditSecret wraps a command function so that it records each change of the named secret.
+func auditSecret[C Command](name string, rule func(*writer, C) Result) func(*writer, C) Result {
+	return func(w *writer, c C) Result {
+		result := rule(w, c)
+		if result.Changed {
+			w.Audit(api.ObjectSecret, name, apply.Fields{}, apply.Fields{})
+		}
+		return result
+	}
+}
+
+func newCommandTable(list ...commandInfo) (table []commandInfo) {
+	for _, c := range list {
+		for int(c.code) >= len(table) {
 			table = append(table, commandInfo{})
 		}
-		if existing := table[code].name; existing != "" {
-			panic(fmt.Sprintf("command code %d is assigned to both %s and %s: codes must never be reused", code, existing, c.name))
+		if existing := table[c.code].name; existing != "" {
+			panic(fmt.Sprintf("command code %d is assigned to both %s and %s", c.code, existing, c.name))
 		}
-		table[code] = c
+		table[c.code] = c
 	}
 	return table
 }

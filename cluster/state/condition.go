@@ -3,7 +3,9 @@ package state
 import (
 	"slices"
 
+	"authd/cluster/state/accounts"
 	"authd/cluster/state/apply"
+	"authd/cluster/state/platform"
 	"authd/zone"
 )
 
@@ -37,18 +39,18 @@ const (
 
 // checkPrecondition rejects cmd if c does not hold. If the object is missing and the command cannot
 // create it, the command is left to reject that itself.
-func (t *tables) checkPrecondition(c Precondition, info *commandInfo, cmd Command) *apply.Rejection {
+func (t *tables) checkPrecondition(c Precondition, cmd Command) *apply.Rejection {
 	if !c.isSet() {
 		return nil
 	}
-	if info.currentETag == nil {
+	current, ok := t.etag(cmd)
+	if !ok {
 		return apply.Invalid(IfMatchField, "this operation does not support conditional requests: omit the header")
 	}
-	current := info.currentETag(t, cmd)
 	switch {
 	case current != 0 && c.Absent:
 		return apply.Stale(IfNoneMatchField, "the resource already exists: get it, then update it")
-	case current == 0 && (c.Exists || len(c.ETags) > 0) && info.createsObject:
+	case current == 0 && (c.Exists || len(c.ETags) > 0) && createsObject(cmd):
 		return apply.Stale(IfMatchField, "the resource does not exist or has been deleted")
 	case current != 0 && len(c.ETags) > 0 && !slices.Contains(c.ETags, current):
 		return apply.Stale(IfMatchField, "the resource has changed since you read it: read it again and retry")
@@ -60,11 +62,67 @@ func (t *tables) checkPrecondition(c Precondition, info *commandInfo, cmd Comman
 
 // ETag returns the ETag of the object that c changes, or 0 if it does not exist or has no ETag.
 func (st State) ETag(c Command) apply.ETag {
-	info, ok := lookupCommand(c.Code())
-	if !ok || info.currentETag == nil {
-		return 0
+	tag, _ := st.tables().etag(c)
+	return tag
+}
+
+// etag is like [State.ETag], and also reports whether c accepts a Precondition.
+func (t *tables) etag(c Command) (tag apply.ETag, isConditional bool) {
+	var object interface{ ETag() apply.ETag }
+	var exists bool
+	switch c := c.(type) {
+	case platform.PutZone:
+		object, exists = t.platformConfig.ZoneByApex(c.Apex)
+	case platform.RemoveZone:
+		object, exists = t.platformConfig.ZoneByApex(c.Apex)
+	case platform.PutNameServer:
+		object, exists = t.platformConfig.NameServer(c.Label)
+	case platform.RemoveNameServer:
+		object, exists = t.platformConfig.NameServer(c.Label)
+	case platform.PutSecondary:
+		object, exists = t.platformConfig.Secondary(c.Name)
+	case platform.RemoveSecondary:
+		object, exists = t.platformConfig.Secondary(c.Name)
+	case platform.RecordSecondaryStatus:
+		object, exists = t.platformConfig.Secondary(c.Name)
+	case platform.PutPool:
+		object, exists = t.platformConfig.Pool(c.ID)
+	case platform.RemovePool:
+		object, exists = t.platformConfig.Pool(c.ID)
+	case accounts.PatchTenant:
+		object, exists = t.accounts.Tenant(c.ID)
+	case accounts.DeleteTenant:
+		object, exists = t.accounts.Tenant(c.ID)
+	case PatchDomain:
+		object, exists = t.findDomain(c.ID)
+	case SetFromNames:
+		object, exists = t.findDomain(c.ID)
+	case TransferDomain:
+		object, exists = t.findDomain(c.ID)
+	case DeleteDomain:
+		object, exists = t.findDomain(c.ID)
+	case SetSettings:
+		tag = t.state().SettingsETag()
+	case SetRecords:
+		if len(c.RRsets) == 1 {
+			tag = apply.RRsetETag(t.extraRecords(c.PlatformApex, c.Domain), c.RRsets[0].Owner, c.RRsets[0].Type)
+		}
+	default:
+		return 0, false
 	}
-	return info.currentETag(st.tables(), c)
+	if exists {
+		tag = object.ETag()
+	}
+	return tag, true
+}
+
+// createsObject reports whether c adds its object if that is missing.
+func createsObject(c Command) bool {
+	switch c.(type) {
+	case platform.PutZone, platform.PutNameServer, platform.PutSecondary, platform.PutPool, SetRecords:
+		return true
+	}
+	return false
 }
 
 // SettingsETag returns the ETag of the settings.
@@ -75,15 +133,12 @@ func (st State) SettingsETag() apply.ETag {
 // etagAfterCommand returns the ETag of the object that c has just changed, which the client can use
 // as the precondition of its next write. It returns 0 if the object no longer exists or has no
 // ETag.
-func (t *tables) etagAfterCommand(info *commandInfo, c Command) apply.ETag {
+func (t *tables) etagAfterCommand(c Command) apply.ETag {
 	if c, ok := c.(SetRecords); ok && c.Replace == ReplaceSameType && len(c.RRsets) == 1 {
 		// In the most common case, the command itself holds the new records.
 		return apply.RRsetETag(c.RRsets, c.RRsets[0].Owner, c.RRsets[0].Type)
 	}
-	if info.currentETag == nil {
-		return 0
-	}
-	return info.currentETag(t, c)
+	return t.state().ETag(c)
 }
 
 // extraRecords returns the operator's records in the platform zone apex or, if apex is empty, the
@@ -101,64 +156,8 @@ func (t *tables) extraRecords(apex zone.Name, id ID) []zone.RRset {
 	return nil
 }
 
-// recordsETag returns the current ETag of the RRset that c changes, or 0 unless c changes exactly
-// one.
-func (t *tables) recordsETag(c SetRecords) apply.ETag {
-	if c.Replace > ReplaceAllTypes || len(c.RRsets) != 1 {
-		return 0
-	}
-	return apply.RRsetETag(t.extraRecords(c.PlatformApex, c.Domain), c.RRsets[0].Owner, c.RRsets[0].Type)
-}
-
-func (t *tables) poolETag(id string) apply.ETag {
-	if p, ok := t.platformConfig.Pool(id); ok {
-		return p.ETag()
-	}
-	return 0
-}
-
-func (t *tables) zoneETag(apex zone.Name) apply.ETag {
-	if p, ok := t.platformConfig.ZoneByApex(apex); ok {
-		return p.ETag()
-	}
-	return 0
-}
-
-func (t *tables) nameServerETag(label string) apply.ETag {
-	if s, ok := t.platformConfig.NameServer(label); ok {
-		return s.ETag()
-	}
-	return 0
-}
-
-func (t *tables) secondaryETag(name string) apply.ETag {
-	if s, ok := t.platformConfig.Secondary(name); ok {
-		return s.ETag()
-	}
-	return 0
-}
-
-func (t *tables) tenantETag(id string) apply.ETag {
-	if tenant, ok := t.accounts.Tenant(id); ok {
-		return tenant.ETag()
-	}
-	return 0
-}
-
-func (t *tables) domainETag(id ID) apply.ETag {
-	if d, ok := t.findDomain(id); ok {
-		return d.ETag()
-	}
-	return 0
-}
-
 // ETag returns the ETag of d, which covers what [PatchDomain] and [SetFromNames] can change.
 func (d *Domain) ETag() apply.ETag {
-	patch := PatchDomain{
-		ID:           d.ID,
-		Pool:         &d.Pool,
-		DMARC:        &d.DMARC,
-		SigningScope: new(d.signingScopeLimit()),
-	}
-	return apply.NewETag(apply.HashObject(apply.SeedETag, []any{patch, d.FromNames}))
+	writable := []any{d.ID, d.Pool, d.DMARC, d.ScopeLimitLabelCount, d.FromNames}
+	return apply.NewETag(apply.HashObject(apply.SeedETag, writable))
 }

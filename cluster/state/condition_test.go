@@ -80,8 +80,12 @@ func TestETagCoversOnlyWritableFields(t *testing.T) {
 	f := newFixture(t)
 	f.mustApply(newAddDomain(testID(1), "send.customer.test", zone.ModeDelegated, "acme"))
 	tags := func() (all [4]apply.ETag) {
-		tab := f.st.tables()
-		return [4]apply.ETag{tab.poolETag("default"), tab.tenantETag("acme"), tab.domainETag(testID(1)), tab.zoneETag(mustName("p-dns.test"))}
+		return [4]apply.ETag{
+			f.st.ETag(platform.RemovePool{ID: "default"}),
+			f.st.ETag(accounts.DeleteTenant{ID: "acme"}),
+			f.st.ETag(DeleteDomain{ID: testID(1)}),
+			f.st.ETag(platform.RemoveZone{Apex: mustName("p-dns.test")}),
+		}
 	}
 	before := tags()
 	f.mustApply(newAddDomain(testID(2), "send.other.test", zone.ModeCNAME, "acme"))

@@ -1,8 +1,8 @@
 package state
 
 import (
+	"cmp"
 	"crypto/sha256"
-	"encoding/base32"
 	"slices"
 	"strconv"
 	"strings"
@@ -21,10 +21,6 @@ type CustomerNames struct {
 	DKIMSelectors []string `cbor:"1,keyasint,omitempty"`
 	Bounce        string   `cbor:"2,keyasint,omitempty"`
 	Tracking      string   `cbor:"3,keyasint,omitempty"`
-}
-
-func (n CustomerNames) isEmpty() bool {
-	return len(n.DKIMSelectors) == 0 && n.Bounce == "" && n.Tracking == ""
 }
 
 // relativeNames returns all owner names relative to the domain, with _domainkey appended to the
@@ -60,7 +56,7 @@ func (st State) Brand() string { return st.tables().brand() }
 // chooseCustomerNames returns the owner names for a new domain in CNAME mode. Names that c does not
 // request come from the brand, with a suffix that makes them unique, so that they never
 // have to change because of other records in the customer's DNS.
-func (w domainRules) chooseCustomerNames(d *Domain, c AddDomain, slots int) (CustomerNames, *apply.Rejection) {
+func (w *writer) chooseCustomerNames(d *Domain, c AddDomain, slots int) (CustomerNames, *apply.Rejection) {
 	brand, suffix := w.brand(), defaultRecordNameSuffix(d.Name, d.Tenant)
 	names := CustomerNames{Bounce: brand + "-bounce" + suffix, Tracking: "links" + suffix}
 	for _, r := range d.Rings {
@@ -72,25 +68,9 @@ func (w domainRules) chooseCustomerNames(d *Domain, c AddDomain, slots int) (Cus
 			names.DKIMSelectors = append(names.DKIMSelectors, prefix+strconv.Itoa(slot+1)+suffix)
 		}
 	}
-	return w.withRequestedNames(d, names, c.CustomerNames, w.recordNamesInUse(d), slots)
-}
-
-// defaultRecordNameSuffix returns the suffix of the default record names for a domain and tenant.
-// It depends on nothing else, so that authd can find the records again after losing all data.
-func defaultRecordNameSuffix(domain zone.Name, tenant string) string {
-	sum := sha256.Sum256([]byte(domain.Host() + " " + tenant))
-	return "-" + strings.ToLower(base32.StdEncoding.EncodeToString(sum[:])[:4])
-}
-
-// withRequestedNames returns names with the nonempty fields of requested substituted. It rejects
-// names that are invalid, repeated or in taken.
-func (w domainRules) withRequestedNames(d *Domain, names, requested CustomerNames, taken map[string]*Domain, slots int) (CustomerNames, *apply.Rejection) {
-	if n := len(requested.DKIMSelectors); n > 0 {
-		if n != slots*len(d.Rings) {
-			return names, apply.Invalid("cname_labels.dkim",
-				"got %s, but %d are required per key algorithm, and the pool uses %s",
-				apply.Pluralize(n, "selector"), slots, apply.Pluralize(len(d.Rings), "algorithm"))
-		}
+	// assignCNAMETargets has checked the number of selectors.
+	requested := c.CustomerNames
+	if len(requested.DKIMSelectors) > 0 {
 		names.DKIMSelectors = slices.Clone(requested.DKIMSelectors)
 	}
 	// The brand can yield an invalid selector too.
@@ -99,31 +79,39 @@ func (w domainRules) withRequestedNames(d *Domain, names, requested CustomerName
 			return names, apply.Invalid(apply.IndexedFieldName("cname_labels.dkim", i), "%v", err)
 		}
 	}
-	for _, host := range []struct {
-		field, name string
-		dst         *string
-	}{{"cname_labels.bounce", requested.Bounce, &names.Bounce}, {"cname_labels.tracking", requested.Tracking, &names.Tracking}} {
-		if host.name == "" {
-			continue
-		}
-		if !isValidLabel(host.name) {
-			return names, apply.Invalid(host.field, "%s must be a single DNS label of a-z, 0-9 and hyphens", apply.Quote(host.name))
-		}
-		*host.dst = host.name
+	const notLabel = "%s must be a single DNS label of a-z, 0-9 and hyphens"
+	switch {
+	case requested.Bounce != "" && !isValidLabel(requested.Bounce):
+		return names, apply.Invalid("cname_labels.bounce", notLabel, apply.Quote(requested.Bounce))
+	case requested.Tracking != "" && !isValidLabel(requested.Tracking):
+		return names, apply.Invalid("cname_labels.tracking", notLabel, apply.Quote(requested.Tracking))
 	}
+	names.Bounce = cmp.Or(requested.Bounce, names.Bounce)
+	names.Tracking = cmp.Or(requested.Tracking, names.Tracking)
+	taken := w.recordNamesInUse(d)
 	list := names.relativeNames()
 	for i, n := range list {
 		if slices.Contains(list[:i], n) {
 			return names, apply.Invalid("cname_labels", "%s is listed twice", apply.Quote(n))
 		}
 		if other := taken[n]; other != nil {
-			return names, domainConflict([]ID{other.ID}, "cname_labels", "domain %s already uses the label %s at %s: choose another", other.ID, apply.Quote(n), apply.QuoteName(d.Name))
+			return names, domainConflict(other.ID, "cname_labels",
+				"domain %s already uses the label %s at %s: choose another",
+				other.ID, apply.Quote(n), apply.QuoteName(d.Name))
 		}
 		if _, err := d.Name.Child(strings.Split(n, ".")...); err != nil {
-			return names, apply.Invalid("domain", "%s is too long for the record names that authd needs below it: %v", apply.QuoteName(d.Name), err)
+			return names, apply.Invalid("domain",
+				"%s is too long for the record names that authd needs below it: %v", apply.QuoteName(d.Name), err)
 		}
 	}
 	return names, nil
+}
+
+// defaultRecordNameSuffix returns the suffix of the default record names for a domain and tenant.
+// It depends on nothing else, so that authd can find the records again after losing all data.
+func defaultRecordNameSuffix(domain zone.Name, tenant string) string {
+	sum := sha256.Sum256([]byte(domain.Host() + " " + tenant))
+	return "-" + idEncoding.EncodeToString(sum[:])[:4]
 }
 
 // recordNamesInUse maps the record names that are verified for other domains with the same name as

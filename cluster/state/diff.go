@@ -16,22 +16,20 @@ import (
 type sharedConfigText struct {
 	global          string
 	pools           map[string]string
-	algorithms      map[string]string   // by pool; they affect only delegated domains
-	platformRecords map[rrsetKey]string // the operator's records in the platform zones
-}
-
-// An rrsetKey is the owner and type of an RRset.
-type rrsetKey struct {
-	zone.Name
-	zone.Type
+	algorithms      map[string]string    // by pool; they affect only delegated domains
+	platformRecords map[recordKey]string // the operator's records in the platform zones
 }
 
 func (st State) sharedConfigText() sharedConfigText {
-	s := sharedConfigText{algorithms: map[string]string{}, pools: map[string]string{}, platformRecords: map[rrsetKey]string{}}
+	s := sharedConfigText{
+		algorithms:      map[string]string{},
+		pools:           map[string]string{},
+		platformRecords: map[recordKey]string{},
+	}
 	all := strings.Builder{}
 	for p := range st.PlatformConfig().AllZones() {
 		for _, set := range p.Records {
-			s.platformRecords[rrsetKey{set.Owner, set.Type}] = fmt.Sprint(set)
+			s.platformRecords[recordKey{set.Owner, set.Type}] = fmt.Sprint(set)
 		}
 		spf, err := p.Apex.Child(platform.LabelSPF)
 		// Pass a fixed serial, so that the SOA does not differ.
@@ -39,10 +37,11 @@ func (st State) sharedConfigText() sharedConfigText {
 			if err == nil && set.Owner.In(spf) {
 				continue // pools are compared separately
 			}
-			if secondary := st.PlatformConfig().SecondaryOwningName(set.Owner, p.Apex); secondary != nil && !secondary.IsListedInNS() {
+			secondary := st.PlatformConfig().SecondaryOwningName(set.Owner, p.Apex)
+			if secondary != nil && !secondary.IsListedInNS() {
 				continue // an unlisted secondary gets no queries
 			}
-			if s.platformRecords[rrsetKey{set.Owner, set.Type}] == "" {
+			if s.platformRecords[recordKey{set.Owner, set.Type}] == "" {
 				fmt.Fprint(&all, set)
 			}
 		}
@@ -50,7 +49,7 @@ func (st State) sharedConfigText() sharedConfigText {
 	}
 	for secondary := range st.PlatformConfig().Secondaries() {
 		if secondary.IsListedInNS() {
-			fmt.Fprint(&all, secondary.Name, secondary.DesiredAddresses()) // include addresses that are not published yet
+			fmt.Fprint(&all, secondary.Name, secondary.DesiredAddresses()) // even unpublished ones
 		}
 	}
 	s.global = all.String()
@@ -68,7 +67,14 @@ func (st State) sharedConfigText() sharedConfigText {
 // will as a result of the change, mapped to their tenants. It omits new domains. The state next
 // must be derived from st.
 func (st State) DomainsAffectedBy(next State) map[ID]string {
-	c := stateDiff{prev: st, next: next, sharedBefore: st.sharedConfigText(), sharedAfter: next.sharedConfigText(), tenantByAffectedDomain: map[ID]string{}, scannedScopes: map[zone.Name]bool{}}
+	c := stateDiff{
+		prev:          st,
+		next:          next,
+		sharedBefore:  st.sharedConfigText(),
+		sharedAfter:   next.sharedConfigText(),
+		affected:      map[ID]string{},
+		scannedScopes: map[zone.Name]bool{},
+	}
 	c.addDomainsOfChangedConfig()
 	c.addDomainsOfRotations()
 	c.addDomainsOfSuspensionChanges()
@@ -83,7 +89,7 @@ func (st State) DomainsAffectedBy(next State) map[ID]string {
 			c.addDomainsInSigningScope(old.decodeDomain(r))
 		}
 	})
-	return c.tenantByAffectedDomain
+	return c.affected
 }
 
 // A stateDiff collects the domains that a change affects. It compares shared data once rather than
@@ -91,7 +97,7 @@ func (st State) DomainsAffectedBy(next State) map[ID]string {
 type stateDiff struct {
 	prev, next                State
 	sharedBefore, sharedAfter sharedConfigText
-	tenantByAffectedDomain    map[ID]string
+	affected                  map[ID]string
 	scannedScopes             map[zone.Name]bool // names that addDomainsInSigningScope has scanned
 }
 
@@ -107,10 +113,10 @@ func (c *stateDiff) addDomainsOfChangedConfig() {
 			newAlgorithms[p.ID] = true
 		}
 	}
-	changed := func(key rrsetKey) {
-		all = all || key.Name == c.prev.Settings().DMARCPolicyName
+	changed := func(key recordKey) {
+		all = all || key.owner == c.prev.Settings().DMARCPolicyName
 		for p := range c.prev.PlatformConfig().Pools() {
-			pools[p.ID] = pools[p.ID] || p.HasRecordPointingTo(key.Name)
+			pools[p.ID] = pools[p.ID] || p.HasRecordPointingTo(key.owner)
 		}
 	}
 	for key, text := range c.sharedBefore.platformRecords {
@@ -128,7 +134,7 @@ func (c *stateDiff) addDomainsOfChangedConfig() {
 	}
 	c.prev.tables().domains.Scan(func(_ string, r storedDomain) bool {
 		if d := r.decodeBasicFields(); all || pools[d.Pool] || d.Mode == zone.ModeDelegated && newAlgorithms[d.Pool] {
-			c.tenantByAffectedDomain[d.ID] = d.Tenant
+			c.affected[d.ID] = d.Tenant
 		}
 		return true
 	})
@@ -141,7 +147,7 @@ func (c *stateDiff) addDomainsOfRotations() {
 			continue
 		}
 		for d := range c.next.DomainsInScope(&r.RotationSpec) {
-			c.tenantByAffectedDomain[d.ID] = d.Tenant
+			c.affected[d.ID] = d.Tenant
 		}
 	}
 }
@@ -152,7 +158,7 @@ func (c *stateDiff) addDomainsOfSuspensionChanges() {
 	for _, tenant := range c.next.Accounts().SuspensionChangesSince(c.prev.Accounts()) {
 		for d := range c.prev.DomainsOfTenant(tenant, ID{}) {
 			if c.prev.CanSign(d) != c.next.CanSign(d) {
-				c.tenantByAffectedDomain[d.ID] = d.Tenant
+				c.affected[d.ID] = d.Tenant
 			}
 			c.addDomainsInSigningScope(d)
 		}
@@ -168,11 +174,11 @@ func (c *stateDiff) addDomainsInSigningScope(d *Domain) {
 	}
 	c.scannedScopes[top] = true
 	for _, id := range c.prev.tables().indexes[indexByName].inSubtree(top, maxSubdomainsScannedPerMessage) {
-		if _, ok := c.tenantByAffectedDomain[id]; ok {
+		if _, ok := c.affected[id]; ok {
 			continue
 		}
 		if d, _ := c.prev.Domain(id); c.differs(d) {
-			c.tenantByAffectedDomain[id] = d.Tenant
+			c.affected[id] = d.Tenant
 		}
 	}
 }

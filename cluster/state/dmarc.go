@@ -30,7 +30,8 @@ func (d *Domain) dmarcTarget() zone.Target {
 	id := d.ID.label()
 	n, err := id.generatedName(server.Name.Parent().Parent(), platform.DMARCSubtreeLabel)
 	if err != nil {
-		panic("build DMARC target of domain " + d.ID.String() + ": " + err.Error()) // unreachable: the server name is about as long
+		// This cannot happen, because the server name is about as long.
+		panic("build DMARC target of domain " + d.ID.String() + ": " + err.Error())
 	}
 	return zone.Target{Name: n, Platform: server.Platform}
 }

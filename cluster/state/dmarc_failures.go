@@ -84,7 +84,7 @@ func (m *DMARCTotals) applyVerdicts(reported *receiverReport, d *Domain, t *tabl
 		// If the failure predates this key, it was another key's.
 		m.KeyFailingSince = day
 	}
-	m.FailingReceiverBits = m.FailingReceiverBits | reported.receiverBit
+	m.FailingReceiverBits |= reported.receiverBit
 	m.FailingKeyID = DMARCKeyID(failing)
 	m.FailingKeyIsNew = m.KeyFailingSince >= startOfDay(activatedAt) &&
 		m.KeyFailingSince < activatedAt+keyCountsAsNewFor
@@ -145,7 +145,7 @@ func (d *Domain) failingIndexPrefixes() []string {
 // DomainsWithFailingMail iterates over the domains whose mail fails in order of ID, starting at
 // from. It includes failures that have expired; [State.KeyWithFailingMail] filters those out.
 func (st State) DomainsWithFailingMail(from ID) iter.Seq[*Domain] {
-	return st.domainsWithPrefix(&st.tables().indexes[indexByFailingMail], failingMailPrefixByID, from)
+	return st.indexedDomains(indexByFailingMail, failingMailPrefixByID, from.tableKey())
 }
 
 // CountDomainsWithFailingMail returns the number of domains whose mail fails, up to limit. It
@@ -155,13 +155,13 @@ func (st State) CountDomainsWithFailingMail(isNew bool, limit int) (n int) {
 	if isNew {
 		kind = failingMailPrefixNewKey
 	}
-	st.tables().indexes[indexByFailingMail].Ascend(failingIndexPrefix(kind, max(0, startOfDay(st.Time())-mailFailureTTL)), func(key string, _ struct{}) bool {
-		if n == limit || key[:1] != kind {
-			return false
+	from := failingIndexPrefix("", max(0, startOfDay(st.Time())-mailFailureTTL))
+	for range st.tables().indexes[indexByFailingMail].scan(kind, from) {
+		if n == limit {
+			break
 		}
 		n++
-		return true
-	})
+	}
 	return n
 }
 

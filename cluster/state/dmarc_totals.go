@@ -135,12 +135,15 @@ func (RecordDMARCReport) Code() apply.Code { return 57 }
 
 // recordDMARCReport adds a report to the totals of its domains. It ignores domains and keys that no
 // longer exist.
-func (w domainRules) recordDMARCReport(c RecordDMARCReport) Result {
+func (w *writer) recordDMARCReport(c RecordDMARCReport) Result {
 	if c.Begin < 0 || c.End < c.Begin || c.End > w.time+secondsPerDay {
 		return rejected(apply.Invalid("end", "the report's period ends in the future or before it begins"))
 	}
-	if len(c.Domains) > MaxDomainsPerDMARCReport || slices.ContainsFunc(c.Domains, func(d DMARCReportDomain) bool { return !d.isValid() }) {
-		return rejected(apply.Invalid("domains", "the report is invalid or too large: it may cover at most %[2]d domains (got %[1]d), each with at most %[3]d failing sources", len(c.Domains), MaxDomainsPerDMARCReport, MaxDMARCFailureSources))
+	if len(c.Domains) > MaxDomainsPerDMARCReport || slices.ContainsFunc(c.Domains, DMARCReportDomain.isMalformed) {
+		return rejected(apply.Invalid("domains",
+			"the report is invalid or too large: it may cover at most %[2]d domains (got %[1]d), "+
+				"each with at most %[3]d failing sources",
+			len(c.Domains), MaxDomainsPerDMARCReport, MaxDMARCFailureSources))
 	}
 	// If LargeReceiverNumber is 0, the shift count wraps to 255 and the bit is 0.
 	reported := receiverReport{report: &c, receiverBit: 1 << (c.LargeReceiverNumber - 1)}
@@ -163,8 +166,11 @@ func (w domainRules) recordDMARCReport(c RecordDMARCReport) Result {
 	return result
 }
 
-func (d *DMARCReportDomain) isValid() bool {
-	return len(d.Sources) <= MaxDMARCFailureSources && !slices.ContainsFunc(d.Sources, func(s DMARCFailureSource) bool { return !s.Address.IsValid() || s.Address.Zone() != "" })
+func (d DMARCReportDomain) isMalformed() bool { return !validFailureSources(d.Sources) }
+
+func validFailureSources(list []DMARCFailureSource) bool {
+	isBad := func(s DMARCFailureSource) bool { return !s.Address.IsValid() || s.Address.Zone() != "" }
+	return len(list) <= MaxDMARCFailureSources && !slices.ContainsFunc(list, isBad)
 }
 
 // addCounts adds the message counts in reported to m. It reports false if the report was already
@@ -244,7 +250,8 @@ func TopFailureSources(list []DMARCFailureSource) []DMARCFailureSource {
 // markReportSeen remembers the report c, and forgets those that are too old to be counted again. It
 // reports false if c was already seen.
 func (m *DMARCTotals) markReportSeen(c *RecordDMARCReport, now int64) bool {
-	last, tomorrow := m.LastReportDay/secondsPerDay, now/secondsPerDay+1 // by the receiver's clock, a report may end tomorrow
+	last := m.LastReportDay / secondsPerDay
+	tomorrow := now/secondsPerDay + 1 // by the receiver's clock, a report may end tomorrow
 	hash := c.ReportHash<<3 | uint32(c.End/secondsPerDay)&7
 	entry := string([]byte{byte(hash >> 16), byte(hash >> 8), byte(hash)})
 	kept := make([]byte, 0, len(m.countedReportHashes)+reportHashEntrySize)
@@ -352,7 +359,8 @@ func (d *Domain) validDMARCTotals() bool {
 			return false
 		}
 	}
-	valid := !slices.ContainsFunc(m.TopFailureSources, func(s DMARCFailureSource) bool { return !s.Address.IsValid() })
-	valid = valid && m.FailedCountSince >= 0 && m.KeyFailingSince >= 0 && m.LastFailingDay >= 0
-	return valid && len(m.TopFailureSources) <= MaxDMARCFailureSources && len(m.countedReportHashes)%reportHashEntrySize == 0 && len(m.countedReportHashes) <= maxRememberedDMARCReports*reportHashEntrySize
+	size := len(m.countedReportHashes)
+	validHashes := size%reportHashEntrySize == 0 && size <= maxRememberedDMARCReports*reportHashEntrySize
+	validDays := min(m.FailedCountSince, m.KeyFailingSince, m.LastFailingDay) >= 0
+	return validHashes && validDays && validFailureSources(m.TopFailureSources)
 }

@@ -7,14 +7,9 @@
 //
 // A [State] is one immutable version of the data, starting from [Empty]. The only way to change the
 // data is a [Command], such as [AddDomain] or [StartRotation], wrapped in an [Entry] that says who
-// proposed it and when. [State.Apply] returns the next version, a [Result] for each command, and a
+// proposed it and when. [State.Apply] returns the next version, a [Result] for each command, and an
 // [AnswersDelta] that lists the DNS answers that changed. [State.PublishChangesToIndex] copies
-// those to the [zone.Index] that queries read:
-//
-//	next, results, delta := st.Apply(raftIndex, entries)
-//	editor := index.Edit()
-//	next.PublishChangesToIndex(editor, st, delta)
-//	editor.Commit()
+// those to the [zone.Index] that queries read.
 //
 // A rejected command changes nothing, and its Result says why. An entry's [Precondition] guards
 // against concurrent writes, and its [Idempotency] against repeated ones.

@@ -63,7 +63,7 @@ type Domain struct {
 	strictPolicies uint32
 	// SigningScopeLabelCount is the number of labels in the highest name for which the customer's
 	// DNS lets the domain sign; 0 means its own name. ScopeLimitLabelCount is the same for the
-	// tenant's limit; 0 means none. See [Domain.SigningScope].
+	// admin's limit; 0 means none. See [Domain.SigningScope].
 	SigningScopeLabelCount, ScopeLimitLabelCount uint8
 	// ZoneApexLabelCount is the number of labels in the apex of the zone in which the customer adds
 	// the records. It is 0 unless a DNS check found a zone other than the registered domain. See

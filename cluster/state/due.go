@@ -146,14 +146,18 @@ const rescheduleAllPools = 0
 // queueReschedule arranges for a pool's domains to be stored again, restarting any scan of that
 // pool that is in progress.
 func (w *writer) queueReschedule(pool uint32) {
+	w.cancelReschedule(pool)
+	w.rescheduleScans = append(w.rescheduleScans, rescheduleScan{Pool: pool})
+}
+
+func (w *writer) cancelReschedule(pool uint32) {
 	isSamePool := func(s rescheduleScan) bool { return s.Pool == pool }
 	w.rescheduleScans = slices.DeleteFunc(slices.Clone(w.rescheduleScans), isSamePool)
-	w.rescheduleScans = append(w.rescheduleScans, rescheduleScan{Pool: pool})
 }
 
 // reschedule stores the next batch of domains in the oldest queued scan again, which updates all
 // that is derived from shared data.
-func (w clusterRules) reschedule(Reschedule) Result {
+func (w *writer) reschedule(Reschedule) Result {
 	if len(w.rescheduleScans) == 0 {
 		return resultUnchanged
 	}

@@ -33,7 +33,7 @@ func (w *writer) IsDomainID(label string) bool {
 }
 
 func (w *writer) OverlappingDomains(apex zone.Name) []string {
-	ids := w.indexes[indexByName].firstInSubtree(apex)
+	ids := w.indexes[indexByName].inSubtree(apex, 1)
 	for parent := range apex.Parent().Suffixes() {
 		if ids != nil {
 			break
@@ -45,7 +45,7 @@ func (w *writer) OverlappingDomains(apex zone.Name) []string {
 
 func (w *writer) DomainsBoundTo(n zone.Name, includeBelow bool) []string {
 	if includeBelow {
-		return idStrings(w.indexes[indexByBoundTarget].firstInSubtree(n))
+		return idStrings(w.indexes[indexByBoundTarget].inSubtree(n, 1))
 	}
 	return idStrings(w.indexes[indexByBoundTarget].lookup(n))
 }
@@ -57,11 +57,11 @@ func (w *writer) WasBound(n zone.Name) bool { return w.nameTombstones.Has(trunca
 func (w *writer) ZoneChanged(old, next *platform.Zone) {
 	switch {
 	case old == nil:
-		w.delta.addZone(next.Number)
+		w.delta.addZone(next.Number, true)
 	case next == nil:
-		w.delta.addZone(old.Number)
+		w.delta.addZone(old.Number, true)
 	case old.Answers() != next.Answers():
-		w.delta.addZone(next.Number)
+		w.delta.addZone(next.Number, true)
 		setIfAbsent(w.beforeEntry.zones, next.Number, old.Answers())
 	}
 	if old != nil && next != nil && old.UnresolvableSince != next.UnresolvableSince {
@@ -75,7 +75,7 @@ func (w *writer) PoolChanged(old, next *platform.Pool) {
 	w.recordFormerCosigner(old, next)
 	if next == nil {
 		w.delta.addPool(old.Number, old.ID)
-		w.rescheduleScans = slices.DeleteFunc(slices.Clone(w.rescheduleScans), func(s rescheduleScan) bool { return s.Pool == old.Number })
+		w.cancelReschedule(old.Number)
 		return
 	}
 	w.delta.addPool(next.Number, next.ID)
@@ -95,8 +95,5 @@ func (w *writer) PoolChanged(old, next *platform.Pool) {
 // sanitizeText truncates s to limit bytes and replaces invalid UTF-8, so that it survives a round
 // trip through JSON.
 func sanitizeText(s string, limit int) string {
-	if len(s) > limit {
-		s = s[:limit]
-	}
-	return strings.ToValidUTF8(s, "?")
+	return strings.ToValidUTF8(s[:min(len(s), limit)], "?")
 }

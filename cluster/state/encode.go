@@ -49,7 +49,8 @@ func (e *Entry) Encode() (size int, err error) {
 			return 0, fmt.Errorf("encode command with code %d: %w", e.Command.Code(), err)
 		}
 	}
-	return len(e.encodedCommand) + len(e.Actor) + len(e.Source) + len(e.Reason) + len(e.Precondition.ETags)*maxEncodedETagSize + maxEnvelopeOverhead, nil
+	size = len(e.encodedCommand) + len(e.Actor) + len(e.Source) + len(e.Reason)
+	return size + len(e.Precondition.ETags)*maxEncodedETagSize + maxEnvelopeOverhead, nil
 }
 
 // EncodeBatch encodes entries as the data of one Raft log entry. The encoding is deterministic. It
@@ -64,7 +65,15 @@ func EncodeBatch(entries []Entry) ([]byte, error) {
 		if _, err := e.Encode(); err != nil {
 			return nil, fmt.Errorf("encode batch: entry %d: %w", i, err)
 		}
-		out[i] = entryEnvelope{Code: e.Command.Code(), At: e.At, Actor: e.Actor, Source: e.Source, Reason: e.Reason, Body: e.encodedCommand, Kind: e.ActorKind}
+		out[i] = entryEnvelope{
+			Code:   e.Command.Code(),
+			At:     e.At,
+			Actor:  e.Actor,
+			Source: e.Source,
+			Reason: e.Reason,
+			Body:   e.encodedCommand,
+			Kind:   e.ActorKind,
+		}
 		if e.Idempotency.isSet() {
 			out[i].Idempotency = &entries[i].Idempotency
 		}
@@ -112,7 +121,8 @@ func DecodeBatch(data []byte) ([]Entry, error) {
 		return nil, fmt.Errorf("decode batch: %d bytes, want at most %d", len(data), maxBatchBytes)
 	}
 	if data[0] != batchFormatVersion {
-		return nil, fmt.Errorf("decode batch: %w", incompatibleReleaseError("unsupported version %d, want %d", data[0], batchFormatVersion))
+		return nil, fmt.Errorf("decode batch: %w",
+			incompatibleReleaseError("unsupported version %d, want %d", data[0], batchFormatVersion))
 	}
 	var in []entryEnvelope
 	if err := apply.Unmarshal(data[1:], &in); err != nil {
@@ -125,13 +135,21 @@ func DecodeBatch(data []byte) ([]Entry, error) {
 	for i, env := range in {
 		info, ok := lookupCommand(env.Code)
 		if !ok {
-			return nil, fmt.Errorf("decode batch: entry %d: %w", i, incompatibleReleaseError("unknown command code %d", env.Code))
+			return nil, fmt.Errorf("decode batch: entry %d: %w",
+				i, incompatibleReleaseError("unknown command code %d", env.Code))
 		}
 		c, err := info.decode(env.Body)
 		if err != nil {
 			return nil, fmt.Errorf("decode batch: entry %d: %w", i, err)
 		}
-		entries[i] = Entry{At: env.At, Actor: env.Actor, ActorKind: env.Kind, Source: env.Source, Reason: env.Reason, Command: c}
+		entries[i] = Entry{
+			At:        env.At,
+			Actor:     env.Actor,
+			ActorKind: env.Kind,
+			Source:    env.Source,
+			Reason:    env.Reason,
+			Command:   c,
+		}
 		if env.Idempotency != nil {
 			entries[i].Idempotency = *env.Idempotency
 		}

@@ -125,13 +125,6 @@ func (d *Domain) problemCodes() (codes []string) {
 	return codes
 }
 
-func ifElse[T any](condition bool, yes, no T) T {
-	if condition {
-		return yes
-	}
-	return no
-}
-
 // emitKeyEvents emits an event for each key whose stage differs between old and d.
 func (w *writer) emitKeyEvents(old, d *Domain) {
 	for before := range old.Slots() {
@@ -211,7 +204,7 @@ const (
 	TimeConfirmed
 )
 
-func (w clusterRules) recordClusterEvent(c RecordClusterEvent) Result {
+func (w *writer) recordClusterEvent(c RecordClusterEvent) Result {
 	for _, text := range append([]string{c.Node, c.Address}, c.NodesRemovedByRecovery...) {
 		if r := apply.CheckDisplayText("note", text); r != nil {
 			return rejected(r)

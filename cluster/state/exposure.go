@@ -60,7 +60,7 @@ func (t *tables) hasLeaked(r *Rotation, d *Domain, s *keys.Slot) bool {
 		return true // A standby may be older than it looks, because its wait can restart.
 	}
 	hadSigned := s.FirstSigned != 0 && s.FirstSigned < r.Before
-	return hadSigned && (r.Token == nil || State{t: t}.CouldEverUseKey(&r.Token.Token, d, *s))
+	return hadSigned && (r.Token == nil || t.state().CouldEverUseKey(&r.Token.Token, d, *s))
 }
 
 // markOtherHolders extends an emergency to the domains that share one of its leaked keys. A key

@@ -54,7 +54,10 @@ func (t *tables) tenantUsesPool(tenant, pool string) bool {
 	if !ok {
 		return false
 	}
-	return homePool(account) == pool || slices.ContainsFunc(t.domainIDsOfTenant(tenant, maxSubdomainsScannedPerMessage), func(id ID) bool {
+	if homePool(account) == pool {
+		return true
+	}
+	return slices.ContainsFunc(t.domainIDsOfTenant(tenant, maxSubdomainsScannedPerMessage), func(id ID) bool {
 		d, _ := t.domainBasicFields(id)
 		return d.Pool == pool
 	})

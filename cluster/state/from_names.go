@@ -21,7 +21,7 @@ type SetFromNames struct {
 
 func (SetFromNames) Code() apply.Code { return 70 }
 
-func (w domainRules) setFromNames(c SetFromNames) Result {
+func (w *writer) setFromNames(c SetFromNames) Result {
 	old, r := w.requireDomain(c.ID)
 	if r != nil {
 		return rejected(r)
@@ -30,7 +30,7 @@ func (w domainRules) setFromNames(c SetFromNames) Result {
 		return Result{ID: c.ID}
 	}
 	if r := old.checkFromNames(c.Names); r != nil {
-		return Result{ID: c.ID, Rejection: r}
+		return rejected(r)
 	}
 	d := old.clone()
 	d.replaceFromNames(slices.Clone(c.Names))

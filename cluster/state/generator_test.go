@@ -50,7 +50,7 @@ func (g *commandGenerator) entry(st State) Entry {
 	if g.oneIn("key", 8) {
 		e.Idempotency = NewIdempotency("admin-1", g.pick("key", "a", "b", "c", "d", "e"), []byte(g.pick("request", "x", "y")))
 	}
-	if commandsByCode[e.Command.Code()].currentETag != nil && g.oneIn("condition", 4) {
+	if _, ok := Empty().tables().etag(e.Command); ok && g.oneIn("condition", 4) {
 		tag := st.ETag(e.Command)
 		e.Precondition = rapid.SampledFrom([]Precondition{{Exists: true}, {Absent: true}, {ETags: []apply.ETag{tag}}, {ETags: []apply.ETag{1, 2}}}).Draw(g.t, "if")
 	}

@@ -89,8 +89,7 @@ func (t *tables) healthEnv(d *Domain, now int64) *health.Env {
 	if i := needed.Active(); i >= 0 && needed.Slots[i].Key.Imported && needed.Slots[i].Key.IsShort() {
 		addTip(health.CodeKeyShort, 0)
 	}
-	const day = 24 * 3600
-	failingUntil := d.DMARCTotals.LastFailingDay + mailFailureTTL + day
+	failingUntil := d.DMARCTotals.LastFailingDay + mailFailureTTL + secondsPerDay
 	if _, ok := d.keyWithFailingMail(); ok && now < failingUntil {
 		addTip(health.CodeDKIMFailing, failingUntil)
 	}
@@ -323,7 +322,7 @@ func (w *writer) reassess(ids []ID) {
 // initHealth sets the From names of a new domain. It marks the domain as verified if it needs no
 // DNS check: an admin imports it, verification is off, or authd serves the parent zone for its
 // tenant.
-func (w domainRules) initHealth(d *Domain, c AddDomain) *apply.Rejection {
+func (w *writer) initHealth(d *Domain, c AddDomain) *apply.Rejection {
 	d.FromNames = []zone.Name{d.Name}
 	if len(c.FromNames) > 0 {
 		if r := d.checkFromNames(c.FromNames); r != nil {
@@ -336,9 +335,8 @@ func (w domainRules) initHealth(d *Domain, c AddDomain) *apply.Rejection {
 	switch {
 	case isImport && c.SigningScope != "":
 		scope = c.SigningScope
-		if !apply.IsCanonicalName(scope) || !d.Name.In(scope) || scope == zone.Root {
-			return apply.Invalid("signing_scope", "%s must be %s or one of its parents",
-				apply.QuoteName(scope), apply.QuoteName(d.Name))
+		if r := checkAncestor("signing_scope", scope, d.Name); r != nil {
+			return r
 		}
 	case isImport:
 	case !w.settings().RequiresVerification(d):
@@ -347,7 +345,7 @@ func (w domainRules) initHealth(d *Domain, c AddDomain) *apply.Rejection {
 		return nil
 	}
 	if d.Mode == zone.ModeDelegated {
-		if r := w.checkZoneOwnershipConflict(d, nil); r != nil {
+		if r := w.checkZoneOwnershipConflict(d); r != nil {
 			return r
 		}
 	}

@@ -31,9 +31,7 @@ func NewIdempotency(caller, key string, request ...[]byte) Idempotency {
 	idem.Key = truncatedSHA256(caller + "\x00" + key)
 	h := sha256.New()
 	for _, part := range request {
-		var size [8]byte
-		binary.BigEndian.PutUint64(size[:], uint64(len(part)))
-		h.Write(size[:])
+		h.Write(binary.BigEndian.AppendUint64(nil, uint64(len(part))))
 		h.Write(part)
 	}
 	copy(idem.Request[:], h.Sum(nil))
@@ -67,7 +65,7 @@ type idempotencyCache struct {
 	keyBySeq cow.Table[uint64, string] // keys by sequence number, which is also time order
 }
 
-// A cachedResult is an entry of a idempotencyCache. It has no pointers, because there are many.
+// A cachedResult is an entry of an idempotencyCache. It has no pointers, because there are many.
 type cachedResult struct {
 	requestHash [16]byte
 	objectID    ID
@@ -78,7 +76,12 @@ type cachedResult struct {
 }
 
 func (c *idempotencyCache) fork(o *cow.ForkID) idempotencyCache {
-	return idempotencyCache{lastSeq: c.lastSeq, checksum: c.checksum, byKey: c.byKey.Fork(o), keyBySeq: c.keyBySeq.Fork(o)}
+	return idempotencyCache{
+		lastSeq:  c.lastSeq,
+		checksum: c.checksum,
+		byKey:    c.byKey.Fork(o),
+		keyBySeq: c.keyBySeq.Fork(o),
+	}
 }
 
 func (c *idempotencyCache) add(key string, v cachedResult) {
@@ -130,7 +133,8 @@ func (t *tables) cachedIdempotentResult(idem Idempotency) (Result, bool) {
 		return Result{}, false
 	}
 	if v.requestHash != idem.Request {
-		return Result{Rejection: apply.Invalid(IdempotencyKeyHeader, "this key was used for a different request within the last hour: use a new key for each new request")}, true
+		return rejected(apply.Invalid(IdempotencyKeyHeader,
+			"this key was used for a different request within the last hour: use a new key for each new request")), true
 	}
 	return Result{ID: v.objectID, Changed: v.changed, FirstAppliedIndex: v.raftIndex}, true
 }
@@ -148,7 +152,13 @@ func (w *writer) cacheResult(idem Idempotency, r Result) {
 		// An expired result with this key may not have been evicted yet.
 		w.idempotentResults.keyBySeq.Delete(expired.seq)
 	}
-	w.idempotentResults.add(key, cachedResult{requestHash: idem.Request, objectID: r.ID, raftIndex: w.raftIndex, appliedAt: w.time, changed: r.Changed})
+	w.idempotentResults.add(key, cachedResult{
+		requestHash: idem.Request,
+		objectID:    r.ID,
+		raftIndex:   w.raftIndex,
+		appliedAt:   w.time,
+		changed:     r.Changed,
+	})
 	for w.idempotentResults.keyBySeq.Len() > maxCachedResults {
 		w.idempotentResults.evictOldest()
 	}

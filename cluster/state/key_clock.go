@@ -29,7 +29,7 @@ type TimeJumps struct {
 // TimeJumps returns how far cluster time has jumped.
 func (st State) TimeJumps() TimeJumps { return st.tables().timeJumps }
 
-func (w clusterRules) advanceTime(c AdvanceTime) Result {
+func (w *writer) advanceTime(c AdvanceTime) Result {
 	if c.To <= w.time {
 		return resultUnchanged
 	}
@@ -142,7 +142,7 @@ type RecordWatermarks struct {
 
 func (RecordWatermarks) Code() apply.Code { return 49 }
 
-func (w keyRules) recordWatermarks(c RecordWatermarks) (result Result) {
+func (w *writer) recordWatermarks(c RecordWatermarks) (result Result) {
 	now, timing := w.keyTime(), w.keyTiming()
 	add := func(to *keys.Watermark, upTo, keep keys.Time) {
 		mark := keys.Mark{At: now, UpTo: min(upTo, now)}

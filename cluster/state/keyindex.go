@@ -4,7 +4,9 @@ import (
 	"bytes"
 	"crypto/sha256"
 	"encoding/binary"
+	"maps"
 	"slices"
+	"sort"
 	"strings"
 
 	"authd/cluster/state/apply"
@@ -63,16 +65,8 @@ func (x *publicKeyIndex) fork(o *cow.ForkID) publicKeyIndex {
 // whether it is present.
 func (h publicKeyHash) searchShard(shard string) (offset int, found bool) {
 	rest := h.suffix()
-	low, high := 0, len(shard)/keyIndexEntrySize
-	for low < high {
-		mid := (low + high) / 2
-		if shard[mid*keyIndexEntrySize:][:keyHashSuffixSize] < rest {
-			low = mid + 1
-		} else {
-			high = mid
-		}
-	}
-	offset = low * keyIndexEntrySize
+	isAtOrAfter := func(i int) bool { return shard[i*keyIndexEntrySize:][:keyHashSuffixSize] >= rest }
+	offset = sort.Search(len(shard)/keyIndexEntrySize, isAtOrAfter) * keyIndexEntrySize
 	return offset, strings.HasPrefix(shard[offset:], rest)
 }
 
@@ -102,7 +96,8 @@ func (x *publicKeyIndex) remove(h publicKeyHash, id ID) {
 	shard := x.shards.Get(h.shard())
 	offset, found := h.searchShard(shard)
 	if !found || shard[offset+keyHashSuffixSize:][:idPrefixSize] != id.prefix() {
-		panic("public key index has no entry for a key of domain " + id.String() + ": this is a bug: stop this node and report it")
+		panic("public key index has no entry for a key of domain " + id.String() + ": this is a bug: " +
+			"stop this node and report it")
 	}
 	entry, next := "", x.secondDomainWithKey(h)
 	if next != "" {
@@ -184,17 +179,17 @@ func (w *writer) checkNewKey(d *Domain, k keys.Key) *apply.Rejection {
 	}
 	if s := d.slotWithKey(k.Payload); s != nil {
 		const format = "%s already has this key at selector %s"
-		return domainConflict([]ID{d.ID}, "keys", format, apply.QuoteName(d.Name), apply.Quote(s.Selector))
+		return domainConflict(d.ID, "keys", format, apply.QuoteName(d.Name), apply.Quote(s.Selector))
 	}
 	for _, holder := range w.findDomains(w.domainIDsWithKey(hashPublicKey(k.Payload))) {
 		s := holder.slotWithKey(k.Payload)
 		if s != nil && s.Leaked && k.Imported {
 			const format = "the key has been reported as leaked (domain %s): add the domain without it"
-			return domainConflict([]ID{holder.ID}, "keys", format, holder.ID)
+			return domainConflict(holder.ID, "keys", format, holder.ID)
 		}
 		if s != nil && holder.Tenant != d.Tenant && !(k.Imported && s.Key.Imported) {
 			const format = "the key is already used by another tenant (domain %s): import a different key"
-			return domainConflict([]ID{holder.ID}, "keys", format, holder.ID)
+			return domainConflict(holder.ID, "keys", format, holder.ID)
 		}
 	}
 	return nil
@@ -256,29 +251,19 @@ func (w *writer) removeFromKeyIndex(id ID, u keyIndexData) {
 	w.adjustSealedCounts(u.kekVersions, -1)
 }
 
-// A kekKeyCount is the number of private keys that are sealed under one KEK version.
-type kekKeyCount struct {
-	version uint16
-	count   int
-}
-
 // adjustSealedCounts adds delta to the count of each listed KEK version, and removes counts that
 // reach zero.
 func (t *tables) adjustSealedCounts(versions []uint16, delta int) {
 	if len(versions) == 0 {
 		return
 	}
-	t.keyCountsByKEK = slices.Clone(t.keyCountsByKEK)
+	counts := make(map[uint16]int)
+	maps.Copy(counts, t.keyCountsByKEK)
 	for _, v := range versions {
-		i, found := slices.BinarySearchFunc(t.keyCountsByKEK, v, func(c kekKeyCount, v uint16) int { return int(c.version) - int(v) })
-		if !found {
-			t.keyCountsByKEK = slices.Insert(t.keyCountsByKEK, i, kekKeyCount{version: v})
-		}
-		t.keyCountsByKEK[i].count += delta
-		if t.keyCountsByKEK[i].count == 0 {
-			t.keyCountsByKEK = slices.Delete(t.keyCountsByKEK, i, i+1)
-		}
+		counts[v] += delta
 	}
+	maps.DeleteFunc(counts, func(_ uint16, n int) bool { return n == 0 })
+	t.keyCountsByKEK = counts
 }
 
 // SealedCountByKEK returns the number of sealed private keys and secrets, including the CA's key,
@@ -286,9 +271,7 @@ func (t *tables) adjustSealedCounts(versions []uint16, delta int) {
 func (st State) SealedCountByKEK() map[uint16]int {
 	t := st.tables()
 	out := make(map[uint16]int)
-	for _, c := range t.keyCountsByKEK {
-		out[c.version] = c.count
-	}
+	maps.Copy(out, t.keyCountsByKEK)
 	if ca := t.nodes.CA(); len(ca.SealedKey) > 0 {
 		out[keys.SealingKEKVersion(ca.SealedKey)]++
 	}

@@ -47,13 +47,13 @@ func (st State) DomainsInState(s DomainState, from ID) iter.Seq[*Domain] {
 	if s == DomainVerified {
 		return st.domainsWhere(func(d *Domain) bool { return d.State == s }, from)
 	}
-	return st.domainsWithPrefix(&st.tables().indexes[indexByState], string(s), from)
+	return st.indexedDomains(indexByState, string(s), from.tableKey())
 }
 
 // VerifiedDomainsNeedingCustomer iterates over the verified domains whose customer must act, in
 // order of ID, starting at from. Any number of claims can have the same status.
 func (st State) VerifiedDomainsNeedingCustomer(from ID) iter.Seq[*Domain] {
-	return st.domainsWithPrefix(&st.tables().indexes[indexByState], string(DomainVerified), from)
+	return st.indexedDomains(indexByState, string(DomainVerified), from.tableKey())
 }
 
 // DomainsWithStatus iterates over the domains with the status s in order of ID, starting at from.
@@ -61,7 +61,7 @@ func (st State) DomainsWithStatus(s health.Status, from ID) iter.Seq[*Domain] {
 	if s == health.Ready {
 		return st.domainsWhere(func(d *Domain) bool { return d.Status() == s }, from)
 	}
-	return st.domainsWithPrefix(&st.tables().indexes[indexByStatus], string(s), from)
+	return st.indexedDomains(indexByStatus, string(s), from.tableKey())
 }
 
 func (st State) domainsWhere(matches func(*Domain) bool, from ID) iter.Seq[*Domain] {
@@ -78,16 +78,11 @@ func (st State) domainsWhere(matches func(*Domain) bool, from ID) iter.Seq[*Doma
 // names with a common suffix are adjacent. It starts at the given name and ID, or at the beginning
 // if name is empty.
 func (st State) DomainsSortedByName(name zone.Name, id ID) iter.Seq[*Domain] {
-	return func(yield func(*Domain) bool) {
-		t, from := st.tables(), ""
-		if name != "" {
-			from = nameIndexKey(name, id)
-		}
-		t.indexes[indexByName].Ascend(from, func(key string, _ struct{}) bool {
-			d, ok := t.findDomain(idAtEndOfKey(key))
-			return !ok || yield(d)
-		})
+	from := ""
+	if name != "" {
+		from = nameIndexKey(name, id)
 	}
+	return st.indexedDomains(indexByName, "", from)
 }
 
 // DomainsOfTenant iterates over a tenant's domains in order of ID, starting at from.
@@ -96,7 +91,7 @@ func (st State) DomainsOfTenant(tenant string, from ID) iter.Seq[*Domain] {
 	if !ok {
 		return func(func(*Domain) bool) {}
 	}
-	return st.domainsWithPrefix(&st.tables().indexes[indexByTenant], tenantIndexPrefix(t.Number), from)
+	return st.indexedDomains(indexByTenant, tenantIndexPrefix(t.Number), from.tableKey())
 }
 
 // domainIDsOfTenant returns the IDs of up to limit domains of a tenant.
@@ -105,29 +100,18 @@ func (t *tables) domainIDsOfTenant(tenant string, limit int) (list []ID) {
 	if !ok {
 		return nil
 	}
-	prefix := tenantIndexPrefix(account.Number)
-	t.indexes[indexByTenant].Ascend(prefix, func(key string, _ struct{}) bool {
-		if !strings.HasPrefix(key, prefix) || len(list) == limit {
-			return false
-		}
-		list = append(list, idFromTableKey(key[len(prefix):]))
-		return true
-	})
-	return list
+	return t.indexes[indexByTenant].withPrefix(tenantIndexPrefix(account.Number), limit)
 }
 
-// domainsWithPrefix iterates over the domains whose keys in index consist of prefix and the ID,
-// starting at from.
-func (st State) domainsWithPrefix(index *domainIndex, prefix string, from ID) iter.Seq[*Domain] {
+// indexedDomains iterates over the domains whose keys in an index begin with prefix, starting at
+// prefix+from.
+func (st State) indexedDomains(index int, prefix, from string) iter.Seq[*Domain] {
 	return func(yield func(*Domain) bool) {
-		t := st.tables()
-		index.Ascend(prefix+from.tableKey(), func(key string, _ struct{}) bool {
-			if !strings.HasPrefix(key, prefix) {
-				return false
+		for id := range st.tables().indexes[index].scan(prefix, from) {
+			if d, ok := st.Domain(id); ok && !yield(d) {
+				return
 			}
-			d, ok := t.findDomain(idFromTableKey(key[len(prefix):]))
-			return !ok || yield(d)
-		})
+		}
 	}
 }
 
@@ -176,64 +160,50 @@ var secondLevelLabels = [...]string{"", "co", "com", "net", "org", "ac", "edu", 
 //
 // It probes the name index for each top-level domain, so its cost does not depend on the number of
 // domains.
-func (st State) SearchDomains(text string, limit, maxScanned int, visible func(*Domain) bool) (found []*Domain, more bool) {
+func (st State) SearchDomains(
+	text string, limit, maxScanned int, visible func(*Domain) bool,
+) (found []*Domain, more bool) {
 	text = strings.Trim(strings.ToLower(text), ".")
 	if text == "" || len(text) > maxSearchTextLen {
 		return nil, false
 	}
 	seen := map[ID]bool{}
 	collect := func(prefix string) bool {
-		st.tables().indexes[indexByName].Ascend(prefix, func(key string, _ struct{}) bool {
-			if !strings.HasPrefix(key, prefix) {
-				return false
-			}
-			more = len(found) == limit || maxScanned == 0
-			if more {
+		for d := range st.indexedDomains(indexByName, prefix, "") {
+			if len(found) == limit || maxScanned == 0 {
 				return false
 			}
 			maxScanned--
-			if d, ok := st.Domain(idAtEndOfKey(key)); ok && !seen[d.ID] && visible(d) {
-				seen[d.ID], found = true, append(found, d)
+			if !seen[d.ID] && visible(d) {
+				seen[d.ID] = true
+				found = append(found, d)
 			}
-			return true
-		})
-		return !more
+		}
+		return true
 	}
 	if n, err := zone.ParseName(text); err == nil && !collect(n.SortKey()) {
 		// First collect the name itself and the names below it.
-		return found, more
+		return found, true
 	}
 	labels := strings.Split(text, ".")
 	slices.Reverse(labels)
 	partial := strings.Join(labels, "\x00") // the format of zone.Name.SortKey
-	for tld := range st.topLevelDomains() {
+	from := ""
+	for range maxSearchTLDs {
+		key := st.tables().indexes[indexByName].firstKey(from, "")
+		if key == "" {
+			break
+		}
+		tld := key[:strings.IndexByte(key, 0)+1]
+		from = afterSubtree(tld)
 		for _, second := range secondLevelLabels {
 			if second != "" {
 				second += "\x00"
 			}
 			if !collect(tld + second + partial) {
-				return found, more
+				return found, true
 			}
 		}
 	}
-	return found, more
-}
-
-// topLevelDomains iterates over the top-level domains of all customers' names, in the format of
-// [zone.Name.SortKey].
-func (st State) topLevelDomains() iter.Seq[string] {
-	return func(yield func(string) bool) {
-		from := ""
-		for range maxSearchTLDs {
-			tld := ""
-			st.tables().indexes[indexByName].Ascend(from, func(key string, _ struct{}) bool {
-				tld = key[:strings.IndexByte(key, 0)+1]
-				return false
-			})
-			if tld == "" || !yield(tld) {
-				return
-			}
-			from = tld[:len(tld)-1] + "\x01"
-		}
-	}
+	return found, false
 }

@@ -54,14 +54,14 @@ func addLabDomain(t testing.TB, w *writer, random *rand.ChaCha8, n int) {
 		c.Name = mustName(fmt.Sprintf("send.customer-%d.test", n))
 	}
 	c.Keys = []keys.Key{realisticKey(random)}
-	d, r := domainRules{w}.newDomain(c)
+	d, r := w.newDomain(c)
 	if r != nil {
 		t.Fatal(r)
 	}
 	for _, step := range []keys.Step{{Slot: 1, To: keys.Standby}, {Slot: 1, To: keys.Active}, {Slot: 2, To: keys.Standby}} {
 		d.Rings[0].Apply(step, realisticKey(random), startTime)
 	}
-	if r := (domainRules{w}).insertDomain(d, c); r != nil {
+	if r := w.insertDomain(d, c); r != nil {
 		t.Fatal(r)
 	}
 	w.healthChanges = nil

@@ -17,34 +17,20 @@ type AnswersDelta struct {
 // DomainCount returns the number of domains whose answers changed.
 func (d AnswersDelta) DomainCount() int { return len(d.domains) }
 
-func (d *AnswersDelta) addDomain(id ID) {
-	if d.domains == nil {
-		d.domains = make(map[ID]struct{})
-	}
-	d.domains[id] = struct{}{}
+func (d *AnswersDelta) addDomain(id ID) { put(&d.domains, id, struct{}{}) }
+
+func (d *AnswersDelta) addPool(number uint32, id string) { put(&d.poolIDByNumber, number, id) }
+
+func (d *AnswersDelta) addZone(number uint32, recordsChanged bool) {
+	put(&d.recordsChangedByZone, number, recordsChanged || d.recordsChangedByZone[number])
 }
 
-func (d *AnswersDelta) addPool(number uint32, id string) {
-	if d.poolIDByNumber == nil {
-		d.poolIDByNumber = make(map[uint32]string)
+// put stores a value in *m, which may be nil.
+func put[K comparable, V any](m *map[K]V, key K, value V) {
+	if *m == nil {
+		*m = make(map[K]V)
 	}
-	d.poolIDByNumber[number] = id
-}
-
-func (d *AnswersDelta) addZone(number uint32) {
-	if d.recordsChangedByZone == nil {
-		d.recordsChangedByZone = make(map[uint32]bool)
-	}
-	d.recordsChangedByZone[number] = true
-}
-
-func (d *AnswersDelta) addZoneSerialChange(number uint32) {
-	if d.recordsChangedByZone == nil {
-		d.recordsChangedByZone = make(map[uint32]bool)
-	}
-	if !d.recordsChangedByZone[number] {
-		d.recordsChangedByZone[number] = false // only the serial has changed so far
-	}
+	(*m)[key] = value
 }
 
 // Merge adds the changes in other to d. It may take over the memory of other, which must not be
@@ -61,11 +47,7 @@ func (d *AnswersDelta) Merge(other AnswersDelta) {
 		d.addPool(number, id)
 	}
 	for number, recordsChanged := range other.recordsChangedByZone {
-		if recordsChanged {
-			d.addZone(number)
-		} else {
-			d.addZoneSerialChange(number)
-		}
+		d.addZone(number, recordsChanged)
 	}
 }
 

@@ -1,7 +1,6 @@
 package state
 
 import (
-	"bytes"
 	"io"
 	"maps"
 	"slices"
@@ -37,7 +36,7 @@ func PrepareRestore(r io.Reader, from State, deadline int64, buildIndex bool) (*
 	live := from.tables()
 	w.keepLiveDataOnRestore(new(tables), live)
 	w.reconcileRestoredKeys(w.domainsDifferingFrom(live), live, rs.backupRotations)
-	rs.reconciledBackup = State{t: w.tables}
+	rs.reconciledBackup = w.state()
 	if buildIndex {
 		rs.dnsIndex = rs.reconciledBackup.BuildDNSIndex()
 	}
@@ -58,7 +57,7 @@ func (rs *PendingRestore) Finish(current State) (State, *zone.Index) {
 	w.reconcileRestoredKeys(changed, live, rs.backupRotations)
 	w.jumpSerialsPastServed(live, rs.deadline)
 	w.queueReschedule(rescheduleAllPools) // A domain's problems also depend on other domains.
-	next := State{t: w.tables}
+	next := w.state()
 	if rs.dnsIndex != nil {
 		e := rs.dnsIndex.Edit()
 		next.PublishChangesToIndex(e, rs.reconciledBackup, w.delta)
@@ -84,8 +83,8 @@ func (w *writer) keepLiveDataOnRestore(since, live *tables) {
 	if liveID != "" {
 		w.accounts.KeepLiveTokens(&live.accounts, backupID == liveID)
 	}
-	sameCluster := w.settings().ClusterID == live.settings().ClusterID
-	w.accounts.ReplaceOrDisableWebhooks(&live.accounts, sameCluster && w.settings().ClusterID != "", w.LastEventSeq(), w.time)
+	sameCluster := backupID == liveID
+	w.accounts.ReplaceOrDisableWebhooks(&live.accounts, sameCluster && liveID != "", w.LastEventSeq(), w.time)
 	w.epoch = live.epoch
 	w.position, w.earlierTerms = live.position, live.earlierTerms
 	w.origin, w.allMemberIDs = live.origin, live.allMemberIDs
@@ -93,7 +92,7 @@ func (w *writer) keepLiveDataOnRestore(since, live *tables) {
 		w.kekVersion = live.kekVersion // the previous KEK may be compromised
 	}
 	w.nodes.KeepLiveDataOnRestore(&live.nodes, sameCluster)
-	if sameCluster && w.settings().ClusterID != "" {
+	if sameCluster && liveID != "" {
 		w.platformConfig.KeepLiveSecondaries(w, &live.platformConfig, &live.nodes)
 	}
 }
@@ -103,7 +102,8 @@ func (w *writer) keepLiveDataOnRestore(since, live *tables) {
 func (w *writer) raiseDelegatedSerials(since, live *tables) {
 	poolAdvance := uint32(0) // the largest increase of any pool's serial, which is part of its zones' serials
 	for p := range live.platformConfig.Pools() {
-		if before, ok := since.platformConfig.Pool(p.ID); ok && before.Number == p.Number && int32(p.Serial-before.Serial) > 0 {
+		before, ok := since.platformConfig.Pool(p.ID)
+		if ok && before.Number == p.Number && int32(p.Serial-before.Serial) > 0 {
 			poolAdvance = max(poolAdvance, p.Serial-before.Serial)
 		}
 	}
@@ -124,7 +124,8 @@ func (w *writer) raiseDelegatedSerials(since, live *tables) {
 		for _, d := range w.domainsNamed(liveDomain.Name) {
 			// In serial number arithmetic (RFC 1982), ahead >= 0 means that the live zone is not
 			// older.
-			if ahead := int32(live.delegatedZoneSerial(liveDomain) - w.delegatedZoneSerial(d) - poolAdvance); d.Mode == zone.ModeDelegated && ahead >= 0 {
+			ahead := int32(live.delegatedZoneSerial(liveDomain) - w.delegatedZoneSerial(d) - poolAdvance)
+			if d.Mode == zone.ModeDelegated && ahead >= 0 {
 				raise[d.Pool] = max(raise[d.Pool], poolAdvance+uint32(ahead)+1)
 			}
 		}
@@ -156,13 +157,11 @@ func (w *writer) copyNewTombstones(since, live *tables) {
 // boundNameHashes returns the hashes of all bound names, in the form that tombstones use.
 func (t *tables) boundNameHashes() map[[16]byte]bool {
 	bound := make(map[[16]byte]bool)
-	t.indexes[indexByBoundTarget].Scan(func(key string, _ struct{}) bool {
-		d, _ := t.findDomain(idAtEndOfKey(key))
+	for d := range t.state().indexedDomains(indexByBoundTarget, "", "") {
 		for _, n := range d.adminBoundTargets() {
 			bound[truncatedSHA256(string(n))] = true
 		}
-		return true
-	})
+	}
 	return bound
 }
 
@@ -191,7 +190,7 @@ func (t *tables) domainsChangedSince(since, live *tables) []ID {
 	live.domains.ScanChanged(&since.domains, visit)
 	since.domains.ScanChanged(&live.domains, visit)
 	// Sort the IDs, so that every node writes in the same order.
-	return slices.SortedFunc(maps.Keys(found), func(a, b ID) int { return bytes.Compare(a[:], b[:]) })
+	return slices.SortedFunc(maps.Keys(found), compareIDs)
 }
 
 // keepLiveKeyData gives the backup in w the key clock and the rotations of live. It clears the
@@ -200,7 +199,7 @@ func (w *writer) keepLiveKeyData(live *tables) {
 	if live.time > 0 {
 		backupTime := w.time
 		w.time, w.timeJumps = live.time, live.timeJumps
-		clusterRules{w}.advanceTime(AdvanceTime{To: backupTime})
+		w.advanceTime(AdvanceTime{To: backupTime})
 	}
 	w.watermarks = Watermarks{LastPublished: w.keyTime(), LastRetired: w.keyTime()}
 	w.leaksCachedUntil = max(w.leaksCachedUntil, live.leaksCachedUntil)
@@ -255,7 +254,7 @@ func (t *tables) sharesLeakedKey(d *Domain, emergencies []*Rotation) bool {
 		if !s.Key.Imported {
 			continue
 		}
-		for _, holder := range (State{t: t}).DomainsWithKey(s.Key.Payload) {
+		for _, holder := range t.state().DomainsWithKey(s.Key.Payload) {
 			shared := *holder.slotWithKey(s.Key.Payload)
 			shared.FirstSigned = 1 // It may have signed since the backup.
 			covers := func(r *Rotation) bool { return r.selects(holder) && t.hasLeaked(r, holder, &shared) }

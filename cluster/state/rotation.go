@@ -3,7 +3,6 @@ package state
 import (
 	"iter"
 	"slices"
-	"strings"
 
 	"authd/api"
 	"authd/cluster/state/apply"
@@ -192,12 +191,10 @@ func (st State) DomainsAwaiting(r *Rotation, from ID) iter.Seq[*Domain] {
 
 // domainsWithRequest iterates over the domains that have an open request from r.
 func (t *tables) domainsWithRequest(r *Rotation, from ID) iter.Seq[ID] {
-	return func(yield func(ID) bool) {
-		prefix := r.ID.tableKey()
-		t.indexes[indexByRotation].Ascend(prefix+from.tableKey(), func(key string, _ struct{}) bool {
-			return r.FinishedAt == 0 && strings.HasPrefix(key, prefix) && yield(idAtEndOfKey(key))
-		})
+	if r.FinishedAt != 0 {
+		return func(func(ID) bool) {}
 	}
+	return t.indexes[indexByRotation].scan(r.ID.tableKey(), from.tableKey())
 }
 
 // RotationProgress counts the domains of r. Its cost is proportional to the number that wait.
@@ -296,7 +293,7 @@ type RequestRotation struct {
 
 func (RequestRotation) Code() apply.Code { return 50 }
 
-func (w keyRules) requestRotation(c RequestRotation) Result {
+func (w *writer) requestRotation(c RequestRotation) Result {
 	old, r := w.requireDomain(c.Domain)
 	if r != nil {
 		return rejected(r)
@@ -331,7 +328,7 @@ type StartRotation struct {
 
 func (StartRotation) Code() apply.Code { return 52 }
 
-func (w keyRules) startRotation(c StartRotation) Result {
+func (w *writer) startRotation(c StartRotation) Result {
 	if w.rotation(c.ID) != nil {
 		return Result{ID: c.ID}
 	}
@@ -364,7 +361,7 @@ func (w keyRules) startRotation(c StartRotation) Result {
 	return Result{ID: c.ID, Changed: true}
 }
 
-func (w keyRules) checkStartRotation(c StartRotation) *apply.Rejection {
+func (w *writer) checkStartRotation(c StartRotation) *apply.Rejection {
 	if r := w.checkRotationScope(&c.Scope); r != nil {
 		return r
 	}
@@ -392,7 +389,7 @@ func (w keyRules) checkStartRotation(c StartRotation) *apply.Rejection {
 	return nil
 }
 
-func (w keyRules) checkRotationScope(s *RotationScope) *apply.Rejection {
+func (w *writer) checkRotationScope(s *RotationScope) *apply.Rejection {
 	numSet := 0
 	for _, isSet := range []bool{s.Tenant != "", s.Pool != "", len(s.Domains) > 0, s.All} {
 		if isSet {
@@ -425,7 +422,7 @@ func (w keyRules) checkRotationScope(s *RotationScope) *apply.Rejection {
 }
 
 // makeRoomForRotation forgets a rotation if too many are stored, or rejects a new one.
-func (w keyRules) makeRoomForRotation(isEmergency bool) *apply.Rejection {
+func (w *writer) makeRoomForRotation(isEmergency bool) *apply.Rejection {
 	planned := 0
 	for _, r := range w.rotations {
 		if r.FinishedAt == 0 && !r.IsEmergency() {
@@ -462,7 +459,7 @@ type CancelRotation struct {
 
 func (CancelRotation) Code() apply.Code { return 54 }
 
-func (w keyRules) cancelRotation(c CancelRotation) Result {
+func (w *writer) cancelRotation(c CancelRotation) Result {
 	switch r := w.rotation(c.ID); {
 	case r == nil:
 		return rejected(apply.NotFound("id", "no rotation %s: only the last %d are retained", c.ID, maxStoredRotations))
@@ -495,8 +492,8 @@ func (st State) RotationsNeedAdvance() bool {
 	return slices.ContainsFunc(t.rotations, func(r *Rotation) bool { return r.Marking || t.canFinish(r) })
 }
 
-func (w keyRules) advanceRotations(AdvanceRotations) Result {
-	result := Result{Changed: State{t: w.tables}.RotationsNeedAdvance()}
+func (w *writer) advanceRotations(AdvanceRotations) Result {
+	result := Result{Changed: w.state().RotationsNeedAdvance()}
 	i := slices.IndexFunc(w.rotations, func(r *Rotation) bool { return r.Marking && r.IsEmergency() })
 	if i < 0 {
 		i = slices.IndexFunc(w.rotations, func(r *Rotation) bool { return r.Marking })
@@ -510,7 +507,7 @@ func (w keyRules) advanceRotations(AdvanceRotations) Result {
 
 // visitBatch moves the cursor of r. It takes no key step, because the leader must limit switches to
 // a rate that signers can follow.
-func (w keyRules) visitBatch(r *Rotation) {
+func (w *writer) visitBatch(r *Rotation) {
 	next := w.editRotation(r.ID)
 	next.Marking = false
 	var batch []*Domain
@@ -567,7 +564,7 @@ func (t *tables) canFinish(r *Rotation) bool {
 	return len(t.indexes[indexByRotation].withPrefix(r.ID.tableKey(), 1)) == 0
 }
 
-func (w keyRules) finishRotations() {
+func (w *writer) finishRotations() {
 	for _, r := range w.rotations {
 		if w.canFinish(r) {
 			r = w.editRotation(r.ID)

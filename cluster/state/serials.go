@@ -32,17 +32,19 @@ type versionsBeforeEntry struct {
 // setIfAbsent stores old under key unless m already has that key. It does nothing if m is nil,
 // which is the case outside a log entry.
 func setIfAbsent[K comparable, V any](m map[K]V, key K, old V) {
-	if m == nil {
-		return
-	}
-	if _, ok := m[key]; !ok {
+	if _, ok := m[key]; !ok && m != nil {
 		m[key] = old
 	}
 }
 
 func (w *writer) beginEntry() {
 	if w.beforeEntry.answers == nil {
-		w.beforeEntry = versionsBeforeEntry{0, make(map[ID]zone.Answers), make(map[uint32]*zone.Platform), make(map[uint32]*platform.Pool), make(map[uint32]uint32)}
+		w.beforeEntry = versionsBeforeEntry{
+			answers:         map[ID]zone.Answers{},
+			zones:           map[uint32]*zone.Platform{},
+			pools:           map[uint32]*platform.Pool{},
+			minSerialByZone: map[uint32]uint32{},
+		}
 	}
 	clear(w.beforeEntry.answers)
 	clear(w.beforeEntry.zones)
@@ -99,7 +101,7 @@ func (w *writer) raiseChangedZoneSerials() {
 
 func (w *writer) setSerials(next func(*platform.Zone) uint32) {
 	for _, number := range w.platformConfig.SetSerials(next) {
-		w.delta.addZoneSerialChange(number)
+		w.delta.addZone(number, false)
 	}
 }
 
@@ -130,14 +132,15 @@ func (w *writer) jumpSerialsPastServed(live *tables, at int64) {
 	if serial == 0 && liveSerial == 0 {
 		return // no secondary transfers delegated zones
 	}
-	w.platformConfig.SetCatalogSerial(laterSerial(laterSerial(serial, liveSerial), uint32(at)) + serialJumpAfterRestore)
+	served := laterSerial(laterSerial(serial, liveSerial), uint32(at))
+	w.platformConfig.SetCatalogSerial(served + serialJumpAfterRestore)
 	for _, p := range slices.Collect(w.platformConfig.Pools()) {
 		w.platformConfig.RaisePoolSerial(w, p.ID, serialJumpAfterRestore)
 	}
 }
 
 // raiseSerial raises the serial of a platform zone or the catalog above c.ReportedSerial.
-func (w clusterRules) raiseSerial(c RaiseSerial) Result {
+func (w *writer) raiseSerial(c RaiseSerial) Result {
 	if catalog := w.platformConfig.CatalogSerial(); c.Apex == zone.CatalogName && catalog != 0 {
 		if int32(c.ReportedSerial-catalog) < 0 {
 			return resultUnchanged

@@ -90,7 +90,7 @@ func (t *tables) storeNonPlatformSettings(s Settings) {
 }
 
 // setSettings validates and stores the cluster's settings.
-func (w clusterRules) setSettings(c SetSettings) Result {
+func (w *writer) setSettings(c SetSettings) Result {
 	old := w.settings()
 	s := c.Settings
 	if r := apply.CheckDisplayText("cluster_id", s.ClusterID); r != nil {

@@ -12,7 +12,7 @@ const (
 )
 
 // addSetupLink validates the expiry of a new setup link and emits an event. It stores nothing else.
-func (w domainRules) addSetupLink(c AddSetupLink) Result {
+func (w *writer) addSetupLink(c AddSetupLink) Result {
 	d, r := w.requireDomain(c.Domain)
 	if r != nil {
 		return rejected(r)
@@ -23,7 +23,7 @@ func (w domainRules) addSetupLink(c AddSetupLink) Result {
 	}
 	switch {
 	case d.State == DomainDeleting:
-		result.Rejection = domainConflict([]ID{d.ID}, "domain",
+		result.Rejection = domainConflict(d.ID, "domain",
 			"%s is scheduled for deletion, so it cannot get a setup link: restore it first", apply.QuoteName(d.Name))
 	case c.ExpiresAt <= w.time || c.ExpiresAt > w.time+MaxSetupLinkTTL+setupLinkMaxClockSkew:
 		result.Rejection = apply.Invalid("expires_at",

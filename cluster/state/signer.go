@@ -26,15 +26,15 @@ type DomainFilter struct {
 	AnyPool   bool // every pool matches, and Pools is empty
 }
 
-// AllDomainsFilter returns the Sender that allows every domain.
+// AllDomainsFilter returns the filter that allows every domain.
 func AllDomainsFilter() DomainFilter { return DomainFilter{AnyTenant: true, AnyPool: true} }
 
-// TenantDomainFilter returns the Sender that allows the domains of one tenant, in any pool.
+// TenantDomainFilter returns the filter that allows the domains of one tenant, in any pool.
 func TenantDomainFilter(tenant string) DomainFilter {
 	return DomainFilter{Tenant: tenant, AnyPool: true}
 }
 
-// TokenDomainFilter returns the domains for which t acts. Its scope decides what it may do with
+// TokenDomainFilter returns the domains for which t acts. Its role decides what it may do with
 // them.
 func TokenDomainFilter(t *accounts.AccessToken) DomainFilter {
 	return DomainFilter{Tenant: t.Tenant, AnyTenant: t.Tenant == "", Pools: t.Pools, AnyPool: len(t.Pools) == 0}
@@ -77,9 +77,7 @@ func (st State) CanUseKey(t *accounts.AccessToken, d *Domain, k keys.Key) bool {
 	switch {
 	case t.Role == accounts.RoleAdmin, isSigner && s.AnyTenant && s.AnyPool:
 		return true
-	case k.Imported:
-		return false
-	case !isSigner:
+	case k.Imported, !isSigner:
 		return false
 	case s.Allows(d):
 		return true
@@ -191,21 +189,25 @@ func (st State) SigningDomainFor(from zone.Name, s DomainFilter) (best *Domain, 
 // mail server.
 func (st State) IsBlockedBySuspension(n zone.Name, s DomainFilter) bool {
 	t := st.tables()
-	return slices.ContainsFunc(t.indexes[indexByName].lookup(n), func(id ID) bool { return t.isBlockingSuspendedDomain(id, s) })
+	return t.anySuspended(t.indexes[indexByName].lookup(n), s)
 }
 
-// isBlockingSuspendedDomain reports whether the domain id is verified, and belongs to a
-// suspended tenant that s allows.
-func (t *tables) isBlockingSuspendedDomain(id ID, s DomainFilter) bool {
-	d, ok := t.domainBasicFields(id)
-	return ok && s.AllowsTenant(d.Tenant) && d.State == DomainVerified && t.isDomainTenantSuspended(&d)
+// anySuspended reports whether one of the domains is verified, and belongs to a suspended tenant
+// that s allows.
+func (t *tables) anySuspended(ids []ID, s DomainFilter) bool {
+	return slices.ContainsFunc(ids, func(id ID) bool {
+		d, ok := t.domainBasicFields(id)
+		return ok && s.AllowsTenant(d.Tenant) && d.State == DomainVerified && t.isDomainTenantSuspended(&d)
+	})
 }
 
 // HasPendingSigningDomain reports whether a pending or lost domain in s, at or below n, will sign
 // for n once the customer has added its records.
 func (st State) HasPendingSigningDomain(n zone.Name, s DomainFilter) bool {
 	t := st.tables()
-	if sample := t.indexes[indexByName].inSubtree(n, publicSuffixSampleSize); len(sample) == publicSuffixSampleSize && t.hasRegisteredDomainBelow(sample[0], n) && t.hasRegisteredDomainBelow(sample[publicSuffixSampleSize-1], n) {
+	sample := t.indexes[indexByName].inSubtree(n, publicSuffixSampleSize)
+	isFull := len(sample) == publicSuffixSampleSize
+	if isFull && t.hasRegisteredDomainBelow(sample[0], n) && t.hasRegisteredDomainBelow(sample[len(sample)-1], n) {
 		return false // n is a public suffix such as com, for which no domain signs
 	}
 	candidates := t.indexes[indexByName].inSubtree(n, maxSubdomainsScannedPerMessage)
@@ -215,7 +217,8 @@ func (st State) HasPendingSigningDomain(n zone.Name, s DomainFilter) bool {
 	}
 	awaited := slices.ContainsFunc(candidates, func(id ID) bool {
 		d, ok := t.domainBasicFields(id)
-		if !ok || !d.Name.In(n) || !s.Allows(&d) || d.State != DomainPending && d.State != DomainLost || t.isDomainTenantSuspended(&d) {
+		awaitsProof := ok && (d.State == DomainPending || d.State == DomainLost)
+		if !awaitsProof || !d.Name.In(n) || !s.Allows(&d) || t.isDomainTenantSuspended(&d) {
 			return false
 		}
 		if d.Name == n {
@@ -264,8 +267,7 @@ func (st State) BestSigningDomain(from zone.Name, s DomainFilter) (best *Domain)
 				continue
 			}
 			compared++
-			r, _ := t.domains.Get(id.tableKey())
-			if d := t.decodeDomain(r); best == nil || d.isBetterSigner(best, from) {
+			if d, _ := t.findDomain(id); best == nil || d.isBetterSigner(best, from) {
 				best = d
 			}
 		}
@@ -276,7 +278,7 @@ func (st State) BestSigningDomain(from zone.Name, s DomainFilter) (best *Domain)
 	// A suspended tenant may have sent the message through its domain below the name. In that case,
 	// only domains at or above the name may sign.
 	below := t.indexes[indexBySigningScope].lookupN(from, maxSubdomainsScannedPerMessage)
-	if !slices.ContainsFunc(below, func(id ID) bool { return t.isBlockingSuspendedDomain(id, s) }) {
+	if !t.anySuspended(below, s) {
 		consider(below)
 	}
 	return best
@@ -300,15 +302,14 @@ func (st State) SigningScopeOverlapsOtherTenant(d *Domain) bool {
 	if anyOtherTenant(t.indexes[indexBySigningScope].lookupN(top, maxSigningCandidates)) {
 		return true
 	}
-	from := top.SortKey() + subtreeSep
-	prefix := top.SortKey()
-	for range maxSigningCandidates {
-		below := t.indexes[indexByOwnedZone].firstFrom(from, prefix)
-		if len(below) == 0 || anyOtherTenant(below) {
-			return len(below) > 0
+	examined := 0
+	for below := range t.topZonesBelow(top) {
+		if below.Tenant != d.Tenant && st.CanSign(below) {
+			return true
 		}
-		other, _ := t.findDomain(below[0])
-		from = indexKeyAfterSubtree(other.Name)
+		if examined++; examined == maxSigningCandidates {
+			break
+		}
 	}
 	return false
 }
@@ -316,20 +317,13 @@ func (st State) SigningScopeOverlapsOtherTenant(d *Domain) bool {
 // isBetterSigner reports whether d is preferred over other for signing a message with the From:
 // domain from.
 func (d *Domain) isBetterSigner(other *Domain, from zone.Name) bool {
-	order := compareBools(other.canSendFrom(from), d.canSendFrom(from))
-	if order == 0 {
-		order = compareBools(other.SignaturesVerifiable(), d.SignaturesVerifiable())
-	}
-	if order == 0 {
-		order = cmp.Compare(labelCountDifference(d.Name, from), labelCountDifference(other.Name, from))
-	}
-	if order == 0 {
-		order = cmp.Compare(d.VerifiedAt, other.VerifiedAt)
-	}
-	if order == 0 {
-		order = cmp.Compare(d.ID.tableKey(), other.ID.tableKey())
-	}
-	return order < 0
+	return cmp.Or(
+		compareBools(other.canSendFrom(from), d.canSendFrom(from)),
+		compareBools(other.SignaturesVerifiable(), d.SignaturesVerifiable()),
+		cmp.Compare(labelCountDifference(d.Name, from), labelCountDifference(other.Name, from)),
+		cmp.Compare(d.VerifiedAt, other.VerifiedAt),
+		compareIDs(d.ID, other.ID),
+	) < 0
 }
 
 func compareBools(a, b bool) int {

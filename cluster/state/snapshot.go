@@ -151,7 +151,8 @@ func (sw *snapshotWriter) writeTables(t *tables) {
 		sw.writeObject(p)
 	}
 	sw.beginSection(sectionNameServers)
-	for _, s := range slices.SortedFunc(t.platformConfig.NameServers(), func(a, b *platform.NameServer) int { return strings.Compare(a.Label, b.Label) }) {
+	byLabel := func(a, b *platform.NameServer) int { return strings.Compare(a.Label, b.Label) }
+	for _, s := range slices.SortedFunc(t.platformConfig.NameServers(), byLabel) {
 		sw.writeObject(s)
 	}
 	sw.beginSection(sectionPools)
@@ -187,8 +188,10 @@ func (t *tables) coreSnapshot() snapshotCore {
 		Index: t.raftIndex, Time: t.time, TimeJumps: t.timeJumps, Epoch: t.epoch, StorageVersion: t.storedVersion,
 		Position: t.position, EarlierTerms: t.earlierTerms, Origin: t.origin, AllMemberIDs: t.allMemberIDs,
 		Settings: t.nonPlatformSettings, KEKVersion: t.kekVersion, Audit: t.audit.ChainEnds(),
-		Accounts: t.accounts.SnapshotHeader(), Nodes: t.nodes.SnapshotHeader(), PlatformConfig: t.platformConfig.SnapshotHeader(),
-		Watermarks: t.watermarks, RescheduleScans: t.rescheduleScans,
+		Accounts:       t.accounts.SnapshotHeader(),
+		Nodes:          t.nodes.SnapshotHeader(),
+		PlatformConfig: t.platformConfig.SnapshotHeader(),
+		Watermarks:     t.watermarks, RescheduleScans: t.rescheduleScans,
 		LeaksCachedUntil: t.leaksCachedUntil,
 	}
 }

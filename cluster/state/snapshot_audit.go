@@ -26,7 +26,10 @@ func (sw *snapshotWriter) writeAuditAndResults(t *tables) {
 	sw.beginSection(sectionIdempotentResults)
 	t.idempotentResults.keyBySeq.Scan(func(_ uint64, key string) bool {
 		v, _ := t.idempotentResults.byKey.Get(key)
-		return sw.writeObject(snapshotIdempotentResult{[16]byte(idFromTableKey(key)), v.requestHash, v.objectID, v.raftIndex, v.appliedAt, v.changed})
+		hash := [16]byte([]byte(key))
+		return sw.writeObject(snapshotIdempotentResult{
+			hash, v.requestHash, v.objectID, v.raftIndex, v.appliedAt, v.changed,
+		})
 	})
 }
 
@@ -83,6 +86,12 @@ func (w *writer) loadRotation(r Rotation) bool {
 func (w *writer) loadIdempotentResult(v snapshotIdempotentResult) bool {
 	key := string(v.IdempotencyKeyHash[:])
 	_, duplicate := w.idempotentResults.byKey.Get(key)
-	w.idempotentResults.add(key, cachedResult{requestHash: v.RequestHash, objectID: v.ID, raftIndex: v.Index, appliedAt: v.At, changed: v.Changed})
+	w.idempotentResults.add(key, cachedResult{
+		requestHash: v.RequestHash,
+		objectID:    v.ID,
+		raftIndex:   v.Index,
+		appliedAt:   v.At,
+		changed:     v.Changed,
+	})
 	return !duplicate && v.At >= 0 && w.idempotentResults.keyBySeq.Len() <= maxCachedResults
 }

@@ -30,11 +30,12 @@ type indexBuilder struct {
 	keyCountByKEK map[uint16]int
 	checksum      apply.Checksum // of the stored domains
 
-	domainCountByNameServer, domainCountByPool, cnameDomainCountByPool map[string]int
-	domainCountByPlatformZone                                          map[uint32]int
-	domainCountByTenant                                                map[string]int // for Tenant.DomainCount
-	unprovenCountByTenant                                              map[string]int // for Tenant.UnprovenDomainCount
-	domainCounts                                                       domainCounts
+	// These count domains.
+	byNameServer, byPool, cnameByPool map[string]int
+	byPlatformZone                    map[uint32]int
+	byTenant                          map[string]int // for Tenant.DomainCount
+	unprovenByTenant                  map[string]int // for Tenant.UnprovenDomainCount
+	domainCounts                      domainCounts
 }
 
 type domainKeyData struct {
@@ -61,7 +62,12 @@ func (r *snapshotReader) readDomains(w *writer, f snapshotFrame) (*indexBuilder,
 	decoders := make([]domainDecoder, workers)
 	for i := range decoders {
 		d := &decoders[i]
-		*d = domainDecoder{tables: w.tables, shareMemoryWith: r.shareMemoryWith, rerender: r.rerender, indexBuilder: newIndexBuilder()}
+		*d = domainDecoder{
+			tables:          w.tables,
+			shareMemoryWith: r.shareMemoryWith,
+			rerender:        r.rerender,
+			indexBuilder:    newIndexBuilder(),
+		}
 		wg.Go(func() {
 			for j := range jobs {
 				j.out <- d.decodeFrame(j.frame)
@@ -87,7 +93,8 @@ func (r *snapshotReader) readDomains(w *writer, f snapshotFrame) (*indexBuilder,
 				break
 			}
 			key := stored.encodedFields[:len(ID{})]
-			if id := idFromTableKey(key); key <= last || strings.HasPrefix(last, key[:idPrefixSize]) || w.idTombstones.Has(id) {
+			id := idFromTableKey(key)
+			if key <= last || strings.HasPrefix(last, key[:idPrefixSize]) || w.idTombstones.Has(id) {
 				err = fmt.Errorf("domain %s: %w", id, apply.ErrCorrupt)
 			}
 			last = key
@@ -114,7 +121,9 @@ func (r *snapshotReader) readDomains(w *writer, f snapshotFrame) (*indexBuilder,
 
 // dispatchFrames sends each frame of domains to the decoders through jobs, and to order, so that
 // the results are collected in sequence. It returns the first frame of the next section.
-func (r *snapshotReader) dispatchFrames(f snapshotFrame, order, jobs chan<- frameDecodeJob) (next snapshotFrame, err error) {
+func (r *snapshotReader) dispatchFrames(
+	f snapshotFrame, order, jobs chan<- frameDecodeJob,
+) (next snapshotFrame, err error) {
 	for f.section == sectionDomains {
 		j := frameDecodeJob{f, make(chan decodedDomainFrame, 1)}
 		order <- j
@@ -257,19 +266,19 @@ func (b *indexBuilder) add(t *tables, d *Domain) {
 	t.appendIndexKeys(&b.scratch, d)
 	b.scratch.forEach(nil, b.addIndexKey)
 	b.domainCounts.add(d, 1)
-	b.domainCountByPool[d.Pool]++
-	b.domainCountByTenant[d.Tenant]++
+	b.byPool[d.Pool]++
+	b.byTenant[d.Tenant]++
 	if d.isUnproven() {
-		b.unprovenCountByTenant[d.Tenant]++
+		b.unprovenByTenant[d.Tenant]++
 	}
 	if d.Mode == zone.ModeCNAME {
-		b.cnameDomainCountByPool[d.Pool]++
+		b.cnameByPool[d.Pool]++
 	}
 	for _, server := range d.Servers {
-		b.domainCountByNameServer[server.Server]++
+		b.byNameServer[server.Server]++
 	}
 	for _, number := range d.platformZoneNumbers() {
-		b.domainCountByPlatformZone[number]++
+		b.byPlatformZone[number]++
 	}
 }
 
@@ -290,9 +299,12 @@ func (b *indexBuilder) addIndexKey(index int, key []byte) {
 
 func newIndexBuilder() indexBuilder {
 	return indexBuilder{
-		keyCountByKEK: make(map[uint16]int), domainCountByPlatformZone: make(map[uint32]int),
-		domainCountByNameServer: make(map[string]int), domainCountByPool: make(map[string]int), cnameDomainCountByPool: make(map[string]int), domainCountByTenant: make(map[string]int),
-		unprovenCountByTenant: make(map[string]int),
+		keyCountByKEK: make(map[uint16]int), byPlatformZone: make(map[uint32]int),
+		byNameServer:     make(map[string]int),
+		byPool:           make(map[string]int),
+		cnameByPool:      make(map[string]int),
+		byTenant:         make(map[string]int),
+		unprovenByTenant: make(map[string]int),
 	}
 }
 
@@ -304,15 +316,15 @@ func (b *indexBuilder) merge(other *indexBuilder) {
 	clear(other.keysByIndex[:])
 	b.keyData = append(b.keyData, other.keyData...)
 	b.domainCounts.merge(&other.domainCounts)
-	b.numKeys = b.numKeys + other.numKeys
-	b.checksum = b.checksum + other.checksum
+	b.numKeys += other.numKeys
+	b.checksum += other.checksum
 	addCounts(b.keyCountByKEK, other.keyCountByKEK)
-	addCounts(b.domainCountByNameServer, other.domainCountByNameServer)
-	addCounts(b.domainCountByPool, other.domainCountByPool)
-	addCounts(b.cnameDomainCountByPool, other.cnameDomainCountByPool)
-	addCounts(b.domainCountByPlatformZone, other.domainCountByPlatformZone)
-	addCounts(b.domainCountByTenant, other.domainCountByTenant)
-	addCounts(b.unprovenCountByTenant, other.unprovenCountByTenant)
+	addCounts(b.byNameServer, other.byNameServer)
+	addCounts(b.byPool, other.byPool)
+	addCounts(b.cnameByPool, other.cnameByPool)
+	addCounts(b.byPlatformZone, other.byPlatformZone)
+	addCounts(b.byTenant, other.byTenant)
+	addCounts(b.unprovenByTenant, other.unprovenByTenant)
 }
 
 func addCounts[K comparable](to, from map[K]int) {
@@ -352,25 +364,27 @@ func (w *writer) storeDomainCounts(b *indexBuilder) {
 	for version, n := range b.keyCountByKEK {
 		w.adjustSealedCounts([]uint16{version}, n)
 	}
-	for id, n := range b.domainCountByPool {
-		w.platformConfig.AdjustPoolDomainCounts(id, n, b.cnameDomainCountByPool[id])
+	for id, n := range b.byPool {
+		w.platformConfig.AdjustPoolDomainCounts(id, n, b.cnameByPool[id])
 	}
-	for id, n := range b.domainCountByTenant {
+	for id, n := range b.byTenant {
 		w.accounts.AdjustDomainCount(id, n)
-		w.accounts.AdjustUnprovenDomainCount(id, b.unprovenCountByTenant[id])
+		w.accounts.AdjustUnprovenDomainCount(id, b.unprovenByTenant[id])
 	}
-	for label, n := range b.domainCountByNameServer {
+	for label, n := range b.byNameServer {
 		w.platformConfig.AdjustNameServerDomainCount(label, n)
 	}
-	for number, n := range b.domainCountByPlatformZone {
+	for number, n := range b.byPlatformZone {
 		w.platformConfig.AdjustZoneDomainCount(number, n)
 	}
 }
 
 // isValid reports whether the fields of a decoded domain satisfy the state's invariants.
 func (d *Domain) isValid() bool {
-	ok := apply.IsCanonicalName(d.Name) && (d.RegisteredDomain == "" || apply.IsCanonicalName(d.RegisteredDomain)) && (d.PurchasedDomain == "" || apply.IsCanonicalName(d.PurchasedDomain)) &&
-		(d.Mode == zone.ModeDelegated || d.Mode == zone.ModeCNAME) && d.State >= DomainPending && d.State <= DomainLost
+	isOptionalName := func(n zone.Name) bool { return n == "" || apply.IsCanonicalName(n) }
+	ok := apply.IsCanonicalName(d.Name) && isOptionalName(d.RegisteredDomain) && isOptionalName(d.PurchasedDomain)
+	ok = ok && (d.Mode == zone.ModeDelegated || d.Mode == zone.ModeCNAME)
+	ok = ok && d.State >= DomainPending && d.State <= DomainLost
 	ok = ok && d.validRings() && d.validHealth()
 	ok = ok && d.validDMARCTotals() && apply.ValidOwnerNames(d.Records)
 	for _, t := range d.Targets.Keys {

@@ -3,6 +3,7 @@ package state
 import (
 	"encoding/binary"
 	"fmt"
+	"strings"
 
 	"authd/cluster/state/apply"
 	"authd/cluster/state/cow"
@@ -15,7 +16,7 @@ const shardNumberSize = 4
 func (sw *snapshotWriter) writeKeyIndex(x *publicKeyIndex) {
 	sw.beginSection(sectionKeyIndex)
 	x.shards.Scan(func(number uint32, shard string) bool {
-		return shard == "" || sw.writeItem(append(binary.BigEndian.AppendUint32(make([]byte, 0, shardNumberSize+len(shard)), number), shard...))
+		return shard == "" || sw.writeItem(append(binary.BigEndian.AppendUint32(nil, number), shard...))
 	})
 	sw.beginSection(sectionSharedKeys)
 	x.sharedKeyEntries.Scan(func(key string, _ struct{}) bool { return sw.writeItem([]byte(key)) })
@@ -34,7 +35,8 @@ func (r *snapshotReader) readKeyShard(w *writer, item string) error {
 	}
 	last := ""
 	for rest := shard; rest != ""; rest = rest[keyIndexEntrySize:] {
-		if rest[:keyHashSuffixSize] <= last || uint32(rest[0])>>(8-hashSuffixShardOverlapBits) != number%(1<<hashSuffixShardOverlapBits) {
+		isInShard := uint32(rest[0])>>(8-hashSuffixShardOverlapBits) == number%(1<<hashSuffixShardOverlapBits)
+		if rest[:keyHashSuffixSize] <= last || !isInShard {
 			return apply.ErrCorrupt
 		}
 		last = rest[:keyHashSuffixSize]
@@ -44,7 +46,7 @@ func (r *snapshotReader) readKeyShard(w *writer, item string) error {
 		return nil
 	}
 	duplicate := w.publicKeys.shards.Get(number) != ""
-	w.publicKeys.shards.Set(number, string([]byte(shard))) // copy, so that the frame can be freed
+	w.publicKeys.shards.Set(number, strings.Clone(shard)) // copy, so that the frame can be freed
 	return corruptIf(duplicate)
 }
 
@@ -62,7 +64,7 @@ func (r *snapshotReader) readSharedKeyEntry(w *writer, item string) error {
 	if !found || shard[offset+keyHashSuffixSize:][:idPrefixSize] >= item[keyHashSize:] {
 		return apply.ErrCorrupt // the shard must hold the lowest ID that has the key
 	}
-	_, duplicate := w.publicKeys.sharedKeyEntries.Set(string([]byte(item)), struct{}{})
+	_, duplicate := w.publicKeys.sharedKeyEntries.Set(strings.Clone(item), struct{}{})
 	return corruptIf(duplicate)
 }
 

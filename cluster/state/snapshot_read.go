@@ -51,7 +51,7 @@ func readState(sr *snapshotReader, r io.Reader) (State, error) {
 	if err != nil {
 		return State{}, fmt.Errorf("read snapshot: %w", err)
 	}
-	return State{t: t}, nil
+	return t.state(), nil
 }
 
 func (r *snapshotReader) readTables() (*tables, error) {
@@ -63,7 +63,7 @@ func (r *snapshotReader) readTables() (*tables, error) {
 	if err != nil {
 		return nil, err
 	}
-	if (State{t: w.tables}).StorageVersion() != r.version {
+	if w.state().StorageVersion() != r.version {
 		return nil, fmt.Errorf("storage version in the header does not match the data: %w", apply.ErrCorrupt)
 	}
 	indexes, next, err := r.readDomains(w, next)
@@ -142,7 +142,8 @@ func (r *snapshotReader) nextFrame() (snapshotFrame, error) {
 	r.headerCRC = crc32.Update(r.headerCRC, castagnoli, h[:])
 	size := binary.BigEndian.Uint32(h[1:])
 	if size > maxSnapshotFrameSize+binary.MaxVarintLen64 {
-		return snapshotFrame{}, fmt.Errorf("frame %d: %d bytes, want at most %d", r.numFrames, size, maxSnapshotFrameSize)
+		return snapshotFrame{}, fmt.Errorf("frame %d: %d bytes, want at most %d",
+			r.numFrames, size, maxSnapshotFrameSize)
 	}
 	body, err := r.readBody(int(size))
 	if err != nil {
@@ -154,7 +155,8 @@ func (r *snapshotReader) nextFrame() (snapshotFrame, error) {
 	}
 	f := snapshotFrame{h[0], body}
 	if f.section < r.lastSection {
-		return snapshotFrame{}, fmt.Errorf("frame %d: section %d follows section %d", r.numFrames, f.section, r.lastSection)
+		return snapshotFrame{}, fmt.Errorf("frame %d: section %d follows section %d",
+			r.numFrames, f.section, r.lastSection)
 	}
 	r.lastSection = f.section
 	if f.section != sectionEnd {
@@ -244,7 +246,8 @@ func (w *writer) loadSnapshotItem(section byte, item string) error {
 			w.snapshotAuditChain = core.Audit
 			w.watermarks = core.Watermarks
 			w.rescheduleScans = core.RescheduleScans
-			return w.accounts.LoadHeader(core.Accounts) && w.nodes.LoadHeader(core.Nodes) && w.platformConfig.LoadHeader(core.PlatformConfig)
+			return w.accounts.LoadHeader(core.Accounts) && w.nodes.LoadHeader(core.Nodes) &&
+				w.platformConfig.LoadHeader(core.PlatformConfig)
 		})
 	case sectionZones:
 		return decodeObject(item, func(p platform.Zone) bool { return w.platformConfig.LoadZone(&p) })

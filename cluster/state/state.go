@@ -146,7 +146,7 @@ func (st State) ServedRRsets(d *Domain) []zone.RRset {
 func (st State) WithRaftIndex(index uint64) State {
 	t := st.tables().fork()
 	t.raftIndex = index
-	return State{t: t}
+	return t.state()
 }
 
 // RecoveryEpoch returns the number of times that the cluster has been recovered from a single node.
@@ -160,5 +160,5 @@ func (st State) WithNextEpoch(at int64) State {
 	w := &writer{tables: st.tables().fork()}
 	w.epoch++
 	w.jumpSerialsPastServed(w.tables, max(at, w.time))
-	return State{t: w.tables}
+	return w.state()
 }

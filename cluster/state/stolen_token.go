@@ -101,7 +101,10 @@ func (d *Domain) addFormerPool(pool FormerPool) {
 // recordFormerCosigner calls addFormerPool for the domain that stops cosigning for a pool when the
 // pool changes from prev to next. A nil pool does not exist.
 func (w *writer) recordFormerCosigner(prev, next *platform.Pool) {
-	if prev == nil || prev.CosigningDomain == "" || next != nil && next.CosigningDomain == prev.CosigningDomain && next.CosigningTenant == prev.CosigningTenant {
+	if prev == nil || prev.CosigningDomain == "" {
+		return
+	}
+	if next != nil && next.CosigningDomain == prev.CosigningDomain && next.CosigningTenant == prev.CosigningTenant {
 		return
 	}
 	for _, old := range w.domainsNamed(prev.CosigningDomain) {

@@ -14,8 +14,7 @@ import (
 // Any change to the replicated data or to how commands are applied needs the next storage version.
 // To introduce one, increment MaxStorageVersion, and then:
 //
-//   - Set minStorageVersion in the command table for a new command. Codes are never changed or
-//     reused.
+//   - Give a new command a MinStorageVersion method. Codes are never changed or reused.
 //   - Give a new field the struct tag since:"2" and omitzero, and run TestStoredFields with -update.
 //     The leader refuses a command that sets it too early. A field that the state machine sets or
 //     audits by itself is changed behavior.
@@ -113,7 +112,7 @@ func (SetStorageVersion) Code() apply.Code { return 6 }
 // setStorageVersion raises the storage version, but never lowers it. The proposer
 // has checked that all nodes support the new version. A node that does not stops before this entry,
 // in decodeCommandBody.
-func (w clusterRules) setStorageVersion(c SetStorageVersion) Result {
+func (w *writer) setStorageVersion(c SetStorageVersion) Result {
 	switch {
 	case c.StorageVersion.Number <= w.storageVersion():
 		return resultUnchanged

@@ -164,7 +164,8 @@ func (d *Domain) codeBasicFields(c *domainCodec) {
 	c.formatVersion = d.formatVersion()
 	c.byte(&c.formatVersion)
 	if (c.formatVersion == 0 || c.formatVersion > domainFormatVersion) && c.err == nil {
-		c.err = incompatibleReleaseError("unsupported format version %d, want at most %d", c.formatVersion, domainFormatVersion)
+		c.err = incompatibleReleaseError("unsupported format version %d, want at most %d",
+			c.formatVersion, domainFormatVersion)
 		c.in = ""
 		return
 	}

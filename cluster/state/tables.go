@@ -38,8 +38,8 @@ type tables struct {
 	domainCounts domainCounts
 	// publicKeys indexes the keys whose private keys are stored, to keep tenants from sharing one.
 	publicKeys publicKeyIndex
-	// keyCountsByKEK counts the domains' private keys by KEK version.
-	keyCountsByKEK []kekKeyCount
+	// keyCountsByKEK counts the domains' private keys by KEK version. It is replaced, never modified.
+	keyCountsByKEK map[uint16]int
 	// kekVersion is the version of the KEK under which private keys should be sealed.
 	kekVersion uint16
 
@@ -69,6 +69,9 @@ type rescheduleScan struct {
 	Pool   uint32 `cbor:"1,keyasint"`
 	Cursor string `cbor:"2,keyasint"` // table key at which the scan continues
 }
+
+// state returns t as a State, to read it.
+func (t *tables) state() State { return State{t} }
 
 // fork returns a copy of t that may be modified while t is being read.
 func (t *tables) fork() *tables {

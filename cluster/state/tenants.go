@@ -36,7 +36,7 @@ func (st State) ChoosePool(id, tenant string, role accounts.Role) (*platform.Poo
 
 // choosePool calls [State.ChoosePool] for the actor of the current entry.
 func (w *writer) choosePool(id, tenant string) (*platform.Pool, *apply.Rejection) {
-	return State{t: w.tables}.ChoosePool(id, tenant, w.actorRole())
+	return w.state().ChoosePool(id, tenant, w.actorRole())
 }
 
 func (w *writer) addTenant(c accounts.AddTenant) Result {
@@ -45,8 +45,7 @@ func (w *writer) addTenant(c accounts.AddTenant) Result {
 			return rejected(r)
 		}
 	}
-	changed, r := w.accounts.AddTenant(w, c)
-	return Result{Changed: changed, Rejection: r}
+	return newResult(w.accounts.AddTenant(w, c))
 }
 
 func (w *writer) patchTenant(c accounts.PatchTenant) Result {
@@ -72,8 +71,7 @@ func (w *writer) removePool(c platform.RemovePool) Result {
 				c.ID, t.ID, t.ID))
 		}
 	}
-	changed, r := w.platformConfig.RemovePool(w, c)
-	return Result{Changed: changed, Rejection: r}
+	return newResult(w.platformConfig.RemovePool(w, c))
 }
 
 func (w *writer) deleteTenant(c accounts.DeleteTenant) Result {
@@ -81,6 +79,5 @@ func (w *writer) deleteTenant(c accounts.DeleteTenant) Result {
 		const format = "a pool names tenant %s as the owner of its fallback or cosigning domain: change the pool first"
 		return rejected(apply.Conflict("tenant", format, c.ID))
 	}
-	changed, r := w.accounts.DeleteTenant(w, c)
-	return Result{Changed: changed, Rejection: r}
+	return newResult(w.accounts.DeleteTenant(w, c))
 }

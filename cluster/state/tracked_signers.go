@@ -28,7 +28,7 @@ func (w *writer) acknowledgeChanges(c AcknowledgeChanges) Result {
 		return rejected(apply.Conflict("signer", "the token belongs to %s", apply.Quote(t.Signer)))
 	}
 	// Subtracting even the jumps since the event can only make the cursor earlier.
-	cursor := max(t.Cursor, w.keyTimeAt(State{t: w.tables}.SyncedAt(c.Seq, w.time)))
+	cursor := max(t.Cursor, w.keyTimeAt(w.state().SyncedAt(c.Seq, w.time)))
 	if cursor == t.Cursor && c.Signer == t.Signer {
 		return resultUnchanged
 	}

@@ -1,8 +1,8 @@
 package state
 
 import (
+	"cmp"
 	"slices"
-	"strings"
 
 	"authd/zone"
 )
@@ -46,33 +46,23 @@ func (st State) DomainOfTrackingHost(host zone.Name) (*Domain, bool) {
 // TrackingCertAllowedAt returns the time, in Unix seconds, from which web servers may obtain a
 // certificate for the tracking host of d, a verified domain.
 func (st State) TrackingCertAllowedAt(d *Domain) int64 {
-	t, registered := st.tables(), d.RegisteredDomain
-	if registered == "" {
-		registered = d.Name
-	}
+	t := st.tables()
 	// Domains that are scheduled for deletion count too, because they have had their certificates.
 	var times []int64
-	prefix := registered.SortKey()
 	remaining := maxTrackingHostScan
-	t.indexes[indexByName].Ascend(prefix, func(key string, _ struct{}) bool {
-		if !strings.HasPrefix(key, prefix) {
-			return false
-		}
-		id := idAtEndOfKey(key)
-		r, ok := t.domains.Get(id.tableKey())
-		if !ok {
-			return true
-		}
+	for id := range t.indexes[indexByName].scan(cmp.Or(d.RegisteredDomain, d.Name).SortKey(), "") {
+		r, _ := t.domains.Get(id.tableKey())
 		at := r.verifiedAt()
 		if at == 0 {
-			return true // claims must not use up the scan limit
+			continue // claims must not use up the scan limit
 		}
-		if at < d.VerifiedAt || at == d.VerifiedAt && id.tableKey() < d.ID.tableKey() {
+		if cmp.Or(cmp.Compare(at, d.VerifiedAt), compareIDs(id, d.ID)) < 0 {
 			times = append(times, at)
 		}
-		remaining--
-		return remaining > 0
-	})
+		if remaining--; remaining == 0 {
+			break
+		}
+	}
 	slices.Sort(times)
 	times = append(times, d.VerifiedAt)
 	for i := maxWeeklyCertsPerRegisteredDomain; i < len(times); i++ {

@@ -166,6 +166,7 @@ func (r rrsetMap) without(others rrsetMap) (list []zone.RRset) {
 			list = append(list, s)
 		}
 	}
-	slices.SortFunc(list, func(a, b zone.RRset) int { return cmp.Or(cmp.Compare(a.Owner, b.Owner), cmp.Compare(a.Type, b.Type)) })
+	slices.SortFunc(list,
+		func(a, b zone.RRset) int { return cmp.Or(cmp.Compare(a.Owner, b.Owner), cmp.Compare(a.Type, b.Type)) })
 	return list
 }

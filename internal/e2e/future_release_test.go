@@ -52,13 +52,16 @@ const nextStorageVersion = 2
 var nextReleaseSourceEdits = []sourceEdit{
 	{"cluster/state/storage_version.go", "const MaxStorageVersion = 1", "const MaxStorageVersion = 2"},
 	// Add a command.
-	{"cluster/state/commands.go", "\tcommandDef[accounts.PatchTenant]{", "\tcommandDef[accounts.GreetTenant]{apply: adaptAccountsRule((*accounts.Accounts).GreetTenant), minStorageVersion: 2},\n\tcommandDef[accounts.PatchTenant]{"},
+	{"cluster/state/command.go", "\tdefine((*writer).patchTenant),",
+		"\tdefine(onAccounts((*accounts.Accounts).GreetTenant)),\n\tdefine((*writer).patchTenant),"},
 	{"cluster/state/accounts/command.go", "// AddTenant ", `// GreetTenant tells a tenant that it is welcome.
 type GreetTenant struct {
 	ID string ` + "`cbor:\"1,keyasint\"`" + `
 }
 
 func (GreetTenant) Code() apply.Code { return 900 }
+
+func (GreetTenant) MinStorageVersion() uint16 { return 2 }
 
 func (a *Accounts) GreetTenant(w apply.Writer, c GreetTenant) (changed bool, r *apply.Rejection) {
 	w.Emit("tenant.greeted", c.ID, apply.NewEventData())
@@ -80,7 +83,7 @@ func (a *Accounts) GreetTenant(w apply.Writer, c GreetTenant) (changed bool, r *
 	}
 	if command.DMARC != nil {
 `},
-	{"cluster/state/apply_domain.go", "func (w domainRules) applyPatch(d, old *Domain, c PatchDomain) (r *apply.Rejection) {\n", "func (w domainRules) applyPatch(d, old *Domain, c PatchDomain) (r *apply.Rejection) {\n\tif c.Colour != \"\" {\n\t\td.Colour = c.Colour\n\t}\n"},
+	{"cluster/state/apply_domain.go", "func (w *writer) applyPatch(d, old *Domain, c PatchDomain) (r *apply.Rejection) {\n", "func (w *writer) applyPatch(d, old *Domain, c PatchDomain) (r *apply.Rejection) {\n\tif c.Colour != \"\" {\n\t\td.Colour = c.Colour\n\t}\n"},
 	{"cluster/state/domain.go", "\ntype Domain struct {\n", "\ntype Domain struct {\n\tColour string\n"},
 	{"cluster/state/stored_domain.go", "const domainFormatVersion = 1", "const domainFormatVersion = 2"},
 	{"cluster/state/stored_domain.go", "func (d *Domain) formatVersion() byte {\n", "func (d *Domain) formatVersion() byte {\n\tif d.Colour != \"\" {\n\t\treturn 2\n\t}\n"},

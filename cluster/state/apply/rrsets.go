@@ -72,8 +72,12 @@ func CheckCNAMEExclusive(list, sets []zone.RRset) *Rejection {
 			continue
 		}
 		for _, other := range list {
-			if other.Owner == s.Owner && other.Type != s.Type && (other.Type == zone.TypeCNAME || s.Type == zone.TypeCNAME) {
-				return Invalid("type", "%s has %s records, and a CNAME cannot coexist with other types (RFC 1034 section 3.6.2): replace them (authd record set --replace-all-types), or delete them first", QuoteName(s.Owner), other.Type).WithRRset(s)
+			hasCNAME := other.Type == zone.TypeCNAME || s.Type == zone.TypeCNAME
+			if other.Owner == s.Owner && other.Type != s.Type && hasCNAME {
+				return Invalid("type",
+					"%s has %s records, and a CNAME cannot coexist with other types (RFC 1034 section 3.6.2): "+
+						"replace them (authd record set --replace-all-types), or delete them first",
+					QuoteName(s.Owner), other.Type).WithRRset(s)
 			}
 		}
 	}
@@ -131,7 +135,8 @@ func UpdateRRsets(list *[]zone.RRset, totalSize *int, set zone.RRset, maxSets, m
 		next[i] = set
 	} else {
 		if len(old) >= maxSets {
-			return false, Invalid("name", "the zone already has %d record sets, and at most %d are allowed", len(old), maxSets)
+			return false, Invalid("name",
+				"the zone already has %d record sets, and at most %d are allowed", len(old), maxSets)
 		}
 		next = slices.Insert(next, i, set)
 	}

@@ -83,7 +83,8 @@ func HasControlChars(s string) bool {
 // CheckDisplayText rejects a human-readable string that is too long or contains control characters.
 func CheckDisplayText(field, s string) *Rejection {
 	if len(s) > MaxDisplayTextLen || HasControlChars(s) {
-		return Invalid(field, "%s must be at most %d bytes long and contain no control characters", Quote(s), MaxDisplayTextLen)
+		return Invalid(field,
+			"%s must be at most %d bytes long and contain no control characters", Quote(s), MaxDisplayTextLen)
 	}
 	return nil
 }
@@ -96,7 +97,8 @@ func CheckID(field, id string) *Rejection {
 		ok = ok && ('a' <= c && c <= 'z' || '0' <= c && c <= '9' || c == '-')
 	}
 	if !ok {
-		return Invalid(field, "%s must be 1 to 63 characters from a-z, 0-9 and hyphens, and cannot start or end with a hyphen", Quote(id))
+		return Invalid(field,
+			"%s must be 1 to 63 characters from a-z, 0-9 and hyphens, and cannot start or end with a hyphen", Quote(id))
 	}
 	return nil
 }
@@ -113,7 +115,8 @@ func CheckAddresses(path string, in []netip.Addr) ([]netip.Addr, *Rejection) {
 		case !a.IsValid():
 			return nil, Invalid(field, "not an IP address")
 		case a.Zone() != "" || a.Is4In6():
-			return nil, Invalid(field, "%s must be a plain IPv4 or IPv6 address, without a zone or IPv4 mapping", Quote(a.String()))
+			return nil, Invalid(field,
+				"%s must be a plain IPv4 or IPv6 address, without a zone or IPv4 mapping", Quote(a.String()))
 		case a.IsUnspecified() || a.IsMulticast():
 			return nil, Invalid(field, "%s is an unspecified or multicast address", a)
 		}
@@ -143,7 +146,8 @@ func ValidAddresses(list []netip.Addr) bool {
 // replicas diverging.
 func CheckDMARC(field, text string) *Rejection {
 	if len(text) > zone.MaxSPFLength || !IsPrintableASCII(text) {
-		return Invalid(field, "the DMARC policy has %d bytes; it must be printable ASCII of at most %d bytes", len(text), zone.MaxSPFLength)
+		return Invalid(field, "the DMARC policy has %d bytes; it must be printable ASCII of at most %d bytes",
+			len(text), zone.MaxSPFLength)
 	}
 	return nil
 }

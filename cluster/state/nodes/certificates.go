@@ -35,7 +35,6 @@ const (
 	// maxCAFieldSize limits the CA's certificate and its sealed key, in bytes. P-256 needs a few
 	// hundred.
 	maxCAFieldSize = 8 << 10
-	maxNodeIDLen   = 63
 	maxAddressLen  = 300
 )
 
@@ -46,17 +45,11 @@ func (n *Nodes) CA() CA { return n.ca }
 func (n *Nodes) Joins() []Join { return n.joins }
 
 // JoinFor returns the join of the node with the given ID.
-func (n *Nodes) JoinFor(id string) (Join, bool) {
-	pos, found := n.findJoin(id)
-	if !found {
-		return Join{}, false
-	}
-	return n.joins[pos], true
-}
+func (n *Nodes) JoinFor(id string) (Join, bool) { return get(n.joins, id) }
 
-func (n *Nodes) findJoin(id string) (int, bool) {
-	return slices.BinarySearchFunc(n.joins, id, func(j Join, id string) int { return strings.Compare(j.ID, id) })
-}
+func (j Join) key() string { return j.ID }
+
+func (j Join) isValid() bool { return CheckIDAndAddress(j.ID, j.Address) == nil }
 
 // SetCA stores a new CA, or the same CA with a resealed key.
 func (n *Nodes) SetCA(_ apply.Writer, c SetCA) (changed bool, r *apply.Rejection) {
@@ -66,7 +59,8 @@ func (n *Nodes) SetCA(_ apply.Writer, c SetCA) (changed bool, r *apply.Rejection
 		text  []byte
 	}{{"certificate", a.Certificate}, {"sealed", a.SealedKey}} {
 		if len(part.text) == 0 || len(part.text) > maxCAFieldSize {
-			return false, apply.Invalid(part.field, "the size in bytes is %d, but must be between 1 and %d", len(part.text), maxCAFieldSize)
+			return false, apply.Invalid(part.field,
+				"the size in bytes is %d, but must be between 1 and %d", len(part.text), maxCAFieldSize)
 		}
 	}
 	if slices.Equal(a.Certificate, n.ca.Certificate) && slices.Equal(a.SealedKey, n.ca.SealedKey) {
@@ -82,17 +76,18 @@ func (n *Nodes) AdmitNode(w apply.Writer, c AdmitNode) (changed bool, r *apply.R
 	if r := CheckIDAndAddress(c.ID, c.Address); r != nil {
 		return false, r
 	}
-	pos, found := n.findJoin(c.ID)
+	old, found := n.JoinFor(c.ID)
 	switch {
-	case found && n.joins[pos].Address != c.Address:
+	case found && old.Address != c.Address:
 		return false, apply.Conflict("id", "another machine is joining as %s", apply.Quote(c.ID))
 	case !found && len(n.joins) >= maxJoins:
 		return false, apply.Conflict("id", "%d nodes are already joining: start or delete them first", len(n.joins))
 	case !c.Voter && !n.IsPermanentNonvoter(c.ID) && len(n.permanentNonvoterIDs) >= maxPermanentNonvoters:
-		return false, apply.Conflict("id", "the cluster has reached the limit of %d nonvoters: delete one first", maxPermanentNonvoters)
+		return false, apply.Conflict("id",
+			"the cluster has reached the limit of %d nonvoters: delete one first", maxPermanentNonvoters)
 	}
 	if !found {
-		n.joins = slices.Insert(slices.Clone(n.joins), pos, Join{ID: c.ID, Address: c.Address, AdmittedAt: w.Time()})
+		n.joins = with(n.joins, Join{ID: c.ID, Address: c.Address, AdmittedAt: w.Time()})
 	}
 	n.setPermanentNonvoter(c.ID, !c.Voter)
 	n.highestNodeNumber = max(n.highestNodeNumber, nodeNumber(c.ID))
@@ -102,10 +97,10 @@ func (n *Nodes) AdmitNode(w apply.Writer, c AdmitNode) (changed bool, r *apply.R
 
 // EndJoin deletes the record that a node is joining, because it has caught up or was removed.
 func (n *Nodes) EndJoin(w apply.Writer, c EndJoin) (changed bool, r *apply.Rejection) {
-	pos, changed := n.findJoin(c.ID)
+	_, changed = n.JoinFor(c.ID)
 	if changed {
 		auditFlag(w, c.ID, "joining", false)
-		n.joins = slices.Delete(slices.Clone(n.joins), pos, pos+1)
+		n.joins = without(n.joins, c.ID)
 	}
 	if c.NodeRemoved {
 		changed = n.setPermanentNonvoter(c.ID, false) || nodeNumber(c.ID) > n.highestNodeNumber || changed
@@ -163,16 +158,11 @@ func auditFlag(w apply.Writer, id, flag string, value bool) {
 
 // CheckIDAndAddress rejects a malformed node ID or peer address.
 func CheckIDAndAddress(id, address string) *apply.Rejection {
-	if id == "" || len(id) > maxNodeIDLen {
-		return apply.Invalid("id", "%s must have 1 to %d characters", apply.Quote(id), maxNodeIDLen)
+	if r := apply.CheckID("id", id); r != nil {
+		return r
 	}
-	for i := range len(id) {
-		b := id[i]
-		if ('a' > b || b > 'z') && ('0' > b || b > '9') && (b != '-' || i == 0 || i == len(id)-1) {
-			return apply.Invalid("id", "%s may contain only a-z, 0-9 and hyphens, and cannot start or end with a hyphen", apply.Quote(id))
-		}
-	}
-	if address == "" || len(address) > maxAddressLen || !isVisibleASCII(address) {
+	isOneWord := address != "" && apply.IsPrintableASCII(address) && !strings.Contains(address, " ")
+	if !isOneWord || len(address) > maxAddressLen {
 		return apply.Invalid("address", "%s is not a peer address of the form host:port", apply.Quote(address))
 	}
 	return nil
@@ -184,7 +174,8 @@ func CheckIDAndAddress(id, address string) *apply.Rejection {
 func ParseAPIHost(text string) (string, error) {
 	if ip, err := netip.ParseAddr(text); err == nil {
 		if ip.IsUnspecified() || ip.Zone() != "" {
-			return "", fmt.Errorf("%s is not an address that clients can connect to: use one of this host's own addresses", apply.Quote(text))
+			return "", fmt.Errorf("%s is not an address that clients can connect to: "+
+				"use one of this host's own addresses", apply.Quote(text))
 		}
 		return ip.Unmap().String(), nil
 	}
@@ -195,33 +186,13 @@ func ParseAPIHost(text string) (string, error) {
 	return name.Host(), nil
 }
 
-func isVisibleASCII(text string) bool {
-	for i := range len(text) {
-		if text[i] <= ' ' || text[i] > '~' {
-			return false
-		}
-	}
-	return true
-}
-
 // validNonvoters reports whether the nonvoter IDs in a snapshot are well formed, sorted and within
 // the limit.
 func validNonvoters(ids []string) bool {
 	for i, id := range ids {
-		if CheckIDAndAddress(id, "any") != nil || i > 0 && ids[i-1] >= id {
+		if apply.CheckID("id", id) != nil || i > 0 && ids[i-1] >= id {
 			return false
 		}
 	}
 	return len(ids) <= maxPermanentNonvoters
-}
-
-// validJoins reports whether the joins in a snapshot are well formed, sorted and within
-// the limit.
-func validJoins(list []Join) bool {
-	for i, j := range list {
-		if CheckIDAndAddress(j.ID, j.Address) != nil || i > 0 && list[i-1].ID >= j.ID {
-			return false
-		}
-	}
-	return len(list) <= maxJoins
 }

@@ -1,9 +1,6 @@
 package nodes
 
 import (
-	"slices"
-	"strings"
-
 	"authd/cluster/state/apply"
 )
 
@@ -18,19 +15,10 @@ type DownNode struct {
 // maxDownNodes limits the nodes that are marked down. A cluster has only a handful of nodes.
 const maxDownNodes = 64
 
-func findDownNode(list []DownNode, id string) (int, bool) {
-	return slices.BinarySearchFunc(list, id, func(node DownNode, id string) int { return strings.Compare(node.ID, id) })
-}
+func (d DownNode) key() string { return d.ID }
 
-// validDownNodes reports whether the down nodes in a snapshot are well formed, sorted and within
-// the limit.
-func validDownNodes(list []DownNode) bool {
-	for i, node := range list {
-		if CheckIDAndAddress(node.ID, "any") != nil || len(node.Reason) > apply.MaxReasonLen || i > 0 && list[i-1].ID >= node.ID {
-			return false
-		}
-	}
-	return len(list) <= maxDownNodes
+func (d DownNode) isValid() bool {
+	return apply.CheckID("id", d.ID) == nil && len(d.Reason) <= apply.MaxReasonLen
 }
 
 // DownNodes returns the nodes that are marked down, sorted by ID. The caller must not modify the
@@ -38,36 +26,26 @@ func validDownNodes(list []DownNode) bool {
 func (n *Nodes) DownNodes() []DownNode { return n.markedDown }
 
 // MarkedDown reports whether an operator has marked the node down, and returns the details.
-func (n *Nodes) MarkedDown(id string) (DownNode, bool) {
-	i, found := findDownNode(n.markedDown, id)
-	if !found {
-		return DownNode{}, false
-	}
-	return n.markedDown[i], true
-}
+func (n *Nodes) MarkedDown(id string) (DownNode, bool) { return get(n.markedDown, id) }
 
 // MarkDown marks a node down, or removes the mark. Marking it again keeps the first reason, which
 // explains why propagation checks have skipped the node since then.
 func (n *Nodes) MarkDown(w apply.Writer, c MarkDown) (changed bool, r *apply.Rejection) {
-	if r := CheckIDAndAddress(c.Node, "any"); r != nil {
+	if r := apply.CheckID("id", c.Node); r != nil {
 		return false, r
 	}
-	i, found := findDownNode(n.markedDown, c.Node)
-	if !c.Down {
-		if !found {
-			return false, nil
-		}
-		n.markedDown = slices.Delete(slices.Clone(n.markedDown), i, i+1)
-		auditFlag(w, c.Node, "marked_down", c.Down)
-		return true, nil
-	}
-	if found {
+	switch _, isDown := n.MarkedDown(c.Node); {
+	case isDown == c.Down:
 		return false, nil
+	case isDown:
+		n.markedDown = without(n.markedDown, c.Node)
+	case len(n.markedDown) >= maxDownNodes:
+		return false, apply.Invalid("id",
+			"%d nodes are already marked down, and at most %d are allowed: mark a node up or delete one first",
+			len(n.markedDown), maxDownNodes)
+	default:
+		n.markedDown = with(n.markedDown, DownNode{c.Node, w.Time(), w.Reason()})
 	}
-	if len(n.markedDown) >= maxDownNodes {
-		return false, apply.Invalid("id", "%d nodes are already marked down, and at most %d are allowed: mark a node up or delete one first", len(n.markedDown), maxDownNodes)
-	}
-	n.markedDown = slices.Insert(slices.Clone(n.markedDown), i, DownNode{c.Node, w.Time(), w.Reason()})
 	auditFlag(w, c.Node, "marked_down", c.Down)
 	return true, nil
 }

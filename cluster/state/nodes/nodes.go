@@ -6,6 +6,11 @@
 // and the method of Nodes with the same name applies it.
 package nodes
 
+import (
+	"slices"
+	"strings"
+)
+
 // Nodes is one version of the replicated data about the cluster's nodes. Its slices are shared
 // between versions, so they are never modified in place, and callers must not modify them.
 type Nodes struct {
@@ -33,7 +38,14 @@ type SnapshotHeader struct {
 
 // SnapshotHeader returns the contents of n for a snapshot.
 func (n *Nodes) SnapshotHeader() SnapshotHeader {
-	h := SnapshotHeader{Joins: n.joins, PermanentNonvoters: n.permanentNonvoterIDs, HighestNodeNumber: n.highestNodeNumber, DownNodes: n.markedDown, Secrets: n.secrets, KeyAccessHeads: n.keyAccessHeads}
+	h := SnapshotHeader{
+		Joins:              n.joins,
+		PermanentNonvoters: n.permanentNonvoterIDs,
+		HighestNodeNumber:  n.highestNodeNumber,
+		DownNodes:          n.markedDown,
+		Secrets:            n.secrets,
+		KeyAccessHeads:     n.keyAccessHeads,
+	}
 	if a := n.ca; len(a.Certificate) > 0 {
 		h.CA = &a
 	}
@@ -45,14 +57,23 @@ func (n *Nodes) SnapshotHeader() SnapshotHeader {
 
 // LoadHeader replaces n with the contents of a snapshot, and reports whether they are valid.
 func (n *Nodes) LoadHeader(h SnapshotHeader) bool {
-	*n = Nodes{joins: h.Joins, permanentNonvoterIDs: h.PermanentNonvoters, highestNodeNumber: h.HighestNodeNumber, markedDown: h.DownNodes, secrets: h.Secrets, keyAccessHeads: h.KeyAccessHeads}
+	*n = Nodes{
+		joins:                h.Joins,
+		permanentNonvoterIDs: h.PermanentNonvoters,
+		highestNodeNumber:    h.HighestNodeNumber,
+		markedDown:           h.DownNodes,
+		secrets:              h.Secrets,
+		keyAccessHeads:       h.KeyAccessHeads,
+	}
 	if h.CA != nil {
 		n.ca = *h.CA
 	}
 	if h.Cookies != nil {
 		n.dnsCookieSecrets = *h.Cookies
 	}
-	return validJoins(h.Joins) && validNonvoters(h.PermanentNonvoters) && validDownNodes(h.DownNodes) && validSecrets(h.Secrets) && validKeyAccessHeads(h.KeyAccessHeads)
+	return validList(h.Joins, maxJoins) && validNonvoters(h.PermanentNonvoters) &&
+		validList(h.DownNodes, maxDownNodes) && validList(h.Secrets, maxSecrets) &&
+		validList(h.KeyAccessHeads, maxKeyAccessHeads)
 }
 
 // KeepLiveDataOnRestore copies into n, which was read from a backup, the data of the live cluster
@@ -82,4 +103,43 @@ func (n *Nodes) KeepLiveDataOnRestore(live *Nodes, sameCluster bool) {
 func (n Nodes) WithoutSecrets() Nodes {
 	n.secrets = nil
 	return n
+}
+
+// An item is an element of a list that is sorted by key and never modified in place.
+type item interface {
+	key() string
+	isValid() bool
+}
+
+func search[T item](list []T, key string) (int, bool) {
+	return slices.BinarySearchFunc(list, key, func(v T, key string) int { return strings.Compare(v.key(), key) })
+}
+
+func get[T item](list []T, key string) (v T, ok bool) {
+	if i, ok := search(list, key); ok {
+		return list[i], true
+	}
+	return v, false
+}
+
+// with returns a copy of list in which v is added or replaced.
+func with[T item](list []T, v T) []T {
+	list = without(list, v.key())
+	i, _ := search(list, v.key())
+	return slices.Insert(list, i, v)
+}
+
+// without returns a copy of list that lacks the item with the given key.
+func without[T item](list []T, key string) []T {
+	return slices.DeleteFunc(slices.Clone(list), func(v T) bool { return v.key() == key })
+}
+
+// validList reports whether a list from a snapshot is well formed, sorted and within its limit.
+func validList[T item](list []T, limit int) bool {
+	for i, v := range list {
+		if !v.isValid() || i > 0 && list[i-1].key() >= v.key() {
+			return false
+		}
+	}
+	return len(list) <= limit
 }

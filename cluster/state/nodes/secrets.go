@@ -62,18 +62,21 @@ const (
 )
 
 // Secret returns the sealed secret with the given name.
-func (n *Nodes) Secret(name string) (Secret, bool) {
-	if i, ok := n.findSecret(name); ok {
-		return n.secrets[i], true
-	}
-	return Secret{}, false
-}
+func (n *Nodes) Secret(name string) (Secret, bool) { return get(n.secrets, name) }
 
 // Secrets returns all sealed secrets, sorted by name. The caller must not modify the slice.
 func (n *Nodes) Secrets() []Secret { return n.secrets }
 
-func (n *Nodes) findSecret(name string) (int, bool) {
-	return slices.BinarySearchFunc(n.secrets, name, func(s Secret, name string) int { return strings.Compare(s.Name, name) })
+func (s Secret) key() string { return s.Name }
+
+func (s Secret) isValid() bool { return s.check() == nil }
+
+func (s Secret) check() *apply.Rejection {
+	if len(s.Sealed) < keys.SealedOverhead || len(s.Sealed) > maxSealedSecretSize {
+		return apply.Invalid("sealed", "the size in bytes is %d, but must be between %d and %d",
+			len(s.Sealed), keys.SealedOverhead, maxSealedSecretSize)
+	}
+	return apply.CheckID("name", s.Name)
 }
 
 // PutSecret stores a secret and emits an event. It overwrites an existing secret only if c.Replace
@@ -87,38 +90,31 @@ func (n *Nodes) PutSecret(w apply.Writer, c PutSecret) (changed bool, r *apply.R
 
 // StoreSecret is like [Nodes.PutSecret] but emits no event.
 func (n *Nodes) StoreSecret(s Secret, replace bool) (changed bool, r *apply.Rejection) {
-	if r := apply.CheckID("name", s.Name); r != nil {
+	if r := s.check(); r != nil {
 		return false, r
 	}
-	if len(s.Sealed) < keys.SealedOverhead || len(s.Sealed) > maxSealedSecretSize {
-		return false, apply.Invalid("sealed", "the size in bytes is %d, but must be between %d and %d", len(s.Sealed), keys.SealedOverhead, maxSealedSecretSize)
-	}
-	i, found := n.findSecret(s.Name)
+	old, found := n.Secret(s.Name)
 	switch {
-	case found && bytes.Equal(n.secrets[i].Sealed, s.Sealed):
+	case found && bytes.Equal(old.Sealed, s.Sealed):
 		return false, nil
 	case found && !replace:
 		return false, apply.Conflict("name", "secret %s already exists", apply.Quote(s.Name))
 	case !found && len(n.secrets) >= maxSecrets:
-		return false, apply.Invalid("name", "the cluster already has %d secrets, and at most %d are allowed", len(n.secrets), maxSecrets)
+		return false, apply.Invalid("name",
+			"the cluster already has %d secrets, and at most %d are allowed", len(n.secrets), maxSecrets)
 	}
-	n.secrets = slices.Clone(n.secrets)
-	if found {
-		n.secrets[i] = s
-	} else {
-		n.secrets = slices.Insert(n.secrets, i, s)
-	}
+	n.secrets = with(n.secrets, s)
 	return true, nil
 }
 
 // RemoveSecret removes the secret with the given name, if it exists.
-func (n *Nodes) RemoveSecret(name string) {
-	n.secrets = slices.DeleteFunc(slices.Clone(n.secrets), func(s Secret) bool { return s.Name == name })
-}
+func (n *Nodes) RemoveSecret(name string) { n.secrets = without(n.secrets, name) }
 
 // RemoveSecretsWithPrefix removes all secrets whose names begin with prefix.
 func (n *Nodes) RemoveSecretsWithPrefix(prefix string) {
-	n.secrets = slices.DeleteFunc(slices.Clone(n.secrets), func(s Secret) bool { return strings.HasPrefix(s.Name, prefix) })
+	n.secrets = slices.DeleteFunc(slices.Clone(n.secrets), func(s Secret) bool {
+		return strings.HasPrefix(s.Name, prefix)
+	})
 }
 
 // Reseal replaces a secret's ciphertext with sealed, which is the same secret under another KEK.
@@ -133,12 +129,11 @@ func (n *Nodes) Reseal(name string, old, sealed []byte) bool {
 		n.ca.SealedKey = sealed
 		return true
 	}
-	i, ok := n.findSecret(name)
-	if !ok || !matches(n.secrets[i].Sealed) {
+	s, ok := n.Secret(name)
+	if !ok || !matches(s.Sealed) {
 		return false
 	}
-	n.secrets = slices.Clone(n.secrets)
-	n.secrets[i].Sealed = sealed
+	n.secrets = with(n.secrets, Secret{name, sealed})
 	return true
 }
 
@@ -155,21 +150,13 @@ func (n *Nodes) SetCookieSecret(w apply.Writer, c SetCookieSecret) (changed bool
 	case c.Secret == current.Current:
 		return false, nil
 	case c.Secret == current.Previous:
-		return false, apply.Invalid("secret", "the cookie secret equals the previous one; it must be 16 new random bytes")
+		return false, apply.Invalid("secret",
+			"the cookie secret equals the previous one; it must be 16 new random bytes")
 	case current.RotatedAt != 0 && w.Time() < current.RotatedAt+minCookieRotationInterval:
-		return false, apply.TooEarly("secret", current.RotatedAt+minCookieRotationInterval, "the cookie secret is only %ds old, and cookies from the previous secret are still valid", w.Time()-current.RotatedAt)
+		return false, apply.TooEarly("secret", current.RotatedAt+minCookieRotationInterval,
+			"the cookie secret is only %ds old, and cookies from the previous secret are still valid",
+			w.Time()-current.RotatedAt)
 	}
 	n.dnsCookieSecrets = CookieSecrets{Current: c.Secret, RotatedAt: w.Time(), Previous: current.Current}
 	return true, nil
-}
-
-// validSecrets reports whether the secrets in a snapshot are well formed, sorted and within the
-// limits.
-func validSecrets(list []Secret) bool {
-	for i, s := range list {
-		if apply.CheckID("name", s.Name) != nil || len(s.Sealed) < keys.SealedOverhead || len(s.Sealed) > maxSealedSecretSize || i > 0 && list[i-1].Name >= s.Name {
-			return false
-		}
-	}
-	return len(list) <= maxSecrets
 }
