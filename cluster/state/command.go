@@ -1,9 +1,17 @@
 package state
 
 import (
+	"errors"
+	"fmt"
+	"reflect"
+
+	"github.com/fxamacker/cbor/v2"
+
+	"authd/api"
+	"authd/cluster/state/accounts"
 	"authd/cluster/state/apply"
-	"authd/keys"
-	"authd/zone"
+	"authd/cluster/state/nodes"
+	"authd/cluster/state/platform"
 )
 
 // A Command is a change to the state. Only the types in this package's command table can be
@@ -36,144 +44,310 @@ const (
 	ActorSetupLink ActorKind = 2 // the holder of a setup link
 )
 
-// SetSettings is the command that updates the cluster's settings. ClusterID can be set only once.
-type SetSettings struct {
-	Settings Settings `cbor:"1,keyasint"`
-	// DomainConnectKey, if not nil, is a new private key, sealed as [DomainConnectSecretName].
-	DomainConnectKey []byte `cbor:"2,keyasint,omitempty"`
-}
+// commandsByCode is the table of all commands, indexed by code. A new command needs a type with a
+// Code method and an entry here. The test that pins the codes lists the remaining steps.
+var commandsByCode = newCommandTable(
+	define((*writer).setSettings),
+	define((*writer).reschedule),
+	define((*writer).requestConsistencyCheck),
+	define((*writer).advanceTime),
+	define(auditSecret("dns-cookies", onNodes((*nodes.Nodes).SetCookieSecret))),
+	define((*writer).setKEK),
+	define((*writer).setStorageVersion),
+	define(onNodes((*nodes.Nodes).PutSecret)),
+	define((*writer).reseal),
+	define(onNodes((*nodes.Nodes).RecordKeyAccessHead)),
+	define((*writer).recordClusterEvent),
 
-func (SetSettings) Code() apply.Code { return 1 }
+	define(auditSecret("node-ca", onNodes((*nodes.Nodes).SetCA))),
+	define(onNodes((*nodes.Nodes).AdmitNode)),
+	define(onNodes((*nodes.Nodes).EndJoin)),
+	define(onNodes((*nodes.Nodes).MarkDown)),
 
-// AddDomain is the command that creates a tenant's claim to a name.
-type AddDomain struct {
-	ID               ID        `cbor:"1,keyasint"`
-	Name             zone.Name `cbor:"2,keyasint"`
-	Mode             zone.Mode `cbor:"3,keyasint"`
-	Tenant           string    `cbor:"4,keyasint"`
-	Pool             string    `cbor:"5,keyasint"`
-	DMARC            string    `cbor:"8,keyasint"`
-	RegisteredDomain zone.Name `cbor:"9,keyasint"` // according to the proposer's public suffix list
-	// IsPublicSuffix is set if Name is itself a public suffix, which requires AllowApexDelegation.
-	IsPublicSuffix      bool `cbor:"10,keyasint"`
-	AllowApexDelegation bool `cbor:"11,keyasint"` // an admin allows a public suffix, or delegating a registered domain
-	// BoundTargets lists existing names in the platform zones that an admin chose as the targets of
-	// a domain in CNAME mode. Empty fields get generated names.
-	BoundTargets BoundTargets `cbor:"12,keyasint"`
-	// Keys has at most one generated key per algorithm, which becomes the first standby. A ring
-	// without one gets its first key when the customer's DNS leads to a slot.
-	Keys []keys.Key `cbor:"13,keyasint,omitempty"`
-	// FromNames sets [Domain.FromNames]. It defaults to Name.
-	FromNames []zone.Name `cbor:"14,keyasint,omitempty"`
-	// CustomerNames are the owner names of the customer's records in CNAME mode. Empty fields get
-	// defaults.
-	CustomerNames CustomerNames `cbor:"15,keyasint,omitempty"`
-	// ImportedKeys has at most one key per algorithm. With them, an admin asserts that the customer's
-	// DNS already has their records. They are active, and the domain is verified until a DNS check
-	// shows otherwise. It signs for names up to SigningScope.
-	ImportedKeys []ImportedKey `cbor:"16,keyasint,omitempty"`
-	SigningScope zone.Name     `cbor:"17,keyasint,omitempty"`
-	// PurchasedDomain sets [Domain.PurchasedDomain]. It comes from the same list as
-	// RegisteredDomain.
-	PurchasedDomain zone.Name `cbor:"19,keyasint,omitempty"`
-	// RecoveredTargets lists names containing ID to which the customer's DNS already points, when a
-	// domain is recovered after all data was lost. The domain gets these names instead of those
-	// that the current platform zones and name servers would yield.
-	RecoveredTargets []zone.Name `cbor:"20,keyasint,omitempty"`
-}
+	define(onPlatform((*platform.Config).PutZone)),
+	define(onPlatform((*platform.Config).RemoveZone)),
+	define(onPlatform((*platform.Config).RecordZoneStatus)),
+	define(onPlatform((*platform.Config).RecordParentStatus)),
+	define(onPlatform((*platform.Config).PutNameServer)),
+	define(onPlatform((*platform.Config).RemoveNameServer)),
+	define(onPlatform((*platform.Config).PutSecondary)),
+	define(onPlatform((*platform.Config).RemoveSecondary)),
+	define(onPlatform((*platform.Config).RecordSecondaryStatus)),
+	define((*writer).raiseSerial),
+	define(onPlatform((*platform.Config).PutPool)),
+	define((*writer).removePool),
 
-func (AddDomain) Code() apply.Code { return 37 }
+	define((*writer).addTenant),
+	define((*writer).patchTenant),
+	define((*writer).deleteTenant),
+	define(onAccounts((*accounts.Accounts).AddAccessToken)),
+	define(onAccounts((*accounts.Accounts).RevokeAccessToken)),
+	define((*writer).acknowledgeChanges),
+	define(onAccounts((*accounts.Accounts).EndSession)),
 
-// BoundTargets lists existing names that an admin chose as a domain's CNAME targets. Keys is empty,
-// or has two or three names for each algorithm, in slot order.
-type BoundTargets struct {
-	Keys     []zone.Name `cbor:"1,keyasint"`
-	Bounce   zone.Name   `cbor:"2,keyasint"`
-	Tracking zone.Name   `cbor:"3,keyasint"`
-	DMARC    zone.Name   `cbor:"4,keyasint"`
-}
+	define(onAccounts((*accounts.Accounts).AddWebhook)),
+	define(onAccounts((*accounts.Accounts).RemoveWebhook)),
+	define(onAccounts((*accounts.Accounts).ReplayWebhook)),
+	define(onAccounts((*accounts.Accounts).RecordDeliveries)),
 
-// PatchDomain is the command that updates a domain. Nil fields are left unchanged.
-type PatchDomain struct {
-	ID    ID      `cbor:"1,keyasint"`
-	Pool  *string `cbor:"2,keyasint"`
-	DMARC *string `cbor:"4,keyasint"`
-	// SigningScope limits the highest name for which the domain signs. An empty name removes the
-	// limit, so that only the customer's DNS decides.
-	SigningScope *zone.Name `cbor:"6,keyasint"`
-}
+	define((*writer).addDomain),
+	define((*writer).patchDomain),
+	define((*writer).setFromNames),
+	define((*writer).recordDNSCheck),
+	define((*writer).transferDomain),
+	define((*writer).addSetupLink),
+	define((*writer).changeMode),
+	define((*writer).deleteDomain),
+	define((*writer).restoreDomain),
+	define((*writer).recordDMARCReport),
 
-func (PatchDomain) Code() apply.Code { return 38 }
+	define((*writer).setRecords),
 
-// TransferDomain is the command that moves a domain to another tenant. The domain keeps its ID and
-// names, and all its grants end.
-type TransferDomain struct {
-	ID     ID     `cbor:"1,keyasint"`
-	Tenant string `cbor:"2,keyasint"`
-}
-
-func (TransferDomain) Code() apply.Code { return 40 }
-
-// AddSetupLink is the command that logs the creation of a link to a domain's setup page. The link
-// itself is not stored; nodes verify its signature.
-type AddSetupLink struct {
-	Domain ID `cbor:"1,keyasint"`
-	// Zero selects DefaultSetupLinkTTL from the cluster's time, which does not depend on the node's
-	// clock.
-	ExpiresAt int64 `cbor:"2,keyasint"`
-}
-
-func (AddSetupLink) Code() apply.Code { return 41 }
-
-// ChangeMode is the command that switches a domain between delegation and CNAME mode. It is
-// rejected once the domain has been verified.
-type ChangeMode struct {
-	Domain ID        `cbor:"1,keyasint"`
-	Mode   zone.Mode `cbor:"2,keyasint"`
-}
-
-func (ChangeMode) Code() apply.Code { return 43 }
-
-// DeleteDomain is the command that schedules a domain for deletion. With Immediate, which requires
-// a reason, it deletes the domain at once.
-type DeleteDomain struct {
-	ID        ID   `cbor:"1,keyasint"`
-	Immediate bool `cbor:"2,keyasint"`
-}
-
-func (DeleteDomain) Code() apply.Code { return 44 }
-
-// RestoreDomain is the command that cancels a domain's scheduled deletion.
-type RestoreDomain struct {
-	ID ID `cbor:"1,keyasint"`
-}
-
-func (RestoreDomain) Code() apply.Code { return 45 }
-
-// SetRecords is the command that atomically changes the operator's records in the platform zone
-// PlatformApex or, if PlatformApex is empty, the extra records of the delegated domain Domain.
-type SetRecords struct {
-	PlatformApex zone.Name `cbor:"1,keyasint,omitempty"`
-	Domain       ID        `cbor:"2,keyasint"`
-	// RRsets lists the RRsets to store. An RRset without data is removed.
-	RRsets       []zone.RRset      `cbor:"3,keyasint"`
-	Replace      RecordReplaceMode `cbor:"4,keyasint,omitempty"`
-	RemoveValues [][]byte          `cbor:"5,keyasint,omitempty"` // values to remove with EditListedValues
-}
-
-// A RecordReplaceMode selects which existing records [SetRecords] removes.
-type RecordReplaceMode uint8
-
-const (
-	// ReplaceSameType replaces the RRset with the same owner and type.
-	ReplaceSameType RecordReplaceMode = 0
-	// EditListedValues removes only the values in SetRecords.RemoveValues, and adds the values of
-	// the command's single RRset to the existing ones. A nonzero TTL then applies to the whole
-	// RRset (RFC 2181, section 5.2).
-	EditListedValues RecordReplaceMode = 1
-	// ReplaceAllTypes replaces all records at the owner of the command's single RRset. That turns
-	// addresses into a CNAME without the name ever being empty.
-	ReplaceAllTypes RecordReplaceMode = 2
+	define((*writer).advanceDomain),
+	define((*writer).recordWatermarks),
+	define((*writer).requestRotation),
+	define((*writer).startRotation),
+	define((*writer).advanceRotations),
+	define((*writer).cancelRotation),
 )
 
-func (SetRecords) Code() apply.Code { return 47 }
+// A commandInfo describes how to decode and apply one type of command.
+type commandInfo struct {
+	code               apply.Code
+	name               string
+	decode             func(body []byte) (Command, error)
+	apply              func(*writer, Command) Result
+	minStorageVersion  uint16 // the version that introduced the command, or 0 for the first
+	hasVersionedFields bool   // some field has a storageVersionTag
+}
+
+// define describes the command that rule validates and then applies. A command that a later storage
+// version introduces has a MinStorageVersion method.
+func define[C Command](rule func(*writer, C) Result) commandInfo {
+	var zero C
+	info := commandInfo{
+		code:               zero.Code(),
+		name:               reflect.TypeFor[C]().Name(),
+		decode:             decodeCommandBody[C],
+		apply:              func(w *writer, c Command) Result { return rule(w, c.(C)) },
+		hasVersionedFields: hasVersionTags(reflect.TypeFor[C](), map[reflect.Type]bool{}),
+	}
+	if c, ok := any(zero).(interface{ MinStorageVersion() uint16 }); ok {
+		info.minStorageVersion = c.MinStorageVersion()
+	}
+	return info
+}
+
+// A subRule is a method by which T, the data of a subpackage, applies the command C.
+type subRule[T, W, C any] = func(*T, W, C) (changed bool, r *apply.Rejection)
+
+func onAccounts[C Command](rule subRule[accounts.Accounts, apply.Writer, C]) func(*writer, C) Result {
+	return func(w *writer, c C) Result { return newResult(rule(&w.accounts, w, c)) }
+}
+
+func onNodes[C Command](rule subRule[nodes.Nodes, apply.Writer, C]) func(*writer, C) Result {
+	return func(w *writer, c C) Result { return newResult(rule(&w.nodes, w, c)) }
+}
+
+func onPlatform[C Command](rule subRule[platform.Config, platform.Writer, C]) func(*writer, C) Result {
+	return func(w *writer, c C) Result { return newResult(rule(&w.platformConfig, w, c)) }
+}
+
+// auditSecret wraps a command function so that it records each change of the named secret.
+func auditSecret[C Command](name string, rule func(*writer, C) Result) func(*writer, C) Result {
+	return func(w *writer, c C) Result {
+		result := rule(w, c)
+		if result.Changed {
+			w.Audit(api.ObjectSecret, name, apply.Fields{}, apply.Fields{})
+		}
+		return result
+	}
+}
+
+func newCommandTable(list ...commandInfo) (table []commandInfo) {
+	for _, c := range list {
+		for int(c.code) >= len(table) {
+			table = append(table, commandInfo{})
+		}
+		if existing := table[c.code].name; existing != "" {
+			panic(fmt.Sprintf("command code %d is assigned to both %s and %s", c.code, existing, c.name))
+		}
+		table[c.code] = c
+	}
+	return table
+}
+
+// lookupCommand returns the table entry for code.
+func lookupCommand(code apply.Code) (*commandInfo, bool) {
+	if int(code) >= len(commandsByCode) || commandsByCode[code].apply == nil {
+		return nil, false
+	}
+	return &commandsByCode[code], true
+}
+
+func decodeCommandBody[C Command](body []byte) (Command, error) {
+	var c C
+	if err := apply.Unmarshal(body, &c); err != nil {
+		return nil, incompatibleReleaseError("decode command with code %d: %w", c.Code(), err)
+	}
+	if next, ok := Command(c).(SetStorageVersion); ok {
+		if err := next.StorageVersion.Check(); err != nil {
+			return nil, err
+		}
+	}
+	return c, nil
+}
+
+// batchFormatVersion is the first byte of a Raft log entry that holds commands. A change to the
+// envelope needs a new version, which must be below 32, because package cluster uses the other
+// values.
+const batchFormatVersion = 1
+
+// An entryEnvelope is the encoding of an Entry in the log.
+type entryEnvelope struct {
+	_           struct{} `cbor:",toarray"`
+	Code        apply.Code
+	At          int64
+	Actor       string
+	Source      string
+	Reason      string
+	Body        cbor.RawMessage
+	Idempotency *Idempotency  // nil if not set
+	If          *Precondition // nil if not set
+	Kind        ActorKind
+}
+
+// maxEnvelopeOverhead is the maximum encoded size of an entry without its strings, ETags and
+// command, and maxEncodedETagSize that of one ETag. Both are in bytes.
+const (
+	maxEnvelopeOverhead = 132
+	maxEncodedETagSize  = 9
+)
+
+// Encode validates e and caches the encoding of its command for [EncodeBatch]. It returns an upper
+// bound on the size of e in a batch, in bytes.
+func (e *Entry) Encode() (size int, err error) {
+	if e.Command == nil {
+		return 0, errors.New("entry has no command")
+	}
+	if err := e.check(); err != nil {
+		return 0, err
+	}
+	if e.encodedCommand == nil {
+		if e.encodedCommand, err = apply.Marshal(e.Command); err != nil {
+			return 0, fmt.Errorf("encode command with code %d: %w", e.Command.Code(), err)
+		}
+	}
+	size = len(e.encodedCommand) + len(e.Actor) + len(e.Source) + len(e.Reason)
+	return size + len(e.Precondition.ETags)*maxEncodedETagSize + maxEnvelopeOverhead, nil
+}
+
+// EncodeBatch encodes entries as the data of one Raft log entry. The encoding is deterministic. It
+// fails if there are more than MaxBatchCommands entries or the result exceeds 4 MiB.
+func EncodeBatch(entries []Entry) ([]byte, error) {
+	if len(entries) == 0 || len(entries) > MaxBatchCommands {
+		return nil, fmt.Errorf("encode batch: %d commands, want 1 to %d", len(entries), MaxBatchCommands)
+	}
+	out := make([]entryEnvelope, len(entries))
+	for i := range entries {
+		e := entries[i] // copy, because Encode modifies the entry
+		if _, err := e.Encode(); err != nil {
+			return nil, fmt.Errorf("encode batch: entry %d: %w", i, err)
+		}
+		out[i] = entryEnvelope{
+			Code:   e.Command.Code(),
+			At:     e.At,
+			Actor:  e.Actor,
+			Source: e.Source,
+			Reason: e.Reason,
+			Body:   e.encodedCommand,
+			Kind:   e.ActorKind,
+		}
+		if e.Idempotency.isSet() {
+			out[i].Idempotency = &entries[i].Idempotency
+		}
+		if e.Precondition.isSet() {
+			out[i].If = &entries[i].Precondition
+		}
+	}
+	data, err := apply.Marshal(out)
+	if err != nil {
+		return nil, fmt.Errorf("encode batch: %w", err)
+	}
+	if len(data)+1 > maxBatchBytes {
+		return nil, fmt.Errorf("encode batch: %d bytes, want at most %d", len(data)+1, maxBatchBytes)
+	}
+	return append([]byte{batchFormatVersion}, data...), nil
+}
+
+// check validates the metadata of e.
+func (e Entry) check() error {
+	switch {
+	case e.At < 0:
+		return fmt.Errorf("time %d is before 1970", e.At)
+	case len(e.Actor) > maxActorLen:
+		return fmt.Errorf("actor has %d bytes, want at most %d", len(e.Actor), maxActorLen)
+	case e.ActorKind > ActorSetupLink:
+		return fmt.Errorf("unknown actor kind %d", e.ActorKind)
+	case len(e.Source) > maxClientAddressLen:
+		return fmt.Errorf("source has %d bytes, want at most %d", len(e.Source), maxClientAddressLen)
+	case len(e.Reason) > apply.MaxReasonLen:
+		return fmt.Errorf("reason has %d bytes, want at most %d", len(e.Reason), apply.MaxReasonLen)
+	case len(e.Precondition.ETags) > MaxPreconditionETags:
+		return fmt.Errorf("condition has %d ETags, want at most %d", len(e.Precondition.ETags), MaxPreconditionETags)
+	}
+	return nil
+}
+
+// DecodeBatch decodes the output of [EncodeBatch]. If the format or a command is not recognized,
+// the error wraps [ErrIncompatibleRelease]. Log entries are protected by checksums on disk and in
+// transit, so corruption is not the likely cause.
+func DecodeBatch(data []byte) ([]Entry, error) {
+	if len(data) == 0 {
+		return nil, errors.New("decode batch: no data")
+	}
+	if len(data) > maxBatchBytes {
+		return nil, fmt.Errorf("decode batch: %d bytes, want at most %d", len(data), maxBatchBytes)
+	}
+	if data[0] != batchFormatVersion {
+		return nil, fmt.Errorf("decode batch: %w",
+			incompatibleReleaseError("unsupported version %d, want %d", data[0], batchFormatVersion))
+	}
+	var in []entryEnvelope
+	if err := apply.Unmarshal(data[1:], &in); err != nil {
+		return nil, fmt.Errorf("decode batch: %w", incompatibleReleaseError("%w", err))
+	}
+	if len(in) == 0 || len(in) > MaxBatchCommands {
+		return nil, fmt.Errorf("decode batch: %d commands, want 1 to %d", len(in), MaxBatchCommands)
+	}
+	entries := make([]Entry, len(in))
+	for i, env := range in {
+		info, ok := lookupCommand(env.Code)
+		if !ok {
+			return nil, fmt.Errorf("decode batch: entry %d: %w",
+				i, incompatibleReleaseError("unknown command code %d", env.Code))
+		}
+		c, err := info.decode(env.Body)
+		if err != nil {
+			return nil, fmt.Errorf("decode batch: entry %d: %w", i, err)
+		}
+		entries[i] = Entry{
+			At:        env.At,
+			Actor:     env.Actor,
+			ActorKind: env.Kind,
+			Source:    env.Source,
+			Reason:    env.Reason,
+			Command:   c,
+		}
+		if env.Idempotency != nil {
+			entries[i].Idempotency = *env.Idempotency
+		}
+		if env.If != nil {
+			entries[i].Precondition = *env.If
+		}
+		if err := entries[i].check(); err != nil {
+			return nil, fmt.Errorf("decode batch: entry %d: %w", i, err)
+		}
+	}
+	return entries, nil
+}

@@ -5,6 +5,7 @@ import (
 	"iter"
 	"slices"
 
+	"authd/cluster/state/apply"
 	"authd/keys"
 )
 
@@ -154,6 +155,12 @@ func (w *writer) cancelReschedule(pool uint32) {
 	isSamePool := func(s rescheduleScan) bool { return s.Pool == pool }
 	w.rescheduleScans = slices.DeleteFunc(slices.Clone(w.rescheduleScans), isSamePool)
 }
+
+// Reschedule is the command that recomputes the due times of the next batch of domains after a
+// change of policy. The leader proposes it while [State.IsRescheduling] reports true.
+type Reschedule struct{}
+
+func (Reschedule) Code() apply.Code { return 2 }
 
 // reschedule stores the next batch of domains in the oldest queued scan again, which updates all
 // that is derived from shared data.

@@ -191,6 +191,20 @@ func (w *writer) emitRotation(webhookType string, r *Rotation) {
 	})
 }
 
+// RecordClusterEvent is the command that adds an event to the audit log for a change outside the
+// state machine: of membership or time, or a restore or recovery. It changes nothing else.
+type RecordClusterEvent struct {
+	Action ClusterAction `cbor:"1,keyasint"`
+	Node   string        `cbor:"2,keyasint"` // the node concerned, if any
+	// Address and Voter describe a node that was added.
+	Address string `cbor:"3,keyasint"`
+	Voter   bool   `cbor:"4,keyasint"`
+	// NodesRemovedByRecovery lists the nodes that a recovery removed from the cluster.
+	NodesRemovedByRecovery []string `cbor:"5,keyasint"`
+}
+
+func (RecordClusterEvent) Code() apply.Code { return 11 }
+
 // A ClusterAction is a change outside the state machine. The values are stored in the log.
 type ClusterAction uint8
 

@@ -1,8 +1,12 @@
 package state
 
 import (
+	"slices"
+
 	"authd/api"
+	"authd/cluster/state/accounts"
 	"authd/cluster/state/apply"
+	"authd/cluster/state/platform"
 	"authd/keys"
 	"authd/zone"
 )
@@ -51,4 +55,111 @@ func (w *writer) endGrants(d *Domain) {
 	}
 	w.auditDomain(api.ObjectRecords, d, apply.RecordFields(d.Records, nil), nil)
 	d.Records = nil
+}
+
+// A CompromisedToken selects the grants that a rotation ends: the keys that the token could have
+// used. Only an admin can publish other grants, and ending them all would stop every customer's
+// mail. They are left for the operator to review.
+type CompromisedToken struct {
+	// Token holds the rights of the token, but not its hash.
+	Token accounts.AccessToken `cbor:"1,keyasint"`
+	// CosigningDomains lists the cosigning domains of the token's pools when the rotation started.
+	CosigningDomains []zone.Name `cbor:"2,keyasint,omitempty"`
+}
+
+// A FormerPool is a pool whose tokens could reach a domain until a time, in Unix seconds. Either
+// the domain was in the pool, or it was the pool's cosigning domain.
+type FormerPool struct {
+	ID      string
+	Until   int64
+	KeyTime keys.Time // Until by the key clock
+}
+
+// CompromisedTokenRotation returns the rotation that ends the grants of t. It reports false if the
+// role of t cannot use keys.
+func (st State) CompromisedTokenRotation(t *accounts.AccessToken) (RotationSpec, bool) {
+	stolen := &CompromisedToken{Token: t.IdentityAndRights()}
+	spec := RotationSpec{Scope: RotationScope{All: true}, Leak: LeakSigned, Token: stolen}
+	switch {
+	case t.Role == accounts.RoleSigner:
+		for _, id := range t.Pools {
+			if p, ok := st.PlatformConfig().Pool(id); ok && p.CosigningDomain != "" {
+				stolen.CosigningDomains = append(stolen.CosigningDomains, p.CosigningDomain)
+			}
+		}
+	case t.Role != accounts.RoleAdmin:
+		return RotationSpec{}, false
+	}
+	return spec, true
+}
+
+// mayHaveGrantsIn reports whether d may have grants that s selects.
+func (s *CompromisedToken) mayHaveGrantsIn(d *Domain) bool {
+	limits := TokenDomainFilter(&s.Token)
+	if slices.Contains(s.CosigningDomains, d.Name) {
+		return true
+	}
+	if !limits.AllowsTenant(d.Tenant) {
+		return false
+	}
+	return limits.AllowsPool(d.Pool) || slices.ContainsFunc(d.FormerPools, func(p FormerPool) bool {
+		return p.Until >= s.Token.CreatedAt && limits.AllowsPool(p.ID)
+	})
+}
+
+// CouldEverUseKey is like [State.CanUseKey], but also considers the pools that d left after t was
+// created and the key in s had signed.
+func (st State) CouldEverUseKey(t *accounts.AccessToken, d *Domain, s keys.Slot) bool {
+	k := s.Key
+	k.Imported = k.Imported || d.isExtraSlot(s.Selector) // also after its revocation
+	return st.CanUseKey(t, d, k) || slices.ContainsFunc(d.FormerPools, func(p FormerPool) bool {
+		if p.Until < t.CreatedAt || p.KeyTime < s.FirstSigned {
+			return false
+		}
+		former := *d
+		former.Pool = p.ID
+		return st.CanUseKey(t, &former, k)
+	})
+}
+
+// formerPool returns the element of d.FormerPools with the given ID, or the zero value.
+func (d *Domain) formerPool(id string) FormerPool {
+	for _, p := range d.FormerPools {
+		if p.ID == id {
+			return p
+		}
+	}
+	return FormerPool{}
+}
+
+// addFormerPool records that the tokens of a pool could reach d until some time. The list has
+// at most one entry for each pool.
+func (d *Domain) addFormerPool(pool FormerPool) {
+	d.FormerPools = slices.Clone(d.FormerPools)
+	for i := range d.FormerPools {
+		if p := &d.FormerPools[i]; p.ID == pool.ID {
+			p.Until = max(p.Until, pool.Until)
+			p.KeyTime = max(p.KeyTime, pool.KeyTime)
+			return
+		}
+	}
+	d.FormerPools = append(d.FormerPools, pool)
+}
+
+// recordFormerCosigner calls addFormerPool for the domain that stops cosigning for a pool when the
+// pool changes from prev to next. A nil pool does not exist.
+func (w *writer) recordFormerCosigner(prev, next *platform.Pool) {
+	if prev == nil || prev.CosigningDomain == "" {
+		return
+	}
+	if next != nil && next.CosigningDomain == prev.CosigningDomain && next.CosigningTenant == prev.CosigningTenant {
+		return
+	}
+	for _, old := range w.domainsNamed(prev.CosigningDomain) {
+		if old.Tenant == prev.CosigningTenant {
+			d := old.clone()
+			d.addFormerPool(FormerPool{prev.ID, w.time, w.keyTime()})
+			w.putDomain(old, d)
+		}
+	}
 }

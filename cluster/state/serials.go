@@ -139,6 +139,16 @@ func (w *writer) jumpSerialsPastServed(live *tables, at int64) {
 	}
 }
 
+// RaiseSerial is the command that raises the serial of a platform zone or the catalog above
+// ReportedSerial, a serial that a secondary reported. Otherwise the secondary would consider its
+// stale copy newer.
+type RaiseSerial struct {
+	Apex           zone.Name `cbor:"1,keyasint"`
+	ReportedSerial uint32    `cbor:"2,keyasint"`
+}
+
+func (RaiseSerial) Code() apply.Code { return 25 }
+
 // raiseSerial raises the serial of a platform zone or the catalog above c.ReportedSerial.
 func (w *writer) raiseSerial(c RaiseSerial) Result {
 	if catalog := w.platformConfig.CatalogSerial(); c.Apex == zone.CatalogName && catalog != 0 {

@@ -89,6 +89,15 @@ func (t *tables) storeNonPlatformSettings(s Settings) {
 	t.nonPlatformSettings = s
 }
 
+// SetSettings is the command that updates the cluster's settings. ClusterID can be set only once.
+type SetSettings struct {
+	Settings Settings `cbor:"1,keyasint"`
+	// DomainConnectKey, if not nil, is a new private key, sealed as [DomainConnectSecretName].
+	DomainConnectKey []byte `cbor:"2,keyasint,omitempty"`
+}
+
+func (SetSettings) Code() apply.Code { return 1 }
+
 // setSettings validates and stores the cluster's settings.
 func (w *writer) setSettings(c SetSettings) Result {
 	old := w.settings()

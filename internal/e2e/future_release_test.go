@@ -77,13 +77,13 @@ func (a *Accounts) GreetTenant(w apply.Writer, c GreetTenant) (changed bool, r *
 	name := in.Body.Name
 `},
 	// Add a field to PatchDomain and to Domain.
-	{"cluster/state/command.go", "}\n\nfunc (PatchDomain)", "\tColour string `cbor:\"90,keyasint,omitzero\" since:\"2\"`\n}\n\nfunc (PatchDomain)"},
+	{"cluster/state/lifecycle.go", "}\n\nfunc (PatchDomain)", "\tColour string `cbor:\"90,keyasint,omitzero\" since:\"2\"`\n}\n\nfunc (PatchDomain)"},
 	{"internal/apiserver/domains/domains.go", "	if command.DMARC != nil {\n", `	if in.ReasonParam.Reason == "blue" {
 		command.Colour = "blue"
 	}
 	if command.DMARC != nil {
 `},
-	{"cluster/state/apply_domain.go", "func (w *writer) applyPatch(d, old *Domain, c PatchDomain) (r *apply.Rejection) {\n", "func (w *writer) applyPatch(d, old *Domain, c PatchDomain) (r *apply.Rejection) {\n\tif c.Colour != \"\" {\n\t\td.Colour = c.Colour\n\t}\n"},
+	{"cluster/state/lifecycle.go", "func (w *writer) applyPatch(d, old *Domain, c PatchDomain) (r *apply.Rejection) {\n", "func (w *writer) applyPatch(d, old *Domain, c PatchDomain) (r *apply.Rejection) {\n\tif c.Colour != \"\" {\n\t\td.Colour = c.Colour\n\t}\n"},
 	{"cluster/state/domain.go", "\ntype Domain struct {\n", "\ntype Domain struct {\n\tColour string\n"},
 	{"cluster/state/stored_domain.go", "const domainFormatVersion = 1", "const domainFormatVersion = 2"},
 	{"cluster/state/stored_domain.go", "func (d *Domain) formatVersion() byte {\n", "func (d *Domain) formatVersion() byte {\n\tif d.Colour != \"\" {\n\t\treturn 2\n\t}\n"},

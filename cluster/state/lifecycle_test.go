@@ -476,3 +476,171 @@ func TestBoundTargetMayBeNamedSerial(t *testing.T) {
 		t.Errorf("TXT values at the target = %q, want only the active key", texts)
 	}
 }
+
+// The former tenant may have fetched the active key and could keep signing with it, so a transfer
+// replaces the key as an emergency rotation does.
+func TestTransferDomainReplacesActiveKey(t *testing.T) {
+	for _, mode := range []zone.Mode{zone.ModeCNAME, zone.ModeDelegated} {
+		f := newFixture(t)
+		id := testID(1)
+		f.mustApply(newAddDomain(id, "send.customer.test", mode, "acme"))
+		f.runFor(day)
+		before := f.domain(id)
+		f.mustApply(TransferDomain{id, "zeta"})
+		f.checkInvariants()
+		d := f.domain(id)
+		if d.Tenant != "zeta" || d.ID != before.ID || len(d.CustomerNames.relativeNames()) != len(before.CustomerNames.relativeNames()) || d.State != DomainVerified {
+			t.Errorf("domain after the transfer = %+v, want it verified, with the same ID and names, owned by zeta", d)
+		}
+		f.wantSwitched(1)
+		if d.SetupLinkGeneration == before.SetupLinkGeneration {
+			t.Error("the former tenant's setup links are still valid")
+		}
+		f.checkSigningDomain("send.customer.test", TenantDomainFilter("acme"), ID{})
+		f.checkSigningDomain("send.customer.test", TenantDomainFilter("zeta"), id)
+		for tenant, want := range map[string]int{"acme": 0, "zeta": 1} {
+			if account, _ := f.st.Accounts().Tenant(tenant); account.DomainCount != want {
+				t.Errorf("%s has %d domains, want %d", tenant, account.DomainCount, want)
+			}
+		}
+		f.runFor(601)
+		if f.servesText(id, "AAAA") {
+			t.Error("the former tenant's key is still served")
+		}
+	}
+}
+
+// If no standby key is ready, the old key keeps signing until one is.
+func TestTransferDomainKeepsSigning(t *testing.T) {
+	f := newFixture(t)
+	c := newAddDomain(testID(1), "customer.test", zone.ModeCNAME, "acme")
+	f.mustApply(c)
+	f.mustApply(TransferDomain{testID(1), "zeta"})
+	f.checkSigningDomain("customer.test", TenantDomainFilter("zeta"), testID(1))
+	for range 20 {
+		f.runFor(300)
+		f.signingKey(testID(1))
+	}
+	f.wantSwitched(1)
+	f.checkInvariants()
+}
+
+func TestTransferDomainValidation(t *testing.T) {
+	f := newFixtureRequiringVerification(t)
+	id := f.addDelegatedDomain(1, "send.customer.test", "acme")
+	f.verifyDomain(id)
+	if r := f.mustApply(TransferDomain{id, "acme"}); r.Changed {
+		t.Error("transfer to the current tenant: Changed = true, want false")
+	}
+	f.mustReject(TransferDomain{testID(9), "zeta"}, apply.KindNotFound, "domain")
+	f.mustReject(TransferDomain{id, "nobody"}, apply.KindNotFound, "tenant", "nobody")
+	conflicting := f.addDelegatedDomain(2, "send.customer.test", "zeta")
+	f.mustReject(TransferDomain{id, "zeta"}, apply.KindConflict, "tenant", conflicting.String())
+	f.entryTemplate.Reason = "test"
+	f.mustApply(DeleteDomain{ID: conflicting, Immediate: true})
+	nested := f.addDelegatedDomain(3, "x.send.customer.test", "acme")
+	f.verifyDomain(nested)
+	if r := f.mustReject(TransferDomain{id, "zeta"}, apply.KindConflict, "domain", nested.String()); strings.Contains(r.Message, "acme") {
+		t.Errorf("rejection message = %q, want no mention of the tenant acme", r.Message)
+	}
+	f.mustReject(TransferDomain{nested, "zeta"}, apply.KindConflict, "domain", id.String())
+	f.mustApply(DeleteDomain{ID: nested, Immediate: true})
+	f.mustApply(platform.PutPool{ID: "closed", Spec: testPoolSpec()})
+	f.mustApply(PatchDomain{ID: id, Pool: new("closed")})
+	f.mustReject(TransferDomain{id, "zeta"}, apply.KindInvalid, "pool")
+	f.mustApply(PatchDomain{ID: id, Pool: new("default")})
+	f.mustApply(DeleteDomain{ID: id})
+	f.mustReject(TransferDomain{id, "zeta"}, apply.KindConflict, "domain", "restore it first")
+	f.mustApply(RestoreDomain{ID: id})
+	f.mustApply(TransferDomain{id, "zeta"})
+	f.checkInvariants()
+}
+
+// newFixtureWithDeletingDomain returns a fixture with one verified domain that is scheduled for
+// deletion.
+func newFixtureWithDeletingDomain(t *testing.T) *fixture {
+	t.Helper()
+	f := newFixture(t)
+	f.addDelegatedDomain(1, "send.customer.test", "acme")
+	f.mustApply(DeleteDomain{ID: testID(1)})
+	return f
+}
+
+func TestDeleteDomainIsDelayedAndReversible(t *testing.T) {
+	f := newFixture(t)
+	f.mustApply(newAddDomain(testID(1), "send.customer.test", zone.ModeDelegated, "acme"))
+	f.advanceClock(100 * day)
+	f.mustApply(DeleteDomain{ID: testID(1)})
+	d := f.domain(testID(1))
+	if d.State != DomainDeleting || d.DeleteAt != f.now+22*day+1 {
+		t.Fatalf("domain after DeleteDomain = %+v, want deleting with DeleteAt at the end of the grace period", d)
+	}
+	if signer, _ := f.st.SigningDomainFor(mustName("send.customer.test"), AllDomainsFilter()); signer != nil {
+		t.Error("domain scheduled for deletion still signs")
+	}
+	if _, ok := f.servedRRset(testID(1), "bounce.send.customer.test", zone.TypeMX); !ok {
+		t.Error("bounce MX of a domain scheduled for deletion is not served")
+	}
+	if r := f.mustApply(DeleteDomain{ID: testID(1)}); r.Changed {
+		t.Error("repeated DeleteDomain: Changed = true, want false")
+	}
+	f.mustApply(AdvanceDomain{ID: testID(1)})
+	f.advanceClock(3 * day)
+	f.mustApply(RestoreDomain{ID: testID(1)})
+	d = f.domain(testID(1))
+	if d.State != DomainVerified || d.VerifiedAt != startTime || d.DeleteAt != 0 || d.DeletingSince != 0 {
+		t.Fatalf("restored domain = %+v, want verified as before with no deletion times", d)
+	}
+	f.signingKey(testID(1))
+	if r := f.mustApply(RestoreDomain{ID: testID(1)}); r.Changed {
+		t.Error("repeated RestoreDomain: Changed = true, want false")
+	}
+}
+
+func TestExpiredDomainLeavesTombstone(t *testing.T) {
+	f := newFixtureWithDeletingDomain(t)
+	f.runFor(23 * day)
+	if _, ok := f.st.Domain(testID(1)); ok || !f.st.IsTombstoned(testID(1)) || len(f.st.DomainsNamed(mustName("send.customer.test"))) != 0 {
+		t.Fatal("expired domain still exists or has no tombstone")
+	}
+	f.mustReject(newAddDomain(testID(1), "send.customer.test", zone.ModeDelegated, "acme"), apply.KindConflict, "token", "cannot be reused")
+	f.mustReject(RestoreDomain{ID: testID(1)}, apply.KindNotFound, "domain", "permanently deleted")
+	if r := f.mustApply(AdvanceDomain{ID: testID(1)}); r.Changed {
+		t.Error("repeated AdvanceDomain: Changed = true, want false")
+	}
+	if tasks := dueTasks(f.st, f.now+1000*day); len(tasks) != 0 {
+		t.Errorf("due tasks = %v, want none", tasks)
+	}
+	f.mustApply(newAddDomain(testID(2), "send.customer.test", zone.ModeDelegated, "zeta"))
+}
+
+func TestPendingDomainExpires(t *testing.T) {
+	f := newFixtureRequiringVerification(t)
+	f.mustApply(newAddDomain(testID(1), "send.customer.test", zone.ModeDelegated, "acme"))
+	f.advanceClock(14*day - 1)
+	f.mustApply(AdvanceDomain{ID: testID(1)})
+	f.advanceClock(1)
+	tasks := dueTasks(f.st, f.now)
+	if len(tasks) != 1 || tasks[0].Domain.ID != testID(1) {
+		t.Fatalf("due tasks = %+v, want only the domain's expiry", tasks)
+	}
+	f.mustApply(AdvanceDomain{ID: testID(1)})
+	if _, ok := f.st.Domain(testID(1)); ok || f.st.IsTombstoned(testID(1)) {
+		t.Error("expired pending domain still exists or left a tombstone")
+	}
+	if r := f.mustApply(AdvanceDomain{ID: testID(1)}); r.Changed {
+		t.Error("repeated AdvanceDomain: Changed = true, want false")
+	}
+}
+
+func TestImmediateDeletionRequiresReason(t *testing.T) {
+	f := newFixture(t)
+	f.mustApply(newAddDomain(testID(1), "customer.test", zone.ModeCNAME, "acme"))
+	f.mustReject(DeleteDomain{ID: testID(1), Immediate: true}, apply.KindInvalid, "reason")
+	f.entryTemplate.Reason = "fraud"
+	f.mustApply(DeleteDomain{ID: testID(1), Immediate: true})
+	if r := f.mustApply(DeleteDomain{ID: testID(1), Immediate: true}); r.Changed {
+		t.Error("repeated DeleteDomain: Changed = true, want false")
+	}
+	f.mustReject(DeleteDomain{ID: testID(7)}, apply.KindNotFound, "domain", testID(7).String())
+}

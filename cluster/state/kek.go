@@ -30,6 +30,14 @@ func (st State) NumKeysToReseal() (backlog int) {
 	return backlog
 }
 
+// SetKEK is the command that selects the version of the KEK under which private keys are sealed.
+// The leader then converts the existing keys with [Reseal].
+type SetKEK struct {
+	Version uint16 `cbor:"1,keyasint"`
+}
+
+func (SetKEK) Code() apply.Code { return 5 }
+
 // setKEK selects the KEK version for sealing private keys. The proposer has checked that every node
 // has it. A node that does not cannot deliver keys, but no data is lost.
 func (w *writer) setKEK(c SetKEK) Result {
@@ -43,6 +51,24 @@ func (w *writer) setKEK(c SetKEK) Result {
 	w.kekVersion = c.Version
 	w.Audit(api.ObjectCluster, "", before, w.versionFields())
 	return resultChanged
+}
+
+// Reseal is the command that replaces sealed private keys with the same keys sealed under the
+// current KEK version.
+type Reseal struct {
+	Keys []ResealedKey `cbor:"1,keyasint"`
+}
+
+func (Reseal) Code() apply.Code { return 9 }
+
+// A ResealedKey is a private key that has been sealed under another KEK. It replaces the ciphertext
+// that begins with OldCiphertextPrefix, a unique KEK version and nonce. If Domain is zero, it is
+// the platform secret named Secret, or the CA's key if Secret is empty too.
+type ResealedKey struct {
+	Domain              ID     `cbor:"1,keyasint"`
+	OldCiphertextPrefix []byte `cbor:"3,keyasint"`
+	Sealed              []byte `cbor:"4,keyasint"`
+	Secret              string `cbor:"5,keyasint,omitempty"`
 }
 
 // reseal replaces sealed keys with the same keys sealed under the current KEK. It skips keys that

@@ -5,9 +5,58 @@ import (
 
 	"authd/api"
 	"authd/cluster/state/apply"
+	"authd/cluster/state/platform"
 	"authd/keys"
 	"authd/zone"
 )
+
+// AddDomain is the command that creates a tenant's claim to a name.
+type AddDomain struct {
+	ID               ID        `cbor:"1,keyasint"`
+	Name             zone.Name `cbor:"2,keyasint"`
+	Mode             zone.Mode `cbor:"3,keyasint"`
+	Tenant           string    `cbor:"4,keyasint"`
+	Pool             string    `cbor:"5,keyasint"`
+	DMARC            string    `cbor:"8,keyasint"`
+	RegisteredDomain zone.Name `cbor:"9,keyasint"` // according to the proposer's public suffix list
+	// IsPublicSuffix is set if Name is itself a public suffix, which requires AllowApexDelegation.
+	IsPublicSuffix      bool `cbor:"10,keyasint"`
+	AllowApexDelegation bool `cbor:"11,keyasint"` // an admin allows a public suffix, or delegating a registered domain
+	// BoundTargets lists existing names in the platform zones that an admin chose as the targets of
+	// a domain in CNAME mode. Empty fields get generated names.
+	BoundTargets BoundTargets `cbor:"12,keyasint"`
+	// Keys has at most one generated key per algorithm, which becomes the first standby. A ring
+	// without one gets its first key when the customer's DNS leads to a slot.
+	Keys []keys.Key `cbor:"13,keyasint,omitempty"`
+	// FromNames sets [Domain.FromNames]. It defaults to Name.
+	FromNames []zone.Name `cbor:"14,keyasint,omitempty"`
+	// CustomerNames are the owner names of the customer's records in CNAME mode. Empty fields get
+	// defaults.
+	CustomerNames CustomerNames `cbor:"15,keyasint,omitempty"`
+	// ImportedKeys has at most one key per algorithm. With them, an admin asserts that the customer's
+	// DNS already has their records. They are active, and the domain is verified until a DNS check
+	// shows otherwise. It signs for names up to SigningScope.
+	ImportedKeys []ImportedKey `cbor:"16,keyasint,omitempty"`
+	SigningScope zone.Name     `cbor:"17,keyasint,omitempty"`
+	// PurchasedDomain sets [Domain.PurchasedDomain]. It comes from the same list as
+	// RegisteredDomain.
+	PurchasedDomain zone.Name `cbor:"19,keyasint,omitempty"`
+	// RecoveredTargets lists names containing ID to which the customer's DNS already points, when a
+	// domain is recovered after all data was lost. The domain gets these names instead of those
+	// that the current platform zones and name servers would yield.
+	RecoveredTargets []zone.Name `cbor:"20,keyasint,omitempty"`
+}
+
+func (AddDomain) Code() apply.Code { return 37 }
+
+// BoundTargets lists existing names that an admin chose as a domain's CNAME targets. Keys is empty,
+// or has two or three names for each algorithm, in slot order.
+type BoundTargets struct {
+	Keys     []zone.Name `cbor:"1,keyasint"`
+	Bounce   zone.Name   `cbor:"2,keyasint"`
+	Tracking zone.Name   `cbor:"3,keyasint"`
+	DMARC    zone.Name   `cbor:"4,keyasint"`
+}
 
 // addDomain creates a tenant's claim to a name.
 //
@@ -222,6 +271,18 @@ func checkAncestor(field string, top, n zone.Name) *apply.Rejection {
 	return nil
 }
 
+// PatchDomain is the command that updates a domain. Nil fields are left unchanged.
+type PatchDomain struct {
+	ID    ID      `cbor:"1,keyasint"`
+	Pool  *string `cbor:"2,keyasint"`
+	DMARC *string `cbor:"4,keyasint"`
+	// SigningScope limits the highest name for which the domain signs. An empty name removes the
+	// limit, so that only the customer's DNS decides.
+	SigningScope *zone.Name `cbor:"6,keyasint"`
+}
+
+func (PatchDomain) Code() apply.Code { return 38 }
+
 // patchDomain applies the non-nil fields of c to a domain.
 func (w *writer) patchDomain(c PatchDomain) Result {
 	old, r := w.requireDomain(c.ID)
@@ -310,4 +371,220 @@ func (w *writer) requireDomain(id ID) (*Domain, *apply.Rejection) {
 			"domain %s has been permanently deleted, and its record targets are never reused", id)
 	}
 	return nil, apply.NotFound("domain", "no domain %s", id)
+}
+
+// TransferDomain is the command that moves a domain to another tenant. The domain keeps its ID and
+// names, and all its grants end.
+type TransferDomain struct {
+	ID     ID     `cbor:"1,keyasint"`
+	Tenant string `cbor:"2,keyasint"`
+}
+
+func (TransferDomain) Code() apply.Code { return 40 }
+
+// transferDomain moves a domain to another tenant and ends all its grants. The records in the
+// customer's own DNS remain valid.
+func (w *writer) transferDomain(c TransferDomain) Result {
+	old, r := w.requireDomain(c.ID)
+	if r != nil {
+		return rejected(r)
+	}
+	if old.Tenant == c.Tenant {
+		return Result{ID: c.ID}
+	}
+	d := old.clone()
+	d.Tenant = c.Tenant
+	d.DMARCTotals = DMARCTotals{}
+	// Invalidate the former tenant's setup links, even if the domain is transferred back.
+	d.SetupLinkGeneration++
+	if r := w.checkTransfer(d); r != nil {
+		return rejected(r)
+	}
+	w.accounts.AdjustDomainCount(old.Tenant, -1)
+	w.accounts.AdjustDomainCount(d.Tenant, 1)
+	w.emitDomain(api.EventDomainUpdated, old, old.fields(), d.fields()) // for the former tenant
+	w.emitDomainUpdated(old, d)
+	leaked := w.visitBeforeLeaving(old, d)
+	w.endGrants(d)
+	w.storeDomain(old, d)
+	w.markOtherHolders(leaked)
+	if d.ownsZone() {
+		w.unverifyOtherTenantsInZone(d)
+	}
+	return Result{ID: c.ID, Changed: true, DeletedRecords: old.Records}
+}
+
+// checkTransfer rejects the transfer if the new tenant, d.Tenant, cannot own the domain.
+func (w *writer) checkTransfer(d *Domain) *apply.Rejection {
+	if _, ok := w.accounts.Tenant(d.Tenant); !ok {
+		return apply.NotFound("tenant", "no tenant %s: add it first", apply.Quote(d.Tenant))
+	}
+	if d.State == DomainDeleting {
+		return domainConflict(d.ID, "domain",
+			"domain %s (%s) is scheduled for deletion: restore it first", d.ID, apply.QuoteName(d.Name))
+	}
+	if pool, _ := w.platformConfig.Pool(d.Pool); !pool.Open && d.Pool != w.state().TenantPool(d.Tenant) {
+		// The pool's addresses may be the former tenant's.
+		return apply.Invalid("pool",
+			"pool %s is closed, and is not the pool of tenant %s: move the domain to another pool first",
+			apply.Quote(d.Pool), apply.Quote(d.Tenant))
+	}
+	for _, other := range w.domainsNamed(d.Name) {
+		if other.Tenant == d.Tenant && other.Mode == d.Mode {
+			return domainConflict(other.ID, "tenant",
+				"tenant %s already has %s (domain %s)", apply.Quote(d.Tenant), apply.QuoteName(d.Name), other.ID)
+		}
+	}
+	if d.ownsZone() {
+		return w.checkZoneOwnershipConflict(d)
+	}
+	return nil
+}
+
+// DeleteDomain is the command that schedules a domain for deletion. With Immediate, which requires
+// a reason, it deletes the domain at once.
+type DeleteDomain struct {
+	ID        ID   `cbor:"1,keyasint"`
+	Immediate bool `cbor:"2,keyasint"`
+}
+
+func (DeleteDomain) Code() apply.Code { return 44 }
+
+// deleteDomain schedules a domain for deletion, or deletes it at once if c.Immediate is set.
+func (w *writer) deleteDomain(c DeleteDomain) Result {
+	old, r := w.requireDomain(c.ID)
+	if r != nil {
+		if c.Immediate && w.idTombstones.Has(c.ID) {
+			return Result{ID: c.ID} // already deleted
+		}
+		return rejected(r)
+	}
+	result := Result{ID: c.ID, Changed: true}
+	if c.Immediate {
+		if w.entry.Reason == "" {
+			return rejected(apply.Invalid("reason",
+				"deleting %s immediately requires a reason, because bounces of mail that was already sent will be lost",
+				apply.QuoteName(old.Name)))
+		}
+		w.purgeDomain(old)
+		return result
+	}
+	if old.State == DomainDeleting {
+		return Result{ID: c.ID}
+	}
+	d := old.clone()
+	if old.State == DomainLost {
+		// Another tenant may own the name by now, so a restored domain must be verified again.
+		d.VerifiedAt = 0
+	}
+	d.State = DomainDeleting
+	d.DeletingSince = w.time
+	d.DeletedBy = sanitizeText(w.entry.Actor, maxActorLen)
+	d.DeleteAt = max(w.time+domainDeletionDelay, w.lastRevocation(d))
+	w.storeDomain(old, d)
+	w.emitDomain(api.EventDomainDeleted, d, old.fields(), d.fields())
+	return result
+}
+
+// RestoreDomain is the command that cancels a domain's scheduled deletion.
+type RestoreDomain struct {
+	ID ID `cbor:"1,keyasint"`
+}
+
+func (RestoreDomain) Code() apply.Code { return 45 }
+
+// restoreDomain cancels the scheduled deletion of a domain.
+func (w *writer) restoreDomain(c RestoreDomain) Result {
+	old, r := w.requireDomain(c.ID)
+	if r != nil {
+		return rejected(r)
+	}
+	if old.State != DomainDeleting {
+		return Result{ID: c.ID}
+	}
+	d := old.clone()
+	d.DeletingSince = 0
+	d.DeletedBy = ""
+	d.DeleteAt = 0
+	if d.VerifiedAt == 0 {
+		d.State = DomainPending
+		d.DeleteAt = w.time + pendingDomainTimeout
+	} else {
+		d.State = DomainVerified
+	}
+	if w.settings().RequiresVerification(d) {
+		// A domain is not checked while it is scheduled for deletion.
+		d.health.Forget()
+	}
+	w.storeDomain(old, d)
+	w.emitDomainUpdated(old, d)
+	return Result{ID: c.ID, Changed: true}
+}
+
+// purgeDomain deletes d permanently. Its ID and bound names become tombstones, so that no other
+// tenant can take over a stale delegation or CNAME. A claim leaves no tombstone, because no record
+// points to its random ID, and free accounts could otherwise consume memory for good.
+func (w *writer) purgeDomain(d *Domain) {
+	for _, n := range d.adminBoundTargets() {
+		w.addNameTombstone(n)
+	}
+	w.unregisterDomain(d)
+	if !d.isEvictableClaim() {
+		w.addIDTombstone(d.ID)
+	}
+	w.emitDomain(api.EventDomainPurged, d, d.fields(), nil)
+}
+
+// unregisterDomain removes d from the tables, indexes and counters.
+func (w *writer) unregisterDomain(d *Domain) {
+	if len(w.state().Exposure(d, w.time).Selectors) > 0 {
+		// A pasted copy cannot be tracked any further, because DNS checks need the domain.
+		w.leaksCachedUntil = max(w.leaksCachedUntil, w.goneFromCaches(w.time))
+	}
+	w.reindex(d, nil)
+	w.adjustDomainCounts(d, -1)
+	w.updateKeyIndex(d.ID, d, nil)
+	w.updateDomainCounts(d, nil)
+	w.healthChanges = append(w.healthChanges, healthChange{d, nil})
+	prev := w.dropDomain(d.ID)
+	w.delta.addDomain(d.ID)
+	setIfAbsent(w.beforeEntry.answers, d.ID, prev.answers)
+}
+
+// adminBoundTargets returns the targets of d that an admin bound, as opposed to generated ones.
+func (d *Domain) adminBoundTargets() (names []zone.Name) {
+	id := d.ID.label()
+	add := func(t zone.Target, labels ...string) {
+		if t.Name != "" && !id.isGenerated(t, labels...) {
+			names = append(names, t.Name)
+		}
+	}
+	for i, t := range d.Targets.Keys {
+		add(t, d.slotLabelAt(i), platform.DKIMSubtreeLabel)
+	}
+	add(d.Targets.Bounce, platform.BounceSubtreeLabel)
+	add(d.Targets.Tracking, platform.TrackingSubtreeLabel)
+	add(d.Targets.DMARC, platform.DMARCSubtreeLabel)
+	return names
+}
+
+// adjustDomainCounts adds delta to the domain counts of the pool, tenant, name servers and platform
+// zones that d uses.
+func (w *writer) adjustDomainCounts(d *Domain, delta int) {
+	w.adjustPoolDomainCount(d, delta)
+	w.accounts.AdjustDomainCount(d.Tenant, delta)
+	for _, s := range d.Servers {
+		w.platformConfig.AdjustNameServerDomainCount(s.Server, delta)
+	}
+	for _, number := range d.platformZoneNumbers() {
+		w.platformConfig.AdjustZoneDomainCount(number, delta)
+	}
+}
+
+func (w *writer) adjustPoolDomainCount(d *Domain, delta int) {
+	cnameDelta := 0
+	if d.Mode == zone.ModeCNAME {
+		cnameDelta = delta
+	}
+	w.platformConfig.AdjustPoolDomainCounts(d.Pool, delta, cnameDelta)
 }
