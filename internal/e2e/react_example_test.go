@@ -37,44 +37,41 @@ var reactVariableSchemas = map[string]string{
 }
 
 var (
-	typeScriptBlockPattern = regexp.MustCompile("(?s)```tsx?\n(.*?)```")
-	fieldAccessPattern     = regexp.MustCompile(`\b(setup|record|problem|data|error)((?:\??\.\w+)+)(?: === "(\w+)")?`)
-	apiCallPattern         = regexp.MustCompile(`authd\.([A-Z]+)\("([^"]+)"`)
-	schemaTypePattern      = regexp.MustCompile(`\["schemas"\]\["(\w+)"\]`)
+	fieldAccessPattern = regexp.MustCompile(`\b(setup|record|problem|data|error)((?:\??\.\w+)+)(?: === "(\w+)")?`)
+	apiCallPattern     = regexp.MustCompile(`authd\.([A-Z]+)\("([^"]+)"`)
+	schemaTypePattern  = regexp.MustCompile(`\["schemas"\]\["(\w+)"\]`)
 )
 
-// findInvalidUses returns the operations, schemas, fields and enum values that the TypeScript in a
-// Markdown document uses but the API lacks. It also returns the number of uses that it checked.
-func (d *openAPIDocument) findInvalidUses(document string) (invalid []string, numChecked int) {
-	for _, block := range typeScriptBlockPattern.FindAllStringSubmatch(document, -1) {
-		for _, m := range apiCallPattern.FindAllStringSubmatch(block[1], -1) {
-			numChecked++
-			if d.Paths[m[2]][strings.ToLower(m[1])] == nil {
-				invalid = append(invalid, m[1]+" "+m[2])
-			}
+// findInvalidUses returns the operations, schemas, fields and enum values that the TypeScript
+// source uses but the API lacks. It also returns the number of uses that it checked.
+func (d *openAPIDocument) findInvalidUses(source string) (invalid []string, numChecked int) {
+	for _, m := range apiCallPattern.FindAllStringSubmatch(source, -1) {
+		numChecked++
+		if d.Paths[m[2]][strings.ToLower(m[1])] == nil {
+			invalid = append(invalid, m[1]+" "+m[2])
 		}
-		for _, m := range schemaTypePattern.FindAllStringSubmatch(block[1], -1) {
-			numChecked++
-			if d.Components.Schemas[m[1]].Properties == nil {
-				invalid = append(invalid, m[1])
-			}
+	}
+	for _, m := range schemaTypePattern.FindAllStringSubmatch(source, -1) {
+		numChecked++
+		if d.Components.Schemas[m[1]].Properties == nil {
+			invalid = append(invalid, m[1])
 		}
-		for _, m := range fieldAccessPattern.FindAllStringSubmatch(block[1], -1) {
-			numChecked++
-			current := d.Components.Schemas[reactVariableSchemas[m[1]]]
-			for field := range strings.SplitSeq(strings.ReplaceAll(m[2], "?", "")[1:], ".") {
-				if current.Properties == nil { // the rest is a string or array method
-					break
-				}
-				next, ok := current.Properties[field]
-				if !ok {
-					invalid = append(invalid, m[0])
-				}
-				current = d.resolveRef(next)
+	}
+	for _, m := range fieldAccessPattern.FindAllStringSubmatch(source, -1) {
+		numChecked++
+		current := d.Components.Schemas[reactVariableSchemas[m[1]]]
+		for field := range strings.SplitSeq(strings.ReplaceAll(m[2], "?", "")[1:], ".") {
+			if current.Properties == nil { // the rest is a string or array method
+				break
 			}
-			if m[3] != "" && !slices.Contains(current.Enum, any(m[3])) {
+			next, ok := current.Properties[field]
+			if !ok {
 				invalid = append(invalid, m[0])
 			}
+			current = d.resolveRef(next)
+		}
+		if m[3] != "" && !slices.Contains(current.Enum, any(m[3])) {
+			invalid = append(invalid, m[0])
 		}
 	}
 	return invalid, numChecked

@@ -436,12 +436,12 @@ func TestOwnerNameRoundTrip(t *testing.T) {
 		"@": "send.customer.example.", "a": "a.send.customer.example.", "a.b": "a.b.send.customer.example.",
 		"*.a": "*.a.send.customer.example.", "x.send.customer.example.": "x.send.customer.example.",
 	} {
-		n, err := request.ParseOwnerName("name", text, apex)
+		n, err := zone.ParseOwner(text, apex)
 		if err != nil || n.String() != want {
-			t.Errorf("ParseOwnerName(%q) = %s, %v, want %s", text, n, err, want)
+			t.Errorf("ParseOwner(%q) = %s, %v, want %s", text, n, err, want)
 			continue
 		}
-		if again, err := request.ParseOwnerName("name", request.RelativeName(n, apex), apex); err != nil || again != n {
+		if again, err := zone.ParseOwner(request.RelativeName(n, apex), apex); err != nil || again != n {
 			t.Errorf("round trip of %s = %s, %v, want %s", text, again, err, n)
 		}
 	}

@@ -66,17 +66,8 @@ func ParseHosts(field string, texts []string) ([]zone.Name, error) {
 	return names, nil
 }
 
-// ParseOwnerName parses the owner name of a record in the zone at apex.
-func ParseOwnerName(field, text string, apex zone.Name) (zone.Name, error) {
-	n, err := zone.ParseOwner(text, apex)
-	if err != nil {
-		return "", InvalidField(field, "%s", err)
-	}
-	return n, nil
-}
-
 // RelativeName returns n relative to apex, or "@" for the apex itself. It is the inverse of
-// [ParseOwnerName].
+// [zone.ParseOwner].
 func RelativeName(n, apex zone.Name) string {
 	if n == apex {
 		return "@"
