@@ -75,7 +75,9 @@ func (a *docApplication) addCustomer(tenant, name, typed string) string {
 // sendMail returns "sent", "deferred", "rejected", or "error: " and the message of an exception.
 func (a *docApplication) sendMail(tenant, address string, deliver deliverFunc) string {
 	a.t.Helper()
-	return a.call("sendMail", deliver, tenant, address)
+	result := a.call("sendMail", deliver, tenant, address)
+	a.call("settle", nil, "") // waits for requests in the background
+	return result
 }
 
 func (a *docApplication) call(function string, deliver deliverFunc, args ...string) string {
@@ -148,7 +150,7 @@ func (c *scriptedCluster) ServeHTTP(w http.ResponseWriter, r *http.Request) {
 // what it does if nodes fail or lag.
 func TestDocumentedApplicationCaches(t *testing.T) {
 	markLongParallel(t)
-	const day = 86400
+	const hour, day = 3600, 86400
 	steps := []struct {
 		name          string
 		elapsed       int64 // seconds since the previous step
@@ -157,20 +159,21 @@ func TestDocumentedApplicationCaches(t *testing.T) {
 		wantRequests  int
 	}{
 		{"outage with an empty cache", 0, "down", "down", "deferred", 2},
-		{"first answer", 0, "send 0", "down", "sent", 1},
+		{"end of the outage is found in the background", 0, "send 0", "down", "deferred", 1},
 		{"before max-age", 19, "defer 0", "down", "sent", 0},
-		{"at max-age", 1, "defer 15", "down", "deferred", 1},
+		{"at max-age", 1, "defer 15", "down", "sent", 1},
 		{"before max-age less Age", 4, "fallback 0", "down", "deferred", 0},
 		{"at max-age less Age", 1, "fallback 0", "down", "sent", 1},
-		{"first node lags", 100, "send 50", "reject 0", "rejected", 2},
+		{"stale for an hour, and the first node lags", 20 + hour, "send 50", "reject 0", "rejected", 2},
 		{"expired rejection is newer than the node", 20, "send 70", "down", "deferred", 2},
 		{"both nodes lag", 100, "defer 30", "send 60", "deferred", 2},
-		{"both nodes refuse", 20, "404", "404", "error: not found", 2},
+		{"both nodes refuse", 20, "404", "404", "deferred", 2},
 		{"first node refuses", 0, "404", "reject 0", "rejected", 2},
 		{"first node is down", 20, "down", "send 0", "sent", 2},
 		{"overload", 20, "429", "503", "sent", 2},
 		{"outage of less than a day", day - 1, "truncated", "down", "sent", 2},
 		{"outage of a day", 1, "down", "down", "deferred", 2},
+		{"one node returns", 0, "send 200000", "down", "deferred", 2},
 		{"no quorum for days", 0, "send 200000", "down", "sent", 2},
 		{"recovery", 0, "send 0", "down", "sent", 1},
 	}
@@ -199,12 +202,53 @@ func TestDocumentedApplicationCaches(t *testing.T) {
 			if got := app.addCustomer("acme", "Acme", "acme.example"); got != "error: authd is unavailable" {
 				t.Errorf("addCustomer in an outage = %q, want an error", got)
 			}
+			cluster.setReplies("404", "404")
+			if got := app.addCustomer("acme", "Acme", "acme.example"); got != "error: not found" {
+				t.Errorf("addCustomer when the nodes refuse = %q, want their error", got)
+			}
 			cluster.setReplies("silent", "silent")
 			app.now += 20
 			app.timeoutFactor = 0.01
 			if got := app.sendMail("acme", "help@acme.example", accept); got != "sent" {
 				t.Errorf("sendMail when all nodes time out = %q, want sent", got)
 			}
+		})
+	}
+}
+
+// TestDocumentedApplicationDoesNotStall lets the nodes hang, with timeouts that outlast the test. A
+// call that waits for a node therefore never returns.
+func TestDocumentedApplicationDoesNotStall(t *testing.T) {
+	markLongParallel(t)
+	accept := func(string, api.Sender) bool { return true }
+	for _, language := range docLanguages {
+		t.Run(language, func(t *testing.T) {
+			cluster := new(scriptedCluster)
+			server := httptest.NewServer(cluster)
+			t.Cleanup(server.Close)
+			app := startDocApplication(t, language, server.URL+"/0,"+server.URL+"/1", "token")
+			app.timeoutFactor = 10_000
+			send := func(tenant, want string) {
+				t.Helper()
+				if got := app.call("sendMail", accept, tenant, "help@acme.example"); got != want {
+					t.Errorf("sendMail(%q) = %q, want %q", tenant, got, want)
+				}
+			}
+			cluster.setReplies("send 0", "down")
+			send("acme", "sent")
+			cluster.setReplies("silent", "silent")
+			for range 50 {
+				app.now += 60
+				send("acme", "sent")
+			}
+			if requests := cluster.setReplies("down", "down"); requests > 1 {
+				t.Errorf("%d requests hang, want at most 1", requests)
+			}
+			send("other", "deferred") // notices the outage
+			cluster.setReplies("silent", "silent")
+			app.now += 7200
+			send("acme", "sent")
+			send("other", "deferred")
 		})
 	}
 }

@@ -2,6 +2,7 @@ package e2e
 
 import (
 	"encoding/json"
+	"errors"
 	"os"
 	"os/exec"
 	"path/filepath"
@@ -158,18 +159,16 @@ func TestAPIDocExamplesWork(t *testing.T) {
 	}
 	commands := fencedCodeBlocks(t, apiDocPath, "sh")
 	var added api.AddDomainResult
-	if err := json.Unmarshal([]byte(run("sh", "-ec", commands[0])), &added); err != nil || added.Name != "initech.example" || added.SetupURL == "" {
+	replies := json.NewDecoder(strings.NewReader(run("sh", "-ec", commands[0])))
+	err := errors.Join(replies.Decode(new(api.Tenant)), replies.Decode(&added))
+	if err != nil || added.Name != "initech.example" || added.SetupURL == "" {
 		t.Fatalf("first example returned %+v, %v, want initech.example with a setup URL", added, err)
 	}
 	t.Setenv("ID", added.ID)
-	replies := json.NewDecoder(strings.NewReader(run("sh", "-ec", strings.Join(commands[1:], ""))))
-	for _, want := range []string{"verified", "verified", "verified", "", "deleting"} {
-		// The fourth reply is a webhook, which has no state. DNS verification is off.
-		var reply struct {
-			State, Detail string
-			Webhook       api.Webhook
-		}
-		if err := replies.Decode(&reply); err != nil || reply.State != want || reply.Detail != "" || want == "" && reply.Webhook.ID == "" {
+	replies = json.NewDecoder(strings.NewReader(run("sh", "-ec", strings.Join(commands[1:], ""))))
+	for _, want := range []string{"verified", "verified", "verified", "deleting"} { // DNS verification is off
+		var reply struct{ State, Detail string }
+		if err := replies.Decode(&reply); err != nil || reply.State != want || reply.Detail != "" {
 			t.Errorf("example returned %+v, %v, want state %q and no error detail", reply, err, want)
 		}
 	}

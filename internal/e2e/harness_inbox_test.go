@@ -30,7 +30,7 @@ const (
 )
 
 // An smtpInbox is the SMTP server of all recipients. It verifies each message on arrival and looks
-// up the DKIM keys every time.
+// up the DKIM keys every time. Mailboxes that begin with "gone" do not exist.
 type smtpInbox struct {
 	pendingVerifications sync.WaitGroup
 	verify               func(text []byte, from string) error
@@ -99,6 +99,12 @@ func (in *smtpInbox) serveSMTP(c *textproto.Conn) {
 			}
 			_, mailFrom, _ = strings.Cut(line, "<")
 			mailFrom, _, _ = strings.Cut(mailFrom, ">")
+			reply("250 ok")
+		case "RCPT":
+			if strings.Contains(line, "<gone") {
+				reply("550 5.1.1 no such user")
+				continue
+			}
 			reply("250 ok")
 		case "QUIT":
 			reply("221 bye")

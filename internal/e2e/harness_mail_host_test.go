@@ -155,7 +155,7 @@ func (h *mailHost) replaceAgentToken() {
 		Secret  string
 		Details struct{ ID string }
 	}
-	request := map[string]any{"scope": "signer", "enforces_from": true, "allowed_subnets": []string{"127.0.0.0/8"}, "note": h.name}
+	request := map[string]any{"role": "signer", "enforces_from": true, "allowed_subnets": []string{"127.0.0.0/8"}, "note": h.name}
 	request["tracked"] = h.writesKeyFiles
 	if h.usesRemoteSigning {
 		request["key_location"] = "nodes"

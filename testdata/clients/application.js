@@ -1,7 +1,8 @@
 // Runs the TypeScript code of docs/how-to/api.md, which is the argument. The type docApplication in
 // internal/e2e describes the protocol.
 const page = {};
-new Function("exports", require("typescript").transpile(process.argv[2], { target: "ES2022", module: "CommonJS" }))(page);
+const source = process.argv[2] + 'export const settle = () => Promise.all(renewals.values()).then(() => "");';
+new Function("exports", require("typescript").transpile(source, { target: "ES2022", module: "CommonJS" }))(page);
 
 const lines = require("node:readline").createInterface({ input: process.stdin })[Symbol.asyncIterator]();
 const read = async () => JSON.parse((await lines.next()).value ?? "null");

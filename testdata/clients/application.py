@@ -21,6 +21,10 @@ for line in sys.stdin:
     try:
         if call["Function"] == "addCustomer":
             write(Result=page["add_customer"](*call["Args"])["id"])
+        elif call["Function"] == "settle":
+            for renewal in page["renewals"].values():
+                renewal.join()
+            write(Result="")
         else:
             write(Result=page["send_mail"](*call["Args"], deliver))
     except RuntimeError as error:
