@@ -4,7 +4,6 @@ import (
 	"context"
 	"errors"
 	"fmt"
-	"log/slog"
 	"sync/atomic"
 	"time"
 
@@ -26,53 +25,43 @@ const (
 
 // auditLogs maintains this node's audit log and key access log.
 type auditLogs struct {
-	eventWriter  *auditlog.EventWriter
-	auditErr     atomic.Pointer[error] // why the last write of the audit log failed, or nil
-	keyAccessLog *auditlog.KeyAccessLog
-
-	nodeID, dir          string
-	retention            auditlog.Retention
-	replica              stateAccess
-	nextStateChange      func() <-chan struct{} // returns a channel that the next change of the state closes
-	diskMonitor          *diskMonitor
-	headProposalInterval time.Duration // shortest interval between proposals of the key access log's head
-	nodeCtx              context.Context
-	now                  func() time.Time
-	logger               *slog.Logger
+	node        *Node
+	eventWriter *auditlog.EventWriter
+	auditErr    atomic.Pointer[error] // why the last write of the audit log failed, or nil
 }
 
 // runAuditWriter copies new events from the state to the audit log until the node closes. A write
 // error is reported as an issue and does not stop the node.
 func (a *auditLogs) runAuditWriter() {
 	for {
-		changed := a.nextStateChange()
+		changed := a.node.StateChanged()
 		// While disk space is low, the events wait in the state.
-		err := a.diskMonitor.checkReserve()
+		err := a.node.diskMonitor.checkReserve()
 		if err == nil {
-			err = a.eventWriter.WriteNewEvents(a.replica.State())
+			err = a.eventWriter.WriteNewEvents(a.node.State())
 		}
 		if err == nil {
 			a.auditErr.Store(nil)
 		} else if a.auditErr.Swap(&err) == nil {
-			a.logger.Error("writing the audit files, trying again", "error", err)
+			a.node.logger.Error("writing the audit files, trying again", "error", err)
 		}
 		throttle := time.NewTimer(auditWriteInterval)
 		if err == nil {
 			select {
 			case <-changed:
-			case <-a.nodeCtx.Done():
+			case <-a.node.ctx.Done():
 			}
 		}
 		select {
 		case <-throttle.C:
 			continue
-		case <-a.nodeCtx.Done():
+		case <-a.node.ctx.Done():
 		}
 		throttle.Stop()
 		break
 	}
-	if err := errors.Join(a.eventWriter.WriteNewEvents(a.replica.State()), a.eventWriter.Close()); err != nil {
-		a.logger.Error("closing the audit files", "error", err)
+	if err := errors.Join(a.eventWriter.WriteNewEvents(a.node.State()), a.eventWriter.Close()); err != nil {
+		a.node.logger.Error("closing the audit files", "error", err)
 	}
 }
 
@@ -86,49 +75,49 @@ func (a *auditLogs) writeErr() error {
 
 // runPruner periodically removes the audit and key access files that are past their retention.
 func (a *auditLogs) runPruner() {
-	if a.retention == (auditlog.Retention{}) {
+	if a.node.config.AuditRetention == (auditlog.Retention{}) {
 		return
 	}
 	for {
 		for _, dir := range []string{auditlog.EventLogName, auditlog.KeyAccessLogName} {
-			removed, err := a.retention.Prune(a.dir, dir, a.now())
+			removed, err := a.node.config.AuditRetention.Prune(a.node.config.DataDir, dir, a.node.Now())
 			if len(removed) > 0 {
-				a.logger.Info("removed old files according to the retention settings", "directory", dir, "files", removed)
+				a.node.logger.Info("removed old files according to the retention settings", "directory", dir, "files", removed)
 			}
 			if err != nil {
-				a.logger.Error("removing old files, trying again", "directory", dir, "error", err)
+				a.node.logger.Error("removing old files, trying again", "directory", dir, "error", err)
 			}
 		}
 		select {
 		case <-time.After(auditPruneInterval):
-		case <-a.nodeCtx.Done():
+		case <-a.node.ctx.Done():
 			return
 		}
 	}
 }
 
 // runAccessLogHeadProposer commits the head of the key access log to the cluster when it changes,
-// at most once per headProposalInterval. The first access after an idle interval is proposed
+// at most once per accessLogHeadInterval. The first access after an idle interval is proposed
 // immediately, so that an attacker cannot truncate the log unnoticed. Without a quorum, the
 // proposal is retried later.
 func (a *auditLogs) runAccessLogHeadProposer() {
-	tick := time.NewTicker(a.headProposalInterval)
+	tick := time.NewTicker(a.node.tuning.accessLogHeadInterval)
 	defer tick.Stop()
-	appended := a.keyAccessLog.Appended() // nil for one interval after a proposal
+	appended := a.node.KeyAccessLog.Appended() // nil for one interval after a proposal
 	for {
-		if err := a.keyAccessLog.CheckAgainstCommittedHead(); err != nil {
-			a.logger.Error("opening the key access log", "error", err)
+		if err := a.node.KeyAccessLog.CheckAgainstCommittedHead(); err != nil {
+			a.node.logger.Error("opening the key access log", "error", err)
 		}
 		select {
 		case <-tick.C:
-			appended = a.keyAccessLog.Appended()
+			appended = a.node.KeyAccessLog.Appended()
 		case <-appended:
-		case <-a.nodeCtx.Done():
+		case <-a.node.ctx.Done():
 			return
 		}
 		if a.proposeAccessLogHead() {
 			appended = nil
-			tick.Reset(a.headProposalInterval)
+			tick.Reset(a.node.tuning.accessLogHeadInterval)
 		}
 	}
 }
@@ -136,20 +125,20 @@ func (a *auditLogs) runAccessLogHeadProposer() {
 // proposeAccessLogHead proposes the head of the key access log if it is ahead of the committed one,
 // and reports whether it made a proposal.
 func (a *auditLogs) proposeAccessLogHead() bool {
-	seq, hash, repeats := a.keyAccessLog.Head()
-	committed, _ := a.replica.State().Nodes().KeyAccessHead(a.nodeID)
+	seq, hash, repeats := a.node.KeyAccessLog.Head()
+	committed, _ := a.node.State().Nodes().KeyAccessHead(a.node.config.ID)
 	if seq < committed.Seq || seq == committed.Seq && repeats <= committed.RepeatedFetches {
 		return false
 	}
-	ctx, cancel := context.WithTimeout(a.nodeCtx, a.headProposalInterval)
+	ctx, cancel := context.WithTimeout(a.node.ctx, a.node.tuning.accessLogHeadInterval)
 	defer cancel()
-	c := nodes.RecordKeyAccessHead{Node: a.nodeID, Seq: seq, HeadHash: hash, RepeatedFetches: max(repeats, committed.RepeatedFetches)}
-	results, _, err := a.replica.Propose(ctx, Actor{ID: "audit-log"}, c)
+	c := nodes.RecordKeyAccessHead{Node: a.node.config.ID, Seq: seq, HeadHash: hash, RepeatedFetches: max(repeats, committed.RepeatedFetches)}
+	results, _, err := a.node.Propose(ctx, Actor{ID: "audit-log"}, c)
 	switch {
 	case err != nil:
-		a.logger.Debug("proposing the head of the key access log", "error", err)
+		a.node.logger.Debug("proposing the head of the key access log", "error", err)
 	case results[0].Rejection != nil:
-		a.logger.Error("the cluster rejected the head of this node's key access log", "reason", results[0].Rejection.Message)
+		a.node.logger.Error("the cluster rejected the head of this node's key access log", "reason", results[0].Rejection.Message)
 	}
 	return true
 }

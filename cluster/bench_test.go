@@ -15,48 +15,29 @@ import (
 //
 //	go test ./cluster -run '^$' -bench Visible -benchtime 300x
 func BenchmarkVisibleOnAllThree(b *testing.B) {
-	for _, bc := range []struct {
-		name          string
-		commitTimeout time.Duration // Raft's CommitTimeout
-		barrier       bool          // a barrier entry follows each write
-		notify        bool          // the transport notifies followers of commits, as in production
-	}{
-		{"library-50ms", 50 * time.Millisecond, false, false},
-		{"library-1ms", time.Millisecond, false, false},
-		{"barrier-entry", 50 * time.Millisecond, true, false},
-		{"told-by-transport", 50 * time.Millisecond, false, true},
-	} {
-		b.Run(bc.name, func(b *testing.B) {
-			c := newTestCluster(b, 3)
-			c.tuning = defaultTuning()
-			c.tuning.commitTimeout = bc.commitTimeout
-			c.tuning.leaderWaitTimeout = 20 * time.Second
-			c.tuning.noCommitNotices = !bc.notify
-			c.startAll()
-			leader := c.waitForLeader()
-			addTenant(b, leader, "first")
-			var latencies []time.Duration
-			for i := 0; b.Loop(); i++ {
-				b.StopTimer()
-				time.Sleep(20 * time.Millisecond) // so that each write finds an idle cluster
-				b.StartTimer()
-				start := time.Now()
-				_, index, err := leader.Propose(b.Context(), Actor{ID: "test"}, accounts.AddTenant{ID: fmt.Sprintf("t%d", i), Name: "x"})
-				must(b, err)
-				if bc.barrier {
-					leader.raft().Barrier(0)
-				}
-				c.waitAllApplied(index)
-				latencies = append(latencies, time.Since(start))
-			}
-			b.StopTimer()
-			slices.Sort(latencies)
-			b.ReportMetric(milliseconds(latencies[len(latencies)/2]), "p50-ms")
-			b.ReportMetric(milliseconds(latencies[len(latencies)*99/100]), "p99-ms")
-			b.ReportMetric(idleCPUPercent(5*time.Second)/3, "idle-%core/node")
-			b.ReportMetric(0, "ns/op")
-		})
+	c := newTestCluster(b, 3)
+	c.tuning = defaultTuning()
+	c.tuning.leaderWaitTimeout = 20 * time.Second
+	c.startAll()
+	leader := c.waitForLeader()
+	addTenant(b, leader, "first")
+	var latencies []time.Duration
+	for i := 0; b.Loop(); i++ {
+		b.StopTimer()
+		time.Sleep(20 * time.Millisecond) // so that each write finds an idle cluster
+		b.StartTimer()
+		start := time.Now()
+		_, index, err := leader.Propose(b.Context(), Actor{ID: "test"}, accounts.AddTenant{ID: fmt.Sprintf("t%d", i), Name: "x"})
+		must(b, err)
+		c.waitAllApplied(index)
+		latencies = append(latencies, time.Since(start))
 	}
+	b.StopTimer()
+	slices.Sort(latencies)
+	b.ReportMetric(milliseconds(latencies[len(latencies)/2]), "p50-ms")
+	b.ReportMetric(milliseconds(latencies[len(latencies)*99/100]), "p99-ms")
+	b.ReportMetric(idleCPUPercent(5*time.Second)/3, "idle-%core/node")
+	b.ReportMetric(0, "ns/op")
 }
 
 func milliseconds(d time.Duration) float64 { return float64(d) / float64(time.Millisecond) }

@@ -2,6 +2,7 @@ package cluster
 
 import (
 	"errors"
+	"slices"
 	"sync"
 	"time"
 
@@ -17,7 +18,7 @@ import (
 //
 // Snapshots are not blocked, because a blocked snapshot would stay open and keep its disk space.
 type unreachablePeers struct {
-	// mu guards unreachable, which has a channel for each unreachable peer. The channel is closed
+	// mu guards wakeByPeer, which has a channel for each unreachable peer. The channel is closed
 	// when the peer becomes reachable.
 	mu         sync.Mutex
 	wakeByPeer map[raft.ServerID]chan struct{}
@@ -57,33 +58,21 @@ func (t *raftTransport) waitUntilReachable(id raft.ServerID, target raft.ServerA
 	if reachable == nil {
 		return nil
 	}
-	tick := time.NewTicker(t.reachabilityPollInterval)
+	tick := time.NewTicker(t.node.tuning.leaderLeaseTimeout)
 	defer tick.Stop()
 	for {
 		select {
 		case <-reachable:
 			return nil
 		case <-tick.C:
-			if !t.replicatesTo(id, target) {
+			isTarget := func(m Member) bool { return m.ID == string(id) && toRaftServer(m).Address == target }
+			if !t.node.isLeader() || !slices.ContainsFunc(t.node.Members.list(), isTarget) {
 				return errPeerUnreachable
 			}
-		case <-t.fence.tripped:
+		case <-t.node.fence.tripped:
 			return errPeerUnreachable
-		case <-t.nodeDone:
+		case <-t.node.ctx.Done():
 			return errPeerUnreachable
 		}
 	}
-}
-
-// replicatesTo reports whether this node is the leader and id is a member with the address target.
-func (n *Node) replicatesTo(id raft.ServerID, target raft.ServerAddress) bool {
-	if !n.isLeader() {
-		return false
-	}
-	for _, m := range n.Members.list() {
-		if m.ID == string(id) {
-			return toRaftServer(m).Address == target
-		}
-	}
-	return false
 }

@@ -57,6 +57,11 @@ type clusterClock struct {
 	// mu guards the fields below.
 	mu          sync.Mutex
 	lastReading time.Time
+	clockEstimate
+}
+
+// A clockEstimate is what a node knows about cluster time.
+type clockEstimate struct {
 	// measured is the last known cluster time plus the monotonic time since then. It is zero while
 	// the state is empty.
 	measured time.Time
@@ -66,6 +71,21 @@ type clusterClock struct {
 	// has matched the wall clocks, and spreads between nodes, so that it is lost only if all are down.
 	compared, settled bool
 	issues            []Issue // found by the last comparison as the leader
+}
+
+func newClusterClock(n *Node) *clusterClock {
+	c := &clusterClock{
+		wallClock:        n.config.Now,
+		stateTime:        func() int64 { return n.State().Time() },
+		followsWallClock: n.config.TrustWallClock,
+		jumpBetween:      wallClockJump,
+		onJump:           n.peerChecker.request,
+	}
+	if n.tuning.clockJumpBetween != nil {
+		c.jumpBetween = n.tuning.clockJumpBetween
+	}
+	c.readings() // starts the measurement
+	return c
 }
 
 // wallClockJump returns the elapsed wall-clock time minus the elapsed monotonic time. It returns 0
@@ -194,62 +214,71 @@ func majorityOffset(samples []clockSample, numVoters int) (offset time.Duration,
 // It returns the time to which the leader must advance cluster time, or the zero time. It also
 // reports whether cluster time then matches a majority of the wall clocks, or is approaching it.
 func (c *clusterClock) correct(st state.State, samples []clockSample, numVoters int) (jumpTo time.Time, agreed bool) {
-	offset, agreed := majorityOffset(samples, numVoters)
 	c.mu.Lock()
 	defer c.mu.Unlock()
 	_, now := c.read()
-	c.compared, c.issues, c.lead = true, nil, 0
+	c.clockEstimate, jumpTo, agreed = c.corrected(now, st, samples, numVoters)
+	return jumpTo, agreed
+}
+
+// corrected computes the results of [clusterClock.correct] at the measured time now. It has no side
+// effects.
+func (e clockEstimate) corrected(
+	now time.Time, st state.State, samples []clockSample, numVoters int,
+) (next clockEstimate, jumpTo time.Time, agreed bool) {
+	offset, agreed := majorityOffset(samples, numVoters)
+	e.compared, e.issues, e.lead = true, nil, 0
 	if !agreed {
-		c.issues = skewIssues(samples, 0, "cluster time")
-		return time.Time{}, false
+		e.issues = skewIssues(samples, 0, "cluster time")
+		return e, time.Time{}, false
 	}
 	target := now.Round(0).Add(offset)
 	var measuredByOthers time.Duration // time that this node missed, for example while it was down
 	for _, s := range samples {
 		measuredByOthers = max(measuredByOthers, min(s.measuredOffset, offset))
-		c.settled = c.settled || s.settled
+		e.settled = e.settled || s.settled
 	}
 	if st.Time() == 0 {
 		measuredByOthers = offset // a new cluster has nothing but its wall clocks
 	}
-	c.measured = now.Round(0).Add(measuredByOthers)
-	c.issues = skewIssues(samples, offset, "the other nodes' clocks")
+	e.measured = now.Round(0).Add(measuredByOthers)
+	e.issues = skewIssues(samples, offset, "the other nodes' clocks")
 	limit := maxUnconfirmedDowntime
-	if c.settled {
+	if e.settled {
 		limit = maxUnconfirmedJump
 	}
 	// In a running cluster, a wall clock that matches the measured time is probably right.
 	deviating := skewIssues(samples, measuredByOthers, "cluster time")
 	switch jump := offset - measuredByOthers; {
-	case c.settled && jump.Abs() > maxClockSkew && 2*len(deviating) <= len(samples):
+	case e.settled && jump.Abs() > maxClockSkew && 2*len(deviating) <= len(samples):
 		// Nonvoters contradict the voters, as the second of two nodes can.
-		c.issues = deviating
-		return time.Time{}, false
+		e.issues = deviating
+		return e, time.Time{}, false
 	case jump > limit:
-		if c.settled && len(deviating) < len(samples) {
-			c.issues = deviating
+		if e.settled && len(deviating) < len(samples) {
+			e.issues = deviating
 		}
-		c.issues = append(c.issues, unconfirmedJumpIssue(c.measured, target))
-		return time.Time{}, false
+		e.issues = append(e.issues, unconfirmedJumpIssue(e.measured, target))
+		return e, time.Time{}, false
 	case jump > clockTolerance:
-		return target, true
+		return e, target, true
 	case jump < -clockTolerance:
-		c.lead = -jump
+		e.lead = -jump
 		// The clocks may just have been corrected after the cluster followed them.
 		var followed time.Duration
 		if jumps := st.TimeJumps(); jumps.LastEnd > now.Add(-2*maxUnconfirmedDowntime).Unix() {
 			followed = time.Duration(jumps.Last) * time.Second
 		}
-		if c.lead > min(followed, maxUnconfirmedJump)+maxClockSkew {
+		if e.lead > min(followed, maxUnconfirmedJump)+maxClockSkew {
 			if len(deviating) < len(samples) {
-				c.issues = deviating
+				e.issues = deviating
 			}
-			c.issues = append(c.issues, unconfirmedJumpIssue(c.measured, target))
+			e.issues = append(e.issues, unconfirmedJumpIssue(e.measured, target))
 		}
 	default:
-		c.settled = true
+		e.settled = true
 	}
-	return time.Time{}, true
+	return e, time.Time{}, true
 }
 
 // skewIssues returns an issue for each sample whose offset differs from want. The argument

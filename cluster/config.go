@@ -168,9 +168,6 @@ type nodeTuning struct {
 	noSync bool
 	// clockJumpBetween replaces [wallClockJump] if it is not nil.
 	clockJumpBetween func(from, to time.Time) time.Duration
-
-	// noCommitNotices leaves it to Raft to tell followers about commits. Only a benchmark sets it.
-	noCommitNotices bool
 }
 
 // defaultTuning returns the production settings. The Raft timeouts are twice the defaults of

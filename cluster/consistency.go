@@ -124,14 +124,8 @@ func (c *consistencyChecker) run() {
 
 // runCheckpointProposer periodically proposes a checkpoint while this node is the leader.
 func (c *consistencyChecker) runCheckpointProposer() {
-	tick := time.NewTicker(c.node.tuning.consistencyRetryInterval / 4)
-	defer tick.Stop()
-	for {
-		select {
-		case <-tick.C:
-		case <-c.node.fence.tripped:
-			return
-		case <-c.node.ctx.Done():
+	for range ticks(c.node.ctx, c.node.tuning.consistencyRetryInterval/4) {
+		if c.node.fence.err() != nil {
 			return
 		}
 		c.mu.Lock()

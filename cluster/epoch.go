@@ -161,7 +161,7 @@ func (n *Node) handleLaterEpoch(peerID string, reason error) {
 // proves nothing.
 func (n *Node) recordRemovalClaim(reason error) {
 	hasJoined := !n.isJoining() || n.knowsCatchUpIndex.Load()
-	if hasJoined && n.fsm.current().Index() >= n.MinServingIndex() {
+	if hasJoined && n.State().Index() >= n.MinServingIndex() {
 		n.removalClaim.record(reason)
 	}
 }

@@ -64,18 +64,12 @@ func (d *failureDetector) run() {
 		d.triggerElectionTimeout()
 		d.mu.Unlock()
 	}
-	tick := time.NewTicker(d.node.tuning.heartbeatTimeout / detectorTickDivisor)
-	defer tick.Stop()
-	for {
-		select {
-		case <-tick.C:
-			d.checkLeader()
-			d.node.syncLeaderJobs()
-		case <-d.node.fence.tripped:
-			return
-		case <-d.node.ctx.Done():
+	for range ticks(d.node.ctx, d.node.tuning.heartbeatTimeout/detectorTickDivisor) {
+		if d.node.fence.err() != nil {
 			return
 		}
+		d.checkLeader()
+		d.node.syncLeaderJobs()
 	}
 }
 

@@ -4,7 +4,6 @@ import (
 	"errors"
 	"fmt"
 	"io"
-	"log/slog"
 	"runtime/debug"
 	"sync"
 	"sync/atomic"
@@ -22,28 +21,11 @@ import (
 // to the zone index. Raft calls its methods from a single goroutine, but any goroutine may read the
 // current state.
 type fsm struct {
-	zoneIndex   *zone.Index
-	appliedFile *disk.AppliedIndexFile
-	fence       *fence
-	logger      *slog.Logger
-	// onSnapshotInstalled is called when a snapshot from the leader replaces the state, and
-	// onBackupRestored after an operator's restore has replaced it. onStateReplaced is called in
-	// both cases, before readers see the new state.
-	onSnapshotInstalled func(*raft.SnapshotMeta) error
-	onBackupRestored    func()
-	onStateReplaced     func(before audit.Log)
-	// saveStorageVersion records the storage version of the next state, before that state is marked
-	// as applied on disk.
-	saveStorageVersion func(state.StorageVersion) error
-	// fenceAsDiverged fences the node, also across restarts.
-	fenceAsDiverged func(*divergedError)
-	// onCommit is called with the index of committed entries, before they are applied.
-	onCommit func(index uint64)
-	// onConfigCommitted receives the previous value of committedConfig after each change.
-	onConfigCommitted func(previous *raft.Configuration)
-	// onConsistencyCheckpoint receives the state after each entry that requests a consistency
-	// check.
-	onConsistencyCheckpoint func(state.State)
+	node      *Node
+	zoneIndex *zone.Index
+	// onStateReplaced is called when a snapshot or a restore replaces the state, before readers see
+	// the new one.
+	onStateReplaced func(before audit.Log)
 
 	currentState atomic.Pointer[state.State]
 	// loadingSnapshot is set while a whole state is being read.
@@ -67,36 +49,30 @@ type fsm struct {
 	consecutiveSnapshotInstalls int    // snapshots installed since the last applied entry
 	applier                     applier
 
-	// onApplyDuration receives the time that each batch took to apply, for the snapshot policy.
-	onApplyDuration func(time.Duration)
-
 	// mu guards stateChanged, which is closed and replaced whenever a new state is published.
 	mu           sync.Mutex
 	stateChanged chan struct{}
 }
 
 // newFSM returns an fsm that continues from the state that was built from disk.
-func newFSM(boot bootState, zoneIndex *zone.Index, applied *disk.AppliedIndexFile, fence *fence, logger *slog.Logger) *fsm {
-	s := &fsm{
-		zoneIndex: zoneIndex, appliedFile: applied, fence: fence, logger: logger,
-		onSnapshotInstalled:     func(*raft.SnapshotMeta) error { return nil },
-		fenceAsDiverged:         func(cause *divergedError) { fence.trip(cause) },
-		saveStorageVersion:      func(state.StorageVersion) error { return nil },
-		onBackupRestored:        func() {},
-		onStateReplaced:         func(audit.Log) {},
-		onCommit:                func(uint64) {},
-		onConsistencyCheckpoint: func(state.State) {},
-		onApplyDuration:         func(time.Duration) {},
-		bootIndex:               boot.state.Index(),
-		applier:                 applier{restoreBuildsZoneIndex: true, pendingRestore: boot.pendingRestore},
-		stateChanged:            make(chan struct{}),
+func newFSM(n *Node) *fsm {
+	boot, start := n.boot, time.Now()
+	f := &fsm{
+		node:            n,
+		zoneIndex:       boot.state.BuildDNSIndex(),
+		onStateReplaced: n.auditLogs.eventWriter.StateReplaced,
+		bootIndex:       boot.state.Index(),
+		applier:         applier{restoreBuildsZoneIndex: true, pendingRestore: boot.pendingRestore},
+		stateChanged:    make(chan struct{}),
 	}
-	s.onConfigCommitted = func(*raft.Configuration) {}
-	s.committedConfig.Store(&boot.committedConfig)
-	s.currentState.Store(&boot.state)
-	s.ixfrHistory.reset(boot.state)
-	s.restorePending.Store(boot.pendingRestore != nil)
-	return s
+	n.logger.Info("state loaded", "index", boot.state.Index(), "domains", boot.state.DomainCount(),
+		"read", boot.snapshotReadDuration, "tail", boot.logTailEntries, "replay", boot.replayDuration,
+		"published", time.Since(start))
+	f.committedConfig.Store(&boot.committedConfig)
+	f.currentState.Store(&boot.state)
+	f.ixfrHistory.reset(boot.state)
+	f.restorePending.Store(boot.pendingRestore != nil)
+	return f
 }
 
 // An applyResult is the FSM's response to a log entry that contains commands.
@@ -106,39 +82,41 @@ type applyResult struct {
 }
 
 // Apply implements raft.FSM.
-func (s *fsm) Apply(l *raft.Log) any { return s.ApplyBatch([]*raft.Log{l})[0] }
+func (f *fsm) Apply(l *raft.Log) any { return f.ApplyBatch([]*raft.Log{l})[0] }
 
 // ApplyBatch implements [raft.BatchingFSM]. It applies all entries, and then writes the applied
 // index and publishes the state once. If an entry cannot be applied, it fences the node, because
 // skipping the entry would make this replica diverge.
-func (s *fsm) ApplyBatch(logs []*raft.Log) []any {
-	s.onCommit(logs[len(logs)-1].Index)
-	start := time.Now()
-	responses, err := s.applyLogs(logs)
-	if err != nil {
-		s.fence.tripAndPark("applying the log: %w", err)
+func (f *fsm) ApplyBatch(logs []*raft.Log) []any {
+	if t := f.node.raftTransport; t != nil {
+		t.advanceCommitIndex(logs[len(logs)-1].Index)
 	}
-	s.onApplyDuration(time.Since(start))
+	start := time.Now()
+	responses, err := f.applyLogs(logs)
+	if err != nil {
+		f.node.fence.tripAndPark("applying the log: %w", err)
+	}
+	f.node.logTail.addReplayDuration(time.Since(start))
 	return responses
 }
 
-func (s *fsm) applyLogs(logs []*raft.Log) (responses []any, err error) {
+func (f *fsm) applyLogs(logs []*raft.Log) (responses []any, err error) {
 	defer func() {
 		if r := recover(); r != nil {
-			s.logger.Error("panic while applying", "panic", r, "stack", string(debug.Stack()))
+			f.node.logger.Error("panic while applying", "panic", r, "stack", string(debug.Stack()))
 			err = fmt.Errorf("panic between %d and %d: %v", logs[0].Index, logs[len(logs)-1].Index, r)
 		}
 	}()
-	old, a := s.current(), &s.applier
+	old, a := f.current(), &f.applier
 	a.beginBatch(old)
 	responses = make([]any, len(logs))
 	for i, l := range logs {
-		s.lastDeliveredIndex = l.Index
+		f.lastDeliveredIndex = l.Index
 		if l.Type == raft.LogConfiguration {
 			config := raft.DecodeConfiguration(l.Data)
-			s.onConfigCommitted(s.committedConfig.Swap(&config))
+			f.node.disconnectRemovedMembers(f.committedConfig.Swap(&config))
 		}
-		if l.Index <= s.bootIndex {
+		if l.Index <= f.bootIndex {
 			continue
 		}
 		if l.Index <= a.batch.Index() {
@@ -148,88 +126,88 @@ func (s *fsm) applyLogs(logs []*raft.Log) (responses []any, err error) {
 		if err != nil {
 			return nil, err
 		}
-		s.loadingSnapshot.Store(e.restoreStep.isEnd())
+		f.loadingSnapshot.Store(e.restoreStep.isEnd())
 		if responses[i], err = a.applyEntry(l, e); err != nil {
 			return nil, err
 		}
 		if a.batch.ConsistencyCheckRequested() {
 			// Nodes compare their states at this entry, not at the end of the batch.
-			s.onConsistencyCheckpoint(a.currentState())
+			f.node.consistencyChecker.addCheckpoint(a.currentState())
 		}
-		if s.ixfrHistory.hasSecondaries {
-			s.ixfrHistory.record(a.currentState())
+		if f.ixfrHistory.hasSecondaries {
+			f.ixfrHistory.record(a.currentState())
 		}
 	}
-	s.loadingSnapshot.Store(false)
-	s.restorePending.Store(a.pendingRestore != nil)
-	return responses, s.publish(old)
+	f.loadingSnapshot.Store(false)
+	f.restorePending.Store(a.pendingRestore != nil)
+	return responses, f.publish(old)
 }
 
 // publish makes the applied entries visible. It first writes the applied index, then updates the
 // DNS answers, and finally replaces the current state.
-func (s *fsm) publish(old state.State) error {
-	st := s.applier.endBatch()
+func (f *fsm) publish(old state.State) error {
+	st := f.applier.endBatch()
 	if st.Index() == old.Index() {
 		return nil
 	}
-	s.consecutiveSnapshotInstalls = 0
+	f.consecutiveSnapshotInstalls = 0
 	if st.StorageVersion() != old.StorageVersion() {
-		if err := s.saveStorageVersion(st.StorageVersion()); err != nil {
+		if err := f.node.disk.SetStorageVersion(st.StorageVersion()); err != nil {
 			return err
 		}
 	}
-	if err := s.appliedFile.Advance(st.Index()); err != nil {
+	if err := f.node.disk.Applied.Advance(st.Index()); err != nil {
 		return err
 	}
-	if s.applier.didRestore {
-		s.onStateReplaced(s.applier.auditBeforeRestore)
-		s.replaceState("a restore", s.applier.zoneIndexAfterRestore(st), old, st)
-		s.onBackupRestored()
+	if f.applier.didRestore {
+		f.onStateReplaced(f.applier.auditBeforeRestore)
+		f.replaceState("a restore", f.applier.zoneIndexAfterRestore(st), old, st)
+		f.node.logTail.forceSnapshot()
 		return nil
 	}
-	e := s.zoneIndex.Edit()
-	st.PublishChangesToIndex(e, old, s.applier.changes)
+	e := f.zoneIndex.Edit()
+	st.PublishChangesToIndex(e, old, f.applier.changes)
 	e.Commit()
-	s.ixfrHistory.publish(st, s.applier.changes.DomainCount())
-	s.setCurrent(st)
+	f.ixfrHistory.publish(st, f.applier.changes.DomainCount())
+	f.setCurrent(st)
 	return nil
 }
 
 // replaceState publishes a state that may have nothing in common with the old one. source names its
 // origin for the log.
-func (s *fsm) replaceState(source string, zoneIndex *zone.Index, old, st state.State) {
-	s.ixfrHistory.reset(st)
-	s.zoneIndex.ReplaceWith(zoneIndex)
-	s.setCurrent(st)
+func (f *fsm) replaceState(source string, zoneIndex *zone.Index, old, st state.State) {
+	f.ixfrHistory.reset(st)
+	f.zoneIndex.ReplaceWith(zoneIndex)
+	f.setCurrent(st)
 	// The old state is garbage now. An idle node would keep that memory for a long time.
 	go debug.FreeOSMemory()
-	s.logger.Info("state replaced by "+source, "index", st.Index(), "previous_index", old.Index())
+	f.node.logger.Info("state replaced by "+source, "index", st.Index(), "previous_index", old.Index())
 }
 
 // setCurrent makes st the current state. It must be the last step of publishing, because a caller
 // that sees the state's index assumes that DNS answers reflect it and that a restart does not lose
 // it.
-func (s *fsm) setCurrent(st state.State) {
-	s.currentState.Store(&st)
-	s.notifyChanged()
+func (f *fsm) setCurrent(st state.State) {
+	f.currentState.Store(&st)
+	f.notifyChanged()
 }
 
 // current returns the most recently published state.
-func (s *fsm) current() state.State { return *s.currentState.Load() }
+func (f *fsm) current() state.State { return *f.currentState.Load() }
 
 // notifyChanged wakes the goroutines that wait on the channel from nextChange.
-func (s *fsm) notifyChanged() {
-	s.mu.Lock()
-	defer s.mu.Unlock()
-	close(s.stateChanged)
-	s.stateChanged = make(chan struct{})
+func (f *fsm) notifyChanged() {
+	f.mu.Lock()
+	defer f.mu.Unlock()
+	close(f.stateChanged)
+	f.stateChanged = make(chan struct{})
 }
 
 // nextChange returns a channel that is closed when the next state is published.
-func (s *fsm) nextChange() <-chan struct{} {
-	s.mu.Lock()
-	defer s.mu.Unlock()
-	return s.stateChanged
+func (f *fsm) nextChange() <-chan struct{} {
+	f.mu.Lock()
+	defer f.mu.Unlock()
+	return f.stateChanged
 }
 
 var (
@@ -240,49 +218,49 @@ var (
 // Snapshot implements [raft.FSM]. It only copies a small struct. After startup, it fails until Raft
 // has delivered all entries that the state already includes. Before that, Raft would label the
 // snapshot with too low an index, and entries would be applied twice.
-func (s *fsm) Snapshot() (raft.FSMSnapshot, error) {
-	if s.lastDeliveredIndex < s.bootIndex {
+func (f *fsm) Snapshot() (raft.FSMSnapshot, error) {
+	if f.lastDeliveredIndex < f.bootIndex {
 		return nil, errReplayIncomplete
 	}
-	if s.applier.pendingRestore != nil {
+	if f.applier.pendingRestore != nil {
 		return nil, errRestorePending
 	}
-	return &fsmSnapshot{state: s.current(), fsm: s, numSnapshotInstalls: s.numSnapshotInstalls.Load()}, nil
+	return &fsmSnapshot{state: f.current(), fsm: f, numSnapshotInstalls: f.numSnapshotInstalls.Load()}, nil
 }
 
 // Restore implements [raft.FSM]. It replaces the state, regardless of its index.
-func (s *fsm) Restore(r io.ReadCloser) error {
-	s.loadingSnapshot.Store(true)
-	s.numSnapshotInstalls.Add(1)
-	defer s.loadingSnapshot.Store(false)
-	st, meta, err := disk.ReadSnapshot(r, s.current())
+func (f *fsm) Restore(r io.ReadCloser) error {
+	f.loadingSnapshot.Store(true)
+	f.numSnapshotInstalls.Add(1)
+	defer f.loadingSnapshot.Store(false)
+	st, meta, err := disk.ReadSnapshot(r, f.current())
 	if err != nil {
 		return err // the error already names the snapshot
 	}
-	s.consecutiveSnapshotInstalls++
-	if s.consecutiveSnapshotInstalls > maxConsecutiveSnapshotInstalls {
-		s.fenceAsDiverged(&divergedError{reason: fmt.Sprintf(
+	f.consecutiveSnapshotInstalls++
+	if f.consecutiveSnapshotInstalls > maxConsecutiveSnapshotInstalls {
+		f.node.fenceAsDiverged(&divergedError{reason: fmt.Sprintf(
 			"%d consecutive snapshots were installed without a log entry", maxConsecutiveSnapshotInstalls)})
-		s.fence.parkUntilClosed()
+		f.node.fence.parkUntilClosed()
 	}
 	// Record the snapshot before any reader sees the new state. From here on, the log up to this
 	// index is obsolete, even if the process dies before Raft has deleted it.
-	if err = s.saveStorageVersion(st.StorageVersion()); err == nil {
-		err = s.appliedFile.Update(func(v *disk.Position) { v.AppliedIndex, v.InstalledSnapshotIndex = meta.Index, meta.Index })
+	if err = f.node.disk.SetStorageVersion(st.StorageVersion()); err == nil {
+		err = f.node.disk.Applied.Update(func(v *disk.Position) { v.AppliedIndex, v.InstalledSnapshotIndex = meta.Index, meta.Index })
 	}
 	if err == nil {
-		err = s.onSnapshotInstalled(meta)
+		err = f.node.disk.MarkSnapshotInstalled(meta)
 	}
 	if err != nil {
-		s.fence.tripAndPark("restoring snapshot %s: %w", meta.ID, err)
+		f.node.fence.tripAndPark("restoring snapshot %s: %w", meta.ID, err)
 	}
-	s.onConfigCommitted(s.committedConfig.Swap(&meta.Configuration))
-	s.bootIndex, s.lastDeliveredIndex = 0, meta.Index
-	s.applier.abortRestore() // no node takes a snapshot during a restore, so this one has ended
-	s.restorePending.Store(false)
-	old := s.current()
-	s.onStateReplaced(*old.AuditLog())
-	s.replaceState("a snapshot", st.BuildDNSIndex(), old, st)
+	f.node.disconnectRemovedMembers(f.committedConfig.Swap(&meta.Configuration))
+	f.bootIndex, f.lastDeliveredIndex = 0, meta.Index
+	f.applier.abortRestore() // no node takes a snapshot during a restore, so this one has ended
+	f.restorePending.Store(false)
+	old := f.current()
+	f.onStateReplaced(*old.AuditLog())
+	f.replaceState("a snapshot", st.BuildDNSIndex(), old, st)
 	return nil
 }
 
@@ -310,7 +288,7 @@ func (snap *fsmSnapshot) Persist(sink raft.SnapshotSink) error {
 		return fmt.Errorf("writing snapshot %d: another snapshot has replaced the state", snap.state.Index())
 	}
 	// A snapshot beyond the durable applied index would not be trusted at the next start.
-	return snap.fsm.appliedFile.Sync(snap.state.Index())
+	return snap.fsm.node.disk.Applied.Sync(snap.state.Index())
 }
 
 // Release implements raft.FSMSnapshot.

@@ -56,8 +56,8 @@ func (ms *Members) runHeartbeatObserver() {
 	for {
 		select {
 		case o := <-observations:
-			ms.heartbeats.observe(o.Data, ms.now())
-		case <-ms.nodeCtx.Done():
+			ms.heartbeats.observe(o.Data, ms.node.Now())
+		case <-ms.node.ctx.Done():
 			return
 		}
 	}
@@ -93,16 +93,16 @@ func (ms *Members) unresponsiveNodeIssues() (list []Issue) {
 	if !ms.node.isLeader() {
 		return nil
 	}
-	st := ms.replica.State()
+	st := ms.node.State()
 	ms.heartbeats.mu.Lock()
 	defer ms.heartbeats.mu.Unlock()
 	for _, m := range ms.listOthers() {
 		since, failing := ms.heartbeats.failingSinceByNode[m.ID]
-		if _, down := st.Nodes().MarkedDown(m.ID); !failing || down || ms.now().Sub(since) < unresponsiveTimeout || isJoiningMember(st, m) && ms.now().Sub(since) < joinStartupTimeout {
+		if _, down := st.Nodes().MarkedDown(m.ID); !failing || down || ms.node.Now().Sub(since) < unresponsiveTimeout || isJoiningMember(st, m) && ms.node.Now().Sub(since) < joinStartupTimeout {
 			continue
 		}
 		text := fmt.Sprintf("%s is unreachable at %s", m.ID, m.Address)
-		if isJoiningMember(st, m) || ms.heartbeats.newlyAddedNodes[m.ID] && !ms.knownPeers.contains(m.ID) {
+		if isJoiningMember(st, m) || ms.heartbeats.newlyAddedNodes[m.ID] && !ms.node.knownPeers.contains(m.ID) {
 			text = fmt.Sprintf("%s was added, but has not responded at %s yet. If it is a voter, its vote is missing until it does", m.ID, m.Address)
 		}
 		list = append(list, Issue{Kind: api.IssueNodeDown, Subject: m.ID, Since: since.Unix(), Message: text})

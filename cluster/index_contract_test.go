@@ -225,7 +225,7 @@ func TestNoSnapshotDuringLogReplay(t *testing.T) {
 		t.Fatalf("snapshots = %v, want none before Raft has delivered an entry", snaps)
 	}
 	// During the replay, a snapshot would be labeled with too low an index.
-	replaying := &fsm{bootIndex: n.fsm.bootIndex, lastDeliveredIndex: n.fsm.bootIndex - 1, appliedFile: n.disk.Applied}
+	replaying := &fsm{bootIndex: n.fsm.bootIndex, lastDeliveredIndex: n.fsm.bootIndex - 1, node: n}
 	replaying.currentState.Store(n.fsm.currentState.Load())
 	if _, err := replaying.Snapshot(); !errors.Is(err, errReplayIncomplete) {
 		t.Fatalf("Snapshot() during the replay = %v, want errReplayIncomplete", err)

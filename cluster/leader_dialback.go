@@ -4,7 +4,6 @@ import (
 	"context"
 	"fmt"
 	"sync"
-	"time"
 )
 
 // Followers forward writes to the leader, so they must be able to connect to it. Raft does not
@@ -40,10 +39,10 @@ func (ms *Members) handleDialBack(ctx context.Context, peerID string) dialBackRe
 	defer cancel()
 	r := dialBackResponse{HasLeader: ms.node.Leader() != "", MovedMembers: ms.movedMembers()}
 	if err := ms.call(ctx, peerID, rpcStatus, statusRequest{}, nil); err != nil {
-		ms.logger.Debug("dial-back failed", "peer", peerID, "error", err)
+		ms.node.logger.Debug("dial-back failed", "peer", peerID, "error", err)
 		return r
 	}
-	_, r.Address = ms.peers.PeerAddresses(peerID)
+	_, r.Address = ms.node.peerTransport.PeerAddresses(peerID)
 	return r
 }
 
@@ -51,7 +50,7 @@ func (ms *Members) handleDialBack(ctx context.Context, peerID string) dialBackRe
 func (ms *Members) movedMembers() map[string]string {
 	moved := make(map[string]string)
 	for _, m := range ms.listOthers() {
-		if advertised, _ := ms.peers.PeerAddresses(m.ID); advertised != "" && advertised != m.Address {
+		if advertised, _ := ms.node.peerTransport.PeerAddresses(m.ID); advertised != "" && advertised != m.Address {
 			moved[m.ID] = advertised
 		}
 	}
@@ -61,8 +60,8 @@ func (ms *Members) movedMembers() map[string]string {
 // learnAddresses records the new addresses of members that this process has not heard from.
 func (ms *Members) learnAddresses(moved map[string]string) {
 	for _, m := range ms.listOthers() {
-		if advertised, _ := ms.peers.PeerAddresses(m.ID); advertised == "" && moved[m.ID] != "" {
-			ms.peers.SetPeerAddress(m.ID, moved[m.ID])
+		if advertised, _ := ms.node.peerTransport.PeerAddresses(m.ID); advertised == "" && moved[m.ID] != "" {
+			ms.node.peerTransport.SetPeerAddress(m.ID, moved[m.ID])
 		}
 	}
 }
@@ -87,7 +86,7 @@ func (ms *Members) requestDialBacks(ctx context.Context) (r dialBackResult) {
 			continue
 		}
 		r.numVoters++
-		if m.ID == ms.nodeID {
+		if m.ID == ms.node.config.ID {
 			mu.Lock()
 			r.numReachedBy++
 			mu.Unlock()
@@ -95,7 +94,7 @@ func (ms *Members) requestDialBacks(ctx context.Context) (r dialBackResult) {
 		}
 		wg.Go(func() {
 			var resp dialBackResponse
-			if err := ms.peers.Call(ctx, m.ID, m.Address, rpcDialBack, struct{}{}, &resp); err != nil {
+			if err := ms.node.peerTransport.Call(ctx, m.ID, m.Address, rpcDialBack, struct{}{}, &resp); err != nil {
 				return
 			}
 			ms.learnAddresses(resp.MovedMembers)
@@ -122,15 +121,8 @@ func (r dialBackResult) hasMajority() bool { return r.numReachedBy > r.numVoters
 // runDialBackChecks periodically checks which voters can connect to this node, while it is the
 // leader or is abstaining because it was unreachable.
 func (n *Node) runDialBackChecks() {
-	tick := time.NewTicker(n.tuning.dialBackInterval)
-	defer tick.Stop()
-	for {
-		select {
-		case <-tick.C:
-			n.checkOwnReachability()
-		case <-n.ctx.Done():
-			return
-		}
+	for range ticks(n.ctx, n.tuning.dialBackInterval) {
+		n.checkOwnReachability()
 	}
 }
 
@@ -232,8 +224,8 @@ func (n *Node) transferToReachableVoter() {
 // configuration. selfAddress is where the other voters reach this leader.
 func (ms *Members) updateMemberAddresses(ctx context.Context, selfAddress string) {
 	for _, m := range ms.list() {
-		advertised, reached := ms.peers.PeerAddresses(m.ID)
-		if m.ID == ms.nodeID {
+		advertised, reached := ms.node.peerTransport.PeerAddresses(m.ID)
+		if m.ID == ms.node.config.ID {
 			advertised, reached = selfAddress, selfAddress
 		}
 		if reached == "" || reached != advertised || reached == m.Address {
@@ -243,13 +235,13 @@ func (ms *Members) updateMemberAddresses(ctx context.Context, selfAddress string
 		m.Address = reached
 		// A removed node's name may have been given to a new node at another address. Accept the
 		// address only if the member responds there.
-		if m.ID != ms.nodeID && len(ms.pollStatus(ctx, []Member{m})) == 0 {
+		if m.ID != ms.node.config.ID && len(ms.pollStatus(ctx, []Member{m})) == 0 {
 			continue
 		}
 		if err := ms.updateMember(ctx, old, m); err != nil {
-			ms.logger.Warn("updating a member's address", "peer", m.ID, "from", old.Address, "to", reached, "error", err)
+			ms.node.logger.Warn("updating a member's address", "peer", m.ID, "from", old.Address, "to", reached, "error", err)
 			continue
 		}
-		ms.logger.Info("a node has a new address", "peer", m.ID, "from", old.Address, "to", reached)
+		ms.node.logger.Info("a node has a new address", "peer", m.ID, "from", old.Address, "to", reached)
 	}
 }

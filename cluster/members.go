@@ -5,7 +5,6 @@ import (
 	"crypto/x509"
 	"errors"
 	"fmt"
-	"log/slog"
 	"slices"
 	"sync"
 	"time"
@@ -13,7 +12,6 @@ import (
 	"github.com/hashicorp/raft"
 
 	"authd/cluster/peer"
-	"authd/cluster/state"
 )
 
 func toRaftServer(m Member) raft.Server {
@@ -29,52 +27,27 @@ func fromRaftServer(s raft.Server) Member {
 	return Member{ID: string(s.ID), Address: address, Voter: s.Suffrage == raft.Voter}
 }
 
-// raftAccess is the interface through which a node's components use Raft.
-type raftAccess interface {
-	raft() *raft.Raft // returns nil before the node is started
-	Leader() string
-	isLeader() bool
-	waitFuture(ctx context.Context, f raft.Future) error
-}
-
-// A stateAccess is the interface through which a node's components read and change the replicated
-// state.
-type stateAccess interface {
-	State() state.State
-	Propose(ctx context.Context, actor Actor, commands ...state.Command) ([]state.Result, uint64, error)
-}
-
 // Members provides this node's view of the cluster's membership. Any node can request a change,
 // which the leader carries out. Members is safe for concurrent use.
 type Members struct {
-	nodeID              string
-	bootstrapMembers    []Member           // from [Config.BootstrapMembers]
-	raftConfigAtStartup raft.Configuration // the latest configuration on disk at startup
-	node                raftAccess
-	replica             stateAccess
-	peers               *peer.Transport
-	localStatus         func(peerID string) statusResponse // returns this node's own status
-	knownPeers          *knownPeers
-	heartbeats          heartbeatTracker
-	reportedByPeers     peerReportedMembers
-	withoutCertificate  sync.Map        // IDs of the members that last presented a placeholder
-	changeSem           chan struct{}   // allows one configuration change at a time
-	nodeCtx             context.Context // canceled when the node closes
-	now                 func() time.Time
-	logger              *slog.Logger
+	node               *Node
+	heartbeats         heartbeatTracker
+	reportedByPeers    peerReportedMembers
+	withoutCertificate sync.Map      // IDs of the members that last presented a placeholder
+	changeSem          chan struct{} // allows one configuration change at a time
 }
 
 // list returns the members in Raft's latest configuration. Before Raft starts, it uses the
 // configuration on disk, or the bootstrap members if the disk has none.
 func (ms *Members) list() []Member {
-	servers := ms.raftConfigAtStartup.Servers
+	servers := ms.node.boot.latestConfig.Servers
 	if ms.node.raft() != nil {
 		if f := ms.node.raft().GetConfiguration(); f.Error() == nil {
 			servers = f.Configuration().Servers
 		}
 	}
 	if len(servers) == 0 {
-		return ms.bootstrapMembers
+		return ms.node.config.BootstrapMembers
 	}
 	members := make([]Member, len(servers))
 	for i, s := range servers {
@@ -104,7 +77,7 @@ func (ms *Members) isVoter(id string) bool {
 func (ms *Members) listOthers() []Member {
 	var others []Member
 	for _, m := range ms.list() {
-		if m.ID != ms.nodeID {
+		if m.ID != ms.node.config.ID {
 			others = append(others, m)
 		}
 	}
@@ -115,7 +88,7 @@ func (ms *Members) listOthers() []Member {
 func (ms *Members) call(ctx context.Context, id string, kind peer.CallKind, req, reply any) error {
 	for _, m := range ms.list() {
 		if m.ID == id {
-			return ms.peers.Call(ctx, m.ID, m.Address, kind, req, reply)
+			return ms.node.peerTransport.Call(ctx, m.ID, m.Address, kind, req, reply)
 		}
 	}
 	return fmt.Errorf("%w: node %q is not a member", peer.ErrNotSent, id)
@@ -137,14 +110,14 @@ func pollMembers[Reply any](ctx context.Context, ms *Members, members []Member, 
 	for _, m := range members {
 		wg.Go(func() {
 			var r Reply
-			err := ms.peers.Call(ctx, m.ID, m.Address, kind, req, &r)
+			err := ms.node.peerTransport.Call(ctx, m.ID, m.Address, kind, req, &r)
 			if untrusted, ok := errors.AsType[x509.UnknownAuthorityError](err); ok && isPlaceholder(untrusted.Cert, m.ID) {
 				ms.withoutCertificate.Store(m.ID, nil)
 			} else {
 				ms.withoutCertificate.Delete(m.ID)
 			}
 			if err != nil {
-				ms.logger.Debug("status request failed", "peer", m.ID, "error", err)
+				ms.node.logger.Debug("status request failed", "peer", m.ID, "error", err)
 				return
 			}
 			mu.Lock()
@@ -184,10 +157,10 @@ type MemberStatus struct {
 func (ms *Members) Status(ctx context.Context) []MemberStatus {
 	members := ms.list()
 	replies := ms.pollStatus(ctx, ms.listOthers())
-	replies[ms.nodeID] = ms.localStatus(ms.nodeID)
+	replies[ms.node.config.ID] = ms.node.localStatus(ms.node.config.ID)
 	leader := ms.node.Leader()
 	for id, r := range replies {
-		if r.IsLeader && replies[ms.nodeID].Fenced {
+		if r.IsLeader && replies[ms.node.config.ID].Fenced {
 			leader = id // a fenced node receives no heartbeats
 		}
 	}
@@ -202,7 +175,7 @@ func (ms *Members) Status(ctx context.Context) []MemberStatus {
 			Condition:    r.Condition,
 			Leader:       m.ID == leader,
 			Healthy:      ok && !r.Fenced,
-			Joining:      isJoiningMember(ms.replica.State(), m),
+			Joining:      isJoiningMember(ms.node.State(), m),
 			ServingDNS:   r.ServingDNS,
 			AppliedIndex: r.AppliedIndex,
 			KEKVersions:  r.KEKVersions,

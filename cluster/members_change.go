@@ -43,7 +43,7 @@ func (ms *Members) Add(ctx context.Context, m Member) error {
 	if m.ID == "" || m.Address == "" {
 		return fmt.Errorf("adding node %q at %q: ID and address are required", m.ID, m.Address)
 	}
-	if containsMember(ms.list(), m.ID) && m.ID != ms.nodeID {
+	if containsMember(ms.list(), m.ID) && m.ID != ms.node.config.ID {
 		if err := ms.applyNewMemberAddress(ctx, m); err != nil {
 			return err
 		}
@@ -57,7 +57,7 @@ func (ms *Members) Add(ctx context.Context, m Member) error {
 func (ms *Members) applyNewMemberAddress(ctx context.Context, m Member) error {
 	ctx, cancel := context.WithTimeout(ctx, addressUpdateTimeout)
 	defer cancel()
-	ms.peers.SetPeerAddress(m.ID, m.Address)
+	ms.node.peerTransport.SetPeerAddress(m.ID, m.Address)
 	tick := time.NewTicker(statusRPCTimeout)
 	defer tick.Stop()
 	for failures := 0; ms.node.Leader() == ""; {
@@ -101,7 +101,7 @@ func (ms *Members) requestChange(ctx context.Context, req membershipRequest) err
 		return ms.changeAsLeader(ctx, req)
 	}
 	leader := ms.node.Leader()
-	if leader == "" || leader == ms.nodeID {
+	if leader == "" || leader == ms.node.config.ID {
 		return classifiedError{ErrNoLeader, nil}
 	}
 	err := ms.call(ctx, leader, rpcChangeMembership, req, nil)
@@ -114,7 +114,7 @@ func (ms *Members) requestChange(ctx context.Context, req membershipRequest) err
 // changeAsLeader carries out req. It returns [ErrNoLeader] if this node is not the leader.
 func (ms *Members) changeAsLeader(ctx context.Context, req membershipRequest) error {
 	if !ms.node.isLeader() {
-		return classifiedError{ErrNoLeader, fmt.Errorf("node %s is not the leader", ms.nodeID)}
+		return classifiedError{ErrNoLeader, fmt.Errorf("node %s is not the leader", ms.node.config.ID)}
 	}
 	if req.Op == opTransferLeadership {
 		return ms.transferOwnLeadership(ctx, req.Member.ID)
@@ -123,14 +123,14 @@ func (ms *Members) changeAsLeader(ctx context.Context, req membershipRequest) er
 		return err
 	}
 	if req.Op == opRemoveMember {
-		ms.peers.Disconnect(req.Member.ID)
-		if req.Member.ID == ms.nodeID {
+		ms.node.peerTransport.Disconnect(req.Member.ID)
+		if req.Member.ID == ms.node.config.ID {
 			go ms.clearNodeRecords(req.Member.ID) // forwarded to the next leader, once there is one
 		} else {
 			ms.clearNodeRecords(req.Member.ID)
 		}
 		ms.ensureOddVotersAfterRemoval(ctx)
-		return ms.knownPeers.setKnown(req.Member.ID, false)
+		return ms.node.knownPeers.setKnown(req.Member.ID, false)
 	}
 	return nil
 }
@@ -144,7 +144,7 @@ var errMemberChanged = errors.New("member was updated or deleted concurrently")
 // operator's change.
 func (ms *Members) updateMember(ctx context.Context, old, updated Member) error {
 	if !ms.node.isLeader() {
-		return classifiedError{ErrNoLeader, fmt.Errorf("node %s is not the leader", ms.nodeID)}
+		return classifiedError{ErrNoLeader, fmt.Errorf("node %s is not the leader", ms.node.config.ID)}
 	}
 	return ms.changeConfiguration(ctx, membershipRequest{Op: opAddMember, Member: updated}, &old)
 }
@@ -178,7 +178,7 @@ func (ms *Members) changeConfiguration(ctx context.Context, req membershipReques
 
 // changeConfigurationLocked does the work of changeConfiguration. The caller must hold changeSem.
 func (ms *Members) changeConfigurationLocked(req membershipRequest, expected *Member) error {
-	if err := ms.nodeCtx.Err(); err != nil {
+	if err := ms.node.ctx.Err(); err != nil {
 		// The node is closing, so the previous change may still be pending.
 		return classifiedError{ErrNoLeader, err}
 	}
@@ -203,9 +203,9 @@ func (ms *Members) changeConfigurationLocked(req membershipRequest, expected *Me
 	case req.Op == opRemoveMember:
 		f = ms.node.raft().RemoveServer(s.ID, 0, raftEnqueueTimeout)
 	default:
-		return fmt.Errorf("unknown membership operation %d; upgrade node %s", req.Op, ms.nodeID)
+		return fmt.Errorf("unknown membership operation %d; upgrade node %s", req.Op, ms.node.config.ID)
 	}
-	if err := ms.node.waitFuture(ms.nodeCtx, f); err != nil {
+	if err := ms.node.waitFuture(ms.node.ctx, f); err != nil {
 		return classifyRaftError(err)
 	}
 	return nil
@@ -218,7 +218,7 @@ func (ms *Members) ensureOddVotersAfterRemoval(ctx context.Context) {
 		return // this node removed itself, so the next leader rebalances
 	}
 	if err := ms.ensureOddVoters(ctx); err != nil && !errors.Is(err, errMemberChanged) {
-		ms.logger.Warn("rebalancing voters after a removal", "error", err)
+		ms.node.logger.Warn("rebalancing voters after a removal", "error", err)
 	}
 }
 
@@ -226,14 +226,14 @@ func (ms *Members) ensureOddVotersAfterRemoval(ctx context.Context) {
 // nonvoter from the state, and revokes its milter's token.
 func (ms *Members) clearNodeRecords(id string) {
 	commands := []state.Command{nodes.EndJoin{ID: id, NodeRemoved: true}}
-	commands = append(commands, milterTokenRevocations(ms.replica.State(), id)...)
-	if _, ok := ms.replica.State().Nodes().MarkedDown(id); ok {
+	commands = append(commands, milterTokenRevocations(ms.node.State(), id)...)
+	if _, ok := ms.node.State().Nodes().MarkedDown(id); ok {
 		commands = append(commands, nodes.MarkDown{Node: id})
 	}
-	ctx, cancel := context.WithTimeout(ms.nodeCtx, membershipChangeTimeout)
+	ctx, cancel := context.WithTimeout(ms.node.ctx, membershipChangeTimeout)
 	defer cancel()
-	if _, _, err := ms.replica.Propose(ctx, Actor{ID: "membership"}, commands...); err != nil {
-		ms.logger.Warn("clearing the records of a removed node", "peer", id, "error", err)
+	if _, _, err := ms.node.Propose(ctx, Actor{ID: "membership"}, commands...); err != nil {
+		ms.node.logger.Warn("clearing the records of a removed node", "peer", id, "error", err)
 	}
 }
 
@@ -250,7 +250,7 @@ func milterTokenRevocations(st state.State, nodeID string) (commands []state.Com
 // picks the healthy voter with the highest applied index, because Raft's own choice could be a node
 // that is down.
 func (ms *Members) transferOwnLeadership(ctx context.Context, to string) error {
-	if to == ms.nodeID {
+	if to == ms.node.config.ID {
 		return nil
 	}
 	var target Member

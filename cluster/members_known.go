@@ -44,8 +44,8 @@ func (ms *Members) mayConnect(id string) bool {
 	cache.lastPollAt = time.Now()
 	cache.mu.Unlock()
 	vouched := make(map[string]bool)
-	applied := ms.replica.State().Index()
-	for _, r := range ms.pollStatus(ms.nodeCtx, ms.listOthers()) {
+	applied := ms.node.State().Index()
+	for _, r := range ms.pollStatus(ms.node.ctx, ms.listOthers()) {
 		if r.AppliedIndex < applied {
 			continue // that node is behind this one
 		}
@@ -129,9 +129,9 @@ func (k *knownPeers) setKnown(id string, known bool) error {
 // checkNeverJoined returns an error if another member remembers this node as a participant, in
 // which case the node must not bootstrap.
 func (ms *Members) checkNeverJoined() error {
-	for id, r := range ms.pollStatus(ms.nodeCtx, ms.listOthers()) {
+	for id, r := range ms.pollStatus(ms.node.ctx, ms.listOthers()) {
 		if r.CallerHasParticipated {
-			return fmt.Errorf("node %s was already a member of this cluster, according to %s, but its data directory is empty, and a voter that lost its log must not vote; delete it from the cluster and add it again", ms.nodeID, id)
+			return fmt.Errorf("node %s was already a member of this cluster, according to %s, but its data directory is empty, and a voter that lost its log must not vote; delete it from the cluster and add it again", ms.node.config.ID, id)
 		}
 	}
 	return nil

@@ -129,22 +129,9 @@ func openWithTuning(c Config, t nodeTuning) (n *Node, err error) {
 	n.invitations = invitations{sem: make(chan struct{}, 1), byHash: make(map[[32]byte]invitation)}
 	n.ctx, n.cancel = context.WithCancel(context.Background())
 	n.Certificates = &Certificates{config: &n.config, state: n.State, now: n.Now}
-	if err := n.initPeers(); err != nil {
-		return nil, fmt.Errorf("opening node %s: %w", c.ID, err)
-	}
-	if err := n.openStores(); err != nil {
-		n.closeStores()
-		return nil, fmt.Errorf("opening node %s: %w", c.ID, err)
-	}
-	zoneIndex := n.buildZoneIndex()
-	n.fsm = newFSM(n.boot, zoneIndex, n.disk.Applied, n.fence, n.logger)
-	n.initClock()
-	n.initMembers(zoneIndex)
-	if err := n.Certificates.open(); err != nil {
+	if err := n.open(); err != nil {
 		return nil, fmt.Errorf("opening node %s: %w", c.ID, errors.Join(err, n.closeStores()))
 	}
-	n.initComponents()
-	n.setFSMCallbacks()
 	if cause := readDivergedMarker(c.DataDir); cause != nil {
 		n.fence.trip(cause)
 	}
@@ -155,17 +142,54 @@ func openWithTuning(c Config, t nodeTuning) (n *Node, err error) {
 	return n, nil
 }
 
-// initPeers creates the peer transport and connects its callbacks to the node. It does not start
-// listening.
-func (n *Node) initPeers() (err error) {
-	c := peer.Config{
-		TLS: n.Certificates.tlsConfig(), RootCAs: n.Certificates.roots, ClusterTime: n.Now, Network: n.config.Network, Logger: n.logger,
-		LocalHello: n.newHello, Authorize: n.authorizePeer, OnRaftConnection: n.recordKnownPeer, OnReject: n.logRejectedPeer,
-		Handler: n.handleRPC, EncodeError: errorToCode, DecodeError: codeToError,
-		HandleJoin: n.handleJoin, CACert: n.Certificates.caCertificate,
+// open creates the node's components. It starts no goroutines and does not listen.
+func (n *Node) open() (err error) {
+	c := &n.config
+	n.peerTransport, err = peer.New(peer.Config{
+		TLS:              n.Certificates.tlsConfig(),
+		RootCAs:          n.Certificates.roots,
+		ClusterTime:      n.Now,
+		Network:          c.Network,
+		Logger:           n.logger,
+		LocalHello:       n.newHello,
+		Authorize:        n.authorizePeer,
+		OnRaftConnection: n.recordKnownPeer,
+		OnReject:         n.logRejectedPeer,
+		Handler:          n.handleRPC,
+		EncodeError:      errorToCode,
+		DecodeError:      codeToError,
+		HandleJoin:       n.handleJoin,
+		CACert:           n.Certificates.caCertificate,
+	})
+	if err != nil {
+		return err
 	}
-	n.peerTransport, err = peer.New(c)
-	return err
+	if err := n.openStores(); err != nil {
+		return err
+	}
+	n.auditLogs = &auditLogs{node: n, eventWriter: auditlog.NewEventWriter(c.DataDir)}
+	n.fsm = newFSM(n)
+	n.peerChecker = newPeerChecker()
+	n.clock = newClusterClock(n)
+	n.Members = &Members{node: n, changeSem: make(chan struct{}, 1)}
+	n.ServingNodes = &ServingNodes{node: n, dnsClient: zone.NewClient(n.ZoneIndex())}
+	n.Backups = &Backups{node: n}
+	if err := n.Certificates.open(); err != nil {
+		return err
+	}
+	n.logTail.init(n.boot)
+	n.leaderJobRunner.jobs = noLeaderJobs{}
+	n.Keyring = keyring.New(keyring.Config{
+		State: n.State, KEKs: c.KEKs, PairSource: c.KeySource, Now: n.Now, Random: c.Random,
+	})
+	n.consistencyChecker = newConsistencyChecker(n)
+	n.KeyAccessLog = auditlog.NewKeyAccessLog(c.DataDir, c.ID, n.Now, func() (nodes.KeyAccessLogHead, bool) {
+		return n.State().Nodes().KeyAccessHead(c.ID)
+	})
+	if n.boot.didRestore {
+		n.auditLogs.eventWriter.StateReplaced(n.boot.auditBeforeRestore)
+	}
+	return nil
 }
 
 // logRejectedPeer counts a rejected connection or message, and logs it at most once a minute per
@@ -180,79 +204,6 @@ func (n *Node) logRejectedPeer(msg, peerID string, attrs ...any) {
 		attrs = append(attrs, "suppressed", suppressed)
 	}
 	n.logger.Warn(msg, attrs...)
-}
-
-// buildZoneIndex returns the zone index of the state that was built from disk.
-func (n *Node) buildZoneIndex() *zone.Index {
-	start := time.Now()
-	zoneIndex := n.boot.state.BuildDNSIndex()
-	n.logger.Info("state loaded", "index", n.boot.state.Index(), "domains", n.boot.state.DomainCount(), "read", n.boot.snapshotReadDuration,
-		"tail", n.boot.logTailEntries, "replay", n.boot.replayDuration, "published", time.Since(start))
-	return zoneIndex
-}
-
-// initClock creates n.clock and n.peerChecker.
-func (n *Node) initClock() {
-	n.peerChecker = newPeerChecker()
-	n.clock = &clusterClock{
-		wallClock: n.config.Now, stateTime: func() int64 { return n.State().Time() },
-		followsWallClock: n.config.TrustWallClock, jumpBetween: wallClockJump, onJump: n.peerChecker.request,
-	}
-	if n.tuning.clockJumpBetween != nil {
-		n.clock.jumpBetween = n.tuning.clockJumpBetween
-	}
-	n.clock.readings() // starts the measurement
-}
-
-// initMembers creates n.Members and n.Serving.
-func (n *Node) initMembers(zoneIndex *zone.Index) {
-	n.Members = &Members{
-		nodeID: n.config.ID, bootstrapMembers: n.config.BootstrapMembers, raftConfigAtStartup: n.boot.latestConfig, node: n, replica: n, peers: n.peerTransport,
-		localStatus: n.localStatus, knownPeers: n.knownPeers, nodeCtx: n.ctx, now: n.Now, logger: n.logger,
-		changeSem: make(chan struct{}, 1),
-	}
-	n.ServingNodes = &ServingNodes{
-		nodeID: n.config.ID, members: n.Members, state: n.State, waitApplied: n.waitAppliedUnlessDiverged, appliedFile: n.disk.Applied,
-		dnsClient: zone.NewClient(zoneIndex), fence: n.fence, nodeCtx: n.ctx,
-	}
-}
-
-func (n *Node) newKeyring() *keyring.Keyring {
-	return keyring.New(keyring.Config{
-		State: n.State, KEKs: n.config.KEKs, PairSource: n.config.KeySource, Now: n.Now, Random: n.config.Random,
-	})
-}
-
-// initComponents creates the components whose goroutines Start launches.
-func (n *Node) initComponents() {
-	n.logTail.init(n.boot)
-	n.leaderJobRunner.jobs = noLeaderJobs{}
-	n.Keyring = n.newKeyring()
-	n.consistencyChecker = newConsistencyChecker(n)
-	n.KeyAccessLog = auditlog.NewKeyAccessLog(n.config.DataDir, n.config.ID, n.Now, func() (nodes.KeyAccessLogHead, bool) { return n.State().Nodes().KeyAccessHead(n.config.ID) })
-	n.auditLogs = &auditLogs{
-		eventWriter: auditlog.NewEventWriter(n.config.DataDir), keyAccessLog: n.KeyAccessLog, nodeID: n.config.ID, dir: n.config.DataDir, retention: n.config.AuditRetention,
-		replica: n, nextStateChange: n.fsm.nextChange, diskMonitor: n.diskMonitor, headProposalInterval: n.tuning.accessLogHeadInterval, nodeCtx: n.ctx, now: n.Now, logger: n.logger,
-	}
-	if n.boot.didRestore {
-		n.auditLogs.eventWriter.StateReplaced(n.boot.auditBeforeRestore)
-	}
-	n.Backups = &Backups{
-		node: n, replica: n, members: n.Members, keyring: n.Keyring, clock: n.clock, diskMonitor: n.diskMonitor, raftLog: n.disk.Log,
-		fence: n.fence, stagingDir: n.config.DataDir, chunkSize: n.tuning.restoreChunkSize, nodeCtx: n.ctx, logger: n.logger,
-	}
-}
-
-// setFSMCallbacks connects the FSM to the node's other components.
-func (n *Node) setFSMCallbacks() {
-	n.fsm.onApplyDuration = n.logTail.addReplayDuration
-	n.fsm.onConsistencyCheckpoint = n.consistencyChecker.addCheckpoint
-	n.fsm.fenceAsDiverged = n.fenceAsDiverged
-	n.fsm.onSnapshotInstalled = n.disk.MarkSnapshotInstalled
-	n.fsm.saveStorageVersion = n.disk.SetStorageVersion
-	n.fsm.onBackupRestored = n.logTail.forceSnapshot
-	n.fsm.onConfigCommitted = n.disconnectRemovedMembers
-	n.fsm.onStateReplaced = n.auditLogs.eventWriter.StateReplaced
 }
 
 // openStores opens the data directory and builds the state from it.
@@ -325,7 +276,7 @@ func (n *Node) State() state.State { return n.fsm.current() }
 
 // recordKnownPeer records on disk that the node with the given ID takes part in Raft.
 func (n *Node) recordKnownPeer(id string) {
-	if err := n.Members.knownPeers.setKnown(id, true); err != nil {
+	if err := n.knownPeers.setKnown(id, true); err != nil {
 		n.logger.Error("recording a known peer", "peer", id, "error", err)
 	}
 }
@@ -363,7 +314,7 @@ func (n *Node) isDiskStalled() bool {
 // log is incomplete.
 func (n *Node) mustAbstainFromElections() bool {
 	_, stale := n.disk.Log.CorrectedLastIndex()
-	return stale || n.fsm.current().Index() < n.minVotingIndex()
+	return stale || n.State().Index() < n.minVotingIndex()
 }
 
 // minVotingIndex returns the index that this node must apply before it takes part in elections. A
@@ -385,7 +336,7 @@ func (n *Node) isJoining() bool {
 // CatchUpProgress returns a counter that grows while this node receives log entries or snapshot
 // bytes. It also reports whether the node is currently loading a snapshot.
 func (n *Node) CatchUpProgress() (progress uint64, loading bool) {
-	return n.fsm.current().Index() + uint64(n.disk.Snapshots.BytesReceived()), n.fsm.loadingSnapshot.Load()
+	return n.State().Index() + uint64(n.disk.Snapshots.BytesReceived()), n.fsm.loadingSnapshot.Load()
 }
 
 // WaitApplied waits until this node has applied index. It returns an error if ctx is done, or the
@@ -393,7 +344,7 @@ func (n *Node) CatchUpProgress() (progress uint64, loading bool) {
 func (n *Node) WaitApplied(ctx context.Context, index uint64) error {
 	for {
 		changed := n.fsm.nextChange()
-		applied := n.fsm.current().Index()
+		applied := n.State().Index()
 		if applied >= index {
 			return nil
 		}

@@ -116,9 +116,9 @@ func (n *Node) handleStatus(peerID string) statusResponse {
 
 func (n *Node) localStatus(peerID string) statusResponse {
 	r := statusResponse{
-		AppliedIndex:          n.fsm.current().Index(),
+		AppliedIndex:          n.State().Index(),
 		ServingDNS:            n.ServingNodes.listening.Load(),
-		CallerHasParticipated: n.Members.knownPeers.contains(peerID),
+		CallerHasParticipated: n.knownPeers.contains(peerID),
 		Condition:             n.Condition(),
 		IsLeader:              n.isLeader(),
 		Uptime:                time.Since(n.openedAt),
@@ -154,7 +154,7 @@ func (n *Node) QueryCatchUpIndex(ctx context.Context) uint64 {
 	if n.isJoining() && !n.waitForMembership(ctx) {
 		return NeverReachedIndex
 	}
-	applied := n.fsm.current().Index()
+	applied := n.State().Index()
 	replies := n.Members.pollStatus(ctx, n.Members.listOthers())
 	for n.isJoining() && !n.knowsCatchUpIndex.Load() && len(replies) == 0 {
 		// Without a reply, a new node would take its first few entries for the whole log.

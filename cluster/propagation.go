@@ -34,8 +34,8 @@ const (
 // down. The error lists the nodes that did not confirm, each with the reason.
 func (s *ServingNodes) WaitPropagated(ctx context.Context, index uint64, questions ...zone.Question) error {
 	// The other nodes' answers are compared with this node's, so it must apply the change first.
-	if err := s.waitApplied(ctx, index); err != nil {
-		return fmt.Errorf("waiting for the local node %s to serve index %d: %w", s.nodeID, index, err)
+	if err := s.node.waitAppliedUnlessDiverged(ctx, index); err != nil {
+		return fmt.Errorf("waiting for the local node %s to serve index %d: %w", s.node.config.ID, index, err)
 	}
 	var mu sync.Mutex
 	var wg sync.WaitGroup
@@ -93,9 +93,9 @@ func (s *ServingNodes) waitForNode(ctx context.Context, id string, index uint64,
 			backoff = min(2*backoff, maxConfirmBackoff)
 		case <-ctx.Done():
 			return reason
-		case <-s.fence.tripped:
+		case <-s.node.fence.tripped:
 			return reason
-		case <-s.nodeCtx.Done():
+		case <-s.node.ctx.Done():
 			return reason
 		}
 	}
@@ -144,10 +144,10 @@ func runPropagationCheck(ctx context.Context, check *zone.PropagationCheck) erro
 
 // callConfirmApplied sends one confirmation request to m, or handles it locally if m is this node.
 func (s *ServingNodes) callConfirmApplied(ctx context.Context, m Member, index uint64) (r confirmAppliedResponse, err error) {
-	if m.ID == s.nodeID {
+	if m.ID == s.node.config.ID {
 		return s.handleConfirmApplied(ctx, confirmAppliedRequest{index})
 	}
-	err = s.members.peers.Call(ctx, m.ID, m.Address, rpcConfirmApplied, confirmAppliedRequest{index}, &r)
+	err = s.node.peerTransport.Call(ctx, m.ID, m.Address, rpcConfirmApplied, confirmAppliedRequest{index}, &r)
 	return r, err
 }
 
@@ -185,12 +185,12 @@ type confirmAppliedResponse struct {
 // handleConfirmApplied returns once this node serves the requested index and would still serve it
 // after a crash.
 func (s *ServingNodes) handleConfirmApplied(ctx context.Context, req confirmAppliedRequest) (confirmAppliedResponse, error) {
-	if err := s.waitApplied(ctx, req.Index); err != nil {
+	if err := s.node.waitAppliedUnlessDiverged(ctx, req.Index); err != nil {
 		return confirmAppliedResponse{}, err
 	}
-	if err := s.appliedFile.Sync(req.Index); err != nil {
-		s.fence.trip(err)
+	if err := s.node.disk.Applied.Sync(req.Index); err != nil {
+		s.node.fence.trip(err)
 		return confirmAppliedResponse{}, err
 	}
-	return confirmAppliedResponse{AppliedIndex: s.state().Index(), DNSAddress: s.dnsAddress()}, nil
+	return confirmAppliedResponse{AppliedIndex: s.node.State().Index(), DNSAddress: s.dnsAddress()}, nil
 }

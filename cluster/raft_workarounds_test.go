@@ -32,7 +32,8 @@ func newTestTransport(t *testing.T) *raftTransport {
 	t.Helper()
 	l, err := net.Listen("tcp", "127.0.0.1:0")
 	must(t, err)
-	tr := wrapRaftTransport(newNetworkTransport(plainStreamLayer{l}, newRaftLogger(slog.New(slog.DiscardHandler))), newFence(slog.New(slog.DiscardHandler)))
+	n := newNonParallelCluster(t, 1).openNode("node-1")
+	tr := wrapRaftTransport(newNetworkTransport(plainStreamLayer{l}, newRaftLogger(slog.New(slog.DiscardHandler))), n)
 	t.Cleanup(func() { tr.Close() })
 	go tr.run()
 	return tr
@@ -87,6 +88,7 @@ func TestStalledDiskSuppressesHeartbeats(t *testing.T) {
 	}()
 	// Stored entries are still replicated, and heartbeats resume after the stall.
 	entries := &raft.AppendEntriesRequest{RPCHeader: header, Term: 7, Entries: []*raft.Log{{Index: 1, Term: 7}}}
+	from.verifiedTerms["node-2"] = entries.Term
 	must(t, from.AppendEntries("node-2", to.address(), entries, new(raft.AppendEntriesResponse)))
 	stalled = false
 	must(t, from.AppendEntries("node-2", to.address(), heartbeat, new(raft.AppendEntriesResponse)))

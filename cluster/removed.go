@@ -50,7 +50,7 @@ func (n *Node) pollForRemoval() {
 	if !due {
 		return
 	}
-	applied := n.fsm.current().Index()
+	applied := n.State().Index()
 	for id, r := range n.Members.pollStatus(n.ctx, n.Members.listOthers()) {
 		if r.CallerNotMember && r.AppliedIndex >= applied {
 			n.recordRemovalClaim(notMemberError(id))

@@ -6,7 +6,6 @@ import (
 	"errors"
 	"fmt"
 	"io"
-	"log/slog"
 	"os"
 	"sync/atomic"
 	"time"
@@ -21,19 +20,8 @@ import (
 // Backups saves the cluster's whole state and restores it from a backup. It is safe for concurrent
 // use.
 type Backups struct {
-	node        raftAccess
-	replica     stateAccess
-	members     *Members
-	keyring     *keyring.Keyring
-	clock       *clusterClock
-	diskMonitor *diskMonitor
-	raftLog     *disk.Log
-	fence       *fence
-	stagingDir  string // directory for the staged snapshot
-	chunkSize   int    // snapshot bytes per log entry
-	nodeCtx     context.Context
-	logger      *slog.Logger
-	restoring   atomic.Bool // set while this node runs a restore
+	node      *Node
+	restoring atomic.Bool // set while this node runs a restore
 }
 
 // A contextWriter is a writer that fails once its context is done.
@@ -86,7 +74,7 @@ func (b *Backups) Restore(ctx context.Context, actor Actor, r io.Reader, opts Re
 	}
 	ctx, cancel := context.WithCancel(ctx)
 	defer cancel()
-	defer context.AfterFunc(b.nodeCtx, cancel)()
+	defer context.AfterFunc(b.node.ctx, cancel)()
 	snapshot, err := b.stageSnapshot(ctx, r, opts)
 	if err == nil {
 		defer snapshot.file.Close()
@@ -99,7 +87,7 @@ func (b *Backups) Restore(ctx context.Context, actor Actor, r io.Reader, opts Re
 	if index, err = b.runRestore(ctx, actor, snapshot); err != nil {
 		return 0, fmt.Errorf("restoring snapshot: %w", err)
 	}
-	b.logger.Info("state restored from a snapshot", "snapshot", snapshot.index, "index", index)
+	b.node.logger.Info("state restored from a snapshot", "snapshot", snapshot.index, "index", index)
 	return index, nil
 }
 
@@ -116,42 +104,42 @@ type stagedSnapshot struct {
 // them. The file is unlinked, so it disappears when the process exits.
 func (b *Backups) stageSnapshot(ctx context.Context, src io.Reader, opts RestoreOptions) (*stagedSnapshot, error) {
 	r := NewSealStrippingReader(src)
-	st, err := state.ReadSnapshotSharingMemory(r, b.replica.State())
+	st, err := state.ReadSnapshotSharingMemory(r, b.node.State())
 	if err != nil {
 		return nil, err
 	}
-	current := b.replica.State().StorageVersion()
+	current := b.node.State().StorageVersion()
 	required := st.StorageVersion()
 	if required.Number > current.Number {
 		return nil, fmt.Errorf("the backup has storage version %d, but the cluster has version %d; upgrade all nodes, and wait a day for the version to rise, or restore it into a new cluster", required.Number, current.Number)
 	}
-	if st.Settings().VerificationDisabled && !b.replica.State().Settings().VerificationDisabled {
+	if st.Settings().VerificationDisabled && !b.node.State().Settings().VerificationDisabled {
 		return nil, errors.New("the backup comes from authd dev, which does not verify domains: restore it into authd dev, or add its domains to this cluster with authd domain import")
 	}
-	if wall, measured := b.clock.readings(); isFarAhead(st, wall) && isFarAhead(st, measured) {
+	if wall, measured := b.node.clock.readings(); isFarAhead(st, wall) && isFarAhead(st, measured) {
 		return nil, fmt.Errorf("the backup's time, %s, is more than a day ahead, and cluster time never moves back; correct this machine's clock, or restore an earlier backup", time.Unix(st.Time(), 0).UTC().Format(time.RFC3339))
 	}
-	if err := b.keyring.CheckCanDecrypt(st); err != nil {
+	if err := b.node.Keyring.CheckCanDecrypt(st); err != nil {
 		if !opts.AllowMissingKeys {
 			return nil, err
 		}
 		st = st.WithoutSecrets().WithoutPrivateKeys()
 	} else if !opts.AllowUnsealed {
-		if err := r.VerifySeal(b.keyring, st, b.replica.State().Nodes().CA()); err != nil {
+		if err := r.VerifySeal(b.node.Keyring, st, b.node.State().Nodes().CA()); err != nil {
 			return nil, err
 		}
 	}
 	if !opts.AllowMissingKeys {
-		for id, other := range b.members.pollStatus(ctx, b.members.listOthers()) {
+		for id, other := range b.node.Members.pollStatus(ctx, b.node.Members.listOthers()) {
 			if err := keyring.CheckKEKVersions(st, other.KEKVersions, "node "+id); err != nil {
 				return nil, err
 			}
 		}
 	}
-	if err := b.diskMonitor.checkSpace(0); err != nil {
+	if err := b.node.diskMonitor.checkSpace(0); err != nil {
 		return nil, err
 	}
-	file, err := os.CreateTemp(b.stagingDir, "restore-*")
+	file, err := os.CreateTemp(b.node.config.DataDir, "restore-*")
 	if err != nil {
 		return nil, err
 	}
@@ -175,10 +163,10 @@ func (b *Backups) stageSnapshot(ctx context.Context, src io.Reader, opts Restore
 // node's disk, which would fence that node.
 func (b *Backups) checkRestoreSpace(ctx context.Context, size int64) error {
 	need := 2 * size // once in the log, and once in the snapshot that follows
-	if err := b.diskMonitor.checkSpace(need); err != nil {
+	if err := b.node.diskMonitor.checkSpace(need); err != nil {
 		return err
 	}
-	used, err := b.raftLog.UsedBytes()
+	used, err := b.node.disk.Log.UsedBytes()
 	if err != nil {
 		return err
 	}
@@ -186,7 +174,7 @@ func (b *Backups) checkRestoreSpace(ctx context.Context, size int64) error {
 		return fmt.Errorf("the Raft log uses %s of at most %s, which leaves no space for a backup of %s; try again after the next snapshot has compacted the log",
 			formatBytes(uint64(used)), formatBytes(disk.MaxLogSize), formatBytes(uint64(size)))
 	}
-	for id, r := range b.members.pollStatus(ctx, b.members.listOthers()) {
+	for id, r := range b.node.Members.pollStatus(ctx, b.node.Members.listOthers()) {
 		if r.DiskLow || r.DiskBytesAboveReserve > 0 && r.DiskBytesAboveReserve < uint64(need) {
 			return fmt.Errorf("node %s has only %s of disk space above its minimum, but the restore needs %s; free up space on that node",
 				id, formatBytes(r.DiskBytesAboveReserve), formatBytes(uint64(need)))
@@ -234,7 +222,7 @@ func classifyRestoreError(err error, endSent bool) error {
 func (b *Backups) sendSnapshot(ctx context.Context, actor Actor, staged *stagedSnapshot) (index uint64, endSent bool, err error) {
 	ctx, cancel := context.WithTimeout(ctx, restoreTimeout)
 	defer cancel()
-	deadline := b.clock.proposalTime() + int64(restoreTimeout/time.Second)
+	deadline := b.node.clock.proposalTime() + int64(restoreTimeout/time.Second)
 	first, err := b.waitForRestoreStep(ctx, b.node.raft().Apply(encodeRestoreBegin(staged.size, deadline, staged.sum), raftEnqueueTimeout))
 	if err != nil {
 		return 0, false, err
@@ -243,7 +231,7 @@ func (b *Backups) sendSnapshot(ctx context.Context, actor Actor, staged *stagedS
 		return 0, false, err
 	}
 	commands, err := state.EncodeBatch([]state.Entry{{
-		At: b.clock.proposalTime(), Actor: actor.ID, Source: actor.ClientAddress, Reason: actor.Reason,
+		At: b.node.clock.proposalTime(), Actor: actor.ID, Source: actor.ClientAddress, Reason: actor.Reason,
 		Command: state.RecordClusterEvent{Action: state.ClusterRestored},
 	}})
 	if err != nil {
@@ -267,8 +255,8 @@ func (b *Backups) sendChunks(ctx context.Context, id uint64, staged *stagedSnaps
 		return err
 	}
 	for offset := int64(0); offset < staged.size; {
-		data := encodeRestoreChunkHeader(id, offset, b.chunkSize)
-		chunk := data[len(data) : len(data)+int(min(int64(b.chunkSize), staged.size-offset))]
+		data := encodeRestoreChunkHeader(id, offset, b.node.tuning.restoreChunkSize)
+		chunk := data[len(data) : len(data)+int(min(int64(b.node.tuning.restoreChunkSize), staged.size-offset))]
 		if _, err := io.ReadFull(staged.file, chunk); err != nil {
 			return fmt.Errorf("reading the snapshot again: %w", err)
 		}
@@ -313,13 +301,13 @@ func (b *Backups) waitForRestoreStep(ctx context.Context, f raft.ApplyFuture) (s
 // snapshots again. If this node is no longer the leader, the next leader's first entry has the same
 // effect.
 func (b *Backups) proposeRestoreAbort(term uint64) {
-	for b.node.raft().State() == raft.Leader && b.node.raft().CurrentTerm() == term && b.fence.err() == nil {
-		if b.node.waitFuture(b.nodeCtx, b.node.raft().Apply(encodeRestoreAbort(), raftEnqueueTimeout)) == nil {
+	for b.node.raft().State() == raft.Leader && b.node.raft().CurrentTerm() == term && b.node.fence.err() == nil {
+		if b.node.waitFuture(b.node.ctx, b.node.raft().Apply(encodeRestoreAbort(), raftEnqueueTimeout)) == nil {
 			return
 		}
 		select {
 		case <-time.After(proposeRetryDelay):
-		case <-b.nodeCtx.Done():
+		case <-b.node.ctx.Done():
 			return
 		}
 	}

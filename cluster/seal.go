@@ -66,16 +66,16 @@ func (s *SealStrippingReader) Read(b []byte) (n int, err error) {
 // Save writes a consistent snapshot of the state that this node has applied, followed by a seal,
 // and returns the snapshot's index. If the cluster has no root secret yet, the seal is omitted.
 func (b *Backups) Save(ctx context.Context, w io.Writer) (index uint64, err error) {
-	st, sum := b.replica.State(), sha256.New()
+	st, sum := b.node.State(), sha256.New()
 	// Check the KEK first, because the API cannot report an error to its client after the first
 	// byte.
-	if _, err := b.keyring.SealingKEKVersion(); err != nil {
+	if _, err := b.node.Keyring.SealingKEKVersion(); err != nil {
 		return 0, fmt.Errorf("sealing snapshot: %w", err)
 	}
 	if err := st.WriteSnapshot(contextWriter{ctx, io.MultiWriter(w, sum)}); err != nil {
 		return 0, fmt.Errorf("saving snapshot: %w", err)
 	}
-	seal, err := computeSeal(b.keyring, st, sum.Sum(nil))
+	seal, err := computeSeal(b.node.Keyring, st, sum.Sum(nil))
 	if errors.Is(err, keyring.ErrNoSecret) {
 		return st.Index(), nil
 	}

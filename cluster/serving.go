@@ -1,28 +1,18 @@
 package cluster
 
 import (
-	"context"
 	"net/netip"
 	"slices"
 	"sync/atomic"
 
-	"authd/cluster/disk"
-	"authd/cluster/state"
 	"authd/zone"
 )
 
 // ServingNodes tracks the members that must serve each change in DNS, and checks that they do. It
 // is safe for concurrent use.
 type ServingNodes struct {
-	nodeID      string
-	members     *Members
-	state       func() state.State
-	waitApplied func(ctx context.Context, index uint64) error
-	appliedFile *disk.AppliedIndexFile
-	dnsClient   *zone.Client
-	fence       *fence
-	nodeCtx     context.Context // canceled when the node closes
-
+	node               *Node
+	dnsClient          *zone.Client
 	listening          atomic.Bool
 	dnsListenerAddress atomic.Pointer[netip.AddrPort] // address of this node's DNS listener, or nil
 }
@@ -34,7 +24,7 @@ func (s *ServingNodes) SetListening(open bool) { s.listening.Store(open) }
 // so only nodes that an operator has marked down are omitted. If all are marked down, List returns
 // all members, because every propagation check would pass with an empty list.
 func (s *ServingNodes) List() []Member {
-	st, all := s.state(), s.members.list()
+	st, all := s.node.State(), s.node.Members.list()
 	if len(st.Nodes().DownNodes()) == 0 {
 		return all
 	}

@@ -136,14 +136,8 @@ func (t *logTail) recordSnapshot(covered logTailSize, elapsed time.Duration, now
 // runSnapshotter takes a snapshot whenever the tail of the log has grown too long to replay
 // quickly, regardless of its number of entries. It also replaces a damaged snapshot.
 func (n *Node) runSnapshotter() {
-	tick := time.NewTicker(n.tuning.snapshotCheckInterval)
-	defer tick.Stop()
-	for {
-		select {
-		case <-tick.C:
-		case <-n.fence.tripped:
-			return
-		case <-n.ctx.Done():
+	for range ticks(n.ctx, n.tuning.snapshotCheckInterval) {
+		if n.fence.err() != nil {
 			return
 		}
 		due := n.logTail.isSnapshotDue(time.Now(), n.rankByID()) || n.disk.Snapshots.IsCorrupt()
@@ -192,7 +186,7 @@ func (n *Node) takeSnapshot() error {
 		size = logTailSize{}
 		elapsed = max(elapsed, n.tuning.snapshotCheckInterval)
 	default:
-		n.logger.Info("snapshot saved", "index", n.fsm.current().Index(), "duration", elapsed)
+		n.logger.Info("snapshot saved", "index", n.State().Index(), "duration", elapsed)
 	}
 	n.logTail.recordSnapshot(size, elapsed, time.Now())
 	return err

@@ -4,6 +4,7 @@ import (
 	"context"
 	"errors"
 	"fmt"
+	"iter"
 	"math"
 	"time"
 
@@ -82,26 +83,7 @@ func (n *Node) startRaft() error {
 		return err
 	}
 	logger := newRaftLogger(n.logger)
-	n.raftTransport = wrapRaftTransport(newNetworkTransport(n.peerTransport.RaftStreamLayer(n.config.ID), logger), n.fence)
-	n.raftTransport.mustAbstainFromElections = n.mustAbstainFromElections
-	n.raftTransport.verifyFollower = n.verifyFollower
-	n.raftTransport.members = n.Members.list
-	n.raftTransport.isLeader = n.isLeader
-	n.raftTransport.onResponse = n.Members.heartbeats.markResponsive
-	n.raftTransport.leaderID = n.Leader
-	n.raftTransport.numBrokenConns = n.peerTransport.ConnErrors
-	n.raftTransport.isDiskStalled = n.isDiskStalled
-	n.raftTransport.replicatesTo = n.replicatesTo
-	n.raftTransport.reachabilityPollInterval = n.tuning.leaderLeaseTimeout
-	n.raftTransport.nodeDone = n.ctx.Done()
-	n.raftTransport.checkSpace = n.diskMonitor.checkSpace
-	n.raftTransport.logEnd = n.disk.Log.CorrectedLastIndex
-	n.raftTransport.lastIndex = func() uint64 { return n.raft().LastIndex() }
-	n.raftTransport.appliedIndex = func() uint64 { return n.fsm.current().Index() }
-	n.raftTransport.detector = newFailureDetector(n)
-	if !n.tuning.noCommitNotices {
-		n.fsm.onCommit = n.raftTransport.advanceCommitIndex
-	}
+	n.raftTransport = wrapRaftTransport(newNetworkTransport(n.peerTransport.RaftStreamLayer(n.config.ID), logger), n)
 	n.fence.setOnTrip(func() { n.raftTransport.Close() })
 	n.wg.Go(n.raftTransport.run)
 	n.wg.Go(func() {
@@ -305,4 +287,22 @@ func (n *Node) close(ctx context.Context) error {
 	err := n.peerTransport.Close()
 	n.wg.Wait()
 	return errors.Join(err, n.KeyAccessLog.Close(), n.closeStores())
+}
+
+// ticks yields once per interval until ctx is done.
+func ticks(ctx context.Context, interval time.Duration) iter.Seq[time.Time] {
+	return func(yield func(time.Time) bool) {
+		tick := time.NewTicker(interval)
+		defer tick.Stop()
+		for {
+			select {
+			case t := <-tick.C:
+				if !yield(t) {
+					return
+				}
+			case <-ctx.Done():
+				return
+			}
+		}
+	}
 }

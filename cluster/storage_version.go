@@ -111,14 +111,7 @@ func (s *StorageVersionStatus) evaluate(localMax uint16, st state.State) {
 // runStorageVersionRaiser raises the storage version when that is due, while this node is the
 // leader.
 func (n *Node) runStorageVersionRaiser() {
-	tick := time.NewTicker(n.tuning.storageVersionPollInterval)
-	defer tick.Stop()
-	for {
-		select {
-		case <-tick.C:
-		case <-n.ctx.Done():
-			return
-		}
+	for range ticks(n.ctx, n.tuning.storageVersionPollInterval) {
 		if !n.isLeader() {
 			n.storageVersions.reset()
 			continue

@@ -2,6 +2,7 @@ package cluster
 
 import (
 	"context"
+	"math/rand/v2"
 	"sync"
 )
 
@@ -95,14 +96,14 @@ func (n *Node) CallLeader(ctx context.Context, req, reply any) bool {
 }
 
 // CallHelperNode delegates part of the leader's work by sending req to
-// [LeaderJobs.HandleHelperCall] on another member. It returns false if there is none, or if the
-// call fails.
+// [LeaderJobs.HandleHelperCall] on a random other member. It returns false if there is none, or if
+// the call fails.
 func (n *Node) CallHelperNode(ctx context.Context, req, reply any) bool {
 	others := n.Members.listOthers()
 	if len(others) == 0 {
 		return false
 	}
-	m := others[0]
+	m := others[rand.N(len(others))]
 	if err := n.peerTransport.Call(ctx, m.ID, m.Address, rpcHelpLeader, req, reply); err != nil {
 		n.logger.Info("delegating a task to another node failed", "peer", m.ID, "error", err)
 		return false

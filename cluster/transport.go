@@ -6,7 +6,6 @@ import (
 	"io"
 	"slices"
 	"sync"
-	"time"
 
 	"github.com/hashicorp/raft"
 )
@@ -40,39 +39,10 @@ import (
 //     Raft tries only once, and the candidate would then wait for two to four seconds.
 type raftTransport struct {
 	*raft.NetworkTransport
-	fence *fence
-	// isDiskStalled reports whether a write to the local disk has blocked for too long.
-	isDiskStalled func() bool
-	// mustAbstainFromElections reports whether this node must take no part in elections.
-	mustAbstainFromElections func() bool
-	// verifyFollower returns an error if the leader of term must not replicate to the member id.
-	verifyFollower func(id string, term uint64) error
-	// onResponse is called when the member id has responded to this leader.
-	onResponse func(id string)
-	// members returns the members in Raft's latest configuration.
-	members func() []Member
-	// checkSpace returns an error if a snapshot of size bytes cannot be stored.
-	checkSpace func(size int64) error
-	// isLeader reports whether this node is the leader. leaderID returns the leader's ID, or "" if
-	// none is known.
-	isLeader func() bool
-	leaderID func() string
-	// numBrokenConns returns the number of pooled connections that turned out to be closed when
-	// they were used.
-	numBrokenConns func() uint64
-	// replicatesTo reports whether this node is the leader and id is a member at target.
-	// waitUntilReachable calls it once per reachabilityPollInterval.
-	replicatesTo             func(id raft.ServerID, target raft.ServerAddress) bool
-	reachabilityPollInterval time.Duration
-	nodeDone                 <-chan struct{} // closed when the node closes
-	// logEnd returns the index at which the log really ends, and reports whether Raft still assumes
-	// a stale end that a snapshot has replaced.
-	logEnd func() (index uint64, stale bool)
-	// lastIndex returns Raft's last log index, and appliedIndex returns the index of the state.
-	lastIndex, appliedIndex func() uint64
-	unreachablePeers        unreachablePeers
-	// detector may be nil, in which case pre-vote requests go straight to Raft.
-	detector *failureDetector
+	node             *Node
+	isDiskStalled    func() bool // [Node.isDiskStalled], except in tests
+	unreachablePeers unreachablePeers
+	detector         *failureDetector
 
 	rpcsToRaft        chan raft.RPC
 	authenticatedRPCs chan raft.RPC // incoming RPCs whose sender ID matches the peer's certificate
@@ -108,29 +78,18 @@ var (
 	errAbstainingFromElections = errors.New("this node lost log entries and abstains from elections until it has caught up")
 )
 
-func wrapRaftTransport(t *raft.NetworkTransport, f *fence) *raftTransport {
+func wrapRaftTransport(t *raft.NetworkTransport, n *Node) *raftTransport {
 	return &raftTransport{
-		NetworkTransport: t, fence: f,
-		isDiskStalled:            func() bool { return false },
-		mustAbstainFromElections: func() bool { return false },
-		members:                  func() []Member { return nil },
-		isLeader:                 func() bool { return false },
-		leaderID:                 func() string { return "" },
-		numBrokenConns:           func() uint64 { return 0 },
-		checkSpace:               func(int64) error { return nil },
-		lastIndex:                func() uint64 { return 0 },
-		appliedIndex:             func() uint64 { return 0 },
-		logEnd:                   func() (uint64, bool) { return 0, false },
-		replicatesTo:             func(raft.ServerID, raft.ServerAddress) bool { return false },
-		reachabilityPollInterval: time.Second,
-		unreachablePeers:         unreachablePeers{wakeByPeer: make(map[raft.ServerID]chan struct{})},
-		rpcsToRaft:               make(chan raft.RPC),
-		authenticatedRPCs:        make(chan raft.RPC),
-		stop:                     make(chan struct{}),
-		verifyFollower:           func(string, uint64) error { return nil },
-		onResponse:               func(string) {},
-		verifiedTerms:            make(map[raft.ServerID]uint64),
-		followers:                make(map[raft.ServerID]*followerProgress),
+		NetworkTransport:  t,
+		node:              n,
+		isDiskStalled:     n.isDiskStalled,
+		detector:          newFailureDetector(n),
+		unreachablePeers:  unreachablePeers{wakeByPeer: make(map[raft.ServerID]chan struct{})},
+		rpcsToRaft:        make(chan raft.RPC),
+		authenticatedRPCs: make(chan raft.RPC),
+		stop:              make(chan struct{}),
+		verifiedTerms:     make(map[raft.ServerID]uint64),
+		followers:         make(map[raft.ServerID]*followerProgress),
 	}
 }
 
@@ -168,7 +127,7 @@ func (t *raftTransport) AppendEntries(id raft.ServerID, target raft.ServerAddres
 // InstallSnapshot implements raft.Transport.
 func (t *raftTransport) InstallSnapshot(id raft.ServerID, target raft.ServerAddress, args *raft.InstallSnapshotRequest, resp *raft.InstallSnapshotResponse, data io.Reader) error {
 	// A snapshot replaces everything, and uses a new connection, so verify the follower each time.
-	if err := t.verifyFollower(string(id), args.Term); err != nil {
+	if err := t.node.verifyFollower(string(id), args.Term); err != nil {
 		return err
 	}
 	return t.NetworkTransport.InstallSnapshot(id, target, args, resp, data)
@@ -182,7 +141,7 @@ func (t *raftTransport) ensureVerified(id raft.ServerID, term uint64) error {
 	if verified {
 		return nil
 	}
-	if err := t.verifyFollower(string(id), term); err != nil {
+	if err := t.node.verifyFollower(string(id), term); err != nil {
 		t.recordResult(id, err)
 		return err
 	}
@@ -196,7 +155,7 @@ func (t *raftTransport) ensureVerified(id raft.ServerID, term uint64) error {
 func (t *raftTransport) recordResult(id raft.ServerID, err error) {
 	t.unreachablePeers.recordResult(id, err)
 	if err == nil {
-		t.onResponse(string(id))
+		t.node.Members.heartbeats.markResponsive(string(id))
 		return
 	}
 	t.mu.Lock()
@@ -256,7 +215,7 @@ func (f *followerProgress) commitIndexToSend(commitIndex uint64) uint64 {
 // must hold t.mu.
 func (t *raftTransport) sendCommit(id raft.ServerID, f *followerProgress) {
 	index := f.commitIndexToSend(t.commitIndex)
-	if index == 0 || f.commitNoticeInFlight || !t.isLeader() || t.isDiskStalled() {
+	if index == 0 || f.commitNoticeInFlight || !t.node.isLeader() || t.isDiskStalled() {
 		return
 	}
 	f.commitNoticeInFlight, f.sentCommitIndex = true, index
@@ -279,7 +238,7 @@ func (t *raftTransport) sendCommit(id raft.ServerID, f *followerProgress) {
 
 // RequestVote implements raft.Transport.
 func (t *raftTransport) RequestVote(id raft.ServerID, target raft.ServerAddress, args *raft.RequestVoteRequest, resp *raft.RequestVoteResponse) error {
-	if t.mustAbstainFromElections() {
+	if t.node.mustAbstainFromElections() {
 		return errAbstainingFromElections
 	}
 	return t.retryOnBrokenConn(func() error { return t.NetworkTransport.RequestVote(id, target, args, resp) })
@@ -287,10 +246,10 @@ func (t *raftTransport) RequestVote(id raft.ServerID, target raft.ServerAddress,
 
 // RequestPreVote implements raft.WithPreVote.
 func (t *raftTransport) RequestPreVote(id raft.ServerID, target raft.ServerAddress, args *raft.RequestPreVoteRequest, resp *raft.RequestPreVoteResponse) error {
-	if t.mustAbstainFromElections() {
+	if t.node.mustAbstainFromElections() {
 		return errAbstainingFromElections
 	}
-	if t.detector != nil && !t.detector.allowPreVote(args) {
+	if !t.detector.allowPreVote(args) {
 		return errDeferringElection
 	}
 	return t.retryOnBrokenConn(func() error { return t.NetworkTransport.RequestPreVote(id, target, args, resp) })
@@ -305,8 +264,8 @@ func (t *raftTransport) TimeoutNow(id raft.ServerID, target raft.ServerAddress, 
 // attempt removes one such connection from Raft's pool. The request must be safe to deliver twice.
 func (t *raftTransport) retryOnBrokenConn(send func() error) (err error) {
 	for range maxPooledConns + 1 {
-		before := t.numBrokenConns()
-		if err = send(); err == nil || t.numBrokenConns() == before {
+		before := t.node.peerTransport.ConnErrors()
+		if err = send(); err == nil || t.node.peerTransport.ConnErrors() == before {
 			return err
 		}
 	}
@@ -333,7 +292,7 @@ func (t *raftTransport) run() {
 		if req, ok := rpc.Command.(*raft.AppendEntriesRequest); ok && t.limitCommitIndex(rpc, req) {
 			continue
 		}
-		if req, ok := rpc.Command.(*raft.RequestPreVoteRequest); ok && t.detector != nil {
+		if req, ok := rpc.Command.(*raft.RequestPreVoteRequest); ok {
 			t.handlePreVote(rpc, req)
 			continue
 		}
@@ -351,7 +310,7 @@ func (t *raftTransport) run() {
 // the snapshot arrived may even extend the old end.
 func (t *raftTransport) limitCommitIndex(rpc raft.RPC, req *raft.AppendEntriesRequest) (answered bool) {
 	req.LeaderCommitIndex = min(req.LeaderCommitIndex, req.PrevLogEntry+uint64(len(req.Entries)))
-	end, stale := t.logEnd()
+	end, stale := t.node.disk.Log.CorrectedLastIndex()
 	if !stale || req.PrevLogEntry <= end {
 		return false
 	}
@@ -395,8 +354,8 @@ func (t *raftTransport) deliverToRaft(rpc raft.RPC) {
 // Raft uses the ID in the header only to look the candidate up, and records the vote under its
 // address. admitCandidate therefore substitutes the ID of a voter.
 func (t *raftTransport) admitCandidate(header *raft.RPCHeader, lastLogIndex uint64) {
-	voters := slices.DeleteFunc(slices.Clone(t.members()), func(m Member) bool { return !m.Voter })
-	if len(voters) > 0 && !containsMember(voters, string(header.ID)) && lastLogIndex > t.lastIndex() {
+	voters := slices.DeleteFunc(slices.Clone(t.node.Members.list()), func(m Member) bool { return !m.Voter })
+	if len(voters) > 0 && !containsMember(voters, string(header.ID)) && lastLogIndex > t.node.raft().LastIndex() {
 		header.ID = []byte(voters[0].ID)
 	}
 }
@@ -405,16 +364,16 @@ func (t *raftTransport) admitCandidate(header *raft.RPCHeader, lastLogIndex uint
 func (t *raftTransport) checkRPC(rpc raft.RPC) error {
 	switch c := rpc.Command.(type) {
 	case *raft.RequestVoteRequest, *raft.RequestPreVoteRequest:
-		if t.mustAbstainFromElections() {
+		if t.node.mustAbstainFromElections() {
 			return errAbstainingFromElections
 		}
 	case *raft.TimeoutNowRequest:
-		if t.mustAbstainFromElections() {
+		if t.node.mustAbstainFromElections() {
 			return errAbstainingFromElections
 		}
 		// TimeoutNow has no term. Without this check, a former leader whose process was suspended
 		// could depose the new leader as soon as it resumes.
-		if leader := t.leaderID(); leader != "" && leader != string(c.ID) {
+		if leader := t.node.Leader(); leader != "" && leader != string(c.ID) {
 			return fmt.Errorf("rejecting TimeoutNow from %s: the leader is %s", c.ID, leader)
 		}
 	case *raft.InstallSnapshotRequest:
@@ -423,14 +382,20 @@ func (t *raftTransport) checkRPC(rpc raft.RPC) error {
 		if c.Size <= 0 || c.Size > maxSnapshotSize {
 			return fmt.Errorf("rejecting snapshot of %d bytes: want 1 to %d", c.Size, int64(maxSnapshotSize))
 		}
-		if err := t.checkSpace(c.Size); err != nil {
+		if err := t.node.diskMonitor.checkSpace(c.Size); err != nil {
 			return fmt.Errorf("rejecting snapshot: %w", err)
 		}
-		// The current leader never sends a snapshot that is older than this node's state. A former
-		// leader might, and would roll the state back.
-		if _, stale := t.logEnd(); !stale && c.LastLogIndex < min(t.lastIndex(), t.appliedIndex()) {
-			return fmt.Errorf("rejecting snapshot at index %d: this node has applied index %d", c.LastLogIndex, t.appliedIndex())
-		}
+		_, stale := t.node.disk.Log.CorrectedLastIndex()
+		return checkSnapshotIndex(c.LastLogIndex, t.node.raft().LastIndex(), t.node.State().Index(), stale)
+	}
+	return nil
+}
+
+// checkSnapshotIndex rejects a snapshot that is older than this node's state. The current leader
+// never sends one. A former leader might, and would roll the state back.
+func checkSnapshotIndex(index, lastLogIndex, appliedIndex uint64, staleLog bool) error {
+	if !staleLog && index < min(lastLogIndex, appliedIndex) {
+		return fmt.Errorf("rejecting snapshot at index %d: this node has applied index %d", index, appliedIndex)
 	}
 	return nil
 }

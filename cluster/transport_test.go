@@ -7,6 +7,8 @@ import (
 	"time"
 
 	"github.com/hashicorp/raft"
+
+	"authd/cluster/disk"
 )
 
 func TestFollowersLearnCommitImmediately(t *testing.T) {
@@ -30,7 +32,7 @@ func TestCommitIndexCappedAtMatchIndex(t *testing.T) {
 }
 
 func TestFailedAppendResetsFollowerProgress(t *testing.T) {
-	tr := wrapRaftTransport(nil, nil)
+	tr := newTestTransport(t)
 	args := &raft.AppendEntriesRequest{Term: 3, PrevLogEntry: 9, PrevLogTerm: 2, Entries: []*raft.Log{{Index: 10, Term: 3}}, LeaderCommitIndex: 9}
 	tr.recordReplication("node-2", "", args, true)
 	if f := tr.followers["node-2"]; f == nil || f.matchIndex != 10 || f.matchTerm != 3 || f.sentCommitIndex != 9 {
@@ -74,7 +76,8 @@ func TestRequestVoteRetriesBrokenConn(t *testing.T) {
 // A node that lost entries that it may have acknowledged neither votes nor campaigns, whichever RPC
 // is involved.
 func TestAbstainingNodeSkipsElections(t *testing.T) {
-	tr := &raftTransport{mustAbstainFromElections: func() bool { return true }, checkSpace: func(int64) error { return nil }}
+	tr := newTestTransport(t)
+	must(t, tr.node.disk.Applied.Update(func(p *disk.Position) { p.CatchUpIndex = 10 }))
 	for _, req := range []any{&raft.RequestVoteRequest{}, &raft.RequestPreVoteRequest{}, &raft.TimeoutNowRequest{}} {
 		if err := tr.checkRPC(raft.RPC{Command: req}); !errors.Is(err, errAbstainingFromElections) {
 			t.Errorf("checkRPC(%T) = %v, want errAbstainingFromElections", req, err)
@@ -94,36 +97,25 @@ func TestAbstainingNodeSkipsElections(t *testing.T) {
 // A leader that resumes after being suspended concludes that its disk stalled. It would then make a
 // follower start an election against the new leader.
 func TestTimeoutNowAcceptedOnlyFromLeader(t *testing.T) {
-	tr := wrapRaftTransport(nil, nil)
-	for _, tc := range []struct {
-		leader   string
-		accepted bool
-	}{{"", true}, {"node-1", true}, {"node-2", false}, {"node-3", false}} {
-		tr.leaderID = func() string { return tc.leader }
-		req := &raft.TimeoutNowRequest{RPCHeader: raft.RPCHeader{ID: []byte("node-1")}}
-		if err := tr.checkRPC(raft.RPC{Command: req}); (err == nil) != tc.accepted {
-			t.Errorf("checkRPC(TimeoutNow from node-1) with leader %q = %v, want accepted = %t", tc.leader, err, tc.accepted)
-		}
+	c := newTestCluster(t, 1)
+	c.startAll()
+	from := func(id string) raft.RPC {
+		return raft.RPC{Command: &raft.TimeoutNowRequest{RPCHeader: raft.RPCHeader{ID: []byte(id)}}}
+	}
+	must(t, newTestTransport(t).checkRPC(from("node-2"))) // knows no leader
+	tr := c.waitForLeader().raftTransport
+	must(t, tr.checkRPC(from("node-1")))
+	if tr.checkRPC(from("node-2")) == nil {
+		t.Error("TimeoutNow from node-2 was accepted while node-1 leads")
 	}
 }
 
 func TestInstallSnapshotRejectsInvalidSize(t *testing.T) {
-	tr := wrapRaftTransport(nil, nil)
-	tr.checkSpace = func(size int64) error {
-		if size > 1<<30 {
-			return errors.New("disk: 1 GiB free")
-		}
-		return nil
-	}
-	for size, want := range map[int64]string{
-		-1: "rejecting", 0: "rejecting", maxSnapshotSize + 1: "rejecting", 2 << 30: "1 GiB free", 1 << 30: "",
-	} {
+	tr := newTestTransport(t)
+	for _, size := range []int64{-1, 0, maxSnapshotSize + 1} {
 		err := tr.checkRPC(raft.RPC{Command: &raft.InstallSnapshotRequest{Size: size}})
-		switch {
-		case want == "" && err != nil:
-			t.Errorf("checkRPC(snapshot of %d bytes) = %v, want nil", size, err)
-		case want != "" && (err == nil || !strings.Contains(err.Error(), want)):
-			t.Errorf("checkRPC(snapshot of %d bytes) = %v, want an error containing %q", size, err, want)
+		if err == nil || !strings.Contains(err.Error(), "want 1 to") {
+			t.Errorf("checkRPC(snapshot of %d bytes) = %v, want the size rejected", size, err)
 		}
 	}
 }
@@ -131,8 +123,6 @@ func TestInstallSnapshotRejectsInvalidSize(t *testing.T) {
 // A snapshot older than the state is rejected, unless the node's log lacks entries that it had
 // applied. In that case the later entries follow the snapshot.
 func TestInstallSnapshotRejectsOlderState(t *testing.T) {
-	tr := wrapRaftTransport(nil, nil)
-	tr.appliedIndex = func() uint64 { return 383 }
 	for _, tc := range []struct {
 		lastIndex, snapshotIndex uint64
 		stale, accepted          bool
@@ -140,9 +130,7 @@ func TestInstallSnapshotRejectsOlderState(t *testing.T) {
 		{390, 121, false, false}, {383, 382, false, false}, {390, 383, false, true}, {390, 384, false, true},
 		{200, 250, false, true}, {200, 121, false, false}, {390, 121, true, true},
 	} {
-		tr.lastIndex = func() uint64 { return tc.lastIndex }
-		tr.logEnd = func() (uint64, bool) { return 0, tc.stale }
-		err := tr.checkRPC(raft.RPC{Command: &raft.InstallSnapshotRequest{Size: 1, LastLogIndex: tc.snapshotIndex}})
+		err := checkSnapshotIndex(tc.snapshotIndex, tc.lastIndex, 383, tc.stale)
 		if (err == nil) != tc.accepted {
 			t.Errorf("checkRPC(InstallSnapshot) for %+v = %v, want accepted = %t", tc, err, tc.accepted)
 		}

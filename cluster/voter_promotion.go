@@ -41,10 +41,10 @@ func (ms *Members) slowJoinIssues() (list []Issue) {
 	if !ms.node.isLeader() {
 		return nil
 	}
-	st := ms.replica.State()
+	st := ms.node.State()
 	for _, m := range ms.listOthers() {
 		i, _ := st.Nodes().JoinFor(m.ID)
-		if _, down := st.Nodes().MarkedDown(m.ID); !down && isJoiningMember(st, m) && ms.now().Sub(time.Unix(i.AdmittedAt, 0)) >= slowJoinWarningDelay {
+		if _, down := st.Nodes().MarkedDown(m.ID); !down && isJoiningMember(st, m) && ms.node.Now().Sub(time.Unix(i.AdmittedAt, 0)) >= slowJoinWarningDelay {
 			message := fmt.Sprintf("the new node %s has not caught up or does not answer DNS queries yet. To cancel adding it, run: authd node delete %s", m.ID, m.ID)
 			list = append(list, Issue{Kind: api.IssueNodeNotServing, Subject: m.ID, Since: i.AdmittedAt, Message: message})
 		}
@@ -55,16 +55,9 @@ func (ms *Members) slowJoinIssues() (list []Issue) {
 // runVoterPromotion promotes and demotes members while this node is the leader, and ends the
 // joins of nodes that have caught up.
 func (n *Node) runVoterPromotion() {
-	tick := time.NewTicker(n.tuning.voterPromotionInterval)
-	defer tick.Stop()
 	caughtUpSince := map[string]time.Time{}
 	unresponsiveSince := map[string]time.Time{}
-	for {
-		select {
-		case <-tick.C:
-		case <-n.ctx.Done():
-			return
-		}
+	for range ticks(n.ctx, n.tuning.voterPromotionInterval) {
 		if !n.isLeader() {
 			clear(caughtUpSince)
 			clear(unresponsiveSince)
@@ -108,15 +101,15 @@ func (ms *Members) caughtUpNonvoters(ctx context.Context) []Member {
 	replies := ms.pollStatus(ctx, nonvoters)
 	return slices.DeleteFunc(nonvoters, func(m Member) bool {
 		r, ok := replies[m.ID]
-		return !ok || !r.ServingDNS || r.Fenced || r.AppliedIndex+maxPromotionLag < ms.replica.State().Index()
+		return !ok || !r.ServingDNS || r.Fenced || r.AppliedIndex+maxPromotionLag < ms.node.State().Index()
 	})
 }
 
 // endJoins ends the joins of nodes that have caught up, are voters, or could not be added.
 func (ms *Members) endJoins(ctx context.Context, caughtUp []Member) error {
 	var commands []state.Command
-	for _, i := range ms.replica.State().Nodes().Joins() {
-		failed := !containsMember(ms.list(), i.ID) && ms.now().Sub(time.Unix(i.AdmittedAt, 0)) > joinStartupTimeout
+	for _, i := range ms.node.State().Nodes().Joins() {
+		failed := !containsMember(ms.list(), i.ID) && ms.node.Now().Sub(time.Unix(i.AdmittedAt, 0)) > joinStartupTimeout
 		if failed || containsMember(caughtUp, i.ID) || ms.isVoter(i.ID) {
 			commands = append(commands, nodes.EndJoin{ID: i.ID, NodeRemoved: failed})
 		}
@@ -126,7 +119,7 @@ func (ms *Members) endJoins(ctx context.Context, caughtUp []Member) error {
 	}
 	ctx, cancel := context.WithTimeout(ctx, membershipChangeTimeout)
 	defer cancel()
-	_, _, err := ms.replica.Propose(ctx, Actor{ID: "membership"}, commands...)
+	_, _, err := ms.node.Propose(ctx, Actor{ID: "membership"}, commands...)
 	return err
 }
 
@@ -136,7 +129,7 @@ func (ms *Members) replaceableVoters(ctx context.Context, caughtUp []Member) []M
 	if len(ms.filterPromotable(caughtUp)) != 1 {
 		return nil
 	}
-	voters := slices.DeleteFunc(slices.Clone(ms.list()), func(m Member) bool { return !m.Voter || m.ID == ms.nodeID })
+	voters := slices.DeleteFunc(slices.Clone(ms.list()), func(m Member) bool { return !m.Voter || m.ID == ms.node.config.ID })
 	replies := ms.pollStatus(ctx, voters)
 	return slices.DeleteFunc(voters, func(m Member) bool { _, responded := replies[m.ID]; return responded })
 }
@@ -181,13 +174,13 @@ func (ms *Members) ensureOddVoters(ctx context.Context) error {
 // filterPromotable returns ready without the nodes that have become voters and those that an
 // operator added as permanent nonvoters.
 func (ms *Members) filterPromotable(ready []Member) []Member {
-	return slices.DeleteFunc(slices.Clone(ready), func(m Member) bool { return ms.isVoter(m.ID) || ms.replica.State().Nodes().IsPermanentNonvoter(m.ID) })
+	return slices.DeleteFunc(slices.Clone(ready), func(m Member) bool { return ms.isVoter(m.ID) || ms.node.State().Nodes().IsPermanentNonvoter(m.ID) })
 }
 
 // pickVoterToDemote returns an unresponsive voter, or else the one with the lowest applied index.
 // It never returns this node.
 func (ms *Members) pickVoterToDemote(ctx context.Context, voters []Member) (pick Member) {
-	voters = slices.DeleteFunc(voters, func(m Member) bool { return m.ID == ms.nodeID })
+	voters = slices.DeleteFunc(voters, func(m Member) bool { return m.ID == ms.node.config.ID })
 	replies := ms.pollStatus(ctx, voters)
 	for _, m := range voters {
 		if pick.ID == "" || replies[m.ID].AppliedIndex < replies[pick.ID].AppliedIndex {
@@ -206,6 +199,6 @@ func (ms *Members) setSuffrage(ctx context.Context, m Member, voter bool) error 
 	if err := ms.updateMember(ctx, m, updated); err != nil {
 		return err
 	}
-	ms.logger.Info("promoted or demoted a node to keep the number of voters odd", "peer", m.ID, "votes", voter)
+	ms.node.logger.Info("promoted or demoted a node to keep the number of voters odd", "peer", m.ID, "votes", voter)
 	return nil
 }
