@@ -85,9 +85,10 @@ func TestDamagedCAFileIsReported(t *testing.T) {
 	}
 }
 
-// Without a certificate, a node cannot learn that it must not bootstrap again.
+// Without a certificate, a node cannot get the cluster's data.
 func TestEmptyNodeDoesNotStartWithoutKEK(t *testing.T) {
 	c := newTestCluster(t, 3)
+	c.initialMembers = nil
 	c.editConfig = func(config *Config) { config.KEKs = keys.EmptyKEKStore() }
 	if err := c.openNode("node-1").Start(); !strings.Contains(errorText(err), "KEK is wrong or missing") {
 		t.Errorf("Start() = %v, want an error about the KEK", err)

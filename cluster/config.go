@@ -4,7 +4,6 @@ import (
 	"fmt"
 	"io"
 	"log/slog"
-	"slices"
 	"time"
 
 	"authd/cluster/auditlog"
@@ -25,9 +24,6 @@ type Config struct {
 	Bind, Advertise string
 	// Network carries the peer connections. If it is nil, TCP is used.
 	Network peer.Network
-	// BootstrapMembers lists the initial members of a simulated cluster, including this node. It
-	// takes effect only while the data directory is new. Real clusters begin with [Create].
-	BootstrapMembers []Member
 	// CAFile holds the cluster's sealed CA (see [EncodeCA]). The node needs it to connect until it
 	// has the cluster's data.
 	CAFile string
@@ -99,26 +95,6 @@ func (c *Config) validate() error {
 		return missing("Now")
 	case c.Random == nil:
 		return missing("Random")
-	}
-	return checkBootstrap(c)
-}
-
-func checkBootstrap(c *Config) error {
-	seen := make(map[string]bool)
-	for _, m := range c.BootstrapMembers {
-		if m.ID == "" || m.Address == "" {
-			return fmt.Errorf("opening node %s: Bootstrap: member %q at %q: ID and address are required", c.ID, m.ID, m.Address)
-		}
-		if seen[m.ID] {
-			return fmt.Errorf("opening node %s: Bootstrap lists %s twice", c.ID, m.ID)
-		}
-		if slices.ContainsFunc(c.BootstrapMembers, func(other Member) bool { return other.Address == m.Address && other.ID != m.ID }) {
-			return fmt.Errorf("opening node %s: two bootstrap members have the address %s", c.ID, m.Address)
-		}
-		seen[m.ID] = true
-	}
-	if len(seen) > 0 && !seen[c.ID] {
-		return fmt.Errorf("opening node %s: Bootstrap does not list this node", c.ID)
 	}
 	return nil
 }

@@ -101,7 +101,6 @@ func TestOldEpochDiskIsRejected(t *testing.T) {
 	c.stop("node-1")
 	must(t, os.RemoveAll(c.dataDir("node-1")))
 	config := c.nodeConfig("node-1")
-	config.BootstrapMembers = nil
 	n, err := openWithTuning(config, c.tuning)
 	must(t, err)
 	c.nodes["node-1"] = n

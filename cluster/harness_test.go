@@ -150,6 +150,8 @@ type testCluster struct {
 	dir              string
 	tuning           nodeTuning
 	members          []Member
+	initialMembers   []Member
+	bootstrapped     sync.Map // IDs of the nodes that bootstrap has seen
 	nodes            map[string]*Node
 	keks             keys.KEKStore
 	keySource        keys.PairSource // shared by all nodes, so that no key is used twice
@@ -183,6 +185,7 @@ func newNonParallelCluster(t testing.TB, size int) *testCluster {
 	for i, address := range freeAddresses(t, size) {
 		c.members = append(c.members, Member{ID: fmt.Sprintf("node-%d", i+1), Address: address, Voter: true})
 	}
+	c.initialMembers = slices.Clone(c.members)
 	t.Cleanup(c.stopAll)
 	return c
 }
@@ -237,13 +240,32 @@ func (c *testCluster) writeCAFile(id string) (path string) {
 func (c *testCluster) nodeConfig(id string) Config {
 	config := Config{
 		Now: time.Now, Random: rand.Reader, ID: id, DataDir: c.dataDir(id), Bind: c.member(id).Address,
-		BootstrapMembers: c.members, CAFile: c.writeCAFile(id),
+		CAFile:      c.writeCAFile(id),
 		ReadKEKFile: func() ([]byte, error) { return []byte("1 secret\n"), nil },
 		KEKs:        c.keks, KeySource: c.keySource,
 		Logger: slog.New(uniqueLogKeysHandler{slog.NewTextHandler(testLogWriter{c.t, id}, &slog.HandlerOptions{Level: slog.LevelInfo}), c.t, nil}).With("node", id),
 	}
 	c.editConfig(&config)
 	return config
+}
+
+// bootstrap writes the initial Raft configuration before an initial member first opens. That is
+// quicker than [Create] followed by joins.
+func (c *testCluster) bootstrap(id string) {
+	c.t.Helper()
+	_, seen := c.bootstrapped.LoadOrStore(id, nil)
+	if seen || !containsMember(c.initialMembers, id) || HasStore(c.dataDir(id)) {
+		return
+	}
+	var members raft.Configuration
+	for _, m := range c.initialMembers {
+		members.Servers = append(members.Servers, toRaftServer(m))
+	}
+	config := raft.DefaultConfig()
+	config.LocalID = raft.ServerID(id)
+	s := c.openDisk(id)
+	must(c.t, raft.BootstrapCluster(config, s.Log, s.Log, s.Snapshots, nil, members))
+	must(c.t, s.Close())
 }
 
 // openDisk opens the stores of a stopped node.
@@ -272,6 +294,7 @@ func (l testLogWriter) Write(b []byte) (int, error) {
 // openNode opens a node without starting it.
 func (c *testCluster) openNode(id string) *Node {
 	c.t.Helper()
+	c.bootstrap(id)
 	n, err := openWithTuning(c.nodeConfig(id), c.tuning)
 	must(c.t, err)
 	c.attachLeaderJobs(n)

@@ -178,9 +178,8 @@ func TestNodeWithDamagedSnapshotAndNoLogDoesNotVote(t *testing.T) {
 	wantZoneIndexConsistent(t, n)
 }
 
-// A node with nothing but a damaged snapshot would bootstrap a new cluster and deny that any domain
-// exists.
-func TestOpenFailsWithOnlyDamagedSnapshot(t *testing.T) {
+// A node with nothing but a damaged snapshot would deny that any domain exists.
+func TestNodeWithOnlyDamagedSnapshotDoesNotServe(t *testing.T) {
 	c := newTestCluster(t, 1)
 	c.startAll()
 	addTenants(t, c.waitForLeader(), "a", 10)
@@ -196,12 +195,11 @@ func TestOpenFailsWithOnlyDamagedSnapshot(t *testing.T) {
 	}
 	for range 2 {
 		// The first attempt sets the snapshot aside.
-		if n, err := openWithTuning(c.nodeConfig("node-1"), c.tuning); err == nil {
-			n.Close(t.Context())
-			t.Fatal("node opened with an empty state, want an error")
-		} else if !strings.Contains(err.Error(), "is unreadable") || !strings.Contains(err.Error(), "authd join --replace") {
-			t.Fatalf("open error = %v, want the unreadable snapshot and the remedy", err)
+		c.start("node-1")
+		if index := c.nodes["node-1"].QueryCatchUpIndex(timeoutContext(t, time.Millisecond)); index != NeverReachedIndex {
+			t.Fatalf("QueryCatchUpIndex() = %d, want NeverReachedIndex", index)
 		}
+		c.stop("node-1")
 	}
 }
 

@@ -54,13 +54,6 @@ func (c *testCluster) admit(t *testing.T, m Member) {
 	must(t, err)
 	must(t, os.WriteFile(c.writeCAFile(id), EncodeCA(joined.CA), 0o600))
 	c.members = append(slices.Clone(c.members), m)
-	prevEdit := c.editConfig
-	c.editConfig = func(config *Config) {
-		prevEdit(config)
-		if config.ID == id {
-			config.BootstrapMembers = nil
-		}
-	}
 }
 
 func (c *testCluster) startJoinedNode(t *testing.T, id string) *Node {

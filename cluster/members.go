@@ -38,16 +38,13 @@ type Members struct {
 }
 
 // list returns the members in Raft's latest configuration. Before Raft starts, it uses the
-// configuration on disk, or the bootstrap members if the disk has none.
+// configuration on disk.
 func (ms *Members) list() []Member {
 	servers := ms.node.boot.latestConfig.Servers
 	if ms.node.raft() != nil {
 		if f := ms.node.raft().GetConfiguration(); f.Error() == nil {
 			servers = f.Configuration().Servers
 		}
-	}
-	if len(servers) == 0 {
-		return ms.node.config.BootstrapMembers
 	}
 	members := make([]Member, len(servers))
 	for i, s := range servers {

@@ -59,9 +59,8 @@ func (ms *Members) mayConnect(id string) bool {
 	return vouched[id]
 }
 
-// knownPeers is the persistent set of nodes that have ever taken part in Raft with a log. If such a
-// node returns with an empty disk, the others do not let it bootstrap again. Otherwise it would
-// vote although it has lost entries that it had acknowledged.
+// knownPeers is the persistent set of nodes that have ever taken part in Raft with a log. It tells
+// a node that lost log entries whether it was alone, and a leader whether a new member has started.
 type knownPeers struct {
 	path       string
 	wasCorrupt bool // the file was damaged, so ids started empty
@@ -124,15 +123,4 @@ func (k *knownPeers) setKnown(id string, known bool) error {
 	err := disk.WriteCheckedFile(k.path, b.String())
 	k.dirty = err != nil
 	return err
-}
-
-// checkNeverJoined returns an error if another member remembers this node as a participant, in
-// which case the node must not bootstrap.
-func (ms *Members) checkNeverJoined() error {
-	for id, r := range ms.pollStatus(ms.node.ctx, ms.listOthers()) {
-		if r.CallerHasParticipated {
-			return fmt.Errorf("node %s was already a member of this cluster, according to %s, but its data directory is empty, and a voter that lost its log must not vote; delete it from the cluster and add it again", ms.node.config.ID, id)
-		}
-	}
-	return nil
 }

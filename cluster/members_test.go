@@ -18,7 +18,6 @@ func TestJoiningNodeCatchesUpBeforeServing(t *testing.T) {
 
 	joining := Member{ID: "node-4", Address: freeAddresses(t, 1)[0]}
 	c.members = append(c.members, joining)
-	c.editConfig = func(config *Config) { config.BootstrapMembers = nil }
 	c.start("node-4")
 	n := c.nodes["node-4"]
 	if required := n.QueryCatchUpIndex(timeoutContext(t, 300*time.Millisecond)); required != NeverReachedIndex {
@@ -79,7 +78,7 @@ func TestRemovedNodeIsRejected(t *testing.T) {
 	}
 }
 
-func TestWipedVoterCannotBootstrapAgain(t *testing.T) {
+func TestWipedVoterCanBeAddedAgain(t *testing.T) {
 	c := newTestCluster(t, 3)
 	c.startAll()
 	index := addTenant(t, c.waitForLeader(), "before")
@@ -87,20 +86,10 @@ func TestWipedVoterCannotBootstrapAgain(t *testing.T) {
 	id := c.follower().config.ID
 	c.stop(id)
 	must(t, os.RemoveAll(c.dataDir(id)))
-	n := c.openNode(id)
-	err := n.Start()
-	if err == nil || !strings.Contains(err.Error(), "delete it from the cluster and add it again") {
-		t.Fatalf("Start with an empty disk = %v, want an error with the remedy", err)
-	}
-	delete(c.nodes, id)
-	must(t, n.Close(timeoutContext(t, testTimeout)))
-
-	// The remedy works.
 	m := c.member(id)
 	c.removeMember(id)
-	c.editConfig = func(config *Config) { config.BootstrapMembers = nil }
 	c.start(id)
-	n = c.nodes[id]
+	n := c.nodes[id]
 	delete(c.nodes, id)
 	must(t, c.waitForLeader().Members.Add(timeoutContext(t, testTimeout), m))
 	c.nodes[id] = n
@@ -151,7 +140,6 @@ func TestOpenErrorNamesMissingConfigField(t *testing.T) {
 		"KEKs":      func(c *Config) { c.KEKs = nil },
 		"KeySource": func(c *Config) { c.KeySource = nil },
 		"Logger":    func(c *Config) { c.Logger = nil },
-		"Bootstrap": func(c *Config) { c.BootstrapMembers = []Member{{ID: "other", Address: "127.0.0.1:1"}} },
 	} {
 		config := c.nodeConfig("node-1")
 		change(&config)

@@ -239,9 +239,6 @@ func (n *Node) openStores() (err error) {
 			}
 		}
 	}
-	if broken := n.disk.Snapshots.QuarantinePath(); n.boot.hasNoRaftState && len(n.config.BootstrapMembers) > 0 && broken != "" {
-		return fmt.Errorf("the snapshot in %s is unreadable and the log is missing, so this node has lost its data and would answer that no domain exists; %s", broken, disk.DamagedDataAdvice)
-	}
 	return nil
 }
 
@@ -258,10 +255,7 @@ func (n *Node) closeStores() error {
 // A new node must first reach the index that the cluster had when it joined. Otherwise it would
 // deny that existing names exist.
 func (n *Node) MinServingIndex() uint64 {
-	if len(n.config.BootstrapMembers) == 0 {
-		return max(n.boot.minServingIndex, n.disk.Applied.Get().CatchUpIndex)
-	}
-	return n.boot.minServingIndex
+	return max(n.boot.minServingIndex, n.disk.Applied.Get().CatchUpIndex)
 }
 
 // raft returns the Raft instance, or nil before Start.
@@ -327,11 +321,8 @@ func (n *Node) minVotingIndex() uint64 {
 	return n.disk.Applied.Get().CatchUpIndex
 }
 
-// isJoining reports whether this process started without the cluster's data, and does not bootstrap
-// the cluster.
-func (n *Node) isJoining() bool {
-	return n.boot.hasNoRaftState && len(n.config.BootstrapMembers) == 0
-}
+// isJoining reports whether this process started without the cluster's data.
+func (n *Node) isJoining() bool { return n.boot.hasNoRaftState }
 
 // CatchUpProgress returns a counter that grows while this node receives log entries or snapshot
 // bytes. It also reports whether the node is currently loading a snapshot.

@@ -74,9 +74,7 @@ type statusResponse struct {
 	AppliedIndex uint64   `cbor:"1,keyasint"`
 	ServingDNS   bool     `cbor:"2,keyasint"`
 	Members      []Member `cbor:"3,keyasint"`
-	// CallerHasParticipated is set if the caller has taken part in the cluster with a log before.
-	CallerHasParticipated bool `cbor:"5,keyasint"`
-	IsLeader              bool `cbor:"8,keyasint,omitempty"`
+	IsLeader     bool     `cbor:"8,keyasint,omitempty"`
 	Condition
 	// KEKVersions lists the KEK versions that the node holds.
 	KEKVersions []uint16 `cbor:"43,keyasint"`
@@ -118,7 +116,6 @@ func (n *Node) localStatus(peerID string) statusResponse {
 	r := statusResponse{
 		AppliedIndex:          n.State().Index(),
 		ServingDNS:            n.ServingNodes.listening.Load(),
-		CallerHasParticipated: n.knownPeers.contains(peerID),
 		Condition:             n.Condition(),
 		IsLeader:              n.isLeader(),
 		Uptime:                time.Since(n.openedAt),
@@ -127,13 +124,11 @@ func (n *Node) localStatus(peerID string) statusResponse {
 		DiskLow:               n.diskMonitor.isLow(),
 		DiskBytesAboveReserve: n.diskMonitor.bytesAboveReserve(),
 		Issues:                n.issuesForPeers(),
+		Members:               n.Members.list(),
+		Signers:               n.signers.list(n.Now().Unix()),
 		CallerNotMember:       n.isKnownNonMember(peerID),
 		MaxStorageVersion:     state.MaxStorageVersion, Release: n.config.Release, StorageVersionRaiseAt: n.storageVersions.raiseTime(n.tuning.storageVersionRaiseDelay),
 	}
-	if !n.boot.hasNoRaftState || n.raft() != nil {
-		r.Members = n.Members.list()
-	}
-	r.Signers = n.signers.list(n.Now().Unix())
 	if n.config.LastBackup != nil {
 		at, kek := n.config.LastBackup()
 		if at.Sub(n.Now()) <= maxUnconfirmedJump { // a later time comes from a wrong clock

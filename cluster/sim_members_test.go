@@ -214,7 +214,6 @@ func (sim *simCluster) joinVia(leader *Node, via, id string, voter bool) {
 		sim.t.Errorf("%s: second use of a join token = %v, want an error that it was used before", sim.elapsed(), err)
 	}
 	must(sim.t, os.WriteFile(sim.writeCAFile(id), EncodeCA(joined.CA), 0o600))
-	sim.joinedByToken[id] = true
 	joinIndex := leader.State().Index()
 	sim.start(id)
 	n := sim.nodes[id]
@@ -298,21 +297,12 @@ func (sim *simCluster) restartRemovedNode(r *rand.Rand) {
 	sim.waitAllAreVoters()
 }
 
-// replaceWipedNode deletes a voter's disk. The node must fail to bootstrap again, but a new node
-// can join at its address.
+// replaceWipedNode deletes a voter's disk. A new node then joins at its address.
 func (sim *simCluster) replaceWipedNode(r *rand.Rand) {
 	id := sim.randomFollower(r)
 	sim.kill(id)
 	sim.counts.faults++
-	bootstrapped := !sim.joinedByToken[id]
 	sim.wipeDisk(id)
-	if bootstrapped {
-		n := sim.openNode(id)
-		if err := n.Start(); err == nil || !strings.Contains(err.Error(), "already a member of this cluster") {
-			sim.t.Errorf("%s: %s: Start with an empty disk = %v, want an error that it took part before", sim.elapsed(), id, err)
-		}
-		must(sim.t, n.Close(timeoutContext(sim.t, time.Minute)))
-	}
 	sim.withRandomFault(r, []string{id}, func(leader *Node) {
 		sim.setExpectedMember(id, false)
 		followers := sim.memberIDsExcept(leader.config.ID)

@@ -216,7 +216,7 @@ type activeFault struct {
 func (sim *simCluster) startFault(f simFault) *activeFault {
 	ids := sim.memberIDs()
 	af := &activeFault{simFault: f, nodeID: ids[f.nodeIndex%len(ids)], stopFlapping: make(chan struct{})}
-	if f.nodeIndex == sim.numBootstrapMembers {
+	if f.nodeIndex == len(sim.initialMembers) {
 		if leader := sim.leaderAmong(ids...); leader != nil {
 			af.nodeID = leader.config.ID
 		}

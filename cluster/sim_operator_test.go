@@ -139,7 +139,6 @@ func (sim *mistakeSim) replace(old string, leader *Node) {
 		return
 	}
 	must(sim.t, setDataAside(sim.dataDir(old), disk.NewSetAsidePath(sim.dataDir(old), time.Now())))
-	sim.joinedByToken[id] = true
 	sim.setExpectedMember(old, false)
 	sim.setExpectedMember(id, true)
 	must(sim.t, sim.tryStart(id))

@@ -33,14 +33,13 @@ import (
 // its invariants on the states that the nodes publish.
 type simCluster struct {
 	*testCluster
-	network             *simNetwork
-	clocks              map[string]*skewedClock
-	log                 *simLog
-	logViolationOnce    sync.Once // logs the context of the first key violation
-	startTime           time.Time
-	skipInvariants      bool        // set if there are too many domains to check every state
-	rotatesOften        atomic.Bool // see addRotatingDomains
-	numBootstrapMembers int         // number of bootstrap members; the other members are spare hosts
+	network          *simNetwork
+	clocks           map[string]*skewedClock
+	log              *simLog
+	logViolationOnce sync.Once // logs the context of the first key violation
+	startTime        time.Time
+	skipInvariants   bool        // set if there are too many domains to check every state
+	rotatesOften     atomic.Bool // see addRotatingDomains
 
 	// mu guards the fields below.
 	mu                      sync.Mutex
@@ -48,7 +47,6 @@ type simCluster struct {
 	maxTimeAhead            time.Duration // how far cluster time may be ahead, besides maxClockSkew
 	expectedMembers         []string      // the nodes that the operator regards as members
 	nodeByDNSAddress        map[netip.AddrPort]string
-	joinedByToken           map[string]bool
 	running                 map[string]*Node
 	lastSerials             map[nodeZone]uint32
 	checksumsByIndexAndNode map[uint64]map[string]apply.Checksum // by index and node ID
@@ -191,8 +189,8 @@ func newSimCluster(t *testing.T, size int, tuning nodeTuning) *simCluster {
 		},
 		network: newSimNetwork(time.Millisecond), clocks: make(map[string]*skewedClock),
 		nodeByDNSAddress: make(map[netip.AddrPort]string), log: &simLog{}, startTime: time.Now(),
-		numBootstrapMembers: size, joinedByToken: make(map[string]bool), lastSerials: make(map[nodeZone]uint32),
-		running: make(map[string]*Node), checksumsByIndexAndNode: make(map[uint64]map[string]apply.Checksum), highestIndexByNode: make(map[string]uint64),
+		lastSerials: make(map[nodeZone]uint32),
+		running:     make(map[string]*Node), checksumsByIndexAndNode: make(map[uint64]map[string]apply.Checksum), highestIndexByNode: make(map[string]uint64),
 		keyHistories: make(map[string]*keyHistory), ackedIndexByTenant: make(map[string]uint64), notCommittedTenants: make(map[string]bool),
 	}
 	for i := range size + numSpareHosts {
@@ -201,12 +199,8 @@ func newSimCluster(t *testing.T, size int, tuning nodeTuning) *simCluster {
 			sim.expectedMembers = append(sim.expectedMembers, id)
 		}
 	}
-	bootstrapMembers := slices.Clone(sim.members[:size])
+	sim.initialMembers = slices.Clone(sim.members[:size])
 	sim.editConfig = func(c *Config) {
-		c.BootstrapMembers = bootstrapMembers
-		if sim.joinedByToken[c.ID] {
-			c.BootstrapMembers = nil
-		}
 		c.Now = sim.clocks[c.ID].now
 		c.Logger = slog.New(slog.NewTextHandler(sim.log.writerFor(c.ID), nil))
 	}
@@ -271,6 +265,7 @@ func simDNSAddress(i int) netip.AddrPort {
 // openNode opens a node without starting it.
 func (sim *simCluster) openNode(id string) *Node {
 	sim.t.Helper()
+	sim.bootstrap(id)
 	n, err := sim.openOnHost(id, sim.nodeConfig(id))
 	must(sim.t, err)
 	return n

@@ -71,13 +71,7 @@ func (n *Node) startWithoutRaft() error {
 
 func (n *Node) startRaft() error {
 	if err := n.Certificates.checkIssued(); err != nil && n.boot.hasNoRaftState {
-		return err // the node has nothing to serve, and cannot ask whether it may bootstrap
-	}
-	bootstrapping := n.boot.hasNoRaftState && len(n.config.BootstrapMembers) > 0
-	if bootstrapping {
-		if err := n.Members.checkNeverJoined(); err != nil {
-			return err
-		}
+		return err // the node has nothing to serve, and cannot connect to get it
 	}
 	if err := n.peerTransport.Listen(n.config.Bind, n.config.Advertise, !n.boot.hasNoRaftState); err != nil {
 		return err
@@ -91,19 +85,13 @@ func (n *Node) startRaft() error {
 		n.peerTransport.ServeRaft(newPeerTransport, n.raftTransport.authenticatedRPCs, n.raftTransport.stop)
 	})
 
-	c := n.raftConfig()
-	if bootstrapping {
-		if err := n.bootstrap(c); err != nil {
-			return err
-		}
-	}
 	cache, err := raft.NewLogCache(logCacheSize, n.disk.Log)
 	if err != nil {
 		return err
 	}
 	n.proposalBatcher = newProposalBatcher(n)
 	n.disk.Log.EnableFencing()
-	r, err := newRaft(c, n.fsm, cache, n.disk.Log, n.disk.Snapshots, n.raftTransport)
+	r, err := newRaft(n.raftConfig(), n.fsm, cache, n.disk.Log, n.disk.Snapshots, n.raftTransport)
 	if err != nil {
 		return err
 	}
@@ -157,18 +145,6 @@ func (n *Node) raftConfig() *raft.Config {
 	c.SnapshotThreshold = math.MaxUint64
 	c.TrailingLogs = minTrailingLogs
 	return c
-}
-
-// bootstrap writes the initial Raft configuration, which must be the same on all initial members.
-func (n *Node) bootstrap(c *raft.Config) error {
-	var config raft.Configuration
-	for _, m := range n.config.BootstrapMembers {
-		config.Servers = append(config.Servers, toRaftServer(m))
-	}
-	if err := raft.BootstrapCluster(c, n.disk.Log, n.disk.Log, n.disk.Snapshots, n.raftTransport, config); err != nil {
-		return fmt.Errorf("bootstrapping the cluster: %w", err)
-	}
-	return nil
 }
 
 // runElectionWatcher reacts when this node gains or loses leadership. After each election that it

@@ -5,7 +5,6 @@ import (
 	"errors"
 	"fmt"
 	"io"
-	"io/fs"
 	"os"
 	"path/filepath"
 	"strings"
@@ -142,16 +141,6 @@ func (s *Snapshots) quarantine(id string) error {
 		return fmt.Errorf("quarantining snapshot %s: %w", id, err)
 	}
 	return nil
-}
-
-// QuarantinePath returns the directory of the snapshots that this or an earlier process moved out of the
-// store as unusable, or "" if there is none.
-func (s *Snapshots) QuarantinePath() string {
-	path := filepath.Join(s.dir, quarantineDir)
-	if _, err := os.Stat(path); errors.Is(err, fs.ErrNotExist) {
-		return ""
-	}
-	return path
 }
 
 // List implements raft.SnapshotStore.

@@ -20,7 +20,6 @@ var testOnlyConfigFields = map[string]string{
 	"internal/apiserver.Config.SwitchTimeout":   "a default that is too long for tests",
 	"internal/apiserver/listen.Config.Limits":   "DefaultLimits",
 	"internal/leader.Config.MaxRoundInterval":   "a default",
-	"cluster.Config.BootstrapMembers":           "simulations start all their nodes at once",
 	"cluster.Config.TLS":                        "the configuration from Identity, which reads files",
 	"internal/dnsprobe.Config.Exchange":         "the real network; tests use a fake",
 }

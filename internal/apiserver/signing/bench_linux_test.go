@@ -53,11 +53,13 @@ func startSigningNode(b *testing.B) (n *cluster.Node, secret string, c *tls.Conf
 	must(err)
 	caFile := filepath.Join(b.TempDir(), cluster.CAFileName)
 	must(os.WriteFile(caFile, cluster.EncodeCA(ca), 0o600))
-	n, err = cluster.Open(cluster.Config{
-		ID: "node-1", DataDir: b.TempDir(), Bind: "127.0.0.1:0", BootstrapMembers: []cluster.Member{{ID: "node-1", Address: "127.0.0.1:1", Voter: true}},
+	config := cluster.Config{
+		ID: "node-1", DataDir: b.TempDir(), Bind: "127.0.0.1:0", Advertise: "127.0.0.1:1",
 		CAFile: caFile, KEKs: keks, ReadKEKFile: func() ([]byte, error) { return nil, os.ErrNotExist },
 		KeySource: keystest.NewSource(), Logger: slog.New(slog.DiscardHandler), Now: time.Now, Random: rand.Reader,
-	})
+	}
+	must(cluster.Create(config, state.Settings{ClusterID: "bench", VerificationDisabled: true}, ca))
+	n, err = cluster.Open(config)
 	must(err)
 	must(n.Start())
 	c = &tls.Config{Certificates: []tls.Certificate{*n.Certificates.Current()}, RootCAs: x509.NewCertPool()}
@@ -77,7 +79,6 @@ func startSigningNode(b *testing.B) (n *cluster.Node, secret string, c *tls.Conf
 	must(err)
 	secret = "authd_" + strings.Repeat("a", 43)
 	for _, command := range []state.Command{
-		state.SetSettings{Settings: state.Settings{ClusterID: "bench", VerificationDisabled: true}},
 		platform.PutZone{Apex: apex, Contact: apex},
 		platform.PutPool{ID: "default", Spec: platform.PoolSpec{SPF: []string{"ip4:192.0.2.0/24"}, SPFAll: "~all", RotationPolicy: keys.DefaultPolicy()}},
 		accounts.AddTenant{ID: "acme", Name: "Acme"},
