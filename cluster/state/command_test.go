@@ -55,10 +55,12 @@ func exampleCommands() []Command {
 		SPF: []string{"include:vendor.example"}, SPFAll: "~all", MX: []zone.MX{{Preference: 10, Host: mustName("mx1.p-dns.test")}},
 		TrackingAddresses: addresses, TrackingCNAME: mustName("edge.example"), DMARC: "v=DMARC1; p=none", RotationPolicy: keys.DefaultPolicy(),
 	}
-	appearance := Appearance{Name: "Acme", Color: "#1d56c9", Logo: "data:x", HomeURL: "https://acme.example/", ReturnURL: "https://app.acme.example/", HelpContact: "help@acme.example", Tagline: "It is yours.", SetupBaseURL: "https://setup.acme.example", TaglineLanguage: "en"}
+	settings.StorageVersionPinned = true
+	settings.DomainConnect = platform.DomainConnect{Provider: "acme.example", PublicKey: "key"}
+	settings.Appearance = Appearance{Name: "Acme", Color: "#1d56c9", Logo: "data:x", HomeURL: "https://acme.example/", ReturnURL: "https://app.acme.example/", HelpContact: "help@acme.example", Tagline: "It is yours.", SetupBaseURL: "https://setup.acme.example", TaglineLanguage: "en"}
 	advice := health.Advice{Code: "code", Args: "args", Observed: "observed"}
 	return []Command{
-		SetSettings{Settings: settings},
+		SetSettings{Settings: settings, DomainConnectKey: []byte{1}},
 		platform.PutZone{Apex: mustName("p-dns.test"), Contact: mustName("hostmaster.p-dns.test"), Internal: true},
 		platform.PutNameServer{Label: "ns1", Addresses: addresses},
 		platform.PutPool{ID: "default", Spec: pool},
@@ -83,7 +85,6 @@ func exampleCommands() []Command {
 		AddSetupLink{testID(1), 5},
 		accounts.DeleteTenant{ID: "acme"},
 		ChangeMode{testID(1), zone.ModeCNAME},
-		SetSettings{Settings: Settings{Appearance: appearance}, DomainConnectKey: []byte{1}},
 		DeleteDomain{testID(1), true},
 		RestoreDomain{testID(1)},
 		SetFromNames{testID(1), names},

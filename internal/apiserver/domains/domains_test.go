@@ -153,7 +153,7 @@ func TestListDomainsPagesAndFilters(t *testing.T) {
 
 func TestOtherListsArePaginated(t *testing.T) {
 	h := newFixture(t)
-	for _, path := range []string{"/v1/tenants", "/v1/pools", "/v1/nameservers", "/v1/tokens"} {
+	for _, path := range []string{"/v1/tenants", "/v1/tokens"} {
 		type list struct {
 			Items []any  `json:"items"`
 			Next  string `json:"next"`

@@ -120,13 +120,13 @@ func TestParseContact(t *testing.T) {
 	for text, want := range map[string]string{
 		"": "hostmaster.p-dns.test.", "dns@other.example": "dns.other.example.", "a.b@other.example": `a\.b.other.example.`,
 		"dns@other.example ": "dns.other.example.", "dns@bücher.example": "dns.xn--bcher-kva.example.",
-		"dns.other.example": "dns.other.example.", `a\.b.other.example.`: `a\.b.other.example.`,
+		"dns.other.example": "dns.other.example.",
 	} {
 		if n, err := platform.ParseZoneContact(text, apex); err != nil || n.String() != want {
 			t.Errorf("parseZoneContact(%q) = %s, %v; want %s", text, n, err, want)
 		}
 	}
-	for _, text := range []string{"hostmaster", "@other.example", "dns@", "d ns@other.example", "a@b@other.example", "dns@192.0.2.1"} {
+	for _, text := range []string{"hostmaster", `a\.b.other.example`, "@other.example", "dns@", "d ns@other.example", "a@b@other.example", "dns@192.0.2.1"} {
 		if n, err := platform.ParseZoneContact(text, apex); err == nil {
 			t.Errorf("parseZoneContact(%q) = %s, want an error", text, n)
 		}
