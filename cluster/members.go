@@ -5,12 +5,16 @@ import (
 	"crypto/x509"
 	"errors"
 	"fmt"
+	"os"
 	"slices"
+	"strings"
 	"sync"
 	"time"
 
 	"github.com/hashicorp/raft"
 
+	"authd/api"
+	"authd/cluster/disk"
 	"authd/cluster/peer"
 )
 
@@ -188,4 +192,217 @@ func (ms *Members) Status(ctx context.Context) []MemberStatus {
 		}
 	}
 	return statuses
+}
+
+// peerReportedMembers caches the member IDs that other members report, which may include some that
+// this node does not know yet.
+type peerReportedMembers struct {
+	// mu guards the fields below.
+	mu         sync.Mutex
+	ids        map[string]bool
+	lastPollAt time.Time // when the other members were last polled
+}
+
+func (r *peerReportedMembers) forget(id string) {
+	r.mu.Lock()
+	defer r.mu.Unlock()
+	delete(r.ids, id)
+}
+
+// mayConnect reports whether a node with a valid cluster certificate may connect. A new node has no
+// configuration and accepts all such nodes. A node that was down may not know a member that was
+// added in the meantime, so it polls the members that it knows.
+func (ms *Members) mayConnect(id string) bool {
+	members := ms.list()
+	if len(members) == 0 || containsMember(members, id) {
+		return true
+	}
+	cache := &ms.reportedByPeers
+	cache.mu.Lock()
+	if time.Since(cache.lastPollAt) < statusRPCTimeout {
+		defer cache.mu.Unlock()
+		return cache.ids[id]
+	}
+	cache.lastPollAt = time.Now()
+	cache.mu.Unlock()
+	vouched := make(map[string]bool)
+	applied := ms.node.State().Index()
+	for _, r := range ms.pollStatus(ms.node.ctx, ms.listOthers()) {
+		if r.AppliedIndex < applied {
+			continue // that node is behind this one
+		}
+		for _, m := range r.Members {
+			vouched[m.ID] = true
+		}
+	}
+	cache.mu.Lock()
+	defer cache.mu.Unlock()
+	cache.ids = vouched
+	return vouched[id]
+}
+
+// knownPeers is the persistent set of nodes that have ever taken part in Raft with a log. It tells
+// a node that lost log entries whether it was alone, and a leader whether a new member has started.
+type knownPeers struct {
+	path       string
+	wasCorrupt bool // the file was damaged, so ids started empty
+	// mu guards the fields below.
+	mu    sync.Mutex
+	ids   map[string]bool
+	dirty bool // the last write failed, so the file may differ from ids
+}
+
+// knownPeersFile is the name of the file for [knownPeers] in the data directory.
+const knownPeersFile = "known-peers"
+
+func openKnownPeers(path string) (*knownPeers, error) {
+	text, err := disk.ReadCheckedFile(path)
+	corrupt := errors.Is(err, disk.ErrCorrupt)
+	if err != nil && !errors.Is(err, os.ErrNotExist) && !corrupt {
+		return nil, fmt.Errorf("reading known nodes: %w", err)
+	}
+	k := &knownPeers{path: path, ids: make(map[string]bool), wasCorrupt: corrupt}
+	for _, id := range strings.Fields(text) {
+		k.ids[id] = true
+	}
+	return k, nil
+}
+
+func (k *knownPeers) contains(id string) bool {
+	k.mu.Lock()
+	defer k.mu.Unlock()
+	return k.ids[id]
+}
+
+// listExcept returns the sorted IDs of all known nodes other than id.
+func (k *knownPeers) listExcept(id string) (ids []string) {
+	k.mu.Lock()
+	defer k.mu.Unlock()
+	for other, known := range k.ids {
+		if known && other != id {
+			ids = append(ids, other)
+		}
+	}
+	slices.Sort(ids)
+	return ids
+}
+
+// setKnown adds or removes a node. It writes the file only if the set changes or the last write
+// failed.
+func (k *knownPeers) setKnown(id string, known bool) error {
+	k.mu.Lock()
+	defer k.mu.Unlock()
+	if k.ids[id] == known && !k.dirty {
+		return nil
+	}
+	k.ids[id] = known
+	var b strings.Builder
+	for id, known := range k.ids {
+		if known {
+			b.WriteString(id + "\n")
+		}
+	}
+	err := disk.WriteCheckedFile(k.path, b.String())
+	k.dirty = err != nil
+	return err
+}
+
+// A heartbeatTracker records which members are failing to respond to this leader's heartbeats.
+type heartbeatTracker struct {
+	mu                 sync.Mutex
+	failingSinceByNode map[string]time.Time // time of the first failed heartbeat, by node ID
+	newlyAddedNodes    map[string]bool      // nodes that this leader added, which may not have started yet
+}
+
+// markAdded records a new member, so that its failed heartbeats are not reported as an outage. It
+// also clears the failure of a removed node with the same name, because Raft would never report
+// that it ended.
+func (h *heartbeatTracker) markAdded(id string) {
+	h.mu.Lock()
+	defer h.mu.Unlock()
+	delete(h.failingSinceByNode, id)
+	if h.newlyAddedNodes == nil {
+		h.newlyAddedNodes = make(map[string]bool)
+	}
+	h.newlyAddedNodes[id] = true
+}
+
+// markResponsive clears the failure of a member that has responded. Raft would not report the end
+// of a failure from an earlier term.
+func (h *heartbeatTracker) markResponsive(id string) {
+	h.mu.Lock()
+	defer h.mu.Unlock()
+	delete(h.failingSinceByNode, id)
+}
+
+// runHeartbeatObserver feeds Raft's heartbeat observations to ms.heartbeats. The tracker is reset
+// whenever this node's Raft state changes, because a new leader's heartbeats detect failures within
+// seconds.
+func (ms *Members) runHeartbeatObserver() {
+	const bufferSize = 64 // if an observation is dropped, the next failed heartbeat repeats it
+	observations := make(chan raft.Observation, bufferSize)
+	observer := raft.NewObserver(observations, false, func(o *raft.Observation) bool {
+		switch o.Data.(type) {
+		case raft.FailedHeartbeatObservation, raft.ResumedHeartbeatObservation, raft.RaftState:
+			return true
+		}
+		return false
+	})
+	ms.node.raft().RegisterObserver(observer)
+	defer ms.node.raft().DeregisterObserver(observer)
+	for {
+		select {
+		case o := <-observations:
+			ms.heartbeats.observe(o.Data, ms.node.Now())
+		case <-ms.node.ctx.Done():
+			return
+		}
+	}
+}
+
+func (h *heartbeatTracker) observe(event any, now time.Time) {
+	h.mu.Lock()
+	defer h.mu.Unlock()
+	switch o := event.(type) {
+	case raft.FailedHeartbeatObservation:
+		if h.failingSinceByNode == nil {
+			h.failingSinceByNode = make(map[string]time.Time)
+		}
+		if id := string(o.PeerID); h.failingSinceByNode[id].IsZero() {
+			h.failingSinceByNode[id] = now
+		}
+	case raft.ResumedHeartbeatObservation:
+		delete(h.failingSinceByNode, string(o.PeerID))
+	case raft.RaftState:
+		h.failingSinceByNode, h.newlyAddedNodes = nil, nil
+	}
+}
+
+// unresponsiveTimeout is how long heartbeats must fail before a node is reported as unresponsive.
+const unresponsiveTimeout = 5 * time.Second
+
+// joinStartupTimeout is how long a node may take to start after it has used its join token.
+const joinStartupTimeout = 2 * time.Minute
+
+// unresponsiveNodeIssues returns an issue for each member that this leader cannot reach, except for
+// those marked down. It returns nil on a follower.
+func (ms *Members) unresponsiveNodeIssues() (list []Issue) {
+	if !ms.node.isLeader() {
+		return nil
+	}
+	st := ms.node.State()
+	ms.heartbeats.mu.Lock()
+	defer ms.heartbeats.mu.Unlock()
+	for _, m := range ms.listOthers() {
+		since, failing := ms.heartbeats.failingSinceByNode[m.ID]
+		if _, down := st.Nodes().MarkedDown(m.ID); !failing || down || ms.node.Now().Sub(since) < unresponsiveTimeout || isJoiningMember(st, m) && ms.node.Now().Sub(since) < joinStartupTimeout {
+			continue
+		}
+		text := fmt.Sprintf("%s is unreachable at %s", m.ID, m.Address)
+		if isJoiningMember(st, m) || ms.heartbeats.newlyAddedNodes[m.ID] && !ms.node.knownPeers.contains(m.ID) {
+			text = fmt.Sprintf("%s was added, but has not responded at %s yet. If it is a voter, its vote is missing until it does", m.ID, m.Address)
+		}
+		list = append(list, Issue{Kind: api.IssueNodeDown, Subject: m.ID, Since: since.Unix(), Message: text})
+	}
+	return list
 }

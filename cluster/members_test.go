@@ -4,6 +4,7 @@ import (
 	"bytes"
 	"errors"
 	"os"
+	"path/filepath"
 	"strings"
 	"testing"
 	"time"
@@ -229,5 +230,22 @@ func TestRestoreOnFollowerFailsAndNamesLeader(t *testing.T) {
 	_, err := c.follower().Backups.Restore(timeoutContext(t, testTimeout), Actor{}, bytes.NewReader(nil), RestoreOptions{AllowUnsealed: true})
 	if !errors.Is(err, ErrNoLeader) || !strings.Contains(err.Error(), c.waitForLeader().config.ID) {
 		t.Errorf("Restore on a follower = %v, want ErrNoLeader with the leader's ID", err)
+	}
+}
+
+func TestKnownPeersRetriesFailedWrite(t *testing.T) {
+	dir := filepath.Join(t.TempDir(), "missing")
+	path := filepath.Join(dir, "known")
+	k, err := openKnownPeers(path)
+	must(t, err)
+	if err := k.setKnown("node-2", true); err == nil {
+		t.Fatal("setKnown() without a directory = nil, want an error")
+	}
+	must(t, os.Mkdir(dir, 0o700))
+	must(t, k.setKnown("node-2", true))
+	reopened, err := openKnownPeers(path)
+	must(t, err)
+	if !reopened.contains("node-2") {
+		t.Error("contains(node-2) after reopening = false, want true")
 	}
 }

@@ -1,18 +1,30 @@
 package cluster
 
 import (
+	"context"
+	"crypto/rand"
+	"crypto/x509"
 	"errors"
 	"fmt"
 	"log/slog"
+	"net"
 	"os"
 	"path/filepath"
 	"slices"
+	"sync"
 	"time"
 
 	"github.com/hashicorp/raft"
 
 	"authd/cluster/disk"
+	"authd/cluster/keyring"
+	"authd/cluster/peer"
 	"authd/cluster/state"
+	"authd/cluster/state/accounts"
+	"authd/cluster/state/nodes"
+	"authd/cluster/state/platform"
+	"authd/keys"
+	"authd/zone"
 )
 
 // A recovery keeps the entries after the applied index, because other nodes may have acknowledged
@@ -264,4 +276,180 @@ func (r *Recovery) writeStore(dir string, st state.State) (err error) {
 		store.Log.SetCurrentTerm(r.term),
 		store.Applied.Update(func(v *disk.Position) { v.AppliedIndex, v.InstalledSnapshotIndex = r.LastIndex, r.LastIndex }),
 	)
+}
+
+// replacedSecretSize is the size in bytes of the root secret and of a TSIG key.
+const replacedSecretSize = 32
+
+// restoreEarlierBackup is the remedy for a state that an intruder has damaged beyond repair.
+const restoreEarlierBackup = "restore an earlier backup on a new machine (authd init --restore), and run this command there"
+
+// ReplaceCredentials makes the recovery lock out a thief of the cluster's data and KEK, and returns
+// the new CA. keks must hold the versions in use, and a higher one that the thief does not have.
+//
+// It seals the DKIM keys under that version, replaces the CA, the root secret and the TSIG keys,
+// deletes the other secrets, and revokes all access tokens. It does not rotate the DKIM keys, which
+// takes a running cluster.
+func (r *Recovery) ReplaceCredentials(keks keys.KEKStore) (nodes.CA, error) {
+	st := r.state
+	if isFarAhead(st, time.Now()) {
+		return nodes.CA{}, fmt.Errorf("cluster time, %s, is more than a day ahead, and never moves back. If this machine's clock is correct, %s", time.Unix(st.Time(), 0).UTC().Format(time.RFC3339), restoreEarlierBackup)
+	}
+	// The intruder can overwrite any secret and claim any version, so only decryption is proof.
+	isInUse := func(version uint16) bool { return keyring.CanOpenKEKVersion(st, keks, version) }
+	if !slices.ContainsFunc(keks.Versions(), isInUse) {
+		return nodes.CA{}, fmt.Errorf("%w: it decrypts nothing in this node's data. Supply all versions that were in use. If you did, %s", keyring.ErrWrongKEK, restoreEarlierBackup)
+	}
+	version := slices.Max(keks.Versions())
+	if isInUse(version) {
+		return nodes.CA{}, fmt.Errorf("KEK version %d is not new; add a higher version (see docs/how-to/kek.md)", version)
+	}
+	ca, err := newCAAfterCompromise(keks, st.Settings().ClusterID)
+	if err != nil {
+		return nodes.CA{}, err
+	}
+	commands := []state.Command{state.SetKEK{Version: version}, nodes.SetCA{CA: ca}}
+	if s := st.Settings(); s.DomainConnect != (platform.DomainConnect{}) {
+		s.DomainConnect = platform.DomainConnect{} // withdraws the stolen key from DNS
+		commands = append(commands, state.SetSettings{Settings: s})
+	}
+	names := []string{nodes.RootSecretName}
+	for s := range st.PlatformConfig().Secondaries() {
+		names = append(names, platform.SecondarySecretName(s.Name))
+	}
+	for _, name := range names {
+		plain := make([]byte, replacedSecretSize)
+		rand.Read(plain)
+		sealed, err := keks.SealWithVersion(rand.Reader, version, keyring.SecretSealBinding(name), plain)
+		clear(plain)
+		if err != nil {
+			return nodes.CA{}, fmt.Errorf("sealing the secret %q: %w", name, err)
+		}
+		commands = append(commands, nodes.PutSecret{Secret: nodes.Secret{Name: name, Sealed: sealed}})
+	}
+	for t := range st.Accounts().Tokens() {
+		commands = append(commands, accounts.RevokeAccessToken{ID: t.ID})
+	}
+	for d := range st.Domains(state.ID{}) {
+		// A key that cannot be decrypted is of no use to the cluster, and the intruder may have
+		// added it to block the recovery. The key rotation replaces it.
+		resealed, err := keyring.ResealDomainKeys(keks, rand.Reader, version, d)
+		if err != nil {
+			r.storeConfig.Logger.Warn("resealing private key", "domain", d.Name.String(), "error", err)
+		}
+		commands = append(commands, state.Reseal{Keys: resealed})
+	}
+
+	a := st.WithoutSecrets().NewApplier()
+	for _, c := range commands {
+		results := a.Apply(r.LastIndex, []state.Entry{{Actor: "node-recover", Command: c}})
+		if rejection := results[0].Rejection; rejection != nil {
+			return nodes.CA{}, fmt.Errorf("replacing credentials: %w; %s", rejection, restoreEarlierBackup)
+		}
+	}
+	r.state, _ = a.Finish()
+	return ca, nil
+}
+
+// If a majority of the old members is still running, it remains a cluster, and no log entry can
+// tell it that it was abandoned. A recovery therefore first probes every member and name server
+// that it can reach. The operator must vouch for the rest.
+
+// livenessProbeTimeout is how long a member or name server may take to respond to a probe.
+const livenessProbeTimeout = 5 * time.Second
+
+// FindLiveMembers probes the peer addresses of the lost members. It returns a description of each
+// node of this cluster, and of each process that accepts the connection without identifying itself.
+func (r *Recovery) FindLiveMembers(ctx context.Context) []string { return r.findLiveMembers(ctx, nil) }
+
+func (r *Recovery) findLiveMembers(ctx context.Context, network peer.Network) []string {
+	ca, err := x509.ParseCertificate(r.state.Nodes().CA().Certificate)
+	// If the state has lost the CA, any certificate may be a member's.
+	isForeign := func(c *x509.Certificate) bool { return err == nil && c.CheckSignatureFrom(ca) != nil }
+	return probeAll(ctx, r.LostMembers, func(ctx context.Context, m Member) string {
+		cert, unresponsive := peer.FetchCertificate(ctx, network, m.Address)
+		switch {
+		case unresponsive:
+			return fmt.Sprintf("an unidentified process accepts connections at %s, the address of node %s", m.Address, m.ID)
+		case cert == nil || isForeign(cert) && !isPlaceholder(cert, m.ID):
+			return ""
+		}
+		return fmt.Sprintf("node %s is still running at %s", peer.NodeIDFromCert(cert), m.Address)
+	})
+}
+
+// FindLiveNameServers returns a description of each of the cluster's name server addresses that
+// answers authoritatively for a platform zone. This node is stopped, so such an answer comes from
+// the old cluster or from its replacement. Old nodes may be reachable by DNS even if their peer
+// addresses are not.
+func (r *Recovery) FindLiveNameServers(ctx context.Context) []string {
+	client := zone.NewClient(zone.NewIndex())
+	defer client.Close()
+	return r.findLiveNameServers(ctx, client.Query)
+}
+
+func (r *Recovery) findLiveNameServers(ctx context.Context, query func(ctx context.Context, server string, q []zone.Question) ([][]byte, error)) []string {
+	var apex zone.Name
+	for p := range r.state.PlatformConfig().AllZones() {
+		apex = p.Apex
+		break
+	}
+	var servers []string
+	for s := range r.state.PlatformConfig().NameServers() {
+		for _, a := range s.Addresses {
+			servers = append(servers, net.JoinHostPort(a.String(), "53"))
+		}
+	}
+	if apex.String() == "" {
+		return nil
+	}
+	return probeAll(ctx, servers, func(ctx context.Context, server string) string {
+		replies, err := query(ctx, server, []zone.Question{{Name: apex, Type: zone.TypeSOA}})
+		if err != nil || len(replies[0]) < 4 {
+			return ""
+		}
+		const authoritative, rcode = 4, 15 // RFC 1035, section 4.1.1
+		if replies[0][2]&authoritative == 0 || replies[0][3]&rcode != 0 {
+			return ""
+		}
+		return fmt.Sprintf("%s still answers DNS queries for %s", server, apex)
+	})
+}
+
+// probeAll calls probe for all targets concurrently, and returns the nonempty results in the order
+// of targets.
+func probeAll[T any](ctx context.Context, targets []T, probe func(ctx context.Context, target T) string) []string {
+	ctx, cancel := context.WithTimeout(ctx, livenessProbeTimeout)
+	defer cancel()
+	found := make([]string, len(targets))
+	var wg sync.WaitGroup
+	for i, target := range targets {
+		wg.Go(func() { found[i] = probe(ctx, target) })
+	}
+	wg.Wait()
+	return slices.DeleteFunc(found, func(s string) bool { return s == "" })
+}
+
+// recoveredState returns the first state of the next epoch. Its audit log has the operator's
+// statement, and it no longer waits for the lost members.
+func (r *Recovery) recoveredState(statement string, at time.Time) state.State {
+	newEntry := func(c state.Command) state.Entry {
+		return state.Entry{Actor: "node-recover", Reason: statement, Command: c}
+	}
+	lost := make([]string, len(r.LostMembers))
+	for i, m := range r.LostMembers {
+		lost[i] = m.ID
+	}
+	entries := []state.Entry{newEntry(state.RecordClusterEvent{Action: state.ClusterRecovered, Node: r.Survivor.ID, NodesRemovedByRecovery: lost})}
+	for _, m := range r.LostMembers {
+		entries = append(entries,
+			newEntry(nodes.EndJoin{ID: m.ID, NodeRemoved: true}),
+			newEntry(nodes.MarkDown{Node: m.ID}))
+		for _, c := range milterTokenRevocations(r.state, m.ID) {
+			entries = append(entries, newEntry(c))
+		}
+	}
+	// Raft's own entries do not advance the state's index, but the snapshot covers them too.
+	st, _, _ := r.state.Apply(r.LastIndex, entries)
+	return st.WithNextEpoch(at.Unix())
 }

@@ -2,8 +2,11 @@ package disk
 
 import (
 	"bytes"
+	"encoding/binary"
 	"errors"
 	"fmt"
+	"hash/crc32"
+	"io/fs"
 	"os"
 	"path/filepath"
 	"runtime/debug"
@@ -406,4 +409,168 @@ func (s *Log) CurrentTerm() (uint64, error) {
 		return 0, nil
 	}
 	return term, err
+}
+
+// bbolt verifies only its meta pages. If a byte of an entry changed on disk, this node would apply
+// the wrong data and diverge from the others forever. Every entry therefore has a checksum in its
+// Extensions field, which hashicorp/raft does not use. The values of the stable store have one too,
+// because a corrupt vote could be counted for another node.
+
+// ErrCorrupt indicates that stored data does not match its checksum.
+var ErrCorrupt = errors.New("corrupt data on disk")
+
+const checksumSize = 4
+
+func entryChecksum(l *raft.Log) []byte {
+	table := crc32.MakeTable(crc32.Castagnoli)
+	var header [25]byte
+	binary.BigEndian.PutUint64(header[:], l.Index)
+	binary.BigEndian.PutUint64(header[8:], l.Term)
+	header[16] = byte(l.Type)
+	binary.BigEndian.PutUint64(header[17:], uint64(l.AppendedAt.UnixNano()))
+	return binary.BigEndian.AppendUint32(nil, crc32.Update(crc32.Checksum(header[:], table), table, l.Data))
+}
+
+// withChecksums returns copies of logs with their checksums set. It does not modify the originals,
+// which Raft sends to other nodes.
+func withChecksums(logs []*raft.Log) []*raft.Log {
+	entries := make([]raft.Log, len(logs))
+	stored := make([]*raft.Log, len(logs))
+	for i, l := range logs {
+		entries[i] = *l
+		entries[i].Extensions = entryChecksum(l)
+		stored[i] = &entries[i]
+	}
+	return stored
+}
+
+// verifyEntry verifies the index and checksum of an entry that was read, and removes the checksum.
+func verifyEntry(index uint64, l *raft.Log) error {
+	sum := l.Extensions
+	l.Extensions = nil
+	if l.Index != index || string(sum) != string(entryChecksum(l)) {
+		return fmt.Errorf("entry %d: %w", index, ErrCorrupt)
+	}
+	return nil
+}
+
+// valueWithChecksum returns value followed by a checksum of key and value. [verifyValue] is its
+// inverse.
+func valueWithChecksum(key, value []byte) []byte {
+	table := crc32.MakeTable(crc32.Castagnoli)
+	sum := crc32.Update(crc32.Checksum(key, table), table, value)
+	return binary.BigEndian.AppendUint32(append(make([]byte, 0, len(value)+checksumSize), value...), sum)
+}
+
+func verifyValue(key, stored []byte) ([]byte, error) {
+	n := len(stored) - checksumSize
+	if n < 0 || string(valueWithChecksum(key, stored[:n])) != string(stored) {
+		return nil, fmt.Errorf("value of %q: %w", key, ErrCorrupt)
+	}
+	return stored[:n], nil
+}
+
+// Set implements raft.StableStore.
+func (s *Log) Set(key, value []byte) error {
+	return s.runOrFence("writing state", func() error { return s.bolt.Set(key, valueWithChecksum(key, value)) })
+}
+
+// Get implements raft.StableStore.
+func (s *Log) Get(key []byte) (value []byte, err error) {
+	err = s.runOrFence("reading state", func() error {
+		stored, err := s.bolt.Get(key)
+		if err == nil {
+			value, err = verifyValue(key, stored)
+		}
+		return err
+	})
+	return value, err
+}
+
+// SetUint64 implements raft.StableStore.
+func (s *Log) SetUint64(key []byte, value uint64) error {
+	return s.Set(key, binary.BigEndian.AppendUint64(nil, value))
+}
+
+// GetUint64 implements raft.StableStore.
+func (s *Log) GetUint64(key []byte) (uint64, error) {
+	value, err := s.Get(key)
+	if err != nil {
+		return 0, err
+	}
+	if len(value) != 8 {
+		return 0, s.runOrFence("reading state", func() error { return fmt.Errorf("value of %q: %w", key, ErrCorrupt) })
+	}
+	return binary.BigEndian.Uint64(value), nil
+}
+
+// checkLogStructure returns an error that wraps [ErrCorrupt] if the pages of the bbolt file at path
+// do not form a valid tree. It writes nothing.
+//
+// bbolt walks the tree when it opens a file for writing, but does so in a goroutine of its own, in
+// which a damaged page would crash the process.
+func checkLogStructure(path string) (err error) {
+	info, err := os.Stat(path)
+	if errors.Is(err, fs.ErrNotExist) || err == nil && info.Size() == 0 {
+		return nil
+	}
+	defer debug.SetPanicOnFault(debug.SetPanicOnFault(true))
+	defer func() {
+		if r := recover(); r != nil {
+			err = fmt.Errorf("%w: %v", ErrCorrupt, r)
+		}
+	}()
+	db, err := bbolt.Open(path, 0o600, &bbolt.Options{ReadOnly: true, Timeout: fileLockTimeout})
+	if err != nil {
+		return err
+	}
+	defer db.Close()
+	return db.View(func(tx *bbolt.Tx) error {
+		root := tx.Cursor().Bucket()
+		stats := root.Stats()
+		if int64(stats.BranchAlloc+stats.LeafAlloc) > tx.Size() {
+			return fmt.Errorf("%w: the pages are larger than the file", ErrCorrupt)
+		}
+		return tx.ForEach(func(name []byte, b *bbolt.Bucket) error {
+			if b == nil || string(name) != "logs" && string(name) != "conf" {
+				return fmt.Errorf("%w: unknown bucket", ErrCorrupt)
+			}
+			return checkKeyOrder(b)
+		})
+	})
+}
+
+// checkKeyOrder checks that the keys of b are sorted, and that a search finds each of them.
+func checkKeyOrder(b *bbolt.Bucket) error {
+	var previous []byte
+	return b.ForEach(func(key, _ []byte) error {
+		if len(key) > bbolt.MaxKeySize || bytes.Compare(previous, key) >= 0 || b.Get(key) == nil {
+			return fmt.Errorf("%w: keys are out of order", ErrCorrupt)
+		}
+		previous = key
+		return nil
+	})
+}
+
+// A stallTimer measures how long a disk operation has been in progress. It tracks one operation at
+// a time.
+type stallTimer struct {
+	mu        sync.Mutex
+	startedAt time.Time // zero if no operation is in progress
+}
+
+func (t *stallTimer) begin() { t.set(time.Now()) }
+func (t *stallTimer) end()   { t.set(time.Time{}) }
+
+func (t *stallTimer) set(since time.Time) {
+	t.mu.Lock()
+	defer t.mu.Unlock()
+	t.startedAt = since
+}
+
+// exceeds reports whether an operation has been in progress for longer than limit.
+func (t *stallTimer) exceeds(limit time.Duration) bool {
+	t.mu.Lock()
+	defer t.mu.Unlock()
+	return !t.startedAt.IsZero() && time.Since(t.startedAt) > limit
 }
