@@ -82,7 +82,8 @@ func (a *auditLogs) runPruner() {
 		for _, dir := range []string{auditlog.EventLogName, auditlog.KeyAccessLogName} {
 			removed, err := a.node.config.AuditRetention.Prune(a.node.config.DataDir, dir, a.node.Now())
 			if len(removed) > 0 {
-				a.node.logger.Info("removed old files according to the retention settings", "directory", dir, "files", removed)
+				a.node.logger.Info("removed old files according to the retention settings",
+					"directory", dir, "files", removed)
 			}
 			if err != nil {
 				a.node.logger.Error("removing old files, trying again", "directory", dir, "error", err)
@@ -132,13 +133,19 @@ func (a *auditLogs) proposeAccessLogHead() bool {
 	}
 	ctx, cancel := context.WithTimeout(a.node.ctx, a.node.tuning.accessLogHeadInterval)
 	defer cancel()
-	c := nodes.RecordKeyAccessHead{Node: a.node.config.ID, Seq: seq, HeadHash: hash, RepeatedFetches: max(repeats, committed.RepeatedFetches)}
+	c := nodes.RecordKeyAccessHead{
+		Node:            a.node.config.ID,
+		Seq:             seq,
+		HeadHash:        hash,
+		RepeatedFetches: max(repeats, committed.RepeatedFetches),
+	}
 	results, _, err := a.node.Propose(ctx, Actor{ID: "audit-log"}, c)
 	switch {
 	case err != nil:
 		a.node.logger.Debug("proposing the head of the key access log", "error", err)
 	case results[0].Rejection != nil:
-		a.node.logger.Error("the cluster rejected the head of this node's key access log", "reason", results[0].Rejection.Message)
+		a.node.logger.Error("the cluster rejected the head of this node's key access log",
+			"reason", results[0].Rejection.Message)
 	}
 	return true
 }

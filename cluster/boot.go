@@ -88,7 +88,8 @@ func (b *bootStateBuilder) build() (bootState, error) {
 	}
 	s.hasNoRaftState = !hasState && position.AppliedIndex == 0
 	if b.lastIndex == 0 && !hasState && position.AppliedIndex > 0 {
-		return s, fmt.Errorf("the Raft log is missing, although this node had applied index %d, and a voter that lost its log must not vote; %s", position.AppliedIndex, disk.DamagedDataAdvice)
+		return s, fmt.Errorf("the Raft log is missing, although this node had applied index %d, "+
+			"and a voter that lost its log must not vote; %s", position.AppliedIndex, disk.DamagedDataAdvice)
 	}
 	if err := b.dropDamagedCoveredLog(); err != nil {
 		return s, err
@@ -103,8 +104,10 @@ func (b *bootStateBuilder) build() (bootState, error) {
 		if !contiguous && hasSnapshot {
 			config = meta.Configuration // the log will be deleted
 		}
-		if b.couldElectItself(config) || len(s.latestConfig.Servers) <= 1 && len(b.knownPeers.listExcept(b.nodeID)) == 0 {
-			return s, fmt.Errorf("log entries are lost, and this node is or was the only voter, so starting it would lose changes or create a second cluster; %s", disk.DamagedDataAdvice)
+		if b.couldElectItself(config) ||
+			len(s.latestConfig.Servers) <= 1 && len(b.knownPeers.listExcept(b.nodeID)) == 0 {
+			return s, fmt.Errorf("log entries are lost, and this node is or was the only voter, "+
+				"so starting it would lose changes or create a second cluster; %s", disk.DamagedDataAdvice)
 		}
 		return s, b.abstainUntilCaughtUp(contiguous)
 	}
@@ -113,7 +116,9 @@ func (b *bootStateBuilder) build() (bootState, error) {
 
 // couldElectItself reports whether config makes this node the only voter.
 func (b *bootStateBuilder) couldElectItself(config raft.Configuration) bool {
-	voters := slices.DeleteFunc(slices.Clone(config.Servers), func(s raft.Server) bool { return s.Suffrage != raft.Voter })
+	voters := slices.DeleteFunc(slices.Clone(config.Servers), func(s raft.Server) bool {
+		return s.Suffrage != raft.Voter
+	})
 	return len(voters) == 1 && string(voters[0].ID) == b.nodeID
 }
 
@@ -127,7 +132,8 @@ func (b *bootStateBuilder) dropDamagedCoveredLog() error {
 	if err == nil {
 		return nil
 	}
-	b.logger.Error("last log entry is damaged but covered by the snapshot; deleting the log", "from", b.firstIndex, "to", b.lastIndex, "error", err)
+	b.logger.Error("last log entry is damaged but covered by the snapshot; deleting the log",
+		"from", b.firstIndex, "to", b.lastIndex, "error", err)
 	if err := b.disk.Log.DeleteRange(b.firstIndex, b.lastIndex); err != nil {
 		return err
 	}
@@ -157,7 +163,8 @@ func (b *bootStateBuilder) dropSupersededLog() error {
 	if b.firstIndex == 0 || b.firstIndex > base {
 		return nil
 	}
-	b.logger.Info("clearing the log that a snapshot superseded", "from", b.firstIndex, "to", b.lastIndex, "snapshot", base)
+	b.logger.Info("clearing the log that a snapshot superseded",
+		"from", b.firstIndex, "to", b.lastIndex, "snapshot", base)
 	return b.disk.Log.DeleteRange(b.firstIndex, b.lastIndex)
 }
 
@@ -208,7 +215,8 @@ func (b *bootStateBuilder) replayLog(s *bootState, appliedIndex uint64) (contigu
 				return false, nil
 			}
 			if errors.Is(e.err, disk.ErrCorrupt) {
-				b.logger.Error("log entry is damaged; ignoring it and later entries", "error", e.err, "last", b.lastIndex)
+				b.logger.Error("log entry is damaged; ignoring it and later entries",
+					"error", e.err, "last", b.lastIndex)
 				return false, nil
 			}
 			if e.err != nil {
@@ -245,12 +253,14 @@ func (b *bootStateBuilder) readLog(batches chan<- []replayEntry, done <-chan str
 	for index := b.snapshotIndex + 1; index <= b.lastIndex; index++ {
 		var e replayEntry
 		e.Index = index
-		if err := b.disk.Log.GetLog(index, &e.Log); errors.Is(err, raft.ErrLogNotFound) || errors.Is(err, disk.ErrCorrupt) {
+		if err := b.disk.Log.GetLog(index, &e.Log); errors.Is(err, raft.ErrLogNotFound) ||
+			errors.Is(err, disk.ErrCorrupt) {
 			e.err = err
 		} else if err != nil {
 			e.err = fmt.Errorf("entry %d: %w; %s", index, err, disk.DamagedDataAdvice)
 		} else if index <= appliedIndex {
-			if e.entryContent, e.err = decodeEntry(&e.Log); e.err != nil && !errors.Is(e.err, state.ErrIncompatibleRelease) {
+			if e.entryContent, e.err = decodeEntry(&e.Log); e.err != nil &&
+				!errors.Is(e.err, state.ErrIncompatibleRelease) {
 				e.err = fmt.Errorf("%w; %s", e.err, disk.DamagedDataAdvice)
 			}
 		}

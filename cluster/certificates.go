@@ -99,7 +99,8 @@ func (c *Certificates) savedKEKVersion() uint16 {
 // open issues the first certificate, or a placeholder.
 func (c *Certificates) open() error {
 	now := c.now()
-	placeholder, err := issueCertificate(nil, nil, c.config.ID, c.config.Hosts, now.Add(-certificateLifetime), now.Add(certificateLifetime))
+	placeholder, err := issueCertificate(nil, nil, c.config.ID, c.config.Hosts, now.Add(-certificateLifetime),
+		now.Add(certificateLifetime))
 	if err != nil {
 		return err
 	}
@@ -132,7 +133,8 @@ func (c *Certificates) renewIfDue(creds *credentials) error {
 		return err
 	}
 	from, to := c.possibleTimes(ca)
-	pair, err := issueCertificate(ca, key, c.config.ID, c.config.Hosts, from.Add(-certificateLifetime), to.Add(certificateLifetime))
+	pair, err := issueCertificate(ca, key, c.config.ID, c.config.Hosts, from.Add(-certificateLifetime),
+		to.Add(certificateLifetime))
 	if err != nil {
 		return err
 	}
@@ -211,7 +213,9 @@ func (c *Certificates) needsRenewal(leaf, ca *x509.Certificate) bool {
 // checkIssued returns an error if this node has only a placeholder.
 func (c *Certificates) checkIssued() error {
 	if creds := c.current.Load(); creds.ca == nil {
-		return fmt.Errorf("this node has no certificate, so it receives no updates and does not vote: %w. If it has the other nodes' KEK, copy %s from the data directory of one of them to %s", creds.err, CAFileName, c.config.CAFile)
+		return fmt.Errorf("this node has no certificate, so it receives no updates and does not vote: %w. "+
+			"If it has the other nodes' KEK, copy %s from the data directory of one of them to %s",
+			creds.err, CAFileName, c.config.CAFile)
 	}
 	return nil
 }
@@ -222,7 +226,8 @@ func (c *Certificates) checkRenewal() error {
 	case creds.ca == nil:
 		return nil // see checkIssued
 	case creds.err != nil:
-		return fmt.Errorf("%w; this node's certificate is valid until %s", creds.err, c.Expiry().UTC().Format(time.DateOnly))
+		return fmt.Errorf("%w; this node's certificate is valid until %s",
+			creds.err, c.Expiry().UTC().Format(time.DateOnly))
 	}
 	return nil
 }
@@ -266,7 +271,9 @@ const (
 // issueCertificate generates a key and a certificate for a node. The first DNS name is the node's
 // id, by which peers identify it. hosts lists the addresses and names of its API. If ca is nil, the
 // certificate is self-signed.
-func issueCertificate(ca *x509.Certificate, caKey *ecdsa.PrivateKey, id string, hosts []string, notBefore, notAfter time.Time) (*tls.Certificate, error) {
+func issueCertificate(
+	ca *x509.Certificate, caKey *ecdsa.PrivateKey, id string, hosts []string, notBefore, notAfter time.Time,
+) (*tls.Certificate, error) {
 	key, err := ecdsa.GenerateKey(elliptic.P256(), rand.Reader)
 	if err != nil {
 		return nil, err
@@ -375,7 +382,8 @@ func unsealCA(keks keys.KEKStore, a nodes.CA) (*x509.Certificate, *ecdsa.Private
 	}
 	keyDER, err := keks.Open(keyring.CASealBinding(), a.SealedKey)
 	if err != nil {
-		return nil, nil, fmt.Errorf("%w: cannot decrypt the CA's key with version %d", keyring.ErrWrongKEK, keys.SealingKEKVersion(a.SealedKey))
+		return nil, nil, fmt.Errorf("%w: cannot decrypt the CA's key with version %d",
+			keyring.ErrWrongKEK, keys.SealingKEKVersion(a.SealedKey))
 	}
 	defer clear(keyDER)
 	parsed, err := x509.ParsePKCS8PrivateKey(keyDER)

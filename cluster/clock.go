@@ -356,20 +356,24 @@ func (n *Node) ConfirmTime(ctx context.Context, actor Actor, confirmed time.Time
 	check := n.checkPeers(ctx)
 	offset, ok := majorityOffset(check.clocks, check.numVoters)
 	if !ok {
-		return errors.New("the time cannot be confirmed until a majority of the voters is reachable and their clocks agree")
+		return errors.New(
+			"the time cannot be confirmed until a majority of the voters is reachable and their clocks agree")
 	}
 	_, now := n.clock.readings()
 	target := now.Add(offset)
 	if confirmed.Sub(target).Abs() > maxConfirmedTimeError {
-		return fmt.Errorf("the nodes' clocks show %s, not %s; correct them if they are wrong", target.UTC().Format(confirmedTimeLayout), confirmed.UTC().Format(confirmedTimeLayout))
+		return fmt.Errorf("the nodes' clocks show %s, not %s; correct them if they are wrong",
+			target.UTC().Format(confirmedTimeLayout), confirmed.UTC().Format(confirmedTimeLayout))
 	}
 	if offset < -maxClockSkew {
-		return fmt.Errorf(`cluster time is %s ahead of the nodes' clocks, and never moves back: see clock_wrong in the runbook`, formatClockOffset(-offset))
+		return fmt.Errorf("cluster time is %s ahead of the nodes' clocks, and never moves back: "+
+			"see clock_wrong in the runbook", formatClockOffset(-offset))
 	}
 	if offset <= clockTolerance {
 		return nil
 	}
-	results, _, err := n.Propose(ctx, actor, state.AdvanceTime{To: target.Unix()}, state.RecordClusterEvent{Action: state.TimeConfirmed})
+	results, _, err := n.Propose(ctx, actor,
+		state.AdvanceTime{To: target.Unix()}, state.RecordClusterEvent{Action: state.TimeConfirmed})
 	if err == nil && results[0].Rejection != nil {
 		return results[0].Rejection
 	}

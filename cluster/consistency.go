@@ -92,7 +92,12 @@ type consistencyCounts struct {
 }
 
 func newConsistencyChecker(n *Node) *consistencyChecker {
-	return &consistencyChecker{node: n, checkpoints: make(chan state.State, maxRecentConsistencyChecks), reportAdded: make(chan struct{}), lastCheckAt: time.Now()}
+	return &consistencyChecker{
+		node:        n,
+		checkpoints: make(chan state.State, maxRecentConsistencyChecks),
+		reportAdded: make(chan struct{}),
+		lastCheckAt: time.Now(),
+	}
 }
 
 // addCheckpoint queues the state at a checkpoint for comparison. The FSM goroutine calls it. If the
@@ -169,7 +174,8 @@ func (n *Node) CheckConsistency(ctx context.Context) (ConsistencyReport, error) 
 		select {
 		case <-changed:
 		case <-ctx.Done():
-			return ConsistencyReport{}, classifiedError{ErrOutcomeUnknown, fmt.Errorf("comparing states at index %d: %w", index, ctx.Err())}
+			return ConsistencyReport{}, classifiedError{ErrOutcomeUnknown, fmt.Errorf(
+				"comparing states at index %d: %w", index, ctx.Err())}
 		case <-n.ctx.Done():
 			return ConsistencyReport{}, classifiedError{ErrOutcomeUnknown, errors.New("node closed")}
 		}
@@ -269,7 +275,8 @@ func compareChecksums(index uint64, votes []checksumVote) ConsistencyReport {
 		}
 	}
 	switch {
-	case majority != nil && len(votersByChecksum) == 1 && slices.ContainsFunc(votes, func(v checksumVote) bool { return v.sum == nil }):
+	case majority != nil && len(votersByChecksum) == 1 &&
+		slices.ContainsFunc(votes, func(v checksumVote) bool { return v.sum == nil }):
 		r.Verdict = VerdictIncomplete
 	case majority != nil && len(votersByChecksum) == 1:
 		r.Verdict = VerdictAgreed
@@ -343,7 +350,8 @@ func (c *consistencyChecker) handleReport(r ConsistencyReport) {
 		c.node.logger.Error("a node's state has diverged", "index", r.Index, "nodes", diverged, "checksums", r.String())
 	case VerdictNoMajority:
 		c.counts.Split++
-		c.node.logger.Error("nodes differ and no majority agrees: writes are stopped", "index", r.Index, "checksums", r.String())
+		c.node.logger.Error("nodes differ and no majority agrees: writes are stopped",
+			"index", r.Index, "checksums", r.String())
 	}
 	c.reports = append(c.reports, r)
 	c.reports = c.reports[max(0, len(c.reports)-maxRecentConsistencyChecks):]
@@ -398,7 +406,10 @@ func (n *Node) checkWritable() error {
 // isConsistencyCheck reports whether the batch contains only checkpoints. Such a batch is accepted
 // even while writes are stopped, because a new check can resume them.
 func (b commandBatch) isConsistencyCheck() bool {
-	return !slices.ContainsFunc(b.entries, func(e state.Entry) bool { _, ok := e.Command.(state.CheckConsistency); return !ok })
+	return !slices.ContainsFunc(b.entries, func(e state.Entry) bool {
+		_, ok := e.Command.(state.CheckConsistency)
+		return !ok
+	})
 }
 
 // The checksums that nodes compare are updated with each change, so they reflect the data that was

@@ -88,7 +88,8 @@ func (d *diskMonitor) measure() {
 	defer d.mu.Unlock()
 	if err != nil {
 		if d.statErr == nil {
-			d.node.logger.Error("reading the free space of the data directory", "path", d.node.config.DataDir, "error", err)
+			d.node.logger.Error("reading the free space of the data directory",
+				"path", d.node.config.DataDir, "error", err)
 		}
 		d.statErr = err
 		return
@@ -106,12 +107,14 @@ func (d *diskMonitor) measure() {
 	d.space = DiskSpace{Free: free, Total: total, Reserve: reserve, Low: free < need}
 	d.localErr = nil
 	if d.space.Low {
-		d.localErr = fmt.Errorf("%s has only %s free, which is below the minimum of %s. DNS and key delivery still work",
+		d.localErr = fmt.Errorf(
+			"%s has only %s free, which is below the minimum of %s. DNS and key delivery still work",
 			d.node.config.DataDir, formatBytes(free), formatBytes(reserve))
 	}
 	switch {
 	case d.space.Low && !wasLow:
-		d.node.logger.Error("disk is nearly full: snapshots and audit files are paused, and leadership moves to a node with space if there is one",
+		d.node.logger.Error("disk is nearly full: snapshots and audit files are paused, "+
+			"and leadership moves to a node with space if there is one",
 			"path", d.node.config.DataDir, "free", free, "reserve", reserve)
 	case !d.space.Low && wasLow:
 		d.node.logger.Info("disk has enough space again", "path", d.node.config.DataDir, "free", free)
@@ -149,7 +152,8 @@ func (d *diskMonitor) checkVoterDisks() {
 	}
 	var quorumErr error
 	if withSpace <= voters/2 {
-		quorumErr = fmt.Errorf("too few voters have enough disk space (%d of %d), so writes are stopped. Free up space on the nodes that lack it. DNS and key delivery still work", withSpace, voters)
+		quorumErr = fmt.Errorf("too few voters have enough disk space (%d of %d), so writes are stopped. "+
+			"Free up space on the nodes that lack it. DNS and key delivery still work", withSpace, voters)
 	}
 	d.mu.Lock()
 	d.quorumErr = quorumErr
@@ -210,7 +214,8 @@ func (d *diskMonitor) checkSpace(size int64) error {
 		return d.localErr
 	}
 	if need := uint64(max(size, 0)) + d.space.Reserve; d.statErr == nil && d.space.Total > 0 && d.space.Free < need {
-		return fmt.Errorf("%s has %s free, but a snapshot and the minimum free space require %s", d.node.config.DataDir, formatBytes(d.space.Free), formatBytes(need))
+		return fmt.Errorf("%s has %s free, but a snapshot and the minimum free space require %s",
+			d.node.config.DataDir, formatBytes(d.space.Free), formatBytes(need))
 	}
 	return nil
 }

@@ -71,7 +71,9 @@ func readDivergedMarker(dir string) *divergedError {
 		return nil
 	}
 	if err != nil {
-		return &divergedError{reason: fmt.Sprintf("its data is marked as diverged, but the reason is unreadable (%v)", err)}
+		return &divergedError{
+			reason: fmt.Sprintf("its data is marked as diverged, but the reason is unreadable (%v)", err),
+		}
 	}
 	return &divergedError{reason: strings.TrimSpace(text)}
 }
@@ -90,7 +92,10 @@ func (n *Node) waitAppliedUnlessDiverged(ctx context.Context, index uint64) erro
 // first transfers leadership to a voter in the majority.
 func (c *consistencyChecker) fenceSelfAsDiverged(r ConsistencyReport) {
 	n := c.node
-	cause := &divergedError{reason: fmt.Sprintf("consistency check at index %d: this node's state differs from the majority's (%s)", r.Index, r)}
+	cause := &divergedError{
+		reason: fmt.Sprintf("consistency check at index %d: this node's state differs from the majority's (%s)",
+			r.Index, r),
+	}
 	n.markDiverged(cause)
 	if n.isLeader() {
 		for _, m := range n.Members.list() {

@@ -101,7 +101,11 @@ func (d *duplicateDetector) lastDuplicate(peerID string) uint64 {
 // side of the connection is a duplicate.
 func (n *Node) checkProcessIdentity(peerID string, remote peer.Hello) error {
 	if remote.DuplicateProcessID == n.processID {
-		cause := &divergedError{reason: fmt.Sprintf("%s reports that another machine already runs as %s. This machine is probably a clone or an old copy", peerID, n.config.ID)}
+		cause := &divergedError{
+			reason: fmt.Sprintf(
+				"%s reports that another machine already runs as %s. This machine is probably a clone or an old copy",
+				peerID, n.config.ID),
+		}
 		n.fenceAsDiverged(cause)
 		return cause
 	}
@@ -129,7 +133,7 @@ func (n *Node) probePreviousProcess(peerID string, previous, next peerProcess, n
 			configured = m.Address
 		}
 	}
-	// A bootstrap member sends its first hello before it listens, and so without an address.
+	// A hello has no address if it was sent before the node listened.
 	previous.address = cmp.Or(previous.address, configured)
 	hello, err := n.peerTransport.FetchHello(ctx, peerID, previous.address)
 	if err != nil || hello.ProcessID != previous.id {
@@ -146,7 +150,8 @@ func (n *Node) probePreviousProcess(peerID string, previous, next peerProcess, n
 	}
 	n.duplicates.finishProbe(peerID, winner, duplicate)
 	n.reportDuplicate(peerID, winner, duplicate)
-	n.logger.Error("two machines run as the same node", "peer", peerID, "address", winner.address, "duplicate", duplicate.address)
+	n.logger.Error("two machines run as the same node",
+		"peer", peerID, "address", winner.address, "duplicate", duplicate.address)
 	n.peerTransport.SetPeerAddress(peerID, winner.address)
 	n.peerTransport.Disconnect(peerID)
 }

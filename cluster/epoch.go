@@ -123,10 +123,19 @@ func (n *Node) newHello(peerID string, remote peer.Hello) peer.Hello {
 	st := n.State()
 	isForgotten := n.isForgottenMember(peerID, remote)
 	return peer.Hello{
-		Epoch: st.RecoveryEpoch(), HasState: st.Index() > 0, AppliedIndex: st.Index(), RecipientNotMember: n.isKnownNonMember(peerID) && !isForgotten,
-		Position: peer.LogPosition(st.LogPosition()), LacksRecipientHistory: isForgotten, OriginProof: originProof(st, n.config.ID),
-		ProcessID: n.processID, DuplicateProcessID: n.duplicates.lastDuplicate(peerID), Diverged: n.divergence() != nil,
-		StorageVersion: st.StorageVersion().Number, MaxStorageVersion: state.MaxStorageVersion, Release: st.StorageVersion().Release,
+		Epoch:                 st.RecoveryEpoch(),
+		HasState:              st.Index() > 0,
+		AppliedIndex:          st.Index(),
+		RecipientNotMember:    n.isKnownNonMember(peerID) && !isForgotten,
+		Position:              peer.LogPosition(st.LogPosition()),
+		LacksRecipientHistory: isForgotten,
+		OriginProof:           originProof(st, n.config.ID),
+		ProcessID:             n.processID,
+		DuplicateProcessID:    n.duplicates.lastDuplicate(peerID),
+		Diverged:              n.divergence() != nil,
+		StorageVersion:        st.StorageVersion().Number,
+		MaxStorageVersion:     state.MaxStorageVersion,
+		Release:               st.StorageVersion().Release,
 	}
 }
 
@@ -141,7 +150,8 @@ func (n *Node) handleLaterEpoch(peerID string, reason error) {
 		n.divergenceReports.record(peerID, "%s was recovered as a second cluster, which publishes different keys. "+
 			"To keep that cluster, replace all nodes of this one instead", peerID)
 		if suppressed, ok := n.logLimiter.Allow("two clusters"); ok {
-			n.logger.Error("two clusters have the same name; shut one of them down", "leader", leader, "error", reason, "suppressed", suppressed)
+			n.logger.Error("two clusters have the same name; shut one of them down",
+				"leader", leader, "error", reason, "suppressed", suppressed)
 		}
 		return
 	}

@@ -33,13 +33,14 @@ type failureDetector struct {
 
 	// mu guards the fields below.
 	mu                      sync.Mutex
-	followerSince           time.Time                  // when this node last became a follower
-	heartbeatTimeoutLowered bool                       // Raft's heartbeat timeout is shortened
-	lastElectionTriggerAt   time.Time                  // when triggerElectionTimeout last took effect
-	jitter                  time.Duration              // added to the timeout, so that followers do not all campaign at once
-	deferCandidacyUntil     time.Time                  // until then, another candidate goes first
-	lastPreVote             raft.RequestPreVoteRequest // this node's most recent request
-	lastPreVoteAt           time.Time
+	followerSince           time.Time // when this node last became a follower
+	heartbeatTimeoutLowered bool      // Raft's heartbeat timeout is shortened
+	lastElectionTriggerAt   time.Time // when triggerElectionTimeout last took effect
+	// Added to the timeout, so that followers do not all campaign at once.
+	jitter              time.Duration
+	deferCandidacyUntil time.Time                  // until then, another candidate goes first
+	lastPreVote         raft.RequestPreVoteRequest // this node's most recent request
+	lastPreVoteAt       time.Time
 	// steppedDownForStall is set once this node has given up leadership during the current disk
 	// stall.
 	steppedDownForStall bool
@@ -120,7 +121,8 @@ func (d *failureDetector) triggerElectionTimeout() {
 	}
 	d.lastElectionTriggerAt = time.Now()
 	d.heartbeatTimeoutLowered = true
-	d.jitter = time.Duration(d.lastElectionTriggerAt.Nanosecond()) % (t.heartbeatTimeout / detectorJitterDivisor) // random enough
+	// Random enough.
+	d.jitter = time.Duration(d.lastElectionTriggerAt.Nanosecond()) % (t.heartbeatTimeout / detectorJitterDivisor)
 	d.setHeartbeatTimeout(t.heartbeatTimeout)
 	d.setHeartbeatTimeout(t.leaderLeaseTimeout)
 }
@@ -239,7 +241,8 @@ func (d *failureDetector) stepDownIfStalled() {
 			ProtocolVersion: raft.ProtocolVersionMax, ID: []byte(n.config.ID),
 			Addr: n.raftTransport.EncodePeer(raft.ServerID(n.config.ID), n.raftTransport.LocalAddr()),
 		}}
-		err := n.raftTransport.TimeoutNow(raft.ServerID(target.ID), toRaftServer(target).Address, &req, new(raft.TimeoutNowResponse))
+		err := n.raftTransport.TimeoutNow(raft.ServerID(target.ID), toRaftServer(target).Address, &req,
+			new(raft.TimeoutNowResponse))
 		if err != nil {
 			n.logger.Warn("leadership transfer after disk stall failed", "to", target.ID, "error", err)
 		}

@@ -45,9 +45,11 @@ func (f *fence) trip(cause error) {
 	onTrip := f.onTrip
 	f.mu.Unlock()
 	if _, diverged := errors.AsType[*divergedError](cause); diverged {
-		f.logger.Error("node is fenced because its data has diverged: it still answers DNS queries but receives no more changes; run: authd status", "cause", cause)
+		f.logger.Error("node is fenced because its data has diverged: "+
+			"it still answers DNS queries but receives no more changes; run: authd status", "cause", cause)
 	} else {
-		f.logger.Error("node is fenced: it still answers DNS but receives no more changes; fix the cause, and restart the node",
+		f.logger.Error(
+			"node is fenced: it still answers DNS but receives no more changes; fix the cause, and restart the node",
 			"cause", cause)
 	}
 	if onTrip != nil {

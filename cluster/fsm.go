@@ -120,7 +120,8 @@ func (f *fsm) applyLogs(logs []*raft.Log) (responses []any, err error) {
 			continue
 		}
 		if l.Index <= a.batch.Index() {
-			return nil, fmt.Errorf("unexpected entry %d after index %d: this replica has diverged from the log", l.Index, a.batch.Index())
+			return nil, fmt.Errorf("unexpected entry %d after index %d: this replica has diverged from the log",
+				l.Index, a.batch.Index())
 		}
 		e, err := decodeEntry(l)
 		if err != nil {
@@ -212,7 +213,8 @@ func (f *fsm) nextChange() <-chan struct{} {
 
 var (
 	errReplayIncomplete = errors.New("log replay has not reached the index at which this node started; try again later")
-	errRestorePending   = errors.New("a restore is in progress, and its snapshot exists only in the log; try again later")
+	errRestorePending   = errors.New(
+		"a restore is in progress, and its snapshot exists only in the log; try again later")
 )
 
 // Snapshot implements [raft.FSM]. It only copies a small struct. After startup, it fails until Raft
@@ -246,7 +248,9 @@ func (f *fsm) Restore(r io.ReadCloser) error {
 	// Record the snapshot before any reader sees the new state. From here on, the log up to this
 	// index is obsolete, even if the process dies before Raft has deleted it.
 	if err = f.node.disk.SetStorageVersion(st.StorageVersion()); err == nil {
-		err = f.node.disk.Applied.Update(func(v *disk.Position) { v.AppliedIndex, v.InstalledSnapshotIndex = meta.Index, meta.Index })
+		err = f.node.disk.Applied.Update(func(v *disk.Position) {
+			v.AppliedIndex, v.InstalledSnapshotIndex = meta.Index, meta.Index
+		})
 	}
 	if err == nil {
 		err = f.node.disk.MarkSnapshotInstalled(meta)

@@ -25,8 +25,8 @@ import (
 // The followers' stores also refuse to delete applied entries; see [disk.ErrApplied].
 
 // logEntryID returns a number that distinguishes l from other entries with the same index and term.
-// The leader sets AppendedAt, in nanoseconds. The data of a configuration is left out, because each
-// bootstrap member encodes the first one itself.
+// The leader sets AppendedAt, in nanoseconds. The data of a configuration is left out, because in
+// tests each member encodes the first one itself.
 func logEntryID(l *raft.Log) uint64 {
 	id := uint64(l.AppendedAt.UnixNano())
 	if l.Type == raft.LogCommand {
@@ -76,7 +76,8 @@ func (n *Node) verifyHistory(id string, r peerCheckResponse, term uint64) error 
 		return errNewerTerm
 	}
 	cause := &divergedError{reason: fmt.Sprintf(
-		"%s has applied changes up to index %d that this node's log %s. The disk of one of the two was probably restored from a snapshot or copied", id, r.Position.Index, verb)}
+		"%s has applied changes up to index %d that this node's log %s. "+
+			"The disk of one of the two was probably restored from a snapshot or copied", id, r.Position.Index, verb)}
 	n.fenceAsDiverged(cause)
 	return cause
 }
@@ -154,7 +155,8 @@ func originProof(st state.State, id string) uint64 {
 // be able to stop the cluster: a deleted node, whatever it claims, a node from before a recovery,
 // and a node of a lost cluster that had the same CA.
 func joinedInUnknownHistory(st state.State, id string, remote peer.Hello) bool {
-	return remote.Epoch == st.RecoveryEpoch() && !st.Origin().IsZero() && remote.OriginProof == originProof(st, id) && !st.WasEverMember(id)
+	return remote.Epoch == st.RecoveryEpoch() && !st.Origin().IsZero() && remote.OriginProof == originProof(st, id) &&
+		!st.WasEverMember(id)
 }
 
 // handleForgottenMember acts on a nonmember's proof, if it has one, that this node has lost committed

@@ -84,10 +84,13 @@ func ParseJoinToken(text string) (t JoinToken, err error) {
 	const size = joinSecretSize + caFingerprintSize + joinChecksumSize
 	text = strings.TrimSpace(text)
 	if want := joinTokenEncoding.EncodedLen(size); len(text) != want {
-		return t, fmt.Errorf("the join token must have %d characters, but has %d; copy the entire command that authd node add printed", want, len(text))
+		return t, fmt.Errorf(
+			"the join token must have %d characters, but has %d; copy the entire command that authd node add printed",
+			want, len(text))
 	}
 	data, err := joinTokenEncoding.DecodeString(strings.ToUpper(text))
-	if err != nil || len(data) != size || !bytes.Equal(data[size-joinChecksumSize:], joinTokenChecksum(data[:size-joinChecksumSize])) {
+	if err != nil || len(data) != size ||
+		!bytes.Equal(data[size-joinChecksumSize:], joinTokenChecksum(data[:size-joinChecksumSize])) {
 		return t, errors.New("the join token contains a typo; copy the command that authd node add printed")
 	}
 	copy(t.Secret[:], data)
@@ -143,7 +146,12 @@ func (n *Node) Invite(ctx context.Context, actor Actor, m Member) (JoinToken, ti
 	if err := n.checkNewMember(n.withDefaultID(m, "")); err != nil {
 		return JoinToken{}, time.Time{}, err
 	}
-	results, _, err := n.Propose(ctx, actor, state.RecordClusterEvent{Action: state.NodeInvited, Node: m.ID, Address: m.Address, Voter: m.Voter})
+	results, _, err := n.Propose(ctx, actor, state.RecordClusterEvent{
+		Action:  state.NodeInvited,
+		Node:    m.ID,
+		Address: m.Address,
+		Voter:   m.Voter,
+	})
 	if err == nil && results[0].Rejection != nil {
 		err = results[0].Rejection
 	}
@@ -254,10 +262,12 @@ func (n *Node) admitNode(ctx context.Context, req joinRPCRequest, from string) (
 	defer n.invitations.release()
 	inv, ok := n.invitations.byHash[hash]
 	if !ok {
-		return JoinResult{}, errors.New("unknown join token: it was already used or replaced, another node created it, or this node has restarted. Get a new one with: authd node add")
+		return JoinResult{}, errors.New("unknown join token: it was already used or replaced, " +
+			"another node created it, or this node has restarted. Get a new one with: authd node add")
 	}
 	if late := n.Now().Sub(inv.expiry); late >= 0 {
-		return JoinResult{}, fmt.Errorf("the join token expired %s ago. Get a new one with: authd node add", late.Round(time.Second))
+		return JoinResult{}, fmt.Errorf("the join token expired %s ago. Get a new one with: authd node add",
+			late.Round(time.Second))
 	}
 	if req.OnlyCA {
 		return JoinResult{CA: n.State().Nodes().CA()}, nil
@@ -266,7 +276,9 @@ func (n *Node) admitNode(ctx context.Context, req joinRPCRequest, from string) (
 	m := n.withDefaultID(inv.Member, req.PreviousID)
 	st := n.State()
 	if version := st.StorageVersion(); req.StorageVersion < version.Number {
-		return JoinResult{}, fmt.Errorf("the cluster uses storage version %d, but the new node supports only versions up to %d; install authd %s or later on it", version.Number, req.StorageVersion, version.Release)
+		return JoinResult{}, fmt.Errorf("the cluster uses storage version %d, "+
+			"but the new node supports only versions up to %d; install authd %s or later on it",
+			version.Number, req.StorageVersion, version.Release)
 	}
 	if err := n.checkNewMember(m); err != nil {
 		return JoinResult{}, err
@@ -341,8 +353,11 @@ func joinWithNetwork(ctx context.Context, network peer.Network, address string, 
 func (r JoinRequest) send(ctx context.Context, network peer.Network, address string, onlyCA bool) (JoinResult, error) {
 	var reply joinRPCResponse
 	err := peer.Join(ctx, network, address, r.Token.verifyChain, joinRPCRequest{
-		Secret: r.Token.Secret[:], StorageVersion: state.MaxStorageVersion, WantsKEK: r.WantsKEK, PreviousID: r.PreviousNodeID,
-		OnlyCA: onlyCA,
+		Secret:         r.Token.Secret[:],
+		StorageVersion: state.MaxStorageVersion,
+		WantsKEK:       r.WantsKEK,
+		PreviousID:     r.PreviousNodeID,
+		OnlyCA:         onlyCA,
 	}, &reply)
 	if err == nil && reply.Error != "" {
 		err = errors.New(reply.Error)

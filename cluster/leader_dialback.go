@@ -194,8 +194,10 @@ func (r *leaderReachability) check(address string) error {
 	if r.failedDialBackRounds < maxFailedDialBackRounds {
 		return nil
 	}
-	return fmt.Errorf("this node is the leader, but a majority of the voters cannot connect to it, so their changes fail. No other voter is "+
-		"reachable by a majority either. Allow all nodes to connect to %s (check the firewall and peer.advertise)", address)
+	return fmt.Errorf("this node is the leader, but a majority of the voters cannot connect to it, "+
+		"so their changes fail. No other voter is "+
+		"reachable by a majority either. Allow all nodes to connect to %s (check the firewall and peer.advertise)",
+		address)
 }
 
 // transferToReachableVoter transfers leadership to a voter that a majority can connect to, if there
@@ -239,7 +241,8 @@ func (ms *Members) updateMemberAddresses(ctx context.Context, selfAddress string
 			continue
 		}
 		if err := ms.updateMember(ctx, old, m); err != nil {
-			ms.node.logger.Warn("updating a member's address", "peer", m.ID, "from", old.Address, "to", reached, "error", err)
+			ms.node.logger.Warn("updating a member's address",
+				"peer", m.ID, "from", old.Address, "to", reached, "error", err)
 			continue
 		}
 		ms.node.logger.Info("a node has a new address", "peer", m.ID, "from", old.Address, "to", reached)

@@ -102,7 +102,9 @@ func (ms *Members) pollStatus(ctx context.Context, members []Member) map[string]
 }
 
 // pollMembers is like [Members.pollStatus] for any short RPC.
-func pollMembers[Reply any](ctx context.Context, ms *Members, members []Member, kind peer.CallKind, req any) map[string]Reply {
+func pollMembers[Reply any](
+	ctx context.Context, ms *Members, members []Member, kind peer.CallKind, req any,
+) map[string]Reply {
 	ctx, cancel := context.WithTimeout(ctx, statusRPCTimeout)
 	defer cancel()
 	var mu sync.Mutex
@@ -112,7 +114,8 @@ func pollMembers[Reply any](ctx context.Context, ms *Members, members []Member, 
 		wg.Go(func() {
 			var r Reply
 			err := ms.node.peerTransport.Call(ctx, m.ID, m.Address, kind, req, &r)
-			if untrusted, ok := errors.AsType[x509.UnknownAuthorityError](err); ok && isPlaceholder(untrusted.Cert, m.ID) {
+			if untrusted, ok := errors.AsType[x509.UnknownAuthorityError](err); ok &&
+				isPlaceholder(untrusted.Cert, m.ID) {
 				ms.withoutCertificate.Store(m.ID, nil)
 			} else {
 				ms.withoutCertificate.Delete(m.ID)
@@ -395,12 +398,16 @@ func (ms *Members) unresponsiveNodeIssues() (list []Issue) {
 	defer ms.heartbeats.mu.Unlock()
 	for _, m := range ms.listOthers() {
 		since, failing := ms.heartbeats.failingSinceByNode[m.ID]
-		if _, down := st.Nodes().MarkedDown(m.ID); !failing || down || ms.node.Now().Sub(since) < unresponsiveTimeout || isJoiningMember(st, m) && ms.node.Now().Sub(since) < joinStartupTimeout {
+		_, down := st.Nodes().MarkedDown(m.ID)
+		elapsed := ms.node.Now().Sub(since)
+		if !failing || down || elapsed < unresponsiveTimeout || isJoiningMember(st, m) && elapsed < joinStartupTimeout {
 			continue
 		}
 		text := fmt.Sprintf("%s is unreachable at %s", m.ID, m.Address)
 		if isJoiningMember(st, m) || ms.heartbeats.newlyAddedNodes[m.ID] && !ms.node.knownPeers.contains(m.ID) {
-			text = fmt.Sprintf("%s was added, but has not responded at %s yet. If it is a voter, its vote is missing until it does", m.ID, m.Address)
+			text = fmt.Sprintf(
+				"%s was added, but has not responded at %s yet. If it is a voter, its vote is missing until it does",
+				m.ID, m.Address)
 		}
 		list = append(list, Issue{Kind: api.IssueNodeDown, Subject: m.ID, Since: since.Unix(), Message: text})
 	}

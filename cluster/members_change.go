@@ -71,7 +71,9 @@ func (ms *Members) applyNewMemberAddress(ctx context.Context, m Member) error {
 		select {
 		case <-tick.C:
 		case <-ctx.Done():
-			return fmt.Errorf("node %s is reachable at %s, but there is still no quorum; set the new address of another node too", m.ID, m.Address)
+			return fmt.Errorf(
+				"node %s is reachable at %s, but there is still no quorum; set the new address of another node too",
+				m.ID, m.Address)
 		}
 	}
 	return nil
@@ -188,7 +190,8 @@ func (ms *Members) changeConfigurationLocked(req membershipRequest, expected *Me
 	s := toRaftServer(req.Member)
 	if req.Op == opAddMember && !containsMember(ms.list(), req.Member.ID) {
 		if slices.ContainsFunc(ms.list(), func(m Member) bool { return m.Address == req.Member.Address }) {
-			return classifiedError{ErrNotCommitted, fmt.Errorf("another node already has the address %s", req.Member.Address)}
+			return classifiedError{ErrNotCommitted, fmt.Errorf("another node already has the address %s",
+				req.Member.Address)}
 		}
 		ms.heartbeats.markAdded(req.Member.ID)
 	}
@@ -274,7 +277,8 @@ func (ms *Members) transferOwnLeadership(ctx context.Context, to string) error {
 	if target.ID == "" {
 		return fmt.Errorf("transferring leadership to %q: not a member", to)
 	}
-	if err := ms.node.waitFuture(ctx, ms.node.raft().LeadershipTransferToServer(raft.ServerID(target.ID), toRaftServer(target).Address)); err != nil {
+	transfer := ms.node.raft().LeadershipTransferToServer(raft.ServerID(target.ID), toRaftServer(target).Address)
+	if err := ms.node.waitFuture(ctx, transfer); err != nil {
 		return fmt.Errorf("transferring leadership to %s: %w", target.ID, err)
 	}
 	return nil

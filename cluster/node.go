@@ -217,14 +217,25 @@ func (n *Node) openStores() (err error) {
 		Dir: dir, ID: n.config.ID, NoSync: n.tuning.noSync, Logger: n.logger, RaftLogger: newRaftLogger(n.logger),
 		OnFailure: n.handleDiskFailure, ExitGoroutine: n.fence.parkUntilClosed,
 		OnAppend: n.logTail.add, SnapshotUrgency: n.logTail.snapshotUrgency, CheckSpace: n.diskMonitor.checkSpace,
-		Faults: disk.Faults{Log: n.diskFaultHooks.log.inject, Applied: n.diskFaultHooks.applied.inject, Snapshots: n.diskFaultHooks.snapshots.inject},
+		Faults: disk.Faults{
+			Log:       n.diskFaultHooks.log.inject,
+			Applied:   n.diskFaultHooks.applied.inject,
+			Snapshots: n.diskFaultHooks.snapshots.inject,
+		},
 	}); err != nil {
 		return err
 	}
 	if n.knownPeers, err = openKnownPeers(filepath.Join(dir, knownPeersFile)); err != nil {
 		return err
 	}
-	b := bootStateBuilder{disk: n.disk, dir: dir, logger: n.logger, now: n.config.Now, nodeID: n.config.ID, knownPeers: n.knownPeers}
+	b := bootStateBuilder{
+		disk:       n.disk,
+		dir:        dir,
+		logger:     n.logger,
+		now:        n.config.Now,
+		nodeID:     n.config.ID,
+		knownPeers: n.knownPeers,
+	}
 	if n.boot, err = b.build(); err != nil {
 		return err
 	}
@@ -363,7 +374,11 @@ type Stats struct {
 
 // Stats returns the node's current measurements.
 func (n *Node) Stats() Stats {
-	stats := Stats{Disk: n.DiskSpace(), PeerRejections: n.peerRejections.Load(), PregeneratedKeys: n.config.KeySource.NumReady()}
+	stats := Stats{
+		Disk:             n.DiskSpace(),
+		PeerRejections:   n.peerRejections.Load(),
+		PregeneratedKeys: n.config.KeySource.NumReady(),
+	}
 	wall, _ := n.clock.readings()
 	stats.ClockOffset = wall.Sub(n.Now()).Round(time.Second)
 	n.logTail.mu.Lock()

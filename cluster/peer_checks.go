@@ -52,7 +52,11 @@ type peerChecker struct {
 }
 
 func newPeerChecker() *peerChecker {
-	return &peerChecker{requested: make(chan struct{}, 1), mayReplicate: make(chan struct{}), acceptsWrites: make(chan struct{})}
+	return &peerChecker{
+		requested:     make(chan struct{}, 1),
+		mayReplicate:  make(chan struct{}),
+		acceptsWrites: make(chan struct{}),
+	}
 }
 
 // request asks for a check soon.
@@ -102,7 +106,11 @@ func (n *Node) handlePeerCheck(peerID string, req peerCheckRequest) peerCheckRes
 		n.peerChecker.markPassed()
 	}
 	wall, measured := n.clock.readings()
-	r := peerCheckResponse{WallClock: wall.UnixMilli(), Position: n.State().LogPosition(), Fenced: n.raft() == nil || n.fence.err() != nil}
+	r := peerCheckResponse{
+		WallClock: wall.UnixMilli(),
+		Position:  n.State().LogPosition(),
+		Fenced:    n.raft() == nil || n.fence.err() != nil,
+	}
 	if !r.Fenced {
 		r.Term = n.raft().CurrentTerm()
 	}
@@ -134,7 +142,10 @@ type peerCheck struct {
 // statusRPCTimeout.
 func (n *Node) checkPeers(ctx context.Context) peerCheck {
 	_, start := n.clock.readings()
-	check := peerCheck{replies: pollMembers[peerCheckResponse](ctx, n.Members, n.Members.listOthers(), rpcPeerCheck, n.newPeerCheckRequest())}
+	check := peerCheck{
+		replies: pollMembers[peerCheckResponse](ctx, n.Members, n.Members.listOthers(), rpcPeerCheck,
+			n.newPeerCheckRequest()),
+	}
 	wall, end := n.clock.readings()
 	for _, m := range n.Members.list() {
 		if m.Voter {

@@ -26,7 +26,9 @@ const NeverReachedIndex = math.MaxUint64
 func (n *Node) handleRPC(ctx context.Context, peerID string, kind peer.CallKind, body []byte) (any, error) {
 	switch kind {
 	case rpcPropose:
-		return decodeAndHandle(body, func(req proposeRequest) (proposeResponse, error) { return n.handlePropose(ctx, req) })
+		return decodeAndHandle(body, func(req proposeRequest) (proposeResponse, error) {
+			return n.handlePropose(ctx, req)
+		})
 	case rpcCallLeaderJobs:
 		return n.leaderJobRunner.jobs.HandleLeaderCall(ctx, body)
 	case rpcHelpLeader:
@@ -34,7 +36,9 @@ func (n *Node) handleRPC(ctx context.Context, peerID string, kind peer.CallKind,
 	case rpcStatus:
 		return n.handleStatus(peerID), nil
 	case rpcPeerCheck:
-		return decodeAndHandle(body, func(req peerCheckRequest) (peerCheckResponse, error) { return n.handlePeerCheck(peerID, req), nil })
+		return decodeAndHandle(body, func(req peerCheckRequest) (peerCheckResponse, error) {
+			return n.handlePeerCheck(peerID, req), nil
+		})
 	case rpcConfirmApplied:
 		return decodeAndHandle(body, func(req confirmAppliedRequest) (confirmAppliedResponse, error) {
 			return n.ServingNodes.handleConfirmApplied(ctx, req)
@@ -50,9 +54,12 @@ func (n *Node) handleRPC(ctx context.Context, peerID string, kind peer.CallKind,
 	case rpcCheckReachable:
 		return n.Members.requestDialBacks(ctx).hasMajority(), nil
 	case rpcChangeMembership:
-		return decodeAndHandle(body, func(req membershipRequest) (struct{}, error) { return struct{}{}, n.Members.changeAsLeader(ctx, req) })
+		return decodeAndHandle(body, func(req membershipRequest) (struct{}, error) {
+			return struct{}{}, n.Members.changeAsLeader(ctx, req)
+		})
 	}
-	return nil, classifiedError{ErrNotCommitted, fmt.Errorf("node %s runs an older release that does not support RPC %d; upgrade it", n.config.ID, kind)}
+	return nil, classifiedError{ErrNotCommitted, fmt.Errorf(
+		"node %s runs an older release that does not support RPC %d; upgrade it", n.config.ID, kind)}
 }
 
 func decodeAndHandle[A, R any](body []byte, handler func(A) (R, error)) (any, error) {
@@ -128,7 +135,9 @@ func (n *Node) localStatus(peerID string) statusResponse {
 		Members:               n.Members.list(),
 		Signers:               n.signers.list(n.Now().Unix()),
 		CallerNotMember:       n.isKnownNonMember(peerID),
-		MaxStorageVersion:     state.MaxStorageVersion, Release: n.config.Release, StorageVersionRaiseAt: n.storageVersions.raiseTime(n.tuning.storageVersionRaiseDelay),
+		MaxStorageVersion:     state.MaxStorageVersion,
+		Release:               n.config.Release,
+		StorageVersionRaiseAt: n.storageVersions.raiseTime(n.tuning.storageVersionRaiseDelay),
 	}
 	if n.config.LastBackup != nil {
 		at, kek := n.config.LastBackup()

@@ -54,7 +54,15 @@ type Actor struct {
 func (n *Node) Propose(ctx context.Context, actor Actor, commands ...state.Command) ([]state.Result, uint64, error) {
 	entries := make([]state.Entry, len(commands))
 	for i, c := range commands {
-		entries[i] = state.Entry{Actor: actor.ID, ActorKind: actor.Kind, Source: actor.ClientAddress, Reason: actor.Reason, Idempotency: actor.Idempotency.ForCommand(i), Precondition: actor.Precondition, Command: c}
+		entries[i] = state.Entry{
+			Actor:        actor.ID,
+			ActorKind:    actor.Kind,
+			Source:       actor.ClientAddress,
+			Reason:       actor.Reason,
+			Idempotency:  actor.Idempotency.ForCommand(i),
+			Precondition: actor.Precondition,
+			Command:      c,
+		}
 	}
 	batches, err := splitBatches(entries)
 	if err != nil {
@@ -66,7 +74,8 @@ func (n *Node) Propose(ctx context.Context, actor Actor, commands ...state.Comma
 		result := n.proposeBatch(ctx, b)
 		if result.err != nil && len(results) > 0 {
 			return results, index, classifiedError{ErrOutcomeUnknown,
-				fmt.Errorf("only %d of %d commands were committed, at index %d: %w", len(results), len(commands), index, result.err)}
+				fmt.Errorf("only %d of %d commands were committed, at index %d: %w",
+					len(results), len(commands), index, result.err)}
 		}
 		if result.err != nil {
 			return nil, 0, result.err
@@ -75,7 +84,8 @@ func (n *Node) Propose(ctx context.Context, actor Actor, commands ...state.Comma
 		index = result.index
 	}
 	if err := n.WaitApplied(ctx, index); err != nil {
-		return results, index, classifiedError{ErrOutcomeUnknown, fmt.Errorf("committed at index %d, but not yet applied on this node: %w", index, err)}
+		return results, index, classifiedError{ErrOutcomeUnknown, fmt.Errorf(
+			"committed at index %d, but not yet applied on this node: %w", index, err)}
 	}
 	return results, index, nil
 }
@@ -89,7 +99,10 @@ type commandBatch struct {
 // isExemptFromStartupChecks reports whether the leader may need b in order to complete its checks;
 // see [peerChecker].
 func (b commandBatch) isExemptFromStartupChecks() bool {
-	return b.isConsistencyCheck() || slices.ContainsFunc(b.entries, func(e state.Entry) bool { _, ok := e.Command.(state.AdvanceTime); return ok })
+	return b.isConsistencyCheck() || slices.ContainsFunc(b.entries, func(e state.Entry) bool {
+		_, ok := e.Command.(state.AdvanceTime)
+		return ok
+	})
 }
 
 // splitBatches divides entries into batches that each fit in one log entry.
@@ -102,7 +115,9 @@ func splitBatches(entries []state.Entry) ([]commandBatch, error) {
 			return nil, fmt.Errorf("encoding command %d: %w", i+1, err)
 		}
 		if size > maxEntrySize {
-			return nil, fmt.Errorf("command %d has %d bytes, which exceeds the limit of %d; split it into smaller commands", i+1, size, maxEntrySize)
+			return nil, fmt.Errorf(
+				"command %d has %d bytes, which exceeds the limit of %d; split it into smaller commands",
+				i+1, size, maxEntrySize)
 		}
 		if len(b.entries) > 0 && (len(b.entries) >= state.MaxBatchCommands || b.size+size > targetEntrySize) {
 			batches, b = append(batches, b), commandBatch{}
@@ -188,7 +203,8 @@ func (n *Node) forwardToLeader(ctx context.Context, leader string, b commandBatc
 	case err == nil && len(reply.Results) == len(b.entries):
 		return batchOutcome{results: reply.Results, index: reply.Index}
 	case err == nil:
-		return failedOutcome(ErrOutcomeUnknown, fmt.Errorf("leader %s returned %d results for %d commands", leader, len(reply.Results), len(b.entries)))
+		return failedOutcome(ErrOutcomeUnknown, fmt.Errorf("leader %s returned %d results for %d commands",
+			leader, len(reply.Results), len(b.entries)))
 	case errors.Is(err, peer.ErrNotSent):
 		return failedOutcome(ErrNoLeader, fmt.Errorf("leader %s is unreachable: %w", leader, err))
 	case errors.Is(err, ErrNotCommitted), errors.Is(err, ErrNoLeader), errors.Is(err, ErrOutcomeUnknown):
@@ -209,7 +225,8 @@ type leaderTenure struct {
 // runLeaderObserver keeps n.tenure up to date, and cancels the old tenure when a different leader
 // becomes known.
 func (n *Node) runLeaderObserver() {
-	observations := make(chan raft.Observation, 1) // a dropped observation is harmless, because the loop rereads the leader
+	// A dropped observation is harmless, because the loop rereads the leader.
+	observations := make(chan raft.Observation, 1)
 	observer := raft.NewObserver(observations, false, func(o *raft.Observation) bool {
 		_, ok := o.Data.(raft.LeaderObservation)
 		return ok
@@ -252,13 +269,15 @@ func (n *Node) handlePropose(ctx context.Context, req proposeRequest) (proposeRe
 		return proposeResponse{}, classifiedError{ErrNoLeader, fmt.Errorf("node %s is not the leader", n.config.ID)}
 	}
 	if len(req.Batch) > maxEntrySize {
-		return proposeResponse{}, classifiedError{ErrNotCommitted, fmt.Errorf("batch of %d bytes exceeds the limit of %d", len(req.Batch), maxEntrySize)}
+		return proposeResponse{}, classifiedError{ErrNotCommitted, fmt.Errorf(
+			"batch of %d bytes exceeds the limit of %d", len(req.Batch), maxEntrySize)}
 	}
 	// Decode the batch before appending it to the log, because an entry that this node cannot read
 	// would fence it.
 	entries, err := state.DecodeBatch(req.Batch)
 	if errors.Is(err, state.ErrIncompatibleRelease) {
-		return proposeResponse{}, classifiedError{ErrStorageVersionTooLow, fmt.Errorf("leader %s runs a release that does not support this command: upgrade it", n.config.ID)}
+		return proposeResponse{}, classifiedError{ErrStorageVersionTooLow, fmt.Errorf(
+			"leader %s runs a release that does not support this command: upgrade it", n.config.ID)}
 	}
 	if err != nil {
 		return proposeResponse{}, classifiedError{ErrNotCommitted, err}
@@ -284,7 +303,11 @@ type proposalBatcher struct {
 }
 
 func newProposalBatcher(n *Node) *proposalBatcher {
-	b := &proposalBatcher{node: n, queue: make(chan *proposal, maxQueuedProposals), entryDone: make(chan struct{}, maxEntriesInFlight)}
+	b := &proposalBatcher{
+		node:      n,
+		queue:     make(chan *proposal, maxQueuedProposals),
+		entryDone: make(chan struct{}, maxEntriesInFlight),
+	}
 	b.failPending()
 	return b
 }
@@ -320,7 +343,8 @@ func (b *proposalBatcher) submit(ctx context.Context, batch commandBatch) batchO
 	case b.queue <- p:
 	default:
 		// A proposal behind thousands of others would time out anyway.
-		return failedOutcome(ErrBusy, fmt.Errorf("%d writes are already queued: try again in a second", maxQueuedProposals))
+		return failedOutcome(ErrBusy, fmt.Errorf("%d writes are already queued: try again in a second",
+			maxQueuedProposals))
 	}
 	select {
 	case o := <-p.done:
@@ -383,7 +407,8 @@ type proposalGroup struct {
 func (g *proposalGroup) isFull() bool { return g.overflowProposal != nil }
 
 func (g *proposalGroup) add(p *proposal) {
-	if len(g.proposals) > 0 && (g.numCommands+len(p.entries) > state.MaxBatchCommands || g.size+p.size > targetEntrySize) {
+	if len(g.proposals) > 0 && (g.numCommands+len(p.entries) > state.MaxBatchCommands ||
+		g.size+p.size > targetEntrySize) {
 		g.overflowProposal = p
 		return
 	}
@@ -395,7 +420,9 @@ func (g *proposalGroup) add(p *proposal) {
 // drain claims and returns the proposals whose submitters are still waiting, and starts the next
 // group.
 func (g *proposalGroup) drain() []*proposal {
-	proposals := slices.DeleteFunc(g.proposals, func(p *proposal) bool { return !p.claimed.CompareAndSwap(false, true) })
+	proposals := slices.DeleteFunc(g.proposals, func(p *proposal) bool {
+		return !p.claimed.CompareAndSwap(false, true)
+	})
 	overflow := g.overflowProposal
 	*g = proposalGroup{}
 	if overflow != nil {
@@ -444,7 +471,8 @@ func (b *proposalBatcher) waitForEntry(f raft.ApplyFuture, numCommands int) batc
 	}
 	result, ok := f.Response().(applyResult)
 	if !ok || len(result.results) != numCommands {
-		return failedOutcome(ErrOutcomeUnknown, fmt.Errorf("entry %d returned %d results for %d commands", f.Index(), len(result.results), numCommands))
+		return failedOutcome(ErrOutcomeUnknown, fmt.Errorf("entry %d returned %d results for %d commands",
+			f.Index(), len(result.results), numCommands))
 	}
 	return batchOutcome{results: result.results, index: result.index}
 }

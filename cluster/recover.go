@@ -119,13 +119,17 @@ func (r *Recovery) readStore() (err error) {
 		r.IndexBeforeDataLoss = reached
 	}
 	if path := interruptedRecoveryData(r.storeConfig.Dir); r.term == 0 && path != "" {
-		return fmt.Errorf("an interrupted recovery left this node's data in %s. Move it back, and then repeat this command: mv %[1]s/* %s/", path, r.storeConfig.Dir)
+		return fmt.Errorf("an interrupted recovery left this node's data in %s. Move it back, "+
+			"and then repeat this command: mv %[1]s/* %s/", path, r.storeConfig.Dir)
 	}
 	if r.term == 0 && disk.HasSetAsideData(r.storeConfig.Dir) {
-		return fmt.Errorf("the data directory contains no state to recover; restore a backup on a new machine (authd init --restore) or, to use earlier data, move its files back from %s and repeat this command", filepath.Join(r.storeConfig.Dir, disk.SetAsideDir))
+		return fmt.Errorf("the data directory contains no state to recover; "+
+			"restore a backup on a new machine (authd init --restore) or, to use earlier data, "+
+			"move its files back from %s and repeat this command", filepath.Join(r.storeConfig.Dir, disk.SetAsideDir))
 	}
 	if r.term == 0 {
-		return errors.New("the data directory contains no state to recover; restore a backup on a new machine with: authd init --restore")
+		return errors.New("the data directory contains no state to recover; restore a backup on a new machine with: " +
+			"authd init --restore")
 	}
 	return nil
 }
@@ -196,12 +200,14 @@ func (r *Recovery) findMembers(id, address string) error {
 		if err != nil {
 			return err
 		}
-		for _, other := range slices.DeleteFunc(known.listExcept(id), func(other string) bool { return containsMember(r.LostMembers, other) }) {
+		isLost := func(other string) bool { return containsMember(r.LostMembers, other) }
+		for _, other := range slices.DeleteFunc(known.listExcept(id), isLost) {
 			r.LostMembers = append(r.LostMembers, Member{ID: other})
 		}
 	}
 	if r.Survivor.ID == "" && address == "" {
-		return errors.New("this node's log shows that it was deleted from the cluster; specify its address to recover from it anyway")
+		return errors.New("this node's log shows that it was deleted from the cluster; " +
+			"specify its address to recover from it anyway")
 	}
 	r.Survivor.ID, r.Survivor.Voter = id, true
 	if address != "" {
@@ -274,7 +280,9 @@ func (r *Recovery) writeStore(dir string, st state.State) (err error) {
 	return errors.Join(
 		store.SetStorageVersion(st.StorageVersion()),
 		store.Log.SetCurrentTerm(r.term),
-		store.Applied.Update(func(v *disk.Position) { v.AppliedIndex, v.InstalledSnapshotIndex = r.LastIndex, r.LastIndex }),
+		store.Applied.Update(func(v *disk.Position) {
+			v.AppliedIndex, v.InstalledSnapshotIndex = r.LastIndex, r.LastIndex
+		}),
 	)
 }
 
@@ -282,7 +290,8 @@ func (r *Recovery) writeStore(dir string, st state.State) (err error) {
 const replacedSecretSize = 32
 
 // restoreEarlierBackup is the remedy for a state that an intruder has damaged beyond repair.
-const restoreEarlierBackup = "restore an earlier backup on a new machine (authd init --restore), and run this command there"
+const restoreEarlierBackup = "restore an earlier backup on a new machine (authd init --restore), " +
+	"and run this command there"
 
 // ReplaceCredentials makes the recovery lock out a thief of the cluster's data and KEK, and returns
 // the new CA. keks must hold the versions in use, and a higher one that the thief does not have.
@@ -293,16 +302,21 @@ const restoreEarlierBackup = "restore an earlier backup on a new machine (authd 
 func (r *Recovery) ReplaceCredentials(keks keys.KEKStore) (nodes.CA, error) {
 	st := r.state
 	if isFarAhead(st, time.Now()) {
-		return nodes.CA{}, fmt.Errorf("cluster time, %s, is more than a day ahead, and never moves back. If this machine's clock is correct, %s", time.Unix(st.Time(), 0).UTC().Format(time.RFC3339), restoreEarlierBackup)
+		return nodes.CA{}, fmt.Errorf(
+			"cluster time, %s, is more than a day ahead, and never moves back. If this machine's clock is correct, %s",
+			time.Unix(st.Time(), 0).UTC().Format(time.RFC3339), restoreEarlierBackup)
 	}
 	// The intruder can overwrite any secret and claim any version, so only decryption is proof.
 	isInUse := func(version uint16) bool { return keyring.CanOpenKEKVersion(st, keks, version) }
 	if !slices.ContainsFunc(keks.Versions(), isInUse) {
-		return nodes.CA{}, fmt.Errorf("%w: it decrypts nothing in this node's data. Supply all versions that were in use. If you did, %s", keyring.ErrWrongKEK, restoreEarlierBackup)
+		return nodes.CA{}, fmt.Errorf(
+			"%w: it decrypts nothing in this node's data. Supply all versions that were in use. If you did, %s",
+			keyring.ErrWrongKEK, restoreEarlierBackup)
 	}
 	version := slices.Max(keks.Versions())
 	if isInUse(version) {
-		return nodes.CA{}, fmt.Errorf("KEK version %d is not new; add a higher version (see docs/how-to/kek.md)", version)
+		return nodes.CA{}, fmt.Errorf("KEK version %d is not new; add a higher version (see docs/how-to/kek.md)",
+			version)
 	}
 	ca, err := newCAAfterCompromise(keks, st.Settings().ClusterID)
 	if err != nil {
@@ -370,7 +384,8 @@ func (r *Recovery) findLiveMembers(ctx context.Context, network peer.Network) []
 		cert, unresponsive := peer.FetchCertificate(ctx, network, m.Address)
 		switch {
 		case unresponsive:
-			return fmt.Sprintf("an unidentified process accepts connections at %s, the address of node %s", m.Address, m.ID)
+			return fmt.Sprintf("an unidentified process accepts connections at %s, the address of node %s",
+				m.Address, m.ID)
 		case cert == nil || isForeign(cert) && !isPlaceholder(cert, m.ID):
 			return ""
 		}
@@ -388,7 +403,9 @@ func (r *Recovery) FindLiveNameServers(ctx context.Context) []string {
 	return r.findLiveNameServers(ctx, client.Query)
 }
 
-func (r *Recovery) findLiveNameServers(ctx context.Context, query func(ctx context.Context, server string, q []zone.Question) ([][]byte, error)) []string {
+func (r *Recovery) findLiveNameServers(
+	ctx context.Context, query func(ctx context.Context, server string, q []zone.Question) ([][]byte, error),
+) []string {
 	var apex zone.Name
 	for p := range r.state.PlatformConfig().AllZones() {
 		apex = p.Apex
@@ -440,7 +457,11 @@ func (r *Recovery) recoveredState(statement string, at time.Time) state.State {
 	for i, m := range r.LostMembers {
 		lost[i] = m.ID
 	}
-	entries := []state.Entry{newEntry(state.RecordClusterEvent{Action: state.ClusterRecovered, Node: r.Survivor.ID, NodesRemovedByRecovery: lost})}
+	entries := []state.Entry{newEntry(state.RecordClusterEvent{
+		Action:                 state.ClusterRecovered,
+		Node:                   r.Survivor.ID,
+		NodesRemovedByRecovery: lost}),
+	}
 	for _, m := range r.LostMembers {
 		entries = append(entries,
 			newEntry(nodes.EndJoin{ID: m.ID, NodeRemoved: true}),

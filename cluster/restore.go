@@ -65,12 +65,16 @@ type RestoreOptions struct {
 // leader can restore. On another node, the error names the leader.
 //
 // Even if the outcome is unknown, either all nodes will have the restored state or none will.
-func (b *Backups) Restore(ctx context.Context, actor Actor, r io.Reader, opts RestoreOptions) (index uint64, err error) {
+func (b *Backups) Restore(
+	ctx context.Context, actor Actor, r io.Reader, opts RestoreOptions,
+) (index uint64, err error) {
 	if !b.node.isLeader() {
-		return 0, classifiedError{ErrNoLeader, fmt.Errorf("restoring snapshot: this node is not the leader; send the request to %q", b.node.Leader())}
+		return 0, classifiedError{ErrNoLeader, fmt.Errorf(
+			"restoring snapshot: this node is not the leader; send the request to %q", b.node.Leader())}
 	}
 	if !b.restoring.CompareAndSwap(false, true) {
-		return 0, classifiedError{ErrNotCommitted, errors.New("restoring snapshot: another restore is in progress: wait for it to finish")}
+		return 0, classifiedError{ErrNotCommitted, errors.New(
+			"restoring snapshot: another restore is in progress: wait for it to finish")}
 	}
 	ctx, cancel := context.WithCancel(ctx)
 	defer cancel()
@@ -111,13 +115,18 @@ func (b *Backups) stageSnapshot(ctx context.Context, src io.Reader, opts Restore
 	current := b.node.State().StorageVersion()
 	required := st.StorageVersion()
 	if required.Number > current.Number {
-		return nil, fmt.Errorf("the backup has storage version %d, but the cluster has version %d; upgrade all nodes, and wait a day for the version to rise, or restore it into a new cluster", required.Number, current.Number)
+		return nil, fmt.Errorf("the backup has storage version %d, but the cluster has version %d; "+
+			"upgrade all nodes, and wait a day for the version to rise, or restore it into a new cluster",
+			required.Number, current.Number)
 	}
 	if st.Settings().VerificationDisabled && !b.node.State().Settings().VerificationDisabled {
-		return nil, errors.New("the backup comes from authd dev, which does not verify domains: restore it into authd dev, or add its domains to this cluster with authd domain import")
+		return nil, errors.New("the backup comes from authd dev, which does not verify domains: " +
+			"restore it into authd dev, or add its domains to this cluster with authd domain import")
 	}
 	if wall, measured := b.node.clock.readings(); isFarAhead(st, wall) && isFarAhead(st, measured) {
-		return nil, fmt.Errorf("the backup's time, %s, is more than a day ahead, and cluster time never moves back; correct this machine's clock, or restore an earlier backup", time.Unix(st.Time(), 0).UTC().Format(time.RFC3339))
+		return nil, fmt.Errorf("the backup's time, %s, is more than a day ahead, and cluster time never moves back; "+
+			"correct this machine's clock, or restore an earlier backup",
+			time.Unix(st.Time(), 0).UTC().Format(time.RFC3339))
 	}
 	if err := b.node.Keyring.CheckCanDecrypt(st); err != nil {
 		if !opts.AllowMissingKeys {
@@ -171,12 +180,14 @@ func (b *Backups) checkRestoreSpace(ctx context.Context, size int64) error {
 		return err
 	}
 	if used+size > disk.MaxLogSize-disk.MaxLogSize/8 {
-		return fmt.Errorf("the Raft log uses %s of at most %s, which leaves no space for a backup of %s; try again after the next snapshot has compacted the log",
+		return fmt.Errorf("the Raft log uses %s of at most %s, which leaves no space for a backup of %s; "+
+			"try again after the next snapshot has compacted the log",
 			formatBytes(uint64(used)), formatBytes(disk.MaxLogSize), formatBytes(uint64(size)))
 	}
 	for id, r := range b.node.Members.pollStatus(ctx, b.node.Members.listOthers()) {
 		if r.DiskLow || r.DiskBytesAboveReserve > 0 && r.DiskBytesAboveReserve < uint64(need) {
-			return fmt.Errorf("node %s has only %s of disk space above its minimum, but the restore needs %s; free up space on that node",
+			return fmt.Errorf("node %s has only %s of disk space above its minimum, but the restore needs %s; "+
+				"free up space on that node",
 				id, formatBytes(r.DiskBytesAboveReserve), formatBytes(uint64(need)))
 		}
 	}
@@ -219,11 +230,14 @@ func classifyRestoreError(err error, endSent bool) error {
 // sendSnapshot proposes the entries of a restore: the first entry, the chunks, and the last entry.
 // It waits for each phase to be applied before it starts the next. endSent reports whether the last
 // entry may be in the log.
-func (b *Backups) sendSnapshot(ctx context.Context, actor Actor, staged *stagedSnapshot) (index uint64, endSent bool, err error) {
+func (b *Backups) sendSnapshot(
+	ctx context.Context, actor Actor, staged *stagedSnapshot,
+) (index uint64, endSent bool, err error) {
 	ctx, cancel := context.WithTimeout(ctx, restoreTimeout)
 	defer cancel()
 	deadline := b.node.clock.proposalTime() + int64(restoreTimeout/time.Second)
-	first, err := b.waitForRestoreStep(ctx, b.node.raft().Apply(encodeRestoreBegin(staged.size, deadline, staged.sum), raftEnqueueTimeout))
+	first, err := b.waitForRestoreStep(ctx,
+		b.node.raft().Apply(encodeRestoreBegin(staged.size, deadline, staged.sum), raftEnqueueTimeout))
 	if err != nil {
 		return 0, false, err
 	}
@@ -237,7 +251,8 @@ func (b *Backups) sendSnapshot(ctx context.Context, actor Actor, staged *stagedS
 	if err != nil {
 		return 0, false, err
 	}
-	last, err := b.waitForRestoreStep(ctx, b.node.raft().Apply(encodeRestoreEnd(first.index, commands), raftEnqueueTimeout))
+	last, err := b.waitForRestoreStep(ctx,
+		b.node.raft().Apply(encodeRestoreEnd(first.index, commands), raftEnqueueTimeout))
 	return last.index, true, err
 }
 

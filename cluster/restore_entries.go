@@ -237,7 +237,8 @@ func (a *applier) applyRestoreStep(l *raft.Log, s *restoreStep) (rejection, err 
 	if s.kind == restoreStepChunk {
 		if s.offset != p.bytesReceived || int64(len(s.chunk)) > p.snapshotSize-p.bytesReceived {
 			a.abortRestore()
-			return fmt.Errorf("unexpected chunk of %d bytes at offset %d of %d, after %d bytes were received", len(s.chunk), s.offset, p.snapshotSize, p.bytesReceived), nil
+			return fmt.Errorf("unexpected chunk of %d bytes at offset %d of %d, after %d bytes were received",
+				len(s.chunk), s.offset, p.snapshotSize, p.bytesReceived), nil
 		}
 		p.addChunk(s.chunk)
 		return nil, nil
@@ -247,7 +248,8 @@ func (a *applier) applyRestoreStep(l *raft.Log, s *restoreStep) (rejection, err 
 		<-p.loaded
 	}
 	if p.bytesReceived != p.snapshotSize || p.receivedSum != p.expectedSum {
-		return fmt.Errorf("the received snapshot (%d of %d bytes) is incomplete or has a wrong checksum", p.bytesReceived, p.snapshotSize), nil
+		return fmt.Errorf("the received snapshot (%d of %d bytes) is incomplete or has a wrong checksum",
+			p.bytesReceived, p.snapshotSize), nil
 	}
 	return a.finishRestore(l, p, s.commands)
 }

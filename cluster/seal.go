@@ -107,7 +107,8 @@ func computeSeal(kr *keyring.Keyring, st state.State, sum []byte) (string, error
 // the running cluster or the recovery file, never from the backup. ca may be zero.
 func (s *SealStrippingReader) VerifySeal(kr *keyring.Keyring, st state.State, ca nodes.CA) error {
 	if s.seal == "" {
-		return errors.New("the backup has no integrity seal, so an attacker may have added an access token to it. If you trust its source, run as root on a node: authd backup restore FILE --skip-integrity-check")
+		return errors.New("the backup has no integrity seal, so an attacker may have added an access token to it. " +
+			"If you trust its source, run as root on a node: authd backup restore FILE --skip-integrity-check")
 	}
 	oldest, err := oldestTrustedKEKVersion(ca)
 	if err != nil {
@@ -124,7 +125,8 @@ func (s *SealStrippingReader) VerifySeal(kr *keyring.Keyring, st state.State, ca
 		return fmt.Errorf("verifying the backup's integrity seal: %w", err)
 	}
 	if !hmac.Equal([]byte(want), []byte(s.seal)) {
-		return errors.New("the backup's integrity seal is invalid: the file was modified after it was saved. Use an older backup, and find out who can write to your backups")
+		return errors.New("the backup's integrity seal is invalid: the file was modified after it was saved. " +
+			"Use an older backup, and find out who can write to your backups")
 	}
 	return nil
 }

@@ -94,7 +94,9 @@ func (s *ServingNodes) WaitPropagated(ctx context.Context, index uint64, questio
 
 // waitForNode waits until one node serves the change at index or is no longer a serving node. If it
 // gives up, it returns the reason why the node failed the check.
-func (s *ServingNodes) waitForNode(ctx context.Context, id string, index uint64, questions []zone.Question) (reason error) {
+func (s *ServingNodes) waitForNode(
+	ctx context.Context, id string, index uint64, questions []zone.Question,
+) (reason error) {
 	var check *zone.PropagationCheck
 	backoff := maxConfirmBackoff
 	for {
@@ -115,7 +117,8 @@ func (s *ServingNodes) waitForNode(ctx context.Context, id string, index uint64,
 				return nil
 			}
 			// A wrong answer is more informative than a timeout.
-			if _, isMismatch := errors.AsType[*zone.MismatchError](err); isMismatch || reason == nil || ctx.Err() == nil {
+			if _, isMismatch := errors.AsType[*zone.MismatchError](err); isMismatch || reason == nil ||
+				ctx.Err() == nil {
 				reason = err
 			}
 		}
@@ -134,7 +137,9 @@ func (s *ServingNodes) waitForNode(ctx context.Context, id string, index uint64,
 
 // newPropagationCheck asks m to confirm index, and returns a check of its DNS listener. The check
 // has no questions if the listener is closed.
-func (s *ServingNodes) newPropagationCheck(ctx context.Context, m Member, index uint64, questions []zone.Question) (*zone.PropagationCheck, error) {
+func (s *ServingNodes) newPropagationCheck(
+	ctx context.Context, m Member, index uint64, questions []zone.Question,
+) (*zone.PropagationCheck, error) {
 	ctx, cancel := context.WithTimeout(ctx, confirmAttemptTimeout)
 	defer cancel()
 	server, err := s.ConfirmApplied(ctx, m, index)
@@ -174,7 +179,9 @@ func runPropagationCheck(ctx context.Context, check *zone.PropagationCheck) erro
 }
 
 // callConfirmApplied sends one confirmation request to m, or handles it locally if m is this node.
-func (s *ServingNodes) callConfirmApplied(ctx context.Context, m Member, index uint64) (r confirmAppliedResponse, err error) {
+func (s *ServingNodes) callConfirmApplied(
+	ctx context.Context, m Member, index uint64,
+) (r confirmAppliedResponse, err error) {
 	if m.ID == s.node.config.ID {
 		return s.handleConfirmApplied(ctx, confirmAppliedRequest{index})
 	}
@@ -215,7 +222,9 @@ type confirmAppliedResponse struct {
 
 // handleConfirmApplied returns once this node serves the requested index and would still serve it
 // after a crash.
-func (s *ServingNodes) handleConfirmApplied(ctx context.Context, req confirmAppliedRequest) (confirmAppliedResponse, error) {
+func (s *ServingNodes) handleConfirmApplied(
+	ctx context.Context, req confirmAppliedRequest,
+) (confirmAppliedResponse, error) {
 	if err := s.node.waitAppliedUnlessDiverged(ctx, req.Index); err != nil {
 		return confirmAppliedResponse{}, err
 	}

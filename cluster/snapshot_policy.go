@@ -93,7 +93,8 @@ func (t *logTail) isSnapshotDue(now time.Time, rank int) bool {
 		return true
 	}
 	percent := max(100-snapshotStaggerPercent*int64(rank), 100-2*snapshotStaggerPercent)
-	return !now.Before(t.cooldownUntil) && (t.bytes > maxLogTailBytes*percent/100 || t.replayDuration > maxReplayDuration*time.Duration(percent)/100)
+	return !now.Before(t.cooldownUntil) && (t.bytes > maxLogTailBytes*percent/100 ||
+		t.replayDuration > maxReplayDuration*time.Duration(percent)/100)
 }
 
 // snapshotUrgency returns how urgent the snapshot in progress is, from 0 to 2. If the tail keeps

@@ -115,7 +115,9 @@ func newNetworkTransport(stream raft.StreamLayer, logger hclog.Logger) *raft.Net
 }
 
 // newRaft is like [raft.NewRaft] but converts a panic to an error.
-func newRaft(c *raft.Config, f raft.FSM, logs raft.LogStore, stable raft.StableStore, snaps raft.SnapshotStore, t raft.Transport) (r *raft.Raft, err error) {
+func newRaft(
+	c *raft.Config, f raft.FSM, logs raft.LogStore, stable raft.StableStore, snaps raft.SnapshotStore, t raft.Transport,
+) (r *raft.Raft, err error) {
 	defer func() {
 		if p := recover(); p != nil {
 			err = fmt.Errorf("starting Raft: %v", p)
@@ -157,7 +159,9 @@ func (n *Node) runElectionWatcher() {
 			if won && n.isJoining() && n.mustAbstainFromElections() {
 				// The first entries of the log can make a node with an emptied disk the only voter,
 				// which needs no votes.
-				n.fenceAsDiverged(&divergedError{reason: "this node elected itself before it had received the cluster's log"})
+				n.fenceAsDiverged(&divergedError{
+					reason: "this node elected itself before it had received the cluster's log",
+				})
 			} else if won {
 				n.logger.Info("this node is now the leader")
 				n.peerChecker.request()

@@ -54,7 +54,8 @@ type storageVersionTracker struct {
 	mu                   sync.Mutex                    // guards the fields below
 	byNode               map[string]NodeStorageVersion // each member's last response, by ID
 	highestCommonVersion uint16                        // the highest version that all members support
-	allSupportSince      time.Time                     // since when they have supported highestCommonVersion; zero if no raise is scheduled
+	// Since when they have supported highestCommonVersion; zero if no raise is scheduled.
+	allSupportSince time.Time
 }
 
 // StorageVersion polls all members for the storage versions that they support, and returns the
@@ -97,7 +98,8 @@ func (s *StorageVersionStatus) evaluate(localMax uint16, st state.State) {
 	s.HighestCommon.Number = max(s.HighestCommon.Number, s.StorageVersion.Number)
 	switch {
 	case len(unresponsive) > 0:
-		s.BlockedReason = "cannot determine the supported storage version of " + strings.Join(unresponsive, ", ") + "; start or delete each unreachable node"
+		s.BlockedReason = "cannot determine the supported storage version of " + strings.Join(unresponsive, ", ") +
+			"; start or delete each unreachable node"
 	case len(outdated) > 0 && s.HighestCommon.Number == s.StorageVersion.Number:
 		s.BlockedReason = "an older release is running on " + strings.Join(outdated, ", ") + "; upgrade all nodes"
 	case highest == s.StorageVersion.Number:
@@ -121,7 +123,8 @@ func (n *Node) runStorageVersionRaiser() {
 		if st.DomainCount() == 0 {
 			delay = 0 // a new cluster has no reason to downgrade
 		}
-		next, due := n.storageVersions.recordStatus(state.MaxStorageVersion, n.StorageVersion(n.ctx), st, n.Now(), delay)
+		next, due := n.storageVersions.recordStatus(state.MaxStorageVersion, n.StorageVersion(n.ctx), st, n.Now(),
+			delay)
 		if !due {
 			continue
 		}
@@ -132,9 +135,11 @@ func (n *Node) runStorageVersionRaiser() {
 		case err != nil:
 			n.logger.Warn("raising the storage version, trying again", "storage_version", next.Number, "error", err)
 		case results[0].Rejection != nil:
-			n.logger.Warn("raising the storage version was rejected", "storage_version", next.Number, "reason", results[0].Rejection.Message)
+			n.logger.Warn("raising the storage version was rejected",
+				"storage_version", next.Number, "reason", results[0].Rejection.Message)
 		default:
-			n.logger.Info("the storage version was raised: older programs can no longer read the data", "storage_version", next.Number)
+			n.logger.Info("the storage version was raised: older programs can no longer read the data",
+				"storage_version", next.Number)
 		}
 	}
 }
@@ -149,7 +154,9 @@ func (t *storageVersionTracker) reset() {
 // recordStatus records the members' responses in s. For a member that did not respond, its previous
 // response counts. It returns the next storage version and reports whether all members have
 // supported it for delay. localMax is as for [StorageVersionStatus.evaluate].
-func (t *storageVersionTracker) recordStatus(localMax uint16, s StorageVersionStatus, st state.State, now time.Time, delay time.Duration) (next state.StorageVersion, due bool) {
+func (t *storageVersionTracker) recordStatus(
+	localMax uint16, s StorageVersionStatus, st state.State, now time.Time, delay time.Duration,
+) (next state.StorageVersion, due bool) {
 	t.mu.Lock()
 	defer t.mu.Unlock()
 	byNode := make(map[string]NodeStorageVersion, len(s.Nodes))
@@ -211,7 +218,8 @@ func (n *Node) checkStorageVersion(entries []state.Entry) error {
 	if ids := n.storageVersions.outdatedNodes(required); len(ids) > 0 {
 		remedy = "upgrade " + strings.Join(ids, ", ")
 	}
-	return fmt.Errorf("this change requires storage version %d, but the cluster has version %d; %s", required, current, remedy)
+	return fmt.Errorf("this change requires storage version %d, but the cluster has version %d; %s",
+		required, current, remedy)
 }
 
 // compareStorageVersions returns an error if either this node or a peer cannot read the other's
@@ -219,10 +227,15 @@ func (n *Node) checkStorageVersion(entries []state.Entry) error {
 // too old.
 func compareStorageVersions(peerID string, local, remote peer.Hello) error {
 	if remote.StorageVersion > local.MaxStorageVersion {
-		return fmt.Errorf("connecting to node %q: %w", peerID, state.StorageVersion{Number: remote.StorageVersion, Release: remote.Release}.Check())
+		return fmt.Errorf("connecting to node %q: %w", peerID, state.StorageVersion{
+			Number:  remote.StorageVersion,
+			Release: remote.Release,
+		}.Check())
 	}
 	if local.StorageVersion > remote.MaxStorageVersion {
-		return fmt.Errorf("node %q supports storage versions up to %d, but the cluster uses version %d; upgrade that node", peerID, remote.MaxStorageVersion, local.StorageVersion)
+		return fmt.Errorf(
+			"node %q supports storage versions up to %d, but the cluster uses version %d; upgrade that node",
+			peerID, remote.MaxStorageVersion, local.StorageVersion)
 	}
 	return nil
 }

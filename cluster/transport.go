@@ -76,7 +76,8 @@ const maxSnapshotSize = 64 << 30
 var (
 	errDiskStalled             = errors.New("heartbeat withheld: the local log store is stalled")
 	errDeferringElection       = errors.New("deferring to another candidate")
-	errAbstainingFromElections = errors.New("this node lost log entries and abstains from elections until it has caught up")
+	errAbstainingFromElections = errors.New(
+		"this node lost log entries and abstains from elections until it has caught up")
 )
 
 func wrapRaftTransport(t *raft.NetworkTransport, n *Node) *raftTransport {
@@ -104,7 +105,9 @@ func (t *raftTransport) AppendEntriesPipeline(raft.ServerID, raft.ServerAddress)
 }
 
 // AppendEntries implements raft.Transport.
-func (t *raftTransport) AppendEntries(id raft.ServerID, target raft.ServerAddress, args *raft.AppendEntriesRequest, resp *raft.AppendEntriesResponse) error {
+func (t *raftTransport) AppendEntries(
+	id raft.ServerID, target raft.ServerAddress, args *raft.AppendEntriesRequest, resp *raft.AppendEntriesResponse,
+) error {
 	if len(args.Entries) == 0 && t.isDiskStalled() {
 		return errDiskStalled
 	}
@@ -126,7 +129,10 @@ func (t *raftTransport) AppendEntries(id raft.ServerID, target raft.ServerAddres
 }
 
 // InstallSnapshot implements raft.Transport.
-func (t *raftTransport) InstallSnapshot(id raft.ServerID, target raft.ServerAddress, args *raft.InstallSnapshotRequest, resp *raft.InstallSnapshotResponse, data io.Reader) error {
+func (t *raftTransport) InstallSnapshot(
+	id raft.ServerID, target raft.ServerAddress, args *raft.InstallSnapshotRequest, resp *raft.InstallSnapshotResponse,
+	data io.Reader,
+) error {
 	// A snapshot replaces everything, and uses a new connection, so verify the follower each time.
 	if err := t.node.verifyFollower(string(id), args.Term); err != nil {
 		return err
@@ -166,7 +172,9 @@ func (t *raftTransport) recordResult(id raft.ServerID, err error) {
 
 // recordReplication updates a follower's progress after an AppendEntries RPC. A failure discards
 // the progress.
-func (t *raftTransport) recordReplication(id raft.ServerID, target raft.ServerAddress, args *raft.AppendEntriesRequest, success bool) {
+func (t *raftTransport) recordReplication(
+	id raft.ServerID, target raft.ServerAddress, args *raft.AppendEntriesRequest, success bool,
+) {
 	t.mu.Lock()
 	defer t.mu.Unlock()
 	if !success {
@@ -238,7 +246,9 @@ func (t *raftTransport) sendCommit(id raft.ServerID, f *followerProgress) {
 }
 
 // RequestVote implements raft.Transport.
-func (t *raftTransport) RequestVote(id raft.ServerID, target raft.ServerAddress, args *raft.RequestVoteRequest, resp *raft.RequestVoteResponse) error {
+func (t *raftTransport) RequestVote(
+	id raft.ServerID, target raft.ServerAddress, args *raft.RequestVoteRequest, resp *raft.RequestVoteResponse,
+) error {
 	if t.node.mustAbstainFromElections() {
 		return errAbstainingFromElections
 	}
@@ -246,7 +256,9 @@ func (t *raftTransport) RequestVote(id raft.ServerID, target raft.ServerAddress,
 }
 
 // RequestPreVote implements raft.WithPreVote.
-func (t *raftTransport) RequestPreVote(id raft.ServerID, target raft.ServerAddress, args *raft.RequestPreVoteRequest, resp *raft.RequestPreVoteResponse) error {
+func (t *raftTransport) RequestPreVote(
+	id raft.ServerID, target raft.ServerAddress, args *raft.RequestPreVoteRequest, resp *raft.RequestPreVoteResponse,
+) error {
 	if t.node.mustAbstainFromElections() {
 		return errAbstainingFromElections
 	}
@@ -257,7 +269,9 @@ func (t *raftTransport) RequestPreVote(id raft.ServerID, target raft.ServerAddre
 }
 
 // TimeoutNow implements raft.Transport.
-func (t *raftTransport) TimeoutNow(id raft.ServerID, target raft.ServerAddress, args *raft.TimeoutNowRequest, resp *raft.TimeoutNowResponse) error {
+func (t *raftTransport) TimeoutNow(
+	id raft.ServerID, target raft.ServerAddress, args *raft.TimeoutNowRequest, resp *raft.TimeoutNowResponse,
+) error {
 	return t.retryOnBrokenConn(func() error { return t.NetworkTransport.TimeoutNow(id, target, args, resp) })
 }
 

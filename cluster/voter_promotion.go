@@ -44,9 +44,16 @@ func (ms *Members) slowJoinIssues() (list []Issue) {
 	st := ms.node.State()
 	for _, m := range ms.listOthers() {
 		i, _ := st.Nodes().JoinFor(m.ID)
-		if _, down := st.Nodes().MarkedDown(m.ID); !down && isJoiningMember(st, m) && ms.node.Now().Sub(time.Unix(i.AdmittedAt, 0)) >= slowJoinWarningDelay {
-			message := fmt.Sprintf("the new node %s has not caught up or does not answer DNS queries yet. To cancel adding it, run: authd node delete %s", m.ID, m.ID)
-			list = append(list, Issue{Kind: api.IssueNodeNotServing, Subject: m.ID, Since: i.AdmittedAt, Message: message})
+		if _, down := st.Nodes().MarkedDown(m.ID); !down && isJoiningMember(st, m) &&
+			ms.node.Now().Sub(time.Unix(i.AdmittedAt, 0)) >= slowJoinWarningDelay {
+			message := fmt.Sprintf("the new node %s has not caught up or does not answer DNS queries yet. "+
+				"To cancel adding it, run: authd node delete %s", m.ID, m.ID)
+			list = append(list, Issue{
+				Kind:    api.IssueNodeNotServing,
+				Subject: m.ID,
+				Since:   i.AdmittedAt,
+				Message: message,
+			})
 		}
 	}
 	return list
@@ -69,7 +76,8 @@ func (n *Node) runVoterPromotion() {
 		}
 		ready := n.membersPastPromotionDelay(caughtUp, caughtUpSince)
 		unresponsive := n.membersPastPromotionDelay(n.Members.replaceableVoters(n.ctx, caughtUp), unresponsiveSince)
-		if err := n.Members.balanceToOddVoters(n.ctx, ready, unresponsive); err != nil && !errors.Is(err, errMemberChanged) {
+		if err := n.Members.balanceToOddVoters(n.ctx, ready, unresponsive); err != nil &&
+			!errors.Is(err, errMemberChanged) {
 			n.logger.Warn("rebalancing voters", "error", err)
 		}
 	}
@@ -129,7 +137,9 @@ func (ms *Members) replaceableVoters(ctx context.Context, caughtUp []Member) []M
 	if len(ms.filterPromotable(caughtUp)) != 1 {
 		return nil
 	}
-	voters := slices.DeleteFunc(slices.Clone(ms.list()), func(m Member) bool { return !m.Voter || m.ID == ms.node.config.ID })
+	voters := slices.DeleteFunc(slices.Clone(ms.list()), func(m Member) bool {
+		return !m.Voter || m.ID == ms.node.config.ID
+	})
 	replies := ms.pollStatus(ctx, voters)
 	return slices.DeleteFunc(voters, func(m Member) bool { _, responded := replies[m.ID]; return responded })
 }
@@ -174,7 +184,9 @@ func (ms *Members) ensureOddVoters(ctx context.Context) error {
 // filterPromotable returns ready without the nodes that have become voters and those that an
 // operator added as permanent nonvoters.
 func (ms *Members) filterPromotable(ready []Member) []Member {
-	return slices.DeleteFunc(slices.Clone(ready), func(m Member) bool { return ms.isVoter(m.ID) || ms.node.State().Nodes().IsPermanentNonvoter(m.ID) })
+	return slices.DeleteFunc(slices.Clone(ready), func(m Member) bool {
+		return ms.isVoter(m.ID) || ms.node.State().Nodes().IsPermanentNonvoter(m.ID)
+	})
 }
 
 // pickVoterToDemote returns an unresponsive voter, or else the one with the lowest applied index.

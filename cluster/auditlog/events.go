@@ -100,7 +100,10 @@ func (w *EventWriter) writeEvents(events *audit.Log) error {
 	}
 	if reason := w.gapReason(events); reason != "" {
 		base, hash := events.LastEvicted()
-		line, err := appendLine(nil, Line{Gap: &Gap{After: w.lastSeq, Until: base, Reason: reason}, Hash: hash.String()})
+		line, err := appendLine(nil, Line{
+			Gap:  &Gap{After: w.lastSeq, Until: base, Reason: reason},
+			Hash: hash.String(),
+		})
 		if err != nil {
 			return err
 		}
@@ -115,7 +118,8 @@ func (w *EventWriter) writeEvents(events *audit.Log) error {
 		if line, err = appendEvent(line[:0], e); err != nil {
 			return err
 		}
-		if size := len(chunk) + len(line) + 1; len(chunk) > 0 && (size > writeChunkSize || w.syncedSize+int64(size) > w.maxFileSize-maxHeaderLineSize) {
+		if size := len(chunk) + len(line) + 1; len(chunk) > 0 &&
+			(size > writeChunkSize || w.syncedSize+int64(size) > w.maxFileSize-maxHeaderLineSize) {
 			if err := w.write(chunk, seq, hash); err != nil {
 				return err
 			}
@@ -137,7 +141,8 @@ func (w *EventWriter) writeEvents(events *audit.Log) error {
 // can.
 func (w *EventWriter) gapReason(events *audit.Log) string {
 	if base, _ := events.LastEvicted(); w.lastSeq < base {
-		return "this node was offline for longer than the cluster retains events; the missing events are in the other nodes' files"
+		return "this node was offline for longer than the cluster retains events; " +
+			"the missing events are in the other nodes' files"
 	}
 	if hash, ok := events.HashAt(w.lastSeq); ok && hash == w.lastHash {
 		return ""
@@ -177,7 +182,9 @@ func (w *EventWriter) openFiles() error {
 	for i := len(existing) - 1; i >= 0 && w.lastSeq == 0; i-- {
 		validSize, err := w.resumeFromFile(existing[i].number)
 		if err != nil {
-			return fmt.Errorf("%s: %w; move the file out of the directory, and the missing entries will be recorded as a gap", w.path(existing[i].number), err)
+			return fmt.Errorf(
+				"%s: %w; move the file out of the directory, and the missing entries will be recorded as a gap",
+				w.path(existing[i].number), err)
 		}
 		if i == len(existing)-1 {
 			last, size = existing[i].number, validSize

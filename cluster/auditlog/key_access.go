@@ -85,7 +85,9 @@ type keyReadBatch struct {
 
 // NewKeyAccessLog returns the key access log of a node. The committed function returns the log's
 // head as recorded in the replicated state, and false if none is recorded.
-func NewKeyAccessLog(dataDir, node string, now func() time.Time, committed func() (nodes.KeyAccessLogHead, bool)) *KeyAccessLog {
+func NewKeyAccessLog(
+	dataDir, node string, now func() time.Time, committed func() (nodes.KeyAccessLogHead, bool),
+) *KeyAccessLog {
 	return &KeyAccessLog{
 		fileSeries: newFileSeries(dataDir, KeyAccessLogName, maxKeyAccessFileSize), nodeID: node, now: now,
 		committedHead: committed, recordedReads: make(map[keyAndTokenHash]struct{}), appended: make(chan struct{}, 1),
@@ -230,7 +232,8 @@ func (log *KeyAccessLog) Problems() (list []string) {
 	log.mu.Lock()
 	defer log.mu.Unlock()
 	if log.lastErr != nil {
-		list = append(list, "key access log: "+log.lastErr.Error()+"; this node delivers a key only to signers that have already fetched it here")
+		list = append(list, "key access log: "+log.lastErr.Error()+"; this node delivers a key only to signers that "+
+			"have already fetched it here")
 	}
 	if log.gapErr != nil {
 		list = append(list, "key access log: "+log.gapErr.Error())
@@ -262,7 +265,9 @@ func (log *KeyAccessLog) openFiles() (err error) {
 	if corrupt {
 		err = log.recordGap(committed, log.gapErr)
 	} else if !matchesCommitted {
-		err = log.recordGap(committed, fmt.Errorf("the cluster recorded entry %d with hash %s, but this node's files do not contain it and end at entry %d", committed.Seq, committed.LastEntryHash, log.lastSeq))
+		err = log.recordGap(committed, fmt.Errorf(
+			"the cluster recorded entry %d with hash %s, but this node's files do not contain it and end at entry %d",
+			committed.Seq, committed.LastEntryHash, log.lastSeq))
 	}
 	if err != nil {
 		return errors.Join(err, log.close())
@@ -273,7 +278,9 @@ func (log *KeyAccessLog) openFiles() (err error) {
 // scanLastFiles reads the last two files. It returns the number and valid size of the newest,
 // whether that file is corrupt, and whether the files are consistent with the committed head. Reads
 // in older files are not remembered, so they are logged again if they recur.
-func (log *KeyAccessLog) scanLastFiles(existing []numberedFile, committed nodes.KeyAccessLogHead) (last int, size int64, corrupt, matchesCommitted bool) {
+func (log *KeyAccessLog) scanLastFiles(
+	existing []numberedFile, committed nodes.KeyAccessLogHead,
+) (last int, size int64, corrupt, matchesCommitted bool) {
 	last = 1
 	matchesCommitted = committed.Seq == 0
 	verifier := Verifier{}
@@ -282,7 +289,8 @@ func (log *KeyAccessLog) scanLastFiles(existing []numberedFile, committed nodes.
 		last = f.number
 		size, err = log.scanFile(last, &verifier, func(l *Line) {
 			earlier := l.KeyRead != nil && verifier.NumEntries == 1 && i == 0 && committed.Seq < l.KeyRead.Seq
-			matchesCommitted = matchesCommitted || earlier || verifier.lastSeq == committed.Seq && verifier.lastHash == committed.LastEntryHash
+			matchesCommitted = matchesCommitted || earlier ||
+				verifier.lastSeq == committed.Seq && verifier.lastHash == committed.LastEntryHash
 		})
 		corrupt = err != nil
 		if corrupt {
@@ -325,8 +333,11 @@ func (log *KeyAccessLog) CheckAgainstCommittedHead() error {
 	if err := log.ensureOpen(); err != nil || log.writing {
 		return err
 	}
-	if committed, _ := log.committedHead(); committed.Seq > log.lastSeq || committed.Seq == log.lastSeq && committed.LastEntryHash != log.lastHash {
-		log.lastErr = log.recordGap(committed, fmt.Errorf("the cluster recorded entry %d with hash %s, but this node's files end at entry %d", committed.Seq, committed.LastEntryHash, log.lastSeq))
+	if committed, _ := log.committedHead(); committed.Seq > log.lastSeq ||
+		committed.Seq == log.lastSeq && committed.LastEntryHash != log.lastHash {
+		log.lastErr = log.recordGap(committed, fmt.Errorf(
+			"the cluster recorded entry %d with hash %s, but this node's files end at entry %d",
+			committed.Seq, committed.LastEntryHash, log.lastSeq))
 	}
 	return log.lastErr
 }

@@ -41,9 +41,9 @@ type KeyRead struct {
 	Seq           uint64    `json:"seq"`
 	At            time.Time `json:"time"`
 	Node          string    `json:"node"`
-	TokenID       string    `json:"token_id"`       // ID of the access token
-	ClientAddress string    `json:"client_address"` // client address
-	DomainID      string    `json:"domain_id"`      // ID of the domain
+	TokenID       string    `json:"token_id"` // ID of the access token
+	ClientAddress string    `json:"client_address"`
+	DomainID      string    `json:"domain_id"` // ID of the domain
 	Domain        string    `json:"domain"`
 	Selector      string    `json:"selector"`
 	Fingerprint   string    `json:"fingerprint"`
@@ -79,7 +79,7 @@ func appendLine(b []byte, l Line) ([]byte, error) {
 	return append(append(b, text...), '\n'), err
 }
 
-// appendEvent appends the same encoding of e that marshal produces. It is written by hand for
+// appendEvent appends the same encoding of e as package json. It is written by hand for
 // speed, because every node encodes an event for every change.
 func appendEvent(b []byte, e *audit.Event) ([]byte, error) {
 	b = strconv.AppendUint(append(b, `{"seq":`...), e.Seq, 10)
@@ -90,8 +90,13 @@ func appendEvent(b []byte, e *audit.Event) ([]byte, error) {
 		name, text string
 		always     bool
 	}{
-		{`,"type":`, e.Type, true}, {`,"domain":`, e.Domain, false}, {`,"domain_id":`, e.DomainID, false},
-		{`,"tenant":`, e.Tenant, false}, {`,"actor":`, e.Actor, true}, {`,"client_address":`, e.ClientAddress, false}, {`,"reason":`, e.Reason, false},
+		{`,"type":`, e.Type, true},
+		{`,"domain":`, e.Domain, false},
+		{`,"domain_id":`, e.DomainID, false},
+		{`,"tenant":`, e.Tenant, false},
+		{`,"actor":`, e.Actor, true},
+		{`,"client_address":`, e.ClientAddress, false},
+		{`,"reason":`, e.Reason, false},
 	} {
 		if f.text == "" && !f.always {
 			continue

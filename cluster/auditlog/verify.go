@@ -58,7 +58,9 @@ func (v *Verifier) VerifyLine(line []byte) (*Line, error) {
 		err = v.verifyHeader(l.PreviousSeq, hash)
 	case l.KeyRead != nil:
 		v.HasKeyReads = true
-		err = v.verifyEntry(l.KeyRead.Seq, hash, func(prev audit.Hash) (audit.Hash, error) { return hashKeyRead(prev, read), nil })
+		err = v.verifyEntry(l.KeyRead.Seq, hash, func(prev audit.Hash) (audit.Hash, error) {
+			return hashKeyRead(prev, read), nil
+		})
 	default:
 		l.Event.Hash = l.Hash
 		err = v.VerifyEvent(l.Event)
@@ -142,7 +144,8 @@ func (v *Verifier) verifyGap(g *Gap, hash audit.Hash) error {
 // missing file.
 func (v *Verifier) verifyHeader(seq uint64, hash audit.Hash) error {
 	if seq > 1<<62 || v.started && (seq != v.lastSeq || hash != v.lastHash) {
-		return fmt.Errorf("this file starts after entry %d, but the previous file ends at entry %d: a file between them is missing or was altered", seq, v.lastSeq)
+		return fmt.Errorf("this file starts after entry %d, but the previous file ends at entry %d: "+
+			"a file between them is missing or was altered", seq, v.lastSeq)
 	}
 	v.lastSeq = seq
 	v.lastHash = hash

@@ -136,7 +136,9 @@ func (a *AppliedIndexFile) parse(content []byte) error {
 	for slot := range min(numPositionSlots, len(content)/slotSpacing) {
 		raw := content[slot*slotSpacing:][:slotSize]
 		if hasOtherFormatVersion(raw) {
-			return fmt.Errorf("%w: format is %q, but this program reads %q: install the release that the other nodes run", state.ErrIncompatibleRelease, raw[:len(slotMagic)], slotMagic)
+			return fmt.Errorf(
+				"%w: format is %q, but this program reads %q: install the release that the other nodes run",
+				state.ErrIncompatibleRelease, raw[:len(slotMagic)], slotMagic)
 		}
 		v, sequence, ok := decodeSlot(raw)
 		if ok && sequence >= a.writeSequence {
@@ -153,7 +155,8 @@ func (a *AppliedIndexFile) parse(content []byte) error {
 // false.
 func hasOtherFormatVersion(slot []byte) bool {
 	_, _, valid := decodeSlot(append([]byte(slotMagic), slot[len(slotMagic):]...))
-	return !valid && string(slot[:len(slotMagicPrefix)]) == slotMagicPrefix && string(slot[:len(slotMagic)]) != slotMagic
+	return !valid && string(slot[:len(slotMagicPrefix)]) == slotMagicPrefix &&
+		string(slot[:len(slotMagic)]) != slotMagic
 }
 
 func (a *AppliedIndexFile) preallocate() error {
@@ -181,7 +184,8 @@ func encodeSlot(v Position, sequence uint64) []byte {
 
 func decodeSlot(b []byte) (v Position, sequence uint64, ok bool) {
 	const body = 8 + 4*8
-	if string(b[:8]) != slotMagic || binary.BigEndian.Uint32(b[body:]) != crc32.Checksum(b[:body], crc32.MakeTable(crc32.Castagnoli)) {
+	if string(b[:8]) != slotMagic ||
+		binary.BigEndian.Uint32(b[body:]) != crc32.Checksum(b[:body], crc32.MakeTable(crc32.Castagnoli)) {
 		return v, 0, false
 	}
 	v.AppliedIndex = binary.BigEndian.Uint64(b[16:])

@@ -86,10 +86,13 @@ func openLog(cfg Config, readOnly bool) (*Log, error) {
 		})
 	}
 	if errors.Is(err, berrors.ErrTimeout) {
-		return nil, fmt.Errorf("opening %s: in use by another process; stop that process, or give this node its own data directory", cfg.Dir)
+		return nil, fmt.Errorf(
+			"opening %s: in use by another process; stop that process, or give this node its own data directory",
+			cfg.Dir)
 	}
 	if errors.Is(err, berrors.ErrVersionMismatch) {
-		return nil, fmt.Errorf("opening %s (left unchanged): %w: install the release that the other nodes run", path, state.ErrIncompatibleRelease)
+		return nil, fmt.Errorf("opening %s (left unchanged): %w: install the release that the other nodes run",
+			path, state.ErrIncompatibleRelease)
 	}
 	if errors.Is(err, berrors.ErrInvalid) || errors.Is(err, berrors.ErrChecksum) {
 		err = fmt.Errorf("%w: %w", ErrCorrupt, err)
@@ -176,7 +179,8 @@ func (s *Log) GetLog(index uint64, l *raft.Log) error {
 	if dispensable {
 		return err // do not synthesize an entry, because Raft would send it to other nodes
 	}
-	if base := s.baseSnapshot.Load(); base != nil && errors.Is(err, raft.ErrLogNotFound) && base.synthesizeEntry(index, l) {
+	if base := s.baseSnapshot.Load(); base != nil && errors.Is(err, raft.ErrLogNotFound) &&
+		base.synthesizeEntry(index, l) {
 		return nil
 	}
 	return err
@@ -198,7 +202,9 @@ func (s *Log) recordCorruption(index uint64, cause error) {
 	s.numCorruptReads++
 	if index > s.highestCorruptIndex {
 		s.highestCorruptIndex = index
-		s.cfg.Logger.Error("corrupt log entry is covered by the snapshot; nodes that need the entry will receive the snapshot", "error", cause)
+		s.cfg.Logger.Error(
+			"corrupt log entry is covered by the snapshot; nodes that need the entry will receive the snapshot",
+			"error", cause)
 	}
 }
 
@@ -385,7 +391,8 @@ func (s *Log) checkOwner(dir, id string) (hasOwner bool, err error) {
 	case err != nil:
 		return false, fmt.Errorf("reading the owner of %s: %w; %s", dir, err, DamagedDataAdvice)
 	case !bytes.Equal(owner, []byte(id)):
-		return true, fmt.Errorf("data directory %s belongs to node %q, but this is node %q; check id and data_dir", dir, owner, id)
+		return true, fmt.Errorf("data directory %s belongs to node %q, but this is node %q; check id and data_dir",
+			dir, owner, id)
 	}
 	return true, nil
 }

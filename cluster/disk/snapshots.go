@@ -50,7 +50,8 @@ type Snapshots struct {
 }
 
 func openSnapshots(cfg Config, onWritten func(index, term uint64)) (*Snapshots, error) {
-	files, err := raft.NewFileSnapshotStoreWithLogger(cfg.Dir, numRetainedSnapshots+1, cfg.RaftLogger) // one extra; see removeOld
+	// One extra; see removeOld.
+	files, err := raft.NewFileSnapshotStoreWithLogger(cfg.Dir, numRetainedSnapshots+1, cfg.RaftLogger)
 	if err != nil {
 		return nil, fmt.Errorf("opening snapshots in %s: %w", cfg.Dir, err)
 	}
@@ -78,7 +79,9 @@ func (s *Snapshots) removeUnfinished() error {
 // usable. A maxIndex of 0 means no limit. It calls passOver for each newer or damaged snapshot, and
 // ok is false if none remains. A snapshot from an incompatible release results in
 // [state.ErrIncompatibleRelease].
-func (s *Snapshots) loadNewest(maxIndex uint64, passOver func(id string) error) (st state.State, meta *raft.SnapshotMeta, ok bool, err error) {
+func (s *Snapshots) loadNewest(
+	maxIndex uint64, passOver func(id string) error,
+) (st state.State, meta *raft.SnapshotMeta, ok bool, err error) {
 	metas, unusable, err := s.listAll()
 	if err != nil {
 		return st, nil, false, err
@@ -373,7 +376,9 @@ func (s *snapshotSink) Cancel() error {
 }
 
 // Create implements raft.SnapshotStore.
-func (s *Snapshots) Create(version raft.SnapshotVersion, index, term uint64, c raft.Configuration, configIndex uint64, t raft.Transport) (raft.SnapshotSink, error) {
+func (s *Snapshots) Create(
+	version raft.SnapshotVersion, index, term uint64, c raft.Configuration, configIndex uint64, t raft.Transport,
+) (raft.SnapshotSink, error) {
 	// These checks also apply to a snapshot from the leader, which could fill the disk and leave no
 	// space for the log.
 	if err := injectFault(s.cfg.Faults.Snapshots); err != nil {
@@ -386,8 +391,16 @@ func (s *Snapshots) Create(version raft.SnapshotVersion, index, term uint64, c r
 	if err != nil {
 		return nil, err
 	}
-	meta := &raft.SnapshotMeta{ID: sink.ID(), Version: version, Index: index, Term: term, Configuration: c, ConfigurationIndex: configIndex}
-	if err := WriteCheckedFile(filepath.Join(s.dir, snapshotDir, sink.ID()+tmpSuffix, snapshotCheckedMetaFile), describeMeta(meta)); err != nil {
+	meta := &raft.SnapshotMeta{
+		ID:                 sink.ID(),
+		Version:            version,
+		Index:              index,
+		Term:               term,
+		Configuration:      c,
+		ConfigurationIndex: configIndex,
+	}
+	metaPath := filepath.Join(s.dir, snapshotDir, sink.ID()+tmpSuffix, snapshotCheckedMetaFile)
+	if err := WriteCheckedFile(metaPath, describeMeta(meta)); err != nil {
 		return nil, errors.Join(err, sink.Cancel())
 	}
 	p, err := newWriteThrottle(filepath.Join(s.dir, snapshotDir, sink.ID()+tmpSuffix, snapshotStateFile))
@@ -446,7 +459,8 @@ const (
 // is compared with the state file.
 func describeMeta(meta *raft.SnapshotMeta) string {
 	var b strings.Builder
-	fmt.Fprintf(&b, "id %s\nversion %d\nindex %d\nterm %d\nconfiguration %d\n", meta.ID, meta.Version, meta.Index, meta.Term, meta.ConfigurationIndex)
+	fmt.Fprintf(&b, "id %s\nversion %d\nindex %d\nterm %d\nconfiguration %d\n",
+		meta.ID, meta.Version, meta.Index, meta.Term, meta.ConfigurationIndex)
 	for _, s := range meta.Configuration.Servers {
 		fmt.Fprintf(&b, "server %q %q %d\n", s.ID, s.Address, s.Suffrage)
 	}

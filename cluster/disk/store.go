@@ -95,7 +95,8 @@ func Open(cfg Config) (_ *Store, err error) {
 	if err != nil {
 		return nil, err
 	}
-	if s.Applied, err = openAppliedIndexFile(filepath.Join(cfg.Dir, appliedIndexFileName), cfg.Faults.Applied, cfg.OnFailure); err != nil {
+	appliedPath := filepath.Join(cfg.Dir, appliedIndexFileName)
+	if s.Applied, err = openAppliedIndexFile(appliedPath, cfg.Faults.Applied, cfg.OnFailure); err != nil {
 		return nil, err
 	}
 	s.Log.applied = s.Applied
@@ -236,7 +237,8 @@ func MoveStore(from, to string, extra ...string) error {
 		return err
 	}
 	for _, name := range append(extra, storeFiles...) {
-		if err := os.Rename(filepath.Join(from, name), filepath.Join(to, name)); err != nil && !errors.Is(err, fs.ErrNotExist) {
+		if err := os.Rename(filepath.Join(from, name), filepath.Join(to, name)); err != nil &&
+			!errors.Is(err, fs.ErrNotExist) {
 			return err
 		}
 	}

@@ -88,7 +88,13 @@ func (q *Queue) enqueue(flow Flow, urgent bool) *waiter {
 		q.freeSlots--
 		return nil
 	}
-	w := &waiter{flow: flow, urgent: urgent, ready: make(chan struct{}), bucketLastServedTurn: q.numGranted, accountLastServedTurn: q.numGranted}
+	w := &waiter{
+		flow:                  flow,
+		urgent:                urgent,
+		ready:                 make(chan struct{}),
+		bucketLastServedTurn:  q.numGranted,
+		accountLastServedTurn: q.numGranted,
+	}
 	q.waiters = append(q.waiters, w)
 	return w
 }
@@ -135,7 +141,8 @@ func (w *waiter) compare(other *waiter) int {
 		}
 		return 1
 	}
-	return cmp.Or(cmp.Compare(w.bucketLastServedTurn, other.bucketLastServedTurn), cmp.Compare(w.accountLastServedTurn, other.accountLastServedTurn))
+	return cmp.Or(cmp.Compare(w.bucketLastServedTurn, other.bucketLastServedTurn),
+		cmp.Compare(w.accountLastServedTurn, other.accountLastServedTurn))
 }
 
 // recentUsage counts the recent uses of a resource by each bucket, with exponential decay. Callers

@@ -47,7 +47,9 @@ func (kr *Keyring) NewID() (state.ID, error) {
 
 // takePair takes a pair from the source. RSA pairs are slow to generate, so callers wait for them
 // in a fair queue, in which emergencies have priority.
-func (kr *Keyring) takePair(ctx context.Context, flow fairqueue.Flow, a keys.Algorithm, emergency bool) (*keys.Pair, error) {
+func (kr *Keyring) takePair(
+	ctx context.Context, flow fairqueue.Flow, a keys.Algorithm, emergency bool,
+) (*keys.Pair, error) {
 	if a == keys.RSA {
 		if err := kr.rsaPairQueue.Acquire(ctx, flow, emergency); err != nil {
 			return nil, fmt.Errorf("generating %s key: %w", a, err)

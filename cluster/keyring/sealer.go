@@ -66,7 +66,8 @@ func checkCanOpen(k keys.KEKStore, name string, b keys.SealBinding, sealed []byt
 	plain, err := k.Open(b, sealed)
 	clear(plain)
 	if err != nil {
-		return 0, fmt.Errorf("%w: cannot decrypt %s with KEK version %d; put the cluster's KEK in keys.kek_file, or have keys.kek_command print it", ErrWrongKEK, name, version)
+		return 0, fmt.Errorf("%w: cannot decrypt %s with KEK version %d; put the cluster's KEK in keys.kek_file, "+
+			"or have keys.kek_command print it", ErrWrongKEK, name, version)
 	}
 	return version, nil
 }
@@ -145,7 +146,8 @@ func (s *sealer) cachedCheck() error {
 	defer s.mu.Unlock()
 	now := s.config.Now()
 	versions := s.config.KEKs.Versions()
-	if s.lastCheckAt.IsZero() || now.Sub(s.lastCheckAt).Abs() >= kekCheckInterval || !slices.Equal(versions, s.checkedKEKVersions) {
+	if s.lastCheckAt.IsZero() || now.Sub(s.lastCheckAt).Abs() >= kekCheckInterval ||
+		!slices.Equal(versions, s.checkedKEKVersions) {
 		s.lastCheckAt = now
 		s.checkedKEKVersions = versions
 		s.lastErr = s.check()
@@ -164,7 +166,8 @@ func (s *sealer) check() error {
 	s.nextDomainToCheck = next
 	switch {
 	case err != nil:
-		return fmt.Errorf("%w; check that this node has this cluster's KEK. Until then, it cannot deliver keys to signers", err)
+		return fmt.Errorf(
+			"%w; check that this node has this cluster's KEK. Until then, it cannot deliver keys to signers", err)
 	case !found && next != (state.ID{}):
 		return s.lastErr // this scan found no key to open, so keep the last result
 	}
@@ -177,7 +180,10 @@ func CheckKEKVersions(st state.State, versions []uint16, node string) error {
 	counts := st.SealedCountByKEK()
 	for _, v := range slices.Sorted(maps.Keys(counts)) {
 		if counts[v] > 0 && !slices.Contains(versions, v) {
-			return fmt.Errorf("KEK version %d is required (private keys encrypted with it: %d), but %s has only versions %d; add it to that node's keys.kek_file or to the output of its keys.kek_command", v, counts[v], node, versions)
+			return fmt.Errorf("KEK version %d is required (private keys encrypted with it: %d), "+
+				"but %s has only versions %d; "+
+				"add it to that node's keys.kek_file or to the output of its keys.kek_command",
+				v, counts[v], node, versions)
 		}
 	}
 	return nil
@@ -186,7 +192,9 @@ func CheckKEKVersions(st state.State, versions []uint16, node string) error {
 // tryOpenNextKey tries to open the first sealed key in the domains from ID from on, scanning at
 // most maxDomains. It returns the ID at which the next scan should start, whether it found a key,
 // and any error from opening it. After a failure, the next scan starts at the same domain.
-func tryOpenNextKey(st state.State, k keys.KEKStore, from state.ID, maxDomains int) (next state.ID, found bool, err error) {
+func tryOpenNextKey(
+	st state.State, k keys.KEKStore, from state.ID, maxDomains int,
+) (next state.ID, found bool, err error) {
 	scanned := 0
 	for d := range st.Domains(from) {
 		scanned++
@@ -245,7 +253,8 @@ func (kr *Keyring) CheckGenerator() error {
 		return nil
 	}
 	if err := s.Fault(); err != nil {
-		return fmt.Errorf("key generation is failing: %w; pregenerated keys left: %d. When none are left, new domains and rotations are blocked", err, kr.config.PairSource.NumReady())
+		return fmt.Errorf("key generation is failing: %w; pregenerated keys left: %d. When none are left, "+
+			"new domains and rotations are blocked", err, kr.config.PairSource.NumReady())
 	}
 	return nil
 }
@@ -255,9 +264,11 @@ func (kr *Keyring) CheckGenerator() error {
 func (kr *Keyring) CheckKEKFile() error {
 	if k, ok := kr.config.KEKs.(keys.FaultReporter); ok {
 		if err := k.Fault(); err != nil && len(kr.config.KEKs.Versions()) == 0 {
-			return fmt.Errorf("keys.kek_file cannot be read: %w; this node answers DNS queries, but cannot deliver keys to mail servers", err)
+			return fmt.Errorf("keys.kek_file cannot be read: %w; this node answers DNS queries, "+
+				"but cannot deliver keys to mail servers", err)
 		} else if err != nil {
-			return fmt.Errorf("keys.kek_file can no longer be read: %w; this node still has the KEK in memory, but cannot deliver keys to mail servers after a restart", err)
+			return fmt.Errorf("keys.kek_file can no longer be read: %w; this node still has the KEK in memory, "+
+				"but cannot deliver keys to mail servers after a restart", err)
 		}
 	}
 	return nil
@@ -274,9 +285,11 @@ func (kr *Keyring) CheckKEKCommand() error {
 	case err == nil:
 		return nil
 	case len(kr.config.KEKs.Versions()) == 0:
-		return fmt.Errorf("keys.kek_command: %w; this node answers DNS queries, but cannot deliver keys to mail servers until the command succeeds", err)
+		return fmt.Errorf("keys.kek_command: %w; this node answers DNS queries, "+
+			"but cannot deliver keys to mail servers until the command succeeds", err)
 	default:
-		return fmt.Errorf("keys.kek_command: %w; this node still has the KEK in memory, but would lose it in a restart", err)
+		return fmt.Errorf(
+			"keys.kek_command: %w; this node still has the KEK in memory, but would lose it in a restart", err)
 	}
 }
 
@@ -286,7 +299,9 @@ const sealedKeyPrefixLen = 14
 
 // Reseal seals a key or secret again, under the given KEK version. The caller sets the fields of the
 // result that name it.
-func Reseal(keks keys.KEKStore, random io.Reader, version uint16, b keys.SealBinding, old []byte) (state.ResealedKey, error) {
+func Reseal(
+	keks keys.KEKStore, random io.Reader, version uint16, b keys.SealBinding, old []byte,
+) (state.ResealedKey, error) {
 	plain, err := keks.Open(b, old)
 	if err != nil {
 		return state.ResealedKey{}, err
@@ -298,7 +313,9 @@ func Reseal(keks keys.KEKStore, random io.Reader, version uint16, b keys.SealBin
 
 // ResealDomainKeys reseals the private keys of d that are not under the given KEK version. If some
 // fail, it returns the others with the error.
-func ResealDomainKeys(keks keys.KEKStore, random io.Reader, version uint16, d *state.Domain) ([]state.ResealedKey, error) {
+func ResealDomainKeys(
+	keks keys.KEKStore, random io.Reader, version uint16, d *state.Domain,
+) ([]state.ResealedKey, error) {
 	var list []state.ResealedKey
 	var errs []error
 	for s := range d.Slots() {

@@ -157,7 +157,9 @@ func (t *Transport) clientFor(id, address string) (*callClient, error) {
 	key := id + " " + address
 	c := t.callClients[key]
 	if c == nil {
-		c = newCallClient(func(ctx context.Context) (net.Conn, error) { return t.connect(ctx, id, address, protocolCall) })
+		c = newCallClient(func(ctx context.Context) (net.Conn, error) {
+			return t.connect(ctx, id, address, protocolCall)
+		})
 		t.callClients[key] = c
 	}
 	return c, nil

@@ -85,7 +85,9 @@ func readHello(r io.Reader) (h Hello, err error) {
 
 // exchangeHello sends this node's Hello and returns the peer's. The client writes first, because
 // simultaneous writes would deadlock on an unbuffered connection.
-func (t *Transport) exchangeHello(ctx context.Context, c net.Conn, peer string, isClient bool) (remote Hello, err error) {
+func (t *Transport) exchangeHello(
+	ctx context.Context, c net.Conn, peer string, isClient bool,
+) (remote Hello, err error) {
 	if deadline, ok := ctx.Deadline(); ok {
 		c.SetDeadline(deadline)
 	}
@@ -137,7 +139,9 @@ func (t *Transport) FetchHello(ctx context.Context, id, address string) (Hello, 
 //
 // The unresponsive result is true if something accepted the connection but timed out or hung up
 // without presenting a certificate, as a stopped or overloaded process would.
-func FetchCertificate(ctx context.Context, network Network, address string) (cert *x509.Certificate, unresponsive bool) {
+func FetchCertificate(
+	ctx context.Context, network Network, address string,
+) (cert *x509.Certificate, unresponsive bool) {
 	if network == nil {
 		network = tcpNetwork{}
 	}
@@ -158,7 +162,8 @@ func FetchCertificate(ctx context.Context, network Network, address string) (cer
 	})
 	err = client.HandshakeContext(ctx)
 	var netErr net.Error
-	unresponsive = cert == nil && (errors.As(err, &netErr) && netErr.Timeout() || errors.Is(err, context.DeadlineExceeded) ||
+	unresponsive = cert == nil && (errors.As(err, &netErr) && netErr.Timeout() ||
+		errors.Is(err, context.DeadlineExceeded) ||
 		errors.Is(err, io.EOF) || errors.Is(err, syscall.ECONNRESET))
 	return cert, unresponsive
 }

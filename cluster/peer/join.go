@@ -25,7 +25,9 @@ const (
 // Join sends req to the member at address to ask for admission to the cluster, and decodes the
 // response into reply. A nil network means TCP. The request is sent only after verify has accepted
 // the member's certificate chain, which starts with the leaf.
-func Join(ctx context.Context, network Network, address string, verify func(chain []*x509.Certificate) error, req, reply any) error {
+func Join(
+	ctx context.Context, network Network, address string, verify func(chain []*x509.Certificate) error, req, reply any,
+) error {
 	ctx, cancel := context.WithTimeout(ctx, joinTimeout)
 	defer cancel()
 	if network == nil {

@@ -87,7 +87,9 @@ func (s inboundLayer) Close() error { return nil }
 // ServeRaft sends inbound Raft messages to verified after checking their sender. It returns when
 // stop or t is closed. It calls newTransport once per peer and keeps the results until it returns,
 // so their number is bounded by the number of members that the cluster has had.
-func (t *Transport) ServeRaft(newTransport func(raft.StreamLayer) *raft.NetworkTransport, verified chan<- raft.RPC, stop <-chan struct{}) {
+func (t *Transport) ServeRaft(
+	newTransport func(raft.StreamLayer) *raft.NetworkTransport, verified chan<- raft.RPC, stop <-chan struct{},
+) {
 	ctx, cancel := context.WithCancel(t.ctx)
 	defer cancel()
 	layers := make(map[string]inboundLayer)
@@ -123,7 +125,9 @@ func (t *Transport) ServeRaft(newTransport func(raft.StreamLayer) *raft.NetworkT
 
 // forwardVerified forwards the messages from peer that pass verifySender, and responds to the
 // others with an error.
-func (t *Transport) forwardVerified(ctx context.Context, peer string, received <-chan raft.RPC, verified chan<- raft.RPC) {
+func (t *Transport) forwardVerified(
+	ctx context.Context, peer string, received <-chan raft.RPC, verified chan<- raft.RPC,
+) {
 	for {
 		select {
 		case rpc := <-received:

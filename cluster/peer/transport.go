@@ -140,12 +140,21 @@ func New(cfg Config) (*Transport, error) {
 	ctx, cancel := context.WithCancel(context.Background())
 	raftCtx, cancelRaft := context.WithCancel(ctx)
 	return &Transport{
-		cfg: cfg, baseTLS: tc, ctx: ctx, cancel: cancel, raftCtx: raftCtx, cancelRaft: cancelRaft, handshakeTimeout: defaultHandshakeTimeout,
-		raftConns:   make(chan *trackedConn),
-		joinSem:     make(chan struct{}, maxConcurrentJoins),
-		conns:       make(map[net.Conn]connInfo),
-		callClients: make(map[string]*callClient),
-		addrs:       addressBook{advertisedByPeer: make(map[string]string), lastDialedByPeer: make(map[string]string)},
+		cfg:              cfg,
+		baseTLS:          tc,
+		ctx:              ctx,
+		cancel:           cancel,
+		raftCtx:          raftCtx,
+		cancelRaft:       cancelRaft,
+		handshakeTimeout: defaultHandshakeTimeout,
+		raftConns:        make(chan *trackedConn),
+		joinSem:          make(chan struct{}, maxConcurrentJoins),
+		conns:            make(map[net.Conn]connInfo),
+		callClients:      make(map[string]*callClient),
+		addrs: addressBook{
+			advertisedByPeer: make(map[string]string),
+			lastDialedByPeer: make(map[string]string),
+		},
 	}, nil
 }
 
@@ -411,12 +420,19 @@ func (t *Transport) dial(ctx context.Context, id, target, protocol string) (*tra
 
 // verifyPeer returns a function that verifies a peer's certificate chain and, unless id is empty,
 // its name. It replaces the verification in crypto/tls, which knows only one clock.
-func (t *Transport) verifyPeer(roots *x509.CertPool, usage x509.ExtKeyUsage, id string) func(tls.ConnectionState) error {
+func (t *Transport) verifyPeer(
+	roots *x509.CertPool, usage x509.ExtKeyUsage, id string,
+) func(tls.ConnectionState) error {
 	return func(s tls.ConnectionState) error {
 		if len(s.PeerCertificates) == 0 {
 			return errors.New("peer presented no certificate")
 		}
-		options := x509.VerifyOptions{Roots: roots, Intermediates: x509.NewCertPool(), KeyUsages: []x509.ExtKeyUsage{usage}, DNSName: id}
+		options := x509.VerifyOptions{
+			Roots:         roots,
+			Intermediates: x509.NewCertPool(),
+			KeyUsages:     []x509.ExtKeyUsage{usage},
+			DNSName:       id,
+		}
 		for _, c := range s.PeerCertificates[1:] {
 			options.Intermediates.AddCert(c)
 		}
