@@ -146,8 +146,8 @@ func (e *Env) Configure(option func(*apiserver.Config)) {
 // records count as found.
 func (e *Env) SetDNSVerification(enabled bool) {
 	e.Helper()
-	s := state.Settings{ClusterID: "test", Brand: "k", VerificationDisabled: !enabled}
-	s.DomainConnect = e.State().Settings().DomainConnect
+	s := e.State().Settings()
+	s.ClusterID, s.Brand, s.VerificationDisabled = "test", "k", !enabled
 	if results, _, err := e.Config.Replica.Propose(context.Background(), cluster.Actor{ID: "test"}, state.SetSettings{Settings: s}); err != nil || results[0].Rejection != nil {
 		e.Fatalf("set settings: error %v, results %v", err, results)
 	}
