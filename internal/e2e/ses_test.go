@@ -1,0 +1,96 @@
+package e2e_test
+
+import (
+	"crypto/x509"
+	"encoding/json"
+	"errors"
+	"fmt"
+	"net/http"
+	"net/http/httptest"
+	"os/exec"
+	"strings"
+	"sync"
+	"testing"
+
+	"authd/api"
+)
+
+// TestSESExampleFollowsRealFeed runs examples/ses against real nodes. The example's own tests have
+// a stricter SES, and the cases that take days.
+func TestSESExampleFollowsRealFeed(t *testing.T) {
+	l := enterLab(t)
+	if l == nil {
+		return
+	}
+	l.runProgram("go", "-C", "../../examples", "build", "-buildvcs=false", "-o", l.dir, "./ses")
+	l.Setenv("AUTHD_LAB_PRIMES", l.writeFile("primes", generatePrimes(l, 8)))
+	c := l.startAuthdDev(l.buildAuthd("lab"))
+	c.createPoolsAndTenant("default")
+	c.addDomain(delegatedDomain, "delegated")
+	c.addDomain(cnameDomain, "cname")
+	var token struct{ Secret string }
+	request := map[string]any{"role": "signer", "enforces_from": true, "tracked": true, "pools": []string{"default"}}
+	c.mustRequest(1, "POST", "/v1/tokens?wait=propagated", request, &token)
+
+	var mu sync.Mutex // guards signs
+	signs := map[string]bool{}
+	ses := httptest.NewServer(http.HandlerFunc(func(w http.ResponseWriter, r *http.Request) {
+		mu.Lock()
+		defer mu.Unlock()
+		var in struct {
+			EmailIdentity         string
+			DkimSigningAttributes struct{ DomainSigningPrivateKey []byte }
+			SigningEnabled        bool
+		}
+		_ = json.NewDecoder(r.Body).Decode(&in) // GET has no body
+		name, resource, _ := strings.Cut(strings.TrimPrefix(r.URL.Path, "/v2/email/identities/"), "/")
+		switch _, exists := signs[name]; {
+		case in.EmailIdentity != "":
+			_, err := x509.ParsePKCS8PrivateKey(in.DkimSigningAttributes.DomainSigningPrivateKey)
+			signs[in.EmailIdentity] = err == nil
+		case resource == "dkim":
+			signs[name] = in.SigningEnabled
+		case name != "" && !exists:
+			http.Error(w, `{"code": "NotFoundException"}`, http.StatusNotFound)
+			return
+		}
+		const format = `{"Tags": [{"Key": "authd-signer", "Value": "ses"}], "DkimAttributes": {"SigningEnabled": %t}}`
+		fmt.Fprintf(w, format, signs[name])
+	}))
+	defer ses.Close()
+	cmd := exec.Command("./ses")
+	cmd.Dir = l.dir
+	cmd.Env = []string{
+		"HOME=" + l.dir, "AUTHD_ADDR=" + c.apiURL(1), "AUTHD_TOKEN=" + token.Secret, "SSL_CERT_FILE=" + c.caFile(),
+		"AWS_ENDPOINT_URL=" + ses.URL, "AWS_REGION=eu-central-1", "AWS_ACCESS_KEY_ID=a", "AWS_SECRET_ACCESS_KEY=b",
+	}
+	l.startProcess("ses", cmd)
+	waitForSigning := func(want bool) {
+		t.Helper()
+		l.eventually(labSettleTimeout, "SES to follow", func() error {
+			mu.Lock()
+			defer mu.Unlock()
+			if len(signs) != 2 || signs[delegatedDomain] != want || signs[cnameDomain] != want {
+				return fmt.Errorf("signing = %v, want %t for two domains", signs, want)
+			}
+			return nil
+		})
+	}
+	isSynced := func() bool {
+		var status api.Status
+		c.mustRequest(1, "GET", "/v1/status", nil, &status)
+		return status.Signers[0].SyncedAt != nil
+	}
+	waitForSigning(true)
+	if isSynced() {
+		t.Error("the signer acknowledged keys that SES has not verified")
+	}
+	c.mustRequest(1, "PATCH", "/v1/tenants/acme", map[string]any{"suspended": true}, nil)
+	waitForSigning(false)
+	l.eventually(labSettleTimeout, "an acknowledgment", func() error {
+		if !isSynced() {
+			return errors.New("the signer has no cursor")
+		}
+		return nil
+	})
+}
