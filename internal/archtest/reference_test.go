@@ -263,7 +263,7 @@ func writeMetricReference(t *testing.T, page *markdown) {
 	page.paragraph("Names that end in `_total` are counters, `authd_dns_request_duration_seconds` is a histogram, and the others are gauges.")
 	namePattern := regexp.MustCompile(`[( \t]"(authd_[a-z_]+)"`) // excludes struct tags
 	for _, exporter := range []struct{ pkg, title, intro string }{
-		{"internal/apiserver", "Node", "The API serves these at `/metrics`, with the standard `go_` and `process_` metrics. Use a token with the scope `metrics`."},
+		{"internal/apiserver", "Node", "The API serves these at `/metrics`, with the standard `go_` and `process_` metrics. Use a token with the role `metrics`."},
 		{"internal/agent", "Agent", "The agent serves these at `/metrics` on its `listen` address."},
 	} {
 		var rows [][]string
