@@ -32,12 +32,12 @@ BUILD = CGO_ENABLED=0 $(GO) build -trimpath -buildvcs=false -tags timetzdata \
   -ldflags "$(STRIP) -X $$info.release=$(RELEASE) -X $$info.commit=$(COMMIT) -X $$info.date=$(DAY)"
 
 build:
-	info=$$($(GO) list ./internal/buildinfo); $(BUILD) -o ./ ./cmd/authd
+	info=$$($(GO) list ./internal/node/buildinfo); $(BUILD) -o ./ ./cmd/authd
 
 # The packaging tool is a separate module, to keep its dependencies out of authd.
 release: STRIP := -s -w
 release:
-	info=$$($(GO) list ./internal/buildinfo); for architecture in amd64 arm64; do \
+	info=$$($(GO) list ./internal/node/buildinfo); for architecture in amd64 arm64; do \
 	  GOARCH=$$architecture $(BUILD) -o $(TOOLS)/release/$$architecture/ ./cmd/authd || exit; \
 	done; \
 	GOOS=darwin GOARCH=arm64 $(BUILD) -o $(TOOLS)/release/darwin-arm64/ ./cmd/authd
@@ -117,10 +117,10 @@ test-long: test-long-race test-long-samples test-long-systemd
 # The race detector can crash if two processors fire timers of one synctest bubble at once
 # (https://go.dev/issue/78156), so the longest simulations use one processor.
 test-long-race: packages
-	$(RACE) -short -skip $(BUILT)'|$(RAFT_RACE)' $$($(GO) list ./... | grep -Ev '/internal/(leader|mailsim)$$')
+	$(RACE) -short -skip $(BUILT)'|$(RAFT_RACE)' $$($(GO) list ./... | grep -Ev '/internal/(leader|e2e/mailsim)$$')
 	$(RACE) -cpu 1 ./internal/leader
 	cd examples && $(RACE) -cpu 1 ./...
-	$(RACE) -cpu 1 -short ./internal/mailsim
+	$(RACE) -cpu 1 -short ./internal/e2e/mailsim
 
 test-long-samples: packages
 	AUTHD_IMPORT=2000 AUTHD_CHECKED=100000 $(LONG) ./internal/leader -run 'ImportAtOneProvider|HealthyDomains|OutageOfAll'
@@ -130,7 +130,7 @@ test-long-samples: packages
 	AUTHD_LIFE_STEPS=100000 $(LONG) ./cluster/state -run EverySignatureVerifies
 	AUTHD_ZONES=2000 $(LONG) ./internal/dnscheck -run Differential
 	AUTHD_ADVERSARY_RUNS=1000 $(LONG) ./internal/apiserver -run Adversary
-	AUTHD_SENDING_RUNS=10 $(LONG) ./internal/mailsim
+	AUTHD_SENDING_RUNS=10 $(LONG) ./internal/e2e/mailsim
 
 test-long-systemd: programs $(TOOLS)/debian-systemd
 	$(LONG) -count=1 ./internal/e2e -run UnderSystemd -systemd

@@ -19,7 +19,7 @@ import (
 	"github.com/d--j/go-milter"
 
 	"authd/api"
-	"authd/internal/i18n"
+	"authd/internal/text/i18n"
 )
 
 // Check queries each node, writes to w which keys the agent would serve, and returns the problems

@@ -18,7 +18,7 @@ import (
 	"time"
 
 	"authd/api"
-	"authd/internal/tomlfile"
+	"authd/internal/text/tomlfile"
 )
 
 // config is the contents of the agent's configuration file. deploy/agent.toml documents each key,

@@ -7,7 +7,7 @@ import (
 	"strings"
 	"testing"
 
-	"authd/internal/tomlfile"
+	"authd/internal/text/tomlfile"
 )
 
 func TestConfigErrorsNameKeyAndRemedy(t *testing.T) {

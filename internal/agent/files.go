@@ -21,7 +21,7 @@ import (
 	"time"
 
 	"authd/api"
-	"authd/internal/i18n"
+	"authd/internal/text/i18n"
 )
 
 // A fileWriter maintains the key files and lookup tables of a mail server that reads files. It

@@ -23,7 +23,7 @@ import (
 	"golang.org/x/net/idna"
 
 	"authd/api"
-	"authd/internal/vault"
+	"authd/internal/mail/vault"
 )
 
 // A vaultHandler serves keys to the mail server with versions 1 and 2 of HashiCorp Vault's KV API.

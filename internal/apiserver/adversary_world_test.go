@@ -18,7 +18,7 @@ import (
 	"authd/internal/apiserver"
 	"authd/internal/apiserver/servertest"
 	"authd/internal/dnscheck"
-	"authd/internal/dnsprobe"
+	"authd/internal/dnscheck/dnsprobe"
 	"authd/keys"
 	"authd/keys/keystest"
 	"authd/zone"

@@ -20,8 +20,8 @@ import (
 	"authd/internal/apiserver/nodes"
 	"authd/internal/apiserver/setup"
 	"authd/internal/dnscheck"
-	"authd/internal/i18n"
 	"authd/internal/leader"
+	"authd/internal/text/i18n"
 	"authd/keys"
 	"authd/zone"
 )

@@ -11,8 +11,8 @@ import (
 
 	"authd/api"
 	"authd/internal/apiserver/servertest"
-	"authd/internal/console"
-	"authd/internal/sso"
+	"authd/internal/node/sso"
+	"authd/internal/web/console"
 )
 
 // A fakeIdentityProvider has accounts for Ada and Eve. Only Ada may use the console.

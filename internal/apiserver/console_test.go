@@ -16,9 +16,9 @@ import (
 	"authd/cluster/state/accounts"
 	"authd/cluster/state/health"
 	"authd/internal/apiserver/servertest"
-	"authd/internal/console"
-	"authd/internal/setuppage"
-	"authd/internal/webui"
+	"authd/internal/web/console"
+	"authd/internal/web/setuppage"
+	"authd/internal/web/webui"
 )
 
 // A browser simulates a user of the console of a test environment. It keeps cookies and follows

@@ -12,7 +12,7 @@ import (
 
 	"authd/api"
 	"authd/internal/apiserver/servertest"
-	"authd/internal/logo"
+	"authd/internal/web/logo"
 )
 
 // patchableResources lists the resources whose fields can be changed individually. The tests find

@@ -25,7 +25,7 @@ import (
 	"authd/internal/apiserver/request"
 	"authd/internal/apiserver/setup"
 	"authd/internal/apiserver/signing"
-	"authd/internal/i18n"
+	"authd/internal/text/i18n"
 )
 
 // maxURILen is the maximum length of a request URI. The HTTP server limits the size of the header.

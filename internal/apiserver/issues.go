@@ -14,7 +14,7 @@ import (
 	"authd/cluster/state/accounts"
 	"authd/internal/apiserver/domains"
 	"authd/internal/apiserver/request"
-	"authd/internal/i18n"
+	"authd/internal/text/i18n"
 )
 
 // remedies has the remedy for each kind of issue, in which SUBJECT stands for the issue's subject.

@@ -14,7 +14,7 @@ import (
 	"authd/internal/apiserver"
 	"authd/internal/apiserver/nodes"
 	"authd/internal/apiserver/servertest"
-	"authd/internal/webhook"
+	"authd/internal/apiserver/webhook"
 )
 
 var updateGolden = flag.Bool("update", false, "rewrite the OpenAPI document")

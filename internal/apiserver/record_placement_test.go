@@ -17,8 +17,8 @@ import (
 	"authd/api"
 	"authd/internal/apiserver"
 	"authd/internal/apiserver/servertest"
-	"authd/internal/dnsprobe"
-	"authd/internal/snippet"
+	"authd/internal/dnscheck/dnsprobe"
+	"authd/internal/web/snippet"
 	"authd/zone/zonetest"
 )
 

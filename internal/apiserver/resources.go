@@ -14,7 +14,7 @@ import (
 	"authd/internal/apiserver/setup"
 	"authd/internal/apiserver/signing"
 	"authd/internal/apiserver/tokens"
-	"authd/internal/webhook"
+	"authd/internal/apiserver/webhook"
 )
 
 // registerResources creates all resources of the API, and adds their operations.

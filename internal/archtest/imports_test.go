@@ -28,7 +28,7 @@ var importLayers = []packageSet{
 	{"internal/cli"},
 	{"internal/dev"},
 	{"internal/node", "internal/agent"},
-	{"internal/apiserver/...", "internal/console", "internal/setuppage"},
+	{"internal/apiserver/...", "internal/web/console", "internal/web/setuppage"},
 	{"internal/leader"},
 	{"internal/..."}, // libraries
 	{"cluster/..."},
@@ -59,23 +59,23 @@ var forbiddenImports = []struct {
 	},
 	{
 		packageSet{
-			"internal/agent", "internal/console", "internal/setuppage", "internal/webui",
+			"internal/agent", "internal/web/console", "internal/web/setuppage", "internal/web/webui",
 		},
 		clusterInternalPackages, "clients use the HTTP API",
 	},
-	{packageSet{"internal/setuppage"}, packageSet{"internal/console"}, "they are separate products"},
-	{packageSet{"internal/console"}, packageSet{"internal/setuppage"}, "they are separate products"},
+	{packageSet{"internal/web/setuppage"}, packageSet{"internal/web/console"}, "they are separate products"},
+	{packageSet{"internal/web/console"}, packageSet{"internal/web/setuppage"}, "they are separate products"},
 }
 
 // testSupportPackages contains the packages that only tests may import. They belong to no layer.
 var testSupportPackages = packageSet{
 	"cluster/state/apply/applytest", "internal/apiserver/servertest",
-	"internal/webui/webuitest", "keys/keystest", "zone/zonetest",
+	"internal/web/webui/webuitest", "keys/keystest", "zone/zonetest",
 }
 
 // nonProductPackages contains the programs and test suites that are not part of the product.
 var nonProductPackages = packageSet{
-	"bench/...", "deploy/...", "examples/...", "internal/archtest", "internal/e2e", "internal/mailsim", "keys/checker",
+	"bench/...", "deploy/...", "examples/...", "internal/archtest", "internal/e2e", "internal/e2e/mailsim", "keys/checker",
 }
 
 // coreTestsImportingInternal are the only files of the core that may import internal packages. They
@@ -97,20 +97,20 @@ var restrictedImports = []struct {
 	{"github.com/anishathalye/...", nil},
 	{"github.com/cespare/xxhash/...", packageSet{"cluster/state/..."}},
 	{"github.com/chromedp/...", nil},
-	{"github.com/coreos/go-oidc/...", packageSet{"internal/sso"}},
+	{"github.com/coreos/go-oidc/...", packageSet{"internal/node/sso"}},
 	{"github.com/d--j/go-milter/...", packageSet{"internal/agent"}},
 	{"github.com/danielgtaylor/huma/...", packageSet{"internal/apiserver/..."}},
-	{"github.com/emersion/go-smtp/...", packageSet{"internal/dmarc/inbox"}},
+	{"github.com/emersion/go-smtp/...", packageSet{"internal/mail/dmarc/inbox"}},
 	{"github.com/fxamacker/cbor/...", packageSet{"cluster/...", "internal/leader"}},
 	{"github.com/go-json-experiment/...", packageSet{"internal/apiserver/request"}},
 	{"github.com/hashicorp/...", packageSet{"cluster", "cluster/disk", "cluster/peer"}},
 	{"github.com/jotaen/kong-completion", packageSet{"internal/cli"}},
-	{"github.com/pelletier/go-toml/...", packageSet{"internal/node", "internal/tomlfile"}},
+	{"github.com/pelletier/go-toml/...", packageSet{"internal/node", "internal/text/tomlfile"}},
 	{"github.com/prometheus/procfs/...", packageSet{"internal/node"}},
 	{"github.com/prometheus/...", packageSet{"internal/apiserver/..."}},
 	{"go.etcd.io/bbolt/...", packageSet{"cluster/disk"}},
 	{"math/rand", nil},
-	{"math/rand/v2", packageSet{"internal/dnsprobe"}},
+	{"math/rand/v2", packageSet{"internal/dnscheck/dnsprobe"}},
 	{"net/http/...", packageSet{"api", "internal/..."}},
 	{"os/exec", packageSet{"internal/agent", "internal/cmdenv", "internal/dev", "internal/node", "keys"}},
 }
@@ -206,16 +206,16 @@ func TestCheckImport(t *testing.T) {
 		{"internal/leader", "a.go", "m/internal/apiserver/request", false},
 		{"internal/leader", "a.go", "m/internal/dnscheck", true},
 		{"internal/dnscheck", "a.go", "m/internal/leader", false},
-		{"internal/dnscheck", "a.go", "m/internal/dnsprobe", true},
-		{"internal/console", "a.go", "m/cluster/state", false},
+		{"internal/dnscheck", "a.go", "m/internal/dnscheck/dnsprobe", true},
+		{"internal/web/console", "a.go", "m/cluster/state", false},
 		{"internal/apiserver/request", "a.go", "m/internal/apiserver/domains", false},
-		{"cluster", "a.go", "m/internal/i18n", false},
-		{"cluster", "a_test.go", "m/internal/i18n", false},
+		{"cluster", "a.go", "m/internal/text/i18n", false},
+		{"cluster", "a_test.go", "m/internal/text/i18n", false},
 		{"cluster", "leader_test.go", "m/internal/leader", true},
 		{"cluster/state", "a.go", "m/cluster/state/apply", true},
 		{"cluster/state", "a.go", "m/cluster/disk", false},
 		{"examples/helpdesk", "a.go", "m/api", true},
-		{"examples/helpdesk", "a.go", "m/internal/webhook", false},
+		{"examples/helpdesk", "a.go", "m/internal/apiserver/webhook", false},
 		{"zone", "a.go", "m/keys", false},
 		{"zone", "a.go", "m/zone/zonetest", false},
 		{"zone", "a.go", "net/http", false},

@@ -17,7 +17,7 @@ func TestMakefileSetsVersion(t *testing.T) {
 	if err != nil {
 		t.Fatal(err)
 	}
-	const pkg = "internal/buildinfo"
+	const pkg = "internal/node/buildinfo"
 	for _, m := range regexp.MustCompile(`info=\$\$\(\$\(GO\) list \./(\S+)\)`).FindAllSubmatch(makefile, -1) {
 		if string(m[1]) != pkg {
 			t.Errorf("the Makefile sets variables in %s, want %s", m[1], pkg)

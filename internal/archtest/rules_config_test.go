@@ -16,17 +16,17 @@ import (
 // testOnlyConfigFields lists the Config fields that only tests set, each with the value that the
 // program uses instead.
 var testOnlyConfigFields = map[string]string{
-	"internal/apiserver.Config.BodyReadTimeout": "a default that is too long for tests",
-	"internal/apiserver.Config.SwitchTimeout":   "a default that is too long for tests",
-	"internal/apiserver/listen.Config.Limits":   "DefaultLimits",
-	"internal/leader.Config.MaxRoundInterval":   "a default",
-	"cluster.Config.TLS":                        "the configuration from Identity, which reads files",
-	"internal/dnsprobe.Config.Exchange":         "the real network; tests use a fake",
+	"internal/apiserver.Config.BodyReadTimeout":  "a default that is too long for tests",
+	"internal/apiserver.Config.SwitchTimeout":    "a default that is too long for tests",
+	"internal/apiserver/listen.Config.Limits":    "DefaultLimits",
+	"internal/leader.Config.MaxRoundInterval":    "a default",
+	"cluster.Config.TLS":                         "the configuration from Identity, which reads files",
+	"internal/dnscheck/dnsprobe.Config.Exchange": "the real network; tests use a fake",
 }
 
 // allowedDefaultedConfigFields lists the fields that a constructor may replace if they are nil. All
 // callers want the same default, and only that constructor reads them.
-var allowedDefaultedConfigFields = []string{"cluster/peer.Network", "internal/dnsprobe.Exchange"}
+var allowedDefaultedConfigFields = []string{"cluster/peer.Network", "internal/dnscheck/dnsprobe.Exchange"}
 
 func TestProductionCodeSetsEveryConfigField(t *testing.T) {
 	fields := map[string]bool{}

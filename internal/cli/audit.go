@@ -14,7 +14,7 @@ import (
 	"authd/cluster/auditlog"
 	"authd/cluster/state/audit"
 	"authd/internal/cmdenv"
-	"authd/internal/i18n"
+	"authd/internal/text/i18n"
 )
 
 // auditCmd implements "authd audit".

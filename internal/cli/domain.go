@@ -15,8 +15,8 @@ import (
 
 	"authd/api"
 	"authd/internal/cmdenv"
-	"authd/internal/i18n"
-	"authd/internal/snippet"
+	"authd/internal/text/i18n"
+	"authd/internal/web/snippet"
 )
 
 // domainCmd implements "authd domain".

@@ -14,8 +14,8 @@ import (
 	"unicode/utf8"
 
 	"authd/api"
-	"authd/internal/i18n"
-	"authd/internal/importfile"
+	"authd/internal/cli/importfile"
+	"authd/internal/text/i18n"
 	"authd/mailauth"
 	"authd/zone"
 )

@@ -15,7 +15,7 @@ import (
 	"authd/api"
 	"authd/internal/agent"
 	"authd/internal/cmdenv"
-	"authd/internal/i18n"
+	"authd/internal/text/i18n"
 )
 
 // exportZonesAndKeysCmd implements "authd export".

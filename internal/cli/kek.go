@@ -9,8 +9,8 @@ import (
 	"time"
 
 	"authd/api"
-	"authd/internal/i18n"
 	"authd/internal/node"
+	"authd/internal/text/i18n"
 )
 
 // kekCmd implements "authd kek".

@@ -9,8 +9,8 @@ import (
 
 	"authd/api"
 	"authd/internal/cmdenv"
-	"authd/internal/dkimdiag"
-	"authd/internal/i18n"
+	"authd/internal/mail/dkimdiag"
+	"authd/internal/text/i18n"
 	"authd/zone"
 )
 

@@ -8,8 +8,8 @@ import (
 
 	"authd/api"
 	"authd/cluster/state/platform"
+	"authd/internal/apiserver/secondaryconf"
 	"authd/internal/cmdenv"
-	"authd/internal/secondaryconf"
 	"authd/zone"
 )
 

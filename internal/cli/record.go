@@ -9,7 +9,7 @@ import (
 	"strings"
 
 	"authd/api"
-	"authd/internal/i18n"
+	"authd/internal/text/i18n"
 	"authd/zone"
 )
 

@@ -14,7 +14,7 @@ import (
 	"github.com/miekg/dns"
 
 	"authd/api"
-	"authd/internal/i18n"
+	"authd/internal/text/i18n"
 	"authd/zone"
 )
 

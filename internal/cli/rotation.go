@@ -7,7 +7,7 @@ import (
 
 	"authd/api"
 	"authd/internal/cmdenv"
-	"authd/internal/i18n"
+	"authd/internal/text/i18n"
 )
 
 // rotationCmd implements "authd rotation".

@@ -9,7 +9,7 @@ import (
 
 	"authd/api"
 	"authd/internal/cmdenv"
-	"authd/internal/logo"
+	"authd/internal/web/logo"
 )
 
 // settingsCmd implements "authd settings".

@@ -7,7 +7,7 @@ import (
 	"strings"
 
 	"authd/api"
-	"authd/internal/i18n"
+	"authd/internal/text/i18n"
 )
 
 // statusCmd implements "authd status".

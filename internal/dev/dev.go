@@ -23,8 +23,8 @@ import (
 
 	"authd/api"
 	"authd/internal/cmdenv"
-	"authd/internal/i18n"
 	"authd/internal/node"
+	"authd/internal/text/i18n"
 )
 
 // Command is the "authd dev" command, which runs a cluster on the loopback interface. Its fields

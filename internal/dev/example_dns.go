@@ -19,8 +19,8 @@ import (
 	"github.com/miekg/dns"
 
 	"authd/api"
-	"authd/internal/domainconnect"
 	"authd/internal/node"
+	"authd/internal/web/domainconnect"
 	"authd/zone"
 )
 

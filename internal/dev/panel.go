@@ -14,7 +14,7 @@ import (
 
 	"authd/api"
 	"authd/internal/apiserver/listen"
-	"authd/internal/i18n"
+	"authd/internal/text/i18n"
 )
 
 //go:embed panel.html

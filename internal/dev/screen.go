@@ -11,8 +11,8 @@ import (
 
 	"authd/api"
 	"authd/internal/cmdenv"
-	"authd/internal/i18n"
 	"authd/internal/node"
+	"authd/internal/text/i18n"
 )
 
 // A statusDisplay prints events and running message counts. On a terminal, the counts are a status

@@ -11,9 +11,9 @@ import (
 
 	"authd/cluster/state"
 	"authd/cluster/state/health"
-	"authd/internal/dnsprobe"
-	"authd/internal/dnsprovider"
-	"authd/internal/i18n"
+	"authd/internal/dnscheck/dnsprobe"
+	"authd/internal/dnscheck/dnsprovider"
+	"authd/internal/text/i18n"
 	"authd/keys"
 	"authd/zone"
 )

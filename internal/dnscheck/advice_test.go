@@ -4,7 +4,7 @@ import (
 	"testing"
 
 	"authd/cluster/state"
-	"authd/internal/dnsprobe"
+	"authd/internal/dnscheck/dnsprobe"
 	"authd/zone"
 )
 

@@ -14,8 +14,8 @@ import (
 
 	"authd/cluster/state"
 	"authd/cluster/state/health"
-	"authd/internal/dnsprobe"
-	"authd/internal/dnsprovider"
+	"authd/internal/dnscheck/dnsprobe"
+	"authd/internal/dnscheck/dnsprovider"
 	"authd/keys"
 	"authd/zone"
 )

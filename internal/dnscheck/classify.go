@@ -10,7 +10,7 @@ import (
 
 	"authd/cluster/state"
 	"authd/cluster/state/health"
-	"authd/internal/dnsprobe"
+	"authd/internal/dnscheck/dnsprobe"
 	"authd/keys"
 	"authd/mailauth"
 	"authd/zone"

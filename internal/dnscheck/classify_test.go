@@ -10,7 +10,7 @@ import (
 	"authd/cluster/state/accounts"
 	"authd/cluster/state/health"
 	"authd/cluster/state/platform"
-	"authd/internal/dnsprobe"
+	"authd/internal/dnscheck/dnsprobe"
 	"authd/keys"
 	"authd/keys/keystest"
 	"authd/zone"

@@ -21,7 +21,7 @@ import (
 	"authd/cluster/state/health"
 	"authd/cluster/state/platform"
 	"authd/internal/dnscheck"
-	"authd/internal/dnsprobe"
+	"authd/internal/dnscheck/dnsprobe"
 	"authd/keys"
 	"authd/keys/keystest"
 	"authd/zone"

@@ -8,7 +8,7 @@ import (
 	"strings"
 
 	"authd/cluster/state/health"
-	"authd/internal/dnsprobe"
+	"authd/internal/dnscheck/dnsprobe"
 	"authd/mailauth"
 	"authd/zone"
 )

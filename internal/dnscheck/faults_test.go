@@ -10,7 +10,7 @@ import (
 	"authd/cluster/state"
 	"authd/cluster/state/health"
 	"authd/internal/dnscheck"
-	"authd/internal/dnsprobe"
+	"authd/internal/dnscheck/dnsprobe"
 	"authd/zone"
 )
 

@@ -7,7 +7,7 @@ import (
 	"slices"
 	"strings"
 
-	"authd/internal/dnsprobe"
+	"authd/internal/dnscheck/dnsprobe"
 	"authd/zone"
 )
 

@@ -5,7 +5,7 @@ import (
 	"strings"
 	"testing"
 
-	"authd/internal/dnsprobe"
+	"authd/internal/dnscheck/dnsprobe"
 	"authd/zone"
 )
 

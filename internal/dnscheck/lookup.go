@@ -7,7 +7,7 @@ import (
 	"strings"
 
 	"authd/cluster/state/platform"
-	"authd/internal/dnsprobe"
+	"authd/internal/dnscheck/dnsprobe"
 	"authd/zone"
 )
 

@@ -6,7 +6,7 @@ import (
 	"strings"
 
 	"authd/cluster/state"
-	"authd/internal/dnsprobe"
+	"authd/internal/dnscheck/dnsprobe"
 	"authd/zone"
 )
 

@@ -8,8 +8,8 @@ import (
 	"strings"
 
 	"authd/cluster/state/health"
-	"authd/internal/dnsprobe"
-	"authd/internal/dnsprovider"
+	"authd/internal/dnscheck/dnsprobe"
+	"authd/internal/dnscheck/dnsprovider"
 	"authd/zone"
 )
 

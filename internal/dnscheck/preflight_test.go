@@ -7,8 +7,8 @@ import (
 	"testing"
 
 	"authd/cluster/state"
-	"authd/internal/dnsprobe"
-	"authd/internal/dnsprovider"
+	"authd/internal/dnscheck/dnsprobe"
+	"authd/internal/dnscheck/dnsprovider"
 	"authd/zone"
 )
 

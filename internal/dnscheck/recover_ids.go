@@ -5,7 +5,7 @@ import (
 	"slices"
 
 	"authd/cluster/state"
-	"authd/internal/dnsprobe"
+	"authd/internal/dnscheck/dnsprobe"
 	"authd/zone"
 )
 

@@ -16,7 +16,7 @@ import (
 	"authd/cluster/state/apply"
 	"authd/cluster/state/health"
 	"authd/cluster/state/platform"
-	"authd/internal/i18n"
+	"authd/internal/text/i18n"
 	"authd/keys"
 	"authd/keys/keystest"
 	"authd/zone"

@@ -9,7 +9,7 @@ import (
 
 	"authd/cluster/state"
 	"authd/cluster/state/platform"
-	"authd/internal/dnsprobe"
+	"authd/internal/dnscheck/dnsprobe"
 	"authd/zone"
 )
 

@@ -12,7 +12,7 @@ import (
 
 	"blitiri.com.ar/go/spf"
 
-	"authd/internal/dnsprobe"
+	"authd/internal/dnscheck/dnsprobe"
 	"authd/zone"
 )
 

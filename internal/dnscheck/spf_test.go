@@ -10,8 +10,8 @@ import (
 	"blitiri.com.ar/go/spf"
 
 	"authd/cluster/state/health"
-	"authd/internal/dnsprobe"
-	"authd/internal/i18n"
+	"authd/internal/dnscheck/dnsprobe"
+	"authd/internal/text/i18n"
 	"authd/zone"
 )
 

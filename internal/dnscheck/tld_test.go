@@ -10,7 +10,7 @@ import (
 
 	"github.com/miekg/dns"
 
-	"authd/internal/dnsprobe"
+	"authd/internal/dnscheck/dnsprobe"
 	"authd/zone/zonetest"
 )
 

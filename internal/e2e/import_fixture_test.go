@@ -11,7 +11,7 @@ import (
 	"strings"
 	"testing"
 
-	"authd/internal/importfile"
+	"authd/internal/cli/importfile"
 )
 
 // update makes [TestCustomersFileMatchesGenerator] rewrite testdata/customers.csv, which holds a

@@ -18,7 +18,7 @@ import (
 	"github.com/miekg/dns"
 
 	"authd/api"
-	"authd/internal/secondaryconf"
+	"authd/internal/apiserver/secondaryconf"
 	"authd/zone/zonetest"
 )
 

@@ -12,7 +12,7 @@ import (
 	"time"
 
 	"authd/api"
-	"authd/internal/i18n"
+	"authd/internal/text/i18n"
 )
 
 // TestDomainRecoveryAfterTotalLoss deletes all nodes without a backup. Only the KEK file, the

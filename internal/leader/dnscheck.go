@@ -16,8 +16,8 @@ import (
 	"authd/cluster/state"
 	"authd/cluster/state/health"
 	"authd/internal/dnscheck"
-	"authd/internal/dnsprobe"
-	"authd/internal/i18n"
+	"authd/internal/dnscheck/dnsprobe"
+	"authd/internal/text/i18n"
 )
 
 // ActorDNSChecks is the actor in the audit log for changes that result from a DNS check, regardless

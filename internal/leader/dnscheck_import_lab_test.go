@@ -11,7 +11,7 @@ import (
 	"time"
 
 	"authd/cluster/state"
-	"authd/internal/dnsprobe"
+	"authd/internal/dnscheck/dnsprobe"
 	"authd/zone/zonetest"
 )
 

@@ -15,7 +15,7 @@ import (
 	"github.com/miekg/dns"
 
 	"authd/cluster/state"
-	"authd/internal/dnsprobe"
+	"authd/internal/dnscheck/dnsprobe"
 	"authd/zone"
 )
 

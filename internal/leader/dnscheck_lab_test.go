@@ -17,7 +17,7 @@ import (
 
 	"authd/cluster/state"
 	"authd/internal/dnscheck"
-	"authd/internal/dnsprobe"
+	"authd/internal/dnscheck/dnsprobe"
 	"authd/zone/zonetest"
 )
 

@@ -11,7 +11,7 @@ import (
 
 	"authd/cluster/state"
 	"authd/cluster/state/platform"
-	"authd/internal/i18n"
+	"authd/internal/text/i18n"
 	"authd/zone"
 )
 

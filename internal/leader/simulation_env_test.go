@@ -21,7 +21,7 @@ import (
 	"authd/cluster/state/accounts"
 	"authd/cluster/state/health"
 	"authd/cluster/state/platform"
-	"authd/internal/dnsprobe"
+	"authd/internal/dnscheck/dnsprobe"
 	"authd/keys"
 	"authd/zone"
 )

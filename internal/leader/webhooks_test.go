@@ -12,7 +12,7 @@ import (
 	"authd/api"
 	"authd/cluster/state/accounts"
 	"authd/cluster/state/audit"
-	"authd/internal/webhook"
+	"authd/internal/apiserver/webhook"
 )
 
 // A webhookFixture is a sender with a fake clock and receiver.

@@ -21,7 +21,7 @@ import (
 	"authd/cluster/keyring"
 	"authd/cluster/state"
 	"authd/internal/cmdenv"
-	"authd/internal/i18n"
+	"authd/internal/text/i18n"
 	"authd/keys"
 )
 

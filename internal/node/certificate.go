@@ -26,8 +26,8 @@ import (
 	"authd/cluster"
 	"authd/cluster/state/nodes"
 	"authd/internal/apiserver/listen"
-	"authd/internal/buildinfo"
 	"authd/internal/leader"
+	"authd/internal/node/buildinfo"
 )
 
 // A publicCertCache holds the decrypted form of the publicly trusted certificate that all nodes

@@ -4,7 +4,7 @@ import (
 	"net/netip"
 	"slices"
 
-	"authd/internal/dnsprobe"
+	"authd/internal/dnscheck/dnsprobe"
 	"authd/keys"
 	"authd/zone"
 )

@@ -16,12 +16,12 @@ import (
 
 	"authd/internal/apiserver"
 	"authd/internal/apiserver/listen"
-	"authd/internal/buildinfo"
-	"authd/internal/console"
-	"authd/internal/i18n"
-	"authd/internal/setuppage"
-	"authd/internal/sso"
-	"authd/internal/webui"
+	"authd/internal/node/buildinfo"
+	"authd/internal/node/sso"
+	"authd/internal/text/i18n"
+	"authd/internal/web/console"
+	"authd/internal/web/setuppage"
+	"authd/internal/web/webui"
 	"authd/keys"
 	"authd/zone"
 )

@@ -14,7 +14,7 @@ import (
 	"golang.org/x/sys/unix"
 
 	"authd/internal/apiserver"
-	"authd/internal/dmarc/inbox"
+	"authd/internal/mail/dmarc/inbox"
 )
 
 const inboxRetryInterval = 10 * time.Second

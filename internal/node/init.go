@@ -17,8 +17,8 @@ import (
 	"authd/cluster"
 	"authd/cluster/keyring"
 	"authd/cluster/state"
-	"authd/internal/buildinfo"
 	"authd/internal/cmdenv"
+	"authd/internal/node/buildinfo"
 	"authd/keys"
 )
 

@@ -19,7 +19,7 @@ import (
 	"authd/cluster"
 	"authd/cluster/state/nodes"
 	"authd/internal/cmdenv"
-	"authd/internal/tomlfile"
+	"authd/internal/text/tomlfile"
 	"authd/keys"
 )
 

@@ -19,7 +19,7 @@ import (
 	"time"
 
 	"authd/internal/cmdenv"
-	"authd/internal/tomlfile"
+	"authd/internal/text/tomlfile"
 	"authd/keys"
 )
 

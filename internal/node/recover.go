@@ -19,7 +19,7 @@ import (
 	"authd/cluster/state/apply"
 	"authd/cluster/state/nodes"
 	"authd/internal/cmdenv"
-	"authd/internal/i18n"
+	"authd/internal/text/i18n"
 	"authd/keys"
 )
 

@@ -8,8 +8,8 @@ import (
 	"runtime/metrics"
 	"time"
 
-	"authd/internal/buildinfo"
 	"authd/internal/cmdenv"
+	"authd/internal/node/buildinfo"
 )
 
 // These constants control how far the heap may grow beyond the live data before a collection.

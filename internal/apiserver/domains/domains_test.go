@@ -16,7 +16,7 @@ import (
 	"authd/internal/apiserver/domains"
 	"authd/internal/apiserver/request"
 	"authd/internal/apiserver/servertest"
-	"authd/internal/dnsprobe"
+	"authd/internal/dnscheck/dnsprobe"
 	"authd/zone"
 )
 

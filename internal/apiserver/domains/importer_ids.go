@@ -14,7 +14,7 @@ import (
 	"authd/cluster/state"
 	"authd/internal/apiserver/request"
 	"authd/internal/dnscheck"
-	"authd/internal/dnsprobe"
+	"authd/internal/dnscheck/dnsprobe"
 	"authd/zone"
 )
 

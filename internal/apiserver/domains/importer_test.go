@@ -10,7 +10,7 @@ import (
 	"authd/cluster"
 	"authd/internal/apiserver/domains"
 	"authd/internal/apiserver/servertest"
-	"authd/internal/importfile"
+	"authd/internal/cli/importfile"
 	"authd/keys/keystest"
 )
 

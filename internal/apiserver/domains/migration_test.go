@@ -20,7 +20,7 @@ import (
 	"github.com/miekg/dns"
 
 	"authd/api"
-	"authd/internal/importfile"
+	"authd/internal/cli/importfile"
 	"authd/keys"
 	"authd/keys/keystest"
 	"authd/zone"

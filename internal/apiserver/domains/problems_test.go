@@ -10,7 +10,7 @@ import (
 
 	"authd/cluster/state"
 	"authd/cluster/state/health"
-	"authd/internal/i18n"
+	"authd/internal/text/i18n"
 	"authd/zone"
 )
 

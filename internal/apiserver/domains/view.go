@@ -14,7 +14,7 @@ import (
 	"authd/cluster/state/health"
 	"authd/internal/apiserver/reports"
 	"authd/internal/apiserver/request"
-	"authd/internal/i18n"
+	"authd/internal/text/i18n"
 	"authd/keys"
 	"authd/zone"
 )

@@ -21,8 +21,8 @@ import (
 	"authd/cluster/state/nodes"
 	"authd/internal/apiserver/request"
 	"authd/internal/dnscheck"
-	"authd/internal/i18n"
 	"authd/internal/leader"
+	"authd/internal/text/i18n"
 	"authd/zone"
 )
 

@@ -12,7 +12,7 @@ import (
 	"authd/cluster/state/platform"
 	"authd/internal/apiserver/request"
 	"authd/internal/dnscheck"
-	"authd/internal/dnsprobe"
+	"authd/internal/dnscheck/dnsprobe"
 	"authd/zone"
 )
 

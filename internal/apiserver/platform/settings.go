@@ -16,8 +16,8 @@ import (
 	"authd/cluster/state"
 	"authd/cluster/state/apply"
 	"authd/internal/apiserver/request"
-	"authd/internal/domainconnect"
-	"authd/internal/logo"
+	"authd/internal/web/domainconnect"
+	"authd/internal/web/logo"
 	"authd/zone"
 )
 

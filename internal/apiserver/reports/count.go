@@ -18,7 +18,7 @@ import (
 	"authd/api"
 	"authd/cluster/state"
 	"authd/internal/apiserver/request"
-	"authd/internal/dmarc"
+	"authd/internal/mail/dmarc"
 	"authd/keys"
 	"authd/zone"
 )

@@ -28,10 +28,10 @@ import (
 	"authd/cluster/fairqueue"
 	"authd/cluster/state"
 	"authd/internal/apiserver/request"
-	"authd/internal/dkimdiag"
-	"authd/internal/dmarc"
-	"authd/internal/dmarc/inbox"
-	"authd/internal/dnsprobe"
+	"authd/internal/dnscheck/dnsprobe"
+	"authd/internal/mail/dkimdiag"
+	"authd/internal/mail/dmarc"
+	"authd/internal/mail/dmarc/inbox"
 )
 
 // An API accepts the DMARC reports that receivers send and adds them to the totals of the domains

@@ -6,7 +6,7 @@ import (
 	"authd/api"
 	"authd/cluster/state"
 	"authd/internal/apiserver/request"
-	"authd/internal/dmarc"
+	"authd/internal/mail/dmarc"
 )
 
 // ViewDMARCResults returns what receivers have reported about d's mail, or nil if no report has

@@ -20,7 +20,7 @@ import (
 	"authd/internal/apiserver"
 	"authd/internal/apiserver/reports"
 	"authd/internal/apiserver/servertest"
-	"authd/internal/dmarc/inbox"
+	"authd/internal/mail/dmarc/inbox"
 )
 
 // signedDailyReport returns a signed message with a report about the last day, and publishes the

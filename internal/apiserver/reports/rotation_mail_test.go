@@ -20,7 +20,7 @@ import (
 
 	"authd/api"
 	"authd/internal/apiserver/servertest"
-	"authd/internal/dmarc/inbox"
+	"authd/internal/mail/dmarc/inbox"
 	"authd/zone"
 )
 

@@ -14,7 +14,7 @@ import (
 	"authd/api"
 	"authd/cluster/state"
 	"authd/cluster/state/platform"
-	"authd/internal/i18n"
+	"authd/internal/text/i18n"
 	"authd/zone"
 )
 

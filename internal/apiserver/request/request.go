@@ -8,7 +8,7 @@ import (
 	"strconv"
 
 	"authd/cluster/state"
-	"authd/internal/i18n"
+	"authd/internal/text/i18n"
 )
 
 // A Request holds the data that handlers need about an API request. It is stored in the request's

@@ -19,7 +19,7 @@ import (
 
 	"authd/api"
 	"authd/cluster/state"
-	"authd/internal/i18n"
+	"authd/internal/text/i18n"
 )
 
 // Routes holds the API's operations and their OpenAPI documentation. Each resource package

@@ -5,7 +5,7 @@ import (
 	"context"
 	"time"
 
-	"authd/internal/dnsprobe"
+	"authd/internal/dnscheck/dnsprobe"
 	"authd/zone"
 )
 

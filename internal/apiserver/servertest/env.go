@@ -26,8 +26,8 @@ import (
 	"authd/cluster/state/accounts"
 	"authd/internal/apiserver"
 	"authd/internal/apiserver/tokens"
-	"authd/internal/i18n"
-	"authd/internal/webhook"
+	"authd/internal/apiserver/webhook"
+	"authd/internal/text/i18n"
 	"authd/keys"
 	"authd/zone"
 )

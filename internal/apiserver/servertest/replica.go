@@ -18,7 +18,7 @@ import (
 	"authd/cluster/auditlog"
 	"authd/cluster/state"
 	"authd/internal/dnscheck"
-	"authd/internal/dnsprobe"
+	"authd/internal/dnscheck/dnsprobe"
 	"authd/internal/leader"
 	"authd/keys"
 	"authd/keys/keystest"

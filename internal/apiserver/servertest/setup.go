@@ -5,7 +5,7 @@ import (
 
 	"authd/api"
 	"authd/cluster/state/accounts"
-	"authd/internal/snippet"
+	"authd/internal/web/snippet"
 )
 
 // AddSigningDomain adds a domain for the tenant acme, enables DNS verification, publishes the

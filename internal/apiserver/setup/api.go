@@ -19,8 +19,8 @@ import (
 	"authd/cluster/state/nodes"
 	"authd/internal/apiserver/domains"
 	"authd/internal/apiserver/request"
-	"authd/internal/domainconnect"
-	"authd/internal/i18n"
+	"authd/internal/text/i18n"
+	"authd/internal/web/domainconnect"
 )
 
 // Keyring is the subset of [keyring.Keyring] that this package uses.

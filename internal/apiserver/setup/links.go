@@ -14,7 +14,7 @@ import (
 	"authd/cluster/state"
 	"authd/internal/apiserver/platform"
 	"authd/internal/apiserver/request"
-	"authd/internal/i18n"
+	"authd/internal/text/i18n"
 )
 
 // Setup links are not stored. The secret of a link contains the domain's ID and the expiry time,

@@ -17,7 +17,7 @@ import (
 	"authd/internal/apiserver/domains"
 	"authd/internal/apiserver/platform"
 	"authd/internal/apiserver/request"
-	"authd/internal/domainconnect"
+	"authd/internal/web/domainconnect"
 )
 
 // A oneClickHandler lets customers have their DNS provider add the records, using the Domain

@@ -15,7 +15,7 @@ import (
 	"authd/cluster/state"
 	"authd/cluster/state/health"
 	"authd/internal/apiserver/servertest"
-	"authd/internal/domainconnect"
+	"authd/internal/web/domainconnect"
 )
 
 // A fakeDNSProvider is the fake DNS provider of customer.example. It supports one template.

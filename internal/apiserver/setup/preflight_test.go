@@ -8,7 +8,7 @@ import (
 
 	"authd/api"
 	"authd/internal/apiserver/servertest"
-	"authd/internal/snippet"
+	"authd/internal/web/snippet"
 )
 
 // New records must not be offered without a warning about the existing ones that they would break.

@@ -14,8 +14,8 @@ import (
 	"authd/internal/apiserver/domains"
 	"authd/internal/apiserver/platform"
 	"authd/internal/apiserver/request"
-	"authd/internal/dnsprovider"
-	"authd/internal/i18n"
+	"authd/internal/dnscheck/dnsprovider"
+	"authd/internal/text/i18n"
 	"authd/zone"
 )
 

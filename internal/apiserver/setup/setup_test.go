@@ -16,8 +16,8 @@ import (
 	"authd/cluster/state"
 	"authd/internal/apiserver/servertest"
 	"authd/internal/apiserver/setup"
-	"authd/internal/logo"
-	"authd/internal/snippet"
+	"authd/internal/web/logo"
+	"authd/internal/web/snippet"
 	"authd/zone"
 )
 

@@ -16,7 +16,7 @@ import (
 	"authd/cluster/auditlog"
 	"authd/cluster/state"
 	"authd/internal/apiserver/request"
-	"authd/internal/vault"
+	"authd/internal/mail/vault"
 	"authd/keys"
 	"authd/mailauth"
 	"authd/zone"

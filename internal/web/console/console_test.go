@@ -1,0 +1,120 @@
+package console
+
+import (
+	"context"
+	"net/http"
+	"net/http/httptest"
+	"net/url"
+	"strings"
+	"testing"
+	"time"
+
+	"golang.org/x/net/html"
+
+	"authd/api"
+	"authd/internal/web/webui"
+	"authd/internal/web/webui/webuitest"
+)
+
+// newConsole returns a console that calls f.
+func newConsole(t *testing.T, f *webuitest.FakeAPI) *Handler {
+	t.Helper()
+	h, err := New(Config{
+		Config:       webuitest.Config(t, f),
+		DeriveKey:    func(string) ([32]byte, error) { return [32]byte{1}, nil },
+		SessionEnded: func([32]byte) bool { return false },
+		EndSession:   func(context.Context, [32]byte, time.Time) error { return nil },
+	})
+	if err != nil {
+		t.Fatal(err)
+	}
+	return h
+}
+
+// pageAsAdmin returns the page at path as an admin sees it in the given time zone.
+func pageAsAdmin(t *testing.T, responses map[string]any, path, zone string) *html.Node {
+	t.Helper()
+	responses["GET /v1/tokens/self"] = api.Token{ID: "x", Role: "admin"}
+	h := newConsole(t, &webuitest.FakeAPI{Responses: responses})
+	cookie, err := h.sealCookie(sessionKeyPurpose, "authd_x", sessionTTL)
+	if err != nil {
+		t.Fatal(err)
+	}
+	r := httptest.NewRequest("GET", "https://setup.acme.example"+path, nil)
+	r.AddCookie(&http.Cookie{Name: secureCookieName, Value: cookie})
+	if zone != "" {
+		r.AddCookie(&http.Cookie{Name: "time_zone", Value: zone})
+	}
+	w := httptest.NewRecorder()
+	webuitest.Handler(t, h).ServeHTTP(w, r)
+	return webuitest.Parse(t, w.Body.String())
+}
+
+func TestPagesUseBrowserTimeZone(t *testing.T) {
+	added := time.Date(2026, 12, 17, 23, 30, 0, 0, time.UTC)
+	responses := map[string]any{"GET /v1/audit": api.AuditPage{Items: []api.Event{{Seq: 1, Time: added, Type: "tenant.added", Data: []byte(`{"id":"acme"}`)}}}}
+	for zone, want := range map[string][2]string{
+		"":              {"17 Dec, 23:30", "All times are UTC."},
+		"Europe/Berlin": {"18 Dec, 00:30", "Times are local (Europe/Berlin)."},
+		"Asia/Kolkata":  {"18 Dec, 05:00", "Times are local (Asia/Kolkata)."},
+		"Local":         {"17 Dec, 23:30", "All times are UTC."}, // must not select the node's time zone
+		"../passwd":     {"17 Dec, 23:30", "All times are UTC."},
+	} {
+		page := pageAsAdmin(t, responses, "/audit", zone)
+		times := webuitest.FindAll(page, func(n *html.Node) bool { return n.Data == "time" })
+		if text := webuitest.Text(page); len(times) != 1 || !strings.Contains(text, want[0]) || !strings.Contains(text, want[1]) || webuitest.Attr(times[0], "title") != "2026-12-17 23:30:00 UTC" {
+			t.Errorf("zone %q: want one time element with a UTC title, and the texts %q; got:\n%s", zone, want, text)
+		}
+	}
+}
+
+func TestAuditFilterUsesBrowserTimeZone(t *testing.T) {
+	berlin, err := time.LoadLocation("Europe/Berlin")
+	if err != nil {
+		t.Fatal(err)
+	}
+	f, err := parseAuditFilter(url.Values{"since": {"2026-12-18"}, "until": {"2026-12-18"}}, berlin)
+	if err != nil || webui.ISOTime(f.Since) != "2026-12-17T23:00:00Z" || webui.ISOTime(f.Until) != "2026-12-18T23:00:00Z" {
+		t.Errorf("parseAuditFilter() = %s to %s, %v, want 2026-12-18 in Berlin", f.Since, f.Until, err)
+	}
+}
+
+func TestLocalizeTimes(t *testing.T) {
+	now := webuitest.Now().In(time.FixedZone("", 3600))
+	for text, want := range map[string]string{
+		"Silent since 2026-12-18T14:32:30Z.": "Silent since 18 Dec 2026, 15:32.",
+		"Since 2026-12-18.":                  "Since 2026-12-18.",
+		"At 2026-99-18T14:32:30Z":            "At 2026-99-18T14:32:30Z",
+	} {
+		if got := localizeTimes(now, text); got != want {
+			t.Errorf("localizeTimes(%q) = %q, want %q", text, got, want)
+		}
+	}
+}
+
+func TestPagesNameCommands(t *testing.T) {
+	responses := map[string]any{
+		"GET /v1/domains":      api.DomainList{},
+		"GET /v1/tenants/late": api.Tenant{ID: "late", Suspended: true},
+		"GET /v1/tenants/acme": api.Tenant{ID: "acme", Name: "Acme"},
+		"GET /v1/audit":        api.AuditPage{},
+		"GET /v1/rotations/r":  api.Rotation{ID: "r"},
+		"GET /v1/domains/x/details": api.DomainDetails{
+			Domain: api.Domain{ID: "x", Tenant: "acme", FromDomains: []string{"initech.example"}},
+			Grants: []api.SendAsGrant{{Kind: api.GrantKindRecord, RecordValues: []string{"planted"}}},
+		},
+	}
+	for path, wants := range map[string][]string{
+		"/tenants/acme": {"authd tenant set acme --suspended"},
+		"/tenants/late": {"authd tenant set late --no-suspended"},
+		"/domains/x":    {"authd rotation start-emergency x", "authd domain delete x", "planted"},
+		"/rotations/r":  {"authd rotation cancel r"},
+	} {
+		text := webuitest.Text(pageAsAdmin(t, responses, path, ""))
+		for _, want := range wants {
+			if !strings.Contains(text, want) {
+				t.Errorf("%s does not contain %q:\n%s", path, want, text)
+			}
+		}
+	}
+}

@@ -1,0 +1,337 @@
+package console
+
+import (
+	"fmt"
+	"net/url"
+	"slices"
+	"strings"
+	"time"
+
+	"authd/api"
+	"authd/internal/web/webui"
+	"authd/zone"
+)
+
+// A domainPage is the data of the page for one domain.
+type domainPage struct {
+	api.Domain
+	Details    api.DomainDetails
+	Path       string
+	Badge      badge
+	Summary    string
+	Problems   []problemRow
+	Keys       keyChart
+	Rows       []recordRow
+	Tenant     api.Tenant
+	History    []eventRow
+	Commands   []command
+	WasChecked bool // the page answers a request for a DNS check
+}
+
+type recordRow struct {
+	api.Record
+	Badge badge
+}
+
+// A problemRow presents one problem of a domain.
+type problemRow struct {
+	Badge                  badge
+	Message, Party, Remedy string
+	Until                  string // the deadline of a problem that ends by itself
+}
+
+var (
+	severityBadges = map[api.Severity]badge{
+		api.SeverityBlocking: {"bad", "Stops mail"},
+		api.SeverityWarning:  {"warn", "Warning"},
+		api.SeverityTip:      {"off", "Tip"},
+	}
+	partyLabels = map[api.ResponsibleParty]string{
+		api.ResponsibleCustomer: "Customer",
+		api.ResponsibleOperator: "Operator",
+		api.ResponsibleNone:     "Nobody",
+	}
+)
+
+// problemRows returns a row for each distinct problem.
+func (req *request) problemRows(problems []api.DomainProblem) (rows []problemRow) {
+	for _, p := range problems {
+		row := problemRow{severityBadges[p.Severity], p.Summary(), partyLabels[p.Responsible], p.Remedy, ""}
+		if p.Responsible == api.ResponsibleNone && p.Until != nil {
+			row.Until = formatDayWithTimeIfToday(req.now, *p.Until)
+		}
+		if !slices.Contains(rows, row) {
+			rows = append(rows, row)
+		}
+	}
+	return rows
+}
+
+func (req *request) serveDomain() error { return req.renderDomain(false) }
+
+// redirectToDomain answers a browser that refreshes the result of a form.
+func (req *request) redirectToDomain() error {
+	return req.redirect("/domains/" + url.PathEscape(req.r.PathValue("domain")))
+}
+
+// serveDNSCheck checks the customer's DNS and shows the domain with the result.
+func (req *request) serveDNSCheck() error {
+	if _, err := req.VerifyDomain(req.ctx, req.r.PathValue("domain")); err != nil {
+		return err
+	}
+	return req.renderDomain(true)
+}
+
+// These limit the events on a domain's page and on its history page.
+const (
+	maxRecentEvents  = 8
+	maxHistoryEvents = 1000
+)
+
+func (req *request) renderDomain(wasChecked bool) error {
+	details, err := req.GetDomainDetails(req.ctx, req.r.PathValue("domain"))
+	if err != nil {
+		return err
+	}
+	d := details.Domain
+	tenant, err := req.GetTenant(req.ctx, d.Tenant)
+	if err != nil {
+		return err
+	}
+	canSign := d.State == api.DomainVerified && !tenant.Suspended
+	p := domainPage{
+		Domain:     d,
+		Details:    details,
+		Path:       "/domains/" + d.ID,
+		Badge:      statusBadges[d.Status],
+		Summary:    "Mail can be sent.",
+		Problems:   req.problemRows(d.Problems),
+		Keys:       newKeyChart(details.Keys, canSign, req.now),
+		Tenant:     tenant,
+		Commands:   domainCommands(d),
+		WasChecked: wasChecked,
+	}
+	if !d.CanSend() {
+		p.Summary = strings.TrimSpace("A problem stops mail. " + deletionNotice(&d, req.now))
+	}
+	for _, r := range d.Records {
+		p.Rows = append(p.Rows, recordRow{r, recordBadge(&r)})
+	}
+	if p.History, _, err = req.domainHistory(d.ID, maxRecentEvents); err != nil {
+		return err
+	}
+	return req.render("/domains", "domain", p)
+}
+
+// deletionNotice returns a sentence that says when d will be deleted, or "" if it will not.
+func deletionNotice(d *api.Domain, now time.Time) string {
+	switch {
+	case d.DeleteAt == nil:
+		return ""
+	case d.State == api.DomainDeleting:
+		return "You can restore the domain until " + formatDayWithTimeIfToday(now, *d.DeleteAt) + "."
+	}
+	return "Unless the records are added, the domain will be deleted " + formatOnDay(now, *d.DeleteAt) + "."
+}
+
+// A historyPage is the data of the page that lists a domain's retained events.
+type historyPage struct {
+	Name, Path string
+	Events     []eventRow
+	Complete   bool
+}
+
+func (req *request) serveDomainHistory() error {
+	d, err := req.GetDomain(req.ctx, req.r.PathValue("domain"))
+	if err != nil {
+		return err
+	}
+	p := historyPage{Name: d.Name, Path: "/domains/" + d.ID}
+	if p.Events, p.Complete, err = req.domainHistory(d.ID, maxHistoryEvents); err != nil {
+		return err
+	}
+	return req.render("/domains", "history", p)
+}
+
+// domainHistory returns the latest events of a domain, newest first, and reports whether they reach
+// back to its creation.
+func (req *request) domainHistory(id string, limit int) (rows []eventRow, isComplete bool, err error) {
+	page, err := req.ListLatestAuditEvents(req.ctx, api.AuditFilter{Domain: id}, 0, limit)
+	if err != nil {
+		return nil, false, err
+	}
+	names := req.loadTokenNotes()
+	for _, e := range page.Items {
+		rows = append(rows, newEventRow(req.now, e, names))
+		isComplete = isComplete || e.Type == api.EventDomainAdded
+	}
+	return rows, isComplete, nil
+}
+
+// A command is a command line that changes the object on a page. Staff paste it into a shell, so it
+// contains only IDs, never free text.
+type command struct{ Purpose, Line string }
+
+// domainCommands returns the commands that apply to d. They use its ID, because several tenants may
+// have added the same name.
+func domainCommands(d api.Domain) []command {
+	if d.State == api.DomainDeleting {
+		return []command{{"Restore the domain", "authd domain restore " + d.ID}}
+	}
+	return []command{
+		{"Rotate the key", "authd domain rotate " + d.ID},
+		{"Replace a stolen key", fmt.Sprintf("authd rotation start-emergency %s --reason TEXT", d.ID)},
+		{"Transfer the domain", fmt.Sprintf("authd domain transfer %s --tenant TENANT", d.ID)},
+		{"Delete the domain", "authd domain delete " + d.ID},
+	}
+}
+
+func tenantCommands(t api.Tenant) []command {
+	if t.Suspended {
+		return []command{{"Resume the tenant", fmt.Sprintf("authd tenant set %s --no-suspended", t.ID)}}
+	}
+	return []command{
+		{"Add a domain", "authd domain add DOMAIN --tenant " + t.ID},
+		{"Suspend the tenant", fmt.Sprintf("authd tenant set %s --suspended", t.ID)},
+	}
+}
+
+// A keyChart shows the current stage of each key as a bar along a time axis.
+type keyChart struct {
+	Rows     []keyRow
+	Ticks    []axisTick
+	TodayX   string // position of today's line, such as "51.2%"
+	From, To time.Time
+}
+
+type keyRow struct {
+	api.KeyDetails
+	Badge    badge
+	X, Width string // of the bar
+	NextStep string
+}
+
+type axisTick struct{ X, Text string }
+
+// maxChartMonths is how many whole months the chart can show on each side of today.
+const maxChartMonths = 4
+
+// newKeyChart lays out a domain's keys. canSign reports whether its active keys are really in use,
+// which they are not while it is pending or suspended.
+func newKeyChart(keys []api.KeyDetails, canSign bool, now time.Time) keyChart {
+	month := func(n int) time.Time {
+		return time.Date(now.Year(), now.Month()+time.Month(n), 1, 0, 0, 0, 0, now.Location())
+	}
+	first, last := 0, 0
+	for _, k := range keys {
+		for first > -maxChartMonths && k.Since.Before(month(first)) {
+			first--
+		}
+		for last < maxChartMonths && k.Until != nil && k.Until.After(month(last+1)) {
+			last++
+		}
+	}
+	c := keyChart{From: month(first), To: month(last + 1)}
+	c.TodayX = formatPercent(c.position(now))
+	for n := first; n <= last; n++ {
+		c.Ticks = append(c.Ticks, axisTick{formatPercent(c.position(month(n))), month(n).Format("Jan")})
+	}
+	for _, k := range keys {
+		c.Rows = append(c.Rows, c.newRow(k, canSign, now))
+	}
+	return c
+}
+
+func (c *keyChart) newRow(k api.KeyDetails, canSign bool, now time.Time) keyRow {
+	row := keyRow{KeyDetails: k, Badge: badge{"wait", capitalize(string(k.Stage))}, NextStep: "Waiting"}
+	next := "revoked"
+	switch {
+	case k.Stage == api.KeyActive:
+		row.Badge.Class = "good"
+		next = "retired"
+	case k.Stage == api.KeyStandby && !k.Leaked:
+		next = "activated"
+	}
+	if k.Leaked {
+		row.Badge = badge{"bad", row.Badge.Label + ", leaked"}
+	}
+	end := c.To
+	if k.Until != nil {
+		end = *k.Until
+		row.NextStep = fmt.Sprintf("Will be %s %s", next, formatOnDay(now, end))
+	}
+	if k.Stage == api.KeyActive && !canSign {
+		row.NextStep = "Unused until the domain can sign"
+	}
+	const minWidth = 0.005 // keeps a stage of a few minutes visible
+	row.X = formatPercent(c.position(k.Since))
+	row.Width = formatPercent(max(c.position(end)-c.position(k.Since), minWidth))
+	return row
+}
+
+// position returns the horizontal position of a time in the chart, clamped to the range 0 to 1.
+func (c *keyChart) position(at time.Time) float64 {
+	return min(max(at.Sub(c.From).Seconds()/c.To.Sub(c.From).Seconds(), 0), 1)
+}
+
+func formatPercent(fraction float64) string { return fmt.Sprintf("%.1f%%", 100*fraction) }
+
+// A setupLinkPage is the data of the page that shows a new setup link.
+type setupLinkPage struct {
+	api.SetupLink
+	Domain, Path string
+	MailtoURL    string // drafts an email with the link
+}
+
+// serveSetupLink adds a setup link for a domain, and drafts an email that contains it.
+func (req *request) serveSetupLink() error {
+	d, err := req.GetDomain(req.ctx, req.r.PathValue("domain"))
+	if err != nil {
+		return err
+	}
+	link, err := req.AddSetupLink(req.ctx, d.ID, api.AddSetupLinkRequest{})
+	if err != nil {
+		return err
+	}
+	if !strings.HasPrefix(link.URL, "http") {
+		// The public URL of the pages is not configured, so use this host.
+		link.URL = webui.Origin(req.r) + "/s/" + string(link.Secret)
+	}
+	text := "Please open this page and add the DNS records that it lists, so that we can send mail as " +
+		d.Name + ".\r\n\r\n" + link.URL
+	mailto := "mailto:?subject=" + url.PathEscape("Set up "+d.Name) + "&body=" + url.PathEscape(text)
+	return req.render("/domains", "setup-link", setupLinkPage{link, d.Name, "/domains/" + d.ID, mailto})
+}
+
+// A mailCheckPage is the data of the page that shows how mail from an address is sent, like "authd
+// mail check".
+type mailCheckPage struct {
+	api.MailCheck
+	Title          string
+	Badge          badge // of the domain
+	Problems       []problemRow
+	OfferSetupLink bool // the customer must act
+}
+
+func (req *request) serveMailCheck() error {
+	address := req.r.FormValue("from")
+	req.frame.SearchQuery = address
+	from, err := zone.ParseHostInput(address)
+	if err != nil {
+		return badParamError("email address", address)
+	}
+	check, err := req.CheckMail(req.ctx, from.Host(), req.r.FormValue("tenant"))
+	if api.HasCode(err, api.CodeNotFound) || api.HasCode(err, api.CodeAmbiguousDomain) {
+		return req.redirect(urlWithQuery("/search", url.Values{"q": {from.Host()}}))
+	}
+	if err != nil {
+		return err
+	}
+	p := mailCheckPage{MailCheck: check, Title: "Mail from " + address + " " + check.Sender.Action.Summary()}
+	p.Problems = req.problemRows(check.Problems())
+	if d := check.Domain; d != nil {
+		p.Badge = statusBadges[d.Status]
+		p.OfferSetupLink = d.Status == api.StatusNeedsCustomer
+	}
+	return req.render("/domains", "mail-check", p)
+}

@@ -1,0 +1,303 @@
+package console
+
+import (
+	"cmp"
+	"context"
+	"embed"
+	"errors"
+	"fmt"
+	"net/http"
+	"net/url"
+	"time"
+
+	"authd/api"
+	"authd/internal/text/i18n"
+	"authd/internal/web/webui"
+)
+
+var (
+	//go:embed templates
+	templateFiles embed.FS
+	//go:embed static/console.css
+	styleSheet string
+	//go:embed static/console.js
+	script string
+)
+
+// Config configures the console.
+type Config struct {
+	webui.Config
+	// DeriveKey returns the key for a purpose. It must return the same key on all nodes, so that a
+	// session works on any of them. It is required.
+	DeriveKey func(purpose string) ([32]byte, error)
+	// SessionEnded reports whether a session has been logged out, and EndSession logs one out on
+	// all nodes. session is the SHA-256 hash of its cookie, and until is when the cookie expires.
+	// Both are required.
+	SessionEnded func(session [32]byte) bool
+	EndSession   func(ctx context.Context, session [32]byte, until time.Time) error
+	// RedeemLoginCode, if not nil, exchanges a single-use login code, such as the one that "authd
+	// dev" prints, for an access token.
+	RedeemLoginCode func(code string) (token string, ok bool)
+	// Provider, if not nil, enables login through the platform's identity provider, in addition to
+	// login with a token.
+	Provider IdentityProvider
+}
+
+// A Handler is the console, as a [webui.Site]. It is safe for concurrent use.
+type Handler struct {
+	config          Config
+	templates       webui.Templates
+	ssoLoginLimiter loginLimiter // limits failed logins through Provider
+}
+
+// New returns a console. Pass it to [webui.NewHandler] to serve it.
+func New(c Config) (*Handler, error) {
+	if err := c.Validate(); err != nil {
+		return nil, fmt.Errorf("create console: %w", err)
+	}
+	if c.DeriveKey == nil || c.SessionEnded == nil || c.EndSession == nil {
+		return nil, errors.New("create console: DeriveKey, SessionEnded and EndSession are required")
+	}
+	templates, err := webui.ParseTemplates(templateFiles, templateFuncs)
+	if err != nil {
+		return nil, fmt.Errorf("create console: %w", err)
+	}
+	return &Handler{config: c, templates: templates}, nil
+}
+
+// Assets implements [webui.Site].
+func (*Handler) Assets() (css, js string) { return styleSheet, script }
+
+// page is the data of every template.
+type page struct {
+	webui.Page
+	Data    any           // specific to the template
+	Console *consoleFrame // nil on the login pages
+}
+
+// render renders the named template. frame is nil if the visitor is not logged in.
+func (h *Handler) render(w http.ResponseWriter, status int, name string, frame *consoleFrame, data any) {
+	now := h.config.Now()
+	if frame != nil {
+		now = now.In(frame.TimeZone)
+	}
+	shared := webui.Page{Language: i18n.English(), Brand: h.config.Appearance(), Now: now}
+	h.templates.Render(w, status, name, page{Page: shared, Data: data, Console: frame})
+}
+
+// A consoleFrame holds the data for the header and footer that surround every page after login.
+type consoleFrame struct {
+	CurrentSection   string // path of the highlighted section
+	CSRFToken        string // included in every form
+	TimeZone         *time.Location
+	Sections         []navSection
+	TokenDescription string // the token's owner and permissions
+	SearchQuery      string // text in the search box
+}
+
+// A navSection is an entry in the console's navigation bar.
+type navSection struct{ Path, Name string }
+
+// Register implements [webui.Site].
+func (h *Handler) Register(mux *http.ServeMux) {
+	h.registerLogin(mux)
+	for pattern, serve := range map[string]func(*request) error{
+		"GET /{$}":                          (*request).serveOverview,
+		"GET /search":                       (*request).serveSearch,
+		"GET /mail-check":                   (*request).serveMailCheck,
+		"GET /domains":                      (*request).serveDomains,
+		"GET /dns-failures":                 (*request).serveDNSFailures,
+		"GET /domains.csv":                  (*request).serveDomainsCSV,
+		"GET /domains/{domain}":             (*request).serveDomain,
+		"GET /domains/{domain}/history":     (*request).serveDomainHistory,
+		"GET /pools/{pool}":                 (*request).servePool,
+		"GET /tenants":                      (*request).serveTenants,
+		"GET /tenants/{tenant}":             (*request).serveTenant,
+		"GET /rotations":                    (*request).serveRotations,
+		"GET /rotations/{id}":               (*request).serveRotation,
+		"GET /cluster":                      (*request).serveCluster,
+		"GET /audit":                        (*request).serveAudit,
+		"GET /webhooks":                     (*request).serveWebhooks,
+		"POST /domains/{domain}/check":      (*request).serveDNSCheck,
+		"POST /check-delegation":            (*request).serveZoneDelegation,
+		"POST /domains/{domain}/setup-link": (*request).serveSetupLink,
+		"GET /domains/{domain}/check":       (*request).redirectToDomain,
+		"GET /domains/{domain}/setup-link":  (*request).redirectToDomain,
+	} {
+		mux.HandleFunc(pattern, h.requireLogin(serve))
+	}
+}
+
+// A request is an HTTP request from a logged-in user. It embeds an API client with the user's
+// token.
+type request struct {
+	*api.Client
+	h     *Handler
+	w     http.ResponseWriter
+	r     *http.Request
+	ctx   context.Context
+	token api.Token
+	frame consoleFrame
+	now   time.Time // in the browser's time zone
+}
+
+// requireLogin returns a handler that calls serve for a logged-in user, and redirects others to the
+// login page. It also rejects cross-site form submissions.
+func (h *Handler) requireLogin(serve func(*request) error) http.HandlerFunc {
+	return func(w http.ResponseWriter, r *http.Request) {
+		s, err := h.sessionFromRequest(r)
+		if err != nil {
+			if !errors.Is(err, errInvalidSession) {
+				h.config.Logger.Warn("open console session", "error", err)
+			}
+			h.redirectToLogin(w, r, "")
+			return
+		}
+		if r.Method != http.MethodGet && isCrossOrigin(r) {
+			h.rejectForgedForm(w)
+			return
+		}
+		req := &request{h: h, w: w, r: r, ctx: r.Context(), now: h.config.Now().In(browserTimeZone(r))}
+		r.Header.Del("Accept-Language") // problems are in English, like the rest of the console
+		req.Client = h.config.Client(r, s.token)
+		if req.token, err = req.GetCurrentToken(req.ctx); api.HasCode(err, api.CodeUnauthorized) {
+			clearSessionCookie(w, r)
+			h.redirectToLogin(w, r, "expired")
+			return
+		}
+		if r.Method != http.MethodGet && !s.hasValidCSRFToken(r) {
+			h.rejectForgedForm(w)
+			return
+		}
+		req.frame = consoleFrame{
+			CSRFToken:        s.csrfToken,
+			TimeZone:         req.now.Location(),
+			TokenDescription: describeToken(req.token),
+			Sections:         navSections,
+		}
+		if err == nil {
+			err = serve(req)
+		}
+		if err != nil {
+			req.renderError(err)
+		}
+	}
+}
+
+// browserTimeZone returns the time zone that the console's script stored in a cookie. It returns
+// UTC if the cookie is missing or invalid.
+func browserTimeZone(r *http.Request) *time.Location {
+	c, err := r.Cookie("time_zone")
+	if err != nil || c.Value == "Local" {
+		// "Local" would be the node's time zone.
+		return time.UTC
+	}
+	loc, err := time.LoadLocation(c.Value)
+	if err != nil {
+		return time.UTC
+	}
+	return loc
+}
+
+// redirectToLogin redirects to the login page, which returns to the requested page afterwards. If
+// the browser has just logged in, it must have dropped the cookie, and the login page says so.
+func (h *Handler) redirectToLogin(w http.ResponseWriter, r *http.Request, reason string) {
+	query := url.Values{}
+	if r.URL.Query().Get("signed_in") != "" {
+		reason = "cookie_rejected"
+	}
+	if reason != "" {
+		query.Set(reason, "1")
+	}
+	if r.Method == http.MethodGet && r.URL.Path != "/" {
+		query.Set("next", r.URL.RequestURI())
+	}
+	target := url.URL{Path: "/login", RawQuery: query.Encode()}
+	http.Redirect(w, r, target.String(), http.StatusSeeOther)
+}
+
+// navSections lists the entries of the navigation bar.
+var navSections = []navSection{
+	{"/", "Overview"},
+	{"/domains", "Domains"},
+	{"/tenants", "Tenants"},
+	{"/rotations", "Rotations"},
+	{"/cluster", "Cluster"},
+	{"/audit", "Audit log"},
+}
+
+// describeToken returns a phrase that names a token's owner and its permissions.
+func describeToken(t api.Token) string {
+	name := cmp.Or(t.Note, "token "+t.ID)
+	if t.Role == "admin" {
+		return name + ", with full access"
+	}
+	return name + ", with read-only access, DNS checks and setup links"
+}
+
+// render writes the named template with status 200, and highlights the given section. It always
+// returns nil.
+func (req *request) render(sectionPath, name string, data any) error {
+	req.renderStatus(http.StatusOK, sectionPath, name, data)
+	return nil
+}
+
+func (req *request) renderStatus(status int, sectionPath, name string, data any) {
+	req.frame.CurrentSection = sectionPath
+	req.h.render(req.w, status, name, &req.frame, data)
+}
+
+// redirect redirects to path, which may contain untrusted input. It always returns nil.
+func (req *request) redirect(path string) error {
+	http.Redirect(req.w, req.r, safeRedirectPath(path), http.StatusSeeOther)
+	return nil
+}
+
+// An errorPage is the data of the page that explains an error.
+type errorPage struct {
+	Title, Text string
+	Choices     []pageLink // the candidates for an ambiguous name
+}
+
+// A pageLink is a link to a page of the console.
+type pageLink struct{ Path, Text string }
+
+// renderError renders the error page for err.
+func (req *request) renderError(err error) {
+	p, isProblem := errors.AsType[*api.Problem](err)
+	if !isProblem {
+		req.h.config.Logger.Error("call API for console page", "page", req.r.Pattern, "error", err)
+		req.renderStatus(http.StatusBadGateway, "", "error", errorPage{
+			Title: "This page could not load its data",
+			Text:  "Reload the page. If the error persists, see the node’s log.",
+		})
+		return
+	}
+	out := errorPage{Title: "The request failed", Text: req.formatSentence(p.Detail)}
+	switch p.Code {
+	case api.CodeForbidden:
+		out.Title = "Permission denied"
+		out.Text = fmt.Sprintf("Your token does not allow this. You are signed in as %s. Ask an "+
+			"administrator for access.", req.frame.TokenDescription)
+	case api.CodeNotFound:
+		out.Title = "Not found"
+	case api.CodeAmbiguousDomain:
+		out.Title = "Several domains have this name"
+		out.Text = "More than one tenant has added this domain. Choose one:"
+		for _, id := range p.ConflictingDomainIDs {
+			if d, err := req.GetDomain(req.ctx, id); err == nil {
+				label := fmt.Sprintf("%s, tenant %s (%s)", d.Name, d.Tenant, statusBadges[d.Status].Label)
+				out.Choices = append(out.Choices, pageLink{"/domains/" + id, label})
+			}
+		}
+	case api.CodeNoLeader, api.CodeNotCommitted, api.CodeWritesStopped:
+		out.Title = "The cluster is not accepting changes"
+		out.Text = "DNS queries are still answered. " + out.Text
+	case api.CodeOutcomeUnknown:
+		out.Title = "The outcome is unknown"
+		out.Text = "The change may have been applied. Check before you retry. " + out.Text
+	case api.CodeTooManyRequests:
+		out.Title = "This node is overloaded"
+	}
+	req.renderStatus(p.Status, "", "error", out)
+}

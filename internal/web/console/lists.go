@@ -1,0 +1,294 @@
+package console
+
+import (
+	"bytes"
+	"encoding/csv"
+	"fmt"
+	"maps"
+	"net/http"
+	"net/url"
+	"slices"
+	"strings"
+
+	"authd/api"
+	"authd/internal/text/fields"
+	"authd/internal/text/i18n"
+	"authd/internal/web/webui"
+)
+
+const listPageSize = 100
+
+// A domainsPage is the data of one page of the domain list.
+type domainsPage struct {
+	Title           string
+	Rows            []domainRow
+	StateFilters    []filterLink
+	NextURL         string // empty on the last page
+	Tenant          string
+	Pool            string
+	CSVURL          string
+	EmptyButHasMore bool // no domain matched so far, but the scan continues on the next page
+}
+
+type domainRow struct {
+	api.Domain
+	Path    string
+	Added   string
+	Badge   badge
+	Message string // the domain's problem, and when it will be deleted
+}
+
+// A filterLink is a link that applies a filter to a list.
+type filterLink struct {
+	Path, Name string
+	Count      string
+	Current    bool
+}
+
+func (req *request) domainRows(list []api.Domain) (rows []domainRow) {
+	for _, d := range list {
+		added := d.CreatedAt.In(req.now.Location()).Format("2 Jan 2006")
+		message := strings.TrimSpace(d.WorstProblem() + " " + deletionNotice(&d, req.now))
+		rows = append(rows, domainRow{d, "/domains/" + d.ID, added, statusBadges[d.Status], message})
+	}
+	return rows
+}
+
+// domainListFilters lists the filters of the domain list. Each selects a status, a state or all.
+var domainListFilters = []struct {
+	status      api.DomainStatus
+	state       api.DomainState
+	name, title string
+}{
+	{"", "", "All", "Domains"},
+	{api.StatusReady, "", "Ready", "Ready domains"},
+	{api.StatusWaiting, "", "Waiting", "Waiting domains"},
+	{api.StatusNeedsCustomer, "", "Needs customer", "Domains that need the customer"},
+	{api.StatusNeedsOperator, "", "Needs operator", "Domains that need the operator"},
+	{"", api.DomainPending, "Pending", "Pending domains"},
+	{"", api.DomainLost, "Records lost", "Domains with lost records"},
+	{"", api.DomainDeleting, "Deleting", "Domains scheduled for deletion"},
+}
+
+// domainFilterLinks returns a link for each of [domainListFilters] that keeps the tenant and the
+// pool of current. counts may be nil.
+func domainFilterLinks(current api.DomainFilter, counts *api.DomainCounts) (links []filterLink) {
+	for _, f := range domainListFilters {
+		query := url.Values{
+			"status": {string(f.status)},
+			"state":  {string(f.state)},
+			"tenant": {current.Tenant},
+			"pool":   {current.Pool},
+		}
+		maps.DeleteFunc(query, func(_ string, values []string) bool { return values[0] == "" })
+		link := filterLink{Path: urlWithQuery("/domains", query), Name: f.name}
+		link.Current = f.status == current.Status && f.state == current.State
+		switch {
+		case counts == nil:
+		case f.status != "":
+			link.Count = i18n.FormatNumber(counts.ByStatus[f.status])
+		case f.state != "":
+			link.Count = i18n.FormatNumber(counts.ByState[f.state])
+		default:
+			link.Count = i18n.FormatNumber(counts.Total)
+		}
+		links = append(links, link)
+	}
+	return links
+}
+
+// domainFilter converts the request's query parameters to a filter.
+func (req *request) domainFilter() api.DomainFilter {
+	query := req.r.URL.Query()
+	return api.DomainFilter{
+		Tenant:   query.Get("tenant"),
+		Pool:     query.Get("pool"),
+		State:    api.DomainState(query.Get("state")),
+		Status:   api.DomainStatus(query.Get("status")),
+		Problem:  query.Get("problem"),
+		Rotation: query.Get("rotation"),
+	}
+}
+
+func (req *request) serveDomains() error {
+	query := req.r.URL.Query()
+	filter := req.domainFilter()
+	p := domainsPage{Title: "Domains", Tenant: filter.Tenant, Pool: filter.Pool}
+	cursor := query.Get("cursor")
+	query.Del("cursor")
+	p.CSVURL = urlWithQuery("/domains.csv", query)
+	var counts *api.DomainCounts
+	if p.Tenant == "" && p.Pool == "" {
+		status, err := req.GetStatus(req.ctx)
+		if err != nil {
+			return err
+		}
+		counts = &status.Domains
+	}
+	p.StateFilters = domainFilterLinks(filter, counts)
+	for i, link := range p.StateFilters {
+		if link.Current {
+			p.Title = domainListFilters[i].title
+		}
+	}
+	list, err := req.ListDomainsPage(req.ctx, filter, cursor, listPageSize)
+	if err != nil {
+		return err
+	}
+	if list.NextCursor == "" && cursor == "" {
+		// Sort by name only if the list fits on one page.
+		slices.SortFunc(list.Items, api.Domain.CompareNames)
+	}
+	p.Rows = req.domainRows(list.Items)
+	if list.NextCursor != "" {
+		query.Set("cursor", list.NextCursor)
+		p.NextURL = urlWithQuery("/domains", query)
+		p.EmptyButHasMore = len(list.Items) == 0
+	}
+	switch {
+	case filter.Rotation != "":
+		p.Title += " for which the rotation waits"
+	case p.Tenant != "":
+		p.Title += " for tenant " + p.Tenant
+	case p.Pool != "":
+		p.Title += " in pool " + p.Pool
+	}
+	return req.render("/domains", "domains", p)
+}
+
+func urlWithQuery(path string, query url.Values) string {
+	if len(query) == 0 {
+		return path
+	}
+	return path + "?" + query.Encode()
+}
+
+// A searchPage is the data of the search results page.
+type searchPage struct {
+	Text    string
+	Rows    []domainRow
+	Tenants []api.Tenant
+	HasMore bool
+}
+
+// maxSearchResults limits the domains and the tenants that a search shows.
+const maxSearchResults = 20
+
+func (req *request) serveSearch() error {
+	text := strings.TrimSpace(req.r.FormValue("q"))
+	if text == "" {
+		return req.redirect("/domains")
+	}
+	if strings.Contains(text, "@") {
+		return req.redirect(urlWithQuery("/mail-check", url.Values{"from": {text}}))
+	}
+	req.frame.SearchQuery = text
+	domains, err := req.ListDomainsPage(req.ctx, api.DomainFilter{Query: text}, "", maxSearchResults)
+	if err != nil {
+		return err
+	}
+	tenants, err := req.SearchTenants(req.ctx, text, maxSearchResults)
+	if err != nil {
+		return err
+	}
+	if len(domains.Items) == 1 && len(tenants.Items) == 0 {
+		return req.redirect("/domains/" + domains.Items[0].ID)
+	}
+	hasMore := domains.Truncated || tenants.NextCursor != ""
+	return req.render("/domains", "search", searchPage{text, req.domainRows(domains.Items), tenants.Items, hasMore})
+}
+
+type tenantsPage struct {
+	Rows    []api.Tenant
+	NextURL string
+}
+
+func (req *request) serveTenants() error {
+	list, err := req.ListTenantsPage(req.ctx, req.r.FormValue("cursor"), listPageSize)
+	if err != nil {
+		return err
+	}
+	p := tenantsPage{Rows: list.Items}
+	if list.NextCursor != "" {
+		p.NextURL = urlWithQuery("/tenants", url.Values{"cursor": {list.NextCursor}})
+	}
+	return req.render("/tenants", "tenants", p)
+}
+
+type tenantPage struct {
+	api.Tenant
+	Domains  []domainRow
+	HasMore  bool
+	Commands []command
+}
+
+func (req *request) serveTenant() error {
+	t, err := req.GetTenant(req.ctx, req.r.PathValue("tenant"))
+	if err != nil {
+		return err
+	}
+	list, err := req.ListDomainsPage(req.ctx, api.DomainFilter{Tenant: t.ID}, "", 50)
+	if err != nil {
+		return err
+	}
+	slices.SortFunc(list.Items, api.Domain.CompareNames)
+	p := tenantPage{
+		Tenant:   t,
+		Domains:  req.domainRows(list.Items),
+		HasMore:  list.NextCursor != "",
+		Commands: tenantCommands(t),
+	}
+	return req.render("/tenants", "tenant", p)
+}
+
+// badParamError returns the error for an invalid URL parameter, which the console's own links never
+// contain.
+func badParamError(name, text string) error {
+	detail := fmt.Sprintf("invalid %s in the URL: %.60s", name, text)
+	return &api.Problem{Status: http.StatusBadRequest, Code: api.CodeInvalid, Detail: detail}
+}
+
+const maxExportedDomains = 20_000
+
+// serveDomainsCSV sends all domains that match the request's filter as a CSV file.
+func (req *request) serveDomainsCSV() error {
+	var out bytes.Buffer
+	w := csv.NewWriter(&out)
+	// authd domain import skips the columns whose names start with "#".
+	_ = w.Write([]string{"domain", "tenant", "pool", "mode", "#state", "#status", "#created_at", "#id", "#problem"})
+	count := 0
+	for d, err := range req.ListDomains(req.ctx, req.domainFilter()) {
+		if err != nil {
+			return err
+		}
+		count++
+		if count > maxExportedDomains {
+			detail := "this list has more than " + i18n.FormatCount(maxExportedDomains, "domain") +
+				": filter it, for example by tenant, or use the API"
+			return &api.Problem{Status: http.StatusUnprocessableEntity, Code: api.CodeInvalid, Detail: detail}
+		}
+		_ = w.Write([]string{d.Name, d.Tenant, d.Pool, string(d.Mode), string(d.State), string(d.Status),
+			webui.ISOTime(d.CreatedAt), d.ID, d.WorstProblem()})
+	}
+	w.Flush() // writing to a bytes.Buffer cannot fail
+	req.w.Header().Set("Content-Type", "text/csv; charset=utf-8")
+	req.w.Header().Set("Content-Disposition", `attachment; filename="domains.csv"`)
+	_, _ = req.w.Write(out.Bytes()) // an error means that the browser has disconnected
+	return nil
+}
+
+// A poolPage is the data of the page that shows a pool's settings, like "authd pool show".
+type poolPage struct {
+	api.Pool
+	Settings   []fields.Field
+	DomainsURL string // the list of the pool's domains
+}
+
+func (req *request) servePool() error {
+	pool, err := req.GetPool(req.ctx, req.r.PathValue("pool"))
+	if err != nil {
+		return err
+	}
+	domainsURL := urlWithQuery("/domains", url.Values{"pool": {pool.ID}})
+	return req.render("/domains", "pool", poolPage{pool, fields.Of(pool.PoolSettings), domainsURL})
+}

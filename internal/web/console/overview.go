@@ -1,0 +1,203 @@
+package console
+
+import (
+	"cmp"
+	"net/url"
+	"slices"
+
+	"authd/api"
+	"authd/internal/text/i18n"
+)
+
+// An overviewPage is the data of the console's start page, which lists what needs attention, the
+// most urgent first.
+type overviewPage struct {
+	Title          string
+	Text           string
+	Todo           []attentionItem
+	MoreURL        string // the full list, or "" if Todo is complete
+	NumDomains     int
+	Counts         []filterLink
+	Rotations      []rotationRow
+	NumRunning     int
+	Nodes          []nodeRow
+	Leader         string
+	RemainingSteps []api.Issue
+	FirstSteps     *gettingStartedGuide // set only while the platform has no domains
+}
+
+// An attentionItem is a domain or an issue that needs attention.
+type attentionItem struct {
+	Badge       badge
+	Name        string
+	Path        string
+	Text        string
+	ActionLabel string // text of a link, or of a form's button if IsPost is set
+	ActionURL   string
+	IsPost      bool
+}
+
+// brokenDomainFilters selects the domains for which a person must act, except those that are being
+// deleted or whose customer has yet to finish the setup.
+var brokenDomainFilters = []api.DomainFilter{
+	{State: api.DomainVerified, Status: api.StatusNeedsOperator},
+	{State: api.DomainPending, Status: api.StatusNeedsOperator},
+	{State: api.DomainLost},
+	{State: api.DomainVerified, Status: api.StatusNeedsCustomer},
+}
+
+// maxOverviewDomains limits the domains that the overview lists for each filter.
+const maxOverviewDomains = 10
+
+func (req *request) serveOverview() error {
+	status, err := req.GetStatus(req.ctx)
+	if err != nil {
+		return err
+	}
+	p := overviewPage{
+		Leader:     status.LeaderID,
+		NumDomains: status.Domains.Total,
+		Counts:     domainFilterLinks(api.DomainFilter{}, &status.Domains)[1:],
+	}
+	for _, f := range brokenDomainFilters {
+		list, err := req.ListDomainsPage(req.ctx, f, "", maxOverviewDomains)
+		if err != nil {
+			return err
+		}
+		for _, d := range list.Items {
+			p.Todo = append(p.Todo, req.domainAttentionItem(d))
+		}
+		if list.NextCursor != "" && p.MoreURL == "" {
+			p.MoreURL = urlWithQuery("/domains", url.Values{"state": {string(f.State)}, "status": {string(f.Status)}})
+		}
+	}
+	numDomains := len(p.Todo)
+	if !status.VerificationDisabled { // a demo needs no reminders
+		p.RemainingSteps = status.IssuesOf(api.IssueInfo)
+	}
+	for _, row := range nodeRows(&status) {
+		row.PeerAddress = "" // shown only on the cluster page
+		p.Nodes = append(p.Nodes, row)
+	}
+	p.Todo = append(p.Todo, req.issueItems(&status)...)
+	rotations, err := req.ListRotations(req.ctx)
+	if err != nil {
+		return err
+	}
+	for _, r := range rotations {
+		if r.FinishedAt == nil {
+			p.NumRunning++
+		}
+		if len(p.Rotations) < 5 {
+			p.Rotations = append(p.Rotations, newRotationRow(r))
+		}
+	}
+	slices.SortStableFunc(p.Todo, func(a, b attentionItem) int {
+		return slices.Index(badgeClassesByUrgency, a.Badge.Class) - slices.Index(badgeClassesByUrgency, b.Badge.Class)
+	})
+	p.Title, p.Text = overviewHeadline(numDomains, len(p.Todo)-numDomains, p.MoreURL != "")
+	if req.token.Role == "admin" && p.NumDomains == 0 {
+		if p.FirstSteps, err = req.loadGettingStartedGuide(); err != nil {
+			return err
+		}
+	}
+	return req.render("/", "overview", p)
+}
+
+// badgeClassesByUrgency lists the CSS classes of badges, the most urgent first.
+var badgeClassesByUrgency = []string{"bad", "warn", "wait"}
+
+// overviewHeadline returns the heading and the summary of the overview page, which lists n domains
+// and others further items. hasMore is set if there may be more such domains.
+func overviewHeadline(n, others int, hasMore bool) (title, text string) {
+	text = "Sorted by urgency."
+	need := " need attention"
+	if n+others == 1 {
+		need = " needs attention"
+	}
+	switch {
+	case n > 0 && others > 0:
+		title = i18n.FormatCount(n, "domain") + " and " + i18n.FormatCount(others, "other issue") + need
+	case n > 0:
+		title = i18n.FormatCount(n, "domain") + need
+	case others > 0:
+		title = i18n.FormatCount(others, "issue") + need
+	default:
+		title = "Nothing needs attention"
+		text = "No issues were detected."
+	}
+	if hasMore && n > 0 {
+		title = "At least " + title
+	}
+	return title, text
+}
+
+// domainAttentionItem returns the item that describes the problem of d and offers an action.
+func (req *request) domainAttentionItem(d api.Domain) attentionItem {
+	t := attentionItem{
+		Badge:       statusBadges[d.Status],
+		Name:        d.Name,
+		Path:        "/domains/" + d.ID,
+		ActionLabel: "View",
+		ActionURL:   "/domains/" + d.ID,
+	}
+	if d.Status == api.StatusNeedsCustomer {
+		t.ActionLabel = "Add a setup link"
+		t.ActionURL = t.ActionURL + "/setup-link"
+		t.IsPost = true
+	}
+	t.Text = d.WorstProblem()
+	return t
+}
+
+var issueBadges = map[api.IssueSeverity]badge{
+	api.IssueCritical: {"bad", "Act now"},
+	api.IssueWarning:  {"warn", "Act soon"},
+}
+
+// issueItems returns an item for each critical issue and warning.
+func (req *request) issueItems(status *api.Status) (list []attentionItem) {
+	for _, issue := range status.IssuesOf(api.IssueCritical, api.IssueWarning) {
+		path := "/cluster"
+		switch issue.Kind {
+		case api.IssueCompromisedKeys, api.IssueRotationStalled:
+			path = "/rotations"
+		case api.IssueManyDomainsFailing, api.IssueFallbackUnusable:
+			path = "/domains"
+		case api.IssueWebhookFailing:
+			path = "/webhooks#" + issue.Subject
+		}
+		list = append(list, attentionItem{
+			Badge:       issueBadges[issue.Severity],
+			Name:        cmp.Or(issue.Subject, "Platform"),
+			Path:        path,
+			Text:        localizeTimes(req.now, issue.Message) + " " + issue.Remedy,
+			ActionLabel: "View",
+			ActionURL:   path,
+		})
+	}
+	return list
+}
+
+// gettingStartedGuide is the data of the guide that a platform sees until it adds its first domain.
+type gettingStartedGuide struct {
+	Zones           []zoneRow
+	NumSignerTokens int
+}
+
+func (req *request) loadGettingStartedGuide() (*gettingStartedGuide, error) {
+	zones, err := req.zoneRows(false)
+	if err != nil {
+		return nil, err
+	}
+	s := &gettingStartedGuide{Zones: zones}
+	for t, err := range req.ListTokens(req.ctx) {
+		if err != nil {
+			return nil, err
+		}
+		if t.Role == "signer" {
+			s.NumSignerTokens++
+		}
+	}
+	return s, nil
+}

@@ -1,0 +1,245 @@
+package setuppage
+
+import (
+	"cmp"
+	"embed"
+	"errors"
+	"fmt"
+	"net/http"
+	"net/url"
+	"strings"
+	"time"
+
+	"authd/api"
+	"authd/internal/web/snippet"
+	"authd/internal/web/webui"
+)
+
+var (
+	//go:embed templates
+	templateFiles embed.FS
+	//go:embed static/setup.css
+	styleSheet string
+	//go:embed static/setup.js
+	script string
+)
+
+// A Handler is the setup page, as a [webui.Site]. It is safe for concurrent use.
+type Handler struct {
+	config    webui.Config
+	templates webui.Templates
+}
+
+// New returns a setup page. Pass it to [webui.NewHandler] to serve it.
+func New(c webui.Config) (*Handler, error) {
+	if err := c.Validate(); err != nil {
+		return nil, fmt.Errorf("create setup page: %w", err)
+	}
+	templates, err := webui.ParseTemplates(templateFiles, templateFuncs)
+	if err != nil {
+		return nil, fmt.Errorf("create setup page: %w", err)
+	}
+	return &Handler{config: c, templates: templates}, nil
+}
+
+// Assets implements [webui.Site].
+func (*Handler) Assets() (css, js string) { return styleSheet, script }
+
+// apiClient returns an API client that uses the secret in r's setup link. A link can change only
+// its own domain, so the client needs no confirmation for changes that affect many domains.
+func (h *Handler) apiClient(r *http.Request) *api.Client {
+	return h.config.Client(r, r.PathValue("link"))
+}
+
+// page is the data of every template.
+type page struct {
+	webui.Page
+	Languages []languageLink // the choices in the language menu
+	Data      any            // specific to the template
+}
+
+// Register adds the pages that a customer opens from a setup link. The link's secret is the only
+// credential. GET requests change nothing, because mail scanners open links too.
+func (h *Handler) Register(mux *http.ServeMux) {
+	mux.HandleFunc("GET /s/{link}", h.serveSetup)
+	mux.HandleFunc("GET /s/{link}/back", h.serveOneClickReturn)
+	mux.HandleFunc("GET /s/{link}/steps.txt", h.serveSnippet)
+	mux.HandleFunc("POST /s/{link}/check", h.serveDNSCheck)
+	mux.HandleFunc("GET /s/{link}/check", func(w http.ResponseWriter, r *http.Request) {
+		redirectToSetup(w, r, parsePageParams(r.URL.Query()))
+	})
+	mux.HandleFunc("POST /s/{link}/mode", h.serveSetMode)
+}
+
+// pageParams holds the query parameters of the setup page. The server keeps no other session state.
+type pageParams struct {
+	Returned bool   // the customer accepted the change at the DNS provider
+	Declined bool   // the customer returned from the DNS provider without the change
+	Language string // explicitly chosen language tag
+}
+
+func parsePageParams(q url.Values) pageParams {
+	return pageParams{Returned: q.Has("returned"), Declined: q.Has("declined"), Language: q.Get("language")}
+}
+
+// Query encodes p as a query string with a leading "?", or returns "" if p is empty.
+func (p pageParams) Query() string {
+	var parts []string
+	if p.Returned {
+		parts = append(parts, "returned")
+	}
+	if p.Declined {
+		parts = append(parts, "declined")
+	}
+	if p.Language != "" {
+		parts = append(parts, "language="+url.QueryEscape(p.Language))
+	}
+	if len(parts) == 0 {
+		return ""
+	}
+	return "?" + strings.Join(parts, "&")
+}
+
+func (h *Handler) serveSetup(w http.ResponseWriter, r *http.Request) {
+	s, err := h.apiClient(r).GetSetup(r.Context())
+	if err != nil {
+		h.renderError(w, r, err)
+		return
+	}
+	h.renderSetup(w, r, &s)
+}
+
+func (h *Handler) renderSetup(w http.ResponseWriter, r *http.Request, s *api.Setup) {
+	v := newSetupView(s, r.PathValue("link"), parsePageParams(r.URL.Query()), h.config.Language(r))
+	v.FrameAncestorList = frameAncestorList(s.FrameAncestors)
+	if v.FrameAncestorList != "" {
+		w.Header().Set("Content-Security-Policy", webui.ContentSecurityPolicy(v.FrameAncestorList))
+		// Only the browser sets this header, and it shows the response only if the policy allows
+		// the parent page. A link therefore cannot make the page count as embedded.
+		v.IsEmbedded = r.Header.Get("Sec-Fetch-Dest") == "iframe"
+	}
+	v.ShareURL = shareablePageURL(r, s.Appearance)
+	h.templates.Render(w, http.StatusOK, v.templateName(), h.newPage(r, s.Appearance, v))
+}
+
+// frameAncestorList joins origins into a source list for the frame-ancestors directive. The API has
+// validated them, but it still drops any entry that is not exactly one origin.
+func frameAncestorList(origins []string) string {
+	var list []string
+	for _, origin := range origins {
+		u, err := url.Parse(origin)
+		if err == nil && u.Scheme+"://"+u.Host == origin && !strings.ContainsAny(origin, " ;,'\"") {
+			list = append(list, origin)
+		}
+	}
+	return strings.Join(list, " ")
+}
+
+// shareablePageURL returns the absolute URL of the page, for forwarding to a colleague. It keeps
+// the customer's choice of language.
+func shareablePageURL(r *http.Request, a api.Appearance) string {
+	base := cmp.Or(a.SetupBaseURL, webui.Origin(r))
+	return strings.TrimSuffix(base, "/") + setupPath(r, pageParams{Language: r.URL.Query().Get("language")})
+}
+
+// renderError renders the page that explains err. Forged, revoked and truncated links all get the
+// same page.
+func (h *Handler) renderError(w http.ResponseWriter, r *http.Request, err error) {
+	name := "unavailable"
+	status := http.StatusServiceUnavailable
+	var data any = setupPath(r, pageParams{Language: r.URL.Query().Get("language")})
+	var p *api.Problem
+	switch {
+	case !errors.As(err, &p):
+	case p.Code == api.CodeSetupLinkExpired:
+		name = "expired"
+		status = http.StatusGone
+	case p.Code == api.CodeTenantSuspended:
+		name, status = "suspended", http.StatusForbidden
+	case p.Status == http.StatusUnauthorized, p.Status == http.StatusNotFound,
+		p.Status == http.StatusGone, p.Status == http.StatusForbidden:
+		name, status = "invalid-link", http.StatusNotFound
+	case p.Status == http.StatusTooManyRequests:
+		status = p.Status
+	case p.Status == http.StatusConflict, p.Status == http.StatusUnprocessableEntity:
+		name, status = "mode-locked", p.Status
+	}
+	if name == "unavailable" {
+		h.config.Logger.Warn("load setup page", "error", err)
+		w.Header().Set("Retry-After", "10")
+	}
+	h.templates.Render(w, status, name, h.newPage(r, h.config.Appearance(), data))
+}
+
+func redirectToSetup(w http.ResponseWriter, r *http.Request, params pageParams) {
+	http.Redirect(w, r, setupPath(r, params), http.StatusSeeOther)
+}
+
+// setupPath returns the URL path and query of the setup page.
+func setupPath(r *http.Request, params pageParams) string {
+	return "/s/" + url.PathEscape(r.PathValue("link")) + params.Query()
+}
+
+// serveDNSCheck checks the customer's DNS and renders the result directly. After a redirect, the
+// page might come from a node that does not have it yet.
+func (h *Handler) serveDNSCheck(w http.ResponseWriter, r *http.Request) {
+	s, err := h.apiClient(r).CheckSetup(r.Context())
+	if err != nil {
+		h.renderError(w, r, err)
+		return
+	}
+	h.renderSetup(w, r, &s)
+}
+
+// maxModeChangeRetryDelay is the longest that a rate-limited mode change waits before its one
+// retry.
+const maxModeChangeRetryDelay = 6 * time.Second
+
+// serveSetMode changes the setup mode.
+func (h *Handler) serveSetMode(w http.ResponseWriter, r *http.Request) {
+	mode := api.DomainMode(r.PostFormValue("mode"))
+	c := h.apiClient(r)
+	s, err := c.GetSetup(r.Context())
+	if err == nil && s.Domain.Mode != mode {
+		_, err = c.UpdateSetupMode(r.Context(), api.SetSetupModeRequest{Mode: mode})
+		var p *api.Problem
+		if errors.As(err, &p) && p.Code == api.CodeTooManyRequests && p.RetryAfter <= maxModeChangeRetryDelay {
+			// Customers often try several modes in quick succession.
+			select {
+			case <-time.After(p.RetryAfter):
+			case <-r.Context().Done():
+			}
+			_, err = c.UpdateSetupMode(r.Context(), api.SetSetupModeRequest{Mode: mode})
+		}
+	}
+	if err != nil {
+		h.renderError(w, r, err)
+		return
+	}
+	redirectToSetup(w, r, pageParams{Language: r.URL.Query().Get("language")})
+}
+
+// serveOneClickReturn handles the redirect from the DNS provider after one-click setup. Only DNS
+// can prove that the records exist, so the parameters affect only the page's text.
+func (h *Handler) serveOneClickReturn(w http.ResponseWriter, r *http.Request) {
+	q := r.URL.Query()
+	declined := q.Has("error")
+	redirectToSetup(w, r, pageParams{Returned: !declined, Declined: declined, Language: q.Get("language")})
+}
+
+// serveSnippet serves the records as plain text, to copy or forward.
+func (h *Handler) serveSnippet(w http.ResponseWriter, r *http.Request) {
+	s, err := h.apiClient(r).GetSetup(r.Context())
+	if err != nil {
+		h.renderError(w, r, err)
+		return
+	}
+	options := snippet.Options{SetupURL: shareablePageURL(r, s.Appearance), Language: h.config.Language(r)}
+	text, err := snippet.Render(s, cmp.Or(r.URL.Query().Get("format"), "text"), options)
+	if err != nil {
+		http.Error(w, err.Error(), http.StatusNotFound)
+		return
+	}
+	w.Header().Set("Content-Type", "text/plain; charset=utf-8")
+	_, _ = w.Write([]byte(text)) // an error means that the browser has disconnected
+}

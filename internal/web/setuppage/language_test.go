@@ -1,0 +1,94 @@
+package setuppage
+
+import (
+	"net/http"
+	"net/http/httptest"
+	"regexp"
+	"slices"
+	"strings"
+	"testing"
+
+	"golang.org/x/net/html"
+	"golang.org/x/net/html/atom"
+
+	"authd/api"
+	"authd/internal/text/i18n"
+	"authd/internal/web/webui/webuitest"
+)
+
+// getInLanguage gets path with the given Accept-Language header.
+func getInLanguage(h http.Handler, path, language string) *httptest.ResponseRecorder {
+	r := httptest.NewRequest(http.MethodGet, path, nil)
+	r.Header.Set("Accept-Language", language)
+	w := httptest.NewRecorder()
+	h.ServeHTTP(w, r)
+	return w
+}
+
+// This test finds sentences that remain in English, and placeholders that are not expanded.
+func TestEveryPageIsFullyTranslated(t *testing.T) {
+	if testing.Short() {
+		t.Skip("skipping slow test in short mode")
+	}
+	c, err := i18n.Load("")
+	if err != nil {
+		t.Fatal(err)
+	}
+	placeholder := regexp.MustCompile(`\{[a-z]+\}`)
+	for name, state := range goldenPageStates() {
+		h := newFakeHandler(t, &webuitest.FakeAPI{Responses: map[string]any{"GET /v1/setup": state}})
+		english := translatableTexts(webuitest.Parse(t, getInLanguage(h, "/s/secret"+goldenQueries[name], "en").Body.String()))
+		for _, l := range c.Languages[1:] {
+			root := webuitest.Parse(t, getInLanguage(h, "/s/secret"+goldenQueries[name], l.Tag).Body.String())
+			checkPageInvariants(t, root)
+			if got := webuitest.Attr(webuitest.FindAll(root, func(n *html.Node) bool { return n.DataAtom == atom.Html })[0], "lang"); got != l.Tag {
+				t.Errorf("%s: lang attribute = %q, want %q", name, got, l.Tag)
+			}
+			if unfilled := placeholder.FindString(webuitest.Text(root)); unfilled != "" {
+				t.Errorf("%s in %s has the unexpanded placeholder %s", name, l.Tag, unfilled)
+			}
+			for _, s := range translatableTexts(root) {
+				// The API translates the problems.
+				isInProblem := func(p api.DomainProblem) bool { return strings.Contains(p.Text(), s) }
+				if slices.Contains(english, s) && !slices.ContainsFunc(state.Domain.Problems, isInProblem) {
+					t.Errorf("%s in %s has untranslated text: %s", name, l.Tag, s)
+				}
+			}
+		}
+	}
+}
+
+// translatableTexts returns the text nodes of a page that should be translated. It omits names,
+// record values and the platform's tagline.
+func translatableTexts(root *html.Node) (list []string) {
+	for n := range root.Descendants() {
+		text := strings.Join(strings.Fields(n.Data), " ")
+		if n.Type == html.TextNode && strings.Count(text, " ") > 1 && !strings.HasPrefix(text, "Terraform") && !strings.Contains(text, "v=") {
+			list = append(list, strings.ReplaceAll(text, "Your newsletters and receipts then come from your own name.", ""))
+		}
+	}
+	return list
+}
+
+func TestChosenLanguageIsPreserved(t *testing.T) {
+	h := newFakeHandler(t, &webuitest.FakeAPI{Responses: map[string]any{"GET /v1/setup": delegatedSetup(), "PUT /v1/setup/mode": cnameSetup()}})
+	root := webuitest.Parse(t, getInLanguage(h, "/s/secret?language=de", "fr").Body.String())
+	text := webuitest.Text(root)
+	if !strings.Contains(text, "Jetzt prüfen") || !strings.Contains(text, "/s/secret/steps.txt?language=de") || !strings.Contains(text, "日本語 </s/secret?language=ja>") {
+		t.Errorf("page lacks German text or links that keep the language:\n%s", text)
+	}
+	for _, f := range webuitest.FindAll(root, func(n *html.Node) bool { return n.DataAtom == atom.Form }) {
+		if action := webuitest.Attr(f, "action"); !strings.HasSuffix(action, "?language=de") {
+			t.Errorf("form action = %s, want it to end in ?language=de", action)
+		}
+	}
+	if !strings.Contains(text, "%2Fs%2Fsecret%3Flanguage%3Dde") {
+		t.Errorf("mailto link lacks the language:\n%s", text)
+	}
+	if location := getInLanguage(h, "/s/secret/back?language=de", "fr").Header().Get("Location"); location != "/s/secret?returned&language=de" {
+		t.Errorf("redirect from the provider = %s, want /s/secret?returned&language=de", location)
+	}
+	if steps := getInLanguage(h, "/s/secret/steps.txt?language=ja", "").Body.String(); !strings.Contains(steps, "タイプ: NS") || !strings.Contains(steps, "/s/secret?language=ja ") {
+		t.Errorf("steps.txt lacks Japanese text or a link with the language:\n%s", steps)
+	}
+}

@@ -1,0 +1,209 @@
+package setuppage
+
+import (
+	"html/template"
+	"net/http"
+	"strconv"
+	"strings"
+	"time"
+
+	"golang.org/x/net/idna"
+
+	"authd/api"
+	"authd/internal/text/i18n"
+	"authd/internal/web/webui"
+)
+
+// Heading returns the heading that names the next step. It returns "" if the customer has not
+// started yet.
+func (v *setupView) Heading() string {
+	numTasks := v.NumRemaining() - v.countRows(statusUnchecked) + v.NumOtherTasks
+	return v.lang.Text(v.headingCode(), "count", strconv.Itoa(numTasks), "platform", v.Appearance.Name)
+}
+
+// headingCode returns the message code of the heading for a domain that is not ready, or "" if the
+// customer has not started yet. The status decides, and the rows only choose the wording.
+func (v *setupView) headingCode() string {
+	switch status := v.Domain.Status; {
+	case status == api.StatusNeedsOperator:
+		return "needs-operator"
+	case status == api.StatusWaiting && v.NumRemaining() == 0:
+		return "verifying"
+	case status == api.StatusWaiting:
+		return "rechecking"
+	case v.NumMisconfigured > 0, v.NumOtherTasks > 0:
+		return "misconfigured"
+	case v.countRows(statusPropagating) == v.NumRemaining():
+		return "propagating"
+	case v.Domain.VerifiedAt == nil:
+		return ""
+	case v.NumFound == 0 && !v.Domain.CanSend():
+		return "records-lost"
+	}
+	return "incomplete"
+}
+
+// LeadText returns the paragraph below the heading, which explains the next step. It returns "" if
+// the one-click button is the first step.
+func (v *setupView) LeadText() string {
+	platform := v.Appearance.Name
+	if code := v.headingCode(); code != "" {
+		lead := v.lang.Text(code+"-lead", "platform", platform, "provider", v.ProviderName, "zone", v.Zone,
+			"domain", v.SendsAs)
+		if v.Domain.CanSend() {
+			return v.lang.Text("can-send", "platform", platform) + " " + lead
+		}
+		return lead
+	}
+	if v.OffersOneClick() {
+		return ""
+	}
+	return v.lang.Text("add-records", "provider", v.ProviderName, "zone", v.Zone)
+}
+
+// AboutText returns who will send mail from which domain, and why. A customer who returns after
+// weeks may have forgotten that.
+func (v *setupView) AboutText() string {
+	platform := v.Appearance.Name
+	sender := v.lang.Text("sender", "platform", platform, "domain", v.SendsAs)
+	if v.TenantName != "" {
+		sender = v.lang.Text("sender-with-account", "platform", platform, "account", v.TenantName, "domain", v.SendsAs)
+	}
+	return sender + " " + v.taglineText()
+}
+
+// taglineText returns the platform's tagline, or a default sentence if there is none in the page's
+// language.
+func (v *setupView) taglineText() string {
+	template := v.lang.Template("tagline")
+	isCustom := !strings.Contains(template, "{text}") // the operator has overridden it for this language
+	if isCustom || v.Appearance.Tagline != "" && sameLanguage(v.Appearance.TaglineLanguage, v.lang.Tag) {
+		return i18n.Expand(template, map[string]string{"text": v.Appearance.Tagline})
+	}
+	return v.lang.Text("default-tagline")
+}
+
+// sameLanguage reports whether two tags have the same base language, such as de and de-AT.
+func sameLanguage(a, b string) bool {
+	a, _, _ = strings.Cut(a, "-")
+	b, _, _ = strings.Cut(b, "-")
+	return strings.EqualFold(a, b)
+}
+
+// A checkSummary is the combined status of all records.
+type checkSummary struct {
+	Text            string
+	IsPrimaryAction bool // checking again is the customer's next step
+}
+
+// Summary returns the combined status of all records.
+func (v *setupView) Summary() checkSummary {
+	s := checkSummary{IsPrimaryAction: !v.OffersOneClick() && !v.IsWaiting()}
+	switch {
+	case v.countRows(statusUnchecked) == len(v.Records):
+		s.Text = v.lang.Text(statusUnchecked)
+	case v.NumFound > 0 || v.NumMisconfigured > 0:
+		s.Text = v.lang.Text("some-found", "found", strconv.Itoa(v.NumFound), "count", strconv.Itoa(len(v.Records)))
+	default:
+		s.Text = v.lang.Text("waiting")
+	}
+	return s
+}
+
+// FromNamesText lists the names from which mail is approved. The records may allow more, but authd
+// has not checked those.
+func (v *setupView) FromNamesText() string {
+	var names []string
+	for _, name := range v.Domain.FromDomains {
+		names = append(names, unicodeName(name))
+	}
+	return strings.Join(names, ", ")
+}
+
+// The page's language is the one in the URL, which the customer chose or the link specified, or
+// else the browser's preference.
+
+// A languageLink points to the setup page in another language.
+type languageLink struct{ Tag, Name, URL string }
+
+// newPage returns the template data for a page in the customer's language, including the language
+// menu.
+func (h *Handler) newPage(r *http.Request, brand api.Appearance, data any) page {
+	params := parsePageParams(r.URL.Query())
+	p := page{Page: webui.Page{Language: h.config.Language(r), Brand: brand, Now: h.config.Now()}, Data: data}
+	for _, l := range h.config.Catalog.Languages {
+		params.Language = l.Tag
+		p.Languages = append(p.Languages, languageLink{l.Tag, l.Text("language"), setupPath(r, params)})
+	}
+	return p
+}
+
+// RichText is like T, but returns HTML in which domain names are highlighted, and values may wrap
+// before each dot.
+func (p page) RichText(code string, pairs ...string) template.HTML {
+	values := map[string]string{}
+	for i := 0; i+1 < len(pairs); i += 2 {
+		switch name, text := pairs[i], pairs[i+1]; name {
+		case "domain", "zone":
+			values[name] = `<span class="name">` + string(webui.BreakAtDots(text)) + `</span>`
+		default:
+			values[name] = string(webui.BreakAtDots(text))
+		}
+	}
+	return template.HTML(i18n.Expand(template.HTMLEscapeString(p.Language.Template(code)), values))
+}
+
+// FormatDate formats the UTC date of t in the page's language.
+func (p page) FormatDate(t time.Time) string { return t.UTC().Format(p.T("date")) }
+
+// TimeUntil returns a time element for a future time. The page's script keeps it up to date, in the
+// page's language.
+func (p page) TimeUntil(t time.Time) template.HTML {
+	text := template.HTMLEscapeString(p.T("in-a-moment"))
+	if d := t.Sub(p.Now); d >= time.Second {
+		text = formatShortDuration(d)
+	}
+	return template.HTML(`<time datetime="` + webui.ISOTime(t) + `" data-relative>` + text + `</time>`)
+}
+
+// formatShortDuration formats d in its largest whole unit, with a symbol that needs no translation,
+// such as "3 h".
+func formatShortDuration(d time.Duration) string {
+	for _, u := range []struct {
+		length time.Duration
+		name   string
+	}{{24 * time.Hour, "d"}, {time.Hour, "h"}, {time.Minute, "min"}} {
+		if d >= u.length {
+			return strconv.Itoa(int(d/u.length)) + " " + u.name
+		}
+	}
+	return strconv.Itoa(int(d/time.Second)) + " s"
+}
+
+// templateFuncs are available in the templates, in addition to those of package webui.
+var templateFuncs = template.FuncMap{
+	"helpURL":        helpURL,
+	"isEmailAddress": isEmailAddress,
+}
+
+// helpURL returns the link target for the platform's help contact, which is an email address or a
+// URL.
+func helpURL(contact string) string {
+	if isEmailAddress(contact) {
+		return "mailto:" + contact
+	}
+	return contact
+}
+
+func isEmailAddress(contact string) bool {
+	return strings.Contains(contact, "@") && !strings.Contains(contact, "/")
+}
+
+// unicodeName decodes an internationalized domain name for display, such as "xn--bcher-kva.example"
+// to "bücher.example".
+func unicodeName(name string) string {
+	if text, err := idna.Display.ToUnicode(name); err == nil {
+		return text
+	}
+	return name
+}

@@ -1,0 +1,294 @@
+package setuppage
+
+import (
+	"cmp"
+	"net/url"
+	"slices"
+	"strconv"
+	"strings"
+
+	"golang.org/x/net/publicsuffix"
+
+	"authd/api"
+	"authd/internal/text/i18n"
+)
+
+// The setup modes that a customer can choose.
+const (
+	modeDelegated = string(api.ModeDelegated)
+	modeCNAME     = string(api.ModeCNAME)
+)
+
+// A setupView is the data of the setup page's templates.
+type setupView struct {
+	*api.Setup
+	Params     pageParams
+	LinkSecret string
+	// ShareURL is the absolute URL of this page, for forwarding to a colleague.
+	ShareURL string
+	// FrameAncestorList holds the origins that may embed this page, separated by spaces.
+	FrameAncestorList string
+	// IsEmbedded is set if the page is loaded into a frame of one of those origins.
+	IsEmbedded bool
+	lang       *i18n.Language
+
+	// Name, SendsAs and Zone are the Unicode forms of the domain, the highest domain that it signs
+	// for, and the customer's DNS zone.
+	Name, SendsAs, Zone string
+	// ProviderName is the name of the DNS provider, or a generic description if it is unknown.
+	ProviderName string
+
+	Mode        string
+	ModeChoices []modeChoice
+	// Records holds the records to add, in the API's order.
+	Records          []recordRow
+	NumFound         int
+	NumMisconfigured int
+	// Callouts holds the problems that concern several records or none. The customer must solve
+	// NumOtherTasks of the latter.
+	Callouts      []callout
+	NumOtherTasks int
+	// Conflicts holds the existing records that a delegation would hide.
+	Conflicts []conflictRow
+}
+
+// A modeChoice is a button that selects a setup mode.
+type modeChoice struct {
+	Mode, Title, Text string
+	Current           bool
+}
+
+// newSetupView builds the view of s. It does no I/O, so the same arguments always produce the same
+// page.
+func newSetupView(s *api.Setup, linkSecret string, params pageParams, l *i18n.Language) *setupView {
+	v := &setupView{
+		Setup: s, Params: params, LinkSecret: linkSecret, lang: l, Mode: string(s.Domain.Mode),
+		Name: unicodeName(s.Domain.Name), SendsAs: unicodeName(s.FromDomain), Zone: unicodeName(s.Zone),
+	}
+	v.ProviderName = cmp.Or(s.DNSProvider, l.Text("provider"))
+	v.addModeChoices()
+	v.addRecordRows()
+	if v.Mode == modeDelegated && v.NumFound == 0 {
+		v.Conflicts = delegationConflicts(s, l)
+	}
+	return v
+}
+
+// templateName returns the template for the current state of the setup.
+func (v *setupView) templateName() string {
+	switch {
+	case v.IsComplete():
+		return "done"
+	case len(v.Conflicts) > 0:
+		return "conflict"
+	}
+	return "setup"
+}
+
+// RefreshSeconds returns how often the page polls for changes, or 0 if it does not.
+func (v *setupView) RefreshSeconds() int {
+	if v.IsComplete() {
+		return 0
+	}
+	return 5
+}
+
+// HasStarted reports whether the customer is past the first step, and now has to fix or complete
+// the records, or wait.
+func (v *setupView) HasStarted() bool {
+	return v.headingCode() != ""
+}
+
+// OffersOneClick reports whether the page offers to let the DNS provider add or repair the records.
+func (v *setupView) OffersOneClick() bool {
+	return v.OneClickURL != "" && !v.IsWaiting()
+}
+
+// OneClickHost returns the host that the one-click button links to. The page shows it, because it
+// comes from the customer's DNS and is not trusted.
+func (v *setupView) OneClickHost() string {
+	u, err := url.Parse(v.OneClickURL)
+	if err != nil {
+		return ""
+	}
+	return u.Hostname()
+}
+
+// HasConflict reports whether existing records occupy a required name. Another setup mode may avoid
+// the conflict.
+func (v *setupView) HasConflict() bool {
+	return v.countRows(statusConflict) > 0
+}
+
+// IsWaiting reports whether the customer can only wait.
+func (v *setupView) IsWaiting() bool {
+	code := v.headingCode()
+	return code == "verifying" || code == "propagating"
+}
+
+// IsComplete reports whether the setup is finished.
+func (v *setupView) IsComplete() bool { return v.Domain.Status == api.StatusReady }
+
+// FoundNothing reports whether a customer who adds records by hand has no correct or misconfigured
+// record yet. The page then suggests why.
+func (v *setupView) FoundNothing() bool {
+	return !v.OffersOneClick() && v.NumFound == 0 && v.NumMisconfigured == 0 && v.countRows(statusMissing) > 0
+}
+
+// NumRemaining returns the number of records that the customer must still add or fix.
+func (v *setupView) NumRemaining() int { return len(v.Records) - v.NumFound }
+
+// addModeChoices lists the available setup modes, if there is more than one.
+func (v *setupView) addModeChoices() {
+	for _, m := range [][2]string{{modeCNAME, "CNAME"}, {modeDelegated, "NS"}} {
+		choice := modeChoice{
+			Mode:    m[0],
+			Title:   v.lang.Text("mode-title", "type", m[1]),
+			Text:    v.lang.Text("mode-" + m[0]),
+			Current: m[0] == v.Mode,
+		}
+		if choice.Current || slices.Contains(v.Setup.AvailableModes, api.DomainMode(choice.Mode)) {
+			v.ModeChoices = append(v.ModeChoices, choice)
+		}
+	}
+	if len(v.ModeChoices) == 1 {
+		v.ModeChoices = nil
+	}
+}
+
+// ColumnHeading returns a heading for the record table, using the DNS provider's own label if it is
+// known. column is "name", or a record type for the value column.
+func (v *setupView) ColumnHeading(column string) string {
+	heading := v.lang.Text("value")
+	if column == "name" {
+		heading = v.lang.Text(column)
+	}
+	switch {
+	case v.ProviderHints == nil || v.ProviderHints.FieldLabels[column] == "":
+		return heading
+	case v.lang.Tag == i18n.English().Tag:
+		return v.ProviderHints.FieldLabels[column]
+	}
+	return heading + " (" + v.ProviderHints.FieldLabels[column] + ")" // the control panel may or may not be in English
+}
+
+// ValueHeading returns the heading of the value column. It uses the provider's label only if that
+// is the same for all rows.
+func (v *setupView) ValueHeading() string {
+	for _, r := range v.Records {
+		if v.ColumnHeading(r.Type) != v.ColumnHeading(v.Records[0].Type) {
+			return v.lang.Text("value")
+		}
+	}
+	if len(v.Records) == 0 {
+		return v.lang.Text("value")
+	}
+	return v.ColumnHeading(v.Records[0].Type)
+}
+
+// ShowsModeChoicesFirst reports whether the mode choices precede the records, because the DNS
+// provider does not support the delegation that they describe.
+func (v *setupView) ShowsModeChoicesFirst() bool {
+	cannotDelegate := v.Mode == modeDelegated && v.ProviderHints != nil && v.ProviderHints.DelegationUnsupported
+	return len(v.ModeChoices) > 0 && cannotDelegate && !v.HasStarted()
+}
+
+// CanChoose reports whether the page offers the given setup mode.
+func (v *setupView) CanChoose(mode string) bool {
+	return slices.ContainsFunc(v.ModeChoices, func(choice modeChoice) bool { return choice.Mode == mode })
+}
+
+// MailtoURL returns a mailto URL that drafts an email with the setup link for a colleague.
+func (v *setupView) MailtoURL() string {
+	subject := v.lang.Text("mail-subject", "zone", v.Zone)
+	body := v.lang.Text("mail-body", "platform", v.Appearance.Name, "domain", v.SendsAs,
+		"link", v.ShareURL, "date", v.LinkExpiresAt.UTC().Format(v.lang.Text("date")))
+	return "mailto:?subject=" + mailtoEscape(subject) + "&body=" + mailtoEscape(body)
+}
+
+// mailtoEscape escapes text for a mailto URL, in which a space must not be a plus sign (RFC 6068,
+// section 5).
+func mailtoEscape(text string) string {
+	return strings.ReplaceAll(url.QueryEscape(strings.ReplaceAll(text, "\n", "\r\n")), "+", "%20")
+}
+
+// ViewID identifies the page's layout. While it stays the same, the script updates only parts of
+// the page.
+func (v *setupView) ViewID() string {
+	if name := v.templateName(); name != "setup" {
+		return "setup-" + name
+	}
+	return "setup-" + v.Mode + "-" + strconv.Itoa(len(v.Records))
+}
+
+// DelegatesWholeDomain reports whether the delegated name is the customer's registrable domain, so
+// that all existing records would be hidden.
+func (v *setupView) DelegatesWholeDomain() bool {
+	registered, _ := publicsuffix.EffectiveTLDPlusOne(v.Domain.Name)
+	return v.Mode == modeDelegated && v.Domain.Name == registered
+}
+
+// KeepsOtherRecords reports whether the setup is known not to affect the customer's other records.
+func (v *setupView) KeepsOtherRecords() bool {
+	return !slices.ContainsFunc(v.Domain.Problems, api.DomainProblem.IsAboutExistingRecords)
+}
+
+// ReceivesBounces reports whether the customer's records lead returned mail to the platform.
+func (v *setupView) ReceivesBounces() bool {
+	isBounce := func(r api.Record) bool { return r.Purpose == api.PurposeBounce }
+	return v.Mode == modeDelegated || slices.ContainsFunc(v.Domain.Records, isBounce)
+}
+
+// TrackingHost returns the name of the link tracking host, or "" if its record has not been found.
+func (v *setupView) TrackingHost() string {
+	for _, r := range v.Domain.Records {
+		if r.Purpose == api.PurposeTracking && r.Status == api.RecordFound {
+			return unicodeName(r.Name)
+		}
+	}
+	return ""
+}
+
+// Tips returns the tips that belong in the given place on the page.
+func (v *setupView) Tips(place string) (list []string) {
+	for _, p := range v.Domain.Problems {
+		if p.Severity == api.SeverityTip && placeOfTip(p) == place {
+			list = append(list, p.Text())
+		}
+	}
+	return list
+}
+
+// placeOfTip returns the name by which the templates ask for p.
+func placeOfTip(p api.DomainProblem) string {
+	switch {
+	case strings.HasPrefix(p.Code, "preflight_wildcard_"):
+		return "wildcards"
+	case strings.HasPrefix(p.Code, "preflight_"), strings.HasPrefix(p.Code, "provider_"):
+		return "hints"
+	case p.Code == "dns_at_other_provider":
+		return "provider"
+	case p.Code == "record_obsolete", p.Code == "key_copy_obsolete":
+		return "leftovers"
+	}
+	return "notes"
+}
+
+// ActionURL returns the URL of subpath below this page, with the page's query parameters.
+func (v *setupView) ActionURL(subpath string) string {
+	return "/s/" + url.PathEscape(v.LinkSecret) + subpath + v.Params.Query()
+}
+
+// SnippetURL returns the URL of the records as text in the given format. The empty format is the
+// one for people.
+func (v *setupView) SnippetURL(format string) string {
+	q := pageParams{Language: v.Params.Language}.Query()
+	if format != "" {
+		separator := "&"
+		if q == "" {
+			separator = "?"
+		}
+		q += separator + "format=" + format
+	}
+	return "/s/" + url.PathEscape(v.LinkSecret) + "/steps.txt" + q
+}

@@ -1,0 +1,129 @@
+package snippet
+
+import (
+	"cmp"
+	"fmt"
+	"slices"
+	"strconv"
+	"strings"
+
+	"authd/api"
+	"authd/internal/text/i18n"
+)
+
+// renderInstructions returns step-by-step instructions for a DNS control panel. The reader may be a
+// colleague of the customer who has no background on the request.
+func (s renderer) renderInstructions(records []record, o Options) string {
+	var b strings.Builder
+	l := cmp.Or(o.Language, i18n.English())
+	write := func(code string, pairs ...string) { b.WriteString(l.Text(code, pairs...) + "\n") }
+	write("title", "platform", s.platformName(), "domain", s.FromDomain)
+	if s.IsUnproven() {
+		write(s.UnprovenMessageCode(), s.unprovenNoteArgs()...)
+	}
+	b.WriteString("\n")
+	missing := slices.DeleteFunc(slices.Clone(records), func(r record) bool { return r.found })
+	warnings := s.warnings()
+	done := len(missing) == 0
+	if done {
+		missing, warnings = records, nil
+	}
+	for _, text := range s.otherProblems() {
+		b.WriteString(singleLine(text) + "\n\n")
+	}
+	switch {
+	case s.Domain.Status == api.StatusReady:
+		write("text-done", "zone", s.Zone)
+	case done:
+		write("text-keep", "zone", s.Zone)
+	default:
+		write("text-add", "zone", s.Zone)
+	}
+	b.WriteString("\n")
+	if len(warnings) > 0 {
+		write("text-before")
+		for _, text := range warnings {
+			fmt.Fprintf(&b, "- %s\n", singleLine(text))
+		}
+		b.WriteString("\n")
+	}
+	for i, rec := range missing {
+		s.writeStep(&b, l, i+1, rec)
+	}
+	if !done {
+		s.writePanelHints(&b, l, missing)
+	}
+	help := singleLine(s.Appearance.HelpContact)
+	if !done && o.SetupURL+help != "" {
+		b.WriteString("\n")
+	}
+	if o.SetupURL != "" {
+		write("text-check-link", "link", singleLine(o.SetupURL), "date", s.LinkExpiresAt.UTC().Format(l.Text("date")))
+	}
+	if help != "" {
+		fmt.Fprintln(&b, l.Text("questions"), help)
+	}
+	return b.String()
+}
+
+// otherProblems returns the problems that adding or correcting a record does not solve.
+func (s renderer) otherProblems() (list []string) {
+	for _, p := range s.Domain.Problems {
+		hasStep := slices.ContainsFunc(s.Domain.Records, func(r api.Record) bool {
+			return r.Name == p.Record && r.Fix != "" && r.Fix != api.FixWait
+		})
+		if p.Severity != api.SeverityTip && !hasStep && !slices.Contains(list, p.Text()) {
+			list = append(list, p.Text())
+		}
+	}
+	return list
+}
+
+// writePanelHints writes tips for entering the missing records in a DNS control panel.
+func (s renderer) writePanelHints(b *strings.Builder, l *i18n.Language, missing []record) {
+	write := func(code string, pairs ...string) { b.WriteString(l.Text(code, pairs...) + "\n") }
+	if slices.ContainsFunc(missing, func(l record) bool {
+		return !l.inOtherZone && l.relativeHost != l.name && l.relativeHost != "@"
+	}) {
+		write("text-name", "zone", s.Zone)
+	}
+	hasCNAME := slices.ContainsFunc(missing, func(l record) bool { return l.rrType == "CNAME" })
+	if s.DNSProvider == "Cloudflare" && hasCNAME {
+		write("text-proxy")
+	}
+	write("text-ttl")
+	if s.ProviderHints != nil && s.ProviderHints.HelpURL != "" {
+		fmt.Fprintf(b, "%s: %s\n", l.Text("dns-help", "provider", s.DNSProvider), singleLine(s.ProviderHints.HelpURL))
+	}
+}
+
+// writeStep writes the numbered instruction for one record, with the fields that a control panel
+// asks for.
+func (s renderer) writeStep(b *strings.Builder, l *i18n.Language, number int, r record) {
+	value := r.target
+	if s.NeedsTrailingDot {
+		value += "."
+	}
+	prefix := strconv.Itoa(number) + "."
+	if r.inOtherZone { // name the zone before the record
+		fmt.Fprintf(b, "%-3s%s\n", prefix, singleLine(r.problem.Message))
+		prefix = ""
+	}
+	// A customer who is told to replace other records still needs the fields.
+	if r.nameInUse && !i18n.AdvisesDeletingRecord(i18n.MessageCode(r.problem.Code)) {
+		fmt.Fprintf(b, "%-3s%s\n", prefix, singleLine(r.problem.Text()))
+		b.WriteString("\n")
+		return
+	}
+	writeField := func(code, text string) {
+		fmt.Fprintf(b, "%-3s%s: %s\n", prefix, l.Text(code), text)
+		prefix = ""
+	}
+	writeField("type", r.rrType)
+	writeField("name", r.relativeHost)
+	writeField("value", value)
+	if r.problem != nil && !r.inOtherZone {
+		fmt.Fprintf(b, "   %s\n", singleLine(r.problem.Text()))
+	}
+	b.WriteString("\n")
+}

@@ -1,0 +1,169 @@
+// Package snippet renders the DNS records that a customer must add as step-by-step instructions,
+// zone file lines or Terraform. It sends no queries: [Render] works only from the data of a setup
+// page.
+package snippet
+
+import (
+	"cmp"
+	"fmt"
+	"strings"
+	"unicode"
+
+	"authd/api"
+	"authd/internal/text/i18n"
+)
+
+// Options configures [Render].
+type Options struct {
+	// SetupURL is the URL of the setup page, which the instructions mention if it is set.
+	SetupURL string
+	// Language is the language of the instructions. If it is nil, English is used.
+	Language *i18n.Language
+}
+
+// Formats lists the formats of [Render]. The first is meant for people.
+var Formats = [...]string{"text", "zone", "cloudflare", "route53"}
+
+// A renderer formats the data of a setup page as snippets.
+type renderer struct{ api.Setup }
+
+// Render returns the records that a customer must add, in one of [Formats]. It returns an
+// error for an unknown format, or a record whose name or value cannot be written safely.
+func Render(data api.Setup, format string, o Options) (string, error) {
+	s := renderer{data}
+	records, err := s.buildRecords()
+	if err != nil {
+		return "", fmt.Errorf("render records of %q: %w", s.Domain.Name, err)
+	}
+	switch format {
+	case "text":
+		return s.renderInstructions(records, o), nil
+	case "zone":
+		return s.renderZoneFile(records), nil
+	case "cloudflare":
+		return s.renderCloudflare(records), nil
+	case "route53":
+		return s.renderRoute53(records), nil
+	}
+	return "", fmt.Errorf("render records of %q: unknown format %q, want one of %s",
+		s.Domain.Name, format, strings.Join(Formats[:], ", "))
+}
+
+// A record is a required DNS record, prepared for rendering. Its name and value are validated, so
+// that no format needs to escape them.
+type record struct {
+	name, relativeHost, rrType string
+	ttl                        uint32
+	target                     string             // without a trailing dot
+	found                      bool               // on at least some of the customer's name servers
+	problem                    *api.DomainProblem // nil if the record was found, or only has to be added
+	inOtherZone                bool               // its name is delegated to another provider
+	nameInUse                  bool               // adding it could collide with another record
+}
+
+// buildRecords returns the validated records that the customer must add.
+func (s renderer) buildRecords() ([]record, error) {
+	var records []record
+	for _, r := range s.Domain.Records {
+		rec := record{
+			name:         strings.TrimSuffix(r.Name, "."),
+			relativeHost: r.RelativeName,
+			rrType:       r.Type,
+			ttl:          r.TTL,
+			target:       strings.TrimSuffix(r.Value, "."),
+			found:        r.Status == api.RecordFound || r.Fix == api.FixWait,
+		}
+		if !needsNoEscaping(rec.name) || !needsNoEscaping(rec.target) {
+			return nil, fmt.Errorf("invalid host name in record %q %s %q", r.Name, r.Type, r.Value)
+		}
+		needsCorrection := !rec.found && r.Fix != "" && r.Fix != api.FixAdd
+		if p := s.Domain.ProblemOf(r); p != nil && needsCorrection {
+			rec.problem = p
+			rec.inOtherZone = p.Code == "record_at_wrong_provider"
+			rec.nameInUse = i18n.ReportsNameInUse(i18n.MessageCode(p.Code))
+		}
+		records = append(records, rec)
+	}
+	return records, nil
+}
+
+// unprovenNoteArgs returns the arguments of the message that names the account requesting an
+// unverified domain.
+func (s renderer) unprovenNoteArgs() []string {
+	return []string{"platform", s.platformName(), "account", singleLine(s.TenantName), "domain", s.FromDomain}
+}
+
+func (s renderer) platformName() string {
+	return cmp.Or(singleLine(s.Appearance.Name), "your mail platform")
+}
+
+// singleLine replaces each run of spaces, control characters and line separators in untrusted text
+// with one space.
+func singleLine(text string) string {
+	return strings.Join(strings.FieldsFunc(text, func(c rune) bool {
+		return unicode.IsControl(c) || c == ' ' || c == 0x2028 || c == 0x2029
+	}), " ")
+}
+
+func (s renderer) renderZoneFile(records []record) string {
+	var b strings.Builder
+	b.WriteString(s.headerComments(";", records))
+	for _, rec := range recordsSafeToAdd(records) {
+		fmt.Fprintf(&b, "%s.\t%d\tIN\t%s\t%s.\n", rec.name, rec.ttl, rec.rrType, rec.target)
+	}
+	return b.String()
+}
+
+// needsNoEscaping reports whether name needs no escaping in any format.
+func needsNoEscaping(name string) bool {
+	return name != "" && !strings.ContainsFunc(name, func(c rune) bool {
+		return (c < 'a' || c > 'z') && (c < 'A' || c > 'Z') && (c < '0' || c > '9') && c != '-' && c != '_' && c != '.'
+	})
+}
+
+// warnings returns what the customer must know before adding the records: which existing records
+// they would hide, and where they would have no effect.
+func (s renderer) warnings() (list []string) {
+	for _, p := range s.Domain.Problems {
+		if p.IsAboutExistingRecords() || p.Code == "dns_at_other_provider" {
+			list = append(list, p.Text())
+		}
+	}
+	return list
+}
+
+// headerComments returns the notes at the top of a machine-readable snippet, as comment lines that
+// begin with prefix. User-supplied text cannot break out of its line.
+func (s renderer) headerComments(prefix string, lines []record) string {
+	var b strings.Builder
+	comment := func(text string) { b.WriteString(prefix + " " + singleLine(text) + "\n") }
+	comment("These DNS records let " + s.platformName() + " send mail as " + s.FromDomain + ".")
+	comment("Add them to the DNS zone " + s.Zone + ", and leave them there.")
+	l := i18n.English()
+	if s.IsUnproven() {
+		comment(l.Text(s.UnprovenMessageCode(), s.unprovenNoteArgs()...))
+	}
+	for _, text := range s.warnings() {
+		comment(text)
+	}
+	for _, line := range lines {
+		if line.inOtherZone {
+			comment(line.problem.Text())
+		}
+		if line.nameInUse {
+			comment("The record " + line.name + " is not included below. " + line.problem.Text())
+		}
+	}
+	return b.String()
+}
+
+// recordsSafeToAdd returns the records that can safely be added to the customer's zone. A record
+// that belongs in another zone would have no effect, and some programs reject it.
+func recordsSafeToAdd(lines []record) (list []record) {
+	for _, l := range lines {
+		if !l.inOtherZone && !l.nameInUse {
+			list = append(list, l)
+		}
+	}
+	return list
+}
