@@ -104,7 +104,10 @@ func TestNoFlagIsIgnored(t *testing.T) {
 	rec := &cliRequestRecorder{T: t, timeout: scriptTimeout}
 	t.Setenv("AUTHD_ADDR", fmt.Sprintf("http://127.0.0.1:%d", apiPort))
 	t.Setenv("AUTHD_TOKEN", strings.TrimSpace(string(token)))
-	for _, command := range []string{"domain add gone.example --tenant acme", "domain delete gone.example", "nameserver add backup1 203.0.113.53"} {
+	for _, command := range []string{
+		"tenant add default",
+		"domain add gone.example --tenant acme", "domain delete gone.example", "nameserver add backup1 203.0.113.53",
+	} {
 		// Provide a deleted domain for the examples that restore one, and a secondary to change.
 		if out, code := rec.runCommand(strings.Fields(command)); code != cli.ExitOK {
 			t.Fatalf("authd %s: exit code %d, want %d:\n%s", command, code, cli.ExitOK, out)
