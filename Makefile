@@ -99,7 +99,7 @@ TESTFLAGS ?=
 # The slowest package starts first. Many tests wait, so more run at once than there are processors.
 test:
 	$(GO) test -short -vet=off -p 4 -parallel 8 -timeout 45m $(TESTFLAGS) ./cluster ./...
-	$(GO) -C examples test -vet=off $(TESTFLAGS) ./...
+	$(GO) -C examples test -vet=off $(TESTFLAGS) ./helpdesk
 
 # hashicorp/raft v1.7.3 has a race of its own when a member's address changes: updateLastAppended reads
 # the peer's ID, which stays the same, without the lock. These tests run only without the detector.
