@@ -187,6 +187,8 @@ func (g *Generator) tryTakePair() (*Pair, bool) {
 // NumReady implements [PairSource].
 func (g *Generator) NumReady() int { return len(g.readyPairs) }
 
+func (g *Generator) isLow() bool { return g.NumReady() < min(minPairsDuringStall, cap(g.readyPairs)) }
+
 // Fault implements [FaultReporter].
 func (g *Generator) Fault() error {
 	g.mu.Lock()
@@ -194,8 +196,7 @@ func (g *Generator) Fault() error {
 	switch {
 	case g.lastChildErr != nil:
 		return fmt.Errorf("the key generator process exited: %w", g.lastChildErr)
-	case !g.bufferFull && g.NumReady() < min(minPairsDuringStall, cap(g.readyPairs)) &&
-		time.Since(g.lastPairAt) > g.stallTimeout:
+	case !g.bufferFull && g.isLow() && time.Since(g.lastPairAt) > g.stallTimeout:
 		return fmt.Errorf("the key generator process has produced no key for %s",
 			time.Since(g.lastPairAt).Round(time.Second))
 	}
@@ -243,7 +244,7 @@ func (g *Generator) generateWhileChildStalls(ctx context.Context) {
 			return
 		case <-ticker.C:
 		}
-		if g.generatedCount() == before && g.NumReady() < min(minPairsDuringStall, cap(g.readyPairs)) {
+		if g.generatedCount() == before && g.isLow() {
 			if p, err := generateTestedPair(RSA); err == nil {
 				select {
 				case g.readyPairs <- p:
@@ -251,23 +252,13 @@ func (g *Generator) generateWhileChildStalls(ctx context.Context) {
 					return
 				}
 				g.mu.Lock()
-				g.numGenerated = g.numGenerated + 1
+				g.numGenerated++
 				g.lastPairAt = time.Now()
 				g.mu.Unlock()
 			}
 		}
 		before = g.generatedCount()
 	}
-}
-
-// runChildProcess starts a child and buffers its pairs until it exits. It returns the number of
-// pairs received.
-func (g *Generator) runChild(ctx context.Context) (received int, err error) {
-	err = runChildProcess(ctx, g.config.Command, func(_ io.Writer, r io.Reader) (err error) {
-		received, err = g.receivePairs(ctx, r)
-		return err
-	})
-	return received, err
 }
 
 // receivePairs moves pairs from the child into the buffer. While the buffer is full it stops

@@ -384,7 +384,7 @@ func TestGeneratorChildHasTheLowestPriority(t *testing.T) {
 }
 
 // A child that inherits a low priority was forked by a thread that had it, and such a thread can
-// stall the node; see runChildProcess.
+// stall the node; see runChild.
 func TestChildStartsAtParentPriority(t *testing.T) {
 	want := readPriority(t, "/proc/self/stat")
 	startTestGenerator(t, "generator-silent", 1)

@@ -155,8 +155,8 @@ func (k *memoryKEKs) Open(b SealBinding, sealed []byte) ([]byte, error) {
 		return nil, fmt.Errorf("opening private key %s: it needs KEK version %d, which this node does not have",
 			b.Label, version)
 	}
-	compact, err := aead.Open(nil, sealed[kekVersionSize:kekVersionSize+nonceSize], sealed[kekVersionSize+nonceSize:],
-		b.associatedData(version))
+	rest := sealed[kekVersionSize:]
+	compact, err := aead.Open(nil, rest[:nonceSize], rest[nonceSize:], b.associatedData(version))
 	if err != nil {
 		return nil, fmt.Errorf("opening private key %s: "+
 			"it was altered or sealed for another key, or this node's KEK version %d is wrong", b.Label, version)

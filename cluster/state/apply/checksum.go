@@ -1,8 +1,8 @@
 package apply
 
 import (
+	"fmt"
 	"strconv"
-	"strings"
 
 	"github.com/cespare/xxhash/v2"
 )
@@ -61,13 +61,7 @@ func MustMarshal(v any) []byte {
 type ETag uint64
 
 // String returns t as hexadecimal digits, without the quotes of the HTTP header.
-func (t ETag) String() string {
-	text := strconv.FormatUint(uint64(t), 16)
-	return strings.Repeat("0", etagDigits-len(text)) + text
-}
-
-// etagDigits is the number of hexadecimal digits in an ETag.
-const etagDigits = 16
+func (t ETag) String() string { return fmt.Sprintf("%016x", uint64(t)) }
 
 // ParseETag parses the output of [ETag.String], and reports whether text was valid.
 func ParseETag(text string) (ETag, bool) {

@@ -7,6 +7,10 @@ import (
 	"github.com/fxamacker/cbor/v2"
 )
 
+// A Code identifies a command type in the Raft log. Codes must never be changed or reused; a test
+// in package state pins them.
+type Code uint16
+
 // ErrCorrupt indicates data that authd's encoders could not have produced.
 var ErrCorrupt = errors.New("corrupt data")
 

@@ -1,16 +1,15 @@
 package apply
 
 import (
+	"cmp"
 	"encoding/binary"
 	"errors"
 	"slices"
-	"sort"
 
 	"authd/zone"
 )
 
-// The rules in this file apply both to the records that operators add to platform zones and to
-// those that tenants add to delegated zones.
+// The rules in this file apply to the extra records of both platform zones and delegated zones.
 
 // MaxRecordsPerRRset is the maximum number of records in one RRset.
 const MaxRecordsPerRRset = 100
@@ -84,24 +83,12 @@ func CheckCNAMEExclusive(list, sets []zone.RRset) *Rejection {
 	return nil
 }
 
-// rrsetLess defines the order in which RRsets are stored: by owner in canonical order, then by
-// type.
-func rrsetLess(a, b *zone.RRset) bool {
-	if a.Owner != b.Owner {
-		return a.Owner.SortKey() < b.Owner.SortKey()
-	}
-	return a.Type < b.Type
-}
-
 // CompareRRsets orders RRsets by owner in canonical order, then by type.
 func CompareRRsets(a, b zone.RRset) int {
-	switch {
-	case rrsetLess(&a, &b):
-		return -1
-	case rrsetLess(&b, &a):
-		return 1
+	if a.Owner != b.Owner {
+		return cmp.Compare(a.Owner.SortKey(), b.Owner.SortKey())
 	}
-	return 0
+	return cmp.Compare(a.Type, b.Type)
 }
 
 // UpdateRRsets adds or replaces set in the sorted list, or removes it if it has no data, and
@@ -110,8 +97,7 @@ func CompareRRsets(a, b zone.RRset) int {
 // share the slice.
 func UpdateRRsets(list *[]zone.RRset, totalSize *int, set zone.RRset, maxSets, maxBytes int) (bool, *Rejection) {
 	old := *list
-	i := sort.Search(len(old), func(i int) bool { return !rrsetLess(&old[i], &set) })
-	found := i < len(old) && old[i].Owner == set.Owner && old[i].Type == set.Type
+	i, found := slices.BinarySearchFunc(old, set, CompareRRsets)
 	size := *totalSize
 	if found {
 		if EqualRRsets(old[i], set) {

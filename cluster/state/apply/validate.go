@@ -4,6 +4,7 @@ import (
 	"net/netip"
 	"slices"
 	"strconv"
+	"strings"
 
 	"authd/zone"
 )
@@ -62,22 +63,12 @@ func CheckHost(field string, n zone.Name) *Rejection {
 
 // IsPrintableASCII reports whether s consists only of printable ASCII characters.
 func IsPrintableASCII(s string) bool {
-	for i := range len(s) {
-		if s[i] < 0x20 || s[i] > 0x7e {
-			return false
-		}
-	}
-	return true
+	return !strings.ContainsFunc(s, func(r rune) bool { return r < ' ' || r > '~' })
 }
 
 // HasControlChars reports whether s contains an ASCII control character.
 func HasControlChars(s string) bool {
-	for i := range len(s) {
-		if s[i] < 0x20 || s[i] == 0x7f {
-			return true
-		}
-	}
-	return false
+	return strings.ContainsFunc(s, func(r rune) bool { return r < ' ' || r == 0x7f })
 }
 
 // CheckDisplayText rejects a human-readable string that is too long or contains control characters.
@@ -91,12 +82,8 @@ func CheckDisplayText(field, s string) *Rejection {
 
 // CheckID rejects id unless it is a valid DNS label of the form [a-z0-9]([a-z0-9-]*[a-z0-9])?.
 func CheckID(field, id string) *Rejection {
-	ok := len(id) > 0 && len(id) <= 63 && id[0] != '-' && id[len(id)-1] != '-'
-	for i := range len(id) {
-		c := id[i]
-		ok = ok && ('a' <= c && c <= 'z' || '0' <= c && c <= '9' || c == '-')
-	}
-	if !ok {
+	isWellFormed := strings.Trim(id, "abcdefghijklmnopqrstuvwxyz0123456789-") == "" && strings.Trim(id, "-") == id
+	if id == "" || len(id) > 63 || !isWellFormed {
 		return Invalid(field,
 			"%s must be 1 to 63 characters from a-z, 0-9 and hyphens, and cannot start or end with a hyphen", Quote(id))
 	}

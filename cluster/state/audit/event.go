@@ -54,8 +54,9 @@ func ParseHash(text string) (h Hash, err error) {
 // (32 bytes) followed by the canonical encoding of e.
 //
 // The canonical encoding consists of every field except Hash, in declaration order, each as a
-// netstring: the length in bytes in decimal, ":", the bytes, and ",". Seq and Index are decimal,
-// Time is in Unix seconds, an omitted field is empty, and Data is the exact JSON text.
+// netstring: the length in bytes in decimal, ":", the bytes, and ",". Seq and RaftIndex are
+// decimal, Time is in Unix seconds, an omitted field is empty, and Data is the exact
+// JSON text.
 func (e *Event) ChainHash(prev Hash) Hash {
 	return sha256.Sum256(e.appendCanonical(bytes.Clone(prev[:])))
 }
