@@ -31,11 +31,15 @@ func (st State) sharedConfigText() sharedConfigText {
 		for _, set := range p.Records {
 			s.platformRecords[recordKey{set.Owner, set.Type}] = fmt.Sprint(set)
 		}
+		domainConnectKey, _ := p.Apex.Child(st.Settings().DomainConnect.KeyLabel())
 		spf, err := p.Apex.Child(platform.LabelSPF)
 		// Pass a fixed serial, so that the SOA does not differ.
 		for _, set := range p.Answers().RRsets(0) {
 			if err == nil && set.Owner.In(spf) {
 				continue // pools are compared separately
+			}
+			if set.Owner == domainConnectKey {
+				continue // only DNS providers read it
 			}
 			secondary := st.PlatformConfig().SecondaryOwningName(set.Owner, p.Apex)
 			if secondary != nil && !secondary.IsListedInNS() {

@@ -118,3 +118,16 @@ func TestLongSPFChangeAffectsOnlyItsPool(t *testing.T) {
 		t.Errorf("DomainsAffectedBy() = %v, want %v", got, want)
 	}
 }
+
+func TestDomainConnectKeyAffectsNoDomain(t *testing.T) {
+	f := newFixture(t)
+	f.mustApply(newAddDomain(testID(1), "send.one.test", zone.ModeDelegated, "acme"))
+
+	before := f.st
+	settings := before.Settings()
+	settings.DomainConnect = platform.DomainConnect{Provider: "acme.example", PublicKey: "p=1"}
+	f.mustApply(SetSettings{Settings: settings})
+	if got := before.DomainsAffectedBy(f.st); len(got) > 0 {
+		t.Errorf("DomainsAffectedBy() = %v, want none", got)
+	}
+}
