@@ -24,9 +24,9 @@ import (
 	"authd/cluster/state/platform"
 	"authd/internal/apiserver"
 	"authd/internal/apiserver/servertest"
-	"authd/internal/apiserver/webhook"
 	"authd/internal/dnscheck/dnsprobe"
 	"authd/internal/leader"
+	"authd/internal/leader/webhook"
 	"authd/keys"
 	"authd/zone"
 )

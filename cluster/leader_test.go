@@ -6,8 +6,8 @@ import (
 	"testing"
 
 	"authd/cluster"
-	"authd/internal/apiserver/webhook"
 	"authd/internal/leader"
+	"authd/internal/leader/webhook"
 )
 
 // TestMain installs the real leader jobs for the tests in package cluster. Those cannot import

@@ -49,8 +49,8 @@ type Position struct {
 	CatchUpIndex uint64
 }
 
-// AppliedIndexFile is the open file that stores a node's applied index.
-type AppliedIndexFile struct {
+// appliedIndexFile is the open file that stores a node's applied index.
+type appliedIndexFile struct {
 	file *os.File
 
 	// writeMu is held during a write, which a stalled disk may block, but never during a sync. It
@@ -80,12 +80,12 @@ type AppliedIndexFile struct {
 
 // openAppliedIndexFile opens or creates the applied index file. It arranges for onSyncError to be
 // called, possibly more than once, if a background sync fails.
-func openAppliedIndexFile(path string, fault func() error, onSyncError func(error)) (*AppliedIndexFile, error) {
+func openAppliedIndexFile(path string, fault func() error, onSyncError func(error)) (*appliedIndexFile, error) {
 	file, err := os.OpenFile(path, os.O_RDWR|os.O_CREATE, 0o600)
 	if err != nil {
 		return nil, fmt.Errorf("opening applied index: %w", err)
 	}
-	a := &AppliedIndexFile{file: file, faultHook: fault, onSyncError: onSyncError}
+	a := &appliedIndexFile{file: file, faultHook: fault, onSyncError: onSyncError}
 	if err := a.load(); err != nil {
 		file.Close()
 		return nil, fmt.Errorf("reading applied index in %s: %w", path, err)
@@ -109,7 +109,7 @@ func HasData(dir string) bool {
 }
 
 // load reads the slots, or preallocates a new file.
-func (a *AppliedIndexFile) load() error {
+func (a *appliedIndexFile) load() error {
 	content := make([]byte, numPositionSlots*slotSpacing)
 	n, err := a.file.ReadAt(content, 0)
 	if err != nil && !errors.Is(err, io.EOF) {
@@ -132,7 +132,7 @@ func (a *AppliedIndexFile) load() error {
 }
 
 // parse sets the position to the newest valid slot in content.
-func (a *AppliedIndexFile) parse(content []byte) error {
+func (a *appliedIndexFile) parse(content []byte) error {
 	for slot := range min(numPositionSlots, len(content)/slotSpacing) {
 		raw := content[slot*slotSpacing:][:slotSize]
 		if hasOtherFormatVersion(raw) {
@@ -159,7 +159,7 @@ func hasOtherFormatVersion(slot []byte) bool {
 		string(slot[:len(slotMagic)]) != slotMagic
 }
 
-func (a *AppliedIndexFile) preallocate() error {
+func (a *appliedIndexFile) preallocate() error {
 	if err := a.file.Truncate(numPositionSlots * slotSpacing); err != nil {
 		return err
 	}
@@ -195,7 +195,7 @@ func decodeSlot(b []byte) (v Position, sequence uint64, ok bool) {
 }
 
 // Get returns the most recently written position.
-func (a *AppliedIndexFile) Get() Position {
+func (a *appliedIndexFile) Get() Position {
 	a.mu.Lock()
 	defer a.mu.Unlock()
 	return a.position
@@ -203,7 +203,7 @@ func (a *AppliedIndexFile) Get() Position {
 
 // NumUnsynced returns the number of applied entries that the node would forget if it lost power
 // now.
-func (a *AppliedIndexFile) NumUnsynced() uint64 {
+func (a *appliedIndexFile) NumUnsynced() uint64 {
 	a.mu.Lock()
 	defer a.mu.Unlock()
 	return a.position.AppliedIndex - min(a.syncedPosition.AppliedIndex, a.position.AppliedIndex)
@@ -211,19 +211,19 @@ func (a *AppliedIndexFile) NumUnsynced() uint64 {
 
 // Advance records an applied index. It writes the index immediately, so that killing the process
 // loses nothing, and syncs it within maxAppliedSyncDelay.
-func (a *AppliedIndexFile) Advance(index uint64) error {
+func (a *appliedIndexFile) Advance(index uint64) error {
 	return a.write(func(v *Position) { v.AppliedIndex = index })
 }
 
 // Update modifies the position with the given function and returns once the result is on disk.
-func (a *AppliedIndexFile) Update(update func(*Position)) error {
+func (a *appliedIndexFile) Update(update func(*Position)) error {
 	if err := a.write(update); err != nil {
 		return err
 	}
 	return a.Sync(0)
 }
 
-func (a *AppliedIndexFile) write(update func(*Position)) error {
+func (a *appliedIndexFile) write(update func(*Position)) error {
 	a.writeMu.Lock()
 	defer a.writeMu.Unlock()
 	a.mu.Lock()
@@ -251,7 +251,7 @@ func (a *AppliedIndexFile) write(update func(*Position)) error {
 	return nil
 }
 
-func (a *AppliedIndexFile) writeSlotAt(slot []byte, offset int64) error {
+func (a *appliedIndexFile) writeSlotAt(slot []byte, offset int64) error {
 	if err := injectFault(a.faultHook); err != nil {
 		return err
 	}
@@ -261,7 +261,7 @@ func (a *AppliedIndexFile) writeSlotAt(slot []byte, offset int64) error {
 
 // syncInBackground syncs the last writes of a node that has not called Sync for
 // maxAppliedSyncDelay.
-func (a *AppliedIndexFile) syncInBackground() {
+func (a *appliedIndexFile) syncInBackground() {
 	if err := a.Sync(0); err != nil && a.onSyncError != nil {
 		a.onSyncError(err)
 	}
@@ -269,7 +269,7 @@ func (a *AppliedIndexFile) syncInBackground() {
 
 // Sync returns once index is on disk. If index is 0, it waits for everything written before the
 // call.
-func (a *AppliedIndexFile) Sync(index uint64) error {
+func (a *appliedIndexFile) Sync(index uint64) error {
 	a.syncMu.Lock()
 	defer a.syncMu.Unlock()
 
@@ -301,7 +301,7 @@ func (a *AppliedIndexFile) Sync(index uint64) error {
 }
 
 // close syncs and closes the file.
-func (a *AppliedIndexFile) close() error {
+func (a *appliedIndexFile) close() error {
 	err := a.Sync(0)
 	a.writeMu.Lock()
 	defer a.writeMu.Unlock()

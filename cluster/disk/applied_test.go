@@ -10,13 +10,13 @@ import (
 	"authd/cluster/state"
 )
 
-func newTestAppliedFile(t *testing.T) (*AppliedIndexFile, string) {
+func newTestAppliedFile(t *testing.T) (*appliedIndexFile, string) {
 	t.Helper()
 	path := filepath.Join(t.TempDir(), appliedIndexFileName)
 	return mustOpenAppliedFile(t, path), path
 }
 
-func mustOpenAppliedFile(t *testing.T, path string) *AppliedIndexFile {
+func mustOpenAppliedFile(t *testing.T, path string) *appliedIndexFile {
 	t.Helper()
 	a, err := openAppliedIndexFile(path, nil, func(err error) { t.Errorf("background sync: %v", err) })
 	must(t, err)

@@ -12,7 +12,7 @@
 // The package does not decide when a snapshot is due, what an entry means, or what a node may do
 // after losing entries, and it does not monitor free disk space. Package cluster does those things.
 //
-// Read [Open] and [Config] first, then the three parts of a [Store]: [Log], [AppliedIndexFile] and
+// Read [Open] and [Config] first, then the three parts of a [Store]: [Log], the applied index and
 // [Snapshots]. Read package cluster next, which rebuilds the state from this data and keeps it up
 // to date.
 package disk

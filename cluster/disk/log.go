@@ -51,7 +51,7 @@ type Log struct {
 	highestCorruptIndex uint64 // highest such entry still in the log, or 0
 
 	baseSnapshot atomic.Pointer[baseSnapshot]
-	applied      *AppliedIndexFile
+	applied      *appliedIndexFile
 
 	// fencingEnabled is set once Raft uses the log. Until then, disk errors are returned to the
 	// caller.

@@ -34,7 +34,7 @@ func OpenReadOnly(cfg Config) (_ *ReadOnlyStore, err error) {
 	if err != nil && !errors.Is(err, fs.ErrNotExist) {
 		return nil, err
 	}
-	var applied AppliedIndexFile
+	var applied appliedIndexFile
 	if err := applied.parse(content); err != nil {
 		return nil, err
 	}

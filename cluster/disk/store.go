@@ -62,7 +62,7 @@ func injectFault(fault func() error) error {
 // A Store is an open data directory. Its components are safe for concurrent use.
 type Store struct {
 	Log       *Log
-	Applied   *AppliedIndexFile
+	Applied   *appliedIndexFile
 	Snapshots *Snapshots
 
 	dir string

@@ -14,7 +14,7 @@ import (
 	"authd/internal/apiserver"
 	"authd/internal/apiserver/nodes"
 	"authd/internal/apiserver/servertest"
-	"authd/internal/apiserver/webhook"
+	"authd/internal/leader/webhook"
 )
 
 var updateGolden = flag.Bool("update", false, "rewrite the OpenAPI document")

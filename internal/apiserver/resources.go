@@ -14,7 +14,7 @@ import (
 	"authd/internal/apiserver/setup"
 	"authd/internal/apiserver/signing"
 	"authd/internal/apiserver/tokens"
-	"authd/internal/apiserver/webhook"
+	"authd/internal/leader/webhook"
 )
 
 // registerResources creates all resources of the API, and adds their operations.

@@ -110,7 +110,7 @@ var restrictedImports = []struct {
 	{"github.com/prometheus/...", packageSet{"internal/apiserver/..."}},
 	{"go.etcd.io/bbolt/...", packageSet{"cluster/disk"}},
 	{"math/rand", nil},
-	{"math/rand/v2", packageSet{"internal/dnscheck/dnsprobe"}},
+	{"math/rand/v2", packageSet{"cluster", "internal/dnscheck/dnsprobe"}},
 	{"net/http/...", packageSet{"api", "internal/..."}},
 	{"os/exec", packageSet{"internal/agent", "internal/cmdenv", "internal/dev", "internal/node", "keys"}},
 }
@@ -215,7 +215,7 @@ func TestCheckImport(t *testing.T) {
 		{"cluster/state", "a.go", "m/cluster/state/apply", true},
 		{"cluster/state", "a.go", "m/cluster/disk", false},
 		{"examples/helpdesk", "a.go", "m/api", true},
-		{"examples/helpdesk", "a.go", "m/internal/apiserver/webhook", false},
+		{"examples/helpdesk", "a.go", "m/internal/leader/webhook", false},
 		{"zone", "a.go", "m/keys", false},
 		{"zone", "a.go", "m/zone/zonetest", false},
 		{"zone", "a.go", "net/http", false},

@@ -56,11 +56,9 @@ func (c *cluster) servedRRsets(node int, path string) (all []expectedAnswer) {
 // node's API. It also returns the number of domains.
 func (c *cluster) allServedRRsets(node int) (all []expectedAnswer, domains int) {
 	c.Helper()
-	for _, raw := range c.listItems(node, "/v1/zones") {
-		var z struct {
-			Zone string `json:"zone"`
-		}
-		c.decodeJSON(raw, &z)
+	var zones struct{ Items []struct{ Zone string } }
+	c.mustRequest(node, "GET", "/v1/zones", nil, &zones)
+	for _, z := range zones.Items {
 		all = append(all, c.servedRRsets(node, "/v1/records/"+z.Zone+"?include_generated=true")...)
 	}
 	for _, raw := range c.listItems(node, "/v1/domains") {

@@ -20,8 +20,8 @@ import (
 	"authd/cluster/state"
 	"authd/cluster/state/nodes"
 	"authd/cluster/state/platform"
-	"authd/internal/apiserver/webhook"
 	"authd/internal/dnscheck"
+	"authd/internal/leader/webhook"
 	"authd/keys"
 	"authd/zone"
 )

@@ -13,7 +13,7 @@ import (
 	"authd/cluster/state"
 	"authd/cluster/state/accounts"
 	"authd/cluster/state/audit"
-	"authd/internal/apiserver/webhook"
+	"authd/internal/leader/webhook"
 )
 
 const (

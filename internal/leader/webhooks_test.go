@@ -12,7 +12,7 @@ import (
 	"authd/api"
 	"authd/cluster/state/accounts"
 	"authd/cluster/state/audit"
-	"authd/internal/apiserver/webhook"
+	"authd/internal/leader/webhook"
 )
 
 // A webhookFixture is a sender with a fake clock and receiver.

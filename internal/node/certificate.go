@@ -127,8 +127,8 @@ func (p *process) serveHTTPS(ctx context.Context, pages http.Handler) {
 // openUnlessTaken opens a server that waits for the addresses that this machine does not have yet,
 // as the DNS server does. It does not wait for a port in use, which it would take from a proxy
 // during the proxy's restart.
-func openUnlessTaken(c listen.Config) (*listen.Server, error) {
-	for _, addr := range c.Addrs {
+func openUnlessTaken(settings listen.Config) (*listen.Server, error) {
+	for _, addr := range settings.Addrs {
 		ln, err := net.Listen("tcp", addr.String())
 		if err == nil {
 			ln.Close()
@@ -136,8 +136,8 @@ func openUnlessTaken(c listen.Config) (*listen.Server, error) {
 			return nil, err
 		}
 	}
-	c.OnListenRetry = func(error) {}
-	return listen.Open(c)
+	settings.OnListenRetry = func(error) {}
+	return listen.Open(settings)
 }
 
 // obtainCertificate gets a certificate through ACME (RFC 8555). All nodes share one account at the

@@ -84,25 +84,25 @@ func (p *process) startAPI(ctx context.Context) error {
 	return nil
 }
 
-// listenHTTP completes c for a section of the configuration, and opens the server. A node that has
+// listenHTTP completes the settings for a configuration section, and opens the server. A node that has
 // data retries in the background, because DNS must not wait.
-func (p *process) listenHTTP(section string, plainHTTP bool, c listen.Config) (*listen.Server, error) {
+func (p *process) listenHTTP(section string, plainHTTP bool, settings listen.Config) (*listen.Server, error) {
 	explain := func(err error) error {
 		if errors.Is(err, syscall.EADDRNOTAVAIL) {
 			return fmt.Errorf("%w: %s.listen must be an address of this machine", err, section)
 		}
 		return err
 	}
-	c.Logger = p.logger
-	c.GetPublicCertificate = p.publicCert.forHost
-	c.LoopbackHostOnly = p.config.Demo.Enabled
+	settings.Logger = p.logger
+	settings.GetPublicCertificate = p.publicCert.forHost
+	settings.LoopbackHostOnly = p.config.Demo.Enabled
 	if !plainHTTP {
-		c.GetCertificate = p.node.Certificates.Current
+		settings.GetCertificate = p.node.Certificates.Current
 	}
 	if p.hadDataAtStartup {
-		c.OnListenRetry = func(err error) { p.problems.Store(section, explain(err)) }
+		settings.OnListenRetry = func(err error) { p.problems.Store(section, explain(err)) }
 	}
-	server, err := listen.Open(c)
+	server, err := listen.Open(settings)
 	return server, explain(err)
 }
 

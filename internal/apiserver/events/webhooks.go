@@ -13,8 +13,8 @@ import (
 	"authd/cluster/state"
 	"authd/cluster/state/accounts"
 	"authd/internal/apiserver/request"
-	"authd/internal/apiserver/webhook"
 	"authd/internal/leader"
+	"authd/internal/leader/webhook"
 )
 
 // maxMessageSize is the size in bytes above which the domain is omitted from a message. Standard

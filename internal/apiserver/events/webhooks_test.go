@@ -13,8 +13,8 @@ import (
 	"authd/cluster/state/health"
 	"authd/internal/apiserver"
 	"authd/internal/apiserver/servertest"
-	"authd/internal/apiserver/webhook"
 	"authd/internal/leader"
+	"authd/internal/leader/webhook"
 )
 
 // hasValidSignature reports whether the Standard Webhooks reference library accepts r as signed

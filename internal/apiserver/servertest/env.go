@@ -26,7 +26,7 @@ import (
 	"authd/cluster/state/accounts"
 	"authd/internal/apiserver"
 	"authd/internal/apiserver/tokens"
-	"authd/internal/apiserver/webhook"
+	"authd/internal/leader/webhook"
 	"authd/internal/text/i18n"
 	"authd/keys"
 	"authd/zone"

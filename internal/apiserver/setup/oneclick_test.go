@@ -160,7 +160,7 @@ func TestSlowTenantDoesNotStarveOneClick(t *testing.T) {
 		h.AddDomainWithSetupLink("acme", fmt.Sprintf("slow%d.example", i), api.ModeCNAME)
 		h.GetSetup()
 	}
-	p.template = *h.GetDetails(h.AddDomain("acme", "send.globex.example", api.ModeDelegated).ID).DomainConnectTemplate
+	p.template = h.getTemplate(h.AddDomainWithSetupLink("globex", "customer.example", api.ModeCNAME))
 	servertest.Eventually(t, "another tenant's one-click URL", func() bool { return h.GetSetup().OneClickURL != "" })
 }
 

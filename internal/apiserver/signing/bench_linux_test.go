@@ -32,7 +32,7 @@ import (
 	"authd/internal/apiserver"
 	"authd/internal/apiserver/listen"
 	"authd/internal/apiserver/servertest"
-	"authd/internal/apiserver/webhook"
+	"authd/internal/leader/webhook"
 	"authd/keys"
 	"authd/keys/keystest"
 	"authd/zone"

@@ -72,8 +72,8 @@ func resolveSender(w http.ResponseWriter, r *http.Request, tenant string) (s sta
 const noSenderDetail = api.CodeSendingTenantRequired + ": the request does not identify the sending " +
 	"tenant, so one tenant's mail could be signed with another's key; add ?tenant=TENANT (at the agent: " +
 	"/v1/tenants/TENANT/dkim/DOMAIN), or use a signer token that is limited to one tenant. If your mail " +
-	"servers restrict each tenant to its own From domains, add the token with authd token add " +
-	"--enforces-from"
+	"servers restrict each tenant to its own From domains, add the token with " +
+	"authd token add --enforces-from"
 
 // reasonAwaitingRecords explains why the signing document of an unverified domain has no keys.
 const reasonAwaitingRecords = "the domain's records are missing from the customer's DNS"
