@@ -22,7 +22,6 @@ const (
 	DomainVerified DomainState = "verified" // the records prove that the tenant may use the name
 	DomainLost     DomainState = "lost"     // they are gone for three days, or name another tenant
 	DomainDeleting DomainState = "deleting" // the domain was deleted, but can still be restored
-	DomainDeleted  DomainState = "deleted"  // it no longer exists; only in a [DomainEvent]
 )
 
 // A DomainStatus summarizes a domain's problems, other than tips, by who must act first.

@@ -85,7 +85,7 @@ type RotationEvent struct {
 }
 
 // MissedEvents is a range of events that a webhook will not get, because the cluster no longer
-// retains them.
+// retains them, or their delivery has failed for five days.
 type MissedEvents struct {
 	FirstSeq        uint64 `json:"first_seq,omitempty" doc:"Sequence number of the first missed event."`
 	LastSeq         uint64 `json:"last_seq" doc:"Sequence number after which delivery continues."`
@@ -208,10 +208,10 @@ func (e Event) Describe() string {
 }
 
 // An AuditPage is one page of the events that the cluster retains. OldestSeq and NewestSeq
-// refer to the whole audit log, regardless of the filter and the caller.
+// refer to the whole audit log, regardless of the filter.
 type AuditPage struct {
 	Items            []Event `json:"items" nullable:"false"`
-	NextCursor       *uint64 `json:"next,omitempty" doc:"Cursor for the next page. Pass it as after, or as before when using latest. Omitted on the last page."`
+	NextCursor       *uint64 `json:"next,omitempty" doc:"If more follow, the next after (with newest_first, before)."`
 	OldestSeq        uint64  `json:"oldest_seq" doc:"Sequence number of the oldest retained event. Older events are in the nodes' audit files."`
 	NewestSeq        uint64  `json:"newest_seq" doc:"Sequence number of the newest event, or 0 if there are no events."`
 	HashBeforeOldest string  `json:"hash_before_oldest" doc:"Hash that precedes the oldest retained event. All zeros if that is the cluster's first event."`
@@ -280,9 +280,6 @@ func (c *Client) pollEvents(ctx context.Context, after int64, yield func(Event) 
 			seq, hash = e.Seq, e.Hash
 		}
 		if page.NextCursor != nil {
-			if seq != *page.NextCursor {
-				seq, hash = *page.NextCursor, "" // the page ended at an event of another tenant
-			}
 			continue
 		}
 		seq, hash = page.NewestSeq, page.HeadHash

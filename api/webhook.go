@@ -16,7 +16,7 @@ type Webhook struct {
 	State               string     `json:"state" enum:"ok,failing,disabled" doc:"ok: deliveries succeed. failing: the last delivery failed and is being retried. disabled: nothing is delivered; see disabled_reason."`
 	DeliveredThroughSeq uint64     `json:"delivered_through_seq" doc:"Sequence number up to which all events have been delivered. Later events for other domains may also have been delivered."`
 	FailingSince        *time.Time `json:"failing_since,omitempty" doc:"Time at which delivery of the next event began to fail."`
-	DisabledReason      string     `json:"disabled_reason,omitempty" example:"the receiver says that it is gone (410)" doc:"Reason why the webhook is disabled. A replay request resumes it."`
+	DisabledReason      string     `json:"disabled_reason,omitempty" doc:"Why it is disabled. A replay resumes it."`
 	CreatedAt           time.Time  `json:"created_at"`
 
 	RecentAttempts []WebhookAttempt `json:"recent_attempts,omitempty" nullable:"false" doc:"Last 20 delivery attempts, newest first. Omitted in lists, and if the current leader has recorded none. The history is lost when the leader changes."`
@@ -89,8 +89,7 @@ func (c *Client) GetWebhook(ctx context.Context, id string) (Webhook, error) {
 
 // ListWebhooks returns all webhooks.
 func (c *Client) ListWebhooks(ctx context.Context) ([]Webhook, error) {
-	list, err := doGet[WebhookList](ctx, c, v1Path("webhooks"))
-	return list.Items, err
+	return getItems[Webhook](ctx, c, v1Path("webhooks"))
 }
 
 // DeleteWebhook removes the webhook with the given ID.
@@ -110,7 +109,7 @@ func (c *Client) ReplayWebhook(
 	ctx context.Context, id string, after *uint64, options ...RequestOption,
 ) (Webhook, error) {
 	if after != nil {
-		options = append(options, func(r *request) { r.query.Set("after", strconv.FormatUint(*after, 10)) })
+		options = append(options, withQuery("after", strconv.FormatUint(*after, 10)))
 	}
 	return doWrite[Webhook](ctx, c, http.MethodPost, v1Path("webhooks", id, "replay"), nil, options)
 }

@@ -28,7 +28,7 @@
 //   - domains: customers' domains, their DNS checks and keys.
 //   - setup: the operations for customers who add their DNS records.
 //   - signing: keys for mail servers.
-//   - platform: records, and the settings that domains share.
+//   - platform: tenants, pools, zones, name servers, records and settings.
 //   - reports: DMARC reports.
 //   - events: the audit log and webhooks.
 //   - nodes: cluster members and backups.

@@ -82,7 +82,6 @@ func execute(env *cmdenv.Env, args []string) int {
 	case len(args) == 0:
 		args = []string{"--help"}
 	case len(args) == 1 && args[0] == "--version":
-		// This is not a global flag, because some subcommands have their own --version.
 		args = []string{"version"}
 	case args[0] == "generate-keys":
 		root = new(childProcessCmd)

@@ -1,5 +1,5 @@
-// Package accounts holds the replicated tenants, API access tokens, webhooks, ended console
-// sessions and branding.
+// Package accounts holds the replicated tenants, API access tokens, webhooks and ended console
+// sessions.
 //
 // [Accounts] is one version of this data, and is part of state.State. Each command is a struct
 // type, and the method of Accounts with the same name applies it. Methods validate before they

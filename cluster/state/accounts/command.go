@@ -2,8 +2,6 @@ package accounts
 
 import "authd/cluster/state/apply"
 
-// Command codes must never change. A test in package state pins them.
-
 // AddTenant is the command that creates a tenant. Repeating it with the same name changes nothing.
 type AddTenant struct {
 	ID   string `cbor:"1,keyasint"`

@@ -8,8 +8,6 @@ import (
 	"authd/zone"
 )
 
-// Command codes must never change. A test in package state pins them.
-
 // PutZone is the command that adds a platform zone or updates its settings.
 type PutZone struct {
 	Apex     zone.Name `cbor:"1,keyasint"`

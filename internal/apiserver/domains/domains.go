@@ -10,6 +10,7 @@ import (
 
 	"authd/api"
 	"authd/cluster/state"
+	"authd/cluster/state/apply"
 	"authd/internal/apiserver/request"
 	"authd/zone"
 )
@@ -197,8 +198,8 @@ func (h *API) restoreDomain(ctx context.Context, in *struct {
 
 // checkDMARCPolicy validates a domain's own policy, which may be empty.
 func checkDMARCPolicy(st state.State, text string) error {
-	if err := request.CheckDMARCPolicy(text); err != nil {
-		return err
+	if err := zone.CheckDMARCPolicy(text); text != "" && err != nil {
+		return request.InvalidField("dmarc_policy", "%s", err)
 	}
 	if host, ok := st.PlatformConfig().UnauthorizedReportHost(text); ok {
 		return request.InvalidField("dmarc_policy", "%s does not accept DMARC reports, so receivers would not "+
@@ -259,8 +260,7 @@ func (l *removalLimiter) allow(token, tenant string, confirmedCount int, now tim
 		return request.Errorf(http.StatusConflict, api.CodeConfirmationRequired, "confirm_count",
 			"this domain was not deleted, because this token has already deleted %s of %s within an hour: "+
 				"to continue, set confirm_count to the number of further domains to delete",
-			request.Pluralize(uint32(window.numDomains), "domain"),
-			request.Pluralize(uint32(len(window.affectedTenants)), "tenant"))
+			apply.Pluralize(window.numDomains, "domain"), apply.Pluralize(len(window.affectedTenants), "tenant"))
 	}
 	window.numDomains++
 	window.affectedTenants[tenant] = true

@@ -87,7 +87,8 @@ func (in *auditQuery) filter() func(*audit.Event) bool {
 // a node, as opposed to one of authd's own jobs.
 func isManualActor(actor string) bool {
 	_, err := strconv.ParseUint(actor, 16, 64)
-	return actor == "local" || err == nil && len(actor) == 16 || strings.HasPrefix(actor, request.SetupLinkActorPrefix)
+	isToken := err == nil && len(actor) == 16
+	return actor == request.LocalActorID || isToken || strings.HasPrefix(actor, request.SetupLinkActorPrefix)
 }
 
 // stateWithEvent returns a state whose audit log has reached event seq. It waits if this node lags

@@ -28,7 +28,7 @@ func (a *API) registerNameServers(routes *request.Routes) {
 		"The nodes serve `ns1` to `ns99`. All others are secondaries, which run other software.",
 	), a.listNameServers)
 	request.Register(routes, request.Op("get-nameserver", "GET"+path, "Get a name server"), a.getNameServer)
-	request.Register(routes, upsert("set-nameserver", "PATCH"+path, "Add or change a name server",
+	request.Register(routes, request.Upsert("set-nameserver", "PATCH"+path, "Add or change a name server",
 		"New addresses of `ns1` to `ns99` are rejected unless this cluster answers there.",
 		"Those of a secondary are published once it serves all zones there.",
 	), request.Edit(a.Writer, a.setNameServer))

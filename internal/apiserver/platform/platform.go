@@ -13,8 +13,6 @@ import (
 	"net/http"
 	"net/netip"
 
-	"github.com/danielgtaylor/huma/v2"
-
 	"authd/api"
 	"authd/cluster/state"
 	"authd/cluster/state/apply"
@@ -57,14 +55,7 @@ func (a *API) Register(routes *request.Routes) {
 	a.registerNameServers(routes)
 	a.registerRecords(routes)
 	a.registerSettings(routes)
-	(&tenantHandler{a.Writer, a.ScanLimiter}).Register(routes)
-}
-
-// upsert is like [request.Op] for an operation that adds its object if it does not exist.
-func upsert(id, pattern, summary string, description ...string) huma.Operation {
-	op := request.Op(id, pattern, summary, description...)
-	op.Metadata = request.UpsertMetadata()
-	return op
+	a.registerTenants(routes)
 }
 
 // WriteParams holds the query parameters of a write. Huma sees only exported embedded types.

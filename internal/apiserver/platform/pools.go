@@ -26,7 +26,7 @@ type PoolPath struct {
 func (a *API) registerPools(routes *request.Routes) {
 	request.Register(routes, request.Op("list-pools", "GET /v1/pools", "List pools"), listPools)
 	request.Register(routes, request.Op("get-pool", "GET /v1/pools/{pool}", "Get a pool"), a.getPool)
-	request.Register(routes, upsert("set-pool", "PATCH /v1/pools/{pool}", "Add or change a pool",
+	request.Register(routes, request.Upsert("set-pool", "PATCH /v1/pools/{pool}", "Add or change a pool",
 		"A change applies to all its domains at once. Omitted fields keep their values, and lists are replaced whole.",
 	), request.Edit(a.Writer, a.setPool))
 	request.Register(routes, request.Op("delete-pool", "DELETE /v1/pools/{pool}", "Delete an unused pool"),

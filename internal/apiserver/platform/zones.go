@@ -25,7 +25,7 @@ type ZonePath struct {
 func (a *API) registerZones(routes *request.Routes) {
 	request.Register(routes, request.Op("list-zones", "GET /v1/zones", "List platform zones"), listZones)
 	request.Register(routes, request.Op("get-zone", "GET /v1/zones/{zone}", "Get a platform zone"), getZone)
-	request.Register(routes, upsert("set-zone", "PATCH /v1/zones/{zone}", "Add or change a platform zone"),
+	request.Register(routes, request.Upsert("set-zone", "PATCH /v1/zones/{zone}", "Add or change a platform zone"),
 		request.Edit(a.Writer, a.setZone))
 	request.Register(routes, request.Op("delete-zone", "DELETE /v1/zones/{zone}", "Delete an unused zone"),
 		a.deleteZone)

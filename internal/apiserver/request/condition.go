@@ -48,9 +48,12 @@ func isUpsert(op *huma.Operation) bool {
 
 const upsertKey = "upsert"
 
-// UpsertMetadata returns the [huma.Operation.Metadata] for a PATCH operation that adds its object
-// if the object does not exist.
-func UpsertMetadata() map[string]any { return map[string]any{upsertKey: true} }
+// Upsert is like [Op] for an operation that adds its object if it does not exist.
+func Upsert(id, pattern, summary string, description ...string) huma.Operation {
+	op := Op(id, pattern, summary, description...)
+	op.Metadata = map[string]any{upsertKey: true}
+	return op
+}
 
 // parsePrecondition parses the If-Match and If-None-Match headers of r. It ignores If-None-Match on
 // reads: no response may be cached, so a full response is always correct.

@@ -36,7 +36,7 @@ func IsWrite(method string) bool { return method != http.MethodGet && method != 
 // membership changes, acknowledgments, DMARC reports and signatures.
 func rejectsIdempotencyKey(pattern string) bool {
 	_, path, _ := strings.Cut(pattern, " ")
-	return strings.HasPrefix(path, "/v1/cluster/") && path != "/v1/settings" ||
+	return strings.HasPrefix(path, "/v1/cluster/") ||
 		path == "/v1/dkim/changes/ack" || path == "/v1/dmarc-reports" || path == "/v1/signatures"
 }
 

@@ -42,17 +42,6 @@ func ParseMailDomain(field, text string) (zone.Name, error) {
 	return n, nil
 }
 
-// CheckDMARCPolicy returns an error if text is neither empty nor a valid DMARC policy.
-func CheckDMARCPolicy(text string) error {
-	if text == "" {
-		return nil
-	}
-	if err := zone.CheckDMARCPolicy(text); err != nil {
-		return InvalidField("dmarc_policy", "%s", err)
-	}
-	return nil
-}
-
 // ParseHosts calls [ParseHost] for each element of a list.
 func ParseHosts(field string, texts []string) ([]zone.Name, error) {
 	var names []zone.Name

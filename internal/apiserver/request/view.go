@@ -33,15 +33,3 @@ func Strings[T fmt.Stringer](items []T) []string {
 	}
 	return list
 }
-
-// Pluralize formats n followed by a noun, as in "1 domain" or "2 domains". The optional argument is
-// an irregular plural.
-func Pluralize(n uint32, singular string, plural ...string) string {
-	if n == 1 {
-		return "1 " + singular
-	}
-	if len(plural) > 0 {
-		return fmt.Sprintf("%d %s", n, plural[0])
-	}
-	return fmt.Sprintf("%d %ss", n, singular)
-}
