@@ -27,8 +27,8 @@
 //     customer must add. [RecordDNSCheck] stores which of them were found, which determines the
 //     [DomainState] and [Domain.Problems].
 //   - Signing. [State.SigningDomainFor] chooses the domain whose key signs a [DomainFilter]'s mail.
-//     A [SendAsGrant] is anything that lets its holder send as a domain, and a [CompromisedToken]
-//     selects the grants that must end when a token is stolen.
+//     [State.DecideSending] tells an application whether to send or defer it. A [SendAsGrant] is
+//     anything that lets its holder send as a domain.
 //   - Rotation. Package [keys] defines the life cycle of a key. [State.Tasks] lists the domains
 //     that have a step due, and the leader proposes an [AdvanceDomain] for each. [RequestRotation]
 //     makes the keys of one domain due, and a [Rotation] those of all domains in a scope.
@@ -45,7 +45,7 @@
 //   - [State.AuditLog] returns the recent events, which commands emit.
 //
 // Package [authd/cluster/state/apply] has their shared helpers, and [authd/cluster/state/cow] the
-// copy-on-write containers.
+// copy-on-write containers. Package [authd/cluster/state/health] derives a domain's problems.
 //
 // # Storage
 //

@@ -18,8 +18,8 @@ import (
 //   - Give a new field the struct tag since:"2" and omitzero, and run TestStoredFields with -update.
 //     The leader refuses a command that sets it too early. A field that the state machine sets or
 //     audits by itself is changed behavior.
-//   - Make changed behavior conditional on the version, which [State.StorageVersion], zone.Plan and
-//     keys.Policy provide.
+//   - Make changed behavior conditional on the version, which [State.StorageVersion] and zone.Plan
+//     provide.
 //   - Do the same for new formats that a client may take to another node: setup links, cookies,
 //     cursors of lists and feeds, and the hashes of idempotent requests. Keep reading the old
 //     format for as long as clients may have it.
