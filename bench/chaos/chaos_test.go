@@ -30,7 +30,9 @@ func TestClusterSurvivesFaults(t *testing.T) {
 	goBuild(t, authd, "-tags", "lab", "authd/cmd/authd")
 	goBuild(t, chaos, "authd/bench/chaos")
 	out, err := exec.Command(chaos, "-plain", "-busy", "-binary", authd, "-dir", filepath.Join(dir, "run"),
-		"-faults", "leader-kill,all-kill,leader-cut,wiped,restore,restore-kill,transfer,unreachable-leader,all-moved,ipv6-gone,broken-configuration,damaged-byte/3,disk-rollback/3", "-runs", "1", "-seed", "1", "-rate", "200").CombinedOutput()
+		"-faults", "leader-kill,all-kill,leader-cut,wiped,restore,restore-kill,rolling-restart,"+
+			"unreachable-leader,all-moved,ipv6-gone,broken-configuration,damaged-byte/3,disk-rollback/3",
+		"-runs", "1", "-seed", "1", "-rate", "200").CombinedOutput()
 	t.Logf("%s", out)
 	if err != nil {
 		// Log the problem reports, because the temporary directory is removed and the failure may
