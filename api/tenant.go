@@ -27,7 +27,7 @@ type TenantList struct {
 
 // AddTenantRequest is the body of POST /v1/tenants.
 type AddTenantRequest struct {
-	ID   string `json:"id" minLength:"1" maxLength:"63" example:"acme" doc:"Consists of A-Z, a-z, 0-9, underscores and hyphens. IDs are case-sensitive, but no two may differ only in case."`
+	ID   string `json:"id" minLength:"1" maxLength:"48" example:"acme" doc:"Consists of A-Z, a-z, 0-9, underscores and hyphens. IDs are case-sensitive, but no two may differ only in case."`
 	Name string `json:"name,omitempty" maxLength:"200" example:"Acme" doc:"Display name shown to the tenant's customers. Defaults to the ID, in which case no name is shown."`
 	Pool string `json:"pool,omitempty" maxLength:"63" doc:"Pool of the tenant's domains. See PATCH /v1/tenants/{tenant}."`
 }

@@ -10,7 +10,7 @@ import (
 // A Webhook is a URL to which authd sends events, following Standard Webhooks 1.0.0.
 type Webhook struct {
 	ID                  string     `json:"id" example:"3f9a0c1211a5d0be"`
-	URL                 string     `json:"url" example:"https://hooks.example/authd" doc:"Without the query."`
+	URL                 string     `json:"url" example:"https://hooks.example" doc:"Only the scheme and host."`
 	EventTypes          []string   `json:"event_types" nullable:"false" example:"[\"domain.*\",\"key.activated\"]" doc:"Event types that the webhook receives. A pattern such as domain.* matches all types with that prefix. Empty if it receives all types."`
 	Note                string     `json:"note"`
 	State               string     `json:"state" enum:"ok,failing,disabled" doc:"ok: deliveries succeed. failing: the last delivery failed and is being retried. disabled: nothing is delivered; see disabled_reason."`
@@ -51,7 +51,7 @@ type WebhookAttempt struct {
 	Accepted        bool      `json:"accepted" doc:"Whether the receiver accepted the message with a 2xx status."`
 	HTTPStatus      int       `json:"http_status,omitempty" example:"204" doc:"HTTP status of the response. Omitted if there was no response."`
 	Error           string    `json:"error,omitempty" doc:"Reason why there was no response."`
-	ResponseBody    string    `json:"response_body,omitempty" doc:"First kilobyte of the response body."`
+	ResponseBody    string    `json:"response_body,omitempty" doc:"First kilobyte of the response, only for a test."`
 	DurationSeconds float64   `json:"duration_seconds" example:"0.08" doc:"Duration of the attempt, in seconds."`
 }
 

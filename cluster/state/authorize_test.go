@@ -67,7 +67,13 @@ func TestPoolChoice(t *testing.T) {
 				add.Pool = pool
 				f.withActor(f.addToken("actor", accounts.AccessToken{Role: role}), func() {
 					for _, c := range []Command{add, PatchDomain{ID: id, Pool: &pool}, accounts.PatchTenant{ID: "acme", Pool: &pool}} {
+						_, movesTenant := c.(accounts.PatchTenant)
+						leavesClosedPool := movesTenant && role == accounts.RoleApp && pool != "home"
 						switch {
+						case slices.Contains(allowed, pool) && leavesClosedPool:
+							f.mustReject(c, apply.KindForbidden, "pool", "closed pool")
+							f.mustReject(accounts.PatchTenant{ID: "acme", Pool: new("")}, apply.KindForbidden, "pool")
+							f.mustApply(accounts.PatchTenant{ID: "zeta", Pool: &pool})
 						case slices.Contains(allowed, pool):
 							f.mustApply(c)
 						case role == accounts.RoleAdmin:
@@ -95,6 +101,7 @@ func TestOnlyAdminAffectsPlatformTenant(t *testing.T) {
 		f.mustApply(newAddDomain(testID(2), name, zone.ModeCNAME, "zeta"))
 		spec.Open = true
 		f.mustApply(platform.PutPool{ID: "open", Spec: spec})
+		f.mustReject(TransferDomain{id, "zeta"}, apply.KindConflict, "domain", "pool open")
 		commands := []Command{
 			PatchDomain{ID: id, Pool: new("open")},
 			accounts.PatchTenant{ID: "acme", Suspended: new(true)},

@@ -156,8 +156,8 @@ func (t *tables) extraRecords(apex zone.Name, id ID) []zone.RRset {
 	return nil
 }
 
-// ETag returns the ETag of d, which covers what [PatchDomain] and [SetFromNames] can change.
+// ETag returns the ETag of d, which covers its tenant, its settings and its From names.
 func (d *Domain) ETag() apply.ETag {
-	writable := []any{d.ID, d.Pool, d.DMARC, d.ScopeLimitLabelCount, d.FromNames}
+	writable := []any{d.ID, d.Tenant, d.Pool, d.DMARC, d.ScopeLimitLabelCount, d.FromNames}
 	return apply.NewETag(apply.HashObject(apply.SeedETag, writable))
 }

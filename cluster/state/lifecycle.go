@@ -397,7 +397,7 @@ func (w *writer) transferDomain(c TransferDomain) Result {
 	d.DMARCTotals = DMARCTotals{}
 	// Invalidate the former tenant's setup links, even if the domain is transferred back.
 	d.SetupLinkGeneration++
-	if r := w.checkTransfer(d); r != nil {
+	if r := w.checkTransfer(old, d); r != nil {
 		return rejected(r)
 	}
 	w.accounts.AdjustDomainCount(old.Tenant, -1)
@@ -415,7 +415,15 @@ func (w *writer) transferDomain(c TransferDomain) Result {
 }
 
 // checkTransfer rejects the transfer if the new tenant, d.Tenant, cannot own the domain.
-func (w *writer) checkTransfer(d *Domain) *apply.Rejection {
+func (w *writer) checkTransfer(old, d *Domain) *apply.Rejection {
+	for p := range w.platformConfig.Pools() {
+		isFallback := p.Fallback.Domain == old.Name && p.Fallback.Owner == old.Tenant
+		isCosigner := p.CosigningDomain == old.Name && p.CosigningTenant == old.Tenant
+		if isFallback || isCosigner {
+			return domainConflict(d.ID, "domain", "%s is the fallback or cosigning domain of pool %s: "+
+				"clear that setting, and set it again after the transfer", apply.QuoteName(d.Name), p.ID)
+		}
+	}
 	if _, ok := w.accounts.Tenant(d.Tenant); !ok {
 		return apply.NotFound("tenant", "no tenant %s: add it first", apply.Quote(d.Tenant))
 	}

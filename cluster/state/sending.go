@@ -91,9 +91,7 @@ func (st State) DecideSending(q SendQuery, now int64) SendDecision {
 		return out
 	}
 	out.FallbackAddress = pool.Fallback.AddressFor(q.Tenant)
-	if pool.Fallback.Fits(q.Tenant) {
-		out.Route = st.FallbackRoute(pool, now)
-	}
+	out.Route = st.FallbackRoute(pool, now)
 	if out.Route.Signer != nil {
 		out.Action = ActionFallback
 	}

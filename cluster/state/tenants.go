@@ -54,6 +54,12 @@ func (w *writer) patchTenant(c accounts.PatchTenant) Result {
 			return rejected(r)
 		}
 	}
+	if t, ok := w.accounts.Tenant(c.ID); ok && c.Pool != nil && *c.Pool != t.Pool {
+		// The application could not move the tenant back.
+		if p, ok := w.platformConfig.Pool(t.Pool); ok && !p.Open && !w.actorIsAdminOrNode() {
+			return rejected(apply.Forbidden("pool", "only an admin can take tenant %s out of its closed pool", t.ID))
+		}
+	}
 	changed, r := w.accounts.PatchTenant(w, c)
 	if changed && c.Suspended != nil {
 		w.reassess(w.domainIDsOfTenant(c.ID, maxReassessedAtOnce+1))

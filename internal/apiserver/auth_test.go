@@ -208,3 +208,22 @@ func TestConcurrentSnapshotSavesAreLimited(t *testing.T) {
 		t.Error("metrics do not count the rejected save")
 	}
 }
+
+func TestLateRenewalOfShortLivedTokenPages(t *testing.T) {
+	env := newTestEnv(t)
+	const hour = 3600
+	env.AddToken(accounts.AccessToken{Role: accounts.RoleApp, Note: "weekly", ExpiresAt: env.ClusterTime + 168*hour})
+	env.AddToken(accounts.AccessToken{Role: accounts.RoleSigner, Note: "export", ExpiresAt: env.ClusterTime + hour})
+	for hours, want := range map[int64]int{2: 0, 150: 0, 160: 1, 170: 1} {
+		env.SetTime(time.Unix(env.ClusterTime+hours*hour, 0))
+		pages := 0
+		for _, issue := range servertest.Decode[api.Status](t, env.Do("GET", "/v1/status", "")).Issues {
+			if issue.Kind == api.IssueCredentialExpiring && issue.Severity == api.IssueCritical {
+				pages++
+			}
+		}
+		if pages != want {
+			t.Errorf("after %d hours, %d tokens page, want %d", hours, pages, want)
+		}
+	}
+}

@@ -70,7 +70,7 @@ func TestInvalidInputIsRejectedWithoutChanges(t *testing.T) {
 		"a platform zone":                        {addNamed("x.p-dns.test"), 409, "from", "platform zone"},
 		"an unknown pool":                        {addDomain(`{"from":"a.example.test","mode":"cname","pool":"nope"}`), 422, "pool", "no pool"},
 		"existing domain with different pool":    {addDomain(`{"from":"send.customer.example","mode":"delegated","pool":"both"}`), 409, "pool", "already exists"},
-		"invalid ID for new tenant":              {[3]string{"POST", "/v1/tenants", `{"id":"No Body"}`}, 422, "id", "1 to 63 characters from A-Z, a-z"},
+		"invalid ID for new tenant":              {[3]string{"POST", "/v1/tenants", `{"id":"No Body"}`}, 422, "id", "1 to 48 characters from A-Z, a-z"},
 		"a bad selector":                         {importItem(`"domain":"a.example.test","mode":"cname","cname_labels":{"dkim":["s1","-x","s3"]}`), 422, "cname_labels.dkim[1]", "letter or digit"},
 		"one selector":                           {importItem(`"domain":"a.example.test","mode":"cname","cname_labels":{"dkim":["s1"]}`), 422, "cname_labels.dkim", "2 or 3"},
 		"names of a delegated domain":            {importItem(`"domain":"a.example.test","mode":"delegated","cname_labels":{"bounce":"b"}`), 422, "cname_labels", "CNAME mode"},

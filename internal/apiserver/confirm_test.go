@@ -96,3 +96,16 @@ func TestMalformedHeadersAreRejected(t *testing.T) {
 		t.Error("a rejected request changed the state")
 	}
 }
+
+func TestPreviewHasOnlyTheCallersRights(t *testing.T) {
+	env := newTestEnv(t)
+	env.AddFallbackAddress("default", "send.notify.example")
+	for role, want := range map[string]string{"app": api.CodeForbidden, "admin": api.CodeConfirmationRequired} {
+		r := servertest.NewRequest("PATCH", "/v1/tenants/platform", `{"suspended":true}`)
+		r.Header.Set("Authorization", "Bearer "+env.Tokens[role])
+		r.Header.Set(api.ConfirmThresholdHeader, "1")
+		if got := env.Send(r); got.Problem.Code != want {
+			t.Errorf("suspending the platform's tenant as %s = %s, want %s", role, got.Body, want)
+		}
+	}
+}

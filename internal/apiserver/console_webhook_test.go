@@ -14,13 +14,18 @@ import (
 // A failing webhook appears in the overview, and its page shows the cause and the remedy.
 func TestConsoleShowsWhyAWebhookFails(t *testing.T) {
 	env := newTestEnv(t)
-	const url = "https://hooks.example/authd"
-	hook := servertest.Decode[api.CreatedWebhook](env, env.MustDo(http.StatusCreated, "POST", "/v1/webhooks", `{"url":"`+url+`"}`)).Webhook
+	const url = "https://hooks.example"
+	hook := servertest.Decode[api.CreatedWebhook](env, env.MustDo(http.StatusCreated, "POST", "/v1/webhooks", `{"url":"`+url+`/SECRET"}`)).Webhook
 	failing := accounts.RecordDeliveries{ID: hook.ID, LastDeliveredSeq: hook.DeliveredThroughSeq, FailingSince: env.ClusterTime}
 	if _, _, err := env.Propose(t.Context(), cluster.Actor{ID: "webhooks"}, failing); err != nil {
 		t.Fatal(err)
 	}
-	env.WebhookAttempts = []api.WebhookAttempt{{HTTPStatus: 500, ResponseBody: "<b>out of order</b>"}}
+	env.WebhookAttempts = []api.WebhookAttempt{{HTTPStatus: 500, ResponseBody: "cannot POST /SECRET"}}
+	for _, path := range []string{"/v1/webhooks", "/v1/webhooks/" + hook.ID, "/v1/status", "/v1/audit"} {
+		if got := env.DoAs("staff", "GET", path, "").Body.String(); strings.Contains(got, "SECRET") {
+			t.Errorf("GET %s as staff = %s, want no part of the URL's path", path, got)
+		}
+	}
 	b := newBrowser(env)
 	b.signIn(env.Tokens["admin"])
 	// Without a domain, the overview would show the first steps instead.
@@ -29,7 +34,7 @@ func TestConsoleShowsWhyAWebhookFails(t *testing.T) {
 		t.Errorf("overview = %s, want the failing webhook", p.mainText)
 	}
 	p := b.open("GET", "/webhooks", nil)
-	if !strings.Contains(p.mainText, "500 <b>out of order</b>") {
+	if !strings.Contains(p.mainText, "500") {
 		t.Errorf("webhook page = %s, want the receiver's last response", p.mainText)
 	}
 	if want := "authd webhook replay " + hook.ID; !strings.Contains(p.mainText, want) {

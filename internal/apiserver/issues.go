@@ -352,6 +352,9 @@ func (l *issueList) anyServerAnswers() bool {
 	return !hasZone // nothing depends on a node without data
 }
 
+// maxOneOffTokenTTL is the longest lifetime of a token for one job, such as an export.
+const maxOneOffTokenTTL = 2 * time.Hour
+
 // addTokens adds the tokens that expire without a successor for the same purpose.
 func (l *issueList) addTokens() {
 	latest := make(map[string]*accounts.AccessToken)
@@ -368,18 +371,21 @@ func (l *issueList) addTokens() {
 	for _, t := range latest {
 		expiry := time.Unix(t.ExpiresAt, 0)
 		remaining := expiry.Sub(l.now)
-		isShortLived := expiry.Sub(time.Unix(t.CreatedAt, 0)) <= expiryWarningPeriod
+		lifetime := expiry.Sub(time.Unix(t.CreatedAt, 0))
+		sendsMail := t.Role == accounts.RoleApp || t.Role == accounts.RoleSigner && t.Tenant == ""
+		// A short-lived token is always about to expire, so it counts only once its renewal is late.
+		isRenewalLate := sendsMail && lifetime > maxOneOffTokenTTL && remaining < lifetime/10
+		isDue := lifetime > expiryWarningPeriod || isRenewalLate
 		switch {
 		case t.ExpiresAt == 0 || remaining >= expiryWarningPeriod:
 		case t.Role == accounts.RoleAdmin:
 			const format = "the last admin token %s. Add one with: authd token add --role admin " +
 				"(as root on a node: --addr unix:DATA_DIR/api.sock)"
 			l.add(api.IssueCredentialExpiring, t.ID, format, describeExpiry(expiry, l.now))
-		case !isShortLived && remaining > -expiryWarningPeriod:
+		case isDue && remaining > -expiryWarningPeriod:
 			const format = "token %s (%s) %s. Add its successor with: authd token add --role %s"
 			note := cmp.Or(t.Note, "no note")
 			i := l.add(api.IssueCredentialExpiring, t.ID, format, t.ID, note, describeExpiry(expiry, l.now), t.Role)
-			sendsMail := t.Role == accounts.RoleApp || t.Role == accounts.RoleSigner && t.Tenant == ""
 			pageIf(i, sendsMail && remaining < cluster.ExpiryPagePeriod)
 		}
 	}

@@ -43,6 +43,8 @@ func TestDeleteTenant(t *testing.T) {
 			t.Errorf("sender = %+v, want %s", got, want)
 		}
 	}
+	expect("app", "POST tenants", `{"id":"default"}`, 201, "")
+	expect("app", "DELETE tenants/default", "", 409, "cannot be deleted")
 	fallback := env.AddFallbackAddress("default", "send.notify.example")
 	expectAction(api.ActionDefer)
 	expect("app", "POST tenants", `{"id":"Shop"}`, 201, "")

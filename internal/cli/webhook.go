@@ -84,10 +84,11 @@ func (c *webhookListCmd) Run(s *session) error {
 		}
 	}
 	return s.printTableOrJSON(hooks, func(w io.Writer) {
-		writeRow(w, "ID", "URL", "TYPES", "STATE", "LAST EVENT", "FAILING SINCE")
+		writeRow(w, "ID", "URL", "TYPES", "STATE", "LAST EVENT", "FAILING SINCE", "NOTE")
 		for _, h := range hooks {
 			types := strings.Join(h.EventTypes, ",")
-			writeRow(w, h.ID, h.URL, types, h.State, fmt.Sprint(h.DeliveredThroughSeq), formatTime(h.FailingSince))
+			writeRow(w, h.ID, h.URL, types, h.State, fmt.Sprint(h.DeliveredThroughSeq),
+				formatTime(h.FailingSince), h.Note)
 		}
 		for _, h := range hooks {
 			if h.State != "ok" {

@@ -116,9 +116,10 @@ func (a *Accounts) TenantCount() (n int) {
 // Systems that ignore case, as many do for SMTP logins, could otherwise confuse two tenants.
 func (a *Accounts) checkNewTenantID(id string) *apply.Rejection {
 	const alphabet = "ABCDEFGHIJKLMNOPQRSTUVWXYZabcdefghijklmnopqrstuvwxyz0123456789_-"
-	if id == "" || len(id) > 63 || strings.TrimLeft(id, alphabet) != "" {
+	if id == "" || len(id) > apply.MaxTenantIDLen || strings.TrimLeft(id, alphabet) != "" {
 		return apply.Invalid("id",
-			"%s must be 1 to 63 characters from A-Z, a-z, 0-9, underscores and hyphens", apply.Quote(id))
+			"%s must be 1 to %d characters from A-Z, a-z, 0-9, underscores and hyphens",
+			apply.Quote(id), apply.MaxTenantIDLen)
 	}
 	other := strings.ToLower(id)
 	if mixed, ok := a.mixedCaseTenantIDs.Get(other); ok {
@@ -190,6 +191,9 @@ func (a *Accounts) DeleteTenant(w apply.Writer, c DeleteTenant) (changed bool, r
 	t, ok := a.Tenant(c.ID)
 	if !ok {
 		return false, apply.NotFound("tenant", "no tenant %s", apply.Quote(c.ID))
+	}
+	if strings.EqualFold(t.ID, "default") {
+		return false, apply.Conflict("tenant", "tenant %s cannot be deleted, because authd domain add needs it", t.ID)
 	}
 	if t.DomainCount > 0 {
 		return false, apply.Conflict("tenant", "tenant %s still has %s, and deleted ones count until they are purged: "+

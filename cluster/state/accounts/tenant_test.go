@@ -59,7 +59,7 @@ func TestTokenWithInvalidRoleIsRefused(t *testing.T) {
 
 // Commands and snapshots must accept the same IDs.
 func TestTenantIDsAreUniqueIgnoringCase(t *testing.T) {
-	ids := []string{"", "ACME", "org_9fK2", "org_9fk2", strings.Repeat("A", 63), strings.Repeat("A", 64)}
+	ids := []string{"", "ACME", "org_9fK2", "org_9fk2", strings.Repeat("A", 48), strings.Repeat("A", 49)}
 	const alphabet = "aAKk\u212a0_-.:/* \n"
 	for _, first := range alphabet {
 		ids = append(ids, string(first))
@@ -67,7 +67,7 @@ func TestTenantIDsAreUniqueIgnoringCase(t *testing.T) {
 			ids = append(ids, string(first)+string(second))
 		}
 	}
-	syntax := regexp.MustCompile(`^[A-Za-z0-9_-]{1,63}$`)
+	syntax := regexp.MustCompile(`^[A-Za-z0-9_-]{1,48}$`)
 	f := newFixture(t)
 	loaded := newFixture(t).accounts
 	added := []string{"acme"}

@@ -50,10 +50,18 @@ func (h *Webhook) SubscribesToType(eventType string) bool {
 	return isWebhookType && (len(h.Types) == 0 || slices.ContainsFunc(h.Types, matches))
 }
 
-// DisplayURL returns the URL without its query, which may hold a secret.
+// DisplayURL returns the URL without its path and query, which may hold a secret.
 func (h *Webhook) DisplayURL() string {
-	address, _, _ := strings.Cut(h.URL, "?")
-	return address
+	scheme, _, _ := strings.Cut(h.URL, "://")
+	return scheme + "://" + h.host()
+}
+
+func (h *Webhook) host() string {
+	_, authority, _ := strings.Cut(h.URL, "://")
+	if end := strings.IndexAny(authority, "/?#"); end >= 0 {
+		authority = authority[:end]
+	}
+	return authority[strings.LastIndex(authority, "@")+1:]
 }
 
 // State returns the delivery status of h: "ok", "failing" or "disabled".
@@ -202,12 +210,8 @@ func (a *Accounts) mutableWebhook(i int) *Webhook {
 
 // fields has only the host of the URL, because the other parts may hold a secret.
 func (h *Webhook) fields() apply.Fields {
-	_, host, _ := strings.Cut(h.URL, "://")
-	if end := strings.IndexAny(host, "/?#"); end >= 0 {
-		host = host[:end]
-	}
 	return apply.Fields{
-		"host":                  host[strings.LastIndex(host, "@")+1:],
+		"host":                  h.host(),
 		"event_types":           strings.Join(h.Types, ", "),
 		"disabled_reason":       h.DisabledReason,
 		"note":                  h.Note,

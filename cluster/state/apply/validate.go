@@ -19,7 +19,10 @@ const (
 	// MaxAddressesPerHost is the maximum number of addresses of a name server or tracking host, so
 	// that an answer fits in one datagram.
 	MaxAddressesPerHost = 16
-	MaxDisplayTextLen   = 255 // in bytes; for tenant names, token notes and cluster IDs
+	// MaxTenantIDLen leaves room for the rest of a fallback address, and for a UUID with a prefix.
+	MaxTenantIDLen = 48
+
+	MaxDisplayTextLen = 255 // in bytes; for tenant names, token notes and cluster IDs
 )
 
 // IsCanonicalName reports whether n is a valid name in lower-case wire format. A name from a

@@ -505,9 +505,6 @@ func (f Fallback) LocalPartFor(tenant string) string {
 	return strings.Replace(f.LocalPart, tenantPlaceholder, tenant, 1)
 }
 
-// Fits reports whether the address of tenant is short enough for SMTP.
-func (f Fallback) Fits(tenant string) bool { return len(f.LocalPartFor(tenant)) <= maxLocalPartLen }
-
 func (f Fallback) check() *apply.Rejection {
 	const field = "fallback_address"
 	if f == (Fallback{}) {
@@ -517,9 +514,10 @@ func (f Fallback) check() *apply.Rejection {
 		return apply.Invalid(field, "%s must contain %s once, as in via-%[2]s@notify.platform.example",
 			apply.Quote(f.LocalPart), tenantPlaceholder)
 	}
-	if !f.Fits("t") {
-		return apply.Invalid(field, "the part before @ must be at most %d characters long, including the tenant ID",
-			maxLocalPartLen)
+	const maxFixedLen = maxLocalPartLen - apply.MaxTenantIDLen
+	if len(f.LocalPartFor("")) > maxFixedLen {
+		return apply.Invalid(field, "the part before @ may have at most %d characters besides %s, so that any ID fits",
+			maxFixedLen, tenantPlaceholder)
 	}
 	for atom := range strings.SplitSeq(f.LocalPartFor("t"), ".") {
 		if atom == "" || strings.Trim(atom, "abcdefghijklmnopqrstuvwxyz0123456789+-_") != "" {

@@ -8,7 +8,6 @@ import (
 	"time"
 
 	"authd/api"
-	"authd/cluster/state"
 	"authd/cluster/state/accounts"
 	"authd/cluster/state/health"
 	"authd/internal/apiserver/servertest"
@@ -82,10 +81,14 @@ func TestSenderFallsBack(t *testing.T) {
 		t.Errorf("remedy for gmail.com = %q, want no advice to add it", p.Remedy)
 	}
 
-	long := strings.Repeat("t", 61)
+	// The longest tenant ID fits into the longest pattern.
+	long := strings.Repeat("t", 48)
+	h.MustDo(http.StatusUnprocessableEntity, "POST", "/v1/tenants", `{"id":"t`+long+`"}`)
+	h.MustDo(http.StatusUnprocessableEntity, "PATCH", "/v1/pools/default",
+		`{"fallback_address":"`+long[:17]+`{tenant}@notify.platform.example"}`)
 	h.MustDo(http.StatusCreated, "POST", "/v1/tenants", `{"id":"`+long+`"}`)
-	if s := h.GetSender("app", long, "stranger.example"); s.Action != api.ActionDefer || s.FallbackAddress != nil {
-		t.Errorf("sender of a tenant whose address is too long = %+v, want defer", s)
+	if s := h.GetSender("app", long, "stranger.example"); s.Action != api.ActionFallback {
+		t.Errorf("sender of the tenant with the longest ID = %+v, want fallback", s)
 	}
 	h.MustDo(http.StatusOK, "PATCH", "/v1/tenants/globex", `{"suspended":true}`)
 	if s := h.GetSender("app", "globex", "stranger.example"); s.Action != api.ActionReject || s.FallbackAddress != nil {
@@ -93,7 +96,8 @@ func TestSenderFallsBack(t *testing.T) {
 	}
 
 	// The name's next owner must not sign the platform's mail.
-	h.MustApply(state.TransferDomain{ID: h.DomainByName(fallback.Name).ID, Tenant: long})
+	h.MustDo(http.StatusNoContent, "POST", "/v1/domains/"+fallback.ID+"/purge?reason=test", "")
+	h.AddDelegatedDomain(long, fallback.Name)
 	h.AdvanceTime(48 * time.Hour)
 	h.wantSending("stranger.example", "defer domain_not_found")
 }

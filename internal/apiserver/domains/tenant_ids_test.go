@@ -11,7 +11,7 @@ import (
 )
 
 func TestTenantIDKeepsItsCase(t *testing.T) {
-	for _, id := range []string{"org_9fK2", "-X_", strings.Repeat("Z", 63)} {
+	for _, id := range []string{"org_9fK2", "-X_", strings.Repeat("Z", 48)} {
 		h := newFixture(t)
 		lower := strings.ToLower(id)
 		d := h.AddDelegatedDomain(id, "send.customer.example")

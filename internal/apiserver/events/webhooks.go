@@ -136,6 +136,7 @@ func (h *API) getWebhook(ctx context.Context, in *WebhookPath) (*webhookResponse
 	view.RecentAttempts, _ = h.RecentDeliveryAttempts(ctx, in.ID)
 	for i, a := range view.RecentAttempts {
 		view.RecentAttempts[i].FinishedAt = a.FinishedAt.UTC() // CBOR decodes to local time.
+		view.RecentAttempts[i].ResponseBody = ""               // Staff read this, and it may echo the URL.
 	}
 	return &webhookResponse{view}, nil
 }

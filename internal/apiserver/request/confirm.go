@@ -49,7 +49,7 @@ func (wr *Writer) requireConfirmation(req *Request, commands []state.Command) (w
 		return nil, nil
 	}
 	st := wr.Replica.State()
-	after := stateAfter(st, commands)
+	after := stateAfter(st, req.Caller.Actor(""), commands)
 	affected := st.DomainsAffectedBy(after)
 	tenants := map[string]bool{}
 	for _, tenant := range affected {

@@ -117,11 +117,11 @@ func (wr *Writer) Propose(
 	return results, index, nil
 }
 
-// stateAfter returns the state that would result from applying commands to st.
-func stateAfter(st state.State, commands []state.Command) state.State {
+// stateAfter returns the state that would result if actor applied commands to st.
+func stateAfter(st state.State, actor cluster.Actor, commands []state.Command) state.State {
 	entries := make([]state.Entry, len(commands))
 	for i, c := range commands {
-		entries[i] = state.Entry{At: st.Time(), Reason: "tried", Command: c}
+		entries[i] = state.Entry{At: st.Time(), Actor: actor.ID, ActorKind: actor.Kind, Reason: "tried", Command: c}
 	}
 	after, _, _ := st.Apply(st.Index()+1, entries) // a rejected command changes nothing
 	return after
