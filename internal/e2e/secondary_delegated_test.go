@@ -4,6 +4,7 @@ import (
 	"errors"
 	"fmt"
 	"maps"
+	"regexp"
 	"slices"
 	"strings"
 	"testing"
@@ -92,7 +93,9 @@ func (f *secondaryLab) waitSecondariesServing() {
 	f.Helper()
 	f.eventually(labSettleTimeout, "all secondaries serve", func() error {
 		list, err := f.runCLI(1, "nameserver", "list")
-		if err == nil && strings.Count(list, " serving ") < len(f.secondaries)*len(transferredZones) {
+		// The nodes' own name servers are always serving, but their rows have no zone.
+		serving := regexp.MustCompile(` serving +\w`).FindAllString(list, -1)
+		if err == nil && len(serving) < len(f.secondaries)*len(transferredZones) {
 			err = errors.New(list)
 		}
 		return err
