@@ -18,7 +18,7 @@ type mailHeader struct {
 	hasStrayLineBreak bool // some field contains a bare CR or LF
 
 	folded     []foldedField  // signed fields whose lines were too long
-	unsignable *smtpRejection // set if a signed field cannot be repaired
+	unsignable *smtpRejection // set if a field cannot be repaired
 }
 
 // A foldedField is the new value of a header field.
@@ -73,6 +73,9 @@ func (h *mailHeader) add(name, value string) {
 	}
 	h.hasStrayLineBreak = h.hasStrayLineBreak || hasStrayLineBreak(value)
 	name = strings.TrimSpace(name)
+	if len(name) >= maxLineBytes { // a break before the colon would end the header there
+		h.unsignable = rejectContent("The name of a header field does not fit into a line of %d bytes.", maxLineBytes)
+	}
 	if !slices.ContainsFunc(signedFields[:], func(f string) bool { return strings.EqualFold(f, name) }) {
 		return
 	}

@@ -3,6 +3,7 @@ package agent
 import (
 	"bytes"
 	"fmt"
+	"regexp"
 	"strings"
 )
 
@@ -29,17 +30,18 @@ func hasLongLine(name, value string) bool {
 	return false
 }
 
+// listItem matches an item of a list with its comma. A comma in quotes or angle brackets is text.
+var listItem = regexp.MustCompile(`("(\\.|[^"\\])*"?|<[^>]*>?|[^,])*,?`)
+
 // foldField returns value with line breaks between its words (RFC 5322, section 2.2.3). The result
 // still has a long line if a single word is too long.
 func foldField(name, value string) string {
 	// These lists allow white space between their items, but do not require it.
 	switch strings.ToLower(name) {
 	case "references", "in-reply-to":
-		value = strings.ReplaceAll(value, "><", "> <")
-	case "to", "cc", "reply-to":
-		if !strings.Contains(value, `"`) {
-			value = strings.ReplaceAll(value, ",", ", ")
-		}
+		value = strings.ReplaceAll(value, "<", " <")
+	case "to", "cc", "reply-to", "resent-to", "resent-cc", "list-unsubscribe":
+		value = listItem.ReplaceAllString(value, "$0 ")
 	}
 	words := strings.FieldsFunc(value, func(r rune) bool { return strings.ContainsRune(" \t\r\n", r) })
 	if len(words) == 0 {

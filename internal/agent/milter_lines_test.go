@@ -7,6 +7,29 @@ import (
 	"testing"
 )
 
+func TestFoldFieldSeparatesOnlyListItems(t *testing.T) {
+	for _, tt := range []struct{ name, value, want string }{
+		{"To", `"A,B"<a@b.test>,c@b.test,"d\",e"@b.test`, `"A,B"<a@b.test>, c@b.test, "d\",e"@b.test`},
+		{"List-Unsubscribe", "<mailto:a@b.test>,<https://b.test/a,b>", "<mailto:a@b.test>, <https://b.test/a,b>"},
+		{"References", "<a@b.test>,<b@b.test><c@b.test>", "<a@b.test>, <b@b.test> <c@b.test>"},
+		{"Subject", "a,b<c>", "a,b<c>"},
+	} {
+		if got := foldField(tt.name, tt.value); got != tt.want {
+			t.Errorf("foldField(%q, %q) = %q, want %q", tt.name, tt.value, got, tt.want)
+		}
+	}
+}
+
+func TestLongFieldNameIsRejected(t *testing.T) {
+	for length, want := range map[int]bool{997: false, 998: true} {
+		var h mailHeader
+		h.add(strings.Repeat("X", length), "value")
+		if _, rejection := h.newMessageSigner(nil); (rejection != nil) != want {
+			t.Errorf("name of %d bytes: rejection = %v, want one: %t", length, rejection, want)
+		}
+	}
+}
+
 // FuzzBodyChecker checks that the verdict does not depend on how a body is divided into chunks.
 func FuzzBodyChecker(f *testing.F) {
 	longest := strings.Repeat("x", 998)
