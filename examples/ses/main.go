@@ -86,7 +86,8 @@ func main() {
 
 func (s *signer) run(ctx context.Context) error {
 	// This fails unless authd will wait for this signer before it revokes a key.
-	if err := s.authd.AcknowledgeChanges(ctx, api.Acknowledgment{Signer: s.name}); err != nil {
+	err := s.authd.AcknowledgeChanges(ctx, api.Acknowledgment{Signer: s.name})
+	if err != nil && !api.HasCode(err, api.CodeTokenRevoked) { // readFeed then stops all signing
 		return fmt.Errorf("claim the token: %w", err)
 	}
 	if err := s.load(ctx); err != nil {

@@ -396,6 +396,16 @@ func TestChangesAtSESAreRepaired(t *testing.T) {
 	})
 }
 
+func TestTokenRevokedWhileStopped(t *testing.T) {
+	runWorld(t, func(w *world) {
+		w.stop()
+		w.feedError = api.CodeTokenRevoked
+		w.start()
+		w.wait(time.Minute)
+		w.want("a.example", "", 1)
+	})
+}
+
 func TestUnlistedDomainsStopSigning(t *testing.T) {
 	for code, acked := range map[string]int{api.CodeGone: 2, api.CodeTokenRevoked: 1} {
 		runWorld(t, func(w *world) {
