@@ -167,11 +167,12 @@ func TestDocumentedApplicationCaches(t *testing.T) {
 		{"stale for an hour, and the first node lags", 20 + hour, "send 50", "reject 0", "rejected", 2},
 		{"expired rejection is newer than the node", 20, "send 70", "down", "deferred", 2},
 		{"both nodes lag", 100, "defer 30", "send 60", "deferred", 2},
+		{"a node catches up", 0, "defer 0", "down", "deferred", 1},
 		{"both nodes refuse", 20, "404", "404", "deferred", 2},
 		{"first node refuses", 0, "404", "reject 0", "rejected", 2},
 		{"first node is down", 20, "down", "send 0", "sent", 2},
 		{"overload", 20, "429", "503", "sent", 2},
-		{"outage of less than a day", day - 1, "truncated", "down", "sent", 2},
+		{"outage of less than a day", day - 21, "truncated", "down", "sent", 2},
 		{"outage of a day", 1, "down", "down", "deferred", 2},
 		{"one node returns", 0, "send 200000", "down", "deferred", 2},
 		{"no quorum for days", 0, "send 200000", "down", "sent", 2},
@@ -249,6 +250,19 @@ func TestDocumentedApplicationDoesNotStall(t *testing.T) {
 			app.now += 7200
 			send("acme", "sent")
 			send("other", "deferred")
+		})
+		t.Run(language+" without a quorum", func(t *testing.T) {
+			cluster := new(scriptedCluster)
+			server := httptest.NewServer(cluster)
+			t.Cleanup(server.Close)
+			app := startDocApplication(t, language, server.URL+"/0,"+server.URL+"/1", "token")
+			app.timeoutFactor = 10_000
+			for _, fault := range []string{"down", "silent"} {
+				cluster.setReplies(fault, "send 200000")
+				if got := app.call("sendMail", accept, "acme", "help@acme.example"); got != "sent" {
+					t.Errorf("sendMail while one node is %s and one lags = %q, want sent", fault, got)
+				}
+			}
 		})
 	}
 }
