@@ -152,6 +152,12 @@ func TestHelpdeskRunsAgainstDev(t *testing.T) {
 	l.sendFromHelpdesk(c, "bounce1@a.example", http.StatusSeeOther)
 	l.waitForMatch(helpdesk, `From: "Wonka via Helpdesk"`)
 	l.waitForPage(l.submitForm(c.accountURL+"/setup", nil, http.StatusSeeOther), c.zone)
+	readme, err := os.ReadFile("../../examples/helpdesk/README.md")
+	step := regexp.MustCompile(`(http\S+), press\s+"(.+?)"`).FindStringSubmatch(string(readme))
+	if step == nil {
+		t.Fatalf("README.md names no page and button that add the records (error %v)", err)
+	}
+	l.waitForPage(step[1], step[2])
 	l.submitForm("http://127.0.0.1:8310/all", url.Values{"domain": {c.zone}}, http.StatusOK)
 	l.waitForMatch(helpdesk, "Subject: Your domain is ready")
 	l.sendFromHelpdesk(c, "complain1@a.example", http.StatusSeeOther)
