@@ -365,9 +365,9 @@ func TestRecipientCountsOnce(t *testing.T) {
 			f.report(m.returnPath, bounceReport)
 		}
 		f.wantPage(f.account, "Bounces: 1 (10.0%)", "Complaints: 0")
-		f.post(f.account, 422, "to", "Mallory@a.example", "subject", "Hello")
-		f.send("victim@a.example", 1)                                 // whom the reports named
-		f.post("/", 303, "name", "M", "address", "mallory@a.example") // another tenant's mail
+		f.post(f.account, 422, "to", "Mallory+9@a.example", "subject", "Hello")
+		f.send("victim@a.example", 1)                                   // whom the reports named
+		f.post("/", 303, "name", "M", "address", "mallory+9@a.example") // another tenant's mail
 		f.takeMail(1)
 	})
 }
@@ -416,6 +416,19 @@ func TestFalseSignUpsDoNotSuspendPlatform(t *testing.T) {
 			f.post("/", 303, "name", "A", "address", fmt.Sprintf("%d@a.example", i))
 			f.report(f.takeMail(1)[0].returnPath, bounceReport)
 		}
+	})
+}
+
+func TestFalseSignUpDoesNotSilenceNotices(t *testing.T) {
+	runFixture(t, func(f *fixture) {
+		f.post(f.confirm, 303)
+		time.Sleep(time.Hour)
+		f.post("/", 303, "name", "Mallory", "address", "help+unknown@wonka.example")
+		f.report(f.takeMail(1)[0].returnPath, bounceReport)
+		if err := f.h.handleEvent(f.Context(), "1", api.WebhookMessage{Type: api.EventsMissed}); err != nil {
+			f.Fatal(err)
+		}
+		f.takeMail(1)
 	})
 }
 

@@ -41,11 +41,13 @@ const (
 	complaint reportKind = "complaint"
 )
 
-// suppressionKey includes the tenant, so that one customer cannot block another's mail. It omits
-// "+tags", so that one mailbox cannot pose as many recipients.
-func suppressionKey(tenant, address string) string {
-	mailbox := address[:strings.IndexAny(address, "+@")]
-	return tenant + " " + strings.ToLower(mailbox+"@"+domainOf(address))
+// suppressionKey includes the tenant, so that one customer cannot block another's mail. It keeps
+// a "+tag", because anyone can make up a tagged address that bounces although the plain one works.
+func suppressionKey(tenant, address string) string { return tenant + " " + strings.ToLower(address) }
+
+// mailboxOf omits the "+tag" of an address, so that one mailbox cannot pose as many.
+func mailboxOf(address string) string {
+	return strings.ToLower(address[:strings.IndexAny(address, "+@")] + "@" + domainOf(address))
 }
 
 // newMX returns the SMTP server that the pool's MX record names.
@@ -155,18 +157,17 @@ func readFields(r *textproto.Reader) textproto.MIMEHeader {
 }
 
 // countReport suppresses the recipient of a message, and counts that against its sender. Every
-// recipient holds valid tokens, so only the first report about a recipient has any effect.
+// recipient holds valid tokens, so only the first report about a mailbox counts.
 func (h *helpdesk) countReport(kind reportKind, messageID string) error {
 	return h.db.update(func(tx *txn) error {
 		r, ok := receipts.get(tx, messageID)
-		if !ok {
-			return nil // expired
-		}
-		key := suppressionKey(r.Tenant, r.To)
-		if _, isCounted := suppressed.get(tx, key); isCounted {
+		if !ok || time.Now().After(r.Expires) {
 			return nil
 		}
-		suppressed.put(tx, key, kind)
+		suppressed.put(tx, suppressionKey(r.Tenant, r.To), kind)
+		if !isFirst(tx, "report "+r.Tenant+" "+mailboxOf(r.To), receiptLifetime) {
+			return nil
+		}
 		c, _ := customers.get(tx, r.Tenant)
 		if kind == bounce {
 			c.Bounces++

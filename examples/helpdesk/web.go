@@ -129,7 +129,7 @@ func (h *helpdesk) signUp(w http.ResponseWriter, r *http.Request) error {
 	}
 	err := h.db.update(func(tx *txn) error {
 		// The address may be a stranger's, so it gets little mail, and no text from the form.
-		if !isFirst(tx, "signup "+suppressionKey(h.ownTenant, c.Address), time.Hour) {
+		if !isFirst(tx, "signup "+mailboxOf(c.Address), time.Hour) {
 			return refusal("this address was just used; try again in an hour")
 		}
 		customers.put(tx, c.ID, c)
