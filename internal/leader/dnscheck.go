@@ -463,7 +463,8 @@ func (c *dnsChecker) issues() (list []cluster.Issue) {
 	c.mu.Lock()
 	defer c.mu.Unlock()
 	if c.blindSince != 0 {
-		const message = "the leader cannot check customers' DNS: not even the servers of a top-level domain answer it"
+		const message = "the leader cannot check customers' DNS: not even the servers of a top-level domain " +
+			"answer it. A firewall probably blocks its outbound queries"
 		list = append(list, cluster.Issue{Kind: api.IssueDNSChecksFailing, Since: c.blindSince, Message: message})
 	}
 	if c.numHeld > 0 {
