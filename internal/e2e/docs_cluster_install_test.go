@@ -47,6 +47,9 @@ func TestClusterGuideCommands(t *testing.T) {
 	env.runInstallSteps()
 	env.runBackupSteps()
 	env.runNextCodeBlock("--role metrics", "metrics.token")
+	if out, err := env.runOperatorShell("cp mail-dns/ca.pem ."); err != nil {
+		t.Fatalf("copy ca.pem to the Prometheus server: %v\n%s", err, out)
+	}
 	env.runNextCodeBlock("promtool", "SUCCESS")
 	env.createSelfSignedCert("/etc/haproxy/api.pem")
 	env.runNextCodeBlock("haproxy.cfg")
