@@ -64,7 +64,7 @@ func (GreetTenant) Code() apply.Code { return 900 }
 func (GreetTenant) MinStorageVersion() uint16 { return 2 }
 
 func (a *Accounts) GreetTenant(w apply.Writer, c GreetTenant) (changed bool, r *apply.Rejection) {
-	w.Emit("tenant.greeted", c.ID, apply.NewEventData())
+	w.Audit("greeting", c.ID, nil, apply.Fields{"text": "welcome"})
 	return true, nil
 }
 
