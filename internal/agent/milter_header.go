@@ -92,6 +92,11 @@ func (h *mailHeader) add(name, value string) {
 		h.unsignable = rejectContent("%s: is longer than %d bytes, so it cannot be signed.", name, maxSignedFieldBytes)
 	}
 	value = headerUnfolder.Replace(value)
+	// RFC 6376, section 3.4.2, strips only spaces and tabs, but dkimpy strips these too.
+	if text := strings.Trim(value, " \t"); text != strings.Trim(text, "\f\v") {
+		h.unsignable = rejectContent("%s: begins or ends with a form feed or vertical tab, "+
+			"so some receivers could not verify its DKIM signature.", name)
+	}
 	h.signedFieldsText.WriteString(name + ":" + value + "\r\n")
 	if strings.EqualFold(name, "From") {
 		h.fromValues = append(h.fromValues, value)

@@ -30,8 +30,9 @@ func hasLongLine(name, value string) bool {
 	return false
 }
 
-// listItem matches an item of a list with its comma. A comma in quotes or angle brackets is text.
-var listItem = regexp.MustCompile(`("(\\.|[^"\\])*"?|<[^>]*>?|[^,])*,?`)
+// listItem matches an item of a list with its comma. A comma is text if it is in quotes, angle
+// brackets, a comment or an encoded word (RFC 2047).
+var listItem = regexp.MustCompile(`("(\\.|[^"\\])*"?|<[^>]*>?|\([^)]*\)|=\?([^?\s]*\?){3}=|[^,])*,?`)
 
 // foldField returns value with line breaks between its words (RFC 5322, section 2.2.3). The result
 // still has a long line if a single word is too long.

@@ -12,6 +12,8 @@ func TestFoldFieldSeparatesOnlyListItems(t *testing.T) {
 		{"To", `"A,B"<a@b.test>,c@b.test,"d\",e"@b.test`, `"A,B"<a@b.test>, c@b.test, "d\",e"@b.test`},
 		{"List-Unsubscribe", "<mailto:a@b.test>,<https://b.test/a,b>", "<mailto:a@b.test>, <https://b.test/a,b>"},
 		{"References", "<a@b.test>,<b@b.test><c@b.test>", "<a@b.test>, <b@b.test> <c@b.test>"},
+		{"To", "=?utf-8?Q?A,_B?= <a@b.test>,c@b.test", "=?utf-8?Q?A,_B?= <a@b.test>, c@b.test"},
+		{"To", `a@b.test(5"),"c,d"@b.test`, `a@b.test(5"), "c,d"@b.test`},
 		{"Subject", "a,b<c>", "a,b<c>"},
 	} {
 		if got := foldField(tt.name, tt.value); got != tt.want {
@@ -26,6 +28,27 @@ func TestLongFieldNameIsRejected(t *testing.T) {
 		h.add(strings.Repeat("X", length), "value")
 		if _, rejection := h.newMessageSigner(nil); (rejection != nil) != want {
 			t.Errorf("name of %d bytes: rejection = %v, want one: %t", length, rejection, want)
+		}
+	}
+}
+
+func TestFormFeedAtEitherEndIsRejected(t *testing.T) {
+	for field, want := range map[string]bool{
+		"Subject:\fa":        true,
+		"Subject:a\f":        true,
+		"Subject:\r\n\t\va":  true,
+		"Subject:a\v \n ":    true,
+		"Subject:\f":         true,
+		"Subject:a\f\n \vb ": false,
+		"Subject:":           false,
+		"X-Unsigned:\fa\v":   false,
+	} {
+		h := mailHeader{fieldCountByName: map[string]int{}}
+		name, value, _ := strings.Cut(field, ":")
+		h.add(name, value)
+		_, rejection := h.newMessageSigner(nil)
+		if (rejection != nil) != want || want && !strings.Contains(rejection.text, "form feed") {
+			t.Errorf("%q: rejection = %v, want one with the reason: %t", field, rejection, want)
 		}
 	}
 }
