@@ -34,6 +34,7 @@ const (
 type domain struct {
 	Name       string
 	Want       string // fingerprint of the key that should sign, or "" if none may
+	WantedAt   time.Time
 	Uploaded   string // fingerprint of the key that SES has, or "" if unknown; SES does not tell
 	UploadedAt time.Time
 	Hold       *hold // nil once SES does what Want says
@@ -90,7 +91,7 @@ func (s *signer) run(ctx context.Context) error {
 	if err != nil && !api.HasCode(err, api.CodeTokenRevoked) { // readFeed then stops all signing
 		return fmt.Errorf("claim the token: %w", err)
 	}
-	if err := s.load(ctx); err != nil {
+	if err := s.load(ctx); err != nil && !api.HasCode(err, api.CodeTokenRevoked) {
 		return fmt.Errorf("load domains: %w", err)
 	}
 	for ctx.Err() == nil {
@@ -136,7 +137,7 @@ func (s *signer) load(ctx context.Context) error {
 		return err
 	}
 	for _, name := range names {
-		s.domains[name] = &domain{Name: name, Hold: &hold{Since: time.Now()}}
+		s.domains[name] = &domain{Name: name, WantedAt: time.Now(), Hold: &hold{Since: time.Now()}}
 	}
 	return s.readFeed(ctx) // until then, all of them seem unwanted
 }
@@ -220,7 +221,10 @@ func (s *signer) apply(wanted map[string]string, next string) error {
 		if d.Want != want || !isFullList { // the bounce host may have changed
 			d.NextCheck = time.Now()
 		}
-		d.Want = want
+		if d.Want != want {
+			d.Want = want
+			d.WantedAt = time.Now()
+		}
 		s.domains[name] = d
 		affected = append(affected, d)
 	}
@@ -259,19 +263,18 @@ func (s *signer) checkDueDomains(ctx context.Context) error {
 			break
 		}
 		err := s.reconcile(ctx, d)
-		delay := recheckInterval
+		delay := min(max(time.Since(d.WantedAt)/4, minBackoff), maxBackoff)
 		switch {
 		case d.isOverdue():
 			s.log.Error("SES has not followed a change for three days; disabling signing, and retrying",
 				"domain", d.Name, "err", err)
-			delay = maxBackoff
 		case d.Hold != nil:
 			s.log.Info("waiting for SES", "domain", d.Name, "reason", err)
-			held := time.Since(d.Hold.Since)
-			delay = min(max(held/4, minBackoff), maxBackoff, maxHold-held)
+			delay = min(delay, maxHold-time.Since(d.Hold.Since))
 		case err != nil:
 			s.log.Error("domain is not set up at SES; retrying", "domain", d.Name, "err", err)
-			delay = maxBackoff
+		default:
+			delay = recheckInterval
 		}
 		d.NextCheck = time.Now().Add(delay)
 		if err := s.save(d); err != nil {

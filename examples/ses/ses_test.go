@@ -41,7 +41,7 @@ type world struct {
 	feedError  string // the code with which authd refuses cursors
 	lags       bool   // authd delivers an old key
 	identities map[string]*fakeIdentity
-	sesFault   string // "down", "loses replies" or "refuses keys"
+	sesFault   string // "down", "loses replies", "refuses keys" or "refuses hosts"
 	brokenDNS  string // SES finds no new record of this domain
 	lastCall   time.Time
 }
@@ -238,7 +238,8 @@ func (w *world) Do(r *http.Request) (*http.Response, error) {
 		w.Errorf("%s %s changes a foreign identity", r.Method, r.URL)
 	case resource == "dkim":
 		id.enabled = in.SigningEnabled
-	case resource == "dkim/signing" && w.sesFault == "refuses keys":
+	case resource == "dkim/signing" && w.sesFault == "refuses keys",
+		resource == "mail-from" && w.sesFault == "refuses hosts":
 		return reply(400, object{"code": "BadRequestException"})
 	case resource == "dkim/signing" && in.SigningAttributesOrigin == "EXTERNAL":
 		upload(in.SigningAttributes)
@@ -397,13 +398,35 @@ func TestChangesAtSESAreRepaired(t *testing.T) {
 }
 
 func TestTokenRevokedWhileStopped(t *testing.T) {
-	runWorld(t, func(w *world) {
-		w.stop()
-		w.feedError = api.CodeTokenRevoked
-		w.start()
-		w.wait(time.Minute)
-		w.want("a.example", "", 1)
-	})
+	for _, suffix := range []string{"", ".new"} { // the database is kept, or lost
+		runWorld(t, func(w *world) {
+			w.stop()
+			w.dbFile += suffix
+			w.feedError = api.CodeTokenRevoked
+			w.start()
+			w.wait(time.Minute)
+			w.want("a.example", "", 1)
+		})
+	}
+}
+
+func TestFailedSuspensionIsRetriedSoon(t *testing.T) {
+	for _, fault := range []string{"down", "refuses hosts"} {
+		runWorld(t, func(w *world) {
+			w.brokenDNS = "a.example"
+			w.setKey("a.example", "2")
+			w.wait(5 * time.Hour) // the backoff reaches its maximum
+			w.sesFault = fault
+			w.setKey("a.example", "")
+			w.wait(2 * time.Minute)
+			w.sesFault = ""
+			w.wait(3 * time.Minute)
+			w.want("a.example", "", 3)
+			if got := w.identities["a.example"].mailFrom; got != "" {
+				w.Errorf("MAIL FROM domain = %q, want none", got)
+			}
+		})
+	}
 }
 
 func TestUnlistedDomainsStopSigning(t *testing.T) {
