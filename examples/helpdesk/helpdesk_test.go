@@ -240,6 +240,39 @@ func TestOutageDelaysNoMailForADay(t *testing.T) {
 	}
 }
 
+func TestLostQuorumDelaysNoMail(t *testing.T) {
+	runFixture(t, func(f *fixture) {
+		f.send("a@a.example", 1)
+		for lag := 30 * time.Minute; lag < 2*day; lag += 30 * time.Minute {
+			time.Sleep(30 * time.Minute)
+			f.setNodes("hang", fmt.Sprint("send ", lag.Seconds()), "hang")
+			f.send("a@a.example", 1)
+		}
+	})
+}
+
+func TestDeletedDomainIsForgotten(t *testing.T) {
+	runFixture(t, func(f *fixture) {
+		f.post(f.confirm, 303)
+		for i, step := range []struct {
+			state api.DomainState
+			mail  int
+			page  string
+		}{
+			{api.DomainVerified, 1, "comes from help@wonka.example"},
+			{api.DomainDeleting, 0, "comes from our address"},
+			{api.DomainVerified, 1, "comes from help@wonka.example"},
+		} {
+			d := api.Domain{Tenant: f.tenant, State: step.state, Status: api.StatusReady}
+			if err := f.h.domainChanged(f.Context(), fmt.Sprint(i), d, ""); err != nil {
+				f.Fatal(err)
+			}
+			f.takeMail(step.mail)
+			f.wantPage(f.account, step.page)
+		}
+	})
+}
+
 func TestAnswersAreFollowed(t *testing.T) {
 	runFixture(t, func(f *fixture) {
 		f.setNodes("reject 100", "send 200") // the newest answer is too old to drop mail

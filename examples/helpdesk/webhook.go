@@ -46,14 +46,19 @@ func (h *helpdesk) handleEvent(ctx context.Context, eventID string, event api.We
 // domainChanged records the status of d, and tells its customer if they must act or are done.
 func (h *helpdesk) domainChanged(ctx context.Context, eventID string, d api.Domain, setupURL string) error {
 	c, err := customers.load(h.db, d.Tenant)
-	if err != nil || c.ID == "" || c.ID == h.ownTenant || d.State == api.DomainDeleting {
+	if err != nil || c.ID == "" || c.ID == h.ownTenant {
 		return err
+	}
+	canSend := d.CanSend()
+	if d.State == api.DomainDeleting { // as before the domain was added
+		d.Status = ""
+		canSend = false
 	}
 	// Let the next message follow the change. The node that answers may learn of it a moment later.
 	for deadline := time.Now().Add(time.Second); time.Now().Before(deadline); time.Sleep(100 * time.Millisecond) {
 		sender, err := h.senders.get(ctx, c, true)
-		canSend := sender.Action == api.ActionSend
-		if err != nil || canSend == d.CanSend() {
+		isApproved := sender.Action == api.ActionSend
+		if err != nil || isApproved == canSend {
 			break
 		}
 	}
@@ -63,7 +68,7 @@ func (h *helpdesk) domainChanged(ctx context.Context, eventID string, d api.Doma
 		}
 		c, _ := customers.get(tx, d.Tenant)
 		isNew := d.Status != c.DomainStatus
-		hasStopped := c.DomainCanSend && !d.CanSend()
+		hasStopped := c.DomainCanSend && !canSend
 		switch {
 		case d.Status == api.StatusNeedsCustomer && (isNew || hasStopped):
 			var text string
@@ -77,7 +82,7 @@ func (h *helpdesk) domainChanged(ctx context.Context, eventID string, d api.Doma
 			h.notify(tx, c, "Your domain is ready", "Your mail now comes from "+c.Address+".")
 		}
 		c.DomainStatus = d.Status
-		c.DomainCanSend = d.CanSend()
+		c.DomainCanSend = canSend
 		customers.put(tx, c.ID, c)
 		return nil
 	})
