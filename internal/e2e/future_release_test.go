@@ -69,13 +69,12 @@ func (a *Accounts) GreetTenant(w apply.Writer, c GreetTenant) (changed bool, r *
 }
 
 // AddTenant `},
-	{"internal/apiserver/platform/tenants.go", "	name := in.Body.Name\n", `	if in.Body.ID == "greeted" {
-		if _, err := h.Write(ctx, in.WaitParam, "", accounts.GreetTenant{ID: in.Body.ID}); err != nil {
+	{"internal/apiserver/platform/tenants.go", "	command := accounts.AddTenant{", `	if in.Body.ID == "greeted" {
+		if _, err := a.Writer.Write(ctx, in.WaitParam, "", accounts.GreetTenant{ID: in.Body.ID}); err != nil {
 			return nil, err
 		}
 	}
-	name := in.Body.Name
-`},
+	command := accounts.AddTenant{`},
 	// Add a field to PatchDomain and to Domain.
 	{"cluster/state/lifecycle.go", "}\n\nfunc (PatchDomain)", "\tColour string `cbor:\"90,keyasint,omitzero\" since:\"2\"`\n}\n\nfunc (PatchDomain)"},
 	{"internal/apiserver/domains/domains.go", "	if command.DMARC != nil {\n", `	if in.ReasonParam.Reason == "blue" {

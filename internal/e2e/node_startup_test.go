@@ -168,7 +168,9 @@ func TestNodeWithoutAllDNSAddressesIsNotReady(t *testing.T) {
 	}
 	waitForReadiness := func(pattern string) {
 		t.Helper()
-		f.runShell(f.dir, ip, `until curl -s -w %{http_code} --unix-socket data/api.sock http://node/v1/status | tr -d '\n' | tee reply | grep -q '`+pattern+`'; do
+		// The status explains the cause, and /ready gives the last code.
+		const get = "curl -s -w %{http_code} --unix-socket data/api.sock http://node/v1/status http://node/ready"
+		f.runShell(f.dir, ip, `until `+get+` | tr -d '\n' | tee reply | grep -q '`+pattern+`'; do
 	[ $SECONDS -lt 120 ] || { cat reply log; exit 1; }
 	sleep 0.2
 done`)
