@@ -2,7 +2,6 @@ package cluster
 
 import (
 	"context"
-	"errors"
 	"fmt"
 	"slices"
 	"strings"
@@ -14,8 +13,7 @@ import (
 )
 
 const (
-	// maxRecentConsistencyChecks limits the queued checkpoints, and the checksums and reports that
-	// a node keeps.
+	// maxRecentConsistencyChecks limits the queued checkpoints and the stored checksums.
 	maxRecentConsistencyChecks = 8
 	// checksumPollInterval is how often a checksum RPC checks whether this node has reached the
 	// requested index.
@@ -36,10 +34,8 @@ type consistencyChecker struct {
 	// mu guards the fields below.
 	mu          sync.Mutex
 	checksums   []indexedChecksum // this node's recent checksums, oldest first
-	reports     []ConsistencyReport
-	reportAdded chan struct{}     // closed when the next report is added
 	lastCheckAt time.Time         // when the last checkpoint was applied
-	conclusive  ConsistencyReport // the last report for which enough voters responded
+	conclusive  consistencyReport // the last report for which enough voters responded
 	counts      consistencyCounts
 }
 
@@ -49,38 +45,30 @@ type indexedChecksum struct {
 	sum   apply.Checksum
 }
 
-// A ConsistencyReport is the result of comparing all nodes' states at one log index.
-type ConsistencyReport struct {
-	Index   uint64
-	Verdict ConsistencyVerdict
-	Nodes   []NodeChecksum
+// A consistencyReport is the result of comparing all nodes' states at one log index.
+type consistencyReport struct {
+	index    uint64
+	verdict  consistencyVerdict
+	votes    []checksumVote
+	majority *apply.Checksum // the checksum of a majority of the voters, or nil
 }
 
-// A NodeChecksum is one node's result in a [ConsistencyReport].
-type NodeChecksum struct {
-	ID string
-	// Checksum is in hexadecimal. It is empty if the node did not respond.
-	Checksum string
-	// MatchesMajority is set if a majority of the voters has the same checksum.
-	MatchesMajority bool
-}
-
-// A ConsistencyVerdict summarizes a [ConsistencyReport].
-type ConsistencyVerdict string
+// A consistencyVerdict summarizes a [consistencyReport].
+type consistencyVerdict string
 
 const (
-	// VerdictAgreed means that all members responded, and all checksums are equal.
-	VerdictAgreed ConsistencyVerdict = "consistent"
-	// VerdictIncomplete means that a majority of the voters agrees and no checksum differs, but some
+	// verdictAgreed means that all members responded, and all checksums are equal.
+	verdictAgreed consistencyVerdict = "consistent"
+	// verdictIncomplete means that a majority of the voters agrees and no checksum differs, but some
 	// member did not respond.
-	VerdictIncomplete ConsistencyVerdict = "incomplete"
-	// VerdictMinorityDiverged means that a majority of the voters agrees, and some other node
+	verdictIncomplete consistencyVerdict = "incomplete"
+	// verdictMinorityDiverged means that a majority of the voters agrees, and some other node
 	// differs.
-	VerdictMinorityDiverged ConsistencyVerdict = "diverged"
-	// VerdictNoMajority means that the checksums differ, and none has a majority of the voters.
-	VerdictNoMajority ConsistencyVerdict = "no_majority"
-	// VerdictTooFewResponses means that too few voters responded.
-	VerdictTooFewResponses ConsistencyVerdict = "inconclusive"
+	verdictMinorityDiverged consistencyVerdict = "diverged"
+	// verdictNoMajority means that the checksums differ, and none has a majority of the voters.
+	verdictNoMajority consistencyVerdict = "no_majority"
+	// verdictTooFewResponses means that too few voters responded.
+	verdictTooFewResponses consistencyVerdict = "inconclusive"
 )
 
 // consistencyCounts counts the consistency checks that found a difference, and the completed
@@ -95,7 +83,6 @@ func newConsistencyChecker(n *Node) *consistencyChecker {
 	return &consistencyChecker{
 		node:        n,
 		checkpoints: make(chan state.State, maxRecentConsistencyChecks),
-		reportAdded: make(chan struct{}),
 		lastCheckAt: time.Now(),
 	}
 }
@@ -136,7 +123,7 @@ func (c *consistencyChecker) runCheckpointProposer() {
 		c.mu.Lock()
 		elapsed := time.Since(c.lastCheckAt)
 		interval := c.node.tuning.consistencyCheckInterval
-		if v := c.conclusive.Verdict; v == VerdictNoMajority || v == VerdictMinorityDiverged {
+		if v := c.conclusive.verdict; v == verdictNoMajority || v == verdictMinorityDiverged {
 			interval = c.node.tuning.consistencyRetryInterval
 		}
 		c.mu.Unlock()
@@ -148,36 +135,6 @@ func (c *consistencyChecker) runCheckpointProposer() {
 		cancel()
 		if err != nil && c.node.ctx.Err() == nil {
 			c.node.logger.Warn("consistency check not committed, trying again", "error", err)
-		}
-	}
-}
-
-// CheckConsistency makes all nodes compare their states now, and returns this node's report.
-func (n *Node) CheckConsistency(ctx context.Context) (ConsistencyReport, error) {
-	_, index, err := n.Propose(ctx, Actor{ID: "consistency-check"}, state.CheckConsistency{})
-	if err != nil {
-		return ConsistencyReport{}, err
-	}
-	c := n.consistencyChecker
-	for {
-		c.mu.Lock()
-		changed := c.reportAdded
-		i := slices.IndexFunc(c.reports, func(r ConsistencyReport) bool { return r.Index == index })
-		var found ConsistencyReport
-		if i >= 0 {
-			found = c.reports[i]
-		}
-		c.mu.Unlock()
-		if i >= 0 {
-			return found, nil
-		}
-		select {
-		case <-changed:
-		case <-ctx.Done():
-			return ConsistencyReport{}, classifiedError{ErrOutcomeUnknown, fmt.Errorf(
-				"comparing states at index %d: %w", index, ctx.Err())}
-		case <-n.ctx.Done():
-			return ConsistencyReport{}, classifiedError{ErrOutcomeUnknown, errors.New("node closed")}
 		}
 	}
 }
@@ -228,7 +185,7 @@ type checksumVote struct {
 
 // compareWithPeers fetches the other members' checksums at local.index and compares them with
 // local.
-func (c *consistencyChecker) compareWithPeers(local indexedChecksum) ConsistencyReport {
+func (c *consistencyChecker) compareWithPeers(local indexedChecksum) consistencyReport {
 	ctx, cancel := context.WithTimeout(c.node.ctx, c.node.tuning.checksumTimeout)
 	defer cancel()
 	members := c.node.Members.list()
@@ -253,8 +210,8 @@ func (c *consistencyChecker) compareWithPeers(local indexedChecksum) Consistency
 
 // compareChecksums determines which checksum, if any, has a majority of the voters, and returns the
 // report.
-func compareChecksums(index uint64, votes []checksumVote) ConsistencyReport {
-	r := ConsistencyReport{Index: index, Verdict: VerdictTooFewResponses}
+func compareChecksums(index uint64, votes []checksumVote) consistencyReport {
+	r := consistencyReport{index: index, verdict: verdictTooFewResponses, votes: votes}
 	voters := 0
 	votersByChecksum := make(map[apply.Checksum]int)
 	for _, v := range votes {
@@ -268,110 +225,89 @@ func compareChecksums(index uint64, votes []checksumVote) ConsistencyReport {
 			}
 		}
 	}
-	var majority *apply.Checksum
 	for sum, n := range votersByChecksum {
 		if n > voters/2 {
-			majority = &sum
+			r.majority = &sum
 		}
 	}
 	switch {
-	case majority != nil && len(votersByChecksum) == 1 &&
+	case r.majority != nil && len(votersByChecksum) == 1 &&
 		slices.ContainsFunc(votes, func(v checksumVote) bool { return v.sum == nil }):
-		r.Verdict = VerdictIncomplete
-	case majority != nil && len(votersByChecksum) == 1:
-		r.Verdict = VerdictAgreed
-	case majority != nil:
-		r.Verdict = VerdictMinorityDiverged
+		r.verdict = verdictIncomplete
+	case r.majority != nil && len(votersByChecksum) == 1:
+		r.verdict = verdictAgreed
+	case r.majority != nil:
+		r.verdict = verdictMinorityDiverged
 	case len(votersByChecksum) > 1:
-		r.Verdict = VerdictNoMajority
-	}
-	for _, v := range votes {
-		n := NodeChecksum{ID: v.id}
-		if v.sum != nil {
-			n.Checksum = fmt.Sprintf("%016x", uint64(*v.sum))
-			n.MatchesMajority = majority != nil && *v.sum == *majority
-		}
-		r.Nodes = append(r.Nodes, n)
+		r.verdict = verdictNoMajority
 	}
 	return r
 }
 
-// nodeResult returns the result of the node with the given ID.
-func (r ConsistencyReport) nodeResult(id string) NodeChecksum {
-	for _, n := range r.Nodes {
-		if n.ID == id {
-			return n
-		}
-	}
-	return NodeChecksum{ID: id}
-}
-
 // String lists each node with its checksum.
-func (r ConsistencyReport) String() string {
-	var b strings.Builder
-	for i, n := range r.Nodes {
-		if i > 0 {
-			b.WriteString(", ")
+func (r consistencyReport) String() string {
+	var list []string
+	for _, v := range r.votes {
+		if v.sum == nil {
+			list = append(list, v.id+" no response")
+		} else {
+			list = append(list, fmt.Sprintf("%s %016x", v.id, uint64(*v.sum)))
 		}
-		sum := n.Checksum
-		if sum == "" {
-			sum = "no response"
-		}
-		fmt.Fprintf(&b, "%s %s", n.ID, sum)
 	}
-	return b.String()
+	return strings.Join(list, ", ")
 }
 
-// divergedNodes returns the IDs of the nodes whose checksum differs from the majority's.
-func (r ConsistencyReport) divergedNodes() (ids []string) {
-	for _, n := range r.Nodes {
-		if r.Verdict == VerdictMinorityDiverged && n.Checksum != "" && !n.MatchesMajority {
-			ids = append(ids, n.ID)
+// split returns the IDs of the nodes that have the majority's checksum, and of those that have
+// another. Both are empty if there is no majority.
+func (r consistencyReport) split() (agreeing, diverged []string) {
+	for _, v := range r.votes {
+		switch {
+		case v.sum == nil || r.majority == nil:
+		case *v.sum == *r.majority:
+			agreeing = append(agreeing, v.id)
+		default:
+			diverged = append(diverged, v.id)
 		}
 	}
-	return ids
+	return agreeing, diverged
 }
 
 // handleReport records the result of a consistency check. It fences this node if it has diverged,
 // and stops or resumes writes.
-func (c *consistencyChecker) handleReport(r ConsistencyReport) {
-	diverged := r.divergedNodes()
+func (c *consistencyChecker) handleReport(r consistencyReport) {
+	_, diverged := r.split()
 	if slices.Contains(diverged, c.node.config.ID) {
 		c.fenceSelfAsDiverged(r)
 	}
 	c.mu.Lock()
 	defer c.mu.Unlock()
-	if r.Verdict != VerdictTooFewResponses {
+	if r.verdict != verdictTooFewResponses {
 		c.conclusive = r // a fenced node does not respond to later checks, but reports itself
 	}
-	switch r.Verdict {
-	case VerdictMinorityDiverged:
+	switch r.verdict {
+	case verdictMinorityDiverged:
 		c.counts.Diverged++
-		c.node.logger.Error("a node's state has diverged", "index", r.Index, "nodes", diverged, "checksums", r.String())
-	case VerdictNoMajority:
+		c.node.logger.Error("a node's state has diverged", "index", r.index, "nodes", diverged, "checksums", r.String())
+	case verdictNoMajority:
 		c.counts.Split++
 		c.node.logger.Error("nodes differ and no majority agrees: writes are stopped",
-			"index", r.Index, "checksums", r.String())
+			"index", r.index, "checksums", r.String())
 	}
-	c.reports = append(c.reports, r)
-	c.reports = c.reports[max(0, len(c.reports)-maxRecentConsistencyChecks):]
-	close(c.reportAdded)
-	c.reportAdded = make(chan struct{})
 }
 
-func (c *consistencyChecker) lastConclusive() ConsistencyReport {
+func (c *consistencyChecker) lastConclusive() consistencyReport {
 	c.mu.Lock()
 	defer c.mu.Unlock()
 	return c.conclusive
 }
 
 // checkMajority returns an error if the checksums differ, and none has a majority.
-func (r ConsistencyReport) checkMajority() error {
-	if r.Verdict != VerdictNoMajority {
+func (r consistencyReport) checkMajority() error {
+	if r.verdict != verdictNoMajority {
 		return nil
 	}
 	return fmt.Errorf("consistency check at index %d: the nodes' states differ and no majority agrees (%s). "+
-		"Writes are stopped, but DNS is still served. Start any nodes that are down", r.Index, r)
+		"Writes are stopped, but DNS is still served. Start any nodes that are down", r.index, r)
 }
 
 // divergenceReasons describes the other members whose state differs, by [Issue.Subject].
@@ -381,10 +317,11 @@ func (c *consistencyChecker) divergenceReasons() map[string]string {
 	if err := r.checkMajority(); err != nil {
 		reasons["the node with the wrong data"] = err.Error()
 	}
-	for _, id := range r.divergedNodes() {
+	_, diverged := r.split()
+	for _, id := range diverged {
 		if containsMember(c.node.Members.listOthers(), id) {
 			reasons[id] = fmt.Sprintf("consistency check at index %d: the state of %s differs from the majority's (%s)",
-				r.Index, id, r)
+				r.index, id, r)
 		}
 	}
 	return reasons

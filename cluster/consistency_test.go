@@ -4,6 +4,7 @@ import (
 	"bytes"
 	"context"
 	"errors"
+	"slices"
 	"strings"
 	"testing"
 	"time"
@@ -45,6 +46,20 @@ func hasInitialSecrets(n *Node) bool {
 	return root && n.State().Nodes().CookieSecrets().RotatedAt != 0
 }
 
+// checkConsistency makes all nodes compare their states now, and waits for a conclusive report.
+func (n *Node) checkConsistency(ctx context.Context) (consistencyReport, error) {
+	_, index, err := n.Propose(ctx, Actor{ID: "consistency-check"}, state.CheckConsistency{})
+	if err != nil {
+		return consistencyReport{}, err
+	}
+	for range ticks(ctx, checksumPollInterval) {
+		if r := n.consistencyChecker.lastConclusive(); r.index >= index {
+			return r, nil
+		}
+	}
+	return consistencyReport{}, ctx.Err()
+}
+
 func TestConsistencyCheckAgrees(t *testing.T) {
 	c := newTestCluster(t, 3)
 	c.startAll()
@@ -53,10 +68,11 @@ func TestConsistencyCheckAgrees(t *testing.T) {
 	addDomain(t, leader, "send.customer.test.")
 	for _, n := range c.nodes {
 		// Followers can start a check too.
-		r, err := n.CheckConsistency(timeoutContext(t, testTimeout))
+		r, err := n.checkConsistency(timeoutContext(t, testTimeout))
 		must(t, err)
-		if r.Verdict != VerdictAgreed || len(r.Nodes) != 3 || r.Nodes[0].Checksum == "" || r.Nodes[0].Checksum != r.Nodes[2].Checksum {
-			t.Errorf("%s: CheckConsistency() = %+v, want 3 equal checksums", n.config.ID, r)
+		agreeing, _ := r.split()
+		if r.verdict != verdictAgreed || len(agreeing) != 3 {
+			t.Errorf("%s: checkConsistency() = %+v, want 3 equal checksums", n.config.ID, r)
 		}
 		if issue := issuesOfKind(n, "node_diverged"); n.fence.err() != nil || issue != "" {
 			t.Errorf("%s: fence error = %v, node_diverged issue = %q, want neither", n.config.ID, n.fence.err(), issue)
@@ -82,7 +98,7 @@ func testDivergedNode(t *testing.T, wantLeader bool, choose func(leader *Node, c
 	if wasLeader != wantLeader {
 		t.Fatalf("corrupted node: isLeader() = %v, want %v", wasLeader, wantLeader)
 	}
-	go leader.CheckConsistency(timeoutContext(t, testTimeout)) // a corrupted leader may get no result
+	go leader.checkConsistency(timeoutContext(t, testTimeout)) // a corrupted leader may get no result
 	eventually(t, "the diverged node to be fenced", func() bool { return bad.fence.err() != nil })
 	if issues := issueMessages(bad); !strings.Contains(issues, "consistency check at index") || !strings.Contains(issues, "majority") {
 		t.Errorf("issues = %q, want a state check that differs from the majority", issues)
@@ -117,10 +133,11 @@ func testDivergedNode(t *testing.T, wantLeader bool, choose func(leader *Node, c
 	c.admit(t, Member{ID: "node-4", Address: c.member(id).Address, Voter: true})
 	replacement := c.startJoinedNode(t, "node-4")
 	must(t, replacement.WaitApplied(timeoutContext(t, testTimeout), index))
-	r, err := next.CheckConsistency(timeoutContext(t, testTimeout))
+	r, err := next.checkConsistency(timeoutContext(t, testTimeout))
 	must(t, err)
-	if r.Verdict != VerdictAgreed || len(r.Nodes) != 3 || r.nodeResult("node-4").Checksum == "" {
-		t.Errorf("CheckConsistency() = %+v, want agreement of three nodes that include the replacement", r)
+	agreeing, _ := r.split()
+	if r.verdict != verdictAgreed || len(agreeing) != 3 || !slices.Contains(agreeing, "node-4") {
+		t.Errorf("checkConsistency() = %+v, want agreement of three nodes that include the replacement", r)
 	}
 	wantSameState(t, replacement, next)
 }
@@ -161,10 +178,10 @@ func TestSplitVerdictStopsWritesWithoutFencing(t *testing.T) {
 	}
 	c.stop(down)
 	corruptState(t, bad)
-	r, err := leader.CheckConsistency(timeoutContext(t, testTimeout))
+	r, err := leader.checkConsistency(timeoutContext(t, testTimeout))
 	must(t, err)
-	if r.Verdict != VerdictNoMajority {
-		t.Fatalf("CheckConsistency() = %+v, want a split verdict", r)
+	if r.verdict != verdictNoMajority {
+		t.Fatalf("checkConsistency() = %+v, want a split verdict", r)
 	}
 	for _, n := range []*Node{leader, bad} {
 		ctx, cancel := context.WithTimeout(context.Background(), 10*time.Second)
@@ -194,10 +211,10 @@ func TestSplitVerdictStopsWritesWithoutFencing(t *testing.T) {
 func TestWritesStopUntilMajorityChecksumsAgree(t *testing.T) {
 	n := newTestCluster(t, 1).openNode("node-1")
 	for _, s := range []struct {
-		verdict     ConsistencyVerdict
+		verdict     consistencyVerdict
 		wantStopped bool
-	}{{VerdictTooFewResponses, false}, {VerdictNoMajority, true}, {VerdictTooFewResponses, true}, {VerdictMinorityDiverged, false}, {VerdictNoMajority, true}, {VerdictAgreed, false}} {
-		n.consistencyChecker.handleReport(ConsistencyReport{Verdict: s.verdict})
+	}{{verdictTooFewResponses, false}, {verdictNoMajority, true}, {verdictTooFewResponses, true}, {verdictMinorityDiverged, false}, {verdictNoMajority, true}, {verdictAgreed, false}} {
+		n.consistencyChecker.handleReport(consistencyReport{verdict: s.verdict})
 		if (n.checkWritable() != nil) != s.wantStopped {
 			t.Errorf("after verdict %s: checkWritable() = %v, want stopped = %t", s.verdict, n.checkWritable(), s.wantStopped)
 		}
@@ -219,25 +236,26 @@ func TestCompareChecksums(t *testing.T) {
 	d := sum(3)
 	for name, tc := range map[string]struct {
 		votes    []checksumVote
-		verdict  ConsistencyVerdict
+		verdict  consistencyVerdict
 		diverged string
 	}{
-		"one node":                                {[]checksumVote{v("1", true, a)}, VerdictAgreed, ""},
-		"all agree":                               {[]checksumVote{v("1", true, a), v("2", true, a), v("3", true, a)}, VerdictAgreed, ""},
-		"one down":                                {[]checksumVote{v("1", true, a), v("2", true, a), v("3", true, nil)}, VerdictIncomplete, ""},
-		"two down":                                {[]checksumVote{v("1", true, a), v("2", true, nil), v("3", true, nil)}, VerdictTooFewResponses, ""},
-		"one differs":                             {[]checksumVote{v("1", true, a), v("2", true, b), v("3", true, a)}, VerdictMinorityDiverged, "2"},
-		"one differs and one is down":             {[]checksumVote{v("1", true, a), v("2", true, b), v("3", true, nil)}, VerdictNoMajority, ""},
-		"two of five differ":                      {[]checksumVote{v("1", true, a), v("2", true, b), v("3", true, a), v("4", true, d), v("5", true, a)}, VerdictMinorityDiverged, "2 4"},
-		"two voters differ":                       {[]checksumVote{v("1", true, a), v("2", true, b)}, VerdictNoMajority, ""},
-		"a non-voter differs":                     {[]checksumVote{v("1", true, a), v("2", true, a), v("3", true, nil), v("4", false, b)}, VerdictMinorityDiverged, "4"},
-		"non-voters make no majority":             {[]checksumVote{v("1", true, a), v("2", true, b), v("3", false, b), v("4", false, b)}, VerdictNoMajority, ""},
-		"non-voters alone decide nothing":         {[]checksumVote{v("1", true, nil), v("2", true, nil), v("3", false, a), v("4", false, a)}, VerdictTooFewResponses, ""},
-		"three voters, three different checksums": {[]checksumVote{v("1", true, a), v("2", true, b), v("3", true, d)}, VerdictNoMajority, ""},
+		"one node":                                {[]checksumVote{v("1", true, a)}, verdictAgreed, ""},
+		"all agree":                               {[]checksumVote{v("1", true, a), v("2", true, a), v("3", true, a)}, verdictAgreed, ""},
+		"one down":                                {[]checksumVote{v("1", true, a), v("2", true, a), v("3", true, nil)}, verdictIncomplete, ""},
+		"two down":                                {[]checksumVote{v("1", true, a), v("2", true, nil), v("3", true, nil)}, verdictTooFewResponses, ""},
+		"one differs":                             {[]checksumVote{v("1", true, a), v("2", true, b), v("3", true, a)}, verdictMinorityDiverged, "2"},
+		"one differs and one is down":             {[]checksumVote{v("1", true, a), v("2", true, b), v("3", true, nil)}, verdictNoMajority, ""},
+		"two of five differ":                      {[]checksumVote{v("1", true, a), v("2", true, b), v("3", true, a), v("4", true, d), v("5", true, a)}, verdictMinorityDiverged, "2 4"},
+		"two voters differ":                       {[]checksumVote{v("1", true, a), v("2", true, b)}, verdictNoMajority, ""},
+		"a non-voter differs":                     {[]checksumVote{v("1", true, a), v("2", true, a), v("3", true, nil), v("4", false, b)}, verdictMinorityDiverged, "4"},
+		"non-voters make no majority":             {[]checksumVote{v("1", true, a), v("2", true, b), v("3", false, b), v("4", false, b)}, verdictNoMajority, ""},
+		"non-voters alone decide nothing":         {[]checksumVote{v("1", true, nil), v("2", true, nil), v("3", false, a), v("4", false, a)}, verdictTooFewResponses, ""},
+		"three voters, three different checksums": {[]checksumVote{v("1", true, a), v("2", true, b), v("3", true, d)}, verdictNoMajority, ""},
 	} {
 		r := compareChecksums(7, tc.votes)
-		if r.Verdict != tc.verdict || strings.Join(r.divergedNodes(), " ") != tc.diverged {
-			t.Errorf("%s: verdict %s, diverged nodes %v, want %s, %q", name, r.Verdict, r.divergedNodes(), tc.verdict, tc.diverged)
+		_, diverged := r.split()
+		if r.verdict != tc.verdict || strings.Join(diverged, " ") != tc.diverged {
+			t.Errorf("%s: verdict %s, diverged nodes %v, want %s, %q", name, r.verdict, diverged, tc.verdict, tc.diverged)
 		}
 	}
 }

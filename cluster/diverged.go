@@ -90,16 +90,17 @@ func (n *Node) waitAppliedUnlessDiverged(ctx context.Context, index uint64) erro
 
 // fenceSelfAsDiverged takes this node out of the cluster because its checksum differs. A leader
 // first transfers leadership to a voter in the majority.
-func (c *consistencyChecker) fenceSelfAsDiverged(r ConsistencyReport) {
+func (c *consistencyChecker) fenceSelfAsDiverged(r consistencyReport) {
 	n := c.node
 	cause := &divergedError{
 		reason: fmt.Sprintf("consistency check at index %d: this node's state differs from the majority's (%s)",
-			r.Index, r),
+			r.index, r),
 	}
 	n.markDiverged(cause)
 	if n.isLeader() {
+		agreeing, _ := r.split()
 		for _, m := range n.Members.list() {
-			if !m.Voter || !r.nodeResult(m.ID).MatchesMajority {
+			if !m.Voter || !slices.Contains(agreeing, m.ID) {
 				continue
 			}
 			ctx, cancel := context.WithTimeout(n.ctx, leadershipTransferTimeout)

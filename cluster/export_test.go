@@ -137,7 +137,7 @@ func (s *Sim) SetClocks(skew time.Duration, ids ...string) {
 // Corrupt changes a node's state, and runs the hourly comparison.
 func (s *Sim) Corrupt(id string) {
 	corruptState(s.c.t, s.Node(id))
-	_, err := s.Node("node-1").CheckConsistency(s.c.t.Context())
+	_, err := s.Node("node-1").checkConsistency(timeoutContext(s.c.t, time.Minute))
 	must(s.c.t, err)
 }
 

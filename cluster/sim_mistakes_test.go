@@ -286,9 +286,9 @@ func (sim *mistakeSim) divergeSilently() {
 	time.Sleep(time.Second)
 	must(sim.t, n.takeSnapshot())
 	sim.mustRemain[tenant] = true
-	r, err := leader.CheckConsistency(timeoutContext(sim.t, time.Minute))
-	if err != nil || r.Verdict == VerdictAgreed {
-		sim.t.Fatalf("CheckConsistency() = %+v, %v; want a difference", r, err)
+	r, err := leader.checkConsistency(timeoutContext(sim.t, time.Minute))
+	if err != nil || r.verdict == verdictAgreed {
+		sim.t.Fatalf("checkConsistency() = %+v, %v; want a difference", r, err)
 	}
 	time.Sleep(time.Minute)
 	sim.kill(n.config.ID)
@@ -429,8 +429,8 @@ func anyContains(files map[string][]byte, text string) bool {
 func (sim *mistakeSim) verify() {
 	sim.t.Helper()
 	leader := sim.waitLeader()
-	if r, err := leader.CheckConsistency(timeoutContext(sim.t, time.Minute)); err != nil || r.Verdict != VerdictAgreed {
-		sim.t.Fatalf("%s: CheckConsistency() = %+v, %v; want agreement", sim.elapsed(), r, err)
+	if r, err := leader.checkConsistency(timeoutContext(sim.t, time.Minute)); err != nil || r.verdict != verdictAgreed {
+		sim.t.Fatalf("%s: checkConsistency() = %+v, %v; want agreement", sim.elapsed(), r, err)
 	}
 	var setAside map[string][]byte
 	for tenant := range sim.mustRemain {

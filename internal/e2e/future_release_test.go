@@ -25,6 +25,7 @@ var fastUpgradeSourceEdits = []sourceEdit{
 	{"cluster/storage_version.go", "storageVersionRaiseDelay = 24 * time.Hour", "storageVersionRaiseDelay = time.Second"},
 	{"internal/apiserver/request/table.go", `"rotate-kek":`, `"lead": admin, "compare": admin, "rotate-kek":`},
 	{"internal/apiserver/nodes/members.go", "h.registerBackups(routes)", "h.registerBackups(routes)" + controlRoutes},
+	{"cluster/consistency.go", "type checksumRequest ", compareMethod + "type checksumRequest "},
 }
 
 // controlRoutes lets an upgrade test choose the leader, and run the hourly consistency check.
@@ -35,11 +36,27 @@ const controlRoutes = `
 	})
 	compare := request.Op("compare", "POST /v1/cluster/compare", "")
 	request.Register(routes, compare, func(ctx context.Context, _ *struct{}) (*struct{ Body string }, error) {
-		r, err := h.Node.(interface {
-			CheckConsistency(context.Context) (cluster.ConsistencyReport, error)
-		}).CheckConsistency(ctx)
-		return &struct{ Body string }{string(r.Verdict)}, toMembershipError(err)
+		verdict, err := h.Node.(interface{ Compare(context.Context) (string, error) }).Compare(ctx)
+		return &struct{ Body string }{verdict}, toMembershipError(err)
 	})`
+
+// compareMethod starts a consistency check, and returns its verdict.
+const compareMethod = `
+func (n *Node) Compare(ctx context.Context) (string, error) {
+	_, index, err := n.Propose(ctx, Actor{ID: "consistency-check"}, state.CheckConsistency{})
+	if err != nil {
+		return "", err
+	}
+	ctx, cancel := context.WithTimeout(ctx, n.tuning.checksumTimeout+time.Second)
+	defer cancel()
+	for range ticks(ctx, checksumPollInterval) {
+		if r := n.consistencyChecker.lastConclusive(); r.index >= index {
+			return string(r.verdict), nil
+		}
+	}
+	return string(verdictTooFewResponses), nil
+}
+`
 
 // nextStorageVersion is the storage version of the release that [nextReleaseSourceEdits] simulates.
 const nextStorageVersion = 2
