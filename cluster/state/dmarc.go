@@ -292,9 +292,8 @@ func startOfDay(t int64) int64 { return t - t%secondsPerDay }
 // saturatingAdd returns a+b, or math.MaxUint32 if that would overflow.
 func saturatingAdd(a, b uint32) uint32 { return a + min(b, math.MaxUint32-a) }
 
-// codeDMARCTotals encodes or decodes d.DMARCTotals.
-func (d *Domain) codeDMARCTotals(c *domainCodec) {
-	m := &d.DMARCTotals
+// dmarcTotals encodes or decodes m.
+func (c *domainCodec) dmarcTotals(m *DMARCTotals) {
 	c.day(&m.LastReportDay)
 	if m.LastReportDay == 0 {
 		return
@@ -356,9 +355,8 @@ func (c *domainCodec) address(a *netip.Addr) {
 	}
 }
 
-// validDMARCTotals reports whether the decoded DMARC totals of d are well formed.
-func (d *Domain) validDMARCTotals() bool {
-	m := &d.DMARCTotals
+// isValid reports whether decoded totals are well formed.
+func (m *DMARCTotals) isValid() bool {
 	for i, k := range m.Keys {
 		if k.Since <= 0 || i > 0 && m.Keys[i-1].KeyID >= k.KeyID {
 			return false

@@ -104,7 +104,7 @@ func (t *tables) dueTimes(d *Domain, now keys.Time) (due [NumQueues]keys.Time, f
 		}
 	}
 	enqueue(QueueRoutine, t.keyDeadline(d.DeleteAt))
-	enqueue(QueueRoutine, t.keyDeadline(d.healthDeadline()))
+	enqueue(QueueRoutine, t.keyDeadline(d.Problems().Deadline()))
 	marks, timing := t.watermarks.caughtUp(now), t.keyTiming()
 	for i := range d.Rings {
 		r := &d.Rings[i]

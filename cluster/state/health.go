@@ -42,9 +42,6 @@ func (d *Domain) SignaturesVerifiable() bool {
 	return !isBlocked
 }
 
-// healthDeadline returns when d must be assessed again, in Unix seconds, or 0.
-func (d *Domain) healthDeadline() int64 { return d.Problems().Deadline() }
-
 // maxResolverCacheTTL is the longest that resolvers are assumed to cache an answer, in seconds. It
 // matches BIND's default of a week.
 const maxResolverCacheTTL = 7 * 24 * 3600
@@ -385,46 +382,6 @@ func (d *Domain) adoptHealth(live *Domain) {
 	if d.State != live.State {
 		d.health.Forget()
 	}
-}
-
-// codeHealth encodes or decodes the health, the From names and the label counts of d.
-func (d *Domain) codeHealth(c *domainCodec) {
-	c.byte(&d.SigningScopeLabelCount)
-	c.byte(&d.ScopeLimitLabelCount)
-	c.byte(&d.ZoneApexLabelCount)
-	c.uint32(&d.strictPolicies)
-	names := codeSliceLen(c, &d.FromNames)
-	for i := range names {
-		// Most are suffixes of the domain's name, of which the number of labels is enough.
-		var labels byte
-		if !c.decoding && d.Name.In(names[i]) {
-			labels = byte(names[i].NumLabels())
-		}
-		c.byte(&labels)
-		switch {
-		case labels == 0:
-			c.string((*string)(&names[i]))
-		case !c.decoding:
-		case !apply.IsCanonicalName(d.Name) || int(labels) > d.Name.NumLabels():
-			c.fail()
-		default:
-			names[i] = d.Name.Suffix(int(labels))
-		}
-	}
-	if !c.decoding {
-		c.out = d.health.AppendEncoded(c.out)
-		return
-	}
-	var err error
-	if d.health, c.in, err = health.Decode(c.in); err != nil {
-		c.fail()
-	}
-}
-
-// validHealth reports whether the fields that codeHealth decoded fit the rest of d.
-func (d *Domain) validHealth() bool {
-	labels := max(d.SigningScopeLabelCount, d.ScopeLimitLabelCount, d.ZoneApexLabelCount)
-	return int(labels) <= d.Name.NumLabels() && d.checkFromNames(d.FromNames) == nil
 }
 
 // RecordDNSCheck is the command that stores what a check saw in a customer's DNS. The leader

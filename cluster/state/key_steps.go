@@ -159,7 +159,12 @@ func (w *writer) initRings(d *Domain, c AddDomain) *apply.Rejection {
 		// Receivers may have queried names that existed before the domain.
 		r.Used = len(c.RecoveredTargets) > 0 || len(c.BoundTargets.Keys) > 0
 	}
-	d.nameSlots()
+	// The slots that have targets take the customer's selectors.
+	selectors := d.CustomerNames.DKIMSelectors
+	for i, selector := range selectors {
+		perRing := len(selectors) / len(d.Rings)
+		d.Rings[i/perRing].Slots[i%perRing].Selector = selector
+	}
 	for _, k := range c.ImportedKeys {
 		if r := w.importKey(d, k); r != nil {
 			return r
@@ -181,15 +186,6 @@ func (w *writer) initRings(d *Domain, c AddDomain) *apply.Rejection {
 		}
 	}
 	return nil
-}
-
-// nameSlots gives the slots that have targets their selectors from d.CustomerNames.
-func (d *Domain) nameSlots() {
-	selectors := d.CustomerNames.DKIMSelectors
-	for i, selector := range selectors {
-		perRing := len(selectors) / len(d.Rings)
-		d.Rings[i/perRing].Slots[i%perRing].Selector = selector
-	}
 }
 
 // importKey makes k the active key of its ring in d, a new domain.

@@ -233,7 +233,11 @@ func changedKeyIndexData(d, other *Domain) (u keyIndexData) {
 // updateKeyIndex updates the public key index and the KEK counts after a domain changes from old to
 // next. Either may be nil.
 func (w *writer) updateKeyIndex(id ID, old, next *Domain) {
-	w.removeFromKeyIndex(id, changedKeyIndexData(old, next))
+	removed := changedKeyIndexData(old, next)
+	for _, h := range removed.publicKeyHashes {
+		w.publicKeys.remove(h, id)
+	}
+	w.adjustSealedCounts(removed.kekVersions, -1)
 	w.addToKeyIndex(id, changedKeyIndexData(next, old))
 }
 
@@ -242,13 +246,6 @@ func (w *writer) addToKeyIndex(id ID, u keyIndexData) {
 		w.publicKeys.add(h, id)
 	}
 	w.adjustSealedCounts(u.kekVersions, 1)
-}
-
-func (w *writer) removeFromKeyIndex(id ID, u keyIndexData) {
-	for _, h := range u.publicKeyHashes {
-		w.publicKeys.remove(h, id)
-	}
-	w.adjustSealedCounts(u.kekVersions, -1)
 }
 
 // adjustSealedCounts adds delta to the count of each listed KEK version, and removes counts that

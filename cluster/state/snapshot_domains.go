@@ -385,8 +385,10 @@ func (d *Domain) isValid() bool {
 	ok := apply.IsCanonicalName(d.Name) && isOptionalName(d.RegisteredDomain) && isOptionalName(d.PurchasedDomain)
 	ok = ok && (d.Mode == zone.ModeDelegated || d.Mode == zone.ModeCNAME)
 	ok = ok && d.State >= DomainPending && d.State <= DomainLost
-	ok = ok && d.validRings() && d.validHealth()
-	ok = ok && d.validDMARCTotals() && apply.ValidOwnerNames(d.Records)
+	ok = ok && d.validRings()
+	labels := max(d.SigningScopeLabelCount, d.ScopeLimitLabelCount, d.ZoneApexLabelCount)
+	ok = ok && int(labels) <= d.Name.NumLabels() && d.checkFromNames(d.FromNames) == nil
+	ok = ok && d.DMARCTotals.isValid() && apply.ValidOwnerNames(d.Records)
 	for _, t := range d.Targets.Keys {
 		ok = ok && apply.IsCanonicalName(t.Name)
 	}

@@ -5,6 +5,7 @@ import (
 	"fmt"
 
 	"authd/cluster/state/apply"
+	"authd/cluster/state/health"
 	"authd/cluster/state/platform"
 	"authd/keys"
 	"authd/zone"
@@ -13,8 +14,8 @@ import (
 // A storedDomain is the in-memory representation of a domain. It consists of two strings, so that a
 // million domains cost the garbage collector little. A [Domain] is decoded from it on demand.
 type storedDomain struct {
-	// encodedFields is the 16-byte ID followed by all fields except the answers; see codeFields.
-	// Equal domains have equal encodings.
+	// encodedFields is the 16-byte ID followed by all fields except the answers; see
+	// [domainCodec.domain]. Equal domains have equal encodings.
 	encodedFields string
 	answers       zone.Answers
 }
@@ -38,7 +39,7 @@ func (d *Domain) formatVersion() byte {
 // appendTo appends the encoding of d that storedDomain.encodedFields holds.
 func (d *Domain) appendTo(b []byte) []byte {
 	c := domainCodec{out: append(b, d.ID[:]...), domainIDLabel: d.ID.label()}
-	d.codeFields(&c)
+	c.domain(d)
 	return c.out
 }
 
@@ -49,7 +50,7 @@ func (d *Domain) decode(meta string, t *tables) error {
 	}
 	copy(d.ID[:], meta)
 	c := domainCodec{decoding: true, in: meta[len(d.ID):], domainIDLabel: d.ID.label(), tables: t}
-	d.codeFields(&c)
+	c.domain(d)
 	if c.in != "" {
 		c.fail()
 	}
@@ -59,14 +60,14 @@ func (d *Domain) decode(meta string, t *tables) error {
 	return nil
 }
 
-// codeFields encodes or decodes all fields of d that follow the ID. It defines their order.
-func (d *Domain) codeFields(c *domainCodec) {
-	d.codeBasicFields(c)
-	d.codeLifecycle(c)
+// domain encodes or decodes all fields of d that follow the ID. It defines their order.
+func (c *domainCodec) domain(d *Domain) {
+	c.basicFields(d)
+	c.lifecycle(d)
 	if d.DeletingSince != 0 {
 		c.string(&d.DeletedBy)
 	}
-	d.codeHealth(c)
+	c.health(d)
 	c.time(&d.LeakCachedUntil)
 	c.time(&d.PoolChangedAt)
 	former := codeSliceLen(c, &d.FormerPools)
@@ -75,20 +76,54 @@ func (d *Domain) codeFields(c *domainCodec) {
 		c.time(&former[i].Until)
 		c.keyTime(&former[i].KeyTime)
 	}
-	d.codeKeys(c)
-	d.codeDNSNames(c)
+	c.keys(d)
+	c.dnsNames(d)
 	c.rrsets(&d.Records)
-	d.codeDMARCTotals(c)
+	c.dmarcTotals(&d.DMARCTotals)
 }
 
-// codeKeys encodes or decodes the rings of d, its requests and its due times.
-func (d *Domain) codeKeys(c *domainCodec) {
+// health encodes or decodes the health, the From names and the label counts of d.
+func (c *domainCodec) health(d *Domain) {
+	c.byte(&d.SigningScopeLabelCount)
+	c.byte(&d.ScopeLimitLabelCount)
+	c.byte(&d.ZoneApexLabelCount)
+	c.uint32(&d.strictPolicies)
+	names := codeSliceLen(c, &d.FromNames)
+	for i := range names {
+		// Most are suffixes of the domain's name, of which the number of labels is enough.
+		var labels byte
+		if !c.decoding && d.Name.In(names[i]) {
+			labels = byte(names[i].NumLabels())
+		}
+		c.byte(&labels)
+		switch {
+		case labels == 0:
+			c.string((*string)(&names[i]))
+		case !c.decoding:
+		case !apply.IsCanonicalName(d.Name) || int(labels) > d.Name.NumLabels():
+			c.fail()
+		default:
+			names[i] = d.Name.Suffix(int(labels))
+		}
+	}
+	if !c.decoding {
+		c.out = d.health.AppendEncoded(c.out)
+		return
+	}
+	var err error
+	if d.health, c.in, err = health.Decode(c.in); err != nil {
+		c.fail()
+	}
+}
+
+// keys encodes or decodes the rings of d, its requests and its due times.
+func (c *domainCodec) keys(d *Domain) {
 	for i := range codeSliceLen(c, &d.Rings) {
 		r := &d.Rings[i]
 		c.byte((*byte)(&r.Algorithm))
 		c.flags(&r.Used, &r.Dropped)
 		for j := range codeSliceLen(c, &r.Slots) {
-			d.codeSlot(c, &r.Slots[j])
+			c.slot(d, &r.Slots[j])
 		}
 	}
 	for i := range codeSliceLen(c, &d.requests) {
@@ -104,9 +139,9 @@ func (d *Domain) codeKeys(c *domainCodec) {
 	}
 }
 
-// codeSlot encodes or decodes a slot of d. It omits a public key that is in the answers; see
+// slot encodes or decodes a slot of d. It omits a public key that is in the answers; see
 // loadPublicKeys.
-func (d *Domain) codeSlot(c *domainCodec, s *keys.Slot) {
+func (c *domainCodec) slot(d *Domain, s *keys.Slot) {
 	c.string(&s.Selector)
 	c.byte((*byte)(&s.Stage))
 	isExtra := d.isExtraSlot(s.Selector)
@@ -159,9 +194,9 @@ func (d *Domain) validRings() bool {
 	return ok
 }
 
-// codeBasicFields encodes or decodes the basic fields, which come first because they are often
-// needed without the rest.
-func (d *Domain) codeBasicFields(c *domainCodec) {
+// basicFields encodes or decodes the basic fields, which come first because they are often needed
+// without the rest.
+func (c *domainCodec) basicFields(d *Domain) {
 	c.formatVersion = d.formatVersion()
 	c.byte(&c.formatVersion)
 	if (c.formatVersion == 0 || c.formatVersion > domainFormatVersion) && c.err == nil {
@@ -188,8 +223,8 @@ func (d *Domain) codeBasicFields(c *domainCodec) {
 	c.string(&d.Pool)
 }
 
-// codeLifecycle encodes or decodes the DMARC policy, counters and timestamps of d.
-func (d *Domain) codeLifecycle(c *domainCodec) {
+// lifecycle encodes or decodes the DMARC policy, counters and timestamps of d.
+func (c *domainCodec) lifecycle(d *Domain) {
 	c.string(&d.DMARC)
 	c.uint32(&d.Serial)
 	c.uint32(&d.SetupLinkGeneration)
@@ -199,9 +234,9 @@ func (d *Domain) codeLifecycle(c *domainCodec) {
 	c.time(&d.DeleteAt)
 }
 
-// codeDNSNames encodes or decodes the names of d in the platform zones and, in CNAME mode, in the
+// dnsNames encodes or decodes the names of d in the platform zones and, in CNAME mode, in the
 // customer's zone.
-func (d *Domain) codeDNSNames(c *domainCodec) {
+func (c *domainCodec) dnsNames(d *Domain) {
 	servers := codeSliceLen(c, &d.Servers)
 	for i := range servers {
 		s := &servers[i]
@@ -228,7 +263,7 @@ func (d *Domain) codeDNSNames(c *domainCodec) {
 func (r storedDomain) decodeBasicFields() (d Domain) {
 	copy(d.ID[:], r.encodedFields)
 	c := newDecodingCodec(r.encodedFields[len(d.ID):])
-	d.codeBasicFields(&c)
+	c.basicFields(&d)
 	return d
 }
 
@@ -236,8 +271,8 @@ func (r storedDomain) decodeBasicFields() (d Domain) {
 func (r storedDomain) verifiedAt() int64 {
 	var d Domain
 	c := newDecodingCodec(r.encodedFields[len(d.ID):])
-	d.codeBasicFields(&c)
-	d.codeLifecycle(&c)
+	c.basicFields(&d)
+	c.lifecycle(&d)
 	return d.VerifiedAt
 }
 

@@ -103,7 +103,8 @@ func (a *Accounts) GreetTenant(w apply.Writer, c GreetTenant) (changed bool, r *
 	{"cluster/state/domain.go", "\ntype Domain struct {\n", "\ntype Domain struct {\n\tColour string\n"},
 	{"cluster/state/stored_domain.go", "const domainFormatVersion = 1", "const domainFormatVersion = 2"},
 	{"cluster/state/stored_domain.go", "func (d *Domain) formatVersion() byte {\n", "func (d *Domain) formatVersion() byte {\n\tif d.Colour != \"\" {\n\t\treturn 2\n\t}\n"},
-	{"cluster/state/stored_domain.go", "func (d *Domain) codeLifecycle(c *domainCodec) {\n", "func (d *Domain) codeLifecycle(c *domainCodec) {\n\tif c.formatVersion >= 2 {\n\t\tc.string(&d.Colour)\n\t}\n"},
+	{"cluster/state/stored_domain.go", "func (c *domainCodec) lifecycle(d *Domain) {\n",
+		"func (c *domainCodec) lifecycle(d *Domain) {\n\tif c.formatVersion >= 2 {\n\t\tc.string(&d.Colour)\n\t}\n"},
 	// Change behavior at storage version 2.
 	{"cluster/state/accounts/tenant.go", "\ta.storeTenant(added)\n", "\tif w.StorageVersion() >= 2 {\n\t\tadded.CreatedAt++\n\t}\n\ta.storeTenant(added)\n"},
 	// Change the signature of setup links, which every node must be able to verify.
