@@ -45,14 +45,9 @@ func isFarAhead(st state.State, now time.Time) bool {
 
 // A clusterClock is a node's view of cluster time. It is safe for concurrent use.
 type clusterClock struct {
-	wallClock func() time.Time
-	stateTime func() int64 // in Unix seconds; 0 before the first entry
-	// followsWallClock is [Config.TrustWallClock].
-	followsWallClock bool
+	node *Node
 	// jumpBetween returns how far the wall clock jumped between two readings.
 	jumpBetween func(from, to time.Time) time.Duration
-	// onJump is called, with mu held, when the wall clock has jumped.
-	onJump func()
 
 	// mu guards the fields below.
 	mu          sync.Mutex
@@ -74,13 +69,7 @@ type clockEstimate struct {
 }
 
 func newClusterClock(n *Node) *clusterClock {
-	c := &clusterClock{
-		wallClock:        n.config.Now,
-		stateTime:        func() int64 { return n.State().Time() },
-		followsWallClock: n.config.TrustWallClock,
-		jumpBetween:      wallClockJump,
-		onJump:           n.peerChecker.request,
-	}
+	c := &clusterClock{node: n, jumpBetween: wallClockJump}
 	if n.tuning.clockJumpBetween != nil {
 		c.jumpBetween = n.tuning.clockJumpBetween
 	}
@@ -97,11 +86,11 @@ func wallClockJump(from, to time.Time) time.Duration {
 // read advances c.measured, and returns the wall clock and the measured cluster time. The latter is
 // the wall clock itself if the two are close or the state is empty. The caller must hold c.mu.
 func (c *clusterClock) read() (wall, measured time.Time) {
-	wall = c.wallClock()
+	wall = c.node.config.Now()
 	if !c.lastReading.IsZero() {
 		jump := c.jumpBetween(c.lastReading, wall)
 		if jump.Abs() > clockTolerance {
-			c.onJump()
+			c.node.peerChecker.request()
 		}
 		if elapsed := wall.Round(0).Sub(c.lastReading.Round(0)) - jump; elapsed > 0 && !c.measured.IsZero() {
 			lost := min(elapsed/2, c.lead)
@@ -110,13 +99,13 @@ func (c *clusterClock) read() (wall, measured time.Time) {
 		}
 	}
 	c.lastReading = wall
-	if t := c.stateTime(); t > 0 && t > c.measured.Unix() {
+	if t := c.node.State().Time(); t > 0 && t > c.measured.Unix() {
 		c.measured = time.Unix(t, 0)
 	}
 	switch offset := wall.Sub(c.measured); {
 	case c.measured.IsZero():
 		return wall, wall
-	case c.followsWallClock || offset.Abs() <= clockTolerance:
+	case c.node.config.TrustWallClock || offset.Abs() <= clockTolerance:
 		c.measured, c.lead = wall.Round(0), 0
 		return wall, wall
 	}
@@ -329,11 +318,10 @@ func formatClockOffset(d time.Duration) string {
 	return d.Round(time.Second).String()
 }
 
-// clockIssues returns the problems with the nodes' clocks. The leader reports on all nodes. Without
-// a leader, each node reports on itself.
-func (n *Node) clockIssues() []Issue {
-	isLeader, hasLeader := n.isLeader(), n.Leader() != ""
-	c := n.clock
+// currentIssues returns the problems with the nodes' clocks. The leader reports on all nodes.
+// Without a leader, each node reports on itself.
+func (c *clusterClock) currentIssues() []Issue {
+	isLeader, hasLeader := c.node.isLeader(), c.node.Leader() != ""
 	c.mu.Lock()
 	defer c.mu.Unlock()
 	if isLeader {
@@ -344,7 +332,7 @@ func (n *Node) clockIssues() []Issue {
 	if hasLeader || skew.Abs() <= maxClockSkew || skew > 0 && !c.settled {
 		return nil // before the clock has settled, downtime explains why it is ahead
 	}
-	return []Issue{skewIssue(n.config.ID, skew, "cluster time")}
+	return []Issue{skewIssue(c.node.config.ID, skew, "cluster time")}
 }
 
 // maxConfirmedTimeError is how far the time that an operator confirms may be from the wall clocks.
@@ -353,7 +341,7 @@ const maxConfirmedTimeError = time.Hour
 // ConfirmTime makes cluster time jump to the wall clocks of a majority of the voters, however far
 // they are ahead. They must show about the time that the operator confirms.
 func (n *Node) ConfirmTime(ctx context.Context, actor Actor, confirmed time.Time) error {
-	check := n.checkPeers(ctx)
+	check := n.peerChecker.poll(ctx)
 	offset, ok := majorityOffset(check.clocks, check.numVoters)
 	if !ok {
 		return errors.New(

@@ -33,7 +33,7 @@ func (sim *simCluster) setAllClocks(skew time.Duration) {
 func (sim *simCluster) wrongClocks() string {
 	var list []string
 	for _, n := range sim.nodes {
-		for _, issue := range n.clockIssues() {
+		for _, issue := range n.clock.currentIssues() {
 			list = append(list, cmp.Or(issue.Subject, "jump"))
 		}
 	}

@@ -62,20 +62,20 @@ func statfs(dir string) (free, total uint64, err error) {
 	return fs.Bavail * uint64(fs.Bsize), fs.Blocks * uint64(fs.Bsize), nil
 }
 
-// runDiskMonitor periodically measures the free disk space until the node closes.
-func (n *Node) runDiskMonitor() {
-	tick := time.NewTicker(n.tuning.diskCheckInterval)
+// run periodically measures the free disk space until the node closes.
+func (d *diskMonitor) run() {
+	tick := time.NewTicker(d.node.tuning.diskCheckInterval)
 	defer tick.Stop()
 	for countdown := 0; ; countdown-- {
-		wasLow := n.diskMonitor.isLow()
-		n.diskMonitor.measure()
-		if becameLow := n.diskMonitor.isLow() && !wasLow; n.isLeader() && (becameLow || countdown <= 0) {
-			n.diskMonitor.checkVoterDisks()
+		wasLow := d.isLow()
+		d.measure()
+		if becameLow := d.isLow() && !wasLow; d.node.isLeader() && (becameLow || countdown <= 0) {
+			d.checkVoterDisks()
 			countdown = diskChecksPerPeerPoll
 		}
 		select {
 		case <-tick.C:
-		case <-n.ctx.Done():
+		case <-d.node.ctx.Done():
 			return
 		}
 	}

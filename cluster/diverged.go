@@ -164,7 +164,7 @@ func (n *Node) divergenceIssues() (list []Issue) {
 	maps.Copy(reasons, n.consistencyChecker.divergenceReasons())
 	if cause := n.divergence(); cause != nil {
 		reasons[""] = cause.reason + ". The node receives no updates, and may still serve revoked keys"
-	} else if err := n.checkNotDeleted(); err != nil {
+	} else if err := n.removal.checkNotDeleted(); err != nil {
 		reasons[""] = err.Error()
 	}
 	for _, subject := range slices.Sorted(maps.Keys(reasons)) {

@@ -42,6 +42,8 @@ type peerProcesses struct {
 
 // A duplicateDetector finds processes that share a peer's identity. It is safe for concurrent use.
 type duplicateDetector struct {
+	node *Node
+
 	mu     sync.Mutex
 	byPeer map[string]*peerProcesses
 }
@@ -97,34 +99,35 @@ func (d *duplicateDetector) lastDuplicate(peerID string) uint64 {
 	return 0
 }
 
-// checkProcessIdentity handles the process IDs in a member's hello. It returns an error if either
-// side of the connection is a duplicate.
-func (n *Node) checkProcessIdentity(peerID string, remote peer.Hello) error {
-	if remote.DuplicateProcessID == n.processID {
+// checkHello handles the process IDs in a member's hello. It returns an error if either side of the
+// connection is a duplicate.
+func (d *duplicateDetector) checkHello(peerID string, remote peer.Hello) error {
+	if remote.DuplicateProcessID == d.node.processID {
 		cause := &divergedError{
 			reason: fmt.Sprintf(
 				"%s reports that another machine already runs as %s. This machine is probably a clone or an old copy",
-				peerID, n.config.ID),
+				peerID, d.node.config.ID),
 		}
-		n.fenceAsDiverged(cause)
+		d.node.fenceAsDiverged(cause)
 		return cause
 	}
 	p := peerProcess{remote.ProcessID, remote.Address}
-	isDuplicate, previous := n.duplicates.observe(peerID, p)
+	isDuplicate, previous := d.observe(peerID, p)
 	if isDuplicate {
-		n.reportDuplicate(peerID, previous, p)
+		d.report(peerID, previous, p)
 		return fmt.Errorf("another machine already runs as %s", peerID)
 	}
 	if previous.id != 0 {
-		go n.probePreviousProcess(peerID, previous, p, remote.Diverged)
+		go d.probe(peerID, previous, p, remote.Diverged)
 	}
 	return nil
 }
 
-// probePreviousProcess finds out whether the previous process of a peer is still running beside the
-// next one. If so, all nodes should choose the same winner: one that has not diverged, else the one
-// at the member's address in the Raft configuration, else the one that was seen first.
-func (n *Node) probePreviousProcess(peerID string, previous, next peerProcess, nextHasDiverged bool) {
+// probe finds out whether the previous process of a peer is still running beside the next one. If
+// so, all nodes should choose the same winner: one that has not diverged, else the one at the
+// member's address in the Raft configuration, else the one that was seen first.
+func (d *duplicateDetector) probe(peerID string, previous, next peerProcess, nextHasDiverged bool) {
+	n := d.node
 	ctx, cancel := context.WithTimeout(n.ctx, raftRPCTimeout)
 	defer cancel()
 	var configured string
@@ -137,7 +140,7 @@ func (n *Node) probePreviousProcess(peerID string, previous, next peerProcess, n
 	previous.address = cmp.Or(previous.address, configured)
 	hello, err := n.peerTransport.FetchHello(ctx, peerID, previous.address)
 	if err != nil || hello.ProcessID != previous.id {
-		n.duplicates.finishProbe(peerID, peerProcess{}, peerProcess{})
+		d.finishProbe(peerID, peerProcess{}, peerProcess{})
 		// The process may be running elsewhere than it advertises. It then has to send a new hello,
 		// which repeats the comparison the other way around.
 		n.peerTransport.DisconnectProcess(peerID, previous.id)
@@ -148,16 +151,17 @@ func (n *Node) probePreviousProcess(peerID string, previous, next peerProcess, n
 	if !nextHasDiverged && (hello.Diverged || nextIsConfigured) {
 		winner, duplicate = next, previous
 	}
-	n.duplicates.finishProbe(peerID, winner, duplicate)
-	n.reportDuplicate(peerID, winner, duplicate)
+	d.finishProbe(peerID, winner, duplicate)
+	d.report(peerID, winner, duplicate)
 	n.logger.Error("two machines run as the same node",
 		"peer", peerID, "address", winner.address, "duplicate", duplicate.address)
 	n.peerTransport.SetPeerAddress(peerID, winner.address)
 	n.peerTransport.Disconnect(peerID)
 }
 
-func (n *Node) reportDuplicate(peerID string, winner, duplicate peerProcess) {
-	n.divergenceReports.record("the duplicate of "+peerID, "two machines run as %s. The cluster uses the one at %s. "+
-		"The duplicate advertises %s, receives no updates, and may still serve revoked keys",
+func (d *duplicateDetector) report(peerID string, winner, duplicate peerProcess) {
+	d.node.divergenceReports.record("the duplicate of "+peerID,
+		"two machines run as %s. The cluster uses the one at %s. "+
+			"The duplicate advertises %s, receives no updates, and may still serve revoked keys",
 		peerID, winner.address, duplicate.address)
 }

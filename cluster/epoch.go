@@ -7,7 +7,6 @@ import (
 	"os"
 	"path/filepath"
 	"strings"
-	"sync"
 	"time"
 
 	"authd/cluster/disk"
@@ -49,7 +48,7 @@ func (n *Node) authorizePeer(peerID string, remote peer.Hello) error {
 	finding, err := compareEpochs(peerID, local, remote)
 	switch finding {
 	case findingSelfRemoved:
-		n.recordRemovalClaim(notMemberError(peerID)) // keep the connection; the peer rejects it itself
+		n.removal.recordClaim(notMemberError(peerID)) // keep the connection; the peer rejects it itself
 	case findingPeerInOlderEpoch:
 		n.divergenceReports.record(peerID, "%v", err)
 		return err
@@ -63,7 +62,7 @@ func (n *Node) authorizePeer(peerID string, remote peer.Hello) error {
 		}
 		return err
 	}
-	return n.checkProcessIdentity(peerID, remote)
+	return n.duplicates.checkHello(peerID, remote)
 }
 
 // A helloFinding is the conclusion that a node draws from a peer's hello.
@@ -95,29 +94,6 @@ func compareEpochs(peerID string, local, remote peer.Hello) (helloFinding, error
 		peerID, remote.Epoch, local.Epoch)
 }
 
-// A peerConflict records the most recent disagreement with a peer about this node's membership.
-type peerConflict struct {
-	mu         sync.Mutex // guards the fields below
-	cause      error
-	recordedAt time.Time
-}
-
-func (c *peerConflict) record(err error) {
-	c.mu.Lock()
-	defer c.mu.Unlock()
-	c.cause, c.recordedAt = err, time.Now()
-}
-
-// err returns the conflict, or nil if none was recorded within peerConflictTTL.
-func (c *peerConflict) err() error {
-	c.mu.Lock()
-	defer c.mu.Unlock()
-	if time.Since(c.recordedAt) > peerConflictTTL {
-		return nil
-	}
-	return c.cause
-}
-
 // newHello returns the hello that this node sends to a peer at the start of a connection.
 func (n *Node) newHello(peerID string, remote peer.Hello) peer.Hello {
 	st := n.State()
@@ -143,7 +119,7 @@ func (n *Node) newHello(peerID string, remote peer.Hello) peer.Hello {
 // node has seen a leader since it started.
 func (n *Node) handleLaterEpoch(peerID string, reason error) {
 	leader := n.Leader()
-	if tenure := n.leaderTenure.Load(); tenure != nil && leader == "" {
+	if tenure := n.leaderObserver.tenure.Load(); tenure != nil && leader == "" {
 		leader = tenure.leader // a quorum existed at some time since this process started
 	}
 	if leader != "" {
@@ -164,16 +140,6 @@ func (n *Node) handleLaterEpoch(peerID string, reason error) {
 		n.logger.Error("marking this node's data as superseded", "error", err)
 	}
 	n.fence.trip(&divergedError{reason: reason.Error()})
-}
-
-// recordRemovalClaim records that a peer with at least as much of the log does not know this node
-// as a member. The claim is ignored while this node is joining or catching up, because it then
-// proves nothing.
-func (n *Node) recordRemovalClaim(reason error) {
-	hasJoined := !n.isJoining() || n.knowsCatchUpIndex.Load()
-	if hasJoined && n.State().Index() >= n.MinServingIndex() {
-		n.removalClaim.record(reason)
-	}
 }
 
 // CheckDataDir returns an error if this program must not use the data directory, because an

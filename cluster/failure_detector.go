@@ -70,7 +70,7 @@ func (d *failureDetector) run() {
 			return
 		}
 		d.checkLeader()
-		d.node.syncLeaderJobs()
+		d.node.leaderJobRunner.sync()
 	}
 }
 

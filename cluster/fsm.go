@@ -114,7 +114,7 @@ func (f *fsm) applyLogs(logs []*raft.Log) (responses []any, err error) {
 		f.lastDeliveredIndex = l.Index
 		if l.Type == raft.LogConfiguration {
 			config := raft.DecodeConfiguration(l.Data)
-			f.node.disconnectRemovedMembers(f.committedConfig.Swap(&config))
+			f.node.Members.disconnectRemoved(f.committedConfig.Swap(&config))
 		}
 		if l.Index <= f.bootIndex {
 			continue
@@ -258,7 +258,7 @@ func (f *fsm) Restore(r io.ReadCloser) error {
 	if err != nil {
 		f.node.fence.tripAndPark("restoring snapshot %s: %w", meta.ID, err)
 	}
-	f.node.disconnectRemovedMembers(f.committedConfig.Swap(&meta.Configuration))
+	f.node.Members.disconnectRemoved(f.committedConfig.Swap(&meta.Configuration))
 	f.bootIndex, f.lastDeliveredIndex = 0, meta.Index
 	f.applier.abortRestore() // no node takes a snapshot during a restore, so this one has ended
 	f.restorePending.Store(false)

@@ -88,7 +88,7 @@ func (n *Node) verifyFollower(id string, term uint64) error {
 	ctx, cancel := context.WithTimeout(n.ctx, raftRPCTimeout)
 	defer cancel()
 	var r peerCheckResponse
-	if err := n.Members.call(ctx, id, rpcPeerCheck, n.newPeerCheckRequest(), &r); err != nil {
+	if err := n.Members.call(ctx, id, rpcPeerCheck, n.peerChecker.newRequest(), &r); err != nil {
 		return err
 	}
 	if r.Fenced {

@@ -36,7 +36,7 @@ func (n *Node) Condition() Condition {
 		Fenced:        n.fence.err() != nil,
 		Diverged:      n.divergence() != nil,
 		Abstains:      n.mustAbstainFromElections(),
-		Disowned:      n.checkNotDeleted() != nil || n.divergenceReports.recent()[""] != "",
+		Disowned:      n.removal.checkNotDeleted() != nil || n.divergenceReports.recent()[""] != "",
 		CatchingUp:    n.checkHasServingData() != nil,
 		NoLeader:      n.Leader() == "",
 		NoCertificate: n.Certificates.checkIssued() != nil,
@@ -129,11 +129,11 @@ func (n *Node) Issues() (list []Issue) {
 		})
 	}
 
-	isExcluded := c.Fenced || c.NoCertificate || n.hasPartialLog() || n.checkNotDeleted() != nil
+	isExcluded := c.Fenced || c.NoCertificate || n.hasPartialLog() || n.removal.checkNotDeleted() != nil
 	if c.NoLeader && !isExcluded {
 		list = append(list, n.noLeaderIssue())
 	}
-	return slices.Concat(list, n.divergenceIssues(), n.clockIssues(),
+	return slices.Concat(list, n.divergenceIssues(), n.clock.currentIssues(),
 		n.Members.unresponsiveNodeIssues(), n.Members.slowJoinIssues(), n.leaderJobRunner.jobs.Issues())
 }
 

@@ -117,6 +117,8 @@ type invitation struct {
 
 // invitations holds the unused join tokens that this process has created.
 type invitations struct {
+	node *Node
+
 	// sem guards byHash, and is held while a token is redeemed, so that concurrent joins get
 	// different IDs. Unlike a mutex, it lets a waiter give up.
 	sem    chan struct{}
@@ -143,7 +145,7 @@ func (n *Node) Invite(ctx context.Context, actor Actor, m Member) (JoinToken, ti
 	if err != nil {
 		return JoinToken{}, time.Time{}, err
 	}
-	if err := n.checkNewMember(n.withDefaultID(m, "")); err != nil {
+	if err := n.Members.checkNew(n.Members.withDefaultID(m, "")); err != nil {
 		return JoinToken{}, time.Time{}, err
 	}
 	results, _, err := n.Propose(ctx, actor, state.RecordClusterEvent{
@@ -175,10 +177,10 @@ func (n *Node) Invite(ctx context.Context, actor Actor, m Member) (JoinToken, ti
 
 // withDefaultID gives m an ID that no node has ever had, unless it has one. The cluster may have
 // forgotten previousID, which the machine had before.
-func (n *Node) withDefaultID(m Member, previousID string) Member {
-	st := n.State()
+func (ms *Members) withDefaultID(m Member, previousID string) Member {
+	st := ms.node.State()
 	used := []string{previousID}
-	for _, other := range n.Members.list() {
+	for _, other := range ms.list() {
 		used = append(used, other.ID)
 	}
 	id := st.Nodes().NextNodeID(used)
@@ -189,35 +191,35 @@ func (n *Node) withDefaultID(m Member, previousID string) Member {
 	return m
 }
 
-// checkNewMember returns an error if m is malformed, has an ID that was used before, or would
-// replace this node.
-func (n *Node) checkNewMember(m Member) error {
+// checkNew returns an error if m is malformed, has an ID that was used before, or would replace
+// this node.
+func (ms *Members) checkNew(m Member) error {
 	if r := nodes.CheckIDAndAddress(m.ID, m.Address); r != nil {
 		return r
 	}
-	if n.State().WasEverMember(m.ID) || containsMember(n.Members.list(), m.ID) {
+	if ms.node.State().WasEverMember(m.ID) || containsMember(ms.list(), m.ID) {
 		return fmt.Errorf("%s is or was already a member, and a new node needs a new ID", m.ID)
 	}
-	if old, _ := n.Members.findByAddress(m.Address); old.ID == n.config.ID {
+	if old, _ := ms.findByAddress(m.Address); old.ID == ms.node.config.ID {
 		return fmt.Errorf("%s is the address of this node. To replace it, run the command on another node", m.Address)
 	}
 	return nil
 }
 
-// deleteReplacedMember deletes the member at address, if there is one.
-func (n *Node) deleteReplacedMember(ctx context.Context, actor Actor, address string) error {
-	old, ok := n.Members.findByAddress(address)
+// deleteReplaced deletes the member at address, if there is one.
+func (ms *Members) deleteReplaced(ctx context.Context, actor Actor, address string) error {
+	old, ok := ms.findByAddress(address)
 	if !ok {
 		return nil
 	}
-	if len(n.Members.pollStatus(ctx, []Member{old})) > 0 {
+	if len(ms.pollStatus(ctx, []Member{old})) > 0 {
 		return fmt.Errorf("%s has the address %s, and is still running. To replace it, stop it first", old.ID, address)
 	}
-	if err := n.Members.Remove(ctx, old.ID); err != nil {
+	if err := ms.Remove(ctx, old.ID); err != nil {
 		return fmt.Errorf("deleting %s, which has the same address: %w", old.ID, err)
 	}
 	actor.Reason = "a new node joins at its address"
-	_, _, err := n.Propose(ctx, actor, state.RecordClusterEvent{Action: state.NodeDeleted, Node: old.ID})
+	_, _, err := ms.node.Propose(ctx, actor, state.RecordClusterEvent{Action: state.NodeDeleted, Node: old.ID})
 	return err
 }
 
@@ -237,30 +239,31 @@ type joinRPCResponse struct {
 }
 
 // handleJoin handles a join request and returns a joinRPCResponse.
-func (n *Node) handleJoin(ctx context.Context, from string, body []byte) any {
+func (i *invitations) handleJoin(ctx context.Context, from string, body []byte) any {
 	var req joinRPCRequest
 	if err := cbor.Unmarshal(body, &req); err != nil {
 		return joinRPCResponse{Error: "reading the join request: " + err.Error()}
 	}
-	reply, err := n.admitNode(ctx, req, from)
+	reply, err := i.admitNode(ctx, req, from)
 	if err != nil {
 		host, _, _ := net.SplitHostPort(from) // the port differs with each attempt
-		n.logRejectedPeer("join request rejected", host, "from", from, "error", err)
+		i.node.logRejectedPeer("join request rejected", host, "from", from, "error", err)
 		return joinRPCResponse{Error: err.Error()}
 	}
 	if !req.OnlyCA {
-		n.logger.Info("node admitted", "peer", reply.ID, "from", from)
+		i.node.logger.Info("node admitted", "peer", reply.ID, "from", from)
 	}
 	return joinRPCResponse{Result: reply}
 }
 
-func (n *Node) admitNode(ctx context.Context, req joinRPCRequest, from string) (JoinResult, error) {
+func (i *invitations) admitNode(ctx context.Context, req joinRPCRequest, from string) (JoinResult, error) {
+	n := i.node
 	hash := sha256.Sum256(req.Secret)
-	if err := n.invitations.acquire(ctx); err != nil {
+	if err := i.acquire(ctx); err != nil {
 		return JoinResult{}, err
 	}
-	defer n.invitations.release()
-	inv, ok := n.invitations.byHash[hash]
+	defer i.release()
+	inv, ok := i.byHash[hash]
 	if !ok {
 		return JoinResult{}, errors.New("unknown join token: it was already used or replaced, " +
 			"another node created it, or this node has restarted. Get a new one with: authd node add")
@@ -273,14 +276,14 @@ func (n *Node) admitNode(ctx context.Context, req joinRPCRequest, from string) (
 		return JoinResult{CA: n.State().Nodes().CA()}, nil
 	}
 	// Do everything that can fail before the token is used up.
-	m := n.withDefaultID(inv.Member, req.PreviousID)
+	m := n.Members.withDefaultID(inv.Member, req.PreviousID)
 	st := n.State()
 	if version := st.StorageVersion(); req.StorageVersion < version.Number {
 		return JoinResult{}, fmt.Errorf("the cluster uses storage version %d, "+
 			"but the new node supports only versions up to %d; install authd %s or later on it",
 			version.Number, req.StorageVersion, version.Release)
 	}
-	if err := n.checkNewMember(m); err != nil {
+	if err := n.Members.checkNew(m); err != nil {
 		return JoinResult{}, err
 	}
 	joined := JoinResult{ID: m.ID, Address: m.Address, CA: st.Nodes().CA()}
@@ -291,7 +294,7 @@ func (n *Node) admitNode(ctx context.Context, req joinRPCRequest, from string) (
 		}
 	}
 	actor := Actor{ID: "node-join", ClientAddress: from}
-	if err := n.deleteReplacedMember(ctx, actor, m.Address); err != nil {
+	if err := n.Members.deleteReplaced(ctx, actor, m.Address); err != nil {
 		return JoinResult{}, err
 	}
 	results, index, err := n.Propose(ctx, actor, nodes.AdmitNode{ID: m.ID, Address: m.Address, Voter: m.Voter})
@@ -302,12 +305,12 @@ func (n *Node) admitNode(ctx context.Context, req joinRPCRequest, from string) (
 		err = n.WaitApplied(ctx, index)
 	}
 	if err == nil {
-		err = n.checkNewMember(m) // this node may have lagged behind
+		err = n.Members.checkNew(m) // this node may have lagged behind
 	}
 	if err != nil {
 		return JoinResult{}, fmt.Errorf("using the join token: %w", err)
 	}
-	delete(n.invitations.byHash, hash)
+	delete(i.byHash, hash)
 	// The node stays a nonvoter until it has caught up and runVoterPromotion promotes it.
 	if err := n.Members.Add(ctx, Member{ID: m.ID, Address: m.Address}); err != nil {
 		return JoinResult{}, fmt.Errorf("adding %s: %w; get a new join token with: authd node add", m.ID, err)

@@ -13,6 +13,8 @@ import (
 
 // leaderReachability tracks whether a majority of the voters can connect to this node.
 type leaderReachability struct {
+	node *Node
+
 	mu                   sync.Mutex // guards the fields below
 	failedDialBackRounds int        // consecutive rounds in which no majority reached this leader
 	avoidsCandidacy      bool       // this node does not start elections
@@ -118,27 +120,28 @@ func (ms *Members) requestDialBacks(ctx context.Context) (r dialBackResult) {
 
 func (r dialBackResult) hasMajority() bool { return r.numReachedBy > r.numVoters/2 }
 
-// runDialBackChecks periodically checks which voters can connect to this node, while it is the
-// leader or is abstaining because it was unreachable.
-func (n *Node) runDialBackChecks() {
-	for range ticks(n.ctx, n.tuning.dialBackInterval) {
-		n.checkOwnReachability()
+// run periodically checks which voters can connect to this node, while it is the leader or is
+// abstaining because it was unreachable.
+func (r *leaderReachability) run() {
+	for range ticks(r.node.ctx, r.node.tuning.dialBackInterval) {
+		r.runRound()
 	}
 }
 
-func (n *Node) checkOwnReachability() {
+func (r *leaderReachability) runRound() {
+	n := r.node
 	isLeader := n.isLeader()
 	if !isLeader {
-		n.reachability.resetFailedRounds()
-		if !n.reachability.isAvoidingCandidacy() {
+		r.resetFailedRounds()
+		if !r.isAvoidingCandidacy() {
 			return
 		}
 	}
-	r := n.Members.requestDialBacks(n.ctx)
-	if n.reachability.recordRound(isLeader, r) {
-		n.transferToReachableVoter()
-	} else if isLeader && r.hasMajority() {
-		n.Members.updateMemberAddresses(n.ctx, r.address)
+	result := n.Members.requestDialBacks(n.ctx)
+	if r.recordRound(isLeader, result) {
+		r.transferToReachableVoter()
+	} else if isLeader && result.hasMajority() {
+		n.Members.updateMemberAddresses(n.ctx, result.address)
 	}
 }
 
@@ -202,7 +205,8 @@ func (r *leaderReachability) check(address string) error {
 
 // transferToReachableVoter transfers leadership to a voter that a majority can connect to, if there
 // is one.
-func (n *Node) transferToReachableVoter() {
+func (r *leaderReachability) transferToReachableVoter() {
+	n := r.node
 	for _, m := range n.Members.listOthers() {
 		if !m.Voter {
 			continue
@@ -216,7 +220,7 @@ func (n *Node) transferToReachableVoter() {
 		}
 		cancel()
 		if err == nil && majority {
-			n.reachability.startAvoidingCandidacy()
+			r.startAvoidingCandidacy()
 			return
 		}
 	}

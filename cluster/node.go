@@ -71,7 +71,7 @@ type Node struct {
 
 	// These fields belong to the running node, and most are set by Start.
 	raftInstance    atomic.Pointer[raft.Raft]
-	leaderTenure    atomic.Pointer[leaderTenure] // of the most recently known leader
+	leaderObserver  leaderObserver
 	raftTransport   *raftTransport
 	proposalBatcher *proposalBatcher
 	ctx             context.Context
@@ -83,8 +83,7 @@ type Node struct {
 	knowsCatchUpIndex  atomic.Bool // set once a joining node knows which index it must reach
 	logTail            logTail
 	divergenceReports  divergenceReports
-	removalClaim       peerConflict // the last peer's claim that this node is not a member
-	removalTracker     removalTracker
+	removal            removalTracker
 	duplicates         duplicateDetector
 	peerRejections     atomic.Uint64 // rejected connections and messages
 	logLimiter         LogLimiter    // for messages that would repeat every second
@@ -126,7 +125,13 @@ func openWithTuning(c Config, t nodeTuning) (n *Node, err error) {
 	}
 	n = &Node{config: c, tuning: t, logger: c.Logger, processID: newProcessID(), fence: newFence(c.Logger)}
 	n.openedAt = time.Now()
-	n.invitations = invitations{sem: make(chan struct{}, 1), byHash: make(map[[32]byte]invitation)}
+	n.invitations = invitations{node: n, sem: make(chan struct{}, 1), byHash: make(map[[32]byte]invitation)}
+	n.duplicates.node = n
+	n.leaderJobRunner.node = n
+	n.leaderObserver.node = n
+	n.reachability.node = n
+	n.removal.node = n
+	n.storageVersions.node = n
 	n.ctx, n.cancel = context.WithCancel(context.Background())
 	n.Certificates = &Certificates{config: &n.config, state: n.State, now: n.Now}
 	if err := n.open(); err != nil {
@@ -158,7 +163,7 @@ func (n *Node) open() (err error) {
 		Handler:          n.handleRPC,
 		EncodeError:      errorToCode,
 		DecodeError:      codeToError,
-		HandleJoin:       n.handleJoin,
+		HandleJoin:       n.invitations.handleJoin,
 		CACert:           n.Certificates.caCertificate,
 	})
 	if err != nil {
@@ -169,7 +174,7 @@ func (n *Node) open() (err error) {
 	}
 	n.auditLogs = &auditLogs{node: n, eventWriter: auditlog.NewEventWriter(c.DataDir)}
 	n.fsm = newFSM(n)
-	n.peerChecker = newPeerChecker()
+	n.peerChecker = newPeerChecker(n)
 	n.clock = newClusterClock(n)
 	n.Members = &Members{node: n, changeSem: make(chan struct{}, 1)}
 	n.ServingNodes = &ServingNodes{node: n, dnsClient: zone.NewClient(n.ZoneIndex())}
@@ -316,21 +321,15 @@ func (n *Node) isDiskStalled() bool {
 }
 
 // mustAbstainFromElections reports whether this node must neither vote nor campaign, because its
-// log is incomplete.
+// log is incomplete. A node that joins with an empty disk may be a voter that lost its data, so it
+// also abstains until it knows the other nodes' index.
 func (n *Node) mustAbstainFromElections() bool {
 	_, stale := n.disk.Log.CorrectedLastIndex()
-	return stale || n.State().Index() < n.minVotingIndex()
+	return stale || n.awaitsCatchUpIndex() || n.State().Index() < n.disk.Applied.Get().CatchUpIndex
 }
 
-// minVotingIndex returns the index that this node must apply before it takes part in elections. A
-// node that joins with an empty disk may be a voter that lost its data, so it also abstains until
-// it knows the other nodes' index.
-func (n *Node) minVotingIndex() uint64 {
-	if n.isJoining() && !n.knowsCatchUpIndex.Load() {
-		return NeverReachedIndex
-	}
-	return n.disk.Applied.Get().CatchUpIndex
-}
+// awaitsCatchUpIndex reports whether this node is joining, and does not know which index to reach.
+func (n *Node) awaitsCatchUpIndex() bool { return n.isJoining() && !n.knowsCatchUpIndex.Load() }
 
 // isJoining reports whether this process started without the cluster's data.
 func (n *Node) isJoining() bool { return n.boot.hasNoRaftState }
@@ -374,16 +373,14 @@ type Stats struct {
 
 // Stats returns the node's current measurements.
 func (n *Node) Stats() Stats {
-	stats := Stats{
+	wall, _ := n.clock.readings()
+	tail := n.logTail.size()
+	return Stats{
+		LogTailEntries:   tail.entries,
+		LogTailBytes:     tail.bytes,
 		Disk:             n.DiskSpace(),
+		ClockOffset:      wall.Sub(n.Now()).Round(time.Second),
 		PeerRejections:   n.peerRejections.Load(),
 		PregeneratedKeys: n.config.KeySource.NumReady(),
 	}
-	wall, _ := n.clock.readings()
-	stats.ClockOffset = wall.Sub(n.Now()).Round(time.Second)
-	n.logTail.mu.Lock()
-	defer n.logTail.mu.Unlock()
-	stats.LogTailEntries = n.logTail.entries
-	stats.LogTailBytes = n.logTail.bytes
-	return stats
 }

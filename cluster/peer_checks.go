@@ -38,12 +38,14 @@ type peerCheckResponse struct {
 	ClockSettled bool              `cbor:"6,keyasint,omitempty"`
 }
 
-// A peerChecker holds the state of the leader's checks.
+// A peerChecker compares the leader's clock and history with those of the other members.
 //
 // A node that becomes the leader directly after it has started knows neither how long it was down
 // nor whether its disk is current. It accepts writes only after it has asked the other members.
 type peerChecker struct {
-	requested chan struct{} // wakes runPeerChecks
+	node *Node
+
+	requested chan struct{} // wakes run
 	// mayReplicate is closed once this process, as the leader, has found no conflicting history, and
 	// acceptsWrites once it has also corrected cluster time. Hearing from another leader that has
 	// passed the checks closes both.
@@ -51,8 +53,9 @@ type peerChecker struct {
 	mayReplicateOnce, acceptsWritesOnce sync.Once
 }
 
-func newPeerChecker() *peerChecker {
+func newPeerChecker(n *Node) *peerChecker {
 	return &peerChecker{
+		node:          n,
 		requested:     make(chan struct{}, 1),
 		mayReplicate:  make(chan struct{}),
 		acceptsWrites: make(chan struct{}),
@@ -98,12 +101,13 @@ func (n *Node) waitAsLeader(ctx context.Context, done <-chan struct{}) bool {
 	return true
 }
 
-// handlePeerCheck adopts the leader's time, and reports this node's clocks and position.
-func (n *Node) handlePeerCheck(peerID string, req peerCheckRequest) peerCheckResponse {
+// handle adopts the leader's time, and reports this node's clocks and position.
+func (p *peerChecker) handle(peerID string, req peerCheckRequest) peerCheckResponse {
+	n := p.node
 	isFromLeader := n.raft() == nil || req.Term >= n.raft().CurrentTerm() && cmp.Or(n.Leader(), peerID) == peerID
 	if req.LeaderTime != 0 && isFromLeader {
 		n.clock.adoptLeaderTime(time.UnixMilli(req.LeaderTime), req.ClockSettled)
-		n.peerChecker.markPassed()
+		p.markPassed()
 	}
 	wall, measured := n.clock.readings()
 	r := peerCheckResponse{
@@ -121,8 +125,9 @@ func (n *Node) handlePeerCheck(peerID string, req peerCheckRequest) peerCheckRes
 	return r
 }
 
-func (n *Node) newPeerCheckRequest() (req peerCheckRequest) {
-	if n.isLeader() && isClosed(n.peerChecker.acceptsWrites) {
+func (p *peerChecker) newRequest() (req peerCheckRequest) {
+	n := p.node
+	if n.isLeader() && isClosed(p.acceptsWrites) {
 		_, measured := n.clock.readings()
 		req.LeaderTime = measured.UnixMilli()
 		req.ClockSettled = n.clock.isSettled()
@@ -138,13 +143,12 @@ type peerCheck struct {
 	numVoters int
 }
 
-// checkPeers asks the other members for their clocks and positions, and waits at most
-// statusRPCTimeout.
-func (n *Node) checkPeers(ctx context.Context) peerCheck {
+// poll asks the other members for their clocks and positions, and waits at most statusRPCTimeout.
+func (p *peerChecker) poll(ctx context.Context) peerCheck {
+	n := p.node
 	_, start := n.clock.readings()
 	check := peerCheck{
-		replies: pollMembers[peerCheckResponse](ctx, n.Members, n.Members.listOthers(), rpcPeerCheck,
-			n.newPeerCheckRequest()),
+		replies: pollMembers[peerCheckResponse](ctx, n.Members, n.Members.listOthers(), rpcPeerCheck, p.newRequest()),
 	}
 	wall, end := n.clock.readings()
 	for _, m := range n.Members.list() {
@@ -166,13 +170,13 @@ func (n *Node) checkPeers(ctx context.Context) peerCheck {
 	return check
 }
 
-// runPeerChecks checks the other members periodically, and on request, while this node is the
-// leader.
-func (n *Node) runPeerChecks() {
+// run checks the other members periodically, and on request, while this node is the leader.
+func (p *peerChecker) run() {
+	n := p.node
 	backoff := minPeerCheckBackoff
 	for n.ctx.Err() == nil {
 		delay := n.tuning.peerCheckInterval
-		if n.isLeader() && !n.checkPeersAsLeader() {
+		if n.isLeader() && !p.checkAsLeader() {
 			delay = backoff
 			backoff = min(2*backoff, maxPeerCheckBackoff)
 		} else {
@@ -180,26 +184,27 @@ func (n *Node) runPeerChecks() {
 		}
 		select {
 		case <-time.After(delay):
-		case <-n.peerChecker.requested:
+		case <-p.requested:
 		case <-n.ctx.Done():
 		}
 	}
 }
 
-// checkPeersAsLeader checks the other members and acts on the result. It reports whether the next
-// check can wait for the usual interval.
-func (n *Node) checkPeersAsLeader() bool {
+// checkAsLeader checks the other members and acts on the result. It reports whether the next check
+// can wait for the usual interval.
+func (p *peerChecker) checkAsLeader() bool {
+	n := p.node
 	term := n.raft().CurrentTerm()
 	if !n.isLeader() || n.raft().CurrentTerm() != term {
 		return false
 	}
-	check := n.checkPeers(n.ctx)
+	check := p.poll(n.ctx)
 	for id, r := range check.replies {
 		if n.verifyHistory(id, r, term) != nil {
 			return false
 		}
 	}
-	n.peerChecker.allowReplication()
+	p.allowReplication()
 	jumpTo, agreed := n.clock.correct(n.State(), check.clocks, check.numVoters)
 	if !jumpTo.IsZero() {
 		ctx, cancel := context.WithTimeout(n.ctx, internalWriteTimeout)
@@ -209,9 +214,9 @@ func (n *Node) checkPeersAsLeader() bool {
 			return false
 		}
 	}
-	if !isClosed(n.peerChecker.acceptsWrites) || !jumpTo.IsZero() {
-		n.peerChecker.markPassed()
-		n.peerChecker.request() // sends the time to the other members
+	if !isClosed(p.acceptsWrites) || !jumpTo.IsZero() {
+		p.markPassed()
+		p.request() // sends the time to the other members
 	}
 	return agreed
 }

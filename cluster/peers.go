@@ -34,10 +34,13 @@ func (n *Node) handleRPC(ctx context.Context, peerID string, kind peer.CallKind,
 	case rpcHelpLeader:
 		return n.leaderJobRunner.jobs.HandleHelperCall(ctx, body)
 	case rpcStatus:
-		return n.handleStatus(peerID), nil
+		if n.raft() != nil {
+			n.raftTransport.unreachablePeers.markReachable(raft.ServerID(peerID))
+		}
+		return n.localStatus(peerID), nil
 	case rpcPeerCheck:
 		return decodeAndHandle(body, func(req peerCheckRequest) (peerCheckResponse, error) {
-			return n.handlePeerCheck(peerID, req), nil
+			return n.peerChecker.handle(peerID, req), nil
 		})
 	case rpcConfirmApplied:
 		return decodeAndHandle(body, func(req confirmAppliedRequest) (confirmAppliedResponse, error) {
@@ -112,14 +115,6 @@ type statusResponse struct {
 	Uptime  time.Duration   `cbor:"91,keyasint,omitempty"`
 }
 
-// handleStatus handles a status request.
-func (n *Node) handleStatus(peerID string) statusResponse {
-	if n.raft() != nil {
-		n.raftTransport.unreachablePeers.markReachable(raft.ServerID(peerID))
-	}
-	return n.localStatus(peerID)
-}
-
 func (n *Node) localStatus(peerID string) statusResponse {
 	r := statusResponse{
 		AppliedIndex:          n.State().Index(),
@@ -161,7 +156,7 @@ func (n *Node) QueryCatchUpIndex(ctx context.Context) uint64 {
 	}
 	applied := n.State().Index()
 	replies := n.Members.pollStatus(ctx, n.Members.listOthers())
-	for n.isJoining() && !n.knowsCatchUpIndex.Load() && len(replies) == 0 {
+	for n.awaitsCatchUpIndex() && len(replies) == 0 {
 		// Without a reply, a new node would take its first few entries for the whole log.
 		select {
 		case <-time.After(statusRPCTimeout):
@@ -182,11 +177,11 @@ func (n *Node) QueryCatchUpIndex(ctx context.Context) uint64 {
 			required = max(required, r.AppliedIndex)
 		}
 	}
-	if err := n.removalClaim.err(); err != nil && n.Leader() == "" {
+	if err := n.removal.claim.err(); err != nil && n.Leader() == "" {
 		n.logger.Error("this node is no longer a cluster member and must not serve DNS", "reason", err)
 		return NeverReachedIndex
 	}
-	if n.isJoining() && !n.knowsCatchUpIndex.Load() {
+	if n.awaitsCatchUpIndex() {
 		if err := n.disk.Applied.Update(func(v *disk.Position) { v.CatchUpIndex = required }); err != nil {
 			n.fence.trip(err)
 			return NeverReachedIndex

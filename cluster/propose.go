@@ -196,7 +196,7 @@ func (n *Node) forwardToLeader(ctx context.Context, leader string, b commandBatc
 		return failedOutcome(ErrNotCommitted, err)
 	}
 	var reply proposeResponse
-	ctx, cancel := n.cancelOnLeaderChange(ctx, leader)
+	ctx, cancel := n.leaderObserver.cancelOnChange(ctx, leader)
 	defer cancel()
 	err = n.Members.call(ctx, leader, rpcPropose, proposeRequest{Batch: data}, &reply)
 	switch {
@@ -222,9 +222,15 @@ type leaderTenure struct {
 	cancel context.CancelFunc
 }
 
-// runLeaderObserver keeps n.tenure up to date, and cancels the old tenure when a different leader
-// becomes known.
-func (n *Node) runLeaderObserver() {
+// A leaderObserver tracks the tenure of the most recently known leader.
+type leaderObserver struct {
+	node   *Node
+	tenure atomic.Pointer[leaderTenure]
+}
+
+// run keeps l.tenure up to date, and cancels the old tenure when a different leader becomes known.
+func (l *leaderObserver) run() {
+	n := l.node
 	// A dropped observation is harmless, because the loop rereads the leader.
 	observations := make(chan raft.Observation, 1)
 	observer := raft.NewObserver(observations, false, func(o *raft.Observation) bool {
@@ -234,10 +240,10 @@ func (n *Node) runLeaderObserver() {
 	n.raft().RegisterObserver(observer)
 	defer n.raft().DeregisterObserver(observer)
 	for {
-		old, leader := n.leaderTenure.Load(), n.Leader()
+		old, leader := l.tenure.Load(), n.Leader()
 		if leader != "" && (old == nil || old.leader != leader) {
 			ctx, cancel := context.WithCancel(n.ctx)
-			n.leaderTenure.Store(&leaderTenure{leader, ctx, cancel})
+			l.tenure.Store(&leaderTenure{leader, ctx, cancel})
 			if old != nil {
 				old.cancel()
 			}
@@ -250,11 +256,11 @@ func (n *Node) runLeaderObserver() {
 	}
 }
 
-// cancelOnLeaderChange returns a copy of ctx that is also canceled when a node other than leader
-// becomes the leader. The old leader is then probably hung or partitioned, so the caller should not
-// wait for its response.
-func (n *Node) cancelOnLeaderChange(ctx context.Context, leader string) (context.Context, func()) {
-	tenure := n.leaderTenure.Load()
+// cancelOnChange returns a copy of ctx that is also canceled when a node other than leader becomes
+// the leader. The old leader is then probably hung or partitioned, so the caller should not wait
+// for its response.
+func (l *leaderObserver) cancelOnChange(ctx context.Context, leader string) (context.Context, func()) {
+	tenure := l.tenure.Load()
 	if tenure == nil || tenure.leader != leader {
 		return ctx, func() {}
 	}
@@ -323,7 +329,7 @@ func (b *proposalBatcher) failPending() {
 // submit queues batch on this leader and waits for its outcome.
 func (b *proposalBatcher) submit(ctx context.Context, batch commandBatch) batchOutcome {
 	p := &proposal{commandBatch: batch, done: make(chan batchOutcome, 1)}
-	if err := b.node.checkStorageVersion(batch.entries); err != nil {
+	if err := b.node.storageVersions.checkEntries(batch.entries); err != nil {
 		return failedOutcome(ErrStorageVersionTooLow, err)
 	}
 	if err := b.node.checkWritable(); err != nil && !batch.isConsistencyCheck() {

@@ -267,7 +267,10 @@ func TestForwardedWriteFailsWhenLeaderStalls(t *testing.T) {
 	}
 	old, follower := c.waitForLeader(), c.follower()
 	c.waitAllApplied(addTenant(t, old, "before"))
-	eventually(t, "the follower to track the leader", func() bool { r := follower.leaderTenure.Load(); return r != nil && r.leader == old.config.ID })
+	eventually(t, "the follower to track the leader", func() bool {
+		r := follower.leaderObserver.tenure.Load()
+		return r != nil && r.leader == old.config.ID
+	})
 
 	resume := make(chan struct{})
 	defer close(resume)

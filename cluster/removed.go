@@ -33,27 +33,62 @@ const (
 
 // A removalTracker records since when this node appears to have been removed from the cluster.
 type removalTracker struct {
-	mu                sync.Mutex
-	seemsRemovedSince time.Time // zero if it appears to be a member
+	node  *Node
+	claim peerConflict // the last peer's claim that this node is not a member
+
+	mu                sync.Mutex // guards the fields below
+	seemsRemovedSince time.Time  // zero if it appears to be a member
 	lastPollAt        time.Time
 }
 
-// pollForRemoval asks the other members whether this node was removed, at most once per
-// removalPollInterval.
-func (n *Node) pollForRemoval() {
-	n.removalTracker.mu.Lock()
-	due := time.Since(n.removalTracker.lastPollAt) >= removalPollInterval
-	if due {
-		n.removalTracker.lastPollAt = time.Now()
+// A peerConflict records the most recent disagreement with a peer about this node's membership.
+type peerConflict struct {
+	mu         sync.Mutex // guards the fields below
+	cause      error
+	recordedAt time.Time
+}
+
+func (c *peerConflict) record(err error) {
+	c.mu.Lock()
+	defer c.mu.Unlock()
+	c.cause, c.recordedAt = err, time.Now()
+}
+
+// err returns the conflict, or nil if none was recorded within peerConflictTTL.
+func (c *peerConflict) err() error {
+	c.mu.Lock()
+	defer c.mu.Unlock()
+	if time.Since(c.recordedAt) > peerConflictTTL {
+		return nil
 	}
-	n.removalTracker.mu.Unlock()
+	return c.cause
+}
+
+// recordClaim records that a peer with at least as much of the log does not know this node as a
+// member. The claim is ignored while this node is joining or catching up, because it then proves
+// nothing.
+func (t *removalTracker) recordClaim(reason error) {
+	if !t.node.awaitsCatchUpIndex() && t.node.State().Index() >= t.node.MinServingIndex() {
+		t.claim.record(reason)
+	}
+}
+
+// poll asks the other members whether this node was removed, at most once per removalPollInterval.
+func (t *removalTracker) poll() {
+	n := t.node
+	t.mu.Lock()
+	due := time.Since(t.lastPollAt) >= removalPollInterval
+	if due {
+		t.lastPollAt = time.Now()
+	}
+	t.mu.Unlock()
 	if !due {
 		return
 	}
 	applied := n.State().Index()
 	for id, r := range n.Members.pollStatus(n.ctx, n.Members.listOthers()) {
 		if r.CallerNotMember && r.AppliedIndex >= applied {
-			n.recordRemovalClaim(notMemberError(id))
+			t.recordClaim(notMemberError(id))
 		}
 	}
 }
@@ -62,21 +97,22 @@ func (n *Node) pollForRemoval() {
 // must therefore stop answering DNS queries. The caller should call it about once a second, because
 // the grace period is measured across calls.
 func (n *Node) CheckMembership() error {
+	t := &n.removal
 	if n.Leader() == "" {
-		n.pollForRemoval()
+		t.poll()
 	}
-	err := n.removalClaim.err()
-	if err == nil && n.logShowsOwnRemoval() {
+	err := t.claim.err()
+	if err == nil && n.isKnownNonMember(n.config.ID) {
 		err = errRemovedInLog
 	}
-	n.removalTracker.mu.Lock()
-	defer n.removalTracker.mu.Unlock()
+	t.mu.Lock()
+	defer t.mu.Unlock()
 	switch {
 	case err == nil || n.Leader() != "":
-		n.removalTracker.seemsRemovedSince = time.Time{}
-	case n.removalTracker.seemsRemovedSince.IsZero():
-		n.removalTracker.seemsRemovedSince = time.Now()
-	case time.Since(n.removalTracker.seemsRemovedSince) >= n.tuning.removalGracePeriod:
+		t.seemsRemovedSince = time.Time{}
+	case t.seemsRemovedSince.IsZero():
+		t.seemsRemovedSince = time.Now()
+	case time.Since(t.seemsRemovedSince) >= n.tuning.removalGracePeriod:
 		return err
 	}
 	return nil
@@ -99,18 +135,16 @@ func (n *Node) awaitsOwnAdmission() bool {
 }
 
 // checkNotDeleted is like [Node.CheckMembership], but neither polls nor allows a grace period.
-func (n *Node) checkNotDeleted() error {
+func (t *removalTracker) checkNotDeleted() error {
+	n := t.node
 	switch {
-	case n.State().WasEverMember(n.config.ID) && n.logShowsOwnRemoval():
+	case n.State().WasEverMember(n.config.ID) && n.isKnownNonMember(n.config.ID):
 		return errRemovedInLog
 	case n.Leader() != "":
 		return nil // it is a member, whatever other peers claim
 	}
-	return n.removalClaim.err()
+	return t.claim.err()
 }
-
-// logShowsOwnRemoval reports whether this node's own log shows that it is no longer a member.
-func (n *Node) logShowsOwnRemoval() bool { return n.isKnownNonMember(n.config.ID) }
 
 // isKnownNonMember reports whether id is in neither the last committed configuration nor the latest
 // one. It returns false if no committed configuration is known, or if this node has diverged or is
@@ -124,14 +158,14 @@ func (n *Node) isKnownNonMember(id string) bool {
 	return !inCommitted && !containsMember(n.Members.list(), id)
 }
 
-// disconnectRemovedMembers closes the connections from the nodes in previous that are no longer
-// members, because a connection is authorized only when it is opened. Outbound connections stay
-// open: a leader that has removed itself may still have to reply.
-func (n *Node) disconnectRemovedMembers(previous *raft.Configuration) {
+// disconnectRemoved closes the connections from the nodes in previous that are no longer members,
+// because a connection is authorized only when it is opened. Outbound connections stay open: a
+// leader that has removed itself may still have to reply.
+func (ms *Members) disconnectRemoved(previous *raft.Configuration) {
 	for _, s := range previous.Servers {
-		if id := string(s.ID); n.isKnownNonMember(id) {
-			n.Members.reportedByPeers.forget(id)
-			go n.peerTransport.DisconnectInbound(id) // closing a TLS connection can block
+		if id := string(s.ID); ms.node.isKnownNonMember(id) {
+			ms.reportedByPeers.forget(id)
+			go ms.node.peerTransport.DisconnectInbound(id) // closing a TLS connection can block
 		}
 	}
 }

@@ -119,7 +119,7 @@ func TestPeerRemovalClaimIgnoredWhileLeaderIsKnown(t *testing.T) {
 	runSim(t, hourScaleTuning(), func(t *testing.T, v *simCluster) {
 		n := v.nodes[v.memberIDsExcept(v.waitLeader().config.ID)[0]]
 		for range 120 {
-			n.removalClaim.record(errRemovedInLog)
+			n.removal.claim.record(errRemovedInLog)
 			if err := n.CheckMembership(); err != nil {
 				t.Fatalf("CheckMembership() while a leader is known = %v, want nil", err)
 			}
@@ -157,9 +157,9 @@ func TestReaddedNodeServesDespiteStalePeer(t *testing.T) {
 		v.waitUntil("the node to hear from the leader", time.Minute, func() bool { return readded.Leader() != "" })
 		time.Sleep(10 * time.Second)                     // wait for the entries that follow the new membership
 		current := readded.fsm.currentState.Swap(before) // pretend that the node is still catching up
-		readded.removalClaim.record(nil)
+		readded.removal.claim.record(nil)
 		readded.Members.pollStatus(readded.ctx, readded.Members.listOthers())
-		if got, want := errorText(readded.removalClaim.err()), notMemberError(stalePeer.config.ID).Error(); got != want {
+		if got, want := errorText(readded.removal.claim.err()), notMemberError(stalePeer.config.ID).Error(); got != want {
 			t.Fatalf("removal claim = %q, want %q", got, want)
 		}
 		if readded.QueryCatchUpIndex(timeoutContext(t, time.Minute)) == NeverReachedIndex {

@@ -82,7 +82,7 @@ func (t *logTail) size() logTailSize {
 }
 
 // isSnapshotDue reports whether a node should take a snapshot now. rank is its position among the
-// members (see [Node.rankByID]).
+// members, in order of ID.
 func (t *logTail) isSnapshotDue(now time.Time, rank int) bool {
 	t.mu.Lock()
 	defer t.mu.Unlock()
@@ -127,9 +127,9 @@ func (t *logTail) trailingLogs(minLogs uint64) uint64 {
 func (t *logTail) recordSnapshot(covered logTailSize, elapsed time.Duration, now time.Time) {
 	t.mu.Lock()
 	defer t.mu.Unlock()
-	t.entries = t.entries - covered.entries
-	t.bytes = t.bytes - covered.bytes
-	t.replayDuration = t.replayDuration - covered.replayDuration
+	t.entries -= covered.entries
+	t.bytes -= covered.bytes
+	t.replayDuration -= covered.replayDuration
 	t.cooldownUntil = now.Add(snapshotCooldownFactor * elapsed)
 	t.urgentCooldownUntil = now.Add(elapsed)
 }
@@ -141,21 +141,17 @@ func (n *Node) runSnapshotter() {
 		if n.fence.err() != nil {
 			return
 		}
-		due := n.logTail.isSnapshotDue(time.Now(), n.rankByID()) || n.disk.Snapshots.IsCorrupt()
+		rank := 0
+		for _, m := range n.Members.list() {
+			if m.ID < n.config.ID {
+				rank++
+			}
+		}
+		due := n.logTail.isSnapshotDue(time.Now(), rank) || n.disk.Snapshots.IsCorrupt()
 		if due && !n.fsm.restorePending.Load() && n.diskMonitor.checkSpace(n.disk.Snapshots.NewestSize()) == nil {
 			n.takeSnapshot()
 		}
 	}
-}
-
-// rankByID returns the number of members whose ID sorts before this node's.
-func (n *Node) rankByID() (count int) {
-	for _, m := range n.Members.list() {
-		if m.ID < n.config.ID {
-			count++
-		}
-	}
-	return count
 }
 
 // takeSnapshot takes a snapshot and lets Raft compact the log.

@@ -32,40 +32,36 @@ const (
 // A diverged node starts without Raft, and only reports its status to the other nodes.
 func (n *Node) Start() error {
 	if n.divergence() != nil {
-		return n.startWithoutRaft()
+		if err := n.peerTransport.Listen(n.config.Bind, n.config.Advertise, true); err != nil {
+			return err
+		}
+		n.peerTransport.RaftStreamLayer(n.config.ID).Close()
+		n.peerTransport.Start()
+		n.wg.Go(n.runCertificateRenewal)
+		return nil
 	}
 	if err := n.startRaft(); err != nil {
 		n.cancel()
 		return fmt.Errorf("starting node %s: %w", n.config.ID, err)
 	}
 	n.wg.Go(n.runElectionWatcher)
-	n.wg.Go(n.runLeaderObserver)
+	n.wg.Go(n.leaderObserver.run)
 	n.wg.Go(n.Members.runHeartbeatObserver)
 	n.wg.Go(n.raftTransport.detector.run)
 	n.wg.Go(n.proposalBatcher.run)
-	n.wg.Go(n.runPeerChecks)
+	n.wg.Go(n.peerChecker.run)
 	n.wg.Go(n.runSnapshotter)
 	n.wg.Go(n.auditLogs.runAuditWriter)
-	n.wg.Go(n.runVoterPromotion)
-	n.wg.Go(n.runStorageVersionRaiser)
-	n.wg.Go(n.runDialBackChecks)
+	n.wg.Go(n.Members.runVoterPromotion)
+	n.wg.Go(n.storageVersions.run)
+	n.wg.Go(n.reachability.run)
 	n.wg.Go(n.runCertificateRenewal)
 	n.wg.Go(n.consistencyChecker.run)
-	n.wg.Go(n.runDiskMonitor)
+	n.wg.Go(n.diskMonitor.run)
 	n.wg.Go(n.consistencyChecker.runCheckpointProposer)
 	n.wg.Go(n.consistencyChecker.runMemoryScrubber)
 	n.wg.Go(n.auditLogs.runAccessLogHeadProposer)
 	n.wg.Go(n.auditLogs.runPruner)
-	return nil
-}
-
-func (n *Node) startWithoutRaft() error {
-	if err := n.peerTransport.Listen(n.config.Bind, n.config.Advertise, true); err != nil {
-		return err
-	}
-	n.peerTransport.RaftStreamLayer(n.config.ID).Close()
-	n.peerTransport.Start()
-	n.wg.Go(n.runCertificateRenewal)
 	return nil
 }
 
@@ -165,10 +161,10 @@ func (n *Node) runElectionWatcher() {
 			} else if won {
 				n.logger.Info("this node is now the leader")
 				n.peerChecker.request()
-				n.syncLeaderJobs()
+				n.leaderJobRunner.sync()
 				n.appendEmptyCommand()
 			}
-			n.syncLeaderJobs()
+			n.leaderJobRunner.sync()
 		case <-n.ctx.Done():
 			return
 		}
@@ -197,7 +193,7 @@ func (n *Node) appendEmptyCommand() {
 // waitFuture waits for f, and gives up when ctx is done or the node is fenced. It fails immediately
 // if the node is closed. Raft never resolves a future on a fenced node, nor one that is still
 // queued when it shuts down (raft v1.7.3, deferError.ShutdownCh). The goroutine that waits for such
-// a future leaks. drainFutures prevents that on a healthy node.
+// a future leaks. Close prevents that on a healthy node.
 func (n *Node) waitFuture(ctx context.Context, f raft.Future) error {
 	n.pendingFutures.Add(1)
 	if err := n.ctx.Err(); err != nil {
@@ -226,14 +222,6 @@ const (
 	futureDrainInterval = 5 * time.Millisecond
 )
 
-// drainFutures waits until Raft has resolved all pending futures, for at most futureDrainTimeout.
-// n.ctx must already be canceled, so that waitFuture accepts no new ones.
-func (n *Node) drainFutures() {
-	for deadline := time.Now().Add(futureDrainTimeout); n.pendingFutures.Load() > 0 && time.Now().Before(deadline); {
-		time.Sleep(futureDrainInterval)
-	}
-}
-
 // Close shuts the node down. It transfers leadership if necessary, stops Raft, syncs the applied
 // index and closes the stores. Later calls return the result of the first.
 func (n *Node) Close(ctx context.Context) error {
@@ -242,7 +230,7 @@ func (n *Node) Close(ctx context.Context) error {
 }
 
 func (n *Node) close(ctx context.Context) error {
-	if n.raft() != nil && n.isLeader() && len(n.Members.list()) > 1 {
+	if n.isLeader() && len(n.Members.list()) > 1 {
 		ctx, cancel := context.WithTimeout(ctx, leadershipTransferTimeout)
 		if err := n.Members.transferOwnLeadership(ctx, ""); err != nil {
 			n.logger.Warn("transferring leadership", "error", err)
@@ -250,7 +238,10 @@ func (n *Node) close(ctx context.Context) error {
 		cancel()
 	}
 	n.cancel()
-	n.drainFutures()
+	// waitFuture accepts no new futures now. Let Raft resolve the pending ones.
+	for deadline := time.Now().Add(futureDrainTimeout); n.pendingFutures.Load() > 0 && time.Now().Before(deadline); {
+		time.Sleep(futureDrainInterval)
+	}
 	n.fence.releaseParked() // Shutdown waits for Raft's goroutines, including the parked ones
 	if n.raft() != nil {
 		shutdown := n.raft().Shutdown()

@@ -51,6 +51,8 @@ type NodeStorageVersion struct {
 // A storageVersionTracker records which storage versions the members support, while this node is
 // the leader.
 type storageVersionTracker struct {
+	node *Node
+
 	mu                   sync.Mutex                    // guards the fields below
 	byNode               map[string]NodeStorageVersion // each member's last response, by ID
 	highestCommonVersion uint16                        // the highest version that all members support
@@ -77,8 +79,8 @@ func (n *Node) StorageVersion(ctx context.Context) StorageVersionStatus {
 	return s
 }
 
-// evaluate sets s.Next.Number and s.BlockedReason from s.Nodes. localMax is the highest storage
-// version that this program supports.
+// evaluate sets s.HighestCommon.Number and s.BlockedReason from s.Nodes. localMax is the highest
+// storage version that this program supports.
 func (s *StorageVersionStatus) evaluate(localMax uint16, st state.State) {
 	highest := s.StorageVersion.Number
 	s.HighestCommon.Number = localMax
@@ -110,12 +112,12 @@ func (s *StorageVersionStatus) evaluate(localMax uint16, st state.State) {
 	}
 }
 
-// runStorageVersionRaiser raises the storage version when that is due, while this node is the
-// leader.
-func (n *Node) runStorageVersionRaiser() {
+// run raises the storage version when that is due, while this node is the leader.
+func (t *storageVersionTracker) run() {
+	n := t.node
 	for range ticks(n.ctx, n.tuning.storageVersionPollInterval) {
 		if !n.isLeader() {
-			n.storageVersions.reset()
+			t.reset()
 			continue
 		}
 		st := n.State()
@@ -123,8 +125,7 @@ func (n *Node) runStorageVersionRaiser() {
 		if st.DomainCount() == 0 {
 			delay = 0 // a new cluster has no reason to downgrade
 		}
-		next, due := n.storageVersions.recordStatus(state.MaxStorageVersion, n.StorageVersion(n.ctx), st, n.Now(),
-			delay)
+		next, due := t.recordStatus(state.MaxStorageVersion, n.StorageVersion(n.ctx), st, n.Now(), delay)
 		if !due {
 			continue
 		}
@@ -205,17 +206,17 @@ func (t *storageVersionTracker) outdatedNodes(version uint16) (ids []string) {
 	return ids
 }
 
-// checkStorageVersion returns an error if entries need a higher storage version than the current
-// one. The leader has applied the current version, and every new entry follows it in the log, so no
-// node receives an entry that it cannot read.
-func (n *Node) checkStorageVersion(entries []state.Entry) error {
+// checkEntries returns an error if entries need a higher storage version than the current one. The
+// leader has applied the current version, and every new entry follows it in the log, so no node
+// receives an entry that it cannot read.
+func (t *storageVersionTracker) checkEntries(entries []state.Entry) error {
 	required := state.RequiredStorageVersion(entries)
-	current := n.State().StorageVersion().Number
+	current := t.node.State().StorageVersion().Number
 	if required <= current {
 		return nil
 	}
 	remedy := "to see when it will be raised, run: authd settings show"
-	if ids := n.storageVersions.outdatedNodes(required); len(ids) > 0 {
+	if ids := t.outdatedNodes(required); len(ids) > 0 {
 		remedy = "upgrade " + strings.Join(ids, ", ")
 	}
 	return fmt.Errorf("this change requires storage version %d, but the cluster has version %d; %s",

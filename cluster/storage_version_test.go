@@ -80,11 +80,12 @@ func TestJoinByOutdatedReleaseDoesNotConsumeToken(t *testing.T) {
 	token, _, err := n.Invite(t.Context(), Actor{ID: "test"}, Member{ID: "node-4", Address: freeAddresses(t, 1)[0]})
 	must(t, err)
 	req := joinRPCRequest{Secret: token.Secret[:], StorageVersion: state.FirstStorageVersion.Number - 1}
-	if _, err := n.admitNode(t.Context(), req, "192.0.2.14:50000"); err == nil || !strings.Contains(err.Error(), "install authd") {
+	_, err = n.invitations.admitNode(t.Context(), req, "192.0.2.14:50000")
+	if err == nil || !strings.Contains(err.Error(), "install authd") {
 		t.Errorf("admitNode(outdated release) = %v, want an error with the release to install", err)
 	}
 	req.StorageVersion++
-	if _, err := n.admitNode(t.Context(), req, "192.0.2.14:50000"); err != nil {
+	if _, err := n.invitations.admitNode(t.Context(), req, "192.0.2.14:50000"); err != nil {
 		t.Errorf("admitNode(current release, same token) = %v, want nil", err)
 	}
 }

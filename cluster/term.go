@@ -36,6 +36,7 @@ func (n *Node) SetLeaderJobs(jobs LeaderJobs) { n.leaderJobRunner.jobs = jobs }
 
 // A leaderJobRunner runs the leader's jobs during each term in which this node is the leader.
 type leaderJobRunner struct {
+	node *Node
 	jobs LeaderJobs
 
 	mu sync.Mutex // guards the fields below
@@ -46,11 +47,10 @@ type leaderJobRunner struct {
 	raftTerm uint64
 }
 
-// syncLeaderJobs starts or stops the leader's jobs to match this node's role. It is called after
-// each election and also periodically, because Raft reports neither a stalled disk nor a tripped
-// fence.
-func (n *Node) syncLeaderJobs() {
-	t := &n.leaderJobRunner
+// sync starts or stops the leader's jobs to match this node's role. It is called after each
+// election and also periodically, because Raft reports neither a stalled disk nor a tripped fence.
+func (t *leaderJobRunner) sync() {
+	n := t.node
 	t.mu.Lock()
 	defer t.mu.Unlock()
 	isLeader := n.isLeader() && n.ctx.Err() == nil

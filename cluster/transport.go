@@ -369,7 +369,7 @@ func (t *raftTransport) deliverToRaft(rpc raft.RPC) {
 // Raft uses the ID in the header only to look the candidate up, and records the vote under its
 // address. admitCandidate therefore substitutes the ID of a voter.
 func (t *raftTransport) admitCandidate(header *raft.RPCHeader, lastLogIndex uint64) {
-	voters := slices.DeleteFunc(slices.Clone(t.node.Members.list()), func(m Member) bool { return !m.Voter })
+	voters := slices.DeleteFunc(t.node.Members.list(), func(m Member) bool { return !m.Voter })
 	if len(voters) > 0 && !containsMember(voters, string(header.ID)) && lastLogIndex > t.node.raft().LastIndex() {
 		header.ID = []byte(voters[0].ID)
 	}

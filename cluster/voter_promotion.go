@@ -4,6 +4,7 @@ import (
 	"context"
 	"errors"
 	"fmt"
+	"maps"
 	"slices"
 	"time"
 
@@ -61,41 +62,40 @@ func (ms *Members) slowJoinIssues() (list []Issue) {
 
 // runVoterPromotion promotes and demotes members while this node is the leader, and ends the
 // joins of nodes that have caught up.
-func (n *Node) runVoterPromotion() {
-	caughtUpSince := map[string]time.Time{}
-	unresponsiveSince := map[string]time.Time{}
+func (ms *Members) runVoterPromotion() {
+	n := ms.node
+	caughtUpSince := memberStreaks{}
+	unresponsiveSince := memberStreaks{}
 	for range ticks(n.ctx, n.tuning.voterPromotionInterval) {
 		if !n.isLeader() {
 			clear(caughtUpSince)
 			clear(unresponsiveSince)
 			continue
 		}
-		caughtUp := n.Members.caughtUpNonvoters(n.ctx)
-		if err := n.Members.endJoins(n.ctx, caughtUp); err != nil {
+		caughtUp := ms.caughtUpNonvoters(n.ctx)
+		if err := ms.endJoins(n.ctx, caughtUp); err != nil {
 			n.logger.Warn("ending the join of a node that has caught up", "error", err)
 		}
-		ready := n.membersPastPromotionDelay(caughtUp, caughtUpSince)
-		unresponsive := n.membersPastPromotionDelay(n.Members.replaceableVoters(n.ctx, caughtUp), unresponsiveSince)
-		if err := n.Members.balanceToOddVoters(n.ctx, ready, unresponsive); err != nil &&
+		ready := caughtUpSince.update(caughtUp, n.tuning.voterPromotionDelay)
+		unresponsive := unresponsiveSince.update(ms.replaceableVoters(n.ctx, caughtUp), n.tuning.voterPromotionDelay)
+		if err := ms.balanceToOddVoters(n.ctx, ready, unresponsive); err != nil &&
 			!errors.Is(err, errMemberChanged) {
 			n.logger.Warn("rebalancing voters", "error", err)
 		}
 	}
 }
 
-// membersPastPromotionDelay returns those of members that have been in the list of every call for
-// voterPromotionDelay. It updates since, which records when each one first appeared.
-func (n *Node) membersPastPromotionDelay(members []Member, since map[string]time.Time) (ready []Member) {
-	for id := range since {
-		if !containsMember(members, id) {
-			delete(since, id)
-		}
-	}
+// A memberStreaks records since when each member has met a condition without interruption, by ID.
+type memberStreaks map[string]time.Time
+
+// update records the members that meet the condition now, and returns those that have for delay.
+func (since memberStreaks) update(members []Member, delay time.Duration) (ready []Member) {
+	maps.DeleteFunc(since, func(id string, _ time.Time) bool { return !containsMember(members, id) })
 	for _, m := range members {
 		if since[m.ID].IsZero() {
 			since[m.ID] = time.Now()
 		}
-		if time.Since(since[m.ID]) >= n.tuning.voterPromotionDelay {
+		if time.Since(since[m.ID]) >= delay {
 			ready = append(ready, m)
 		}
 	}
@@ -105,7 +105,7 @@ func (n *Node) membersPastPromotionDelay(members []Member, since map[string]time
 // caughtUpNonvoters returns the nonvoters that answer DNS queries and are at most maxPromotionLag
 // entries behind this leader.
 func (ms *Members) caughtUpNonvoters(ctx context.Context) []Member {
-	nonvoters := slices.DeleteFunc(slices.Clone(ms.list()), func(m Member) bool { return m.Voter })
+	nonvoters := slices.DeleteFunc(ms.list(), func(m Member) bool { return m.Voter })
 	replies := ms.pollStatus(ctx, nonvoters)
 	return slices.DeleteFunc(nonvoters, func(m Member) bool {
 		r, ok := replies[m.ID]
@@ -137,7 +137,7 @@ func (ms *Members) replaceableVoters(ctx context.Context, caughtUp []Member) []M
 	if len(ms.filterPromotable(caughtUp)) != 1 {
 		return nil
 	}
-	voters := slices.DeleteFunc(slices.Clone(ms.list()), func(m Member) bool {
+	voters := slices.DeleteFunc(ms.list(), func(m Member) bool {
 		return !m.Voter || m.ID == ms.node.config.ID
 	})
 	replies := ms.pollStatus(ctx, voters)
@@ -171,7 +171,7 @@ func (ms *Members) balanceToOddVoters(ctx context.Context, ready, unresponsive [
 // ensureOddVoters makes an even number of voters odd by promoting a nonvoter that has caught up. If
 // there is none, it demotes a voter.
 func (ms *Members) ensureOddVoters(ctx context.Context) error {
-	voters := slices.DeleteFunc(slices.Clone(ms.list()), func(m Member) bool { return !m.Voter })
+	voters := slices.DeleteFunc(ms.list(), func(m Member) bool { return !m.Voter })
 	if len(voters)%2 == 1 {
 		return nil
 	}
