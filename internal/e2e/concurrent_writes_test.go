@@ -36,7 +36,7 @@ const (
 
 // TestConcurrentWritesLoseNoUpdates gives each of 64 writers a counter in a shared pool, a shared
 // platform zone and a shared RRset. The writers increment their counters as fast as they can on a
-// cluster of three nodes. They update the pool by read-modify-write, as the CLI does. Every
+// cluster of three nodes. They update the pool by read-modify-write. Every
 // acknowledged write must be present at the end, and in each version on which a later write was
 // based.
 func TestConcurrentWritesLoseNoUpdates(t *testing.T) {
@@ -50,7 +50,11 @@ func TestConcurrentWritesLoseNoUpdates(t *testing.T) {
 	}
 	// An empty cluster starts without waiting for keys.
 	c := startDevClusterIn(t, filepath.Join(t.TempDir(), "live"), "--empty")
-	for _, r := range [][3]string{{"PATCH", "/v1/nameservers/ns1", `{"addresses":["192.0.2.53"]}`}, {"PATCH", "/v1/zones/" + contendedZone, `{}`}} {
+	for _, r := range [][3]string{
+		{"PATCH", "/v1/nameservers/ns1", `{"addresses":["192.0.2.53"]}`},
+		{"PATCH", "/v1/zones/" + contendedZone, `{}`},
+		{"PATCH", "/v1/pools/" + contendedPool, `{"spf":["ip4:192.0.2.25"]}`},
+	} {
 		if _, err := c.adminRequest(1, r[0], r[1], r[2]); err != nil {
 			t.Fatal(err)
 		}
