@@ -132,6 +132,7 @@ var faultScenarios = []struct {
 		w.breakUntilNoticed(pages, func() {})
 	}},
 	{api.IssueDNSChecksFailing, 1, func(w *world) {
+		w.startSigner()
 		w.SetDNSVerification(true)
 		w.breakUntilNoticed(warns, func() { w.AddDelegatedDomain("acme", "a.example") })
 	}},

@@ -43,8 +43,9 @@ var remedies = map[api.IssueKind]string{
 	api.IssueSignerFailing: "Start the milter or the agent, and run on its machine: authd agent check. " +
 		"If the mail server is retired, run: authd token revoke SUBJECT",
 	api.IssueCredentialExpiring: "Replace the token or the certificate, or fix what prevents its renewal",
-	api.IssueFallbackUnusable:   "To find the cause, run authd domain show with the address's domain",
+	api.IssueFallbackUnusable:   "To find the cause, run authd domain show with the pool's fallback or cosigning domain",
 	api.IssueManyDomainsFailing: "Lift a mistaken suspension with: authd tenant set --no-suspended TENANT; " +
+		"after a deliberate one, delete the tenant's domains; " +
 		"list failing keys with: authd domain list --problem dkim_failing",
 	api.IssueCompromisedKeys: "List the domains with authd domain list --problem key_compromised, " +
 		"and with --problem stolen_key_published",
@@ -65,6 +66,10 @@ const (
 	maxLeaderlessTime   = 15 * time.Minute
 	maxBackupAge        = 30 * time.Hour // backups are saved nightly
 	expiryWarningPeriod = 14 * 24 * time.Hour
+	// maxOneOffTokenTTL is the longest lifetime of a token for one job, such as an export.
+	maxOneOffTokenTTL = 2 * time.Hour
+	// maxTimeToContact is how long mail servers have to use a new token or a restarted node.
+	maxTimeToContact = 10 * time.Minute
 	// minManyDomains is the smallest number of failing domains that is an issue. They must also be
 	// a tenth of the verified ones, because platforms suspend spammers every day.
 	minManyDomains = 10
@@ -100,7 +105,7 @@ func listIssues(f facts) []api.Issue {
 		l.addCompromisedKeys()
 		l.addTokens()
 		l.addSigners()
-		l.addFallbacks()
+		l.addPools()
 		l.addFailingDomains()
 		l.addWebhooks()
 		l.addRedundancy()
@@ -352,43 +357,48 @@ func (l *issueList) anyServerAnswers() bool {
 	return !hasZone // nothing depends on a node without data
 }
 
-// maxOneOffTokenTTL is the longest lifetime of a token for one job, such as an export.
-const maxOneOffTokenTTL = 2 * time.Hour
-
-// addTokens adds the tokens that expire without a successor for the same purpose.
+// addTokens adds the expiring tokens. Any admin token can replace another, but only a revocation
+// shows that a token with another role is no longer needed.
 func (l *issueList) addTokens() {
-	latest := make(map[string]*accounts.AccessToken)
+	var lastAdmin *accounts.AccessToken
 	for t := range l.st.Accounts().Tokens() {
-		purpose := string(t.Role)
-		if t.Role != accounts.RoleAdmin {
-			purpose = fmt.Sprintln(t.Role, t.Note, t.Tenant, t.Pools)
-		}
-		old := latest[purpose]
-		if old == nil || t.ExpiresAt == 0 || old.ExpiresAt != 0 && t.ExpiresAt > old.ExpiresAt {
-			latest[purpose] = t
-		}
-	}
-	for _, t := range latest {
-		expiry := time.Unix(t.ExpiresAt, 0)
-		remaining := expiry.Sub(l.now)
-		lifetime := expiry.Sub(time.Unix(t.CreatedAt, 0))
-		sendsMail := t.Role == accounts.RoleApp || t.Role == accounts.RoleSigner && t.Tenant == ""
-		// A short-lived token is always about to expire, so it counts only once its renewal is late.
-		isRenewalLate := sendsMail && lifetime > maxOneOffTokenTTL && remaining < lifetime/10
-		isDue := lifetime > expiryWarningPeriod || isRenewalLate
 		switch {
-		case t.ExpiresAt == 0 || remaining >= expiryWarningPeriod:
-		case t.Role == accounts.RoleAdmin:
-			const format = "the last admin token %s. Add one with: authd token add --role admin " +
-				"(as root on a node: --addr unix:DATA_DIR/api.sock)"
-			l.add(api.IssueCredentialExpiring, t.ID, format, describeExpiry(expiry, l.now))
-		case isDue && remaining > -expiryWarningPeriod:
-			const format = "token %s (%s) %s. Add its successor with: authd token add --role %s"
-			note := cmp.Or(t.Note, "no note")
-			i := l.add(api.IssueCredentialExpiring, t.ID, format, t.ID, note, describeExpiry(expiry, l.now), t.Role)
-			pageIf(i, sendsMail && remaining < cluster.ExpiryPagePeriod)
+		case t.Role != accounts.RoleAdmin:
+			l.addToken(t)
+		case lastAdmin == nil, t.ExpiresAt == 0, lastAdmin.IsExpired(t.ExpiresAt):
+			lastAdmin = t
 		}
 	}
+	if lastAdmin != nil && lastAdmin.IsExpired(l.now.Add(expiryWarningPeriod).Unix()) {
+		const format = "the last admin token %s. Add one with: authd token add --role admin " +
+			"(as root on a node: --addr unix:DATA_DIR/api.sock)"
+		expiry := time.Unix(lastAdmin.ExpiresAt, 0)
+		l.add(api.IssueCredentialExpiring, lastAdmin.ID, format, describeExpiry(expiry, l.now))
+	}
+}
+
+// addToken adds t if it expires soon. A short-lived token gets no warning, which would never clear.
+func (l *issueList) addToken(t *accounts.AccessToken) {
+	if t.ExpiresAt == 0 {
+		return
+	}
+	expiry := time.Unix(t.ExpiresAt, 0)
+	remaining := expiry.Sub(l.now)
+	lifetime := expiry.Sub(time.Unix(t.CreatedAt, 0))
+	sendsMail := t.Role == accounts.RoleApp || isPlatformSigner(t)
+	pages := sendsMail && lifetime > maxOneOffTokenTTL && remaining < min(cluster.ExpiryPagePeriod, lifetime/10)
+	warns := lifetime > expiryWarningPeriod && remaining < expiryWarningPeriod
+	if pages || warns {
+		const format = "token %s (%s) %s. Add its successor with: authd token add --role %s. " +
+			"When that is installed, run: authd token revoke %[1]s"
+		note := cmp.Or(t.Note, "no note")
+		i := l.add(api.IssueCredentialExpiring, t.ID, format, t.ID, note, describeExpiry(expiry, l.now), t.Role)
+		pageIf(i, pages)
+	}
+}
+
+func isPlatformSigner(t *accounts.AccessToken) bool {
+	return t.Role == accounts.RoleSigner && t.Tenant == ""
 }
 
 func describeExpiry(expiry, now time.Time) string {
@@ -404,50 +414,83 @@ func (l *issueList) addSigners() {
 	if l.self.NoLeader || !slices.ContainsFunc(l.members, deliversKeys) {
 		return
 	}
-	if len(l.signers) == 0 && l.st.DomainCount() > 0 && !l.has(api.IssueNodeDown) {
-		l.add(api.IssueInstallIncomplete, "mail server",
-			"no mail server has fetched keys recently. Connect one as in docs/how-to/signing.md")
-	}
 	byToken := make(map[string][]api.Signer)
+	anyActive := false
 	for _, s := range l.signers {
 		if s.Tenant == "" {
 			byToken[s.TokenID] = append(byToken[s.TokenID], s)
+			anyActive = anyActive || l.isActive(s)
 		}
 	}
-	for id, signers := range byToken {
-		t, _ := l.st.Accounts().Token(id)
+	// Nodes forget their contacts in a restart, so a mail server that stays away is never listed.
+	justStarted := slices.ContainsFunc(l.members, func(m cluster.MemberStatus) bool {
+		return hasResponded(m) && m.Uptime < maxTimeToContact
+	})
+	allMissing := len(byToken) == 0 && l.hasCustomers() && !justStarted
+	for t := range l.st.Accounts().Tokens() {
 		node, isMilter := t.MilterNode()
 		isMachineDown := isMilter && !hasResponded(l.node(node)) && l.hasAbout(node, api.IssueNodeDown)
-		isLockedOut := l.hasAbout(id, api.IssueCredentialExpiring) && t.ExpiresAt <= l.now.Unix()
-		if isMachineDown || isLockedOut {
-			continue
-		}
-		// A silent server whose token others still use has usually been retired.
-		allSilent := !slices.ContainsFunc(signers, l.isActive)
-		var names []string
-		usesRevokedKeys := false
-		for _, s := range signers {
-			if s.State == api.SignerBehind || s.State == api.SignerSilent && allSilent {
-				names = append(names, fmt.Sprintf("%s is %s", s.Name, s.State))
-				usesRevokedKeys = usesRevokedKeys || l.hasMissedEmergency(s)
+		isExpired := t.IsExpired(l.now.Unix())
+		isNew := l.now.Sub(time.Unix(t.CreatedAt, 0)) < maxTimeToContact
+		switch {
+		case !isPlatformSigner(t):
+		case isExpired && l.hasAbout(t.ID, api.IssueCredentialExpiring):
+		case isMachineDown:
+			if !anyActive {
+				const format = "%s runs a milter, and no mail server is known to work"
+				l.add(api.IssueNodeDown, node, format, node).Severity = api.IssueCritical
 			}
+		case allMissing && !isNew && !isExpired:
+			const format = "no mail server has fetched keys recently, with token %s or another of the platform"
+			l.add(api.IssueSignerFailing, t.ID, format, t.ID).Severity = api.IssueCritical
+		default:
+			l.addSignersOf(t, byToken[t.ID])
 		}
-		if len(names) == 0 {
-			continue
-		}
-		servers := countWithNames("mail server", names)
-		i := l.add(api.IssueSignerFailing, id, "changes of keys do not reach %s", servers)
-		if allSilent {
-			i.Message += " While a milter or an agent is stopped, its mail server defers all mail."
-		}
-		if t.Tracked {
-			i.Message += " Planned revocations wait for it."
-		}
-		if usesRevokedKeys {
-			i.Message += " An emergency has revoked keys that may still sign there."
-		}
-		pageIf(i, allSilent || usesRevokedKeys)
 	}
+	if len(l.signers) == 0 && l.st.DomainCount() > 0 && !l.has(api.IssueNodeDown, api.IssueSignerFailing) {
+		l.add(api.IssueInstallIncomplete, "mail server",
+			"no mail server has fetched keys recently. Connect one as in docs/how-to/signing.md")
+	}
+}
+
+// addSignersOf adds t if any of signers, the mail servers that use it, is failing.
+func (l *issueList) addSignersOf(t *accounts.AccessToken, signers []api.Signer) {
+	allSilent := !slices.ContainsFunc(signers, l.isActive)
+	var names []string
+	usesRevokedKeys := false
+	for _, s := range signers {
+		missed := l.hasMissedEmergency(t, s)
+		// A silent server whose token others still use has usually been retired.
+		silenceMatters := s.State == api.SignerSilent && (allSilent || missed && l.hasLease(s))
+		if s.State == api.SignerBehind || silenceMatters {
+			names = append(names, fmt.Sprintf("%s is %s", s.Name, s.State))
+			usesRevokedKeys = usesRevokedKeys || missed
+		}
+	}
+	if len(names) == 0 {
+		return
+	}
+	i := l.add(api.IssueSignerFailing, t.ID, "changes of keys do not reach %s", countWithNames("mail server", names))
+	if allSilent {
+		i.Message += " While a milter or an agent is stopped, its mail server defers all mail."
+	}
+	if t.Tracked {
+		i.Message += " Planned revocations wait for it."
+	}
+	if usesRevokedKeys {
+		i.Message += " An emergency has revoked keys that may still sign there."
+	}
+	pageIf(i, allSilent || usesRevokedKeys)
+}
+
+// hasCustomers reports whether real mail depends on the cluster.
+func (f *facts) hasCustomers() bool {
+	return f.st.DomainCountInState(state.DomainVerified) > 0 && !f.st.Settings().VerificationDisabled
+}
+
+// hasLease reports whether s may still sign with the keys that it has cached.
+func (f *facts) hasLease(s api.Signer) bool {
+	return s.LastRequestAt != nil && f.now.Unix()-s.LastRequestAt.Unix() < int64(f.st.KeyTiming().Lease)
 }
 
 // isActive reports whether s is still running, as far as the nodes can tell.
@@ -460,14 +503,26 @@ func (f *facts) isActive(s api.Signer) bool {
 
 // hasMissedEmergency reports whether s may lack changes of an emergency whose grace period is over.
 // An emergency replaces keys until it has finished.
-func (f *facts) hasMissedEmergency(s api.Signer) bool {
+func (f *facts) hasMissedEmergency(t *accounts.AccessToken, s api.Signer) bool {
 	return s.SyncedAt != nil && slices.ContainsFunc(f.st.Rotations(), func(r *state.Rotation) bool {
 		missed := r.FinishedAt == 0 || s.SyncedAt.Unix() <= r.FinishedAt
-		return r.IsEmergency() && missed && f.now.Unix()-r.StartedAt > int64(f.st.KeyTiming().Grace)
+		isPastGrace := f.now.Unix()-r.StartedAt > int64(f.st.KeyTiming().Grace)
+		return r.IsEmergency() && missed && isPastGrace && f.mayHoldKeys(t, r.Scope)
 	})
 }
 
-func (l *issueList) addFallbacks() {
+// mayHoldKeys reports whether t may have keys of domains in scope. To avoid a scan of the domains,
+// it rules out only other pools.
+func (f *facts) mayHoldKeys(t *accounts.AccessToken, scope state.RotationScope) bool {
+	cosigns := slices.ContainsFunc(t.Pools, func(id string) bool {
+		p, ok := f.st.PlatformConfig().Pool(id)
+		return ok && p.CosigningDomain != "" // which may be in any pool
+	})
+	return scope.Pool == "" || cosigns || state.TokenDomainFilter(t).AllowsPool(scope.Pool)
+}
+
+// addPools adds the pools whose fallback address or cosigning domain cannot sign.
+func (l *issueList) addPools() {
 	if slices.ContainsFunc(l.found, isUnresolvableZone) {
 		return
 	}
@@ -476,32 +531,50 @@ func (l *issueList) addFallbacks() {
 			const format = "the fallback address %s of pool %s is unusable, so mail that needs it is deferred"
 			l.add(api.IssueFallbackUnusable, p.ID, format, p.Fallback, p.ID).Severity = api.IssueCritical
 		}
+		if _, err := l.st.CosigningDomain(p); err != nil {
+			l.add(api.IssueFallbackUnusable, p.ID, "mail of pool %s is not cosigned: %v", p.ID, err)
+		}
 	}
 }
 
 // addFailingDomains adds suspensions and failing keys that are too many to be the customers' fault.
 func (l *issueList) addFailingDomains() {
 	many := max(minManyDomains, l.st.DomainCountInState(state.DomainVerified)/10)
-	proven := func(t *accounts.Tenant) int { return t.DomainCount - t.UnprovenDomainCount }
-	var largest *accounts.Tenant
-	suspended := 0
-	for t := range l.st.Accounts().Tenants("") {
-		if !t.Suspended {
-			continue
-		}
-		suspended += proven(t)
-		if largest == nil || proven(t) > proven(largest) {
-			largest = t
-		}
-	}
-	if suspended >= many {
-		const format = "applications must reject mail from %d domains of suspended tenants. Tenant %s has %d of them"
-		i := l.add(api.IssueManyDomainsFailing, "suspended tenants", format, suspended, largest.ID, proven(largest))
-		i.Severity = api.IssueCritical
-	}
+	l.addSuspensions(many)
 	if n := l.st.CountDomainsWithFailingMail(true, maxCountedDomains); n >= min(many, maxCountedDomains) {
 		const format = "mail from at least %d domains has been failing DKIM at receivers since new keys were activated"
 		l.add(api.IssueManyDomainsFailing, "new keys", format, n).Severity = api.IssueCritical
+	}
+}
+
+// addSuspensions adds the suspended tenants if together they have at least many verified domains.
+func (l *issueList) addSuspensions(many int) {
+	var tenants []*accounts.Tenant
+	proven := 0 // includes deleted domains, but usually saves the scan
+	for t := range l.st.Accounts().Tenants("") {
+		if t.Suspended {
+			tenants = append(tenants, t)
+			proven += t.DomainCount - t.UnprovenDomainCount
+		}
+	}
+	if proven < many {
+		return
+	}
+	slices.SortStableFunc(tenants, func(a, b *accounts.Tenant) int { return b.DomainCount - a.DomainCount })
+	var owners []string // of each verified domain
+	for _, t := range tenants {
+		for d := range l.st.DomainsOfTenant(t.ID, state.ID{}) {
+			if d.State == state.DomainVerified {
+				owners = append(owners, t.ID)
+			}
+			if len(owners) == many {
+				const format = "applications must reject mail from at least %d domains of %s"
+				names := countWithNames("suspended tenant", slices.Compact(owners))
+				i := l.add(api.IssueManyDomainsFailing, "suspended tenants", format, many, names)
+				i.Severity = api.IssueCritical
+				return
+			}
+		}
 	}
 }
 
@@ -557,10 +630,9 @@ func (l *issueList) addRedundancy() {
 	mayBeUnknown := slices.ContainsFunc(l.members, func(m cluster.MemberStatus) bool {
 		return !hasResponded(m) && !m.Joining && !l.isMarkedDown(m.ID)
 	})
-	hasCustomers := l.st.DomainCountInState(state.DomainVerified) > 0 && !l.st.Settings().VerificationDisabled
 	switch kek := l.st.KEKVersion(); {
 	case mayBeUnknown:
-	case last.LastBackupAt.IsZero() && !hasCustomers:
+	case last.LastBackupAt.IsZero() && !l.hasCustomers():
 		l.add(api.IssueInstallIncomplete, "backup",
 			"no running node has a record of a backup. Save one: authd backup save FILE")
 	case last.LastBackupAt.IsZero():

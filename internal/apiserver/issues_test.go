@@ -117,6 +117,8 @@ func TestOnlyLargeSuspensionIsAnIssue(t *testing.T) {
 	env.wantIssues()
 	env.MustDo(http.StatusOK, "PATCH", "/v1/tenants/globex", `{"suspended":true}`)
 	env.wantIssues("critical many_domains_failing suspended tenants")
+	env.MustDo(http.StatusOK, "DELETE", "/v1/domains/send.globex.example", "")
+	env.wantIssues()
 }
 
 func TestBackupMustExistAndUseCurrentKEK(t *testing.T) {
@@ -174,4 +176,82 @@ func TestSignerThatStallsDuringEmergencyPages(t *testing.T) {
 	contact.LastRequestAt = env.Now.Unix()
 	env.RecordSigner(contact)
 	env.wantIssues("critical signer_failing mx", "warning compromised_keys")
+}
+
+func TestSilentSignerPagesOnlyForEmergencyThatConcernsIt(t *testing.T) {
+	env := newTestEnv(t)
+	env.MustDo(http.StatusOK, "PATCH", "/v1/pools/other", `{}`)
+	env.AddDelegatedDomain("acme", "send.a.example")
+	pools := []string{"default", "other"} // each has a token of the same name
+	for i, id := range pools {
+		token := accounts.AccessToken{ID: id, Hash: [32]byte{1, byte(i)}, Role: accounts.RoleSigner}
+		token.Pools = []string{id}
+		env.MustApply(accounts.AddAccessToken{Token: token})
+	}
+	pollAfter := func(d time.Duration, address string) {
+		env.AdvanceTime(d)
+		now := env.Now.Unix()
+		for _, id := range pools {
+			c := cluster.SignerContact{TokenID: id, Address: address, LastRequestAt: now, SyncedAt: now, Polls: true}
+			env.RecordSigner(c)
+		}
+	}
+	pollAfter(0, "192.0.2.26")
+	env.MustDo(http.StatusAccepted, "POST", "/v1/rotations/emergency", `{"pool":"default","reason":"stolen"}`)
+	pollAfter(time.Hour, "192.0.2.27")
+	env.wantIssues("critical signer_failing default", "warning compromised_keys")
+	pollAfter(time.Duration(env.State().KeyTiming().Lease)*time.Second, "192.0.2.27")
+	if got := env.ListIssues(); slices.Contains(got, "critical signer_failing default") {
+		t.Errorf("issues after the lease = %q, want no signer_failing", got)
+	}
+}
+
+func TestNodeWithLastMilterPages(t *testing.T) {
+	env := newTestEnv(t)
+	env.AddToken(accounts.AccessToken{Role: accounts.RoleSigner, Note: "milter on node-3"})
+	env.setVoters(reporting(), reporting(), cluster.MemberStatus{})
+	env.wantIssues("critical node_down node-3")
+	env.AddMailServer(env.Now, "mx")
+	env.wantIssues("warning node_down node-3")
+}
+
+func TestAgentThatStaysAwayAfterRestartPages(t *testing.T) {
+	env := newTestEnv(t)
+	env.AddDelegatedDomain("acme", "send.a.example")
+	env.SetDNSVerification(true)
+	env.AdvanceTime(time.Hour)
+	env.wantIssues() // the node has just started
+	env.Members[0].Uptime = 11 * time.Minute
+	token := env.findIssue(api.IssueSignerFailing).Subject
+	env.wantIssues("critical signer_failing " + token)
+	env.AddMailServer(env.Now, token)
+	env.wantIssues()
+}
+
+func TestShortLivedTokenPagesUntilRevoked(t *testing.T) {
+	for _, role := range []accounts.Role{accounts.RoleApp, accounts.RoleSigner} {
+		env := newTestEnv(t)
+		env.AddToken(accounts.AccessToken{Role: role, Note: "mx", ExpiresAt: env.ClusterTime + 20*3600})
+		env.AdvanceTime(17 * time.Hour)
+		env.wantIssues()
+		env.AdvanceTime(2 * time.Hour)
+		token := env.findIssue(api.IssueCredentialExpiring).Subject
+		env.wantIssues("critical credential_expiring " + token)
+		env.AddToken(accounts.AccessToken{Role: role, Note: "mx"}) // perhaps for another server
+		env.AdvanceTime(30 * 24 * time.Hour)
+		env.wantIssues("critical credential_expiring " + token)
+		env.MustDo(http.StatusNoContent, "DELETE", "/v1/tokens/"+token, "")
+		env.wantIssues()
+	}
+}
+
+func TestDeletedCosigningDomainWarns(t *testing.T) {
+	env := newTestEnv(t)
+	env.AddDelegatedDomain("acme", "sign.p.example")
+	env.MustDo(http.StatusOK, "PATCH", "/v1/pools/default", `{"cosigning_domain":"sign.p.example"}`)
+	env.wantIssues()
+	env.MustDo(http.StatusOK, "DELETE", "/v1/domains/sign.p.example", "")
+	env.wantIssues("warning fallback_unusable default")
+	env.MustDo(http.StatusOK, "PATCH", "/v1/pools/default", `{"cosigning_domain":""}`)
+	env.wantIssues()
 }
