@@ -219,6 +219,8 @@ func classifyRestoreError(err error, endSent bool) error {
 		return nil
 	case errors.As(err, &rejected):
 		return classifiedError{ErrNotCommitted, err}
+	case !endSent && errors.Is(err, raft.ErrLeadershipLost):
+		return classifiedError{ErrNoLeader, err}
 	}
 	classified := classifyRaftError(err)
 	if !endSent && errors.Is(classified, ErrOutcomeUnknown) {

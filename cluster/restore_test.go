@@ -334,8 +334,8 @@ func (v *simCluster) partitionDuringRestore(appendNum int64, onLeader, kill bool
 	case err == nil:
 		v.operator.lastEffectiveRestore = restoreAttempt{index: index, tenants: snapshot.tenants}
 		survivors = v.memberIDs()
-	case !errors.Is(err, ErrOutcomeUnknown) && !errors.Is(err, ErrNotCommitted):
-		t.Errorf("Restore on a partitioned leader = %v, want ErrOutcomeUnknown or ErrNotCommitted", err)
+	case !errors.Is(err, ErrOutcomeUnknown) && !errors.Is(err, ErrNotCommitted) && !errors.Is(err, ErrNoLeader):
+		t.Errorf("Restore on a partitioned leader = %v, want ErrOutcomeUnknown, ErrNotCommitted or ErrNoLeader", err)
 	case !hasTenant(old, "since"):
 		t.Error("partitioned leader applied a restore that it does not know to be committed")
 	default:
@@ -431,4 +431,12 @@ func TestRestoreRejectsBackupFromFuture(t *testing.T) {
 	}
 	mustRestore(t, n, backupAhead(23*time.Hour))
 	mustRestore(t, n, backupAhead(25*time.Hour)) // now close to cluster time
+}
+
+func TestRestoreErrorAfterLostLeadership(t *testing.T) {
+	for endSent, want := range map[bool]error{false: ErrNoLeader, true: ErrOutcomeUnknown} {
+		if err := classifyRestoreError(raft.ErrLeadershipLost, endSent); !errors.Is(err, want) {
+			t.Errorf("error with endSent %t = %v, want %v", endSent, err, want)
+		}
+	}
 }

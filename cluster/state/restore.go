@@ -78,6 +78,7 @@ func (w *writer) keepLiveDataOnRestore(since, live *tables) {
 	}
 	w.raiseDelegatedSerials(since, live)
 	w.copyNewTombstones(since, live)
+	w.accounts.KeepDeletedTenants(&since.accounts, &live.accounts)
 	backupID := w.settings().ClusterID
 	liveID := live.settings().ClusterID
 	if liveID != "" {

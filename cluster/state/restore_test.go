@@ -146,6 +146,21 @@ func TestRestoreKeepsNewerTombstones(t *testing.T) {
 	}
 }
 
+func TestRestoreKeepsDeletedTenantIDsReserved(t *testing.T) {
+	f := newFixture(t)
+	backup := f.st
+	f.mustApply(accounts.AddTenant{ID: "Gone"})
+	f.mustApply(accounts.AddTenant{ID: "lost"})
+	f.mustApply(accounts.DeleteTenant{ID: "Gone"})
+	live := f.st
+	for _, start := range []State{backup, live} {
+		f.st = mustRestore(t, backup, start, live)
+		f.mustReject(accounts.AddTenant{ID: "gone"}, apply.KindConflict, "id", "never reused")
+		f.mustApply(accounts.AddTenant{ID: "lost"})
+		f.checkInvariants()
+	}
+}
+
 func TestRestoreKeepsSetupLinksRevoked(t *testing.T) {
 	f := newFixture(t)
 	f.mustApply(newAddDomain(testID(1), "send.customer.test", zone.ModeDelegated, "acme"))

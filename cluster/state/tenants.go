@@ -1,6 +1,8 @@
 package state
 
 import (
+	"slices"
+
 	"authd/cluster/state/accounts"
 	"authd/cluster/state/apply"
 	"authd/cluster/state/platform"
@@ -67,7 +69,7 @@ func (w *writer) patchTenant(c accounts.PatchTenant) Result {
 	return Result{Changed: changed, Rejection: r}
 }
 
-// removePool rejects a pool that a tenant still names, because the tenant could otherwise use a
+// removePool rejects a pool that a tenant or token still names, because it could otherwise use a
 // later pool with the same ID.
 func (w *writer) removePool(c platform.RemovePool) Result {
 	for t := range w.accounts.Tenants("") {
@@ -75,6 +77,11 @@ func (w *writer) removePool(c platform.RemovePool) Result {
 			return rejected(apply.Conflict("pool",
 				"pool %s cannot be deleted while it is the pool of tenant %s. Run: authd tenant set %s --pool OTHER",
 				c.ID, t.ID, t.ID))
+		}
+	}
+	for t := range w.accounts.Tokens() {
+		if slices.Contains(t.Pools, c.ID) {
+			return rejected(apply.Conflict("pool", "token %s is limited to pool %s: revoke it first", t.ID, c.ID))
 		}
 	}
 	return newResult(w.platformConfig.RemovePool(w, c))

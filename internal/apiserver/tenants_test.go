@@ -73,3 +73,26 @@ func TestDeleteTenant(t *testing.T) {
 	expect("app", "DELETE tenants/platform", "", 403, "only an admin")
 	expect("admin", "DELETE tenants/platform", "", 409, "change the pool")
 }
+
+func TestTokenNamesOnlyExistingPools(t *testing.T) {
+	env := newTestEnv(t)
+	env.MustDo(http.StatusUnprocessableEntity, "POST", "/v1/tokens", `{"role":"signer","pools":["later"]}`)
+	added := env.MustDo(http.StatusCreated, "POST", "/v1/tokens", `{"role":"signer","pools":["both"]}`)
+	env.MustDo(http.StatusConflict, "DELETE", "/v1/pools/both", "")
+	id := servertest.Decode[api.CreatedToken](env, added).Details.ID
+	env.MustDo(http.StatusNoContent, "DELETE", "/v1/tokens/"+id, "")
+	env.MustDo(http.StatusNoContent, "DELETE", "/v1/pools/both", "")
+}
+
+func TestAuditLogHasTenantReasonAndSignerOptions(t *testing.T) {
+	env := newTestEnv(t)
+	env.MustDo(http.StatusCreated, "POST", "/v1/tenants?reason=ticket-17", `{"id":"shop"}`)
+	env.MustDo(http.StatusCreated, "POST", "/v1/tokens", `{"role":"signer","tracked":true}`)
+	env.MustDo(http.StatusCreated, "POST", "/v1/tokens", `{"role":"signer","enforces_from":true,"key_location":"nodes"}`)
+	log := env.MustDo(http.StatusOK, "GET", "/v1/audit", "").Body.String()
+	for _, want := range []string{"ticket-17", "tracked", "enforces_from", "key_location"} {
+		if !strings.Contains(log, want) {
+			t.Errorf("the audit log lacks %s: %s", want, log)
+		}
+	}
+}

@@ -164,7 +164,7 @@ func (s *session) printEvent(w io.Writer, e api.Event) error {
 
 type auditVerifyCmd struct {
 	Files     []string `arg:"" optional:"" name:"file" type:"existingfile" help:"One node's audit log files or key access log files, in order (default: the entries that the cluster retains, read through the API)."`
-	AllowGaps bool     `with:"file" help:"Accept files that record a gap in the log."`
+	AllowGaps bool     `help:"Accept files that record a gap in the log."`
 	Node      string   `help:"The node that wrote the key access log files. Their end is checked against the cluster's record."`
 }
 
@@ -190,6 +190,9 @@ last file against the cluster's record.
 
 // Run verifies the hash chain of the audit log or of a node's key access log.
 func (c *auditVerifyCmd) Run(s *session) (err error) {
+	if c.AllowGaps && len(c.Files) == 0 {
+		return cmdenv.Usagef("--allow-gaps requires log files")
+	}
 	var keyLog *api.KeyAccessLogHead
 	if c.Node != "" {
 		if keyLog, err = fetchKeyAccessLog(s, c.Node); err != nil {

@@ -210,6 +210,17 @@ func (a *Accounts) DeleteTenant(w apply.Writer, c DeleteTenant) (changed bool, r
 	return true, nil
 }
 
+// KeepDeletedTenants reserves in a, which was read from a backup, the unused IDs of the tenants
+// that live has deleted after the version since.
+func (a *Accounts) KeepDeletedTenants(since, live *Accounts) {
+	live.tenants.ScanChanged(&since.tenants, func(id string, t *Tenant) {
+		if t.Deleted && a.checkNewTenantID(id) == nil {
+			a.lastTenantNumber++
+			a.storeTenant(&Tenant{Number: a.lastTenantNumber, ID: id, Deleted: true})
+		}
+	})
+}
+
 // setIfPresent copies *field to *dst unless field is nil.
 func setIfPresent[T any](dst, field *T) {
 	if field != nil {

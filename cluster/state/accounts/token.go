@@ -5,6 +5,7 @@ import (
 	"iter"
 	"net/netip"
 	"slices"
+	"strconv"
 	"strings"
 
 	"authd/api"
@@ -229,7 +230,7 @@ func (t *AccessToken) IdentityAndRights() AccessToken {
 }
 
 func (t *AccessToken) fields() apply.Fields {
-	return apply.Fields{
+	fields := apply.Fields{
 		"role":            string(t.Role),
 		"tenant":          t.Tenant,
 		"pools":           strings.Join(t.Pools, ", "),
@@ -237,6 +238,15 @@ func (t *AccessToken) fields() apply.Fields {
 		"expires_at":      apply.FormatTime(t.ExpiresAt),
 		"note":            t.Note,
 	}
+	if t.Role == RoleSigner {
+		fields["enforces_from"] = strconv.FormatBool(t.SignerEnforcesFromDomains)
+		fields["tracked"] = strconv.FormatBool(t.Tracked)
+	}
+	if t.RemoteSigningOnly {
+		fields["key_location"] = "nodes"
+		fields["max_signatures_per_minute"] = strconv.FormatUint(uint64(t.MaxSignaturesPerMinute), 10)
+	}
+	return fields
 }
 
 // MilterNode returns the ID of the node whose milter uses t, if any.

@@ -234,6 +234,8 @@ type removalWindow struct {
 	startedAt       time.Time
 	numDomains      int
 	affectedTenants map[string]bool
+	confirmedCount  int // the latest one
+	confirmedLimit  int // the value of numDomains at which it is used up
 }
 
 func newRemovalLimiter() *removalLimiter {
@@ -256,10 +258,19 @@ func (l *removalLimiter) allow(token, tenant string, confirmedCount int, now tim
 		window = &removalWindow{startedAt: now, affectedTenants: map[string]bool{}}
 		l.windowsByToken[token] = window
 	}
-	if window.numDomains >= maxUnconfirmedRemovals+confirmedCount {
+	limit := maxUnconfirmedRemovals
+	if confirmedCount > 0 {
+		// Each request of a batch repeats its count, so only another count starts a new batch.
+		if confirmedCount != window.confirmedCount {
+			window.confirmedCount = confirmedCount
+			window.confirmedLimit = max(limit, window.numDomains) + confirmedCount
+		}
+		limit = window.confirmedLimit
+	}
+	if window.numDomains >= limit {
 		return request.Errorf(http.StatusConflict, api.CodeConfirmationRequired, "confirm_count",
 			"this domain was not deleted, because this token has already deleted %s of %s within an hour: "+
-				"to continue, set confirm_count to the number of further domains to delete",
+				"to continue, set confirm_count to a new number of further domains to delete",
 			apply.Pluralize(window.numDomains, "domain"), apply.Pluralize(len(window.affectedTenants), "tenant"))
 	}
 	window.numDomains++

@@ -40,6 +40,9 @@ func TestMassDeletionRequiresConfirmation(t *testing.T) {
 	if p := h.Handler.Domains().AllowRemoval("t1", "a", 2, now); p == nil {
 		t.Error("third of two confirmed deletions was allowed, want an error")
 	}
+	if p := h.Handler.Domains().AllowRemoval("t1", "a", 1, now); p != nil {
+		t.Errorf("deletion with a new, smaller count = %v, want it allowed", p)
+	}
 	if p := h.Handler.Domains().AllowRemoval("t2", "a", 0, now); p != nil {
 		t.Errorf("deletion by another token = %v, want it allowed", p)
 	}

@@ -79,14 +79,14 @@ func (a *API) listTenants(ctx context.Context, in *struct {
 }
 
 func (a *API) addTenant(ctx context.Context, in *struct {
-	request.WaitParam
+	WriteParams
 	Body api.AddTenantRequest
 }) (*struct {
 	request.LocationHeader
 	Body api.Tenant
 }, error) {
 	command := accounts.AddTenant{ID: in.Body.ID, Name: cmp.Or(in.Body.Name, in.Body.ID), Pool: in.Body.Pool}
-	if _, err := a.Writer.Write(ctx, in.WaitParam, "", command); err != nil {
+	if _, err := a.write(ctx, in.WriteParams, command); err != nil {
 		return nil, err
 	}
 	t, err := a.currentTenant(in.Body.ID)

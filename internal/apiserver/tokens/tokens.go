@@ -202,6 +202,11 @@ func parseToken(st state.State, in api.AddTokenRequest, now time.Time) (*account
 		RemoteSigningOnly:         in.KeyLocation != "",
 		MaxSignaturesPerMinute:    in.MaxSignaturesPerMinute,
 	}
+	for _, id := range in.Pools {
+		if _, ok := st.PlatformConfig().Pool(id); !ok {
+			return nil, request.InvalidField("pools", "pool %q not found", request.TruncateInput(id))
+		}
+	}
 	for i, text := range in.AllowedSubnets {
 		field := request.IndexedField("allowed_subnets", i)
 		p, err := netip.ParsePrefix(text)
