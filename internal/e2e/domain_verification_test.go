@@ -66,6 +66,8 @@ func TestVerificationUsesCustomerNameServers(t *testing.T) {
 	env.verifyDomain(rival.ID, api.DomainPending) // the delegation does not contain the rival's ID
 	env.requireNodesAnswerRefused(delegatedDomain)
 	env.verifyDomain(domain.ID, api.DomainVerified)
+	env.waitActiveKeyRecordName(domain.ID)
+	env.waitForStandbyOf(domain.ID) // publishing it changes the answers
 	env.waitForReplication(1, 2, 3)
 	answers := env.expectedDomainAnswers(domain.ID)
 	l.requireAnswers("after verification", answers, env.dnsAddr(1), env.dnsAddr(2), env.dnsAddr(3))
