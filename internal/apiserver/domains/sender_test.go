@@ -167,3 +167,13 @@ func TestPoolSettingsThatWouldBreakSending(t *testing.T) {
 		t.Errorf("pool = %s, want a warning about the token that lacks the fallback key", resp.Body)
 	}
 }
+
+// A shared cache would give the answer to callers without a token.
+func TestSenderRefusesVaultHeader(t *testing.T) {
+	h := newFixture(t)
+	r := servertest.NewRequest("GET", "/v1/tenants/acme/senders/customer.example", "")
+	r.Header.Set("X-Vault-Token", h.Tokens["app"])
+	if resp := h.Send(r); resp.Code != http.StatusUnauthorized {
+		t.Errorf("sender request with X-Vault-Token = %d %s, want 401", resp.Code, resp.Body)
+	}
+}

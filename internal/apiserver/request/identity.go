@@ -162,7 +162,11 @@ func unauthorizedError(detail string) *Error {
 // BearerToken returns the token in the Authorization header or, for Vault clients, in
 // X-Vault-Token. It returns "" if the token is missing or malformed.
 func BearerToken(r *http.Request) string {
-	text := r.Header.Get("X-Vault-Token")
+	var text string
+	// Other paths have answers that a shared cache may store, and that vary only by Authorization.
+	if strings.HasPrefix(r.URL.Path, "/v1/dkim/") {
+		text = r.Header.Get("X-Vault-Token")
+	}
 	if auth := r.Header.Get("Authorization"); auth != "" {
 		scheme, rest, _ := strings.Cut(auth, " ")
 		if !strings.EqualFold(scheme, "Bearer") {
