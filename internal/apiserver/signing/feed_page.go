@@ -72,6 +72,7 @@ func (f *feedPageBuilder) fillFromCursor(c feedCursor) (feedCursor, error) {
 				f.hasMore = true // deliver the earlier items first
 				break
 			}
+			f.addEvent(e) // the scan misses the names that e's own domain has lost
 			c, _ = cursorAfterEvent(f.st, e.Seq)
 			c.scanKind = scanKindEventDomains
 			return f.scanDomains(c), nil

@@ -6,6 +6,7 @@ import (
 	"maps"
 	"net/http"
 	"net/url"
+	"reflect"
 	"slices"
 	"strings"
 	"testing"
@@ -315,4 +316,68 @@ func (env *testEnv) firstDomainID() string {
 		return d.ID.String()
 	}
 	return ""
+}
+
+// After any two changes, a client that follows the feed must know what a new client is told.
+func TestFeedFollowerAgreesWithFreshList(t *testing.T) {
+	type change struct{ method, path, body string }
+	changes := []change{{"PATCH", "/v1/pools/default", `{"cosigning_domain":""}`}}
+	domains := []struct{ tenant, name string }{{"acme", "send.customer.example"}, {"house", "sign.platform.example"}}
+	for _, d := range domains {
+		path := "/v1/domains/" + d.name
+		changes = append(changes,
+			change{"PATCH", "/v1/tenants/" + d.tenant, `{"suspended":true}`},
+			change{"PATCH", "/v1/tenants/" + d.tenant, `{"suspended":false}`},
+			change{"PATCH", path, `{"signing_scope":"` + d.name + `"}`},
+			change{"PATCH", path, `{"pool":"bulk"}`},
+			change{"DELETE", path, ""},
+			change{"POST", path + "/restore", ""},
+			change{"POST", path + "/transfer", `{"tenant":"globex"}`},
+			change{"POST", path + "/purge?reason=test", ""},
+		)
+	}
+	accepted := map[change]bool{}
+	check := func(t *testing.T, history ...change) {
+		env := newTestEnv(t)
+		env.AddTenants("acme", "house", "globex")
+		for _, d := range domains {
+			env.AddDelegatedDomain(d.tenant, d.name)
+		}
+		env.MustDo(http.StatusOK, "PATCH", "/v1/pools/bulk", `{"spf":["ip4:192.0.2.0/24"]}`)
+		env.MustDo(http.StatusOK, "PATCH", "/v1/pools/default", `{"cosigning_domain":"sign.platform.example"}`)
+		var followers []*feedClient
+		for _, token := range []accounts.AccessToken{
+			{}, {SignerEnforcesFromDomains: true}, {Pools: []string{"default"}}, {Tenant: "acme"},
+		} {
+			token.Role = accounts.RoleSigner
+			f := env.newFeedClient(token)
+			if len(f.catchUp()) == 0 {
+				t.Fatalf("token %+v has no keys to begin with", token)
+			}
+			followers = append(followers, f)
+		}
+		for n, c := range history {
+			if env.Do(c.method, c.path, c.body).Code < 300 {
+				accepted[c] = true
+			}
+			for i, f := range followers {
+				fresh := &feedClient{testEnv: env, token: f.token}
+				fresh.catchUp()
+				f.catchUp()
+				if got, want := f.keysByTenantAndFrom, fresh.keysByTenantAndFrom; !reflect.DeepEqual(got, want) {
+					t.Fatalf("after %v, follower %d has\n%+v, want\n%+v", history[:n+1], i, got, want)
+				}
+			}
+		}
+	}
+	for _, first := range changes {
+		for _, second := range changes {
+			t.Run("", func(t *testing.T) { check(t, first, second) })
+		}
+	}
+	for _, c := range changes {
+		if !accepted[c] {
+			t.Errorf("%v was refused in every history", c)
+		}
+	}
 }
