@@ -275,9 +275,9 @@ func TestDeletedDomainIsForgotten(t *testing.T) {
 
 func TestAnswersAreFollowed(t *testing.T) {
 	runFixture(t, func(f *fixture) {
-		f.setNodes("reject 100", "send 200") // the newest answer is too old to drop mail
+		f.setNodes("defer 100", "send 200") // the newest answer counts
 		f.send("a@a.example", 0)
-		f.setNodes("reject 100", "send")
+		f.setNodes("defer 100", "send")
 		time.Sleep(3 * time.Minute)
 		f.takeMail(1)
 		f.setNodes("reject")

@@ -53,9 +53,6 @@ func (s *senderClient) get(ctx context.Context, c customer, refresh bool) (sende
 	if err == nil {
 		err = json.Unmarshal(body, &sender)
 	}
-	if sender.Action == api.ActionReject && age(resp) >= maxAge {
-		sender.Action = api.ActionDefer // an outdated rejection would lose mail
-	}
 	return sender, err
 }
 

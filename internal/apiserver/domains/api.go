@@ -33,6 +33,7 @@ type Replica interface {
 	State() state.State
 	WaitApplied(ctx context.Context, index uint64) error
 	Leader() string
+	Condition() cluster.Condition
 	LastCaughtUp(ctx context.Context) time.Time
 }
 

@@ -22,6 +22,8 @@ const (
 	senderStaleDirectives = ", stale-while-revalidate=3600, stale-if-error=86400"
 	// maxAgeWithoutWaiting is the age of a node's data up to which it answers at once.
 	maxAgeWithoutWaiting = 5 * time.Second
+	// maxRejectionAge is the age of a node's data from which it defers mail instead of rejecting it.
+	maxRejectionAge = time.Minute
 	// catchUpTimeout is how long a node with older data waits for the leader before it answers.
 	catchUpTimeout = 200 * time.Millisecond
 )
@@ -63,6 +65,9 @@ func (h *senderHandler) getSender(ctx context.Context, in *senderInput) (*sender
 	st, age := h.stateAndAge(ctx)
 	query := state.SendQuery{Tenant: in.Tenant, From: from}
 	decision := st.DecideSending(query, request.ClusterTime(st, h.now()))
+	if decision.Action == state.ActionReject && h.mayBeOutdated(age) {
+		decision.Action = state.ActionDefer // an outdated rejection would lose mail
+	}
 	out := &senderOutput{
 		CacheControl: senderCacheControl,
 		Vary:         "Authorization",
@@ -85,6 +90,12 @@ func (h *senderHandler) getSender(ctx context.Context, in *senderInput) (*sender
 		out.Body.Problem = new(viewRefusal(st, query, &decision, request.FromContext(ctx).Language()))
 	}
 	return out, nil
+}
+
+// mayBeOutdated reports whether the node, whose data has the given age, may have missed the end of
+// a suspension.
+func (h *senderHandler) mayBeOutdated(age time.Duration) bool {
+	return age >= maxRejectionAge || h.replica.Condition().MayLackChanges()
 }
 
 // viewRefusal puts into words why the decision for q is not to send.

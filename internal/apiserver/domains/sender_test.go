@@ -177,3 +177,25 @@ func TestSenderRefusesVaultHeader(t *testing.T) {
 		t.Errorf("sender request with X-Vault-Token = %d %s, want 401", resp.Code, resp.Body)
 	}
 }
+
+func TestOnlyCurrentNodeRejectsMail(t *testing.T) {
+	h := newFixture(t)
+	h.AddSigningDomain("send.customer.example", api.ModeDelegated)
+	h.MustDo(http.StatusOK, "PATCH", "/v1/tenants/acme", `{"suspended":true}`)
+	h.AdvanceTime(time.Hour)
+	for _, tt := range []struct {
+		lag      time.Duration
+		noLeader bool
+		want     api.SendAction
+	}{
+		{0, false, api.ActionReject},
+		{time.Minute, false, api.ActionDefer},
+		{0, true, api.ActionDefer},
+	} {
+		h.Lag = tt.lag
+		h.NodeCondition.NoLeader = tt.noLeader
+		if got := h.GetSender("app", "acme", "send.customer.example").Action; got != tt.want {
+			t.Errorf("action with lag %v and NoLeader %t = %s, want %s", tt.lag, tt.noLeader, got, tt.want)
+		}
+	}
+}
