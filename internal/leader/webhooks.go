@@ -105,7 +105,7 @@ func (l *Leader) RecentWebhookAttempts(ctx context.Context, id string) ([]api.We
 }
 
 // A webhookSender delivers the events of one webhook in batches. It sends only the oldest event of
-// each domain, so that they arrive in order, and a rejected event blocks no other domain.
+// each domain or tenant, so that they arrive in order, and a rejected event blocks no other one.
 type webhookSender struct {
 	term *term
 	hook accounts.Webhook // as it was when the sender started
@@ -203,14 +203,14 @@ func (s *webhookSender) fillQueue(log *audit.Log) {
 func (s *webhookSender) due(now time.Time) (batch []*webhookMessage) {
 	seen := map[string]bool{}
 	for _, m := range s.queue {
-		var domain string
+		var subject string
 		if m.event != nil {
-			domain = m.event.DomainID
+			subject = cmp.Or(m.event.DomainID, m.event.Tenant)
 		}
-		if !seen[domain] && !now.Before(m.retryAt) {
+		if !seen[subject] && !now.Before(m.retryAt) {
 			batch = append(batch, m)
 		}
-		seen[domain] = true
+		seen[subject] = true
 	}
 	slices.SortStableFunc(batch, func(a, b *webhookMessage) int { return a.retryAt.Compare(b.retryAt) })
 	return batch[:min(len(batch), maxWebhookBatchSize)]

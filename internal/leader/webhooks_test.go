@@ -190,3 +190,21 @@ func TestWebhookCursorPassesUnsubscribedEvents(t *testing.T) {
 		t.Errorf("got %d deliveries, progress = %+v; want none, through %d", len(got), f.progress, last)
 	}
 }
+
+func TestRejectedTenantEventBlocksOnlyItsTenant(t *testing.T) {
+	now := time.Now()
+	s := &webhookSender{queue: []*webhookMessage{
+		{id: "rejected", event: &audit.Event{Tenant: "acme"}, retryAt: now.Add(time.Minute)},
+		{id: "same tenant", event: &audit.Event{Tenant: "acme"}},
+		{id: "domain", event: &audit.Event{Tenant: "acme", DomainID: "1"}},
+		{id: "other tenant", event: &audit.Event{Tenant: "globex"}},
+		{id: "platform", event: &audit.Event{}},
+	}}
+	var got []string
+	for _, m := range s.due(now) {
+		got = append(got, m.id)
+	}
+	if want := []string{"domain", "other tenant", "platform"}; !slices.Equal(got, want) {
+		t.Errorf("due() = %q, want %q", got, want)
+	}
+}
