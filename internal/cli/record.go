@@ -44,12 +44,15 @@ type recordLocation struct {
 }
 
 // locateRecord returns the platform zone or domain whose name or ID is the longest suffix of name.
+// Any tenant can claim a name within another's zone, so a domain that is not both verified and
+// delegated yields to an ancestor that is, unless its ID was given.
 func (s *session) locateRecord(name string) (recordLocation, error) {
 	zones, err := s.api.ListZones(s.Ctx)
 	if err != nil {
 		return recordLocation{}, err
 	}
 	name = strings.TrimSuffix(name, ".")
+	var claim *recordLocation
 	for suffix, more := name, true; more; _, suffix, more = strings.Cut(suffix, ".") {
 		relative := cmp.Or(strings.TrimSuffix(strings.TrimSuffix(name, suffix), "."), "@")
 		if slices.ContainsFunc(zones, func(z api.Zone) bool { return strings.EqualFold(z.Zone, suffix) }) {
@@ -59,14 +62,32 @@ func (s *session) locateRecord(name string) (recordLocation, error) {
 		if api.HasStatus(err, http.StatusNotFound) || api.HasStatus(err, http.StatusUnprocessableEntity) {
 			continue
 		}
-		// Require an exact match, because the API also finds a domain below the given name.
-		if n, _ := zone.ParseHostInput(suffix); err != nil || d.ID == suffix || d.Name == n.Host() {
-			return recordLocation{d.ID, d.Name, relative}, err
+		if err != nil {
+			return recordLocation{}, err
 		}
+		if !isNameOrID(suffix, &d) {
+			continue
+		}
+		loc := recordLocation{d.ID, d.Name, relative}
+		isVerifiedZone := d.Mode == api.ModeDelegated && d.State == api.DomainVerified
+		if isVerifiedZone || d.ID == suffix {
+			return loc, nil
+		}
+		claim = cmp.Or(claim, &loc)
+	}
+	if claim != nil {
+		return *claim, nil
 	}
 	return recordLocation{}, fmt.Errorf(
 		"%s is not in any platform zone or domain. To see them, run \"authd zone list\" or \"authd domain list\"",
 		truncateInput(name))
+}
+
+// isNameOrID reports whether text is d's own name or ID. The API also finds a domain by the name
+// that its customer entered.
+func isNameOrID(text string, d *api.Domain) bool {
+	n, _ := zone.ParseHostInput(text)
+	return d.ID == text || d.Name == n.Host()
 }
 
 type recordListCmd struct {
