@@ -25,9 +25,9 @@ func foundDomain(resp servertest.Response) bool {
 	return resp.Code != http.StatusMovedPermanently && resp.Problem.Code != api.CodeAmbiguousDomain && !notFound && !strings.Contains(message, "parsing host name")
 }
 
-// pathsRequiringExactName are the paths that only programs call. They take the exact name that DNS
-// uses.
-var pathsRequiringExactName = []string{"/v1/dkim/", "/v1/tenants/{tenant}/senders/"}
+// pathsRequiringExactName are the paths that only programs call, or whose effect cannot be undone.
+// They take the exact name that DNS uses.
+var pathsRequiringExactName = []string{"/v1/dkim/", "/v1/tenants/{tenant}/senders/", "/purge", "/transfer"}
 
 // However a domain was added, every operation that takes a domain must find it by every spelling of
 // its name.
@@ -127,4 +127,17 @@ func TestNameLookupMatchesOnlyIntendedDomains(t *testing.T) {
 	if resp := env.Do("GET", "/v1/domains/both.example", ""); resp.Problem.Code != api.CodeAmbiguousDomain {
 		t.Errorf("GET of a name shared with a domain scheduled for deletion = %d %s, want ambiguous", resp.Code, resp.Body)
 	}
+}
+
+func TestIrreversibleChangesRequireExactName(t *testing.T) {
+	env := newTestEnv(t)
+	env.AddTenants("globex")
+	env.AddDelegatedDomain("acme", "send.a.example")
+	for _, path := range []string{"/v1/domains/a.example", "/v1/domains/www.send.a.example"} {
+		env.MustDo(http.StatusOK, "GET", path, "")
+		env.MustDo(http.StatusNotFound, "POST", path+"/transfer", `{"tenant":"globex"}`)
+		env.MustDo(http.StatusNotFound, "POST", path+"/purge?reason=test", "")
+	}
+	env.MustDo(http.StatusOK, "POST", "/v1/domains/send.a.example/transfer", `{"tenant":"globex"}`)
+	env.MustDo(http.StatusNoContent, "POST", "/v1/domains/Send.A.example/purge?reason=test", "")
 }

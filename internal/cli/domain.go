@@ -563,6 +563,11 @@ func (c *domainPurgeCmd) Run(s *session) error {
 	if err != nil {
 		return err
 	}
+	for i, name := range c.Domains {
+		if d := &list[i]; !isNameOrID(name, d) {
+			return fmt.Errorf("domain %q not found. If you mean %s, give that name or its ID", name, d.Name)
+		}
+	}
 	what, err := c.deleteAll(s, list, func(id string) error {
 		return s.api.PurgeDomain(s.Ctx, id, c.Reason, api.WithConfirmCount(c.ConfirmCount))
 	})

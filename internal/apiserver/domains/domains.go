@@ -43,7 +43,7 @@ func (h *API) registerDomains(routes *request.Routes) {
 	), h.deleteDomain)
 	request.Register(routes, request.Op("restore-domain", "POST"+path+"/restore", "Undo a deletion"), h.restoreDomain)
 	request.Register(routes, request.Op("purge-domain", "POST"+path+"/purge", "Delete a domain now and for good",
-		"A reason is required. Mail in transit can no longer be verified.",
+		"Requires a reason, and the exact name or the ID. Mail in transit can no longer be verified.",
 	), h.purgeDomain)
 	request.Register(routes, request.Op("verify-domain", "POST"+path+"/verify", "Check the customer's DNS now",
 		"Stores the result, and returns the domain. A failure counts at once, whereas a scheduled check",
@@ -166,7 +166,11 @@ func (h *API) removeDomain(ctx context.Context, in *removeDomainInput, command s
 	if previous, done, err := h.PreviousIdempotentResult(ctx, in.WaitParam); done {
 		return previous.ID, err
 	}
-	d, err := req.FindDomain(in.Domain)
+	find := req.FindDomain
+	if command.Immediate {
+		find = req.FindExactDomain
+	}
+	d, err := find(in.Domain)
 	if err != nil {
 		return state.ID{}, err
 	}

@@ -42,7 +42,7 @@ func (h *rotationHandler) transfer(ctx context.Context, in *struct {
 	request.ReasonParam
 	Body api.TransferRequest
 }) (*struct{ Body api.TransferResult }, error) {
-	old, err := request.FromContext(ctx).FindDomain(in.Domain)
+	old, err := request.FromContext(ctx).FindExactDomain(in.Domain)
 	if err != nil {
 		return nil, err
 	}

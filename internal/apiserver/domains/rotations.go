@@ -74,7 +74,7 @@ func (h *rotationHandler) Register(routes *request.Routes) {
 	transfer := request.Op("transfer-domain", "POST /v1/domains/{domain}/transfer",
 		"Change a domain's tenant",
 		"Treats the keys that have signed as leaked, and ends extra records and setup links. The customer's",
-		"records stay the same.",
+		"records stay the same. Requires the exact name or the ID.",
 	)
 	request.Register(routes, transfer, h.transfer)
 

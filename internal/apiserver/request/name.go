@@ -156,6 +156,21 @@ func (r *Request) FindDomain(text string) (*state.Domain, error) {
 	return FindDomain(r.State, text)
 }
 
+// FindExactDomain is like [Request.FindDomain], but accepts only the domain's own name or its ID.
+// It is for changes that cannot be undone.
+func (r *Request) FindExactDomain(text string) (*state.Domain, error) {
+	d, err := r.FindDomain(text)
+	if err != nil {
+		return nil, err
+	}
+	isID := !strings.Contains(text, ".")
+	if n, _ := zone.ParseHostInput(text); !isID && n != d.Name {
+		const format = "domain %q not found. If you mean %s, give that name or its ID"
+		return nil, NotFound("domain", format, n.Host(), d.Name.Host())
+	}
+	return d, nil
+}
+
 // maxListedAmbiguousDomains limits the candidates that are listed in the error for an ambiguous
 // name.
 const maxListedAmbiguousDomains = 20
