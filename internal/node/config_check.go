@@ -71,7 +71,7 @@ func (c *ServeCmd) runCheck(env *cmdenv.Env) error {
 	}
 	p := &process{config: startConfig{nodeConfig: config}, now: now}
 	_, err = p.readConfiguredFiles()
-	errs := append(p.nonFatalFileErrs, err)
+	errs := append(p.nonFatalFileErrs, p.kekFileErr, err)
 	if err == nil {
 		errs = append(errs, p.checkResolvers())
 	}

@@ -228,9 +228,14 @@ func TestNodeStartsWithoutOptionalSecrets(t *testing.T) {
 	}
 	p := &process{config: startConfig{nodeConfig: c}, now: time.Now}
 	keks, err := p.readConfiguredFiles()
-	if err != nil || len(p.nonFatalFileErrs) != 3 || !strings.Contains(p.nonFatalFileErrs[0].Error(), "keys.kek_file") || !strings.Contains(p.nonFatalFileErrs[1].Error(), "api.cert_file") ||
-		!strings.Contains(p.nonFatalFileErrs[2].Error(), "web.oidc.client_secret_file") {
-		t.Fatalf("readConfiguredFiles() recorded %v and returned %v, want errors for the KEK, API certificate and client secret, and nil", p.nonFatalFileErrs, err)
+	if err != nil || p.kekFileErr == nil {
+		t.Fatalf("readConfiguredFiles() = %v with KEK error %v, want only the latter", err, p.kekFileErr)
+	}
+	// These are reported until a restart, which the KEK does not need.
+	lasting := fmt.Sprint(p.nonFatalFileErrs)
+	hasBoth := strings.Contains(lasting, "api.cert_file") && strings.Contains(lasting, "web.oidc.client_secret_file")
+	if len(p.nonFatalFileErrs) != 2 || !hasBoth {
+		t.Errorf("lasting errors = %s, want only those of the API certificate and the client secret", lasting)
 	}
 	if versions := keks.Versions(); len(versions) != 0 {
 		t.Errorf("KEK versions without a file = %v, want none", versions)

@@ -145,6 +145,7 @@ type process struct {
 	problems sync.Map
 
 	nonFatalFileErrs []error          // errors in files that are not needed to serve DNS
+	kekFileErr       error            // why the KEK file could not be opened at startup
 	kekCommandStore  *commandKEKStore // nil if the keys are in a file
 	prober           *dnsprobe.Prober // queries customers' name servers
 
@@ -451,6 +452,10 @@ func (p *process) prepare() (keks keys.KEKStore, source keys.PairSource, err err
 	if err := p.config.loadErr; err != nil {
 		p.nonFatalFileErrs = append(p.nonFatalFileErrs, invalidConfigError(err))
 	}
+	if p.kekFileErr != nil {
+		// This needs no restart, and the keyring reports it for as long as it lasts.
+		p.logger.Error("node is degraded but still serves DNS", "error", p.kekFileErr)
+	}
 	p.reportConfigProblem("file", errors.Join(p.nonFatalFileErrs...))
 	if source, err = p.startKeyGenerator(); err != nil {
 		return nil, nil, fmt.Errorf("start key generator: %w", err)
@@ -459,16 +464,16 @@ func (p *process) prepare() (keks keys.KEKStore, source keys.PairSource, err err
 }
 
 // readConfiguredFiles reads the files that the configuration names, and writes nothing. Customers'
-// mail depends on DNS answers, so errors in files that DNS does not need are added to
-// p.nonFatalFileErrs instead of being returned.
+// mail depends on DNS answers, so errors in files that DNS does not need are stored in
+// p.kekFileErr and p.nonFatalFileErrs instead of being returned.
 func (p *process) readConfiguredFiles() (keks keys.KEKStore, err error) {
 	warn := func(err error) { p.nonFatalFileErrs = append(p.nonFatalFileErrs, err) }
 	if len(p.config.Keys.KEKCommand) > 0 {
 		p.kekCommandStore = newCommandKEKStore(p.config.runKEKCommand)
 		keks = p.kekCommandStore
 	} else if keks, err = keys.OpenKEKFile(p.config.Keys.KEKFile); err != nil {
-		warn(fmt.Errorf("opening keys.kek_file: %w; without it, "+
-			"this node cannot receive updates or deliver keys to mail servers", err))
+		p.kekFileErr = fmt.Errorf("opening keys.kek_file: %w; without it, "+
+			"this node cannot receive updates or deliver keys to mail servers", err)
 		keks = keys.DeferredKEKFile(p.config.Keys.KEKFile)
 	}
 	if _, err = cluster.ReadCA(p.config.Peer.EncryptedCAFile); err != nil {
