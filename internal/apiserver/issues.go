@@ -415,18 +415,23 @@ func (l *issueList) addSigners() {
 		return
 	}
 	byToken := make(map[string][]api.Signer)
-	anyActive := false
+	var seen, active []*accounts.AccessToken
 	for _, s := range l.signers {
 		if s.Tenant == "" {
 			byToken[s.TokenID] = append(byToken[s.TokenID], s)
-			anyActive = anyActive || l.isActive(s)
+			if t, ok := l.st.Accounts().Token(s.TokenID); ok {
+				seen = append(seen, t)
+				if l.isActive(s) {
+					active = append(active, t)
+				}
+			}
 		}
 	}
 	// Nodes forget their contacts in a restart, so a mail server that stays away is never listed.
-	justStarted := slices.ContainsFunc(l.members, func(m cluster.MemberStatus) bool {
-		return hasResponded(m) && m.Uptime < maxTimeToContact
+	hadTime := slices.ContainsFunc(l.members, func(m cluster.MemberStatus) bool {
+		return hasResponded(m) && m.Uptime >= maxTimeToContact
 	})
-	allMissing := len(byToken) == 0 && l.hasCustomers() && !justStarted
+	expectsContact := l.hasCustomers() && hadTime
 	for t := range l.st.Accounts().Tokens() {
 		node, isMilter := t.MilterNode()
 		isMachineDown := isMilter && !hasResponded(l.node(node)) && l.hasAbout(node, api.IssueNodeDown)
@@ -436,12 +441,12 @@ func (l *issueList) addSigners() {
 		case !isPlatformSigner(t):
 		case isExpired && l.hasAbout(t.ID, api.IssueCredentialExpiring):
 		case isMachineDown:
-			if !anyActive {
-				const format = "%s runs a milter, and no mail server is known to work"
+			if !l.coverPoolsOf(t, active) {
+				const format = "%s runs a milter, and one of its pools has no mail server that is known to work"
 				l.add(api.IssueNodeDown, node, format, node).Severity = api.IssueCritical
 			}
-		case allMissing && !isNew && !isExpired:
-			const format = "no mail server has fetched keys recently, with token %s or another of the platform"
+		case expectsContact && !isNew && !isExpired && !l.coverPoolsOf(t, seen):
+			const format = "no mail server has fetched keys recently, with token %s or others for all its pools"
 			l.add(api.IssueSignerFailing, t.ID, format, t.ID).Severity = api.IssueCritical
 		default:
 			l.addSignersOf(t, byToken[t.ID])
@@ -451,6 +456,17 @@ func (l *issueList) addSigners() {
 		l.add(api.IssueInstallIncomplete, "mail server",
 			"no mail server has fetched keys recently. Connect one as in docs/how-to/signing.md")
 	}
+}
+
+// coverPoolsOf reports whether each pool that t may sign for is also allowed to one of tokens.
+func (f *facts) coverPoolsOf(t *accounts.AccessToken, tokens []*accounts.AccessToken) bool {
+	for p := range f.st.PlatformConfig().Pools() {
+		allows := func(t *accounts.AccessToken) bool { return state.TokenDomainFilter(t).AllowsPool(p.ID) }
+		if allows(t) && !slices.ContainsFunc(tokens, allows) {
+			return false
+		}
+	}
+	return true
 }
 
 // addSignersOf adds t if any of signers, the mail servers that use it, is failing.

@@ -206,10 +206,20 @@ func TestSilentSignerPagesOnlyForEmergencyThatConcernsIt(t *testing.T) {
 	}
 }
 
+// addMailServerOfOtherPool adds a working mail server that cannot sign for the default pool.
+func (env *testEnv) addMailServerOfOtherPool() {
+	env.MustDo(http.StatusOK, "PATCH", "/v1/pools/other", `{}`)
+	token := accounts.AccessToken{ID: "other", Hash: [32]byte{1}, Role: accounts.RoleSigner, Pools: []string{"other"}}
+	env.MustApply(accounts.AddAccessToken{Token: token})
+	env.AddMailServer(env.Now, token.ID)
+}
+
 func TestNodeWithLastMilterPages(t *testing.T) {
 	env := newTestEnv(t)
 	env.AddToken(accounts.AccessToken{Role: accounts.RoleSigner, Note: "milter on node-3"})
 	env.setVoters(reporting(), reporting(), cluster.MemberStatus{})
+	env.wantIssues("critical node_down node-3")
+	env.addMailServerOfOtherPool()
 	env.wantIssues("critical node_down node-3")
 	env.AddMailServer(env.Now, "mx")
 	env.wantIssues("warning node_down node-3")
@@ -223,6 +233,10 @@ func TestAgentThatStaysAwayAfterRestartPages(t *testing.T) {
 	env.wantIssues() // the node has just started
 	env.Members[0].Uptime = 11 * time.Minute
 	token := env.findIssue(api.IssueSignerFailing).Subject
+	env.wantIssues("critical signer_failing " + token)
+	env.addMailServerOfOtherPool()
+	env.wantIssues("critical signer_failing " + token)
+	env.setVoters(env.Members[0], reporting(), reporting()) // the others have just started
 	env.wantIssues("critical signer_failing " + token)
 	env.AddMailServer(env.Now, token)
 	env.wantIssues()
