@@ -158,7 +158,7 @@ func TestExpiringTokenIsReportedAsIssue(t *testing.T) {
 	day := int64(86400)
 	env.AddToken(accounts.AccessToken{Role: accounts.RoleSigner, Note: "mx1", CreatedAt: env.ClusterTime, ExpiresAt: env.ClusterTime + 90*day})
 	env.AddToken(accounts.AccessToken{Role: accounts.RoleBackup, Note: "for a week", CreatedAt: env.ClusterTime, ExpiresAt: env.ClusterTime + 7*day})
-	for days, want := range map[int]string{1: "", 60: "", 80: "(mx1) expires on ", 91: "(mx1) expired on "} {
+	for days, want := range map[int]string{1: "", 60: "", 80: "(mx1) expires on ", 91: "(mx1) expired on ", 120: ""} {
 		env.SetTime(time.Unix(env.ClusterTime+int64(days)*day, 0))
 		if s := tokenIssues(); !strings.Contains(s, want) || want == "" && s != "" || strings.Count(s, "\n") > 1 {
 			t.Errorf("issues for a mail server's token after %d days = %q, want at most one, containing %q", days, s, want)

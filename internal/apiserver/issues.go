@@ -388,7 +388,8 @@ func (l *issueList) addToken(t *accounts.AccessToken) {
 	sendsMail := t.Role == accounts.RoleApp || isPlatformSigner(t)
 	pages := sendsMail && lifetime > maxOneOffTokenTTL && remaining < min(cluster.ExpiryPagePeriod, lifetime/10)
 	warns := lifetime > expiryWarningPeriod && remaining < expiryWarningPeriod
-	if pages || warns {
+	isLongExpired := remaining <= -expiryWarningPeriod
+	if (pages || warns) && !isLongExpired {
 		const format = "token %s (%s) %s. Add its successor with: authd token add --role %s. " +
 			"When that is installed, run: authd token revoke %[1]s"
 		note := cmp.Or(t.Note, "no note")

@@ -252,7 +252,7 @@ func TestShortLivedTokenPagesUntilRevoked(t *testing.T) {
 		token := env.findIssue(api.IssueCredentialExpiring).Subject
 		env.wantIssues("critical credential_expiring " + token)
 		env.AddToken(accounts.AccessToken{Role: role, Note: "mx"}) // perhaps for another server
-		env.AdvanceTime(30 * 24 * time.Hour)
+		env.AdvanceTime(13 * 24 * time.Hour)
 		env.wantIssues("critical credential_expiring " + token)
 		env.MustDo(http.StatusNoContent, "DELETE", "/v1/tokens/"+token, "")
 		env.wantIssues()
