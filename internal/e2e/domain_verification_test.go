@@ -66,7 +66,6 @@ func TestVerificationUsesCustomerNameServers(t *testing.T) {
 	env.verifyDomain(rival.ID, api.DomainPending) // the delegation does not contain the rival's ID
 	env.requireNodesAnswerRefused(delegatedDomain)
 	env.verifyDomain(domain.ID, api.DomainVerified)
-	env.waitActiveKeyRecordName(domain.ID)
 	env.waitForStandbyOf(domain.ID) // publishing it changes the answers
 	env.waitForReplication(1, 2, 3)
 	answers := env.expectedDomainAnswers(domain.ID)

@@ -380,6 +380,7 @@ func (e *theftEnv) attack(domain string) (got theftResults) {
 		e.must(err)
 		if joined, err := authdcluster.Join(ctx, e.peerAddr(1), authdcluster.JoinRequest{Token: token, WantsKEK: true}); err == nil {
 			l.ca = joined.CA
+			l.state = e.saveBackup() // a member receives all data
 			l.keks, err = keys.ParseKEKs(joined.KEK)
 			e.must(err)
 		}
