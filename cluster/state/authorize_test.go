@@ -67,11 +67,10 @@ func TestPoolChoice(t *testing.T) {
 				add.Pool = pool
 				f.withActor(f.addToken("actor", accounts.AccessToken{Role: role}), func() {
 					for _, c := range []Command{add, PatchDomain{ID: id, Pool: &pool}, accounts.PatchTenant{ID: "acme", Pool: &pool}} {
-						_, movesTenant := c.(accounts.PatchTenant)
-						leavesClosedPool := movesTenant && role == accounts.RoleApp && pool != "home"
+						leavesClosedPool := role == accounts.RoleApp && pool != "home"
 						switch {
 						case slices.Contains(allowed, pool) && leavesClosedPool:
-							f.mustReject(c, apply.KindForbidden, "pool", "closed pool")
+							f.mustReject(c, apply.KindInvalid, "pool", "that this token can choose")
 							f.mustReject(accounts.PatchTenant{ID: "acme", Pool: new("")}, apply.KindForbidden, "pool")
 							f.mustApply(accounts.PatchTenant{ID: "zeta", Pool: &pool})
 						case slices.Contains(allowed, pool):
@@ -146,4 +145,8 @@ func TestSuspendedTenantGainsNothingEvenFromAdmin(t *testing.T) {
 	removal := zone.RRset{Owner: mustName("x.send.customer.example"), Type: zone.TypeTXT}
 	f.mustApply(SetRecords{Domain: id, RRsets: []zone.RRset{removal}})
 	f.mustApply(TransferDomain{id, "zeta"})
+}
+
+func TestDefaultTenantHasOneSpelling(t *testing.T) {
+	newFixture(t).mustReject(accounts.AddTenant{ID: "Default"}, apply.KindInvalid, "id", "lower case")
 }

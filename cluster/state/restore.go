@@ -78,11 +78,11 @@ func (w *writer) keepLiveDataOnRestore(since, live *tables) {
 	}
 	w.raiseDelegatedSerials(since, live)
 	w.copyNewTombstones(since, live)
-	w.accounts.KeepDeletedTenants(&since.accounts, &live.accounts)
+	w.accounts.KeepBlockedTenants(&since.accounts, &live.accounts)
 	backupID := w.settings().ClusterID
 	liveID := live.settings().ClusterID
 	if liveID != "" {
-		w.accounts.KeepLiveTokens(&live.accounts, backupID == liveID)
+		w.accounts.KeepLiveTokens(&live.accounts, backupID == liveID, live.time)
 	}
 	sameCluster := backupID == liveID
 	w.accounts.ReplaceOrDisableWebhooks(&live.accounts, sameCluster && liveID != "", w.LastEventSeq(), w.time)

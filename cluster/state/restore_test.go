@@ -161,6 +161,32 @@ func TestRestoreKeepsDeletedTenantIDsReserved(t *testing.T) {
 	}
 }
 
+func TestRestoreGivesNoTenantNewRights(t *testing.T) {
+	f := newFixture(t)
+	f.addDelegatedDomain(1, "send.customer.test", "acme")
+	backup := f.st
+	f.mustApply(accounts.AddTenant{ID: "late"})
+	token := f.addToken("t", accounts.AccessToken{Role: accounts.RoleSigner, Tenant: "late"})
+	f.mustApply(accounts.AddTenant{ID: "spammer"})
+	f.mustApply(accounts.PatchTenant{ID: "spammer", Suspended: new(true)})
+	f.mustApply(accounts.PatchTenant{ID: "acme", Suspended: new(true)})
+	f.mustApply(accounts.DeleteTenant{ID: "zeta"})
+	live := f.st
+	for _, start := range []State{backup, live} {
+		f.st = mustRestore(t, backup, start, live)
+		for _, id := range []string{"acme", "spammer", "zeta"} {
+			if tenant, ok := f.st.Accounts().Tenant(id); !ok || !tenant.Suspended {
+				t.Errorf("tenant %s = %+v, want it suspended", id, tenant)
+			}
+		}
+		_, isValid := f.st.Accounts().Token(token)
+		if _, isRevoked := f.st.Accounts().RevokedToken(token); isValid || !isRevoked {
+			t.Error("the token of a tenant that the backup lacks was not revoked")
+		}
+		f.checkInvariants()
+	}
+}
+
 func TestRestoreKeepsSetupLinksRevoked(t *testing.T) {
 	f := newFixture(t)
 	f.mustApply(newAddDomain(testID(1), "send.customer.test", zone.ModeDelegated, "acme"))

@@ -20,11 +20,12 @@ func (st State) TenantPool(tenant string) string {
 }
 
 // ChoosePool returns the pool with the given ID if a token with the given role may place tenant,
-// or one of its domains, there. An admin may choose any pool, the application any open pool, and
-// every caller the tenant's pool. Only an admin learns whether a rejected pool exists.
+// or one of its domains, there. An admin may choose any pool, the application any open pool
+// unless the tenant is in a closed one, and every caller the tenant's pool.
+// Only an admin learns whether a rejected pool exists.
 func (st State) ChoosePool(id, tenant string, role accounts.Role) (*platform.Pool, *apply.Rejection) {
 	pool, ok := st.PlatformConfig().Pool(id)
-	isOpenToRole := ok && pool.Open && role == accounts.RoleApp
+	isOpenToRole := ok && pool.Open && role == accounts.RoleApp && !st.isInClosedPool(tenant)
 	switch {
 	case ok && (role == accounts.RoleAdmin || isOpenToRole || id == st.TenantPool(tenant)):
 		return pool, nil
@@ -34,6 +35,16 @@ func (st State) ChoosePool(id, tenant string, role accounts.Role) (*platform.Poo
 	return nil, apply.Invalid("pool",
 		"there is no pool %s that this token can choose for tenant %s: omit the pool, "+
 			"or ask an admin to place the tenant in it", apply.Quote(id), apply.Quote(tenant))
+}
+
+// isInClosedPool reports whether an admin has placed tenant in a closed pool.
+func (st State) isInClosedPool(tenant string) bool {
+	t, ok := st.Accounts().Tenant(tenant)
+	if !ok {
+		return false
+	}
+	p, ok := st.PlatformConfig().Pool(t.Pool)
+	return ok && !p.Open
 }
 
 // choosePool calls [State.ChoosePool] for the actor of the current entry.
@@ -56,11 +67,8 @@ func (w *writer) patchTenant(c accounts.PatchTenant) Result {
 			return rejected(r)
 		}
 	}
-	if t, ok := w.accounts.Tenant(c.ID); ok && c.Pool != nil && *c.Pool != t.Pool {
-		// The application could not move the tenant back.
-		if p, ok := w.platformConfig.Pool(t.Pool); ok && !p.Open && !w.actorIsAdminOrNode() {
-			return rejected(apply.Forbidden("pool", "only an admin can take tenant %s out of its closed pool", t.ID))
-		}
+	if c.Pool != nil && *c.Pool == "" && w.state().isInClosedPool(c.ID) && !w.actorIsAdminOrNode() {
+		return rejected(apply.Forbidden("pool", "only an admin can take tenant %s out of its closed pool", c.ID))
 	}
 	changed, r := w.accounts.PatchTenant(w, c)
 	if changed && c.Suspended != nil {

@@ -125,7 +125,8 @@ func (c *backupRestoreCmd) Run(s *session) error {
 		return err
 	}
 	_, err = fmt.Fprintf(s.Stdout, `restored %s
-Compromised keys that you replaced after this backup are active again. If there are any, run:
+In a new cluster, tenants that you suspended or deleted after this backup can send: suspend them.
+There, compromised keys that you replaced since are active again. If there are any, run:
   authd rotation start-emergency --all --all-keys --reason "stolen before the restore"
 Later record changes and domain transfers were also reverted. Repeat the transfers, and revoke each stolen token again:
   authd token revoke-compromised ID

@@ -121,7 +121,9 @@ func (a *Accounts) LoadToken(t *AccessToken) bool { return t.checkRole() == nil 
 // revive revoked ones. A new cluster keeps the backup's tokens, which the platform's programs
 // still hold. It drops the backup's admin tokens, however, because they may have been revoked since
 // and it has its own. It also drops those of the lost nodes' milters.
-func (a *Accounts) KeepLiveTokens(live *Accounts, sameCluster bool) {
+//
+// A token is revoked if the backup lacks its tenant, because another customer may get that ID.
+func (a *Accounts) KeepLiveTokens(live *Accounts, sameCluster bool, now int64) {
 	for _, t := range slices.Collect(a.Tokens()) {
 		if sameCluster || t.Role == RoleAdmin || strings.HasPrefix(t.Note, MilterNotePrefix) {
 			a.dropToken(t)
@@ -133,6 +135,11 @@ func (a *Accounts) KeepLiveTokens(live *Accounts, sameCluster bool) {
 	a.endedSessions = live.endedSessions
 	if sameCluster {
 		a.revokedTokens = live.revokedTokens
+	}
+	for _, t := range slices.Collect(a.Tokens()) {
+		if _, ok := a.Tenant(t.Tenant); t.Tenant != "" && !ok {
+			a.revoke(t, now)
+		}
 	}
 }
 
@@ -148,7 +155,9 @@ func (a *Accounts) ReplaceOrDisableWebhooks(live *Accounts, sameCluster bool, la
 	for i := range a.webhooks {
 		h := &a.webhooks[i]
 		h.LastDeliveredSeq = lastEvent
-		h.FailingSince = 0
+		if !sameCluster || h.DisabledReason == "" {
+			h.FailingSince = 0
+		}
 		h.RestoreNoticePending = true
 		h.CursorRevision++
 		if !sameCluster && h.DisabledReason == "" {

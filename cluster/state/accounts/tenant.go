@@ -122,6 +122,9 @@ func (a *Accounts) checkNewTenantID(id string) *apply.Rejection {
 			apply.Quote(id), apply.MaxTenantIDLen)
 	}
 	other := strings.ToLower(id)
+	if other == "default" && id != other {
+		return apply.Invalid("id", "the ID default must be in lower case, because authd domain add needs it")
+	}
 	if mixed, ok := a.mixedCaseTenantIDs.Get(other); ok {
 		other = mixed
 	}
@@ -192,7 +195,7 @@ func (a *Accounts) DeleteTenant(w apply.Writer, c DeleteTenant) (changed bool, r
 	if !ok {
 		return false, apply.NotFound("tenant", "no tenant %s", apply.Quote(c.ID))
 	}
-	if strings.EqualFold(t.ID, "default") {
+	if t.ID == "default" {
 		return false, apply.Conflict("tenant", "tenant %s cannot be deleted, because authd domain add needs it", t.ID)
 	}
 	if t.DomainCount > 0 {
@@ -210,13 +213,22 @@ func (a *Accounts) DeleteTenant(w apply.Writer, c DeleteTenant) (changed bool, r
 	return true, nil
 }
 
-// KeepDeletedTenants reserves in a, which was read from a backup, the unused IDs of the tenants
-// that live has deleted after the version since.
-func (a *Accounts) KeepDeletedTenants(since, live *Accounts) {
+// KeepBlockedTenants keeps the tenants that live has suspended or deleted after the version since
+// from sending in a, which was read from a backup. A deleted tenant that the backup has is only
+// suspended, because it may have domains there.
+func (a *Accounts) KeepBlockedTenants(since, live *Accounts) {
 	live.tenants.ScanChanged(&since.tenants, func(id string, t *Tenant) {
-		if t.Deleted && a.checkNewTenantID(id) == nil {
+		if !t.Deleted && !t.Suspended {
+			return
+		}
+		if _, ok := a.Tenant(id); ok {
+			a.updateTenant(id, func(t *Tenant) { t.Suspended = true })
+		} else if a.checkNewTenantID(id) == nil {
 			a.lastTenantNumber++
-			a.storeTenant(&Tenant{Number: a.lastTenantNumber, ID: id, Deleted: true})
+			a.storeTenant(&Tenant{
+				Number: a.lastTenantNumber, ID: id, Name: t.Name, CreatedAt: t.CreatedAt,
+				Suspended: t.Suspended, Deleted: t.Deleted,
+			})
 		}
 	})
 }
@@ -230,12 +242,12 @@ func setIfPresent[T any](dst, field *T) {
 
 // AdjustDomainCount adds delta to a tenant's count of domains.
 func (a *Accounts) AdjustDomainCount(tenant string, delta int) {
-	a.updateCounters(tenant, func(t *Tenant) { t.DomainCount += delta })
+	a.updateTenant(tenant, func(t *Tenant) { t.DomainCount += delta })
 }
 
 // AdjustUnprovenDomainCount adds delta to a tenant's count of domains that were never verified.
 func (a *Accounts) AdjustUnprovenDomainCount(tenant string, delta int) {
-	a.updateCounters(tenant, func(t *Tenant) { t.UnprovenDomainCount += delta })
+	a.updateTenant(tenant, func(t *Tenant) { t.UnprovenDomainCount += delta })
 }
 
 // MarkRegisteredDomainVerified records that a tenant has verified a name under the given registered
@@ -244,12 +256,12 @@ func (a *Accounts) MarkRegisteredDomainVerified(tenant string, registered zone.N
 	hash := xxhash.Sum64String(string(registered))
 	pos, bit := hash/64%4, uint64(1)<<(hash%64)
 	if t, ok := a.tenants.Get(tenant); ok && t.RegisteredDomainBitmap[pos]&bit == 0 {
-		a.updateCounters(tenant, func(t *Tenant) { t.RegisteredDomainBitmap[pos] |= bit })
+		a.updateTenant(tenant, func(t *Tenant) { t.RegisteredDomainBitmap[pos] |= bit })
 	}
 }
 
-// updateCounters applies update to a copy of the tenant and stores it.
-func (a *Accounts) updateCounters(tenant string, update func(*Tenant)) {
+// updateTenant applies update to a copy of the tenant and stores it.
+func (a *Accounts) updateTenant(tenant string, update func(*Tenant)) {
 	if old, ok := a.tenants.Get(tenant); ok {
 		next := *old
 		update(&next)

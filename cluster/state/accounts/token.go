@@ -188,14 +188,18 @@ func (a *Accounts) RevokeAccessToken(w apply.Writer, c RevokeAccessToken) (chang
 	if !ok {
 		return false, apply.NotFound("id", "no token %s", apply.Quote(c.ID))
 	}
+	a.revoke(t, w.Time())
+	w.Audit(api.ObjectToken, t.ID, t.fields(), nil)
+	return true, nil
+}
+
+func (a *Accounts) revoke(t *AccessToken, now int64) {
 	a.dropToken(t)
 	kept := a.revokedTokens[max(0, len(a.revokedTokens)+1-MaxRememberedRevokedTokens):]
 	rights := t.IdentityAndRights()
 	rights.Hash = t.Hash
-	rights.ExpiresAt = min(w.Time(), cmp.Or(t.ExpiresAt, w.Time()))
+	rights.ExpiresAt = min(now, cmp.Or(t.ExpiresAt, now))
 	a.revokedTokens = append(slices.Clip(kept), rights)
-	w.Audit(api.ObjectToken, t.ID, t.fields(), nil)
-	return true, nil
 }
 
 // RevokedToken returns the rights that a recently revoked token had. An operator often learns of a

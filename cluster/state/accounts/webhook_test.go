@@ -75,3 +75,12 @@ func TestWebhookCursorIgnoresStaleProgress(t *testing.T) {
 		t.Errorf("after resuming: webhook = %+v, want it enabled with After = 1", h)
 	}
 }
+
+func TestGoneWebhookKeepsFailingAfterRestore(t *testing.T) {
+	live := &Accounts{webhooks: []Webhook{{ID: "h", FailingSince: 5, DisabledReason: "410 Gone"}}}
+	var restored Accounts
+	restored.ReplaceOrDisableWebhooks(live, true, 0, 9)
+	if got := restored.webhooks[0].FailingSince; got != 5 {
+		t.Errorf("FailingSince = %d, want 5, so that the issue remains", got)
+	}
+}
