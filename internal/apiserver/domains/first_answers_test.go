@@ -44,6 +44,7 @@ func TestRequiredRecordsNeverChange(t *testing.T) {
 	}
 	newPlatform := func(t *testing.T) *fixture {
 		h := newFixture(t)
+		h.AddTenants("aliases", "chooses", "aliases-too", "chooses-too")
 		h.SetDNSVerification(true)
 		return h
 	}
