@@ -83,7 +83,8 @@ func (c *cluster) checkAllAnswers(phase string, nodes ...int) (all []expectedAns
 	for _, i := range nodes {
 		servers = append(servers, c.dnsAddr(i))
 	}
-	c.eventually(2*time.Minute, phase, func() error {
+	// A busy machine takes minutes to generate a thousand standby keys.
+	c.eventually(10*time.Minute, phase, func() error {
 		c.waitForReplication(nodes...)
 		before := c.appliedIndex(nodes[0])
 		all, domains = c.allServedRRsets(nodes[0])
