@@ -75,8 +75,8 @@ func TestOperationsAcceptAllDomainSpellings(t *testing.T) {
 					}
 				}
 			}
-			if numCalls < 100 {
-				t.Errorf("made %d calls, want at least 100", numCalls)
+			if numCalls < 72 {
+				t.Errorf("made %d calls, want at least 72: 8 spellings for 9 operations", numCalls)
 			}
 		}
 	}
