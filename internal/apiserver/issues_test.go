@@ -269,3 +269,26 @@ func TestDeletedCosigningDomainWarns(t *testing.T) {
 	env.MustDo(http.StatusOK, "PATCH", "/v1/pools/default", `{"cosigning_domain":""}`)
 	env.wantIssues()
 }
+
+func TestIssueKeepsReportedStartTime(t *testing.T) {
+	env := newTestEnv(t)
+	start := env.Now.Unix()
+	env.Members[0].Issues = []cluster.Issue{{Kind: "disk_failing", Message: "1 MiB free", Since: start}}
+	env.AdvanceTime(time.Minute)
+	if got := env.findIssue("disk_failing").Since; got == nil || got.Unix() != start {
+		t.Errorf("Since = %v, want %v", got, time.Unix(start, 0))
+	}
+}
+
+// Two series with the same labels would fail the whole scrape.
+func TestMetricsMergeIssuesWithEqualLabels(t *testing.T) {
+	env := newTestEnv(t)
+	env.Members[0].Issues = []cluster.Issue{
+		{Kind: "secondary_behind", Subject: "ns3", Message: "it lacks changes in p-dns.test"},
+		{Kind: "secondary_behind", Subject: "ns3", Message: "it lacks changes in p-dns.example"},
+	}
+	got := env.MustDo(http.StatusOK, "GET", "/metrics", "").Body.String()
+	if strings.Count(got, `authd_issue{kind="secondary_behind",`) != 1 {
+		t.Errorf("metrics = %s, want one secondary_behind series", got)
+	}
+}

@@ -5,6 +5,7 @@ import (
 	"fmt"
 	"net/http"
 	"slices"
+	"strings"
 	"sync"
 	"testing"
 	"time"
@@ -206,5 +207,79 @@ func TestRejectedTenantEventBlocksOnlyItsTenant(t *testing.T) {
 	}
 	if want := []string{"domain", "other tenant", "platform"}; !slices.Equal(got, want) {
 		t.Errorf("due() = %q, want %q", got, want)
+	}
+}
+
+func TestWebhookRetriesBackOffAndKeepTheirID(t *testing.T) {
+	f := newWebhookFixture(t)
+	f.emit(api.EventDomainAdded, 1)
+	start := f.now
+	var got []int
+	f.respond = func(WebhookDelivery) webhook.Result {
+		got = append(got, int(f.now.Sub(start).Seconds()))
+		return webhook.Result{Status: http.StatusInternalServerError}
+	}
+	list := f.runFor(20 * time.Minute)
+	if want := []int{0, 5, 15, 35, 75, 155, 315, 615, 915}; !slices.Equal(got, want) {
+		t.Errorf("attempts after %d seconds, want %d", got, want)
+	}
+	for _, d := range list {
+		// A dot separates the ID from the rest of the signed text.
+		if d.ID != list[0].ID || strings.Contains(d.ID, ".") {
+			t.Errorf("ID = %s, want %s as in the first attempt, without a dot", d.ID, list[0].ID)
+		}
+	}
+}
+
+func TestRetryAfterIsNotCutShort(t *testing.T) {
+	f := newWebhookFixture(t)
+	delayed := f.emit(api.EventDomainAdded, 1)
+	f.emit(api.EventDomainAdded, 2)
+	f.respond = func(d WebhookDelivery) webhook.Result {
+		if d.Event.Seq == delayed {
+			return webhook.Result{Status: http.StatusServiceUnavailable, RetryAfter: 3 * time.Minute}
+		}
+		return webhook.Result{Status: http.StatusOK}
+	}
+	f.sendBatch(f.node.State())
+	f.respondWith(http.StatusOK)
+	f.emit(api.EventDomainUpdated, 1)
+	if n := len(f.runFor(3 * time.Minute)); n != 0 {
+		t.Errorf("got %d deliveries during Retry-After, want 0", n)
+	}
+	if n := len(f.runFor(minWebhookBackoff)); n != 2 {
+		t.Errorf("got %d deliveries after Retry-After, want 2", n)
+	}
+}
+
+func TestRetryAfterDoesNotStallFullWebhook(t *testing.T) {
+	f := newWebhookFixture(t)
+	var last uint64
+	for range maxWebhookQueueLen + 10 {
+		last = f.emit(api.EventDomainUpdated, 1)
+	}
+	f.respond = func(WebhookDelivery) webhook.Result { return webhook.Result{Status: 429, RetryAfter: time.Hour} }
+	f.sendBatch(f.node.State())
+	if len(f.queue) != maxWebhookQueueLen {
+		t.Errorf("%d events are queued, want %d", len(f.queue), maxWebhookQueueLen)
+	}
+	f.respondWith(http.StatusOK)
+	f.runFor(maxWebhookBackoff + minWebhookBackoff)
+	if f.progress.LastDeliveredSeq != last {
+		t.Errorf("progress = %+v, want all events through %d delivered", f.progress, last)
+	}
+}
+
+func TestNewEventsDoNotFloodDeadReceiver(t *testing.T) {
+	f := newWebhookFixture(t)
+	f.respondWith(http.StatusBadGateway)
+	for i := range 600 {
+		f.emit(api.EventDomainAdded, i)
+		f.sendBatch(f.node.State())
+		f.now = f.now.Add(100 * time.Millisecond)
+	}
+	limit := maxWebhookBatchSize * int(time.Minute/minWebhookBackoff)
+	if n := len(f.got); n < limit/2 || n > limit {
+		t.Errorf("got %d attempts in a minute, want %d to %d", n, limit/2, limit)
 	}
 }

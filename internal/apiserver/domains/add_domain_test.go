@@ -82,3 +82,15 @@ func TestRejectedAddDomainChangesNothing(t *testing.T) {
 		t.Errorf("added domain = %+v, want tenant acme and a warning", d)
 	}
 }
+
+func TestAddExistingDomainIgnoresNoField(t *testing.T) {
+	h := newFixture(t)
+	h.MustDo(http.StatusOK, "PATCH", "/v1/pools/other", `{}`)
+	const fields = `"tenant":"acme","from":"customer.example"`
+	h.MustDo(http.StatusCreated, "POST", "/v1/domains", `{`+fields+`}`)
+	a := h.MustDo(http.StatusConflict, "POST", "/v1/domains", `{`+fields+`,"pool":"other"}`)
+	if a.Problem.Field != "pool" {
+		t.Errorf("POST with another pool = %s, want an error for field pool", a.Body)
+	}
+	h.MustDo(http.StatusCreated, "POST", "/v1/domains", `{`+fields+`,"mode":"delegated"}`)
+}

@@ -242,6 +242,8 @@ func TestAppearanceIsValidated(t *testing.T) {
 	if a := servertest.Decode[api.Appearance](h, h.Do("GET", "/v1/settings", "")); a.Name != "K" || a.Color != "#1d56c9" {
 		t.Errorf("default appearance = %+v, want name K and color %s", a, "#1d56c9")
 	}
+	svg := `<svg xmlns="http://www.w3.org/2000/svg" viewBox="0 0 9 9">` + strings.Repeat(" ", 38_000) + `</svg>`
+	hugeLogo := logo.SVGPrefix + base64.StdEncoding.EncodeToString([]byte(svg))
 	logo := func(width, height int) string {
 		var b bytes.Buffer
 		if err := png.Encode(&b, image.NewGray(image.Rect(0, 0, width, height))); err != nil {
@@ -290,6 +292,8 @@ func TestAppearanceIsValidated(t *testing.T) {
 		{"tagline_language", func(a *api.Appearance) { a.Tagline, a.TaglineLanguage = "It is yours.", "tlh" }},
 		{"logo", func(a *api.Appearance) { a.Logo = "https://acme.example/logo.png" }},
 		{"logo", func(a *api.Appearance) { a.Logo = logo(32, 64) }},
+		{"logo", func(a *api.Appearance) { a.Logo = hugeLogo }},
+		{"tagline", func(a *api.Appearance) { a.Tagline, a.TaglineLanguage = strings.Repeat("x", 5000), "en" }},
 	} {
 		a := good
 		bad.change(&a)
@@ -307,6 +311,29 @@ func TestPlatformSiteMayEmbedAllPages(t *testing.T) {
 		h.AddDomain(tenant, tenant+".example", api.ModeCNAME)
 		if got := strings.Join(servertest.Decode[api.Setup](h, h.RequestSetup(h.AddSetupLink(tenant+".example"))).FrameAncestors, " "); got != want {
 			t.Errorf("frame ancestors for %s = %s, want %s", tenant, got, want)
+		}
+	}
+}
+
+// The origin of the return URL ends up in the Content-Security-Policy.
+func TestFrameAncestorsMustBeOrigins(t *testing.T) {
+	h := newFixture(t)
+	for _, bad := range []string{
+		"*", "'none'", "https:", "https://", "http://acme.example", "https://u@acme.example",
+		"https://acme.example; script-src *", "https://acme.example https://b.example",
+		"https://*", "https://*.acme.example", "https://acme.example,b", "https://acme.example;sandbox",
+	} {
+		a := h.Do("PATCH", "/v1/settings", fmt.Sprintf(`{"return_url":%q}`, bad))
+		if a.Code != http.StatusUnprocessableEntity || a.Problem.Field != "return_url" {
+			t.Errorf("PATCH with return URL %q = %d %s, want 422 for that field", bad, a.Code, a.Body)
+		}
+	}
+	h.AddDomain("acme", "acme.example", api.ModeCNAME)
+	for _, origin := range []string{"https://app.acme.example:8443", "http://127.0.0.1:3000", "http://localhost:3000"} {
+		h.MustDo(http.StatusOK, "PATCH", "/v1/settings", `{"return_url":"`+origin+`/mail?x"}`)
+		got := servertest.Decode[api.Setup](h, h.RequestSetup(h.AddSetupLink("acme.example"))).FrameAncestors
+		if !slices.Equal(got, []string{origin}) {
+			t.Errorf("frame ancestors = %q, want only %s", got, origin)
 		}
 	}
 }
