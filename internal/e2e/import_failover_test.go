@@ -83,7 +83,7 @@ func (c *cluster) checkAllAnswers(phase string, nodes ...int) (all []expectedAns
 	for _, i := range nodes {
 		servers = append(servers, c.dnsAddr(i))
 	}
-	// A busy machine takes minutes to generate a thousand standby keys.
+	// On a busy machine, a single comparison can take minutes.
 	c.eventually(10*time.Minute, phase, func() error {
 		c.waitForReplication(nodes...)
 		before := c.appliedIndex(nodes[0])
