@@ -403,7 +403,14 @@ func (sim *simulation) addDomain() *state.Domain {
 		mode = zone.ModeDelegated
 	}
 	name := parseName(sim.t, fmt.Sprintf("send.c%d.test.", sim.numDomainsCreated))
-	r := sim.apply("api", state.AddDomain{ID: id, Name: name, Mode: mode, Tenant: fmt.Sprint("t", sim.rng.IntN(3)), Pool: "default", RegisteredDomain: registrableDomainOf(name), PurchasedDomain: registrableDomainOf(name)})
+	tenant := fmt.Sprint("t", sim.rng.IntN(3))
+	if t, _ := sim.State().Accounts().Tenant(tenant); t.Suspended { // it could add no domain
+		sim.mustApply(accounts.PatchTenant{ID: tenant, Suspended: new(false)})
+	}
+	r := sim.apply("api", state.AddDomain{
+		ID: id, Name: name, Mode: mode, Tenant: tenant, Pool: "default",
+		RegisteredDomain: registrableDomainOf(name), PurchasedDomain: registrableDomainOf(name),
+	})
 	if r[0].Rejection != nil {
 		sim.t.Fatalf("AddDomain was rejected: %v", r[0].Rejection)
 	}

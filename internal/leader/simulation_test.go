@@ -205,7 +205,7 @@ func (sim *simulation) injectRandomEvent() {
 		sim.locked(func() { sim.keyGenFails = !sim.keyGenFails && sim.rng.IntN(2) == 0 })
 	case 27:
 		if sim.rng.IntN(4) == 0 {
-			// No command removes a tenant. A platform deletes its domains and suspends it instead.
+			// A platform offboards a tenant by deleting its domains and suspending it.
 			count("tenant removed")
 			for d := range sim.State().Domains(state.ID{}) {
 				if d.Tenant == tenant {
