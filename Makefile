@@ -4,7 +4,7 @@
 # make test-long    Runs the race detector, long simulations, and the package under systemd, as root.
 # make lint         Runs gofmt, go vet and staticcheck.
 # make fuzz         Runs every fuzz target for FUZZTIME.
-# make bench        Prints the table of bench/RESULTS.md. It needs two idle processors for ten
+# make bench        Prints the table of bench/RESULTS.md. It needs two idle processors for 15
 #                   minutes. BENCH=-h lists its flags.
 # make chaos        Injects faults into a real cluster for an hour, as root. testdata/README.md
 #                   describes other runs. CHAOSFLAGS=-h lists its flags.
