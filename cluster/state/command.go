@@ -74,7 +74,7 @@ var commandsByCode = newCommandTable(
 	define(onPlatform((*platform.Config).RemoveSecondary)),
 	define(onPlatform((*platform.Config).RecordSecondaryStatus)),
 	define((*writer).raiseSerial),
-	define(onPlatform((*platform.Config).PutPool)),
+	define((*writer).putPool),
 	define((*writer).removePool),
 
 	define((*writer).addTenant),

@@ -187,6 +187,17 @@ func TestRestoreGivesNoTenantNewRights(t *testing.T) {
 	}
 }
 
+func TestRestoreGivesNoTokenALaterPool(t *testing.T) {
+	f := newFixture(t)
+	backup := f.st
+	pool, _ := f.st.PlatformConfig().Pool(platform.DefaultPool)
+	add := platform.PutPool{ID: "late", Spec: pool.PoolSpec}
+	f.mustApply(add)
+	f.addToken("t", accounts.AccessToken{Role: accounts.RoleSigner, Pools: []string{"late"}})
+	f.st = mustRestore(t, backup, f.st, f.st)
+	f.mustReject(add, apply.KindConflict, "pool", "revoke it first")
+}
+
 func TestRestoreKeepsSetupLinksRevoked(t *testing.T) {
 	f := newFixture(t)
 	f.mustApply(newAddDomain(testID(1), "send.customer.test", zone.ModeDelegated, "acme"))

@@ -87,12 +87,30 @@ func (w *writer) removePool(c platform.RemovePool) Result {
 				c.ID, t.ID, t.ID))
 		}
 	}
-	for t := range w.accounts.Tokens() {
-		if slices.Contains(t.Pools, c.ID) {
-			return rejected(apply.Conflict("pool", "token %s is limited to pool %s: revoke it first", t.ID, c.ID))
-		}
+	if r := w.checkNoTokenNamesPool(c.ID); r != nil {
+		return rejected(r)
 	}
 	return newResult(w.platformConfig.RemovePool(w, c))
+}
+
+// putPool rejects a new pool that a token already names, because the token would get its keys. A
+// restore keeps the tokens of the pools that it removes, so that their other pools' mail continues.
+func (w *writer) putPool(c platform.PutPool) Result {
+	if _, exists := w.platformConfig.Pool(c.ID); !exists {
+		if r := w.checkNoTokenNamesPool(c.ID); r != nil {
+			return rejected(r)
+		}
+	}
+	return newResult(w.platformConfig.PutPool(w, c))
+}
+
+func (w *writer) checkNoTokenNamesPool(id string) *apply.Rejection {
+	for t := range w.accounts.Tokens() {
+		if slices.Contains(t.Pools, id) {
+			return apply.Conflict("pool", "token %s is limited to pool %s: revoke it first", t.ID, id)
+		}
+	}
+	return nil
 }
 
 func (w *writer) deleteTenant(c accounts.DeleteTenant) Result {
