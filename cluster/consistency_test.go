@@ -134,6 +134,10 @@ func testDivergedNode(t *testing.T, wantLeader bool, choose func(leader *Node, c
 	replacement := c.startJoinedNode(t, "node-4")
 	must(t, replacement.WaitApplied(timeoutContext(t, testTimeout), index))
 	r, err := next.checkConsistency(timeoutContext(t, testTimeout))
+	// A node handles one check at a time, so it can miss this one while an earlier one times out.
+	for tries := 0; tries < 5 && err == nil && r.verdict == verdictIncomplete; tries++ {
+		r, err = next.checkConsistency(timeoutContext(t, testTimeout))
+	}
 	must(t, err)
 	agreeing, _ := r.split()
 	if r.verdict != verdictAgreed || len(agreeing) != 3 || !slices.Contains(agreeing, "node-4") {
