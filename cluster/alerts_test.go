@@ -211,9 +211,6 @@ var faultScenarios = []struct {
 func TestEachFaultGivesOneIssue(t *testing.T) {
 	for _, s := range faultScenarios {
 		t.Run(string(s.kind), func(t *testing.T) {
-			if testing.Short() && s.nodes > 1 {
-				t.Skip("skipping slow test in short mode")
-			}
 			cluster.RunSim(t, s.nodes, func(t *testing.T, sim *cluster.Sim) {
 				w := newWorld(t, sim, s.kind)
 				w.expect()
