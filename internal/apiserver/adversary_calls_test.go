@@ -1,6 +1,6 @@
 package apiserver_test
 
-// This file generates the adversary's calls from the OpenAPI documents. The generator knows the
+// This file generates the adversary's calls from the OpenAPI document. The generator knows the
 // names of fields, but not the effects of operations.
 
 import (
@@ -46,7 +46,7 @@ type jsonSchema struct {
 	Items      *jsonSchema
 }
 
-// readOperations returns the operations of both OpenAPI documents in a fixed order.
+// readOperations returns the operations of the OpenAPI document in a fixed order.
 func readOperations(env *servertest.Env) (all []openAPIOperation) {
 	for _, document := range []string{"/openapi.json"} {
 		doc := servertest.Decode[struct {

@@ -56,7 +56,7 @@ func TestEveryPatchRouteIsTestedOrExempt(t *testing.T) {
 		delete(remaining, path)
 	}
 	if len(remaining) > 0 {
-		t.Errorf("untestedPatchRoutes lists %v, but the OpenAPI documents have no such PATCH", remaining)
+		t.Errorf("untestedPatchRoutes lists %v, but the OpenAPI document has no such PATCH", remaining)
 	}
 }
 

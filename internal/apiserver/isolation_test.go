@@ -18,7 +18,7 @@ import (
 	"authd/internal/apiserver/servertest"
 )
 
-// A fieldSchema is the subset of JSON Schema that the OpenAPI documents use.
+// A fieldSchema is the subset of JSON Schema that the OpenAPI document uses.
 type fieldSchema struct {
 	Ref                  string `json:"$ref"`
 	Type                 any
@@ -29,7 +29,7 @@ type fieldSchema struct {
 	AdditionalProperties any
 }
 
-// An openAPISchemaDocument is one of the two OpenAPI documents.
+// An openAPISchemaDocument is the OpenAPI document.
 type openAPISchemaDocument struct {
 	Paths map[string]map[string]struct {
 		Parameters []struct {

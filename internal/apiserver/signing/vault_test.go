@@ -88,7 +88,7 @@ func TestErrorsUseVaultFormat(t *testing.T) {
 		t.Errorf("GET with an unknown token = %d %s, want 403 permission denied", resp.Code, resp.Body)
 	}
 	if resp := env.DoAs("staff", "GET", "/v1/dkim/send.customer.example", ""); resp.Code != http.StatusForbidden || !strings.Contains(resp.Body.String(), `"errors":[`) {
-		t.Errorf("GET with a read token = %d %s, want 403 in Vault's format", resp.Code, resp.Body)
+		t.Errorf("GET with a staff token = %d %s, want 403 in Vault's format", resp.Code, resp.Body)
 	}
 }
 
