@@ -13,7 +13,7 @@ import (
 )
 
 const (
-	// maxRecentConsistencyChecks limits the queued checkpoints and the stored checksums.
+	// maxRecentConsistencyChecks limits the stored checksums.
 	maxRecentConsistencyChecks = 8
 	// checksumPollInterval is how often a checksum RPC checks whether this node has reached the
 	// requested index.
@@ -28,15 +28,14 @@ const (
 // The checksum is maintained incrementally, because hashing a snapshot would read gigabytes. It is
 // not cryptographic, because it guards against bugs rather than attackers.
 type consistencyChecker struct {
-	node        *Node
-	checkpoints chan state.State
+	node    *Node
+	pending chan struct{} // signals that the last checksum has not been compared
 
 	// mu guards the fields below.
 	mu          sync.Mutex
 	checksums   []indexedChecksum // this node's recent checksums, oldest first
 	lastCheckAt time.Time         // when the last checkpoint was applied
 	conclusive  consistencyReport // the last report for which enough voters responded
-	counts      consistencyCounts
 }
 
 // An indexedChecksum is the checksum of this node's state at a log index.
@@ -71,41 +70,35 @@ const (
 	verdictTooFewResponses consistencyVerdict = "inconclusive"
 )
 
-// consistencyCounts counts the consistency checks that found a difference, and the completed
-// scrubs. Only tests read it.
-type consistencyCounts struct {
-	Diverged, Split uint64
-	// Scrubs is the number of times that the node recomputed the checksum of its whole state.
-	Scrubs uint64
-}
-
 func newConsistencyChecker(n *Node) *consistencyChecker {
 	return &consistencyChecker{
 		node:        n,
-		checkpoints: make(chan state.State, maxRecentConsistencyChecks),
+		pending:     make(chan struct{}, 1),
 		lastCheckAt: time.Now(),
 	}
 }
 
-// addCheckpoint queues the state at a checkpoint for comparison. The FSM goroutine calls it. If the
-// queue is full, the checkpoint is skipped.
+// addCheckpoint records the checksum of the state at a checkpoint. The FSM goroutine calls it.
 func (c *consistencyChecker) addCheckpoint(st state.State) {
+	c.mu.Lock()
+	defer c.mu.Unlock()
+	c.checksums = append(c.checksums, indexedChecksum{st.Index(), st.Checksum()})
+	c.checksums = c.checksums[max(0, len(c.checksums)-maxRecentConsistencyChecks):]
+	c.lastCheckAt = time.Now()
 	select {
-	case c.checkpoints <- st:
+	case c.pending <- struct{}{}:
 	default:
 	}
 }
 
-// run compares the checksum of each queued checkpoint with those of the other nodes.
+// run compares each new checksum with those of the other nodes. If several checkpoints arrive
+// during a comparison, it compares only the last.
 func (c *consistencyChecker) run() {
 	for {
 		select {
-		case st := <-c.checkpoints:
-			local := indexedChecksum{st.Index(), st.Checksum()}
+		case <-c.pending:
 			c.mu.Lock()
-			c.checksums = append(c.checksums, local)
-			c.checksums = c.checksums[max(0, len(c.checksums)-maxRecentConsistencyChecks):]
-			c.lastCheckAt = time.Now()
+			local := c.checksums[len(c.checksums)-1]
 			c.mu.Unlock()
 			c.handleReport(c.compareWithPeers(local))
 		case <-c.node.ctx.Done():
@@ -286,10 +279,8 @@ func (c *consistencyChecker) handleReport(r consistencyReport) {
 	}
 	switch r.verdict {
 	case verdictMinorityDiverged:
-		c.counts.Diverged++
 		c.node.logger.Error("a node's state has diverged", "index", r.index, "nodes", diverged, "checksums", r.String())
 	case verdictNoMajority:
-		c.counts.Split++
 		c.node.logger.Error("nodes differ and no majority agrees: writes are stopped",
 			"index", r.index, "checksums", r.String())
 	}
@@ -386,9 +377,6 @@ func (c *consistencyChecker) runMemoryScrubber() {
 			return
 		}
 		stored := st.Checksum()
-		c.mu.Lock()
-		c.counts.Scrubs++
-		c.mu.Unlock()
 		if computed != stored {
 			n.fence.trip(fmt.Errorf("the state in its memory is corrupt (stored checksum %016x, computed %016x, "+
 				"at index %d), so test the machine's memory", uint64(stored), uint64(computed), st.Index()))

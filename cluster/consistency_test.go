@@ -7,6 +7,7 @@ import (
 	"slices"
 	"strings"
 	"testing"
+	"testing/synctest"
 	"time"
 
 	"github.com/hashicorp/raft"
@@ -134,10 +135,6 @@ func testDivergedNode(t *testing.T, wantLeader bool, choose func(leader *Node, c
 	replacement := c.startJoinedNode(t, "node-4")
 	must(t, replacement.WaitApplied(timeoutContext(t, testTimeout), index))
 	r, err := next.checkConsistency(timeoutContext(t, testTimeout))
-	// A node handles one check at a time, so it can miss this one while an earlier one times out.
-	for tries := 0; tries < 5 && err == nil && r.verdict == verdictIncomplete; tries++ {
-		r, err = next.checkConsistency(timeoutContext(t, testTimeout))
-	}
 	must(t, err)
 	agreeing, _ := r.split()
 	if r.verdict != verdictAgreed || len(agreeing) != 3 || !slices.Contains(agreeing, "node-4") {
@@ -265,36 +262,30 @@ func TestCompareChecksums(t *testing.T) {
 }
 
 func TestScrubDetectsMemoryCorruption(t *testing.T) {
-	c := newTestCluster(t, 1)
-	c.tuning.memoryScrubInterval = 10 * time.Millisecond
-	c.startAll()
-	n := c.waitForLeader()
-	seedPlatform(t, n)
-	addDomain(t, n, "send.customer.test.")
-	eventually(t, "two scrubs", func() bool { return n.consistencyCounts().Scrubs > 1 })
-	if issue := issuesOfKind(n, "node_fenced"); issue != "" {
-		t.Fatalf("memory issue before the corruption = %q, want none", issue)
-	}
-	c.waitInitialWritesApplied(n)
-	var snapshot bytes.Buffer
-	must(t, n.State().WriteSnapshot(&snapshot))
-	bad, err := state.ReadUntrustedSnapshot(&snapshot)
-	must(t, err)
-	tenant, _ := bad.Accounts().Tenant("acme")
-	tenant.Name = "Acne" // modifies immutable data
-	n.fsm.currentState.Store(&bad)
-	eventually(t, "the memory issue", func() bool { return issuesOfKind(n, "node_fenced") != "" })
-	if issue := issuesOfKind(n, "node_fenced"); !strings.Contains(issue, "test the machine's memory") {
-		t.Errorf("memory issue = %q, want the remedy to test the memory", issue)
-	}
-}
-
-// consistencyCounts returns the node's counts of consistency checks and scrubs.
-func (n *Node) consistencyCounts() consistencyCounts {
-	c := n.consistencyChecker
-	c.mu.Lock()
-	defer c.mu.Unlock()
-	return c.counts
+	RunSim(t, 1, func(t *testing.T, s *Sim) {
+		const interval = time.Minute
+		s.c.tuning.memoryScrubInterval = interval
+		s.c.startAll()
+		n := s.c.waitLeader()
+		seedPlatform(t, n)
+		addDomain(t, n, "send.customer.test.")
+		time.Sleep(3 * interval)
+		synctest.Wait()
+		if issue := issuesOfKind(n, "node_fenced"); issue != "" {
+			t.Fatalf("memory issue before the corruption = %q, want none", issue)
+		}
+		var snapshot bytes.Buffer
+		must(t, n.State().WriteSnapshot(&snapshot))
+		bad, err := state.ReadUntrustedSnapshot(&snapshot)
+		must(t, err)
+		tenant, _ := bad.Accounts().Tenant("acme")
+		tenant.Name = "Acne" // modifies immutable data
+		n.fsm.currentState.Store(&bad)
+		time.Sleep(2 * interval)
+		if issue := issuesOfKind(n, "node_fenced"); !strings.Contains(issue, "test the machine's memory") {
+			t.Errorf("memory issue = %q, want the remedy to test the memory", issue)
+		}
+	})
 }
 
 func TestDroppedChecksumIsNotAwaited(t *testing.T) {
@@ -304,4 +295,25 @@ func TestDroppedChecksumIsNotAwaited(t *testing.T) {
 	if _, err := c.handleChecksum(ctx, checksumRequest{Index: 5}); err == nil || ctx.Err() != nil {
 		t.Errorf("handleChecksum(5) = %v, want an error before the timeout", err)
 	}
+}
+
+// A member that does not respond delays each comparison. Meanwhile, the others must report their
+// checksums for any number of new checkpoints, and must compare the last one.
+func TestSilentMemberDelaysButDropsNoCheck(t *testing.T) {
+	runSim(t, hourScaleTuning(), func(t *testing.T, sim *simCluster) {
+		leader := sim.waitLeader()
+		silent := leader.Members.listOthers()[0].ID
+		for id := range sim.nodes {
+			sim.network.cut(id, silent)
+			defer sim.network.heal(id, silent)
+		}
+		for range 2 * maxRecentConsistencyChecks {
+			sim.mustPropose(leader, state.CheckConsistency{})
+		}
+		r, err := leader.checkConsistency(timeoutContext(t, 3*sim.tuning.checksumTimeout))
+		must(t, err)
+		if agreeing, _ := r.split(); len(agreeing) != 2 {
+			t.Errorf("checkConsistency() = %v, want two equal checksums", r)
+		}
+	})
 }

@@ -487,8 +487,8 @@ func (sim *simCluster) healAndVerify() {
 	defer sim.mu.Unlock()
 	for id, n := range sim.nodes {
 		wantZoneIndexConsistent(sim.t, n)
-		if c := n.consistencyCounts(); c.Diverged+c.Split > 0 {
-			sim.t.Errorf("%s: %s has consistency counts %+v, want no diverged or split check", sim.elapsed(), id, c)
+		if reasons := n.consistencyChecker.divergenceReasons(); len(reasons) > 0 {
+			sim.t.Errorf("%s: %s reports %v, want no divergence", sim.elapsed(), id, reasons)
 		}
 		sim.wantKeysServed(id, n)
 		sim.wantTenantsMatchOutcomes(id, n)
