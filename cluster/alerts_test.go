@@ -54,8 +54,6 @@ var faultScenarios = []struct {
 		w.do("PATCH /v1/cluster/nodes/node-3", `{"marked_down":false}`)
 	}},
 	{api.IssueNodeDown, 3, func(w *world) {
-		w.sim.Stop("node-3")
-		w.sim.StartAt("node-3", "192.0.2.53:7300")
 		w.do("PATCH /v1/nameservers/ns2", `{"addresses":["192.0.2.53"]}`)
 		w.expect()
 		w.sim.Stop("node-3") // the only name server

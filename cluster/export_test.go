@@ -5,7 +5,6 @@ import (
 	"io"
 	"log/slog"
 	"path/filepath"
-	"slices"
 	"sync/atomic"
 	"syscall"
 	"testing"
@@ -83,11 +82,16 @@ type Sim struct {
 	fullDisk atomic.Value // the ID of a node
 }
 
-// RunSim runs test in simulated time, on a cluster that has yet to boot.
+// RunSim runs test in simulated time, on a cluster that has yet to boot. A third node has the
+// address of the first name server.
 func RunSim(t *testing.T, size int, test func(*testing.T, *Sim)) {
 	synctest.Test(t, func(t *testing.T) {
 		s := &Sim{c: newSimCluster(t, size, hourScaleTuning())}
 		s.c.skipInvariants = true
+		if size >= 3 {
+			s.c.members[2].Address = "192.0.2.53:7300"
+			s.c.initialMembers[2] = s.c.members[2]
+		}
 		s.c.tuning.statfs = func(dir string) (free, total uint64, err error) {
 			if s.fullDisk.Load() == filepath.Base(dir) {
 				return 0, 1 << 40, nil
@@ -121,12 +125,6 @@ func (s *Sim) Replace(id string)    { (&mistakeSim{simCluster: s.c}).replace(id,
 
 // FillDisk leaves no space on the given node's disk, and frees all others.
 func (s *Sim) FillDisk(id string) { s.fullDisk.Store(id) }
-
-// StartAt starts a node at a new peer address.
-func (s *Sim) StartAt(id, address string) {
-	s.c.members[slices.Index(s.c.members, s.c.member(id))].Address = address
-	s.Start(id)
-}
 
 func (s *Sim) SetClocks(skew time.Duration, ids ...string) {
 	for _, id := range ids {
