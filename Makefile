@@ -104,7 +104,10 @@ test:
 # hashicorp/raft v1.7.3 has a race of its own when a member's address changes: updateLastAppended reads
 # the peer's ID, which stays the same, without the lock. These tests run only without the detector.
 RAFT_RACE := ^(TestMovedNodeAnnouncesItsAddress|TestClusterRecoversAfterNewAddressesAreSupplied|TestNodesSwapAddresses)$$
-RACE = CGO_ENABLED=1 $(GO) test -race -vet=off -parallel 4 -timeout 60m $(TESTFLAGS)
+
+# The race detector can crash if two processors fire timers of one synctest bubble at once
+# (https://go.dev/issue/78156), so each package uses one processor.
+RACE = CGO_ENABLED=1 $(GO) test -race -cpu 1 -vet=off -parallel 4 -timeout 60m $(TESTFLAGS)
 
 test-race:
 	$(RACE) -short -skip '$(RAFT_RACE)' ./cluster
@@ -114,13 +117,10 @@ LONG = $(GO) test -vet=off -timeout 60m $(TESTFLAGS)
 
 test-long: test-long-race test-long-samples test-long-systemd
 
-# The race detector can crash if two processors fire timers of one synctest bubble at once
-# (https://go.dev/issue/78156), so the longest simulations use one processor.
 test-long-race: packages
-	$(RACE) -short -skip $(BUILT)'|$(RAFT_RACE)' $$($(GO) list ./... | grep -Ev '/internal/(leader|e2e/mailsim)$$')
-	$(RACE) -cpu 1 ./internal/leader
-	cd examples && $(RACE) -cpu 1 ./...
-	$(RACE) -cpu 1 -short ./internal/e2e/mailsim
+	$(RACE) -short -skip $(BUILT)'|$(RAFT_RACE)' $$($(GO) list ./... | grep -v '/internal/leader$$')
+	$(RACE) ./internal/leader
+	cd examples && $(RACE) ./...
 
 test-long-samples: packages
 	AUTHD_IMPORT=2000 AUTHD_CHECKED=100000 $(LONG) ./internal/leader -run 'ImportAtOneProvider|HealthyDomains|OutageOfAll'
