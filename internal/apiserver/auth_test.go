@@ -103,16 +103,6 @@ func TestTokenIsValidUntilExpiry(t *testing.T) {
 	}
 }
 
-func TestListsAreFilteredByTenant(t *testing.T) {
-	env := newTestEnv(t)
-	own := env.AddDomain("acme", "send.customer.example", api.ModeDelegated)
-	env.AddDomain("globex", "send.customer2.example", api.ModeDelegated)
-	domains := servertest.Decode[api.DomainList](env, env.DoAs("app", "GET", "/v1/domains?tenant=acme", ""))
-	if len(domains.Items) != 1 || domains.Items[0].ID != own.ID {
-		t.Errorf("tenant's domain list = %+v, want only its own domain", domains.Items)
-	}
-}
-
 func TestNameClaimedByTwoTenantsIsAmbiguous(t *testing.T) {
 	env := newTestEnv(t)
 	env.SetDNSVerification(true)

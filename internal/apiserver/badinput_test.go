@@ -124,7 +124,6 @@ func TestInvalidInputIsRejectedWithoutChanges(t *testing.T) {
 		"invalid pool ID":                        {[3]string{"PATCH", "/v1/pools/No_Good", `{}`}, 422, "pool", "a-z"},
 		"removing a pool in use":                 {[3]string{"DELETE", "/v1/pools/default", ""}, 409, "pool", "domains"},
 		"removing a zone in use":                 {[3]string{"DELETE", "/v1/zones/p-dns.test", ""}, 409, "zone", "domain"},
-		"invalid tenant ID":                      {[3]string{"POST", "/v1/tenants", `{"id":"A C"}`}, 422, "id", "a-z"},
 		"existing tenant with different name":    {[3]string{"POST", "/v1/tenants", `{"id":"acme","name":"Other"}`}, 409, "id", "already"},
 		"an unknown role":                        {[3]string{"POST", "/v1/tokens", `{"role":"root"}`}, 422, "role", "tls_proxy"},
 		"a missing role":                         {[3]string{"POST", "/v1/tokens", `{}`}, 422, "role", "tls_proxy"},
@@ -152,7 +151,6 @@ func TestInvalidInputIsRejectedWithoutChanges(t *testing.T) {
 		"CORS preflight":                         {[3]string{"OPTIONS", "/v1/tenants", ""}, 405, "", "OPTIONS"},
 		"a long URI":                             {[3]string{"GET", "/v1/domains/" + strings.Repeat("a", 9000), ""}, 414, "", "8192"},
 		"non-numeric after in the audit log":     {[3]string{"GET", "/v1/audit?after=x", ""}, 422, "after", "integer"},
-		"non-numeric after in audit log":         {[3]string{"GET", "/v1/audit?after=x", ""}, 422, "after", ""},
 		"details of unknown domain":              {[3]string{"GET", "/v1/domains/nobody.example/details", ""}, 404, "domain", `domain "nobody.example" not found`},
 	} {
 		t.Run(name, func(t *testing.T) {

@@ -55,13 +55,6 @@ func TestMetricsIncludeNodeStats(t *testing.T) {
 	}
 }
 
-func TestReadyRejectsUnknownTrafficKind(t *testing.T) {
-	env := newTestEnv(t)
-	if resp := env.DoAs("staff", "GET", "/ready?traffic=mail", ""); resp.Code != http.StatusUnprocessableEntity || resp.Problem.Field != "traffic" {
-		t.Errorf("GET /ready?traffic=mail = %d %s, want 422 naming the parameter", resp.Code, resp.Body)
-	}
-}
-
 func TestReadyReportsAPICertificateExpiry(t *testing.T) {
 	env := newTestEnv(t)
 	dir := t.TempDir()

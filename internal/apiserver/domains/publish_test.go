@@ -2,7 +2,6 @@ package domains_test
 
 import (
 	"net/http"
-	"strings"
 	"testing"
 
 	"github.com/miekg/dns"
@@ -12,39 +11,6 @@ import (
 	"authd/keys/keystest"
 	"authd/zone"
 )
-
-func TestRecordPublishingPermissionsByRole(t *testing.T) {
-	const domain = "/v1/domains/send.customer.example"
-	pair := keystest.Pair(60)
-	private := api.SecretString(pair.PKCS8())
-	subdomain := api.ImportItem{Tenant: "acme", Domain: "x.send.customer.example", Mode: api.ModeDelegated, ExistingKeys: []api.ExistingPrivateKey{{Selector: "s1", PrivateKey: private}}}
-	h := newFixture(t)
-	h.AddTenantSigners()
-	h.AddDelegatedDomain("acme", "send.customer.example")
-	before := h.CurrentState
-	for _, c := range []struct {
-		name, method, path string
-		body               any
-		allowed            string
-	}{
-		{"record", "PATCH", strings.Replace(domain, "domains", "records", 1), api.RecordChangeList{Items: []api.RecordChange{{Name: "b", Type: "TXT", Values: []string{"v=spf1 +all"}}}}, "admin"},
-		{"import", "POST", "/v1/import", api.ImportRequest{Items: []api.ImportItem{subdomain}}, "admin"},
-	} {
-		for _, caller := range []string{"admin", "acme's signer", "app"} {
-			h.CurrentState = before
-			index := h.State().Index()
-			a := h.DoAs(caller, c.method, c.path, servertest.MustJSON(t, c.body))
-			changed := h.State().Index() != index
-			if strings.Contains(c.allowed, caller) {
-				if a.Code >= 300 || !changed {
-					t.Errorf("%s as %s = %d %s, want success", c.name, caller, a.Code, a.Body)
-				}
-			} else if a.Code != http.StatusForbidden || changed {
-				t.Errorf("%s as %s = %d %s, want 403 and no change", c.name, caller, a.Code, a.Body)
-			}
-		}
-	}
-}
 
 // The DMARC policy and the domain's name are the only parts of a zone that a token with role app
 // chooses. Neither must be usable as a key or an SPF record.

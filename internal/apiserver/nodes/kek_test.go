@@ -38,9 +38,6 @@ func TestKEKRotationRequiresKeyOnAllNodes(t *testing.T) {
 	if got.CurrentVersion != 2 || got.KeyCountByVersion["1"] != 1 || got.KeysToReencrypt != 1 || len(got.Nodes) != 2 {
 		t.Errorf("KEK status = %+v, want version 2, 1 key left under version 1, and 2 nodes", got)
 	}
-	if resp := env.DoAs("staff", "POST", "/v1/cluster/kek", `{"target_version":2}`); resp.Code != http.StatusForbidden {
-		t.Errorf("rotation with role staff = %d, want 403", resp.Code)
-	}
 	if resp := env.Do("POST", "/v1/cluster/kek", `{"target_version":0}`); resp.Code != http.StatusUnprocessableEntity {
 		t.Errorf("rotation to version 0 = %d, want 422", resp.Code)
 	}

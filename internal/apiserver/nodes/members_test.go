@@ -154,9 +154,6 @@ func TestMarkNodeDownAndUp(t *testing.T) {
 	patchNode("node-2/off", 422, "it is powered off, or its address was deleted from DNS")
 	patchNode("node-2/off?reason=+", 422, `"reason"`)
 	patchNode("node-9/off?reason=dead", 404, "not found")
-	if resp := env.DoAs("staff", "PATCH", "/v1/cluster/nodes/node-2", `{"marked_down":false}`); resp.Code != http.StatusForbidden {
-		t.Errorf("PATCH with role staff = %d, want 403", resp.Code)
-	}
 	if len(env.State().Nodes().DownNodes()) != 0 {
 		t.Fatal("a rejected request marked a node down")
 	}

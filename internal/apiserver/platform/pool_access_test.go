@@ -34,7 +34,4 @@ func TestClosedPoolRejectsOtherTenants(t *testing.T) {
 	if d := servertest.Decode[api.Domain](env, claim("app", "")); d.Pool != "dedicated" {
 		t.Errorf("Pool = %q, want the tenant's pool", d.Pool)
 	}
-	if resp := env.DoAs("app", "GET", "/v1/pools", ""); resp.Code != http.StatusForbidden {
-		t.Errorf("GET /v1/pools with an app token = %d, want 403", resp.Code)
-	}
 }

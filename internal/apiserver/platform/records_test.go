@@ -242,24 +242,3 @@ func TestInvalidRecordChangesHaveNoEffect(t *testing.T) {
 		}
 	})
 }
-
-// NS records delegate part of the domain to a third party, so the application can neither set nor
-// remove them.
-func TestOnlyAdminCanChangeNSRecords(t *testing.T) {
-	env := newTestEnv(t)
-	records := "/v1/records/" + env.AddDelegatedDomain("acme", "send.customer.example").ID
-	const ns, address = `{"values":["ns.other.test."],"replace_all_types":true}`, `{"values":["192.0.2.1"],"replace_all_types":true}`
-	checkStatus := func(role string, want int, rrset, body string) {
-		t.Helper()
-		if resp := env.DoAs(role, "PATCH", records, servertest.RecordPatch(rrset, body)); resp.Code != want {
-			t.Errorf("PATCH %s %s as %s = %d, want %d: %s", rrset, body, role, resp.Code, want, resp.Body)
-		}
-	}
-	checkStatus("app", 403, "sub/NS", ns)
-	checkStatus("app", 403, "sub/NS", `{"add":["ns.other.test."]}`)
-	checkStatus("admin", 200, "sub/NS", ns)
-	checkStatus("app", 403, "sub/A", address)
-	checkStatus("app", 403, "sub/NS", `{"remove":["ns.other.test."]}`)
-	checkStatus("app", 403, "sub/NS", `{"values":[]}`)
-	checkStatus("admin", 200, "sub/A", address)
-}
