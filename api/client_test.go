@@ -232,8 +232,12 @@ func TestRetryTimeoutStopsRetries(t *testing.T) {
 		writeProblem(w, http.StatusTooManyRequests, CodeTooManyRequests)
 	})
 	var p *Problem
-	if _, err := newTestClient(t, busy).GetTenant(t.Context(), "acme"); !errors.As(err, &p) || p.RetryAfter != time.Hour || requests != 1 {
-		t.Errorf("GetTenant() = %v after %d attempts, want a Problem with RetryAfter 1h after 1", err, requests)
+	if _, err := newTestClient(t, busy).GetTenant(t.Context(), "acme"); !errors.As(err, &p) ||
+		p.RetryAfter != time.Hour {
+		t.Errorf("GetTenant() = %v, want a Problem with RetryAfter 1h", err)
+	}
+	if requests != 1 {
+		t.Errorf("GetTenant() made %d attempts, want 1", requests)
 	}
 }
 
@@ -314,8 +318,14 @@ func TestEventsPollFromLastPosition(t *testing.T) {
 			seqs = append(seqs, e.Seq)
 		}
 	}
-	if !slices.Equal(seqs, []uint64{7, 8, 9}) || !slices.Equal(after, []string{"", "6f", "8h", "10j"}) || !HasCode(lastErr, CodeGone) {
-		t.Errorf("got events %v with cursors %q and error %v, want [7 8 9], [none 6f 8h 10j] and code gone", seqs, after, lastErr)
+	if !slices.Equal(seqs, []uint64{7, 8, 9}) {
+		t.Errorf("events = %v, want [7 8 9]", seqs)
+	}
+	if !slices.Equal(after, []string{"", "6f", "8h", "10j"}) {
+		t.Errorf("cursors = %q, want none, 6f, 8h and 10j", after)
+	}
+	if !HasCode(lastErr, CodeGone) {
+		t.Errorf("last error = %v, want the code gone", lastErr)
 	}
 }
 

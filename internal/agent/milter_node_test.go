@@ -146,8 +146,12 @@ func TestMilterFailsOverFromLocalNode(t *testing.T) {
 		from := nodeName + ".customer.example" // the agent has no key for it yet
 		env.addCustomer(t, from, keystest.Pair(1))
 		message, reply := env.passThroughMilter(t, localClient, typicalHeader(from), "Thank you.\r\n")
-		if signers, err := env.verify(message); reply != "" || err != nil || len(signers) != 1 || signers[0] != from {
-			t.Errorf("%s: reply %q, signers %v, error %v; want one valid signature by that domain", from, reply, signers, err)
+		signers, err := env.verify(message)
+		if reply != "" || err != nil {
+			t.Errorf("%s: reply %q, error %v; want neither", from, reply, err)
+		}
+		if len(signers) != 1 || signers[0] != from {
+			t.Errorf("%s: signers = %v, want only that domain", from, signers)
 		}
 		env.cluster.mu.Lock()
 		if env.cluster.requestCountByNode[nodeName] == 0 {

@@ -220,8 +220,11 @@ func TestMilterSignaturesVerify(t *testing.T) {
 	} {
 		message, reply := env.passThroughMilter(t, localClient, tt.header, tt.body)
 		signers, err := env.verify(message)
-		if got := strings.Join(signers, " "); reply != "" || err != nil || got != tt.want {
-			t.Errorf("%s: signers %q, error %v, reply %q; want valid signatures by %q", name, got, err, reply, tt.want)
+		if reply != "" || err != nil {
+			t.Errorf("%s: reply %q, error %v; want neither", name, reply, err)
+		}
+		if got := strings.Join(signers, " "); got != tt.want {
+			t.Errorf("%s: signers = %q, want %q", name, got, tt.want)
 		}
 	}
 	if body, _ := env.get(t, "/metrics", 200); !strings.Contains(body, "\nauthd_agent_messages_signed_total 19\n") {
@@ -256,8 +259,15 @@ func TestMilterSignsOnlyForTrustedClients(t *testing.T) {
 	} {
 		message, reply := env.passThroughMilter(t, tt.from, typicalHeader(sampleFromDomain), "x\r\n")
 		rejected := !tt.signed && tt.from.login != ""
-		if signers, err := env.verify(message); strings.HasPrefix(reply, "550") != rejected || reply == "" && err != nil || (len(signers) > 0) != tt.signed {
-			t.Errorf("%s: signers %v, error %v, reply %q; want signed = %t, rejected = %t", name, signers, err, reply, tt.signed, rejected)
+		signers, err := env.verify(message)
+		if strings.HasPrefix(reply, "550") != rejected {
+			t.Errorf("%s: reply = %q, want rejected = %t", name, reply, rejected)
+		}
+		if reply == "" && err != nil {
+			t.Errorf("%s: the accepted message does not verify: %v", name, err)
+		}
+		if (len(signers) > 0) != tt.signed {
+			t.Errorf("%s: signers = %v, want signed = %t", name, signers, tt.signed)
 		}
 		if logged := strings.Contains(log.String(), "mail is rejected"); logged != rejected {
 			t.Errorf("%s: log = %q, want rejection logged = %t", name, &log, rejected)
@@ -297,8 +307,12 @@ func TestMilterRejectsOrPassesUnsignableMail(t *testing.T) {
 	} {
 		message, reply := env.passThroughMilter(t, localClient, tt.header, tt.body)
 		signers, err := env.verify(message)
-		if tt.want == "" && (reply != "" || len(signers) > 0 || err != nil) || !strings.HasPrefix(reply, tt.want) {
-			t.Errorf("%s: signers %v, error %v, reply %q; want no signature and reply %q", name, signers, err, reply, tt.want)
+		if !strings.HasPrefix(reply, tt.want) || (reply == "") != (tt.want == "") {
+			t.Errorf("%s: reply = %q, want %q", name, reply, tt.want)
+		}
+		isUnsigned := len(signers) == 0 && err == nil
+		if tt.want == "" && !isUnsigned {
+			t.Errorf("%s: signers %v, error %v; want no signature", name, signers, err)
 		}
 	}
 	stranger := smtpClient{host: "mx.stranger.example", address: "198.51.100.1", family: milter.FamilyInet}
@@ -509,8 +523,11 @@ func TestCheckSignsTestMessage(t *testing.T) {
 	c := milterConfig{Listen: []string{env.address, "127.0.0.1:1"}}
 	problems, err := c.checkSigning(&out, []api.FromDomainKeys{{From: "new.example"}, {From: sampleFromDomain, Selectors: []api.SigningSelector{{Selector: "s0", Domain: sampleFromDomain}}}})
 	want := env.address + " signed a test message from " + sampleFromDomain + " with s0._domainkey." + sampleFromDomain + "\n127.0.0.1:1 will sign mail once the agent is running\n"
-	if len(problems) > 0 || err != nil || out.String() != want {
-		t.Errorf("checkSigning() = %v, %v with output %q; want no problems and %q", problems, err, &out, want)
+	if len(problems) > 0 || err != nil {
+		t.Errorf("checkSigning() = %v, %v, want no problems", problems, err)
+	}
+	if out.String() != want {
+		t.Errorf("checkSigning() printed %q, want %q", &out, want)
 	}
 	problems, err = c.checkSigning(&out, []api.FromDomainKeys{{From: "suspended.example", Selectors: []api.SigningSelector{{}}}})
 	if len(problems) != 1 || err != nil || !strings.Contains(problems[0].Err.Error(), "may not send mail now") {

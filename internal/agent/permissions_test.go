@@ -1,6 +1,7 @@
 package agent
 
 import (
+	"fmt"
 	"os"
 	"path/filepath"
 	"strings"
@@ -92,8 +93,11 @@ func TestUnusableFilePermissionsReported(t *testing.T) {
 				want = tt.wantStrict
 			}
 			err := (mailServerUser{name: "mail", uid: mailID, groups: []int{mailID}, requiresSafeKeys: strict}).checkPathAndTreeReadable(top, filepath.Join(top, "files"))
-			if (err == nil) != (want == "") || err != nil && (!strings.Contains(err.Error(), want) || !strings.HasPrefix(err.Error(), path+": ")) {
+			if (err == nil) != (want == "") || !strings.Contains(fmt.Sprint(err), want) {
 				t.Errorf("%s, requiresSafeKeys %t: checkPathAndTreeReadable() = %v, want %q", name, strict, err, want)
+			}
+			if err != nil && !strings.HasPrefix(err.Error(), path+": ") {
+				t.Errorf("%s: error = %v, want it to begin with %s", name, err, path)
 			}
 		}
 	}

@@ -139,8 +139,12 @@ func TestExpiringTokenIsReportedAsIssue(t *testing.T) {
 	}
 	for days, want := range map[int]string{60: "", 80: "The last admin token expires on ", 91: "The last admin token expired on "} {
 		env.SetTime(time.Unix(env.ClusterTime, 0).Add(time.Duration(days) * 24 * time.Hour))
-		if s := tokenIssues(); !strings.HasPrefix(s, want) || want == "" && s != "" || want != "" && !strings.Contains(s, "api.sock") {
+		s := tokenIssues()
+		if !strings.HasPrefix(s, want) || (s == "") != (want == "") {
 			t.Errorf("token issues after %d days = %q, want prefix %q", days, s, want)
+		}
+		if want != "" && !strings.Contains(s, "api.sock") {
+			t.Errorf("token issues after %d days = %q, want a remedy that names api.sock", days, s)
 		}
 	}
 	env.SetTime(time.Unix(env.ClusterTime, 0))
@@ -150,8 +154,12 @@ func TestExpiringTokenIsReportedAsIssue(t *testing.T) {
 	env.AddToken(accounts.AccessToken{Role: accounts.RoleBackup, Note: "for a week", CreatedAt: env.ClusterTime, ExpiresAt: env.ClusterTime + 7*day})
 	for days, want := range map[int]string{1: "", 60: "", 80: "(mx1) expires on ", 91: "(mx1) expired on ", 120: ""} {
 		env.SetTime(time.Unix(env.ClusterTime+int64(days)*day, 0))
-		if s := tokenIssues(); !strings.Contains(s, want) || want == "" && s != "" || strings.Count(s, "\n") > 1 {
-			t.Errorf("issues for a mail server's token after %d days = %q, want at most one, containing %q", days, s, want)
+		s := tokenIssues()
+		if !strings.Contains(s, want) || (s == "") != (want == "") {
+			t.Errorf("issues for a mail server's token after %d days = %q, want %q", days, s, want)
+		}
+		if strings.Count(s, "\n") > 1 {
+			t.Errorf("issues for a mail server's token after %d days = %q, want at most one", days, s)
 		}
 	}
 }

@@ -192,8 +192,12 @@ func TestUnexpectedBodyIsRejected(t *testing.T) {
 	} {
 		before := env.State().Index()
 		resp := env.Do(c.method, c.path, c.body)
-		if resp.Code != http.StatusUnprocessableEntity || !strings.Contains(resp.Problem.Detail, "does not accept a request body") || env.State().Index() != before {
-			t.Errorf("%s %s %s = %d %s, want 422 and no change", c.method, c.path, c.body, resp.Code, resp.Body)
+		if resp.Code != http.StatusUnprocessableEntity ||
+			!strings.Contains(resp.Problem.Detail, "does not accept a request body") {
+			t.Errorf("%s %s %s = %d %s, want 422 about the body", c.method, c.path, c.body, resp.Code, resp.Body)
+		}
+		if env.State().Index() != before {
+			t.Errorf("%s %s was rejected, but reached the log", c.method, c.path)
 		}
 		resp = env.Do(c.method, c.path, " {}\n")
 		if resp.Code/100 != 2 {

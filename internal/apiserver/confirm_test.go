@@ -71,8 +71,12 @@ func TestBulkChangesRequireConfirmation(t *testing.T) {
 		}
 	}
 	resp := env.doWithHeader(api.ConfirmThresholdHeader, "5", "PATCH", records, servertest.RecordDeletion("mx1/A"))
-	if warnings := resp.Header().Values(api.WarningHeader); resp.Code != http.StatusOK || len(warnings) != 1 || !strings.Contains(warnings[0], "so mail to it bounces") {
-		t.Errorf("deletion below the threshold = %d with warnings %q, want 200 and one warning about bounces", resp.Code, warnings)
+	if resp.Code != http.StatusOK {
+		t.Errorf("deletion below the threshold = %d, want 200", resp.Code)
+	}
+	if warnings := resp.Header().Values(api.WarningHeader); len(warnings) != 1 ||
+		!strings.Contains(warnings[0], "so mail to it bounces") {
+		t.Errorf("warnings = %q, want one about bounces", warnings)
 	}
 }
 

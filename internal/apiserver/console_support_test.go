@@ -106,8 +106,14 @@ func TestAuditLogFiltersByTimeRange(t *testing.T) {
 	b := newBrowser(env)
 	b.signIn(env.Tokens["staff"])
 	p := b.open("GET", "/audit?type=domain.*&since="+day.Format(time.DateOnly)+"&until="+day.Format(time.DateOnly), nil)
-	if !strings.Contains(p.mainText, "second.example") || strings.Contains(p.mainText, "first.example") || strings.Contains(p.mainText, "third.example") || !strings.Contains(p.source, `name="type" value="domain.*"`) {
-		t.Errorf("audit page for one day = %s, want only second.example and the type filter preserved", p.source)
+	if !strings.Contains(p.mainText, "second.example") {
+		t.Errorf("audit page for one day = %s, want second.example", p.source)
+	}
+	if strings.Contains(p.mainText, "first.example") || strings.Contains(p.mainText, "third.example") {
+		t.Errorf("audit page for one day = %s, want no domain of another day", p.source)
+	}
+	if !strings.Contains(p.source, `name="type" value="domain.*"`) {
+		t.Errorf("audit page for one day = %s, want the type filter preserved", p.source)
 	}
 	if p := b.open("GET", "/audit?since=yesterday", nil); !strings.Contains(p.mainText, "Invalid date in the URL: yesterday") {
 		t.Errorf("audit page with an invalid date = %d, want an error message: %s", p.status, p.mainText)

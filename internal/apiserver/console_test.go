@@ -282,8 +282,11 @@ func TestConsoleSession(t *testing.T) {
 		t.Fatalf("login led to %s, want the requested domain page: %s", p.path, p.mainText)
 	}
 	cookie := *b.cookies["__Host-authd"]
-	if !cookie.HttpOnly || !cookie.Secure || cookie.SameSite != http.SameSiteStrictMode || strings.Contains(cookie.Value, env.Tokens["admin"]) {
-		t.Errorf("session cookie = %+v, want HttpOnly, Secure, SameSite=Strict and no plaintext token", cookie)
+	if !cookie.HttpOnly || !cookie.Secure || cookie.SameSite != http.SameSiteStrictMode {
+		t.Errorf("session cookie = %+v, want HttpOnly, Secure and SameSite=Strict", cookie)
+	}
+	if strings.Contains(cookie.Value, env.Tokens["admin"]) {
+		t.Errorf("session cookie = %+v, want no plaintext token", cookie)
 	}
 	wantSignedOut := func(name string) {
 		t.Helper()
@@ -333,8 +336,11 @@ func TestFailedLoginsDoNotLockOutAddress(t *testing.T) {
 	if p := b.signIn(env.Tokens["admin"]); p.status != http.StatusOK {
 		t.Errorf("valid login from the same address = %d, want 200: %s", p.status, p.mainText)
 	}
-	if lines := strings.Count(env.LogBuffer.String(), "request authentication failed"); lines == 0 || lines > 10 || !strings.Contains(env.LogBuffer.String(), "from=192.0.2.7") {
-		t.Errorf("log has %d lines about rejected tokens, want 1 to 10 with the source address: %s", lines, env.LogBuffer)
+	if lines := strings.Count(env.LogBuffer.String(), "request authentication failed"); lines == 0 || lines > 10 {
+		t.Errorf("log has %d lines about rejected tokens, want 1 to 10", lines)
+	}
+	if !strings.Contains(env.LogBuffer.String(), "from=192.0.2.7") {
+		t.Errorf("log = %s, want the source address", env.LogBuffer)
 	}
 }
 
@@ -407,8 +413,11 @@ func TestConsoleHasNoOpenRedirect(t *testing.T) {
 	for _, next := range []string{"//evil.example/", "https://evil.example/", `/\evil.example`, "javascript:alert(1)", "/login", "", "/%5cevil.example", "\t//evil.example", "/\t/evil.example"} {
 		b := newBrowser(env)
 		p := b.open("POST", "/login", url.Values{"token": {env.Tokens["admin"]}, "next": {next}})
-		if u, err := url.Parse(p.path); err != nil || u.Host != "" || strings.HasPrefix(p.path, "//") || p.status >= 500 {
-			t.Errorf("login with next=%q led to %q with status %d, want a local path", next, p.path, p.status)
+		if u, err := url.Parse(p.path); err != nil || u.Host != "" || strings.HasPrefix(p.path, "//") {
+			t.Errorf("login with next=%q led to %q, want a local path", next, p.path)
+		}
+		if p.status >= 500 {
+			t.Errorf("login with next=%q = %d, want no server error", next, p.status)
 		}
 	}
 	// Browsers treat a backslash as a slash.

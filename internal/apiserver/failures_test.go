@@ -36,8 +36,11 @@ func TestProposalErrorsMapToProblemCodes(t *testing.T) {
 			env.ApplyDespiteProposeErr = c.applied
 			before := env.EncodedState()
 			resp := env.Do("POST", "/v1/tenants", `{"id":"initech"}`)
-			if resp.Code != http.StatusServiceUnavailable || resp.Problem.Code != c.code || (resp.Header().Get("Retry-After") != "") != c.retryable {
-				t.Errorf("POST = %d %s with header %v, want 503 %s and Retry-After present = %t", resp.Code, resp.Body, resp.Header(), c.code, c.retryable)
+			if resp.Code != http.StatusServiceUnavailable || resp.Problem.Code != c.code {
+				t.Errorf("POST = %d %s, want 503 %s", resp.Code, resp.Body, c.code)
+			}
+			if (resp.Header().Get("Retry-After") != "") != c.retryable {
+				t.Errorf("header = %v, want Retry-After present = %t", resp.Header(), c.retryable)
 			}
 			if changed := string(before) != string(env.EncodedState()); changed != c.applied {
 				t.Errorf("state changed = %v, want %v", changed, c.applied)
@@ -52,8 +55,14 @@ func TestFullWriteQueueReturnsRetryAfter(t *testing.T) {
 	env := newTestEnv(t)
 	env.ProposeErr = fmt.Errorf("%w: 4096 writes wait already", cluster.ErrBusy)
 	resp := env.Do("POST", "/v1/tenants", `{"id":"initech"}`)
-	if resp.Code != http.StatusTooManyRequests || resp.Problem.Code != "rate_limited" || resp.Header().Get("Retry-After") != "1" || !strings.Contains(resp.Problem.Detail, "this attempt changed nothing") {
-		t.Errorf("POST = %d %s with header %v, want 429 rate_limited with Retry-After: 1", resp.Code, resp.Body, resp.Header())
+	if resp.Code != http.StatusTooManyRequests || resp.Problem.Code != "rate_limited" {
+		t.Errorf("POST = %d %s, want 429 rate_limited", resp.Code, resp.Body)
+	}
+	if resp.Header().Get("Retry-After") != "1" {
+		t.Errorf("header = %v, want Retry-After: 1", resp.Header())
+	}
+	if !strings.Contains(resp.Problem.Detail, "this attempt changed nothing") {
+		t.Errorf("detail = %q, want it to say that nothing changed", resp.Problem.Detail)
 	}
 }
 
@@ -61,8 +70,14 @@ func TestPropagationTimeoutReportsCommittedWrite(t *testing.T) {
 	env := newTestEnv(t)
 	env.PropagationErr = errors.New("waiting for node-3")
 	resp := env.Do("POST", "/v1/tenants?wait=propagated", `{"id":"initech"}`)
-	if resp.Code != http.StatusGatewayTimeout || resp.Problem.Code != "propagation_timeout" || !strings.Contains(resp.Problem.Detail, "node-3") || !strings.Contains(resp.Problem.Detail, "was committed at Raft index "+resp.Header().Get("Authd-Raft-Index")) {
-		t.Errorf("POST = %d %s, want 504 propagation_timeout with the node and the committed index", resp.Code, resp.Body)
+	if resp.Code != http.StatusGatewayTimeout || resp.Problem.Code != "propagation_timeout" {
+		t.Errorf("POST = %d %s, want 504 propagation_timeout", resp.Code, resp.Body)
+	}
+	if !strings.Contains(resp.Problem.Detail, "node-3") {
+		t.Errorf("POST = %d %s, want it to name node-3", resp.Code, resp.Body)
+	}
+	if !strings.Contains(resp.Problem.Detail, "was committed at Raft index "+resp.Header().Get("Authd-Raft-Index")) {
+		t.Errorf("POST = %d %s, want it to name the committed index", resp.Code, resp.Body)
 	}
 	env.MustDo(http.StatusOK, "GET", "/v1/tenants/initech", "")
 }
@@ -74,8 +89,14 @@ func TestTokenIsReturnedDespitePropagationTimeout(t *testing.T) {
 	env.PropagationErr = errors.New("waiting for node-3")
 	resp := env.Do("POST", "/v1/tokens?wait=propagated", `{"role":"staff"}`)
 	var created api.CreatedToken
-	if err := json.Unmarshal(resp.Body.Bytes(), &created); err != nil || resp.Code != http.StatusCreated || created.Secret == "" || !strings.Contains(created.PropagationWarning, "node-3") {
-		t.Errorf("POST /v1/tokens = %d %s, decode error %v; want 201 with the token and a warning", resp.Code, resp.Body, err)
+	if err := json.Unmarshal(resp.Body.Bytes(), &created); err != nil {
+		t.Fatal(err)
+	}
+	if resp.Code != http.StatusCreated || created.Secret == "" {
+		t.Errorf("POST /v1/tokens = %d %s, want 201 with the token", resp.Code, resp.Body)
+	}
+	if !strings.Contains(created.PropagationWarning, "node-3") {
+		t.Errorf("POST /v1/tokens = %d %s, want a warning about node-3", resp.Code, resp.Body)
 	}
 }
 
@@ -85,8 +106,11 @@ func TestInternalErrorIsLoggedNotReturned(t *testing.T) {
 	d := env.AddDelegatedDomain("acme", "send.customer.example")
 	env.DerivedKeyErr = errors.New("a defect in the root secret")
 	resp := env.Do("POST", "/v1/domains/"+d.ID+"/setup-links", "{}")
-	if resp.Code != http.StatusInternalServerError || resp.Problem.Code != "internal" || strings.Contains(resp.Body.String(), "root") {
-		t.Errorf("POST = %d %s, want 500 internal without the cause", resp.Code, resp.Body)
+	if resp.Code != http.StatusInternalServerError || resp.Problem.Code != "internal" {
+		t.Errorf("POST = %d %s, want 500 internal", resp.Code, resp.Body)
+	}
+	if strings.Contains(resp.Body.String(), "root") {
+		t.Errorf("POST = %d %s, want the cause hidden", resp.Code, resp.Body)
 	}
 	if !strings.Contains(env.LogBuffer.String(), "a defect in the root secret") {
 		t.Errorf("log = %s, want the cause of the error", env.LogBuffer)
@@ -97,8 +121,11 @@ func TestHandlerRecoversFromPanic(t *testing.T) {
 	env := newTestEnv(t)
 	env.Replica.KEKs = nil // makes the next domain creation panic
 	resp := env.Do("POST", "/v1/domains", `{"tenant":"acme","from":"send.customer.example","mode":"delegated"}`)
-	if resp.Code != http.StatusInternalServerError || resp.Problem.Code != "internal" || !strings.Contains(env.LogBuffer.String(), "stack") {
-		t.Errorf("POST = %d %s, want 500 internal and a logged stack trace", resp.Code, resp.Body)
+	if resp.Code != http.StatusInternalServerError || resp.Problem.Code != "internal" {
+		t.Errorf("POST = %d %s, want 500 internal", resp.Code, resp.Body)
+	}
+	if !strings.Contains(env.LogBuffer.String(), "stack") {
+		t.Errorf("log = %s, want a stack trace", env.LogBuffer)
 	}
 	env.MustDo(http.StatusOK, "GET", "/v1/status", "")
 }

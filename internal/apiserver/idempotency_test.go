@@ -77,8 +77,11 @@ func TestRepeatedWriteReplaysResponse(t *testing.T) {
 			}
 			for _, path := range []string{c[1], c[1] + sep + "wait=propagated"} {
 				replay := env.doWithIdempotencyKey("key "+name, c[0], path, c[2])
-				if replay.Code != first.Code || replay.Body.String() != first.Body.String() || replay.Header().Get("Idempotent-Replayed") != "true" {
-					t.Errorf("first request = %d %s\nrepetition = %d %s\nwant the same response with Idempotent-Replayed", first.Code, first.Body, replay.Code, replay.Body)
+				if replay.Code != first.Code || replay.Body.String() != first.Body.String() {
+					t.Errorf("repetition = %d %s, want %d %s", replay.Code, replay.Body, first.Code, first.Body)
+				}
+				if replay.Header().Get("Idempotent-Replayed") != "true" {
+					t.Errorf("header of the repetition = %v, want Idempotent-Replayed", replay.Header())
 				}
 			}
 			path, _, _ := strings.Cut(c[1], "?")
@@ -143,8 +146,14 @@ func TestRetryAfterUnknownOutcomeReturnsSameDomain(t *testing.T) {
 	head, _ := env.State().AuditLog().Head()
 	resp := env.doWithIdempotencyKey("k", "POST", path, body)
 	domains := env.State().DomainsNamed(servertest.MustName("send.customer.example"))
-	if resp.Code != 201 || len(domains) != 1 || servertest.Decode[api.Domain](env, resp).ID != domains[0].ID.String() {
-		t.Errorf("after the retry, %d domains exist and the response is %d %s; want 1 domain and 201 with its ID", len(domains), resp.Code, resp.Body)
+	if resp.Code != 201 {
+		t.Fatalf("retry = %d %s, want 201", resp.Code, resp.Body)
+	}
+	if len(domains) != 1 {
+		t.Fatalf("%d domains exist after the retry, want 1", len(domains))
+	}
+	if servertest.Decode[api.Domain](env, resp).ID != domains[0].ID.String() {
+		t.Errorf("retry = %s, want the ID %s", resp.Body, domains[0].ID)
 	}
 	if after, _ := env.State().AuditLog().Head(); after != head {
 		t.Error("the retry added audit events, want none")

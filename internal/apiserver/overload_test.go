@@ -63,8 +63,14 @@ func TestTenantFloodDoesNotStarveOthers(t *testing.T) {
 	before := env.EncodedState()
 	for _, secret := range links[tenantQuota:] {
 		resp := write(secret)
-		if resp.Code != http.StatusTooManyRequests || resp.Problem.Code != "rate_limited" || resp.Header().Get("Retry-After") == "" || !strings.Contains(resp.Problem.Detail, "this attempt changed nothing") {
-			t.Errorf("request beyond the tenant's quota = %d %s, want 429 rate_limited with Retry-After", resp.Code, resp.Body)
+		if resp.Code != http.StatusTooManyRequests || resp.Problem.Code != "rate_limited" {
+			t.Errorf("request beyond the tenant's quota = %d %s, want 429 rate_limited", resp.Code, resp.Body)
+		}
+		if resp.Header().Get("Retry-After") == "" {
+			t.Errorf("header = %v, want Retry-After", resp.Header())
+		}
+		if !strings.Contains(resp.Problem.Detail, "this attempt changed nothing") {
+			t.Errorf("detail = %q, want it to say that nothing changed", resp.Problem.Detail)
 		}
 	}
 	if !bytes.Equal(before, env.EncodedState()) {

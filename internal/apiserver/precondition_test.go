@@ -247,8 +247,14 @@ func TestEditDuringConfirmationAsksAgain(t *testing.T) {
 			return nil
 		}))
 		_, logged := env.lastChange()
-		if err != nil || len(prompts) != 2 || !strings.Contains(prompts[1], tt.want) || !strings.Contains(logged, tt.want) {
-			t.Errorf("edit of %s = %v, asked %q and logged %q, want %q in a second prompt and in the log", tt.path, err, prompts, logged, tt.want)
+		if err != nil {
+			t.Errorf("edit of %s: %v", tt.path, err)
+		}
+		if len(prompts) != 2 || !strings.Contains(prompts[1], tt.want) {
+			t.Errorf("edit of %s asked %q, want %q in a second prompt", tt.path, prompts, tt.want)
+		}
+		if !strings.Contains(logged, tt.want) {
+			t.Errorf("edit of %s logged %q, want %q", tt.path, logged, tt.want)
 		}
 	}
 }
@@ -262,8 +268,12 @@ func TestRecordChangesHonorPreconditions(t *testing.T) {
 			t.Helper()
 			before := env.EncodedState()
 			resp := env.doWithHeader(header, value, "PATCH", path, body)
-			if resp.Code != want || want != http.StatusOK && !bytes.Equal(before, env.EncodedState()) {
-				t.Errorf("PATCH %s %s with %s: %s = %d %s, want %d and no change if rejected", path, body, header, value, resp.Code, resp.Body, want)
+			if resp.Code != want {
+				t.Errorf("PATCH %s %s with %s: %s = %d %s, want %d",
+					path, body, header, value, resp.Code, resp.Body, want)
+			}
+			if want != http.StatusOK && !bytes.Equal(before, env.EncodedState()) {
+				t.Errorf("PATCH %s %s with %s: %s changed the state", path, body, header, value)
 			}
 			return resp.Header().Get("ETag")
 		}

@@ -289,8 +289,11 @@ func TestNoInitFuncsOrVaguePackageNames(t *testing.T) {
 			}
 		}
 		for _, i := range s.file.Imports {
-			if i.Name != nil && i.Name.Name == "_" && !s.isTest && i.Path.Value != `"embed"` {
-				t.Errorf("%s: blank import of %s is not allowed; register what it provides explicitly", s.path(), i.Path.Value)
+			isBlank := i.Name != nil && i.Name.Name == "_"
+			isExempt := s.isTest || i.Path.Value == `"embed"`
+			if isBlank && !isExempt {
+				t.Errorf("%s: blank import of %s is not allowed; register what it provides explicitly",
+					s.path(), i.Path.Value)
 			}
 		}
 	}

@@ -146,8 +146,11 @@ func TestAlertsUseExistingMetricsAndRunbookSections(t *testing.T) {
 	}
 	alerts := strings.Count(text, "- alert:")
 	sections := regexp.MustCompile(`runbook: "([^"]+)"`).FindAllStringSubmatch(text, -1)
-	if alerts < 10 || alerts > 16 || len(sections) != alerts {
-		t.Errorf("found %d alerts and %d runbook references, want 10 to 16 alerts with one reference each", alerts, len(sections))
+	if alerts < 10 || alerts > 16 {
+		t.Errorf("found %d alerts, want 10 to 16", alerts)
+	}
+	if len(sections) != alerts {
+		t.Errorf("found %d runbook references, want one for each of %d alerts", len(sections), alerts)
 	}
 	for _, m := range sections {
 		if !strings.Contains(string(runbook), "## "+m[1]+"\n") {

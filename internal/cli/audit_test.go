@@ -69,8 +69,14 @@ func lastVerifiedSeq(v *auditlog.Verifier) uint64 {
 
 func TestVerifyAcceptsValidAuditFile(t *testing.T) {
 	v, err := verifyAuditLines(t, sampleAuditLines(t))
-	if err != nil || v.NumEntries != 5 || v.FirstSeq != 1 || lastVerifiedSeq(v) != 6 || len(v.Gaps) != 1 {
-		t.Errorf("verify whole file = %+v, %v, want 5 entries from 1 to 6 and 1 gap", v, err)
+	if err != nil {
+		t.Fatal(err)
+	}
+	if v.NumEntries != 5 || v.FirstSeq != 1 || lastVerifiedSeq(v) != 6 {
+		t.Errorf("verify whole file = %+v, want 5 entries from 1 to 6", v)
+	}
+	if len(v.Gaps) != 1 {
+		t.Errorf("verify whole file = %+v, want 1 gap", v)
 	}
 	// Verification starts at the first available entry, so archived files are not needed.
 	v, err = verifyAuditLines(t, sampleAuditLines(t)[1:])
@@ -148,8 +154,12 @@ func TestVerifyAllowsMissingOldestFiles(t *testing.T) {
 	if v, err := verifyLogFiles(names, nil); err != nil || v.NumEntries != 3 || v.FirstSeq != 1 {
 		t.Errorf("verifyLogFiles(all files) = %+v, %v, want 3 entries starting at 1", v, err)
 	}
-	if v, err := verifyLogFiles(names[1:], nil); err != nil || v.NumEntries != 2 || v.FirstSeq != 2 || lastVerifiedSeq(v) != 3 {
-		t.Errorf("verifyLogFiles(without the first file) = %+v, %v, want entries 2 to 3", v, err)
+	v, err := verifyLogFiles(names[1:], nil)
+	if err != nil {
+		t.Fatal(err)
+	}
+	if v.NumEntries != 2 || v.FirstSeq != 2 || lastVerifiedSeq(v) != 3 {
+		t.Errorf("verifyLogFiles(without the first file) = %+v, want entries 2 to 3", v)
 	}
 	if _, err := verifyLogFiles([]string{names[0], names[2]}, nil); err == nil || !strings.Contains(err.Error(), "starts after entry 2, but the previous file ends at entry 1") {
 		t.Errorf("verifyLogFiles(without the second file) = %v, want an error about the missing entry 2", err)

@@ -40,8 +40,11 @@ func TestExportOmitsOtherClaims(t *testing.T) {
 		fixture.ObserveRecords(tt.other, health.Bad)
 		fixture.ObserveRecords(tt.owner, health.Good)
 		text := exportZone()
-		if strings.Count(text, "\tSOA\t") != 1 || !strings.Contains(text, tt.owner.ID) || strings.Contains(text, tt.other.ID) {
-			t.Errorf("want one SOA record and only the name servers of %s (%s) in the zone file, got:\n%s", tt.owner.Tenant, tt.owner.ID, text)
+		if strings.Count(text, "\tSOA\t") != 1 {
+			t.Errorf("want one SOA record in the zone file, got:\n%s", text)
+		}
+		if !strings.Contains(text, tt.owner.ID) || strings.Contains(text, tt.other.ID) {
+			t.Errorf("want only the name servers of %s (%s), got:\n%s", tt.owner.Tenant, tt.owner.ID, text)
 		}
 	}
 }

@@ -85,8 +85,11 @@ func TestCheckDiagnosesBrokenSignature(t *testing.T) {
 			code := execute(&cmdenv.Env{Ctx: t.Context(), Stdin: strings.NewReader(tt.change(signed.String())), Stdout: &out, Stderr: &out},
 				[]string{"mail", "check", "-", "--addr", server.URL})
 			wantValid := tt.want == wantVerified
-			if !strings.Contains(out.String(), tt.want) || wantValid != strings.Contains(out.String(), wantVerified) || (code == ExitOK) != (wantValid || tt.want == wantUnknown) {
-				t.Errorf("%s (%s): authd mail check - exited with status %d and printed:\n%s\nwant output with %q and a matching status", name, canon, code, &out, tt.want)
+			if !strings.Contains(out.String(), tt.want) || wantValid != strings.Contains(out.String(), wantVerified) {
+				t.Errorf("%s (%s): want %q and verified = %t, got:\n%s", name, canon, tt.want, wantValid, &out)
+			}
+			if wantOK := wantValid || tt.want == wantUnknown; (code == ExitOK) != wantOK {
+				t.Errorf("%s (%s): exit status = %d, want success = %t", name, canon, code, wantOK)
 			}
 		}
 	}

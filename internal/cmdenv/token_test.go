@@ -43,8 +43,11 @@ func TestAccessTokenSourcePrecedence(t *testing.T) {
 		env := &Env{Stdin: strings.NewReader("authd_stdin\n"), Stderr: &stderr}
 		got, err := env.AccessToken(tt.flag)
 		if wantErr, fails := strings.CutPrefix(tt.want, "!"); fails {
-			if err == nil || !strings.Contains(err.Error(), wantErr) || strings.Contains(err.Error(), "authd_") {
-				t.Errorf("%s: AccessToken() error = %v, want one that contains %q and no token", name, err, wantErr)
+			if err == nil || !strings.Contains(err.Error(), wantErr) {
+				t.Fatalf("%s: AccessToken() error = %v, want %q in it", name, err, wantErr)
+			}
+			if strings.Contains(err.Error(), "authd_") {
+				t.Errorf("%s: AccessToken() error = %v, want no token in it", name, err)
 			}
 		} else if err != nil || got != tt.want || stderr.Len() > 0 {
 			t.Errorf("%s: AccessToken() = %q, %v with warning %q; want %q, nil and no warning", name, got, err, stderr.String(), tt.want)
@@ -79,8 +82,11 @@ func TestSaveSecretCreatesFileBeforeSecret(t *testing.T) {
 		t.Fatal(err)
 	}
 	text, err := os.ReadFile(path)
-	if info, _ := os.Stat(path); err != nil || string(text) != "authd_x\n" || info.Mode().Perm() != 0o600 {
-		t.Errorf("saved file: contents %q, error %v, info %v; want the token with mode 0600", text, err, info)
+	if err != nil || string(text) != "authd_x\n" {
+		t.Fatalf("saved file = %q, %v, want the token", text, err)
+	}
+	if info, _ := os.Stat(path); info.Mode().Perm() != 0o600 {
+		t.Errorf("mode of the saved file = %v, want 0600", info.Mode())
 	}
 	if err := SaveSecret(path, create); !errors.Is(err, os.ErrExist) || calls != 1 {
 		t.Errorf("SaveSecret(existing file) = %v with %d secrets created in total, want ErrExist and 1", err, calls)

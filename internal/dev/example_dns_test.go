@@ -47,8 +47,12 @@ func TestExampleDNSRejectsInvalidRecords(t *testing.T) {
 			w := httptest.NewRecorder()
 			p.writeResult(w, r, "", e.addRecord(recordFromForm(r)))
 			text := w.Body.String()
-			if w.Code != http.StatusUnprocessableEntity || !strings.Contains(strings.ReplaceAll(text, "&#34;", `"`), tt.want) || strings.Contains(text, "<script>") {
-				t.Errorf("POST /add = %d, want 422 and an escaped page with %q:\n%s", w.Code, tt.want, text)
+			if w.Code != http.StatusUnprocessableEntity ||
+				!strings.Contains(strings.ReplaceAll(text, "&#34;", `"`), tt.want) {
+				t.Errorf("POST /add = %d, want 422 with %q:\n%s", w.Code, tt.want, text)
+			}
+			if strings.Contains(text, "<script>") {
+				t.Errorf("the page has an unescaped script:\n%s", text)
 			}
 			if !slices.Equal(e.listRecords(), before) {
 				t.Errorf("records after a rejected add = %v, want %v", e.listRecords(), before)

@@ -16,8 +16,15 @@ func TestDisplayPrintsPlainLinesToPipe(t *testing.T) {
 	s.finish()
 	lines := strings.Split(out.String(), "\n")
 	counts := "1,204 sent · 1,203 verified · 1 failed · forged: 0 accepted, 1 rejected"
-	if len(lines) != 4 || !strings.HasSuffix(lines[0], "  begun") || !strings.HasSuffix(lines[1], "  node-2 is now the leader ("+counts+")") || lines[2] != counts {
-		t.Errorf("output lines = %q, want two events, then %q after the second event and on its own line", lines, counts)
+	if len(lines) != 4 {
+		t.Fatalf("output lines = %q, want 4", lines)
+	}
+	if !strings.HasSuffix(lines[0], "  begun") ||
+		!strings.HasSuffix(lines[1], "  node-2 is now the leader ("+counts+")") {
+		t.Errorf("output lines = %q, want two events, the second with %q", lines, counts)
+	}
+	if lines[2] != counts {
+		t.Errorf("output lines = %q, want %q on the third", lines, counts)
 	}
 }
 

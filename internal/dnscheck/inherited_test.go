@@ -17,8 +17,11 @@ func TestTruncatedWildcardListIsMarked(t *testing.T) {
 		c.zone = d.Name.Parent()
 		err := c.noteInheritedRecords(t.Context())
 		got := joinNoteTexts(c.tips)
-		if err != nil || got == "" || strings.Contains(got, "MX …") != want || strings.Contains(got, "incomplete") != want {
-			t.Errorf("%d records: tips = %q, %v; want marked as incomplete = %t", numRecords, got, err, want)
+		if err != nil || got == "" {
+			t.Errorf("%d records: tips = %q, %v, want some", numRecords, got, err)
+		}
+		if strings.Contains(got, "MX …") != want || strings.Contains(got, "incomplete") != want {
+			t.Errorf("%d records: tips = %q, want marked as incomplete = %t", numRecords, got, want)
 		}
 	}
 }

@@ -57,8 +57,11 @@ func TestResultSizeIsBounded(t *testing.T) {
 	other, _ := st.Domain(state.ID{2, 2, 2, 2, 2, 2, 2, 2, 2})
 	for _, d := range []*state.Domain{d, other} {
 		check, err := Check(t.Context(), maxSizeAnswerProber{}, st, d)
-		if size := len(fmt.Sprint(check)); err != nil || !check.Valid() || size > maxSize {
-			t.Errorf("Check(%s) = %d bytes, %v; want a valid result of at most %d", d.Name, size, err, maxSize)
+		if err != nil || !check.Valid() {
+			t.Errorf("Check(%s) = %v, want a valid result", d.Name, err)
+		}
+		if size := len(fmt.Sprint(check)); size > maxSize {
+			t.Errorf("Check(%s) = %d bytes, want at most %d", d.Name, size, maxSize)
 		}
 	}
 }

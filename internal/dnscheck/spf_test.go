@@ -91,8 +91,12 @@ func TestCountSPFLookups(t *testing.T) {
 		"half.test":    {lookups: 2, tempError: "no response"},
 	} {
 		c := CountSPFLookups(t.Context(), dns, dnsprobe.Requester{}, parseNameOrEmpty(name))
-		if c.Include != parseNameOrEmpty(name) || c.Lookups != want.lookups || c.VoidLookups != want.void {
-			t.Errorf("%s: Lookups = %d, VoidLookups = %d, want %d, %d", name, c.Lookups, c.VoidLookups, want.lookups, want.void)
+		if c.Include != parseNameOrEmpty(name) {
+			t.Errorf("%s: Include = %s, want that name", name, c.Include)
+		}
+		if c.Lookups != want.lookups || c.VoidLookups != want.void {
+			t.Errorf("%s: Lookups = %d, VoidLookups = %d, want %d, %d",
+				name, c.Lookups, c.VoidLookups, want.lookups, want.void)
 		}
 		if !strings.Contains(c.PermError, want.permError) || (c.PermError == "") != (want.permError == "") {
 			t.Errorf("%s: PermError = %q, want %q", name, c.PermError, want.permError)

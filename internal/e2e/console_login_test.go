@@ -130,8 +130,13 @@ group_roles = { dns-admins = "admin", helpdesk = "staff" }
 			t.Errorf("GET /domains after logout of %s: status %d, redirect %q; want 303 to /login", name, status, redirect)
 		}
 		user.browser.Jar.SetCookies(base, stolenCookies)
-		if status, _, redirect := user.fetchPage("/domains", nil); len(stolenCookies) == 0 || status != http.StatusSeeOther || !strings.HasPrefix(redirect, "/login") {
-			t.Errorf("GET /domains with a copied cookie after logout of %s: status %d, redirect %q; want 303 to /login", name, status, redirect)
+		if len(stolenCookies) == 0 {
+			t.Errorf("%s had no cookie to copy", name)
+		}
+		if status, _, redirect := user.fetchPage("/domains", nil); status != http.StatusSeeOther ||
+			!strings.HasPrefix(redirect, "/login") {
+			t.Errorf("GET /domains with a copied cookie after logout of %s: status %d, redirect %q; want 303 to /login",
+				name, status, redirect)
 		}
 	}
 

@@ -274,7 +274,9 @@ func (s *tourSession) waitUntil(description string, condition func() bool) {
 func (s *tourSession) runDocSection(section string) (first string) {
 	s.Helper()
 	for i, step := range readDocCommands(s.T, "../../docs/tutorial/tour.md", section) {
-		if entry, listed := s.suggestionByTitle[section]; listed && i == 0 && !strings.HasPrefix(entry, "http") && entry != s.portReplacer.Replace(step.command) {
+		entry, listed := s.suggestionByTitle[section]
+		suggestsCommand := listed && !strings.HasPrefix(entry, "http")
+		if i == 0 && suggestsCommand && entry != s.portReplacer.Replace(step.command) {
 			s.Errorf("authd dev suggests %q, but docs/tutorial/tour.md shows %q", entry, step.command)
 		}
 		if strings.HasPrefix(step.command, "authd status") || strings.HasPrefix(step.command, "authd mail") {

@@ -49,8 +49,11 @@ func TestExportWorksWithKnotAndOpenDKIM(t *testing.T) {
 	for _, from := range []string{"send.one.test", "two.test"} {
 		message := l.signWithOpenDKIM(dir, from)
 		results, err := dkim.VerifyWithOptions(bytes.NewReader(message), &dkim.VerifyOptions{LookupTXT: func(name string) ([]string, error) { return lookupTXTFollowingCNAMEs(knotAddr, name) }})
-		if err != nil || len(results) != 1 || results[0].Err != nil || results[0].Domain != from {
-			t.Errorf("verifying mail from %s = %+v, %v; want one valid signature by that domain:\n%s", from, results, err, message)
+		if err != nil || len(results) != 1 {
+			t.Fatalf("verifying mail from %s = %+v, %v; want one signature:\n%s", from, results, err, message)
+		}
+		if results[0].Err != nil || results[0].Domain != from {
+			t.Errorf("signature = %+v, want a valid one by %s:\n%s", results[0], from, message)
 		}
 	}
 }

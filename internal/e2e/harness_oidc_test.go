@@ -72,9 +72,21 @@ func (p *fakeOIDCProvider) writeJSON(w http.ResponseWriter, status int, body any
 // without asking for a password.
 func (p *fakeOIDCProvider) handleAuthorize(w http.ResponseWriter, r *http.Request) {
 	q := r.URL.Query()
-	if q.Get("response_type") != "code" || q.Get("client_id") != "authd" || q.Get("redirect_uri") != p.redirectURI || !slices.Contains(strings.Fields(q.Get("scope")), "openid") ||
-		q.Get("code_challenge_method") != "S256" || q.Get("state") == "" || p.userClaims[q.Get("login_hint")] == nil {
-		p.Errorf("invalid authorization request: %v", q)
+	var want string
+	switch {
+	case q.Get("response_type") != "code" || q.Get("code_challenge_method") != "S256":
+		want = "the code flow with an S256 challenge"
+	case q.Get("client_id") != "authd" || q.Get("redirect_uri") != p.redirectURI:
+		want = "the client authd at " + p.redirectURI
+	case !slices.Contains(strings.Fields(q.Get("scope")), "openid"):
+		want = "the scope openid"
+	case q.Get("state") == "":
+		want = "a state"
+	case p.userClaims[q.Get("login_hint")] == nil:
+		want = "a known user"
+	}
+	if want != "" {
+		p.Errorf("authorization request = %v, want %s", q, want)
 		http.Error(w, "invalid_request", http.StatusBadRequest)
 		return
 	}

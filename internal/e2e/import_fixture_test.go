@@ -149,8 +149,14 @@ func TestImportParsesCustomersFile(t *testing.T) {
 	}
 	for i, c := range generateCustomers() {
 		r := list.Items[i]
-		if r.Line != i+2 || r.Tenant != c.tenant || r.Domain != c.domain || string(r.Mode) != c.mode || r.Pool != c.pool {
-			t.Fatalf("line %d = %+v, want %+v", r.Line, r, c)
+		if r.Line != i+2 {
+			t.Fatalf("item %d is on line %d, want %d", i, r.Line, i+2)
+		}
+		if r.Tenant != c.tenant || r.Domain != c.domain {
+			t.Fatalf("line %d = %+v, want %s of %s", r.Line, r, c.domain, c.tenant)
+		}
+		if string(r.Mode) != c.mode || r.Pool != c.pool {
+			t.Fatalf("line %d = %+v, want the mode %q and the pool %q", r.Line, r, c.mode, c.pool)
 		}
 	}
 }

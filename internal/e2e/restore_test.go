@@ -318,8 +318,14 @@ func TestRestoreIntoEmptyNewerAndOlderClusters(t *testing.T) {
 			return k.Selector == saved.Keys[0].Selector && k.PublicKey == saved.Keys[0].PublicKey
 		})
 		hasRecords := fmt.Sprint(d.Domain.Records) == fmt.Sprint(saved.Domain.Records)
-		if d.Domain.ID != saved.Domain.ID || !hasKey || !hasRecords {
-			t.Errorf("restored domain = %+v, want the ID, first key and records of %+v", d, saved)
+		if d.Domain.ID != saved.Domain.ID {
+			t.Errorf("restored domain = %+v, want the ID %s", d, saved.Domain.ID)
+		}
+		if !hasKey {
+			t.Errorf("restored domain = %+v, want the first key of %+v", d, saved)
+		}
+		if !hasRecords {
+			t.Errorf("restored domain = %+v, want the records of %+v", d, saved)
 		}
 		for i, serial := range [2]uint32{node.querySerial(customerApexWire), node.querySerial(platformApexWire)} {
 			ahead := int32(serial - atLeast[i]) // RFC 1982

@@ -85,8 +85,12 @@ func TestDomainRecoveryAfterTotalLoss(t *testing.T) {
 	w.restartWithLabResolver()
 	w.mustRequest(1, "PATCH", "/v1/settings", verificationOn, nil)
 	w.mustRequest(1, "PATCH", "/v1/pools/default", map[string]any{"spf": []string{"ip4:198.51.100.0"}, "spf_all": "~all"}, nil)
-	if out, err := w.runCLI(1, "domain", "recover", file); err == nil || !strings.Contains(out, "authd zone add p-dns.example") || len(w.listItems(1, "/v1/domains")) > 0 {
-		t.Fatalf("domain recover with a platform zone missing = %v, want an error that names the zone, and no domains added\n%s", err, out)
+	if out, err := w.runCLI(1, "domain", "recover", file); err == nil ||
+		!strings.Contains(out, "authd zone add p-dns.example") {
+		t.Fatalf("domain recover without a platform zone = %v, want an error that names it\n%s", err, out)
+	}
+	if len(w.listItems(1, "/v1/domains")) > 0 {
+		t.Fatal("the failed recovery added domains")
 	}
 	w.configurePublicPlatform()
 

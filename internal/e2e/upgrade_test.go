@@ -283,8 +283,12 @@ func (u *upgradeCluster) checkNewFeatures(wantEnabled bool, nodes ...int) {
 		for path, body := range bodies {
 			method := map[bool]string{true: http.MethodPost, false: http.MethodPatch}[path == "/v1/tenants"]
 			_, err := u.adminRequest(i, method, path, body)
-			if wantEnabled && err != nil || !wantEnabled && (err == nil || !strings.HasPrefix(err.Error(), "501")) {
-				u.Errorf("%s %s at %s = %v, want success: %t (otherwise status 501)", method, path, nodeName(i), err, wantEnabled)
+			if wantEnabled && err != nil {
+				u.Errorf("%s %s at %s = %v, want success", method, path, nodeName(i), err)
+			}
+			isDisabled := err != nil && strings.HasPrefix(err.Error(), "501")
+			if !wantEnabled && !isDisabled {
+				u.Errorf("%s %s at %s = %v, want status 501", method, path, nodeName(i), err)
 			}
 		}
 	}

@@ -50,8 +50,11 @@ func saveEncrypted(t *testing.T, public ...string) (path string, encrypted []byt
 		t.Fatalf("SaveSnapshot() = %q, %v, want a summary with 1 tenant", summary, err)
 	}
 	encrypted, err = os.ReadFile(path)
-	if err != nil || int64(len(encrypted)) != size || bytes.Contains(encrypted, []byte("Acme")) {
-		t.Fatalf("read %d bytes of a reported %d (error %v), want equal sizes and no plaintext:\n%q", len(encrypted), size, err, encrypted)
+	if err != nil || int64(len(encrypted)) != size {
+		t.Fatalf("read %d bytes (error %v), want the reported %d", len(encrypted), err, size)
+	}
+	if bytes.Contains(encrypted, []byte("Acme")) {
+		t.Fatalf("the backup contains plaintext:\n%q", encrypted)
 	}
 	return path, encrypted
 }

@@ -18,8 +18,11 @@ func TestDuplicateReportIsSavedOnce(t *testing.T) {
 		}
 	}
 	files, err := filepath.Glob(filepath.Join(dir, "*"))
-	if err != nil || len(files) != 2 || !strings.HasSuffix(files[0], ".eml") || !strings.HasSuffix(files[1], ".eml") {
-		t.Errorf("saved files = %v, %v, want two .eml files", files, err)
+	if err != nil {
+		t.Fatal(err)
+	}
+	if len(files) != 2 || !strings.HasSuffix(files[0], ".eml") || !strings.HasSuffix(files[1], ".eml") {
+		t.Errorf("saved files = %v, want two .eml files", files)
 	}
 	if err := store.save([]byte("x"), 1<<62); err == nil || !strings.Contains(err.Error(), "free up disk space") {
 		t.Errorf("save() below the disk reserve = %v, want an error about free space", err)

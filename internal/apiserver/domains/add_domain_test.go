@@ -17,13 +17,23 @@ func TestAddDomainReturnsSetupLink(t *testing.T) {
 	h.MustDo(http.StatusCreated, "POST", "/v1/tenants", `{"id":"7731","name":"Initech"}`)
 	const body = `{"tenant":"7731","from":"  Info@Initech.example "}`
 	first := servertest.Decode[api.AddDomainResult](h, h.MustDo(http.StatusCreated, "POST", "/v1/domains", body))
-	if first.Domain.Name != "initech.example" || first.Mode != api.ModeCNAME || first.Tenant != "7731" || len(first.Records) != 5 || first.SetupURLWarning != "" {
-		t.Errorf("added domain = %+v, want initech.example of tenant 7731 in mode cname with 5 records and no warning", first)
+	if first.Domain.Name != "initech.example" || first.Mode != api.ModeCNAME || first.Tenant != "7731" {
+		t.Errorf("added domain = %+v, want initech.example in mode cname for tenant 7731", first)
+	}
+	if len(first.Records) != 5 {
+		t.Errorf("added domain = %+v, want 5 records", first)
+	}
+	if first.SetupURLWarning != "" {
+		t.Errorf("added domain = %+v, want no warning", first)
 	}
 	secret, ok := strings.CutPrefix(first.SetupURL, "https://setup.acme.example/s/")
 	h.Tokens["link"] = secret
-	if a := h.DoAs("link", "GET", "/v1/setup", ""); !ok || a.Code != http.StatusOK || servertest.Decode[api.Setup](h, a).TenantName != "Initech" {
-		t.Errorf("GET /v1/setup with link %s = %d %s, want 200 for account Initech", first.SetupURL, a.Code, a.Body)
+	a := h.DoAs("link", "GET", "/v1/setup", "")
+	if !ok || a.Code != http.StatusOK {
+		t.Fatalf("GET /v1/setup with link %s = %d %s, want 200", first.SetupURL, a.Code, a.Body)
+	}
+	if servertest.Decode[api.Setup](h, a).TenantName != "Initech" {
+		t.Errorf("GET /v1/setup with link %s = %d %s, want the tenant Initech", first.SetupURL, a.Code, a.Body)
 	}
 	again := servertest.Decode[api.AddDomainResult](h, h.MustDo(http.StatusOK, "POST", "/v1/domains", body))
 	if again.ID != first.ID || again.SetupURL == "" {

@@ -52,9 +52,20 @@ func TestAddDomainReturnsRequiredRecords(t *testing.T) {
 	if a.Header().Get("Location") != "/v1/domains/"+d.ID || a.Header().Get("ETag") == "" {
 		t.Errorf("Location = %q, ETag = %q, want /v1/domains/%s and an ETag", a.Header().Get("Location"), a.Header().Get("ETag"), d.ID)
 	}
-	if d.Name != "send.customer.example" || d.Tenant != "acme" || d.Mode != api.ModeDelegated || d.Pool != "default" ||
-		d.State != api.DomainPending || d.Status != api.StatusNeedsCustomer || d.DeleteAt == nil || h.CanSend(d) {
-		t.Errorf("added domain = %+v, want a pending delegated domain with the requested fields and an expiry time", d)
+	if d.Name != "send.customer.example" || d.Tenant != "acme" {
+		t.Errorf("added domain = %+v, want send.customer.example of acme", d)
+	}
+	if d.Mode != api.ModeDelegated || d.Pool != "default" {
+		t.Errorf("added domain = %+v, want it delegated, in the default pool", d)
+	}
+	if d.State != api.DomainPending || d.Status != api.StatusNeedsCustomer {
+		t.Errorf("added domain = %+v, want it pending, and waiting for the customer", d)
+	}
+	if d.DeleteAt == nil {
+		t.Errorf("added domain = %+v, want an expiry time", d)
+	}
+	if h.CanSend(d) {
+		t.Errorf("added domain = %+v, want it unable to send", d)
 	}
 	want := []api.Record{
 		{Name: "send.customer.example", Type: "NS", Value: d.ID + ".ns1.p-dns.test.", TTL: 3600, Zone: "customer.example", RelativeName: "send", Purpose: api.PurposeDelegation, Status: api.RecordMissing, Fix: api.FixAdd},
@@ -91,8 +102,11 @@ func TestCNAMEDomainListsFiveRecords(t *testing.T) {
 	if got := strings.Join(names, " "); got != "k1._domainkey.customer.example k2._domainkey.customer.example k3._domainkey.customer.example k-bounce.customer.example links.customer.example" {
 		t.Errorf("record names = %s, want k1 to k3 below _domainkey, k-bounce and links", got)
 	}
-	if d.State != api.DomainVerified || !h.CanSend(d) || d.Keys[0].Selector != "k1" {
-		t.Errorf("domain = %+v, want it verified and signing with k1", d)
+	if d.State != api.DomainVerified || !h.CanSend(d) {
+		t.Errorf("domain = %+v, want it verified and able to send", d)
+	}
+	if d.Keys[0].Selector != "k1" {
+		t.Errorf("domain = %+v, want the selector k1", d)
 	}
 }
 
@@ -200,12 +214,21 @@ func TestDeleteAndRestoreDomain(t *testing.T) {
 	h := newFixture(t)
 	d := h.AddDelegatedDomain("acme", "send.customer.example")
 	deleted := servertest.Decode[api.Domain](h, h.MustDo(http.StatusOK, "DELETE", "/v1/domains/"+d.ID, ""))
-	if deleted.State != api.DomainDeleting || deleted.DeleteAt == nil || h.CanSend(deleted) {
-		t.Errorf("deleted domain = %+v, want it scheduled for deletion and unable to sign", deleted)
+	if deleted.State != api.DomainDeleting || deleted.DeleteAt == nil {
+		t.Errorf("deleted domain = %+v, want it scheduled for deletion", deleted)
+	}
+	if h.CanSend(deleted) {
+		t.Errorf("deleted domain = %+v, want it unable to send", deleted)
 	}
 	restored := servertest.Decode[api.Domain](h, h.MustDo(http.StatusOK, "POST", "/v1/domains/"+d.ID+"/restore", ""))
-	if restored.State != api.DomainVerified || restored.ID != d.ID || !h.CanSend(restored) || restored.DeleteAt != nil {
-		t.Errorf("restored domain = %+v, want it verified and signing with the same ID", restored)
+	if restored.State != api.DomainVerified || restored.ID != d.ID {
+		t.Errorf("restored domain = %+v, want it verified, with the same ID", restored)
+	}
+	if !h.CanSend(restored) {
+		t.Errorf("restored domain = %+v, want it able to send", restored)
+	}
+	if restored.DeleteAt != nil {
+		t.Errorf("restored domain = %+v, want no deletion time", restored)
 	}
 }
 
@@ -240,15 +263,21 @@ func TestVerifyCommitsObservedDelegation(t *testing.T) {
 	} {
 		h.DNS.NS = ns
 		v := verify(d.ID)
-		if v.Status != api.StatusNeedsCustomer || v.State != api.DomainPending || v.Problems[0].Remedy == "" {
-			t.Errorf("delegation to %s: verify = %+v, want an incomplete result with advice for a pending domain", name, v)
+		if v.Status != api.StatusNeedsCustomer || v.State != api.DomainPending {
+			t.Errorf("delegation to %s: verify = %+v, want it pending, and waiting for the customer", name, v)
+		}
+		if v.Problems[0].Remedy == "" {
+			t.Errorf("delegation to %s: verify = %+v, want a remedy", name, v)
 		}
 	}
 	h.DNS.NS = []zone.Name{server(d.ID), servertest.MustName(d.ID + ".ns2.p-dns.test")}
 	v := verify(d.ID)
 	h.RunKeyJobs()
-	if v.State != api.DomainVerified || !h.CanSend(v) || v.Records[0].Status != api.RecordFound {
-		t.Errorf("verify with the right delegation = %+v, want a complete result and a verified domain", v)
+	if v.State != api.DomainVerified || !h.CanSend(v) {
+		t.Errorf("verify with the right delegation = %+v, want it verified and able to send", v)
+	}
+	if v.Records[0].Status != api.RecordFound {
+		t.Errorf("verify with the right delegation = %+v, want its record found", v)
 	}
 	// The customer switches tenants: the delegation now contains only the other domain's ID.
 	h.DNS.NS = []zone.Name{server(rival.ID)}
@@ -306,8 +335,14 @@ func TestTransferDomainToAnotherTenant(t *testing.T) {
 	d := h.AddDelegatedDomain("acme", "send.customer.example")
 	h.MustDo(http.StatusOK, "POST", "/v1/domains/"+d.ID+"/transfer", `{"tenant":"globex"}`)
 	transferred := h.GetDomainAs("app", d.ID)
-	if transferred.Tenant != "globex" || transferred.ID != d.ID || transferred.Records[0].Value != d.Records[0].Value || transferred.State != api.DomainVerified {
-		t.Errorf("transferred domain = %+v, want it verified for globex with the same ID and records", transferred)
+	if transferred.Tenant != "globex" {
+		t.Errorf("transferred domain = %+v, want the tenant globex", transferred)
+	}
+	if transferred.ID != d.ID || transferred.Records[0].Value != d.Records[0].Value {
+		t.Errorf("transferred domain = %+v, want the same ID and records", transferred)
+	}
+	if transferred.State != api.DomainVerified {
+		t.Errorf("transferred domain = %+v, want it verified", transferred)
 	}
 	h.AddTenantSigners()
 	if a := h.DoAs("acme's signer", "GET", "/v1/dkim/"+d.Name, ""); a.Code != http.StatusNotFound {
@@ -328,8 +363,17 @@ func TestSetAndDeleteExtraRecords(t *testing.T) {
 	for _, r := range servertest.Decode[api.RecordList](h, h.MustDo(http.StatusOK, "GET", base, "")).Items {
 		got[r.Name+" "+r.Type] = r
 	}
-	if len(got) != 4 || got["@ CAA"].TTL != 300 || len(got["absolute A"].Values) != 2 || got["default._bimi TXT"].Values[0] != `"v=BIMI1; l=https://customer.example/logo.svg"` {
-		t.Errorf("records = %+v, want the 4 that were added", got)
+	if len(got) != 4 {
+		t.Fatalf("records = %+v, want the 4 that were added", got)
+	}
+	if got["@ CAA"].TTL != 300 {
+		t.Errorf("records = %+v, want a CAA record with TTL 300", got)
+	}
+	if len(got["absolute A"].Values) != 2 {
+		t.Errorf("records = %+v, want 2 addresses at absolute", got)
+	}
+	if got["default._bimi TXT"].Values[0] != `"v=BIMI1; l=https://customer.example/logo.svg"` {
+		t.Errorf("records = %+v, want the BIMI record in quotation marks", got)
 	}
 	served := h.MustDo(http.StatusOK, "GET", "/v1/records/"+d.ID+"?include_generated=true", "")
 	if !strings.Contains(served.Body.String(), "default._bimi.send.customer.example.") {
@@ -347,8 +391,14 @@ func TestPlatformZoneLifecycle(t *testing.T) {
 	base := "/v1/zones/p-dns.test"
 	h.MustDo(http.StatusOK, "PATCH", "/v1/records/p-dns.test", servertest.RecordPatch("mx1/A", `{"ttl":3600,"values":["192.0.2.25"]}`))
 	z := servertest.Decode[api.Zone](h, h.MustDo(http.StatusOK, "GET", base, ""))
-	if z.Contact != "host.master@p-dns.test" || len(z.NS) != 2 || z.NS[0].Name != "ns1.p-dns.test." || len(z.NS[0].Addresses) != 2 {
-		t.Errorf("zone = %+v, want its contact and 2 name servers", z)
+	if z.Contact != "host.master@p-dns.test" {
+		t.Errorf("zone = %+v, want the contact host.master@p-dns.test", z)
+	}
+	if len(z.NS) != 2 {
+		t.Fatalf("zone = %+v, want 2 name servers", z)
+	}
+	if z.NS[0].Name != "ns1.p-dns.test." || len(z.NS[0].Addresses) != 2 {
+		t.Errorf("zone = %+v, want ns1 first, with 2 addresses", z)
 	}
 	again := servertest.Decode[api.Zone](h, h.MustDo(http.StatusOK, "PATCH", base, "{}"))
 	if again.Contact != z.Contact {

@@ -40,8 +40,17 @@ func TestImportRecoversIDsFromCustomerDNS(t *testing.T) {
 	}
 	found := find("shop.example", "cname")
 	copied := []string{"k2." + ownID + ".dkim.p-dns.test"}
-	if found.Status != "found" || found.ID != ownID || found.VerifiedMatch != "tenant_and_domain" || !slices.Equal(found.ExistingTargetNames, copied) || len(found.MissingZonesAndNameservers) > 0 {
-		t.Errorf("result for shop.example = %+v, want ID %s found in %q, proving the tenant", found, ownID, copied)
+	if found.Status != "found" || found.ID != ownID {
+		t.Errorf("result for shop.example = %+v, want the ID %s found", found, ownID)
+	}
+	if found.VerifiedMatch != "tenant_and_domain" {
+		t.Errorf("result for shop.example = %+v, want a match of tenant and domain", found)
+	}
+	if !slices.Equal(found.ExistingTargetNames, copied) {
+		t.Errorf("result for shop.example = %+v, want the targets %q", found, copied)
+	}
+	if len(found.MissingZonesAndNameservers) > 0 {
+		t.Errorf("result for shop.example = %+v, want nothing missing", found)
 	}
 	if f := find("far.example", "cname"); !slices.Equal(f.MissingZonesAndNameservers, []string{"zone gone.example"}) {
 		t.Errorf("result for far.example = %+v, want zone gone.example missing", f)

@@ -35,13 +35,23 @@ func newImportFixture(t *testing.T) *fixture {
 func TestImportReportsEachItem(t *testing.T) {
 	h := newImportFixture(t)
 	out := servertest.Decode[api.ImportBatchResult](h, h.MustDo(http.StatusOK, "POST", "/v1/import?wait=propagated&reason=migration", importBody(false)))
-	if out.AddedCount != domains.ImportBatchSize+4 || out.RejectedCount != 2 || out.ExistingCount != 0 || len(out.Results) != domains.ImportBatchSize+6 {
-		t.Errorf("import added %d, rejected %d and found %d existing, want %d, 2 and 0", out.AddedCount, out.RejectedCount, out.ExistingCount, domains.ImportBatchSize+4)
+	if out.AddedCount != domains.ImportBatchSize+4 || out.RejectedCount != 2 || out.ExistingCount != 0 {
+		t.Errorf("import added %d, rejected %d and found %d existing, want %d, 2 and 0",
+			out.AddedCount, out.RejectedCount, out.ExistingCount, domains.ImportBatchSize+4)
+	}
+	if len(out.Results) != domains.ImportBatchSize+6 {
+		t.Errorf("import has %d results, want %d", len(out.Results), domains.ImportBatchSize+6)
 	}
 	for i, r := range out.Results {
 		bad := i == 3 || i == 40
-		if r.Line != i+2 || bad != (r.Status == "rejected") || bad != (r.Problem != nil) || bad != (r.DomainID == "") {
-			t.Errorf("result %d = %+v, want line %d with rejected = %t", i, r, i+2, bad)
+		if r.Line != i+2 {
+			t.Errorf("result %d = %+v, want line %d", i, r, i+2)
+		}
+		if bad != (r.Status == "rejected") {
+			t.Errorf("result %d = %+v, want rejected = %t", i, r, bad)
+		}
+		if bad != (r.Problem != nil) || bad != (r.DomainID == "") {
+			t.Errorf("result %d = %+v, want a problem if it was rejected, and otherwise an ID", i, r)
 		}
 	}
 	if p := out.Results[3].Problem; p.Field != "domain" || p.Status != 422 {
@@ -66,8 +76,14 @@ func TestImportReportsInvalidTenant(t *testing.T) {
 		out := servertest.Decode[api.ImportBatchResult](h, h.MustDo(http.StatusOK, "POST", "/v1/import",
 			`{"dry_run":`+dry+`,"items":[{"tenant":"Big Corp","domain":"send.big.example","mode":"delegated","pool":"ed"}]}`))
 		p := out.Results[0].Problem
-		if p == nil || p.Field != "tenant" || p.Status != 422 || !strings.Contains(p.Detail, `"Big Corp"`) || !strings.Contains(p.Detail, "hyphens") {
-			t.Errorf("dry run %s: problem = %+v, want 422 about the invalid tenant ID", dry, p)
+		if p == nil {
+			t.Fatalf("dry run %s: problem = %+v, want one", dry, p)
+		}
+		if p.Field != "tenant" || p.Status != 422 {
+			t.Errorf("dry run %s: problem = %+v, want 422 for the field tenant", dry, p)
+		}
+		if !strings.Contains(p.Detail, `"Big Corp"`) || !strings.Contains(p.Detail, "hyphens") {
+			t.Errorf("dry run %s: problem = %+v, want the invalid ID and the rule", dry, p)
 		}
 	}
 }
@@ -80,8 +96,12 @@ func TestImportIsIdempotent(t *testing.T) {
 	if len(h.WaitedIndexes) != 1 || h.WaitedIndexes[0] != h.State().Index() {
 		t.Errorf("waited for indexes %v, want only %d", h.WaitedIndexes, h.State().Index())
 	}
-	if again.AddedCount != 0 || again.ExistingCount != first.AddedCount || again.RejectedCount != 2 || string(before) != string(h.EncodedState()) {
-		t.Errorf("second import added %d, found %d existing and rejected %d, want 0, %d and 2, and no change", again.AddedCount, again.ExistingCount, again.RejectedCount, first.AddedCount)
+	if again.AddedCount != 0 || again.ExistingCount != first.AddedCount || again.RejectedCount != 2 {
+		t.Errorf("second import added %d, found %d existing and rejected %d, want 0, %d and 2",
+			again.AddedCount, again.ExistingCount, again.RejectedCount, first.AddedCount)
+	}
+	if string(before) != string(h.EncodedState()) {
+		t.Error("the second import changed the state")
 	}
 	for i := range again.Results {
 		if again.Results[i].DomainID != first.Results[i].DomainID {
@@ -168,8 +188,14 @@ func TestImportKeepsTargetsAndKeys(t *testing.T) {
 		}
 	}
 	d := servertest.Decode[api.Domain](h, h.MustDo(http.StatusOK, "GET", "/v1/domains/old.example", ""))
-	if d.Tenant != "initech" || d.Records[3].Value != "b1.live.p-dns.test." || h.GetDetails(d.ID).Keys[0].PublicKey != keystest.Pair(61).Payload() {
-		t.Errorf("imported domain = %+v, want tenant initech with the given bounce target and key", d)
+	if d.Tenant != "initech" {
+		t.Errorf("imported domain = %+v, want the tenant initech", d)
+	}
+	if d.Records[3].Value != "b1.live.p-dns.test." {
+		t.Errorf("imported domain = %+v, want the given bounce target", d)
+	}
+	if h.GetDetails(d.ID).Keys[0].PublicKey != keystest.Pair(61).Payload() {
+		t.Errorf("imported domain = %+v, want the given key", d)
 	}
 }
 
@@ -189,8 +215,12 @@ func TestImportResumesAfterUnknownOutcome(t *testing.T) {
 		}
 		h.ProposeErr = nil
 		out := servertest.Decode[api.ImportBatchResult](h, h.MustDo(http.StatusOK, "POST", "/v1/import", importBody(false)))
-		if out.ExistingCount != existing || out.AddedCount+out.ExistingCount != domains.ImportBatchSize+4 || h.State().DomainCount() != domains.ImportBatchSize+4 {
-			t.Errorf("repeated import added %d and found %d existing, want %d existing and %d in all", out.AddedCount, out.ExistingCount, existing, domains.ImportBatchSize+4)
+		if out.ExistingCount != existing || out.AddedCount+out.ExistingCount != domains.ImportBatchSize+4 {
+			t.Errorf("repeated import added %d and found %d existing, want %d existing and %d in all",
+				out.AddedCount, out.ExistingCount, existing, domains.ImportBatchSize+4)
+		}
+		if h.State().DomainCount() != domains.ImportBatchSize+4 {
+			t.Errorf("DomainCount() = %d, want %d", h.State().DomainCount(), domains.ImportBatchSize+4)
 		}
 	}
 }

@@ -144,8 +144,11 @@ func TestShortKeyShowsItsSize(t *testing.T) {
 	key, _ := newLegacyKey(t)
 	id := h.Import(withKey("send.customer.example", api.ModeDelegated, key)).DomainID
 	d := h.GetDomainAs("app", id)
-	if k := d.Keys[0]; k.Bits != 1024 || k.Algorithm != "rsa" || !d.HasProblem("key_short") || !d.CanSend() {
-		t.Errorf("domain = %+v, want it to send with 1,024 bits, and the problem key_short", d)
+	if k := d.Keys[0]; k.Bits != 1024 || k.Algorithm != "rsa" {
+		t.Errorf("key = %+v, want RSA with 1,024 bits", k)
+	}
+	if !d.HasProblem("key_short") || !d.CanSend() {
+		t.Errorf("domain = %+v, want it to send despite the problem key_short", d)
 	}
 	h.rotate(id)
 	h.runFor(2 * time.Hour)

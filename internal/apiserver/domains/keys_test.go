@@ -79,16 +79,28 @@ func TestSigningDocumentMatchesVaultFormat(t *testing.T) {
 			}
 		}
 		doc := servertest.Decode[api.VaultSigningReply](h, reply)
-		if len(doc.RequestID) != 36 || len(doc.Data.Selectors) != 2 || doc.Data.Domain != "customer.example" {
-			t.Fatalf("document = %+v, want a 36-character request ID and 2 keys of customer.example", doc)
+		if len(doc.RequestID) != 36 {
+			t.Fatalf("document = %+v, want a request ID of 36 characters", doc)
+		}
+		if len(doc.Data.Selectors) != 2 || doc.Data.Domain != "customer.example" {
+			t.Fatalf("document = %+v, want 2 keys of customer.example", doc)
 		}
 		rsa := doc.Data.Selectors[0]
 		ed := doc.Data.Selectors[1]
-		if rsa.Selector != "k1" || rsa.Algorithm != "rsa" || rsa.Bits != 2048 || !strings.HasPrefix(string(rsa.PrivateKey), "-----BEGIN PRIVATE KEY-----") || rsa.Domain != "customer.example" {
-			t.Errorf("first key = %+v, want k1 as a 2048-bit RSA key in PEM", rsa)
+		if rsa.Selector != "k1" || rsa.Algorithm != "rsa" || rsa.Bits != 2048 {
+			t.Errorf("first key = %+v, want k1, a 2048-bit RSA key", rsa)
 		}
-		if ed.Selector != "k-ed1" || ed.Algorithm != "ed25519" || len(strings.TrimSpace(string(ed.PrivateKey))) != 44 || strings.Contains(string(ed.PrivateKey), "BEGIN") {
-			t.Errorf("second key = %+v, want k-ed1 as an Ed25519 seed in base64", ed)
+		if !strings.HasPrefix(string(rsa.PrivateKey), "-----BEGIN PRIVATE KEY-----") {
+			t.Errorf("first key = %+v, want it in PEM", rsa)
+		}
+		if rsa.Domain != "customer.example" {
+			t.Errorf("first key = %+v, want the domain customer.example", rsa)
+		}
+		if ed.Selector != "k-ed1" || ed.Algorithm != "ed25519" {
+			t.Errorf("second key = %+v, want k-ed1, an Ed25519 key", ed)
+		}
+		if len(strings.TrimSpace(string(ed.PrivateKey))) != 44 || strings.Contains(string(ed.PrivateKey), "BEGIN") {
+			t.Errorf("second key = %+v, want a seed in base64", ed)
 		}
 		if doc.Data.Selector != "k1" || doc.Data.PrivateKey != rsa.PrivateKey {
 			t.Errorf("document data = %+v, want the first key repeated at the top level", doc.Data)
@@ -107,8 +119,14 @@ func TestKeyFetchDistinguishesPendingFromUnknown(t *testing.T) {
 	checkDeferred := func(domain string) {
 		t.Helper()
 		doc := servertest.Decode[api.VaultSigningReply](h, h.MustDo(http.StatusOK, "GET", "/v1/dkim/"+domain, ""))
-		if doc.Data.Selectors == nil || len(doc.Data.Selectors) != 0 || doc.Data.PrivateKey != "" || doc.Data.NoKeyReason == "" {
-			t.Errorf("document for %s = %+v, want an empty key list and a reason", domain, doc.Data)
+		if doc.Data.Selectors == nil || len(doc.Data.Selectors) != 0 {
+			t.Errorf("document for %s = %+v, want an empty list of keys", domain, doc.Data)
+		}
+		if doc.Data.PrivateKey != "" {
+			t.Errorf("document for %s = %+v, want no private key", domain, doc.Data)
+		}
+		if doc.Data.NoKeyReason == "" {
+			t.Errorf("document for %s = %+v, want a reason", domain, doc.Data)
 		}
 	}
 	checkRejected := func(domain string) {
@@ -164,8 +182,15 @@ func TestTenantGetsItsOwnKeys(t *testing.T) {
 	other := h.AddDomain("globex", "customer.example", api.ModeCNAME)
 	a := servertest.Decode[api.VaultSigningReply](h, h.DoAs("acme's signer", "GET", "/v1/dkim/customer.example", ""))
 	b := servertest.Decode[api.VaultSigningReply](h, h.DoAs("globex's signer", "GET", "/v1/dkim/customer.example", ""))
-	if len(a.Data.Selectors) != 1 || len(b.Data.Selectors) != 1 || a.Data.PrivateKey == b.Data.PrivateKey || b.Data.Selector != other.Keys[0].Selector || a.Data.Selector == b.Data.Selector {
-		t.Errorf("tenants got selectors %s and %s, want one different key each", a.Data.Selector, b.Data.Selector)
+	if len(a.Data.Selectors) != 1 || len(b.Data.Selectors) != 1 {
+		t.Errorf("tenants got %d and %d keys, want one each", len(a.Data.Selectors), len(b.Data.Selectors))
+	}
+	if a.Data.PrivateKey == b.Data.PrivateKey {
+		t.Error("both tenants got the same private key")
+	}
+	if b.Data.Selector != other.Keys[0].Selector || a.Data.Selector == b.Data.Selector {
+		t.Errorf("tenants got selectors %s and %s, want %s only for the second",
+			a.Data.Selector, b.Data.Selector, other.Keys[0].Selector)
 	}
 	if unscoped := servertest.Decode[api.VaultSigningReply](h, h.DoAs("signer", "GET", "/v1/dkim/customer.example", "")); unscoped.Data.PrivateKey != a.Data.PrivateKey {
 		t.Error("a signer without a tenant did not get the oldest domain's key")

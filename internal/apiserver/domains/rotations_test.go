@@ -119,13 +119,22 @@ func TestBulkRotationProgressAndCancel(t *testing.T) {
 	h.addWithStandby("globex", "other.example", api.ModeCNAME)
 	h.AddDomain("acme", "new.example", api.ModeCNAME)
 	r := h.startRotation(`{"tenant":"acme","reason":"leaver"}`)
-	if r.TotalDomains != 2 || r.DoneDomains != 0 || r.Reason != "leaver" || r.Exposure != nil {
-		t.Errorf("new rotation = %+v, want 0 of 2 domains, the reason and no exposure", r)
+	if r.TotalDomains != 2 || r.DoneDomains != 0 {
+		t.Errorf("new rotation = %+v, want 0 of 2 domains done", r)
+	}
+	if r.Reason != "leaver" {
+		t.Errorf("new rotation = %+v, want the reason leaver", r)
+	}
+	if r.Exposure != nil {
+		t.Errorf("new rotation = %+v, want no exposure", r)
 	}
 	h.RunKeyJobs()
 	waiting := servertest.Decode[api.DomainList](h, h.MustDo(http.StatusOK, "GET", "/v1/domains?rotation="+r.ID, ""))
-	if r := h.GetRotation(r.ID); r.DoneDomains != 1 || len(waiting.Items) != 1 || r.FinishedAt != nil {
-		t.Errorf("rotation = %+v with %d waiting domains, want one done and one waiting", r, len(waiting.Items))
+	if r := h.GetRotation(r.ID); r.DoneDomains != 1 || r.FinishedAt != nil {
+		t.Errorf("rotation = %+v, want it unfinished, with one domain done", r)
+	}
+	if len(waiting.Items) != 1 {
+		t.Errorf("%d domains wait, want 1", len(waiting.Items))
 	}
 	h.MustDo(http.StatusOK, "POST", "/v1/rotations/"+r.ID+"/cancel", "")
 	h.runFor(2 * time.Hour)
@@ -136,8 +145,14 @@ func TestBulkRotationProgressAndCancel(t *testing.T) {
 	h.startRotation(`{"domains":["new.example","other.example","new.example"]}`)
 	h.RunKeyJobs()
 	list := servertest.Decode[api.RotationList](h, h.MustDo(http.StatusOK, "GET", "/v1/rotations", "")).Items
-	if len(list) != 2 || list[0].FinishedAt == nil || list[0].DoneDomains != 2 || !list[1].Canceled {
-		t.Errorf("rotations = %+v, want a finished one of 2 domains, and then the canceled one", list)
+	if len(list) != 2 {
+		t.Fatalf("rotations = %+v, want 2", list)
+	}
+	if list[0].FinishedAt == nil || list[0].DoneDomains != 2 {
+		t.Errorf("rotations = %+v, want the first finished, with 2 domains", list)
+	}
+	if !list[1].Canceled {
+		t.Errorf("rotations = %+v, want the second canceled", list)
 	}
 }
 

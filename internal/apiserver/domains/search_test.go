@@ -63,8 +63,12 @@ func TestSearchFindsVerifiedDomainsFirst(t *testing.T) {
 		h.AddDomain("globex", fmt.Sprintf("a%d.initech.example", i), api.ModeCNAME)
 	}
 	found := servertest.Decode[api.DomainList](h, h.MustDo(http.StatusOK, "GET", "/v1/domains?q=initech", ""))
-	if len(found.Items) != domains.MaxSearchResults || !found.Truncated || found.Items[0].Tenant != "acme" {
-		t.Errorf("search found %d domains, the first of tenant %s, with Truncated = %t, want %d, acme and true", len(found.Items), found.Items[0].Tenant, found.Truncated, domains.MaxSearchResults)
+	if len(found.Items) != domains.MaxSearchResults || !found.Truncated {
+		t.Errorf("found %d domains, truncated = %t; want %d, true",
+			len(found.Items), found.Truncated, domains.MaxSearchResults)
+	}
+	if found.Items[0].Tenant != "acme" {
+		t.Errorf("first result = %+v, want the tenant acme", found.Items[0])
 	}
 }
 

@@ -59,8 +59,13 @@ func TestTLSAskRequiresVerificationAndQuota(t *testing.T) {
 		h.AddDomain("acme", name, api.ModeCNAME)
 		h.ObserveAllRecords(name, "acme")
 		a := ask("links." + name)
-		if overQuota := n == 50; (a.Code == http.StatusOK) == overQuota || overQuota && (a.Problem.Code != api.CodeTooEarly || a.Problem.RetryAt == nil) {
-			t.Errorf("host %d below one registered domain = %d %s, want 200 for the first 50 and too_early after that", n+1, a.Code, a.Body)
+		overQuota := n == 50
+		if (a.Code == http.StatusOK) == overQuota {
+			t.Errorf("host %d below one registered domain = %d %s, want 200 only for the first 50", n+1, a.Code, a.Body)
+		}
+		asksToWait := a.Problem.Code == api.CodeTooEarly && a.Problem.RetryAt != nil
+		if overQuota && !asksToWait {
+			t.Errorf("host %d below one registered domain = %d %s, want too_early with a time", n+1, a.Code, a.Body)
 		}
 	}
 	h.AdvanceTime(7*24*time.Hour + time.Hour)

@@ -28,8 +28,17 @@ func TestAuditLogRecordsActorAndReason(t *testing.T) {
 		t.Fatalf("audit page = %+v, want one event and no next page", page)
 	}
 	e := page.Items[0]
-	if e.Seq != last+1 || e.Type != "tenant.updated" || e.Tenant != "acme" || e.Reason != "late payment" || e.ClientAddress != "192.0.2.1" || e.Actor == "" || e.Hash != page.HeadHash {
-		t.Errorf("event = %+v, want the latest event, tenant.updated for acme, with its reason, source and actor", e)
+	if e.Seq != last+1 {
+		t.Errorf("event = %+v, want the number %d", e, last+1)
+	}
+	if e.Type != "tenant.updated" || e.Tenant != "acme" {
+		t.Errorf("event = %+v, want tenant.updated for acme", e)
+	}
+	if e.Reason != "late payment" || e.ClientAddress != "192.0.2.1" || e.Actor == "" {
+		t.Errorf("event = %+v, want the request's reason, address and actor", e)
+	}
+	if e.Hash != page.HeadHash {
+		t.Errorf("event = %+v, want the hash of the head, %s", e, page.HeadHash)
 	}
 }
 

@@ -71,8 +71,11 @@ func TestWebhookSignatureVerifiesWithReferenceLibrary(t *testing.T) {
 		t.Error("reference library rejected the signature, want it accepted")
 	}
 	m := r.Message(t)
-	if m.Type != "domain.updated" || m.Data.DomainName != d.Name || m.Data.Domain == nil || m.Data.Domain.DMARCPolicy == "" {
-		t.Errorf("message = %s, want domain.updated with the event and the updated domain", r.Body)
+	if m.Type != "domain.updated" || m.Data.DomainName != d.Name {
+		t.Errorf("message = %s, want domain.updated for %s", r.Body, d.Name)
+	}
+	if m.Data.Domain == nil || m.Data.Domain.DMARCPolicy == "" {
+		t.Errorf("message = %s, want the domain with its new policy", r.Body)
 	}
 	r.Body = append(r.Body, ' ')
 	if hasValidSignature(t, r, first) {
@@ -86,8 +89,14 @@ func TestWebhookTestReturnsReceiverResponse(t *testing.T) {
 		url, nextRequest := servertest.NewWebhookReceiver(t, status)
 		created := servertest.Decode[api.CreatedWebhook](env, env.MustDo(http.StatusCreated, "POST", "/v1/webhooks", `{"url":"`+url+`"}`))
 		attempt := servertest.Decode[api.WebhookAttempt](env, env.MustDo(http.StatusOK, "POST", "/v1/webhooks/"+created.Webhook.ID+"/test", ""))
-		if attempt.Accepted != ok || attempt.HTTPStatus != status || attempt.ResponseBody != "thank you" || nextRequest().Message(t).Type != api.WebhookTest {
+		if attempt.Accepted != ok {
+			t.Errorf("attempt for a receiver that replies %d = %+v, want accepted = %t", status, attempt, ok)
+		}
+		if attempt.HTTPStatus != status || attempt.ResponseBody != "thank you" {
 			t.Errorf("attempt for a receiver that replies %d = %+v, want its status and body", status, attempt)
+		}
+		if got := nextRequest().Message(t).Type; got != api.WebhookTest {
+			t.Errorf("message type = %s, want %s", got, api.WebhookTest)
 		}
 	}
 }

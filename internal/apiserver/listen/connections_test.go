@@ -48,8 +48,11 @@ func TestPerAddressConnectionLimit(t *testing.T) {
 	if _, evicted, err := admit(loopback, busy); evicted != nil || !errors.Is(err, errConnLimit) {
 		t.Errorf("admit at the total limit without idle connections = %v, %v; want nil, errConnLimit", evicted, err)
 	}
-	if len(tracker.openConns) != 10 || tracker.countByAddr[remote] != 2 || tracker.countByAddr[loopback] != 8 || tracker.countByAddr[other] != 0 {
-		t.Errorf("%d connections open, by address %v; want 10, with 2 remote and 8 on loopback", len(tracker.openConns), tracker.countByAddr)
+	if len(tracker.openConns) != 10 {
+		t.Errorf("%d connections are open, want 10", len(tracker.openConns))
+	}
+	if tracker.countByAddr[remote] != 2 || tracker.countByAddr[loopback] != 8 || tracker.countByAddr[other] != 0 {
+		t.Errorf("connections by address = %v, want only 2 remote and 8 on loopback", tracker.countByAddr)
 	}
 }
 

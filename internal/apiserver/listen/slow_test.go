@@ -76,9 +76,17 @@ func TestHTTP2SettingsAdvertiseLimits(t *testing.T) {
 		got[binary.BigEndian.Uint16(settings)] = binary.BigEndian.Uint32(settings[2:])
 	}
 	const maxStreams, window, maxFrame, maxHeader = 3, 4, 5, 6
-	if got[maxStreams] != uint32(listen.DefaultLimits().MaxStreamsPerConn) || got[window] != listen.MaxHTTP2StreamBuffer || got[maxFrame] != listen.MaxHTTP2FrameSize ||
-		got[maxHeader] == 0 || got[maxHeader] > 2*uint32(listen.DefaultLimits().MaxHeaderBytes) {
-		t.Errorf("server settings = %v, want the configured stream, window, frame and header limits", got)
+	if got[maxStreams] != uint32(listen.DefaultLimits().MaxStreamsPerConn) {
+		t.Errorf("server settings = %v, want %d streams", got, listen.DefaultLimits().MaxStreamsPerConn)
+	}
+	if got[window] != listen.MaxHTTP2StreamBuffer {
+		t.Errorf("server settings = %v, want a window of %d", got, listen.MaxHTTP2StreamBuffer)
+	}
+	if got[maxFrame] != listen.MaxHTTP2FrameSize {
+		t.Errorf("server settings = %v, want a frame size of %d", got, listen.MaxHTTP2FrameSize)
+	}
+	if got[maxHeader] == 0 || got[maxHeader] > 2*uint32(listen.DefaultLimits().MaxHeaderBytes) {
+		t.Errorf("server settings = %v, want a header limit of at most twice the configured one", got)
 	}
 }
 

@@ -35,8 +35,14 @@ func TestKEKRotationRequiresKeyOnAllNodes(t *testing.T) {
 	rotate(http.StatusOK, `"current_version":2`)
 	env.MustDo(http.StatusConflict, "POST", "/v1/cluster/kek", `{"target_version":1}`)
 	got := servertest.Decode[api.Status](env, env.MustDo(http.StatusOK, "GET", "/v1/status", "")).KEK
-	if got.CurrentVersion != 2 || got.KeyCountByVersion["1"] != 1 || got.KeysToReencrypt != 1 || len(got.Nodes) != 2 {
-		t.Errorf("KEK status = %+v, want version 2, 1 key left under version 1, and 2 nodes", got)
+	if got.CurrentVersion != 2 {
+		t.Errorf("KEK status = %+v, want version 2", got)
+	}
+	if got.KeyCountByVersion["1"] != 1 || got.KeysToReencrypt != 1 {
+		t.Errorf("KEK status = %+v, want 1 key left under version 1", got)
+	}
+	if len(got.Nodes) != 2 {
+		t.Errorf("KEK status = %+v, want 2 nodes", got)
 	}
 	if resp := env.Do("POST", "/v1/cluster/kek", `{"target_version":0}`); resp.Code != http.StatusUnprocessableEntity {
 		t.Errorf("rotation to version 0 = %d, want 422", resp.Code)

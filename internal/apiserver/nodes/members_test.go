@@ -17,8 +17,23 @@ import (
 func TestListMoveAndRemoveMembers(t *testing.T) {
 	env := servertest.New(t)
 	c := servertest.Decode[api.Status](env, env.MustDo(http.StatusOK, "GET", "/v1/status", ""))
-	if c.LeaderID != "node-1" || len(c.Nodes) != 1 || !reflect.DeepEqual(c.Nodes[0], api.Member{ID: "node-1", PeerAddress: "127.0.0.1:7301", IsVoter: true, IsLeader: true, ServesDNS: true, AppliedIndex: 7, Healthy: true, Joining: false, MarkedDown: nil}) || !c.VerificationDisabled {
-		t.Errorf("cluster = %+v, want node-1 as its only member and leader, and the initial settings", c)
+	if c.LeaderID != "node-1" || len(c.Nodes) != 1 {
+		t.Fatalf("cluster = %+v, want node-1 as its only member and leader", c)
+	}
+	wantMember := api.Member{
+		ID:           "node-1",
+		PeerAddress:  "127.0.0.1:7301",
+		IsVoter:      true,
+		IsLeader:     true,
+		ServesDNS:    true,
+		AppliedIndex: 7,
+		Healthy:      true,
+	}
+	if !reflect.DeepEqual(c.Nodes[0], wantMember) {
+		t.Errorf("member = %+v, want %+v", c.Nodes[0], wantMember)
+	}
+	if !c.VerificationDisabled {
+		t.Errorf("cluster = %+v, want verification disabled", c)
 	}
 	const path, body = "/v1/cluster/nodes/node-2/address", `{"peer_address":"192.0.2.12:7301"}`
 	env.MustDo(http.StatusNotFound, "POST", path, body) // only a join adds a node
@@ -159,8 +174,11 @@ func TestMarkNodeDownAndUp(t *testing.T) {
 	}
 	patchNode("node-2/off?reason=its+host+is+dead", 204, "")
 	c := servertest.Decode[api.Status](env, env.Do("GET", "/v1/status", ""))
-	if mark := c.Nodes[1].MarkedDown; mark == nil || mark.Reason != "its host is dead" || mark.Since.IsZero() || c.Nodes[0].MarkedDown != nil {
-		t.Errorf("nodes = %+v, want only node-2 marked down, with the reason and a time", c.Nodes)
+	if mark := c.Nodes[1].MarkedDown; mark == nil || mark.Reason != "its host is dead" || mark.Since.IsZero() {
+		t.Errorf("mark of node-2 = %+v, want the reason and a time", mark)
+	}
+	if c.Nodes[0].MarkedDown != nil {
+		t.Errorf("mark of node-1 = %+v, want none", c.Nodes[0].MarkedDown)
 	}
 	var last audit.Event
 	for e := range env.State().AuditLog().EventsAfter(0) {

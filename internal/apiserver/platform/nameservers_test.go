@@ -33,8 +33,11 @@ func newEnvWithSecondary(t *testing.T) *testEnv {
 func TestSecondaryKeepsItsTSIGKey(t *testing.T) {
 	env := newTestEnv(t)
 	secondary := servertest.Decode[api.NameServer](env, env.MustDo(http.StatusOK, "PATCH", "/v1/nameservers/backup1", `{"addresses":["203.0.113.53"]}`))
-	if secondary.State != api.SecondaryPending || !slices.Equal(secondary.Hostnames, []string{"backup1.p-dns.test."}) || !secondary.IsSecondary {
-		t.Errorf("added secondary = %+v, want state new, the name backup1.p-dns.test. and no AddedToNSAt", secondary)
+	if !secondary.IsSecondary || secondary.State != api.SecondaryPending {
+		t.Errorf("added secondary = %+v, want a pending secondary", secondary)
+	}
+	if !slices.Equal(secondary.Hostnames, []string{"backup1.p-dns.test."}) {
+		t.Errorf("added secondary = %+v, want the name backup1.p-dns.test.", secondary)
 	}
 	config := func() api.SecondaryConfig {
 		return servertest.Decode[api.SecondaryConfig](env, env.MustDo(http.StatusOK, "GET", "/v1/nameservers/backup1/config", ""))
@@ -43,8 +46,14 @@ func TestSecondaryKeepsItsTSIGKey(t *testing.T) {
 	if secret, err := base64.StdEncoding.DecodeString(string(c.TSIGSecret)); err != nil || len(secret) != platform.TSIGKeySize {
 		t.Errorf("decoded secret = %d bytes, %v, want %d bytes", len(secret), err, platform.TSIGKeySize)
 	}
-	if c.TSIGKeyName != "authd-backup1" || !slices.Equal(c.Primaries, []string{"192.0.2.53", "2001:db8::53", "198.51.100.53"}) || !slices.Equal(c.Zones, []string{"p-dns.test"}) {
-		t.Errorf("config has key %q, primaries %q and zones %q, want authd-backup1, the nodes' three addresses and p-dns.test", c.TSIGKeyName, c.Primaries, c.Zones)
+	if c.TSIGKeyName != "authd-backup1" {
+		t.Errorf("TSIGKeyName = %q, want authd-backup1", c.TSIGKeyName)
+	}
+	if !slices.Equal(c.Primaries, []string{"192.0.2.53", "2001:db8::53", "198.51.100.53"}) {
+		t.Errorf("Primaries = %q, want the nodes' three addresses", c.Primaries)
+	}
+	if !slices.Equal(c.Zones, []string{"p-dns.test"}) {
+		t.Errorf("Zones = %q, want p-dns.test", c.Zones)
 	}
 	env.MustDo(http.StatusOK, "PATCH", "/v1/nameservers/backup1", `{"addresses":["203.0.113.54"]}`)
 	if again := config(); again.TSIGSecret != c.TSIGSecret {
@@ -157,11 +166,20 @@ func TestCannotDisableDNSSECWhileDSExists(t *testing.T) {
 	}
 	signer := config("signer1")
 	follower := config("face1")
-	if !signer.SignsZones || signer.SigningSecondary != nil || !slices.Equal(signer.DownstreamSecondaries, []string{"203.0.113.54"}) {
-		t.Errorf("signing secondary's config = %+v, want SignsZones, no Signer and the follower 203.0.113.54", signer)
+	if !signer.SignsZones || signer.SigningSecondary != nil {
+		t.Errorf("signing secondary's config = %+v, want it to sign the zones itself", signer)
 	}
-	if follower.SignsZones || follower.SigningSecondary == nil || follower.SigningSecondary.TSIGSecret != signer.TSIGSecret || !slices.Equal(follower.SigningSecondary.Addresses, []string{"203.0.113.53"}) {
-		t.Errorf("follower's config = %+v, want the signing secondary's secret and address", follower)
+	if !slices.Equal(signer.DownstreamSecondaries, []string{"203.0.113.54"}) {
+		t.Errorf("signing secondary's config = %+v, want the follower 203.0.113.54", signer)
+	}
+	if follower.SignsZones || follower.SigningSecondary == nil {
+		t.Fatalf("follower's config = %+v, want another secondary to sign", follower)
+	}
+	if follower.SigningSecondary.TSIGSecret != signer.TSIGSecret {
+		t.Errorf("follower's config = %+v, want the signing secondary's secret", follower)
+	}
+	if !slices.Equal(follower.SigningSecondary.Addresses, []string{"203.0.113.53"}) {
+		t.Errorf("follower's config = %+v, want the signing secondary's address", follower)
 	}
 	const stopSigning = `{"addresses":["203.0.113.53"],"signs_zones":false}`
 	for _, c := range []struct {
@@ -223,8 +241,11 @@ func TestListedSecondaryStagesNewAddresses(t *testing.T) {
 	env.MustApply(platformstate.RecordSecondaryStatus{Name: "face1", ListedInNS: new(true)})
 	env.MustDo(http.StatusOK, "PATCH", "/v1/nameservers/face1", `{"addresses":["203.0.113.64"]}`)
 	secondary := servertest.Decode[api.NameServer](env, env.MustDo(http.StatusOK, "PATCH", "/v1/nameservers/signer1", `{"addresses":["203.0.113.63"]}`))
-	if secondary.State != api.SecondaryServing || !slices.Equal(secondary.Addresses, []string{"203.0.113.53"}) || !slices.Equal(secondary.PendingAddresses, []string{"203.0.113.63"}) {
-		t.Errorf("secondary = %+v, want serving at 203.0.113.53 with the next address 203.0.113.63", secondary)
+	if secondary.State != api.SecondaryServing || !slices.Equal(secondary.Addresses, []string{"203.0.113.53"}) {
+		t.Errorf("secondary = %+v, want it serving at 203.0.113.53", secondary)
+	}
+	if !slices.Equal(secondary.PendingAddresses, []string{"203.0.113.63"}) {
+		t.Errorf("secondary = %+v, want the pending address 203.0.113.63", secondary)
 	}
 	config := func(name string) api.SecondaryConfig {
 		return servertest.Decode[api.SecondaryConfig](env, env.MustDo(http.StatusOK, "GET", "/v1/nameservers/"+name+"/config", ""))

@@ -20,9 +20,12 @@ func TestClosedPoolRejectsOtherTenants(t *testing.T) {
 	numIDs := env.NumGeneratedIDs
 	limitedResp := claim("app", "dedicated")
 	missingResp := claim("app", "nothing")
-	if limitedResp.Code != http.StatusUnprocessableEntity || limitedResp.Problem.Field != "pool" ||
-		strings.Replace(limitedResp.Problem.Detail, "dedicated", "nothing", 1) != missingResp.Problem.Detail {
-		t.Errorf("error for another tenant's pool = %+v, want the same as for a missing pool, %+v", limitedResp.Problem, missingResp.Problem)
+	if limitedResp.Code != http.StatusUnprocessableEntity || limitedResp.Problem.Field != "pool" {
+		t.Errorf("error for another tenant's pool = %+v, want 422 for the field pool", limitedResp.Problem)
+	}
+	if strings.Replace(limitedResp.Problem.Detail, "dedicated", "nothing", 1) != missingResp.Problem.Detail {
+		t.Errorf("error for another tenant's pool = %+v, want that of a missing pool, %+v",
+			limitedResp.Problem, missingResp.Problem)
 	}
 	if resp := claim("app", "dedicated"); resp.Code != http.StatusUnprocessableEntity || !strings.Contains(resp.Problem.Detail, "ask an admin") {
 		t.Errorf("adding the domain as app = %d %s, want 422 ask an admin", resp.Code, resp.Body)

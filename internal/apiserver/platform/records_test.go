@@ -108,8 +108,11 @@ func TestNullMXMustBeOnlyRecord(t *testing.T) {
 	env.MustDo(http.StatusOK, "PATCH", path, servertest.RecordPatch("x/MX", `{"ttl":300,"values":["0 ."]}`))
 	env.MustDo(http.StatusUnprocessableEntity, "PATCH", path, servertest.RecordPatch("x/MX", `{"ttl":300,"values":["0 .","10 mx.other.example."]}`))
 	pool := servertest.Decode[api.Pool](env, env.MustDo(http.StatusOK, "PATCH", "/v1/pools/silent", `{"spf":["ip4:192.0.2.0/24"],"mx":["0 ."]}`))
-	if len(pool.MX) != 1 || pool.MX[0] != "0 ." || len(pool.Warnings) != 1 || !strings.Contains(pool.Warnings[0], "null MX") {
-		t.Errorf("pool MX = %+v with warnings %q, want the null MX and one warning about it", pool.MX, pool.Warnings)
+	if len(pool.MX) != 1 || pool.MX[0] != "0 ." {
+		t.Errorf("MX = %q, want the null MX", pool.MX)
+	}
+	if len(pool.Warnings) != 1 || !strings.Contains(pool.Warnings[0], "null MX") {
+		t.Errorf("warnings = %q, want one about the null MX", pool.Warnings)
 	}
 	env.MustDo(http.StatusUnprocessableEntity, "PATCH", "/v1/pools/silent", `{"mx":["0 .","10 mx.other.example"]}`)
 	env.MustDo(http.StatusUnprocessableEntity, "PATCH", "/v1/pools/silent", `{"mx":["10 ."]}`)
@@ -175,8 +178,14 @@ func TestPatchRecordAddsAndRemovesValues(t *testing.T) {
 		checkRRset := func(resp servertest.Response, ttl uint32, want ...string) {
 			env.Helper()
 			got := servertest.Decode[api.RecordList](env, resp).Items
-			if len(got) != 1 || got[0].TTL != ttl || !slices.Equal(got[0].Values, want) || got[0].Type != "TXT" || got[0].Name != "_acme-challenge" {
-				env.Errorf("RRsets = %+v, want only _acme-challenge TXT with TTL %d and values %q", got, ttl, want)
+			if len(got) != 1 {
+				env.Fatalf("RRsets = %+v, want one", got)
+			}
+			if got[0].TTL != ttl || !slices.Equal(got[0].Values, want) {
+				env.Errorf("RRsets = %+v, want TTL %d and the values %q", got, ttl, want)
+			}
+			if got[0].Type != "TXT" || got[0].Name != "_acme-challenge" {
+				env.Errorf("RRsets = %+v, want _acme-challenge TXT", got)
 			}
 		}
 		env.MustDo(http.StatusOK, "PATCH", records, servertest.RecordPatch("www/A", `{"values":["192.0.2.1"]}`))
@@ -188,8 +197,12 @@ func TestPatchRecordAddsAndRemovesValues(t *testing.T) {
 		checkRRset(env.MustDo(http.StatusOK, "GET", records+"?name=_acme-challenge", ""), 120, `"for-the-wildcard"`)
 		checkRRset(env.MustDo(http.StatusOK, "GET", records+"?type=TXT", ""), 120, `"for-the-wildcard"`)
 		last := patch(`{"remove":["for-the-wildcard"]}`)
-		if last.Header().Get("ETag") != "" || len(servertest.Decode[api.RecordList](env, last).Items) != 0 || env.HasRRset(records, rrset) {
-			env.Errorf("removing the last value returned %s with ETag %q, want no RRset and no ETag", last.Body, last.Header().Get("ETag"))
+		if last.Header().Get("ETag") != "" || len(servertest.Decode[api.RecordList](env, last).Items) != 0 {
+			env.Errorf("removing the last value returned %s with ETag %q, want no RRset and no ETag",
+				last.Body, last.Header().Get("ETag"))
+		}
+		if env.HasRRset(records, rrset) {
+			env.Errorf("%s still exists without values", rrset)
 		}
 	})
 }

@@ -27,8 +27,14 @@ func TestCheckZoneParent(t *testing.T) {
 		Differences: []leader.ParentDifference{{Kind: "wrong_glue", Name: ns1, Message: "old", Remedy: "change it"}},
 	}
 	c := servertest.Decode[api.ParentDelegationCheck](env, env.MustDo(http.StatusOK, "GET", "/v1/zones/p-dns.test/delegation", ""))
-	if c.Zone != "p-dns.test" || c.ParentZone != "test" || c.Status != "mismatch" || len(c.Expected.Records) < 2 || len(c.ParentServers) != 2 || c.ParentServers[1].Error == "" {
-		t.Errorf("parent check = %+v, want p-dns.test differing from test, with expected records and two servers, the second unknown", c)
+	if c.Zone != "p-dns.test" || c.ParentZone != "test" || c.Status != "mismatch" {
+		t.Errorf("parent check = %+v, want a mismatch between p-dns.test and test", c)
+	}
+	if len(c.Expected.Records) < 2 {
+		t.Errorf("parent check = %+v, want at least 2 expected records", c)
+	}
+	if len(c.ParentServers) != 2 || c.ParentServers[1].Error == "" {
+		t.Errorf("parent check = %+v, want two servers, the second with an error", c)
 	}
 	if last := c.Expected.Records[len(c.Expected.Records)-1]; last.Name != "p-dns.test." || last.Type != "DS" || !slices.Equal(last.Values, []string{"1 13 2 BB"}) {
 		t.Errorf("last expected record = %+v, want the DS record 1 13 2 BB", last)

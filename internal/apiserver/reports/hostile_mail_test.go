@@ -45,8 +45,12 @@ func TestHostileReportsChangeNoTotals(t *testing.T) {
 		t.Errorf("attack stats = %+v, want some messages and abandoned connections", stats)
 	}
 	for _, k := range m.GetDetails(d.ID).Keys {
-		if r := k.DMARCResults; k.Selector == key.Selector && (r == nil || r.PassedMessages != 12 || r.FailedMessages != 0) || k.Selector != key.Selector && r != nil {
-			t.Errorf("results for key %s = %+v, want 12 passed for %s and none for other keys", k.Selector, r, key.Selector)
+		r := k.DMARCResults
+		if (r != nil) != (k.Selector == key.Selector) {
+			t.Fatalf("results for key %s = %+v, want results only for %s", k.Selector, r, key.Selector)
+		}
+		if r != nil && (r.PassedMessages != 12 || r.FailedMessages != 0) {
+			t.Errorf("results for key %s = %+v, want 12 passed and none failed", k.Selector, r)
 		}
 	}
 }

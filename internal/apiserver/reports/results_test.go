@@ -116,8 +116,11 @@ func TestUnalignedFailuresAreCountedSeparately(t *testing.T) {
 		return api.DMARCReportRow{SourceIP: "203.0.113.9", MessageCount: uint64(count), FromDomain: d.Name, DKIMSignatures: []api.DMARCReportSignature{{Domain: d.Name, Selector: selector, Result: result}}, SPFAligns: spf}
 	}
 	got := h.reportedDomains([]api.DMARCReportKeyCounts{{Domain: d.Name, Selector: selector, Passed: 50, Failed: 27}}, row(50, "pass", false), row(7, "fail", true), row(20, "fail", false))
-	if len(got) != 1 || len(got[0].Keys) != 1 || got[0].Keys[0].Passed != 50 || got[0].Keys[0].Failed != 7 || got[0].Keys[0].FailedFromOtherServers != 20 {
-		t.Errorf("totals = %+v, want one key with 50 passed, 7 failed and 20 failed elsewhere", got)
+	if len(got) != 1 || len(got[0].Keys) != 1 {
+		t.Fatalf("totals = %+v, want one domain with one key", got)
+	}
+	if got[0].Keys[0].Passed != 50 || got[0].Keys[0].Failed != 7 || got[0].Keys[0].FailedFromOtherServers != 20 {
+		t.Errorf("totals = %+v, want 50 passed, 7 failed and 20 failed elsewhere", got)
 	}
 }
 
@@ -128,8 +131,11 @@ func TestKeyNameVariantsAreMerged(t *testing.T) {
 	d := h.AddDelegatedDomain("acme", "send.customer.test")
 	selector := d.Keys[0].Selector
 	got := h.reportedDomains([]api.DMARCReportKeyCounts{{Domain: d.Name, Selector: selector, Passed: 5}, {Domain: d.Name + ".", Selector: selector, Passed: 2, Failed: 1}})
-	if len(got) != 1 || len(got[0].Keys) != 1 || got[0].Keys[0].Passed != 7 || got[0].Keys[0].Failed != 1 {
-		t.Errorf("totals = %+v, want one key with 7 passed and 1 failed", got)
+	if len(got) != 1 || len(got[0].Keys) != 1 {
+		t.Fatalf("totals = %+v, want one domain with one key", got)
+	}
+	if got[0].Keys[0].Passed != 7 || got[0].Keys[0].Failed != 1 {
+		t.Errorf("totals = %+v, want 7 passed and 1 failed", got)
 	}
 }
 
@@ -145,8 +151,12 @@ func TestBogusNamesDoNotDisplaceKeys(t *testing.T) {
 	}
 	keys = append(keys, api.DMARCReportKeyCounts{Domain: d.Name, Selector: d.Keys[0].Selector, Passed: 1})
 	rows = append(rows, api.DMARCReportRow{SourceIP: "203.0.113.9", MessageCount: 8, FromDomain: d.Name})
-	if got := h.reportedDomains(keys, rows...); len(got) != 1 || len(got[0].Keys) != 1 || got[0].Keys[0].Passed != 1 || got[0].Failed < 8 {
-		t.Errorf("totals = %+v, want the real key with 1 passed, and at least 8 failed messages", got)
+	got := h.reportedDomains(keys, rows...)
+	if len(got) != 1 || len(got[0].Keys) != 1 {
+		t.Fatalf("totals = %+v, want one domain with only the real key", got)
+	}
+	if got[0].Keys[0].Passed != 1 || got[0].Failed < 8 {
+		t.Errorf("totals = %+v, want 1 passed and at least 8 failed", got)
 	}
 }
 
@@ -306,8 +316,11 @@ func TestReportsAreRateLimitedPerSender(t *testing.T) {
 		}
 		counted++
 	}
-	if last.Code != http.StatusTooManyRequests || last.Header().Get("Retry-After") == "" || counted < 50 {
-		t.Errorf("response after %d reports = %d %s, want 429 with Retry-After after at least 50", counted, last.Code, last.Body)
+	if last.Code != http.StatusTooManyRequests || last.Header().Get("Retry-After") == "" {
+		t.Errorf("response after %d reports = %d %s, want 429 with Retry-After", counted, last.Code, last.Body)
+	}
+	if counted < 50 {
+		t.Errorf("counted %d reports, want at least 50", counted)
 	}
 	h.AdvanceTime(10 * time.Hour)
 	if a := h.PostAs("signer", "/v1/dmarc-reports", reports.MessageContentType, h.signedDailyReport("later", "customer.test", rows)); a.Code != http.StatusOK {

@@ -30,8 +30,14 @@ func TestDecodeValidBody(t *testing.T) {
 	if err := new(strictDecoder).decode([]byte(text), &s); err != nil {
 		t.Fatal(err)
 	}
-	if s.Name != "a" || s.Count != 65535 || len(s.Tags) != 2 || s.Inner[0].Deep != "x" || s.More != "m" {
-		t.Errorf("decode(%s) = %+v, want every field set", text, s)
+	if s.Name != "a" || s.Count != 65535 {
+		t.Errorf("decode(%s) = %+v, want the name a and the count 65535", text, s)
+	}
+	if len(s.Tags) != 2 {
+		t.Errorf("decode(%s) = %+v, want 2 tags", text, s)
+	}
+	if s.Inner[0].Deep != "x" || s.More != "m" {
+		t.Errorf("decode(%s) = %+v, want Deep x and More m", text, s)
 	}
 }
 

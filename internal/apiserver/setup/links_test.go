@@ -29,8 +29,17 @@ func TestLinkOpensItsPageUntilExpiry(t *testing.T) {
 	for _, secret := range []string{first, second} {
 		a := h.RequestSetup(secret)
 		s := servertest.Decode[api.Setup](h, a)
-		if a.Code != http.StatusOK || s.Domain.ID != d.ID || s.TenantName != "Acme" || s.Zone != "customer.example" || len(s.Domain.Records) != 2 || s.UsedByOtherTenant {
-			t.Errorf("GET /v1/setup = %d %s, want 200 for acme's domain %s", a.Code, a.Body, d.ID)
+		if a.Code != http.StatusOK {
+			t.Fatalf("GET /v1/setup = %d %s, want 200", a.Code, a.Body)
+		}
+		if s.Domain.ID != d.ID || s.TenantName != "Acme" {
+			t.Errorf("GET /v1/setup = %d %s, want Acme's domain %s", a.Code, a.Body, d.ID)
+		}
+		if s.Zone != "customer.example" || len(s.Domain.Records) != 2 {
+			t.Errorf("GET /v1/setup = %d %s, want 2 records for the zone customer.example", a.Code, a.Body)
+		}
+		if s.UsedByOtherTenant {
+			t.Errorf("GET /v1/setup = %d %s, want no use by another tenant", a.Code, a.Body)
 		}
 	}
 	h.advanceClocks(domains.DefaultSetupLinkTTL)

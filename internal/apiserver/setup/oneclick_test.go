@@ -221,8 +221,11 @@ func TestClearingProviderDeletesDomainConnectKey(t *testing.T) {
 	first := set(http.StatusOK, "Acme.example")
 	cleared := set(http.StatusOK, "")
 	second := set(http.StatusOK, "acme.example")
-	if len(first) != 1 || cleared != nil || len(second) != 1 || first[0] == second[0] {
-		t.Fatalf("published keys = %q, %q and %q, want one, none and another", first, cleared, second)
+	if len(first) != 1 || cleared != nil || len(second) != 1 {
+		t.Fatalf("published keys = %q, %q and %q, want one, none and one", first, cleared, second)
+	}
+	if first[0] == second[0] {
+		t.Fatalf("the deleted key %q was published again", first[0])
 	}
 	for _, bad := range []string{"acme", "a b.example", strings.Repeat("a", 60) + ".example"} {
 		set(http.StatusUnprocessableEntity, bad)

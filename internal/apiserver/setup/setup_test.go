@@ -46,9 +46,14 @@ func TestSetupShowsAccountZoneAndProvider(t *testing.T) {
 	h.DNS.RespondingServer = "ns1.dns-parking.com"
 	d := h.AddDomainWithSetupLink("acme", "send.customer.example", api.ModeDelegated)
 	s := h.GetSetup()
-	if s.TenantName != "Acme" || s.FromDomain != "customer.example" || s.Zone != "customer.example" ||
-		!slices.Equal(s.AvailableModes, []api.DomainMode{api.ModeDelegated, api.ModeCNAME}) || len(s.Domain.Keys) > 0 || s.Domain.Pool != "" {
-		t.Errorf("setup = %+v, want Acme sending as customer.example, both modes, and no keys or pool", s)
+	if s.TenantName != "Acme" || s.FromDomain != "customer.example" || s.Zone != "customer.example" {
+		t.Errorf("setup = %+v, want Acme sending as customer.example, from that zone", s)
+	}
+	if !slices.Equal(s.AvailableModes, []api.DomainMode{api.ModeDelegated, api.ModeCNAME}) {
+		t.Errorf("setup = %+v, want both modes", s)
+	}
+	if len(s.Domain.Keys) > 0 || s.Domain.Pool != "" {
+		t.Errorf("setup = %+v, want no keys or pool", s)
 	}
 	h.AdvanceTime(time.Minute)
 	h.GetSetup()
@@ -62,8 +67,17 @@ func TestSetupShowsAccountZoneAndProvider(t *testing.T) {
 	if len(h.RequestedDNSChecks) != numRequested {
 		t.Errorf("%d DNS checks were requested after reloading the page, want still %d", len(h.RequestedDNSChecks), numRequested)
 	}
-	if s.DNSProvider != "Hostinger" || s.ProviderHints == nil || s.ProviderHints.HelpURL == "" || s.ProviderHints.FieldLabels["CNAME"] != "Target" || !s.ProviderHints.DelegationUnsupported {
-		t.Errorf("provider = %q with hints %+v, want Hostinger with its hints", s.DNSProvider, s.ProviderHints)
+	if s.DNSProvider != "Hostinger" || s.ProviderHints == nil {
+		t.Fatalf("provider = %q with hints %+v, want Hostinger with hints", s.DNSProvider, s.ProviderHints)
+	}
+	if s.ProviderHints.HelpURL == "" {
+		t.Errorf("hints = %+v, want a help URL", s.ProviderHints)
+	}
+	if s.ProviderHints.FieldLabels["CNAME"] != "Target" {
+		t.Errorf("hints = %+v, want the label Target for CNAME records", s.ProviderHints)
+	}
+	if !s.ProviderHints.DelegationUnsupported {
+		t.Errorf("hints = %+v, want delegation unsupported", s.ProviderHints)
 	}
 }
 
@@ -104,8 +118,11 @@ func TestSetupHidesOperatorsProblems(t *testing.T) {
 	h.AddDomainWithSetupLink("acme", "customer.example", api.ModeCNAME)
 	d := h.GetSetup().Domain
 	text := servertest.MustJSON(t, d)
-	if d.Status != api.StatusNeedsOperator || !d.HasProblem("platform_problem") || strings.Contains(text, "authd") {
-		t.Errorf("domain = %s, want the operator's problem without its cause and commands", text)
+	if d.Status != api.StatusNeedsOperator || !d.HasProblem("platform_problem") {
+		t.Errorf("domain = %s, want platform_problem, for the operator", text)
+	}
+	if strings.Contains(text, "authd") {
+		t.Errorf("domain = %s, want no commands", text)
 	}
 }
 
@@ -113,8 +130,12 @@ func TestCustomerCanChangeMode(t *testing.T) {
 	h := newFixture(t)
 	d := h.AddDomainWithSetupLink("acme", "send.customer.example", api.ModeDelegated)
 	a := h.DoAs("link", "PUT", "/v1/setup/mode", `{"mode":"cname"}`)
-	if s := servertest.Decode[api.Setup](h, a); a.Code != http.StatusOK || s.Domain.Mode != api.ModeCNAME || s.Domain.ID != d.ID || s.Domain.Records[0].Type != "CNAME" {
-		t.Fatalf("mode change = %d %s, want 200 with CNAME records for the same ID", a.Code, a.Body)
+	s := servertest.Decode[api.Setup](h, a)
+	if a.Code != http.StatusOK || s.Domain.Mode != api.ModeCNAME {
+		t.Fatalf("mode change = %d %s, want 200 with the mode cname", a.Code, a.Body)
+	}
+	if s.Domain.ID != d.ID || s.Domain.Records[0].Type != "CNAME" {
+		t.Fatalf("mode change = %d %s, want CNAME records for the same ID", a.Code, a.Body)
 	}
 	if a := h.DoAs("link", "PUT", "/v1/setup/mode", `{"mode":"delegated"}`); a.Code != http.StatusTooManyRequests {
 		t.Errorf("immediate second mode change = %d %s, want 429", a.Code, a.Body)
@@ -158,8 +179,12 @@ func TestSetupCheckVerifiesAndIsRateLimited(t *testing.T) {
 		t.Errorf("state after an immediate second check = %s, want pending because the check is skipped", s.Domain.State)
 	}
 	h.SetTime(h.Now.Add(setup.MinDNSCheckInterval))
-	if s := check(); s.Domain.State != api.DomainVerified || s.Domain.Records[0].Status != api.RecordFound || !slices.Equal(s.AvailableModes, []api.DomainMode{api.ModeDelegated}) {
-		t.Errorf("setup with all records = %+v, want it verified with one mode", s)
+	s := check()
+	if s.Domain.State != api.DomainVerified || s.Domain.Records[0].Status != api.RecordFound {
+		t.Errorf("setup with all records = %+v, want it verified, with its record found", s)
+	}
+	if !slices.Equal(s.AvailableModes, []api.DomainMode{api.ModeDelegated}) {
+		t.Errorf("setup with all records = %+v, want only the current mode", s)
 	}
 	h.Now = h.Now.Add(setup.MinDNSCheckInterval)
 	h.DNS.Err = fmt.Errorf("time-out")
@@ -197,8 +222,17 @@ func TestSetupIncompleteUntilAllRecordsFound(t *testing.T) {
 							found++
 						}
 					}
-					if s.Domain.State != api.DomainVerified || found != i+1 || (s.Domain.Status == api.StatusReady) != (found == len(records)) {
-						t.Errorf("with %d of %d records, %s has state %s, %d found and status %s, want verified, %d found and done only with all", i+1, len(records), source, s.Domain.State, found, s.Domain.Status, i+1)
+					if s.Domain.State != api.DomainVerified {
+						t.Errorf("%s with %d of %d records = %+v, want it verified",
+							source, i+1, len(records), s.Domain)
+					}
+					if found != i+1 {
+						t.Errorf("%s with %d of %d records = %+v, want those records found",
+							source, i+1, len(records), s.Domain)
+					}
+					if (s.Domain.Status == api.StatusReady) != (found == len(records)) {
+						t.Errorf("%s with %d of %d records = %+v, want it ready only with all",
+							source, i+1, len(records), s.Domain)
 					}
 				}
 			}

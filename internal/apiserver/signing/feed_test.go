@@ -304,8 +304,14 @@ func TestFeedRejectsUnknownCursor(t *testing.T) {
 		t.Fatal(err)
 	}
 	for page, err := range c.FollowSigningChanges(t.Context(), f.cursor) {
-		if err != nil || !page.StartsFullList || !page.FullListComplete || len(page.Items) != 2 {
-			t.Errorf("FollowSigningChanges(expired cursor) = %+v, %v, want a complete initial list with 2 items", page, err)
+		if err != nil {
+			t.Fatal(err)
+		}
+		if !page.StartsFullList || !page.FullListComplete {
+			t.Errorf("page after an expired cursor = %+v, want a complete initial list", page)
+		}
+		if len(page.Items) != 2 {
+			t.Errorf("page after an expired cursor = %+v, want 2 items", page)
 		}
 		break
 	}

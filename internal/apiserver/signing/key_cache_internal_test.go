@@ -62,8 +62,14 @@ func TestReplyCacheReencodesChangedDocument(t *testing.T) {
 	before, _, _ := state.State{}.Apply(1, nil)
 	after, _, _ := before.Apply(2, nil)
 	first := cache.putReply(before, q, &doc, nil)
-	if cache.getReply(before, q) != first || cache.getReply(after, q) != nil || cache.getReply(after, replyCacheKey{"other", "", q.fromDomain}) != nil {
-		t.Error("getReply() must hit only for the same state and token")
+	if cache.getReply(before, q) != first {
+		t.Error("getReply() missed for the same state and token")
+	}
+	if cache.getReply(after, q) != nil {
+		t.Error("getReply() hit for another state")
+	}
+	if cache.getReply(after, replyCacheKey{"other", "", q.fromDomain}) != nil {
+		t.Error("getReply() hit for another token")
 	}
 	if same := cache.putReply(after, q, &doc, nil); &same.body[0] != &first.body[0] {
 		t.Error("putReply() encoded an unchanged document again, want the previous encoding")

@@ -30,8 +30,15 @@ func TestNodesSignForMailServersWithoutKeys(t *testing.T) {
 	for _, path := range []string{"/v1/dkim/customer.example", "/v1/dkim/customer.example?tenant=acme"} {
 		for range 2 {
 			// The second reply could come from the cache.
-			if resp := env.DoAs("keyless", "GET", path, ""); resp.Code != http.StatusOK || strings.Contains(resp.Body.String(), "PRIVATE") || !strings.Contains(resp.Body.String(), d.Keys[0].Selector) {
-				t.Errorf("GET %s = %d %s, want 200 with the selector and no private key", path, resp.Code, resp.Body)
+			resp := env.DoAs("keyless", "GET", path, "")
+			if resp.Code != http.StatusOK {
+				t.Errorf("GET %s = %d %s, want 200", path, resp.Code, resp.Body)
+			}
+			if strings.Contains(resp.Body.String(), "PRIVATE") {
+				t.Errorf("GET %s = %d %s, want no private key", path, resp.Code, resp.Body)
+			}
+			if !strings.Contains(resp.Body.String(), d.Keys[0].Selector) {
+				t.Errorf("GET %s = %d %s, want the selector", path, resp.Code, resp.Body)
 			}
 		}
 	}

@@ -66,8 +66,14 @@ func TestRepliesStateAgeOfData(t *testing.T) {
 		}
 		for _, got := range []api.Lease{env.GetSigningKeys("signer", keysPath).Lease, f.read(10).Lease} {
 			age := (time.Duration(got.AgeSeconds) * time.Second).Truncate(time.Hour)
-			if age != tt.want || got.MaxAgeSeconds != 7*86400 || got.LogIndex != env.State().Index() {
-				t.Errorf("%+v: lease = %+v", tt, got)
+			if age != tt.want {
+				t.Errorf("%+v: lease = %+v, want the age %v", tt, got, tt.want)
+			}
+			if got.MaxAgeSeconds != 7*86400 {
+				t.Errorf("%+v: lease = %+v, want a maximum age of 7 days", tt, got)
+			}
+			if got.LogIndex != env.State().Index() {
+				t.Errorf("%+v: lease = %+v, want the index %d", tt, got, env.State().Index())
 			}
 		}
 	}

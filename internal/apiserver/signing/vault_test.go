@@ -55,8 +55,11 @@ func TestVaultReplyHasRequiredMembers(t *testing.T) {
 		if err := json.Unmarshal(resp.Body.Bytes(), &doc); err != nil || resp.Code != http.StatusOK {
 			t.Fatalf("GET %s = %d (decode error: %v), want 200 with JSON", path, resp.Code, err)
 		}
-		if doc.RequestID == nil || len(*doc.RequestID) != 36 || ids[*doc.RequestID] || doc.LeaseID == nil || doc.LeaseDuration == nil || doc.Renewable == nil {
-			t.Fatalf("GET %s = %s, want all Vault members and a new request ID", path, resp.Body)
+		if doc.RequestID == nil || len(*doc.RequestID) != 36 || ids[*doc.RequestID] {
+			t.Fatalf("GET %s = %s, want a new request ID of 36 characters", path, resp.Body)
+		}
+		if doc.LeaseID == nil || doc.LeaseDuration == nil || doc.Renewable == nil {
+			t.Fatalf("GET %s = %s, want Vault's three members for leases", path, resp.Body)
 		}
 		ids[*doc.RequestID] = true
 		if doc.Data.Key != string(first.PrivateKey) || doc.Data.Selector != first.Selector {
@@ -104,8 +107,14 @@ func TestKeyReadIsLoggedBeforeDelivery(t *testing.T) {
 			t.Errorf("GET %s = %d with %d logged reads, want 200 with %d", path, status, len(env.KeyReads), numKeys)
 		}
 		for _, r := range env.KeyReads {
-			if r.TokenID == "" || r.ClientAddress == "" || r.Domain != "both.example." || r.Selector == "" || r.Fingerprint == "" || len(r.DomainID) != 26 {
-				t.Errorf("GET %s logged %+v, want all fields set for both.example", path, r)
+			if r.TokenID == "" || r.ClientAddress == "" {
+				t.Errorf("GET %s logged %+v, want the token and the client's address", path, r)
+			}
+			if r.Domain != "both.example." || len(r.DomainID) != 26 {
+				t.Errorf("GET %s logged %+v, want both.example with its ID", path, r)
+			}
+			if r.Selector == "" || r.Fingerprint == "" {
+				t.Errorf("GET %s logged %+v, want the key's selector and fingerprint", path, r)
 			}
 		}
 	}
@@ -121,8 +130,14 @@ func TestKeyReadIsLoggedBeforeDelivery(t *testing.T) {
 		r := servertest.NewRequest("GET", path, "")
 		r.Header.Set("X-Vault-Token", env.Tokens["signer"])
 		resp := env.Send(r)
-		if resp.Code != http.StatusServiceUnavailable || resp.Header().Get("Retry-After") == "" || !strings.Contains(resp.Body.String(), "retry on another node") || strings.Contains(resp.Body.String(), "PRIVATE") {
-			t.Errorf("GET %s with a full disk = %d %s, want 503 with Retry-After and no key", path, resp.Code, resp.Body)
+		if resp.Code != http.StatusServiceUnavailable || resp.Header().Get("Retry-After") == "" {
+			t.Errorf("GET %s with a full disk = %d %s, want 503 with Retry-After", path, resp.Code, resp.Body)
+		}
+		if !strings.Contains(resp.Body.String(), "retry on another node") {
+			t.Errorf("GET %s with a full disk = %d %s, want advice to try another node", path, resp.Code, resp.Body)
+		}
+		if strings.Contains(resp.Body.String(), "PRIVATE") {
+			t.Errorf("GET %s with a full disk = %d %s, want no key", path, resp.Code, resp.Body)
 		}
 	}
 }

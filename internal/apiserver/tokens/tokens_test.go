@@ -16,8 +16,11 @@ func TestTokenSecretIsReturnedOnlyOnCreation(t *testing.T) {
 	env := servertest.New(t)
 	resp := env.MustDo(http.StatusCreated, "POST", "/v1/tokens", `{"role":"signer","enforces_from":true,"allowed_subnets":["192.0.2.0/24"],"expires_at":"2030-01-01T00:00:00Z","note":"mta1"}`)
 	created := servertest.Decode[api.CreatedToken](env, resp)
-	if !strings.HasPrefix(string(created.Secret), "authd_") || len(created.Secret) < len("authd_")+43 || created.Details.Note != "mta1" || created.Details.ExpiresAt == nil {
-		t.Errorf("created token = %+v, want an authd_ secret of 256 bits, note mta1 and an expiry", created)
+	if !strings.HasPrefix(string(created.Secret), "authd_") || len(created.Secret) < len("authd_")+43 {
+		t.Errorf("created token = %+v, want an authd_ secret of 256 bits", created)
+	}
+	if created.Details.Note != "mta1" || created.Details.ExpiresAt == nil {
+		t.Errorf("created token = %+v, want the note mta1 and an expiry", created)
 	}
 	if list := env.MustDo(http.StatusOK, "GET", "/v1/tokens", ""); strings.Contains(list.Body.String(), string(created.Secret)) {
 		t.Error("GET /v1/tokens contains the secret, want it omitted")

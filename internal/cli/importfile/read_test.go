@@ -99,8 +99,11 @@ func TestReadReportsEveryBadLine(t *testing.T) {
 // Spreadsheets write a byte order mark.
 func TestReadSkipsBOMAndRejectsDuplicates(t *testing.T) {
 	rows, bad := mustRead(t, "\ufefftenant,domain,mode\nacme,a.example,cname\nacme,a.example,delegated\nacme,a.example,cname\n")
-	if len(rows) != 1 || len(bad) != 2 || bad[1].Line != 4 || !strings.Contains(bad[0].Reason, "already appears on line 2") {
-		t.Errorf("got %d items and bad lines %+v, want 1 item and duplicates on lines 3 and 4", len(rows), bad)
+	if len(rows) != 1 {
+		t.Errorf("got %d items, want 1", len(rows))
+	}
+	if len(bad) != 2 || bad[1].Line != 4 || !strings.Contains(bad[0].Reason, "already appears on line 2") {
+		t.Errorf("bad lines = %+v, want duplicates on lines 3 and 4", bad)
 	}
 }
 
@@ -133,8 +136,11 @@ func TestReadAcceptsSpreadsheetDialects(t *testing.T) {
 			continue
 		}
 		r := rows[0]
-		if r.Tenant != "acme" || r.Domain != "a.example" || r.Mode != api.ModeCNAME || r.Pool != "Köln;gold" {
-			t.Errorf("%s: item = %+v, want a.example of acme in cname mode with its pool", name, r)
+		if r.Tenant != "acme" || r.Domain != "a.example" {
+			t.Errorf("%s: item = %+v, want a.example of acme", name, r)
+		}
+		if r.Mode != api.ModeCNAME || r.Pool != "Köln;gold" {
+			t.Errorf("%s: item = %+v, want the mode cname and the pool Köln;gold", name, r)
 		}
 	}
 	if _, bad := mustRead(t, "tenant;domain;pool\nacme;a.example;x;gold\n"); len(bad) != 1 || !strings.Contains(bad[0].Reason, "quote any cell") {
@@ -145,8 +151,11 @@ func TestReadAcceptsSpreadsheetDialects(t *testing.T) {
 // The first header cell may be quoted even if it follows a byte order mark.
 func TestReadAcceptsQuotedHeaderAfterBOM(t *testing.T) {
 	rows, bad := mustRead(t, "\ufeff\"tenant\",\"domain\"\r\n\"acme\",\"send.a.example\"\r\n")
-	if len(rows) != 1 || len(bad) != 0 || rows[0].Tenant != "acme" || rows[0].Domain != "send.a.example" {
-		t.Errorf("items = %+v, bad lines = %+v, want only send.a.example of acme", rows, bad)
+	if len(rows) != 1 || len(bad) != 0 {
+		t.Fatalf("items = %+v, bad lines = %+v, want only one item", rows, bad)
+	}
+	if rows[0].Tenant != "acme" || rows[0].Domain != "send.a.example" {
+		t.Errorf("item = %+v, want send.a.example of acme", rows[0])
 	}
 }
 
@@ -158,19 +167,28 @@ func TestStrayQuoteAffectsOnlyItsLine(t *testing.T) {
 		"acme,send.b.example,\n"+
 		"acme,send.c.example,x\"gold\"\n"+
 		"acme,send.d.example,\"gold\"\n")
-	if len(rows) != 2 || rows[0].Line != 3 || rows[1].Line != 5 || rows[1].Pool != "gold" {
-		t.Errorf("items = %+v, want those on lines 3 and 5", rows)
+	if len(rows) != 2 || rows[0].Line != 3 || rows[1].Line != 5 {
+		t.Fatalf("items = %+v, want those on lines 3 and 5", rows)
 	}
-	if len(bad) != 2 || bad[0].Line != 2 || bad[1].Line != 4 || !strings.Contains(bad[0].Reason, "not CSV") {
-		t.Errorf("bad lines = %+v, want CSV errors on lines 2 and 4", bad)
+	if rows[1].Pool != "gold" {
+		t.Errorf("items = %+v, want the second in the pool gold", rows)
+	}
+	if len(bad) != 2 || bad[0].Line != 2 || bad[1].Line != 4 {
+		t.Fatalf("bad lines = %+v, want lines 2 and 4", bad)
+	}
+	if !strings.Contains(bad[0].Reason, "not CSV") {
+		t.Errorf("bad lines = %+v, want a CSV error first", bad)
 	}
 }
 
 // Invalid UTF-8 would be altered on its way to the server.
 func TestReadRejectsInvalidUTF8(t *testing.T) {
 	rows, bad := mustRead(t, "tenant,domain,pool\nacme,send.a.example,M\xfcnchen\n")
-	if len(rows) != 0 || len(bad) != 1 || bad[0].Line != 2 || !strings.Contains(bad[0].Reason, "save the file as UTF-8") {
-		t.Errorf("got %d items and bad lines %+v, want only a UTF-8 error on line 2", len(rows), bad)
+	if len(rows) != 0 {
+		t.Errorf("got %d items, want none", len(rows))
+	}
+	if len(bad) != 1 || bad[0].Line != 2 || !strings.Contains(bad[0].Reason, "save the file as UTF-8") {
+		t.Errorf("bad lines = %+v, want only a UTF-8 error on line 2", bad)
 	}
 }
 
@@ -211,8 +229,14 @@ func TestReadRejectsUnknownColumns(t *testing.T) {
 			t.Errorf("Read(header %s) error = %v, want unknown columns: %s", c.header, err, c.unknown)
 		}
 		list, err := Read(strings.NewReader(c.marked+"\n"+c.row), noKeyFiles)
-		if err != nil || len(list.BadLines) > 0 || len(list.Items) != 1 || list.Items[0].Tenant != "acme" || list.Items[0].Domain != "a.example" {
-			t.Errorf("Read(header %s) = %+v, %v, want only a.example of acme", c.marked, list, err)
+		if err != nil {
+			t.Fatalf("Read(header %s): %v", c.marked, err)
+		}
+		if len(list.BadLines) > 0 || len(list.Items) != 1 {
+			t.Fatalf("Read(header %s) = %+v, want only one item", c.marked, list)
+		}
+		if list.Items[0].Tenant != "acme" || list.Items[0].Domain != "a.example" {
+			t.Errorf("Read(header %s) = %+v, want a.example of acme", c.marked, list)
 		}
 	}
 }
@@ -226,8 +250,14 @@ func TestReadLoadsKeyFiles(t *testing.T) {
 		return "PEM", nil
 	})
 	items, bad := list.Items, list.BadLines
-	if err != nil || len(items) != 1 || len(bad) != 2 || bad[0].Reason != "key_file: no file none.pem" {
-		t.Fatalf("got items %v, bad lines %v, error %v, want 1 item and 2 bad lines, the first about none.pem", items, bad, err)
+	if err != nil {
+		t.Fatal(err)
+	}
+	if len(items) != 1 {
+		t.Fatalf("items = %v, want 1", items)
+	}
+	if len(bad) != 2 || bad[0].Reason != "key_file: no file none.pem" {
+		t.Fatalf("bad lines = %v, want 2, the first about none.pem", bad)
 	}
 	if k := items[0].ExistingKeys; len(k) != 1 || k[0].Selector != "s2024" || k[0].PrivateKey != "PEM" {
 		t.Errorf("Keys = %+v, want the contents of a.pem with selector s2024", k)
@@ -287,7 +317,13 @@ func TestRemoveSharedTargets(t *testing.T) {
 
 func TestReadRejectsTenantsThatDifferOnlyInCase(t *testing.T) {
 	list, err := Read(strings.NewReader("tenant,domain\nOrg_1,a.example\norg_1,b.example\nOrg_1,c.example\n"), nil)
-	if err != nil || len(list.BadLines) != 1 || list.BadLines[0].Line != 3 || list.Items[0].Tenant != "Org_1" {
-		t.Errorf("Read() = %+v, %v, want Org_1 accepted and line 3 rejected", list, err)
+	if err != nil {
+		t.Fatal(err)
+	}
+	if len(list.BadLines) != 1 || list.BadLines[0].Line != 3 {
+		t.Errorf("Read() = %+v, want line 3 rejected", list)
+	}
+	if list.Items[0].Tenant != "Org_1" {
+		t.Errorf("Read() = %+v, want Org_1 accepted", list)
 	}
 }

@@ -71,8 +71,11 @@ func TestRecoveryWithoutIDNeedsTargetsOrKey(t *testing.T) {
 		{Status: "not_found", Detail: "CNAME u42.old.test."}, {Status: "not_found", Detail: "v=DKIM1; p=AAAA"}, {Status: "not_found", Detail: "v=DKIM1; p=BBBB"}, {Status: "not_found"},
 		{Status: "unreachable", Detail: "ns1.example answers SERVFAIL"}, {Status: "exists"},
 	}, false)
-	if len(r.Items) != 2 || r.Items[0].Line != 2 || r.Items[1].Line != 3 || r.ExistingCount != 1 || len(r.Skipped) != 3 {
-		t.Fatalf("assignIDs() = %+v, want lines 2 and 3 added, 1 existing and 3 skipped", r)
+	if len(r.Items) != 2 || r.Items[0].Line != 2 || r.Items[1].Line != 3 {
+		t.Fatalf("assignIDs() = %+v, want lines 2 and 3 added", r)
+	}
+	if r.ExistingCount != 1 || len(r.Skipped) != 3 {
+		t.Fatalf("assignIDs() = %+v, want 1 existing and 3 skipped", r)
 	}
 	for i, want := range []string{"the customer's DNS has v=DKIM1; p=BBBB", "no records", "try again later"} {
 		if r.Skipped[i].Line != 4+i || !strings.Contains(r.Skipped[i].Reason, want) {

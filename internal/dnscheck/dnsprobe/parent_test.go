@@ -52,8 +52,14 @@ func TestCheckDelegationReportsGlueAndDS(t *testing.T) {
 		"127.0.0.6": negativeAnswerHandler(dns.RcodeRefused),
 	})
 	v, err := w.newProber().CheckDelegation(t.Context(), mustName("send.customer.test"))
-	if err != nil || v.Parent != mustName("customer.test") || len(v.Servers) != 3 || len(v.Hosts) != 2 {
-		t.Fatalf("CheckDelegation() = %+v, %v, want parent customer.test with 3 servers and 2 hosts", v, err)
+	if err != nil {
+		t.Fatal(err)
+	}
+	if v.Parent != mustName("customer.test") {
+		t.Fatalf("CheckDelegation() = %+v, want the parent customer.test", v)
+	}
+	if len(v.Servers) != 3 || len(v.Hosts) != 2 {
+		t.Fatalf("CheckDelegation() = %+v, want 3 servers and 2 hosts", v)
 	}
 	a := v.Servers[0]
 	b := v.Servers[1]
@@ -61,8 +67,14 @@ func TestCheckDelegationReportsGlueAndDS(t *testing.T) {
 	ns1 := mustName("ns1.send.customer.test")
 	ns2 := mustName("ns2.send.customer.test")
 	glue := []zone.Glue{{Name: ns1, Address: netip.MustParseAddr("127.0.0.5")}, {Name: ns2, Address: netip.MustParseAddr("127.0.0.6")}}
-	if !slices.Equal(a.NS, []zone.Name{ns1, ns2}) || !slices.Equal(a.Glue, glue) || len(a.DS) != 1 || a.ServesChildZone || a.QueryProblem != "" {
-		t.Errorf("referring server = %+v, want ns1 and ns2 with glue and one DS record", a)
+	if !slices.Equal(a.NS, []zone.Name{ns1, ns2}) || !slices.Equal(a.Glue, glue) {
+		t.Errorf("referring server = %+v, want ns1 and ns2 with glue", a)
+	}
+	if len(a.DS) != 1 {
+		t.Errorf("referring server = %+v, want one DS record", a)
+	}
+	if a.ServesChildZone || a.QueryProblem != "" {
+		t.Errorf("referring server = %+v, want a referral without a problem", a)
 	}
 	if !strings.Contains(b.QueryProblem, "SERVFAIL") || len(b.NS) != 0 {
 		t.Errorf("failing server = %+v, want SERVFAIL and no NS records", b)
@@ -70,8 +82,12 @@ func TestCheckDelegationReportsGlueAndDS(t *testing.T) {
 	if !c.ServesChildZone {
 		t.Errorf("server of both zones = %+v, want it marked as serving the child", c)
 	}
-	if h := v.Hosts[0]; h.Primary != ns1 || h.Answer != "" || h.QueryProblem != "" || h.SignedUntil != time.Date(2026, 8, 15, 0, 0, 0, 0, time.UTC).Unix() {
-		t.Errorf("first host = %+v, want primary ns1 and a signature that expires on 2026-08-15", h)
+	h := v.Hosts[0]
+	if h.Primary != ns1 || h.Answer != "" || h.QueryProblem != "" {
+		t.Errorf("first host = %+v, want the primary ns1 and no problem", h)
+	}
+	if h.SignedUntil != time.Date(2026, 8, 15, 0, 0, 0, 0, time.UTC).Unix() {
+		t.Errorf("first host = %+v, want a signature that expires on 2026-08-15", h)
 	}
 	if h := v.Hosts[1]; h.Primary != "" || h.Answer != "REFUSED" {
 		t.Errorf("second host = %+v, want REFUSED", h)
@@ -115,8 +131,14 @@ func TestValidDSRecordsPrefersCDS(t *testing.T) {
 			}
 		}})
 		valid, preferred, err := w.newProber().ValidDSRecords(t.Context(), netip.MustParseAddr("127.0.0.5"), mustName("send.customer.test"))
-		if err != nil || preferred != c.want || len(valid) != 6 || valid[0] != formatDS(oldKey.ToDS(dns.SHA256)) {
-			t.Errorf("with CDS %v, ValidDSRecords() = %q, %q, %v, want 6 records with SHA-256 first, %q, nil", c.cds, valid, preferred, err, c.want)
+		if err != nil {
+			t.Fatalf("with CDS %v: %v", c.cds, err)
+		}
+		if preferred != c.want {
+			t.Errorf("with CDS %v, the preferred DS = %q, want %q", c.cds, preferred, c.want)
+		}
+		if len(valid) != 6 || valid[0] != formatDS(oldKey.ToDS(dns.SHA256)) {
+			t.Errorf("with CDS %v, the valid DS = %q, want 6 with SHA-256 first", c.cds, valid)
 		}
 	}
 }
@@ -143,8 +165,15 @@ func TestCheckDelegationLimitsGlueAddresses(t *testing.T) {
 			}
 		},
 	})
-	if v, err := w.newProber().CheckDelegation(t.Context(), mustName("send.customer.test")); err != nil || len(v.Hosts) > maxGlueAddresses || len(v.Servers[0].NS) > maxNSRecords {
-		t.Errorf("CheckDelegation() queried %d addresses, error %v, want at most %d addresses and %d NS records", len(v.Hosts), err, maxGlueAddresses, maxNSRecords)
+	v, err := w.newProber().CheckDelegation(t.Context(), mustName("send.customer.test"))
+	if err != nil {
+		t.Fatal(err)
+	}
+	if len(v.Hosts) > maxGlueAddresses {
+		t.Errorf("CheckDelegation() queried %d addresses, want at most %d", len(v.Hosts), maxGlueAddresses)
+	}
+	if len(v.Servers[0].NS) > maxNSRecords {
+		t.Errorf("CheckDelegation() has %d NS records, want at most %d", len(v.Servers[0].NS), maxNSRecords)
 	}
 }
 
@@ -170,8 +199,14 @@ func TestCheckDelegationRefreshesStaleServers(t *testing.T) {
 	p := w.newProber()
 	for _, want := range []string{"a.dns.test./127.0.0.2", "a.dns.test./127.0.0.3"} {
 		v, err := p.CheckDelegation(t.Context(), mustName("send.customer.test"))
-		if err != nil || len(v.Servers) != 1 || v.Servers[0].Server != want || len(v.Servers[0].NS) != 2 || v.Servers[0].DS != nil {
-			t.Errorf("CheckDelegation() = %+v, %v, want the delegation from %s", v, err, want)
+		if err != nil {
+			t.Fatal(err)
+		}
+		if len(v.Servers) != 1 || v.Servers[0].Server != want {
+			t.Fatalf("CheckDelegation() = %+v, want only the server %s", v, want)
+		}
+		if len(v.Servers[0].NS) != 2 || v.Servers[0].DS != nil {
+			t.Errorf("CheckDelegation() = %+v, want 2 NS records and no DS", v)
 		}
 		moved.Store(true)
 	}

@@ -53,8 +53,11 @@ func TestPrivateAddressesAreNeverQueried(t *testing.T) {
 		t.Errorf("ZoneCuts() = %q, %v, want errNotPublic", cuts, err)
 	}
 	v, err := p.CheckDelegation(t.Context(), mustName("send.customer.test"))
-	if err != nil || len(v.Servers) != 2 || v.Servers[0].QueryProblem != errNotPublic.Error() || v.Servers[1].QueryProblem != errNotPublic.Error() {
-		t.Errorf("CheckDelegation() = %+v, %v, want errNotPublic for both servers", v, err)
+	if err != nil || len(v.Servers) != 2 {
+		t.Fatalf("CheckDelegation() = %+v, %v, want 2 servers", v, err)
+	}
+	if v.Servers[0].QueryProblem != errNotPublic.Error() || v.Servers[1].QueryProblem != errNotPublic.Error() {
+		t.Errorf("servers = %+v, want errNotPublic for both", v.Servers)
 	}
 	if n := queries.Load(); n != 0 {
 		t.Errorf("private server received %d queries, want 0", n)

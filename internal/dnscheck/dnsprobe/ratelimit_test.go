@@ -235,8 +235,12 @@ func TestInteractiveWaitTimesOut(t *testing.T) {
 		q.enqueueWithPriority(t.Context(), PriorityUnprovenInteractive, "a", 200)
 		start := time.Now()
 		budget := &QueryBudget{priority: PriorityUnprovenInteractive}
-		if err := q.wait(t.Context(), busyServerAddr, Requester{Tenant: "a"}, budget); !errors.Is(err, errServerBusy) || !budget.ServerBusy() || time.Since(start) > interactiveWaitTimeout {
-			t.Errorf("after %s, wait() = %v, want errServerBusy within %s", time.Since(start), err, interactiveWaitTimeout)
+		if err := q.wait(t.Context(), busyServerAddr, Requester{Tenant: "a"}, budget); !errors.Is(err, errServerBusy) ||
+			!budget.ServerBusy() {
+			t.Errorf("wait() = %v, ServerBusy() = %t; want errServerBusy, true", err, budget.ServerBusy())
+		}
+		if time.Since(start) > interactiveWaitTimeout {
+			t.Errorf("wait() took %s, want at most %s", time.Since(start), interactiveWaitTimeout)
 		}
 		advanceTime(time.Minute)
 		if len(q.queuesByServer) != 0 {

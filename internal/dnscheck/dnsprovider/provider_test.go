@@ -39,12 +39,17 @@ func TestDetectProviderByNameServer(t *testing.T) {
 
 func TestProviderTableIsValid(t *testing.T) {
 	for _, p := range knownProviders {
-		if u, err := url.Parse(p.HelpURL); p.HelpURL != "" && (err != nil || u.Scheme != "https" || u.Host == "") {
+		u, err := url.Parse(p.HelpURL)
+		isHTTPS := err == nil && u.Scheme == "https" && u.Host != ""
+		if p.HelpURL != "" && !isHTTPS {
 			t.Errorf("%s: HelpURL = %q, want an https URL", p.Name, p.HelpURL)
 		}
 		for field, label := range p.FieldLabels {
-			if !slices.Contains([]string{"name", "NS", "CNAME", "TXT", "MX"}, field) || label == "" || label == "Name" || label == "Value" {
-				t.Errorf("%s: FieldLabels[%s] = %q, want a known field with a non-default label", p.Name, field, label)
+			if !slices.Contains([]string{"name", "NS", "CNAME", "TXT", "MX"}, field) {
+				t.Errorf("%s: FieldLabels has the unknown field %s", p.Name, field)
+			}
+			if label == "" || label == "Name" || label == "Value" {
+				t.Errorf("%s: FieldLabels[%s] = %q, want a label other than the default", p.Name, field, label)
 			}
 		}
 	}

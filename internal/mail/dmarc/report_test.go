@@ -103,8 +103,17 @@ func TestAuthenticateRequiresAlignedSignature(t *testing.T) {
 			if !report.Sender.Authenticated {
 				got = report.Sender.AuthFailureReason
 			}
-			if err != nil || report.Sender.Authenticated != c.authenticated || !strings.Contains(got, c.want) || report.Sender.AuthRetryable {
-				t.Errorf("Sender = %+v, error %v, want authenticated = %t, %q in the address or reason, and not retryable", report.Sender, err, c.authenticated, c.want)
+			if err != nil {
+				t.Fatal(err)
+			}
+			if report.Sender.Authenticated != c.authenticated {
+				t.Errorf("Sender = %+v, want authenticated = %t", report.Sender, c.authenticated)
+			}
+			if !strings.Contains(got, c.want) {
+				t.Errorf("Sender = %+v, want %q in the address or reason", report.Sender, c.want)
+			}
+			if report.Sender.AuthRetryable {
+				t.Errorf("Sender = %+v, want it not retryable", report.Sender)
 			}
 		})
 	}
@@ -160,8 +169,11 @@ func TestPassingSignatureWinsForSameKey(t *testing.T) {
 	signature := "<dkim><domain>customer.example</domain><selector>s1</selector><result>%s</result></dkim>"
 	row := strings.Replace(oneRowXML, "</record>", "<auth_results>"+fmt.Sprintf(signature+signature+signature, "fail", "pass", "none")+"</auth_results></record>", 1)
 	report, err := authenticateAndRead([]byte(reportXMLPrefix + row + reportXMLSuffix))
-	if err != nil || len(report.Keys) != 1 || report.Keys[0].Passed != 1 || report.Keys[0].Failed != 0 {
-		t.Errorf("Keys = %+v, error %v, want one key with 1 passed and 0 failed", report.Keys, err)
+	if err != nil {
+		t.Fatal(err)
+	}
+	if len(report.Keys) != 1 || report.Keys[0].Passed != 1 || report.Keys[0].Failed != 0 {
+		t.Errorf("Keys = %+v, want one key with 1 passed and 0 failed", report.Keys)
 	}
 }
 
@@ -178,8 +190,17 @@ func TestMalformedFreeTextDoesNotAffectCounts(t *testing.T) {
 	check := func(name, raw string) {
 		got, err := authenticateAndRead([]byte(raw))
 		want := api.DMARCReportKeyCounts{Domain: "customer.example", Selector: "s1", Passed: 7}
-		if err != nil || got.MessageCount != 7 || len(got.Rows) != 1 || !slices.Equal(got.Keys, []api.DMARCReportKeyCounts{want}) || !got.Rows[0].DKIMAligns {
-			t.Errorf("%s: ReadReports() = %+v, %v, want one aligned row with 7 messages that passed for s1", name, got, err)
+		if err != nil {
+			t.Fatalf("%s: %v", name, err)
+		}
+		if got.MessageCount != 7 || len(got.Rows) != 1 {
+			t.Fatalf("%s: ReadReports() = %+v, want one row with 7 messages", name, got)
+		}
+		if !slices.Equal(got.Keys, []api.DMARCReportKeyCounts{want}) {
+			t.Errorf("%s: ReadReports() = %+v, want the key %+v", name, got, want)
+		}
+		if !got.Rows[0].DKIMAligns {
+			t.Errorf("%s: ReadReports() = %+v, want the row aligned", name, got)
 		}
 	}
 	for name, text := range map[string]string{

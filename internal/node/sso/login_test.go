@@ -193,8 +193,14 @@ func TestGroupClaimsOfCommonProviders(t *testing.T) {
 			}
 			granted, err := p.logIn(groups, tt.claim)
 			if problem, denied := errors.AsType[*api.Problem](err); denied {
-				if !strings.Contains(problem.Detail, tt.want) || !strings.Contains(err.Error(), tt.log) || granted != "" {
-					t.Errorf("user message = %q, logged error = %v, want %q and %q in them", problem.Detail, err, tt.want, tt.log)
+				if !strings.Contains(problem.Detail, tt.want) {
+					t.Errorf("user message = %q, want %q in it", problem.Detail, tt.want)
+				}
+				if !strings.Contains(err.Error(), tt.log) {
+					t.Errorf("logged error = %v, want %q in it", err, tt.log)
+				}
+				if granted != "" {
+					t.Errorf("the failed login was granted %q", granted)
 				}
 			} else if err != nil || granted != "(7) "+tt.want {
 				t.Errorf("logIn() = %q, %v, want scope %s", granted, err, tt.want)

@@ -76,8 +76,11 @@ func TestLoadCustomTranslations(t *testing.T) {
 		}
 		c, err := Load(dir)
 		if tt.err != "" {
-			if err == nil || !strings.Contains(err.Error(), tt.err) || c.Find("de").Text("done") == "" {
-				t.Errorf("%s: Load() = %v, want a usable catalog and an error containing %q", name, err, tt.err)
+			if err == nil || !strings.Contains(err.Error(), tt.err) {
+				t.Errorf("%s: Load() = %v, want an error containing %q", name, err, tt.err)
+			}
+			if c.Find("de").Text("done") == "" {
+				t.Errorf("%s: Load() returned no usable catalog", name)
 			}
 			continue
 		}
@@ -85,8 +88,11 @@ func TestLoadCustomTranslations(t *testing.T) {
 			t.Fatal(err)
 		}
 		l := c.Negotiate(strings.TrimSuffix(tt.file, ".json"), "")
-		if got := l.Text("done"); got != "Geschafft!" && got != "Klaar!" || l.Text("check") == "" {
-			t.Errorf("%s: done = %q and check = %q, want the custom text and a fallback", name, got, l.Text("check"))
+		if got := l.Text("done"); got != "Geschafft!" && got != "Klaar!" {
+			t.Errorf("%s: done = %q, want the custom text", name, got)
+		}
+		if l.Text("check") == "" {
+			t.Errorf("%s: check is empty, want a fallback", name)
 		}
 		if l.Text("language") == "English" {
 			t.Errorf("%s: the language is named English, want its own name or tag", name)

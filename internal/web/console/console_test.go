@@ -62,8 +62,14 @@ func TestPagesUseBrowserTimeZone(t *testing.T) {
 	} {
 		page := pageAsAdmin(t, responses, "/audit", zone)
 		times := webuitest.FindAll(page, func(n *html.Node) bool { return n.Data == "time" })
-		if text := webuitest.Text(page); len(times) != 1 || !strings.Contains(text, want[0]) || !strings.Contains(text, want[1]) || webuitest.Attr(times[0], "title") != "2026-12-17 23:30:00 UTC" {
-			t.Errorf("zone %q: want one time element with a UTC title, and the texts %q; got:\n%s", zone, want, text)
+		if len(times) != 1 {
+			t.Fatalf("zone %q: got %d time elements, want 1", zone, len(times))
+		}
+		if text := webuitest.Text(page); !strings.Contains(text, want[0]) || !strings.Contains(text, want[1]) {
+			t.Errorf("zone %q: want the texts %q, got:\n%s", zone, want, text)
+		}
+		if webuitest.Attr(times[0], "title") != "2026-12-17 23:30:00 UTC" {
+			t.Errorf("zone %q: title = %q, want 23:30 UTC", zone, webuitest.Attr(times[0], "title"))
 		}
 	}
 }

@@ -17,8 +17,11 @@ func TestKeyChartShowsWhetherDomainSigns(t *testing.T) {
 	key.Since = now.AddDate(-1, 0, 0)
 	for canSign, want := range map[bool]string{true: "Will be retired on 22 Jan", false: "Unused"} {
 		row := newKeyChart([]api.KeyDetails{key}, canSign, now).Rows[0]
-		if !strings.HasPrefix(row.NextStep, want) || row.X != "0.0%" || row.Width != "94.8%" {
-			t.Errorf("canSign = %t: row = %+v, want %q and a bar from August to 22 January", canSign, row, want)
+		if !strings.HasPrefix(row.NextStep, want) {
+			t.Errorf("canSign = %t: row = %+v, want the next step %q", canSign, row, want)
+		}
+		if row.X != "0.0%" || row.Width != "94.8%" {
+			t.Errorf("canSign = %t: row = %+v, want a bar from August to 22 January", canSign, row)
 		}
 	}
 }

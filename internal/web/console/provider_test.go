@@ -60,8 +60,12 @@ func TestForgedSSOLoginsAreRateLimited(t *testing.T) {
 		}
 		callback()
 	}
-	if lines := bytes.Count(log.Bytes(), []byte("\n")); lines == 0 || lines > 2*loginFailuresBeforeBackoff || provider.calls > 2*loginFailuresBeforeBackoff {
-		t.Errorf("100 failed logins caused %d log lines and %d provider calls, want some lines and at most %d of each", lines, provider.calls, 2*loginFailuresBeforeBackoff)
+	if lines := bytes.Count(log.Bytes(), []byte("\n")); lines == 0 || lines > 2*loginFailuresBeforeBackoff {
+		t.Errorf("100 failed logins caused %d log lines, want 1 to %d", lines, 2*loginFailuresBeforeBackoff)
+	}
+	if provider.calls > 2*loginFailuresBeforeBackoff {
+		t.Errorf("100 failed logins caused %d provider calls, want at most %d",
+			provider.calls, 2*loginFailuresBeforeBackoff)
 	}
 	if page := callback(); page.Code != http.StatusTooManyRequests || page.Header().Get("Retry-After") == "" {
 		t.Errorf("callback after 100 failures = %d %s, want 429 with Retry-After", page.Code, page.Body)

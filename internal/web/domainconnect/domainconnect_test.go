@@ -153,8 +153,14 @@ func TestProviderAddsRequiredRecords(t *testing.T) {
 
 		status, location := submitConsent(t, link, "no")
 		u, err := url.Parse(location)
-		if err != nil || status != http.StatusSeeOther || len(w.zoneRecords) != 2 || u.Query().Get("error") != "access_denied" || u.Query().Get("error_description") != "user_cancel" {
-			t.Errorf("%s: after declining, got status %d, location %s, zone %v, want a redirect with access_denied and an unchanged zone", d.Name, status, location, w.zoneRecords)
+		if err != nil || status != http.StatusSeeOther {
+			t.Fatalf("%s: declining = %d, %v, want a redirect", d.Name, status, err)
+		}
+		if len(w.zoneRecords) != 2 {
+			t.Errorf("%s: zone after declining = %v, want it unchanged", d.Name, w.zoneRecords)
+		}
+		if u.Query().Get("error") != "access_denied" || u.Query().Get("error_description") != "user_cancel" {
+			t.Errorf("%s: declining leads to %s, want access_denied and user_cancel", d.Name, location)
 		}
 		if status, location = submitConsent(t, link, "yes"); status != http.StatusSeeOther || location != redirectURI {
 			t.Errorf("%s: after approving, got status %d, location %s, want 303, %s", d.Name, status, location, redirectURI)
@@ -233,8 +239,14 @@ func TestDomainsWithSameNamesShareTemplate(t *testing.T) {
 		d.Records[i].Value = strings.Replace(d.Records[i].Value, testDomainID, d.ID, 1)
 	}
 	second, err := NewApplyRequest(acmePlatform, "Initech", d, "globex.example")
-	if err != nil || !reflect.DeepEqual(first.Template, second.Template) || second.Host != "news" || second.ID != d.ID {
-		t.Errorf("applications %+v and %+v, error %v, want the same template with the second domain's host and ID", first, second, err)
+	if err != nil {
+		t.Fatal(err)
+	}
+	if !reflect.DeepEqual(first.Template, second.Template) {
+		t.Errorf("second template = %+v, want %+v", second.Template, first.Template)
+	}
+	if second.Host != "news" || second.ID != d.ID {
+		t.Errorf("second application = %+v, want the host news and the ID %s", second, d.ID)
 	}
 	d.Records[0].Name = "x" + d.Records[0].Name
 	if third, err := NewApplyRequest(acmePlatform, "Initech", d, "globex.example"); err != nil || third.Template.ServiceID == first.Template.ServiceID {

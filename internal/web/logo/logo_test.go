@@ -3,6 +3,7 @@ package logo
 import (
 	"bytes"
 	"encoding/base64"
+	"fmt"
 	"image"
 	"image/png"
 	"strings"
@@ -56,8 +57,11 @@ func TestParse(t *testing.T) {
 		"entities":           {rawSVGURL(`<!DOCTYPE svg [<!ENTITY a "aaaa">]><svg xmlns="http://www.w3.org/2000/svg" viewBox="0 0 9 9"/>`), false, "entities"},
 	} {
 		l, err := Parse(c.url)
-		if c.want == "" && (err != nil || l.IsWordmark() != c.wordmark) || c.want != "" && (err == nil || !strings.Contains(err.Error(), c.want)) {
-			t.Errorf("%s: Parse() = %+v, %v, want wordmark %t and error %q", name, l, err, c.wordmark, c.want)
+		if (err == nil) != (c.want == "") || !strings.Contains(fmt.Sprint(err), c.want) {
+			t.Errorf("%s: Parse() = %v, want the error %q", name, err, c.want)
+		}
+		if err == nil && l.IsWordmark() != c.wordmark {
+			t.Errorf("%s: Parse() = %+v, want wordmark %t", name, l, c.wordmark)
 		}
 	}
 }
@@ -69,8 +73,11 @@ func TestParseSizeSkipsSVGBody(t *testing.T) {
 	url := SVGPrefix + base64.StdEncoding.EncodeToString([]byte(svg))
 	full, err := Parse(url)
 	size, sizeErr := ParseSize(url)
-	if err != nil || sizeErr != nil || size != full || !size.IsWordmark() {
-		t.Errorf("Parse() = %+v, %v and ParseSize() = %+v, %v, want the same wordmark", full, err, size, sizeErr)
+	if err != nil || sizeErr != nil {
+		t.Fatalf("Parse() = %v and ParseSize() = %v, want no errors", err, sizeErr)
+	}
+	if size != full || !size.IsWordmark() {
+		t.Errorf("Parse() = %+v and ParseSize() = %+v, want the same wordmark", full, size)
 	}
 	if n := testing.AllocsPerRun(10, func() { _, _ = ParseSize(url) }); n > 100 {
 		t.Errorf("ParseSize made %v allocations, want at most 100", n)

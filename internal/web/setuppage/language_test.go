@@ -74,8 +74,12 @@ func TestChosenLanguageIsPreserved(t *testing.T) {
 	h := newFakeHandler(t, &webuitest.FakeAPI{Responses: map[string]any{"GET /v1/setup": delegatedSetup(), "PUT /v1/setup/mode": cnameSetup()}})
 	root := webuitest.Parse(t, getInLanguage(h, "/s/secret?language=de", "fr").Body.String())
 	text := webuitest.Text(root)
-	if !strings.Contains(text, "Jetzt prüfen") || !strings.Contains(text, "/s/secret/steps.txt?language=de") || !strings.Contains(text, "日本語 </s/secret?language=ja>") {
-		t.Errorf("page lacks German text or links that keep the language:\n%s", text)
+	if !strings.Contains(text, "Jetzt prüfen") {
+		t.Errorf("page lacks German text:\n%s", text)
+	}
+	if !strings.Contains(text, "/s/secret/steps.txt?language=de") ||
+		!strings.Contains(text, "日本語 </s/secret?language=ja>") {
+		t.Errorf("page lacks links with a language:\n%s", text)
 	}
 	for _, f := range webuitest.FindAll(root, func(n *html.Node) bool { return n.DataAtom == atom.Form }) {
 		if action := webuitest.Attr(f, "action"); !strings.HasSuffix(action, "?language=de") {

@@ -143,8 +143,14 @@ func TestErrorPages(t *testing.T) {
 		root := webuitest.Parse(t, w.Body.String())
 		checkPageInvariants(t, root)
 		text := webuitest.Text(root)
-		if w.Code != c.status || !strings.Contains(text, "# "+c.title+"\n") || !strings.Contains(text, "help@acme.example") || strings.Contains(text, "{platform}") {
-			t.Errorf("%s: status = %d, want %d, the heading %q and the help contact:\n%s", name, w.Code, c.status, c.title, text)
+		if w.Code != c.status {
+			t.Errorf("%s: status = %d, want %d", name, w.Code, c.status)
+		}
+		if !strings.Contains(text, "# "+c.title+"\n") || !strings.Contains(text, "help@acme.example") {
+			t.Errorf("%s: want the heading %q and the help contact:\n%s", name, c.title, text)
+		}
+		if strings.Contains(text, "{platform}") {
+			t.Errorf("%s: the page has a placeholder:\n%s", name, text)
 		}
 	}
 }
@@ -155,8 +161,11 @@ func TestExpiredPageShowsHelpContact(t *testing.T) {
 		body := webuitest.Browse(newFakeHandler(t, f), path, nil).Body.String()
 		root := webuitest.Parse(t, body)
 		checkPageInvariants(t, root)
-		if !strings.Contains(webuitest.Text(root), "# This link has expired\n") || strings.Contains(body, "<form") || !strings.Contains(body, `<a class="button main large" href="mailto:help@acme.example">`) {
-			t.Errorf("GET %s: want the expired page with a help link and no form, got %s", path, body)
+		if !strings.Contains(webuitest.Text(root), "# This link has expired\n") || strings.Contains(body, "<form") {
+			t.Errorf("GET %s = %s, want the expired page without a form", path, body)
+		}
+		if !strings.Contains(body, `<a class="button main large" href="mailto:help@acme.example">`) {
+			t.Errorf("GET %s = %s, want a help link", path, body)
 		}
 	}
 }
@@ -170,8 +179,11 @@ func TestModeFormWorksWithoutJavaScript(t *testing.T) {
 	} {
 		f := &webuitest.FakeAPI{Responses: map[string]any{"GET /v1/setup": delegatedSetup(), "POST /v1/setup/check": delegatedSetup(), "PUT /v1/setup/mode": cnameSetup()}}
 		w := webuitest.Browse(newFakeHandler(t, f), c.path, url.Values{"mode": {c.mode}})
-		if last := f.Calls[len(f.Calls)-1]; w.Code != http.StatusSeeOther || w.Header().Get("Location") != c.location || last != c.call {
-			t.Errorf("%s: got status %d to %q after call %q, want 303 to %q after %q", name, w.Code, w.Header().Get("Location"), last, c.location, c.call)
+		if w.Code != http.StatusSeeOther || w.Header().Get("Location") != c.location {
+			t.Errorf("%s: got status %d to %q, want 303 to %q", name, w.Code, w.Header().Get("Location"), c.location)
+		}
+		if last := f.Calls[len(f.Calls)-1]; last != c.call {
+			t.Errorf("%s: last call = %q, want %q", name, last, c.call)
 		}
 		for _, token := range f.Tokens {
 			if token != "secret" {
@@ -208,8 +220,11 @@ func TestModeChangeRejectedAfterVerification(t *testing.T) {
 	f := &webuitest.FakeAPI{Responses: map[string]any{"GET /v1/setup": delegatedSetup(), "PUT /v1/setup/mode": &api.Problem{Status: 409, Title: "Conflict", Code: api.CodeConflict}}}
 	w := webuitest.Browse(newFakeHandler(t, f), "/s/secret/mode", url.Values{"mode": {"cname"}})
 	// The language links must point to the setup page, because the form's URL does not accept GET.
-	if w.Code != http.StatusConflict || !strings.Contains(w.Body.String(), "This can no longer change") || !strings.Contains(w.Body.String(), `href="/s/secret?language=de"`) {
-		t.Errorf("got status %d, want 409 with an explanation and language links: %s", w.Code, w.Body)
+	if w.Code != http.StatusConflict || !strings.Contains(w.Body.String(), "This can no longer change") {
+		t.Errorf("got status %d, want 409 with an explanation: %s", w.Code, w.Body)
+	}
+	if !strings.Contains(w.Body.String(), `href="/s/secret?language=de"`) {
+		t.Errorf("page lacks language links: %s", w.Body)
 	}
 }
 
