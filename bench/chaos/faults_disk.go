@@ -144,22 +144,31 @@ func (t *trial) restartWithStrace(ctx context.Context, n *node, inject string) e
 	return t.waitRecovered(ctx, n)
 }
 
+// delayFsync slows the leader's disk. A single slow node lags and wins no election, so it slows all
+// nodes, and then restarts the followers at full speed.
 func delayFsync(ctx context.Context, t *trial) error {
-	n, err := t.randomFollower(ctx)
+	for _, n := range t.nodes {
+		if err := t.restartWithStrace(ctx, n, "delay_exit=50000"); err != nil {
+			return err
+		}
+	}
+	leader, err := t.findLeader(ctx)
 	if err != nil {
 		return err
 	}
-	if err := t.restartWithStrace(ctx, n, "delay_exit=50000"); err != nil {
-		return err
-	}
-	if err := t.makeLeader(ctx, n); err != nil {
-		return err
+	for _, n := range t.nodes {
+		if n == leader {
+			continue
+		}
+		if err := t.killAndRestart(ctx, n); err != nil {
+			return err
+		}
 	}
 	sleep(ctx, 6*time.Second)
 	if err := t.waitForWriteAfterFault(ctx); err != nil {
 		return err
 	}
-	return t.killAndRestart(ctx, n)
+	return t.killAndRestart(ctx, leader)
 }
 
 func failFsync(ctx context.Context, t *trial) error {

@@ -2,7 +2,6 @@ package main
 
 import (
 	"context"
-	"fmt"
 	"syscall"
 	"time"
 )
@@ -143,22 +142,4 @@ func rollingRestart(ctx context.Context, t *trial) error {
 		}
 	}
 	return t.waitForWriteAfterFault(ctx)
-}
-
-// makeLeader kills and restarts each leader until n wins an election.
-func (t *trial) makeLeader(ctx context.Context, n *node) error {
-	const maxElections = 50
-	for range maxElections {
-		leader, err := t.findLeader(ctx)
-		if err != nil || leader == n {
-			return err
-		}
-		if err := t.killAndRestart(ctx, leader); err != nil {
-			return err
-		}
-		if err := t.waitHealthy(ctx, recoveryTimeout); err != nil {
-			return err
-		}
-	}
-	return fmt.Errorf("%s won none of %d elections", n, maxElections)
 }
