@@ -261,9 +261,11 @@ func errorToCode(err error) uint8 {
 func codeToError(code uint8, text string) error {
 	switch code {
 	case codeNotCommitted:
-		return classifiedError{ErrNotCommitted, errors.New(text)}
+		return &remoteError{ErrNotCommitted, text}
 	case codeNoLeader:
-		return classifiedError{ErrNoLeader, errors.New(text)}
+		return &remoteError{ErrNoLeader, text}
+	case codeOutcomeUnknown:
+		return &remoteError{ErrOutcomeUnknown, text}
 	case codeFailed:
 		return errors.New(text)
 	case codeWritesStopped:
