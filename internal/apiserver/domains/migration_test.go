@@ -33,7 +33,11 @@ func TestRotationAfterImport(t *testing.T) {
 	// with a key (o) or an empty key (e); a key that the operator cannot change (t); nothing (n).
 	// The first selector has the imported key.
 	shapes := []string{"o", "t"}
-	for i := 0; len(shapes[i]) < 3; i++ {
+	maxSelectors := 3
+	if testing.Short() {
+		maxSelectors = 2
+	}
+	for i := 0; len(shapes[i]) < maxSelectors; i++ {
 		for _, kind := range "oetn" {
 			shapes = append(shapes, shapes[i]+string(kind))
 		}

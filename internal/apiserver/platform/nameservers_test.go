@@ -1,6 +1,7 @@
 package platform_test
 
 import (
+	"crypto/sha256"
 	"encoding/base64"
 	"net/http"
 	"net/netip"
@@ -12,7 +13,6 @@ import (
 	"authd/api"
 	"authd/cluster"
 	platformstate "authd/cluster/state/platform"
-	"authd/internal/apiserver/platform"
 	"authd/internal/apiserver/servertest"
 	"authd/internal/leader"
 	"authd/zone"
@@ -43,8 +43,8 @@ func TestSecondaryKeepsItsTSIGKey(t *testing.T) {
 		return servertest.Decode[api.SecondaryConfig](env, env.MustDo(http.StatusOK, "GET", "/v1/nameservers/backup1/config", ""))
 	}
 	c := config()
-	if secret, err := base64.StdEncoding.DecodeString(string(c.TSIGSecret)); err != nil || len(secret) != platform.TSIGKeySize {
-		t.Errorf("decoded secret = %d bytes, %v, want %d bytes", len(secret), err, platform.TSIGKeySize)
+	if secret, err := base64.StdEncoding.DecodeString(string(c.TSIGSecret)); err != nil || len(secret) != sha256.Size {
+		t.Errorf("decoded secret = %d bytes, %v, want %d bytes", len(secret), err, sha256.Size)
 	}
 	if c.TSIGKeyName != "authd-backup1" {
 		t.Errorf("TSIGKeyName = %q, want authd-backup1", c.TSIGKeyName)

@@ -2,13 +2,13 @@ package platform_test
 
 import (
 	"bytes"
+	"fmt"
 	"net/http"
 	"slices"
 	"strings"
 	"testing"
 
 	"authd/api"
-	"authd/internal/apiserver/platform"
 	"authd/internal/apiserver/servertest"
 )
 
@@ -118,21 +118,28 @@ func TestNullMXMustBeOnlyRecord(t *testing.T) {
 	env.MustDo(http.StatusUnprocessableEntity, "PATCH", "/v1/pools/silent", `{"mx":["10 ."]}`)
 }
 
-func TestParseContact(t *testing.T) {
-	apex := servertest.MustName("p-dns.test")
+func TestZoneContact(t *testing.T) {
+	env := newTestEnv(t)
+	const path = "/v1/zones/p-dns.test"
 	for text, want := range map[string]string{
-		"": "hostmaster.p-dns.test.", "dns@other.example": "dns.other.example.", "a.b@other.example": `a\.b.other.example.`,
-		"dns@other.example ": "dns.other.example.", "dns@bücher.example": "dns.xn--bcher-kva.example.",
-		"dns.other.example": "dns.other.example.",
+		"":                   "hostmaster.p-dns.test.",
+		"dns@other.example":  "dns.other.example.",
+		"a.b@other.example":  `a\.b.other.example.`,
+		"dns@other.example ": "dns.other.example.",
+		"dns@bücher.example": "dns.xn--bcher-kva.example.",
+		"dns.other.example":  "dns.other.example.",
 	} {
-		if n, err := platform.ParseZoneContact(text, apex); err != nil || n.String() != want {
-			t.Errorf("parseZoneContact(%q) = %s, %v; want %s", text, n, err, want)
+		env.MustDo(http.StatusOK, "PATCH", path, fmt.Sprintf(`{"contact":%q}`, text))
+		z, _ := env.State().PlatformConfig().FirstZone()
+		if got := z.SOAContact.String(); got != want {
+			t.Errorf("SOA contact for %q = %s, want %s", text, got, want)
 		}
 	}
-	for _, text := range []string{"hostmaster", `a\.b.other.example`, "@other.example", "dns@", "d ns@other.example", "a@b@other.example", "dns@192.0.2.1"} {
-		if n, err := platform.ParseZoneContact(text, apex); err == nil {
-			t.Errorf("parseZoneContact(%q) = %s, want an error", text, n)
-		}
+	for _, text := range []string{
+		"hostmaster", `a\.b.other.example`, "@other.example", "dns@", "d ns@other.example",
+		"a@b@other.example", "dns@192.0.2.1",
+	} {
+		env.MustDo(http.StatusUnprocessableEntity, "PATCH", path, fmt.Sprintf(`{"contact":%q}`, text))
 	}
 }
 

@@ -376,8 +376,13 @@ func TestFeedFollowerAgreesWithFreshList(t *testing.T) {
 			}
 		}
 	}
-	for _, first := range changes {
-		for _, second := range changes {
+	for i, first := range changes {
+		for j, second := range changes {
+			// Some changes are accepted only without cosigning, or after the one that they undo.
+			isSampled := i == 0 || j == i+1
+			if testing.Short() && !isSampled {
+				continue
+			}
 			t.Run("", func(t *testing.T) { check(t, first, second) })
 		}
 	}

@@ -1,8 +1,0 @@
-package platform
-
-// Constants exported for the external tests.
-const (
-	TSIGKeySize = tsigKeySize
-)
-
-var ParseZoneContact = parseZoneContact
