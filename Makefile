@@ -1,5 +1,6 @@
 # make build        Builds ./authd.
-# make test         Runs the quick tests, which need only Go. Unchanged packages are skipped.
+# make test         Runs the quick tests, which need only Go. Unchanged packages are skipped,
+#                   unless TESTFLAGS=-count=1 is set.
 # make test-all     Adds the tests with real servers and a browser, which it installs with apt.
 # make test-long    Runs the race detector, long simulations, and the package under systemd, as root.
 # make lint         Runs gofmt, go vet and staticcheck.
@@ -19,7 +20,9 @@ SHELL := bash
 GO    ?= go
 TOOLS := $(CURDIR)/.tools
 
-.PHONY: build release release-twice module-path licence notices lint test test-all test-rest test-race test-long test-long-race test-long-samples test-long-systemd programs packages screenshots fuzz fuzz-short bench chaos clean
+TESTING := lint test test-all test-rest test-race test-long test-long-race test-long-samples \
+           test-long-systemd programs fuzz-short
+.PHONY: $(TESTING) build release release-twice module-path licence notices packages screenshots fuzz bench chaos clean
 
 # The values that "authd version" prints. The date is that of the commit, so that builds are
 # reproducible. All three are empty outside a git repository.
@@ -79,12 +82,11 @@ lint: $(TOOLS)/staticcheck-v0.8.2
 # This quick test only starts the built program.
 BUILT := '^TestScripts$$'
 
-# These targets share compiled packages, also between checkouts (-trimpath), because they use the same
-# settings. The compiler is faster without debug information, with a larger initial heap, and without
-# inlining, on which only the core depends. Tests and the linker are faster with fewer garbage
-# collections. Releases use no cgo, so neither do the tests, except for the race detector.
-TESTING := lint test test-all test-rest test-race test-long test-long-race test-long-samples test-long-systemd programs fuzz-short
-GCFLAGS := -dwarf=false -d=gcstart=128
+# These targets share compiled packages, also between checkouts (-trimpath). The compiler does less
+# work without debug information, with a larger initial heap, with one thread for each package, and
+# without inlining, on which only the core depends. Tests and the linker are faster with fewer
+# garbage collections. Releases use no cgo, so neither do the tests, except for the race detector.
+GCFLAGS := -dwarf=false -d=gcstart=128 -c=1
 $(TESTING): export GOFLAGS := $(shell $(GO) env GOFLAGS) -trimpath '-gcflags=all=$(GCFLAGS)' \
   '-gcflags=$(shell $(GO) list -m)/internal/...=$(GCFLAGS) -l'
 $(TESTING): export GOGC ?= 300
@@ -93,12 +95,10 @@ $(TESTING): export CGO_ENABLED := 0
 # A fixed seed makes property tests draw the same cases in each run. RAPID_SEED=0 draws new ones.
 $(TESTING): export RAPID_SEED ?= 1
 
-# TESTFLAGS=-count=1 ignores cached results.
-TESTFLAGS ?=
-
-# The slowest package starts first. Many tests wait, so more run at once than there are processors.
+# Many tests wait, so more run at once than there are processors, and the slowest start first.
+SLOW := ./zone ./keys ./internal/e2e ./cluster ./internal/leader
 test:
-	$(GO) test -short -vet=off -p 4 -parallel 8 -timeout 45m $(TESTFLAGS) ./cluster ./...
+	$(GO) test -short -vet=off -p 4 -parallel 8 -timeout 45m $(TESTFLAGS) $(SLOW) ./...
 	$(GO) -C examples test -vet=off $(TESTFLAGS) ./helpdesk
 
 # hashicorp/raft v1.7.3 has a race of its own when a member's address changes: updateLastAppended reads

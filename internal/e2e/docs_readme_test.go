@@ -14,6 +14,7 @@ import (
 // TestREADMETranscript runs the transcript in README.md against authd dev, with fake versions of
 // curl and dig.
 func TestREADMETranscript(t *testing.T) {
+	t.Parallel()
 	tools := t.TempDir()
 	installFakePrograms(t, tools)
 	runREADMETranscript(t, tools)

@@ -72,6 +72,7 @@ var shortModeScripts = []string{
 }
 
 func TestScripts(t *testing.T) {
+	t.Parallel()
 	runScripts(t, shortModeScripts)
 }
 
