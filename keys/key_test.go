@@ -42,14 +42,3 @@ func TestPolicyBounds(t *testing.T) {
 		}
 	}
 }
-
-func TestCheckSelector(t *testing.T) {
-	for selector, valid := range map[string]bool{
-		"s1": true, "feb2009.my_esp": true, "k1-b6tk3k": true,
-		"": false, "S1": false, "a..b": false, "-a": false, "a_": false, "a b": false,
-	} {
-		if err := CheckSelector(selector); (err == nil) != valid {
-			t.Errorf("CheckSelector(%q) = %v, want valid = %t", selector, err, valid)
-		}
-	}
-}

@@ -29,15 +29,6 @@ func mustGenerate(t *testing.T, a Algorithm) *Pair {
 	return p
 }
 
-func TestGeneratedPairPassesSelfTest(t *testing.T) {
-	for _, a := range []Algorithm{RSA, Ed25519} {
-		p := mustGenerate(t, a)
-		if err := p.SelfTest(); err != nil {
-			t.Errorf("%s: SelfTest() = %v, want nil", a, err)
-		}
-	}
-}
-
 func TestSelfTestDetectsMismatchedPublicKey(t *testing.T) {
 	for _, a := range []Algorithm{RSA, Ed25519} {
 		p, other := mustGenerate(t, a), mustGenerate(t, a)

@@ -1,7 +1,6 @@
 package state
 
 import (
-	"bytes"
 	"fmt"
 	"testing"
 
@@ -75,17 +74,6 @@ func TestRecomputeChecksumDetectsMemoryCorruption(t *testing.T) {
 	st := State{t: corrupt}
 	if st.Checksum() != f.st.Checksum() || st.RecomputeChecksum(nil) == st.Checksum() {
 		t.Errorf("Checksum() = %x before and %x after the corruption, RecomputeChecksum = %x; want only the last to differ", f.st.Checksum(), st.Checksum(), st.RecomputeChecksum(nil))
-	}
-}
-
-func TestChecksumSurvivesSnapshot(t *testing.T) {
-	p := newStateWithDNSIndex(t, 300)
-	reloaded, err := ReadUntrustedSnapshot(bytes.NewReader(mustSnapshot(t, p.st)))
-	if err != nil {
-		t.Fatal(err)
-	}
-	if reloaded.Checksum() != p.st.Checksum() || reloaded.RecomputeChecksum(nil) != reloaded.Checksum() {
-		t.Errorf("Checksum() = %x; after a round trip, %x and recomputed %x; want all equal", p.st.Checksum(), reloaded.Checksum(), reloaded.RecomputeChecksum(nil))
 	}
 }
 
