@@ -15,8 +15,14 @@ func TestKeySize(t *testing.T) {
 			public = PublicKey{Algorithm: RSA, rsa: &rsa.PublicKey{N: modulus, E: 65537}}
 		}
 		k := Key{Payload: public.Payload(), Imported: true}
-		if k.Algorithm() != public.Algorithm || k.Bits() != bits || k.IsShort() != isShort {
-			t.Errorf("%s key of %d bits: got %s, %d, short = %t", public.Algorithm, bits, k.Algorithm(), k.Bits(), k.IsShort())
+		if k.Algorithm() != public.Algorithm {
+			t.Errorf("key of %d bits: Algorithm() = %v, want %v", bits, k.Algorithm(), public.Algorithm)
+		}
+		if k.Bits() != bits {
+			t.Errorf("key of %d bits: Bits() = %v, want %v", bits, k.Bits(), bits)
+		}
+		if k.IsShort() != isShort {
+			t.Errorf("key of %d bits: IsShort() = %v, want %v", bits, k.IsShort(), isShort)
 		}
 	}
 }

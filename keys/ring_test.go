@@ -41,8 +41,14 @@ func TestWatermarkIsShortAndNeverEarly(t *testing.T) {
 			w, all = w.Add(m, keep), append(all, m)
 			got := w.AsOf(now - keep)
 			least, most := all.AsOf(now-keep-keep/watermarkResolution), all.AsOf(now-keep)
-			if got < least || got > most || w.AsOf(now) != all.AsOf(now) || len(w) > 2*watermarkResolution+4 {
-				t.Fatalf("gaps %v, time %d: AsOf = %d with %d marks, want %d to %d", gaps, now, got, len(w), least, most)
+			if got < least || got > most {
+				t.Fatalf("gaps %v, time %d: AsOf(now-keep) = %d, want %d to %d", gaps, now, got, least, most)
+			}
+			if got, want := w.AsOf(now), all.AsOf(now); got != want {
+				t.Fatalf("gaps %v, time %d: AsOf(now) = %d, want %d", gaps, now, got, want)
+			}
+			if limit := 2*watermarkResolution + 4; len(w) > limit {
+				t.Fatalf("gaps %v, time %d: %d marks, want at most %d", gaps, now, len(w), limit)
 			}
 		}
 		if w.Add(Mark{Never - 1, 1}, keep).UpTo() != all.UpTo() {

@@ -94,8 +94,13 @@ func TestParseHost(t *testing.T) {
 func TestNameHierarchyMethods(t *testing.T) {
 	zone := mustParseName(t, "customer.test")
 	n := mustParseName(t, "a.b.customer.test")
-	if !n.In(zone) || !n.In(n) || !n.In(Root) || zone.In(n) {
-		t.Error("In: want a.b.customer.test in itself, customer.test and the root, and not the reverse")
+	for _, apex := range []Name{n, zone, Root} {
+		if !n.In(apex) {
+			t.Errorf("%s: In(%s) = false, want true", n, apex)
+		}
+	}
+	if zone.In(n) {
+		t.Errorf("%s: In(%s) = true, want false", zone, n)
 	}
 	if mustParseName(t, "xcustomer.test").In(zone) {
 		t.Error("xcustomer.test.In(customer.test) = true, want false")
@@ -104,8 +109,15 @@ func TestNameHierarchyMethods(t *testing.T) {
 	if mustParseName(t, `y\008customer.test`).In(zone) {
 		t.Error("In = true for a suffix that starts inside a label, want false")
 	}
-	if n.Parent() != mustParseName(t, "b.customer.test") || Root.Parent() != Root || n.FirstLabel() != "a" || Root.FirstLabel() != "" {
-		t.Errorf("Parent, FirstLabel = %s, %q for %s and %s, %q for the root; want b.customer.test., \"a\" and ., \"\"", n.Parent(), n.FirstLabel(), n, Root.Parent(), Root.FirstLabel())
+	for name, want := range map[Name]Name{n: mustParseName(t, "b.customer.test"), Root: Root} {
+		if got := name.Parent(); got != want {
+			t.Errorf("%s: Parent() = %s, want %s", name, got, want)
+		}
+	}
+	for name, want := range map[Name]string{n: "a", Root: ""} {
+		if got := name.FirstLabel(); got != want {
+			t.Errorf("%s: FirstLabel() = %q, want %q", name, got, want)
+		}
 	}
 	if n.NumLabels() != 4 || Root.NumLabels() != 0 {
 		t.Errorf("NumLabels = %d for %s and %d for the root, want 4 and 0", n.NumLabels(), n, Root.NumLabels())

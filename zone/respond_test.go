@@ -98,8 +98,20 @@ func TestReplyOPTIgnoresUnknownFlagsAndOptions(t *testing.T) {
 		m.IsEdns0().SetZ(0x1234)
 	})
 	opt := replyFromIndex(t, idx, message, false).IsEdns0()
-	if opt.UDPSize() != MaxUDPSize || opt.Version() != 0 || !opt.Do() || opt.Z() != 0 || len(opt.Option) != 0 {
-		t.Errorf("OPT = %s, want MaxUDPSize, DO, and no other flags or options", opt)
+	if opt.UDPSize() != MaxUDPSize {
+		t.Errorf("OPT: UDPSize() = %v, want %v", opt.UDPSize(), MaxUDPSize)
+	}
+	if opt.Version() != 0 {
+		t.Errorf("OPT: Version() = %v, want 0", opt.Version())
+	}
+	if !opt.Do() {
+		t.Error("OPT lacks the DO flag of the query")
+	}
+	if opt.Z() != 0 {
+		t.Errorf("OPT: Z() = %v, want 0", opt.Z())
+	}
+	if len(opt.Option) != 0 {
+		t.Fatalf("OPT: len(Option) = %v, want 0", len(opt.Option))
 	}
 	if opt := replyFromIndex(t, idx, packTestQuery(t, "short.p-dns.test.", dns.TypeTXT, withEDNS(1232)), false).IsEdns0(); opt.Do() {
 		t.Error("reply has DO set, want it clear as in the query")
@@ -158,9 +170,9 @@ func TestANYIsAnsweredWithHINFO(t *testing.T) {
 		if len(m.Answer) != 1 || m.Truncated {
 			t.Fatalf("reply = %s, want one record", m)
 		}
-		h, ok := m.Answer[0].(*dns.HINFO)
-		if !ok || h.Cpu != "RFC8482" || h.Os != "" || h.Hdr.Name != "big.p-dns.test." || h.Hdr.Ttl != 3600 {
-			t.Errorf("answer = %s, want the HINFO record of RFC 8482", m.Answer[0])
+		const want = "big.p-dns.test.\t3600\tIN\tHINFO\t\"RFC8482\" \"\""
+		if got := m.Answer[0].String(); got != want {
+			t.Errorf("answer = %s, want %s", got, want)
 		}
 	}
 	if m := replyFromIndex(t, idx, packTestQuery(t, "none.p-dns.test.", dns.TypeANY), false); m.Rcode != dns.RcodeNameError || len(m.Answer) != 0 {
@@ -177,9 +189,23 @@ func TestUnknownTSIGKeyGetsBadKey(t *testing.T) {
 	}
 	sent := mustUnpack(t, message).IsTsig()
 	got := m.IsTsig()
-	if got.Hdr.Name != sent.Hdr.Name || got.Algorithm != sent.Algorithm || got.TimeSigned != sent.TimeSigned ||
-		got.OrigId != sent.OrigId || got.MACSize != 0 || got.Error != dns.RcodeBadKey {
-		t.Errorf("TSIG = %s, want the query's fields with BADKEY and no MAC", got)
+	if got.Hdr.Name != sent.Hdr.Name {
+		t.Errorf("TSIG: Hdr.Name = %v, want %v", got.Hdr.Name, sent.Hdr.Name)
+	}
+	if got.Algorithm != sent.Algorithm {
+		t.Errorf("TSIG: Algorithm = %v, want %v", got.Algorithm, sent.Algorithm)
+	}
+	if got.TimeSigned != sent.TimeSigned {
+		t.Errorf("TSIG: TimeSigned = %v, want %v", got.TimeSigned, sent.TimeSigned)
+	}
+	if got.OrigId != sent.OrigId {
+		t.Errorf("TSIG: OrigId = %v, want %v", got.OrigId, sent.OrigId)
+	}
+	if got.MACSize != 0 {
+		t.Errorf("TSIG: MACSize = %v, want 0", got.MACSize)
+	}
+	if got.Error != dns.RcodeBadKey {
+		t.Errorf("TSIG: Error = %v, want %v", got.Error, dns.RcodeBadKey)
 	}
 	if len(reply) > len(message) {
 		t.Errorf("reply has %d bytes, want at most the query's %d", len(reply), len(message))
@@ -213,8 +239,14 @@ func TestRepliesToMutatedQueriesAreWellFormed(t *testing.T) {
 		if limit := responder.query.maxReplySize(i%2 == 0); len(reply) > limit {
 			t.Fatalf("reply has %d bytes, want at most %d: %x", len(reply), limit, message)
 		}
-		if !m.Response || reply[0] != message[0] || reply[1] != message[1] || m.RecursionAvailable || m.AuthenticatedData || m.CheckingDisabled || m.Zero {
-			t.Fatalf("reply header = %s for query %x, want its ID and QR, without RA, AD, CD or Z", m.MsgHdr.String(), message)
+		if !m.Response {
+			t.Fatalf("reply to %x lacks QR", message)
+		}
+		if !bytes.Equal(reply[:2], message[:2]) {
+			t.Fatalf("reply does not repeat the ID of %x", message)
+		}
+		if m.RecursionAvailable || m.AuthenticatedData || m.CheckingDisabled || m.Zero {
+			t.Fatalf("reply header = %s for query %x, want no RA, AD, CD or Z", m.MsgHdr.String(), message)
 		}
 		if reply[2]&opcodeRD != message[2]&opcodeRD {
 			t.Fatalf("reply does not repeat OPCODE and RD of %x", message)

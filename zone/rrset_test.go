@@ -23,8 +23,12 @@ func TestLongTXTIsSplitIntoStrings(t *testing.T) {
 	if err != nil {
 		t.Fatal(err)
 	}
-	if d := s.Data[0]; d[0] != 255 || d[256] != 255 || d[512] != 90 || joinTXTStrings(string(d)) != text {
-		t.Errorf("string lengths = %d, %d, %d; want 255, 255, 90 with the original text", d[0], d[256], d[512])
+	data := s.Data[0]
+	if got, want := [3]byte{data[0], data[256], data[512]}, [3]byte{255, 255, 90}; got != want {
+		t.Errorf("string lengths = %d, want %d", got, want)
+	}
+	if got := joinTXTStrings(string(data)); got != text {
+		t.Errorf("joined strings = %q, want %q", got, text)
 	}
 	quoted, err := ParseRRset(mustParseName(t, "a.test"), TypeTXT, 300, []string{`"one" "two; \"three\""`})
 	if err != nil || string(quoted.Data[0]) != "\x03one\x0ctwo; \"three\"" {

@@ -99,8 +99,17 @@ func TestDomainRemovalEventIncludesName(t *testing.T) {
 	f.entryTemplate.Reason = "fraud"
 	f.mustApply(DeleteDomain{ID: testID(1), Immediate: true})
 	last := allEvents(f.st)[len(allEvents(f.st))-1]
-	if last.Type != "domain.purged" || last.Domain != "customer.test" || last.Tenant != "acme" || last.Reason != "fraud" {
-		t.Errorf("last event = %+v, want domain.purged with the domain's name, tenant and reason", last)
+	if last.Type != "domain.purged" {
+		t.Errorf("last event: Type = %q, want %q", last.Type, "domain.purged")
+	}
+	if last.Domain != "customer.test" {
+		t.Errorf("last event: Domain = %q, want %q", last.Domain, "customer.test")
+	}
+	if last.Tenant != "acme" {
+		t.Errorf("last event: Tenant = %q, want %q", last.Tenant, "acme")
+	}
+	if last.Reason != "fraud" {
+		t.Errorf("last event: Reason = %q, want %q", last.Reason, "fraud")
 	}
 }
 

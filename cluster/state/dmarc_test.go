@@ -118,8 +118,15 @@ func TestDMARCTotalsSaturate(t *testing.T) {
 		f.mustApply(c)
 	}
 	totals := f.domain(testID(1)).DMARCTotals
-	if totals.Keys[0].Passed != math.MaxUint32 || totals.Keys[0].Failed != math.MaxUint32 || totals.Failed != math.MaxUint32 || totals.TopFailureSources[0].Failed != math.MaxUint32 {
-		t.Errorf("DMARCTotals = %+v, want all counters saturated at MaxUint32", totals)
+	for name, got := range map[string]uint32{
+		"Keys[0].Passed":              totals.Keys[0].Passed,
+		"Keys[0].Failed":              totals.Keys[0].Failed,
+		"Failed":                      totals.Failed,
+		"TopFailureSources[0].Failed": totals.TopFailureSources[0].Failed,
+	} {
+		if got != math.MaxUint32 {
+			t.Errorf("%s = %d, want MaxUint32", name, got)
+		}
 	}
 	f.checkInvariants()
 }
@@ -183,8 +190,14 @@ func TestTopFailureSourcesAreKept(t *testing.T) {
 	f.advanceClock(dmarcFailureCountPeriod + secondsPerDay)
 	reportFailures(3, DMARCFailureSource{server(9), 1})
 	totals = f.domain(testID(1)).DMARCTotals
-	if totals.Failed != 1 || totals.FailedCountSince != startOfDay(f.now-day) || len(totals.TopFailureSources) != 1 {
-		t.Errorf("DMARCTotals a month later = %+v, want only the new failure", totals)
+	if totals.Failed != 1 {
+		t.Errorf("a month later: Failed = %v, want 1", totals.Failed)
+	}
+	if totals.FailedCountSince != startOfDay(f.now-day) {
+		t.Errorf("a month later: FailedCountSince = %v, want %v", totals.FailedCountSince, startOfDay(f.now-day))
+	}
+	if len(totals.TopFailureSources) != 1 {
+		t.Fatalf("a month later: len(TopFailureSources) = %v, want 1", len(totals.TopFailureSources))
 	}
 	f.checkInvariants()
 }
@@ -370,8 +383,15 @@ func TestExistingFailureNotBlamedOnNewKey(t *testing.T) {
 	}
 	f.advanceClock(day)
 	f.mustApply(f.newReceiverReport(id, "large.test", 2, 0, 90))
-	if got := f.mailFailureEvents(id); strings.Count(got, "dkim failure") != 2 || strings.Contains(got, "key_is_new") || f.st.CountDomainsWithFailingMail(true, 99) != 0 {
-		t.Errorf("want two failure events, neither blaming a new key; events:\n%s", got)
+	got := f.mailFailureEvents(id)
+	if strings.Count(got, "dkim failure") != 2 {
+		t.Errorf("want two failure events, got:\n%s", got)
+	}
+	if strings.Contains(got, "key_is_new") {
+		t.Errorf("an event blames a new key:\n%s", got)
+	}
+	if f.st.CountDomainsWithFailingMail(true, 99) != 0 {
+		t.Error("the domain counts as failing with a new key")
 	}
 	f.checkInvariants()
 }

@@ -20,8 +20,17 @@ func TestIdempotentRequestAppliesOnce(t *testing.T) {
 	firstIndex := f.raftIndex
 	f.advanceClock(idempotencyTTL - 1)
 	retry := f.mustApply(second)
-	if retry.ID != testID(1) || retry.FirstAppliedIndex != firstIndex || !retry.Changed || original.FirstAppliedIndex != 0 {
-		t.Errorf("first result = %+v, retry = %+v; want the retry to return the first result and its index", original, retry)
+	if retry.ID != testID(1) {
+		t.Errorf("retry: ID = %v, want %v", retry.ID, testID(1))
+	}
+	if retry.FirstAppliedIndex != firstIndex {
+		t.Errorf("retry: FirstAppliedIndex = %v, want %v", retry.FirstAppliedIndex, firstIndex)
+	}
+	if !retry.Changed {
+		t.Error("retry: Changed = false, want the first result")
+	}
+	if original.FirstAppliedIndex != 0 {
+		t.Errorf("first result: FirstAppliedIndex = %v, want 0", original.FirstAppliedIndex)
 	}
 	if _, ok := f.st.Domain(testID(2)); ok {
 		t.Error("retry added a second domain")

@@ -38,8 +38,15 @@ func TestResealIsCompareAndSwap(t *testing.T) {
 	checkNoOp("different length", Reseal{[]ResealedKey{{Domain: testID(1), OldCiphertextPrefix: original[:16], Sealed: withKEKVersion(2, append(bytes.Clone(original), 0))}}})
 	f.mustApply(reseal(2, original[:16]))
 	checkNoOp("already resealed", reseal(2, original[:16]))
-	if got := f.domain(testID(1)).Rings[0].Slots[0].Key.SealedPrivateKey; !bytes.Equal(got, withKEKVersion(2, original)) || f.st.NumKeysToReseal() != 1 || f.st.SealedCountByKEK()[2] != 1 {
-		t.Errorf("sealed key = %q, backlog = %d, counts = %v; want one key under version 2 and a backlog of 1", got, f.st.NumKeysToReseal(), f.st.SealedCountByKEK())
+	got := f.domain(testID(1)).Rings[0].Slots[0].Key.SealedPrivateKey
+	if !bytes.Equal(got, withKEKVersion(2, original)) {
+		t.Errorf("sealed key = %q, want the original under version 2", got)
+	}
+	if f.st.NumKeysToReseal() != 1 {
+		t.Errorf("NumKeysToReseal() = %v, want 1", f.st.NumKeysToReseal())
+	}
+	if f.st.SealedCountByKEK()[2] != 1 {
+		t.Errorf("SealedCountByKEK() = %v, want one key under version 2", f.st.SealedCountByKEK())
 	}
 	if after := f.domain(testID(1)).Serial; after != serial {
 		t.Errorf("Reseal changed the serial from %d to %d, although DNS answers are the same", serial, after)
@@ -89,8 +96,15 @@ func TestResealCAKeyIsCompareAndSwap(t *testing.T) {
 	}
 	f.mustApply(nodes.SetCA{CA: nodes.CA{Certificate: []byte("certificate"), SealedKey: original}})
 	f.mustApply(resealCA)
-	if a := f.st.Nodes().CA(); !bytes.Equal(a.SealedKey, withKEKVersion(2, original)) || string(a.Certificate) != "certificate" || f.st.NumKeysToReseal() != 0 {
-		t.Errorf("authority = %q, backlog = %d; want the resealed key, the same certificate and 0", a, f.st.NumKeysToReseal())
+	a := f.st.Nodes().CA()
+	if !bytes.Equal(a.SealedKey, withKEKVersion(2, original)) {
+		t.Errorf("SealedKey = %q, want the original under version 2", a.SealedKey)
+	}
+	if string(a.Certificate) != "certificate" {
+		t.Errorf("Certificate = %q, want it unchanged", a.Certificate)
+	}
+	if f.st.NumKeysToReseal() != 0 {
+		t.Errorf("NumKeysToReseal() = %v, want 0", f.st.NumKeysToReseal())
 	}
 }
 

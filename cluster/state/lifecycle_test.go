@@ -29,8 +29,14 @@ func TestDelegatedZoneServedAfterVerification(t *testing.T) {
 	}
 	f.verifyDomain(testID(1))
 	d = f.domain(testID(1))
-	if d.State != DomainVerified || d.VerifiedAt != startTime || d.DeleteAt != 0 {
-		t.Fatalf("domain after the DNS check = %+v, want verified at the start time with no DeleteAt", d)
+	if d.State != DomainVerified {
+		t.Fatalf("after the DNS check: State = %v, want %v", d.State, DomainVerified)
+	}
+	if d.VerifiedAt != startTime {
+		t.Fatalf("after the DNS check: VerifiedAt = %v, want %v", d.VerifiedAt, startTime)
+	}
+	if d.DeleteAt != 0 {
+		t.Fatalf("after the DNS check: DeleteAt = %v, want 0", d.DeleteAt)
 	}
 	if _, ok := f.servedRRset(testID(1), "send.customer.test", zone.TypeMX); !ok {
 		t.Error("zone is not served after it is delegated")
@@ -489,8 +495,17 @@ func TestTransferDomainReplacesActiveKey(t *testing.T) {
 		f.mustApply(TransferDomain{id, "zeta"})
 		f.checkInvariants()
 		d := f.domain(id)
-		if d.Tenant != "zeta" || d.ID != before.ID || len(d.CustomerNames.relativeNames()) != len(before.CustomerNames.relativeNames()) || d.State != DomainVerified {
-			t.Errorf("domain after the transfer = %+v, want it verified, with the same ID and names, owned by zeta", d)
+		if d.Tenant != "zeta" {
+			t.Errorf("after the transfer: Tenant = %q, want %q", d.Tenant, "zeta")
+		}
+		if d.ID != before.ID {
+			t.Errorf("after the transfer: ID = %v, want %v", d.ID, before.ID)
+		}
+		if len(d.CustomerNames.relativeNames()) != len(before.CustomerNames.relativeNames()) {
+			t.Errorf("after the transfer: CustomerNames = %+v, want %+v", d.CustomerNames, before.CustomerNames)
+		}
+		if d.State != DomainVerified {
+			t.Errorf("after the transfer: State = %v, want %v", d.State, DomainVerified)
 		}
 		f.wantSwitched(1)
 		if d.SetupLinkGeneration == before.SetupLinkGeneration {
@@ -588,8 +603,17 @@ func TestDeleteDomainIsDelayedAndReversible(t *testing.T) {
 	f.advanceClock(3 * day)
 	f.mustApply(RestoreDomain{ID: testID(1)})
 	d = f.domain(testID(1))
-	if d.State != DomainVerified || d.VerifiedAt != startTime || d.DeleteAt != 0 || d.DeletingSince != 0 {
-		t.Fatalf("restored domain = %+v, want verified as before with no deletion times", d)
+	if d.State != DomainVerified {
+		t.Fatalf("restored domain: State = %v, want %v", d.State, DomainVerified)
+	}
+	if d.VerifiedAt != startTime {
+		t.Fatalf("restored domain: VerifiedAt = %v, want %v", d.VerifiedAt, startTime)
+	}
+	if d.DeleteAt != 0 {
+		t.Fatalf("restored domain: DeleteAt = %v, want 0", d.DeleteAt)
+	}
+	if d.DeletingSince != 0 {
+		t.Fatalf("restored domain: DeletingSince = %v, want 0", d.DeletingSince)
 	}
 	f.signingKey(testID(1))
 	if r := f.mustApply(RestoreDomain{ID: testID(1)}); r.Changed {

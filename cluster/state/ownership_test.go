@@ -52,8 +52,18 @@ func TestZoneOwnershipFollowsDelegation(t *testing.T) {
 	b := f.addDelegatedDomain(2, "send.customer.test", "zeta")
 	f.advanceClock(5)
 	f.verifyDomain(b)
-	if d := f.domain(a); d.State != DomainLost || d.VerifiedAt != 0 || d.DeleteAt != 0 || f.st.CanSign(d) {
-		t.Errorf("former owner's domain = %+v, want lost and unable to sign", d)
+	d := f.domain(a)
+	if d.State != DomainLost {
+		t.Errorf("former owner: State = %v, want %v", d.State, DomainLost)
+	}
+	if d.VerifiedAt != 0 {
+		t.Errorf("former owner: VerifiedAt = %v, want 0", d.VerifiedAt)
+	}
+	if d.DeleteAt != 0 {
+		t.Errorf("former owner: DeleteAt = %v, want 0", d.DeleteAt)
+	}
+	if f.st.CanSign(d) {
+		t.Error("the former owner can still sign")
 	}
 	if _, ok := f.servedRRset(a, "send.customer.test", zone.TypeMX); ok {
 		t.Error("former owner's zone is still served")
@@ -95,8 +105,15 @@ func TestDeletingDomainLosesZoneToNewDelegation(t *testing.T) {
 	deleteAt := f.domain(a).DeleteAt
 	b := f.addDelegatedDomain(2, "send.customer.test", "zeta")
 	f.verifyDomain(b)
-	if d := f.domain(a); d.State != DomainDeleting || d.VerifiedAt != 0 || d.DeleteAt != deleteAt {
-		t.Errorf("former owner's domain = %+v, want unverified and still scheduled for deletion", d)
+	d := f.domain(a)
+	if d.State != DomainDeleting {
+		t.Errorf("former owner: State = %v, want %v", d.State, DomainDeleting)
+	}
+	if d.VerifiedAt != 0 {
+		t.Errorf("former owner: VerifiedAt = %v, want 0", d.VerifiedAt)
+	}
+	if d.DeleteAt != deleteAt {
+		t.Errorf("former owner: DeleteAt = %v, want %v", d.DeleteAt, deleteAt)
 	}
 	if events := strings.Join(f.eventsAfter(a, 0), "\n"); strings.Contains(events, "state: lost") {
 		t.Errorf("want no loss for a deleted domain; events:\n%s", events)

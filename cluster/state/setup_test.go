@@ -21,8 +21,23 @@ func TestChangeModeOnlyBeforeVerification(t *testing.T) {
 	}
 	f.mustApply(ChangeMode{testID(50), zone.ModeCNAME})
 	d := f.domain(testID(50))
-	if d.Mode != zone.ModeCNAME || len(d.CustomerRecords()) < 4 || len(d.Servers) > 0 || d.State != DomainPending || d.slotWithKey(c.Keys[0].Payload) == nil || d.SetupLinkGeneration != 2 {
-		t.Errorf("domain after ChangeMode = %+v, want pending in CNAME mode with the same key and link generation", d)
+	if d.Mode != zone.ModeCNAME {
+		t.Errorf("Mode = %v, want %v", d.Mode, zone.ModeCNAME)
+	}
+	if len(d.CustomerRecords()) < 4 {
+		t.Errorf("CustomerRecords() = %v, want at least 4", d.CustomerRecords())
+	}
+	if len(d.Servers) > 0 {
+		t.Errorf("Servers = %v, want none", d.Servers)
+	}
+	if d.State != DomainPending {
+		t.Errorf("State = %v, want %v", d.State, DomainPending)
+	}
+	if d.slotWithKey(c.Keys[0].Payload) == nil {
+		t.Error("ChangeMode dropped the key")
+	}
+	if d.SetupLinkGeneration != 2 {
+		t.Errorf("SetupLinkGeneration = %v, want 2", d.SetupLinkGeneration)
 	}
 	if f.mustApply(ChangeMode{testID(50), zone.ModeCNAME}).Changed {
 		t.Error("repeated ChangeMode: Changed = true, want false")

@@ -79,8 +79,17 @@ func TestSnapshotRoundTrip(t *testing.T) {
 	if err != nil {
 		t.Fatal(err)
 	}
-	if reloaded.Index() != f.st.Index() || reloaded.Time() != f.st.Time() || reloaded.Settings() != f.st.Settings() || !reloaded.IsRescheduling() {
-		t.Error("index, time, settings or pending reschedule differ after a round trip")
+	if reloaded.Index() != f.st.Index() {
+		t.Errorf("reloaded: Index() = %v, want %v", reloaded.Index(), f.st.Index())
+	}
+	if reloaded.Time() != f.st.Time() {
+		t.Errorf("reloaded: Time() = %v, want %v", reloaded.Time(), f.st.Time())
+	}
+	if reloaded.Settings() != f.st.Settings() {
+		t.Errorf("reloaded: Settings() = %v, want %v", reloaded.Settings(), f.st.Settings())
+	}
+	if !reloaded.IsRescheduling() {
+		t.Error("the reloaded state lacks the pending reschedule")
 	}
 	// Both states must respond to further commands in the same way.
 	entries := []Entry{{At: f.now + day, Command: newAddDomain(testID(9), "next.test", zone.ModeCNAME, "acme")}, {At: f.now + day, Command: Reschedule{}}}

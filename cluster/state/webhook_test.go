@@ -51,8 +51,21 @@ func TestRestoreResetsWebhookCursors(t *testing.T) {
 	head, _ := backup.AuditLog().Head()
 
 	next := mustRestore(t, backup, f.st, f.st)
-	if all := next.Accounts().Webhooks(); len(all) != 1 || all[0].ID != "new" || !all[0].RestoreNoticePending || all[0].LastDeliveredSeq != head || all[0].DisabledReason != "" {
-		t.Errorf("webhooks after a restore in the same cluster = %+v, want only the new one, enabled, at the backup's last event, with a pending notice", all)
+	all := next.Accounts().Webhooks()
+	if len(all) != 1 {
+		t.Fatalf("webhook in the same cluster: len(all) = %v, want 1", len(all))
+	}
+	if all[0].ID != "new" {
+		t.Errorf("webhook in the same cluster: ID = %q, want %q", all[0].ID, "new")
+	}
+	if !all[0].RestoreNoticePending {
+		t.Error("the webhook has no pending notice of the restore")
+	}
+	if all[0].LastDeliveredSeq != head {
+		t.Errorf("webhook in the same cluster: LastDeliveredSeq = %v, want %v", all[0].LastDeliveredSeq, head)
+	}
+	if all[0].DisabledReason != "" {
+		t.Errorf("webhook in the same cluster: DisabledReason = %q, want %q", all[0].DisabledReason, "")
 	}
 	staging := newFixture(t).st.tables().fork()
 	staging.nonPlatformSettings.ClusterID = "staging"

@@ -243,8 +243,14 @@ func TestIXFRSendsChangesSinceSerial(t *testing.T) {
 			m.Extra[0], m.Extra[1] = m.Extra[1], m.Extra[0]
 		}
 		reply, _, err := client.Exchange(m, address)
-		if err != nil || len(reply.Answer) != 1 || !reply.Authoritative || (reply.IsEdns0() != nil) != (m.IsEdns0() != nil) {
-			t.Fatalf("Exchange over UDP = %v, %v; want one authoritative answer, with OPT as in the query", reply, err)
+		if err != nil {
+			t.Fatal(err)
+		}
+		if len(reply.Answer) != 1 || !reply.Authoritative {
+			t.Fatalf("reply over UDP = %v, want one authoritative answer", reply)
+		}
+		if got, want := reply.IsEdns0() != nil, m.IsEdns0() != nil; got != want {
+			t.Errorf("reply over UDP has OPT = %t, want %t", got, want)
 		}
 		checkRecords(t, []string{reply.Answer[0].String()}, formatRRsets(t, testSOA(7)))
 	}
@@ -465,8 +471,14 @@ func TestConcurrentTransfersAreLimited(t *testing.T) {
 		})
 	}
 	done.Wait()
-	if served.Load() != maxTransfersPerKey || numRefused.Load() != 1000-maxTransfersPerKey || c.peakFullTransfers.Load() != maxTransfersPerKey {
-		t.Errorf("%d transfers served, %d refused, %d failed, %d concurrent; want %d served concurrently and the rest refused", served.Load(), numRefused.Load(), failed.Load(), c.peakFullTransfers.Load(), maxTransfersPerKey)
+	if got := served.Load(); got != maxTransfersPerKey {
+		t.Errorf("%d transfers were served, want %d", got, maxTransfersPerKey)
+	}
+	if got := numRefused.Load(); got != 1000-maxTransfersPerKey {
+		t.Errorf("%d transfers were refused and %d failed, want all the rest refused", got, failed.Load())
+	}
+	if got := c.peakFullTransfers.Load(); got != maxTransfersPerKey {
+		t.Errorf("%d transfers ran at once, want %d", got, maxTransfersPerKey)
 	}
 	seconds := int(time.Since(start)/time.Second) + 2 // include the partial seconds at both ends
 	if lines := strings.Count(refused.drain(), "\n") + 1; lines > seconds*maxRefusalReportRate {

@@ -16,8 +16,17 @@ func TestEndSessionExpiryAndEviction(t *testing.T) {
 		return s
 	}
 	first, second := session(1, 100), session(2, 50)
-	if !f.MustApply(EndSession{first}) || f.MustApply(EndSession{first}) || !f.MustApply(EndSession{second}) || f.MustApply(EndSession{session(3, 0)}) {
-		t.Error("EndSession must report a change only for an unexpired session that has not ended yet")
+	if !f.MustApply(EndSession{first}) {
+		t.Error("ending a session changed nothing")
+	}
+	if f.MustApply(EndSession{first}) {
+		t.Error("ending a session twice changed the state")
+	}
+	if !f.MustApply(EndSession{second}) {
+		t.Error("ending a second session changed nothing")
+	}
+	if f.MustApply(EndSession{session(3, 0)}) {
+		t.Error("ending an expired session changed the state")
 	}
 	if !f.accounts.SessionEnded(first.CookieHash) || !f.accounts.SessionEnded(second.CookieHash) || f.accounts.SessionEnded([32]byte{9}) {
 		t.Error("SessionEnded() must be true for the two ended sessions and false for any other")
@@ -36,8 +45,14 @@ func TestEndSessionExpiryAndEviction(t *testing.T) {
 	}
 	last := session(5, 300)
 	f.MustApply(EndSession{last})
-	if len(f.accounts.endedSessions) != maxEndedSessions || !f.accounts.SessionEnded(last.CookieHash) || f.accounts.SessionEnded(first.CookieHash) {
-		t.Errorf("got %d ended sessions, want %d, with the earliest to expire evicted for the new one", len(f.accounts.endedSessions), maxEndedSessions)
+	if len(f.accounts.endedSessions) != maxEndedSessions {
+		t.Fatalf("len(accounts.endedSessions) = %v, want %v", len(f.accounts.endedSessions), maxEndedSessions)
+	}
+	if !f.accounts.SessionEnded(last.CookieHash) {
+		t.Error("the newest session has not ended")
+	}
+	if f.accounts.SessionEnded(first.CookieHash) {
+		t.Error("the session that expires first was not evicted")
 	}
 	f.checkSnapshotRoundTrip()
 }

@@ -56,8 +56,14 @@ func TestWebhookCursorIgnoresStaleProgress(t *testing.T) {
 	}
 	record(RecordDeliveries{LastDeliveredSeq: 4, FailingSince: 9})
 	checkCursor(4, 9)
-	if record(RecordDeliveries{LastDeliveredSeq: 4, FailingSince: 9}) || record(RecordDeliveries{LastDeliveredSeq: 3}) || record(RecordDeliveries{LastDeliveredSeq: last + 100}) {
-		t.Error("RecordDeliveries accepted an unchanged, earlier or future cursor")
+	if record(RecordDeliveries{LastDeliveredSeq: 4, FailingSince: 9}) {
+		t.Error("RecordDeliveries accepted an unchanged cursor")
+	}
+	if record(RecordDeliveries{LastDeliveredSeq: 3}) {
+		t.Error("RecordDeliveries accepted an earlier cursor")
+	}
+	if record(RecordDeliveries{LastDeliveredSeq: last + 100}) {
+		t.Error("RecordDeliveries accepted a future cursor")
 	}
 	f.MustApply(ReplayWebhook{ID: "h1", After: new(uint64(1))})
 	checkCursor(1, 0)

@@ -110,8 +110,15 @@ func TestRecordParentStatusTracksChangeTimes(t *testing.T) {
 			}
 			return start + days*24*3600
 		}
-		if p, _ := f.cfg.ZoneByApex(apex); p.HasDS != c.wantDS || p.DSChangedAt != dayToTime(c.dsDay) || p.AllServersSignSince != dayToTime(c.signedDay) {
-			t.Errorf("day %d: HasDS, DSChangedAt, AllServersSignSince = %t, %d, %d, want %t, %d, %d", i, p.HasDS, p.DSChangedAt, p.AllServersSignSince, c.wantDS, dayToTime(c.dsDay), dayToTime(c.signedDay))
+		p, _ := f.cfg.ZoneByApex(apex)
+		if p.HasDS != c.wantDS {
+			t.Errorf("day %d: HasDS = %v, want %v", i, p.HasDS, c.wantDS)
+		}
+		if p.DSChangedAt != dayToTime(c.dsDay) {
+			t.Errorf("day %d: DSChangedAt = %v, want %v", i, p.DSChangedAt, dayToTime(c.dsDay))
+		}
+		if p.AllServersSignSince != dayToTime(c.signedDay) {
+			t.Errorf("day %d: AllServersSignSince = %v, want %v", i, p.AllServersSignSince, dayToTime(c.signedDay))
 		}
 		f.checkSnapshotRoundTrip()
 		f.advanceClock(24 * 3600)
