@@ -81,10 +81,11 @@ func (w *writer) keepLiveDataOnRestore(since, live *tables) {
 	w.accounts.KeepBlockedTenants(&since.accounts, &live.accounts)
 	backupID := w.settings().ClusterID
 	liveID := live.settings().ClusterID
-	if liveID != "" {
-		w.accounts.KeepLiveTokens(&live.accounts, backupID == liveID, live.time)
-	}
 	sameCluster := backupID == liveID
+	if liveID != "" {
+		reusedPools := w.platformConfig.KeepLivePoolNumbers(&live.platformConfig)
+		w.accounts.KeepLiveTokens(&live.accounts, sameCluster, reusedPools, live.time)
+	}
 	w.accounts.ReplaceOrDisableWebhooks(&live.accounts, sameCluster && liveID != "", w.LastEventSeq(), w.time)
 	w.epoch = live.epoch
 	w.position, w.earlierTerms = live.position, live.earlierTerms

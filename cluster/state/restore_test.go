@@ -187,6 +187,37 @@ func TestRestoreGivesNoTenantNewRights(t *testing.T) {
 	}
 }
 
+// A restore frees an ID, which gets a second owner. A second restore brings the first owner back.
+func TestRestoreGivesNoTokenAnEarlierOwnersKeys(t *testing.T) {
+	pool, _ := newFixture(t).st.PlatformConfig().Pool(platform.DefaultPool)
+	for _, tt := range []struct {
+		add   Command
+		token accounts.AccessToken
+	}{
+		{accounts.AddTenant{ID: "x"}, accounts.AccessToken{Role: accounts.RoleSigner, Tenant: "x"}},
+		{
+			platform.PutPool{ID: "x", Spec: pool.PoolSpec},
+			accounts.AccessToken{Role: accounts.RoleSigner, Pools: []string{"x"}},
+		},
+	} {
+		f := newFixture(t)
+		without := f.st
+		f.mustApply(tt.add)
+		first := f.st
+		f.st = mustRestore(t, without, f.st, f.st)
+		f.now += 60
+		f.mustApply(tt.add)
+		second := f.st
+		token := f.addToken("t", tt.token)
+		if _, ok := mustRestore(t, first, f.st, f.st).Accounts().Token(token); ok {
+			t.Errorf("%T: the second owner's token is valid for the first owner", tt.add)
+		}
+		if _, ok := mustRestore(t, second, f.st, f.st).Accounts().Token(token); !ok {
+			t.Errorf("%T: the second owner's token is revoked, although the backup has that owner", tt.add)
+		}
+	}
+}
+
 func TestRestoreGivesNoTokenALaterPool(t *testing.T) {
 	f := newFixture(t)
 	backup := f.st

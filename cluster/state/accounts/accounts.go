@@ -122,8 +122,9 @@ func (a *Accounts) LoadToken(t *AccessToken) bool { return t.checkRole() == nil 
 // still hold. It drops the backup's admin tokens, however, because they may have been revoked since
 // and it has its own. It also drops those of the lost nodes' milters.
 //
-// A token is revoked if the backup lacks its tenant, because another customer may get that ID.
-func (a *Accounts) KeepLiveTokens(live *Accounts, sameCluster bool, now int64) {
+// A live token is revoked if it could get the keys of another owner of an ID: if the backup lacks
+// its tenant or has another with that ID, or if it names one of reusedPools.
+func (a *Accounts) KeepLiveTokens(live *Accounts, sameCluster bool, reusedPools []string, now int64) {
 	for _, t := range slices.Collect(a.Tokens()) {
 		if sameCluster || t.Role == RoleAdmin || strings.HasPrefix(t.Note, MilterNotePrefix) {
 			a.dropToken(t)
@@ -136,8 +137,12 @@ func (a *Accounts) KeepLiveTokens(live *Accounts, sameCluster bool, now int64) {
 	if sameCluster {
 		a.revokedTokens = live.revokedTokens
 	}
-	for _, t := range slices.Collect(a.Tokens()) {
-		if _, ok := a.Tenant(t.Tenant); t.Tenant != "" && !ok {
+	for t := range live.Tokens() {
+		owner, isLimited := live.Tenant(t.Tenant)
+		restored, ok := a.Tenant(t.Tenant)
+		losesTenant := isLimited && (!ok || restored.CreatedAt != owner.CreatedAt)
+		losesPool := slices.ContainsFunc(t.Pools, func(id string) bool { return slices.Contains(reusedPools, id) })
+		if losesTenant || losesPool {
 			a.revoke(t, now)
 		}
 	}

@@ -540,3 +540,15 @@ func (cfg *Config) checkFallbackIsUnambiguous(id string, f Fallback) *apply.Reje
 	}
 	return nil
 }
+
+// KeepLivePoolNumbers keeps cfg, which was read from a backup, from reusing the pool numbers of the
+// live cluster. It returns the IDs that name different pools in the two.
+func (cfg *Config) KeepLivePoolNumbers(live *Config) (reused []string) {
+	cfg.lastPoolNumber = max(cfg.lastPoolNumber, live.lastPoolNumber)
+	for p := range live.Pools() {
+		if restored, ok := cfg.Pool(p.ID); ok && restored.Number != p.Number {
+			reused = append(reused, p.ID)
+		}
+	}
+	return reused
+}
