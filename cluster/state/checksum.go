@@ -4,6 +4,7 @@ import (
 	"encoding/binary"
 
 	"authd/cluster/state/apply"
+	"authd/cluster/state/cow"
 	"authd/zone"
 )
 
@@ -64,7 +65,7 @@ func (t *tables) headerChecksum() apply.Checksum {
 // methods.
 
 func (t *tables) setDomain(r storedDomain) (old storedDomain) {
-	old, ok := t.domains.Set(r.encodedFields[:len(ID{})], r)
+	old, ok := cow.Put(&t.domains, r.encodedFields[:len(ID{})], r)
 	if ok {
 		t.checksum -= old.checksum()
 	}
@@ -75,7 +76,7 @@ func (t *tables) setDomain(r storedDomain) (old storedDomain) {
 // loadDomains fills the empty domain table from lists, which must be sorted by ID and have the
 // combined checksum sum.
 func (t *tables) loadDomains(lists [][]storedDomain, sum apply.Checksum) {
-	t.domains.BulkLoad(func(yield func(string, storedDomain) bool) {
+	cow.BulkLoad(&t.domains, func(yield func(string, storedDomain) bool) {
 		for _, list := range lists {
 			for _, r := range list {
 				yield(r.encodedFields[:len(ID{})], r)
@@ -86,7 +87,7 @@ func (t *tables) loadDomains(lists [][]storedDomain, sum apply.Checksum) {
 }
 
 func (t *tables) dropDomain(id ID) (old storedDomain) {
-	old, ok := t.domains.Delete(id.tableKey())
+	old, ok := cow.Delete(&t.domains, id.tableKey())
 	if ok {
 		t.checksum -= old.checksum()
 	}

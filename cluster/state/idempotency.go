@@ -87,17 +87,17 @@ func (c *idempotencyCache) fork(o *cow.ForkID) idempotencyCache {
 func (c *idempotencyCache) add(key string, v cachedResult) {
 	c.lastSeq++
 	v.seq = c.lastSeq
-	if old, ok := c.byKey.Set(key, v); ok {
+	if old, ok := cow.Put(&c.byKey, key, v); ok {
 		c.checksum -= old.checksum(key)
 	}
 	c.checksum += v.checksum(key)
-	c.keyBySeq.Set(c.lastSeq, key)
+	cow.Put(&c.keyBySeq, c.lastSeq, key)
 }
 
 // evictOldest removes the oldest result.
 func (c *idempotencyCache) evictOldest() {
-	if _, key, ok := c.keyBySeq.PopMin(); ok {
-		if old, ok := c.byKey.Delete(key); ok {
+	if _, key, ok := cow.PopMin(&c.keyBySeq); ok {
+		if old, ok := cow.Delete(&c.byKey, key); ok {
 			c.checksum -= old.checksum(key)
 		}
 	}
@@ -150,7 +150,7 @@ func (w *writer) cacheResult(idem Idempotency, r Result) {
 	key := string(idem.Key[:])
 	if expired, ok := w.idempotentResults.byKey.Get(key); ok {
 		// An expired result with this key may not have been evicted yet.
-		w.idempotentResults.keyBySeq.Delete(expired.seq)
+		cow.Delete(&w.idempotentResults.keyBySeq, expired.seq)
 	}
 	w.idempotentResults.add(key, cachedResult{
 		requestHash: idem.Request,

@@ -80,7 +80,7 @@ func (x *publicKeyIndex) add(h publicKeyHash, id ID) {
 		rest = rest[keyIndexEntrySize:]
 		other := max(existing, first)
 		first = min(existing, first)
-		x.sharedKeyEntries.Set(string(h[:])+other, struct{}{})
+		cow.Put(&x.sharedKeyEntries, string(h[:])+other, struct{}{})
 		if first == existing {
 			return
 		}
@@ -90,7 +90,7 @@ func (x *publicKeyIndex) add(h publicKeyHash, id ID) {
 
 // remove deletes the pair of h and id, which must be in the index.
 func (x *publicKeyIndex) remove(h publicKeyHash, id ID) {
-	if _, ok := x.sharedKeyEntries.Delete(string(h[:]) + id.prefix()); ok {
+	if _, ok := cow.Delete(&x.sharedKeyEntries, string(h[:])+id.prefix()); ok {
 		return
 	}
 	shard := x.shards.Get(h.shard())
@@ -101,7 +101,7 @@ func (x *publicKeyIndex) remove(h publicKeyHash, id ID) {
 	}
 	entry, next := "", x.secondDomainWithKey(h)
 	if next != "" {
-		x.sharedKeyEntries.Delete(string(h[:]) + next)
+		cow.Delete(&x.sharedKeyEntries, string(h[:])+next)
 		entry = h.suffix() + next
 	}
 	x.shards.Set(h.shard(), shard[:offset]+entry+shard[offset+keyIndexEntrySize:])

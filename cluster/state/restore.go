@@ -5,6 +5,7 @@ import (
 	"maps"
 	"slices"
 
+	"authd/cluster/state/cow"
 	"authd/zone"
 )
 
@@ -115,7 +116,7 @@ func (w *writer) raiseDelegatedSerials(since, live *tables) {
 			raise[p.ID] = poolAdvance
 		}
 	}
-	live.domains.ScanChanged(&since.domains, func(id string, r storedDomain) {
+	cow.ScanChanged(&live.domains, &since.domains, func(id string, r storedDomain) {
 		if before, _ := since.domains.Get(id); before == r {
 			return
 		}
@@ -189,8 +190,8 @@ func (t *tables) domainsChangedSince(since, live *tables) []ID {
 			found[idFromTableKey(id)] = struct{}{}
 		}
 	}
-	live.domains.ScanChanged(&since.domains, visit)
-	since.domains.ScanChanged(&live.domains, visit)
+	cow.ScanChanged(&live.domains, &since.domains, visit)
+	cow.ScanChanged(&since.domains, &live.domains, visit)
 	// Sort the IDs, so that every node writes in the same order.
 	return slices.SortedFunc(maps.Keys(found), compareIDs)
 }

@@ -688,7 +688,7 @@ func (r *snapshotReader) readSharedKeyEntry(w *writer, item string) error {
 	if !found || shard[offset+keyHashSuffixSize:][:idPrefixSize] >= item[keyHashSize:] {
 		return apply.ErrCorrupt // the shard must hold the lowest ID that has the key
 	}
-	_, duplicate := w.publicKeys.sharedKeyEntries.Set(strings.Clone(item), struct{}{})
+	_, duplicate := cow.Put(&w.publicKeys.sharedKeyEntries, strings.Clone(item), struct{}{})
 	return corruptIf(duplicate)
 }
 

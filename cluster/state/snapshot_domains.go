@@ -8,6 +8,7 @@ import (
 	"sync"
 
 	"authd/cluster/state/apply"
+	"authd/cluster/state/cow"
 	"authd/keys"
 	"authd/zone"
 )
@@ -347,7 +348,7 @@ func (w *writer) startIndexing(b *indexBuilder) *sync.WaitGroup {
 // sortAndLoadIndex sorts list and loads it into t.
 func sortAndLoadIndex(t *domainIndex, list []string) {
 	slices.Sort(list)
-	t.BulkLoad(func(yield func(string, struct{}) bool) {
+	cow.BulkLoad(&t.Table, func(yield func(string, struct{}) bool) {
 		for _, key := range slices.Compact(list) {
 			yield(key, struct{}{})
 		}

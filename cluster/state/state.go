@@ -99,7 +99,7 @@ func (st State) Domains(from ID) iter.Seq[*Domain] {
 // others. If st derives from old, its cost depends only on the number of changes.
 func (st State) ScanChangedDomains(old State, visit func(*Domain)) {
 	t := st.tables()
-	t.domains.ScanChanged(&old.tables().domains, func(_ string, r storedDomain) { visit(t.decodeDomain(r)) })
+	cow.ScanChanged(&t.domains, &old.tables().domains, func(_ string, r storedDomain) { visit(t.decodeDomain(r)) })
 }
 
 // DomainCount returns the number of domains.

@@ -7,6 +7,7 @@ import (
 	"iter"
 	"slices"
 
+	"authd/cluster/state/cow"
 	"authd/cluster/state/platform"
 	"authd/zone"
 )
@@ -121,8 +122,8 @@ func domainsWithChangedAnswers(cur, prev *tables) (ids map[ID]struct{}, ok bool)
 			ids[idFromTableKey(id)] = struct{}{}
 		}
 	}
-	cur.domains.ScanChanged(&prev.domains, visit)
-	prev.domains.ScanChanged(&cur.domains, visit)
+	cow.ScanChanged(&cur.domains, &prev.domains, visit)
+	cow.ScanChanged(&prev.domains, &cur.domains, visit)
 	return ids, len(ids) <= MaxDomainsPerIXFR
 }
 
@@ -266,7 +267,7 @@ func (st State) DelegatedZonesChangedSince(old State) (list []platform.ZoneSeria
 	if len(raised) > 0 {
 		cur.domains.Scan(func(id string, r storedDomain) bool { visit(id, r); return true })
 	} else {
-		cur.domains.ScanChanged(&prev.domains, visit)
+		cow.ScanChanged(&cur.domains, &prev.domains, visit)
 	}
 	return list
 }

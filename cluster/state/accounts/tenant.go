@@ -12,6 +12,7 @@ import (
 
 	"authd/api"
 	"authd/cluster/state/apply"
+	"authd/cluster/state/cow"
 	"authd/zone"
 )
 
@@ -217,7 +218,7 @@ func (a *Accounts) DeleteTenant(w apply.Writer, c DeleteTenant) (changed bool, r
 // from sending in a, which was read from a backup. A deleted tenant that the backup has is only
 // suspended, because it may have domains there.
 func (a *Accounts) KeepBlockedTenants(since, live *Accounts) {
-	live.tenants.ScanChanged(&since.tenants, func(id string, t *Tenant) {
+	cow.ScanChanged(&live.tenants, &since.tenants, func(id string, t *Tenant) {
 		if !t.Deleted && !t.Suspended {
 			return
 		}
@@ -271,11 +272,11 @@ func (a *Accounts) updateTenant(tenant string, update func(*Tenant)) {
 
 // storeTenant adds or replaces t.
 func (a *Accounts) storeTenant(t *Tenant) {
-	old, existed := a.tenants.Set(t.ID, t)
+	old, existed := cow.Put(&a.tenants, t.ID, t)
 	if existed {
 		a.checksum -= old.checksum()
 	} else if lower := strings.ToLower(t.ID); lower != t.ID {
-		a.mixedCaseTenantIDs.Set(lower, t.ID)
+		cow.Put(&a.mixedCaseTenantIDs, lower, t.ID)
 	}
 	a.checksum += t.checksum()
 }
@@ -313,7 +314,7 @@ func (t *Tenant) fields() apply.Fields {
 // SuspensionChangesSince returns the IDs of the tenants that were suspended or resumed since old,
 // an earlier version of a.
 func (a *Accounts) SuspensionChangesSince(old *Accounts) (ids []string) {
-	a.tenants.ScanChanged(&old.tenants, func(id string, t *Tenant) {
+	cow.ScanChanged(&a.tenants, &old.tenants, func(id string, t *Tenant) {
 		if before, ok := old.tenants.Get(id); ok && before.Suspended != t.Suspended {
 			ids = append(ids, id)
 		}

@@ -10,6 +10,7 @@ import (
 
 	"authd/api"
 	"authd/cluster/state/apply"
+	"authd/cluster/state/cow"
 	"authd/keys"
 )
 
@@ -88,15 +89,15 @@ func (a *Accounts) storeToken(t *AccessToken) bool {
 	if idExists || hashExists {
 		return false
 	}
-	a.tokens.Set(t.ID, t)
-	a.tokenIDByHash.Set(string(t.Hash[:]), t.ID)
+	cow.Put(&a.tokens, t.ID, t)
+	cow.Put(&a.tokenIDByHash, string(t.Hash[:]), t.ID)
 	a.checksum += t.checksum()
 	return true
 }
 
 func (a *Accounts) dropToken(t *AccessToken) {
-	a.tokens.Delete(t.ID)
-	a.tokenIDByHash.Delete(string(t.Hash[:]))
+	cow.Delete(&a.tokens, t.ID)
+	cow.Delete(&a.tokenIDByHash, string(t.Hash[:]))
 	a.checksum -= t.checksum()
 }
 

@@ -38,12 +38,12 @@ func (s *Set) Add(v [16]byte) (added bool) {
 	stored, ok := s.lowHalfByHighHalf.Get(high)
 	switch {
 	case !ok:
-		s.lowHalfByHighHalf.Set(high, low)
+		Put(&s.lowHalfByHighHalf, high, low)
 		return true
 	case stored == low:
 		return false
 	}
-	_, existed := s.collisions.Set(string(v[:]), struct{}{})
+	_, existed := Put(&s.collisions, string(v[:]), struct{}{})
 	return !existed
 }
 
@@ -74,8 +74,8 @@ func (s *Set) Scan(yield func([16]byte) bool) {
 // ScanAdded calls yield for every value that is in s but not in old. It may also yield values that
 // are in both.
 func (s *Set) ScanAdded(old *Set, yield func([16]byte)) {
-	s.lowHalfByHighHalf.ScanChanged(&old.lowHalfByHighHalf, func(high, low uint64) { yield(join128(high, low)) })
-	s.collisions.ScanChanged(&old.collisions, func(key string, _ struct{}) { yield([16]byte([]byte(key))) })
+	ScanChanged(&s.lowHalfByHighHalf, &old.lowHalfByHighHalf, func(high, low uint64) { yield(join128(high, low)) })
+	ScanChanged(&s.collisions, &old.collisions, func(key string, _ struct{}) { yield([16]byte([]byte(key))) })
 }
 
 func split128(v [16]byte) (high, low uint64) {

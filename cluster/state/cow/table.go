@@ -12,6 +12,9 @@ import (
 //
 // Third-party B-trees are not used because copying their larger nodes dominated the cost of a
 // command. Here a write costs nearly the same with ten keys as with a million.
+//
+// The larger operations, such as [Put] and [Delete], are functions. Every package that can reach a
+// Table, even through unexported fields, compiles all its methods again for each type of entry.
 type Table[K cmp.Ordered, V any] struct {
 	owner *ForkID
 	root  *node[K, V]
@@ -86,14 +89,14 @@ func (t *Table[K, V]) Get(key K) (value V, ok bool) {
 	return value, ok
 }
 
-// Set stores value under key, and returns the previous value, if any.
-func (t *Table[K, V]) Set(key K, value V) (old V, existed bool) {
+// Put stores value under key, and returns the previous value, if any.
+func Put[K cmp.Ordered, V any](t *Table[K, V], key K, value V) (old V, existed bool) {
 	old, existed = t.Get(key)
 	if t.root == nil {
 		t.root = newLeaf[K, V](t.owner)
 		t.root.lowerBound = key
 	}
-	root, right := t.set(t.root, pair[K, V]{value, key})
+	root, right := put(t, t.root, pair[K, V]{value, key})
 	if right != nil {
 		parent := newInner[K, V](t.owner)
 		parent.lowerBound = root.lowerBound
@@ -107,7 +110,7 @@ func (t *Table[K, V]) Set(key K, value V) (old V, existed bool) {
 }
 
 // BulkLoad fills an empty table from entries, whose keys must be strictly ascending.
-func (t *Table[K, V]) BulkLoad(entries iter.Seq2[K, V]) {
+func BulkLoad[K cmp.Ordered, V any](t *Table[K, V], entries iter.Seq2[K, V]) {
 	var level []*node[K, V]
 	for key, value := range entries {
 		t.count++
@@ -136,12 +139,12 @@ func (t *Table[K, V]) BulkLoad(entries iter.Seq2[K, V]) {
 }
 
 // Delete removes key and returns its value, if any.
-func (t *Table[K, V]) Delete(key K) (old V, existed bool) {
+func Delete[K cmp.Ordered, V any](t *Table[K, V], key K) (old V, existed bool) {
 	if old, existed = t.Get(key); !existed {
 		return old, false
 	}
 	t.count--
-	root := t.remove(t.root, key)
+	root := remove(t, t.root, key)
 	for root.children != nil && root.count == 1 {
 		root = root.children[0]
 	}
@@ -165,9 +168,9 @@ func (t *Table[K, V]) Min() (key K, value V, ok bool) {
 }
 
 // PopMin removes and returns the entry with the smallest key. It reports false if t is empty.
-func (t *Table[K, V]) PopMin() (key K, value V, ok bool) {
+func PopMin[K cmp.Ordered, V any](t *Table[K, V]) (key K, value V, ok bool) {
 	if key, value, ok = t.Min(); ok {
-		t.Delete(key)
+		Delete(t, key)
 	}
 	return key, value, ok
 }
@@ -200,14 +203,14 @@ func (t *Table[K, V]) Ascend(from K, yield func(K, V) bool) {
 // ScanChanged calls yield, in key order, for every entry of t that is missing or different in old.
 // It skips the subtrees that both tables share, so it may also yield unchanged entries. For forks
 // of one table, those are the neighbors of the modified entries.
-func (t *Table[K, V]) ScanChanged(old *Table[K, V], yield func(K, V)) {
+func ScanChanged[K cmp.Ordered, V any](t, old *Table[K, V], yield func(K, V)) {
 	if t.root != nil {
-		t.root.scanChanged(t.root.height(), old.root, yield)
+		scanChanged(t.root, t.root.height(), old.root, yield)
 	}
 }
 
-func (n *node[K, V]) scanChanged(height int, old *node[K, V], yield func(K, V)) {
-	if old.containsNode(n, height) {
+func scanChanged[K cmp.Ordered, V any](n *node[K, V], height int, old *node[K, V], yield func(K, V)) {
+	if containsNode(old, n, height) {
 		return
 	}
 	if n.children == nil {
@@ -217,7 +220,7 @@ func (n *node[K, V]) scanChanged(height int, old *node[K, V], yield func(K, V)) 
 		return
 	}
 	for _, child := range n.children[:n.count] {
-		child.scanChanged(height-1, old, yield)
+		scanChanged(child, height-1, old, yield)
 	}
 }
 
@@ -231,7 +234,7 @@ func (n *node[K, V]) height() (levels int) {
 
 // containsNode reports whether other, a node of the given height, is in the subtree n, which may be
 // nil.
-func (n *node[K, V]) containsNode(other *node[K, V], height int) bool {
+func containsNode[K cmp.Ordered, V any](n, other *node[K, V], height int) bool {
 	if n == nil {
 		return false
 	}
@@ -309,7 +312,7 @@ func (n *node[K, V]) find(key K) (int, bool) {
 }
 
 // mutableNode returns n if this fork owns it, and otherwise a copy that may be modified.
-func (t *Table[K, V]) mutableNode(n *node[K, V]) *node[K, V] {
+func mutableNode[K cmp.Ordered, V any](t *Table[K, V], n *node[K, V]) *node[K, V] {
 	if n.owner == t.owner {
 		return n
 	}
@@ -325,16 +328,16 @@ func (t *Table[K, V]) mutableNode(n *node[K, V]) *node[K, V] {
 	return c
 }
 
-// set stores p in the subtree n. It returns the node that replaces n, and a new right sibling if n
+// put stores p in the subtree n. It returns the node that replaces n, and a new right sibling if n
 // was split.
-func (t *Table[K, V]) set(n *node[K, V], p pair[K, V]) (*node[K, V], *node[K, V]) {
-	n = t.mutableNode(n)
+func put[K cmp.Ordered, V any](t *Table[K, V], n *node[K, V], p pair[K, V]) (*node[K, V], *node[K, V]) {
+	n = mutableNode(t, n)
 	n.lowerBound = min(n.lowerBound, p.key)
 	if n.children == nil {
-		return n, t.setInLeaf(n, p)
+		return n, putInLeaf(t, n, p)
 	}
 	pos := n.childIndex(p.key)
-	child, newChild := t.set(n.children[pos], p)
+	child, newChild := put(t, n.children[pos], p)
 	n.children[pos] = child
 	if newChild == nil {
 		return n, nil
@@ -351,9 +354,9 @@ func (t *Table[K, V]) set(n *node[K, V], p pair[K, V]) (*node[K, V], *node[K, V]
 	return n, right
 }
 
-// setInLeaf stores p in n, a leaf that this fork owns. If n was full, it returns a new right
+// putInLeaf stores p in n, a leaf that this fork owns. If n was full, it returns a new right
 // sibling.
-func (t *Table[K, V]) setInLeaf(n *node[K, V], p pair[K, V]) *node[K, V] {
+func putInLeaf[K cmp.Ordered, V any](t *Table[K, V], n *node[K, V], p pair[K, V]) *node[K, V] {
 	pos, existed := n.find(p.key)
 	if existed {
 		// Replace the key too, because it may share its memory with the old value.
@@ -409,8 +412,8 @@ func removeAt[T any](list []T, pos int) {
 
 // remove deletes key, which must be present, from the subtree n, and returns the node that replaces
 // n.
-func (t *Table[K, V]) remove(n *node[K, V], key K) *node[K, V] {
-	n = t.mutableNode(n)
+func remove[K cmp.Ordered, V any](t *Table[K, V], n *node[K, V], key K) *node[K, V] {
+	n = mutableNode(t, n)
 	if n.children == nil {
 		pos, _ := n.find(key)
 		removeAt(n.items[:n.count], pos)
@@ -418,18 +421,18 @@ func (t *Table[K, V]) remove(n *node[K, V], key K) *node[K, V] {
 		return n
 	}
 	pos := n.childIndex(key)
-	child := t.remove(n.children[pos], key)
+	child := remove(t, n.children[pos], key)
 	n.children[pos] = child
 	if child.count == 0 {
 		removeAt(n.children[:n.count], pos)
 		n.count--
 		return n
 	}
-	if pos > 0 && t.maybeMergeChildren(n, pos-1) {
+	if pos > 0 && maybeMergeChildren(t, n, pos-1) {
 		return n
 	}
 	if pos+1 < n.count {
-		t.maybeMergeChildren(n, pos)
+		maybeMergeChildren(t, n, pos)
 	}
 	return n
 }
@@ -437,7 +440,7 @@ func (t *Table[K, V]) remove(n *node[K, V], key K) *node[K, V] {
 // maybeMergeChildren merges the children pos and pos+1 of n, and reports whether it did. One must
 // be nearly empty and the result must have spare capacity, so that the next insert does not split
 // it again.
-func (t *Table[K, V]) maybeMergeChildren(n *node[K, V], pos int) bool {
+func maybeMergeChildren[K cmp.Ordered, V any](t *Table[K, V], n *node[K, V], pos int) bool {
 	left, right := n.children[pos], n.children[pos+1]
 	size := maxLeafEntries
 	if left.children != nil {
@@ -446,7 +449,7 @@ func (t *Table[K, V]) maybeMergeChildren(n *node[K, V], pos int) bool {
 	if min(left.count, right.count) > size/4 || left.count+right.count > size*3/4 {
 		return false
 	}
-	left = t.mutableNode(left)
+	left = mutableNode(t, left)
 	if left.children == nil {
 		copy(left.items[left.count:], right.items[:right.count])
 	} else {

@@ -59,7 +59,7 @@ func (v *tableVersion) check(t *rapid.T) {
 // checkScanChanged verifies that ScanChanged yields every entry that differs between old and v.
 func (v *tableVersion) checkScanChanged(t *rapid.T, old *tableVersion) {
 	changed := make(map[string]int)
-	v.table.ScanChanged(&old.table, func(k string, x int) { changed[k] = x })
+	ScanChanged(&v.table, &old.table, func(k string, x int) { changed[k] = x })
 	for k, x := range changed {
 		if want, ok := v.want[k]; !ok || want != x {
 			t.Fatalf("ScanChanged yielded %q = %d, want %d", k, x, want)
@@ -118,13 +118,13 @@ func TestTableForksMatchMapModel(t *testing.T) {
 				k := fmt.Sprintf("%04d", at)
 				_, existed := v.want[k]
 				if i%4 < remove {
-					if _, ok := v.table.Delete(k); ok != existed {
+					if _, ok := Delete(&v.table, k); ok != existed {
 						t.Fatalf("Delete(%q) reported existed = %t, want %t", k, ok, existed)
 					}
 					delete(v.want, k)
 					continue
 				}
-				if _, ok := v.table.Set(k, i); ok != existed {
+				if _, ok := Put(&v.table, k, i); ok != existed {
 					t.Fatalf("Set(%q) reported existed = %t, want %t", k, ok, existed)
 				}
 				v.want[k] = i
@@ -133,7 +133,7 @@ func TestTableForksMatchMapModel(t *testing.T) {
 		last := versions[len(versions)-1]
 		sorted := slices.Sorted(maps.Keys(last.want))
 		filled := &tableVersion{Table[string, int]{owner: new(ForkID)}, last.want}
-		filled.table.BulkLoad(func(yield func(string, int) bool) {
+		BulkLoad(&filled.table, func(yield func(string, int) bool) {
 			for _, k := range sorted {
 				yield(k, last.want[k])
 			}
@@ -165,21 +165,21 @@ func TestTableStaysDense(t *testing.T) {
 	const numKeys = 100_000
 	var x Table[uint64, struct{}]
 	for k := range uint64(numKeys) {
-		x.Set(k, struct{}{})
+		Put(&x, k, struct{}{})
 	}
 	if leaves, _, height := countNodes(x.root); leaves != (numKeys+maxLeafEntries-1)/maxLeafEntries || height != 5 {
 		t.Errorf("after %d sequential inserts: %d leaves and %d levels, want %d and 5", numKeys, leaves, height, (numKeys+maxLeafEntries-1)/maxLeafEntries)
 	}
 	for k := range uint64(numKeys) {
 		if k%16 != 0 {
-			x.Delete(k * 7919 % numKeys)
+			Delete(&x, k*7919%numKeys)
 		}
 	}
 	if leaves, inner, height := countNodes(x.root); leaves > x.Len() || inner > leaves/2 || height > 5 {
 		t.Errorf("with %d keys left: %d leaves, %d inner nodes and %d levels, want at most one leaf per key, half as many inner nodes and 5 levels", x.Len(), leaves, inner, height)
 	}
 	for k := range uint64(numKeys) {
-		x.Delete(k)
+		Delete(&x, k)
 	}
 	if x.Len() != 0 || x.root != nil {
 		t.Errorf("after deleting all keys: Len() = %d, want 0 and a nil root", x.Len())

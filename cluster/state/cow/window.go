@@ -49,7 +49,7 @@ func (w *Window[V, M]) Push(seq uint64, entry V, mark M) {
 	c.searchMarks[seq%chunkSize] = mark
 	w.count++
 	if seq%chunkSize == chunkSize-1 {
-		w.fullChunks.Set(seq/chunkSize, c)
+		Put(&w.fullChunks, seq/chunkSize, c)
 		w.partialChunk = nil
 	}
 }
@@ -63,7 +63,7 @@ func (w *Window[V, M]) PopOldest() V {
 		w.partialChunk = nil
 	}
 	if w.firstSeq%chunkSize == chunkSize-1 {
-		w.fullChunks.Delete(w.firstSeq / chunkSize)
+		Delete(&w.fullChunks, w.firstSeq/chunkSize)
 	}
 	w.firstSeq++
 	return oldest

@@ -118,7 +118,7 @@ func (cfg *Config) AdjustPoolDomainCounts(id string, domains, slots int) {
 		next := *p
 		next.numDomains += domains
 		next.numCNAMEDomains += slots
-		cfg.pools.Set(id, &next)
+		cow.Put(&cfg.pools, id, &next)
 	}
 }
 
@@ -128,7 +128,7 @@ func (cfg *Config) AdjustNameServerDomainCount(label string, domains int) {
 	if s, ok := cfg.nameServersByLabel.Get(label); ok {
 		next := *s
 		next.domains += domains
-		cfg.nameServersByLabel.Set(label, &next)
+		cow.Put(&cfg.nameServersByLabel, label, &next)
 	}
 }
 
@@ -138,7 +138,7 @@ func (cfg *Config) AdjustZoneDomainCount(number uint32, domains int) {
 	if p, ok := cfg.zones.Get(number); ok {
 		next := *p
 		next.numDomains += domains
-		cfg.zones.Set(number, &next)
+		cow.Put(&cfg.zones, number, &next)
 	}
 }
 
@@ -175,14 +175,14 @@ func (cfg *Config) LoadZone(p *Zone) bool {
 	if !apply.IsCanonicalName(p.Apex) || !apply.IsCanonicalName(p.SOAContact) || !apply.ValidOwnerNames(p.Records) {
 		return false
 	}
-	_, duplicate := cfg.zones.Set(p.Number, p)
+	_, duplicate := cow.Put(&cfg.zones, p.Number, p)
 	return !duplicate && p.Number > 0 && p.Number <= cfg.lastZoneNumber
 }
 
 // LoadNameServer adds a name server from a snapshot, and reports whether it is valid and not a
 // duplicate.
 func (cfg *Config) LoadNameServer(s *NameServer) bool {
-	_, duplicate := cfg.nameServersByLabel.Set(s.Label, s)
+	_, duplicate := cow.Put(&cfg.nameServersByLabel, s.Label, s)
 	return !duplicate && IsNameServerLabel(s.Label) && apply.ValidAddresses(s.Addresses)
 }
 
@@ -190,7 +190,7 @@ func (cfg *Config) LoadNameServer(s *NameServer) bool {
 func (cfg *Config) LoadPool(p *Pool) bool {
 	_, r := p.normalize()
 	_, numberTaken := cfg.PoolByNumber(p.Number)
-	_, duplicate := cfg.pools.Set(p.ID, p)
+	_, duplicate := cow.Put(&cfg.pools, p.ID, p)
 	return !duplicate && !numberTaken && p.Number > 0 && p.Number <= cfg.lastPoolNumber && r == nil
 }
 
@@ -253,7 +253,7 @@ func (cfg *Config) KeepLiveSecondaries(w Writer, live *Config, liveNodes *nodes.
 			next.HasDS = current.HasDS
 			next.DSChangedAt = current.DSChangedAt
 			next.AllServersSignSince = current.AllServersSignSince
-			cfg.zones.Set(next.Number, &next)
+			cow.Put(&cfg.zones, next.Number, &next)
 		}
 	}
 	cfg.renderAllZones(w, "", func() {}) // whether the nodes are hidden may have changed

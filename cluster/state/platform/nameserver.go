@@ -7,6 +7,7 @@ import (
 
 	"authd/api"
 	"authd/cluster/state/apply"
+	"authd/cluster/state/cow"
 	"authd/zone"
 )
 
@@ -68,10 +69,10 @@ func (cfg *Config) PutNameServer(w Writer, c PutNameServer) (changed bool, r *ap
 			"the cluster already has %d name servers, and at most %d are allowed",
 			cfg.nameServersByLabel.Len(), maxNameServers)
 	}
-	cfg.nameServersByLabel.Set(c.Label, next)
-	undo := func() { cfg.nameServersByLabel.Delete(c.Label) }
+	cow.Put(&cfg.nameServersByLabel, c.Label, next)
+	undo := func() { cow.Delete(&cfg.nameServersByLabel, c.Label) }
 	if ok {
-		undo = func() { cfg.nameServersByLabel.Set(c.Label, old) }
+		undo = func() { cow.Put(&cfg.nameServersByLabel, c.Label, old) }
 	}
 	if r := cfg.renderAllZones(w, "addresses", undo); r != nil {
 		return false, r
@@ -96,8 +97,8 @@ func (cfg *Config) RemoveNameServer(w Writer, c RemoveNameServer) (changed bool,
 		return false, apply.Conflict("nameserver",
 			"%s is the last name server of the platform zones: add another first", s.Label)
 	}
-	cfg.nameServersByLabel.Delete(c.Label)
-	if r := cfg.renderAllZones(w, "nameserver", func() { cfg.nameServersByLabel.Set(c.Label, s) }); r != nil {
+	cow.Delete(&cfg.nameServersByLabel, c.Label)
+	if r := cfg.renderAllZones(w, "nameserver", func() { cow.Put(&cfg.nameServersByLabel, c.Label, s) }); r != nil {
 		return false, r
 	}
 	w.Audit(api.ObjectNameServer, c.Label, s.fields(), nil)

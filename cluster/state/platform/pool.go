@@ -12,6 +12,7 @@ import (
 
 	"authd/api"
 	"authd/cluster/state/apply"
+	"authd/cluster/state/cow"
 	"authd/keys"
 	"authd/zone"
 )
@@ -284,10 +285,10 @@ func (cfg *Config) storePool(w Writer, old, next *Pool) *apply.Rejection {
 			return r
 		}
 	}
-	cfg.pools.Set(next.ID, next)
-	undo := func() { cfg.pools.Delete(next.ID) }
+	cow.Put(&cfg.pools, next.ID, next)
+	undo := func() { cow.Delete(&cfg.pools, next.ID) }
 	if old != nil {
-		undo = func() { cfg.pools.Set(old.ID, old) }
+		undo = func() { cow.Put(&cfg.pools, old.ID, old) }
 	}
 	if r := cfg.rerenderZonesIfAffected(w, old, next, "spf", undo); r != nil {
 		return r
@@ -326,8 +327,8 @@ func (cfg *Config) RemovePool(w Writer, c RemovePool) (changed bool, r *apply.Re
 			"pool %s cannot be deleted while it has %s: move its domains to another pool first",
 			p.ID, apply.Pluralize(int(p.numDomains), "domain"))
 	}
-	cfg.pools.Delete(p.ID)
-	if r := cfg.rerenderZonesIfAffected(w, p, nil, "pool", func() { cfg.pools.Set(p.ID, p) }); r != nil {
+	cow.Delete(&cfg.pools, p.ID)
+	if r := cfg.rerenderZonesIfAffected(w, p, nil, "pool", func() { cow.Put(&cfg.pools, p.ID, p) }); r != nil {
 		return false, r
 	}
 	w.PoolChanged(p, nil)

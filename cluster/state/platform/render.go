@@ -6,6 +6,7 @@ import (
 	"strings"
 
 	"authd/cluster/state/apply"
+	"authd/cluster/state/cow"
 	"authd/mailauth"
 	"authd/zone"
 )
@@ -41,7 +42,7 @@ func (cfg *Config) renderAllZones(w Writer, field string, undo func()) *apply.Re
 
 func (cfg *Config) storeZones(w Writer, next ...*Zone) {
 	for _, p := range next {
-		old, _ := cfg.zones.Set(p.Number, p)
+		old, _ := cow.Put(&cfg.zones, p.Number, p)
 		w.ZoneChanged(old, p)
 	}
 }
@@ -96,7 +97,7 @@ func (cfg *Config) RaiseStorageVersion(w Writer) *apply.Rejection {
 		if r := next.render(base.Apex, w.StorageVersion()); r != nil {
 			return r
 		}
-		cfg.pools.Set(p.ID, &next)
+		cow.Put(&cfg.pools, p.ID, &next)
 		w.PoolChanged(p, &next)
 	}
 	return cfg.renderAllZones(w, "storage_version", func() {})
@@ -306,7 +307,7 @@ func (cfg *Config) preserveSharedDMARCPolicy(host zone.Name) (old *Zone, r *appl
 	if _, r := apply.UpdateRRsets(&next.Records, &size, *policy, MaxZoneRRsets, maxZoneSize); r != nil {
 		return nil, r
 	}
-	cfg.zones.Set(next.Number, &next)
+	cow.Put(&cfg.zones, next.Number, &next)
 	return p, nil
 }
 

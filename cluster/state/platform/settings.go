@@ -7,6 +7,7 @@ import (
 	"strings"
 
 	"authd/cluster/state/apply"
+	"authd/cluster/state/cow"
 	"authd/zone"
 )
 
@@ -92,7 +93,7 @@ func (cfg *Config) SetSettings(w Writer, s Settings) *apply.Rejection {
 	return cfg.renderAllZones(w, field, func() {
 		cfg.settings = prev
 		if oldZone != nil {
-			cfg.zones.Set(oldZone.Number, oldZone)
+			cow.Put(&cfg.zones, oldZone.Number, oldZone)
 		}
 	})
 }

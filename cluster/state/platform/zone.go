@@ -7,6 +7,7 @@ import (
 
 	"authd/api"
 	"authd/cluster/state/apply"
+	"authd/cluster/state/cow"
 	"authd/zone"
 )
 
@@ -242,7 +243,7 @@ func (cfg *Config) RemoveZone(w Writer, c RemoveZone) (changed bool, r *apply.Re
 			"because customers' records may point to its default DMARC policy: delete the record %s first",
 			c.Apex.Host(), policy.Host())
 	}
-	cfg.zones.Delete(p.Number)
+	cow.Delete(&cfg.zones, p.Number)
 	cfg.removePendingZone(c.Apex)
 	w.ZoneChanged(p, nil)
 	w.Audit(api.ObjectZone, c.Apex.Host(), p.fields(), nil)
@@ -289,7 +290,7 @@ func (cfg *Config) RecordParentStatus(w Writer, c RecordParentStatus) (changed b
 			next.AllServersSignSince = w.Time()
 		}
 	}
-	cfg.zones.Set(next.Number, &next)
+	cow.Put(&cfg.zones, next.Number, &next)
 	return true, nil
 }
 
@@ -300,7 +301,7 @@ func (cfg *Config) resetAllServersSignSince() {
 		if p.AllServersSignSince != 0 {
 			next := *p
 			next.AllServersSignSince = 0
-			cfg.zones.Set(next.Number, &next)
+			cow.Put(&cfg.zones, next.Number, &next)
 		}
 	}
 }
@@ -435,7 +436,7 @@ func (cfg *Config) SetSerials(next func(*Zone) uint32) (changed []uint32) {
 		if serial := next(p); serial != p.Serial {
 			n := *p
 			n.Serial = serial
-			cfg.zones.Set(n.Number, &n)
+			cow.Put(&cfg.zones, n.Number, &n)
 			changed = append(changed, n.Number)
 		}
 	}
