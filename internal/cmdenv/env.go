@@ -35,7 +35,7 @@ func (e *Env) RunShell(command string, extraEnv ...string) error {
 	return cmd.Run()
 }
 
-// Prompt prints a question, and reads one line as the answer.
+// Prompt prints a question, and reads one line as the answer, which is empty at the end of input.
 func (e *Env) Prompt(question string) (string, error) {
 	if e.answers == nil {
 		e.answers = bufio.NewReader(e.Stdin)
@@ -44,6 +44,10 @@ func (e *Env) Prompt(question string) (string, error) {
 	line, err := e.answers.ReadString('\n')
 	if line = strings.TrimSpace(line); line != "" {
 		return line, nil // the last line may lack a newline
+	}
+	if err == io.EOF {
+		fmt.Fprintln(e.Stdout) // end the question's line
+		return "", nil
 	}
 	return "", err
 }
