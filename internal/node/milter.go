@@ -220,7 +220,11 @@ func (AddMilterTokenCmd) Help() string { return "    authd node add-milter-token
 // Run adds a token if the milter has none, and writes it.
 func (c *AddMilterTokenCmd) Run(env *cmdenv.Env) error {
 	c.add = true
-	return c.WriteMilterTokenCmd.Run(env)
+	if err := c.WriteMilterTokenCmd.Run(env); err != nil {
+		return err
+	}
+	fmt.Fprintln(env.Stdout, "The milter has a valid token. To use it, run: systemctl restart authd-dns-milter")
+	return nil
 }
 
 // Run writes the token, with the owner and the group of the milter's directory.
