@@ -45,6 +45,7 @@ contents:
   - {src: "deploy/*.*", dst: /usr/share/doc/authd-dns/deploy/, file_info: {mode: 0644}}
   - {src: README.md, dst: /usr/share/doc/authd-dns/, file_info: {mode: 0644}}
   - {src: CHANGELOG.md, dst: /usr/share/doc/authd-dns/, file_info: {mode: 0644}}
+  - {src: SECURITY.md, dst: /usr/share/doc/authd-dns/, file_info: {mode: 0644}}
   - {src: THIRD_PARTY_NOTICES, dst: /usr/share/doc/authd-dns/, file_info: {mode: 0644}}
   - {src: LICENSE, dst: /usr/share/doc/authd-dns/copyright, file_info: {mode: 0644}}
   - {src: "${CHANGELOG}", dst: /usr/share/doc/authd-dns/changelog.gz, expand: true, packager: deb, file_info: {mode: 0644}}
