@@ -23,6 +23,11 @@ import (
 // structure of the answers, and copying them. For a backup that an operator supplies, every answer
 // is rendered again, so that a forged file cannot introduce an answer that zone.Render would not
 // produce.
+//
+// Loading does not repeat the validation of commands, because a rule that a later release adds would
+// make earlier backups unreadable. It checks only what the code relies on: the syntax of names and
+// IDs, order, uniqueness, the lengths of lists, and that package zone can render the records. Those
+// checks are part of the format, and can never become stricter.
 
 // A snapshot consists of a header and frames. The header is a line of text with the storage
 // version, so that a program that cannot read the rest can name a release that can. Each frame

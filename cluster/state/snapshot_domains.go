@@ -9,6 +9,7 @@ import (
 
 	"authd/cluster/state/apply"
 	"authd/cluster/state/cow"
+	"authd/cluster/state/health"
 	"authd/keys"
 	"authd/zone"
 )
@@ -388,7 +389,11 @@ func (d *Domain) isValid() bool {
 	ok = ok && d.State >= DomainPending && d.State <= DomainLost
 	ok = ok && d.validRings()
 	labels := max(d.SigningScopeLabelCount, d.ScopeLimitLabelCount, d.ZoneApexLabelCount)
-	ok = ok && int(labels) <= d.Name.NumLabels() && d.checkFromNames(d.FromNames) == nil
+	ok = ok && int(labels) <= d.Name.NumLabels()
+	ok = ok && len(d.FromNames) > 0 && len(d.FromNames) <= health.MaxFromNames
+	for _, n := range d.FromNames {
+		ok = ok && apply.IsCanonicalName(n) && (n.In(d.Name) || d.Name.In(n))
+	}
 	ok = ok && d.DMARCTotals.isValid() && apply.ValidOwnerNames(d.Records)
 	for _, t := range d.Targets.Keys {
 		ok = ok && apply.IsCanonicalName(t.Name)

@@ -112,7 +112,10 @@ func (a *Accounts) LoadTenant(t *Tenant) bool {
 
 // LoadToken adds an access token from a snapshot, and reports whether its role is valid and it is
 // not a duplicate.
-func (a *Accounts) LoadToken(t *AccessToken) bool { return t.checkRole() == nil && a.storeToken(t) }
+func (a *Accounts) LoadToken(t *AccessToken) bool {
+	isLimitEnforced := t.Tenant == "" || t.Role == RoleSigner
+	return t.Role.isKnown() && isLimitEnforced && a.storeToken(t)
+}
 
 // KeepLiveTokens copies the access tokens and ended sessions of the live cluster into a, which was
 // read from a backup.

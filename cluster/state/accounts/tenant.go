@@ -115,6 +115,7 @@ func (a *Accounts) TenantCount() (n int) {
 
 // checkNewTenantID rejects id if it is invalid, or equals a tenant's ID when case is ignored.
 // Systems that ignore case, as many do for SMTP logins, could otherwise confuse two tenants.
+// Snapshots must pass this check too, so it can never become stricter.
 func (a *Accounts) checkNewTenantID(id string) *apply.Rejection {
 	const alphabet = "ABCDEFGHIJKLMNOPQRSTUVWXYZabcdefghijklmnopqrstuvwxyz0123456789_-"
 	if id == "" || len(id) > apply.MaxTenantIDLen || strings.TrimLeft(id, alphabet) != "" {

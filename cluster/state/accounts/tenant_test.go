@@ -87,3 +87,17 @@ func TestTenantIDsAreUniqueIgnoringCase(t *testing.T) {
 	}
 	f.checkSnapshotRoundTrip()
 }
+
+func TestLoadAcceptsWhatOnlyCommandsReject(t *testing.T) {
+	f := newFixture(t)
+	token := AccessToken{ID: "a", Hash: [32]byte{1}, Role: RoleSigner, Tracked: true, RemoteSigningOnly: true}
+	f.MustReject(AddAccessToken{Token: token}, apply.KindInvalid, "tracked")
+	if !new(Accounts).LoadToken(&token) {
+		t.Errorf("LoadToken(%+v) = false, want true", token)
+	}
+	hook := Webhook{ID: "a", URL: "https://hook.test", Types: []string{""}}
+	f.MustReject(AddWebhook{Webhook: hook}, apply.KindInvalid, "event_types[0]")
+	if !new(Accounts).LoadHeader(SnapshotHeader{Webhooks: []Webhook{hook}}) {
+		t.Errorf("LoadHeader with %+v = false, want true", hook)
+	}
+}

@@ -161,12 +161,19 @@ func (t *AccessToken) checkRole() *apply.Rejection {
 	if t.Tracked && (t.Role != RoleSigner || t.RemoteSigningOnly) {
 		return apply.Invalid("tracked", "only a signer token that fetches private keys can be tracked")
 	}
-	switch t.Role {
-	case RoleAdmin, RoleApp, RoleStaff, RoleSigner, RoleBackup, RoleTLSProxy, RoleMetrics:
+	if t.Role.isKnown() {
 		return nil
 	}
 	return apply.Invalid("role",
 		"unknown role %s: use admin, app, staff, signer, backup, tls_proxy or metrics", apply.Quote(string(t.Role)))
+}
+
+func (r Role) isKnown() bool {
+	switch r {
+	case RoleAdmin, RoleApp, RoleStaff, RoleSigner, RoleBackup, RoleTLSProxy, RoleMetrics:
+		return true
+	}
+	return false
 }
 
 func checkSubnets(subnets []netip.Prefix) *apply.Rejection {

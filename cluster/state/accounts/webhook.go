@@ -223,7 +223,9 @@ func (h *Webhook) fields() apply.Fields {
 // limit.
 func validWebhooks(list []Webhook) bool {
 	for i, h := range list {
-		if h.check() != nil || i > 0 && list[i-1].ID >= h.ID {
+		isSorted := i == 0 || list[i-1].ID < h.ID
+		text := h.URL + h.Note + strings.Join(h.Types, "")
+		if !isSorted || apply.CheckID("id", h.ID) != nil || apply.HasControlChars(text) {
 			return false
 		}
 	}

@@ -84,6 +84,7 @@ func CheckDisplayText(field, s string) *Rejection {
 }
 
 // CheckID rejects id unless it is a valid DNS label of the form [a-z0-9]([a-z0-9-]*[a-z0-9])?.
+// Snapshots must pass this check too, so it can never become stricter.
 func CheckID(field, id string) *Rejection {
 	isWellFormed := strings.Trim(id, "abcdefghijklmnopqrstuvwxyz0123456789-") == "" && strings.Trim(id, "-") == id
 	if id == "" || len(id) > 63 || !isWellFormed {

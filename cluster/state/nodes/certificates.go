@@ -49,7 +49,9 @@ func (n *Nodes) JoinFor(id string) (Join, bool) { return get(n.joins, id) }
 
 func (j Join) key() string { return j.ID }
 
-func (j Join) isValid() bool { return CheckIDAndAddress(j.ID, j.Address) == nil }
+func (j Join) isValid() bool {
+	return apply.CheckID("id", j.ID) == nil && !apply.HasControlChars(j.Address)
+}
 
 // SetCA stores a new CA, or the same CA with a resealed key.
 func (n *Nodes) SetCA(_ apply.Writer, c SetCA) (changed bool, r *apply.Rejection) {

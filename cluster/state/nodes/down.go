@@ -17,9 +17,7 @@ const maxDownNodes = 64
 
 func (d DownNode) key() string { return d.ID }
 
-func (d DownNode) isValid() bool {
-	return apply.CheckID("id", d.ID) == nil && len(d.Reason) <= apply.MaxReasonLen
-}
+func (d DownNode) isValid() bool { return apply.CheckID("id", d.ID) == nil }
 
 // DownNodes returns the nodes that are marked down, sorted by ID. The caller must not modify the
 // slice.

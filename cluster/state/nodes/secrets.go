@@ -69,7 +69,9 @@ func (n *Nodes) Secrets() []Secret { return n.secrets }
 
 func (s Secret) key() string { return s.Name }
 
-func (s Secret) isValid() bool { return s.check() == nil }
+func (s Secret) isValid() bool {
+	return len(s.Sealed) >= keys.SealedOverhead && apply.CheckID("name", s.Name) == nil
+}
 
 func (s Secret) check() *apply.Rejection {
 	if len(s.Sealed) < keys.SealedOverhead || len(s.Sealed) > maxSealedSecretSize {

@@ -188,10 +188,9 @@ func (cfg *Config) LoadNameServer(s *NameServer) bool {
 
 // LoadPool adds a pool from a snapshot, and reports whether it is valid and not a duplicate.
 func (cfg *Config) LoadPool(p *Pool) bool {
-	_, r := p.normalize()
 	_, numberTaken := cfg.PoolByNumber(p.Number)
 	_, duplicate := cow.Put(&cfg.pools, p.ID, p)
-	return !duplicate && !numberTaken && p.Number > 0 && p.Number <= cfg.lastPoolNumber && r == nil
+	return !duplicate && !numberTaken && p.Number > 0 && p.Number <= cfg.lastPoolNumber && p.isWellFormed()
 }
 
 // Render builds the answers of all pools and platform zones after they have been loaded from a

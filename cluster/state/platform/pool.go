@@ -79,6 +79,37 @@ func (s PoolSpec) normalize() (_ PoolSpec, r *apply.Rejection) {
 	return s, r
 }
 
+// isWellFormed reports whether s, which was read from a snapshot, is safe to render and use. It must
+// accept everything that normalize has accepted in any release.
+func (s *PoolSpec) isWellFormed() bool {
+	if len(s.SPF) > MaxSPFMechanisms {
+		return false // splitting the record would take too long
+	}
+	for _, n := range []zone.Name{s.ReplyHost, s.TrackingCNAME, s.CosigningDomain, s.Fallback.Domain} {
+		if n != "" && !apply.IsCanonicalName(n) {
+			return false
+		}
+	}
+	for _, mx := range s.MX {
+		if !apply.IsCanonicalName(mx.Host) {
+			return false
+		}
+	}
+	for _, text := range slices.Concat(s.SPF, s.CAA, []string{s.SPFAll, s.DMARC, s.Fallback.LocalPart}) {
+		if !apply.IsPrintableASCII(text) {
+			return false
+		}
+	}
+	algorithms := s.RotationPolicy.Algorithms
+	for i, a := range algorithms {
+		isKnown := a == keys.RSA || a == keys.Ed25519
+		if !isKnown || slices.Contains(algorithms[:i], a) {
+			return false
+		}
+	}
+	return len(algorithms) > 0 && s.RotationPolicy.Days() > 0 && apply.ValidAddresses(s.TrackingAddresses)
+}
+
 func checkOptionalHost(field string, n zone.Name) *apply.Rejection {
 	if n == "" {
 		return nil

@@ -95,3 +95,38 @@ func TestPoolCAAValidation(t *testing.T) {
 	s.TrackingCNAME = mustName("edge.example")
 	f.MustReject(PutPool{ID: "default", Spec: s}, apply.KindInvalid, "caa", "edge.example", "leave caa empty")
 }
+
+// A backup may hold a pool that was stored under the laxer rules of an earlier release.
+func TestLoadPoolRejectsOnlyDamage(t *testing.T) {
+	for _, c := range []struct {
+		desc string
+		edit func(*PoolSpec)
+		want bool
+	}{
+		{"short period", func(s *PoolSpec) { s.RotationPolicy.Period /= 10 }, true},
+		{"repeated CA", func(s *PoolSpec) { s.CAA = []string{"ca.example", "ca.example"} }, true},
+		{"fallback pattern", func(s *PoolSpec) { s.Fallback = Fallback{"Via={tenant}", mustName("a.test"), ""} }, true},
+		{"no period", func(s *PoolSpec) { s.RotationPolicy.Period = 0 }, false},
+		{"no algorithm", func(s *PoolSpec) { s.RotationPolicy.Algorithms = nil }, false},
+		{"unknown algorithm", func(s *PoolSpec) { s.RotationPolicy.Algorithms[0] = 9 }, false},
+		{"truncated MX", func(s *PoolSpec) { s.MX[0].Host = "\x09x" }, false},
+		{"truncated reply host", func(s *PoolSpec) { s.ReplyHost = "\x09x" }, false},
+		{"zero address", func(s *PoolSpec) { s.TrackingAddresses = []netip.Addr{{}} }, false},
+		{"line break", func(s *PoolSpec) { s.Fallback.LocalPart = "\r\n" }, false},
+	} {
+		f := newFixture(t)
+		f.cfg.lastPoolNumber++
+		p := &Pool{Number: f.cfg.lastPoolNumber, ID: "old", PoolSpec: defaultPoolSpec()}
+		c.edit(&p.PoolSpec)
+		if _, r := p.normalize(); r == nil {
+			t.Errorf("%s: normalize succeeded, want a rejection", c.desc)
+		}
+		if got := f.cfg.LoadPool(p); got != c.want {
+			t.Errorf("%s: LoadPool = %t, want %t", c.desc, got, c.want)
+		} else if got {
+			if err := f.cfg.Render(f.StorageVersion()); err != nil {
+				t.Errorf("%s: Render: %v", c.desc, err)
+			}
+		}
+	}
+}
