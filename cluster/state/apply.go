@@ -6,7 +6,6 @@ import (
 	"strings"
 
 	"authd/cluster/state/apply"
-	"authd/cluster/state/audit"
 	"authd/cluster/state/nodes"
 	"authd/cluster/state/platform"
 	"authd/zone"
@@ -36,7 +35,7 @@ func (st State) NewApplier() *Applier {
 func (a *Applier) Apply(index uint64, entries []Entry) []Result {
 	w := a.w
 	w.raftIndex = index
-	w.beginEntry()
+	w.beforeEntry.reset()
 	results := make([]Result, len(entries))
 	for i, e := range entries {
 		results[i] = w.apply(e)
@@ -70,7 +69,6 @@ type writer struct {
 	healthChanges []healthChange
 	// oldIndexKeys and newIndexKeys are scratch buffers for reindex.
 	oldIndexKeys, newIndexKeys indexKeys
-	snapshotAuditChain         *audit.ChainEnds // from the header of the snapshot being read
 }
 
 // These are the results of successful commands that do not concern a domain.
@@ -89,7 +87,7 @@ func rejected(r *apply.Rejection) Result { return Result{Rejection: r} }
 // result instead. The command's method is responsible for emitting events.
 func (w *writer) apply(e Entry) Result {
 	w.time = max(w.time, e.At)
-	if previous, ok := w.cachedIdempotentResult(e.Idempotency); ok {
+	if previous, ok := w.idempotentResults.lookup(e.Idempotency, w.time); ok {
 		return previous
 	}
 	info, ok := lookupCommand(e.Command.Code())
@@ -112,7 +110,7 @@ func (w *writer) apply(e Entry) Result {
 	w.finishHealth()
 	w.beforeEntry.lastCommandAt = w.time
 	result.ETag = w.etagAfterCommand(e.Command)
-	w.cacheResult(e.Idempotency, result)
+	w.idempotentResults.store(e.Idempotency, result, w.raftIndex, w.time)
 	return result
 }
 

@@ -5,7 +5,6 @@ import (
 
 	"authd/cluster/state/apply"
 	"authd/cluster/state/cow"
-	"authd/zone"
 )
 
 func (r storedDomain) checksum() apply.Checksum {
@@ -101,9 +100,7 @@ func (t *tables) addIDTombstone(id ID) {
 	}
 }
 
-func (t *tables) addNameTombstone(n zone.Name) { t.addNameTombstoneByHash(truncatedSHA256(string(n))) }
-
-func (t *tables) addNameTombstoneByHash(h [16]byte) {
+func (t *tables) addNameTombstone(h [16]byte) {
 	if t.nameTombstones.Add(h) {
 		t.checksum += apply.HashStrings(apply.SeedNameTombstone, string(h[:]))
 	}

@@ -102,7 +102,7 @@ func (t *tables) etag(c Command) (tag apply.ETag, isConditional bool) {
 	case DeleteDomain:
 		object, exists = t.findDomain(c.ID)
 	case SetSettings:
-		tag = t.state().SettingsETag()
+		tag = t.settings().ETag()
 	case SetRecords:
 		if len(c.RRsets) == 1 {
 			tag = apply.RRsetETag(t.extraRecords(c.PlatformApex, c.Domain), c.RRsets[0].Owner, c.RRsets[0].Type)
@@ -123,11 +123,6 @@ func createsObject(c Command) bool {
 		return true
 	}
 	return false
-}
-
-// SettingsETag returns the ETag of the settings.
-func (st State) SettingsETag() apply.ETag {
-	return apply.NewETag(apply.HashObject(apply.SeedETag, st.Settings()))
 }
 
 // etagAfterCommand returns the ETag of the object that c has just changed, which the client can use

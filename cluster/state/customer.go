@@ -38,26 +38,23 @@ const domainKeyLabel = "_domainkey"
 
 func isValidLabel(s string) bool { return apply.CheckID("", s) == nil }
 
-// brand implements [State.Brand].
-func (t *tables) brand() string {
-	if t.settings().Brand != "" {
-		return t.settings().Brand
+// Brand returns the word with which the default names of customers' records begin. See
+// [Settings.Brand].
+func (st State) Brand() string {
+	if brand := st.Settings().Brand; brand != "" {
+		return brand
 	}
-	if first, ok := t.platformConfig.FirstZone(); ok {
+	if first, ok := st.PlatformConfig().FirstZone(); ok {
 		return first.Apex.FirstLabel()
 	}
 	return "mail"
 }
 
-// Brand returns the word with which the default names of customers' records begin. See
-// [Settings.Brand].
-func (st State) Brand() string { return st.tables().brand() }
-
 // chooseCustomerNames returns the owner names for a new domain in CNAME mode. Names that c does not
 // request come from the brand, with a suffix that makes them unique, so that they never
 // have to change because of other records in the customer's DNS.
 func (w *writer) chooseCustomerNames(d *Domain, c AddDomain, slots int) (CustomerNames, *apply.Rejection) {
-	brand, suffix := w.brand(), defaultRecordNameSuffix(d.Name, d.Tenant)
+	brand, suffix := w.state().Brand(), defaultRecordNameSuffix(d.Name, d.Tenant)
 	names := CustomerNames{Bounce: brand + "-bounce" + suffix, Tracking: "links" + suffix}
 	for _, r := range d.Rings {
 		prefix := brand
@@ -218,10 +215,7 @@ func usesTrackingHost(p *platform.Pool) bool {
 // CheckedRecords returns the required records of d, and the TXT records of its pasted keys. The
 // value of those is the unquoted key record, or "" once the key is revoked.
 func (st State) CheckedRecords(d *Domain) []CustomerRecord {
-	return append(st.RequiredRecords(d), d.pastedRecords()...)
-}
-
-func (d *Domain) pastedRecords() (records []CustomerRecord) {
+	records := st.RequiredRecords(d)
 	for i := range d.Rings {
 		r := &d.Rings[i]
 		for j, s := range r.Slots {
@@ -358,15 +352,15 @@ func (st State) DomainIDsInNSNames(ns []zone.Name) []ID {
 // assignNameServers chooses the NS names of a delegated domain, which never change afterward. There
 // is one for each name server, distributed over the platform zones, which ideally are under
 // different TLDs.
-func (w *writer) assignNameServers(d *Domain, c AddDomain) *apply.Rejection {
-	zones := w.platformConfig.ZonesForCustomers()
-	servers := slices.Collect(w.platformConfig.NameServers())
+func assignNameServers(cfg *platform.Config, d *Domain, c AddDomain) *apply.Rejection {
+	zones := cfg.ZonesForCustomers()
+	servers := slices.Collect(cfg.NameServers())
 	if len(servers) == 0 || len(zones) == 0 {
 		return apply.Conflict("domain", "a delegated domain needs a name server and a platform zone: add them first")
 	}
 	id := d.ID.label()
 	for i, s := range servers {
-		p := w.zoneOfExistingTarget(c, s.Label)
+		p := zoneOfExistingTarget(cfg, c, s.Label)
 		if p == nil && len(c.RecoveredTargets) > 1 {
 			continue // the name server is newer than the customer's records
 		}
@@ -389,12 +383,12 @@ func (w *writer) assignNameServers(d *Domain, c AddDomain) *apply.Rejection {
 
 // zoneOfExistingTarget returns the platform zone in which the name generated from c.ID and labels
 // is one of c.RecoveredTargets, or nil.
-func (w *writer) zoneOfExistingTarget(c AddDomain, labels ...string) *platform.Zone {
+func zoneOfExistingTarget(cfg *platform.Config, c AddDomain, labels ...string) *platform.Zone {
 	if len(c.RecoveredTargets) == 0 {
 		return nil
 	}
 	id := c.ID.label()
-	for p := range w.platformConfig.AllZones() {
+	for p := range cfg.AllZones() {
 		if n, err := id.generatedName(p.Apex, labels...); err == nil && slices.Contains(c.RecoveredTargets, n) {
 			return p
 		}
@@ -441,7 +435,7 @@ func (w *writer) assignCNAMETargets(d *Domain, c AddDomain) *apply.Rejection {
 	id := d.ID.label()
 	assign := func(field string, bound zone.Name, nth int, labels ...string) (zone.Target, *apply.Rejection) {
 		if bound == "" {
-			p := cmp.Or(w.zoneOfExistingTarget(c, labels...), zones[nth%min(len(zones), 2)])
+			p := cmp.Or(zoneOfExistingTarget(&w.platformConfig, c, labels...), zones[nth%min(len(zones), 2)])
 			n, err := id.generatedName(p.Apex, labels...)
 			if err != nil {
 				return zone.Target{}, apply.Invalid("domain", "%v", err)

@@ -21,7 +21,7 @@ type sharedConfigText struct {
 	platformRecords map[recordKey]string // the operator's records in the platform zones
 }
 
-func (st State) sharedConfigText() sharedConfigText {
+func newSharedConfigText(st State) sharedConfigText {
 	s := sharedConfigText{
 		algorithms:      map[string]string{},
 		pools:           map[string]string{},
@@ -75,8 +75,8 @@ func (st State) DomainsAffectedBy(next State) map[ID]string {
 	c := stateDiff{
 		prev:          st,
 		next:          next,
-		sharedBefore:  st.sharedConfigText(),
-		sharedAfter:   next.sharedConfigText(),
+		sharedBefore:  newSharedConfigText(st),
+		sharedAfter:   newSharedConfigText(next),
 		affected:      map[ID]string{},
 		scannedScopes: map[zone.Name]bool{},
 	}

@@ -485,20 +485,6 @@ func failingIndexPrefix(kind string, until int64) string {
 	return string(binary.BigEndian.AppendUint64([]byte(kind), uint64(until)))
 }
 
-// failingIndexPrefixes returns the keys of d in the index indexByFailingMail, without the trailing
-// ID.
-func (d *Domain) failingIndexPrefixes() []string {
-	_, ok := d.keyWithFailingMail()
-	if !ok {
-		return nil
-	}
-	kind := failingMailPrefixOldKey
-	if d.DMARCTotals.FailingKeyIsNew {
-		kind = failingMailPrefixNewKey
-	}
-	return []string{failingMailPrefixByID, failingIndexPrefix(kind, d.DMARCTotals.LastFailingDay)}
-}
-
 // DomainsWithFailingMail iterates over the domains whose mail fails in order of ID, starting at
 // from. It includes failures that have expired; [State.KeyWithFailingMail] filters those out.
 func (st State) DomainsWithFailingMail(from ID) iter.Seq[*Domain] {

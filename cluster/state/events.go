@@ -12,6 +12,7 @@ import (
 	"authd/api"
 	"authd/cluster/state/apply"
 	"authd/cluster/state/audit"
+	"authd/cluster/state/health"
 	"authd/keys"
 	"authd/zone"
 )
@@ -80,6 +81,10 @@ func (d *Domain) fields() apply.Fields {
 	if d.Mode == zone.ModeCNAME {
 		mode = "cname"
 	}
+	var scopeLimit zone.Name
+	if d.ScopeLimitLabelCount != 0 {
+		scopeLimit = d.Name.Suffix(int(d.ScopeLimitLabelCount))
+	}
 	return apply.Fields{
 		"mode":                  mode,
 		"tenant":                d.Tenant,
@@ -89,7 +94,7 @@ func (d *Domain) fields() apply.Fields {
 		"dmarc_policy":          d.DMARC,
 		"from_domains":          apply.FormatList(d.FromNames, zone.Name.Host),
 		"signing_scope":         d.SigningScope().Host(),
-		"signing_scope_limit":   apply.FormatHost(d.signingScopeLimit()),
+		"signing_scope_limit":   apply.FormatHost(scopeLimit),
 		"cname_labels.dkim":     strings.Join(d.CustomerNames.DKIMSelectors, ", "),
 		"cname_labels.bounce":   d.CustomerNames.Bounce,
 		"cname_labels.tracking": d.CustomerNames.Tracking,
@@ -109,15 +114,15 @@ func (w *writer) emitHealthEvents(old, d *Domain) {
 		w.emitDomain(api.EventDomainProblemsChanged, d, nil, apply.Fields{
 			"state":       d.State.String(),
 			"status":      d.Status().String(),
-			"problems":    strings.Join(d.problemCodes(), ", "),
+			"problems":    strings.Join(problemCodes(d.Problems()), ", "),
 			"verified_at": apply.FormatTime(d.VerifiedAt),
 		})
 	}
 }
 
-// problemCodes returns the distinct codes of the problems of d, as the API spells them.
-func (d *Domain) problemCodes() (codes []string) {
-	for _, p := range d.Problems() {
+// problemCodes returns the distinct codes of problems, as the API spells them.
+func problemCodes(problems health.Problems) (codes []string) {
+	for _, p := range problems {
 		if code := strings.ReplaceAll(p.Code, "-", "_"); !slices.Contains(codes, code) {
 			codes = append(codes, code)
 		}

@@ -23,7 +23,7 @@ func (t *tables) markLeaked(r *Rotation, d *Domain) (imports []leakedImport, fou
 			if isGone || !t.hasLeaked(r, d, s) {
 				continue
 			}
-			t.markSlot(r, d, s)
+			r.markSlot(d, s, t.keyTime())
 			found = true
 			if s.Key.Imported {
 				imports = append(imports, leakedImport{r.ID, s.Key.Payload})
@@ -34,15 +34,15 @@ func (t *tables) markLeaked(r *Rotation, d *Domain) (imports []leakedImport, fou
 }
 
 // markSlot applies the emergency r to s, a slot of d.
-func (t *tables) markSlot(r *Rotation, d *Domain, s *keys.Slot) {
+func (r *Rotation) markSlot(d *Domain, s *keys.Slot, now keys.Time) {
 	s.Leaked = true
-	d.exposedSince = t.keyTime()
+	d.exposedSince = now
 	for i := range d.Rings {
 		ring := &d.Rings[i]
 		active := ring.Active()
 		isSigning := active >= 0 && &ring.Slots[active] == s
 		if isSigning && r.StopSigning {
-			ring.Apply(keys.Step{Slot: active, To: keys.Retired}, keys.Key{}, t.keyTime())
+			ring.Apply(keys.Step{Slot: active, To: keys.Retired}, keys.Key{}, now)
 		}
 	}
 }
@@ -82,7 +82,7 @@ func (w *writer) markOtherHolders(imports []leakedImport) {
 			if s.Leaked && !mustStop {
 				continue
 			}
-			w.markSlot(r, d, s)
+			r.markSlot(d, s, w.keyTime())
 			if !r.Awaits(d) {
 				w.editRotation(r.ID).Counts.Total++
 				d.requestRotation(r.ID, 0)

@@ -73,13 +73,6 @@ func mayListFromName(domain, registered, from zone.Name) bool {
 	return from.In(domain) || registered != "" && domain.In(from) && from.In(registered)
 }
 
-// fromNamesFor returns the From names that d can keep if it is renamed to name.
-func (d *Domain) fromNamesFor(name zone.Name) []zone.Name {
-	return slices.DeleteFunc(slices.Clone(d.FromNames), func(from zone.Name) bool {
-		return !mayListFromName(name, d.RegisteredDomain, from)
-	})
-}
-
 // fromNameRefusal returns the code of the reason why mail servers do not let d sign for a From name
 // other than its own, or "". It agrees with [State.CheckAlignment] while d has its records.
 func (t *tables) fromNameRefusal(d *Domain, from zone.Name) string {

@@ -20,7 +20,7 @@ import (
 func (f *fixture) checkHealth(id ID, want string) {
 	f.t.Helper()
 	d := f.domain(id)
-	codes := strings.ReplaceAll(strings.Join(d.problemCodes(), " "), "_", "-")
+	codes := strings.ReplaceAll(strings.Join(problemCodes(d.Problems()), " "), "_", "-")
 	if got := strings.TrimSpace(d.Status().String() + " " + codes); got != want {
 		f.t.Errorf("health of %s = %q, want %q", d.Name, got, want)
 	}

@@ -121,15 +121,15 @@ func (c *idempotencyCache) trim(now int64) {
 // idempotency key within the last hour, if there is one. The result is a rejection if that was a
 // different request.
 func (st State) CachedIdempotentResult(idem Idempotency) (Result, bool) {
-	return st.tables().cachedIdempotentResult(idem)
+	return st.tables().idempotentResults.lookup(idem, st.Time())
 }
 
-func (t *tables) cachedIdempotentResult(idem Idempotency) (Result, bool) {
+func (c *idempotencyCache) lookup(idem Idempotency, now int64) (Result, bool) {
 	if !idem.isSet() {
 		return Result{}, false
 	}
-	v, ok := t.idempotentResults.byKey.Get(string(idem.Key[:]))
-	if !ok || v.appliedAt+idempotencyTTL <= t.time {
+	v, ok := c.byKey.Get(string(idem.Key[:]))
+	if !ok || v.appliedAt+idempotencyTTL <= now {
 		return Result{}, false
 	}
 	if v.requestHash != idem.Request {
@@ -139,27 +139,27 @@ func (t *tables) cachedIdempotentResult(idem Idempotency) (Result, bool) {
 	return Result{ID: v.objectID, Changed: v.changed, FirstAppliedIndex: v.raftIndex}, true
 }
 
-// cacheResult stores r if the command has an idempotency key, and evicts expired results.
-func (w *writer) cacheResult(idem Idempotency, r Result) {
+// store caches r if the command has an idempotency key, and evicts expired results.
+func (c *idempotencyCache) store(idem Idempotency, r Result, raftIndex uint64, now int64) {
 	if r.Changed || idem.isSet() {
-		w.idempotentResults.trim(w.time)
+		c.trim(now)
 	}
 	if !idem.isSet() {
 		return
 	}
 	key := string(idem.Key[:])
-	if expired, ok := w.idempotentResults.byKey.Get(key); ok {
+	if expired, ok := c.byKey.Get(key); ok {
 		// An expired result with this key may not have been evicted yet.
-		cow.Delete(&w.idempotentResults.keyBySeq, expired.seq)
+		cow.Delete(&c.keyBySeq, expired.seq)
 	}
-	w.idempotentResults.add(key, cachedResult{
+	c.add(key, cachedResult{
 		requestHash: idem.Request,
 		objectID:    r.ID,
-		raftIndex:   w.raftIndex,
-		appliedAt:   w.time,
+		raftIndex:   raftIndex,
+		appliedAt:   now,
 		changed:     r.Changed,
 	})
-	for w.idempotentResults.keyBySeq.Len() > maxCachedResults {
-		w.idempotentResults.evictOldest()
+	for c.keyBySeq.Len() > maxCachedResults {
+		c.evictOldest()
 	}
 }

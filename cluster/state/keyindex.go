@@ -232,20 +232,20 @@ func changedKeyIndexData(d, other *Domain) (u keyIndexData) {
 
 // updateKeyIndex updates the public key index and the KEK counts after a domain changes from old to
 // next. Either may be nil.
-func (w *writer) updateKeyIndex(id ID, old, next *Domain) {
+func (t *tables) updateKeyIndex(id ID, old, next *Domain) {
 	removed := changedKeyIndexData(old, next)
 	for _, h := range removed.publicKeyHashes {
-		w.publicKeys.remove(h, id)
+		t.publicKeys.remove(h, id)
 	}
-	w.adjustSealedCounts(removed.kekVersions, -1)
-	w.addToKeyIndex(id, changedKeyIndexData(next, old))
+	t.adjustSealedCounts(removed.kekVersions, -1)
+	t.addToKeyIndex(id, changedKeyIndexData(next, old))
 }
 
-func (w *writer) addToKeyIndex(id ID, u keyIndexData) {
+func (t *tables) addToKeyIndex(id ID, u keyIndexData) {
 	for _, h := range u.publicKeyHashes {
-		w.publicKeys.add(h, id)
+		t.publicKeys.add(h, id)
 	}
-	w.adjustSealedCounts(u.kekVersions, 1)
+	t.adjustSealedCounts(u.kekVersions, 1)
 }
 
 // adjustSealedCounts adds delta to the count of each listed KEK version, and removes counts that

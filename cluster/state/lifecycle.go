@@ -137,7 +137,7 @@ func (w *writer) newDomain(c AddDomain) (*Domain, *apply.Rejection) {
 			return nil, apply.Invalid("cname_labels",
 				"CNAME labels apply only to CNAME mode, not to a delegated domain")
 		}
-		if r := w.assignNameServers(d, c); r != nil {
+		if r := assignNameServers(&w.platformConfig, d, c); r != nil {
 			return nil, r
 		}
 	}
@@ -152,15 +152,6 @@ func (w *writer) newDomain(c AddDomain) (*Domain, *apply.Rejection) {
 func (w *writer) tenantOwnsParentZone(d *Domain) bool {
 	parent := w.domainOwningEnclosingZone(d.Name.Parent())
 	return d.Mode == zone.ModeDelegated && parent != nil && parent.Tenant == d.Tenant && parent.State == DomainVerified
-}
-
-// signingScopeLimit returns the highest name for which an admin allows d to sign, or "" if there
-// is no limit.
-func (d *Domain) signingScopeLimit() zone.Name {
-	if d.ScopeLimitLabelCount == 0 {
-		return ""
-	}
-	return d.Name.Suffix(int(d.ScopeLimitLabelCount))
 }
 
 // checkIDUnused rejects an ID that is zero, is or was in use, or shares its prefix with another
@@ -298,7 +289,7 @@ func (w *writer) patchDomain(c PatchDomain) Result {
 		return Result{ID: c.ID}
 	}
 	if visible {
-		d.Serial = w.serialAfterPoolMove(old, d.Pool)
+		d.Serial = serialAfterPoolMove(&w.platformConfig, old, d.Pool)
 	}
 	if err := w.checkRenders(d); err != nil {
 		return rejected(apply.Invalid("dmarc_policy", "%v", err))
@@ -352,9 +343,9 @@ func (w *writer) applyPatch(d, old *Domain, c PatchDomain) (r *apply.Rejection) 
 
 // serialAfterPoolMove returns the serial that d needs after moving to pool, so that the zone's SOA
 // serial, the sum of the domain's and the pool's, still increases (RFC 1982).
-func (w *writer) serialAfterPoolMove(d *Domain, pool string) uint32 {
-	from, _ := w.platformConfig.Pool(d.Pool)
-	to, _ := w.platformConfig.Pool(pool)
+func serialAfterPoolMove(cfg *platform.Config, d *Domain, pool string) uint32 {
+	from, _ := cfg.Pool(d.Pool)
+	to, _ := cfg.Pool(pool)
 	if from.Serial > to.Serial {
 		return d.Serial + (from.Serial - to.Serial) + 1
 	}
@@ -534,7 +525,7 @@ func (w *writer) restoreDomain(c RestoreDomain) Result {
 // points to its random ID, and free accounts could otherwise consume memory for good.
 func (w *writer) purgeDomain(d *Domain) {
 	for _, n := range d.adminBoundTargets() {
-		w.addNameTombstone(n)
+		w.addNameTombstone(truncatedSHA256(string(n)))
 	}
 	w.unregisterDomain(d)
 	if !d.isEvictableClaim() {

@@ -45,7 +45,7 @@ func (st State) DomainCountWithStatus(s health.Status) int {
 // DomainsInState iterates over the domains in the state s in order of ID, starting at from.
 func (st State) DomainsInState(s DomainState, from ID) iter.Seq[*Domain] {
 	if s == DomainVerified {
-		return st.domainsWhere(func(d *Domain) bool { return d.State == s }, from)
+		return filterDomains(st.Domains(from), func(d *Domain) bool { return d.State == s })
 	}
 	return st.indexedDomains(indexByState, string(s), from.tableKey())
 }
@@ -59,14 +59,14 @@ func (st State) VerifiedDomainsNeedingCustomer(from ID) iter.Seq[*Domain] {
 // DomainsWithStatus iterates over the domains with the status s in order of ID, starting at from.
 func (st State) DomainsWithStatus(s health.Status, from ID) iter.Seq[*Domain] {
 	if s == health.Ready {
-		return st.domainsWhere(func(d *Domain) bool { return d.Status() == s }, from)
+		return filterDomains(st.Domains(from), func(d *Domain) bool { return d.Status() == s })
 	}
 	return st.indexedDomains(indexByStatus, string(s), from.tableKey())
 }
 
-func (st State) domainsWhere(matches func(*Domain) bool, from ID) iter.Seq[*Domain] {
+func filterDomains(all iter.Seq[*Domain], matches func(*Domain) bool) iter.Seq[*Domain] {
 	return func(yield func(*Domain) bool) {
-		for d := range st.Domains(from) {
+		for d := range all {
 			if matches(d) && !yield(d) {
 				return
 			}

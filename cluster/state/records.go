@@ -46,7 +46,7 @@ func (w *writer) setRecords(c SetRecords) Result {
 	case EditListedValues:
 		sets, r = w.mergeRRsetValues(c)
 	case ReplaceAllTypes:
-		sets, r = w.replaceAllTypes(c)
+		sets, r = replaceAllTypes(w.extraRecords(c.PlatformApex, c.Domain), c)
 	default:
 		r = apply.Invalid("replace", "unknown replace mode %d", c.Replace)
 	}
@@ -158,12 +158,12 @@ func (w *writer) mergeRRsetValues(c SetRecords) ([]zone.RRset, *apply.Rejection)
 
 // replaceAllTypes returns the changes that leave the single RRset in c as the only one at its owner
 // name.
-func (w *writer) replaceAllTypes(c SetRecords) ([]zone.RRset, *apply.Rejection) {
+func replaceAllTypes(existing []zone.RRset, c SetRecords) ([]zone.RRset, *apply.Rejection) {
 	if len(c.RRsets) != 1 || len(c.RRsets[0].Data) == 0 {
 		return nil, apply.Invalid("values", "replacing all types requires exactly one RRset with at least one value")
 	}
 	var sets []zone.RRset
-	for _, s := range w.extraRecords(c.PlatformApex, c.Domain) {
+	for _, s := range existing {
 		if s.Owner == c.RRsets[0].Owner && s.Type != c.RRsets[0].Type {
 			// Removals come first, so that the new RRset fits within the limits.
 			sets = append(sets, zone.RRset{Owner: s.Owner, Type: s.Type})

@@ -6,6 +6,7 @@ import (
 	"slices"
 
 	"authd/cluster/state/cow"
+	"authd/keys"
 	"authd/zone"
 )
 
@@ -31,12 +32,12 @@ func PrepareRestore(r io.Reader, from State, deadline int64, buildIndex bool) (*
 	if err != nil {
 		return nil, err
 	}
-	w := &writer{tables: st.tables().fork()}
+	live := from.tables()
+	w := newReconciler(st, new(tables), live)
 	rs := &PendingRestore{liveAtStart: from, deadline: max(deadline, w.time, from.Time())}
 	rs.backupRotations = st.Rotations()
-	live := from.tables()
-	w.keepLiveDataOnRestore(new(tables), live)
-	w.reconcileRestoredKeys(w.domainsDifferingFrom(live), live, rs.backupRotations)
+	w.keepLiveData()
+	w.reconcileRestoredKeys(w.domainsDifferingFrom(live), rs.backupRotations)
 	rs.reconciledBackup = w.state()
 	if buildIndex {
 		rs.dnsIndex = rs.reconciledBackup.BuildDNSIndex()
@@ -47,15 +48,15 @@ func PrepareRestore(r io.Reader, from State, deadline int64, buildIndex bool) (*
 // Finish returns the state that replaces current, and its DNS index if PrepareRestore built one. It
 // raises the zones' serials past those in current, because a serial must never decrease (RFC 1982).
 func (rs *PendingRestore) Finish(current State) (State, *zone.Index) {
-	w := &writer{tables: rs.reconciledBackup.tables().fork()}
 	since, live := rs.liveAtStart.tables(), current.tables()
-	w.keepLiveDataOnRestore(since, live)
+	w := newReconciler(rs.reconciledBackup, since, live)
+	w.keepLiveData()
 	changed := w.domainsChangedSince(since, live)
 	isNewEmergency := func(r *Rotation) bool { return r.IsEmergency() && since.rotation(r.ID) == nil }
 	if slices.ContainsFunc(live.rotations, isNewEmergency) {
 		changed = w.domainsDifferingFrom(live) // It may concern domains that only the backup has.
 	}
-	w.reconcileRestoredKeys(changed, live, rs.backupRotations)
+	w.reconcileRestoredKeys(changed, rs.backupRotations)
 	w.jumpSerialsPastServed(live, rs.deadline)
 	w.queueReschedule(rescheduleAllPools) // A domain's problems also depend on other domains.
 	next := w.state()
@@ -67,18 +68,29 @@ func (rs *PendingRestore) Finish(current State) (State, *zone.Index) {
 	return next, rs.dnsIndex
 }
 
-// keepLiveDataOnRestore copies the data other than domains that must survive a restore from live
-// into the backup in w. Serials and tombstones are compared only for changes after the state since.
-func (w *writer) keepLiveDataOnRestore(since, live *tables) {
-	w.keepLiveKeyData(live)
+// A reconciler writes to a backup all that a restore must keep of the live state.
+type reconciler struct {
+	*writer
+	live  *tables
+	since *tables // the version of live with which the backup has already been reconciled
+}
+
+func newReconciler(backup State, since, live *tables) *reconciler {
+	return &reconciler{writer: &writer{tables: backup.tables().fork()}, live: live, since: since}
+}
+
+// keepLiveData copies the data other than domains that must survive a restore into the backup.
+func (w *reconciler) keepLiveData() {
+	since, live := w.since, w.live
+	w.keepLiveKeyData()
 	w.nonPlatformSettings.StorageVersionPinned = live.nonPlatformSettings.StorageVersionPinned
 	if live.storageVersion() > w.storageVersion() {
 		if r := w.raiseStorageVersion(live.storedVersion); r != nil {
 			panic("render backup under the cluster's storage version: " + r.Error())
 		}
 	}
-	w.raiseDelegatedSerials(since, live)
-	w.copyNewTombstones(since, live)
+	w.raiseDelegatedSerials()
+	w.copyNewTombstones()
 	w.accounts.KeepBlockedTenants(&since.accounts, &live.accounts)
 	backupID := w.settings().ClusterID
 	liveID := live.settings().ClusterID
@@ -102,7 +114,8 @@ func (w *writer) keepLiveDataOnRestore(since, live *tables) {
 
 // raiseDelegatedSerials raises the serials of the backup's pools until each delegated zone has a
 // higher serial than in live.
-func (w *writer) raiseDelegatedSerials(since, live *tables) {
+func (w *reconciler) raiseDelegatedSerials() {
+	since, live := w.since, w.live
 	poolAdvance := uint32(0) // the largest increase of any pool's serial, which is part of its zones' serials
 	for p := range live.platformConfig.Pools() {
 		before, ok := since.platformConfig.Pool(p.ID)
@@ -140,19 +153,19 @@ func (w *writer) raiseDelegatedSerials(since, live *tables) {
 
 // copyNewTombstones copies the tombstones that live has gained after since. It skips the IDs and
 // names of domains that the backup revives.
-func (w *writer) copyNewTombstones(since, live *tables) {
-	live.idTombstones.ScanAdded(&since.idTombstones, func(v [16]byte) {
+func (w *reconciler) copyNewTombstones() {
+	w.live.idTombstones.ScanAdded(&w.since.idTombstones, func(v [16]byte) {
 		if _, restored := w.domains.Get(ID(v).tableKey()); !restored {
 			w.addIDTombstone(ID(v))
 		}
 	})
 	var bound map[[16]byte]bool // hashes of the names that are bound in the backup
-	live.nameTombstones.ScanAdded(&since.nameTombstones, func(v [16]byte) {
+	w.live.nameTombstones.ScanAdded(&w.since.nameTombstones, func(v [16]byte) {
 		if bound == nil {
 			bound = w.boundNameHashes()
 		}
 		if !bound[v] {
-			w.addNameTombstoneByHash(v)
+			w.addNameTombstone(v)
 		}
 	})
 }
@@ -198,46 +211,46 @@ func (t *tables) domainsChangedSince(since, live *tables) []ID {
 
 // keepLiveKeyData gives the backup in w the key clock and the rotations of live. It clears the
 // watermarks, because no server or signer has the restored state yet.
-func (w *writer) keepLiveKeyData(live *tables) {
-	if live.time > 0 {
+func (w *reconciler) keepLiveKeyData() {
+	if w.live.time > 0 {
 		backupTime := w.time
-		w.time, w.timeJumps = live.time, live.timeJumps
+		w.time, w.timeJumps = w.live.time, w.live.timeJumps
 		w.advanceTime(AdvanceTime{To: backupTime})
 	}
 	w.watermarks = Watermarks{LastPublished: w.keyTime(), LastRetired: w.keyTime()}
-	w.leaksCachedUntil = max(w.leaksCachedUntil, live.leaksCachedUntil)
+	w.leaksCachedUntil = max(w.leaksCachedUntil, w.live.leaksCachedUntil)
 	unfinished := slices.DeleteFunc(slices.Clone(w.rotations), func(r *Rotation) bool {
-		return r.FinishedAt != 0 || live.rotation(r.ID) != nil
+		return r.FinishedAt != 0 || w.live.rotation(r.ID) != nil
 	})
-	w.rotations = append(unfinished, live.rotations...)
+	w.rotations = append(unfinished, w.live.rotations...)
 	w.rotations = w.rotations[max(len(w.rotations)-2*maxStoredRotations, 0):]
 }
 
 // reconcileRestoredKeys adjusts the listed domains of a backup to what the live cluster has
 // published. Only domains that differ are listed, so the cost of restoring a recent backup is
 // proportional to the changes.
-func (w *writer) reconcileRestoredKeys(list []ID, live *tables, backupRotations []*Rotation) {
-	laterEmergencies := slices.DeleteFunc(slices.Clone(live.rotations), func(r *Rotation) bool {
+func (w *reconciler) reconcileRestoredKeys(list []ID, backupRotations []*Rotation) {
+	laterEmergencies := slices.DeleteFunc(slices.Clone(w.live.rotations), func(r *Rotation) bool {
 		wasMarked := func(b *Rotation) bool { return b.ID == r.ID && !b.Marking }
 		return !r.IsEmergency() || slices.ContainsFunc(backupRotations, wasMarked)
 	})
 	// Find these first, because the other holders are about to lose the keys that they have revoked.
 	sharesLeak := make(map[ID]bool)
 	for _, id := range list {
-		if _, isLive := live.domains.Get(id.tableKey()); !isLive && len(laterEmergencies) > 0 {
+		if _, isLive := w.live.domains.Get(id.tableKey()); !isLive && len(laterEmergencies) > 0 {
 			d, _ := w.findDomain(id)
-			sharesLeak[id] = w.sharesLeakedKey(d, laterEmergencies) || live.sharesLeakedKey(d, laterEmergencies)
+			sharesLeak[id] = w.sharesLeakedKey(d, laterEmergencies) || w.live.sharesLeakedKey(d, laterEmergencies)
 		}
 	}
 	var leaked []leakedImport
 	for _, id := range list {
 		old, _ := w.findDomain(id)
 		d := old.clone()
-		if current, ok := live.findDomain(id); ok {
+		if current, ok := w.live.findDomain(id); ok {
 			w.keepLiveDomainData(d, current)
 			leaked = append(leaked, w.visitBeforeLeaving(current, d)...)
 		} else {
-			w.recoverRings(d)
+			recoverRings(d, w.keyTime())
 			// Any of its keys may have signed by the time of such an emergency.
 			if sharesLeak[id] || slices.ContainsFunc(laterEmergencies, func(r *Rotation) bool { return r.selects(d) }) {
 				w.leak(d, true)
@@ -271,7 +284,7 @@ func (t *tables) sharesLeakedKey(d *Domain, emergencies []*Rotation) bool {
 
 // keepLiveDomainData gives d, a domain of a backup, the keys of its live version, and all else that
 // a restore must not undo.
-func (w *writer) keepLiveDomainData(d, live *Domain) {
+func (w *reconciler) keepLiveDomainData(d, live *Domain) {
 	live = live.clone()
 	sameAlgorithm := func(a, b Ring) bool { return a.Algorithm == b.Algorithm }
 	sameSlots := slices.Equal(d.CustomerNames.DKIMSelectors, live.CustomerNames.DKIMSelectors) &&
@@ -282,7 +295,7 @@ func (w *writer) keepLiveDomainData(d, live *Domain) {
 		*d = kept
 	} else {
 		// The domain was set up again, and these keys may have signed under other names.
-		w.recoverRings(d)
+		recoverRings(d, w.keyTime())
 		w.leak(d, true)
 	}
 	d.adoptHealth(live)
@@ -301,8 +314,7 @@ func (w *writer) keepLiveDomainData(d, live *Domain) {
 
 // recoverRings restarts the waits of d, a domain that only a backup has. The backup's key clock may
 // have been ahead of the cluster's.
-func (w *writer) recoverRings(d *Domain) {
-	now := w.keyTime()
+func recoverRings(d *Domain, now keys.Time) {
 	for i := range d.Rings {
 		d.Rings[i].Recover(now)
 	}

@@ -37,19 +37,19 @@ func setIfAbsent[K comparable, V any](m map[K]V, key K, old V) {
 	}
 }
 
-func (w *writer) beginEntry() {
-	if w.beforeEntry.answers == nil {
-		w.beforeEntry = versionsBeforeEntry{
+func (v *versionsBeforeEntry) reset() {
+	if v.answers == nil {
+		*v = versionsBeforeEntry{
 			answers:         map[ID]zone.Answers{},
 			zones:           map[uint32]*zone.Platform{},
 			pools:           map[uint32]*platform.Pool{},
 			minSerialByZone: map[uint32]uint32{},
 		}
 	}
-	clear(w.beforeEntry.answers)
-	clear(w.beforeEntry.zones)
-	clear(w.beforeEntry.pools)
-	clear(w.beforeEntry.minSerialByZone)
+	clear(v.answers)
+	clear(v.zones)
+	clear(v.pools)
+	clear(v.minSerialByZone)
 }
 
 // raiseChangedZoneSerials completes a log entry by raising the serials of the platform zones and

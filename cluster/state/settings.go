@@ -69,6 +69,9 @@ func (s Settings) RequiresVerification(d *Domain) bool {
 	return !s.VerificationDisabled || s.AlwaysVerifyTenant == VerifyAllTenants || isNamed
 }
 
+// ETag returns the ETag of s.
+func (s Settings) ETag() apply.ETag { return apply.NewETag(apply.HashObject(apply.SeedETag, s)) }
+
 // Settings returns the cluster's settings.
 func (st State) Settings() Settings { return st.tables().settings() }
 

@@ -1,6 +1,8 @@
 package state
 
 import (
+	"slices"
+
 	"authd/api"
 	"authd/cluster/state/apply"
 	"authd/cluster/state/platform"
@@ -72,7 +74,7 @@ func (w *writer) changeMode(c ChangeMode) Result {
 	if old.Mode == c.Mode {
 		return Result{ID: c.Domain}
 	}
-	if r := w.checkModeChange(old); r != nil {
+	if r := checkModeChange(old); r != nil {
 		return rejected(r)
 	}
 	name := old.Name
@@ -87,12 +89,13 @@ func (w *writer) changeMode(c ChangeMode) Result {
 	savedTables, savedDelta := w.tables, w.delta
 	w.tables, w.delta = savedTables.fork(), AnswersDelta{}
 	w.unregisterDomain(old)
+	isOutOfReach := func(from zone.Name) bool { return !mayListFromName(name, old.RegisteredDomain, from) }
 	add := AddDomain{
 		ID: old.ID, Name: name, Mode: c.Mode, Tenant: old.Tenant, Pool: old.Pool, DMARC: old.DMARC,
 		RegisteredDomain:    old.RegisteredDomain,
 		PurchasedDomain:     old.PurchasedDomain,
 		AllowApexDelegation: old.AllowApexDelegation,
-		FromNames:           old.fromNamesFor(name),
+		FromNames:           slices.DeleteFunc(slices.Clone(old.FromNames), isOutOfReach),
 	}
 	for _, a := range w.rotationPolicy(old).Algorithms {
 		if r := old.ring(a); r != nil {
@@ -121,7 +124,7 @@ func (w *writer) changeMode(c ChangeMode) Result {
 
 // checkModeChange rejects recreating d if it has been verified, or if it has bound names or
 // extra records that would be lost.
-func (w *writer) checkModeChange(d *Domain) *apply.Rejection {
+func checkModeChange(d *Domain) *apply.Rejection {
 	switch {
 	case d.State != DomainPending || d.VerifiedAt != 0 || d.hasSigned():
 		return domainConflict(d.ID, "mode",

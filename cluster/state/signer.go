@@ -244,7 +244,7 @@ func (t *tables) hasRegisteredDomainBelow(id ID, n zone.Name) bool {
 }
 
 // domainBasicFields returns the domain id with only its basic fields decoded: the mode, state,
-// names, tenants and pool.
+// names, tenant and pool.
 func (t *tables) domainBasicFields(id ID) (d Domain, ok bool) {
 	r, ok := t.domains.Get(id.tableKey())
 	if !ok {

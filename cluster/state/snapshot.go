@@ -312,29 +312,29 @@ func (r *snapshotReader) readTables() (*tables, error) {
 	if err := r.readHeader(); err != nil {
 		return nil, err
 	}
-	w := &writer{tables: new(tables)}
-	next, err := r.readSectionsBeforeDomains(w)
+	t := new(tables)
+	next, err := r.readSectionsBeforeDomains(t)
 	if err != nil {
 		return nil, err
 	}
-	if w.state().StorageVersion() != r.version {
+	if t.state().StorageVersion() != r.version {
 		return nil, fmt.Errorf("storage version in the header does not match the data: %w", apply.ErrCorrupt)
 	}
-	indexes, next, err := r.readDomains(w, next)
+	indexes, next, err := r.readDomains(t, next)
 	if err != nil {
 		return nil, err
 	}
-	indexing := w.startIndexing(indexes)
-	err = r.readSectionsAfterDomains(w, next)
+	indexing := indexes.startIndexing(t)
+	err = r.readSectionsAfterDomains(t, next)
 	indexing.Wait()
 	if err != nil {
 		return nil, err
 	}
-	w.storeDomainCounts(indexes)
+	indexes.storeCounts(t)
 	if _, err := r.r.ReadByte(); err != io.EOF {
 		return nil, errors.New("trailing data after the last frame")
 	}
-	return w.tables, nil
+	return t, nil
 }
 
 func (r *snapshotReader) readHeader() error {
@@ -365,8 +365,9 @@ type snapshotReader struct {
 	headerCRC         uint32
 	numFrames         uint64
 	lastSection       byte
-	keysNotYetIndexed int         // keys of the domains that the key index has yet to account for
-	freeBuffers       chan []byte // frame buffers that can be reused
+	auditChain        *audit.ChainEnds // from the core section
+	keysNotYetIndexed int              // keys of the domains that the key index has yet to account for
+	freeBuffers       chan []byte      // frame buffers that can be reused
 }
 
 func (r *snapshotReader) readFull(b []byte) error {
@@ -467,56 +468,56 @@ func (f snapshotFrame) forEachItem(fn func(item string) error) error {
 
 // readSectionsBeforeDomains reads all sections that precede the domains, and returns the first
 // frame after them.
-func (r *snapshotReader) readSectionsBeforeDomains(w *writer) (snapshotFrame, error) {
+func (r *snapshotReader) readSectionsBeforeDomains(t *tables) (snapshotFrame, error) {
 	for {
 		f, err := r.nextFrame()
 		if err != nil {
 			return snapshotFrame{}, err
 		}
 		if f.section >= sectionDomains {
-			return f, w.platformConfig.Render(w.StorageVersion())
+			return f, t.platformConfig.Render(t.storageVersion())
 		}
-		if err := f.forEachItem(func(item string) error { return w.loadSnapshotItem(f.section, item) }); err != nil {
+		if err := f.forEachItem(func(item string) error { return r.loadItem(t, f.section, item) }); err != nil {
 			return snapshotFrame{}, fmt.Errorf("section %d: %w", f.section, err)
 		}
 	}
 }
 
-// loadSnapshotItem loads one item of a section that precedes the domains. Duplicates are an error.
-func (w *writer) loadSnapshotItem(section byte, item string) error {
+// loadItem loads one item of a section that precedes the domains. Duplicates are an error.
+func (r *snapshotReader) loadItem(t *tables, section byte, item string) error {
 	switch section {
 	case sectionCore:
 		return decodeObject(item, func(core snapshotCore) bool {
-			w.raftIndex = core.Index
-			w.time = core.Time
-			w.timeJumps = core.TimeJumps
-			w.position, w.earlierTerms = core.Position, core.EarlierTerms
-			w.origin, w.allMemberIDs = core.Origin, core.AllMemberIDs
-			w.epoch = core.Epoch
-			w.storedVersion = core.StorageVersion
-			w.leaksCachedUntil = core.LeaksCachedUntil
-			w.storeNonPlatformSettings(core.Settings)
-			w.kekVersion = core.KEKVersion
-			w.snapshotAuditChain = core.Audit
-			w.watermarks = core.Watermarks
-			w.rescheduleScans = core.RescheduleScans
-			return w.accounts.LoadHeader(core.Accounts) && w.nodes.LoadHeader(core.Nodes) &&
-				w.platformConfig.LoadHeader(core.PlatformConfig)
+			t.raftIndex = core.Index
+			t.time = core.Time
+			t.timeJumps = core.TimeJumps
+			t.position, t.earlierTerms = core.Position, core.EarlierTerms
+			t.origin, t.allMemberIDs = core.Origin, core.AllMemberIDs
+			t.epoch = core.Epoch
+			t.storedVersion = core.StorageVersion
+			t.leaksCachedUntil = core.LeaksCachedUntil
+			t.storeNonPlatformSettings(core.Settings)
+			t.kekVersion = core.KEKVersion
+			r.auditChain = core.Audit
+			t.watermarks = core.Watermarks
+			t.rescheduleScans = core.RescheduleScans
+			return t.accounts.LoadHeader(core.Accounts) && t.nodes.LoadHeader(core.Nodes) &&
+				t.platformConfig.LoadHeader(core.PlatformConfig)
 		})
 	case sectionZones:
-		return decodeObject(item, func(p platform.Zone) bool { return w.platformConfig.LoadZone(&p) })
+		return decodeObject(item, func(p platform.Zone) bool { return t.platformConfig.LoadZone(&p) })
 	case sectionNameServers:
-		return decodeObject(item, func(s platform.NameServer) bool { return w.platformConfig.LoadNameServer(&s) })
+		return decodeObject(item, func(s platform.NameServer) bool { return t.platformConfig.LoadNameServer(&s) })
 	case sectionPools:
-		return decodeObject(item, func(p platform.Pool) bool { return w.platformConfig.LoadPool(&p) })
+		return decodeObject(item, func(p platform.Pool) bool { return t.platformConfig.LoadPool(&p) })
 	case sectionTenants:
-		return decodeObject(item, func(t accounts.Tenant) bool { return w.accounts.LoadTenant(&t) })
+		return decodeObject(item, func(v accounts.Tenant) bool { return t.accounts.LoadTenant(&v) })
 	case sectionTokens:
-		return decodeObject(item, func(a accounts.AccessToken) bool { return w.accounts.LoadToken(&a) })
+		return decodeObject(item, func(a accounts.AccessToken) bool { return t.accounts.LoadToken(&a) })
 	case sectionTombstones:
-		return readTombstone(&w.idTombstones, w.addIDTombstone, item)
+		return readTombstone(&t.idTombstones, t.addIDTombstone, item)
 	case sectionNameTombstones:
-		return readTombstone(&w.nameTombstones, w.addNameTombstoneByHash, item)
+		return readTombstone(&t.nameTombstones, t.addNameTombstone, item)
 	}
 	return errUnknownSection
 }
@@ -576,10 +577,10 @@ func (sw *snapshotWriter) writeAuditAndResults(t *tables) {
 }
 
 // readSectionsAfterDomains reads all sections that follow the domains, starting with the frame f.
-func (r *snapshotReader) readSectionsAfterDomains(w *writer, f snapshotFrame) error {
+func (r *snapshotReader) readSectionsAfterDomains(t *tables, f snapshotFrame) error {
 	chain := audit.ChainEnds{}
-	if w.snapshotAuditChain != nil {
-		chain = *w.snapshotAuditChain
+	if r.auditChain != nil {
+		chain = *r.auditChain
 	}
 	var events []string
 	for f.section != sectionEnd {
@@ -592,13 +593,13 @@ func (r *snapshotReader) readSectionsAfterDomains(w *writer, f snapshotFrame) er
 				events = append(events, item)
 				return nil
 			case sectionIdempotentResults:
-				return decodeObject(item, w.loadIdempotentResult)
+				return decodeObject(item, t.idempotentResults.load)
 			case sectionRotations:
-				return decodeObject(item, w.loadRotation)
+				return decodeObject(item, t.loadRotation)
 			case sectionKeyIndex:
-				return r.readKeyShard(w, item)
+				return r.readKeyShard(t, item)
 			case sectionSharedKeys:
-				return r.readSharedKeyEntry(w, item)
+				return r.readSharedKeyEntry(t, item)
 			}
 			return errUnknownSection
 		})
@@ -614,28 +615,28 @@ func (r *snapshotReader) readSectionsAfterDomains(w *writer, f snapshotFrame) er
 		return err
 	}
 	log, err := audit.Load(chain, events)
-	w.audit = log
+	t.audit = log
 	return err
 }
 
-func (w *writer) loadRotation(r Rotation) bool {
-	isNew := r.ID != ID{} && w.rotation(r.ID) == nil
-	w.rotations = append(w.rotations, &r)
+func (t *tables) loadRotation(r Rotation) bool {
+	isNew := r.ID != ID{} && t.rotation(r.ID) == nil
+	t.rotations = append(t.rotations, &r)
 	// A restore adds the unfinished rotations of the backup to those of the cluster.
-	return isNew && r.Leak <= LeakOne && len(w.rotations) <= 2*maxStoredRotations
+	return isNew && r.Leak <= LeakOne && len(t.rotations) <= 2*maxStoredRotations
 }
 
-func (w *writer) loadIdempotentResult(v snapshotIdempotentResult) bool {
+func (c *idempotencyCache) load(v snapshotIdempotentResult) bool {
 	key := string(v.IdempotencyKeyHash[:])
-	_, duplicate := w.idempotentResults.byKey.Get(key)
-	w.idempotentResults.add(key, cachedResult{
+	_, duplicate := c.byKey.Get(key)
+	c.add(key, cachedResult{
 		requestHash: v.RequestHash,
 		objectID:    v.ID,
 		raftIndex:   v.Index,
 		appliedAt:   v.At,
 		changed:     v.Changed,
 	})
-	return !duplicate && v.At >= 0 && w.idempotentResults.keyBySeq.Len() <= maxCachedResults
+	return !duplicate && v.At >= 0 && c.keyBySeq.Len() <= maxCachedResults
 }
 
 // shardNumberSize is the size of the number that precedes each shard in a snapshot, in bytes.
@@ -653,7 +654,7 @@ func (sw *snapshotWriter) writeKeyIndex(x *publicKeyIndex) {
 
 // readKeyShard validates and loads one shard of the public key index. When rerendering, it only
 // validates it, because the index is rebuilt.
-func (r *snapshotReader) readKeyShard(w *writer, item string) error {
+func (r *snapshotReader) readKeyShard(t *tables, item string) error {
 	if len(item) < shardNumberSize+keyIndexEntrySize || (len(item)-shardNumberSize)%keyIndexEntrySize != 0 {
 		return apply.ErrCorrupt
 	}
@@ -674,12 +675,12 @@ func (r *snapshotReader) readKeyShard(w *writer, item string) error {
 	if r.rerender {
 		return nil
 	}
-	duplicate := w.publicKeys.shards.Get(number) != ""
-	w.publicKeys.shards.Set(number, strings.Clone(shard)) // copy, so that the frame can be freed
+	duplicate := t.publicKeys.shards.Get(number) != ""
+	t.publicKeys.shards.Set(number, strings.Clone(shard)) // copy, so that the frame can be freed
 	return corruptIf(duplicate)
 }
 
-func (r *snapshotReader) readSharedKeyEntry(w *writer, item string) error {
+func (r *snapshotReader) readSharedKeyEntry(t *tables, item string) error {
 	if len(item) != keyHashSize+idPrefixSize {
 		return apply.ErrCorrupt
 	}
@@ -688,12 +689,12 @@ func (r *snapshotReader) readSharedKeyEntry(w *writer, item string) error {
 		return nil
 	}
 	h := publicKeyHash([]byte(item[:keyHashSize]))
-	shard := w.publicKeys.shards.Get(h.shard())
+	shard := t.publicKeys.shards.Get(h.shard())
 	offset, found := h.searchShard(shard)
 	if !found || shard[offset+keyHashSuffixSize:][:idPrefixSize] >= item[keyHashSize:] {
 		return apply.ErrCorrupt // the shard must hold the lowest ID that has the key
 	}
-	_, duplicate := cow.Put(&w.publicKeys.sharedKeyEntries, strings.Clone(item), struct{}{})
+	_, duplicate := cow.Put(&t.publicKeys.sharedKeyEntries, strings.Clone(item), struct{}{})
 	return corruptIf(duplicate)
 }
 

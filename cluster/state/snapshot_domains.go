@@ -54,7 +54,7 @@ type frameDecodeJob struct {
 // readDomains reads the section of domains, starting with the frame f. It returns their index data
 // and the first frame of the next section. Frames are decoded on all CPUs, a limited number at a
 // time.
-func (r *snapshotReader) readDomains(w *writer, f snapshotFrame) (*indexBuilder, snapshotFrame, error) {
+func (r *snapshotReader) readDomains(t *tables, f snapshotFrame) (*indexBuilder, snapshotFrame, error) {
 	workers := runtime.GOMAXPROCS(0)
 	jobs := make(chan frameDecodeJob)
 	order := make(chan frameDecodeJob, 2*workers)
@@ -65,7 +65,7 @@ func (r *snapshotReader) readDomains(w *writer, f snapshotFrame) (*indexBuilder,
 	for i := range decoders {
 		d := &decoders[i]
 		*d = domainDecoder{
-			tables:          w.tables,
+			tables:          t,
 			shareMemoryWith: r.shareMemoryWith,
 			rerender:        r.rerender,
 			indexBuilder:    newIndexBuilder(),
@@ -96,7 +96,7 @@ func (r *snapshotReader) readDomains(w *writer, f snapshotFrame) (*indexBuilder,
 			}
 			key := stored.encodedFields[:len(ID{})]
 			id := idFromTableKey(key)
-			if key <= last || strings.HasPrefix(last, key[:idPrefixSize]) || w.idTombstones.Has(id) {
+			if key <= last || strings.HasPrefix(last, key[:idPrefixSize]) || t.idTombstones.Has(id) {
 				err = fmt.Errorf("domain %s: %w", id, apply.ErrCorrupt)
 			}
 			last = key
@@ -116,7 +116,7 @@ func (r *snapshotReader) readDomains(w *writer, f snapshotFrame) (*indexBuilder,
 	for i := range decoders[1:] {
 		total.merge(&decoders[1+i].indexBuilder)
 	}
-	w.loadDomains(list, total.checksum)
+	t.loadDomains(list, total.checksum)
 	r.keysNotYetIndexed = total.numKeys
 	return total, f, nil
 }
@@ -337,10 +337,10 @@ func addCounts[K comparable](to, from map[K]int) {
 
 // startIndexing fills the domain indexes in the background. The caller may read other sections
 // until it waits for the result.
-func (w *writer) startIndexing(b *indexBuilder) *sync.WaitGroup {
+func (b *indexBuilder) startIndexing(t *tables) *sync.WaitGroup {
 	wg := new(sync.WaitGroup)
 	for i, list := range b.keysByIndex {
-		wg.Go(func() { sortAndLoadIndex(&w.indexes[i], list) })
+		wg.Go(func() { sortAndLoadIndex(&t.indexes[i], list) })
 	}
 	clear(b.keysByIndex[:]) // free each list as soon as it is loaded
 	return wg
@@ -356,28 +356,28 @@ func sortAndLoadIndex(t *domainIndex, list []string) {
 	})
 }
 
-// storeDomainCounts stores the counters of all domains in a snapshot. When rerendering, it also
+// storeCounts stores the counters of all domains in a snapshot. When rerendering, it also
 // rebuilds the public key index.
-func (w *writer) storeDomainCounts(b *indexBuilder) {
-	w.domainCounts = b.domainCounts
+func (b *indexBuilder) storeCounts(t *tables) {
+	t.domainCounts = b.domainCounts
 	for _, u := range b.keyData {
-		w.addToKeyIndex(u.domain, u.data)
+		t.addToKeyIndex(u.domain, u.data)
 	}
 	for version, n := range b.keyCountByKEK {
-		w.adjustSealedCounts([]uint16{version}, n)
+		t.adjustSealedCounts([]uint16{version}, n)
 	}
 	for id, n := range b.byPool {
-		w.platformConfig.AdjustPoolDomainCounts(id, n, b.cnameByPool[id])
+		t.platformConfig.AdjustPoolDomainCounts(id, n, b.cnameByPool[id])
 	}
 	for id, n := range b.byTenant {
-		w.accounts.AdjustDomainCount(id, n)
-		w.accounts.AdjustUnprovenDomainCount(id, b.unprovenByTenant[id])
+		t.accounts.AdjustDomainCount(id, n)
+		t.accounts.AdjustUnprovenDomainCount(id, b.unprovenByTenant[id])
 	}
 	for label, n := range b.byNameServer {
-		w.platformConfig.AdjustNameServerDomainCount(label, n)
+		t.platformConfig.AdjustNameServerDomainCount(label, n)
 	}
 	for number, n := range b.byPlatformZone {
-		w.platformConfig.AdjustZoneDomainCount(number, n)
+		t.platformConfig.AdjustZoneDomainCount(number, n)
 	}
 }
 

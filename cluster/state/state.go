@@ -24,7 +24,7 @@ type State struct {
 // A Result is the outcome of a command, which may be a rejection.
 type Result struct {
 	Rejection *apply.Rejection // nil on success
-	// ID identifies the domain or bulk rotation that the command concerned, if any.
+	// ID identifies the domain or rotation that the command concerned, if any.
 	ID ID
 	// Changed is false if the state already was as requested.
 	Changed bool

@@ -259,7 +259,7 @@ func (c *domainCodec) dnsNames(d *Domain) {
 	c.target(&d.Targets.DMARC, platform.DMARCSubtreeLabel)
 }
 
-// decodeBasicFields decodes only the ID, mode, state, names, tenants and pool of the domain.
+// decodeBasicFields decodes only the ID, mode, state, names, tenant and pool of the domain.
 func (r storedDomain) decodeBasicFields() (d Domain) {
 	copy(d.ID[:], r.encodedFields)
 	c := newDecodingCodec(r.encodedFields[len(d.ID):])
@@ -340,7 +340,7 @@ func (l *idLabel) generatedName(apex zone.Name, labels ...string) (zone.Name, er
 	return apex.Child(append(append(append(buf[:0], labels[:last]...), string(l[:])), labels[last])...)
 }
 
-// isGenerated reports whether target begins with the labels that name would generate, as opposed to
+// isGenerated reports whether target begins with the labels that generatedName uses, as opposed to
 // being bound by an admin.
 func (l *idLabel) isGenerated(target zone.Target, labels ...string) bool {
 	if target.Name == "" || len(labels) == 0 || labels[0] == "" {

@@ -87,7 +87,7 @@ func (w *writer) removePool(c platform.RemovePool) Result {
 				c.ID, t.ID, t.ID))
 		}
 	}
-	if r := w.checkNoTokenNamesPool(c.ID); r != nil {
+	if r := checkNoTokenNamesPool(&w.accounts, c.ID); r != nil {
 		return rejected(r)
 	}
 	return newResult(w.platformConfig.RemovePool(w, c))
@@ -97,15 +97,15 @@ func (w *writer) removePool(c platform.RemovePool) Result {
 // restore keeps the tokens of the pools that it removes, so that their other pools' mail continues.
 func (w *writer) putPool(c platform.PutPool) Result {
 	if _, exists := w.platformConfig.Pool(c.ID); !exists {
-		if r := w.checkNoTokenNamesPool(c.ID); r != nil {
+		if r := checkNoTokenNamesPool(&w.accounts, c.ID); r != nil {
 			return rejected(r)
 		}
 	}
 	return newResult(w.platformConfig.PutPool(w, c))
 }
 
-func (w *writer) checkNoTokenNamesPool(id string) *apply.Rejection {
-	for t := range w.accounts.Tokens() {
+func checkNoTokenNamesPool(a *accounts.Accounts, id string) *apply.Rejection {
+	for t := range a.Tokens() {
 		if slices.Contains(t.Pools, id) {
 			return apply.Conflict("pool", "token %s is limited to pool %s: revoke it first", t.ID, id)
 		}

@@ -16,4 +16,4 @@ package cow
 
 // A ForkID identifies the fork that allocated a node. A fork modifies its own nodes in place, and
 // copies all others before writing.
-type ForkID struct{ _ byte } // nonzero size, so that each Owner has a distinct address
+type ForkID struct{ _ byte } // nonzero size, so that each ForkID has a distinct address

@@ -31,7 +31,7 @@ func (a *API) registerSettings(routes *request.Routes) {
 
 func getSettings(ctx context.Context, _ *struct{}) (*reply[api.Settings], error) {
 	st := request.FromContext(ctx).State
-	return newReply(st.SettingsETag(), viewSettings(st)), nil
+	return newReply(st.Settings().ETag(), viewSettings(st)), nil
 }
 
 func (a *API) updateSettings(ctx context.Context, in *struct {
