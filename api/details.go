@@ -3,9 +3,10 @@ package api
 import (
 	"context"
 	"fmt"
-	"strconv"
 	"strings"
 	"time"
+
+	"authd/api/english"
 )
 
 // DomainDetails is a domain together with what only operators need.
@@ -87,7 +88,7 @@ func summarizeTokenIDs(ids []string, more int) string {
 	text := "tokens " + strings.Join(shown, ", ")
 	more += len(ids) - len(shown)
 	if more > 0 {
-		text += " and " + formatCount(more, "other")
+		text += " and " + english.Count(more, "other")
 	}
 	return text
 }
@@ -163,8 +164,8 @@ func (k *KeyDetails) DMARCSummary() string {
 	if k.Stage == KeyActive && r.FirstReportedDay.Before(k.Since) { // the first report covers the day of the switch
 		since = "the key switch on " + k.Since.UTC().Format(date)
 	}
-	passed := formatCount(int(r.PassedMessages), "message")
-	failed := formatNumber(int(r.FailedMessages))
+	passed := english.Count(int(r.PassedMessages), "message")
+	failed := english.Number(int(r.FailedMessages))
 	if r.PassedMessages == 0 {
 		passed = "no messages"
 	}
@@ -172,21 +173,4 @@ func (k *KeyDetails) DMARCSummary() string {
 		failed = "none"
 	}
 	return fmt.Sprintf("Since %s, %s passed and %s failed.", since, passed, failed)
-}
-
-// formatNumber formats n with English thousands separators, as in "18,204".
-func formatNumber(n int) string {
-	text := strconv.Itoa(n)
-	for i := len(text) - 3; i > 0 && text[i-1] != '-'; i -= 3 {
-		text = text[:i] + "," + text[i:]
-	}
-	return text
-}
-
-// formatCount formats n followed by noun or its plural, as in "1 domain" or "18,204 domains".
-func formatCount(n int, noun string) string {
-	if n == 1 {
-		return "1 " + noun
-	}
-	return formatNumber(n) + " " + noun + "s"
 }

@@ -4,6 +4,8 @@ import (
 	"context"
 	"net/http"
 	"time"
+
+	"authd/api/english"
 )
 
 // A RotateResult is the response to POST /v1/domains/{domain}/rotate.
@@ -70,7 +72,7 @@ func (r *Rotation) DescribeSelection() string {
 	case len(r.Domains) == 1:
 		return r.Domains[0]
 	}
-	return formatCount(len(r.Domains), "domain")
+	return english.Count(len(r.Domains), "domain")
 }
 
 // A RotationList holds the running and the recently finished rotations, newest first.

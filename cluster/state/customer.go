@@ -7,6 +7,7 @@ import (
 	"strconv"
 	"strings"
 
+	"authd/api/english"
 	"authd/cluster/state/apply"
 	"authd/cluster/state/health"
 	"authd/cluster/state/platform"
@@ -419,7 +420,7 @@ func (w *writer) assignCNAMETargets(d *Domain, c AddDomain) *apply.Rejection {
 		slots = list.count / len(d.Rings)
 		if slots*len(d.Rings) != list.count || slots != 2 && slots != platform.DefaultSlotCount {
 			return apply.Invalid(list.field, "got %s, but 2 or 3 are required per key algorithm, and the pool uses %s",
-				apply.Pluralize(list.count, "name"), apply.Pluralize(len(d.Rings), "algorithm"))
+				english.Count(list.count, "name"), english.Count(len(d.Rings), "algorithm"))
 		}
 	}
 	if n := len(c.CustomerNames.DKIMSelectors); n > 0 && len(b.Keys) > 0 && n != len(b.Keys) {

@@ -7,6 +7,7 @@ import (
 
 	"github.com/cespare/xxhash/v2"
 
+	"authd/api/english"
 	"authd/cluster/state/apply"
 	"authd/cluster/state/health"
 	"authd/zone"
@@ -51,7 +52,7 @@ func (d *Domain) replaceFromNames(names []zone.Name) {
 func (d *Domain) checkFromNames(names []zone.Name) *apply.Rejection {
 	const field = "from_domains"
 	if len(names) == 0 || len(names) > health.MaxFromNames {
-		return apply.Invalid(field, "got %s, want 1 to %d", apply.Pluralize(len(names), "name"), health.MaxFromNames)
+		return apply.Invalid(field, "got %s, want 1 to %d", english.Count(len(names), "name"), health.MaxFromNames)
 	}
 	for i, n := range names {
 		if r := apply.CheckHost(field, n); r != nil {

@@ -19,7 +19,7 @@ import (
 	"github.com/d--j/go-milter"
 
 	"authd/api"
-	"authd/internal/text/i18n"
+	"authd/api/english"
 )
 
 // Check queries each node, writes to w which keys the agent would serve, and returns the problems
@@ -171,7 +171,7 @@ func probeNodes(
 		domains = items
 		took := time.Since(start).Round(time.Millisecond)
 		_, err = fmt.Fprintf(w, "%s responded in %s: %s\n", n.address, took,
-			i18n.FormatCount(len(items), "From: domain"))
+			english.Count(len(items), "From: domain"))
 		if err != nil {
 			return domains, problems, err
 		}

@@ -21,7 +21,7 @@ import (
 	"time"
 
 	"authd/api"
-	"authd/internal/text/i18n"
+	"authd/api/english"
 )
 
 // A fileWriter maintains the key files and lookup tables of a mail server that reads files. It
@@ -642,7 +642,7 @@ func Export(ctx context.Context, cfg api.ClientConfig, dir string) (domains int,
 	}
 	if len(f.state.DomainsMissingKeys) > 0 {
 		return 0, fmt.Errorf("could not fetch the keys of %s: try again",
-			i18n.FormatCount(len(f.state.DomainsMissingKeys), "domain"))
+			english.Count(len(f.state.DomainsMissingKeys), "domain"))
 	}
 	for _, from := range f.state.TableDomains {
 		if len(from.Selectors) > 0 {

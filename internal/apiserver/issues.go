@@ -9,6 +9,7 @@ import (
 	"time"
 
 	"authd/api"
+	"authd/api/english"
 	"authd/cluster"
 	"authd/cluster/state"
 	"authd/cluster/state/accounts"
@@ -670,5 +671,5 @@ func countWithNames(noun string, names []string) string {
 	if n > maxDetails {
 		shown += ", …"
 	}
-	return i18n.FormatCount(n, noun) + " (" + shown + ")"
+	return english.Count(n, noun) + " (" + shown + ")"
 }

@@ -11,10 +11,10 @@ import (
 	"time"
 
 	"authd/api"
+	"authd/api/english"
 	"authd/cluster/auditlog"
 	"authd/cluster/state/audit"
 	"authd/internal/cmdenv"
-	"authd/internal/text/i18n"
 )
 
 // auditCmd implements "authd audit".
@@ -227,14 +227,14 @@ func (c *auditVerifyCmd) Run(s *session) (err error) {
 		"gaps":    len(chain.Gaps),
 	}
 	err = s.printLineOrJSON(result, "verified %s (%d to %d): the hash chain is intact%s; last hash %s",
-		i18n.FormatCount(chain.NumEntries, noun), chain.FirstSeq, seq,
+		english.Count(chain.NumEntries, noun), chain.FirstSeq, seq,
 		describeUnverifiedPrefix(noun, chain.FirstSeq), hash)
 	if err != nil {
 		return err
 	}
 	if len(chain.Gaps) > 0 && !c.AllowGaps {
 		return fmt.Errorf("the files record %s; to accept gaps, add --allow-gaps",
-			i18n.FormatCount(len(chain.Gaps), "gap"))
+			english.Count(len(chain.Gaps), "gap"))
 	}
 	return nil
 }

@@ -14,6 +14,7 @@ import (
 	"golang.org/x/net/publicsuffix"
 
 	"authd/api"
+	"authd/api/english"
 	"authd/internal/cmdenv"
 	"authd/internal/text/i18n"
 	"authd/internal/web/snippet"
@@ -474,7 +475,7 @@ func (a *deletionArgs) deleteAll(s *session, list []api.Domain, del func(id stri
 		return list[0].Name, del(list[0].ID)
 	}
 	n := len(list)
-	count := i18n.FormatCount(n, "domain")
+	count := english.Count(n, "domain")
 	switch {
 	case n == 0, a.ConfirmCount == n:
 	case a.ConfirmCount != 0:
@@ -486,7 +487,7 @@ func (a *deletionArgs) deleteAll(s *session, list []api.Domain, del func(id stri
 			tenants[d.Tenant] = true
 		}
 		const prompt = "This deletes %s of %s. Signing stops immediately.\nType %d to continue: "
-		answer, err := s.Prompt(fmt.Sprintf(prompt, count, i18n.FormatCount(len(tenants), "tenant"), n))
+		answer, err := s.Prompt(fmt.Sprintf(prompt, count, english.Count(len(tenants), "tenant"), n))
 		if answer != strconv.Itoa(n) {
 			const format = "nothing was changed: to confirm, type %d or pass --confirm-count %[1]d"
 			return "", errors.Join(fmt.Errorf(format, n), err)
@@ -638,9 +639,9 @@ func (c *domainRestoreCmd) Run(s *session) error {
 	bar.finish()
 	if failed > 0 {
 		return fmt.Errorf("%s restored, %d failed: run the same command again to retry",
-			i18n.FormatCount(len(ids)-failed, "domain"), failed)
+			english.Count(len(ids)-failed, "domain"), failed)
 	}
-	return s.printLineOrJSON(nil, "%s restored. Mail resumes after a DNS check.", i18n.FormatCount(len(ids), "domain"))
+	return s.printLineOrJSON(nil, "%s restored. Mail resumes after a DNS check.", english.Count(len(ids), "domain"))
 }
 
 // findDeletingDomains returns the IDs of the deleted domains that match the command's flags.
@@ -775,7 +776,7 @@ func printDMARCResults(w io.Writer, d *api.DomainDetails) {
 		return
 	}
 	fmt.Fprintf(w, "  Since %s, %s failed DMARC. Top sources:\n",
-		formatDate(*r.FailedCountSince), i18n.FormatCount(int(r.FailedMessages), "message"))
+		formatDate(*r.FailedCountSince), english.Count(int(r.FailedMessages), "message"))
 	for _, s := range r.TopFailedSources {
 		fmt.Fprintf(w, "    %s  %d  %s\n", s.Address, s.FailedMessages, dmarcSourceOwnerLabels[s.OwnerKind])
 	}

@@ -14,8 +14,8 @@ import (
 	"unicode/utf8"
 
 	"authd/api"
+	"authd/api/english"
 	"authd/internal/cli/importfile"
-	"authd/internal/text/i18n"
 	"authd/mailauth"
 	"authd/zone"
 )
@@ -122,7 +122,7 @@ func (c *domainImportCmd) Run(s *session) error {
 	if len(bad) > 0 && !c.SkipInvalid {
 		const format = "%d of %s failed validation, so nothing was changed: " +
 			"fix the errors, or import the valid lines with --skip-invalid"
-		return fmt.Errorf(format, len(bad), i18n.FormatCount(len(bad)+len(result.Accepted), "line"))
+		return fmt.Errorf(format, len(bad), english.Count(len(bad)+len(result.Accepted), "line"))
 	}
 	r.Invalid = len(bad)
 	r.Differences = result.Differences
@@ -140,10 +140,10 @@ func (c *domainImportCmd) Run(s *session) error {
 	r.Changes = result.Changes
 	err = s.printTableOrJSON(r, r.print)
 	if n := len(r.Comparison.Differences); n > 0 {
-		return fmt.Errorf("%d of %s did not match", n, i18n.FormatCount(r.Comparison.NumQueries, "answer"))
+		return fmt.Errorf("%d of %s did not match", n, english.Count(r.Comparison.NumQueries, "answer"))
 	}
 	if r.Rejected > 0 {
-		return fmt.Errorf("%s passed validation but could not be imported", i18n.FormatCount(r.Rejected, "line"))
+		return fmt.Errorf("%s passed validation but could not be imported", english.Count(r.Rejected, "line"))
 	}
 	return err
 }
@@ -153,9 +153,9 @@ func (r *importReport) print(w io.Writer) {
 	if r.DryRun {
 		verb = "would be added"
 	}
-	fmt.Fprintf(w, "%s %s, %d already present", i18n.FormatCount(r.Added, "domain"), verb, r.Existing)
+	fmt.Fprintf(w, "%s %s, %d already present", english.Count(r.Added, "domain"), verb, r.Existing)
 	if r.Invalid > 0 {
-		fmt.Fprintf(w, ", %s skipped", i18n.FormatCount(r.Invalid, "invalid line"))
+		fmt.Fprintf(w, ", %s skipped", english.Count(r.Invalid, "invalid line"))
 	}
 	if r.Added+r.Rejected+len(r.Differences) == 0 {
 		fmt.Fprint(w, ": nothing to change")
@@ -186,7 +186,7 @@ Rotation starts for each customer who adds their own CNAME records (authd domain
 		fmt.Fprintf(w, `
 %s must change, because authd does not serve the old targets. If you own those names, customers need
 not act: make each old target a CNAME for the new one (see docs/how-to/migration.md).
-`, i18n.FormatCount(len(r.Changes), "record"))
+`, english.Count(len(r.Changes), "record"))
 		if r.DryRun {
 			fmt.Fprintln(w, "Alternatively, have the nodes serve the old targets. "+
 				"Before the import, run: authd zone add ZONE --no-used-for-new-domains")
@@ -237,7 +237,7 @@ func (s *session) importDomains(label string, items []api.ImportItem) (importfil
 	result, err := importfile.Import(s.Ctx, s.api, items, bar.update)
 	if err != nil {
 		const format = "%w\n  %s %s or already present; run the same command again to continue"
-		err = fmt.Errorf(format, err, i18n.FormatCount(len(result.Accepted), "domain"), label)
+		err = fmt.Errorf(format, err, english.Count(len(result.Accepted), "domain"), label)
 	}
 	return result, err
 }
@@ -340,7 +340,7 @@ func (c *domainImportCmd) compareAnswers(s *session, rows []api.ImportItem) (out
 
 func printComparison(w io.Writer, c *answerComparison) {
 	if len(c.Differences) == 0 {
-		fmt.Fprintf(w, "%s compared, no differences\n", i18n.FormatCount(c.NumQueries, "answer"))
+		fmt.Fprintf(w, "%s compared, no differences\n", english.Count(c.NumQueries, "answer"))
 		return
 	}
 	writeRow(w, "LINE", "NAME", "TYPE", "OLD SERVER", "AUTHD")
@@ -494,7 +494,7 @@ func (c *domainRecoverCmd) Run(s *session) error {
 	if missing := found.SortedMissingResources(); len(missing) > 0 {
 		for _, resource := range missing {
 			fmt.Fprintf(s.Stderr, "missing %s: required by the DNS records of %s\n",
-				resource, i18n.FormatCount(found.MissingResources[resource], "domain"))
+				resource, english.Count(found.MissingResources[resource], "domain"))
 		}
 		kind, name, _ := strings.Cut(missing[0], " ")
 		if kind == "nameserver" {
@@ -530,7 +530,7 @@ func (c *domainRecoverCmd) Run(s *session) error {
 		return err
 	}
 	if len(result.NotRecovered) > 0 {
-		return partialSuccessError(i18n.FormatCount(len(result.NotRecovered), "line") + " not recovered: see above")
+		return partialSuccessError(english.Count(len(result.NotRecovered), "line") + " not recovered: see above")
 	}
 	return nil
 }
@@ -540,7 +540,7 @@ func (r *domainRecoverResult) printTable(w io.Writer) {
 	if r.DryRun {
 		verb = "can be recovered"
 	}
-	fmt.Fprintf(w, "%s %s, %d already present\n", i18n.FormatCount(r.NumRecovered, "domain"), verb,
+	fmt.Fprintf(w, "%s %s, %d already present\n", english.Count(r.NumRecovered, "domain"), verb,
 		r.NumAlreadyExisting)
 	if r.NumRecovered > 0 && !r.DryRun {
 		fmt.Fprintln(w, "New keys start to sign in about an hour, when receivers' caches have dropped the old ones.")

@@ -13,9 +13,9 @@ import (
 	"time"
 
 	"authd/api"
+	"authd/api/english"
 	"authd/internal/agent"
 	"authd/internal/cmdenv"
-	"authd/internal/text/i18n"
 )
 
 // exportZonesAndKeysCmd implements "authd export".
@@ -69,7 +69,7 @@ func (c *exportZonesAndKeysCmd) Run(s *session) error {
 	}
 	return s.printLineOrJSON(nil, "Wrote %s and the private keys of %s. "+
 		"Anyone who can read %s can sign mail as your customers.\nFor instructions, see %s",
-		i18n.FormatCount(len(zones), "zone file"), i18n.FormatCount(keys, "domain"), c.Dir, readme)
+		english.Count(len(zones), "zone file"), english.Count(keys, "domain"), c.Dir, readme)
 }
 
 // buildZoneFiles returns the text of a zone file for each zone that authd serves, keyed by zone

@@ -9,8 +9,8 @@ import (
 	"time"
 
 	"authd/api"
+	"authd/api/english"
 	"authd/internal/node"
-	"authd/internal/text/i18n"
 )
 
 // kekCmd implements "authd kek".
@@ -65,7 +65,7 @@ func printKEKStatus(out io.Writer, status *api.KEKStatus) {
 	}
 	if status.KeysToReencrypt > 0 {
 		fmt.Fprintf(out, "%s still to be re-encrypted with KEK version %d\n",
-			i18n.FormatCount(status.KeysToReencrypt, "private key"), status.CurrentVersion)
+			english.Count(status.KeysToReencrypt, "private key"), status.CurrentVersion)
 	}
 	if ids := nodesWithOldCA(status); len(ids) > 0 {
 		fmt.Fprintf(out, "Keep the old KEK version: %s may still need it to connect.\n", strings.Join(ids, ", "))

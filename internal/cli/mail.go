@@ -8,9 +8,9 @@ import (
 	"strings"
 
 	"authd/api"
+	"authd/api/english"
 	"authd/internal/cmdenv"
 	"authd/internal/mail/dkimdiag"
-	"authd/internal/text/i18n"
 	"authd/zone"
 )
 
@@ -91,7 +91,7 @@ func (c *mailCheckCmd) Run(s *session) (err error) {
 	case signatureFailed:
 		return fmt.Errorf("the message has no valid signature by a key of %s", reply.Domain.Name)
 	case len(reply.Issues) > 0:
-		return errors.New("the cluster has " + i18n.FormatCount(len(reply.Issues), "urgent issue"))
+		return errors.New("the cluster has " + english.Count(len(reply.Issues), "urgent issue"))
 	case reply.Domain != nil:
 		return errorUnlessReady(reply.Domain)
 	}

@@ -9,7 +9,7 @@ import (
 	"strings"
 
 	"authd/api"
-	"authd/internal/text/i18n"
+	"authd/api/english"
 	"authd/zone"
 )
 
@@ -235,5 +235,5 @@ func (s *session) changeRecord(name, recordType string, change api.RecordChange)
 		return err
 	}
 	return s.printLineOrJSON(rrset, "%s %s now has %s", name, strings.ToUpper(recordType),
-		i18n.FormatCount(len(rrset.Values), "value"))
+		english.Count(len(rrset.Values), "value"))
 }

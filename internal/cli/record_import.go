@@ -14,7 +14,7 @@ import (
 	"github.com/miekg/dns"
 
 	"authd/api"
-	"authd/internal/text/i18n"
+	"authd/api/english"
 	"authd/zone"
 )
 
@@ -84,7 +84,7 @@ func (c *recordImportCmd) Run(s *session) error {
 	for _, note := range file.skippedRecordNotes {
 		fmt.Fprintf(s.Stderr, "note: %s: %s\n", source, note)
 	}
-	return s.printLineOrJSON(reply, "%s imported into %s", i18n.FormatCount(len(file.rrsets), "record set"),
+	return s.printLineOrJSON(reply, "%s imported into %s", english.Count(len(file.rrsets), "record set"),
 		apex.Host())
 }
 

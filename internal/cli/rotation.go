@@ -6,8 +6,8 @@ import (
 	"time"
 
 	"authd/api"
+	"authd/api/english"
 	"authd/internal/cmdenv"
-	"authd/internal/text/i18n"
 )
 
 // rotationCmd implements "authd rotation".
@@ -225,7 +225,7 @@ func printRotation(w io.Writer, r *api.Rotation) {
 	writeRow(w, "Selection", r.DescribeSelection())
 	writeRow(w, "Reason", r.Reason)
 	writeRow(w, "Started", formatTime(&r.StartedAt))
-	writeRow(w, "Switched", fmt.Sprintf("%d of %s", r.DoneDomains, i18n.FormatCount(r.TotalDomains, "domain")))
+	writeRow(w, "Switched", fmt.Sprintf("%d of %s", r.DoneDomains, english.Count(r.TotalDomains, "domain")))
 	if r.PostponedDomains > 0 {
 		const format = "%d, until their customers add records: authd domain list --status needs_customer"
 		writeRow(w, "Postponed", fmt.Sprintf(format, r.PostponedDomains))

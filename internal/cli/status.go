@@ -7,7 +7,7 @@ import (
 	"strings"
 
 	"authd/api"
-	"authd/internal/text/i18n"
+	"authd/api/english"
 )
 
 // statusCmd implements "authd status".
@@ -35,7 +35,7 @@ func (c *statusCmd) Run(s *session) error {
 		return err
 	}
 	if n := len(status.IssuesOf(api.IssueCritical, api.IssueWarning)); n > 0 {
-		return partialSuccessError(i18n.FormatCount(n, "issue"))
+		return partialSuccessError(english.Count(n, "issue"))
 	}
 	return nil
 }

@@ -22,9 +22,9 @@ import (
 	"golang.org/x/sys/unix"
 
 	"authd/api"
+	"authd/api/english"
 	"authd/internal/cmdenv"
 	"authd/internal/node"
-	"authd/internal/text/i18n"
 )
 
 // Command is the "authd dev" command, which runs a cluster on the loopback interface. Its fields
@@ -152,7 +152,7 @@ func (c *Command) Run(env *cmdenv.Env) (err error) {
 		}
 		err = errors.Join(err, d.supervisor.stopAll(shutdownTimeout))
 	}()
-	fmt.Fprintf(d.Stdout, "Starting %s in %s\n", i18n.FormatCount(d.numNodes, "node"), d.displayPath())
+	fmt.Fprintf(d.Stdout, "Starting %s in %s\n", english.Count(d.numNodes, "node"), d.displayPath())
 	if err := d.openCluster(); err != nil {
 		return fmt.Errorf("preparing %s: %w", d.dir, err)
 	}

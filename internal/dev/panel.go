@@ -13,8 +13,8 @@ import (
 	"time"
 
 	"authd/api"
+	"authd/api/english"
 	"authd/internal/apiserver/listen"
-	"authd/internal/text/i18n"
 )
 
 //go:embed panel.html
@@ -43,7 +43,7 @@ func (d *localCluster) startControlPanel() (*http.Server, error) {
 		"/delete": func(r *http.Request) (string, error) { return "deleted", p.deleteRecord(recordFromForm(r)) },
 		"/all": func(r *http.Request) (string, error) {
 			n, err := p.addRequiredRecords(r.Context(), p.client, zoneFromRequest(r))
-			return "added " + i18n.FormatCount(n, "record"), err
+			return "added " + english.Count(n, "record"), err
 		},
 	} {
 		mux.HandleFunc("POST "+path, func(w http.ResponseWriter, r *http.Request) {

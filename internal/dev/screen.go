@@ -10,9 +10,9 @@ import (
 	"golang.org/x/term"
 
 	"authd/api"
+	"authd/api/english"
 	"authd/internal/cmdenv"
 	"authd/internal/node"
-	"authd/internal/text/i18n"
 )
 
 // A statusDisplay prints events and running message counts. On a terminal, the counts are a status
@@ -36,10 +36,10 @@ type mailCounts struct {
 
 func (c mailCounts) String() string {
 	text := fmt.Sprintf("%s sent · %s verified · %s failed",
-		i18n.FormatNumber(c.sent), i18n.FormatNumber(c.verified), i18n.FormatNumber(c.sent-c.verified))
+		english.Number(c.sent), english.Number(c.verified), english.Number(c.sent-c.verified))
 	if c.forgedAccepted+c.forgedRejected > 0 {
 		text += fmt.Sprintf(" · forged: %s accepted, %s rejected",
-			i18n.FormatNumber(c.forgedAccepted), i18n.FormatNumber(c.forgedRejected))
+			english.Number(c.forgedAccepted), english.Number(c.forgedRejected))
 	}
 	return text
 }

@@ -12,7 +12,7 @@ import (
 	"time"
 
 	"authd/api"
-	"authd/internal/text/i18n"
+	"authd/api/english"
 )
 
 // TestDomainRecoveryAfterTotalLoss deletes all nodes without a backup. Only the KEK file, the
@@ -96,7 +96,7 @@ func TestDomainRecoveryAfterTotalLoss(t *testing.T) {
 
 	start := time.Now()
 	out, err := w.runCLI(1, "domain", "recover", file)
-	want := "\n" + i18n.FormatCount(count, "domain") + " recovered, 0 already present\n"
+	want := "\n" + english.Count(count, "domain") + " recovered, 0 already present\n"
 	if err == nil || !strings.Contains("\n"+out, want) {
 		t.Fatalf("domain recover = %v, want an error for the impostors and the line %q\n%s", err, want, out)
 	}

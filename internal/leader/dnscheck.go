@@ -11,13 +11,13 @@ import (
 	"time"
 
 	"authd/api"
+	"authd/api/english"
 	"authd/cluster"
 	"authd/cluster/fairqueue"
 	"authd/cluster/state"
 	"authd/cluster/state/health"
 	"authd/internal/dnscheck"
 	"authd/internal/dnscheck/dnsprobe"
-	"authd/internal/text/i18n"
 )
 
 // ActorDNSChecks is the actor in the audit log for changes that result from a DNS check, regardless
@@ -469,7 +469,7 @@ func (c *dnsChecker) issues() (list []cluster.Issue) {
 	}
 	if c.numHeld > 0 {
 		message := "the DNS records of many customers appear to be broken. In case its own checks are at fault, " +
-			"authd still sends the mail of " + i18n.FormatCount(c.numHeld, "such domain")
+			"authd still sends the mail of " + english.Count(c.numHeld, "such domain")
 		list = append(list, cluster.Issue{Kind: api.IssueDNSChecksFailing, Message: message})
 	}
 	if c.lag > maxDNSCheckLag {

@@ -9,9 +9,9 @@ import (
 	"sync"
 	"time"
 
+	"authd/api/english"
 	"authd/cluster/state"
 	"authd/cluster/state/platform"
-	"authd/internal/text/i18n"
 	"authd/zone"
 )
 
@@ -272,9 +272,9 @@ func (d *delegatedZoneSync) mergeIntoCatalogState(s *SecondaryState) {
 	case s.Problem != "" || numStale == 0:
 	case oldest.staleSince != 0:
 		s.Problem = fmt.Sprintf("it is out of date for %s, including %s: %s",
-			i18n.FormatCount(numStale-numUnchecked, "delegated zone"), oldestApex.Host(), oldest.problem)
+			english.Count(numStale-numUnchecked, "delegated zone"), oldestApex.Host(), oldest.problem)
 	default:
 		s.Problem = fmt.Sprintf("the leader has not checked %s on it yet",
-			i18n.FormatCount(numUnchecked, "delegated zone"))
+			english.Count(numUnchecked, "delegated zone"))
 	}
 }

@@ -17,11 +17,11 @@ import (
 
 	"filippo.io/age"
 
+	"authd/api/english"
 	"authd/cluster"
 	"authd/cluster/keyring"
 	"authd/cluster/state"
 	"authd/internal/cmdenv"
-	"authd/internal/text/i18n"
 	"authd/keys"
 )
 
@@ -253,8 +253,8 @@ func newestBackup(dir string) (newest string, err error) {
 func summarizeSnapshot(st state.State) string {
 	timestamp := time.Unix(st.Time(), 0).UTC().Format(time.RFC3339)
 	return fmt.Sprintf("cluster %s at index %d (%s): %s, %s",
-		st.Settings().ClusterID, st.Index(), timestamp, i18n.FormatCount(st.DomainCount(), "domain"),
-		i18n.FormatCount(st.Accounts().TenantCount(), "tenant"))
+		st.Settings().ClusterID, st.Index(), timestamp, english.Count(st.DomainCount(), "domain"),
+		english.Count(st.Accounts().TenantCount(), "tenant"))
 }
 
 // describeSnapshot returns the details that an operator compares before a restore: object counts,
@@ -285,7 +285,7 @@ func describeSnapshot(st state.State) string {
 	}
 	b.WriteString("\n")
 	for p := range st.PlatformConfig().AllZones() {
-		fmt.Fprintf(&b, "zone %s: serial %d, %s\n", p.Apex.Host(), p.Serial, i18n.FormatCount(len(p.Records), "RRset"))
+		fmt.Fprintf(&b, "zone %s: serial %d, %s\n", p.Apex.Host(), p.Serial, english.Count(len(p.Records), "RRset"))
 	}
 	for p := range st.PlatformConfig().Pools() {
 		fmt.Fprintf(&b, "pool %s: serial %d\n", p.ID, p.Serial)

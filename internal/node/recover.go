@@ -15,11 +15,11 @@ import (
 
 	"filippo.io/age"
 
+	"authd/api/english"
 	"authd/cluster"
 	"authd/cluster/state/apply"
 	"authd/cluster/state/nodes"
 	"authd/internal/cmdenv"
-	"authd/internal/text/i18n"
 	"authd/keys"
 )
 
@@ -98,7 +98,7 @@ func runRecovery(env *cmdenv.Env, config *nodeConfig, finish func(*nodeConfig, *
 		return err
 	}
 	fmt.Fprintf(env.Stdout, "%s will become a single-node cluster at %s, with %s.\n",
-		r.Survivor.ID, r.Survivor.Address, i18n.FormatCount(r.NumDomains, "domain"))
+		r.Survivor.ID, r.Survivor.Address, english.Count(r.NumDomains, "domain"))
 	fmt.Fprintf(env.Stdout, "Its applied index is %d, and its log is kept up to index %d. "+
 		"Changes that other nodes committed after index %d will be lost.\n", r.AppliedIndex, r.LastIndex, r.LastIndex)
 	if r.IndexBeforeDataLoss > 0 {

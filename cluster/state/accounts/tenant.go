@@ -11,6 +11,7 @@ import (
 	"github.com/cespare/xxhash/v2"
 
 	"authd/api"
+	"authd/api/english"
 	"authd/cluster/state/apply"
 	"authd/cluster/state/cow"
 	"authd/zone"
@@ -202,7 +203,7 @@ func (a *Accounts) DeleteTenant(w apply.Writer, c DeleteTenant) (changed bool, r
 	}
 	if t.DomainCount > 0 {
 		return false, apply.Conflict("tenant", "tenant %s still has %s, and deleted ones count until they are purged: "+
-			"suspend the tenant in the meantime", t.ID, apply.Pluralize(t.DomainCount, "domain"))
+			"suspend the tenant in the meantime", t.ID, english.Count(t.DomainCount, "domain"))
 	}
 	for token := range a.Tokens() {
 		if token.Tenant == t.ID {

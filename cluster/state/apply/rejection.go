@@ -79,14 +79,6 @@ func JoinTruncated(list []string) string {
 	return text
 }
 
-// Pluralize formats n with noun for a message, as in "1 domain" or "2 domains".
-func Pluralize(n int, noun string) string {
-	if n != 1 {
-		noun += "s"
-	}
-	return strconv.Itoa(n) + " " + noun
-}
-
 // Stale returns a rejection for a command whose object has changed since the client read it.
 func Stale(field, format string, args ...any) *Rejection {
 	return &Rejection{Kind: KindStale, Field: field, Message: fmt.Sprintf(format, args...)}

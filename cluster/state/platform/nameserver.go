@@ -6,6 +6,7 @@ import (
 	"slices"
 
 	"authd/api"
+	"authd/api/english"
 	"authd/cluster/state/apply"
 	"authd/cluster/state/cow"
 	"authd/zone"
@@ -91,7 +92,7 @@ func (cfg *Config) RemoveNameServer(w Writer, c RemoveNameServer) (changed bool,
 	if s.domains > 0 {
 		return false, apply.Conflict("nameserver",
 			"%s cannot be deleted, because it is in the NS records of %s: change its addresses instead",
-			s.Label, apply.Pluralize(int(s.domains), "domain"))
+			s.Label, english.Count(int(s.domains), "domain"))
 	}
 	if cfg.nameServersByLabel.Len() == 1 && cfg.zones.Len() > 0 {
 		return false, apply.Conflict("nameserver",

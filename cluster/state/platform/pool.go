@@ -11,6 +11,7 @@ import (
 	"strings"
 
 	"authd/api"
+	"authd/api/english"
 	"authd/cluster/state/apply"
 	"authd/cluster/state/cow"
 	"authd/keys"
@@ -356,7 +357,7 @@ func (cfg *Config) RemovePool(w Writer, c RemovePool) (changed bool, r *apply.Re
 	if p.numDomains > 0 {
 		return false, apply.Conflict("pool",
 			"pool %s cannot be deleted while it has %s: move its domains to another pool first",
-			p.ID, apply.Pluralize(int(p.numDomains), "domain"))
+			p.ID, english.Count(int(p.numDomains), "domain"))
 	}
 	cow.Delete(&cfg.pools, p.ID)
 	if r := cfg.rerenderZonesIfAffected(w, p, nil, "pool", func() { cow.Put(&cfg.pools, p.ID, p) }); r != nil {

@@ -6,6 +6,7 @@ import (
 	"strconv"
 
 	"authd/api"
+	"authd/api/english"
 	"authd/cluster/state/apply"
 	"authd/cluster/state/cow"
 	"authd/zone"
@@ -221,7 +222,7 @@ func (cfg *Config) RemoveZone(w Writer, c RemoveZone) (changed bool, r *apply.Re
 	}
 	if p.numDomains > 0 {
 		return false, apply.Conflict("zone", "%s cannot be deleted, because the DNS records of %s point to it",
-			c.Apex.Host(), apply.Pluralize(int(p.numDomains), "domain"))
+			c.Apex.Host(), english.Count(int(p.numDomains), "domain"))
 	}
 	if cfg.settings.DMARCReportHost.In(p.Apex) && cfg.settings.DMARCReportHost != "" {
 		return false, apply.Conflict("zone", "%s cannot be deleted, because it contains the DMARC report host. "+
@@ -230,7 +231,7 @@ func (cfg *Config) RemoveZone(w Writer, c RemoveZone) (changed bool, r *apply.Re
 	if first, _ := cfg.FirstZone(); first.Number == p.Number && cfg.pools.Len() > 0 {
 		return false, apply.Conflict("zone",
 			"%s cannot be deleted, because it serves the SPF includes of %s: delete all pools first",
-			c.Apex.Host(), apply.Pluralize(cfg.pools.Len(), "pool"))
+			c.Apex.Host(), english.Count(cfg.pools.Len(), "pool"))
 	}
 	if first, _ := cfg.FirstZone(); first == p && cfg.settings.DomainConnect.PublicKey != "" {
 		return false, apply.Conflict("zone",

@@ -9,8 +9,8 @@ import (
 	"github.com/prometheus/client_golang/prometheus"
 
 	"authd/api"
+	"authd/api/english"
 	"authd/cluster/state"
-	"authd/cluster/state/apply"
 	"authd/internal/apiserver/request"
 	"authd/zone"
 )
@@ -275,7 +275,7 @@ func (l *removalLimiter) allow(token, tenant string, confirmedCount int, now tim
 		return request.Errorf(http.StatusConflict, api.CodeConfirmationRequired, "confirm_count",
 			"this domain was not deleted, because this token has already deleted %s of %s within an hour: "+
 				"to continue, set confirm_count to a new number of further domains to delete",
-			apply.Pluralize(window.numDomains, "domain"), apply.Pluralize(len(window.affectedTenants), "tenant"))
+			english.Count(window.numDomains, "domain"), english.Count(len(window.affectedTenants), "tenant"))
 	}
 	window.numDomains++
 	window.affectedTenants[tenant] = true

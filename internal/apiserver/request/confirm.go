@@ -6,8 +6,8 @@ import (
 	"strings"
 
 	"authd/api"
+	"authd/api/english"
 	"authd/cluster/state"
-	"authd/cluster/state/apply"
 )
 
 // Many kinds of change can affect a large number of domains, so a client can ask for confirmation
@@ -72,7 +72,7 @@ func (wr *Writer) requireConfirmation(req *Request, commands []state.Command) (w
 	}
 	p := Errorf(http.StatusConflict, api.CodeConfirmationRequired, api.ConfirmThresholdHeader,
 		"this change affects %s of %s:\n  %s",
-		apply.Pluralize(len(affected), "domain"), apply.Pluralize(len(tenants), "tenant"), strings.Join(lines, "\n  "))
+		english.Count(len(affected), "domain"), english.Count(len(tenants), "tenant"), strings.Join(lines, "\n  "))
 	if req.supportsPreconditions && len(commands) == 1 {
 		if etag := req.State.ETag(commands[0]); etag != 0 {
 			p.WithHeader("ETag", FormatETag(etag))

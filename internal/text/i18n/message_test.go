@@ -18,11 +18,3 @@ func TestUnknownCodeFallsBackToText(t *testing.T) {
 		t.Errorf("Format() = %q, want the message's Text", got)
 	}
 }
-
-func TestFormatCount(t *testing.T) {
-	for n, want := range map[int]string{0: "0 domains", 1: "1 domain", 999: "999 domains", 1000: "1,000 domains", 1_200_000: "1,200,000 domains", -100: "-100 domains", -18204: "-18,204 domains"} {
-		if got := FormatCount(n, "domain"); got != want {
-			t.Errorf("FormatCount(%d) = %q, want %q", n, got, want)
-		}
-	}
-}

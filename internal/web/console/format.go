@@ -8,6 +8,7 @@ import (
 	"time"
 
 	"authd/api"
+	"authd/api/english"
 	"authd/internal/text/i18n"
 	"authd/internal/web/webui"
 )
@@ -186,8 +187,8 @@ var templateFuncs = template.FuncMap{
 	"timestamp":     timestampElement,
 	"columns":       func(names ...string) []string { return names },
 	"date":          func(now, t time.Time) string { return t.In(now.Location()).Format("2 January 2006") },
-	"formatCount":   i18n.FormatCount,
-	"number":        i18n.FormatNumber,
+	"formatCount":   english.Count,
+	"number":        english.Number,
 	"sentence":      i18n.ToSentence,
 	"trimDot":       func(name string) string { return strings.TrimSuffix(name, ".") },
 	"fitsOnOneLine": func(domain string) bool { return len(domain) <= 40 },

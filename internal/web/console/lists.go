@@ -11,8 +11,8 @@ import (
 	"strings"
 
 	"authd/api"
+	"authd/api/english"
 	"authd/internal/text/fields"
-	"authd/internal/text/i18n"
 	"authd/internal/web/webui"
 )
 
@@ -86,11 +86,11 @@ func domainFilterLinks(current api.DomainFilter, counts *api.DomainCounts) (link
 		switch {
 		case counts == nil:
 		case f.status != "":
-			link.Count = i18n.FormatNumber(counts.ByStatus[f.status])
+			link.Count = english.Number(counts.ByStatus[f.status])
 		case f.state != "":
-			link.Count = i18n.FormatNumber(counts.ByState[f.state])
+			link.Count = english.Number(counts.ByState[f.state])
 		default:
-			link.Count = i18n.FormatNumber(counts.Total)
+			link.Count = english.Number(counts.Total)
 		}
 		links = append(links, link)
 	}
@@ -263,7 +263,7 @@ func (req *request) serveDomainsCSV() error {
 		}
 		count++
 		if count > maxExportedDomains {
-			detail := "this list has more than " + i18n.FormatCount(maxExportedDomains, "domain") +
+			detail := "this list has more than " + english.Count(maxExportedDomains, "domain") +
 				": filter it, for example by tenant, or use the API"
 			return &api.Problem{Status: http.StatusUnprocessableEntity, Code: api.CodeInvalid, Detail: detail}
 		}

@@ -6,6 +6,7 @@ import (
 	"time"
 
 	"authd/api"
+	"authd/api/english"
 	"authd/internal/text/i18n"
 )
 
@@ -56,7 +57,7 @@ func nodeRows(status *api.Status) (rows []nodeRow) {
 			row.DataBadge = badge{"bad", "Fenced"}
 		case lag > maxNormalLagEntries:
 			row.DataBadge = badge{"warn", "Lagging"}
-			row.Note = i18n.FormatCount(int(lag), "change") + " behind"
+			row.Note = english.Count(int(lag), "change") + " behind"
 		}
 		rows = append(rows, row)
 	}
@@ -146,7 +147,7 @@ func (req *request) serveCluster() error {
 			numServing++
 		}
 	}
-	p.Text = fmt.Sprintf("DNS is served by %d of %s.", numServing, i18n.FormatCount(len(c.Nodes), "node"))
+	p.Text = fmt.Sprintf("DNS is served by %d of %s.", numServing, english.Count(len(c.Nodes), "node"))
 	p.Zones, err = req.zoneRows(false)
 	if err != nil {
 		return err

@@ -6,7 +6,7 @@ import (
 	"slices"
 
 	"authd/api"
-	"authd/internal/text/i18n"
+	"authd/api/english"
 )
 
 // An overviewPage is the data of the console's start page, which lists what needs attention, the
@@ -117,11 +117,11 @@ func overviewHeadline(n, others int, hasMore bool) (title, text string) {
 	}
 	switch {
 	case n > 0 && others > 0:
-		title = i18n.FormatCount(n, "domain") + " and " + i18n.FormatCount(others, "other issue") + need
+		title = english.Count(n, "domain") + " and " + english.Count(others, "other issue") + need
 	case n > 0:
-		title = i18n.FormatCount(n, "domain") + need
+		title = english.Count(n, "domain") + need
 	case others > 0:
-		title = i18n.FormatCount(others, "issue") + need
+		title = english.Count(others, "issue") + need
 	default:
 		title = "Nothing needs attention"
 		text = "No issues were detected."

@@ -12,7 +12,7 @@ import (
 	"time"
 
 	"authd/api"
-	"authd/internal/text/i18n"
+	"authd/api/english"
 )
 
 // An IdentityProvider lets staff log in with their accounts at the platform's single sign-on
@@ -125,7 +125,7 @@ func (h *Handler) rejectIfLoginRateLimited(w http.ResponseWriter, r *http.Reques
 	w.Header().Set("Retry-After", fmt.Sprint(seconds))
 	h.renderLoginError(w, http.StatusTooManyRequests, fmt.Sprintf(
 		"Too many failed sign-in attempts from your IP address. Sign in with a token, or try again in %s.",
-		i18n.FormatCount(seconds, "second")))
+		english.Count(seconds, "second")))
 	return true
 }
 
