@@ -11,40 +11,40 @@ import (
 // The bytes are a block in the layout of version blockFormatVersion.
 type Answers string
 
-// Anchors returns the names under which an [Index] finds b: the apex of a verified delegated
+// Anchors returns the names under which an [Index] finds ans: the apex of a verified delegated
 // domain, its name server names, and its CNAME targets.
-func (b Answers) Anchors() []Name {
+func (ans Answers) Anchors() []Name {
 	var names []Name
-	for _, a := range b.servedAnchors() {
+	for _, a := range ans.servedAnchors() {
 		names = append(names, Name(a.name))
 	}
 	return names
 }
 
-// servedAnchors returns the anchors of b, except that of an unproven zone.
-func (b Answers) servedAnchors() []anchor {
-	if b == "" {
+// servedAnchors returns the anchors of ans, except that of an unproven zone.
+func (ans Answers) servedAnchors() []anchor {
+	if ans == "" {
 		return nil
 	}
-	return slices.DeleteFunc(listAnchors(recordBlock(b)), func(a anchor) bool { return a.kind == anchorUnprovenZone })
+	return slices.DeleteFunc(listAnchors(recordBlock(ans)), func(a anchor) bool { return a.kind == anchorUnprovenZone })
 }
 
 // LookupTXT returns the concatenated strings of the first TXT record at owner, and reports whether
 // there is one. It ignores records of the pool, but includes those of an unproven zone.
-func (b Answers) LookupTXT(owner Name) (string, bool) {
-	if b == "" || owner == "" {
+func (ans Answers) LookupTXT(owner Name) (string, bool) {
+	if ans == "" || owner == "" {
 		return "", false
 	}
 	var p hashedName
 	p.setName(string(owner))
-	off := firstAnchorOffset(recordBlock(b))
-	for i := range readUint16(recordBlock(b), blockOffsetNumAnchors) {
-		a, next := readAnchor(recordBlock(b), off)
+	off := firstAnchorOffset(recordBlock(ans))
+	for i := range readUint16(recordBlock(ans), blockOffsetNumAnchors) {
+		a, next := readAnchor(recordBlock(ans), off)
 		off = next
 		if !owner.In(Name(a.name)) {
 			continue
 		}
-		n, ok := findNode(recordBlock(b), i, p.hash(), p.name[:p.length-len(a.name)])
+		n, ok := findNode(recordBlock(ans), i, p.hash(), p.name[:p.length-len(a.name)])
 		if !ok {
 			continue
 		}

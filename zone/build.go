@@ -104,22 +104,22 @@ func checkHashCollisions(nodes []*draftNode) error {
 }
 
 // add adds s to the node. It returns an error if the node already has that type, or too many types.
-func (bn *draftNode) add(s RRset) error {
-	if bn.hasType(s.Type) {
+func (n *draftNode) add(s RRset) error {
+	if n.hasType(s.Type) {
 		return fmt.Errorf("%s %s appears twice", s.Owner, s.Type)
 	}
-	if len(bn.rrsets) == maxTypesPerName {
+	if len(n.rrsets) == maxTypesPerName {
 		return fmt.Errorf("%s %s: the name already has %d record types, and the limit is %d",
-			s.Owner, s.Type, len(bn.rrsets), maxTypesPerName)
+			s.Owner, s.Type, len(n.rrsets), maxTypesPerName)
 	}
 	if len(s.Data) > 0 {
-		bn.rrsets = append(bn.rrsets, s)
+		n.rrsets = append(n.rrsets, s)
 	}
 	return nil
 }
 
-func (bn *draftNode) hasType(t Type) bool {
-	return slices.ContainsFunc(bn.rrsets, func(s RRset) bool { return s.Type == t })
+func (n *draftNode) hasType(t Type) bool {
+	return slices.ContainsFunc(n.rrsets, func(s RRset) bool { return s.Type == t })
 }
 
 // maxAnchorsPerBlock limits the anchors of one block, which are searched linearly.

@@ -67,13 +67,13 @@ func (p *Platform) VisitTargetRRsets(b Answers, pool *Pool, yield func(RRset) bo
 	return true
 }
 
-// Zone returns the apex of the delegated zone that b serves, or "" if the domain is in CNAME mode
+// Zone returns the apex of the delegated zone that ans serves, or "" if the domain is in CNAME mode
 // or unproven.
-func (b Answers) Zone() Name {
-	if b == "" {
+func (ans Answers) Zone() Name {
+	if ans == "" {
 		return ""
 	}
-	a, _ := readAnchor(recordBlock(b), firstAnchorOffset(recordBlock(b)))
+	a, _ := readAnchor(recordBlock(ans), firstAnchorOffset(recordBlock(ans)))
 	if a.kind != anchorDelegatedZone {
 		return ""
 	}
@@ -117,16 +117,16 @@ func ChangedPlatformZones(old, new Answers) (changed []uint32) {
 }
 
 // fingerprintsByPlatformZone returns, by platform zone number, a comparable encoding of the records
-// that b has in that zone.
-func (b Answers) fingerprintsByPlatformZone() map[uint32][]byte {
-	if b == "" {
+// that ans has in that zone.
+func (ans Answers) fingerprintsByPlatformZone() map[uint32][]byte {
+	if ans == "" {
 		return nil
 	}
 	const sharedFlags = nodeFlagPoolMail | nodeFlagPoolTracking | nodeFlagPoolDMARC | nodeFlagNameServer
 	fingerprints := make(map[uint32][]byte)
-	anchors := listAnchors(recordBlock(b))
-	for i := range countNodes(recordBlock(b)) {
-		n := nodeAt(recordBlock(b), i)
+	anchors := listAnchors(recordBlock(ans))
+	for i := range countNodes(recordBlock(ans)) {
+		n := nodeAt(recordBlock(ans), i)
 		a := anchors[n.anchorIndex()]
 		if a.kind != anchorCNAMETarget || n.numRRsets() == 0 && !n.hasFlag(sharedFlags) {
 			continue
@@ -134,9 +134,9 @@ func (b Answers) fingerprintsByPlatformZone() map[uint32][]byte {
 		fingerprint := append(append(fingerprints[a.platformZoneNumber], n.relativeName()...), a.name...)
 		fingerprint = binary.LittleEndian.AppendUint16(fingerprint, uint16(n.flags()&sharedFlags))
 		if n.hasFlag(sharedFlags &^ nodeFlagNameServer) {
-			fingerprint = binary.LittleEndian.AppendUint32(fingerprint, b.Pool())
+			fingerprint = binary.LittleEndian.AppendUint32(fingerprint, ans.Pool())
 		}
-		records := b[n.offset+nodeHeaderSize+len(n.relativeName()) : nodeEndOffset(n.block, i)]
+		records := ans[n.offset+nodeHeaderSize+len(n.relativeName()) : nodeEndOffset(n.block, i)]
 		fingerprints[a.platformZoneNumber] = append(fingerprint, records...)
 	}
 	return fingerprints

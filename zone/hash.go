@@ -20,49 +20,49 @@ type hashedName struct {
 	suffixHashes  [maxLabels + 1]uint64
 }
 
-// setName sets p to name, which must be a valid [Name].
-func (p *hashedName) setName(name string) {
-	p.length = copy(p.name[:maxNameLength], name)
-	p.splitLabels()
+// setName sets hn to name, which must be a valid [Name].
+func (hn *hashedName) setName(name string) {
+	hn.length = copy(hn.name[:maxNameLength], name)
+	hn.splitLabels()
 }
 
-// setQueryName sets p to a wire-format name from a query, which may be in mixed case and must not
+// setQueryName sets hn to a wire-format name from a query, which may be in mixed case and must not
 // exceed maxNameLength bytes.
-func (p *hashedName) setQueryName(name []byte) {
-	copyNameLowercase(&p.name, name)
-	p.length = len(name)
-	p.splitLabels()
+func (hn *hashedName) setQueryName(name []byte) {
+	copyNameLowercase(&hn.name, name)
+	hn.length = len(name)
+	hn.splitLabels()
 }
 
-func (p *hashedName) splitLabels() {
-	p.cachedIDDepth = 0
+func (hn *hashedName) splitLabels() {
+	hn.cachedIDDepth = 0
 	var starts [maxLabels + 1]uint8
 	count, off := 0, uint8(0)
-	for p.name[off] != 0 {
+	for hn.name[off] != 0 {
 		starts[count] = off
 		count++
-		off += p.name[off] + 1
+		off += hn.name[off] + 1
 	}
-	p.numLabels = count
-	p.suffixOffsets[0], p.suffixHashes[0] = off, rootNameHash
+	hn.numLabels = count
+	hn.suffixOffsets[0], hn.suffixHashes[0] = off, rootNameHash
 	h := uint64(rootNameHash)
 	for d := 1; d <= count; d++ {
 		off := starts[count-d]
-		h = hashLabel(h, p.name[off+1:off+1+p.name[off]])
-		p.suffixOffsets[d], p.suffixHashes[d] = off, h
+		h = hashLabel(h, hn.name[off+1:off+1+hn.name[off]])
+		hn.suffixOffsets[d], hn.suffixHashes[d] = off, h
 	}
 }
 
 // hash returns the hash of the full name.
-func (p *hashedName) hash() uint64 { return p.suffixHashes[p.numLabels] }
+func (hn *hashedName) hash() uint64 { return hn.suffixHashes[hn.numLabels] }
 
 // suffix returns the suffix at depth d in wire format.
-func (p *hashedName) suffix(d int) []byte { return p.name[p.suffixOffsets[d]:p.length] }
+func (hn *hashedName) suffix(d int) []byte { return hn.name[hn.suffixOffsets[d]:hn.length] }
 
 // label returns the first label of the suffix at depth d.
-func (p *hashedName) label(d int) []byte {
-	off := p.suffixOffsets[d]
-	return p.name[off+1 : off+1+p.name[off]]
+func (hn *hashedName) label(d int) []byte {
+	off := hn.suffixOffsets[d]
+	return hn.name[off+1 : off+1+hn.name[off]]
 }
 
 // The hash constants are odd numbers without a pattern in their bits. Blocks store node hashes, so
@@ -108,30 +108,30 @@ func mixHash(a, b uint64) uint64 {
 // domainIDKey returns the index key for the suffix at depth d, and reports whether that suffix
 // begins with a domain ID followed by a reserved label. The key depends only on the ID, so
 // <id>.dkim, <id>.bounce and <id>.ns1 in a platform zone share one index slot.
-func (p *hashedName) domainIDKey(d int) (uint64, bool) {
-	if d < 3 || p.name[p.suffixOffsets[d]] != domainIDLength {
+func (hn *hashedName) domainIDKey(d int) (uint64, bool) {
+	if d < 3 || hn.name[hn.suffixOffsets[d]] != domainIDLength {
 		return 0, false
 	}
-	if d == p.cachedIDDepth {
-		return p.cachedIDKey, true
+	if d == hn.cachedIDDepth {
+		return hn.cachedIDKey, true
 	}
-	id := p.label(d)
-	if !IsReservedLabel(string(p.label(d-1))) || !isDomainIDLabel(id) {
+	id := hn.label(d)
+	if !IsReservedLabel(string(hn.label(d-1))) || !isDomainIDLabel(id) {
 		return 0, false
 	}
-	p.cachedIDDepth = d
-	p.cachedIDKey = hashLabel(domainIDHashSeed, id)
-	return p.cachedIDKey, true
+	hn.cachedIDDepth = d
+	hn.cachedIDKey = hashLabel(domainIDHashSeed, id)
+	return hn.cachedIDKey, true
 }
 
 // indexKey returns the index key of the anchor at depth d.
-func (p *hashedName) indexKey(d int, kind anchorKind) uint64 {
+func (hn *hashedName) indexKey(d int, kind anchorKind) uint64 {
 	if kind == anchorCNAMETarget {
-		if k, ok := p.domainIDKey(d); ok {
+		if k, ok := hn.domainIDKey(d); ok {
 			return k
 		}
 	}
-	return p.suffixHashes[d]
+	return hn.suffixHashes[d]
 }
 
 // domainIDLength is the length of a domain ID in a name: 128 bits in base32.

@@ -50,24 +50,24 @@ const (
 
 // Check returns an error if a rate or prefix is invalid. The error begins with the field's key in
 // the configuration file, as in "nxdomains_per_second: -1 is not between 0 and 100000000".
-func (c *RateLimit) Check() error {
+func (l *RateLimit) Check() error {
 	for _, n := range []struct {
 		key  string
 		rate int
 	}{
-		{"responses_per_second", c.Answers},
-		{"nxdomains_per_second", c.NXDomains},
-		{"errors_per_second", c.Errors},
-		{"total_per_second", c.Total},
+		{"responses_per_second", l.Answers},
+		{"nxdomains_per_second", l.NXDomains},
+		{"errors_per_second", l.Errors},
+		{"total_per_second", l.Total},
 	} {
 		if n.rate < 0 || n.rate > maxConfigurableRate {
 			return fmt.Errorf("%s: %d is not between 0 and %d", n.key, n.rate, maxConfigurableRate)
 		}
 	}
-	if len(c.Exempt) > maxExemptPrefixes {
-		return fmt.Errorf("exempt: %d prefixes exceed the limit of %d", len(c.Exempt), maxExemptPrefixes)
+	if len(l.Exempt) > maxExemptPrefixes {
+		return fmt.Errorf("exempt: %d prefixes exceed the limit of %d", len(l.Exempt), maxExemptPrefixes)
 	}
-	for i, p := range c.Exempt {
+	for i, p := range l.Exempt {
 		if !p.IsValid() || p.Addr().Is4In6() || p != p.Masked() {
 			return fmt.Errorf("exempt[%d]: %s has host bits set: use %s", i, p, p.Masked())
 		}
@@ -76,11 +76,11 @@ func (c *RateLimit) Check() error {
 }
 
 // isExempt reports whether the client address a is exempt from limits.
-func (c *RateLimit) isExempt(a netip.Addr) bool {
-	if c.Exempt == nil {
+func (l *RateLimit) isExempt(a netip.Addr) bool {
+	if l.Exempt == nil {
 		return a.IsLoopback()
 	}
-	return slices.ContainsFunc(c.Exempt, func(p netip.Prefix) bool { return p.Contains(a) })
+	return slices.ContainsFunc(l.Exempt, func(p netip.Prefix) bool { return p.Contains(a) })
 }
 
 // A rateLimitClass is a category of replies with its own rate limit.

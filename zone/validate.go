@@ -148,18 +148,18 @@ func isValidRelativeName(s string) bool {
 	return true
 }
 
-// Tenant returns the [Plan.Tenant] that b was rendered with, or 0 if b is empty.
-func (b Answers) Tenant() uint32 { return b.headerField(blockOffsetTenant) }
+// Tenant returns the [Plan.Tenant] that ans was rendered with, or 0 if ans is empty.
+func (ans Answers) Tenant() uint32 { return ans.headerField(blockOffsetTenant) }
 
-// Pool returns the [Plan.Pool] that b was rendered with, or 0 if b is empty.
-func (b Answers) Pool() uint32 { return b.headerField(blockOffsetPool) }
+// Pool returns the [Plan.Pool] that ans was rendered with, or 0 if ans is empty.
+func (ans Answers) Pool() uint32 { return ans.headerField(blockOffsetPool) }
 
-// Serial returns the domain's serial, or 0 if b is empty.
-func (b Answers) Serial() uint32 { return b.headerField(blockOffsetSerial) }
+// Serial returns the domain's serial, or 0 if ans is empty.
+func (ans Answers) Serial() uint32 { return ans.headerField(blockOffsetSerial) }
 
-func (b Answers) headerField(off int) uint32 {
-	if b == "" {
+func (ans Answers) headerField(off int) uint32 {
+	if ans == "" {
 		return 0
 	}
-	return readUint32(recordBlock(b), off)
+	return readUint32(recordBlock(ans), off)
 }

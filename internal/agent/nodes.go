@@ -57,15 +57,15 @@ func newFailoverClient(c api.ClientConfig, logger *slog.Logger) (*failoverClient
 }
 
 // Close closes the connections to all nodes.
-func (n *failoverClient) Close() {
-	for _, member := range n.nodes {
+func (fc *failoverClient) Close() {
+	for _, member := range fc.nodes {
 		member.api.Close()
 	}
 }
 
 // AllNodesUnreachable reports whether a request failed on all nodes within the last second.
-func (n *failoverClient) AllNodesUnreachable() bool {
-	return time.Now().UnixNano() < n.unreachableUntil.Load()
+func (fc *failoverClient) AllNodesUnreachable() bool {
+	return time.Now().UnixNano() < fc.unreachableUntil.Load()
 }
 
 // A nodeCall sends a request to one node.
@@ -73,34 +73,34 @@ type nodeCall func(context.Context, *api.Client) error
 
 // try invokes call for one node after another until one answers. The timeout applies to each node
 // separately. A rejection that the other nodes would repeat counts as an answer.
-func (n *failoverClient) try(ctx context.Context, timeout time.Duration, call nodeCall) error {
-	if n.tokenRevoked.Load() {
+func (fc *failoverClient) try(ctx context.Context, timeout time.Duration, call nodeCall) error {
+	if fc.tokenRevoked.Load() {
 		return errTokenRevoked
 	}
 	var errs, deniedErr error
-	first := n.preferredNodeIndex.Load()
-	for i := range n.nodes {
-		index := (first + uint32(i)) % uint32(len(n.nodes))
+	first := fc.preferredNodeIndex.Load()
+	for i := range fc.nodes {
+		index := (first + uint32(i)) % uint32(len(fc.nodes))
 		reqCtx, cancel := context.WithTimeout(ctx, timeout)
-		err := call(reqCtx, n.nodes[index].api)
+		err := call(reqCtx, fc.nodes[index].api)
 		cancel()
 		if p, ok := errors.AsType[*api.Problem](err); ok && p.Code == api.CodeTokenRevoked {
-			n.tokenRevoked.Store(true)
+			fc.tokenRevoked.Store(true)
 			return errTokenRevoked
 		}
 		switch {
 		case err == nil || isRejected(err) && !isAuthError(err):
-			n.preferredNodeIndex.Store(index)
-			n.lastReplyAt.Store(time.Now().Unix())
-			if n.unreachableUntil.Swap(0) != 0 {
-				n.logger.Info("a node is reachable again", "address", n.nodes[index].address)
+			fc.preferredNodeIndex.Store(index)
+			fc.lastReplyAt.Store(time.Now().Unix())
+			if fc.unreachableUntil.Swap(0) != 0 {
+				fc.logger.Info("a node is reachable again", "address", fc.nodes[index].address)
 			}
 			return err
 		case isAuthError(err):
 			// A lagging node may not know a new token yet.
 			deniedErr = err
 		}
-		errs = errors.Join(errs, fmt.Errorf("%s: %w", n.nodes[index].address, err))
+		errs = errors.Join(errs, fmt.Errorf("%s: %w", fc.nodes[index].address, err))
 		if ctx.Err() != nil {
 			return errs
 		}
@@ -108,16 +108,16 @@ func (n *failoverClient) try(ctx context.Context, timeout time.Duration, call no
 	if deniedErr != nil {
 		return deniedErr
 	}
-	if n.unreachableUntil.Swap(time.Now().Add(unreachableBackoff).UnixNano()) == 0 {
-		n.logger.Warn("no node is reachable: continuing with the keys fetched so far", "error", errs)
+	if fc.unreachableUntil.Swap(time.Now().Add(unreachableBackoff).UnixNano()) == 0 {
+		fc.logger.Warn("no node is reachable: continuing with the keys fetched so far", "error", errs)
 	}
 	return errs
 }
 
 // SigningKeys returns the keys that currently sign mail from a domain. If tenant is empty, the
 // token determines the sender.
-func (n *failoverClient) SigningKeys(ctx context.Context, tenant, from string) (out api.SigningDocument, err error) {
-	err = n.try(ctx, requestTimeout, func(ctx context.Context, c *api.Client) error {
+func (fc *failoverClient) SigningKeys(ctx context.Context, tenant, from string) (out api.SigningDocument, err error) {
+	err = fc.try(ctx, requestTimeout, func(ctx context.Context, c *api.Client) error {
 		out, err = c.GetSigningKeys(ctx, tenant, from)
 		return err
 	})
@@ -125,8 +125,8 @@ func (n *failoverClient) SigningKeys(ctx context.Context, tenant, from string) (
 }
 
 // SignDigest calls [api.Client.SignDigest].
-func (n *failoverClient) SignDigest(ctx context.Context, in api.SignRequest) (out api.SignResponse, err error) {
-	err = n.try(ctx, requestTimeout, func(ctx context.Context, c *api.Client) error {
+func (fc *failoverClient) SignDigest(ctx context.Context, in api.SignRequest) (out api.SignResponse, err error) {
+	err = fc.try(ctx, requestTimeout, func(ctx context.Context, c *api.Client) error {
 		out, err = c.SignDigest(ctx, in)
 		return err
 	})
@@ -134,10 +134,10 @@ func (n *failoverClient) SignDigest(ctx context.Context, in api.SignRequest) (ou
 }
 
 // CheckAlignment calls [api.Client.CheckAlignment].
-func (n *failoverClient) CheckAlignment(
+func (fc *failoverClient) CheckAlignment(
 	ctx context.Context, tenant, from, mailFrom string,
 ) (out api.AlignmentResponse, err error) {
-	err = n.try(ctx, requestTimeout, func(ctx context.Context, c *api.Client) error {
+	err = fc.try(ctx, requestTimeout, func(ctx context.Context, c *api.Client) error {
 		out, err = c.CheckAlignment(ctx, tenant, from, mailFrom)
 		return err
 	})
@@ -145,11 +145,11 @@ func (n *failoverClient) CheckAlignment(
 }
 
 // LastReplyUnix returns the Unix time at which a node last answered, or 0 if none has.
-func (n *failoverClient) LastReplyUnix() int64 { return n.lastReplyAt.Load() }
+func (fc *failoverClient) LastReplyUnix() int64 { return fc.lastReplyAt.Load() }
 
 // Acknowledge calls [api.Client.AcknowledgeChanges].
-func (n *failoverClient) Acknowledge(ctx context.Context, in api.Acknowledgment) error {
-	return n.try(ctx, requestTimeout, func(ctx context.Context, c *api.Client) error {
+func (fc *failoverClient) Acknowledge(ctx context.Context, in api.Acknowledgment) error {
+	return fc.try(ctx, requestTimeout, func(ctx context.Context, c *api.Client) error {
 		return c.AcknowledgeChanges(ctx, in)
 	})
 }
@@ -190,28 +190,28 @@ const (
 
 // NextChanges reads the page of the change feed that follows the cursor after, waiting up to wait
 // seconds for changes. If the cursor has expired, it restarts the feed from the beginning.
-func (n *failoverClient) NextChanges(ctx context.Context, after string, wait int) (api.SigningChanges, error) {
+func (fc *failoverClient) NextChanges(ctx context.Context, after string, wait int) (api.SigningChanges, error) {
 	var page api.SigningChanges
-	err := n.try(ctx, feedTimeout, func(ctx context.Context, c *api.Client) (err error) {
+	err := fc.try(ctx, feedTimeout, func(ctx context.Context, c *api.Client) (err error) {
 		page, err = c.ListSigningChanges(ctx, after, wait)
 		return err
 	})
 	if p, ok := errors.AsType[*api.Problem](err); ok && p.Code == api.CodeGone && after != "" {
-		return n.NextChanges(ctx, "", wait)
+		return fc.NextChanges(ctx, "", wait)
 	}
 	if isStale(page.Lease) {
-		n.preferredNodeIndex.Add(1) // another node may know more
+		fc.preferredNodeIndex.Add(1) // another node may know more
 	}
 	return page, err
 }
 
 // FollowChanges passes each page of the change feed to apply until ctx is done. If apply fails, it
 // reads the same page again. Each time the feed cannot be read, it calls onError instead.
-func (n *failoverClient) FollowChanges(ctx context.Context, after string, logger *slog.Logger,
+func (fc *failoverClient) FollowChanges(ctx context.Context, after string, logger *slog.Logger,
 	apply func(context.Context, api.SigningChanges) error, onError func(context.Context, error) error) {
 	lastError, delay := "", minApplyRetryDelay
 	for ctx.Err() == nil {
-		page, err := n.NextChanges(ctx, after, feedWaitSeconds)
+		page, err := fc.NextChanges(ctx, after, feedWaitSeconds)
 		if err != nil {
 			delay = minApplyRetryDelay
 			err = errors.Join(err, onError(ctx, err))

@@ -17,31 +17,31 @@ import (
 )
 
 // openCluster creates the cluster unless it exists, and loads its admin token.
-func (d *localCluster) openCluster() error {
-	if !d.exists("node-1.toml") {
+func (lc *localCluster) openCluster() error {
+	if !lc.exists("node-1.toml") {
 		// The configuration of node 1 is written last, because it fixes the options.
-		for i := d.numNodes; i >= 1; i-- {
-			if err := d.writeNodeConfig(i); err != nil {
+		for i := lc.numNodes; i >= 1; i-- {
+			if err := lc.writeNodeConfig(i); err != nil {
 				return err
 			}
 		}
 	}
-	if !d.exists("admin.token") {
-		if err := d.createCluster(); err != nil {
+	if !lc.exists("admin.token") {
+		if err := lc.createCluster(); err != nil {
 			return err
 		}
 	}
-	token, err := os.ReadFile(d.path("admin.token"))
+	token, err := os.ReadFile(lc.path("admin.token"))
 	if err != nil {
 		return err
 	}
-	if d.adminToken, err = cmdenv.ParseTokenFile(string(token)); err != nil {
-		return fmt.Errorf("%s: %w", d.path("admin.token"), err)
+	if lc.adminToken, err = cmdenv.ParseTokenFile(string(token)); err != nil {
+		return fmt.Errorf("%s: %w", lc.path("admin.token"), err)
 	}
-	if d.admin, err = d.newClient(d.adminToken, seedTimeout, d.allNodes(d.apiURL)...); err != nil {
+	if lc.admin, err = lc.newClient(lc.adminToken, seedTimeout, lc.allNodes(lc.apiURL)...); err != nil {
 		return err
 	}
-	return d.writeEnvFile()
+	return lc.writeEnvFile()
 }
 
 // nodeConfigTemplate is the format of a node's configuration. Eight spare keys are enough to add a
@@ -77,34 +77,34 @@ dns = %[7]q
 tenant = %[8]q
 `
 
-func (d *localCluster) writeNodeConfig(i int) error {
+func (lc *localCluster) writeNodeConfig(i int) error {
 	name := nodeID(i)
-	if err := os.MkdirAll(d.path(name), 0o700); err != nil {
+	if err := os.MkdirAll(lc.path(name), 0o700); err != nil {
 		return err
 	}
 	// All nodes share one login file, so that a console login code works only once in the whole
 	// cluster.
-	err := os.Symlink(filepath.Join("..", node.LoginCodeFile), d.path(name, node.LoginCodeFile))
+	err := os.Symlink(filepath.Join("..", node.LoginCodeFile), lc.path(name, node.LoginCodeFile))
 	if err != nil && !errors.Is(err, os.ErrExist) {
 		return err
 	}
 	var demoDNS, tenant string
-	if d.simulateDNS {
-		demoDNS = d.exampleDNSAddr()
+	if lc.simulateDNS {
+		demoDNS = lc.exampleDNSAddr()
 		tenant = state.VerifyAllTenants
 	}
-	if d.onlyDemoTenantDNS {
+	if lc.onlyDemoTenantDNS {
 		tenant = demoTenant
 	}
 	text := fmt.Appendf(nil, nodeConfigTemplate,
-		name, d.dnsAddr(i), d.apiAddr(i), d.pagesAddr(i), !d.useTLS, d.peerAddr(i), demoDNS, tenant)
-	return os.WriteFile(d.path(name+".toml"), text, 0o600)
+		name, lc.dnsAddr(i), lc.apiAddr(i), lc.pagesAddr(i), !lc.useTLS, lc.peerAddr(i), demoDNS, tenant)
+	return os.WriteFile(lc.path(name+".toml"), text, 0o600)
 }
 
 // createCluster initializes node 1 and joins the others, as an operator would, and leaves them
 // running. It saves the admin token last, and can be repeated until then.
-func (d *localCluster) createCluster() error {
-	ctx, cancel := context.WithTimeout(d.Ctx, startupTimeout)
+func (lc *localCluster) createCluster() error {
+	ctx, cancel := context.WithTimeout(lc.Ctx, startupTimeout)
 	defer cancel()
 	// The cluster's directory may be too deep for a socket's address.
 	shortDir, err := os.MkdirTemp("/tmp", "authd-dev")
@@ -113,7 +113,7 @@ func (d *localCluster) createCluster() error {
 	}
 	defer os.RemoveAll(shortDir)
 	socket := filepath.Join(shortDir, "api.sock")
-	if err := os.Symlink(d.path(nodeID(1), "api.sock"), socket); err != nil {
+	if err := os.Symlink(lc.path(nodeID(1), "api.sock"), socket); err != nil {
 		return err
 	}
 	root, err := api.NewClient(api.ClientConfig{NodeAddresses: []string{"unix:" + socket}})
@@ -122,46 +122,46 @@ func (d *localCluster) createCluster() error {
 	}
 	defer root.Close()
 
-	for i := 1; i <= d.numNodes; i++ {
-		if err := d.installNode(ctx, root, i); err != nil {
+	for i := 1; i <= lc.numNodes; i++ {
+		if err := lc.installNode(ctx, root, i); err != nil {
 			return err
 		}
-		if err := d.supervisor.startNode(nodeID(i)); err != nil {
+		if err := lc.supervisor.startNode(nodeID(i)); err != nil {
 			return err
 		}
 	}
 	// The number of voters is always odd.
-	if err := d.waitForVoters(ctx, root, (d.numNodes-1)|1); err != nil {
+	if err := lc.waitForVoters(ctx, root, (lc.numNodes-1)|1); err != nil {
 		return err
 	}
 	// The token does not expire, because the cluster may be resumed months later.
 	request := api.AddTokenRequest{Role: "admin", Note: "first admin token", NeverExpires: true}
-	_, err = ensureToken(ctx, root, d.path("admin.token"), request)
+	_, err = ensureToken(ctx, root, lc.path("admin.token"), request)
 	return err
 }
 
 // installNode writes the files of node i, unless it has them. root is a client of node 1.
-func (d *localCluster) installNode(ctx context.Context, root *api.Client, i int) error {
-	in := node.Installer{Config: d.path(nodeID(i) + ".toml")}
+func (lc *localCluster) installNode(ctx context.Context, root *api.Client, i int) error {
+	in := node.Installer{Config: lc.path(nodeID(i) + ".toml")}
 	if err := in.Open(); err != nil || in.IsNode() {
 		return err
 	}
 	if i == 1 {
-		return in.Init(d.Env, node.InitFlags{BrandLabel: seedBrand, RecoveryFile: d.path("recovery.key")})
+		return in.Init(lc.Env, node.InitFlags{BrandLabel: seedBrand, RecoveryFile: lc.path("recovery.key")})
 	}
-	if err := d.waitForVoters(ctx, root, 1); err != nil {
+	if err := lc.waitForVoters(ctx, root, 1); err != nil {
 		return err
 	}
-	invitation, err := root.InviteNode(ctx, api.InviteNodeRequest{NodeID: nodeID(i), NodeAddress: d.peerAddr(i)})
+	invitation, err := root.InviteNode(ctx, api.InviteNodeRequest{NodeID: nodeID(i), NodeAddress: lc.peerAddr(i)})
 	if err != nil {
 		return err
 	}
-	return in.Join(d.Env, invitation.JoinAddress, string(invitation.JoinToken), false)
+	return in.Join(lc.Env, invitation.JoinAddress, string(invitation.JoinToken), false)
 }
 
 // waitForVoters waits until the cluster has a leader and at least want voters.
-func (d *localCluster) waitForVoters(ctx context.Context, root *api.Client, want int) error {
-	return d.poll(ctx, 1, "the voters", func() (bool, error) {
+func (lc *localCluster) waitForVoters(ctx context.Context, root *api.Client, want int) error {
+	return lc.poll(ctx, 1, "the voters", func() (bool, error) {
 		status, err := root.GetStatus(ctx)
 		voters := slices.DeleteFunc(status.Nodes, func(m api.Member) bool { return !m.IsVoter })
 		return status.LeaderID != "" && len(voters) >= want, err
@@ -170,31 +170,31 @@ func (d *localCluster) waitForVoters(ctx context.Context, root *api.Client, want
 
 // startCluster starts the nodes and waits until all are ready. It then seeds a new cluster, prints
 // the guide and starts the mail server.
-func (d *localCluster) startCluster() error {
-	for i := 1; i <= d.numNodes; i++ {
-		if err := d.supervisor.startNode(nodeID(i)); err != nil {
+func (lc *localCluster) startCluster() error {
+	for i := 1; i <= lc.numNodes; i++ {
+		if err := lc.supervisor.startNode(nodeID(i)); err != nil {
 			return err
 		}
 	}
-	ctx, cancel := context.WithTimeout(d.Ctx, startupTimeout)
+	ctx, cancel := context.WithTimeout(lc.Ctx, startupTimeout)
 	defer cancel()
-	for i := 1; i <= d.numNodes; i++ {
-		if err := d.waitForNode(ctx, i); err != nil {
+	for i := 1; i <= lc.numNodes; i++ {
+		if err := lc.waitForNode(ctx, i); err != nil {
 			return err
 		}
 	}
-	ctx, cancel = context.WithTimeout(d.Ctx, seedTimeout)
+	ctx, cancel = context.WithTimeout(lc.Ctx, seedTimeout)
 	defer cancel()
-	if err := d.seedCluster(ctx); err != nil {
+	if err := lc.seedCluster(ctx); err != nil {
 		return fmt.Errorf("seeding the cluster: %w", err)
 	}
-	if err := d.updateLeaderSymlink(ctx); err != nil {
+	if err := lc.updateLeaderSymlink(ctx); err != nil {
 		return err
 	}
-	if err := d.printGuide(ctx); err != nil || !d.simulateDNS {
+	if err := lc.printGuide(ctx); err != nil || !lc.simulateDNS {
 		return err
 	}
-	if err := d.startMailServer(ctx); err != nil {
+	if err := lc.startMailServer(ctx); err != nil {
 		return fmt.Errorf("starting the simulated mail server: %w", err)
 	}
 	return nil
@@ -202,9 +202,9 @@ func (d *localCluster) startCluster() error {
 
 // poll calls isDone until it reports true without an error. It fails if a node exits or ctx is
 // done, in which case the error includes the log of node i.
-func (d *localCluster) poll(ctx context.Context, i int, what string, isDone func() (bool, error)) error {
+func (lc *localCluster) poll(ctx context.Context, i int, what string, isDone func() (bool, error)) error {
 	for ; ; time.Sleep(pollInterval) {
-		if err := d.supervisor.checkRunning(); err != nil {
+		if err := lc.supervisor.checkRunning(); err != nil {
 			return err
 		}
 		done, err := isDone()
@@ -212,21 +212,21 @@ func (d *localCluster) poll(ctx context.Context, i int, what string, isDone func
 			return nil
 		}
 		if ctx.Err() != nil {
-			return fmt.Errorf("waiting for %s: %w\n%s", what, cmp.Or(err, ctx.Err()), d.supervisor.logTail(nodeID(i)))
+			return fmt.Errorf("waiting for %s: %w\n%s", what, cmp.Or(err, ctx.Err()), lc.supervisor.logTail(nodeID(i)))
 		}
 	}
 }
 
 // waitForNode waits until node i is ready, accepts the admin token and knows a leader.
-func (d *localCluster) waitForNode(ctx context.Context, i int) error {
-	c, err := d.newClient(d.adminToken, -1, d.apiURL(i))
+func (lc *localCluster) waitForNode(ctx context.Context, i int) error {
+	c, err := lc.newClient(lc.adminToken, -1, lc.apiURL(i))
 	if err != nil {
 		return err
 	}
 	defer c.Close()
 	// A node that is marked down never reports that it is ready.
 	servesMarkedDown := func(m api.Member) bool { return m.ID == nodeID(i) && m.MarkedDown != nil && m.ServesDNS }
-	return d.poll(ctx, i, nodeID(i), func() (bool, error) {
+	return lc.poll(ctx, i, nodeID(i), func() (bool, error) {
 		status, err := c.GetStatus(ctx)
 		if err == nil && !slices.ContainsFunc(status.Nodes, servesMarkedDown) {
 			_, err = c.GetReadiness(ctx)
@@ -236,52 +236,52 @@ func (d *localCluster) waitForNode(ctx context.Context, i int) error {
 }
 
 // monitorNodes reports node exits and leader changes until the command is interrupted.
-func (d *localCluster) monitorNodes() {
+func (lc *localCluster) monitorNodes() {
 	tick := time.NewTicker(leaderPollInterval)
 	defer tick.Stop()
 	for {
 		select {
-		case <-d.Ctx.Done():
+		case <-lc.Ctx.Done():
 			return
 		case <-tick.C:
 			// An error means that no node answers. The node exits are reported separately.
-			ctx, cancel := context.WithTimeout(d.Ctx, startupTimeout)
-			_ = d.updateLeaderSymlink(ctx)
+			ctx, cancel := context.WithTimeout(lc.Ctx, startupTimeout)
+			_ = lc.updateLeaderSymlink(ctx)
 			cancel()
-		case e := <-d.supervisor.exits:
-			d.reportNodeExit(e)
+		case e := <-lc.supervisor.exits:
+			lc.reportNodeExit(e)
 		}
 	}
 }
 
 // reportNodeExit prints that a node has exited, whether the cluster has lost its quorum, and how to
 // restart the node.
-func (d *localCluster) reportNodeExit(e *nodeProcess) {
+func (lc *localCluster) reportNodeExit(e *nodeProcess) {
 	running, consequence := 0, ""
-	for i := range d.numNodes {
-		if _, ok := d.supervisor.runningPID(nodeID(i + 1)); ok {
+	for i := range lc.numNodes {
+		if _, ok := lc.supervisor.runningPID(nodeID(i + 1)); ok {
 			running++
 		}
 	}
-	if running <= d.numNodes/2 {
+	if running <= lc.numNodes/2 {
 		consequence = "Quorum is lost: no changes are possible until a majority of the nodes is running. "
 	}
-	d.display.printEvent("%s exited (%s). %sTo restart it, run:  authd serve --config %s 2>>%s &",
-		e.name, e.cmd.ProcessState, consequence, d.displayPath(e.name+".toml"), d.displayPath(e.name, "log"))
+	lc.display.printEvent("%s exited (%s). %sTo restart it, run:  authd serve --config %s 2>>%s &",
+		e.name, e.cmd.ProcessState, consequence, lc.displayPath(e.name+".toml"), lc.displayPath(e.name, "log"))
 }
 
 // updateLeaderSymlink points DIR/leader at the data directory of the current leader, and prints an
 // event if the leader has changed.
-func (d *localCluster) updateLeaderSymlink(ctx context.Context) error {
-	cluster, err := d.admin.GetStatus(ctx)
-	if err != nil || cluster.LeaderID == "" || cluster.LeaderID == d.leaderID {
+func (lc *localCluster) updateLeaderSymlink(ctx context.Context) error {
+	cluster, err := lc.admin.GetStatus(ctx)
+	if err != nil || cluster.LeaderID == "" || cluster.LeaderID == lc.leaderID {
 		return err
 	}
-	if d.leaderID != "" {
-		d.display.printEvent("%s is now the leader", cluster.LeaderID)
+	if lc.leaderID != "" {
+		lc.display.printEvent("%s is now the leader", cluster.LeaderID)
 	}
-	d.leaderID = cluster.LeaderID
-	return replaceSymlink(d.leaderID, d.path("leader"))
+	lc.leaderID = cluster.LeaderID
+	return replaceSymlink(lc.leaderID, lc.path("leader"))
 }
 
 func replaceSymlink(target, link string) error {

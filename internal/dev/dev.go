@@ -199,83 +199,83 @@ func lockDirectory(dir string) (*os.File, error) {
 
 // resolveOptions determines the cluster's size, ports and mode. For a new cluster they come from
 // the flags. An existing cluster keeps its own, and conflicting flags are an error.
-func (d *localCluster) resolveOptions(c *Command) error {
-	if d.exists("node-1.toml") {
-		config, err := node.LoadConfig(d.path("node-1.toml"))
+func (lc *localCluster) resolveOptions(c *Command) error {
+	if lc.exists("node-1.toml") {
+		config, err := node.LoadConfig(lc.path("node-1.toml"))
 		if err != nil {
 			return err
 		}
-		d.numNodes = 1
-		for d.exists(nodeID(d.numNodes+1) + ".toml") {
-			d.numNodes++
+		lc.numNodes = 1
+		for lc.exists(nodeID(lc.numNodes+1) + ".toml") {
+			lc.numNodes++
 		}
-		d.dnsPort = int(config.DNS.Listen[0].Port())
-		d.apiPort = int(config.API.Listen[0].Port())
-		d.useTLS = !config.API.PlainHTTP
-		d.simulateDNS = config.Demo.DNS.IsValid()
-		d.onlyDemoTenantDNS = config.Demo.Tenant == demoTenant
+		lc.dnsPort = int(config.DNS.Listen[0].Port())
+		lc.apiPort = int(config.API.Listen[0].Port())
+		lc.useTLS = !config.API.PlainHTTP
+		lc.simulateDNS = config.Demo.DNS.IsValid()
+		lc.onlyDemoTenantDNS = config.Demo.Tenant == demoTenant
 		conflict := ""
 		switch {
-		case c.Nodes != nil && *c.Nodes != d.numNodes:
-			conflict = fmt.Sprintf("with --nodes %d", d.numNodes)
-		case c.DNSPort != nil && *c.DNSPort != d.dnsPort:
-			conflict = fmt.Sprintf("with --dns-port %d", d.dnsPort)
-		case c.APIPort != nil && *c.APIPort != d.apiPort:
-			conflict = fmt.Sprintf("with --api-port %d", d.apiPort)
-		case c.TLS && !d.useTLS:
+		case c.Nodes != nil && *c.Nodes != lc.numNodes:
+			conflict = fmt.Sprintf("with --nodes %d", lc.numNodes)
+		case c.DNSPort != nil && *c.DNSPort != lc.dnsPort:
+			conflict = fmt.Sprintf("with --dns-port %d", lc.dnsPort)
+		case c.APIPort != nil && *c.APIPort != lc.apiPort:
+			conflict = fmt.Sprintf("with --api-port %d", lc.apiPort)
+		case c.TLS && !lc.useTLS:
 			conflict = "without --tls"
-		case c.Examples && !d.onlyDemoTenantDNS:
+		case c.Examples && !lc.onlyDemoTenantDNS:
 			conflict = "without --examples"
 		}
 		if conflict != "" {
 			return cmdenv.Usagef("%s was created %s: omit the flag, or specify a different directory with --data-dir",
-				d.dir, conflict)
+				lc.dir, conflict)
 		}
 		return nil
 	}
-	d.useTLS = c.TLS
-	d.simulateDNS = !c.Empty
-	d.onlyDemoTenantDNS = c.Examples
-	d.numNodes = *cmp.Or(c.Nodes, new(3))
-	d.dnsPort = *cmp.Or(c.DNSPort, new(5301))
-	d.apiPort = *cmp.Or(c.APIPort, new(8301))
-	if d.numNodes < 1 || d.numNodes > maxNodes {
-		return cmdenv.Usagef("--nodes: %d is not between 1 and %d", d.numNodes, maxNodes)
+	lc.useTLS = c.TLS
+	lc.simulateDNS = !c.Empty
+	lc.onlyDemoTenantDNS = c.Examples
+	lc.numNodes = *cmp.Or(c.Nodes, new(3))
+	lc.dnsPort = *cmp.Or(c.DNSPort, new(5301))
+	lc.apiPort = *cmp.Or(c.APIPort, new(8301))
+	if lc.numNodes < 1 || lc.numNodes > maxNodes {
+		return cmdenv.Usagef("--nodes: %d is not between 1 and %d", lc.numNodes, maxNodes)
 	}
 	const maxPort = 65535
-	if distance := d.dnsPort - d.apiPort; distance > -node.PagesPortOffset && distance < 2*node.PagesPortOffset {
+	if distance := lc.dnsPort - lc.apiPort; distance > -node.PagesPortOffset && distance < 2*node.PagesPortOffset {
 		return cmdenv.Usagef("--dns-port, --api-port: %d and %d are too close: DNS needs %d consecutive ports, "+
-			"and the API needs %d", d.dnsPort, d.apiPort, node.PagesPortOffset, 2*node.PagesPortOffset)
+			"and the API needs %d", lc.dnsPort, lc.apiPort, node.PagesPortOffset, 2*node.PagesPortOffset)
 	}
-	if d.dnsPort <= 0 || d.apiPort <= 0 ||
-		d.dnsPort+peerPortOffset+d.numNodes > maxPort || d.apiPort+pagesProxyPortOffset > maxPort {
+	if lc.dnsPort <= 0 || lc.apiPort <= 0 ||
+		lc.dnsPort+peerPortOffset+lc.numNodes > maxPort || lc.apiPort+pagesProxyPortOffset > maxPort {
 		return cmdenv.Usagef("--dns-port, --api-port: out of range for a %d-node cluster, "+
 			"which also needs peer ports (DNS ports plus %d) and web ports (up to the API port plus %d)",
-			d.numNodes, peerPortOffset, pagesProxyPortOffset)
+			lc.numNodes, peerPortOffset, pagesProxyPortOffset)
 	}
 	return nil
 }
 
 // checkPortsFree returns an error with advice if any port that the cluster needs is in use.
-func (d *localCluster) checkPortsFree() error {
+func (lc *localCluster) checkPortsFree() error {
 	type port struct{ network, address string }
-	needed := []port{{"tcp", d.pagesProxyAddr()}}
-	for i := 1; i <= d.numNodes; i++ {
-		needed = append(needed, port{"udp", d.dnsAddr(i)}, port{"tcp", d.dnsAddr(i)}, port{"tcp", d.peerAddr(i)},
-			port{"tcp", d.apiAddr(i)}, port{"tcp", d.pagesAddr(i)})
+	needed := []port{{"tcp", lc.pagesProxyAddr()}}
+	for i := 1; i <= lc.numNodes; i++ {
+		needed = append(needed, port{"udp", lc.dnsAddr(i)}, port{"tcp", lc.dnsAddr(i)}, port{"tcp", lc.peerAddr(i)},
+			port{"tcp", lc.apiAddr(i)}, port{"tcp", lc.pagesAddr(i)})
 	}
-	if d.simulateDNS {
-		needed = append(needed, port{"udp", d.exampleDNSAddr()}, port{"tcp", d.exampleDNSAddr()},
-			port{"tcp", d.controlPanelAddr()})
+	if lc.simulateDNS {
+		needed = append(needed, port{"udp", lc.exampleDNSAddr()}, port{"tcp", lc.exampleDNSAddr()},
+			port{"tcp", lc.controlPanelAddr()})
 	}
 	for _, p := range needed {
 		err := checkPortFree(p.network, p.address)
 		if err == nil {
 			continue
 		}
-		if d.exists("node-1.toml") {
+		if lc.exists("node-1.toml") {
 			return fmt.Errorf("%s: %s was created with this port: stop the program that uses it, "+
-				"or specify different ports and a different --data-dir", err, d.displayPath())
+				"or specify different ports and a different --data-dir", err, lc.displayPath())
 		}
 		return fmt.Errorf("%s. If another authd dev is running, use different ports and a different directory: "+
 			"authd dev --dns-port 5401 --api-port 8401 --data-dir /tmp/second", err)
@@ -298,19 +298,19 @@ func checkPortFree(network, address string) error {
 	return l.Close()
 }
 
-func (d *localCluster) path(elements ...string) string {
-	return filepath.Join(append([]string{d.dir}, elements...)...)
+func (lc *localCluster) path(elements ...string) string {
+	return filepath.Join(append([]string{lc.dir}, elements...)...)
 }
 
-func (d *localCluster) exists(name string) bool {
-	_, err := os.Stat(d.path(name))
+func (lc *localCluster) exists(name string) bool {
+	_, err := os.Stat(lc.path(name))
 	return err == nil
 }
 
 // displayPath returns a path in the cluster's directory for display. It is relative to the working
 // directory if it lies below it.
-func (d *localCluster) displayPath(elements ...string) string {
-	path := d.path(elements...)
+func (lc *localCluster) displayPath(elements ...string) string {
+	path := lc.path(elements...)
 	cwd, err := os.Getwd()
 	if err != nil {
 		return path
@@ -325,35 +325,35 @@ func nodeID(i int) string { return "node-" + strconv.Itoa(i) }
 
 // dnsAddr, peerAddr, apiAddr and pagesAddr return the listening addresses of node i. Nodes are
 // numbered from 1.
-func (d *localCluster) dnsAddr(i int) string { return loopbackAddr(d.dnsPort + i - 1) }
-func (d *localCluster) peerAddr(i int) string {
-	return loopbackAddr(d.dnsPort + peerPortOffset + i - 1)
+func (lc *localCluster) dnsAddr(i int) string { return loopbackAddr(lc.dnsPort + i - 1) }
+func (lc *localCluster) peerAddr(i int) string {
+	return loopbackAddr(lc.dnsPort + peerPortOffset + i - 1)
 }
-func (d *localCluster) apiAddr(i int) string { return loopbackAddr(d.apiPort + i - 1) }
-func (d *localCluster) pagesAddr(i int) string {
-	return loopbackAddr(d.apiPort + node.PagesPortOffset + i - 1)
+func (lc *localCluster) apiAddr(i int) string { return loopbackAddr(lc.apiPort + i - 1) }
+func (lc *localCluster) pagesAddr(i int) string {
+	return loopbackAddr(lc.apiPort + node.PagesPortOffset + i - 1)
 }
 
 // pagesProxyAddr returns the address of the proxy through which browsers reach the nodes' web
 // pages.
-func (d *localCluster) pagesProxyAddr() string {
-	return loopbackAddr(d.apiPort + pagesProxyPortOffset)
+func (lc *localCluster) pagesProxyAddr() string {
+	return loopbackAddr(lc.apiPort + pagesProxyPortOffset)
 }
 
 // exampleDNSAddr and controlPanelAddr return the addresses of the simulated DNS provider's name
 // server and control panel.
-func (d *localCluster) exampleDNSAddr() string {
-	return loopbackAddr(d.dnsPort + exampleDNSPortOffset)
+func (lc *localCluster) exampleDNSAddr() string {
+	return loopbackAddr(lc.dnsPort + exampleDNSPortOffset)
 }
-func (d *localCluster) controlPanelAddr() string {
-	return loopbackAddr(d.apiPort + exampleDNSPortOffset)
+func (lc *localCluster) controlPanelAddr() string {
+	return loopbackAddr(lc.apiPort + exampleDNSPortOffset)
 }
 
 // apiURL returns the base URL of the API of node i.
-func (d *localCluster) apiURL(i int) string { return d.scheme() + d.apiAddr(i) }
+func (lc *localCluster) apiURL(i int) string { return lc.scheme() + lc.apiAddr(i) }
 
-func (d *localCluster) scheme() string {
-	if d.useTLS {
+func (lc *localCluster) scheme() string {
+	if lc.useTLS {
 		return "https://"
 	}
 	return "http://"
@@ -362,18 +362,18 @@ func (d *localCluster) scheme() string {
 func loopbackAddr(port int) string { return "127.0.0.1:" + strconv.Itoa(port) }
 
 // allNodes returns the given address of each node.
-func (d *localCluster) allNodes(address func(i int) string) (list []string) {
-	for i := range d.numNodes {
+func (lc *localCluster) allNodes(address func(i int) string) (list []string) {
+	for i := range lc.numNodes {
 		list = append(list, address(i+1))
 	}
 	return list
 }
 
 // newClient returns an API client for the given nodes. A negative retryTimeout disables retries.
-func (d *localCluster) newClient(token string, retryTimeout time.Duration, urls ...string) (_ *api.Client, err error) {
+func (lc *localCluster) newClient(token string, retryTimeout time.Duration, urls ...string) (_ *api.Client, err error) {
 	c := api.ClientConfig{NodeAddresses: urls, Token: token, RetryTimeout: retryTimeout, UserAgent: "authd-dev"}
-	if d.useTLS {
-		if c.RootCAsPEM, err = os.ReadFile(d.path("ca.pem")); err != nil {
+	if lc.useTLS {
+		if c.RootCAsPEM, err = os.ReadFile(lc.path("ca.pem")); err != nil {
 			return nil, err
 		}
 	}
@@ -382,18 +382,18 @@ func (d *localCluster) newClient(token string, retryTimeout time.Duration, urls 
 
 // writeEnvFile writes the shell script DIR/env, which sets the API addresses and the admin token,
 // and adds this executable to PATH as "authd".
-func (d *localCluster) writeEnvFile() error {
-	program := d.path("bin", "authd")
+func (lc *localCluster) writeEnvFile() error {
+	program := lc.path("bin", "authd")
 	if err := os.MkdirAll(filepath.Dir(program), 0o700); err != nil {
 		return err
 	}
-	if err := replaceSymlink(d.supervisor.executable, program); err != nil {
+	if err := replaceSymlink(lc.supervisor.executable, program); err != nil {
 		return err
 	}
 	env := fmt.Sprintf("export PATH='%s':\"$PATH\"\nexport AUTHD_ADDR=%s\nexport AUTHD_TOKEN=%s\n",
-		filepath.Dir(program), strings.Join(d.allNodes(d.apiURL), ","), d.adminToken)
-	if d.useTLS {
-		env += fmt.Sprintf("export AUTHD_CA_FILE='%s'\n", d.path("ca.pem"))
+		filepath.Dir(program), strings.Join(lc.allNodes(lc.apiURL), ","), lc.adminToken)
+	if lc.useTLS {
+		env += fmt.Sprintf("export AUTHD_CA_FILE='%s'\n", lc.path("ca.pem"))
 	}
-	return os.WriteFile(d.path("env"), []byte(env), 0o600)
+	return os.WriteFile(lc.path("env"), []byte(env), 0o600)
 }

@@ -118,22 +118,22 @@ func loadDemoRecords(file string) (records []demoRecord, err error) {
 	return records, nil
 }
 
-func (e *fakeDNSProvider) close() error { return errors.Join(e.udp.Close(), e.tcp.Close()) }
+func (p *fakeDNSProvider) close() error { return errors.Join(p.udp.Close(), p.tcp.Close()) }
 
 // ServeDNS answers a query from the current records of its zone.
-func (e *fakeDNSProvider) ServeDNS(w dns.ResponseWriter, query *dns.Msg) {
+func (p *fakeDNSProvider) ServeDNS(w dns.ResponseWriter, query *dns.Msg) {
 	message, err := query.Pack()
 	if err != nil || len(query.Question) != 1 {
 		return
 	}
 	labels := dns.SplitDomainName(strings.ToLower(query.Question[0].Name))
 	name := strings.Join(labels[max(0, len(labels)-2):], ".")
-	e.mu.Lock()
-	records := recordsInZone(name, e.records)
-	if name == demoZone && e.domainConnectAddr != "" {
-		records = append(records, demoRecord{"_domainconnect", "TXT", e.domainConnectAddr, name})
+	p.mu.Lock()
+	records := recordsInZone(name, p.records)
+	if name == demoZone && p.domainConnectAddr != "" {
+		records = append(records, demoRecord{"_domainconnect", "TXT", p.domainConnectAddr, name})
 	}
-	e.mu.Unlock()
+	p.mu.Unlock()
 
 	index := zone.NewIndex() // answers REFUSED while it is empty
 	if answers, err := renderDemoZone(name, records); err == nil {
@@ -231,25 +231,25 @@ func buildDemoRRset(owner zone.Name, rrType zone.Type, values []string) (zone.RR
 	return set, nil
 }
 
-func (e *fakeDNSProvider) listRecords() []demoRecord {
-	e.mu.Lock()
-	defer e.mu.Unlock()
-	return slices.Clone(e.records)
+func (p *fakeDNSProvider) listRecords() []demoRecord {
+	p.mu.Lock()
+	defer p.mu.Unlock()
+	return slices.Clone(p.records)
 }
 
 // editZone replaces the records of one zone with the result of edit, then serves and saves them. If
 // the new records are invalid or cannot be saved, it changes nothing.
-func (e *fakeDNSProvider) editZone(zoneName string, edit func([]demoRecord) []demoRecord) error {
-	e.mu.Lock()
-	defer e.mu.Unlock()
-	changed := edit(recordsInZone(zoneName, e.records))
+func (p *fakeDNSProvider) editZone(zoneName string, edit func([]demoRecord) []demoRecord) error {
+	p.mu.Lock()
+	defer p.mu.Unlock()
+	changed := edit(recordsInZone(zoneName, p.records))
 	if len(changed) > maxDemoRecordsPerZone {
 		return fmt.Errorf("too many records: Example DNS allows at most %d per domain", maxDemoRecordsPerZone)
 	}
 	for i := range changed {
 		changed[i].Zone = zoneName
 	}
-	next := append(slices.DeleteFunc(slices.Clone(e.records), func(r demoRecord) bool { return r.Zone == zoneName }),
+	next := append(slices.DeleteFunc(slices.Clone(p.records), func(r demoRecord) bool { return r.Zone == zoneName }),
 		changed...)
 	if len(sortedZoneNames(next)) > maxDemoZones {
 		return fmt.Errorf("too many domains: Example DNS allows at most %d", maxDemoZones)
@@ -259,34 +259,34 @@ func (e *fakeDNSProvider) editZone(zoneName string, edit func([]demoRecord) []de
 	}
 	text, err := json.MarshalIndent(next, "", "  ")
 	if err == nil {
-		err = os.WriteFile(e.recordsFile, append(text, '\n'), 0o600)
+		err = os.WriteFile(p.recordsFile, append(text, '\n'), 0o600)
 	}
 	if err != nil {
 		return fmt.Errorf("save Example DNS records: %w", err)
 	}
-	e.records = next
+	p.records = next
 	return nil
 }
 
 // addRecord adds a record. Like most control panels, it treats every name as relative to the zone,
 // even a fully qualified one.
-func (e *fakeDNSProvider) addRecord(r demoRecord) error {
+func (p *fakeDNSProvider) addRecord(r demoRecord) error {
 	r.Name = strings.TrimSuffix(strings.ToLower(r.Name), ".")
 	if r.Name == "" {
 		r.Name = "@"
 	}
-	if slices.Contains(recordsInZone(r.Zone, e.listRecords()), r) {
+	if slices.Contains(recordsInZone(r.Zone, p.listRecords()), r) {
 		return fmt.Errorf("%s %s %s already exists", r.Type, r.Name, r.Value)
 	}
-	return e.editZone(r.Zone, func(records []demoRecord) []demoRecord { return append(records, r) })
+	return p.editZone(r.Zone, func(records []demoRecord) []demoRecord { return append(records, r) })
 }
 
 // deleteRecord deletes r, and returns an error if it does not exist.
-func (e *fakeDNSProvider) deleteRecord(r demoRecord) error {
-	if !slices.Contains(recordsInZone(r.Zone, e.listRecords()), r) {
+func (p *fakeDNSProvider) deleteRecord(r demoRecord) error {
+	if !slices.Contains(recordsInZone(r.Zone, p.listRecords()), r) {
 		return fmt.Errorf("%s has no record %s %s %s", r.Zone, r.Type, r.Name, r.Value)
 	}
-	return e.editZone(r.Zone, func(records []demoRecord) []demoRecord {
+	return p.editZone(r.Zone, func(records []demoRecord) []demoRecord {
 		return slices.DeleteFunc(records, func(other demoRecord) bool { return other == r })
 	})
 }
@@ -294,7 +294,7 @@ func (e *fakeDNSProvider) deleteRecord(r demoRecord) error {
 // addRequiredRecords adds all records that the platform requires in a zone, replaces any that
 // conflict, and returns the number added. If two tenants claim the same domain, it uses the newer
 // claim, because neither would verify with the records of both.
-func (e *fakeDNSProvider) addRequiredRecords(
+func (p *fakeDNSProvider) addRequiredRecords(
 	ctx context.Context, c *api.Client, zoneName string,
 ) (added int, err error) {
 	domains := map[string]api.Domain{}
@@ -318,7 +318,7 @@ func (e *fakeDNSProvider) addRequiredRecords(
 			delegatedSuffixes = append(delegatedSuffixes, "."+d.Name)
 		}
 	}
-	return len(required), e.editZone(zoneName, func(records []demoRecord) []demoRecord {
+	return len(required), p.editZone(zoneName, func(records []demoRecord) []demoRecord {
 		return mergeDemoRecords(zoneName, slices.DeleteFunc(records, func(r demoRecord) bool {
 			return slices.ContainsFunc(delegatedSuffixes,
 				func(name string) bool { return strings.HasSuffix("."+r.Name+"."+zoneName, name) })
@@ -400,8 +400,8 @@ func lookupPlatformTXT(ctx context.Context, c *api.Client, name string) (texts [
 
 // publishDomainConnect publishes addr in the _domainconnect TXT record, through which authd
 // discovers the provider's Domain Connect endpoint.
-func (e *fakeDNSProvider) publishDomainConnect(addr string) {
-	e.mu.Lock()
-	defer e.mu.Unlock()
-	e.domainConnectAddr = addr
+func (p *fakeDNSProvider) publishDomainConnect(addr string) {
+	p.mu.Lock()
+	defer p.mu.Unlock()
+	p.domainConnectAddr = addr
 }

@@ -58,43 +58,43 @@ type sendingCustomer struct {
 
 // startMailServer starts the simulated mail server. With --examples it follows key changes but
 // sends no mail.
-func (d *localCluster) startMailServer(ctx context.Context) error {
-	client, err := d.newMailServerClient(ctx)
+func (lc *localCluster) startMailServer(ctx context.Context) error {
+	client, err := lc.newMailServerClient(ctx)
 	if err != nil {
 		return err
 	}
 	r := &mailReceiver{
 		dns:           zone.NewClient(zone.NewIndex()),
-		providerAddrs: []string{d.exampleDNSAddr()},
-		nodeAddrs:     d.allNodes(d.dnsAddr),
+		providerAddrs: []string{lc.exampleDNSAddr()},
+		nodeAddrs:     lc.allNodes(lc.dnsAddr),
 	}
-	d.mailServer = &mailServer{
+	lc.mailServer = &mailServer{
 		signerClient: client,
-		adminClient:  d.admin,
+		adminClient:  lc.admin,
 		receiver:     r,
-		display:      d.display,
+		display:      lc.display,
 		senders:      map[string]*sendingCustomer{},
 	}
-	go d.mailServer.followKeyChanges(d.Ctx) // runs until the command exits
-	if !d.onlyDemoTenantDNS {
-		go d.mailServer.sendLoop(d.Ctx)
-		go d.rotateKeyAfterDelay()
+	go lc.mailServer.followKeyChanges(lc.Ctx) // runs until the command exits
+	if !lc.onlyDemoTenantDNS {
+		go lc.mailServer.sendLoop(lc.Ctx)
+		go lc.rotateKeyAfterDelay()
 	}
 	return nil
 }
 
-func (d *localCluster) newMailServerClient(ctx context.Context) (*api.Client, error) {
-	path := d.path("mail-server.token")
+func (lc *localCluster) newMailServerClient(ctx context.Context) (*api.Client, error) {
+	path := lc.path("mail-server.token")
 	request := api.AddTokenRequest{Role: "signer", EnforcesFrom: true, Note: "simulated mail server of authd dev"}
-	if d.useRemoteSigning {
-		path = d.path("mail-server-without-keys.token")
+	if lc.useRemoteSigning {
+		path = lc.path("mail-server-without-keys.token")
 		request.KeyLocation = "nodes"
 	}
-	token, err := ensureToken(ctx, d.admin, path, request)
+	token, err := ensureToken(ctx, lc.admin, path, request)
 	if err != nil {
 		return nil, err
 	}
-	return d.newClient(token, startupTimeout, d.allNodes(d.apiURL)...)
+	return lc.newClient(token, startupTimeout, lc.allNodes(lc.apiURL)...)
 }
 
 // followKeyChanges keeps the list of senders up to date from the API's feed of signing keys, until

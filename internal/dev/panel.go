@@ -31,9 +31,9 @@ type dnsControlPanel struct {
 
 // startControlPanel starts the HTTP server for the control panel, Domain Connect, and the demo
 // endpoints /customer and /steal.
-func (d *localCluster) startControlPanel() (*http.Server, error) {
-	p := &dnsControlPanel{fakeDNSProvider: d.dnsProvider, client: d.admin}
-	addr := d.controlPanelAddr()
+func (lc *localCluster) startControlPanel() (*http.Server, error) {
+	p := &dnsControlPanel{fakeDNSProvider: lc.dnsProvider, client: lc.admin}
+	addr := lc.controlPanelAddr()
 	mux := http.NewServeMux()
 	mux.HandleFunc("GET /{$}", func(w http.ResponseWriter, r *http.Request) {
 		p.renderPage(w, http.StatusOK, demoRecord{Zone: zoneFromRequest(r)}, "")
@@ -56,7 +56,7 @@ func (d *localCluster) startControlPanel() (*http.Server, error) {
 	}
 	mux.HandleFunc("GET /customer", p.redirectToSetupPage)
 	mux.HandleFunc("POST /steal", func(w http.ResponseWriter, r *http.Request) {
-		result, err := d.simulateKeyTheft(r.Context())
+		result, err := lc.simulateKeyTheft(r.Context())
 		p.writeResult(w, r, result, err)
 	})
 	mux.Handle("/v2/", p.domainConnectProvider(addr))

@@ -14,12 +14,12 @@ type pagesProxy struct {
 	backends []string // page addresses of all nodes
 }
 
-func (d *localCluster) startPagesProxy() (*pagesProxy, error) {
-	l, err := net.Listen("tcp", d.pagesProxyAddr())
+func (lc *localCluster) startPagesProxy() (*pagesProxy, error) {
+	l, err := net.Listen("tcp", lc.pagesProxyAddr())
 	if err != nil {
 		return nil, fmt.Errorf("start proxy for web pages: %w", err)
 	}
-	p := &pagesProxy{Listener: l, backends: d.allNodes(d.pagesAddr)}
+	p := &pagesProxy{Listener: l, backends: lc.allNodes(lc.pagesAddr)}
 	go p.acceptLoop() // returns when the listener is closed
 	return p, nil
 }

@@ -138,39 +138,39 @@ Keys follow the production rules, but wait seconds instead of an hour, and minut
 const applicationHint = "To test your application, use the token in %s and the tenants in docs/how-to/api.md.\n"
 
 // printGuide prints how to connect to the cluster and what to try.
-func (d *localCluster) printGuide(ctx context.Context) error {
+func (lc *localCluster) printGuide(ctx context.Context) error {
 	// Setup links begin with this address. Update it, because the ports may have changed since the
 	// last start.
-	if appearance, err := d.admin.GetSettings(ctx); err != nil {
+	if appearance, err := lc.admin.GetSettings(ctx); err != nil {
 		return err
-	} else if address := d.scheme() + d.pagesProxyAddr(); appearance.SetupBaseURL != address {
-		if _, err := d.admin.UpdateSettings(ctx, api.SettingsChange{SetupBaseURL: &address}); err != nil {
+	} else if address := lc.scheme() + lc.pagesProxyAddr(); appearance.SetupBaseURL != address {
+		if _, err := lc.admin.UpdateSettings(ctx, api.SettingsChange{SetupBaseURL: &address}); err != nil {
 			return err
 		}
 	}
-	code, err := node.CreateLoginCode(d.dir, d.adminToken)
+	code, err := node.CreateLoginCode(lc.dir, lc.adminToken)
 	if err != nil {
 		return err
 	}
-	consoleURL := d.scheme() + d.pagesProxyAddr() + "/login/" + code
-	if d.simulateDNS && !d.onlyDemoTenantDNS {
-		_, err := fmt.Fprintf(d.Stdout, demoGuideText, d.displayPath("env"),
-			rotateCommand(defaultCustomers[0].domain), d.controlPanelAddr(),
-			d.displayPath("leader", "pid"), d.controlPanelAddr(), defaultCustomers[1].domain, d.controlPanelAddr(),
-			consoleURL, d.displayPath(appTokenFile))
+	consoleURL := lc.scheme() + lc.pagesProxyAddr() + "/login/" + code
+	if lc.simulateDNS && !lc.onlyDemoTenantDNS {
+		_, err := fmt.Fprintf(lc.Stdout, demoGuideText, lc.displayPath("env"),
+			rotateCommand(defaultCustomers[0].domain), lc.controlPanelAddr(),
+			lc.displayPath("leader", "pid"), lc.controlPanelAddr(), defaultCustomers[1].domain, lc.controlPanelAddr(),
+			consoleURL, lc.displayPath(appTokenFile))
 		return err
 	}
-	fmt.Fprintf(d.Stdout, "\nIn a second terminal, first run:  . %s\nConsole (single-use link):  %s\n",
-		d.displayPath("env"), consoleURL)
-	if d.simulateDNS {
-		fmt.Fprintf(d.Stdout, "Be a customer:  http://%s/customer\nTheir DNS provider:  http://%[1]s\n",
-			d.controlPanelAddr())
-		fmt.Fprintf(d.Stdout, applicationHint, d.displayPath(appTokenFile))
+	fmt.Fprintf(lc.Stdout, "\nIn a second terminal, first run:  . %s\nConsole (single-use link):  %s\n",
+		lc.displayPath("env"), consoleURL)
+	if lc.simulateDNS {
+		fmt.Fprintf(lc.Stdout, "Be a customer:  http://%s/customer\nTheir DNS provider:  http://%[1]s\n",
+			lc.controlPanelAddr())
+		fmt.Fprintf(lc.Stdout, applicationHint, lc.displayPath(appTokenFile))
 	}
-	for i := 1; i <= d.numNodes; i++ {
-		fmt.Fprintf(d.Stdout, "%s  DNS %s  API %s\n", nodeID(i), d.dnsAddr(i), d.apiURL(i))
+	for i := 1; i <= lc.numNodes; i++ {
+		fmt.Fprintf(lc.Stdout, "%s  DNS %s  API %s\n", nodeID(i), lc.dnsAddr(i), lc.apiURL(i))
 	}
-	_, err = fmt.Fprintln(d.Stdout, "ready")
+	_, err = fmt.Fprintln(lc.Stdout, "ready")
 	return err
 }
 
@@ -179,13 +179,13 @@ const autoRotationDelay = 15 * time.Second
 
 // rotateKeyAfterDelay rotates one customer's key after autoRotationDelay, so that a user who only
 // watches also sees a rotation. It does nothing if a key has changed already.
-func (d *localCluster) rotateKeyAfterDelay() {
-	if d.Sleep(autoRotationDelay) != nil || d.mailServer.sawKeyChange.Load() {
+func (lc *localCluster) rotateKeyAfterDelay() {
+	if lc.Sleep(autoRotationDelay) != nil || lc.mailServer.sawKeyChange.Load() {
 		return
 	}
 	// An error means that the user has removed the domain or stopped the nodes.
-	if r, err := d.admin.RotateKey(d.Ctx, autoRotatedCustomer.domain); err == nil && r.Rotated {
-		d.display.printEvent("%s: the demo rotated this customer's key automatically. To rotate another:  %s",
+	if r, err := lc.admin.RotateKey(lc.Ctx, autoRotatedCustomer.domain); err == nil && r.Rotated {
+		lc.display.printEvent("%s: the demo rotated this customer's key automatically. To rotate another:  %s",
 			autoRotatedCustomer.fromDomain(), rotateCommand(defaultCustomers[0].domain))
 	}
 }

@@ -68,11 +68,11 @@ func (c demoCustomer) fromDomain() string { return strings.TrimPrefix(c.domain, 
 
 // seedCluster fills a new cluster with sample data. It then writes a marker file, so that later
 // starts change nothing. Every step is idempotent, so an interrupted run can be repeated.
-func (d *localCluster) seedCluster(ctx context.Context) error {
-	if d.exists("seeded") {
+func (lc *localCluster) seedCluster(ctx context.Context) error {
+	if lc.exists("seeded") {
 		return nil
 	}
-	c := d.admin
+	c := lc.admin
 	for _, n := range seedNameServers {
 		if _, err := c.SetNameserver(ctx, n.label, api.NameServerSettings{Addresses: n.addresses}); err != nil {
 			return err
@@ -91,19 +91,19 @@ func (d *localCluster) seedCluster(ctx context.Context) error {
 		return err
 	}
 	appearance := seedAppearance
-	appearance.SetupBaseURL = new(d.scheme() + d.pagesProxyAddr())
+	appearance.SetupBaseURL = new(lc.scheme() + lc.pagesProxyAddr())
 	if _, err := c.UpdateSettings(ctx, appearance); err != nil {
 		return err
 	}
-	if d.simulateDNS {
-		if err := d.seedCustomers(ctx, c); err != nil {
+	if lc.simulateDNS {
+		if err := lc.seedCustomers(ctx, c); err != nil {
 			return err
 		}
-		if err := d.seedSenders(ctx, c); err != nil {
+		if err := lc.seedSenders(ctx, c); err != nil {
 			return err
 		}
 	}
-	err := d.poll(ctx, 1, "all nodes to catch up", func() (bool, error) {
+	err := lc.poll(ctx, 1, "all nodes to catch up", func() (bool, error) {
 		status, err := c.GetStatus(ctx)
 		differs := func(m api.Member) bool { return m.AppliedIndex != status.Nodes[0].AppliedIndex }
 		return !slices.ContainsFunc(status.Nodes, differs), err
@@ -111,17 +111,17 @@ func (d *localCluster) seedCluster(ctx context.Context) error {
 	if err != nil {
 		return err
 	}
-	return node.CreateSecretFile(d.path("seeded"), nil)
+	return node.CreateSecretFile(lc.path("seeded"), nil)
 }
 
 // seedCustomers adds the simulated customers. Without --examples, it also publishes the DNS records
 // of all but the demo customer, which are left for the user to add.
-func (d *localCluster) seedCustomers(ctx context.Context, c *api.Client) error {
+func (lc *localCluster) seedCustomers(ctx context.Context, c *api.Client) error {
 	if _, err := c.UpdateSettings(ctx, api.SettingsChange{DomainConnectProvider: new(seedPlatformZone)}); err != nil {
 		return err
 	}
 	customers := append(slices.Clip(defaultCustomers), fallbackOwner)
-	if !d.onlyDemoTenantDNS {
+	if !lc.onlyDemoTenantDNS {
 		customers = append(customers, theftVictim, autoRotatedCustomer)
 	}
 	for _, customer := range customers {
@@ -129,12 +129,12 @@ func (d *localCluster) seedCustomers(ctx context.Context, c *api.Client) error {
 			return err
 		}
 	}
-	if d.onlyDemoTenantDNS {
-		return d.dnsProvider.seedExampleDomains(ctx, c)
+	if lc.onlyDemoTenantDNS {
+		return lc.dnsProvider.seedExampleDomains(ctx, c)
 	}
 	customers = slices.DeleteFunc(customers, func(c demoCustomer) bool { return c.tenant == demoTenant })
 	for _, customer := range customers {
-		if _, err := d.dnsProvider.addRequiredRecords(ctx, c, customer.fromDomain()); err != nil {
+		if _, err := lc.dnsProvider.addRequiredRecords(ctx, c, customer.fromDomain()); err != nil {
 			return err
 		}
 		if _, err := c.VerifyDomain(ctx, customer.domain); err != nil {
@@ -142,7 +142,7 @@ func (d *localCluster) seedCustomers(ctx context.Context, c *api.Client) error {
 		}
 	}
 	for _, customer := range customers {
-		err := d.poll(ctx, 1, "the standby key of "+customer.domain, func() (bool, error) {
+		err := lc.poll(ctx, 1, "the standby key of "+customer.domain, func() (bool, error) {
 			domain, err := c.GetDomain(ctx, customer.domain)
 			has := map[api.KeyStage]bool{}
 			for _, k := range domain.Keys {
@@ -187,7 +187,7 @@ var fallbackOwner = demoCustomer{seedBrand, "Mailer", "send.mailer.example", api
 // defer and reject. The tenant acme already gets send. The domain of fallbackOwner must be verified.
 //
 // The new tenants get no domains, because a pending domain would expire and change the answer.
-func (d *localCluster) seedSenders(ctx context.Context, c *api.Client) error {
+func (lc *localCluster) seedSenders(ctx context.Context, c *api.Client) error {
 	pool := seedPoolSpec
 	pool.Open = new(true)
 	pool.FallbackAddress = new("via-{tenant}@" + fallbackOwner.domain)
@@ -207,7 +207,7 @@ func (d *localCluster) seedSenders(ctx context.Context, c *api.Client) error {
 	if _, err := c.UpdateTenant(ctx, suspendedCustomer.tenant, api.TenantPatch{Suspended: new(true)}); err != nil {
 		return err
 	}
-	_, err = ensureToken(ctx, c, d.path(appTokenFile), api.AddTokenRequest{
+	_, err = ensureToken(ctx, c, lc.path(appTokenFile), api.AddTokenRequest{
 		Role: "app",
 		Note: "your application in authd dev",
 	})
@@ -298,7 +298,7 @@ func replaceWithProxyAddress(records, _ []api.Record) []api.Record {
 
 // seedExampleDomains adds the example domains, applies each customer's edits, and has authd check
 // the result.
-func (e *fakeDNSProvider) seedExampleDomains(ctx context.Context, c *api.Client) error {
+func (p *fakeDNSProvider) seedExampleDomains(ctx context.Context, c *api.Client) error {
 	other, err := addCustomer(ctx, c, rotatingCustomer)
 	if err != nil {
 		return err
@@ -310,7 +310,7 @@ func (e *fakeDNSProvider) seedExampleDomains(ctx context.Context, c *api.Client)
 		}
 		for _, edit := range s.edits {
 			records := edit(slices.Clone(d.Records), other.Records)
-			if err := e.editZone(s.domain, func([]demoRecord) []demoRecord {
+			if err := p.editZone(s.domain, func([]demoRecord) []demoRecord {
 				return mergeDemoRecords(s.domain, initialDemoRecords(s.domain), records)
 			}); err != nil {
 				return err

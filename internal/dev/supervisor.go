@@ -82,9 +82,9 @@ func (s *supervisor) startNode(name string) error {
 	return nil
 }
 
-func (c *nodeProcess) hasExited() bool {
+func (p *nodeProcess) hasExited() bool {
 	select {
-	case <-c.done:
+	case <-p.done:
 		return true
 	default:
 		return false

@@ -37,11 +37,11 @@ Revoke the token, and the nodes stop signing for it:
   authd token list; authd token revoke ID`
 
 // simulateKeyTheft steals the key of theftVictim, and returns the text to show to the user.
-func (d *localCluster) simulateKeyTheft(ctx context.Context) (string, error) {
-	if d.mailServer == nil || d.onlyDemoTenantDNS {
+func (lc *localCluster) simulateKeyTheft(ctx context.Context) (string, error) {
+	if lc.mailServer == nil || lc.onlyDemoTenantDNS {
 		return "", errors.New("this cluster sends no mail, so there is no key to steal")
 	}
-	return d.mailServer.stealKey(ctx, theftVictim.fromDomain())
+	return lc.mailServer.stealKey(ctx, theftVictim.fromDomain())
 }
 
 // stealKey copies the active key of a From domain, so that the mail server starts to send forged

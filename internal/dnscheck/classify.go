@@ -68,7 +68,7 @@ type classification struct {
 }
 
 // isGood reports whether all servers that answer have the record.
-func (v classification) isGood() bool { return v.status == statusFound && v.misconfig == misconfigNone }
+func (c classification) isGood() bool { return c.status == statusFound && c.misconfig == misconfigNone }
 
 // classifyRecord classifies r by the answers of all servers that were queried.
 func (c *checker) classifyRecord(r state.CustomerRecord) record {

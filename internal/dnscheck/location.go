@@ -27,11 +27,11 @@ type recordLocation struct {
 
 // providerName returns the name of the zone's DNS provider, or the names of its servers if the
 // provider is not recognized.
-func (p recordLocation) providerName() string {
-	if known := dnsprovider.Detect(p.Servers); known != nil {
+func (l recordLocation) providerName() string {
+	if known := dnsprovider.Detect(l.Servers); known != nil {
 		return known.Name
 	}
-	return strings.Join(p.Servers, ", ")
+	return strings.Join(l.Servers, ", ")
 }
 
 // locateQuestion returns the location for the name in q, which must already have been traced. It

@@ -35,7 +35,7 @@ type importer struct {
 	prober  dnscheck.Prober // nil if this node cannot send queries
 }
 
-func (h *importer) Register(routes *request.Routes) {
+func (im *importer) Register(routes *request.Routes) {
 	bulk := func(op huma.Operation) huma.Operation {
 		op.MaxBodyBytes = MaxImportBodySize
 		// Items are validated one by one, so that a bad one does not fail the others. The strict
@@ -46,15 +46,15 @@ func (h *importer) Register(routes *request.Routes) {
 	request.Register(routes, bulk(request.Op("import-domains", "POST /v1/import", "Import domains in bulk",
 		"Each item succeeds or is rejected independently. Existing ones are left alone, so it is safe to retry.",
 		"Keys are generated later. Targets outside all platform zones are replaced.",
-	)), h.importDomains)
+	)), im.importDomains)
 	request.Register(routes, bulk(request.Op("recover-domain-ids", "POST /v1/import/recover-ids",
 		"Recover domain IDs from customers' DNS",
 		"Use this after losing all data and backups. It changes nothing. Send a few hundred items per request.",
 		"Then import them, with each `id` as `recovered_id`, and with its `existing_target_names`.",
-	)), h.recoverDomainIDs)
+	)), im.recoverDomainIDs)
 }
 
-func (h *importer) importDomains(ctx context.Context, in *struct {
+func (im *importer) importDomains(ctx context.Context, in *struct {
 	request.WaitParam
 	request.ReasonParam
 	Body api.ImportRequest
@@ -65,26 +65,27 @@ func (h *importer) importDomains(ctx context.Context, in *struct {
 	out := &struct{ Body api.ImportBatchResult }{}
 	out.Body.DryRun = in.Body.DryRun
 	var questions []zone.Question
-	st := h.Replica.State()
+	st := im.Replica.State()
 	for items := range slices.Chunk(in.Body.Items, importBatchSize) {
-		batch := h.plan(st, items, in.Body.DryRun)
+		batch := im.plan(st, items, in.Body.DryRun)
 		if err := ctx.Err(); err != nil {
 			return nil, request.FromProposeError(err)
 		}
 		// Try the batch on a copy first, so that a rejected domain does not create or rename its tenant.
 		next := batch.simulate(st)
 		if commands, owners := batch.commands(st); len(commands) > 0 && !in.Body.DryRun {
-			results, _, err := h.Propose(ctx, in.Reason, commands...)
+			results, _, err := im.Propose(ctx, in.Reason, commands...)
 			if err != nil {
 				return nil, err
 			}
 			recordRejections(owners, commands, results)
 			// All domains of a batch are in one log entry, so it is enough to query the last one.
 			last := len(commands) - 1
-			questions = append(questions, h.PropagationQuestions(ctx, in.WaitParam, commands[last:], results[last:])...)
+			asked := im.PropagationQuestions(ctx, in.WaitParam, commands[last:], results[last:])
+			questions = append(questions, asked...)
 		}
 		if !in.Body.DryRun {
-			next = h.Replica.State()
+			next = im.Replica.State()
 		}
 		st = next
 		for _, row := range batch {
@@ -97,7 +98,7 @@ func (h *importer) importDomains(ctx context.Context, in *struct {
 		return out, nil
 	}
 	// This also waits for existing domains, whose own request may have lost its response.
-	return out, h.AwaitPropagationIfRequested(ctx, in.WaitParam, st.Index(), questions...)
+	return out, im.AwaitPropagationIfRequested(ctx, in.WaitParam, st.Index(), questions...)
 }
 
 // An importRow is an import item, and what has become of it.
@@ -114,7 +115,7 @@ type importRow struct {
 type importBatch []*importRow
 
 // plan validates items against st, and completes the commands of those that are new.
-func (h *importer) plan(st state.State, items []api.ImportItem, dryRun bool) (batch importBatch) {
+func (im *importer) plan(st state.State, items []api.ImportItem, dryRun bool) (batch importBatch) {
 	seen := map[string]bool{}
 	for _, item := range items {
 		row := &importRow{ImportItem: item}
@@ -124,7 +125,7 @@ func (h *importer) plan(st state.State, items []api.ImportItem, dryRun bool) (ba
 		}
 		row.existing = row.find(st)
 		key := item.Tenant + " " + row.command.Name.Host()
-		isInEarlierBatch := dryRun && row.existing != nil && row.find(h.Replica.State()) == nil
+		isInEarlierBatch := dryRun && row.existing != nil && row.find(im.Replica.State()) == nil
 		switch {
 		case seen[key] || isInEarlierBatch:
 			row.err = request.Errorf(http.StatusConflict, api.CodeConflict, "domain",
@@ -132,7 +133,7 @@ func (h *importer) plan(st state.State, items []api.ImportItem, dryRun bool) (ba
 				request.TruncateInput(item.Domain), request.TruncateInput(item.Tenant))
 		case row.existing == nil:
 			seen[key] = true
-			row.err = row.seal(h.keyring)
+			row.err = row.seal(im.keyring)
 		}
 	}
 	return batch

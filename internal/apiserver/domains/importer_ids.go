@@ -25,10 +25,10 @@ import (
 // name server are limited to a few per second in any case.
 const maxConcurrentIDLookups = 32
 
-func (h *importer) recoverDomainIDs(
+func (im *importer) recoverDomainIDs(
 	ctx context.Context, in *struct{ Body api.ImportRequest },
 ) (*struct{ Body api.RecoveredDomainIDList }, error) {
-	if h.prober == nil {
+	if im.prober == nil {
 		return nil, request.Errorf(http.StatusBadGateway, api.CodeUpstreamDNSFailure, "",
 			"this node cannot query customers' name servers: see its log for the cause")
 	}
@@ -38,7 +38,7 @@ func (h *importer) recoverDomainIDs(
 	group.SetLimit(maxConcurrentIDLookups)
 	for i, item := range in.Body.Items {
 		group.Go(func() (err error) {
-			out.Results[i], err = h.recoverDomainID(ctx, st, item)
+			out.Results[i], err = im.recoverDomainID(ctx, st, item)
 			return err
 		})
 	}
@@ -49,11 +49,11 @@ func (h *importer) recoverDomainIDs(
 }
 
 // recoverDomainID searches the customer's DNS for the ID of one import item.
-func (h *importer) recoverDomainID(
+func (im *importer) recoverDomainID(
 	ctx context.Context, st state.State, item api.ImportItem,
 ) (api.RecoveredDomainID, error) {
 	// The domain that an import would add determines the names of the customer's records.
-	batch := h.plan(st, []api.ImportItem{item}, false)
+	batch := im.plan(st, []api.ImportItem{item}, false)
 	row := batch[0]
 	if row.existing != nil {
 		return api.RecoveredDomainID{Status: "exists", ID: row.existing.ID.String()}, nil
@@ -70,7 +70,7 @@ func (h *importer) recoverDomainID(
 	}
 	budgetCtx, budget := dnsprobe.WithQueryBudget(ctx, dnsprobe.PriorityProven)
 	defer budget.Release()
-	published, err := dnscheck.FindPublishedIDs(budgetCtx, h.prober, st, d)
+	published, err := dnscheck.FindPublishedIDs(budgetCtx, im.prober, st, d)
 	if err != nil {
 		return api.RecoveredDomainID{}, fmt.Errorf("look up ID of %s: %w", d.Name.Host(), err)
 	}
@@ -80,17 +80,17 @@ func (h *importer) recoverDomainID(
 	if len(published.TargetsWithID) == 0 {
 		return api.RecoveredDomainID{Status: "not_found", Detail: strings.Join(published.OtherRecords, "; ")}, nil
 	}
-	return h.chooseBestProvenID(st, d, published.TargetsWithID), nil
+	return im.chooseBestProvenID(st, d, published.TargetsWithID), nil
 }
 
 // chooseBestProvenID returns the ID in names with the strongest proof of ownership, along with the
 // names that contain it. A customer may have records for several domains.
-func (h *importer) chooseBestProvenID(st state.State, d *state.Domain, names []zone.Name) api.RecoveredDomainID {
+func (im *importer) chooseBestProvenID(st state.State, d *state.Domain, names []zone.Name) api.RecoveredDomainID {
 	var best state.ID
 	var proof keyring.DomainIDProof
 	for _, n := range names {
 		id, _ := state.FindIDInName(n)
-		if p := h.keyring.VerifyDomainID(id, d.Name, d.Tenant); best == (state.ID{}) || p > proof {
+		if p := im.keyring.VerifyDomainID(id, d.Name, d.Tenant); best == (state.ID{}) || p > proof {
 			best, proof = id, p
 		}
 	}

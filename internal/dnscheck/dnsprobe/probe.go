@@ -232,13 +232,13 @@ type query struct {
 	needsUDP bool
 }
 
-func (c query) message() *dns.Msg {
+func (q query) message() *dns.Msg {
 	m := new(dns.Msg)
-	m.SetQuestion(c.name.String(), c.qtype)
-	m.RecursionDesired = c.recursionDesired
-	m.CheckingDisabled = c.checkingDisabled
-	m.AuthenticatedData = c.recursionDesired // request the AD bit (RFC 6840, section 5.7)
-	m.SetEdns0(zone.MaxUDPSize, c.dnssecOK)
+	m.SetQuestion(q.name.String(), q.qtype)
+	m.RecursionDesired = q.recursionDesired
+	m.CheckingDisabled = q.checkingDisabled
+	m.AuthenticatedData = q.recursionDesired // request the AD bit (RFC 6840, section 5.7)
+	m.SetEdns0(zone.MaxUDPSize, q.dnssecOK)
 	return m
 }
 

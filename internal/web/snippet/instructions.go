@@ -13,31 +13,31 @@ import (
 
 // renderInstructions returns step-by-step instructions for a DNS control panel. The reader may be a
 // colleague of the customer who has no background on the request.
-func (s renderer) renderInstructions(records []record, o Options) string {
+func (rd renderer) renderInstructions(records []record, o Options) string {
 	var b strings.Builder
 	l := cmp.Or(o.Language, i18n.English())
 	write := func(code string, pairs ...string) { b.WriteString(l.Text(code, pairs...) + "\n") }
-	write("title", "platform", s.platformName(), "domain", s.FromDomain)
-	if s.IsUnproven() {
-		write(s.UnprovenMessageCode(), s.unprovenNoteArgs()...)
+	write("title", "platform", rd.platformName(), "domain", rd.FromDomain)
+	if rd.IsUnproven() {
+		write(rd.UnprovenMessageCode(), rd.unprovenNoteArgs()...)
 	}
 	b.WriteString("\n")
 	missing := slices.DeleteFunc(slices.Clone(records), func(r record) bool { return r.found })
-	warnings := s.warnings()
+	warnings := rd.warnings()
 	done := len(missing) == 0
 	if done {
 		missing, warnings = records, nil
 	}
-	for _, text := range s.otherProblems() {
+	for _, text := range rd.otherProblems() {
 		b.WriteString(singleLine(text) + "\n\n")
 	}
 	switch {
-	case s.Domain.Status == api.StatusReady:
-		write("text-done", "zone", s.Zone)
+	case rd.Domain.Status == api.StatusReady:
+		write("text-done", "zone", rd.Zone)
 	case done:
-		write("text-keep", "zone", s.Zone)
+		write("text-keep", "zone", rd.Zone)
 	default:
-		write("text-add", "zone", s.Zone)
+		write("text-add", "zone", rd.Zone)
 	}
 	b.WriteString("\n")
 	if len(warnings) > 0 {
@@ -48,17 +48,17 @@ func (s renderer) renderInstructions(records []record, o Options) string {
 		b.WriteString("\n")
 	}
 	for i, rec := range missing {
-		s.writeStep(&b, l, i+1, rec)
+		rd.writeStep(&b, l, i+1, rec)
 	}
 	if !done {
-		s.writePanelHints(&b, l, missing)
+		rd.writePanelHints(&b, l, missing)
 	}
-	help := singleLine(s.Appearance.HelpContact)
+	help := singleLine(rd.Appearance.HelpContact)
 	if !done && o.SetupURL+help != "" {
 		b.WriteString("\n")
 	}
 	if o.SetupURL != "" {
-		write("text-check-link", "link", singleLine(o.SetupURL), "date", s.LinkExpiresAt.UTC().Format(l.Text("date")))
+		write("text-check-link", "link", singleLine(o.SetupURL), "date", rd.LinkExpiresAt.UTC().Format(l.Text("date")))
 	}
 	if help != "" {
 		fmt.Fprintln(&b, l.Text("questions"), help)
@@ -67,9 +67,9 @@ func (s renderer) renderInstructions(records []record, o Options) string {
 }
 
 // otherProblems returns the problems that adding or correcting a record does not solve.
-func (s renderer) otherProblems() (list []string) {
-	for _, p := range s.Domain.Problems {
-		hasStep := slices.ContainsFunc(s.Domain.Records, func(r api.Record) bool {
+func (rd renderer) otherProblems() (list []string) {
+	for _, p := range rd.Domain.Problems {
+		hasStep := slices.ContainsFunc(rd.Domain.Records, func(r api.Record) bool {
 			return r.Name == p.Record && r.Fix != "" && r.Fix != api.FixWait
 		})
 		if p.Severity != api.SeverityTip && !hasStep && !slices.Contains(list, p.Text()) {
@@ -80,28 +80,28 @@ func (s renderer) otherProblems() (list []string) {
 }
 
 // writePanelHints writes tips for entering the missing records in a DNS control panel.
-func (s renderer) writePanelHints(b *strings.Builder, l *i18n.Language, missing []record) {
+func (rd renderer) writePanelHints(b *strings.Builder, l *i18n.Language, missing []record) {
 	write := func(code string, pairs ...string) { b.WriteString(l.Text(code, pairs...) + "\n") }
 	if slices.ContainsFunc(missing, func(l record) bool {
 		return !l.inOtherZone && l.relativeHost != l.name && l.relativeHost != "@"
 	}) {
-		write("text-name", "zone", s.Zone)
+		write("text-name", "zone", rd.Zone)
 	}
 	hasCNAME := slices.ContainsFunc(missing, func(l record) bool { return l.rrType == "CNAME" })
-	if s.DNSProvider == "Cloudflare" && hasCNAME {
+	if rd.DNSProvider == "Cloudflare" && hasCNAME {
 		write("text-proxy")
 	}
 	write("text-ttl")
-	if s.ProviderHints != nil && s.ProviderHints.HelpURL != "" {
-		fmt.Fprintf(b, "%s: %s\n", l.Text("dns-help", "provider", s.DNSProvider), singleLine(s.ProviderHints.HelpURL))
+	if rd.ProviderHints != nil && rd.ProviderHints.HelpURL != "" {
+		fmt.Fprintf(b, "%s: %s\n", l.Text("dns-help", "provider", rd.DNSProvider), singleLine(rd.ProviderHints.HelpURL))
 	}
 }
 
 // writeStep writes the numbered instruction for one record, with the fields that a control panel
 // asks for.
-func (s renderer) writeStep(b *strings.Builder, l *i18n.Language, number int, r record) {
+func (rd renderer) writeStep(b *strings.Builder, l *i18n.Language, number int, r record) {
 	value := r.target
-	if s.NeedsTrailingDot {
+	if rd.NeedsTrailingDot {
 		value += "."
 	}
 	prefix := strconv.Itoa(number) + "."

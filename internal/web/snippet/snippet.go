@@ -62,9 +62,9 @@ type record struct {
 }
 
 // buildRecords returns the validated records that the customer must add.
-func (s renderer) buildRecords() ([]record, error) {
+func (rd renderer) buildRecords() ([]record, error) {
 	var records []record
-	for _, r := range s.Domain.Records {
+	for _, r := range rd.Domain.Records {
 		rec := record{
 			name:         strings.TrimSuffix(r.Name, "."),
 			relativeHost: r.RelativeName,
@@ -77,7 +77,7 @@ func (s renderer) buildRecords() ([]record, error) {
 			return nil, fmt.Errorf("invalid host name in record %q %s %q", r.Name, r.Type, r.Value)
 		}
 		needsCorrection := !rec.found && r.Fix != "" && r.Fix != api.FixAdd
-		if p := s.Domain.ProblemOf(r); p != nil && needsCorrection {
+		if p := rd.Domain.ProblemOf(r); p != nil && needsCorrection {
 			rec.problem = p
 			rec.inOtherZone = p.Code == "record_at_wrong_provider"
 			rec.nameInUse = i18n.ReportsNameInUse(i18n.MessageCode(p.Code))
@@ -89,12 +89,12 @@ func (s renderer) buildRecords() ([]record, error) {
 
 // unprovenNoteArgs returns the arguments of the message that names the account requesting an
 // unverified domain.
-func (s renderer) unprovenNoteArgs() []string {
-	return []string{"platform", s.platformName(), "account", singleLine(s.TenantName), "domain", s.FromDomain}
+func (rd renderer) unprovenNoteArgs() []string {
+	return []string{"platform", rd.platformName(), "account", singleLine(rd.TenantName), "domain", rd.FromDomain}
 }
 
-func (s renderer) platformName() string {
-	return cmp.Or(singleLine(s.Appearance.Name), "your mail platform")
+func (rd renderer) platformName() string {
+	return cmp.Or(singleLine(rd.Appearance.Name), "your mail platform")
 }
 
 // singleLine replaces each run of spaces, control characters and line separators in untrusted text
@@ -105,9 +105,9 @@ func singleLine(text string) string {
 	}), " ")
 }
 
-func (s renderer) renderZoneFile(records []record) string {
+func (rd renderer) renderZoneFile(records []record) string {
 	var b strings.Builder
-	b.WriteString(s.headerComments(";", records))
+	b.WriteString(rd.headerComments(";", records))
 	for _, rec := range recordsSafeToAdd(records) {
 		fmt.Fprintf(&b, "%s.\t%d\tIN\t%s\t%s.\n", rec.name, rec.ttl, rec.rrType, rec.target)
 	}
@@ -123,8 +123,8 @@ func needsNoEscaping(name string) bool {
 
 // warnings returns what the customer must know before adding the records: which existing records
 // they would hide, and where they would have no effect.
-func (s renderer) warnings() (list []string) {
-	for _, p := range s.Domain.Problems {
+func (rd renderer) warnings() (list []string) {
+	for _, p := range rd.Domain.Problems {
 		if p.IsAboutExistingRecords() || p.Code == "dns_at_other_provider" {
 			list = append(list, p.Text())
 		}
@@ -134,16 +134,16 @@ func (s renderer) warnings() (list []string) {
 
 // headerComments returns the notes at the top of a machine-readable snippet, as comment lines that
 // begin with prefix. User-supplied text cannot break out of its line.
-func (s renderer) headerComments(prefix string, lines []record) string {
+func (rd renderer) headerComments(prefix string, lines []record) string {
 	var b strings.Builder
 	comment := func(text string) { b.WriteString(prefix + " " + singleLine(text) + "\n") }
-	comment("These DNS records let " + s.platformName() + " send mail as " + s.FromDomain + ".")
-	comment("Add them to the DNS zone " + s.Zone + ", and leave them there.")
+	comment("These DNS records let " + rd.platformName() + " send mail as " + rd.FromDomain + ".")
+	comment("Add them to the DNS zone " + rd.Zone + ", and leave them there.")
 	l := i18n.English()
-	if s.IsUnproven() {
-		comment(l.Text(s.UnprovenMessageCode(), s.unprovenNoteArgs()...))
+	if rd.IsUnproven() {
+		comment(l.Text(rd.UnprovenMessageCode(), rd.unprovenNoteArgs()...))
 	}
-	for _, text := range s.warnings() {
+	for _, text := range rd.warnings() {
 		comment(text)
 	}
 	for _, line := range lines {

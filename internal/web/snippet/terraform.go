@@ -11,12 +11,12 @@ import (
 
 // renderCloudflare returns Terraform for version 5 of the Cloudflare provider, whose values have no
 // trailing dot.
-func (s renderer) renderCloudflare(records []record) string {
-	zone := resourceName(s.Domain.Name)
+func (rd renderer) renderCloudflare(records []record) string {
+	zone := resourceName(rd.Domain.Name)
 	var b strings.Builder
-	b.WriteString(s.headerComments("#", records))
+	b.WriteString(rd.headerComments("#", records))
 	records = recordsSafeToAdd(records)
-	fmt.Fprintf(&b, "\ndata \"cloudflare_zone\" %q {\n  filter = {\n    name = %s\n  }\n}\n", zone, quoteHCL(s.Zone))
+	fmt.Fprintf(&b, "\ndata \"cloudflare_zone\" %q {\n  filter = {\n    name = %s\n  }\n}\n", zone, quoteHCL(rd.Zone))
 	names := resourceNamer{}
 	for _, l := range records {
 		attributes := [][2]string{
@@ -35,12 +35,12 @@ func (s renderer) renderCloudflare(records []record) string {
 }
 
 // renderRoute53 returns Terraform for Amazon Route 53, with one resource per RRset.
-func (s renderer) renderRoute53(records []record) string {
-	zone := resourceName(s.Domain.Name)
+func (rd renderer) renderRoute53(records []record) string {
+	zone := resourceName(rd.Domain.Name)
 	var b strings.Builder
-	b.WriteString(s.headerComments("#", records))
+	b.WriteString(rd.headerComments("#", records))
 	records = recordsSafeToAdd(records)
-	fmt.Fprintf(&b, "\ndata \"aws_route53_zone\" %q {\n  name = %s\n}\n", zone, quoteHCL(s.Zone))
+	fmt.Fprintf(&b, "\ndata \"aws_route53_zone\" %q {\n  name = %s\n}\n", zone, quoteHCL(rd.Zone))
 	names := resourceNamer{}
 	valuesBySet := map[[2]string][]string{}
 	for _, r := range records {
@@ -88,11 +88,11 @@ func quoteHCL(text string) string {
 // because renaming a resource destroys and recreates it.
 type resourceNamer map[string]int
 
-func (l resourceNamer) next(name, rrType string) string {
+func (n resourceNamer) next(name, rrType string) string {
 	s := resourceName(name) + "_" + strings.ToLower(rrType)
-	l[s]++
-	if l[s] > 1 {
-		s += "_" + strconv.Itoa(l[s])
+	n[s]++
+	if n[s] > 1 {
+		s += "_" + strconv.Itoa(n[s])
 	}
 	return s
 }

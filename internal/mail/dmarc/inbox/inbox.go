@@ -225,12 +225,12 @@ type meteredReader struct {
 	bytesCharged  int64
 }
 
-func (c *meteredReader) Read(p []byte) (int, error) {
-	n, err := c.r.Read(p)
-	if !c.memory.TryAcquire(c.clientNetwork, int64(n)) {
+func (m *meteredReader) Read(p []byte) (int, error) {
+	n, err := m.r.Read(p)
+	if !m.memory.TryAcquire(m.clientNetwork, int64(n)) {
 		return n, errTempFail
 	}
-	c.bytesCharged += int64(n)
+	m.bytesCharged += int64(n)
 	return n, err
 }
 
