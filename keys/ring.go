@@ -105,8 +105,10 @@ type Step struct {
 	To   Stage
 }
 
-// Next returns the step that is due, and reports whether there is one.
+// Next returns the step that is due, and reports whether there is one. It prefers revoking a key to
+// switching keys, and that to publishing a standby.
 func (r *Ring) Next(f *Facts, t Timing) (Step, bool) {
+	// Signers had dropped a key that retired before this time, and its last mail has since arrived.
 	drained := min(f.Signers.AsOf(f.Now-t.Transit), f.Now-t.Transit-t.Lease)
 	for i, s := range r.Slots {
 		if s.Stage == Empty || s.Stage == Active {
@@ -131,6 +133,7 @@ func (r *Ring) Next(f *Facts, t Timing) (Step, bool) {
 			return Step{i, Active}, true
 		}
 	}
+	// No standby is ready, but receivers can still find a retired key.
 	if i := r.newest(f, Retired, f.Now+1); urgent && i >= 0 {
 		return Step{i, Active}, true
 	}

@@ -15,7 +15,7 @@ import (
 )
 
 // operationsWithoutClientMethod lists the operations that the test does not expect [api.Client] to
-// call. Most are for third-party programs: Vault clients, Prometheus and Caddy. ChangePool sends
+// call. Most are for third-party programs: Vault clients, Prometheus and Caddy. SetPool sends
 // its PATCH only after it has read the pool.
 var operationsWithoutClientMethod = []string{"PATCH /v1/pools/{pool}", "GET /v1/tls/certificate-allowed", "GET /metrics", "GET /openapi.json"}
 
