@@ -105,11 +105,13 @@ func (t *trial) followAdvice(ctx context.Context) error {
 	var healthy, withLeader, withoutLeader streak
 	var last inspection
 	for deadline := time.Now().Add(recoveryTimeout); healthy < stableRounds; sleep(ctx, operatorInterval) {
+		// A restarted node reports a clone only after the clone has connected again.
+		hasClone := t.clone != nil && t.clone.isRunning()
 		if ctx.Err() != nil || time.Now().After(deadline) {
-			return fmt.Errorf("the advice has not helped: %q", last.advice)
+			return fmt.Errorf("the advice has not helped (clone running: %t): %q", hasClone, last.advice)
 		}
 		in := t.inspect(ctx)
-		healthy.update(in.hasLeader && len(in.advice) == 0)
+		healthy.update(in.hasLeader && len(in.advice) == 0 && !hasClone)
 		withLeader.update(in.hasLeader)
 		withoutLeader.update(!in.hasLeader)
 		for _, n := range t.nodes {
@@ -127,9 +129,6 @@ func (t *trial) followAdvice(ctx context.Context) error {
 			}
 			withoutLeader = 0
 		}
-	}
-	if t.clone != nil && t.clone.isRunning() {
-		return errors.New("the clone is running, but no node reports it")
 	}
 	return t.restoreDamagedFile() // if no node has named the file, the damage was harmless
 }
