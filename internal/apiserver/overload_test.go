@@ -39,7 +39,13 @@ func TestTenantFloodDoesNotStarveOthers(t *testing.T) {
 	otherLink := env.AddSetupLink(env.AddDelegatedDomain("globex", "g.customer.test").ID)
 	started := make(chan struct{})
 	release := make(chan struct{})
-	env.OnPropose = func() { started <- struct{}{}; <-release }
+	env.OnPropose = func() {
+		select {
+		case started <- struct{}{}:
+			<-release
+		case <-release:
+		}
+	}
 	write := func(secret string) servertest.Response {
 		r := httptest.NewRequest("PUT", "/v1/setup/mode", strings.NewReader(`{"mode":"cname"}`))
 		if secret == env.Tokens["app"] {
@@ -82,7 +88,6 @@ func TestTenantFloodDoesNotStarveOthers(t *testing.T) {
 		t.Errorf("GET /ready during the flood = %d, want 200", resp.Code)
 	}
 	close(release)
-	env.OnPropose = nil
 	wg.Wait()
 	if resp := write(links[tenantQuota]); resp.Code >= 300 {
 		t.Errorf("request after the flood = %d %s, want success", resp.Code, resp.Body)
