@@ -1,5 +1,5 @@
 // Package api provides a client for authd's HTTP API, and the JSON types that the API exchanges. It
-// imports only the standard library, so any Go program can depend on it.
+// depends on no other module, so any Go program can import it.
 //
 // authd serves the DNS records that let a mail platform send for its customers' domains. A customer
 // adds a few records that point to authd once, and authd then rotates the DKIM keys behind them.
@@ -38,5 +38,5 @@
 // [Client.GetStatus].
 //
 // The package does not serve the API; see [authd/internal/apiserver]. For clients in other
-// languages, every node serves an OpenAPI document at /openapi.json.json for operators.
+// languages, every node serves an OpenAPI document at /openapi.json.
 package api

@@ -146,7 +146,7 @@ func checkIntraModuleImport(pkg, imported string) error {
 // is in the standard library or in another module.
 func checkExternalImport(pkg, imported string) error {
 	host, _, _ := strings.Cut(imported, "/")
-	if pkg == "api" && strings.Contains(host, ".") {
+	if (packageSet{"api/..."}).contains(pkg) && strings.Contains(host, ".") {
 		return fmt.Errorf("%s is not in the standard library", imported)
 	}
 	for _, rule := range restrictedImports {

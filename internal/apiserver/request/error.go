@@ -84,9 +84,7 @@ func (e *Error) WithHeader(name, value string) *Error {
 
 // Write sends e as the response, for handlers that do not use huma.
 func (e *Error) Write(w http.ResponseWriter) {
-	for name, values := range e.headers {
-		w.Header()[name] = values
-	}
+	maps.Copy(w.Header(), e.headers)
 	w.Header().Set("Content-Type", e.ContentType(""))
 	w.WriteHeader(e.Status)
 	// An error means that the client has disconnected.
