@@ -31,10 +31,9 @@ import (
 // them.
 //
 // If a majority of the old nodes is still running and was merely unreachable from the recovered
-// node, there are two clusters. The old one lacks a serving node, so it can neither confirm a new
-// key nor revoke an old one. Each of its domains therefore switches keys at most once, to a key
-// that the recovered node also serves until it replaces that key
-// (TestPartitionedOldEpochRevokesNoKeys).
+// node, there are two clusters. The old one lacks a serving node, so it cannot confirm a new key.
+// Each of its domains therefore makes at most one planned switch, to a key that the recovered node
+// also serves until it replaces that key (TestPartitionedOldEpochActivatesNoNewKeys).
 
 // A Recovery turns the only surviving node into a single-node cluster. Nothing is written before
 // [Recovery.Commit].

@@ -15,9 +15,8 @@ import (
 )
 
 // operationsWithoutClientMethod lists the operations that the test does not expect [api.Client] to
-// call. Most are for third-party programs: Vault clients, Prometheus and Caddy. SetPool sends
-// its PATCH only after it has read the pool.
-var operationsWithoutClientMethod = []string{"PATCH /v1/pools/{pool}", "GET /v1/tls/certificate-allowed", "GET /metrics", "GET /openapi.json"}
+// call. They are for third-party programs, such as Caddy and Prometheus.
+var operationsWithoutClientMethod = []string{"GET /v1/tls/certificate-allowed", "GET /metrics", "GET /openapi.json"}
 
 // Each API operation must have a method in [api.Client], and each method must call an existing
 // operation.
