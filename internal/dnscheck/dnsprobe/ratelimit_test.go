@@ -50,6 +50,18 @@ func (q *recordingLimiter) enqueueForCheck(ctx context.Context, budget *QueryBud
 	synctest.Wait()
 }
 
+func (q *recordingLimiter) tenants() []string {
+	q.mu.Lock()
+	defer q.mu.Unlock()
+	return q.releasedTenants
+}
+
+func (q *recordingLimiter) times() []time.Time {
+	q.mu.Lock()
+	defer q.mu.Unlock()
+	return q.releaseTimes
+}
+
 // advanceTime advances the fake clock by d and waits until all goroutines are blocked.
 func advanceTime(d time.Duration) {
 	time.Sleep(d)
@@ -66,15 +78,15 @@ func TestRateLimiterAllowsTenPerSecond(t *testing.T) {
 			q.enqueue(t.Context(), "b", 6)
 		}
 		advanceTime(time.Minute)
-		if len(q.releaseTimes) != 5*13 {
-			t.Fatalf("released %d queries, want %d", len(q.releaseTimes), 5*13)
+		if len(q.times()) != 5*13 {
+			t.Fatalf("released %d queries, want %d", len(q.times()), 5*13)
 		}
-		for i := maxQueriesPerSecond; i < len(q.releaseTimes); i++ {
-			if d := q.releaseTimes[i].Sub(q.releaseTimes[i-maxQueriesPerSecond]); d < time.Second {
+		for i := maxQueriesPerSecond; i < len(q.times()); i++ {
+			if d := q.times()[i].Sub(q.times()[i-maxQueriesPerSecond]); d < time.Second {
 				t.Errorf("queries %d to %d were released within %s, want at least 1s", i-maxQueriesPerSecond, i, d)
 			}
 		}
-		if elapsed := q.releaseTimes[4*13-1].Sub(start); elapsed > 5*time.Second+time.Second/maxQueriesPerSecond {
+		if elapsed := q.times()[4*13-1].Sub(start); elapsed > 5*time.Second+time.Second/maxQueriesPerSecond {
 			t.Errorf("52 queries took %s, want at most 5.1s", elapsed)
 		}
 		if len(q.queuesByServer) != 0 {
@@ -91,7 +103,7 @@ func TestRateLimiterIsFairAmongTenants(t *testing.T) {
 		q.enqueue(t.Context(), "other", 1)
 		advanceTime(2 * time.Second)
 		count := map[string]int{}
-		for _, tenant := range q.releasedTenants[maxQueriesPerSecond : 2*maxQueriesPerSecond] {
+		for _, tenant := range q.tenants()[maxQueriesPerSecond : 2*maxQueriesPerSecond] {
 			count[tenant]++
 		}
 		if count["small"] != 3 || count["other"] != 1 || count["big"] != maxQueriesPerSecond-4 {
@@ -118,9 +130,7 @@ func TestFreeSubdomainsShareOneQuota(t *testing.T) {
 		check(Requester{Tenant: "customer", RegisteredDomain: "customer"}, 20)
 		check(Requester{Tenant: "neighbour", RegisteredDomain: "host"}, 2)
 		numGranted := func(tenant string) (count int) {
-			q.mu.Lock()
-			defer q.mu.Unlock()
-			for _, granted := range q.releasedTenants {
+			for _, granted := range q.tenants() {
 				if granted == tenant {
 					count++
 				}
@@ -152,8 +162,8 @@ func TestCanceledWaiterLeavesQueue(t *testing.T) {
 			t.Errorf("wait() with a canceled context = %v, want context.Canceled", err)
 		}
 		advanceTime(time.Second)
-		if len(q.releasedTenants) != maxQueriesPerSecond+1 || q.releasedTenants[maxQueriesPerSecond] != "a" {
-			t.Errorf("released tenants = %v, want 11 queries of tenant a", q.releasedTenants)
+		if len(q.tenants()) != maxQueriesPerSecond+1 || q.tenants()[maxQueriesPerSecond] != "a" {
+			t.Errorf("released tenants = %v, want 11 queries of tenant a", q.tenants())
 		}
 		advanceTime(2 * time.Second)
 		if len(q.queuesByServer) != 0 {
@@ -202,15 +212,15 @@ func TestEachPriorityGetsMinimumRate(t *testing.T) {
 			q.enqueueWithPriority(t.Context(), PriorityUnproven, fmt.Sprint("stranger", n), 2)
 		}
 		advanceTime(time.Second)
-		start, before := time.Now(), len(q.releaseTimes)
+		start, before := time.Now(), len(q.times())
 		q.enqueueWithPriority(t.Context(), PriorityProven, "customer", 30)
 		q.enqueueWithPriority(t.Context(), PriorityUnprovenInteractive, "newcomer", 6)
 		q.enqueueWithPriority(t.Context(), PriorityLow, "patient", 3)
 		elapsed := func(tenant string) time.Duration {
 			last := time.Duration(0)
-			for i, granted := range q.releasedTenants[before:] {
+			for i, granted := range q.tenants()[before:] {
 				if granted == tenant {
-					last = q.releaseTimes[before+i].Sub(start)
+					last = q.times()[before+i].Sub(start)
 				}
 			}
 			return last
@@ -222,7 +232,7 @@ func TestEachPriorityGetsMinimumRate(t *testing.T) {
 		if c > 8*time.Second || n > 2*time.Second || p > 4*time.Second {
 			t.Errorf("30 proven queries took %s, 6 interactive %s and 3 low-priority %s, want at most 8s, 2s and 4s", c, n, p)
 		}
-		if claimQueries := len(q.releaseTimes) - 39; claimQueries != 200 {
+		if claimQueries := len(q.times()) - 39; claimQueries != 200 {
 			t.Errorf("released %d queries of unverified domains, want 200", claimQueries)
 		}
 	})
@@ -291,14 +301,12 @@ func TestRateLimiterIsFairAmongBuckets(t *testing.T) {
 		}
 		q.enqueueForCheck(t.Context(), &QueryBudget{priority: PriorityUnproven}, Requester{FairnessBucket: "customer", Tenant: "customer"}, 20)
 		advanceTime(4500 * time.Millisecond)
-		q.mu.Lock()
-		defer q.mu.Unlock()
 		count := map[string]int{}
-		for _, granted := range q.releasedTenants {
+		for _, granted := range q.tenants() {
 			count[granted]++
 		}
 		if count["customer"] < 17 {
-			t.Errorf("customer got %d of %d slots, want at least 17", count["customer"], len(q.releasedTenants))
+			t.Errorf("customer got %d of %d slots, want at least 17", count["customer"], len(q.tenants()))
 		}
 	})
 }
