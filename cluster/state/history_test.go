@@ -31,6 +31,9 @@ const historyDir = "../../testdata/history"
 // change, and -update rewrites its files.
 func TestOldSnapshotsAndLogsOpen(t *testing.T) {
 	if *updateHistoryFlag {
+		if MaxStorageVersion <= pinnedStorageVersion {
+			t.Fatal("a release has pinned this storage version; follow storage_version.go to add the next")
+		}
 		version := strconv.Itoa(MaxStorageVersion)
 		writeHistory(t, filepath.Join(historyDir, "state-"+version))
 		writeRandomLogs(t, filepath.Join(historyDir, "state-"+version+".log"), filepath.Join(historyDir, "drawn-"+version+".gz"))
@@ -51,7 +54,7 @@ func TestOldSnapshotsAndLogsOpen(t *testing.T) {
 			}
 			replayed := replayLog(t, strings.TrimSuffix(path, ".snapshot")+".log")
 			if !bytes.Equal(mustSnapshot(t, loaded), mustSnapshot(t, replayed)) {
-				t.Error("replaying the log no longer produces the recorded snapshot, so nodes of different builds would diverge; if this storage version is unreleased, run this test with -update")
+				t.Error("replaying the log no longer produces the recorded snapshot, so nodes of different builds would diverge; follow storage_version.go")
 			}
 			checkStateInvariants(t, loaded)
 			if d, _ := loaded.SigningDomainFor(mustName("brought.test"), AllDomainsFilter()); d == nil || d.ID != testID(5) {

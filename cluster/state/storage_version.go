@@ -26,7 +26,7 @@ import (
 //   - If new behavior has a threshold, add cases on both sides of it to the recorded history in
 //     history_random_test.go, so that a test fails if it changes without a new version.
 //
-// A test upgrades a running cluster from each release.
+// Tests open the files of each released version, which testdata/history holds.
 
 // MaxStorageVersion is the highest storage version that this program can read and write.
 const MaxStorageVersion = 1

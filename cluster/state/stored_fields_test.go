@@ -2,9 +2,7 @@ package state
 
 import (
 	"encoding"
-	"errors"
 	"fmt"
-	"io/fs"
 	"maps"
 	"os"
 	"path/filepath"
@@ -30,10 +28,9 @@ const (
 )
 
 const pinnedFieldsAdvice = `Nodes of the previous release would be fenced during an upgrade, so -update refuses this.
-To add a field, give it the tags since:"%[1]d" and omitzero; to add a command, set minStorageVersion: %[1]d.
+To add a field, give it the tags since:"%[1]d" and omitzero; to add a command, give it a MinStorageVersion method.
 Set MaxStorageVersion to %[1]d, follow storage_version.go, and run this test with -update.
-If you only renamed something in Go, edit its line in %[2]s.
-If no release has been published yet, you may instead delete that file, and run this test with -update.`
+If you only renamed something in Go, edit its line in %[2]s.`
 
 // TestStoredFields compares all that nodes store or hash with the list in storedFieldsFile.
 func TestStoredFields(t *testing.T) {
@@ -45,11 +42,10 @@ func TestStoredFields(t *testing.T) {
 	text, err := os.ReadFile(storedFieldsFile)
 	want := slices.Collect(strings.Lines(string(text)))
 	pinned, unpinned := diffStoredFields(got, want)
-	startsOver := *updateHistoryFlag && errors.Is(err, fs.ErrNotExist)
 	switch {
-	case err != nil && !startsOver:
+	case err != nil:
 		t.Fatal(err)
-	case pinned != "" && !startsOver:
+	case pinned != "":
 		advice := fmt.Sprintf(pinnedFieldsAdvice, pinnedStorageVersion+1, storedFieldsFile)
 		t.Errorf("a pinned storage version has changed:\n%s%s", pinned, advice)
 	case *updateHistoryFlag && !t.Failed():

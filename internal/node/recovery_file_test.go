@@ -10,6 +10,7 @@ import (
 	"testing"
 
 	"authd/cluster"
+	"authd/cluster/keyring"
 	"authd/internal/cmdenv"
 	"authd/keys"
 )
@@ -87,5 +88,20 @@ func TestRestoreOmitsOldKEKs(t *testing.T) {
 		if got := keks.Versions(); !slices.Equal(got, tt.want) {
 			t.Errorf("versions extracted for a backup with %v = %v, want %v", tt.backup, got, tt.want)
 		}
+	}
+}
+
+// Operators keep a recovery file for years, so every release must read that of the first.
+func TestRecordedRecoveryFileOpens(t *testing.T) {
+	r, err := readRecoveryFile("../../testdata/history/recovery-1.key")
+	if err != nil {
+		t.Fatal(err)
+	}
+	keks, err := keys.ParseKEKs(r.kek)
+	if err != nil {
+		t.Fatal(err)
+	}
+	if _, err := keks.Open(keyring.CASealBinding(), r.ca.SealedKey); err != nil {
+		t.Errorf("opening the CA's key: %v", err)
 	}
 }

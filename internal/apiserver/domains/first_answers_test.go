@@ -65,6 +65,30 @@ func TestRequiredRecordsNeverChange(t *testing.T) {
 	}
 }
 
+// A domain that is recovered after a loss of all data must get the names that its customer copied,
+// whichever release added it.
+func TestRequiredRecordsArePinned(t *testing.T) {
+	h := newFixture(t)
+	h.MustDo(http.StatusOK, "PATCH", "/v1/pools/default", `{"algorithms":["rsa","ed25519"]}`)
+	var got strings.Builder
+	for _, body := range []string{
+		`{"tenant":"acme","from":"a.example"}`,
+		`{"tenant":"acme","from":"b.example","mode":"delegated"}`,
+	} {
+		d := servertest.Decode[api.Domain](h, h.MustDo(http.StatusCreated, "POST", "/v1/domains", body))
+		for _, record := range requiredRecords(d) {
+			got.WriteString(strings.ReplaceAll(record, d.ID, "ID") + "\n")
+		}
+	}
+	want, err := os.ReadFile("../../../testdata/history/customer-records.txt")
+	if err != nil {
+		t.Fatal(err)
+	}
+	if got.String() != string(want) {
+		t.Errorf("required records:\n%swant:\n%s", &got, want)
+	}
+}
+
 // An addDomainCase is a request to add a name that a customer typed, with the expected result.
 type addDomainCase struct {
 	body                api.NewDomain

@@ -1,0 +1,87 @@
+package cluster
+
+import (
+	"archive/zip"
+	"bytes"
+	"flag"
+	"fmt"
+	"os"
+	"path/filepath"
+	"testing"
+	"testing/synctest"
+	"time"
+
+	"authd/cluster/state"
+)
+
+var recordFlag = flag.Bool("record", false, "record a node's files, unless this storage version has a recording")
+
+// TestRecordedNodesStart starts from the data directory and the backup that each storage version's
+// release wrote. Simulated time keeps them from aging.
+func TestRecordedNodesStart(t *testing.T) {
+	for version := 1; version <= state.MaxStorageVersion; version++ {
+		path := fmt.Sprintf("../testdata/history/node-%d.zip", version)
+		if _, err := os.Stat(path); err != nil && *recordFlag && version == state.MaxStorageVersion {
+			synctest.Test(t, func(t *testing.T) { recordNode(t, path) })
+		}
+		synctest.Test(t, func(t *testing.T) { checkRecordedNode(t, path) })
+	}
+}
+
+// recordNode archives a node that has one domain in its snapshot and its backup, and another only in
+// its log.
+func recordNode(t *testing.T, path string) {
+	sim := newSimCluster(t, 1, hourScaleTuning())
+	sim.startAll()
+	n := sim.waitLeader()
+	seedPlatform(t, n)
+	sim.installCA()
+	addDomain(t, n, "first.customer.test.")
+	time.Sleep(time.Minute)
+	must(t, n.takeSnapshot())
+	must(t, os.WriteFile(filepath.Join(sim.dir, "backup"), saveBackup(t, n), 0o600))
+	addDomain(t, n, "second.customer.test.")
+	sim.stopAll()
+
+	var archive bytes.Buffer
+	w := zip.NewWriter(&archive)
+	must(t, w.AddFS(os.DirFS(sim.dir)))
+	must(t, w.Close())
+	must(t, os.WriteFile(path, archive.Bytes(), 0o644))
+}
+
+func checkRecordedNode(t *testing.T, path string) {
+	archive, err := zip.OpenReader(path)
+	if err != nil {
+		t.Fatalf("%v; for a new storage version, run this test with -record", err)
+	}
+	defer archive.Close()
+	time.Sleep(2 * time.Minute)
+	sim := newSimCluster(t, 1, hourScaleTuning())
+	sim.skipInvariants = true
+	must(t, os.CopyFS(sim.dir, archive))
+	sim.startAll()
+	n := sim.waitLeader()
+	addTenant(t, n, "later")
+	wantDomainsWithKeys(t, n, 2)
+
+	backup, err := archive.Open("backup")
+	must(t, err)
+	defer backup.Close()
+	_, err = n.Backups.Restore(t.Context(), Actor{ID: "test"}, backup, RestoreOptions{})
+	must(t, err)
+	wantDomainsWithKeys(t, n, 1)
+}
+
+// wantDomainsWithKeys checks the number of domains, and that n can decrypt their first keys.
+func wantDomainsWithKeys(t *testing.T, n *Node, want int) {
+	t.Helper()
+	if got := n.State().DomainCount(); got != want {
+		t.Errorf("DomainCount() = %d, want %d", got, want)
+	}
+	for d := range n.State().Domains(state.ID{}) {
+		if _, err := n.Keyring.OpenKey(d, d.Rings[0].Slots[0].Key); err != nil {
+			t.Errorf("OpenKey(%s) = %v", d.Name, err)
+		}
+	}
+}
