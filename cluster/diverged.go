@@ -33,35 +33,35 @@ type divergedError struct {
 func (e *divergedError) Error() string { return e.reason }
 
 // divergence returns why this node is fenced as diverged, or nil if it is not.
-func (n *Node) divergence() *divergedError {
-	cause, _ := errors.AsType[*divergedError](n.fence.err())
+func (f *fence) divergence() *divergedError {
+	cause, _ := errors.AsType[*divergedError](f.err())
 	return cause
 }
 
 // markDiverged makes later processes of this node start fenced.
-func (n *Node) markDiverged(cause *divergedError) {
-	if n.fence.err() != nil {
+func (f *fence) markDiverged(cause *divergedError) {
+	if f.err() != nil {
 		return // the first cause counts, and the node may no longer own the directory
 	}
-	path := filepath.Join(n.config.DataDir, divergedMarkerFile)
+	path := filepath.Join(f.dataDir, divergedMarkerFile)
 	if err := disk.WriteCheckedFile(path, cause.reason+"\n"); err != nil {
-		n.logger.Error("marking this node's data as diverged", "error", err)
+		f.logger.Error("marking this node's data as diverged", "error", err)
 	}
 }
 
-// fenceAsDiverged takes this node out of the cluster until an operator decides about its data.
-func (n *Node) fenceAsDiverged(cause *divergedError) {
-	n.markDiverged(cause)
-	n.fence.trip(cause)
+// tripAsDiverged takes this node out of the cluster until an operator decides about its data.
+func (f *fence) tripAsDiverged(cause *divergedError) {
+	f.markDiverged(cause)
+	f.trip(cause)
 }
 
 // handleDiskFailure fences the node after its stores have reported cause.
-func (n *Node) handleDiskFailure(cause error) {
+func (f *fence) handleDiskFailure(cause error) {
 	if errors.Is(cause, disk.ErrApplied) {
-		n.fenceAsDiverged(&divergedError{reason: "the leader's log contradicts entries that this node has applied"})
+		f.tripAsDiverged(&divergedError{reason: "the leader's log contradicts entries that this node has applied"})
 		return
 	}
-	n.fence.trip(cause)
+	f.trip(cause)
 }
 
 // readDivergedMarker returns the cause that an earlier process recorded in dir, or nil.
@@ -82,7 +82,7 @@ func readDivergedMarker(dir string) *divergedError {
 // do not refer to the cluster's entries. Other nodes then report it as one that may still serve or
 // deliver a revoked key.
 func (n *Node) waitAppliedUnlessDiverged(ctx context.Context, index uint64) error {
-	if n.divergence() != nil {
+	if n.fence.divergence() != nil {
 		return errors.New("its data has diverged")
 	}
 	return n.WaitApplied(ctx, index)
@@ -96,7 +96,7 @@ func (c *consistencyChecker) fenceSelfAsDiverged(r consistencyReport) {
 		reason: fmt.Sprintf("consistency check at index %d: this node's state differs from the majority's (%s)",
 			r.index, r),
 	}
-	n.markDiverged(cause)
+	n.fence.markDiverged(cause)
 	if n.isLeader() {
 		agreeing, _ := r.split()
 		for _, m := range n.Members.list() {
@@ -162,7 +162,7 @@ func (d *divergenceReports) recent() map[string]string {
 func (n *Node) divergenceIssues() (list []Issue) {
 	reasons := n.divergenceReports.recent()
 	maps.Copy(reasons, n.consistencyChecker.divergenceReasons())
-	if cause := n.divergence(); cause != nil {
+	if cause := n.fence.divergence(); cause != nil {
 		reasons[""] = cause.reason + ". The node receives no updates, and may still serve revoked keys"
 	} else if err := n.removal.checkNotDeleted(); err != nil {
 		reasons[""] = err.Error()

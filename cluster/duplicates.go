@@ -108,7 +108,7 @@ func (d *duplicateDetector) checkHello(peerID string, remote peer.Hello) error {
 				"%s reports that another machine already runs as %s. This machine is probably a clone or an old copy",
 				peerID, d.node.config.ID),
 		}
-		d.node.fenceAsDiverged(cause)
+		d.node.fence.tripAsDiverged(cause)
 		return cause
 	}
 	p := peerProcess{remote.ProcessID, remote.Address}

@@ -35,9 +35,9 @@ const peerConflictTTL = time.Minute
 func (n *Node) authorizePeer(peerID string, remote peer.Hello) error {
 	local := n.newHello(peerID, remote)
 	if local.LacksRecipientHistory {
-		n.handleForgottenMember(peerID, remote)
+		n.Members.handleForgotten(peerID, remote)
 	}
-	if !n.awaitsOwnAdmission() && !n.Members.mayConnect(peerID) {
+	if !n.Members.awaitsOwnAdmission() && !n.Members.mayConnect(peerID) {
 		return fmt.Errorf("node %q is not a member of this cluster", peerID)
 	}
 	if remote.LacksRecipientHistory && !local.LacksRecipientHistory {
@@ -97,18 +97,18 @@ func compareEpochs(peerID string, local, remote peer.Hello) (helloFinding, error
 // newHello returns the hello that this node sends to a peer at the start of a connection.
 func (n *Node) newHello(peerID string, remote peer.Hello) peer.Hello {
 	st := n.State()
-	isForgotten := n.isForgottenMember(peerID, remote)
+	isForgotten := n.Members.isForgotten(peerID, remote)
 	return peer.Hello{
 		Epoch:                 st.RecoveryEpoch(),
 		HasState:              st.Index() > 0,
 		AppliedIndex:          st.Index(),
-		RecipientNotMember:    n.isKnownNonMember(peerID) && !isForgotten,
+		RecipientNotMember:    n.Members.isKnownNonMember(peerID) && !isForgotten,
 		Position:              peer.LogPosition(st.LogPosition()),
 		LacksRecipientHistory: isForgotten,
 		OriginProof:           originProof(st, n.config.ID),
 		ProcessID:             n.processID,
 		DuplicateProcessID:    n.duplicates.lastDuplicate(peerID),
-		Diverged:              n.divergence() != nil,
+		Diverged:              n.fence.divergence() != nil,
 		StorageVersion:        st.StorageVersion().Number,
 		MaxStorageVersion:     state.MaxStorageVersion,
 		Release:               st.StorageVersion().Release,

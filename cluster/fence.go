@@ -17,7 +17,8 @@ var errFenced = errors.New("this node is fenced")
 // that the other nodes elect a new leader. Raft goroutines that run into the failure are parked,
 // and callers stop waiting for Raft. A fenced process stays fenced.
 type fence struct {
-	logger *slog.Logger
+	dataDir string // holds divergedMarkerFile
+	logger  *slog.Logger
 	// tripped is closed by the first call of trip, and released when the node is closed.
 	tripped, released chan struct{}
 
@@ -29,8 +30,8 @@ type fence struct {
 	releaseOnce sync.Once
 }
 
-func newFence(logger *slog.Logger) *fence {
-	return &fence{logger: logger, tripped: make(chan struct{}), released: make(chan struct{})}
+func newFence(dataDir string, logger *slog.Logger) *fence {
+	return &fence{dataDir: dataDir, logger: logger, tripped: make(chan struct{}), released: make(chan struct{})}
 }
 
 // trip fences the node. Only the first call has an effect.

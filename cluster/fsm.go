@@ -241,7 +241,7 @@ func (f *fsm) Restore(r io.ReadCloser) error {
 	}
 	f.consecutiveSnapshotInstalls++
 	if f.consecutiveSnapshotInstalls > maxConsecutiveSnapshotInstalls {
-		f.node.fenceAsDiverged(&divergedError{reason: fmt.Sprintf(
+		f.node.fence.tripAsDiverged(&divergedError{reason: fmt.Sprintf(
 			"%d consecutive snapshots were installed without a log entry", maxConsecutiveSnapshotInstalls)})
 		f.node.fence.parkUntilClosed()
 	}

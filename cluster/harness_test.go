@@ -273,8 +273,9 @@ func (c *testCluster) openDisk(id string) *disk.Store {
 	c.t.Helper()
 	logger := slog.New(slog.DiscardHandler)
 	s, err := disk.Open(disk.Config{
-		Dir: c.dataDir(id), ID: id, Logger: logger, RaftLogger: newRaftLogger(logger), OnFailure: newFence(logger).trip,
-		OnAppend: func(int, int64) {}, CheckSpace: func(int64) error { return nil }, SnapshotUrgency: func() int { return 0 },
+		Dir: c.dataDir(id), ID: id, Logger: logger, RaftLogger: newRaftLogger(logger),
+		OnFailure: newFence(c.dataDir(id), logger).trip,
+		OnAppend:  func(int, int64) {}, CheckSpace: func(int64) error { return nil }, SnapshotUrgency: func() int { return 0 },
 	})
 	must(c.t, err)
 	return s

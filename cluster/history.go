@@ -35,23 +35,24 @@ func logEntryID(l *raft.Log) uint64 {
 	return id
 }
 
-// describeHistoryConflict explains how this node's log differs from the history up to p, or returns
-// "" if it contains that history.
-func (n *Node) describeHistoryConflict(p state.LogPosition) string {
+// describeHistoryConflict explains how this node's log differs from the history up to pos, or
+// returns "" if it contains that history.
+func (p *peerChecker) describeHistoryConflict(pos state.LogPosition) string {
+	n := p.node
 	st := n.State()
-	if st.Contradicts(p) {
+	if st.Contradicts(pos) {
 		return "contradicts"
 	}
-	if p.Index == 0 || p == st.LogPosition() {
+	if pos.Index == 0 || pos == st.LogPosition() {
 		return ""
 	}
 	var l raft.Log
-	switch err := n.disk.Log.GetLog(p.Index, &l); {
+	switch err := n.disk.Log.GetLog(pos.Index, &l); {
 	case err == nil && l.Type != raft.LogNoop && l.Type != raft.LogBarrier:
-		if l.Term != p.Term || logEntryID(&l) != p.EntryID {
+		if l.Term != pos.Term || logEntryID(&l) != pos.EntryID {
 			return "contradicts"
 		}
-	case p.Index > n.State().Index():
+	case pos.Index > n.State().Index():
 		return "lacks" // the log has no such entry, and no snapshot can have replaced it
 	}
 	return ""
@@ -61,14 +62,15 @@ var errNewerTerm = errors.New("the peer is in a later term")
 
 // verifyHistory checks the reply of the member with the given ID, which was requested while this
 // node was the leader of term. If the member has applied other entries, this node fences itself.
-func (n *Node) verifyHistory(id string, r peerCheckResponse, term uint64) error {
+func (p *peerChecker) verifyHistory(id string, r peerCheckResponse, term uint64) error {
+	n := p.node
 	if r.Fenced {
 		return nil // it receives no entries, and may be the one that has diverged
 	}
 	if r.Term > term {
 		return errNewerTerm // a later leader may have committed anything
 	}
-	verb := n.describeHistoryConflict(r.Position)
+	verb := p.describeHistoryConflict(r.Position)
 	if verb == "" {
 		return nil
 	}
@@ -78,47 +80,49 @@ func (n *Node) verifyHistory(id string, r peerCheckResponse, term uint64) error 
 	cause := &divergedError{reason: fmt.Sprintf(
 		"%s has applied changes up to index %d that this node's log %s. "+
 			"The disk of one of the two was probably restored from a snapshot or copied", id, r.Position.Index, verb)}
-	n.fenceAsDiverged(cause)
+	n.fence.tripAsDiverged(cause)
 	return cause
 }
 
 // verifyFollower checks the history of a member before this node, the leader of term, sends it
 // entries or a snapshot.
-func (n *Node) verifyFollower(id string, term uint64) error {
+func (p *peerChecker) verifyFollower(id string, term uint64) error {
+	n := p.node
 	ctx, cancel := context.WithTimeout(n.ctx, raftRPCTimeout)
 	defer cancel()
 	var r peerCheckResponse
-	if err := n.Members.call(ctx, id, rpcPeerCheck, n.peerChecker.newRequest(), &r); err != nil {
+	if err := n.Members.call(ctx, id, rpcPeerCheck, p.newRequest(), &r); err != nil {
 		return err
 	}
 	if r.Fenced {
 		return fmt.Errorf("%s is fenced", id)
 	}
-	if err := n.verifyHistory(id, r, term); errors.Is(err, errNewerTerm) && r.Term > term {
+	if err := p.verifyHistory(id, r, term); errors.Is(err, errNewerTerm) && r.Term > term {
 		return nil // the member rejects the entries, which is how Raft learns of the later term
 	} else if err != nil {
 		return err
 	}
 	// Wait for the other members' replies, or a lagging follower could apply this node's entries
 	// before a conflict is found.
-	if !n.waitAsLeader(n.ctx, n.peerChecker.mayReplicate) {
+	if !p.waitAsLeader(n.ctx, p.mayReplicate) {
 		return ErrNoLeader
 	}
 	return nil
 }
 
-// isForgottenMember reports whether a peer that this node does not know as a member has applied
+// isForgotten reports whether a peer that this node does not know as a member has applied
 // entries that are not in this node's history, as it has if this node's disk was restored to a time
 // before the peer joined. The history of a deleted node, in contrast, is part of the cluster's.
-func (n *Node) isForgottenMember(id string, remote peer.Hello) bool {
+func (ms *Members) isForgotten(id string, remote peer.Hello) bool {
+	n := ms.node
 	st := n.State()
 	if remote.Diverged || remote.Epoch != st.RecoveryEpoch() {
 		return false
 	}
-	if n.divergence() != nil {
+	if n.fence.divergence() != nil {
 		return joinedInUnknownHistory(st, id, remote) // keeps the peer's issue raised
 	}
-	if !n.isKnownNonMember(id) {
+	if !ms.isKnownNonMember(id) {
 		return false
 	}
 	p := state.LogPosition(remote.Position)
@@ -159,9 +163,10 @@ func joinedInUnknownHistory(st state.State, id string, remote peer.Hello) bool {
 		!st.WasEverMember(id)
 }
 
-// handleForgottenMember acts on a nonmember's proof, if it has one, that this node has lost committed
+// handleForgotten acts on a nonmember's proof, if it has one, that this node has lost committed
 // entries. A leader fences itself, and a follower raises an issue.
-func (n *Node) handleForgottenMember(id string, remote peer.Hello) {
+func (ms *Members) handleForgotten(id string, remote peer.Hello) {
+	n := ms.node
 	if !joinedInUnknownHistory(n.State(), id, remote) {
 		return
 	}
@@ -178,5 +183,5 @@ func (n *Node) handleForgottenMember(id string, remote peer.Hello) {
 	if n.waitFuture(ctx, n.raft().Barrier(raftEnqueueTimeout)) != nil || n.State().WasEverMember(id) {
 		return
 	}
-	n.fenceAsDiverged(&divergedError{reason: reason})
+	n.fence.tripAsDiverged(&divergedError{reason: reason})
 }

@@ -40,7 +40,7 @@ func TestLeaderRestoredToBeforeJoinIsFenced(t *testing.T) {
 			if err := sim.pollMembership(sim.nodes[forgotten], 3*peerConflictTTL); err != nil {
 				t.Errorf("after %d writes, CheckMembership() = %v, want nil", numWrites, err)
 			}
-			if n := sim.nodes[restored]; n.divergence() == nil || !reportsDiverged(n, "") {
+			if n := sim.nodes[restored]; n.fence.divergence() == nil || !reportsDiverged(n, "") {
 				t.Errorf("after %d writes, %s has the issues %v, want it diverged", numWrites, restored, n.Issues())
 			}
 			if n := sim.nodes[forgotten]; !reportsDiverged(n, restored) || reportsDiverged(n, "") {

@@ -34,7 +34,7 @@ func (c Condition) MayLackChanges() bool {
 func (n *Node) Condition() Condition {
 	return Condition{
 		Fenced:        n.fence.err() != nil,
-		Diverged:      n.divergence() != nil,
+		Diverged:      n.fence.divergence() != nil,
 		Abstains:      n.mustAbstainFromElections(),
 		Disowned:      n.removal.checkNotDeleted() != nil || n.divergenceReports.recent()[""] != "",
 		CatchingUp:    n.checkHasServingData() != nil,
@@ -45,7 +45,7 @@ func (n *Node) Condition() Condition {
 }
 
 // hasPartialLog reports whether this node is new, and has only the beginning of the log.
-func (n *Node) hasPartialLog() bool { return n.State().Index() > 0 && n.awaitsOwnAdmission() }
+func (n *Node) hasPartialLog() bool { return n.State().Index() > 0 && n.Members.awaitsOwnAdmission() }
 
 // checkHasServingData returns an error if this node must catch up before it answers DNS.
 func (n *Node) checkHasServingData() error {

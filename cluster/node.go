@@ -123,7 +123,7 @@ func openWithTuning(c Config, t nodeTuning) (n *Node, err error) {
 	if err := c.validate(); err != nil {
 		return nil, err
 	}
-	n = &Node{config: c, tuning: t, logger: c.Logger, processID: newProcessID(), fence: newFence(c.Logger)}
+	n = &Node{config: c, tuning: t, logger: c.Logger, processID: newProcessID(), fence: newFence(c.DataDir, c.Logger)}
 	n.openedAt = time.Now()
 	n.invitations = invitations{node: n, sem: make(chan struct{}, 1), byHash: make(map[[32]byte]invitation)}
 	n.duplicates.node = n
@@ -135,7 +135,10 @@ func openWithTuning(c Config, t nodeTuning) (n *Node, err error) {
 	n.ctx, n.cancel = context.WithCancel(context.Background())
 	n.Certificates = &Certificates{config: &n.config, state: n.State, now: n.Now}
 	if err := n.open(); err != nil {
-		return nil, fmt.Errorf("opening node %s: %w", c.ID, errors.Join(err, n.closeStores()))
+		if n.disk != nil {
+			err = errors.Join(err, n.disk.Close())
+		}
+		return nil, fmt.Errorf("opening node %s: %w", c.ID, err)
 	}
 	if cause := readDivergedMarker(c.DataDir); cause != nil {
 		n.fence.trip(cause)
@@ -220,7 +223,7 @@ func (n *Node) openStores() (err error) {
 	n.diskMonitor = &diskMonitor{node: n}
 	if n.disk, err = disk.Open(disk.Config{
 		Dir: dir, ID: n.config.ID, NoSync: n.tuning.noSync, Logger: n.logger, RaftLogger: newRaftLogger(n.logger),
-		OnFailure: n.handleDiskFailure, ExitGoroutine: n.fence.parkUntilClosed,
+		OnFailure: n.fence.handleDiskFailure, ExitGoroutine: n.fence.parkUntilClosed,
 		OnAppend: n.logTail.add, SnapshotUrgency: n.logTail.snapshotUrgency, CheckSpace: n.diskMonitor.checkSpace,
 		Faults: disk.Faults{
 			Log:       n.diskFaultHooks.log.inject,
@@ -256,13 +259,6 @@ func (n *Node) openStores() (err error) {
 		}
 	}
 	return nil
-}
-
-func (n *Node) closeStores() error {
-	if n.disk == nil {
-		return nil
-	}
-	return n.disk.Close()
 }
 
 // MinServingIndex returns the index that this node must apply before it may answer DNS queries. It

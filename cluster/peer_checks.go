@@ -88,7 +88,8 @@ func isClosed(c <-chan struct{}) bool {
 
 // waitAsLeader waits until done is closed, and reports whether it is. It gives up when ctx is done
 // or this node is no longer the leader.
-func (n *Node) waitAsLeader(ctx context.Context, done <-chan struct{}) bool {
+func (p *peerChecker) waitAsLeader(ctx context.Context, done <-chan struct{}) bool {
+	n := p.node
 	for !isClosed(done) {
 		if ctx.Err() != nil || n.ctx.Err() != nil || !n.isLeader() {
 			return false
@@ -200,7 +201,7 @@ func (p *peerChecker) checkAsLeader() bool {
 	}
 	check := p.poll(n.ctx)
 	for id, r := range check.replies {
-		if n.verifyHistory(id, r, term) != nil {
+		if p.verifyHistory(id, r, term) != nil {
 			return false
 		}
 	}

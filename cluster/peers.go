@@ -129,7 +129,7 @@ func (n *Node) localStatus(peerID string) statusResponse {
 		Issues:                n.issuesForPeers(),
 		Members:               n.Members.list(),
 		Signers:               n.signers.list(n.Now().Unix()),
-		CallerNotMember:       n.isKnownNonMember(peerID),
+		CallerNotMember:       n.Members.isKnownNonMember(peerID),
 		MaxStorageVersion:     state.MaxStorageVersion,
 		Release:               n.config.Release,
 		StorageVersionRaiseAt: n.storageVersions.raiseTime(n.tuning.storageVersionRaiseDelay),

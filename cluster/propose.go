@@ -145,7 +145,7 @@ func failedOutcome(kind, cause error) batchOutcome {
 // proposeBatch submits b to the leader, forwarding it if necessary. It retries only when it is
 // certain that no leader accepted the batch.
 func (n *Node) proposeBatch(ctx context.Context, b commandBatch) batchOutcome {
-	if cause := n.divergence(); cause != nil {
+	if cause := n.fence.divergence(); cause != nil {
 		return failedOutcome(ErrWritesStopped, fmt.Errorf("%w: %w", errFenced, cause))
 	}
 	if n.raft() == nil {
@@ -335,7 +335,8 @@ func (b *proposalBatcher) submit(ctx context.Context, batch commandBatch) batchO
 	if err := b.node.checkWritable(); err != nil && !batch.isConsistencyCheck() {
 		return failedOutcome(ErrWritesStopped, err)
 	}
-	if !batch.isExemptFromStartupChecks() && !b.node.waitAsLeader(ctx, b.node.peerChecker.acceptsWrites) {
+	checker := b.node.peerChecker
+	if !batch.isExemptFromStartupChecks() && !checker.waitAsLeader(ctx, checker.acceptsWrites) {
 		return failedOutcome(ErrNoLeader, errors.New("the leader has not completed its startup checks"))
 	}
 	abandon := func(cause error) batchOutcome {

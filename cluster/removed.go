@@ -102,7 +102,7 @@ func (n *Node) CheckMembership() error {
 		t.poll()
 	}
 	err := t.claim.err()
-	if err == nil && n.isKnownNonMember(n.config.ID) {
+	if err == nil && n.Members.isKnownNonMember(n.config.ID) {
 		err = errRemovedInLog
 	}
 	t.mu.Lock()
@@ -129,16 +129,17 @@ func notMemberError(peerID string) error {
 // awaitsOwnAdmission reports whether this node is new, and has received only a part of the log from
 // before it joined. That configuration may lack the leader, so the node accepts every peer with a
 // valid certificate.
-func (n *Node) awaitsOwnAdmission() bool {
+func (ms *Members) awaitsOwnAdmission() bool {
+	n := ms.node
 	id := n.config.ID
-	return !n.State().WasEverMember(id) && !containsMember(n.Members.list(), id) && n.fence.err() == nil
+	return !n.State().WasEverMember(id) && !containsMember(ms.list(), id) && n.fence.err() == nil
 }
 
 // checkNotDeleted is like [Node.CheckMembership], but neither polls nor allows a grace period.
 func (t *removalTracker) checkNotDeleted() error {
 	n := t.node
 	switch {
-	case n.State().WasEverMember(n.config.ID) && n.isKnownNonMember(n.config.ID):
+	case n.State().WasEverMember(n.config.ID) && n.Members.isKnownNonMember(n.config.ID):
 		return errRemovedInLog
 	case n.Leader() != "":
 		return nil // it is a member, whatever other peers claim
@@ -149,13 +150,14 @@ func (t *removalTracker) checkNotDeleted() error {
 // isKnownNonMember reports whether id is in neither the last committed configuration nor the latest
 // one. It returns false if no committed configuration is known, or if this node has diverged or is
 // joining.
-func (n *Node) isKnownNonMember(id string) bool {
+func (ms *Members) isKnownNonMember(id string) bool {
+	n := ms.node
 	committed := n.fsm.committedConfig.Load()
-	if n.divergence() != nil || n.awaitsOwnAdmission() || committed == nil || len(committed.Servers) == 0 {
+	if n.fence.divergence() != nil || ms.awaitsOwnAdmission() || committed == nil || len(committed.Servers) == 0 {
 		return false
 	}
 	inCommitted := slices.ContainsFunc(committed.Servers, func(s raft.Server) bool { return string(s.ID) == id })
-	return !inCommitted && !containsMember(n.Members.list(), id)
+	return !inCommitted && !containsMember(ms.list(), id)
 }
 
 // disconnectRemoved closes the connections from the nodes in previous that are no longer members,
@@ -163,7 +165,7 @@ func (n *Node) isKnownNonMember(id string) bool {
 // leader that has removed itself may still have to reply.
 func (ms *Members) disconnectRemoved(previous *raft.Configuration) {
 	for _, s := range previous.Servers {
-		if id := string(s.ID); ms.node.isKnownNonMember(id) {
+		if id := string(s.ID); ms.isKnownNonMember(id) {
 			ms.reportedByPeers.forget(id)
 			go ms.node.peerTransport.DisconnectInbound(id) // closing a TLS connection can block
 		}

@@ -100,7 +100,7 @@ func TestUncommittedRemovalIsIgnored(t *testing.T) {
 		if err := leader.Members.Remove(ctx, target.config.ID); err == nil {
 			t.Fatal("Remove with two of five voters succeeded, want an error")
 		}
-		if leader.isKnownNonMember(target.config.ID) {
+		if leader.Members.isKnownNonMember(target.config.ID) {
 			t.Error("isKnownNonMember() = true for an uncommitted removal, want false")
 		}
 		if err := v.pollMembership(target, 10*time.Minute); err != nil {
@@ -141,7 +141,7 @@ func TestReaddedNodeServesDespiteStalePeer(t *testing.T) {
 		v.removeNode(leader, readded.config.ID)
 		must(t, v.trackedWrite(v.waitLeader(), "after", time.Minute))
 		v.waitUntil("the removal to be known", time.Minute, func() bool {
-			return stalePeer.isKnownNonMember(readded.config.ID) && stalePeer.fsm.current().Index() >= readded.fsm.current().Index()
+			return stalePeer.Members.isKnownNonMember(readded.config.ID) && stalePeer.fsm.current().Index() >= readded.fsm.current().Index()
 		})
 		for _, id := range v.memberIDsExcept(stalePeer.config.ID) {
 			v.network.cut(id, stalePeer.config.ID)

@@ -127,7 +127,7 @@ func TestRestoredSoleVoterFencesItself(t *testing.T) {
 			if sim.trackedWrite(n, "on-old-data", time.Second) == nil {
 				t.Fatal("the restored voter accepted a write")
 			}
-			return n.divergence() != nil
+			return n.fence.divergence() != nil
 		})
 		if !hasTenant(sim.nodes[other], "lost-2") {
 			t.Errorf("%s has lost an acknowledged write", other)

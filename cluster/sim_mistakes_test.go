@@ -333,7 +333,7 @@ func (sim *mistakeSim) waitCloneDetected() {
 	others := sim.memberIDsExcept(sim.clone.config.ID)
 	sim.waitUntil("the clone to be fenced and reported", time.Minute, func() bool {
 		must(sim.t, sim.clone.CheckMembership()) // as authd serve does every second
-		return sim.clone.divergence() != nil && slices.ContainsFunc(others, func(other string) bool {
+		return sim.clone.fence.divergence() != nil && slices.ContainsFunc(others, func(other string) bool {
 			return reportsDiverged(sim.nodes[other], "the duplicate of "+sim.clone.config.ID)
 		})
 	})

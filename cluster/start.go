@@ -31,7 +31,7 @@ const (
 // Start starts listening for peers, and starts Raft and the node's background goroutines.
 // A diverged node starts without Raft, and only reports its status to the other nodes.
 func (n *Node) Start() error {
-	if n.divergence() != nil {
+	if n.fence.divergence() != nil {
 		if err := n.peerTransport.Listen(n.config.Bind, n.config.Advertise, true); err != nil {
 			return err
 		}
@@ -87,7 +87,8 @@ func (n *Node) startRaft() error {
 	}
 	n.proposalBatcher = newProposalBatcher(n)
 	n.disk.Log.EnableFencing()
-	r, err := newRaft(n.raftConfig(), n.fsm, cache, n.disk.Log, n.disk.Snapshots, n.raftTransport)
+	config := n.tuning.raftConfig(n.config.ID, newRaftLogger(n.logger))
+	r, err := newRaft(config, n.fsm, cache, n.disk.Log, n.disk.Snapshots, n.raftTransport)
 	if err != nil {
 		return err
 	}
@@ -125,14 +126,15 @@ func newRaft(
 	return r, nil
 }
 
-func (n *Node) raftConfig() *raft.Config {
+// raftConfig returns the Raft configuration of the node with the given ID.
+func (t nodeTuning) raftConfig(id string, logger hclog.Logger) *raft.Config {
 	c := raft.DefaultConfig()
-	c.LocalID = raft.ServerID(n.config.ID)
-	c.Logger = newRaftLogger(n.logger)
-	c.HeartbeatTimeout = n.tuning.heartbeatTimeout
-	c.ElectionTimeout = n.tuning.electionTimeout
-	c.LeaderLeaseTimeout = n.tuning.leaderLeaseTimeout
-	c.CommitTimeout = n.tuning.commitTimeout
+	c.LocalID = raft.ServerID(id)
+	c.Logger = logger
+	c.HeartbeatTimeout = t.heartbeatTimeout
+	c.ElectionTimeout = t.electionTimeout
+	c.LeaderLeaseTimeout = t.leaderLeaseTimeout
+	c.CommitTimeout = t.commitTimeout
 	c.MaxAppendEntries = maxAppendEntries
 	c.BatchApplyCh = true
 	c.ShutdownOnRemove = false
@@ -155,7 +157,7 @@ func (n *Node) runElectionWatcher() {
 			if won && n.isJoining() && n.mustAbstainFromElections() {
 				// The first entries of the log can make a node with an emptied disk the only voter,
 				// which needs no votes.
-				n.fenceAsDiverged(&divergedError{
+				n.fence.tripAsDiverged(&divergedError{
 					reason: "this node elected itself before it had received the cluster's log",
 				})
 			} else if won {
@@ -257,7 +259,7 @@ func (n *Node) close(ctx context.Context) error {
 	n.ServingNodes.dnsClient.Close()
 	err := n.peerTransport.Close()
 	n.wg.Wait()
-	return errors.Join(err, n.KeyAccessLog.Close(), n.closeStores())
+	return errors.Join(err, n.KeyAccessLog.Close(), n.disk.Close())
 }
 
 // ticks yields once per interval until ctx is done.

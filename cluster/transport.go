@@ -26,7 +26,8 @@ import (
 //     would cost an fsync on every node.
 //   - A follower applies only entries that the leader has sent (Raft dissertation, figure 3.1), and
 //     never old ones that a snapshot has replaced; see [raftTransport.limitCommitIndex].
-//   - A leader verifies a follower's history before it replicates to it; see [Node.verifyFollower].
+//   - A leader verifies a follower's history before it replicates to it; see
+//     [peerChecker.verifyFollower].
 //   - A snapshot that is older than this node's state is rejected.
 //   - TimeoutNow is accepted only from the current leader. Raft accepts it from any node, because
 //     the RPC has no term.
@@ -134,7 +135,7 @@ func (t *raftTransport) InstallSnapshot(
 	data io.Reader,
 ) error {
 	// A snapshot replaces everything, and uses a new connection, so verify the follower each time.
-	if err := t.node.verifyFollower(string(id), args.Term); err != nil {
+	if err := t.node.peerChecker.verifyFollower(string(id), args.Term); err != nil {
 		return err
 	}
 	return t.NetworkTransport.InstallSnapshot(id, target, args, resp, data)
@@ -148,7 +149,7 @@ func (t *raftTransport) ensureVerified(id raft.ServerID, term uint64) error {
 	if verified {
 		return nil
 	}
-	if err := t.node.verifyFollower(string(id), term); err != nil {
+	if err := t.node.peerChecker.verifyFollower(string(id), term); err != nil {
 		t.recordResult(id, err)
 		return err
 	}
