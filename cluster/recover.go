@@ -314,7 +314,7 @@ func (r *Recovery) ReplaceCredentials(keks keys.KEKStore) (nodes.CA, error) {
 	}
 	version := slices.Max(keks.Versions())
 	if isInUse(version) {
-		return nodes.CA{}, fmt.Errorf("KEK version %d is not new; add a higher version (see docs/how-to/kek.md)",
+		return nodes.CA{}, fmt.Errorf("KEK version %d is not new; add a higher version (see docs/how-to/operations.md)",
 			version)
 	}
 	ca, err := newCAAfterCompromise(keks, st.Settings().ClusterID)

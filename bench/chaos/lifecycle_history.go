@@ -13,7 +13,7 @@ import (
 	"authd/api"
 )
 
-// This file judges the keys of all domains by the promises in docs/concepts/rotation.md. It uses no
+// This file judges the keys of all domains by the promises in docs/concepts.md. It uses no
 // code of package keys, and believes only the test's own requests about which keys have leaked.
 
 // These are in cluster time.

@@ -12,9 +12,9 @@ import (
 	"authd/cluster/state/platform"
 )
 
-// docs/reference/sizes.md lists the limits that users may reach.
+// docs/reference/limits.md lists the limits that users may reach.
 func TestDocumentedLimitsMatchCode(t *testing.T) {
-	text, err := os.ReadFile("../../docs/reference/sizes.md")
+	text, err := os.ReadFile("../../docs/reference/limits.md")
 	if err != nil {
 		t.Fatal(err)
 	}
@@ -27,7 +27,7 @@ func TestDocumentedLimitsMatchCode(t *testing.T) {
 	} {
 		row := regexp.MustCompile(`(?m)^\| ` + regexp.QuoteMeta(label) + ` \| ([0-9,]+)[ ;]`).FindSubmatch(text)
 		if row == nil {
-			t.Errorf("docs/reference/sizes.md has no row for %q", label)
+			t.Errorf("docs/reference/limits.md has no row for %q", label)
 		} else if got, _ := strconv.Atoi(strings.ReplaceAll(string(row[1]), ",", "")); got != limit {
 			t.Errorf("%s: documented limit = %d, want %d", label, got, limit)
 		}

@@ -12,8 +12,8 @@ import (
 )
 
 // Each new field, index or event costs little, but together they decide the size of a machine. If
-// these limits must grow, update docs/reference/sizes.md. The figures include each domain's events,
-// and indexes that are still sparse, so they exceed those of a large cluster.
+// these limits must grow, update docs/reference/limits.md. The figures include each domain's
+// events, and indexes that are still sparse, so they exceed those of a large cluster.
 func TestMemoryPerLoadedDomain(t *testing.T) {
 	const (
 		domains    = 4096

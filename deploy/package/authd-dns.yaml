@@ -40,7 +40,6 @@ contents:
   - {src: "docs/tutorial/*.md", dst: /usr/share/doc/authd-dns/docs/tutorial/, file_info: {mode: 0644}}
   - {src: "docs/how-to/*.md", dst: /usr/share/doc/authd-dns/docs/how-to/, file_info: {mode: 0644}}
   - {src: "docs/reference/*.md", dst: /usr/share/doc/authd-dns/docs/reference/, file_info: {mode: 0644}}
-  - {src: "docs/concepts/*.md", dst: /usr/share/doc/authd-dns/docs/concepts/, file_info: {mode: 0644}}
   - {src: deploy/Caddyfile, dst: /usr/share/doc/authd-dns/deploy/, file_info: {mode: 0644}}
   - {src: "deploy/*.*", dst: /usr/share/doc/authd-dns/deploy/, file_info: {mode: 0644}}
   - {src: README.md, dst: /usr/share/doc/authd-dns/, file_info: {mode: 0644}}

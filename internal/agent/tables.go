@@ -125,7 +125,7 @@ func openDKIMTables(items []api.FromDomainKeys, fallback string, keyPath keyPath
 		return strings.Count(b.From, ".") - strings.Count(a.From, ".")
 	})
 	// With MultipleSignatures, OpenDKIM uses all matching lines instead of the first. See
-	// docs/how-to/signing.md.
+	// docs/how-to/mail-servers.md.
 	multipleSignatures := false
 	for _, pattern := range []string{"*@", "*@*."} {
 		for _, from := range items {

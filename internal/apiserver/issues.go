@@ -456,7 +456,7 @@ func (l *issueList) addSigners() {
 	}
 	if len(l.signers) == 0 && l.st.DomainCount() > 0 && !l.has(api.IssueNodeDown, api.IssueSignerFailing) {
 		l.add(api.IssueInstallIncomplete, "mail server",
-			"no mail server has fetched keys recently. Connect one as in docs/how-to/signing.md")
+			"no mail server has fetched keys recently. Connect one as in docs/how-to/mail-servers.md")
 	}
 }
 

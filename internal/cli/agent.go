@@ -28,7 +28,7 @@ For Postfix and Sendmail, the agent signs mail as a milter. Other mail servers c
 the same HashiCorp Vault-compatible API that the nodes provide. For programs such as OpenDKIM and
 Exim, the agent writes key files.
 
-See docs/how-to/signing.md to configure each mail server, and deploy/agent.toml to configure the agent.
+See docs/how-to/mail-servers.md to configure each mail server, and deploy/agent.toml to configure the agent.
 
 Examples:
 

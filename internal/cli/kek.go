@@ -20,8 +20,8 @@ type kekCmd struct {
 }
 
 func (kekCmd) Help() string {
-	return `Each node reads the key-encryption key from a file or a program (see docs/how-to/kek.md). "authd status"
-shows which versions are in use.
+	return `Each node reads the key-encryption key from a file or a program (see docs/how-to/operations.md).
+"authd status" shows which versions are in use.
 
     authd kek add /etc/authd-dns/kek
     authd kek rotate --target-version 2

@@ -65,7 +65,7 @@ found.
 
     DIR/env             API address and token for your shell; load it with ". authd-dev/env"
     DIR/admin.token     admin token
-    DIR/app.token       token for your application, except with --empty; see docs/how-to/api.md
+    DIR/app.token       token for your application, except with --empty; see docs/how-to/application.md
     DIR/node-N.toml     configuration of node N
     DIR/node-N/         data, log and process ID (in "pid") of node N
     DIR/leader/         the same files for the current leader

@@ -135,7 +135,7 @@ Keys follow the production rules, but wait seconds instead of an hour, and minut
 ` + applicationHint + "\n"
 
 // applicationHint is the format string for the line that names the app token.
-const applicationHint = "To test your application, use the token in %s and the tenants in docs/how-to/api.md.\n"
+const applicationHint = "To test your application, use the token in %s and the tenants in docs/how-to/application.md.\n"
 
 // printGuide prints how to connect to the cluster and what to try.
 func (lc *localCluster) printGuide(ctx context.Context) error {

@@ -19,7 +19,7 @@ import (
 	"authd/api"
 )
 
-// A sendingSession runs the application of docs/how-to/api.md against "authd dev", in each
+// A sendingSession runs the application of docs/how-to/application.md against "authd dev", in each
 // language.
 type sendingSession struct {
 	*tourSession
@@ -106,7 +106,8 @@ func (s *sendingSession) mustRun(command string) string {
 	return strings.TrimSpace(out)
 }
 
-// checkSeededTenants checks that each tenant in the table of docs/how-to/api.md gets its action.
+// checkSeededTenants checks that each tenant in the table of docs/how-to/application.md gets its
+// action.
 func (s *sendingSession) checkSeededTenants() {
 	s.Helper()
 	page, err := os.ReadFile(apiDocPath)

@@ -18,10 +18,10 @@ import (
 	"authd/zone/zonetest"
 )
 
-// docLanguages are the languages in which docs/how-to/api.md shows the application.
+// docLanguages are the languages in which docs/how-to/application.md shows the application.
 var docLanguages = []string{"ts", "python"}
 
-// A docApplication runs the unmodified code of docs/how-to/api.md under a driver from
+// A docApplication runs the unmodified code of docs/how-to/application.md under a driver from
 // testdata/clients, which controls its clock and scales its timeouts.
 //
 // The test and the driver exchange lines of JSON. The test writes a call. The driver writes the
@@ -146,8 +146,8 @@ func (c *scriptedCluster) ServeHTTP(w http.ResponseWriter, r *http.Request) {
 	}
 }
 
-// TestDocumentedApplicationCaches checks how the code in docs/how-to/api.md caches answers, and
-// what it does if nodes fail or lag.
+// TestDocumentedApplicationCaches checks how the code in docs/how-to/application.md caches answers,
+// and what it does if nodes fail or lag.
 func TestDocumentedApplicationCaches(t *testing.T) {
 	markLongParallel(t)
 	const hour, day = 3600, 86400

@@ -14,7 +14,7 @@ import (
 )
 
 // clusterDocPath is the guide to installing a cluster on three machines.
-const clusterDocPath = "../../docs/how-to/cluster.md"
+const clusterDocPath = "../../docs/how-to/install-cluster.md"
 
 // debianRootFSDir holds the file system of a minimal Debian installation. "make programs" creates
 // it.
@@ -33,9 +33,9 @@ type installGuideEnv struct {
 	systemdMachines map[string]*systemdMachine
 }
 
-// TestClusterGuideCommands runs every command in docs/how-to/cluster.md, verbatim and in order, on
-// fresh machines. The test also acts for the other parties: as the registrars, it enters the glue
-// that authd prints, and as the customer, it publishes the required records.
+// TestClusterGuideCommands runs every command in docs/how-to/install-cluster.md, verbatim and in
+// order, on fresh machines. The test also acts for the other parties: as the registrars, it enters
+// the glue that authd prints, and as the customer, it publishes the required records.
 func TestClusterGuideCommands(t *testing.T) {
 	l := enterLab(t)
 	if l == nil {

@@ -7,14 +7,11 @@ import (
 	"testing"
 )
 
-const (
-	growDocPath = "../../docs/how-to/grow.md"
-	runbookPath = "../../docs/how-to/runbook.md"
-)
+const runbookPath = "../../docs/how-to/runbook.md"
 
-// TestGrowGuideAndRestoreOnNewMachine follows docs/how-to/grow.md: it extends one machine to three,
-// with the packaged firewall rules, and saves backups on the second. Then it stops all three and
-// restores the backup on a fourth machine, following docs/how-to/runbook.md.
+// TestGrowGuideAndRestoreOnNewMachine follows docs/how-to/install.md: it extends one machine to
+// three, with the packaged firewall rules, and saves backups on the second. Then it stops all three
+// and restores the backup on a fourth machine, following docs/how-to/runbook.md.
 func TestGrowGuideAndRestoreOnNewMachine(t *testing.T) {
 	requireMailServers(t)
 	l := enterLab(t)
@@ -23,7 +20,7 @@ func TestGrowGuideAndRestoreOnNewMachine(t *testing.T) {
 	}
 	requireInstallPrograms(t)
 	env := newFreshHostEnv(l)
-	for _, line := range readRootShellTranscript(l, installDocPath)[:4] {
+	for _, line := range readInstallTranscript(l, installHeading)[:4] {
 		// Run the guide up to the first customer's records.
 		env.runTranscriptCommand(line)
 	}
@@ -64,7 +61,6 @@ func TestGrowGuideAndRestoreOnNewMachine(t *testing.T) {
 // followGrowGuide adds two machines to the current one, and saves a backup on the second.
 func (env *freshHostEnv) followGrowGuide() {
 	first := env.address
-	env.docPath = growDocPath
 	for _, address := range []string{"192.0.2.12", "192.0.2.13"} {
 		env.startFreshMachine(address)
 		env.address = address
@@ -74,7 +70,7 @@ func (env *freshHostEnv) followGrowGuide() {
 		env.runOnMachine("cp /usr/share/doc/authd-dns/deploy/authd.nft /etc/nftables.conf; nft -f /etc/nftables.conf")
 	}
 	added, join := "", ""
-	for _, line := range readRootShellTranscript(env.lab, growDocPath) {
+	for _, line := range readInstallTranscript(env.lab, "## Grow to three machines") {
 		if address, ok := strings.CutPrefix(line.command, "authd node add "); ok {
 			env.address, added = first, address
 			printed, _ := env.runTranscriptCommand(line)
@@ -88,7 +84,7 @@ func (env *freshHostEnv) followGrowGuide() {
 
 	env.address = first
 	env.runOnMachine("grep '^nodes.*127.0.0.1:8301.*2.12:8301.*2.13:8301' /etc/authd-dns-milter/milter.toml")
-	backup := commandsInSection(env.lab, growDocPath, "## Backups on a second machine")
+	backup := commandsInSection(env.lab, installDocPath, "### Backups on a second machine")
 	key := regexp.MustCompile("age1.*").FindString(env.runOnMachine(backup[0]))
 	env.address = "192.0.2.12"
 	env.runOnMachine(strings.ReplaceAll(env.adaptCommands(strings.Join(backup[1:], "\n")), "age1…", key))

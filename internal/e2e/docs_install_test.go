@@ -15,8 +15,11 @@ import (
 	"authd/zone/zonetest"
 )
 
-// installDocPath is the guide to installing authd on a single machine.
+// installDocPath is the guide to installing authd on one machine after another.
 const installDocPath = "../../docs/how-to/install.md"
+
+// installHeading begins the part of that guide that installs the first machine.
+const installHeading = "# Install a node"
 
 // maxInstallCommands limits the number of commands that the guide may need until a customer's first
 // message is signed.
@@ -44,7 +47,7 @@ func TestInstallGuideLeadsToSignedMail(t *testing.T) {
 	}
 	requireInstallPrograms(t)
 	env := newFreshHostEnv(l)
-	lines := readRootShellTranscript(l, installDocPath)
+	lines := readInstallTranscript(l, installHeading)
 	if len(lines) > maxInstallCommands {
 		t.Errorf("%s has %d commands, want at most %d", installDocPath, len(lines), maxInstallCommands)
 	}
@@ -71,15 +74,17 @@ func TestInstallGuideLeadsToSignedMail(t *testing.T) {
 // A transcriptCommand is a command in a documented terminal session, with its expected output.
 type transcriptCommand struct{ command, wantOutput string }
 
-// readRootShellTranscript returns the commands after a root prompt ("# ") in the console blocks of
-// the Markdown file at path.
-func readRootShellTranscript(l *lab, path string) (lines []transcriptCommand) {
+// readInstallTranscript returns the commands after a root prompt ("# ") in the console blocks of
+// the installation guide, from heading to the next second-level heading.
+func readInstallTranscript(l *lab, heading string) (lines []transcriptCommand) {
 	l.Helper()
-	text, err := os.ReadFile(path)
+	text, err := os.ReadFile(installDocPath)
 	if err != nil {
 		l.Fatal(err)
 	}
-	for _, block := range regexp.MustCompile("(?s)```console\n(.*?)```").FindAllStringSubmatch(string(text), -1) {
+	_, section, _ := strings.Cut(string(text), heading+"\n")
+	section, _, _ = strings.Cut(section, "\n## ")
+	for _, block := range regexp.MustCompile("(?s)```console\n(.*?)```").FindAllStringSubmatch(section, -1) {
 		for line := range strings.Lines(block[1]) {
 			if command, isCommand := strings.CutPrefix(line, "# "); isCommand {
 				lines = append(lines, transcriptCommand{command: strings.TrimSpace(command)})
@@ -89,7 +94,7 @@ func readRootShellTranscript(l *lab, path string) (lines []transcriptCommand) {
 		}
 	}
 	if len(lines) == 0 {
-		l.Fatalf("%s has no transcript", path)
+		l.Fatalf("%s has no transcript below %q", installDocPath, heading)
 	}
 	return lines
 }

@@ -16,13 +16,17 @@ import (
 	"github.com/miekg/dns"
 )
 
-// TestVendorGuide runs the commands of docs/how-to/vendors.md, and looks up the records that each
-// vendor asks for.
+// TestVendorGuide runs the commands of "Mail vendors" in docs/how-to/mail-servers.md, and looks up
+// the records that each vendor asks for.
 func TestVendorGuide(t *testing.T) {
 	markLongParallel(t)
-	page, err := os.ReadFile("../../docs/how-to/vendors.md")
+	page, err := os.ReadFile("../../docs/how-to/mail-servers.md")
 	if err != nil {
 		t.Fatal(err)
+	}
+	_, guide, found := strings.Cut(string(page), "\n## Mail vendors\n")
+	if !found {
+		t.Fatal(`the guide has no section "Mail vendors"`)
 	}
 	bin := filepath.Dir(buildAuthd(t))
 	installFakePrograms(t, bin)
@@ -55,7 +59,7 @@ func TestVendorGuide(t *testing.T) {
 	// authd looks up a pool's includes. Only the simulated DNS provider is asked about .example.
 	local := strings.NewReplacer(".com", ".example", ".org", ".example", ".net", ".example", "MIGf…", key,
 		"spf.mtasv", "_spf.mtasv") // the provider reserves the label spf
-	setup, revocation, _ := strings.Cut(local.Replace(string(page)), "To revoke")
+	setup, revocation, _ := strings.Cut(local.Replace(guide), "To revoke")
 	const addSPF = "curl -sSf -d type=TXT -d name=%s -d domain=%s -d 'value=v=spf1 -all' http://127.0.0.1:8310/add"
 	for vendor, name := range map[string]string{"amazonses": "", "mailgun": "", "mtasv": "_spf"} {
 		s.mustRun(fmt.Sprintf(addSPF, name, vendor+".example"))

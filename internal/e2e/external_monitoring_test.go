@@ -32,7 +32,7 @@ func TestBlackboxProbeAlerts(t *testing.T) {
 	l.startKnot("refusing", refusing, map[string]string{"other.test.": soaRecord + "@ NS ns.invalid.\n"})
 	l.startKnot("referring", referring, map[string]string{"test.": soaRecord + "@ NS ns.invalid.\np-dns NS ns.invalid.\n"})
 
-	guide, err := os.ReadFile("../../docs/how-to/cluster.md")
+	guide, err := os.ReadFile("../../docs/how-to/install-cluster.md")
 	if err != nil {
 		t.Fatal(err)
 	}

@@ -38,11 +38,12 @@ func fencedCodeBlocks(t *testing.T, document, language string) (blocks []string)
 	return blocks
 }
 
-const apiDocPath = "../../docs/how-to/api.md"
+const apiDocPath = "../../docs/how-to/application.md"
 
 // TestGeneratedClientsWork generates API clients with common generators, compiles a small program
-// with each, and runs it against a node. It also type-checks the code in docs/how-to/api.md.
-// Linting is not enough, because a valid OpenAPI document can still yield unusable clients.
+// with each, and runs it against a node. It also type-checks the code in
+// docs/how-to/application.md. Linting is not enough, because a valid OpenAPI document can still
+// yield unusable clients.
 func TestGeneratedClientsWork(t *testing.T) {
 	skipIfShort(t)
 	zonetest.RequirePrograms(t, "node", filepath.Join(clientGeneratorDir, "installed"), oapiCodegenPath, "/usr/lib/python3/dist-packages/httpx/__init__.py")
@@ -143,7 +144,7 @@ func startNodeForAPIClients(t *testing.T) (tokenFile string) {
 	return tokenFile
 }
 
-// TestAPIDocExamplesWork runs the shell and Python examples in docs/how-to/api.md.
+// TestAPIDocExamplesWork runs the shell and Python examples in docs/how-to/application.md.
 func TestAPIDocExamplesWork(t *testing.T) {
 	skipIfShort(t)
 	dir := filepath.Dir(startNodeForAPIClients(t))

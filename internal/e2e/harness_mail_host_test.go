@@ -18,7 +18,7 @@ const mailPackagesDir = "../../.tools/mailservers"
 
 // signingDocPath is the document that shows how to configure each mail server. Lab tests take their
 // configurations from it.
-const signingDocPath = "../../docs/how-to/signing.md"
+const signingDocPath = "../../docs/how-to/mail-servers.md"
 
 // A mailHost simulates a machine that runs a mail server and the agent. It is a mount namespace in
 // which Debian's mail packages overlay the real file system. Files written there are discarded when
@@ -123,7 +123,7 @@ func (h *mailHost) runShell(commands string) {
 	}
 }
 
-// startAgent starts the agent with the configuration in docs/how-to/signing.md, followed by
+// startAgent starts the agent with the configuration in docs/how-to/mail-servers.md, followed by
 // extraConfig.
 func (h *mailHost) startAgent(extraConfig string) {
 	h.Helper()
@@ -188,7 +188,7 @@ func (h *mailHost) commandAsAgentUser(args ...string) *exec.Cmd {
 	return h.hostCommand(append([]string{"setpriv", "--reuid", h.agentUser, "--regid", h.agentUser, "--clear-groups"}, args...)...)
 }
 
-// signingDocExample returns the only example in docs/how-to/signing.md that contains substr.
+// signingDocExample returns the only example in docs/how-to/mail-servers.md that contains substr.
 func signingDocExample(l *lab, substr string) string {
 	l.Helper()
 	return docExample(l, signingDocPath, substr)
@@ -224,7 +224,7 @@ func replaceOnce(l *lab, text, from, to string) string {
 }
 
 // startPostfix starts a Postfix that passes mail through the given milter, configured as in
-// docs/how-to/signing.md, and relays it to the lab's inbox.
+// docs/how-to/mail-servers.md, and relays it to the lab's inbox.
 func (h *mailHost) startPostfix(milter string) {
 	h.Helper()
 	config := replaceOnce(h.lab, signingDocExample(h.lab, "# /etc/postfix/main.cf"), "inet:127.0.0.1:8891", milter)
@@ -338,7 +338,7 @@ func (h *mailHost) startOpenDKIMWithPostfix() {
 
 // eximConfig is the format string for an Exim configuration that relays all mail to the lab's
 // inbox. Its arguments are the host's address, the inbox's address, and four examples from
-// docs/how-to/signing.md.
+// docs/how-to/mail-servers.md.
 const eximConfig = `primary_hostname = mx.platform.example
 local_interfaces = %[1]s
 smtp_accept_max = 0

@@ -35,8 +35,8 @@ func newMailCustomers(rounds int) (customers []*mailCustomer) {
 	return customers
 }
 
-// A mailLab is a cluster with up to four mail servers, each configured as docs/how-to/signing.md
-// describes.
+// A mailLab is a cluster with up to four mail servers, each configured as
+// docs/how-to/mail-servers.md describes.
 type mailLab struct {
 	*internetEnv
 	inbox                   *smtpInbox
@@ -115,7 +115,7 @@ func startMailLab(l *lab, customers []*mailCustomer, startServers func(*mailLab)
 	return m
 }
 
-// startAllMailServers starts each of the mail server setups in docs/how-to/signing.md.
+// startAllMailServers starts each of the mail server setups in docs/how-to/mail-servers.md.
 func (m *mailLab) startAllMailServers() []*mailHost {
 	m.Helper()
 	exim := m.newMailHost("exim", "127.0.0.53", "Debian-exim")

@@ -56,7 +56,7 @@ func (o *singleNode) checkBranding(domain, tenant string) {
 }
 
 // checkFallbackAddress checks that a tenant is offered the pool's fallback address while a
-// customer's records are missing, as docs/how-to/signing.md describes.
+// customer's records are missing, as docs/how-to/mail-servers.md describes.
 func (o *singleNode) checkFallbackAddress(tenant string) {
 	o.Helper()
 	o.mustRunCLI("tenant", "add", "platform")

@@ -41,7 +41,7 @@ func TestPackageUnderSystemd(t *testing.T) {
 	env.startPublicDNS()
 	env.startFreshMachine(env.address)
 	env.runOnMachine("postconf -e myhostname=mail.acme.example inet_protocols=ipv4 defer_transports=smtp; systemctl restart postfix postfix@-")
-	for _, line := range readRootShellTranscript(l, installDocPath) {
+	for _, line := range readInstallTranscript(l, installHeading) {
 		env.runTranscriptCommand(line)
 	}
 	env.runOnMachine(checkMilterIsolationScript)

@@ -57,7 +57,7 @@ type Installer struct {
 	APIIP      netip.Addr       `group:"node" name:"api-ip" placeholder:"IP" help:"IP address of the API, besides loopback (default: the node's address, unless that is a host name)."`
 	APIPort    uint16           `group:"node" name:"api-port" default:"8301" help:"TLS port of the API (default: ${default}). The web pages use this port plus 10."`
 	KEKFile    string           `group:"node" xor:"kek-file" type:"existingfile" placeholder:"FILE" help:"File from which the node reads the key-encryption key, such as a mounted secret. It is not copied, so the node's user must be able to read it."`
-	KEKCommand string           `group:"node" xor:"kek-file" name:"kek-command" placeholder:"COMMAND" help:"Program that prints the key-encryption key, followed by its space-separated arguments. The key is then not written to a file. See docs/how-to/kek.md."`
+	KEKCommand string           `group:"node" xor:"kek-file" name:"kek-command" placeholder:"COMMAND" help:"Program that prints the key-encryption key, followed by its space-separated arguments. The key is then not written to a file. See docs/how-to/operations.md."`
 	NoStart    bool             `group:"node" help:"Only write the node's files. To finish, repeat the command without this flag."`
 
 	text   []byte      // of the configuration file

@@ -35,7 +35,7 @@ func (c *AddKEKCmd) Run(env *cmdenv.Env) error {
 	info, err := os.Stat(c.File)
 	if errors.Is(err, fs.ErrNotExist) {
 		return fmt.Errorf("%w: if the nodes use keys.kek_command, "+
-			"add the new version at that command's source (see docs/how-to/kek.md)", err)
+			"add the new version at that command's source (see docs/how-to/operations.md)", err)
 	}
 	if err != nil {
 		return err

@@ -1,4 +1,4 @@
-// Runs the TypeScript code of docs/how-to/api.md, which is the argument. The type docApplication in
+// Runs the TypeScript code of docs/how-to/application.md, which is the argument. The type docApplication in
 // internal/e2e describes the protocol.
 const page = {};
 const source = process.argv[2] + 'export const settle = () => Promise.all(renewals.values()).then(() => "");';

@@ -1,4 +1,4 @@
-# Runs the Python code of docs/how-to/api.md, which is the argument. The type docApplication in
+# Runs the Python code of docs/how-to/application.md, which is the argument. The type docApplication in
 # internal/e2e describes the protocol.
 import json, sys, time, urllib.request
 
