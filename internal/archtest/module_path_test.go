@@ -85,8 +85,12 @@ func TestMakeModulePathRenamesModule(t *testing.T) {
 		}
 	}
 	run(programDir, "go", "build", "-mod=mod", "-o", os.DevNull, ".")
-	if got := run(programDir, "go", "list", "-mod=mod", "-deps", "-f", "{{if not .Standard}}{{.ImportPath}}{{end}}", "example.com/mail/authd/api"); got != "example.com/mail/authd/api" {
-		// The client must import only the standard library.
-		t.Errorf("non-standard dependencies of package api = %s, want only the package itself", got)
+
+	// The client must import only the standard library and its own subpackage.
+	const client = "example.com/mail/authd/api"
+	const format = "{{if not .Standard}}{{.ImportPath}}{{end}}"
+	got := run(programDir, "go", "list", "-mod=mod", "-deps", "-f", format, client)
+	if want := client + "/english\n" + client; got != want {
+		t.Errorf("non-standard dependencies of package api = %q, want %q", got, want)
 	}
 }
