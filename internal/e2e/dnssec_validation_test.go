@@ -295,7 +295,7 @@ func (env *dnssecEnv) checkDayWithoutSigningSecondary() {
 }
 
 // moveSigningSecondary moves the signing secondary and its keys to a new address, following "Move
-// it to another server" in docs/how-to/secondaries.md.
+// the signer" in docs/how-to/secondaries.md.
 func (env *dnssecEnv) moveSigningSecondary(ds string) {
 	env.Helper()
 	signer := env.secondaries[0]
