@@ -103,7 +103,7 @@ func (n *Node) newHello(peerID string, remote peer.Hello) peer.Hello {
 		HasState:              st.Index() > 0,
 		AppliedIndex:          st.Index(),
 		RecipientNotMember:    n.Members.isKnownNonMember(peerID) && !isForgotten,
-		Position:              peer.LogPosition(st.LogPosition()),
+		Position:              peer.LogPosition(st.History().Position()),
 		LacksRecipientHistory: isForgotten,
 		OriginProof:           originProof(st, n.config.ID),
 		ProcessID:             n.processID,

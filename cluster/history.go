@@ -40,10 +40,10 @@ func logEntryID(l *raft.Log) uint64 {
 func (p *peerChecker) describeHistoryConflict(pos state.LogPosition) string {
 	n := p.node
 	st := n.State()
-	if st.Contradicts(pos) {
+	if st.History().Contradicts(pos) {
 		return "contradicts"
 	}
-	if pos.Index == 0 || pos == st.LogPosition() {
+	if pos.Index == 0 || pos == st.History().Position() {
 		return ""
 	}
 	var l raft.Log
@@ -126,7 +126,7 @@ func (ms *Members) isForgotten(id string, remote peer.Hello) bool {
 		return false
 	}
 	p := state.LogPosition(remote.Position)
-	return st.Contradicts(p) || n.isLeader() && p.Index > n.raft().LastIndex() // a follower may lag
+	return st.History().Contradicts(p) || n.isLeader() && p.Index > n.raft().LastIndex() // a follower may lag
 }
 
 // originEntryTag is the first byte of the log entry that carries the [state.Origin]; compare
@@ -148,7 +148,7 @@ func isOriginEntry(l *raft.Log) bool {
 // originProof returns the [peer.Hello.OriginProof] of the node with the given ID. Nonmembers also
 // receive hellos, so it depends on the ID, which keeps them from echoing it.
 func originProof(st state.State, id string) uint64 {
-	origin := st.Origin()
+	origin := st.History().Origin()
 	mac := hmac.New(sha256.New, origin[:])
 	mac.Write([]byte(id))
 	return binary.BigEndian.Uint64(mac.Sum(nil))
@@ -159,8 +159,8 @@ func originProof(st state.State, id string) uint64 {
 // be able to stop the cluster: a deleted node, whatever it claims, a node from before a recovery,
 // and a node of a lost cluster that had the same CA.
 func joinedInUnknownHistory(st state.State, id string, remote peer.Hello) bool {
-	return remote.Epoch == st.RecoveryEpoch() && !st.Origin().IsZero() && remote.OriginProof == originProof(st, id) &&
-		!st.WasEverMember(id)
+	hasSameOrigin := !st.History().Origin().IsZero() && remote.OriginProof == originProof(st, id)
+	return remote.Epoch == st.RecoveryEpoch() && hasSameOrigin && !st.History().WasEverMember(id)
 }
 
 // handleForgotten acts on a nonmember's proof, if it has one, that this node has lost committed
@@ -180,7 +180,7 @@ func (ms *Members) handleForgotten(id string, remote peer.Hello) {
 	// case, the barrier cannot be committed.
 	ctx, cancel := context.WithTimeout(n.ctx, raftRPCTimeout)
 	defer cancel()
-	if n.waitFuture(ctx, n.raft().Barrier(raftEnqueueTimeout)) != nil || n.State().WasEverMember(id) {
+	if n.waitFuture(ctx, n.raft().Barrier(raftEnqueueTimeout)) != nil || n.State().History().WasEverMember(id) {
 		return
 	}
 	n.fence.tripAsDiverged(&divergedError{reason: reason})

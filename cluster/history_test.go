@@ -138,7 +138,7 @@ func TestOriginIsRandomAndPermanent(t *testing.T) {
 		for _, data := range entries {
 			a.recordHistory(&raft.Log{Type: raft.LogCommand, Data: data})
 		}
-		return a.endBatch().Origin()
+		return a.endBatch().History().Origin()
 	}
 	first, second := newOriginEntry(), newOriginEntry()
 	if got := originAfter(first); got == originAfter(second) {

@@ -184,7 +184,7 @@ func (ms *Members) withDefaultID(m Member, previousID string) Member {
 		used = append(used, other.ID)
 	}
 	id := st.Nodes().NextNodeID(used)
-	for st.WasEverMember(id) {
+	for st.History().WasEverMember(id) {
 		id = st.Nodes().NextNodeID([]string{id})
 	}
 	m.ID = cmp.Or(m.ID, id)
@@ -197,7 +197,7 @@ func (ms *Members) checkNew(m Member) error {
 	if r := nodes.CheckIDAndAddress(m.ID, m.Address); r != nil {
 		return r
 	}
-	if ms.node.State().WasEverMember(m.ID) || containsMember(ms.list(), m.ID) {
+	if ms.node.State().History().WasEverMember(m.ID) || containsMember(ms.list(), m.ID) {
 		return fmt.Errorf("%s is or was already a member, and a new node needs a new ID", m.ID)
 	}
 	if old, _ := ms.findByAddress(m.Address); old.ID == ms.node.config.ID {

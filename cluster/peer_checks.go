@@ -113,7 +113,7 @@ func (p *peerChecker) handle(peerID string, req peerCheckRequest) peerCheckRespo
 	wall, measured := n.clock.readings()
 	r := peerCheckResponse{
 		WallClock: wall.UnixMilli(),
-		Position:  n.State().LogPosition(),
+		Position:  n.State().History().Position(),
 		Fenced:    n.raft() == nil || n.fence.err() != nil,
 	}
 	if !r.Fenced {

@@ -132,14 +132,14 @@ func notMemberError(peerID string) error {
 func (ms *Members) awaitsOwnAdmission() bool {
 	n := ms.node
 	id := n.config.ID
-	return !n.State().WasEverMember(id) && !containsMember(ms.list(), id) && n.fence.err() == nil
+	return !n.State().History().WasEverMember(id) && !containsMember(ms.list(), id) && n.fence.err() == nil
 }
 
 // checkNotDeleted is like [Node.CheckMembership], but neither polls nor allows a grace period.
 func (t *removalTracker) checkNotDeleted() error {
 	n := t.node
 	switch {
-	case n.State().WasEverMember(n.config.ID) && n.Members.isKnownNonMember(n.config.ID):
+	case n.State().History().WasEverMember(n.config.ID) && n.Members.isKnownNonMember(n.config.ID):
 		return errRemovedInLog
 	case n.Leader() != "":
 		return nil // it is a member, whatever other peers claim

@@ -177,7 +177,7 @@ func (n *Node) runElectionWatcher() {
 // cluster, the entry carries the origin.
 func (n *Node) appendEmptyCommand() {
 	var data []byte
-	if n.State().Origin().IsZero() {
+	if n.State().History().Origin().IsZero() {
 		data = newOriginEntry()
 	}
 	for n.isLeader() {

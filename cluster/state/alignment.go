@@ -115,7 +115,7 @@ func (t *tables) tenantsOfClosestDomains(n zone.Name) []string {
 func (t *tables) tenantsOf(ids []ID) []string {
 	var proven, others []string
 	for _, id := range ids {
-		switch d, _ := t.domainBasicFields(id); {
+		switch d, _ := t.domains.basicFields(id); {
 		case d.State != DomainVerified:
 		case len(ids) == 1 || t.hasProof(id):
 			proven = append(proven, d.Tenant)
@@ -146,7 +146,7 @@ func (t *tables) hasProof(id ID) bool {
 func (t *tables) tenantsOfBounceHost(n zone.Name) []string {
 	var owners []string
 	for _, id := range t.indexes[indexByName].lookup(n.Parent()) {
-		if head, _ := t.domainBasicFields(id); head.Mode != zone.ModeCNAME || head.State != DomainVerified {
+		if head, _ := t.domains.basicFields(id); head.Mode != zone.ModeCNAME || head.State != DomainVerified {
 			continue
 		}
 		d, _ := t.findDomain(id)

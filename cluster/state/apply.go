@@ -166,7 +166,7 @@ func (w *writer) putDomain(old, d *Domain) (changed bool) {
 	if next == prev {
 		return false
 	}
-	w.setDomain(next)
+	w.domains.set(next)
 	w.reindex(old, d)
 	w.updateKeyIndex(d.ID, old, d)
 	w.updateDomainCounts(old, d)
@@ -239,7 +239,9 @@ func (w *writer) DomainsBoundTo(n zone.Name, includeBelow bool) []string {
 	return idStrings(w.indexes[indexByBoundTarget].lookup(n))
 }
 
-func (w *writer) WasBound(n zone.Name) bool { return w.nameTombstones.Has(truncatedSHA256(string(n))) }
+func (w *writer) WasBound(n zone.Name) bool {
+	return w.tombstones.names.Has(truncatedSHA256(string(n)))
+}
 
 // ZoneChanged marks a platform zone for publication, and reschedules all domains if its
 // resolvability changed.

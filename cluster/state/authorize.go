@@ -40,7 +40,7 @@ func (w *writer) authorize(c Command) *apply.Rejection {
 // help it to send. DNS checks and DMARC reports decide nothing: they record what a node saw.
 func (t *tables) affectedTenant(c Command) (id string, enablesSending bool) {
 	owner := func(id ID) string {
-		d, _ := t.domainBasicFields(id)
+		d, _ := t.domains.basicFields(id)
 		return d.Tenant
 	}
 	switch c := c.(type) {

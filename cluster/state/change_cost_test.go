@@ -18,10 +18,8 @@ type stateWithDNSIndex struct {
 }
 
 func newStateWithDNSIndex(t testing.TB, domains int) *stateWithDNSIndex {
-	p := &stateWithDNSIndex{TB: t, st: newFixture(t).st, index: zone.NewIndex()}
-	e := p.index.Edit()
-	p.st.PublishAllToIndex(e)
-	e.Commit()
+	p := &stateWithDNSIndex{TB: t, st: newFixture(t).st}
+	p.index = p.st.BuildDNSIndex()
 	p.apply(SetSettings{Settings: Settings{ClusterID: "test", VerificationDisabled: true}})
 	for domains > 0 {
 		var batch []Command

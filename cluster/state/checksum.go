@@ -25,7 +25,8 @@ func (v cachedResult) checksum(key string) apply.Checksum {
 // incrementally, so its cost does not depend on the number of domains.
 func (st State) Checksum() apply.Checksum {
 	t := st.tables()
-	return t.checksum + t.accounts.Checksum() + t.idempotentResults.checksum + t.headerChecksum()
+	entries := t.domains.checksum + t.tombstones.checksum + t.accounts.Checksum() + t.idempotentResults.checksum
+	return entries + t.headerChecksum()
 }
 
 // checksumEntriesPerPause is the number of entries that RecomputeChecksum hashes between calls of
@@ -45,8 +46,8 @@ func (st State) RecomputeChecksum(pause func() bool) apply.Checksum {
 		return pause == nil || entries%checksumEntriesPerPause != 0 || pause()
 	}
 	t.domains.Scan(func(_ string, r storedDomain) bool { return add(r.checksum()) })
-	t.idTombstones.Scan(func(v [16]byte) bool { return add(apply.HashStrings(apply.SeedIDTombstone, string(v[:]))) })
-	t.nameTombstones.Scan(func(v [16]byte) bool {
+	t.tombstones.ids.Scan(func(v [16]byte) bool { return add(apply.HashStrings(apply.SeedIDTombstone, string(v[:]))) })
+	t.tombstones.names.Scan(func(v [16]byte) bool {
 		return add(apply.HashStrings(apply.SeedNameTombstone, string(v[:])))
 	})
 	t.accounts.RecomputeEntryChecksums(add)
@@ -60,11 +61,15 @@ func (t *tables) headerChecksum() apply.Checksum {
 	return apply.HashObject(apply.SeedHeader, t.coreSnapshot()) + t.platformConfig.Checksum()
 }
 
-// The tables that are covered by tables.checksum must be modified only through the following
-// methods.
+// A domainTable holds the domains by [ID.tableKey]. It must be modified only through set, load and
+// drop, which maintain its checksum.
+type domainTable struct {
+	cow.Table[string, storedDomain]
+	checksum apply.Checksum
+}
 
-func (t *tables) setDomain(r storedDomain) (old storedDomain) {
-	old, ok := cow.Put(&t.domains, r.encodedFields[:len(ID{})], r)
+func (t *domainTable) set(r storedDomain) (old storedDomain) {
+	old, ok := cow.Put(&t.Table, r.encodedFields[:len(ID{})], r)
 	if ok {
 		t.checksum -= old.checksum()
 	}
@@ -72,10 +77,10 @@ func (t *tables) setDomain(r storedDomain) (old storedDomain) {
 	return old
 }
 
-// loadDomains fills the empty domain table from lists, which must be sorted by ID and have the
+// load fills the empty domain table from lists, which must be sorted by ID and have the
 // combined checksum sum.
-func (t *tables) loadDomains(lists [][]storedDomain, sum apply.Checksum) {
-	cow.BulkLoad(&t.domains, func(yield func(string, storedDomain) bool) {
+func (t *domainTable) load(lists [][]storedDomain, sum apply.Checksum) {
+	cow.BulkLoad(&t.Table, func(yield func(string, storedDomain) bool) {
 		for _, list := range lists {
 			for _, r := range list {
 				yield(r.encodedFields[:len(ID{})], r)
@@ -85,23 +90,37 @@ func (t *tables) loadDomains(lists [][]storedDomain, sum apply.Checksum) {
 	t.checksum += sum
 }
 
-func (t *tables) dropDomain(id ID) (old storedDomain) {
-	old, ok := cow.Delete(&t.domains, id.tableKey())
+func (t *domainTable) drop(id ID) (old storedDomain) {
+	old, ok := cow.Delete(&t.Table, id.tableKey())
 	if ok {
 		t.checksum -= old.checksum()
 	}
 	return old
 }
 
-// addIDTombstone records the ID of a deleted domain, so that it is never reused.
-func (t *tables) addIDTombstone(id ID) {
-	if t.idTombstones.Add(id) {
+// scanChanged visits the domains that were added or changed since old, and a few others.
+func (t *domainTable) scanChanged(old *domainTable, visit func(key string, r storedDomain)) {
+	cow.ScanChanged(&t.Table, &old.Table, visit)
+}
+
+// tombstones records the IDs and bound names of deleted domains, so that they are never reused.
+type tombstones struct {
+	ids, names cow.Set // names are hashed with truncatedSHA256
+	checksum   apply.Checksum
+}
+
+func (t *tombstones) fork(o *cow.ForkID) tombstones {
+	return tombstones{ids: t.ids.Fork(o), names: t.names.Fork(o), checksum: t.checksum}
+}
+
+func (t *tombstones) addID(id ID) {
+	if t.ids.Add(id) {
 		t.checksum += apply.HashStrings(apply.SeedIDTombstone, id.tableKey())
 	}
 }
 
-func (t *tables) addNameTombstone(h [16]byte) {
-	if t.nameTombstones.Add(h) {
+func (t *tombstones) addName(h [16]byte) {
+	if t.names.Add(h) {
 		t.checksum += apply.HashStrings(apply.SeedNameTombstone, string(h[:]))
 	}
 }

@@ -71,7 +71,7 @@ func TestRecomputeChecksumDetectsMemoryCorruption(t *testing.T) {
 	r, _ := corrupt.domains.Get(testID(1).tableKey())
 	flipped := []byte(r.answers)
 	flipped[len(flipped)/2] ^= 1
-	cow.Put(&corrupt.domains, testID(1).tableKey(), storedDomain{r.encodedFields, zone.Answers(flipped)})
+	cow.Put(&corrupt.domains.Table, testID(1).tableKey(), storedDomain{r.encodedFields, zone.Answers(flipped)})
 	st := State{t: corrupt}
 	if st.Checksum() != f.st.Checksum() || st.RecomputeChecksum(nil) == st.Checksum() {
 		t.Errorf("Checksum() = %x before and %x after the corruption, RecomputeChecksum = %x; want only the last to differ", f.st.Checksum(), st.Checksum(), st.RecomputeChecksum(nil))

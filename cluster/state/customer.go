@@ -247,9 +247,6 @@ func (d *Domain) SlotOf(r CustomerRecord) (keys.Slot, bool) {
 	return keys.Slot{}, false
 }
 
-// LastKeyCopy returns the key of which r was a TXT copy when a check last got an answer, or 0.
-func (d *Domain) LastKeyCopy(r CustomerRecord) health.KeyHash { return d.health.CopyAt(r.Subject) }
-
 // IsKeyCopy reports whether a TXT record at r with the given key is a copy of the slot's key, or
 // the copy of a former key that was seen there before.
 func (d *Domain) IsKeyCopy(r CustomerRecord, key health.KeyHash) bool {

@@ -6,7 +6,6 @@ import (
 	"slices"
 	"strings"
 
-	"authd/cluster/state/cow"
 	"authd/cluster/state/platform"
 	"authd/keys"
 	"authd/zone"
@@ -84,12 +83,12 @@ func (st State) DomainsAffectedBy(next State) map[ID]string {
 	c.addDomainsOfRotations()
 	c.addDomainsOfSuspensionChanges()
 	old, cur := st.tables(), next.tables()
-	cow.ScanChanged(&cur.domains, &old.domains, func(id string, r storedDomain) {
+	cur.domains.scanChanged(&old.domains, func(id string, r storedDomain) {
 		if before, ok := old.domains.Get(id); !ok || before != r {
 			c.addDomainsInSigningScope(cur.decodeDomain(r))
 		}
 	})
-	cow.ScanChanged(&old.domains, &cur.domains, func(id string, r storedDomain) {
+	old.domains.scanChanged(&cur.domains, func(id string, r storedDomain) {
 		if after, ok := cur.domains.Get(id); !ok || after != r {
 			c.addDomainsInSigningScope(old.decodeDomain(r))
 		}

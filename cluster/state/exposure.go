@@ -67,7 +67,7 @@ func (t *tables) hasLeaked(r *Rotation, d *Domain, s *keys.Slot) bool {
 // that very many share is left to the operator, to whom the API names its holders.
 func (w *writer) markOtherHolders(imports []leakedImport) {
 	for _, k := range slices.Compact(imports) {
-		r := w.rotation(k.rotation)
+		r := w.rotations.find(k.rotation)
 		holders := w.domainIDsWithKey(hashPublicKey(k.payload))
 		if len(holders) == maxDomainsScannedPerKey {
 			continue
@@ -84,7 +84,7 @@ func (w *writer) markOtherHolders(imports []leakedImport) {
 			}
 			r.markSlot(d, s, w.keyTime())
 			if !r.Awaits(d) {
-				w.editRotation(r.ID).Counts.Total++
+				w.rotations.edit(r.ID).Counts.Total++
 				d.requestRotation(r.ID, 0)
 			}
 			w.putDomain(old, d)

@@ -15,26 +15,14 @@ import (
 // stored, so a command that changes an input of healthEnv must store the domains concerned, or
 // queue a sweep.
 
+// Health returns what DNS checks have found out about d. The caller must not modify it.
+func (d *Domain) Health() *health.Health { return &d.health }
+
 // Problems returns what is wrong with d. The caller must not modify the list.
 func (d *Domain) Problems() health.Problems { return d.health.Problems() }
 
 // Status returns the summary of the problems of d.
 func (d *Domain) Status() health.Status { return d.Problems().Status() }
-
-// HealthChangedAt returns when a check of d last had another result, or d gained a record or From
-// name, in Unix seconds. Changes of the advice alone do not count.
-func (d *Domain) HealthChangedAt() int64 { return d.health.ChangedAt() }
-
-// DNSProvider returns the name of the customer's DNS provider, or "" if it is unknown or d has no
-// problems.
-func (d *Domain) DNSProvider() string { return d.health.Provider() }
-
-// UnconfirmedSince returns when a check first saw the oldest failure that awaits confirmation, in
-// Unix seconds, or 0 if there is none.
-func (d *Domain) UnconfirmedSince() int64 { return d.health.UnconfirmedSince() }
-
-// AwaitsCheck reports whether a record or From name of d has not been checked.
-func (d *Domain) AwaitsCheck() bool { return d.health.AwaitsCheck() }
 
 // SignaturesVerifiable reports whether nothing stops mail from the domain's own name.
 func (d *Domain) SignaturesVerifiable() bool {

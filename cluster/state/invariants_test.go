@@ -197,7 +197,7 @@ func compareDerivedState(t fataler, st, other State) {
 		{"keys", a.publicKeys.dump(), b.publicKeys.dump()},
 		{"sealed", fmt.Sprint(a.keyCountsByKEK), fmt.Sprint(b.keyCountsByKEK)},
 		{"access hashes", dumpTokensByHash(a), dumpTokensByHash(b)},
-		{"domains", dumpTable(&a.domains), dumpTable(&b.domains)},
+		{"domains", dumpTable(&a.domains.Table), dumpTable(&b.domains.Table)},
 		{"counts", dumpUsageCounts(a), dumpUsageCounts(b)},
 	} {
 		if c.maintained != c.rebuilt {

@@ -54,26 +54,32 @@ func (st State) UnixTime(at keys.Time) int64 { return st.tables().unixTime(at) }
 // KeyTiming returns the waits of the key life cycle.
 func (st State) KeyTiming() keys.Timing { return st.tables().keyTiming() }
 
-func (t *tables) keyTime() keys.Time { return t.keyTimeAt(t.time) }
+// A clock holds cluster time, and converts between it and the key clock.
+type clock struct {
+	time      int64 // in Unix seconds
+	timeJumps TimeJumps
+}
 
-func (t *tables) keyTimeAt(unix int64) keys.Time { return keys.Time(unix - t.timeJumps.Total) }
+func (c *clock) keyTime() keys.Time { return c.keyTimeAt(c.time) }
+
+func (c *clock) keyTimeAt(unix int64) keys.Time { return keys.Time(unix - c.timeJumps.Total) }
 
 // keyTimeFor is like keyTimeAt, for the present time of a reader whose clock may be behind the log.
-func (t *tables) keyTimeFor(now int64) keys.Time { return t.keyTimeAt(max(now, t.time)) }
+func (c *clock) keyTimeFor(now int64) keys.Time { return c.keyTimeAt(max(now, c.time)) }
 
 // keyDeadline is like keyTimeAt, but returns [keys.Never] for 0.
-func (t *tables) keyDeadline(unix int64) keys.Time {
+func (c *clock) keyDeadline(unix int64) keys.Time {
 	if unix == 0 {
 		return keys.Never
 	}
-	return t.keyTimeAt(unix)
+	return c.keyTimeAt(unix)
 }
 
-func (t *tables) unixTime(at keys.Time) int64 {
+func (c *clock) unixTime(at keys.Time) int64 {
 	if at == 0 || at == keys.Never {
 		return 0
 	}
-	return int64(at) + t.timeJumps.Total
+	return int64(at) + c.timeJumps.Total
 }
 
 func (t *tables) keyTiming() keys.Timing {

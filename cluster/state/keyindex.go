@@ -128,12 +128,12 @@ func (t *tables) domainIDsWithKey(h publicKeyHash) (list []ID) {
 	if !found {
 		return nil
 	}
-	list = append(list, t.idWithPrefix(shard[offset+keyHashSuffixSize:][:idPrefixSize]))
+	list = append(list, t.domains.idWithPrefix(shard[offset+keyHashSuffixSize:][:idPrefixSize]))
 	t.publicKeys.sharedKeyEntries.Ascend(string(h[:]), func(key string, _ struct{}) bool {
 		if !strings.HasPrefix(key, string(h[:])) || len(list) == maxDomainsScannedPerKey {
 			return false
 		}
-		list = append(list, t.idWithPrefix(key[keyHashSize:]))
+		list = append(list, t.domains.idWithPrefix(key[keyHashSize:]))
 		return true
 	})
 	return list
@@ -141,8 +141,8 @@ func (t *tables) domainIDsWithKey(h publicKeyHash) (list []ID) {
 
 // idWithPrefix returns the ID of the domain whose ID begins with idPrefix, or the zero ID if there
 // is none.
-func (t *tables) idWithPrefix(idPrefix string) (id ID) {
-	t.domains.Ascend(idPrefix, func(key string, _ storedDomain) bool {
+func (t *domainTable) idWithPrefix(idPrefix string) (id ID) {
+	t.Ascend(idPrefix, func(key string, _ storedDomain) bool {
 		if strings.HasPrefix(key, idPrefix) {
 			id = idFromTableKey(key)
 		}
@@ -237,7 +237,7 @@ func (t *tables) updateKeyIndex(id ID, old, next *Domain) {
 	for _, h := range removed.publicKeyHashes {
 		t.publicKeys.remove(h, id)
 	}
-	t.adjustSealedCounts(removed.kekVersions, -1)
+	t.keyCountsByKEK.add(removed.kekVersions, -1)
 	t.addToKeyIndex(id, changedKeyIndexData(next, old))
 }
 
@@ -245,22 +245,24 @@ func (t *tables) addToKeyIndex(id ID, u keyIndexData) {
 	for _, h := range u.publicKeyHashes {
 		t.publicKeys.add(h, id)
 	}
-	t.adjustSealedCounts(u.kekVersions, 1)
+	t.keyCountsByKEK.add(u.kekVersions, 1)
 }
 
-// adjustSealedCounts adds delta to the count of each listed KEK version, and removes counts that
-// reach zero.
-func (t *tables) adjustSealedCounts(versions []uint16, delta int) {
+// kekCounts counts the domains' private keys by KEK version. The map is replaced, never modified.
+type kekCounts map[uint16]int
+
+// add adds delta to the count of each listed version, and removes counts that reach zero.
+func (c *kekCounts) add(versions []uint16, delta int) {
 	if len(versions) == 0 {
 		return
 	}
 	counts := make(map[uint16]int)
-	maps.Copy(counts, t.keyCountsByKEK)
+	maps.Copy(counts, *c)
 	for _, v := range versions {
 		counts[v] += delta
 	}
 	maps.DeleteFunc(counts, func(_ uint16, n int) bool { return n == 0 })
-	t.keyCountsByKEK = counts
+	*c = counts
 }
 
 // SealedCountByKEK returns the number of sealed private keys and secrets, including the CA's key,

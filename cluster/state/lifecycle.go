@@ -160,7 +160,7 @@ func (w *writer) checkIDUnused(id ID) *apply.Rejection {
 	if id == (ID{}) {
 		return apply.Invalid("token", "a domain needs an ID")
 	}
-	switch w.idWithPrefix(id.prefix()) {
+	switch w.domains.idWithPrefix(id.prefix()) {
 	case ID{}:
 	case id:
 		return domainConflict(id, "token", "domain ID %s is already in use", id)
@@ -168,7 +168,7 @@ func (w *writer) checkIDUnused(id ID) *apply.Rejection {
 		return apply.Conflict("token",
 			"domain ID %s has the same prefix as another domain's ID: retry with a new ID", id)
 	}
-	if w.idTombstones.Has(id) {
+	if w.tombstones.ids.Has(id) {
 		return apply.Conflict("token", "domain ID %s belonged to a deleted domain and cannot be reused", id)
 	}
 	return nil
@@ -196,7 +196,7 @@ func (w *writer) checkNewDomain(c AddDomain) *apply.Rejection {
 	if r := checkPublicSuffixRules(c); r != nil {
 		return r
 	}
-	if r := checkClusterDomainLimits(w.domains.Len(), w.idTombstones.Len()); r != nil {
+	if r := checkClusterDomainLimits(w.domains.Len(), w.tombstones.ids.Len()); r != nil {
 		return r
 	}
 	domains := w.domainsNamed(c.Name)
@@ -357,7 +357,7 @@ func (w *writer) requireDomain(id ID) (*Domain, *apply.Rejection) {
 	if d, ok := w.findDomain(id); ok {
 		return d, nil
 	}
-	if w.idTombstones.Has(id) {
+	if w.tombstones.ids.Has(id) {
 		return nil, apply.NotFound("domain",
 			"domain %s has been permanently deleted, and its record targets are never reused", id)
 	}
@@ -453,7 +453,7 @@ func (DeleteDomain) Code() apply.Code { return 44 }
 func (w *writer) deleteDomain(c DeleteDomain) Result {
 	old, r := w.requireDomain(c.ID)
 	if r != nil {
-		if c.Immediate && w.idTombstones.Has(c.ID) {
+		if c.Immediate && w.tombstones.ids.Has(c.ID) {
 			return Result{ID: c.ID} // already deleted
 		}
 		return rejected(r)
@@ -525,11 +525,11 @@ func (w *writer) restoreDomain(c RestoreDomain) Result {
 // points to its random ID, and free accounts could otherwise consume memory for good.
 func (w *writer) purgeDomain(d *Domain) {
 	for _, n := range d.adminBoundTargets() {
-		w.addNameTombstone(truncatedSHA256(string(n)))
+		w.tombstones.addName(truncatedSHA256(string(n)))
 	}
 	w.unregisterDomain(d)
 	if !d.isEvictableClaim() {
-		w.addIDTombstone(d.ID)
+		w.tombstones.addID(d.ID)
 	}
 	w.emitDomain(api.EventDomainPurged, d, d.fields(), nil)
 }
@@ -545,7 +545,7 @@ func (w *writer) unregisterDomain(d *Domain) {
 	w.updateKeyIndex(d.ID, d, nil)
 	w.updateDomainCounts(d, nil)
 	w.healthChanges = append(w.healthChanges, healthChange{d, nil})
-	prev := w.dropDomain(d.ID)
+	prev := w.domains.drop(d.ID)
 	w.delta.addDomain(d.ID)
 	setIfAbsent(w.beforeEntry.answers, d.ID, prev.answers)
 }

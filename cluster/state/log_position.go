@@ -6,6 +6,17 @@ import "slices"
 // reuse both for other entries. The state therefore remembers the entries from which it was built,
 // by IDs that package cluster derives from their contents.
 
+// A History describes the log from which a state was built. Its slices are never modified.
+type History struct {
+	position     LogPosition
+	earlierTerms []LogPosition // the last entry of each earlier term, oldest first
+	origin       Origin
+	allMemberIDs []string // current and former members, sorted
+}
+
+// History returns the history of st.
+func (st State) History() *History { return &st.tables().history }
+
 // A LogPosition identifies the last log entry that a state includes, and thereby its whole history.
 // The zero value is the position of the empty state.
 type LogPosition struct {
@@ -21,15 +32,15 @@ const maxEarlierTerms = 512
 
 // RecordEntry records the identity of the log entry at index. Call it before [Applier.Apply].
 func (a *Applier) RecordEntry(index, term, entryID uint64) {
-	w := a.w
-	if w.position.Term != term {
-		if w.position.Term != 0 {
-			kept := w.earlierTerms[max(0, len(w.earlierTerms)+1-maxEarlierTerms):]
-			w.earlierTerms = append(slices.Clip(kept), w.position)
+	h := &a.w.history
+	if h.position.Term != term {
+		if h.position.Term != 0 {
+			kept := h.earlierTerms[max(0, len(h.earlierTerms)+1-maxEarlierTerms):]
+			h.earlierTerms = append(slices.Clip(kept), h.position)
 		}
-		w.position = LogPosition{Term: term, TermID: entryID}
+		h.position = LogPosition{Term: term, TermID: entryID}
 	}
-	w.position.Index, w.position.EntryID = index, entryID
+	h.position.Index, h.position.EntryID = index, entryID
 }
 
 // An Origin is a random secret that a cluster's first leader appends to the log. Unlike the cluster
@@ -41,38 +52,37 @@ func (o Origin) IsZero() bool { return o == Origin{} }
 
 // RecordOrigin makes o the origin of the history, unless it already has one.
 func (a *Applier) RecordOrigin(o Origin) {
-	if a.w.origin.IsZero() {
-		a.w.origin = o
+	if a.w.history.origin.IsZero() {
+		a.w.history.origin = o
 	}
 }
 
-// Origin returns the origin of the history of st, or the zero value if it has none yet.
-func (st State) Origin() Origin { return st.tables().origin }
+// Origin returns the origin of h, or the zero value if it has none yet.
+func (h *History) Origin() Origin { return h.origin }
 
 // RecordMember records that a Raft configuration includes the node with the given ID.
 func (a *Applier) RecordMember(id string) {
-	if i, found := slices.BinarySearch(a.w.allMemberIDs, id); !found {
-		a.w.allMemberIDs = slices.Insert(slices.Clone(a.w.allMemberIDs), i, id)
+	if i, found := slices.BinarySearch(a.w.history.allMemberIDs, id); !found {
+		a.w.history.allMemberIDs = slices.Insert(slices.Clone(a.w.history.allMemberIDs), i, id)
 	}
 }
 
-// WasEverMember reports whether the node with the given ID is or was a member in the history of st.
-func (st State) WasEverMember(id string) bool { return slices.Contains(st.tables().allMemberIDs, id) }
+// WasEverMember reports whether the node with the given ID is or was a member in h.
+func (h *History) WasEverMember(id string) bool { return slices.Contains(h.allMemberIDs, id) }
 
-// LogPosition returns the position of st.
-func (st State) LogPosition() LogPosition { return st.tables().position }
+// Position identifies the last entry of h.
+func (h *History) Position() LogPosition { return h.position }
 
-// Contradicts reports whether p cannot be part of the history of st. It reports false for a
-// position after that of st, and for one that is too old to tell.
-func (st State) Contradicts(p LogPosition) bool {
-	t := st.tables()
-	if p.Index == 0 || p.Index > t.position.Index {
+// Contradicts reports whether p cannot be part of h. It reports false for a position after that of
+// h, and for one that is too old to tell.
+func (h *History) Contradicts(p LogPosition) bool {
+	if p.Index == 0 || p.Index > h.position.Index {
 		return false
 	}
-	if len(t.earlierTerms) == maxEarlierTerms && p.Term < t.earlierTerms[0].Term {
+	if len(h.earlierTerms) == maxEarlierTerms && p.Term < h.earlierTerms[0].Term {
 		return false
 	}
-	for _, end := range append(slices.Clip(t.earlierTerms), t.position) {
+	for _, end := range append(slices.Clip(h.earlierTerms), h.position) {
 		if end.Term == p.Term {
 			return end.TermID != p.TermID || p.Index > end.Index || p.Index == end.Index && p.EntryID != end.EntryID
 		}

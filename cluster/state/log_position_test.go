@@ -13,7 +13,7 @@ func TestContradictsDetectsForkedLogs(t *testing.T) {
 	rapid.Check(t, func(t *rapid.T) {
 		nextID := uint64(0)
 		extend := func(st State, name string) (_ State, positions []LogPosition) {
-			term := max(st.LogPosition().Term, 1)
+			term := max(st.History().Position().Term, 1)
 			for _, newTerm := range rapid.SliceOfN(rapid.Bool(), 1, 8).Draw(t, name) {
 				if newTerm {
 					term++
@@ -23,7 +23,7 @@ func TestContradictsDetectsForkedLogs(t *testing.T) {
 				a.RecordEntry(st.Index()+1, term, nextID)
 				a.Apply(st.Index()+1, nil)
 				st, _ = a.Finish()
-				positions = append(positions, st.LogPosition())
+				positions = append(positions, st.History().Position())
 			}
 			return st, positions
 		}
@@ -31,13 +31,13 @@ func TestContradictsDetectsForkedLogs(t *testing.T) {
 		st, own := extend(fork, "own")
 		_, foreign := extend(fork, "foreign")
 		for _, p := range append(shared, own...) {
-			if st.Contradicts(p) {
+			if st.History().Contradicts(p) {
 				t.Fatalf("Contradicts(%+v) = true for a position of the state's own log", p)
 			}
 		}
 		for i, p := range foreign[:min(len(foreign), len(own))] {
-			withinSharedTerm := p.Term == fork.LogPosition().Term && own[i].Term == p.Term
-			if !withinSharedTerm && !st.Contradicts(p) {
+			withinSharedTerm := p.Term == fork.History().Position().Term && own[i].Term == p.Term
+			if !withinSharedTerm && !st.History().Contradicts(p) {
 				t.Fatalf("Contradicts(%+v) = false for a forked position; own log: %+v", p, own)
 			}
 		}

@@ -8,7 +8,6 @@ import (
 	"testing"
 
 	"authd/keys"
-	"authd/zone"
 )
 
 // Each new field, index or event costs little, but together they decide the size of a machine. If
@@ -27,10 +26,7 @@ func TestMemoryPerLoadedDomain(t *testing.T) {
 	if err != nil {
 		t.Fatal(err)
 	}
-	index := zone.NewIndex()
-	e := index.Edit()
-	st.PublishAllToIndex(e)
-	e.Commit()
+	index := st.BuildDNSIndex()
 	after := memStatsAfterGC()
 	runtime.KeepAlive([]any{snapshot, st, index})
 

@@ -85,21 +85,21 @@ func TestMillionDomains(t *testing.T) {
 	}
 	random := rand.NewChaCha8([32]byte{1})
 	start := time.Now()
-	index := zone.NewIndex()
+	var index *zone.Index
 	st := State{t: w.tables}
 	published := State{}
 	var answerBytes, metaBytes int
 	for n := range numLabCNAMEDomains + numLabDelegatedDomains {
 		addLabDomain(t, w, random, n)
 		if n%10_000 == 9_999 {
-			e := index.Edit()
 			st = State{t: w.tables}
 			if published.t == nil {
-				st.PublishAllToIndex(e)
+				index = st.BuildDNSIndex()
 			} else {
+				e := index.Edit()
 				st.PublishChangesToIndex(e, published, w.delta)
+				e.Commit()
 			}
-			e.Commit()
 			published = st
 			w = &writer{tables: w.tables.fork()}
 		}
@@ -258,10 +258,7 @@ func measureSnapshot(t *testing.T, st State) {
 	}
 	t.Logf("loaded in %s", time.Since(start).Round(time.Millisecond))
 	start = time.Now()
-	index := zone.NewIndex()
-	e := index.Edit()
-	loaded.PublishAllToIndex(e)
-	e.Commit()
+	loaded.BuildDNSIndex()
 	t.Logf("index filled in %s", time.Since(start).Round(time.Millisecond))
 	if loaded.DomainCount() != st.DomainCount() {
 		t.Errorf("loaded %d domains, want %d", loaded.DomainCount(), st.DomainCount())

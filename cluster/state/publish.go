@@ -164,13 +164,6 @@ func (st State) PublishChangesToIndex(e *zone.Editor, old State, d AnswersDelta)
 func (st State) BuildDNSIndex() *zone.Index {
 	index := zone.NewIndex()
 	e := index.Edit()
-	st.PublishAllToIndex(e)
-	e.Commit()
-	return index
-}
-
-// PublishAllToIndex writes all answers in st to an empty DNS index. The caller must commit e.
-func (st State) PublishAllToIndex(e *zone.Editor) {
 	t := st.tables()
 	for p := range t.platformConfig.Pools() {
 		e.SetPool(p.Number, p.Answers())
@@ -185,6 +178,8 @@ func (st State) PublishAllToIndex(e *zone.Editor) {
 		return true
 	})
 	e.BulkLoad(answers)
+	e.Commit()
+	return index
 }
 
 const (

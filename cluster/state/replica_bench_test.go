@@ -44,10 +44,7 @@ func BenchmarkReplica(b *testing.B) {
 		from       int
 	}{{"record", record, 0}, {"add", add, domains}, {"publish", publish, 0}} {
 		b.Run(c.name, func(b *testing.B) {
-			st, index := f.st, zone.NewIndex()
-			e := index.Edit()
-			st.PublishAllToIndex(e)
-			e.Commit()
+			st, index := f.st, f.st.BuildDNSIndex()
 			b.ReportAllocs()
 			n := 0
 			for b.Loop() {

@@ -5,7 +5,6 @@ import (
 	"maps"
 	"slices"
 
-	"authd/cluster/state/cow"
 	"authd/keys"
 	"authd/zone"
 )
@@ -52,7 +51,7 @@ func (rs *PendingRestore) Finish(current State) (State, *zone.Index) {
 	w := newReconciler(rs.reconciledBackup, since, live)
 	w.keepLiveData()
 	changed := w.domainsChangedSince(since, live)
-	isNewEmergency := func(r *Rotation) bool { return r.IsEmergency() && since.rotation(r.ID) == nil }
+	isNewEmergency := func(r *Rotation) bool { return r.IsEmergency() && since.rotations.find(r.ID) == nil }
 	if slices.ContainsFunc(live.rotations, isNewEmergency) {
 		changed = w.domainsDifferingFrom(live) // It may concern domains that only the backup has.
 	}
@@ -101,8 +100,7 @@ func (w *reconciler) keepLiveData() {
 	}
 	w.accounts.ReplaceOrDisableWebhooks(&live.accounts, sameCluster && liveID != "", w.LastEventSeq(), w.time)
 	w.epoch = live.epoch
-	w.position, w.earlierTerms = live.position, live.earlierTerms
-	w.origin, w.allMemberIDs = live.origin, live.allMemberIDs
+	w.history = live.history
 	if sameCluster && live.kekVersion != 0 {
 		w.kekVersion = live.kekVersion // the previous KEK may be compromised
 	}
@@ -129,7 +127,7 @@ func (w *reconciler) raiseDelegatedSerials() {
 			raise[p.ID] = poolAdvance
 		}
 	}
-	cow.ScanChanged(&live.domains, &since.domains, func(id string, r storedDomain) {
+	live.domains.scanChanged(&since.domains, func(id string, r storedDomain) {
 		if before, _ := since.domains.Get(id); before == r {
 			return
 		}
@@ -154,18 +152,18 @@ func (w *reconciler) raiseDelegatedSerials() {
 // copyNewTombstones copies the tombstones that live has gained after since. It skips the IDs and
 // names of domains that the backup revives.
 func (w *reconciler) copyNewTombstones() {
-	w.live.idTombstones.ScanAdded(&w.since.idTombstones, func(v [16]byte) {
+	w.live.tombstones.ids.ScanAdded(&w.since.tombstones.ids, func(v [16]byte) {
 		if _, restored := w.domains.Get(ID(v).tableKey()); !restored {
-			w.addIDTombstone(ID(v))
+			w.tombstones.addID(ID(v))
 		}
 	})
 	var bound map[[16]byte]bool // hashes of the names that are bound in the backup
-	w.live.nameTombstones.ScanAdded(&w.since.nameTombstones, func(v [16]byte) {
+	w.live.tombstones.names.ScanAdded(&w.since.tombstones.names, func(v [16]byte) {
 		if bound == nil {
 			bound = w.boundNameHashes()
 		}
 		if !bound[v] {
-			w.addNameTombstone(v)
+			w.tombstones.addName(v)
 		}
 	})
 }
@@ -203,8 +201,8 @@ func (t *tables) domainsChangedSince(since, live *tables) []ID {
 			found[idFromTableKey(id)] = struct{}{}
 		}
 	}
-	cow.ScanChanged(&live.domains, &since.domains, visit)
-	cow.ScanChanged(&since.domains, &live.domains, visit)
+	live.domains.scanChanged(&since.domains, visit)
+	since.domains.scanChanged(&live.domains, visit)
 	// Sort the IDs, so that every node writes in the same order.
 	return slices.SortedFunc(maps.Keys(found), compareIDs)
 }
@@ -214,13 +212,13 @@ func (t *tables) domainsChangedSince(since, live *tables) []ID {
 func (w *reconciler) keepLiveKeyData() {
 	if w.live.time > 0 {
 		backupTime := w.time
-		w.time, w.timeJumps = w.live.time, w.live.timeJumps
+		w.clock = w.live.clock
 		w.advanceTime(AdvanceTime{To: backupTime})
 	}
 	w.watermarks = Watermarks{LastPublished: w.keyTime(), LastRetired: w.keyTime()}
 	w.leaksCachedUntil = max(w.leaksCachedUntil, w.live.leaksCachedUntil)
 	unfinished := slices.DeleteFunc(slices.Clone(w.rotations), func(r *Rotation) bool {
-		return r.FinishedAt != 0 || w.live.rotation(r.ID) != nil
+		return r.FinishedAt != 0 || w.live.rotations.find(r.ID) != nil
 	})
 	w.rotations = append(unfinished, w.live.rotations...)
 	w.rotations = w.rotations[max(len(w.rotations)-2*maxStoredRotations, 0):]

@@ -95,15 +95,15 @@ func checkRestoreSupersedes(t fataler, next, current State) {
 			t.Fatalf("serial of %s went from %d to %d, want an increase", p.Apex, p.Serial, restored.Serial)
 		}
 	}
-	currentTables.idTombstones.Scan(func(v [16]byte) bool {
+	currentTables.tombstones.ids.Scan(func(v [16]byte) bool {
 		if _, exists := next.Domain(ID(v)); !exists && !next.IsTombstoned(ID(v)) {
 			t.Fatalf("tombstone of ID %s was lost", ID(v))
 		}
 		return true
 	})
 	bound := restoredTables.boundNameHashes()
-	currentTables.nameTombstones.Scan(func(v [16]byte) bool {
-		if !bound[v] && !restoredTables.nameTombstones.Has(v) {
+	currentTables.tombstones.names.Scan(func(v [16]byte) bool {
+		if !bound[v] && !restoredTables.tombstones.names.Has(v) {
 			t.Fatalf("tombstone of a bound target was lost")
 		}
 		return true
@@ -346,7 +346,7 @@ func TestRestoredLostDomainIsRechecked(t *testing.T) {
 	f.verifyDomain(id)
 	f.st = mustRestore(t, backup, f.st, f.st)
 	f.mustHaveState(id, DomainLost)
-	if !f.domain(id).AwaitsCheck() {
+	if !f.domain(id).Health().AwaitsCheck() {
 		t.Error("AwaitsCheck() = false, want true")
 	}
 }

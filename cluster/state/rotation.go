@@ -79,12 +79,15 @@ func (st State) Rotations() []*Rotation { return st.tables().rotations }
 
 // Rotation returns the rotation with the given ID.
 func (st State) Rotation(id ID) (*Rotation, bool) {
-	r := st.tables().rotation(id)
+	r := st.tables().rotations.find(id)
 	return r, r != nil
 }
 
-func (t *tables) rotation(id ID) *Rotation {
-	for _, r := range slices.Backward(t.rotations) {
+// A rotationList is ordered by start. The slice and its elements are replaced, never modified.
+type rotationList []*Rotation
+
+func (l rotationList) find(id ID) *Rotation {
+	for _, r := range slices.Backward(l) {
 		if r.ID == id {
 			return r
 		}
@@ -92,12 +95,12 @@ func (t *tables) rotation(id ID) *Rotation {
 	return nil
 }
 
-// editRotation replaces the stored rotation id with a copy, and returns that for modification.
-func (w *writer) editRotation(id ID) *Rotation {
-	old := w.rotation(id)
+// edit replaces the stored rotation id with a copy, and returns that for modification.
+func (l *rotationList) edit(id ID) *Rotation {
+	old := l.find(id)
 	r := *old
-	w.rotations = slices.Clone(w.rotations)
-	w.rotations[slices.Index(w.rotations, old)] = &r
+	*l = slices.Clone(*l)
+	(*l)[slices.Index(*l, old)] = &r
 	return &r
 }
 
@@ -251,7 +254,7 @@ func (t *tables) isOpen(q rotationRequest) bool {
 	if q.rotation == (ID{}) {
 		return true
 	}
-	r := t.rotation(q.rotation)
+	r := t.rotations.find(q.rotation)
 	return r != nil && r.FinishedAt == 0
 }
 
@@ -262,7 +265,7 @@ func (w *writer) closeRequests(d *Domain) {
 		if !w.isOpen(q) {
 			return true
 		}
-		order := w.rotation(q.rotation)
+		order := w.rotations.find(q.rotation)
 		if order != nil && order.IsEmergency() {
 			return !w.isInEmergency(d)
 		}
@@ -276,7 +279,7 @@ func (w *writer) closeRequests(d *Domain) {
 		}
 		if order != nil && isDue && !canRotate {
 			postponed = max(postponed, q.before)
-			w.editRotation(order.ID).Counts.NeedCustomer++
+			w.rotations.edit(order.ID).Counts.NeedCustomer++
 			return true
 		}
 		return !isDue
@@ -329,13 +332,13 @@ type StartRotation struct {
 func (StartRotation) Code() apply.Code { return 52 }
 
 func (w *writer) startRotation(c StartRotation) Result {
-	if w.rotation(c.ID) != nil {
+	if w.rotations.find(c.ID) != nil {
 		return Result{ID: c.ID}
 	}
 	if r := w.checkStartRotation(c); r != nil {
 		return rejected(r)
 	}
-	if r := w.makeRoomForRotation(c.IsEmergency()); r != nil {
+	if r := w.rotations.makeRoom(c.IsEmergency()); r != nil {
 		return rejected(r)
 	}
 	r := &Rotation{
@@ -421,10 +424,10 @@ func (w *writer) checkRotationScope(s *RotationScope) *apply.Rejection {
 	return nil
 }
 
-// makeRoomForRotation forgets a rotation if too many are stored, or rejects a new one.
-func (w *writer) makeRoomForRotation(isEmergency bool) *apply.Rejection {
+// makeRoom forgets a rotation if too many are stored, or rejects a new one.
+func (l *rotationList) makeRoom(isEmergency bool) *apply.Rejection {
 	planned := 0
-	for _, r := range w.rotations {
+	for _, r := range *l {
 		if r.FinishedAt == 0 && !r.IsEmergency() {
 			planned++
 		}
@@ -433,22 +436,22 @@ func (w *writer) makeRoomForRotation(isEmergency bool) *apply.Rejection {
 		const format = "%d planned rotations are in progress, which is the limit: wait for one to finish, or cancel one"
 		return apply.Conflict("", format, planned)
 	}
-	if len(w.rotations) < maxStoredRotations {
+	if len(*l) < maxStoredRotations {
 		return nil
 	}
 	// Emergencies stay longer, because a restore repeats them.
-	i := slices.IndexFunc(w.rotations, func(r *Rotation) bool { return r.FinishedAt != 0 && !r.IsEmergency() })
+	i := slices.IndexFunc(*l, func(r *Rotation) bool { return r.FinishedAt != 0 && !r.IsEmergency() })
 	if i < 0 {
-		i = slices.IndexFunc(w.rotations, func(r *Rotation) bool { return r.FinishedAt != 0 })
+		i = slices.IndexFunc(*l, func(r *Rotation) bool { return r.FinishedAt != 0 })
 	}
 	if i < 0 {
 		// Once the keys are marked, an emergency is needed only to report progress.
-		i = slices.IndexFunc(w.rotations, func(r *Rotation) bool { return r.IsEmergency() && !r.Marking })
+		i = slices.IndexFunc(*l, func(r *Rotation) bool { return r.IsEmergency() && !r.Marking })
 	}
 	if i < 0 {
 		return apply.Conflict("", "too many emergencies are still marking keys: try again in a minute")
 	}
-	w.rotations = slices.Delete(slices.Clone(w.rotations), i, i+1)
+	*l = slices.Delete(slices.Clone(*l), i, i+1)
 	return nil
 }
 
@@ -460,7 +463,7 @@ type CancelRotation struct {
 func (CancelRotation) Code() apply.Code { return 54 }
 
 func (w *writer) cancelRotation(c CancelRotation) Result {
-	switch r := w.rotation(c.ID); {
+	switch r := w.rotations.find(c.ID); {
 	case r == nil:
 		return rejected(apply.NotFound("id", "no rotation %s: only the last %d are retained", c.ID, maxStoredRotations))
 	case r.IsEmergency():
@@ -471,7 +474,7 @@ func (w *writer) cancelRotation(c CancelRotation) Result {
 	case r.FinishedAt != 0:
 		return rejected(apply.Conflict("id", "rotation %s has finished, so it cannot be canceled", c.ID))
 	}
-	r := w.editRotation(c.ID)
+	r := w.rotations.edit(c.ID)
 	r.Counts = w.visitedProgress(r)
 	r.Canceled, r.Marking = true, false
 	r.FinishedAt = w.time
@@ -508,7 +511,7 @@ func (w *writer) advanceRotations(AdvanceRotations) Result {
 // visitBatch moves the cursor of r. It takes no key step, because the leader must limit switches to
 // a rate that signers can follow.
 func (w *writer) visitBatch(r *Rotation) {
-	next := w.editRotation(r.ID)
+	next := w.rotations.edit(r.ID)
 	next.Marking = false
 	var batch []*Domain
 	scanned := 0
@@ -550,7 +553,7 @@ func (t *tables) visit(r *Rotation, d *Domain) []leakedImport {
 func (w *writer) visitBeforeLeaving(old, d *Domain) (leaked []leakedImport) {
 	for _, r := range w.rotations {
 		if r.mustVisit(old) && !r.mustVisit(d) {
-			w.editRotation(r.ID).Counts.Total++
+			w.rotations.edit(r.ID).Counts.Total++
 			leaked = append(leaked, w.visit(r, d)...)
 		}
 	}
@@ -567,7 +570,7 @@ func (t *tables) canFinish(r *Rotation) bool {
 func (w *writer) finishRotations() {
 	for _, r := range w.rotations {
 		if w.canFinish(r) {
-			r = w.editRotation(r.ID)
+			r = w.rotations.edit(r.ID)
 			r.FinishedAt = w.time
 			w.emitRotation(api.EventRotationFinished, r)
 		}

@@ -126,7 +126,7 @@ func (t *tables) sendingDomain(q SendQuery) (best *Domain) {
 	}
 	compared := 0
 	for _, id := range slices.Compact(ids) { // usually, all lookups have found the same domain
-		if head, _ := t.domainBasicFields(id); head.Tenant != q.Tenant || compared == maxSigningCandidates {
+		if head, _ := t.domains.basicFields(id); head.Tenant != q.Tenant || compared == maxSigningCandidates {
 			continue
 		}
 		compared++
@@ -242,7 +242,7 @@ func (t *tables) tenantUsesPool(tenant, pool string) bool {
 		return true
 	}
 	return slices.ContainsFunc(t.domainIDsOfTenant(tenant, maxSubdomainsScannedPerMessage), func(id ID) bool {
-		d, _ := t.domainBasicFields(id)
+		d, _ := t.domains.basicFields(id)
 		return d.Pool == pool
 	})
 }

@@ -196,7 +196,7 @@ func (st State) IsBlockedBySuspension(n zone.Name, s DomainFilter) bool {
 // that s allows.
 func (t *tables) anySuspended(ids []ID, s DomainFilter) bool {
 	return slices.ContainsFunc(ids, func(id ID) bool {
-		d, ok := t.domainBasicFields(id)
+		d, ok := t.domains.basicFields(id)
 		return ok && s.AllowsTenant(d.Tenant) && d.State == DomainVerified && t.isDomainTenantSuspended(&d)
 	})
 }
@@ -216,7 +216,7 @@ func (st State) HasPendingSigningDomain(n zone.Name, s DomainFilter) bool {
 		candidates = t.domainIDsOfTenant(s.Tenant, maxSubdomainsScannedPerMessage)
 	}
 	awaited := slices.ContainsFunc(candidates, func(id ID) bool {
-		d, ok := t.domainBasicFields(id)
+		d, ok := t.domains.basicFields(id)
 		awaitsProof := ok && (d.State == DomainPending || d.State == DomainLost)
 		if !awaitsProof || !d.Name.In(n) || !s.Allows(&d) || t.isDomainTenantSuspended(&d) {
 			return false
@@ -232,21 +232,21 @@ func (st State) HasPendingSigningDomain(n zone.Name, s DomainFilter) bool {
 	}
 	// The customer's domain may be hidden behind thousands of claims. Err toward deferring the
 	// mail, which can be retried, rather than rejecting it.
-	last, _ := t.domainBasicFields(candidates[maxSubdomainsScannedPerMessage-1])
+	last, _ := t.domains.basicFields(candidates[maxSubdomainsScannedPerMessage-1])
 	return last.RegisteredDomain != "" && n.In(last.RegisteredDomain)
 }
 
 // hasRegisteredDomainBelow reports whether the registered domain of the domain id is strictly below
 // n.
 func (t *tables) hasRegisteredDomainBelow(id ID, n zone.Name) bool {
-	d, ok := t.domainBasicFields(id)
+	d, ok := t.domains.basicFields(id)
 	return ok && d.RegisteredDomain != n && d.RegisteredDomain.In(n)
 }
 
-// domainBasicFields returns the domain id with only its basic fields decoded: the mode, state,
+// basicFields returns the domain id with only its basic fields decoded: the mode, state,
 // names, tenant and pool.
-func (t *tables) domainBasicFields(id ID) (d Domain, ok bool) {
-	r, ok := t.domains.Get(id.tableKey())
+func (t *domainTable) basicFields(id ID) (d Domain, ok bool) {
+	r, ok := t.Get(id.tableKey())
 	if !ok {
 		return d, false
 	}
@@ -262,7 +262,7 @@ func (st State) BestSigningDomain(from zone.Name, s DomainFilter) (best *Domain)
 		for _, id := range ids {
 			// Domains that cannot sign do not count against the limit, so claims cannot crowd out
 			// verified domains.
-			d, ok := t.domainBasicFields(id)
+			d, ok := t.domains.basicFields(id)
 			if !ok || compared == maxSigningCandidates || !s.Allows(&d) || !st.CanSign(&d) {
 				continue
 			}

@@ -9,7 +9,6 @@ import (
 
 	"pgregory.net/rapid"
 
-	"authd/cluster/state/cow"
 	"authd/keys"
 	"authd/zone"
 )
@@ -423,7 +422,7 @@ func (sim *simulation) mustCommit(c Command) {
 	}
 	sim.stateHistory = append(sim.stateHistory, next)
 	sim.leader.appliedIndex = next.Index()
-	cow.ScanChanged(&next.tables().domains, &before.tables().domains, func(key string, r storedDomain) {
+	next.tables().domains.scanChanged(&before.tables().domains, func(key string, r storedDomain) {
 		if prev, _ := before.tables().domains.Get(key); prev != r {
 			old, d := before.tables().decodeDomain(prev), next.tables().decodeDomain(r)
 			sim.notePublications(old, d)

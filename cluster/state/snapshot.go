@@ -175,9 +175,9 @@ func (sw *snapshotWriter) writeTables(t *tables) {
 		sw.writeObject(a)
 	}
 	sw.beginSection(sectionTombstones)
-	t.idTombstones.Scan(func(v [16]byte) bool { return sw.writeItem(v[:]) })
+	t.tombstones.ids.Scan(func(v [16]byte) bool { return sw.writeItem(v[:]) })
 	sw.beginSection(sectionNameTombstones)
-	t.nameTombstones.Scan(func(v [16]byte) bool { return sw.writeItem(v[:]) })
+	t.tombstones.names.Scan(func(v [16]byte) bool { return sw.writeItem(v[:]) })
 	sw.beginSection(sectionDomains)
 	t.domains.Scan(func(_ string, r storedDomain) bool { return sw.writeDomain(r) })
 	sw.writeAuditAndResults(t)
@@ -193,7 +193,8 @@ func (sw *snapshotWriter) writeTables(t *tables) {
 func (t *tables) coreSnapshot() snapshotCore {
 	return snapshotCore{
 		Index: t.raftIndex, Time: t.time, TimeJumps: t.timeJumps, Epoch: t.epoch, StorageVersion: t.storedVersion,
-		Position: t.position, EarlierTerms: t.earlierTerms, Origin: t.origin, AllMemberIDs: t.allMemberIDs,
+		Position: t.history.position, EarlierTerms: t.history.earlierTerms,
+		Origin: t.history.origin, AllMemberIDs: t.history.allMemberIDs,
 		Settings: t.nonPlatformSettings, KEKVersion: t.kekVersion, Audit: t.audit.ChainEnds(),
 		Accounts:       t.accounts.SnapshotHeader(),
 		Nodes:          t.nodes.SnapshotHeader(),
@@ -491,8 +492,7 @@ func (r *snapshotReader) loadItem(t *tables, section byte, item string) error {
 			t.raftIndex = core.Index
 			t.time = core.Time
 			t.timeJumps = core.TimeJumps
-			t.position, t.earlierTerms = core.Position, core.EarlierTerms
-			t.origin, t.allMemberIDs = core.Origin, core.AllMemberIDs
+			t.history = History{core.Position, core.EarlierTerms, core.Origin, core.AllMemberIDs}
 			t.epoch = core.Epoch
 			t.storedVersion = core.StorageVersion
 			t.leaksCachedUntil = core.LeaksCachedUntil
@@ -515,9 +515,9 @@ func (r *snapshotReader) loadItem(t *tables, section byte, item string) error {
 	case sectionTokens:
 		return decodeObject(item, func(a accounts.AccessToken) bool { return t.accounts.LoadToken(&a) })
 	case sectionTombstones:
-		return readTombstone(&t.idTombstones, t.addIDTombstone, item)
+		return readTombstone(&t.tombstones.ids, t.tombstones.addID, item)
 	case sectionNameTombstones:
-		return readTombstone(&t.nameTombstones, t.addNameTombstone, item)
+		return readTombstone(&t.tombstones.names, t.tombstones.addName, item)
 	}
 	return errUnknownSection
 }
@@ -620,7 +620,7 @@ func (r *snapshotReader) readSectionsAfterDomains(t *tables, f snapshotFrame) er
 }
 
 func (t *tables) loadRotation(r Rotation) bool {
-	isNew := r.ID != ID{} && t.rotation(r.ID) == nil
+	isNew := r.ID != ID{} && t.rotations.find(r.ID) == nil
 	t.rotations = append(t.rotations, &r)
 	// A restore adds the unfinished rotations of the backup to those of the cluster.
 	return isNew && r.Leak <= LeakOne && len(t.rotations) <= 2*maxStoredRotations

@@ -96,7 +96,7 @@ func (r *snapshotReader) readDomains(t *tables, f snapshotFrame) (*indexBuilder,
 			}
 			key := stored.encodedFields[:len(ID{})]
 			id := idFromTableKey(key)
-			if key <= last || strings.HasPrefix(last, key[:idPrefixSize]) || t.idTombstones.Has(id) {
+			if key <= last || strings.HasPrefix(last, key[:idPrefixSize]) || t.tombstones.ids.Has(id) {
 				err = fmt.Errorf("domain %s: %w", id, apply.ErrCorrupt)
 			}
 			last = key
@@ -116,7 +116,7 @@ func (r *snapshotReader) readDomains(t *tables, f snapshotFrame) (*indexBuilder,
 	for i := range decoders[1:] {
 		total.merge(&decoders[1+i].indexBuilder)
 	}
-	t.loadDomains(list, total.checksum)
+	t.domains.load(list, total.checksum)
 	r.keysNotYetIndexed = total.numKeys
 	return total, f, nil
 }
@@ -364,7 +364,7 @@ func (b *indexBuilder) storeCounts(t *tables) {
 		t.addToKeyIndex(u.domain, u.data)
 	}
 	for version, n := range b.keyCountByKEK {
-		t.adjustSealedCounts([]uint16{version}, n)
+		t.keyCountsByKEK.add([]uint16{version}, n)
 	}
 	for id, n := range b.byPool {
 		t.platformConfig.AdjustPoolDomainCounts(id, n, b.cnameByPool[id])

@@ -99,14 +99,14 @@ func (st State) Domains(from ID) iter.Seq[*Domain] {
 // others. If st derives from old, its cost depends only on the number of changes.
 func (st State) ScanChangedDomains(old State, visit func(*Domain)) {
 	t := st.tables()
-	cow.ScanChanged(&t.domains, &old.tables().domains, func(_ string, r storedDomain) { visit(t.decodeDomain(r)) })
+	t.domains.scanChanged(&old.tables().domains, func(_ string, r storedDomain) { visit(t.decodeDomain(r)) })
 }
 
 // DomainCount returns the number of domains.
 func (st State) DomainCount() int { return st.tables().domains.Len() }
 
 // IsTombstoned reports whether id belonged to a domain that has been deleted.
-func (st State) IsTombstoned(id ID) bool { return st.tables().idTombstones.Has(id) }
+func (st State) IsTombstoned(id ID) bool { return st.tables().tombstones.ids.Has(id) }
 
 // Accounts returns the tenants, access tokens and webhooks. The caller must not modify them.
 func (st State) Accounts() *accounts.Accounts { return &st.tables().accounts }
@@ -170,47 +170,35 @@ func (st State) WithNextEpoch(at int64) State {
 // applied to a fork, so readers, snapshots and dry runs need no lock.
 type tables struct {
 	raftIndex uint64
-	time      int64
+	clock
 	// nonPlatformSettings holds the settings without the part that platformConfig stores.
 	nonPlatformSettings Settings
 	// epoch counts the recoveries of the cluster from a single node.
 	epoch      uint32
-	timeJumps  TimeJumps
 	watermarks Watermarks
-	// position identifies the last log entry, and earlierTerms the last entry of each earlier term,
-	// oldest first. The slice is replaced, never modified.
-	position     LogPosition
-	earlierTerms []LogPosition
-	origin       Origin
-	// allMemberIDs lists the current and former members, sorted. The slice is replaced, never modified.
-	allMemberIDs []string
+	history    History
 	// storedVersion is zero for FirstStorageVersion.
 	storedVersion StorageVersion
 
-	domains      cow.Table[string, storedDomain]
+	domains      domainTable
 	indexes      [numIndexes]domainIndex // secondary indexes of domains
 	domainCounts domainCounts
+	tombstones   tombstones
 	// publicKeys indexes the keys whose private keys are stored, to keep tenants from sharing one.
-	publicKeys publicKeyIndex
-	// keyCountsByKEK counts the domains' private keys by KEK version. It is replaced, never modified.
-	keyCountsByKEK map[uint16]int
+	publicKeys     publicKeyIndex
+	keyCountsByKEK kekCounts
 	// kekVersion is the version of the KEK under which private keys should be sealed.
 	kekVersion uint16
-
-	idTombstones   cow.Set // IDs of deleted domains
-	nameTombstones cow.Set // hashes of the names that were bound to deleted domains
 
 	accounts       accounts.Accounts
 	nodes          nodes.Nodes
 	platformConfig platform.Config
 
-	// rotations is ordered by start. The slice and its elements are replaced, never modified.
-	rotations []*Rotation
+	rotations rotationList
 	// leaksCachedUntil is the latest [Domain.LeakCachedUntil] of all domains, including purged ones.
 	leaksCachedUntil int64
 
 	audit             audit.Log
-	checksum          apply.Checksum
 	idempotentResults idempotencyCache // results of commands with an idempotency key
 
 	// rescheduleScans lists the pools whose domains must be rescheduled after a change of policy,
@@ -230,13 +218,12 @@ func (t *tables) state() State { return State{t} }
 // fork returns a copy of t that may be modified while t is being read.
 func (t *tables) fork() *tables {
 	n, o := *t, new(cow.ForkID)
-	n.domains = t.domains.Fork(o)
+	n.domains.Table = t.domains.Fork(o)
 	for i := range n.indexes {
 		n.indexes[i].Table = t.indexes[i].Fork(o)
 	}
 	n.publicKeys = t.publicKeys.fork(o)
-	n.idTombstones = t.idTombstones.Fork(o)
-	n.nameTombstones = t.nameTombstones.Fork(o)
+	n.tombstones = t.tombstones.fork(o)
 	n.accounts = t.accounts.Fork(o)
 	n.platformConfig = t.platformConfig.Fork(o)
 	n.audit = t.audit.Fork(o)

@@ -7,7 +7,6 @@ import (
 	"iter"
 	"slices"
 
-	"authd/cluster/state/cow"
 	"authd/cluster/state/platform"
 	"authd/zone"
 )
@@ -122,8 +121,8 @@ func domainsWithChangedAnswers(cur, prev *tables) (ids map[ID]struct{}, ok bool)
 			ids[idFromTableKey(id)] = struct{}{}
 		}
 	}
-	cow.ScanChanged(&cur.domains, &prev.domains, visit)
-	cow.ScanChanged(&prev.domains, &cur.domains, visit)
+	cur.domains.scanChanged(&prev.domains, visit)
+	prev.domains.scanChanged(&cur.domains, visit)
 	return ids, len(ids) <= MaxDomainsPerIXFR
 }
 
@@ -267,7 +266,7 @@ func (st State) DelegatedZonesChangedSince(old State) (list []platform.ZoneSeria
 	if len(raised) > 0 {
 		cur.domains.Scan(func(id string, r storedDomain) bool { visit(id, r); return true })
 	} else {
-		cow.ScanChanged(&cur.domains, &prev.domains, visit)
+		cur.domains.scanChanged(&prev.domains, visit)
 	}
 	return list
 }

@@ -148,7 +148,7 @@ func (c *checker) recordFindings() []health.Finding {
 		case r.isInconclusive:
 			continue
 		case r.status == statusUnknown:
-			f.CopyOf = c.domain.LastKeyCopy(r.CustomerRecord) // a stolen key may still be there
+			f.CopyOf = c.domain.Health().CopyAt(r.Subject) // a stolen key may still be there
 		case r.isGood():
 			f.Result = health.Good
 			f.Advice = health.Advice{}

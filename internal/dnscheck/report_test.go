@@ -48,7 +48,7 @@ func (s *scenario) checkDomain(n int) (check health.Check, err error) {
 		if r := s.apply(state.NewDNSCheck(s.domain(n), check)); r != nil {
 			return check, r
 		}
-		if s.domain(n).UnconfirmedSince() == 0 {
+		if s.domain(n).Health().UnconfirmedSince() == 0 {
 			break
 		}
 		s.advanceTime(health.ConfirmAfter * time.Second)

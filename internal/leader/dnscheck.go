@@ -234,7 +234,7 @@ func (c *dnsChecker) admit(job *checkJob, seen health.Check) (state.RecordDNSChe
 	defer c.mu.Unlock()
 	isExempt := seen.Requested || seen.PointsToOtherTenant
 	if confirmsFailure && !isExempt && !c.allowFailure(job.entry, now) {
-		job.heldSince = d.UnconfirmedSince()
+		job.heldSince = d.Health().UnconfirmedSince()
 		command.Check.MayConfirm = false
 		changes, confirmsFailure = st.PreviewDNSCheck(command, now)
 	}

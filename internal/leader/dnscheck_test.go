@@ -172,7 +172,7 @@ func TestMassFailureStopsOldestDomainsFirst(t *testing.T) {
 			t.Errorf("%d domains stopped in the first hour, want %d", n, minFailuresPerWindow)
 		}
 		slices.SortFunc(ids, func(a, b state.ID) int {
-			return cmp.Compare(tc.domain(a).HealthChangedAt(), tc.domain(b).HealthChangedAt())
+			return cmp.Compare(tc.domain(a).Health().ChangedAt(), tc.domain(b).Health().ChangedAt())
 		})
 		time.Sleep(2 * hour)
 		if got := tc.stopped(ids); !slices.Equal(got, ids[:3*minFailuresPerWindow]) {

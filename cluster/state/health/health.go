@@ -383,10 +383,11 @@ func (h *Health) Problems() Problems { return h.problems }
 // Provider returns the last [Check.Provider], or "" if there are no problems.
 func (h *Health) Provider() string { return h.provider }
 
-// ChangedAt returns when a result or the set of subjects last changed.
+// ChangedAt returns when a result or the set of subjects last changed, in Unix seconds. Changes of
+// the advice alone do not count.
 func (h *Health) ChangedAt() int64 { return h.changedAt }
 
-// UnconfirmedSince returns when the oldest unconfirmed result was first seen, or 0.
+// UnconfirmedSince returns when the oldest unconfirmed result was first seen in Unix seconds, or 0.
 func (h *Health) UnconfirmedSince() (since int64) {
 	for _, f := range h.facts {
 		if f.unconfirmed && (since == 0 || f.since < since) {

@@ -225,10 +225,7 @@ func (h *fixture) canReplaceKeys(item api.ImportItem) bool {
 
 // servedTXT returns the TXT records that authd serves at name.
 func (h *fixture) servedTXT(name string) (texts []string) {
-	index := zone.NewIndex()
-	editor := index.Edit()
-	h.State().PublishAllToIndex(editor)
-	editor.Commit()
+	index := h.State().BuildDNSIndex()
 	query, err := new(dns.Msg).SetQuestion(name+".", dns.TypeTXT).Pack()
 	if err != nil {
 		h.Fatal(err)

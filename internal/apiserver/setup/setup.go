@@ -76,7 +76,7 @@ func (h *API) showSetup(ctx context.Context) (*setupResponse, error) {
 	if policy := st.OfferedDMARCTarget(d); policy != "" {
 		out.DMARCCNAMETarget = policy.Host()
 	}
-	if !d.AwaitsCheck() && canApplyTemplate(&out.Domain) {
+	if !d.Health().AwaitsCheck() && canApplyTemplate(&out.Domain) {
 		out.OneClickURL = h.oneClick.pageURL(ctx, st, d)
 	}
 	return &setupResponse{out}, nil
@@ -93,7 +93,7 @@ func (h *API) loadCheckedDomain(ctx context.Context, id state.ID) (state.State, 
 	if ok && h.pageTracker.allow(pageAction{id, actionOpen, d.Mode}, time.Minute, h.now()) {
 		ctx, cancel := context.WithTimeout(ctx, pageWaitTimeout)
 		defer cancel()
-		if d.State == state.DomainPending && d.AwaitsCheck() {
+		if d.State == state.DomainPending && d.Health().AwaitsCheck() {
 			_ = h.dnsChecker.Verify(ctx, d) // without a result, the problems say what is unchecked
 		} else {
 			h.dnsChecker.CheckSoon(ctx, id)
@@ -119,7 +119,7 @@ func viewSetup(st state.State, d *state.Domain, l *i18n.Language) api.Setup {
 		Conflicts:      viewConflicts(d),
 	}
 	hideInternals(&out.Domain, l)
-	if p := dnsprovider.ByName(d.DNSProvider()); p != nil {
+	if p := dnsprovider.ByName(d.Health().Provider()); p != nil {
 		out.DNSProvider = p.Name
 		out.NeedsTrailingDot = p.NeedsTrailingDot
 		out.ProviderHints = &api.DNSProviderHints{
