@@ -141,6 +141,12 @@ const (
 	maxDomainsScannedPerSweep = 4000
 )
 
+// A rescheduleScan is the progress of recomputing the due times of one pool's domains.
+type rescheduleScan struct {
+	Pool   uint32 `cbor:"1,keyasint"`
+	Cursor string `cbor:"2,keyasint"` // table key at which the scan continues
+}
+
 // rescheduleAllPools is used in place of a pool number to reschedule all domains.
 const rescheduleAllPools = 0
 

@@ -76,12 +76,10 @@ type cachedResult struct {
 }
 
 func (c *idempotencyCache) fork(o *cow.ForkID) idempotencyCache {
-	return idempotencyCache{
-		lastSeq:  c.lastSeq,
-		checksum: c.checksum,
-		byKey:    c.byKey.Fork(o),
-		keyBySeq: c.keyBySeq.Fork(o),
-	}
+	n := *c
+	n.byKey = c.byKey.Fork(o)
+	n.keyBySeq = c.keyBySeq.Fork(o)
+	return n
 }
 
 func (c *idempotencyCache) add(key string, v cachedResult) {

@@ -14,7 +14,7 @@ type History struct {
 	allMemberIDs []string // current and former members, sorted
 }
 
-// History returns the history of st.
+// History returns the log history of st.
 func (st State) History() *History { return &st.tables().history }
 
 // A LogPosition identifies the last log entry that a state includes, and thereby its whole history.

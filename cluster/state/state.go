@@ -206,12 +206,6 @@ type tables struct {
 	rescheduleScans []rescheduleScan
 }
 
-// A rescheduleScan is the progress of recomputing the due times of one pool's domains.
-type rescheduleScan struct {
-	Pool   uint32 `cbor:"1,keyasint"`
-	Cursor string `cbor:"2,keyasint"` // table key at which the scan continues
-}
-
 // state returns t as a State, to read it.
 func (t *tables) state() State { return State{t} }
 
