@@ -23,21 +23,21 @@ func TestThreeNodesAgreeOnEveryWrite(t *testing.T) {
 }
 
 func TestWritesContinueAfterLeaderCrash(t *testing.T) {
-	c := newTestCluster(t, 3)
-	c.tuning = fastTuning()
-	c.startAll()
-	first := c.waitForLeader()
-	addTenant(t, first, "before")
-	id := first.config.ID
-	c.kill(id)
-	second := c.waitForLeader()
-	addTenant(t, second, "between")
-	c.start(id)
-	index := addTenant(t, c.nodes[id], "through-the-one-that-came-back")
-	c.waitAllApplied(index)
-	for _, n := range c.nodes {
-		wantTenants(t, n, "before", "between", "through-the-one-that-came-back")
-	}
+	runFastCluster(t, 3, func(t *testing.T, c *testCluster) {
+		c.startAll()
+		first := c.waitForLeader()
+		addTenant(t, first, "before")
+		id := first.config.ID
+		c.kill(id)
+		second := c.waitForLeader()
+		addTenant(t, second, "between")
+		c.start(id)
+		index := addTenant(t, c.nodes[id], "through-the-one-that-came-back")
+		c.waitAllApplied(index)
+		for _, n := range c.nodes {
+			wantTenants(t, n, "before", "between", "through-the-one-that-came-back")
+		}
+	})
 }
 
 func TestFullRestartKeepsAllWrites(t *testing.T) {

@@ -22,11 +22,13 @@ import (
 	"strings"
 	"sync"
 	"testing"
+	"testing/synctest"
 	"time"
 
 	"github.com/hashicorp/raft"
 
 	"authd/cluster/disk"
+	"authd/cluster/peer"
 	"authd/cluster/state"
 	"authd/cluster/state/accounts"
 	"authd/cluster/state/platform"
@@ -108,7 +110,7 @@ func timeoutContext(t testing.TB, d time.Duration) context.Context {
 }
 
 // fastTuning returns the production settings with short timers, for tests in which the nodes must
-// detect a failure themselves. On a busy machine, the leader can then change at any time.
+// detect a failure themselves. See [runFastCluster].
 func fastTuning() nodeTuning {
 	t := defaultTuning()
 	t.heartbeatTimeout = 600 * time.Millisecond
@@ -148,6 +150,7 @@ type testCluster struct {
 	t                testing.TB
 	ca               *testCA
 	dir              string
+	sharedNetwork    peer.Network // replaces loopback, if not nil
 	tuning           nodeTuning
 	members          []Member
 	initialMembers   []Member
@@ -188,6 +191,17 @@ func newNonParallelCluster(t testing.TB, size int) *testCluster {
 	c.initialMembers = slices.Clone(c.members)
 	t.Cleanup(c.stopAll)
 	return c
+}
+
+// runFastCluster runs test on a cluster with fastTuning. Time and the network are simulated, so a
+// busy machine does not depose the leader.
+func runFastCluster(t *testing.T, size int, test func(*testing.T, *testCluster)) {
+	synctest.Test(t, func(t *testing.T) {
+		c := newNonParallelCluster(t, size)
+		c.tuning = fastTuning()
+		c.sharedNetwork = newSimNetwork(time.Millisecond).forHost("localhost")
+		test(t, c)
+	})
 }
 
 // usedAddresses holds every result of freeAddresses. The kernel may offer the port of a stopped
@@ -245,6 +259,7 @@ func (c *testCluster) nodeConfig(id string) Config {
 		KEKs:        c.keks, KeySource: c.keySource,
 		Logger: slog.New(uniqueLogKeysHandler{slog.NewTextHandler(testLogWriter{c.t, id}, &slog.HandlerOptions{Level: slog.LevelInfo}), c.t, nil}).With("node", id),
 	}
+	config.Network = c.sharedNetwork
 	c.editConfig(&config)
 	return config
 }

@@ -114,41 +114,41 @@ func (c *testCluster) waitAddressesKnown(addresses map[string]string) {
 func TestMovedNodeAnnouncesItsAddress(t *testing.T) {
 	for name, role := range map[string]func(*testCluster) *Node{"the leader moves": (*testCluster).waitForLeader, "a follower moves": (*testCluster).follower} {
 		t.Run(name, func(t *testing.T) {
-			c := newTestCluster(t, 3)
-			c.tuning = fastTuning()
-			c.startAll()
-			c.waitAllApplied(addTenant(t, c.waitForLeader(), "before"))
-			id := role(c).config.ID
-			c.stopAll()
-			addresses := c.changeNodeAddresses(id)
-			c.startAll()
-			for id, n := range c.nodes {
-				addTenant(t, n, "through-"+id)
-			}
-			c.waitAddressesKnown(addresses)
+			runFastCluster(t, 3, func(t *testing.T, c *testCluster) {
+				c.startAll()
+				c.waitAllApplied(addTenant(t, c.waitForLeader(), "before"))
+				id := role(c).config.ID
+				c.stopAll()
+				addresses := c.changeNodeAddresses(id)
+				c.startAll()
+				for id, n := range c.nodes {
+					addTenant(t, n, "through-"+id)
+				}
+				c.waitAddressesKnown(addresses)
+			})
 		})
 	}
 }
 
 func TestClusterRecoversAfterNewAddressesAreSupplied(t *testing.T) {
-	c := newTestCluster(t, 3)
-	c.tuning = fastTuning()
-	c.startAll()
-	c.waitAllApplied(addTenant(t, c.waitForLeader(), "before"))
-	c.stopAll()
-	addresses := c.changeNodeAddresses("node-1", "node-2", "node-3")
-	c.startAll()
-	n := c.nodes["node-1"]
-	if err := n.Members.Add(timeoutContext(t, 2*statusRPCTimeout), Member{ID: "node-2", Address: "127.0.0.1:1", Voter: true}); err == nil {
-		t.Error("Add with a wrong address succeeded, want an error")
-	}
-	for _, id := range []string{"node-2", "node-3"} {
-		must(t, n.Members.Add(timeoutContext(t, testTimeout), Member{ID: id, Address: addresses[id], Voter: true}))
-	}
-	for id, n := range c.nodes {
-		addTenant(t, n, "through-"+id)
-	}
-	c.waitAddressesKnown(addresses)
+	runFastCluster(t, 3, func(t *testing.T, c *testCluster) {
+		c.startAll()
+		c.waitAllApplied(addTenant(t, c.waitForLeader(), "before"))
+		c.stopAll()
+		addresses := c.changeNodeAddresses("node-1", "node-2", "node-3")
+		c.startAll()
+		n := c.nodes["node-1"]
+		if err := n.Members.Add(timeoutContext(t, 2*statusRPCTimeout), Member{ID: "node-2", Address: "127.0.0.1:1", Voter: true}); err == nil {
+			t.Error("Add with a wrong address succeeded, want an error")
+		}
+		for _, id := range []string{"node-2", "node-3"} {
+			must(t, n.Members.Add(timeoutContext(t, testTimeout), Member{ID: id, Address: addresses[id], Voter: true}))
+		}
+		for id, n := range c.nodes {
+			addTenant(t, n, "through-"+id)
+		}
+		c.waitAddressesKnown(addresses)
+	})
 }
 
 func TestFormerLeaderDropsUnreachableIssue(t *testing.T) {
@@ -167,26 +167,26 @@ func TestFormerLeaderDropsUnreachableIssue(t *testing.T) {
 // One of the two nodes becomes the leader before the other starts, so only the third node knows
 // both addresses.
 func TestNodesSwapAddresses(t *testing.T) {
-	c := newTestCluster(t, 3)
-	c.tuning = fastTuning()
-	c.startAll()
-	c.waitAllApplied(addTenant(t, c.waitForLeader(), "before"))
-	var followers []string
-	for _, m := range c.waitForLeader().Members.listOthers() {
-		followers = append(followers, m.ID)
-	}
-	addresses := map[string]string{followers[0]: c.member(followers[1]).Address, followers[1]: c.member(followers[0]).Address}
-	c.stop(followers[0])
-	c.stop(followers[1])
-	c.editConfig = func(config *Config) { config.Bind = addresses[config.ID] }
-	c.start(followers[0])
-	eventually(t, "the moved node to lead", func() bool {
-		leader := c.waitForLeader()
-		return leader.config.ID == followers[0] || leader.Members.transferOwnLeadership(timeoutContext(t, testTimeout), followers[0]) == nil
+	runFastCluster(t, 3, func(t *testing.T, c *testCluster) {
+		c.startAll()
+		c.waitAllApplied(addTenant(t, c.waitForLeader(), "before"))
+		var followers []string
+		for _, m := range c.waitForLeader().Members.listOthers() {
+			followers = append(followers, m.ID)
+		}
+		addresses := map[string]string{followers[0]: c.member(followers[1]).Address, followers[1]: c.member(followers[0]).Address}
+		c.stop(followers[0])
+		c.stop(followers[1])
+		c.editConfig = func(config *Config) { config.Bind = addresses[config.ID] }
+		c.start(followers[0])
+		eventually(t, "the moved node to lead", func() bool {
+			leader := c.waitForLeader()
+			return leader.config.ID == followers[0] || leader.Members.transferOwnLeadership(timeoutContext(t, testTimeout), followers[0]) == nil
+		})
+		c.start(followers[1])
+		c.waitAddressesKnown(addresses)
+		for id, n := range c.nodes {
+			c.waitAllApplied(addTenant(t, n, "through-"+id))
+		}
 	})
-	c.start(followers[1])
-	c.waitAddressesKnown(addresses)
-	for id, n := range c.nodes {
-		c.waitAllApplied(addTenant(t, n, "through-"+id))
-	}
 }

@@ -124,63 +124,63 @@ func TestProposeWithoutLeader(t *testing.T) {
 }
 
 func TestQuorumLossYieldsUnknownOutcome(t *testing.T) {
-	c := newTestCluster(t, 3)
-	c.tuning = fastTuning()
-	c.startAll()
-	addTenant(t, c.waitForLeader(), "before")
-	// The write must reach the leader's log before the leader's lease ends. If it comes too late,
-	// it must never happen, and the test tries again with another tenant.
-	var (
-		leader   *Node
-		others   []string
-		tenantID string
-		rejected []string
-		attempts int
-		err      error
-	)
-	eventually(t, "a write in the log of a leader without quorum", func() bool {
-		c.start(others...)
-		leader = c.waitForLeader()
-		others = nil
-		for id, n := range c.nodes {
-			if n != leader {
-				others = append(others, id)
-				c.kill(id)
+	runFastCluster(t, 3, func(t *testing.T, c *testCluster) {
+		c.startAll()
+		addTenant(t, c.waitForLeader(), "before")
+		// The write must reach the leader's log before the leader's lease ends. If it comes too late,
+		// it must never happen, and the test tries again with another tenant.
+		var (
+			leader   *Node
+			others   []string
+			tenantID string
+			rejected []string
+			attempts int
+			err      error
+		)
+		eventually(t, "a write in the log of a leader without quorum", func() bool {
+			c.start(others...)
+			leader = c.waitForLeader()
+			others = nil
+			for id, n := range c.nodes {
+				if n != leader {
+					others = append(others, id)
+					c.kill(id)
+				}
+			}
+			attempts++
+			tenantID = fmt.Sprintf("maybe-%d", attempts)
+			last := leader.raft().LastIndex()
+			_, _, err = leader.Propose(timeoutContext(t, testTimeout), Actor{ID: "test"}, accounts.AddTenant{ID: tenantID, Name: "x"})
+			if errors.Is(err, ErrNoLeader) && !errors.Is(err, ErrOutcomeUnknown) {
+				rejected = append(rejected, tenantID)
+				return false
+			}
+			return leader.raft().LastIndex() > last
+		})
+		if !errors.Is(err, ErrOutcomeUnknown) || errors.Is(err, ErrNotCommitted) || errors.Is(err, ErrNoLeader) {
+			t.Fatalf("Propose() = %v, want only ErrOutcomeUnknown", err)
+		}
+		if hasTenant(leader, tenantID) {
+			t.Fatal("write was applied without a quorum")
+		}
+		// The write takes effect after all. The old leader's log has the entry, so the one node that
+		// returns cannot win an election against it.
+		c.start(others[0])
+		addTenant(t, c.waitForLeader(), "after")
+		c.start(others[1])
+		index := addTenant(t, c.waitForLeader(), "later")
+		c.waitAllApplied(index)
+		for _, n := range c.nodes {
+			if !hasTenant(n, tenantID) {
+				t.Errorf("%s lacks the entry from the old leader's log", n.config.ID)
+			}
+			for _, tenant := range rejected {
+				if hasTenant(n, tenant) {
+					t.Errorf("%s has tenant %s, want none after ErrNoLeader", n.config.ID, tenant)
+				}
 			}
 		}
-		attempts++
-		tenantID = fmt.Sprintf("maybe-%d", attempts)
-		last := leader.raft().LastIndex()
-		_, _, err = leader.Propose(timeoutContext(t, testTimeout), Actor{ID: "test"}, accounts.AddTenant{ID: tenantID, Name: "x"})
-		if errors.Is(err, ErrNoLeader) && !errors.Is(err, ErrOutcomeUnknown) {
-			rejected = append(rejected, tenantID)
-			return false
-		}
-		return leader.raft().LastIndex() > last
 	})
-	if !errors.Is(err, ErrOutcomeUnknown) || errors.Is(err, ErrNotCommitted) || errors.Is(err, ErrNoLeader) {
-		t.Fatalf("Propose() = %v, want only ErrOutcomeUnknown", err)
-	}
-	if hasTenant(leader, tenantID) {
-		t.Fatal("write was applied without a quorum")
-	}
-	// The write takes effect after all. The old leader's log has the entry, so the one node that
-	// returns cannot win an election against it.
-	c.start(others[0])
-	addTenant(t, c.waitForLeader(), "after")
-	c.start(others[1])
-	index := addTenant(t, c.waitForLeader(), "later")
-	c.waitAllApplied(index)
-	for _, n := range c.nodes {
-		if !hasTenant(n, tenantID) {
-			t.Errorf("%s lacks the entry from the old leader's log", n.config.ID)
-		}
-		for _, tenant := range rejected {
-			if hasTenant(n, tenant) {
-				t.Errorf("%s has tenant %s, want none after ErrNoLeader", n.config.ID, tenant)
-			}
-		}
-	}
 }
 
 func TestCanceledQueuedProposalIsNotCommitted(t *testing.T) {
