@@ -84,9 +84,9 @@ func (d *duplicateDetector) finishProbe(peerID string, winner, duplicate peerPro
 	}
 }
 
-func (k *peerProcesses) addDuplicate(p peerProcess) {
-	k.duplicates = append(slices.DeleteFunc(k.duplicates, func(other peerProcess) bool { return other == p }), p)
-	k.duplicates = k.duplicates[max(0, len(k.duplicates)-maxDuplicatesPerPeer):]
+func (ps *peerProcesses) addDuplicate(p peerProcess) {
+	ps.duplicates = append(slices.DeleteFunc(ps.duplicates, func(other peerProcess) bool { return other == p }), p)
+	ps.duplicates = ps.duplicates[max(0, len(ps.duplicates)-maxDuplicatesPerPeer):]
 }
 
 // lastDuplicate returns the ID of the duplicate of the given peer that was seen last, or 0.

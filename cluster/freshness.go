@@ -51,28 +51,28 @@ type freshnessTracker struct {
 // refreshInBackground returns the last known result. If that is older than freshnessCheckInterval,
 // no check is running and check is not nil, it also runs check in the background. check reports
 // whether the node has caught up. The returned channel is closed when the latest check ends.
-func (c *freshnessTracker) refreshInBackground(check func() bool) (at time.Time, checkDone <-chan struct{}) {
-	c.mu.Lock()
-	defer c.mu.Unlock()
-	idle := c.checkDone == nil
+func (t *freshnessTracker) refreshInBackground(check func() bool) (at time.Time, checkDone <-chan struct{}) {
+	t.mu.Lock()
+	defer t.mu.Unlock()
+	idle := t.checkDone == nil
 	select {
-	case <-c.checkDone: // a nil channel is never ready
+	case <-t.checkDone: // a nil channel is never ready
 		idle = true
 	default:
 	}
-	if check != nil && idle && time.Since(c.caughtUpAt) > freshnessCheckInterval {
+	if check != nil && idle && time.Since(t.caughtUpAt) > freshnessCheckInterval {
 		done, start := make(chan struct{}), time.Now()
-		c.checkDone = done
+		t.checkDone = done
 		go func() {
 			defer close(done)
 			if check() {
-				c.mu.Lock()
-				defer c.mu.Unlock()
-				c.caughtUpAt = start
+				t.mu.Lock()
+				defer t.mu.Unlock()
+				t.caughtUpAt = start
 			}
 		}()
 	}
-	return c.caughtUpAt, c.checkDone
+	return t.caughtUpAt, t.checkDone
 }
 
 // CatchUp waits until this node has applied every entry that was committed before the call.

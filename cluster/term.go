@@ -49,31 +49,31 @@ type leaderJobRunner struct {
 
 // sync starts or stops the leader's jobs to match this node's role. It is called after each
 // election and also periodically, because Raft reports neither a stalled disk nor a tripped fence.
-func (t *leaderJobRunner) sync() {
-	n := t.node
-	t.mu.Lock()
-	defer t.mu.Unlock()
+func (r *leaderJobRunner) sync() {
+	n := r.node
+	r.mu.Lock()
+	defer r.mu.Unlock()
 	isLeader := n.isLeader() && n.ctx.Err() == nil
 	raftTerm := n.raft().CurrentTerm()
-	if t.cancel != nil && (!isLeader || t.raftTerm != raftTerm) {
-		t.cancel()
-		t.cancel = nil
+	if r.cancel != nil && (!isLeader || r.raftTerm != raftTerm) {
+		r.cancel()
+		r.cancel = nil
 	}
-	if !isLeader || t.cancel != nil {
+	if !isLeader || r.cancel != nil {
 		return
 	}
 	ctx, cancel := context.WithCancel(n.ctx)
-	prevDone, done := t.done, make(chan struct{})
-	t.cancel = cancel
-	t.done = done
-	t.raftTerm = raftTerm
+	prevDone, done := r.done, make(chan struct{})
+	r.cancel = cancel
+	r.done = done
+	r.raftTerm = raftTerm
 	n.wg.Go(func() {
 		defer close(done)
 		defer cancel()
 		if prevDone != nil {
 			<-prevDone
 		}
-		t.jobs.Lead(ctx)
+		r.jobs.Lead(ctx)
 	})
 	n.wg.Go(func() {
 		select {

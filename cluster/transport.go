@@ -448,25 +448,25 @@ type unreachablePeers struct {
 var errPeerUnreachable = errors.New("replication ended while the peer was unreachable")
 
 // recordResult marks a peer as reachable or unreachable according to the error of an RPC.
-func (c *unreachablePeers) recordResult(id raft.ServerID, err error) {
+func (u *unreachablePeers) recordResult(id raft.ServerID, err error) {
 	if err == nil {
-		c.markReachable(id)
+		u.markReachable(id)
 		return
 	}
-	c.mu.Lock()
-	defer c.mu.Unlock()
-	if c.wakeByPeer[id] == nil {
-		c.wakeByPeer[id] = make(chan struct{})
+	u.mu.Lock()
+	defer u.mu.Unlock()
+	if u.wakeByPeer[id] == nil {
+		u.wakeByPeer[id] = make(chan struct{})
 	}
 }
 
 // markReachable releases the RPCs that wait for the peer.
-func (c *unreachablePeers) markReachable(id raft.ServerID) {
-	c.mu.Lock()
-	defer c.mu.Unlock()
-	if ch := c.wakeByPeer[id]; ch != nil {
+func (u *unreachablePeers) markReachable(id raft.ServerID) {
+	u.mu.Lock()
+	defer u.mu.Unlock()
+	if ch := u.wakeByPeer[id]; ch != nil {
 		close(ch)
-		delete(c.wakeByPeer, id)
+		delete(u.wakeByPeer, id)
 	}
 }
 

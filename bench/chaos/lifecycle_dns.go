@@ -110,60 +110,60 @@ func newFakeDNS(clock *scaledClock) *fakeDNS {
 }
 
 // addRecord adds a record given in zone file syntax. It panics if the record is invalid.
-func (c *fakeDNS) addRecord(format string, args ...any) {
+func (f *fakeDNS) addRecord(format string, args ...any) {
 	rr, err := dns.NewRR(fmt.Sprintf(format, args...))
 	if err != nil {
 		panic(err)
 	}
-	c.recordsByOwner[rr.Header().Name] = append(c.recordsByOwner[rr.Header().Name], rr)
+	f.recordsByOwner[rr.Header().Name] = append(f.recordsByOwner[rr.Header().Name], rr)
 }
 
 // addZone adds a zone with one name server at address, and a negative TTL of five minutes.
-func (c *fakeDNS) addZone(apex, address string) {
-	c.addRecord("%s 3600 SOA ns.%s hostmaster.test. 1 3600 600 86400 300", apex, apex)
-	c.addRecord("%s 3600 NS ns.%s", apex, apex)
-	c.addRecord("ns.%s 3600 A %s", apex, address)
+func (f *fakeDNS) addZone(apex, address string) {
+	f.addRecord("%s 3600 SOA ns.%s hostmaster.test. 1 3600 600 86400 300", apex, apex)
+	f.addRecord("%s 3600 NS ns.%s", apex, apex)
+	f.addRecord("ns.%s 3600 A %s", apex, address)
 }
 
 // addCustomer adds the zone of the i'th customer, with the records that authd requires.
-func (c *fakeDNS) addCustomer(i int, required []apiRecord) (*customerZone, error) {
-	c.mu.Lock()
-	defer c.mu.Unlock()
+func (f *fakeDNS) addCustomer(i int, required []apiRecord) (*customerZone, error) {
+	f.mu.Lock()
+	defer f.mu.Unlock()
 	z := &customerZone{apex: customerZoneName(i)}
-	c.addZone(z.apex, net.IPv4(198, 18, byte(1+i>>8), byte(i)).String())
-	c.addRecord("%s 3600 MX 10 mx.%s", z.apex, z.apex)
-	c.addRecord("_dmarc.%s 3600 TXT \"v=DMARC1; p=none\"", z.apex)
+	f.addZone(z.apex, net.IPv4(198, 18, byte(1+i>>8), byte(i)).String())
+	f.addRecord("%s 3600 MX 10 mx.%s", z.apex, z.apex)
+	f.addRecord("_dmarc.%s 3600 TXT \"v=DMARC1; p=none\"", z.apex)
 	for _, r := range required {
 		rr, err := dns.NewRR(fmt.Sprintf("%s 300 %s %s", r.ownerFQDN(), r.Type, fqdn(r.Value)))
 		if err != nil {
 			return nil, fmt.Errorf("parse required record: %w", err)
 		}
 		z.records = append(z.records, requiredRecord{RR: rr})
-		c.recordsByOwner[rr.Header().Name] = []dns.RR{rr}
+		f.recordsByOwner[rr.Header().Name] = []dns.RR{rr}
 	}
-	c.zones[z.apex] = z
+	f.zones[z.apex] = z
 	return z, nil
 }
 
 func customerZoneName(i int) string { return fmt.Sprintf("c%d.test.", i) }
 
 // ServeDNS implements [dns.Handler].
-func (c *fakeDNS) ServeDNS(w dns.ResponseWriter, query *dns.Msg) {
-	if m := c.buildReply(query); m != nil {
+func (f *fakeDNS) ServeDNS(w dns.ResponseWriter, query *dns.Msg) {
+	if m := f.buildReply(query); m != nil {
 		_ = w.WriteMsg(m) // the client retries if the reply is lost
 	}
 }
 
 // buildReply returns the reply to query, or nil if the name server is simulating a timeout.
-func (c *fakeDNS) buildReply(query *dns.Msg) *dns.Msg {
+func (f *fakeDNS) buildReply(query *dns.Msg) *dns.Msg {
 	m := new(dns.Msg).SetReply(query)
 	q := query.Question[0]
 	name := strings.ToLower(q.Name)
-	c.mu.Lock()
-	defer c.mu.Unlock()
-	apex := c.enclosingZone(name)
-	if z := c.zones[apex]; z != nil && !query.RecursionDesired {
-		c.numQueries++
+	f.mu.Lock()
+	defer f.mu.Unlock()
+	apex := f.enclosingZone(name)
+	if z := f.zones[apex]; z != nil && !query.RecursionDesired {
+		f.numQueries++
 		z.queriesSinceChange++
 		if first := z.records[0]; name == first.Header().Name && (q.Qtype == dns.TypeTXT || q.Qtype == dns.TypeDS) {
 			z.numDNSChecks++
@@ -180,23 +180,23 @@ func (c *fakeDNS) buildReply(query *dns.Msg) *dns.Msg {
 	m.Authoritative = !query.RecursionDesired
 	m.RecursionAvailable = query.RecursionDesired
 	m.AuthenticatedData = query.RecursionDesired
-	for _, rr := range c.recordsByOwner[name] {
+	for _, rr := range f.recordsByOwner[name] {
 		if t := rr.Header().Rrtype; t == q.Qtype || t == dns.TypeCNAME {
 			m.Answer = append(m.Answer, rr)
 		}
 	}
-	if cut := c.findZoneCut(name, apex); cut != nil && q.Qtype != dns.TypeDS && m.Authoritative { // a referral
+	if cut := f.findZoneCut(name, apex); cut != nil && q.Qtype != dns.TypeDS && m.Authoritative { // a referral
 		m.Authoritative = false
 		m.Answer = nil
 		m.Ns = cut
 		for _, rr := range cut {
-			m.Extra = append(m.Extra, c.recordsByOwner[rr.(*dns.NS).Ns]...)
+			m.Extra = append(m.Extra, f.recordsByOwner[rr.(*dns.NS).Ns]...)
 		}
 		return m
 	}
 	if len(m.Answer) == 0 {
-		m.Ns = c.recordsByOwner[apex][:1] // the SOA record
-		if len(c.recordsByOwner[name]) == 0 {
+		m.Ns = f.recordsByOwner[apex][:1] // the SOA record
+		if len(f.recordsByOwner[name]) == 0 {
 			m.Rcode = dns.RcodeNameError
 		}
 	}
@@ -204,11 +204,11 @@ func (c *fakeDNS) buildReply(query *dns.Msg) *dns.Msg {
 }
 
 // enclosingZone returns the apex of the closest zone that contains name.
-func (c *fakeDNS) enclosingZone(name string) string {
+func (f *fakeDNS) enclosingZone(name string) string {
 	labels := dns.SplitDomainName(name)
 	for i := range labels {
 		owner := dns.Fqdn(strings.Join(labels[i:], "."))
-		if rrs := c.recordsByOwner[owner]; len(rrs) > 0 && rrs[0].Header().Rrtype == dns.TypeSOA {
+		if rrs := f.recordsByOwner[owner]; len(rrs) > 0 && rrs[0].Header().Rrtype == dns.TypeSOA {
 			return owner
 		}
 	}
@@ -217,9 +217,9 @@ func (c *fakeDNS) enclosingZone(name string) string {
 
 // findZoneCut returns the NS records of a delegation below apex that covers name, or nil if there
 // is none.
-func (c *fakeDNS) findZoneCut(name, apex string) []dns.RR {
+func (f *fakeDNS) findZoneCut(name, apex string) []dns.RR {
 	for owner := name; owner != apex; {
-		if rrs := c.recordsByOwner[owner]; len(rrs) > 0 && rrs[0].Header().Rrtype == dns.TypeNS {
+		if rrs := f.recordsByOwner[owner]; len(rrs) > 0 && rrs[0].Header().Rrtype == dns.TypeNS {
 			return rrs
 		}
 		next, end := dns.NextLabel(owner, 0)
@@ -234,9 +234,9 @@ func (c *fakeDNS) findZoneCut(name, apex string) []dns.RR {
 // breakZone removes the customer's records at the given indexes, or replaces them with wrong ones
 // if useWrongValue is set. If indexes is nil, the name server times out instead, or returns
 // SERVFAIL if useWrongValue is set.
-func (c *fakeDNS) breakZone(z *customerZone, indexes []int, useWrongValue bool) {
-	c.mu.Lock()
-	defer c.mu.Unlock()
+func (f *fakeDNS) breakZone(z *customerZone, indexes []int, useWrongValue bool) {
+	f.mu.Lock()
+	defer f.mu.Unlock()
 	z.queriesSinceChange = 0
 	if indexes == nil {
 		z.serverFailureMode = failureTimeout
@@ -245,7 +245,7 @@ func (c *fakeDNS) breakZone(z *customerZone, indexes []int, useWrongValue bool) 
 		}
 		return
 	}
-	now := c.clock.now()
+	now := f.clock.now()
 	z.allRecordsBrokenAt = (time.Time{})
 	z.repairedAt = (time.Time{})
 	if len(indexes) == len(z.records) {
@@ -255,21 +255,21 @@ func (c *fakeDNS) breakZone(z *customerZone, indexes []int, useWrongValue bool) 
 		r := &z.records[i]
 		name := r.Header().Name
 		r.missingSince = now
-		delete(c.recordsByOwner, name)
+		delete(f.recordsByOwner, name)
 		switch _, isNS := r.RR.(*dns.NS); {
 		case useWrongValue && isNS:
-			c.addRecord("%s 300 NS ns.test.", name)
+			f.addRecord("%s 300 NS ns.test.", name)
 		case useWrongValue:
-			c.addRecord("%s 300 CNAME old.%s", name, z.apex)
+			f.addRecord("%s 300 CNAME old.%s", name, z.apex)
 		}
 	}
 }
 
 // repairZone undoes breakZone.
-func (c *fakeDNS) repairZone(z *customerZone) {
-	c.mu.Lock()
-	defer c.mu.Unlock()
-	z.repairedAt = c.clock.now()
+func (f *fakeDNS) repairZone(z *customerZone) {
+	f.mu.Lock()
+	defer f.mu.Unlock()
+	z.repairedAt = f.clock.now()
 	z.serverFailureMode = failureNone
 	z.queriesSinceChange = 0
 	for i := range z.records {
@@ -278,7 +278,7 @@ func (c *fakeDNS) repairZone(z *customerZone) {
 			r.restoredAt = z.repairedAt
 		}
 		r.missingSince = time.Time{}
-		c.recordsByOwner[r.Header().Name] = []dns.RR{r.RR}
+		f.recordsByOwner[r.Header().Name] = []dns.RR{r.RR}
 	}
 }
 
@@ -293,18 +293,18 @@ func (z *customerZone) keyRecord(selector string) requiredRecord {
 }
 
 // wasMissingAfter reports whether the record of a selector has been missing at any time after t.
-func (c *fakeDNS) wasMissingAfter(z *customerZone, selector string, t time.Time) bool {
-	c.mu.Lock()
-	defer c.mu.Unlock()
+func (f *fakeDNS) wasMissingAfter(z *customerZone, selector string, t time.Time) bool {
+	f.mu.Lock()
+	defer f.mu.Unlock()
 	r := z.keyRecord(selector)
 	return !r.missingSince.IsZero() || r.restoredAt.After(t)
 }
 
 // selectorsMissingSince returns the time since which the records of all the given selectors have
 // been missing. It returns the zero time if at least one is correct.
-func (c *fakeDNS) selectorsMissingSince(z *customerZone, selectors []string) (since time.Time) {
-	c.mu.Lock()
-	defer c.mu.Unlock()
+func (f *fakeDNS) selectorsMissingSince(z *customerZone, selectors []string) (since time.Time) {
+	f.mu.Lock()
+	defer f.mu.Unlock()
 	for _, s := range selectors {
 		r := z.keyRecord(s)
 		if r.missingSince.IsZero() {
@@ -319,27 +319,27 @@ func (c *fakeDNS) selectorsMissingSince(z *customerZone, selectors []string) (si
 
 // lastAllRecordsOutage returns when the latest breakZone broke all of the customer's records, and
 // when they were repaired. Either time is zero if that has not happened.
-func (c *fakeDNS) lastAllRecordsOutage(z *customerZone) (since, repairedAt time.Time) {
-	c.mu.Lock()
-	defer c.mu.Unlock()
+func (f *fakeDNS) lastAllRecordsOutage(z *customerZone) (since, repairedAt time.Time) {
+	f.mu.Lock()
+	defer f.mu.Unlock()
 	return z.allRecordsBrokenAt, z.repairedAt
 }
 
 // maxRateLimitDelay returns the real time that queries to the customer's name server may have
 // waited for the nodes' rate limiters since its records last changed.
-func (c *fakeDNS) maxRateLimitDelay(z *customerZone) time.Duration {
-	c.mu.Lock()
-	defer c.mu.Unlock()
+func (f *fakeDNS) maxRateLimitDelay(z *customerZone) time.Duration {
+	f.mu.Lock()
+	defer f.mu.Unlock()
 	return min(time.Duration(z.queriesSinceChange)*time.Second/nodeQPSPerNameServer, maxDNSCheckDuration)
 }
 
 // checkAndQueryCounts returns the number of DNS checks and the number of queries that customers'
 // name servers have received.
-func (c *fakeDNS) checkAndQueryCounts() (numChecks, numQueries int) {
-	c.mu.Lock()
-	defer c.mu.Unlock()
-	for _, z := range c.zones {
+func (f *fakeDNS) checkAndQueryCounts() (numChecks, numQueries int) {
+	f.mu.Lock()
+	defer f.mu.Unlock()
+	for _, z := range f.zones {
 		numChecks += z.numDNSChecks
 	}
-	return numChecks, c.numQueries
+	return numChecks, f.numQueries
 }

@@ -24,12 +24,12 @@ func newTwoCustomerDNS(t *testing.T) (c *fakeDNS, cnameZone, delegatingZone *cus
 	return c, cnameZone, delegatingZone
 }
 
-// summarizeReply queries c and returns the response code, AA flag and records of the reply on one
+// summarizeReply queries f and returns the response code, AA flag and records of the reply on one
 // line.
-func (c *fakeDNS) summarizeReply(name string, qtype uint16, recurse bool) string {
+func (f *fakeDNS) summarizeReply(name string, qtype uint16, recurse bool) string {
 	q := new(dns.Msg).SetQuestion(name, qtype)
 	q.RecursionDesired = recurse
-	m := c.buildReply(q)
+	m := f.buildReply(q)
 	if m == nil {
 		return "timeout"
 	}

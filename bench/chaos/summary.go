@@ -52,55 +52,55 @@ func summarizeByFault(results []trialResult) (rows []faultSummary) {
 	return rows
 }
 
-func (r *faultSummary) addResult(result trialResult) {
-	r.runs++
-	r.ops += result.SucceededOps
-	r.lostWrites += result.LostWrites
-	r.wrongAnswers += result.WrongAnswers
-	r.queries += result.Queries
-	r.healthyNodeQueries += result.HealthyNodeQueries
-	r.healthyNodeTimeouts += result.HealthyNodeTimeouts
-	r.faultyNodeTimeouts += result.FaultyNodeTimeouts
-	r.maxWriteGap = max(r.maxWriteGap, result.MaxWriteGap)
+func (s *faultSummary) addResult(result trialResult) {
+	s.runs++
+	s.ops += result.SucceededOps
+	s.lostWrites += result.LostWrites
+	s.wrongAnswers += result.WrongAnswers
+	s.queries += result.Queries
+	s.healthyNodeQueries += result.HealthyNodeQueries
+	s.healthyNodeTimeouts += result.HealthyNodeTimeouts
+	s.faultyNodeTimeouts += result.FaultyNodeTimeouts
+	s.maxWriteGap = max(s.maxWriteGap, result.MaxWriteGap)
 	switch {
 	case result.AbortReason != "":
-		r.abortedRuns++
+		s.abortedRuns++
 	case result.NotLinearizable || result.StatesDiffer || result.LinearizabilityCheckTimedOut:
-		r.inconsistentRuns++
+		s.inconsistentRuns++
 	case result.ManualRestarts > 0:
-		r.abortedRuns++
+		s.abortedRuns++
 	case result.isConclusive() && !result.MayHaveForked:
-		r.linearizableRuns++
+		s.linearizableRuns++
 	}
 }
 
 // merge returns the combination of two summaries. Percentiles cannot be combined, so it keeps the
 // higher ones.
-func (r faultSummary) merge(o faultSummary) faultSummary {
-	r.runs += o.runs
-	r.linearizableRuns += o.linearizableRuns
-	r.inconsistentRuns += o.inconsistentRuns
-	r.ops += o.ops
-	r.lostWrites += o.lostWrites
-	r.wrongAnswers += o.wrongAnswers
-	r.abortedRuns += o.abortedRuns
-	r.queries += o.queries
-	r.healthyNodeQueries += o.healthyNodeQueries
-	r.healthyNodeTimeouts += o.healthyNodeTimeouts
-	r.faultyNodeTimeouts += o.faultyNodeTimeouts
-	r.maxWriteGap = max(r.maxWriteGap, o.maxWriteGap)
-	r.writeRecoveryP50 = max(r.writeRecoveryP50, o.writeRecoveryP50)
-	r.writeRecoveryP99 = max(r.writeRecoveryP99, o.writeRecoveryP99)
-	return r
+func (s faultSummary) merge(o faultSummary) faultSummary {
+	s.runs += o.runs
+	s.linearizableRuns += o.linearizableRuns
+	s.inconsistentRuns += o.inconsistentRuns
+	s.ops += o.ops
+	s.lostWrites += o.lostWrites
+	s.wrongAnswers += o.wrongAnswers
+	s.abortedRuns += o.abortedRuns
+	s.queries += o.queries
+	s.healthyNodeQueries += o.healthyNodeQueries
+	s.healthyNodeTimeouts += o.healthyNodeTimeouts
+	s.faultyNodeTimeouts += o.faultyNodeTimeouts
+	s.maxWriteGap = max(s.maxWriteGap, o.maxWriteGap)
+	s.writeRecoveryP50 = max(s.writeRecoveryP50, o.writeRecoveryP50)
+	s.writeRecoveryP99 = max(s.writeRecoveryP99, o.writeRecoveryP99)
+	return s
 }
 
 const summaryTableHeader = "| fault | runs | legal histories | illegal | stuck | writes | lost | wrong | DNS queries | at nodes left alone | failed there | failed at the node | worst gap | back p50 | back p99 |\n" +
 	"|---|--:|--:|--:|--:|--:|--:|--:|--:|--:|--:|--:|--:|--:|--:|\n"
 
-func (r faultSummary) formatRow() string {
+func (s faultSummary) formatRow() string {
 	seconds := func(d time.Duration) string { return fmt.Sprintf("%.2f s", d.Seconds()) }
-	return fmt.Sprintf("| %s | %d | %d | %d | %d | %d | %d | %d | %d | %d | %d | %d | %s | %s | %s |\n", r.fault, r.runs, r.linearizableRuns, r.inconsistentRuns, r.abortedRuns, r.ops,
-		r.lostWrites, r.wrongAnswers, r.queries, r.healthyNodeQueries, r.healthyNodeTimeouts, r.faultyNodeTimeouts, seconds(r.maxWriteGap), seconds(r.writeRecoveryP50), seconds(r.writeRecoveryP99))
+	return fmt.Sprintf("| %s | %d | %d | %d | %d | %d | %d | %d | %d | %d | %d | %d | %s | %s | %s |\n", s.fault, s.runs, s.linearizableRuns, s.inconsistentRuns, s.abortedRuns, s.ops,
+		s.lostWrites, s.wrongAnswers, s.queries, s.healthyNodeQueries, s.healthyNodeTimeouts, s.faultyNodeTimeouts, seconds(s.maxWriteGap), seconds(s.writeRecoveryP50), seconds(s.writeRecoveryP99))
 }
 
 // formatSummaryTable returns a Markdown table of rows, followed by their total.

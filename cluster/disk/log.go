@@ -105,33 +105,33 @@ func openLog(cfg Config, readOnly bool) (*Log, error) {
 
 // EnableFencing makes later disk errors fence the node instead of being returned. Call it when Raft
 // starts to use the log.
-func (s *Log) EnableFencing() { s.fencingEnabled.Store(true) }
+func (lg *Log) EnableFencing() { lg.fencingEnabled.Store(true) }
 
 // runOrFence runs one bbolt operation. If fencing is enabled, a disk error fences the node and ends
 // the calling goroutine, so that Raft never sees the error.
-func (s *Log) runOrFence(op string, fn func() error) error {
-	err := s.runCatchingPanics(fn)
+func (lg *Log) runOrFence(op string, fn func() error) error {
+	err := lg.runCatchingPanics(fn)
 	if err == nil || errors.Is(err, raft.ErrLogNotFound) || errors.Is(err, raftboltdb.ErrKeyNotFound) {
 		return err
 	}
-	if !s.fencingEnabled.Load() {
+	if !lg.fencingEnabled.Load() {
 		return fmt.Errorf("%s in %s: %w", op, raftFile, err)
 	}
-	s.cfg.OnFailure(fmt.Errorf("%s in %s: %w", op, raftFile, err))
-	s.cfg.ExitGoroutine()
+	lg.cfg.OnFailure(fmt.Errorf("%s in %s: %w", op, raftFile, err))
+	lg.cfg.ExitGoroutine()
 	return err
 }
 
 // runCatchingPanics runs one bbolt operation, and converts panics and faults in the memory mapping
 // to errors.
-func (s *Log) runCatchingPanics(fn func() error) (err error) {
+func (lg *Log) runCatchingPanics(fn func() error) (err error) {
 	defer debug.SetPanicOnFault(debug.SetPanicOnFault(true))
 	defer func() {
 		if r := recover(); r != nil {
 			err = fmt.Errorf("panic: %v", r)
 		}
 	}()
-	if err := injectFault(s.cfg.Faults.Log); err != nil {
+	if err := injectFault(lg.cfg.Faults.Log); err != nil {
 		return err
 	}
 	return fn()
@@ -140,25 +140,25 @@ func (s *Log) runCatchingPanics(fn func() error) (err error) {
 // IsMonotonic implements raft.MonotonicLogStore. It makes Raft clear the log when a leader's
 // snapshot replaces the state, so that no earlier entry can be replayed on top of it. See rule 6 of
 // the index contract in package cluster.
-func (s *Log) IsMonotonic() bool { return true }
+func (lg *Log) IsMonotonic() bool { return true }
 
 // FirstIndex implements raft.LogStore.
-func (s *Log) FirstIndex() (index uint64, err error) {
-	err = s.runOrFence("reading first index", func() error { index, err = s.bolt.FirstIndex(); return err })
+func (lg *Log) FirstIndex() (index uint64, err error) {
+	err = lg.runOrFence("reading first index", func() error { index, err = lg.bolt.FirstIndex(); return err })
 	return index, err
 }
 
 // LastIndex implements raft.LogStore.
-func (s *Log) LastIndex() (index uint64, err error) {
-	err = s.runOrFence("reading last index", func() error { index, err = s.bolt.LastIndex(); return err })
+func (lg *Log) LastIndex() (index uint64, err error) {
+	err = lg.runOrFence("reading last index", func() error { index, err = lg.bolt.LastIndex(); return err })
 	return index, err
 }
 
 // GetLog implements raft.LogStore.
-func (s *Log) GetLog(index uint64, l *raft.Log) error {
+func (lg *Log) GetLog(index uint64, l *raft.Log) error {
 	dispensable := false
-	err := s.runOrFence("reading log", func() error {
-		err := s.bolt.GetLog(index, l)
+	err := lg.runOrFence("reading log", func() error {
+		err := lg.bolt.GetLog(index, l)
 		switch {
 		case errors.Is(err, raft.ErrLogNotFound), errors.Is(err, berrors.ErrDatabaseNotOpen):
 			return err
@@ -169,9 +169,9 @@ func (s *Log) GetLog(index uint64, l *raft.Log) error {
 		default:
 			err = verifyEntry(index, l)
 		}
-		dispensable = err != nil && s.coveredBySnapshot(index)
+		dispensable = err != nil && lg.coveredBySnapshot(index)
 		if dispensable {
-			s.recordCorruption(index, err)
+			lg.recordCorruption(index, err)
 			return raft.ErrLogNotFound
 		}
 		return err
@@ -179,7 +179,7 @@ func (s *Log) GetLog(index uint64, l *raft.Log) error {
 	if dispensable {
 		return err // do not synthesize an entry, because Raft would send it to other nodes
 	}
-	if base := s.baseSnapshot.Load(); base != nil && errors.Is(err, raft.ErrLogNotFound) &&
+	if base := lg.baseSnapshot.Load(); base != nil && errors.Is(err, raft.ErrLogNotFound) &&
 		base.synthesizeEntry(index, l) {
 		return nil
 	}
@@ -189,20 +189,20 @@ func (s *Log) GetLog(index uint64, l *raft.Log) error {
 // coveredBySnapshot reports whether Raft is running and the latest snapshot includes the entry at
 // index. Only other nodes can still need such an entry, and Raft sends them the snapshot if the
 // entry is not found. Corruption in it is therefore no reason to fence the node.
-func (s *Log) coveredBySnapshot(index uint64) bool {
-	base := s.baseSnapshot.Load()
-	return s.fencingEnabled.Load() && base != nil && index <= base.index
+func (lg *Log) coveredBySnapshot(index uint64) bool {
+	base := lg.baseSnapshot.Load()
+	return lg.fencingEnabled.Load() && base != nil && index <= base.index
 }
 
 // recordCorruption counts a read of a corrupt entry that the snapshot covers, and logs it if its
 // index is the highest so far.
-func (s *Log) recordCorruption(index uint64, cause error) {
-	s.mu.Lock()
-	defer s.mu.Unlock()
-	s.numCorruptReads++
-	if index > s.highestCorruptIndex {
-		s.highestCorruptIndex = index
-		s.cfg.Logger.Error(
+func (lg *Log) recordCorruption(index uint64, cause error) {
+	lg.mu.Lock()
+	defer lg.mu.Unlock()
+	lg.numCorruptReads++
+	if index > lg.highestCorruptIndex {
+		lg.highestCorruptIndex = index
+		lg.cfg.Logger.Error(
 			"corrupt log entry is covered by the snapshot; nodes that need the entry will receive the snapshot",
 			"error", cause)
 	}
@@ -210,10 +210,10 @@ func (s *Log) recordCorruption(index uint64, cause error) {
 
 // CorruptReads returns how often corrupt entries have been read, and the highest index of one that
 // is still in the log, or 0 if there is none.
-func (s *Log) CorruptReads() (count, index uint64) {
-	s.mu.Lock()
-	defer s.mu.Unlock()
-	return s.numCorruptReads, s.highestCorruptIndex
+func (lg *Log) CorruptReads() (count, index uint64) {
+	lg.mu.Lock()
+	defer lg.mu.Unlock()
+	return lg.numCorruptReads, lg.highestCorruptIndex
 }
 
 // A baseSnapshot identifies the snapshot that precedes the log. It works around two defects in
@@ -248,31 +248,31 @@ func (b *baseSnapshot) synthesizeEntry(index uint64, l *raft.Log) bool {
 
 // UsedBytes returns how many bytes of the log file are in use. The file never shrinks, but its free
 // pages are reused.
-func (s *Log) UsedBytes() (bytes int64, err error) {
-	info, err := os.Stat(s.path)
+func (lg *Log) UsedBytes() (bytes int64, err error) {
+	info, err := os.Stat(lg.path)
 	if err != nil {
 		return 0, fmt.Errorf("reading the size of %s: %w", raftFile, err)
 	}
-	stats := s.bolt.Stats()
+	stats := lg.bolt.Stats()
 	return info.Size() - int64(stats.FreePageN+stats.PendingPageN)*int64(os.Getpagesize()), nil
 }
 
 // StoreLog implements raft.LogStore.
-func (s *Log) StoreLog(l *raft.Log) error { return s.StoreLogs([]*raft.Log{l}) }
+func (lg *Log) StoreLog(l *raft.Log) error { return lg.StoreLogs([]*raft.Log{l}) }
 
 // StoreLogs implements raft.LogStore.
-func (s *Log) StoreLogs(logs []*raft.Log) error {
-	s.stallTimer.begin()
-	err := s.runOrFence("appending to log", func() error { return s.bolt.StoreLogs(withChecksums(logs)) })
-	s.stallTimer.end()
-	if base := s.baseSnapshot.Load(); base != nil && base.staleTailEnd > 0 {
-		s.baseSnapshot.Store(&baseSnapshot{index: base.index, term: base.term})
+func (lg *Log) StoreLogs(logs []*raft.Log) error {
+	lg.stallTimer.begin()
+	err := lg.runOrFence("appending to log", func() error { return lg.bolt.StoreLogs(withChecksums(logs)) })
+	lg.stallTimer.end()
+	if base := lg.baseSnapshot.Load(); base != nil && base.staleTailEnd > 0 {
+		lg.baseSnapshot.Store(&baseSnapshot{index: base.index, term: base.term})
 	}
 	var size int64
 	for _, l := range logs {
 		size += int64(len(l.Data))
 	}
-	s.cfg.OnAppend(len(logs), size)
+	lg.cfg.OnAppend(len(logs), size)
 	return err
 }
 
@@ -282,14 +282,14 @@ const maxDeleteBatch = 256
 
 // DeleteRange implements raft.LogStore. It deletes in batches, backward for a suffix of the log and
 // forward for a prefix, so that a crash between batches leaves no hole.
-func (s *Log) DeleteRange(low, high uint64) error {
-	last, err := s.LastIndex()
+func (lg *Log) DeleteRange(low, high uint64) error {
+	last, err := lg.LastIndex()
 	if err != nil {
 		return err
 	}
 	low = max(low, 1) // Raft passes 0 if the log is empty
-	if s.fencingEnabled.Load() && s.holdsAppliedEntries(low, high) {
-		return s.runOrFence("truncating log", func() error { return ErrApplied })
+	if lg.fencingEnabled.Load() && lg.holdsAppliedEntries(low, high) {
+		return lg.runOrFence("truncating log", func() error { return ErrApplied })
 	}
 	fromEnd := high >= last
 	if fromEnd {
@@ -302,10 +302,10 @@ func (s *Log) DeleteRange(low, high uint64) error {
 			from = max(low, high-min(high, maxDeleteBatch)+1)
 			to = high
 		}
-		if err := s.runOrFence("truncating log", func() error { return s.bolt.DeleteRange(from, to) }); err != nil {
+		if err := lg.runOrFence("truncating log", func() error { return lg.bolt.DeleteRange(from, to) }); err != nil {
 			return err
 		}
-		s.clearCorruption(from, to)
+		lg.clearCorruption(from, to)
 		if fromEnd {
 			high = from - 1
 		} else {
@@ -318,38 +318,38 @@ func (s *Log) DeleteRange(low, high uint64) error {
 }
 
 // holdsAppliedEntries reports whether the range includes an applied entry that no snapshot covers.
-func (s *Log) holdsAppliedEntries(low, high uint64) bool {
-	if base := s.baseSnapshot.Load(); base != nil {
+func (lg *Log) holdsAppliedEntries(low, high uint64) bool {
+	if base := lg.baseSnapshot.Load(); base != nil {
 		low = max(low, base.index+1)
 	}
-	return low <= min(high, s.applied.Get().AppliedIndex)
+	return low <= min(high, lg.applied.Get().AppliedIndex)
 }
 
 // clearCorruption resets highestCorruptIndex if that entry is in the deleted range.
-func (s *Log) clearCorruption(from, to uint64) {
-	s.mu.Lock()
-	defer s.mu.Unlock()
-	if from <= s.highestCorruptIndex && s.highestCorruptIndex <= to {
-		s.highestCorruptIndex = 0
+func (lg *Log) clearCorruption(from, to uint64) {
+	lg.mu.Lock()
+	defer lg.mu.Unlock()
+	if from <= lg.highestCorruptIndex && lg.highestCorruptIndex <= to {
+		lg.highestCorruptIndex = 0
 	}
 }
 
 // setBaseSnapshot records the snapshot that precedes the log, unless a later one is already
 // recorded.
-func (s *Log) setBaseSnapshot(index, term uint64) {
+func (lg *Log) setBaseSnapshot(index, term uint64) {
 	base := &baseSnapshot{index: index, term: term}
-	if old := s.baseSnapshot.Load(); old != nil {
+	if old := lg.baseSnapshot.Load(); old != nil {
 		if old.index > index {
 			return // a later snapshot was installed while this one was being written
 		}
 		base.staleTailEnd = old.staleTailEnd
 	}
-	s.baseSnapshot.Store(base)
+	lg.baseSnapshot.Store(base)
 }
 
 // supersedeWithSnapshot records that a snapshot from the leader has replaced the whole log.
-func (s *Log) supersedeWithSnapshot(index, term uint64) error {
-	last, err := s.LastIndex()
+func (lg *Log) supersedeWithSnapshot(index, term uint64) error {
+	last, err := lg.LastIndex()
 	if err != nil {
 		return err
 	}
@@ -357,22 +357,22 @@ func (s *Log) supersedeWithSnapshot(index, term uint64) error {
 	if last > index {
 		base.staleTailEnd = last
 	}
-	s.baseSnapshot.Store(base)
+	lg.baseSnapshot.Store(base)
 	return nil
 }
 
 // CorrectedLastIndex reports whether Raft's cached last index still refers to entries that a
 // snapshot has replaced. If so, index is the real last index; otherwise it is meaningless.
-func (s *Log) CorrectedLastIndex() (index uint64, stale bool) {
-	base := s.baseSnapshot.Load()
+func (lg *Log) CorrectedLastIndex() (index uint64, stale bool) {
+	base := lg.baseSnapshot.Load()
 	if base == nil || base.staleTailEnd == 0 {
 		return 0, false
 	}
 	return base.index, true
 }
 
-func (s *Log) close() error {
-	if err := s.bolt.Close(); err != nil {
+func (lg *Log) close() error {
+	if err := lg.bolt.Close(); err != nil {
 		return fmt.Errorf("closing %s: %w", raftFile, err)
 	}
 	return nil
@@ -383,8 +383,8 @@ const ownerNodeIDKey = "authd-node"
 
 // checkOwner returns an error if the data directory belongs to another node, and reports whether it
 // has an owner. Two nodes with one identity could vote twice.
-func (s *Log) checkOwner(dir, id string) (hasOwner bool, err error) {
-	owner, err := s.Get([]byte(ownerNodeIDKey))
+func (lg *Log) checkOwner(dir, id string) (hasOwner bool, err error) {
+	owner, err := lg.Get([]byte(ownerNodeIDKey))
 	switch {
 	case errors.Is(err, raftboltdb.ErrKeyNotFound):
 		return false, nil
@@ -401,17 +401,17 @@ func (s *Log) checkOwner(dir, id string) (hasOwner bool, err error) {
 const currentTermKey = "CurrentTerm"
 
 // SetCurrentTerm sets the term in which Raft starts.
-func (s *Log) SetCurrentTerm(term uint64) error { return s.SetUint64([]byte(currentTermKey), term) }
+func (lg *Log) SetCurrentTerm(term uint64) error { return lg.SetUint64([]byte(currentTermKey), term) }
 
 // CurrentTerm returns the term in which Raft starts, or 0 if none is stored. It also verifies the
 // stored vote.
-func (s *Log) CurrentTerm() (uint64, error) {
+func (lg *Log) CurrentTerm() (uint64, error) {
 	for _, key := range []string{"LastVoteTerm", "LastVoteCand"} {
-		if _, err := s.Get([]byte(key)); err != nil && !errors.Is(err, raftboltdb.ErrKeyNotFound) {
+		if _, err := lg.Get([]byte(key)); err != nil && !errors.Is(err, raftboltdb.ErrKeyNotFound) {
 			return 0, err
 		}
 	}
-	term, err := s.GetUint64([]byte(currentTermKey))
+	term, err := lg.GetUint64([]byte(currentTermKey))
 	if errors.Is(err, raftboltdb.ErrKeyNotFound) {
 		return 0, nil
 	}
@@ -478,14 +478,14 @@ func verifyValue(key, stored []byte) ([]byte, error) {
 }
 
 // Set implements raft.StableStore.
-func (s *Log) Set(key, value []byte) error {
-	return s.runOrFence("writing state", func() error { return s.bolt.Set(key, valueWithChecksum(key, value)) })
+func (lg *Log) Set(key, value []byte) error {
+	return lg.runOrFence("writing state", func() error { return lg.bolt.Set(key, valueWithChecksum(key, value)) })
 }
 
 // Get implements raft.StableStore.
-func (s *Log) Get(key []byte) (value []byte, err error) {
-	err = s.runOrFence("reading state", func() error {
-		stored, err := s.bolt.Get(key)
+func (lg *Log) Get(key []byte) (value []byte, err error) {
+	err = lg.runOrFence("reading state", func() error {
+		stored, err := lg.bolt.Get(key)
 		if err == nil {
 			value, err = verifyValue(key, stored)
 		}
@@ -495,18 +495,18 @@ func (s *Log) Get(key []byte) (value []byte, err error) {
 }
 
 // SetUint64 implements raft.StableStore.
-func (s *Log) SetUint64(key []byte, value uint64) error {
-	return s.Set(key, binary.BigEndian.AppendUint64(nil, value))
+func (lg *Log) SetUint64(key []byte, value uint64) error {
+	return lg.Set(key, binary.BigEndian.AppendUint64(nil, value))
 }
 
 // GetUint64 implements raft.StableStore.
-func (s *Log) GetUint64(key []byte) (uint64, error) {
-	value, err := s.Get(key)
+func (lg *Log) GetUint64(key []byte) (uint64, error) {
+	value, err := lg.Get(key)
 	if err != nil {
 		return 0, err
 	}
 	if len(value) != 8 {
-		return 0, s.runOrFence("reading state", func() error { return fmt.Errorf("value of %q: %w", key, ErrCorrupt) })
+		return 0, lg.runOrFence("reading state", func() error { return fmt.Errorf("value of %q: %w", key, ErrCorrupt) })
 	}
 	return binary.BigEndian.Uint64(value), nil
 }

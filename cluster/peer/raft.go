@@ -40,28 +40,28 @@ type outboundLayer struct {
 }
 
 // Accept implements net.Listener. It blocks until the transport is closed.
-func (s outboundLayer) Accept() (net.Conn, error) {
-	<-s.transport.ctx.Done()
+func (l outboundLayer) Accept() (net.Conn, error) {
+	<-l.transport.ctx.Done()
 	return nil, net.ErrClosed
 }
 
 // Addr implements net.Listener. It returns this node's [RaftAddress].
-func (s outboundLayer) Addr() net.Addr {
-	return tcpAddr(RaftAddress(s.nodeID, *s.transport.advertise.Load()))
+func (l outboundLayer) Addr() net.Addr {
+	return tcpAddr(RaftAddress(l.nodeID, *l.transport.advertise.Load()))
 }
 
 // Close implements net.Listener. It permanently shuts down Raft traffic on the transport.
-func (s outboundLayer) Close() error {
-	s.transport.closeRaft()
+func (l outboundLayer) Close() error {
+	l.transport.closeRaft()
 	return nil
 }
 
 // Dial implements raft.StreamLayer.
-func (s outboundLayer) Dial(target raft.ServerAddress, timeout time.Duration) (net.Conn, error) {
-	ctx, cancel := context.WithTimeout(s.transport.raftCtx, timeout)
+func (l outboundLayer) Dial(target raft.ServerAddress, timeout time.Duration) (net.Conn, error) {
+	ctx, cancel := context.WithTimeout(l.transport.raftCtx, timeout)
 	defer cancel()
 	id, address := SplitRaftAddress(target)
-	return s.transport.connect(ctx, id, address, protocolRaft)
+	return l.transport.connect(ctx, id, address, protocolRaft)
 }
 
 // inboundLayer is the raft.StreamLayer of a raft.NetworkTransport that only receives. It accepts
@@ -72,17 +72,17 @@ type inboundLayer struct {
 }
 
 // Accept implements net.Listener.
-func (s inboundLayer) Accept() (net.Conn, error) {
+func (l inboundLayer) Accept() (net.Conn, error) {
 	select {
-	case c := <-s.conns:
+	case c := <-l.conns:
 		return c, nil
-	case <-s.transport.ctx.Done():
+	case <-l.transport.ctx.Done():
 		return nil, net.ErrClosed
 	}
 }
 
 // Close implements net.Listener. It does nothing, because the [Transport] closes the connections.
-func (s inboundLayer) Close() error { return nil }
+func (l inboundLayer) Close() error { return nil }
 
 // ServeRaft sends inbound Raft messages to verified after checking their sender. It returns when
 // stop or t is closed. It calls newTransport once per peer and keeps the results until it returns,

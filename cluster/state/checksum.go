@@ -7,15 +7,15 @@ import (
 	"authd/cluster/state/cow"
 )
 
-func (r storedDomain) checksum() apply.Checksum {
-	return apply.HashStrings(apply.SeedDomain, r.encodedFields, string(r.answers))
+func (s storedDomain) checksum() apply.Checksum {
+	return apply.HashStrings(apply.SeedDomain, s.encodedFields, string(s.answers))
 }
 
-func (v cachedResult) checksum(key string) apply.Checksum {
-	b := append(v.requestHash[:], v.objectID[:]...)
-	b = binary.BigEndian.AppendUint64(b, v.raftIndex)
-	b = binary.BigEndian.AppendUint64(b, uint64(v.appliedAt))
-	if v.changed {
+func (r cachedResult) checksum(key string) apply.Checksum {
+	b := append(r.requestHash[:], r.objectID[:]...)
+	b = binary.BigEndian.AppendUint64(b, r.raftIndex)
+	b = binary.BigEndian.AppendUint64(b, uint64(r.appliedAt))
+	if r.changed {
 		b = append(b, 1)
 	}
 	return apply.HashStrings(apply.SeedCachedResult, key, string(b))

@@ -28,7 +28,7 @@ type Precondition struct {
 // MaxPreconditionETags is the maximum number of ETags in a Precondition.
 const MaxPreconditionETags = 16
 
-func (c Precondition) isSet() bool { return c.Exists || c.Absent || len(c.ETags) > 0 || c.Base != nil }
+func (p Precondition) isSet() bool { return p.Exists || p.Absent || len(p.ETags) > 0 || p.Base != nil }
 
 // These are the values of [apply.Rejection.Field] for a failed Precondition.
 const (

@@ -107,95 +107,96 @@ type stateDiff struct {
 
 // addDomainsOfChangedConfig adds the domains that depend on a pool, platform zone or secondary that
 // changed.
-func (c *stateDiff) addDomainsOfChangedConfig() {
-	all := c.sharedBefore.global != c.sharedAfter.global
+func (diff *stateDiff) addDomainsOfChangedConfig() {
+	all := diff.sharedBefore.global != diff.sharedAfter.global
 	pools := map[string]bool{}
 	newAlgorithms := map[string]bool{}
-	for p := range c.prev.PlatformConfig().Pools() {
-		pools[p.ID] = c.sharedBefore.pools[p.ID] != c.sharedAfter.pools[p.ID]
-		if c.sharedBefore.algorithms[p.ID] != c.sharedAfter.algorithms[p.ID] {
+	for p := range diff.prev.PlatformConfig().Pools() {
+		pools[p.ID] = diff.sharedBefore.pools[p.ID] != diff.sharedAfter.pools[p.ID]
+		if diff.sharedBefore.algorithms[p.ID] != diff.sharedAfter.algorithms[p.ID] {
 			newAlgorithms[p.ID] = true
 		}
 	}
 	changed := func(key recordKey) {
-		all = all || key.owner == c.prev.Settings().DMARCPolicyName
-		for p := range c.prev.PlatformConfig().Pools() {
+		all = all || key.owner == diff.prev.Settings().DMARCPolicyName
+		for p := range diff.prev.PlatformConfig().Pools() {
 			pools[p.ID] = pools[p.ID] || p.HasRecordPointingTo(key.owner)
 		}
 	}
-	for key, text := range c.sharedBefore.platformRecords {
-		if c.sharedAfter.platformRecords[key] != text {
+	for key, text := range diff.sharedBefore.platformRecords {
+		if diff.sharedAfter.platformRecords[key] != text {
 			changed(key)
 		}
 	}
-	for key := range c.sharedAfter.platformRecords {
-		if c.sharedBefore.platformRecords[key] == "" {
+	for key := range diff.sharedAfter.platformRecords {
+		if diff.sharedBefore.platformRecords[key] == "" {
 			changed(key)
 		}
 	}
 	if !all && len(newAlgorithms) == 0 && !slices.Contains(slices.Collect(maps.Values(pools)), true) {
 		return
 	}
-	c.prev.tables().domains.Scan(func(_ string, r storedDomain) bool {
+	diff.prev.tables().domains.Scan(func(_ string, r storedDomain) bool {
 		if d := r.decodeBasicFields(); all || pools[d.Pool] || d.Mode == zone.ModeDelegated && newAlgorithms[d.Pool] {
-			c.affected[d.ID] = d.Tenant
+			diff.affected[d.ID] = d.Tenant
 		}
 		return true
 	})
 }
 
 // addDomainsOfRotations adds the domains of new rotations, whose keys will change later.
-func (c *stateDiff) addDomainsOfRotations() {
-	for _, r := range c.next.Rotations() {
-		if _, existed := c.prev.Rotation(r.ID); existed {
+func (diff *stateDiff) addDomainsOfRotations() {
+	for _, r := range diff.next.Rotations() {
+		if _, existed := diff.prev.Rotation(r.ID); existed {
 			continue
 		}
-		for d := range c.next.DomainsInScope(&r.RotationSpec) {
-			c.affected[d.ID] = d.Tenant
+		for d := range diff.next.DomainsInScope(&r.RotationSpec) {
+			diff.affected[d.ID] = d.Tenant
 		}
 	}
 }
 
 // addDomainsOfSuspensionChanges adds the domains affected by tenants that were suspended or
 // resumed.
-func (c *stateDiff) addDomainsOfSuspensionChanges() {
-	for _, tenant := range c.next.Accounts().SuspensionChangesSince(c.prev.Accounts()) {
-		for d := range c.prev.DomainsOfTenant(tenant, ID{}) {
-			if c.prev.CanSign(d) != c.next.CanSign(d) {
-				c.affected[d.ID] = d.Tenant
+func (diff *stateDiff) addDomainsOfSuspensionChanges() {
+	for _, tenant := range diff.next.Accounts().SuspensionChangesSince(diff.prev.Accounts()) {
+		for d := range diff.prev.DomainsOfTenant(tenant, ID{}) {
+			if diff.prev.CanSign(d) != diff.next.CanSign(d) {
+				diff.affected[d.ID] = d.Tenant
 			}
-			c.addDomainsInSigningScope(d)
+			diff.addDomainsInSigningScope(d)
 		}
 	}
 }
 
 // addDomainsInSigningScope adds the domains in the signing scope of d, including d, that differ
 // between the two states.
-func (c *stateDiff) addDomainsInSigningScope(d *Domain) {
+func (diff *stateDiff) addDomainsInSigningScope(d *Domain) {
 	top := d.SigningScope()
-	if c.scannedScopes[top] {
+	if diff.scannedScopes[top] {
 		return
 	}
-	c.scannedScopes[top] = true
-	for _, id := range c.prev.tables().indexes[indexByName].inSubtree(top, maxSubdomainsScannedPerMessage) {
-		if _, ok := c.affected[id]; ok {
+	diff.scannedScopes[top] = true
+	for _, id := range diff.prev.tables().indexes[indexByName].inSubtree(top, maxSubdomainsScannedPerMessage) {
+		if _, ok := diff.affected[id]; ok {
 			continue
 		}
-		if d, _ := c.prev.Domain(id); c.differs(d) {
-			c.affected[id] = d.Tenant
+		if d, _ := diff.prev.Domain(id); diff.differs(d) {
+			diff.affected[id] = d.Tenant
 		}
 	}
 }
 
 // differs reports whether the answers, tenant, pool settings or signing behavior of d differ in the
 // new state.
-func (c *stateDiff) differs(d *Domain) bool {
-	cur, ok := c.next.Domain(d.ID)
+func (diff *stateDiff) differs(d *Domain) bool {
+	cur, ok := diff.next.Domain(d.ID)
 	if !ok || d.Answers != cur.Answers || d.Tenant != cur.Tenant || d.SigningScope() != cur.SigningScope() ||
-		c.prev.CanSign(d) != c.next.CanSign(cur) || c.sharedBefore.pools[d.Pool] != c.sharedAfter.pools[cur.Pool] {
+		diff.prev.CanSign(d) != diff.next.CanSign(cur) ||
+		diff.sharedBefore.pools[d.Pool] != diff.sharedAfter.pools[cur.Pool] {
 		return true
 	}
-	if d.Mode == zone.ModeDelegated && c.sharedBefore.algorithms[d.Pool] != c.sharedAfter.algorithms[cur.Pool] {
+	if d.Mode == zone.ModeDelegated && diff.sharedBefore.algorithms[d.Pool] != diff.sharedAfter.algorithms[cur.Pool] {
 		return true
 	}
 	sameKey := func(a, b keys.Slot) bool { return a.Key.Payload == b.Key.Payload }
@@ -203,7 +204,7 @@ func (c *stateDiff) differs(d *Domain) bool {
 		return true
 	}
 	// Several tenants may have the same name.
-	old := c.prev.BestSigningDomain(d.Name, AllDomainsFilter())
-	best := c.next.BestSigningDomain(d.Name, AllDomainsFilter())
+	old := diff.prev.BestSigningDomain(d.Name, AllDomainsFilter())
+	best := diff.next.BestSigningDomain(d.Name, AllDomainsFilter())
 	return (old == nil) != (best == nil) || old != nil && old.ID != best.ID
 }

@@ -209,11 +209,11 @@ func (m *DMARCTotals) addCounts(c *RecordDMARCReport, reported *DMARCReportDomai
 	return true
 }
 
-func (s *DMARCKeyTotals) add(reportedItem DMARCReportKey, since int64) {
-	s.Passed = saturatingAdd(s.Passed, reportedItem.Passed)
-	s.Failed = saturatingAdd(s.Failed, saturatingAdd(reportedItem.Failed, reportedItem.FailedFromOtherServers))
-	if s.Since == 0 || since < s.Since {
-		s.Since = since
+func (t *DMARCKeyTotals) add(reportedItem DMARCReportKey, since int64) {
+	t.Passed = saturatingAdd(t.Passed, reportedItem.Passed)
+	t.Failed = saturatingAdd(t.Failed, saturatingAdd(reportedItem.Failed, reportedItem.FailedFromOtherServers))
+	if t.Since == 0 || since < t.Since {
+		t.Since = since
 	}
 }
 

@@ -93,17 +93,17 @@ func (st State) CompromisedTokenRotation(t *accounts.AccessToken) (RotationSpec,
 	return spec, true
 }
 
-// mayHaveGrantsIn reports whether d may have grants that s selects.
-func (s *CompromisedToken) mayHaveGrantsIn(d *Domain) bool {
-	limits := TokenDomainFilter(&s.Token)
-	if slices.Contains(s.CosigningDomains, d.Name) {
+// mayHaveGrantsIn reports whether d may have grants that t selects.
+func (t *CompromisedToken) mayHaveGrantsIn(d *Domain) bool {
+	limits := TokenDomainFilter(&t.Token)
+	if slices.Contains(t.CosigningDomains, d.Name) {
 		return true
 	}
 	if !limits.AllowsTenant(d.Tenant) {
 		return false
 	}
 	return limits.AllowsPool(d.Pool) || slices.ContainsFunc(d.FormerPools, func(p FormerPool) bool {
-		return p.Until >= s.Token.CreatedAt && limits.AllowsPool(p.ID)
+		return p.Until >= t.Token.CreatedAt && limits.AllowsPool(p.ID)
 	})
 }
 

@@ -40,26 +40,26 @@ func TokenDomainFilter(t *accounts.AccessToken) DomainFilter {
 	return DomainFilter{Tenant: t.Tenant, AnyTenant: t.Tenant == "", Pools: t.Pools, AnyPool: len(t.Pools) == 0}
 }
 
-// NarrowToTenant returns the part of s that belongs to tenant. It never allows more than s does.
-func (s DomainFilter) NarrowToTenant(tenant string) DomainFilter {
-	if !s.AllowsTenant(tenant) {
+// NarrowToTenant returns the part of f that belongs to tenant. It never allows more than f does.
+func (f DomainFilter) NarrowToTenant(tenant string) DomainFilter {
+	if !f.AllowsTenant(tenant) {
 		return DomainFilter{}
 	}
-	return DomainFilter{Tenant: tenant, Pools: s.Pools, AnyPool: s.AnyPool}
+	return DomainFilter{Tenant: tenant, Pools: f.Pools, AnyPool: f.AnyPool}
 }
 
-// Allows reports whether d is in s.
-func (s DomainFilter) Allows(d *Domain) bool { return s.AllowsTenant(d.Tenant) && s.AllowsPool(d.Pool) }
+// Allows reports whether d is in f.
+func (f DomainFilter) Allows(d *Domain) bool { return f.AllowsTenant(d.Tenant) && f.AllowsPool(d.Pool) }
 
-// AllowsTenant reports whether tenant matches s. The empty tenant stands for the platform, and
+// AllowsTenant reports whether tenant matches f. The empty tenant stands for the platform, and
 // matches only if every tenant does.
-func (s DomainFilter) AllowsTenant(tenant string) bool {
-	return s.AnyTenant || tenant != "" && tenant == s.Tenant
+func (f DomainFilter) AllowsTenant(tenant string) bool {
+	return f.AnyTenant || tenant != "" && tenant == f.Tenant
 }
 
-// AllowsPool reports whether pool matches s.
-func (s DomainFilter) AllowsPool(pool string) bool {
-	return s.AnyPool || slices.Contains(s.Pools, pool)
+// AllowsPool reports whether pool matches f.
+func (f DomainFilter) AllowsPool(pool string) bool {
+	return f.AnyPool || slices.Contains(f.Pools, pool)
 }
 
 // CanUseKey reports whether the holder of t may read k, a key of d, or have a node sign with it.

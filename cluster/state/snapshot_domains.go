@@ -150,7 +150,7 @@ type domainDecoder struct {
 	metadataBuf []byte
 }
 
-func (c *domainDecoder) decodeFrame(f snapshotFrame) (out decodedDomainFrame) {
+func (dec *domainDecoder) decodeFrame(f snapshotFrame) (out decodedDomainFrame) {
 	for rest := f.body; len(rest) > 0; {
 		var meta, answers []byte
 		if meta, rest, out.err = cutLengthPrefixed(rest); out.err == nil {
@@ -159,7 +159,7 @@ func (c *domainDecoder) decodeFrame(f snapshotFrame) (out decodedDomainFrame) {
 		if out.err != nil {
 			return out
 		}
-		r, err := c.decode(meta, answers)
+		r, err := dec.decode(meta, answers)
 		if err != nil {
 			out.err = err
 			return out
@@ -182,24 +182,24 @@ func cutLengthPrefixed(b []byte) (text, rest []byte, err error) {
 }
 
 // decode decodes and validates one domain, and adds it to the index data.
-func (c *domainDecoder) decode(meta, answers []byte) (storedDomain, error) {
-	r := c.copyOrShare(meta, answers)
-	d := &c.domainBuf
+func (dec *domainDecoder) decode(meta, answers []byte) (storedDomain, error) {
+	r := dec.copyOrShare(meta, answers)
+	d := &dec.domainBuf
 	*d = Domain{}
-	if err := d.decode(r.encodedFields, c.tables); err != nil {
+	if err := d.decode(r.encodedFields, dec.tables); err != nil {
 		return r, err
 	}
-	c.metadataBuf = d.appendTo(c.metadataBuf[:0])
-	if !d.isValid() || string(c.metadataBuf) != r.encodedFields {
+	dec.metadataBuf = d.appendTo(dec.metadataBuf[:0])
+	if !d.isValid() || string(dec.metadataBuf) != r.encodedFields {
 		return r, fmt.Errorf("domain %s: %w", d.ID, apply.ErrCorrupt)
 	}
-	if err := c.answersValidator.Check(r.answers); err != nil {
+	if err := dec.answersValidator.Check(r.answers); err != nil {
 		return r, fmt.Errorf("domain %s: %w", d.ID, err)
 	}
 	d.Answers = r.answers
-	if c.rerender {
+	if dec.rerender {
 		d.loadPublicKeys()
-		answers, err := c.tables.renderAnswers(d)
+		answers, err := dec.tables.renderAnswers(d)
 		if err != nil {
 			return r, fmt.Errorf("domain %s: %w", d.ID, err)
 		}
@@ -207,20 +207,20 @@ func (c *domainDecoder) decode(meta, answers []byte) (storedDomain, error) {
 			// Keep equal answers, whose memory may be shared with the base state.
 			r.answers = answers
 		}
-	} else if !c.tables.answersAreCurrent(d) {
+	} else if !dec.tables.answersAreCurrent(d) {
 		return r, fmt.Errorf("domain %s: answers do not match its tenant, pool or serial: %w", d.ID, apply.ErrCorrupt)
 	}
-	c.add(c.tables, d)
-	c.checksum += r.checksum()
-	return r, c.addKeys(d, c.rerender)
+	dec.add(dec.tables, d)
+	dec.checksum += r.checksum()
+	return r, dec.addKeys(d, dec.rerender)
 }
 
 // copyOrShare copies a domain out of the frame's buffer, which is reused. If the base state has
 // identical data, it shares that memory instead, because a node that loads a newer snapshot of its
 // own cluster already has most of it.
-func (c *domainDecoder) copyOrShare(meta, answers []byte) (r storedDomain) {
-	if c.shareMemoryWith != nil && len(meta) >= len(ID{}) {
-		r, _ = c.shareMemoryWith.domains.Get(string(meta[:len(ID{})]))
+func (dec *domainDecoder) copyOrShare(meta, answers []byte) (r storedDomain) {
+	if dec.shareMemoryWith != nil && len(meta) >= len(ID{}) {
+		r, _ = dec.shareMemoryWith.domains.Get(string(meta[:len(ID{})]))
 	}
 	if r.encodedFields != string(meta) {
 		r.encodedFields = string(meta)

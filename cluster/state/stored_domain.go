@@ -260,17 +260,17 @@ func (c *domainCodec) dnsNames(d *Domain) {
 }
 
 // decodeBasicFields decodes only the ID, mode, state, names, tenant and pool of the domain.
-func (r storedDomain) decodeBasicFields() (d Domain) {
-	copy(d.ID[:], r.encodedFields)
-	c := newDecodingCodec(r.encodedFields[len(d.ID):])
+func (s storedDomain) decodeBasicFields() (d Domain) {
+	copy(d.ID[:], s.encodedFields)
+	c := newDecodingCodec(s.encodedFields[len(d.ID):])
 	c.basicFields(&d)
 	return d
 }
 
 // verifiedAt returns [Domain.VerifiedAt] without decoding the whole domain.
-func (r storedDomain) verifiedAt() int64 {
+func (s storedDomain) verifiedAt() int64 {
 	var d Domain
-	c := newDecodingCodec(r.encodedFields[len(d.ID):])
+	c := newDecodingCodec(s.encodedFields[len(d.ID):])
 	c.basicFields(&d)
 	c.lifecycle(&d)
 	return d.VerifiedAt

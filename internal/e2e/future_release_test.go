@@ -24,7 +24,7 @@ var fastUpgradeSourceEdits = []sourceEdit{
 	{"cluster/storage_version.go", "storageVersionPollInterval = time.Minute", "storageVersionPollInterval = 100 * time.Millisecond"},
 	{"cluster/storage_version.go", "storageVersionRaiseDelay = 24 * time.Hour", "storageVersionRaiseDelay = time.Second"},
 	{"internal/apiserver/request/table.go", `"rotate-kek":`, `"lead": admin, "compare": admin, "rotate-kek":`},
-	{"internal/apiserver/nodes/members.go", "h.registerBackups(routes)", "h.registerBackups(routes)" + controlRoutes},
+	{"internal/apiserver/nodes/members.go", "a.registerBackups(routes)", "a.registerBackups(routes)" + controlRoutes},
 	{"cluster/consistency.go", "type checksumRequest ", compareMethod + "type checksumRequest "},
 }
 
@@ -32,11 +32,11 @@ var fastUpgradeSourceEdits = []sourceEdit{
 const controlRoutes = `
 	lead := request.Op("lead", "POST /v1/cluster/lead", "")
 	request.Register(routes, lead, func(ctx context.Context, _ *struct{}) (*struct{}, error) {
-		return nil, toMembershipError(h.Members.TransferLeadership(ctx, h.NodeID))
+		return nil, toMembershipError(a.Members.TransferLeadership(ctx, a.NodeID))
 	})
 	compare := request.Op("compare", "POST /v1/cluster/compare", "")
 	request.Register(routes, compare, func(ctx context.Context, _ *struct{}) (*struct{ Body string }, error) {
-		verdict, err := h.Node.(interface{ Compare(context.Context) (string, error) }).Compare(ctx)
+		verdict, err := a.Node.(interface{ Compare(context.Context) (string, error) }).Compare(ctx)
 		return &struct{ Body string }{verdict}, toMembershipError(err)
 	})`
 

@@ -378,8 +378,8 @@ func (h *zoneHealth) isFailing(now time.Time) bool {
 
 // isDown reports whether this node has found p to be unresolvable. A node behind NAT may never reach
 // its own public addresses, so the lack of an answer counts only if the zone has resolved before.
-func (z *parentCheckHistory) isDown(p *platform.Zone, now time.Time) bool {
-	return z.health.isFailing(now) && (p.HasEverResolved || !z.lastAnsweredCheck.downOnlyByTimeouts)
+func (h *parentCheckHistory) isDown(p *platform.Zone, now time.Time) bool {
+	return h.health.isFailing(now) && (p.HasEverResolved || !h.lastAnsweredCheck.downOnlyByTimeouts)
 }
 
 // checkZoneUp returns an error if outside resolvers may be unable to resolve a platform zone.

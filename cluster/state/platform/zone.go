@@ -43,38 +43,38 @@ type Zone struct {
 }
 
 // Answers returns the zone's rendered records, excluding those of domains.
-func (p *Zone) Answers() *zone.Platform { return p.answers }
+func (z *Zone) Answers() *zone.Platform { return z.answers }
 
 // DomainCount returns the number of domains that have a target or a server name in the zone.
-func (p *Zone) DomainCount() int { return p.numDomains }
+func (z *Zone) DomainCount() int { return z.numDomains }
 
 // ServedRRsets returns the RRsets that the zone serves, excluding those of domains.
-func (p *Zone) ServedRRsets() []zone.RRset { return p.answers.RRsets(p.Serial) } // answers has no serial
+func (z *Zone) ServedRRsets() []zone.RRset { return z.answers.RRsets(z.Serial) } // answers has no serial
 
 // Contact returns the mail address in the SOA record.
-func (p *Zone) Contact() string {
-	return p.SOAContact.FirstLabel() + "@" + p.SOAContact.Parent().Host()
+func (z *Zone) Contact() string {
+	return z.SOAContact.FirstLabel() + "@" + z.SOAContact.Parent().Host()
 }
 
 // SOA returns the zone's SOA record.
-func (p *Zone) SOA() zone.RRset { return p.answers.SOA(p.Serial) }
+func (z *Zone) SOA() zone.RRset { return z.answers.SOA(z.Serial) }
 
 // ETag returns the zone's ETag. It covers the operator's records as well as the settings, because
 // removing the zone removes both.
-func (p *Zone) ETag() apply.ETag {
-	b := apply.AppendLengthPrefixed(nil, string(p.SOAContact))
-	if p.Internal {
+func (z *Zone) ETag() apply.ETag {
+	b := apply.AppendLengthPrefixed(nil, string(z.SOAContact))
+	if z.Internal {
 		b = append(b, 1)
 	}
-	for _, s := range p.Records {
+	for _, s := range z.Records {
 		b = apply.AppendRRset(apply.AppendLengthPrefixed(b, string(s.Owner)), &s)
 	}
 	return apply.NewETag(apply.HashStrings(apply.SeedETag, string(b)))
 }
 
 // isBelowCut reports whether n is at or below a delegation in the operator's records.
-func (p *Zone) isBelowCut(n zone.Name) bool {
-	return slices.ContainsFunc(p.Records, func(s zone.RRset) bool { return s.Type == zone.TypeNS && n.In(s.Owner) })
+func (z *Zone) isBelowCut(n zone.Name) bool {
+	return slices.ContainsFunc(z.Records, func(s zone.RRset) bool { return s.Type == zone.TypeNS && n.In(s.Owner) })
 }
 
 // AllZones iterates over the platform zones in order of number.
@@ -308,14 +308,14 @@ func (cfg *Config) resetAllServersSignSince() {
 }
 
 // fields includes the records, because deleting a zone deletes them.
-func (p *Zone) fields() apply.Fields {
-	if p == nil {
+func (z *Zone) fields() apply.Fields {
+	if z == nil {
 		return nil
 	}
-	f := apply.RecordFields(p.Records, nil)
-	f["contact"] = p.Contact()
-	f["used_for_new_domains"] = strconv.FormatBool(!p.Internal)
-	f["unresolvable"] = strconv.FormatBool(p.UnresolvableSince != 0)
+	f := apply.RecordFields(z.Records, nil)
+	f["contact"] = z.Contact()
+	f["used_for_new_domains"] = strconv.FormatBool(!z.Internal)
+	f["unresolvable"] = strconv.FormatBool(z.UnresolvableSince != 0)
 	return f
 }
 

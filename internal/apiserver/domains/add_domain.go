@@ -34,18 +34,18 @@ type addDomainInput struct {
 	Body api.NewDomain
 }
 
-func (h *API) addDomain(ctx context.Context, in *addDomainInput) (*addDomainResponse, error) {
-	id, status, err := h.ensureDomain(ctx, in)
+func (a *API) addDomain(ctx context.Context, in *addDomainInput) (*addDomainResponse, error) {
+	id, status, err := a.ensureDomain(ctx, in)
 	if err != nil {
 		return nil, err
 	}
-	h.discoverCustomerZone(ctx, id)
-	st := h.Replica.State()
+	a.discoverCustomerZone(ctx, id)
+	st := a.Replica.State()
 	d, ok := st.Domain(id)
 	if !ok {
 		return nil, ConcurrentDeletionError(id)
 	}
-	link, err := h.newSetupLink(st, d, st.Time()+state.DefaultSetupLinkTTL, "")
+	link, err := a.newSetupLink(st, d, st.Time()+state.DefaultSetupLinkTTL, "")
 	view := newDomainResponse(ctx, st, d)
 	out := &addDomainResponse{Status: status, ETag: view.ETag}
 	out.Location = "/v1/domains/" + view.Body.ID
@@ -59,11 +59,11 @@ func (h *API) addDomain(ctx context.Context, in *addDomainInput) (*addDomainResp
 
 // ensureDomain adds the domain unless it exists, and records a new setup link. It returns the
 // domain's ID and the HTTP status.
-func (h *API) ensureDomain(ctx context.Context, in *addDomainInput) (id state.ID, status int, err error) {
+func (a *API) ensureDomain(ctx context.Context, in *addDomainInput) (id state.ID, status int, err error) {
 	req := request.FromContext(ctx)
 	previous, ok := req.State.CachedIdempotentResult(req.Idempotency.ForCommand(0))
 	if ok && previous.Rejection == nil {
-		return previous.ID, http.StatusCreated, h.MarkReplayed(ctx, in.WaitParam, previous)
+		return previous.ID, http.StatusCreated, a.MarkReplayed(ctx, in.WaitParam, previous)
 	}
 	body := in.Body
 	// The state machine repeats this check.
@@ -84,10 +84,10 @@ func (h *API) ensureDomain(ctx context.Context, in *addDomainInput) (id state.ID
 
 	d := findExisting(req.State, body.Tenant, from, body.Mode)
 	if d == nil {
-		id, err = h.createDomain(ctx, in, command, pool.RotationPolicy.Algorithms)
+		id, err = a.createDomain(ctx, in, command, pool.RotationPolicy.Algorithms)
 		if p := request.AsClientError(err); p != nil && p.Code == api.CodeConflict {
 			// An identical concurrent request may have added the domain first.
-			d = findExisting(h.Replica.State(), body.Tenant, from, body.Mode)
+			d = findExisting(a.Replica.State(), body.Tenant, from, body.Mode)
 		}
 	}
 	switch {
@@ -102,7 +102,7 @@ func (h *API) ensureDomain(ctx context.Context, in *addDomainInput) (id state.ID
 		p.ConflictingDomainIDs = []string{d.ID.String()}
 		return id, 0, p
 	}
-	_, err = h.Write(ctx, in.WaitParam, in.Reason, state.AddSetupLink{Domain: d.ID})
+	_, err = a.Write(ctx, in.WaitParam, in.Reason, state.AddSetupLink{Domain: d.ID})
 	return d.ID, http.StatusOK, err
 }
 
@@ -121,19 +121,19 @@ func newAddCommand(name zone.Name, mode api.DomainMode, tenant, pool string) sta
 }
 
 // createDomain completes c with an ID and keys, and proposes it.
-func (h *API) createDomain(
+func (a *API) createDomain(
 	ctx context.Context, in *addDomainInput, c state.AddDomain, algorithms []keys.Algorithm,
 ) (id state.ID, err error) {
-	if c.ID, err = h.keyring.NewDomainID(c.Name, c.Tenant); err != nil {
+	if c.ID, err = a.keyring.NewDomainID(c.Name, c.Tenant); err != nil {
 		return id, fmt.Errorf("generate domain ID: %w", err)
 	}
 	keyCtx, cancel := context.WithTimeout(ctx, keyGenerationTimeout)
 	defer cancel()
 	flow := request.FromContext(ctx).Caller.FairQueueFlow()
-	if c.Keys, err = h.keyring.GenerateKeys(keyCtx, flow, c.ID, algorithms, false); err != nil {
+	if c.Keys, err = a.keyring.GenerateKeys(keyCtx, flow, c.ID, algorithms, false); err != nil {
 		return id, keyGenerationError(c.Name, err)
 	}
-	results, err := h.WriteAll(ctx, in.WaitParam, in.Reason, c, state.AddSetupLink{Domain: c.ID})
+	results, err := a.WriteAll(ctx, in.WaitParam, in.Reason, c, state.AddSetupLink{Domain: c.ID})
 	if err != nil {
 		return id, err
 	}
@@ -200,8 +200,8 @@ const firstCheckTimeout = 8 * time.Second
 
 // discoverCustomerZone waits briefly for the first check of a new domain whose records may belong
 // in a zone below the registered domain, because their relative names depend on that.
-func (h *API) discoverCustomerZone(ctx context.Context, id state.ID) {
-	d, ok := h.Replica.State().Domain(id)
+func (a *API) discoverCustomerZone(ctx context.Context, id state.ID) {
+	d, ok := a.Replica.State().Domain(id)
 	if !ok || d.State != state.DomainPending || d.ZoneApexLabelCount != 0 {
 		return
 	}
@@ -209,10 +209,10 @@ func (h *API) discoverCustomerZone(ctx context.Context, id state.ID) {
 	if d.Mode == zone.ModeDelegated {
 		parent = parent.Parent()
 	}
-	if parent != d.RegisteredDomain && h.dnsChecker.hasOwnZone(ctx, d) {
+	if parent != d.RegisteredDomain && a.dnsChecker.hasOwnZone(ctx, d) {
 		ctx, cancel := context.WithTimeout(ctx, firstCheckTimeout)
 		defer cancel()
-		_ = h.dnsChecker.Verify(ctx, d) // without a result, the registered domain is assumed
+		_ = a.dnsChecker.Verify(ctx, d) // without a result, the registered domain is assumed
 	}
 }
 

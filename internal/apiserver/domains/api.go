@@ -107,15 +107,15 @@ func New(c Config) *API {
 }
 
 // Register adds all operations of this package to routes.
-func (h *API) Register(routes *request.Routes) {
-	h.registerDomains(routes)
-	for _, handler := range h.handlers {
+func (a *API) Register(routes *request.Routes) {
+	a.registerDomains(routes)
+	for _, handler := range a.handlers {
 		handler.Register(routes)
 	}
 }
 
 // DNSChecker returns the checker with which other packages can query customers' DNS.
-func (h *API) DNSChecker() *DNSChecker { return h.dnsChecker }
+func (a *API) DNSChecker() *DNSChecker { return a.dnsChecker }
 
 // DeletionCounter returns the metric that counts the domains deleted through this node.
-func (h *API) DeletionCounter() prometheus.Collector { return h.removalLimiter.deletionCounter }
+func (a *API) DeletionCounter() prometheus.Collector { return a.removalLimiter.deletionCounter }

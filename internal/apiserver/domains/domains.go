@@ -26,36 +26,36 @@ type (
 	}
 )
 
-func (h *API) registerDomains(routes *request.Routes) {
+func (a *API) registerDomains(routes *request.Routes) {
 	const path = " /v1/domains/{domain}"
 	add := request.Op("add-domain", "POST /v1/domains", "Add a domain and create its setup link",
 		"Send the link to the customer. Repeating the request returns the same domain with a new link.")
 	add.DefaultStatus = http.StatusCreated
 	add.Responses = routes.DocumentExtraResponse(http.StatusOK, "The domain already exists", api.AddDomainResult{})
-	request.Register(routes, add, h.addDomain)
+	request.Register(routes, add, a.addDomain)
 	request.Register(routes, request.Op("list-domains", "GET /v1/domains", "List domains",
 		"Lists of all, ready or verified domains are sorted by name, grouped by suffix. Others are sorted by ID.",
-	), h.listDomains)
-	request.Register(routes, request.Op("get-domain", "GET"+path, "Get a domain"), h.showDomain)
-	request.Register(routes, request.Op("update-domain", "PATCH"+path, "Update a domain"), h.patchDomain)
+	), a.listDomains)
+	request.Register(routes, request.Op("get-domain", "GET"+path, "Get a domain"), a.showDomain)
+	request.Register(routes, request.Op("update-domain", "PATCH"+path, "Update a domain"), a.patchDomain)
 	request.Register(routes, request.Op("delete-domain", "DELETE"+path, "Delete a domain",
 		"Signing stops now. The domain can be restored for at least 16 days.",
-	), h.deleteDomain)
-	request.Register(routes, request.Op("restore-domain", "POST"+path+"/restore", "Undo a deletion"), h.restoreDomain)
+	), a.deleteDomain)
+	request.Register(routes, request.Op("restore-domain", "POST"+path+"/restore", "Undo a deletion"), a.restoreDomain)
 	request.Register(routes, request.Op("purge-domain", "POST"+path+"/purge", "Delete a domain now and for good",
 		"Requires a reason, and the exact name or the ID. Mail in transit can no longer be verified.",
-	), h.purgeDomain)
+	), a.purgeDomain)
 	request.Register(routes, request.Op("verify-domain", "POST"+path+"/verify", "Check the customer's DNS now",
 		"Stores the result, and returns the domain. A failure counts at once, whereas a scheduled check",
 		"must see it twice. Silent name servers are a problem of the domain, not an error.",
-	), h.verifyDomain)
+	), a.verifyDomain)
 	request.Register(routes, request.Op("set-from-domains", "PUT"+path+"/from-domains", "Set the From domains",
 		"Each is the domain's name, a name below it, or one above it up to the registered domain.",
 		"authd checks the DMARC policy of a new name before it approves mail from there.",
-	), h.setFromDomains)
+	), a.setFromDomains)
 }
 
-func (h *API) showDomain(ctx context.Context, in *request.DomainPath) (*domainResponse, error) {
+func (a *API) showDomain(ctx context.Context, in *request.DomainPath) (*domainResponse, error) {
 	req := request.FromContext(ctx)
 	d, err := req.FindDomain(in.Domain)
 	if err != nil {
@@ -64,7 +64,7 @@ func (h *API) showDomain(ctx context.Context, in *request.DomainPath) (*domainRe
 	return newDomainResponse(ctx, req.State, d), nil
 }
 
-func (h *API) verifyDomain(ctx context.Context, in *struct {
+func (a *API) verifyDomain(ctx context.Context, in *struct {
 	request.DomainPath
 	request.WaitParam
 }) (*domainResponse, error) {
@@ -72,13 +72,13 @@ func (h *API) verifyDomain(ctx context.Context, in *struct {
 	if err != nil {
 		return nil, err
 	}
-	if err = h.dnsChecker.Verify(ctx, d); err == nil {
-		err = h.AwaitPropagationIfRequested(ctx, in.WaitParam, h.Replica.State().Index())
+	if err = a.dnsChecker.Verify(ctx, d); err == nil {
+		err = a.AwaitPropagationIfRequested(ctx, in.WaitParam, a.Replica.State().Index())
 	}
-	return domainResponseAfterWrite(ctx, h.Writer, d.ID, err)
+	return domainResponseAfterWrite(ctx, a.Writer, d.ID, err)
 }
 
-func (h *API) setFromDomains(ctx context.Context, in *struct {
+func (a *API) setFromDomains(ctx context.Context, in *struct {
 	request.DomainPath
 	request.WaitParam
 	request.ReasonParam
@@ -96,11 +96,11 @@ func (h *API) setFromDomains(ctx context.Context, in *struct {
 		}
 		command.Names = append(command.Names, name)
 	}
-	_, err = h.Write(ctx, in.WaitParam, in.Reason, command)
-	return domainResponseAfterWrite(ctx, h.Writer, d.ID, err)
+	_, err = a.Write(ctx, in.WaitParam, in.Reason, command)
+	return domainResponseAfterWrite(ctx, a.Writer, d.ID, err)
 }
 
-func (h *API) patchDomain(ctx context.Context, in *struct {
+func (a *API) patchDomain(ctx context.Context, in *struct {
 	request.DomainPath
 	request.WaitParam
 	request.ReasonParam
@@ -125,8 +125,8 @@ func (h *API) patchDomain(ctx context.Context, in *struct {
 		}
 		command.SigningScope = &scope
 	}
-	result, err := h.Write(ctx, in.WaitParam, in.Reason, command)
-	out, err := domainResponseAfterWrite(ctx, h.Writer, d.ID, err)
+	result, err := a.Write(ctx, in.WaitParam, in.Reason, command)
+	out, err := domainResponseAfterWrite(ctx, a.Writer, d.ID, err)
 	if err == nil {
 		out.ETag = request.FormatETag(result.ETag)
 	}
@@ -140,30 +140,30 @@ type removeDomainInput struct {
 	ConfirmCount int `query:"confirm_count" minimum:"0" maximum:"50000000" doc:"Number of domains that you intend to delete. Beyond 100 in an hour, requests without it fail with confirmation_required."`
 }
 
-func (h *API) deleteDomain(ctx context.Context, in *removeDomainInput) (*deleteDomainResponse, error) {
-	id, err := h.removeDomain(ctx, in, state.DeleteDomain{})
+func (a *API) deleteDomain(ctx context.Context, in *removeDomainInput) (*deleteDomainResponse, error) {
+	id, err := a.removeDomain(ctx, in, state.DeleteDomain{})
 	if err != nil {
 		return nil, err
 	}
-	st := h.Replica.State()
+	st := a.Replica.State()
 	if d, ok := st.Domain(id); ok {
 		return &deleteDomainResponse{http.StatusOK, &newDomainResponse(ctx, st, d).Body}, nil
 	}
 	return &deleteDomainResponse{Status: http.StatusNoContent}, nil
 }
 
-func (h *API) purgeDomain(ctx context.Context, in *removeDomainInput) (*struct{}, error) {
+func (a *API) purgeDomain(ctx context.Context, in *removeDomainInput) (*struct{}, error) {
 	if in.Reason == "" {
 		return nil, request.InvalidField("reason", "a reason is required to purge a domain")
 	}
-	_, err := h.removeDomain(ctx, in, state.DeleteDomain{Immediate: true})
+	_, err := a.removeDomain(ctx, in, state.DeleteDomain{Immediate: true})
 	return nil, err
 }
 
 // removeDomain applies command to the domain that in names, and returns that domain's ID.
-func (h *API) removeDomain(ctx context.Context, in *removeDomainInput, command state.DeleteDomain) (state.ID, error) {
+func (a *API) removeDomain(ctx context.Context, in *removeDomainInput, command state.DeleteDomain) (state.ID, error) {
 	req := request.FromContext(ctx)
-	if previous, done, err := h.PreviousIdempotentResult(ctx, in.WaitParam); done {
+	if previous, done, err := a.PreviousIdempotentResult(ctx, in.WaitParam); done {
 		return previous.ID, err
 	}
 	find := req.FindDomain
@@ -175,19 +175,19 @@ func (h *API) removeDomain(ctx context.Context, in *removeDomainInput, command s
 		return state.ID{}, err
 	}
 	if d.State != state.DomainDeleting || command.Immediate {
-		if p := h.removalLimiter.allow(req.Caller.ID, d.Tenant, in.ConfirmCount, h.now()); p != nil {
+		if p := a.removalLimiter.allow(req.Caller.ID, d.Tenant, in.ConfirmCount, a.now()); p != nil {
 			return d.ID, p
 		}
 	}
 	command.ID = d.ID
-	result, err := h.Write(ctx, in.WaitParam, in.Reason, command)
+	result, err := a.Write(ctx, in.WaitParam, in.Reason, command)
 	if result.Changed {
-		h.removalLimiter.deletionCounter.Inc()
+		a.removalLimiter.deletionCounter.Inc()
 	}
 	return d.ID, err
 }
 
-func (h *API) restoreDomain(ctx context.Context, in *struct {
+func (a *API) restoreDomain(ctx context.Context, in *struct {
 	request.DomainPath
 	request.WaitParam
 	request.ReasonParam
@@ -196,8 +196,8 @@ func (h *API) restoreDomain(ctx context.Context, in *struct {
 	if err != nil {
 		return nil, err
 	}
-	_, err = h.Write(ctx, in.WaitParam, in.Reason, state.RestoreDomain{ID: d.ID})
-	return domainResponseAfterWrite(ctx, h.Writer, d.ID, err)
+	_, err = a.Write(ctx, in.WaitParam, in.Reason, state.RestoreDomain{ID: d.ID})
+	return domainResponseAfterWrite(ctx, a.Writer, d.ID, err)
 }
 
 // checkDMARCPolicy validates a domain's own policy, which may be empty.

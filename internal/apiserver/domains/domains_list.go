@@ -42,7 +42,7 @@ func (in *listDomainsInput) matches(d *state.Domain) bool {
 	return true
 }
 
-func (h *API) listDomains(ctx context.Context, in *listDomainsInput) (_ *struct{ Body api.DomainList }, err error) {
+func (a *API) listDomains(ctx context.Context, in *listDomainsInput) (_ *struct{ Body api.DomainList }, err error) {
 	if in.Problem != "" && !isProblemCode(i18n.MessageCode(in.Problem)) {
 		const format = "unknown problem %q: use a code from a domain's problems, such as record_missing"
 		return nil, request.InvalidField("problem", format, request.TruncateInput(in.Problem))
@@ -52,9 +52,9 @@ func (h *API) listDomains(ctx context.Context, in *listDomainsInput) (_ *struct{
 			return nil, err
 		}
 	}
-	list := h.collectPage
+	list := a.collectPage
 	if in.Query != "" {
-		list = h.searchDomains
+		list = a.searchDomains
 	}
 	out, err := list(ctx, in)
 	return &struct{ Body api.DomainList }{out}, err
@@ -62,7 +62,7 @@ func (h *API) listDomains(ctx context.Context, in *listDomainsInput) (_ *struct{
 
 // collectPage returns one page of the domains that match the filters. The cursor holds the ID and
 // the name of the domain that ended the previous page.
-func (h *API) collectPage(ctx context.Context, in *listDomainsInput) (out api.DomainList, err error) {
+func (a *API) collectPage(ctx context.Context, in *listDomainsInput) (out api.DomainList, err error) {
 	req := request.FromContext(ctx)
 	after, err := in.LastSeenID()
 	if err != nil {
@@ -80,7 +80,7 @@ func (h *API) collectPage(ctx context.Context, in *listDomainsInput) (out api.Do
 			return out, request.InvalidField("cursor", format, request.TruncateInput(in.Cursor))
 		}
 	}
-	release, err := h.Acquire(ctx)
+	release, err := a.Acquire(ctx)
 	if err != nil {
 		return out, err
 	}
@@ -143,12 +143,12 @@ const (
 )
 
 // searchDomains returns the best matches for in.Query that pass the other filters.
-func (h *API) searchDomains(ctx context.Context, in *listDomainsInput) (out api.DomainList, err error) {
+func (a *API) searchDomains(ctx context.Context, in *listDomainsInput) (out api.DomainList, err error) {
 	req := request.FromContext(ctx)
 	if in.Cursor != "" {
 		return out, request.InvalidField("cursor", "a search has only one page: use a longer q instead")
 	}
-	release, err := h.Acquire(ctx)
+	release, err := a.Acquire(ctx)
 	if err != nil {
 		return out, err
 	}

@@ -17,11 +17,11 @@ const (
 )
 
 // AllowRemoval counts one deletion by token, or returns the error that asks for confirmation.
-func (h *API) AllowRemoval(token, tenant string, confirmedCount int, now time.Time) *request.Error {
-	return h.removalLimiter.allow(token, tenant, confirmedCount, now)
+func (a *API) AllowRemoval(token, tenant string, confirmedCount int, now time.Time) *request.Error {
+	return a.removalLimiter.allow(token, tenant, confirmedCount, now)
 }
 
 // ShareRemovalCount makes token share the deletion count of the token other.
-func (h *API) ShareRemovalCount(token, other string) {
-	h.removalLimiter.windowsByToken[token] = h.removalLimiter.windowsByToken[other]
+func (a *API) ShareRemovalCount(token, other string) {
+	a.removalLimiter.windowsByToken[token] = a.removalLimiter.windowsByToken[other]
 }

@@ -45,7 +45,7 @@ type confirmBackupRequest struct {
 	KEKVersion uint16 `query:"kek_version" doc:"The value of the backup's Authd-Kek-Version header. Without it, the cluster assumes that the backup may need any earlier key-encryption key."`
 }
 
-func (h *API) registerBackups(routes *request.Routes) {
+func (a *API) registerBackups(routes *request.Routes) {
 	binary := map[string]*huma.MediaType{"application/octet-stream": {
 		Schema: &huma.Schema{Type: huma.TypeString, Format: "binary"},
 	}}
@@ -66,20 +66,20 @@ func (h *API) registerBackups(routes *request.Routes) {
 			},
 		},
 	}}
-	routes.RegisterRaw(op, h.getBackup)
+	routes.RegisterRaw(op, a.getBackup)
 	request.Register(routes, request.Op("confirm-backup", "POST /v1/cluster/backup/confirm",
 		"Confirm that a backup is complete and safely stored",
 		"`GET /v1/status` reports an issue if the last confirmed backup is old, or requires a key-encryption key",
 		"that has been replaced. `authd backup save` calls this operation automatically.",
 	), func(ctx context.Context, in *confirmBackupRequest) (*struct{}, error) {
-		h.awaitElection(ctx)
-		if err := h.checkDataIsCurrent(); err != nil {
+		a.awaitElection(ctx)
+		if err := a.checkDataIsCurrent(); err != nil {
 			return nil, err
 		}
-		if h.BackupHistory == nil {
+		if a.BackupHistory == nil {
 			return nil, nil
 		}
-		return nil, h.BackupHistory.RecordBackup(h.Now(), in.KEKVersion)
+		return nil, a.BackupHistory.RecordBackup(a.Now(), in.KEKVersion)
 	})
 	op = request.Op("restore-backup", "POST /v1/cluster/restore",
 		"Restore the cluster's state from a backup",
@@ -107,7 +107,7 @@ func (h *API) registerBackups(routes *request.Routes) {
 	}}
 	op.RequestBody = &huma.RequestBody{Required: true, Content: binary}
 	op.Responses = map[string]*huma.Response{"204": {Description: "The backup is restored"}}
-	routes.RegisterRaw(op, h.restoreBackup)
+	routes.RegisterRaw(op, a.restoreBackup)
 }
 
 const (
@@ -116,20 +116,20 @@ const (
 )
 
 // awaitElection waits briefly for a leader, so that a routine election does not fail a backup.
-func (h *API) awaitElection(ctx context.Context) {
+func (a *API) awaitElection(ctx context.Context) {
 	ctx, cancel := context.WithTimeout(ctx, electionWaitTimeout)
 	defer cancel()
-	for h.Node.Leader() == "" && ctx.Err() == nil {
+	for a.Node.Leader() == "" && ctx.Err() == nil {
 		time.Sleep(electionPollInterval)
 	}
 }
 
 // checkDataIsCurrent returns an error if this node knows that its data may not be the cluster's. Its
 // backups then do not count. It still delivers them, because it may hold the only good copy.
-func (h *API) checkDataIsCurrent() error {
-	if h.Node.Condition().MayLackChanges() {
+func (a *API) checkDataIsCurrent() error {
+	if a.Node.Condition().MayLackChanges() {
 		return request.Errorf(http.StatusConflict, api.CodeConflict, "", "the backup may lack changes, because %s "+
-			"is not up to date; see authd status. Save another one from a healthy node", h.NodeID)
+			"is not up to date; see authd status. Save another one from a healthy node", a.NodeID)
 	}
 	return nil
 }
@@ -146,42 +146,42 @@ func oldestKEKVersion(st state.State) uint16 {
 	return oldest
 }
 
-func (h *API) getBackup(w http.ResponseWriter, r *http.Request) {
+func (a *API) getBackup(w http.ResponseWriter, r *http.Request) {
 	caller := request.FromContext(r.Context()).Caller
-	if !h.SnapshotDownloadSlots.TryAcquire(caller.ID, 1) {
-		h.OnReject("concurrent_backups")
+	if !a.SnapshotDownloadSlots.TryAcquire(caller.ID, 1) {
+		a.OnReject("concurrent_backups")
 		request.Errorf(http.StatusTooManyRequests, api.CodeTooManyRequests, "",
 			"too many backups are being downloaded; retry when one has finished").
 			WithHeader("Retry-After", "60").Write(w)
 		return
 	}
-	defer h.SnapshotDownloadSlots.Release(caller.ID, 1)
-	h.Logger.Info("saving snapshot of the cluster state", "token", caller.ID, "from", caller.ClientAddr)
+	defer a.SnapshotDownloadSlots.Release(caller.ID, 1)
+	a.Logger.Info("saving snapshot of the cluster state", "token", caller.ID, "from", caller.ClientAddr)
 	w.Header().Set("Content-Type", "application/octet-stream")
 	w.Header().Set("Content-Disposition", `attachment; filename="authd.snapshot"`)
 	// Read the version before the snapshot is taken, so that a concurrent rotation cannot make it
 	// too high.
-	w.Header().Set(api.KEKVersionHeader, strconv.Itoa(int(oldestKEKVersion(h.Replica.State()))))
+	w.Header().Set(api.KEKVersionHeader, strconv.Itoa(int(oldestKEKVersion(a.Replica.State()))))
 	out := w.(*request.StatusWriter)
-	if _, err := h.Snapshots.Save(r.Context(), out); err != nil {
-		h.Logger.Error("cannot save snapshot", "error", err)
+	if _, err := a.Snapshots.Save(r.Context(), out); err != nil {
+		a.Logger.Error("cannot save snapshot", "error", err)
 		if out.Status != 0 {
 			// Abort the response, so that it does not look complete.
 			panic(http.ErrAbortHandler)
 		}
 		w.Header().Del("Content-Disposition")
-		h.writeError(w, err)
+		a.writeError(w, err)
 	}
 }
 
-func (h *API) restoreBackup(w http.ResponseWriter, r *http.Request) {
+func (a *API) restoreBackup(w http.ResponseWriter, r *http.Request) {
 	req := request.FromContext(r.Context())
 	body := http.MaxBytesReader(w, r.Body, maxSnapshotSize)
 	fail := func(err error, toAPIError func(error) error) {
-		h.Logger.Error("cannot restore snapshot", "error", err)
+		a.Logger.Error("cannot restore snapshot", "error", err)
 		// Many clients read the response only after they have sent the whole body.
 		io.Copy(io.Discard, body)
-		h.writeError(w, toAPIError(err))
+		a.writeError(w, toAPIError(err))
 	}
 	opts := cluster.RestoreOptions{
 		AllowMissingKeys: r.URL.Query().Get("without_keys") == "true",
@@ -196,12 +196,12 @@ func (h *API) restoreBackup(w http.ResponseWriter, r *http.Request) {
 				"command as root on a node, without AUTHD_ADDR or a token").Write(w)
 		return
 	}
-	if err := h.acquireLeadership(r.Context()); err != nil {
+	if err := a.acquireLeadership(r.Context()); err != nil {
 		fail(err, toNoLeaderError)
 		return
 	}
 	actor := cluster.Actor{ID: req.Caller.ID, ClientAddress: req.Caller.ClientAddr}
-	index, err := h.Snapshots.Restore(r.Context(), actor, body, opts)
+	index, err := a.Snapshots.Restore(r.Context(), actor, body, opts)
 	if err != nil {
 		fail(err, toRestoreError)
 		return
@@ -212,20 +212,20 @@ func (h *API) restoreBackup(w http.ResponseWriter, r *http.Request) {
 
 // acquireLeadership makes this node the leader. Any node accepts a restore request, but only the
 // leader can carry it out.
-func (h *API) acquireLeadership(ctx context.Context) error {
-	id := h.NodeID
-	if id == "" || h.Node.Leader() == id {
+func (a *API) acquireLeadership(ctx context.Context) error {
+	id := a.NodeID
+	if id == "" || a.Node.Leader() == id {
 		return nil
 	}
-	if err := h.Members.TransferLeadership(ctx, id); err != nil {
+	if err := a.Members.TransferLeadership(ctx, id); err != nil {
 		return fmt.Errorf("this node is not the leader and could not become the leader; send the request to "+
-			"node %s: %w", h.Node.Leader(), err)
+			"node %s: %w", a.Node.Leader(), err)
 	}
 	ctx, cancel := context.WithTimeout(ctx, acquireLeadershipTimeout)
 	defer cancel()
 	tick := time.NewTicker(leadershipPollInterval)
 	defer tick.Stop()
-	for h.Node.Leader() != id {
+	for a.Node.Leader() != id {
 		select {
 		case <-ctx.Done():
 			return fmt.Errorf("acquire leadership: %w", cluster.ErrNoLeader)
@@ -265,11 +265,11 @@ func toNoLeaderError(err error) error {
 
 // writeError writes an error response for a handler that bypasses Huma. It logs an internal error
 // and hides its details from the client.
-func (h *API) writeError(w http.ResponseWriter, err error) {
+func (a *API) writeError(w http.ResponseWriter, err error) {
 	if p := request.AsClientError(err); p != nil {
 		p.Write(w)
 		return
 	}
-	h.Logger.Error("request failed", "error", fmt.Sprint(err))
+	a.Logger.Error("request failed", "error", fmt.Sprint(err))
 	request.InternalServerError().Write(w)
 }

@@ -13,12 +13,12 @@ import (
 	"authd/keys"
 )
 
-func (h *API) registerKEK(routes *request.Routes) {
+func (a *API) registerKEK(routes *request.Routes) {
 	request.Register(routes, request.Op("rotate-kek", "POST /v1/cluster/kek",
 		"Re-encrypt all private keys with another version of the key-encryption key",
 		"Rejected unless every node confirms over its peer connection that it holds the version. Re-encryption",
 		"runs in the background and continues across leader changes. `GET /v1/status` shows the progress.",
-	), h.rotateKEK)
+	), a.rotateKEK)
 }
 
 // ViewKEK returns the versions of the key-encryption key that st needs, and that members hold.
@@ -43,18 +43,18 @@ func ViewKEK(st state.State, members []cluster.MemberStatus) api.KEKStatus {
 	return out
 }
 
-func (h *API) rotateKEK(ctx context.Context, in *struct {
+func (a *API) rotateKEK(ctx context.Context, in *struct {
 	request.WaitParam
 	Body api.RotateKEKRequest
 }) (*struct{ Body api.KEKStatus }, error) {
-	st := h.Replica.State()
+	st := a.Replica.State()
 	current := max(st.KEKVersion(), keys.SealingKEKVersion(st.Nodes().CA().SealedKey))
 	if in.Body.TargetVersion < current {
 		return nil, request.Errorf(http.StatusConflict, api.CodeConflict, "target_version",
 			"the cluster already uses KEK version %d, and older versions may have been stolen; add a new "+
 				"one with: authd kek add", current)
 	}
-	for _, s := range h.Members.Status(ctx) {
+	for _, s := range a.Members.Status(ctx) {
 		switch {
 		case s.KEKVersions == nil:
 			return nil, request.Errorf(http.StatusConflict, api.CodeConflict, "target_version",
@@ -66,8 +66,8 @@ func (h *API) rotateKEK(ctx context.Context, in *struct {
 					"of its keys.kek_command and restart the node", s.ID, in.Body.TargetVersion)
 		}
 	}
-	if _, err := h.Write(ctx, in.WaitParam, in.Body.Reason, state.SetKEK{Version: in.Body.TargetVersion}); err != nil {
+	if _, err := a.Write(ctx, in.WaitParam, in.Body.Reason, state.SetKEK{Version: in.Body.TargetVersion}); err != nil {
 		return nil, err
 	}
-	return &struct{ Body api.KEKStatus }{ViewKEK(h.Replica.State(), h.Members.Status(ctx))}, nil
+	return &struct{ Body api.KEKStatus }{ViewKEK(a.Replica.State(), a.Members.Status(ctx))}, nil
 }

@@ -63,18 +63,18 @@ type Certificates interface {
 var _ Certificates = (*cluster.Certificates)(nil)
 
 // Register adds the operations that manage the cluster to routes.
-func (h *API) Register(routes *request.Routes) {
+func (a *API) Register(routes *request.Routes) {
 	request.Register(routes, request.Op("update-node", "PATCH /v1/cluster/nodes/{id}",
 		"Mark a node as down, or clear the mark",
 		"Every serving node must serve a change before a key can be activated, and before a write with",
 		"`wait=propagated` is confirmed. A stopped node would block both indefinitely, so nodes that are marked",
 		"down are skipped. authd does not mark nodes automatically, because only an operator can know that a node",
 		"receives no more queries. The node remains a member of the cluster, and its `/ready` returns 503.",
-	), h.setNodeDown)
-	h.registerBackups(routes)
-	h.registerKEK(routes)
+	), a.setNodeDown)
+	a.registerBackups(routes)
+	a.registerKEK(routes)
 	request.Register(routes, request.Op("set-node-address", "POST /v1/cluster/nodes/{id}/address",
-		"Set the peer address of a node that has moved"), h.setNodeAddress)
+		"Set the peer address of a node that has moved"), a.setNodeAddress)
 	op := request.Op("invite-node", "POST /v1/cluster/invitations",
 		"Create a join token for a new node",
 		"Only root can call this operation, on a node's local socket and without an access token. The join token",
@@ -82,12 +82,12 @@ func (h *API) Register(routes *request.Routes) {
 		"voters in pairs, once they have caught up.",
 	)
 	op.DefaultStatus = http.StatusCreated
-	request.Register(routes, op, h.inviteNode)
+	request.Register(routes, op, a.inviteNode)
 	request.Register(routes, request.Op("delete-node", "DELETE /v1/cluster/nodes/{id}",
 		"Delete a node from the cluster",
 		"First make sure that the node is stopped, or that its address has been absent from all address lists for",
 		"longer than their TTL.",
-	), h.removeNode)
+	), a.removeNode)
 	op = request.Op("confirm-time", "POST /v1/cluster/time-confirmation",
 		"Confirm that the nodes' clocks are correct after a large jump",
 		"The cluster does not follow its clocks across a long interval that no node has measured, such as an",
@@ -95,10 +95,10 @@ func (h *API) Register(routes *request.Routes) {
 		"cluster time never moves back.",
 	)
 	op.DefaultStatus = http.StatusNoContent
-	request.Register(routes, op, h.confirmTime)
+	request.Register(routes, op, a.confirmTime)
 }
 
-func (h *API) setNodeAddress(ctx context.Context, in *struct {
+func (a *API) setNodeAddress(ctx context.Context, in *struct {
 	request.ReasonParam
 	ID   string `path:"id" maxLength:"63"`
 	Body api.NodeAddress
@@ -107,17 +107,17 @@ func (h *API) setNodeAddress(ctx context.Context, in *struct {
 		return nil, request.InvalidField("peer_address",
 			"invalid peer address %q: must be host:port", request.TruncateInput(in.Body.PeerAddress))
 	}
-	members := h.Members.Status(ctx)
+	members := a.Members.Status(ctx)
 	i := slices.IndexFunc(members, func(s cluster.MemberStatus) bool { return s.ID == in.ID })
 	if i < 0 {
 		return nil, request.NotFound("id", "node %q not found", request.TruncateInput(in.ID))
 	}
 	m := members[i].Member
 	m.Address = in.Body.PeerAddress
-	if err := toMembershipError(h.Members.Add(ctx, m)); err != nil {
+	if err := toMembershipError(a.Members.Add(ctx, m)); err != nil {
 		return nil, err
 	}
-	h.recordClusterEvent(ctx, in.Reason, state.RecordClusterEvent{
+	a.recordClusterEvent(ctx, in.Reason, state.RecordClusterEvent{
 		Action:  state.NodeMoved,
 		Node:    m.ID,
 		Address: m.Address,
@@ -126,26 +126,26 @@ func (h *API) setNodeAddress(ctx context.Context, in *struct {
 	return nil, nil
 }
 
-func (h *API) actor(ctx context.Context, reason string) cluster.Actor {
+func (a *API) actor(ctx context.Context, reason string) cluster.Actor {
 	return request.FromContext(ctx).Caller.Actor(reason)
 }
 
-func (h *API) inviteNode(ctx context.Context, in *struct {
+func (a *API) inviteNode(ctx context.Context, in *struct {
 	request.ReasonParam
 	Body api.InviteNodeRequest
 }) (*struct{ Body api.CreatedInvitation }, error) {
-	members := h.Members.Status(ctx)
-	self := slices.IndexFunc(members, func(s cluster.MemberStatus) bool { return s.ID == h.NodeID })
+	members := a.Members.Status(ctx)
+	self := slices.IndexFunc(members, func(s cluster.MemberStatus) bool { return s.ID == a.NodeID })
 	if self < 0 {
 		return nil, request.Errorf(http.StatusConflict, api.CodeConflict, "",
-			"%s is not a member of the cluster; send the request to another node", h.NodeID)
+			"%s is not a member of the cluster; send the request to another node", a.NodeID)
 	}
 	address, err := withDefaultPort(in.Body.NodeAddress, members[self].Address)
 	if err != nil {
 		return nil, err
 	}
 	m := cluster.Member{ID: in.Body.NodeID, Address: address, Voter: !in.Body.NonVoter}
-	token, expiresAt, err := h.Node.Invite(ctx, h.actor(ctx, in.Reason), m)
+	token, expiresAt, err := a.Node.Invite(ctx, a.actor(ctx, in.Reason), m)
 	if rejection, ok := errors.AsType[*apply.Rejection](err); ok {
 		return nil, request.FromRejection(rejection)
 	}
@@ -186,37 +186,37 @@ func withDefaultPort(text, ownAddress string) (string, error) {
 	return net.JoinHostPort(host, port), nil
 }
 
-func (h *API) confirmTime(ctx context.Context, in *struct {
+func (a *API) confirmTime(ctx context.Context, in *struct {
 	request.ReasonParam
 	Body api.TimeConfirmation
 }) (*struct{}, error) {
-	return nil, toMembershipError(h.Node.ConfirmTime(ctx, h.actor(ctx, in.Reason), in.Body.CurrentTime))
+	return nil, toMembershipError(a.Node.ConfirmTime(ctx, a.actor(ctx, in.Reason), in.Body.CurrentTime))
 }
 
-func (h *API) removeNode(ctx context.Context, in *struct {
+func (a *API) removeNode(ctx context.Context, in *struct {
 	ID string `path:"id" maxLength:"63"`
 	request.ReasonParam
 }) (*struct{}, error) {
 	found := false
-	for _, s := range h.Members.Status(ctx) {
+	for _, s := range a.Members.Status(ctx) {
 		found = found || s.ID == in.ID
 	}
 	if !found {
 		return nil, request.NotFound("id", "node %q not found", request.TruncateInput(in.ID))
 	}
-	if err := toMembershipError(h.Members.Remove(ctx, in.ID)); err != nil {
+	if err := toMembershipError(a.Members.Remove(ctx, in.ID)); err != nil {
 		return nil, err
 	}
-	h.recordClusterEvent(ctx, in.Reason, state.RecordClusterEvent{Action: state.NodeDeleted, Node: in.ID})
+	a.recordClusterEvent(ctx, in.Reason, state.RecordClusterEvent{Action: state.NodeDeleted, Node: in.ID})
 	return nil, nil
 }
 
 // recordClusterEvent adds an event to the audit log for a change that was made outside the state
 // machine. The change has already happened, so if the proposal fails, recordClusterEvent only logs
 // the event locally.
-func (h *API) recordClusterEvent(ctx context.Context, reason string, event state.RecordClusterEvent) {
-	if _, _, err := h.Propose(ctx, reason, event); err != nil {
-		h.Logger.Error("cannot record change in audit log", "actor", request.FromContext(ctx).Caller.ID, "action",
+func (a *API) recordClusterEvent(ctx context.Context, reason string, event state.RecordClusterEvent) {
+	if _, _, err := a.Propose(ctx, reason, event); err != nil {
+		a.Logger.Error("cannot record change in audit log", "actor", request.FromContext(ctx).Caller.ID, "action",
 			event.Action, "peer", event.Node, "reason", reason)
 	}
 }
@@ -241,11 +241,11 @@ type markDownRequest struct {
 	Body api.NodeChange
 }
 
-func (h *API) setNodeDown(ctx context.Context, in *markDownRequest) (*struct{}, error) {
-	st, down := h.Replica.State(), in.Body.MarkedDown
+func (a *API) setNodeDown(ctx context.Context, in *markDownRequest) (*struct{}, error) {
+	st, down := a.Replica.State(), in.Body.MarkedDown
 	var node *cluster.MemberStatus
 	otherServing := 0
-	for _, s := range h.Members.Status(ctx) {
+	for _, s := range a.Members.Status(ctx) {
 		if s.ID == in.ID {
 			node = &s
 		} else if _, down := st.Nodes().MarkedDown(s.ID); !down {
@@ -270,7 +270,7 @@ func (h *API) setNodeDown(ctx context.Context, in *markDownRequest) (*struct{}, 
 			"%s has applied the Raft log only up to index %d of %d; mark it up once it has caught up",
 			in.ID, node.AppliedIndex, st.Index())
 	}
-	if _, err := h.Write(ctx, in.WaitParam, in.Reason, nodes.MarkDown{Node: in.ID, Down: down}); err != nil {
+	if _, err := a.Write(ctx, in.WaitParam, in.Reason, nodes.MarkDown{Node: in.ID, Down: down}); err != nil {
 		return nil, err
 	}
 	return nil, nil

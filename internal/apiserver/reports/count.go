@@ -39,7 +39,7 @@ func recordReportCommand(st state.State, r *api.DMARCReport) (c state.RecordDMAR
 
 // countReport adds a report to the totals of the domains in it. If the report is not counted,
 // reason explains why to the caller.
-func (h *API) countReport(
+func (a *API) countReport(
 	ctx context.Context, c state.RecordDMARCReport, saveMessage func() bool,
 ) (outcome reportResult, reason string, err error) {
 	st := request.FromContext(ctx).State
@@ -55,7 +55,7 @@ func (h *API) countReport(
 		// Anyone can replay a genuine report.
 		return reportDuplicate, duplicateReportReason, nil
 	}
-	if wait := h.chargeReportToSender(st, c.Sender); wait > 0 {
+	if wait := a.chargeReportToSender(st, c.Sender); wait > 0 {
 		return reportDeferred, "", request.Errorf(http.StatusTooManyRequests, api.CodeTooManyRequests, "",
 			"%s has sent too many reports; resubmit this one later",
 			request.TruncateInput(c.Sender)).WithHeader("Retry-After", fmt.Sprint(int(wait.Seconds())))
@@ -63,7 +63,7 @@ func (h *API) countReport(
 	// Save the message before the write. If the leader changes now, the outcome is unknown, and a
 	// second delivery may be dropped as a duplicate.
 	saved := saveMessage()
-	result, err := h.Write(ctx, request.WaitParam{}, "", c)
+	result, err := a.Write(ctx, request.WaitParam{}, "", c)
 	switch {
 	case err != nil:
 		return reportUnreadable, "", err
@@ -99,16 +99,16 @@ func hourlyReportLimit(verified int, isLarge bool) int {
 
 // chargeReportToSender charges one report to the sender's address and returns zero, or returns how
 // long the sender must wait.
-func (h *API) chargeReportToSender(st state.State, address string) time.Duration {
+func (a *API) chargeReportToSender(st state.State, address string) time.Duration {
 	isLarge := largeReceiverID(address) != 0
 	limit := hourlyReportLimit(st.DomainCountInState(state.DomainVerified), isLarge)
 	if !isLarge {
 		key := "reports at " + registryDomainOf(address)
-		if wait := h.limiter.Spend(key, addressLimitsPerSenderDomain*limit, h.now()); wait > 0 {
+		if wait := a.limiter.Spend(key, addressLimitsPerSenderDomain*limit, a.now()); wait > 0 {
 			return wait
 		}
 	}
-	return h.limiter.Spend("reports of "+address, limit, h.now())
+	return a.limiter.Spend("reports of "+address, limit, a.now())
 }
 
 // registryDomainOf returns the part of an address's domain that must be bought from a registry.

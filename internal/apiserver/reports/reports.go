@@ -113,7 +113,7 @@ func isTemporary(err error) bool {
 const messageContentType = "message/rfc822"
 
 // Register adds the operation that submits a report to routes.
-func (h *API) Register(routes *request.Routes) {
+func (a *API) Register(routes *request.Routes) {
 	op := request.Op("submit-dmarc-report", "POST /v1/dmarc-reports",
 		"Submit a DMARC aggregate report",
 		"The body is the raw email message in which a receiver sent the report (RFC 7489, RFC 9990). If its",
@@ -125,15 +125,15 @@ func (h *API) Register(routes *request.Routes) {
 	op.RequestBody = &huma.RequestBody{Required: true, Content: map[string]*huma.MediaType{
 		messageContentType: {Schema: &huma.Schema{Type: huma.TypeString}},
 	}}
-	request.Register(routes, op, h.submitReport)
+	request.Register(routes, op, a.submitReport)
 }
 
 // submitReport accepts a report from one of the platform's mail servers. It takes priority over
 // reports that arrive by SMTP.
-func (h *API) submitReport(
+func (a *API) submitReport(
 	ctx context.Context, in *struct{ RawBody []byte },
 ) (*struct{ Body api.SubmitDMARCReportResponse }, error) {
-	out, err := h.processMessage(ctx, request.FromContext(ctx).Caller.FairQueueFlow(), true, in.RawBody)
+	out, err := a.processMessage(ctx, request.FromContext(ctx).Caller.FairQueueFlow(), true, in.RawBody)
 	if err != nil {
 		return nil, err
 	}
@@ -143,15 +143,15 @@ func (h *API) submitReport(
 // processMessage authenticates a message, and counts each report in it or logs why it does not.
 // Messages are queued fairly by flow, and urgent ones go first. After a temporary error, the sender
 // must resend the whole message, and the reports that were already counted are duplicates.
-func (h *API) processMessage(
+func (a *API) processMessage(
 	ctx context.Context, flow fairqueue.Flow, urgent bool, message []byte,
 ) (out api.SubmitDMARCReportResponse, err error) {
 	defer func() {
 		if isTemporary(err) {
-			h.ResultCounter.WithLabelValues(string(reportDeferred)).Inc()
+			a.ResultCounter.WithLabelValues(string(reportDeferred)).Inc()
 		}
 	}()
-	m, err := h.parseMessage(ctx, flow, urgent, message)
+	m, err := a.parseMessage(ctx, flow, urgent, message)
 	if err != nil {
 		return out, err
 	}
@@ -162,8 +162,8 @@ func (h *API) processMessage(
 	}
 	var reasons []string
 	reject := func(result reportResult, reason string) {
-		h.ResultCounter.WithLabelValues(string(result)).Inc()
-		h.logRejection(m.sender, result, reason)
+		a.ResultCounter.WithLabelValues(string(result)).Inc()
+		a.logRejection(m.sender, result, reason)
 		reasons = append(reasons, reason)
 	}
 	if !m.sender.Authenticated {
@@ -172,10 +172,10 @@ func (h *API) processMessage(
 	for _, err := range m.rejected {
 		reject(reportUnreadable, dkimdiag.Sanitize(err.Error()))
 	}
-	save := sync.OnceValue(func() bool { return h.saveMessage(message) })
+	save := sync.OnceValue(func() bool { return a.saveMessage(message) })
 	numValid := len(m.reports)
 	for _, r := range m.reports {
-		switch result, reason, err := h.countReport(ctx, r.command, save); {
+		switch result, reason, err := a.countReport(ctx, r.command, save); {
 		case isTemporary(err):
 			return out, err
 		case err != nil:
@@ -184,7 +184,7 @@ func (h *API) processMessage(
 		case reason != "":
 			reject(result, r.name+": "+reason)
 		default:
-			h.ResultCounter.WithLabelValues(string(result)).Inc()
+			a.ResultCounter.WithLabelValues(string(result)).Inc()
 			out.Counted = true
 		}
 	}
@@ -201,13 +201,13 @@ func (h *API) processMessage(
 const maxLoggedRejectionsPerHour = 600
 
 // logRejection logs why a report was not counted.
-func (h *API) logRejection(sender api.DMARCReportSender, result reportResult, reason string) {
+func (a *API) logRejection(sender api.DMARCReportSender, result reportResult, reason string) {
 	isLarge := sender.Authenticated && largeReceiverID(sender.Address) != 0
 	key := fmt.Sprintf("report log %s %t", result, isLarge)
-	if h.limiter.Spend(key, maxLoggedRejectionsPerHour, h.now()) == 0 {
-		h.Logger.Info("DMARC report not counted", "sender", sender.Address, "result", result, "reason", reason)
-	} else if h.limiter.Spend(key+" overflow", 1, h.now()) == 0 {
-		h.Logger.Warn("too many rejected DMARC reports to log each one; see authd_dmarc_reports_total",
+	if a.limiter.Spend(key, maxLoggedRejectionsPerHour, a.now()) == 0 {
+		a.Logger.Info("DMARC report not counted", "sender", sender.Address, "result", result, "reason", reason)
+	} else if a.limiter.Spend(key+" overflow", 1, a.now()) == 0 {
+		a.Logger.Warn("too many rejected DMARC reports to log each one; see authd_dmarc_reports_total",
 			"result", result)
 	}
 }
@@ -229,7 +229,7 @@ type parsedReport struct {
 // parseMessage looks up the sender's DKIM keys, authenticates the message and parses the reports in
 // it. It does the lookups before it enters a queue, because an attacker chooses which name servers
 // are queried and could stall it.
-func (h *API) parseMessage(
+func (a *API) parseMessage(
 	ctx context.Context, flow fairqueue.Flow, urgent bool, message []byte,
 ) (out parsedMessage, err error) {
 	lookupCtx, cancel := context.WithTimeout(ctx, keyLookupTimeout)
@@ -237,21 +237,21 @@ func (h *API) parseMessage(
 	lookupCtx, budget := dnsprobe.WithQueryBudget(lookupCtx, dnsprobe.PriorityLow) // DNS checks take precedence
 	defer budget.Release()
 	keys := dmarc.PrefetchKeys(lookupCtx, message, func(ctx context.Context, name string) ([]string, error) {
-		return h.lookupKeyRecord(ctx, flow, name)
+		return a.lookupKeyRecord(ctx, flow, name)
 	})
 	queueCtx, cancel := context.WithTimeout(ctx, queueTimeout)
 	defer cancel()
-	err = runThrottled(queueCtx, h.authenticationQueue, flow, urgent, func() {
+	err = runThrottled(queueCtx, a.authenticationQueue, flow, urgent, func() {
 		out.sender = dmarc.Authenticate(ctx, message, keys)
 	})
 	if err != nil || !out.sender.Authenticated {
 		return out, err
 	}
 	st := request.FromContext(ctx).State
-	queue := h.smallSenderQueue
+	queue := a.smallSenderQueue
 	maxSize := maxSmallSenderReportSize
 	if largeReceiverID(out.sender.Address) != 0 {
-		queue, maxSize = h.largeReceiverQueue, dmarc.MaxReportSize
+		queue, maxSize = a.largeReceiverQueue, dmarc.MaxReportSize
 	}
 	err = runThrottled(queueCtx, queue, fairqueue.Flow{Bucket: registryDomainOf(out.sender.Address)}, urgent, func() {
 		var reports []api.DMARCReport
@@ -296,41 +296,41 @@ func runThrottled(ctx context.Context, queue *fairqueue.Queue, flow fairqueue.Fl
 
 // lookupKeyRecord returns the TXT records of a DKIM key. It marks all errors as temporary, because
 // the sender may be authenticated on a retry.
-func (h *API) lookupKeyRecord(ctx context.Context, flow fairqueue.Flow, name string) ([]string, error) {
-	texts, err := h.lookupTXT(ctx, dnsprobe.Requester{Tenant: cmp.Or(flow.Account, flow.Bucket)}, name)
+func (a *API) lookupKeyRecord(ctx context.Context, flow fairqueue.Flow, name string) ([]string, error) {
+	texts, err := a.lookupTXT(ctx, dnsprobe.Requester{Tenant: cmp.Or(flow.Account, flow.Bucket)}, name)
 	if err != nil {
 		return nil, &net.DNSError{Err: err.Error(), Name: name, IsTemporary: true}
 	}
 	return texts, nil
 }
 
-// saveMessage passes the message to h.storeMessage, if set, and reports whether that succeeded. An attacker
+// saveMessage passes the message to a.storeMessage, if set, and reports whether that succeeded. An attacker
 // can fill the storage, so failures are logged at most once an hour.
-func (h *API) saveMessage(message []byte) bool {
-	if h.storeMessage == nil {
+func (a *API) saveMessage(message []byte) bool {
+	if a.storeMessage == nil {
 		return true
 	}
-	err := h.storeMessage(message)
+	err := a.storeMessage(message)
 	if err == nil {
 		return true
 	}
-	now := h.now().Unix()
-	if last := h.lastSaveErrorAt.Load(); now-last >= 60*60 && h.lastSaveErrorAt.CompareAndSwap(last, now) {
-		h.Logger.Error("cannot save DMARC reports; they are still counted", "error", err)
+	now := a.now().Unix()
+	if last := a.lastSaveErrorAt.Load(); now-last >= 60*60 && a.lastSaveErrorAt.CompareAndSwap(last, now) {
+		a.Logger.Error("cannot save DMARC reports; they are still counted", "error", err)
 	}
 	return false
 }
 
 // ReceiveMail counts a report that arrived by SMTP. Reports are queued fairly by source network.
 // The only error it returns is [inbox.ErrTryLater], so the sender learns only whether to retry.
-func (h *API) ReceiveMail(ctx context.Context, network string, message []byte) (err error) {
+func (a *API) ReceiveMail(ctx context.Context, network string, message []byte) (err error) {
 	defer func() {
 		if v := recover(); v != nil {
-			h.Logger.Error("panic while processing a DMARC report", "panic", v, "stack", string(debug.Stack()))
+			a.Logger.Error("panic while processing a DMARC report", "panic", v, "stack", string(debug.Stack()))
 		}
 	}()
-	ctx = request.ContextWithNodeAsCaller(ctx, h.Replica.State())
-	if _, err := h.processMessage(ctx, fairqueue.Flow{Bucket: network}, false, message); isTemporary(err) {
+	ctx = request.ContextWithNodeAsCaller(ctx, a.Replica.State())
+	if _, err := a.processMessage(ctx, fairqueue.Flow{Bucket: network}, false, message); isTemporary(err) {
 		return inbox.ErrTryLater
 	}
 	return nil

@@ -83,15 +83,15 @@ func New(c Config) (*API, error) {
 }
 
 // SignedSetupLink returns a link to d's setup page that is valid until expiresAt, in Unix seconds.
-func (h *API) SignedSetupLink(
+func (a *API) SignedSetupLink(
 	st state.State, d *state.Domain, expiresAt int64, language string,
 ) (api.SetupLink, error) {
-	return h.linkHandler.newLink(st, d, expiresAt, language)
+	return a.linkHandler.newLink(st, d, expiresAt, language)
 }
 
 // AuthenticateSetupLink returns the identity of a request that presents the secret of a setup link.
-func (h *API) AuthenticateSetupLink(st state.State, r *http.Request, secret string) (request.Identity, *request.Error) {
-	return h.linkHandler.authenticate(st, r, secret)
+func (a *API) AuthenticateSetupLink(st state.State, r *http.Request, secret string) (request.Identity, *request.Error) {
+	return a.linkHandler.authenticate(st, r, secret)
 }
 
 // SetupURLForWebhook returns the URL of d's setup page for use in a webhook payload, or "" if no

@@ -21,7 +21,7 @@ var (
 
 // LimitProviderQueries allows n concurrent queries to DNS providers, for which pages wait up to
 // waitTimeout.
-func (h *API) LimitProviderQueries(n int64, waitTimeout time.Duration) {
-	h.oneClick.querySlots = fairqueue.NewSemaphore(n)
-	h.oneClick.waitTimeout = waitTimeout
+func (a *API) LimitProviderQueries(n int64, waitTimeout time.Duration) {
+	a.oneClick.querySlots = fairqueue.NewSemaphore(n)
+	a.oneClick.waitTimeout = waitTimeout
 }

@@ -22,44 +22,44 @@ import (
 type setupResponse struct{ Body api.Setup }
 
 // Register adds all operations of this package to routes.
-func (h *API) Register(routes *request.Routes) {
-	h.linkHandler.Register(routes)
+func (a *API) Register(routes *request.Routes) {
+	a.linkHandler.Register(routes)
 	request.Register(routes, request.Op("get-domain-details", "GET /v1/domains/{domain}/details",
 		"Get a domain's keys, grants, reports and instructions",
-	), h.showDetails)
+	), a.showDetails)
 	request.Register(routes, request.Op("get-setup", "GET /v1/setup", "Get the contents of a setup page",
 		"Authenticate with the secret of a setup link. While this operation is being polled, authd checks the",
 		"customer's DNS every minute.",
-	), func(ctx context.Context, _ *struct{}) (*setupResponse, error) { return h.showSetup(ctx) })
+	), func(ctx context.Context, _ *struct{}) (*setupResponse, error) { return a.showSetup(ctx) })
 	request.Register(routes, request.Op("check-setup", "POST /v1/setup/check", "Check the customer's DNS now",
 		"If the last check was only a few seconds ago, its result is returned instead.",
-	), func(ctx context.Context, _ *struct{}) (*setupResponse, error) { return h.checkDNSNow(ctx) })
+	), func(ctx context.Context, _ *struct{}) (*setupResponse, error) { return a.checkDNSNow(ctx) })
 	request.Register(routes, request.Op("update-setup-mode", "PUT /v1/setup/mode",
 		"Choose between delegation and CNAME mode",
 		"Allowed until the domain is first verified. The mode determines the required records, so the customer",
 		"should choose it before adding any.",
 	), func(ctx context.Context, in *struct{ Body api.SetSetupModeRequest }) (*setupResponse, error) {
-		return h.changeMode(ctx, in.Body.Mode)
+		return a.changeMode(ctx, in.Body.Mode)
 	})
 }
 
-func (h *API) showDetails(ctx context.Context, in *request.DomainPath) (*struct{ Body api.DomainDetails }, error) {
+func (a *API) showDetails(ctx context.Context, in *request.DomainPath) (*struct{ Body api.DomainDetails }, error) {
 	req := request.FromContext(ctx)
 	d, err := req.FindDomain(in.Domain)
 	if err != nil {
 		return nil, err
 	}
-	out := domains.ViewDetails(req.State, d, req.Language(), h.now())
+	out := domains.ViewDetails(req.State, d, req.Language(), a.now())
 	out.Setup = viewSetup(req.State, d, req.Language())
-	out.DomainConnectTemplate = h.oneClick.template(req.State, d)
+	out.DomainConnectTemplate = a.oneClick.template(req.State, d)
 	return &struct{ Body api.DomainDetails }{out}, nil
 }
 
 // showSetup returns the setup page's data for the domain of the caller's link.
-func (h *API) showSetup(ctx context.Context) (*setupResponse, error) {
+func (a *API) showSetup(ctx context.Context) (*setupResponse, error) {
 	req := request.FromContext(ctx)
 	link := req.Caller.SetupLink
-	st, d, err := h.loadCheckedDomain(ctx, link.Domain)
+	st, d, err := a.loadCheckedDomain(ctx, link.Domain)
 	if err != nil {
 		return nil, err
 	}
@@ -77,7 +77,7 @@ func (h *API) showSetup(ctx context.Context) (*setupResponse, error) {
 		out.DMARCCNAMETarget = policy.Host()
 	}
 	if !d.Health().AwaitsCheck() && canApplyTemplate(&out.Domain) {
-		out.OneClickURL = h.oneClick.pageURL(ctx, st, d)
+		out.OneClickURL = a.oneClick.pageURL(ctx, st, d)
 	}
 	return &setupResponse{out}, nil
 }
@@ -88,18 +88,18 @@ const pageWaitTimeout = 4 * time.Second
 
 // loadCheckedDomain returns a domain whose records a customer is about to read, and has it checked
 // once a minute. It waits for the first check, which finds the records that new ones would break.
-func (h *API) loadCheckedDomain(ctx context.Context, id state.ID) (state.State, *state.Domain, error) {
-	d, ok := h.Replica.State().Domain(id)
-	if ok && h.pageTracker.allow(pageAction{id, actionOpen, d.Mode}, time.Minute, h.now()) {
+func (a *API) loadCheckedDomain(ctx context.Context, id state.ID) (state.State, *state.Domain, error) {
+	d, ok := a.Replica.State().Domain(id)
+	if ok && a.pageTracker.allow(pageAction{id, actionOpen, d.Mode}, time.Minute, a.now()) {
 		ctx, cancel := context.WithTimeout(ctx, pageWaitTimeout)
 		defer cancel()
 		if d.State == state.DomainPending && d.Health().AwaitsCheck() {
-			_ = h.dnsChecker.Verify(ctx, d) // without a result, the problems say what is unchecked
+			_ = a.dnsChecker.Verify(ctx, d) // without a result, the problems say what is unchecked
 		} else {
-			h.dnsChecker.CheckSoon(ctx, id)
+			a.dnsChecker.CheckSoon(ctx, id)
 		}
 	}
-	st := h.Replica.State()
+	st := a.Replica.State()
 	if d, ok = st.Domain(id); !ok {
 		return st, nil, domains.ConcurrentDeletionError(id)
 	}
@@ -177,18 +177,18 @@ func isSharedWithOtherTenant(st state.State, d *state.Domain) bool {
 
 // checkDNSNow checks the customer's DNS and returns the setup page's data. It succeeds even if no
 // name server answered, because the page reports that.
-func (h *API) checkDNSNow(ctx context.Context) (*setupResponse, error) {
+func (a *API) checkDNSNow(ctx context.Context) (*setupResponse, error) {
 	req := request.FromContext(ctx)
 	d, ok := req.State.Domain(req.Caller.SetupLink.Domain)
-	if ok && h.pageTracker.allow(pageAction{domain: d.ID, kind: actionCheck}, minDNSCheckInterval, h.now()) {
-		err := h.dnsChecker.Verify(ctx, d)
+	if ok && a.pageTracker.allow(pageAction{domain: d.ID, kind: actionCheck}, minDNSCheckInterval, a.now()) {
+		err := a.dnsChecker.Verify(ctx, d)
 		p := request.AsClientError(err)
 		isRateLimited := p != nil && p.Status == http.StatusTooManyRequests
 		if err != nil && !isRateLimited {
 			return nil, err
 		}
 	}
-	return h.showSetup(ctx)
+	return a.showSetup(ctx)
 }
 
 // These are the minimum intervals between requests for one domain on one node.
@@ -197,29 +197,29 @@ const (
 	minModeChangeInterval = 5 * time.Second
 )
 
-func (h *API) changeMode(ctx context.Context, mode api.DomainMode) (*setupResponse, error) {
+func (a *API) changeMode(ctx context.Context, mode api.DomainMode) (*setupResponse, error) {
 	req := request.FromContext(ctx)
 	d, ok := req.State.Domain(req.Caller.SetupLink.Domain)
 	if !ok {
 		return nil, domains.ConcurrentDeletionError(req.Caller.SetupLink.Domain)
 	}
 	if mode != domains.ModeName(d.Mode) {
-		if !h.pageTracker.allow(pageAction{domain: d.ID, kind: actionChangeMode}, minModeChangeInterval, h.now()) {
+		if !a.pageTracker.allow(pageAction{domain: d.ID, kind: actionChangeMode}, minModeChangeInterval, a.now()) {
 			return nil, request.Errorf(http.StatusTooManyRequests, api.CodeTooManyRequests, "mode",
 				"the setup mode was just changed: try again in %s",
 				minModeChangeInterval).WithHeader("Retry-After", "5")
 		}
-		if wait := h.chargeCustomerChange(req.State, d.Tenant); wait > 0 {
+		if wait := a.chargeCustomerChange(req.State, d.Tenant); wait > 0 {
 			return nil, request.Errorf(http.StatusTooManyRequests, api.CodeTooManyRequests, "mode",
 				"too many setup changes by this tenant's customers: try again in %s", wait).
 				WithHeader("Retry-After", fmt.Sprint(int(wait.Seconds())))
 		}
 		command := state.ChangeMode{Domain: d.ID, Mode: domains.ModeNamed(mode)}
-		if _, err := h.Write(ctx, request.WaitParam{}, "selected on the setup page", command); err != nil {
+		if _, err := a.Write(ctx, request.WaitParam{}, "selected on the setup page", command); err != nil {
 			return nil, err
 		}
 	}
-	return h.showSetup(ctx)
+	return a.showSetup(ctx)
 }
 
 const customerLimitKeyPrefix = "customers of "
@@ -227,12 +227,12 @@ const customerLimitKeyPrefix = "customers of "
 // chargeCustomerChange charges one change to the limit that all customers of a tenant share. If the
 // limit is exhausted, it returns how long to wait. Each change is stored and may need new keys, and
 // a tenant can create a link for each of its domains, so a per-domain limit is not enough.
-func (h *API) chargeCustomerChange(st state.State, tenant string) (wait time.Duration) {
+func (a *API) chargeCustomerChange(st state.State, tenant string) (wait time.Duration) {
 	account, ok := st.Accounts().Tenant(tenant)
 	if !ok {
 		return 0
 	}
-	return h.limiter.SpendTenant(customerLimitKeyPrefix, 1, account, h.now())
+	return a.limiter.SpendTenant(customerLimitKeyPrefix, 1, account, a.now())
 }
 
 // A pageTracker limits how often each domain's setup page can cause work on one node.

@@ -44,7 +44,7 @@ type API struct {
 }
 
 // Register adds the operations for access tokens to routes.
-func (h *API) Register(routes *request.Routes) {
+func (a *API) Register(routes *request.Routes) {
 	op := func(id, method, path, summary string) huma.Operation {
 		o := huma.Operation{OperationID: id, Method: method, Path: "/v1/tokens" + path, Summary: summary}
 		if method == http.MethodPost {
@@ -52,30 +52,30 @@ func (h *API) Register(routes *request.Routes) {
 		}
 		return o
 	}
-	request.Register(routes, op("list-tokens", "GET", "", "List access tokens"), h.list)
-	request.Register(routes, op("add-token", "POST", "", "Add an access token, and show its secret once"), h.add)
-	request.Register(routes, op("get-current-token", "GET", "/self", "Get this request's access token"), h.getCurrent)
-	request.Register(routes, op("revoke-token", "DELETE", "/{id}", "Revoke an access token"), h.revoke)
-	request.Register(routes, op("get-milter-token", "GET", "/milter", "Get the local milter's token"), h.getMilter)
-	request.Register(routes, op("add-milter-token", "POST", "/milter", "Give the local milter a token"), h.addMilter)
+	request.Register(routes, op("list-tokens", "GET", "", "List access tokens"), a.list)
+	request.Register(routes, op("add-token", "POST", "", "Add an access token, and show its secret once"), a.add)
+	request.Register(routes, op("get-current-token", "GET", "/self", "Get this request's access token"), a.getCurrent)
+	request.Register(routes, op("revoke-token", "DELETE", "/{id}", "Revoke an access token"), a.revoke)
+	request.Register(routes, op("get-milter-token", "GET", "/milter", "Get the local milter's token"), a.getMilter)
+	request.Register(routes, op("add-milter-token", "POST", "/milter", "Give the local milter a token"), a.addMilter)
 }
 
-func (h *API) list(ctx context.Context, in *request.PageParams) (*struct{ Body api.TokenList }, error) {
+func (a *API) list(ctx context.Context, in *request.PageParams) (*struct{ Body api.TokenList }, error) {
 	all := request.FromContext(ctx).State.Accounts().Tokens()
 	items, next, err := request.Paginate(*in, all, func(t *accounts.AccessToken) string { return t.ID }, viewToken)
 	return &struct{ Body api.TokenList }{api.TokenList{Items: items, NextCursor: next}}, err
 }
 
-func (h *API) getCurrent(ctx context.Context, _ *struct{}) (*struct{ Body api.Token }, error) {
+func (a *API) getCurrent(ctx context.Context, _ *struct{}) (*struct{ Body api.Token }, error) {
 	return &struct{ Body api.Token }{viewToken(request.FromContext(ctx).Caller.Rights())}, nil
 }
 
-func (h *API) revoke(ctx context.Context, in *struct {
+func (a *API) revoke(ctx context.Context, in *struct {
 	ID string `path:"id" maxLength:"64"`
 	request.WaitParam
 	request.ReasonParam
 }) (*struct{}, error) {
-	_, err := h.Write(ctx, in.WaitParam, in.Reason, accounts.RevokeAccessToken{ID: in.ID})
+	_, err := a.Write(ctx, in.WaitParam, in.Reason, accounts.RevokeAccessToken{ID: in.ID})
 	return nil, err
 }
 
@@ -85,7 +85,7 @@ func withSecret(t *accounts.AccessToken, secret string) *secretOutput {
 	return &secretOutput{api.CreatedToken{Secret: api.SecretString(secret), Details: viewToken(t)}}
 }
 
-func (h *API) add(ctx context.Context, in *struct {
+func (a *API) add(ctx context.Context, in *struct {
 	request.WaitParam
 	request.ReasonParam
 	Body api.AddTokenRequest
@@ -94,14 +94,14 @@ func (h *API) add(ctx context.Context, in *struct {
 	if req.PreviousResult != nil {
 		return nil, secretUnavailableError(req.NewObjectID())
 	}
-	t, err := parseToken(req.State, in.Body, h.Now())
+	t, err := parseToken(req.State, in.Body, a.Now())
 	if err != nil {
 		return nil, err
 	}
 	secret := GenerateSecret(t)
 	t.ID = req.NewObjectID()
 	out := withSecret(t, secret)
-	results, err := h.WriteAll(ctx, in.WaitParam, in.Reason, accounts.AddAccessToken{Token: *t})
+	results, err := a.WriteAll(ctx, in.WaitParam, in.Reason, accounts.AddAccessToken{Token: *t})
 	if p := request.AsClientError(err); p != nil && p.Code == api.CodePropagationTimeout {
 		out.Body.PropagationWarning = p.Detail
 	} else if err != nil {
@@ -112,7 +112,7 @@ func (h *API) add(ctx context.Context, in *struct {
 	}
 	isConsoleLogin := req.Caller.IsLocalRoot() && strings.HasSuffix(t.Note, api.SSOTokenNoteSuffix)
 	if t.Role == accounts.RoleAdmin && !isConsoleLogin {
-		h.OnAdminTokenCreated()
+		a.OnAdminTokenCreated()
 	}
 	return out, nil
 }
@@ -138,20 +138,20 @@ func GenerateSecret(access *accounts.AccessToken) string {
 	return secret
 }
 
-func (h *API) getMilter(ctx context.Context, _ *struct{}) (*secretOutput, error) {
+func (a *API) getMilter(ctx context.Context, _ *struct{}) (*secretOutput, error) {
 	for t := range request.FromContext(ctx).State.Accounts().Tokens() {
-		if t.Note != accounts.MilterNotePrefix+h.NodeID {
+		if t.Note != accounts.MilterNotePrefix+a.NodeID {
 			continue
 		}
-		if secret, err := h.milterSecret(t.ID); err == nil && sha256.Sum256([]byte(secret)) == t.Hash {
+		if secret, err := a.milterSecret(t.ID); err == nil && sha256.Sum256([]byte(secret)) == t.Hash {
 			return withSecret(t, secret), nil
 		}
 	}
 	return nil, request.NotFound("", "the milter has no token. Once it is safe, run: authd node add-milter-token")
 }
 
-func (h *API) addMilter(ctx context.Context, in *struct{ Body api.MilterTokenRequest }) (*secretOutput, error) {
-	if existing, err := h.getMilter(ctx, nil); err == nil {
+func (a *API) addMilter(ctx context.Context, in *struct{ Body api.MilterTokenRequest }) (*secretOutput, error) {
+	if existing, err := a.getMilter(ctx, nil); err == nil {
 		return existing, nil
 	}
 	req := request.FromContext(ctx)
@@ -159,25 +159,25 @@ func (h *API) addMilter(ctx context.Context, in *struct{ Body api.MilterTokenReq
 		Role:           string(accounts.RoleSigner),
 		EnforcesFrom:   true,
 		AllowedSubnets: in.Body.AllowedSubnets,
-		Note:           accounts.MilterNotePrefix + h.NodeID,
-	}, h.Now())
+		Note:           accounts.MilterNotePrefix + a.NodeID,
+	}, a.Now())
 	if err != nil {
 		return nil, err
 	}
 	t.ID = req.NewObjectID()
-	secret, err := h.milterSecret(t.ID)
+	secret, err := a.milterSecret(t.ID)
 	if err != nil {
 		return nil, err
 	}
 	t.Hash = sha256.Sum256([]byte(secret))
-	_, err = h.Write(ctx, request.WaitParam{}, "", accounts.AddAccessToken{Token: *t})
+	_, err = a.Write(ctx, request.WaitParam{}, "", accounts.AddAccessToken{Token: *t})
 	return withSecret(t, secret), err
 }
 
 // milterSecret derives the secret of a milter's token from the root secret, so that no disk has to
 // store it, and a node with the KEK can repeat it without a leader.
-func (h *API) milterSecret(tokenID string) (string, error) {
-	key, err := h.DerivedKey("milter token " + tokenID)
+func (a *API) milterSecret(tokenID string) (string, error) {
+	key, err := a.DerivedKey("milter token " + tokenID)
 	if err != nil {
 		return "", request.Errorf(http.StatusServiceUnavailable, api.CodeNoLeader, "",
 			"this node cannot derive the milter's token: %v", err).WithHeader("Retry-After", "1")
