@@ -161,7 +161,9 @@ func TestKeyAccessLogHeadIsReplicated(t *testing.T) {
 	c.waitForLeader()
 	eventually(t, "all nodes to know the head", func() bool {
 		for _, other := range c.nodes {
-			if h, ok := other.State().Nodes().KeyAccessHead("node-1"); !ok || h.Seq != seq || h.LastEntryHash != hash || h.RepeatedFetches != repeats {
+			h, ok := other.State().Nodes().KeyAccessHead("node-1")
+			isLatest := ok && h.Seq == seq && h.LastEntryHash == hash
+			if !isLatest || h.RepeatedFetches != repeats {
 				return false
 			}
 		}

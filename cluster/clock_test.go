@@ -189,8 +189,11 @@ func (sim *simCluster) allowTimeAhead(limit time.Duration) {
 func TestUnconfirmedJumpIssueHasNoSubject(t *testing.T) {
 	to := time.Date(2027, 3, 30, 14, 5, 0, 0, time.UTC)
 	issue := unconfirmedJumpIssue(to.Add(-9999*day), to)
-	if issue.Subject != "" || len(issue.Message) > maxIssueMessageLen || !strings.Contains(issue.Message, "confirm-time") || strings.Contains(issue.Message, "2027") {
-		t.Errorf("unconfirmedJumpIssue() = %+v, want no subject and a short message that names the command, but not the time to confirm", issue)
+	if issue.Subject != "" || len(issue.Message) > maxIssueMessageLen {
+		t.Errorf("unconfirmedJumpIssue() = %+v, want no subject and a short message", issue)
+	}
+	if !strings.Contains(issue.Message, "confirm-time") || strings.Contains(issue.Message, "2027") {
+		t.Errorf("message = %q, want the command, but not the time to confirm", issue.Message)
 	}
 }
 

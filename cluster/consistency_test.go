@@ -188,8 +188,11 @@ func TestSplitVerdictStopsWritesWithoutFencing(t *testing.T) {
 		ctx, cancel := context.WithTimeout(context.Background(), 10*time.Second)
 		_, _, err := n.Propose(ctx, Actor{ID: "test"}, accounts.AddTenant{ID: "x", Name: "x"})
 		cancel()
-		if !errors.Is(err, ErrWritesStopped) || !errors.Is(err, ErrNotCommitted) || errors.Is(err, ErrOutcomeUnknown) || !strings.Contains(err.Error(), "no majority agrees") {
+		if !errors.Is(err, ErrWritesStopped) || !strings.Contains(err.Error(), "no majority agrees") {
 			t.Errorf("Propose through %s = %v, want ErrWritesStopped because no majority agrees", n.config.ID, err)
+		}
+		if !errors.Is(err, ErrNotCommitted) || errors.Is(err, ErrOutcomeUnknown) {
+			t.Errorf("Propose through %s = %v, want ErrNotCommitted as the only outcome", n.config.ID, err)
 		}
 		if n.fence.err() != nil {
 			t.Errorf("%s was fenced: %v", n.config.ID, n.fence.err())

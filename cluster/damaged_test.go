@@ -97,9 +97,9 @@ func TestRecoveryKeepsDamagedTimeJumpUnmeasured(t *testing.T) {
 	}
 }
 
-// Without its log, the node that bootstrapped the cluster does not know that there are other
+// Without its log, the node that created the cluster does not know that there are other
 // voters, and would elect itself.
-func TestBootstrapNodeWithLostLogDoesNotStart(t *testing.T) {
+func TestFirstNodeWithLostLogDoesNotStart(t *testing.T) {
 	c := newTestCluster(t, 1)
 	c.startAll()
 	c.installCA()

@@ -78,8 +78,14 @@ func TestSnapshotInstallPersistsBeforePublishing(t *testing.T) {
 	n.fsm.onStateReplaced = func(audit.Log) {
 		calls++
 		pos := n.disk.Applied.Get()
-		if index := n.State().Index(); index == 10 || pos.AppliedIndex != 10 || pos.InstalledSnapshotIndex != 10 || n.disk.Applied.NumUnsynced() != 0 {
-			t.Errorf("in onStateReplaced: state index %d, disk position %+v, want the old state and a synced position at 10", index, pos)
+		if n.State().Index() == 10 {
+			t.Error("the new state was published too early")
+		}
+		if pos.AppliedIndex != 10 || pos.InstalledSnapshotIndex != 10 {
+			t.Errorf("disk position = %+v, want the snapshot at index 10", pos)
+		}
+		if got := n.disk.Applied.NumUnsynced(); got != 0 {
+			t.Errorf("NumUnsynced() = %d, want 0", got)
 		}
 	}
 	installSnapshot(t, n, snapshot.Bytes(), 10)

@@ -50,8 +50,14 @@ func TestStateAtSerial(t *testing.T) {
 	isSerialRecord := func(r zone.RRset) bool { return strings.HasPrefix(r.Owner.String(), "_serial.") } // changes with every serial
 	removed = slices.DeleteFunc(removed, isSerialRecord)
 	added = slices.DeleteFunc(added, isSerialRecord)
-	if !ok || len(removed) != 1 || removed[0].Data[0][3] != 2 || len(added) != 1 || added[0].Data[0][3] != 3 {
-		t.Errorf("PlatformZoneChanges from serial %d to %d = %v, %v, %t, want 192.0.2.2 removed and 192.0.2.3 added", oldSerial, newSerial, removed, added, ok)
+	if !ok {
+		t.Errorf("PlatformZoneChanges from serial %d to %d failed", oldSerial, newSerial)
+	}
+	if len(removed) != 1 || removed[0].Data[0][3] != 2 {
+		t.Errorf("removed = %v, want 192.0.2.2", removed)
+	}
+	if len(added) != 1 || added[0].Data[0][3] != 3 {
+		t.Errorf("added = %v, want 192.0.2.3", added)
 	}
 	if _, ok := n.StateAtSerial(apex, newSerial+1); ok {
 		t.Error("StateAtSerial() found a state for a future serial, want none")

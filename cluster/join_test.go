@@ -110,8 +110,12 @@ func TestUnreachableNewMemberIsReported(t *testing.T) {
 		t.Errorf("node_down issues = %q, want none for node-4 within joinStartupTimeout", issue)
 	}
 	for _, s := range leader.Members.Status(timeoutContext(t, testTimeout)) {
-		if joining := s.ID == "node-4" || s.ID == "node-5"; s.Joining != joining || joining == s.Healthy && s.ID != "node-6" {
-			t.Errorf("status = %+v, want node-4 and node-5 joining and unhealthy, and node-1 to node-3 healthy", s)
+		joining := s.ID == "node-4" || s.ID == "node-5"
+		if s.Joining != joining {
+			t.Errorf("status = %+v, want Joining = %t", s, joining)
+		}
+		if s.ID != "node-6" && s.Healthy == joining {
+			t.Errorf("status = %+v, want Healthy = %t", s, !joining)
 		}
 	}
 	c.removeMember("node-6")
@@ -224,8 +228,11 @@ func TestJoinRejectsInvalidAndReusedTokens(t *testing.T) {
 	text := token.SecretText()
 	mistyped := text[:10] + string('A'+(text[10]-'A'+1)%26) + text[11:]
 	for bad, want := range map[string]string{"": "entire command", text[1:]: "has 55", text + "A": "has 57", mistyped: "typo", "0" + text[1:]: "typo"} {
-		if _, err := ParseJoinToken(bad); err == nil || !strings.Contains(err.Error(), want) || bad != "" && strings.Contains(err.Error(), bad) {
-			t.Errorf("ParseJoinToken(%q) = %v, want an error containing %q but not the input", bad, err, want)
+		_, err := ParseJoinToken(bad)
+		if err == nil || !strings.Contains(err.Error(), want) {
+			t.Errorf("ParseJoinToken(%q) = %v, want an error containing %q", bad, err, want)
+		} else if bad != "" && strings.Contains(err.Error(), bad) {
+			t.Errorf("ParseJoinToken(%q) = %v, which reveals the input", bad, err)
 		}
 	}
 }

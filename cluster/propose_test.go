@@ -224,8 +224,14 @@ func TestProposalGroupOverflow(t *testing.T) {
 		if !g.isFull() {
 			t.Errorf("isFull() = false with %d proposals of %d bytes, want true", fit+1, size)
 		}
-		if list := g.drain(); len(list) != fit || g.isFull() || len(g.proposals) != 1 || g.proposals[0] != last || g.size != size {
-			t.Errorf("of %d proposals of %d bytes, drain() returned %d and kept %d, want only the last kept", fit+1, size, len(list), len(g.proposals))
+		if list := g.drain(); len(list) != fit {
+			t.Errorf("drain() returned %d proposals of %d bytes, want %d", len(list), size, fit)
+		}
+		if len(g.proposals) != 1 || g.proposals[0] != last {
+			t.Errorf("drain() kept %d proposals of %d bytes, want only the last", len(g.proposals), size)
+		}
+		if g.isFull() || g.size != size {
+			t.Errorf("after drain(), isFull() = %t with %d bytes, want false with %d", g.isFull(), g.size, size)
 		}
 	}
 }

@@ -44,8 +44,11 @@ func TestRecoverClusterFromOneNode(t *testing.T) {
 
 	r, err := OpenRecovery("node-3", c.dataDir("node-3"), "", slog.New(slog.DiscardHandler))
 	must(t, err)
-	if r.Survivor.ID != "node-3" || len(r.LostMembers) != 2 || r.AppliedIndex == 0 || r.LastIndex < r.AppliedIndex || r.IndexBeforeDataLoss != 0 {
-		t.Errorf("OpenRecovery() = %+v, want node-3 with 2 lost members and a complete log", r)
+	if r.Survivor.ID != "node-3" || len(r.LostMembers) != 2 {
+		t.Errorf("OpenRecovery() = %+v, want node-3 with 2 lost members", r)
+	}
+	if r.AppliedIndex == 0 || r.LastIndex < r.AppliedIndex || r.IndexBeforeDataLoss != 0 {
+		t.Errorf("OpenRecovery() = %+v, want a complete log", r)
 	}
 	mustCommitRecovery(t, r, "their disks are destroyed")
 
@@ -237,7 +240,10 @@ func TestFindLiveMembers(t *testing.T) {
 			ctx, cancel := context.WithTimeout(t.Context(), 5*time.Second) // the unresponsive case takes this long
 			defer cancel()
 			got := r.FindLiveMembers(ctx)
-			if tc.want == "" && len(got) > 0 || tc.want != "" && (len(got) != 1 || !strings.Contains(got[0], tc.want)) {
+			if tc.want == "" && len(got) > 0 {
+				t.Errorf("FindLiveMembers() = %q, want none", got)
+			}
+			if tc.want != "" && (len(got) != 1 || !strings.Contains(got[0], tc.want)) {
 				t.Errorf("FindLiveMembers() = %q, want %q", got, tc.want)
 			}
 		})

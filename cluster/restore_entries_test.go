@@ -123,8 +123,12 @@ func TestRestoreSurvivesFollowerRestart(t *testing.T) {
 		id := mr.follower().config.ID
 		mr.kill(id)
 		n := mr.openNode(id)
-		if pending := n.boot.pendingRestore; pending == nil || pending.id != mr.id || pending.bytesReceived != int64(mr.bytesSent) || n.State().Index() < half.index {
-			t.Fatalf("reopened at index %d with pending restore %+v, want %d bytes of restore %d", n.State().Index(), pending, mr.bytesSent, mr.id)
+		pending := n.boot.pendingRestore
+		if pending == nil || pending.id != mr.id || pending.bytesReceived != int64(mr.bytesSent) {
+			t.Fatalf("pending restore = %+v, want %d bytes of restore %d", pending, mr.bytesSent, mr.id)
+		}
+		if index := n.State().Index(); index < half.index {
+			t.Fatalf("reopened at index %d, want at least %d", index, half.index)
 		}
 		must(t, n.Close(t.Context()))
 		mr.start(id)

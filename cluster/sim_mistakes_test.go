@@ -39,8 +39,8 @@ func TestClusterSurvivesWrongClocksAndDisks(t *testing.T) {
 	}
 }
 
-// The last bootstrap member to start contacts all others before it listens.
-func TestCloneOfBootstrapProcessIsDetected(t *testing.T) {
+// The last initial member to start contacts all others before it listens.
+func TestCloneOfInitialMemberIsDetected(t *testing.T) {
 	runSim(t, hourScaleTuning(), func(t *testing.T, c *simCluster) {
 		sim := &mistakeSim{simCluster: c}
 		defer sim.stopClone()

@@ -34,8 +34,11 @@ func TestStorageVersionBlockedReason(t *testing.T) {
 			s.Nodes = append(s.Nodes, NodeStorageVersion{ID: []string{"node-1", "node-2", "node-3"}[i], MaxSupported: supported})
 		}
 		s.evaluate(2, tc.state)
-		if tc.wantReason == "" && (s.BlockedReason != "" || s.HighestCommon.Number != 2) || !strings.Contains(s.BlockedReason, tc.wantReason) {
-			t.Errorf("%s: HighestCommon = %d, BlockedReason = %q, want reason %q, or version 2 if there is none", tc.name, s.HighestCommon.Number, s.BlockedReason, tc.wantReason)
+		if tc.wantReason == "" && (s.BlockedReason != "" || s.HighestCommon.Number != 2) {
+			t.Errorf("%s: status = %+v, want version 2 and nothing that blocks it", tc.name, s)
+		}
+		if !strings.Contains(s.BlockedReason, tc.wantReason) {
+			t.Errorf("%s: BlockedReason = %q, want %q", tc.name, s.BlockedReason, tc.wantReason)
 		}
 	}
 }

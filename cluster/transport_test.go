@@ -35,8 +35,12 @@ func TestFailedAppendResetsFollowerProgress(t *testing.T) {
 	tr := newTestTransport(t)
 	args := &raft.AppendEntriesRequest{Term: 3, PrevLogEntry: 9, PrevLogTerm: 2, Entries: []*raft.Log{{Index: 10, Term: 3}}, LeaderCommitIndex: 9}
 	tr.recordReplication("node-2", "", args, true)
-	if f := tr.followers["node-2"]; f == nil || f.matchIndex != 10 || f.matchTerm != 3 || f.sentCommitIndex != 9 {
-		t.Fatalf("progress = %+v, want match index 10, term 3 and sent commit index 9", f)
+	progress := tr.followers["node-2"]
+	if progress == nil || progress.matchIndex != 10 || progress.matchTerm != 3 {
+		t.Fatalf("progress = %+v, want match index 10 in term 3", progress)
+	}
+	if progress.sentCommitIndex != 9 {
+		t.Fatalf("sentCommitIndex = %d, want 9", progress.sentCommitIndex)
 	}
 	tr.recordReplication("node-2", "", args, false)
 	if tr.followers["node-2"] != nil {

@@ -92,8 +92,8 @@ func TestNewNodeReplacesUnresponsiveVoter(t *testing.T) {
 	addTenant(t, c.waitForLeader(), "any-one-may-fail")
 }
 
-// A cluster may be bootstrapped with two nodes, by mistake or because the third is added later.
-func TestTwoBootstrapMembersKeepOneVoter(t *testing.T) {
+// With two voters, the loss of either would stop all writes.
+func TestOneOfTwoVotersIsDemoted(t *testing.T) {
 	c := newTestCluster(t, 2)
 	c.startAll()
 	c.waitVoters(1)

@@ -83,8 +83,11 @@ func TestHealthyDomainsCauseNoLogEntries(t *testing.T) {
 		}
 		checks, entries, zones := tc.numChecks("unchanged"), tc.proposedCommandCount(), len(tc.customerDNS.queried)
 		t.Logf("%d domains, two hours: %d checks of %d zones, %d log entries", n, checks, zones, entries)
-		if entries != 0 || zones < n*99/100 || checks < 2*n*99/100 || checks > 2*n*101/100 {
-			t.Error("want two checks of each domain, and no entries")
+		if entries != 0 {
+			t.Errorf("%d log entries, want none", entries)
+		}
+		if zones < n*99/100 || checks < 2*n*99/100 || checks > 2*n*101/100 {
+			t.Errorf("%d checks of %d zones, want two of each of %d", checks, zones, n)
 		}
 	})
 }

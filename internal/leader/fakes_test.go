@@ -114,7 +114,8 @@ func (c *fakeCustomerDNS) Trace(ctx context.Context, r dnsprobe.TraceRequest) ([
 				continue
 			}
 			v := dnsprobe.ServerView{Server: fakeNameServerName(server), Outcome: dnsprobe.OutcomeNXDomain, TTL: 300}
-			if to, ok := c.cnameTargetByName[q.Name]; ok && !c.zonesWithRecordsRemoved[z] && !c.hideAllRecords && behavior != serverOutdated {
+			hidden := c.zonesWithRecordsRemoved[z] || c.hideAllRecords || behavior == serverOutdated
+			if to, ok := c.cnameTargetByName[q.Name]; ok && !hidden {
 				v.Outcome = dnsprobe.OutcomeOwnZone
 				v.Aliases = []zone.Name{to}
 				v.TTL = 3600

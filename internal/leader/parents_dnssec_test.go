@@ -179,8 +179,12 @@ func TestNewDSWaitsForAllSecondaries(t *testing.T) {
 		requestedDS = c.requested
 		var view zone.ParentView
 		l.querySigningSecondary(t.Context(), n.State(), parseName(t, "p-dns.test."), &view)
-		if view.RequestedDS != c.want || len(view.MatchingDS) != 2 || !strings.Contains(view.ValidationProblem, c.reason) || c.reason == "" && view.ValidationProblem != "" {
-			t.Errorf("%+v: RequestedDS = %q, ValidationProblem = %q; want the case's want and reason", c, view.RequestedDS, view.ValidationProblem)
+		if view.RequestedDS != c.want || len(view.MatchingDS) != 2 {
+			t.Errorf("%+v: RequestedDS = %q with %d matching, want %q with 2",
+				c, view.RequestedDS, len(view.MatchingDS), c.want)
+		}
+		if got := view.ValidationProblem; !strings.Contains(got, c.reason) || c.reason == "" && got != "" {
+			t.Errorf("%+v: ValidationProblem = %q, want %q", c, got, c.reason)
 		}
 	}
 }

@@ -416,8 +416,14 @@ func TestOutageOfAllPlatformZones(t *testing.T) {
 			got, entries, events := tc.State().DomainCountWithStatus(want), log.entries.Load(), log.events.Load()
 			t.Logf("%d of %d domains became %s: %d log entries, %d webhook events; other writes took up to %s",
 				got, n, want, entries, events, slowest)
-			if got != n || entries > int64(n/50) || events > int64(n+4) || slowest > time.Second/4 {
-				t.Error("want all domains, in batches, with one event each")
+			if got != n {
+				t.Errorf("%d domains became %s, want %d", got, want, n)
+			}
+			if entries > int64(n/50) || events > int64(n+4) {
+				t.Errorf("%d log entries and %d events, want batches, and one event per domain", entries, events)
+			}
+			if slowest > time.Second/4 {
+				t.Errorf("another write took %s, want at most 250ms", slowest)
 			}
 		}
 	})

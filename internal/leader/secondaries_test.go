@@ -83,7 +83,8 @@ func (s *fakeSecondary) sendNotify(_ context.Context, sec *platform.Secondary, a
 		current := serialInState(s.node.State(), apex)
 		s.mu.Lock()
 		defer s.mu.Unlock()
-		if !s.transfersStuck && !s.down && apex != s.rejectedZone && int32(current-s.serials[apex]) > 0 {
+		canTransfer := !s.transfersStuck && !s.down && apex != s.rejectedZone
+		if canTransfer && int32(current-s.serials[apex]) > 0 {
 			s.serials[apex] = current
 		}
 	})

@@ -320,7 +320,9 @@ func (sim *simulation) sendNotify(_ context.Context, _ *platform.Secondary, apex
 		time.AfterFunc(time.Second+sim.zoneTransferDelay, func() {
 			sim.envMu.Lock()
 			defer sim.envMu.Unlock()
-			if data := sim.secondaryZones[apex]; !sim.secondaryDown && apex != sim.zoneRejectedBySecondary && (data == nil || int32(current.serials[apex]-data.serials[apex]) > 0) {
+			data := sim.secondaryZones[apex]
+			canTransfer := !sim.secondaryDown && apex != sim.zoneRejectedBySecondary
+			if canTransfer && (data == nil || int32(current.serials[apex]-data.serials[apex]) > 0) {
 				sim.secondaryZones[apex] = current
 				if apex == zone.CatalogName {
 					// The secondary deletes the zones that have left the catalog (RFC 9432, section
