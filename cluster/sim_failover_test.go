@@ -16,9 +16,12 @@ import (
 //
 //	AUTHD_VIRTUAL_KILLS=500 go test ./cluster -run KilledLeaders -v -timeout 1h
 func TestKilledLeadersAreReplacedWithinSeconds(t *testing.T) {
-	const kills, seed = 20, 1
+	kills := uint64(20)
+	if testing.Short() {
+		kills = 5
+	}
 	count := int(envUint(t, "AUTHD_VIRTUAL_KILLS", kills))
-	rngSeed := envUint(t, "AUTHD_VIRTUAL_SEED", seed)
+	rngSeed := envUint(t, "AUTHD_VIRTUAL_SEED", 1)
 	for _, size := range []int{3, 5} {
 		t.Run(fmt.Sprintf("%d nodes", size), func(t *testing.T) {
 			runSimOfSize(t, size, hourScaleTuning(), func(t *testing.T, sim *simCluster) {

@@ -83,10 +83,14 @@ func TestPartitionedLeaderIsReplacedAndRejoins(t *testing.T) {
 }
 
 func TestFlappingNetworkLosesNoWrites(t *testing.T) {
+	flaps := 60
+	if testing.Short() {
+		flaps = 12 // the pattern repeats after six
+	}
 	runSim(t, hourScaleTuning(), func(t *testing.T, sim *simCluster) {
 		// The intervals are both shorter and longer than a connection survives.
 		for _, interval := range []time.Duration{time.Second, 5 * time.Second, 25 * time.Second} {
-			for i := range 60 {
+			for i := range flaps {
 				id := sim.memberIDs()[i%3]
 				sim.counts.faults++
 				sim.partition(id, i%2 == 0, i%3 == 0)

@@ -34,7 +34,11 @@ func withTestCluster(t *testing.T, test func(t *testing.T, tc *testCluster)) {
 
 // numScaledDomains returns the size of the tests that AUTHD_CHECKED scales up.
 func numScaledDomains(t *testing.T) int {
-	n, err := strconv.Atoi(cmp.Or(os.Getenv("AUTHD_CHECKED"), "3000"))
+	size := "3000"
+	if testing.Short() {
+		size = "1000"
+	}
+	n, err := strconv.Atoi(cmp.Or(os.Getenv("AUTHD_CHECKED"), size))
 	must(t, err)
 	return n
 }
@@ -182,8 +186,9 @@ func TestMassFailureStopsOldestDomainsFirst(t *testing.T) {
 			t.Errorf("%d domains stopped in three hours, want the oldest %d", len(got), 3*minFailuresPerWindow)
 		}
 		tc.wantIssues("dns_checks_failing")
-		if _, err := tc.leader.VerifyDomain(t.Context(), ids[99]); err != nil || tc.canSend(ids[99]) {
-			t.Errorf("VerifyDomain() = %v with %v, want the failure confirmed", err, tc.domain(ids[99]).Problems())
+		newest := ids[len(ids)-1]
+		if _, err := tc.leader.VerifyDomain(t.Context(), newest); err != nil || tc.canSend(newest) {
+			t.Errorf("VerifyDomain() = %v with %v, want the failure confirmed", err, tc.domain(newest).Problems())
 		}
 		tc.customerDNS.locked(func() { tc.customerDNS.hideAllRecords = false })
 		time.Sleep(hour)
@@ -243,12 +248,16 @@ func (tc *testCluster) wasQueried(apex string) func() bool {
 }
 
 func TestChangingAnswersCauseFewLogEntries(t *testing.T) {
+	hours := 24
+	if testing.Short() {
+		hours = 6
+	}
 	for _, verified := range []bool{false, true} {
 		withTestCluster(t, func(t *testing.T, tc *testCluster) {
 			id := tc.addDomains("acme", 1, verified)[0]
 			bounce := tc.domain(id).CustomerRecords()[3]
 			tc.startTerm()
-			for i := range 24 * 60 {
+			for i := range hours * 60 {
 				target := parseName(t, fmt.Sprintf("n%d.p-dns.test.", i))
 				if verified && i%2 == 0 {
 					target = bounce.Target
@@ -257,8 +266,8 @@ func TestChangingAnswersCauseFewLogEntries(t *testing.T) {
 				tc.leader.CheckDNSSoon(t.Context(), id)
 				time.Sleep(time.Minute)
 			}
-			if n := tc.proposedCommandCount(); n < 24 || n > 2*writeBurst+24 {
-				t.Errorf("verified = %t: %d entries in a day, want the burst and one an hour", verified, n)
+			if n := tc.proposedCommandCount(); n < hours || n > 2*writeBurst+hours {
+				t.Errorf("verified = %t: %d entries in %dh, want the burst and one an hour", verified, n, hours)
 			}
 			tc.addCustomerRecords(id)
 			tc.leader.CheckDNSSoon(t.Context(), id)

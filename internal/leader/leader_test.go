@@ -30,7 +30,7 @@ type fakeNode struct {
 	st                   state.State
 	numProposed          int           // commands proposed so far
 	noQuorum             bool          // makes proposals fail
-	changeSignalInterval time.Duration // see Changed
+	changeSignalInterval time.Duration // see StateChanged
 	peerAddress          string        // peer address of node-1
 }
 
