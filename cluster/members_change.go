@@ -5,6 +5,7 @@ import (
 	"errors"
 	"fmt"
 	"slices"
+	"strings"
 	"time"
 
 	"github.com/hashicorp/raft"
@@ -121,6 +122,11 @@ func (ms *Members) changeAsLeader(ctx context.Context, req membershipRequest) er
 	if req.Op == opTransferLeadership {
 		return ms.transferOwnLeadership(ctx, req.Member.ID)
 	}
+	if req.Op == opRemoveMember && ms.isVoter(req.Member.ID) {
+		if err := ms.checkQuorumWithout(ctx, req.Member.ID); err != nil {
+			return err
+		}
+	}
 	if err := ms.changeConfiguration(ctx, req, nil); err != nil {
 		return err
 	}
@@ -135,6 +141,26 @@ func (ms *Members) changeAsLeader(ctx context.Context, req membershipRequest) er
 		return ms.node.knownPeers.setKnown(req.Member.ID, false)
 	}
 	return nil
+}
+
+// checkQuorumWithout returns an error if the quorum depends on the given voter. Raft uses a new
+// configuration before it is committed, so such a removal could be neither finished nor undone.
+func (ms *Members) checkQuorumWithout(ctx context.Context, id string) error {
+	otherVoters := slices.DeleteFunc(ms.listOthers(), func(m Member) bool { return !m.Voter })
+	replies := ms.pollStatus(ctx, otherVoters)
+	var down []string
+	for _, m := range otherVoters {
+		if r, ok := replies[m.ID]; !ok || r.Fenced {
+			down = append(down, m.ID)
+		}
+	}
+	remaining := len(otherVoters) // with this node, and without id
+	hasMajority := remaining-len(down) > remaining/2
+	if hasMajority || len(down) == 0 || slices.Contains(down, id) {
+		return nil
+	}
+	return fmt.Errorf("without %s, the cluster would lose its quorum: first start or delete %s",
+		id, strings.Join(down, " and "))
 }
 
 // errMemberChanged means that a member was changed or removed after the leader had decided to

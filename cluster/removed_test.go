@@ -7,6 +7,8 @@ import (
 	"testing"
 	"testing/synctest"
 	"time"
+
+	"authd/cluster/state/accounts"
 )
 
 // pollMembership calls [Node.CheckMembership] once a second, as a node's process does, until it
@@ -97,8 +99,9 @@ func TestUncommittedRemovalIsIgnored(t *testing.T) {
 		}
 		ctx, cancel := context.WithTimeout(t.Context(), 30*time.Second)
 		defer cancel()
-		if err := leader.Members.Remove(ctx, target.config.ID); err == nil {
-			t.Fatal("Remove with two of five voters succeeded, want an error")
+		removal := membershipRequest{Op: opRemoveMember, Member: Member{ID: target.config.ID}}
+		if err := leader.Members.changeConfiguration(ctx, removal, nil); err == nil {
+			t.Fatal("a removal with two of five voters succeeded, want an error")
 		}
 		if leader.Members.isKnownNonMember(target.config.ID) {
 			t.Error("isKnownNonMember() = true for an uncommitted removal, want false")
@@ -171,4 +174,35 @@ func TestReaddedNodeServesDespiteStalePeer(t *testing.T) {
 		v.heal()
 		v.waitLeader()
 	})
+}
+
+// Whichever voter an operator deletes while others are down, the cluster must keep accepting writes.
+func TestRemovalKeepsQuorum(t *testing.T) {
+	for _, tt := range []struct {
+		size, down int
+		target     string
+		wantError  bool
+	}{
+		{3, 1, "leader", true},
+		{3, 1, "follower", true},
+		{3, 1, "down", false},
+		{5, 1, "follower", false},
+		{5, 2, "follower", true},
+	} {
+		RunSim(t, tt.size, func(t *testing.T, s *Sim) {
+			s.c.startAll()
+			leader := s.c.waitLeader()
+			others := s.c.memberIDsExcept(leader.config.ID)
+			for _, id := range others[:tt.down] {
+				s.Stop(id)
+			}
+			ids := map[string]string{"leader": leader.config.ID, "follower": others[tt.down], "down": others[0]}
+			err := leader.Members.Remove(t.Context(), ids[tt.target])
+			namesDownNode := strings.Contains(errorText(err), "start or delete "+others[0])
+			if (err != nil) != tt.wantError || namesDownNode != tt.wantError {
+				t.Errorf("%+v: Remove() = %v", tt, err)
+			}
+			s.c.mustPropose(leader, accounts.AddTenant{ID: "after"})
+		})
+	}
 }
