@@ -266,6 +266,16 @@ func (ms *Members) clearNodeRecords(id string) {
 	}
 }
 
+// clearFormerMilters finishes the removals whose leader failed before it revoked the milter's token.
+func (ms *Members) clearFormerMilters() {
+	st := ms.node.State()
+	for t := range st.Accounts().Tokens() {
+		if id, ok := t.MilterNode(); ok && st.History().WasEverMember(id) && ms.isKnownNonMember(id) {
+			ms.clearNodeRecords(id)
+		}
+	}
+}
+
 func milterTokenRevocations(st state.State, nodeID string) (commands []state.Command) {
 	for t := range st.Accounts().Tokens() {
 		if t.Note == accounts.MilterNotePrefix+nodeID {

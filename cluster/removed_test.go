@@ -206,3 +206,24 @@ func TestRemovalKeepsQuorum(t *testing.T) {
 		})
 	}
 }
+
+func TestInterruptedRemovalRevokesMilterToken(t *testing.T) {
+	RunSim(t, 3, func(t *testing.T, s *Sim) {
+		s.c.startAll()
+		leader := s.c.waitLeader()
+		others := s.c.memberIDsExcept(leader.config.ID)
+		for _, id := range others {
+			token := accounts.AccessToken{ID: id, Role: accounts.RoleSigner, Note: accounts.MilterNotePrefix + id}
+			copy(token.Hash[:], id)
+			s.c.mustPropose(leader, accounts.AddAccessToken{Token: token})
+		}
+		removal := membershipRequest{Op: opRemoveMember, Member: Member{ID: others[0]}}
+		must(t, leader.Members.changeConfiguration(t.Context(), removal, nil))
+		time.Sleep(5 * time.Second)
+		for id, want := range map[string]bool{others[0]: false, others[1]: true} {
+			if _, ok := leader.State().Accounts().Token(id); ok != want {
+				t.Errorf("the token of %s exists: %t, want %t", id, ok, want)
+			}
+		}
+	})
+}

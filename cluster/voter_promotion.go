@@ -60,8 +60,8 @@ func (ms *Members) slowJoinIssues() (list []Issue) {
 	return list
 }
 
-// runVoterPromotion promotes and demotes members while this node is the leader, and ends the
-// joins of nodes that have caught up.
+// runVoterPromotion promotes and demotes members while this node is the leader, and finishes
+// joins and removals.
 func (ms *Members) runVoterPromotion() {
 	n := ms.node
 	caughtUpSince := memberStreaks{}
@@ -76,6 +76,7 @@ func (ms *Members) runVoterPromotion() {
 		if err := ms.endJoins(n.ctx, caughtUp); err != nil {
 			n.logger.Warn("ending the join of a node that has caught up", "error", err)
 		}
+		ms.clearFormerMilters()
 		ready := caughtUpSince.update(caughtUp, n.tuning.voterPromotionDelay)
 		unresponsive := unresponsiveSince.update(ms.replaceableVoters(n.ctx, caughtUp), n.tuning.voterPromotionDelay)
 		if err := ms.balanceToOddVoters(n.ctx, ready, unresponsive); err != nil &&
