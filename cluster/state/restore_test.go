@@ -209,8 +209,10 @@ func TestRestoreGivesNoTokenAnEarlierOwnersKeys(t *testing.T) {
 		f.mustApply(tt.add)
 		second := f.st
 		token := f.addToken("t", tt.token)
-		if _, ok := mustRestore(t, first, f.st, f.st).Accounts().Token(token); ok {
-			t.Errorf("%T: the second owner's token is valid for the first owner", tt.add)
+		for _, live := range []State{f.st, mustRestore(t, without, f.st, f.st)} {
+			if _, ok := mustRestore(t, first, live, live).Accounts().Token(token); ok {
+				t.Errorf("%T: the second owner's token is valid for the first owner", tt.add)
+			}
 		}
 		if _, ok := mustRestore(t, second, f.st, f.st).Accounts().Token(token); !ok {
 			t.Errorf("%T: the second owner's token is revoked, although the backup has that owner", tt.add)
