@@ -392,7 +392,7 @@ func (d *Domain) isValid() bool {
 	ok = ok && int(labels) <= d.Name.NumLabels()
 	ok = ok && len(d.FromNames) > 0 && len(d.FromNames) <= health.MaxFromNames
 	for _, n := range d.FromNames {
-		ok = ok && apply.IsCanonicalName(n) && (n.In(d.Name) || d.Name.In(n))
+		ok = ok && apply.IsCanonicalName(n) && mayListFromName(d.Name, d.RegisteredDomain, n)
 	}
 	ok = ok && d.DMARCTotals.isValid() && apply.ValidOwnerNames(d.Records)
 	for _, t := range d.Targets.Keys {
