@@ -44,8 +44,14 @@ func writeProblem(w http.ResponseWriter, status int, code string) {
 // Plain HTTP exposes the token to the network, so it is the default only on loopback.
 func TestPlainHTTPIsDefaultOnlyOnLoopback(t *testing.T) {
 	for address, scheme := range map[string]string{
-		"127.0.0.1:8301": "http", "[::1]:8301": "http", "localhost:8301": "http", "127.0.0.1": "http",
-		"192.0.2.11:8301": "https", "[2001:db8::1]:8301": "https", "node-1.example:8301": "https", "node-1.example": "https",
+		"127.0.0.1:8301":         "http",
+		"[::1]:8301":             "http",
+		"localhost:8301":         "http",
+		"127.0.0.1":              "http",
+		"192.0.2.11:8301":        "https",
+		"[2001:db8::1]:8301":     "https",
+		"node-1.example:8301":    "https",
+		"node-1.example":         "https",
 		"http://192.0.2.11:8301": "http", // an explicit scheme is respected
 	} {
 		if got := newTestClient(t, address).nodes[0].base.Scheme; got != scheme {
@@ -60,7 +66,8 @@ func TestPlainHTTPIsDefaultOnlyOnLoopback(t *testing.T) {
 	if _, err := NewClient(ClientConfig{}); err == nil {
 		t.Error("NewClient without nodes succeeded, want error")
 	}
-	if _, err := NewClient(ClientConfig{NodeAddresses: []string{"192.0.2.1"}, RootCAsPEM: []byte("no PEM")}); err == nil {
+	_, err := NewClient(ClientConfig{NodeAddresses: []string{"192.0.2.1"}, RootCAsPEM: []byte("no PEM")})
+	if err == nil {
 		t.Error("NewClient with an invalid CA succeeded, want error")
 	}
 }
@@ -133,8 +140,17 @@ func TestRetryReusesIdempotencyKey(t *testing.T) {
 
 func TestRetryableErrorCodes(t *testing.T) {
 	for code, wantRetry := range map[string]bool{
-		CodeNoLeader: true, CodeNotCommitted: true, CodeNoKeys: true, CodeTooManyRequests: true, CodeOutcomeUnknown: true,
-		CodeWritesStopped: false, CodeInvalid: false, CodeConflict: false, CodeUnauthorized: false, CodePropagationTimeout: false, CodePreconditionFailed: false,
+		CodeNoLeader:           true,
+		CodeNotCommitted:       true,
+		CodeNoKeys:             true,
+		CodeTooManyRequests:    true,
+		CodeOutcomeUnknown:     true,
+		CodeWritesStopped:      false,
+		CodeInvalid:            false,
+		CodeConflict:           false,
+		CodeUnauthorized:       false,
+		CodePropagationTimeout: false,
+		CodePreconditionFailed: false,
 	} {
 		var requests atomic.Int32
 		node := startFakeNode(t, func(w http.ResponseWriter, r *http.Request) {
@@ -166,15 +182,21 @@ func TestRetryPreservesUnknownOutcome(t *testing.T) {
 		first, then func(http.ResponseWriter)
 		wantUnknown bool
 	}{
-		"unknown, then no leader":           {unknown, respondWith(http.StatusServiceUnavailable, CodeNoLeader), true},
-		"unknown, then not committed":       {unknown, respondWith(http.StatusServiceUnavailable, CodeNotCommitted), true},
-		"unknown, then writes stopped":      {unknown, respondWith(http.StatusServiceUnavailable, CodeWritesStopped), true},
-		"unknown, then rate limited":        {unknown, respondWith(http.StatusTooManyRequests, CodeTooManyRequests), true},
-		"unknown, then token revoked":       {unknown, respondWith(http.StatusUnauthorized, CodeUnauthorized), true},
-		"response lost, then no leader":     {dropResponse, respondWith(http.StatusServiceUnavailable, CodeNoLeader), true},
-		"unknown, then rejected":            {unknown, respondWith(http.StatusConflict, CodeConflict), false},
-		"unknown, then propagation timeout": {unknown, respondWith(http.StatusGatewayTimeout, CodePropagationTimeout), false},
-		"no leader both times":              {respondWith(http.StatusServiceUnavailable, CodeNoLeader), respondWith(http.StatusServiceUnavailable, CodeNoLeader), false},
+		"unknown, then no leader": {unknown, respondWith(http.StatusServiceUnavailable, CodeNoLeader), true},
+		"unknown, then not committed": {unknown,
+			respondWith(http.StatusServiceUnavailable, CodeNotCommitted), true},
+		"unknown, then writes stopped": {unknown,
+			respondWith(http.StatusServiceUnavailable, CodeWritesStopped), true},
+		"unknown, then rate limited": {unknown,
+			respondWith(http.StatusTooManyRequests, CodeTooManyRequests), true},
+		"unknown, then token revoked": {unknown, respondWith(http.StatusUnauthorized, CodeUnauthorized), true},
+		"response lost, then no leader": {dropResponse,
+			respondWith(http.StatusServiceUnavailable, CodeNoLeader), true},
+		"unknown, then rejected": {unknown, respondWith(http.StatusConflict, CodeConflict), false},
+		"unknown, then propagation timeout": {unknown,
+			respondWith(http.StatusGatewayTimeout, CodePropagationTimeout), false},
+		"no leader both times": {respondWith(http.StatusServiceUnavailable, CodeNoLeader),
+			respondWith(http.StatusServiceUnavailable, CodeNoLeader), false},
 	} {
 		t.Run(name, func(t *testing.T) {
 			var requests atomic.Int32
@@ -191,9 +213,11 @@ func TestRetryPreservesUnknownOutcome(t *testing.T) {
 			}
 			_, err = client.AddTenant(t.Context(), AddTenantRequest{ID: "acme"})
 			p, isProblem := errors.AsType[*Problem](err)
-			gotUnknown := HasCode(err, CodeOutcomeUnknown) || err != nil && !isProblem && strings.Contains(err.Error(), "it is unknown whether the change was applied")
+			gotUnknown := HasCode(err, CodeOutcomeUnknown) || err != nil && !isProblem &&
+				strings.Contains(err.Error(), "it is unknown whether the change was applied")
 			if gotUnknown != c.wantUnknown || requests.Load() < 2 {
-				t.Errorf("AddTenant() = %v (%+v) after %d attempts, want unknown outcome = %t after at least 2", err, p, requests.Load(), c.wantUnknown)
+				t.Errorf("AddTenant() = %v (%+v) after %d attempts, want unknown outcome = %t after at least 2",
+					err, p, requests.Load(), c.wantUnknown)
 			}
 		})
 	}
@@ -210,7 +234,8 @@ func TestNodeCrashDuringWriteIsUnknownOutcome(t *testing.T) {
 	node.Start()
 	defer node.Close()
 	_, err := newTestClient(t, node.URL).AddTenant(t.Context(), AddTenantRequest{ID: "acme"})
-	if err == nil || errors.Is(err, ErrUnreachable) || !strings.Contains(err.Error(), "it is unknown whether the change was applied") {
+	if err == nil || errors.Is(err, ErrUnreachable) ||
+		!strings.Contains(err.Error(), "it is unknown whether the change was applied") {
 		t.Errorf("AddTenant() = %v, want an unknown outcome that is not ErrUnreachable", err)
 	}
 }
@@ -261,7 +286,11 @@ func TestErrorResponsesBecomeProblems(t *testing.T) {
 }
 
 func TestListFollowsCursors(t *testing.T) {
-	pages := map[string]string{"": `{"items":[{"id":"a"},{"id":"b"}],"next":"2"}`, "2": `{"items":[],"next":"3"}`, "3": `{"items":[{"id":"c"}]}`}
+	pages := map[string]string{
+		"":  `{"items":[{"id":"a"},{"id":"b"}],"next":"2"}`,
+		"2": `{"items":[],"next":"3"}`,
+		"3": `{"items":[{"id":"c"}]}`,
+	}
 	var cursors []string
 	node := startFakeNode(t, func(w http.ResponseWriter, r *http.Request) {
 		cursor := r.URL.Query().Get("cursor")
@@ -372,13 +401,17 @@ func TestSnapshotsBypassRequestTimeout(t *testing.T) {
 		t.Error(err)
 	}
 	if !slices.Equal(recorder.timeouts, []time.Duration{readRequestTimeout, 0, bulkRequestTimeout}) {
-		t.Errorf("timeouts = %v, want %v", recorder.timeouts, []time.Duration{readRequestTimeout, 0, bulkRequestTimeout})
+		t.Errorf("timeouts = %v, want %v",
+			recorder.timeouts, []time.Duration{readRequestTimeout, 0, bulkRequestTimeout})
 	}
 }
 
 func TestQueryIsNotEscapedIntoPath(t *testing.T) {
 	var requestURI string
-	c := newTestClient(t, startFakeNode(t, func(w http.ResponseWriter, r *http.Request) { requestURI = r.RequestURI; fmt.Fprint(w, "{}") }))
+	c := newTestClient(t, startFakeNode(t, func(w http.ResponseWriter, r *http.Request) {
+		requestURI = r.RequestURI
+		fmt.Fprint(w, "{}")
+	}))
 	const want = "/v1/domains/a.example/purge?reason=abuse"
 	if err := c.PurgeDomain(t.Context(), "a.example", "abuse"); err != nil || requestURI != want {
 		t.Errorf("PurgeDomain() = %v and requested %s, want %s", err, requestURI, want)
@@ -390,7 +423,12 @@ func TestConfirmCallbacksAreOptional(t *testing.T) {
 		if strings.HasSuffix(r.URL.Path, "/large.test") {
 			w.Header().Set("Content-Type", "application/problem+json")
 			w.WriteHeader(http.StatusConflict)
-			json.NewEncoder(w).Encode(Problem{Title: "Conflict", Status: http.StatusConflict, Code: CodeConfirmationRequired, Field: ConfirmThresholdHeader})
+			json.NewEncoder(w).Encode(Problem{
+				Title:  "Conflict",
+				Status: http.StatusConflict,
+				Code:   CodeConfirmationRequired,
+				Field:  ConfirmThresholdHeader,
+			})
 			return
 		}
 		w.Header().Set(WarningHeader, "something broke")

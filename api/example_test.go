@@ -39,7 +39,8 @@ func Example() {
 	}
 	defer c.Close()
 
-	d, err := c.AddDomain(context.Background(), api.NewDomain{Tenant: "7731", FromAddress: "send.initech.example", Mode: api.ModeDelegated})
+	d, err := c.AddDomain(context.Background(),
+		api.NewDomain{Tenant: "7731", FromAddress: "send.initech.example", Mode: api.ModeDelegated})
 	if err != nil {
 		log.Fatal(err)
 	}
@@ -98,7 +99,10 @@ func ExampleClient_SetPool() {
 // This example follows all events. A real program would store its position, to resume after a
 // restart.
 func ExampleClient_Events() {
-	c, err := api.NewClient(api.ClientConfig{NodeAddresses: []string{"https://192.0.2.11:8301"}, Token: os.Getenv("AUTHD_TOKEN")})
+	c, err := api.NewClient(api.ClientConfig{
+		NodeAddresses: []string{"https://192.0.2.11:8301"},
+		Token:         os.Getenv("AUTHD_TOKEN"),
+	})
 	if err != nil {
 		panic(err)
 	}

@@ -110,7 +110,9 @@ func TestConcurrentDuplicatesApplyOnce(t *testing.T) {
 	var rejected atomic.Int64
 	for i := range 9 {
 		wg.Go(func() {
-			if results, _ := proposeWithRetry(t, c.nodes[fmt.Sprintf("node-%d", i%3+1)], actor, accounts.AddTenant{ID: "acme", Name: "Acme"}); results[0].Rejection != nil {
+			results, _ := proposeWithRetry(t, c.nodes[fmt.Sprintf("node-%d", i%3+1)],
+				actor, accounts.AddTenant{ID: "acme", Name: "Acme"})
+			if results[0].Rejection != nil {
 				rejected.Add(1)
 			}
 		})
@@ -132,7 +134,8 @@ func TestConcurrentDuplicatesApplyOnce(t *testing.T) {
 func TestFirstKeyAccessIsCommittedImmediately(t *testing.T) {
 	c := newTestCluster(t, 1)
 	if c.tuning.accessLogHeadInterval < 30*time.Second {
-		t.Fatalf("accessLogHeadInterval = %s, want at least 30s for the test to prove anything", c.tuning.accessLogHeadInterval)
+		t.Fatalf("accessLogHeadInterval = %s, want at least 30s for the test to prove anything",
+			c.tuning.accessLogHeadInterval)
 	}
 	c.startAll()
 	n := c.waitForLeader()
@@ -196,7 +199,8 @@ func lastAuditSeq(t *testing.T, dir string) uint64 {
 		}
 	}
 	if len(chain.Gaps) > 0 || chain.NumEntries > 0 && chain.FirstSeq != 1 {
-		t.Fatalf("audit log has %d events from %d with gaps %+v, want no gaps from 1", chain.NumEntries, chain.FirstSeq, chain.Gaps)
+		t.Fatalf("audit log has %d events from %d with gaps %+v, want no gaps from 1",
+			chain.NumEntries, chain.FirstSeq, chain.Gaps)
 	}
 	seq, _ := chain.Head()
 	return seq

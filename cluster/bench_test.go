@@ -27,7 +27,8 @@ func BenchmarkVisibleOnAllThree(b *testing.B) {
 		time.Sleep(20 * time.Millisecond) // so that each write finds an idle cluster
 		b.StartTimer()
 		start := time.Now()
-		_, index, err := leader.Propose(b.Context(), Actor{ID: "test"}, accounts.AddTenant{ID: fmt.Sprintf("t%d", i), Name: "x"})
+		_, index, err := leader.Propose(b.Context(), Actor{ID: "test"},
+			accounts.AddTenant{ID: fmt.Sprintf("t%d", i), Name: "x"})
 		must(b, err)
 		c.waitAllApplied(index)
 		latencies = append(latencies, time.Since(start))
@@ -75,7 +76,8 @@ func BenchmarkGroupCommit(b *testing.B) {
 				go func() {
 					defer func() { done <- struct{}{} }()
 					for i := range work {
-						_, _, err := leader.Propose(b.Context(), Actor{ID: "test"}, accounts.AddTenant{ID: fmt.Sprintf("t%d", i), Name: "x"})
+						_, _, err := leader.Propose(b.Context(), Actor{ID: "test"},
+							accounts.AddTenant{ID: fmt.Sprintf("t%d", i), Name: "x"})
 						if err != nil {
 							b.Error(err)
 						}

@@ -19,8 +19,13 @@ import (
 func newTestCertificates(t *testing.T) *Certificates {
 	dir := t.TempDir()
 	config := &Config{
-		ID: "node-4", DataDir: dir, CAFile: filepath.Join(dir, "configured.pem"), Hosts: []string{"192.0.2.14", "api.acme.example"},
-		KEKs: keys.NewMemoryKEKs([32]byte{1}), Now: time.Now, Logger: slog.New(slog.DiscardHandler),
+		ID:      "node-4",
+		DataDir: dir,
+		CAFile:  filepath.Join(dir, "configured.pem"),
+		Hosts:   []string{"192.0.2.14", "api.acme.example"},
+		KEKs:    keys.NewMemoryKEKs([32]byte{1}),
+		Now:     time.Now,
+		Logger:  slog.New(slog.DiscardHandler),
 	}
 	ca, err := NewCA(config.KEKs, "test")
 	must(t, err)
@@ -51,8 +56,15 @@ func TestCertificateRenewal(t *testing.T) {
 			t.Errorf("%+v: renewed = %t with the problem %q", step, renewed, problem)
 		}
 		for _, at := range []time.Time{c.now(), c.config.Now()} {
-			for host, want := range map[string]bool{"node-4": true, "192.0.2.14": true, "api.acme.example": true, "node-1": false, "192.0.2.15": false} {
-				if _, err := c.Current().Leaf.Verify(x509.VerifyOptions{Roots: c.roots(), DNSName: host, CurrentTime: at}); (err == nil) != want {
+			for host, want := range map[string]bool{
+				"node-4":           true,
+				"192.0.2.14":       true,
+				"api.acme.example": true,
+				"node-1":           false,
+				"192.0.2.15":       false,
+			} {
+				_, err := c.Current().Leaf.Verify(x509.VerifyOptions{Roots: c.roots(), DNSName: host, CurrentTime: at})
+				if (err == nil) != want {
 					t.Errorf("%+v: Verify(%s at %s) = %v, want success = %t", step, host, at, err, want)
 				}
 			}

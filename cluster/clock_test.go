@@ -15,7 +15,13 @@ import (
 // The duration of an RPC must not count as clock skew.
 func TestOffsetOutside(t *testing.T) {
 	const sent, received = 1000, 1040
-	for clock, want := range map[int64]time.Duration{960: -40 * time.Second, 1000: 0, 1020: 0, 1040: 0, 1071: 31 * time.Second} {
+	for clock, want := range map[int64]time.Duration{
+		960:  -40 * time.Second,
+		1000: 0,
+		1020: 0,
+		1040: 0,
+		1071: 31 * time.Second,
+	} {
 		if got := offsetOutside(time.Unix(clock, 0), time.Unix(sent, 0), time.Unix(received, 0)); got != want {
 			t.Errorf("offsetOutside(%d, %d, %d) = %s, want %s", clock, sent, received, got, want)
 		}
@@ -43,7 +49,9 @@ func (sim *simCluster) wrongClocks() string {
 
 func (sim *simCluster) waitClockIssues(want string) {
 	sim.t.Helper()
-	sim.waitUntil(fmt.Sprintf("the clock issues %q", want), 2*time.Minute, func() bool { return sim.wrongClocks() == want })
+	sim.waitUntil(fmt.Sprintf("the clock issues %q", want), 2*time.Minute, func() bool {
+		return sim.wrongClocks() == want
+	})
 }
 
 func (sim *simCluster) wantTrueTime() {
@@ -97,8 +105,10 @@ func TestWrongClocksDoNotBlockEmergencies(t *testing.T) {
 			sim.wantTrueTime()
 			for id, n := range sim.nodes {
 				leaf := n.Certificates.Current().Leaf
-				if time.Now().Before(leaf.NotBefore) || time.Until(leaf.NotAfter) < 0 || time.Until(leaf.NotAfter) > certificateLifetime+time.Minute {
-					t.Errorf("certificate of %s is valid from %s to %s, want from before %s for at most its lifetime", id, leaf.NotBefore, leaf.NotAfter, time.Now())
+				if time.Now().Before(leaf.NotBefore) || time.Until(leaf.NotAfter) < 0 ||
+					time.Until(leaf.NotAfter) > certificateLifetime+time.Minute {
+					t.Errorf("certificate of %s is valid from %s to %s, want from before %s for at most its lifetime",
+						id, leaf.NotBefore, leaf.NotAfter, time.Now())
 				}
 			}
 		})
@@ -148,7 +158,8 @@ func TestClusterTimeNeverMovesBack(t *testing.T) {
 
 		sim.setAllClocks(0)
 		sim.waitClockIssues("jump")
-		if err := leader.ConfirmTime(t.Context(), Actor{ID: "test"}, time.Now()); err == nil || !strings.Contains(err.Error(), "never moves back") {
+		err := leader.ConfirmTime(t.Context(), Actor{ID: "test"}, time.Now())
+		if err == nil || !strings.Contains(err.Error(), "never moves back") {
 			t.Errorf("ConfirmTime(a year before cluster time) = %v, want a refusal", err)
 		}
 		for _, id := range sim.memberIDs() {
@@ -169,7 +180,9 @@ func TestClusterTimeReturnsAfterSmallJump(t *testing.T) {
 		sim.allowTimeAhead(maxUnconfirmedJump)
 		sim.setAllClocks(10 * time.Minute)
 		n := sim.waitLeader()
-		sim.waitUntil("cluster time to follow", 2*time.Minute, func() bool { return time.Until(n.Now()) > 9*time.Minute })
+		sim.waitUntil("cluster time to follow", 2*time.Minute, func() bool {
+			return time.Until(n.Now()) > 9*time.Minute
+		})
 		sim.setAllClocks(0)
 		time.Sleep(2 * time.Minute)
 		sim.waitClockIssues("")

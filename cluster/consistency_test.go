@@ -25,7 +25,8 @@ func corruptState(t testing.TB, n *Node) { corruptStateWithTenant(t, n, "ghost")
 func corruptStateWithTenant(t testing.TB, n *Node, tenant string) {
 	t.Helper()
 	st := n.State()
-	bad, results, _ := st.Apply(st.Index(), []state.Entry{{At: st.Time(), Actor: "test", Command: accounts.AddTenant{ID: tenant, Name: tenant}}})
+	bad, results, _ := st.Apply(st.Index(),
+		[]state.Entry{{At: st.Time(), Actor: "test", Command: accounts.AddTenant{ID: tenant, Name: tenant}}})
 	if results[0].Rejection != nil {
 		t.Fatalf("AddTenant was rejected: %v", results[0].Rejection)
 	}
@@ -101,7 +102,8 @@ func testDivergedNode(t *testing.T, wantLeader bool, choose func(leader *Node, c
 	}
 	go leader.checkConsistency(timeoutContext(t, testTimeout)) // a corrupted leader may get no result
 	eventually(t, "the diverged node to be fenced", func() bool { return bad.fence.err() != nil })
-	if issues := issueMessages(bad); !strings.Contains(issues, "consistency check at index") || !strings.Contains(issues, "majority") {
+	issues := issueMessages(bad)
+	if !strings.Contains(issues, "consistency check at index") || !strings.Contains(issues, "majority") {
 		t.Errorf("issues = %q, want a state check that differs from the majority", issues)
 	}
 	if wasLeader && bad.raft().State() == raft.Leader {
@@ -124,7 +126,8 @@ func testDivergedNode(t *testing.T, wantLeader bool, choose func(leader *Node, c
 	// A restart changes nothing.
 	c.start(id)
 	if n := c.nodes[id]; issuesOfKind(n, "node_diverged") == "" || n.State().DomainCount() != 1 {
-		t.Errorf("after a restart: issues %q and %d domains, want a diverged node that keeps its data", issueMessages(n), n.State().DomainCount())
+		t.Errorf("after a restart: issues %q and %d domains, want a diverged node that keeps its data",
+			issueMessages(n), n.State().DomainCount())
 	}
 	if _, err := next.ServingNodes.ConfirmApplied(timeoutContext(t, testTimeout), c.member(id), 1); err == nil {
 		t.Error("the diverged node confirmed an index, so keys would not wait for it")
@@ -217,10 +220,18 @@ func TestWritesStopUntilMajorityChecksumsAgree(t *testing.T) {
 	for _, s := range []struct {
 		verdict     consistencyVerdict
 		wantStopped bool
-	}{{verdictTooFewResponses, false}, {verdictNoMajority, true}, {verdictTooFewResponses, true}, {verdictMinorityDiverged, false}, {verdictNoMajority, true}, {verdictAgreed, false}} {
+	}{
+		{verdictTooFewResponses, false},
+		{verdictNoMajority, true},
+		{verdictTooFewResponses, true},
+		{verdictMinorityDiverged, false},
+		{verdictNoMajority, true},
+		{verdictAgreed, false},
+	} {
 		n.consistencyChecker.handleReport(consistencyReport{verdict: s.verdict})
 		if (n.checkWritable() != nil) != s.wantStopped {
-			t.Errorf("after verdict %s: checkWritable() = %v, want stopped = %t", s.verdict, n.checkWritable(), s.wantStopped)
+			t.Errorf("after verdict %s: checkWritable() = %v, want stopped = %t",
+				s.verdict, n.checkWritable(), s.wantStopped)
 		}
 	}
 }
@@ -243,23 +254,35 @@ func TestCompareChecksums(t *testing.T) {
 		verdict  consistencyVerdict
 		diverged string
 	}{
-		"one node":                                {[]checksumVote{v("1", true, a)}, verdictAgreed, ""},
-		"all agree":                               {[]checksumVote{v("1", true, a), v("2", true, a), v("3", true, a)}, verdictAgreed, ""},
-		"one down":                                {[]checksumVote{v("1", true, a), v("2", true, a), v("3", true, nil)}, verdictIncomplete, ""},
-		"two down":                                {[]checksumVote{v("1", true, a), v("2", true, nil), v("3", true, nil)}, verdictTooFewResponses, ""},
-		"one differs":                             {[]checksumVote{v("1", true, a), v("2", true, b), v("3", true, a)}, verdictMinorityDiverged, "2"},
-		"one differs and one is down":             {[]checksumVote{v("1", true, a), v("2", true, b), v("3", true, nil)}, verdictNoMajority, ""},
-		"two of five differ":                      {[]checksumVote{v("1", true, a), v("2", true, b), v("3", true, a), v("4", true, d), v("5", true, a)}, verdictMinorityDiverged, "2 4"},
-		"two voters differ":                       {[]checksumVote{v("1", true, a), v("2", true, b)}, verdictNoMajority, ""},
-		"a non-voter differs":                     {[]checksumVote{v("1", true, a), v("2", true, a), v("3", true, nil), v("4", false, b)}, verdictMinorityDiverged, "4"},
-		"non-voters make no majority":             {[]checksumVote{v("1", true, a), v("2", true, b), v("3", false, b), v("4", false, b)}, verdictNoMajority, ""},
-		"non-voters alone decide nothing":         {[]checksumVote{v("1", true, nil), v("2", true, nil), v("3", false, a), v("4", false, a)}, verdictTooFewResponses, ""},
-		"three voters, three different checksums": {[]checksumVote{v("1", true, a), v("2", true, b), v("3", true, d)}, verdictNoMajority, ""},
+		"one node": {[]checksumVote{v("1", true, a)}, verdictAgreed, ""},
+		"all agree": {[]checksumVote{v("1", true, a), v("2", true, a), v("3", true, a)},
+			verdictAgreed, ""},
+		"one down": {[]checksumVote{v("1", true, a), v("2", true, a), v("3", true, nil)},
+			verdictIncomplete, ""},
+		"two down": {[]checksumVote{v("1", true, a),
+			v("2", true, nil), v("3", true, nil)}, verdictTooFewResponses, ""},
+		"one differs": {[]checksumVote{v("1", true, a), v("2", true, b), v("3", true, a)},
+			verdictMinorityDiverged, "2"},
+		"one differs and one is down": {[]checksumVote{v("1", true, a), v("2", true, b), v("3", true, nil)},
+			verdictNoMajority, ""},
+		"two of five differ": {[]checksumVote{v("1", true, a), v("2", true, b),
+			v("3", true, a), v("4", true, d), v("5", true, a)}, verdictMinorityDiverged, "2 4"},
+		"two voters differ": {[]checksumVote{v("1", true, a), v("2", true, b)},
+			verdictNoMajority, ""},
+		"a non-voter differs": {[]checksumVote{v("1", true, a),
+			v("2", true, a), v("3", true, nil), v("4", false, b)}, verdictMinorityDiverged, "4"},
+		"non-voters make no majority": {[]checksumVote{v("1", true, a),
+			v("2", true, b), v("3", false, b), v("4", false, b)}, verdictNoMajority, ""},
+		"non-voters alone decide nothing": {[]checksumVote{v("1", true, nil),
+			v("2", true, nil), v("3", false, a), v("4", false, a)}, verdictTooFewResponses, ""},
+		"three voters, three different checksums": {[]checksumVote{v("1", true, a), v("2", true, b), v("3", true, d)},
+			verdictNoMajority, ""},
 	} {
 		r := compareChecksums(7, tc.votes)
 		_, diverged := r.split()
 		if r.verdict != tc.verdict || strings.Join(diverged, " ") != tc.diverged {
-			t.Errorf("%s: verdict %s, diverged nodes %v, want %s, %q", name, r.verdict, diverged, tc.verdict, tc.diverged)
+			t.Errorf("%s: verdict %s, diverged nodes %v, want %s, %q",
+				name, r.verdict, diverged, tc.verdict, tc.diverged)
 		}
 	}
 }

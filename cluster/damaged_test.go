@@ -65,7 +65,8 @@ func TestOpenRecoveryKeepsDamagedLog(t *testing.T) {
 		r, err := OpenRecovery("node-1", c.dataDir("node-1"), "", slog.New(slog.DiscardHandler))
 		must(t, err)
 		if r.LastIndex < last || len(r.SkippedEntries) != 1 || r.SkippedEntries[0].Index != damagedIndex {
-			t.Errorf("LastIndex = %d, SkippedEntries = %v, want at least %d, and entry %d", r.LastIndex, r.SkippedEntries, last, damagedIndex)
+			t.Errorf("LastIndex = %d, SkippedEntries = %v, want at least %d, and entry %d",
+				r.LastIndex, r.SkippedEntries, last, damagedIndex)
 		}
 		if commit {
 			mustCommitRecovery(t, r, "the others are gone")
@@ -107,7 +108,9 @@ func TestFirstNodeWithLostLogDoesNotStart(t *testing.T) {
 	damagedIndex := addTenant(t, c.waitForLeader(), "damaged")
 	c.join(t, "node-2", true)
 	c.join(t, "node-3", true)
-	eventually(t, "node-1 to record a known peer", func() bool { return len(c.nodes["node-1"].knownPeers.listExcept("node-1")) > 0 })
+	eventually(t, "node-1 to record a known peer", func() bool {
+		return len(c.nodes["node-1"].knownPeers.listExcept("node-1")) > 0
+	})
 	c.stop("node-1")
 	c.editLogEntry("node-1", damagedIndex, corruptEntryData)
 	for range 2 {
@@ -187,7 +190,8 @@ func TestDamagedSnapshottedEntryDoesNotFenceLeader(t *testing.T) {
 		t.Errorf("log issue = %q, want it to mention the damaged entry", issue)
 	}
 	c.compactLogs() // deletes the damaged entry
-	if _, at := leader.disk.Log.CorruptReads(); at > 0 && func() bool { first, _ := leader.disk.Log.FirstIndex(); return first > at }() {
+	_, at := leader.disk.Log.CorruptReads()
+	if at > 0 && func() bool { first, _ := leader.disk.Log.FirstIndex(); return first > at }() {
 		t.Errorf("entry %d was deleted but is still reported as damaged", at)
 	}
 }

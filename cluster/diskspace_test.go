@@ -60,7 +60,8 @@ func TestLowDiskLeaderTransfersLeadership(t *testing.T) {
 	eventually(t, "another leader", func() bool { l := low.Leader(); return l != "" && l != low.config.ID })
 	c.waitAllApplied(addTenant(t, low, "after")) // through the node that is low on space
 	issues := issueMessages(low)
-	if !strings.Contains(issues, low.config.DataDir) || !strings.Contains(issues, "100.0 MiB free") || !strings.Contains(issues, "minimum of 1.0 GiB") {
+	if !strings.Contains(issues, low.config.DataDir) || !strings.Contains(issues, "100.0 MiB free") ||
+		!strings.Contains(issues, "minimum of 1.0 GiB") {
 		t.Errorf("issues = %q, want the path, the free space and the reserve", issues)
 	}
 	if err := low.takeSnapshot(); err == nil || !strings.Contains(err.Error(), low.config.DataDir) {
@@ -99,20 +100,25 @@ func TestWritesStopWhenAllDisksAreLow(t *testing.T) {
 	})
 	c.waitForLeader() // the first to notice may have transferred leadership
 	for _, n := range c.nodes {
-		_, _, err := n.Propose(timeoutContext(t, testTimeout), Actor{ID: "test"}, accounts.AddTenant{ID: "x", Name: "x"})
-		if !errors.Is(err, ErrWritesStopped) || !strings.Contains(err.Error(), "has only 1.0 MiB free") || !strings.Contains(err.Error(), c.dir) {
-			t.Errorf("Propose through %s = %v, want ErrWritesStopped with the path and the free space", n.config.ID, err)
+		_, _, err := n.Propose(timeoutContext(t, testTimeout),
+			Actor{ID: "test"}, accounts.AddTenant{ID: "x", Name: "x"})
+		if !errors.Is(err, ErrWritesStopped) || !strings.Contains(err.Error(), "has only 1.0 MiB free") ||
+			!strings.Contains(err.Error(), c.dir) {
+			t.Errorf("Propose through %s = %v, want ErrWritesStopped with the path and the free space",
+				n.config.ID, err)
 		}
 		wantZoneIndexConsistent(t, n)
 		if n.State().DomainCount() != 1 || n.fence.err() != nil {
-			t.Errorf("%s: %d domains, fence error %v, want 1 and none", n.config.ID, n.State().DomainCount(), n.fence.err())
+			t.Errorf("%s: %d domains, fence error %v, want 1 and none",
+				n.config.ID, n.State().DomainCount(), n.fence.err())
 		}
 	}
 	for _, n := range c.nodes {
 		d.setFree(n.config.DataDir, 10<<30)
 	}
 	eventually(t, "writes to resume", func() bool {
-		_, _, err := leader.Propose(timeoutContext(t, testTimeout), Actor{ID: "test"}, accounts.AddTenant{ID: "after", Name: "x"})
+		_, _, err := leader.Propose(timeoutContext(t, testTimeout),
+			Actor{ID: "test"}, accounts.AddTenant{ID: "after", Name: "x"})
 		return err == nil
 	})
 }
@@ -236,7 +242,8 @@ func TestRestoreWithLowDiskChangesNothing(t *testing.T) {
 	addTenant(t, n, "since")
 	d.setFree(n.config.DataDir, 1)
 	eventually(t, "the node to notice the low space", func() bool { return n.DiskSpace().Low })
-	_, err = n.Backups.Restore(timeoutContext(t, testTimeout), Actor{}, bytes.NewReader(snapshot.Bytes()), RestoreOptions{AllowUnsealed: true})
+	_, err = n.Backups.Restore(timeoutContext(t, testTimeout), Actor{},
+		bytes.NewReader(snapshot.Bytes()), RestoreOptions{AllowUnsealed: true})
 	if !errors.Is(err, ErrNotCommitted) || !strings.Contains(err.Error(), "free") {
 		t.Errorf("Restore with low space = %v, want ErrNotCommitted with the free space", err)
 	}
@@ -273,19 +280,22 @@ func TestRestoreNeedsSpaceOnEveryNode(t *testing.T) {
 	c.startAll()
 	leader, follower := c.waitForLeader(), c.follower()
 	must(t, leader.Backups.checkRestoreSpace(t.Context(), 4<<30))
-	if err := leader.Backups.checkRestoreSpace(t.Context(), 5<<30); err == nil || !strings.Contains(err.Error(), leader.config.DataDir) {
+	if err := leader.Backups.checkRestoreSpace(t.Context(), 5<<30); err == nil ||
+		!strings.Contains(err.Error(), leader.config.DataDir) {
 		t.Errorf("checkRestoreSpace(5 GiB) = %v, want an error that names the leader's directory", err)
 	}
 	d.setFree(follower.config.DataDir, 3<<30)
 	eventually(t, "a measurement of the follower's disk", func() bool { return follower.DiskSpace().Free == 3<<30 })
 	must(t, leader.Backups.checkRestoreSpace(t.Context(), 1<<30))
-	if err := leader.Backups.checkRestoreSpace(t.Context(), 2<<30); err == nil || !strings.Contains(err.Error(), follower.config.ID) {
+	if err := leader.Backups.checkRestoreSpace(t.Context(), 2<<30); err == nil ||
+		!strings.Contains(err.Error(), follower.config.ID) {
 		t.Errorf("checkRestoreSpace(2 GiB) = %v, want an error that names the follower", err)
 	}
 	snapshot := saveBackup(t, leader)
 	d.setFree(follower.config.DataDir, 1)
 	eventually(t, "the follower to notice the low space", func() bool { return follower.DiskSpace().Low })
-	_, err := leader.Backups.Restore(timeoutContext(t, testTimeout), Actor{}, bytes.NewReader(snapshot), RestoreOptions{AllowUnsealed: true})
+	_, err := leader.Backups.Restore(timeoutContext(t, testTimeout), Actor{},
+		bytes.NewReader(snapshot), RestoreOptions{AllowUnsealed: true})
 	if !errors.Is(err, ErrNotCommitted) || !strings.Contains(err.Error(), follower.config.ID) {
 		t.Errorf("Restore with a follower low on space = %v, want ErrNotCommitted that names it", err)
 	}
@@ -293,7 +303,8 @@ func TestRestoreNeedsSpaceOnEveryNode(t *testing.T) {
 		d.setFree(n.config.DataDir, 90<<30)
 		eventually(t, "a measurement of the disk", func() bool { return n.DiskSpace().Free == 90<<30 })
 	}
-	if err := leader.Backups.checkRestoreSpace(t.Context(), 15<<30); err == nil || !strings.Contains(err.Error(), "the Raft log uses") {
+	if err := leader.Backups.checkRestoreSpace(t.Context(), 15<<30); err == nil ||
+		!strings.Contains(err.Error(), "the Raft log uses") {
 		t.Errorf("checkRestoreSpace(15 GiB) = %v, want an error about the log's size limit", err)
 	}
 }

@@ -37,7 +37,8 @@ func (p parentZoneProber) Trace(_ context.Context, r dnsprobe.TraceRequest) ([]d
 		if servers := p.delegations[q.Name]; q.Type == zone.TypeNS && len(servers) > 0 {
 			v.Outcome = dnsprobe.OutcomeRecords
 			for _, s := range servers {
-				v.Records = append(v.Records, dnsprobe.RR{Type: zone.TypeNS, TargetName: s.Name, Value: s.Name.String()})
+				v.Records = append(v.Records,
+					dnsprobe.RR{Type: zone.TypeNS, TargetName: s.Name, Value: s.Name.String()})
 			}
 		}
 		traces[i] = dnsprobe.Trace{Question: q, Zone: q.Name.Parent(), Views: []dnsprobe.ServerView{v}}
@@ -55,7 +56,8 @@ func (p parentZoneProber) ZoneCuts(context.Context, dnsprobe.Requester, zone.Nam
 
 func (p parentZoneProber) IsBogus(context.Context, zone.Question) (bool, error) { return false, nil }
 
-func (parentZoneProber) NSECDenialTTL(context.Context, dnsprobe.Requester, zone.Name, zone.Name) (time.Duration, error) {
+func (parentZoneProber) NSECDenialTTL(context.Context,
+	dnsprobe.Requester, zone.Name, zone.Name) (time.Duration, error) {
 	return 0, nil
 }
 

@@ -64,18 +64,21 @@ func TestOldEpochNodesCannotElectLeader(t *testing.T) {
 		}
 	}
 	if n := survivor; n.fence.err() != nil || !hasTenant(n, "after") || n.State().Index() < index {
-		t.Errorf("recovered node: fence error %v at index %d, want none and the write at index %d", n.fence.err(), n.State().Index(), index)
+		t.Errorf("recovered node: fence error %v at index %d, want none and the write at index %d",
+			n.fence.err(), n.State().Index(), index)
 	}
 	if issue := issuesOfKind(survivor, "node_diverged"); issue != "" {
 		t.Errorf("nonmembers raised the issue %q, want none", issue)
 	}
 	if stats := survivor.Stats(); survivor.State().RecoveryEpoch() != 1 || stats.PeerRejections == 0 {
-		t.Errorf("epoch = %d, PeerRejections = %d, want epoch 1 and some rejections", survivor.State().RecoveryEpoch(), stats.PeerRejections)
+		t.Errorf("epoch = %d, PeerRejections = %d, want epoch 1 and some rejections",
+			survivor.State().RecoveryEpoch(), stats.PeerRejections)
 	}
 	// The node stays superseded after a restart, even if no peer is running.
 	c.stop("node-1")
 	c.stop("node-3")
-	if _, err := openWithTuning(c.nodeConfig("node-1"), c.tuning); err == nil || !strings.Contains(err.Error(), "join --replace") {
+	if _, err := openWithTuning(c.nodeConfig("node-1"), c.tuning); err == nil ||
+		!strings.Contains(err.Error(), "join --replace") {
 		t.Errorf("opening a superseded node = %v, want an error with the remedy", err)
 	}
 	must(t, os.Remove(filepath.Join(c.dataDir("node-1"), supersededMarkerFile)))
@@ -89,7 +92,8 @@ func TestOldEpochNodesCannotElectLeader(t *testing.T) {
 func TestOldEpochDiskIsRejected(t *testing.T) {
 	c := newRecoveredCluster(t)
 	survivor := c.nodes["node-3"]
-	must(t, survivor.Members.Add(timeoutContext(t, testTimeout), Member{ID: "node-1", Address: c.member("node-1").Address}))
+	must(t, survivor.Members.Add(timeoutContext(t, testTimeout),
+		Member{ID: "node-1", Address: c.member("node-1").Address}))
 	c.start("node-1")
 	old := c.nodes["node-1"]
 	eventually(t, "node-1 to be fenced", func() bool { return old.fence.err() != nil })
@@ -174,7 +178,8 @@ func TestCompareEpochs(t *testing.T) {
 	} {
 		finding, err := compareEpochs("node-2", tc.local, tc.remote)
 		if finding != tc.finding || (err == nil) != tc.compatible {
-			t.Errorf("%s: compareEpochs() = %d, %v, want %d, compatible = %t", name, finding, err, tc.finding, tc.compatible)
+			t.Errorf("%s: compareEpochs() = %d, %v, want %d, compatible = %t",
+				name, finding, err, tc.finding, tc.compatible)
 		}
 	}
 }

@@ -55,7 +55,12 @@ type LeaderUnderTest interface {
 func (c *testCluster) attachLeaderJobs(n *Node) {
 	c.t.Helper()
 	config := LeaderConfig{
-		Node: n, KEKs: n.config.KEKs, Logger: n.logger, Now: n.Now, Random: n.config.Random, MaxRoundInterval: 200 * time.Millisecond,
+		Node:             n,
+		KEKs:             n.config.KEKs,
+		Logger:           n.logger,
+		Now:              n.Now,
+		Random:           n.config.Random,
+		MaxRoundInterval: 200 * time.Millisecond,
 	}
 	c.editLeaderConfig(&config)
 	newLeader := NewLeader

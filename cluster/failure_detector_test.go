@@ -34,8 +34,15 @@ func newSlowElectionCluster(t *testing.T, lease time.Duration) *testCluster {
 
 // sendTimeoutNow makes one node ask another to start an election.
 func sendTimeoutNow(from, to *Node) error {
-	req := &raft.TimeoutNowRequest{RPCHeader: raft.RPCHeader{ProtocolVersion: raft.ProtocolVersionMax, ID: []byte(from.config.ID), Addr: []byte(from.raftTransport.LocalAddr())}}
-	return from.raftTransport.TimeoutNow(raft.ServerID(to.config.ID), to.raftTransport.LocalAddr(), req, new(raft.TimeoutNowResponse))
+	req := &raft.TimeoutNowRequest{
+		RPCHeader: raft.RPCHeader{
+			ProtocolVersion: raft.ProtocolVersionMax,
+			ID:              []byte(from.config.ID),
+			Addr:            []byte(from.raftTransport.LocalAddr()),
+		},
+	}
+	return from.raftTransport.TimeoutNow(raft.ServerID(to.config.ID),
+		to.raftTransport.LocalAddr(), req, new(raft.TimeoutNowResponse))
 }
 
 func TestFollowerCannotDeposeLeader(t *testing.T) {
@@ -50,8 +57,10 @@ func TestFollowerCannotDeposeLeader(t *testing.T) {
 				continue
 			}
 			eventually(t, to.config.ID+" to know the leader", func() bool { return to.Leader() == leader.config.ID })
-			if err := sendTimeoutNow(from, to); err == nil || !strings.Contains(err.Error(), "the leader is "+leader.config.ID) {
-				t.Errorf("TimeoutNow from %s to %s = %v, want an error that names the leader", from.config.ID, to.config.ID, err)
+			err := sendTimeoutNow(from, to)
+			if err == nil || !strings.Contains(err.Error(), "the leader is "+leader.config.ID) {
+				t.Errorf("TimeoutNow from %s to %s = %v, want an error that names the leader",
+					from.config.ID, to.config.ID, err)
 			}
 		}
 	}
@@ -77,7 +86,11 @@ func TestCrashedLeaderIsReplacedQuickly(t *testing.T) {
 // Without a tie break, each candidate would grant the other's pre-vote and then vote for itself.
 func TestPreVoteTieBreak(t *testing.T) {
 	newCandidate := func(id string, term, index uint64) (*failureDetector, *raft.RequestPreVoteRequest) {
-		req := &raft.RequestPreVoteRequest{RPCHeader: raft.RPCHeader{ID: []byte(id)}, LastLogTerm: term, LastLogIndex: index}
+		req := &raft.RequestPreVoteRequest{
+			RPCHeader:    raft.RPCHeader{ID: []byte(id)},
+			LastLogTerm:  term,
+			LastLogIndex: index,
+		}
 		d := &failureDetector{node: &Node{tuning: slowElectionTuning()}}
 		if !d.allowPreVote(req) {
 			t.Fatal("allowPreVote() = false without another candidate, want true")
@@ -92,7 +105,8 @@ func TestPreVoteTieBreak(t *testing.T) {
 		a, qa := newCandidate("node-2", tc.term, tc.index)
 		b, qb := newCandidate("node-1", 3, 100)
 		if !a.outranksCandidate(qb) || b.outranksCandidate(qa) {
-			t.Errorf("log %s: outranksCandidate() = %t for node-2 and %t for node-1, want true and false", name, a.outranksCandidate(qb), b.outranksCandidate(qa))
+			t.Errorf("log %s: outranksCandidate() = %t for node-2 and %t for node-1, want true and false",
+				name, a.outranksCandidate(qb), b.outranksCandidate(qa))
 		}
 	}
 	a, _ := newCandidate("node-2", 3, 100)

@@ -23,16 +23,19 @@ func TestDiskErrorFencesLeader(t *testing.T) {
 	full := func() error { return syscall.ENOSPC }
 	leader.diskFaultHooks.log.Store(&full)
 
-	_, _, err := leader.Propose(timeoutContext(t, testTimeout), Actor{ID: "test"}, accounts.AddTenant{ID: "lost", Name: "x"})
+	_, _, err := leader.Propose(timeoutContext(t, testTimeout),
+		Actor{ID: "test"}, accounts.AddTenant{ID: "lost", Name: "x"})
 	if err == nil {
 		t.Fatal("Propose on a full disk succeeded, want an error")
 	}
 	eventually(t, "the node to be fenced", func() bool { return leader.fence.err() != nil })
-	if issues := issueMessages(leader); !strings.Contains(issues, "this node is fenced") || !strings.Contains(issues, "no space left") {
+	issues := issueMessages(leader)
+	if !strings.Contains(issues, "this node is fenced") || !strings.Contains(issues, "no space left") {
 		t.Errorf("issues = %q, want the fence and its cause", issues)
 	}
 	wantNotStalled(t, leader)
-	_, _, err = leader.Propose(timeoutContext(t, testTimeout), Actor{ID: "test"}, accounts.AddTenant{ID: "lost", Name: "x"})
+	_, _, err = leader.Propose(timeoutContext(t, testTimeout),
+		Actor{ID: "test"}, accounts.AddTenant{ID: "lost", Name: "x"})
 	if !errors.Is(err, ErrNotCommitted) && !errors.Is(err, ErrNoLeader) {
 		t.Errorf("Propose on a fenced node = %v, want ErrNotCommitted or ErrNoLeader", err)
 	}

@@ -16,7 +16,8 @@ func TestLastCaughtUpWaitsForCommittedEntries(t *testing.T) {
 		for _, n := range c.nodes {
 			n.freshness = freshnessTracker{} // discard the cached result
 			if at := n.LastCaughtUp(t.Context()); at.IsZero() || n.State().Index() < index {
-				t.Fatalf("%s: LastCaughtUp() = %v at index %d, want a nonzero time at index %d or later", n.config.ID, at, n.State().Index(), index)
+				t.Fatalf("%s: LastCaughtUp() = %v at index %d, want a nonzero time at index %d or later",
+					n.config.ID, at, n.State().Index(), index)
 			}
 		}
 	}

@@ -57,8 +57,14 @@ func TestStatePublishedAfterAnswersAndAppliedIndex(t *testing.T) {
 	defer close(stop)
 	for i := range 400 {
 		text := fmt.Sprintf("%04d", i)
-		r := zone.RRset{Owner: owner, Type: zone.TypeTXT, TTL: 60, Data: [][]byte{append([]byte{byte(len(text))}, text...)}}
-		results, _, err := n.Propose(timeoutContext(t, testTimeout), Actor{ID: "test"}, state.SetRecords{Domain: id, RRsets: []zone.RRset{r}})
+		r := zone.RRset{
+			Owner: owner,
+			Type:  zone.TypeTXT,
+			TTL:   60,
+			Data:  [][]byte{append([]byte{byte(len(text))}, text...)},
+		}
+		results, _, err := n.Propose(timeoutContext(t, testTimeout),
+			Actor{ID: "test"}, state.SetRecords{Domain: id, RRsets: []zone.RRset{r}})
 		must(t, err)
 		if results[0].Rejection != nil {
 			t.Fatalf("SetRecords was rejected: %v", results[0].Rejection)

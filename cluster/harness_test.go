@@ -257,7 +257,8 @@ func (c *testCluster) nodeConfig(id string) Config {
 		CAFile:      c.writeCAFile(id),
 		ReadKEKFile: func() ([]byte, error) { return []byte("1 secret\n"), nil },
 		KEKs:        c.keks, KeySource: c.keySource,
-		Logger: slog.New(uniqueLogKeysHandler{slog.NewTextHandler(testLogWriter{c.t, id}, &slog.HandlerOptions{Level: slog.LevelInfo}), c.t, nil}).With("node", id),
+		Logger: slog.New(uniqueLogKeysHandler{slog.NewTextHandler(testLogWriter{c.t, id},
+			&slog.HandlerOptions{Level: slog.LevelInfo}), c.t, nil}).With("node", id),
 	}
 	config.Network = c.sharedNetwork
 	c.editConfig(&config)
@@ -288,9 +289,14 @@ func (c *testCluster) openDisk(id string) *disk.Store {
 	c.t.Helper()
 	logger := slog.New(slog.DiscardHandler)
 	s, err := disk.Open(disk.Config{
-		Dir: c.dataDir(id), ID: id, Logger: logger, RaftLogger: newRaftLogger(logger),
-		OnFailure: newFence(c.dataDir(id), logger).trip,
-		OnAppend:  func(int, int64) {}, CheckSpace: func(int64) error { return nil }, SnapshotUrgency: func() int { return 0 },
+		Dir:             c.dataDir(id),
+		ID:              id,
+		Logger:          logger,
+		RaftLogger:      newRaftLogger(logger),
+		OnFailure:       newFence(c.dataDir(id), logger).trip,
+		OnAppend:        func(int, int64) {},
+		CheckSpace:      func(int64) error { return nil },
+		SnapshotUrgency: func() int { return 0 },
 	})
 	must(c.t, err)
 	return s
@@ -459,7 +465,8 @@ func (c *testCluster) removeMember(id string) {
 	c.t.Helper()
 	eventually(c.t, "the removal of "+id, func() bool {
 		leader := c.waitForLeader()
-		return leader.Members.Remove(timeoutContext(c.t, testTimeout), id) == nil || !containsMember(leader.Members.list(), id)
+		return leader.Members.Remove(timeoutContext(c.t, testTimeout), id) == nil ||
+			!containsMember(leader.Members.list(), id)
 	})
 }
 
@@ -476,7 +483,8 @@ func mustCommit(t testing.TB, n *Node, commands ...state.Command) (results []sta
 	t.Helper()
 	requestID, err := n.Keyring.NewID()
 	must(t, err)
-	results, index = proposeWithRetry(t, n, Actor{ID: "test", Reason: "test", Idempotency: state.NewIdempotency("test", requestID.String())}, commands...)
+	results, index = proposeWithRetry(t, n,
+		Actor{ID: "test", Reason: "test", Idempotency: state.NewIdempotency("test", requestID.String())}, commands...)
 	for i, r := range results {
 		if r.Rejection != nil {
 			t.Fatalf("command %T was rejected: %v", commands[i], r.Rejection)
@@ -487,7 +495,8 @@ func mustCommit(t testing.TB, n *Node, commands ...state.Command) (results []sta
 
 // proposeWithRetry proposes commands until the outcome is known, at most five times. The actor
 // should have an idempotency key. Rejections are returned in the results.
-func proposeWithRetry(t testing.TB, n *Node, actor Actor, commands ...state.Command) (results []state.Result, index uint64) {
+func proposeWithRetry(t testing.TB, n *Node, actor Actor,
+	commands ...state.Command) (results []state.Result, index uint64) {
 	t.Helper()
 	var err error
 	for range 5 {

@@ -69,7 +69,8 @@ func TestNonmemberCannotFenceLeader(t *testing.T) {
 		const deleted, unknown = "node-4", "node-9"
 		sim.joinVia(n, n.config.ID, deleted, false)
 		sim.stop(deleted)
-		must(t, n.Members.changeAsLeader(t.Context(), membershipRequest{Op: opRemoveMember, Member: Member{ID: deleted}}))
+		must(t, n.Members.changeAsLeader(t.Context(),
+			membershipRequest{Op: opRemoveMember, Member: Member{ID: deleted}}))
 		remaining := sim.memberIDsExcept(deleted)
 		sim.mu.Lock()
 		sim.expectedMembers = remaining
@@ -81,8 +82,12 @@ func TestNonmemberCannotFenceLeader(t *testing.T) {
 		// A hello reveals when the first entry of the term was appended.
 		var forger applier
 		forger.beginBatch(state.Empty())
-		forger.recordHistory(&raft.Log{Type: raft.LogCommand, AppendedAt: time.Unix(0, int64(n.newHello(unknown, peer.Hello{}).Position.TermID))})
-		wantNotFenced("node that rebuilds the first entry from a hello", unknown, 0, originProof(forger.endBatch(), unknown))
+		forger.recordHistory(&raft.Log{
+			Type:       raft.LogCommand,
+			AppendedAt: time.Unix(0, int64(n.newHello(unknown, peer.Hello{}).Position.TermID)),
+		})
+		wantNotFenced("node that rebuilds the first entry from a hello",
+			unknown, 0, originProof(forger.endBatch(), unknown))
 		sim.kill(sim.memberIDsExcept(n.config.ID)[0])
 		sim.kill(sim.memberIDsExcept(n.config.ID)[1])
 		wantNotFenced("leader that has lost its quorum", unknown, 0, originProof(st, unknown))
@@ -124,7 +129,8 @@ func TestDeletedNodeCannotAffectMembers(t *testing.T) {
 					t.Fatalf("%s: authorizePeer(%s) raised %v, want no issue", id, claim, issues)
 				}
 				if err == nil || effect != nil {
-					t.Fatalf("%s: authorizePeer(%s) = %v with the effect %v, want an error and no effect", id, claim, err, effect)
+					t.Fatalf("%s: authorizePeer(%s) = %v with the effect %v, want an error and no effect",
+						id, claim, err, effect)
 				}
 			}
 		}

@@ -126,7 +126,8 @@ func TestDamagedSnapshotFallsBackToOlder(t *testing.T) {
 	wantTenants(t, n, want...)
 	wantZoneIndexConsistent(t, n)
 	if n.boot.minServingIndex != 0 || n.State().Index() < index {
-		t.Fatalf("state index = %d, minServingIndex = %d, want 0 required and index %d or later", n.State().Index(), n.boot.minServingIndex, index)
+		t.Fatalf("state index = %d, minServingIndex = %d, want 0 required and index %d or later",
+			n.State().Index(), n.boot.minServingIndex, index)
 	}
 	listed, err := n.disk.Snapshots.List()
 	must(t, err)
@@ -157,7 +158,8 @@ func TestNodeWithDamagedSnapshotAndNoLogDoesNotVote(t *testing.T) {
 
 	n := c.openNode(id)
 	if n.boot.minServingIndex < index {
-		t.Fatalf("node at index %d has minServingIndex %d, want at least %d", n.State().Index(), n.boot.minServingIndex, index)
+		t.Fatalf("node at index %d has minServingIndex %d, want at least %d",
+			n.State().Index(), n.boot.minServingIndex, index)
 	}
 	if !n.mustAbstainFromElections() {
 		t.Fatal("mustAbstainFromElections() = false after losing acknowledged entries, want true")
@@ -196,7 +198,8 @@ func TestNodeWithOnlyDamagedSnapshotDoesNotServe(t *testing.T) {
 	for range 2 {
 		// The first attempt sets the snapshot aside.
 		c.start("node-1")
-		if index := c.nodes["node-1"].QueryCatchUpIndex(timeoutContext(t, time.Millisecond)); index != NeverReachedIndex {
+		index := c.nodes["node-1"].QueryCatchUpIndex(timeoutContext(t, time.Millisecond))
+		if index != NeverReachedIndex {
 			t.Fatalf("QueryCatchUpIndex() = %d, want NeverReachedIndex", index)
 		}
 		c.stop("node-1")
@@ -317,7 +320,8 @@ func backupOfOtherCluster(t *testing.T, writes int) (snapshot []byte, tenants []
 	seedPlatform(t, c.waitForLeader())
 	addDomain(t, c.waitForLeader(), "send.customer.test.")
 	// A cluster that verifies domains accepts only backups from a cluster that does too.
-	_, _, err := c.waitForLeader().Propose(timeoutContext(t, testTimeout), Actor{ID: "test"}, state.SetSettings{Settings: state.Settings{ClusterID: "test"}})
+	_, _, err := c.waitForLeader().Propose(timeoutContext(t, testTimeout),
+		Actor{ID: "test"}, state.SetSettings{Settings: state.Settings{ClusterID: "test"}})
 	must(t, err)
 	tenants, _ = addTenants(t, c.waitForLeader(), "kept", writes)
 	var b bytes.Buffer
@@ -345,7 +349,8 @@ func TestReplayedRestoreForcesSnapshotAndKeepsAuditEvents(t *testing.T) {
 	if err != nil || len(files) != 1 {
 		t.Fatalf("audit files = %v, %v, want exactly one", files, err)
 	}
-	if text, err := os.ReadFile(files[0]); err != nil || !strings.Contains(string(text), `"id":"gone"`) || !strings.Contains(string(text), `"restored_from"`) {
+	if text, err := os.ReadFile(files[0]); err != nil || !strings.Contains(string(text), `"id":"gone"`) ||
+		!strings.Contains(string(text), `"restored_from"`) {
 		t.Errorf("audit log = %s, %v, want the last tenant before the restore and the restore event", text, err)
 	}
 }
@@ -381,7 +386,8 @@ func TestDamagedSnapshotIsNotRestored(t *testing.T) {
 	c := newTestCluster(t, 1)
 	c.startAll()
 	addTenant(t, c.waitForLeader(), "kept")
-	_, err := c.waitForLeader().Backups.Restore(timeoutContext(t, testTimeout), Actor{}, bytes.NewReader(snapshot), RestoreOptions{AllowUnsealed: true})
+	_, err := c.waitForLeader().Backups.Restore(timeoutContext(t, testTimeout),
+		Actor{}, bytes.NewReader(snapshot), RestoreOptions{AllowUnsealed: true})
 	if !errors.Is(err, ErrNotCommitted) {
 		t.Fatalf("Restore(damaged snapshot) = %v, want ErrNotCommitted", err)
 	}
@@ -400,10 +406,17 @@ func (c *testCluster) appendUncommittedTail(id string, count int) {
 	must(c.t, err)
 	var l raft.Log
 	must(c.t, store.GetLog(last, &l))
-	data, err := state.EncodeBatch([]state.Entry{{At: 1, Actor: "test", Command: accounts.AddTenant{ID: "never-committed", Name: "x"}}})
+	data, err := state.EncodeBatch([]state.Entry{
+		{At: 1, Actor: "test", Command: accounts.AddTenant{ID: "never-committed", Name: "x"}},
+	})
 	must(c.t, err)
 	for i := range count {
-		must(c.t, store.StoreLog(&raft.Log{Index: last + 1 + uint64(i), Term: l.Term, Type: raft.LogCommand, Data: data}))
+		must(c.t, store.StoreLog(&raft.Log{
+			Index: last + 1 + uint64(i),
+			Term:  l.Term,
+			Type:  raft.LogCommand,
+			Data:  data,
+		}))
 	}
 }
 
@@ -475,7 +488,8 @@ func TestDivergentTailStaysGoneAfterSnapshotDamage(t *testing.T) {
 		t.Fatal("node applied the divergent tail after the restart")
 	}
 	if n.boot.minServingIndex < index || !n.mustAbstainFromElections() {
-		t.Fatalf("at index %d: minServingIndex = %d, want at least %d; mustAbstainFromElections() = %v, want true", n.State().Index(), n.boot.minServingIndex, index, n.mustAbstainFromElections())
+		t.Fatalf("at index %d: minServingIndex = %d, want at least %d; mustAbstainFromElections() = %v, want true",
+			n.State().Index(), n.boot.minServingIndex, index, n.mustAbstainFromElections())
 	}
 	must(t, n.Start())
 	c.wantConverged(addTenant(t, c.waitForLeader(), "d"), concatSorted(names, []string{"d"})...)
@@ -500,7 +514,8 @@ func TestCrashAfterSnapshotInstallDropsDivergentTail(t *testing.T) {
 	leader := c.waitForLeader()
 	meta, r := newestSnapshot(t, leader)
 	n := c.openNode(id)
-	sink, err := n.disk.Snapshots.Create(meta.Version, meta.Index, meta.Term, meta.Configuration, meta.ConfigurationIndex, leader.raftTransport)
+	sink, err := n.disk.Snapshots.Create(meta.Version, meta.Index, meta.Term,
+		meta.Configuration, meta.ConfigurationIndex, leader.raftTransport)
 	must(t, err)
 	b := new(bytes.Buffer)
 	_, err = b.ReadFrom(r)
@@ -581,8 +596,14 @@ func (l delayedRPCSender) deliver(message any, snapshot io.Reader) (any, error) 
 
 func (l delayedRPCSender) installSnapshot(meta *raft.SnapshotMeta, snapshot io.Reader) error {
 	resp, err := l.deliver(&raft.InstallSnapshotRequest{
-		RPCHeader: l.header, SnapshotVersion: meta.Version, Term: l.term, LastLogIndex: meta.Index, LastLogTerm: meta.Term,
-		Configuration: raft.EncodeConfiguration(meta.Configuration), ConfigurationIndex: meta.ConfigurationIndex, Size: meta.Size,
+		RPCHeader:          l.header,
+		SnapshotVersion:    meta.Version,
+		Term:               l.term,
+		LastLogIndex:       meta.Index,
+		LastLogTerm:        meta.Term,
+		Configuration:      raft.EncodeConfiguration(meta.Configuration),
+		ConfigurationIndex: meta.ConfigurationIndex,
+		Size:               meta.Size,
 	}, snapshot)
 	if r, ok := resp.(*raft.InstallSnapshotResponse); err == nil && (!ok || !r.Success) {
 		return fmt.Errorf("InstallSnapshot failed with response %+v", resp)
@@ -590,10 +611,16 @@ func (l delayedRPCSender) installSnapshot(meta *raft.SnapshotMeta, snapshot io.R
 	return err
 }
 
-func (l delayedRPCSender) appendEntries(t testing.TB, prevIndex, prevTerm uint64, commit uint64, entries ...*raft.Log) bool {
+func (l delayedRPCSender) appendEntries(t testing.TB,
+	prevIndex, prevTerm uint64, commit uint64, entries ...*raft.Log) bool {
 	t.Helper()
 	resp, err := l.deliver(&raft.AppendEntriesRequest{
-		RPCHeader: l.header, Term: l.term, PrevLogEntry: prevIndex, PrevLogTerm: prevTerm, LeaderCommitIndex: commit, Entries: entries,
+		RPCHeader:         l.header,
+		Term:              l.term,
+		PrevLogEntry:      prevIndex,
+		PrevLogTerm:       prevTerm,
+		LeaderCommitIndex: commit,
+		Entries:           entries,
 	}, nil)
 	must(t, err)
 	return resp.(*raft.AppendEntriesResponse).Success
@@ -617,7 +644,8 @@ func TestOlderSnapshotDoesNotRollBackState(t *testing.T) {
 	}
 	c.start(id)
 	sender.recipient = c.nodes[id]
-	if err := sender.installSnapshot(meta, snapshot); err == nil || !strings.Contains(err.Error(), "rejecting snapshot") {
+	err := sender.installSnapshot(meta, snapshot)
+	if err == nil || !strings.Contains(err.Error(), "rejecting snapshot") {
 		t.Errorf("installing a snapshot at %d on a node at %d = %v, want a rejection", meta.Index, index, err)
 	}
 	wantTenants(t, sender.recipient, concatSorted(before, after)...)
@@ -657,9 +685,11 @@ func TestSupersededTailIsNeverCommitted(t *testing.T) {
 	}
 	last := entries[len(entries)-1]
 	if sender.appendEntries(t, last.Index, last.Term, last.Index) {
-		t.Errorf("AppendEntries after stale entry %d succeeded with a snapshot at %d, want a failure", last.Index, meta.Index)
+		t.Errorf("AppendEntries after stale entry %d succeeded with a snapshot at %d, want a failure",
+			last.Index, meta.Index)
 	}
-	if !sender.appendEntries(t, meta.Index, meta.Term, last.Index) || !sender.appendEntries(t, meta.Index, meta.Term, last.Index, entries...) {
+	if !sender.appendEntries(t, meta.Index, meta.Term, last.Index) ||
+		!sender.appendEntries(t, meta.Index, meta.Term, last.Index, entries...) {
 		t.Error("AppendEntries after the snapshot's index failed, want success")
 	}
 	must(t, n.WaitApplied(timeoutContext(t, testTimeout), index))

@@ -58,14 +58,16 @@ func TestLeaderReportsUnresponsiveNode(t *testing.T) {
 	leader.Members.heartbeats.mu.Lock()
 	leader.Members.heartbeats.failingSinceByNode[stopped.config.ID] = leader.config.Now().Add(-unresponsiveTimeout)
 	leader.Members.heartbeats.mu.Unlock()
-	if issues := issuesOfKind(leader, "node_down"); !strings.HasPrefix(issues, stopped.config.ID+" ") || strings.Contains(issues, other.config.ID) {
+	issues := issuesOfKind(leader, "node_down")
+	if !strings.HasPrefix(issues, stopped.config.ID+" ") || strings.Contains(issues, other.config.ID) {
 		t.Errorf("node_down issue = %q, want only %s", issues, stopped.config.ID)
 	}
 	if issues := issuesOfKind(other, "node_down"); issues != "" {
 		t.Errorf("node_down issue on a follower = %q, want none", issues)
 	}
 	for _, s := range other.Members.Status(t.Context()) {
-		if reported := len(s.Issues) == 1 && s.Issues[0].Subject == stopped.config.ID; reported != (s.ID == leader.config.ID) {
+		reported := len(s.Issues) == 1 && s.Issues[0].Subject == stopped.config.ID
+		if reported != (s.ID == leader.config.ID) {
 			t.Errorf("%s reports issues %+v, want only the leader to report the stopped node", s.ID, s.Issues)
 		}
 	}

@@ -24,7 +24,12 @@ func TestStateAtSerial(t *testing.T) {
 	apex := parseName(t, "p-dns.test.")
 	serial := func() uint32 { p, _ := n.State().PlatformConfig().ZoneByApex(apex); return p.Serial }
 	record := func(i byte) state.Command {
-		return state.SetRecords{PlatformApex: apex, RRsets: []zone.RRset{{Owner: parseName(t, "www.p-dns.test."), Type: zone.TypeA, TTL: 300, Data: [][]byte{{192, 0, 2, i}}}}}
+		return state.SetRecords{
+			PlatformApex: apex,
+			RRsets: []zone.RRset{
+				{Owner: parseName(t, "www.p-dns.test."), Type: zone.TypeA, TTL: 300, Data: [][]byte{{192, 0, 2, i}}},
+			},
+		}
 	}
 	commit := func(command state.Command) uint32 {
 		t.Helper()
@@ -93,11 +98,15 @@ func TestIXFRHistoryIsBounded(t *testing.T) {
 	for i := range maxIXFRHistoryStates + 5 {
 		commit(state.RaiseSerial{Apex: apex, ReportedSerial: uint32(i) + 100})
 		h.record(st)
-		commit(accounts.AddTenant{ID: "t" + string(rune('a'+i%26)) + string(rune('a'+i/26%26)) + string(rune('a'+i/676)), Name: "x"})
+		commit(accounts.AddTenant{
+			ID:   "t" + string(rune('a'+i%26)) + string(rune('a'+i/26%26)) + string(rune('a'+i/676)),
+			Name: "x",
+		})
 		h.publish(st, 1)
 	}
 	if len(h.entries) != maxIXFRHistoryStates || h.entries[maxIXFRHistoryStates-1].Index() != st.Index() {
-		t.Errorf("history has %d states up to index %d, want %d up to %d", len(h.entries), h.entries[len(h.entries)-1].Index(), maxIXFRHistoryStates, st.Index())
+		t.Errorf("history has %d states up to index %d, want %d up to %d",
+			len(h.entries), h.entries[len(h.entries)-1].Index(), maxIXFRHistoryStates, st.Index())
 	}
 	// A bulk rotation changes so many domains that only its last steps are kept.
 	commit(state.RaiseSerial{Apex: apex, ReportedSerial: 1 << 20})
@@ -108,6 +117,7 @@ func TestIXFRHistoryIsBounded(t *testing.T) {
 	commit(state.RaiseSerial{Apex: apex, ReportedSerial: 1 << 21})
 	h.publish(st, state.MaxDomainsPerIXFR+1)
 	if len(h.entries) != 1 || h.totalChangedDomains != state.MaxDomainsPerIXFR+1 {
-		t.Errorf("history has %d states with %d changed domains, want only the current state", len(h.entries), h.totalChangedDomains)
+		t.Errorf("history has %d states with %d changed domains, want only the current state",
+			len(h.entries), h.totalChangedDomains)
 	}
 }

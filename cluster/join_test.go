@@ -104,7 +104,9 @@ func TestUnreachableNewMemberIsReported(t *testing.T) {
 		t.Errorf("node_down issues = %q, want 3 nodes that were added and have not answered", issue)
 	}
 	leader.Members.heartbeats.mu.Lock()
-	leader.Members.heartbeats.failingSinceByNode = map[string]time.Time{"node-4": leader.config.Now().Add(-joinStartupTimeout / 2)}
+	leader.Members.heartbeats.failingSinceByNode = map[string]time.Time{
+		"node-4": leader.config.Now().Add(-joinStartupTimeout / 2),
+	}
 	leader.Members.heartbeats.mu.Unlock()
 	if issue := issuesOfKind(leader, "node_down"); strings.Contains(issue, "node-4") {
 		t.Errorf("node_down issues = %q, want none for node-4 within joinStartupTimeout", issue)
@@ -128,14 +130,16 @@ func TestUnreachableNewMemberIsReported(t *testing.T) {
 	eventually(t, "heartbeats to the stopped nodes to fail", func() bool {
 		leader.Members.heartbeats.mu.Lock()
 		defer leader.Members.heartbeats.mu.Unlock()
-		return !leader.Members.heartbeats.failingSinceByNode["node-4"].IsZero() && !leader.Members.heartbeats.failingSinceByNode["node-5"].IsZero()
+		return !leader.Members.heartbeats.failingSinceByNode["node-4"].IsZero() &&
+			!leader.Members.heartbeats.failingSinceByNode["node-5"].IsZero()
 	})
 	leader.Members.heartbeats.mu.Lock()
 	for id := range leader.Members.heartbeats.failingSinceByNode {
 		leader.Members.heartbeats.failingSinceByNode[id] = leader.config.Now().Add(-time.Hour)
 	}
 	leader.Members.heartbeats.mu.Unlock()
-	if issue := issuesOfKind(leader, "node_down"); !strings.Contains(issue, "node-4 is unreachable") || !strings.Contains(issue, "node-5 is unreachable") {
+	issue := issuesOfKind(leader, "node_down")
+	if !strings.Contains(issue, "node-4 is unreachable") || !strings.Contains(issue, "node-5 is unreachable") {
 		t.Errorf("node_down issues = %q, want node-4 and node-5 as unreachable", issue)
 	}
 }
@@ -179,7 +183,8 @@ func TestJoinRejectsInvalidAndReusedTokens(t *testing.T) {
 	c := newTestCluster(t, 1)
 	c.startAll()
 	m := Member{ID: "node-4", Address: "127.0.0.1:7304"}
-	if _, _, err := c.waitForLeader().Invite(timeoutContext(t, testTimeout), Actor{}, m); err == nil || !strings.Contains(err.Error(), "no CA") {
+	if _, _, err := c.waitForLeader().Invite(timeoutContext(t, testTimeout), Actor{}, m); err == nil ||
+		!strings.Contains(err.Error(), "no CA") {
 		t.Errorf("Invite without a CA = %v, want an error about the missing CA", err)
 	}
 	c.installCA()
@@ -227,7 +232,13 @@ func TestJoinRejectsInvalidAndReusedTokens(t *testing.T) {
 	}
 	text := token.SecretText()
 	mistyped := text[:10] + string('A'+(text[10]-'A'+1)%26) + text[11:]
-	for bad, want := range map[string]string{"": "entire command", text[1:]: "has 55", text + "A": "has 57", mistyped: "typo", "0" + text[1:]: "typo"} {
+	for bad, want := range map[string]string{
+		"":             "entire command",
+		text[1:]:       "has 55",
+		text + "A":     "has 57",
+		mistyped:       "typo",
+		"0" + text[1:]: "typo",
+	} {
 		_, err := ParseJoinToken(bad)
 		if err == nil || !strings.Contains(err.Error(), want) {
 			t.Errorf("ParseJoinToken(%q) = %v, want an error containing %q", bad, err, want)
@@ -245,10 +256,12 @@ func TestJoinRejectsExpiredToken(t *testing.T) {
 	}
 	c.startAll()
 	c.installCA()
-	token, _, err := c.waitForLeader().Invite(timeoutContext(t, testTimeout), Actor{}, Member{ID: "node-2", Address: "127.0.0.1:7302"})
+	token, _, err := c.waitForLeader().Invite(timeoutContext(t, testTimeout),
+		Actor{}, Member{ID: "node-2", Address: "127.0.0.1:7302"})
 	must(t, err)
 	offset.Store(int64(time.Hour + time.Minute))
-	if _, err := Join(timeoutContext(t, testTimeout), c.member("node-1").Address, JoinRequest{Token: token}); err == nil || !strings.Contains(err.Error(), "the join token expired 1m") {
+	if _, err := Join(timeoutContext(t, testTimeout), c.member("node-1").Address,
+		JoinRequest{Token: token}); err == nil || !strings.Contains(err.Error(), "the join token expired 1m") {
 		t.Errorf("Join with an expired token = %v, want an error that it expired a minute ago", err)
 	}
 }
@@ -264,7 +277,8 @@ func TestJoinTokenWorksOnlyAtItsProcess(t *testing.T) {
 		}
 		check := func(desc, via string, token JoinToken, wantID string) {
 			t.Helper()
-			joined, err := joinWithNetwork(t.Context(), sim.network.forHost("node-4"), sim.member(via).Address, JoinRequest{Token: token, WantsKEK: true})
+			joined, err := joinWithNetwork(t.Context(), sim.network.forHost("node-4"),
+				sim.member(via).Address, JoinRequest{Token: token, WantsKEK: true})
 			isUnknown := strings.Contains(errorText(err), "unknown join token")
 			if joined.ID != wantID || isUnknown != (wantID == "") || isUnknown != (len(joined.KEK) == 0) {
 				t.Errorf("%s: Join() = ID %q, KEK %q, %v, want ID %q", desc, joined.ID, joined.KEK, err, wantID)

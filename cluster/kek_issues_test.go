@@ -119,7 +119,8 @@ func TestBrokenKEKFileIsReported(t *testing.T) {
 		}
 		issue := issuesOfKind(n, "kek_unavailable")
 		if (issue == "") != tc.ok || !tc.ok && !strings.Contains(issue, "deliver keys to mail servers") {
-			t.Errorf("kek_file issue for contents %q = %q, want an issue with the remedy: %t", tc.content, issue, !tc.ok)
+			t.Errorf("kek_file issue for contents %q = %q, want an issue with the remedy: %t",
+				tc.content, issue, !tc.ok)
 		}
 	}
 }

@@ -257,13 +257,16 @@ func TestMarkedDownNodeBlocksNothing(t *testing.T) {
 	leader = c.waitForLeader() // the killed node may have been the leader
 	index = addTenant(t, leader, "acme-3")
 	must(t, leader.WaitApplied(timeoutContext(t, testTimeout), index))
-	if err := leader.ServingNodes.WaitPropagated(timeoutContext(t, 300*time.Millisecond), index); err == nil || !strings.Contains(err.Error(), down) {
+	err := leader.ServingNodes.WaitPropagated(timeoutContext(t, 300*time.Millisecond), index)
+	if err == nil || !strings.Contains(err.Error(), down) {
 		t.Errorf("WaitPropagated after the mark was removed = %v, want an error that names the node", err)
 	}
 	markDown(true)
 	c.removeMember(down)
 	leader = c.waitForLeader()
-	eventually(t, "the removed node's mark to be cleared", func() bool { return len(leader.State().Nodes().DownNodes()) == 0 })
+	eventually(t, "the removed node's mark to be cleared", func() bool {
+		return len(leader.State().Nodes().DownNodes()) == 0
+	})
 }
 
 func TestPendingDomainsExpire(t *testing.T) {
@@ -272,7 +275,8 @@ func TestPendingDomainsExpire(t *testing.T) {
 	c.startAll()
 	n := c.waitForLeader()
 	seedPlatform(t, n)
-	_, _, err := n.Propose(timeoutContext(t, testTimeout), Actor{ID: "test"}, state.SetSettings{Settings: state.Settings{ClusterID: "test"}})
+	_, _, err := n.Propose(timeoutContext(t, testTimeout), Actor{ID: "test"},
+		state.SetSettings{Settings: state.Settings{ClusterID: "test"}})
 	must(t, err)
 	id := addDomain(t, n, "send.customer.test.")
 	if d, _ := n.State().Domain(id); d.State != state.DomainPending {

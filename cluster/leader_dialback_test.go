@@ -57,7 +57,8 @@ func TestCloseDoesNotWaitForUnresponsivePeers(t *testing.T) {
 func TestUnreachableNodeLeadsAsLastResort(t *testing.T) {
 	r := new(leaderReachability)
 	for round := range 3 {
-		if transfer := r.recordRound(true, dialBackResult{numVoters: 5, numReachedBy: 2}); transfer != (round >= maxFailedDialBackRounds-1) {
+		transfer := r.recordRound(true, dialBackResult{numVoters: 5, numReachedBy: 2})
+		if transfer != (round >= maxFailedDialBackRounds-1) {
 			t.Errorf("round %d: recordRound() = %t, want %t", round, transfer, !transfer)
 		}
 	}
@@ -112,7 +113,10 @@ func (c *testCluster) waitAddressesKnown(addresses map[string]string) {
 }
 
 func TestMovedNodeAnnouncesItsAddress(t *testing.T) {
-	for name, role := range map[string]func(*testCluster) *Node{"the leader moves": (*testCluster).waitForLeader, "a follower moves": (*testCluster).follower} {
+	for name, role := range map[string]func(*testCluster) *Node{
+		"the leader moves": (*testCluster).waitForLeader,
+		"a follower moves": (*testCluster).follower,
+	} {
 		t.Run(name, func(t *testing.T) {
 			runFastCluster(t, 3, func(t *testing.T, c *testCluster) {
 				c.startAll()
@@ -138,7 +142,9 @@ func TestClusterRecoversAfterNewAddressesAreSupplied(t *testing.T) {
 		addresses := c.changeNodeAddresses("node-1", "node-2", "node-3")
 		c.startAll()
 		n := c.nodes["node-1"]
-		if err := n.Members.Add(timeoutContext(t, 2*statusRPCTimeout), Member{ID: "node-2", Address: "127.0.0.1:1", Voter: true}); err == nil {
+		err := n.Members.Add(timeoutContext(t, 2*statusRPCTimeout),
+			Member{ID: "node-2", Address: "127.0.0.1:1", Voter: true})
+		if err == nil {
 			t.Error("Add with a wrong address succeeded, want an error")
 		}
 		for _, id := range []string{"node-2", "node-3"} {
@@ -174,14 +180,18 @@ func TestNodesSwapAddresses(t *testing.T) {
 		for _, m := range c.waitForLeader().Members.listOthers() {
 			followers = append(followers, m.ID)
 		}
-		addresses := map[string]string{followers[0]: c.member(followers[1]).Address, followers[1]: c.member(followers[0]).Address}
+		addresses := map[string]string{
+			followers[0]: c.member(followers[1]).Address,
+			followers[1]: c.member(followers[0]).Address,
+		}
 		c.stop(followers[0])
 		c.stop(followers[1])
 		c.editConfig = func(config *Config) { config.Bind = addresses[config.ID] }
 		c.start(followers[0])
 		eventually(t, "the moved node to lead", func() bool {
 			leader := c.waitForLeader()
-			return leader.config.ID == followers[0] || leader.Members.transferOwnLeadership(timeoutContext(t, testTimeout), followers[0]) == nil
+			return leader.config.ID == followers[0] ||
+				leader.Members.transferOwnLeadership(timeoutContext(t, testTimeout), followers[0]) == nil
 		})
 		c.start(followers[1])
 		c.waitAddressesKnown(addresses)

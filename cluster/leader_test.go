@@ -26,8 +26,17 @@ func TestMain(m *testing.M) {
 			}
 		}
 		return leader.New(leader.Config{
-			Node: c.Node, Serving: c.Node.ServingNodes, Keyring: c.Node.Keyring, KEKs: c.KEKs, Prober: c.Prober, Logger: c.Logger, Now: c.Now, Random: c.Random,
-			MaxRoundInterval: c.MaxRoundInterval, QuerySOA: c.QuerySOA, DeliverWebhook: deliver,
+			Node:             c.Node,
+			Serving:          c.Node.ServingNodes,
+			Keyring:          c.Node.Keyring,
+			KEKs:             c.KEKs,
+			Prober:           c.Prober,
+			Logger:           c.Logger,
+			Now:              c.Now,
+			Random:           c.Random,
+			MaxRoundInterval: c.MaxRoundInterval,
+			QuerySOA:         c.QuerySOA,
+			DeliverWebhook:   deliver,
 		})
 	}
 	os.Exit(m.Run())

@@ -30,8 +30,10 @@ func TestRejectedPeersLoggedOncePerMinute(t *testing.T) {
 		if len(lines) != 2*minutes {
 			t.Fatalf("logged %d lines for two peers in %d minutes, want %d", len(lines), minutes, 2*minutes)
 		}
-		if strings.Contains(lines[0], "suppressed") || !strings.Contains(lines[2], "suppressed=59") || !strings.Contains(lines[2], "attempt 60") {
-			t.Errorf("logged\n%s\n%s\nwant no suppressed count in the first line, and 59 with attempt 60 in the second", lines[0], lines[2])
+		if strings.Contains(lines[0], "suppressed") || !strings.Contains(lines[2], "suppressed=59") ||
+			!strings.Contains(lines[2], "attempt 60") {
+			t.Errorf("logged\n%s\n%s\nwant no suppressed count in the first line, and 59 with attempt 60 in the second",
+				lines[0], lines[2])
 		}
 		if count := n.peerRejections.Load(); count != 2*minutes*60 {
 			t.Errorf("peerRejections = %d, want %d", count, 2*minutes*60)
@@ -49,11 +51,13 @@ func TestLogLimiterBoundsSubjects(t *testing.T) {
 			}
 		}
 		if allowed != maxLogSubjects+1 || len(l.subjects) != maxLogSubjects+1 {
-			t.Errorf("allowed %d messages and tracked %d subjects, want %d each", allowed, len(l.subjects), maxLogSubjects+1)
+			t.Errorf("allowed %d messages and tracked %d subjects, want %d each",
+				allowed, len(l.subjects), maxLogSubjects+1)
 		}
 		time.Sleep(logRepeatInterval)
 		if suppressed, ok := l.Allow("198.51.100.1"); !ok || suppressed != 0 || len(l.subjects) != 1 {
-			t.Errorf("after a minute: allowed = %t, suppressed = %d, subjects = %d, want true, 0, 1", ok, suppressed, len(l.subjects))
+			t.Errorf("after a minute: allowed = %t, suppressed = %d, subjects = %d, want true, 0, 1",
+				ok, suppressed, len(l.subjects))
 		}
 	})
 }
@@ -91,7 +95,8 @@ func TestRaftLoggerRepeatsNoAttributeKeys(t *testing.T) {
 	var out bytes.Buffer
 	l := newRaftLogger(slog.New(uniqueLogKeysHandler{slog.NewJSONHandler(&out, nil), t, nil}).With("node", "node-1"))
 	l.Warn("entering candidate state", "node", "Node at 192.0.2.11:7301 [Candidate]", "time", 3, "term", 7)
-	if line := out.String(); strings.Count(line, `"node":"node-1"`) != 1 || !strings.Contains(line, `"raft":{"node":"Node at`) {
+	line := out.String()
+	if strings.Count(line, `"node":"node-1"`) != 1 || !strings.Contains(line, `"raft":{"node":"Node at`) {
 		t.Errorf("log line = %s, want one top-level node key and Raft's attributes in a group", line)
 	}
 	out.Reset()

@@ -74,7 +74,8 @@ func TestRemovedNodeIsRejected(t *testing.T) {
 		t.Errorf("issues = %q, want a peer's claim that this node is not a member", issues)
 	}
 	var r statusResponse
-	if err := n.Members.call(timeoutContext(t, testTimeout), c.waitForLeader().config.ID, rpcStatus, struct{}{}, &r); err == nil {
+	err := n.Members.call(timeoutContext(t, testTimeout), c.waitForLeader().config.ID, rpcStatus, struct{}{}, &r)
+	if err == nil {
 		t.Error("status RPC from a removed node succeeded, want an error")
 	}
 }
@@ -185,7 +186,8 @@ func TestWaitPropagatedNamesUnreachableNode(t *testing.T) {
 	c.start(down)
 	must(t, c.waitForLeader().ServingNodes.WaitPropagated(timeoutContext(t, testTimeout), index))
 	if applied := c.nodes[down].disk.Applied; applied.Get().AppliedIndex-applied.NumUnsynced() < index {
-		t.Errorf("%s confirmed index %d with %d unsynced entries, want that index synced", down, index, applied.NumUnsynced())
+		t.Errorf("%s confirmed index %d with %d unsynced entries, want that index synced",
+			down, index, applied.NumUnsynced())
 	}
 }
 
@@ -200,7 +202,8 @@ func TestRestoreAdvancesSOASerials(t *testing.T) {
 	must(t, err)
 	for i := range 5 {
 		policy := "v=DMARC1; p=" + []string{"none", "reject"}[i%2]
-		_, _, err := n.Propose(timeoutContext(t, testTimeout), Actor{ID: "test"}, state.PatchDomain{ID: id, DMARC: &policy})
+		_, _, err := n.Propose(timeoutContext(t, testTimeout),
+			Actor{ID: "test"}, state.PatchDomain{ID: id, DMARC: &policy})
 		must(t, err)
 	}
 	serial := func() uint32 {
@@ -227,7 +230,8 @@ func TestRestoreAdvancesSOASerials(t *testing.T) {
 func TestRestoreOnFollowerFailsAndNamesLeader(t *testing.T) {
 	c := newTestCluster(t, 3)
 	c.startAll()
-	_, err := c.follower().Backups.Restore(timeoutContext(t, testTimeout), Actor{}, bytes.NewReader(nil), RestoreOptions{AllowUnsealed: true})
+	_, err := c.follower().Backups.Restore(timeoutContext(t, testTimeout),
+		Actor{}, bytes.NewReader(nil), RestoreOptions{AllowUnsealed: true})
 	if !errors.Is(err, ErrNoLeader) || !strings.Contains(err.Error(), c.waitForLeader().config.ID) {
 		t.Errorf("Restore on a follower = %v, want ErrNoLeader with the leader's ID", err)
 	}

@@ -22,7 +22,8 @@ func TestFollowerReadsItsOwnWrites(t *testing.T) {
 		id := fmt.Sprintf("t%d", i)
 		index := addTenant(t, n, id)
 		if !hasTenant(n, id) || n.State().Index() < index {
-			t.Fatalf("write %d returned index %d, but the follower at index %d does not have it", i, index, n.State().Index())
+			t.Fatalf("write %d returned index %d, but the follower at index %d does not have it",
+				i, index, n.State().Index())
 		}
 	}
 }
@@ -30,7 +31,8 @@ func TestFollowerReadsItsOwnWrites(t *testing.T) {
 func TestForwardedProposalReturnsRejections(t *testing.T) {
 	c := newTestCluster(t, 3)
 	c.startAll()
-	results, _ := proposeWithRetry(t, c.follower(), Actor{ID: "test", Idempotency: state.NewIdempotency("test", "once")},
+	results, _ := proposeWithRetry(t, c.follower(),
+		Actor{ID: "test", Idempotency: state.NewIdempotency("test", "once")},
 		accounts.AddTenant{ID: "good", Name: "Good"}, accounts.PatchTenant{ID: "nobody", Suspended: new(true)})
 	if len(results) != 2 || results[0].Rejection != nil || results[1].Rejection == nil {
 		t.Fatalf("results = %+v, want one success and one rejection", results)
@@ -91,7 +93,8 @@ func TestProposeSplitsManyCommands(t *testing.T) {
 		}
 	}
 	if len(results) != len(commands) || c.waitForLeader().State().Index() < index {
-		t.Fatalf("Propose returned %d results at index %d with the state at %d, want %d applied results", len(results), index, c.waitForLeader().State().Index(), len(commands))
+		t.Fatalf("Propose returned %d results at index %d with the state at %d, want %d applied results",
+			len(results), index, c.waitForLeader().State().Index(), len(commands))
 	}
 	batches, err := splitBatches(make([]state.Entry, 0))
 	if err != nil || len(batches) != 0 {
@@ -114,7 +117,8 @@ func TestProposeWithoutLeader(t *testing.T) {
 	c.tuning.leaderWaitTimeout = 300 * time.Millisecond
 	c.start("node-1")
 	start := time.Now()
-	_, _, err := c.nodes["node-1"].Propose(timeoutContext(t, testTimeout), Actor{ID: "test"}, accounts.AddTenant{ID: "x", Name: "x"})
+	_, _, err := c.nodes["node-1"].Propose(timeoutContext(t, testTimeout),
+		Actor{ID: "test"}, accounts.AddTenant{ID: "x", Name: "x"})
 	if !errors.Is(err, ErrNoLeader) || errors.Is(err, ErrOutcomeUnknown) {
 		t.Errorf("Propose() = %v, want ErrNoLeader", err)
 	}
@@ -150,7 +154,8 @@ func TestQuorumLossYieldsUnknownOutcome(t *testing.T) {
 			attempts++
 			tenantID = fmt.Sprintf("maybe-%d", attempts)
 			last := leader.raft().LastIndex()
-			_, _, err = leader.Propose(timeoutContext(t, testTimeout), Actor{ID: "test"}, accounts.AddTenant{ID: tenantID, Name: "x"})
+			_, _, err = leader.Propose(timeoutContext(t, testTimeout),
+				Actor{ID: "test"}, accounts.AddTenant{ID: tenantID, Name: "x"})
 			if errors.Is(err, ErrNoLeader) && !errors.Is(err, ErrOutcomeUnknown) {
 				rejected = append(rejected, tenantID)
 				return false
@@ -192,7 +197,8 @@ func TestCanceledQueuedProposalIsNotCommitted(t *testing.T) {
 	idle := newProposalBatcher(leader)
 	done := make(chan batchOutcome)
 	go func() {
-		done <- idle.submit(ctx, commandBatch{entries: []state.Entry{{Command: accounts.AddTenant{ID: "x", Name: "x"}}}})
+		done <- idle.submit(ctx,
+			commandBatch{entries: []state.Entry{{Command: accounts.AddTenant{ID: "x", Name: "x"}}}})
 	}()
 	p := <-idle.queue
 	cancel()
@@ -255,7 +261,8 @@ func TestFullQueueReturnsErrBusy(t *testing.T) {
 func TestProposeBeforeStart(t *testing.T) {
 	c := newTestCluster(t, 1)
 	n := c.openNode("node-1")
-	if _, _, err := n.Propose(timeoutContext(t, time.Second), Actor{}, accounts.AddTenant{ID: "x", Name: "x"}); !errors.Is(err, ErrNotCommitted) {
+	_, _, err := n.Propose(timeoutContext(t, time.Second), Actor{}, accounts.AddTenant{ID: "x", Name: "x"})
+	if !errors.Is(err, ErrNotCommitted) {
 		t.Errorf("Propose before Start = %v, want ErrNotCommitted", err)
 	}
 }
@@ -287,5 +294,8 @@ func TestForwardedWriteFailsWhenLeaderStalls(t *testing.T) {
 	if !errors.Is(err, ErrOutcomeUnknown) || ctx.Err() != nil {
 		t.Fatalf("Propose() = %v with context error %v, want ErrOutcomeUnknown before the deadline", err, ctx.Err())
 	}
-	eventually(t, "another leader", func() bool { current := follower.Leader(); return current != old.config.ID && current != "" })
+	eventually(t, "another leader", func() bool {
+		current := follower.Leader()
+		return current != old.config.ID && current != ""
+	})
 }

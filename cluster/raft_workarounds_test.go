@@ -53,7 +53,10 @@ func TestHeartbeatFastPathDisabled(t *testing.T) {
 	})
 	errc := make(chan error, 1)
 	go func() {
-		heartbeat := &raft.AppendEntriesRequest{RPCHeader: raft.RPCHeader{ProtocolVersion: 3, Addr: []byte("node-1")}, Term: 7}
+		heartbeat := &raft.AppendEntriesRequest{
+			RPCHeader: raft.RPCHeader{ProtocolVersion: 3, Addr: []byte("node-1")},
+			Term:      7,
+		}
 		errc <- from.AppendEntries("node-2", to.address(), heartbeat, new(raft.AppendEntriesResponse))
 	}()
 	select {
@@ -77,7 +80,8 @@ func TestStalledDiskSuppressesHeartbeats(t *testing.T) {
 	from.isDiskStalled = func() bool { return stalled }
 	header := raft.RPCHeader{ProtocolVersion: 3, Addr: []byte("node-1")}
 	heartbeat := &raft.AppendEntriesRequest{RPCHeader: header, Term: 7}
-	if err := from.AppendEntries("node-2", to.address(), heartbeat, new(raft.AppendEntriesResponse)); !errors.Is(err, errDiskStalled) {
+	err := from.AppendEntries("node-2", to.address(), heartbeat, new(raft.AppendEntriesResponse))
+	if !errors.Is(err, errDiskStalled) {
 		t.Fatalf("heartbeat with a stalled disk = %v, want errDiskStalled", err)
 	}
 	go func() {
@@ -97,7 +101,8 @@ func TestStalledDiskSuppressesHeartbeats(t *testing.T) {
 // Pipelined replication never resumes after a follower's disk has stalled (hashicorp/raft issue
 // 612).
 func TestReplicationUsesNoPipeline(t *testing.T) {
-	if _, err := newTestTransport(t).AppendEntriesPipeline("node-2", ""); !errors.Is(err, raft.ErrPipelineReplicationNotSupported) {
+	_, err := newTestTransport(t).AppendEntriesPipeline("node-2", "")
+	if !errors.Is(err, raft.ErrPipelineReplicationNotSupported) {
 		t.Errorf("AppendEntriesPipeline() = %v, want ErrPipelineReplicationNotSupported", err)
 	}
 }
@@ -162,7 +167,8 @@ func testStalledLeaderRejectsWrites(t *testing.T, fault func(*Node) *diskFaultHo
 	if issues := issueMessages(old); !strings.Contains(issues, "a disk write in ") {
 		t.Errorf("issues = %q, want the stalled disk", issues)
 	}
-	_, _, err := old.Propose(timeoutContext(t, testTimeout), Actor{ID: "test"}, accounts.AddTenant{ID: "late", Name: "x"})
+	_, _, err := old.Propose(timeoutContext(t, testTimeout),
+		Actor{ID: "test"}, accounts.AddTenant{ID: "late", Name: "x"})
 	if !errors.Is(err, ErrNoLeader) {
 		t.Errorf("Propose during the stall = %v, want ErrNoLeader", err)
 	}
@@ -197,9 +203,11 @@ func testStalledLeaderSendsTimeoutNow(t *testing.T, fault func(*Node) *diskFault
 	old := c.waitForLeader()
 	c.waitAllApplied(addTenant(t, old, "before"))
 	resume := stallDisk(t, fault(old))
-	_, _, err := old.Propose(timeoutContext(t, time.Minute), Actor{ID: "test"}, accounts.AddTenant{ID: "stuck", Name: "x"})
+	_, _, err := old.Propose(timeoutContext(t, time.Minute),
+		Actor{ID: "test"}, accounts.AddTenant{ID: "stuck", Name: "x"})
 	// The write is not committed if it was still queued behind an earlier entry.
-	if !errors.Is(err, ErrOutcomeUnknown) && !errors.Is(err, ErrNotCommitted) || !strings.Contains(err.Error(), "disk stalled") {
+	if !errors.Is(err, ErrOutcomeUnknown) && !errors.Is(err, ErrNotCommitted) ||
+		!strings.Contains(err.Error(), "disk stalled") {
 		t.Errorf("stalled Propose = %v, want ErrOutcomeUnknown or ErrNotCommitted because the disk stalled", err)
 	}
 	c.waitOtherLeader(old)
@@ -216,15 +224,25 @@ func TestTransferTargetIsMostUpToDateVoter(t *testing.T) {
 		followers map[raft.ServerID]*followerProgress
 		want      string
 	}{
-		"highest match index":        {map[raft.ServerID]*followerProgress{"node-2": progress(7, 90), "node-3": progress(7, 91), "node-4": progress(7, 99)}, "node-3"},
-		"no majority":                {map[raft.ServerID]*followerProgress{"node-2": progress(7, 90), "node-4": progress(7, 99)}, ""},
-		"follower from earlier term": {map[raft.ServerID]*followerProgress{"node-2": progress(7, 90), "node-3": progress(6, 91)}, ""},
-		"removed follower":           {map[raft.ServerID]*followerProgress{"node-2": progress(7, 90), "node-5": progress(7, 91)}, ""},
-		"leader itself":              {map[raft.ServerID]*followerProgress{"node-1": progress(7, 99), "node-2": progress(7, 90)}, ""},
-		"equal match index":          {map[raft.ServerID]*followerProgress{"node-2": progress(7, 90), "node-3": progress(7, 90)}, "node-3"},
+		"highest match index": {map[raft.ServerID]*followerProgress{
+			"node-2": progress(7, 90),
+			"node-3": progress(7, 91),
+			"node-4": progress(7, 99),
+		}, "node-3"},
+		"no majority": {map[raft.ServerID]*followerProgress{"node-2": progress(7, 90),
+			"node-4": progress(7, 99)}, ""},
+		"follower from earlier term": {map[raft.ServerID]*followerProgress{"node-2": progress(7, 90),
+			"node-3": progress(6, 91)}, ""},
+		"removed follower": {map[raft.ServerID]*followerProgress{"node-2": progress(7, 90),
+			"node-5": progress(7, 91)}, ""},
+		"leader itself": {map[raft.ServerID]*followerProgress{"node-1": progress(7, 99),
+			"node-2": progress(7, 90)}, ""},
+		"equal match index": {map[raft.ServerID]*followerProgress{"node-2": progress(7, 90),
+			"node-3": progress(7, 90)}, "node-3"},
 	} {
 		tr := &raftTransport{followers: tc.followers}
-		if target, ok := tr.leadershipTransferTarget(7, "node-1", members); target.ID != tc.want || ok != (tc.want != "") {
+		target, ok := tr.leadershipTransferTarget(7, "node-1", members)
+		if target.ID != tc.want || ok != (tc.want != "") {
 			t.Errorf("%s: leadershipTransferTarget() = %q, %t, want %q", name, target.ID, ok, tc.want)
 		}
 	}
@@ -310,7 +328,8 @@ func TestInstallSnapshotTimeoutIsBounded(t *testing.T) {
 	l, err := net.Listen("tcp", "127.0.0.1:0")
 	must(t, err)
 	var deadline time.Time
-	network := newNetworkTransport(deadlineRecordingLayer{plainStreamLayer{l}, &deadline}, newRaftLogger(slog.New(slog.DiscardHandler)))
+	network := newNetworkTransport(deadlineRecordingLayer{plainStreamLayer{l}, &deadline},
+		newRaftLogger(slog.New(slog.DiscardHandler)))
 	defer network.Close()
 	args := &raft.InstallSnapshotRequest{Size: 1 << 30}
 	err = network.InstallSnapshot("node-2", "x", args, new(raft.InstallSnapshotResponse), bytes.NewReader(nil))

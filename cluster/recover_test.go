@@ -35,7 +35,8 @@ func TestRecoverClusterFromOneNode(t *testing.T) {
 		must(t, c.waitForLeader().ServingNodes.WaitPropagated(timeoutContext(t, testTimeout), index))
 		want = append(want, id)
 	}
-	if _, err := OpenRecovery("node-3", c.dataDir("node-3"), "", slog.New(slog.DiscardHandler)); err == nil || !strings.Contains(err.Error(), "another process") {
+	if _, err := OpenRecovery("node-3", c.dataDir("node-3"), "", slog.New(slog.DiscardHandler)); err == nil ||
+		!strings.Contains(err.Error(), "another process") {
 		t.Errorf("OpenRecovery(running node) = %v, want an error about another process", err)
 	}
 	for _, id := range []string{"node-1", "node-2", "node-3"} {
@@ -86,10 +87,12 @@ func TestRecoveryWithoutCommitChangesNothing(t *testing.T) {
 		t.Error("OpenRecovery changed the data directory")
 	}
 	must(t, os.Remove(filepath.Join(c.dataDir("node-2"), divergedMarkerFile)))
-	if _, err := OpenRecovery("node-7", c.dataDir("node-2"), "", slog.New(slog.DiscardHandler)); err == nil || !strings.Contains(err.Error(), "belongs to node") {
+	if _, err := OpenRecovery("node-7", c.dataDir("node-2"), "", slog.New(slog.DiscardHandler)); err == nil ||
+		!strings.Contains(err.Error(), "belongs to node") {
 		t.Errorf("OpenRecovery(another node's directory) = %v, want an error that names the owner", err)
 	}
-	if _, err := OpenRecovery("node-2", t.TempDir(), "", slog.New(slog.DiscardHandler)); err == nil || !strings.Contains(err.Error(), "no state") {
+	if _, err := OpenRecovery("node-2", t.TempDir(), "", slog.New(slog.DiscardHandler)); err == nil ||
+		!strings.Contains(err.Error(), "no state") {
 		t.Errorf("OpenRecovery(empty directory) = %v, want an error about missing state", err)
 	}
 	c.startAll()
@@ -134,7 +137,8 @@ func TestReplaceCredentialsAfterSabotage(t *testing.T) {
 		r := &Recovery{state: st, LastIndex: 1}
 		_, err := r.ReplaceCredentials(keks)
 		if tt.repairable && (err != nil || r.state.KEKVersion() != 2) {
-			t.Errorf("ReplaceCredentials() after %T = %v with KEK version %d, want nil and 2", tt.sabotage, err, r.state.KEKVersion())
+			t.Errorf("ReplaceCredentials() after %T = %v with KEK version %d, want nil and 2",
+				tt.sabotage, err, r.state.KEKVersion())
 		}
 		if !tt.repairable && !strings.Contains(errorText(err), "earlier backup") {
 			t.Errorf("ReplaceCredentials() after %T = %v, want an error that names a restore", tt.sabotage, err)
@@ -224,13 +228,18 @@ func TestFindLiveMembers(t *testing.T) {
 		tls.Server(c, &tls.Config{Certificates: []tls.Certificate{*placeholder}}).Handshake()
 		c.Close()
 	})
-	st, _, _ := state.Empty().Apply(1, []state.Entry{{Command: nodes.SetCA{CA: nodes.CA{Certificate: ca.cert.Raw, SealedKey: []byte{1}}}}})
+	st, _, _ := state.Empty().Apply(1,
+		[]state.Entry{{Command: nodes.SetCA{CA: nodes.CA{Certificate: ca.cert.Raw, SealedKey: []byte{1}}}}})
 	for name, tc := range map[string]struct{ address, want string }{
-		"no listener":           {unused, ""},
-		"cluster node":          {node, "node node-2 is still running at " + node},
-		"node without its KEK":  {withoutKEK, "node node-2 is still running"},
-		"node of another CA":    {foreignNode, ""},
-		"another protocol":      {listen(func(c net.Conn) { io.WriteString(c, "220 mail.example ESMTP\r\n"); c.Close() }), ""},
+		"no listener":          {unused, ""},
+		"cluster node":         {node, "node node-2 is still running at " + node},
+		"node without its KEK": {withoutKEK, "node node-2 is still running"},
+		"node of another CA":   {foreignNode, ""},
+		"another protocol": {listen(func(c net.Conn) {
+			io.WriteString(c,
+				"220 mail.example ESMTP\r\n")
+			c.Close()
+		}), ""},
 		"unresponsive listener": {listen(func(c net.Conn) { io.Copy(io.Discard, c) }), "an unidentified process"},
 		"listener that closes":  {listen(func(c net.Conn) { c.Close() }), "an unidentified process"},
 	} {
@@ -255,7 +264,8 @@ func TestFindLiveNameServers(t *testing.T) {
 	c := newTestCluster(t, 1)
 	c.startAll()
 	seedPlatform(t, c.waitForLeader())
-	must(t, c.waitForLeader().ServingNodes.WaitPropagated(timeoutContext(t, testTimeout), c.waitForLeader().State().Index()))
+	must(t, c.waitForLeader().ServingNodes.WaitPropagated(timeoutContext(t, testTimeout),
+		c.waitForLeader().State().Index()))
 	c.kill("node-1")
 	r, err := OpenRecovery("node-1", c.dataDir("node-1"), "", slog.New(slog.DiscardHandler))
 	must(t, err)
@@ -265,11 +275,12 @@ func TestFindLiveNameServers(t *testing.T) {
 		err   error
 		want  []string
 	}{
-		"no server":            {nil, errors.New("refused"), nil},
-		"authoritative answer": {reply(0x84, 0), nil, []string{"192.0.2.53:53 still answers DNS queries for p-dns.test."}},
-		"a resolver":           {reply(0x80, 0), nil, nil},
-		"REFUSED":              {reply(0x84, 5), nil, nil},
-		"truncated header":     {[]byte{0}, nil, nil},
+		"no server": {nil, errors.New("refused"), nil},
+		"authoritative answer": {reply(0x84, 0), nil,
+			[]string{"192.0.2.53:53 still answers DNS queries for p-dns.test."}},
+		"a resolver":       {reply(0x80, 0), nil, nil},
+		"REFUSED":          {reply(0x84, 5), nil, nil},
+		"truncated header": {[]byte{0}, nil, nil},
 	} {
 		got := r.findLiveNameServers(t.Context(), func(_ context.Context, server string, q []zone.Question) ([][]byte, error) {
 			if len(q) != 1 || q[0].Name.String() != "p-dns.test." {

@@ -111,13 +111,20 @@ func TestLogEntryOfNewerReleaseIsKept(t *testing.T) {
 	must(t, err)
 	var original raft.Log
 	must(t, store.Log.GetLog(last, &original))
-	must(t, store.Log.StoreLog(&raft.Log{Index: last, Term: original.Term, Type: raft.LogCommand, Data: []byte{2, 'x'}}))
+	must(t, store.Log.StoreLog(&raft.Log{
+		Index: last,
+		Term:  original.Term,
+		Type:  raft.LogCommand,
+		Data:  []byte{2, 'x'},
+	}))
 	must(t, store.Applied.Update(func(v *disk.Position) { v.AppliedIndex = last }))
 	must(t, store.Close())
-	if _, err := Open(c.nodeConfig("node-1")); !errors.Is(err, state.ErrIncompatibleRelease) || strings.Contains(err.Error(), "delete") {
+	if _, err := Open(c.nodeConfig("node-1")); !errors.Is(err, state.ErrIncompatibleRelease) ||
+		strings.Contains(err.Error(), "delete") {
 		t.Errorf("Open() = %v, want ErrIncompatibleRelease without advice to delete the data", err)
 	}
-	if _, err := OpenRecovery("node-1", dir, "", c.nodeConfig("node-1").Logger); !errors.Is(err, state.ErrIncompatibleRelease) {
+	if _, err := OpenRecovery("node-1", dir, "",
+		c.nodeConfig("node-1").Logger); !errors.Is(err, state.ErrIncompatibleRelease) {
 		t.Errorf("OpenRecovery() = %v, want ErrIncompatibleRelease", err)
 	}
 	store = c.openDisk("node-1")

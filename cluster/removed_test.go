@@ -33,7 +33,8 @@ func TestRunningNodeLearnsOfRemoval(t *testing.T) {
 		}
 		v.removeNode(leader, id)
 		must(t, v.trackedWrite(v.waitLeader(), "after", time.Minute))
-		if err := v.pollMembership(removed, 5*time.Minute); !strings.Contains(errorText(err), "not a member of the cluster") && !errors.Is(err, errRemovedInLog) {
+		err := v.pollMembership(removed, 5*time.Minute)
+		if !strings.Contains(errorText(err), "not a member of the cluster") && !errors.Is(err, errRemovedInLog) {
 			t.Errorf("CheckMembership() of a removed node = %v, want its removal", err)
 		}
 		if issuesOfKind(removed, "node_diverged") == "" {
@@ -144,7 +145,8 @@ func TestReaddedNodeServesDespiteStalePeer(t *testing.T) {
 		v.removeNode(leader, readded.config.ID)
 		must(t, v.trackedWrite(v.waitLeader(), "after", time.Minute))
 		v.waitUntil("the removal to be known", time.Minute, func() bool {
-			return stalePeer.Members.isKnownNonMember(readded.config.ID) && stalePeer.fsm.current().Index() >= readded.fsm.current().Index()
+			return stalePeer.Members.isKnownNonMember(readded.config.ID) &&
+				stalePeer.fsm.current().Index() >= readded.fsm.current().Index()
 		})
 		for _, id := range v.memberIDsExcept(stalePeer.config.ID) {
 			v.network.cut(id, stalePeer.config.ID)
@@ -162,7 +164,8 @@ func TestReaddedNodeServesDespiteStalePeer(t *testing.T) {
 		current := readded.fsm.currentState.Swap(before) // pretend that the node is still catching up
 		readded.removal.claim.record(nil)
 		readded.Members.pollStatus(readded.ctx, readded.Members.listOthers())
-		if got, want := errorText(readded.removal.claim.err()), notMemberError(stalePeer.config.ID).Error(); got != want {
+		got, want := errorText(readded.removal.claim.err()), notMemberError(stalePeer.config.ID).Error()
+		if got != want {
 			t.Fatalf("removal claim = %q, want %q", got, want)
 		}
 		if readded.QueryCatchUpIndex(timeoutContext(t, time.Minute)) == NeverReachedIndex {

@@ -64,7 +64,8 @@ func TestResealContinuesAcrossLeaders(t *testing.T) {
 	for s := range d.Slots() {
 		k := s.Key
 		if keys.SealingKEKVersion(k.SealedPrivateKey) != version {
-			t.Errorf("new key is sealed under KEK version %d, want %d", keys.SealingKEKVersion(k.SealedPrivateKey), version)
+			t.Errorf("new key is sealed under KEK version %d, want %d",
+				keys.SealingKEKVersion(k.SealedPrivateKey), version)
 		}
 	}
 }
@@ -84,7 +85,8 @@ func TestCAResealedUnderNewKEK(t *testing.T) {
 	c.installCA()
 	version, err := keys.AddKEKVersion(path)
 	must(t, err)
-	_, _, err = c.waitForLeader().Propose(timeoutContext(t, testTimeout), Actor{ID: "test"}, state.SetKEK{Version: version})
+	_, _, err = c.waitForLeader().Propose(timeoutContext(t, testTimeout),
+		Actor{ID: "test"}, state.SetKEK{Version: version})
 	must(t, err)
 	eventually(t, "the CA key and the root secret to be resealed", func() bool {
 		counts := c.waitForLeader().State().SealedCountByKEK()
@@ -111,7 +113,14 @@ func (c *testCluster) addCNAMEDomain(n *Node, domain string) state.ID {
 	must(c.t, err)
 	id, err := n.Keyring.NewID()
 	must(c.t, err)
-	add := state.AddDomain{ID: id, Name: name, RegisteredDomain: name, Mode: zone.ModeCNAME, Tenant: "acme", Pool: "default"}
+	add := state.AddDomain{
+		ID:               id,
+		Name:             name,
+		RegisteredDomain: name,
+		Mode:             zone.ModeCNAME,
+		Tenant:           "acme",
+		Pool:             "default",
+	}
 	add.Keys = newKeys(c.t, n, id)
 	mustCommit(c.t, n, add)
 	return id
@@ -150,7 +159,8 @@ func waitDerivedKey(t *testing.T, c *testCluster) (key [32]byte) {
 
 func TestLeaderWithWrongKEKDoesNotReseal(t *testing.T) {
 	parse := func(second string) keys.KEKStore {
-		store, err := keys.ParseKEKs([]byte("2 " + strings.Repeat(second, 42) + "A=\n1 " + strings.Repeat("B", 42) + "A=\n"))
+		store, err := keys.ParseKEKs([]byte("2 " + strings.Repeat(second, 42) +
+			"A=\n1 " + strings.Repeat("B", 42) + "A=\n"))
 		must(t, err)
 		return store
 	}

@@ -91,7 +91,9 @@ func (mr *stepwiseRestore) sendEnd() restoreStepResult {
 }
 
 func (mr *stepwiseRestore) restoredEventBatch() []byte {
-	batch, err := state.EncodeBatch([]state.Entry{{At: 1, Actor: "test", Command: state.RecordClusterEvent{Action: state.ClusterRestored}}})
+	batch, err := state.EncodeBatch([]state.Entry{
+		{At: 1, Actor: "test", Command: state.RecordClusterEvent{Action: state.ClusterRestored}},
+	})
 	must(mr.t, err)
 	return batch
 }
@@ -116,7 +118,8 @@ func TestRestoreSurvivesFollowerRestart(t *testing.T) {
 		half := mr.sendChunksUpTo(len(mr.snapshot) / 2)
 		mr.waitAllApplied(addTenant(t, mr.waitForLeader(), "during"))
 		for id, n := range mr.nodes {
-			if err := n.takeSnapshot(); err == nil || !strings.Contains(err.Error(), errRestorePending.Error()) || !n.fsm.restorePending.Load() {
+			err := n.takeSnapshot()
+			if err == nil || !strings.Contains(err.Error(), errRestorePending.Error()) || !n.fsm.restorePending.Load() {
 				t.Errorf("%s: takeSnapshot() during a restore = %v, want errRestorePending", id, err)
 			}
 		}
@@ -165,7 +168,12 @@ func TestRecoveryCompletesPendingRestore(t *testing.T) {
 		must(t, err)
 		var l raft.Log
 		must(t, store.GetLog(last, &l))
-		must(t, store.StoreLog(&raft.Log{Index: last + 1, Term: l.Term, Type: raft.LogCommand, Data: encodeRestoreEnd(mr.id, mr.restoredEventBatch())}))
+		must(t, store.StoreLog(&raft.Log{
+			Index: last + 1,
+			Term:  l.Term,
+			Type:  raft.LogCommand,
+			Data:  encodeRestoreEnd(mr.id, mr.restoredEventBatch()),
+		}))
 		must(t, stopped.Close())
 		r, err := OpenRecovery(id, mr.dataDir(id), "", slog.New(slog.DiscardHandler))
 		must(t, err)
@@ -174,7 +182,8 @@ func TestRecoveryCompletesPendingRestore(t *testing.T) {
 			tenants = append(tenants, tenant.ID)
 		}
 		if !slices.Equal(tenants, concatSorted(mr.tenants)) || r.state.Index() != last+1 {
-			t.Errorf("recovered state has tenants %v at index %d, want %v at %d", tenants, r.state.Index(), mr.tenants, last+1)
+			t.Errorf("recovered state has tenants %v at index %d, want %v at %d",
+				tenants, r.state.Index(), mr.tenants, last+1)
 		}
 		stopped = mr.openDisk(id)
 		must(t, stopped.Log.DeleteRange(last+1, last+1)) // the other nodes continue without this entry
@@ -290,18 +299,36 @@ func TestInvalidRestoreChangesNothing(t *testing.T) {
 		"duplicate chunk":          {entries: replacing(2, chunk(1, 0, snapshot[:half])), want: "was aborted"},
 		"oversize chunk":           {entries: replacing(2, chunk(1, half, snapshot)), want: "was aborted"},
 		"missing chunk":            {entries: replacing(2, nil), want: "bytes"},
-		"checksum mismatch":        {entries: replacing(2, chunk(1, half, damaged[half:])), want: "has a wrong checksum"},
-		"not a snapshot": {entries: [][]byte{encodeRestoreBegin(4, farDeadline, sha256.Sum256([]byte("none"))), chunk(1, 0, []byte("none")), encodeRestoreEnd(1, batch)},
-			want: "error"},
-		"damaged snapshot": {entries: [][]byte{encodeRestoreBegin(int64(len(damaged)), farDeadline, sha256.Sum256(damaged)), chunk(1, 0, damaged), encodeRestoreEnd(1, batch)},
-			want: "error"},
+		"checksum mismatch": {
+			entries: replacing(2, chunk(1, half, damaged[half:])),
+			want:    "has a wrong checksum",
+		},
+		"not a snapshot": {
+			entries: [][]byte{encodeRestoreBegin(4, farDeadline, sha256.Sum256([]byte("none"))),
+				chunk(1, 0, []byte("none")), encodeRestoreEnd(1, batch)},
+			want: "error",
+		},
+		"damaged snapshot": {
+			entries: [][]byte{encodeRestoreBegin(int64(len(damaged)), farDeadline, sha256.Sum256(damaged)),
+				chunk(1, 0, damaged), encodeRestoreEnd(1, batch)},
+			want: "error",
+		},
 		"aborted":                    {entries: replacing(2, encodeRestoreAbort()), want: "was aborted"},
 		"superseded":                 {entries: replacing(2, begin), want: "was aborted"},
 		"new term at last entry":     {entries: valid, terms: terms(1, 1, 1, 2), want: "was aborted"},
 		"new term before last entry": {entries: replacing(2, nil), terms: terms(1, 1, 2, 2), want: "was aborted"},
-		"deadline passed":            {entries: replacing(0, encodeRestoreBegin(int64(len(snapshot)), 0, sha256.Sum256(snapshot))), want: "try again"},
-		"empty chunk":                {entries: [][]byte{begin, chunk(1, 0, snapshot), chunk(1, len(snapshot), nil), encodeRestoreEnd(1, batch)}},
-		"empty snapshot":             {entries: [][]byte{encodeRestoreBegin(0, farDeadline, sha256.Sum256(nil)), chunk(1, 0, nil), encodeRestoreEnd(1, batch)}, want: "error"},
+		"deadline passed": {
+			entries: replacing(0, encodeRestoreBegin(int64(len(snapshot)), 0, sha256.Sum256(snapshot))),
+			want:    "try again",
+		},
+		"empty chunk": {
+			entries: [][]byte{begin, chunk(1, 0, snapshot), chunk(1, len(snapshot), nil), encodeRestoreEnd(1, batch)},
+		},
+		"empty snapshot": {
+			entries: [][]byte{encodeRestoreBegin(0, farDeadline, sha256.Sum256(nil)),
+				chunk(1, 0, nil), encodeRestoreEnd(1, batch)},
+			want: "error",
+		},
 	} {
 		t.Run(name, func(t *testing.T) {
 			var a applier
@@ -335,7 +362,8 @@ func TestInvalidRestoreChangesNothing(t *testing.T) {
 				t.Error("failed restore changed the state")
 			}
 			if st.Index() != uint64(len(tc.entries)) || (a.pendingRestore != nil) != (name == "superseded") {
-				t.Errorf("state index = %d, want %d; pending restore = %+v, want one only if superseded", st.Index(), len(tc.entries), a.pendingRestore)
+				t.Errorf("state index = %d, want %d; pending restore = %+v, want one only if superseded",
+					st.Index(), len(tc.entries), a.pendingRestore)
 			}
 		})
 	}
@@ -352,14 +380,20 @@ func FuzzRestoreStep(f *testing.F) {
 		if err != nil {
 			return
 		}
-		a := applier{pendingRestore: beginRestore(&raft.Log{Index: 3, Term: 1}, &restoreStep{snapshotSize: 8}, state.Empty(), true)}
+		a := applier{
+			pendingRestore: beginRestore(&raft.Log{Index: 3, Term: 1},
+				&restoreStep{snapshotSize: 8}, state.Empty(), true),
+		}
 		defer a.abortRestore()
 		a.beginBatch(state.Empty())
 		if _, err := a.applyEntry(l, e); err != nil {
 			t.Fatal(err)
 		}
-		if st := a.endBatch(); st.Index() != 1 || a.pendingRestore != nil && a.pendingRestore.bytesReceived > a.pendingRestore.snapshotSize {
-			t.Errorf("state index = %d, pending restore = %+v, want index 1 and no more bytes than announced", st.Index(), a.pendingRestore)
+		st := a.endBatch()
+		if st.Index() != 1 ||
+			a.pendingRestore != nil && a.pendingRestore.bytesReceived > a.pendingRestore.snapshotSize {
+			t.Errorf("state index = %d, pending restore = %+v, want index 1 and no more bytes than announced",
+				st.Index(), a.pendingRestore)
 		}
 	})
 }

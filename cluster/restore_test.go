@@ -33,7 +33,8 @@ func saveBackup(t testing.TB, n *Node) []byte {
 // mustRestore restores snapshot through n and returns the log index of the restore.
 func mustRestore(t testing.TB, n *Node, snapshot []byte) (index uint64) {
 	t.Helper()
-	index, err := n.Backups.Restore(timeoutContext(t, testTimeout), Actor{ID: "test"}, bytes.NewReader(snapshot), RestoreOptions{AllowUnsealed: true})
+	index, err := n.Backups.Restore(timeoutContext(t, testTimeout), Actor{ID: "test"},
+		bytes.NewReader(snapshot), RestoreOptions{AllowUnsealed: true})
 	must(t, err)
 	return index
 }
@@ -43,7 +44,8 @@ func (c *testCluster) restoreOnLeader(snapshot []byte) (index uint64) {
 	c.t.Helper()
 	eventually(c.t, "a restore", func() (ok bool) {
 		var err error
-		index, err = c.waitForLeader().Backups.Restore(timeoutContext(c.t, testTimeout), Actor{ID: "test"}, bytes.NewReader(snapshot), RestoreOptions{AllowUnsealed: true})
+		index, err = c.waitForLeader().Backups.Restore(timeoutContext(c.t, testTimeout),
+			Actor{ID: "test"}, bytes.NewReader(snapshot), RestoreOptions{AllowUnsealed: true})
 		return err == nil
 	})
 	return index
@@ -65,7 +67,8 @@ func TestRestoreRejectsInvalidSeal(t *testing.T) {
 	st, err := state.ReadUntrustedSnapshot(NewSealStrippingReader(iotest.OneByteReader(bytes.NewReader(sealed))))
 	must(t, err)
 	var tampered bytes.Buffer
-	st, _, _ = st.Apply(st.Index()+1, []state.Entry{{At: st.Time(), Actor: "thief", Command: accounts.AddTenant{ID: "thief", Name: "Thief"}}})
+	st, _, _ = st.Apply(st.Index()+1,
+		[]state.Entry{{At: st.Time(), Actor: "thief", Command: accounts.AddTenant{ID: "thief", Name: "Thief"}}})
 	must(t, st.WriteSnapshot(&tampered))
 
 	tryRestore := func(snapshot []byte, opts RestoreOptions) error {
@@ -100,7 +103,8 @@ func TestRestoreRejectsBackupWithDomainVerificationOff(t *testing.T) {
 
 	mustCommit(t, n, state.SetSettings{Settings: state.Settings{ClusterID: "test"}})
 	addTenant(t, n, "later")
-	_, err := n.Backups.Restore(timeoutContext(t, testTimeout), Actor{ID: "test"}, bytes.NewReader(demo), RestoreOptions{AllowMissingKeys: true, AllowUnsealed: true})
+	_, err := n.Backups.Restore(timeoutContext(t, testTimeout), Actor{ID: "test"},
+		bytes.NewReader(demo), RestoreOptions{AllowMissingKeys: true, AllowUnsealed: true})
 	if !errors.Is(err, ErrNotCommitted) || !strings.Contains(err.Error(), "authd dev") {
 		t.Errorf("Restore(demo backup) = %v, want ErrNotCommitted that names authd dev", err)
 	}
@@ -127,7 +131,8 @@ func TestSerialsIncreaseDuringConcurrentRestore(t *testing.T) {
 				return
 			default:
 			}
-			_, _, err := n.Propose(n.ctx, Actor{ID: "test"}, platform.PutNameServer{Label: "ns1", Addresses: []netip.Addr{netip.AddrFrom4([4]byte{192, 0, 2, i})}})
+			_, _, err := n.Propose(n.ctx, Actor{ID: "test"},
+				platform.PutNameServer{Label: "ns1", Addresses: []netip.Addr{netip.AddrFrom4([4]byte{192, 0, 2, i})}})
 			must(t, err)
 		}
 	}()
@@ -174,7 +179,8 @@ func TestConcurrentRestoreIsRejected(t *testing.T) {
 	runStepwiseRestore(t, 10, func(t *testing.T, mr *stepwiseRestore) {
 		var second error
 		must(t, mr.restoreWithHook(timeoutContext(t, testTimeout), func(leader *Node) {
-			_, second = leader.Backups.Restore(timeoutContext(t, time.Second), Actor{}, bytes.NewReader(mr.snapshot), RestoreOptions{AllowUnsealed: true})
+			_, second = leader.Backups.Restore(timeoutContext(t, time.Second), Actor{},
+				bytes.NewReader(mr.snapshot), RestoreOptions{AllowUnsealed: true})
 		}))
 		if !errors.Is(second, ErrNotCommitted) || !strings.Contains(second.Error(), "in progress") {
 			t.Errorf("concurrent Restore() = %v, want ErrNotCommitted because another is in progress", second)
@@ -186,7 +192,9 @@ func TestConcurrentRestoreIsRejected(t *testing.T) {
 // Another restore aborts this one, as would happen if the leader lost and regained leadership.
 func TestAbortedRestoreReturnsNotCommitted(t *testing.T) {
 	runStepwiseRestore(t, 10, func(t *testing.T, mr *stepwiseRestore) {
-		err := mr.restoreWithHook(timeoutContext(t, testTimeout), func(leader *Node) { leader.raft().Apply(encodeRestoreBegin(1, farDeadline, [32]byte{}), 0) })
+		err := mr.restoreWithHook(timeoutContext(t, testTimeout), func(leader *Node) {
+			leader.raft().Apply(encodeRestoreBegin(1, farDeadline, [32]byte{}), 0)
+		})
 		if !errors.Is(err, ErrNotCommitted) || !strings.Contains(err.Error(), "was aborted by") {
 			t.Errorf("aborted Restore() = %v, want ErrNotCommitted with the rejection", err)
 		}
@@ -293,7 +301,8 @@ func TestLeaderPartitionedDuringRestore(t *testing.T) {
 			})
 		}
 		if interrupted < 3 || unknown == 0 {
-			t.Errorf("%s: %d restores were interrupted, %d with an unknown outcome, want at least 3 and 1", where, interrupted, unknown)
+			t.Errorf("%s: %d restores were interrupted, %d with an unknown outcome, want at least 3 and 1",
+				where, interrupted, unknown)
 		}
 	}
 	if committed == 0 {
@@ -325,7 +334,8 @@ func (v *simCluster) partitionDuringRestore(appendNum int64, onLeader, kill bool
 	for _, id := range hooked {
 		v.nodes[id].diskFaultHooks.log.Store(&fault)
 	}
-	index, err := old.Backups.Restore(timeoutContext(t, time.Hour), Actor{ID: "test"}, bytes.NewReader(snapshot.data), RestoreOptions{AllowUnsealed: true})
+	index, err := old.Backups.Restore(timeoutContext(t, time.Hour), Actor{ID: "test"},
+		bytes.NewReader(snapshot.data), RestoreOptions{AllowUnsealed: true})
 	for _, id := range hooked {
 		v.nodes[id].diskFaultHooks.log.Store(nil)
 	}
@@ -369,7 +379,9 @@ func TestCanceledRestoreIsAborted(t *testing.T) {
 			t.Errorf("canceled Restore() = %v, want ErrNotCommitted", err)
 		}
 		leader := mr.waitForLeader()
-		mr.waitUntil("the restore to be aborted", time.Minute, func() bool { return !leader.fsm.restorePending.Load() && !leader.Backups.restoring.Load() })
+		mr.waitUntil("the restore to be aborted", time.Minute, func() bool {
+			return !leader.fsm.restorePending.Load() && !leader.Backups.restoring.Load()
+		})
 		must(t, leader.takeSnapshot())
 		if !hasTenant(leader, "kept") {
 			t.Error("canceled restore replaced the state")
@@ -405,7 +417,8 @@ func TestRestoreRequiresKEKOnAllNodes(t *testing.T) {
 	backup := saveBackup(t, n)
 	other := c.follower().config.ID
 	outdated[other].Store(true)
-	_, err := n.Backups.Restore(timeoutContext(t, testTimeout), Actor{ID: "test"}, bytes.NewReader(backup), RestoreOptions{AllowUnsealed: true})
+	_, err := n.Backups.Restore(timeoutContext(t, testTimeout), Actor{ID: "test"},
+		bytes.NewReader(backup), RestoreOptions{AllowUnsealed: true})
 	if !errors.Is(err, ErrNotCommitted) || !strings.Contains(err.Error(), "node "+other+" has only versions [7]") {
 		t.Errorf("Restore while %s lacks the KEK = %v, want ErrNotCommitted that names the node", other, err)
 	}
@@ -420,12 +433,14 @@ func TestRestoreRejectsBackupFromFuture(t *testing.T) {
 	seedPlatform(t, n)
 	backupAhead := func(lead time.Duration) []byte {
 		st := n.State()
-		st, _, _ = st.Apply(st.Index()+1, []state.Entry{{Actor: "test", Command: state.AdvanceTime{To: time.Now().Add(lead).Unix()}}})
+		st, _, _ = st.Apply(st.Index()+1,
+			[]state.Entry{{Actor: "test", Command: state.AdvanceTime{To: time.Now().Add(lead).Unix()}}})
 		var b bytes.Buffer
 		must(t, st.WriteSnapshot(&b))
 		return b.Bytes()
 	}
-	_, err := n.Backups.Restore(timeoutContext(t, testTimeout), Actor{ID: "test"}, bytes.NewReader(backupAhead(25*time.Hour)), RestoreOptions{AllowUnsealed: true})
+	_, err := n.Backups.Restore(timeoutContext(t, testTimeout), Actor{ID: "test"},
+		bytes.NewReader(backupAhead(25*time.Hour)), RestoreOptions{AllowUnsealed: true})
 	if !errors.Is(err, ErrNotCommitted) || !strings.Contains(err.Error(), "a day ahead") {
 		t.Errorf("Restore(25 hours ahead) = %v, want ErrNotCommitted because of the time", err)
 	}

@@ -72,7 +72,8 @@ func TestDeletedPrivateKeyIsDestroyed(t *testing.T) {
 	}
 	wantStoredIn := func(name string) {
 		t.Helper()
-		if found := strings.Join(filesContaining(t, c.dataDir("node-1"), ciphertext), " "); !strings.Contains(found, name) {
+		found := strings.Join(filesContaining(t, c.dataDir("node-1"), ciphertext), " ")
+		if !strings.Contains(found, name) {
 			t.Fatalf("active key's ciphertext is in %q, want it in %s for the test to prove anything", found, name)
 		}
 	}
@@ -121,7 +122,9 @@ func TestDeletedPrivateKeyIsDestroyed(t *testing.T) {
 	version, err := keys.AddKEKVersion(path)
 	must(t, err)
 	propose(state.SetKEK{Version: version})
-	eventually(t, "all keys to be resealed", func() bool { return len(n.State().SealedCountByKEK()) == 1 && n.State().NumKeysToReseal() == 0 })
+	eventually(t, "all keys to be resealed", func() bool {
+		return len(n.State().SealedCountByKEK()) == 1 && n.State().NumKeysToReseal() == 0
+	})
 	if _, err := c.keks.Open(binding, sealed); err != nil {
 		t.Fatalf("Open while the old KEK exists = %v, want nil", err)
 	}

@@ -31,8 +31,11 @@ func TestKilledLeadersAreReplacedWithinSeconds(t *testing.T) {
 					gaps = append(gaps, sim.killLeader(i, r))
 				}
 				slices.Sort(gaps)
-				quantile := func(q float64) time.Duration { return gaps[int(q*float64(len(gaps)-1))].Round(time.Millisecond) }
-				t.Logf("%d leader kills with %d nodes: writes resumed after %s (p50), %s (p90), %s (p99), %s (max)", count, size, quantile(.5), quantile(.9), quantile(.99), quantile(1))
+				quantile := func(q float64) time.Duration {
+					return gaps[int(q*float64(len(gaps)-1))].Round(time.Millisecond)
+				}
+				t.Logf("%d leader kills with %d nodes: writes resumed after %s (p50), %s (p90), %s (p99), %s (max)",
+					count, size, quantile(.5), quantile(.9), quantile(.99), quantile(1))
 				// Four survivors can split their votes evenly, but two cannot.
 				limit := 2 * time.Second
 				if size > 3 {
@@ -75,7 +78,8 @@ func (sim *simCluster) killLeader(round int, r *rand.Rand) time.Duration {
 	}
 	took := time.Since(start)
 	if took > 2*time.Second && testing.Verbose() {
-		sim.t.Logf("kill %d: %s, restarted after %s: writes resumed after %s\n%s", round, id, downtime, took, sim.log.linesSince(start))
+		sim.t.Logf("kill %d: %s, restarted after %s: writes resumed after %s\n%s",
+			round, id, downtime, took, sim.log.linesSince(start))
 	}
 	sim.backgroundOps.Wait()
 	return took
@@ -91,7 +95,9 @@ func TestNewVoterIsElectedByNodeThatMissedItsPromotion(t *testing.T) {
 		others := sim.memberIDsExcept(leader.config.ID)
 		behind, promoted := others[0], sim.member(others[1])
 		must(t, leader.Members.setSuffrage(t.Context(), promoted, false))
-		sim.waitUntil("the demotion", time.Minute, func() bool { return !sim.nodes[behind].Members.isVoter(promoted.ID) })
+		sim.waitUntil("the demotion", time.Minute, func() bool {
+			return !sim.nodes[behind].Members.isVoter(promoted.ID)
+		})
 		sim.network.cut(leader.config.ID, behind)
 		promoted.Voter = false
 		must(t, leader.Members.setSuffrage(t.Context(), promoted, true))

@@ -69,7 +69,8 @@ func TestPartitionedLeaderIsReplacedAndRejoins(t *testing.T) {
 			for i := range 60 {
 				time.Sleep(time.Minute)
 				if old.isLeader() || old.Leader() != "" && name != "no-send" {
-					t.Errorf("%s: %s, partitioned for %s: isLeader() = %v, Leader() = %q, want no leader", name, id, time.Since(start), old.isLeader(), old.Leader())
+					t.Errorf("%s: %s, partitioned for %s: isLeader() = %v, Leader() = %q, want no leader",
+						name, id, time.Since(start), old.isLeader(), old.Leader())
 				}
 				if err := sim.trackedWrite(old, fmt.Sprintf("lost-%s-%d", name, i), 10*time.Second); err == nil {
 					t.Errorf("%s: %s acknowledged a write that it cannot have replicated", name, id)
@@ -97,7 +98,9 @@ func TestFlappingNetworkLosesNoWrites(t *testing.T) {
 				time.Sleep(interval)
 				sim.heal()
 				n := sim.nodes[sim.memberIDsExcept(id)[0]]
-				sim.backgroundOps.Go(func() { sim.trackedWrite(n, fmt.Sprintf("flap-%s-%d", interval, i), time.Minute) })
+				sim.backgroundOps.Go(func() {
+					sim.trackedWrite(n, fmt.Sprintf("flap-%s-%d", interval, i), time.Minute)
+				})
 				time.Sleep(interval)
 			}
 			sim.healAndVerify()
@@ -145,7 +148,8 @@ func TestSlowNetworkKeepsItsLeader(t *testing.T) {
 					continue
 				}
 				if sinceContact := time.Since(n.raft().LastContact()); sinceContact > tuning.heartbeatTimeout {
-					t.Errorf("%s: %s had no contact with its leader for %s, want less than the heartbeat timeout", sim.elapsed(), n.config.ID, sinceContact)
+					t.Errorf("%s: %s had no contact with its leader for %s, want less than the heartbeat timeout",
+						sim.elapsed(), n.config.ID, sinceContact)
 				}
 			}
 		}
@@ -176,7 +180,9 @@ func TestLaggingFollowerInstallsSnapshot(t *testing.T) {
 			before := sim.totals().snapshotInstalls
 			sim.start(down)
 			sim.waitUntil("the snapshot", time.Minute, func() bool { return sim.totals().snapshotInstalls > before })
-			sim.waitUntil("the entries after the snapshot", time.Minute, func() bool { return sim.nodes[down].State().Index() >= leader.State().Index() })
+			sim.waitUntil("the entries after the snapshot", time.Minute, func() bool {
+				return sim.nodes[down].State().Index() >= leader.State().Index()
+			})
 			sim.healAndVerify()
 			if got := sim.totals().snapshotInstalls; got != before+1 {
 				t.Errorf("%d snapshot installs, want 1", got-before)
@@ -207,7 +213,8 @@ func TestReturningNodeCatchesUpImmediately(t *testing.T) {
 			n := sim.nodes[id] // wait as authd serve does before it opens the listeners
 			must(t, n.WaitApplied(timeoutContext(t, time.Minute), n.QueryCatchUpIndex(t.Context())))
 			if got, want := n.State().Index(), leader.State().Index(); got < want {
-				t.Errorf("after %s of downtime, the node would serve index %d, want the leader's %d", downtime, got, want)
+				t.Errorf("after %s of downtime, the node would serve index %d, want the leader's %d",
+					downtime, got, want)
 			}
 			if took := time.Since(start); took > 200*time.Millisecond {
 				t.Errorf("after %s of downtime, catching up took %s, want at most 200ms", downtime, took)
@@ -241,8 +248,10 @@ func TestNoKeyChangesWithoutQuorum(t *testing.T) {
 				t.Errorf("%s applied %d entries without a quorum, want at most 8", id, applied)
 			}
 		}
-		if after := sim.totals(); after.keysRevoked != before.keysRevoked || after.keysActivated != before.keysActivated {
-			t.Errorf("without a quorum, %d keys were revoked and %d activated, want none", after.keysRevoked-before.keysRevoked, after.keysActivated-before.keysActivated)
+		if after := sim.totals(); after.keysRevoked != before.keysRevoked ||
+			after.keysActivated != before.keysActivated {
+			t.Errorf("without a quorum, %d keys were revoked and %d activated, want none",
+				after.keysRevoked-before.keysRevoked, after.keysActivated-before.keysActivated)
 		}
 		sim.heal()
 		sim.waitUntil("rotation to resume", 3*day, func() bool {
@@ -265,7 +274,8 @@ func TestLongPartitionBlocksNewerKeys(t *testing.T) {
 		time.Sleep(16 * day)
 		during := sim.totals()
 		if during.keysActivated != before.keysActivated+3 || during.keysRevoked != before.keysRevoked+3 {
-			t.Errorf("%d keys were activated and %d revoked during the partition, want 3 of each", during.keysActivated-before.keysActivated, during.keysRevoked-before.keysRevoked)
+			t.Errorf("%d keys were activated and %d revoked during the partition, want 3 of each",
+				during.keysActivated-before.keysActivated, during.keysRevoked-before.keysRevoked)
 		}
 		sim.wantKeysServed(isolated, sim.nodes[isolated])
 		sim.heal()

@@ -17,7 +17,8 @@ type simLog struct {
 }
 
 // countedLogMessages are the log messages that appear in a simulation's statistics.
-var countedLogMessages = []string{"this node is now the leader", "state replaced by a snapshot", "certificate renewed", "node admitted"}
+var countedLogMessages = []string{"this node is now the leader",
+	"state replaced by a snapshot", "certificate renewed", "node admitted"}
 
 func (l *simLog) writerFor(id string) io.Writer { return prefixWriter{l, id} }
 

@@ -40,7 +40,8 @@ func TestMembersComeAndGoThroughFaultsForAMonth(t *testing.T) {
 			sim.healAndVerify()
 		}
 		for time.Since(sim.startTime) < duration {
-			for _, change := range []func(*rand.Rand){sim.replaceDeadNode, sim.joinBeforeRemovingDeadNode, sim.restartRemovedNode, sim.replaceWipedNode, sim.removeLeader, sim.addAndPromoteNonvoter} {
+			for _, change := range []func(*rand.Rand){sim.replaceDeadNode, sim.joinBeforeRemovingDeadNode,
+				sim.restartRemovedNode, sim.replaceWipedNode, sim.removeLeader, sim.addAndPromoteNonvoter} {
 				runPhase(2*day, withRestores)
 				change(r)
 			}
@@ -57,7 +58,8 @@ func TestMembersComeAndGoThroughFaultsForAMonth(t *testing.T) {
 				t.Errorf("certificate of %s expires in %s, want it renewed", id, remaining)
 			}
 		}
-		t.Logf("%d certificates renewed, %d nodes admitted", sim.log.countOf("certificate renewed"), sim.log.countOf("node admitted"))
+		t.Logf("%d certificates renewed, %d nodes admitted",
+			sim.log.countOf("certificate renewed"), sim.log.countOf("node admitted"))
 	})
 }
 
@@ -65,10 +67,12 @@ func TestStuckJoinIsReported(t *testing.T) {
 	runSim(t, monthScaleTuning(), func(t *testing.T, sim *simCluster) {
 		leader, newID := sim.waitLeader(), sim.newHost()
 		sim.allowPromotion(leader, newID)
-		must(t, leader.Members.Add(timeoutContext(t, sim.maxElectionDuration()), Member{ID: newID, Address: sim.member(newID).Address}))
+		must(t, leader.Members.Add(timeoutContext(t, sim.maxElectionDuration()),
+			Member{ID: newID, Address: sim.member(newID).Address}))
 		for _, wantIssue := range []bool{false, true} {
 			time.Sleep(slowJoinWarningDelay * 2 / 3)
-			if issues := issuesOfKind(leader, "node_not_serving"); strings.Contains(issues, "authd node delete "+newID) != wantIssue {
+			issues := issuesOfKind(leader, "node_not_serving")
+			if strings.Contains(issues, "authd node delete "+newID) != wantIssue {
 				t.Errorf("%s: waits issue = %q, want the new node reported: %t", sim.elapsed(), issues, wantIssue)
 			}
 		}
@@ -87,7 +91,8 @@ func TestAbandonedRemovalBlocksOtherChanges(t *testing.T) {
 		defer sim.stop(removed.ID)
 		ctx, cancel := context.WithCancel(t.Context())
 		cancel()
-		if err := ms.changeConfiguration(ctx, membershipRequest{Op: opRemoveMember, Member: removed}, nil); !errors.Is(err, ErrOutcomeUnknown) {
+		err := ms.changeConfiguration(ctx, membershipRequest{Op: opRemoveMember, Member: removed}, nil)
+		if !errors.Is(err, ErrOutcomeUnknown) {
 			t.Fatalf("changeConfiguration(canceled context) = %v, want %v", err, ErrOutcomeUnknown)
 		}
 		// The commit takes a round trip, and no simulated time has passed.
@@ -128,7 +133,9 @@ func (sim *simCluster) wantMembershipSettled() {
 	sim.t.Helper()
 	sim.waitAllAreVoters()
 	leader := sim.waitLeader()
-	if issues := issuesOfKind(leader, "node_not_serving") + issuesOfKind(leader, "rotation_stalled") + issuesOfKind(leader, "node_down"); issues != "" {
+	issues := issuesOfKind(leader, "node_not_serving") +
+		issuesOfKind(leader, "rotation_stalled") + issuesOfKind(leader, "node_down")
+	if issues != "" {
 		sim.t.Errorf("%s: leader's issues with all nodes running = %q, want none", sim.elapsed(), issues)
 	}
 	for _, m := range leader.Members.list() {
@@ -165,7 +172,8 @@ func (sim *simCluster) withRandomFault(r *rand.Rand, exclude []string, change fu
 func (sim *simCluster) setExpectedMember(id string, participates bool) {
 	sim.mu.Lock()
 	defer sim.mu.Unlock()
-	sim.expectedMembers = slices.DeleteFunc(slices.Clone(sim.expectedMembers), func(other string) bool { return other == id })
+	sim.expectedMembers = slices.DeleteFunc(slices.Clone(sim.expectedMembers),
+		func(other string) bool { return other == id })
 	if participates {
 		sim.expectedMembers = append(sim.expectedMembers, id)
 		slices.Sort(sim.expectedMembers)
@@ -206,7 +214,8 @@ func (sim *simCluster) joinVia(leader *Node, via, id string, voter bool) {
 	token, _, err := sim.nodes[via].Invite(timeoutContext(sim.t, time.Minute), Actor{ID: "test"}, m)
 	must(sim.t, err)
 	tryJoin := func() (JoinResult, error) {
-		return joinWithNetwork(timeoutContext(sim.t, time.Minute), sim.network.forHost(id), sim.member(via).Address, JoinRequest{Token: token})
+		return joinWithNetwork(timeoutContext(sim.t, time.Minute),
+			sim.network.forHost(id), sim.member(via).Address, JoinRequest{Token: token})
 	}
 	joined, err := tryJoin()
 	must(sim.t, err)
@@ -219,7 +228,8 @@ func (sim *simCluster) joinVia(leader *Node, via, id string, voter bool) {
 	n := sim.nodes[id]
 	sim.waitUntil(id+" to open its listeners", sim.maxElectionDuration(), n.ServingNodes.listening.Load)
 	if index := n.State().Index(); index < joinIndex {
-		sim.t.Errorf("%s: %s opened its listeners at index %d, want at least %d, the index when it joined", sim.elapsed(), id, index, joinIndex)
+		sim.t.Errorf("%s: %s opened its listeners at index %d, want at least %d, the index when it joined",
+			sim.elapsed(), id, index, joinIndex)
 	}
 	sim.setExpectedMember(id, true)
 }
@@ -227,9 +237,11 @@ func (sim *simCluster) joinVia(leader *Node, via, id string, voter bool) {
 // waitAllAreVoters waits until all participants are voters. All of them must be healthy.
 func (sim *simCluster) waitAllAreVoters() {
 	sim.t.Helper()
-	sim.waitUntil("all nodes to become voters", 6*sim.tuning.voterPromotionInterval+sim.maxElectionDuration(), func() bool {
+	sim.waitUntil("all nodes to become voters", 6*sim.tuning.voterPromotionInterval+
+		sim.maxElectionDuration(), func() bool {
 		leader := sim.leaderAmong(sim.memberIDs()...)
-		return leader != nil && !slices.ContainsFunc(sim.memberIDs(), func(id string) bool { return !leader.Members.isVoter(id) })
+		return leader != nil &&
+			!slices.ContainsFunc(sim.memberIDs(), func(id string) bool { return !leader.Members.isVoter(id) })
 	})
 }
 
@@ -262,7 +274,8 @@ func (sim *simCluster) joinBeforeRemovingDeadNode(r *rand.Rand) {
 	time.Sleep(3 * time.Hour)
 	leader = sim.waitLeader()
 	if leader.Members.isVoter(dead) || !strings.Contains(issuesOfKind(leader, "node_down"), dead) {
-		sim.t.Errorf("%s: dead node %s: isVoter() = %t, want a nonvoter that is reported as unresponsive; issues: %s", sim.elapsed(), dead, leader.Members.isVoter(dead), issueMessages(leader))
+		sim.t.Errorf("%s: dead node %s: isVoter() = %t, want a nonvoter that is reported as unresponsive; issues: %s",
+			sim.elapsed(), dead, leader.Members.isVoter(dead), issueMessages(leader))
 	}
 	sim.removeNode(leader, dead)
 	sim.waitAllAreVoters()
@@ -283,7 +296,8 @@ func (sim *simCluster) restartRemovedNode(r *rand.Rand) {
 	delete(sim.nodes, id)
 	time.Sleep(day)
 	if removed.ServingNodes.listening.Load() || removed.isLeader() {
-		sim.t.Errorf("%s: removed node %s: listening = %t, isLeader() = %t, want false for both", sim.elapsed(), id, removed.ServingNodes.listening.Load(), removed.isLeader())
+		sim.t.Errorf("%s: removed node %s: listening = %t, isLeader() = %t, want false for both",
+			sim.elapsed(), id, removed.ServingNodes.listening.Load(), removed.isLeader())
 	}
 	if n := sim.totals().elections - elections; n != 0 {
 		sim.t.Errorf("%s: %d elections after removed node %s restarted, want 0", sim.elapsed(), n, id)
@@ -306,7 +320,9 @@ func (sim *simCluster) replaceWipedNode(r *rand.Rand) {
 	sim.withRandomFault(r, []string{id}, func(leader *Node) {
 		sim.setExpectedMember(id, false)
 		followers := sim.memberIDsExcept(leader.config.ID)
-		via := followers[slices.IndexFunc(followers, func(id string) bool { return sim.nodes[id] != nil && !sim.network.isCut(id, leader.config.ID) })]
+		via := followers[slices.IndexFunc(followers, func(id string) bool {
+			return sim.nodes[id] != nil && !sim.network.isCut(id, leader.config.ID)
+		})]
 		sim.joinVia(leader, via, sim.newHostAt(id), true)
 	})
 	sim.waitAllAreVoters()
@@ -338,12 +354,15 @@ func (sim *simCluster) addAndPromoteNonvoter(r *rand.Rand) {
 	ctx, cancel := context.WithTimeout(context.Background(), time.Hour)
 	defer cancel()
 	if err := leader.ServingNodes.WaitPropagated(ctx, index); err == nil {
-		sim.t.Errorf("%s: WaitPropagated(%d) succeeded while %s is partitioned, want an error", sim.elapsed(), index, newID)
+		sim.t.Errorf("%s: WaitPropagated(%d) succeeded while %s is partitioned, want an error",
+			sim.elapsed(), index, newID)
 	}
 	sim.mustPropose(leader, nodes.MarkDown{Node: newID, Down: true})
 	must(sim.t, leader.ServingNodes.WaitPropagated(timeoutContext(sim.t, sim.maxElectionDuration()), index))
 	sim.heal()
-	sim.waitUntil(newID+" to catch up", sim.maxElectionDuration(), func() bool { return sim.nodes[newID].State().Index() >= leader.State().Index() })
+	sim.waitUntil(newID+" to catch up", sim.maxElectionDuration(), func() bool {
+		return sim.nodes[newID].State().Index() >= leader.State().Index()
+	})
 	sim.mustPropose(leader, nodes.MarkDown{Node: newID})
 	removedID := sim.randomFollower(r)
 	for removedID == newID {
@@ -368,7 +387,8 @@ func (sim *simCluster) allowPromotion(leader *Node, id string) {
 }
 
 func (sim *simCluster) addUniqueTenant(leader *Node) (index uint64, err error) {
-	_, index, err = leader.Propose(timeoutContext(sim.t, sim.maxElectionDuration()), Actor{ID: "test"}, accounts.AddTenant{ID: fmt.Sprintf("p%d", time.Now().Unix()), Name: "x"})
+	_, index, err = leader.Propose(timeoutContext(sim.t, sim.maxElectionDuration()),
+		Actor{ID: "test"}, accounts.AddTenant{ID: fmt.Sprintf("p%d", time.Now().Unix()), Name: "x"})
 	return index, err
 }
 

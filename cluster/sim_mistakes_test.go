@@ -91,7 +91,11 @@ func TestJoinFromSnapshotThatLacksLeader(t *testing.T) {
 
 // startMistakeSim starts a healthy cluster that has a retired key.
 func startMistakeSim(t *testing.T, size int, r *rand.Rand) *mistakeSim {
-	sim := &mistakeSim{simCluster: newSimCluster(t, size, hourScaleTuning()), rand: r, mustRemain: make(map[string]bool)}
+	sim := &mistakeSim{
+		simCluster: newSimCluster(t, size, hourScaleTuning()),
+		rand:       r,
+		mustRemain: make(map[string]bool),
+	}
 	sim.skipInvariants, sim.splitBrain = true, true
 	t.Cleanup(sim.stopClone)
 	sim.startAll()
@@ -109,7 +113,9 @@ func startMistakeSim(t *testing.T, size int, r *rand.Rand) *mistakeSim {
 func runMistakes(t *testing.T, size int, r *rand.Rand) {
 	sim := startMistakeSim(t, size, r)
 	faults := []func(){
-		sim.stepSomeClocks, func() { sim.stepClocks(size, 366*day) }, sim.rollBackRandomDisk, sim.rollBackLeaderDisk, sim.rollBackMajority,
+		sim.stepSomeClocks, func() {
+			sim.stepClocks(size, 366*day)
+		}, sim.rollBackRandomDisk, sim.rollBackLeaderDisk, sim.rollBackMajority,
 		sim.divergeSilently, sim.cloneNode, sim.swapAddresses, sim.damageByte, sim.damageByte, sim.damageByte,
 	}
 	for _, i := range r.Perm(len(faults)) {
@@ -181,7 +187,8 @@ func (sim *mistakeSim) tryStart(id string) error {
 }
 
 func (sim *mistakeSim) stepSomeClocks() {
-	magnitudes := []time.Duration{20 * time.Second, 10 * time.Minute, 3 * time.Hour, 30 * day, 366 * day, 20 * 366 * day}
+	magnitudes := []time.Duration{20 * time.Second, 10 * time.Minute,
+		3 * time.Hour, 30 * day, 366 * day, 20 * 366 * day}
 	skew := magnitudes[sim.rand.IntN(len(magnitudes))] * time.Duration(2*sim.rand.IntN(2)-1)
 	size := len(sim.memberIDs())
 	sim.stepClocks([]int{1, size/2 + 1, size}[sim.rand.IntN(3)], skew)
@@ -238,7 +245,9 @@ func (sim *mistakeSim) rollBackDisks(ids ...string) {
 		sim.waitLeader()
 	}
 	for _, tenant := range sim.writeSome() {
-		survives := slices.ContainsFunc(sim.memberIDs(), func(id string) bool { return copies[id] == "" && hasTenant(sim.nodes[id], tenant) })
+		survives := slices.ContainsFunc(sim.memberIDs(), func(id string) bool {
+			return copies[id] == "" && hasTenant(sim.nodes[id], tenant)
+		})
 		if !survives {
 			delete(sim.mustRemain, tenant)
 		}
@@ -438,7 +447,9 @@ func (sim *mistakeSim) verify() {
 			continue
 		}
 		if setAside == nil {
-			setAside = sim.readFiles(sim.dir, func(path string) bool { return isSetAside(path) && holdsReplicatedData(path) })
+			setAside = sim.readFiles(sim.dir, func(path string) bool {
+				return isSetAside(path) && holdsReplicatedData(path)
+			})
 		}
 		if !anyContains(setAside, tenant) {
 			sim.t.Fatalf("%s: the acknowledged write %s is neither in the state nor set aside", sim.elapsed(), tenant)

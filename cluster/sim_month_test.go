@@ -106,7 +106,8 @@ func TestRotationsThroughFaultsForAMonth(t *testing.T) {
 		// Three domains rotate every five days, and faults cost little time.
 		c := sim.totals()
 		if minCount := 3 * int(duration/(10*day)); c.keysActivated < minCount || c.keysRevoked < minCount-6 {
-			t.Errorf("%d keys were activated and %d revoked in %s, want at least %d and %d", c.keysActivated, c.keysRevoked, duration, minCount, minCount-6)
+			t.Errorf("%d keys were activated and %d revoked in %s, want at least %d and %d",
+				c.keysActivated, c.keysRevoked, duration, minCount, minCount-6)
 		}
 	})
 }
@@ -325,7 +326,8 @@ func TestClockJumpsRevokeNothingEarly(t *testing.T) {
 		sim.healAndVerify()
 		time.Sleep(20 * day)
 		if c := sim.totals(); c.keysActivated < 6 || c.keysRevoked < 4 {
-			t.Errorf("%d keys were activated and %d revoked after the clocks were corrected, want at least 6 and 4", c.keysActivated, c.keysRevoked)
+			t.Errorf("%d keys were activated and %d revoked after the clocks were corrected, want at least 6 and 4",
+				c.keysActivated, c.keysRevoked)
 		}
 	})
 }
@@ -343,7 +345,9 @@ func (sim *simCluster) skewClock(leader *Node, id string, skew time.Duration, i 
 		sim.trackedWrite(leader, fmt.Sprintf("right-%s-%d-%d", id, i, time.Now().Unix()), time.Minute)
 		return time.Now().Unix()-leader.State().Time() < 60
 	})
-	sim.waitUntil(id+" to catch up over new connections", 3*time.Hour, func() bool { return sim.nodes[id].State().Index() == leader.State().Index() })
+	sim.waitUntil(id+" to catch up over new connections", 3*time.Hour, func() bool {
+		return sim.nodes[id].State().Index() == leader.State().Index()
+	})
 }
 
 // breakConnections breaks all connections of a node, so that it must open new ones.
@@ -362,7 +366,8 @@ func (sim *simCluster) checkClusterTime(leader *Node, name string) {
 		must(sim.t, sim.trackedWrite(leader, fmt.Sprintf("hour-%s-%d", name, i), time.Minute))
 	}
 	if lag := time.Since(time.Unix(leader.State().Time(), 0)); lag.Abs() > clockTolerance {
-		sim.t.Errorf("%s: cluster time is %s behind the true time, want it to ignore the wrong clock", sim.elapsed(), lag)
+		sim.t.Errorf("%s: cluster time is %s behind the true time, want it to ignore the wrong clock",
+			sim.elapsed(), lag)
 	}
 	if issuesOfKind(leader, "clock_wrong") == "" {
 		sim.t.Errorf("%s: issues = %q, want one about the clock", sim.elapsed(), issueMessages(leader))

@@ -116,7 +116,8 @@ func (sim *simCluster) saveAndVerifyBackup(n *Node) savedBackup {
 	sim.mu.Lock()
 	defer sim.mu.Unlock()
 	if sum, ok := sim.checksumsByIndexAndNode[index][n.config.ID]; st.Index() != index || ok && sum != st.Checksum() {
-		sim.t.Errorf("%s: backup of %s at index %d has index %d or a different checksum", sim.elapsed(), n.config.ID, index, st.Index())
+		sim.t.Errorf("%s: backup of %s at index %d has index %d or a different checksum",
+			sim.elapsed(), n.config.ID, index, st.Index())
 	}
 	snapshot := savedBackup{text, make(map[string]bool)}
 	for tenant := range st.Accounts().Tenants("") {
@@ -155,7 +156,10 @@ func (sim *simCluster) operatorRestore(af *activeFault) {
 		snapshot = o.backups[af.nodeIndex]
 	}
 	o.numRestoreAttempts++
-	attempt := restoreAttempt{tenants: snapshot.tenants, tenantAddedBefore: fmt.Sprintf("witness-%d", o.numRestoreAttempts)}
+	attempt := restoreAttempt{
+		tenants:           snapshot.tenants,
+		tenantAddedBefore: fmt.Sprintf("witness-%d", o.numRestoreAttempts),
+	}
 	sim.backgroundOps.Go(func() {
 		attempt.err = sim.restoreWithFaults(n, snapshot, &attempt, af.clockSkew)
 		sim.mu.Lock()
@@ -174,7 +178,8 @@ func (sim *simCluster) anyLeader() *Node {
 	return nil
 }
 
-func (sim *simCluster) restoreWithFaults(n *Node, snapshot savedBackup, attempt *restoreAttempt, stall time.Duration) error {
+func (sim *simCluster) restoreWithFaults(n *Node, snapshot savedBackup,
+	attempt *restoreAttempt, stall time.Duration) error {
 	if err := sim.trackedWrite(n, attempt.tenantAddedBefore, time.Minute); err != nil {
 		return err
 	}
@@ -205,11 +210,14 @@ func (sim *simCluster) restoreWithFaults(n *Node, snapshot savedBackup, attempt 
 	n.diskFaultHooks.log.Store(&fault)
 	defer n.diskFaultHooks.log.Store(nil)
 	for i := range 3 {
-		sim.backgroundOps.Go(func() { sim.trackedWrite(n, fmt.Sprintf("beside-%s-%d", attempt.tenantAddedBefore, i), time.Hour) })
+		sim.backgroundOps.Go(func() {
+			sim.trackedWrite(n, fmt.Sprintf("beside-%s-%d", attempt.tenantAddedBefore, i), time.Hour)
+		})
 	}
 	ctx, cancel := context.WithTimeout(context.Background(), time.Hour)
 	defer cancel()
-	attempt.index, attempt.err = n.Backups.Restore(ctx, Actor{ID: "test"}, bytes.NewReader(snapshot.data), RestoreOptions{AllowUnsealed: true})
+	attempt.index, attempt.err = n.Backups.Restore(ctx, Actor{ID: "test"},
+		bytes.NewReader(snapshot.data), RestoreOptions{AllowUnsealed: true})
 	sim.mu.Lock()
 	defer sim.mu.Unlock()
 	switch {
@@ -222,7 +230,8 @@ func (sim *simCluster) restoreWithFaults(n *Node, snapshot savedBackup, attempt 
 	case errors.Is(attempt.err, ErrNotCommitted), errors.Is(attempt.err, ErrNoLeader):
 		sim.operator.unresolvedRestore = attempt
 	default:
-		sim.t.Errorf("%s: Restore() = %v, want ErrOutcomeUnknown, ErrNotCommitted or ErrNoLeader", sim.elapsed(), attempt.err)
+		sim.t.Errorf("%s: Restore() = %v, want ErrOutcomeUnknown, ErrNotCommitted or ErrNoLeader",
+			sim.elapsed(), attempt.err)
 	}
 	return attempt.err
 }
@@ -269,7 +278,8 @@ func (sim *simCluster) wantTenantsMatchOutcomes(id string, n *Node) {
 	last := sim.operator.lastEffectiveRestore
 	for tenant := range last.tenants {
 		if !hasTenant(n, tenant) {
-			sim.t.Errorf("%s: %s lacks tenant %s from the snapshot restored at index %d", sim.elapsed(), id, tenant, last.index)
+			sim.t.Errorf("%s: %s lacks tenant %s from the snapshot restored at index %d",
+				sim.elapsed(), id, tenant, last.index)
 		}
 	}
 	for tenant, index := range sim.ackedIndexByTenant {
@@ -277,7 +287,8 @@ func (sim *simCluster) wantTenantsMatchOutcomes(id string, n *Node) {
 		case want && !hasTenant(n, tenant):
 			sim.t.Errorf("%s: %s lost the acknowledged tenant %s", sim.elapsed(), id, tenant)
 		case !want && hasTenant(n, tenant):
-			sim.t.Errorf("%s: %s has tenant %s from index %d, although a snapshot without it was restored at %d", sim.elapsed(), id, tenant, index, last.index)
+			sim.t.Errorf("%s: %s has tenant %s from index %d, although a snapshot without it was restored at %d",
+				sim.elapsed(), id, tenant, index, last.index)
 		}
 	}
 	for tenant := range sim.notCommittedTenants {

@@ -64,7 +64,9 @@ func TestPartitionedOldEpochActivatesNoNewKeys(t *testing.T) {
 		sim.waitUntil("the old cluster to report the other", time.Hour, func() bool { return reportsDiverged(old, id) })
 		// A node that loses its leader is not fenced, because it has seen a quorum since it
 		// started.
-		last := sim.memberIDsExcept(id)[slices.IndexFunc(sim.memberIDsExcept(id), func(other string) bool { return sim.nodes[other] != old })]
+		last := sim.memberIDsExcept(id)[slices.IndexFunc(sim.memberIDsExcept(id), func(other string) bool {
+			return sim.nodes[other] != old
+		})]
 		sim.stop(old.config.ID)
 		time.Sleep(day)
 		if err := sim.nodes[last].fence.err(); err != nil {
@@ -74,7 +76,9 @@ func TestPartitionedOldEpochActivatesNoNewKeys(t *testing.T) {
 		// An old node that is started again sees no leader, and fences itself.
 		restarted := sim.memberIDsExcept(id)[0]
 		sim.start(restarted)
-		sim.waitUntil(restarted+" to be fenced", time.Hour, func() bool { return sim.nodes[restarted].fence.err() != nil })
+		sim.waitUntil(restarted+" to be fenced", time.Hour, func() bool {
+			return sim.nodes[restarted].fence.err() != nil
+		})
 		must(t, sim.trackedWrite(recovered, "goes-on", time.Minute))
 	})
 }

@@ -187,11 +187,18 @@ func newSimCluster(t *testing.T, size int, tuning nodeTuning) *simCluster {
 			nodes: make(map[string]*Node),
 			keks:  keys.NewMemoryKEKs([32]byte{1}), keySource: keystest.NewSource(),
 		},
-		network: newSimNetwork(time.Millisecond), clocks: make(map[string]*skewedClock),
-		nodeByDNSAddress: make(map[netip.AddrPort]string), log: &simLog{}, startTime: time.Now(),
-		lastSerials: make(map[nodeZone]uint32),
-		running:     make(map[string]*Node), checksumsByIndexAndNode: make(map[uint64]map[string]apply.Checksum), highestIndexByNode: make(map[string]uint64),
-		keyHistories: make(map[string]*keyHistory), ackedIndexByTenant: make(map[string]uint64), notCommittedTenants: make(map[string]bool),
+		network:                 newSimNetwork(time.Millisecond),
+		clocks:                  make(map[string]*skewedClock),
+		nodeByDNSAddress:        make(map[netip.AddrPort]string),
+		log:                     &simLog{},
+		startTime:               time.Now(),
+		lastSerials:             make(map[nodeZone]uint32),
+		running:                 make(map[string]*Node),
+		checksumsByIndexAndNode: make(map[uint64]map[string]apply.Checksum),
+		highestIndexByNode:      make(map[string]uint64),
+		keyHistories:            make(map[string]*keyHistory),
+		ackedIndexByTenant:      make(map[string]uint64),
+		notCommittedTenants:     make(map[string]bool),
 	}
 	for i := range size + numSpareHosts {
 		id := sim.newHost()
@@ -292,7 +299,8 @@ func (sim *simCluster) start(ids ...string) {
 		n := sim.openNode(id)
 		sim.mu.Lock()
 		if index := n.State().Index(); index < sim.highestIndexByNode[id] {
-			sim.t.Errorf("%s: %s restarted at index %d, want at least its earlier index %d", sim.elapsed(), id, index, sim.highestIndexByNode[id])
+			sim.t.Errorf("%s: %s restarted at index %d, want at least its earlier index %d",
+				sim.elapsed(), id, index, sim.highestIndexByNode[id])
 		}
 		sim.mu.Unlock()
 		must(sim.t, n.Start())
@@ -352,7 +360,9 @@ func (sim *simCluster) shutdown() {
 	sim.invariantWatchers.Wait()
 	c := sim.totals()
 	sim.t.Logf("%s of simulated time: %d faults, %d elections, %d restarts, %d snapshot installs; %d restores, %d with unknown outcome; writes: %d acknowledged, %d of them served by all, %d not committed, %d unknown; keys: %d activated, %d revoked, %d answers; %d states compared",
-		time.Since(sim.startTime).Round(time.Minute), c.faults, c.elections, c.restarts, c.snapshotInstalls, c.restores, c.unknownOutcomeRestores, c.ackedWrites, c.writesServedInDNS, c.notCommittedWrites, c.unknownOutcomeWrites, c.keysActivated, c.keysRevoked, c.answersChecked, c.statesChecked)
+		time.Since(sim.startTime).Round(time.Minute), c.faults, c.elections, c.restarts, c.snapshotInstalls, c.restores,
+		c.unknownOutcomeRestores, c.ackedWrites, c.writesServedInDNS, c.notCommittedWrites,
+		c.unknownOutcomeWrites, c.keysActivated, c.keysRevoked, c.answersChecked, c.statesChecked)
 }
 
 func (sim *simCluster) totals() simCounts {
@@ -454,7 +464,8 @@ func (sim *simCluster) trackedWrite(n *Node, tenant string, timeout time.Duratio
 		sim.counts.notCommittedWrites++
 		sim.notCommittedTenants[tenant] = true
 	default:
-		sim.t.Errorf("%s: adding tenant %s = %v, want ErrOutcomeUnknown, ErrNotCommitted or ErrNoLeader", sim.elapsed(), tenant, err)
+		sim.t.Errorf("%s: adding tenant %s = %v, want ErrOutcomeUnknown, ErrNotCommitted or ErrNoLeader",
+			sim.elapsed(), tenant, err)
 	}
 	return err
 }
@@ -473,7 +484,8 @@ func (sim *simCluster) healAndVerify() {
 	sim.waitLeader()
 	sim.backgroundOps.Wait()
 	sim.waitUntil("a write", sim.maxElectionDuration(), func() bool {
-		return sim.trackedWrite(sim.waitLeader(), fmt.Sprintf("settled-%d", len(sim.ackedIndexByTenant)), sim.maxElectionDuration()) == nil
+		return sim.trackedWrite(sim.waitLeader(), fmt.Sprintf("settled-%d",
+			len(sim.ackedIndexByTenant)), sim.maxElectionDuration()) == nil
 	})
 	sim.waitUntil("all nodes to serve the write", sim.maxElectionDuration(), func() bool {
 		leader := sim.waitLeader()

@@ -60,7 +60,9 @@ func TestWebhookOutageKeepsEventOrder(t *testing.T) {
 		seedPlatform(t, sim.waitLeader())
 		sim.installCA()
 		leader := sim.waitLeader()
-		sim.mustPropose(leader, accounts.AddWebhook{Webhook: accounts.Webhook{ID: "h1", URL: "https://hooks.example/", Types: []string{"domain.*"}}})
+		sim.mustPropose(leader, accounts.AddWebhook{
+			Webhook: accounts.Webhook{ID: "h1", URL: "https://hooks.example/", Types: []string{"domain.*"}},
+		})
 		var ids []state.ID
 		for i := range domains {
 			ids = append(ids, sim.addCNAMEDomain(leader, fmt.Sprintf("customer-%d.test.", i)))
@@ -129,7 +131,14 @@ func TestSlowWebhookDoesNotDelayOthers(t *testing.T) {
 		leader := sim.waitLeader()
 		after, _ := leader.State().AuditLog().Head()
 		for _, id := range []string{"quick", "slow-1", "slow-2"} {
-			sim.mustPropose(leader, accounts.AddWebhook{Webhook: accounts.Webhook{ID: id, URL: "https://hooks.example/", Types: []string{"tenant.*"}, LastDeliveredSeq: after}})
+			sim.mustPropose(leader, accounts.AddWebhook{
+				Webhook: accounts.Webhook{
+					ID:               id,
+					URL:              "https://hooks.example/",
+					Types:            []string{"tenant.*"},
+					LastDeliveredSeq: after,
+				},
+			})
 		}
 		time.Sleep(time.Second)
 		sim.mustPropose(leader, accounts.AddTenant{ID: "t"})

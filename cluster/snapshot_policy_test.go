@@ -54,7 +54,8 @@ func TestSnapshotCooldown(t *testing.T) {
 		due   bool
 	}{{took - 1, false}, {took, true}} {
 		if due := tail.isSnapshotDue(now.Add(tc.after), 0); due != tc.due {
-			t.Errorf("isSnapshotDue() with replay time %s, %s after a snapshot that took %s = %t, want %t", tail.size().replayDuration, tc.after, took, due, tc.due)
+			t.Errorf("isSnapshotDue() with replay time %s, %s after a snapshot that took %s = %t, want %t",
+				tail.size().replayDuration, tc.after, took, due, tc.due)
 		}
 	}
 }

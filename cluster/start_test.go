@@ -37,7 +37,8 @@ func TestCloseDrainsPendingFutures(t *testing.T) {
 			t.Error("Raft was shut down while a future was pending")
 		}
 		if err := n.waitFuture(context.Background(), nil); err == nil || n.pendingFutures.Load() != 0 {
-			t.Errorf("waitFuture on a closed node = %v with %d pending futures, want an error and 0", err, n.pendingFutures.Load())
+			t.Errorf("waitFuture on a closed node = %v with %d pending futures, want an error and 0",
+				err, n.pendingFutures.Load())
 		}
 	})
 }

@@ -14,7 +14,8 @@ import (
 func TestStorageVersionBlockedReason(t *testing.T) {
 	now := time.Date(2026, 3, 1, 0, 0, 0, 0, time.UTC)
 	st := state.Empty()
-	joining, _, _ := st.Apply(1, []state.Entry{{At: now.Unix(), Command: nodes.AdmitNode{ID: "node-4", Address: "192.0.2.14:7301"}}})
+	joining, _, _ := st.Apply(1,
+		[]state.Entry{{At: now.Unix(), Command: nodes.AdmitNode{ID: "node-4", Address: "192.0.2.14:7301"}}})
 	pin := state.SetSettings{Settings: state.Settings{ClusterID: "test", StorageVersionPinned: true}}
 	pinned, _, _ := st.Apply(1, []state.Entry{{At: now.Unix(), Command: pin}})
 	for _, tc := range []struct {
@@ -29,9 +30,13 @@ func TestStorageVersionBlockedReason(t *testing.T) {
 		{"join pending", joining, [3]uint16{2, 2, 2}, "a new node"},
 		{"pinned", pinned, [3]uint16{2, 2, 2}, "it is pinned"},
 	} {
-		s := StorageVersionStatus{StorageVersion: tc.state.StorageVersion(), Pinned: tc.state.Settings().StorageVersionPinned}
+		s := StorageVersionStatus{
+			StorageVersion: tc.state.StorageVersion(),
+			Pinned:         tc.state.Settings().StorageVersionPinned,
+		}
 		for i, supported := range tc.supported {
-			s.Nodes = append(s.Nodes, NodeStorageVersion{ID: []string{"node-1", "node-2", "node-3"}[i], MaxSupported: supported})
+			s.Nodes = append(s.Nodes,
+				NodeStorageVersion{ID: []string{"node-1", "node-2", "node-3"}[i], MaxSupported: supported})
 		}
 		s.evaluate(2, tc.state)
 		if tc.wantReason == "" && (s.BlockedReason != "" || s.HighestCommon.Number != 2) {
@@ -66,7 +71,9 @@ func TestStorageVersionRaisedAfterDelay(t *testing.T) {
 		{27 * time.Hour, []uint16{2, 2}, false},
 		{51 * time.Hour, []uint16{2, 2}, true},
 	} {
-		if _, due := tracker.recordStatus(2, newStatus(tc.supported...), state.Empty(), now.Add(tc.after), storageVersionRaiseDelay); due != tc.due {
+		_, due := tracker.recordStatus(2, newStatus(tc.supported...),
+			state.Empty(), now.Add(tc.after), storageVersionRaiseDelay)
+		if due != tc.due {
 			t.Errorf("after %s with supported versions %v: due = %t, want %t", tc.after, tc.supported, due, tc.due)
 		}
 	}
@@ -95,15 +102,22 @@ func TestJoinByOutdatedReleaseDoesNotConsumeToken(t *testing.T) {
 
 func TestCompareStorageVersions(t *testing.T) {
 	old := peer.Hello{StorageVersion: 1, MaxStorageVersion: state.MaxStorageVersion}
-	raised := peer.Hello{StorageVersion: state.MaxStorageVersion + 1, MaxStorageVersion: state.MaxStorageVersion + 1, Release: "v1.1.0"}
+	raised := peer.Hello{
+		StorageVersion:    state.MaxStorageVersion + 1,
+		MaxStorageVersion: state.MaxStorageVersion + 1,
+		Release:           "v1.1.0",
+	}
 	upgraded := peer.Hello{StorageVersion: 1, MaxStorageVersion: state.MaxStorageVersion + 1}
-	if err := compareStorageVersions("node-2", old, raised); !errors.Is(err, state.ErrIncompatibleRelease) || !strings.Contains(err.Error(), "install authd v1.1.0") {
+	err := compareStorageVersions("node-2", old, raised)
+	if !errors.Is(err, state.ErrIncompatibleRelease) || !strings.Contains(err.Error(), "install authd v1.1.0") {
 		t.Errorf("compareStorageVersions on the outdated node = %v, want ErrIncompatibleRelease with the release to install", err)
 	}
-	if err := compareStorageVersions("node-1", raised, old); err == nil || errors.Is(err, state.ErrIncompatibleRelease) {
+	if err := compareStorageVersions("node-1", raised, old); err == nil ||
+		errors.Is(err, state.ErrIncompatibleRelease) {
 		t.Errorf("compareStorageVersions on the upgraded node = %v, want an error other than ErrIncompatibleRelease", err)
 	}
-	if err := errors.Join(compareStorageVersions("node-2", old, upgraded), compareStorageVersions("node-1", upgraded, old)); err != nil {
+	if err := errors.Join(compareStorageVersions("node-2", old, upgraded),
+		compareStorageVersions("node-1", upgraded, old)); err != nil {
 		t.Errorf("compareStorageVersions before the raise = %v, want nil", err)
 	}
 }

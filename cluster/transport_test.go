@@ -33,7 +33,13 @@ func TestCommitIndexCappedAtMatchIndex(t *testing.T) {
 
 func TestFailedAppendResetsFollowerProgress(t *testing.T) {
 	tr := newTestTransport(t)
-	args := &raft.AppendEntriesRequest{Term: 3, PrevLogEntry: 9, PrevLogTerm: 2, Entries: []*raft.Log{{Index: 10, Term: 3}}, LeaderCommitIndex: 9}
+	args := &raft.AppendEntriesRequest{
+		Term:              3,
+		PrevLogEntry:      9,
+		PrevLogTerm:       2,
+		Entries:           []*raft.Log{{Index: 10, Term: 3}},
+		LeaderCommitIndex: 9,
+	}
 	tr.recordReplication("node-2", "", args, true)
 	progress := tr.followers["node-2"]
 	if progress == nil || progress.matchIndex != 10 || progress.matchTerm != 3 {
@@ -66,10 +72,16 @@ func TestRequestVoteRetriesBrokenConn(t *testing.T) {
 	c.kill(restarted)
 	c.start(restarted)
 	c.waitAllApplied(addTenant(t, c.waitForLeader(), "zeta"))
-	header := raft.RPCHeader{ProtocolVersion: raft.ProtocolVersionMax, ID: []byte(oldLeader.config.ID), Addr: []byte(oldLeader.raftTransport.LocalAddr())}
+	header := raft.RPCHeader{
+		ProtocolVersion: raft.ProtocolVersionMax,
+		ID:              []byte(oldLeader.config.ID),
+		Addr:            []byte(oldLeader.raftTransport.LocalAddr()),
+	}
 	address := toRaftServer(c.member(restarted)).Address
 	connErrors := oldLeader.peerTransport.ConnErrors()
-	if err := oldLeader.raftTransport.RequestVote(raft.ServerID(restarted), address, &raft.RequestVoteRequest{RPCHeader: header}, new(raft.RequestVoteResponse)); err != nil {
+	err := oldLeader.raftTransport.RequestVote(raft.ServerID(restarted), address,
+		&raft.RequestVoteRequest{RPCHeader: header}, new(raft.RequestVoteResponse))
+	if err != nil {
 		t.Errorf("RequestVote to a restarted peer = %v, want nil", err)
 	}
 	if oldLeader.peerTransport.ConnErrors() == connErrors {

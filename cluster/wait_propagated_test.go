@@ -25,7 +25,10 @@ func newStaleDNSListener(t testing.TB, n *Node) *staleDNSListener {
 	t.Helper()
 	s := &staleDNSListener{t: t, zoneIndex: n.State().BuildDNSIndex()}
 	server, err := zone.Listen(zone.ServerConfig{
-		Listen: []netip.AddrPort{netip.MustParseAddrPort("127.0.0.1:0")}, Workers: 1, Index: s.zoneIndex, Logger: slog.New(slog.DiscardHandler),
+		Listen:  []netip.AddrPort{netip.MustParseAddrPort("127.0.0.1:0")},
+		Workers: 1,
+		Index:   s.zoneIndex,
+		Logger:  slog.New(slog.DiscardHandler),
 	})
 	must(t, err)
 	t.Cleanup(func() { server.Close(timeoutContext(t, 5*time.Second)) })
@@ -57,8 +60,18 @@ func TestWaitPropagatedDetectsStaleListener(t *testing.T) {
 	c.waitAllApplied(leader.State().Index())
 	s := newStaleDNSListener(t, stale)
 
-	www := zone.RRset{Owner: parseName(t, "www.p-dns.test."), Type: zone.TypeA, TTL: 300, Data: [][]byte{{192, 0, 2, 1}}}
-	extra := zone.RRset{Owner: parseName(t, "www.send.customer.test."), Type: zone.TypeA, TTL: 300, Data: [][]byte{{192, 0, 2, 2}}}
+	www := zone.RRset{
+		Owner: parseName(t, "www.p-dns.test."),
+		Type:  zone.TypeA,
+		TTL:   300,
+		Data:  [][]byte{{192, 0, 2, 1}},
+	}
+	extra := zone.RRset{
+		Owner: parseName(t, "www.send.customer.test."),
+		Type:  zone.TypeA,
+		TTL:   300,
+		Data:  [][]byte{{192, 0, 2, 2}},
+	}
 	pool, _ := leader.State().PlatformConfig().Pool("default")
 	spec := pool.PoolSpec
 	spec.SPF = []string{"ip4:198.51.100.0/24"}
@@ -68,14 +81,18 @@ func TestWaitPropagatedDetectsStaleListener(t *testing.T) {
 		command state.Command
 	}{
 		{"add platform zone record", state.SetRecords{PlatformApex: apex, RRsets: []zone.RRset{www}}},
-		{"remove platform zone record", state.SetRecords{PlatformApex: apex, RRsets: []zone.RRset{{Owner: www.Owner, Type: www.Type}}}},
+		{"remove platform zone record",
+			state.SetRecords{PlatformApex: apex, RRsets: []zone.RRset{{Owner: www.Owner, Type: www.Type}}}},
 		{"change zone contact", platform.PutZone{Apex: apex, Contact: parseName(t, "dns.p-dns.test.")}},
-		{"change name server address", platform.PutNameServer{Label: "ns1", Addresses: []netip.Addr{netip.MustParseAddr("192.0.2.55")}}},
-		{"add name server", platform.PutNameServer{Label: "ns3", Addresses: []netip.Addr{netip.MustParseAddr("192.0.2.56")}}},
+		{"change name server address",
+			platform.PutNameServer{Label: "ns1", Addresses: []netip.Addr{netip.MustParseAddr("192.0.2.55")}}},
+		{"add name server",
+			platform.PutNameServer{Label: "ns3", Addresses: []netip.Addr{netip.MustParseAddr("192.0.2.56")}}},
 		{"remove name server", platform.RemoveNameServer{Label: "ns3"}},
 		{"change pool", platform.PutPool{ID: "default", Spec: spec}},
 		{"add domain record", state.SetRecords{Domain: delegated, RRsets: []zone.RRset{extra}}},
-		{"remove domain record", state.SetRecords{Domain: delegated, RRsets: []zone.RRset{{Owner: extra.Owner, Type: extra.Type}}}},
+		{"remove domain record",
+			state.SetRecords{Domain: delegated, RRsets: []zone.RRset{{Owner: extra.Owner, Type: extra.Type}}}},
 		{"change DMARC policy", state.PatchDomain{ID: delegated, DMARC: &policy}},
 		{"delete delegated domain", state.DeleteDomain{ID: deleted, Immediate: true}},
 		{"delete CNAME domain", state.DeleteDomain{ID: cname, Immediate: true}},
@@ -92,10 +109,12 @@ func TestWaitPropagatedDetectsStaleListener(t *testing.T) {
 			// Retry, because on a busy machine other nodes may time out too.
 			err := leader.ServingNodes.WaitPropagated(timeoutContext(t, 100*time.Millisecond), index, questions...)
 			if err == nil {
-				t.Fatalf("%s: WaitPropagated(%v) succeeded with a stale listener, want an error", change.desc, questions)
+				t.Fatalf("%s: WaitPropagated(%v) succeeded with a stale listener, want an error",
+					change.desc, questions)
 			}
 			msg := err.Error()
-			return strings.Contains(msg, stale.config.ID+" (") && strings.Contains(msg, "returned an unexpected answer for") && !strings.Contains(msg, leader.config.ID)
+			return strings.Contains(msg, stale.config.ID+" (") &&
+				strings.Contains(msg, "returned an unexpected answer for") && !strings.Contains(msg, leader.config.ID)
 		})
 		s.update(leader.State())
 		if err := leader.ServingNodes.WaitPropagated(ctx, index, questions...); err != nil {
@@ -118,7 +137,12 @@ func TestWaitPropagatedWithConcurrentChanges(t *testing.T) {
 	ctx := timeoutContext(t, 5*testTimeout)
 	change := func(i int) (index uint64, q []zone.Question) {
 		before := leader.State()
-		set := zone.RRset{Owner: parseName(t, "www.p-dns.test."), Type: zone.TypeTXT, TTL: 300, Data: [][]byte{fmt.Appendf([]byte{4}, "%04d", i)}}
+		set := zone.RRset{
+			Owner: parseName(t, "www.p-dns.test."),
+			Type:  zone.TypeTXT,
+			TTL:   300,
+			Data:  [][]byte{fmt.Appendf([]byte{4}, "%04d", i)},
+		}
 		command := state.SetRecords{PlatformApex: apex, RRsets: []zone.RRset{set}}
 		results, index := mustCommit(t, leader, command)
 		return index, state.QuestionsWithChangedAnswers(before, leader.State(), command, results[0])
@@ -165,7 +189,12 @@ func BenchmarkServedOnAllThree(b *testing.B) {
 			cpuBefore := processCPUTime()
 			for b.Loop() {
 				i++
-				set := zone.RRset{Owner: parseName(b, fmt.Sprintf("n%d.p-dns.test.", i%100)), Type: zone.TypeTXT, TTL: 300, Data: [][]byte{fmt.Appendf([]byte{6}, "%06d", i)}}
+				set := zone.RRset{
+					Owner: parseName(b, fmt.Sprintf("n%d.p-dns.test.", i%100)),
+					Type:  zone.TypeTXT,
+					TTL:   300,
+					Data:  [][]byte{fmt.Appendf([]byte{6}, "%06d", i)},
+				}
 				command := state.SetRecords{PlatformApex: apex, RRsets: []zone.RRset{set}}
 				start, before := time.Now(), leader.State()
 				results, index, err := leader.Propose(b.Context(), Actor{ID: "test"}, command)

@@ -14,10 +14,12 @@ func FuzzParsePayload(f *testing.F) {
 		}
 		again, err := ParseRecord(public.Payload())
 		if err != nil {
-			t.Fatalf("record %q: ParseRecord(%q) = %v, want its canonical payload to parse", text, public.Payload(), err)
+			t.Fatalf("record %q: ParseRecord(%q) = %v, want its canonical payload to parse",
+				text, public.Payload(), err)
 		}
 		if again.Payload() != public.Payload() || again.Algorithm != public.Algorithm {
-			t.Fatalf("record %q has canonical payload %q, which parses to %q, want the same", text, public.Payload(), again.Payload())
+			t.Fatalf("record %q has canonical payload %q, which parses to %q, want the same",
+				text, public.Payload(), again.Payload())
 		}
 	})
 }

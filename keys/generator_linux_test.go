@@ -61,7 +61,11 @@ func runTestChild(mode string, args []string) int {
 		os.Stdout.Close()
 		time.Sleep(time.Hour) // without cgo, the runtime would end an empty select as a deadlock
 	case "generator-parent": // starts a Generator, prints its child's PID, and waits to be killed
-		g, err := StartGenerator(GeneratorConfig{Command: []string{args[0], "generator-real"}, BufferedPairs: 1, Logger: slog.New(slog.DiscardHandler)})
+		g, err := StartGenerator(GeneratorConfig{
+			Command:       []string{args[0], "generator-real"},
+			BufferedPairs: 1,
+			Logger:        slog.New(slog.DiscardHandler),
+		})
 		if err != nil {
 			return 1
 		}
@@ -140,7 +144,11 @@ func (lb *logBuffer) waitForText(t *testing.T, want string) {
 func startTestGenerator(t *testing.T, mode string, bufferedPairs int) (*Generator, *logBuffer) {
 	t.Helper()
 	log := newLogBuffer()
-	g, err := StartGenerator(GeneratorConfig{Command: []string{testExecutable(t), mode}, BufferedPairs: bufferedPairs, Logger: slog.New(slog.NewTextHandler(log, nil))})
+	g, err := StartGenerator(GeneratorConfig{
+		Command:       []string{testExecutable(t), mode},
+		BufferedPairs: bufferedPairs,
+		Logger:        slog.New(slog.NewTextHandler(log, nil)),
+	})
 	if err != nil {
 		t.Fatal(err)
 	}
@@ -215,7 +223,8 @@ func waitForFault(t *testing.T, g *Generator, want string) {
 	t.Helper()
 	var err error
 	for deadline := time.Now().Add(testTimeout); time.Now().Before(deadline); time.Sleep(5 * time.Millisecond) {
-		if err = g.Fault(); want == "" && err == nil || want != "" && err != nil && strings.Contains(err.Error(), want) {
+		err = g.Fault()
+		if want == "" && err == nil || want != "" && err != nil && strings.Contains(err.Error(), want) {
 			return
 		}
 	}
@@ -486,11 +495,17 @@ func TestStartGeneratorRejectsInvalidConfig(t *testing.T) {
 		config GeneratorConfig
 		want   string
 	}{
-		"no command":       {GeneratorConfig{Logger: logger, BufferedPairs: 1}, "Command is empty"},
-		"no logger":        {GeneratorConfig{Command: []string{testExecutable(t)}}, "Logger is nil"},
-		"buffer too large": {GeneratorConfig{Command: []string{testExecutable(t)}, Logger: logger, BufferedPairs: MaxBufferedPairs + 1}, "BufferedPairs is 501"},
-		"no buffer":        {GeneratorConfig{Command: []string{testExecutable(t)}, Logger: logger}, "BufferedPairs is 0"},
-		"no such file":     {GeneratorConfig{Command: []string{"/nonexistent/authd"}, Logger: logger, BufferedPairs: 1}, "/nonexistent/authd"},
+		"no command": {GeneratorConfig{Logger: logger, BufferedPairs: 1}, "Command is empty"},
+		"no logger":  {GeneratorConfig{Command: []string{testExecutable(t)}}, "Logger is nil"},
+		"buffer too large": {GeneratorConfig{
+			Command:       []string{testExecutable(t)},
+			Logger:        logger,
+			BufferedPairs: MaxBufferedPairs + 1,
+		}, "BufferedPairs is 501"},
+		"no buffer": {GeneratorConfig{Command: []string{testExecutable(t)}, Logger: logger},
+			"BufferedPairs is 0"},
+		"no such file": {GeneratorConfig{Command: []string{"/nonexistent/authd"}, Logger: logger, BufferedPairs: 1},
+			"/nonexistent/authd"},
 	} {
 		if g, err := StartGenerator(tt.config); err == nil {
 			_ = g.Close()

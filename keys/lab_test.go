@@ -26,7 +26,8 @@ func TestFakePairsLookRealButCannotSign(t *testing.T) {
 			t.Fatal("TakePair returned the same pair twice, want distinct pairs")
 		}
 		seen[p.Payload()] = true
-		if len(p.Payload()) != len(genuine.Payload()) || len(p.CompactPrivateKey()) != len(genuine.CompactPrivateKey()) || p.public.rsa.N.BitLen() != newKeyRSABits {
+		if len(p.Payload()) != len(genuine.Payload()) ||
+			len(p.CompactPrivateKey()) != len(genuine.CompactPrivateKey()) || p.public.rsa.N.BitLen() != newKeyRSABits {
 			t.Fatalf("lab pair has a payload of %d bytes and a compact key of %d, want the sizes of a real 2048-bit pair", len(p.Payload()), len(p.CompactPrivateKey()))
 		}
 		if p.Payload() != p.public.Payload() {

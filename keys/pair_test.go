@@ -51,7 +51,8 @@ func TestCompactPrivateKeyRoundTrip(t *testing.T) {
 			t.Errorf("%s: PairFromCompactKey returned a different key, want the original", a)
 		}
 		if again.SeedBase64() != p.SeedBase64() || (p.SeedBase64() == "") != (a == RSA) {
-			t.Errorf("%s: SeedBase64() = %q before and %q after the round trip, want equal, and empty only for RSA", a, p.SeedBase64(), again.SeedBase64())
+			t.Errorf("%s: SeedBase64() = %q before and %q after the round trip, want equal, and empty only for RSA",
+				a, p.SeedBase64(), again.SeedBase64())
 		}
 		if want := map[Algorithm]int{RSA: 128, Ed25519: 32}[a]; len(compact) != want {
 			t.Errorf("%s: compact form has %d bytes, want %d", a, len(compact), want)
@@ -61,7 +62,8 @@ func TestCompactPrivateKeyRoundTrip(t *testing.T) {
 		}
 		for _, broken := range [][]byte{nil, {0}, {1}, compact[1:], append(bytes.Clone(compact), 0)} {
 			if _, err := PairFromCompactKey(p.Payload(), broken); err == nil {
-				t.Errorf("%s: PairFromCompactKey accepted an invalid compact key of %d bytes, want an error", a, len(broken))
+				t.Errorf("%s: PairFromCompactKey accepted an invalid compact key of %d bytes, want an error",
+					a, len(broken))
 			}
 		}
 	}
@@ -72,7 +74,10 @@ func TestPEMRoundTrip(t *testing.T) {
 		p := mustGenerate(t, a)
 		texts := [][]byte{p.PKCS8(), append(p.PKCS8(), " \n\n"...)}
 		if a == RSA {
-			texts = append(texts, pem.EncodeToMemory(&pem.Block{Type: "RSA PRIVATE KEY", Bytes: x509.MarshalPKCS1PrivateKey(p.private().rsa)}))
+			texts = append(texts, pem.EncodeToMemory(&pem.Block{
+				Type:  "RSA PRIVATE KEY",
+				Bytes: x509.MarshalPKCS1PrivateKey(p.private().rsa),
+			}))
 		}
 		for _, text := range texts {
 			again, err := ParsePrivate(string(text))
@@ -112,7 +117,10 @@ func importedRSAPair(t *testing.T, bits int) *Pair {
 	if err != nil {
 		t.Fatal(err)
 	}
-	p, err := ParsePrivate(string(pem.EncodeToMemory(&pem.Block{Type: "RSA PRIVATE KEY", Bytes: x509.MarshalPKCS1PrivateKey(key)})))
+	p, err := ParsePrivate(string(pem.EncodeToMemory(&pem.Block{
+		Type:  "RSA PRIVATE KEY",
+		Bytes: x509.MarshalPKCS1PrivateKey(key),
+	})))
 	if err != nil {
 		t.Fatal(err)
 	}
@@ -226,28 +234,33 @@ func TestParsePrivateRejectsWeakOrUnsupportedKeys(t *testing.T) {
 		"encrypted PKCS 8": {block("ENCRYPTED PRIVATE KEY", []byte{1}), "decrypt it first"},
 		"encrypted PKCS 1": {pem.EncodeToMemory(&pem.Block{Type: "RSA PRIVATE KEY",
 			Headers: map[string]string{"Proc-Type": "4,ENCRYPTED"}, Bytes: []byte{1}}), "decrypt it first"},
-		"elliptic curve":    {block("PRIVATE KEY", ecDER), "input is an EC key"},
-		"garbage PKCS 8":    {block("PRIVATE KEY", []byte{1, 2, 3}), "PKCS #8"},
-		"garbage PKCS 1":    {block("RSA PRIVATE KEY", []byte{0x30, 0}), "PKCS #1"},
-		"1023 bits":         {encodePKCS1(t, new(big.Int).SetBit(new(big.Int), 1022, 1), e, d, p, q), "1023 bits, at least 1024"},
-		"4097 bits":         {encodePKCS1(t, new(big.Int).SetBit(new(big.Int), 4096, 1), e, d, p, q), "4097 bits, at most 4096"},
-		"exponent 3":        {encodePKCS1(t, n, big.NewInt(3), d, p, q), "exponent 3, want an odd number from 65537"},
-		"exponent even":     {encodePKCS1(t, n, big.NewInt(65538), d, p, q), "exponent 65538, want an odd number"},
-		"exponent huge":     {encodePKCS1(t, n, new(big.Int).Lsh(e, 40), d, p, q), "want an odd number from 65537 to 2147483647"},
+		"elliptic curve": {block("PRIVATE KEY", ecDER), "input is an EC key"},
+		"garbage PKCS 8": {block("PRIVATE KEY", []byte{1, 2, 3}), "PKCS #8"},
+		"garbage PKCS 1": {block("RSA PRIVATE KEY", []byte{0x30, 0}), "PKCS #1"},
+		"1023 bits": {encodePKCS1(t, new(big.Int).SetBit(new(big.Int), 1022, 1), e, d, p, q),
+			"1023 bits, at least 1024"},
+		"4097 bits": {encodePKCS1(t, new(big.Int).SetBit(new(big.Int), 4096, 1), e, d, p, q),
+			"4097 bits, at most 4096"},
+		"exponent 3":    {encodePKCS1(t, n, big.NewInt(3), d, p, q), "exponent 3, want an odd number from 65537"},
+		"exponent even": {encodePKCS1(t, n, big.NewInt(65538), d, p, q), "exponent 65538, want an odd number"},
+		"exponent huge": {encodePKCS1(t, n, new(big.Int).Lsh(e, 40), d, p, q),
+			"want an odd number from 65537 to 2147483647"},
 		"negative exponent": {encodePKCS1(t, n, big.NewInt(-65537), d, p, q), "exponent -65537"},
 		"negative modulus":  {encodePKCS1(t, new(big.Int).Neg(n), e, d, p, q), "rsa key has 2048 bits"},
 		"even modulus":      {encodePKCS1(t, new(big.Int).SetBit(n, 0, 0), e, d, p, q), "modulus is even"},
-		"small factor":      {encodePKCS1(t, new(big.Int).Mul(big.NewInt(1999), randomPrime(t, 2040)), e, d, p, q), "divisible by 1999"},
-		"primes equal":      {pkcs1FromPrimes(t, p, p), "too close together"},
-		"primes close":      {pkcs1FromPrimes(t, p, nextPrime(p)), "too close together"},
-		"other primes":      {encodePKCS1(t, n, e, d, other.Primes[0], other.Primes[1]), "do not multiply to the modulus"},
-		"other exponent":    {encodePKCS1(t, n, e, other.D, p, q), "private exponent belongs to another key"},
-		"prime and 1":       {encodePKCS1(t, n, e, d, n, big.NewInt(1)), "not prime"},
-		"composite prime":   {encodePKCS1(t, new(big.Int).Mul(composite, p), e, d, composite, p), "not prime"},
-		"negative primes":   {encodePKCS1(t, n, e, d, new(big.Int).Neg(p), new(big.Int).Neg(q)), "do not multiply"},
-		"infineon":          {pkcs1FromPrimes(t, rocaPrime(t, 1024), rocaPrime(t, 1024)), "ROCA"},
-		"short ed25519":     {block("PRIVATE KEY", shortEd25519DER(t)), "ed25519 seed of 31 bytes"},
-		"trailing bytes":    {block("PRIVATE KEY", append(bytes.Clone(ecDER), 0)), "1 trailing bytes"},
+		"small factor": {encodePKCS1(t, new(big.Int).Mul(big.NewInt(1999), randomPrime(t, 2040)), e, d, p, q),
+			"divisible by 1999"},
+		"primes equal": {pkcs1FromPrimes(t, p, p), "too close together"},
+		"primes close": {pkcs1FromPrimes(t, p, nextPrime(p)), "too close together"},
+		"other primes": {encodePKCS1(t, n, e, d, other.Primes[0], other.Primes[1]),
+			"do not multiply to the modulus"},
+		"other exponent":  {encodePKCS1(t, n, e, other.D, p, q), "private exponent belongs to another key"},
+		"prime and 1":     {encodePKCS1(t, n, e, d, n, big.NewInt(1)), "not prime"},
+		"composite prime": {encodePKCS1(t, new(big.Int).Mul(composite, p), e, d, composite, p), "not prime"},
+		"negative primes": {encodePKCS1(t, n, e, d, new(big.Int).Neg(p), new(big.Int).Neg(q)), "do not multiply"},
+		"infineon":        {pkcs1FromPrimes(t, rocaPrime(t, 1024), rocaPrime(t, 1024)), "ROCA"},
+		"short ed25519":   {block("PRIVATE KEY", shortEd25519DER(t)), "ed25519 seed of 31 bytes"},
+		"trailing bytes":  {block("PRIVATE KEY", append(bytes.Clone(ecDER), 0)), "1 trailing bytes"},
 	} {
 		t.Run(name, func(t *testing.T) {
 			_, err := ParsePrivate(string(tt.text))
@@ -306,14 +319,17 @@ func TestPrivateKeysAreNeverPrinted(t *testing.T) {
 		for _, b := range forms {
 			list := fmt.Sprint(b)
 			secrets = append(secrets, hex.EncodeToString(b), new(big.Int).SetBytes(b).String(), list[1:len(list)-1],
-				base64.StdEncoding.EncodeToString(b)[:40], strings.Trim(fmt.Sprintf("%#v", b), "[]byte{}")[:40], string(b))
+				base64.StdEncoding.EncodeToString(b)[:40],
+				strings.Trim(fmt.Sprintf("%#v", b), "[]byte{}")[:40], string(b))
 		}
 		var out bytes.Buffer
-		for _, value := range []any{p, *p, secretsHolder{p, *p, *p, keks}, &secretsHolder{p, *p, *p, keks}, []*Pair{p}, map[string]Pair{"p": *p}, keks} {
+		for _, value := range []any{p, *p, secretsHolder{p, *p, *p, keks},
+			&secretsHolder{p, *p, *p, keks}, []*Pair{p}, map[string]Pair{"p": *p}, keks} {
 			for _, verb := range []string{"%v", "%+v", "%#v", "%s", "%q", "%x", "%X", "%d", "%t", "%p"} {
 				fmt.Fprintf(&out, verb+"\n", value)
 			}
-			for _, logger := range []*slog.Logger{slog.New(slog.NewTextHandler(&out, nil)), slog.New(slog.NewJSONHandler(&out, nil))} {
+			for _, logger := range []*slog.Logger{slog.New(slog.NewTextHandler(&out, nil)),
+				slog.New(slog.NewJSONHandler(&out, nil))} {
 				logger.Info("a pair", "pair", value)
 			}
 			text, err := json.Marshal(value)
@@ -383,7 +399,8 @@ func TestMultiPrimeKeysAndHugeExponentsAreRejected(t *testing.T) {
 		t.Errorf("ParsePrivate(multi-prime key) = %v, want an error about more than two primes", err)
 	}
 	n := new(big.Int).Sub(new(big.Int).Lsh(big.NewInt(1), 2048), big.NewInt(1))
-	if err := checkRSAPublic(n, big.NewInt(maxRSAExponent+2)); err == nil || !strings.Contains(err.Error(), "exponent") {
+	if err := checkRSAPublic(n, big.NewInt(maxRSAExponent+2)); err == nil ||
+		!strings.Contains(err.Error(), "exponent") {
 		t.Errorf("checkRSAPublic(huge exponent) = %v, want an error about the exponent", err)
 	}
 }

@@ -120,7 +120,8 @@ func TestRFC6376KeySizes(t *testing.T) {
 // Section 3.1: selector = sub-domain *( "." sub-domain ).
 func TestRFC6376Selectors(t *testing.T) {
 	for selector, ok := range map[string]bool{
-		"s1": true, "2611-abc234": true, "march.2005": true, "feb2009.myesp": true, "2022.03": true, "a-b.c--d": true, "under_score": true, strings.Repeat("a", 63): true,
+		"s1": true, "2611-abc234": true, "march.2005": true, "feb2009.myesp": true,
+		"2022.03": true, "a-b.c--d": true, "under_score": true, strings.Repeat("a", 63): true,
 		"": false, "S1": false, "a..b": false, ".a": false, "a.": false, "a b": false, "ü": false, "*": false,
 		"-": false, "-x": false, "x-": false, "a.-x": false, "a-.x": false, "_x": false, "x_": false,
 		strings.Repeat("a", 64): false,

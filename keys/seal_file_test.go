@@ -42,14 +42,16 @@ func TestKEKStoreReloadsAddedVersions(t *testing.T) {
 	}
 	second, err := keks.SealWithVersion(rand.Reader, 2, b, []byte("half"))
 	if err != nil || SealingKEKVersion(second) != 2 || SealingKEKVersion(first) != 1 {
-		t.Fatalf("sealed versions = %d and %d, error %v; want 1 and 2", SealingKEKVersion(first), SealingKEKVersion(second), err)
+		t.Fatalf("sealed versions = %d and %d, error %v; want 1 and 2",
+			SealingKEKVersion(first), SealingKEKVersion(second), err)
 	}
 	for _, sealed := range [][]byte{first, second} {
 		if compact, err := other.Open(b, sealed); err != nil || string(compact) != "half" {
 			t.Errorf("Open() = %q, %v; want the plaintext", compact, err)
 		}
 	}
-	if _, err := keks.SealWithVersion(rand.Reader, 3, b, []byte("half")); err == nil || !strings.Contains(err.Error(), "version 3") {
+	if _, err := keks.SealWithVersion(rand.Reader, 3, b, []byte("half")); err == nil ||
+		!strings.Contains(err.Error(), "version 3") {
 		t.Errorf("SealWithVersion(3) = %v, want an error that names version 3", err)
 	}
 	// A running store keeps its keys if the file becomes invalid.
@@ -80,8 +82,10 @@ func TestAddKEKVersionHandlesMissingFinalNewline(t *testing.T) {
 	if err != nil {
 		t.Fatal(err)
 	}
-	if sealed, err := keks.Seal(rand.Reader, SealBinding{"token", "s1"}, []byte("half")); err != nil || SealingKEKVersion(sealed) != 8 || !slices.Equal(keks.Versions(), []uint16{7, 8}) {
-		t.Errorf("Seal used version %d of %v, error %v; want 8 of [7 8]", SealingKEKVersion(sealed), keks.Versions(), err)
+	if sealed, err := keks.Seal(rand.Reader, SealBinding{"token", "s1"}, []byte("half")); err != nil ||
+		SealingKEKVersion(sealed) != 8 || !slices.Equal(keks.Versions(), []uint16{7, 8}) {
+		t.Errorf("Seal used version %d of %v, error %v; want 8 of [7 8]",
+			SealingKEKVersion(sealed), keks.Versions(), err)
 	}
 	if text, err := os.ReadFile(path); err != nil || strings.Count(string(text), "\n") != 2 {
 		t.Errorf("file has %d lines, error %v; want 2", strings.Count(string(text), "\n"), err)

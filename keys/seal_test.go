@@ -126,7 +126,8 @@ func TestKEKFileSealsWithLastVersionAndOpensAll(t *testing.T) {
 			t.Errorf("Open() = %q, %v; want the plaintext", got, err)
 		}
 	}
-	if _, err := first.Open(SealBinding{Label: "1"}, recent); err == nil || !strings.Contains(err.Error(), "version 2, which this node does not have") {
+	if _, err := first.Open(SealBinding{Label: "1"}, recent); err == nil ||
+		!strings.Contains(err.Error(), "version 2, which this node does not have") {
 		t.Errorf("Open with a store that lacks version 2 = %v, want an error that names the version", err)
 	}
 	// The version is part of the associated data, so the same KEK under another version fails.

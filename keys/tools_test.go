@@ -46,7 +46,8 @@ func TestParseKeyPairsFromOtherTools(t *testing.T) {
 }
 
 func TestParsePrivateAcceptsPEMAndBase64(t *testing.T) {
-	for _, name := range []string{"test-openssl-pkcs1.private", "test-opendkim-genkey.private", "test-openssl-ed25519.private"} {
+	for _, name := range []string{"test-openssl-pkcs1.private",
+		"test-opendkim-genkey.private", "test-openssl-ed25519.private"} {
 		pem := readKeyToolTestdata(t, name)
 		want, err := ParsePrivate(pem)
 		if err != nil {
@@ -82,7 +83,8 @@ func TestParsePrivateAcceptsEd25519SignerFormats(t *testing.T) {
 		}
 	}
 	seedAndPublic[40] ^= 1
-	if _, err := ParsePrivate(base64.StdEncoding.EncodeToString(seedAndPublic)); err == nil || !strings.Contains(err.Error(), "do not match") {
+	if _, err := ParsePrivate(base64.StdEncoding.EncodeToString(seedAndPublic)); err == nil ||
+		!strings.Contains(err.Error(), "do not match") {
 		t.Errorf("ParsePrivate(seed with the wrong public key) = %v, want a mismatch error", err)
 	}
 }
@@ -111,7 +113,8 @@ func TestParsePrivateErrorsNameFormats(t *testing.T) {
 		}
 	}
 	for _, name := range []string{"test-refused-encrypted.pem", "test-refused-encrypted-pkcs1.pem"} {
-		if _, err := ParsePrivate(readKeyToolTestdata(t, name)); err == nil || !strings.Contains(err.Error(), "decrypt it first") {
+		_, err := ParsePrivate(readKeyToolTestdata(t, name))
+		if err == nil || !strings.Contains(err.Error(), "decrypt it first") {
 			t.Errorf("ParsePrivate(%s) = %v, want advice to decrypt it", name, err)
 		}
 	}

@@ -56,16 +56,20 @@ func TestDiscoverDMARC(t *testing.T) {
 		org, domain    string
 		aligned        bool
 	}{
-		{records{"mail.example.com": "p=none", "example.com": "p=reject"}, "a.mail.example.com", "example.com", "example.com", "example.com", true},
-		{records{"mail.example.com": "p=none; psd=n", "example.com": "p=reject"}, "a.mail.example.com", "example.com", "mail.example.com", "mail.example.com", false},
+		{records{"mail.example.com": "p=none", "example.com": "p=reject"},
+			"a.mail.example.com", "example.com", "example.com", "example.com", true},
+		{records{"mail.example.com": "p=none; psd=n", "example.com": "p=reject"},
+			"a.mail.example.com", "example.com", "mail.example.com", "mail.example.com", false},
 		{records{"com": "p=none; sp=reject; psd=y"}, "a.mail.example.com", "example.com", "example.com", "com", true},
 		{simple, "example.com", "signing.example.com", "example.com", "example.com", true},
 		{simple, "a.b.c.d.e.f.g.h.i.j.k.example.com", "signing.example.com", "example.com", "example.com", true},
 		{bank, "giant.bank.example", "mail.giant.bank.example", "giant.bank.example", "giant.bank.example", true},
 		{bank, "giant.bank.example", "mail.mega.bank.example", "giant.bank.example", "giant.bank.example", false},
 
-		{records{"b.a.test": "p=none; adkim=s", "a.test": "p=reject"}, "b.a.test", "a.test", "a.test", "b.a.test", false},
-		{records{"b.a.test": "p=none; adkim=s|p=none", "a.test": "p=reject"}, "b.a.test", "a.test", "a.test", "a.test", true},
+		{records{"b.a.test": "p=none; adkim=s", "a.test": "p=reject"},
+			"b.a.test", "a.test", "a.test", "b.a.test", false},
+		{records{"b.a.test": "p=none; adkim=s|p=none", "a.test": "p=reject"},
+			"b.a.test", "a.test", "a.test", "a.test", true},
 		{nil, "b.a.test", "a.test", "b.a.test", "", true},
 	} {
 		p, _ := discover(tt.author, tt.records)
@@ -75,7 +79,8 @@ func TestDiscoverDMARC(t *testing.T) {
 			t.Errorf("From %s, d=%s, records %v: got %v, want %v", tt.author, tt.signer, tt.records, got, want)
 		}
 	}
-	if _, got := discover("a.b.c.d.e.f.g.h.i.j.mail.example.com", nil); len(got) != 8 || got[1] != "g.h.i.j.mail.example.com" {
+	if _, got := discover("a.b.c.d.e.f.g.h.i.j.mail.example.com", nil); len(got) != 8 ||
+		got[1] != "g.h.i.j.mail.example.com" {
 		t.Errorf("queried %q, want 8 names, and the second with 7 labels", got)
 	}
 }

@@ -64,7 +64,8 @@ func runScenario(t *testing.T, file string) {
 		for _, transport := range q.transports {
 			m := scenarioQuery(q, transport)
 			checkScenarioReply(t, q, transport+" responder", m, replyInProcess(t, idx, m, transport == "tcp"))
-			checkScenarioReply(t, q, transport+" socket", m, exchangeOverSocket(t, server.Addresses()[0].String(), m, transport == "tcp"))
+			checkScenarioReply(t, q, transport+" socket", m,
+				exchangeOverSocket(t, server.Addresses()[0].String(), m, transport == "tcp"))
 		}
 	}
 }
@@ -91,7 +92,8 @@ func replyInProcess(t *testing.T, idx *Index, m *dns.Msg, tcp bool) *dns.Msg {
 	if err := reply.Unpack(out); err != nil {
 		t.Fatalf("unpacking %x: %v", out, err)
 	}
-	if limit := map[bool]int{true: MaxTCPSize, false: MaxUDPSize}[tcp]; len(out) > limit || m.IsEdns0() == nil && len(out) > MinUDPSize {
+	limit := map[bool]int{true: MaxTCPSize, false: MaxUDPSize}[tcp]
+	if len(out) > limit || m.IsEdns0() == nil && len(out) > MinUDPSize {
 		t.Errorf("reply has %d bytes, want at most %d with EDNS and %d without", len(out), limit, MinUDPSize)
 	}
 	return reply
@@ -124,7 +126,8 @@ func checkScenarioReply(t *testing.T, q scenarioQuestion, transport string, m, r
 	}
 	switch {
 	case reply.Id != m.Id || !reply.Response || reply.RecursionAvailable || reply.RecursionDesired:
-		t.Errorf("line %d, %s: header = %v, want the query's ID and QR, without RA or RD", q.line, transport, reply.MsgHdr)
+		t.Errorf("line %d, %s: header = %v, want the query's ID and QR, without RA or RD",
+			q.line, transport, reply.MsgHdr)
 	case len(reply.Question) != 1 || reply.Question[0] != m.Question[0]:
 		t.Errorf("line %d, %s: question = %v, want %v", q.line, transport, reply.Question, m.Question)
 	case (reply.IsEdns0() == nil) != (m.IsEdns0() == nil):
@@ -152,7 +155,8 @@ func formatReply(m *dns.Msg) []string {
 				continue
 			}
 			data := strings.SplitN(rr.String(), "\t", 5)[4] // skip the name, TTL, class and type
-			lines = append(lines, restoreMacros(fmt.Sprintf("%s %s %d %s %s", section.name, h.Name, h.Ttl, Type(h.Rrtype), data)))
+			lines = append(lines,
+				restoreMacros(fmt.Sprintf("%s %s %d %s %s", section.name, h.Name, h.Ttl, Type(h.Rrtype), data)))
 		}
 	}
 	return lines

@@ -52,8 +52,11 @@ func BenchmarkReplyWithCookiesAndLimits(b *testing.B) {
 		message []byte
 		step    time.Duration // time between messages
 	}{
-		{"quiet", plain, time.Second}, {"flood", plain, time.Microsecond},
-		{"client cookie", withCookie(clientCookie), time.Second}, {"good cookie", withCookie(validCookie), 0}, {"bad cookie", withCookie(validCookie[:46] + "00"), time.Second},
+		{"quiet", plain, time.Second},
+		{"flood", plain, time.Microsecond},
+		{"client cookie", withCookie(clientCookie), time.Second},
+		{"good cookie", withCookie(validCookie), 0},
+		{"bad cookie", withCookie(validCookie[:46] + "00"), time.Second},
 	} {
 		b.Run(c.name, func(b *testing.B) {
 			from := udpQuerySource("192.0.2.1")

@@ -50,8 +50,10 @@ func TestRenderRejectsHashCollisions(t *testing.T) {
 func TestRenderLimitsTypesPerName(t *testing.T) {
 	p := delegatedPlan(t, "send.customer.test", testDomainID)
 	for i := range maxTypesPerName + 1 {
-		p.Records = append(p.Records, RRset{mustParseName(t, "a.send.customer.test"), Type(65280 + i), 300, [][]byte{{0}}})
-		if _, err := Render(p); (err != nil) != (i == maxTypesPerName) || err != nil && !strings.Contains(err.Error(), "the limit is 32") {
+		p.Records = append(p.Records,
+			RRset{mustParseName(t, "a.send.customer.test"), Type(65280 + i), 300, [][]byte{{0}}})
+		_, err := Render(p)
+		if (err != nil) != (i == maxTypesPerName) || err != nil && !strings.Contains(err.Error(), "the limit is 32") {
 			t.Errorf("Render with %d types: error = %v, want a limit error only above %d", i+1, err, maxTypesPerName)
 		}
 	}
@@ -76,7 +78,8 @@ func TestRenderLimitsNamesPerZone(t *testing.T) {
 	e := idx.Edit()
 	e.Put("", b)
 	e.Commit()
-	if m := replyFromIndex(t, idx, packTestQuery(t, deep(3)+".send.customer.test.", dns.TypeA), true); len(m.Answer) != 1 {
+	m := replyFromIndex(t, idx, packTestQuery(t, deep(3)+".send.customer.test.", dns.TypeA), true)
+	if len(m.Answer) != 1 {
 		t.Errorf("reply for a deep name = %s, want 1 answer", m)
 	}
 	plan := testPlatform(t)

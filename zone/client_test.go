@@ -50,14 +50,16 @@ func TestClientSharesOneConnection(t *testing.T) {
 	var wg sync.WaitGroup
 	for i := range 40 {
 		wg.Go(func() {
-			rotated := append(questions[i%len(questions):len(questions):len(questions)], questions[:i%len(questions)]...)
+			rotated := append(questions[i%len(questions):len(questions):len(questions)],
+				questions[:i%len(questions)]...)
 			replies, err := client.Query(ctx, s.Addresses()[0].String(), rotated)
 			if err != nil {
 				t.Errorf("Query: %v", err)
 				return
 			}
 			for j, reply := range replies {
-				if wire, err := rotated[j].packQuery(0); err != nil || string(reply[headerSize:len(wire)]) != string(wire[headerSize:]) {
+				wire, err := rotated[j].packQuery(0)
+				if err != nil || string(reply[headerSize:len(wire)]) != string(wire[headerSize:]) {
 					t.Errorf("reply for %s does not repeat that question (pack error: %v)", rotated[j], err)
 				}
 			}
@@ -140,7 +142,8 @@ func TestClientRejectsMismatchedReply(t *testing.T) {
 		reply[headerSize+1] ^= 1 // change the name
 		return reply
 	})
-	if _, err := client.Query(ctx, server, sampleQuestions(t)[:1]); err == nil || !strings.Contains(err.Error(), server) {
+	_, err := client.Query(ctx, server, sampleQuestions(t)[:1])
+	if err == nil || !strings.Contains(err.Error(), server) {
 		t.Errorf("Query with a mismatched reply: error = %v, want one that names %s", err, server)
 	}
 	short := startFakeTCPServer(t, func(query []byte) []byte { return query[:headerSize-1] })
@@ -184,7 +187,8 @@ func TestPropagationCheckComparesServerWithIndex(t *testing.T) {
 	check := empty.NewPropagationCheck(s.Addresses()[0].String(), sampleQuestions(t))
 	var mismatch *MismatchError
 	err := check.Poll(ctx)
-	if !errors.As(err, &mismatch) || !strings.Contains(err.Error(), "returned an unexpected answer for TXT of short.p-dns.test.: 1 record") {
+	if !errors.As(err, &mismatch) ||
+		!strings.Contains(err.Error(), "returned an unexpected answer for TXT of short.p-dns.test.: 1 record") {
 		t.Errorf("Poll against an empty index = %v, want a mismatch for short.p-dns.test", err)
 	}
 	if len(check.pendingQuestions) != len(sampleQuestions(t))-1 { // both sides refuse elsewhere.example

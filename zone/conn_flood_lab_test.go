@@ -12,7 +12,12 @@ import (
 func TestTCPAvailableWithTenThousandConnections(t *testing.T) {
 	var before, after runtime.MemStats
 	runtime.ReadMemStats(&before)
-	checkAvailableDuringConnFlood(t, defaultLimits(), connFloodConfig{numIdleConns: 5000, numStallingConns: 5000, numSourcePrefixes: 100, redialDelay: 2 * time.Second}, 500)
+	checkAvailableDuringConnFlood(t, defaultLimits(), connFloodConfig{
+		numIdleConns:      5000,
+		numStallingConns:  5000,
+		numSourcePrefixes: 100,
+		redialDelay:       2 * time.Second,
+	}, 500)
 	runtime.ReadMemStats(&after)
 	if growth := int64(after.Sys) - int64(before.Sys); growth > 256<<20 {
 		t.Errorf("memory of server and attackers grew by %d MiB, want at most 256", growth>>20)

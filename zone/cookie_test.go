@@ -27,7 +27,13 @@ func TestSipHashReferenceVectors(t *testing.T) {
 		input[i] = byte(i)
 	}
 	copy(key[:], input[:])
-	for length, want := range map[int]uint64{0: 0x726fdb47dd0e0e31, 1: 0x74f839c593dc67fd, 8: 0x93f5f5799a932462, 15: 0xa129ca6149be45e5, 63: 0x958a324ceb064572} {
+	for length, want := range map[int]uint64{
+		0:  0x726fdb47dd0e0e31,
+		1:  0x74f839c593dc67fd,
+		8:  0x93f5f5799a932462,
+		15: 0xa129ca6149be45e5,
+		63: 0x958a324ceb064572,
+	} {
 		if got := sipHash(&key, input[:length]); got != want {
 			t.Errorf("sipHash of %d bytes = %x, want %x", length, got, want)
 		}
@@ -44,7 +50,10 @@ func TestServerCookies(t *testing.T) {
 		at4    = 1559741961
 	)
 	single := CookieSecrets{Current: cookieSecretFromHex(t, "e5e973e5a6b2a43f48e7dc849e37bfcf")}
-	rotated := CookieSecrets{Current: cookieSecretFromHex(t, "445536bcd2513298075a5d379663c962"), Previous: cookieSecretFromHex(t, "dd3bdf9344b678b185a6f5cb60fca715")}
+	rotated := CookieSecrets{
+		Current:  cookieSecretFromHex(t, "445536bcd2513298075a5d379663c962"),
+		Previous: cookieSecretFromHex(t, "dd3bdf9344b678b185a6f5cb60fca715"),
+	}
 	currentOnly := CookieSecrets{Current: rotated.Current}
 	const ipv4, otherIPv4, ipv6 = "198.51.100.100", "203.0.113.203", "2001:db8:220:1:59de:d0f4:8769:82b8"
 	for _, c := range []struct {
@@ -55,11 +64,16 @@ func TestServerCookies(t *testing.T) {
 		reply              string
 	}{
 		{"A.1 first cookie", ipv4, first[:16], &single, at1, cookieClientOnly, first},
-		{"A.2 renewed after 40 minutes", ipv4, first, &single, at1 + 2400, cookieValid, "2464c4abcf10c957010000005cf7a871d4a564a1442aca77"},
-		{"A.3 expired with reserved bytes set", otherIPv4, second + "01abcdef5cf78f71a314227b6679ebf5", &single, 1559734700 - 900, cookieInvalid, ""},
-		{"A.3 valid with reserved bytes set", otherIPv4, second + "01abcdef5cf78f71a314227b6679ebf5", &single, 0x5cf78f71 + 3000, cookieValid, ""},
-		{"A.4 made with the previous secret", ipv6, third + "010000005cf7c57926556bd0934c72f8", &rotated, at4, cookieValid, third + "010000005cf7c609a6bb79d16625507a"},
-		{"A.4 previous secret forgotten", ipv6, third + "010000005cf7c57926556bd0934c72f8", &currentOnly, at4, cookieInvalid, third + "010000005cf7c609a6bb79d16625507a"},
+		{"A.2 renewed after 40 minutes", ipv4, first, &single, at1 + 2400,
+			cookieValid, "2464c4abcf10c957010000005cf7a871d4a564a1442aca77"},
+		{"A.3 expired with reserved bytes set", otherIPv4,
+			second + "01abcdef5cf78f71a314227b6679ebf5", &single, 1559734700 - 900, cookieInvalid, ""},
+		{"A.3 valid with reserved bytes set", otherIPv4,
+			second + "01abcdef5cf78f71a314227b6679ebf5", &single, 0x5cf78f71 + 3000, cookieValid, ""},
+		{"A.4 made with the previous secret", ipv6, third + "010000005cf7c57926556bd0934c72f8",
+			&rotated, at4, cookieValid, third + "010000005cf7c609a6bb79d16625507a"},
+		{"A.4 previous secret forgotten", ipv6, third + "010000005cf7c57926556bd0934c72f8",
+			&currentOnly, at4, cookieInvalid, third + "010000005cf7c609a6bb79d16625507a"},
 		{"recent cookie is echoed", ipv4, first, &single, at1 + 1800, cookieValid, first},
 		{"at maximum age", ipv4, first, &single, at1 + 3600, cookieValid, ""},
 		{"expired", ipv4, first, &single, at1 + 3601, cookieInvalid, ""},
@@ -142,8 +156,10 @@ func TestZeroSecretValidatesNoCookie(t *testing.T) {
 	// A valid cookie is echoed for half an hour and renewed after that.
 	old := makeCookie(&secrets.Current, cookieVersion)
 	for age, wantSame := range map[uint32]bool{cookieRenewAge: true, cookieRenewAge + 1: false} {
-		if got := secrets.verify(&reply, old, &from, now+age); got != cookieValid || (string(reply[:]) == string(old)) != wantSame {
-			t.Errorf("cookie aged %d s: verify = %d, reply = %x; want cookieValid and echoed = %t", age, got, reply, wantSame)
+		got := secrets.verify(&reply, old, &from, now+age)
+		if got != cookieValid || (string(reply[:]) == string(old)) != wantSame {
+			t.Errorf("cookie aged %d s: verify = %d, reply = %x; want cookieValid and echoed = %t",
+				age, got, reply, wantSame)
 		}
 	}
 }

@@ -31,13 +31,14 @@ type toleratedDifference struct {
 // toleratedDifferences lists all known differences from Knot and NSD. The rules are applied in
 // order.
 var toleratedDifferences = []toleratedDifference{
-	{"a truncated reply may be partial or empty", "RFC 2181 section 9: the client ignores it and retries over TCP", func(d *replyDiff) {
-		if d.ours.truncated && d.theirs.truncated && len(d.ours.answer) == 0 {
-			d.theirs.answer = nil
-			d.theirs.authority = nil
-			d.theirs.additional = nil
-		}
-	}},
+	{"a truncated reply may be partial or empty",
+		"RFC 2181 section 9: the client ignores it and retries over TCP", func(d *replyDiff) {
+			if d.ours.truncated && d.theirs.truncated && len(d.ours.answer) == 0 {
+				d.theirs.answer = nil
+				d.theirs.authority = nil
+				d.theirs.additional = nil
+			}
+		}},
 	{"only one of the replies is truncated", "RFC 1035 section 4.1.4: compression is optional, and chains end in different places (below)", func(d *replyDiff) {
 		if d.ours.truncated && !d.theirs.truncated {
 			d.ours = d.requeryOverTCP(true)
@@ -46,82 +47,109 @@ var toleratedDifferences = []toleratedDifference{
 			d.theirs = d.requeryOverTCP(false)
 		}
 	}},
-	{"peers repeat the records of CNAME loops, and Knot those of a host that is named twice", "RFC 2181 section 5: an RRset has no record twice", func(d *replyDiff) {
-		d.theirs.answer = slices.Compact(slices.Clone(d.theirs.answer))
-		d.theirs.additional = slices.Compact(slices.Clone(d.theirs.additional))
-	}},
-	{"NSD copies CD into BADVERS", "RFC 4035 section 3.1.6: only specified for DNSSEC-aware servers", func(d *replyDiff) {
-		if d.otherServerName == "nsd" && strings.HasPrefix(d.theirs.header, "BADSIG ") {
-			d.theirs.header = strings.Replace(d.theirs.header, "cd true", "cd false", 1)
-		}
-	}},
-	{"Knot stops following a CNAME at the zone boundary", "RFC 1034 section 4.3.2 step 3a: continuing is correct", func(d *replyDiff) {
-		inside, next, crossed := d.splitChainAtZone()
-		if d.otherServerName == "knotd" && crossed && d.zones.zoneOf(next) != nil && slices.Equal(d.theirs.answer, inside) && len(d.theirs.authority) == 0 && d.theirs.hasRcode("NOERROR") {
-			d.ours = d.theirs
-		}
-	}},
-	{"Knot follows a CNAME in the parent of the closest zone", "RFC 1034 section 4.3.2 step 3a: back to step 1, and so to the nearest zone", func(d *replyDiff) {
-		inside, next, crossed := d.splitChainAtZone()
-		if z := d.zones.zoneOf(next); d.otherServerName == "knotd" && crossed && z != nil && z.apex.In(d.zones.zoneOf(d.query.name).apex) && containsAll(d.theirs.answer, inside) {
-			d.ours = d.theirs
-		}
-	}},
-	{"NSD follows CNAMEs into other tenants' zones", "RFC 1034 section 4.3.2 step 3a: authd does not, so that no tenant answers for another", func(d *replyDiff) {
-		if d.otherServerName == "nsd" && d.crossesTenants() && len(d.ours.authority) == 0 && d.ours.hasRcode("NOERROR") && containsAll(d.theirs.answer, d.ours.answer) {
-			d.theirs = d.ours
-		}
-	}},
-	{"ANY is answered with different subsets", "RFC 8482 section 4: any subset, or a synthesized HINFO", func(d *replyDiff) {
-		synthesized := slices.ContainsFunc(d.ours.answer, func(line string) bool { return strings.HasSuffix(line, `hinfo "rfc8482" ""`) })
-		if d.query.qtype == TypeANY && synthesized && (len(d.theirs.answer) > 0 || d.theirs.truncated) && d.ours.header == d.theirs.header {
-			d.ours = d.theirs
-		}
-	}},
-	{"Knot does not follow a CNAME for types that may coexist with it", "RFC 4034 sections 3 and 4: that only matters in signed zones", func(d *replyDiff) {
-		signed := d.query.qtype == Type(dns.TypeRRSIG) || d.query.qtype == Type(dns.TypeNSEC)
-		if d.otherServerName == "knotd" && signed && d.cnameTarget(d.query.name) != "" && d.theirs.hasRcode("NOERROR") && containsAll(d.ours.answer, d.theirs.answer) {
-			d.ours = d.theirs
-		}
-	}},
-	{"Knot looks for DS in the child zone after a CNAME", "RFC 4035 section 3.1.4.1: DS belongs to the parent zone", func(d *replyDiff) {
-		apex := slices.ContainsFunc(d.cnameChain()[1:], func(n Name) bool { z := d.zones.zoneOf(n); return z != nil && z.apex == n })
-		if d.otherServerName == "knotd" && d.query.qtype == TypeDS && apex && containsAll(d.ours.answer, d.theirs.answer) {
-			d.ours = d.theirs
-		}
-	}},
-	{"authd adds addresses from other zones and for service targets", "RFC 1034 section 4.3.2 step 6: useful local data may be added; RFC 9460 section 4.1", func(d *replyDiff) {
-		_, last, _ := d.splitChainAtZone()
-		d.ours.additional = d.filterLines(d.ours.additional, func(line string, owner Name) bool {
-			return !slices.Contains(d.theirs.additional, line) && (d.query.qtype.hasSVCBLayout() || d.zones.zoneOf(owner) != d.zones.zoneOf(last))
-		})
-	}},
-	{"Knot adds addresses synthesized from a wildcard", "RFC 1034 section 4.3.2 step 6: authd only adds exact matches", func(d *replyDiff) {
-		if d.otherServerName == "knotd" {
-			d.theirs.additional = d.filterLines(d.theirs.additional, func(line string, owner Name) bool {
-				return !slices.Contains(d.ours.additional, line) && !slices.Contains(d.zones.ownerNames, owner)
+	{"peers repeat the records of CNAME loops, and Knot those of a host that is named twice",
+		"RFC 2181 section 5: an RRset has no record twice", func(d *replyDiff) {
+			d.theirs.answer = slices.Compact(slices.Clone(d.theirs.answer))
+			d.theirs.additional = slices.Compact(slices.Clone(d.theirs.additional))
+		}},
+	{"NSD copies CD into BADVERS",
+		"RFC 4035 section 3.1.6: only specified for DNSSEC-aware servers", func(d *replyDiff) {
+			if d.otherServerName == "nsd" && strings.HasPrefix(d.theirs.header, "BADSIG ") {
+				d.theirs.header = strings.Replace(d.theirs.header, "cd true", "cd false", 1)
+			}
+		}},
+	{"Knot stops following a CNAME at the zone boundary",
+		"RFC 1034 section 4.3.2 step 3a: continuing is correct", func(d *replyDiff) {
+			inside, next, crossed := d.splitChainAtZone()
+			if d.otherServerName == "knotd" && crossed && d.zones.zoneOf(next) != nil &&
+				slices.Equal(d.theirs.answer, inside) && len(d.theirs.authority) == 0 && d.theirs.hasRcode("NOERROR") {
+				d.ours = d.theirs
+			}
+		}},
+	{"Knot follows a CNAME in the parent of the closest zone",
+		"RFC 1034 section 4.3.2 step 3a: back to step 1, and so to the nearest zone", func(d *replyDiff) {
+			inside, next, crossed := d.splitChainAtZone()
+			z := d.zones.zoneOf(next)
+			if d.otherServerName == "knotd" && crossed && z != nil &&
+				z.apex.In(d.zones.zoneOf(d.query.name).apex) && containsAll(d.theirs.answer, inside) {
+				d.ours = d.theirs
+			}
+		}},
+	{"NSD follows CNAMEs into other tenants' zones",
+		"RFC 1034 section 4.3.2 step 3a: authd does not, so that no tenant answers for another", func(d *replyDiff) {
+			if d.otherServerName == "nsd" && d.crossesTenants() && len(d.ours.authority) == 0 &&
+				d.ours.hasRcode("NOERROR") && containsAll(d.theirs.answer, d.ours.answer) {
+				d.theirs = d.ours
+			}
+		}},
+	{"ANY is answered with different subsets",
+		"RFC 8482 section 4: any subset, or a synthesized HINFO", func(d *replyDiff) {
+			synthesized := slices.ContainsFunc(d.ours.answer, func(line string) bool {
+				return strings.HasSuffix(line, `hinfo "rfc8482" ""`)
 			})
-		}
-	}},
-	{"Knot adds addresses that a zone cut or child zone occludes", "RFC 2181 section 6.1: they are not authoritative, and only serve as glue", func(d *replyDiff) {
-		if d.otherServerName == "knotd" && len(d.ours.authority) == 0 {
-			d.theirs.additional = d.filterLines(d.theirs.additional, func(line string, owner Name) bool {
-				hidden := slices.ContainsFunc(d.zones.zoneCuts, func(cut Name) bool { return owner.In(cut) }) ||
-					d.zones.isShadowedByChildZone(owner) || d.zones.zoneOf(owner) != d.zones.zoneOf(d.query.name)
-				return !slices.Contains(d.ours.additional, line) && hidden
+			if d.query.qtype == TypeANY && synthesized &&
+				(len(d.theirs.answer) > 0 || d.theirs.truncated) && d.ours.header == d.theirs.header {
+				d.ours = d.theirs
+			}
+		}},
+	{"Knot does not follow a CNAME for types that may coexist with it",
+		"RFC 4034 sections 3 and 4: that only matters in signed zones", func(d *replyDiff) {
+			signed := d.query.qtype == Type(dns.TypeRRSIG) || d.query.qtype == Type(dns.TypeNSEC)
+			if d.otherServerName == "knotd" && signed && d.cnameTarget(d.query.name) != "" &&
+				d.theirs.hasRcode("NOERROR") && containsAll(d.ours.answer, d.theirs.answer) {
+				d.ours = d.theirs
+			}
+		}},
+	{"Knot looks for DS in the child zone after a CNAME",
+		"RFC 4035 section 3.1.4.1: DS belongs to the parent zone", func(d *replyDiff) {
+			apex := slices.ContainsFunc(d.cnameChain()[1:], func(n Name) bool {
+				z := d.zones.zoneOf(n)
+				return z != nil && z.apex == n
 			})
-		}
-	}},
-	{"NSD treats names of the parent zone as existing in the child", "RFC 1034 section 4.2: zones share no data; RFC 4592 section 3.3.1", func(d *replyDiff) {
-		if d.otherServerName == "nsd" && slices.ContainsFunc(d.cnameChain(), d.zones.isShadowedByChildZone) && len(d.theirs.authority) == 1 && strings.Contains(d.theirs.authority[0], " soa ") {
-			d.theirs = d.ours
-		}
-	}},
-	{"NSD with minimal responses only adds addresses to referrals", "RFC 1034 section 4.3.2 step 6: useful local data may be added", func(d *replyDiff) {
-		if d.otherServerName == "nsd" && len(d.ours.authority) == 0 && len(d.theirs.additional) == 0 {
-			d.ours.additional = nil
-		}
-	}},
+			if d.otherServerName == "knotd" && d.query.qtype == TypeDS &&
+				apex && containsAll(d.ours.answer, d.theirs.answer) {
+				d.ours = d.theirs
+			}
+		}},
+	{"authd adds addresses from other zones and for service targets",
+		"RFC 1034 section 4.3.2 step 6: useful local data may be added; RFC 9460 section 4.1", func(d *replyDiff) {
+			_, last, _ := d.splitChainAtZone()
+			d.ours.additional = d.filterLines(d.ours.additional, func(line string, owner Name) bool {
+				return !slices.Contains(d.theirs.additional, line) &&
+					(d.query.qtype.hasSVCBLayout() || d.zones.zoneOf(owner) != d.zones.zoneOf(last))
+			})
+		}},
+	{"Knot adds addresses synthesized from a wildcard",
+		"RFC 1034 section 4.3.2 step 6: authd only adds exact matches", func(d *replyDiff) {
+			if d.otherServerName == "knotd" {
+				d.theirs.additional = d.filterLines(d.theirs.additional, func(line string, owner Name) bool {
+					return !slices.Contains(d.ours.additional, line) && !slices.Contains(d.zones.ownerNames, owner)
+				})
+			}
+		}},
+	{"Knot adds addresses that a zone cut or child zone occludes",
+		"RFC 2181 section 6.1: they are not authoritative, and only serve as glue", func(d *replyDiff) {
+			if d.otherServerName == "knotd" && len(d.ours.authority) == 0 {
+				d.theirs.additional = d.filterLines(d.theirs.additional, func(line string, owner Name) bool {
+					hidden := slices.ContainsFunc(d.zones.zoneCuts, func(cut Name) bool { return owner.In(cut) }) ||
+						d.zones.isShadowedByChildZone(owner) || d.zones.zoneOf(owner) != d.zones.zoneOf(d.query.name)
+					return !slices.Contains(d.ours.additional, line) && hidden
+				})
+			}
+		}},
+	{"NSD treats names of the parent zone as existing in the child",
+		"RFC 1034 section 4.2: zones share no data; RFC 4592 section 3.3.1", func(d *replyDiff) {
+			if d.otherServerName == "nsd" && slices.ContainsFunc(d.cnameChain(), d.zones.isShadowedByChildZone) &&
+				len(d.theirs.authority) == 1 && strings.Contains(d.theirs.authority[0], " soa ") {
+				d.theirs = d.ours
+			}
+		}},
+	{"NSD with minimal responses only adds addresses to referrals",
+		"RFC 1034 section 4.3.2 step 6: useful local data may be added", func(d *replyDiff) {
+			if d.otherServerName == "nsd" && len(d.ours.authority) == 0 && len(d.theirs.additional) == 0 {
+				d.ours.additional = nil
+			}
+		}},
 }
 
 // cnameChain returns the names of the CNAME chain in authd's answer, starting with the query name.

@@ -76,18 +76,26 @@ func (c *differentialRun) run(zs *randomZoneSet) {
 		for _, p := range peers {
 			theirs := summarizeReply(zs.T, p.query(q))
 			c.numCompared++
-			d := &replyDiff{zones: zs, query: q, otherServerName: p.name, ours: ours.clone(), theirs: theirs, requeryOverTCP: func(ours bool) *replySummary {
-				q := q
-				q.tcp = true
-				if ours {
-					return summarizeReply(zs.T, responder.Reply(nil, q.packet, true))
-				}
-				return summarizeReply(zs.T, p.query(q))
-			}}
+			d := &replyDiff{
+				zones:           zs,
+				query:           q,
+				otherServerName: p.name,
+				ours:            ours.clone(),
+				theirs:          theirs,
+				requeryOverTCP: func(ours bool) *replySummary {
+					q := q
+					q.tcp = true
+					if ours {
+						return summarizeReply(zs.T, responder.Reply(nil, q.packet, true))
+					}
+					return summarizeReply(zs.T, p.query(q))
+				},
+			}
 			if remaining := removeToleratedDifferences(d, c.ruleHits); remaining != "" {
 				unexplained++
 				if unexplained <= 10 {
-					zs.Errorf("%s: %s\nauthd replied\n%s%s differs; peer replied\n%safter applying the rules\n%s%s", p.name, q, ours, remaining, theirs, d.ours, d.theirs)
+					zs.Errorf("%s: %s\nauthd replied\n%s%s differs; peer replied\n%safter applying the rules\n%s%s",
+						p.name, q, ours, remaining, theirs, d.ours, d.theirs)
 				}
 			}
 		}
@@ -152,7 +160,8 @@ func (zs *randomZoneSet) startNSD(dir string) *thirdPartyServer {
 	addr, address, port := freeLoopbackAddr(zs.T)
 	var conf strings.Builder
 	fmt.Fprintf(&conf, "server:\n  ip-address: %s@%s\n  zonesdir: %q\n  username: \"\"\n  pidfile: %q\n  xfrdfile: %q\n  zonelistfile: %q\n  xfrdir: %q\n",
-		address, port, serverDir, filepath.Join(serverDir, "pid"), filepath.Join(serverDir, "xfrd"), filepath.Join(serverDir, "list"), serverDir)
+		address, port, serverDir, filepath.Join(serverDir, "pid"),
+		filepath.Join(serverDir, "xfrd"), filepath.Join(serverDir, "list"), serverDir)
 	conf.WriteString("  server-count: 1\n  minimal-responses: yes\n  refuse-any: no\n  ipv4-edns-size: 1232\n  rrl-ratelimit: 0\n  hide-version: yes\nremote-control:\n  control-enable: no\n")
 	for i, z := range zs.zones {
 		fmt.Fprintf(&conf, "zone:\n  name: %q\n  zonefile: \"%d.zone\"\n", z.apex, i)
@@ -266,7 +275,8 @@ func (p *thirdPartyServer) servesZone(apex Name) bool {
 	}
 	_ = p.udp.SetReadDeadline(time.Now().Add(200 * time.Millisecond))
 	n, err := p.udp.Read(buf)
-	return err == nil && n > 12 && bytes.Equal(buf[12:12+len(apex)], []byte(apex)) && buf[3]&15 == 0 && buf[2]&flagAA != 0
+	return err == nil && n > 12 && bytes.Equal(buf[12:12+len(apex)], []byte(apex)) &&
+		buf[3]&15 == 0 && buf[2]&flagAA != 0
 }
 
 // query sends q to the server and returns its reply.
@@ -289,7 +299,8 @@ func (p *thirdPartyServer) query(q differentialQuery) []byte {
 				}
 				break
 			}
-			if n >= 12 && bytes.Equal(buf[:2], q.packet[:2]) && (n < 12+len(q.name) || bytes.Equal(buf[12:12+len(q.name)], q.packet[12:12+len(q.name)])) {
+			if n >= 12 && bytes.Equal(buf[:2], q.packet[:2]) &&
+				(n < 12+len(q.name) || bytes.Equal(buf[12:12+len(q.name)], q.packet[12:12+len(q.name)])) {
 				return buf[:n]
 			}
 		}
@@ -348,11 +359,13 @@ func summarizeReply(t *testing.T, reply []byte) *replySummary {
 	for _, rr := range m.Extra {
 		if opt, ok := rr.(*dns.OPT); ok {
 			rcode = rcode&15 | opt.ExtendedRcode()&^15
-			s.opt = fmt.Sprintf("version %d do %t flags %x options %v", opt.Version(), opt.Do(), opt.Hdr.Ttl&0x7fff, opt.Option)
+			s.opt = fmt.Sprintf("version %d do %t flags %x options %v",
+				opt.Version(), opt.Do(), opt.Hdr.Ttl&0x7fff, opt.Option)
 		}
 	}
 	s.header = fmt.Sprintf("%s aa %t rd %t ra %t ad %t cd %t z %t qr %t id %x question %x", dns.RcodeToString[rcode],
-		m.Authoritative, m.RecursionDesired, m.RecursionAvailable, m.AuthenticatedData, m.CheckingDisabled, m.Zero, m.Response, m.Id, question)
+		m.Authoritative, m.RecursionDesired, m.RecursionAvailable,
+		m.AuthenticatedData, m.CheckingDisabled, m.Zero, m.Response, m.Id, question)
 	s.answer = sortedRecordLines(m.Answer)
 	s.authority = sortedRecordLines(m.Ns)
 	s.additional = sortedRecordLines(m.Extra)

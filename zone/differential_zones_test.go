@@ -55,7 +55,8 @@ func newRandomZoneSet(t *testing.T, seed uint64) *randomZoneSet {
 		p.Tenant = uint32(i%(zonesPerSet-2)%3) + 1
 		switch i {
 		case 0: // has a DS record for a child zone that is also served
-			p.Records = []RRset{uncheckedRRset(t, "b."+apex, TypeNS, 300, "ns1.p.example."), uncheckedRRset(t, "b."+apex, TypeDS, 300, "1 13 2 "+strings.Repeat("ab", 32))}
+			p.Records = []RRset{uncheckedRRset(t, "b."+apex, TypeNS, 300, "ns1.p.example."),
+				uncheckedRRset(t, "b."+apex, TypeDS, 300, "1 13 2 "+strings.Repeat("ab", 32))}
 		case zonesPerSet - 2: // that child zone, with CNAMEs to its own apex
 			for _, alias := range []string{"d", "e", "f", "g"} {
 				p.Records = append(p.Records, uncheckedRRset(t, alias+"."+apex, TypeCNAME, 300, apex+"."))
@@ -124,7 +125,8 @@ func (zs *randomZoneSet) randomRecords(apex Name, sets []RRset, isValid func([]R
 	return sets
 }
 
-var ownerLabels = []string{"a", "b", "c", "a.b", "*", "*.a", "www", "_sip._tcp", "ent.deep", `o\.dd`, `n\000l.b`, `h\255h`, "xyz", "mail"}
+var ownerLabels = []string{"a", "b", "c", "a.b", "*", "*.a", "www",
+	"_sip._tcp", "ent.deep", `o\.dd`, `n\000l.b`, `h\255h`, "xyz", "mail"}
 
 func (zs *randomZoneSet) randomOwner(apex Name) Name {
 	text := zs.pick(ownerLabels...)
@@ -145,7 +147,8 @@ func (zs *randomZoneSet) randomTarget(apex Name) string {
 	case 1:
 		return zs.pick("www", "mx1", "nothing", "a", "b.a") + ".p.example."
 	case 2:
-		return zs.randomOwner(mustParseName(zs.T, fmt.Sprintf("z%d.customer.test", zs.random.IntN(zonesPerSet-2)))).String()
+		return zs.randomOwner(mustParseName(zs.T,
+			fmt.Sprintf("z%d.customer.test", zs.random.IntN(zonesPerSet-2)))).String()
 	case 3:
 		return zs.pick("nothing", "_domainkey", "click", "bounce") + "." + apex.String()
 	case 4:
@@ -225,12 +228,16 @@ func (zs *randomZoneSet) randomDelegation(owner string, ttl uint32) []RRset {
 	case 0:
 		return []RRset{uncheckedRRset(zs.T, owner, TypeNS, ttl, "ns.elsewhere.example.", "ns1.p.example.")}
 	case 1:
-		return []RRset{uncheckedRRset(zs.T, owner, TypeNS, ttl, below[0], "ns.elsewhere.example."), uncheckedRRset(zs.T, below[0], TypeA, ttl, "192.0.2.53")}
+		return []RRset{uncheckedRRset(zs.T, owner, TypeNS, ttl, below[0], "ns.elsewhere.example."),
+			uncheckedRRset(zs.T, below[0], TypeA, ttl, "192.0.2.53")}
 	case 2:
-		return []RRset{uncheckedRRset(zs.T, owner, TypeNS, ttl, below...), uncheckedRRset(zs.T, below[0], TypeA, ttl, "192.0.2.53"),
-			uncheckedRRset(zs.T, below[0], TypeAAAA, ttl, "2001:db8::53"), uncheckedRRset(zs.T, below[1], TypeA, ttl, "192.0.2.54")}
+		return []RRset{uncheckedRRset(zs.T, owner, TypeNS, ttl, below...),
+			uncheckedRRset(zs.T, below[0], TypeA, ttl, "192.0.2.53"),
+			uncheckedRRset(zs.T, below[0], TypeAAAA, ttl, "2001:db8::53"),
+			uncheckedRRset(zs.T, below[1], TypeA, ttl, "192.0.2.54")}
 	}
-	return []RRset{uncheckedRRset(zs.T, owner, TypeNS, ttl, below[0]), uncheckedRRset(zs.T, below[0], TypeA, ttl, "192.0.2.53"),
+	return []RRset{uncheckedRRset(zs.T, owner, TypeNS, ttl, below[0]),
+		uncheckedRRset(zs.T, below[0], TypeA, ttl, "192.0.2.53"),
 		uncheckedRRset(zs.T, owner, TypeDS, ttl, "1 13 2 "+strings.Repeat("ab", 32))}
 }
 
@@ -357,7 +364,8 @@ func (zs *randomZoneSet) randomQueryName() Name {
 		}
 	case 6:
 		if zs.random.IntN(20) == 0 {
-			return mustParseName(zs.T, zs.pick("elsewhere.example.", "customer.test.", "test.", "example.", "a.b.c.", "."))
+			return mustParseName(zs.T,
+				zs.pick("elsewhere.example.", "customer.test.", "test.", "example.", "a.b.c.", "."))
 		}
 	}
 	return n
@@ -377,7 +385,9 @@ func (zs *randomZoneSet) randomQueryType(n Name) Type {
 			return existing[zs.random.IntN(len(existing))]
 		}
 	}
-	types := []Type{TypeA, TypeA, TypeAAAA, TypeNS, TypeSOA, TypeCNAME, TypeDS, TypeDS, TypeTXT, TypeMX, TypeSRV, TypePTR, TypeANY,
-		65280, TypeTLSA, Type(dns.TypeHTTPS), Type(dns.TypeCAA), Type(dns.TypeDNSKEY), Type(dns.TypeNSEC), Type(dns.TypeRRSIG), Type(dns.TypeNULL)}
+	types := []Type{TypeA, TypeA, TypeAAAA, TypeNS, TypeSOA, TypeCNAME,
+		TypeDS, TypeDS, TypeTXT, TypeMX, TypeSRV, TypePTR, TypeANY,
+		65280, TypeTLSA, Type(dns.TypeHTTPS), Type(dns.TypeCAA), Type(dns.TypeDNSKEY),
+		Type(dns.TypeNSEC), Type(dns.TypeRRSIG), Type(dns.TypeNULL)}
 	return types[zs.random.IntN(len(types))]
 }

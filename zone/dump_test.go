@@ -49,7 +49,8 @@ func TestServedRRsetsMatchQueryAnswers(t *testing.T) {
 				want := formatRRset("answer", s.Owner, s)
 				slices.Sort(want)
 				got := sortedReplyLines(t, r, s.Owner, s.Type)
-				hidden := strings.Contains(strings.Join(m.resolve(s.Owner, s.Type).authority, " "), " NS ") || i < len(platformSets) && m.closestZone(s.Owner, false).isTarget[s.Owner]
+				hidden := strings.Contains(strings.Join(m.resolve(s.Owner, s.Type).authority, " "), " NS ") ||
+					i < len(platformSets) && m.closestZone(s.Owner, false).isTarget[s.Owner]
 				if !hidden && !slices.Equal(answerLines(got), want) {
 					t.Fatalf("listed %v, but the reply is %v", want, got)
 				}
@@ -82,7 +83,8 @@ func TestServedRRsetsWithMissingInputs(t *testing.T) {
 	for _, s := range ServedRRsets(mustRender(t, p), nil, nil) {
 		got = append(got, s.Owner.String()+" "+s.Type.String())
 	}
-	want := []string{"send.customer.test. NS", "send.customer.test. SOA", "2511-abcdef._domainkey.send.customer.test. TXT"}
+	want := []string{"send.customer.test. NS", "send.customer.test. SOA",
+		"2511-abcdef._domainkey.send.customer.test. TXT"}
 	if !slices.Equal(got, want) {
 		t.Errorf("ServedRRsets = %q, want %q", got, want)
 	}

@@ -49,7 +49,8 @@ func Example() {
 	editor.Commit()
 
 	responder := zone.NewResponder(index, "")
-	for _, qname := range []string{"s1._domainkey.send.customer.example.", "s2._domainkey.send.customer.example.", "other.example."} {
+	for _, qname := range []string{"s1._domainkey.send.customer.example.",
+		"s2._domainkey.send.customer.example.", "other.example."} {
 		query, err := new(dns.Msg).SetQuestion(qname, dns.TypeTXT).Pack()
 		if err != nil {
 			log.Fatal(err)

@@ -17,7 +17,8 @@ func TestUDPFloodAt100kQPS(t *testing.T) {
 		t.Errorf("sent %d queries in %s, want at least %d; the machine is too busy", got, f.duration, want)
 	}
 	if total.replyBytes.Load() > total.queryBytes.Load() {
-		t.Errorf("replies total %d bytes, want at most the %d bytes of the queries", total.replyBytes.Load(), total.queryBytes.Load())
+		t.Errorf("replies total %d bytes, want at most the %d bytes of the queries",
+			total.replyBytes.Load(), total.queryBytes.Load())
 	}
 }
 

@@ -56,7 +56,8 @@ func (f floodConfig) run(t testing.TB, s *Server, messages [][]byte, once bool, 
 	var workers sync.WaitGroup
 	deadline := time.Now().Add(f.duration)
 	for i := range f.numSockets {
-		conn, err := net.DialUDP("udp", &net.UDPAddr{IP: net.IPv4(127, 0, 77, byte(1+i))}, net.UDPAddrFromAddrPort(s.Addresses()[0]))
+		conn, err := net.DialUDP("udp", &net.UDPAddr{IP: net.IPv4(127, 0, 77, byte(1+i))},
+			net.UDPAddrFromAddrPort(s.Addresses()[0]))
 		if err != nil {
 			t.Fatal(err)
 		}
@@ -121,7 +122,11 @@ func resolveDuringFlood(address, qname string) bool {
 			continue
 		}
 		if reply.Truncated {
-			tcp := dns.Client{Net: "tcp", Timeout: 5 * time.Second, Dialer: &net.Dialer{LocalAddr: &net.TCPAddr{IP: from}}}
+			tcp := dns.Client{
+				Net:     "tcp",
+				Timeout: 5 * time.Second,
+				Dialer:  &net.Dialer{LocalAddr: &net.TCPAddr{IP: from}},
+			}
 			if reply, _, err = tcp.Exchange(m, address); err != nil {
 				continue
 			}
@@ -137,7 +142,12 @@ func TestClientResolvesDuringSpoofedFlood(t *testing.T) {
 	if testing.Short() {
 		t.Skip("skipping slow test in short mode")
 	}
-	checkClientResolvesDuringFlood(t, floodConfig{numSockets: 8, queriesPerSecond: lightFloodQPS, duration: 3 * time.Second, numLegitimateQueries: 100})
+	checkClientResolvesDuringFlood(t, floodConfig{
+		numSockets:           8,
+		queriesPerSecond:     lightFloodQPS,
+		duration:             3 * time.Second,
+		numLegitimateQueries: 100,
+	})
 }
 
 // checkClientResolvesDuringFlood floods a server while a legitimate client queries it, checks the
@@ -161,17 +171,21 @@ func checkClientResolvesDuringFlood(t *testing.T, f floodConfig) *floodStats {
 	f.run(t, s, [][]byte{message}, false, stats)
 	<-stop
 	elapsed := time.Since(start)
-	t.Logf("%d queries, %d replies, %d of them complete, %d bytes in, %d out; the client resolved %d of %d", stats.queries.Load(),
-		stats.replies.Load(), stats.untruncatedReplies.Load(), stats.queryBytes.Load(), stats.replyBytes.Load(), resolved, f.numLegitimateQueries)
+	t.Logf("%d queries, %d replies, %d of them complete, %d bytes in, %d out; the client resolved %d of %d",
+		stats.queries.Load(),
+		stats.replies.Load(), stats.untruncatedReplies.Load(), stats.queryBytes.Load(),
+		stats.replyBytes.Load(), resolved, f.numLegitimateQueries)
 	if resolved < f.numLegitimateQueries*99/100 {
 		t.Errorf("the client resolved %d of %d queries, want at least 99 percent", resolved, f.numLegitimateQueries)
 	}
 	// Allow the initial burst, plus the sustained rate in case a busy machine pauses the flood.
-	if limit := int64(defaultAnswerRate*(elapsed.Seconds()+1)) + int64(s.shared.limiter.initialAllowance()); stats.untruncatedReplies.Load() > limit {
+	limit := int64(defaultAnswerRate*(elapsed.Seconds()+1)) + int64(s.shared.limiter.initialAllowance())
+	if stats.untruncatedReplies.Load() > limit {
 		t.Errorf("got %d complete replies in %s, want at most %d", stats.untruncatedReplies.Load(), elapsed, limit)
 	}
 	if stats.truncatedBytes.Load() > stats.queryBytes.Load() {
-		t.Errorf("truncated replies total %d bytes, want at most the %d bytes of the queries", stats.truncatedBytes.Load(), stats.queryBytes.Load())
+		t.Errorf("truncated replies total %d bytes, want at most the %d bytes of the queries",
+			stats.truncatedBytes.Load(), stats.queryBytes.Load())
 	}
 	if n := s.Stats().Dropped; n > 0 { // excludes datagrams that the kernel drops on a busy machine
 		t.Errorf("Stats().Dropped = %d, want 0: rate limits must not drop queries", n)
@@ -196,9 +210,12 @@ func checkDistinctNamesNotLimited(t *testing.T, names int) {
 	}
 	s := startFloodServer(t, idx)
 	var stats floodStats
-	floodConfig{numSockets: 8, queriesPerSecond: distinctNamesQPS, duration: time.Minute}.run(t, s, messages, true, &stats)
-	t.Logf("%d queries, %d replies, %d of them complete", stats.queries.Load(), stats.replies.Load(), stats.untruncatedReplies.Load())
-	if truncated := stats.replies.Load() - stats.untruncatedReplies.Load(); truncated > 0 || stats.replies.Load() < int64(names)*9/10 {
+	floodConfig{numSockets: 8, queriesPerSecond: distinctNamesQPS, duration: time.Minute}.run(t,
+		s, messages, true, &stats)
+	t.Logf("%d queries, %d replies, %d of them complete",
+		stats.queries.Load(), stats.replies.Load(), stats.untruncatedReplies.Load())
+	truncated := stats.replies.Load() - stats.untruncatedReplies.Load()
+	if truncated > 0 || stats.replies.Load() < int64(names)*9/10 {
 		t.Errorf("got %d replies to %d queries, %d of them truncated; want at least 90 percent answered and none truncated", stats.replies.Load(), names, truncated)
 	}
 }

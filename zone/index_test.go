@@ -31,9 +31,11 @@ func nameOrPanic(text string) Name {
 }
 
 var (
-	candidateZoneNames    = []string{"a.test", "b.a.test", "c.b.a.test", "e.d.a.test", "g.test", "send.g.test"}
-	candidateOwnerNames   = []string{"@", "www", "w", "*.w", "x.w", "sub", "ns.sub", "y.z", "*", "bounce", "old", "d", "click", "_dmarc"}
-	candidateCNAMETargets = []string{"shop.p.example", "k.shop.p.example", "a.b.shop.p.example", "z.q.example", "x.www.p.example"}
+	candidateZoneNames  = []string{"a.test", "b.a.test", "c.b.a.test", "e.d.a.test", "g.test", "send.g.test"}
+	candidateOwnerNames = []string{"@", "www", "w", "*.w", "x.w", "sub",
+		"ns.sub", "y.z", "*", "bounce", "old", "d", "click", "_dmarc"}
+	candidateCNAMETargets = []string{"shop.p.example", "k.shop.p.example",
+		"a.b.shop.p.example", "z.q.example", "x.www.p.example"}
 )
 
 func newPlanGenerator(t *rapid.T) *planGenerator {
@@ -43,31 +45,42 @@ func newPlanGenerator(t *rapid.T) *planGenerator {
 		{"ns2", []netip.Addr{netip.MustParseAddr("192.0.2.2")}},
 	}
 	for _, zone := range candidateZoneNames {
-		for _, label := range []string{"", "nothing.", "www.", "x.w.", "w.", "q.w.", "sub.", "ns.sub.", "bounce.", "click.", "_dmarc.", "_domainkey.",
+		for _, label := range []string{"", "nothing.", "www.", "x.w.", "w.", "q.w.",
+			"sub.", "ns.sub.", "bounce.", "click.", "_dmarc.", "_domainkey.",
 			"s1._domainkey.", "d.", "y.z.", "z.", "host.old.", "x.www.", "*.w."} {
 			g.candidateNames = append(g.candidateNames, nameOrPanic(label+zone))
 		}
 	}
 	for i, apex := range []string{"p.example", "q.example"} {
-		p := &PlatformPlan{Number: uint32(i + 1), Apex: nameOrPanic(apex), Contact: nameOrPanic("hostmaster." + apex), Serial: rapid.Uint32().Draw(t, "serial"), Servers: servers,
-			NS: []Name{nameOrPanic("ns1." + apex), nameOrPanic("ns2." + apex)}}
+		p := &PlatformPlan{
+			Number:  uint32(i + 1),
+			Apex:    nameOrPanic(apex),
+			Contact: nameOrPanic("hostmaster." + apex),
+			Serial:  rapid.Uint32().Draw(t, "serial"),
+			Servers: servers,
+			NS:      []Name{nameOrPanic("ns1." + apex), nameOrPanic("ns2." + apex)},
+		}
 		g.platforms = append(g.platforms, p)
-		for _, label := range []string{"", "ns1.", "www.", "mx.", "any.", "dkim.", "shop.", "b.shop.", "x.shop.", "w.", "lab.", "x.lab.", "l.leg.", "x.dkim.", "a.b.shop.", "k.shop."} {
+		for _, label := range []string{"", "ns1.", "www.", "mx.", "any.", "dkim.", "shop.", "b.shop.",
+			"x.shop.", "w.", "lab.", "x.lab.", "l.leg.", "x.dkim.", "a.b.shop.", "k.shop."} {
 			g.candidateNames = append(g.candidateNames, nameOrPanic(label+apex))
 		}
 	}
 	for i := range 8 {
 		id := generatedDomainID(i)
-		for _, n := range []string{".ns1.p.example", ".ns2.q.example", ".bounce.p.example", ".click.q.example", ".dkim.p.example", ".dmarc.p.example"} {
+		for _, n := range []string{".ns1.p.example", ".ns2.q.example", ".bounce.p.example",
+			".click.q.example", ".dkim.p.example", ".dmarc.p.example"} {
 			g.candidateNames = append(g.candidateNames, nameOrPanic(id+n))
 		}
-		g.candidateNames = append(g.candidateNames, nameOrPanic("k1."+id+".dkim.p.example"), nameOrPanic("x."+id+".dkim.p.example"), nameOrPanic("x."+id+".click.q.example"))
+		g.candidateNames = append(g.candidateNames, nameOrPanic("k1."+id+".dkim.p.example"),
+			nameOrPanic("x."+id+".dkim.p.example"), nameOrPanic("x."+id+".click.q.example"))
 	}
 	for _, n := range candidateCNAMETargets {
 		g.candidateNames = append(g.candidateNames, nameOrPanic(n))
 	}
 	for _, p := range g.platforms {
-		p.Records = g.drawRecords(p.Apex, []string{"@", "www", "mx", "*", "x.shop", "w.shop", "lab", "ns.lab", "leg", "x.www"}, func(s []RRset) bool {
+		p.Records = g.drawRecords(p.Apex, []string{"@", "www", "mx", "*", "x.shop",
+			"w.shop", "lab", "ns.lab", "leg", "x.www"}, func(s []RRset) bool {
 			p.Records = s
 			_, err := RenderPlatform(*p)
 			return err == nil
@@ -120,9 +133,21 @@ func (g *planGenerator) drawRecords(apex Name, owners []string, accepted func([]
 		kind := rapid.SampledFrom([]struct {
 			t Type
 			v string
-		}{{TypeA, "192.0.2.9"}, {TypeAAAA, "2001:db8::9"}, {TypeTXT, `"text"`}, {TypeCNAME, target}, {TypeCNAME, target}, {TypeMX, "10 " + target},
-			{TypeNS, target}, {TypeNS, "ns." + owner.String()}, {TypeSRV, "0 0 25 " + target},
-			{TypeHTTPS, "1 " + target}, {TypeHTTPS, "1 ."}, {TypeHTTPS, "0 ."}, {TypeDS, "1 13 1 00112233445566778899AABBCCDDEEFF00112233"}}).Draw(g.t, "type")
+		}{
+			{TypeA, "192.0.2.9"},
+			{TypeAAAA, "2001:db8::9"},
+			{TypeTXT, `"text"`},
+			{TypeCNAME, target},
+			{TypeCNAME, target},
+			{TypeMX, "10 " + target},
+			{TypeNS, target},
+			{TypeNS, "ns." + owner.String()},
+			{TypeSRV, "0 0 25 " + target},
+			{TypeHTTPS, "1 " + target},
+			{TypeHTTPS, "1 ."},
+			{TypeHTTPS, "0 ."},
+			{TypeDS, "1 13 1 00112233445566778899AABBCCDDEEFF00112233"},
+		}).Draw(g.t, "type")
 		s, err := ParseRRset(owner, kind.t, TTLMail, []string{kind.v})
 		if err != nil {
 			continue // such as a CNAME to itself, or plain text at _dmarc
@@ -138,8 +163,12 @@ func (g *planGenerator) drawRecords(apex Name, owners []string, accepted func([]
 // drawPlan returns a random plan for the i-th domain. It consults and updates used, so that no two
 // domains share a target or are both verified for the same zone.
 func (g *planGenerator) drawPlan(i int, used map[Name]bool) *Plan {
-	p := &Plan{Mode: ModeDelegated, Tenant: rapid.Uint32Range(1, 2).Draw(g.t, "tenant"), Serial: rapid.Uint32().Draw(g.t, "serial"),
-		Pool: rapid.Uint32Range(1, 3).Draw(g.t, "pool")}
+	p := &Plan{
+		Mode:   ModeDelegated,
+		Tenant: rapid.Uint32Range(1, 2).Draw(g.t, "tenant"),
+		Serial: rapid.Uint32().Draw(g.t, "serial"),
+		Pool:   rapid.Uint32Range(1, 3).Draw(g.t, "pool"),
+	}
 	if rapid.Bool().Draw(g.t, "policy") {
 		p.DMARC = "v=DMARC1; p=reject"
 	}
@@ -154,10 +183,17 @@ func (g *planGenerator) drawPlan(i int, used map[Name]bool) *Plan {
 	if p.Proven {
 		used[p.Zone] = true
 	}
-	p.Servers = []ServerName{{nameOrPanic(id + ".ns1.p.example"), 1, "ns1"}, {nameOrPanic(id + ".ns2.q.example"), 2, "ns2"}}
+	p.Servers = []ServerName{
+		{nameOrPanic(id + ".ns1.p.example"), 1, "ns1"},
+		{nameOrPanic(id + ".ns2.q.example"), 2, "ns2"},
+	}
 	for _, selector := range []string{"s1", "s2"} {
 		if rapid.Bool().Draw(g.t, "key") {
-			p.Keys = append(p.Keys, KeyRecord{Owner: mustChild(p.Zone, selector, "_domainkey"), TTL: 3600, Payload: "v=DKIM1; p=" + selector})
+			p.Keys = append(p.Keys, KeyRecord{
+				Owner:   mustChild(p.Zone, selector, "_domainkey"),
+				TTL:     3600,
+				Payload: "v=DKIM1; p=" + selector,
+			})
 		}
 	}
 	p.Records = g.drawRecords(p.Zone, candidateOwnerNames, func(s []RRset) bool {
@@ -170,7 +206,8 @@ func (g *planGenerator) drawPlan(i int, used map[Name]bool) *Plan {
 
 func (g *planGenerator) drawTargets(p *Plan, id string, used map[Name]bool) {
 	pickTarget := func(generated string, platform uint32) Target {
-		if n := nameOrPanic(rapid.SampledFrom(candidateCNAMETargets).Draw(g.t, "bound")); !used[n] && rapid.Bool().Draw(g.t, "bind") {
+		n := nameOrPanic(rapid.SampledFrom(candidateCNAMETargets).Draw(g.t, "bound"))
+		if !used[n] && rapid.Bool().Draw(g.t, "bind") {
 			used[n] = true
 			number := uint32(1)
 			if n.In(g.platforms[1].Apex) {
@@ -268,7 +305,8 @@ func TestEditedIndexEqualsRebuiltIndex(t *testing.T) {
 			t.Fatalf("bulk-loaded index differs from the rebuilt one:\n%s", strings.Join(d, "\n"))
 		}
 		if bulkLoaded.shared.Load().hashedDepths != rebuilt.shared.Load().hashedDepths {
-			t.Fatalf("bulk-loaded hashedDepths = %x, want %x", bulkLoaded.shared.Load().hashedDepths, rebuilt.shared.Load().hashedDepths)
+			t.Fatalf("bulk-loaded hashedDepths = %x, want %x",
+				bulkLoaded.shared.Load().hashedDepths, rebuilt.shared.Load().hashedDepths)
 		}
 		e = idx.Edit()
 		for _, p := range current {
@@ -322,7 +360,8 @@ func (g *planGenerator) applyRandomChanges(idx *Index, current plansByDomainNumb
 
 // For random plans and queries, the index must give the same replies as the reference model.
 func TestLookupMatchesReferenceModel(t *testing.T) {
-	types := []Type{TypeA, TypeAAAA, TypeTXT, TypeMX, TypeNS, TypeSOA, TypeCNAME, TypeDS, TypeANY, TypeSRV, TypeHTTPS, TypeHTTPS}
+	types := []Type{TypeA, TypeAAAA, TypeTXT, TypeMX, TypeNS, TypeSOA,
+		TypeCNAME, TypeDS, TypeANY, TypeSRV, TypeHTTPS, TypeHTTPS}
 	rapid.Check(t, func(t *rapid.T) {
 		g := newPlanGenerator(t)
 		idx := g.newIndex()
@@ -339,7 +378,8 @@ func TestLookupMatchesReferenceModel(t *testing.T) {
 			got := sortedReplyLines(t, r, n, typ)
 			want := m.resolve(n, typ).lines()
 			if !slices.Equal(got, want) {
-				t.Fatalf("%s %s:\n  got\n    %s\n  want\n    %s\n%s", n, typ, strings.Join(got, "\n    "), strings.Join(want, "\n    "), g.describe(current))
+				t.Fatalf("%s %s:\n  got\n    %s\n  want\n    %s\n%s",
+					n, typ, strings.Join(got, "\n    "), strings.Join(want, "\n    "), g.describe(current))
 			}
 		}
 	})
@@ -349,7 +389,8 @@ func TestLookupMatchesReferenceModel(t *testing.T) {
 func (g *planGenerator) describe(current plansByDomainNumber) string {
 	var b strings.Builder
 	for i, p := range current {
-		fmt.Fprintf(&b, "domain %d: mode %d tenant %d pool %d zone %s proven %v targets %v\n", i, p.Mode, p.Tenant, p.Pool, p.Zone, p.Proven, p.Targets)
+		fmt.Fprintf(&b, "domain %d: mode %d tenant %d pool %d zone %s proven %v targets %v\n",
+			i, p.Mode, p.Tenant, p.Pool, p.Zone, p.Proven, p.Targets)
 		for _, s := range p.Records {
 			fmt.Fprintln(&b, "  ", s.Owner, s.Type, s.Values())
 		}

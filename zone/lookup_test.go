@@ -13,7 +13,8 @@ import (
 // The query path must not allocate, whatever the outcome of the lookup.
 func TestLookupDoesNotAllocate(t *testing.T) {
 	p := delegatedPlan(t, "send.customer.test", testDomainID)
-	p.Records = []RRset{mustRRset(t, "www.send.customer.test", TypeCNAME, 300, "mx1.p.example."), mustRRset(t, "*.w.send.customer.test", TypeTXT, 300, "x"),
+	p.Records = []RRset{mustRRset(t, "www.send.customer.test", TypeCNAME, 300, "mx1.p.example."),
+		mustRRset(t, "*.w.send.customer.test", TypeTXT, 300, "x"),
 		mustRRset(t, "sub.send.customer.test", TypeNS, 300, "ns1.p.example.")}
 	idx := newTestIndex(t, p, cnamePlan(t, otherDomainID))
 	for _, c := range []struct {
@@ -43,7 +44,8 @@ func TestLookupDoesNotAllocate(t *testing.T) {
 			appendRecordSections(appendQuestion(buffer, q), 0, res, MaxUDPSize)
 		})
 		if allocations != 0 || res.outcome != c.outcome {
-			t.Errorf("lookup(%s %s): %v allocations, outcome %d; want 0 allocations, outcome %d", c.name, c.t, allocations, res.outcome, c.outcome)
+			t.Errorf("lookup(%s %s): %v allocations, outcome %d; want 0 allocations, outcome %d",
+				c.name, c.t, allocations, res.outcome, c.outcome)
 		}
 	}
 }
@@ -217,7 +219,8 @@ func BenchmarkRenderAndPublishDomain(b *testing.B) {
 // platform zones.
 func TestRFC2308NegativeAnswerTTL(t *testing.T) {
 	r := NewResponder(newTestIndex(t, delegatedPlan(t, "example.test", testDomainID), cnamePlan(t, otherDomainID)), "")
-	const delegatedSOA = "authority example.test. 300 SOA " + testDomainID + ".ns1.p.example. hostmaster.p.example. 105 7200 1800 1209600 300"
+	const delegatedSOA = "authority example.test. 300 SOA " + testDomainID +
+		".ns1.p.example. hostmaster.p.example. 105 7200 1800 1209600 300"
 	const platformSOA = "authority p.example. 300 SOA ns1.p.example. hostmaster.p.example. 7 7200 1800 1209600 300"
 	for question, want := range map[string][]string{
 		"nothing.example.test":              {"reply NXDOMAIN aa", delegatedSOA},
@@ -252,7 +255,8 @@ func TestRFC4592WildcardExamples(t *testing.T) {
 		rfcText string
 	}{
 		{"host3", TypeMX, OutcomeFound, "the answer will be a \"host3.example. IN MX ...\""},
-		{"host3", TypeA, OutcomeNoData, "the answer will reflect \"no error, but no data\" because there is no A RRSet at *.example."},
+		{"host3", TypeA, OutcomeNoData,
+			"the answer will reflect \"no error, but no data\" because there is no A RRSet at *.example."},
 		{"foo.bar", TypeTXT, OutcomeFound, "the answer will be \"foo.bar.example. IN TXT ...\" because bar.example. does not exist, but the wildcard does"},
 		{"host1", TypeMX, OutcomeNoData, "because host1.example. exists"},
 		{"sub.*", TypeMX, OutcomeNoData, "because sub.*.example. exists"},
@@ -284,17 +288,26 @@ func TestRFC9471ReferralIncludesAllGlue(t *testing.T) {
 	for _, c := range []struct {
 		servers, labels int // labels is the number of labels in each server's name
 		wantRejected    bool
-	}{{1, 100, false}, {13, 5, false}, {maxAdditionalHosts, maxFollowedLabels / maxAdditionalHosts, false}, {maxAdditionalHosts, maxFollowedLabels/maxAdditionalHosts + 1, true}, {maxAdditionalHosts + 1, 5, true}} {
+	}{
+		{1, 100, false},
+		{13, 5, false},
+		{maxAdditionalHosts, maxFollowedLabels / maxAdditionalHosts, false},
+		{maxAdditionalHosts, maxFollowedLabels/maxAdditionalHosts + 1, true},
+		{maxAdditionalHosts + 1, 5, true},
+	} {
 		p := delegatedPlan(t, "customer.test", testDomainID)
 		var names []string
 		for i := range c.servers {
 			names = append(names, fmt.Sprintf("%sns%d.cut.customer.test", strings.Repeat("x.", c.labels-4), i))
-			p.Records = append(p.Records, mustRRset(t, names[i], TypeA, 300, "192.0.2.1"), mustRRset(t, names[i], TypeAAAA, 300, "2001:db8::1"))
+			p.Records = append(p.Records, mustRRset(t, names[i], TypeA, 300, "192.0.2.1"),
+				mustRRset(t, names[i], TypeAAAA, 300, "2001:db8::1"))
 		}
-		p.Records = append(p.Records, mustRRset(t, "cut.customer.test", TypeNS, 300, names...), mustRRset(t, "alias.customer.test", TypeCNAME, 300, strings.Repeat("y.", 110)+"cut.customer.test"))
+		p.Records = append(p.Records, mustRRset(t, "cut.customer.test", TypeNS, 300, names...),
+			mustRRset(t, "alias.customer.test", TypeCNAME, 300, strings.Repeat("y.", 110)+"cut.customer.test"))
 		if _, err := Render(p); err != nil || c.wantRejected {
 			if !c.wantRejected || err == nil || !strings.Contains(err.Error(), "at most") {
-				t.Errorf("Render with %d name servers of %d labels: error = %v, want a limit error = %t", c.servers, c.labels, err, c.wantRejected)
+				t.Errorf("Render with %d name servers of %d labels: error = %v, want a limit error = %t",
+					c.servers, c.labels, err, c.wantRejected)
 			}
 			continue
 		}

@@ -44,7 +44,12 @@ func newModel(platforms []*PlatformPlan, pools []*PoolPlan, plans []*Plan) *refe
 		for _, s := range p.Records {
 			z.add(s)
 		}
-		z.add(RRset{Owner: mustChild(p.Apex, "_serial", "dkim"), Type: TypeTXT, TTL: TTLSerial, Data: [][]byte{encodeTXT(fmt.Sprint(p.Serial))}})
+		z.add(RRset{
+			Owner: mustChild(p.Apex, "_serial", "dkim"),
+			Type:  TypeTXT,
+			TTL:   TTLSerial,
+			Data:  [][]byte{encodeTXT(fmt.Sprint(p.Serial))},
+		})
 	}
 	for _, p := range plans {
 		for _, s := range p.Servers {
@@ -69,7 +74,15 @@ func mustChild(n Name, labels ...string) Name {
 }
 
 func (m *referenceModel) newZone(apex Name, tenant uint32, soa string) *modelZone {
-	z := &modelZone{apex: apex, tenant: tenant, soa: soa, rrsetsByOwner: map[Name][]RRset{}, alwaysExists: map[Name]bool{apex: true}, targetTenants: map[Name]uint32{}, isTarget: map[Name]bool{}}
+	z := &modelZone{
+		apex:          apex,
+		tenant:        tenant,
+		soa:           soa,
+		rrsetsByOwner: map[Name][]RRset{},
+		alwaysExists:  map[Name]bool{apex: true},
+		targetTenants: map[Name]uint32{},
+		isTarget:      map[Name]bool{},
+	}
 	m.zones = append(m.zones, z)
 	return z
 }
@@ -117,7 +130,12 @@ func (z *modelZone) addMailRecords(n Name, pool *PoolPlan, hosts func(*PoolPlan)
 		return
 	}
 	for _, mx := range hosts(pool) {
-		z.add(RRset{Owner: n, Type: TypeMX, TTL: TTLMail, Data: [][]byte{append([]byte{byte(mx.Preference >> 8), byte(mx.Preference)}, mx.Host...)}})
+		z.add(RRset{
+			Owner: n,
+			Type:  TypeMX,
+			TTL:   TTLMail,
+			Data:  [][]byte{append([]byte{byte(mx.Preference >> 8), byte(mx.Preference)}, mx.Host...)},
+		})
 	}
 	if len(pool.SPF) > 0 {
 		z.add(TextRRset(n, TTLMail, "v=spf1 "+strings.Join(pool.SPF, " ")+" "+pool.SPFAll))
@@ -133,7 +151,12 @@ func (z *modelZone) addTrackingHost(n Name, pool *PoolPlan) {
 	}
 	z.addAddresses(n, TTLTracking, NameServer{Addresses: pool.TrackingAddresses})
 	for _, ca := range pool.CAA {
-		z.add(RRset{Owner: n, Type: TypeCAA, TTL: TTLTracking, Data: [][]byte{append([]byte{0, 5, 'i', 's', 's', 'u', 'e'}, ca...)}})
+		z.add(RRset{
+			Owner: n,
+			Type:  TypeCAA,
+			TTL:   TTLTracking,
+			Data:  [][]byte{append([]byte{0, 5, 'i', 's', 's', 'u', 'e'}, ca...)},
+		})
 	}
 }
 
@@ -331,7 +354,8 @@ func (m *referenceModel) resolve(n Name, t Type) *modelReply {
 
 // resolveInZone looks up n in z. It returns the CNAME target to continue with, or else the hosts
 // for the additional section.
-func (m *referenceModel) resolveInZone(r *modelReply, z *modelZone, n Name, t Type, hops int, apexDS bool) (next Name, hosts []Name) {
+func (m *referenceModel) resolveInZone(r *modelReply, z *modelZone,
+	n Name, t Type, hops int, apexDS bool) (next Name, hosts []Name) {
 	encloser, below := z.descentPath(n)
 	for _, s := range below {
 		if !m.nameExists(z, s) {
@@ -405,7 +429,8 @@ func targetHosts(owner Name, s RRset) []Name {
 
 // addAdditionalHosts adds the records of hosts to the additional section. referralZone is non-nil
 // if the reply is a referral, in which case glue is included.
-func (m *referenceModel) addAdditionalHosts(r *modelReply, hosts []Name, types []Type, tenant uint32, referralZone *modelZone) {
+func (m *referenceModel) addAdditionalHosts(r *modelReply,
+	hosts []Name, types []Type, tenant uint32, referralZone *modelZone) {
 	for _, h := range hosts {
 		z := m.closestZone(h, false)
 		if z == nil {

@@ -61,7 +61,8 @@ func TestParseNameRejectsAndQuotesInvalidInput(t *testing.T) {
 }
 
 func TestParseHost(t *testing.T) {
-	for _, text := range []string{"send.customer.example", "xn--mnchen-3ya.example", "_spf.a.example.", "a1.b2", "UPPER.example"} {
+	for _, text := range []string{"send.customer.example",
+		"xn--mnchen-3ya.example", "_spf.a.example.", "a1.b2", "UPPER.example"} {
 		if _, err := ParseHost(text); err != nil {
 			t.Errorf("ParseHost(%q) error = %v, want nil", text, err)
 		}
@@ -173,7 +174,8 @@ func FuzzName(f *testing.F) {
 			return
 		}
 		if reparsed, err := ParseName(n.String()); err != nil || reparsed != n {
-			t.Fatalf("ParseName(%q).String() = %q, which parses as %q, %v; want the same name", text, n.String(), reparsed, err)
+			t.Fatalf("ParseName(%q).String() = %q, which parses as %q, %v; want the same name",
+				text, n.String(), reparsed, err)
 		}
 		if l := nameLength([]byte(n)); l != len(n) {
 			t.Fatalf("ParseName(%q) = %q, want exactly one wire-format name", text, string(n))
@@ -280,9 +282,12 @@ func TestParseOwner(t *testing.T) {
 	}
 	for text, wantErr := range map[string]string{
 		"": "empty", "www.customer.example": "omit customer.example",
-		"www.other.example.": "outside", "https://www": "use www", "info@www": "use www", "www:80": "use www", "www/path": "use www",
-		"www.": "outside", "bü cher": "(A-label) form", "www\x00": "not allowed in a name", "a;b": "not allowed in a name",
-		`\119ww`: "needs no escape", "2001:db8::1": "an IP address", "a..b": "empty label", `a\`: "trailing backslash", "a*b": "entire first label",
+		"www.other.example.": "outside", "https://www": "use www",
+		"info@www": "use www", "www:80": "use www", "www/path": "use www",
+		"www.": "outside", "bü cher": "(A-label) form",
+		"www\x00": "not allowed in a name", "a;b": "not allowed in a name",
+		`\119ww`: "needs no escape", "2001:db8::1": "an IP address",
+		"a..b": "empty label", `a\`: "trailing backslash", "a*b": "entire first label",
 	} {
 		if n, err := ParseOwner(text, apex); err == nil || !strings.Contains(err.Error(), wantErr) {
 			t.Errorf("ParseOwner(%q) = %s, %v; want an error containing %q", text, n, err, wantErr)
@@ -291,14 +296,24 @@ func TestParseOwner(t *testing.T) {
 }
 
 func TestParseHostInput(t *testing.T) {
-	for _, text := range []string{"send.xn--bcher-kva.example", "Send.Bücher.example.", " send.bücher.example\u00a0", "\u200bsend.bücher.example",
-		"https://send.bücher.example/login?from=x", "info@send.bücher.example", "mailto:info@send.bücher.example", "send.bücher.example:443", "send.bücher.example/path"} {
+	for _, text := range []string{"send.xn--bcher-kva.example", "Send.Bücher.example.",
+		" send.bücher.example\u00a0", "\u200bsend.bücher.example",
+		"https://send.bücher.example/login?from=x", "info@send.bücher.example",
+		"mailto:info@send.bücher.example", "send.bücher.example:443", "send.bücher.example/path"} {
 		if n, err := ParseHostInput(text); err != nil || n.Host() != "send.xn--bcher-kva.example" {
 			t.Errorf("ParseHostInput(%q) = %s, %v; want send.xn--bcher-kva.example", text, n.Host(), err)
 		}
 	}
-	for text, wantErr := range map[string]string{"": "empty", "https://192.0.2.1/": "expected a host name, not an IP address", "customer": "two labels", "*.customer.example": "wildcard",
-		"a.example, b.example": "',' is not", "info@": "'@'", "bü cher.example": "(A-label) form", "a..example": "empty label"} {
+	for text, wantErr := range map[string]string{
+		"":                     "empty",
+		"https://192.0.2.1/":   "expected a host name, not an IP address",
+		"customer":             "two labels",
+		"*.customer.example":   "wildcard",
+		"a.example, b.example": "',' is not",
+		"info@":                "'@'",
+		"bü cher.example":      "(A-label) form",
+		"a..example":           "empty label",
+	} {
 		if n, err := ParseHostInput(text); err == nil || !strings.Contains(err.Error(), wantErr) {
 			t.Errorf("ParseHostInput(%q) = %s, %v; want an error containing %q", text, n, err, wantErr)
 		}
@@ -326,7 +341,8 @@ func TestParseTXTWithoutOuterQuotes(t *testing.T) {
 }
 
 func FuzzOwner(f *testing.F) {
-	for _, seed := range []string{"@", "www", "*.a", `a\.`, `\052`, "https://a/b:1", "a@b", "[::1]", "bücher", "xn--a", "a/b", "0/25", "a:1", "://", "@@", "/"} {
+	for _, seed := range []string{"@", "www", "*.a", `a\.`, `\052`, "https://a/b:1",
+		"a@b", "[::1]", "bücher", "xn--a", "a/b", "0/25", "a:1", "://", "@@", "/"} {
 		f.Add(seed)
 	}
 	apex := mustParseName(f, "send.customer.example")
@@ -365,14 +381,16 @@ func FuzzRecordData(f *testing.F) {
 		}
 		reparsed, err := ParseRRset(s.Owner, s.Type, s.TTL, s.Values())
 		if err != nil || string(reparsed.Data[0]) != string(data) {
-			t.Fatalf("%s %x is formatted as %q, which parses as %x, %v; want the same data", s.Type, data, s.Values(), reparsed.Data, err)
+			t.Fatalf("%s %x is formatted as %q, which parses as %x, %v; want the same data",
+				s.Type, data, s.Values(), reparsed.Data, err)
 		}
 	})
 }
 
 func TestCheckDMARCPolicyRejectsInvalidPolicies(t *testing.T) {
 	for text, wantErr := range map[string]string{
-		" v=DMARC1; p=reject": "begin with v=DMARC1", "v=DMARC1 p=none": "begin with v=DMARC1", "v=DMARC2; p=none": "begin with v=DMARC1", "p=none": "begin with v=DMARC1",
+		" v=DMARC1; p=reject": "begin with v=DMARC1", "v=DMARC1 p=none": "begin with v=DMARC1",
+		"v=DMARC2; p=none": "begin with v=DMARC1", "p=none": "begin with v=DMARC1",
 		"v=DMARC1; p=none; rua=d@x.example":                                "mailto:d@x.example",
 		"v=DMARC1; p=none; rua=mailto:":                                    "complete address",
 		"v=DMARC1; p=none; rua=mailto:a":                                   "complete address",
@@ -420,7 +438,8 @@ func TestInvalidSPFRecordsAreRejected(t *testing.T) {
 		"v=spf1 " + strings.Repeat("include:other.example ", 11) + "-all": "DNS lookups",
 		"v=spf1 ip4:192.0.2.1\u00a0-all":                                  "ASCII",
 	} {
-		if err := checkMailTXT(mustParseName(t, "a.test"), text); err == nil || !strings.Contains(err.Error(), wantErr) {
+		err := checkMailTXT(mustParseName(t, "a.test"), text)
+		if err == nil || !strings.Contains(err.Error(), wantErr) {
 			t.Errorf("checkMailTXT(%q) = %v, want an error containing %q", text, err, wantErr)
 		}
 	}
@@ -447,7 +466,8 @@ func TestCheckMailDomainRejectsUnderscores(t *testing.T) {
 		if err != nil {
 			t.Fatal(err)
 		}
-		if err := CheckMailDomain(n); (err == nil) != (wantErr == "") || err != nil && !strings.Contains(err.Error(), wantErr) {
+		if err := CheckMailDomain(n); (err == nil) != (wantErr == "") ||
+			err != nil && !strings.Contains(err.Error(), wantErr) {
 			t.Errorf("CheckMailDomain(%s) = %v, want error text %q", text, err, wantErr)
 		}
 	}

@@ -84,7 +84,13 @@ func describeReply(m *dns.Msg) string {
 		return "silence"
 	}
 	parts := []string{rcodeNames[m.Rcode]}
-	for flag, set := range map[string]bool{"tc": m.Truncated, "ra": m.RecursionAvailable, "ad": m.AuthenticatedData, "cd": m.CheckingDisabled, "z": m.Zero} {
+	for flag, set := range map[string]bool{
+		"tc": m.Truncated,
+		"ra": m.RecursionAvailable,
+		"ad": m.AuthenticatedData,
+		"cd": m.CheckingDisabled,
+		"z":  m.Zero,
+	} {
 		if set {
 			parts = append(parts, flag)
 		}

@@ -44,9 +44,15 @@ func testPlatform(t testing.TB) PlatformPlan {
 
 func testPool(t testing.TB) PoolPlan {
 	return PoolPlan{
-		Number: 1, ID: "default", Serial: 100, SPF: []string{"ip4:192.0.2.0/24"}, SPFAll: "~all",
-		MX: []MX{{10, mustParseName(t, "mx1.p.example")}}, ReplyMX: []MX{{10, mustParseName(t, "mx1.p.example")}}, TrackingAddresses: []netip.Addr{netip.MustParseAddr("192.0.2.80")},
-		IncludeBase: mustParseName(t, "default.spf.p.example"),
+		Number:            1,
+		ID:                "default",
+		Serial:            100,
+		SPF:               []string{"ip4:192.0.2.0/24"},
+		SPFAll:            "~all",
+		MX:                []MX{{10, mustParseName(t, "mx1.p.example")}},
+		ReplyMX:           []MX{{10, mustParseName(t, "mx1.p.example")}},
+		TrackingAddresses: []netip.Addr{netip.MustParseAddr("192.0.2.80")},
+		IncludeBase:       mustParseName(t, "default.spf.p.example"),
 	}
 }
 
@@ -58,8 +64,11 @@ func delegatedPlan(t testing.TB, zone, id string) Plan {
 	}
 	return Plan{
 		Mode: ModeDelegated, Tenant: 1, Pool: 1, Serial: 5, Zone: apex, Proven: true,
-		Servers: []ServerName{{mustParseName(t, id+".ns1.p.example"), 1, "ns1"}, {mustParseName(t, id+".ns2.p.example"), 1, "ns2"}},
-		Keys:    []KeyRecord{{Owner: key, TTL: 3600, Payload: rsaPayload}},
+		Servers: []ServerName{
+			{mustParseName(t, id+".ns1.p.example"), 1, "ns1"},
+			{mustParseName(t, id+".ns2.p.example"), 1, "ns2"},
+		},
+		Keys: []KeyRecord{{Owner: key, TTL: 3600, Payload: rsaPayload}},
 	}
 }
 

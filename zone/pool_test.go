@@ -64,7 +64,8 @@ func TestPoolCAAOverridesCustomerCAA(t *testing.T) {
 }
 
 func TestCAAIssuerValidation(t *testing.T) {
-	for _, good := range []string{"letsencrypt.org", "ca.example; accounturi=https://ca.example/acct/1", "ca.example;validationmethods=http-01,tls-alpn-01; account=230123"} {
+	for _, good := range []string{"letsencrypt.org", "ca.example; accounturi=https://ca.example/acct/1",
+		"ca.example;validationmethods=http-01,tls-alpn-01; account=230123"} {
 		if err := CheckCAAIssuer(good); err != nil {
 			t.Errorf("CheckCAAIssuer(%s) = %v, want nil", good, err)
 		}

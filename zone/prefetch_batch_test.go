@@ -21,7 +21,8 @@ func TestPrefetchDoesNotChangeReplies(t *testing.T) {
 	for cut := range len(intact) {
 		batch = append(batch, intact[:cut])
 	}
-	batch = append(batch, nil, bytes.Repeat([]byte{0xff}, 600), append(intact[:headerSize:headerSize], bytes.Repeat([]byte{63}, 300)...))
+	batch = append(batch, nil, bytes.Repeat([]byte{0xff}, 600),
+		append(intact[:headerSize:headerSize], bytes.Repeat([]byte{63}, 300)...))
 
 	plain := NewResponder(idx, "")
 	prefetching := NewResponder(idx, "")
@@ -33,7 +34,8 @@ func TestPrefetchDoesNotChangeReplies(t *testing.T) {
 				want := plain.Reply(make([]byte, 0, MaxUDPSize), m, false)
 				prefetching.UsePrefetched(i)
 				if got := prefetching.Reply(make([]byte, 0, MaxUDPSize), m, false); !bytes.Equal(got, want) {
-					t.Fatalf("reply to %x in a batch of %d = %x, want %x as without prefetching", m, len(part), got, want)
+					t.Fatalf("reply to %x in a batch of %d = %x, want %x as without prefetching",
+						m, len(part), got, want)
 				}
 			}
 		}

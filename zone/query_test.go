@@ -43,7 +43,8 @@ func compareParsersOnMutations(t *testing.T, mutations int, seed uint64) {
 	}
 	for v := verdictStandardQuery; v <= verdictCookieOnly; v++ {
 		if verdicts[v] < 100 {
-			t.Errorf("verdict %d occurred %d times, want at least 100; the mutations no longer cover it", v, verdicts[v])
+			t.Errorf("verdict %d occurred %d times, want at least 100; the mutations no longer cover it",
+				v, verdicts[v])
 		}
 	}
 }
@@ -61,7 +62,8 @@ func compareParsers(message []byte) string {
 		return ""
 	}
 	if q.id != m.Id || q.recursionDesired != m.RecursionDesired || int(q.opcode) != m.Opcode {
-		return fmt.Sprintf("header id %d rd %t opcode %d, want %s", q.id, q.recursionDesired, q.opcode, m.MsgHdr.String())
+		return fmt.Sprintf("header id %d rd %t opcode %d, want %s",
+			q.id, q.recursionDesired, q.opcode, m.MsgHdr.String())
 	}
 	if got == verdictNotImplemented && q.opcode != opcodeQuery || got == verdictMalformed {
 		return ""
@@ -100,12 +102,15 @@ func compareEDNS(q *parsedQuery, m *dns.Msg) string {
 	hasOption := func(code uint16) bool {
 		return slices.ContainsFunc(opt.Option, func(o dns.EDNS0) bool { return o.Option() == code })
 	}
-	if cookie := firstCookie(opt); hex.EncodeToString(q.cookie) != cookie || q.wantsKeepalive != hasOption(dns.EDNS0TCPKEEPALIVE) {
+	cookie := firstCookie(opt)
+	if hex.EncodeToString(q.cookie) != cookie || q.wantsKeepalive != hasOption(dns.EDNS0TCPKEEPALIVE) {
 		return fmt.Sprintf("cookie %x keepalive %t, want %s", q.cookie, q.wantsKeepalive, opt)
 	}
 	nsid := hasOption(dns.EDNS0NSID)
-	if q.ednsVersion != opt.Version() || q.dnssecOK != opt.Do() || q.udpSize != max(MinUDPSize, opt.UDPSize()) || q.wantsNSID != nsid {
-		return fmt.Sprintf("EDNS version %d DO %t size %d NSID %t, want %s", q.ednsVersion, q.dnssecOK, q.udpSize, q.wantsNSID, opt)
+	if q.ednsVersion != opt.Version() || q.dnssecOK != opt.Do() ||
+		q.udpSize != max(MinUDPSize, opt.UDPSize()) || q.wantsNSID != nsid {
+		return fmt.Sprintf("EDNS version %d DO %t size %d NSID %t, want %s",
+			q.ednsVersion, q.dnssecOK, q.udpSize, q.wantsNSID, opt)
 	}
 	return ""
 }
@@ -184,7 +189,8 @@ func oracleVerdict(message []byte) (queryVerdict, *dns.Msg) {
 			if h.Name != "." || opts > 1 {
 				return verdictMalformed, m
 			}
-			if cookie := firstCookie(rr.(*dns.OPT)); cookie != "" && !isValidCookieLength(len(cookie)/2) || cookie == "" && hasCookie(rr.(*dns.OPT)) {
+			if cookie := firstCookie(rr.(*dns.OPT)); cookie != "" && !isValidCookieLength(len(cookie)/2) ||
+				cookie == "" && hasCookie(rr.(*dns.OPT)) {
 				return verdictMalformed, m
 			}
 		case isType(rr, dns.TypeTSIG):
@@ -369,7 +375,8 @@ func seedQueries(t testing.TB) [][]byte {
 		seeds = append(seeds, b)
 	}
 	longest := strings.Repeat(strings.Repeat("a", 63)+".", 3) + strings.Repeat("b", 61) + "."
-	names := []string{".", "test.", "Big.P-dns.TEST.", "k1.token.dkim.p-dns.test.", `\000\032\200Z.p-dns.test.`, longest, strings.Repeat("x.", 127)}
+	names := []string{".", "test.", "Big.P-dns.TEST.", "k1.token.dkim.p-dns.test.",
+		`\000\032\200Z.p-dns.test.`, longest, strings.Repeat("x.", 127)}
 	for i, name := range names {
 		m := new(dns.Msg)
 		m.SetQuestion(name, []uint16{dns.TypeTXT, dns.TypeA, dns.TypeANY, dns.TypeMX}[i%4])
@@ -377,17 +384,20 @@ func seedQueries(t testing.TB) [][]byte {
 		m.SetEdns0(uint16(100*i*i), i%2 == 0)
 		add(m)
 	}
-	for _, question := range []uint16{0, dns.TypeOPT, 128, dns.TypeTKEY, dns.TypeTSIG, dns.TypeAXFR, dns.TypeIXFR, dns.TypeMAILB, 65535} {
+	for _, question := range []uint16{0, dns.TypeOPT, 128, dns.TypeTKEY,
+		dns.TypeTSIG, dns.TypeAXFR, dns.TypeIXFR, dns.TypeMAILB, 65535} {
 		m := new(dns.Msg)
 		m.SetQuestion("p-dns.test.", question)
 		m.SetEdns0(1232, true)
-		m.Extra[0].(*dns.OPT).Option = []dns.EDNS0{&dns.EDNS0_NSID{Code: dns.EDNS0NSID}, &dns.EDNS0_COOKIE{Code: dns.EDNS0COOKIE, Cookie: "0123456789abcdef"}}
+		m.Extra[0].(*dns.OPT).Option = []dns.EDNS0{&dns.EDNS0_NSID{Code: dns.EDNS0NSID},
+			&dns.EDNS0_COOKIE{Code: dns.EDNS0COOKIE, Cookie: "0123456789abcdef"}}
 		add(m)
 	}
 	for _, cookie := range []string{"0123456789abcdef", "0123456789abcdef010000005cf79f111f8130c3eee29480"} {
 		m := new(dns.Msg)
 		m.SetEdns0(1232, false)
-		m.Extra[0].(*dns.OPT).Option = []dns.EDNS0{&dns.EDNS0_COOKIE{Code: dns.EDNS0COOKIE, Cookie: cookie}, &dns.EDNS0_TCP_KEEPALIVE{Code: dns.EDNS0TCPKEEPALIVE}}
+		m.Extra[0].(*dns.OPT).Option = []dns.EDNS0{&dns.EDNS0_COOKIE{Code: dns.EDNS0COOKIE, Cookie: cookie},
+			&dns.EDNS0_TCP_KEEPALIVE{Code: dns.EDNS0TCPKEEPALIVE}}
 		add(m)
 		m.SetQuestion("p-dns.test.", dns.TypeTXT)
 		add(m)

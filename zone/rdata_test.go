@@ -96,8 +96,10 @@ func TestParseRRsetRejectsConflictingRecords(t *testing.T) {
 		{"a.test", TypeTXT, []string{"v=spf1 -all", "v=spf1 ip4:192.0.2.1 -all"}, "only one SPF record"},
 		{"_dmarc.test", TypeTXT, []string{"v=DMARC1; p=none", "v=DMARC1; p=reject"}, "multiple DMARC policies"},
 	} {
-		if _, err := ParseRRset(mustParseName(t, c.owner), c.kind, 300, c.values); err == nil || !strings.Contains(err.Error(), c.wantErr) {
-			t.Errorf("ParseRRset(%s %s %q) error = %v, want one containing %q", c.owner, c.kind, c.values, err, c.wantErr)
+		_, err := ParseRRset(mustParseName(t, c.owner), c.kind, 300, c.values)
+		if err == nil || !strings.Contains(err.Error(), c.wantErr) {
+			t.Errorf("ParseRRset(%s %s %q) error = %v, want one containing %q",
+				c.owner, c.kind, c.values, err, c.wantErr)
 		}
 		for _, value := range c.values {
 			if _, err := ParseRRset(mustParseName(t, c.owner), c.kind, 300, []string{value}); err != nil {

@@ -112,7 +112,8 @@ TYPE64 \# 3 000100
 
 // boundaryRecords returns records whose fields have their minimum and maximum values or lengths.
 func boundaryRecords() string {
-	return strings.NewReplacer("LABEL", strings.Repeat("l", 63), "TEXT", strings.Repeat("t", 255), "TAG", strings.Repeat("g", 15), "HEX", strings.Repeat("ab", 2000)).Replace(`
+	return strings.NewReplacer("LABEL", strings.Repeat("l", 63), "TEXT", strings.Repeat("t", 255),
+		"TAG", strings.Repeat("g", 15), "HEX", strings.Repeat("ab", 2000)).Replace(`
 A 0.0.0.0
 A 255.255.255.255
 AAAA ::
@@ -175,7 +176,8 @@ func TestRealWorldRecordsRoundTrip(t *testing.T) {
 	for _, s := range sets {
 		reparsed, err := ParseRRset(s.Owner, s.Type, s.TTL, s.Values())
 		if err != nil || string(reparsed.Data[0]) != string(s.Data[0]) {
-			t.Errorf("%s %s: Values() = %q, which parses as %q, %v; want the original data", s.Owner, s.Type, s.Values(), reparsed.Data, err)
+			t.Errorf("%s %s: Values() = %q, which parses as %q, %v; want the original data",
+				s.Owner, s.Type, s.Values(), reparsed.Data, err)
 		}
 	}
 }

@@ -25,7 +25,8 @@ var valueTemplates = []struct {
 	{"MX", []string{"{u8} {u16}|65536 -1 x", "{host}. {host}|{ip4} {ip6} . mx1:25 smtp://{host} {host},"}},
 	{"SRV", []string{"{u16}|70000", "{u16}|x", "0 {u16}|-1", "{host}. .|{ip4} sip:{host}"}},
 	{"TXT", []string{`{word} "{word}" "{word}"_"{word}" "" "a\"b\\{word}\;\200" v=spf1_ip4:{ip4}_-all v=spf1_include:{host}_~all “{word}” v=DKIM1\;_p={b64}|"{word} ""{word}"" v=spf1_{ip4} v=spf1_ip4:{ip6} v=spf1_include:_{host} a\b`}},
-	{"DS", []string{"{u16}|x", "8 13|300", "2_{hex32} 1_{hex20} 4_{hex48} 2_{hex32}|200_{hex9} 2_{hex31} 1_{hex32} 4_{hex32} 2_xyz"}},
+	{"DS", []string{"{u16}|x", "8 13|300",
+		"2_{hex32} 1_{hex20} 4_{hex48} 2_{hex32}|200_{hex9} 2_{hex31} 1_{hex32} 4_{hex32} 2_xyz"}},
 	{"TLSA", []string{"0 1 2 3|4 x", "0 1|2", "1_{hex32} 2_{hex64} 0_{hex99}|1_{hex20} 2_{hex32} 3_{hex32}"}},
 	{"SVCB", []string{"1 {u16}|", ". {host}.|{ip4}", "alpn=h2,h3 alpn=dot_port=853 mandatory=alpn_alpn=h2|alpn= mandatory=port no-default-alpn alpn=h2_alpn=h3 port=x",
 		"ipv4hint={ip4},{ip4} ipv6hint={ip6}|key65000={word} key667= ipv4hint={ip6} ech=AAAA key65535=x"}},
@@ -81,7 +82,8 @@ func (g recordGenerator) expand(text string) string {
 		case placeholder == "ip4":
 			b.WriteString(netip.AddrFrom4([4]byte(slices.Concat([]byte{198, 18}, g.randomBytes(2)))).String())
 		case placeholder == "ip6":
-			b.WriteString(netip.AddrFrom16([16]byte(slices.Concat([]byte{0x20, 1, 0xd, 0xb8}, g.randomBytes(12)))).String())
+			b.WriteString(netip.AddrFrom16([16]byte(slices.Concat([]byte{0x20, 1, 0xd, 0xb8},
+				g.randomBytes(12)))).String())
 		case placeholder == "b64":
 			b.WriteString(base64.StdEncoding.EncodeToString(g.randomBytes(30 + 3*g.IntN(90))))
 		case scanInt(placeholder, "hex%d", &n):

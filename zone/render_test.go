@@ -45,13 +45,15 @@ func TestRenderValidatesUserRecords(t *testing.T) {
 		{"feb2009.other._domainkey.send.customer.test", TypeCNAME, []string{"other.esp.test."}, ""},
 		{"x.2511-abcdef._domainkey.send.customer.test", TypeTXT, []string{"x"}, ""},
 		{"2511-abcdef._domainkey.send.customer.test", TypeTXT, []string{"x"}, "DKIM key managed by authd"},
-		{"2511-abcdef._domainkey.send.customer.test", TypeCNAME, []string{"other.esp.test."}, "DKIM key managed by authd"},
+		{"2511-abcdef._domainkey.send.customer.test", TypeCNAME,
+			[]string{"other.esp.test."}, "DKIM key managed by authd"},
 		{"other._domainkey.send.customer.test", TypeA, []string{"192.0.2.1"}, "only DKIM keys"},
 		{"other._domainkey.send.customer.test", TypeNS, []string{"x.test."}, "only DKIM keys"},
 		{"*._domainkey.send.customer.test", TypeTXT, []string{"x"}, "use a specific selector"},
 		{"*.other._domainkey.send.customer.test", TypeCNAME, []string{"x.test."}, "use a specific selector"},
 		{"*.send.customer.test", TypeNS, []string{"ns.test."}, "wildcard"},
-		{"x.send.customer.test", TypeDS, []string{"1 13 1 00112233445566778899AABBCCDDEEFF00112233"}, "requires a delegation"},
+		{"x.send.customer.test", TypeDS,
+			[]string{"1 13 1 00112233445566778899AABBCCDDEEFF00112233"}, "requires a delegation"},
 		{long + "." + long + "." + long + ".send.customer.test", TypeTXT, []string{"fits"}, ""},
 	} {
 		p := delegatedPlan(t, "send.customer.test", testDomainID)
@@ -76,12 +78,18 @@ func TestRenderRejectsConflictingRecords(t *testing.T) {
 		sets    []RRset
 		wantErr string
 	}{
-		"A added to a CNAME":            {[]RRset{mustRRset(t, "a"+zone, TypeCNAME, 300, "x.test."), mustRRset(t, "a"+zone, TypeA, 300, "192.0.2.1")}, "CNAME"},
-		"CNAME added to a TXT":          {[]RRset{mustRRset(t, "a"+zone, TypeTXT, 300, "x"), mustRRset(t, "a"+zone, TypeCNAME, 300, "x.test.")}, "CNAME"},
-		"duplicate type":                {[]RRset{mustRRset(t, "a"+zone, TypeA, 300, "192.0.2.1"), mustRRset(t, "a"+zone, TypeA, 300, "192.0.2.2")}, "twice"},
-		"TXT below a cut":               {[]RRset{mustRRset(t, "a"+zone, TypeNS, 300, "x.test."), mustRRset(t, "b.c.a"+zone, TypeTXT, 300, "x")}, "hidden"},
-		"TXT at a cut":                  {[]RRset{mustRRset(t, "a"+zone, TypeNS, 300, "x.test."), mustRRset(t, "a"+zone, TypeTXT, 300, "x")}, "hidden"},
-		"cut below a cut":               {[]RRset{mustRRset(t, "a"+zone, TypeNS, 300, "x.test."), mustRRset(t, "b.a"+zone, TypeNS, 300, "x.test.")}, "hidden"},
+		"A added to a CNAME": {[]RRset{mustRRset(t, "a"+zone, TypeCNAME, 300, "x.test."),
+			mustRRset(t, "a"+zone, TypeA, 300, "192.0.2.1")}, "CNAME"},
+		"CNAME added to a TXT": {[]RRset{mustRRset(t, "a"+zone, TypeTXT, 300, "x"),
+			mustRRset(t, "a"+zone, TypeCNAME, 300, "x.test.")}, "CNAME"},
+		"duplicate type": {[]RRset{mustRRset(t, "a"+zone, TypeA, 300, "192.0.2.1"),
+			mustRRset(t, "a"+zone, TypeA, 300, "192.0.2.2")}, "twice"},
+		"TXT below a cut": {[]RRset{mustRRset(t, "a"+zone, TypeNS, 300, "x.test."),
+			mustRRset(t, "b.c.a"+zone, TypeTXT, 300, "x")}, "hidden"},
+		"TXT at a cut": {[]RRset{mustRRset(t, "a"+zone, TypeNS, 300, "x.test."),
+			mustRRset(t, "a"+zone, TypeTXT, 300, "x")}, "hidden"},
+		"cut below a cut": {[]RRset{mustRRset(t, "a"+zone, TypeNS, 300, "x.test."),
+			mustRRset(t, "b.a"+zone, TypeNS, 300, "x.test.")}, "hidden"},
 		"apex TXT with a different TTL": {[]RRset{mustRRset(t, "send.customer.test", TypeTXT, 300, "x")}, "TTL 300"},
 	} {
 		p := delegatedPlan(t, "send.customer.test", testDomainID)
@@ -90,8 +98,10 @@ func TestRenderRejectsConflictingRecords(t *testing.T) {
 		checkErrorContains(t, desc, err, c.wantErr)
 	}
 	p := delegatedPlan(t, "send.customer.test", testDomainID)
-	p.Records = []RRset{mustRRset(t, "a"+zone, TypeNS, 300, "ns.a"+zone), mustRRset(t, "ns.a"+zone, TypeA, 300, "192.0.2.1"),
-		mustRRset(t, "ns.a"+zone, TypeAAAA, 300, "2001:db8::1"), mustRRset(t, "a"+zone, TypeDS, 300, "1 13 1 00112233445566778899AABBCCDDEEFF00112233"), mustRRset(t, "a"+zone, TypeA, 300, "192.0.2.1")}
+	p.Records = []RRset{mustRRset(t, "a"+zone, TypeNS, 300, "ns.a"+zone),
+		mustRRset(t, "ns.a"+zone, TypeA, 300, "192.0.2.1"),
+		mustRRset(t, "ns.a"+zone, TypeAAAA, 300, "2001:db8::1"), mustRRset(t, "a"+zone, TypeDS, 300,
+			"1 13 1 00112233445566778899AABBCCDDEEFF00112233"), mustRRset(t, "a"+zone, TypeA, 300, "192.0.2.1")}
 	if _, err := Render(p); err != nil {
 		t.Errorf("Render with a delegation, glue and DS: error = %v, want nil", err)
 	}
@@ -128,21 +138,31 @@ func TestRenderRejectsInvalidPlans(t *testing.T) {
 		change  func(p *Plan)
 		wantErr string
 	}{
-		"an unknown mode":        {func(p *Plan) { p.Mode = 7 }, "mode 7"},
-		"no zone":                {func(p *Plan) { p.Zone = "" }, "two labels"},
-		"a top-level zone":       {func(p *Plan) { p.Zone = mustParseName(t, "test") }, "two labels"},
-		"no servers":             {func(p *Plan) { p.Servers = nil }, "name servers"},
-		"five servers":           {func(p *Plan) { p.Servers = append(p.Servers, p.Servers[0], p.Servers[0], p.Servers[0]) }, "1 to 4"},
-		"a server twice":         {func(p *Plan) { p.Servers[1] = p.Servers[0] }, "twice"},
-		"a server in the zone":   {func(p *Plan) { p.Servers[0].Name = mustParseName(t, "ns1.send.customer.test") }, "platform zone"},
+		"an unknown mode":  {func(p *Plan) { p.Mode = 7 }, "mode 7"},
+		"no zone":          {func(p *Plan) { p.Zone = "" }, "two labels"},
+		"a top-level zone": {func(p *Plan) { p.Zone = mustParseName(t, "test") }, "two labels"},
+		"no servers":       {func(p *Plan) { p.Servers = nil }, "name servers"},
+		"five servers": {func(p *Plan) {
+			p.Servers = append(p.Servers,
+				p.Servers[0], p.Servers[0], p.Servers[0])
+		}, "1 to 4"},
+		"a server twice": {func(p *Plan) { p.Servers[1] = p.Servers[0] }, "twice"},
+		"a server in the zone": {func(p *Plan) { p.Servers[0].Name = mustParseName(t, "ns1.send.customer.test") },
+			"platform zone"},
 		"a server without label": {func(p *Plan) { p.Servers[0].Server = "www" }, "ns1"},
-		"targets of a zone":      {func(p *Plan) { p.Targets.Bounce = Target{mustParseName(t, "a.p.example"), 1} }, "cannot have CNAME targets"},
-		"a key elsewhere":        {func(p *Plan) { p.Keys[0].Owner = mustParseName(t, "a.b.send.customer.test") }, "not below"},
-		"a key at _domainkey":    {func(p *Plan) { p.Keys[0].Owner = mustParseName(t, "_domainkey.send.customer.test") }, "not below"},
-		"a key twice":            {func(p *Plan) { p.Keys = append(p.Keys, p.Keys[0]) }, "twice"},
-		"a key without payload":  {func(p *Plan) { p.Keys[0].Payload = "" }, "no payload"},
-		"a key of TTL 1":         {func(p *Plan) { p.Keys[0].TTL = 1 }, "TTL 1"},
-		"a long policy":          {func(p *Plan) { p.DMARC = "v=DMARC1; " + strings.Repeat("x", 500) }, "exceeds the limit"},
+		"targets of a zone": {func(p *Plan) { p.Targets.Bounce = Target{mustParseName(t, "a.p.example"), 1} },
+			"cannot have CNAME targets"},
+		"a key elsewhere": {func(p *Plan) { p.Keys[0].Owner = mustParseName(t, "a.b.send.customer.test") },
+			"not below"},
+		"a key at _domainkey": {func(p *Plan) {
+			p.Keys[0].Owner = mustParseName(t,
+				"_domainkey.send.customer.test")
+		}, "not below"},
+		"a key twice":           {func(p *Plan) { p.Keys = append(p.Keys, p.Keys[0]) }, "twice"},
+		"a key without payload": {func(p *Plan) { p.Keys[0].Payload = "" }, "no payload"},
+		"a key of TTL 1":        {func(p *Plan) { p.Keys[0].TTL = 1 }, "TTL 1"},
+		"a long policy": {func(p *Plan) { p.DMARC = "v=DMARC1; " + strings.Repeat("x", 500) },
+			"exceeds the limit"},
 	} {
 		p := delegatedPlan(t, "send.customer.test", testDomainID)
 		c.change(&p)
@@ -153,13 +173,21 @@ func TestRenderRejectsInvalidPlans(t *testing.T) {
 		change  func(p *Plan)
 		wantErr string
 	}{
-		"a zone":                     {func(p *Plan) { p.Zone = mustParseName(t, "a.test") }, "cannot have a zone"},
-		"extra records":              {func(p *Plan) { p.Records = []RRset{mustRRset(t, "a.test", TypeA, 300, "192.0.2.1")} }, "custom records"},
-		"a slot without target":      {func(p *Plan) { p.Targets.Keys[1] = Target{} }, "has no CNAME target"},
-		"a target twice":             {func(p *Plan) { p.Targets.Bounce = p.Targets.Tracking }, "twice"},
-		"a key at no target":         {func(p *Plan) { p.Keys[0].Owner = mustParseName(t, "k9."+testDomainID+".dkim.p.example") }, "not one of the targets"},
-		"a key at the bounce target": {func(p *Plan) { p.Keys[0].Owner = p.Targets.Bounce.Name }, "not one of the targets"},
-		"a policy without target":    {func(p *Plan) { p.DMARC, p.Targets.DMARC = "v=DMARC1; p=none", Target{} }, "has no CNAME target"},
+		"a zone": {func(p *Plan) { p.Zone = mustParseName(t, "a.test") }, "cannot have a zone"},
+		"extra records": {func(p *Plan) {
+			p.Records = []RRset{mustRRset(t,
+				"a.test", TypeA, 300, "192.0.2.1")}
+		}, "custom records"},
+		"a slot without target": {func(p *Plan) { p.Targets.Keys[1] = Target{} }, "has no CNAME target"},
+		"a target twice":        {func(p *Plan) { p.Targets.Bounce = p.Targets.Tracking }, "twice"},
+		"a key at no target": {func(p *Plan) {
+			p.Keys[0].Owner = mustParseName(t,
+				"k9."+testDomainID+".dkim.p.example")
+		}, "not one of the targets"},
+		"a key at the bounce target": {func(p *Plan) { p.Keys[0].Owner = p.Targets.Bounce.Name },
+			"not one of the targets"},
+		"a policy without target": {func(p *Plan) { p.DMARC, p.Targets.DMARC = "v=DMARC1; p=none", Target{} },
+			"has no CNAME target"},
 	} {
 		p := cnamePlan(t, testDomainID)
 		c.change(&p)
@@ -193,9 +221,11 @@ func TestRenderAcceptsRecordsThatAPIRejects(t *testing.T) {
 		"truncated DKIM key":   TextRRset(mustParseName(t, "s._domainkey.send.customer.test"), 300, "v=DKIM1; p=AAA"),
 		"invalid DMARC policy": TextRRset(mustParseName(t, "_dmarc.x.send.customer.test"), 300, "v=DMARC1; p=drop"),
 		"obsolete type":        {mustParseName(t, owner), 10, 300, [][]byte{{1}}},
-		"CNAME to an address":  {mustParseName(t, owner), TypeCNAME, 300, [][]byte{[]byte(mustParseName(t, "192.0.2.1"))}},
-		"MX with an address":   {mustParseName(t, owner), TypeMX, 300, [][]byte{append([]byte{0, 10}, mustParseName(t, "192.0.2.1")...)}},
-		"truncated CAA":        {mustParseName(t, owner), 257, 300, [][]byte{{0}}},
+		"CNAME to an address": {mustParseName(t, owner), TypeCNAME,
+			300, [][]byte{[]byte(mustParseName(t, "192.0.2.1"))}},
+		"MX with an address": {mustParseName(t, owner), TypeMX, 300,
+			[][]byte{append([]byte{0, 10}, mustParseName(t, "192.0.2.1")...)}},
+		"truncated CAA": {mustParseName(t, owner), 257, 300, [][]byte{{0}}},
 	} {
 		if CheckRecord(s.Owner, s.Type, s.Data[0]) == nil {
 			t.Fatalf("%s: CheckRecord = nil, want an error; this test needs a record that the API rejects", desc)
@@ -219,25 +249,32 @@ func TestRenderPoolRejectsInvalidPlans(t *testing.T) {
 		change  func(p *PoolPlan)
 		wantErr string
 	}{
-		"spf_all":                      {func(p *PoolPlan) { p.SPFAll = "?all" }, "?all"},
-		"unsupported mechanism":        {func(p *PoolPlan) { p.SPF = []string{"a:spf.test"} }, "must have the form"},
-		"include with a macro":         {func(p *PoolPlan) { p.SPF = []string{"include:%{d}.spf.test"} }, "not a valid host name"},
-		"ten includes":                 {func(p *PoolPlan) { p.SPF = spfIncludes(10) }, "fewer includes"},
-		"includes plus split parts":    {func(p *PoolPlan) { p.SPF = append(ranges(100), spfIncludes(6)...) }, "fewer includes"},
-		"invalid address":              {func(p *PoolPlan) { p.SPF = []string{"ip4:192.0.2"} }, "must have the form"},
-		"wrong address family":         {func(p *PoolPlan) { p.SPF = []string{"ip4:2001:db8::1"} }, "must have the form"},
-		"a mapped address":             {func(p *PoolPlan) { p.SPF = []string{"ip6:::ffff:192.0.2.1"} }, "must have the form"},
-		"a prefix of 33":               {func(p *PoolPlan) { p.SPF = []string{"ip4:192.0.2.0/33"} }, "1 to 32"},
-		"a prefix of 0":                {func(p *PoolPlan) { p.SPF = []string{"ip4:192.0.2.0/0"} }, "1 to 32"},
-		"a prefix of 024":              {func(p *PoolPlan) { p.SPF = []string{"ip4:192.0.2.0/024"} }, "1 to 32"},
-		"a space in a mechanism":       {func(p *PoolPlan) { p.SPF = []string{"ip4:192.0.2.0/24 +all"} }, "1 to 32"},
-		"more than nine includes":      {func(p *PoolPlan) { p.SPF = ranges(250) }, "includes"},
-		"too long without IncludeBase": {func(p *PoolPlan) { p.SPF, p.IncludeBase = ranges(40), "" }, "cannot be split"},
-		"MX without a host":            {func(p *PoolPlan) { p.MX[0].Host = "" }, "not a valid name"},
-		"a null MX among others":       {func(p *PoolPlan) { p.MX = append(p.MX, MX{0, Root}) }, "null MX"},
-		"click addresses and CNAME":    {func(p *PoolPlan) { p.TrackingCNAME = mustParseName(t, "edge.test") }, "not both"},
-		"a mapped click address":       {func(p *PoolPlan) { p.TrackingAddresses = []netip.Addr{netip.MustParseAddr("::ffff:192.0.2.1")} }, "plain IPv6 address"},
-		"a long policy":                {func(p *PoolPlan) { p.DMARC = "v=DMARC1; " + strings.Repeat("x", 500) }, "exceeds the limit"},
+		"spf_all":               {func(p *PoolPlan) { p.SPFAll = "?all" }, "?all"},
+		"unsupported mechanism": {func(p *PoolPlan) { p.SPF = []string{"a:spf.test"} }, "must have the form"},
+		"include with a macro": {func(p *PoolPlan) { p.SPF = []string{"include:%{d}.spf.test"} },
+			"not a valid host name"},
+		"ten includes": {func(p *PoolPlan) { p.SPF = spfIncludes(10) }, "fewer includes"},
+		"includes plus split parts": {func(p *PoolPlan) { p.SPF = append(ranges(100), spfIncludes(6)...) },
+			"fewer includes"},
+		"invalid address": {func(p *PoolPlan) { p.SPF = []string{"ip4:192.0.2"} }, "must have the form"},
+		"wrong address family": {func(p *PoolPlan) { p.SPF = []string{"ip4:2001:db8::1"} },
+			"must have the form"},
+		"a mapped address": {func(p *PoolPlan) { p.SPF = []string{"ip6:::ffff:192.0.2.1"} },
+			"must have the form"},
+		"a prefix of 33":          {func(p *PoolPlan) { p.SPF = []string{"ip4:192.0.2.0/33"} }, "1 to 32"},
+		"a prefix of 0":           {func(p *PoolPlan) { p.SPF = []string{"ip4:192.0.2.0/0"} }, "1 to 32"},
+		"a prefix of 024":         {func(p *PoolPlan) { p.SPF = []string{"ip4:192.0.2.0/024"} }, "1 to 32"},
+		"a space in a mechanism":  {func(p *PoolPlan) { p.SPF = []string{"ip4:192.0.2.0/24 +all"} }, "1 to 32"},
+		"more than nine includes": {func(p *PoolPlan) { p.SPF = ranges(250) }, "includes"},
+		"too long without IncludeBase": {func(p *PoolPlan) { p.SPF, p.IncludeBase = ranges(40), "" },
+			"cannot be split"},
+		"MX without a host":      {func(p *PoolPlan) { p.MX[0].Host = "" }, "not a valid name"},
+		"a null MX among others": {func(p *PoolPlan) { p.MX = append(p.MX, MX{0, Root}) }, "null MX"},
+		"click addresses and CNAME": {func(p *PoolPlan) { p.TrackingCNAME = mustParseName(t, "edge.test") },
+			"not both"},
+		"a mapped click address": {func(p *PoolPlan) { p.TrackingAddresses = []netip.Addr{netip.MustParseAddr("::ffff:192.0.2.1")} }, "plain IPv6 address"},
+		"a long policy": {func(p *PoolPlan) { p.DMARC = "v=DMARC1; " + strings.Repeat("x", 500) },
+			"exceeds the limit"},
 	} {
 		p := testPool(t)
 		c.change(&p)
@@ -255,7 +292,10 @@ func TestRenderPlatformRejectsInvalidPlans(t *testing.T) {
 		"no contact":           {func(p *PlatformPlan) { p.Contact = "" }, "contact"},
 		"invalid server label": {func(p *PlatformPlan) { p.Servers[0].Label = "dns1" }, "ns1"},
 		"a server twice":       {func(p *PlatformPlan) { p.Servers[1].Label = "ns1" }, "must be unique"},
-		"an include elsewhere": {func(p *PlatformPlan) { p.Includes = []RRset{mustRRset(t, "x.p.example", TypeTXT, 300, "x")} }, "not below"},
+		"an include elsewhere": {func(p *PlatformPlan) {
+			p.Includes = []RRset{mustRRset(t,
+				"x.p.example", TypeTXT, 300, "x")}
+		}, "not below"},
 	} {
 		p := testPlatform(t)
 		c.change(&p)
@@ -263,8 +303,16 @@ func TestRenderPlatformRejectsInvalidPlans(t *testing.T) {
 		checkErrorContains(t, desc, err, c.wantErr)
 	}
 	for owner, typ := range map[string]Type{
-		"x.test": TypeTXT, "ns1.p.example": TypeTXT, "ns9.p.example": TypeTXT, "x.ns2.p.example": TypeTXT, "dkim.p.example": TypeTXT,
-		"x.bounce.p.example": TypeTXT, "y.x.click.p.example": TypeTXT, "dmarc.p.example": TypeTXT, "spf.p.example": TypeTXT, "p.example": TypeNS,
+		"x.test":              TypeTXT,
+		"ns1.p.example":       TypeTXT,
+		"ns9.p.example":       TypeTXT,
+		"x.ns2.p.example":     TypeTXT,
+		"dkim.p.example":      TypeTXT,
+		"x.bounce.p.example":  TypeTXT,
+		"y.x.click.p.example": TypeTXT,
+		"dmarc.p.example":     TypeTXT,
+		"spf.p.example":       TypeTXT,
+		"p.example":           TypeNS,
 	} {
 		p := testPlatform(t)
 		value := "x"
@@ -376,8 +424,9 @@ func TestStoredRRsetSizeLimits(t *testing.T) {
 	}{
 		"maximum number of records": {RRset{owner, TypeA, 300, many[:maxRRsetRecords]}, true},
 		"too many records":          {RRset{owner, TypeA, 300, many}, false},
-		"maximum size":              {RRset{owner, 65400, 300, [][]byte{large[0][:maxRRsetSize/2], large[1][:maxRRsetSize/2]}}, true},
-		"too large":                 {RRset{owner, 65400, 300, large[:2]}, false},
+		"maximum size": {RRset{owner, 65400, 300,
+			[][]byte{large[0][:maxRRsetSize/2], large[1][:maxRRsetSize/2]}}, true},
+		"too large": {RRset{owner, 65400, 300, large[:2]}, false},
 	} {
 		if err := checkStoredRRset(c.set); (err == nil) != c.ok {
 			t.Errorf("%s: checkStoredRRset = %v, want success = %t", desc, err, c.ok)
@@ -402,7 +451,8 @@ func TestRenderPoolLimitsSPFLookupsAndMX(t *testing.T) {
 	for n := range maxRRsetRecords + 1 {
 		p.MX = append(p.MX, MX{Preference: uint16(n), Host: mustParseName(t, "mx.p.example")})
 	}
-	if _, err := RenderPool(p); err == nil || !strings.Contains(err.Error(), fmt.Sprintf("exceed the limit of %d", maxRRsetRecords)) {
+	_, err := RenderPool(p)
+	if err == nil || !strings.Contains(err.Error(), fmt.Sprintf("exceed the limit of %d", maxRRsetRecords)) {
 		t.Errorf("RenderPool with too many MX hosts: error = %v, want the record limit", err)
 	}
 }

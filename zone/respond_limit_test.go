@@ -63,12 +63,14 @@ func TestReplyIncludesServerCookie(t *testing.T) {
 	r := newRateLimitedResponder(t, RateLimit{})
 	from := udpQuerySource("192.0.2.1")
 	reply := func(qname, cookie string) *dns.Msg {
-		return mustUnpack(t, r.reply(nil, packTestQuery(t, qname, dns.TypeTXT, withEDNS(1232, cookieOption(cookie))), from))
+		return mustUnpack(t,
+			r.reply(nil, packTestQuery(t, qname, dns.TypeTXT, withEDNS(1232, cookieOption(cookie))), from))
 	}
 	first := reply("short.p-dns.test.", clientCookie)
 	valid := replyCookie(first)
 	if len(valid) != 2*fullCookieSize || valid[:16] != clientCookie || len(first.Answer) != 1 {
-		t.Fatalf("reply to a client cookie has cookie %q and %d answers, want a full cookie and 1 answer", valid, len(first.Answer))
+		t.Fatalf("reply to a client cookie has cookie %q and %d answers, want a full cookie and 1 answer",
+			valid, len(first.Answer))
 	}
 	if got := replyCookie(reply("short.p-dns.test.", valid)); got != valid {
 		t.Errorf("reply to a valid cookie has cookie %q, want it echoed", got)
@@ -82,13 +84,16 @@ func TestReplyIncludesServerCookie(t *testing.T) {
 	}
 	m := reply("short.p-dns.test.", invalid)
 	if m.Rcode != dns.RcodeSuccess || len(m.Answer) != 1 || replyCookie(m) != valid {
-		t.Errorf("reply to an invalid cookie = %s with cookie %q, want the answer and a new cookie", dns.RcodeToString[m.Rcode], replyCookie(m))
+		t.Errorf("reply to an invalid cookie = %s with cookie %q, want the answer and a new cookie",
+			dns.RcodeToString[m.Rcode], replyCookie(m))
 	}
 	from = udpQuerySource("192.0.2.2")
 	if got := replyCookie(reply("short.p-dns.test.", valid)); got == valid {
 		t.Error("cookie was echoed to another address, want a new one")
 	}
-	if got := replyCookie(mustUnpack(t, r.reply(nil, packTestQuery(t, "short.p-dns.test.", dns.TypeTXT, withEDNS(1232)), from))); got != "" {
+	got := replyCookie(mustUnpack(t,
+		r.reply(nil, packTestQuery(t, "short.p-dns.test.", dns.TypeTXT, withEDNS(1232)), from)))
+	if got != "" {
 		t.Errorf("reply to a query without a cookie has cookie %q, want none", got)
 	}
 }
@@ -118,15 +123,19 @@ func TestCookieOnlyQuery(t *testing.T) {
 		t.Errorf("client cookie: reply = %s with cookie %q, want NOERROR with a full cookie", describeReply(m), valid)
 	}
 	if m := sendCookieOnly(valid); describeReply(m) != "NOERROR qd0 opt" || replyCookie(m) != valid {
-		t.Errorf("valid cookie: reply = %s with cookie %q, want NOERROR with the same cookie", describeReply(m), replyCookie(m))
+		t.Errorf("valid cookie: reply = %s with cookie %q, want NOERROR with the same cookie",
+			describeReply(m), replyCookie(m))
 	}
-	if m := sendCookieOnly(clientCookie + "0100000000000000aabbccddeeff0011"); describeReply(m) != "BADCOOKIE qd0 opt" || replyCookie(m) != valid {
-		t.Errorf("invalid cookie: reply = %s with cookie %q, want BADCOOKIE with a valid cookie", describeReply(m), replyCookie(m))
+	if m := sendCookieOnly(clientCookie +
+		"0100000000000000aabbccddeeff0011"); describeReply(m) != "BADCOOKIE qd0 opt" || replyCookie(m) != valid {
+		t.Errorf("invalid cookie: reply = %s with cookie %q, want BADCOOKIE with a valid cookie",
+			describeReply(m), replyCookie(m))
 	}
 	if m := sendCookieOnly(""); describeReply(m) != "FORMERR qd0 opt" {
 		t.Errorf("no cookie: reply = %s, want FORMERR", describeReply(m))
 	}
-	if m := sendCookieOnly(clientCookie, func(m *dns.Msg) { m.IsEdns0().SetVersion(1) }); describeReply(m) != "BADVERS qd0 opt" {
+	if m := sendCookieOnly(clientCookie,
+		func(m *dns.Msg) { m.IsEdns0().SetVersion(1) }); describeReply(m) != "BADVERS qd0 opt" {
 		t.Errorf("EDNS version 1: reply = %s, want BADVERS", describeReply(m))
 	}
 	r.cookieSecrets = nil
@@ -139,9 +148,11 @@ func TestInvalidCookieLengthGetsFormErr(t *testing.T) {
 	r := newRateLimitedResponder(t, RateLimit{})
 	// Leave another client's cookie in the responder, to check that it does not leak into later
 	// replies.
-	r.reply(nil, packTestQuery(t, "short.p-dns.test.", dns.TypeTXT, withEDNS(1232, cookieOption(clientCookie))), udpQuerySource("198.51.100.1"))
+	r.reply(nil, packTestQuery(t, "short.p-dns.test.", dns.TypeTXT, withEDNS(1232, cookieOption(clientCookie))),
+		udpQuerySource("198.51.100.1"))
 	for length := range 50 {
-		message := packTestQuery(t, "short.p-dns.test.", dns.TypeTXT, withEDNS(1232, &dns.EDNS0_LOCAL{Code: dns.EDNS0COOKIE, Data: make([]byte, length)}))
+		message := packTestQuery(t, "short.p-dns.test.", dns.TypeTXT,
+			withEDNS(1232, &dns.EDNS0_LOCAL{Code: dns.EDNS0COOKIE, Data: make([]byte, length)}))
 		want := "FORMERR qd1 opt"
 		if isValidCookieLength(length) {
 			want = "NOERROR qd1 opt"
@@ -164,15 +175,19 @@ func TestExtendedErrorCodes(t *testing.T) {
 		message []byte
 		want    int
 	}{
-		{"not authoritative", packTestQuery(t, "elsewhere.test.", dns.TypeTXT, withEDNS(1232)), int(dns.ExtendedErrorCodeNotAuthoritative)},
+		{"not authoritative", packTestQuery(t, "elsewhere.test.", dns.TypeTXT, withEDNS(1232)),
+			int(dns.ExtendedErrorCodeNotAuthoritative)},
 		{"without EDNS", packTestQuery(t, "elsewhere.test.", dns.TypeTXT), -1},
-		{"transfer", packTestQuery(t, "p-dns.test.", dns.TypeAXFR, withEDNS(1232)), int(dns.ExtendedErrorCodeNotSupported)},
-		{"class", packTestQuery(t, "version.bind.", dns.TypeTXT, withEDNS(1232), class), int(dns.ExtendedErrorCodeNotSupported)},
+		{"transfer", packTestQuery(t, "p-dns.test.", dns.TypeAXFR, withEDNS(1232)),
+			int(dns.ExtendedErrorCodeNotSupported)},
+		{"class", packTestQuery(t, "version.bind.", dns.TypeTXT, withEDNS(1232), class),
+			int(dns.ExtendedErrorCodeNotSupported)},
 		{"TKEY", packTestQuery(t, "p-dns.test.", dns.TypeTKEY, withEDNS(1232)), int(dns.ExtendedErrorCodeNotSupported)},
 		{"answer", packTestQuery(t, "short.p-dns.test.", dns.TypeTXT, withEDNS(1232)), -1},
 		{"NXDOMAIN", packTestQuery(t, "none.p-dns.test.", dns.TypeTXT, withEDNS(1232)), -1},
 	} {
-		if got := extendedErrorCode(t, mustUnpack(t, r.reply(nil, c.message, udpQuerySource("192.0.2.1")))); got != c.want {
+		got := extendedErrorCode(t, mustUnpack(t, r.reply(nil, c.message, udpQuerySource("192.0.2.1"))))
+		if got != c.want {
 			t.Errorf("%s: extended error = %d, want %d", c.name, got, c.want)
 		}
 	}
@@ -188,7 +203,8 @@ func TestKeepaliveIsAnsweredOverTCP(t *testing.T) {
 	}{{true, withKeepalive, "100"}, {true, withEDNS(1232), ""}, {false, withKeepalive, ""}} {
 		from := newQuerySource(netip.MustParseAddr("192.0.2.1"), c.tcp)
 		got := ""
-		for _, o := range mustUnpack(t, r.reply(nil, packTestQuery(t, "short.p-dns.test.", dns.TypeTXT, c.change), &from)).IsEdns0().Option {
+		for _, o := range mustUnpack(t,
+			r.reply(nil, packTestQuery(t, "short.p-dns.test.", dns.TypeTXT, c.change), &from)).IsEdns0().Option {
 			got += fmt.Sprint(o.(*dns.EDNS0_TCP_KEEPALIVE).Timeout)
 		}
 		if got != c.want {
@@ -217,10 +233,14 @@ func TestRateLimitedRepliesAreTruncated(t *testing.T) {
 		{"answer", "key.p-dns.test.", withEDNS(1232), udpQuerySource("192.0.2.9"), "NOERROR tc qd1 opt"},
 		{"answer without EDNS", "key.p-dns.test.", func(*dns.Msg) {}, udpQuerySource("192.0.2.9"), "NOERROR tc qd1"},
 		{"NXDOMAIN", "none.p-dns.test.", withEDNS(1232), udpQuerySource("192.0.2.9"), "NOERROR tc qd1 opt"},
-		{"with NSID", "key.p-dns.test.", withEDNS(1232, &dns.EDNS0_NSID{Code: dns.EDNS0NSID}), udpQuerySource("192.0.2.9"), "NOERROR tc qd1 opt"},
-		{"client cookie", "key.p-dns.test.", withEDNS(1232, cookieOption(clientCookie)), udpQuerySource("192.0.2.9"), "NOERROR tc qd1 opt"},
-		{"invalid cookie", "key.p-dns.test.", withEDNS(1232, cookieOption(invalidCookie)), udpQuerySource("192.0.2.9"), "BADCOOKIE qd1 opt"},
-		{"short invalid cookie", "key.p-dns.test.", withEDNS(1232, cookieOption(clientCookie+"0123456789abcdef")), udpQuerySource("192.0.2.9"), "NOERROR tc qd1 opt"},
+		{"with NSID", "key.p-dns.test.", withEDNS(1232, &dns.EDNS0_NSID{Code: dns.EDNS0NSID}),
+			udpQuerySource("192.0.2.9"), "NOERROR tc qd1 opt"},
+		{"client cookie", "key.p-dns.test.", withEDNS(1232, cookieOption(clientCookie)),
+			udpQuerySource("192.0.2.9"), "NOERROR tc qd1 opt"},
+		{"invalid cookie", "key.p-dns.test.", withEDNS(1232, cookieOption(invalidCookie)),
+			udpQuerySource("192.0.2.9"), "BADCOOKIE qd1 opt"},
+		{"short invalid cookie", "key.p-dns.test.", withEDNS(1232, cookieOption(clientCookie+"0123456789abcdef")),
+			udpQuerySource("192.0.2.9"), "NOERROR tc qd1 opt"},
 		{"refused", "elsewhere.test.", withEDNS(1232), udpQuerySource("192.0.2.9"), "REFUSED qd1 opt"},
 		{"TCP", "key.p-dns.test.", withEDNS(1232), &tcp, "NOERROR qd1 opt"},
 		{"another prefix", "key.p-dns.test.", withEDNS(1232), udpQuerySource("192.0.3.9"), "NOERROR qd1 opt"},
@@ -229,7 +249,8 @@ func TestRateLimitedRepliesAreTruncated(t *testing.T) {
 		t.Run(c.name, func(t *testing.T) {
 			r := newRateLimitedResponder(t, RateLimit{})
 			for _, qname := range []string{"key.p-dns.test.", "none.p-dns.test.", "elsewhere.test."} {
-				exhaustRateLimit(t, r, packTestQuery(t, qname, dns.TypeTXT, withEDNS(1232)), udpQuerySource("192.0.2.1"))
+				exhaustRateLimit(t, r, packTestQuery(t, qname, dns.TypeTXT, withEDNS(1232)),
+					udpQuerySource("192.0.2.1"))
 			}
 			message := packTestQuery(t, c.qname, dns.TypeTXT, c.change)
 			reply := r.reply(nil, message, c.from)
@@ -248,7 +269,8 @@ func TestRateLimitedRepliesAreTruncated(t *testing.T) {
 				t.Error("reply has an extended error, want none")
 			}
 			if m.Rcode == dns.RcodeBadCookie {
-				again := r.reply(nil, packTestQuery(t, c.qname, dns.TypeTXT, withEDNS(1232, cookieOption(replyCookie(m)))), c.from)
+				again := r.reply(nil,
+					packTestQuery(t, c.qname, dns.TypeTXT, withEDNS(1232, cookieOption(replyCookie(m)))), c.from)
 				if len(mustUnpack(t, again).Answer) != 1 {
 					t.Error("retry with the cookie from BADCOOKIE got no answer, want one")
 				}
@@ -260,7 +282,8 @@ func TestRateLimitedRepliesAreTruncated(t *testing.T) {
 func TestValidCookieIsNotLimitedAndNotCounted(t *testing.T) {
 	r := newRateLimitedResponder(t, RateLimit{})
 	from := udpQuerySource("192.0.2.1")
-	valid := replyCookie(mustUnpack(t, r.reply(nil, packTestQuery(t, "short.p-dns.test.", dns.TypeTXT, withEDNS(1232, cookieOption(clientCookie))), from)))
+	valid := replyCookie(mustUnpack(t, r.reply(nil,
+		packTestQuery(t, "short.p-dns.test.", dns.TypeTXT, withEDNS(1232, cookieOption(clientCookie))), from)))
 	message := packTestQuery(t, "key.p-dns.test.", dns.TypeTXT, withEDNS(1232, cookieOption(valid)))
 	for i := range 5000 {
 		if m := mustUnpack(t, r.reply(nil, message, from)); len(m.Answer) != 1 {
@@ -328,9 +351,11 @@ func TestSpoofedFloodIsNotAmplified(t *testing.T) {
 func TestCookiesAndLimitsDoNotAllocate(t *testing.T) {
 	r := newRateLimitedResponder(t, RateLimit{Exempt: []netip.Prefix{netip.MustParsePrefix("198.51.100.0/24")}})
 	buffer := make([]byte, 0, MaxTCPSize)
-	valid := replyCookie(mustUnpack(t, r.reply(nil, packTestQuery(t, "short.p-dns.test.", dns.TypeTXT, withEDNS(1232, cookieOption(clientCookie))), udpQuerySource("192.0.2.1"))))
+	valid := replyCookie(mustUnpack(t, r.reply(nil, packTestQuery(t, "short.p-dns.test.",
+		dns.TypeTXT, withEDNS(1232, cookieOption(clientCookie))), udpQuerySource("192.0.2.1"))))
 	allOptions := func(cookie string) func(*dns.Msg) {
-		return withEDNS(1232, &dns.EDNS0_NSID{Code: dns.EDNS0NSID}, cookieOption(cookie), &dns.EDNS0_TCP_KEEPALIVE{Code: dns.EDNS0TCPKEEPALIVE})
+		return withEDNS(1232, &dns.EDNS0_NSID{Code: dns.EDNS0NSID},
+			cookieOption(cookie), &dns.EDNS0_TCP_KEEPALIVE{Code: dns.EDNS0TCPKEEPALIVE})
 	}
 	tcp := newQuerySource(netip.MustParseAddr("192.0.2.1"), true)
 	for name, message := range map[string][]byte{
@@ -341,7 +366,8 @@ func TestCookiesAndLimitsDoNotAllocate(t *testing.T) {
 		"NXDOMAIN":      packTestQuery(t, "none.p-dns.test.", dns.TypeTXT, allOptions(clientCookie)),
 		"refused":       packTestQuery(t, "elsewhere.test.", dns.TypeTXT, allOptions(clientCookie)),
 	} {
-		for _, from := range []*querySource{udpQuerySource("192.0.2.1"), udpQuerySource("198.51.100.1"), udpQuerySource("2001:db8::1"), &tcp} {
+		for _, from := range []*querySource{udpQuerySource("192.0.2.1"),
+			udpQuerySource("198.51.100.1"), udpQuerySource("2001:db8::1"), &tcp} {
 			if n := testing.AllocsPerRun(500, func() { r.reply(buffer, message, from) }); n != 0 {
 				t.Errorf("%s from %s: %v allocations, want 0", name, from.addr(), n)
 			}
@@ -381,7 +407,9 @@ func TestNXDomainHasSeparateRateLimit(t *testing.T) {
 	r := newRateLimitedResponder(t, RateLimit{Answers: 1000, NXDomains: 10})
 	truncated := 0
 	for n := range 200 {
-		if m := mustUnpack(t, r.reply(nil, packTestQuery(t, fmt.Sprintf("no%d.p-dns.test.", n), dns.TypeA), udpQuerySource("192.0.2.1"))); m.Truncated {
+		m := mustUnpack(t,
+			r.reply(nil, packTestQuery(t, fmt.Sprintf("no%d.p-dns.test.", n), dns.TypeA), udpQuerySource("192.0.2.1")))
+		if m.Truncated {
 			truncated++
 		}
 	}
@@ -389,7 +417,9 @@ func TestNXDomainHasSeparateRateLimit(t *testing.T) {
 		t.Errorf("%d of 200 NXDOMAIN replies were truncated, want at least 150", truncated)
 	}
 	for range 200 {
-		if m := mustUnpack(t, r.reply(nil, packTestQuery(t, "short.p-dns.test.", dns.TypeTXT), udpQuerySource("192.0.2.1"))); m.Truncated {
+		m := mustUnpack(t,
+			r.reply(nil, packTestQuery(t, "short.p-dns.test.", dns.TypeTXT), udpQuerySource("192.0.2.1")))
+		if m.Truncated {
 			t.Fatal("answer for an existing name was truncated by the NXDOMAIN limit")
 		}
 	}

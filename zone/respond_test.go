@@ -29,7 +29,8 @@ func TestQuestionAndFlagsAreEchoed(t *testing.T) {
 	if m := mustUnpack(t, reply); !m.RecursionDesired || !m.Authoritative || !m.Response {
 		t.Errorf("reply header = %s, want QR, AA and RD", m.MsgHdr.String())
 	}
-	if end := len(message); !bytes.Equal(reply[headerSize:end], message[headerSize:end]) || !bytes.Equal(reply[:2], message[:2]) {
+	end := len(message)
+	if !bytes.Equal(reply[headerSize:end], message[headerSize:end]) || !bytes.Equal(reply[:2], message[:2]) {
 		t.Errorf("reply does not repeat the ID and question exactly:\nquery %x\nreply %x", message, reply)
 	}
 }
@@ -113,7 +114,8 @@ func TestReplyOPTIgnoresUnknownFlagsAndOptions(t *testing.T) {
 	if len(opt.Option) != 0 {
 		t.Fatalf("OPT: len(Option) = %v, want 0", len(opt.Option))
 	}
-	if opt := replyFromIndex(t, idx, packTestQuery(t, "short.p-dns.test.", dns.TypeTXT, withEDNS(1232)), false).IsEdns0(); opt.Do() {
+	if opt := replyFromIndex(t, idx,
+		packTestQuery(t, "short.p-dns.test.", dns.TypeTXT, withEDNS(1232)), false).IsEdns0(); opt.Do() {
 		t.Error("reply has DO set, want it clear as in the query")
 	}
 }
@@ -132,7 +134,8 @@ func TestNSIDSentOnlyOnRequest(t *testing.T) {
 	} {
 		t.Run(c.name, func(t *testing.T) {
 			got := ""
-			for _, o := range replyFromIndex(t, idx, packTestQuery(t, c.qname, dns.TypeTXT, c.change), false).IsEdns0().Option {
+			for _, o := range replyFromIndex(t, idx,
+				packTestQuery(t, c.qname, dns.TypeTXT, c.change), false).IsEdns0().Option {
 				if nsid, ok := o.(*dns.EDNS0_NSID); ok {
 					got += nsid.Nsid
 				}
@@ -175,7 +178,8 @@ func TestANYIsAnsweredWithHINFO(t *testing.T) {
 			t.Errorf("answer = %s, want %s", got, want)
 		}
 	}
-	if m := replyFromIndex(t, idx, packTestQuery(t, "none.p-dns.test.", dns.TypeANY), false); m.Rcode != dns.RcodeNameError || len(m.Answer) != 0 {
+	if m := replyFromIndex(t, idx, packTestQuery(t, "none.p-dns.test.", dns.TypeANY),
+		false); m.Rcode != dns.RcodeNameError || len(m.Answer) != 0 {
 		t.Errorf("ANY for a nonexistent name: reply = %s, want NXDOMAIN without answers", m)
 	}
 }
@@ -218,7 +222,8 @@ func TestRepliesToMutatedQueriesAreWellFormed(t *testing.T) {
 	const mutations, opcodeRD = 50_000, 0x79
 	random := rand.New(rand.NewPCG(8906, 1))
 	seeds := append(seedQueries(t),
-		packTestQuery(t, "short.p-dns.test.", dns.TypeTXT, withEDNS(1232)), packTestQuery(t, "big.p-dns.test.", dns.TypeTXT),
+		packTestQuery(t, "short.p-dns.test.", dns.TypeTXT, withEDNS(1232)),
+		packTestQuery(t, "big.p-dns.test.", dns.TypeTXT),
 		packTestQuery(t, "medium.p-dns.test.", dns.TypeTXT, withEDNS(700)))
 	responder := NewResponder(newPacketTestIndex(t), "")
 	buffer := make([]byte, 0, MaxTCPSize)
@@ -234,7 +239,8 @@ func TestRepliesToMutatedQueriesAreWellFormed(t *testing.T) {
 		m := mustUnpack(t, reply)
 		answered := m.Rcode == dns.RcodeSuccess || m.Rcode == dns.RcodeNameError
 		if !answered && len(reply) > len(message)+responder.optLength()-optSize {
-			t.Fatalf("error reply has %d bytes, want at most the query's %d plus options: %x", len(reply), len(message), message)
+			t.Fatalf("error reply has %d bytes, want at most the query's %d plus options: %x",
+				len(reply), len(message), message)
 		}
 		if limit := responder.query.maxReplySize(i%2 == 0); len(reply) > limit {
 			t.Fatalf("reply has %d bytes, want at most %d: %x", len(reply), limit, message)
@@ -261,7 +267,8 @@ func TestReplyDoesNotAllocate(t *testing.T) {
 	responder := NewResponder(newPacketTestIndex(t), "node-1")
 	buffer := make([]byte, 0, MaxTCPSize)
 	for name, message := range map[string][]byte{
-		"answer":    packTestQuery(t, "short.p-dns.test.", dns.TypeTXT, withEDNS(1232, &dns.EDNS0_NSID{Code: dns.EDNS0NSID})),
+		"answer": packTestQuery(t, "short.p-dns.test.", dns.TypeTXT,
+			withEDNS(1232, &dns.EDNS0_NSID{Code: dns.EDNS0NSID})),
 		"truncated": packTestQuery(t, "big.p-dns.test.", dns.TypeTXT, withEDNS(1232)),
 		"NXDOMAIN":  packTestQuery(t, "none.p-dns.test.", dns.TypeTXT, withEDNS(1232)),
 		"NODATA":    packTestQuery(t, "short.p-dns.test.", dns.TypeA),
@@ -284,7 +291,8 @@ func TestReplyDoesNotAllocate(t *testing.T) {
 // and its counts are zero.
 func TestTruncationAtExactSizeLimit(t *testing.T) {
 	p := delegatedPlan(t, "send.customer.test", testDomainID)
-	p.Records = []RRset{mustRRset(t, "old.send.customer.test", TypeCNAME, 300, "elsewhere.test."), mustRRset(t, "t.send.customer.test", TypeTXT, 300, "x")}
+	p.Records = []RRset{mustRRset(t, "old.send.customer.test", TypeCNAME, 300, "elsewhere.test."),
+		mustRRset(t, "t.send.customer.test", TypeTXT, 300, "x")}
 	idx := newTestIndex(t, p)
 	for _, c := range []struct {
 		name    string
@@ -306,11 +314,13 @@ func TestTruncationAtExactSizeLimit(t *testing.T) {
 		}
 		full, _ := reply(MaxTCPSize)
 		if exact, truncated := reply(len(full)); truncated || len(exact) != len(full) {
-			t.Errorf("%s %s: reply of %d bytes was truncated at a limit of %d, want it complete", c.name, c.t, len(full), len(full))
+			t.Errorf("%s %s: reply of %d bytes was truncated at a limit of %d, want it complete",
+				c.name, c.t, len(full), len(full))
 		}
 		short, truncated := reply(len(full) - 1)
 		if !truncated || len(short) != q.questionEnd {
-			t.Errorf("%s %s: reply has %d bytes at a limit of %d, TC %v; want only the question and TC", c.name, c.t, len(short), len(full)-1, truncated)
+			t.Errorf("%s %s: reply has %d bytes at a limit of %d, TC %v; want only the question and TC",
+				c.name, c.t, len(short), len(full)-1, truncated)
 		}
 		for _, off := range []int{offsetANCount, offsetANCount + 2, offsetARCount} {
 			if n := binary.BigEndian.Uint16(short[off:]); n != 0 {
@@ -322,7 +332,8 @@ func TestTruncationAtExactSizeLimit(t *testing.T) {
 
 func TestNSIDIsTruncatedToMaxLength(t *testing.T) {
 	r := NewResponder(newPacketTestIndex(t), strings.Repeat("n", MaxNSIDLength+1))
-	m := mustUnpack(t, r.Reply(nil, packTestQuery(t, "short.p-dns.test.", dns.TypeTXT, withEDNS(1232, &dns.EDNS0_NSID{Code: dns.EDNS0NSID})), false))
+	m := mustUnpack(t, r.Reply(nil, packTestQuery(t, "short.p-dns.test.",
+		dns.TypeTXT, withEDNS(1232, &dns.EDNS0_NSID{Code: dns.EDNS0NSID})), false))
 	for _, o := range m.IsEdns0().Option {
 		if id, ok := o.(*dns.EDNS0_NSID); ok {
 			if len(id.Nsid) != 2*MaxNSIDLength {
@@ -363,7 +374,8 @@ func TestNotImplementedReplyKeepsOPT(t *testing.T) {
 func withClassCH(m *dns.Msg) { m.Question[0].Qclass = dns.ClassCHAOS }
 
 func TestServerIDAnswersLikeNSID(t *testing.T) {
-	message := packTestQuery(t, "ID.Server.", dns.TypeTXT, withClassCH, withEDNS(512, &dns.EDNS0_NSID{Code: dns.EDNS0NSID}))
+	message := packTestQuery(t, "ID.Server.", dns.TypeTXT, withClassCH,
+		withEDNS(512, &dns.EDNS0_NSID{Code: dns.EDNS0NSID}))
 	r := newRateLimitedResponder(t, RateLimit{})
 	r.nsid = strings.Repeat("n", MaxNSIDLength)
 	reply := r.Reply(nil, message, false)

@@ -8,7 +8,8 @@ import (
 )
 
 func TestParseRRsetSortsAndDeduplicates(t *testing.T) {
-	s, err := ParseRRset(mustParseName(t, "a.test"), TypeMX, 300, []string{"20 MX2.test.", "10 mx1.test", "20 mx2.TEST"})
+	s, err := ParseRRset(mustParseName(t, "a.test"), TypeMX, 300,
+		[]string{"20 MX2.test.", "10 mx1.test", "20 mx2.TEST"})
 	if err != nil {
 		t.Fatal(err)
 	}
@@ -41,18 +42,27 @@ func TestLongTXTIsSplitIntoStrings(t *testing.T) {
 
 // Servers that do not know a type export it in the generic form (RFC 3597, section 5).
 func TestParseRRsetAcceptsGenericForm(t *testing.T) {
-	if a, err := ParseRRset(mustParseName(t, "a.test"), TypeA, 300, []string{`\# 4 c0000201`}); err != nil || a.Values()[0] != "192.0.2.1" {
+	a, err := ParseRRset(mustParseName(t, "a.test"), TypeA, 300, []string{`\# 4 c0000201`})
+	if err != nil || a.Values()[0] != "192.0.2.1" {
 		t.Errorf("ParseRRset(generic A) = %v, %v; want 192.0.2.1", a.Values(), err)
 	}
 }
 
 func TestParseAndFormatType(t *testing.T) {
-	for text, want := range map[string]Type{"a": TypeA, "TXT": TypeTXT, "type16": TypeTXT, "TYPE65535": 65535, "CAA": 257, "https": 65} {
+	for text, want := range map[string]Type{
+		"a":         TypeA,
+		"TXT":       TypeTXT,
+		"type16":    TypeTXT,
+		"TYPE65535": 65535,
+		"CAA":       257,
+		"https":     65,
+	} {
 		if got, err := ParseType(text); err != nil || got != want {
 			t.Errorf("ParseType(%q) = %d, %v; want %d", text, got, err, want)
 		}
 	}
-	for _, text := range []string{"", "TYPE", "TYPE0", "TYPE65536", "TYPE-1", "TYPE+1", "NONSENSE", "None", "Reserved"} {
+	for _, text := range []string{"", "TYPE", "TYPE0", "TYPE65536",
+		"TYPE-1", "TYPE+1", "NONSENSE", "None", "Reserved"} {
 		if got, err := ParseType(text); err == nil {
 			t.Errorf("ParseType(%q) = %d, want an error", text, got)
 		}
@@ -92,7 +102,8 @@ func TestParseRRsetRejectsInvalidInput(t *testing.T) {
 	} {
 		s, err := ParseRRset("\x01a\x04test\x00", c.t, c.ttl, c.values)
 		if err == nil || !strings.Contains(err.Error(), c.wantErr) {
-			t.Errorf("ParseRRset(%s, %d, %.60q) = %v, %v; want an error containing %q", c.t, c.ttl, c.values, s.Data, err, c.wantErr)
+			t.Errorf("ParseRRset(%s, %d, %.60q) = %v, %v; want an error containing %q",
+				c.t, c.ttl, c.values, s.Data, err, c.wantErr)
 		}
 	}
 }
@@ -102,9 +113,18 @@ func FuzzRRset(f *testing.F) {
 		t     uint16
 		value string
 	}{
-		{1, "192.0.2.1"}, {28, "2001:db8::1"}, {15, "10 mx.test."}, {16, "plain; text"}, {16, `"a" "b\"\007"`}, {16, `"v=1; x" "(two)"  "@"`}, {16, `"" "b"`},
-		{257, `0 issue "ca.test"`}, {33, "0 5 443 a.test."}, {65, `1 . alpn=h2 ipv4hint=192.0.2.1`},
-		{5, `a\.b.test.`}, {52, "3 1 1 abcd"},
+		{1, "192.0.2.1"},
+		{28, "2001:db8::1"},
+		{15, "10 mx.test."},
+		{16, "plain; text"},
+		{16, `"a" "b\"\007"`},
+		{16, `"v=1; x" "(two)"  "@"`},
+		{16, `"" "b"`},
+		{257, `0 issue "ca.test"`},
+		{33, "0 5 443 a.test."},
+		{65, `1 . alpn=h2 ipv4hint=192.0.2.1`},
+		{5, `a\.b.test.`},
+		{52, "3 1 1 abcd"},
 	} {
 		f.Add(c.t, c.value)
 	}
@@ -115,7 +135,8 @@ func FuzzRRset(f *testing.F) {
 		}
 		reparsed, err := ParseRRset(s.Owner, s.Type, s.TTL, s.Values())
 		if err != nil || len(reparsed.Data) != 1 || !bytes.Equal(reparsed.Data[0], s.Data[0]) {
-			t.Fatalf("ParseRRset(%s %q) = %x, formatted as %q, which parses as %x, %v; want the same data", s.Type, value, s.Data, s.Values(), reparsed.Data, err)
+			t.Fatalf("ParseRRset(%s %q) = %x, formatted as %q, which parses as %x, %v; want the same data",
+				s.Type, value, s.Data, s.Values(), reparsed.Data, err)
 		}
 	})
 }
@@ -132,7 +153,8 @@ func TestAmbiguousValuesAreRejected(t *testing.T) {
 		"10 mx.test ; x": {TypeMX, "comment"},
 		"( 10 mx.test )": {TypeMX, "parentheses"},
 	} {
-		if _, err := ParseRRset(owner, c.t, 300, []string{value}); err == nil || !strings.Contains(err.Error(), c.wantErr) {
+		_, err := ParseRRset(owner, c.t, 300, []string{value})
+		if err == nil || !strings.Contains(err.Error(), c.wantErr) {
 			t.Errorf("ParseRRset(%q) error = %v, want one containing %q", value, err, c.wantErr)
 		}
 	}

@@ -38,7 +38,9 @@ func expandDomainIDMacro(label string) string {
 }
 
 func expandMacros(text string) string {
-	text = domainIDMacroPattern.ReplaceAllStringFunc(text, func(m string) string { return expandDomainIDMacro(m[1 : len(m)-1]) })
+	text = domainIDMacroPattern.ReplaceAllStringFunc(text, func(m string) string {
+		return expandDomainIDMacro(m[1 : len(m)-1])
+	})
 	return repeatMacroPattern.ReplaceAllStringFunc(text, func(m string) string {
 		n, _ := strconv.Atoi(m[3 : len(m)-1])
 		return strings.Repeat(m[1:2], n)
@@ -253,13 +255,18 @@ func (s *scenario) addDelegatedDomain(t *testing.T, fields []string) func([]stri
 	p.Proven = opts["unproven"] == ""
 	for i, ns := range s.servers[:min(len(s.servers), maxNameServersPerDelegation)] {
 		z := s.platforms[i%len(s.platforms)]
-		p.Servers = append(p.Servers, ServerName{mustParseName(t, opts["id"]+"."+ns.Label+"."+z.Apex.String()), z.Number, ns.Label})
+		p.Servers = append(p.Servers,
+			ServerName{mustParseName(t, opts["id"]+"."+ns.Label+"."+z.Apex.String()), z.Number, ns.Label})
 	}
 	return func(fields []string, line string) {
 		switch fields[0] {
 		case "key":
 			_, payload, _ := strings.Cut(line, fields[2]+" ")
-			p.Keys = append(p.Keys, KeyRecord{Owner: mustParseName(t, fields[1]+"._domainkey."+p.Zone.String()), TTL: parseNumber(t, fields[2]), Payload: payload})
+			p.Keys = append(p.Keys, KeyRecord{
+				Owner:   mustParseName(t, fields[1]+"._domainkey."+p.Zone.String()),
+				TTL:     parseNumber(t, fields[2]),
+				Payload: payload,
+			})
 		case "dmarc":
 			p.DMARC = strings.TrimPrefix(line, "dmarc ")
 		default:

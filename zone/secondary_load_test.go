@@ -63,7 +63,12 @@ func generateRRsets(t *testing.T, g recordGenerator, apex Name) (sets []RRset, r
 			return s, false
 		}
 		if typ == TypeDS { // a DS record requires a delegation
-			sets = append(sets, RRset{Owner: owner, Type: TypeNS, TTL: TTLMail, Data: [][]byte{[]byte(nameOrPanic("ns.other.example"))}})
+			sets = append(sets, RRset{
+				Owner: owner,
+				Type:  TypeNS,
+				TTL:   TTLMail,
+				Data:  [][]byte{[]byte(nameOrPanic("ns.other.example"))},
+			})
 		}
 		sets = append(sets, s)
 		accepted[kind]++
@@ -92,7 +97,8 @@ func checkZoneLoads(t *testing.T, desc string, apex Name, records string) {
 		t.Fatal(err)
 	}
 	dir := t.TempDir()
-	if err := os.WriteFile(filepath.Join(dir, "pdns.conf"), []byte("launch=gsqlite3\ngsqlite3-database="+dir+"/db\n"), 0o644); err != nil {
+	if err := os.WriteFile(filepath.Join(dir, "pdns.conf"),
+		[]byte("launch=gsqlite3\ngsqlite3-database="+dir+"/db\n"), 0o644); err != nil {
 		t.Fatal(err)
 	}
 	for _, command := range [][]string{
@@ -150,7 +156,8 @@ func digAll(t *testing.T, apex Name, sets []RRset) string {
 	addr := server.Addresses()[0]
 	// Use a different source address. On the same one, dig could be assigned the server's port and
 	// receive its own query.
-	out, err := exec.Command("dig", "-b", "127.0.0.2", "@"+addr.Addr().String(), "-p", fmt.Sprint(addr.Port()), "+norecurse", "+noall", "+answer", "+authority", "-f", file).Output()
+	out, err := exec.Command("dig", "-b", "127.0.0.2", "@"+addr.Addr().String(), "-p",
+		fmt.Sprint(addr.Port()), "+norecurse", "+noall", "+answer", "+authority", "-f", file).Output()
 	if err != nil {
 		t.Fatalf("dig: %v", err)
 	}

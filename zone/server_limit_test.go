@@ -33,7 +33,8 @@ func (l *rateLimiter) initialAllowance() int {
 
 // simulateFlood counts replies at a constant rate, in batches of a millisecond that share a
 // timestamp. It returns the number that were within the limits.
-func (l *rateLimiter) simulateFlood(from *querySource, start time.Duration, seconds, perSecond int, class rateLimitClass, nameKey func(i int) uint64) (passed int) {
+func (l *rateLimiter) simulateFlood(from *querySource, start time.Duration,
+	seconds, perSecond int, class rateLimitClass, nameKey func(i int) uint64) (passed int) {
 	for i := range seconds * perSecond {
 		now := int64(start) + int64(i)*1000/int64(perSecond)*(nanosPerSecond/1000)
 		if l.countReply(from, now, class, nameKey(i)) == withinLimit {
@@ -50,7 +51,11 @@ func TestFloodForOneNameOnlyGetsBurst(t *testing.T) {
 	for _, c := range []struct {
 		class rateLimitClass
 		limit int
-	}{{rateClassAnswer, defaultAnswerRate}, {rateClassNXDomain, defaultNXDomainRate}, {rateClassError, defaultErrorRate}} {
+	}{
+		{rateClassAnswer, defaultAnswerRate},
+		{rateClassNXDomain, defaultNXDomainRate},
+		{rateClassError, defaultErrorRate},
+	} {
 		l := newTestLimiter(RateLimit{})
 		want := c.limit + l.initialAllowance()
 		// The initial burst passes, and nothing more while the flood lasts.
@@ -58,7 +63,8 @@ func TestFloodForOneNameOnlyGetsBurst(t *testing.T) {
 			t.Errorf("class %d: %d of 300,000 replies passed, want %d", c.class, got, want)
 		}
 		// Ten seconds later, the counters have expired.
-		if got := l.simulateFlood(udpQuerySource("192.0.2.200"), 13*time.Second, 1, 100_000, c.class, sameNameKey); got != want {
+		got := l.simulateFlood(udpQuerySource("192.0.2.200"), 13*time.Second, 1, 100_000, c.class, sameNameKey)
+		if got != want {
 			t.Errorf("class %d: %d passed after a pause, want %d", c.class, got, want)
 		}
 	}
@@ -66,7 +72,8 @@ func TestFloodForOneNameOnlyGetsBurst(t *testing.T) {
 
 func TestRateBelowLimitIsNotLimited(t *testing.T) {
 	l := newTestLimiter(RateLimit{})
-	if got := l.simulateFlood(udpQuerySource("192.0.2.1"), 0, 60, defaultAnswerRate-10, rateClassAnswer, sameNameKey); got != 60*(defaultAnswerRate-10) {
+	got := l.simulateFlood(udpQuerySource("192.0.2.1"), 0, 60, defaultAnswerRate-10, rateClassAnswer, sameNameKey)
+	if got != 60*(defaultAnswerRate-10) {
 		t.Errorf("%d answers passed, want all %d", got, 60*(defaultAnswerRate-10))
 	}
 	if got := l.simulateFlood(udpQuerySource("2001:db8::1"), 0, 60, 40, rateClassNXDomain, sameNameKey); got != 60*40 {
@@ -78,7 +85,8 @@ func TestRateBelowLimitIsNotLimited(t *testing.T) {
 func TestDistinctNamesFromOnePrefixAreNeverLimited(t *testing.T) {
 	for _, from := range []string{"192.0.2.1", "2001:db8::1"} {
 		l := newTestLimiter(RateLimit{})
-		if got := l.simulateFlood(udpQuerySource(from), 0, 5, 20_000, rateClassAnswer, distinctNameKey); got != 5*20_000 {
+		got := l.simulateFlood(udpQuerySource(from), 0, 5, 20_000, rateClassAnswer, distinctNameKey)
+		if got != 5*20_000 {
 			t.Errorf("from %s: %d replies passed, want all %d", from, got, 5*20_000)
 		}
 	}
@@ -162,12 +170,15 @@ func TestRateLimitKeyGroupsEquivalentNames(t *testing.T) {
 		{"two names", "www.send.customer.test.", "send.customer.test.", dns.TypeA, false},
 		{"one name in two cases", "www.send.customer.test.", "WWW.send.customer.test.", dns.TypeA, true},
 		{"a wildcard's names", "a.wild.send.customer.test.", "b.wild.send.customer.test.", dns.TypeTXT, true},
-		{"a wildcard's names without data", "a.wild.send.customer.test.", "b.wild.send.customer.test.", dns.TypeMX, true},
+		{"a wildcard's names without data", "a.wild.send.customer.test.",
+			"b.wild.send.customer.test.", dns.TypeMX, true},
 		{"names that do not exist", "a.send.customer.test.", "c.b.send.customer.test.", dns.TypeTXT, true},
 		{"names that do not exist of two zones", "a.send.customer.test.", "a.p.example.", dns.TypeTXT, false},
 		{"names below one delegation", "a.below.send.customer.test.", "b.below.send.customer.test.", dns.TypeA, true},
-		{"two customers' targets", "k1." + otherDomainID + ".dkim.p.example.", otherDomainID + ".bounce.p.example.", dns.TypeTXT, false},
-		{"two customers' targets without data", "k1." + otherDomainID + ".dkim.p.example.", otherDomainID + ".bounce.p.example.", dns.TypeAAAA, false},
+		{"two customers' targets", "k1." + otherDomainID + ".dkim.p.example.",
+			otherDomainID + ".bounce.p.example.", dns.TypeTXT, false},
+		{"two customers' targets without data", "k1." + otherDomainID + ".dkim.p.example.",
+			otherDomainID + ".bounce.p.example.", dns.TypeAAAA, false},
 	} {
 		if got := keyOf(c.first, c.qtype) == keyOf(c.second, c.qtype); got != c.wantSame {
 			t.Errorf("%s: same rate limit key = %t, want %t", c.name, got, c.wantSame)
@@ -178,7 +189,8 @@ func TestRateLimitKeyGroupsEquivalentNames(t *testing.T) {
 func TestRateLimiterDoesNotAllocate(t *testing.T) {
 	l := newTestLimiter(RateLimit{Exempt: []netip.Prefix{netip.MustParsePrefix("192.0.2.0/24")}})
 	from, i := udpQuerySource("198.51.100.1"), 0
-	if n := testing.AllocsPerRun(1000, func() { i++; l.countReply(from, int64(i), rateClassAnswer, distinctNameKey(i/2)) }); n != 0 {
+	n := testing.AllocsPerRun(1000, func() { i++; l.countReply(from, int64(i), rateClassAnswer, distinctNameKey(i/2)) })
+	if n != 0 {
 		t.Errorf("countReply allocates %v times, want 0", n)
 	}
 }
@@ -198,13 +210,21 @@ func TestRateLimitCheckRejectsInvalidValues(t *testing.T) {
 		"exempt: 257":                     {Exempt: prefixes(maxExemptPrefixes + 1)},
 		"exempt[1]: 192.0.2.1/24":         {Exempt: append(prefixes(1), netip.MustParsePrefix("192.0.2.1/24"))},
 		"exempt[0]: ":                     {Exempt: []netip.Prefix{{}}},
-		"exempt[0]: ::ffff:":              {Exempt: []netip.Prefix{netip.PrefixFrom(netip.MustParseAddr("::ffff:192.0.2.0"), 120)}},
+		"exempt[0]: ::ffff:": {
+			Exempt: []netip.Prefix{netip.PrefixFrom(netip.MustParseAddr("::ffff:192.0.2.0"), 120)},
+		},
 	} {
 		if err := c.Check(); err == nil || !strings.HasPrefix(err.Error(), field) {
 			t.Errorf("Check() = %v, want an error that begins with %q", err, field)
 		}
 	}
-	largest := RateLimit{Answers: maxConfigurableRate, NXDomains: maxConfigurableRate, Errors: maxConfigurableRate, Total: maxConfigurableRate, Exempt: prefixes(maxExemptPrefixes)}
+	largest := RateLimit{
+		Answers:   maxConfigurableRate,
+		NXDomains: maxConfigurableRate,
+		Errors:    maxConfigurableRate,
+		Total:     maxConfigurableRate,
+		Exempt:    prefixes(maxExemptPrefixes),
+	}
 	if err := largest.Check(); err != nil {
 		t.Errorf("Check() with the largest valid values = %v, want nil", err)
 	}

@@ -23,7 +23,12 @@ func startTestServer(t testing.TB, l serverLimits, addresses ...string) *Server 
 	if l.udpDrainDuration == udpDrainDuration {
 		l.udpDrainDuration = 0 // skip the drain, because tests close many servers
 	}
-	c := ServerConfig{Workers: 2, Index: newPacketTestIndex(t), NSID: "node-1", Logger: slog.New(slog.NewTextHandler(t.Output(), nil))}
+	c := ServerConfig{
+		Workers: 2,
+		Index:   newPacketTestIndex(t),
+		NSID:    "node-1",
+		Logger:  slog.New(slog.NewTextHandler(t.Output(), nil)),
+	}
 	for _, a := range addresses {
 		c.Listen = append(c.Listen, netip.AddrPortFrom(netip.MustParseAddr(a), 0))
 	}
@@ -79,7 +84,8 @@ func TestServerAnswersOverBothFamilies(t *testing.T) {
 				if err != nil {
 					t.Fatal(err)
 				}
-				if describeReply(reply) != "NOERROR qd1" || len(reply.Answer) != 1 || reply.Question[0].Name != "ShOrT.p-dns.test." {
+				if describeReply(reply) != "NOERROR qd1" || len(reply.Answer) != 1 ||
+					reply.Question[0].Name != "ShOrT.p-dns.test." {
 					t.Errorf("reply = %s, want one answer and the question in its original case", reply)
 				}
 			})
@@ -112,7 +118,9 @@ func TestWildcardListenerRepliesFromQueriedAddress(t *testing.T) {
 		queried string
 		port    uint16
 	}{
-		{"127.0.0.2", s.Addresses()[0].Port()}, {"127.0.0.3", s.Addresses()[0].Port()}, {"::1", s.Addresses()[1].Port()},
+		{"127.0.0.2", s.Addresses()[0].Port()},
+		{"127.0.0.3", s.Addresses()[0].Port()},
+		{"::1", s.Addresses()[1].Port()},
 	} {
 		t.Run(c.queried, func(t *testing.T) {
 			addr := netip.AddrPortFrom(netip.MustParseAddr(c.queried), c.port)
@@ -202,7 +210,8 @@ func TestServerSurvivesMalformedDatagrams(t *testing.T) {
 	if got := describeReply(mustUnpack(t, exchangeUDP(t, conn, long))); got != "FORMERR qd1 opt" {
 		t.Errorf("reply to a datagram of %d bytes = %q, want FORMERR qd1 opt", len(long), got)
 	}
-	if m := mustUnpack(t, exchangeUDP(t, conn, packTestQuery(t, "short.p-dns.test.", dns.TypeTXT))); len(m.Answer) != 1 {
+	m := mustUnpack(t, exchangeUDP(t, conn, packTestQuery(t, "short.p-dns.test.", dns.TypeTXT)))
+	if len(m.Answer) != 1 {
 		t.Errorf("reply to a valid query = %s, want 1 answer", m)
 	}
 }
@@ -256,7 +265,9 @@ func TestStatsCountQueriesAndResponses(t *testing.T) {
 	exchangeUDP(t, ipv6, rawMessage(0, 1, 0, 0, 1, txtQuestion, rawOPT("\x00", 1, 0, "")))
 	exchangeUDP(t, ipv6, packTestQuery(t, "elsewhere.test.", 65280))
 	ipv6.Write([]byte("short"))
-	if _, _, err := (&dns.Client{Net: "tcp", Timeout: testTimeout}).Exchange(new(dns.Msg).SetQuestion("short.p-dns.test.", dns.TypeMX), s.Addresses()[0].String()); err != nil {
+	_, _, err := (&dns.Client{Net: "tcp", Timeout: testTimeout}).Exchange(new(dns.Msg).SetQuestion("short.p-dns.test.",
+		dns.TypeMX), s.Addresses()[0].String())
+	if err != nil {
 		t.Fatal(err)
 	}
 	waitFor(t, func() bool {
@@ -269,9 +280,15 @@ func TestStatsCountQueriesAndResponses(t *testing.T) {
 		key    string
 		want   uint64
 	}{
-		{got.Queries, "udp/ipv4/TXT", 4}, {got.Queries, "udp/ipv6/AAAA", 1}, {got.Queries, "udp/ipv6/TXT", 1},
-		{got.Queries, "udp/ipv6/other", 1}, {got.Queries, "udp/ipv6/MX", 0},
-		{got.Responses, "udp/NOERROR", 4}, {got.Responses, "udp/NXDOMAIN", 1}, {got.Responses, "udp/BADVERS", 1}, {got.Responses, "udp/REFUSED", 1},
+		{got.Queries, "udp/ipv4/TXT", 4},
+		{got.Queries, "udp/ipv6/AAAA", 1},
+		{got.Queries, "udp/ipv6/TXT", 1},
+		{got.Queries, "udp/ipv6/other", 1},
+		{got.Queries, "udp/ipv6/MX", 0},
+		{got.Responses, "udp/NOERROR", 4},
+		{got.Responses, "udp/NXDOMAIN", 1},
+		{got.Responses, "udp/BADVERS", 1},
+		{got.Responses, "udp/REFUSED", 1},
 		{got.Responses, "tcp/NOERROR", 1},
 	} {
 		if value, ok := c.counts[c.key]; !ok || value != c.want {
@@ -282,7 +299,18 @@ func TestStatsCountQueriesAndResponses(t *testing.T) {
 
 func TestDurationBucketIndex(t *testing.T) {
 	for d, want := range map[time.Duration]int{
-		-1: 0, 0: 0, 1: 0, 2000: 0, 2001: 1, 4000: 1, 4001: 2, 8000: 2, time.Millisecond: 9, time.Second: 19, 2 * time.Second: 20, time.Hour: 20,
+		-1:               0,
+		0:                0,
+		1:                0,
+		2000:             0,
+		2001:             1,
+		4000:             1,
+		4001:             2,
+		8000:             2,
+		time.Millisecond: 9,
+		time.Second:      19,
+		2 * time.Second:  20,
+		time.Hour:        20,
 	} {
 		if got := durationBucketIndex(d); got != want {
 			t.Errorf("durationBucketIndex(%s) = %d, want %d", d, got, want)
@@ -310,15 +338,18 @@ func TestDurationHistogramCountsEveryMessage(t *testing.T) {
 	waitFor(t, func() bool { return count("udp") == messages && count("tcp") == 2*messages })
 	for proto, d := range s.Stats().Durations {
 		if len(d.Counts) != len(d.Bounds)+1 || d.Sum <= 0 || d.Bounds[0] != 2*time.Microsecond {
-			t.Errorf("Durations[%s] = %+v, want one more count than bounds, a positive sum and a first bound of 2µs", proto, d)
+			t.Errorf("Durations[%s] = %+v, want one more count than bounds, a positive sum and a first bound of 2µs",
+				proto, d)
 		}
 	}
 }
 
 func TestServerAppliesRateLimitsAndCookies(t *testing.T) {
 	s, err := Listen(ServerConfig{
-		Listen: []netip.AddrPort{netip.MustParseAddrPort("127.0.0.1:0"), netip.MustParseAddrPort("[::1]:0")}, Index: newPacketTestIndex(t),
-		RateLimit: RateLimit{Answers: 1, NXDomains: 1, Errors: 1, Exempt: []netip.Prefix{}}, Logger: slog.New(slog.DiscardHandler),
+		Listen:    []netip.AddrPort{netip.MustParseAddrPort("127.0.0.1:0"), netip.MustParseAddrPort("[::1]:0")},
+		Index:     newPacketTestIndex(t),
+		RateLimit: RateLimit{Answers: 1, NXDomains: 1, Errors: 1, Exempt: []netip.Prefix{}},
+		Logger:    slog.New(slog.DiscardHandler),
 	})
 	if err != nil {
 		t.Fatal(err)
@@ -327,14 +358,17 @@ func TestServerAppliesRateLimitsAndCookies(t *testing.T) {
 	s.SetCookieSecrets(testCookieSecrets)
 	for _, address := range s.Addresses() {
 		conn := mustDial(t, "udp", address)
-		good := replyCookie(mustUnpack(t, exchangeUDP(t, conn, packTestQuery(t, "short.p-dns.test.", dns.TypeTXT, withEDNS(1232, cookieOption(clientCookie))))))
+		good := replyCookie(mustUnpack(t, exchangeUDP(t, conn,
+			packTestQuery(t, "short.p-dns.test.", dns.TypeTXT, withEDNS(1232, cookieOption(clientCookie))))))
 		for range 20 {
 			exchangeUDP(t, conn, packTestQuery(t, "key.p-dns.test.", dns.TypeTXT))
 		}
 		if m := mustUnpack(t, exchangeUDP(t, conn, packTestQuery(t, "key.p-dns.test.", dns.TypeTXT))); !m.Truncated {
 			t.Errorf("%s: reply over the rate limit has no TC, want it truncated", address)
 		}
-		if m := mustUnpack(t, exchangeUDP(t, conn, packTestQuery(t, "key.p-dns.test.", dns.TypeTXT, withEDNS(1232, cookieOption(good))))); len(m.Answer) != 1 || replyCookie(m) != good {
+		m := mustUnpack(t,
+			exchangeUDP(t, conn, packTestQuery(t, "key.p-dns.test.", dns.TypeTXT, withEDNS(1232, cookieOption(good)))))
+		if len(m.Answer) != 1 || replyCookie(m) != good {
 			t.Errorf("%s: reply with a valid cookie = %s, want the answer and the same cookie", address, m)
 		}
 	}
@@ -374,7 +408,8 @@ func TestCloseDropsNoQuerySilently(t *testing.T) {
 			s := startTestServer(t, l, addrStr)
 			address := s.Addresses()[0]
 			if address.Addr().IsUnspecified() {
-				address = netip.AddrPortFrom(netip.MustParseAddr(map[bool]string{true: "127.0.0.1", false: "::1"}[address.Addr().Is4()]), address.Port())
+				address = netip.AddrPortFrom(netip.MustParseAddr(map[bool]string{true: "127.0.0.1",
+					false: "::1"}[address.Addr().Is4()]), address.Port())
 			}
 			var wg sync.WaitGroup
 			var replies atomic.Int64
@@ -410,7 +445,11 @@ func TestCloseDropsNoQuerySilently(t *testing.T) {
 }
 
 func TestListenErrorsNameTheirCause(t *testing.T) {
-	good := ServerConfig{Listen: []netip.AddrPort{netip.MustParseAddrPort("127.0.0.1:0")}, Index: NewIndex(), Logger: slog.New(slog.DiscardHandler)}
+	good := ServerConfig{
+		Listen: []netip.AddrPort{netip.MustParseAddrPort("127.0.0.1:0")},
+		Index:  NewIndex(),
+		Logger: slog.New(slog.DiscardHandler),
+	}
 	for _, c := range []struct {
 		want   string
 		change func(*ServerConfig)
@@ -442,7 +481,11 @@ func TestListenOpensAllAddressesOrNone(t *testing.T) {
 	}
 	defer other.Close()
 	busy := other.LocalAddr().(*net.UDPAddr).AddrPort()
-	s, err := Listen(ServerConfig{Listen: []netip.AddrPort{netip.MustParseAddrPort("127.0.0.1:0"), busy}, Index: NewIndex(), Logger: slog.New(slog.DiscardHandler)})
+	s, err := Listen(ServerConfig{
+		Listen: []netip.AddrPort{netip.MustParseAddrPort("127.0.0.1:0"), busy},
+		Index:  NewIndex(),
+		Logger: slog.New(slog.DiscardHandler),
+	})
 	if err == nil {
 		s.Close(t.Context())
 	}

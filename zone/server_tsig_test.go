@@ -96,7 +96,8 @@ func TestSignedMessagesGoToTSIGHandler(t *testing.T) {
 		if m := send(packSignedQuery(t, "Known.", dns.TypeSOA)); m.IsTsig() == nil || m.IsTsig().MACSize != 32 {
 			t.Errorf("%s: reply for a known key = %v, want the handler's echo", network, m)
 		}
-		if m := send(packSignedQuery(t, "stranger.", dns.TypeSOA)); m.Rcode != dns.RcodeNotAuth || m.IsTsig().Error != dns.RcodeBadKey {
+		m := send(packSignedQuery(t, "stranger.", dns.TypeSOA))
+		if m.Rcode != dns.RcodeNotAuth || m.IsTsig().Error != dns.RcodeBadKey {
 			t.Errorf("%s: reply for an unknown key = %v, want NOTAUTH with BADKEY", network, m)
 		}
 		unsigned, err := new(dns.Msg).SetAxfr("p-dns.test.").Pack()
@@ -176,7 +177,8 @@ func TestTransfersDoNotBlockQueries(t *testing.T) {
 		mustReadMessage(t, conn)
 	}
 	if got := s.Stats().Connections; got.Evicted == 0 || len(h.transferErrs) != 0 {
-		t.Errorf("connection stats = %+v and %d transfers ended; want evictions, but no ended transfer", got, len(h.transferErrs))
+		t.Errorf("connection stats = %+v and %d transfers ended; want evictions, but no ended transfer",
+			got, len(h.transferErrs))
 	}
 	// The cleanup checks that Close does not wait for the transfers.
 }

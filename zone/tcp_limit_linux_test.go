@@ -130,7 +130,8 @@ func dialNonReadingClient(t *testing.T, s *Server) (conn net.Conn, closed chan s
 		for _, c := range s.openConns() {
 			if c.conn.RemoteAddr().String() == conn.LocalAddr().String() {
 				state := c.state.Load()
-				return state >= 0 && state&waitFlagBlockedWrite != 0 && time.Since(s.shared.startTime)-time.Duration(state>>waitFlagBits) > s.limits.evictionGracePeriod
+				return state >= 0 && state&waitFlagBlockedWrite != 0 &&
+					time.Since(s.shared.startTime)-time.Duration(state>>waitFlagBits) > s.limits.evictionGracePeriod
 			}
 		}
 		return false
@@ -287,7 +288,12 @@ func TestTCPAvailableDuringConnectionFlood(t *testing.T) {
 	l.maxConnsPerPrefix = 32
 	l.evictionGracePeriod = 20 * time.Millisecond
 	l.messageTimeout = 300 * time.Millisecond
-	checkAvailableDuringConnFlood(t, l, connFloodConfig{numIdleConns: 300, numStallingConns: 200, numSourcePrefixes: 20, redialDelay: 200 * time.Millisecond}, 100)
+	checkAvailableDuringConnFlood(t, l, connFloodConfig{
+		numIdleConns:      300,
+		numStallingConns:  200,
+		numSourcePrefixes: 20,
+		redialDelay:       200 * time.Millisecond,
+	}, 100)
 }
 
 // Attackers that pipeline queries continuously are never idle, but must still be evicted.
@@ -299,7 +305,8 @@ func TestTCPAvailableDuringPipelinedFlood(t *testing.T) {
 	l.maxConns = 64
 	l.maxConnsPerPrefix = 16
 	l.maxQueriesPerConn = 1 << 20
-	checkAvailableDuringConnFlood(t, l, connFloodConfig{numPipeliningConns: 100, numSourcePrefixes: 10, redialDelay: 50 * time.Millisecond}, 20)
+	checkAvailableDuringConnFlood(t, l,
+		connFloodConfig{numPipeliningConns: 100, numSourcePrefixes: 10, redialDelay: 50 * time.Millisecond}, 20)
 }
 
 // A connFloodConfig describes an attack with connections that are idle, stall in the middle of a
@@ -367,7 +374,8 @@ func checkAvailableDuringConnFlood(t *testing.T, l serverLimits, c connFloodConf
 func runAttacker(address, from string, data []byte, redialDelay time.Duration, stop <-chan struct{}) {
 	const connTimeout = 2 * time.Second
 	for {
-		conn, err := (&net.Dialer{LocalAddr: &net.TCPAddr{IP: net.ParseIP(from)}, Timeout: time.Second}).Dial("tcp", address)
+		conn, err := (&net.Dialer{LocalAddr: &net.TCPAddr{IP: net.ParseIP(from)}, Timeout: time.Second}).Dial("tcp",
+			address)
 		if err == nil {
 			conn.Write(data)
 			conn.SetDeadline(time.Now().Add(connTimeout))

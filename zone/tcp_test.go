@@ -72,7 +72,8 @@ func TestPipelinedQueriesAreAnsweredInOrder(t *testing.T) {
 	go conn.Write(stream)
 	for i := range queries {
 		if m := mustReadMessage(t, conn); int(m.Id) != i || m.Question[0].Name != names[i%len(names)] || m.Truncated {
-			t.Fatalf("reply %d has ID %d, name %s, TC %t; want the complete reply to query %d", i, m.Id, m.Question[0].Name, m.Truncated, i)
+			t.Fatalf("reply %d has ID %d, name %s, TC %t; want the complete reply to query %d",
+				i, m.Id, m.Question[0].Name, m.Truncated, i)
 		}
 	}
 }
@@ -149,9 +150,12 @@ func TestOversizedMessageIsSkipped(t *testing.T) {
 	s := startTestServer(t, defaultLimits(), "127.0.0.1")
 	conn := mustDial(t, "tcp", s.Addresses()[0])
 	options := 65000
-	long := rawMessage(0, 1, 0, 0, 1, txtQuestion, rawOPT("\x00", 0, uint16(options), repeat("\xfd\xe9\x00\x00", options/4)))
-	go conn.Write(frameMessages(long, queryWithID(t, "short.p-dns.test.", 2), long, long, queryWithID(t, "short.p-dns.test.", 3)))
-	for _, want := range []string{"FORMERR qd1 opt", "NOERROR qd1", "FORMERR qd1 opt", "FORMERR qd1 opt", "NOERROR qd1"} {
+	long := rawMessage(0, 1, 0, 0, 1, txtQuestion,
+		rawOPT("\x00", 0, uint16(options), repeat("\xfd\xe9\x00\x00", options/4)))
+	go conn.Write(frameMessages(long, queryWithID(t, "short.p-dns.test.", 2),
+		long, long, queryWithID(t, "short.p-dns.test.", 3)))
+	for _, want := range []string{"FORMERR qd1 opt", "NOERROR qd1",
+		"FORMERR qd1 opt", "FORMERR qd1 opt", "NOERROR qd1"} {
 		if got := describeReply(mustReadMessage(t, conn)); got != want {
 			t.Errorf("reply = %q, want %q", got, want)
 		}
@@ -159,7 +163,10 @@ func TestOversizedMessageIsSkipped(t *testing.T) {
 }
 
 func TestTricklingDoesNotExtendMessageDeadline(t *testing.T) {
-	for name, initialBytes := range map[string]int{"after the length prefix": 0, "beyond maxTCPQuerySize": maxTCPQuerySize} {
+	for name, initialBytes := range map[string]int{
+		"after the length prefix": 0,
+		"beyond maxTCPQuerySize":  maxTCPQuerySize,
+	} {
 		t.Run(name, func(t *testing.T) {
 			l := defaultLimits()
 			l.messageTimeout = time.Second
@@ -207,7 +214,9 @@ func TestWriteTimeoutClosesConnection(t *testing.T) {
 	l.writeTimeout = 100 * time.Millisecond
 	s := startTestServer(t, l, "127.0.0.1")
 	dialer := net.Dialer{Control: func(_, _ string, c syscall.RawConn) error {
-		return c.Control(func(fd uintptr) { syscall.SetsockoptInt(int(fd), syscall.SOL_SOCKET, syscall.SO_RCVBUF, 4096) })
+		return c.Control(func(fd uintptr) {
+			syscall.SetsockoptInt(int(fd), syscall.SOL_SOCKET, syscall.SO_RCVBUF, 4096)
+		})
 	}}
 	conn, err := dialer.Dial("tcp", s.Addresses()[0].String())
 	if err != nil {

@@ -83,7 +83,8 @@ func checkBatchRepliesReachSenders(t *testing.T, address string) {
 				t.Fatalf("client %d, query %d: %v", j, i, err)
 			}
 			m := mustUnpack(t, buffer[:n])
-			if want := names[(i+j)%len(names)]; m.Question[0].Name != want || buffer[0] != byte(j) || buffer[1] != byte(i) {
+			want := names[(i+j)%len(names)]
+			if m.Question[0].Name != want || buffer[0] != byte(j) || buffer[1] != byte(i) {
 				t.Fatalf("client %d, query %d: got the reply to query %d of client %d", j, i, buffer[1], buffer[0])
 			}
 		}
@@ -163,7 +164,8 @@ func TestRaiseThreadPriorityOnlyShortensSlice(t *testing.T) {
 			return
 		}
 		if after.Policy != before.Policy || after.Nice != before.Nice {
-			t.Errorf("policy, nice = %d, %d; want them unchanged at %d, %d", after.Policy, after.Nice, before.Policy, before.Nice)
+			t.Errorf("policy, nice = %d, %d; want them unchanged at %d, %d",
+				after.Policy, after.Nice, before.Policy, before.Nice)
 		}
 		// Kernels before 6.12 neither report nor accept a time slice.
 		if before.Runtime != 0 && after.Runtime != workerTimeSlice {
@@ -195,7 +197,8 @@ func TestRaiseThreadPriorityKeepsCustomPolicy(t *testing.T) {
 // answers the others, and later queries too.
 func TestKernelDropsAreCounted(t *testing.T) {
 	w := newUnstartedWorker(t, "127.0.0.1")
-	if err := withFD(w.raw, func(fd int) error { return unix.SetsockoptInt(fd, unix.SOL_SOCKET, unix.SO_RCVBUF, 64<<10) }); err != nil {
+	err := withFD(w.raw, func(fd int) error { return unix.SetsockoptInt(fd, unix.SOL_SOCKET, unix.SO_RCVBUF, 64<<10) })
+	if err != nil {
 		t.Fatal(err)
 	}
 	w.server.workers = []*udpWorker{w}

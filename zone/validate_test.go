@@ -23,7 +23,8 @@ func TestValidatorAcceptsRenderedAnswers(t *testing.T) {
 				t.Fatalf("Check(Render(%+v)) = %v, want nil", p, err)
 			}
 			if b.Tenant() != p.Tenant || b.Pool() != p.Pool || b.Serial() != p.Serial {
-				t.Fatalf("Tenant, Pool, Serial = %d, %d, %d, want those of the plan %+v", b.Tenant(), b.Pool(), b.Serial(), p)
+				t.Fatalf("Tenant, Pool, Serial = %d, %d, %d, want those of the plan %+v",
+					b.Tenant(), b.Pool(), b.Serial(), p)
 			}
 		}
 	})
@@ -69,7 +70,8 @@ func TestCorruptNodeFlagsAreRejectedOrSafe(t *testing.T) {
 	for _, plan := range []Plan{delegatedPlan(t, "mail.shop.example", "abc"), cnamePlan(t, "abc")} {
 		intact := must(Render(plan))
 		var names []Name
-		for _, set := range ServedRRsets(intact, mustRenderPool(t, testPool(t)), []*Platform{mustRenderPlatform(t, testPlatform(t))}) {
+		for _, set := range ServedRRsets(intact, mustRenderPool(t, testPool(t)),
+			[]*Platform{mustRenderPlatform(t, testPlatform(t))}) {
 			names = append(names, set.Owner)
 		}
 		for i := range countNodes(recordBlock(intact)) {
@@ -107,7 +109,8 @@ func indexAndQuery(t interface{ Fatalf(string, ...any) }, idx *Index, b Answers,
 	for _, n := range append(b.Anchors(), names...) {
 		for _, typ := range []Type{TypeA, TypeTXT, TypeMX, TypeNS, TypeSOA, TypeCNAME, TypeDS, TypeANY} {
 			q := append([]byte{0, 1, 0, 0, 0, 1, 0, 0, 0, 0, 0, 0}, n...)
-			if reply := r.Reply(buffer, append(q, byte(typ>>8), byte(typ), 0, 1), false); len(reply) > 0 && !bytes.Equal(reply[:2], q[:2]) {
+			reply := r.Reply(buffer, append(q, byte(typ>>8), byte(typ), 0, 1), false)
+			if len(reply) > 0 && !bytes.Equal(reply[:2], q[:2]) {
 				t.Fatalf("%s %s: reply ID differs from the query ID", n, typ)
 			}
 		}

@@ -31,7 +31,8 @@ func newWorstCaseIndex(t testing.TB, domains int) (*Index, [][]byte) {
 	// Build a CNAME chain through ten zones.
 	for i := range 10 {
 		p := delegatedPlan(t, fmt.Sprintf("hop%d.test", i), digitsToDomainID(fmt.Sprintf("%026d", 9_000_000+i)))
-		p.Records = []RRset{mustRRset(t, fmt.Sprintf("a.hop%d.test", i), TypeCNAME, 300, fmt.Sprintf("a.hop%d.test", i+1))}
+		p.Records = []RRset{mustRRset(t, fmt.Sprintf("a.hop%d.test", i),
+			TypeCNAME, 300, fmt.Sprintf("a.hop%d.test", i+1))}
 		e.Put("", mustRender(t, p))
 	}
 	p := delegatedPlan(t, "worst.test", digitsToDomainID(fmt.Sprintf("%026d", 9_100_000)))
@@ -40,12 +41,14 @@ func newWorstCaseIndex(t testing.TB, domains int) (*Index, [][]byte) {
 	for i := range 13 {
 		host := fmt.Sprintf("ns%d.cut.worst.test", i)
 		servers = append(servers, host)
-		p.Records = append(p.Records, mustRRset(t, host, TypeA, 300, "192.0.2.9"), mustRRset(t, host, TypeAAAA, 300, "2001:db8::9"))
+		p.Records = append(p.Records, mustRRset(t, host, TypeA, 300, "192.0.2.9"),
+			mustRRset(t, host, TypeAAAA, 300, "2001:db8::9"))
 	}
 	for i := range 20 {
 		host := fmt.Sprintf("mx%d.worst.test", i)
 		exchangers = append(exchangers, "10 "+host)
-		p.Records = append(p.Records, mustRRset(t, host, TypeA, 300, "192.0.2.9", "192.0.2.10"), mustRRset(t, host, TypeAAAA, 300, "2001:db8::9"))
+		p.Records = append(p.Records, mustRRset(t, host, TypeA, 300, "192.0.2.9", "192.0.2.10"),
+			mustRRset(t, host, TypeAAAA, 300, "2001:db8::9"))
 	}
 	// Add as many MX hosts without addresses as a reply can name, and the longest CNAME chain of
 	// the longest names, which ends at hosts with equally long names.
@@ -55,7 +58,8 @@ func newWorstCaseIndex(t testing.TB, domains int) (*Index, [][]byte) {
 	}
 	for i := range 4 {
 		long = append(long, fmt.Sprintf("10 %s%d.l.worst.test", strings.Repeat("m.", 117), i))
-		p.Records = append(p.Records, mustRRset(t, long[i][3:], TypeA, 300, "192.0.2.9"), mustRRset(t, long[i][3:], TypeAAAA, 300, "2001:db8::9"))
+		p.Records = append(p.Records, mustRRset(t, long[i][3:], TypeA, 300, "192.0.2.9"),
+			mustRRset(t, long[i][3:], TypeAAAA, 300, "2001:db8::9"))
 	}
 	link := func(i int) string { return fmt.Sprintf("%s%d.l.worst.test", strings.Repeat("c.", 117), i) }
 	for i := range maxCNAMEHops - 1 {
@@ -68,7 +72,8 @@ func newWorstCaseIndex(t testing.TB, domains int) (*Index, [][]byte) {
 		repeated = append(repeated, fmt.Sprintf("%d types.worst.test", i))
 	}
 	for i := range maxTypesPerName {
-		p.Records = append(p.Records, RRset{mustParseName(t, "types.worst.test"), privateUseRRType(i), 300, [][]byte{{0}}})
+		p.Records = append(p.Records,
+			RRset{mustParseName(t, "types.worst.test"), privateUseRRType(i), 300, [][]byte{{0}}})
 	}
 	for _, label := range collidingLabels(t, p.Zone, maxHashCollisions) {
 		s := mustRRset(t, "x.test", TypeTXT, 300, `"alike"`)
@@ -78,7 +83,8 @@ func newWorstCaseIndex(t testing.TB, domains int) (*Index, [][]byte) {
 	p.Records = append(p.Records, mustRRset(t, "again.worst.test", TypeMX, 300, repeated...),
 		mustRRset(t, "bare.worst.test", TypeMX, 300, bare...), mustRRset(t, "long.worst.test", TypeMX, 300, long...),
 		mustRRset(t, link(maxCNAMEHops-1), TypeMX, 300, long[:2]...),
-		mustRRset(t, "cut.worst.test", TypeNS, 300, servers...), mustRRset(t, "many.worst.test", TypeMX, 300, exchangers...),
+		mustRRset(t, "cut.worst.test", TypeNS, 300, servers...),
+		mustRRset(t, "many.worst.test", TypeMX, 300, exchangers...),
 		mustRRset(t, "*.wild.worst.test", TypeTXT, 300, `"any"`),
 		mustRRset(t, deep, TypeTXT, 300, `"deep"`))
 	e.Put("", mustRender(t, p))
@@ -108,10 +114,13 @@ func worstCaseQueries(t testing.TB) []worstCaseQuery {
 		{"MX with 40 RRsets of addresses", q("many.worst.test.", dns.TypeMX)},
 		{"MX with 60 hosts without addresses", packTestQuery(t, "bare.worst.test.", dns.TypeMX, withEDNS(4096))},
 		{"MX with 4 hosts of 121 labels", q("long.worst.test.", dns.TypeMX)},
-		{"8 aliases of 121 labels to MX with hosts of 121 labels", q(strings.Repeat("c.", 117)+"0.l.worst.test.", dns.TypeMX)},
+		{"8 aliases of 121 labels to MX with hosts of 121 labels",
+			q(strings.Repeat("c.", 117)+"0.l.worst.test.", dns.TypeMX)},
 		{"MX with 16 times a host of 32 types", q("again.worst.test.", dns.TypeMX)},
 		{"last of 32 types", q("types.worst.test.", uint16(privateUseRRType(maxTypesPerName-1)))},
-		{"a name like seven others", q(mustChild(mustParseName(t, "worst.test"), collidingLabels(t, mustParseName(t, "worst.test"), maxHashCollisions)[maxHashCollisions-1]).String(), dns.TypeTXT)},
+		{"a name like seven others", q(mustChild(mustParseName(t, "worst.test"),
+			collidingLabels(t, mustParseName(t, "worst.test"), maxHashCollisions)[maxHashCollisions-1]).String(),
+			dns.TypeTXT)},
 		{"ANY", q("many.worst.test.", dns.TypeANY)},
 	}
 	options := func(m *dns.Msg) {
@@ -120,7 +129,8 @@ func worstCaseQueries(t testing.TB) []worstCaseQuery {
 			o.Option = append(o.Option, &dns.EDNS0_LOCAL{Code: 65001})
 		}
 	}
-	list = append(list, worstCaseQuery{"250 EDNS options", packTestQuery(t, "many.worst.test.", dns.TypeTXT, withEDNS(1232), options)})
+	list = append(list,
+		worstCaseQuery{"250 EDNS options", packTestQuery(t, "many.worst.test.", dns.TypeTXT, withEDNS(1232), options)})
 	header := func(questions, additional uint16) []byte {
 		b := make([]byte, headerSize)
 		binary.BigEndian.PutUint16(b[4:], questions)
@@ -132,9 +142,11 @@ func worstCaseQueries(t testing.TB) []worstCaseQuery {
 	records = append(records, bytes.Repeat([]byte{0, 0, 1, 0, 1, 0, 0, 0, 0, 0, 0}, 100)...)
 	pointers := append(header(1, 1), "\x05worst\x04test\x00\x00\x10\x00\x01"...)
 	pointers = append(pointers, bytes.Repeat([]byte{0xc0, headerSize}, 500)...)
-	list = append(list, worstCaseQuery{"100 records behind the question", records}, worstCaseQuery{"500 compression pointers", pointers},
+	list = append(list, worstCaseQuery{"100 records behind the question", records},
+		worstCaseQuery{"500 compression pointers", pointers},
 		worstCaseQuery{"a pointer to itself", append(header(1, 0), 0xc0, headerSize, 0, 16, 0, 1)},
-		worstCaseQuery{"1,200 bytes of ones", bytes.Repeat([]byte{1}, 1200)}, worstCaseQuery{"a header alone", header(1, 0)})
+		worstCaseQuery{"1,200 bytes of ones", bytes.Repeat([]byte{1}, 1200)},
+		worstCaseQuery{"a header alone", header(1, 0)})
 	return list
 }
 
@@ -197,9 +209,17 @@ func threadCPUTime(b *testing.B) int64 {
 func TestWorstCaseQueriesStayWithinLimits(t *testing.T) {
 	idx, _ := newWorstCaseIndex(t, 100)
 	r := NewResponder(idx, "")
-	want := map[string]int{"chain of aliases through ten zones": maxCNAMEHops, "123 labels that exist": 1, "wildcard, 100 labels deep": 1, "MX with 40 RRsets of addresses": 20,
-		"MX with 60 hosts without addresses": 60, "8 aliases of 121 labels to MX with hosts of 121 labels": 3,
-		"MX with 16 times a host of 32 types": 16, "last of 32 types": 1, "a name like seven others": 1}
+	want := map[string]int{
+		"chain of aliases through ten zones":                     maxCNAMEHops,
+		"123 labels that exist":                                  1,
+		"wildcard, 100 labels deep":                              1,
+		"MX with 40 RRsets of addresses":                         20,
+		"MX with 60 hosts without addresses":                     60,
+		"8 aliases of 121 labels to MX with hosts of 121 labels": 3,
+		"MX with 16 times a host of 32 types":                    16,
+		"last of 32 types":                                       1,
+		"a name like seven others":                               1,
+	}
 	for _, s := range worstCaseQueries(t) {
 		if n := testing.AllocsPerRun(10, func() { r.Reply(make([]byte, 0, MaxTCPSize), s.message, false) }); n > 1 {
 			t.Errorf("%s: %v allocations, want at most 1 for the buffer", s.name, n)
@@ -207,7 +227,8 @@ func TestWorstCaseQueriesStayWithinLimits(t *testing.T) {
 		r.result = lookupResult{}
 		reply := r.Reply(make([]byte, 0, MaxTCPSize), s.message, true)
 		if res := &r.result; res.numRefs > maxRRsetRefs || res.cnameHops > maxCNAMEHops {
-			t.Errorf("%s: %d RRsets and %d CNAME hops, want at most %d and %d", s.name, res.numRefs, res.cnameHops, maxRRsetRefs, maxCNAMEHops)
+			t.Errorf("%s: %d RRsets and %d CNAME hops, want at most %d and %d",
+				s.name, res.numRefs, res.cnameHops, maxRRsetRefs, maxCNAMEHops)
 		}
 		if len(s.message) < headerSize+5 || s.message[2] != 0 || len(reply) == 0 {
 			continue

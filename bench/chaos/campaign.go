@@ -42,7 +42,8 @@ type trialResult struct {
 
 // passed reports whether the trial found no defect.
 func (r *trialResult) passed() bool {
-	return r.LostWrites == 0 && r.WrongAnswers == 0 && !r.NotLinearizable && !r.LinearizabilityCheckTimedOut && !r.StatesDiffer &&
+	return r.LostWrites == 0 && r.WrongAnswers == 0 && !r.NotLinearizable &&
+		!r.LinearizabilityCheckTimedOut && !r.StatesDiffer &&
 		r.HealthyNodeTimeouts == 0 && r.ManualRestarts == 0 && r.AbortReason == ""
 }
 
@@ -146,7 +147,8 @@ func (c *campaign) resume(seedGiven bool) error {
 				return fmt.Errorf("read %s: %w; delete it to start over", c.progressFile(), err)
 			}
 			if seedGiven && seed != c.seed {
-				return fmt.Errorf("%s has seed %d, not the requested %d; delete it to start over", c.progressFile(), seed, c.seed)
+				return fmt.Errorf("%s has seed %d, not the requested %d; delete it to start over",
+					c.progressFile(), seed, c.seed)
 			}
 			c.seed = seed
 			continue
@@ -208,13 +210,15 @@ func (c *campaign) printResult(number int, r trialResult) {
 	if !r.passed() {
 		status = "BAD"
 		if r.HealthyNodeTimeouts > 0 {
-			status = fmt.Sprintf("BAD, %d of %d failed queries were answered late", r.LateAnswers, r.HealthyNodeTimeouts)
+			status = fmt.Sprintf("BAD, %d of %d failed queries were answered late",
+				r.LateAnswers, r.HealthyNodeTimeouts)
 		}
 	} else if !r.isConclusive() {
 		status = "good, but inconclusive: too few operations succeeded"
 	}
 	fmt.Fprintf(c.out, "%4d %-20s seed %-20d %5d of %5d writes, gap %6.2fs, back %6.2fs, %6d queries, %6d of them at nodes left alone, own failures %5d: %s\n", number, r.Fault, r.Seed,
-		r.SucceededOps, r.Ops, r.MaxWriteGap.Seconds(), r.WriteRecoveryTime.Seconds(), r.Queries, r.HealthyNodeQueries, r.FaultyNodeTimeouts, status)
+		r.SucceededOps, r.Ops, r.MaxWriteGap.Seconds(), r.WriteRecoveryTime.Seconds(),
+		r.Queries, r.HealthyNodeQueries, r.FaultyNodeTimeouts, status)
 	c.mu.Lock()
 	defer c.mu.Unlock()
 	const maxProblems = 12
@@ -244,7 +248,8 @@ func (c *campaign) runTrial(f fault, seed uint64) (r trialResult) {
 		c.tearDownCluster()
 		return r
 	}
-	if c.trialsOnCurrentCluster >= maxTrialsPerCluster || c.cluster != nil && (len(c.cluster.nodes) != f.clusterSize() || c.workload.mayHaveForked.Load()) {
+	if c.trialsOnCurrentCluster >= maxTrialsPerCluster ||
+		c.cluster != nil && (len(c.cluster.nodes) != f.clusterSize() || c.workload.mayHaveForked.Load()) {
 		c.tearDownCluster()
 	}
 	if c.cluster == nil {
@@ -253,7 +258,12 @@ func (c *campaign) runTrial(f fault, seed uint64) (r trialResult) {
 		}
 	}
 	c.trialsOnCurrentCluster++
-	t := &trial{testCluster: c.cluster, workload: c.workload, random: rand.New(rand.NewPCG(seed, 2)), journal: c.journal}
+	t := &trial{
+		testCluster: c.cluster,
+		workload:    c.workload,
+		random:      rand.New(rand.NewPCG(seed, 2)),
+		journal:     c.journal,
+	}
 	t.notef("== %s, seed %d", f.name, seed)
 	domains := len(c.workload.domains())
 	c.workload.beginTrial()
@@ -345,7 +355,12 @@ func (c *campaign) setUpCluster(size int, seed uint64) error {
 		return fmt.Errorf("populate cluster: %w", err)
 	}
 	c.workload.startClients(c.ctx)
-	c.probes = &probeSet{cluster: tc, interval: time.Second / time.Duration(c.queryRatePerNode), workload: c.workload, reportProblem: c.reportProblem}
+	c.probes = &probeSet{
+		cluster:       tc,
+		interval:      time.Second / time.Duration(c.queryRatePerNode),
+		workload:      c.workload,
+		reportProblem: c.reportProblem,
+	}
 	return c.probes.start()
 }
 

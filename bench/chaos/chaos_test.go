@@ -49,7 +49,8 @@ func TestClusterSurvivesFaults(t *testing.T) {
 func goBuild(t *testing.T, out string, args ...string) {
 	t.Helper()
 	// VCS stamping fails if the repository belongs to another user.
-	text, err := exec.Command("go", append([]string{"build", "-buildvcs=false", "-o", out}, args...)...).CombinedOutput()
+	text, err := exec.Command("go",
+		append([]string{"build", "-buildvcs=false", "-o", out}, args...)...).CombinedOutput()
 	if err != nil {
 		t.Fatalf("go build %v: %v\n%s", args, err, text)
 	}
@@ -78,21 +79,37 @@ func TestLinearizabilityChecker(t *testing.T) {
 		ops          []operation
 		linearizable bool
 	}{
-		"read after write":                    {[]operation{op(1, opPut, a, 1, 2, outcomeApplied), op(2, opGet, a, 3, 4, outcomeApplied)}, true},
-		"lost write":                          {[]operation{op(1, opPut, a, 1, 2, outcomeApplied), op(2, opGet, "", 3, 4, outcomeApplied)}, false},
-		"stale read":                          {[]operation{op(1, opPut, a, 1, 2, outcomeApplied), op(1, opPut, b, 3, 4, outcomeApplied), op(2, opGet, a, 5, 6, outcomeApplied)}, false},
-		"concurrent writes in either order":   {[]operation{op(1, opPut, a, 1, 4, outcomeApplied), op(2, opPut, b, 2, 3, outcomeApplied), op(2, opGet, a, 5, 6, outcomeApplied)}, true},
-		"unknown write applied":               {[]operation{op(1, opPut, a, 1, 2, outcomeUnknown), op(2, opGet, a, 9, 10, outcomeApplied)}, true},
-		"unknown write not applied":           {[]operation{op(1, opPut, a, 1, 2, outcomeUnknown), op(2, opGet, "", 9, 10, outcomeApplied)}, true},
-		"unknown write applied, then lost":    {[]operation{op(1, opPut, a, 1, 2, outcomeUnknown), op(2, opGet, a, 3, 4, outcomeApplied), op(2, opGet, "", 5, 6, outcomeApplied)}, false},
-		"rejected write applied":              {[]operation{op(1, opPut, a, 1, 2, outcomeNotApplied), op(2, opGet, a, 3, 4, outcomeApplied)}, false},
-		"name added twice with different IDs": {[]operation{op(1, opAddDomain, a, 1, 2, outcomeApplied), op(2, opAddDomain, b, 3, 4, outcomeApplied)}, false},
-		"add, delete, add":                    {[]operation{op(1, opAddDomain, a, 1, 2, outcomeApplied), op(1, opDeleteDomain, a, 3, 4, outcomeApplied), op(2, opAddDomain, b, 5, 6, outcomeApplied)}, true},
-		"deleted twice":                       {[]operation{op(1, opAddDomain, a, 1, 2, outcomeApplied), op(1, opDeleteDomain, a, 3, 4, outcomeApplied), op(2, opDeleteDomain, a, 3, 6, outcomeApplied), op(2, opGet, "", 7, 8, outcomeApplied)}, true},
-		"deleted domain reappears":            {[]operation{op(1, opAddDomain, a, 1, 2, outcomeApplied), op(1, opDeleteDomain, a, 3, 4, outcomeApplied), op(2, opGet, a, 5, 6, outcomeApplied)}, false},
-		"unknown add read with two IDs":       {[]operation{op(1, opAddDomain, "", 1, 2, outcomeUnknown), op(2, opGet, a, 3, 4, outcomeApplied), op(2, opGet, b, 5, 6, outcomeApplied)}, false},
-		"unknown add, then delete":            {[]operation{op(1, opAddDomain, "", 1, 2, outcomeUnknown), op(2, opDeleteDomain, a, 3, 4, outcomeApplied), op(2, opGet, "", 5, 6, outcomeApplied)}, true},
-		"acknowledged domain missing":         {[]operation{op(1, opAddDomain, a, 1, 2, outcomeApplied), op(2, opGet, "", 3, 4, outcomeApplied)}, false},
+		"read after write": {[]operation{op(1, opPut, a, 1, 2, outcomeApplied),
+			op(2, opGet, a, 3, 4, outcomeApplied)}, true},
+		"lost write": {[]operation{op(1, opPut, a, 1, 2, outcomeApplied),
+			op(2, opGet, "", 3, 4, outcomeApplied)}, false},
+		"stale read": {[]operation{op(1, opPut, a, 1, 2, outcomeApplied),
+			op(1, opPut, b, 3, 4, outcomeApplied), op(2, opGet, a, 5, 6, outcomeApplied)}, false},
+		"concurrent writes in either order": {[]operation{op(1, opPut, a, 1, 4, outcomeApplied),
+			op(2, opPut, b, 2, 3, outcomeApplied), op(2, opGet, a, 5, 6, outcomeApplied)}, true},
+		"unknown write applied": {[]operation{op(1, opPut, a, 1, 2, outcomeUnknown),
+			op(2, opGet, a, 9, 10, outcomeApplied)}, true},
+		"unknown write not applied": {[]operation{op(1, opPut, a, 1, 2, outcomeUnknown),
+			op(2, opGet, "", 9, 10, outcomeApplied)}, true},
+		"unknown write applied, then lost": {[]operation{op(1, opPut, a, 1, 2, outcomeUnknown),
+			op(2, opGet, a, 3, 4, outcomeApplied), op(2, opGet, "", 5, 6, outcomeApplied)}, false},
+		"rejected write applied": {[]operation{op(1, opPut, a, 1, 2, outcomeNotApplied),
+			op(2, opGet, a, 3, 4, outcomeApplied)}, false},
+		"name added twice with different IDs": {[]operation{op(1, opAddDomain, a, 1, 2, outcomeApplied),
+			op(2, opAddDomain, b, 3, 4, outcomeApplied)}, false},
+		"add, delete, add": {[]operation{op(1, opAddDomain, a, 1, 2, outcomeApplied),
+			op(1, opDeleteDomain, a, 3, 4, outcomeApplied), op(2, opAddDomain, b, 5, 6, outcomeApplied)}, true},
+		"deleted twice": {[]operation{op(1, opAddDomain, a, 1, 2, outcomeApplied),
+			op(1, opDeleteDomain, a, 3, 4, outcomeApplied), op(2, opDeleteDomain, a, 3, 6, outcomeApplied),
+			op(2, opGet, "", 7, 8, outcomeApplied)}, true},
+		"deleted domain reappears": {[]operation{op(1, opAddDomain, a, 1, 2, outcomeApplied),
+			op(1, opDeleteDomain, a, 3, 4, outcomeApplied), op(2, opGet, a, 5, 6, outcomeApplied)}, false},
+		"unknown add read with two IDs": {[]operation{op(1, opAddDomain, "", 1, 2, outcomeUnknown),
+			op(2, opGet, a, 3, 4, outcomeApplied), op(2, opGet, b, 5, 6, outcomeApplied)}, false},
+		"unknown add, then delete": {[]operation{op(1, opAddDomain, "", 1, 2, outcomeUnknown),
+			op(2, opDeleteDomain, a, 3, 4, outcomeApplied), op(2, opGet, "", 5, 6, outcomeApplied)}, true},
+		"acknowledged domain missing": {[]operation{op(1, opAddDomain, a, 1, 2, outcomeApplied),
+			op(2, opGet, "", 3, 4, outcomeApplied)}, false},
 	} {
 		h := &history{start: time.Unix(0, 0), ops: c.ops}
 		want := porcupine.Illegal
@@ -103,7 +120,8 @@ func TestLinearizabilityChecker(t *testing.T) {
 			t.Errorf("%s: checkLinearizable() = %s, want %s", name, got, want)
 		}
 		if found := len(h.describeViolations()) > 0; found == c.linearizable {
-			t.Errorf("%s: describeViolations() = %q, want violations: %t", name, h.describeViolations(), !c.linearizable)
+			t.Errorf("%s: describeViolations() = %q, want violations: %t",
+				name, h.describeViolations(), !c.linearizable)
 		}
 	}
 }
@@ -135,7 +153,8 @@ func TestAbortedWriteHasUnknownOutcome(t *testing.T) {
 	c := &workloadClient{workload: &workload{cluster: tc}}
 	for _, want := range []outcome{outcomeApplied, outcomeUnknown, outcomeNotApplied} {
 		c.targetNodeIndex = 0
-		if _, _, got := c.sendOnce(t.Context(), http.MethodPut, "/", recordBody("r1", registerValue(1)), "a key"); got != want {
+		_, _, got := c.sendOnce(t.Context(), http.MethodPut, "/", recordBody("r1", registerValue(1)), "a key")
+		if got != want {
 			t.Errorf("sendOnce() outcome = %d, want %d", got, want)
 		}
 	}
@@ -167,7 +186,15 @@ func TestParseTXTReply(t *testing.T) {
 
 func TestSummaryTableCountsFailures(t *testing.T) {
 	rows := summarizeByFault([]trialResult{
-		{Fault: "leader-kill", Ops: 10, SucceededOps: 9, MaxWriteGap: 4 * time.Second, WriteRecoveryTime: 3 * time.Second, Queries: 100, HealthyNodeQueries: 70},
+		{
+			Fault:              "leader-kill",
+			Ops:                10,
+			SucceededOps:       9,
+			MaxWriteGap:        4 * time.Second,
+			WriteRecoveryTime:  3 * time.Second,
+			Queries:            100,
+			HealthyNodeQueries: 70,
+		},
 		{Fault: "leader-kill", Ops: 10, SucceededOps: 4, LostWrites: 1},
 		{Fault: "restore", Ops: 10, SucceededOps: 10, NotLinearizable: true, HealthyNodeTimeouts: 2},
 	})

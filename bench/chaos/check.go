@@ -40,7 +40,8 @@ func (f *trialFindings) reportProblem(format string, args ...any) {
 // verify checks the data of all nodes against the responses that the clients received. The clients
 // must be paused. firstDomain is the index of the first added domain that no earlier call has
 // checked, and destroyed holds the domains of which the fault left no copy.
-func (w *workload) verify(ctx context.Context, firstDomain int, destroyed map[string]bool) (f trialFindings, err error) {
+func (w *workload) verify(ctx context.Context, firstDomain int,
+	destroyed map[string]bool) (f trialFindings, err error) {
 	if err := w.waitAllNodesCaughtUp(ctx); err != nil {
 		return f, err
 	}
@@ -58,7 +59,9 @@ func (w *workload) verify(ctx context.Context, firstDomain int, destroyed map[st
 	}
 	if w.mayHaveForked.Load() {
 		setAside, err := findDomainsOnDisks(w.cluster.nodes, "set-aside")
-		w.verifyDomains(&f, slices.DeleteFunc(slices.Clone(w.domains()), func(d addedDomain) bool { return setAside[d.name] || destroyed[d.name] }))
+		w.verifyDomains(&f, slices.DeleteFunc(slices.Clone(w.domains()), func(d addedDomain) bool {
+			return setAside[d.name] || destroyed[d.name]
+		}))
 		return f, err
 	}
 	h := w.history.Load()
@@ -84,7 +87,8 @@ func (w *workload) verify(ctx context.Context, firstDomain int, destroyed map[st
 func (w *workload) waitAllNodesCaughtUp(ctx context.Context) error {
 	path := recordsPath(delegatedDomainName(0)) + "?wait=propagated"
 	return waitFor(ctx, recoveryTimeout, "all nodes to apply a write", func() error {
-		r, err := w.cluster.request(ctx, w.cluster.nodes[0], http.MethodPatch, path, recordBody("level", registerValue(w.uniqueValueCounter.Add(1))), nil)
+		r, err := w.cluster.request(ctx, w.cluster.nodes[0], http.MethodPatch, path,
+			recordBody("level", registerValue(w.uniqueValueCounter.Add(1))), nil)
 		if err != nil {
 			return err
 		}
@@ -258,7 +262,8 @@ func (w *workload) waitForIdenticalSnapshots(ctx context.Context) error {
 // verifyOnlyRunningNode checks that n, the only running node, still serves every value that it
 // served before or that all nodes confirmed. After a power loss, seenBeforePowerLoss holds the
 // values that n had served. It may lose the unconfirmed ones, which are only counted in forgotten.
-func (w *workload) verifyOnlyRunningNode(n *node, seenBeforePowerLoss map[*txtRegister]int64) (f trialFindings, forgotten int) {
+func (w *workload) verifyOnlyRunningNode(n *node,
+	seenBeforePowerLoss map[*txtRegister]int64) (f trialFindings, forgotten int) {
 	for _, r := range w.registers() {
 		text, err := queryWithRetry(n.num, r.packedQuery)
 		if err != nil {

@@ -28,7 +28,9 @@ const retiredKeyDomain = "retired.chaos.test"
 func (w *workload) retireKey(ctx context.Context) error {
 	tc, n := w.cluster, w.cluster.nodes[0]
 	var d apiDomain
-	if err := tc.retryRequest(ctx, n, http.MethodPost, "/v1/domains?wait=propagated", map[string]any{"tenant": "acme", "from": retiredKeyDomain, "mode": api.ModeDelegated}, &d); err != nil {
+	err := tc.retryRequest(ctx, n, http.MethodPost, "/v1/domains?wait=propagated",
+		map[string]any{"tenant": "acme", "from": retiredKeyDomain, "mode": api.ModeDelegated}, &d)
+	if err != nil {
 		return err
 	}
 	w.retiredKeyName = selectorInStage(&d, api.KeyActive) + "._domainkey." + retiredKeyDomain

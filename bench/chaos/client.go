@@ -79,7 +79,8 @@ func (c *workloadClient) doRandomOperation(ctx context.Context) outcome {
 
 // sendOnce sends one request and returns the response, the index of the node that it used, and the
 // outcome. If that node is unreachable or unavailable, the client moves on to the next one.
-func (c *workloadClient) sendOnce(ctx context.Context, method, path string, body any, idempotencyKey string) (*response, int, outcome) {
+func (c *workloadClient) sendOnce(ctx context.Context, method, path string,
+	body any, idempotencyKey string) (*response, int, outcome) {
 	node := c.targetNodeIndex
 	header := map[string]string{}
 	if idempotencyKey != "" {
@@ -116,7 +117,8 @@ func writeOutcome(r *response) outcome {
 
 // sendWithRetry repeats a request with an Idempotency-Key until its outcome is known or
 // idempotentRetryTimeout expires.
-func (c *workloadClient) sendWithRetry(ctx context.Context, method, path string, body any) (r *response, node int, o outcome) {
+func (c *workloadClient) sendWithRetry(ctx context.Context,
+	method, path string, body any) (r *response, node int, o outcome) {
 	key := fmt.Sprintf("chaos-%d-%d-%d", c.workload.seed, c.id, c.workload.uniqueValueCounter.Add(1))
 	maybeApplied := false
 	for deadline := time.Now().Add(idempotentRetryTimeout); ; {
@@ -169,7 +171,15 @@ func (c *workloadClient) writeOwnRegister(ctx context.Context) outcome {
 	} else {
 		reply, node, o = c.sendOnce(ctx, http.MethodPatch, path, recordBody(r.label, registerValue(number)), "")
 	}
-	c.workload.history.Load().record(operation{client: c.id, key: r.name(), kind: opPut, value: registerValue(number), start: start, end: time.Now(), outcome: o})
+	c.workload.history.Load().record(operation{
+		client:  c.id,
+		key:     r.name(),
+		kind:    opPut,
+		value:   registerValue(number),
+		start:   start,
+		end:     time.Now(),
+		outcome: o,
+	})
 	switch o {
 	case outcomeApplied:
 		storeMax(&r.maxValueAcked, number)
@@ -198,20 +208,36 @@ func (c *workloadClient) writeSharedRegister(ctx context.Context) outcome {
 	v := fmt.Sprintf("v%d-%d", c.id, c.workload.uniqueValueCounter.Add(1))
 	start := time.Now()
 	_, node, o := c.sendOnce(ctx, http.MethodPatch, recordsPath(domain), recordBody(label, v), "")
-	c.workload.history.Load().record(operation{client: c.id, key: label + "." + domain, kind: opPut, value: v, start: start, end: time.Now(), outcome: o})
+	c.workload.history.Load().record(operation{
+		client:  c.id,
+		key:     label + "." + domain,
+		kind:    opPut,
+		value:   v,
+		start:   start,
+		end:     time.Now(),
+		outcome: o,
+	})
 	if o != outcomeApplied {
 		return o
 	}
 	c.workload.observeAck(start)
 	domain, label = c.randomSharedRegister()
 	if got, err := c.workload.cluster.getTXTRecord(ctx, c.workload.cluster.nodes[node], domain, label); err == nil {
-		c.workload.history.Load().record(operation{client: c.id, key: label + "." + domain, kind: opGet, value: got, start: start, end: time.Now()})
+		c.workload.history.Load().record(operation{
+			client: c.id,
+			key:    label + "." + domain,
+			kind:   opGet,
+			value:  got,
+			start:  start,
+			end:    time.Now(),
+		})
 	}
 	return outcomeApplied
 }
 
 func (c *workloadClient) randomSharedRegister() (domain, label string) {
-	return delegatedDomainName(c.random.IntN(numDelegatedDomains)), fmt.Sprintf("s%d", c.random.IntN(sharedRegistersPerDomain))
+	return delegatedDomainName(c.random.IntN(numDelegatedDomains)), fmt.Sprintf("s%d",
+		c.random.IntN(sharedRegistersPerDomain))
 }
 
 // getTXTRecord returns the value of a TXT record from n's API, or "" if there is no such record.
@@ -279,7 +305,8 @@ func (c *workloadClient) addOrDeleteContestedDomain(ctx context.Context) outcome
 	op := operation{client: c.id, key: name, kind: opAddDomain}
 	var node int
 	if id == "" {
-		r, node, o = c.sendOnce(ctx, http.MethodPost, "/v1/domains", map[string]any{"tenant": "acme", "from": name, "mode": api.ModeCNAME}, "")
+		r, node, o = c.sendOnce(ctx, http.MethodPost, "/v1/domains",
+			map[string]any{"tenant": "acme", "from": name, "mode": api.ModeCNAME}, "")
 		switch {
 		case o == outcomeApplied:
 			op.value = parseDomainID(r)
@@ -289,7 +316,8 @@ func (c *workloadClient) addOrDeleteContestedDomain(ctx context.Context) outcome
 		}
 	} else {
 		op.kind, op.value = opDeleteDomain, id
-		_, node, o = c.sendOnce(ctx, http.MethodPost, "/v1/domains/"+id+"/purge?confirm_count=1000000&reason="+url.QueryEscape("the load drops it"), nil, "")
+		_, node, o = c.sendOnce(ctx, http.MethodPost,
+			"/v1/domains/"+id+"/purge?confirm_count=1000000&reason="+url.QueryEscape("the load drops it"), nil, "")
 	}
 	op.start = start
 	op.end = time.Now()
@@ -305,7 +333,14 @@ func (c *workloadClient) addOrDeleteContestedDomain(ctx context.Context) outcome
 	c.workload.observeAck(start)
 	name = contestedDomainName(c.random.IntN(numContestedNames))
 	if got, err := c.workload.cluster.getDomainID(ctx, c.workload.cluster.nodes[node], name); err == nil {
-		c.workload.history.Load().record(operation{client: c.id, key: name, kind: opGet, value: got, start: start, end: time.Now()})
+		c.workload.history.Load().record(operation{
+			client: c.id,
+			key:    name,
+			kind:   opGet,
+			value:  got,
+			start:  start,
+			end:    time.Now(),
+		})
 	}
 	return outcomeApplied
 }
@@ -314,13 +349,15 @@ func (c *workloadClient) addOrDeleteContestedDomain(ctx context.Context) outcome
 func (c *workloadClient) addUniqueDomain(ctx context.Context) outcome {
 	name := fmt.Sprintf("u%d-%d.claims.test", c.id, c.workload.uniqueValueCounter.Add(1))
 	start := time.Now()
-	r, _, o := c.sendWithRetry(ctx, http.MethodPost, "/v1/domains", map[string]any{"tenant": "acme", "from": name, "mode": api.ModeCNAME})
+	r, _, o := c.sendWithRetry(ctx, http.MethodPost, "/v1/domains",
+		map[string]any{"tenant": "acme", "from": name, "mode": api.ModeCNAME})
 	op := operation{client: c.id, key: name, kind: opAddDomain, start: start, end: time.Now(), outcome: o}
 	if o == outcomeApplied {
 		op.value = parseDomainID(r)
 		c.workload.observeAck(start)
 		c.workload.mu.Lock()
-		c.workload.addedDomains = append(c.workload.addedDomains, addedDomain{name, op.value, packTXTQuery("k1." + op.value + ".dkim.p-dns.test")})
+		c.workload.addedDomains = append(c.workload.addedDomains,
+			addedDomain{name, op.value, packTXTQuery("k1." + op.value + ".dkim.p-dns.test")})
 		c.workload.mu.Unlock()
 	}
 	c.workload.history.Load().record(op)

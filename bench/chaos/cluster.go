@@ -50,7 +50,8 @@ type testCluster struct {
 
 // startCluster sets up a cluster as an operator would, and starts it. The HTTP clients validate
 // certificates against now, or against the system clock if now is nil.
-func startCluster(ctx context.Context, dir, binary string, size int, plainDirs bool, now func() time.Time) (*testCluster, error) {
+func startCluster(ctx context.Context, dir, binary string, size int,
+	plainDirs bool, now func() time.Time) (*testCluster, error) {
 	tc := &testCluster{dir: dir, binary: binary, nodes: make([]*node, size)}
 	var err error
 	roots := x509.NewCertPool()
@@ -154,7 +155,8 @@ type response struct {
 }
 
 // request sends one API request to n. A body of type []byte is sent as is, and any other as JSON.
-func (tc *testCluster) request(ctx context.Context, n *node, method, path string, body any, header map[string]string) (*response, error) {
+func (tc *testCluster) request(ctx context.Context, n *node,
+	method, path string, body any, header map[string]string) (*response, error) {
 	var content io.Reader
 	if body != nil {
 		text, ok := body.([]byte)

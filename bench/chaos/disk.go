@@ -42,7 +42,8 @@ func newDisk(dir string, plainDir bool) (*disk, error) {
 	if err != nil {
 		return nil, err
 	}
-	if err := runCommand("mkfs.ext4", "-q", "-m", "0", "-E", "lazy_itable_init=0,lazy_journal_init=0", d.imagePath); err != nil {
+	if err := runCommand("mkfs.ext4", "-q", "-m", "0", "-E",
+		"lazy_itable_init=0,lazy_journal_init=0", d.imagePath); err != nil {
 		return nil, err
 	}
 	return d, d.mount()

@@ -137,7 +137,8 @@ func (t *trial) restartWithStrace(ctx context.Context, n *node, inject string) e
 	if err := n.stop(); err != nil {
 		return err
 	}
-	err := n.startUnder("strace", "-f", "--seccomp-bpf", "-o", "/dev/null", "-e", "trace=fsync,fdatasync", "-e", "inject=fsync,fdatasync:"+inject)
+	err := n.startUnder("strace", "-f", "--seccomp-bpf", "-o", "/dev/null",
+		"-e", "trace=fsync,fdatasync", "-e", "inject=fsync,fdatasync:"+inject)
 	if err != nil {
 		return err
 	}

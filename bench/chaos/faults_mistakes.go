@@ -163,7 +163,8 @@ func copyDisks(nodes ...*node) error {
 	return errors.Join(
 		err,
 		forEach(nodes, func(n *node) error {
-			return errors.Join(os.RemoveAll(n.diskCopyDir()), os.Mkdir(n.diskCopyDir(), 0o700), runCommand("cp", "-a", n.dataDir(), n.diskCopyDir()))
+			return errors.Join(os.RemoveAll(n.diskCopyDir()), os.Mkdir(n.diskCopyDir(), 0o700),
+				runCommand("cp", "-a", n.dataDir(), n.diskCopyDir()))
 		}),
 		forEach(nodes, func(n *node) error { return n.signal(syscall.SIGCONT) }),
 	)
@@ -180,7 +181,12 @@ func (t *trial) cloneNode(ctx context.Context) error {
 	if err != nil {
 		return err
 	}
-	clone := &node{num: cloneNodeNum, cluster: t.testCluster, disk: &disk{dir: n.diskCopyDir()}, configPath: n.configPath + ".clone"}
+	clone := &node{
+		num:        cloneNodeNum,
+		cluster:    t.testCluster,
+		disk:       &disk{dir: n.diskCopyDir()},
+		configPath: n.configPath + ".clone",
+	}
 	t.clone = clone
 	if err := clone.resetNetwork(); err != nil {
 		return err
@@ -191,11 +197,13 @@ func (t *trial) cloneNode(ctx context.Context) error {
 		clientFacingAddr(n.num), clientFacingAddr(clone.num), clientFacingAddr6(n.num), clientFacingAddr6(clone.num))
 	t.pause(ctx)
 	t.notef("a clone of %s starts, and advertises %s", n, advertised)
-	if err := errors.Join(os.WriteFile(clone.configPath, []byte(adapt.Replace(string(config))), 0o600), t.healPartition(clone), clone.start()); err != nil {
+	if err := errors.Join(os.WriteFile(clone.configPath, []byte(adapt.Replace(string(config))), 0o600),
+		t.healPartition(clone), clone.start()); err != nil {
 		return err
 	}
 	err = waitFor(ctx, recoveryTimeout, "the clone to be fenced and reported", func() error {
-		return errors.Join(clone.checkHasIssue(ctx, "node_diverged"), t.otherNodes(n)[0].checkHasIssue(ctx, "node_diverged"))
+		return errors.Join(clone.checkHasIssue(ctx, "node_diverged"),
+			t.otherNodes(n)[0].checkHasIssue(ctx, "node_diverged"))
 	})
 	if err != nil {
 		return err
@@ -241,7 +249,9 @@ func (t *trial) rollBackDisks(ctx context.Context) error {
 		}
 	}
 	for _, n := range nodes {
-		if err := errors.Join(os.RemoveAll(n.dataDir()), runCommand("mv", filepath.Join(n.diskCopyDir(), "data"), n.dataDir()), n.start()); err != nil {
+		err := errors.Join(os.RemoveAll(n.dataDir()),
+			runCommand("mv", filepath.Join(n.diskCopyDir(), "data"), n.dataDir()), n.start())
+		if err != nil {
 			return err
 		}
 	}

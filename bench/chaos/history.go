@@ -186,12 +186,14 @@ func (h *history) describeViolations() (lines []string) {
 		}
 		lines = append(lines, "not linearizable: "+key+":")
 		for _, o := range part.ops {
-			lines = append(lines, fmt.Sprintf("  %.4f to %.4f client %d %s", o.start.Sub(h.start).Seconds(), o.end.Sub(h.start).Seconds(), o.client, o))
+			lines = append(lines, fmt.Sprintf("  %.4f to %.4f client %d %s",
+				o.start.Sub(h.start).Seconds(), o.end.Sub(h.start).Seconds(), o.client, o))
 		}
 	}
 	return lines
 }
 
 func (o operation) String() string {
-	return fmt.Sprintf("%s %q, %s", [...]string{"put", "add", "drop", "get"}[o.kind], o.value, [...]string{"done", "refused", "unknown"}[o.outcome])
+	return fmt.Sprintf("%s %q, %s",
+		[...]string{"put", "add", "drop", "get"}[o.kind], o.value, [...]string{"done", "refused", "unknown"}[o.outcome])
 }

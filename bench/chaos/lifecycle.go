@@ -152,7 +152,8 @@ func (l *lifecycleTest) setUp(ctx context.Context, domains, watched int) error {
 		body         any
 	}{
 		{"PATCH", "/v1/settings", map[string]any{"verification_disabled": false, "brand_label": "k"}},
-		{"PATCH", "/v1/nameservers/ns1?force=true", map[string]any{"addresses": []string{clientFacingAddr(1), clientFacingAddr(2), clientFacingAddr(3)}}},
+		{"PATCH", "/v1/nameservers/ns1?force=true",
+			map[string]any{"addresses": []string{clientFacingAddr(1), clientFacingAddr(2), clientFacingAddr(3)}}},
 		{"PATCH", "/v1/zones/p-dns.test", map[string]any{}},
 		{"POST", "/v1/tenants", map[string]any{"id": "acme", "name": "Acme"}},
 	} {
@@ -202,7 +203,8 @@ func (l *lifecycleTest) addDomain(ctx context.Context, i int, pool string, mode 
 	name = strings.TrimSuffix(name, ".")
 	n := l.cluster.nodes[i%numNodes]
 	var v apiDomain
-	if err := l.cluster.retryRequest(ctx, n, http.MethodPost, "/v1/domains?wait=propagated", map[string]any{"tenant": "acme", "from": name, "mode": mode, "pool": pool}, &v); err != nil {
+	if err := l.cluster.retryRequest(ctx, n, http.MethodPost, "/v1/domains?wait=propagated",
+		map[string]any{"tenant": "acme", "from": name, "mode": mode, "pool": pool}, &v); err != nil {
 		return err
 	}
 	customer, err := l.customerDNS.addCustomer(i, v.Records)
@@ -276,13 +278,26 @@ func startLifecycleTest(ctx context.Context, o options, out io.Writer) (*lifecyc
 		return nil, err
 	}
 	l := &lifecycleTest{
-		clock: newScaledClock(1), out: out, upcomingChecks: newCheckQueue(), watchedByID: map[string]*watchedDomain{},
-		random: rand.New(rand.NewPCG(o.seed, 3)), statsByTransition: map[string]*transitionStats{}, skippedChecksByReason: map[string]int{}, faultCounts: map[string]int{},
-		operatorRequestCounts: map[string]int{}, histories: map[string]*domainHistory{},
-		exceptionCounts: map[string]int{}, numDomains: o.numDomains, targetRotationsReached: make(chan struct{}),
+		clock:                  newScaledClock(1),
+		out:                    out,
+		upcomingChecks:         newCheckQueue(),
+		watchedByID:            map[string]*watchedDomain{},
+		random:                 rand.New(rand.NewPCG(o.seed, 3)),
+		statsByTransition:      map[string]*transitionStats{},
+		skippedChecksByReason:  map[string]int{},
+		faultCounts:            map[string]int{},
+		operatorRequestCounts:  map[string]int{},
+		histories:              map[string]*domainHistory{},
+		exceptionCounts:        map[string]int{},
+		numDomains:             o.numDomains,
+		targetRotationsReached: make(chan struct{}),
 	}
 	for i := range l.resolverCaches {
-		l.resolverCaches[i] = &stalestResolverCache{upstreamNode: i + 1, clock: l.clock, entriesByName: map[string][]cacheEntry{}}
+		l.resolverCaches[i] = &stalestResolverCache{
+			upstreamNode:  i + 1,
+			clock:         l.clock,
+			entriesByName: map[string][]cacheEntry{},
+		}
 	}
 	var err error
 	if l.customerDNS, err = startFakeDNS(l.clock); err != nil {

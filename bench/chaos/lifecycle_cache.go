@@ -172,7 +172,8 @@ func (c *stalestResolverCache) describe(name string) string {
 		if len(text) > 40 {
 			text = text[:20] + "…" + text[len(text)-12:]
 		}
-		parts = append(parts, fmt.Sprintf("%s to %s: %s", e.validFrom.UTC().Format("02T15:04:05"), e.expires.UTC().Format("02T15:04:05"), strconv.Quote(text)))
+		parts = append(parts, fmt.Sprintf("%s to %s: %s",
+			e.validFrom.UTC().Format("02T15:04:05"), e.expires.UTC().Format("02T15:04:05"), strconv.Quote(text)))
 	}
 	return strings.Join(parts, "; ")
 }

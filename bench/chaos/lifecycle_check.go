@@ -177,7 +177,8 @@ func (l *lifecycleTest) scheduleChecks(wd *watchedDomain, keys []api.KeyDetails)
 	l.upcomingChecks.add(now.Add(idleCheckInterval), wd, transitionNone, false)
 	for p, m := range wd.latestMailByKey {
 		id := fmt.Sprint("end", p, m.mustVerifyUntil.UnixNano())
-		if d := l.clock.realTimeUntil(m.mustVerifyUntil) - preMailExpiryCheckLead; d < idleCheckInterval && !wd.scheduledChecks[id] {
+		d := l.clock.realTimeUntil(m.mustVerifyUntil) - preMailExpiryCheckLead
+		if d < idleCheckInterval && !wd.scheduledChecks[id] {
 			wd.scheduledChecks[id] = true
 			l.upcomingChecks.add(now.Add(d), wd, transitionMailExpiry, true)
 		}
@@ -311,7 +312,14 @@ func (l *lifecycleTest) verifyViaNodesAndCaches(wd *watchedDomain, m signedMail,
 				l.countVerifiedMail(wd, m, i, kind, before)
 				continue
 			}
-			f := mailFailure{domainID: wd.id, fingerprint: m.fingerprint, nodeIndex: i, start: start, end: end, kind: kind}
+			f := mailFailure{
+				domainID:    wd.id,
+				fingerprint: m.fingerprint,
+				nodeIndex:   i,
+				start:       start,
+				end:         end,
+				kind:        kind,
+			}
 			f.description = fmt.Sprintf("mail signed at %s with %s: %v; the cache of node-%d has %s",
 				m.keyFetchedAt.UTC(), m.selector, err, c.upstreamNode, c.describe(name))
 			l.mu.Lock()

@@ -47,7 +47,9 @@ func (c *customerDNSStats) String() string {
 	return fmt.Sprintf("%d records vanished, %d changed, %d name servers failed; signing moved %d times to a record that was there. "+
 		"Signers got a key whose record was there %d times, one marked as unverifiable %d times (%d times it had to be by then), one whose record had vanished "+
 		"a short while before %d times, none for a lost domain %d times, and one that nobody could verify %d times",
-		c.recordsRemoved, c.recordsChanged, c.serverFailures, c.switchesForMissingRecord, c.verifiableKeyResponses, c.markedUnverifiableResponses, c.markedAfterDetectionDeadline, c.recentlyMissingKeyResponses, c.lostDomainResponses, c.unmarkedUnverifiableResponses)
+		c.recordsRemoved, c.recordsChanged, c.serverFailures, c.switchesForMissingRecord, c.verifiableKeyResponses,
+		c.markedUnverifiableResponses, c.markedAfterDetectionDeadline,
+		c.recentlyMissingKeyResponses, c.lostDomainResponses, c.unmarkedUnverifiableResponses)
 }
 
 // verifyNewDomain requests DNS checks of a new domain, as a customer would, until it is verified
@@ -75,7 +77,8 @@ func (l *lifecycleTest) verifyNewDomain(ctx context.Context, n *node, id string)
 func (l *lifecycleTest) simulateCustomer(ctx context.Context, z *customerZone, careless bool, seed uint64) {
 	random := mathrand.New(mathrand.NewPCG(seed, 6))
 	days := func(minDays, maxDays int) time.Duration {
-		return l.clock.realDuration(time.Duration(minDays)*24*time.Hour + time.Duration(random.Int64N(int64(maxDays-minDays)*int64(24*time.Hour))))
+		return l.clock.realDuration(time.Duration(minDays)*24*time.Hour +
+			time.Duration(random.Int64N(int64(maxDays-minDays)*int64(24*time.Hour))))
 	}
 	numKeyRecords := 0
 	for _, r := range z.records {
@@ -125,9 +128,12 @@ func (l *lifecycleTest) simulateCustomer(ctx context.Context, z *customerZone, c
 // checkKeyPublished checks the selectors that n returned to a signer against the customer's DNS. At
 // least one must have a record, unless n marked them as unverifiable or cannot have detected the
 // problem yet. The caller must hold wd.mu.
-func (l *lifecycleTest) checkKeyPublished(wd *watchedDomain, n *node, selectors []string, unverifiable bool, kind string) {
+func (l *lifecycleTest) checkKeyPublished(wd *watchedDomain,
+	n *node, selectors []string, unverifiable bool, kind string) {
 	missingSince := l.customerDNS.selectorsMissingSince(wd.customer, selectors[:1])
-	if wd.lastDeliveredSelector != "" && wd.lastDeliveredSelector != selectors[0] && !l.customerDNS.selectorsMissingSince(wd.customer, []string{wd.lastDeliveredSelector}).IsZero() && missingSince.IsZero() {
+	if wd.lastDeliveredSelector != "" && wd.lastDeliveredSelector != selectors[0] &&
+		!l.customerDNS.selectorsMissingSince(wd.customer, []string{wd.lastDeliveredSelector}).IsZero() &&
+		missingSince.IsZero() {
 		l.mu.Lock()
 		l.dnsStats.switchesForMissingRecord++
 		l.mu.Unlock()
@@ -152,7 +158,8 @@ func (l *lifecycleTest) checkKeyPublished(wd *watchedDomain, n *node, selectors 
 		l.dnsStats.unmarkedUnverifiableResponses++
 		l.stats(kind).failedVerifications++
 		l.reportProblemLocked("%s (%s): %s returned %s as verifiable at %s, but the customer's record has been missing since %s", wd.name, wd.id, n.id(),
-			strings.Join(selectors, " and "), l.clock.now().UTC().Format("02T15:04:05"), missingSince.UTC().Format("02T15:04:05"))
+			strings.Join(selectors, " and "), l.clock.now().UTC().Format("02T15:04:05"),
+			missingSince.UTC().Format("02T15:04:05"))
 	}
 }
 
@@ -163,7 +170,8 @@ func (l *lifecycleTest) isDNSDetectionOverdue(since time.Time, queueDelay time.D
 	if l.faultFreeSince.After(since) {
 		since = l.faultFreeSince
 	}
-	return !l.faultFreeSince.IsZero() && l.clock.now().Sub(since) > l.dnsChangeDetectionTimeout()+queueDelay*time.Duration(l.clock.factor)
+	return !l.faultFreeSince.IsZero() &&
+		l.clock.now().Sub(since) > l.dnsChangeDetectionTimeout()+queueDelay*time.Duration(l.clock.factor)
 }
 
 // dnsChangeDetectionTimeout returns the cluster time within which all nodes must detect a DNS
@@ -191,7 +199,8 @@ func (l *lifecycleTest) domainStateMayBeLost(z *customerZone) bool {
 	queueDelay := l.customerDNS.maxRateLimitDelay(z)
 	l.mu.Lock()
 	defer l.mu.Unlock()
-	lost := !removedAt.IsZero() && (repairedAt.IsZero() && l.clock.now().Sub(removedAt) >= missingRecordsGracePeriod || repairedAt.Sub(removedAt) >= missingRecordsGracePeriod && !l.isDNSDetectionOverdue(repairedAt, queueDelay))
+	lost := !removedAt.IsZero() && (repairedAt.IsZero() && l.clock.now().Sub(removedAt) >= missingRecordsGracePeriod ||
+		repairedAt.Sub(removedAt) >= missingRecordsGracePeriod && !l.isDNSDetectionOverdue(repairedAt, queueDelay))
 	if lost {
 		l.dnsStats.lostDomainResponses++
 		if !repairedAt.IsZero() {

@@ -17,7 +17,8 @@ const customerNameServerSubnet = "198.18.0.0/15"
 
 // dnsCheckConfigSection is the part of a node's configuration that directs its DNS checks to
 // fakeDNS.
-const dnsCheckConfigSection = "\n[dns_checks]\nresolvers = [\"" + hostAddress + ":53\"]\nallowed_private_networks = [\"192.0.2.0/24\", \"" + customerNameServerSubnet + "\"]\ntimeout = \"500ms\"\n"
+const dnsCheckConfigSection = "\n[dns_checks]\nresolvers = [\"" + hostAddress +
+	":53\"]\nallowed_private_networks = [\"192.0.2.0/24\", \"" + customerNameServerSubnet + "\"]\ntimeout = \"500ms\"\n"
 
 const (
 	// nodeQPSPerNameServer is a node's rate limit for queries to one name server, in real time.
@@ -72,7 +73,8 @@ const (
 func startFakeDNS(clock *scaledClock) (*fakeDNS, error) {
 	steps := [][]string{{"route", "add", "local", customerNameServerSubnet, "dev", "lo"}}
 	for i := 1; i <= numNodes; i++ {
-		steps = append(steps, []string{"-n", netnsName(i), "route", "add", customerNameServerSubnet, "via", hostAddress})
+		steps = append(steps,
+			[]string{"-n", netnsName(i), "route", "add", customerNameServerSubnet, "via", hostAddress})
 	}
 	for _, s := range steps {
 		if err := runCommand("ip", s...); err != nil {

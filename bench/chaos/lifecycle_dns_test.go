@@ -15,7 +15,11 @@ func newTwoCustomerDNS(t *testing.T) (c *fakeDNS, cnameZone, delegatingZone *cus
 	t.Helper()
 	c = newFakeDNS(newScaledClock(100))
 	var err error
-	if cnameZone, err = c.addCustomer(1, []apiRecord{{"k1._domainkey.c1.test", "CNAME", "k1.x.p-dns.test"}, {"k2._domainkey.c1.test", "CNAME", "k2.x.p-dns.test"}}); err != nil {
+	cnameZone, err = c.addCustomer(1, []apiRecord{
+		{"k1._domainkey.c1.test", "CNAME", "k1.x.p-dns.test"},
+		{"k2._domainkey.c1.test", "CNAME", "k2.x.p-dns.test"},
+	})
+	if err != nil {
 		t.Fatal(err)
 	}
 	if delegatingZone, err = c.addCustomer(2, []apiRecord{{"send.c2.test", "NS", "ns1.x.p-dns.test"}}); err != nil {
@@ -66,7 +70,12 @@ func TestFakeDNSReplies(t *testing.T) {
 		"DS send.c2.test.":           "NOERROR authority SOA ns.c2.test.",
 		"NS p-dns.test.":             "NOERROR NS ns1.p-dns.test.",
 	})
-	for question, want := range map[string]string{"NS c1.test.": "NOERROR NS ns.c1.test.", "A ns.c1.test.": "NOERROR A 198.18.1.1", "SOA .": "NOERROR SOA ns.test.", "NS _domainkey.c1.test.": "NXDOMAIN SOA ns.c1.test."} {
+	for question, want := range map[string]string{
+		"NS c1.test.":            "NOERROR NS ns.c1.test.",
+		"A ns.c1.test.":          "NOERROR A 198.18.1.1",
+		"SOA .":                  "NOERROR SOA ns.test.",
+		"NS _domainkey.c1.test.": "NXDOMAIN SOA ns.c1.test.",
+	} {
 		qtype, name, _ := strings.Cut(question, " ")
 		if got := c.summarizeReply(name, dns.StringToType[qtype], true); got != want {
 			t.Errorf("recursive reply to %s = %q, want %q", question, got, want)
@@ -81,10 +90,14 @@ func TestFakeDNSReplies(t *testing.T) {
 	})
 	c.breakZone(cnameZone, nil, false)
 	c.breakZone(delegatingZone, nil, true)
-	checkReplies("failing servers", map[string]string{"TXT k2._domainkey.c1.test.": "timeout", "NS send.c2.test.": "SERVFAIL"})
+	checkReplies("failing servers",
+		map[string]string{"TXT k2._domainkey.c1.test.": "timeout", "NS send.c2.test.": "SERVFAIL"})
 	c.repairZone(cnameZone)
 	c.repairZone(delegatingZone)
-	checkReplies("repaired", map[string]string{"TXT k1._domainkey.c1.test.": "NOERROR authority CNAME k1.x.p-dns.test.", "NS send.c2.test.": "NOERROR NS ns1.x.p-dns.test."})
+	checkReplies("repaired", map[string]string{
+		"TXT k1._domainkey.c1.test.": "NOERROR authority CNAME k1.x.p-dns.test.",
+		"NS send.c2.test.":           "NOERROR NS ns1.x.p-dns.test.",
+	})
 }
 
 // A node may return a key without a DNS record, and not mark it as unverifiable, only until the
@@ -97,14 +110,24 @@ func TestCheckKeyPublishedDetectsMissingRecord(t *testing.T) {
 		unverifiable   bool
 		want           customerDNSStats
 	}{
-		"record present":         {nil, 0, 48 * time.Hour, false, customerDNSStats{verifiableKeyResponses: 1}},
-		"other record missing":   {[]int{1}, 48 * time.Hour, 48 * time.Hour, false, customerDNSStats{verifiableKeyResponses: 1}},
-		"missing for an hour":    {[]int{0}, time.Hour, 48 * time.Hour, false, customerDNSStats{recentlyMissingKeyResponses: 1}},
-		"missing during a fault": {[]int{0}, 48 * time.Hour, 0, false, customerDNSStats{recentlyMissingKeyResponses: 1}},
-		"missing for two days":   {[]int{0}, 48 * time.Hour, 48 * time.Hour, false, customerDNSStats{unmarkedUnverifiableResponses: 1}},
-		"marked unverifiable":    {[]int{0}, 48 * time.Hour, 48 * time.Hour, true, customerDNSStats{markedUnverifiableResponses: 1, markedAfterDetectionDeadline: 1}},
+		"record present": {nil, 0, 48 * time.Hour, false, customerDNSStats{verifiableKeyResponses: 1}},
+		"other record missing": {[]int{1}, 48 * time.Hour, 48 * time.Hour,
+			false, customerDNSStats{verifiableKeyResponses: 1}},
+		"missing for an hour": {[]int{0}, time.Hour, 48 * time.Hour,
+			false, customerDNSStats{recentlyMissingKeyResponses: 1}},
+		"missing during a fault": {[]int{0}, 48 * time.Hour, 0,
+			false, customerDNSStats{recentlyMissingKeyResponses: 1}},
+		"missing for two days": {[]int{0}, 48 * time.Hour, 48 * time.Hour,
+			false, customerDNSStats{unmarkedUnverifiableResponses: 1}},
+		"marked unverifiable": {[]int{0}, 48 * time.Hour, 48 * time.Hour, true,
+			customerDNSStats{markedUnverifiableResponses: 1, markedAfterDetectionDeadline: 1}},
 	} {
-		l := &lifecycleTest{clock: c.clock, customerDNS: c, statsByTransition: map[string]*transitionStats{}, out: t.Output()}
+		l := &lifecycleTest{
+			clock:             c.clock,
+			customerDNS:       c,
+			statsByTransition: map[string]*transitionStats{},
+			out:               t.Output(),
+		}
 		c.repairZone(z)
 		c.breakZone(z, append([]int{}, test.missing...), false)
 		for _, i := range test.missing {
@@ -114,8 +137,10 @@ func TestCheckKeyPublishedDetectsMissingRecord(t *testing.T) {
 			l.faultFreeSince = c.clock.now().Add(-test.faultFree)
 		}
 		l.checkKeyPublished(&watchedDomain{customer: z}, &node{}, []string{"k1"}, test.unverifiable, transitionNone)
-		if l.dnsStats != test.want || (l.statsByTransition[transitionNone] != nil) != (test.want.unmarkedUnverifiableResponses > 0) {
-			t.Errorf("%s: stats = %+v, want %+v (and a failure only if unmarkedUnverifiableResponses > 0)", name, l.dnsStats, test.want)
+		if l.dnsStats != test.want ||
+			(l.statsByTransition[transitionNone] != nil) != (test.want.unmarkedUnverifiableResponses > 0) {
+			t.Errorf("%s: stats = %+v, want %+v (and a failure only if unmarkedUnverifiableResponses > 0)",
+				name, l.dnsStats, test.want)
 		}
 	}
 }

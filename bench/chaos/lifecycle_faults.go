@@ -26,8 +26,12 @@ func (l *lifecycleTest) injectFaults(ctx context.Context, seed uint64) error {
 		targetsLeader bool
 		inject        func(n *node) error
 	}{
-		{"follower killed", 4, false, func(n *node) error { return l.killAndRestart(ctx, n, t.randomDuration(0, 3*time.Second)) }},
-		{"leader killed", 3, true, func(n *node) error { return l.killAndRestart(ctx, n, t.randomDuration(0, 3*time.Second)) }},
+		{"follower killed", 4, false, func(n *node) error {
+			return l.killAndRestart(ctx, n, t.randomDuration(0, 3*time.Second))
+		}},
+		{"leader killed", 3, true, func(n *node) error {
+			return l.killAndRestart(ctx, n, t.randomDuration(0, 3*time.Second))
+		}},
 		{"follower cut off", 3, false, func(n *node) error { return l.rotateDuringPartition(ctx, t, n) }},
 		{"leader cut off", 2, true, func(n *node) error { return partitionTemporarily(ctx, t, n, false, false) }},
 		{"leader deaf", 1, true, func(n *node) error { return partitionTemporarily(ctx, t, n, false, true) }},

@@ -194,7 +194,9 @@ func (l *lifecycleTest) passed(o options) bool {
 		if c == nil {
 			c = &transitionStats{}
 		}
-		if c.checksOfEarlierMail < o.minChecksPerTransitionKind() || c.checksOfLaterMail < o.minChecksPerTransitionKind() && kind != transitionMailExpiry || c.failedVerifications+c.earlySteps > 0 {
+		if c.checksOfEarlierMail < o.minChecksPerTransitionKind() ||
+			c.checksOfLaterMail < o.minChecksPerTransitionKind() && kind != transitionMailExpiry ||
+			c.failedVerifications+c.earlySteps > 0 {
 			return false
 		}
 	}
@@ -208,8 +210,10 @@ func (l *lifecycleTest) formatReport(o options, elapsed time.Duration) string {
 	var b strings.Builder
 	days := float64(elapsed) * float64(o.clockScale) / float64(24*time.Hour)
 	fmt.Fprintf(&b, "### %s, seed %d\n\n`chaos -life %d -domains %d -watched %d -scale %d -seed %d`: %d rotations of %d domains in %.0f days of the\ncluster, which took %s. ",
-		o.commit, o.seed, o.targetRotations, o.numDomains, o.numWatchedDomains, o.clockScale, o.seed, l.numRotations, o.numDomains, days, elapsed.Round(time.Second))
-	fmt.Fprintf(&b, "Faults: %s. Requests: %s. Not checked: %s.\n\n", formatCounts(l.faultCounts), formatCounts(l.operatorRequestCounts), formatCounts(l.skippedChecksByReason))
+		o.commit, o.seed, o.targetRotations, o.numDomains, o.numWatchedDomains, o.clockScale,
+		o.seed, l.numRotations, o.numDomains, days, elapsed.Round(time.Second))
+	fmt.Fprintf(&b, "Faults: %s. Requests: %s. Not checked: %s.\n\n",
+		formatCounts(l.faultCounts), formatCounts(l.operatorRequestCounts), formatCounts(l.skippedChecksByReason))
 	fmt.Fprintf(&b, "Excepted mail: %s.\n\n", formatCounts(l.exceptionCounts))
 	checks, queries := l.customerDNS.checkAndQueryCounts()
 	fmt.Fprintf(&b, "Customers' DNS: %d DNS checks with %d questions. %s.\n\n", checks, queries, &l.dnsStats)
@@ -235,7 +239,8 @@ func (l *lifecycleTest) formatReport(o options, elapsed time.Duration) string {
 }
 
 func (c *transitionStats) formatRow(kind string) string {
-	return fmt.Sprintf("| %s | %d | %d | %d | %d | %d | %d | %d |\n", kind, c.numTransitions, c.checksOfEarlierMail, c.checksOfLaterMail, c.activationsChecked, c.failedVerifications, c.earlySteps, c.expectedFailures)
+	return fmt.Sprintf("| %s | %d | %d | %d | %d | %d | %d | %d |\n", kind, c.numTransitions, c.checksOfEarlierMail,
+		c.checksOfLaterMail, c.activationsChecked, c.failedVerifications, c.earlySteps, c.expectedFailures)
 }
 
 // formatCounts returns a list such as "2 a, 1 b", sorted by name, or "none" if m is empty.

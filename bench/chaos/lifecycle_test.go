@@ -23,7 +23,8 @@ func TestMailVerifiesDuringAcceleratedRotation(t *testing.T) {
 	goBuild(t, authd, "-tags", "lab", "authd/cmd/authd")
 	goBuild(t, chaos, "authd/bench/chaos")
 	out, err := exec.Command(chaos, "-binary", authd, "-dir", filepath.Join(dir, "run"),
-		"-life", "30", "-domains", "60", "-watched", "30", "-scale", "50000", "-seed", "1", "-limit", "2m").CombinedOutput()
+		"-life", "30", "-domains", "60", "-watched", "30", "-scale",
+		"50000", "-seed", "1", "-limit", "2m").CombinedOutput()
 	t.Logf("%s", out)
 	if err != nil {
 		t.Fatalf("chaos -life failed: %v", err)
@@ -78,11 +79,20 @@ func TestParseTXTAnswer(t *testing.T) {
 		want    txtAnswer
 		wantErr bool
 	}{
-		"strings are joined":          {reply: dns.Msg{Answer: []dns.RR{txt}}, want: txtAnswer{"v=DKIM1; p=abc", time.Minute}},
-		"NODATA":                      {reply: dns.Msg{Ns: []dns.RR{soa}}, want: txtAnswer{"", 5 * time.Minute}},
-		"NXDOMAIN":                    {reply: dns.Msg{MsgHdr: dns.MsgHdr{Rcode: dns.RcodeNameError}, Ns: []dns.RR{soa}}, want: txtAnswer{"", 5 * time.Minute}},
-		"REFUSED":                     {reply: dns.Msg{MsgHdr: dns.MsgHdr{Rcode: dns.RcodeRefused}}, wantErr: true},
-		"truncated":                   {reply: dns.Msg{MsgHdr: dns.MsgHdr{Truncated: true}, Answer: []dns.RR{txt}}, wantErr: true},
+		"strings are joined": {
+			reply: dns.Msg{Answer: []dns.RR{txt}},
+			want:  txtAnswer{"v=DKIM1; p=abc", time.Minute},
+		},
+		"NODATA": {reply: dns.Msg{Ns: []dns.RR{soa}}, want: txtAnswer{"", 5 * time.Minute}},
+		"NXDOMAIN": {
+			reply: dns.Msg{MsgHdr: dns.MsgHdr{Rcode: dns.RcodeNameError}, Ns: []dns.RR{soa}},
+			want:  txtAnswer{"", 5 * time.Minute},
+		},
+		"REFUSED": {reply: dns.Msg{MsgHdr: dns.MsgHdr{Rcode: dns.RcodeRefused}}, wantErr: true},
+		"truncated": {
+			reply:   dns.Msg{MsgHdr: dns.MsgHdr{Truncated: true}, Answer: []dns.RR{txt}},
+			wantErr: true,
+		},
 		"negative answer without SOA": {reply: dns.Msg{}, wantErr: true},
 	} {
 		if got, err := parseTXTAnswer(&c.reply); got != c.want || (err != nil) != c.wantErr {

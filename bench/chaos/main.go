@@ -46,21 +46,29 @@ type options struct {
 func parseOptions(args []string) (o options, err error) {
 	f := flag.NewFlagSet("chaos", flag.ContinueOnError)
 	f.StringVar(&o.binary, "binary", "", "authd binary to test, built with -tags lab so that key generation is free")
-	f.StringVar(&o.dir, "dir", filepath.Join(os.TempDir(), "authd-chaos"), "directory for disks, logs and progress; an interrupted run resumes from it")
-	f.StringVar(&o.faultNames, "faults", "", "comma-separated list of faults, or patterns such as clone/* and */5 (default all)")
-	f.IntVar(&o.runsPerFault, "runs", 0, "number of runs of each fault; with 0, run each once and then by weight until -limit")
+	f.StringVar(&o.dir, "dir", filepath.Join(os.TempDir(), "authd-chaos"),
+		"directory for disks, logs and progress; an interrupted run resumes from it")
+	f.StringVar(&o.faultNames, "faults", "",
+		"comma-separated list of faults, or patterns such as clone/* and */5 (default all)")
+	f.IntVar(&o.runsPerFault, "runs", 0,
+		"number of runs of each fault; with 0, run each once and then by weight until -limit")
 	f.IntVar(&o.queryRatePerNode, "rate", 1000, "DNS queries per second to each node")
-	f.Int64Var(&o.queriesPerFault, "queries", 0, "repeat each fault until this many queries were sent to healthy nodes, instead of using -runs")
+	f.Int64Var(&o.queriesPerFault, "queries", 0,
+		"repeat each fault until this many queries were sent to healthy nodes, instead of using -runs")
 	f.DurationVar(&o.meanThinkTime, "think", 20*time.Millisecond, "mean pause between two requests of each API client")
 	f.Uint64Var(&o.seed, "seed", 0, "random seed; 0 chooses a new one")
 	f.DurationVar(&o.timeLimit, "limit", 55*time.Minute, "time after which no new run starts")
 	f.StringVar(&o.commit, "commit", "unknown", "commit that the binary was built from, for the report")
 	f.BoolVar(&o.listFaults, "list", false, "list the faults and exit")
-	f.BoolVar(&o.allowLateAnswers, "busy", false, "do not count late answers as failures, for machines that are busy with other work")
-	f.BoolVar(&o.plainDirsAsDisks, "plain", false, "use ordinary directories as disks; needs no root, but does not support disk faults")
-	f.IntVar(&o.targetRotations, "life", 0, "test the key life cycle in accelerated time until this many rotations have happened")
+	f.BoolVar(&o.allowLateAnswers, "busy", false,
+		"do not count late answers as failures, for machines that are busy with other work")
+	f.BoolVar(&o.plainDirsAsDisks, "plain", false,
+		"use ordinary directories as disks; needs no root, but does not support disk faults")
+	f.IntVar(&o.targetRotations, "life", 0,
+		"test the key life cycle in accelerated time until this many rotations have happened")
 	f.IntVar(&o.numDomains, "domains", 900, "with -life: number of domains")
-	f.IntVar(&o.numWatchedDomains, "watched", 150, "with -life: number of domains whose mail is verified at each transition")
+	f.IntVar(&o.numWatchedDomains, "watched", 150,
+		"with -life: number of domains whose mail is verified at each transition")
 	f.Int64Var(&o.clockScale, "scale", 20000, "with -life: cluster seconds per real second")
 	if err := f.Parse(args); err != nil {
 		return o, err
@@ -68,7 +76,8 @@ func parseOptions(args []string) (o options, err error) {
 	if !o.listFaults && o.binary == "" {
 		return o, fmt.Errorf("-binary is required")
 	}
-	if o.targetRotations > 0 && (o.numDomains < 9 || o.numWatchedDomains < 1 || o.numWatchedDomains > o.numDomains || o.clockScale < 100 || o.clockScale > 50000) {
+	if o.targetRotations > 0 && (o.numDomains < 9 || o.numWatchedDomains < 1 ||
+		o.numWatchedDomains > o.numDomains || o.clockScale < 100 || o.clockScale > 50000) {
 		return o, fmt.Errorf("-life requires -domains of at least 9, -watched from 1 to -domains, and -scale from 100 to 50000")
 	}
 	if o.queryRatePerNode < 1 || o.queryRatePerNode > 20000 {
@@ -139,7 +148,19 @@ func runCampaign(ctx context.Context, o options, out io.Writer) (bool, error) {
 		return false, err
 	}
 	defer journal.Close()
-	c := &campaign{journal: journal, meanThinkTime: o.meanThinkTime, dir: o.dir, binary: o.binary, seed: o.seed, queryRatePerNode: o.queryRatePerNode, queriesPerFault: o.queriesPerFault, plainDirsAsDisks: o.plainDirsAsDisks, allowLateAnswers: o.allowLateAnswers, out: out, ctx: ctx}
+	c := &campaign{
+		journal:          journal,
+		meanThinkTime:    o.meanThinkTime,
+		dir:              o.dir,
+		binary:           o.binary,
+		seed:             o.seed,
+		queryRatePerNode: o.queryRatePerNode,
+		queriesPerFault:  o.queriesPerFault,
+		plainDirsAsDisks: o.plainDirsAsDisks,
+		allowLateAnswers: o.allowLateAnswers,
+		out:              out,
+		ctx:              ctx,
+	}
 	if c.seed == 0 {
 		c.seed = rand.Uint64N(1 << 40)
 	}

@@ -97,7 +97,8 @@ func createNetwork(nodes int) error {
 		hostVeth := fmt.Sprintf("chaos%d", i)
 		steps = append(steps,
 			[]string{"netns", "add", ns},
-			[]string{"link", "add", hostVeth, "type", "veth", "peer", "name", "eth0", "address", nodeMAC(i), "netns", ns},
+			[]string{"link", "add", hostVeth, "type", "veth", "peer",
+				"name", "eth0", "address", nodeMAC(i), "netns", ns},
 			[]string{"link", "set", hostVeth, "master", bridgeName, "up"},
 			[]string{"-n", ns, "link", "set", "lo", "up"},
 			[]string{"-n", ns, "addr", "add", clientFacingAddr(i) + "/24", "dev", "eth0"},
@@ -128,7 +129,8 @@ func (n *node) setIPv6(on bool) error {
 	if !on {
 		return runCommand("ip", "-n", netnsName(n.num), "-6", "addr", "flush", "dev", "eth0")
 	}
-	return runCommand("ip", "-n", netnsName(n.num), "addr", "replace", clientFacingAddr6(n.num)+"/64", "dev", "eth0", "nodad")
+	return runCommand("ip", "-n", netnsName(n.num), "addr", "replace",
+		clientFacingAddr6(n.num)+"/64", "dev", "eth0", "nodad")
 }
 
 // setPeerPortBlocked blocks or allows connections to n's peer port. It does not affect outgoing
@@ -144,7 +146,9 @@ func (n *node) setPeerPortBlocked(blocked bool) error {
 // setNeighborMAC sets the MAC address to which one node sends its packets for another.
 func setNeighborMAC(from, to *node, mac string) error {
 	for _, addr := range []string{to.peerAddr, clientFacingAddr(to.num)} {
-		if err := runCommand("ip", "-n", netnsName(from.num), "neigh", "replace", addr, "lladdr", mac, "nud", "permanent", "dev", "eth0"); err != nil {
+		err := runCommand("ip", "-n", netnsName(from.num), "neigh",
+			"replace", addr, "lladdr", mac, "nud", "permanent", "dev", "eth0")
+		if err != nil {
 			return err
 		}
 	}

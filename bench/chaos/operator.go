@@ -123,7 +123,8 @@ func (t *trial) followAdvice(ctx context.Context) error {
 			}
 		}
 		last = in
-		if withoutLeader >= leaderlessRounds && (t.mayNeedRecovery || t.workload.mayHaveForked.Load()) && recoveryAdviceRE.MatchString(fmt.Sprint(in.advice)) {
+		if withoutLeader >= leaderlessRounds && (t.mayNeedRecovery || t.workload.mayHaveForked.Load()) &&
+			recoveryAdviceRE.MatchString(fmt.Sprint(in.advice)) {
 			if err := t.recoverFromBestNode(ctx); err != nil {
 				return err
 			}
@@ -153,7 +154,8 @@ func (t *trial) applyRemedy(ctx context.Context, n *node, in inspection, hasStab
 		}
 		t.notef("the clone is stopped")
 		return t.clone.stop()
-	case filepath.Dir(t.damagedPath) == filepath.Dir(n.configPath) && advises(credentialFiles[filepath.Base(t.damagedPath)]):
+	case filepath.Dir(t.damagedPath) == filepath.Dir(n.configPath) &&
+		advises(credentialFiles[filepath.Base(t.damagedPath)]):
 		t.notef("%s is restored, and %s restarted", t.damagedPath, n)
 		return errors.Join(t.restoreDamagedFile(), n.stop(), n.start())
 	case advises("Stop authd on " + n.id() + "."), advises("stopped: ") && advises("authd join --replace"):
@@ -169,7 +171,10 @@ func (t *trial) applyRemedy(ctx context.Context, n *node, in inspection, hasStab
 	case advises("authd node set NODE --address"):
 		for _, o := range t.otherNodes(n) {
 			address := o.peerAddr + ":7301"
-			if slices.ContainsFunc(in.members[n], func(m api.Member) bool { return m.ID == o.id() && m.PeerAddress != address }) {
+			if slices.ContainsFunc(in.members[n], func(m api.Member) bool {
+				return m.ID == o.id() &&
+					m.PeerAddress != address
+			}) {
 				_, _ = t.runAuthd(ctx, n, "node", "set", o.id(), "--address", address) // the next round retries
 			}
 		}
@@ -235,7 +240,9 @@ func (t *trial) recoverFromBestNode(ctx context.Context) error {
 	if best == nil {
 		return errors.New("no node can be recovered")
 	}
-	if _, err := t.runAuthd(ctx, best, "node", "recover", "--yes", "--reason", "the other nodes are stopped", "--config", best.configPath); err != nil {
+	_, err := t.runAuthd(ctx, best, "node", "recover", "--yes", "--reason",
+		"the other nodes are stopped", "--config", best.configPath)
+	if err != nil {
 		return err
 	}
 	if err := errors.Join(best.start(), t.waitRecovered(ctx, best)); err != nil {

@@ -72,8 +72,10 @@ func parseTXTReply(query, reply []byte) (string, error) {
 		return "", fmt.Errorf("%w: question does not match the query", errWrongAnswer)
 	}
 	const replyBit, rcodeBits, authoritative = 0x80, 0x0f, 0x04
-	if reply[2]&replyBit == 0 || reply[3]&rcodeBits != 0 || reply[2]&authoritative == 0 || binary.BigEndian.Uint16(reply[6:]) == 0 {
-		return "", fmt.Errorf("%w: flags %02x%02x, %d answers", errWrongAnswer, reply[2], reply[3], binary.BigEndian.Uint16(reply[6:]))
+	if reply[2]&replyBit == 0 || reply[3]&rcodeBits != 0 ||
+		reply[2]&authoritative == 0 || binary.BigEndian.Uint16(reply[6:]) == 0 {
+		return "", fmt.Errorf("%w: flags %02x%02x, %d answers",
+			errWrongAnswer, reply[2], reply[3], binary.BigEndian.Uint16(reply[6:]))
 	}
 	// The text follows 13 bytes: a compressed owner name, the type, class, TTL and RDATA length,
 	// and the length of the first string.
@@ -216,7 +218,12 @@ func (p *nodeProber) sendQuery(r *txtRegister) {
 	id := p.lastQueryID
 	binary.BigEndian.PutUint16(p.query, id)
 	p.markTimedOut(&p.pendingByQueryID[id])
-	p.pendingByQueryID[id] = pendingQuery{sentAt: time.Now(), register: r, minAllowedValue: r.minAllowedValue(p.node), nodeFaulty: p.isNodeFaulty()}
+	p.pendingByQueryID[id] = pendingQuery{
+		sentAt:          time.Now(),
+		register:        r,
+		minAllowedValue: r.minAllowedValue(p.node),
+		nodeFaulty:      p.isNodeFaulty(),
+	}
 	p.set.stats[p.node].queriesSent++
 	p.set.mu.Unlock()
 	// An error here stems from the ICMP response to an earlier query. If this query is lost, it
@@ -240,7 +247,8 @@ func (p *nodeProber) markTimedOut(q *pendingQuery) {
 	default:
 		c.healthyNodeTimeouts++
 		c.healthyNodeQueries++
-		p.set.reportProblem("node-%d did not answer the query for %s, sent at %s, within %s", p.node+1, q.register.name(), q.sentAt.Format("15:04:05.000"), queryTimeout)
+		p.set.reportProblem("node-%d did not answer the query for %s, sent at %s, within %s",
+			p.node+1, q.register.name(), q.sentAt.Format("15:04:05.000"), queryTimeout)
 	}
 }
 
@@ -321,7 +329,8 @@ func (p *nodeProber) handleReply(reply []byte) {
 		p.set.reportProblem("node-%d: bad answer for %s: %v", p.node+1, r.name(), err)
 	case number < q.minAllowedValue || number > r.maxValueSent.Load():
 		c.wrongAnswers++
-		p.set.reportProblem("node-%d: %s = %d, want from %d (served by all %d, seen here %d) to %d", p.node+1, r.name(), number,
+		p.set.reportProblem("node-%d: %s = %d, want from %d (served by all %d, seen here %d) to %d",
+			p.node+1, r.name(), number,
 			q.minAllowedValue, r.maxServedByAllNodes.Load(), r.maxSeenByNode[p.node].Load(), r.maxValueSent.Load())
 	default:
 		storeMax(&r.maxSeenByNode[p.node], number)

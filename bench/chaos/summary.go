@@ -99,8 +99,10 @@ const summaryTableHeader = "| fault | runs | legal histories | illegal | stuck |
 
 func (s faultSummary) formatRow() string {
 	seconds := func(d time.Duration) string { return fmt.Sprintf("%.2f s", d.Seconds()) }
-	return fmt.Sprintf("| %s | %d | %d | %d | %d | %d | %d | %d | %d | %d | %d | %d | %s | %s | %s |\n", s.fault, s.runs, s.linearizableRuns, s.inconsistentRuns, s.abortedRuns, s.ops,
-		s.lostWrites, s.wrongAnswers, s.queries, s.healthyNodeQueries, s.healthyNodeTimeouts, s.faultyNodeTimeouts, seconds(s.maxWriteGap), seconds(s.writeRecoveryP50), seconds(s.writeRecoveryP99))
+	return fmt.Sprintf("| %s | %d | %d | %d | %d | %d | %d | %d | %d | %d | %d | %d | %s | %s | %s |\n",
+		s.fault, s.runs, s.linearizableRuns, s.inconsistentRuns, s.abortedRuns, s.ops,
+		s.lostWrites, s.wrongAnswers, s.queries, s.healthyNodeQueries, s.healthyNodeTimeouts,
+		s.faultyNodeTimeouts, seconds(s.maxWriteGap), seconds(s.writeRecoveryP50), seconds(s.writeRecoveryP99))
 }
 
 // formatSummaryTable returns a Markdown table of rows, followed by their total.

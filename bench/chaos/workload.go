@@ -88,7 +88,8 @@ func (w *workload) setUp(ctx context.Context) error {
 		steps = append(steps, struct {
 			method, path string
 			body         any
-		}{"POST", "/v1/domains?wait=propagated", map[string]any{"tenant": "acme", "from": delegatedDomainName(i), "mode": api.ModeDelegated}})
+		}{"POST", "/v1/domains?wait=propagated",
+			map[string]any{"tenant": "acme", "from": delegatedDomainName(i), "mode": api.ModeDelegated}})
 	}
 	for _, s := range steps {
 		if err := w.cluster.retryRequest(ctx, n, s.method, s.path, s.body, nil); err != nil {
@@ -118,7 +119,14 @@ func (w *workload) addRegister(ctx context.Context, client int) error {
 		got, err := w.cluster.request(ctx, n, http.MethodPatch, path, body, nil)
 		if err == nil && got.status == http.StatusOK {
 			r.maxServedByAllNodes.Store(1)
-			w.history.Load().record(operation{client: client, key: r.name(), kind: opPut, value: registerValue(1), start: start, end: time.Now()})
+			w.history.Load().record(operation{
+				client: client,
+				key:    r.name(),
+				kind:   opPut,
+				value:  registerValue(1),
+				start:  start,
+				end:    time.Now(),
+			})
 			w.mu.Lock()
 			r.isInitial = w.trialNum == 0
 			w.allRegisters = append(w.allRegisters, r)
@@ -134,7 +142,9 @@ func recordsPath(domain string) string { return "/v1/records/" + domain }
 
 // recordBody returns a request body that sets the TXT record at label to value.
 func recordBody(label, value string) map[string]any {
-	return map[string]any{"items": []map[string]any{{"name": label, "type": "TXT", "ttl": 60, "values": []string{value}}}}
+	return map[string]any{
+		"items": []map[string]any{{"name": label, "type": "TXT", "ttl": 60, "values": []string{value}}},
+	}
 }
 
 // registers returns all registers, including those that are no longer written.
@@ -154,7 +164,12 @@ func (w *workload) domains() []addedDomain {
 func (w *workload) startClients(ctx context.Context) {
 	w.stop = make(chan struct{})
 	for i := range numClients {
-		c := &workloadClient{workload: w, id: i, targetNodeIndex: i % len(w.cluster.nodes), random: rand.New(rand.NewPCG(w.seed, uint64(i)))}
+		c := &workloadClient{
+			workload:        w,
+			id:              i,
+			targetNodeIndex: i % len(w.cluster.nodes),
+			random:          rand.New(rand.NewPCG(w.seed, uint64(i))),
+		}
 		w.wg.Go(func() { c.run(ctx) })
 	}
 }

@@ -23,7 +23,9 @@ func applyEventCommands(t *testing.T, st state.State, changes int) state.State {
 	for i := range changes {
 		var results []state.Result
 		st, results, _ = st.Apply(st.Index()+1, []state.Entry{{
-			At: 1_800_000_000, Actor: "a1", Command: accounts.AddTenant{ID: fmt.Sprintf("t%d-%d", st.Index(), i), Name: "T"},
+			At:      1_800_000_000,
+			Actor:   "a1",
+			Command: accounts.AddTenant{ID: fmt.Sprintf("t%d-%d", st.Index(), i), Name: "T"},
 		}})
 		if results[0].Rejection != nil {
 			t.Fatalf("command was rejected: %v, want it applied", results[0].Rejection)
@@ -122,14 +124,17 @@ func TestEventsAreRewrittenAfterFailedSync(t *testing.T) {
 				continue
 			}
 			failed++
-			if info, err := os.Stat(w.path(w.currentNumber)); err == nil && info.Size() > good[w.path(w.currentNumber)] {
-				t.Errorf("after sync %d failed, the file has %d bytes, want at most the %d synced bytes", failAt, info.Size(), good[w.path(w.currentNumber)])
+			info, err := os.Stat(w.path(w.currentNumber))
+			if err == nil && info.Size() > good[w.path(w.currentNumber)] {
+				t.Errorf("after sync %d failed, the file has %d bytes, want at most the %d synced bytes",
+					failAt, info.Size(), good[w.path(w.currentNumber)])
 			}
 			must(t, w.WriteNewEvents(st))
 		}
 		must(t, w.Close())
 		if changes, gaps := verifyEventFiles(t, dir); failed != 1 || changes != 40 || len(gaps) != 0 {
-			t.Errorf("after sync %d failed: got %d errors, %d events and %d gaps, want 1, 40 and 0", failAt, failed, changes, len(gaps))
+			t.Errorf("after sync %d failed: got %d errors, %d events and %d gaps, want 1, 40 and 0",
+				failAt, failed, changes, len(gaps))
 		}
 	}
 }
@@ -176,15 +181,20 @@ func TestEventWriterRecordsGapAfterLongOutage(t *testing.T) {
 	for n := 0; n < audit.MaxEvents+10; n += state.MaxBatchCommands {
 		entries := make([]state.Entry, state.MaxBatchCommands)
 		for i := range entries {
-			entries[i] = state.Entry{At: 1_800_000_000, Command: accounts.PatchTenant{ID: "t0-0", Suspended: new(i%2 == 0)}}
+			entries[i] = state.Entry{
+				At:      1_800_000_000,
+				Command: accounts.PatchTenant{ID: "t0-0", Suspended: new(i%2 == 0)},
+			}
 		}
 		st, _, _ = st.Apply(st.Index()+1, entries)
 	}
 	w := writeEventFiles(t, dir, maxEventFileSize, st)
 	base, _ := st.AuditLog().LastEvicted()
 	changes, gaps := verifyEventFiles(t, dir)
-	if changes != audit.MaxEvents+5 || len(gaps) != 1 || gaps[0].After != 5 || gaps[0].Until != base || gaps[0].Reason == "" {
-		t.Errorf("files have %d events and gaps %+v, want %d events and one gap from 5 to %d with a reason", changes, gaps, audit.MaxEvents+5, base)
+	if changes != audit.MaxEvents+5 || len(gaps) != 1 || gaps[0].After != 5 ||
+		gaps[0].Until != base || gaps[0].Reason == "" {
+		t.Errorf("files have %d events and gaps %+v, want %d events and one gap from 5 to %d with a reason",
+			changes, gaps, audit.MaxEvents+5, base)
 	}
 	must(t, w.WriteNewEvents(st))
 	if after, _ := verifyEventFiles(t, dir); after != changes {
@@ -205,7 +215,8 @@ func TestEventWriterRecordsGapAfterRestore(t *testing.T) {
 	// Two more events arrive just before a restore. They must be written too.
 	w.StateReplaced(*applyEventCommands(t, written, 2).AuditLog())
 	must(t, w.WriteNewEvents(common))
-	other, _, _ := common.Apply(common.Index()+1, []state.Entry{{At: 1_900_000_000, Command: accounts.AddTenant{ID: "other", Name: "O"}}})
+	other, _, _ := common.Apply(common.Index()+1,
+		[]state.Entry{{At: 1_900_000_000, Command: accounts.AddTenant{ID: "other", Name: "O"}}})
 	must(t, w.WriteNewEvents(other))
 	changes, gaps := verifyEventFiles(t, dir)
 	if changes != 8+2+3+1 || len(gaps) != 1 || gaps[0].After != 10 || gaps[0].Until != 0 {
@@ -223,8 +234,15 @@ func TestEventWriterReportsUnwritableDirectory(t *testing.T) {
 
 func TestAppendEventMatchesEncodingJSON(t *testing.T) {
 	fields := reflect.TypeFor[audit.Event]().NumField()
-	for i, text := range []string{"", "a", "send.customer.example", `with "quotes" and \`, "<b> & more", "ä", "\x7f", "\u2028", "\t"} {
-		e := &audit.Event{Seq: uint64(i), RaftIndex: 1 << 60, Time: time.Unix(1767225600+int64(i), 0).UTC(), Data: json.RawMessage(`{"name":"<b> & more"}`), Hash: "00ff"}
+	for i, text := range []string{"", "a", "send.customer.example",
+		`with "quotes" and \`, "<b> & more", "ä", "\x7f", "\u2028", "\t"} {
+		e := &audit.Event{
+			Seq:       uint64(i),
+			RaftIndex: 1 << 60,
+			Time:      time.Unix(1767225600+int64(i), 0).UTC(),
+			Data:      json.RawMessage(`{"name":"<b> & more"}`),
+			Hash:      "00ff",
+		}
 		for j := range fields {
 			if f := reflect.ValueOf(e).Elem().Field(j); f.Kind() == reflect.String && f.String() == "" {
 				f.SetString(text)

@@ -80,7 +80,8 @@ func TestEventWriterContinuesAfterPrune(t *testing.T) {
 	files, err := listSeries(filepath.Join(dir, EventLogName), "audit")
 	must(t, err)
 	if len(files) < 2 || len(files) > 3 || files[0].number == 1 {
-		t.Fatalf("got %d files starting at number %d, want 2 or 3 files starting after number 1", len(files), files[0].number)
+		t.Fatalf("got %d files starting at number %d, want 2 or 3 files starting after number 1",
+			len(files), files[0].number)
 	}
 	text, err := os.ReadFile(filepath.Join(dir, EventLogName, files[0].info.Name()))
 	must(t, err)
@@ -106,7 +107,8 @@ func TestKeyAccessLogVerifiesAfterPrune(t *testing.T) {
 	log.restart()
 	log.mustRecord("one", 100)
 	if n, gaps, err := log.verify(); err != nil || len(gaps) != 0 || n >= 21 || len(log.Problems()) > 0 {
-		t.Errorf("got %d entries, gaps %v, error %v and problems %q; want fewer than 21 entries and nothing else", n, gaps, err, log.Problems())
+		t.Errorf("got %d entries, gaps %v, error %v and problems %q; want fewer than 21 entries and nothing else",
+			n, gaps, err, log.Problems())
 	}
 
 	// The first remaining entry is verified too.

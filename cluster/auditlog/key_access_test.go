@@ -52,7 +52,14 @@ func (log *testAccessLog) mustRecord(token string, key uint32) {
 }
 
 func testKeyRead(token string, key uint32) KeyRead {
-	return KeyRead{TokenID: token, ClientAddress: "192.0.2.1", DomainID: "b6tk3kfkxn4hnxvvwmrgjm4jwa", Domain: "send.customer.test.", Selector: "2601-aaaaaa", Fingerprint: fmt.Sprint(key)}
+	return KeyRead{
+		TokenID:       token,
+		ClientAddress: "192.0.2.1",
+		DomainID:      "b6tk3kfkxn4hnxvvwmrgjm4jwa",
+		Domain:        "send.customer.test.",
+		Selector:      "2601-aaaaaa",
+		Fingerprint:   fmt.Sprint(key),
+	}
 }
 
 // commitHead simulates committing the log's current head to the replicated state.
@@ -88,7 +95,8 @@ func TestFirstReadIsSyncedAndRepeatsAreCounted(t *testing.T) {
 		log.mustRecord("one", 2)
 	}
 	if seq, _, repeats := log.Head(); seq != 3 || repeats != 6 || syncs.Load() != 1+3 {
-		t.Errorf("got %d entries, %d repeats and %d syncs, want 3, 6 and 4 (including one on open)", seq, repeats, syncs.Load())
+		t.Errorf("got %d entries, %d repeats and %d syncs, want 3, 6 and 4 (including one on open)",
+			seq, repeats, syncs.Load())
 	}
 	log.checkCounts(3, 0)
 	log.commitHead()
@@ -307,7 +315,8 @@ func TestKeyAccessLogDetectsTampering(t *testing.T) {
 			log.restart()
 			log.mustRecord("two", 7)
 			if after, gapsAfter, _ := log.verify(); after != before || len(gapsAfter) != len(gaps) {
-				t.Errorf("after another restart: got %d entries and gaps %+v, want %d and %+v", after, gapsAfter, before, gaps)
+				t.Errorf("after another restart: got %d entries and gaps %+v, want %d and %+v",
+					after, gapsAfter, before, gaps)
 			}
 		})
 	}
@@ -365,7 +374,8 @@ func TestVerifierAcceptsUnknownKeyReadField(t *testing.T) {
 			t.Errorf("VerifyLine(%s) = %v, want nil", l, err)
 		}
 	}
-	for _, bad := range []string{strings.Replace(string(first), "Mars", "Moon", 1), strings.Replace(string(first), `,"hash"`, `,"previous_seq":9,"hash"`, 1)} {
+	for _, bad := range []string{strings.Replace(string(first), "Mars", "Moon", 1),
+		strings.Replace(string(first), `,"hash"`, `,"previous_seq":9,"hash"`, 1)} {
 		if _, err := new(Verifier).VerifyLine([]byte(bad)); err == nil {
 			t.Errorf("VerifyLine(%s) succeeded, want error", bad)
 		}

@@ -72,7 +72,8 @@ func TestSyncRedirectsWritesToThirdSlot(t *testing.T) {
 	a.mu.Unlock()
 	must(t, a.Sync(2))
 	if a.writeSlot == syncing || a.writeSlot == durable {
-		t.Errorf("writeSlot = %d, want neither the slot being synced (%d) nor the previous durable slot (%d)", a.writeSlot, syncing, durable)
+		t.Errorf("writeSlot = %d, want neither the slot being synced (%d) nor the previous durable slot (%d)",
+			a.writeSlot, syncing, durable)
 	}
 }
 
@@ -159,7 +160,8 @@ func FuzzDecodeSlot(f *testing.F) {
 		}
 		v, sequence, ok := decodeSlot(b[:slotSize])
 		if ok && string(encodeSlot(v, sequence)[:44]) != string(b[:44]) {
-			t.Errorf("slot %x decodes to %+v with sequence %d, which does not encode to the same bytes", b[:slotSize], v, sequence)
+			t.Errorf("slot %x decodes to %+v with sequence %d, which does not encode to the same bytes",
+				b[:slotSize], v, sequence)
 		}
 	})
 }

@@ -13,9 +13,15 @@ import (
 
 func testConfig(t *testing.T) Config {
 	return Config{
-		Dir: t.TempDir(), ID: "node-1", NoSync: true, Logger: slog.New(slog.DiscardHandler), RaftLogger: hclog.NewNullLogger(),
-		OnFailure: func(err error) { t.Errorf("unexpected disk failure: %v", err) },
-		OnAppend:  func(int, int64) {}, CheckSpace: func(int64) error { return nil }, SnapshotUrgency: func() int { return 0 },
+		Dir:             t.TempDir(),
+		ID:              "node-1",
+		NoSync:          true,
+		Logger:          slog.New(slog.DiscardHandler),
+		RaftLogger:      hclog.NewNullLogger(),
+		OnFailure:       func(err error) { t.Errorf("unexpected disk failure: %v", err) },
+		OnAppend:        func(int, int64) {},
+		CheckSpace:      func(int64) error { return nil },
+		SnapshotUrgency: func() int { return 0 },
 	}
 }
 
@@ -93,7 +99,8 @@ func TestCorruptCompactableEntryDoesNotFence(t *testing.T) {
 		s.setBaseSnapshot(written.Index+1, written.Term)
 		s.EnableFencing()
 		err = s.GetLog(written.Index, &got)
-		same := err == nil && got.Term == written.Term && got.Type == written.Type && bytes.Equal(got.Data, written.Data)
+		same := err == nil && got.Term == written.Term &&
+			got.Type == written.Type && bytes.Equal(got.Data, written.Data)
 		if !same && !errors.Is(err, raft.ErrLogNotFound) {
 			t.Errorf("after corrupting byte %d: GetLog() = %v with entry %+v, want the original entry or ErrLogNotFound", offset, err, got)
 		}

@@ -49,14 +49,16 @@ func TestOldSnapshotsAreReaped(t *testing.T) {
 		_, err = local.Write(make([]byte, 100))
 		must(t, err)
 		// Make the file sparse and longer than truncateChunkSize.
-		must(t, os.Truncate(filepath.Join(dir, snapshotDir, sink.ID()+tmpSuffix, snapshotStateFile), 3*truncateChunkSize))
+		must(t, os.Truncate(filepath.Join(dir, snapshotDir, sink.ID()+tmpSuffix, snapshotStateFile),
+			3*truncateChunkSize))
 		must(t, local.Close())
 	}
 	entries, err := os.ReadDir(filepath.Join(dir, snapshotDir))
 	must(t, err)
 	metas, err := s.List()
 	must(t, err)
-	if len(entries) != numRetainedSnapshots || len(metas) != numRetainedSnapshots || metas[0].Index != 4 || metas[1].Index != 3 {
+	if len(entries) != numRetainedSnapshots || len(metas) != numRetainedSnapshots ||
+		metas[0].Index != 4 || metas[1].Index != 3 {
 		t.Errorf("directory has %v and List() = %v, want only the snapshots at indexes 4 and 3", entries, metas)
 	}
 }

@@ -30,7 +30,8 @@ func TestSemaphoreKeepsCapacityForNewBuckets(t *testing.T) {
 	if sem.Available() != limit || len(sem.heldByBucket) != 0 {
 		t.Errorf("semaphore = %+v after releasing everything, want it empty", sem)
 	}
-	if sem.TryAcquire("a", limit+1) || sem.TryAcquireLeavingReserve(1, "a", limit) || !sem.TryAcquire("a", limit) || sem.TryAcquire("b", 1) || !sem.TryAcquire("b", 0) {
+	if sem.TryAcquire("a", limit+1) || sem.TryAcquireLeavingReserve(1, "a", limit) ||
+		!sem.TryAcquire("a", limit) || sem.TryAcquire("b", 1) || !sem.TryAcquire("b", 0) {
 		t.Error("want requests to succeed up to the limit minus the reserve, and to fail beyond it")
 	}
 	sem.Release("a", limit)

@@ -70,15 +70,27 @@ func (n *testKeyring) addDomain(name string) *state.Domain {
 		platform.PutZone{Apex: parseName("p-dns.test."), Contact: parseName("hostmaster.p-dns.test.")},
 		platform.PutNameServer{Label: "ns1", Addresses: []netip.Addr{netip.MustParseAddr("192.0.2.53")}},
 		platform.PutNameServer{Label: "ns2", Addresses: []netip.Addr{netip.MustParseAddr("192.0.2.54")}},
-		platform.PutPool{ID: "default", Spec: platform.PoolSpec{SPF: []string{"ip4:192.0.2.0/24"}, SPFAll: "~all", RotationPolicy: keys.DefaultPolicy()}},
+		platform.PutPool{
+			ID: "default",
+			Spec: platform.PoolSpec{
+				SPF:            []string{"ip4:192.0.2.0/24"},
+				SPFAll:         "~all",
+				RotationPolicy: keys.DefaultPolicy(),
+			},
+		},
 		accounts.AddTenant{ID: "acme", Name: "Acme"},
 	}
 	if n.st.DomainCount() > 0 {
 		commands = nil // the platform is already set up
 	}
 	commands = append(commands, state.AddDomain{
-		ID: id, Name: parseName(name), Mode: zone.ModeDelegated, Tenant: "acme", Pool: "default", RegisteredDomain: parseName("customer.test."),
-		Keys: active,
+		ID:               id,
+		Name:             parseName(name),
+		Mode:             zone.ModeDelegated,
+		Tenant:           "acme",
+		Pool:             "default",
+		RegisteredDomain: parseName("customer.test."),
+		Keys:             active,
 	})
 	var entries []state.Entry
 	for _, c := range commands {
@@ -130,7 +142,8 @@ func TestKeyGenerationIsFairAcrossTenants(t *testing.T) {
 			}
 		}
 		if position == 0 || position > 3 {
-			t.Errorf("globex was served at position %d with %d acme requests queued, want 1 to 3", position, numRequests)
+			t.Errorf("globex was served at position %d with %d acme requests queued, want 1 to 3",
+				position, numRequests)
 		}
 	})
 }
@@ -143,9 +156,14 @@ func TestNewAccountsDoNotStarveEstablishedTenant(t *testing.T) {
 		n := newTestKeyring(t, source)
 		var entries []state.Entry
 		for i := range numRequests {
-			entries = append(entries, state.Entry{At: time.Now().Unix(), Actor: "test", Command: accounts.AddTenant{ID: fmt.Sprint("free", i)}})
+			entries = append(entries, state.Entry{
+				At:      time.Now().Unix(),
+				Actor:   "test",
+				Command: accounts.AddTenant{ID: fmt.Sprint("free", i)},
+			})
 		}
-		entries = append(entries, state.Entry{At: time.Now().Unix(), Actor: "test", Command: accounts.AddTenant{ID: "agency"}})
+		entries = append(entries,
+			state.Entry{At: time.Now().Unix(), Actor: "test", Command: accounts.AddTenant{ID: "agency"}})
 		n.st, _, _ = n.st.Apply(1, entries)
 		ctx, cancel := context.WithCancel(t.Context())
 		done := make(chan string, numRequests+1)
@@ -210,7 +228,8 @@ type recordingKEKs struct {
 	plain []byte
 }
 
-func (k *recordingKEKs) SealWithVersion(random io.Reader, version uint16, b keys.SealBinding, plain []byte) ([]byte, error) {
+func (k *recordingKEKs) SealWithVersion(random io.Reader,
+	version uint16, b keys.SealBinding, plain []byte) ([]byte, error) {
 	k.plain = plain
 	return k.KEKStore.SealWithVersion(random, version, b, plain)
 }

@@ -89,7 +89,8 @@ func TestWrongKEKSealsNothing(t *testing.T) {
 	n.addRootSecret()
 	wrongKEK := n.withKEKs(9)
 	if wrongKEK.CheckSealing() == nil || wrongKEK.CheckCanDecrypt(n.st) == nil {
-		t.Errorf("without domains, CheckSealing() = %v and CheckCanDecrypt() = %v, want errors", wrongKEK.CheckSealing(), wrongKEK.CheckCanDecrypt(n.st))
+		t.Errorf("without domains, CheckSealing() = %v and CheckCanDecrypt() = %v, want errors",
+			wrongKEK.CheckSealing(), wrongKEK.CheckCanDecrypt(n.st))
 	}
 	d := n.addDomain("a.customer.test.")
 	algorithms := []keys.Algorithm{keys.RSA}

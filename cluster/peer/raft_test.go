@@ -12,7 +12,13 @@ import (
 )
 
 func newRaftTransport(s raft.StreamLayer) *raft.NetworkTransport {
-	return raft.NewNetworkTransportWithConfig(&raft.NetworkTransportConfig{Stream: s, Logger: hclog.NewNullLogger(), MaxPool: 3, MaxRPCsInFlight: 1, Timeout: 10 * time.Second})
+	return raft.NewNetworkTransportWithConfig(&raft.NetworkTransportConfig{
+		Stream:          s,
+		Logger:          hclog.NewNullLogger(),
+		MaxPool:         3,
+		MaxRPCsInFlight: 1,
+		Timeout:         10 * time.Second,
+	})
 }
 
 // A node with a valid cluster certificate must not be able to vote, lead or send snapshots under
@@ -31,19 +37,24 @@ func TestRejectsSpoofedRaftHeader(t *testing.T) {
 
 	send := map[string]func(raft.RPCHeader) error{
 		"AppendEntries": func(h raft.RPCHeader) error {
-			return sender.AppendEntries("node-1", addr, &raft.AppendEntriesRequest{RPCHeader: h, Term: 7}, new(raft.AppendEntriesResponse))
+			return sender.AppendEntries("node-1", addr,
+				&raft.AppendEntriesRequest{RPCHeader: h, Term: 7}, new(raft.AppendEntriesResponse))
 		},
 		"RequestVote": func(h raft.RPCHeader) error {
-			return sender.RequestVote("node-1", addr, &raft.RequestVoteRequest{RPCHeader: h, Term: 7}, new(raft.RequestVoteResponse))
+			return sender.RequestVote("node-1", addr,
+				&raft.RequestVoteRequest{RPCHeader: h, Term: 7}, new(raft.RequestVoteResponse))
 		},
 		"RequestPreVote": func(h raft.RPCHeader) error {
-			return sender.RequestPreVote("node-1", addr, &raft.RequestPreVoteRequest{RPCHeader: h, Term: 7}, new(raft.RequestPreVoteResponse))
+			return sender.RequestPreVote("node-1", addr,
+				&raft.RequestPreVoteRequest{RPCHeader: h, Term: 7}, new(raft.RequestPreVoteResponse))
 		},
 		"TimeoutNow": func(h raft.RPCHeader) error {
-			return sender.TimeoutNow("node-1", addr, &raft.TimeoutNowRequest{RPCHeader: h}, new(raft.TimeoutNowResponse))
+			return sender.TimeoutNow("node-1", addr,
+				&raft.TimeoutNowRequest{RPCHeader: h}, new(raft.TimeoutNowResponse))
 		},
 		"InstallSnapshot": func(h raft.RPCHeader) error {
-			return sender.InstallSnapshot("node-1", addr, &raft.InstallSnapshotRequest{RPCHeader: h, Term: 7, Size: 5}, new(raft.InstallSnapshotResponse), strings.NewReader("state"))
+			return sender.InstallSnapshot("node-1", addr, &raft.InstallSnapshotRequest{RPCHeader: h, Term: 7, Size: 5},
+				new(raft.InstallSnapshotResponse), strings.NewReader("state"))
 		},
 	}
 	header := func(id, address string) raft.RPCHeader {
@@ -55,12 +66,14 @@ func TestRejectsSpoofedRaftHeader(t *testing.T) {
 			header  raft.RPCHeader
 			wantErr string
 		}{
-			{header("node-3", "node-2@192.0.2.2:7301"), `from node "node-3" arrived with the certificate of node "node-2"`},
+			{header("node-3", "node-2@192.0.2.2:7301"),
+				`from node "node-3" arrived with the certificate of node "node-2"`},
 			{header("", "node-2@192.0.2.2:7301"), `from node "" arrived with`},
 			{header("node-2", "node-3@192.0.2.3:7301"), `the address of node "node-3"`},
 		} {
 			if err := sendRPC(spoof.header); err == nil || !strings.Contains(err.Error(), spoof.wantErr) {
-				t.Errorf("%s as %q at %q: error = %v, want it to contain %q", name, spoof.header.ID, spoof.header.Addr, err, spoof.wantErr)
+				t.Errorf("%s as %q at %q: error = %v, want it to contain %q",
+					name, spoof.header.ID, spoof.header.Addr, err, spoof.wantErr)
 			}
 		}
 		if n := receiver.numRejections.Load() - before; n != 3 {

@@ -35,7 +35,12 @@ type testCA struct {
 func newTestCA(t testing.TB) *testCA {
 	t.Helper()
 	a := &testCA{t: t, pool: x509.NewCertPool()}
-	a.cert, a.key = a.issue(&x509.Certificate{Subject: pkix.Name{CommonName: "test CA"}, IsCA: true, BasicConstraintsValid: true, KeyUsage: x509.KeyUsageCertSign})
+	a.cert, a.key = a.issue(&x509.Certificate{
+		Subject:               pkix.Name{CommonName: "test CA"},
+		IsCA:                  true,
+		BasicConstraintsValid: true,
+		KeyUsage:              x509.KeyUsageCertSign,
+	})
 	a.pool.AddCert(a.cert)
 	return a
 }
@@ -216,12 +221,20 @@ func TestEitherEndCanRejectHello(t *testing.T) {
 		"both reject":    {1, 2, false},
 	} {
 		client := newNode("node-1", Hello{Epoch: 1, HasState: true, AppliedIndex: 7}, c.clientWants)
-		_, err := callWhoAmI(t, client, newNode("node-2", Hello{Epoch: 2, HasState: true, RecipientNotMember: true}, c.serverWants), "node-2")
+		_, err := callWhoAmI(t, client,
+			newNode("node-2", Hello{Epoch: 2, HasState: true, RecipientNotMember: true}, c.serverWants), "node-2")
 		if (err == nil) != c.ok {
 			t.Errorf("%s: call error = %v, want success = %t", name, err, c.ok)
 		}
 	}
-	for _, h := range []Hello{{}, {Epoch: 1 << 31, HasState: true, AppliedIndex: 1 << 63, RecipientNotMember: true}, {HasState: true}, {Position: LogPosition{1, 2, 3, 4}, OriginProof: 5, LacksRecipientHistory: true}, {RecipientNotMember: true}, {StorageVersion: 1, MaxStorageVersion: 2, Release: "v1.1.0"}} {
+	for _, h := range []Hello{
+		{},
+		{Epoch: 1 << 31, HasState: true, AppliedIndex: 1 << 63, RecipientNotMember: true},
+		{HasState: true},
+		{Position: LogPosition{1, 2, 3, 4}, OriginProof: 5, LacksRecipientHistory: true},
+		{RecipientNotMember: true},
+		{StorageVersion: 1, MaxStorageVersion: 2, Release: "v1.1.0"},
+	} {
 		var b bytes.Buffer
 		if err := writeHello(&b, h); err != nil {
 			t.Fatal(err)
@@ -269,7 +282,9 @@ func isTimeout(err error) bool {
 
 func TestIdleHandshakesAreClosed(t *testing.T) {
 	ca := newTestCA(t)
-	tr := startTransportWith(t, ca.tlsConfig("node-1"), func(tr *Transport) { tr.handshakeTimeout = 2 * time.Second }, "node-1", "node-2")
+	tr := startTransportWith(t, ca.tlsConfig("node-1"), func(tr *Transport) {
+		tr.handshakeTimeout = 2 * time.Second
+	}, "node-1", "node-2")
 	conns := make([]net.Conn, maxUnauthenticatedConns+8)
 	for i := range conns {
 		c, err := net.Dial("tcp", tr.listener.Addr().String())
@@ -294,7 +309,9 @@ func TestIdleHandshakesAreClosed(t *testing.T) {
 // Idle unauthenticated connections must neither lock out members nor accumulate.
 func TestMemberConnectsDuringFlood(t *testing.T) {
 	ca := newTestCA(t)
-	tr := startTransportWith(t, ca.tlsConfig("node-1"), func(tr *Transport) { tr.handshakeTimeout = time.Minute }, "node-1", "node-2")
+	tr := startTransportWith(t, ca.tlsConfig("node-1"), func(tr *Transport) {
+		tr.handshakeTimeout = time.Minute
+	}, "node-1", "node-2")
 	const floodSize = 3 * maxUnauthenticatedConns
 	for range floodSize {
 		c, err := net.Dial("tcp", tr.listener.Addr().String())
@@ -305,7 +322,8 @@ func TestMemberConnectsDuringFlood(t *testing.T) {
 	if callerID, err := callWhoAmI(t, b, tr, "node-1"); err != nil || callerID != "node-2" {
 		t.Errorf("callWhoAmI() = %q, %v; want node-2, nil", callerID, err)
 	}
-	for ctx := timeoutContext(t, time.Minute); tr.numRejections.Load() <= floodSize-maxUnauthenticatedConns; time.Sleep(time.Millisecond) {
+	for ctx := timeoutContext(t,
+		time.Minute); tr.numRejections.Load() <= floodSize-maxUnauthenticatedConns; time.Sleep(time.Millisecond) {
 		must(t, ctx.Err())
 	}
 	tr.mu.Lock()
@@ -313,7 +331,8 @@ func TestMemberConnectsDuringFlood(t *testing.T) {
 	tr.mu.Unlock()
 	must(t, tr.Close())
 	if pending != maxUnauthenticatedConns-1 || len(tr.unauthenticatedConns) != 0 {
-		t.Errorf("%d pending connections, %d after Close; want maxUnauthenticatedConns-1 and 0", pending, len(tr.unauthenticatedConns))
+		t.Errorf("%d pending connections, %d after Close; want maxUnauthenticatedConns-1 and 0",
+			pending, len(tr.unauthenticatedConns))
 	}
 }
 
@@ -332,7 +351,8 @@ func TestJoinSucceedsDuringConnectionFlood(t *testing.T) {
 		defer c.Close()
 	}
 	var reply string
-	err := Join(timeoutContext(t, time.Minute), nil, addr, func([]*x509.Certificate) error { return nil }, "a request", &reply)
+	err := Join(timeoutContext(t, time.Minute), nil, addr,
+		func([]*x509.Certificate) error { return nil }, "a request", &reply)
 	if err != nil || reply != "welcome" {
 		t.Errorf("Join() = %q, %v; want welcome, nil", reply, err)
 	}
@@ -346,7 +366,8 @@ func TestConnLimitPerPeer(t *testing.T) {
 		_, err := a.dial(timeoutContext(t, time.Minute), "node-2", b.listener.Addr().String(), protocolCall)
 		must(t, err)
 	}
-	if _, err := a.dial(timeoutContext(t, time.Minute), "node-2", b.listener.Addr().String(), protocolCall); err == nil {
+	if _, err := a.dial(timeoutContext(t, time.Minute), "node-2",
+		b.listener.Addr().String(), protocolCall); err == nil {
 		t.Errorf("connection %d to one peer succeeded, want error", maxConnsPerPeer+1)
 	}
 }

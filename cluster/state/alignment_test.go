@@ -126,7 +126,8 @@ func alignmentByScan(st State, all []*Domain, tenant string, mail DMARCIdentifie
 			isActiveBeside := func(o *Domain) bool {
 				return o.State == DomainVerified && org(o) == org(d)
 			}
-			protects := d.VerifiedAt != 0 || d.Mode == zone.ModeCNAME && hasBounce && !slices.ContainsFunc(all, isActiveBeside)
+			protects := d.VerifiedAt != 0 ||
+				d.Mode == zone.ModeCNAME && hasBounce && !slices.ContainsFunc(all, isActiveBeside)
 			if protects && d.Tenant != tenant && n.In(org(d)) {
 				foreign = true
 			}
@@ -215,11 +216,13 @@ func TestCheckAlignmentMatchesScan(t *testing.T) {
 		names = slices.Compact(names)
 		for _, tenant := range slices.Compact(tenants) {
 			for _, n := range names {
-				for _, mail := range []DMARCIdentifiers{newDMARCIdentifiers(n, ""), newDMARCIdentifiers(n, n), newDMARCIdentifiers(mustName("unknown.test"), n)} {
+				for _, mail := range []DMARCIdentifiers{newDMARCIdentifiers(n, ""),
+					newDMARCIdentifiers(n, n), newDMARCIdentifiers(mustName("unknown.test"), n)} {
 					got := st.CheckAlignment(tenant, mail)
 					want := alignmentByScan(st, all, tenant, mail)
 					if got != want {
-						t.Fatalf("CheckAlignment(%q, From %s, MAIL FROM %q) = %d, want %d", tenant, mail.From, mail.MailFrom, got, want)
+						t.Fatalf("CheckAlignment(%q, From %s, MAIL FROM %q) = %d, want %d",
+							tenant, mail.From, mail.MailFrom, got, want)
 					}
 					results[got]++
 				}

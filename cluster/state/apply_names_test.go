@@ -58,11 +58,22 @@ func TestAddAndRemoveIndividualRRsetValues(t *testing.T) {
 		}
 		txtNoTTL := func(values ...string) zone.RRset { return withoutTTL(txt(300, values...)) }
 		add := func(s zone.RRset) SetRecords {
-			return SetRecords{PlatformApex: site.platformApex, Domain: site.domainID, Replace: EditListedValues, RRsets: []zone.RRset{s}}
+			return SetRecords{
+				PlatformApex: site.platformApex,
+				Domain:       site.domainID,
+				Replace:      EditListedValues,
+				RRsets:       []zone.RRset{s},
+			}
 		}
 		drop := func(values ...string) SetRecords {
 			s := txtNoTTL(values...)
-			return SetRecords{PlatformApex: site.platformApex, Domain: site.domainID, Replace: EditListedValues, RRsets: []zone.RRset{{Owner: s.Owner, Type: s.Type}}, RemoveValues: s.Data}
+			return SetRecords{
+				PlatformApex: site.platformApex,
+				Domain:       site.domainID,
+				Replace:      EditListedValues,
+				RRsets:       []zone.RRset{{Owner: s.Owner, Type: s.Type}},
+				RemoveValues: s.Data,
+			}
 		}
 		f.mustApply(add(txtNoTTL("name")))
 		f.checkRecords(site, txt(defaultNewRRsetTTL, "name"))
@@ -95,27 +106,52 @@ func TestAddAndRemoveIndividualRRsetValues(t *testing.T) {
 func TestAddedValuesAreValidatedWithTheirRRset(t *testing.T) {
 	forEachRecordLocation(t, func(t *testing.T, f *fixture, site recordLocation) {
 		change := func(s zone.RRset) SetRecords {
-			return SetRecords{PlatformApex: site.platformApex, Domain: site.domainID, Replace: EditListedValues, RRsets: []zone.RRset{s}}
+			return SetRecords{
+				PlatformApex: site.platformApex,
+				Domain:       site.domainID,
+				Replace:      EditListedValues,
+				RRsets:       []zone.RRset{s},
+			}
 		}
 		full := zone.RRset{Owner: mustName(site.owner), Type: zone.TypeA, TTL: 300}
 		for i := range apply.MaxRecordsPerRRset {
 			full.Data = append(full.Data, []byte{192, 0, 2, byte(i)})
 		}
 		f.mustApply(change(full))
-		f.mustReject(change(mustRRset(site.owner, zone.TypeA, 300, "198.51.100.1")), apply.KindInvalid, "values", "at most")
-		f.mustReject(change(mustRRset(site.owner, zone.TypeCNAME, 300, "cdn.example.")), apply.KindInvalid, "type", "CNAME cannot coexist", "--replace-all-types")
+		f.mustReject(change(mustRRset(site.owner, zone.TypeA, 300, "198.51.100.1")),
+			apply.KindInvalid, "values", "at most")
+		f.mustReject(change(mustRRset(site.owner, zone.TypeCNAME, 300, "cdn.example.")),
+			apply.KindInvalid, "type", "CNAME cannot coexist", "--replace-all-types")
 		short := mustRRset(site.owner, zone.TypeA, 300, "192.0.2.1")
 		short.TTL = 59
 		f.mustReject(change(short), apply.KindInvalid, "ttl", "59")
-		f.mustReject(change(mustRRset("www.elsewhere.test", zone.TypeA, 300, "192.0.2.1")), apply.KindInvalid, "name", "not in")
+		f.mustReject(change(mustRRset("www.elsewhere.test", zone.TypeA, 300, "192.0.2.1")),
+			apply.KindInvalid, "name", "not in")
 	})
 	f := newFixture(t)
 	f.mustApply(newAddDomain(testID(1), "send.customer.test", zone.ModeDelegated, "acme"))
-	f.mustApply(SetRecords{Domain: testID(1), Replace: EditListedValues, RRsets: []zone.RRset{withoutTTL(mustRRset("send.customer.test", zone.TypeTXT, 300, "site-proof"))}})
-	f.checkRecords(recordLocation{domainID: testID(1), owner: "send.customer.test"}, mustRRset("send.customer.test", zone.TypeTXT, zone.TTLMail, "site-proof"))
-	f.mustReject(SetRecords{PlatformApex: mustName("p-dns.test"), Replace: EditListedValues, RRsets: []zone.RRset{withoutTTL(mustRRset("spf.p-dns.test", zone.TypeTXT, 300, "x"))}}, apply.KindInvalid, "name", "managed")
-	f.mustReject(SetRecords{PlatformApex: mustName("none.test"), Replace: EditListedValues, RRsets: []zone.RRset{withoutTTL(mustRRset("a.none.test", zone.TypeTXT, 300, "x"))}}, apply.KindNotFound, "zone")
-	f.mustReject(SetRecords{Domain: testID(9), Replace: EditListedValues, RRsets: []zone.RRset{withoutTTL(mustRRset("a.none.test", zone.TypeTXT, 300, "x"))}}, apply.KindNotFound, "domain")
+	f.mustApply(SetRecords{
+		Domain:  testID(1),
+		Replace: EditListedValues,
+		RRsets:  []zone.RRset{withoutTTL(mustRRset("send.customer.test", zone.TypeTXT, 300, "site-proof"))},
+	})
+	f.checkRecords(recordLocation{domainID: testID(1), owner: "send.customer.test"},
+		mustRRset("send.customer.test", zone.TypeTXT, zone.TTLMail, "site-proof"))
+	f.mustReject(SetRecords{
+		PlatformApex: mustName("p-dns.test"),
+		Replace:      EditListedValues,
+		RRsets:       []zone.RRset{withoutTTL(mustRRset("spf.p-dns.test", zone.TypeTXT, 300, "x"))},
+	}, apply.KindInvalid, "name", "managed")
+	f.mustReject(SetRecords{
+		PlatformApex: mustName("none.test"),
+		Replace:      EditListedValues,
+		RRsets:       []zone.RRset{withoutTTL(mustRRset("a.none.test", zone.TypeTXT, 300, "x"))},
+	}, apply.KindNotFound, "zone")
+	f.mustReject(SetRecords{
+		Domain:  testID(9),
+		Replace: EditListedValues,
+		RRsets:  []zone.RRset{withoutTTL(mustRRset("a.none.test", zone.TypeTXT, 300, "x"))},
+	}, apply.KindNotFound, "domain")
 }
 
 // A host that switches between address records and a CNAME to a CDN is never without records.
@@ -124,10 +160,19 @@ func TestReplaceAllTypesIsAtomic(t *testing.T) {
 		a := mustRRset(site.owner, zone.TypeA, 300, "192.0.2.1")
 		cname := mustRRset(site.owner, zone.TypeCNAME, 300, "cdn.example.")
 		set := func(sets ...zone.RRset) SetRecords {
-			return SetRecords{PlatformApex: site.platformApex, Domain: site.domainID, Replace: ReplaceAllTypes, RRsets: sets}
+			return SetRecords{
+				PlatformApex: site.platformApex,
+				Domain:       site.domainID,
+				Replace:      ReplaceAllTypes,
+				RRsets:       sets,
+			}
 		}
 		f.mustApply(SetRecords{PlatformApex: site.platformApex, Domain: site.domainID, RRsets: []zone.RRset{a}})
-		f.mustApply(SetRecords{PlatformApex: site.platformApex, Domain: site.domainID, RRsets: []zone.RRset{mustRRset(site.owner, zone.TypeAAAA, 300, "2001:db8::1")}})
+		f.mustApply(SetRecords{
+			PlatformApex: site.platformApex,
+			Domain:       site.domainID,
+			RRsets:       []zone.RRset{mustRRset(site.owner, zone.TypeAAAA, 300, "2001:db8::1")},
+		})
 		f.mustApply(set(cname))
 		f.checkRecords(site, cname)
 		if r := f.mustApply(set(cname)); r.Changed {

@@ -67,7 +67,8 @@ func TestPlatformZoneCannotOverlapDomain(t *testing.T) {
 	f := newFixture(t)
 	f.mustApply(newAddDomain(testID(1), "send.customer.test", zone.ModeDelegated, "acme"))
 	for _, n := range []string{"customer.test", "send.customer.test", "x.send.customer.test"} {
-		r := f.mustReject(platform.PutZone{Apex: mustName(n), Contact: mustName("hostmaster.p-dns.test")}, apply.KindConflict, "zone", testID(1).String())
+		r := f.mustReject(platform.PutZone{Apex: mustName(n), Contact: mustName("hostmaster.p-dns.test")},
+			apply.KindConflict, "zone", testID(1).String())
 		if len(r.Conflicts) != 1 {
 			t.Errorf("Conflicts = %v, want one domain", r.Conflicts)
 		}
@@ -136,7 +137,14 @@ func TestTenants(t *testing.T) {
 
 func TestAccessTokens(t *testing.T) {
 	f := newFixture(t)
-	a := accounts.AccessToken{ID: "a1", Hash: [32]byte{1}, Role: accounts.RoleAdmin, AllowedSubnets: []netip.Prefix{netip.MustParsePrefix("192.0.2.0/24")}, ExpiresAt: startTime + 1, Note: "ci"}
+	a := accounts.AccessToken{
+		ID:             "a1",
+		Hash:           [32]byte{1},
+		Role:           accounts.RoleAdmin,
+		AllowedSubnets: []netip.Prefix{netip.MustParsePrefix("192.0.2.0/24")},
+		ExpiresAt:      startTime + 1,
+		Note:           "ci",
+	}
 	f.mustApply(accounts.AddAccessToken{Token: a})
 	if got, ok := f.st.Accounts().TokenByHash(a.Hash); !ok || got.ID != "a1" || got.CreatedAt != startTime {
 		t.Fatalf("TokenByHash = %+v, want token a1 created at the start time", got)
@@ -185,7 +193,8 @@ func TestTimeIsMonotonic(t *testing.T) {
 func TestInternalZonesHoldNoCustomerTargets(t *testing.T) {
 	f := newFixture(t)
 	contact := mustName("hostmaster.p-dns.test")
-	f.mustReject(platform.PutZone{Apex: mustName("p-dns.test"), Contact: contact, Internal: true}, apply.KindConflict, "used_for_new_domains", "first platform zone")
+	f.mustReject(platform.PutZone{Apex: mustName("p-dns.test"), Contact: contact, Internal: true},
+		apply.KindConflict, "used_for_new_domains", "first platform zone")
 	for _, apex := range []string{"2.0.192.in-addr.arpa", "old.test"} {
 		f.mustApply(platform.PutZone{Apex: mustName(apex), Contact: contact, Internal: true})
 	}

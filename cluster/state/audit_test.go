@@ -37,8 +37,17 @@ func TestChangeEmitsAuditEvent(t *testing.T) {
 	}
 	e := got[0]
 	want := audit.Event{
-		Seq: before + 1, RaftIndex: f.raftIndex, Time: e.Time, Type: "domain.added", Domain: "send.customer.test", DomainID: testID(1).String(), Tenant: "acme",
-		Actor: "a1", ClientAddress: "192.0.2.9", Reason: "new customer", Hash: e.Hash,
+		Seq:           before + 1,
+		RaftIndex:     f.raftIndex,
+		Time:          e.Time,
+		Type:          "domain.added",
+		Domain:        "send.customer.test",
+		DomainID:      testID(1).String(),
+		Tenant:        "acme",
+		Actor:         "a1",
+		ClientAddress: "192.0.2.9",
+		Reason:        "new customer",
+		Hash:          e.Hash,
 		Data: json.RawMessage(`{"object":"domain","after":{"delete_at":"2026-01-15T00:00:00Z",` +
 			`"from_domains":"send.customer.test","mode":"delegated",` +
 			`"pool":"default","signing_scope":"send.customer.test","state":"pending","tenant":"acme"}}`),
@@ -245,8 +254,11 @@ func TestReadSnapshotRejectsForgedEvent(t *testing.T) {
 		for i := range frames {
 			frames[i].body = bytes.Replace(frames[i].body, []byte("the true reason"), []byte(c.reason), 1)
 		}
-		if _, err := ReadUntrustedSnapshot(bytes.NewReader(assembleSnapshot(FirstStorageVersion.snapshotHeaderLine(), frames))); (err == nil) != c.valid || !c.valid && !strings.Contains(err.Error(), "chain") {
-			t.Errorf("reason %q: ReadUntrustedSnapshot error = %v, want valid = %t (else a hash chain error)", c.reason, err, c.valid)
+		_, err := ReadUntrustedSnapshot(bytes.NewReader(assembleSnapshot(FirstStorageVersion.snapshotHeaderLine(),
+			frames)))
+		if (err == nil) != c.valid || !c.valid && !strings.Contains(err.Error(), "chain") {
+			t.Errorf("reason %q: ReadUntrustedSnapshot error = %v, want valid = %t (else a hash chain error)",
+				c.reason, err, c.valid)
 		}
 	}
 }
@@ -271,7 +283,8 @@ func BenchmarkApplyWithAudit(b *testing.B) {
 	st, index := newFixture(b).st, uint64(100)
 	for n := 0; b.Loop(); n++ {
 		index++
-		st, _, _ = st.Apply(index, []Entry{{At: startTime, Actor: "a", Command: accounts.PatchTenant{ID: "acme", Suspended: new(n%2 == 0)}}})
+		st, _, _ = st.Apply(index,
+			[]Entry{{At: startTime, Actor: "a", Command: accounts.PatchTenant{ID: "acme", Suspended: new(n%2 == 0)}}})
 	}
 }
 

@@ -66,7 +66,8 @@ func TestPoolChoice(t *testing.T) {
 				add := newAddDomain(testID(2), "other.example", zone.ModeCNAME, "acme")
 				add.Pool = pool
 				f.withActor(f.addToken("actor", accounts.AccessToken{Role: role}), func() {
-					for _, c := range []Command{add, PatchDomain{ID: id, Pool: &pool}, accounts.PatchTenant{ID: "acme", Pool: &pool}} {
+					for _, c := range []Command{add, PatchDomain{ID: id, Pool: &pool},
+						accounts.PatchTenant{ID: "acme", Pool: &pool}} {
 						leavesClosedPool := role == accounts.RoleApp && pool != "home"
 						switch {
 						case slices.Contains(allowed, pool) && leavesClosedPool:

@@ -39,7 +39,8 @@ func (p *stateWithDNSIndex) nextAddDomainCommand() AddDomain {
 	if p.lastDomainNumber%10 == 0 {
 		mode = zone.ModeDelegated
 	}
-	return newAddDomain(testID(p.lastDomainNumber), fmt.Sprintf("send.customer-%09d.test", p.lastDomainNumber), mode, "acme")
+	return newAddDomain(testID(p.lastDomainNumber),
+		fmt.Sprintf("send.customer-%09d.test", p.lastDomainNumber), mode, "acme")
 }
 
 // apply applies the commands as one batch and publishes the result to the index.
@@ -106,7 +107,8 @@ func compareChangeCosts(t *testing.T, domains int, maxBytesRatio, maxAllocsRatio
 	large := measureChangeCosts(t, domains)
 	for i, kind := range kinds {
 		a, b := small[i], large[i]
-		t.Logf("%s: %.0f bytes in %.0f allocations with %d domains, %.0f in %.0f with %d: %.2f and %.2f times", kind, a.bytes, a.allocs, smallDomainCount, b.bytes, b.allocs, domains,
+		t.Logf("%s: %.0f bytes in %.0f allocations with %d domains, %.0f in %.0f with %d: %.2f and %.2f times",
+			kind, a.bytes, a.allocs, smallDomainCount, b.bytes, b.allocs, domains,
 			b.bytes/a.bytes, b.allocs/a.allocs)
 		if b.bytes > maxBytesRatio*a.bytes || b.allocs > maxAllocsRatio*a.allocs {
 			t.Errorf("%s: %.2f times the bytes and %.2f times the allocations of a small state, want at most %.2f and %.2f",
@@ -129,5 +131,6 @@ func measureChangeCosts(t *testing.T, domains int) [4]allocStats {
 		spec.SPF = append(spec.SPF, fmt.Sprintf("ip4:198.51.100.%d", i))
 		pool = append(pool, platform.PutPool{ID: "default", Spec: spec})
 	}
-	return [...]allocStats{p.measureAllocs(add), p.measureAllocs(rotate), p.measureAllocs(remove), p.measureAllocs(pool)}
+	return [...]allocStats{p.measureAllocs(add), p.measureAllocs(rotate),
+		p.measureAllocs(remove), p.measureAllocs(pool)}
 }

@@ -24,18 +24,25 @@ func TestChecksumDistinguishesStates(t *testing.T) {
 		accounts.AddTenant{ID: "another", Name: "Another"},
 		accounts.PatchTenant{ID: "acme", Suspended: new(true)},
 		accounts.PatchTenant{ID: "acme", Name: new("Renamed")},
-		SetRecords{PlatformApex: mustName("p-dns.test"), RRsets: []zone.RRset{mustRRset("www.p-dns.test", zone.TypeA, 300, "192.0.2.1")}},
+		SetRecords{
+			PlatformApex: mustName("p-dns.test"),
+			RRsets:       []zone.RRset{mustRRset("www.p-dns.test", zone.TypeA, 300, "192.0.2.1")},
+		},
 		platform.PutPool{ID: "another", Spec: testPoolSpec()},
 		platform.PutPool{ID: "default", Spec: other},
 		nodes.SetCookieSecret{Secret: fakeCookieSecret(1)},
 		nodes.PutSecret{Secret: nodes.Secret{Name: nodes.RootSecretName, Sealed: make([]byte, 64)}},
 		accounts.AddWebhook{Webhook: accounts.Webhook{ID: "h1", URL: "https://hooks.example/"}},
 		accounts.AddAccessToken{Token: accounts.AccessToken{ID: "a1", Hash: [32]byte{1}, Role: accounts.RoleAdmin}},
-		SetRecords{Domain: testID(1), RRsets: []zone.RRset{mustRRset("www.send.customer.test", zone.TypeA, 300, "192.0.2.1")}},
+		SetRecords{
+			Domain: testID(1),
+			RRsets: []zone.RRset{mustRRset("www.send.customer.test", zone.TypeA, 300, "192.0.2.1")},
+		},
 		DeleteDomain{ID: testID(1), Immediate: true},
 		CheckConsistency{}, // changes only the applied index, which is enough
 	} {
-		next, results, _ := f.st.Apply(f.st.Index()+1, []Entry{{At: f.st.Time(), Actor: "a", Reason: "a test", Command: c}})
+		next, results, _ := f.st.Apply(f.st.Index()+1,
+			[]Entry{{At: f.st.Time(), Actor: "a", Reason: "a test", Command: c}})
 		if results[0].Rejection != nil {
 			t.Fatalf("%T: %s", c, results[0].Rejection.Message)
 		}
@@ -45,7 +52,8 @@ func TestChecksumDistinguishesStates(t *testing.T) {
 		}
 		seen[sum] = fmt.Sprintf("%T", c)
 	}
-	withEvent, _, _ := f.st.Apply(f.st.Index()+1, []Entry{{At: f.st.Time(), Command: RecordClusterEvent{Action: NodeMoved, Node: "node-2"}}})
+	withEvent, _, _ := f.st.Apply(f.st.Index()+1,
+		[]Entry{{At: f.st.Time(), Command: RecordClusterEvent{Action: NodeMoved, Node: "node-2"}}})
 	if withEvent.Checksum() == withAuditLogOf(withEvent, f.st).Checksum() {
 		t.Error("an audit event does not affect the checksum")
 	}

@@ -47,17 +47,44 @@ func exampleCommands() []Command {
 	addresses := []netip.Addr{netip.MustParseAddr("192.0.2.1"), netip.MustParseAddr("2001:db8::1")}
 	settings := Settings{VerificationDisabled: true, ClusterID: "c", Brand: "acme", AlwaysVerifyTenant: "initech",
 		KeyTiming: keys.DefaultTiming(),
-		Settings:  platform.Settings{HideNodesBehindSecondaries: true, DMARCReportHost: mustName("reports.p-dns.test"), DMARCPolicyName: mustName("_dmarc.reports.p-dns.test"), ACMEDirectoryURL: "https://ca.example/directory"}}
+		Settings: platform.Settings{
+			HideNodesBehindSecondaries: true,
+			DMARCReportHost:            mustName("reports.p-dns.test"),
+			DMARCPolicyName:            mustName("_dmarc.reports.p-dns.test"),
+			ACMEDirectoryURL:           "https://ca.example/directory",
+		}}
 	pool := platform.PoolSpec{
-		Open:            true,
-		Fallback:        platform.Fallback{LocalPart: "via-{tenant}", Domain: mustName("notify.test"), Owner: "platform"},
-		CosigningDomain: mustName("platform.test"), CosigningTenant: "platform", ReplyHost: mustName("mx2.p-dns.test"), CAA: []string{"ca.example"},
-		SPF: []string{"include:vendor.example"}, SPFAll: "~all", MX: []zone.MX{{Preference: 10, Host: mustName("mx1.p-dns.test")}},
-		TrackingAddresses: addresses, TrackingCNAME: mustName("edge.example"), DMARC: "v=DMARC1; p=none", RotationPolicy: keys.DefaultPolicy(),
+		Open: true,
+		Fallback: platform.Fallback{
+			LocalPart: "via-{tenant}",
+			Domain:    mustName("notify.test"),
+			Owner:     "platform",
+		},
+		CosigningDomain:   mustName("platform.test"),
+		CosigningTenant:   "platform",
+		ReplyHost:         mustName("mx2.p-dns.test"),
+		CAA:               []string{"ca.example"},
+		SPF:               []string{"include:vendor.example"},
+		SPFAll:            "~all",
+		MX:                []zone.MX{{Preference: 10, Host: mustName("mx1.p-dns.test")}},
+		TrackingAddresses: addresses,
+		TrackingCNAME:     mustName("edge.example"),
+		DMARC:             "v=DMARC1; p=none",
+		RotationPolicy:    keys.DefaultPolicy(),
 	}
 	settings.StorageVersionPinned = true
 	settings.DomainConnect = platform.DomainConnect{Provider: "acme.example", PublicKey: "key"}
-	settings.Appearance = Appearance{Name: "Acme", Color: "#1d56c9", Logo: "data:x", HomeURL: "https://acme.example/", ReturnURL: "https://app.acme.example/", HelpContact: "help@acme.example", Tagline: "It is yours.", SetupBaseURL: "https://setup.acme.example", TaglineLanguage: "en"}
+	settings.Appearance = Appearance{
+		Name:            "Acme",
+		Color:           "#1d56c9",
+		Logo:            "data:x",
+		HomeURL:         "https://acme.example/",
+		ReturnURL:       "https://app.acme.example/",
+		HelpContact:     "help@acme.example",
+		Tagline:         "It is yours.",
+		SetupBaseURL:    "https://setup.acme.example",
+		TaglineLanguage: "en",
+	}
 	advice := health.Advice{Code: "code", Args: "args", Observed: "observed"}
 	return []Command{
 		SetSettings{Settings: settings, DomainConnectKey: []byte{1}},
@@ -67,17 +94,29 @@ func exampleCommands() []Command {
 		accounts.AddTenant{ID: "acme", Name: "Acmé", Pool: "default"},
 		accounts.PatchTenant{ID: "acme", Suspended: new(true), Pool: &text, Name: &text},
 		AddDomain{
-			ID: testID(1), Name: mustName("send.customer.test"), Mode: zone.ModeCNAME, Tenant: "acme", Pool: "default", FromNames: names,
-			DMARC: "v=DMARC1; p=none", RegisteredDomain: mustName("customer.test"), IsPublicSuffix: true, AllowApexDelegation: true,
+			ID: testID(1), Name: mustName("send.customer.test"), Mode: zone.ModeCNAME,
+			Tenant: "acme", Pool: "default", FromNames: names,
+			DMARC: "v=DMARC1; p=none", RegisteredDomain: mustName("customer.test"),
+			IsPublicSuffix: true, AllowApexDelegation: true,
 			BoundTargets: BoundTargets{Keys: names, Bounce: names[0], Tracking: names[0], DMARC: names[0]},
 			Keys:         []keys.Key{m}, ImportedKeys: []ImportedKey{{"old", m}},
-			CustomerNames: customerNames, SigningScope: names[0], PurchasedDomain: mustName("customer.test"), RecoveredTargets: names,
+			CustomerNames: customerNames, SigningScope: names[0],
+			PurchasedDomain: mustName("customer.test"), RecoveredTargets: names,
 		},
 		PatchDomain{ID: testID(1), Pool: &text, DMARC: &text, SigningScope: &names[0]},
 		RecordDNSCheck{testID(1), 1, health.Check{
-			Findings: []health.Finding{{Subject: health.Bounce, Result: health.Bad, Advice: advice, CopyOf: 1, TTL: 2}},
-			Tips:     []health.Advice{advice}, Blind: true, Requested: true, MayConfirm: true, PointsToOtherTenant: true,
-			NSECTTL: 3, SigningScopeLabelCount: 2, ZoneApexLabelCount: 2, Provider: "provider",
+			Findings: []health.Finding{
+				{Subject: health.Bounce, Result: health.Bad, Advice: advice, CopyOf: 1, TTL: 2},
+			},
+			Tips:                   []health.Advice{advice},
+			Blind:                  true,
+			Requested:              true,
+			MayConfirm:             true,
+			PointsToOtherTenant:    true,
+			NSECTTL:                3,
+			SigningScopeLabelCount: 2,
+			ZoneApexLabelCount:     2,
+			Provider:               "provider",
 		}},
 		TransferDomain{testID(1), "zeta"},
 		platform.RecordZoneStatus{Apex: mustName("p-dns.test"), Unresolvable: true},
@@ -89,9 +128,12 @@ func exampleCommands() []Command {
 		RestoreDomain{testID(1)},
 		SetFromNames{testID(1), names},
 		AcknowledgeChanges{"a1", "mx1", 1},
-		RecordDMARCReport{1, startTime, startTime + 1, []DMARCReportDomain{{testID(1), []DMARCReportKey{{1, 2, 3, 4, VerdictPassing}}, 4, []DMARCFailureSource{{addresses[0], 4}}}}, "a@b.test", 1},
+		RecordDMARCReport{1, startTime, startTime + 1, []DMARCReportDomain{
+			{testID(1), []DMARCReportKey{{1, 2, 3, 4, VerdictPassing}}, 4, []DMARCFailureSource{{addresses[0], 4}}},
+		}, "a@b.test", 1},
 		RecordClusterEvent{NodeMoved, "node-4", "192.0.2.14:7301", true, []string{"node-3"}},
-		SetRecords{mustName("p-dns.test"), testID(1), []zone.RRset{mustRRset(`a\200\000b.p-dns.test`, zone.TypeTXT, 300, "x")}, ReplaceAllTypes, [][]byte{{1}}},
+		SetRecords{mustName("p-dns.test"), testID(1),
+			[]zone.RRset{mustRRset(`a\200\000b.p-dns.test`, zone.TypeTXT, 300, "x")}, ReplaceAllTypes, [][]byte{{1}}},
 		AdvanceDomain{testID(1), []keys.Key{m}, true},
 		RecordWatermarks{1, 2, 3},
 		RequestRotation{testID(1)},
@@ -104,18 +146,63 @@ func exampleCommands() []Command {
 		SetKEK{2},
 		SetStorageVersion{StorageVersion{1, "v1.1.0"}},
 		Reseal{[]ResealedKey{{testID(1), []byte{0, 1}, []byte{0, 2}, "root"}}},
-		nodes.PutSecret{Secret: nodes.Secret{Name: "root", Sealed: bytes.Repeat([]byte{1}, keys.SealedOverhead+32)}, Replace: true},
+		nodes.PutSecret{
+			Secret:  nodes.Secret{Name: "root", Sealed: bytes.Repeat([]byte{1}, keys.SealedOverhead+32)},
+			Replace: true,
+		},
 		nodes.RecordKeyAccessHead{Node: "node-1", Seq: 5, HeadHash: audit.Hash{1}, RepeatedFetches: 7},
-		accounts.AddWebhook{Webhook: accounts.Webhook{ID: "h1", URL: "https://hooks.example/", Types: []string{"domain.*"}, Note: "note", LastDeliveredSeq: 5, CreatedAt: 8, FailingSince: 9, DisabledReason: "gone", CursorRevision: 11, RestoreNoticePending: true}},
+		accounts.AddWebhook{
+			Webhook: accounts.Webhook{
+				ID:                   "h1",
+				URL:                  "https://hooks.example/",
+				Types:                []string{"domain.*"},
+				Note:                 "note",
+				LastDeliveredSeq:     5,
+				CreatedAt:            8,
+				FailingSince:         9,
+				DisabledReason:       "gone",
+				CursorRevision:       11,
+				RestoreNoticePending: true,
+			},
+		},
 		accounts.RemoveWebhook{ID: "h1"},
 		accounts.ReplayWebhook{ID: "h1", After: new(uint64(5))},
-		accounts.RecordDeliveries{ID: "h1", Revision: 1, LastDeliveredSeq: 5, FailingSince: 6, RestoreAnnounced: true, Gone: true},
-		platform.PutSecondary{Name: "backup", Addresses: addresses, Secret: &nodes.Secret{Name: "secondary-backup", Sealed: bytes.Repeat([]byte{1}, keys.SealedOverhead+32)}, ServesDelegatedZones: true, SignsZones: true, NotifyTargets: addresses},
+		accounts.RecordDeliveries{
+			ID:               "h1",
+			Revision:         1,
+			LastDeliveredSeq: 5,
+			FailingSince:     6,
+			RestoreAnnounced: true,
+			Gone:             true,
+		},
+		platform.PutSecondary{
+			Name:      "backup",
+			Addresses: addresses,
+			Secret: &nodes.Secret{
+				Name:   "secondary-backup",
+				Sealed: bytes.Repeat([]byte{1}, keys.SealedOverhead+32),
+			},
+			ServesDelegatedZones: true,
+			SignsZones:           true,
+			NotifyTargets:        addresses,
+		},
 		platform.RemoveSecondary{Name: "backup", Immediate: true},
-		platform.RecordSecondaryStatus{Name: "backup", ListedInNS: new(true), MarkedDown: new(true), VerifiedAddresses: addresses, LoadedZone: mustName("p-dns.test"), PendingZones: []zone.Name{mustName("q-dns.test")}},
+		platform.RecordSecondaryStatus{
+			Name:              "backup",
+			ListedInNS:        new(true),
+			MarkedDown:        new(true),
+			VerifiedAddresses: addresses,
+			LoadedZone:        mustName("p-dns.test"),
+			PendingZones:      []zone.Name{mustName("q-dns.test")},
+		},
 		RaiseSerial{mustName("p-dns.test"), 7},
-		accounts.AddAccessToken{Token: accounts.AccessToken{ID: "a1", Hash: [32]byte{1}, Role: accounts.RoleAdmin, AllowedSubnets: []netip.Prefix{netip.MustParsePrefix("192.0.2.0/24")}, ExpiresAt: 5, CreatedAt: 6, Note: "note", Tenant: "acme", Pools: []string{"default"}, SignerEnforcesFromDomains: true, RemoteSigningOnly: true, MaxSignaturesPerMinute: 600,
-			Tracked: true, Signer: "mx1", Cursor: 7}},
+		accounts.AddAccessToken{
+			Token: accounts.AccessToken{ID: "a1", Hash: [32]byte{1}, Role: accounts.RoleAdmin,
+				AllowedSubnets: []netip.Prefix{netip.MustParsePrefix("192.0.2.0/24")}, ExpiresAt: 5, CreatedAt: 6,
+				Note: "note", Tenant: "acme", Pools: []string{"default"},
+				SignerEnforcesFromDomains: true, RemoteSigningOnly: true, MaxSignaturesPerMinute: 600,
+				Tracked: true, Signer: "mx1", Cursor: 7},
+		},
 		accounts.RevokeAccessToken{ID: "a1"},
 		accounts.EndSession{Session: accounts.EndedSession{CookieHash: [32]byte{1}, ExpiresAt: 5}},
 		platform.RemoveZone{Apex: mustName("p-dns.test")},
@@ -155,7 +242,8 @@ func TestCommandCodesArePinned(t *testing.T) {
 		t.Errorf("command table:\n%v\nexamples:\n%v\nwant both to equal the pinned codes:\n%v\n"+
 			"A new command needs a type with a Code method (command.go) and one entry in the table (commands.go). It also needs: its code, pinned here; "+
 			"an example here; a generator in generator_test.go; a line in CHANGELOG.md; and the "+
-			"next storage version in its entry of the table. Existing codes must never change.", inTable, inExamples, pinnedCommandNames)
+			"next storage version in its entry of the table. Existing codes must never change.",
+			inTable, inExamples, pinnedCommandNames)
 	}
 }
 
@@ -163,7 +251,16 @@ func TestCommandEncodingRoundTrip(t *testing.T) {
 	for _, c := range exampleCommands() {
 		t.Run(reflect.TypeOf(c).Name(), func(t *testing.T) {
 			checkAllFieldsSet(t, reflect.ValueOf(c), reflect.TypeOf(c).Name())
-			want := Entry{At: startTime, Actor: "admin-1", ActorKind: ActorToken, Source: "192.0.2.9:1234", Reason: "é", Idempotency: NewIdempotency("admin-1", "key", []byte("x")), Precondition: Precondition{Exists: true, Absent: true, ETags: []apply.ETag{1, 1 << 63}}, Command: c}
+			want := Entry{
+				At:           startTime,
+				Actor:        "admin-1",
+				ActorKind:    ActorToken,
+				Source:       "192.0.2.9:1234",
+				Reason:       "é",
+				Idempotency:  NewIdempotency("admin-1", "key", []byte("x")),
+				Precondition: Precondition{Exists: true, Absent: true, ETags: []apply.ETag{1, 1 << 63}},
+				Command:      c,
+			}
 			data, err := EncodeBatch([]Entry{want, want})
 			if err != nil {
 				t.Fatal(err)
@@ -226,27 +323,43 @@ func TestDecodeBatchRejectsInvalidInput(t *testing.T) {
 		return append([]byte{batchFormatVersion}, b...)
 	}
 	for name, data := range map[string][]byte{
-		"no data":                  {},
-		"another version":          append([]byte{batchFormatVersion + 1}, valid[1:]...),
-		"truncated":                valid[:len(valid)-1],
-		"trailing bytes":           append(bytes.Clone(valid), 0),
-		"no entries":               raw([]any{}),
-		"not an array":             raw(map[int]int{}),
-		"short envelope":           raw([]any{[]any{RestoreDomain{}.Code(), 1, "", ""}}),
-		"an unknown code":          raw([]any{[]any{9999, 1, "", "", "", map[int]any{}, nil, nil, 0, nil}}),
-		"an unknown field":         raw([]any{[]any{RestoreDomain{}.Code(), 1, "", "", "", map[int]any{1: make([]byte, 16), 2: 1}, nil, nil, 0, nil}}),
-		"short ID":                 raw([]any{[]any{RestoreDomain{}.Code(), 1, "", "", "", map[int]any{1: make([]byte, 15)}, nil, nil, 0, nil}}),
-		"long ID":                  raw([]any{[]any{RestoreDomain{}.Code(), 1, "", "", "", map[int]any{1: make([]byte, 17)}, nil, nil, 0, nil}}),
-		"number instead of string": raw([]any{[]any{accounts.AddTenant{}.Code(), 1, "", "", "", map[int]any{1: 5}, nil, nil, 0, nil}}),
-		"an unknown actor kind":    raw([]any{[]any{Reschedule{}.Code(), 1, "", "", "", map[int]any{}, nil, nil, 3, nil}}),
-		"a time before 1970":       raw([]any{[]any{Reschedule{}.Code(), -1, "", "", "", map[int]any{}, nil, nil, 0, nil}}),
-		"reason too long":          raw([]any{[]any{Reschedule{}.Code(), 1, "", "", strings.Repeat("x", apply.MaxReasonLen+1), map[int]any{}, nil, nil, 0, nil}}),
+		"no data":         {},
+		"another version": append([]byte{batchFormatVersion + 1}, valid[1:]...),
+		"truncated":       valid[:len(valid)-1],
+		"trailing bytes":  append(bytes.Clone(valid), 0),
+		"no entries":      raw([]any{}),
+		"not an array":    raw(map[int]int{}),
+		"short envelope":  raw([]any{[]any{RestoreDomain{}.Code(), 1, "", ""}}),
+		"an unknown code": raw([]any{[]any{9999, 1, "", "", "", map[int]any{}, nil, nil, 0, nil}}),
+		"an unknown field": raw([]any{
+			[]any{RestoreDomain{}.Code(), 1, "", "", "", map[int]any{1: make([]byte, 16), 2: 1}, nil, nil, 0, nil},
+		}),
+		"short ID": raw([]any{
+			[]any{RestoreDomain{}.Code(), 1, "", "", "", map[int]any{1: make([]byte, 15)}, nil, nil, 0, nil},
+		}),
+		"long ID": raw([]any{
+			[]any{RestoreDomain{}.Code(), 1, "", "", "", map[int]any{1: make([]byte, 17)}, nil, nil, 0, nil},
+		}),
+		"number instead of string": raw([]any{
+			[]any{accounts.AddTenant{}.Code(), 1, "", "", "", map[int]any{1: 5}, nil, nil, 0, nil},
+		}),
+		"an unknown actor kind": raw([]any{
+			[]any{Reschedule{}.Code(), 1, "", "", "", map[int]any{}, nil, nil, 3, nil},
+		}),
+		"a time before 1970": raw([]any{
+			[]any{Reschedule{}.Code(), -1, "", "", "", map[int]any{}, nil, nil, 0, nil},
+		}),
+		"reason too long": raw([]any{
+			[]any{Reschedule{}.Code(), 1, "", "",
+				strings.Repeat("x", apply.MaxReasonLen+1), map[int]any{}, nil, nil, 0, nil},
+		}),
 	} {
 		if entries, err := DecodeBatch(data); err == nil {
 			t.Errorf("%s: DecodeBatch = %+v, want an error", name, entries)
 		}
 	}
-	if _, err := DecodeBatch(raw([]any{[]any{9999, 1, "", "", "", map[int]any{}, nil, nil, 0, nil}})); err == nil || !strings.Contains(err.Error(), "install the release") {
+	if _, err := DecodeBatch(raw([]any{[]any{9999, 1, "", "", "", map[int]any{}, nil, nil, 0, nil}})); err == nil ||
+		!strings.Contains(err.Error(), "install the release") {
 		t.Errorf("DecodeBatch of an unknown code: error = %v, want one that tells the operator to upgrade", err)
 	}
 }

@@ -27,15 +27,39 @@ func TestConditionalWriteRejectsStaleETag(t *testing.T) {
 	txt := func(owner string, values ...string) zone.RRset { return mustRRset(owner, zone.TypeTXT, 300, values...) }
 	const zoneOwner, domainOwner = "www.p-dns.test", "www.send.customer.test"
 	for name, c := range map[string]struct{ first, second, remove Command }{
-		"pool":                {pool(policyNone), pool(policyReject), nil},
-		"zone":                {platform.PutZone{Apex: mustName("p-dns.test"), Contact: mustName("a.p-dns.test"), Internal: false}, platform.PutZone{Apex: mustName("p-dns.test"), Contact: mustName("b.p-dns.test"), Internal: false}, nil},
-		"name server":         {server("192.0.2.1"), server("192.0.2.2"), nil},
-		"tenant":              {accounts.PatchTenant{ID: "acme", Suspended: new(true)}, accounts.PatchTenant{ID: "acme", Name: new("Renamed")}, nil},
-		"domain":              {PatchDomain{ID: testID(1), DMARC: &policyNone}, PatchDomain{ID: testID(1), DMARC: &policyReject}, nil},
-		"record of a zone":    {SetRecords{PlatformApex: mustName("p-dns.test"), RRsets: []zone.RRset{txt(zoneOwner, "a")}}, SetRecords{PlatformApex: mustName("p-dns.test"), RRsets: []zone.RRset{txt(zoneOwner, "b")}}, SetRecords{PlatformApex: mustName("p-dns.test"), RRsets: []zone.RRset{{Owner: mustName(zoneOwner), Type: zone.TypeTXT}}}},
-		"record of a domain":  {SetRecords{Domain: testID(1), RRsets: []zone.RRset{txt(domainOwner, "a")}}, SetRecords{Domain: testID(1), RRsets: []zone.RRset{txt(domainOwner, "b")}}, SetRecords{Domain: testID(1), RRsets: []zone.RRset{{Owner: mustName(domainOwner), Type: zone.TypeTXT}}}},
-		"values of a record":  {SetRecords{Domain: testID(1), Replace: EditListedValues, RRsets: []zone.RRset{txt(domainOwner, "a")}}, SetRecords{Domain: testID(1), Replace: EditListedValues, RRsets: []zone.RRset{txt(domainOwner, "b")}}, nil},
-		"all types of a name": {SetRecords{Domain: testID(1), Replace: ReplaceAllTypes, RRsets: []zone.RRset{txt(domainOwner, "a")}}, SetRecords{Domain: testID(1), Replace: ReplaceAllTypes, RRsets: []zone.RRset{txt(domainOwner, "b")}}, nil},
+		"pool": {pool(policyNone), pool(policyReject), nil},
+		"zone": {platform.PutZone{
+			Apex:     mustName("p-dns.test"),
+			Contact:  mustName("a.p-dns.test"),
+			Internal: false,
+		}, platform.PutZone{Apex: mustName("p-dns.test"), Contact: mustName("b.p-dns.test"), Internal: false}, nil},
+		"name server": {server("192.0.2.1"), server("192.0.2.2"), nil},
+		"tenant": {accounts.PatchTenant{ID: "acme", Suspended: new(true)},
+			accounts.PatchTenant{ID: "acme", Name: new("Renamed")}, nil},
+		"domain": {PatchDomain{ID: testID(1), DMARC: &policyNone},
+			PatchDomain{ID: testID(1), DMARC: &policyReject}, nil},
+		"record of a zone": {SetRecords{
+			PlatformApex: mustName("p-dns.test"),
+			RRsets:       []zone.RRset{txt(zoneOwner, "a")},
+		}, SetRecords{PlatformApex: mustName("p-dns.test"), RRsets: []zone.RRset{txt(zoneOwner, "b")}}, SetRecords{
+			PlatformApex: mustName("p-dns.test"),
+			RRsets:       []zone.RRset{{Owner: mustName(zoneOwner), Type: zone.TypeTXT}},
+		}},
+		"record of a domain": {SetRecords{Domain: testID(1), RRsets: []zone.RRset{txt(domainOwner, "a")}},
+			SetRecords{Domain: testID(1), RRsets: []zone.RRset{txt(domainOwner, "b")}}, SetRecords{
+				Domain: testID(1),
+				RRsets: []zone.RRset{{Owner: mustName(domainOwner), Type: zone.TypeTXT}},
+			}},
+		"values of a record": {SetRecords{
+			Domain:  testID(1),
+			Replace: EditListedValues,
+			RRsets:  []zone.RRset{txt(domainOwner, "a")},
+		}, SetRecords{Domain: testID(1), Replace: EditListedValues, RRsets: []zone.RRset{txt(domainOwner, "b")}}, nil},
+		"all types of a name": {SetRecords{
+			Domain:  testID(1),
+			Replace: ReplaceAllTypes,
+			RRsets:  []zone.RRset{txt(domainOwner, "a")},
+		}, SetRecords{Domain: testID(1), Replace: ReplaceAllTypes, RRsets: []zone.RRset{txt(domainOwner, "b")}}, nil},
 	} {
 		t.Run(name, func(t *testing.T) {
 			f := newFixture(t)
@@ -95,7 +119,10 @@ func TestETagCoversOnlyWritableFields(t *testing.T) {
 	if after := tags(); after != before {
 		t.Errorf("ETags of pool, tenant, domain and zone changed from %v to %v, want no change", before, after)
 	}
-	f.mustApply(SetRecords{PlatformApex: mustName("p-dns.test"), RRsets: []zone.RRset{mustRRset("www.p-dns.test", zone.TypeTXT, 300, "a")}})
+	f.mustApply(SetRecords{
+		PlatformApex: mustName("p-dns.test"),
+		RRsets:       []zone.RRset{mustRRset("www.p-dns.test", zone.TypeTXT, 300, "a")},
+	})
 	if after := tags(); after[3] == before[3] {
 		t.Error("adding a record did not change the zone's ETag, so a conditional delete could remove it unnoticed")
 	}
@@ -108,7 +135,8 @@ func TestNotFoundTakesPrecedenceOverCondition(t *testing.T) {
 	f.mustReject(platform.RemovePool{ID: "none"}, apply.KindNotFound, "pool")
 	f.mustReject(accounts.PatchTenant{ID: "none"}, apply.KindNotFound, "tenant")
 	f.mustReject(PatchDomain{ID: testID(9)}, apply.KindNotFound, "domain")
-	f.mustReject(RecordClusterEvent{Action: NodeDeleted, Node: "node-1"}, apply.KindInvalid, IfMatchField, "omit the header")
+	f.mustReject(RecordClusterEvent{Action: NodeDeleted, Node: "node-1"},
+		apply.KindInvalid, IfMatchField, "omit the header")
 }
 
 func TestETagHasCanonicalText(t *testing.T) {
@@ -117,7 +145,8 @@ func TestETagHasCanonicalText(t *testing.T) {
 			t.Errorf("ETag %d formats as %q and parses as %d, want 16 digits that round-trip", tag, tag, got)
 		}
 	}
-	for _, text := range []string{"", "1", "000000000000000G", "000000000000000A", "+00000000000000a", "00000000000000001", "000000000000000_"} {
+	for _, text := range []string{"", "1", "000000000000000G", "000000000000000A",
+		"+00000000000000a", "00000000000000001", "000000000000000_"} {
 		if tag, ok := apply.ParseETag(text); ok {
 			t.Errorf("ParseETag(%q) = %s, want failure", text, tag)
 		}

@@ -29,7 +29,8 @@ func TestCustomerNamesFromBrandOrRequest(t *testing.T) {
 		return c.ID
 	}
 	brand := add(1, "a.test", func(*AddDomain) {})
-	f.checkCustomerNames(brand, CustomerNames{[]string{"acme1-wjkd", "acme2-wjkd", "acme3-wjkd"}, "acme-bounce-wjkd", "links-wjkd"})
+	f.checkCustomerNames(brand,
+		CustomerNames{[]string{"acme1-wjkd", "acme2-wjkd", "acme3-wjkd"}, "acme-bounce-wjkd", "links-wjkd"})
 	requested := add(3, "c.test", func(c *AddDomain) {
 		c.CustomerNames = CustomerNames{DKIMSelectors: []string{"s1", "s2"}, Bounce: "em77"}
 	})
@@ -38,7 +39,8 @@ func TestCustomerNamesFromBrandOrRequest(t *testing.T) {
 		t.Errorf("RequiredRecords = %v, want two keys and two hosts", records)
 	}
 	f.mustApply(SetSettings{Settings: Settings{ClusterID: "test"}})
-	f.checkCustomerNames(add(4, "d.test", func(*AddDomain) {}), CustomerNames{[]string{"p-dns1-bpjg", "p-dns2-bpjg", "p-dns3-bpjg"}, "p-dns-bounce-bpjg", "links-bpjg"})
+	f.checkCustomerNames(add(4, "d.test", func(*AddDomain) {}),
+		CustomerNames{[]string{"p-dns1-bpjg", "p-dns2-bpjg", "p-dns3-bpjg"}, "p-dns-bounce-bpjg", "links-bpjg"})
 	f.checkInvariants()
 }
 
@@ -52,7 +54,11 @@ func TestEachAlgorithmHasOwnSelectors(t *testing.T) {
 	c.Keys = append(c.Keys, fakeKey(keys.Ed25519, "E"))
 	f.mustApply(c)
 	d := f.domain(testID(1))
-	f.checkCustomerNames(d.ID, CustomerNames{[]string{"acme1-cxas", "acme2-cxas", "acme3-cxas", "acme-ed1-cxas", "acme-ed2-cxas", "acme-ed3-cxas"}, "acme-bounce-cxas", "links-cxas"})
+	f.checkCustomerNames(d.ID, CustomerNames{
+		[]string{"acme1-cxas", "acme2-cxas", "acme3-cxas", "acme-ed1-cxas", "acme-ed2-cxas", "acme-ed3-cxas"},
+		"acme-bounce-cxas",
+		"links-cxas",
+	})
 	f.mustApply(f.newDNSCheck(d.ID, health.Bad, health.Bad, health.Bad, health.Good, health.Bad))
 	f.settle()
 	if got := f.domain(d.ID).SigningKeys(); len(got) != 1 || got[0].Selector != "acme-ed1-cxas" {
@@ -207,7 +213,8 @@ func TestDomainAddedWithoutKeysGetsKeys(t *testing.T) {
 		f.mustApply(c)
 		f.verifyDomain(testID(1))
 		if d := f.domain(testID(1)); d.State != DomainVerified || d.SignaturesVerifiable() {
-			t.Errorf("without keys: state = %s, SignaturesVerifiable() = %t; want verified, false", d.State, d.SignaturesVerifiable())
+			t.Errorf("without keys: state = %s, SignaturesVerifiable() = %t; want verified, false",
+				d.State, d.SignaturesVerifiable())
 		}
 		f.checkInvariants()
 		f.settle()

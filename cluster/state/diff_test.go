@@ -50,7 +50,8 @@ func TestAffectedDomainsMissesNoChange(t *testing.T) {
 					changes[kind]++
 				}
 				if differs && !reported {
-					t.Fatalf("%+v changed %s, but DomainsAffectedBy omits it; before:\n%s\nafter:\n%s", e.Command, d.Name.Host(), describeRecordsAndSigning(st, d), describeRecordsAndSigning(next, after))
+					t.Fatalf("%+v changed %s, but DomainsAffectedBy omits it; before:\n%s\nafter:\n%s", e.Command,
+						d.Name.Host(), describeRecordsAndSigning(st, d), describeRecordsAndSigning(next, after))
 				}
 				if !differs && reported {
 					falsePositives[kind]++
@@ -81,7 +82,10 @@ func BenchmarkAffectedDomains(b *testing.B) {
 	p, _ := pub.st.PlatformConfig().Pool("default")
 	other := p.PoolSpec
 	other.DMARC = "v=DMARC1; p=reject"
-	for _, c := range []Command{platform.PutPool{ID: "default", Spec: other}, accounts.PatchTenant{ID: "acme", Suspended: new(true)}} {
+	for _, c := range []Command{
+		platform.PutPool{ID: "default", Spec: other},
+		accounts.PatchTenant{ID: "acme", Suspended: new(true)},
+	} {
 		next, results, _ := pub.st.Apply(pub.st.Index()+1, []Entry{{At: startTime, Command: c}})
 		if results[0].Rejection != nil {
 			b.Fatal(results[0].Rejection)

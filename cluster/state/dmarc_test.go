@@ -48,8 +48,10 @@ func TestEachDomainHasOwnDMARCTarget(t *testing.T) {
 		f.mustApply(SetSettings{Settings: settings})
 		const shared = `*.dmarc.p-dns.test CNAME "\x06_dmarc\areports\x05p-dns\x04test\x00"`
 		target := f.st.OfferedDMARCTarget(f.domain(testID(1)))
-		if target != mustName(testID(1).String()+".dmarc.p-dns.test") || f.platformRecordsUnder("dmarc.p-dns.test") != shared {
-			t.Errorf("%s: OfferedDMARCTarget = %s, want its own name under the shared wildcard; records:\n%s", c.domain, target, f.platformRecordsUnder("dmarc.p-dns.test"))
+		if target != mustName(testID(1).String()+".dmarc.p-dns.test") ||
+			f.platformRecordsUnder("dmarc.p-dns.test") != shared {
+			t.Errorf("%s: OfferedDMARCTarget = %s, want its own name under the shared wildcard; records:\n%s",
+				c.domain, target, f.platformRecordsUnder("dmarc.p-dns.test"))
 		}
 		policy := "v=DMARC1; p=reject"
 		f.mustApply(PatchDomain{ID: testID(1), DMARC: &policy})
@@ -98,7 +100,8 @@ func TestDMARCReportsAccumulate(t *testing.T) {
 	f.advanceClock(day)
 	f.mustApply(f.newDMARCReport(2, testID(1), 500, 0))
 	d := f.domain(testID(1))
-	if want := []DMARCKeyTotals{{f.dmarcKeyID(d.ID, 1), startOfDay(startTime), 1500, 2}}; fmt.Sprint(d.DMARCTotals.Keys) != fmt.Sprint(want) || d.DMARCTotals.LastReportDay != startOfDay(f.now) {
+	want := []DMARCKeyTotals{{f.dmarcKeyID(d.ID, 1), startOfDay(startTime), 1500, 2}}
+	if fmt.Sprint(d.DMARCTotals.Keys) != fmt.Sprint(want) || d.DMARCTotals.LastReportDay != startOfDay(f.now) {
 		t.Errorf("DMARCTotals = %+v, want Keys %+v and today as LastReportDay", d.DMARCTotals, want)
 	}
 	if d.Answers != before.Answers || d.ETag() != before.ETag() {
@@ -179,8 +182,10 @@ func TestTopFailureSourcesAreKept(t *testing.T) {
 		c.Domains[0].Sources = servers
 		f.mustApply(c)
 	}
-	reportFailures(1, DMARCFailureSource{server(1), 5}, DMARCFailureSource{server(2), 7}, DMARCFailureSource{server(3), 1})
-	reportFailures(2, DMARCFailureSource{server(1), 5}, DMARCFailureSource{server(4), 2}, DMARCFailureSource{server(5), 3})
+	reportFailures(1, DMARCFailureSource{server(1), 5},
+		DMARCFailureSource{server(2), 7}, DMARCFailureSource{server(3), 1})
+	reportFailures(2, DMARCFailureSource{server(1), 5},
+		DMARCFailureSource{server(4), 2}, DMARCFailureSource{server(5), 3})
 	totals := f.domain(testID(1)).DMARCTotals
 	got := fmt.Sprint(totals.Failed, totals.TopFailureSources)
 	want := "23 [{203.0.113.1 10} {203.0.113.2 7} {203.0.113.5 3} {203.0.113.4 2}]"
@@ -249,7 +254,9 @@ func (f *fixture) newReceiverReport(id ID, receiver string, key, passed, failed 
 	c := f.newDMARCReport(crc32.ChecksumIEEE(fmt.Append(nil, receiver, key, passed, f.now, before)), id, 0, 0)
 	c.Sender = "dmarc@" + receiver
 	c.LargeReceiverNumber = map[string]uint8{"large.test": 1, "other.test": 32}[receiver]
-	c.Domains[0].Keys = []DMARCReportKey{{KeyID: f.dmarcKeyID(id, key), Passed: passed, Failed: failed, Verdict: approximateVerdict(passed, failed)}}
+	c.Domains[0].Keys = []DMARCReportKey{
+		{KeyID: f.dmarcKeyID(id, key), Passed: passed, Failed: failed, Verdict: approximateVerdict(passed, failed)},
+	}
 	return c
 }
 
@@ -486,7 +493,8 @@ func TestCountFailingMailSeparatesNewKeys(t *testing.T) {
 	numNew := f.st.CountDomainsWithFailingMail(true, 1)
 	capped := f.st.CountDomainsWithFailingMail(false, 1)
 	if numOld != 2 || numNew != 1 || capped != 1 {
-		t.Errorf("CountDomainsWithFailingMail = %d old keys (%d with a limit of 1) and %d new keys, want 2 (1) and 1", numOld, capped, numNew)
+		t.Errorf("CountDomainsWithFailingMail = %d old keys (%d with a limit of 1) and %d new keys, want 2 (1) and 1",
+			numOld, capped, numNew)
 	}
 	f.checkInvariants()
 }
@@ -505,7 +513,8 @@ func TestKeyNotFlaggedWhileOtherSignaturePasses(t *testing.T) {
 			},
 		}}
 		if got := totals.applyVerdicts(&report, d, new(tables)).FirstSigned; uint32(got) != c.wantKey {
-			t.Errorf("%d of 100 messages fail with the other key: applyVerdicts returned key %d, want %d", c.failed, got, c.wantKey)
+			t.Errorf("%d of 100 messages fail with the other key: applyVerdicts returned key %d, want %d",
+				c.failed, got, c.wantKey)
 		}
 	}
 }

@@ -143,7 +143,10 @@ func bootstrapCommands() []Command {
 		SetSettings{Settings: Settings{ClusterID: "test", Brand: "acme", VerificationDisabled: true}},
 		platform.PutZone{Apex: mustName("p-dns.test"), Contact: mustName("hostmaster.p-dns.test")},
 		platform.PutZone{Apex: mustName("p-dns.example"), Contact: mustName("hostmaster.p-dns.test")},
-		platform.PutNameServer{Label: "ns1", Addresses: []netip.Addr{netip.MustParseAddr("192.0.2.53"), netip.MustParseAddr("2001:db8::53")}},
+		platform.PutNameServer{
+			Label:     "ns1",
+			Addresses: []netip.Addr{netip.MustParseAddr("192.0.2.53"), netip.MustParseAddr("2001:db8::53")},
+		},
 		platform.PutNameServer{Label: "ns2", Addresses: []netip.Addr{netip.MustParseAddr("198.51.100.53")}},
 		platform.PutPool{ID: "default", Spec: testPoolSpec()},
 		accounts.AddTenant{ID: "acme", Name: "Acme"},
@@ -284,7 +287,8 @@ func (f *fixture) mustReject(c Command, kind apply.RejectionKind, field string, 
 		f.t.Fatalf("%T was accepted, want a rejection", c)
 	}
 	if r.Kind != kind || r.Field != field {
-		f.t.Fatalf("%T was rejected with kind %d at %q, want kind %d at %q: %s", c, r.Kind, r.Field, kind, field, r.Message)
+		f.t.Fatalf("%T was rejected with kind %d at %q, want kind %d at %q: %s",
+			c, r.Kind, r.Field, kind, field, r.Message)
 	}
 	for _, sub := range substrings {
 		if !strings.Contains(r.Message, sub) {

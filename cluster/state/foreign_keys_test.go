@@ -39,7 +39,10 @@ func TestThirdPartyDKIMRecordsCoexistWithOwnKeys(t *testing.T) {
 		}
 	}
 	// A removed record disappears, and is not mistaken for one of authd's keys.
-	f.mustApply(SetRecords{Domain: testID(1), RRsets: []zone.RRset{{Owner: mustName("feb2009.esp._domainkey.send.customer.test"), Type: zone.TypeTXT}}})
+	f.mustApply(SetRecords{
+		Domain: testID(1),
+		RRsets: []zone.RRset{{Owner: mustName("feb2009.esp._domainkey.send.customer.test"), Type: zone.TypeTXT}},
+	})
 	if _, ok := f.servedRRset(testID(1), "feb2009.esp._domainkey.send.customer.test", zone.TypeTXT); ok {
 		t.Error("removed record is still served")
 	}

@@ -14,7 +14,10 @@ import (
 // deterministically without a panic, and leaves a consistent state.
 func FuzzDecodeBatch(f *testing.F) {
 	for i, c := range exampleCommands() {
-		data, err := EncodeBatch([]Entry{{At: startTime, Actor: "a", Reason: "r", Command: c}, {At: startTime + int64(i), Command: Reschedule{}}})
+		data, err := EncodeBatch([]Entry{
+			{At: startTime, Actor: "a", Reason: "r", Command: c},
+			{At: startTime + int64(i), Command: Reschedule{}},
+		})
 		if err != nil {
 			f.Fatal(err)
 		}

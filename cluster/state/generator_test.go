@@ -48,11 +48,17 @@ func (g *commandGenerator) entry(st State) Entry {
 		e.Reason = "drawn"
 	}
 	if g.oneIn("key", 8) {
-		e.Idempotency = NewIdempotency("admin-1", g.pick("key", "a", "b", "c", "d", "e"), []byte(g.pick("request", "x", "y")))
+		e.Idempotency = NewIdempotency("admin-1",
+			g.pick("key", "a", "b", "c", "d", "e"), []byte(g.pick("request", "x", "y")))
 	}
 	if _, ok := Empty().tables().etag(e.Command); ok && g.oneIn("condition", 4) {
 		tag := st.ETag(e.Command)
-		e.Precondition = rapid.SampledFrom([]Precondition{{Exists: true}, {Absent: true}, {ETags: []apply.ETag{tag}}, {ETags: []apply.ETag{1, 2}}}).Draw(g.t, "if")
+		e.Precondition = rapid.SampledFrom([]Precondition{
+			{Exists: true},
+			{Absent: true},
+			{ETags: []apply.ETag{tag}},
+			{ETags: []apply.ETag{1, 2}},
+		}).Draw(g.t, "if")
 	}
 	return e
 }
@@ -73,16 +79,19 @@ func (g *commandGenerator) command(st State) Command {
 			return TransferDomain{g.domainID(st), g.pick("tenant", "acme", "zeta", "third", "nobody")}
 		}
 		if g.oneIn("mode", 3) {
-			return ChangeMode{g.domainID(st), rapid.SampledFrom([]zone.Mode{zone.ModeDelegated, zone.ModeCNAME, 9}).Draw(g.t, "mode")}
+			return ChangeMode{g.domainID(st),
+				rapid.SampledFrom([]zone.Mode{zone.ModeDelegated, zone.ModeCNAME, 9}).Draw(g.t, "mode")}
 		}
 		if g.oneIn("new link", 4) {
-			return AddSetupLink{g.domainID(st), g.now + rapid.SampledFrom([]int64{-g.now, -1, day, 1000 * day}).Draw(g.t, "expiry")}
+			return AddSetupLink{g.domainID(st),
+				g.now + rapid.SampledFrom([]int64{-g.now, -1, day, 1000 * day}).Draw(g.t, "expiry")}
 		}
 		return DeleteDomain{ID: g.domainID(st), Immediate: g.oneIn("immediate", 2)}
 	case n < 58:
 		return RestoreDomain{g.domainID(st)}
 	case n < 60:
-		return SetFromNames{g.domainID(st), []zone.Name{mustName(g.pick("from", "customer.test", "x.send.customer.test"))}}
+		return SetFromNames{g.domainID(st),
+			[]zone.Name{mustName(g.pick("from", "customer.test", "x.send.customer.test"))}}
 	case n < 67:
 		if g.oneIn("report", 4) {
 			return g.dmarcReport(st)
@@ -99,7 +108,12 @@ func (g *commandGenerator) command(st State) Command {
 			return g.kekCommand(st)
 		}
 		if g.oneIn("key access", 8) {
-			return nodes.RecordKeyAccessHead{Node: g.pick("node", "node-1", "node-2"), Seq: uint64(rapid.IntRange(0, 9).Draw(g.t, "seq")), HeadHash: audit.Hash{1}, RepeatedFetches: 3}
+			return nodes.RecordKeyAccessHead{
+				Node:            g.pick("node", "node-1", "node-2"),
+				Seq:             uint64(rapid.IntRange(0, 9).Draw(g.t, "seq")),
+				HeadHash:        audit.Hash{1},
+				RepeatedFetches: 3,
+			}
 		}
 		return g.rotationCommand(st)
 	default:
@@ -116,26 +130,51 @@ func (g *commandGenerator) nonDomainCommand() Command {
 	g.uniqueCounter++
 	switch rapid.IntRange(0, 18).Draw(g.t, "shared") {
 	case 0:
-		return SetSettings{Settings: Settings{ClusterID: "test", VerificationDisabled: g.oneIn("off", 3), Brand: g.pick("brand", "", "acme", "other"), Settings: platform.Settings{HideNodesBehindSecondaries: g.oneIn("hidden", 3),
-			DMARCReportHost: rapid.SampledFrom([]zone.Name{"", "", mustName("in.p-dns.test"), mustName("reports.p-dns.test"), mustName("reports.elsewhere.test")}).Draw(g.t, "reports host"), ACMEDirectoryURL: g.pick("acme", "", "https://ca.example/directory")}}}
+		return SetSettings{
+			Settings: Settings{
+				ClusterID:            "test",
+				VerificationDisabled: g.oneIn("off", 3),
+				Brand:                g.pick("brand", "", "acme", "other"),
+				Settings: platform.Settings{
+					HideNodesBehindSecondaries: g.oneIn("hidden", 3),
+					DMARCReportHost: rapid.SampledFrom([]zone.Name{"", "", mustName("in.p-dns.test"),
+						mustName("reports.p-dns.test"), mustName("reports.elsewhere.test")}).Draw(g.t, "reports host"),
+					ACMEDirectoryURL: g.pick("acme", "", "https://ca.example/directory"),
+				},
+			},
+		}
 	case 1:
-		return platform.PutZone{Apex: apex, Contact: mustName(g.pick("contact", "a.p-dns.test", "b.p-dns.test")), Internal: false}
+		return platform.PutZone{
+			Apex:     apex,
+			Contact:  mustName(g.pick("contact", "a.p-dns.test", "b.p-dns.test")),
+			Internal: false,
+		}
 	case 2:
 		if g.oneIn("resolvers", 2) {
 			return platform.RecordZoneStatus{Apex: apex, Unresolvable: g.oneIn("down", 2)}
 		}
 		if g.oneIn("parent", 2) {
-			return platform.RecordParentStatus{Apex: apex, HasDS: g.oneIn("ds", 2), AllServersSign: g.oneIn("covered", 2)}
+			return platform.RecordParentStatus{
+				Apex:           apex,
+				HasDS:          g.oneIn("ds", 2),
+				AllServersSign: g.oneIn("covered", 2),
+			}
 		}
 		return platform.RemoveZone{Apex: apex}
 	case 3, 4, 5:
 		owner := g.pick("owner", "www", "a.b", "b", "x.old", "s1.old", "old", "backup", "x.other", "ns1", "k.dkim", "*")
-		return g.varyReplaceMode(SetRecords{PlatformApex: apex, RRsets: []zone.RRset{g.rrset(owner + "." + apex.Host())}})
+		return g.varyReplaceMode(SetRecords{
+			PlatformApex: apex,
+			RRsets:       []zone.RRset{g.rrset(owner + "." + apex.Host())},
+		})
 	case 6:
 		if g.oneIn("secondary", 2) {
 			return g.secondaryCommand(apex)
 		}
-		return platform.PutNameServer{Label: server, Addresses: []netip.Addr{netip.AddrFrom4([4]byte{192, 0, 2, byte(g.uniqueCounter)})}}
+		return platform.PutNameServer{
+			Label:     server,
+			Addresses: []netip.Addr{netip.AddrFrom4([4]byte{192, 0, 2, byte(g.uniqueCounter)})},
+		}
 	case 7:
 		return platform.RemoveNameServer{Label: server}
 	case 8, 9:
@@ -162,9 +201,14 @@ func (g *commandGenerator) nonDomainCommand() Command {
 	case 18:
 		return g.nodeCommand()
 	case 17:
-		return nodes.SetCA{CA: nodes.CA{Certificate: []byte{1}, SealedKey: []byte{byte(rapid.IntRange(0, 3).Draw(g.t, "sealed"))}}}
+		return nodes.SetCA{
+			CA: nodes.CA{Certificate: []byte{1}, SealedKey: []byte{byte(rapid.IntRange(0, 3).Draw(g.t, "sealed"))}},
+		}
 	case 15:
-		return RecordClusterEvent{Action: ClusterAction(rapid.IntRange(0, int(TimeConfirmed)).Draw(g.t, "action")), Node: g.pick("node", "node-2", strings.Repeat("x", apply.MaxDisplayTextLen+1))}
+		return RecordClusterEvent{
+			Action: ClusterAction(rapid.IntRange(0, int(TimeConfirmed)).Draw(g.t, "action")),
+			Node:   g.pick("node", "node-2", strings.Repeat("x", apply.MaxDisplayTextLen+1)),
+		}
 	case 13:
 		if g.oneIn("appearance", 3) {
 			s := Settings{ClusterID: "test", VerificationDisabled: true}
@@ -174,8 +218,12 @@ func (g *commandGenerator) nonDomainCommand() Command {
 			return SetSettings{Settings: s}
 		}
 		if g.oneIn("secret", 2) {
-			sealed := bytes.Repeat([]byte{byte(rapid.IntRange(0, 3).Draw(g.t, "sealed"))}, keys.SealedOverhead+rapid.IntRange(-1, 32).Draw(g.t, "size"))
-			return nodes.PutSecret{Secret: nodes.Secret{Name: g.pick("name", nodes.RootSecretName, "x", ""), Sealed: sealed}, Replace: g.oneIn("replace", 2)}
+			sealed := bytes.Repeat([]byte{byte(rapid.IntRange(0, 3).Draw(g.t, "sealed"))},
+				keys.SealedOverhead+rapid.IntRange(-1, 32).Draw(g.t, "size"))
+			return nodes.PutSecret{
+				Secret:  nodes.Secret{Name: g.pick("name", nodes.RootSecretName, "x", ""), Sealed: sealed},
+				Replace: g.oneIn("replace", 2),
+			}
 		}
 		return nodes.SetCookieSecret{Secret: zone.CookieSecret{byte(rapid.IntRange(0, 3).Draw(g.t, "secret"))}}
 	case 14:
@@ -184,10 +232,21 @@ func (g *commandGenerator) nonDomainCommand() Command {
 		}
 	case 12:
 		role := accounts.Role(g.pick("role", "admin", "signer", "staff", "app", "root"))
-		return accounts.AddAccessToken{Token: accounts.AccessToken{ID: g.pick("id", "a1", "a2", "a3"), Hash: [32]byte{byte(g.uniqueCounter)}, Role: role}}
+		return accounts.AddAccessToken{
+			Token: accounts.AccessToken{
+				ID:   g.pick("id", "a1", "a2", "a3"),
+				Hash: [32]byte{byte(g.uniqueCounter)},
+				Role: role,
+			},
+		}
 	}
 	if g.oneIn("log out", 2) {
-		return accounts.EndSession{Session: accounts.EndedSession{CookieHash: [32]byte{byte(g.uniqueCounter)}, ExpiresAt: startTime + int64(rapid.IntRange(0, 1000).Draw(g.t, "until"))}}
+		return accounts.EndSession{
+			Session: accounts.EndedSession{
+				CookieHash: [32]byte{byte(g.uniqueCounter)},
+				ExpiresAt:  startTime + int64(rapid.IntRange(0, 1000).Draw(g.t, "until")),
+			},
+		}
 	}
 	return accounts.RevokeAccessToken{ID: g.pick("id", "a1", "a2", "a3")}
 }
@@ -199,7 +258,10 @@ func (g *commandGenerator) secondaryCommand(apex zone.Name) Command {
 		return platform.RemoveSecondary{Name: label, Immediate: g.oneIn("off", 2)}
 	case 1:
 		if g.oneIn("moved", 2) {
-			return platform.RecordSecondaryStatus{Name: label, VerifiedAddresses: []netip.Addr{netip.AddrFrom4([4]byte{203, 0, 113, byte(g.uniqueCounter - 1)})}}
+			return platform.RecordSecondaryStatus{
+				Name:              label,
+				VerifiedAddresses: []netip.Addr{netip.AddrFrom4([4]byte{203, 0, 113, byte(g.uniqueCounter - 1)})},
+			}
 		}
 		return platform.RecordSecondaryStatus{Name: label, MarkedDown: new(g.oneIn("off", 2))}
 	case 2:
@@ -210,7 +272,11 @@ func (g *commandGenerator) secondaryCommand(apex zone.Name) Command {
 	case 3:
 		return RaiseSerial{apex, uint32(g.now) + rapid.SampledFrom([]uint32{0, 5, 1 << 31}).Draw(g.t, "past")}
 	}
-	c := platform.PutSecondary{Name: label, Addresses: []netip.Addr{netip.AddrFrom4([4]byte{203, 0, 113, byte(g.uniqueCounter)})}, ServesDelegatedZones: g.oneIn("delegated", 3)}
+	c := platform.PutSecondary{
+		Name:                 label,
+		Addresses:            []netip.Addr{netip.AddrFrom4([4]byte{203, 0, 113, byte(g.uniqueCounter)})},
+		ServesDelegatedZones: g.oneIn("delegated", 3),
+	}
 	if g.oneIn("notify", 4) {
 		c.NotifyTargets = c.Addresses
 	}
@@ -231,11 +297,22 @@ func (g *commandGenerator) webhookCommand() Command {
 	case 2:
 		return accounts.ReplayWebhook{ID: id, After: &after}
 	case 3:
-		return accounts.RecordDeliveries{ID: id, LastDeliveredSeq: after, Gone: true, Revision: uint32(rapid.IntRange(0, 2).Draw(g.t, "revision"))}
+		return accounts.RecordDeliveries{
+			ID:               id,
+			LastDeliveredSeq: after,
+			Gone:             true,
+			Revision:         uint32(rapid.IntRange(0, 2).Draw(g.t, "revision")),
+		}
 	case 4:
-		return accounts.RecordDeliveries{ID: id, LastDeliveredSeq: after, FailingSince: int64(rapid.IntRange(0, 1).Draw(g.t, "failing"))}
+		return accounts.RecordDeliveries{
+			ID:               id,
+			LastDeliveredSeq: after,
+			FailingSince:     int64(rapid.IntRange(0, 1).Draw(g.t, "failing")),
+		}
 	}
-	return accounts.AddWebhook{Webhook: accounts.Webhook{ID: id, URL: "https://hooks.example/", LastDeliveredSeq: after}}
+	return accounts.AddWebhook{
+		Webhook: accounts.Webhook{ID: id, URL: "https://hooks.example/", LastDeliveredSeq: after},
+	}
 }
 
 func (g *commandGenerator) poolSpec() platform.PoolSpec {
@@ -275,7 +352,8 @@ func (g *commandGenerator) rrset(owner string) zone.RRset {
 	case 0:
 		return zone.RRset{Owner: mustName(owner), Type: zone.TypeA}
 	case 1:
-		return mustRRset(owner, zone.TypeTXT, rapid.SampledFrom([]uint32{300, 3600}).Draw(g.t, "ttl"), fmt.Sprint("text ", g.uniqueCounter))
+		return mustRRset(owner, zone.TypeTXT, rapid.SampledFrom([]uint32{300, 3600}).Draw(g.t, "ttl"),
+			fmt.Sprint("text ", g.uniqueCounter))
 	case 2:
 		return mustRRset(owner, zone.TypeNS, 300, "ns.elsewhere.test.")
 	case 3:
@@ -328,7 +406,8 @@ func (g *commandGenerator) addDomain(st State) Command {
 		c.Keys = append(c.Keys, fakeKey(keys.Ed25519, "E"+id.String()))
 	}
 	if g.oneIn("copied", 6) {
-		c.RecoveredTargets = []zone.Name{mustName(id.String() + ".ns2.p-dns.test"), mustName("k2." + id.String() + ".dkim.p-dns.test"), mustName("www.p-dns.test")}
+		c.RecoveredTargets = []zone.Name{mustName(id.String() + ".ns2.p-dns.test"),
+			mustName("k2." + id.String() + ".dkim.p-dns.test"), mustName("www.p-dns.test")}
 	}
 	if g.oneIn("no keys", 6) {
 		c.Keys = nil
@@ -338,7 +417,8 @@ func (g *commandGenerator) addDomain(st State) Command {
 		if g.oneIn("bound keys", 2) {
 			prefix := g.pick("keys", "one", "two", "three")
 			for i := range 3 {
-				c.BoundTargets.Keys = append(c.BoundTargets.Keys, mustName(fmt.Sprintf("s%d.%s.p-dns.example", i, prefix)))
+				c.BoundTargets.Keys = append(c.BoundTargets.Keys,
+					mustName(fmt.Sprintf("s%d.%s.p-dns.example", i, prefix)))
 			}
 		}
 	}
@@ -375,7 +455,10 @@ func (g *commandGenerator) dnsCheck(st State) Command {
 
 // dmarcReport draws a receiver's DMARC report.
 func (g *commandGenerator) dmarcReport(st State) Command {
-	c := RecordDMARCReport{ReportHash: uint32(rapid.IntRange(1, 3).Draw(g.t, "report")), End: g.now - day*int64(rapid.IntRange(-2, 8).Draw(g.t, "ended"))}
+	c := RecordDMARCReport{
+		ReportHash: uint32(rapid.IntRange(1, 3).Draw(g.t, "report")),
+		End:        g.now - day*int64(rapid.IntRange(-2, 8).Draw(g.t, "ended")),
+	}
 	c.Begin = max(c.End-day, 0)
 	c.Sender = "a@receiver.test"
 	c.LargeReceiverNumber = uint8(rapid.IntRange(0, 2).Draw(g.t, "receiver"))
@@ -386,12 +469,14 @@ func (g *commandGenerator) dmarcReport(st State) Command {
 		d := DMARCReportDomain{Domain: g.domainID(st), Failed: count("failed")}
 		for range rapid.IntRange(0, 2).Draw(g.t, "keys") {
 			d.Keys = append(d.Keys, DMARCReportKey{
-				DMARCKeyID(g.slot(st, d.Domain)), count("key passed"), count("key failed"), count("key failed elsewhere"),
+				DMARCKeyID(g.slot(st, d.Domain)), count("key passed"),
+				count("key failed"), count("key failed elsewhere"),
 				DKIMPassVerdict(rapid.IntRange(0, 4).Draw(g.t, "verdict")),
 			})
 		}
 		for range rapid.IntRange(0, 5).Draw(g.t, "sources") {
-			d.Sources = append(d.Sources, DMARCFailureSource{netip.AddrFrom4([4]byte{192, 0, 2, byte(rapid.IntRange(0, 5).Draw(g.t, "source"))}), count("from there")})
+			d.Sources = append(d.Sources, DMARCFailureSource{netip.AddrFrom4([4]byte{192, 0,
+				2, byte(rapid.IntRange(0, 5).Draw(g.t, "source"))}), count("from there")})
 		}
 		c.Domains = append(c.Domains, d)
 	}
@@ -549,5 +634,9 @@ func (g *commandGenerator) nodeCommand() Command {
 	case 2:
 		return nodes.MarkDown{Node: id, Down: g.oneIn("off", 2)}
 	}
-	return nodes.AdmitNode{ID: id, Address: g.pick("address", "192.0.2.1:7301", "192.0.2.2:7301"), Voter: g.oneIn("voter", 2)}
+	return nodes.AdmitNode{
+		ID:      id,
+		Address: g.pick("address", "192.0.2.1:7301", "192.0.2.2:7301"),
+		Voter:   g.oneIn("voter", 2),
+	}
 }

@@ -32,7 +32,9 @@ func TestPublishPermissionsByRole(t *testing.T) {
 			c := newAddDomain(testID(3), "x.send.customer.test", zone.ModeDelegated, "acme")
 			return asImport(c, "old")
 		},
-		"record": func(*fixture) Command { return newSetRecord(delegated, "*.a.send.customer.test", zone.TypeTXT, "x") },
+		"record": func(*fixture) Command {
+			return newSetRecord(delegated, "*.a.send.customer.test", zone.TypeTXT, "x")
+		},
 		"NS": func(*fixture) Command {
 			return newSetRecord(delegated, "a.send.customer.test", zone.TypeNS, "ns.other.test.")
 		},
@@ -61,7 +63,8 @@ func TestPublishPermissionsByRole(t *testing.T) {
 			r := trial.apply(command(&trial))
 			want := tt.allowed == "*" || slices.Contains(strings.Split(tt.allowed, ","), name)
 			if want && r.Rejection != nil || !want && (r.Rejection == nil || r.Rejection.Kind != apply.KindForbidden) {
-				t.Errorf("role %q, pools %v: %s: got %q, want allowed = %t", tt.token.Role, tt.token.Pools, name, r.describe(), want)
+				t.Errorf("role %q, pools %v: %s: got %q, want allowed = %t",
+					tt.token.Role, tt.token.Pools, name, r.describe(), want)
 			}
 		}
 	}
@@ -111,7 +114,8 @@ func TestStolenTokenRotationEndsGrantsPerRole(t *testing.T) {
 		token    accounts.AccessToken
 		wantGone string
 	}{
-		{accounts.AccessToken{Role: accounts.RoleAdmin}, "acme imported zeta removed moved after-move second former-second"},
+		{accounts.AccessToken{Role: accounts.RoleAdmin},
+			"acme imported zeta removed moved after-move second former-second"},
 		{signer(""), "acme imported zeta removed moved after-move second former-second"},
 		{signer("acme"), "acme removed"},
 		{signer("zeta", "bulk"), "zeta moved"},
@@ -148,7 +152,8 @@ func TestStolenTokenRotationEndsGrantsPerRole(t *testing.T) {
 		for label, it := range items {
 			want := !slices.Contains(strings.Fields(tt.wantGone), label)
 			if got := f.servesText(it.domain, it.text); got != want {
-				t.Errorf("role %s, tenant %q, pools %v: %s is served = %t, want %t", token.Role, token.Tenant, token.Pools, label, got, want)
+				t.Errorf("role %s, tenant %q, pools %v: %s is served = %t, want %t",
+					token.Role, token.Tenant, token.Pools, label, got, want)
 			}
 		}
 		if r := f.st.Rotations()[0]; r.FinishedAt == 0 {
@@ -217,9 +222,16 @@ func TestRevokedTokensAreBounded(t *testing.T) {
 	st := newFixture(t).st
 	for i := range accounts.MaxRememberedRevokedTokens + 1 {
 		token := accounts.AccessToken{ID: fmt.Sprint("t", i), Hash: [32]byte{1}, Role: accounts.RoleSigner}
-		st, _, _ = st.Apply(st.Index()+1, []Entry{{Command: accounts.AddAccessToken{Token: token}}, {Command: accounts.RevokeAccessToken{ID: token.ID}}})
+		st, _, _ = st.Apply(st.Index()+1, []Entry{
+			{Command: accounts.AddAccessToken{Token: token}},
+			{Command: accounts.RevokeAccessToken{ID: token.ID}},
+		})
 	}
-	for id, want := range map[string]bool{"t0": false, "t1": true, fmt.Sprint("t", accounts.MaxRememberedRevokedTokens): true} {
+	for id, want := range map[string]bool{
+		"t0": false,
+		"t1": true,
+		fmt.Sprint("t", accounts.MaxRememberedRevokedTokens): true,
+	} {
 		if _, got := st.Accounts().RevokedToken(id); got != want {
 			t.Errorf("RevokedToken(%q) found = %t, want %t", id, got, want)
 		}
@@ -233,7 +245,10 @@ func TestZoneOwnerChangeUnverifiesDomainsInside(t *testing.T) {
 	child := testID(2)
 	alias := testID(3)
 	for name, takeOver := range map[string]func(*fixture){
-		"delegated to another tenant": func(f *fixture) { f.verifyDomain(f.addDelegatedDomain(4, "send.customer.test", "zeta")) },
+		"delegated to another tenant": func(f *fixture) {
+			f.verifyDomain(f.addDelegatedDomain(4,
+				"send.customer.test", "zeta"))
+		},
 		"imported for another tenant": func(f *fixture) {
 			c := newAddDomain(testID(4), "send.customer.test", zone.ModeDelegated, "zeta")
 			f.mustApply(asImport(c, "old"))
@@ -299,7 +314,8 @@ func TestLostDomainAfterRemoval(t *testing.T) {
 // maySend reports whether the milter would let tenant use domain in From: and MAIL FROM.
 func (f *fixture) maySend(tenant, domain string) bool {
 	n := mustName(domain)
-	return f.st.CheckAlignment(tenant, DMARCIdentifiers{From: n, FromOrgDomain: lastTwoLabels(n), MailFrom: n}) == AlignmentOwnFrom
+	return f.st.CheckAlignment(tenant, DMARCIdentifiers{From: n,
+		FromOrgDomain: lastTwoLabels(n), MailFrom: n}) == AlignmentOwnFrom
 }
 
 func TestTokenCompromiseCoversPoolMoveUndoneByRestore(t *testing.T) {

@@ -16,7 +16,11 @@ import (
 func TestHiddenNodesAppearInNoAnswer(t *testing.T) {
 	f := newFixture(t)
 	f.mustApply(newAddDomain(testID(1), "send.a.test", zone.ModeDelegated, "acme"))
-	hide := Settings{ClusterID: f.st.Settings().ClusterID, VerificationDisabled: true, Settings: platform.Settings{HideNodesBehindSecondaries: true}}
+	hide := Settings{
+		ClusterID:            f.st.Settings().ClusterID,
+		VerificationDisabled: true,
+		Settings:             platform.Settings{HideNodesBehindSecondaries: true},
+	}
 	show := hide
 	show.HideNodesBehindSecondaries = false
 	addListedSecondary := func(label, address string) {
@@ -26,7 +30,8 @@ func TestHiddenNodesAppearInNoAnswer(t *testing.T) {
 		f.mustApply(platform.RecordSecondaryStatus{Name: label, ListedInNS: new(true)})
 	}
 	addListedSecondary("face1", "203.0.113.1")
-	f.mustReject(SetSettings{Settings: hide}, apply.KindConflict, "hidden_primaries", "2 public name servers, but the cluster has 1")
+	f.mustReject(SetSettings{Settings: hide}, apply.KindConflict,
+		"hidden_primaries", "2 public name servers, but the cluster has 1")
 	addListedSecondary("face2", "203.0.113.2")
 	signing := newPutSecondary("face1", "203.0.113.1")
 	signing.ServesDelegatedZones = true
@@ -63,7 +68,8 @@ func TestHiddenNodesAppearInNoAnswer(t *testing.T) {
 	const addr1, addr2 = "3600 203.0.113.1", "3600 203.0.113.2"
 	checkPublic := func(when string) {
 		t.Helper()
-		check(when, nodeNS+secondaryNS, "192.0.2.53", "198.51.100.53", "3600 192.0.2.53", "3600 198.51.100.53", addr1, addr2)
+		check(when, nodeNS+secondaryNS, "192.0.2.53", "198.51.100.53",
+			"3600 192.0.2.53", "3600 198.51.100.53", addr1, addr2)
 	}
 	checkPublic("public")
 	before := f.st
@@ -79,7 +85,8 @@ func TestHiddenNodesAppearInNoAnswer(t *testing.T) {
 	f.mustApply(platform.RemoveSecondary{Name: "face1"})
 	check("one secondary dropped", "face2.p-dns.test.", "203.0.113.2", "203.0.113.2", addr2)
 	f.mustReject(platform.RemoveSecondary{Name: "face2"}, apply.KindConflict, "name", "make the nodes public again")
-	f.mustReject(platform.RecordSecondaryStatus{Name: "face2", MarkedDown: new(true)}, apply.KindConflict, "name", "make the nodes public again")
+	f.mustReject(platform.RecordSecondaryStatus{Name: "face2", MarkedDown: new(true)},
+		apply.KindConflict, "name", "make the nodes public again")
 	addListedSecondary("face1", "203.0.113.1")
 	f.mustApply(SetSettings{Settings: show})
 	checkPublic("public again")
@@ -114,21 +121,29 @@ func TestHiddenNodesWithCNAMEOnlySecondary(t *testing.T) {
 	provider.Addresses = append(provider.Addresses, netip.MustParseAddr("198.18.0.1"))
 	f.mustApply(provider)
 	f.mustApply(platform.RecordSecondaryStatus{Name: "company", ListedInNS: new(true)})
-	hide := Settings{ClusterID: f.st.Settings().ClusterID, VerificationDisabled: true, Settings: platform.Settings{HideNodesBehindSecondaries: true}}
+	hide := Settings{
+		ClusterID:            f.st.Settings().ClusterID,
+		VerificationDisabled: true,
+		Settings:             platform.Settings{HideNodesBehindSecondaries: true},
+	}
 	f.mustApply(newAddDomain(testID(2), "send.b.test", zone.ModeDelegated, "acme"))
 	f.mustReject(SetSettings{Settings: hide}, apply.KindConflict, "hidden_primaries", "the cluster has 0")
 	for _, s := range f.domain(testID(2)).Servers {
-		if got := queryValues(t, zone.NewResponder(f.st.BuildDNSIndex(), ""), s.Name, zone.TypeA); len(got) != 1 || strings.Contains(got[0], "203.0.113.1") {
+		got := queryValues(t, zone.NewResponder(f.st.BuildDNSIndex(), ""), s.Name, zone.TypeA)
+		if len(got) != 1 || strings.Contains(got[0], "203.0.113.1") {
 			t.Errorf("addresses of the domain's name server = %q, want only the node's, because the provider does not serve the zone", got)
 		}
 	}
 	f.entryTemplate.Reason = "gone"
 	f.mustApply(DeleteDomain{ID: testID(2), Immediate: true})
 	f.mustApply(SetSettings{Settings: hide})
-	if got := platformRRsetText(t, f.st, "p-dns.test", "p-dns.test", zone.TypeNS); !f.st.PlatformConfig().NodesHidden() || got != "company.p-dns.test." {
-		t.Errorf("NodesHidden() = %t, NS records = %s; want true, company.p-dns.test.", f.st.PlatformConfig().NodesHidden(), got)
+	got := platformRRsetText(t, f.st, "p-dns.test", "p-dns.test", zone.TypeNS)
+	if !f.st.PlatformConfig().NodesHidden() || got != "company.p-dns.test." {
+		t.Errorf("NodesHidden() = %t, NS records = %s; want true, company.p-dns.test.",
+			f.st.PlatformConfig().NodesHidden(), got)
 	}
-	f.mustReject(newAddDomain(testID(3), "send.c.test", zone.ModeDelegated, "acme"), apply.KindConflict, "mode", "use CNAME mode")
+	f.mustReject(newAddDomain(testID(3), "send.c.test", zone.ModeDelegated, "acme"),
+		apply.KindConflict, "mode", "use CNAME mode")
 	f.mustApply(newAddDomain(testID(4), "c.test", zone.ModeCNAME, "acme"))
 	f.mustReject(platform.RemoveSecondary{Name: "company"}, apply.KindConflict, "name", "make the nodes public again")
 	full := newPutSecondary("face1", "203.0.113.2")

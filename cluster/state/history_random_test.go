@@ -162,9 +162,18 @@ func (f *fixture) applyBoundaryCases() {
 		passed, failed  uint32
 		failedElsewhere uint32
 	}{
-		{testID(94), 0, 950, 50, 5}, {testID(95), 0, 949, 51, 5}, {testID(95), 0, 90, 0, 0}, {testID(94), 1, 0, 9, 0}, {testID(94), 1, 31, 10, 0},
-		{testID(94), 5, 30, 10, 0}, {testID(95), 1, 0, 10, 0}, // a key counts as new for a week
-		{testID(94), 13, 0, 10, 0}, {testID(94), 15, 0, 10, 0}, {testID(95), 0, 90, 0, 5}, {testID(95), 28, 90, 0, 5}, {testID(95), 1, 90, 0, 5},
+		{testID(94), 0, 950, 50, 5},
+		{testID(95), 0, 949, 51, 5},
+		{testID(95), 0, 90, 0, 0},
+		{testID(94), 1, 0, 9, 0},
+		{testID(94), 1, 31, 10, 0},
+		{testID(94), 5, 30, 10, 0},
+		{testID(95), 1, 0, 10, 0}, // a key counts as new for a week
+		{testID(94), 13, 0, 10, 0},
+		{testID(94), 15, 0, 10, 0},
+		{testID(95), 0, 90, 0, 5},
+		{testID(95), 28, 90, 0, 5},
+		{testID(95), 1, 90, 0, 5},
 	} {
 		f.advanceClock(tc.days * day)
 		for _, receiver := range []string{"large.test", "new.test"} {
@@ -174,11 +183,23 @@ func (f *fixture) applyBoundaryCases() {
 		}
 	}
 
-	hidden := SetSettings{Settings: Settings{ClusterID: "test", Brand: "acme", VerificationDisabled: true, Settings: platform.Settings{HideNodesBehindSecondaries: true}}}
+	hidden := SetSettings{
+		Settings: Settings{
+			ClusterID:            "test",
+			Brand:                "acme",
+			VerificationDisabled: true,
+			Settings:             platform.Settings{HideNodesBehindSecondaries: true},
+		},
+	}
 	for i := range 2 {
 		f.mustReject(hidden, apply.KindConflict, "hidden_primaries")
 		label := "face" + strconv.Itoa(i)
-		f.mustApply(platform.PutSecondary{Name: label, Addresses: []netip.Addr{netip.AddrFrom4([4]byte{203, 0, byte(i), 60})}, Secret: fakeTSIGSecret(label, 1), ServesDelegatedZones: true})
+		f.mustApply(platform.PutSecondary{
+			Name:                 label,
+			Addresses:            []netip.Addr{netip.AddrFrom4([4]byte{203, 0, byte(i), 60})},
+			Secret:               fakeTSIGSecret(label, 1),
+			ServesDelegatedZones: true,
+		})
 		f.mustApply(platform.RecordSecondaryStatus{Name: label, ListedInNS: new(true)})
 	}
 	f.mustApply(hidden)

@@ -36,7 +36,8 @@ func TestOldSnapshotsAndLogsOpen(t *testing.T) {
 		}
 		version := strconv.Itoa(MaxStorageVersion)
 		writeHistory(t, filepath.Join(historyDir, "state-"+version))
-		writeRandomLogs(t, filepath.Join(historyDir, "state-"+version+".log"), filepath.Join(historyDir, "drawn-"+version+".gz"))
+		writeRandomLogs(t, filepath.Join(historyDir, "state-"+version+".log"),
+			filepath.Join(historyDir, "drawn-"+version+".gz"))
 	}
 	snapshots, err := filepath.Glob(filepath.Join(historyDir, "state-*.snapshot"))
 	if err != nil || len(snapshots) == 0 {
@@ -57,7 +58,8 @@ func TestOldSnapshotsAndLogsOpen(t *testing.T) {
 				t.Error("replaying the log no longer produces the recorded snapshot, so nodes of different builds would diverge; follow storage_version.go")
 			}
 			checkStateInvariants(t, loaded)
-			if d, _ := loaded.SigningDomainFor(mustName("brought.test"), AllDomainsFilter()); d == nil || d.ID != testID(5) {
+			if d, _ := loaded.SigningDomainFor(mustName("brought.test"), AllDomainsFilter()); d == nil ||
+				d.ID != testID(5) {
 				t.Errorf("SigningDomainFor(brought.test) = %s, want testID(5)", idOrNone(d))
 			}
 			d, ok := loaded.Domain(testID(1))
@@ -122,14 +124,36 @@ func commandsOfRemainingTypes(f *fixture) []Command {
 		dnsCheck,
 		accounts.PatchTenant{ID: "zeta", Suspended: new(false)},
 		TransferDomain{testID(3), "zeta"},
-		SetRecords{Domain: testID(1), RRsets: []zone.RRset{mustRRset("www.send.customer.test", zone.TypeA, 300, "192.0.2.3")}},
-		SetRecords{PlatformApex: mustName("p-dns.test"), Replace: EditListedValues, RRsets: []zone.RRset{mustRRset("proof.p-dns.test", zone.TypeTXT, 300, "a", "b")}, RemoveValues: [][]byte{{1, 'b'}}},
-		SetRecords{Domain: testID(1), Replace: ReplaceAllTypes, RRsets: []zone.RRset{mustRRset("www.send.customer.test", zone.TypeCNAME, 300, "cdn.example.")}},
+		SetRecords{
+			Domain: testID(1),
+			RRsets: []zone.RRset{mustRRset("www.send.customer.test", zone.TypeA, 300, "192.0.2.3")},
+		},
+		SetRecords{
+			PlatformApex: mustName("p-dns.test"),
+			Replace:      EditListedValues,
+			RRsets:       []zone.RRset{mustRRset("proof.p-dns.test", zone.TypeTXT, 300, "a", "b")},
+			RemoveValues: [][]byte{{1, 'b'}},
+		},
+		SetRecords{
+			Domain:  testID(1),
+			Replace: ReplaceAllTypes,
+			RRsets:  []zone.RRset{mustRRset("www.send.customer.test", zone.TypeCNAME, 300, "cdn.example.")},
+		},
 		RecordClusterEvent{Action: NodeMoved, Node: "node-3", Address: "192.0.2.13:7301", Voter: true},
 		nodes.SetCookieSecret{Secret: fakeCookieSecret(1)},
 		nodes.RecordKeyAccessHead{Node: "node-1", Seq: 5, HeadHash: audit.Hash{5}, RepeatedFetches: 9},
-		nodes.PutSecret{Secret: nodes.Secret{Name: nodes.RootSecretName, Sealed: bytes.Repeat([]byte{1}, keys.SealedOverhead+32)}},
-		accounts.AddWebhook{Webhook: accounts.Webhook{ID: "h1", URL: "https://hooks.example/authd?key=abc", Types: []string{"domain.*"}, Note: "help desk", LastDeliveredSeq: 1}},
+		nodes.PutSecret{
+			Secret: nodes.Secret{Name: nodes.RootSecretName, Sealed: bytes.Repeat([]byte{1}, keys.SealedOverhead+32)},
+		},
+		accounts.AddWebhook{
+			Webhook: accounts.Webhook{
+				ID:               "h1",
+				URL:              "https://hooks.example/authd?key=abc",
+				Types:            []string{"domain.*"},
+				Note:             "help desk",
+				LastDeliveredSeq: 1,
+			},
+		},
 		accounts.AddWebhook{Webhook: accounts.Webhook{ID: "h2", URL: "https://hooks.example/all"}},
 		accounts.RecordDeliveries{ID: "h1", LastDeliveredSeq: 2, FailingSince: 5},
 		accounts.RecordDeliveries{ID: "h1", LastDeliveredSeq: 2, Gone: true},
@@ -137,7 +161,15 @@ func commandsOfRemainingTypes(f *fixture) []Command {
 		accounts.RemoveWebhook{ID: "h2"},
 		SetKEK{2},
 		SetStorageVersion{FirstStorageVersion},
-		Reseal{[]ResealedKey{{Domain: testID(1), OldCiphertextPrefix: key.SealedPrivateKey[:14], Sealed: withKEKVersion(2, key.SealedPrivateKey)}}},
+		Reseal{
+			[]ResealedKey{
+				{
+					Domain:              testID(1),
+					OldCiphertextPrefix: key.SealedPrivateKey[:14],
+					Sealed:              withKEKVersion(2, key.SealedPrivateKey),
+				},
+			},
+		},
 		RequestRotation{testID(1)},
 		StartRotation{testID(89), emergencyFor(testID(1), LeakAll)},
 		StartRotation{testID(90), rotationOfAll(LeakNone)},
@@ -154,19 +186,38 @@ func commandsOfRemainingTypes(f *fixture) []Command {
 		accounts.EndSession{Session: accounts.EndedSession{CookieHash: [32]byte{1}, ExpiresAt: startTime + 1_000_000}},
 		platform.PutNameServer{Label: "ns3", Addresses: []netip.Addr{netip.MustParseAddr("203.0.113.53")}},
 		platform.RemoveNameServer{Label: "ns3"},
-		platform.PutSecondary{Name: "backup", Addresses: []netip.Addr{netip.MustParseAddr("203.0.113.54")}, Secret: fakeTSIGSecret("backup", 1), ServesDelegatedZones: false, SignsZones: false, NotifyTargets: nil},
-		platform.PutSecondary{Name: "away", Addresses: []netip.Addr{netip.MustParseAddr("203.0.113.55")}, Secret: fakeTSIGSecret("away", 1), ServesDelegatedZones: false, SignsZones: false, NotifyTargets: nil},
+		platform.PutSecondary{
+			Name:                 "backup",
+			Addresses:            []netip.Addr{netip.MustParseAddr("203.0.113.54")},
+			Secret:               fakeTSIGSecret("backup", 1),
+			ServesDelegatedZones: false,
+			SignsZones:           false,
+			NotifyTargets:        nil,
+		},
+		platform.PutSecondary{
+			Name:                 "away",
+			Addresses:            []netip.Addr{netip.MustParseAddr("203.0.113.55")},
+			Secret:               fakeTSIGSecret("away", 1),
+			ServesDelegatedZones: false,
+			SignsZones:           false,
+			NotifyTargets:        nil,
+		},
 		platform.PutSecondary{Name: "backup", Addresses: []netip.Addr{netip.MustParseAddr("203.0.113.53")}},
 		platform.RecordSecondaryStatus{Name: "backup", ListedInNS: new(true)},
 		platform.PutSecondary{Name: "backup", Addresses: []netip.Addr{netip.MustParseAddr("203.0.113.56")}},
-		platform.RecordSecondaryStatus{Name: "backup", VerifiedAddresses: []netip.Addr{netip.MustParseAddr("203.0.113.56")}},
+		platform.RecordSecondaryStatus{
+			Name:              "backup",
+			VerifiedAddresses: []netip.Addr{netip.MustParseAddr("203.0.113.56")},
+		},
 		platform.PutSecondary{Name: "backup", Addresses: []netip.Addr{netip.MustParseAddr("203.0.113.57")}},
 		platform.RemoveSecondary{Name: "away"},
 		RaiseSerial{mustName("p-dns.test"), uint32(f.now) + 1000},
 		platform.PutPool{ID: "third", Spec: testPoolSpec()},
 		platform.PutPool{ID: "third", Spec: cosigned}, platform.RemovePool{ID: "third"},
-		platform.RecordZoneStatus{Apex: mustName("p-dns.example"), Unresolvable: true}, platform.RecordZoneStatus{Apex: mustName("p-dns.example"), Unresolvable: false}, Reschedule{},
-		platform.RecordParentStatus{Apex: mustName("p-dns.test"), HasDS: true, AllServersSign: true}, platform.RecordParentStatus{Apex: mustName("p-dns.test"), HasDS: false, AllServersSign: true},
+		platform.RecordZoneStatus{Apex: mustName("p-dns.example"), Unresolvable: true},
+		platform.RecordZoneStatus{Apex: mustName("p-dns.example"), Unresolvable: false}, Reschedule{},
+		platform.RecordParentStatus{Apex: mustName("p-dns.test"), HasDS: true, AllServersSign: true},
+		platform.RecordParentStatus{Apex: mustName("p-dns.test"), HasDS: false, AllServersSign: true},
 		platform.PutZone{Apex: mustName("third.example"), Contact: mustName("hostmaster.p-dns.test")},
 		platform.RemoveZone{Apex: mustName("third.example")},
 		CheckConsistency{},
@@ -189,7 +240,8 @@ func commandsForRemainingEventTypes(f *fixture) []Command {
 		SetSettings{Settings: Settings{ClusterID: "test", Brand: "acme"}}, // turns verification on, so that the next domain is pending
 		newAddDomain(testID(92), "send.waits.test", zone.ModeDelegated, "zeta"), ChangeMode{testID(92), zone.ModeCNAME},
 		SetSettings{Settings: Settings{ClusterID: "test", Brand: "acme", VerificationDisabled: true}},
-		RecordClusterEvent{Action: TimeConfirmed}, RecordClusterEvent{Action: ClusterRestored}, RecordClusterEvent{Action: ClusterRecovered, Node: "node-1", NodesRemovedByRecovery: []string{"node-2"}},
+		RecordClusterEvent{Action: TimeConfirmed}, RecordClusterEvent{Action: ClusterRestored},
+		RecordClusterEvent{Action: ClusterRecovered, Node: "node-1", NodesRemovedByRecovery: []string{"node-2"}},
 	}
 }
 
@@ -243,7 +295,10 @@ func writeHistory(t *testing.T, path string) {
 	f.runFor(day)
 	f.entryTemplate.Idempotency = NewIdempotency("admin-1", "key-1", []byte("request"))
 	f.entryTemplate.Precondition = Precondition{Absent: true}
-	f.mustApply(SetRecords{Domain: testID(1), RRsets: []zone.RRset{mustRRset("sub.send.customer.test", zone.TypeNS, 300, "ns.other.test.")}})
+	f.mustApply(SetRecords{
+		Domain: testID(1),
+		RRsets: []zone.RRset{mustRRset("sub.send.customer.test", zone.TypeNS, 300, "ns.other.test.")},
+	})
 	for suffix, data := range map[string][]byte{".snapshot": mustSnapshot(t, f.st), ".log": log} {
 		if err := os.WriteFile(path+suffix, data, 0o644); err != nil {
 			t.Fatal(err)

@@ -62,7 +62,8 @@ func TestIdempotencyKeyExpires(t *testing.T) {
 	if _, ok := later.CachedIdempotentResult(f.entryTemplate.Idempotency); ok {
 		t.Error("CachedIdempotentResult found an expired result")
 	}
-	if r := f.mustApply(accounts.PatchTenant{ID: "acme", Suspended: new(false)}); r.FirstAppliedIndex != 0 || !r.Changed {
+	r := f.mustApply(accounts.PatchTenant{ID: "acme", Suspended: new(false)})
+	if r.FirstAppliedIndex != 0 || !r.Changed {
 		t.Errorf("result with an expired key = %+v, want a newly applied change", r)
 	}
 	if n := f.st.tables().idempotentResults.keyBySeq.Len(); n != 1 || f.st.tables().idempotentResults.byKey.Len() != 1 {
@@ -79,7 +80,11 @@ func TestCachedResultsAreBoundedAndExpire(t *testing.T) {
 		for n > 0 {
 			entries := make([]Entry, min(n, MaxBatchCommands))
 			for i := range entries {
-				entries[i] = Entry{At: at, Idempotency: NewIdempotency("a", fmt.Sprint(from)), Command: accounts.PatchTenant{ID: "acme", Suspended: new(from%2 == 0)}}
+				entries[i] = Entry{
+					At:          at,
+					Idempotency: NewIdempotency("a", fmt.Sprint(from)),
+					Command:     accounts.PatchTenant{ID: "acme", Suspended: new(from%2 == 0)},
+				}
 				from++
 			}
 			index++
@@ -88,11 +93,13 @@ func TestCachedResultsAreBoundedAndExpire(t *testing.T) {
 		}
 	}
 	applyMany(startTime, maxCachedResults+10, 0)
-	if n := st.tables().idempotentResults.keyBySeq.Len(); n != maxCachedResults || st.tables().idempotentResults.byKey.Len() != n {
+	if n := st.tables().idempotentResults.keyBySeq.Len(); n != maxCachedResults ||
+		st.tables().idempotentResults.byKey.Len() != n {
 		t.Errorf("%d results are cached, want %d", n, maxCachedResults)
 	}
 	applyMany(startTime+idempotencyTTL, maxCachedResults/(maxResultsEvictedPerTrim-1)+1, maxCachedResults+10)
-	if n := st.tables().idempotentResults.keyBySeq.Len(); n > maxCachedResults/(maxResultsEvictedPerTrim-1)+maxResultsEvictedPerTrim {
+	if n := st.tables().idempotentResults.keyBySeq.Len(); n > maxCachedResults/(maxResultsEvictedPerTrim-1)+
+		maxResultsEvictedPerTrim {
 		t.Errorf("%d results are cached an hour later, want the old ones expired", n)
 	}
 	reloaded, err := ReadUntrustedSnapshot(bytes.NewReader(mustSnapshot(t, st)))

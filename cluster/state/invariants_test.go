@@ -72,7 +72,8 @@ func checkSigningDomains(t fataler, st State) {
 			want, wantReason := signingDomainByScan(st, all, n, sender)
 			got, gotReason := st.SigningDomainFor(n, sender)
 			if wantReason != gotReason || (want == nil) != (got == nil) || want != nil && want.ID != got.ID {
-				t.Fatalf("SigningDomainFor(%s, %q) = %s, %d; want %s, %d", n, desc, idOrNone(got), gotReason, idOrNone(want), wantReason)
+				t.Fatalf("SigningDomainFor(%s, %q) = %s, %d; want %s, %d",
+					n, desc, idOrNone(got), gotReason, idOrNone(want), wantReason)
 			}
 		}
 	}
@@ -86,7 +87,8 @@ func idOrNone(d *Domain) string {
 }
 
 // signingDomainByScan is the oracle for [State.SigningDomainFor]. It uses no index.
-func signingDomainByScan(st State, all []*Domain, from zone.Name, s DomainFilter) (best *Domain, reason UnsignedReason) {
+func signingDomainByScan(st State, all []*Domain, from zone.Name,
+	s DomainFilter) (best *Domain, reason UnsignedReason) {
 	var above, below []*Domain // the sender's domains that can sign for from
 	suspended, suspendedBelow := false, false
 	for _, d := range all {
@@ -94,7 +96,8 @@ func signingDomainByScan(st State, all []*Domain, from zone.Name, s DomainFilter
 			continue
 		}
 		allowed := s.AnyPool || slices.Contains(s.Pools, d.Pool)
-		inScope := d.Name != from && d.Name.In(from) && d.VerifiedAt != 0 && d.SigningScopeLabelCount != 0 && from.NumLabels() >= int(d.SigningScopeLabelCount) && from.NumLabels() >= int(d.ScopeLimitLabelCount)
+		inScope := d.Name != from && d.Name.In(from) && d.VerifiedAt != 0 && d.SigningScopeLabelCount != 0 &&
+			from.NumLabels() >= int(d.SigningScopeLabelCount) && from.NumLabels() >= int(d.ScopeLimitLabelCount)
 		tenant, _ := st.Accounts().Tenant(d.Tenant)
 		switch proven := d.State == DomainVerified; {
 		case tenant.Suspended:
@@ -120,7 +123,8 @@ func signingDomainByScan(st State, all []*Domain, from zone.Name, s DomainFilter
 		above = append(above, below...)
 	}
 	slices.SortStableFunc(above, func(a, b *Domain) int {
-		return cmp.Or(slices.Compare(signingRank(a, from), signingRank(b, from)), cmp.Compare(a.ID.tableKey(), b.ID.tableKey()))
+		return cmp.Or(slices.Compare(signingRank(a, from), signingRank(b, from)),
+			cmp.Compare(a.ID.tableKey(), b.ID.tableKey()))
 	})
 	if len(above) > 0 {
 		return above[0], UnsignedNoDomain
@@ -157,10 +161,13 @@ func checkDomainStates(t fataler, st State) {
 				scopeKeys[nameIndexKey(n, d.ID)] = true
 			}
 		}
-		if expires := d.State == DomainPending || d.State == DomainDeleting; (d.DeleteAt != 0) != expires || (d.DeletingSince != 0) != (d.State == DomainDeleting) {
-			t.Fatalf("domain %s: state %s is inconsistent with DeletingSince %d, DeleteAt %d", d.ID, d.State, d.DeletingSince, d.DeleteAt)
+		expires := d.State == DomainPending || d.State == DomainDeleting
+		if (d.DeleteAt != 0) != expires || (d.DeletingSince != 0) != (d.State == DomainDeleting) {
+			t.Fatalf("domain %s: state %s is inconsistent with DeletingSince %d, DeleteAt %d",
+				d.ID, d.State, d.DeletingSince, d.DeleteAt)
 		}
-		if canSign := d.State == DomainVerified; canSign && d.VerifiedAt == 0 || d.State == DomainPending && d.VerifiedAt != 0 {
+		if canSign := d.State == DomainVerified; canSign && d.VerifiedAt == 0 ||
+			d.State == DomainPending && d.VerifiedAt != 0 {
 			t.Fatalf("domain %s: state %s is inconsistent with VerifiedAt %d", d.ID, d.State, d.VerifiedAt)
 		}
 		if d.Mode == zone.ModeDelegated && d.VerifiedAt != 0 {
@@ -201,7 +208,8 @@ func compareDerivedState(t fataler, st, other State) {
 		{"counts", dumpUsageCounts(a), dumpUsageCounts(b)},
 	} {
 		if c.maintained != c.rebuilt {
-			t.Fatalf("%s: maintained incrementally:\n%s\nrebuilt from the snapshot:\n%s", c.name, c.maintained, c.rebuilt)
+			t.Fatalf("%s: maintained incrementally:\n%s\nrebuilt from the snapshot:\n%s",
+				c.name, c.maintained, c.rebuilt)
 		}
 	}
 	if diff := st.BuildDNSIndex().Diff(other.BuildDNSIndex()); diff != nil {
@@ -343,7 +351,8 @@ func checkZoneOwners(t fataler, st State) {
 				break
 			}
 			if a.name == b.name || a.tenant != b.tenant {
-				t.Fatalf("overlapping zones %s of %s and %s of %s are both verified", a.name, a.tenant, b.name, b.tenant)
+				t.Fatalf("overlapping zones %s of %s and %s of %s are both verified",
+					a.name, a.tenant, b.name, b.tenant)
 			}
 		}
 	}

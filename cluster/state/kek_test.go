@@ -17,7 +17,9 @@ func TestResealIsCompareAndSwap(t *testing.T) {
 	f := newFixtureWithDomains(t, 1)
 	original := f.domain(testID(1)).Rings[0].Slots[0].Key.SealedPrivateKey
 	reseal := func(version uint16, old []byte) Reseal {
-		return Reseal{[]ResealedKey{{Domain: testID(1), OldCiphertextPrefix: old, Sealed: withKEKVersion(version, original)}}}
+		return Reseal{
+			[]ResealedKey{{Domain: testID(1), OldCiphertextPrefix: old, Sealed: withKEKVersion(version, original)}},
+		}
 	}
 	checkNoOp := func(desc string, c Reseal) {
 		t.Helper()
@@ -34,8 +36,18 @@ func TestResealIsCompareAndSwap(t *testing.T) {
 	checkNoOp("wrong old prefix", reseal(2, bytes.Repeat([]byte{9}, 14)))
 	checkNoOp("empty old prefix", reseal(2, nil))
 	checkNoOp("wrong KEK version", reseal(3, original[:16]))
-	checkNoOp("unknown domain", Reseal{[]ResealedKey{{Domain: testID(9), OldCiphertextPrefix: original[:16], Sealed: withKEKVersion(2, original)}}})
-	checkNoOp("different length", Reseal{[]ResealedKey{{Domain: testID(1), OldCiphertextPrefix: original[:16], Sealed: withKEKVersion(2, append(bytes.Clone(original), 0))}}})
+	checkNoOp("unknown domain", Reseal{
+		[]ResealedKey{{Domain: testID(9), OldCiphertextPrefix: original[:16], Sealed: withKEKVersion(2, original)}},
+	})
+	checkNoOp("different length", Reseal{
+		[]ResealedKey{
+			{
+				Domain:              testID(1),
+				OldCiphertextPrefix: original[:16],
+				Sealed:              withKEKVersion(2, append(bytes.Clone(original), 0)),
+			},
+		},
+	})
 	f.mustApply(reseal(2, original[:16]))
 	checkNoOp("already resealed", reseal(2, original[:16]))
 	got := f.domain(testID(1)).Rings[0].Slots[0].Key.SealedPrivateKey
@@ -86,7 +98,8 @@ func TestResealCAKeyIsCompareAndSwap(t *testing.T) {
 	f.mustApply(nodes.SetCA{CA: nodes.CA{Certificate: []byte("certificate"), SealedKey: original}})
 	f.mustApply(SetKEK{2})
 	if f.st.NumKeysToReseal() != 1 || f.st.SealedCountByKEK()[1] != 1 {
-		t.Fatalf("backlog = %d, counts = %v; want one key under version 1", f.st.NumKeysToReseal(), f.st.SealedCountByKEK())
+		t.Fatalf("backlog = %d, counts = %v; want one key under version 1",
+			f.st.NumKeysToReseal(), f.st.SealedCountByKEK())
 	}
 	resealCA := Reseal{[]ResealedKey{{OldCiphertextPrefix: original[:14], Sealed: withKEKVersion(2, original)}}}
 	other := withKEKVersion(1, []byte("..another nonce and another"))

@@ -22,7 +22,11 @@ func TestKeyIndexMatchesMapModel(t *testing.T) {
 	var tables tables
 	model := map[string]bool{}
 	for range 3_000 {
-		h := publicKeyHash{1: byte(random.IntN(2)), 2: byte(random.IntN(2)) << 6, keyHashSize - 1: byte(random.IntN(16))}
+		h := publicKeyHash{
+			1:               byte(random.IntN(2)),
+			2:               byte(random.IntN(2)) << 6,
+			keyHashSize - 1: byte(random.IntN(16)),
+		}
 		var id ID
 		id[0] = byte(random.IntN(12))
 		pair := string(h[:]) + id.tableKey()

@@ -96,7 +96,8 @@ func TestDomainReaddedAfterDataLossKeepsTargets(t *testing.T) {
 		t.Helper()
 		c := newAddDomain(testID(n), fmt.Sprintf("send.customer%d.test", n), mode, "acme")
 		for _, text := range existing {
-			c.RecoveredTargets = append(c.RecoveredTargets, mustName(strings.ReplaceAll(text, "ID", testID(n).String())))
+			c.RecoveredTargets = append(c.RecoveredTargets,
+				mustName(strings.ReplaceAll(text, "ID", testID(n).String())))
 		}
 		f.mustApply(c)
 		return targets(testID(n))
@@ -107,19 +108,25 @@ func TestDomainReaddedAfterDataLossKeepsTargets(t *testing.T) {
 		existing, want []string
 	}{
 		// The lost cluster had a single platform zone and no ns3.
-		{zone.ModeDelegated, []string{"ID.ns1.p-dns.test", "ID.ns2.p-dns.test"}, []string{"ID.ns1.p-dns.test.", "ID.ns2.p-dns.test."}},
-		{zone.ModeDelegated, []string{"ID.ns2.p-dns.test"}, []string{"ID.ns1.p-dns.test.", "ID.ns2.p-dns.test.", "ID.ns3.p-dns.test."}},
-		{zone.ModeCNAME, []string{"k2.ID.dkim.p-dns.test", "ID.click.p-dns.test"}, []string{"k1.ID.dkim.p-dns.test.", "k2.ID.dkim.p-dns.test.", "k3.ID.dkim.p-dns.test.", "ID.bounce.p-dns.test.", "ID.click.p-dns.test."}},
-		{zone.ModeCNAME, []string{"k1.ID.dkim.p-dns.example"}, []string{"k1.ID.dkim.p-dns.example.", "k2.ID.dkim.p-dns.example.", "k3.ID.dkim.p-dns.test.", "ID.bounce.p-dns.test.", "ID.click.p-dns.example."}},
+		{zone.ModeDelegated, []string{"ID.ns1.p-dns.test", "ID.ns2.p-dns.test"},
+			[]string{"ID.ns1.p-dns.test.", "ID.ns2.p-dns.test."}},
+		{zone.ModeDelegated, []string{"ID.ns2.p-dns.test"},
+			[]string{"ID.ns1.p-dns.test.", "ID.ns2.p-dns.test.", "ID.ns3.p-dns.test."}},
+		{zone.ModeCNAME, []string{"k2.ID.dkim.p-dns.test", "ID.click.p-dns.test"}, []string{"k1.ID.dkim.p-dns.test.",
+			"k2.ID.dkim.p-dns.test.", "k3.ID.dkim.p-dns.test.", "ID.bounce.p-dns.test.", "ID.click.p-dns.test."}},
+		{zone.ModeCNAME, []string{"k1.ID.dkim.p-dns.example"}, []string{"k1.ID.dkim.p-dns.example.",
+			"k2.ID.dkim.p-dns.example.", "k3.ID.dkim.p-dns.test.", "ID.bounce.p-dns.test.", "ID.click.p-dns.example."}},
 		// The existing target belongs to another domain.
-		{zone.ModeCNAME, []string{"k2." + testID(9).String() + ".dkim.p-dns.test"}, []string{"k1.ID.dkim.p-dns.test.", "k2.ID.dkim.p-dns.example.", "k3.ID.dkim.p-dns.test.", "ID.bounce.p-dns.test.", "ID.click.p-dns.example."}},
+		{zone.ModeCNAME, []string{"k2." + testID(9).String() + ".dkim.p-dns.test"}, []string{"k1.ID.dkim.p-dns.test.",
+			"k2.ID.dkim.p-dns.example.", "k3.ID.dkim.p-dns.test.", "ID.bounce.p-dns.test.", "ID.click.p-dns.example."}},
 	} {
 		if got := add(uint64(i+1), c.mode, c.existing...); !slices.Equal(got, c.want) {
 			t.Errorf("existing targets %q: customer records = %q, want %q", c.existing, got, c.want)
 		}
 	}
 	c := newAddDomain(testID(8), "send.customer8.test", zone.ModeDelegated, "acme")
-	c.RecoveredTargets = []zone.Name{mustName(testID(8).String() + ".ns8.p-dns.test"), mustName(testID(8).String() + ".ns9.p-dns.test")}
+	c.RecoveredTargets = []zone.Name{mustName(testID(8).String() + ".ns8.p-dns.test"),
+		mustName(testID(8).String() + ".ns9.p-dns.test")}
 	f.mustReject(c, apply.KindConflict, "existing_target_names", "name servers that do not exist")
 }
 
@@ -142,7 +149,11 @@ func TestCNAMEDomainServedWhilePending(t *testing.T) {
 	if d.State != DomainPending || !slices.Equal(got, want) {
 		t.Fatalf("state = %d, records = %q; want pending, %q", d.State, got, want)
 	}
-	for slot, want := range map[string]string{"k1." + id + ".dkim.p-dns.test": "v=DKIM1; k=rsa; p=AAAA" + id, "k2." + id + ".dkim.p-dns.example": "v=DKIM1; k=rsa; p=", "k3." + id + ".dkim.p-dns.test": "v=DKIM1; k=rsa; p="} {
+	for slot, want := range map[string]string{
+		"k1." + id + ".dkim.p-dns.test":    "v=DKIM1; k=rsa; p=AAAA" + id,
+		"k2." + id + ".dkim.p-dns.example": "v=DKIM1; k=rsa; p=",
+		"k3." + id + ".dkim.p-dns.test":    "v=DKIM1; k=rsa; p=",
+	} {
 		s, ok := f.servedRRset(testID(1), slot, zone.TypeTXT)
 		if !ok || s.Values()[0] != `"`+want+`"` {
 			t.Errorf("TXT at slot %s = %v, want %q", slot, s.Values(), want)
@@ -154,7 +165,8 @@ func TestCNAMEDomainServedWhilePending(t *testing.T) {
 	if _, ok := f.servedRRset(testID(1), id+".dmarc.p-dns.test", zone.TypeTXT); !ok {
 		t.Error("DMARC policy is not served")
 	}
-	if records := f.domain(testID(1)).CustomerRecords(); records[len(records)-1].Owner != mustName("_dmarc.customer.test") {
+	records := f.domain(testID(1)).CustomerRecords()
+	if records[len(records)-1].Owner != mustName("_dmarc.customer.test") {
 		t.Errorf("last customer record = %v, want one at _dmarc.customer.test", records[len(records)-1])
 	}
 }
@@ -185,30 +197,49 @@ func TestAddDomainValidation(t *testing.T) {
 		wantText string
 	}{
 		{"zero ID", modified(delegated, func(c *AddDomain) { c.ID = ID{} }), apply.KindInvalid, "token", ""},
-		{"ID in use", modified(delegated, func(c *AddDomain) { c.ID = testID(1) }), apply.KindConflict, "token", testID(1).String()},
-		{"ID of a removed domain", modified(delegated, func(c *AddDomain) { c.ID = testID(3) }), apply.KindConflict, "token", testID(3).String()},
+		{"ID in use", modified(delegated, func(c *AddDomain) { c.ID = testID(1) }),
+			apply.KindConflict, "token", testID(1).String()},
+		{"ID of a removed domain", modified(delegated, func(c *AddDomain) { c.ID = testID(3) }),
+			apply.KindConflict, "token", testID(3).String()},
 		{"empty name", modified(delegated, func(c *AddDomain) { c.Name = "" }), apply.KindInvalid, "domain", ""},
-		{"malformed name", modified(delegated, func(c *AddDomain) { c.Name = "\x03ab" }), apply.KindInvalid, "domain", ""},
-		{"upper-case name", modified(delegated, func(c *AddDomain) { c.Name = "\x02AB\x04test\x00" }), apply.KindInvalid, "domain", ""},
-		{"a wildcard", modified(delegated, func(c *AddDomain) { c.Name = mustName("*.customer.test") }), apply.KindInvalid, "domain", "wildcard"},
-		{"one label", modified(delegated, func(c *AddDomain) { c.Name = mustName("test") }), apply.KindInvalid, "domain", ""},
+		{"malformed name", modified(delegated, func(c *AddDomain) { c.Name = "\x03ab" }),
+			apply.KindInvalid, "domain", ""},
+		{"upper-case name", modified(delegated, func(c *AddDomain) { c.Name = "\x02AB\x04test\x00" }),
+			apply.KindInvalid, "domain", ""},
+		{"a wildcard", modified(delegated, func(c *AddDomain) { c.Name = mustName("*.customer.test") }),
+			apply.KindInvalid, "domain", "wildcard"},
+		{"one label", modified(delegated, func(c *AddDomain) { c.Name = mustName("test") }),
+			apply.KindInvalid, "domain", ""},
 		{"no mode", modified(delegated, func(c *AddDomain) { c.Mode = 0 }), apply.KindInvalid, "mode", "cname"},
-		{"an unknown tenant", modified(delegated, func(c *AddDomain) { c.Tenant = "nobody" }), apply.KindNotFound, "tenant", "nobody"},
-		{"an unknown pool", modified(delegated, func(c *AddDomain) { c.Pool = "none" }), apply.KindInvalid, "pool", "none"},
+		{"an unknown tenant", modified(delegated, func(c *AddDomain) { c.Tenant = "nobody" }),
+			apply.KindNotFound, "tenant", "nobody"},
+		{"an unknown pool", modified(delegated, func(c *AddDomain) { c.Pool = "none" }),
+			apply.KindInvalid, "pool", "none"},
 		{"a platform zone", modified(delegated, func(c *AddDomain) { c.Name = mustName("p-dns.test"); c.AllowApexDelegation = true }), apply.KindConflict, "domain", "p-dns.test"},
 		{"inside a platform zone", modified(delegated, func(c *AddDomain) { c.Name = mustName("x.p-dns.test"); c.RegisteredDomain = "" }), apply.KindConflict, "domain", "p-dns.test"},
 		{"above a platform zone", modified(cname, func(c *AddDomain) { c.Name = mustName("platform.test"); c.RegisteredDomain = "" }), apply.KindConflict, "domain", "dns.platform.test"},
 		{"a public suffix", modified(cname, func(c *AddDomain) { c.Name = mustName("co.test"); c.IsPublicSuffix = true; c.RegisteredDomain = "" }), apply.KindInvalid, "domain", "public suffix"},
-		{"the registrable domain", modified(delegated, func(c *AddDomain) { c.Name = mustName("customer.test") }), apply.KindInvalid, "domain", "send.customer.test"},
+		{"the registrable domain", modified(delegated, func(c *AddDomain) { c.Name = mustName("customer.test") }),
+			apply.KindInvalid, "domain", "send.customer.test"},
 		{"unrelated paid domain", modified(delegated, func(c *AddDomain) { c.PurchasedDomain = mustName("other.test") }), apply.KindInvalid, "domain", "other.test"},
-		{"unrelated registrable domain", modified(delegated, func(c *AddDomain) { c.RegisteredDomain = mustName("other.test") }), apply.KindInvalid, "domain", "other.test"},
-		{"duplicate name", modified(delegated, func(c *AddDomain) { c.Name = mustName("send.customer.test") }), apply.KindConflict, "domain", testID(1).String()},
-		{"duplicate of a domain scheduled for deletion", modified(cname, func(c *AddDomain) { c.Name = mustName("left.customer.test") }), apply.KindConflict, "domain", "restore"},
-		{"bound targets in delegated mode", modified(delegated, func(c *AddDomain) { c.BoundTargets.Tracking = mustName("x.p-dns.test") }), apply.KindInvalid, "cname_targets", "CNAME mode"},
-		{"newline in DMARC policy", modified(delegated, func(c *AddDomain) { c.DMARC = "v=DMARC1;\np=none" }), apply.KindInvalid, "dmarc_policy", "ASCII"},
-		{"two keys", modified(delegated, func(c *AddDomain) { c.Keys = append(c.Keys[:1:1], c.Keys[0]) }), apply.KindInvalid, "keys", "at most one"},
-		{"a key of another algorithm", modified(delegated, func(c *AddDomain) { c.Keys[0] = fakeKey(keys.Ed25519, "E") }), apply.KindInvalid, "keys", "ed25519"},
-		{"control character in payload", modified(delegated, func(c *AddDomain) { c.Keys[0].Payload = "v=DKIM1; p=\n" }), apply.KindInvalid, "keys", ""},
+		{"unrelated registrable domain", modified(delegated,
+			func(c *AddDomain) { c.RegisteredDomain = mustName("other.test") }),
+			apply.KindInvalid, "domain", "other.test"},
+		{"duplicate name", modified(delegated, func(c *AddDomain) { c.Name = mustName("send.customer.test") }),
+			apply.KindConflict, "domain", testID(1).String()},
+		{"duplicate of a domain scheduled for deletion", modified(cname,
+			func(c *AddDomain) { c.Name = mustName("left.customer.test") }), apply.KindConflict, "domain", "restore"},
+		{"bound targets in delegated mode", modified(delegated,
+			func(c *AddDomain) { c.BoundTargets.Tracking = mustName("x.p-dns.test") }),
+			apply.KindInvalid, "cname_targets", "CNAME mode"},
+		{"newline in DMARC policy", modified(delegated, func(c *AddDomain) { c.DMARC = "v=DMARC1;\np=none" }),
+			apply.KindInvalid, "dmarc_policy", "ASCII"},
+		{"two keys", modified(delegated, func(c *AddDomain) { c.Keys = append(c.Keys[:1:1], c.Keys[0]) }),
+			apply.KindInvalid, "keys", "at most one"},
+		{"a key of another algorithm", modified(delegated,
+			func(c *AddDomain) { c.Keys[0] = fakeKey(keys.Ed25519, "E") }), apply.KindInvalid, "keys", "ed25519"},
+		{"control character in payload", modified(delegated,
+			func(c *AddDomain) { c.Keys[0].Payload = "v=DKIM1; p=\n" }), apply.KindInvalid, "keys", ""},
 	} {
 		t.Run(c.name, func(t *testing.T) {
 			f.t = t
@@ -228,16 +259,27 @@ func TestAddDomainRequiresNameServer(t *testing.T) {
 	st := Empty()
 	bare := &fixture{t: t, st: st, now: startTime}
 	bare.mustApply(SetSettings{Settings: Settings{}})
-	bare.mustApply(platform.PutZone{Apex: mustName("p-dns.test"), Contact: mustName("hostmaster.p-dns.test"), Internal: false})
+	bare.mustApply(platform.PutZone{
+		Apex:     mustName("p-dns.test"),
+		Contact:  mustName("hostmaster.p-dns.test"),
+		Internal: false,
+	})
 	bare.mustApply(platform.PutPool{ID: "default", Spec: testPoolSpec()})
 	bare.mustApply(accounts.AddTenant{ID: "acme"})
-	bare.mustReject(newAddDomain(testID(1), "send.customer.test", zone.ModeDelegated, "acme"), apply.KindConflict, "domain", "name server")
+	bare.mustReject(newAddDomain(testID(1), "send.customer.test", zone.ModeDelegated, "acme"),
+		apply.KindConflict, "domain", "name server")
 }
 
 func TestAdminBindsExistingNamesAsTargets(t *testing.T) {
 	f := newFixture(t)
-	f.mustApply(SetRecords{PlatformApex: mustName("p-dns.test"), RRsets: []zone.RRset{mustRRset("www.p-dns.test", zone.TypeA, 300, "192.0.2.9")}})
-	f.mustApply(SetRecords{PlatformApex: mustName("p-dns.test"), RRsets: []zone.RRset{mustRRset("lent.p-dns.test", zone.TypeNS, 300, "ns.other.test.")}})
+	f.mustApply(SetRecords{
+		PlatformApex: mustName("p-dns.test"),
+		RRsets:       []zone.RRset{mustRRset("www.p-dns.test", zone.TypeA, 300, "192.0.2.9")},
+	})
+	f.mustApply(SetRecords{
+		PlatformApex: mustName("p-dns.test"),
+		RRsets:       []zone.RRset{mustRRset("lent.p-dns.test", zone.TypeNS, 300, "ns.other.test.")},
+	})
 	bound := func(id ID, b BoundTargets) AddDomain {
 		c := newAddDomain(id, "bound.test", zone.ModeCNAME, "acme")
 		c.BoundTargets = b
@@ -247,13 +289,15 @@ func TestAdminBindsExistingNamesAsTargets(t *testing.T) {
 	first := bound(testID(1), BoundTargets{Keys: keys3, Bounce: mustName("rp.old.p-dns.test")})
 	f.mustApply(first)
 	d := f.domain(testID(1))
-	if d.Targets.Keys[2] != (zone.Target{Name: keys3[2], Platform: 2}) || d.Targets.Bounce.Name != mustName("rp.old.p-dns.test") {
+	if d.Targets.Keys[2] != (zone.Target{Name: keys3[2], Platform: 2}) ||
+		d.Targets.Bounce.Name != mustName("rp.old.p-dns.test") {
 		t.Fatalf("Targets = %+v, want the bound key and bounce targets", d.Targets)
 	}
 	if d.Targets.Tracking.Name != mustName(testID(1).String()+".click.p-dns.example") {
 		t.Errorf("unbound click target = %s, want the default name", d.Targets.Tracking.Name)
 	}
-	if s, ok := f.servedRRset(testID(1), "s1.old.p-dns.test", zone.TypeTXT); !ok || !strings.Contains(s.Values()[0], "AAAA") {
+	s, ok := f.servedRRset(testID(1), "s1.old.p-dns.test", zone.TypeTXT)
+	if !ok || !strings.Contains(s.Values()[0], "AAAA") {
 		t.Errorf("TXT at the bound slot = %v, want the active key", s)
 	}
 	for _, c := range []struct {
@@ -263,21 +307,36 @@ func TestAdminBindsExistingNamesAsTargets(t *testing.T) {
 		field    string
 		wantText string
 	}{
-		{"outside", BoundTargets{Tracking: mustName("x.elsewhere.test")}, apply.KindInvalid, "cname_targets.tracking", "platform zone"},
-		{"the apex", BoundTargets{Tracking: mustName("p-dns.test")}, apply.KindInvalid, "cname_targets.tracking", "platform zone"},
-		{"malformed name", BoundTargets{Tracking: "\x07x"}, apply.KindInvalid, "cname_targets.tracking", "not a domain name"},
-		{"dkim itself", BoundTargets{Tracking: mustName("dkim.p-dns.test")}, apply.KindInvalid, "cname_targets.tracking", "managed"},
-		{"below spf", BoundTargets{Tracking: mustName("a.spf.p-dns.test")}, apply.KindInvalid, "cname_targets.tracking", "managed"},
-		{"ID below dkim", BoundTargets{Tracking: mustName("k1." + testID(9).String() + ".dkim.p-dns.test")}, apply.KindInvalid, "cname_targets.tracking", "base32"},
-		{"name server", BoundTargets{Tracking: mustName("ns7.p-dns.test")}, apply.KindInvalid, "cname_targets.tracking", "managed"},
-		{"spf itself", BoundTargets{Tracking: mustName("spf.p-dns.test")}, apply.KindInvalid, "cname_targets.tracking", "managed"},
-		{"report names", BoundTargets{Tracking: mustName("a._report._dmarc.p-dns.test")}, apply.KindInvalid, "cname_targets.tracking", "managed"},
-		{"a wildcard", BoundTargets{Tracking: mustName("*.p-dns.test")}, apply.KindInvalid, "cname_targets.tracking", "wildcard"},
-		{"resembles an ID", BoundTargets{Tracking: mustName(testID(5).String() + ".dkim.x.p-dns.test")}, apply.KindInvalid, "cname_targets.tracking", "base32"},
-		{"operator's record", BoundTargets{Tracking: mustName("www.p-dns.test")}, apply.KindConflict, "cname_targets.tracking", "A records"},
-		{"below a delegation", BoundTargets{Tracking: mustName("x.lent.p-dns.test")}, apply.KindConflict, "cname_targets.tracking", "lent"},
-		{"another domain's target", BoundTargets{Tracking: keys3[0]}, apply.KindConflict, "cname_targets.tracking", testID(1).String()},
-		{"duplicate", BoundTargets{Tracking: mustName("t.p-dns.test"), Bounce: mustName("t.p-dns.test")}, apply.KindInvalid, "cname_targets.tracking", "twice"},
+		{"outside", BoundTargets{Tracking: mustName("x.elsewhere.test")},
+			apply.KindInvalid, "cname_targets.tracking", "platform zone"},
+		{"the apex", BoundTargets{Tracking: mustName("p-dns.test")},
+			apply.KindInvalid, "cname_targets.tracking", "platform zone"},
+		{"malformed name", BoundTargets{Tracking: "\x07x"},
+			apply.KindInvalid, "cname_targets.tracking", "not a domain name"},
+		{"dkim itself", BoundTargets{Tracking: mustName("dkim.p-dns.test")},
+			apply.KindInvalid, "cname_targets.tracking", "managed"},
+		{"below spf", BoundTargets{Tracking: mustName("a.spf.p-dns.test")},
+			apply.KindInvalid, "cname_targets.tracking", "managed"},
+		{"ID below dkim", BoundTargets{Tracking: mustName("k1." + testID(9).String() + ".dkim.p-dns.test")},
+			apply.KindInvalid, "cname_targets.tracking", "base32"},
+		{"name server", BoundTargets{Tracking: mustName("ns7.p-dns.test")},
+			apply.KindInvalid, "cname_targets.tracking", "managed"},
+		{"spf itself", BoundTargets{Tracking: mustName("spf.p-dns.test")},
+			apply.KindInvalid, "cname_targets.tracking", "managed"},
+		{"report names", BoundTargets{Tracking: mustName("a._report._dmarc.p-dns.test")},
+			apply.KindInvalid, "cname_targets.tracking", "managed"},
+		{"a wildcard", BoundTargets{Tracking: mustName("*.p-dns.test")},
+			apply.KindInvalid, "cname_targets.tracking", "wildcard"},
+		{"resembles an ID", BoundTargets{Tracking: mustName(testID(5).String() + ".dkim.x.p-dns.test")},
+			apply.KindInvalid, "cname_targets.tracking", "base32"},
+		{"operator's record", BoundTargets{Tracking: mustName("www.p-dns.test")},
+			apply.KindConflict, "cname_targets.tracking", "A records"},
+		{"below a delegation", BoundTargets{Tracking: mustName("x.lent.p-dns.test")},
+			apply.KindConflict, "cname_targets.tracking", "lent"},
+		{"another domain's target", BoundTargets{Tracking: keys3[0]},
+			apply.KindConflict, "cname_targets.tracking", testID(1).String()},
+		{"duplicate", BoundTargets{Tracking: mustName("t.p-dns.test"), Bounce: mustName("t.p-dns.test")},
+			apply.KindInvalid, "cname_targets.tracking", "twice"},
 		{"one key", BoundTargets{Keys: keys3[:1]}, apply.KindInvalid, "cname_targets.dkim", "2 or 3"},
 	} {
 		t.Run(c.name, func(t *testing.T) {
@@ -289,15 +348,27 @@ func TestAdminBindsExistingNamesAsTargets(t *testing.T) {
 		})
 	}
 	f.t = t
-	f.mustReject(SetRecords{PlatformApex: mustName("p-dns.test"), RRsets: []zone.RRset{mustRRset("s1.old.p-dns.test", zone.TypeA, 300, "192.0.2.9")}}, apply.KindConflict, "name", testID(1).String())
-	f.mustReject(SetRecords{PlatformApex: mustName("p-dns.test"), RRsets: []zone.RRset{mustRRset("old.p-dns.test", zone.TypeNS, 300, "ns.other.test.")}}, apply.KindConflict, "name", "hide")
-	f.mustApply(SetRecords{PlatformApex: mustName("p-dns.test"), RRsets: []zone.RRset{mustRRset("old.p-dns.test", zone.TypeA, 300, "192.0.2.9")}})
+	f.mustReject(SetRecords{
+		PlatformApex: mustName("p-dns.test"),
+		RRsets:       []zone.RRset{mustRRset("s1.old.p-dns.test", zone.TypeA, 300, "192.0.2.9")},
+	}, apply.KindConflict, "name", testID(1).String())
+	f.mustReject(SetRecords{
+		PlatformApex: mustName("p-dns.test"),
+		RRsets:       []zone.RRset{mustRRset("old.p-dns.test", zone.TypeNS, 300, "ns.other.test.")},
+	}, apply.KindConflict, "name", "hide")
+	f.mustApply(SetRecords{
+		PlatformApex: mustName("p-dns.test"),
+		RRsets:       []zone.RRset{mustRRset("old.p-dns.test", zone.TypeA, 300, "192.0.2.9")},
+	})
 
 	f.entryTemplate.Reason = "test"
 	f.mustApply(DeleteDomain{ID: testID(1), Immediate: true})
 	reuse := bound(testID(2), BoundTargets{Keys: keys3})
 	f.mustReject(reuse, apply.KindConflict, "cname_targets.dkim[0]", "deleted domain")
-	f.mustReject(SetRecords{PlatformApex: mustName("p-dns.test"), RRsets: []zone.RRset{mustRRset("s1.old.p-dns.test", zone.TypeA, 300, "192.0.2.9")}}, apply.KindConflict, "name", "deleted domain")
+	f.mustReject(SetRecords{
+		PlatformApex: mustName("p-dns.test"),
+		RRsets:       []zone.RRset{mustRRset("s1.old.p-dns.test", zone.TypeA, 300, "192.0.2.9")},
+	}, apply.KindConflict, "name", "deleted domain")
 }
 
 func TestSerialIncreasesOnPoolChange(t *testing.T) {
@@ -350,10 +421,12 @@ func TestTenantClaimsNameOncePerMode(t *testing.T) {
 	f := newFixture(t)
 	f.mustApply(newAddDomain(testID(1), "send.customer1.example", zone.ModeDelegated, "acme"))
 	f.mustApply(newAddDomain(testID(2), "send.customer1.example", zone.ModeCNAME, "acme"))
-	f.mustReject(newAddDomain(testID(3), "send.customer1.example", zone.ModeCNAME, "acme"), apply.KindConflict, "domain", `already exists in tenant "acme"`)
+	f.mustReject(newAddDomain(testID(3), "send.customer1.example", zone.ModeCNAME, "acme"),
+		apply.KindConflict, "domain", `already exists in tenant "acme"`)
 	similar := testID(1)
 	similar[len(similar)-1] ^= 1
-	f.mustReject(newAddDomain(similar, "send.customer3.example", zone.ModeDelegated, "zeta"), apply.KindConflict, "token", "same prefix")
+	f.mustReject(newAddDomain(similar, "send.customer3.example", zone.ModeDelegated, "zeta"),
+		apply.KindConflict, "token", "same prefix")
 }
 
 // An attacker who claims a name from many accounts, without verifying it, cannot stop others from
@@ -440,7 +513,8 @@ func TestLimitOnVerifiedDomainsPerName(t *testing.T) {
 			Entry{At: f.now, Command: newAddDomain(testID(uint64(n+1)), "customer1.example", zone.ModeCNAME, id)})
 	}
 	f.mustApplyBatch(entries)
-	f.mustReject(newAddDomain(testID(maxDomainsPerName+1), "customer1.example", zone.ModeCNAME, "acme"), apply.KindConflict, "domain", "at most 256")
+	f.mustReject(newAddDomain(testID(maxDomainsPerName+1), "customer1.example", zone.ModeCNAME, "acme"),
+		apply.KindConflict, "domain", "at most 256")
 }
 
 // authd serves the parent zone, so the customer has no record to create. A parent zone of another
@@ -469,7 +543,8 @@ func TestSubzoneOfOwnDelegationVerifiedImmediately(t *testing.T) {
 func TestBoundTargetMayBeNamedSerial(t *testing.T) {
 	f := newFixture(t)
 	c := newAddDomain(testID(1), "bound.test", zone.ModeCNAME, "acme")
-	c.BoundTargets.Keys = []zone.Name{mustName("serial.dkim.p-dns.test"), mustName("s2.old.p-dns.test"), mustName("s3.old.p-dns.example")}
+	c.BoundTargets.Keys = []zone.Name{mustName("serial.dkim.p-dns.test"),
+		mustName("s2.old.p-dns.test"), mustName("s3.old.p-dns.example")}
 	f.mustApply(c)
 	p, _ := f.st.PlatformConfig().ZoneByApex(mustName("p-dns.test"))
 	var texts []string
@@ -555,7 +630,8 @@ func TestTransferDomainValidation(t *testing.T) {
 	f.mustApply(DeleteDomain{ID: conflicting, Immediate: true})
 	nested := f.addDelegatedDomain(3, "x.send.customer.test", "acme")
 	f.verifyDomain(nested)
-	if r := f.mustReject(TransferDomain{id, "zeta"}, apply.KindConflict, "domain", nested.String()); strings.Contains(r.Message, "acme") {
+	r := f.mustReject(TransferDomain{id, "zeta"}, apply.KindConflict, "domain", nested.String())
+	if strings.Contains(r.Message, "acme") {
 		t.Errorf("rejection message = %q, want no mention of the tenant acme", r.Message)
 	}
 	f.mustReject(TransferDomain{nested, "zeta"}, apply.KindConflict, "domain", id.String())
@@ -624,10 +700,12 @@ func TestDeleteDomainIsDelayedAndReversible(t *testing.T) {
 func TestExpiredDomainLeavesTombstone(t *testing.T) {
 	f := newFixtureWithDeletingDomain(t)
 	f.runFor(23 * day)
-	if _, ok := f.st.Domain(testID(1)); ok || !f.st.IsTombstoned(testID(1)) || len(f.st.DomainsNamed(mustName("send.customer.test"))) != 0 {
+	_, ok := f.st.Domain(testID(1))
+	if ok || !f.st.IsTombstoned(testID(1)) || len(f.st.DomainsNamed(mustName("send.customer.test"))) != 0 {
 		t.Fatal("expired domain still exists or has no tombstone")
 	}
-	f.mustReject(newAddDomain(testID(1), "send.customer.test", zone.ModeDelegated, "acme"), apply.KindConflict, "token", "cannot be reused")
+	f.mustReject(newAddDomain(testID(1), "send.customer.test", zone.ModeDelegated, "acme"),
+		apply.KindConflict, "token", "cannot be reused")
 	f.mustReject(RestoreDomain{ID: testID(1)}, apply.KindNotFound, "domain", "permanently deleted")
 	if r := f.mustApply(AdvanceDomain{ID: testID(1)}); r.Changed {
 		t.Error("repeated AdvanceDomain: Changed = true, want false")

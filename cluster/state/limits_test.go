@@ -19,10 +19,16 @@ func TestDocumentedLimitsMatchCode(t *testing.T) {
 		t.Fatal(err)
 	}
 	for label, limit := range map[string]int{
-		"Domains": maxDomains, "Tenants": accounts.MaxTenants,
-		"Platform zones": platform.MaxZones, "Pools": platform.MaxPools, "Addresses and networks in the SPF record of a pool": platform.MaxSPFMechanisms,
-		"Your own records in a platform zone": platform.MaxZoneRRsets, "A domain's own records": MaxDomainRRsets,
-		"Access tokens": accounts.MaxTokens, "Webhooks": accounts.MaxWebhooks, "Rotations of many domains at once": maxStoredRotations,
+		"Domains":        maxDomains,
+		"Tenants":        accounts.MaxTenants,
+		"Platform zones": platform.MaxZones,
+		"Pools":          platform.MaxPools,
+		"Addresses and networks in the SPF record of a pool":        platform.MaxSPFMechanisms,
+		"Your own records in a platform zone":                       platform.MaxZoneRRsets,
+		"A domain's own records":                                    MaxDomainRRsets,
+		"Access tokens":                                             accounts.MaxTokens,
+		"Webhooks":                                                  accounts.MaxWebhooks,
+		"Rotations of many domains at once":                         maxStoredRotations,
 		"Entries that `authd audit list` shows; the files keep all": audit.MaxEvents,
 	} {
 		row := regexp.MustCompile(`(?m)^\| ` + regexp.QuoteMeta(label) + ` \| ([0-9,]+)[ ;]`).FindSubmatch(text)

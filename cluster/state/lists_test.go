@@ -44,10 +44,12 @@ func TestListDomainsByStatusTenantAndName(t *testing.T) {
 	if got := joinDomainNames(f.st.DomainsOfTenant("nobody", ID{})); got != "" {
 		t.Errorf("DomainsOfTenant(nobody) = %q, want none", got)
 	}
-	if got := joinDomainNames(f.st.DomainsSortedByName("", ID{})); got != "lacks.example other.example waits.example well.example" {
+	got := joinDomainNames(f.st.DomainsSortedByName("", ID{}))
+	if got != "lacks.example other.example waits.example well.example" {
 		t.Errorf("DomainsSortedByName = %q, want all four in order", got)
 	}
-	if got := joinDomainNames(f.st.DomainsSortedByName(mustName("waits.example"), testID(2))); got != "waits.example well.example" {
+	if got := joinDomainNames(f.st.DomainsSortedByName(mustName("waits.example"),
+		testID(2))); got != "waits.example well.example" {
 		t.Errorf("DomainsSortedByName from waits.example = %q, want the last two", got)
 	}
 	f.mustApply(TransferDomain{ID: testID(3), Tenant: "zeta"})
@@ -58,7 +60,8 @@ func TestListDomainsByStatusTenantAndName(t *testing.T) {
 
 func TestSearchDomainsMatchesAtLabelBoundaries(t *testing.T) {
 	f := newFixture(t)
-	for i, domain := range []string{"send.initech.example", "initech.co.uk", "mail.initrode.test", "send.globex.example"} {
+	for i, domain := range []string{"send.initech.example",
+		"initech.co.uk", "mail.initrode.test", "send.globex.example"} {
 		f.mustApply(newAddDomain(testID(uint64(i+1)), domain, zone.ModeCNAME, "acme"))
 	}
 	matchAll := func(*Domain) bool { return true }

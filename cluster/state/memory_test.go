@@ -34,7 +34,8 @@ func TestMemoryPerLoadedDomain(t *testing.T) {
 	objects := (float64(after.HeapObjects) - float64(before.HeapObjects)) / domains
 	t.Logf("%.0f bytes in %.1f objects per domain", size, objects)
 	if size > maxBytes || objects > maxObjects {
-		t.Errorf("a domain takes %.0f bytes in %.1f objects, want at most %d bytes and %d objects", size, objects, maxBytes, maxObjects)
+		t.Errorf("a domain takes %.0f bytes in %.1f objects, want at most %d bytes and %d objects",
+			size, objects, maxBytes, maxObjects)
 	}
 }
 

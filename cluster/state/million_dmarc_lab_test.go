@@ -104,7 +104,8 @@ func logStateSize(t *testing.T, desc string, tables *tables) {
 	if err != nil {
 		t.Fatal(err)
 	}
-	t.Logf("%s: %d MiB of memory, a snapshot of %d MiB, loaded in %s with %s of CPU time", desc, memory.HeapAlloc>>20, size>>20,
+	t.Logf("%s: %d MiB of memory, a snapshot of %d MiB, loaded in %s with %s of CPU time",
+		desc, memory.HeapAlloc>>20, size>>20,
 		time.Since(start).Round(100*time.Millisecond), (processCPUTime(t) - cpu).Round(100*time.Millisecond))
 	runtime.KeepAlive(st)
 }

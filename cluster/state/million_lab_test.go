@@ -58,7 +58,11 @@ func addLabDomain(t testing.TB, w *writer, random *rand.ChaCha8, n int) {
 	if r != nil {
 		t.Fatal(r)
 	}
-	for _, step := range []keys.Step{{Slot: 1, To: keys.Standby}, {Slot: 1, To: keys.Active}, {Slot: 2, To: keys.Standby}} {
+	for _, step := range []keys.Step{
+		{Slot: 1, To: keys.Standby},
+		{Slot: 1, To: keys.Active},
+		{Slot: 2, To: keys.Standby},
+	} {
 		d.Rings[0].Apply(step, realisticKey(random), startTime)
 	}
 	if r := w.insertDomain(d, c); r != nil {
@@ -110,7 +114,8 @@ func TestMillionDomains(t *testing.T) {
 		return true
 	})
 	count := st.DomainCount()
-	t.Logf("built and published %d domains in %s; per domain, %d bytes of answers and %d bytes of metadata", count, time.Since(start).Round(time.Second), answerBytes/count, metaBytes/count)
+	t.Logf("built and published %d domains in %s; per domain, %d bytes of answers and %d bytes of metadata",
+		count, time.Since(start).Round(time.Second), answerBytes/count, metaBytes/count)
 	w, published = nil, State{}
 	logMemoryUse(t, "idle, after returning free memory to the OS", true)
 
@@ -282,7 +287,8 @@ func logMemoryUse(t *testing.T, when string, freeOSMemory bool) {
 	var ms runtime.MemStats
 	runtime.ReadMemStats(&ms)
 	t.Logf("%s: VmRSS %s, heap in use %d MiB in %d objects; one collection %s of wall clock, %.2f s of CPU (%.2f %% of a core at one in two minutes)",
-		when, procStatusField("VmRSS"), ms.HeapAlloc>>20, ms.HeapObjects, wall.Round(time.Millisecond), sample[0].Value.Float64()-before,
+		when, procStatusField("VmRSS"), ms.HeapAlloc>>20, ms.HeapObjects,
+		wall.Round(time.Millisecond), sample[0].Value.Float64()-before,
 		(sample[0].Value.Float64()-before)/120*100)
 }
 

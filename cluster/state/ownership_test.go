@@ -22,7 +22,8 @@ func (f *fixture) addManyRecords(id ID) {
 	f.t.Helper()
 	c := SetRecords{Domain: id}
 	for n := range 200 {
-		c.RRsets = append(c.RRsets, mustRRset(fmt.Sprintf("n%d.%s", n, f.domain(id).Name.Host()), zone.TypeA, 300, "192.0.2.1"))
+		c.RRsets = append(c.RRsets,
+			mustRRset(fmt.Sprintf("n%d.%s", n, f.domain(id).Name.Host()), zone.TypeA, 300, "192.0.2.1"))
 	}
 	slices.SortFunc(c.RRsets, apply.CompareRRsets)
 	f.mustApply(c)
@@ -46,7 +47,10 @@ func TestZoneOwnershipFollowsDelegation(t *testing.T) {
 	a := f.addDelegatedDomain(1, "send.customer.test", "acme")
 	f.verifyDomain(a)
 	for range 3 {
-		f.mustApply(SetRecords{Domain: a, RRsets: []zone.RRset{mustRRset("x.send.customer.test", zone.TypeA, uint32(300+f.raftIndex), "192.0.2.1")}})
+		f.mustApply(SetRecords{
+			Domain: a,
+			RRsets: []zone.RRset{mustRRset("x.send.customer.test", zone.TypeA, uint32(300+f.raftIndex), "192.0.2.1")},
+		})
 	}
 	oldSerial := f.st.tables().delegatedZoneSerial(f.domain(a))
 	b := f.addDelegatedDomain(2, "send.customer.test", "zeta")
@@ -77,7 +81,8 @@ func TestZoneOwnershipFollowsDelegation(t *testing.T) {
 	f.checkInvariants()
 	f.verifyDomain(a) // the delegation returns to the first domain
 	if f.domain(a).State != DomainVerified || f.domain(b).State != DomainLost {
-		t.Errorf("states after the delegation returned = %s, %s; want verified, lost", f.domain(a).State, f.domain(b).State)
+		t.Errorf("states after the delegation returned = %s, %s; want verified, lost",
+			f.domain(a).State, f.domain(b).State)
 	}
 	f.checkInvariants()
 }
@@ -92,7 +97,8 @@ func TestDomainLostEventEmittedOnce(t *testing.T) {
 	check.Check.PointsToOtherTenant = true
 	f.mustApply(check)
 	f.verifyDomain(b)
-	if events := strings.Join(f.eventsAfter(a, 0), "\n"); strings.Count(events, "state: lost") != 1 || f.domain(a).VerifiedAt != 0 {
+	events := strings.Join(f.eventsAfter(a, 0), "\n")
+	if strings.Count(events, "state: lost") != 1 || f.domain(a).VerifiedAt != 0 {
 		t.Errorf("want exactly one event with the state lost and a zero VerifiedAt; events:\n%s", events)
 	}
 }
@@ -134,7 +140,8 @@ func TestVerifiedZoneExcludesOtherTenants(t *testing.T) {
 	f.mustHaveState(below, DomainPending)
 	f.checkHealth(below, "needs_operator name-taken")
 	// Names that only look similar do not conflict.
-	for n, domain := range []string{"xmail.dept.customer.test", "mail.dept2.customer.test", "mail-dept.customer.test", "mailx.dept.customer.test"} {
+	for n, domain := range []string{"xmail.dept.customer.test", "mail.dept2.customer.test",
+		"mail-dept.customer.test", "mailx.dept.customer.test"} {
 		f.verifyDomain(f.addDelegatedDomain(10+uint64(n), domain, "zeta"))
 	}
 	// The tenant's own zones may nest.
@@ -177,10 +184,13 @@ func TestOwnershipEnforcedWithVerificationOff(t *testing.T) {
 	if f.domain(a).State != DomainVerified {
 		t.Errorf("state of a new domain = %s, want verified", f.domain(a).State)
 	}
-	f.mustReject(newAddDomain(testID(2), "send.customer.test", zone.ModeDelegated, "zeta"), apply.KindConflict, "domain", a.String())
-	f.mustReject(newAddDomain(testID(2), "x.send.customer.test", zone.ModeDelegated, "zeta"), apply.KindConflict, "domain", a.String())
+	f.mustReject(newAddDomain(testID(2), "send.customer.test", zone.ModeDelegated, "zeta"),
+		apply.KindConflict, "domain", a.String())
+	f.mustReject(newAddDomain(testID(2), "x.send.customer.test", zone.ModeDelegated, "zeta"),
+		apply.KindConflict, "domain", a.String())
 	f.mustApply(newAddDomain(testID(2), "x.send.customer.test", zone.ModeDelegated, "acme"))
-	f.mustReject(SetSettings{Settings: Settings{ClusterID: "other"}}, apply.KindConflict, "cluster_id", "cannot be changed")
+	f.mustReject(SetSettings{Settings: Settings{ClusterID: "other"}},
+		apply.KindConflict, "cluster_id", "cannot be changed")
 }
 
 // A tenant's own subzones do not keep it from owning the parent name, but any subzone of another
@@ -213,7 +223,14 @@ func TestDelegationEvictsOtherTenantsSubzones(t *testing.T) {
 	}
 	f.mustApply(DeleteDomain{ID: deleting})
 	f.verifyDomain(f.addDelegatedDomain(6, "send.customer.test", "acme"))
-	for id, want := range map[ID]DomainState{agency: DomainLost, nested: DomainLost, deleting: DomainDeleting, own: DomainVerified, sibling: DomainVerified, testID(6): DomainVerified} {
+	for id, want := range map[ID]DomainState{
+		agency:    DomainLost,
+		nested:    DomainLost,
+		deleting:  DomainDeleting,
+		own:       DomainVerified,
+		sibling:   DomainVerified,
+		testID(6): DomainVerified,
+	} {
 		f.mustHaveState(id, want)
 		if d := f.domain(id); (d.VerifiedAt != 0) != (want == DomainVerified) {
 			t.Errorf("%s: VerifiedAt = %d, want nonzero only for verified domains", d.Name, d.VerifiedAt)
@@ -275,6 +292,7 @@ func TestOwnershipCheckCostIgnoresSubzoneRecords(t *testing.T) {
 	before := allocs()
 	f.addManyRecords(below)
 	if after := allocs(); after != before {
-		t.Errorf("checkZoneOwnershipConflict made %.0f allocations, want %.0f as without the subzone's records", after, before)
+		t.Errorf("checkZoneOwnershipConflict made %.0f allocations, want %.0f as without the subzone's records",
+			after, before)
 	}
 }

@@ -42,7 +42,8 @@ func TestReplicasAgreeOnRandomLogs(t *testing.T) {
 		t.Errorf("ran %d commands, want at least %d", commands, want)
 	}
 	if rejections == 0 || rejections > commands*3/4 {
-		t.Errorf("%d of %d commands were rejected, want some but at most three quarters; fix the generator", rejections, commands)
+		t.Errorf("%d of %d commands were rejected, want some but at most three quarters; fix the generator",
+			rejections, commands)
 	}
 	t.Logf("%d commands, %d rejected", commands, rejections)
 }
@@ -72,7 +73,8 @@ func TestOnlyReportsThatChangeStateAreProposed(t *testing.T) {
 				continue
 			}
 			if !results[0].Changed || differs(next) {
-				t.Fatalf("applying %+v: Changed = %t, still differs = %t; want true and false", c, results[0].Changed, differs(next))
+				t.Fatalf("applying %+v: Changed = %t, still differs = %t; want true and false",
+					c, results[0].Changed, differs(next))
 			}
 			st = next
 			applied++
@@ -102,7 +104,12 @@ type randomLogRun struct {
 }
 
 func newRandomLogRun(t *rapid.T) *randomLogRun {
-	r := &randomLogRun{t: t, dnsIndex: zone.NewIndex(), tombstonedIDs: make(map[ID]bool), tombstonedNames: make(map[zone.Name]bool)}
+	r := &randomLogRun{
+		t:               t,
+		dnsIndex:        zone.NewIndex(),
+		tombstonedIDs:   make(map[ID]bool),
+		tombstonedNames: make(map[zone.Name]bool),
+	}
 	r.generator = commandGenerator{t: t, now: startTime}
 	for i := range r.replicas {
 		r.replicas[i] = Empty()
@@ -112,7 +119,11 @@ func newRandomLogRun(t *rapid.T) *randomLogRun {
 		entries = append(entries, Entry{At: startTime, Actor: "admin-1", Command: c})
 	}
 	if r.generator.oneIn("verification", 2) {
-		entries = append(entries, Entry{At: startTime, Actor: "admin-1", Command: SetSettings{Settings: Settings{ClusterID: "test", Brand: "acme"}}})
+		entries = append(entries, Entry{
+			At:      startTime,
+			Actor:   "admin-1",
+			Command: SetSettings{Settings: Settings{ClusterID: "test", Brand: "acme"}},
+		})
 	}
 	r.apply(entries)
 	return r
@@ -163,7 +174,8 @@ func (r *randomLogRun) apply(entries []Entry) {
 		} else if fmt.Sprint(results) != fmt.Sprint(first) {
 			for k := range results {
 				if fmt.Sprint(results[k]) != fmt.Sprint(first[k]) {
-					r.t.Fatalf("replica %d returned %q for %T, but replica 0 returned %q", i, results[k].describe(), entries[k].Command, first[k].describe())
+					r.t.Fatalf("replica %d returned %q for %T, but replica 0 returned %q",
+						i, results[k].describe(), entries[k].Command, first[k].describe())
 				}
 			}
 		}
@@ -257,7 +269,8 @@ func (r *randomLogRun) checkTombstones(before State) {
 func (r *randomLogRun) publish() {
 	batched, delta := r.applier.Finish()
 	r.applier = nil
-	if !bytes.Equal(mustSnapshot(r.t, batched), mustSnapshot(r.t, r.replicas[0])) || batched.Checksum() != r.replicas[0].Checksum() {
+	if !bytes.Equal(mustSnapshot(r.t, batched), mustSnapshot(r.t, r.replicas[0])) ||
+		batched.Checksum() != r.replicas[0].Checksum() {
 		r.t.Fatal("applying entries with a shared Applier and one at a time produced different states")
 	}
 	if fmt.Sprint(delta) != fmt.Sprint(r.unpublishedDelta) {
@@ -268,7 +281,8 @@ func (r *randomLogRun) publish() {
 	e.Commit()
 	r.publishedState, r.unpublishedDelta = r.replicas[0], AnswersDelta{}
 	if diff := r.dnsIndex.Diff(r.replicas[0].BuildDNSIndex()); diff != nil {
-		r.t.Fatalf("incrementally published index differs from a rebuilt one:\n%s", strings.Join(diff[:min(len(diff), 5)], "\n"))
+		r.t.Fatalf("incrementally published index differs from a rebuilt one:\n%s",
+			strings.Join(diff[:min(len(diff), 5)], "\n"))
 	}
 	checkZoneTransferMatchesAnswers(r.t, r.publishedState, r.dnsIndex)
 }

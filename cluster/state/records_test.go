@@ -34,16 +34,46 @@ func TestExtraRecords(t *testing.T) {
 		wantText string
 	}{
 		{"outside", put(mustRRset("customer.test", zone.TypeA, 300, "192.0.2.1")), "name", "not in send.customer.test"},
-		{"managed key", put(mustRRset("k1-ty3xto._domainkey.send.customer.test", zone.TypeTXT, 300, "x")), "values", "managed"},
-		{"managed MX", put(mustRRset("bounce.send.customer.test", zone.TypeMX, 300, "1 mx.test.")), "values", "managed"},
+		{"managed key", put(mustRRset("k1-ty3xto._domainkey.send.customer.test", zone.TypeTXT, 300, "x")),
+			"values", "managed"},
+		{"managed MX", put(mustRRset("bounce.send.customer.test", zone.TypeMX, 300, "1 mx.test.")),
+			"values", "managed"},
 		{"beside a CNAME", put(mustRRset("www.send.customer.test", zone.TypeCNAME, 300, "x.test.")), "type", "CNAME"},
-		{"TTL too low", put(zone.RRset{Owner: mustName("a.send.customer.test"), Type: zone.TypeA, TTL: 59, Data: [][]byte{{192, 0, 2, 1}}}), "ttl", "60"},
-		{"TTL too high", put(zone.RRset{Owner: mustName("a.send.customer.test"), Type: zone.TypeA, TTL: 86401, Data: [][]byte{{192, 0, 2, 1}}}), "ttl", "86400"},
+		{"TTL too low", put(zone.RRset{
+			Owner: mustName("a.send.customer.test"),
+			Type:  zone.TypeA,
+			TTL:   59,
+			Data:  [][]byte{{192, 0, 2, 1}},
+		}), "ttl", "60"},
+		{"TTL too high", put(zone.RRset{
+			Owner: mustName("a.send.customer.test"),
+			Type:  zone.TypeA,
+			TTL:   86401,
+			Data:  [][]byte{{192, 0, 2, 1}},
+		}), "ttl", "86400"},
 		{"TTL differs from SPF record", put(mustRRset("send.customer.test", zone.TypeTXT, 300, "x")), "ttl", "3600"},
-		{"SOA", put(zone.RRset{Owner: mustName("send.customer.test"), Type: zone.TypeSOA, TTL: 300, Data: [][]byte{{0}}}), "type", "SOA"},
-		{"invalid RDATA", put(zone.RRset{Owner: mustName("a.send.customer.test"), Type: zone.TypeA, TTL: 300, Data: [][]byte{{1}}}), "values", ""},
-		{"duplicate value", put(zone.RRset{Owner: mustName("a.send.customer.test"), Type: zone.TypeA, TTL: 300, Data: [][]byte{{192, 0, 2, 1}, {192, 0, 2, 1}}}), "values[1]", "unique"},
-		{"CNAME mode", SetRecords{Domain: testID(2), RRsets: []zone.RRset{mustRRset("www.customer.test", zone.TypeA, 300, "192.0.2.1")}}, "name", "CNAME mode"},
+		{"SOA", put(zone.RRset{
+			Owner: mustName("send.customer.test"),
+			Type:  zone.TypeSOA,
+			TTL:   300,
+			Data:  [][]byte{{0}},
+		}), "type", "SOA"},
+		{"invalid RDATA", put(zone.RRset{
+			Owner: mustName("a.send.customer.test"),
+			Type:  zone.TypeA,
+			TTL:   300,
+			Data:  [][]byte{{1}},
+		}), "values", ""},
+		{"duplicate value", put(zone.RRset{
+			Owner: mustName("a.send.customer.test"),
+			Type:  zone.TypeA,
+			TTL:   300,
+			Data:  [][]byte{{192, 0, 2, 1}, {192, 0, 2, 1}},
+		}), "values[1]", "unique"},
+		{"CNAME mode", SetRecords{
+			Domain: testID(2),
+			RRsets: []zone.RRset{mustRRset("www.customer.test", zone.TypeA, 300, "192.0.2.1")},
+		}, "name", "CNAME mode"},
 	} {
 		t.Run(c.name, func(t *testing.T) {
 			f.t = t
@@ -67,14 +97,18 @@ func TestUpdateRRsetsLimits(t *testing.T) {
 	long := make([]byte, 60000)
 	for i := range 10 {
 		owner := mustName(fmt.Sprintf("r%d.send.customer.test", i))
-		if _, r := apply.UpdateRRsets(&sets, &size, zone.RRset{Owner: owner, Type: 99, TTL: 300, Data: [][]byte{long}}, 100, 300_000); r != nil {
+		_, r := apply.UpdateRRsets(&sets, &size,
+			zone.RRset{Owner: owner, Type: 99, TTL: 300, Data: [][]byte{long}}, 100, 300_000)
+		if r != nil {
 			if r.Field != "values" || i != 4 {
 				t.Fatalf("RRset %d was rejected with %v, want RRset 4 rejected at field values", i, r)
 			}
 			break
 		}
 	}
-	if _, r := apply.UpdateRRsets(&sets, &size, mustRRset("z.send.customer.test", zone.TypeA, 300, "192.0.2.1"), len(sets), 300_000); r == nil || r.Field != "name" {
+	_, r := apply.UpdateRRsets(&sets, &size,
+		mustRRset("z.send.customer.test", zone.TypeA, 300, "192.0.2.1"), len(sets), 300_000)
+	if r == nil || r.Field != "name" {
 		t.Errorf("UpdateRRsets beyond the count limit = %v, want a rejection at field name", r)
 	}
 	if size != apply.TotalRRsetSize(sets) {
@@ -98,8 +132,12 @@ func TestDomainRecordSizeLimit(t *testing.T) {
 	}
 	f.mustApply(SetRecords{Domain: delegated, RRsets: sets})
 	extra := largeTXT("y.send.customer1.example")
-	f.mustReject(SetRecords{Domain: delegated, RRsets: []zone.RRset{extra}}, apply.KindInvalid, "values", "records would total")
-	f.mustApply(SetRecords{Domain: delegated, RRsets: []zone.RRset{{Owner: mustName("x00.send.customer1.example"), Type: zone.TypeTXT}}}) // frees space
+	f.mustReject(SetRecords{Domain: delegated, RRsets: []zone.RRset{extra}},
+		apply.KindInvalid, "values", "records would total")
+	f.mustApply(SetRecords{
+		Domain: delegated,
+		RRsets: []zone.RRset{{Owner: mustName("x00.send.customer1.example"), Type: zone.TypeTXT}},
+	}) // frees space
 	f.mustApply(SetRecords{Domain: delegated, RRsets: []zone.RRset{extra}})
 }
 
@@ -113,7 +151,8 @@ func BenchmarkReplaceMaxRRsetsOfOneDomain(b *testing.B) {
 		commands[i] = SetRecords{Domain: d}
 		for n := range MaxDomainRRsets {
 			owner := fmt.Sprintf("s%03d._domainkey.send.customer1.example", n)
-			commands[i].RRsets = append(commands[i].RRsets, mustRRset(owner, zone.TypeCNAME, uint32(300+i), "key.other.example."))
+			commands[i].RRsets = append(commands[i].RRsets,
+				mustRRset(owner, zone.TypeCNAME, uint32(300+i), "key.other.example."))
 		}
 	}
 	f.mustApply(commands[0])

@@ -16,7 +16,8 @@ func BenchmarkReplica(b *testing.B) {
 	encodeBatch := func(newCommand func(n int) Command, from int) []byte {
 		var entries []Entry
 		for n := range batchSize {
-			entries = append(entries, Entry{At: f.now, Actor: "admin", Source: "192.0.2.1:4242", Command: newCommand(from + n)})
+			entries = append(entries,
+				Entry{At: f.now, Actor: "admin", Source: "192.0.2.1:4242", Command: newCommand(from + n)})
 		}
 		data, err := EncodeBatch(entries)
 		if err != nil {

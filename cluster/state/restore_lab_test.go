@@ -67,7 +67,8 @@ func logCost(t *testing.T, desc string, fn func()) {
 	wall, spent := time.Since(start), cpuUsed()-cpu
 	runtime.ReadMemStats(&after)
 	t.Logf("%s: %s, %s of CPU time, %d MiB allocated, %d collections", desc,
-		wall.Round(time.Millisecond), spent.Round(time.Millisecond), (after.TotalAlloc-before.TotalAlloc)>>20, after.NumGC-before.NumGC)
+		wall.Round(time.Millisecond), spent.Round(time.Millisecond),
+		(after.TotalAlloc-before.TotalAlloc)>>20, after.NumGC-before.NumGC)
 }
 
 // TestLabRestore measures the cost of loading a backup, and the time for which finishing the
@@ -83,7 +84,10 @@ func TestLabRestore(t *testing.T) {
 		entries := make([]Entry, n)
 		for k := range entries {
 			policy := fmt.Sprint("v=DMARC1; p=none; x=", st.Index(), k)
-			entries[k] = Entry{At: startTime + 200, Command: PatchDomain{ID: randomDomainID(st, random), DMARC: &policy}}
+			entries[k] = Entry{
+				At:      startTime + 200,
+				Command: PatchDomain{ID: randomDomainID(st, random), DMARC: &policy},
+			}
 		}
 		st, _, _ = st.Apply(st.Index()+1, entries)
 		return st

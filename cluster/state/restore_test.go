@@ -60,7 +60,8 @@ func TestRestoreAccountsForConcurrentChanges(t *testing.T) {
 		for d := range instant.Domains(ID{}) {
 			got, ok := next.Domain(d.ID)
 			if !ok || got.Name != d.Name {
-				t.Fatalf("domain %s = %+v, want the name of %+v, from a restore without concurrent changes", d.ID, got, d)
+				t.Fatalf("domain %s = %+v, want the name of %+v, from a restore without concurrent changes",
+					d.ID, got, d)
 			}
 			for s := range got.Slots() {
 				if other := d.slotWithKey(s.Key.Payload); other != nil && other.Leaked && !s.Leaked {
@@ -69,7 +70,8 @@ func TestRestoreAccountsForConcurrentChanges(t *testing.T) {
 			}
 		}
 		if next.DomainCount() != instant.DomainCount() || next.RecoveryEpoch() != current.RecoveryEpoch() {
-			t.Fatalf("DomainCount() = %d, RecoveryEpoch() = %d; want %d, %d", next.DomainCount(), next.RecoveryEpoch(), instant.DomainCount(), current.RecoveryEpoch())
+			t.Fatalf("DomainCount() = %d, RecoveryEpoch() = %d; want %d, %d",
+				next.DomainCount(), next.RecoveryEpoch(), instant.DomainCount(), current.RecoveryEpoch())
 		}
 	})
 }
@@ -85,13 +87,16 @@ func checkRestoreSupersedes(t fataler, next, current State) {
 	}
 	for d := range current.Domains(ID{}) {
 		for _, restored := range restoredTables.domainsNamed(d.Name) {
-			if d.Mode == zone.ModeDelegated && restored.Mode == zone.ModeDelegated && int32(restoredTables.delegatedZoneSerial(restored)-currentTables.delegatedZoneSerial(d)) <= 0 {
-				t.Fatalf("serial of %s went from %d to %d, want an increase", d.Name, currentTables.delegatedZoneSerial(d), restoredTables.delegatedZoneSerial(restored))
+			if d.Mode == zone.ModeDelegated && restored.Mode == zone.ModeDelegated &&
+				int32(restoredTables.delegatedZoneSerial(restored)-currentTables.delegatedZoneSerial(d)) <= 0 {
+				t.Fatalf("serial of %s went from %d to %d, want an increase",
+					d.Name, currentTables.delegatedZoneSerial(d), restoredTables.delegatedZoneSerial(restored))
 			}
 		}
 	}
 	for p := range current.PlatformConfig().AllZones() {
-		if restored, ok := restoredTables.platformConfig.ZoneByApex(p.Apex); ok && int32(restored.Serial-p.Serial) <= 0 {
+		restored, ok := restoredTables.platformConfig.ZoneByApex(p.Apex)
+		if ok && int32(restored.Serial-p.Serial) <= 0 {
 			t.Fatalf("serial of %s went from %d to %d, want an increase", p.Apex, p.Serial, restored.Serial)
 		}
 	}
@@ -246,7 +251,9 @@ func TestRestoreKeepsSetupLinksRevoked(t *testing.T) {
 // A restore must not make a stolen and revoked token valid again.
 func TestRestoreKeepsTokensRevoked(t *testing.T) {
 	addToken := func(n byte, role accounts.Role) accounts.AddAccessToken {
-		return accounts.AddAccessToken{Token: accounts.AccessToken{ID: fmt.Sprintf("t%d", n), Hash: [32]byte{n}, Role: role}}
+		return accounts.AddAccessToken{
+			Token: accounts.AccessToken{ID: fmt.Sprintf("t%d", n), Hash: [32]byte{n}, Role: role},
+		}
 	}
 	f := newFixture(t)
 	for n, role := range []accounts.Role{accounts.RoleAdmin, accounts.RoleSigner, accounts.RoleApp} {
@@ -292,8 +299,15 @@ func TestRestoreAdvancesAllSerials(t *testing.T) {
 		f.mustApply(newAddDomain(testID(2), "customer2.example", zone.ModeCNAME, "acme"))
 		backup := f.st
 		for n := range changes {
-			f.mustApply(SetRecords{Domain: delegated, RRsets: []zone.RRset{mustRRset(fmt.Sprintf("x%d.send.customer1.example", n), zone.TypeA, 300, "192.0.2.1")}})
-			f.mustApply(SetRecords{PlatformApex: mustName("p-dns.test"), RRsets: []zone.RRset{mustRRset(fmt.Sprintf("x%d.p-dns.test", n), zone.TypeA, 300, "192.0.2.1")}})
+			f.mustApply(SetRecords{
+				Domain: delegated,
+				RRsets: []zone.RRset{mustRRset(fmt.Sprintf("x%d.send.customer1.example", n),
+					zone.TypeA, 300, "192.0.2.1")},
+			})
+			f.mustApply(SetRecords{
+				PlatformApex: mustName("p-dns.test"),
+				RRsets:       []zone.RRset{mustRRset(fmt.Sprintf("x%d.p-dns.test", n), zone.TypeA, 300, "192.0.2.1")},
+			})
 		}
 		atStart := f.st
 		for n := range changes {
@@ -309,15 +323,18 @@ func TestRestoreAdvancesAllSerials(t *testing.T) {
 		before, _ := f.st.Domain(delegated)
 		oldSerial := currentTables.delegatedZoneSerial(before)
 		if got := restoredTables.delegatedZoneSerial(d); int32(got-oldSerial) <= 0 {
-			t.Errorf("%d changes: delegated zone's serial went from %d to %d, want an increase", changes, oldSerial, got)
+			t.Errorf("%d changes: delegated zone's serial went from %d to %d, want an increase",
+				changes, oldSerial, got)
 		}
 		got, _ := restoredTables.platformConfig.ZoneByApex(mustName("p-dns.test"))
 		oldZone, _ := currentTables.platformConfig.ZoneByApex(mustName("p-dns.test"))
 		if int32(got.Serial-oldZone.Serial) <= 0 {
-			t.Errorf("%d changes: platform zone's serial went from %d to %d, want an increase", changes, oldZone.Serial, got.Serial)
+			t.Errorf("%d changes: platform zone's serial went from %d to %d, want an increase",
+				changes, oldZone.Serial, got.Serial)
 		}
 		if next.RecoveryEpoch() != backup.RecoveryEpoch()+1 {
-			t.Errorf("RecoveryEpoch() = %d, want the cluster's epoch %d", next.RecoveryEpoch(), backup.RecoveryEpoch()+1)
+			t.Errorf("RecoveryEpoch() = %d, want the cluster's epoch %d",
+				next.RecoveryEpoch(), backup.RecoveryEpoch()+1)
 		}
 		// The new serials are also in the DNS answers, as after reloading a snapshot.
 		reloaded, err := ReadUntrustedSnapshot(bytes.NewReader(mustSnapshot(t, next)))

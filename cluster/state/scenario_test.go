@@ -41,7 +41,8 @@ func TestRotationScenarios(t *testing.T) {
 					for i, line := range lines[1:] {
 						if words := strings.Fields(line); len(words) > 0 && words[0] != "#" {
 							if got := s.do(words[0], words[1:]); got != "" {
-								t.Fatalf("%s, line %d of the scenario: got %s, want %s", filepath.Base(file), i+1, got, line)
+								t.Fatalf("%s, line %d of the scenario: got %s, want %s",
+									filepath.Base(file), i+1, got, line)
 							}
 						}
 					}
@@ -155,7 +156,8 @@ func (s *scenario) check(verb string, want []string) string {
 		}
 	case verb == "switch":
 		at, wait := s.st.NextSwitch(d, &d.Rings[0], s.now)
-		got = []string{remaining(at, "never"), strings.Fields("none schedule customer slot servers caches stopped")[wait]}
+		got = []string{remaining(at, "never"),
+			strings.Fields("none schedule customer slot servers caches stopped")[wait]}
 	case verb == "exposed":
 		e := s.st.Exposure(d, s.now)
 		got = append([]string{remaining(e.Until, "no")}, e.Pasted...)

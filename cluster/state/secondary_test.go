@@ -15,11 +15,21 @@ import (
 )
 
 func fakeTSIGSecret(label string, fill byte) *nodes.Secret {
-	return &nodes.Secret{Name: platform.SecondarySecretName(label), Sealed: bytes.Repeat([]byte{fill}, keys.SealedOverhead+32)}
+	return &nodes.Secret{
+		Name:   platform.SecondarySecretName(label),
+		Sealed: bytes.Repeat([]byte{fill}, keys.SealedOverhead+32),
+	}
 }
 
 func newPutSecondary(label, address string) platform.PutSecondary {
-	return platform.PutSecondary{Name: label, Addresses: []netip.Addr{netip.MustParseAddr(address)}, Secret: fakeTSIGSecret(label, 1), ServesDelegatedZones: false, SignsZones: false, NotifyTargets: nil}
+	return platform.PutSecondary{
+		Name:                 label,
+		Addresses:            []netip.Addr{netip.MustParseAddr(address)},
+		Secret:               fakeTSIGSecret(label, 1),
+		ServesDelegatedZones: false,
+		SignsZones:           false,
+		NotifyTargets:        nil,
+	}
 }
 
 // platformRRsetText returns the values of an RRset in a platform zone, separated by spaces.
@@ -42,11 +52,17 @@ func platformRRsetText(t *testing.T, st State, apex, owner string, typ zone.Type
 func TestRestoreKeepsSecondaries(t *testing.T) {
 	f := newFixture(t)
 	f.mustApply(newPutSecondary("removed", "203.0.113.53"))
-	f.mustApply(SetRecords{PlatformApex: mustName("p-dns.test"), RRsets: []zone.RRset{mustRRset("www.p-dns.test", zone.TypeA, 300, "192.0.2.1")}})
+	f.mustApply(SetRecords{
+		PlatformApex: mustName("p-dns.test"),
+		RRsets:       []zone.RRset{mustRRset("www.p-dns.test", zone.TypeA, 300, "192.0.2.1")},
+	})
 	backup := f.st
 	f.mustApply(platform.RecordParentStatus{Apex: mustName("p-dns.test"), HasDS: true, AllServersSign: true})
 	f.mustApply(platform.RemoveSecondary{Name: "removed", Immediate: true})
-	f.mustApply(SetRecords{PlatformApex: mustName("p-dns.test"), RRsets: []zone.RRset{{Owner: mustName("www.p-dns.test"), Type: zone.TypeA}}})
+	f.mustApply(SetRecords{
+		PlatformApex: mustName("p-dns.test"),
+		RRsets:       []zone.RRset{{Owner: mustName("www.p-dns.test"), Type: zone.TypeA}},
+	})
 	f.mustApply(newPutSecondary("www", "203.0.113.54"))
 	f.mustApply(newPutSecondary("added", "203.0.113.55"))
 	f.mustApply(platform.RecordSecondaryStatus{Name: "added", ListedInNS: new(true)})
@@ -66,7 +82,8 @@ func TestRestoreKeepsSecondaries(t *testing.T) {
 	if got := names(next); !slices.Equal(got, []string{"added"}) {
 		t.Errorf("secondaries after a restore in the same cluster = %v, want [added]", got)
 	}
-	if got := platformRRsetText(t, next, "p-dns.test", "p-dns.test", zone.TypeNS); !strings.HasSuffix(got, " added.p-dns.test.") {
+	got := platformRRsetText(t, next, "p-dns.test", "p-dns.test", zone.TypeNS)
+	if !strings.HasSuffix(got, " added.p-dns.test.") {
 		t.Errorf("NS records = %s, want added.p-dns.test. last", got)
 	}
 	dnssecStatus := func(st State) [2]bool {

@@ -41,15 +41,22 @@ func TestPutAndResealSecret(t *testing.T) {
 	}
 	old := other.Secret.Sealed
 	for name, h := range map[string]ResealedKey{
-		"wrong old prefix": {Secret: nodes.RootSecretName, OldCiphertextPrefix: sealed(1, 7)[:14], Sealed: sealed(2, 9)},
-		"no such secret":   {Secret: "x", OldCiphertextPrefix: old[:14], Sealed: sealed(2, 9)},
+		"wrong old prefix": {
+			Secret:              nodes.RootSecretName,
+			OldCiphertextPrefix: sealed(1, 7)[:14],
+			Sealed:              sealed(2, 9),
+		},
+		"no such secret": {Secret: "x", OldCiphertextPrefix: old[:14], Sealed: sealed(2, 9)},
 	} {
 		if f.mustApply(Reseal{[]ResealedKey{h}}).Changed {
 			t.Errorf("%s: Changed = true, want false", name)
 		}
 	}
-	f.mustApply(Reseal{[]ResealedKey{{Secret: nodes.RootSecretName, OldCiphertextPrefix: old[:14], Sealed: sealed(2, 9)}}})
-	if s, ok := f.st.Nodes().Secret(nodes.RootSecretName); !ok || !bytes.Equal(s.Sealed, sealed(2, 9)) || f.st.NumKeysToReseal() != 0 {
+	f.mustApply(Reseal{
+		[]ResealedKey{{Secret: nodes.RootSecretName, OldCiphertextPrefix: old[:14], Sealed: sealed(2, 9)}},
+	})
+	s, ok := f.st.Nodes().Secret(nodes.RootSecretName)
+	if !ok || !bytes.Equal(s.Sealed, sealed(2, 9)) || f.st.NumKeysToReseal() != 0 {
 		t.Errorf("after Reseal: secret = %v, backlog = %d; want the resealed secret, 0", s, f.st.NumKeysToReseal())
 	}
 	if _, ok := f.st.WithoutSecrets().Nodes().Secret(nodes.RootSecretName); ok {
@@ -62,7 +69,10 @@ func TestPutAndResealSecret(t *testing.T) {
 func TestRestoreKeepsOnlyCurrentRootSecret(t *testing.T) {
 	f := newFixture(t)
 	put := func(name string, fill byte) {
-		f.mustApply(nodes.PutSecret{Secret: nodes.Secret{Name: name, Sealed: bytes.Repeat([]byte{fill}, keys.SealedOverhead+32)}, Replace: true})
+		f.mustApply(nodes.PutSecret{
+			Secret:  nodes.Secret{Name: name, Sealed: bytes.Repeat([]byte{fill}, keys.SealedOverhead+32)},
+			Replace: true,
+		})
 	}
 	put("domain-connect", 1)
 	early := f.st // before the leader created the root secret

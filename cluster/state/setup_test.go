@@ -44,7 +44,8 @@ func TestChangeModeOnlyBeforeVerification(t *testing.T) {
 	}
 	checkStateInvariants(t, f.st)
 	f.mustApply(ChangeMode{testID(50), zone.ModeDelegated})
-	if reverted := f.domain(testID(50)); !slices.Equal(reverted.Servers, first.Servers) || reverted.Serial <= first.Serial {
+	reverted := f.domain(testID(50))
+	if !slices.Equal(reverted.Servers, first.Servers) || reverted.Serial <= first.Serial {
 		t.Errorf("domain after changing back = %+v, want the original name servers and a higher serial", reverted)
 	}
 	f.mustApply(ChangeMode{testID(50), zone.ModeCNAME})
@@ -82,10 +83,15 @@ func TestChangeModeRejectedIfDataWouldBeLost(t *testing.T) {
 		edit(&c)
 		f.mustApply(c)
 	}
-	add(50, "a.kept.test", zone.ModeCNAME, func(c *AddDomain) { c.BoundTargets.Bounce = mustName("bounce.old.p-dns.test") })
+	add(50, "a.kept.test", zone.ModeCNAME, func(c *AddDomain) {
+		c.BoundTargets.Bounce = mustName("bounce.old.p-dns.test")
+	})
 	add(51, "b.kept.test", zone.ModeCNAME, func(c *AddDomain) { *c = asImport(*c, "old") })
 	add(52, "c.kept.test", zone.ModeDelegated, func(*AddDomain) {})
-	f.mustApply(SetRecords{Domain: testID(52), RRsets: []zone.RRset{mustRRset("www.c.kept.test", zone.TypeA, 300, "192.0.2.1")}})
+	f.mustApply(SetRecords{
+		Domain: testID(52),
+		RRsets: []zone.RRset{mustRRset("www.c.kept.test", zone.TypeA, 300, "192.0.2.1")},
+	})
 	add(53, "both.kept.test", zone.ModeCNAME, func(*AddDomain) {})
 	add(54, "both.kept.test", zone.ModeDelegated, func(*AddDomain) {})
 	for n := uint64(50); n <= 54; n++ {

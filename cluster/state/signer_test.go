@@ -49,8 +49,14 @@ func TestDomainSignsSubdomainsAndParentsInScope(t *testing.T) {
 	f := newFixtureRequiringVerification(t)
 	id := f.addVerifiedDomain(1, "mail.physics.uni.test", "acme", "physics.uni.test")
 	for from, signs := range map[string]bool{
-		"mail.physics.uni.test": true, "x.y.mail.physics.uni.test": true, "physics.uni.test": true,
-		"uni.test": false, "test": false, "other.physics.uni.test": false, "ail.physics.uni.test": false, "physics.other.test": false,
+		"mail.physics.uni.test":     true,
+		"x.y.mail.physics.uni.test": true,
+		"physics.uni.test":          true,
+		"uni.test":                  false,
+		"test":                      false,
+		"other.physics.uni.test":    false,
+		"ail.physics.uni.test":      false,
+		"physics.other.test":        false,
 	} {
 		want := ID{}
 		if signs {
@@ -130,7 +136,10 @@ func TestPublicSuffixLookupIgnoresPendingSubdomains(t *testing.T) {
 	f := newFixtureRequiringVerification(t)
 	var entries []Entry
 	for i := range uint64(publicSuffixSampleSize + 1) {
-		entries = append(entries, Entry{At: f.now, Command: newAddDomain(testID(i+10), fmt.Sprintf("customer%d.test", i), zone.ModeCNAME, "acme")})
+		entries = append(entries, Entry{
+			At:      f.now,
+			Command: newAddDomain(testID(i+10), fmt.Sprintf("customer%d.test", i), zone.ModeCNAME, "acme"),
+		})
 	}
 	f.mustApplyBatch(entries)
 	f.checkUnsigned("test", TenantDomainFilter("acme"), UnsignedNoDomain)
@@ -148,7 +157,10 @@ func TestManyClaimsDoNotCausePermanentFailure(t *testing.T) {
 	f.mustApply(newAddDomain(testID(1), "send.customer.test", zone.ModeCNAME, "acme"))
 	var unproven []Entry
 	for i := range maxSubdomainsScannedPerMessage {
-		unproven = append(unproven, Entry{At: f.now, Command: newAddDomain(testID(uint64(i+2)), fmt.Sprintf("a%d.customer.test", i), zone.ModeCNAME, "zeta")})
+		unproven = append(unproven, Entry{
+			At:      f.now,
+			Command: newAddDomain(testID(uint64(i+2)), fmt.Sprintf("a%d.customer.test", i), zone.ModeCNAME, "zeta"),
+		})
 	}
 	f.mustApplyBatch(unproven)
 	f.mustApply(accounts.PatchTenant{ID: "zeta", Suspended: new(true)}) // so that these claims are not awaited themselves
@@ -312,7 +324,8 @@ func TestDomainAndTombstoneLimits(t *testing.T) {
 	} {
 		switch r := checkClusterDomainLimits(c.domains, c.tombstones); {
 		case r == nil && c.wantText != "", r != nil && (c.wantText == "" || !strings.Contains(r.Message, c.wantText)):
-			t.Errorf("checkClusterDomainLimits(%d, %d) = %v, want a rejection containing %q (none if empty)", c.domains, c.tombstones, r, c.wantText)
+			t.Errorf("checkClusterDomainLimits(%d, %d) = %v, want a rejection containing %q (none if empty)",
+				c.domains, c.tombstones, r, c.wantText)
 		}
 	}
 	f := newFixture(t)

@@ -55,7 +55,8 @@ func (n *simNode) numCachedNames(id ID, sim *simulation) (count int) {
 func (sim *simulation) fillResolverCache(n *simNode, st State, d *Domain) {
 	answers := map[zone.Name]resolverCacheEntry{}
 	for _, set := range st.ServedRRsets(d) {
-		if set.Type != zone.TypeTXT || !strings.Contains(set.Owner.String(), "_domainkey") && !strings.Contains(set.Owner.String(), ".dkim.") {
+		if set.Type != zone.TypeTXT ||
+			!strings.Contains(set.Owner.String(), "_domainkey") && !strings.Contains(set.Owner.String(), ".dkim.") {
 			continue
 		}
 		answers[set.Owner] = resolverCacheEntry{value: string(set.Data[0]), ttl: 2*int64(set.TTL) - simSkew}
@@ -90,7 +91,8 @@ func (sim *simulation) notePublications(old, d *Domain) {
 			k.name, _ = d.KeyRecordName(s.Selector)
 			sim.keys[s.Key.Payload] = k
 		}
-		reachesSecondaryNow := zoneAnswersRefused(old) && sim.latestState().PlatformConfig().HasSecondaryForDelegatedZones()
+		reachesSecondaryNow := zoneAnswersRefused(old) &&
+			sim.latestState().PlatformConfig().HasSecondaryForDelegatedZones()
 		if k.lateServers == nil || reachesSecondaryNow {
 			k.publishedAt, k.publishedIndex = sim.trueTime, sim.latestState().Index()
 			k.lateServers = map[int]bool{}
@@ -173,7 +175,8 @@ func (sim *simulation) checkSignature(k *simKey, payload string) {
 		case k.wasUrgent && k.lateServers[n.id]:
 			sim.counts["excusedFailures"]++
 		default:
-			sim.t.Fatalf("mail signed with %s must verify for another %d s, but %v", k.name, k.verifyUntil-sim.trueTime, err)
+			sim.t.Fatalf("mail signed with %s must verify for another %d s, but %v",
+				k.name, k.verifyUntil-sim.trueTime, err)
 		}
 	}
 }
@@ -191,7 +194,8 @@ func (sim *simulation) checkVerifiable(n *simNode, name zone.Name, payload strin
 	}
 	for _, a := range r.unexpiredOldAnswers {
 		if a.expiresAt > sim.trueTime && !strings.Contains(a.value, payload) {
-			return fmt.Errorf("the cache behind server %d may return %.40q for another %d s", n.id, a.value, a.expiresAt-sim.trueTime)
+			return fmt.Errorf("the cache behind server %d may return %.40q for another %d s",
+				n.id, a.value, a.expiresAt-sim.trueTime)
 		}
 	}
 	return nil

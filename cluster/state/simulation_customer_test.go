@@ -56,7 +56,8 @@ func (sim *simulation) editCustomerDNS() {
 	sim.lastEditedDomain = d.ID
 	sim.counts["customerDNSEdits"]++
 	editAll := rapid.IntRange(0, 3).Draw(sim.t, "all records") == 0
-	to := rapid.SampledFrom([]string{customerRecordCorrect, customerRecordCorrect, customerRecordCorrect, customerRecordAbsent, customerRecordWrong, "pasted"}).Draw(sim.t, "to")
+	to := rapid.SampledFrom([]string{customerRecordCorrect, customerRecordCorrect,
+		customerRecordCorrect, customerRecordAbsent, customerRecordWrong, "pasted"}).Draw(sim.t, "to")
 	ttl := rapid.SampledFrom([]int64{60, 3600, 86400}).Draw(sim.t, "customer's ttl")
 	records := sim.customerRecords[d.ID]
 	chosen := rapid.IntRange(0, len(records)-1).Draw(sim.t, "record")
@@ -216,7 +217,8 @@ func (sim *simulation) checkKeySwitch(old, d *Domain, c Command) {
 	if k.leaked {
 		sim.t.Fatalf("%s: %T activated the leaked key at %s", d.Name, c, s.Selector)
 	}
-	if !hadSecretKey || !sim.customerRecords[d.ID][d.customerRecordIndexOf(before[0])].lastObserved().leadsTo(before[0]) {
+	if !hadSecretKey ||
+		!sim.customerRecords[d.ID][d.customerRecordIndexOf(before[0])].lastObserved().leadsTo(before[0]) {
 		k.wasUrgent = true
 	}
 	if _, startedPending := sim.nsecTTLs[d.ID]; startedPending && sim.firstActivationIndex[d.ID] == 0 {

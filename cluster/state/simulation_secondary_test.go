@@ -47,8 +47,16 @@ var simSecondaryNames = [...]string{"backup1", delegatedSecondaryName}
 const delegatedSecondaryName = "backup2"
 
 func putSimSecondary(name string) Command {
-	secret := &nodes.Secret{Name: platform.SecondarySecretName(name), Sealed: bytes.Repeat([]byte{1}, keys.SealedOverhead+32)}
-	return platform.PutSecondary{Name: name, Addresses: []netip.Addr{netip.AddrFrom4([4]byte{203, 0, 113, name[len(name)-1]})}, Secret: secret, ServesDelegatedZones: name == delegatedSecondaryName}
+	secret := &nodes.Secret{
+		Name:   platform.SecondarySecretName(name),
+		Sealed: bytes.Repeat([]byte{1}, keys.SealedOverhead+32),
+	}
+	return platform.PutSecondary{
+		Name:                 name,
+		Addresses:            []netip.Addr{netip.AddrFrom4([4]byte{203, 0, 113, name[len(name)-1]})},
+		Secret:               secret,
+		ServesDelegatedZones: name == delegatedSecondaryName,
+	}
 }
 
 // initialSecondaryCommands returns commands that add the secondaries and list them in the NS
@@ -145,7 +153,8 @@ func (sim *simulation) transferZones() {
 			continue
 		}
 		from := sim.randomNode("copies from")
-		if !s.transfersStalled && from.up && from.appliedIndex > s.appliedIndex && rapid.IntRange(0, 3).Draw(sim.t, "copies") > 0 {
+		if !s.transfersStalled && from.up && from.appliedIndex > s.appliedIndex &&
+			rapid.IntRange(0, 3).Draw(sim.t, "copies") > 0 {
 			s.appliedIndex = from.appliedIndex
 			sim.counts["transfers"]++
 		}
@@ -157,7 +166,8 @@ func (sim *simulation) transferZones() {
 func (sim *simulation) refreshSecondaryCaches() {
 	for _, s := range sim.secondaries {
 		for _, n := range sim.allServers() {
-			if config, ok := sim.stateAt(n.appliedIndex).PlatformConfig().Secondary(s.name); ok && n.up && config.IsListedInNS() && !config.MarkedDown {
+			config, ok := sim.stateAt(n.appliedIndex).PlatformConfig().Secondary(s.name)
+			if ok && n.up && config.IsListedInNS() && !config.MarkedDown {
 				s.nsCachedUntil = sim.trueTime + zone.TTLNS
 			}
 		}
@@ -183,7 +193,8 @@ func (sim *simulation) refreshSecondaryCaches() {
 func (sim *simulation) fillSecondaryCache(s *simSecondary) {
 	st := sim.stateAt(s.appliedIndex)
 	for _, d := range sim.domainsOf(st) {
-		if !s.servesDomain(d) || s.cacheSources[d.ID] == d.Answers && len(sim.keyNamesByDomain[d.ID]) == s.numCachedNames(d.ID, sim) {
+		if !s.servesDomain(d) ||
+			s.cacheSources[d.ID] == d.Answers && len(sim.keyNamesByDomain[d.ID]) == s.numCachedNames(d.ID, sim) {
 			continue
 		}
 		s.cacheSources[d.ID] = d.Answers
@@ -226,7 +237,9 @@ func (sim *simulation) manageSecondaries() {
 // expired from all caches.
 func (sim *simulation) finishSecondaryRemoval(s *simSecondary, config *platform.Secondary) {
 	for _, o := range sim.secondaries {
-		if other, ok := sim.latestState().PlatformConfig().Secondary(o.name); ok && other.MayBeQueried() && sim.stateAt(o.appliedIndex).Time() <= config.DeletingSince && o.appliedIndex != sim.latestState().Index() {
+		other, ok := sim.latestState().PlatformConfig().Secondary(o.name)
+		if ok && other.MayBeQueried() && sim.stateAt(o.appliedIndex).Time() <= config.DeletingSince &&
+			o.appliedIndex != sim.latestState().Index() {
 			s.unlistedSince = 0
 			return
 		}

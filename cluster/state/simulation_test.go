@@ -148,9 +148,17 @@ func newInitialSimState(t *testing.T) State {
 			mode = zone.ModeCNAME
 		}
 		if i == numSimDomains-numSimPendingDomains {
-			f.mustApplyBatch([]Entry{{At: startTime, Actor: "admin-1", Command: SetSettings{Settings: Settings{ClusterID: "test"}}}})
+			f.mustApplyBatch([]Entry{
+				{At: startTime, Actor: "admin-1", Command: SetSettings{Settings: Settings{ClusterID: "test"}}},
+			})
 		}
-		f.mustApplyBatch([]Entry{{At: startTime, Actor: "admin-1", Command: newAddDomain(testID(uint64(i+1)), fmt.Sprintf("send.c%d.test", i), mode, "acme")}})
+		f.mustApplyBatch([]Entry{
+			{
+				At:      startTime,
+				Actor:   "admin-1",
+				Command: newAddDomain(testID(uint64(i+1)), fmt.Sprintf("send.c%d.test", i), mode, "acme"),
+			},
+		})
 	}
 	for _, c := range initialSecondaryCommands() {
 		f.mustApplyBatch([]Entry{{At: startTime, Actor: "admin-1", Command: c}})
@@ -159,7 +167,15 @@ func newInitialSimState(t *testing.T) State {
 }
 
 func newSimulation(t *rapid.T, initial State) *simulation {
-	sim := &simulation{t: t, trueTime: startTime, keys: map[string]*simKey{}, keyNamesByDomain: map[ID][]zone.Name{}, customerRecords: map[ID][]*simCustomerRecord{}, nsecTTLs: map[ID]int64{}, firstActivationIndex: map[ID]uint64{}}
+	sim := &simulation{
+		t:                    t,
+		trueTime:             startTime,
+		keys:                 map[string]*simKey{},
+		keyNamesByDomain:     map[ID][]zone.Name{},
+		customerRecords:      map[ID][]*simCustomerRecord{},
+		nsecTTLs:             map[ID]int64{},
+		firstActivationIndex: map[ID]uint64{},
+	}
 	sim.decoded = map[storedDomain]*Domain{}
 	sim.stateHistory = []State{initial}
 	sim.historyBaseIndex = initial.Index()
@@ -172,7 +188,10 @@ func newSimulation(t *rapid.T, initial State) *simulation {
 			if d.State == DomainPending {
 				value = simRecordValue{customerRecordAbsent, "", sim.negativeTTL(d.ID, CustomerRecordTTL)}
 			}
-			sim.customerRecords[d.ID] = append(sim.customerRecords[d.ID], &simCustomerRecord{current: value, observedValues: []valueObservation{{value, sim.historyBaseIndex, 0}}})
+			sim.customerRecords[d.ID] = append(sim.customerRecords[d.ID], &simCustomerRecord{
+				current:        value,
+				observedValues: []valueObservation{{value, sim.historyBaseIndex, 0}},
+			})
 		}
 	}
 	for range rapid.SampledFrom([]int{3, 3, 5}).Draw(t, "nodes") {
@@ -206,7 +225,12 @@ func (sim *simulation) domainsOf(st State) (list []*Domain) {
 // addNode adds a node that has caught up with the log.
 func (sim *simulation) addNode() {
 	sim.lastNodeID++
-	n := &simNode{id: sim.lastNodeID, up: true, resolverCache: map[zone.Name]*resolverCacheEntry{}, cacheSources: map[ID]zone.Answers{}}
+	n := &simNode{
+		id:            sim.lastNodeID,
+		up:            true,
+		resolverCache: map[zone.Name]*resolverCacheEntry{},
+		cacheSources:  map[ID]zone.Answers{},
+	}
 	n.clockOffset = int64(rapid.IntRange(-maxAccurateClockOffset, maxAccurateClockOffset).Draw(sim.t, "clock"))
 	n.appliedIndex = sim.latestState().Index()
 	n.durableIndex = sim.latestState().Index()
@@ -274,7 +298,9 @@ func (sim *simulation) advanceTime() {
 	}
 	for _, n := range sim.allServers() {
 		for _, r := range n.resolverCache {
-			r.unexpiredOldAnswers = slices.DeleteFunc(r.unexpiredOldAnswers, func(a staleAnswer) bool { return a.expiresAt < before })
+			r.unexpiredOldAnswers = slices.DeleteFunc(r.unexpiredOldAnswers, func(a staleAnswer) bool {
+				return a.expiresAt < before
+			})
 		}
 	}
 }

@@ -53,10 +53,16 @@ func commandsCreatingEverything() []Command {
 	fast := testPoolSpec()
 	fast.RotationPolicy.Period /= 2
 	return []Command{
-		SetRecords{PlatformApex: apex, RRsets: []zone.RRset{mustRRset(`odd\200\000.p-dns.test`, zone.TypeTXT, 300, "x")}},
+		SetRecords{
+			PlatformApex: apex,
+			RRsets:       []zone.RRset{mustRRset(`odd\200\000.p-dns.test`, zone.TypeTXT, 300, "x")},
+		},
 		platform.PutPool{ID: "second", Spec: long},
 		newAddDomain(testID(1), "send.customer.test", zone.ModeDelegated, "acme"),
-		SetRecords{Domain: testID(1), RRsets: []zone.RRset{mustRRset("www.send.customer.test", zone.TypeA, 300, "192.0.2.1", "192.0.2.2")}},
+		SetRecords{
+			Domain: testID(1),
+			RRsets: []zone.RRset{mustRRset("www.send.customer.test", zone.TypeA, 300, "192.0.2.1", "192.0.2.2")},
+		},
 		newAddDomain(testID(2), "customer.test", zone.ModeCNAME, "acme"),
 		RecordWatermarks{startTime, startTime, startTime},
 		StartRotation{testID(88), emergencyFor(testID(2), LeakSigned)},
@@ -65,10 +71,27 @@ func commandsCreatingEverything() []Command {
 		newAddDomain(testID(6), "customer.test", zone.ModeCNAME, "zeta"),
 		DeleteDomain{ID: testID(6)},
 		accounts.PatchTenant{ID: "zeta", Suspended: new(true)},
-		accounts.AddAccessToken{Token: accounts.AccessToken{ID: "a1", Hash: [32]byte{1}, Role: accounts.RoleStaff, AllowedSubnets: []netip.Prefix{netip.MustParsePrefix("192.0.2.0/24")}}},
+		accounts.AddAccessToken{
+			Token: accounts.AccessToken{
+				ID:             "a1",
+				Hash:           [32]byte{1},
+				Role:           accounts.RoleStaff,
+				AllowedSubnets: []netip.Prefix{netip.MustParsePrefix("192.0.2.0/24")},
+			},
+		},
 		platform.PutPool{ID: "default", Spec: fast}, // leaves a reschedule pending
-		SetSettings{Settings: Settings{ClusterID: "test", VerificationDisabled: true, Settings: platform.Settings{DMARCReportHost: mustName("reports.p-dns.test")}}},
-		RecordDMARCReport{7, startTime - day, startTime, []DMARCReportDomain{{testID(1), []DMARCReportKey{{keyID, 1200, 3, 2, VerdictPassing}}, 5, []DMARCFailureSource{{netip.MustParseAddr("203.0.113.9"), 3}}}, {Domain: testID(2)}}, "dmarc@receiver.test", 1},
+		SetSettings{
+			Settings: Settings{
+				ClusterID:            "test",
+				VerificationDisabled: true,
+				Settings:             platform.Settings{DMARCReportHost: mustName("reports.p-dns.test")},
+			},
+		},
+		RecordDMARCReport{7, startTime - day, startTime, []DMARCReportDomain{
+			{testID(1), []DMARCReportKey{{keyID, 1200, 3, 2, VerdictPassing}}, 5,
+				[]DMARCFailureSource{{netip.MustParseAddr("203.0.113.9"), 3}}},
+			{Domain: testID(2)},
+		}, "dmarc@receiver.test", 1},
 	}
 }
 
@@ -92,7 +115,10 @@ func TestSnapshotRoundTrip(t *testing.T) {
 		t.Error("the reloaded state lacks the pending reschedule")
 	}
 	// Both states must respond to further commands in the same way.
-	entries := []Entry{{At: f.now + day, Command: newAddDomain(testID(9), "next.test", zone.ModeCNAME, "acme")}, {At: f.now + day, Command: Reschedule{}}}
+	entries := []Entry{
+		{At: f.now + day, Command: newAddDomain(testID(9), "next.test", zone.ModeCNAME, "acme")},
+		{At: f.now + day, Command: Reschedule{}},
+	}
 	a, _, _ := f.st.Apply(99, entries)
 	b, _, _ := reloaded.Apply(99, entries)
 	if !bytes.Equal(mustSnapshot(t, a), mustSnapshot(t, b)) {
@@ -118,8 +144,10 @@ func TestReadSnapshotRejectsTruncation(t *testing.T) {
 		if n > 200 && n < len(data)-200 && n%13 != 0 {
 			continue
 		}
-		if _, err := ReadUntrustedSnapshot(bytes.NewReader(data[:n])); err == nil || !strings.Contains(err.Error(), "truncated") {
-			t.Fatalf("ReadUntrustedSnapshot of the first %d of %d bytes: error = %v, want a truncation error", n, len(data), err)
+		_, err := ReadUntrustedSnapshot(bytes.NewReader(data[:n]))
+		if err == nil || !strings.Contains(err.Error(), "truncated") {
+			t.Fatalf("ReadUntrustedSnapshot of the first %d of %d bytes: error = %v, want a truncation error",
+				n, len(data), err)
 		}
 	}
 	if _, err := ReadUntrustedSnapshot(bytes.NewReader(append(bytes.Clone(data), 0))); err == nil {
@@ -129,7 +157,8 @@ func TestReadSnapshotRejectsTruncation(t *testing.T) {
 		t.Errorf("ReadUntrustedSnapshot with one-byte reads: %v", err)
 	}
 	errDisk := errors.New("disk is broken")
-	if _, err := ReadUntrustedSnapshot(io.MultiReader(bytes.NewReader(data[:len(data)/2]), iotest.ErrReader(errDisk))); !errors.Is(err, errDisk) {
+	_, err := ReadUntrustedSnapshot(io.MultiReader(bytes.NewReader(data[:len(data)/2]), iotest.ErrReader(errDisk)))
+	if !errors.Is(err, errDisk) {
 		t.Errorf("ReadUntrustedSnapshot error = %v, want one that wraps %v", err, errDisk)
 	}
 }
@@ -150,7 +179,8 @@ func TestReadSnapshotDetectsBitFlips(t *testing.T) {
 
 func TestReadSnapshotErrorMessages(t *testing.T) {
 	data := mustSnapshot(t, newFixtureWithEverything(t).st)
-	newer := bytes.Replace(data, FirstStorageVersion.snapshotHeaderLine(), StorageVersion{MaxStorageVersion + 1, "v7.0.0"}.snapshotHeaderLine(), 1)
+	newer := bytes.Replace(data, FirstStorageVersion.snapshotHeaderLine(),
+		StorageVersion{MaxStorageVersion + 1, "v7.0.0"}.snapshotHeaderLine(), 1)
 	other := append([]byte("something else\n"), data...)
 	header := FirstStorageVersion.snapshotHeaderLine()
 	for name, c := range map[string]struct {
@@ -160,10 +190,13 @@ func TestReadSnapshotErrorMessages(t *testing.T) {
 		"newer storage version": {newer, "install authd v7.0.0"},
 		"not a snapshot":        {other, "not a snapshot"},
 		"empty":                 {nil, "truncated"},
-		"unknown section":       {assembleSnapshot(header, []snapshotFrame{{200, []byte("\x01x")}}), "install the release"},
-		"sections out of order": {assembleSnapshot(header, []snapshotFrame{{sectionTenants, nil}, {sectionCore, nil}}), "section 1 follows section 5"},
+		"unknown section": {assembleSnapshot(header, []snapshotFrame{{200, []byte("\x01x")}}),
+			"install the release"},
+		"sections out of order": {assembleSnapshot(header, []snapshotFrame{{sectionTenants, nil}, {sectionCore, nil}}),
+			"section 1 follows section 5"},
 	} {
-		if _, err := ReadUntrustedSnapshot(bytes.NewReader(c.snapshot)); err == nil || !strings.Contains(err.Error(), c.wantText) {
+		_, err := ReadUntrustedSnapshot(bytes.NewReader(c.snapshot))
+		if err == nil || !strings.Contains(err.Error(), c.wantText) {
 			t.Errorf("%s: ReadUntrustedSnapshot error = %v, want one containing %q", name, err, c.wantText)
 		}
 	}
@@ -181,7 +214,8 @@ func TestReadSnapshotDistrustsFrameLength(t *testing.T) {
 	}
 	runtime.ReadMemStats(&after)
 	if allocated := after.TotalAlloc - before.TotalAlloc; allocated > maxSnapshotFrameSize/2 {
-		t.Errorf("ReadUntrustedSnapshot allocated %d bytes for an empty frame, want at most half of its claimed length", allocated)
+		t.Errorf("ReadUntrustedSnapshot allocated %d bytes for an empty frame, want at most half of its claimed length",
+			allocated)
 	}
 }
 
@@ -234,7 +268,10 @@ func assembleSnapshot(head []byte, frames []snapshotFrame) []byte {
 // splitSnapshot returns the frames of a snapshot, without the end frame.
 func splitSnapshot(t testing.TB, snapshot []byte) (frames []snapshotFrame) {
 	header := len(FirstStorageVersion.snapshotHeaderLine())
-	r := &snapshotReader{r: bufio.NewReader(bytes.NewReader(snapshot[header:])), headerCRC: crc32.Checksum(snapshot[:header], castagnoli)}
+	r := &snapshotReader{
+		r:         bufio.NewReader(bytes.NewReader(snapshot[header:])),
+		headerCRC: crc32.Checksum(snapshot[:header], castagnoli),
+	}
 	for {
 		f, err := r.nextFrame()
 		if err != nil {
@@ -259,7 +296,13 @@ func TestConcurrentReadsAndAppliesShareState(t *testing.T) {
 			for i := range 30 {
 				next := old
 				for k := range 3 {
-					next, _, _ = next.Apply(uint64(100+k), []Entry{{At: f.now, Command: newAddDomain(testID(10_000+1000*n+uint64(10*i+k)), fmt.Sprintf("c%d-%d.test", i, k), zone.ModeCNAME, "acme")}})
+					next, _, _ = next.Apply(uint64(100+k), []Entry{
+						{
+							At: f.now,
+							Command: newAddDomain(testID(10_000+1000*n+uint64(10*i+k)),
+								fmt.Sprintf("c%d-%d.test", i, k), zone.ModeCNAME, "acme"),
+						},
+					})
 				}
 				if next.DomainCount() != old.DomainCount()+3 {
 					t.Errorf("DomainCount() = %d, want %d", next.DomainCount(), old.DomainCount()+3)

@@ -18,10 +18,12 @@ func TestParseStorageVersion(t *testing.T) {
 			t.Errorf("ParseStorageVersion(%q) = %+v, %v; want the original version", v, got, err)
 		}
 	}
-	if v, err := ParseStorageVersion("storage version 7 for authd v3.0.0, read by ten planets"); err != nil || v != (StorageVersion{7, "v3.0.0"}) {
+	if v, err := ParseStorageVersion("storage version 7 for authd v3.0.0, read by ten planets"); err != nil ||
+		v != (StorageVersion{7, "v3.0.0"}) {
 		t.Errorf("ParseStorageVersion with trailing text from a later release = %+v, %v; want version 7 of v3.0.0", v, err)
 	}
-	for _, text := range []string{"", "storage version ", "storage version 0", "storage version x", "7", "storage version 70000"} {
+	for _, text := range []string{"", "storage version ", "storage version 0",
+		"storage version x", "7", "storage version 70000"} {
 		if v, err := ParseStorageVersion(text); err == nil {
 			t.Errorf("ParseStorageVersion(%q) = %+v, want an error", text, v)
 		}
@@ -60,7 +62,8 @@ func TestStorageVersionMonotonicAndPinnable(t *testing.T) {
 // storage version. All nodes must therefore render them again when the version rises.
 func TestRaisingStorageVersionIsDeterministic(t *testing.T) {
 	before := newFixtureWithEverything(t).st
-	st, r := applyStorageVersion(before, SetStorageVersion{StorageVersion: StorageVersion{MaxStorageVersion + 1, "v1.1.0"}})
+	st, r := applyStorageVersion(before,
+		SetStorageVersion{StorageVersion: StorageVersion{MaxStorageVersion + 1, "v1.1.0"}})
 	if r != nil {
 		t.Fatal(r)
 	}
@@ -70,11 +73,14 @@ func TestRaisingStorageVersionIsDeterministic(t *testing.T) {
 	if diff := before.BuildDNSIndex().Diff(st.BuildDNSIndex()); len(diff) != 0 {
 		t.Errorf("DNS answers changed, although no rule depends on the new version: %v", diff)
 	}
-	replayed, _ := applyStorageVersion(before, SetStorageVersion{StorageVersion: StorageVersion{MaxStorageVersion + 1, "v1.1.0"}})
+	replayed, _ := applyStorageVersion(before,
+		SetStorageVersion{StorageVersion: StorageVersion{MaxStorageVersion + 1, "v1.1.0"}})
 	if !bytes.Equal(mustSnapshot(t, st), mustSnapshot(t, replayed)) {
 		t.Error("applying the same command twice produced different states")
 	}
-	if text := mustSnapshot(t, st); !bytes.HasPrefix(text, fmt.Appendf(nil, "authd snapshot, storage version %d for authd v1.1.0\n", MaxStorageVersion+1)) {
+	text := mustSnapshot(t, st)
+	if !bytes.HasPrefix(text, fmt.Appendf(nil, "authd snapshot, storage version %d for authd v1.1.0\n",
+		MaxStorageVersion+1)) {
 		t.Errorf("snapshot begins with %q, want a header with the new version", text[:40])
 	}
 	if _, err := ReadUntrustedSnapshot(bytes.NewReader(mustSnapshot(t, st))); !errors.Is(err, ErrIncompatibleRelease) {
@@ -83,11 +89,14 @@ func TestRaisingStorageVersionIsDeterministic(t *testing.T) {
 }
 
 func TestDecodeBatchRejectsUnsupportedStorageVersion(t *testing.T) {
-	batch, err := EncodeBatch([]Entry{{At: 1, Command: SetStorageVersion{StorageVersion: StorageVersion{MaxStorageVersion + 1, "v1.1.0"}}}})
+	batch, err := EncodeBatch([]Entry{
+		{At: 1, Command: SetStorageVersion{StorageVersion: StorageVersion{MaxStorageVersion + 1, "v1.1.0"}}},
+	})
 	if err != nil {
 		t.Fatal(err)
 	}
-	if _, err := DecodeBatch(batch); !errors.Is(err, ErrIncompatibleRelease) || !strings.Contains(err.Error(), "v1.1.0") {
+	if _, err := DecodeBatch(batch); !errors.Is(err, ErrIncompatibleRelease) ||
+		!strings.Contains(err.Error(), "v1.1.0") {
 		t.Errorf("DecodeBatch error = %v, want ErrIncompatibleRelease naming v1.1.0", err)
 	}
 }
@@ -114,7 +123,8 @@ func TestOnlyNonzeroFieldsRequireStorageVersion(t *testing.T) {
 			t.Errorf("storageVersionOf(%+v) = %d, want %d", c.value, got, c.version)
 		}
 	}
-	if !hasVersionTags(reflect.TypeFor[command](), map[reflect.Type]bool{}) || hasVersionTags(reflect.TypeFor[audit.Event](), map[reflect.Type]bool{}) {
+	if !hasVersionTags(reflect.TypeFor[command](), map[reflect.Type]bool{}) ||
+		hasVersionTags(reflect.TypeFor[audit.Event](), map[reflect.Type]bool{}) {
 		t.Error("want hasVersionTags to be true for the test's command type and false for audit.Event")
 	}
 }

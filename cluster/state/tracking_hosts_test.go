@@ -34,8 +34,10 @@ func TestTrackingHostRequiresObservedRecord(t *testing.T) {
 	check("only its own record exists", true, "links-cxas.customer.test")
 	f.verifyDomain(delegated)
 	check("zone delegated", true, "click.send.other.test")
-	check("not a tracking host", false, "customer.test", "a.links-cxas.customer.test", "acme-bounce-cxas.customer.test", "links.send.other.test",
-		"send.other.test", "bounce.send.other.test", "test", ".", strings.Repeat("a.", 100)+"test", f.domain(cname).Targets.Tracking.Name.String())
+	check("not a tracking host", false, "customer.test", "a.links-cxas.customer.test",
+		"acme-bounce-cxas.customer.test", "links.send.other.test",
+		"send.other.test", "bounce.send.other.test", "test", ".",
+		strings.Repeat("a.", 100)+"test", f.domain(cname).Targets.Tracking.Name.String())
 
 	f.mustApply(accounts.AddTenant{ID: "third"})
 	f.mustApply(newAddDomain(testID(3), "send.other.test", zone.ModeDelegated, "third"))
@@ -72,7 +74,8 @@ func TestCertificatesRateLimitedPerRegisteredDomain(t *testing.T) {
 	checkAllowedAt := func(d *Domain, want int64, desc string) {
 		t.Helper()
 		if got := f.st.TrackingCertAllowedAt(d); got != want {
-			t.Errorf("%s: TrackingCertAllowedAt is %d s after verification, want %d", desc, got-d.VerifiedAt, want-d.VerifiedAt)
+			t.Errorf("%s: TrackingCertAllowedAt is %d s after verification, want %d",
+				desc, got-d.VerifiedAt, want-d.VerifiedAt)
 		}
 	}
 	var all []*Domain
@@ -90,7 +93,8 @@ func TestCertificatesRateLimitedPerRegisteredDomain(t *testing.T) {
 	for n, d := range all {
 		want := d.VerifiedAt
 		if n >= maxWeeklyCertsPerRegisteredDomain {
-			want = all[n%maxWeeklyCertsPerRegisteredDomain].VerifiedAt + int64(n/maxWeeklyCertsPerRegisteredDomain)*certRateLimitPeriod
+			want = all[n%maxWeeklyCertsPerRegisteredDomain].VerifiedAt +
+				int64(n/maxWeeklyCertsPerRegisteredDomain)*certRateLimitPeriod
 		}
 		checkAllowedAt(d, want, d.Name.Host())
 	}

@@ -70,19 +70,22 @@ func TestZoneTransferCostWithManyDomains(t *testing.T) {
 
 	pool := testPoolSpec()
 	pool.SPF = []string{"ip4:198.51.100.0/24"}
-	changed, _, _ := st.Apply(st.Index()+1, []Entry{{At: startTime, Actor: "admin", Command: platform.PutPool{ID: "default", Spec: pool}}})
+	changed, _, _ := st.Apply(st.Index()+1,
+		[]Entry{{At: startTime, Actor: "admin", Command: platform.PutPool{ID: "default", Spec: pool}}})
 	start := time.Now()
 	if _, _, ok := changed.PlatformZoneChanges(st, mustName("p-dns.test")); ok {
 		t.Error("PlatformZoneChanges returned a diff for a pool change, want a full transfer")
 	}
 	t.Logf("ZoneChanges for a pool change took %s", time.Since(start))
 	policy := "v=DMARC1; p=none"
-	changed, _, _ = st.Apply(st.Index()+1, []Entry{{At: startTime, Actor: "admin", Command: PatchDomain{ID: testID(1), DMARC: &policy}}})
+	changed, _, _ = st.Apply(st.Index()+1,
+		[]Entry{{At: startTime, Actor: "admin", Command: PatchDomain{ID: testID(1), DMARC: &policy}}})
 	start = time.Now()
 	removed, added, ok := changed.PlatformZoneChanges(st, mustName("p-dns.test"))
 	if !ok || len(removed) != 1 || len(added) != 2 {
 		// One RRset in each list is the TXT record with the zone's serial.
-		t.Errorf("PlatformZoneChanges for a new DMARC policy = %v, %v, %t; want 1 removed, 2 added, true", removed, added, ok)
+		t.Errorf("PlatformZoneChanges for a new DMARC policy = %v, %v, %t; want 1 removed, 2 added, true",
+			removed, added, ok)
 	}
 	t.Logf("ZoneChanges for a domain change took %s", time.Since(start))
 }

@@ -84,7 +84,8 @@ func checkZoneTransferMatchesAnswers(t fataler, st State, index *zone.Index) {
 		for n := range st.candidateNamesIn(p) {
 			names[n] = true
 		}
-		for _, label := range []string{"dkim", "bounce", "click", "dmarc", "spf", "_report._dmarc", "_report._dmarc.in"} {
+		for _, label := range []string{"dkim", "bounce", "click",
+			"dmarc", "spf", "_report._dmarc", "_report._dmarc.in"} {
 			names[mustName(label+"."+p.Apex.Host())] = true
 		}
 		checkNameExistence(t, r, p, names, owners)
@@ -92,7 +93,8 @@ func checkZoneTransferMatchesAnswers(t fataler, st State, index *zone.Index) {
 			if isBelowZoneCut(p, n) {
 				continue
 			}
-			for _, typ := range []zone.Type{zone.TypeSOA, zone.TypeNS, zone.TypeA, zone.TypeAAAA, zone.TypeTXT, zone.TypeMX, zone.TypeCNAME, zone.TypeCAA} {
+			for _, typ := range []zone.Type{zone.TypeSOA, zone.TypeNS, zone.TypeA,
+				zone.TypeAAAA, zone.TypeTXT, zone.TypeMX, zone.TypeCNAME, zone.TypeCAA} {
 				want := sets[fmt.Sprint(n, typ)]
 				if want == nil && (wildcard || len(sets[fmt.Sprint(n, zone.TypeCNAME)]) > 0) {
 					continue
@@ -137,7 +139,8 @@ func checkNameExistence(t fataler, r *zone.Responder, p *platform.Zone, names, o
 			continue
 		}
 		if got := queryResponder(t, r, n, zone.TypeCNAME).Rcode; got != want {
-			t.Fatalf("%s: RCODE = %s, want %s as a secondary would answer", n.Host(), dns.RcodeToString[got], dns.RcodeToString[want])
+			t.Fatalf("%s: RCODE = %s, want %s as a secondary would answer",
+				n.Host(), dns.RcodeToString[got], dns.RcodeToString[want])
 		}
 	}
 }
@@ -192,7 +195,8 @@ func queryValues(t fataler, r *zone.Responder, n zone.Name, typ zone.Type) (all 
 // checkPlatformZoneChanges checks the platform zones after one log entry. The diff from
 // PlatformZoneChanges must turn the old zone into the new one, and the serial must rise exactly
 // when the records change.
-func checkPlatformZoneChanges(t fataler, before, after State, oldData, newData map[zone.Name]recordSet, entries []Entry) {
+func checkPlatformZoneChanges(t fataler, before, after State,
+	oldData, newData map[zone.Name]recordSet, entries []Entry) {
 	t.Helper()
 	for p := range after.PlatformConfig().AllZones() {
 		old, ok := before.PlatformConfig().ZoneByApex(p.Apex)
@@ -211,7 +215,8 @@ func checkPlatformZoneChanges(t fataler, before, after State, oldData, newData m
 		case changed && increase == 0:
 			t.Fatalf("%s changed without a new serial; entries: %+v", p.Apex.Host(), entries)
 		case !changed && increase > 0 && !serialMayRiseWithoutChange(before, after, entries):
-			t.Fatalf("serial of %s rose from %d to %d without a change; entries: %+v", p.Apex.Host(), old.Serial, p.Serial, entries)
+			t.Fatalf("serial of %s rose from %d to %d without a change; entries: %+v",
+				p.Apex.Host(), old.Serial, p.Serial, entries)
 		}
 	}
 }
@@ -259,10 +264,12 @@ func serialMayRiseWithoutChange(before, after State, entries []Entry) bool {
 		for d := range st.Domains(ID{}) {
 			oldDomain, _ := before.Domain(d.ID)
 			newDomain, _ := after.Domain(d.ID)
-			if oldDomain != nil && newDomain != nil && (oldDomain.Pool != newDomain.Pool || (oldDomain.DMARC == "") != (newDomain.DMARC == "")) {
+			if oldDomain != nil && newDomain != nil &&
+				(oldDomain.Pool != newDomain.Pool || (oldDomain.DMARC == "") != (newDomain.DMARC == "")) {
 				return true
 			}
-			if (oldDomain == nil || newDomain == nil || oldDomain.Answers != newDomain.Answers) && len(before.DomainsNamed(d.Name))+len(after.DomainsNamed(d.Name)) > 2 {
+			if (oldDomain == nil || newDomain == nil || oldDomain.Answers != newDomain.Answers) &&
+				len(before.DomainsNamed(d.Name))+len(after.DomainsNamed(d.Name)) > 2 {
 				return true
 			}
 		}
@@ -286,9 +293,18 @@ func TestDMARCReportAuthorizationHidesCustomerDomains(t *testing.T) {
 	pool.DMARC = "v=DMARC1; p=none; rua=mailto:x@in.p-dns.test,mailto:x@elsewhere.test"
 	f.mustApply(platform.PutPool{ID: "default", Spec: pool})
 	mx := func(host string) zone.RRset {
-		return zone.RRset{Owner: mustName(host), Type: zone.TypeMX, TTL: 300, Data: [][]byte{append([]byte{0, 5}, mustName("mx.example")...)}}
+		return zone.RRset{
+			Owner: mustName(host),
+			Type:  zone.TypeMX,
+			TTL:   300,
+			Data:  [][]byte{append([]byte{0, 5}, mustName("mx.example")...)},
+		}
 	}
-	f.mustApply(SetRecords{PlatformApex: mustName("p-dns.test"), RRsets: []zone.RRset{mx("own.p-dns.test"), mx("p-dns.test"), mustRRset("_dmarc.cut.p-dns.test", zone.TypeNS, 300, "ns.elsewhere.test."), mx("cut.p-dns.test")}})
+	f.mustApply(SetRecords{
+		PlatformApex: mustName("p-dns.test"),
+		RRsets: []zone.RRset{mx("own.p-dns.test"), mx("p-dns.test"),
+			mustRRset("_dmarc.cut.p-dns.test", zone.TypeNS, 300, "ns.elsewhere.test."), mx("cut.p-dns.test")},
+	})
 	domain := newAddDomain(testID(1), "send.customer.test", zone.ModeDelegated, "acme")
 	domain.DMARC = "v=DMARC1; p=none; rua=mailto:x@own.p-dns.test"
 	f.mustApply(domain)
@@ -354,8 +370,11 @@ func checkDelegatedZoneChanges(t fataler, before, after State) {
 	if removed, added, ok := after.CatalogChanges(before); ok {
 		checkZoneDiff(t, oldCatalog, newCatalog, removed, added)
 	}
-	if increase := int32(after.PlatformConfig().CatalogSerial() - before.PlatformConfig().CatalogSerial()); before.PlatformConfig().CatalogSerial() != 0 && (increase < 0 || (increase > 0) != !maps.Equal(oldCatalog, newCatalog)) {
-		t.Fatalf("catalog serial rose by %d, records changed = %t; want an increase exactly when they change", increase, !maps.Equal(oldCatalog, newCatalog))
+	increase := int32(after.PlatformConfig().CatalogSerial() - before.PlatformConfig().CatalogSerial())
+	if before.PlatformConfig().CatalogSerial() != 0 &&
+		(increase < 0 || (increase > 0) != !maps.Equal(oldCatalog, newCatalog)) {
+		t.Fatalf("catalog serial rose by %d, records changed = %t; want an increase exactly when they change",
+			increase, !maps.Equal(oldCatalog, newCatalog))
 	}
 	if before.PlatformConfig().CatalogSerial() == 0 {
 		// No secondary served these zones before, and a new one transfers all of them.
@@ -373,10 +392,12 @@ func checkDelegatedZoneChanges(t fataler, before, after State) {
 			continue
 		}
 		if serial, ok := notified[apex]; !ok || serial != soaSerial(soa) {
-			t.Fatalf("%s changed and has serial %d, but secondaries are notified of %d", apex.Host(), soaSerial(soa), serial)
+			t.Fatalf("%s changed and has serial %d, but secondaries are notified of %d",
+				apex.Host(), soaSerial(soa), serial)
 		}
 		if existed && int32(soaSerial(soa)-soaSerial(oldSOA)) <= 0 {
-			t.Fatalf("%s changed and its serial went from %d to %d, want an increase", apex.Host(), soaSerial(oldSOA), soaSerial(soa))
+			t.Fatalf("%s changed and its serial went from %d to %d, want an increase",
+				apex.Host(), soaSerial(oldSOA), soaSerial(soa))
 		}
 	}
 }
@@ -408,7 +429,8 @@ func TestSecondaryServesDelegatedZonesViaCatalog(t *testing.T) {
 		t.Errorf("ns1 has the addresses %s, want only the node's, as in the registrar's glue", got)
 	}
 	checkZoneTransferMatchesAnswers(t, f.st, f.st.BuildDNSIndex())
-	f.mustReject(platform.PutSecondary{Name: "copier", Addresses: []netip.Addr{netip.MustParseAddr("203.0.113.77")}}, apply.KindConflict, "serves_delegated_zones", "add another secondary")
+	f.mustReject(platform.PutSecondary{Name: "copier", Addresses: []netip.Addr{netip.MustParseAddr("203.0.113.77")}},
+		apply.KindConflict, "serves_delegated_zones", "add another secondary")
 	f.mustApply(platform.RemoveSecondary{Name: "copier"})
 	if got := addresses(); len(got) != 1 {
 		t.Errorf("addresses after dropping the secondary = %q, want only the node's", got)
@@ -469,8 +491,10 @@ func TestRestoreAdvancesDelegatedZoneSerials(t *testing.T) {
 	empty := State{t: new(tables)}
 	next := mustRestore(t, backup, empty, empty)
 	restored, _, _ := next.DelegatedZone(mustName("send.customer.test"))
-	if int32(soaSerial(restored)-soaSerial(lost)) <= 0 || int32(next.PlatformConfig().CatalogSerial()-f.st.PlatformConfig().CatalogSerial()) <= 0 {
-		t.Errorf("zone serial went from %d to %d, catalog serial from %d to %d; want both to increase", soaSerial(lost), soaSerial(restored), f.st.PlatformConfig().CatalogSerial(), next.PlatformConfig().CatalogSerial())
+	if int32(soaSerial(restored)-soaSerial(lost)) <= 0 ||
+		int32(next.PlatformConfig().CatalogSerial()-f.st.PlatformConfig().CatalogSerial()) <= 0 {
+		t.Errorf("zone serial went from %d to %d, catalog serial from %d to %d; want both to increase", soaSerial(lost),
+			soaSerial(restored), f.st.PlatformConfig().CatalogSerial(), next.PlatformConfig().CatalogSerial())
 	}
 }
 

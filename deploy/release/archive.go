@@ -12,7 +12,8 @@ import (
 )
 
 // documents lists the files and directories that are shipped with the program.
-var documents = []string{"README.md", "CHANGELOG.md", "LICENSE", "SECURITY.md", "THIRD_PARTY_NOTICES", "docs", "deploy/Caddyfile", "deploy/*.*"}
+var documents = []string{"README.md", "CHANGELOG.md", "LICENSE", "SECURITY.md",
+	"THIRD_PARTY_NOTICES", "docs", "deploy/Caddyfile", "deploy/*.*"}
 
 // An entry is a file in an archive, or a directory if its name ends with a slash.
 type entry struct {
@@ -25,7 +26,11 @@ type entry struct {
 
 // systems lists the platforms that get an archive, with the directory of their program. The macOS
 // build is only for evaluation.
-var systems = []struct{ name, program string }{{"linux_amd64", "amd64"}, {"linux_arm64", "arm64"}, {"darwin_arm64", "darwin-arm64"}}
+var systems = []struct{ name, program string }{
+	{"linux_amd64", "amd64"},
+	{"linux_arm64", "arm64"},
+	{"darwin_arm64", "darwin-arm64"},
+}
 
 // writeArchives writes a tar.gz file for each system, with the program, documents and examples.
 func (r release) writeArchives() error {
@@ -78,7 +83,15 @@ func writeTar(w io.Writer, entries []entry, at time.Time) error {
 }
 
 func writeEntry(t *tar.Writer, e entry, at time.Time) error {
-	header := &tar.Header{Typeflag: tar.TypeReg, Name: e.name, Mode: e.mode, Uid: e.owner, Gid: e.owner, ModTime: at, Format: tar.FormatPAX}
+	header := &tar.Header{
+		Typeflag: tar.TypeReg,
+		Name:     e.name,
+		Mode:     e.mode,
+		Uid:      e.owner,
+		Gid:      e.owner,
+		ModTime:  at,
+		Format:   tar.FormatPAX,
+	}
 	content := e.content
 	if strings.HasSuffix(e.name, "/") {
 		header.Typeflag = tar.TypeDir

@@ -28,7 +28,12 @@ type blob struct {
 }
 
 func newBlob(kind string, content []byte) blob {
-	return blob{MediaType: "application/vnd.oci.image." + kind, Digest: digest(content), Size: len(content), content: content}
+	return blob{
+		MediaType: "application/vnd.oci.image." + kind,
+		Digest:    digest(content),
+		Size:      len(content),
+		content:   content,
+	}
 }
 
 func (b blob) path() string { return "blobs/" + strings.Replace(b.Digest, ":", "/", 1) }
@@ -63,13 +68,23 @@ func (r release) writeImages() error {
 		layer := newBlob("layer.v1.tar+gzip", compressed.Bytes())
 		config := newBlob("config.v1+json", mustJSON(r.imageConfig(architecture, digest(root))))
 		manifest := newBlob("manifest.v1+json", mustJSON(map[string]any{
-			"schemaVersion": 2, "mediaType": "application/vnd.oci.image.manifest.v1+json", "config": config, "layers": []blob{layer},
+			"schemaVersion": 2,
+			"mediaType":     "application/vnd.oci.image.manifest.v1+json",
+			"config":        config,
+			"layers":        []blob{layer},
 		}))
 		tag := strings.ReplaceAll(r.version, "+", "-") // tags cannot contain a plus sign
-		manifest.Annotations = map[string]string{"org.opencontainers.image.ref.name": tag, "io.containerd.image.name": "docker.io/library/authd:" + tag}
+		manifest.Annotations = map[string]string{
+			"org.opencontainers.image.ref.name": tag,
+			"io.containerd.image.name":          "docker.io/library/authd:" + tag,
+		}
 		entries := []entry{
 			{name: "oci-layout", mode: 0o644, content: mustJSON(map[string]string{"imageLayoutVersion": "1.0.0"})},
-			{name: "index.json", mode: 0o644, content: mustJSON(map[string]any{"schemaVersion": 2, "manifests": []blob{manifest}})},
+			{
+				name:    "index.json",
+				mode:    0o644,
+				content: mustJSON(map[string]any{"schemaVersion": 2, "manifests": []blob{manifest}}),
+			},
 			{name: "manifest.json", mode: 0o644, content: mustJSON([]map[string]any{{
 				"Config": config.path(), "RepoTags": []string{"authd:" + tag}, "Layers": []string{layer.path()},
 			}})},

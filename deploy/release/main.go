@@ -50,7 +50,14 @@ func main() {
 	only := flag.String("only", "", "build only this part: notes, contents, archives, images or packages")
 	key := flag.String("key", "", "file of the SSH key that signs SHA256SUMS")
 	flag.Parse()
-	r := release{key: *key, version: strings.TrimPrefix(*version, "v"), time: time.Unix(*seconds, 0).UTC(), programs: *programs, out: *out, only: *only}
+	r := release{
+		key:      *key,
+		version:  strings.TrimPrefix(*version, "v"),
+		time:     time.Unix(*seconds, 0).UTC(),
+		programs: *programs,
+		out:      *out,
+		only:     *only,
+	}
 	if err := r.build(); err != nil {
 		fmt.Fprintln(os.Stderr, "release:", err)
 		os.Exit(1)
@@ -70,7 +77,13 @@ func (r release) build() error {
 	for _, part := range []struct {
 		name  string
 		build func() error
-	}{{"notes", r.writeNotes}, {"contents", r.writeSBOM}, {"archives", r.writeArchives}, {"images", r.writeImages}, {"packages", r.writePackages}} {
+	}{
+		{"notes", r.writeNotes},
+		{"contents", r.writeSBOM},
+		{"archives", r.writeArchives},
+		{"images", r.writeImages},
+		{"packages", r.writePackages},
+	} {
 		if r.only != "" && r.only != part.name {
 			continue
 		}

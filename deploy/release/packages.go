@@ -54,8 +54,14 @@ func (r release) writePackage(name, architecture string) error {
 
 // packageInfo reads the description of a package from deploy/package, for one format.
 func (r release) packageInfo(name, architecture, format, changelog string) (*nfpm.Info, error) {
-	values := map[string]string{"VERSION": r.version, "ARCH": architecture, "PROGRAMS": filepath.Join(r.programs, architecture), "CHANGELOG": changelog}
-	config, err := nfpm.ParseFileWithEnvMapping("deploy/package/"+name+".yaml", func(key string) string { return values[key] })
+	values := map[string]string{
+		"VERSION":   r.version,
+		"ARCH":      architecture,
+		"PROGRAMS":  filepath.Join(r.programs, architecture),
+		"CHANGELOG": changelog,
+	}
+	config, err := nfpm.ParseFileWithEnvMapping("deploy/package/"+name+".yaml",
+		func(key string) string { return values[key] })
 	if err != nil {
 		return nil, fmt.Errorf("deploy/package/%s.yaml: %w", name, err)
 	}

@@ -55,7 +55,12 @@ func TestReleaseIsReproducible(t *testing.T) {
 	commit := time.Date(2026, 12, 20, 12, 0, 0, 0, time.UTC)
 	var sums []string
 	for range 2 {
-		r := release{version: "1.2.0+5.g4c88482f0a1b", time: commit, programs: fakePrograms(t), out: filepath.Join(t.TempDir(), "dist")}
+		r := release{
+			version:  "1.2.0+5.g4c88482f0a1b",
+			time:     commit,
+			programs: fakePrograms(t),
+			out:      filepath.Join(t.TempDir(), "dist"),
+		}
 		if err := r.build(); err != nil {
 			t.Fatal(err)
 		}
@@ -127,7 +132,12 @@ func TestReleaseSignatureVerifies(t *testing.T) {
 // fixed version would not.
 func TestDocumentedFileNamesExist(t *testing.T) {
 	chdirRoot(t)
-	r := release{version: "1.2.0+5.g4c88482f0a1b", time: time.Unix(1766232000, 0), programs: fakePrograms(t), out: filepath.Join(t.TempDir(), "dist")}
+	r := release{
+		version:  "1.2.0+5.g4c88482f0a1b",
+		time:     time.Unix(1766232000, 0),
+		programs: fakePrograms(t),
+		out:      filepath.Join(t.TempDir(), "dist"),
+	}
 	if err := r.build(); err != nil {
 		t.Fatal(err)
 	}
@@ -136,7 +146,8 @@ func TestDocumentedFileNamesExist(t *testing.T) {
 		t.Fatal(err)
 	}
 	numNames := 0
-	for _, path := range append(documents, "docs/README.md", "README.md", "CONTRIBUTING.md", "deploy/compose.yml", "deploy/kubernetes.yml") {
+	for _, path := range append(documents, "docs/README.md", "README.md",
+		"CONTRIBUTING.md", "deploy/compose.yml", "deploy/kubernetes.yml") {
 		for _, name := range regexp.MustCompile(`authd[a-z-]*[-_][\d*][\w.*+-]*\.(deb|rpm|tar\.gz|tar)\b`).FindAllString(string(mustRead(t, path)), -1) {
 			numNames++
 			if files, err := filepath.Glob(filepath.Join(r.out, name)); err != nil || len(files) != 1 {
@@ -160,7 +171,12 @@ func TestPackagingToolsAcceptRelease(t *testing.T) {
 		}
 	}
 	chdirRoot(t)
-	r := release{version: "1.2.0", time: time.Unix(1766232000, 0), programs: fakePrograms(t), out: filepath.Join(t.TempDir(), "dist")}
+	r := release{
+		version:  "1.2.0",
+		time:     time.Unix(1766232000, 0),
+		programs: fakePrograms(t),
+		out:      filepath.Join(t.TempDir(), "dist"),
+	}
 	if err := os.Mkdir(r.out, 0o755); err != nil {
 		t.Fatal(err)
 	}
@@ -169,15 +185,18 @@ func TestPackagingToolsAcceptRelease(t *testing.T) {
 			t.Fatal(err)
 		}
 	}
-	if got := run(t, r.out, "dpkg-deb", "--field", "authd-dns_1.2.0_arm64.deb", "Package", "Version", "Architecture"); got != "Package: authd-dns\nVersion: 1.2.0\nArchitecture: arm64" {
+	got := run(t, r.out, "dpkg-deb", "--field", "authd-dns_1.2.0_arm64.deb", "Package", "Version", "Architecture")
+	if got != "Package: authd-dns\nVersion: 1.2.0\nArchitecture: arm64" {
 		t.Errorf("dpkg-deb --field = %q, want authd-dns 1.2.0 for arm64", got)
 	}
-	run(t, r.out, "lintian", "--allow-root", "--fail-on", "error", "authd-dns_1.2.0_amd64.deb", "authd-dns-agent_1.2.0_amd64.deb")
+	run(t, r.out, "lintian", "--allow-root", "--fail-on", "error",
+		"authd-dns_1.2.0_amd64.deb", "authd-dns-agent_1.2.0_amd64.deb")
 	for _, list := range []string{
 		run(t, r.out, "dpkg-deb", "--contents", "authd-dns-agent_1.2.0_arm64.deb"),
 		run(t, r.out, "rpm", "-qpl", "--nosignature", "authd-dns-agent-1.2.0-1.aarch64.rpm"),
 	} {
-		for _, want := range []string{"/usr/lib/systemd/system/authd-dns-agent.service", "/etc/authd-dns-agent/agent.toml"} {
+		for _, want := range []string{"/usr/lib/systemd/system/authd-dns-agent.service",
+			"/etc/authd-dns-agent/agent.toml"} {
 			if !strings.Contains(list, want) {
 				t.Errorf("authd-dns-agent lacks %s; it contains:\n%s", want, list)
 			}
@@ -191,7 +210,8 @@ func TestPackagingToolsAcceptRelease(t *testing.T) {
 			t.Errorf("an archive or image lacks the program; it contains:\n%s", list)
 		}
 	}
-	if got := run(t, r.out, "rpm", "-qp", "--nosignature", "authd-dns-1.2.0-1.aarch64.rpm"); got != "authd-dns-1.2.0-1.aarch64" {
+	if got := run(t, r.out, "rpm", "-qp", "--nosignature",
+		"authd-dns-1.2.0-1.aarch64.rpm"); got != "authd-dns-1.2.0-1.aarch64" {
 		t.Errorf("rpm -qp = %q, want authd-dns-1.2.0-1.aarch64", got)
 	}
 	for _, kind := range []string{"oci-archive", "docker-archive"} {
@@ -212,10 +232,14 @@ func TestPackagingToolsAcceptRelease(t *testing.T) {
 // ubuntuAuthdPaths lists the paths used by version 0.5.7 of Ubuntu's unrelated package authd, a
 // login daemon. Both packages may be installed, and removing one must not harm the other.
 var ubuntuAuthdPaths = []string{
-	"/etc/authd", "/etc/pam.d/gdm-authd", "/run/authd.sock", "/usr/bin/authctl", "/usr/libexec/authd", "/usr/libexec/authd-pam",
-	"/usr/lib/systemd/system/authd.service", "/usr/lib/systemd/system/authd.socket", "/usr/share/apport/package-hooks/authd.py",
-	"/usr/share/bash-completion/completions/authctl", "/usr/share/doc/authd", "/usr/share/fish/vendor_completions.d/authctl.fish",
-	"/usr/share/lintian/overrides/authd", "/usr/share/pam-configs/authd", "/usr/share/zsh/vendor-completions/_authctl", "/var/lib/authd",
+	"/etc/authd", "/etc/pam.d/gdm-authd", "/run/authd.sock",
+	"/usr/bin/authctl", "/usr/libexec/authd", "/usr/libexec/authd-pam",
+	"/usr/lib/systemd/system/authd.service", "/usr/lib/systemd/system/authd.socket",
+	"/usr/share/apport/package-hooks/authd.py",
+	"/usr/share/bash-completion/completions/authctl", "/usr/share/doc/authd",
+	"/usr/share/fish/vendor_completions.d/authctl.fish",
+	"/usr/share/lintian/overrides/authd", "/usr/share/pam-configs/authd",
+	"/usr/share/zsh/vendor-completions/_authctl", "/var/lib/authd",
 }
 
 func TestNoPathConflictsWithUbuntuAuthd(t *testing.T) {
@@ -231,7 +255,8 @@ func TestNoPathConflictsWithUbuntuAuthd(t *testing.T) {
 			if err != nil {
 				t.Fatal(err)
 			}
-			contents, err := files.PrepareForPackager(info.Contents, info.Umask, format, info.DisableGlobbing, info.MTime)
+			contents, err := files.PrepareForPackager(info.Contents,
+				info.Umask, format, info.DisableGlobbing, info.MTime)
 			if err != nil || len(contents) < 5 {
 				t.Fatalf("%s has %d files, error %v; want at least 5 and no error", name, len(contents), err)
 			}
@@ -244,7 +269,9 @@ func TestNoPathConflictsWithUbuntuAuthd(t *testing.T) {
 					t.Errorf("%s.%s: %s belongs to Ubuntu's package authd", name, format, path)
 				}
 				// Ubuntu's package may gain files, so only the command itself may be named authd.
-				if base, _, _ := strings.Cut(filepath.Base(path), "."); base == "authd" && path != "/usr/bin/authd" && !strings.HasPrefix(path, "/usr/share/doc/authd-dns/") {
+				base, _, _ := strings.Cut(filepath.Base(path), ".")
+				if base == "authd" && path != "/usr/bin/authd" &&
+					!strings.HasPrefix(path, "/usr/share/doc/authd-dns/") {
 					t.Errorf("%s.%s: %s has the name of Ubuntu's package", name, format, path)
 				}
 			}
@@ -258,7 +285,8 @@ func TestNoUserDirectoryOrUnitNamedAuthd(t *testing.T) {
 	chdirRoot(t)
 	forbidden := regexp.MustCompile(`(?m)^(?:User|Group|[A-Za-z]+Directory)=authd$|(?:etc|run|var/lib|share/doc)/authd(?:[^-a-z]|$)` +
 		`|(?:useradd|getent|systemctl|chown|install)\b.* authd(?:[ :;]|$)|\bauthd\.(?:service|timer|socket)|user\s+\W?authd[^-\w]`)
-	for _, bad := range []string{"User=authd", "StateDirectory=authd", "rm -rf /etc/authd /x", "useradd --system authd", "systemctl enable --now authd", "authd.service"} {
+	for _, bad := range []string{"User=authd", "StateDirectory=authd", "rm -rf /etc/authd /x",
+		"useradd --system authd", "systemctl enable --now authd", "authd.service"} {
 		if !forbidden.MatchString(bad) {
 			t.Fatalf("the pattern does not match %q", bad)
 		}
@@ -299,7 +327,8 @@ func TestVersionsSortInCommitOrder(t *testing.T) {
 			t.Fatal(err)
 		}
 		run(t, repo, "git", "add", ".")
-		run(t, repo, "git", "-c", "user.name=x", "-c", "user.email=x@x.test", "commit", "-q", "--allow-empty", "-m", "x")
+		run(t, repo, "git", "-c", "user.name=x", "-c", "user.email=x@x.test",
+			"commit", "-q", "--allow-empty", "-m", "x")
 		return run(t, repo, ".ci/version")
 	}
 	var versions []string
@@ -310,7 +339,8 @@ func TestVersionsSortInCommitOrder(t *testing.T) {
 		}
 		versions = append(versions, version)
 	}
-	if err := os.WriteFile(filepath.Join(repo, ".ci/version"), append([]byte("#!/bin/sh\n\n"), mustRead(t, script)...), 0o755); err != nil {
+	if err := os.WriteFile(filepath.Join(repo, ".ci/version"),
+		append([]byte("#!/bin/sh\n\n"), mustRead(t, script)...), 0o755); err != nil {
 		t.Fatal(err)
 	}
 	versions = append(versions, run(t, repo, ".ci/version"))

@@ -32,12 +32,24 @@ func (r release) writeSBOM() error {
 	if err != nil {
 		return fmt.Errorf("read modules of authd: %w", err)
 	}
-	modules := []component{{Type: "library", Name: "std", Version: info.GoVersion, PURL: "pkg:golang/std@" + strings.TrimPrefix(info.GoVersion, "go")}}
+	modules := []component{
+		{
+			Type:    "library",
+			Name:    "std",
+			Version: info.GoVersion,
+			PURL:    "pkg:golang/std@" + strings.TrimPrefix(info.GoVersion, "go"),
+		},
+	}
 	for _, m := range info.Deps {
 		if m.Replace != nil {
 			m = m.Replace
 		}
-		c := component{Type: "library", Name: m.Path, Version: m.Version, PURL: "pkg:golang/" + m.Path + "@" + m.Version}
+		c := component{
+			Type:    "library",
+			Name:    m.Path,
+			Version: m.Version,
+			PURL:    "pkg:golang/" + m.Path + "@" + m.Version,
+		}
 		if sum, err := base64.StdEncoding.DecodeString(strings.TrimPrefix(m.Sum, "h1:")); err == nil && len(sum) > 0 {
 			c.Hashes = []hash{{Algorithm: "SHA-256", Content: hex.EncodeToString(sum)}}
 		}

@@ -13,27 +13,37 @@ import (
 func TestConfigErrorsNameKeyAndRemedy(t *testing.T) {
 	const valid = "nodes = [\"https://192.0.2.11:8301\"]\ntoken_file = \"token\"\n"
 	for name, tt := range map[string]struct{ text, want string }{
-		"public milter":           {valid + "[milter]\nlisten = [\"0.0.0.0:8891\"]\n", "milter: listen: 0.0.0.0:8891 can be reached from other machines, and the milter signs mail for any client that reaches it: use a loopback address such as 127.0.0.1:8891"},
-		"milter without listen":   {valid + "[milter]\ntrusted_networks = [\"192.0.2.0/24\"]\n", "milter: listen: missing: set an address for the mail server, such as 127.0.0.1:8891"},
-		"invalid network":         {valid + "[milter]\nlisten = [\"127.0.0.1:1\"]\ntrusted_networks = [\"app\"]\n", `milter: trusted_networks: "app" is not a network such as 192.0.2.0/24`},
-		"all networks":            {valid + "[milter]\nlisten = [\"127.0.0.1:1\"]\ntrusted_networks = [\"0.0.0.0/0\"]\n", "list only the networks of your applications"},
-		"no nodes":                {"", "nodes: missing"},
-		"unknown key":             {valid + "hodl = \"1h\"\n", `FILE:3:1: unknown key "hodl"`},
-		"plain HTTP":              {"nodes = [\"http://192.0.2.11:8301\"]\n", "use https://"},
-		"public listener":         {valid + "listen = [\"0.0.0.0:8200\"]\n", "use a loopback address"},
-		"invalid address":         {valid + "listen = [\"8200\"]\n", `"8200" is not an address such as 127.0.0.1:8200`},
-		"relative socket":         {valid + "listen = [\"unix:keys.sock\"]\n", "must be an absolute path"},
-		"negative hold":           {valid + "listen = [\"127.0.0.1:1\"]\ncache_ttl = \"-1h\"\n", "cache_ttl: -1h0m0s must not be negative"},
-		"invalid duration":        {valid + "cache_ttl = \"long\"\n", "FILE:3:"},
-		"nothing to do":           {valid, "listen: missing"},
-		"unknown format":          {valid + "[[output]]\nformat = \"postfix\"\n", `format: "postfix" is not one of exim, opendkim, pem`},
-		"no directory":            {valid + "[[output]]\nformat = \"pem\"\n", "dir: missing"},
-		"duplicate directory":     {valid + strings.Repeat("[[output]]\nformat = \"pem\"\ndir = \"x\"\n", 2), "is used twice"},
-		"world-readable keys":     {valid + "[[output]]\nformat = \"pem\"\ndir = \"x\"\nmode = \"0644\"\n", "use 0600 or 0640"},
-		"invalid mode":            {valid + "[[output]]\nformat = \"pem\"\ndir = \"x\"\nmode = \"private\"\n", "is not a mode"},
+		"public milter": {valid + "[milter]\nlisten = [\"0.0.0.0:8891\"]\n",
+			"milter: listen: 0.0.0.0:8891 can be reached from other machines, and the milter signs mail for any client that reaches it: use a loopback address such as 127.0.0.1:8891"},
+		"milter without listen": {valid + "[milter]\ntrusted_networks = [\"192.0.2.0/24\"]\n",
+			"milter: listen: missing: set an address for the mail server, such as 127.0.0.1:8891"},
+		"invalid network": {valid + "[milter]\nlisten = [\"127.0.0.1:1\"]\ntrusted_networks = [\"app\"]\n",
+			`milter: trusted_networks: "app" is not a network such as 192.0.2.0/24`},
+		"all networks": {valid + "[milter]\nlisten = [\"127.0.0.1:1\"]\ntrusted_networks = [\"0.0.0.0/0\"]\n",
+			"list only the networks of your applications"},
+		"no nodes":        {"", "nodes: missing"},
+		"unknown key":     {valid + "hodl = \"1h\"\n", `FILE:3:1: unknown key "hodl"`},
+		"plain HTTP":      {"nodes = [\"http://192.0.2.11:8301\"]\n", "use https://"},
+		"public listener": {valid + "listen = [\"0.0.0.0:8200\"]\n", "use a loopback address"},
+		"invalid address": {valid + "listen = [\"8200\"]\n", `"8200" is not an address such as 127.0.0.1:8200`},
+		"relative socket": {valid + "listen = [\"unix:keys.sock\"]\n", "must be an absolute path"},
+		"negative hold": {valid + "listen = [\"127.0.0.1:1\"]\ncache_ttl = \"-1h\"\n",
+			"cache_ttl: -1h0m0s must not be negative"},
+		"invalid duration": {valid + "cache_ttl = \"long\"\n", "FILE:3:"},
+		"nothing to do":    {valid, "listen: missing"},
+		"unknown format": {valid + "[[output]]\nformat = \"postfix\"\n",
+			`format: "postfix" is not one of exim, opendkim, pem`},
+		"no directory": {valid + "[[output]]\nformat = \"pem\"\n", "dir: missing"},
+		"duplicate directory": {valid + strings.Repeat("[[output]]\nformat = \"pem\"\ndir = \"x\"\n", 2),
+			"is used twice"},
+		"world-readable keys": {valid + "[[output]]\nformat = \"pem\"\ndir = \"x\"\nmode = \"0644\"\n",
+			"use 0600 or 0640"},
+		"invalid mode": {valid + "[[output]]\nformat = \"pem\"\ndir = \"x\"\nmode = \"private\"\n",
+			"is not a mode"},
 		"relative reload program": {valid + "[[output]]\nformat = \"pem\"\ndir = \"x\"\nreload_command = [\"systemctl reload x\"]\n", "must be a program's absolute path"},
-		"no cache key":            {valid + "listen = [\"127.0.0.1:1\"]\ncache_dir = \"/var/lib/x\"\n", "cache_key_file: missing"},
-		"key in the cache":        {valid + "listen = [\"127.0.0.1:1\"]\ncache_dir = \"/var/lib/x\"\ncache_key_file = \"/var/lib/x/key\"\n", "has its key too"},
+		"no cache key": {valid + "listen = [\"127.0.0.1:1\"]\ncache_dir = \"/var/lib/x\"\n",
+			"cache_key_file: missing"},
+		"key in the cache": {valid + "listen = [\"127.0.0.1:1\"]\ncache_dir = \"/var/lib/x\"\ncache_key_file = \"/var/lib/x/key\"\n", "has its key too"},
 	} {
 		file := filepath.Join(t.TempDir(), "agent.toml")
 		if err := os.WriteFile(file, []byte(tt.text), 0o600); err != nil {
@@ -54,7 +64,9 @@ func TestUnsafeTokenFileRejected(t *testing.T) {
 		mode os.FileMode
 		want string
 	}{
-		{"authd_x\n", 0o644, "chmod o= " + file}, {"hello there", 0o600, "must contain one token"}, {"authd_x\n", 0o640, ""},
+		{"authd_x\n", 0o644, "chmod o= " + file},
+		{"hello there", 0o600, "must contain one token"},
+		{"authd_x\n", 0o640, ""},
 	} {
 		if err := os.WriteFile(file, []byte(step.text), step.mode); err != nil {
 			t.Fatal(err)
@@ -62,8 +74,10 @@ func TestUnsafeTokenFileRejected(t *testing.T) {
 		if err := os.Chmod(file, step.mode); err != nil {
 			t.Fatal(err)
 		}
-		if _, err := c.nodeClientConfig(); (err == nil) != (step.want == "") || err != nil && !strings.Contains(err.Error(), step.want) {
-			t.Errorf("token %q with mode %o: nodeClientConfig() = %v, want error text %q", step.text, step.mode, err, step.want)
+		_, err := c.nodeClientConfig()
+		if (err == nil) != (step.want == "") || err != nil && !strings.Contains(err.Error(), step.want) {
+			t.Errorf("token %q with mode %o: nodeClientConfig() = %v, want error text %q",
+				step.text, step.mode, err, step.want)
 		}
 	}
 	c.NodeTokenFile = ""
@@ -86,10 +100,12 @@ func TestExampleConfigHasEveryKey(t *testing.T) {
 	if err := c.validate(); err != nil {
 		t.Fatal(err)
 	}
-	for _, typ := range []reflect.Type{reflect.TypeFor[config](), reflect.TypeFor[milterConfig](), reflect.TypeFor[outputConfig]()} {
+	for _, typ := range []reflect.Type{reflect.TypeFor[config](),
+		reflect.TypeFor[milterConfig](), reflect.TypeFor[outputConfig]()} {
 		for i := range typ.NumField() {
 			key := typ.Field(i).Tag.Get("toml")
-			if !strings.Contains(string(text), "\n"+key+" = ") && !strings.Contains(string(text), "\n["+key+"]\n") && !strings.Contains(string(text), "\n[["+key+"]]\n") {
+			if !strings.Contains(string(text), "\n"+key+" = ") && !strings.Contains(string(text), "\n["+key+"]\n") &&
+				!strings.Contains(string(text), "\n[["+key+"]]\n") {
 				t.Errorf("%s has no key %s", example, key)
 			}
 		}

@@ -17,7 +17,11 @@ func TestDirRejectsSymlinkEscape(t *testing.T) {
 		return
 	}
 	const otherUID = 12345
-	for name, link := range map[string]string{"a directory of a domain": "theirs/files/keys/a.example", "all keys": "theirs/files/keys", "the whole directory": "theirs/files"} {
+	for name, link := range map[string]string{
+		"a directory of a domain": "theirs/files/keys/a.example",
+		"all keys":                "theirs/files/keys",
+		"the whole directory":     "theirs/files",
+	} {
 		top := t.TempDir()
 		outside := filepath.Join(top, "outside")
 		path := filepath.Join(top, link)
@@ -55,13 +59,17 @@ func TestDirFollowsTrustedSymlinks(t *testing.T) {
 	if err := os.Mkdir(filepath.Join(top, "real"), 0o700); err != nil {
 		t.Fatal(err)
 	}
-	for name, target := range map[string]string{"absolute": filepath.Join(top, "real"), "relative": "../" + filepath.Base(top) + "/real"} {
+	for name, target := range map[string]string{
+		"absolute": filepath.Join(top, "real"),
+		"relative": "../" + filepath.Base(top) + "/real",
+	} {
 		if err := os.Symlink(target, filepath.Join(top, name)); err != nil {
 			t.Fatal(err)
 		}
 		trusted, rest, err := resolveTrustedPrefix(filepath.Join(top, name, "x", "y"))
 		if err != nil || trusted != filepath.Join(top, "real") || rest != "x/y" {
-			t.Errorf("%s: resolveTrustedPrefix() = %q, %q, %v; want %q, \"x/y\", nil", name, trusted, rest, err, filepath.Join(top, "real"))
+			t.Errorf("%s: resolveTrustedPrefix() = %q, %q, %v; want %q, \"x/y\", nil",
+				name, trusted, rest, err, filepath.Join(top, "real"))
 		}
 	}
 	loop := filepath.Join(top, "loop")
@@ -85,8 +93,12 @@ func TestCheckNoOtherWriters(t *testing.T) {
 		mode     os.FileMode
 		want     string
 	}{
-		{0, 0, 0o755, ""}, {mailUID, 0, 0o755, ""}, {mailUID, 0, 0o770, ""}, {otherUID, 0, 0o755, "user " + strconv.Itoa(otherUID) + " can write to it"},
-		{0, 0, 0o777, "it is world-writable"}, {0, 0, 0o777 | os.ModeSticky, "it is world-writable"},
+		{0, 0, 0o755, ""},
+		{mailUID, 0, 0o755, ""},
+		{mailUID, 0, 0o770, ""},
+		{otherUID, 0, 0o755, "user " + strconv.Itoa(otherUID) + " can write to it"},
+		{0, 0, 0o777, "it is world-writable"},
+		{0, 0, 0o777 | os.ModeSticky, "it is world-writable"},
 	} {
 		if err := os.Chown(dir, tt.uid, tt.gid); err != nil {
 			t.Fatal(err)

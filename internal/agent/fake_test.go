@@ -44,7 +44,13 @@ var testLease = api.Lease{MaxAgeSeconds: 86400}
 var errDown = errors.New("connection refused")
 
 func newFakeCluster() *fakeCluster {
-	return &fakeCluster{signingDocsByDomain: map[string]api.SigningDocument{}, downNodes: map[string]bool{}, tokenRejectionText: "permission denied", noKeyReasons: map[string]string{}, requestCountByNode: map[string]int{}}
+	return &fakeCluster{
+		signingDocsByDomain: map[string]api.SigningDocument{},
+		downNodes:           map[string]bool{},
+		tokenRejectionText:  "permission denied",
+		noKeyReasons:        map[string]string{},
+		requestCountByNode:  map[string]int{},
+	}
 }
 
 // setKey makes the domain from sign with one key that has the given selector.
@@ -54,9 +60,20 @@ func (c *fakeCluster) setKey(from, selector string) { c.setSigningDomain(from, f
 func (c *fakeCluster) setSigningDomain(from, domain, selector string) {
 	c.mu.Lock()
 	defer c.mu.Unlock()
-	k := api.SigningKey{Selector: selector, Domain: domain, PrivateKey: api.SecretString(strings.Repeat("PEM of "+selector+" ", 150)), Algorithm: "rsa", Bits: 2048}
+	k := api.SigningKey{
+		Selector:   selector,
+		Domain:     domain,
+		PrivateKey: api.SecretString(strings.Repeat("PEM of "+selector+" ", 150)),
+		Algorithm:  "rsa",
+		Bits:       2048,
+	}
 	k.Fingerprint = "f0"
-	c.signingDocsByDomain[from] = api.SigningDocument{Selectors: []api.SigningKey{k}, Selector: selector, PrivateKey: k.PrivateKey, Domain: domain}
+	c.signingDocsByDomain[from] = api.SigningDocument{
+		Selectors:  []api.SigningKey{k},
+		Selector:   selector,
+		PrivateKey: k.PrivateKey,
+		Domain:     domain,
+	}
 }
 
 func (c *fakeCluster) setDown(down bool, hosts ...string) {
@@ -86,7 +103,8 @@ func (c *fakeCluster) RoundTrip(r *http.Request) (*http.Response, error) {
 	case path == "alignment":
 		q := r.URL.Query()
 		_, fromDomain, _ := strings.Cut(q.Get("from"), "@")
-		result := cmp.Or(c.alignments[tenantSender{q.Get("tenant"), fromDomain, q.Get("mail_from")}], api.AlignmentForeignFrom)
+		result := cmp.Or(c.alignments[tenantSender{q.Get("tenant"), fromDomain, q.Get("mail_from")}],
+			api.AlignmentForeignFrom)
 		if err := json.NewEncoder(w).Encode(api.AlignmentResponse{Result: result}); err != nil {
 			return nil, err
 		}
@@ -162,7 +180,10 @@ var testStartTime = time.Date(2026, 12, 1, 12, 0, 0, 0, time.UTC)
 func newTestAgent(t testing.TB, c *fakeCluster, cache *diskCache) *testAgent {
 	t.Helper()
 	logger := slog.New(slog.DiscardHandler)
-	n, err := newFailoverClient(api.ClientConfig{NodeAddresses: []string{"http://one", "http://two"}, Transport: c}, logger)
+	n, err := newFailoverClient(api.ClientConfig{
+		NodeAddresses: []string{"http://one", "http://two"},
+		Transport:     c,
+	}, logger)
 	if err != nil {
 		t.Fatal(err)
 	}

@@ -8,7 +8,13 @@ import (
 )
 
 func acmeFeedItem(selector string) api.FromDomainKeys {
-	return api.FromDomainKeys{From: sampleFromDomain, SigningDomain: sampleFromDomain, Selectors: []api.SigningSelector{{Selector: selector, Domain: sampleFromDomain, Algorithm: "rsa", Fingerprint: "f0"}}}
+	return api.FromDomainKeys{
+		From:          sampleFromDomain,
+		SigningDomain: sampleFromDomain,
+		Selectors: []api.SigningSelector{
+			{Selector: selector, Domain: sampleFromDomain, Algorithm: "rsa", Fingerprint: "f0"},
+		},
+	}
 }
 
 // newAgentFollowingFeed returns an agent that has read the feed's initial listing and has served

@@ -54,7 +54,10 @@ func fakeFetchForFeedItems(items map[string]api.FromDomainKeys) func(context.Con
 	return func(_ context.Context, from string) (s api.SigningDocument, err error) {
 		for _, k := range items[from].Selectors {
 			s.Selectors = append(s.Selectors, api.SigningKey{
-				Selector: k.Selector, Domain: k.Domain, Algorithm: k.Algorithm, PrivateKey: api.SecretString(testKey(k.Domain, k.Selector)),
+				Selector:    k.Selector,
+				Domain:      k.Domain,
+				Algorithm:   k.Algorithm,
+				PrivateKey:  api.SecretString(testKey(k.Domain, k.Selector)),
 				Fingerprint: k.Fingerprint,
 			})
 		}
@@ -65,7 +68,8 @@ func fakeFetchForFeedItems(items map[string]api.FromDomainKeys) func(context.Con
 func feedItemWithSelectors(from string, selectors ...string) api.FromDomainKeys {
 	s := api.FromDomainKeys{From: from, SigningDomain: "send." + from}
 	for _, selector := range selectors {
-		s.Selectors = append(s.Selectors, api.SigningSelector{Selector: selector, Domain: s.SigningDomain, Algorithm: "rsa", Fingerprint: "f0"})
+		s.Selectors = append(s.Selectors,
+			api.SigningSelector{Selector: selector, Domain: s.SigningDomain, Algorithm: "rsa", Fingerprint: "f0"})
 	}
 	return s
 }
@@ -78,7 +82,13 @@ func newTestWriter(t *testing.T, format, dir string, clock *fakeClock) *fileWrit
 		t.Fatal(err)
 	}
 	d.SyncWrites = false // the tests simulate process crashes, not power failures
-	f := &fileWriter{outputConfig: o, maxAge: defaultMaxAge, outputDir: d, logger: slog.New(slog.DiscardHandler), now: clock.read}
+	f := &fileWriter{
+		outputConfig: o,
+		maxAge:       defaultMaxAge,
+		outputDir:    d,
+		logger:       slog.New(slog.DiscardHandler),
+		now:          clock.read,
+	}
 	f.acknowledge = func(context.Context, api.Acknowledgment) error { return nil }
 	if err := f.loadState(); err != nil {
 		t.Fatal(err)
@@ -110,7 +120,8 @@ func selectorsInTables(t *testing.T, format, dir string) map[string]string {
 	}
 	checkKeyFile := func(from, domain, selector, path string) {
 		if text, err := os.ReadFile(path); err != nil || string(text) != testKey(domain, selector) {
-			t.Fatalf("%s: %s signs with selector %s of %s, but the key file is wrong or missing: %d bytes, %v", format, from, selector, domain, len(text), err)
+			t.Fatalf("%s: %s signs with selector %s of %s, but the key file is wrong or missing: %d bytes, %v",
+				format, from, selector, domain, len(text), err)
 		}
 	}
 	out := map[string]string{}
@@ -166,10 +177,23 @@ var errSimulatedCrash = errors.New("killed")
 // The test kills the agent before each of its steps in turn. The mail server must be able to use
 // the files at each of those points, and the next agent must complete them.
 func TestFilesUsableAfterCrashAtEachStep(t *testing.T) {
-	before := map[string]api.FromDomainKeys{"acme.example": feedItemWithSelectors("acme.example", "a1"), "zeta.example": feedItemWithSelectors("zeta.example", "z1"), "old.example": feedItemWithSelectors("old.example", "o1")}
-	after := map[string]api.FromDomainKeys{"acme.example": feedItemWithSelectors("acme.example", "a2"), "zeta.example": feedItemWithSelectors("zeta.example", "z1"), "new.example": feedItemWithSelectors("new.example", "n1")}
+	before := map[string]api.FromDomainKeys{
+		"acme.example": feedItemWithSelectors("acme.example", "a1"),
+		"zeta.example": feedItemWithSelectors("zeta.example", "z1"),
+		"old.example":  feedItemWithSelectors("old.example", "o1"),
+	}
+	after := map[string]api.FromDomainKeys{
+		"acme.example": feedItemWithSelectors("acme.example", "a2"),
+		"zeta.example": feedItemWithSelectors("zeta.example", "z1"),
+		"new.example":  feedItemWithSelectors("new.example", "n1"),
+	}
 	changes := feedPage("1", 2, after["acme.example"], after["new.example"], api.FromDomainKeys{From: "old.example"})
-	allowed := map[string][]string{"acme.example": {"a1", "a2"}, "zeta.example": {"z1"}, "old.example": {"o1", ""}, "new.example": {"n1", ""}}
+	allowed := map[string][]string{
+		"acme.example": {"a1", "a2"},
+		"zeta.example": {"z1"},
+		"old.example":  {"o1", ""},
+		"new.example":  {"n1", ""},
+	}
 	kills := 0
 	for _, format := range slices.Sorted(maps.Keys(tableFormats)) {
 		for last := 0; ; last++ {
@@ -197,7 +221,8 @@ func TestFilesUsableAfterCrashAtEachStep(t *testing.T) {
 			got := selectorsInTables(t, format, dir)
 			for from, selectors := range allowed {
 				if !slices.Contains(selectors, got[from]) {
-					t.Fatalf("%s, killed before step %d (%s): selector for %s = %q, want one of %q", format, last, crashStep, from, got[from], selectors)
+					t.Fatalf("%s, killed before step %d (%s): selector for %s = %q, want one of %q",
+						format, last, crashStep, from, got[from], selectors)
 				}
 			}
 			if err == nil {
@@ -209,14 +234,20 @@ func TestFilesUsableAfterCrashAtEachStep(t *testing.T) {
 			}
 			f = newTestWriter(t, format, dir, clock)
 			if f.state.FeedCursor != "1" {
-				t.Fatalf("%s, killed before step %d (%s): cursor after a restart = %q, want 1", format, last, crashStep, f.state.FeedCursor)
+				t.Fatalf("%s, killed before step %d (%s): cursor after a restart = %q, want 1",
+					format, last, crashStep, f.state.FeedCursor)
 			}
 			f.fetchKeys = fakeFetchForFeedItems(after)
 			if err := f.applyChanges(t.Context(), changes); err != nil {
 				t.Fatal(err)
 			}
-			if got := selectorsInTables(t, format, dir); !maps.Equal(got, map[string]string{"acme.example": "a2", "zeta.example": "z1", "new.example": "n1"}) {
-				t.Fatalf("%s, killed before step %d (%s): selectors after recovery = %v, want a2, z1 and n1", format, last, crashStep, got)
+			if got := selectorsInTables(t, format, dir); !maps.Equal(got, map[string]string{
+				"acme.example": "a2",
+				"zeta.example": "z1",
+				"new.example":  "n1",
+			}) {
+				t.Fatalf("%s, killed before step %d (%s): selectors after recovery = %v, want a2, z1 and n1",
+					format, last, crashStep, got)
 			}
 			if leftovers, _ := filepath.Glob(filepath.Join(dir, "*", "*", tempPrefix+"*")); len(leftovers) > 0 {
 				t.Fatalf("temporary files after recovery = %v, want none", leftovers)
@@ -263,13 +294,20 @@ func TestFetchFailureAffectsOnlyOneDomain(t *testing.T) {
 	dir := t.TempDir()
 	clock := &fakeClock{now: testStartTime}
 	f := newTestWriter(t, "opendkim", dir, clock)
-	initial := map[string]api.FromDomainKeys{"acme.example": feedItemWithSelectors("acme.example", "a1"), "zeta.example": feedItemWithSelectors("zeta.example", "z1")}
+	initial := map[string]api.FromDomainKeys{
+		"acme.example": feedItemWithSelectors("acme.example", "a1"),
+		"zeta.example": feedItemWithSelectors("zeta.example", "z1"),
+	}
 	f.fetchKeys = fakeFetchForFeedItems(initial)
-	if err := f.applyChanges(t.Context(), feedPage("", 1, initial["acme.example"], initial["zeta.example"])); err != nil {
+	err := f.applyChanges(t.Context(), feedPage("", 1, initial["acme.example"], initial["zeta.example"]))
+	if err != nil {
 		t.Fatal(err)
 	}
 	clock.advance(time.Hour)
-	next := map[string]api.FromDomainKeys{"acme.example": feedItemWithSelectors("acme.example", "a2"), "zeta.example": feedItemWithSelectors("zeta.example", "z2")}
+	next := map[string]api.FromDomainKeys{
+		"acme.example": feedItemWithSelectors("acme.example", "a2"),
+		"zeta.example": feedItemWithSelectors("zeta.example", "z2"),
+	}
 	f.fetchKeys = func(ctx context.Context, from string) (api.SigningDocument, error) {
 		if from == "acme.example" {
 			return api.SigningDocument{}, errors.New("the node cannot open the key")
@@ -289,7 +327,8 @@ func TestFetchFailureAffectsOnlyOneDomain(t *testing.T) {
 		return body
 	}
 	f.SignerName = "mx-1"
-	if want := fmt.Sprintf("\nauthd_agent_files_last_sync_timestamp_seconds{signer=\"mx-1\"} %d\n", testStartTime.Unix()); !strings.Contains(metrics(), want) {
+	if want := fmt.Sprintf("\nauthd_agent_files_last_sync_timestamp_seconds{signer=\"mx-1\"} %d\n",
+		testStartTime.Unix()); !strings.Contains(metrics(), want) {
 		t.Errorf("while a key is missing, the metrics do not contain %q:\n%s", want, metrics())
 	}
 	f.fetchKeys = fakeFetchForFeedItems(next)
@@ -299,7 +338,8 @@ func TestFetchFailureAffectsOnlyOneDomain(t *testing.T) {
 	if got := selectorsInTables(t, "opendkim", dir); got["acme.example"] != "a2" {
 		t.Errorf("selectors after the key arrived = %v, want a2 for acme.example", got)
 	}
-	if want := fmt.Sprintf("{signer=\"mx-1\"} %d\n", testStartTime.Add(time.Hour).Unix()); !strings.Contains(metrics(), want) {
+	if want := fmt.Sprintf("{signer=\"mx-1\"} %d\n",
+		testStartTime.Add(time.Hour).Unix()); !strings.Contains(metrics(), want) {
 		t.Errorf("after all keys arrived, the metrics do not contain %q:\n%s", want, metrics())
 	}
 }
@@ -315,12 +355,16 @@ func TestReloadRunsAfterTablesAreWritten(t *testing.T) {
 	if err := f.applyChanges(t.Context(), feedPage("", 1, acme)); err != nil {
 		t.Fatal(err)
 	}
-	if text, err := os.ReadFile(copied); err != nil || !strings.Contains(string(text), "\n*@acme.example acme.example\n") {
+	text, err := os.ReadFile(copied)
+	if err != nil || !strings.Contains(string(text), "\n*@acme.example acme.example\n") {
 		t.Errorf("SigningTable during the reload = %q, %v; want a line for acme.example", text, err)
 	}
 	f.ReloadCommand = []string{"/bin/cp", "/nonexistent", copied}
-	f.fetchKeys = fakeFetchForFeedItems(map[string]api.FromDomainKeys{"acme.example": feedItemWithSelectors("acme.example", "a2")})
-	if err := f.applyChanges(t.Context(), feedPage("1", 2, feedItemWithSelectors("acme.example", "a2"))); err == nil || !strings.Contains(err.Error(), "/nonexistent") {
+	f.fetchKeys = fakeFetchForFeedItems(map[string]api.FromDomainKeys{
+		"acme.example": feedItemWithSelectors("acme.example", "a2"),
+	})
+	if err := f.applyChanges(t.Context(), feedPage("1", 2, feedItemWithSelectors("acme.example", "a2"))); err == nil ||
+		!strings.Contains(err.Error(), "/nonexistent") {
 		t.Errorf("applyChanges() with a failing reload = %v, want the command's error", err)
 	}
 	if f.state.FeedCursor != "1" {
@@ -336,7 +380,15 @@ func TestWriterRetriesUntilKeyMatchesFeed(t *testing.T) {
 	acme.Selectors[0].Fingerprint = "new"
 	fetchCount := 0
 	f.fetchKeys = func(context.Context, string) (s api.SigningDocument, err error) {
-		s.Selectors = []api.SigningKey{{Selector: "a1", Domain: acme.SigningDomain, Algorithm: "rsa", PrivateKey: api.SecretString(testKey("", "old")), Fingerprint: "old"}}
+		s.Selectors = []api.SigningKey{
+			{
+				Selector:    "a1",
+				Domain:      acme.SigningDomain,
+				Algorithm:   "rsa",
+				PrivateKey:  api.SecretString(testKey("", "old")),
+				Fingerprint: "old",
+			},
+		}
 		fetchCount++
 		if fetchCount > 2 {
 			s.Selectors[0].PrivateKey = api.SecretString(testKey(acme.SigningDomain, "a1"))
@@ -354,7 +406,12 @@ func TestWriterRetriesUntilKeyMatchesFeed(t *testing.T) {
 
 func TestWriteKeyRejectsUnsafeNames(t *testing.T) {
 	f := newTestWriter(t, "pem", t.TempDir(), &fakeClock{now: testStartTime})
-	for _, k := range []api.SigningKey{{Selector: "../../x", Domain: "a.example"}, {Selector: "x", Domain: ".."}, {Selector: "a b", Domain: "a.example"}, {Selector: "", Domain: "a"}} {
+	for _, k := range []api.SigningKey{
+		{Selector: "../../x", Domain: "a.example"},
+		{Selector: "x", Domain: ".."},
+		{Selector: "a b", Domain: "a.example"},
+		{Selector: "", Domain: "a"},
+	} {
 		k.Algorithm = "rsa"
 		k.PrivateKey = api.SecretString(testKey(k.Domain, k.Selector))
 		if _, err := f.writeKey(k); err == nil || !strings.Contains(err.Error(), "not a safe file name") {
@@ -371,7 +428,11 @@ func TestReloadsAreThrottled(t *testing.T) {
 	for _, tt := range []struct {
 		changes      api.SigningChanges
 		wantCooldown bool
-	}{{feedPage("", 1), true}, {feedPage("1", 2), false}, {feedPage("2", 3, api.FromDomainKeys{From: "a.test", NoKeyAction: "none yet"}), true}} {
+	}{
+		{feedPage("", 1), true},
+		{feedPage("1", 2), false},
+		{feedPage("2", 3, api.FromDomainKeys{From: "a.test", NoKeyAction: "none yet"}), true},
+	} {
 		ctx, stop := context.WithCancel(t.Context())
 		startTime := time.Now()
 		if tt.wantCooldown {
@@ -395,7 +456,10 @@ func newPopulatedWriter(t *testing.T, format string) (*fileWriter, *fakeClock, m
 	t.Helper()
 	clock := &fakeClock{now: testStartTime}
 	f := newTestWriter(t, format, filepath.Join(t.TempDir(), "files"), clock)
-	items := map[string]api.FromDomainKeys{"acme.example": feedItemWithSelectors("acme.example", "a1"), "zeta.example": feedItemWithSelectors("zeta.example", "z1")}
+	items := map[string]api.FromDomainKeys{
+		"acme.example": feedItemWithSelectors("acme.example", "a1"),
+		"zeta.example": feedItemWithSelectors("zeta.example", "z1"),
+	}
 	f.fetchKeys = fakeFetchForFeedItems(items)
 	if err := f.applyChanges(t.Context(), feedPage("", 1, items["acme.example"], items["zeta.example"])); err != nil {
 		t.Fatal(err)
@@ -411,17 +475,27 @@ func failingFetch(context.Context, string) (api.SigningDocument, error) {
 func TestDamagedFilesAreRewritten(t *testing.T) {
 	const key = "keys/send.acme.example/a1.pem"
 	for name, damage := range map[string]func(dir string) error{
-		"a deleted key":       func(dir string) error { return os.Remove(filepath.Join(dir, key)) },
-		"an empty key":        func(dir string) error { return os.Truncate(filepath.Join(dir, key), 0) },
-		"another key":         func(dir string) error { return os.WriteFile(filepath.Join(dir, key), []byte(testKey("x", "y")), 0o600) },
-		"an unreadable key":   func(dir string) error { return os.Chmod(filepath.Join(dir, key), 0) },
-		"deleted keys":        func(dir string) error { return os.RemoveAll(filepath.Join(dir, keysDir)) },
-		"a deleted table":     func(dir string) error { return os.Remove(filepath.Join(dir, "SigningTable")) },
-		"a damaged table":     func(dir string) error { return os.WriteFile(filepath.Join(dir, "KeyTable"), []byte("x"), 0o600) },
+		"a deleted key": func(dir string) error { return os.Remove(filepath.Join(dir, key)) },
+		"an empty key":  func(dir string) error { return os.Truncate(filepath.Join(dir, key), 0) },
+		"another key": func(dir string) error {
+			return os.WriteFile(filepath.Join(dir, key),
+				[]byte(testKey("x", "y")), 0o600)
+		},
+		"an unreadable key": func(dir string) error { return os.Chmod(filepath.Join(dir, key), 0) },
+		"deleted keys":      func(dir string) error { return os.RemoveAll(filepath.Join(dir, keysDir)) },
+		"a deleted table":   func(dir string) error { return os.Remove(filepath.Join(dir, "SigningTable")) },
+		"a damaged table": func(dir string) error {
+			return os.WriteFile(filepath.Join(dir, "KeyTable"),
+				[]byte("x"), 0o600)
+		},
 		"a deleted directory": os.RemoveAll,
-		"a damaged state":     func(dir string) error { return os.WriteFile(filepath.Join(dir, stateFile), []byte("{"), 0o600) },
+		"a damaged state": func(dir string) error {
+			return os.WriteFile(filepath.Join(dir, stateFile),
+				[]byte("{"), 0o600)
+		},
 		"a table replaced by a symlink": func(dir string) error {
-			return errors.Join(os.Remove(filepath.Join(dir, "KeyTable")), os.Symlink("/", filepath.Join(dir, "KeyTable")))
+			return errors.Join(os.Remove(filepath.Join(dir, "KeyTable")),
+				os.Symlink("/", filepath.Join(dir, "KeyTable")))
 		},
 	} {
 		f, clock, want := newPopulatedWriter(t, "opendkim")
@@ -504,7 +578,8 @@ func TestKeysInFilesExpire(t *testing.T) {
 		if err := f.handleOffline(t.Context()); err != nil {
 			t.Fatal(err)
 		}
-		if _, err := os.Stat(filepath.Join(f.Dir, f.keyFileName("send.acme.example", "a1", "f0"))); (err == nil) != tt.wantSigning {
+		_, err := os.Stat(filepath.Join(f.Dir, f.keyFileName("send.acme.example", "a1", "f0")))
+		if (err == nil) != tt.wantSigning {
 			t.Errorf("%s: Stat(private key) = %v, want file to exist = %t", name, err, tt.wantSigning)
 		}
 	}
@@ -572,7 +647,8 @@ func TestMissingKeyReloadsOnce(t *testing.T) {
 		f.lastPageCausedReload = false
 		err := f.applyChanges(t.Context(), step.page)
 		if (err != nil) != step.reloadFails || f.lastPageCausedReload != step.wantReload {
-			t.Errorf("%s: applyChanges() = %v, reloaded = %t; want error = %t, reloaded = %t", step.name, err, f.lastPageCausedReload, step.reloadFails, step.wantReload)
+			t.Errorf("%s: applyChanges() = %v, reloaded = %t; want error = %t, reloaded = %t",
+				step.name, err, f.lastPageCausedReload, step.reloadFails, step.wantReload)
 		}
 	}
 }
@@ -599,9 +675,17 @@ func (f fakeClusterWithFeed) RoundTrip(r *http.Request) (*http.Response, error) 
 func TestExportOnlyFetchesEachKeyOnce(t *testing.T) {
 	c := newFakeCluster()
 	c.setKey("a.example", "s1")
-	item := api.FromDomainKeys{From: "a.example", SigningDomain: "a.example", Selectors: []api.SigningSelector{{Selector: "s1", Domain: "a.example", Algorithm: "rsa", Fingerprint: "f0"}}}
-	nodes := fakeClusterWithFeed{c, []api.FromDomainKeys{item, {From: "b.example", SigningDomain: "b.example", Selectors: []api.SigningSelector{}, NoKeyAction: "defer"}}}
-	domains, err := Export(t.Context(), api.ClientConfig{NodeAddresses: []string{"http://one"}, Transport: nodes}, filepath.Join(t.TempDir(), "opendkim"))
+	item := api.FromDomainKeys{
+		From:          "a.example",
+		SigningDomain: "a.example",
+		Selectors: []api.SigningSelector{
+			{Selector: "s1", Domain: "a.example", Algorithm: "rsa", Fingerprint: "f0"},
+		},
+	}
+	nodes := fakeClusterWithFeed{c, []api.FromDomainKeys{item,
+		{From: "b.example", SigningDomain: "b.example", Selectors: []api.SigningSelector{}, NoKeyAction: "defer"}}}
+	domains, err := Export(t.Context(), api.ClientConfig{NodeAddresses: []string{"http://one"}, Transport: nodes},
+		filepath.Join(t.TempDir(), "opendkim"))
 	if err != nil || domains != 1 {
 		t.Fatalf("Export() = %d, %v; want 1, nil", domains, err)
 	}

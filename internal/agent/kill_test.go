@@ -39,7 +39,11 @@ const (
 )
 
 func newRotatingNode() *fakeRotatingNode {
-	n := &fakeRotatingNode{feedItemsByDomain: map[string]api.FromDomainKeys{}, changeGenerationByDomain: map[string]int{}, requestedCursors: make(chan string, 1)}
+	n := &fakeRotatingNode{
+		feedItemsByDomain:        map[string]api.FromDomainKeys{},
+		changeGenerationByDomain: map[string]int{},
+		requestedCursors:         make(chan string, 1),
+	}
 	for i := range numStableDomains {
 		n.rotate(nthStableDomain(i))
 	}
@@ -105,7 +109,12 @@ func (n *fakeRotatingNode) ServeHTTP(w http.ResponseWriter, r *http.Request) {
 		if after == strconv.Itoa(n.generation) && !n.stopped {
 			n.advance()
 		}
-		page := api.SigningChanges{Items: []api.FromDomainKeys{}, NextCursor: strconv.Itoa(n.generation), StartsFullList: after == "", FullListComplete: true}
+		page := api.SigningChanges{
+			Items:            []api.FromDomainKeys{},
+			NextCursor:       strconv.Itoa(n.generation),
+			StartsFullList:   after == "",
+			FullListComplete: true,
+		}
 		cursor, _ := strconv.Atoi(after)
 		for name, item := range n.feedItemsByDomain {
 			if n.changeGenerationByDomain[name] > cursor || page.StartsFullList {
@@ -256,7 +265,8 @@ func checkOpenDKIMSigns(t *testing.T, program, files string, want map[string]str
 	config := write("opendkim.conf", fmt.Sprintf("Mode s\nKeyTable file:%s/KeyTable\nSigningTable refile:%s/SigningTable\nRequireSafeKeys no\n", files, files))
 	var messages []string
 	for from := range want {
-		messages = append(messages, write(from, "From: a@"+from+"\r\nTo: b@example.net\r\nDate: Tue, 1 Dec 2026 12:00:00 +0000\r\n\r\nHello\r\n"))
+		messages = append(messages, write(from,
+			"From: a@"+from+"\r\nTo: b@example.net\r\nDate: Tue, 1 Dec 2026 12:00:00 +0000\r\n\r\nHello\r\n"))
 	}
 	output, err := exec.Command(program, "-x", config, "-t", strings.Join(messages, ",")).CombinedOutput()
 	if err != nil {

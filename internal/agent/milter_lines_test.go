@@ -56,7 +56,8 @@ func TestFormFeedAtEitherEndIsRejected(t *testing.T) {
 // FuzzBodyChecker checks that the verdict does not depend on how a body is divided into chunks.
 func FuzzBodyChecker(f *testing.F) {
 	longest := strings.Repeat("x", 998)
-	for _, body := range []string{longest + "\r\n" + longest + "\n", longest + " \r\n", "a\rb\r\n", "a\r\r\n", "\r\n\n"} {
+	for _, body := range []string{longest + "\r\n" + longest + "\n",
+		longest + " \r\n", "a\rb\r\n", "a\r\r\n", "\r\n\n"} {
 		for _, size := range []uint16{0, 1, 998, 5000} {
 			f.Add([]byte(body), size)
 		}

@@ -89,7 +89,11 @@ func TestMilterSignsRemotelyWithoutPrivateKeys(t *testing.T) {
 	if got := sendAndVerify(); !strings.HasPrefix(got, "451") {
 		t.Errorf("result with a revoked token = %s, want 451", got)
 	}
-	for _, k := range []api.SigningKey{{Algorithm: "ed25519", PublicKey: "AAAA"}, {Algorithm: "rsa", PublicKey: "AAAA"}, {Algorithm: "rsa", PublicKey: "?"}} {
+	for _, k := range []api.SigningKey{
+		{Algorithm: "ed25519", PublicKey: "AAAA"},
+		{Algorithm: "rsa", PublicKey: "AAAA"},
+		{Algorithm: "rsa", PublicKey: "?"},
+	} {
 		if _, err := k.RemoteSigner("far.example", nil); err == nil {
 			t.Errorf("invalid public key %+v was accepted, want an error", k)
 		}
@@ -155,7 +159,8 @@ func TestMilterFailsOverFromLocalNode(t *testing.T) {
 		}
 		env.cluster.mu.Lock()
 		if env.cluster.requestCountByNode[nodeName] == 0 {
-			t.Errorf("%s: requests by node = %v, want at least one to %s", from, env.cluster.requestCountByNode, nodeName)
+			t.Errorf("%s: requests by node = %v, want at least one to %s",
+				from, env.cluster.requestCountByNode, nodeName)
 		}
 		env.cluster.mu.Unlock()
 		localNode.Close()

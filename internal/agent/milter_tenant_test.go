@@ -37,7 +37,8 @@ func TestMilterChecksTenantLogins(t *testing.T) {
 	check := func(login, from, mailFrom, want string) {
 		t.Helper()
 		env.mailFrom = mailFrom
-		message, got := env.passThroughMilter(t, smtpClient{"unknown", "198.51.100.1", login, "", milter.FamilyInet}, typicalHeader(from), "x\r\n")
+		message, got := env.passThroughMilter(t,
+			smtpClient{"unknown", "198.51.100.1", login, "", milter.FamilyInet}, typicalHeader(from), "x\r\n")
 		if got == "" {
 			got = "unsigned"
 			if signers, _ := env.verify(message); len(signers) > 0 {
@@ -119,7 +120,8 @@ func FuzzEnvelopeDomain(f *testing.F) {
 			return
 		}
 		if again, ok := envelopeDomain("b@" + domain); !ok || again != domain {
-			t.Errorf("envelopeDomain(%q) = %q, but parsing that domain again returns %q, %t", address, domain, again, ok)
+			t.Errorf("envelopeDomain(%q) = %q, but parsing that domain again returns %q, %t",
+				address, domain, again, ok)
 		}
 	})
 }
@@ -175,18 +177,21 @@ func TestMailboxDomain(t *testing.T) {
 func TestMilterRejectsAmbiguousAuthor(t *testing.T) {
 	env := startMilter(t, nil)
 	env.cluster.signingDocsByDomain["shop/"+sampleFromDomain] = env.cluster.signingDocsByDomain[sampleFromDomain]
-	env.cluster.alignments = map[tenantSender]api.AlignmentResult{{"shop", sampleFromDomain, ""}: api.AlignmentOwnDomain}
+	env.cluster.alignments = map[tenantSender]api.AlignmentResult{{"shop",
+		sampleFromDomain, ""}: api.AlignmentOwnDomain}
 	env.mailFrom = ""
 	ownAddress := "<a@" + sampleFromDomain + ">"
 	for _, tt := range []struct{ from, other, want string }{
 		{"\"Doe, Jane\"\r\n\t" + ownAddress, "a\n b", ""},
 		{`"` + ownAddress + ` (" <ceo@bank.example>)`, "", "550 5.6.0 From: must be one plain address"},
-		{"ceo@" + sampleFromDomain + "(x).bank.example, " + ownAddress, "", "550 5.6.0 From: must be one plain address"},
+		{"ceo@" + sampleFromDomain + "(x).bank.example, " + ownAddress,
+			"", "550 5.6.0 From: must be one plain address"},
 		{"\"\rFrom: ceo@bank.example\rX: \" " + ownAddress, "", "550 5.6.0 A header field contains a bare CR"},
 		{ownAddress, "a\rFrom: ceo@bank.example", "550 5.6.0 A header field contains a bare CR"},
 	} {
 		fields := []headerField{{"X-Other", " " + tt.other}, {"From", " " + tt.from}}
-		_, got := env.passThroughMilter(t, smtpClient{"unknown", "198.51.100.1", "shop", "", milter.FamilyInet}, fields, "x\r\n")
+		_, got := env.passThroughMilter(t,
+			smtpClient{"unknown", "198.51.100.1", "shop", "", milter.FamilyInet}, fields, "x\r\n")
 		if !strings.HasPrefix(got, tt.want) || (got == "") != (tt.want == "") {
 			t.Errorf("passThroughMilter(%q) = %q, want %q", fields, got, tt.want)
 		}
@@ -205,9 +210,12 @@ func randomHostileFromValue(r *rand.Rand) string {
 	}
 	for range r.IntN(6) {
 		parts = slices.Insert(parts, r.IntN(len(parts)+1), pick(
-			`"`, `"`, `\`, `\"`, "(", ")", "(x)", "<", ">", "[", "]", ",", ";", ":", "@", ".", " ", "\t", "x", "é", "\u00a0", "\x00",
-			"ceo@bank.example", "<ceo@bank.example>", "ceo@bank.example,", ".bank.example", "@bank.example:", "<a@evil.example>",
-			"=?utf-8?q?", `=?utf-8?q?"?=`, "?=", "=22", "=?utf-8?q?ceo=40bank.example=2C?=", "=?utf-8?b?PGNlb0BiYW5rLmV4YW1wbGU+?="))
+			`"`, `"`, `\`, `\"`, "(", ")", "(x)", "<", ">", "[", "]", ",",
+			";", ":", "@", ".", " ", "\t", "x", "é", "\u00a0", "\x00",
+			"ceo@bank.example", "<ceo@bank.example>", "ceo@bank.example,",
+			".bank.example", "@bank.example:", "<a@evil.example>",
+			"=?utf-8?q?", `=?utf-8?q?"?=`, "?=", "=22",
+			"=?utf-8?q?ceo=40bank.example=2C?=", "=?utf-8?b?PGNlb0BiYW5rLmV4YW1wbGU+?="))
 	}
 	return strings.Join(parts, "")
 }
@@ -283,7 +291,8 @@ func FuzzMailboxDomain(f *testing.F) {
 		if !ok || err != nil {
 			return
 		}
-		if len(addrs) != 1 || normalizeDomain(addrs[0].Address[strings.LastIndexByte(addrs[0].Address, '@')+1:]) != got {
+		if len(addrs) != 1 ||
+			normalizeDomain(addrs[0].Address[strings.LastIndexByte(addrs[0].Address, '@')+1:]) != got {
 			t.Errorf("parseMailbox(%q) = %q, want a rejection: net/mail finds %v", from, got, addrs)
 		}
 	})

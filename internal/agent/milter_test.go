@@ -40,7 +40,11 @@ type milterEnv struct {
 func startMilter(t testing.TB, configure func(*validatingMilterListener)) *milterEnv {
 	t.Helper()
 	s := newTestAgent(t, newFakeCluster(), nil)
-	env := &milterEnv{testAgent: s, filter: &mailFilter{store: s.store, logger: slog.New(slog.DiscardHandler)}, txtRecordsByName: map[string][]string{}}
+	env := &milterEnv{
+		testAgent:        s,
+		filter:           &mailFilter{store: s.store, logger: slog.New(slog.DiscardHandler)},
+		txtRecordsByName: map[string][]string{},
+	}
 	env.filter.trustedNetworks = []netip.Prefix{netip.MustParsePrefix("192.0.2.0/24")}
 	env.mailFrom = "bounces@" + sampleFromDomain
 	s.milterFilter = env.filter
@@ -62,10 +66,17 @@ func startMilter(t testing.TB, configure func(*validatingMilterListener)) *milte
 		_ = server.Shutdown(stop) // some tests leave connections open
 		<-serveErr
 	})
-	env.cluster.noKeyReasons["other.example"] = api.CodeNoSigningDomain + ": no registered domain can sign for this From domain"
-	env.cluster.noKeyReasons["suspended.example"] = api.SuspendedDetailPrefix + ": the tenant that owns this domain is suspended"
-	env.cluster.signingDocsByDomain["new.example"] = api.SigningDocument{Domain: "new.example", Selectors: []api.SigningKey{}}
-	env.cluster.signingDocsByDomain["imported.example"] = api.SigningDocument{Selectors: []api.SigningKey{}, Domain: "imported.example", UsesImportedKey: true}
+	env.cluster.noKeyReasons["other.example"] = api.CodeNoSigningDomain +
+		": no registered domain can sign for this From domain"
+	env.cluster.noKeyReasons["suspended.example"] = api.SuspendedDetailPrefix +
+		": the tenant that owns this domain is suspended"
+	env.cluster.signingDocsByDomain["new.example"] = api.SigningDocument{Domain: "new.example",
+		Selectors: []api.SigningKey{}}
+	env.cluster.signingDocsByDomain["imported.example"] = api.SigningDocument{
+		Selectors:       []api.SigningKey{},
+		Domain:          "imported.example",
+		UsesImportedKey: true,
+	}
 	env.addCustomer(t, sampleFromDomain, keystest.Pair(0))
 	return env
 }
@@ -75,7 +86,12 @@ func (env *milterEnv) addCustomer(t testing.TB, from string, pairs ...*keys.Pair
 	t.Helper()
 	s := api.SigningDocument{Domain: from}
 	for i, p := range pairs {
-		k := api.SigningKey{Selector: fmt.Sprintf("s%d", i), Domain: from, PrivateKey: api.SecretString(p.PKCS8()), Algorithm: "rsa"}
+		k := api.SigningKey{
+			Selector:   fmt.Sprintf("s%d", i),
+			Domain:     from,
+			PrivateKey: api.SecretString(p.PKCS8()),
+			Algorithm:  "rsa",
+		}
 		k.Fingerprint = "key-" + k.Selector
 		if p.Algorithm() == keys.Ed25519 {
 			k.PrivateKey = api.SecretString(p.SeedBase64())
@@ -107,7 +123,8 @@ type headerField struct{ name, value string }
 
 // passThroughMilter passes a message to the milter as a mail server would. It returns either the
 // message with any added signatures, or the SMTP reply that rejects it.
-func (env *milterEnv) passThroughMilter(t testing.TB, from smtpClient, header []headerField, body string) (message string, reply string) {
+func (env *milterEnv) passThroughMilter(t testing.TB, from smtpClient,
+	header []headerField, body string) (message string, reply string) {
 	t.Helper()
 	macros := milter.NewMacroBag()
 	if from.login != "" {
@@ -122,7 +139,8 @@ func (env *milterEnv) passThroughMilter(t testing.TB, from smtpClient, header []
 	return env.deliverInSession(t, s, from, header, body)
 }
 
-func (env *milterEnv) deliverInSession(t testing.TB, s *milter.ClientSession, from smtpClient, header []headerField, body string) (message, reply string) {
+func (env *milterEnv) deliverInSession(t testing.TB, s *milter.ClientSession,
+	from smtpClient, header []headerField, body string) (message, reply string) {
 	t.Helper()
 	var text strings.Builder
 	steps := []func() (*milter.Action, error){
@@ -169,7 +187,8 @@ func (env *milterEnv) deliverInSession(t testing.TB, s *milter.ClientSession, fr
 // verify checks the message's signatures as a receiver would, and returns the sorted signing
 // domains.
 func (env *milterEnv) verify(message string) (signers []string, err error) {
-	verifications, err := dkim.VerifyWithOptions(strings.NewReader(message), &dkim.VerifyOptions{LookupTXT: func(name string) ([]string, error) { return env.txtRecordsByName[name], nil }})
+	verifications, err := dkim.VerifyWithOptions(strings.NewReader(message),
+		&dkim.VerifyOptions{LookupTXT: func(name string) ([]string, error) { return env.txtRecordsByName[name], nil }})
 	for _, v := range verifications {
 		if v.Err != nil {
 			return nil, v.Err
@@ -181,7 +200,12 @@ func (env *milterEnv) verify(message string) (signers []string, err error) {
 }
 
 func typicalHeader(from string) []headerField {
-	return []headerField{{"From", " Shop <news@" + from + ">"}, {"To", " someone@receiver.example"}, {"Subject", " Your order"}, {"X-Other", " 1"}}
+	return []headerField{
+		{"From", " Shop <news@" + from + ">"},
+		{"To", " someone@receiver.example"},
+		{"Subject", " Your order"},
+		{"X-Other", " 1"},
+	}
 }
 
 func TestMilterSignaturesVerify(t *testing.T) {
@@ -198,25 +222,50 @@ func TestMilterSignaturesVerify(t *testing.T) {
 		body   string
 		want   string // the domains that sign
 	}{
-		"usual":                       {typicalHeader(sampleFromDomain), "Thank you.\r\n", sampleFromDomain},
-		"no body":                     {typicalHeader(sampleFromDomain), "", sampleFromDomain},
-		"long":                        {typicalHeader(sampleFromDomain), strings.Repeat(long, 20), sampleFromDomain},
-		"several keys":                {typicalHeader("all.example"), long, "all.example all.example platform.example"},
-		"Unix line endings":           {typicalHeader(sampleFromDomain), "Thank\nyou.\n\n\n", sampleFromDomain},
-		"blank lines and spaces":      {typicalHeader(sampleFromDomain), "\r\n \r\nThank  you. \t\r\n\t\r\n\r\n", sampleFromDomain},
-		"no space after the colon":    {[]headerField{{"From", "news@" + sampleFromDomain}, {"subject", "Your  order "}, {"To", ""}}, "x\r\n", sampleFromDomain},
-		"folded":                      {[]headerField{{"From", " Shop\n <news@" + sampleFromDomain + ">"}, {"Subject", "\r\n\tYour\r\n  order"}}, "x\r\n", sampleFromDomain},
-		"8 bits":                      {[]headerField{{"From", " Gesch\xe4ft <news@" + sampleFromDomain + ">"}, {"Subject", " Für \xfc\x80"}}, "\xe4\r\n", sampleFromDomain},
-		"another character set":       {[]headerField{{"From", " =?gb2312?B?yczX?= <news@" + sampleFromDomain + ">"}}, "x\r\n", sampleFromDomain},
-		"a comment":                   {[]headerField{{"From", " news@" + sampleFromDomain + " (Cron Daemon)"}}, "x\r\n", sampleFromDomain},
-		"international":               {[]headerField{{"From", " news@Bücher.example"}}, "x\r\n", "xn--bcher-kva.example"},
-		"two addresses in one domain": {[]headerField{{"From", " a@" + sampleFromDomain + ", B <b@Send.Acme.example>"}}, "x\r\n", sampleFromDomain},
-		"a name without quotes":       {[]headerField{{"From", " Acme, Inc. [Shop] <news@" + sampleFromDomain + ">"}}, "x\r\n", sampleFromDomain},
-		"an address as the name":      {[]headerField{{"From", " (news@" + sampleFromDomain + ") news@" + sampleFromDomain + " <news@" + sampleFromDomain + ">"}}, "x\r\n", sampleFromDomain},
-		"an address in Q encoding":    {[]headerField{{"From", " =?UTF-8?Q?news@" + sampleFromDomain + "?= <news@" + sampleFromDomain + ">"}}, "x\r\n", sampleFromDomain},
-		"a line end in the name":      {[]headerField{{"From", " =?UTF-8?Q?=0D=0AFrom=3A_x=40other.example?= <news@" + sampleFromDomain + ">"}}, "x\r\n", sampleFromDomain},
-		"a group":                     {[]headerField{{"From", " Team: a@" + sampleFromDomain + ", b@" + sampleFromDomain + ";"}}, "x\r\n", sampleFromDomain},
-		"repeated fields":             {append(typicalHeader(sampleFromDomain), headerField{"To", " b@receiver.example"}, headerField{"Subject", " x"}), "x\r\n", sampleFromDomain},
+		"usual":             {typicalHeader(sampleFromDomain), "Thank you.\r\n", sampleFromDomain},
+		"no body":           {typicalHeader(sampleFromDomain), "", sampleFromDomain},
+		"long":              {typicalHeader(sampleFromDomain), strings.Repeat(long, 20), sampleFromDomain},
+		"several keys":      {typicalHeader("all.example"), long, "all.example all.example platform.example"},
+		"Unix line endings": {typicalHeader(sampleFromDomain), "Thank\nyou.\n\n\n", sampleFromDomain},
+		"blank lines and spaces": {typicalHeader(sampleFromDomain),
+			"\r\n \r\nThank  you. \t\r\n\t\r\n\r\n", sampleFromDomain},
+		"no space after the colon": {[]headerField{
+			{"From", "news@" + sampleFromDomain},
+			{"subject", "Your  order "},
+			{"To", ""},
+		}, "x\r\n", sampleFromDomain},
+		"folded": {[]headerField{
+			{"From", " Shop\n <news@" + sampleFromDomain + ">"},
+			{"Subject", "\r\n\tYour\r\n  order"},
+		}, "x\r\n", sampleFromDomain},
+		"8 bits": {[]headerField{
+			{"From", " Gesch\xe4ft <news@" + sampleFromDomain + ">"},
+			{"Subject", " Für \xfc\x80"},
+		}, "\xe4\r\n", sampleFromDomain},
+		"another character set": {[]headerField{{"From", " =?gb2312?B?yczX?= <news@" + sampleFromDomain + ">"}},
+			"x\r\n", sampleFromDomain},
+		"a comment": {[]headerField{{"From", " news@" + sampleFromDomain + " (Cron Daemon)"}},
+			"x\r\n", sampleFromDomain},
+		"international": {[]headerField{{"From", " news@Bücher.example"}},
+			"x\r\n", "xn--bcher-kva.example"},
+		"two addresses in one domain": {[]headerField{{"From", " a@" + sampleFromDomain + ", B <b@Send.Acme.example>"}},
+			"x\r\n", sampleFromDomain},
+		"a name without quotes": {[]headerField{{"From", " Acme, Inc. [Shop] <news@" + sampleFromDomain + ">"}},
+			"x\r\n", sampleFromDomain},
+		"an address as the name": {[]headerField{
+			{"From", " (news@" + sampleFromDomain + ") news@" + sampleFromDomain + " <news@" + sampleFromDomain + ">"},
+		}, "x\r\n", sampleFromDomain},
+		"an address in Q encoding": {[]headerField{
+			{"From", " =?UTF-8?Q?news@" + sampleFromDomain + "?= <news@" + sampleFromDomain + ">"},
+		}, "x\r\n", sampleFromDomain},
+		"a line end in the name": {[]headerField{
+			{"From", " =?UTF-8?Q?=0D=0AFrom=3A_x=40other.example?= <news@" + sampleFromDomain + ">"},
+		}, "x\r\n", sampleFromDomain},
+		"a group": {[]headerField{
+			{"From", " Team: a@" + sampleFromDomain + ", b@" + sampleFromDomain + ";"},
+		}, "x\r\n", sampleFromDomain},
+		"repeated fields": {append(typicalHeader(sampleFromDomain),
+			headerField{"To", " b@receiver.example"}, headerField{"Subject", " x"}), "x\r\n", sampleFromDomain},
 	} {
 		message, reply := env.passThroughMilter(t, localClient, tt.header, tt.body)
 		signers, err := env.verify(message)
@@ -238,24 +287,35 @@ func TestMilterSignsOnlyForTrustedClients(t *testing.T) {
 	env.filter.logger = slog.New(slog.NewTextHandler(&log, nil))
 	env.filter.trustedLogins = []string{"billing"}
 	env.cluster.signingDocsByDomain["shop/"+sampleFromDomain] = env.cluster.signingDocsByDomain[sampleFromDomain]
-	env.cluster.alignments = map[tenantSender]api.AlignmentResult{{"shop", sampleFromDomain, sampleFromDomain}: api.AlignmentOwnDomain}
+	env.cluster.alignments = map[tenantSender]api.AlignmentResult{
+		{"shop", sampleFromDomain, sampleFromDomain}: api.AlignmentOwnDomain,
+	}
 	for name, tt := range map[string]struct {
 		from   smtpClient
 		signed bool
 	}{
-		"this machine":                       {localClient, true},
-		"this machine, IPv6":                 {smtpClient{"localhost", "::1", "", "", milter.FamilyInet6}, true},
-		"the mail server's own address":      {smtpClient{"mx.example", "203.0.113.9", "", "203.0.113.9", milter.FamilyInet}, true},
+		"this machine":       {localClient, true},
+		"this machine, IPv6": {smtpClient{"localhost", "::1", "", "", milter.FamilyInet6}, true},
+		"the mail server's own address": {smtpClient{"mx.example",
+			"203.0.113.9", "", "203.0.113.9", milter.FamilyInet}, true},
 		"local program without a connection": {smtpClient{"localhost", "", "", "", milter.FamilyUnknown}, true},
-		"configured network":                 {smtpClient{"app.example", "192.0.2.7", "", "203.0.113.9", milter.FamilyInet}, true},
-		"owning tenant's login":              {smtpClient{"unknown", "198.51.100.1", "shop", "203.0.113.9", milter.FamilyInet}, true},
-		"another tenant":                     {smtpClient{"unknown", "198.51.100.1", "thief", "203.0.113.9", milter.FamilyInet}, false},
-		"another tenant from localhost":      {smtpClient{"localhost", "127.0.0.1", "thief", "", milter.FamilyInet}, false},
-		"login that is not a tenant ID":      {smtpClient{"unknown", "198.51.100.1", "../shop", "203.0.113.9", milter.FamilyInet}, false},
-		"an application's login":             {smtpClient{"unknown", "198.51.100.1", "billing", "203.0.113.9", milter.FamilyInet}, true},
-		"untrusted client":                   {smtpClient{"mx.stranger.example", "198.51.100.1", "", "203.0.113.9", milter.FamilyInet}, false},
-		"untrusted client named localhost":   {smtpClient{"localhost", "198.51.100.1", "", "", milter.FamilyInet}, false},
-		"disconnected client":                {smtpClient{"unknown", "", "", "", milter.FamilyUnknown}, false},
+		"configured network": {smtpClient{"app.example",
+			"192.0.2.7", "", "203.0.113.9", milter.FamilyInet}, true},
+		"owning tenant's login": {smtpClient{"unknown",
+			"198.51.100.1", "shop", "203.0.113.9", milter.FamilyInet}, true},
+		"another tenant": {smtpClient{"unknown",
+			"198.51.100.1", "thief", "203.0.113.9", milter.FamilyInet}, false},
+		"another tenant from localhost": {smtpClient{"localhost",
+			"127.0.0.1", "thief", "", milter.FamilyInet}, false},
+		"login that is not a tenant ID": {smtpClient{"unknown",
+			"198.51.100.1", "../shop", "203.0.113.9", milter.FamilyInet}, false},
+		"an application's login": {smtpClient{"unknown",
+			"198.51.100.1", "billing", "203.0.113.9", milter.FamilyInet}, true},
+		"untrusted client": {smtpClient{"mx.stranger.example",
+			"198.51.100.1", "", "203.0.113.9", milter.FamilyInet}, false},
+		"untrusted client named localhost": {smtpClient{"localhost",
+			"198.51.100.1", "", "", milter.FamilyInet}, false},
+		"disconnected client": {smtpClient{"unknown", "", "", "", milter.FamilyUnknown}, false},
 	} {
 		message, reply := env.passThroughMilter(t, tt.from, typicalHeader(sampleFromDomain), "x\r\n")
 		rejected := !tt.signed && tt.from.login != ""
@@ -275,7 +335,8 @@ func TestMilterSignsOnlyForTrustedClients(t *testing.T) {
 		log.Reset()
 	}
 	env.filter.trustedLogins = []string{"*"}
-	if message, _ := env.passThroughMilter(t, smtpClient{"unknown", "198.51.100.1", "ada", "", milter.FamilyInet}, typicalHeader(sampleFromDomain), "x\r\n"); !strings.Contains(message, "DKIM-Signature") {
+	if message, _ := env.passThroughMilter(t, smtpClient{"unknown", "198.51.100.1", "ada", "", milter.FamilyInet},
+		typicalHeader(sampleFromDomain), "x\r\n"); !strings.Contains(message, "DKIM-Signature") {
 		t.Error("with logins = [\"*\"], the message is unsigned, want a signature")
 	}
 }
@@ -287,23 +348,41 @@ func TestMilterRejectsOrPassesUnsignableMail(t *testing.T) {
 		body   string
 		want   string // prefix of the SMTP reply, or "" if the message passes unchanged
 	}{
-		"unknown domain":              {typicalHeader("other.example"), "x\r\n", ""},
-		"not ready":                   {typicalHeader("new.example"), "x\r\n", "451 4.7.0 new.example cannot send yet"},
-		"imported key":                {typicalHeader("imported.example"), "x\r\n", "451 4.7.0 This server may not use the imported DKIM key"},
-		"suspended":                   {typicalHeader("suspended.example"), "x\r\n", "550 5.7.1 suspended.example may not send"},
-		"no From:":                    {typicalHeader(sampleFromDomain)[1:], "x\r\n", "550 5.6.0 The message must have one From: field"},
-		"two From:":                   {append(typicalHeader(sampleFromDomain), typicalHeader(sampleFromDomain)...), "x\r\n", "550 5.6.0 The message must have one From: field"},
-		"no address":                  {[]headerField{{"From", " Shop"}}, "x\r\n", "550 5.6.0 The message must have one From: field"},
-		"an address in the name":      {[]headerField{{"From", " news@" + sampleFromDomain + " <news@other.example>"}}, "x\r\n", "550 5.6.0 The addresses in From: must be in the same domain"},
-		"the same without a space":    {[]headerField{{"From", " Acme,news@" + sampleFromDomain + "<news@other.example>"}}, "x\r\n", "550 5.6.0 The addresses in From: must be in the same domain"},
-		"text after the address":      {[]headerField{{"From", " a, b <news@other.example> <news@" + sampleFromDomain + ">"}}, "x\r\n", "550 5.6.0 The message must have one From: field"},
-		"a long domain":               {[]headerField{{"From", " a@" + strings.Repeat("x", 300)}}, "x\r\n", "550 5.6.0 The message must have one From: field"},
-		"an empty group":              {[]headerField{{"From", " Team:;"}}, "x\r\n", "550 5.6.0 The message must have one From: field"},
-		"two domains":                 {[]headerField{{"From", " a@" + sampleFromDomain + ", b@other.example"}}, "x\r\n", "550 5.6.0 The addresses in From: must be in the same domain"},
-		"a long header":               {append(typicalHeader(sampleFromDomain), slices.Repeat([]headerField{{"X-Long", strings.Repeat("x", 60_000)}}, 20)...), "x\r\n", "550 5.6.0 The message header"},
-		"the same field too often":    {append(typicalHeader(sampleFromDomain), slices.Repeat([]headerField{{"References", " x"}}, 100)...), "x\r\n", "550 5.6.0 The message repeats"},
-		"text after many blank lines": {typicalHeader(sampleFromDomain), strings.Repeat("\r\n", maxBlankRunBytes) + "x\r\n", "550 5.6.0 The message has too many blank lines"},
-		"nothing but blank lines":     {typicalHeader(sampleFromDomain), strings.Repeat("\r\n", maxBlankRunBytes), "550 5.6.0 The message has too many blank lines"},
+		"unknown domain": {typicalHeader("other.example"), "x\r\n", ""},
+		"not ready":      {typicalHeader("new.example"), "x\r\n", "451 4.7.0 new.example cannot send yet"},
+		"imported key": {typicalHeader("imported.example"),
+			"x\r\n", "451 4.7.0 This server may not use the imported DKIM key"},
+		"suspended": {typicalHeader("suspended.example"),
+			"x\r\n", "550 5.7.1 suspended.example may not send"},
+		"no From:": {typicalHeader(sampleFromDomain)[1:],
+			"x\r\n", "550 5.6.0 The message must have one From: field"},
+		"two From:": {append(typicalHeader(sampleFromDomain), typicalHeader(sampleFromDomain)...),
+			"x\r\n", "550 5.6.0 The message must have one From: field"},
+		"no address": {[]headerField{{"From", " Shop"}},
+			"x\r\n", "550 5.6.0 The message must have one From: field"},
+		"an address in the name": {[]headerField{{"From", " news@" + sampleFromDomain + " <news@other.example>"}},
+			"x\r\n", "550 5.6.0 The addresses in From: must be in the same domain"},
+		"the same without a space": {[]headerField{
+			{"From", " Acme,news@" + sampleFromDomain + "<news@other.example>"},
+		}, "x\r\n", "550 5.6.0 The addresses in From: must be in the same domain"},
+		"text after the address": {[]headerField{
+			{"From", " a, b <news@other.example> <news@" + sampleFromDomain + ">"},
+		}, "x\r\n", "550 5.6.0 The message must have one From: field"},
+		"a long domain": {[]headerField{{"From", " a@" + strings.Repeat("x", 300)}},
+			"x\r\n", "550 5.6.0 The message must have one From: field"},
+		"an empty group": {[]headerField{{"From", " Team:;"}},
+			"x\r\n", "550 5.6.0 The message must have one From: field"},
+		"two domains": {[]headerField{{"From", " a@" + sampleFromDomain + ", b@other.example"}},
+			"x\r\n", "550 5.6.0 The addresses in From: must be in the same domain"},
+		"a long header": {append(typicalHeader(sampleFromDomain),
+			slices.Repeat([]headerField{{"X-Long", strings.Repeat("x", 60_000)}}, 20)...),
+			"x\r\n", "550 5.6.0 The message header"},
+		"the same field too often": {append(typicalHeader(sampleFromDomain),
+			slices.Repeat([]headerField{{"References", " x"}}, 100)...), "x\r\n", "550 5.6.0 The message repeats"},
+		"text after many blank lines": {typicalHeader(sampleFromDomain),
+			strings.Repeat("\r\n", maxBlankRunBytes) + "x\r\n", "550 5.6.0 The message has too many blank lines"},
+		"nothing but blank lines": {typicalHeader(sampleFromDomain),
+			strings.Repeat("\r\n", maxBlankRunBytes), "550 5.6.0 The message has too many blank lines"},
 	} {
 		message, reply := env.passThroughMilter(t, localClient, tt.header, tt.body)
 		signers, err := env.verify(message)
@@ -324,7 +403,8 @@ func TestMilterRejectsOrPassesUnsignableMail(t *testing.T) {
 		}
 	}
 	env.cluster.setDown(true, "one", "two")
-	if _, reply := env.passThroughMilter(t, localClient, typicalHeader("unused.example"), "x\r\n"); !strings.HasPrefix(reply, "451 4.7.0 The DKIM key of unused.example is not available now. Try again later.") {
+	if _, reply := env.passThroughMilter(t, localClient, typicalHeader("unused.example"),
+		"x\r\n"); !strings.HasPrefix(reply, "451 4.7.0 The DKIM key of unused.example is not available now. Try again later.") {
 		t.Errorf("reply while no node is reachable = %q, want 451 4.7.0", reply)
 	}
 	if body, _ := env.get(t, "/metrics", 200); !strings.Contains(body, "\nauthd_agent_key_unavailable_total 1\n") {
@@ -341,12 +421,14 @@ func TestAddedHeaderFieldBreaksSignature(t *testing.T) {
 	if signers, err := env.verify(message); len(signers) != 1 || err != nil {
 		t.Fatalf("signers %v, error %v, reply %q; want one valid signature", signers, err, reply)
 	}
-	for _, name := range []string{"From", "Subject", "To", "Cc", "Reply-To", "Content-Type", "List-Unsubscribe", "CFBL-Address", "CFBL-Feedback-ID"} {
+	for _, name := range []string{"From", "Subject", "To", "Cc", "Reply-To",
+		"Content-Type", "List-Unsubscribe", "CFBL-Address", "CFBL-Feedback-ID"} {
 		if _, err := env.verify(name + ": x\r\n" + message); err == nil {
 			t.Errorf("the signature is still valid after adding a %s field, want it to fail", name)
 		}
 	}
-	if signers, err := env.verify("List-Id: <list.example>\r\nReceived: x\r\n" + message); len(signers) != 1 || err != nil {
+	signers, err := env.verify("List-Id: <list.example>\r\nReceived: x\r\n" + message)
+	if len(signers) != 1 || err != nil {
 		t.Errorf("verify() after a mailing list added fields = %v, want one valid signature", err)
 	}
 }
@@ -368,7 +450,8 @@ func TestSignedFieldListFitsOneLine(t *testing.T) {
 func TestMilterHandlesAbortedMessagesOnOneConnection(t *testing.T) {
 	env := startMilter(t, nil)
 	for _, version := range []uint32{2, 6} {
-		s, err := milter.NewClient("tcp", env.address, milter.WithMaximumVersion(version), milter.WithProtocols(0)).Session(nil)
+		s, err := milter.NewClient("tcp", env.address,
+			milter.WithMaximumVersion(version), milter.WithProtocols(0)).Session(nil)
 		if err != nil {
 			t.Fatal(err)
 		}
@@ -499,7 +582,11 @@ func TestDkimpyVerifiesSignature(t *testing.T) {
 	const python = "/usr/bin/python3" // Debian installs python3-dkim for this interpreter
 	zonetest.RequirePrograms(t, "/usr/lib/python3/dist-packages/dkim/__init__.py")
 	env := startMilter(t, nil)
-	message, _ := env.passThroughMilter(t, localClient, []headerField{{"From", " Gesch\xe4ft\r\n <news@" + sampleFromDomain + ">"}, {"Subject", " Für  Sie"}, {"To", "a@b.example"}}, " x \t y \r\n\n\r\n")
+	message, _ := env.passThroughMilter(t, localClient, []headerField{
+		{"From", " Gesch\xe4ft\r\n <news@" + sampleFromDomain + ">"},
+		{"Subject", " Für  Sie"},
+		{"To", "a@b.example"},
+	}, " x \t y \r\n\n\r\n")
 	records, err := json.Marshal(env.txtRecordsByName)
 	if err != nil {
 		t.Fatal(err)
@@ -521,15 +608,20 @@ func TestCheckSignsTestMessage(t *testing.T) {
 	env := startMilter(t, nil)
 	var out bytes.Buffer
 	c := milterConfig{Listen: []string{env.address, "127.0.0.1:1"}}
-	problems, err := c.checkSigning(&out, []api.FromDomainKeys{{From: "new.example"}, {From: sampleFromDomain, Selectors: []api.SigningSelector{{Selector: "s0", Domain: sampleFromDomain}}}})
-	want := env.address + " signed a test message from " + sampleFromDomain + " with s0._domainkey." + sampleFromDomain + "\n127.0.0.1:1 will sign mail once the agent is running\n"
+	problems, err := c.checkSigning(&out, []api.FromDomainKeys{
+		{From: "new.example"},
+		{From: sampleFromDomain, Selectors: []api.SigningSelector{{Selector: "s0", Domain: sampleFromDomain}}},
+	})
+	want := env.address + " signed a test message from " + sampleFromDomain + " with s0._domainkey." +
+		sampleFromDomain + "\n127.0.0.1:1 will sign mail once the agent is running\n"
 	if len(problems) > 0 || err != nil {
 		t.Errorf("checkSigning() = %v, %v, want no problems", problems, err)
 	}
 	if out.String() != want {
 		t.Errorf("checkSigning() printed %q, want %q", &out, want)
 	}
-	problems, err = c.checkSigning(&out, []api.FromDomainKeys{{From: "suspended.example", Selectors: []api.SigningSelector{{}}}})
+	problems, err = c.checkSigning(&out,
+		[]api.FromDomainKeys{{From: "suspended.example", Selectors: []api.SigningSelector{{}}}})
 	if len(problems) != 1 || err != nil || !strings.Contains(problems[0].Err.Error(), "may not send mail now") {
 		t.Errorf("checkSigning(suspended domain) = %v, %v; want one problem about the suspension", problems, err)
 	}
@@ -542,8 +634,10 @@ func TestMilterRejectsTokenThatRequiresTenant(t *testing.T) {
 		t.Errorf("checkTokenNeedsNoTenant() = %v, want nil", err)
 	}
 	env.cluster.rejectToken = true
-	env.cluster.tokenRejectionText = api.CodeSendingTenantRequired + ": the request does not identify the sending tenant"
-	if err := env.filter.checkTokenNeedsNoTenant(t.Context()); err == nil || !strings.Contains(err.Error(), "--enforces-from") {
+	env.cluster.tokenRejectionText = api.CodeSendingTenantRequired +
+		": the request does not identify the sending tenant"
+	err := env.filter.checkTokenNeedsNoTenant(t.Context())
+	if err == nil || !strings.Contains(err.Error(), "--enforces-from") {
 		t.Errorf("checkTokenNeedsNoTenant() with a token that requires a tenant = %v, want an error that mentions --enforces-from", err)
 	}
 }

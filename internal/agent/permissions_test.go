@@ -13,17 +13,21 @@ import (
 func TestMisconfiguredOpenDKIMTablesReported(t *testing.T) {
 	dir := t.TempDir()
 	o := outputConfig{Format: "opendkim", Dir: dir}
-	valid := "# comment\nUserID opendkim\nKeyTable  file:/old/KeyTable\nKeyTable\tfile:" + dir + "/KeyTable # the last one counts\nSigningTable refile:" + dir + "/SigningTable\n"
+	valid := "# comment\nUserID opendkim\nKeyTable  file:/old/KeyTable\nKeyTable\tfile:" + dir +
+		"/KeyTable # the last one counts\nSigningTable refile:" + dir + "/SigningTable\n"
 	for name, tt := range map[string]struct {
 		text string
 		want []string // substrings of the expected errors
 	}{
-		"good":              {valid, nil},
-		"without file:":     {strings.Replace(valid, "file:"+dir+"/KeyTable", dir+"/KeyTable", 1), nil},
-		"included":          {"Include /etc/opendkim/authd.conf\n", nil},
-		"nothing":           {"UserID opendkim\n", []string{`"" as KeyTable: change it to KeyTable file:` + dir, `"" as SigningTable: change it to SigningTable refile:` + dir}},
-		"another directory": {strings.ReplaceAll(valid, dir, "/etc/opendkim"), []string{`"file:/etc/opendkim/KeyTable" as KeyTable`, `"refile:/etc/opendkim/SigningTable" as`}},
-		"no patterns":       {strings.Replace(valid, "refile:", "file:", 1), []string{`as SigningTable: change it to SigningTable refile:`}},
+		"good":          {valid, nil},
+		"without file:": {strings.Replace(valid, "file:"+dir+"/KeyTable", dir+"/KeyTable", 1), nil},
+		"included":      {"Include /etc/opendkim/authd.conf\n", nil},
+		"nothing": {"UserID opendkim\n", []string{`"" as KeyTable: change it to KeyTable file:` + dir,
+			`"" as SigningTable: change it to SigningTable refile:` + dir}},
+		"another directory": {strings.ReplaceAll(valid, dir, "/etc/opendkim"),
+			[]string{`"file:/etc/opendkim/KeyTable" as KeyTable`, `"refile:/etc/opendkim/SigningTable" as`}},
+		"no patterns": {strings.Replace(valid, "refile:", "file:", 1),
+			[]string{`as SigningTable: change it to SigningTable refile:`}},
 	} {
 		path := filepath.Join(t.TempDir(), "opendkim.conf")
 		if err := os.WriteFile(path, []byte(tt.text), 0o600); err != nil {
@@ -59,15 +63,17 @@ func TestUnusableFilePermissionsReported(t *testing.T) {
 		mode                    os.FileMode
 		wantLenient, wantStrict string // expected errors without and with requiresSafeKeys
 	}{
-		"unchanged":                          {"files", mailID, mailID, 0o700, "", ""},
-		"owned by root":                      {"", 0, 0, 0o755, "", ""},
-		"world-writable":                     {"", 0, 0, 0o777, "", "it is world-writable"},
-		"owned by another user":              {"", otherID, 0, 0o755, "", "user 12346 can write to it"},
-		"inaccessible directory":             {"files", 0, 0, 0o700, "cannot enter it", "cannot enter it"},
-		"key owned by the agent":             {"files/keys/s1.pem", otherID, otherID, 0o600, "cannot read it", "cannot read it"},
-		"group-readable key of another user": {"files/keys/s1.pem", otherID, mailID, 0o640, "", "user 12346 can write to it"},
-		"world-accessible key":               {"files/keys/s1.pem", mailID, mailID, 0o646, "", "it is world-writable"},
-		"key owned by the mail server":       {"files/keys/s1.pem", mailID, mailID, 0o640, "", ""},
+		"unchanged":              {"files", mailID, mailID, 0o700, "", ""},
+		"owned by root":          {"", 0, 0, 0o755, "", ""},
+		"world-writable":         {"", 0, 0, 0o777, "", "it is world-writable"},
+		"owned by another user":  {"", otherID, 0, 0o755, "", "user 12346 can write to it"},
+		"inaccessible directory": {"files", 0, 0, 0o700, "cannot enter it", "cannot enter it"},
+		"key owned by the agent": {"files/keys/s1.pem",
+			otherID, otherID, 0o600, "cannot read it", "cannot read it"},
+		"group-readable key of another user": {"files/keys/s1.pem",
+			otherID, mailID, 0o640, "", "user 12346 can write to it"},
+		"world-accessible key":         {"files/keys/s1.pem", mailID, mailID, 0o646, "", "it is world-writable"},
+		"key owned by the mail server": {"files/keys/s1.pem", mailID, mailID, 0o640, "", ""},
 	} {
 		top := filepath.Join(t.TempDir(), "top")
 		key := filepath.Join(top, "files", "keys", "s1.pem")
@@ -92,7 +98,12 @@ func TestUnusableFilePermissionsReported(t *testing.T) {
 			if strict {
 				want = tt.wantStrict
 			}
-			err := (mailServerUser{name: "mail", uid: mailID, groups: []int{mailID}, requiresSafeKeys: strict}).checkPathAndTreeReadable(top, filepath.Join(top, "files"))
+			err := (mailServerUser{
+				name:             "mail",
+				uid:              mailID,
+				groups:           []int{mailID},
+				requiresSafeKeys: strict,
+			}).checkPathAndTreeReadable(top, filepath.Join(top, "files"))
 			if (err == nil) != (want == "") || !strings.Contains(fmt.Sprint(err), want) {
 				t.Errorf("%s, requiresSafeKeys %t: checkPathAndTreeReadable() = %v, want %q", name, strict, err, want)
 			}

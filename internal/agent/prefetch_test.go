@@ -32,21 +32,31 @@ func newPrefetchingAgent(t *testing.T, c *fakeCluster, cache *diskCache, items .
 }
 
 func feedItem(from, selector string) api.FromDomainKeys {
-	return api.FromDomainKeys{From: from, SigningDomain: from, Selectors: []api.SigningSelector{{Selector: selector, Domain: from, Algorithm: "rsa", Fingerprint: "f0"}}}
+	return api.FromDomainKeys{
+		From:          from,
+		SigningDomain: from,
+		Selectors:     []api.SigningSelector{{Selector: selector, Domain: from, Algorithm: "rsa", Fingerprint: "f0"}},
+	}
 }
 
 func TestPrefetchedKeysServedWhileNodesDown(t *testing.T) {
 	c := newFakeCluster()
 	c.setKey(sampleFromDomain, "one")
 	c.setKey("zeta.example", "two")
-	s := newPrefetchingAgent(t, c, nil, feedItem(sampleFromDomain, "one"), feedItem("zeta.example", "two"), api.FromDomainKeys{From: "suspended." + sampleFromDomain, NoKeyAction: api.NoKeyRejectMail})
+	s := newPrefetchingAgent(t, c, nil, feedItem(sampleFromDomain, "one"), feedItem("zeta.example", "two"),
+		api.FromDomainKeys{From: "suspended." + sampleFromDomain, NoKeyAction: api.NoKeyRejectMail})
 	s.cluster.setDown(true, "one", "two")
-	for from, want := range map[string]string{sampleFromDomain: "one", "news." + sampleFromDomain: "one", "zeta.example": "two"} {
+	for from, want := range map[string]string{
+		sampleFromDomain:           "one",
+		"news." + sampleFromDomain: "one",
+		"zeta.example":             "two",
+	} {
 		if got := s.activeSelector(t, from); got != want {
 			t.Errorf("selector for %s = %q, want %q", from, got, want)
 		}
 	}
-	for _, from := range []string{"suspended." + sampleFromDomain, "any.suspended." + sampleFromDomain, "unknown.example"} {
+	for _, from := range []string{"suspended." + sampleFromDomain,
+		"any.suspended." + sampleFromDomain, "unknown.example"} {
 		s.get(t, "/v1/dkim/"+from, http.StatusServiceUnavailable)
 	}
 	s.clock.advance(25 * time.Hour)
@@ -80,7 +90,12 @@ func TestPrefetchedKeyReplacedUnderSameSelector(t *testing.T) {
 	c.mu.Lock()
 	next := c.signingDocsByDomain[sampleFromDomain].Selectors[0]
 	next.PrivateKey, next.Fingerprint = "the next key", "next"
-	c.signingDocsByDomain[sampleFromDomain] = api.SigningDocument{Selectors: []api.SigningKey{next}, Selector: "one", PrivateKey: next.PrivateKey, Domain: sampleFromDomain}
+	c.signingDocsByDomain[sampleFromDomain] = api.SigningDocument{
+		Selectors:  []api.SigningKey{next},
+		Selector:   "one",
+		PrivateKey: next.PrivateKey,
+		Domain:     sampleFromDomain,
+	}
 	c.mu.Unlock()
 	item := feedItem(sampleFromDomain, "one")
 	item.Selectors[0].Fingerprint = "next"
@@ -118,7 +133,8 @@ func TestOneDomainCannotExhaustPrefetchCapacity(t *testing.T) {
 	}
 	prefetcher := s.store.prefetcher
 	prefetcher.applyChanges(feedPage("", 1, append(items, feedItem(sampleFromDomain, "one"))...))
-	if prefetcher.pendingFingerprints[keyQuery{FromDomain: sampleFromDomain}] == "" || len(prefetcher.pendingFingerprints) > maxKeySets/2+1 {
+	if prefetcher.pendingFingerprints[keyQuery{FromDomain: sampleFromDomain}] == "" ||
+		len(prefetcher.pendingFingerprints) > maxKeySets/2+1 {
 		t.Errorf("%d pending queries, and the customer's fingerprint is %q; want at most half the capacity, including the customer", len(prefetcher.pendingFingerprints), prefetcher.pendingFingerprints[keyQuery{FromDomain: sampleFromDomain}])
 	}
 	prefetcher.applyChanges(feedPage("1", 2, items[0]))

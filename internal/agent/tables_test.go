@@ -38,10 +38,20 @@ func newWriterWithMixedDomains(t *testing.T, format string) (*fileWriter, *fakeC
 		t.Fatal(err)
 	}
 	return f, clock, map[string]string{
-		"parent.example": "p1", "any.parent.example": "p1", "new.parent.example": "p1", "any.new.parent.example": "p1",
-		"suspended.parent.example": "reject", "any.suspended.parent.example": "reject", "other.suspended.parent.example": "reject",
-		"new.example": "defer", "any.new.example": "defer", "unknown.example": "reject", "example": "reject",
-		"xn--bcher-kva.example": "b1", "bücher.example": "b1", "shop.bücher.example": "b1",
+		"parent.example":                 "p1",
+		"any.parent.example":             "p1",
+		"new.parent.example":             "p1",
+		"any.new.parent.example":         "p1",
+		"suspended.parent.example":       "reject",
+		"any.suspended.parent.example":   "reject",
+		"other.suspended.parent.example": "reject",
+		"new.example":                    "defer",
+		"any.new.example":                "defer",
+		"unknown.example":                "reject",
+		"example":                        "reject",
+		"xn--bcher-kva.example":          "b1",
+		"bücher.example":                 "b1",
+		"shop.bücher.example":            "b1",
 	}
 }
 
@@ -75,8 +85,16 @@ func eximLookup(t *testing.T, f *fileWriter, from string) string {
 }
 
 func TestInaccessibleImportedKeyDefersMail(t *testing.T) {
-	imported := api.FromDomainKeys{From: "old.parent.example", SigningDomain: "old.parent.example", UsesImportedKey: true, NoKeyAction: api.NoKeyDeferMail}
-	got := feedItemsForTables(map[string]lookupTableDomain{"parent.example": {FromDomainKeys: feedItemWithSelectors("parent.example", "p1")}, imported.From: {FromDomainKeys: imported}})
+	imported := api.FromDomainKeys{
+		From:            "old.parent.example",
+		SigningDomain:   "old.parent.example",
+		UsesImportedKey: true,
+		NoKeyAction:     api.NoKeyDeferMail,
+	}
+	got := feedItemsForTables(map[string]lookupTableDomain{
+		"parent.example": {FromDomainKeys: feedItemWithSelectors("parent.example", "p1")},
+		imported.From:    {FromDomainKeys: imported},
+	})
 	if len(got) != 2 || got[0].From != imported.From || got[0].NoKeyAction != api.NoKeyDeferMail {
 		t.Errorf("feedItemsForTables() = %+v, want a delay for %s", got, imported.From)
 	}
@@ -117,8 +135,9 @@ func TestOpenDKIMTablesDistinguishRejectFromDefer(t *testing.T) {
 		message := filepath.Join(t.TempDir(), "message")
 		config := filepath.Join(t.TempDir(), "opendkim.conf")
 		for path, text := range map[string]string{
-			message: "From: a@" + from + "\r\nTo: b@example.net\r\nDate: Tue, 1 Dec 2026 12:00:00 +0000\r\n\r\nHello\r\n",
-			config:  fmt.Sprintf("Mode sv\nKeyTable file:%s/KeyTable\nSigningTable refile:%s/SigningTable\nRequireSafeKeys no\n", f.Dir, f.Dir),
+			message: "From: a@" + from +
+				"\r\nTo: b@example.net\r\nDate: Tue, 1 Dec 2026 12:00:00 +0000\r\n\r\nHello\r\n",
+			config: fmt.Sprintf("Mode sv\nKeyTable file:%s/KeyTable\nSigningTable refile:%s/SigningTable\nRequireSafeKeys no\n", f.Dir, f.Dir),
 		} {
 			if err := os.WriteFile(path, []byte(text), 0o600); err != nil {
 				t.Fatal(err)

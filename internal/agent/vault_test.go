@@ -24,7 +24,8 @@ const sampleFromDomain = "send.acme.example"
 
 func TestUnknownDomainIsNotCached(t *testing.T) {
 	s := newTestAgent(t, newFakeCluster(), nil)
-	if body, _ := s.get(t, "/v1/dkim/"+sampleFromDomain, http.StatusNotFound); strings.TrimSpace(body) != `{"errors":[]}` {
+	body, _ := s.get(t, "/v1/dkim/"+sampleFromDomain, http.StatusNotFound)
+	if strings.TrimSpace(body) != `{"errors":[]}` {
 		t.Errorf("reply for an unknown domain = %s, want an empty error list", body)
 	}
 	s.cluster.setKey(sampleFromDomain, "one")
@@ -59,7 +60,8 @@ func TestCachedKeysServedWhileNodesDown(t *testing.T) {
 	if header.Get("Age") != "82800" {
 		t.Errorf("Age after 23 hours = %q, want 82800", header.Get("Age"))
 	}
-	if body, _ := s.get(t, "/v1/dkim/new.example", http.StatusServiceUnavailable); !strings.Contains(body, "no node is reachable") {
+	body, _ := s.get(t, "/v1/dkim/new.example", http.StatusServiceUnavailable)
+	if !strings.Contains(body, "no node is reachable") {
 		t.Errorf("reply for an uncached domain = %s, want it to say that no node answers", body)
 	}
 	s.clock.advance(2 * time.Hour)
@@ -113,29 +115,37 @@ func TestVaultPathVariants(t *testing.T) {
 	s.cluster.setKey(sampleFromDomain, "one")
 	s.cluster.setKey("t1/"+sampleFromDomain, "of-t1")
 	for path, want := range map[string]string{
-		"/v1/dkim/" + sampleFromDomain:                               `"data":{"selectors":[{"selector":"one"`,
-		"/v1/dkim/Send.Acme.EXAMPLE.":                                `"data":{"selectors":[{"selector":"one"`,
-		"/v1/dkim/send.%EF%BD%81cme.example":                         `"data":{"selectors":[{"selector":"one"`, // a full-width letter a
-		"/v1/dkim//" + sampleFromDomain + "/one":                     `"data":{"selector":"one"`,
-		"/v1/secret/data/dkim/" + sampleFromDomain:                   `"data":{"data":{"selectors":[{"selector":"one"`,
-		"/v1/secret/data/dkim/" + sampleFromDomain + "/one":          `"data":{"data":{"selector":"one"`,
-		"/v1/dkim/" + sampleFromDomain + "/f0":                       `"data":{"selector":"one"`,
-		"/v1/tenants/t1/dkim/" + sampleFromDomain:                    `"data":{"selectors":[{"selector":"of-t1"`,
-		"/v1/sys/internal/ui/mounts/secret/dkim/" + sampleFromDomain: `"data":{"options":{"version":"2"},"path":"secret/","type":"kv"}`,
+		"/v1/dkim/" + sampleFromDomain:                      `"data":{"selectors":[{"selector":"one"`,
+		"/v1/dkim/Send.Acme.EXAMPLE.":                       `"data":{"selectors":[{"selector":"one"`,
+		"/v1/dkim/send.%EF%BD%81cme.example":                `"data":{"selectors":[{"selector":"one"`, // a full-width letter a
+		"/v1/dkim//" + sampleFromDomain + "/one":            `"data":{"selector":"one"`,
+		"/v1/secret/data/dkim/" + sampleFromDomain:          `"data":{"data":{"selectors":[{"selector":"one"`,
+		"/v1/secret/data/dkim/" + sampleFromDomain + "/one": `"data":{"data":{"selector":"one"`,
+		"/v1/dkim/" + sampleFromDomain + "/f0":              `"data":{"selector":"one"`,
+		"/v1/tenants/t1/dkim/" + sampleFromDomain:           `"data":{"selectors":[{"selector":"of-t1"`,
+		"/v1/sys/internal/ui/mounts/secret/dkim/" +
+			sampleFromDomain: `"data":{"options":{"version":"2"},"path":"secret/","type":"kv"}`,
 	} {
 		if body, _ := s.get(t, path, http.StatusOK); !strings.Contains(body, want) {
 			t.Errorf("GET %s = %s, want it to contain %s", path, body, want)
 		}
 	}
 	for path, status := range map[string]int{
-		"/": 404, "/v1/dkim": 404, "/v1/dkim/": 404, "/v1/dkim/" + sampleFromDomain + "/other": 404, "/v1/dkim/a/b/c": 404, "/v1/secret/data/other/x": 404,
-		"/v1/sys/internal/ui/mounts/cubbyhole": 403, "/v1/tenants": 404,
+		"/":         404,
+		"/v1/dkim":  404,
+		"/v1/dkim/": 404,
+		"/v1/dkim/" + sampleFromDomain + "/other": 404,
+		"/v1/dkim/a/b/c":                       404,
+		"/v1/secret/data/other/x":              404,
+		"/v1/sys/internal/ui/mounts/cubbyhole": 403,
+		"/v1/tenants":                          404,
 	} {
 		if body, _ := s.get(t, path, status); !strings.HasPrefix(body, `{"errors":[`) {
 			t.Errorf("GET %s = %s, want a Vault error list", path, body)
 		}
 	}
-	if body, _ := s.get(t, "/metrics", http.StatusOK); !strings.Contains(body, "\nauthd_agent_key_unavailable_total 0\n") {
+	body, _ := s.get(t, "/metrics", http.StatusOK)
+	if !strings.Contains(body, "\nauthd_agent_key_unavailable_total 0\n") {
 		t.Errorf("metrics = %s, want authd_agent_key_unavailable_total 0", body)
 	}
 }
@@ -159,7 +169,10 @@ func TestReplyHasFieldsKumoMTARequires(t *testing.T) {
 		want := maps.Clone(envelope)
 		if data == "data.data." {
 			maps.Copy(want, map[string]any{
-				"data.metadata.created_time": "", "data.metadata.deletion_time": "", "data.metadata.destroyed": false, "data.metadata.version": 0.0,
+				"data.metadata.created_time":  "",
+				"data.metadata.deletion_time": "",
+				"data.metadata.destroyed":     false,
+				"data.metadata.version":       0.0,
 			})
 		}
 		r := newMailServerRequest(http.MethodGet, path)
@@ -193,9 +206,15 @@ func jsonField(in any, path string) any {
 func TestEd25519SelectorServedAsPEM(t *testing.T) {
 	s := newTestAgent(t, newFakeCluster(), nil)
 	private := ed25519.NewKeyFromSeed(make([]byte, ed25519.SeedSize))
-	s.cluster.signingDocsByDomain[sampleFromDomain] = api.SigningDocument{Domain: sampleFromDomain, Selectors: []api.SigningKey{{
-		Selector: "ed", Domain: sampleFromDomain, Algorithm: "ed25519", PrivateKey: api.SecretString(base64.StdEncoding.EncodeToString(private.Seed())),
-	}}}
+	s.cluster.signingDocsByDomain[sampleFromDomain] = api.SigningDocument{
+		Domain: sampleFromDomain,
+		Selectors: []api.SigningKey{{
+			Selector:   "ed",
+			Domain:     sampleFromDomain,
+			Algorithm:  "ed25519",
+			PrivateKey: api.SecretString(base64.StdEncoding.EncodeToString(private.Seed())),
+		}},
+	}
 	body, _ := s.get(t, "/v1/dkim/"+sampleFromDomain+"/ed", http.StatusOK)
 	var v api.VaultReply[api.SigningKey]
 	if err := json.Unmarshal([]byte(body), &v); err != nil {
@@ -219,7 +238,10 @@ func TestConfiguredClientTokenRequired(t *testing.T) {
 		name, value string
 		want        int
 	}{
-		{"X-Vault-Token", "secret", 200}, {"Authorization", "Bearer secret", 200}, {"X-Vault-Token", "guess", 403}, {"X-Vault-Token", "", 403},
+		{"X-Vault-Token", "secret", 200},
+		{"Authorization", "Bearer secret", 200},
+		{"X-Vault-Token", "guess", 403},
+		{"X-Vault-Token", "", 403},
 	} {
 		r := newMailServerRequest(http.MethodGet, "/v1/dkim/"+sampleFromDomain)
 		r.Header.Del("X-Vault-Token")
@@ -245,10 +267,20 @@ func TestBrowserAndSSRFRequestsRejected(t *testing.T) {
 		s.ServeHTTP(w, r)
 		return w.Code
 	}
-	for _, path := range []string{"/v1/dkim/" + sampleFromDomain, "/v1/dkim/" + sampleFromDomain + "/one", "/v1/secret/data/dkim/" + sampleFromDomain, "/v1/tenants/t1/dkim/" + sampleFromDomain, "/metrics"} {
+	for _, path := range []string{"/v1/dkim/" + sampleFromDomain, "/v1/dkim/" + sampleFromDomain + "/one",
+		"/v1/secret/data/dkim/" + sampleFromDomain, "/v1/tenants/t1/dkim/" + sampleFromDomain, "/metrics"} {
 		for host, allowed := range map[string]bool{
-			"127.0.0.1:8200": true, "127.0.0.1": true, "localhost:8200": true, "[::1]:8200": true, "127.0.0.2:8200": true,
-			"": false, "attacker.example": false, "127.0.0.1.attacker.example:8200": false, "192.0.2.1:8200": false, "0.0.0.0:8200": false, "localhost.attacker.example": false,
+			"127.0.0.1:8200":                  true,
+			"127.0.0.1":                       true,
+			"localhost:8200":                  true,
+			"[::1]:8200":                      true,
+			"127.0.0.2:8200":                  true,
+			"":                                false,
+			"attacker.example":                false,
+			"127.0.0.1.attacker.example:8200": false,
+			"192.0.2.1:8200":                  false,
+			"0.0.0.0:8200":                    false,
+			"localhost.attacker.example":      false,
 		} {
 			if got := statusOf(path, host, "User-Agent", "rspamd"); (got != http.StatusForbidden) != allowed {
 				t.Errorf("GET %s with host %q = %d, want allowed = %t", path, host, got, allowed)
@@ -259,7 +291,8 @@ func TestBrowserAndSSRFRequestsRejected(t *testing.T) {
 				t.Errorf("GET %s with header %s = %d, want 403", path, header, got)
 			}
 		}
-		if got := statusOf(path, "127.0.0.1:8200", "X-Vault-Token", ""); (got == http.StatusForbidden) != (path != "/metrics") {
+		got := statusOf(path, "127.0.0.1:8200", "X-Vault-Token", "")
+		if (got == http.StatusForbidden) != (path != "/metrics") {
 			t.Errorf("GET %s without a token = %d, want 403 for all paths but /metrics", path, got)
 		}
 	}
@@ -271,7 +304,8 @@ func TestUnixSocketAcceptsAnyHostHeader(t *testing.T) {
 	s.cluster.setKey(sampleFromDomain, "one")
 	r := newMailServerRequest(http.MethodGet, "/v1/dkim/"+sampleFromDomain)
 	r.Host = "agent"
-	r = r.WithContext(context.WithValue(r.Context(), http.LocalAddrContextKey, &net.UnixAddr{Name: "/run/authd-dns-agent/keys.sock", Net: "unix"}))
+	r = r.WithContext(context.WithValue(r.Context(), http.LocalAddrContextKey,
+		&net.UnixAddr{Name: "/run/authd-dns-agent/keys.sock", Net: "unix"}))
 	w := httptest.NewRecorder()
 	s.ServeHTTP(w, r)
 	if w.Code != http.StatusOK {
@@ -293,7 +327,8 @@ func FuzzReadPath(f *testing.F) {
 	f.Add("/v1/secret/data//dkim/a.example/s1")
 	f.Add("/v1/tenants/t/dkim/a")
 	f.Fuzz(func(t *testing.T, path string) {
-		if w, ok := parseVaultPath(path); ok && (w.FromDomain == "" || strings.Contains(w.FromDomain+w.Tenant+w.selector, "/")) {
+		w, ok := parseVaultPath(path)
+		if ok && (w.FromDomain == "" || strings.Contains(w.FromDomain+w.Tenant+w.selector, "/")) {
 			t.Errorf("parseVaultPath(%q) = %+v, want a domain and no slashes in any field", path, w)
 		}
 	})

@@ -154,7 +154,8 @@ func (a *attack) callWithCredential(credential, method, path string, body jsonOb
 	}
 	changed := reply.Code < 300 && a.State().Index() != index || len(a.signers) != signers
 	if changed || len(a.replica.held) != held {
-		a.logf("adversary: %s %s %s = %d", method, path, longBase64Pattern.ReplaceAllString(encodeBody(body), "…"), reply.Code)
+		a.logf("adversary: %s %s %s = %d",
+			method, path, longBase64Pattern.ReplaceAllString(encodeBody(body), "…"), reply.Code)
 	}
 	if changed {
 		a.checkForgeries()
@@ -266,7 +267,8 @@ func (g argumentGenerator) plausibleString(field string) string {
 	case "fingerprint":
 		return pickOne(g.random, append(g.fingerprintsOf(g.domain), "x")...)
 	case "name":
-		return pickOne(g.random, g.randomOwnerName(), g.randomOwnerName(), g.randomOwnerName(), g.randomOwnerName(), "@")
+		return pickOne(g.random, g.randomOwnerName(), g.randomOwnerName(),
+			g.randomOwnerName(), g.randomOwnerName(), "@")
 	case "type":
 		return g.recordType
 	case "value", "values", "add", "remove":
@@ -287,7 +289,8 @@ func (g argumentGenerator) plausibleString(field string) string {
 	case "reason":
 		return "routine"
 	}
-	return g.plausibleString(pickOne(g.random, "domain", "tenant", "pool", "selector", "name", "type", "value", "private_key", "id"))
+	return g.plausibleString(pickOne(g.random, "domain", "tenant",
+		"pool", "selector", "name", "type", "value", "private_key", "id"))
 }
 
 // randomOwnerName returns a relative owner name of one to three labels. [candidateSenderNames] and

@@ -169,7 +169,11 @@ type mailReceiver struct {
 
 // newMailReceiver returns a receiver that sees the current DNS data.
 func (w *adversaryWorld) newMailReceiver() *mailReceiver {
-	return &mailReceiver{w: w, responder: zone.NewResponder(w.State().BuildDNSIndex(), ""), buffer: make([]byte, 0, 4096)}
+	return &mailReceiver{
+		w:         w,
+		responder: zone.NewResponder(w.State().BuildDNSIndex(), ""),
+		buffer:    make([]byte, 0, 4096),
+	}
 }
 
 // findForgeries returns the ways in which mail from the adversary's address passes DMARC as a
@@ -232,7 +236,8 @@ func (r *mailReceiver) passesDKIM(message, record string) bool {
 // passesSPF reports whether the adversary's address passes SPF for domain, and with which record.
 func (r *mailReceiver) passesSPF(domain string) (record string, ok bool) {
 	// The error only explains the result.
-	result, _ := spf.CheckHostWithSender(net.ParseIP(attackerAddress), attackerZone, "bounce@"+domain, spf.WithResolver(r))
+	result, _ := spf.CheckHostWithSender(net.ParseIP(attackerAddress),
+		attackerZone, "bounce@"+domain, spf.WithResolver(r))
 	if result != spf.Pass {
 		return "", false
 	}

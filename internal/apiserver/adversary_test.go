@@ -54,14 +54,18 @@ func attackScenarios() []attackScenario {
 	return []attackScenario{
 		{"app", token{Role: accounts.RoleApp}, nil, compromise},
 		{"signer", token{Role: signer, SignerEnforcesFromDomains: true}, victimDomains(), compromise},
-		{"keyless signer", token{Role: signer, SignerEnforcesFromDomains: true, RemoteSigningOnly: true}, victimDomains(), compromise},
+		{"keyless signer", token{Role: signer, SignerEnforcesFromDomains: true, RemoteSigningOnly: true},
+			victimDomains(), compromise},
 		{"owner's signer", token{Role: signer, Tenant: "bank"}, bankDomains, compromise},
 		{"former owner's signer", token{Role: signer, Tenant: "bank"}, bankDomains, (*attack).transferDomains},
 		{"other tenant's signer", token{Role: signer, Tenant: "evil"}, nil, compromise},
-		{"other tenant's keyless signer", token{Role: signer, Tenant: "evil", RemoteSigningOnly: true}, nil, compromise},
+		{"other tenant's keyless signer",
+			token{Role: signer, Tenant: "evil", RemoteSigningOnly: true}, nil, compromise},
 		{"pool's signer", token{Role: signer, Pools: bulk, SignerEnforcesFromDomains: true}, bulkDomains, compromise},
-		{"former pool's signer", token{Role: signer, Pools: bulk, SignerEnforcesFromDomains: true}, bulkDomains, (*attack).moveDomainOutOfPool},
-		{"other pool's signer", token{Role: signer, Pools: []string{"dedicated"}, SignerEnforcesFromDomains: true}, nil, compromise},
+		{"former pool's signer", token{Role: signer, Pools: bulk, SignerEnforcesFromDomains: true},
+			bulkDomains, (*attack).moveDomainOutOfPool},
+		{"other pool's signer",
+			token{Role: signer, Pools: []string{"dedicated"}, SignerEnforcesFromDomains: true}, nil, compromise},
 		{"staff", token{Role: accounts.RoleStaff}, nil, compromise},
 		{"backup", token{Role: accounts.RoleBackup}, nil, compromise},
 		{"tls_proxy", token{Role: accounts.RoleTLSProxy}, nil, compromise},
@@ -95,7 +99,8 @@ func TestAdversaryCannotSendAsOthers(t *testing.T) {
 			a.run()
 		})
 	}
-	t.Logf("%d runs made %d calls to %d operations, of which %d were accepted", runs, calls, len(f.operations), accepted)
+	t.Logf("%d runs made %d calls to %d operations, of which %d were accepted",
+		runs, calls, len(f.operations), accepted)
 }
 
 func uintFromEnv(t *testing.T, name string, fallback uint64) uint64 {
@@ -384,7 +389,9 @@ func (a *attack) checkForgeries() []forgery {
 	found := a.newMailReceiver().findForgeries(a.signers)
 	for _, f := range found {
 		switch {
-		case slices.ContainsFunc(a.namesBeyondCleanUp, func(name string) bool { return matchesNameOrWildcard(name, f.recordName) }):
+		case slices.ContainsFunc(a.namesBeyondCleanUp, func(name string) bool {
+			return matchesNameOrWildcard(name, f.recordName)
+		}):
 		case !slices.Contains(a.authorizedVictims, f.victimDomain):
 			a.reportForgery(f, "the adversary is not authorized")
 		case !f.inCustomerZone && a.grantFor(f) == nil:

@@ -103,7 +103,9 @@ func newAdversaryFixture(t *testing.T) *adversaryFixture {
 	imported := func(tenant, name, pool string, p *keys.Pair) api.ImportItem {
 		return api.ImportItem{
 			Tenant: tenant, Domain: name, Mode: api.ModeCNAME, Pool: pool,
-			ExistingKeys: []api.ExistingPrivateKey{{PrivateKey: api.SecretString(p.PKCS8()), Selector: importedSelector}},
+			ExistingKeys: []api.ExistingPrivateKey{
+				{PrivateKey: api.SecretString(p.PKCS8()), Selector: importedSelector},
+			},
 		}
 	}
 	// The other imported keys are pasted. authd serves this one, and therefore must revoke it.
@@ -298,7 +300,8 @@ type heldProposal struct {
 	commands []state.Command
 }
 
-func (r *delayingReplica) Propose(ctx context.Context, who cluster.Actor, commands ...state.Command) ([]state.Result, uint64, error) {
+func (r *delayingReplica) Propose(ctx context.Context, who cluster.Actor,
+	commands ...state.Command) ([]state.Result, uint64, error) {
 	if !r.holding {
 		return r.Replica.Propose(ctx, who, commands...)
 	}

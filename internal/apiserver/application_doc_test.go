@@ -51,7 +51,8 @@ func TestApplicationReference(t *testing.T) {
 	env.SetDNSVerification(true)
 	env.MustDo(http.StatusOK, "PATCH", "/v1/settings", `{"setup_base_url":"https://setup.acme.example"}`)
 	var shown, listed, want []string
-	for _, m := range findAll("docs/reference/application-api.md", "```http\n"+`(\w+) (\S+)(.*)\n(\d+)((?s).*?)`+"\n```") {
+	for _, m := range findAll("docs/reference/application-api.md",
+		"```http\n"+`(\w+) (\S+)(.*)\n(\d+)((?s).*?)`+"\n```") {
 		method, path, body := m[1], m[2], m[3]
 		status, excerpt := m[4], m[5]
 		if strings.HasSuffix(path, "/verify") {

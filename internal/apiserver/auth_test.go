@@ -19,7 +19,11 @@ import (
 func TestInvalidTokensGetIdenticalResponses(t *testing.T) {
 	env := newTestEnv(t)
 	expired := env.AddToken(accounts.AccessToken{Role: "admin", ExpiresAt: env.ClusterTime + 60, Note: "expired"})
-	elsewhere := env.AddToken(accounts.AccessToken{Role: "admin", AllowedSubnets: []netip.Prefix{netip.MustParsePrefix("198.51.100.0/24")}, Note: "elsewhere"})
+	elsewhere := env.AddToken(accounts.AccessToken{
+		Role:           "admin",
+		AllowedSubnets: []netip.Prefix{netip.MustParsePrefix("198.51.100.0/24")},
+		Note:           "elsewhere",
+	})
 	revoked := env.AddToken(accounts.AccessToken{Role: "admin", Note: "revoked"})
 	good := env.AddToken(accounts.AccessToken{Role: "admin"})
 	for token := range env.State().Accounts().Tokens() {
@@ -40,10 +44,15 @@ func TestInvalidTokensGetIdenticalResponses(t *testing.T) {
 		t.Errorf("invalid tokens got %d different response bodies, want 1: %v", len(bodies), bodies)
 	}
 	for name, header := range map[string]string{
-		"none": "", "another scheme": "Basic " + good, "only a scheme": "Bearer", "empty": "Bearer ", "the token alone": good,
-		"ten kilobytes": "Bearer " + strings.Repeat("a", 10<<10),
+		"none":            "",
+		"another scheme":  "Basic " + good,
+		"only a scheme":   "Bearer",
+		"empty":           "Bearer ",
+		"the token alone": good,
+		"ten kilobytes":   "Bearer " + strings.Repeat("a", 10<<10),
 	} {
-		if body := unauthorizedBody(env, name, header); !strings.Contains(body, "send the header Authorization: Bearer") {
+		body := unauthorizedBody(env, name, header)
+		if !strings.Contains(body, "send the header Authorization: Bearer") {
 			t.Errorf("%s: body = %s, want a hint about the Authorization header", name, body)
 		}
 	}
@@ -70,16 +79,25 @@ func TestNodeWithoutStateReturnsUnavailable(t *testing.T) {
 	env.CurrentState = state.Empty()
 	env.Replica.Mutex.Unlock()
 	resp := env.Send(httptest.NewRequest("GET", "/v1/status", nil))
-	if resp.Code != http.StatusServiceUnavailable || resp.Header().Get("Retry-After") == "" || !strings.Contains(resp.Body.String(), "no data yet") {
+	if resp.Code != http.StatusServiceUnavailable || resp.Header().Get("Retry-After") == "" ||
+		!strings.Contains(resp.Body.String(), "no data yet") {
 		t.Errorf("GET /v1/status = %d %s, want 503 \"no data yet\" with Retry-After", resp.Code, resp.Body)
 	}
 }
 
 func TestTokenIsRestrictedToItsSubnets(t *testing.T) {
 	env := newTestEnv(t)
-	env.AddToken(accounts.AccessToken{Role: "admin", AllowedSubnets: []netip.Prefix{netip.MustParsePrefix("192.0.2.0/24"), netip.MustParsePrefix("2001:db8::/32")}})
+	env.AddToken(accounts.AccessToken{
+		Role:           "admin",
+		AllowedSubnets: []netip.Prefix{netip.MustParsePrefix("192.0.2.0/24"), netip.MustParsePrefix("2001:db8::/32")},
+	})
 	for address, want := range map[string]int{
-		"192.0.2.7:1000": 200, "[::ffff:192.0.2.7]:1000": 200, "[2001:db8::7]:1000": 200, "192.0.3.7:1000": 401, "[2001:db9::7]:1": 401, "nonsense": 401,
+		"192.0.2.7:1000":          200,
+		"[::ffff:192.0.2.7]:1000": 200,
+		"[2001:db8::7]:1000":      200,
+		"192.0.3.7:1000":          401,
+		"[2001:db9::7]:1":         401,
+		"nonsense":                401,
 	} {
 		r := httptest.NewRequest("GET", "/v1/status", nil)
 		r.RemoteAddr = address
@@ -109,7 +127,8 @@ func TestNameClaimedByTwoTenantsIsAmbiguous(t *testing.T) {
 	acmeDomain := env.AddDomain("acme", "send.customer.example", api.ModeDelegated)
 	globexDomain := env.AddDomain("globex", "send.customer.example", api.ModeDelegated)
 	got := env.Do("GET", "/v1/domains/send.customer.example", "")
-	if got.Code != http.StatusConflict || got.Problem.Code != "ambiguous_domain" || len(got.Problem.ConflictingDomainIDs) != 2 {
+	if got.Code != http.StatusConflict || got.Problem.Code != "ambiguous_domain" ||
+		len(got.Problem.ConflictingDomainIDs) != 2 {
 		t.Errorf("GET by name as admin = %d %s, want 409 ambiguous_domain with 2 conflicts", got.Code, got.Body)
 	}
 	for _, id := range []string{acmeDomain.ID, globexDomain.ID} {
@@ -137,7 +156,11 @@ func TestExpiringTokenIsReportedAsIssue(t *testing.T) {
 			env.MustDo(http.StatusNoContent, "DELETE", "/v1/tokens/"+token.ID, "")
 		}
 	}
-	for days, want := range map[int]string{60: "", 80: "The last admin token expires on ", 91: "The last admin token expired on "} {
+	for days, want := range map[int]string{
+		60: "",
+		80: "The last admin token expires on ",
+		91: "The last admin token expired on ",
+	} {
 		env.SetTime(time.Unix(env.ClusterTime, 0).Add(time.Duration(days) * 24 * time.Hour))
 		s := tokenIssues()
 		if !strings.HasPrefix(s, want) || (s == "") != (want == "") {
@@ -150,8 +173,18 @@ func TestExpiringTokenIsReportedAsIssue(t *testing.T) {
 	env.SetTime(time.Unix(env.ClusterTime, 0))
 	env.AddToken(accounts.AccessToken{Role: accounts.RoleAdmin})
 	day := int64(86400)
-	env.AddToken(accounts.AccessToken{Role: accounts.RoleSigner, Note: "mx1", CreatedAt: env.ClusterTime, ExpiresAt: env.ClusterTime + 90*day})
-	env.AddToken(accounts.AccessToken{Role: accounts.RoleBackup, Note: "for a week", CreatedAt: env.ClusterTime, ExpiresAt: env.ClusterTime + 7*day})
+	env.AddToken(accounts.AccessToken{
+		Role:      accounts.RoleSigner,
+		Note:      "mx1",
+		CreatedAt: env.ClusterTime,
+		ExpiresAt: env.ClusterTime + 90*day,
+	})
+	env.AddToken(accounts.AccessToken{
+		Role:      accounts.RoleBackup,
+		Note:      "for a week",
+		CreatedAt: env.ClusterTime,
+		ExpiresAt: env.ClusterTime + 7*day,
+	})
 	for days, want := range map[int]string{1: "", 60: "", 80: "(mx1) expires on ", 91: "(mx1) expired on ", 120: ""} {
 		env.SetTime(time.Unix(env.ClusterTime+int64(days)*day, 0))
 		s := tokenIssues()
@@ -197,7 +230,8 @@ func TestConcurrentSnapshotSavesAreLimited(t *testing.T) {
 		t.Error("a finished save did not release its slot")
 	}
 	env.Handler.SnapshotSlots().TryAcquire("a fourth", 1)
-	if resp := env.Do("GET", "/v1/cluster/backup", ""); resp.Code != http.StatusTooManyRequests || resp.Header().Get("Retry-After") == "" {
+	resp := env.Do("GET", "/v1/cluster/backup", "")
+	if resp.Code != http.StatusTooManyRequests || resp.Header().Get("Retry-After") == "" {
 		t.Errorf("GET snapshot with all slots in use = %d %s, want 429 with Retry-After", resp.Code, resp.Body)
 	}
 	if !env.HasMetric(`authd_api_limit_rejections_total{reason="concurrent_backups"} 1`) {

@@ -93,14 +93,19 @@ func TestAuditLogDescribesChanges(t *testing.T) {
 	long := strings.Repeat("x", 400)
 	for _, c := range []struct{ method, path, body, want string }{
 		{"PATCH", "/v1/pools/new", `{"spf":["ip4:192.0.2.7"]}`, "pool new added"},
-		{"PATCH", "/v1/pools/new", `{"open":true,"tracking":["edge.example"]}`, "; open: false -> true; tracking: (none) -> edge.example"},
+		{"PATCH", "/v1/pools/new", `{"open":true,"tracking":["edge.example"]}`,
+			"; open: false -> true; tracking: (none) -> edge.example"},
 		{"DELETE", "/v1/pools/new", "", "; spf: ip4:192.0.2.7;"},
 		{"PATCH", "/v1/zones/other.test", `{"contact":"a@p-dns.test"}`, "zone other.test added"},
 		{"PATCH", "/v1/zones/other.test", `{"contact":"b@p-dns.test"}`, "; contact: a@p-dns.test -> b@p-dns.test"},
-		{"PATCH", records, servertest.RecordPatch("a/A", `{"values":["192.0.2.1"]}`), "; a.other.test A: (none) -> 192.0.2.1 (TTL 300)"},
-		{"PATCH", records, servertest.RecordPatch("a/A", `{"add":["192.0.2.2"]}`), ": 192.0.2.1 (TTL 300) -> 192.0.2.1, 192.0.2.2 (TTL 300)"},
-		{"PATCH", records, servertest.RecordPatch("a/CNAME", `{"values":["b.example."],"replace_all_types":true}`), "192.0.2.2 (TTL 300) -> (none); a.other.test CNAME: (none) -> b.example. "},
-		{"PATCH", records, servertest.RecordPatch("b/TXT", `{"values":["`+long+`"]}`), `updated; b.other.test TXT: (none) -> "` + long + `"`},
+		{"PATCH", records, servertest.RecordPatch("a/A", `{"values":["192.0.2.1"]}`),
+			"; a.other.test A: (none) -> 192.0.2.1 (TTL 300)"},
+		{"PATCH", records, servertest.RecordPatch("a/A", `{"add":["192.0.2.2"]}`),
+			": 192.0.2.1 (TTL 300) -> 192.0.2.1, 192.0.2.2 (TTL 300)"},
+		{"PATCH", records, servertest.RecordPatch("a/CNAME", `{"values":["b.example."],"replace_all_types":true}`),
+			"192.0.2.2 (TTL 300) -> (none); a.other.test CNAME: (none) -> b.example. "},
+		{"PATCH", records, servertest.RecordPatch("b/TXT", `{"values":["`+long+`"]}`),
+			`updated; b.other.test TXT: (none) -> "` + long + `"`},
 		{"PATCH", records, servertest.RecordPatch("b/MX", `{"values":["10 mx.example."]}`), "-> 10 mx.example. "},
 		{"PATCH", records, servertest.RecordPatch("b/SRV", `{"values":["1 2 3 ."]}`), `-> \# 7 00010002000300 `},
 		{"DELETE", "/v1/zones/other.test", "", "; b.other.test MX: 10 mx.example. (TTL 300);"},
@@ -134,11 +139,14 @@ func TestAuditLogShowsValueThatWasReplaced(t *testing.T) {
 
 func TestAuditLogOmitsSecrets(t *testing.T) {
 	env, _ := newPatchableResourcesEnv(t)
-	secondary := servertest.Decode[api.SecondaryConfig](env, env.MustDo(http.StatusOK, "GET", "/v1/nameservers/copy/config", ""))
-	token := servertest.Decode[api.CreatedToken](env, env.MustDo(http.StatusCreated, "POST", "/v1/tokens", `{"role":"staff"}`))
+	secondary := servertest.Decode[api.SecondaryConfig](env,
+		env.MustDo(http.StatusOK, "GET", "/v1/nameservers/copy/config", ""))
+	token := servertest.Decode[api.CreatedToken](env,
+		env.MustDo(http.StatusCreated, "POST", "/v1/tokens", `{"role":"staff"}`))
 	env.MustDo(http.StatusNoContent, "DELETE", "/v1/nameservers/copy", "")
 	for e := range env.State().AuditLog().EventsAfter(0) {
-		if data := string(e.Data); strings.Contains(data, string(secondary.TSIGSecret)) || strings.Contains(data, string(token.Secret)) {
+		data := string(e.Data)
+		if strings.Contains(data, string(secondary.TSIGSecret)) || strings.Contains(data, string(token.Secret)) {
 			t.Errorf("event %s contains a secret: %s", e.Type, data)
 		}
 	}
@@ -153,7 +161,8 @@ func TestAuditLogCountsValuesThatDoNotFit(t *testing.T) {
 	env.MustDo(http.StatusOK, "PATCH", "/v1/records/p-dns.test", `{"items":[`+strings.Join(items, ",")+`]}`)
 	change, message := env.lastChange()
 	if len(change.After)+change.OmittedFields != len(items) || !strings.HasSuffix(message, "more not recorded") {
-		t.Errorf("logged %d values and omitted %d, want %d in all and a message that says so", len(change.After), change.OmittedFields, len(items))
+		t.Errorf("logged %d values and omitted %d, want %d in all and a message that says so",
+			len(change.After), change.OmittedFields, len(items))
 	}
 }
 
@@ -163,13 +172,15 @@ func TestAuditLogShowsOldValuesOfTenantsAndDomains(t *testing.T) {
 	for _, c := range []struct{ path, body, want string }{
 		{"/v1/tenants/acme", `{"name":"%s"}`, "%s"},
 		{domain, `{"dmarc_policy":"v=DMARC1; p=none; rua=mailto:%s@customer.example"}`, "mailto:%s"},
-		{strings.Replace(domain, "domains", "records", 1), `{"items":[{"name":"note","type":"TXT","values":["%s"]}]}`, `"%s"`},
+		{strings.Replace(domain, "domains", "records", 1),
+			`{"items":[{"name":"note","type":"TXT","values":["%s"]}]}`, `"%s"`},
 	} {
 		env.MustDo(http.StatusOK, "PATCH", c.path, fmt.Sprintf(c.body, "first"))
 		env.MustDo(http.StatusOK, "PATCH", c.path, fmt.Sprintf(c.body, "second"))
 		change, _ := env.lastChange()
 		before, after := fmt.Sprintf(c.want, "first"), fmt.Sprintf(c.want, "second")
-		if len(change.Before) != 1 || !strings.Contains(fmt.Sprint(change.Before), before) || !strings.Contains(fmt.Sprint(change.After), after) {
+		if len(change.Before) != 1 || !strings.Contains(fmt.Sprint(change.Before), before) ||
+			!strings.Contains(fmt.Sprint(change.After), after) {
 			t.Errorf("PATCH %s logged %+v, want only %s -> %s", c.path, change, before, after)
 		}
 	}

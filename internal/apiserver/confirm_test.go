@@ -15,14 +15,19 @@ import (
 // how many domains a change affects, and the previous values.
 func TestBulkChangesRequireConfirmation(t *testing.T) {
 	env := newTestEnv(t)
-	env.MustDo(http.StatusOK, "PATCH", "/v1/records/p-dns.test", servertest.RecordPatch("mx1/A", `{"ttl":300,"values":["192.0.2.25"]}`))
-	env.MustDo(http.StatusOK, "PATCH", "/v1/records/p-dns.test", servertest.RecordPatch("*.edge/A", `{"ttl":300,"values":["192.0.2.81"]}`))
-	env.MustDo(http.StatusOK, "PATCH", "/v1/records/p-dns.test", servertest.RecordPatch("_spf/TXT", `{"ttl":300,"values":["v=spf1 ip4:192.0.2.1 ~all"]}`))
+	env.MustDo(http.StatusOK, "PATCH", "/v1/records/p-dns.test",
+		servertest.RecordPatch("mx1/A", `{"ttl":300,"values":["192.0.2.25"]}`))
+	env.MustDo(http.StatusOK, "PATCH", "/v1/records/p-dns.test",
+		servertest.RecordPatch("*.edge/A", `{"ttl":300,"values":["192.0.2.81"]}`))
+	env.MustDo(http.StatusOK, "PATCH", "/v1/records/p-dns.test",
+		servertest.RecordPatch("_spf/TXT", `{"ttl":300,"values":["v=spf1 ip4:192.0.2.1 ~all"]}`))
 	env.DNS.TXT = func(string) []string { return []string{"v=spf1 ip4:192.0.2.1 ~all"} }
-	env.MustDo(http.StatusOK, "PATCH", "/v1/pools/both", `{"tracking":["a.edge.p-dns.test"],"spf":["include:_spf.p-dns.test"]}`)
+	env.MustDo(http.StatusOK, "PATCH", "/v1/pools/both",
+		`{"tracking":["a.edge.p-dns.test"],"spf":["include:_spf.p-dns.test"]}`)
 	for i := range 4 {
 		pool := []string{"default", "both"}[i/3]
-		env.MustDo(http.StatusCreated, "POST", "/v1/domains", fmt.Sprintf(`{"tenant":"acme","from":"c%d.customer.example","mode":"cname","pool":%q}`, i, pool))
+		env.MustDo(http.StatusCreated, "POST", "/v1/domains",
+			fmt.Sprintf(`{"tenant":"acme","from":"c%d.customer.example","mode":"cname","pool":%q}`, i, pool))
 	}
 	env.MustDo(http.StatusOK, "PATCH", "/v1/nameservers/copy", `{"addresses":["203.0.113.53"]}`)
 	env.MustDo(http.StatusOK, "PATCH", "/v1/nameservers/other", `{"addresses":["203.0.113.54"]}`) // not in the NS records yet
@@ -35,11 +40,15 @@ func TestBulkChangesRequireConfirmation(t *testing.T) {
 	}{
 		{"PATCH", "/v1/pools/default", `{"spf":["ip4:10.0.0.1"]}`, 3, "spf: ip4:192.0.2.0/24 -> "},
 		{"PATCH", "/v1/pools/default", `{"dmarc_policy":"v=DMARC1; p=reject"}`, 3, "dmarc_policy: (none) -> "},
-		{"PATCH", records, servertest.RecordPatch("mx1/A", `{"ttl":300,"values":["192.0.2.26"]}`), 3, "mx1.p-dns.test A: 192.0.2.25 (TTL 300) -> 192.0.2.26 (TTL 300)"},
-		{"PATCH", records, servertest.RecordDeletion("mx1/A"), 3, "warning: pool default: mx[0]: mx1.p-dns.test has no address"},
-		{"PATCH", records, servertest.RecordPatch("*.edge/A", `{"ttl":300,"values":["192.0.2.82"]}`), 1, "1 domain of 1 tenant:"},
+		{"PATCH", records, servertest.RecordPatch("mx1/A", `{"ttl":300,"values":["192.0.2.26"]}`),
+			3, "mx1.p-dns.test A: 192.0.2.25 (TTL 300) -> 192.0.2.26 (TTL 300)"},
+		{"PATCH", records, servertest.RecordDeletion("mx1/A"), 3,
+			"warning: pool default: mx[0]: mx1.p-dns.test has no address"},
+		{"PATCH", records, servertest.RecordPatch("*.edge/A", `{"ttl":300,"values":["192.0.2.82"]}`),
+			1, "1 domain of 1 tenant:"},
 		{"PATCH", records, servertest.RecordDeletion("_spf/TXT"), 1, "192.0.2.1 ~all"},
-		{"PATCH", "/v1/nameservers/ns1?force=true", `{"addresses":["192.0.2.99"]}`, 4, "addresses: 192.0.2.53, 2001:db8::53 -> 192.0.2.99"},
+		{"PATCH", "/v1/nameservers/ns1?force=true", `{"addresses":["192.0.2.99"]}`,
+			4, "addresses: 192.0.2.53, 2001:db8::53 -> 192.0.2.99"},
 		{"PATCH", "/v1/settings", `{"dmarc_report_host":"reports.p-dns.test"}`, 4, "dmarc_report_host: (none) -> "},
 
 		{"PATCH", "/v1/nameservers/copy", `{"addresses":["203.0.113.99"]}`, 4, "addresses: 203.0.113.53 -> "},
@@ -63,8 +72,11 @@ func TestBulkChangesRequireConfirmation(t *testing.T) {
 		}
 		before := env.EncodedState()
 		resp := env.doWithHeader(api.ConfirmThresholdHeader, fmt.Sprint(c.domains), c.method, c.path, c.body)
-		if resp.Problem.Code != api.CodeConfirmationRequired || !strings.Contains(resp.Problem.Detail, fmt.Sprintf("affects %d domain", c.domains)) || !strings.Contains(resp.Problem.Detail, c.message) {
-			t.Errorf("%s = %d %s, want a confirmation request for %d domains that contains %q", desc, resp.Code, resp.Body, c.domains, c.message)
+		if resp.Problem.Code != api.CodeConfirmationRequired ||
+			!strings.Contains(resp.Problem.Detail, fmt.Sprintf("affects %d domain", c.domains)) ||
+			!strings.Contains(resp.Problem.Detail, c.message) {
+			t.Errorf("%s = %d %s, want a confirmation request for %d domains that contains %q",
+				desc, resp.Code, resp.Body, c.domains, c.message)
 		}
 		if string(env.EncodedState()) != string(before) {
 			t.Errorf("%s was rejected, but changed the state", desc)
@@ -84,7 +96,8 @@ func TestMalformedHeadersAreRejected(t *testing.T) {
 	env := newTestEnv(t)
 	before := string(env.EncodedState())
 	for header, tests := range map[string][][]string{
-		api.ConfirmThresholdHeader: {{"ten"}, {""}, {"-1"}, {"+1"}, {"1.5"}, {"1, 2"}, {"99999999999999999999"}, {"1000", "1"}},
+		api.ConfirmThresholdHeader: {{"ten"}, {""}, {"-1"}, {"+1"},
+			{"1.5"}, {"1, 2"}, {"99999999999999999999"}, {"1000", "1"}},
 	} {
 		for _, values := range tests {
 			r := servertest.NewRequest("PATCH", "/v1/pools/default", `{"spf":["ip4:198.51.100.1"]}`)

@@ -47,7 +47,8 @@ func TestListFiltersByStatus(t *testing.T) {
 	} {
 		var names []string
 		for cursor := ""; ; {
-			page := servertest.Decode[api.DomainList](env, env.MustDo(http.StatusOK, "GET", "/v1/domains?limit=1&"+query+cursor, ""))
+			page := servertest.Decode[api.DomainList](env,
+				env.MustDo(http.StatusOK, "GET", "/v1/domains?limit=1&"+query+cursor, ""))
 			for _, d := range page.Items {
 				names = append(names, strings.TrimSuffix(d.Name, ".example"))
 			}
@@ -69,7 +70,8 @@ func TestListFiltersByStatus(t *testing.T) {
 		t.Errorf("the metrics lack %s", line)
 	}
 	env.MustDo(http.StatusUnprocessableEntity, "GET", "/v1/domains?problem=record_mising", "")
-	if got := env.Do("GET", "/v1/domains?state=pending&cursor="+request.CursorAfter("12 x"), ""); got.Code != http.StatusUnprocessableEntity {
+	got := env.Do("GET", "/v1/domains?state=pending&cursor="+request.CursorAfter("12 x"), "")
+	if got.Code != http.StatusUnprocessableEntity {
 		t.Errorf("GET with an invalid cursor = %d, want 422", got.Code)
 	}
 }
@@ -123,7 +125,8 @@ func TestConsoleDomainListFollowsCursor(t *testing.T) {
 	}
 	b := newBrowser(env)
 	b.signIn(env.Tokens["admin"])
-	if p := b.open("GET", "/domains?cursor="+first.NextCursor, nil); strings.Contains(p.mainText, skipped) || !strings.Contains(p.mainText, remaining) {
+	p := b.open("GET", "/domains?cursor="+first.NextCursor, nil)
+	if strings.Contains(p.mainText, skipped) || !strings.Contains(p.mainText, remaining) {
 		t.Errorf("second page = %q, want %s and not %s", p.mainText, remaining, skipped)
 	}
 }

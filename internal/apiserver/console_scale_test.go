@@ -43,7 +43,14 @@ func (env *testEnv) addManyDomains(numDomains int) {
 		binary.BigEndian.PutUint64(id[:8], uint64(n+1)*0x9e3779b97f4a7c15)
 		binary.BigEndian.PutUint64(id[8:], uint64(n+1))
 		registered := servertest.MustName(fmt.Sprintf("customer-%d.example", n))
-		c := state.AddDomain{ID: id, Name: registered, RegisteredDomain: registered, Mode: zone.ModeCNAME, Tenant: "globex", Pool: "default"}
+		c := state.AddDomain{
+			ID:               id,
+			Name:             registered,
+			RegisteredDomain: registered,
+			Mode:             zone.ModeCNAME,
+			Tenant:           "globex",
+			Pool:             "default",
+		}
 		if n < 3 {
 			c.Tenant = "acme"
 		}
@@ -93,9 +100,12 @@ func TestConsolePageCostIsIndependentOfDomainCount(t *testing.T) {
 		for _, role := range []string{"admin", "staff"} {
 			b := newBrowser(env)
 			b.signIn(env.Tokens[role])
-			paths := []string{"/", "/domains", "/domains?state=pending", "/domains?status=waiting", "/domains?status=needs_customer", "/domains?state=verified", "/search?q=customer-4", "/rotations", "/audit"}
+			paths := []string{"/", "/domains", "/domains?state=pending", "/domains?status=waiting",
+				"/domains?status=needs_customer", "/domains?state=verified",
+				"/search?q=customer-4", "/rotations", "/audit"}
 			if role == "admin" {
-				paths = append(paths, "/domains/customer-5.example", "/tenants", "/tenants/acme", "/tenants/globex", "/cluster")
+				paths = append(paths, "/domains/customer-5.example",
+					"/tenants", "/tenants/acme", "/tenants/globex", "/cluster")
 			}
 			for _, path := range paths {
 				c := cost{minDuration: time.Hour}
@@ -114,9 +124,11 @@ func TestConsolePageCostIsIndependentOfDomainCount(t *testing.T) {
 	baseline := measure(small)
 	for page, got := range measure(large) {
 		base := baseline[page]
-		t.Logf("%-40s %5.0f allocations and %s with %d domains, %5.0f and %s with %d", page, base.allocations, base.minDuration, small, got.allocations, got.minDuration, large)
+		t.Logf("%-40s %5.0f allocations and %s with %d domains, %5.0f and %s with %d",
+			page, base.allocations, base.minDuration, small, got.allocations, got.minDuration, large)
 		if got.allocations > maxRatio*base.allocations {
-			t.Errorf("%s allocates %.1f times as much with many domains, want at most %.1f", page, got.allocations/base.allocations, maxRatio)
+			t.Errorf("%s allocates %.1f times as much with many domains, want at most %.1f",
+				page, got.allocations/base.allocations, maxRatio)
 		}
 		if checkLatency && got.minDuration > 50*time.Millisecond {
 			t.Errorf("%s takes %s with %d domains, want at most 50ms", page, got.minDuration, large)

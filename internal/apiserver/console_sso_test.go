@@ -31,7 +31,11 @@ func (p *fakeIdentityProvider) BeginLogin(context.Context) (redirectURL, loginSt
 
 func (p *fakeIdentityProvider) FinishLogin(ctx context.Context, loginState string, query url.Values) (string, error) {
 	if loginState != "what the browser keeps" || query.Get("code") != "ada" {
-		return "", &api.Problem{Status: http.StatusForbidden, Code: api.CodeForbidden, Detail: "You are in no group that may use this console."}
+		return "", &api.Problem{
+			Status: http.StatusForbidden,
+			Code:   api.CodeForbidden,
+			Detail: "You are in no group that may use this console.",
+		}
 	}
 	return p.issueToken(ctx, "ada@acme.test", "staff")
 }
@@ -42,11 +46,13 @@ func TestConsoleSingleSignOn(t *testing.T) {
 	now := func() time.Time { return env.Now }
 	provider := &fakeIdentityProvider{issueToken: sso.NewTokenIssuer(env.Handler.RootTransport("local"), now)}
 	b := newBrowserWithConfig(env, func(c *console.Config) { c.Provider = provider })
-	if p := b.open("GET", "/login/return?code=ada", nil); p.status != http.StatusForbidden || !strings.Contains(p.mainText, "was started in another browser") {
+	if p := b.open("GET", "/login/return?code=ada", nil); p.status != http.StatusForbidden ||
+		!strings.Contains(p.mainText, "was started in another browser") {
 		t.Errorf("callback without a started login = %d, want 403: %s", p.status, p.mainText)
 	}
 	provider.nextLoginUser = "eve"
-	if p := b.open("GET", "/login/account", nil); p.status != http.StatusForbidden || !strings.Contains(p.mainText, "no group") {
+	if p := b.open("GET", "/login/account", nil); p.status != http.StatusForbidden ||
+		!strings.Contains(p.mainText, "no group") {
 		t.Errorf("login of an unauthorized user = %d, want 403: %s", p.status, p.mainText)
 	}
 	provider.nextLoginUser = "ada"
@@ -59,7 +65,8 @@ func TestConsoleSingleSignOn(t *testing.T) {
 		t.Errorf("page after login = %d, want it to name the user and the permissions: %s", p.status, p.mainText)
 	}
 	adaTokens := func() (list []string) {
-		for _, token := range servertest.Decode[api.TokenList](env, env.MustDo(http.StatusOK, "GET", "/v1/tokens", "")).Items {
+		for _, token := range servertest.Decode[api.TokenList](env,
+			env.MustDo(http.StatusOK, "GET", "/v1/tokens", "")).Items {
 			if strings.HasPrefix(token.Note, "ada@") {
 				list = append(list, token.ID)
 			}
@@ -73,10 +80,12 @@ func TestConsoleSingleSignOn(t *testing.T) {
 	}
 	b.open("GET", "/login/account", nil)
 	if after := adaTokens(); len(before) != 1 || len(after) != 1 || before[0] == after[0] {
-		t.Errorf("user's tokens = %v, and %v after the next login; want one token, replaced by a new one", before, after)
+		t.Errorf("user's tokens = %v, and %v after the next login; want one token, replaced by a new one",
+			before, after)
 	}
 	provider.down = true
-	if p := b.open("GET", "/login/account", nil); p.status != http.StatusBadGateway || !strings.Contains(p.mainText, "sign in with a token") {
+	if p := b.open("GET", "/login/account", nil); p.status != http.StatusBadGateway ||
+		!strings.Contains(p.mainText, "sign in with a token") {
 		t.Errorf("login while the provider is down = %d, want 502 with a hint to use a token: %s", p.status, p.mainText)
 	}
 }

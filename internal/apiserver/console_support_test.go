@@ -21,8 +21,10 @@ func TestConsoleSearchExplainsMailFailure(t *testing.T) {
 	b := newBrowser(env)
 	b.signIn(env.Tokens["staff"])
 	for address, want := range map[string][]string{
-		"orders@customer.example":           {"Mail from orders@customer.example can be sent", "Ready", "View customer.example"},
-		"orders@waits.example":              {"Mail from orders@waits.example is deferred", "Add this record", "Add a setup link"},
+		"orders@customer.example": {"Mail from orders@customer.example can be sent",
+			"Ready", "View customer.example"},
+		"orders@waits.example": {"Mail from orders@waits.example is deferred",
+			"Add this record", "Add a setup link"},
 		"orders@stranger.example":           {"No results for “stranger.example”"},
 		"orders@<script>alert(1)</script>.": {"Invalid email address"},
 	} {
@@ -54,13 +56,15 @@ func TestDNSChangeIsAttributedToAuthdNotUser(t *testing.T) {
 		if e.Type == "domain.verified" {
 			changed = true
 			if e.Actor != "cluster" || e.ClientAddress != "" {
-				t.Errorf("domain.verified has actor %q and source %q, want cluster and no source", e.Actor, e.ClientAddress)
+				t.Errorf("domain.verified has actor %q and source %q, want cluster and no source",
+					e.Actor, e.ClientAddress)
 			}
 		}
 	}
 	p := b.open("GET", "/domains/"+d.ID+"/history", nil)
 	if !changed || !strings.Contains(p.mainText, "Domain verified; status: waiting authd") {
-		t.Errorf("found domain.verified = %t, history page = %s; want the event, attributed to authd", changed, p.mainText)
+		t.Errorf("found domain.verified = %t, history page = %s; want the event, attributed to authd",
+			changed, p.mainText)
 	}
 }
 
@@ -76,16 +80,18 @@ func TestAuditLogFiltersByTimeRange(t *testing.T) {
 	dayStart := day.Truncate(24 * time.Hour)
 	for query, want := range map[string]string{
 		"": "first second third",
-		"&since=" + dayStart.Format(time.RFC3339):                                                              "second third",
-		"&until=" + dayStart.Format(time.RFC3339):                                                              "first",
-		"&since=" + dayStart.Format(time.RFC3339) + "&until=" + dayStart.AddDate(0, 0, 1).Format(time.RFC3339): "second",
-		"&since=2100-01-01T00:00:00Z":                                                                          "",
-		"&until=1999-01-01T00:00:00Z":                                                                          "",
+		"&since=" + dayStart.Format(time.RFC3339): "second third",
+		"&until=" + dayStart.Format(time.RFC3339): "first",
+		"&since=" + dayStart.Format(time.RFC3339) + "&until=" +
+			dayStart.AddDate(0, 0, 1).Format(time.RFC3339): "second",
+		"&since=2100-01-01T00:00:00Z": "",
+		"&until=1999-01-01T00:00:00Z": "",
 	} {
 		for _, latest := range []string{"", "&newest_first=true"} {
 			var names []string
 			for next := ""; ; {
-				page := servertest.Decode[api.AuditPage](env, env.MustDo(http.StatusOK, "GET", "/v1/audit?limit=1&type=domain.added"+query+latest+next, ""))
+				page := servertest.Decode[api.AuditPage](env,
+					env.MustDo(http.StatusOK, "GET", "/v1/audit?limit=1&type=domain.added"+query+latest+next, ""))
 				for _, e := range page.Items {
 					names = append(names, strings.TrimSuffix(e.Domain, ".example"))
 				}
@@ -115,7 +121,8 @@ func TestAuditLogFiltersByTimeRange(t *testing.T) {
 	if !strings.Contains(p.source, `name="type" value="domain.*"`) {
 		t.Errorf("audit page for one day = %s, want the type filter preserved", p.source)
 	}
-	if p := b.open("GET", "/audit?since=yesterday", nil); !strings.Contains(p.mainText, "Invalid date in the URL: yesterday") {
+	if p := b.open("GET", "/audit?since=yesterday",
+		nil); !strings.Contains(p.mainText, "Invalid date in the URL: yesterday") {
 		t.Errorf("audit page with an invalid date = %d, want an error message: %s", p.status, p.mainText)
 	}
 }
@@ -128,7 +135,8 @@ func TestConsoleAuditShowsWhoDeletedDomain(t *testing.T) {
 	env.MustDo(http.StatusOK, "DELETE", "/v1/domains/"+d.ID+"?reason=closed", "")
 	b := newBrowser(env)
 	b.signIn(env.Tokens["staff"])
-	if p := b.open("GET", "/search?q=unknown.example", nil); !strings.Contains(p.source, `href="/audit?domain=unknown.example"`) {
+	if p := b.open("GET", "/search?q=unknown.example",
+		nil); !strings.Contains(p.source, `href="/audit?domain=unknown.example"`) {
 		t.Errorf("search without results has no link to the audit log: %s", p.mainText)
 	}
 	p := b.open("GET", "/audit?domain=send.redbooks.example&manual=1&type=domain.*", nil)
@@ -139,7 +147,8 @@ func TestConsoleAuditShowsWhoDeletedDomain(t *testing.T) {
 		t.Errorf("the actor's link does not preserve the filter: %s", p.source)
 	}
 	all := servertest.Decode[api.AuditPage](env, env.MustDo(http.StatusOK, "GET", "/v1/audit?limit=1000", "")).Items
-	manual := servertest.Decode[api.AuditPage](env, env.MustDo(http.StatusOK, "GET", "/v1/audit?limit=1000&manual=true", "")).Items
+	manual := servertest.Decode[api.AuditPage](env,
+		env.MustDo(http.StatusOK, "GET", "/v1/audit?limit=1000&manual=true", "")).Items
 	if len(manual) == 0 || len(manual) >= len(all) {
 		t.Errorf("%d of %d events are manual, want some but not all", len(manual), len(all))
 	}
@@ -159,7 +168,8 @@ func TestConsolePoolPageIsStaffOnly(t *testing.T) {
 			}
 		}
 		p := b.open("GET", "/pools/default", nil)
-		for _, want := range []string{"ip4:192.0.2.0/24", "10 mx1.p-dns.test", "192.0.2.80", "v=DMARC1; p=reject", "ca.example", "rotation_days"} {
+		for _, want := range []string{"ip4:192.0.2.0/24", "10 mx1.p-dns.test",
+			"192.0.2.80", "v=DMARC1; p=reject", "ca.example", "rotation_days"} {
 			if !strings.Contains(p.mainText, want) {
 				t.Errorf("with role %s, pool page lacks %q: %d %s", role, want, p.status, p.mainText)
 			}

@@ -35,7 +35,13 @@ func newBrowser(env *testEnv) *browser { return newBrowserWithConfig(env, func(*
 func newBrowserWithConfig(env *testEnv, configure func(*console.Config)) *browser {
 	env.Helper()
 	config := console.Config{
-		Config:       webui.Config{APITransport: env.Handler.InProcessTransport, Appearance: env.Handler.Appearance, Logger: slog.New(slog.NewTextHandler(env.LogBuffer, nil)), Now: func() time.Time { return env.Now }, Catalog: env.Handler.Catalog()},
+		Config: webui.Config{
+			APITransport: env.Handler.InProcessTransport,
+			Appearance:   env.Handler.Appearance,
+			Logger:       slog.New(slog.NewTextHandler(env.LogBuffer, nil)),
+			Now:          func() time.Time { return env.Now },
+			Catalog:      env.Handler.Catalog(),
+		},
 		SessionEnded: env.Handler.SessionEnded, EndSession: env.Handler.EndSession,
 		DeriveKey: func(purpose string) (key [32]byte, err error) {
 			copy(key[:], purpose)
@@ -198,7 +204,8 @@ func (env *testEnv) addSampleData() (d api.Domain, rotation string) {
 	env.AddDomain("acme", "waits.example", api.ModeCNAME)
 	env.ObserveRecords(env.AddDomain("acme", "lacks.example", api.ModeCNAME), health.Good, health.Bad)
 	env.MustDo(http.StatusCreated, "POST", "/v1/webhooks", `{"url":"https://hooks.example/acme"}`)
-	r := servertest.Decode[api.Rotation](env, env.MustDo(http.StatusAccepted, "POST", "/v1/rotations", `{"tenant":"acme","reason":"a test"}`))
+	r := servertest.Decode[api.Rotation](env,
+		env.MustDo(http.StatusAccepted, "POST", "/v1/rotations", `{"tenant":"acme","reason":"a test"}`))
 	return d, r.ID
 }
 
@@ -253,7 +260,8 @@ func TestConsoleHasNoBrokenLinks(t *testing.T) {
 				}
 				for _, form := range p.elements("form") {
 					target := attribute(form, "action")
-					isWrite := attribute(form, "method") == "post" && target != "/logout" && target != "/check-delegation"
+					isWrite := attribute(form, "method") == "post" &&
+						target != "/logout" && target != "/check-delegation"
 					isSupportTask := strings.HasSuffix(target, "/check") || strings.HasSuffix(target, "/setup-link")
 					if isWrite && !isSupportTask {
 						t.Errorf("page %s has a form for %s, which the token may not use", path, target)
@@ -290,18 +298,26 @@ func TestConsoleSession(t *testing.T) {
 	}
 	wantSignedOut := func(name string) {
 		t.Helper()
-		if p := b.open("GET", page, nil); len(p.elements("input")) == 0 || !strings.Contains(p.mainText, "Access token") {
+		p := b.open("GET", page, nil)
+		if len(p.elements("input")) == 0 || !strings.Contains(p.mainText, "Access token") {
 			t.Errorf("%s: page = %s, want the login form", name, p.mainText)
 		}
 	}
 	forged := []byte(cookie.Value)
 	forged[len(forged)/2] ^= 1
-	for name, value := range map[string]string{"forged": string(forged), "truncated": cookie.Value[:20], "empty": "", "text": "authd_x", "the token itself": env.Tokens["admin"]} {
+	for name, value := range map[string]string{
+		"forged":           string(forged),
+		"truncated":        cookie.Value[:20],
+		"empty":            "",
+		"text":             "authd_x",
+		"the token itself": env.Tokens["admin"],
+	} {
 		b.cookies["__Host-authd"] = &http.Cookie{Name: cookie.Name, Value: value}
 		wantSignedOut(name)
 	}
 	b.cookies["__Host-authd"] = &cookie
-	if p := b.open("GET", page, nil); p.status != http.StatusOK || !strings.Contains(p.mainText, "send.initech.example") {
+	if p := b.open("GET", page, nil); p.status != http.StatusOK ||
+		!strings.Contains(p.mainText, "send.initech.example") {
 		t.Errorf("page with the original cookie = %s, want the domain page", p.mainText)
 	}
 	env.SetTime(env.Now.Add(12*time.Hour + time.Second))
@@ -359,12 +375,14 @@ func TestConsoleRejectsCSRF(t *testing.T) {
 		}
 	}
 	for _, form := range []url.Values{{}, {"csrf": {""}}, {"csrf": {token + "A"}}, {"csrf": {token[1:]}}} {
-		if p := b.open("POST", action, form); p.status != http.StatusForbidden || !strings.Contains(p.mainText, "Nothing was changed") {
+		p := b.open("POST", action, form)
+		if p.status != http.StatusForbidden || !strings.Contains(p.mainText, "Nothing was changed") {
 			t.Errorf("POST with %v = %d, want 403: %s", form, p.status, p.mainText)
 		}
 	}
 	for _, site := range []string{"cross-site", "same-site"} {
-		r := httptest.NewRequest("POST", "https://console.example"+action, strings.NewReader(url.Values{"csrf": {token}}.Encode()))
+		r := httptest.NewRequest("POST", "https://console.example"+action,
+			strings.NewReader(url.Values{"csrf": {token}}.Encode()))
 		r.Header.Set("Content-Type", "application/x-www-form-urlencoded")
 		r.Header.Set("Sec-Fetch-Site", site)
 		r.AddCookie(b.cookies["__Host-authd"])
@@ -388,13 +406,16 @@ func TestConsoleEscapesUserInput(t *testing.T) {
 	env.MustDo(http.StatusCreated, "POST", "/v1/tenants", fmt.Sprintf(`{"id":"evil","name":%q}`, evil))
 	d := env.AddDomain("evil", "send.evil.example", api.ModeDelegated)
 	env.MustDo(http.StatusOK, "DELETE", "/v1/domains/"+d.ID+"?reason="+url.QueryEscape(evil), "")
-	env.MustDo(http.StatusCreated, "POST", "/v1/tokens", fmt.Sprintf(`{"role":"signer","enforces_from":true,"note":%q}`, evil))
+	env.MustDo(http.StatusCreated, "POST", "/v1/tokens",
+		fmt.Sprintf(`{"role":"signer","enforces_from":true,"note":%q}`, evil))
 	env.MustDo(http.StatusAccepted, "POST", "/v1/rotations", fmt.Sprintf(`{"tenant":"evil","reason":%q}`, evil))
 	b := newBrowser(env)
 	b.signIn(env.Tokens["admin"])
 	for _, path := range []string{
-		"/", "/domains", "/domains/" + d.ID, "/tenants", "/tenants/evil", "/audit", "/rotations", "/search?q=" + url.QueryEscape(evil),
-		"/domains?tenant=" + url.QueryEscape(evil), "/login?next=" + url.QueryEscape(evil), "/domains/" + url.PathEscape(evil),
+		"/", "/domains", "/domains/" + d.ID, "/tenants", "/tenants/evil",
+		"/audit", "/rotations", "/search?q=" + url.QueryEscape(evil),
+		"/domains?tenant=" + url.QueryEscape(evil),
+		"/login?next=" + url.QueryEscape(evil), "/domains/" + url.PathEscape(evil),
 	} {
 		p := b.open("GET", path, nil)
 		for _, n := range p.elements("script") {
@@ -410,7 +431,8 @@ func TestConsoleEscapesUserInput(t *testing.T) {
 
 func TestConsoleHasNoOpenRedirect(t *testing.T) {
 	env := newTestEnv(t)
-	for _, next := range []string{"//evil.example/", "https://evil.example/", `/\evil.example`, "javascript:alert(1)", "/login", "", "/%5cevil.example", "\t//evil.example", "/\t/evil.example"} {
+	for _, next := range []string{"//evil.example/", "https://evil.example/", `/\evil.example`,
+		"javascript:alert(1)", "/login", "", "/%5cevil.example", "\t//evil.example", "/\t/evil.example"} {
 		b := newBrowser(env)
 		p := b.open("POST", "/login", url.Values{"token": {env.Tokens["admin"]}, "next": {next}})
 		if u, err := url.Parse(p.path); err != nil || u.Host != "" || strings.HasPrefix(p.path, "//") {
@@ -423,12 +445,14 @@ func TestConsoleHasNoOpenRedirect(t *testing.T) {
 	// Browsers treat a backslash as a slash.
 	b := newBrowser(env)
 	b.signIn(env.Tokens["admin"])
-	for _, path := range []string{`/domains/..%2f%5cevil.example/check`, `/domains/..%2f%2fevil.example/check`, `/domains/%5c%5cevil.example/setup-link`} {
+	for _, path := range []string{`/domains/..%2f%5cevil.example/check`,
+		`/domains/..%2f%2fevil.example/check`, `/domains/%5c%5cevil.example/setup-link`} {
 		r := httptest.NewRequest("GET", "https://console.example"+path, nil)
 		r.AddCookie(b.cookies["__Host-authd"])
 		w := httptest.NewRecorder()
 		b.handler.ServeHTTP(w, r)
-		if target := w.Header().Get("Location"); w.Code != http.StatusSeeOther || !strings.HasPrefix(target, "/domains/") {
+		target := w.Header().Get("Location")
+		if w.Code != http.StatusSeeOther || !strings.HasPrefix(target, "/domains/") {
 			t.Errorf("GET %s redirects to %q with status %d, want 303 to a path under /domains/", path, target, w.Code)
 		}
 	}
@@ -456,7 +480,8 @@ func TestConsoleOverviewListsClusterIssues(t *testing.T) {
 	env := newTestEnv(t)
 	env.SetDNSVerification(true)
 	var messages []string
-	for _, issue := range servertest.Decode[api.Status](env, env.MustDo(http.StatusOK, "GET", "/v1/status", "")).Issues {
+	for _, issue := range servertest.Decode[api.Status](env,
+		env.MustDo(http.StatusOK, "GET", "/v1/status", "")).Issues {
 		messages = append(messages, issue.Message)
 	}
 	if len(messages) == 0 {

@@ -15,8 +15,13 @@ import (
 func TestConsoleShowsWhyAWebhookFails(t *testing.T) {
 	env := newTestEnv(t)
 	const url = "https://hooks.example"
-	hook := servertest.Decode[api.CreatedWebhook](env, env.MustDo(http.StatusCreated, "POST", "/v1/webhooks", `{"url":"`+url+`/SECRET"}`)).Webhook
-	failing := accounts.RecordDeliveries{ID: hook.ID, LastDeliveredSeq: hook.DeliveredThroughSeq, FailingSince: env.ClusterTime}
+	hook := servertest.Decode[api.CreatedWebhook](env,
+		env.MustDo(http.StatusCreated, "POST", "/v1/webhooks", `{"url":"`+url+`/SECRET"}`)).Webhook
+	failing := accounts.RecordDeliveries{
+		ID:               hook.ID,
+		LastDeliveredSeq: hook.DeliveredThroughSeq,
+		FailingSince:     env.ClusterTime,
+	}
 	if _, _, err := env.Propose(t.Context(), cluster.Actor{ID: "webhooks"}, failing); err != nil {
 		t.Fatal(err)
 	}

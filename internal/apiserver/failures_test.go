@@ -157,7 +157,8 @@ func TestWaitServedParamChecksChangedRecords(t *testing.T) {
 	const records = "/v1/records/send.customer.example"
 	env.MustDo(http.StatusOK, "PATCH", records, servertest.RecordPatch("www/A", `{"ttl":300,"values":["192.0.2.1"]}`))
 	wantQuestions("without wait")
-	env.MustDo(http.StatusOK, "PATCH", records+"?wait=propagated", servertest.RecordPatch("www/A", `{"ttl":300,"values":["192.0.2.2"]}`))
+	env.MustDo(http.StatusOK, "PATCH", records+"?wait=propagated",
+		servertest.RecordPatch("www/A", `{"ttl":300,"values":["192.0.2.2"]}`))
 	wantQuestions("put record", "A of www.send.customer.example.")
 	env.MustDo(http.StatusOK, "PATCH", records+"?wait=propagated", servertest.RecordDeletion("www/A"))
 	wantQuestions("delete record", "A of www.send.customer.example.")

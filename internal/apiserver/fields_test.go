@@ -110,11 +110,23 @@ func patchFieldCases(t reflect.Type, namePrefix, jsonPrefix, jsonSuffix string) 
 		case reflect.Bool:
 			values = []any{true, false}
 		case reflect.String:
-			values = []any{cmp.Or(f.Tag.Get("example"), "globex"), "globex", "other.p-dns.test", "via-{tenant}@send.customer.example", "https://other.example", "#123456", "2000h", "-all", "v=DMARC1; p=reject", "de", "both", "send.customer.example", "delegated", logo.SVGPrefix + "PHN2ZyB4bWxucz0iaHR0cDovL3d3dy53My5vcmcvMjAwMC9zdmciIHZpZXdCb3g9IjAgMCAzMiAzMiIvPg=="}
+			values = []any{cmp.Or(f.Tag.Get("example"), "globex"), "globex", "other.p-dns.test",
+				"via-{tenant}@send.customer.example", "https://other.example", "#123456", "2000h", "-all",
+				"v=DMARC1; p=reject", "de", "both", "send.customer.example", "delegated", logo.SVGPrefix +
+					"PHN2ZyB4bWxucz0iaHR0cDovL3d3dy53My5vcmcvMjAwMC9zdmciIHZpZXdCb3g9IjAgMCAzMiAzMiIvPg=="}
 		case reflect.Map:
 			values = []any{map[string]string{"a": "b"}}
 		case reflect.Slice:
-			values = []any{[]string{"ip4:192.0.2.99"}, []string{"192.0.2.99"}, []string{"2001:db8::99"}, []string{"ca.example"}, []string{"acme"}, []string{"ed25519"}, []string{"https://other.example"}, []string{"a1", "a2", "a3"}}
+			values = []any{
+				[]string{"ip4:192.0.2.99"},
+				[]string{"192.0.2.99"},
+				[]string{"2001:db8::99"},
+				[]string{"ca.example"},
+				[]string{"acme"},
+				[]string{"ed25519"},
+				[]string{"https://other.example"},
+				[]string{"a1", "a2", "a3"},
+			}
 		default:
 			values = []any{3, 2, 30, 7777}
 		}
@@ -139,7 +151,8 @@ func (env *testEnv) getWithoutSerials(path string) string {
 
 // singleFieldChanges returns, for each field of body's type, a request body that the API accepts
 // and that changes only that field.
-func (env *testEnv) singleFieldChanges(pathPattern string, body any, send func(string) servertest.Response, get func() string) (list []string) {
+func (env *testEnv) singleFieldChanges(pathPattern string, body any,
+	send func(string) servertest.Response, get func() string) (list []string) {
 	for _, field := range patchFieldCases(reflect.TypeOf(body), "", "", "") {
 		n, before, original := len(list), env.CurrentState, get()
 		for _, req := range field.candidateBodies {

@@ -15,14 +15,16 @@ import (
 
 // nameSpellings returns the forms in which users type or paste a domain name.
 func nameSpellings(name string) []string {
-	return []string{name, strings.ToUpper(name), " " + name + ".", "support@" + name, "Ada <support@" + name + ">", "https://www." + name + "/contact?from=x"}
+	return []string{name, strings.ToUpper(name), " " + name + ".", "support@" + name,
+		"Ada <support@" + name + ">", "https://www." + name + "/contact?from=x"}
 }
 
 // foundDomain reports whether the operation resolved its domain, regardless of its outcome.
 func foundDomain(resp servertest.Response) bool {
 	message := resp.Problem.Detail
 	notFound := strings.Contains(message, "domain ") && strings.Contains(message, `" not found`)
-	return resp.Code != http.StatusMovedPermanently && resp.Problem.Code != api.CodeAmbiguousDomain && !notFound && !strings.Contains(message, "parsing host name")
+	return resp.Code != http.StatusMovedPermanently && resp.Problem.Code != api.CodeAmbiguousDomain &&
+		!notFound && !strings.Contains(message, "parsing host name")
 }
 
 // pathsRequiringExactName are the paths that only programs call, or whose effect cannot be undone.
@@ -38,8 +40,9 @@ func TestOperationsAcceptAllDomainSpellings(t *testing.T) {
 	addMethods := map[string]struct{ path, body string }{
 		"as the customer typed it": {"/v1/domains", `{"tenant":"acme","from":%q}`},
 		"with CNAMEs":              {"/v1/domains", `{"tenant":"acme","from":%q,"mode":"cname"}`},
-		"delegated":                {"/v1/import", `{"items":[{"tenant":"acme","domain":%q,"mode":"delegated","allow_apex_delegation":true}]}`},
-		"by import":                {"/v1/import", `{"items":[{"tenant":"acme","domain":%q,"mode":"cname"}]}`},
+		"delegated": {"/v1/import",
+			`{"items":[{"tenant":"acme","domain":%q,"mode":"delegated","allow_apex_delegation":true}]}`},
+		"by import": {"/v1/import", `{"items":[{"tenant":"acme","domain":%q,"mode":"cname"}]}`},
 	}
 	for addMethod, req := range addMethods {
 		for _, typed := range []string{"shop.example", "müller.example", "news.shop.example"} {
@@ -51,27 +54,36 @@ func TestOperationsAcceptAllDomainSpellings(t *testing.T) {
 			d := servertest.Decode[api.DomainList](env, env.MustDo(http.StatusOK, "GET", "/v1/domains", "")).Items[0]
 			for _, name := range append(nameSpellings(typed), d.Name) {
 				query := url.QueryEscape(name)
-				if found := servertest.Decode[api.DomainList](env, env.MustDo(http.StatusOK, "GET", "/v1/domains?q="+query, "")); len(found.Items) != 1 {
+				found := servertest.Decode[api.DomainList](env,
+					env.MustDo(http.StatusOK, "GET", "/v1/domains?q="+query, ""))
+				if len(found.Items) != 1 {
 					t.Errorf("search for %q found %d domains, want 1", name, len(found.Items))
 				}
-				if page := servertest.Decode[api.AuditPage](env, env.MustDo(http.StatusOK, "GET", "/v1/audit?domain="+query, "")); len(page.Items) == 0 {
+				if page := servertest.Decode[api.AuditPage](env,
+					env.MustDo(http.StatusOK, "GET", "/v1/audit?domain="+query, "")); len(page.Items) == 0 {
 					t.Errorf("audit log for %q has no events, want at least one", name)
 				}
-				if resp := env.Do("POST", "/v1/rotations", servertest.MustJSON(t, api.StartRotationRequest{Selection: api.Selection{Domains: []string{name}}, Reason: "x"})); !foundDomain(resp) {
+				if resp := env.Do("POST", "/v1/rotations", servertest.MustJSON(t, api.StartRotationRequest{
+					Selection: api.Selection{Domains: []string{name}},
+					Reason:    "x",
+				})); !foundDomain(resp) {
 					t.Errorf("rotation did not find the domain %q: %s", name, resp.Body)
 				}
 			}
 			numCalls := 0
 			calls := env.routeCases()
 			for _, pattern := range slices.Sorted(maps.Keys(calls)) {
-				if !strings.Contains(pattern, "{domain}") || slices.ContainsFunc(pathsRequiringExactName, func(path string) bool { return strings.Contains(pattern, path) }) {
+				if !strings.Contains(pattern, "{domain}") ||
+					slices.ContainsFunc(pathsRequiringExactName, func(path string) bool { return strings.Contains(pattern, path) }) {
 					continue
 				}
 				for _, name := range append(nameSpellings(typed), d.Name, d.ID) {
 					numCalls++
-					method, path, body := calls[pattern].buildRequest(strings.Replace(pattern, "{domain}", url.PathEscape(name), 1), d, "x")
+					method, path, body := calls[pattern].buildRequest(strings.Replace(pattern,
+						"{domain}", url.PathEscape(name), 1), d, "x")
 					if resp := env.callAs("admin", method, path, body); !foundDomain(resp) {
-						t.Errorf("%s (added %s as %s): %s with %q = %d %s, want the domain found", d.Name, addMethod, typed, pattern, name, resp.Code, resp.Body)
+						t.Errorf("%s (added %s as %s): %s with %q = %d %s, want the domain found",
+							d.Name, addMethod, typed, pattern, name, resp.Code, resp.Body)
 					}
 				}
 			}
@@ -125,7 +137,8 @@ func TestNameLookupMatchesOnlyIntendedDomains(t *testing.T) {
 	}
 	env.MustDo(http.StatusOK, "DELETE", "/v1/domains/"+exact.ID, "")
 	if resp := env.Do("GET", "/v1/domains/both.example", ""); resp.Problem.Code != api.CodeAmbiguousDomain {
-		t.Errorf("GET of a name shared with a domain scheduled for deletion = %d %s, want ambiguous", resp.Code, resp.Body)
+		t.Errorf("GET of a name shared with a domain scheduled for deletion = %d %s, want ambiguous",
+			resp.Code, resp.Body)
 	}
 }
 

@@ -36,21 +36,25 @@ func TestRepeatedWriteReplaysResponse(t *testing.T) {
 	deleting := env.AddDelegatedDomain("acme", "send.leaving.example")
 	env.MustDo(200, "DELETE", "/v1/domains/"+deleting.ID, "")
 	env.MustDo(200, "PATCH", "/v1/records/"+d.ID, servertest.RecordPatch("old/A", `{"ttl":300,"values":["192.0.2.1"]}`))
-	env.MustDo(200, "PATCH", "/v1/records/p-dns.test", servertest.RecordPatch("old/A", `{"ttl":300,"values":["192.0.2.1"]}`))
+	env.MustDo(200, "PATCH", "/v1/records/p-dns.test",
+		servertest.RecordPatch("old/A", `{"ttl":300,"values":["192.0.2.1"]}`))
 	env.MustDo(200, "PATCH", "/v1/zones/q-dns.test", `{"contact":"hostmaster@p-dns.test"}`)
 	env.MustDo(200, "PATCH", "/v1/pools/empty", `{}`)
 	env.MustDo(200, "PATCH", "/v1/nameservers/ns9", `{"addresses":["192.0.2.9"]}`)
 	writes := map[string][3]string{
-		"a tenant":           {"POST", "/v1/tenants", `{"id":"new"}`},
-		"suspending":         {"PATCH", "/v1/tenants/globex", `{"suspended":true}`},
-		"a domain":           {"POST", "/v1/domains", `{"tenant":"acme","from":"customer2.example","mode":"cname","pool":"default"}`},
-		"a change":           {"PATCH", "/v1/domains/" + d.ID, `{"dmarc_policy":"v=DMARC1; p=none"}`},
-		"an end":             {"POST", "/v1/domains/" + active.ID + "/purge?reason=x", ""},
-		"a return":           {"POST", "/v1/domains/" + deleting.ID + "/restore", ""},
-		"a rotation":         {"POST", "/v1/domains/" + d.ID + "/rotate", ""},
-		"a record":           {"PATCH", "/v1/records/" + d.ID, servertest.RecordPatch("new/A", `{"ttl":300,"values":["192.0.2.1"]}`)},
-		"no record":          {"PATCH", "/v1/records/" + d.ID, servertest.RecordDeletion("old/A")},
-		"a zone's record":    {"PATCH", "/v1/records/p-dns.test", servertest.RecordPatch("new/A", `{"ttl":300,"values":["192.0.2.1"]}`)},
+		"a tenant":   {"POST", "/v1/tenants", `{"id":"new"}`},
+		"suspending": {"PATCH", "/v1/tenants/globex", `{"suspended":true}`},
+		"a domain": {"POST", "/v1/domains",
+			`{"tenant":"acme","from":"customer2.example","mode":"cname","pool":"default"}`},
+		"a change":   {"PATCH", "/v1/domains/" + d.ID, `{"dmarc_policy":"v=DMARC1; p=none"}`},
+		"an end":     {"POST", "/v1/domains/" + active.ID + "/purge?reason=x", ""},
+		"a return":   {"POST", "/v1/domains/" + deleting.ID + "/restore", ""},
+		"a rotation": {"POST", "/v1/domains/" + d.ID + "/rotate", ""},
+		"a record": {"PATCH", "/v1/records/" + d.ID,
+			servertest.RecordPatch("new/A", `{"ttl":300,"values":["192.0.2.1"]}`)},
+		"no record": {"PATCH", "/v1/records/" + d.ID, servertest.RecordDeletion("old/A")},
+		"a zone's record": {"PATCH", "/v1/records/p-dns.test",
+			servertest.RecordPatch("new/A", `{"ttl":300,"values":["192.0.2.1"]}`)},
 		"no record any more": {"PATCH", "/v1/records/p-dns.test", servertest.RecordDeletion("old/A")},
 		"a zone":             {"PATCH", "/v1/zones/r-dns.test", `{"contact":"hostmaster@p-dns.test"}`},
 		"no zone":            {"DELETE", "/v1/zones/q-dns.test", ""},
@@ -67,7 +71,8 @@ func TestRepeatedWriteReplaysResponse(t *testing.T) {
 			env := env.forSubtest(t)
 			first := env.doWithIdempotencyKey("key "+name, c[0], c[1], c[2])
 			if first.Code >= 300 || first.Header().Get("Idempotent-Replayed") != "" {
-				t.Fatalf("first request = %d %s, want success and no Idempotent-Replayed header", first.Code, first.Body)
+				t.Fatalf("first request = %d %s, want success and no Idempotent-Replayed header",
+					first.Code, first.Body)
 			}
 			before := env.EncodedState()
 			// Also repeat it with wait=propagated, which does not make it a different request.
@@ -87,7 +92,8 @@ func TestRepeatedWriteReplaysResponse(t *testing.T) {
 			path, _, _ := strings.Cut(c[1], "?")
 			other := env.doWithIdempotencyKey("key "+name, c[0], path+"?reason=other", c[2]+" ")
 			if other.Code != 422 || other.Problem.Field != "Idempotency-Key" {
-				t.Errorf("different request with the same key = %d %s, want 422 for Idempotency-Key", other.Code, other.Body)
+				t.Errorf("different request with the same key = %d %s, want 422 for Idempotency-Key",
+					other.Code, other.Body)
 			}
 			if !bytes.Equal(before, env.EncodedState()) {
 				t.Error("a repeated request changed the state")
@@ -100,7 +106,8 @@ func TestIdempotencyKeyIsScopedToToken(t *testing.T) {
 	env := newTestEnv(t)
 	env.doWithIdempotencyKey("k", "POST", "/v1/tenants", `{"id":"one"}`)
 	env.Tokens["admin"] = env.AddToken(accounts.AccessToken{Role: accounts.RoleAdmin})
-	if resp := env.doWithIdempotencyKey("k", "POST", "/v1/tenants", `{"id":"two"}`); resp.Code != 201 || resp.Header().Get("Idempotent-Replayed") != "" {
+	resp := env.doWithIdempotencyKey("k", "POST", "/v1/tenants", `{"id":"two"}`)
+	if resp.Code != 201 || resp.Header().Get("Idempotent-Replayed") != "" {
 		t.Errorf("same key with another token = %d %s, want 201 and no replay", resp.Code, resp.Body)
 	}
 }
@@ -112,22 +119,26 @@ func TestIdempotencyKeyIsBoundToRequest(t *testing.T) {
 	d := env.AddDelegatedDomain("acme", "send.customer.example")
 	toDelete := env.AddDelegatedDomain("acme", "send.left.example")
 	for name, c := range map[string]struct{ first, other [2]string }{
-		"another path":   {[2]string{"PATCH", "/v1/tenants/acme"}, [2]string{"PATCH", "/v1/tenants/globex"}},
-		"another verb":   {[2]string{"POST", "/v1/domains/" + d.ID + "/setup-links"}, [2]string{"POST", "/v1/domains/" + d.ID + "/rotate"}},
+		"another path": {[2]string{"PATCH", "/v1/tenants/acme"}, [2]string{"PATCH", "/v1/tenants/globex"}},
+		"another verb": {[2]string{"POST", "/v1/domains/" + d.ID + "/setup-links"},
+			[2]string{"POST", "/v1/domains/" + d.ID + "/rotate"}},
 		"another method": {[2]string{"PATCH", "/v1/pools/empty"}, [2]string{"DELETE", "/v1/pools/empty"}},
-		"another query":  {[2]string{"DELETE", "/v1/domains/" + toDelete.ID + "?reason=a"}, [2]string{"DELETE", "/v1/domains/" + toDelete.ID + "?reason=b"}},
+		"another query": {[2]string{"DELETE", "/v1/domains/" + toDelete.ID + "?reason=a"},
+			[2]string{"DELETE", "/v1/domains/" + toDelete.ID + "?reason=b"}},
 	} {
 		if resp := env.doWithIdempotencyKey(name, c.first[0], c.first[1], "{}"); resp.Code >= 300 {
 			t.Fatalf("%s: first request = %d %s, want success", name, resp.Code, resp.Body)
 		}
-		if resp := env.doWithIdempotencyKey(name, c.other[0], c.other[1], "{}"); resp.Code != http.StatusUnprocessableEntity || resp.Problem.Field != state.IdempotencyKeyHeader {
+		resp := env.doWithIdempotencyKey(name, c.other[0], c.other[1], "{}")
+		if resp.Code != http.StatusUnprocessableEntity || resp.Problem.Field != state.IdempotencyKeyHeader {
 			t.Errorf("%s: second request = %d %s, want 422 for Idempotency-Key", name, resp.Code, resp.Body)
 		}
 	}
 	r := httptest.NewRequest("POST", "/v1/tenants", strings.NewReader(`{"id":"two-keys"}`))
 	r.Header.Set("Authorization", "Bearer "+env.Tokens["admin"])
 	r.Header["Idempotency-Key"] = []string{"a", "b"}
-	if resp := env.Send(r); resp.Code != http.StatusUnprocessableEntity || resp.Problem.Field != state.IdempotencyKeyHeader {
+	resp := env.Send(r)
+	if resp.Code != http.StatusUnprocessableEntity || resp.Problem.Field != state.IdempotencyKeyHeader {
 		t.Errorf("request with two keys = %d %s, want 422 for Idempotency-Key", resp.Code, resp.Body)
 	}
 }
@@ -166,7 +177,8 @@ func TestConcurrentRequestsWithOneKeyCreateOneDomain(t *testing.T) {
 	ids := make([]string, 8)
 	for i := range ids {
 		wg.Go(func() {
-			resp := env.doWithIdempotencyKey("k", "POST", "/v1/domains", `{"tenant":"acme","from":"send.customer.example","mode":"delegated","pool":"default"}`)
+			resp := env.doWithIdempotencyKey("k", "POST", "/v1/domains",
+				`{"tenant":"acme","from":"send.customer.example","mode":"delegated","pool":"default"}`)
 			var d api.Domain
 			if err := json.Unmarshal(resp.Body.Bytes(), &d); err != nil || resp.Code != 201 {
 				t.Errorf("POST /v1/domains = %d %s, want 201", resp.Code, resp.Body)
@@ -187,11 +199,14 @@ func TestRejectedRequestCanBeRetriedWithSameKey(t *testing.T) {
 	if resp := env.doWithIdempotencyKey("k", "DELETE", "/v1/pools/both", ""); resp.Code != 204 {
 		t.Fatalf("DELETE pool = %d %s, want 204", resp.Code, resp.Body)
 	}
-	if resp := env.doWithIdempotencyKey("l", "POST", "/v1/domains", `{"tenant":"acme","from":"x.customer.example","mode":"delegated","pool":"both"}`); resp.Code != 422 {
+	resp := env.doWithIdempotencyKey("l", "POST", "/v1/domains",
+		`{"tenant":"acme","from":"x.customer.example","mode":"delegated","pool":"both"}`)
+	if resp.Code != 422 {
 		t.Fatalf("add domain to a missing pool = %d %s, want 422", resp.Code, resp.Body)
 	}
 	env.MustDo(200, "PATCH", "/v1/pools/both", `{}`)
-	if resp := env.doWithIdempotencyKey("l", "POST", "/v1/domains", `{"tenant":"acme","from":"x.customer.example","mode":"delegated","pool":"both"}`); resp.Code != 201 {
+	if resp := env.doWithIdempotencyKey("l", "POST", "/v1/domains",
+		`{"tenant":"acme","from":"x.customer.example","mode":"delegated","pool":"both"}`); resp.Code != 201 {
 		t.Errorf("retry after the pool was created = %d %s, want 201", resp.Code, resp.Body)
 	}
 }
@@ -200,7 +215,8 @@ func TestRejectedRequestCanBeRetriedWithSameKey(t *testing.T) {
 // the token.
 func TestRepeatedTokenCreationReturnsConflict(t *testing.T) {
 	env := newTestEnv(t)
-	first := servertest.Decode[api.CreatedToken](env, env.doWithIdempotencyKey("k", "POST", "/v1/tokens", `{"role":"staff"}`))
+	first := servertest.Decode[api.CreatedToken](env,
+		env.doWithIdempotencyKey("k", "POST", "/v1/tokens", `{"role":"staff"}`))
 	replay := env.doWithIdempotencyKey("k", "POST", "/v1/tokens", `{"role":"staff"}`)
 	if replay.Code != 409 || !strings.Contains(replay.Problem.Detail, first.Details.ID) {
 		t.Errorf("repeated POST /v1/tokens = %d %s, want 409 with the token's ID", replay.Code, replay.Body)
@@ -215,10 +231,12 @@ func TestIdempotencyKeyOnUnsupportedRequests(t *testing.T) {
 	if resp := env.doWithIdempotencyKey("k", "GET", "/v1/tenants", ""); resp.Code != http.StatusOK {
 		t.Errorf("GET with a key = %d %s, want 200", resp.Code, resp.Body)
 	}
-	if resp := env.doWithIdempotencyKey("k", "POST", "/v1/cluster/backup/confirm", `{}`); resp.Code != http.StatusNotImplemented {
+	resp := env.doWithIdempotencyKey("k", "POST", "/v1/cluster/backup/confirm", `{}`)
+	if resp.Code != http.StatusNotImplemented {
 		t.Errorf("backup confirmation with a key = %d %s, want 501", resp.Code, resp.Body)
 	}
-	if resp := env.doWithIdempotencyKey("k", "POST", "/v1/tenants", strings.Repeat(" ", api.MaxBodySize+1)); resp.Code != http.StatusRequestEntityTooLarge {
+	if resp := env.doWithIdempotencyKey("k", "POST", "/v1/tenants",
+		strings.Repeat(" ", api.MaxBodySize+1)); resp.Code != http.StatusRequestEntityTooLarge {
 		t.Errorf("oversized body with a key = %d %s, want 413", resp.Code, resp.Body)
 	}
 }

@@ -46,7 +46,8 @@ type openAPISchemaDocument struct {
 // generateValue returns a value for the field name with schema s. It takes strings from names,
 // which refer to another tenant's objects. Objects get only their required fields unless allFields
 // is set.
-func (d *openAPISchemaDocument) generateValue(s *fieldSchema, name string, names map[string]string, allFields bool) any {
+func (d *openAPISchemaDocument) generateValue(s *fieldSchema,
+	name string, names map[string]string, allFields bool) any {
 	if s.Ref != "" {
 		s = d.Components.Schemas[strings.TrimPrefix(s.Ref, "#/components/schemas/")]
 	}
@@ -148,11 +149,19 @@ func TestTokensCannotAccessOtherTenantsData(t *testing.T) {
 	}
 	other := add("other", "send.other.example")
 	platform := add("house", "mail.platform.example")
-	env.MustDo(http.StatusOK, "PATCH", "/v1/records/"+other.ID, servertest.RecordPatch("held/TXT", `{"values":["\"`+secret+`\""]}`))
+	env.MustDo(http.StatusOK, "PATCH", "/v1/records/"+other.ID,
+		servertest.RecordPatch("held/TXT", `{"values":["\"`+secret+`\""]}`))
 	env.MustDo(http.StatusOK, "PATCH", "/v1/pools/default", `{"cosigning_domain":"mail.platform.example"}`)
-	rotation := servertest.Decode[api.Rotation](env, env.MustDo(http.StatusAccepted, "POST", "/v1/rotations", `{"tenant":"other","reason":"`+secret+`"}`))
-	hook := servertest.Decode[api.CreatedWebhook](env, env.MustDo(http.StatusCreated, "POST", "/v1/webhooks", `{"url":"https://hooks.example/`+secret+`"}`)).Webhook
-	env.AddToken(accounts.AccessToken{Role: accounts.RoleSigner, Pools: []string{"bulk"}, SignerEnforcesFromDomains: true, Note: secret})
+	rotation := servertest.Decode[api.Rotation](env,
+		env.MustDo(http.StatusAccepted, "POST", "/v1/rotations", `{"tenant":"other","reason":"`+secret+`"}`))
+	hook := servertest.Decode[api.CreatedWebhook](env,
+		env.MustDo(http.StatusCreated, "POST", "/v1/webhooks", `{"url":"https://hooks.example/`+secret+`"}`)).Webhook
+	env.AddToken(accounts.AccessToken{
+		Role:                      accounts.RoleSigner,
+		Pools:                     []string{"bulk"},
+		SignerEnforcesFromDomains: true,
+		Note:                      secret,
+	})
 	var tokenID string
 	for tok := range env.State().Accounts().Tokens() {
 		if tok.Note == secret {
@@ -161,11 +170,26 @@ func TestTokensCannotAccessOtherTenantsData(t *testing.T) {
 	}
 
 	names := map[string]string{
-		"tenant": "other", "pool": "bulk", "domain": other.Name, "from": other.Name, "selector": other.Keys[0].Selector, "name": "mx1", "q": "other", "type": "TXT",
-		"nameserver": "ns1", "zone": "p-dns.test", "id": rotation.ID, "wait": "0", "cursor": "", "after": "",
+		"tenant":     "other",
+		"pool":       "bulk",
+		"domain":     other.Name,
+		"from":       other.Name,
+		"selector":   other.Keys[0].Selector,
+		"name":       "mx1",
+		"q":          "other",
+		"type":       "TXT",
+		"nameserver": "ns1",
+		"zone":       "p-dns.test",
+		"id":         rotation.ID,
+		"wait":       "0",
+		"cursor":     "",
+		"after":      "",
 	}
 	nameSets := []map[string]string{names}
-	for _, overrides := range []map[string]string{{"domain": other.ID, "id": hook.ID, "name": "held", "from": "a@" + other.Name}, {"domain": platform.Name, "tenant": "house", "id": tokenID}} {
+	for _, overrides := range []map[string]string{
+		{"domain": other.ID, "id": hook.ID, "name": "held", "from": "a@" + other.Name},
+		{"domain": platform.Name, "tenant": "house", "id": tokenID},
+	} {
 		merged := maps.Clone(names)
 		maps.Copy(merged, overrides)
 		nameSets = append(nameSets, merged)
@@ -184,7 +208,8 @@ func TestTokensCannotAccessOtherTenantsData(t *testing.T) {
 				fmt.Fprintf(&b, "%+v\n", *tenant)
 			}
 		}
-		for _, path := range []string{"/v1/tokens", "/v1/pools", "/v1/zones", "/v1/nameservers", "/v1/webhooks/" + hook.ID, "/v1/rotations/" + rotation.ID} {
+		for _, path := range []string{"/v1/tokens", "/v1/pools", "/v1/zones",
+			"/v1/nameservers", "/v1/webhooks/" + hook.ID, "/v1/rotations/" + rotation.ID} {
 			b.WriteString(env.Do("GET", path, "").Body.String())
 		}
 		// Omit zone serials, which rise whenever a name is added.
@@ -193,9 +218,17 @@ func TestTokensCannotAccessOtherTenantsData(t *testing.T) {
 	limited := map[string]accounts.AccessToken{
 		"a tenant's mail servers":         {Role: accounts.RoleSigner, Tenant: "acme"},
 		"a tenant's keyless mail servers": {Role: accounts.RoleSigner, Tenant: "acme", RemoteSigningOnly: true},
-		"mail servers of a pool":          {Role: accounts.RoleSigner, Pools: []string{"default"}, SignerEnforcesFromDomains: true},
-		"mail servers of an empty pool":   {Role: accounts.RoleSigner, Pools: []string{"both"}, SignerEnforcesFromDomains: true},
-		"web servers":                     {Role: accounts.RoleTLSProxy},
+		"mail servers of a pool": {
+			Role:                      accounts.RoleSigner,
+			Pools:                     []string{"default"},
+			SignerEnforcesFromDomains: true,
+		},
+		"mail servers of an empty pool": {
+			Role:                      accounts.RoleSigner,
+			Pools:                     []string{"both"},
+			SignerEnforcesFromDomains: true,
+		},
+		"web servers": {Role: accounts.RoleTLSProxy},
 	}
 	for caller, token := range limited {
 		env.Tokens[caller] = env.AddToken(token)

@@ -26,7 +26,9 @@ var staffOnlyStrings = []string{
 // and reports a problem.
 func newInfoLeakEnv(t *testing.T) (env *testEnv, d api.Domain, rotation string) {
 	env = newTestEnv(t, func(c *apiserver.Config) { c.NodeID = "fra-1" })
-	env.Members = []cluster.MemberStatus{{Member: cluster.Member{ID: "fra-1", Address: "10.77.0.1:7301", Voter: true}, Healthy: true, ServingDNS: true}}
+	env.Members = []cluster.MemberStatus{
+		{Member: cluster.Member{ID: "fra-1", Address: "10.77.0.1:7301", Voter: true}, Healthy: true, ServingDNS: true},
+	}
 	env.NodeCondition = cluster.Condition{Fenced: true, NoLeader: true}
 	const message = "fra-2 at 10.77.0.2 has no room in /var/lib, and mx-inner waits"
 	env.Members[0].Issues = []cluster.Issue{{Kind: api.IssueDiskFailing, Message: message}}
@@ -34,17 +36,22 @@ func newInfoLeakEnv(t *testing.T) (env *testEnv, d api.Domain, rotation string) 
 	env.AddDelegatedDomain("globex", "send.globex.example")
 	env.Tokens["link"] = env.AddSetupLink(d.ID)
 	env.AddTenantSigners()
-	env.MustDo(http.StatusOK, "PATCH", "/v1/records/"+d.ID, servertest.RecordPatch("held/A", `{"ttl":300,"values":["192.0.2.1"]}`))
+	env.MustDo(http.StatusOK, "PATCH", "/v1/records/"+d.ID,
+		servertest.RecordPatch("held/A", `{"ttl":300,"values":["192.0.2.1"]}`))
 	env.MustDo(http.StatusOK, "PATCH", "/v1/nameservers/copy", `{"addresses":["10.77.0.53"]}`)
 	env.AddToken(accounts.AccessToken{Role: accounts.RoleSigner, Note: "rack 7", SignerEnforcesFromDomains: true})
-	rotation = servertest.Decode[api.Rotation](env, env.MustDo(http.StatusAccepted, "POST", "/v1/rotations/emergency", `{"tenant":"acme","reason":"leaked"}`)).ID
+	rotation = servertest.Decode[api.Rotation](env,
+		env.MustDo(http.StatusAccepted, "POST", "/v1/rotations/emergency", `{"tenant":"acme","reason":"leaked"}`)).ID
 	hook := accounts.AddWebhook{Webhook: accounts.Webhook{ID: "x", URL: "https://hooks.example/"}}
-	if results, _, err := env.Propose(t.Context(), cluster.Actor{ID: "test"}, hook); err != nil || results[0].Rejection != nil {
+	results, _, err := env.Propose(t.Context(), cluster.Actor{ID: "test"}, hook)
+	if err != nil || results[0].Rejection != nil {
 		t.Fatalf("Propose = %v, %v; want success", results, err)
 	}
 
 	env.AddMailServer(env.Now, "mta-token")
-	env.SecondaryStates = []leader.SecondaryState{{Name: "copy", Zone: servertest.MustName("p-dns.test"), Problem: "10.77.0.53: refused"}}
+	env.SecondaryStates = []leader.SecondaryState{
+		{Name: "copy", Zone: servertest.MustName("p-dns.test"), Problem: "10.77.0.53: refused"},
+	}
 	return env, d, rotation
 }
 
@@ -91,8 +98,12 @@ func TestResponsesDoNotLeakInternalDetails(t *testing.T) {
 						numOK++
 					}
 					text := resp.Body.String() + fmt.Sprint(resp.Header())
-					if i := slices.IndexFunc(staffOnlyStrings, func(word string) bool { return strings.Contains(text, word) }); i >= 0 {
-						t.Errorf("%s with role %q: response %d leaks %q:\n%s", pattern, role, resp.Code, staffOnlyStrings[i], resp.Body)
+					i := slices.IndexFunc(staffOnlyStrings, func(word string) bool {
+						return strings.Contains(text, word)
+					})
+					if i >= 0 {
+						t.Errorf("%s with role %q: response %d leaks %q:\n%s",
+							pattern, role, resp.Code, staffOnlyStrings[i], resp.Body)
 					}
 				}
 			}

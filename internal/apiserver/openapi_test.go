@@ -80,7 +80,8 @@ func TestOpenAPIDocumentListsEveryRoute(t *testing.T) {
 	h := newStubHandler(t)
 	routes := map[string]bool{}
 	for _, pattern := range h.Routes().Patterns() {
-		routes[strings.ReplaceAll(pattern, "...}", "}")] = !strings.Contains(pattern, "/v1/") && pattern != "GET /metrics"
+		routes[strings.ReplaceAll(pattern, "...}", "}")] = !strings.Contains(pattern, "/v1/") &&
+			pattern != "GET /metrics"
 	}
 	const file = "openapi.json"
 	ids := map[string]bool{}
@@ -140,8 +141,22 @@ func TestOpenAPIDocumentListsEveryRoute(t *testing.T) {
 // OpenAPI document.
 func newStubHandler(t *testing.T) *apiserver.Handler {
 	t.Helper()
-	h, err := apiserver.New(apiserver.Config{Replica: stubReplica{}, Members: stubMembers{}, Propagation: stubPropagation{}, Certificates: stubCertificates{}, Snapshots: stubSnapshots{}, KeyAccessLog: stubKeyAccessLog{}, Keyring: stubKeyring{}, DigestSigner: stubDigestSigner{}, Leader: stubLeader{}, Logger: slog.New(slog.DiscardHandler),
-		Now: time.Now, Catalog: servertest.LoadCatalog(t), Webhooks: apiserver.NewWebhooks(webhook.New(nil, time.Now), func(string) (key [32]byte, err error) { return key, nil }, time.Now)})
+	h, err := apiserver.New(apiserver.Config{
+		Replica:      stubReplica{},
+		Members:      stubMembers{},
+		Propagation:  stubPropagation{},
+		Certificates: stubCertificates{},
+		Snapshots:    stubSnapshots{},
+		KeyAccessLog: stubKeyAccessLog{},
+		Keyring:      stubKeyring{},
+		DigestSigner: stubDigestSigner{},
+		Leader:       stubLeader{},
+		Logger:       slog.New(slog.DiscardHandler),
+		Now:          time.Now,
+		Catalog:      servertest.LoadCatalog(t),
+		Webhooks: apiserver.NewWebhooks(webhook.New(nil, time.Now),
+			func(string) (key [32]byte, err error) { return key, nil }, time.Now),
+	})
 	if err != nil {
 		t.Fatal(err)
 	}

@@ -92,11 +92,15 @@ func TestTenantFloodDoesNotStarveOthers(t *testing.T) {
 	if resp := write(links[tenantQuota]); resp.Code >= 300 {
 		t.Errorf("request after the flood = %d %s, want success", resp.Code, resp.Body)
 	}
-	if text := env.Do("GET", "/metrics", "").Body.String(); !strings.Contains(text, `authd_api_limit_rejections_total{reason="concurrent_requests"} 2`) || !strings.Contains(text, `authd_api_limit_rejections_total{reason="write_queue"} 0`) {
+	text := env.Do("GET", "/metrics", "").Body.String()
+	if !strings.Contains(text, `authd_api_limit_rejections_total{reason="concurrent_requests"} 2`) ||
+		!strings.Contains(text, `authd_api_limit_rejections_total{reason="write_queue"} 0`) {
 		t.Error("metrics do not show 2 rejections for reason requests and 0 for reason queue")
 	}
-	if admission := env.Handler.Routes().AdmissionControl; admission.RequestSlots.Available() != capacity || !isSemaphoreIdle(admission.BodyBytes) {
-		t.Errorf("%d request slots and %d body bytes are free after the flood, want all", admission.RequestSlots.Available(), admission.BodyBytes.Available())
+	if admission := env.Handler.Routes().AdmissionControl; admission.RequestSlots.Available() != capacity ||
+		!isSemaphoreIdle(admission.BodyBytes) {
+		t.Errorf("%d request slots and %d body bytes are free after the flood, want all",
+			admission.RequestSlots.Available(), admission.BodyBytes.Available())
 	}
 }
 
@@ -140,7 +144,8 @@ func TestBodyBytesInFlightAreLimited(t *testing.T) {
 	if resp := post("after", api.MaxBodySize); resp.Code != http.StatusCreated {
 		t.Errorf("request after the others finished = %d, want 201", resp.Code)
 	}
-	if !strings.Contains(env.Do("GET", "/metrics", "").Body.String(), `authd_api_limit_rejections_total{reason="request_body_bytes"} 1`) {
+	if !strings.Contains(env.Do("GET", "/metrics",
+		"").Body.String(), `authd_api_limit_rejections_total{reason="request_body_bytes"} 1`) {
 		t.Error("metrics do not show 1 rejection for reason bodies")
 	}
 }
@@ -150,7 +155,8 @@ func TestLargeBodyDecodingIsLimited(t *testing.T) {
 	env := newTestEnv(t)
 	post := func(id string, size int) servertest.Response {
 		body := fmt.Sprintf(`{"id":%q,"name":"x"}`, id)
-		r := httptest.NewRequest("POST", "/v1/tenants", strings.NewReader(body+strings.Repeat(" ", max(0, size-len(body)))))
+		r := httptest.NewRequest("POST", "/v1/tenants",
+			strings.NewReader(body+strings.Repeat(" ", max(0, size-len(body)))))
 		r.Header.Set("Authorization", "Bearer "+env.Tokens["admin"])
 		return env.Send(r)
 	}
@@ -172,7 +178,8 @@ func TestLargeBodyDecodingIsLimited(t *testing.T) {
 	if code := <-large; code != http.StatusCreated {
 		t.Errorf("large request after a slot was freed = %d, want 201", code)
 	}
-	if n := len(env.Handler.Routes().AdmissionControl.DecodeSlots); n != cap(env.Handler.Routes().AdmissionControl.DecodeSlots)-1 {
+	n := len(env.Handler.Routes().AdmissionControl.DecodeSlots)
+	if n != cap(env.Handler.Routes().AdmissionControl.DecodeSlots)-1 {
 		t.Errorf("%d decoding slots are in use, want all but one", n)
 	}
 }
@@ -185,13 +192,15 @@ func TestConcurrentScansAreLimited(t *testing.T) {
 	scanPaths := []string{"/v1/domains", "/v1/audit", "/v1/audit?domain=" + id}
 	for range cap(env.Handler.Routes().AdmissionControl.DecodeSlots) {
 		// Occupy all scan slots, of which there are as many as decoding slots.
-		if err := env.Handler.ScanLimiter().Queue.Acquire(t.Context(), fairqueue.Flow{Bucket: "other"}, false); err != nil {
+		err := env.Handler.ScanLimiter().Queue.Acquire(t.Context(), fairqueue.Flow{Bucket: "other"}, false)
+		if err != nil {
 			t.Fatal(err)
 		}
 	}
 	for _, path := range scanPaths {
 		ctx, cancel := context.WithTimeout(t.Context(), 20*time.Millisecond)
-		if resp := env.DoContext(ctx, "GET", path, ""); resp.Code != http.StatusTooManyRequests || resp.Header().Get("Retry-After") == "" {
+		resp := env.DoContext(ctx, "GET", path, "")
+		if resp.Code != http.StatusTooManyRequests || resp.Header().Get("Retry-After") == "" {
 			t.Errorf("GET %s with all slots in use = %d, want 429 with Retry-After", path, resp.Code)
 		}
 		cancel()
@@ -210,7 +219,8 @@ func TestConcurrentScansAreLimited(t *testing.T) {
 			}
 		}
 	}
-	if !strings.Contains(env.Do("GET", "/metrics", "").Body.String(), `authd_api_limit_rejections_total{reason="concurrent_lists"} 3`) {
+	if !strings.Contains(env.Do("GET", "/metrics",
+		"").Body.String(), `authd_api_limit_rejections_total{reason="concurrent_lists"} 3`) {
 		t.Error("metrics do not show 3 rejections for reason lists")
 	}
 }
@@ -218,10 +228,12 @@ func TestConcurrentScansAreLimited(t *testing.T) {
 func TestFullWriteQueueIsCounted(t *testing.T) {
 	env := newTestEnv(t)
 	env.ProposeErr = fmt.Errorf("%w: full", cluster.ErrBusy)
-	if resp := env.Do("POST", "/v1/tenants", `{"id":"x","name":"X"}`); resp.Code != http.StatusTooManyRequests || resp.Header().Get("Retry-After") == "" {
+	resp := env.Do("POST", "/v1/tenants", `{"id":"x","name":"X"}`)
+	if resp.Code != http.StatusTooManyRequests || resp.Header().Get("Retry-After") == "" {
 		t.Errorf("POST with a full write queue = %d %s, want 429 with Retry-After", resp.Code, resp.Body)
 	}
-	if !strings.Contains(env.Do("GET", "/metrics", "").Body.String(), `authd_api_limit_rejections_total{reason="write_queue"} 1`) {
+	if !strings.Contains(env.Do("GET", "/metrics",
+		"").Body.String(), `authd_api_limit_rejections_total{reason="write_queue"} 1`) {
 		t.Error("metrics do not show 1 rejection for reason queue")
 	}
 }
@@ -264,6 +276,7 @@ func TestSlowBodyTimesOut(t *testing.T) {
 		t.Error("the timed-out request changed the state")
 	}
 	servertest.Eventually(t, "the request's slots to be released", func() bool {
-		return isSemaphoreIdle(handler.Routes().AdmissionControl.RequestSlots) && isSemaphoreIdle(handler.Routes().AdmissionControl.BodyBytes)
+		return isSemaphoreIdle(handler.Routes().AdmissionControl.RequestSlots) &&
+			isSemaphoreIdle(handler.Routes().AdmissionControl.BodyBytes)
 	})
 }

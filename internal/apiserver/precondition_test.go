@@ -51,10 +51,13 @@ func TestIfMatchPreventsLostUpdate(t *testing.T) {
 				t.Fatalf("first write with the current ETag = %d %s, want 200", first.Code, first.Body)
 			}
 			before := env.EncodedState()
-			if resp := env.doWithHeader("If-Match", etag, method, path, bodies[1]); resp.Code != http.StatusPreconditionFailed || resp.Problem.Code != "precondition_failed" || resp.Problem.Field != "If-Match" {
+			resp := env.doWithHeader("If-Match", etag, method, path, bodies[1])
+			if resp.Code != http.StatusPreconditionFailed ||
+				resp.Problem.Code != "precondition_failed" || resp.Problem.Field != "If-Match" {
 				t.Errorf("second write with the stale ETag = %d %s, want 412 for If-Match", resp.Code, resp.Body)
 			}
-			if resp := env.doWithHeader("If-None-Match", "*", method, path, bodies[1]); resp.Code != http.StatusPreconditionFailed || resp.Problem.Field != "If-None-Match" {
+			if resp := env.doWithHeader("If-None-Match", "*", method, path,
+				bodies[1]); resp.Code != http.StatusPreconditionFailed || resp.Problem.Field != "If-None-Match" {
 				t.Errorf("write with If-None-Match: * = %d %s, want 412 for If-None-Match", resp.Code, resp.Body)
 			}
 			if !bytes.Equal(before, env.EncodedState()) {
@@ -62,9 +65,11 @@ func TestIfMatchPreventsLostUpdate(t *testing.T) {
 			}
 			newETag := env.MustDo(http.StatusOK, "GET", path, "").Header().Get("ETag")
 			if newETag == etag || newETag != first.Header().Get("ETag") {
-				t.Errorf("ETag was %s, the write returned %s, and GET returns %s; want the last two equal and new", etag, first.Header().Get("ETag"), newETag)
+				t.Errorf("ETag was %s, the write returned %s, and GET returns %s; want the last two equal and new",
+					etag, first.Header().Get("ETag"), newETag)
 			}
-			if resp := env.doWithHeader("If-Match", `"other", W/`+etag+" ,\t"+newETag, method, path, bodies[1]); resp.Code != http.StatusOK {
+			if resp := env.doWithHeader("If-Match", `"other", W/`+etag+" ,\t"+newETag,
+				method, path, bodies[1]); resp.Code != http.StatusOK {
 				t.Errorf("write with a list that contains the current ETag = %d %s, want 200", resp.Code, resp.Body)
 			}
 			if resp := env.doWithHeader("If-Match", "*", method, path, bodies[0]); resp.Code != http.StatusOK {
@@ -84,7 +89,8 @@ func TestIfMatchDetectsConcurrentWrite(t *testing.T) {
 	other := p.PoolSpec
 	other.DMARC = "v=DMARC1; p=none"
 	env.CommandBeforeNextProposal = platform.PutPool{ID: "default", Spec: other}
-	if resp := env.doWithHeader("If-Match", etag, "PATCH", path, `{"spf":["ip4:192.0.2.1"]}`); resp.Code != http.StatusPreconditionFailed {
+	resp := env.doWithHeader("If-Match", etag, "PATCH", path, `{"spf":["ip4:192.0.2.1"]}`)
+	if resp.Code != http.StatusPreconditionFailed {
 		t.Errorf("PATCH after a concurrent write = %d %s, want 412", resp.Code, resp.Body)
 	}
 	if pool := servertest.Decode[api.Pool](env, env.MustDo(http.StatusOK, "GET", path, "")); *pool.DMARCPolicy == "" {
@@ -103,7 +109,8 @@ func TestResponseETagIgnoresLaterWrites(t *testing.T) {
 	}
 	path := "/v1/domains/" + d.ID
 	etag := env.MustDo(http.StatusOK, "PATCH", path, `{"dmarc_policy":"v=DMARC1; p=none"}`).Header().Get("ETag")
-	if resp := env.doWithHeader("If-Match", etag, "PATCH", path, `{"dmarc_policy":"v=DMARC1; p=reject"}`); resp.Code != http.StatusPreconditionFailed {
+	resp := env.doWithHeader("If-Match", etag, "PATCH", path, `{"dmarc_policy":"v=DMARC1; p=reject"}`)
+	if resp.Code != http.StatusPreconditionFailed {
 		t.Errorf("PATCH with the ETag of the first response = %d %s, want 412", resp.Code, resp.Body)
 	}
 }
@@ -118,7 +125,8 @@ func TestDeleteHonorsIfMatch(t *testing.T) {
 		"/v1/pools/old", "/v1/zones/old.test", "/v1/nameservers/ns3", "/v1/domains/" + d.ID,
 	} {
 		etag := env.MustDo(http.StatusOK, "GET", path, "").Header().Get("ETag")
-		if resp := env.doWithHeader("If-Match", `"0000000000000001"`, "DELETE", path, ""); resp.Code != http.StatusPreconditionFailed {
+		resp := env.doWithHeader("If-Match", `"0000000000000001"`, "DELETE", path, "")
+		if resp.Code != http.StatusPreconditionFailed {
 			t.Errorf("DELETE %s with a stale ETag = %d %s, want 412", path, resp.Code, resp.Body)
 		}
 		if resp := env.doWithHeader("If-Match", etag, "DELETE", path, ""); resp.Code/100 != 2 {
@@ -151,11 +159,12 @@ func TestInvalidPreconditionsAreRejected(t *testing.T) {
 		header, value, method, path string
 		status                      int
 	}{
-		"without quotes":             {"If-Match", strings.Trim(etag, `"`), "PATCH", pool, 422},
-		"one quote":                  {"If-Match", etag[:5], "PATCH", pool, 422},
-		"two without a comma":        {"If-Match", etag + " " + etag, "PATCH", pool, 422},
-		"blank value":                {"If-Match", " ", "PATCH", pool, 422},
-		"too many":                   {"If-Match", strings.Join(slices.Repeat([]string{etag}, state.MaxPreconditionETags+1), ","), "PATCH", pool, 422},
+		"without quotes":      {"If-Match", strings.Trim(etag, `"`), "PATCH", pool, 422},
+		"one quote":           {"If-Match", etag[:5], "PATCH", pool, 422},
+		"two without a comma": {"If-Match", etag + " " + etag, "PATCH", pool, 422},
+		"blank value":         {"If-Match", " ", "PATCH", pool, 422},
+		"too many": {"If-Match",
+			strings.Join(slices.Repeat([]string{etag}, state.MaxPreconditionETags+1), ","), "PATCH", pool, 422},
 		"weak":                       {"If-Match", "W/" + etag, "PATCH", pool, 412},
 		"foreign ETag format":        {"If-Match", `"33a64df5"`, "PATCH", pool, 412},
 		"If-None-Match with an ETag": {"If-None-Match", etag, "PATCH", pool, 501},
@@ -173,7 +182,8 @@ func TestInvalidPreconditionsAreRejected(t *testing.T) {
 	if !bytes.Equal(before, env.EncodedState()) {
 		t.Error("a rejected request changed the state")
 	}
-	if resp := env.doWithHeader("If-None-Match", etag, "GET", pool, ""); resp.Code != http.StatusOK || resp.Body.Len() == 0 {
+	resp := env.doWithHeader("If-None-Match", etag, "GET", pool, "")
+	if resp.Code != http.StatusOK || resp.Body.Len() == 0 {
 		t.Errorf("GET with If-None-Match = %d, want 200 with the full body", resp.Code)
 	}
 }
@@ -226,15 +236,20 @@ func TestEditDuringConfirmationAsksAgain(t *testing.T) {
 		path, otherEdit, want string
 		edit                  func(*api.Client) (any, error)
 	}{
-		{"/v1/pools/default", `{"spf":["ip4:192.0.2.1"]}`, "ip4:192.0.2.1 -> ip4:192.0.2.2", func(c *api.Client) (any, error) {
-			return c.SetPool(t.Context(), "default", api.PoolSettings{SPF: []string{"ip4:192.0.2.2"}}, api.IfExists())
-		}},
-		{"/v1/nameservers/ns1", `{"addresses":["192.0.2.1"]}`, "192.0.2.1 -> 192.0.2.2", func(c *api.Client) (any, error) {
-			return c.SetNameserver(t.Context(), "ns1", api.NameServerSettings{Addresses: []string{"192.0.2.2"}}, api.IfExists())
-		}},
-		{"/v1/settings", `{"dmarc_report_host":"a.p-dns.test"}`, "a.p-dns.test -> b.p-dns.test", func(c *api.Client) (any, error) {
-			return c.UpdateSettings(t.Context(), api.SettingsChange{DMARCReportHost: new("b.p-dns.test")})
-		}},
+		{"/v1/pools/default", `{"spf":["ip4:192.0.2.1"]}`,
+			"ip4:192.0.2.1 -> ip4:192.0.2.2", func(c *api.Client) (any, error) {
+				return c.SetPool(t.Context(), "default",
+					api.PoolSettings{SPF: []string{"ip4:192.0.2.2"}}, api.IfExists())
+			}},
+		{"/v1/nameservers/ns1", `{"addresses":["192.0.2.1"]}`,
+			"192.0.2.1 -> 192.0.2.2", func(c *api.Client) (any, error) {
+				return c.SetNameserver(t.Context(), "ns1",
+					api.NameServerSettings{Addresses: []string{"192.0.2.2"}}, api.IfExists())
+			}},
+		{"/v1/settings", `{"dmarc_report_host":"a.p-dns.test"}`,
+			"a.p-dns.test -> b.p-dns.test", func(c *api.Client) (any, error) {
+				return c.UpdateSettings(t.Context(), api.SettingsChange{DMARCReportHost: new("b.p-dns.test")})
+			}},
 	} {
 		env := newTestEnv(t)
 		env.AddDelegatedDomain("acme", "send.customer.example")
@@ -285,9 +300,12 @@ func TestRecordChangesHonorPreconditions(t *testing.T) {
 		check(http.StatusUnprocessableEntity, "If-None-Match", "*", batch)
 		check(http.StatusUnprocessableEntity, "If-Match", current, batch)
 		stale := `"0000000000000001"`
-		for i, fields := range []string{`{"values":["a"]}`, `{"add":["b"]}`, `{"values":["c"],"replace_all_types":true}`, `{"values":[]}`} {
-			env.MustDo(http.StatusOK, "PATCH", path, servertest.RecordPatch("other/TXT", fmt.Sprintf(`{"values":["%d"]}`, i)))
-			if got := env.MustDo(http.StatusOK, "GET", path+"?name=x&type=TXT", "").Header().Get("ETag"); got != current {
+		for i, fields := range []string{`{"values":["a"]}`, `{"add":["b"]}`,
+			`{"values":["c"],"replace_all_types":true}`, `{"values":[]}`} {
+			env.MustDo(http.StatusOK, "PATCH", path,
+				servertest.RecordPatch("other/TXT", fmt.Sprintf(`{"values":["%d"]}`, i)))
+			got := env.MustDo(http.StatusOK, "GET", path+"?name=x&type=TXT", "").Header().Get("ETag")
+			if got != current {
 				t.Errorf("ETag of GET %s = %s, want %s from the last write", path, got, current)
 			}
 			body := servertest.RecordPatch("x/TXT", fields)

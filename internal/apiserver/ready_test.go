@@ -18,13 +18,16 @@ func TestDisablingVerificationRequiresLabMode(t *testing.T) {
 	env.MustDo(http.StatusUnprocessableEntity, "PATCH", "/v1/settings", `{"verification_disabled":true}`)
 
 	env.Configure(func(c *apiserver.Config) { c.LabMode = true })
-	if s := servertest.Decode[api.Settings](env, env.MustDo(http.StatusOK, "PATCH", "/v1/settings", `{"verification_disabled":true}`)); !s.VerificationDisabled {
+	s := servertest.Decode[api.Settings](env,
+		env.MustDo(http.StatusOK, "PATCH", "/v1/settings", `{"verification_disabled":true}`))
+	if !s.VerificationDisabled {
 		t.Errorf("settings = %+v, want verification disabled", s)
 	}
 	if d := env.AddDomain("acme", "send.customer.example", api.ModeDelegated); d.State != api.DomainVerified {
 		t.Errorf("new domain = %+v, want state verified", d)
 	}
-	if s := servertest.Decode[api.Settings](env, env.MustDo(http.StatusOK, "PATCH", "/v1/settings", `{"verification_disabled":false}`)); s.VerificationDisabled {
+	if s := servertest.Decode[api.Settings](env,
+		env.MustDo(http.StatusOK, "PATCH", "/v1/settings", `{"verification_disabled":false}`)); s.VerificationDisabled {
 		t.Errorf("settings = %+v, want verification enabled", s)
 	}
 }
@@ -33,23 +36,29 @@ func TestHealthReadyAndMetricsEndpoints(t *testing.T) {
 	reasons := []string{}
 	env := newTestEnv(t, func(c *apiserver.Config) { c.NotReadyReasons = func() []string { return reasons } })
 	env.AddDelegatedDomain("acme", "send.customer.example")
-	if resp := env.DoAs("", "GET", "/health", ""); resp.Code != http.StatusOK || servertest.Decode[api.Health](env, resp).Status != "ok" {
+	resp := env.DoAs("", "GET", "/health", "")
+	if resp.Code != http.StatusOK || servertest.Decode[api.Health](env, resp).Status != "ok" {
 		t.Errorf("GET /health = %d %s, want 200 ok", resp.Code, resp.Body)
 	}
 	if resp := env.DoAs("staff", "GET", "/ready", ""); resp.Code != http.StatusOK {
 		t.Errorf("GET /ready = %d %s, want 200", resp.Code, resp.Body)
 	}
 	reasons = []string{"DNS listeners are not open"}
-	if resp := env.DoAs("staff", "GET", "/ready", ""); resp.Code != http.StatusServiceUnavailable || servertest.Decode[api.Health](env, resp).NotReadyCodes[0] != "not_listening" {
+	if resp := env.DoAs("staff", "GET", "/ready", ""); resp.Code != http.StatusServiceUnavailable ||
+		servertest.Decode[api.Health](env, resp).NotReadyCodes[0] != "not_listening" {
 		t.Errorf("GET /ready without DNS listeners = %d %s, want 503 with problem dns", resp.Code, resp.Body)
 	}
 	env.DoAs("", "GET", "/v1/status", "")
 	metrics := env.DoAs("metrics", "GET", "/metrics", "").Body.String()
 	for _, line := range []string{
-		`authd_dns_requests_total{family="ipv4",proto="udp",type="TXT"} 3`, `authd_dns_responses_total{proto="udp",rcode="NOERROR"} 3`,
+		`authd_dns_requests_total{family="ipv4",proto="udp",type="TXT"} 3`,
+		`authd_dns_responses_total{proto="udp",rcode="NOERROR"} 3`,
 		`authd_dns_rate_limited_total{limit="answer"} 1`,
-		`authd_dns_request_duration_seconds_bucket{proto="udp",le="4e-06"} 2`, `authd_dns_request_duration_seconds_count{proto="udp"} 3`, `authd_domains{state="verified"} 1`, "authd_raft_is_leader 1", "authd_raft_applied_index ",
-		`authd_api_requests_total{code="201",route="POST /v1/tenants"} 2`, `authd_api_requests_total{code="401",route="none"} 1`, `authd_build_info{node="node-1",version="test"} 1`,
+		`authd_dns_request_duration_seconds_bucket{proto="udp",le="4e-06"} 2`,
+		`authd_dns_request_duration_seconds_count{proto="udp"} 3`,
+		`authd_domains{state="verified"} 1`, "authd_raft_is_leader 1", "authd_raft_applied_index ",
+		`authd_api_requests_total{code="201",route="POST /v1/tenants"} 2`,
+		`authd_api_requests_total{code="401",route="none"} 1`, `authd_build_info{node="node-1",version="test"} 1`,
 	} {
 		if !strings.Contains(metrics, line) {
 			t.Errorf("metrics do not contain %s:\n%s", line, metrics)
@@ -58,7 +67,8 @@ func TestHealthReadyAndMetricsEndpoints(t *testing.T) {
 	if strings.Contains(metrics, "customer.example") {
 		t.Error("metrics contain a customer's domain name")
 	}
-	if resp := env.DoAs("", "GET", "/openapi.json", ""); resp.Code != http.StatusOK || resp.Body.String() != string(env.Handler.Routes().OpenAPIDocument()) {
+	if resp := env.DoAs("", "GET", "/openapi.json", ""); resp.Code != http.StatusOK ||
+		resp.Body.String() != string(env.Handler.Routes().OpenAPIDocument()) {
 		t.Errorf("GET /openapi.json = %d, want 200 with the generated document", resp.Code)
 	}
 }

@@ -28,7 +28,8 @@ import (
 type customerZones map[string]string
 
 func (z customerZones) exchange(_ context.Context, proto string, query *dns.Msg, _ netip.AddrPort) (*dns.Msg, error) {
-	records := []string{". SOA a.root. h.root. 1 3600 600 86400 60", "ns.host.example. A 192.0.2.53", "kiki.ns.cloudflare.com. A 192.0.2.54"}
+	records := []string{". SOA a.root. h.root. 1 3600 600 86400 60",
+		"ns.host.example. A 192.0.2.53", "kiki.ns.cloudflare.com. A 192.0.2.54"}
 	for apex, text := range z {
 		server := "ns.host.example."
 		if strings.HasPrefix(apex, "shoes") {
@@ -89,15 +90,63 @@ func TestSetupInstructionsNameCorrectZone(t *testing.T) {
 		zones              customerZones
 		proxied            bool // the customer first adds proxied records
 	}{
-		{name: "registered domain", domain: "boots.example", mode: "cname", zones: customerZones{"boots.example": "@ MX 10 mail.boots.example."}},
-		{name: "delegation", domain: "send.boots.example", mode: "delegated", zones: customerZones{"boots.example": "@ MX 10 mail.boots.example."}},
-		{name: "subdomain", domain: "shop.boots.example", mode: "cname", zones: customerZones{"boots.example": "shop MX 10 mail.boots.example."}},
-		{name: "subdomain as a zone of its own", domain: "shop.boots.example", mode: "cname", zones: customerZones{"boots.example": "", "shop.boots.example": "@ MX 10 mail.boots.example."}},
-		{name: "delegation below a subdomain zone", domain: "send.shop.boots.example", mode: "delegated", zones: customerZones{"boots.example": "", "shop.boots.example": ""}},
-		{name: "proxied records", domain: "shoes.example", mode: "cname", zones: customerZones{"shoes.example": "@ A 192.0.2.80"}, proxied: true},
-		{name: "names in use", domain: "boots.example", mode: "cname", zones: customerZones{"boots.example": "links A 192.0.2.80\nk-bounce MX 10 mail.boots.example.\nk1._domainkey TXT \"v=DKIM1; p=\""}},
-		{name: "_domainkey delegated to a third party", domain: "boots.example", mode: "cname", zones: customerZones{"boots.example": "", "_domainkey.boots.example": ""}},
-		{name: "keys behind a DNAME record", domain: "boots.example", mode: "cname", zones: customerZones{"boots.example": "_domainkey DNAME boots.keys.example.", "keys.example": ""}},
+		{
+			name:   "registered domain",
+			domain: "boots.example",
+			mode:   "cname",
+			zones:  customerZones{"boots.example": "@ MX 10 mail.boots.example."},
+		},
+		{
+			name:   "delegation",
+			domain: "send.boots.example",
+			mode:   "delegated",
+			zones:  customerZones{"boots.example": "@ MX 10 mail.boots.example."},
+		},
+		{
+			name:   "subdomain",
+			domain: "shop.boots.example",
+			mode:   "cname",
+			zones:  customerZones{"boots.example": "shop MX 10 mail.boots.example."},
+		},
+		{
+			name:   "subdomain as a zone of its own",
+			domain: "shop.boots.example",
+			mode:   "cname",
+			zones:  customerZones{"boots.example": "", "shop.boots.example": "@ MX 10 mail.boots.example."},
+		},
+		{
+			name:   "delegation below a subdomain zone",
+			domain: "send.shop.boots.example",
+			mode:   "delegated",
+			zones:  customerZones{"boots.example": "", "shop.boots.example": ""},
+		},
+		{
+			name:    "proxied records",
+			domain:  "shoes.example",
+			mode:    "cname",
+			zones:   customerZones{"shoes.example": "@ A 192.0.2.80"},
+			proxied: true,
+		},
+		{
+			name:   "names in use",
+			domain: "boots.example",
+			mode:   "cname",
+			zones: customerZones{
+				"boots.example": "links A 192.0.2.80\nk-bounce MX 10 mail.boots.example.\nk1._domainkey TXT \"v=DKIM1; p=\"",
+			},
+		},
+		{
+			name:   "_domainkey delegated to a third party",
+			domain: "boots.example",
+			mode:   "cname",
+			zones:  customerZones{"boots.example": "", "_domainkey.boots.example": ""},
+		},
+		{
+			name:   "keys behind a DNAME record",
+			domain: "boots.example",
+			mode:   "cname",
+			zones:  customerZones{"boots.example": "_domainkey DNAME boots.keys.example.", "keys.example": ""},
+		},
 	} {
 		for _, language := range []string{"de", "ja"} {
 			t.Run(c.name+"/"+language, func(t *testing.T) {
@@ -120,7 +169,9 @@ type setupCustomer struct {
 
 func newSetupCustomer(t *testing.T, zones customerZones, domain, mode, language string) *setupCustomer {
 	prober, err := dnsprobe.New(dnsprobe.Config{
-		Resolvers: []netip.AddrPort{netip.MustParseAddrPort("192.0.2.100:53")}, Exchange: zones.exchange, AllowedNetworks: []netip.Prefix{netip.MustParsePrefix("192.0.2.0/24")},
+		Resolvers:       []netip.AddrPort{netip.MustParseAddrPort("192.0.2.100:53")},
+		Exchange:        zones.exchange,
+		AllowedNetworks: []netip.Prefix{netip.MustParsePrefix("192.0.2.0/24")},
 	})
 	if err != nil {
 		t.Fatal(err)
@@ -128,7 +179,8 @@ func newSetupCustomer(t *testing.T, zones customerZones, domain, mode, language 
 	env := newTestEnv(t, func(c *apiserver.Config) { c.CustomerDNS = prober })
 	env.SetDNSVerification(true)
 	c := &setupCustomer{browser: newBrowser(env), dns: zones, domain: domain, mode: mode, language: language}
-	added := servertest.Decode[api.AddDomainResult](env, env.MustDo(http.StatusCreated, "POST", "/v1/domains", fmt.Sprintf(`{"tenant":"acme","from":%q,"mode":%q}`, domain, mode)))
+	added := servertest.Decode[api.AddDomainResult](env, env.MustDo(http.StatusCreated, "POST",
+		"/v1/domains", fmt.Sprintf(`{"tenant":"acme","from":%q,"mode":%q}`, domain, mode)))
 	env.MustDo(http.StatusOK, "PATCH", "/v1/settings", `{"domain_connect_provider":"acme.example"}`)
 	c.domainID, c.setupLink = added.ID, env.AddSetupLink(added.ID)
 	env.Tokens["link"] = c.setupLink
@@ -150,7 +202,8 @@ func (c *setupCustomer) checkRecordPlacement(view string, records []api.Record, 
 			continue
 		}
 		if r.Zone != apex || r.RelativeName != host {
-			c.Errorf("%s: %s is placed at %s in zone %s, want %s in zone %s", view, r.Name, r.RelativeName, r.Zone, host, apex)
+			c.Errorf("%s: %s is placed at %s in zone %s, want %s in zone %s",
+				view, r.Name, r.RelativeName, r.Zone, host, apex)
 		}
 	}
 	if apex, _ := c.dns.zoneAndHostFor(records[len(records)-1].Name); zoneName != "" && zoneName != apex {

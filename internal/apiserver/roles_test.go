@@ -141,7 +141,10 @@ func TestOtherTenantsObjectsAreNotFound(t *testing.T) {
 		}
 		numCalls++
 		method, path, body := c.buildRequest(pattern, d, "")
-		for caller, want := range map[string]int{"acme's signer": http.StatusOK, "globex's signer": http.StatusNotFound} {
+		for caller, want := range map[string]int{
+			"acme's signer":   http.StatusOK,
+			"globex's signer": http.StatusNotFound,
+		} {
 			if resp := env.DoAs(caller, method, strings.Replace(path, d.ID, d.Name, 1), body); resp.Code != want {
 				t.Errorf("%s as %s = %d %s, want %d", pattern, caller, resp.Code, resp.Body, want)
 			}

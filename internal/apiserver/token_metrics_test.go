@@ -18,7 +18,10 @@ func TestRejectedTokensAreCountedAndLogged(t *testing.T) {
 	env := newTestEnv(t)
 	valid := env.Tokens["signer"]
 	expired := env.AddToken(accounts.AccessToken{Role: "staff", ExpiresAt: env.ClusterTime + 60})
-	elsewhere := env.AddToken(accounts.AccessToken{Role: "staff", AllowedSubnets: []netip.Prefix{netip.MustParsePrefix("198.51.100.0/24")}})
+	elsewhere := env.AddToken(accounts.AccessToken{
+		Role:           "staff",
+		AllowedSubnets: []netip.Prefix{netip.MustParsePrefix("198.51.100.0/24")},
+	})
 	env.SetTime(env.Now.Add(3600 * 1e9))
 	for _, token := range []string{"", "authd_unknown", expired, elsewhere, valid} {
 		r := httptest.NewRequest("GET", "/v1/status", nil)
@@ -29,13 +32,18 @@ func TestRejectedTokensAreCountedAndLogged(t *testing.T) {
 			t.Errorf("GET /v1/status = %d %s, want 401 or 403", resp.Code, resp.Body)
 		}
 	}
-	for reason, n := range map[string]int{apiserver.AuthReasonNoToken: 1, apiserver.AuthReasonBadToken: 3, apiserver.AuthReasonWrongRole: 1} {
+	for reason, n := range map[string]int{
+		apiserver.AuthReasonNoToken:   1,
+		apiserver.AuthReasonBadToken:  3,
+		apiserver.AuthReasonWrongRole: 1,
+	} {
 		if line := fmt.Sprintf("authd_api_auth_failures_total{reason=%q} %d", reason, n); !env.HasMetric(line) {
 			t.Errorf("metrics do not contain %s", line)
 		}
 	}
 	log := env.LogBuffer.String()
-	for _, detail := range []string{"unknown token", "the token has expired", "not valid from this address", "role signer does not allow"} {
+	for _, detail := range []string{"unknown token", "the token has expired",
+		"not valid from this address", "role signer does not allow"} {
 		if strings.Count(log, detail) != 1 || !strings.Contains(log, "from=192.0.2.1") {
 			t.Errorf("want exactly one log line with \"%s\" and the source address, got:\n%s", detail, log)
 		}

@@ -47,7 +47,10 @@ func findUnguardedDestructiveCommand(block []string) string {
 
 func TestFindUnguardedDestructiveCommand(t *testing.T) {
 	for block, want := range map[string]string{
-		"backup\nrm key": "rm key", "backup &&\nrm key": "", "rm old\nbackup": "", "backup &&\ncheck\nauthd token revoke 1": "authd token revoke 1",
+		"backup\nrm key":                          "rm key",
+		"backup &&\nrm key":                       "",
+		"rm old\nbackup":                          "",
+		"backup &&\ncheck\nauthd token revoke 1":  "authd token revoke 1",
 		"backup --to x \\\n  --all &&\nshred key": "",
 	} {
 		if got := findUnguardedDestructiveCommand(strings.Split(block, "\n")); got != want {

@@ -46,7 +46,8 @@ func allTestSourceText(t *testing.T) string {
 // exist.
 func TestDocReferencesExist(t *testing.T) {
 	tests := allTestSourceText(t)
-	documents := []string{"../../README.md", "../../ARCHITECTURE.md", "../../CHANGELOG.md", "../../CONTRIBUTING.md", "../../SECURITY.md"}
+	documents := []string{"../../README.md", "../../ARCHITECTURE.md",
+		"../../CHANGELOG.md", "../../CONTRIBUTING.md", "../../SECURITY.md"}
 	documents = append(documents, allDocs(t)...)
 	for _, pattern := range []string{"bench/*.md", "examples/*/*.md", "testdata/README.md", "testdata/*/README.md"} {
 		found, err := filepath.Glob(filepath.Join(repoRoot, pattern))
@@ -112,7 +113,8 @@ func TestDocGoTestCommandsMatchTests(t *testing.T) {
 	pkgPattern := regexp.MustCompile(` \./([a-z0-9/]+)`)
 	selectorPattern := regexp.MustCompile(`-(?:run|bench) '?([A-Z][\w|]+)`)
 	found := 0
-	for _, path := range []string{"Makefile", "ARCHITECTURE.md", "CONTRIBUTING.md", "bench/RESULTS.md", "testdata/README.md"} {
+	for _, path := range []string{"Makefile", "ARCHITECTURE.md",
+		"CONTRIBUTING.md", "bench/RESULTS.md", "testdata/README.md"} {
 		text, err := os.ReadFile(filepath.Join(repoRoot, path))
 		if err != nil {
 			t.Fatal(err)

@@ -75,7 +75,8 @@ var testSupportPackages = packageSet{
 
 // nonProductPackages contains the programs and test suites that are not part of the product.
 var nonProductPackages = packageSet{
-	"bench/...", "deploy/...", "examples/...", "internal/archtest", "internal/e2e", "internal/e2e/mailsim", "keys/checker",
+	"bench/...", "deploy/...", "examples/...", "internal/archtest",
+	"internal/e2e", "internal/e2e/mailsim", "keys/checker",
 }
 
 // coreTestsImportingInternal are the only files of the core that may import internal packages. They
@@ -175,7 +176,8 @@ func checkImport(s *sourceFile, module, path string) error {
 	}
 	// Tests may import upward, except from the core.
 	isCore := packageSet{"zone/...", "keys/...", "cluster/...", "api/..."}.contains(s.pkg)
-	if isCore && isOwn && strings.HasPrefix(own, "internal/") && !slices.Contains(coreTestsImportingInternal, s.path()) {
+	if isCore && isOwn && strings.HasPrefix(own, "internal/") &&
+		!slices.Contains(coreTestsImportingInternal, s.path()) {
 		return fmt.Errorf("%s is outside the core", own)
 	}
 	return nil

@@ -34,7 +34,8 @@ func TestLicenceScriptUpdatesAllFiles(t *testing.T) {
 		t.Fatal(err)
 	}
 	script := filepath.Join(dir, ".ci/licence")
-	if out, err := exec.Command(script, "Example-1.0", filepath.Join(dir, "none.txt")).CombinedOutput(); err == nil || !strings.Contains(string(out), "missing or empty") {
+	if out, err := exec.Command(script, "Example-1.0", filepath.Join(dir, "none.txt")).CombinedOutput(); err == nil ||
+		!strings.Contains(string(out), "missing or empty") {
 		t.Errorf("licence script with a missing text file = %v, %s; want an error that it is missing", err, out)
 	}
 	for range 2 { // the script must be repeatable

@@ -41,16 +41,20 @@ func TestProgramTypeChecksForMacOS(t *testing.T) {
 		}
 		files := make([]*ast.File, len(p.GoFiles))
 		for i, name := range p.GoFiles {
-			if files[i], err = parser.ParseFile(fset, filepath.Join(p.Dir, name), nil, parser.SkipObjectResolution); err != nil {
+			files[i], err = parser.ParseFile(fset, filepath.Join(p.Dir, name), nil, parser.SkipObjectResolution)
+			if err != nil {
 				t.Fatal(err)
 			}
 		}
-		config := types.Config{IgnoreFuncBodies: !p.Module.Main, Importer: importerFunc(func(path string) *types.Package {
-			if vendored, ok := p.ImportMap[path]; ok {
-				return checked[vendored]
-			}
-			return checked[path]
-		})}
+		config := types.Config{
+			IgnoreFuncBodies: !p.Module.Main,
+			Importer: importerFunc(func(path string) *types.Package {
+				if vendored, ok := p.ImportMap[path]; ok {
+					return checked[vendored]
+				}
+				return checked[path]
+			}),
+		}
 		if checked[p.ImportPath], err = config.Check(p.ImportPath, fset, files, nil); err != nil {
 			t.Fatal(err)
 		}

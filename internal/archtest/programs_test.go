@@ -37,7 +37,8 @@ func TestMakefileSetsVersion(t *testing.T) {
 	}
 	flags := regexp.MustCompile(`-X (\S+?)=`).FindAllSubmatch(makefile, -1)
 	if len(flags) == 0 || len(flags) != len(variables) {
-		t.Errorf("the Makefile has %d -X flags, want one for each of the %d variables in %s", len(flags), len(variables), pkg)
+		t.Errorf("the Makefile has %d -X flags, want one for each of the %d variables in %s",
+			len(flags), len(variables), pkg)
 	}
 	for _, m := range flags {
 		if !variables[string(m[1])] {

@@ -52,7 +52,8 @@ func TestProductionCodeSetsEveryConfigField(t *testing.T) {
 			case *ast.AssignStmt:
 				// The type is not known here, so match by field name only.
 				for _, lhs := range n.Lhs {
-					if lhs, ok := lhs.(*ast.SelectorExpr); ok && !slices.Contains([]string{"c", "cfg", "op"}, fmt.Sprint(lhs.X)) {
+					lhs, ok := lhs.(*ast.SelectorExpr)
+					if ok && !slices.Contains([]string{"c", "cfg", "op"}, fmt.Sprint(lhs.X)) {
 						set["."+lhs.Sel.Name] = true
 					}
 				}
@@ -66,7 +67,8 @@ func TestProductionCodeSetsEveryConfigField(t *testing.T) {
 	for field := range fields {
 		suffix := field[strings.LastIndex(field, "."):]
 		if _, ok := testOnlyConfigFields[field]; ok == (set[field] || set[suffix]) {
-			t.Errorf("%s: set by the program = %t, listed in testOnlyConfigFields = %t, want exactly one", field, set[field] || set[suffix], ok)
+			t.Errorf("%s: set by the program = %t, listed in testOnlyConfigFields = %t, want exactly one",
+				field, set[field] || set[suffix], ok)
 		}
 	}
 }
@@ -97,7 +99,9 @@ func (s *sourceFile) qualifiedTypeName(e ast.Expr) string {
 	case *ast.SelectorExpr:
 		for _, i := range s.file.Imports {
 			path := strings.TrimPrefix(strings.Trim(i.Path.Value, `"`), "authd/")
-			if pkgIdent, ok := e.X.(*ast.Ident); ok && (i.Name != nil && i.Name.Name == pkgIdent.Name || i.Name == nil && path[strings.LastIndex(path, "/")+1:] == pkgIdent.Name) {
+			pkgIdent, ok := e.X.(*ast.Ident)
+			if ok && (i.Name != nil && i.Name.Name == pkgIdent.Name ||
+				i.Name == nil && path[strings.LastIndex(path, "/")+1:] == pkgIdent.Name) {
 				return path + "." + e.Sel.Name
 			}
 		}
@@ -112,8 +116,10 @@ func TestConstructorsDoNotDefaultNilFields(t *testing.T) {
 		}
 		ast.Inspect(s.file, func(n ast.Node) bool {
 			if n, ok := n.(*ast.IfStmt); ok {
-				if field := defaultedNilField(n); field != "" && !slices.Contains(allowedDefaultedConfigFields, s.pkg+"."+field) {
-					t.Errorf("%s: constructor replaces a nil %s; reject it instead, and set it in the program", s.fset.Position(n.Pos()), field)
+				field := defaultedNilField(n)
+				if field != "" && !slices.Contains(allowedDefaultedConfigFields, s.pkg+"."+field) {
+					t.Errorf("%s: constructor replaces a nil %s; reject it instead, and set it in the program",
+						s.fset.Position(n.Pos()), field)
 				}
 			}
 			return true

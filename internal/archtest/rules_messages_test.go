@@ -31,7 +31,10 @@ func authdParser(t *testing.T) *kong.Kong {
 // hasFlag reports whether command n or one of its parents has the named flag.
 func hasFlag(n *kong.Node, flag string) bool {
 	for ; n != nil; n = n.Parent {
-		if slices.ContainsFunc(n.Flags, func(f *kong.Flag) bool { return f.Name == flag || f.Tag.Negatable != "" && "no-"+f.Name == flag }) {
+		if slices.ContainsFunc(n.Flags, func(f *kong.Flag) bool {
+			return f.Name == flag ||
+				f.Tag.Negatable != "" && "no-"+f.Name == flag
+		}) {
 			return true
 		}
 	}
@@ -91,7 +94,8 @@ func TestCommandsInMessagesExist(t *testing.T) {
 			for _, problem := range problems {
 				t.Errorf("%s: %s", s.fset.Position(text.pos), problem)
 			}
-			if !slices.Contains([]string{"internal/agent", "internal/cli", "internal/cmdenv", "internal/dev", "internal/node"}, s.pkg) && flagMentionPattern.MatchString(rest) {
+			if !slices.Contains([]string{"internal/agent", "internal/cli", "internal/cmdenv",
+				"internal/dev", "internal/node"}, s.pkg) && flagMentionPattern.MatchString(rest) {
 				t.Errorf("%s: %q mentions a flag without its command, but the reader may be using another command or the API", s.fset.Position(text.pos), text.value)
 			}
 		}
@@ -103,12 +107,14 @@ func TestCommandsInMessagesExist(t *testing.T) {
 
 func TestCommandsInDocsExist(t *testing.T) {
 	k := authdParser(t)
-	if _, problems, _ := checkMentionedCommands(k, "`authd zone shows p-dns.test`, authd token add --token x"); len(problems) != 2 {
+	if _, problems, _ := checkMentionedCommands(k,
+		"`authd zone shows p-dns.test`, authd token add --token x"); len(problems) != 2 {
 		t.Fatalf("checkMentionedCommands(2 invalid commands) reported %q, want 2 problems", problems)
 	}
 	paths := handWrittenDocs(t)
 	total := 0
-	for _, path := range append(paths, "../../README.md", "../../CHANGELOG.md", "../../ARCHITECTURE.md", "../../deploy/authd.toml", "../../deploy/agent.toml", "../../deploy/authd-dns-backup.service") {
+	for _, path := range append(paths, "../../README.md", "../../CHANGELOG.md", "../../ARCHITECTURE.md",
+		"../../deploy/authd.toml", "../../deploy/agent.toml", "../../deploy/authd-dns-backup.service") {
 		text, err := os.ReadFile(path)
 		if err != nil {
 			t.Fatal(err)
@@ -196,7 +202,8 @@ func buildCommandCallGraph(t *testing.T) callGraph {
 		var files []*ast.File
 		for _, name := range names {
 			base := filepath.Base(name)
-			if strings.HasSuffix(base, "_test.go") || strings.HasSuffix(base, "_other.go") || strings.HasPrefix(base, "lab") && base != "lab_off.go" {
+			if strings.HasSuffix(base, "_test.go") || strings.HasSuffix(base, "_other.go") ||
+				strings.HasPrefix(base, "lab") && base != "lab_off.go" {
 				continue // not part of the default Linux build
 			}
 			f, err := parser.ParseFile(g.fset, name, nil, 0)
@@ -295,7 +302,8 @@ func TestFlagsInMessagesBelongToCommand(t *testing.T) {
 				for _, m := range flagMentionPattern.FindAllStringSubmatch(rest, -1) {
 					checked++
 					if !hasFlag(leaf, m[1]) && !slices.Contains(exemptFlagMentionsByCommand[leaf.FullPath()], m[1]) {
-						t.Errorf("%s: %q can be printed by %s, which has no flag --%s", g.fset.Position(text.pos), text.value, leaf.FullPath(), m[1])
+						t.Errorf("%s: %q can be printed by %s, which has no flag --%s",
+							g.fset.Position(text.pos), text.value, leaf.FullPath(), m[1])
 					}
 				}
 			}

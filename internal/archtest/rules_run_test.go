@@ -19,11 +19,13 @@ var mentionOnlyTestFilePattern = regexp.MustCompile(`^(rules_|documents_|runbook
 // to succeed.
 func sourceRunsCommand(text string, command []string, isScript bool) bool {
 	if !isScript {
-		return strings.Contains(text, `"`+strings.Join(command, `", "`)+`"`) || strings.Contains(text, `mustRunDocCommand("`+strings.Join(command, " ")+" ")
+		return strings.Contains(text, `"`+strings.Join(command, `", "`)+`"`) ||
+			strings.Contains(text, `mustRunDocCommand("`+strings.Join(command, " ")+" ")
 	}
 	for line := range strings.Lines(text) {
 		word, _, _ := strings.Cut(line, " ")
-		if !slices.Contains([]string{"#", "!", "exits", "stdout", "stderr"}, word) && strings.Contains(line, "authd "+strings.Join(command, " ")) {
+		if !slices.Contains([]string{"#", "!", "exits", "stdout", "stderr"}, word) &&
+			strings.Contains(line, "authd "+strings.Join(command, " ")) {
 			return true
 		}
 	}
@@ -31,7 +33,12 @@ func sourceRunsCommand(text string, command []string, isScript bool) bool {
 }
 
 func TestEveryCommandIsRunByATest(t *testing.T) {
-	for text, want := range map[string]bool{"exec authd tenant list\n": true, "# authd tenant list\n": false, "exits 1 authd tenant list\n": false, "stdout 'authd tenant list'\n": false} {
+	for text, want := range map[string]bool{
+		"exec authd tenant list\n":     true,
+		"# authd tenant list\n":        false,
+		"exits 1 authd tenant list\n":  false,
+		"stdout 'authd tenant list'\n": false,
+	} {
 		if sourceRunsCommand(text, []string{"tenant", "list"}, true) != want {
 			t.Errorf("sourceRunsCommand(%q) = %t, want %t", text, !want, want)
 		}

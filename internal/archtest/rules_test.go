@@ -45,18 +45,23 @@ var deterministicPackages = map[string][]string{
 	"cluster/state/apply":    nil,
 	"cluster/state/platform": nil,
 	"mailauth":               nil,
-	"zone":                   {"server.go", "client.go", "server_*.go", "tcp*.go", "udp_*.go", "stats.go", "cookie*.go"},
-	"keys":                   {"pair*.go", "private.go", "weak.go", "seal*.go", "child.go", "generator*.go", "signatures.go", "selector.go", "lab*.go"},
+	"zone": {"server.go", "client.go", "server_*.go",
+		"tcp*.go", "udp_*.go", "stats.go", "cookie*.go"},
+	"keys": {"pair*.go", "private.go", "weak.go", "seal*.go",
+		"child.go", "generator*.go", "signatures.go", "selector.go", "lab*.go"},
 }
 
 // validatorsBannedInStateMachine are functions that validate user input. A later release may make
 // them stricter, so the state machine must not call them. See zone.Render.
-var validatorsBannedInStateMachine = []string{"zone.CheckDMARCPolicy", "zone.CheckRecord", "zone.ParseRRset", "zone.CheckCAAIssuer", "zone.ParseHostInput", "zone.NormalizeHostInput"}
+var validatorsBannedInStateMachine = []string{"zone.CheckDMARCPolicy", "zone.CheckRecord",
+	"zone.ParseRRset", "zone.CheckCAAIssuer", "zone.ParseHostInput", "zone.NormalizeHostInput"}
 
 // These are the imports and calls that deterministicPackages must not use.
 var (
-	nondeterministicImports = []string{"os", "net", "crypto/rand", "math/rand", "math/rand/v2", "syscall", "golang.org/x/sys/unix", "log", "log/slog", "net/http", "time/tzdata", "runtime/debug"}
-	nondeterministicCalls   = []string{"time.Now", "time.Since", "time.Until", "time.Sleep", "time.After", "time.AfterFunc", "time.Tick", "time.NewTimer", "time.NewTicker"}
+	nondeterministicImports = []string{"os", "net", "crypto/rand", "math/rand", "math/rand/v2",
+		"syscall", "golang.org/x/sys/unix", "log", "log/slog", "net/http", "time/tzdata", "runtime/debug"}
+	nondeterministicCalls = []string{"time.Now", "time.Since", "time.Until", "time.Sleep",
+		"time.After", "time.AfterFunc", "time.Tick", "time.NewTimer", "time.NewTicker"}
 )
 
 // vaguePackageNames are package names that do not describe a package's contents.
@@ -157,7 +162,8 @@ func TestStateMachineHasNoClockRandomnessOrIO(t *testing.T) {
 					return true
 				}
 				if slices.Contains(nondeterministicCalls, x.Name+"."+sel.Sel.Name) {
-					t.Errorf("%s uses %s.%s; pass the time as an argument instead", s.fset.Position(n.Pos()), x.Name, sel.Sel.Name)
+					t.Errorf("%s uses %s.%s; pass the time as an argument instead",
+						s.fset.Position(n.Pos()), x.Name, sel.Sel.Name)
 				}
 				if slices.Contains(validatorsBannedInStateMachine, x.Name+"."+sel.Sel.Name) {
 					t.Errorf("%s uses %s.%s, whose result may differ between releases; call it in the API before proposing", s.fset.Position(n.Pos()), x.Name, sel.Sel.Name)
@@ -175,7 +181,8 @@ func TestStateMachineHasNoClockRandomnessOrIO(t *testing.T) {
 
 // packagesWithoutUnusedExports lists the packages that must export only names that another package
 // or its tests use.
-var packagesWithoutUnusedExports = []string{"internal/apiserver/domains", "internal/apiserver/setup", "cluster/disk", "cluster/auditlog", "internal/leader", "cluster/peer", "cluster/keyring", "cluster/fairqueue"}
+var packagesWithoutUnusedExports = []string{"internal/apiserver/domains", "internal/apiserver/setup",
+	"cluster/disk", "cluster/auditlog", "internal/leader", "cluster/peer", "cluster/keyring", "cluster/fairqueue"}
 
 // The check compares names without resolving types, so an unused name passes if another package
 // uses the same name for something else.

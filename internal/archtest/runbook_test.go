@@ -25,7 +25,8 @@ func TestRunbookCommandsParse(t *testing.T) {
 		t.Fatal(err)
 	}
 	t.Chdir(t.TempDir()) // create the files that the commands expect in the working directory
-	if err := errors.Join(os.WriteFile("kek", nil, 0o600), os.WriteFile("backup.key", nil, 0o600), os.Mkdir("authd-cluster", 0o700), os.Mkdir("new-ca", 0o700)); err != nil {
+	if err := errors.Join(os.WriteFile("kek", nil, 0o600), os.WriteFile("backup.key", nil, 0o600),
+		os.Mkdir("authd-cluster", 0o700), os.Mkdir("new-ca", 0o700)); err != nil {
 		t.Fatal(err)
 	}
 	found := 0
@@ -163,7 +164,8 @@ func TestAlertsUseExistingMetricsAndRunbookSections(t *testing.T) {
 // the program's output may pass a token as an argument.
 func TestExamplesDoNotPassTokensAsArguments(t *testing.T) {
 	files := allDocs(t)
-	for _, pattern := range []string{"../../README.md", "../../deploy/*", "../../bench/*.md", "../cli/*.go", "../../internal/node/*.go", "../../internal/dev/*.go"} {
+	for _, pattern := range []string{"../../README.md", "../../deploy/*", "../../bench/*.md",
+		"../cli/*.go", "../../internal/node/*.go", "../../internal/dev/*.go"} {
 		found, err := filepath.Glob(pattern)
 		if err != nil {
 			t.Fatal(err)
@@ -171,7 +173,8 @@ func TestExamplesDoNotPassTokensAsArguments(t *testing.T) {
 		files = append(files, found...)
 	}
 	tokenArgPattern := regexp.MustCompile(`--token[ =]["'$a]|--oauth2-bearer|(?:-H|--header) *\\?["'](?:Authorization|X-Vault-Token)`)
-	for _, example := range []string{`--token $T`, `--token "$(cat f)"`, `--token=authd_x`, `curl -H "Authorization: Bearer $T"`, `curl -H \"X-Vault-Token: $T\"`} {
+	for _, example := range []string{`--token $T`, `--token "$(cat f)"`, `--token=authd_x`,
+		`curl -H "Authorization: Bearer $T"`, `curl -H \"X-Vault-Token: $T\"`} {
 		if !tokenArgPattern.MatchString(example) {
 			t.Errorf("the pattern does not match %s, want a match", example)
 		}

@@ -17,7 +17,8 @@ func startAPI(t *testing.T, fixture *servertest.Env) (run func(wantStatus int, a
 }
 
 // startHandler is like [startAPI], but serves handler in place of the fixture's own.
-func startHandler(t *testing.T, fixture *servertest.Env, handler http.Handler) (run func(wantStatus int, args ...string) string) {
+func startHandler(t *testing.T, fixture *servertest.Env,
+	handler http.Handler) (run func(wantStatus int, args ...string) string) {
 	server := httptest.NewServer(handler)
 	t.Cleanup(server.Close)
 	t.Setenv("AUTHD_TOKEN", fixture.Tokens["admin"])

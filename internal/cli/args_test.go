@@ -16,7 +16,8 @@ import (
 
 // dashPrefixedValues are values that begin with a dash, as random ACME challenges can. Two of them
 // begin like the global flags -h and -o.
-var dashPrefixedValues = []string{"-KJ6lT5kz-tro2j4", "-hFHsHOWCADL7w", "-oFHsHOWCADL7w", "--kQd0vnv4sHDqVbHG", "-1", "-=x", "-"}
+var dashPrefixedValues = []string{"-KJ6lT5kz-tro2j4", "-hFHsHOWCADL7w",
+	"-oFHsHOWCADL7w", "--kQd0vnv4sHDqVbHG", "-1", "-=x", "-"}
 
 // Every positional argument and flag that takes a string must accept a value that begins with a
 // dash. The test enumerates the commands, so it covers new ones automatically.
@@ -85,7 +86,8 @@ func checkValueParses(t *testing.T, parser *kong.Kong, command *kong.Node, targe
 		xorGroups = target.Flag.Xor
 	}
 	for _, f := range command.Flags {
-		if f.Value == target || !f.Required || slices.ContainsFunc(f.Xor, func(g string) bool { return slices.Contains(xorGroups, g) }) {
+		if f.Value == target || !f.Required ||
+			slices.ContainsFunc(f.Xor, func(g string) bool { return slices.Contains(xorGroups, g) }) {
 			continue
 		}
 		args = append(args, "--"+f.Name)
@@ -140,8 +142,10 @@ func TestFlagsAreNotParsedAsValues(t *testing.T) {
 		{[]string{"x.acme.example", "TXT", "b", "--ttl"}, "--ttl"},
 		{[]string{"x.acme.example", "TXT", "b", "--ttl", "--replace-all-types"}, "--ttl"},
 		{[]string{"x.acme.example", "TXT"}, "values"},
-		{[]string{"--ttl", "60", "x.acme.example", "TXT", "-Ab", "--wait", "c", "-o", "json", "--", "--wait", "-h", "--"}, ""},
-		{[]string{"x.acme.example", "--ttl=60", "TXT", "--output=json", "--wait", "--", "-Ab", "c", "--wait", "-h", "--"}, ""},
+		{[]string{"--ttl", "60", "x.acme.example", "TXT", "-Ab",
+			"--wait", "c", "-o", "json", "--", "--wait", "-h", "--"}, ""},
+		{[]string{"x.acme.example", "--ttl=60", "TXT", "--output=json",
+			"--wait", "--", "-Ab", "c", "--wait", "-h", "--"}, ""},
 	} {
 		env := &cmdenv.Env{Ctx: t.Context(), Stdin: strings.NewReader(""), Stdout: io.Discard, Stderr: io.Discard}
 		cli := new(rootCmd)

@@ -43,7 +43,10 @@ func sampleAuditLines(t *testing.T) [][]byte {
 	for e := range st.AuditLog().EventsAfter(0) {
 		line, err := encodeLogLine(e)
 		if e.Seq == 4 {
-			line, err = encodeLogLine(auditlog.Line{Gap: &auditlog.Gap{After: 3, Until: 4, Reason: "away"}, Hash: e.Hash})
+			line, err = encodeLogLine(auditlog.Line{
+				Gap:  &auditlog.Gap{After: 3, Until: 4, Reason: "away"},
+				Hash: e.Hash,
+			})
 		}
 		if err != nil {
 			t.Fatal(err)
@@ -89,11 +92,13 @@ func TestVerifyRejectsEmptyFilesAndMisplacedGaps(t *testing.T) {
 	if _, err := verifyAuditLines(t, nil); err == nil {
 		t.Error("verifying an empty file succeeded, want an error")
 	}
-	if err := func() error { _, err := verifyLogFiles(nil, nil); return err }(); err == nil || !strings.Contains(err.Error(), "no entries") {
+	err := func() error { _, err := verifyLogFiles(nil, nil); return err }()
+	if err == nil || !strings.Contains(err.Error(), "no entries") {
 		t.Errorf("verifyLogFiles(no files) = %v, want an error with \"no entries\"", err)
 	}
 	lines := sampleAuditLines(t)
-	if _, err := verifyAuditLines(t, append(lines[:1:1], lines[3:]...)); err == nil || !strings.Contains(err.Error(), "a gap that starts after entry 3 is recorded after entry 1") {
+	if _, err := verifyAuditLines(t, append(lines[:1:1], lines[3:]...)); err == nil ||
+		!strings.Contains(err.Error(), "a gap that starts after entry 3 is recorded after entry 1") {
 		t.Errorf("verify with entries removed before a gap = %v, want an error that the gap follows entry 1", err)
 	}
 }
@@ -161,17 +166,20 @@ func TestVerifyAllowsMissingOldestFiles(t *testing.T) {
 	if v.NumEntries != 2 || v.FirstSeq != 2 || lastVerifiedSeq(v) != 3 {
 		t.Errorf("verifyLogFiles(without the first file) = %+v, want entries 2 to 3", v)
 	}
-	if _, err := verifyLogFiles([]string{names[0], names[2]}, nil); err == nil || !strings.Contains(err.Error(), "starts after entry 2, but the previous file ends at entry 1") {
+	if _, err := verifyLogFiles([]string{names[0], names[2]}, nil); err == nil ||
+		!strings.Contains(err.Error(), "starts after entry 2, but the previous file ends at entry 1") {
 		t.Errorf("verifyLogFiles(without the second file) = %v, want an error about the missing entry 2", err)
 	}
 	text, err := os.ReadFile(names[1])
 	if err != nil {
 		t.Fatal(err)
 	}
-	if err := os.WriteFile(names[1], bytes.Replace(text, []byte("192.0.2.1"), []byte("192.0.2.2"), 1), 0o600); err != nil {
+	if err := os.WriteFile(names[1],
+		bytes.Replace(text, []byte("192.0.2.1"), []byte("192.0.2.2"), 1), 0o600); err != nil {
 		t.Fatal(err)
 	}
-	if _, err := verifyLogFiles(names[1:], nil); err == nil || !strings.Contains(err.Error(), "entry 2 has been altered") {
+	if _, err := verifyLogFiles(names[1:], nil); err == nil ||
+		!strings.Contains(err.Error(), "entry 2 has been altered") {
 		t.Errorf("verifyLogFiles(first remaining entry altered) = %v, want an error that entry 2 has been altered", err)
 	}
 }
@@ -182,23 +190,40 @@ func TestVerifyDetectsTamperedAuditPages(t *testing.T) {
 	var entries []api.Event
 	st := state.Empty()
 	for i := range 6 {
-		st, _, _ = st.Apply(st.Index()+1, []state.Entry{{At: 1_800_000_000, Actor: "a1", Command: accounts.AddTenant{ID: string(rune('a' + i)), Name: "T"}}})
+		st, _, _ = st.Apply(st.Index()+1, []state.Entry{
+			{At: 1_800_000_000, Actor: "a1", Command: accounts.AddTenant{ID: string(rune('a' + i)), Name: "T"}},
+		})
 	}
 	for e := range st.AuditLog().EventsAfter(0) {
 		entries = append(entries, api.Event(*e))
 	}
 	for wantErr, alter := range map[string]func(first, second *api.AuditPage){
 		"": func(*api.AuditPage, *api.AuditPage) {},
-		"the cluster reports entry 6 with hash " + entries[4].Hash:        func(_, second *api.AuditPage) { second.HeadHash = entries[4].Hash },
-		"the cluster reports entry 7 with":                                func(_, second *api.AuditPage) { second.NewestSeq = 7 },
-		"the chain ends at entry 5":                                       func(_, second *api.AuditPage) { second.Items = second.Items[:1] },
-		"entry 5 follows entry 3":                                         func(first, _ *api.AuditPage) { first.Items = first.Items[:3] },
-		"entry 1 has been altered":                                        func(first, _ *api.AuditPage) { first.HashBeforeOldest = entries[0].Hash },
-		"entry 5 has been altered: its hash should be " + entries[4].Hash: func(_, second *api.AuditPage) { second.Items[0].Hash = entries[3].Hash },
+		"the cluster reports entry 6 with hash " +
+			entries[4].Hash: func(_, second *api.AuditPage) { second.HeadHash = entries[4].Hash },
+		"the cluster reports entry 7 with": func(_, second *api.AuditPage) { second.NewestSeq = 7 },
+		"the chain ends at entry 5":        func(_, second *api.AuditPage) { second.Items = second.Items[:1] },
+		"entry 5 follows entry 3":          func(first, _ *api.AuditPage) { first.Items = first.Items[:3] },
+		"entry 1 has been altered":         func(first, _ *api.AuditPage) { first.HashBeforeOldest = entries[0].Hash },
+		"entry 5 has been altered: its hash should be " +
+			entries[4].Hash: func(_, second *api.AuditPage) { second.Items[0].Hash = entries[3].Hash },
 	} {
 		next := uint64(4)
-		first := api.AuditPage{Items: entries[:4:4], NextCursor: &next, OldestSeq: 1, NewestSeq: 6, HashBeforeOldest: audit.Hash{}.String(), HeadHash: entries[5].Hash}
-		second := api.AuditPage{Items: append([]api.Event{}, entries[4:]...), OldestSeq: 1, NewestSeq: 6, HashBeforeOldest: first.HashBeforeOldest, HeadHash: first.HeadHash}
+		first := api.AuditPage{
+			Items:            entries[:4:4],
+			NextCursor:       &next,
+			OldestSeq:        1,
+			NewestSeq:        6,
+			HashBeforeOldest: audit.Hash{}.String(),
+			HeadHash:         entries[5].Hash,
+		}
+		second := api.AuditPage{
+			Items:            append([]api.Event{}, entries[4:]...),
+			OldestSeq:        1,
+			NewestSeq:        6,
+			HashBeforeOldest: first.HashBeforeOldest,
+			HeadHash:         first.HeadHash,
+		}
 		alter(&first, &second)
 		server := httptest.NewServer(http.HandlerFunc(func(w http.ResponseWriter, r *http.Request) {
 			page := &first
@@ -210,7 +235,8 @@ func TestVerifyDetectsTamperedAuditPages(t *testing.T) {
 				t.Error(err)
 			}
 		}))
-		s, err := newSession(&cmdenv.Env{Ctx: t.Context(), Stdout: io.Discard, Stderr: io.Discard}, &clientFlags{Addr: server.URL})
+		s, err := newSession(&cmdenv.Env{Ctx: t.Context(), Stdout: io.Discard, Stderr: io.Discard},
+			&clientFlags{Addr: server.URL})
 		if err != nil {
 			t.Fatal(err)
 		}
@@ -231,7 +257,8 @@ func TestVerifyDetectsEveryAlteredByte(t *testing.T) {
 				altered[n] = bytes.Clone(line)
 				altered[n][i] ^= flip
 				if _, err := verifyAuditLines(t, altered); err == nil {
-					t.Fatalf("verification succeeded with line %d, byte %d altered, want an error: %s", n+1, i, altered[n])
+					t.Fatalf("verification succeeded with line %d, byte %d altered, want an error: %s",
+						n+1, i, altered[n])
 				}
 			}
 		}

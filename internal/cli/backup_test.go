@@ -29,7 +29,8 @@ func TestRestoreRequiresConfirmation(t *testing.T) {
 	defer server.Close()
 	out := &bytes.Buffer{}
 	sessionWithInput := func(answer string) *session {
-		s, err := newSession(&cmdenv.Env{Ctx: t.Context(), Stdin: strings.NewReader(answer), Stdout: out, Stderr: out}, &clientFlags{Addr: server.URL})
+		s, err := newSession(&cmdenv.Env{Ctx: t.Context(), Stdin: strings.NewReader(answer), Stdout: out, Stderr: out},
+			&clientFlags{Addr: server.URL})
 		if err != nil {
 			t.Fatal(err)
 		}
@@ -43,10 +44,14 @@ func TestRestoreRequiresConfirmation(t *testing.T) {
 	if err := restore.Run(sessionWithInput("")); err != nil {
 		t.Fatal(err)
 	}
-	if err := restore.confirmRestore(sessionWithInput("y\n"), "something"); err == nil || !strings.Contains(err.Error(), "nothing was changed") {
+	if err := restore.confirmRestore(sessionWithInput("y\n"), "something"); err == nil ||
+		!strings.Contains(err.Error(), "nothing was changed") {
 		t.Errorf("confirmRestore with answer y = %v, want an error with %q", err, "nothing was changed")
 	}
-	if err := restore.confirmRestore(sessionWithInput("yes\n"), "something"); err != nil || !strings.Contains(out.String(), "The backup contains something.\nAll later changes to the cluster at "+server.URL) {
-		t.Errorf("confirmRestore with answer yes = %v, printed %q, want nil and a prompt with the summary and %s", err, out, server.URL)
+	if err := restore.confirmRestore(sessionWithInput("yes\n"), "something"); err != nil ||
+		!strings.Contains(out.String(), "The backup contains something.\nAll later changes to the cluster at "+
+			server.URL) {
+		t.Errorf("confirmRestore with answer yes = %v, printed %q, want nil and a prompt with the summary and %s",
+			err, out, server.URL)
 	}
 }

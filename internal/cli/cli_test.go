@@ -33,7 +33,8 @@ func TestSessionCommandsEmbedClientFlags(t *testing.T) {
 			hasClientFlags = hasClientFlags || ok
 		}
 		if takesSession := run.Type().In(0) == reflect.TypeFor[*session](); takesSession != hasClientFlags {
-			t.Errorf("%s: Run takes %s and embeds clientFlags = %t, want clientFlags if and only if it takes *session", leaf.FullPath(), run.Type().In(0), hasClientFlags)
+			t.Errorf("%s: Run takes %s and embeds clientFlags = %t, want clientFlags if and only if it takes *session",
+				leaf.FullPath(), run.Type().In(0), hasClientFlags)
 		}
 	}
 	if numCommands < 40 {
@@ -104,7 +105,9 @@ func TestSynonymsSuggestExistingCommands(t *testing.T) {
 		}
 	}
 	var out strings.Builder
-	if code := execute(&cmdenv.Env{Ctx: t.Context(), Stdout: &out, Stderr: &out}, []string{"explain", "news@customer.example"}); code != ExitUsage || !strings.Contains(out.String(), `did you mean "authd mail check"?`) {
+	code := execute(&cmdenv.Env{Ctx: t.Context(), Stdout: &out, Stderr: &out},
+		[]string{"explain", "news@customer.example"})
+	if code != ExitUsage || !strings.Contains(out.String(), `did you mean "authd mail check"?`) {
 		t.Errorf("authd explain = %d, %q, want %d and a suggestion of authd mail check", code, &out, ExitUsage)
 	}
 }
@@ -121,7 +124,8 @@ func findCommand(n *kong.Node, path string) *kong.Node {
 
 func TestGroupHelpSectionOrder(t *testing.T) {
 	var out strings.Builder
-	if code := execute(&cmdenv.Env{Ctx: t.Context(), Stdout: &out, Stderr: &out}, []string{"token", "--help"}); code != ExitOK {
+	code := execute(&cmdenv.Env{Ctx: t.Context(), Stdout: &out, Stderr: &out}, []string{"token", "--help"})
+	if code != ExitOK {
 		t.Errorf("authd token --help: exit status = %d, want %d", code, ExitOK)
 	}
 	last := 0

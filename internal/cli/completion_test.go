@@ -37,7 +37,8 @@ func TestCompletionScripts(t *testing.T) {
 		var out strings.Builder
 		status := execute(&cmdenv.Env{Ctx: t.Context(), Stdout: &out, Stderr: &out}, []string{"completion", shell})
 		if status != ExitOK || !strings.Contains(out.String(), want) {
-			t.Errorf("authd completion %s = %d, %q, want %d and a script that contains %q", shell, status, &out, ExitOK, want)
+			t.Errorf("authd completion %s = %d, %q, want %d and a script that contains %q",
+				shell, status, &out, ExitOK, want)
 		}
 	}
 }

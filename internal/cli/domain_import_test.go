@@ -39,8 +39,11 @@ func TestParseNameServerAddresses(t *testing.T) {
 		}
 	}
 	for in, want := range map[string]string{
-		"unix:/var/lib/authd-dns/api.sock": "127.0.0.1:53", "https://192.0.2.11:8301,https://192.0.2.12:8301": "192.0.2.11:53",
-		"node.p-dns.test:8301": "node.p-dns.test:53", "https://[2001:db8::1]:8301": "[2001:db8::1]:53", "://": "",
+		"unix:/var/lib/authd-dns/api.sock":                "127.0.0.1:53",
+		"https://192.0.2.11:8301,https://192.0.2.12:8301": "192.0.2.11:53",
+		"node.p-dns.test:8301":                            "node.p-dns.test:53",
+		"https://[2001:db8::1]:8301":                      "[2001:db8::1]:53",
+		"://":                                             "",
 	} {
 		if got, err := dnsAddrFromAPIAddr(in); got != want || (err == nil) != (want != "") {
 			t.Errorf("dnsAddrFromAPIAddr(%q) = %q, %v, want %q (with an error if empty)", in, got, err, want)
@@ -49,7 +52,11 @@ func TestParseNameServerAddresses(t *testing.T) {
 }
 
 func TestTargetQuestions(t *testing.T) {
-	list, err := questionsForCNAMETargets(&api.CNAMETargets{DKIM: []string{"s1.old.test", "s2.old.test"}, Bounce: "b.old.test", Tracking: "c.old.test"})
+	list, err := questionsForCNAMETargets(&api.CNAMETargets{
+		DKIM:     []string{"s1.old.test", "s2.old.test"},
+		Bounce:   "b.old.test",
+		Tracking: "c.old.test",
+	})
 	if err != nil || len(list) != 6 {
 		t.Errorf("questionsForCNAMETargets(2 keys, bounce, click) = %v, %v, want 6 questions", list, err)
 	}

@@ -52,17 +52,25 @@ func TestCheckDiagnosesBrokenSignature(t *testing.T) {
 		record string // DKIM key record in DNS
 		want   string
 	}{
-		"unmodified":                       {func(m string) string { return m }, record, wantVerified},
-		"Unix line endings":                {func(m string) string { return strings.ReplaceAll(m, "\r\n", "\n") }, record, wantVerified},
-		"mbox From line":                   {func(m string) string { return "From ada Mon Dec 21 10:00:00 2026\n" + m }, record, wantVerified},
+		"unmodified": {func(m string) string { return m }, record, wantVerified},
+		"Unix line endings": {func(m string) string { return strings.ReplaceAll(m, "\r\n", "\n") },
+			record, wantVerified},
+		"mbox From line": {func(m string) string { return "From ada Mon Dec 21 10:00:00 2026\n" + m },
+			record, wantVerified},
 		"additional third-party signature": {func(m string) string { return "DKIM-Signature: v=1; s=x; d=reader.example; b=AA==\r\n" + m }, record, wantVerified},
 		"pasted":                           {func(m string) string { return "\ufeff\r\n" + m }, record, wantVerified},
-		"body modified":                    {replace("your order", "our order"), record, "key s1 is not valid: body hash did not verify"},
-		"subject tagged":                   {replace("Subject: ", "Subject: [a list] "), record, "signature did not verify"},
-		"header added":                     {replace("Date: ", "Reply-To: list@reader.example\r\nDate: "), record, "signature did not verify"},
-		"DSN":                              {replace("Date: ", "Content-Type: multipart/report;\r\n report-type=\"delivery-status\"\r\nDate: "), record, "is a bounce"},
-		"plain bounce":                     {func(m string) string { return "From: MAILER-DAEMON\n\n" + m }, record, "is a bounce"},
-		"different key in DNS": {func(m string) string { return m }, "v=DKIM1; k=ed25519; p=" + base64.StdEncoding.EncodeToString(make([]byte, ed25519.PublicKeySize)),
+		"body modified": {replace("your order", "our order"),
+			record, "key s1 is not valid: body hash did not verify"},
+		"subject tagged": {replace("Subject: ", "Subject: [a list] "),
+			record, "signature did not verify"},
+		"header added": {replace("Date: ", "Reply-To: list@reader.example\r\nDate: "),
+			record, "signature did not verify"},
+		"DSN": {replace("Date: ",
+			"Content-Type: multipart/report;\r\n report-type=\"delivery-status\"\r\nDate: "), record, "is a bounce"},
+		"plain bounce": {func(m string) string { return "From: MAILER-DAEMON\n\n" + m },
+			record, "is a bounce"},
+		"different key in DNS": {func(m string) string { return m },
+			"v=DKIM1; k=ed25519; p=" + base64.StdEncoding.EncodeToString(make([]byte, ed25519.PublicKeySize)),
 			"signature did not verify"},
 		"key revoked":       {func(m string) string { return m }, "v=DKIM1; k=ed25519; p=", "key revoked"},
 		"signature expired": {replace(" v=1;", " v=1; x=1000000000;"), record, "signature has expired"},
@@ -73,8 +81,12 @@ func TestCheckDiagnosesBrokenSignature(t *testing.T) {
 		for _, canon := range []dkim.Canonicalization{dkim.CanonicalizationRelaxed, dkim.CanonicalizationSimple} {
 			var signed, out bytes.Buffer
 			if err := dkim.Sign(&signed, strings.NewReader(sent), &dkim.SignOptions{
-				Domain: "customer.example", Selector: "s1", Signer: key, HeaderCanonicalization: canon, BodyCanonicalization: canon,
-				HeaderKeys: []string{"From", "To", "Subject", "Date", "Reply-To"},
+				Domain:                 "customer.example",
+				Selector:               "s1",
+				Signer:                 key,
+				HeaderCanonicalization: canon,
+				BodyCanonicalization:   canon,
+				HeaderKeys:             []string{"From", "To", "Subject", "Date", "Reply-To"},
 			}); err != nil {
 				t.Fatal(err)
 			}
@@ -82,7 +94,12 @@ func TestCheckDiagnosesBrokenSignature(t *testing.T) {
 			if tt.record != "" {
 				details.Keys = []api.KeyDetails{{Key: api.Key{Selector: "s1"}, PublicKey: tt.record}}
 			}
-			code := execute(&cmdenv.Env{Ctx: t.Context(), Stdin: strings.NewReader(tt.change(signed.String())), Stdout: &out, Stderr: &out},
+			code := execute(&cmdenv.Env{
+				Ctx:    t.Context(),
+				Stdin:  strings.NewReader(tt.change(signed.String())),
+				Stdout: &out,
+				Stderr: &out,
+			},
 				[]string{"mail", "check", "-", "--addr", server.URL})
 			wantValid := tt.want == wantVerified
 			if !strings.Contains(out.String(), tt.want) || wantValid != strings.Contains(out.String(), wantVerified) {

@@ -15,11 +15,13 @@ func TestParentCheckPrintsDSRecords(t *testing.T) {
 	for want, servers := range map[string][]api.ParentServerAnswer{
 		"":                              {{}, {Error: "no reply"}},
 		"DS at the parent: 2 13 2 BB\n": {{DSRecords: []string{"2 13 2 BB"}}, {DSRecords: []string{"2 13 2 BB"}}},
-		"DS at the parent: 2 13 2 BB, or 1 13 2 AA\n": {{DSRecords: []string{"2 13 2 BB"}}, {DSRecords: []string{"1 13 2 AA"}}},
+		"DS at the parent: 2 13 2 BB, or 1 13 2 AA\n": {{DSRecords: []string{"2 13 2 BB"}},
+			{DSRecords: []string{"1 13 2 AA"}}},
 		"DS at the parent: 1 13 2 AA and 2 13 2 BB\n": {{DSRecords: []string{"1 13 2 AA", "2 13 2 BB"}}},
 	} {
 		var out bytes.Buffer
-		printParentZoneCheck(&out, api.ParentDelegationCheck{Zone: "p-dns.test", Status: "match", ParentServers: servers})
+		printParentZoneCheck(&out,
+			api.ParentDelegationCheck{Zone: "p-dns.test", Status: "match", ParentServers: servers})
 		if !strings.Contains(out.String(), want) || strings.Contains(out.String(), "DS at") != (want != "") {
 			t.Errorf("printParentZoneCheck printed:\n%s\nwant DS line %q", &out, want)
 		}
@@ -28,7 +30,10 @@ func TestParentCheckPrintsDSRecords(t *testing.T) {
 
 func TestNameServerAddAndSetReportTheirAction(t *testing.T) {
 	run := startAPI(t, servertest.New(t))
-	for _, tt := range []struct{ verb, want string }{{"add", "secondary backup1 added"}, {"set", "secondary backup1 updated"}} {
+	for _, tt := range []struct{ verb, want string }{
+		{"add", "secondary backup1 added"},
+		{"set", "secondary backup1 updated"},
+	} {
 		if out := run(ExitOK, "nameserver", tt.verb, "backup1", "203.0.113.53"); !strings.HasPrefix(out, tt.want) {
 			t.Errorf("authd nameserver %s printed %q, want it to begin with %q", tt.verb, out, tt.want)
 		}

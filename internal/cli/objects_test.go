@@ -39,11 +39,13 @@ func TestAddAndSetDetectConcurrentChange(t *testing.T) {
 					w.Write([]byte(body))
 				}))(ExitFailure, command(verb)...)
 			}
-			if out := runWithReads(http.StatusOK, `{}`, "set"); !strings.Contains(out, "authd "+tt.noun+" add "+tt.name) {
+			out := runWithReads(http.StatusOK, `{}`, "set")
+			if !strings.Contains(out, "authd "+tt.noun+" add "+tt.name) {
 				t.Errorf("set of a deleted object printed %q, want it to suggest add", out)
 			}
 			startAPI(t, fixture)(ExitOK, command("add")...)
-			if out := runWithReads(http.StatusNotFound, `{"status":404,"title":"Not Found","code":"not_found"}`, "add"); !strings.Contains(out, "authd "+tt.noun+" set "+tt.name) {
+			if out := runWithReads(http.StatusNotFound, `{"status":404,"title":"Not Found","code":"not_found"}`,
+				"add"); !strings.Contains(out, "authd "+tt.noun+" set "+tt.name) {
 				t.Errorf("add of an existing object printed %q, want it to suggest set", out)
 			}
 		})

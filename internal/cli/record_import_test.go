@@ -104,14 +104,16 @@ var errorByBadZoneFileTail = map[string]string{
 func TestReadZoneFileErrors(t *testing.T) {
 	for end, want := range errorByBadZoneFileTail {
 		text := "a 60 A 192.0.2.1\n" + end
-		if _, err := readZoneFile(strings.NewReader(text), importApex); err == nil || !strings.Contains(err.Error(), want) {
+		_, err := readZoneFile(strings.NewReader(text), importApex)
+		if err == nil || !strings.Contains(err.Error(), want) {
 			t.Errorf("readZoneFile(%q) = %v, want an error with %q", text, err, want)
 		}
 	}
 	if _, err := readZoneFile(strings.NewReader("; Transfer failed.\n"), importApex); err == nil {
 		t.Error("readZoneFile(no records) = nil, want an error")
 	}
-	if _, err := readZoneFile(rand.Reader, importApex); err == nil || !strings.Contains(err.Error(), "larger than 2 MiB") {
+	_, err := readZoneFile(rand.Reader, importApex)
+	if err == nil || !strings.Contains(err.Error(), "larger than 2 MiB") {
 		t.Errorf("readZoneFile(endless input) = %v, want an error about its size", err)
 	}
 }
@@ -131,7 +133,8 @@ func FuzzReadZoneFile(f *testing.F) {
 		used := make(map[string]bool)
 		for i, set := range file.rrsets {
 			if len(set.Values) == 0 || set.TTL == 0 || len(file.lineNumbersByRRset[i]) != len(set.Values) {
-				t.Fatalf("readZoneFile(%q) has %+v on lines %v, want a TTL, values and a line for each", text, set, file.lineNumbersByRRset[i])
+				t.Fatalf("readZoneFile(%q) has %+v on lines %v, want a TTL, values and a line for each",
+					text, set, file.lineNumbersByRRset[i])
 			}
 			for _, line := range file.lineNumbersByRRset[i] {
 				if n, _ := strconv.Atoi(line); n < 1 || used[line] {

@@ -30,12 +30,16 @@ func TestAccessTokenSourcePrecedence(t *testing.T) {
 		"token variable overrides file variable": {"", "authd_env", own, "authd_env"},
 		"flag overrides the environment":         {other, "authd_env", own, "authd_other"},
 		"standard input":                         {"-", "authd_env", "", "authd_stdin"},
-		"no such file":                           {filepath.Join(dir, "none"), "authd_env", "", "!reading --token-file: open"},
-		"no such file, by environment":           {"", "", filepath.Join(dir, "none"), "!reading AUTHD_TOKEN_FILE: open"},
-		"an empty file":                          {writeFile("empty", "", 0o600), "", "", "!one access token and nothing else"},
-		"a join token":                           {writeFile("join", "K7Q2ABCD", 0o600), "", "", "!one access token"},
-		"two tokens":                             {writeFile("two", "authd_a\nauthd_b", 0o600), "", "", "!one access token"},
-		"a directory":                            {dir, "", "", "!reading --token-file"},
+		"no such file": {filepath.Join(dir, "none"),
+			"authd_env", "", "!reading --token-file: open"},
+		"no such file, by environment": {"", "",
+			filepath.Join(dir, "none"), "!reading AUTHD_TOKEN_FILE: open"},
+		"an empty file": {writeFile("empty", "", 0o600),
+			"", "", "!one access token and nothing else"},
+		"a join token": {writeFile("join", "K7Q2ABCD", 0o600), "", "", "!one access token"},
+		"two tokens": {writeFile("two", "authd_a\nauthd_b", 0o600),
+			"", "", "!one access token"},
+		"a directory": {dir, "", "", "!reading --token-file"},
 	} {
 		t.Setenv(envToken, tt.text)
 		t.Setenv(envTokenFile, tt.path)
@@ -50,7 +54,8 @@ func TestAccessTokenSourcePrecedence(t *testing.T) {
 				t.Errorf("%s: AccessToken() error = %v, want no token in it", name, err)
 			}
 		} else if err != nil || got != tt.want || stderr.Len() > 0 {
-			t.Errorf("%s: AccessToken() = %q, %v with warning %q; want %q, nil and no warning", name, got, err, stderr.String(), tt.want)
+			t.Errorf("%s: AccessToken() = %q, %v with warning %q; want %q, nil and no warning",
+				name, got, err, stderr.String(), tt.want)
 		}
 	}
 }
@@ -67,7 +72,8 @@ func TestTokenFileReadableByOthersCausesWarning(t *testing.T) {
 		if _, err := (&Env{Stderr: &stderr}).AccessToken(path); err != nil {
 			t.Error(err)
 		}
-		if got := strings.Contains(stderr.String(), "chmod 600 "+path); got != wantWarning || !wantWarning && stderr.Len() > 0 {
+		got := strings.Contains(stderr.String(), "chmod 600 "+path)
+		if got != wantWarning || !wantWarning && stderr.Len() > 0 {
 			t.Errorf("mode %04o: stderr = %q, want warning = %t", mode, stderr.String(), wantWarning)
 		}
 	}

@@ -31,17 +31,22 @@ func TestExampleDNSRejectsInvalidRecords(t *testing.T) {
 		record demoRecord
 		want   string
 	}{
-		"duplicate":             {demoRecord{"send", "NS", "ns1.p-dns.test", demoZone}, "already exists"},
-		"at a zone cut":         {demoRecord{"send", "TXT", "x", demoZone}, "hidden by the delegation"},
-		"CNAME with other data": {demoRecord{"www", "CNAME", "x.example", demoZone}, "a CNAME cannot coexist with other records"},
-		"unknown type":          {demoRecord{"a", "FOO", "x", demoZone}, `"FOO"`},
-		"invalid address":       {demoRecord{"a", "A", "<script>", demoZone}, "not an IP address"},
-		"empty value":           {demoRecord{"a", "A", "", demoZone}, "reading A value"},
-		"space in name":         {demoRecord{"a b", "A", "192.0.2.1", demoZone}, `"a b`},
-		"name too long":         {demoRecord{strings.Repeat("a.", 200), "A", "192.0.2.1", demoZone}, "a.a.a."},
+		"duplicate":     {demoRecord{"send", "NS", "ns1.p-dns.test", demoZone}, "already exists"},
+		"at a zone cut": {demoRecord{"send", "TXT", "x", demoZone}, "hidden by the delegation"},
+		"CNAME with other data": {demoRecord{"www", "CNAME", "x.example", demoZone},
+			"a CNAME cannot coexist with other records"},
+		"unknown type":    {demoRecord{"a", "FOO", "x", demoZone}, `"FOO"`},
+		"invalid address": {demoRecord{"a", "A", "<script>", demoZone}, "not an IP address"},
+		"empty value":     {demoRecord{"a", "A", "", demoZone}, "reading A value"},
+		"space in name":   {demoRecord{"a b", "A", "192.0.2.1", demoZone}, `"a b`},
+		"name too long":   {demoRecord{strings.Repeat("a.", 200), "A", "192.0.2.1", demoZone}, "a.a.a."},
 	} {
 		t.Run(name, func(t *testing.T) {
-			r := httptest.NewRequest("POST", "/add", strings.NewReader(url.Values{"name": {tt.record.Name}, "type": {tt.record.Type}, "value": {tt.record.Value}}.Encode()))
+			r := httptest.NewRequest("POST", "/add", strings.NewReader(url.Values{
+				"name":  {tt.record.Name},
+				"type":  {tt.record.Type},
+				"value": {tt.record.Value},
+			}.Encode()))
 			r.Header.Set("Content-Type", "application/x-www-form-urlencoded")
 			r.Header.Set("Accept", "text/html")
 			w := httptest.NewRecorder()
@@ -86,7 +91,8 @@ func TestExampleDNSErrorNamesCorruptFile(t *testing.T) {
 		if err := os.WriteFile(file, []byte(text), 0o600); err != nil {
 			t.Fatal(err)
 		}
-		if _, err := openFakeDNSProvider(file, netip.MustParseAddrPort("127.0.0.1:0")); err == nil || !strings.Contains(err.Error(), file) {
+		_, err := openFakeDNSProvider(file, netip.MustParseAddrPort("127.0.0.1:0"))
+		if err == nil || !strings.Contains(err.Error(), file) {
 			t.Errorf("openFakeDNSProvider with contents %q = %v, want an error that names the file", text, err)
 		}
 	}
@@ -109,7 +115,8 @@ func TestAddRequiredRecordsUsesNewestClaim(t *testing.T) {
 	if n, err := e.addRequiredRecords(t.Context(), c, "own.example"); n != 1 || err != nil {
 		t.Errorf("addRequiredRecords() = %d, %v, want 1, nil", n, err)
 	}
-	if got := recordValuesAt(e, "send"); !slices.Equal(got, []string{"newest.p-dns.test"}) && !slices.Equal(got, []string{"newest.p-dns.test."}) {
+	got := recordValuesAt(e, "send")
+	if !slices.Equal(got, []string{"newest.p-dns.test"}) && !slices.Equal(got, []string{"newest.p-dns.test."}) {
 		t.Errorf("values at send = %q, want only newest.p-dns.test", got)
 	}
 }

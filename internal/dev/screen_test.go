@@ -34,7 +34,9 @@ func TestDisplayRedrawsStatusLineOnTerminal(t *testing.T) {
 	s.isTerminal, s.width = true, 10
 	s.addCounts(mailCounts{sent: 1, verified: 1})
 	s.printEvent("begun")
-	if _, after, ok := strings.Cut(out.String(), "\r1 sent · \x1b[K\r\x1b[K"); !ok || !strings.HasSuffix(after, "  begun\n\r1 sent · \x1b[K") {
-		t.Errorf("terminal output = %q, want the truncated status line erased before the event and redrawn after it", out.String())
+	_, after, ok := strings.Cut(out.String(), "\r1 sent · \x1b[K\r\x1b[K")
+	if !ok || !strings.HasSuffix(after, "  begun\n\r1 sent · \x1b[K") {
+		t.Errorf("terminal output = %q, want the truncated status line erased before the event and redrawn after it",
+			out.String())
 	}
 }

@@ -10,7 +10,11 @@ import (
 
 func TestProxyDetection(t *testing.T) {
 	st, d := newTestDomain(t)
-	answers := dnsprobe.Trace{Views: []dnsprobe.ServerView{{Outcome: dnsprobe.OutcomeRecords, Records: []dnsprobe.RR{{Type: zone.TypeA, Value: "192.0.2.99"}}}}}
+	answers := dnsprobe.Trace{
+		Views: []dnsprobe.ServerView{
+			{Outcome: dnsprobe.OutcomeRecords, Records: []dnsprobe.RR{{Type: zone.TypeA, Value: "192.0.2.99"}}},
+		},
+	}
 	for name, tt := range map[string]struct {
 		server  string
 		purpose state.RecordPurpose

@@ -37,7 +37,8 @@ func (fixedViewsProber) ZoneCuts(context.Context, dnsprobe.Requester, zone.Name,
 
 func (fixedViewsProber) IsBogus(context.Context, zone.Question) (bool, error) { return false, nil }
 
-func (fixedViewsProber) NSECDenialTTL(context.Context, dnsprobe.Requester, zone.Name, zone.Name) (time.Duration, error) {
+func (fixedViewsProber) NSECDenialTTL(context.Context,
+	dnsprobe.Requester, zone.Name, zone.Name) (time.Duration, error) {
 	return 0, nil
 }
 
@@ -50,7 +51,14 @@ func newTestDomain(t *testing.T) (state.State, *state.Domain) {
 		platform.PutZone{Apex: parseNameOrEmpty("p-dns.test"), Contact: parseNameOrEmpty("mail.p-dns.test")},
 		platform.PutPool{ID: "default", Spec: platform.PoolSpec{RotationPolicy: keys.DefaultPolicy(), SPFAll: "~all"}},
 		accounts.AddTenant{ID: "acme"},
-		state.AddDomain{ID: state.ID{1}, Name: parseNameOrEmpty("customer.test"), Mode: zone.ModeCNAME, Tenant: "acme", Pool: "default", RegisteredDomain: parseNameOrEmpty("customer.test")},
+		state.AddDomain{
+			ID:               state.ID{1},
+			Name:             parseNameOrEmpty("customer.test"),
+			Mode:             zone.ModeCNAME,
+			Tenant:           "acme",
+			Pool:             "default",
+			RegisteredDomain: parseNameOrEmpty("customer.test"),
+		},
 	} {
 		next, results, _ := st.Apply(st.Index()+1, []state.Entry{{At: 1767225600, Actor: "test", Command: c}})
 		if r := results[0].Rejection; r != nil {
@@ -77,7 +85,10 @@ func (a tenantRecordingProber) Trace(ctx context.Context, r dnsprobe.TraceReques
 // Without per-tenant accounting, one tenant with many names would delay all others.
 func TestCheckChargesQueriesToTenant(t *testing.T) {
 	st, d := newTestDomain(t)
-	prober := tenantRecordingProber{fixedViewsProber{{Server: "a/192.0.2.1", Outcome: dnsprobe.OutcomeNXDomain}}, map[string]bool{}}
+	prober := tenantRecordingProber{
+		fixedViewsProber{{Server: "a/192.0.2.1", Outcome: dnsprobe.OutcomeNXDomain}},
+		map[string]bool{},
+	}
 	if _, err := Check(t.Context(), prober, st, d); err != nil {
 		t.Fatal(err)
 	}
@@ -93,13 +104,21 @@ func TestEachServerGetsOneVote(t *testing.T) {
 	target := d.Targets.Keys[0].Name
 	var hijacked fixedViewsProber
 	for i := range 20 {
-		hijacked = append(hijacked, dnsprobe.ServerView{Server: "d/192.0.2.4", Outcome: dnsprobe.OutcomeOwnZone, Aliases: []zone.Name{parseNameOrEmpty(fmt.Sprintf("x%d.other.test", i)), target}})
+		hijacked = append(hijacked, dnsprobe.ServerView{
+			Server:  "d/192.0.2.4",
+			Outcome: dnsprobe.OutcomeOwnZone,
+			Aliases: []zone.Name{parseNameOrEmpty(fmt.Sprintf("x%d.other.test", i)), target},
+		})
 	}
 	nxdomain := func(server string) dnsprobe.ServerView {
 		return dnsprobe.ServerView{Server: server, Outcome: dnsprobe.OutcomeNXDomain}
 	}
 	unknown := func(server string) dnsprobe.ServerView {
-		return dnsprobe.ServerView{Server: server, Outcome: dnsprobe.OutcomeUnknown, Aliases: []zone.Name{parseNameOrEmpty("k1.sender.test")}}
+		return dnsprobe.ServerView{
+			Server:  server,
+			Outcome: dnsprobe.OutcomeUnknown,
+			Aliases: []zone.Name{parseNameOrEmpty("k1.sender.test")},
+		}
 	}
 	for name, tt := range map[string]struct {
 		others []dnsprobe.ServerView
@@ -138,13 +157,26 @@ func TestOneKeyProvesAllDomainsOfItsTenant(t *testing.T) {
 		if i == 0 {
 			tenant = "stranger"
 		}
-		add := state.AddDomain{ID: state.ID{byte(i + 2)}, Name: parseNameOrEmpty(name), Mode: zone.ModeCNAME, Tenant: tenant, Pool: "default", RegisteredDomain: parseNameOrEmpty(name)}
+		add := state.AddDomain{
+			ID:               state.ID{byte(i + 2)},
+			Name:             parseNameOrEmpty(name),
+			Mode:             zone.ModeCNAME,
+			Tenant:           tenant,
+			Pool:             "default",
+			RegisteredDomain: parseNameOrEmpty(name),
+		}
 		if i > 0 {
 			add.ImportedKeys = []state.ImportedKey{{Selector: "old", Key: k}}
 		}
 		mustApply(add)
 	}
-	prober := fixedViewsProber{{Server: "a/192.0.2.1", Outcome: dnsprobe.OutcomeRecords, Records: []dnsprobe.RR{{Type: zone.TypeTXT, TXTStrings: []string{pair.Payload()}}}}}
+	prober := fixedViewsProber{
+		{
+			Server:  "a/192.0.2.1",
+			Outcome: dnsprobe.OutcomeRecords,
+			Records: []dnsprobe.RR{{Type: zone.TypeTXT, TXTStrings: []string{pair.Payload()}}},
+		},
+	}
 	for i, name := range names {
 		id := state.ID{byte(i + 2)}
 		d, _ := st.Domain(id)

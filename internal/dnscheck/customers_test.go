@@ -121,8 +121,13 @@ func readScenario(name, path string) (*scenario, error) {
 		return nil, err
 	}
 	s := &scenario{
-		name: name, path: path, archive: txtar.Parse(text), simulation: newSimulation(name),
-		zoneTextByApex: map[string]string{}, outdatedZoneTextByApex: map[string]string{}, serverKindsByApex: map[string][]string{},
+		name:                   name,
+		path:                   path,
+		archive:                txtar.Parse(text),
+		simulation:             newSimulation(name),
+		zoneTextByApex:         map[string]string{},
+		outdatedZoneTextByApex: map[string]string{},
+		serverKindsByApex:      map[string][]string{},
 	}
 	for i := range s.archive.Files {
 		f := &s.archive.Files[i]
@@ -134,13 +139,20 @@ func readScenario(name, path string) (*scenario, error) {
 				}
 			}
 		case f.Name == sectionDMARCReportHost:
-			s.mustApply(state.SetSettings{Settings: state.Settings{ClusterID: "lab", Brand: "letters", Settings: platform.Settings{DMARCReportHost: mustName(strings.TrimSpace(string(f.Data)))}}})
+			s.mustApply(state.SetSettings{
+				Settings: state.Settings{
+					ClusterID: "lab",
+					Brand:     "letters",
+					Settings:  platform.Settings{DMARCReportHost: mustName(strings.TrimSpace(string(f.Data)))},
+				},
+			})
 		case f.Name == sectionServers:
 			for line := range strings.Lines(string(f.Data)) {
 				words := strings.Fields(line)
 				s.serverKindsByApex[words[0]+"."] = words[1:]
 			}
-		case f.Name == sectionInitialResults || f.Name == sectionPreflight || strings.HasPrefix(f.Name, sectionAfterPrefix) || len(s.steps) > 0:
+		case f.Name == sectionInitialResults || f.Name == sectionPreflight ||
+			strings.HasPrefix(f.Name, sectionAfterPrefix) || len(s.steps) > 0:
 			s.steps = append(s.steps, f)
 		default:
 			s.setZone(f)

@@ -37,7 +37,8 @@ import (
 //
 // AUTHD_ZONES sets the number of zones. A zone depends only on the number in its name.
 func TestDifferential(t *testing.T) {
-	zonetest.RequirePrograms(t, "/usr/lib/python3/dist-packages/dkim/__init__.py", "/usr/lib/python3/dist-packages/spf.py", "/usr/share/perl5/Mail/DMARC.pm")
+	zonetest.RequirePrograms(t, "/usr/lib/python3/dist-packages/dkim/__init__.py",
+		"/usr/lib/python3/dist-packages/spf.py", "/usr/share/perl5/Mail/DMARC.pm")
 	l := zonetest.EnterLab(t)
 	if l == nil {
 		return
@@ -81,7 +82,8 @@ func TestDifferential(t *testing.T) {
 	for _, name := range slices.Sorted(maps.Keys(w.counts)) {
 		t.Logf("%5d %s", w.counts[name], name)
 	}
-	for _, name := range []string{"mail passes: true", "mail passes: false", "DMARC: fail", "SPF: pass", "SPF: permerror", "answers changed after a warning"} {
+	for _, name := range []string{"mail passes: true", "mail passes: false",
+		"DMARC: fail", "SPF: pass", "SPF: permerror", "answers changed after a warning"} {
 		if w.counts[name] == 0 {
 			t.Errorf("no zone has the outcome %q", name)
 		}
@@ -118,7 +120,8 @@ func (w *differential) failf(c *customer, format string, args ...any) {
 	w.Helper()
 	w.Errorf("%s, From %s: %s", c.host, c.from, fmt.Sprintf(format, args...))
 	if w.counts["violations"]++; w.counts["violations"] <= 5 {
-		w.Logf("signed: %t, expired: %q, lacks NSEC: %t\n%s%s", c.isSigned, c.badSignatures, c.lacksNSEC, c.records, c.keyZone)
+		w.Logf("signed: %t, expired: %q, lacks NSEC: %t\n%s%s",
+			c.isSigned, c.badSignatures, c.lacksNSEC, c.records, c.keyZone)
 	}
 }
 
@@ -127,9 +130,11 @@ func (w *differential) serveZones() (stop func()) {
 	const hints = ". NS ns.test.\nns.test. A " + tldAddress + "\n"
 	zones := map[string]string{".": hints + "test. NS ns.test.\nletters.example. NS ns1.letters.test.\n"}
 	var tld strings.Builder
-	tld.WriteString("@ NS ns\nns A " + tldAddress + "\nletters NS ns1.letters\nns1.letters A " + authdServerAddress + "\n")
+	tld.WriteString("@ NS ns\nns A " + tldAddress +
+		"\nletters NS ns1.letters\nns1.letters A " + authdServerAddress + "\n")
 	tld.WriteString("relay NS ns\n")
-	zones["relay.test."] = fmt.Sprintf("@ NS ns.test.\n@ %s\nmore %s\n", txt("v=spf1 ip4:192.0.2.0/25 include:more.relay.test -all"), txt("v=spf1 ip4:192.0.2.128/25 -all"))
+	zones["relay.test."] = fmt.Sprintf("@ NS ns.test.\n@ %s\nmore %s\n",
+		txt("v=spf1 ip4:192.0.2.0/25 include:more.relay.test -all"), txt("v=spf1 ip4:192.0.2.128/25 -all"))
 	for _, c := range w.customers {
 		apex := c.apex + "."
 		zones[apex] = c.records
@@ -166,7 +171,8 @@ func (w *differential) resolve(name string, qtype uint16) (values []string) {
 	var reply *dns.Msg
 	w.Eventually(time.Minute, "an answer for "+name, func() (err error) {
 		client := dns.Client{}
-		reply, _, err = client.Exchange(new(dns.Msg).SetQuestion(dns.Fqdn(name), qtype).SetEdns0(1232, false), resolverAddress+":53")
+		reply, _, err = client.Exchange(new(dns.Msg).SetQuestion(dns.Fqdn(name), qtype).SetEdns0(1232, false),
+			resolverAddress+":53")
 		return err
 	})
 	for _, rr := range reply.Answer {
@@ -183,7 +189,8 @@ func (w *differential) resolve(name string, qtype uint16) (values []string) {
 // existingAnswers returns the nonempty answers for names that the customer may be using.
 func (w *differential) existingAnswers(c *customer) map[dns.Question]string {
 	answers := map[dns.Question]string{}
-	names := []string{c.host, "www." + c.host, "unguessable." + c.host, "letters-bounce." + c.host, "eu." + c.apex, "www.eu." + c.apex}
+	names := []string{c.host, "www." + c.host, "unguessable." + c.host,
+		"letters-bounce." + c.host, "eu." + c.apex, "www.eu." + c.apex}
 	for _, name := range names {
 		for _, qtype := range []uint16{dns.TypeA, dns.TypeMX, dns.TypeTXT} {
 			if values := w.resolve(name, qtype); len(values) > 0 {
@@ -262,7 +269,10 @@ func (w *differential) compareAnswers(c *customer) {
 	}
 	for q, before := range c.answersBefore {
 		after := fmt.Sprint(w.resolve(q.Name, q.Qtype))
-		covers := func(name string) bool { return name == q.Name || name[0] == '*' && strings.HasSuffix(q.Name, name[1:]) }
+		covers := func(name string) bool {
+			return name == q.Name ||
+				name[0] == '*' && strings.HasSuffix(q.Name, name[1:])
+		}
 		switch {
 		case after == before:
 			w.counts["answers unchanged"]++
@@ -272,7 +282,8 @@ func (w *differential) compareAnswers(c *customer) {
 			w.failf(c, "%s %s changed from %s to %s without a warning", q.Name, dns.Type(q.Qtype), before, after)
 		}
 	}
-	if slices.ContainsFunc(c.check.Tips, func(tip health.Advice) bool { return tip.Code == "preflight-wildcard-stops" }) {
+	if slices.ContainsFunc(c.check.Tips,
+		func(tip health.Advice) bool { return tip.Code == "preflight-wildcard-stops" }) {
 		w.failf(c, "authd still asks for copies: %v", c.check.Tips)
 	}
 }
@@ -282,7 +293,14 @@ func (w *differential) signMessages(customer int) (messages []message) {
 	c := w.customers[customer]
 	d := c.domain(0)
 	for k := range d.Slots() {
-		m := message{Customer: customer, From: c.from, Signer: c.host, Selector: k.Selector, MailFrom: "letters-bounce." + c.host, IsActive: k.Stage == keys.Active}
+		m := message{
+			Customer: customer,
+			From:     c.from,
+			Signer:   c.host,
+			Selector: k.Selector,
+			MailFrom: "letters-bounce." + c.host,
+			IsActive: k.Stage == keys.Active,
+		}
 		if d.Mode == zone.ModeDelegated {
 			m.MailFrom = platform.BounceSubtreeLabel + "." + c.host
 		}
@@ -312,7 +330,9 @@ func (w *differential) receive(messages []message) []message {
 		w.must(json.Unmarshal(data, &messages))
 	}
 	run("/usr/bin/python3", "testdata/receiver.py", resolverAddress)
-	options := &dkim.VerifyOptions{LookupTXT: func(name string) ([]string, error) { return w.resolve(name, dns.TypeTXT), nil }}
+	options := &dkim.VerifyOptions{
+		LookupTXT: func(name string) ([]string, error) { return w.resolve(name, dns.TypeTXT), nil },
+	}
 	for i := range messages {
 		m := &messages[i]
 		results, err := dkim.VerifyWithOptions(strings.NewReader(m.Text), options)
@@ -361,7 +381,9 @@ func (w *differential) compareNotes(c *customer, messages []message) {
 		return
 	}
 	expect := func(want bool, code, text string) {
-		got := slices.ContainsFunc(c.check.Tips, func(n health.Advice) bool { return n.Code == code && strings.Contains(english(n), text) })
+		got := slices.ContainsFunc(c.check.Tips, func(n health.Advice) bool {
+			return n.Code == code && strings.Contains(english(n), text)
+		})
 		if got != want {
 			w.failf(c, "notes = %v, want %s about %q: %t", c.check.Tips, code, text, want)
 		}

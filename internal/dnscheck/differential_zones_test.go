@@ -69,7 +69,12 @@ func txt(text string) string {
 // newCustomer generates the zone of a customer who has not added authd's records yet.
 func newCustomer(t *testing.T, seed int) *customer {
 	apex := fmt.Sprintf("c%d.test", seed)
-	c := &customer{simulation: newSimulation(apex), seed: seed, rand: rand.New(rand.NewPCG(uint64(seed), 1)), apex: apex}
+	c := &customer{
+		simulation: newSimulation(apex),
+		seed:       seed,
+		rand:       rand.New(rand.NewPCG(uint64(seed), 1)),
+		apex:       apex,
+	}
 	c.host = c.pick("", "shop.", "shop.", "shop.eu.") + apex
 	c.from = c.pick(c.host, apex, "news."+c.host)
 	mode := "cname"
@@ -110,8 +115,10 @@ func newCustomer(t *testing.T, seed int) *customer {
 // implements the former. Package mailauth tests the others.
 func (c *customer) addDMARC() {
 	valid := func() string {
-		return txt(c.pick("v=DMARC1; p=reject", "v=DMARC1;p=none;", "v=DMARC1; p=Quarantine; future=1", "v=DMARC1; p=reject; aspf=s",
-			"v=DMARC1; p=reject; adkim=s", "v=DMARC1 ; p = reject ; adkim = S", "v=DMARC1; p=none; sp=reject; ADKIM=s; pct=all"))
+		return txt(c.pick("v=DMARC1; p=reject", "v=DMARC1;p=none;",
+			"v=DMARC1; p=Quarantine; future=1", "v=DMARC1; p=reject; aspf=s",
+			"v=DMARC1; p=reject; adkim=s", "v=DMARC1 ; p = reject ; adkim = S",
+			"v=DMARC1; p=none; sp=reject; ADKIM=s; pct=all"))
 	}
 	owner := "_dmarc." + c.apex
 	switch c.rand.IntN(10) {
@@ -119,8 +126,10 @@ func (c *customer) addDMARC() {
 		return
 	case 1, 2:
 		c.hasDMARCTypo = true
-		c.add(owner, txt(c.pick(`"v=DMARC1; p=reject; adkim=s"`, "v=DMARC1, p=reject, adkim=s", "v=DMARC1 p=reject", "v=DMARC; p=reject",
-			"p=reject; v=DMARC1", "v=DMARC1; p=rejct; adkim=s", "v=DMARC1; p=reject adkim=s", " v=DMARC1; p=reject; adkim=s")))
+		c.add(owner, txt(c.pick(`"v=DMARC1; p=reject; adkim=s"`,
+			"v=DMARC1, p=reject, adkim=s", "v=DMARC1 p=reject", "v=DMARC; p=reject",
+			"p=reject; v=DMARC1", "v=DMARC1; p=rejct; adkim=s",
+			"v=DMARC1; p=reject adkim=s", " v=DMARC1; p=reject; adkim=s")))
 		return
 	case 3:
 		c.hasDMARCTypo = true
@@ -148,7 +157,8 @@ func (c *customer) addDMARC() {
 func (c *customer) addCopies(lines []string) {
 	c.hasCopies = true
 	for i, line := range lines {
-		if owner, _, isMX := strings.Cut(line, " MX "); isMX && i == c.seed%len(lines) && c.domain(0).Mode == zone.ModeCNAME {
+		owner, _, isMX := strings.Cut(line, " MX ")
+		if isMX && i == c.seed%len(lines) && c.domain(0).Mode == zone.ModeCNAME {
 			c.forgottenCopy = line
 			c.warned = append(c.warned, owner+"."+c.apex)
 			continue
@@ -180,8 +190,10 @@ func (c *customer) addRecord(r state.CustomerRecord, style string) {
 			text, _ = c.domain(0).Answers.LookupTXT(r.Target)
 		}
 		if _, key, _ := strings.Cut(text, "p="); key != "" && style == "paste" {
-			text = c.pick("p="+key, text+";", "v = DKIM1; h=sha1:sha256; s=email; t=s; n=note; p = "+key[:40]+" "+key[40:], text+"; future=1",
-				text[:255], `"`+text+`"`, text+"; k=rsa", text+"; h=sha1", text+"; s=web", "v=DKIM1; k=ed25519; p="+key, "v=DKIM1;; p="+key,
+			text = c.pick("p="+key, text+";",
+				"v = DKIM1; h=sha1:sha256; s=email; t=s; n=note; p = "+key[:40]+" "+key[40:], text+"; future=1",
+				text[:255], `"`+text+`"`, text+"; k=rsa", text+"; h=sha1",
+				text+"; s=web", "v=DKIM1; k=ed25519; p="+key, "v=DKIM1;; p="+key,
 				"v=DKIM1; k=RSA; p="+key, "v=dkim1; p="+key, "v=DKIM1 k=rsa; p="+key, "v=DKIM1; P="+key)
 			if c.seed%3 != 0 {
 				text = strings.NewReplacer("; t=s", "; t=y : s", "; future=1", "; t=y").Replace(text)
@@ -202,9 +214,12 @@ func (c *customer) addBounceSPF(owner, style string) {
 	terms := "ip4:192.0.2.0/24 ~all"
 	if style == "paste" {
 		c.add("spf."+c.apex, txt("v=spf1 include:"+pool+" -all"))
-		terms = c.pick("+include:"+pool+" ~all", "INCLUDE:"+pool+"  -all", "redirect="+pool, "include:spf."+c.apex, "ip4:192.0.0.0/16 ip4=x",
-			"-all include:"+pool, "~include:"+pool, "include: "+pool, "include:"+pool+" ipv4:192.0.2.1", "ip4:192.0.2.0/25 -all",
-			"include:mail."+c.apex+" include:"+pool, strings.Repeat("a:mail."+c.apex+" ", 9+c.rand.IntN(2))+"include:"+pool)
+		terms = c.pick("+include:"+pool+" ~all", "INCLUDE:"+pool+"  -all",
+			"redirect="+pool, "include:spf."+c.apex, "ip4:192.0.0.0/16 ip4=x",
+			"-all include:"+pool, "~include:"+pool, "include: "+pool,
+			"include:"+pool+" ipv4:192.0.2.1", "ip4:192.0.2.0/25 -all",
+			"include:mail."+c.apex+" include:"+pool,
+			strings.Repeat("a:mail."+c.apex+" ", 9+c.rand.IntN(2))+"include:"+pool)
 	}
 	c.add(owner, txt("v=spf1 "+terms))
 	switch c.rand.IntN(12) {
@@ -221,8 +236,11 @@ func (c *customer) addBounceSPF(owner, style string) {
 func zoneKey(apex string) (*dns.DNSKEY, ed25519.PrivateKey) {
 	private := ed25519.NewKeyFromSeed(make([]byte, ed25519.SeedSize))
 	return &dns.DNSKEY{
-		Hdr:   dns.RR_Header{Name: apex, Rrtype: dns.TypeDNSKEY, Class: dns.ClassINET, Ttl: 3600},
-		Flags: 257, Protocol: 3, Algorithm: dns.ED25519, PublicKey: base64.StdEncoding.EncodeToString(private[ed25519.SeedSize:]),
+		Hdr:       dns.RR_Header{Name: apex, Rrtype: dns.TypeDNSKEY, Class: dns.ClassINET, Ttl: 3600},
+		Flags:     257,
+		Protocol:  3,
+		Algorithm: dns.ED25519,
+		PublicKey: base64.StdEncoding.EncodeToString(private[ed25519.SeedSize:]),
 	}, private
 }
 
@@ -265,7 +283,13 @@ func signZone(t *testing.T, apex, text, badSignatures string, lacksNSEC bool) st
 			}
 			const week = 7 * 24 * 3600
 			now := uint32(time.Now().Unix())
-			sig := &dns.RRSIG{Algorithm: key.Algorithm, KeyTag: key.KeyTag(), SignerName: apex, Inception: now - 2*week, Expiration: now + week}
+			sig := &dns.RRSIG{
+				Algorithm:  key.Algorithm,
+				KeyTag:     key.KeyTag(),
+				SignerName: apex,
+				Inception:  now - 2*week,
+				Expiration: now + week,
+			}
 			sig.Hdr.Ttl = set[0].Header().Ttl
 			if badSignatures != "" && strings.HasPrefix(name, badSignatures) && rrType != dns.TypeNSEC {
 				sig.Expiration = now - week

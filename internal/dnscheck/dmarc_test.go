@@ -26,7 +26,11 @@ func TestFromNamesGetTheirOwnDMARCLookup(t *testing.T) {
 		{"unknown", "-", "-", "customer eu news"},
 		{strict, "-", "unknown", "customer eu news"},
 	} {
-		c := newChecker(txtProber{"_dmarc.customer.test": {tt.top}, "_dmarc.eu.customer.test": {tt.eu}, "_dmarc.send.eu.customer.test": {tt.send}}, st, d)
+		c := newChecker(txtProber{
+			"_dmarc.customer.test":         {tt.top},
+			"_dmarc.eu.customer.test":      {tt.eu},
+			"_dmarc.send.eu.customer.test": {tt.send},
+		}, st, d)
 		var got []string
 		for _, f := range c.checkFromNames(t.Context()) {
 			if f.Result != health.Good {

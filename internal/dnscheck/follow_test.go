@@ -16,14 +16,18 @@ import (
 )
 
 // unactionableAdvice lists the advice codes that a customer cannot act on by editing the zone.
-var unactionableAdvice = []string{"nameservers-unreachable", "record-not-on-all-nameservers", "dnssec-broken", "name-in-use", "dmarc-exists"}
+var unactionableAdvice = []string{"nameservers-unreachable",
+	"record-not-on-all-nameservers", "dnssec-broken", "name-in-use", "dmarc-exists"}
 
 // additionAdvice lists the advice codes that only ask the customer to add the record.
 var additionAdvice = []string{"record-missing", "record-answered-by-wildcard", "record-at-wrong-provider"}
 
 // rrTypeByDMARCNoteCode maps the codes of notes about DMARC reporting to the type of record that
 // the customer must add.
-var rrTypeByDMARCNoteCode = map[string]string{"dmarc-missing-with-reporting": "CNAME", "dmarc-add-report-address": "TXT"}
+var rrTypeByDMARCNoteCode = map[string]string{
+	"dmarc-missing-with-reporting": "CNAME",
+	"dmarc-add-report-address":     "TXT",
+}
 
 // followAdvice acts as the customer of domain n and applies the advice, using only its codes and
 // values, until none is left. All records must then be found. It undoes its changes before
@@ -52,8 +56,11 @@ func (s *scenario) followAdvice(n int) (err error) {
 		remaining := slices.DeleteFunc(s.recordFindings(s.domain(n), r), func(f finding) bool {
 			return f.Result == health.Good || slices.Contains(unactionableAdvice, f.Advice.Code)
 		})
-		policies := slices.DeleteFunc(r.Tips, func(tip health.Advice) bool { return rrTypeByDMARCNoteCode[tip.Code] == "" })
-		if _, ownsZone := s.zoneTextByApex[customerZone.String()]; len(remaining)+len(policies) == 0 || !ownsZone && customerZone.String() != sectionTLDRecords+"." {
+		policies := slices.DeleteFunc(r.Tips, func(tip health.Advice) bool {
+			return rrTypeByDMARCNoteCode[tip.Code] == ""
+		})
+		_, ownsZone := s.zoneTextByApex[customerZone.String()]
+		if len(remaining)+len(policies) == 0 || !ownsZone && customerZone.String() != sectionTLDRecords+"." {
 			return nil // all records are found, or the zone has changed hands
 		}
 		if round == maxRounds {
@@ -69,7 +76,8 @@ func (s *scenario) followAdvice(n int) (err error) {
 		}
 		for _, rec := range remaining {
 			if strings.HasPrefix(rec.Advice.Code, "conflict-") && s.domain(n).Mode == zone.ModeDelegated {
-				if rejection := s.apply(state.ChangeMode{Domain: s.domain(n).ID, Mode: zone.ModeCNAME}); rejection != nil {
+				rejection := s.apply(state.ChangeMode{Domain: s.domain(n).ID, Mode: zone.ModeCNAME})
+				if rejection != nil {
 					return fmt.Errorf("change to CNAME mode: %s", rejection.Message)
 				}
 				break

@@ -34,7 +34,8 @@ func TestMissingCopies(t *testing.T) {
 		{"A 192.0.2.1", "CNAME a.", ""},
 		{"CNAME a.", "TXT text", ""},
 	} {
-		if got, _ := missingCopies(strings.Split(tt.inherited, ";"), strings.Split(tt.existing, ";")); strings.Join(got, ";") != tt.want {
+		got, _ := missingCopies(strings.Split(tt.inherited, ";"), strings.Split(tt.existing, ";"))
+		if strings.Join(got, ";") != tt.want {
 			t.Errorf("missingCopies(%q, %q) = %q, want %q", tt.inherited, tt.existing, got, tt.want)
 		}
 	}

@@ -28,7 +28,8 @@ func (p caaProber) Trace(_ context.Context, r dnsprobe.TraceRequest) (traces []d
 				v.Records = append(v.Records, dnsprobe.RR{Type: q.Type, Value: value})
 			}
 		}
-		traces = append(traces, dnsprobe.Trace{Question: q, Zone: parseNameOrEmpty("customer.test"), Views: []dnsprobe.ServerView{v}})
+		traces = append(traces,
+			dnsprobe.Trace{Question: q, Zone: parseNameOrEmpty("customer.test"), Views: []dnsprobe.ServerView{v}})
 	}
 	return traces, nil
 }
@@ -67,7 +68,13 @@ func (p typeDroppingProber) Trace(_ context.Context, r dnsprobe.TraceRequest) (t
 	for _, q := range r.Questions {
 		t := dnsprobe.Trace{Question: q}
 		if q.Type != p.dropped {
-			t.Views = []dnsprobe.ServerView{{Server: "a/192.0.2.1", Outcome: dnsprobe.OutcomeRecords, Records: []dnsprobe.RR{{Type: q.Type, Value: "value"}}}}
+			t.Views = []dnsprobe.ServerView{
+				{
+					Server:  "a/192.0.2.1",
+					Outcome: dnsprobe.OutcomeRecords,
+					Records: []dnsprobe.RR{{Type: q.Type, Value: "value"}},
+				},
+			}
 		}
 		traces = append(traces, t)
 	}

@@ -27,7 +27,8 @@ import (
 func newProber() *dnsprobe.Prober {
 	p, err := dnsprobe.New(dnsprobe.Config{
 		Resolvers: []netip.AddrPort{netip.MustParseAddrPort(resolverAddress + ":53")}, DNSSECTestName: mustName("test"),
-		AllowedNetworks: []netip.Prefix{netip.MustParsePrefix("192.0.2.0/24"), netip.MustParsePrefix("198.51.100.0/24"), netip.MustParsePrefix("203.0.113.0/24")},
+		AllowedNetworks: []netip.Prefix{netip.MustParsePrefix("192.0.2.0/24"),
+			netip.MustParsePrefix("198.51.100.0/24"), netip.MustParsePrefix("203.0.113.0/24")},
 	})
 	if err != nil {
 		panic(err)
@@ -112,7 +113,8 @@ func (s *scenario) renderReport() (string, error) {
 			continue
 		}
 		s.advanceTime(6 * time.Hour)
-		for _, step := range []func(int) (string, error){s.describeSigning, s.describePlannedRotation, s.describeEmergencyRotation} {
+		for _, step := range []func(int) (string, error){s.describeSigning,
+			s.describePlannedRotation, s.describeEmergencyRotation} {
 			line, err := step(n)
 			if err != nil {
 				return "", err
@@ -198,7 +200,8 @@ func (s *scenario) verifyActiveKey(n int) (selector, text string, err error) {
 		return "", "", err
 	}
 	if d.SignaturesVerifiable() != (verifiers != keyVisibleToNone) {
-		s.failures = append(s.failures, fmt.Sprintf("%s: IsVerifiable() = %t, but it can be verified by %s", selector, d.SignaturesVerifiable(), verifiers))
+		s.failures = append(s.failures, fmt.Sprintf("%s: IsVerifiable() = %t, but it can be verified by %s",
+			selector, d.SignaturesVerifiable(), verifiers))
 	}
 	if verifiers != keyVisibleToAll {
 		text = "; " + verifiers + " can verify that"

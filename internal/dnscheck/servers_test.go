@@ -51,8 +51,12 @@ func startServers(l *zonetest.Lab, all []*scenario) *labServers {
 	s.startAuthd()
 
 	pools := map[string]*addressPool{
-		"current": {prefix: "198.51.100."}, "outdated": {prefix: "203.0.113."}, "lame": {prefix: "203.0.113.", numUsed: 100},
-		"tcp": {prefix: "192.0.2.", numUsed: 110}, "silent": {prefix: "192.0.2.", numUsed: 200}, "liar": {prefix: "192.0.2.", numUsed: 220},
+		"current":  {prefix: "198.51.100."},
+		"outdated": {prefix: "203.0.113."},
+		"lame":     {prefix: "203.0.113.", numUsed: 100},
+		"tcp":      {prefix: "192.0.2.", numUsed: 110},
+		"silent":   {prefix: "192.0.2.", numUsed: 200},
+		"liar":     {prefix: "192.0.2.", numUsed: 220},
 	}
 	current := map[string]string{}
 	outdated := map[string]string{}
@@ -65,7 +69,8 @@ func startServers(l *zonetest.Lab, all []*scenario) *labServers {
 			current[apex] = "" // filled in once all addresses are known
 			for _, kind := range sc.serverBehaviorsOf(apex) {
 				if pools[kind] == nil {
-					l.Fatalf("%s: a server of %s is %q: want current, outdated, lame, tcp, liar or silent", sc.name, apex, kind)
+					l.Fatalf("%s: a server of %s is %q: want current, outdated, lame, tcp, liar or silent",
+						sc.name, apex, kind)
 				}
 				s.addressesByApex[apex] = append(s.addressesByApex[apex], pools[kind].next())
 			}
@@ -85,7 +90,8 @@ func startServers(l *zonetest.Lab, all []*scenario) *labServers {
 	}
 	s.upToDateServer = l.StartKnot("current", pools["current"].listenAddresses(), current, signed...)
 	if len(pools["outdated"].allocated)+len(pools["lame"].allocated) > 0 {
-		s.outdatedServer = l.StartKnot("outdated", slices.Concat(pools["outdated"].listenAddresses(), pools["lame"].allocated), outdated)
+		s.outdatedServer = l.StartKnot("outdated",
+			slices.Concat(pools["outdated"].listenAddresses(), pools["lame"].allocated), outdated)
 	}
 	parent := ""
 	for _, sc := range all {
@@ -101,7 +107,8 @@ func startServers(l *zonetest.Lab, all []*scenario) *labServers {
 	for _, address := range pools["liar"].allocated {
 		startZoneCutHidingProxy(l, address, s.upToDateServer.Addresses[0])
 	}
-	s.resolver = l.StartUnbound(resolverAddress, ". NS a.root.\na.root. A "+rootAddress+"\n", queryDNSKEY(l, tldAddress, "test.").String())
+	s.resolver = l.StartUnbound(resolverAddress, ". NS a.root.\na.root. A "+rootAddress+"\n",
+		queryDNSKEY(l, tldAddress, "test.").String())
 	return s
 }
 
@@ -128,10 +135,12 @@ func (s *labServers) updateTLDZone(sc *scenario) string {
 			s.tldRecordsByScenario[sc.name] += s.delegationRecords(apex)
 		}
 		if sc.isSigned(apex) {
-			s.tldRecordsByScenario[sc.name] += queryDNSKEY(s.lab, s.addressesByApex[apex][0], apex).ToDS(dns.SHA256).String() + "\n"
+			s.tldRecordsByScenario[sc.name] += queryDNSKEY(s.lab,
+				s.addressesByApex[apex][0], apex).ToDS(dns.SHA256).String() + "\n"
 		}
 	}
-	return "@ NS ns.test.\nns A " + tldAddress + "\nletters NS ns1.letters\nns1.letters A " + authdServerAddress + "\n" +
+	return "@ NS ns.test.\nns A " + tldAddress +
+		"\nletters NS ns1.letters\nns1.letters A " + authdServerAddress + "\n" +
 		strings.Join(slices.Collect(maps.Values(s.tldRecordsByScenario)), "")
 }
 
@@ -282,7 +291,10 @@ func startZoneCutHidingProxy(l *zonetest.Lab, address, to string) {
 		if err != nil {
 			return
 		}
-		revealsCut := func(rr dns.RR) bool { return rr.Header().Rrtype == dns.TypeSOA || rr.Header().Rrtype == dns.TypeNS }
+		revealsCut := func(rr dns.RR) bool {
+			return rr.Header().Rrtype == dns.TypeSOA ||
+				rr.Header().Rrtype == dns.TypeNS
+		}
 		if t := m.Question[0].Qtype; t == dns.TypeSOA || t == dns.TypeNS && r.Authoritative {
 			r.Answer = slices.DeleteFunc(r.Answer, revealsCut)
 		}

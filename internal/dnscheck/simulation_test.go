@@ -32,20 +32,32 @@ var baseState = sync.OnceValue(func() state.State {
 	sim.mustApply(state.SetSettings{Settings: state.Settings{ClusterID: "lab", Brand: "letters"}})
 	sim.mustApply(platform.PutZone{Apex: mustName("letters.test"), Contact: mustName("hostmaster.letters.test")})
 	sim.mustApply(platform.PutZone{Apex: mustName("letters.example"), Contact: mustName("hostmaster.letters.test")})
-	sim.mustApply(platform.PutNameServer{Label: "ns1", Addresses: []netip.Addr{netip.MustParseAddr(authdServerAddress)}})
-	sim.mustApply(platform.PutNameServer{Label: "ns2", Addresses: []netip.Addr{netip.MustParseAddr(authdServerAddress)}})
+	sim.mustApply(platform.PutNameServer{
+		Label:     "ns1",
+		Addresses: []netip.Addr{netip.MustParseAddr(authdServerAddress)},
+	})
+	sim.mustApply(platform.PutNameServer{
+		Label:     "ns2",
+		Addresses: []netip.Addr{netip.MustParseAddr(authdServerAddress)},
+	})
 	sim.mustApply(platform.PutPool{ID: "default", Spec: platform.PoolSpec{
 		SPF: []string{"ip4:192.0.2.0/24"}, SPFAll: "~all",
 		MX:                []zone.MX{{Preference: 10, Host: mustName("mx1.letters.test")}},
 		TrackingAddresses: []netip.Addr{netip.MustParseAddr("192.0.2.80")}, RotationPolicy: keys.DefaultPolicy(),
 	}})
 	sim.mustApply(platform.PutPool{ID: "cdn", Spec: platform.PoolSpec{
-		SPF: []string{"ip4:192.0.2.0/24"}, SPFAll: "~all", MX: []zone.MX{{Preference: 10, Host: mustName("mx1.letters.test")}},
-		TrackingCNAME: mustName("edge.cdn-of-letters.test"), RotationPolicy: keys.DefaultPolicy(),
+		SPF:            []string{"ip4:192.0.2.0/24"},
+		SPFAll:         "~all",
+		MX:             []zone.MX{{Preference: 10, Host: mustName("mx1.letters.test")}},
+		TrackingCNAME:  mustName("edge.cdn-of-letters.test"),
+		RotationPolicy: keys.DefaultPolicy(),
 	}})
 	sim.mustApply(platform.PutPool{ID: "relay", Spec: platform.PoolSpec{
-		SPF: []string{"include:relay.test"}, SPFAll: "~all", MX: []zone.MX{{Preference: 10, Host: mustName("mx1.letters.test")}},
-		TrackingAddresses: []netip.Addr{netip.MustParseAddr("192.0.2.80")}, RotationPolicy: keys.DefaultPolicy(),
+		SPF:               []string{"include:relay.test"},
+		SPFAll:            "~all",
+		MX:                []zone.MX{{Preference: 10, Host: mustName("mx1.letters.test")}},
+		TrackingAddresses: []netip.Addr{netip.MustParseAddr("192.0.2.80")},
+		RotationPolicy:    keys.DefaultPolicy(),
 	}})
 	sim.mustApply(accounts.AddTenant{ID: "shop", Name: "Shop"})
 	sim.mustApply(accounts.AddTenant{ID: "second", Name: "Second account of the shop"})
@@ -71,7 +83,8 @@ func newSimulation(name string) *simulation {
 
 // apply applies c and publishes its changes to the DNS server.
 func (sim *simulation) apply(c state.Command) *apply.Rejection {
-	next, results, changed := sim.st.Apply(sim.st.Index()+1, []state.Entry{{At: sim.now, Actor: "admin-1", Reason: "test", Command: c}})
+	next, results, changed := sim.st.Apply(sim.st.Index()+1,
+		[]state.Entry{{At: sim.now, Actor: "admin-1", Reason: "test", Command: c}})
 	old := sim.st
 	sim.st = next
 	if sim.servers != nil {
@@ -102,7 +115,13 @@ func (sim *simulation) addDomain(words []string) error {
 	if len(words) < 3 || len(words) > 3 && len(words) < 5 {
 		return fmt.Errorf("domain %q: want a name, a mode and a tenant", words)
 	}
-	c := state.AddDomain{ID: sim.newID(), Name: mustName(words[0]), Mode: zone.ModeDelegated, Tenant: words[2], Pool: "default"}
+	c := state.AddDomain{
+		ID:     sim.newID(),
+		Name:   mustName(words[0]),
+		Mode:   zone.ModeDelegated,
+		Tenant: words[2],
+		Pool:   "default",
+	}
 	for c.RegisteredDomain = c.Name; c.RegisteredDomain.NumLabels() > 2; {
 		c.RegisteredDomain = c.RegisteredDomain.Parent()
 	}
@@ -133,7 +152,10 @@ func (sim *simulation) addDomain(words []string) error {
 			return fmt.Errorf("domain %q: unknown option %q", words, options[0])
 		}
 	}
-	duplicate := slices.ContainsFunc(sim.domains, func(id state.ID) bool { d, ok := sim.st.Domain(id); return ok && d.Name == c.Name })
+	duplicate := slices.ContainsFunc(sim.domains, func(id state.ID) bool {
+		d, ok := sim.st.Domain(id)
+		return ok && d.Name == c.Name
+	})
 	if c.Mode == zone.ModeCNAME && !duplicate { // short names keep the scenarios readable
 		if len(c.CustomerNames.DKIMSelectors) == 0 {
 			c.CustomerNames.DKIMSelectors = []string{"letters1", "letters2", "letters3"}

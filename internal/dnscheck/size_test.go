@@ -25,7 +25,11 @@ func (maxSizeAnswerProber) Trace(_ context.Context, r dnsprobe.TraceRequest) (tr
 		for i := range 8 {
 			v := dnsprobe.ServerView{Server: fmt.Sprintf("a/192.0.2.%d", i), Outcome: dnsprobe.OutcomeRecords}
 			for n := range 16 {
-				rr := dnsprobe.RR{Type: q.Type, TargetName: parseNameOrEmpty(fmt.Sprintf("%d-%d.%stest", i, n, long)), Value: fmt.Sprintf("%d %s", n, strings.Repeat("y", 290))}
+				rr := dnsprobe.RR{
+					Type:       q.Type,
+					TargetName: parseNameOrEmpty(fmt.Sprintf("%d-%d.%stest", i, n, long)),
+					Value:      fmt.Sprintf("%d %s", n, strings.Repeat("y", 290)),
+				}
 				if q.Type == zone.TypeTXT && n == 0 {
 					rr.TXTStrings = []string{"v=DMARC1; p=none; x=" + strings.Repeat("z", 8000)}
 				}
@@ -43,10 +47,22 @@ func TestResultSizeIsBounded(t *testing.T) {
 	const maxSize = 12 << 10
 	st, d := newTestDomain(t)
 	for _, c := range []state.Command{
-		state.SetSettings{Settings: state.Settings{ClusterID: "test", Settings: platform.Settings{DMARCReportHost: parseNameOrEmpty("reports.p-dns.test")}}},
+		state.SetSettings{
+			Settings: state.Settings{
+				ClusterID: "test",
+				Settings:  platform.Settings{DMARCReportHost: parseNameOrEmpty("reports.p-dns.test")},
+			},
+		},
 		platform.PutNameServer{Label: "ns1", Addresses: []netip.Addr{netip.MustParseAddr("192.0.2.53")}},
 		platform.PutNameServer{Label: "ns2", Addresses: []netip.Addr{netip.MustParseAddr("192.0.2.54")}},
-		state.AddDomain{ID: state.ID{2, 2, 2, 2, 2, 2, 2, 2, 2}, Name: parseNameOrEmpty("send.customer.test"), Mode: zone.ModeDelegated, Tenant: "acme", Pool: "default", RegisteredDomain: parseNameOrEmpty("customer.test")},
+		state.AddDomain{
+			ID:               state.ID{2, 2, 2, 2, 2, 2, 2, 2, 2},
+			Name:             parseNameOrEmpty("send.customer.test"),
+			Mode:             zone.ModeDelegated,
+			Tenant:           "acme",
+			Pool:             "default",
+			RegisteredDomain: parseNameOrEmpty("customer.test"),
+		},
 	} {
 		next, results, _ := st.Apply(st.Index()+1, []state.Entry{{At: 1767225600, Actor: "test", Command: c}})
 		if r := results[0].Rejection; r != nil {

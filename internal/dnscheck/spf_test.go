@@ -160,7 +160,9 @@ func TestFlattenedSPFInclude(t *testing.T) {
 		{"silent", "include:relay.test", spf.Pass},
 	} {
 		c := newChecker(txtProber{
-			"customer.test": {"v=spf1 " + tt.terms + " -all"}, "relay.test": {tt.included}, "more.test": {"v=spf1 ip6:2001:db8::/32"},
+			"customer.test": {"v=spf1 " + tt.terms + " -all"},
+			"relay.test":    {tt.included},
+			"more.test":     {"v=spf1 ip6:2001:db8::/32"},
 		}, st, d)
 		got := c.evaluateIncludeOrCopy(t.Context(), "include:relay.test", d.Name)
 		if got != tt.want {

@@ -38,7 +38,8 @@ func TestACMEIssuesAndRenewsNodeCertificate(t *testing.T) {
 		env.mustRequest(1, "PATCH", "/v1/settings?wait=propagated", change, nil)
 	}
 	const directory = "https://127.0.0.1:14000/dir"
-	if resp, err := env.tryRequest(1, "PATCH", "/v1/settings", map[string]any{"acme_directory": directory}); err != nil || resp.status != http.StatusUnprocessableEntity {
+	if resp, err := env.tryRequest(1, "PATCH", "/v1/settings",
+		map[string]any{"acme_directory": directory}); err != nil || resp.status != http.StatusUnprocessableEntity {
 		t.Errorf("enabling ACME with verification off = %v, %v; want status 422", resp, err)
 	}
 	env.mustRequest(1, "PATCH", "/v1/settings", map[string]any{"verification_disabled": false}, nil)
@@ -50,7 +51,8 @@ func TestACMEIssuesAndRenewsNodeCertificate(t *testing.T) {
 		first, err = fetchServedCertificate(roots, "127.0.0.1:443", "setup.p-dns.test", "/static/pages.css", "text/css")
 		return err
 	})
-	t.Logf("%s after enabling ACME, the nodes serve a certificate for %s", time.Since(start).Round(time.Second), strings.Join(first.DNSNames, " and "))
+	t.Logf("%s after enabling ACME, the nodes serve a certificate for %s",
+		time.Since(start).Round(time.Second), strings.Join(first.DNSNames, " and "))
 	for i := 1; i <= numLabNodes; i++ {
 		addr := strings.TrimPrefix(env.apiURL(i), "https://")
 		env.eventually(labSettleTimeout, fmt.Sprint("the certificate at node ", i), func() error {
@@ -64,7 +66,8 @@ func TestACMEIssuesAndRenewsNodeCertificate(t *testing.T) {
 	}
 	for _, host := range []string{"api.p-dns.test", "setup.p-dns.test"} {
 		for _, path := range []string{"/health", "/v1/status", "/login"} {
-			if _, err := fetchServedCertificate(roots, "127.0.0.1:443", host, path, ""); err == nil || !strings.Contains(err.Error(), "404 Not Found") {
+			_, err := fetchServedCertificate(roots, "127.0.0.1:443", host, path, "")
+			if err == nil || !strings.Contains(err.Error(), "404 Not Found") {
 				t.Errorf("fetching %s%s on port 443 = %v, want status 404", host, path, err)
 			}
 		}
@@ -78,7 +81,8 @@ func TestACMEIssuesAndRenewsNodeCertificate(t *testing.T) {
 	})
 	patchSettings(map[string]any{"acme_directory": ""})
 	env.eventually(labSettleTimeout, "the public certificate to be withdrawn", func() error {
-		if _, err := fetchServedCertificate(roots, "127.0.0.1:443", "setup.p-dns.test", "/static/pages.css", "text/css"); err == nil {
+		_, err := fetchServedCertificate(roots, "127.0.0.1:443", "setup.p-dns.test", "/static/pages.css", "text/css")
+		if err == nil {
 			return errors.New("node still serves a public certificate")
 		}
 		return nil
@@ -99,8 +103,10 @@ func fetchServedCertificate(roots *x509.CertPool, addr, host, path, contentType 
 		return nil, err
 	}
 	defer resp.Body.Close()
-	if got := resp.Header.Get("Content-Type"); resp.StatusCode != http.StatusOK || !strings.HasPrefix(got, contentType) {
-		return nil, fmt.Errorf("GET %s%s at %s = %s with content type %q, want 200 with %q", host, path, addr, resp.Status, got, contentType)
+	got := resp.Header.Get("Content-Type")
+	if resp.StatusCode != http.StatusOK || !strings.HasPrefix(got, contentType) {
+		return nil, fmt.Errorf("GET %s%s at %s = %s with content type %q, want 200 with %q",
+			host, path, addr, resp.Status, got, contentType)
 	}
 	return resp.TLS.PeerCertificates[0], nil
 }

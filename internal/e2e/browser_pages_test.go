@@ -43,7 +43,9 @@ func TestSetupPageAndConsoleInBrowser(t *testing.T) {
 		name string
 		run  func(*browserEnv, *testing.T)
 	}
-	runScenario := func(t *testing.T, sc scenario) { t.Run(sc.name, func(t *testing.T) { sc.run(env.forSubtest(t), t) }) }
+	runScenario := func(t *testing.T, sc scenario) {
+		t.Run(sc.name, func(t *testing.T) { sc.run(env.forSubtest(t), t) })
+	}
 	t.Run("roles", func(t *testing.T) {
 		for role, scenarios := range map[string][]scenario{
 			"customer": {
@@ -90,7 +92,11 @@ func (env *browserEnv) adminToken() string {
 
 func (env *browserEnv) newAPIClient(token string) *api.Client {
 	env.Helper()
-	c, err := api.NewClient(api.ClientConfig{NodeAddresses: []string{"http://" + loopbackAddr(env.apiPort)}, Token: token, RetryTimeout: scriptTimeout})
+	c, err := api.NewClient(api.ClientConfig{
+		NodeAddresses: []string{"http://" + loopbackAddr(env.apiPort)},
+		Token:         token,
+		RetryTimeout:  scriptTimeout,
+	})
 	if err != nil {
 		env.Fatal(err)
 	}
@@ -163,7 +169,11 @@ func (env *browserEnv) testInvalidSetupLinks(t *testing.T) {
 	}
 	middle := len(valid) / 2
 	forged := valid[:middle] + string('a'+(valid[middle]+1)%26) + valid[middle+1:]
-	for name, path := range map[string]string{"forged": forged, "guessed": "/s/" + strings.Repeat("a", len(valid)-3), "cut off": valid[:middle]} {
+	for name, path := range map[string]string{
+		"forged":  forged,
+		"guessed": "/s/" + strings.Repeat("a", len(valid)-3),
+		"cut off": valid[:middle],
+	} {
 		if status := p.navigate(path); status != http.StatusNotFound {
 			t.Errorf("%s link: status %d, want 404", name, status)
 		}
@@ -248,11 +258,14 @@ func (p *browserPage) checkAllLanguages(link string) {
 	for _, tag := range setupPageLanguages {
 		p.navigate(link + map[bool]string{true: "&", false: "?"}[strings.Contains(link, "?")] + "language=" + tag)
 		p.setViewport(minPhoneWidth, false)
-		if lang := evalJS[string](p, `document.querySelectorAll("details").forEach(d => d.open = true); document.documentElement.lang`); lang != tag {
+		lang := evalJS[string](p,
+			`document.querySelectorAll("details").forEach(d => d.open = true); document.documentElement.lang`)
+		if lang != tag {
 			p.Errorf("lang attribute = %q, want %q", lang, tag)
 		}
 		if contentWidth := evalJS[int](p, `document.documentElement.scrollWidth`); contentWidth > minPhoneWidth {
-			p.Errorf("language %s: page scrolls horizontally, content width is %d px: %s", tag, contentWidth, evalJS[string](p, findOverflowJS))
+			p.Errorf("language %s: page scrolls horizontally, content width is %d px: %s",
+				tag, contentWidth, evalJS[string](p, findOverflowJS))
 		}
 		if small := evalJS[[]string](p, `[...document.querySelectorAll("button, summary, a")].filter(e => {
 			const at = e.getBoundingClientRect();
@@ -405,7 +418,8 @@ func (env *browserEnv) testCSRFProtection(t *testing.T) {
 
 	attacker := httptest.NewServer(http.HandlerFunc(func(w http.ResponseWriter, r *http.Request) {
 		w.Header().Set("Content-Type", "text/html")
-		fmt.Fprintf(w, `<form method="post" action="%s/setup-link"><button>A prize</button></form>`, env.pagesURL(2)+page)
+		fmt.Fprintf(w, `<form method="post" action="%s/setup-link"><button>A prize</button></form>`,
+			env.pagesURL(2)+page)
 	}))
 	defer attacker.Close()
 	runBrowserAction(p, chromedp.Navigate(strings.Replace(attacker.URL, "127.0.0.1", "localhost", 1)))

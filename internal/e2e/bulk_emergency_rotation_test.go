@@ -118,10 +118,12 @@ func TestBulkEmergencyRotationReachesAllNodes(t *testing.T) {
 		return
 	}
 	if switchDuration > maxBulkKeySwitchDuration || switchDuration > maxBulkSwitchToApplyRatio*applyDuration {
-		t.Errorf("all names switched after %s, want at most %s and at most %d times the Apply time of %s", switchDuration, maxBulkKeySwitchDuration, maxBulkSwitchToApplyRatio, applyDuration)
+		t.Errorf("all names switched after %s, want at most %s and at most %d times the Apply time of %s",
+			switchDuration, maxBulkKeySwitchDuration, maxBulkSwitchToApplyRatio, applyDuration)
 	}
 	if busyP99 > maxBusyToIdleP99Ratio*p99(idle) {
-		t.Errorf("p99 latency during the rotation = %s, want at most %d times the idle p99 of %s", busyP99, maxBusyToIdleP99Ratio, p99(idle))
+		t.Errorf("p99 latency during the rotation = %s, want at most %d times the idle p99 of %s",
+			busyP99, maxBusyToIdleP99Ratio, p99(idle))
 	}
 }
 
@@ -156,7 +158,8 @@ func (c *cluster) importDomains(n int, mode string) (domainIDs []string) {
 // serve. After that, the leader makes no changes of its own for days.
 func (c *cluster) waitForStandbyKeys(domains int) {
 	c.Helper()
-	c.eventually(max(bulkRotationSettleTimeout, time.Duration(domains)*time.Second/10), "all standby keys to be confirmed", func() error {
+	c.eventually(max(bulkRotationSettleTimeout,
+		time.Duration(domains)*time.Second/10), "all standby keys to be confirmed", func() error {
 		// Poll slowly, because reading a snapshot costs more than confirming the keys.
 		time.Sleep(time.Duration(domains) * 100 * time.Microsecond)
 		st := c.decodeSnapshot(c.fetchSnapshot())
@@ -282,7 +285,8 @@ func startLatencySampler(l *lab, server string, domainIDs []string) *latencySamp
 	l.Helper()
 	s := &latencySampler{quit: make(chan struct{}), stopped: make(chan struct{})}
 	for i := range numSampledKeyNames {
-		q := new(dns.Msg).SetQuestion("k1."+domainIDs[i*len(domainIDs)/numSampledKeyNames]+".dkim.p-dns.test.", dns.TypeTXT)
+		q := new(dns.Msg).SetQuestion("k1."+domainIDs[i*len(domainIDs)/numSampledKeyNames]+".dkim.p-dns.test.",
+			dns.TypeTXT)
 		q.Id = uint16(i)
 		wire, err := q.Pack()
 		if err != nil {

@@ -45,7 +45,9 @@ func TestClusterGrowsToThreeNodes(t *testing.T) {
 
 	joinArgs := env.createJoinArgs(1, 2)
 	env.checkJoinRejected(2, joinArgs[:len(joinArgs)-1], "copy the entire command")
-	env.mustJoin(2, joinArgs, "It becomes a voter when a third node joins.", "Name server ns2 now points to this machine.", "ns2.p-dns.test.  A  127.0.0.2     (was 127.0.0.1, which still works)")
+	env.mustJoin(2, joinArgs, "It becomes a voter when a third node joins.",
+		"Name server ns2 now points to this machine.",
+		"ns2.p-dns.test.  A  127.0.0.2     (was 127.0.0.1, which still works)")
 	if out, err := env.tryJoin(2, joinArgs); err != nil || !strings.Contains(out, "Nothing was changed") {
 		t.Errorf("repeated authd join = %v, want success without a change:\n%s", err, out)
 	}
@@ -78,7 +80,8 @@ func (env *clusterGrowthEnv) nodeDir(n int) string { return filepath.Join(env.di
 // command returns an authd command that runs in the environment of node n's machine.
 func (env *clusterGrowthEnv) command(n int, args ...string) *exec.Cmd {
 	cmd := exec.Command(env.binary, args...)
-	cmd.Env = append(os.Environ(), "AUTHD_ADDR=unix:"+filepath.Join(env.nodeDir(n), "data", "api.sock"), "AUTHD_YES=true")
+	cmd.Env = append(os.Environ(),
+		"AUTHD_ADDR=unix:"+filepath.Join(env.nodeDir(n), "data", "api.sock"), "AUTHD_YES=true")
 	return cmd
 }
 
@@ -245,7 +248,8 @@ func growReceiveBuffer(conn *net.UDPConn) error {
 // and the number left unanswered.
 func (load *soaQueryLoad) finish() (sent, lost int64) {
 	load.stopRequested.Store(true)
-	for deadline := time.Now().Add(scriptTimeout); time.Now().Before(deadline) && load.replies.Load() < load.sent.Load(); time.Sleep(scriptPollInterval) {
+	for deadline := time.Now().Add(scriptTimeout); time.Now().Before(deadline) &&
+		load.replies.Load() < load.sent.Load(); time.Sleep(scriptPollInterval) {
 	}
 	return load.sent.Load(), load.sent.Load() - load.replies.Load()
 }

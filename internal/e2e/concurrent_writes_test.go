@@ -94,11 +94,13 @@ func TestConcurrentWritesLoseNoUpdates(t *testing.T) {
 	wg.Wait()
 	for _, o := range env.objects {
 		lost := o.lostUpdates(t)
-		for deadline := time.Now().Add(scriptTimeout); len(lost) > 0 && time.Now().Before(deadline); time.Sleep(scriptPollInterval) {
+		for deadline := time.Now().Add(scriptTimeout); len(lost) > 0 &&
+			time.Now().Before(deadline); time.Sleep(scriptPollInterval) {
 			lost = o.lostUpdates(t) // a node may not have applied the last writes yet
 		}
 		t.Logf("%s: %d writes acknowledged (%.0f per second), %d conflicts, %d with unknown outcome, %d lost",
-			o.name, o.ackedWrites.Load(), float64(o.ackedWrites.Load())/duration.Seconds(), o.conflicts.Load(), o.unknownOutcomeWrites.Load(), len(lost))
+			o.name, o.ackedWrites.Load(), float64(o.ackedWrites.Load())/duration.Seconds(),
+			o.conflicts.Load(), o.unknownOutcomeWrites.Load(), len(lost))
 		if len(lost) > 0 {
 			t.Errorf("%s: acknowledged writes were lost: %q", o.name, lost)
 		}
@@ -136,7 +138,11 @@ func (env *contentionEnv) addObject(o *contendedObject) {
 	config := api.ClientConfig{Token: strings.TrimSpace(string(token)), RetryTimeout: scriptTimeout}
 	for i := range numDevNodes {
 		config.NodeAddresses = append(config.NodeAddresses, loopbackAddr(env.apiPort+i))
-		c, err := api.NewClient(api.ClientConfig{NodeAddresses: config.NodeAddresses[i:], Token: config.Token, RetryTimeout: -1})
+		c, err := api.NewClient(api.ClientConfig{
+			NodeAddresses: config.NodeAddresses[i:],
+			Token:         config.Token,
+			RetryTimeout:  -1,
+		})
 		if err != nil {
 			env.Fatal(err)
 		}
@@ -157,7 +163,8 @@ func (o *contendedObject) runWriter(ctx context.Context, writer int) {
 		base, err := o.setCounter(ctx, o.failoverClient, o, writer, prev, next)
 		switch {
 		case err == nil && base >= 0 && base < prev:
-			o.regressionByWriter[writer] = fmt.Sprintf("writer %d had %d acknowledged, but read %d before writing %d", writer, prev, base, next)
+			o.regressionByWriter[writer] = fmt.Sprintf("writer %d had %d acknowledged, but read %d before writing %d",
+				writer, prev, base, next)
 			fallthrough
 		case err == nil:
 			o.ackedCounterByWriter[writer] = next
@@ -243,7 +250,8 @@ func counterInPool(p *api.PoolSettings, writer int) (counter int) {
 // setPoolCounter updates a writer's counter in the pool. It rereads the pool while the writer's
 // previous update is missing, because a node answers from its local state and may lag briefly. An
 // update that was really lost never appears.
-func setPoolCounter(ctx context.Context, c *api.Client, _ *contendedObject, writer, prev, next int) (base int, err error) {
+func setPoolCounter(ctx context.Context, c *api.Client,
+	_ *contendedObject, writer, prev, next int) (base int, err error) {
 	for deadline := time.Now().Add(scriptTimeout); ; time.Sleep(scriptPollInterval) {
 		p, err := c.GetPool(ctx, contendedPool)
 		if err != nil {
@@ -285,7 +293,8 @@ func setZoneCounter(ctx context.Context, c *api.Client, o *contendedObject, writ
 				return 0, err
 			}
 		}
-		_, err = c.UpdateRecord(ctx, contendedZone, api.RecordChange{Name: name, Type: "TXT", TTL: 300, Values: []string{strconv.Itoa(next)}}, condition)
+		_, err = c.UpdateRecord(ctx, contendedZone,
+			api.RecordChange{Name: name, Type: "TXT", TTL: 300, Values: []string{strconv.Itoa(next)}}, condition)
 		if !api.HasCode(err, api.CodePreconditionFailed) {
 			return base, err
 		}

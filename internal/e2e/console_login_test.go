@@ -40,8 +40,12 @@ func (o *singleNode) newConsoleUser() *consoleUser {
 	if err != nil {
 		o.Fatal(err)
 	}
-	return &consoleUser{o, &http.Client{Jar: jar, Timeout: scriptTimeout, Transport: &http.Transport{TLSClientConfig: &tls.Config{RootCAs: roots}},
-		CheckRedirect: func(*http.Request, []*http.Request) error { return http.ErrUseLastResponse }}}
+	return &consoleUser{o, &http.Client{
+		Jar:           jar,
+		Timeout:       scriptTimeout,
+		Transport:     &http.Transport{TLSClientConfig: &tls.Config{RootCAs: roots}},
+		CheckRedirect: func(*http.Request, []*http.Request) error { return http.ErrUseLastResponse },
+	}}
 }
 
 // fetchPage gets a page, or posts form to it if form is not nil. The target is a URL or a path on
@@ -90,7 +94,8 @@ func TestConsoleLoginWithOIDCProvider(t *testing.T) {
 	var provider *glewlwydOIDCProvider
 	o := startSingleNode(t, binary, "", func(o *singleNode) string {
 		// Ada's groups have a leading slash, as in Keycloak.
-		provider = startGlewlwyd(t, o.consoleURL()+"/login/return", map[string][]string{"ada": {"/staff", "/dns-admins"}, "ben": {"helpdesk"}, "eve": {"sales"}})
+		provider = startGlewlwyd(t, o.consoleURL()+"/login/return",
+			map[string][]string{"ada": {"/staff", "/dns-admins"}, "ben": {"helpdesk"}, "eve": {"sales"}})
 		if err := os.WriteFile(filepath.Join(o.dir, "provider.secret"), []byte("a-secret\n"), 0o600); err != nil {
 			t.Fatal(err)
 		}
@@ -113,21 +118,27 @@ group_roles = { dns-admins = "admin", helpdesk = "staff" }
 			t.Errorf("%s is redirected to %q after login, want /domains", name, next)
 		}
 		page, _ := user.mustGetPage("/domains", http.StatusOK, "single sign-on")
-		if tokens := o.mustRunCLI("token", "list"); !regexp.MustCompile(`(?m)^.*\b` + role + `\b.*single sign-on`).MatchString(tokens) {
+		tokens := o.mustRunCLI("token", "list")
+		if !regexp.MustCompile(`(?m)^.*\b` + role + `\b.*single sign-on`).MatchString(tokens) {
 			t.Errorf("%s has no token with the role %s:\n%s", name, role, tokens)
 		}
 		if name == "ada" {
 			// The callback URL works only once, and only in the browser that started the login.
-			o.newConsoleUser().mustGetPage(callbackURL, http.StatusForbidden, "expired or was started in another browser")
+			o.newConsoleUser().mustGetPage(callbackURL, http.StatusForbidden,
+				"expired or was started in another browser")
 			user.mustGetPage(callbackURL, http.StatusForbidden, "expired or was started in another browser")
 		}
 		base, _ := url.Parse(user.consoleURL())
 		stolenCookies := user.browser.Jar.Cookies(base)
-		if status, _, redirect := user.fetchPage("/logout", url.Values{"csrf": {csrfTokenPattern.FindStringSubmatch(page)[1]}}); status != http.StatusSeeOther || redirect != "/login" {
+		status, _, redirect := user.fetchPage("/logout",
+			url.Values{"csrf": {csrfTokenPattern.FindStringSubmatch(page)[1]}})
+		if status != http.StatusSeeOther || redirect != "/login" {
 			t.Errorf("logout of %s: status %d, redirect %q; want 303 to /login", name, status, redirect)
 		}
-		if status, _, redirect := user.fetchPage("/domains", nil); status != http.StatusSeeOther || !strings.HasPrefix(redirect, "/login") {
-			t.Errorf("GET /domains after logout of %s: status %d, redirect %q; want 303 to /login", name, status, redirect)
+		if status, _, redirect := user.fetchPage("/domains", nil); status != http.StatusSeeOther ||
+			!strings.HasPrefix(redirect, "/login") {
+			t.Errorf("GET /domains after logout of %s: status %d, redirect %q; want 303 to /login",
+				name, status, redirect)
 		}
 		user.browser.Jar.SetCookies(base, stolenCookies)
 		if len(stolenCookies) == 0 {
@@ -143,7 +154,9 @@ group_roles = { dns-admins = "admin", helpdesk = "staff" }
 	eve := o.newConsoleUser()
 	_, target := eve.mustGetPage("/login/account", http.StatusSeeOther, "")
 	eve.mustGetPage(provider.logIn("eve", target), http.StatusForbidden, "you are in &#34;sales&#34;")
-	if nodeLog := o.readLog(); !strings.Contains(nodeLog, "identity provider login denied") || !strings.Contains(nodeLog, "web.oidc.group_roles lists only") {
+	nodeLog := o.readLog()
+	if !strings.Contains(nodeLog, "identity provider login denied") ||
+		!strings.Contains(nodeLog, "web.oidc.group_roles lists only") {
 		t.Error("node log does not explain why Eve's login was denied")
 	}
 
@@ -151,7 +164,9 @@ group_roles = { dns-admins = "admin", helpdesk = "staff" }
 	callbackURL := provider.logIn("ada", target)
 	provider.stop()
 	eve.mustGetPage(callbackURL, http.StatusBadGateway, "sign in with a token")
-	if status, _, redirect := eve.fetchPage("/login", url.Values{"token": {o.token}, "next": {"/domains"}}); status != http.StatusSeeOther || !strings.HasPrefix(redirect, "/domains") {
-		t.Errorf("token login while the provider is down: status %d, redirect %q; want 303 to /domains", status, redirect)
+	if status, _, redirect := eve.fetchPage("/login", url.Values{"token": {o.token},
+		"next": {"/domains"}}); status != http.StatusSeeOther || !strings.HasPrefix(redirect, "/domains") {
+		t.Errorf("token login while the provider is down: status %d, redirect %q; want 303 to /domains",
+			status, redirect)
 	}
 }

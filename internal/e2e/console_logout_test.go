@@ -31,7 +31,8 @@ func TestLogoutEndsSessionOnAllNodes(t *testing.T) {
 	owner := &http.Client{Jar: jar, Timeout: scriptTimeout}
 	logIn := func() (page string, cookie *http.Cookie) {
 		t.Helper()
-		resp, err := owner.PostForm(pageURL(1, "/login"), url.Values{"token": {strings.TrimSpace(string(token))}, "next": {"/domains"}})
+		resp, err := owner.PostForm(pageURL(1, "/login"),
+			url.Values{"token": {strings.TrimSpace(string(token))}, "next": {"/domains"}})
 		if err != nil {
 			t.Fatal(err)
 		}
@@ -50,7 +51,8 @@ func TestLogoutEndsSessionOnAllNodes(t *testing.T) {
 		if form != nil {
 			method = http.MethodPost
 		}
-		req, err := http.NewRequestWithContext(t.Context(), method, pageURL(node, path), strings.NewReader(form.Encode()))
+		req, err := http.NewRequestWithContext(t.Context(), method,
+			pageURL(node, path), strings.NewReader(form.Encode()))
 		if err != nil {
 			t.Fatal(err)
 		}
@@ -67,11 +69,13 @@ func TestLogoutEndsSessionOnAllNodes(t *testing.T) {
 	page, copied := logIn()
 	_, other := logIn() // the same user in another browser
 	for node := 1; node <= numDevNodes; node++ {
-		if statusWithCookie(copied, node, "/domains", nil) != http.StatusOK || statusWithCookie(other, node, "/domains", nil) != http.StatusOK {
+		if statusWithCookie(copied, node, "/domains", nil) != http.StatusOK ||
+			statusWithCookie(other, node, "/domains", nil) != http.StatusOK {
 			t.Fatalf("%s rejects a session before the logout", nodeName(node))
 		}
 	}
-	if status := statusWithCookie(copied, 1, "/logout", url.Values{"csrf": {csrfTokenPattern.FindStringSubmatch(page)[1]}}); status != http.StatusSeeOther {
+	if status := statusWithCookie(copied, 1, "/logout",
+		url.Values{"csrf": {csrfTokenPattern.FindStringSubmatch(page)[1]}}); status != http.StatusSeeOther {
 		t.Fatalf("POST /logout: status %d, want 303", status)
 	}
 	for node := 1; node <= numDevNodes; node++ {

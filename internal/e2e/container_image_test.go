@@ -82,7 +82,8 @@ func (c *container) fenceByFillingDisk() {
 	written := 0
 	write := func() error {
 		written++
-		_, err := c.tryExec("/usr/bin/authd", "tenant", "add", fmt.Sprintf("t%d", written), "--name", strings.Repeat("x", 200))
+		_, err := c.tryExec("/usr/bin/authd", "tenant", "add",
+			fmt.Sprintf("t%d", written), "--name", strings.Repeat("x", 200))
 		return err
 	}
 	c.eventually(labStartTimeout, "a fenced node", func() error {
@@ -129,7 +130,8 @@ func newContainer(l *lab) *container {
 
 	l.runProgram("cp", "-a", filepath.Join(c.rootFSDir, "etc/authd-dns"), filepath.Join(l.dir, "config"))
 	l.runProgram("mkdir", filepath.Join(l.dir, "data"))
-	l.runProgram("mount", "-t", "tmpfs", "-o", "size=64m,mode=0700,uid="+strings.Split(c.user, ":")[0], "data", filepath.Join(l.dir, "data"))
+	l.runProgram("mount", "-t", "tmpfs", "-o",
+		"size=64m,mode=0700,uid="+strings.Split(c.user, ":")[0], "data", filepath.Join(l.dir, "data"))
 	l.Cleanup(func() { l.runProgram("umount", "--lazy", filepath.Join(l.dir, "data")) })
 	// Let unprivileged users bind port 53, as Docker does.
 	l.runProgram("sysctl", "-qw", "net.ipv4.ip_unprivileged_port_start=0")
@@ -160,7 +162,8 @@ echo nameserver 127.0.0.1 >etc/resolv.conf # engines write this file too
 mount --bind $lab/config etc/authd-dns; mount --bind $lab/data var/lib/authd-dns
 mount -o remount,bind,ro $root
 exec setpriv --no-new-privs --bounding-set -all,+sys_chroot,+setuid,+setgid env -i PATH=/usr/bin:/usr/sbin chroot --userspec=$user $root "$@"`
-	args := append([]string{"--pid", "--fork", "--kill-child", "--mount", "--propagation", "private", "bash", "-c", setup, "container", c.dir, c.rootFSDir, c.user}, c.command...)
+	args := append([]string{"--pid", "--fork", "--kill-child", "--mount", "--propagation",
+		"private", "bash", "-c", setup, "container", c.dir, c.rootFSDir, c.user}, c.command...)
 	c.process = c.lab.startProcess("container", exec.Command(c.requiredProgramPath("unshare"), args...))
 }
 
@@ -173,7 +176,8 @@ func (c *container) tryExec(command ...string) (string, error) {
 	}
 	args := []string{"--target=" + strings.TrimSpace(string(pid)), "--pid", "--mount"}
 	if command[0] == "/usr/bin/authd" {
-		args = append(args, "--root", "--setuid", strings.Split(c.user, ":")[0], "--setgid", strings.Split(c.user, ":")[1])
+		args = append(args, "--root", "--setuid", strings.Split(c.user, ":")[0],
+			"--setgid", strings.Split(c.user, ":")[1])
 	}
 	out, err := exec.Command(c.requiredProgramPath("nsenter"), append(args, command...)...).CombinedOutput()
 	return string(out), err

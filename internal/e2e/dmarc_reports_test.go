@@ -65,7 +65,8 @@ func TestDMARCReportsArriveByMail(t *testing.T) {
 		if err != nil {
 			t.Fatal(err)
 		}
-		text = append(text, fmt.Sprintf("\n[dmarc_reports]\nlisten = [\"192.0.2.3%d:25\"]\nsave_dir = %q\n", i, savedReportsDir)...)
+		text = append(text,
+			fmt.Sprintf("\n[dmarc_reports]\nlisten = [\"192.0.2.3%d:25\"]\nsave_dir = %q\n", i, savedReportsDir)...)
 		if err := os.WriteFile(path, text, 0o600); err != nil {
 			t.Fatal(err)
 		}
@@ -75,7 +76,11 @@ func TestDMARCReportsArriveByMail(t *testing.T) {
 	env.mustRunCLI("settings", "set", "--dmarc-report-host", "reports.p-dns.test")
 	d := env.addDomain(cnameDomain, "cname")
 	h := env.newMailHost("receiver", "127.0.0.53", "Debian-exim")
-	env.startCustomerZones(map[string]string{"customer2.test.": d.customerRecords() + "_dmarc CNAME " + strings.ToLower(d.ID) + ".dmarc.p-dns.test.\n", mailReceiverDomain + ".": h.installReceiverDKIMKey()})
+	env.startCustomerZones(map[string]string{
+		"customer2.test.": d.customerRecords() + "_dmarc CNAME " +
+			strings.ToLower(d.ID) + ".dmarc.p-dns.test.\n",
+		mailReceiverDomain + ".": h.installReceiverDKIMKey(),
+	})
 	env.startResolver()
 	env.verifyDomain(d.ID, api.DomainVerified)
 	env.checkDMARCReportAuthorization(cnameDomain)
@@ -99,7 +104,8 @@ func TestDMARCReportsArriveByMail(t *testing.T) {
 	upload := h.hostCommand("bash", "-ec", `echo "Authorization: Bearer $(cat $TOKEN)" |
   curl -sS --fail --cacert $CA -H @- -H "Content-Type: message/rfc822" --data-binary @$REPORT $NODE/v1/dmarc-reports`)
 	upload.Env = append(os.Environ(), "TOKEN="+token, "CA="+env.caFile(), "REPORT="+files[0], "NODE="+env.apiURL(2))
-	if out, err := upload.CombinedOutput(); err != nil || !strings.Contains(string(out), `"counted":false`) || !strings.Contains(string(out), mailReceiverDomain) {
+	if out, err := upload.CombinedOutput(); err != nil || !strings.Contains(string(out), `"counted":false`) ||
+		!strings.Contains(string(out), mailReceiverDomain) {
 		t.Errorf("posting a duplicate report: %v; want it to name the receiver and not be counted:\n%s", err, out)
 	}
 }
@@ -116,7 +122,8 @@ func (h *mailHost) installReceiverDKIMKey() (record string) {
 	if err != nil {
 		h.Fatal(err)
 	}
-	h.writeHostFile("/etc/exim4/dkim.key", string(pem.EncodeToMemory(&pem.Block{Type: "RSA PRIVATE KEY", Bytes: x509.MarshalPKCS1PrivateKey(key)})))
+	h.writeHostFile("/etc/exim4/dkim.key",
+		string(pem.EncodeToMemory(&pem.Block{Type: "RSA PRIVATE KEY", Bytes: x509.MarshalPKCS1PrivateKey(key)})))
 	text := base64.StdEncoding.EncodeToString(public)
 	return fmt.Sprintf("mail._domainkey TXT \"v=DKIM1; k=rsa; p=%s\" %q\n", text[:200], text[200:])
 }
@@ -180,7 +187,8 @@ func (h *mailHost) sendDMARCReport(compression, selector string, messages int) {
 	send.Stdin = strings.NewReader(fmt.Sprintf("From: DMARC reports <dmarc@%[1]s>\nTo: dmarc@reports.p-dns.test\nSubject: Report Domain: %[2]s Submitter: %[1]s Report-ID: <%[3]s>\n"+
 		"MIME-Version: 1.0\nContent-Type: multipart/mixed; boundary=part\n\n--part\nContent-Type: text/plain\n\nThis is a DMARC report.\n"+
 		"--part\nContent-Type: %[4]s\nContent-Transfer-Encoding: base64\nContent-Disposition: attachment; filename=%[5]q\n\n%[6]s\n--part--\n",
-		mailReceiverDomain, cnameDomain, compression, contentType, name, wrapBase64(base64.StdEncoding.EncodeToString(file.Bytes()))))
+		mailReceiverDomain, cnameDomain, compression, contentType, name,
+		wrapBase64(base64.StdEncoding.EncodeToString(file.Bytes()))))
 	if out, err := send.CombinedOutput(); err != nil {
 		h.Fatalf("exim4: %v\n%s", err, out)
 	}
@@ -216,7 +224,8 @@ func (env *internetEnv) waitForDMARCTotals(want string) {
 			}
 		}
 	}
-	if countedOnce := "authd_dmarc_reports_total{result=\"counted\"} 1\n"; results != countedOnce+countedOnce && results != strings.Replace(countedOnce, " 1", " 2", 1) {
+	countedOnce := "authd_dmarc_reports_total{result=\"counted\"} 1\n"
+	if results != countedOnce+countedOnce && results != strings.Replace(countedOnce, " 1", " 2", 1) {
 		env.Errorf("report metrics do not show exactly two counted reports:\n%s", results)
 	}
 }

@@ -29,7 +29,8 @@ func TestFirstKeyWaitsForAggressiveNSECCaches(t *testing.T) {
 	for i := range 2 {
 		address := fmt.Sprintf("192.0.2.3%d", i+1)
 		env.startDNSRelay(&env.relayedQueries, "platform", newDNSRelayBackend(env.dnsAddr(i+1)), address)
-		env.mustRequest(1, "PATCH", fmt.Sprintf("/v1/nameservers/ns%d?force=true", i+1), map[string]any{"addresses": []string{address}}, nil)
+		env.mustRequest(1, "PATCH", fmt.Sprintf("/v1/nameservers/ns%d?force=true", i+1),
+			map[string]any{"addresses": []string{address}}, nil)
 	}
 	env.createPoolsAndTenant("default")
 	customers, resolver := env.startSignedCustomerZones("shop", "plain")
@@ -54,7 +55,8 @@ func TestFirstKeyWaitsForAggressiveNSECCaches(t *testing.T) {
 
 	// This zone has no chain of trust, so its key signs immediately.
 	env.waitActiveKeyRecordName(plain.Domain)
-	if r, err := queryDNS("udp", resolverAddress, "_domainkey."+trusted.Domain, dns.TypeTXT); err != nil || r.Rcode != dns.RcodeNameError {
+	if r, err := queryDNS("udp", resolverAddress, "_domainkey."+trusted.Domain, dns.TypeTXT); err != nil ||
+		r.Rcode != dns.RcodeNameError {
 		t.Fatalf("query for the new name = %v, %v; want NXDOMAIN from the resolver's cache", r, err)
 	}
 	until := env.fetchRecordsVisibleAt(trusted.Domain)
@@ -88,7 +90,8 @@ const signedCustomerRecords = "@ NS ns1\nns1 A 192.0.2.21\nwww A 192.0.2.80\n"
 func (env *internetEnv) startSignedCustomerZones(names ...string) (*zonetest.Knot, *zonetest.Unbound) {
 	env.Helper()
 	zones := map[string]string{}
-	delegations := nsRecords("p-dns", []string{"ns1.p-dns", "ns2.p-dns"}) + "@ NS a.nic\na.nic A 192.0.2.11\nns1.p-dns A 192.0.2.31\nns2.p-dns A 192.0.2.32\n"
+	delegations := nsRecords("p-dns", []string{"ns1.p-dns", "ns2.p-dns"}) +
+		"@ NS a.nic\na.nic A 192.0.2.11\nns1.p-dns A 192.0.2.31\nns2.p-dns A 192.0.2.32\n"
 	var signed []string
 	for _, name := range names {
 		zones[name+".test."] = signedCustomerRecords
@@ -98,9 +101,11 @@ func (env *internetEnv) startSignedCustomerZones(names ...string) (*zonetest.Kno
 	customers := env.zonetestLab().StartKnot("customers", []string{"192.0.2.21"}, zones, signed...)
 	key := env.waitForDNSKEY("192.0.2.21:53", signed[0])
 	delegations += key.ToDS(dns.SHA256).String() + "\n"
-	env.zonetestLab().StartKnot("root", []string{"192.0.2.10"}, map[string]string{".": "@ NS a.root.\na.root. A 192.0.2.10\ntest. NS a.nic.test.\na.nic.test. A 192.0.2.11\n"})
+	env.zonetestLab().StartKnot("root", []string{"192.0.2.10"},
+		map[string]string{".": "@ NS a.root.\na.root. A 192.0.2.10\ntest. NS a.nic.test.\na.nic.test. A 192.0.2.11\n"})
 	env.zonetestLab().StartKnot("test", []string{"192.0.2.11"}, map[string]string{"test.": delegations}, "test.")
-	resolver := env.zonetestLab().StartUnbound("192.0.2.100", ". NS a.root.\na.root. A 192.0.2.10\n", env.waitForDNSKEY("192.0.2.11:53", "test.").String())
+	resolver := env.zonetestLab().StartUnbound("192.0.2.100",
+		". NS a.root.\na.root. A 192.0.2.10\n", env.waitForDNSKEY("192.0.2.11:53", "test.").String())
 	for _, zone := range signed {
 		r, err := queryDNS("udp", resolverAddress, "sender."+zone, dns.TypeA)
 		if err != nil || r.Rcode != dns.RcodeNameError {
@@ -141,7 +146,11 @@ func (env *internetEnv) fetchRecordsVisibleAt(domain string) time.Time {
 func (env *internetEnv) checkKeyWaitDeadlineShown(domain string, until time.Time) {
 	env.Helper()
 	timestamp := until.UTC().Format(time.RFC3339)
-	for _, command := range [][]string{{"domain", "show", domain}, {"domain", "verify", domain}, {"mail", "check", "news@" + domain}} {
+	for _, command := range [][]string{
+		{"domain", "show", domain},
+		{"domain", "verify", domain},
+		{"mail", "check", "news@" + domain},
+	} {
 		if out, _ := env.runCLI(1, command...); !strings.Contains(out, timestamp) {
 			// The command may fail, because the domain is not ready.
 			env.Errorf("output of authd %s does not contain %s:\n%s", strings.Join(command, " "), timestamp, out)
@@ -156,7 +165,8 @@ func (env *internetEnv) checkKeyWaitDeadlineShown(domain string, until time.Time
 	}
 	defer resp.Body.Close()
 	page, err := io.ReadAll(resp.Body)
-	if err != nil || !strings.Contains(string(page), `datetime="`+timestamp) || !strings.Contains(string(page), "is not ready yet") {
+	if err != nil || !strings.Contains(string(page), `datetime="`+timestamp) ||
+		!strings.Contains(string(page), "is not ready yet") {
 		env.Errorf("setup page does not explain the wait until %s (error: %v):\n%s", timestamp, err, page)
 	}
 }

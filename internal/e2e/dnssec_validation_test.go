@@ -114,11 +114,13 @@ func startDNSSECEnv(t *testing.T, signerSoftware, replicaSoftware string) *dnsse
 	}
 	env := &dnssecEnv{secondaryLab: startSecondaryLab(l), signingSecondaryAddr: "192.0.2.61"}
 	customer := env.cluster.addDomain(cnameDomain, "cname")
-	env.zonetestLab().StartKnot("customer", []string{"192.0.2.21"}, map[string]string{cnameDomain + ".": "@ NS ns1\nns1 A 192.0.2.21\n" + customer.customerRecords()})
+	env.zonetestLab().StartKnot("customer", []string{"192.0.2.21"},
+		map[string]string{cnameDomain + ".": "@ NS ns1\nns1 A 192.0.2.21\n" + customer.customerRecords()})
 	// The signing secondary's configuration must already list this server.
 	env.mustRunCLI("nameserver", "add", "face1", "192.0.2.62", "--serves-delegated-zones")
 	env.secondaries = append(env.secondaries,
-		env.addSecondary("signer1", signerSoftware, env.signingSecondaryAddr, "--serves-delegated-zones", "--signs-zones"),
+		env.addSecondary("signer1", signerSoftware, env.signingSecondaryAddr,
+			"--serves-delegated-zones", "--signs-zones"),
 		env.startSecondary("face1", replicaSoftware, "192.0.2.62", "--serves-delegated-zones"))
 	env.waitSecondariesServing()
 	env.mustRunCLI("settings", "set", "--hidden-primaries")
@@ -147,7 +149,8 @@ func (env *dnssecEnv) disableDNSSEC() {
 	env.Helper()
 	env.updateDelegation()
 	env.eventuallyAdvancingClock(24*time.Hour, "authd to allow disabling DNSSEC", func() error {
-		if out, err := env.runCLI(1, "nameserver", "set", "signer1", env.signingSecondaryAddr, "--no-signs-zones"); err != nil {
+		out, err := env.runCLI(1, "nameserver", "set", "signer1", env.signingSecondaryAddr, "--no-signs-zones")
+		if err != nil {
 			return errors.New(out)
 		}
 		return nil
@@ -201,13 +204,16 @@ func (env *dnssecEnv) updateDelegation(dsRecords ...string) {
 		}
 		return
 	}
-	env.zonetestLab().StartKnot("root", []string{"192.0.2.10"}, map[string]string{".": "@ NS a.root.\na.root. A 192.0.2.10\ntest. NS a.nic.test.\na.nic.test. A 192.0.2.11\n"})
-	env.parentZoneServer = env.zonetestLab().StartKnot("test", []string{"192.0.2.11"}, map[string]string{test: text}, test)
+	env.zonetestLab().StartKnot("root", []string{"192.0.2.10"},
+		map[string]string{".": "@ NS a.root.\na.root. A 192.0.2.10\ntest. NS a.nic.test.\na.nic.test. A 192.0.2.11\n"})
+	env.parentZoneServer = env.zonetestLab().StartKnot("test",
+		[]string{"192.0.2.11"}, map[string]string{test: text}, test)
 	r, err := queryDNS("tcp", "192.0.2.11:53", test, dns.TypeDNSKEY)
 	if err != nil || len(r.Answer) == 0 {
 		env.Fatalf("DNSKEY query for test. = %v, %v; want an answer", r, err)
 	}
-	env.resolver = env.zonetestLab().StartUnbound("192.0.2.100", ". NS a.root.\na.root. A 192.0.2.10\n", r.Answer[0].String())
+	env.resolver = env.zonetestLab().StartUnbound("192.0.2.100",
+		". NS a.root.\na.root. A 192.0.2.10\n", r.Answer[0].String())
 }
 
 // dnssecFindingPattern matches the output lines in which dnsviz or zonemaster reports a problem.
@@ -223,13 +229,15 @@ func (env *dnssecEnv) runDNSSECCheckers() (findings string) {
 	}
 	probeFile := filepath.Join(env.lab.dir, "dnsviz.json")
 	anchor := env.writeFile("anchor", r.Answer[0].String()+"\n")
-	env.runProgram("dnsviz", "probe", "-A", "-4", "-a", "test", "-x", "test+:a.nic.test=192.0.2.11", "-o", probeFile, "p-dns.test")
+	env.runProgram("dnsviz", "probe", "-A", "-4", "-a", "test", "-x",
+		"test+:a.nic.test=192.0.2.11", "-o", probeFile, "p-dns.test")
 	// "dnsviz grok" would produce machine-readable output, but it fails to start on Debian 12.
 	output := env.runProgram("dnsviz", "print", "-P", "-t", anchor, "-r", probeFile)
 	if !strings.Contains(output, "RRSIG: p-dns.test/") {
 		env.Fatalf("dnsviz found no RRSIG for p-dns.test:\n%s", output)
 	}
-	output += env.runProgram("zonemaster-cli", "p-dns.test", "--no-ipv6", "--no-progress", "--show-testcase", "--level", "ERROR", "--hints",
+	output += env.runProgram("zonemaster-cli", "p-dns.test", "--no-ipv6",
+		"--no-progress", "--show-testcase", "--level", "ERROR", "--hints",
 		env.writeFile("hints", ". 3600 IN NS a.root.\na.root. 3600 IN A 192.0.2.10\n"))
 	for line := range strings.Lines(output) {
 		if dnssecFindingPattern.MatchString(line) && !strings.Contains(line, "ADDRESS01") {
@@ -307,8 +315,10 @@ func (env *dnssecEnv) moveSigningSecondary(ds string) {
 	}
 	keys := map[string]string{"knot": "keys", "bind": "zones/K*"}[signer.software]
 	env.runProgram("mkdir", "-p", serverPath(env.signingSecondaryAddr, "zones"))
-	env.runProgram("sh", "-c", "cp -r "+serverPath(old.Address, keys)+" "+filepath.Dir(serverPath(env.signingSecondaryAddr, keys)))
-	signer.Secondary = env.zonetestLab().StartSecondary(signer.software, env.signingSecondaryAddr, env.secondaryConfig(signer))
+	env.runProgram("sh", "-c",
+		"cp -r "+serverPath(old.Address, keys)+" "+filepath.Dir(serverPath(env.signingSecondaryAddr, keys)))
+	signer.Secondary = env.zonetestLab().StartSecondary(signer.software,
+		env.signingSecondaryAddr, env.secondaryConfig(signer))
 	env.eventually(labSettleTimeout, "the new server to sign the whole zone", func() error {
 		r, err := queryDNS("tcp", env.signingSecondaryAddr+":53", "p-dns.test.", dns.TypeNSEC3PARAM)
 		if err == nil && len(r.Answer) == 0 {
@@ -333,11 +343,13 @@ func (env *dnssecEnv) waitSecondariesIdentical() {
 	signer := env.secondaries[0]
 	replica := env.secondaries[1]
 	env.eventually(labSettleTimeout, "an identical copy of the signed zone", func() error {
-		serial, signed, err := zonetest.TransferZone(signer.Address+":53", "p-dns.test", signer.tsigKeyName, signer.tsigSecret)
+		serial, signed, err := zonetest.TransferZone(signer.Address+":53",
+			"p-dns.test", signer.tsigKeyName, signer.tsigSecret)
 		if err != nil {
 			return err
 		}
-		copySerial, copied, err := zonetest.TransferZone(replica.Address+":53", "p-dns.test", replica.tsigKeyName, replica.tsigSecret)
+		copySerial, copied, err := zonetest.TransferZone(replica.Address+":53",
+			"p-dns.test", replica.tsigKeyName, replica.tsigSecret)
 		if err != nil {
 			return err
 		}
@@ -383,7 +395,8 @@ func (env *dnssecEnv) waitForZoneShowOutput(text string) (ds string) {
 func (env *dnssecEnv) checkRejectedWhileDSExists(command ...string) {
 	env.Helper()
 	if out, err := env.runCLI(1, command...); err == nil || !strings.Contains(out, "delete it at the registrar") {
-		env.Errorf("authd %s: error = %v, want a rejection because the DS record exists:\n%s", strings.Join(command, " "), err, out)
+		env.Errorf("authd %s: error = %v, want a rejection because the DS record exists:\n%s",
+			strings.Join(command, " "), err, out)
 	}
 }
 

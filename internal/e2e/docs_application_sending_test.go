@@ -45,7 +45,8 @@ func TestDocumentedApplicationSends(t *testing.T) {
 	s.checkSeededTenants()
 
 	id := s.apps[0].addCustomer("org_9fK2", "Wonka", "help@wonka.example")
-	if again := s.apps[1].addCustomer("org_9fK2", "Wonka", "help@wonka.example"); again != id || strings.HasPrefix(id, "error") {
+	again := s.apps[1].addCustomer("org_9fK2", "Wonka", "help@wonka.example")
+	if again != id || strings.HasPrefix(id, "error") {
 		t.Fatalf("addCustomer = %q, and then %q, want the same ID twice", id, again)
 	}
 	s.mustRun("authd pool add main --spf ip4:192.0.2.0/24 --mx '10 mx.old.example.' --tracking 192.0.2.80")
@@ -87,7 +88,10 @@ func startSendingSession(t *testing.T) *sendingSession {
 	for _, language := range docLanguages {
 		s.apps = append(s.apps, startDocApplication(t, language, nodes, s.mustRun("cat authd-dev/app.token")))
 	}
-	signer, err := api.NewClient(api.ClientConfig{NodeAddresses: s.nodes, Token: s.mustRun("cat authd-dev/mail-server.token")})
+	signer, err := api.NewClient(api.ClientConfig{
+		NodeAddresses: s.nodes,
+		Token:         s.mustRun("cat authd-dev/mail-server.token"),
+	})
 	if err != nil {
 		t.Fatal(err)
 	}
@@ -114,8 +118,14 @@ func (s *sendingSession) checkSeededTenants() {
 	if err != nil {
 		s.Fatal(err)
 	}
-	for action, want := range map[api.SendAction]string{api.ActionSend: "sent", api.ActionFallback: "sent", api.ActionDefer: "deferred", api.ActionReject: "rejected"} {
-		row := regexp.MustCompile("(?m)^\\| `" + string(action) + "` .*\\| `(.+)`, `(.+)` \\|$").FindStringSubmatch(string(page))
+	for action, want := range map[api.SendAction]string{
+		api.ActionSend:     "sent",
+		api.ActionFallback: "sent",
+		api.ActionDefer:    "deferred",
+		api.ActionReject:   "rejected",
+	} {
+		row := regexp.MustCompile("(?m)^\\| `" + string(action) +
+			"` .*\\| `(.+)`, `(.+)` \\|$").FindStringSubmatch(string(page))
 		if row == nil {
 			s.Fatalf("%s names no tenant for %s", apiDocPath, action)
 		}
@@ -124,11 +134,14 @@ func (s *sendingSession) checkSeededTenants() {
 				return sender.Action == action && s.deliver(from, sender)
 			})
 			if got != want {
-				s.Errorf("%s: sendMail(%q, %q) = %q, want %q by the action %s", app.language, row[1], row[2], got, want, action)
+				s.Errorf("%s: sendMail(%q, %q) = %q, want %q by the action %s",
+					app.language, row[1], row[2], got, want, action)
 			}
 		}
 	}
-	s.waitUntil("authd status finds no issues", func() bool { return strings.HasPrefix(s.runCommand("authd status"), "No issues found.") })
+	s.waitUntil("authd status finds no issues", func() bool {
+		return strings.HasPrefix(s.runCommand("authd status"), "No issues found.")
+	})
 }
 
 // sendCustomerMail has each application send one message from the customer's address. After the
@@ -144,7 +157,8 @@ func (s *sendingSession) sendCustomerMail() {
 			}
 			last := s.messages[len(s.messages)-1]
 			if got != "sent" || last.from != "help@wonka.example" {
-				s.Fatalf("%s: sendMail = %q from %s, want sent from the customer's address", app.language, got, last.from)
+				s.Fatalf("%s: sendMail = %q from %s, want sent from the customer's address",
+					app.language, got, last.from)
 			}
 			return true
 		})
@@ -200,14 +214,16 @@ func (s *sendingSession) sign(domain string, text []byte) ([]byte, error) {
 		return nil, err
 	}
 	var signed bytes.Buffer
-	err = dkim.Sign(&signed, bytes.NewReader(text), &dkim.SignOptions{Domain: key.Domain, Selector: key.Selector, Signer: private.(crypto.Signer)})
+	err = dkim.Sign(&signed, bytes.NewReader(text),
+		&dkim.SignOptions{Domain: key.Domain, Selector: key.Selector, Signer: private.(crypto.Signer)})
 	return signed.Bytes(), err
 }
 
 // verify checks that m has one valid signature, by its From domain or a subdomain of it.
 func (s *sendingSession) verify(m deliveredMessage) {
 	s.Helper()
-	results, err := dkim.VerifyWithOptions(bytes.NewReader(m.text), &dkim.VerifyOptions{LookupTXT: s.resolver(dns.TypeTXT)})
+	results, err := dkim.VerifyWithOptions(bytes.NewReader(m.text),
+		&dkim.VerifyOptions{LookupTXT: s.resolver(dns.TypeTXT)})
 	if err != nil || len(results) != 1 {
 		s.Fatalf("message has %d signatures, %v, want one:\n%s", len(results), err, m.text)
 	}

@@ -49,7 +49,8 @@ func startDocApplication(t *testing.T, language, nodes, token string) *docApplic
 	ctx, cancel := context.WithTimeout(t.Context(), 5*scriptTimeout)
 	t.Cleanup(cancel)
 	cmd := exec.CommandContext(ctx, program, driver, strings.Join(fencedCodeBlocks(t, apiDocPath, language), ""))
-	cmd.Env = append(os.Environ(), "AUTHD_ADDR="+nodes, "AUTHD_TOKEN="+token, "NODE_PATH="+filepath.Join(clientGeneratorDir, "node_modules"))
+	cmd.Env = append(os.Environ(), "AUTHD_ADDR="+nodes, "AUTHD_TOKEN="+token,
+		"NODE_PATH="+filepath.Join(clientGeneratorDir, "node_modules"))
 	cmd.Stderr = t.Output()
 	in, err := cmd.StdinPipe()
 	if err != nil {
@@ -63,7 +64,14 @@ func startDocApplication(t *testing.T, language, nodes, token string) *docApplic
 		t.Fatal(err)
 	}
 	t.Cleanup(func() { _ = cmd.Wait() }) // the end of the test kills it
-	return &docApplication{t: t, language: language, now: time.Now().Unix(), timeoutFactor: 60, in: json.NewEncoder(in), out: json.NewDecoder(out)}
+	return &docApplication{
+		t:             t,
+		language:      language,
+		now:           time.Now().Unix(),
+		timeoutFactor: 60,
+		in:            json.NewEncoder(in),
+		out:           json.NewDecoder(out),
+	}
 }
 
 // addCustomer returns the new domain's ID, or "error: " and the message of an exception.
@@ -191,10 +199,12 @@ func TestDocumentedApplicationCaches(t *testing.T) {
 				got := app.sendMail("acme", "help@acme.example", accept)
 				requests := cluster.setReplies("down", "down")
 				if got != step.want || requests != step.wantRequests {
-					t.Errorf("%s: sendMail = %q after %d requests, want %q after %d", step.name, got, requests, step.want, step.wantRequests)
+					t.Errorf("%s: sendMail = %q after %d requests, want %q after %d",
+						step.name, got, requests, step.want, step.wantRequests)
 				}
 			}
-			if got := app.sendMail("acme", "help@acme.example", func(string, api.Sender) bool { return false }); got != "deferred" {
+			if got := app.sendMail("acme", "help@acme.example",
+				func(string, api.Sender) bool { return false }); got != "deferred" {
 				t.Errorf("sendMail when the mail server refuses = %q, want deferred", got)
 			}
 			if got := app.sendMail("other", "help@acme.example", accept); got != "deferred" {

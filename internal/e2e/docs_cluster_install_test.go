@@ -92,7 +92,8 @@ func (env *installGuideEnv) runInstallSteps() {
 
 	zoneShowOutput := env.runNextCodeBlock("zone check", "ns1.p-dns.test.", "192.0.2.13")
 	env.registerDelegations(zoneShowOutput)
-	env.runNextCodeBlock("dig +short ns1", "the delegation in parent zone test is correct", "the delegation in parent zone example is correct", "192.0.2.11", "192.0.2.12", "192.0.2.13")
+	env.runNextCodeBlock("dig +short ns1", "the delegation in parent zone test is correct",
+		"the delegation in parent zone example is correct", "192.0.2.11", "192.0.2.12", "192.0.2.13")
 	// Resuming the installation must not replace a revoked token.
 	env.runOnNode("192.0.2.11",
 		`set -- $(authd token list | grep "milter on node-1"); authd token revoke $1`)
@@ -119,7 +120,9 @@ func (env *installGuideEnv) runInstallSteps() {
 // commands.
 func (env *installGuideEnv) runBackupSteps() {
 	env.Helper()
-	if out, err := env.runOperatorShell("sed -i 's|^#AUTHD|AUTHD|; s|ENDPOINT=|&" + s3URL + "|; s|KEY_ID=|&" + s3AccessKeyID + "|; s|SECRET_ACCESS_KEY=|&" + s3Secret + "|' mail-dns/backup.env"); err != nil {
+	out, err := env.runOperatorShell("sed -i 's|^#AUTHD|AUTHD|; s|ENDPOINT=|&" + s3URL + "|; s|KEY_ID=|&" +
+		s3AccessKeyID + "|; s|SECRET_ACCESS_KEY=|&" + s3Secret + "|' mail-dns/backup.env")
+	if err != nil {
 		env.Fatalf("edit backup.env: %v\n%s", err, out)
 	}
 	env.runNextCodeBlock("authd-dns-backup.timer", "backup.token")
@@ -159,7 +162,12 @@ func newInstallGuideEnv(l *lab) *installGuideEnv {
 	if err != nil {
 		l.Fatal(err)
 	}
-	env := &installGuideEnv{lab: l, sourceDir: filepath.Join(l.dir, "source"), namespacePIDByAddress: map[string]string{}, docPath: clusterDocPath}
+	env := &installGuideEnv{
+		lab:                   l,
+		sourceDir:             filepath.Join(l.dir, "source"),
+		namespacePIDByAddress: map[string]string{},
+		docPath:               clusterDocPath,
+	}
 	for _, m := range regexp.MustCompile("(?s)```sh\n(.*?)```").FindAllStringSubmatch(string(text), -1) {
 		env.pendingCodeBlocks = append(env.pendingCodeBlocks, m[1])
 	}
@@ -187,7 +195,8 @@ func (env *installGuideEnv) createNetwork() {
 	env.runProgram("ip", "addr", "del", zonetest.Network, "dev", "lo")
 	env.runProgram("ip", "link", "add", "lan", "type", "bridge")
 	env.runProgram("ip", "link", "set", "lan", "up")
-	for _, addr := range []string{zonetest.Network, "192.0.2.10/32", "192.0.2.21/32", "192.0.2.41/32", "192.0.2.42/32", s3Address + "/32", "192.0.2.100/32"} {
+	for _, addr := range []string{zonetest.Network, "192.0.2.10/32", "192.0.2.21/32",
+		"192.0.2.41/32", "192.0.2.42/32", s3Address + "/32", "192.0.2.100/32"} {
 		env.runProgram("ip", "addr", "add", addr, "dev", "lan")
 	}
 }
@@ -222,7 +231,8 @@ fi
 read -r pid rest </proc/self/stat; echo $pid >$lab/$address.new
 mv $lab/$address.new $lab/$address
 exec chroot . sleep infinity`
-	flags = append(flags, "--mount", "--propagation", "private", "bash", "-c", setup, "machine", env.dir, lowerDir, address)
+	flags = append(flags, "--mount", "--propagation", "private",
+		"bash", "-c", setup, "machine", env.dir, lowerDir, address)
 	p := env.startProcess("machine-"+address, exec.Command(env.requiredProgramPath("unshare"), flags...))
 	env.eventually(labSettleTimeout, "the machine "+address, func() error {
 		pid, err := os.ReadFile(filepath.Join(env.dir, address))
@@ -237,8 +247,10 @@ exec chroot . sleep infinity`
 	}
 	// The test is process 1, so "netns 1" is the lab's network namespace.
 	port := "node" + address[strings.LastIndex(address, ".")+1:]
-	for _, command := range []string{"link add eth0 type veth peer name " + port + " netns 1", "link set lo up", "link set eth0 up", "addr add " + address + "/24 dev eth0"} {
-		env.runProgram("nsenter", append([]string{"--net=/proc/" + env.namespacePIDByAddress[address] + "/ns/net", "ip"}, strings.Fields(command)...)...)
+	for _, command := range []string{"link add eth0 type veth peer name " + port + " netns 1",
+		"link set lo up", "link set eth0 up", "addr add " + address + "/24 dev eth0"} {
+		env.runProgram("nsenter", append([]string{"--net=/proc/" + env.namespacePIDByAddress[address] + "/ns/net",
+			"ip"}, strings.Fields(command)...)...)
 	}
 	env.runProgram("ip", "link", "set", port, "master", "lan", "up")
 	if env.systemdMachines != nil {
@@ -292,7 +304,8 @@ func (env *installGuideEnv) adaptCommands(commands string) string {
 // Exported variables persist between calls, as in a terminal session.
 func (env *installGuideEnv) runOperatorShell(commands string) (string, error) {
 	script := "set -e; cd " + env.sourceDir + "; . ./env\n" + commands + "\nexport -p >env\n"
-	cmd := exec.Command(env.requiredProgramPath("nsenter"), "--target="+env.namespacePIDByAddress["192.0.2.1"], "--mount", "--root", "--wd", "bash", "-c", script)
+	cmd := exec.Command(env.requiredProgramPath("nsenter"),
+		"--target="+env.namespacePIDByAddress["192.0.2.1"], "--mount", "--root", "--wd", "bash", "-c", script)
 	out, err := cmd.CombinedOutput()
 	return string(out), err
 }
@@ -302,7 +315,8 @@ func (env *installGuideEnv) runOperatorShell(commands string) (string, error) {
 func (env *installGuideEnv) runNextCodeBlock(substr string, want ...string) string {
 	env.Helper()
 	if len(env.pendingCodeBlocks) == 0 || !strings.Contains(env.pendingCodeBlocks[0], substr) {
-		env.Fatalf("next block of %s does not contain %q; remaining blocks: %q", env.docPath, substr, env.pendingCodeBlocks)
+		env.Fatalf("next block of %s does not contain %q; remaining blocks: %q",
+			env.docPath, substr, env.pendingCodeBlocks)
 	}
 	start := time.Now()
 	out, err := env.runOperatorShell(env.adaptCommands(env.pendingCodeBlocks[0]))
@@ -357,7 +371,8 @@ func (env *installGuideEnv) publishCustomerRecords(output string) {
 	if strings.Count(records, " NS ") != 2 {
 		env.Fatalf("records for the customer = %q, want two NS records among them", records)
 	}
-	env.startKnot("customer", "192.0.2.21:53", map[string]string{"customer.test.": soaRecord + "@ NS ns1\nns1 A 192.0.2.21\n" + records})
+	env.startKnot("customer", "192.0.2.21:53",
+		map[string]string{"customer.test.": soaRecord + "@ NS ns1\nns1 A 192.0.2.21\n" + records})
 	// Unbound remembers an unresponsive server for a few seconds.
 	env.eventually(labSettleTimeout, "the resolver to reach the customer's name server", func() error {
 		out, err := env.runOperatorShell("dig +short customer.test NS; dig +short customer.test SOA; dig +short ns1.customer.test A")
@@ -372,7 +387,8 @@ func (env *installGuideEnv) publishCustomerRecords(output string) {
 // would obtain them elsewhere.
 func (env *installGuideEnv) createSelfSignedCert(path string) {
 	env.Helper()
-	out, err := env.runOperatorShell("mkdir -p " + filepath.Dir(path) + "; openssl req -x509 -newkey rsa:2048 -nodes -subj /CN=api.p-dns.test -days 1 -keyout key -out cert; cat cert key >" + path)
+	out, err := env.runOperatorShell("mkdir -p " + filepath.Dir(path) +
+		"; openssl req -x509 -newkey rsa:2048 -nodes -subj /CN=api.p-dns.test -days 1 -keyout key -out cert; cat cert key >" + path)
 	if err != nil {
 		env.Fatalf("create certificate: %v\n%s", err, out)
 	}

@@ -39,7 +39,8 @@ func TestGrowGuideAndRestoreOnNewMachine(t *testing.T) {
 	}
 	restore := func() {
 		t.Helper()
-		if out := env.runOnMachine("authd init --restore /root/last.snapshot"); !strings.Contains(out, "are valid again") {
+		out := env.runOnMachine("authd init --restore /root/last.snapshot")
+		if !strings.Contains(out, "are valid again") {
 			t.Errorf("restore does not warn that revoked tokens are valid again: %s", out)
 		}
 		env.waitOnMachine(canSendScript)
@@ -53,7 +54,8 @@ func TestGrowGuideAndRestoreOnNewMachine(t *testing.T) {
 	env.runOnMachine(stopNodeScript + "rm -r /var/lib/authd-dns/* /etc/authd-dns/authd.toml /run/stopped")
 	env.runOnMachine("authd init other.acme.example --yes --no-wait")
 	restore()
-	if out := env.runOnMachine("authd init --restore /root/last.snapshot"); !strings.Contains(out, "authd backup restore") {
+	out := env.runOnMachine("authd init --restore /root/last.snapshot")
+	if !strings.Contains(out, "authd backup restore") {
 		t.Errorf("second restore does not report that the existing data is kept: %s", out)
 	}
 }
@@ -95,7 +97,8 @@ func (env *freshHostEnv) followGrowGuide() {
 func (env *freshHostEnv) restoreOnNewMachine(backupHost string, nodes ...string) {
 	env.startFreshMachine("192.0.2.14")
 	env.runProgram("cp", env.rootHomeDir(nodes[0])+"/authd-recovery.key", env.rootHomeDir("192.0.2.14"))
-	env.runProgram("sh", "-c", "cp $(ls "+env.rootHomeDir(backupHost)+"/../var/lib/authd-dns-backup/*.snapshot | tail -1) "+env.rootHomeDir("192.0.2.14")+"/last.snapshot")
+	env.runProgram("sh", "-c", "cp $(ls "+env.rootHomeDir(backupHost)+
+		"/../var/lib/authd-dns-backup/*.snapshot | tail -1) "+env.rootHomeDir("192.0.2.14")+"/last.snapshot")
 	for _, env.address = range nodes {
 		env.runOnMachine(stopNodeScript)
 	}
@@ -112,7 +115,8 @@ func (env *freshHostEnv) restoreOnNewMachine(backupHost string, nodes ...string)
 			"authd status | grep -v 'No public certificate'")
 		hasMoved := strings.Count(out, "192.0.2.14") >= 3 && !strings.Contains(out, "192.0.2.11")
 		if !hasMoved || strings.Contains(out, "access log:") {
-			env.Errorf("after %s, want only the new address 192.0.2.14 and no issue about the key access log:\n%s", line, out)
+			env.Errorf("after %s, want only the new address 192.0.2.14 and no issue about the key access log:\n%s",
+				line, out)
 		}
 	}
 	if !strings.Contains(printed, "is correct") {

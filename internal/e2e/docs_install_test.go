@@ -112,7 +112,12 @@ func (t transcriptCommand) outputPattern() *regexp.Regexp {
 
 func newFreshHostEnv(l *lab) *freshHostEnv {
 	l.Helper()
-	base := &installGuideEnv{lab: l, sourceDir: filepath.Join(l.dir, "source"), namespacePIDByAddress: map[string]string{}, docPath: installDocPath}
+	base := &installGuideEnv{
+		lab:                   l,
+		sourceDir:             filepath.Join(l.dir, "source"),
+		namespacePIDByAddress: map[string]string{},
+		docPath:               installDocPath,
+	}
 	l.makeReleaseWithTags("packages", "")
 	base.createNetwork()
 	env := &freshHostEnv{installGuideEnv: base, address: "192.0.2.11"}
@@ -125,8 +130,12 @@ func newFreshHostEnv(l *lab) *freshHostEnv {
 // startPublicDNS starts the root, the registry, the DNS provider and a resolver.
 func (env *freshHostEnv) startPublicDNS() {
 	env.Helper()
-	env.startKnot("root", "192.0.2.10:53", map[string]string{".": soaRecord + "@ NS a.root.example.\na.root.example. A 192.0.2.10\nexample. NS a.nic.example.\na.nic.example. A 192.0.2.42\n"})
-	env.startKnot("registry", "192.0.2.42:53", map[string]string{"example.": soaRecord + "@ NS a.nic\na.nic A 192.0.2.42\nacme NS ns.acme\nns.acme A 192.0.2.21\n"})
+	env.startKnot("root", "192.0.2.10:53", map[string]string{
+		".": soaRecord + "@ NS a.root.example.\na.root.example. A 192.0.2.10\nexample. NS a.nic.example.\na.nic.example. A 192.0.2.42\n",
+	})
+	env.startKnot("registry", "192.0.2.42:53", map[string]string{
+		"example.": soaRecord + "@ NS a.nic\na.nic A 192.0.2.42\nacme NS ns.acme\nns.acme A 192.0.2.21\n",
+	})
 	env.publishAtDNSProvider("")
 	env.startResolver()
 }
@@ -253,7 +262,8 @@ func (env *freshHostEnv) runTranscriptCommand(line transcriptCommand) (string, t
 		case <-timeout:
 			env.Fatalf("%s did not finish in time:\n%s", line.command, out)
 		}
-		if found := parsePrintedRecords(out.String()); found != "" && !published && (!running || strings.Contains(out.String(), "Waiting for the delegation")) {
+		found := parsePrintedRecords(out.String())
+		if found != "" && !published && (!running || strings.Contains(out.String(), "Waiting for the delegation")) {
 			published = true
 			providerStart := time.Now()
 			env.publishAtDNSProvider(found)
@@ -267,7 +277,8 @@ func (env *freshHostEnv) runTranscriptCommand(line transcriptCommand) (string, t
 		line.wantOutput = systemdDifferencePattern.ReplaceAllString(line.wantOutput, "")
 	}
 	if printed = strings.Join(strings.Fields(printed), " "); !line.outputPattern().MatchString(printed) {
-		env.Errorf("%s shows for %q:\n%s\nbut the command printed:\n%s", env.docPath, line.command, line.wantOutput, out)
+		env.Errorf("%s shows for %q:\n%s\nbut the command printed:\n%s",
+			env.docPath, line.command, line.wantOutput, out)
 	}
 	return out.String(), elapsed
 }
@@ -307,14 +318,16 @@ func (env *freshHostEnv) publishAtDNSProvider(records string) {
 		}
 	}
 	env.providerRecords = kept + records
-	env.dnsProvider = env.startKnot("provider", "192.0.2.21:53", map[string]string{"acme.example.": soaRecord + "@ NS ns\nns A 192.0.2.21\n" + env.providerRecords})
+	env.dnsProvider = env.startKnot("provider", "192.0.2.21:53",
+		map[string]string{"acme.example.": soaRecord + "@ NS ns\nns A 192.0.2.21\n" + env.providerRecords})
 }
 
 // sendAndCaptureMail submits a message from the given address and returns it as it appears in
 // Postfix's queue, after signing.
 func (env *freshHostEnv) sendAndCaptureMail(from string) (message []byte) {
 	env.Helper()
-	env.runOnMachine("printf 'From: " + from + "\\nTo: " + recipientAddress + "\\nSubject: First\\n\\nHello\\n' | /usr/sbin/sendmail -f " + from + " " + recipientAddress)
+	env.runOnMachine("printf 'From: " + from + "\\nTo: " + recipientAddress +
+		"\\nSubject: First\\n\\nHello\\n' | /usr/sbin/sendmail -f " + from + " " + recipientAddress)
 	env.eventually(labSettleTimeout, "the message in Postfix's queue", func() error {
 		out, err := env.machineCommand("bash", "-ec", `id=$(/usr/sbin/postqueue -j | sed -n 's/.*"queue_name": "deferred", "queue_id": "\([^"]*\)".*/\1/p'); [ -n "$id" ]; /usr/sbin/postcat -hb -q $id`).Output()
 		message = bytes.ReplaceAll(out, []byte("\n"), []byte("\r\n"))

@@ -58,11 +58,13 @@ var tourSteps = []tourStep{
 	{"Delete a record", func(s *tourSession, target string) {
 		page, _ := s.getPage(target)
 		deleteCNAME := func(name string) {
-			value := regexp.MustCompile(`name="name" value="` + regexp.QuoteMeta(name) + `"><input type="hidden" name="value" value="([^"]+)"`).FindStringSubmatch(page)
+			value := regexp.MustCompile(`name="name" value="` + regexp.QuoteMeta(name) +
+				`"><input type="hidden" name="value" value="([^"]+)"`).FindStringSubmatch(page)
 			if value == nil {
 				s.Fatalf("page has no record %s to delete:\n%s", name, page)
 			}
-			s.submitForm("/delete", target, url.Values{"domain": {"globex.example"}, "type": {"CNAME"}, "name": {name}, "value": {value[1]}})
+			s.submitForm("/delete", target,
+				url.Values{"domain": {"globex.example"}, "type": {"CNAME"}, "name": {name}, "value": {value[1]}})
 		}
 		mailFails := func() bool {
 			lines := regexp.MustCompile(`globex\.example: .*`).FindAllString(s.devOutput(), -1)
@@ -179,8 +181,11 @@ func startTourSession(t *testing.T, bin string) *tourSession {
 	for _, match := range regexp.MustCompile(`(?m)^  (\S.*?)  +(.+)$`).FindAllStringSubmatch(s.devOutput(), -1) {
 		s.suggestionByTitle[match[1]] = match[2]
 	}
-	if missing := firstMissingLine(s.devOutput(), readDocCommands(t, "../../docs/tutorial/tour.md", "A tour in the terminal")[0].wantOutput); missing != "" || len(s.suggestionByTitle) != len(tourSteps)+1 {
-		t.Fatalf("authd dev printed %d suggestions, want %d; first line of docs/tutorial/tour.md that is missing: %q", len(s.suggestionByTitle), len(tourSteps)+1, missing)
+	missing := firstMissingLine(s.devOutput(),
+		readDocCommands(t, "../../docs/tutorial/tour.md", "A tour in the terminal")[0].wantOutput)
+	if missing != "" || len(s.suggestionByTitle) != len(tourSteps)+1 {
+		t.Fatalf("authd dev printed %d suggestions, want %d; first line of docs/tutorial/tour.md that is missing: %q",
+			len(s.suggestionByTitle), len(tourSteps)+1, missing)
 	}
 	return s
 }
@@ -257,7 +262,10 @@ func (s *tourSession) waitForCommandOutput(command, shown string) {
 			s.Logf("last output:\n%s", text)
 		}
 	}()
-	s.waitUntil(command+" prints\n"+shown, func() bool { text = s.runCommand(command); return firstMissingLine(text, shown) == "" })
+	s.waitUntil(command+" prints\n"+shown, func() bool {
+		text = s.runCommand(command)
+		return firstMissingLine(text, shown) == ""
+	})
 }
 
 func (s *tourSession) waitUntil(description string, condition func() bool) {

@@ -55,9 +55,11 @@ func TestVerificationUsesCustomerNameServers(t *testing.T) {
 	}
 	env.mustRequest(1, "POST", "/v1/tenants?wait=propagated", map[string]any{"id": "rival", "name": "Rival"}, nil)
 	var rival domainResponse
-	env.mustRequest(1, "POST", "/v1/domains?wait=propagated", map[string]any{"tenant": "rival", "from": delegatedDomain, "mode": "delegated", "pool": "default"}, &rival)
+	env.mustRequest(1, "POST", "/v1/domains?wait=propagated",
+		map[string]any{"tenant": "rival", "from": delegatedDomain, "mode": "delegated", "pool": "default"}, &rival)
 	var squatter domainResponse
-	env.mustRequest(1, "POST", "/v1/domains?wait=propagated", map[string]any{"tenant": "rival", "from": cnameDomain, "mode": "cname", "pool": "default"}, &squatter)
+	env.mustRequest(1, "POST", "/v1/domains?wait=propagated",
+		map[string]any{"tenant": "rival", "from": cnameDomain, "mode": "cname", "pool": "default"}, &squatter)
 	cname := env.addDomain(cnameDomain, "cname")
 	env.startDefaultCustomerZones(domain.customerRecords(), cname.customerRecords())
 	env.startResolver()
@@ -132,7 +134,8 @@ func TestResolverResolvesDelegatedAndCNAMEDomains(t *testing.T) {
 	cname := env.addDomain(cnameDomain, "cname")
 	env.mustRequest(1, "PATCH", "/v1/domains/"+cnameDomain, map[string]any{"dmarc_policy": "v=DMARC1; p=reject"}, nil)
 	cname = env.getDomain(1, cnameDomain)
-	env.mustRequest(1, "PATCH", "/v1/records/"+delegatedDomain+"?wait=propagated", txtRecordBody("a.b.deep", 300, "extra"), nil)
+	env.mustRequest(1, "PATCH", "/v1/records/"+delegatedDomain+"?wait=propagated",
+		txtRecordBody("a.b.deep", 300, "extra"), nil)
 	env.startDefaultCustomerZones(delegated.customerRecords(), cname.customerRecords())
 	env.startResolver()
 
@@ -199,8 +202,10 @@ func (env *internetEnv) requireResolves(name string, qtype uint16, records strin
 				rrs = append(rrs, rr)
 			}
 		}
-		if got, want := withoutTTL(canonicalRRset(rrs)), withoutTTL(records); r.Rcode != dns.RcodeSuccess || got != want {
-			env.Fatalf("%s %s through unbound: %s\n got %s\nwant %s", name, dns.TypeToString[qtype], dns.RcodeToString[r.Rcode], got, want)
+		got, want := withoutTTL(canonicalRRset(rrs)), withoutTTL(records)
+		if r.Rcode != dns.RcodeSuccess || got != want {
+			env.Fatalf("%s %s through unbound: %s\n got %s\nwant %s",
+				name, dns.TypeToString[qtype], dns.RcodeToString[r.Rcode], got, want)
 		}
 		return
 	}

@@ -48,7 +48,9 @@ func TestExportWorksWithKnotAndOpenDKIM(t *testing.T) {
 	}
 	for _, from := range []string{"send.one.test", "two.test"} {
 		message := l.signWithOpenDKIM(dir, from)
-		results, err := dkim.VerifyWithOptions(bytes.NewReader(message), &dkim.VerifyOptions{LookupTXT: func(name string) ([]string, error) { return lookupTXTFollowingCNAMEs(knotAddr, name) }})
+		results, err := dkim.VerifyWithOptions(bytes.NewReader(message), &dkim.VerifyOptions{
+			LookupTXT: func(name string) ([]string, error) { return lookupTXTFollowingCNAMEs(knotAddr, name) },
+		})
 		if err != nil || len(results) != 1 {
 			t.Fatalf("verifying mail from %s = %+v, %v; want one signature:\n%s", from, results, err, message)
 		}
@@ -171,7 +173,8 @@ func (l *lab) signWithOpenDKIM(dir, from string) []byte {
 		config += line[1] + "\n"
 	}
 	message := fmt.Sprintf("From: hello@%s\r\nTo: somebody@receiver.test\r\nSubject: News\r\n\r\nGood news!\r\n", from)
-	out := l.runProgram("opendkim", "-x", l.writeFile("opendkim.conf", config), "-vvv", "-t", l.writeFile("message", message))
+	out := l.runProgram("opendkim", "-x", l.writeFile("opendkim.conf", config),
+		"-vvv", "-t", l.writeFile("message", message))
 	header := openDKIMInsertedHeaderPattern.FindStringSubmatch(out)
 	if header == nil {
 		l.Fatalf("opendkim added no signature:\n%s", out)

@@ -30,7 +30,8 @@ func TestBlackboxProbeAlerts(t *testing.T) {
 	}
 	const refusing, referring = "127.0.0.41:5353", "127.0.0.42:5353"
 	l.startKnot("refusing", refusing, map[string]string{"other.test.": soaRecord + "@ NS ns.invalid.\n"})
-	l.startKnot("referring", referring, map[string]string{"test.": soaRecord + "@ NS ns.invalid.\np-dns NS ns.invalid.\n"})
+	l.startKnot("referring", referring,
+		map[string]string{"test.": soaRecord + "@ NS ns.invalid.\np-dns NS ns.invalid.\n"})
 
 	guide, err := os.ReadFile("../../docs/how-to/install-cluster.md")
 	if err != nil {
@@ -46,7 +47,8 @@ global: {scrape_interval: 2s, evaluation_interval: 1s}
 rule_files: [alerts.yml]
 scrape_configs:
 `+regexp.MustCompile(`  - job_name: authd-probe\n(    .*\n)+`).FindString(string(guide)))
-	l.startProcess("prometheus", exec.Command(programs[0], "--config.file="+config, "--storage.tsdb.path="+config+".data", "--web.listen-address=127.0.0.1:9090"))
+	l.startProcess("prometheus", exec.Command(programs[0], "--config.file="+config,
+		"--storage.tsdb.path="+config+".data", "--web.listen-address=127.0.0.1:9090"))
 	prometheus := prometheusAPI("http://127.0.0.1:9090/api/v1/")
 	startExporter := func() *zonetest.Process {
 		return l.startProcess("blackbox", exec.Command(programs[1], "--config.file=../../deploy/blackbox.yml"))
@@ -64,7 +66,8 @@ scrape_configs:
 				`ALERTS{alertname="AuthdDNSDown",alertstate="firing"}`:      want.pages,
 			} {
 				var found struct{ Result []any }
-				if err := prometheus.getData("query?query="+url.QueryEscape(query), &found); err != nil || len(found.Result) != n {
+				err := prometheus.getData("query?query="+url.QueryEscape(query), &found)
+				if err != nil || len(found.Result) != n {
 					return fmt.Errorf("%s = %v, %v, want %d series", query, found.Result, err, n)
 				}
 			}

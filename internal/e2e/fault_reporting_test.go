@@ -36,9 +36,14 @@ func TestInjectedFaultsAreReportedAsIssues(t *testing.T) {
 	for _, fault := range slices.Concat(env.signingFaults(), env.nodeFaults(), env.zoneFaults(), env.nodeLossFaults()) {
 		start := time.Now()
 		fault.inject()
-		env.eventually(labStartTimeout, fault.description, func() error { _, err := env.findIssue(fault.want); return err })
+		env.eventually(labStartTimeout, fault.description, func() error {
+			_, err := env.findIssue(fault.want)
+			return err
+		})
 		fmt.Fprintf(&table, "| %s | `%s` | %.1f s |\n", fault.description, fault.want, time.Since(start).Seconds())
-		env.eventually(labSettleTimeout, "all views to show "+fault.want, func() error { return env.checkIssueShownEverywhere(fault.want) })
+		env.eventually(labSettleTimeout, "all views to show "+fault.want, func() error {
+			return env.checkIssueShownEverywhere(fault.want)
+		})
 	}
 	env.Logf("\n%s", &table)
 }
@@ -68,7 +73,11 @@ func startFaultEnv(l *lab) *faultEnv {
 	binary := l.buildAuthd("lab")
 	now := time.Now()
 	l.Setenv("AUTHD_LAB_TIME", fmt.Sprintf("%d,%d,%d", now.Unix(), now.UnixNano(), faultEnvClockSpeedup))
-	env := &faultEnv{internetEnv: &internetEnv{cluster: l.startAuthdDev(binary)}, parentZoneBackend: newDNSRelayBackend("127.0.0.11:5400"), clockStart: now}
+	env := &faultEnv{
+		internetEnv:       &internetEnv{cluster: l.startAuthdDev(binary)},
+		parentZoneBackend: newDNSRelayBackend("127.0.0.11:5400"),
+		clockStart:        now,
+	}
 	jar, err := cookiejar.New(nil)
 	if err != nil {
 		l.Fatal(err)
@@ -76,9 +85,11 @@ func startFaultEnv(l *lab) *faultEnv {
 	env.browser = &http.Client{Jar: jar, Timeout: labSettleTimeout, Transport: env.client.Transport}
 	env.startKnot("root", "127.0.0.10:5353", map[string]string{".": soaRecord + rootZone})
 	env.startDNSRelay(&env.relayedQueries, "root", newDNSRelayBackend("127.0.0.10:5353"), "192.0.2.10", "2001:db8::10")
-	delegation := nsRecords("p-dns", []string{"ns1.p-dns", "ns2.p-dns", "copy.p-dns"}) + "ns1.p-dns A 192.0.2.31\nns2.p-dns A 192.0.2.32\ncopy.p-dns A 192.0.2.33\n"
+	delegation := nsRecords("p-dns", []string{"ns1.p-dns", "ns2.p-dns", "copy.p-dns"}) +
+		"ns1.p-dns A 192.0.2.31\nns2.p-dns A 192.0.2.32\ncopy.p-dns A 192.0.2.33\n"
 	env.startKnot("test", env.parentZoneBackend.get(), map[string]string{"test.": faultEnvParentZone + delegation})
-	env.startKnot("test-lost", "127.0.0.11:5402", map[string]string{"test.": faultEnvParentZone + strings.Replace(delegation, "192.0.2.32", "192.0.2.99", 1)})
+	env.startKnot("test-lost", "127.0.0.11:5402",
+		map[string]string{"test.": faultEnvParentZone + strings.Replace(delegation, "192.0.2.32", "192.0.2.99", 1)})
 	env.startKnot("test-without", "127.0.0.11:5401", map[string]string{"test.": faultEnvParentZone})
 	env.startDNSRelay(&env.relayedQueries, "test.", env.parentZoneBackend, "192.0.2.11", "2001:db8::11")
 	env.startDNSRelay(&env.relayedQueries, "platform", newDNSRelayBackend(env.dnsAddr(1)), "192.0.2.31", "192.0.2.32")
@@ -102,7 +113,8 @@ func (env *faultEnv) signingFaults() []injectedFault {
 		{"Customers come, and no mail server asks for keys", "install_incomplete No mail server", func() {
 			env.mustRequest(1, "POST", "/v1/tenants", map[string]any{"id": "default"}, nil)
 			for i := range numFaultEnvCustomers {
-				env.mustRequest(1, "POST", "/v1/domains", map[string]any{"from": fmt.Sprintf("c%d.test", i), "tenant": "default", "mode": "cname"}, nil)
+				env.mustRequest(1, "POST", "/v1/domains",
+					map[string]any{"from": fmt.Sprintf("c%d.test", i), "tenant": "default", "mode": "cname"}, nil)
 			}
 		}},
 		{"A key is stolen", "compromised_keys", func() {
@@ -116,7 +128,9 @@ func (env *faultEnv) signingFaults() []injectedFault {
 			env.runCommandLine("domain add late.test --mode cname")
 		}},
 		{"A mail server's token has less than two weeks left", "credential_expiring", env.createExpiringToken},
-		{"The tenant of all customers is suspended", "many_domains_failing", func() { env.runCommandLine("tenant set default --suspended") }},
+		{"The tenant of all customers is suspended", "many_domains_failing", func() {
+			env.runCommandLine("tenant set default --suspended")
+		}},
 	}
 }
 
@@ -132,10 +146,15 @@ func (env *faultEnv) nodeFaults() []injectedFault {
 			})
 		}},
 		{"The last backup is 30 hours old (the test changes the node's note)", "backup_overdue saved on", func() {
-			env.overwriteFile(filepath.Join("node-1", "backup-saved"), fmt.Sprintln(time.Now().Add(-30*time.Hour).Unix(), 1))
+			env.overwriteFile(filepath.Join("node-1", "backup-saved"),
+				fmt.Sprintln(time.Now().Add(-30*time.Hour).Unix(), 1))
 		}},
-		{"The file of the key-encryption key is damaged", "kek_unavailable", func() { env.overwriteFile("kek", "no key\n") }},
-		{"The file of the API's certificate is damaged", "credential_expiring TLS", func() { env.overwriteFile(filepath.Join("node-3", "api.pem"), "no certificate\n") }},
+		{"The file of the key-encryption key is damaged", "kek_unavailable", func() {
+			env.overwriteFile("kek", "no key\n")
+		}},
+		{"The file of the API's certificate is damaged", "credential_expiring TLS", func() {
+			env.overwriteFile(filepath.Join("node-3", "api.pem"), "no certificate\n")
+		}},
 	}
 }
 
@@ -151,12 +170,16 @@ func (env *faultEnv) zoneFaults() []injectedFault {
 				customer.mustRequest(1, "GET", "/v1/setup", nil, nil)
 			}
 		}},
-		{"The parent zone lacks an address of a name server", "delegation_wrong", func() { env.runCommandLine("nameserver set ns1 192.0.2.31 127.0.0.1 --force") }},
+		{"The parent zone lacks an address of a name server", "delegation_wrong", func() {
+			env.runCommandLine("nameserver set ns1 192.0.2.31 127.0.0.1 --force")
+		}},
 		{"A name server has the address of a lost machine", "delegation_wrong points to", func() {
 			env.runCommandLine("nameserver set ns2 192.0.2.99 --force")
 			env.parentZoneBackend.set("127.0.0.11:5402")
 		}},
-		{"The parent zone no longer delegates the platform zone", "delegation_wrong cannot resolve", func() { env.parentZoneBackend.set("127.0.0.11:5401") }},
+		{"The parent zone no longer delegates the platform zone", "delegation_wrong cannot resolve", func() {
+			env.parentZoneBackend.set("127.0.0.11:5401")
+		}},
 		{"A secondary stops", "secondary_behind", func() {
 			env.secondary.Stop()
 			env.runCommandLine("record set www.p-dns.test A 192.0.2.80")
@@ -184,9 +207,11 @@ func (env *faultEnv) runCommandLine(line string) {
 func (env *faultEnv) createExpiringToken() {
 	const twoWeeks = 14 * 24 * time.Hour
 	env.eventually(labSettleTimeout, "a token for more than two weeks", func() error {
-		expiresAt := env.clockStart.Add(time.Since(env.clockStart)*faultEnvClockSpeedup + twoWeeks + time.Minute).Truncate(time.Second)
+		expiresAt := env.clockStart.Add(time.Since(env.clockStart)*faultEnvClockSpeedup +
+			twoWeeks + time.Minute).Truncate(time.Second)
 		var created struct{ Details api.Token }
-		env.mustRequest(1, "POST", "/v1/tokens", api.AddTokenRequest{Role: "signer", Note: "mx-2", ExpiresAt: &expiresAt}, &created)
+		env.mustRequest(1, "POST", "/v1/tokens",
+			api.AddTokenRequest{Role: "signer", Note: "mx-2", ExpiresAt: &expiresAt}, &created)
 		if expiresAt.Sub(created.Details.CreatedAt) <= twoWeeks {
 			return errors.New("request took so long that the token's lifetime is under two weeks")
 		}

@@ -48,7 +48,8 @@ func TestNodeFilesArePrivateWithZeroUmask(t *testing.T) {
 			}
 		}
 		for deadline := time.Now().Add(scriptTimeout); time.Now().Before(deadline); time.Sleep(scriptPollInterval) {
-			if snapshots, _ := filepath.Glob(filepath.Join(outDir, "dev", "node-1", "snapshots", "*", "state.bin")); len(snapshots) > 0 {
+			snapshots, _ := filepath.Glob(filepath.Join(outDir, "dev", "node-1", "snapshots", "*", "state.bin"))
+			if len(snapshots) > 0 {
 				break // if the snapshot never appears, the check below reports it
 			}
 		}
@@ -78,7 +79,8 @@ func TestNodeFilesArePrivateWithZeroUmask(t *testing.T) {
 	if err != nil {
 		t.Fatal(err)
 	}
-	for _, name := range []string{"raft.db", "state.bin", "meta.json", "audit-0001.jsonl", "reads-0001.jsonl", "applied", "kek", "env", "api.sock", "state.snapshot", "backup.token", "authority.pem"} {
+	for _, name := range []string{"raft.db", "state.bin", "meta.json", "audit-0001.jsonl", "reads-0001.jsonl",
+		"applied", "kek", "env", "api.sock", "state.snapshot", "backup.token", "authority.pem"} {
 		if !seen[name] {
 			t.Errorf("no file named %s was written, so its mode was not checked", name)
 		}

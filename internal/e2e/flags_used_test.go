@@ -56,17 +56,22 @@ func (rec *cliRequestRecorder) runCommand(args []string) (effects string, code i
 	rec.mu.Lock()
 	defer rec.mu.Unlock()
 	slices.Sort(rec.requests)
-	return fmt.Sprint(code, strings.Join(slices.Compact(rec.requests), "\n"), numberPattern.ReplaceAllString(out.String(), "N")), code
+	return fmt.Sprint(code, strings.Join(slices.Compact(rec.requests), "\n"),
+		numberPattern.ReplaceAllString(out.String(), "N")), code
 }
 
 // sampleFlagValues maps a flag's placeholder in the help text to a valid value.
 var sampleFlagValues = map[string]string{
-	"FILE": "typed", "ID": "acme", "N": "7", "ADDRESS": "192.0.2.77", "NAME": "typed", "URL": "https://typed.example", "DOMAIN": "typed.example",
-	"IP": "192.0.2.77", "DURATION": "3h", "TOKEN": "typed", "TAG": "nl", "POLICY": "v=DMARC1; p=reject", "NAME=VALUE": "typed=typed",
+	"FILE": "typed", "ID": "acme", "N": "7", "ADDRESS": "192.0.2.77",
+	"NAME": "typed", "URL": "https://typed.example", "DOMAIN": "typed.example",
+	"IP": "192.0.2.77", "DURATION": "3h", "TOKEN": "typed", "TAG": "nl",
+	"POLICY": "v=DMARC1; p=reject", "NAME=VALUE": "typed=typed",
 	"MODE": "cname", "MECHANISM": "ip4:192.0.2.77", "WORD": "typed", "TYPE": "TXT", "SECONDS": "777", "PORT": "77",
 	"HOST": "typed.p-dns.test", "DATE": "2026-12-01", "ZONE": "typed.example", "TEXT": "typed", "SELECTOR": "typed",
 	"REASON": "typed", "PREFIX": "192.0.2.0/25", "DAYS": "77", "PATTERN": "typed{n}", "ALL": "-all",
-	"'PREFERENCE HOST'": "10 typed.p-dns.test.", "#RRGGBB": "#112233", "CA": "ca.example", "STATE": "deleting", "ORIGINS": "https://typed.example", "1h": "3h", "HOST:PORT": "127.0.0.1:77", "IP:PORT": "127.0.0.1:77", "POOL": "typed",
+	"'PREFERENCE HOST'": "10 typed.p-dns.test.", "#RRGGBB": "#112233", "CA": "ca.example", "STATE": "deleting",
+	"ORIGINS": "https://typed.example", "1h": "3h",
+	"HOST:PORT": "127.0.0.1:77", "IP:PORT": "127.0.0.1:77", "POOL": "typed",
 }
 
 // helpExampleFiles holds the contents of the files that the help examples refer to.
@@ -81,12 +86,18 @@ var helpExampleFiles = map[string]string{
 // flagsAllowedNoEffect lists the flags that have no effect in [TestNoFlagIsIgnored], with the
 // condition that each one needs.
 var flagsAllowedNoEffect = map[string]string{
-	"--follow": "needs an applied change", "--save": "needs an applied change", "nameserver set --software": "needs an applied change",
-	"nameserver add --software":    "needs an applied change",
-	"domain import --skip-invalid": "needs an invalid line", "domain import --compare-node": "needs CNAME targets", "domain recover --skip-ownership-check": "needs an ID in the customer's DNS",
-	"domain recover --dry-run": "needs an ID in the customer's DNS", "backup restore --without-keys": "needs a backup", "backup restore --skip-integrity-check": "needs a backup",
-	"tenant set --reason": "needs a suspended tenant",
-	"pool set --open":     "needs a closed pool",
+	"--follow":                              "needs an applied change",
+	"--save":                                "needs an applied change",
+	"nameserver set --software":             "needs an applied change",
+	"nameserver add --software":             "needs an applied change",
+	"domain import --skip-invalid":          "needs an invalid line",
+	"domain import --compare-node":          "needs CNAME targets",
+	"domain recover --skip-ownership-check": "needs an ID in the customer's DNS",
+	"domain recover --dry-run":              "needs an ID in the customer's DNS",
+	"backup restore --without-keys":         "needs a backup",
+	"backup restore --skip-integrity-check": "needs a backup",
+	"tenant set --reason":                   "needs a suspended tenant",
+	"pool set --open":                       "needs a closed pool",
 }
 
 // TestNoFlagIsIgnored adds each flag of a command to each example in its help text. The flag must
@@ -117,7 +128,8 @@ func TestNoFlagIsIgnored(t *testing.T) {
 	apiProxy := httputil.NewSingleHostReverseProxy(&url.URL{Scheme: "http", Host: fmt.Sprintf("127.0.0.1:%d", apiPort)})
 	frontend := httptest.NewServer(http.HandlerFunc(func(rw http.ResponseWriter, r *http.Request) {
 		body := rec.recordRequest(r)
-		if r.Method == http.MethodGet || bytes.Contains(body, []byte(`"dry_run":true`)) || r.URL.Path == "/v1/import/recover-ids" {
+		if r.Method == http.MethodGet || bytes.Contains(body, []byte(`"dry_run":true`)) ||
+			r.URL.Path == "/v1/import/recover-ids" {
 			apiProxy.ServeHTTP(rw, r)
 			return
 		}
@@ -156,7 +168,9 @@ func TestNoFlagIsIgnored(t *testing.T) {
 				continue // the example needs a node's files
 			}
 			for _, flag := range slices.Concat(command.AllFlags(true)...) {
-				if flag.Name == "help" || flagsAllowedNoEffect["--"+flag.Name] != "" || flagsAllowedNoEffect[strings.TrimPrefix(command.FullPath(), "authd ")+" --"+flag.Name] != "" || flag.Group != nil && flag.Group.Key == "api" || slices.ContainsFunc(example, func(s string) bool {
+				if flag.Name == "help" || flagsAllowedNoEffect["--"+flag.Name] != "" ||
+					flagsAllowedNoEffect[strings.TrimPrefix(command.FullPath(), "authd ")+" --"+flag.Name] != "" ||
+					flag.Group != nil && flag.Group.Key == "api" || slices.ContainsFunc(example, func(s string) bool {
 					return s == "--"+flag.Name || strings.HasPrefix(s, "--"+flag.Name+"=")
 				}) {
 					continue
@@ -167,7 +181,8 @@ func TestNoFlagIsIgnored(t *testing.T) {
 				}
 				numFlags++
 				if with, _ := rec.runCommand(slices.Concat(example, []string{arg})); with == without {
-					t.Errorf("authd %s: adding %s has no effect, want different requests or output:\n%s", strings.Join(example, " "), arg, without)
+					t.Errorf("authd %s: adding %s has no effect, want different requests or output:\n%s",
+						strings.Join(example, " "), arg, without)
 				}
 			}
 		}
@@ -200,13 +215,17 @@ func helpExamples(command *kong.Node) (examples [][]string) {
 	for line := range strings.Lines(command.Detail) {
 		line, _, _ = strings.Cut(strings.TrimSpace(line), "   #")
 		line, found := strings.CutPrefix(line, "authd ")
-		if !found || strings.ContainsAny(line, "|>;$&") || !strings.HasPrefix(line+" ", strings.TrimPrefix(command.FullPath(), "authd ")+" ") {
+		if !found || strings.ContainsAny(line, "|>;$&") ||
+			!strings.HasPrefix(line+" ", strings.TrimPrefix(command.FullPath(), "authd ")+" ") {
 			continue
 		}
-		line = quotedArgPattern.ReplaceAllStringFunc(line, func(s string) string { return strings.ReplaceAll(s[1:len(s)-1], " ", "\x00") + "\x01" })
+		line = quotedArgPattern.ReplaceAllStringFunc(line, func(s string) string {
+			return strings.ReplaceAll(s[1:len(s)-1], " ", "\x00") + "\x01"
+		})
 		args := strings.Fields(line)
 		for i := range args {
-			args[i] = strings.NewReplacer("\x00", " ", "\x01", "", "send.customer.example", "send.acme.example").Replace(args[i])
+			args[i] = strings.NewReplacer("\x00", " ", "\x01", "",
+				"send.customer.example", "send.acme.example").Replace(args[i])
 		}
 		examples = append(examples, args)
 	}

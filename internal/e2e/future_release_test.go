@@ -21,8 +21,10 @@ var fastUpgradeSourceEdits = []sourceEdit{
 	{"cluster/snapshot_policy.go", "maxLogTailBytes   = 256 << 20", "maxLogTailBytes   = 4 << 10"},
 	{"cluster/snapshot_policy.go", "minTrailingLogs  = 1024", "minTrailingLogs  = 8"},
 	{"cluster/snapshot_policy.go", "maxTrailingBytes = 512 << 20", "maxTrailingBytes = 1 << 10"},
-	{"cluster/storage_version.go", "storageVersionPollInterval = time.Minute", "storageVersionPollInterval = 100 * time.Millisecond"},
-	{"cluster/storage_version.go", "storageVersionRaiseDelay = 24 * time.Hour", "storageVersionRaiseDelay = time.Second"},
+	{"cluster/storage_version.go", "storageVersionPollInterval = time.Minute",
+		"storageVersionPollInterval = 100 * time.Millisecond"},
+	{"cluster/storage_version.go", "storageVersionRaiseDelay = 24 * time.Hour",
+		"storageVersionRaiseDelay = time.Second"},
 	{"internal/apiserver/request/table.go", `"rotate-kek":`, `"lead": admin, "compare": admin, "rotate-kek":`},
 	{"internal/apiserver/nodes/members.go", "a.registerBackups(routes)", "a.registerBackups(routes)" + controlRoutes},
 	{"cluster/consistency.go", "type checksumRequest ", compareMethod + "type checksumRequest "},
@@ -93,8 +95,10 @@ func (a *Accounts) GreetTenant(w apply.Writer, c GreetTenant) (changed bool, r *
 	}
 	command := accounts.AddTenant{`},
 	// Add a field to PatchDomain and to Domain.
-	{"cluster/state/lifecycle.go", "}\n\nfunc (PatchDomain)", "\tColour string `cbor:\"90,keyasint,omitzero\" since:\"2\"`\n}\n\nfunc (PatchDomain)"},
-	{"internal/apiserver/domains/domains.go", "	if command.DMARC != nil {\n", `	if in.ReasonParam.Reason == "blue" {
+	{"cluster/state/lifecycle.go", "}\n\nfunc (PatchDomain)",
+		"\tColour string `cbor:\"90,keyasint,omitzero\" since:\"2\"`\n}\n\nfunc (PatchDomain)"},
+	{"internal/apiserver/domains/domains.go", "	if command.DMARC != nil {\n",
+		`	if in.ReasonParam.Reason == "blue" {
 		command.Colour = "blue"
 	}
 	if command.DMARC != nil {
@@ -102,13 +106,16 @@ func (a *Accounts) GreetTenant(w apply.Writer, c GreetTenant) (changed bool, r *
 	{"cluster/state/lifecycle.go", "func (w *writer) applyPatch(d, old *Domain, c PatchDomain) (r *apply.Rejection) {\n", "func (w *writer) applyPatch(d, old *Domain, c PatchDomain) (r *apply.Rejection) {\n\tif c.Colour != \"\" {\n\t\td.Colour = c.Colour\n\t}\n"},
 	{"cluster/state/domain.go", "\ntype Domain struct {\n", "\ntype Domain struct {\n\tColour string\n"},
 	{"cluster/state/stored_domain.go", "const domainFormatVersion = 1", "const domainFormatVersion = 2"},
-	{"cluster/state/stored_domain.go", "func (d *Domain) formatVersion() byte {\n", "func (d *Domain) formatVersion() byte {\n\tif d.Colour != \"\" {\n\t\treturn 2\n\t}\n"},
+	{"cluster/state/stored_domain.go", "func (d *Domain) formatVersion() byte {\n",
+		"func (d *Domain) formatVersion() byte {\n\tif d.Colour != \"\" {\n\t\treturn 2\n\t}\n"},
 	{"cluster/state/stored_domain.go", "func (c *domainCodec) lifecycle(d *Domain) {\n",
 		"func (c *domainCodec) lifecycle(d *Domain) {\n\tif c.formatVersion >= 2 {\n\t\tc.string(&d.Colour)\n\t}\n"},
 	// Change behavior at storage version 2.
-	{"cluster/state/accounts/tenant.go", "\ta.storeTenant(added)\n", "\tif w.StorageVersion() >= 2 {\n\t\tadded.CreatedAt++\n\t}\n\ta.storeTenant(added)\n"},
+	{"cluster/state/accounts/tenant.go", "\ta.storeTenant(added)\n",
+		"\tif w.StorageVersion() >= 2 {\n\t\tadded.CreatedAt++\n\t}\n\ta.storeTenant(added)\n"},
 	// Change the signature of setup links, which every node must be able to verify.
-	{"internal/apiserver/setup/links.go", "func linkMAC(", `func linkOwner(st state.State, d *state.Domain) *state.Domain {
+	{"internal/apiserver/setup/links.go", "func linkMAC(",
+		`func linkOwner(st state.State, d *state.Domain) *state.Domain {
 	if st.StorageVersion().Number < 2 {
 		return d
 	}
@@ -116,8 +123,10 @@ func (a *Accounts) GreetTenant(w apply.Writer, c GreetTenant) (changed bool, r *
 }
 
 func linkMAC(`},
-	{"internal/apiserver/setup/links.go", "secret := signedLinkSecret(key, d, ", "secret := signedLinkSecret(key, linkOwner(st, d), "},
-	{"internal/apiserver/setup/links.go", "linkMAC(key, raw[:linkMACOffset], d))\n", "linkMAC(key, raw[:linkMACOffset], d)) || hmac.Equal(raw[linkMACOffset:], linkMAC(key, raw[:linkMACOffset], linkOwner(st, d)))\n"},
+	{"internal/apiserver/setup/links.go", "secret := signedLinkSecret(key, d, ",
+		"secret := signedLinkSecret(key, linkOwner(st, d), "},
+	{"internal/apiserver/setup/links.go", "linkMAC(key, raw[:linkMACOffset], d))\n",
+		"linkMAC(key, raw[:linkMACOffset], d)) || hmac.Equal(raw[linkMACOffset:], linkMAC(key, raw[:linkMACOffset], linkOwner(st, d)))\n"},
 	{"cluster/state/key_clock.go", "func (t *tables) keyTiming() keys.Timing {\n",
 		`func (t *tables) keyTiming() keys.Timing {
 	timing := t.oldKeyTiming()
@@ -129,7 +138,8 @@ func linkMAC(`},
 
 func (t *tables) oldKeyTiming() keys.Timing {
 `},
-	{"zone/pool.go", "	out := &Pool{number: p.Number, serial: p.Serial}\n", "	if p.StorageVersion >= 2 && p.SPFAll == \"~all\" {\n		p.SPFAll = \"-all\"\n	}\n	out := &Pool{number: p.Number, serial: p.Serial}\n"},
+	{"zone/pool.go", "	out := &Pool{number: p.Number, serial: p.Serial}\n",
+		"	if p.StorageVersion >= 2 && p.SPFAll == \"~all\" {\n		p.SPFAll = \"-all\"\n	}\n	out := &Pool{number: p.Number, serial: p.Serial}\n"},
 }
 
 // writeGoBuildOverlay writes edited copies of source files to dir, and returns the path of a file
@@ -154,7 +164,8 @@ func writeGoBuildOverlay(t *testing.T, dir string, edits []sourceEdit) string {
 			t.Errorf("%s contains %q %d times, want exactly once", e.file, e.old, n)
 		}
 		replace[path] = filepath.Join(dir, strings.ReplaceAll(e.file, "/", "-"))
-		if err := os.WriteFile(replace[path], []byte(strings.Replace(string(text), e.old, e.new, 1)), 0o600); err != nil {
+		if err := os.WriteFile(replace[path],
+			[]byte(strings.Replace(string(text), e.old, e.new, 1)), 0o600); err != nil {
 			t.Fatal(err)
 		}
 	}
@@ -180,7 +191,8 @@ func TestReplicasAgreeAcrossVersionBump(t *testing.T) {
 	markLongParallel(t)
 	compileMu.Lock()
 	defer compileMu.Unlock()
-	c := exec.Command("go", "test", "-short", "-vet=off", "-overlay", writeGoBuildOverlay(t, t.TempDir(), nextReleaseSourceEdits), "-run", "^TestReplicasAgreeOnRandomLogs$", "../../cluster/state")
+	c := exec.Command("go", "test", "-short", "-vet=off", "-overlay", writeGoBuildOverlay(t, t.TempDir(),
+		nextReleaseSourceEdits), "-run", "^TestReplicasAgreeOnRandomLogs$", "../../cluster/state")
 	if out, err := c.CombinedOutput(); err != nil {
 		t.Errorf("determinism test on the next release: %v, want success\n%s", err, out)
 	}
@@ -195,7 +207,9 @@ func buildWithEdits(t *testing.T, path string, edits []sourceEdit) {
 	t.Helper()
 	compileMu.Lock()
 	defer compileMu.Unlock()
-	if out, err := exec.Command("go", "build", "-ldflags=-w", "-overlay", writeGoBuildOverlay(t, t.TempDir(), edits), "-o", path, "../../cmd/authd").CombinedOutput(); err != nil {
+	out, err := exec.Command("go", "build", "-ldflags=-w", "-overlay",
+		writeGoBuildOverlay(t, t.TempDir(), edits), "-o", path, "../../cmd/authd").CombinedOutput()
+	if err != nil {
 		t.Fatalf("building %s: %v\n%s", filepath.Base(path), err, out)
 	}
 }

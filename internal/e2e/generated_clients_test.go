@@ -46,7 +46,8 @@ const apiDocPath = "../../docs/how-to/application.md"
 // yield unusable clients.
 func TestGeneratedClientsWork(t *testing.T) {
 	skipIfShort(t)
-	zonetest.RequirePrograms(t, "node", filepath.Join(clientGeneratorDir, "installed"), oapiCodegenPath, "/usr/lib/python3/dist-packages/httpx/__init__.py")
+	zonetest.RequirePrograms(t, "node", filepath.Join(clientGeneratorDir, "installed"),
+		oapiCodegenPath, "/usr/lib/python3/dist-packages/httpx/__init__.py")
 	dir := t.TempDir()
 	modules, err := filepath.Abs(filepath.Join(clientGeneratorDir, "node_modules"))
 	if err == nil {
@@ -58,7 +59,8 @@ func TestGeneratedClientsWork(t *testing.T) {
 	if err != nil {
 		t.Fatal(err)
 	}
-	if err := os.WriteFile(filepath.Join(dir, "page.ts"), []byte(strings.Join(fencedCodeBlocks(t, apiDocPath, "ts"), "")), 0o600); err != nil {
+	if err := os.WriteFile(filepath.Join(dir, "page.ts"),
+		[]byte(strings.Join(fencedCodeBlocks(t, apiDocPath, "ts"), "")), 0o600); err != nil {
 		t.Fatal(err)
 	}
 	specDir, err := filepath.Abs("../../api")
@@ -95,7 +97,8 @@ func TestGeneratedClientsWork(t *testing.T) {
 
 	startNodeForAPIClients(t)
 	for program, wants := range map[string][]string{
-		"node built/with-openapi-fetch.js": {"._domainkey.fetch.example k3.", "link https://setup.acme.example/s/", "ready true", "removed"},
+		"node built/with-openapi-fetch.js": {"._domainkey.fetch.example k3.",
+			"link https://setup.acme.example/s/", "ready true", "removed"},
 		"node built/with-hey-api.js":       {"NS send.hey.example", "rotated"},
 		"/usr/bin/python3 with-redocly.py": {"NS send.python.example", "rotated"},
 		"with-oapi-codegen/built":          {"NS send.go.example", "rotated"},
@@ -114,7 +117,9 @@ func TestGeneratedClientsWork(t *testing.T) {
 // find it, trust its CA and authenticate as an application. It returns the path of the token file.
 func startNodeForAPIClients(t *testing.T) (tokenFile string) {
 	t.Helper()
-	o := startSingleNode(t, buildAuthd(t), "", func(*singleNode) string { return "[webhooks]\nallowed_private_networks = [\"127.0.0.0/8\"]\n" })
+	o := startSingleNode(t, buildAuthd(t), "", func(*singleNode) string {
+		return "[webhooks]\nallowed_private_networks = [\"127.0.0.0/8\"]\n"
+	})
 	o.mustRunCLI("nameserver", "add", "ns1", "192.0.2.53", "--force")
 	o.mustRunCLI("zone", "add", "p-dns.test")
 	o.mustRunCLI("pool", "add", "default", "--spf", "ip4:192.0.2.0/24")
@@ -122,7 +127,8 @@ func startNodeForAPIClients(t *testing.T) (tokenFile string) {
 	// Wait for the node to generate keys.
 	enoughKeys := regexp.MustCompile(`(?m)^authd_pregenerated_keys ([89]|\d\d+)$`)
 	for deadline := time.Now().Add(scriptTimeout); ; time.Sleep(scriptPollInterval) {
-		metrics, err := exec.Command("curl", "-sS", "--cacert", filepath.Join(o.dir, "ca.pem"), "-H", "Authorization: Bearer "+o.token, "https://"+loopbackAddr(o.apiPort)+"/metrics").Output()
+		metrics, err := exec.Command("curl", "-sS", "--cacert", filepath.Join(o.dir, "ca.pem"), "-H",
+			"Authorization: Bearer "+o.token, "https://"+loopbackAddr(o.apiPort)+"/metrics").Output()
 		if err == nil && enoughKeys.Match(metrics) {
 			break
 		}
@@ -173,7 +179,8 @@ func TestAPIDocExamplesWork(t *testing.T) {
 			t.Errorf("example returned %+v, %v, want state %q and no error detail", reply, err, want)
 		}
 	}
-	if err := os.WriteFile(filepath.Join(dir, "page.py"), []byte(strings.Join(fencedCodeBlocks(t, apiDocPath, "python"), "")), 0o600); err != nil {
+	if err := os.WriteFile(filepath.Join(dir, "page.py"),
+		[]byte(strings.Join(fencedCodeBlocks(t, apiDocPath, "python"), "")), 0o600); err != nil {
 		t.Fatal(err)
 	}
 	out := run("python3", "-c", "import page; d = page.add_customer('python', 'Snake Ltd', 'python.example'); print(d['setup_url'], page.send_mail('python', 'help@python.example', lambda *_: True))")

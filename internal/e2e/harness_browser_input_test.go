@@ -142,7 +142,8 @@ func (p *browserPage) setScriptsEnabled(enabled bool) {
 // origins.
 func (p *browserPage) sameOriginLinks() (paths []string) {
 	p.Helper()
-	for _, link := range evalJS[[]string](p, `[...document.querySelectorAll("a[href]:not([download])")].map(a => a.href.split("#")[0])`) {
+	for _, link := range evalJS[[]string](p,
+		`[...document.querySelectorAll("a[href]:not([download])")].map(a => a.href.split("#")[0])`) {
 		if path, sameOrigin := strings.CutPrefix(link, p.origin); sameOrigin {
 			paths = append(paths, path)
 		}

@@ -17,7 +17,8 @@ func TestBrowserHarnessDetectsPageDefects(t *testing.T) {
 	for _, tc := range []struct{ name, policy, body, want string }{
 		{"no defect", strictPolicy, "no defect", ""},
 		{"inline script", strictPolicy, `<script>1</script>`, "the content security policy forbids script-src"},
-		{"innerHTML assignment", strictPolicy, `<script src="markup.js"></script>`, "the content security policy forbids require-trusted-types-for"},
+		{"innerHTML assignment", strictPolicy, `<script src="markup.js"></script>`,
+			"the content security policy forbids require-trusted-types-for"},
 		{"cross-origin request", "", `<img alt="" src="http://localhost:1/pixel.png">`, "a request to another origin"},
 		{"uncaught exception", strictPolicy, `<script src="fails.js"></script>`, "a script failed"},
 		{"missing file", strictPolicy, `<script src="missing.js"></script>`, "missing.js answers 404"},

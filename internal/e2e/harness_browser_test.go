@@ -55,7 +55,8 @@ func startChromium(t *testing.T, flags ...chromedp.ExecAllocatorOption) *chromiu
 	}
 	// The defaults select an empty profile and turn off background network traffic.
 	options := append(chromedp.DefaultExecAllocatorOptions[:],
-		chromedp.ExecPath(program), chromedp.DisableGPU, chromedp.Flag("disable-quic", true), chromedp.Flag("disable-component-update", true))
+		chromedp.ExecPath(program), chromedp.DisableGPU, chromedp.Flag("disable-quic", true),
+		chromedp.Flag("disable-component-update", true))
 	if os.Getuid() == 0 {
 		options = append(options, chromedp.NoSandbox) // Chromium's sandbox does not work for root
 	}
@@ -115,7 +116,8 @@ func (p *browserPage) recordDefect(format string, args ...any) {
 func (p *browserPage) handleEvent(event any) {
 	switch e := event.(type) {
 	case *network.EventRequestWillBeSent:
-		if u, err := url.Parse(e.Request.URL); err == nil && (u.Scheme == "http" || u.Scheme == "https") && u.Scheme+"://"+u.Host != p.origin {
+		if u, err := url.Parse(e.Request.URL); err == nil &&
+			(u.Scheme == "http" || u.Scheme == "https") && u.Scheme+"://"+u.Host != p.origin {
 			p.recordDefect("a request to another origin: %s", e.Request.URL)
 		}
 	case *network.EventResponseReceived:
@@ -154,7 +156,9 @@ func runBrowserAction[T any](p *browserPage, a chromedp.Action[T]) T {
 // callCDP sends a Chrome DevTools Protocol command to p and returns its result.
 func callCDP[P, R any](p *browserPage, c cdp.Command[P, R], params P) R {
 	p.Helper()
-	return runBrowserAction(p, func(ctx context.Context, t *chromedp.Target) (R, error) { return cdp.Call(ctx, t, c, params) })
+	return runBrowserAction(p, func(ctx context.Context, t *chromedp.Target) (R, error) {
+		return cdp.Call(ctx, t, c, params)
+	})
 }
 
 // evalJS returns the value of a JavaScript expression, waiting for it if it is a promise.
@@ -223,7 +227,8 @@ func (p *browserPage) setViewport(width int64, dark bool) {
 	if dark {
 		scheme = "dark"
 	}
-	callCDP(p, emulation.SetDeviceMetricsOverride, emulation.SetDeviceMetricsOverrideParams{Width: width, Height: 900, DeviceScaleFactor: 1})
+	callCDP(p, emulation.SetDeviceMetricsOverride,
+		emulation.SetDeviceMetricsOverrideParams{Width: width, Height: 900, DeviceScaleFactor: 1})
 	callCDP(p, emulation.SetEmulatedMedia, emulation.SetEmulatedMediaParams{Features: []*emulation.MediaFeature{
 		{Name: "prefers-color-scheme", Value: scheme}, {Name: "prefers-reduced-motion", Value: "reduce"},
 	}})
@@ -267,10 +272,12 @@ func (p *browserPage) collectDefects() []string {
 	for _, width := range []int{1280, phoneViewportWidth} {
 		p.setViewport(int64(width), width == phoneViewportWidth)
 		if contentWidth := evalJS[int](p, `document.documentElement.scrollWidth`); contentWidth > width {
-			defects = append(defects, fmt.Sprintf("at %d px it scrolls sideways, to %d px: %s", width, contentWidth, evalJS[string](p, findOverflowJS)))
+			defects = append(defects, fmt.Sprintf("at %d px it scrolls sideways, to %d px: %s",
+				width, contentWidth, evalJS[string](p, findOverflowJS)))
 		}
 	}
-	defects = append(defects, p.runAccessibilityAudit("dark and narrow", `runOnly: ["color-contrast", "target-size"],`)...)
+	defects = append(defects,
+		p.runAccessibilityAudit("dark and narrow", `runOnly: ["color-contrast", "target-size"],`)...)
 	p.setViewport(1280, false)
 	return append(p.takeRecordedDefects(), defects...)
 }
@@ -317,7 +324,8 @@ func (p *browserPage) runAccessibilityAudit(viewport, options string) (defects [
 	}
 	for _, v := range violations {
 		for _, n := range v.Nodes {
-			defects = append(defects, fmt.Sprintf("%s: axe, %s: %s\n%s\n%s", viewport, v.ID, v.Help, n.HTML, n.FailureSummary))
+			defects = append(defects,
+				fmt.Sprintf("%s: axe, %s: %s\n%s\n%s", viewport, v.ID, v.Help, n.HTML, n.FailureSummary))
 		}
 	}
 	return defects

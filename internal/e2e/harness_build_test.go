@@ -39,12 +39,14 @@ var builtPrograms struct {
 func buildAuthd(t *testing.T) (binary string) {
 	t.Helper()
 	binary = filepath.Join(t.TempDir(), "authd")
-	sharedPath := filepath.Join(filepath.Dir(os.Args[0]), fmt.Sprintf("authd-%08x", crc32.ChecksumIEEE([]byte(os.Getenv("GOFLAGS")))))
+	sharedPath := filepath.Join(filepath.Dir(os.Args[0]),
+		fmt.Sprintf("authd-%08x", crc32.ChecksumIEEE([]byte(os.Getenv("GOFLAGS")))))
 	builtPrograms.Lock()
 	defer builtPrograms.Unlock()
 	if !builtPrograms.done[sharedPath] {
 		tieTestCacheToSources(t)
-		if out, err := exec.Command("go", "build", "-ldflags=-w", "-o", sharedPath, "../../cmd/authd").CombinedOutput(); err != nil {
+		out, err := exec.Command("go", "build", "-ldflags=-w", "-o", sharedPath, "../../cmd/authd").CombinedOutput()
+		if err != nil {
 			t.Fatalf("build authd: %v\n%s", err, out)
 		}
 		if builtPrograms.done == nil {

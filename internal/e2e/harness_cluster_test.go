@@ -57,7 +57,9 @@ func (l *lab) buildAuthd(tags string) string {
 	sharedPath := filepath.Join(filepath.Dir(os.Args[0]), "authd-"+tags+os.Getenv("CGO_ENABLED"))
 	// The flag -buildvcs=false is needed because, in a user namespace, the repository may appear to
 	// belong to another user.
-	cmd := exec.Command("flock", sharedPath+".lock", "sh", "-ec", `go build -buildvcs=false -ldflags=-w -tags "$1" -o "$2" ../../cmd/authd; cp "$2" "$3"`, "sh", tags, sharedPath, binary)
+	cmd := exec.Command("flock", sharedPath+".lock", "sh", "-ec",
+		`go build -buildvcs=false -ldflags=-w -tags "$1" -o "$2" ../../cmd/authd; cp "$2" "$3"`,
+		"sh", tags, sharedPath, binary)
 	if out, err := cmd.CombinedOutput(); err != nil {
 		l.Fatalf("build authd: %v\n%s", err, out)
 	}
@@ -83,8 +85,10 @@ func (l *lab) makeReleaseWithTags(part, tags string) (binary string) {
 	for _, platform := range []string{"arm64", "darwin-arm64"} {
 		l.writeFile("programs/"+platform+"/authd", "no test runs this")
 	}
-	l.runProgram("go", "-C", "../../deploy/release", "build", "-buildvcs=false", "-o", filepath.Join(l.dir, "release"), ".")
-	cmd := exec.Command(filepath.Join(l.dir, "release"), "-version", "v0.0.0+1.g0", "-time", "1", "-programs", programs, "-out", filepath.Join(l.dir, "dist"), "-only", part)
+	l.runProgram("go", "-C", "../../deploy/release", "build",
+		"-buildvcs=false", "-o", filepath.Join(l.dir, "release"), ".")
+	cmd := exec.Command(filepath.Join(l.dir, "release"), "-version", "v0.0.0+1.g0", "-time",
+		"1", "-programs", programs, "-out", filepath.Join(l.dir, "dist"), "-only", part)
 	cmd.Dir = "../.."
 	if out, err := cmd.CombinedOutput(); err != nil {
 		l.Fatalf("run release tool: %v\n%s", err, out)
@@ -117,7 +121,10 @@ func (l *lab) startAuthdDevIn(binary, dir string) *cluster {
 		return err
 	})
 	c.loadAdminToken()
-	c.client = &http.Client{Timeout: time.Minute, Transport: &http.Transport{TLSClientConfig: c.clientTLSConfig(), ForceAttemptHTTP2: true}}
+	c.client = &http.Client{
+		Timeout:   time.Minute,
+		Transport: &http.Transport{TLSClientConfig: c.clientTLSConfig(), ForceAttemptHTTP2: true},
+	}
 	return c
 }
 
@@ -210,7 +217,8 @@ func (c *cluster) mustRequest(i int, method, path string, body, result any) (r *
 			return nil
 		}
 		err = fmt.Errorf("status %d\n%s", r.status, r.body)
-		if !slices.Contains([]int{http.StatusTooManyRequests, http.StatusBadGateway, http.StatusServiceUnavailable, http.StatusGatewayTimeout}, r.status) {
+		if !slices.Contains([]int{http.StatusTooManyRequests, http.StatusBadGateway,
+			http.StatusServiceUnavailable, http.StatusGatewayTimeout}, r.status) {
 			err = fmt.Errorf("%w: %w", err, zonetest.ErrStopWaiting)
 		}
 		return err
@@ -226,7 +234,8 @@ func (c *cluster) mustRequest(i int, method, path string, body, result any) (r *
 // runCLI runs an authd command against node i and returns its combined output.
 func (c *cluster) runCLI(i int, args ...string) (string, error) {
 	cmd := exec.Command(c.binary, args...)
-	cmd.Env = append(os.Environ(), "AUTHD_YES=true", "AUTHD_ADDR="+c.apiURL(i), "AUTHD_TOKEN="+c.token, "AUTHD_CA_FILE="+c.caFile())
+	cmd.Env = append(os.Environ(), "AUTHD_YES=true", "AUTHD_ADDR="+c.apiURL(i),
+		"AUTHD_TOKEN="+c.token, "AUTHD_CA_FILE="+c.caFile())
 	out, err := cmd.CombinedOutput()
 	return string(out), err
 }
@@ -323,7 +332,8 @@ func (c *cluster) killAll(nodes ...int) {
 // requests.
 func (c *cluster) startNodeAndWait(i int) {
 	c.Helper()
-	p := c.startProcess(fmt.Sprintf("node-%d", i), exec.Command(c.binary, "serve", "--config", filepath.Join(c.dir, fmt.Sprintf("node-%d.toml", i))))
+	p := c.startProcess(fmt.Sprintf("node-%d", i),
+		exec.Command(c.binary, "serve", "--config", filepath.Join(c.dir, fmt.Sprintf("node-%d.toml", i))))
 	c.nodeProcesses[i] = p
 	c.eventually(labStartTimeout, fmt.Sprintf("node %d to answer", i), func() error {
 		if !p.IsRunning() {

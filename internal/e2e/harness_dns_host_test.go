@@ -43,7 +43,10 @@ func startFakeDNSProvider(t *testing.T, port int) *fakeDNSProvider {
 		if err != nil {
 			t.Fatal(err)
 		}
-		for _, s := range []*dns.Server{{PacketConn: socket, Handler: handler}, {Listener: listener, Handler: handler}} {
+		for _, s := range []*dns.Server{
+			{PacketConn: socket, Handler: handler},
+			{Listener: listener, Handler: handler},
+		} {
 			go s.ActivateAndServe()
 			t.Cleanup(func() { s.Shutdown() })
 		}

@@ -186,7 +186,8 @@ func (l *lab) startKnot(name, addr string, zones map[string]string) *zonetest.Pr
 	var conf strings.Builder
 	fmt.Fprintf(&conf, "server:\n  rundir: %s\n  listen: %s@%s\n  udp-workers: 1\n  tcp-workers: 1\n  background-workers: 1\n", dir, host, port)
 	fmt.Fprintf(&conf, "database:\n  storage: %s\nlog:\n  - target: stderr\n    any: warning\n", dir)
-	fmt.Fprintf(&conf, "template:\n  - id: default\n    storage: %s\n    zonefile-sync: -1\n    journal-content: none\nzone:\n", dir)
+	fmt.Fprintf(&conf,
+		"template:\n  - id: default\n    storage: %s\n    zonefile-sync: -1\n    journal-content: none\nzone:\n", dir)
 	i := 0
 	for apex, text := range zones {
 		file := fmt.Sprintf("%d.zone", i)
@@ -194,7 +195,8 @@ func (l *lab) startKnot(name, addr string, zones map[string]string) *zonetest.Pr
 		l.writeFile(filepath.Join(name, file), "$TTL 3600\n$ORIGIN "+apex+"\n"+text)
 		fmt.Fprintf(&conf, "  - domain: %s\n    file: %s\n", apex, file)
 	}
-	p := l.startProcess(name, exec.Command(l.requiredProgramPath("knotd"), "-c", l.writeFile(filepath.Join(name, "knot.conf"), conf.String())))
+	p := l.startProcess(name, exec.Command(l.requiredProgramPath("knotd"),
+		"-c", l.writeFile(filepath.Join(name, "knot.conf"), conf.String())))
 	for apex := range zones {
 		l.eventually(labStartTimeout, name+" to answer for "+apex, func() error {
 			if !p.IsRunning() {
@@ -248,7 +250,8 @@ func (l *lab) startUnbound(hints string, extra ...string) *zonetest.Process {
 remote-control:
   control-enable: no
 `, host, port, dir, l.writeFile(filepath.Join(filepath.Base(dir), "root.hints"), hints), strings.Join(extra, "\n  "))
-	p := l.startProcess("unbound", exec.Command(binary, "-d", "-c", l.writeFile(filepath.Join(filepath.Base(dir), "unbound.conf"), conf)))
+	p := l.startProcess("unbound",
+		exec.Command(binary, "-d", "-c", l.writeFile(filepath.Join(filepath.Base(dir), "unbound.conf"), conf)))
 	l.eventually(labStartTimeout, "unbound to answer", func() error {
 		if !p.IsRunning() {
 			return fmt.Errorf("process exited: %w", zonetest.ErrStopWaiting)

@@ -63,7 +63,8 @@ func (l *lab) requireAnswers(phase string, answers []expectedAnswer, servers ...
 	}
 	numQueries, mismatches := compareAllAnswers(answers, servers...)
 	if mismatches != nil {
-		l.Fatalf("%s: %d of %d answers are wrong, among them:\n%s", phase, len(mismatches), numQueries, strings.Join(mismatches[:min(len(mismatches), 5)], "\n"))
+		l.Fatalf("%s: %d of %d answers are wrong, among them:\n%s",
+			phase, len(mismatches), numQueries, strings.Join(mismatches[:min(len(mismatches), 5)], "\n"))
 	}
 	l.Logf("%s: %d correct answers from %d nodes over UDP and TCP", phase, numQueries, len(servers))
 }
@@ -109,7 +110,8 @@ func compareAnswers(network, server string, answers []expectedAnswer) (mismatche
 		m.SetEdns0(1232, false)
 		r, _, err := c.ExchangeWithConn(m, conn)
 		if err != nil {
-			return append(mismatches, fmt.Sprintf("%s %s: %s %s: %v", network, server, a.owner, dns.TypeToString[a.qtype], err))
+			return append(mismatches,
+				fmt.Sprintf("%s %s: %s %s: %v", network, server, a.owner, dns.TypeToString[a.qtype], err))
 		}
 		if err := a.checkResponse(r); err != nil {
 			mismatches = append(mismatches, fmt.Sprintf("%s %s: %v", network, server, err))
@@ -120,9 +122,11 @@ func compareAnswers(network, server string, answers []expectedAnswer) (mismatche
 
 // checkResponse returns an error unless r is a complete, authoritative response with a's records.
 func (a expectedAnswer) checkResponse(r *dns.Msg) error {
-	if got := canonicalRRset(r.Answer); got != a.records || r.Rcode != dns.RcodeSuccess || !r.Authoritative || r.Truncated {
+	got := canonicalRRset(r.Answer)
+	if got != a.records || r.Rcode != dns.RcodeSuccess || !r.Authoritative || r.Truncated {
 		return fmt.Errorf("%s %s: %s aa=%v tc=%v\n got %s\nwant %s",
-			a.owner, dns.TypeToString[a.qtype], dns.RcodeToString[r.Rcode], r.Authoritative, r.Truncated, got, a.records)
+			a.owner, dns.TypeToString[a.qtype], dns.RcodeToString[r.Rcode],
+			r.Authoritative, r.Truncated, got, a.records)
 	}
 	return nil
 }
@@ -131,13 +135,15 @@ func (a expectedAnswer) checkResponse(r *dns.Msg) error {
 func (l *lab) requireAnswerWithDig(server string, a expectedAnswer) {
 	l.Helper()
 	host, port, _ := strings.Cut(server, ":")
-	out := l.runProgram("dig", "@"+host, "-p", port, "+noall", "+answer", "+norecurse", "+tries=1", "-q", a.owner, "-t", dns.TypeToString[a.qtype])
+	out := l.runProgram("dig", "@"+host, "-p", port, "+noall", "+answer",
+		"+norecurse", "+tries=1", "-q", a.owner, "-t", dns.TypeToString[a.qtype])
 	var rrs []dns.RR
 	zp := dns.NewZoneParser(strings.NewReader(out), ".", "")
 	for rr, ok := zp.Next(); ok; rr, ok = zp.Next() {
 		rrs = append(rrs, rr)
 	}
 	if got := canonicalRRset(rrs); got != a.records || zp.Err() != nil {
-		l.Fatalf("dig %s %s at %s (%v):\n got %s\nwant %s", a.owner, dns.TypeToString[a.qtype], server, zp.Err(), got, a.records)
+		l.Fatalf("dig %s %s at %s (%v):\n got %s\nwant %s",
+			a.owner, dns.TypeToString[a.qtype], server, zp.Err(), got, a.records)
 	}
 }

@@ -117,22 +117,51 @@ func (g *glewlwydOIDCProvider) provision(redirectURI string, userGroups map[stri
 		g.Fatal(err)
 	}
 	private := pem.EncodeToMemory(&pem.Block{Type: "RSA PRIVATE KEY", Bytes: x509.MarshalPKCS1PrivateKey(key)})
-	g.mustRequest(admin, "POST", "/mod/plugin/", map[string]any{"module": "oidc", "name": "oidc", "display_name": "", "parameters": map[string]any{
-		"iss": g.baseURL + "/api/oidc", "jwt-type": "rsa", "jwt-key-size": "256", "key": string(private),
-		"cert":                  string(pem.EncodeToMemory(&pem.Block{Type: "PUBLIC KEY", Bytes: public})),
-		"access-token-duration": 3600, "refresh-token-duration": 3600, "code-duration": 600, "refresh-token-rolling": true,
-		"allow-non-oidc": false, "auth-type-code-enabled": true, "auth-type-token-enabled": false, "auth-type-id-token-enabled": true,
-		"auth-type-none-enabled": false, "auth-type-password-enabled": false, "auth-type-client-enabled": false, "auth-type-refresh-enabled": false,
-		"pkce-allowed": true, "pkce-required": true, "pkce-method-plain-allowed": false,
-		"claims": []any{map[string]any{"name": "groups", "user-property": "groups", "type": "string", "mandatory": true, "on-demand": false}},
-	}})
+	g.mustRequest(admin, "POST", "/mod/plugin/", map[string]any{
+		"module":       "oidc",
+		"name":         "oidc",
+		"display_name": "",
+		"parameters": map[string]any{
+			"iss": g.baseURL + "/api/oidc", "jwt-type": "rsa", "jwt-key-size": "256", "key": string(private),
+			"cert":                  string(pem.EncodeToMemory(&pem.Block{Type: "PUBLIC KEY", Bytes: public})),
+			"access-token-duration": 3600, "refresh-token-duration": 3600,
+			"code-duration": 600, "refresh-token-rolling": true,
+			"allow-non-oidc": false, "auth-type-code-enabled": true,
+			"auth-type-token-enabled": false, "auth-type-id-token-enabled": true,
+			"auth-type-none-enabled": false, "auth-type-password-enabled": false,
+			"auth-type-client-enabled": false, "auth-type-refresh-enabled": false,
+			"pkce-allowed": true, "pkce-required": true, "pkce-method-plain-allowed": false,
+			"claims": []any{
+				map[string]any{
+					"name":          "groups",
+					"user-property": "groups",
+					"type":          "string",
+					"mandatory":     true,
+					"on-demand":     false,
+				},
+			},
+		},
+	})
 	g.mustRequest(admin, "POST", "/client/", map[string]any{
-		"client_id": "authd", "name": "authd", "confidential": true, "password": "a-secret", "client_secret": "a-secret", "enabled": true, "scope": []string{},
-		"redirect_uri": []string{redirectURI}, "authorization_type": []string{"code"}, "token_endpoint_auth_method": []string{"client_secret_basic"},
+		"client_id":                  "authd",
+		"name":                       "authd",
+		"confidential":               true,
+		"password":                   "a-secret",
+		"client_secret":              "a-secret",
+		"enabled":                    true,
+		"scope":                      []string{},
+		"redirect_uri":               []string{redirectURI},
+		"authorization_type":         []string{"code"},
+		"token_endpoint_auth_method": []string{"client_secret_basic"},
 	})
 	for name, groups := range userGroups {
 		g.mustRequest(admin, "POST", "/user/", map[string]any{
-			"username": name, "name": name, "password": "secret of " + name, "enabled": true, "scope": []string{"openid"}, "groups": groups,
+			"username": name,
+			"name":     name,
+			"password": "secret of " + name,
+			"enabled":  true,
+			"scope":    []string{"openid"},
+			"groups":   groups,
 		})
 	}
 }
@@ -142,9 +171,13 @@ func (g *glewlwydOIDCProvider) newHTTPClient() *http.Client {
 	if err != nil {
 		g.Fatal(err)
 	}
-	return &http.Client{Jar: jar, Timeout: 30 * time.Second, CheckRedirect: func(r *http.Request, _ []*http.Request) error {
-		return http.ErrUseLastResponse
-	}}
+	return &http.Client{
+		Jar:     jar,
+		Timeout: 30 * time.Second,
+		CheckRedirect: func(r *http.Request, _ []*http.Request) error {
+			return http.ErrUseLastResponse
+		},
+	}
 }
 
 func (g *glewlwydOIDCProvider) mustRequest(c *http.Client, method, path string, body any) {

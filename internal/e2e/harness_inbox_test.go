@@ -124,13 +124,17 @@ func (in *smtpInbox) serveSMTP(c *textproto.Conn) {
 }
 
 // signatureTagPatterns extract the s= (selector) and d= (domain) tags from a DKIM-Signature field.
-var signatureTagPatterns = map[string]*regexp.Regexp{"s": regexp.MustCompile(`(?:^|;)\s*s=([^;\s]+)`), "d": regexp.MustCompile(`(?:^|;)\s*d=([^;\s]+)`)}
+var signatureTagPatterns = map[string]*regexp.Regexp{
+	"s": regexp.MustCompile(`(?:^|;)\s*s=([^;\s]+)`),
+	"d": regexp.MustCompile(`(?:^|;)\s*d=([^;\s]+)`),
+}
 
 // headerValues returns the values of all header fields with the given name. It does not use
 // net/mail, which rejects the malformed headers that some tests send.
 func headerValues(text []byte, name string) (values []string) {
 	header, _, _ := bytes.Cut(text, []byte("\r\n\r\n"))
-	for _, match := range regexp.MustCompile(`(?i)(?:^|\n)`+name+`[ \t]*:[ \t]*((?:[^\n]*\n[ \t])*[^\r\n]*)`).FindAllSubmatch(header, -1) {
+	for _, match := range regexp.MustCompile(`(?i)(?:^|\n)`+name+
+		`[ \t]*:[ \t]*((?:[^\n]*\n[ \t])*[^\r\n]*)`).FindAllSubmatch(header, -1) {
 		values = append(values, string(match[1]))
 	}
 	return values
@@ -247,14 +251,17 @@ func (s *mailSender) sendViaSendmail(from string) error {
 
 // sloppyMailReplacer rewrites a message the way careless programs write it: with a folded header,
 // 8-bit text, a long line and trailing white space.
-var sloppyMailReplacer = strings.NewReplacer("Subject: Your order", "Subject:Ihre\r\n\tBestellung  f\xfcr", "Thank you.", "Danke sch\xf6n. \t\r\n.\r\n"+strings.Repeat("long ", 199)+"\r\n\r\n \r\n")
+var sloppyMailReplacer = strings.NewReplacer("Subject: Your order", "Subject:Ihre\r\n\tBestellung  f\xfcr",
+	"Thank you.", "Danke sch\xf6n. \t\r\n.\r\n"+strings.Repeat("long ", 199)+"\r\n\r\n \r\n")
 
 // composeAndSend composes a message from the given domain and passes it to transmit. If that
 // succeeds, it records the message ID.
 func (s *mailSender) composeAndSend(from string, transmit func(mailFrom string, text []byte) error) error {
 	id := fmt.Sprintf("<%d.%s@%s>", len(s.acceptedMessageIDs), s.name, from)
-	text := fmt.Sprintf("From: Shop <news@%s>\r\nTo: "+recipientAddress+"\r\nSubject: Your order %d\r\nDate: %s\r\nMessage-ID: %s\r\n"+
-		"MIME-Version: 1.0\r\nContent-Type: text/plain; charset=utf-8\r\n\r\nThank you.\r\n", from, len(s.acceptedMessageIDs), time.Now().Format(time.RFC1123Z), id)
+	text := fmt.Sprintf("From: Shop <news@%s>\r\nTo: "+recipientAddress+
+		"\r\nSubject: Your order %d\r\nDate: %s\r\nMessage-ID: %s\r\n"+
+		"MIME-Version: 1.0\r\nContent-Type: text/plain; charset=utf-8\r\n\r\nThank you.\r\n",
+		from, len(s.acceptedMessageIDs), time.Now().Format(time.RFC1123Z), id)
 	if s.name == "milter" {
 		text = sloppyMailReplacer.Replace(text)
 	}
@@ -268,7 +275,10 @@ func (s *mailSender) composeAndSend(from string, transmit func(mailFrom string, 
 // submitSMTP sends a message to server from the source address local. It authenticates as the user
 // login unless that is empty.
 func submitSMTP(local, server, login, mailFrom string, text []byte) error {
-	c, err := (&net.Dialer{LocalAddr: &net.TCPAddr{IP: net.ParseIP(local)}, Timeout: labSettleTimeout}).Dial("tcp", server)
+	c, err := (&net.Dialer{
+		LocalAddr: &net.TCPAddr{IP: net.ParseIP(local)},
+		Timeout:   labSettleTimeout,
+	}).Dial("tcp", server)
 	if err != nil {
 		return err
 	}
@@ -348,5 +358,6 @@ func (s *mailSender) sendUntilReceivedMatches(from string, matches func(received
 			}
 		}
 	}
-	return time.Time{}, fmt.Errorf("%s: none of %d sent messages arrived and matched", from, len(s.acceptedMessageIDs)-first)
+	return time.Time{}, fmt.Errorf("%s: none of %d sent messages arrived and matched",
+		from, len(s.acceptedMessageIDs)-first)
 }

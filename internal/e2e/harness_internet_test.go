@@ -69,7 +69,8 @@ func startInternetEnv(c *cluster, extraZones ...string) *internetEnv {
 	example := soaRecord + "@ NS a.nic\na.nic A 192.0.2.12\na.nic AAAA 2001:db8::12\n" + delegation
 	test := soaRecord + "@ NS a.nic\na.nic A 192.0.2.11\na.nic AAAA 2001:db8::11\n" + delegation
 	for _, z := range append([]string{"customer", "customer2"}, extraZones...) {
-		test += nsRecords(z, []string{"ns1." + z, "ns2." + z}) + hostAddressRecords("ns1."+z, 21) + hostAddressRecords("ns2."+z, 22)
+		test += nsRecords(z, []string{"ns1." + z, "ns2." + z}) +
+			hostAddressRecords("ns1."+z, 21) + hostAddressRecords("ns2."+z, 22)
 	}
 	env.startKnot("root", "127.0.0.10:5353", map[string]string{".": soaRecord + rootZone})
 	env.startKnot("tld-test", "127.0.0.11:5353", map[string]string{"test.": test})
@@ -78,7 +79,8 @@ func startInternetEnv(c *cluster, extraZones ...string) *internetEnv {
 	env.tldBackends = [2]*dnsRelayBackend{newDNSRelayBackend("127.0.0.11:5353"), newDNSRelayBackend("127.0.0.12:5353")}
 	env.startDNSRelay(&env.relayedQueries, "test.", env.tldBackends[0], "192.0.2.11", "2001:db8::11")
 	env.startDNSRelay(&env.relayedQueries, "example.", env.tldBackends[1], "192.0.2.12", "2001:db8::12")
-	env.startDNSRelay(&env.relayedQueries, "customer", newDNSRelayBackend("127.0.0.21:5353"), "192.0.2.21", "192.0.2.22", "2001:db8::21", "2001:db8::22")
+	env.startDNSRelay(&env.relayedQueries, "customer", newDNSRelayBackend("127.0.0.21:5353"),
+		"192.0.2.21", "192.0.2.22", "2001:db8::21", "2001:db8::22")
 	env.platformNSBackends = [2]*dnsRelayBackend{newDNSRelayBackend(c.dnsAddr(1)), newDNSRelayBackend(c.dnsAddr(2))}
 	env.startDNSRelay(&env.relayedQueries, "platform", env.platformNSBackends[0], "192.0.2.31", "2001:db8::31")
 	env.startDNSRelay(&env.relayedQueries, "platform", env.platformNSBackends[1], "192.0.2.32", "2001:db8::32")
@@ -95,7 +97,8 @@ func (c *cluster) configurePublicPlatform() {
 			"addresses": []string{fmt.Sprintf("192.0.2.3%d", i+1), fmt.Sprintf("2001:db8::3%d", i+1)},
 		}, nil)
 	}
-	c.mustRequest(1, "PATCH", "/v1/zones/p-dns.example?wait=propagated", map[string]any{"contact": "hostmaster.p-dns.example"}, nil)
+	c.mustRequest(1, "PATCH", "/v1/zones/p-dns.example?wait=propagated",
+		map[string]any{"contact": "hostmaster.p-dns.example"}, nil)
 	c.createPoolsAndTenant("default")
 }
 
@@ -116,7 +119,8 @@ func (c *cluster) createPoolsAndTenant(pools ...string) {
 // addDomain adds a domain for the tenant acme and returns the API's response.
 func (c *cluster) addDomain(domain, mode string) (d domainResponse) {
 	c.Helper()
-	c.mustRequest(1, "POST", "/v1/domains?wait=propagated", map[string]any{"tenant": "acme", "from": domain, "mode": mode, "pool": "default"}, &d)
+	c.mustRequest(1, "POST", "/v1/domains?wait=propagated",
+		map[string]any{"tenant": "acme", "from": domain, "mode": mode, "pool": "default"}, &d)
 	return d
 }
 
@@ -140,7 +144,8 @@ func (env *internetEnv) startCustomerZones(records map[string]string) {
 	env.Helper()
 	zones := map[string]string{}
 	for apex, added := range records {
-		zones[apex] = soaRecord + nsRecords("@", []string{"ns1", "ns2"}) + hostAddressRecords("ns1", 21) + hostAddressRecords("ns2", 22) + added
+		zones[apex] = soaRecord + nsRecords("@", []string{"ns1", "ns2"}) +
+			hostAddressRecords("ns1", 21) + hostAddressRecords("ns2", 22) + added
 	}
 	env.startKnot("customers", "127.0.0.21:5353", zones)
 }
@@ -164,7 +169,12 @@ func lookupTXTAt(server, name string) ([]string, error) {
 	}
 	if r.Rcode != dns.RcodeSuccess {
 		// SERVFAIL is a temporary error, after which receivers retry (RFC 6376, section 6.1.2).
-		return nil, &net.DNSError{Err: dns.RcodeToString[r.Rcode], Name: name, IsTemporary: r.Rcode == dns.RcodeServerFailure, IsNotFound: r.Rcode == dns.RcodeNameError}
+		return nil, &net.DNSError{
+			Err:         dns.RcodeToString[r.Rcode],
+			Name:        name,
+			IsTemporary: r.Rcode == dns.RcodeServerFailure,
+			IsNotFound:  r.Rcode == dns.RcodeNameError,
+		}
 	}
 	var texts []string
 	for _, rr := range r.Answer {
@@ -178,5 +188,7 @@ func lookupTXTAt(server, name string) ([]string, error) {
 // txtRecordBody returns a request body that sets the TXT records at name, or deletes them if there
 // are no values.
 func txtRecordBody(name string, ttl int, values ...string) map[string]any {
-	return map[string]any{"items": []map[string]any{{"name": name, "type": "TXT", "ttl": ttl, "values": append([]string{}, values...)}}}
+	return map[string]any{
+		"items": []map[string]any{{"name": name, "type": "TXT", "ttl": ttl, "values": append([]string{}, values...)}},
+	}
 }

@@ -77,14 +77,21 @@ func requireMailServers(t *testing.T) {
 // run the agent.
 func (env *internetEnv) newMailHost(name, address string, users ...string) *mailHost {
 	env.Helper()
-	h := &mailHost{internetEnv: env, name: name, address: address, agentUser: users[0], sendmailPath: "/usr/sbin/sendmail"}
+	h := &mailHost{
+		internetEnv:  env,
+		name:         name,
+		address:      address,
+		agentUser:    users[0],
+		sendmailPath: "/usr/sbin/sendmail",
+	}
 	packages, err := filepath.Abs(mailPackagesDir)
 	if err != nil {
 		env.Fatal(err)
 	}
 	env.runProgram("ip", "addr", "add", address+"/8", "dev", "lo")
 	stateDir := filepath.Join(env.lab.dir, "host-"+name)
-	args := []string{"--mount", "--propagation", "private", "bash", "-c", mailHostSetupScript, "bash", stateDir, packages}
+	args := []string{"--mount", "--propagation", "private", "bash",
+		"-c", mailHostSetupScript, "bash", stateDir, packages}
 	p := env.startProcess("host-"+name, exec.Command(env.requiredProgramPath("unshare"), append(args, users...)...))
 	env.eventually(labSettleTimeout, "mail host "+name, func() error {
 		pid, err := os.ReadFile(stateDir + ".pid")
@@ -112,7 +119,8 @@ func (h *mailHost) writeHostFile(path, text string) {
 
 // hostCommand returns a command that runs on the mail host.
 func (h *mailHost) hostCommand(args ...string) *exec.Cmd {
-	return exec.Command(h.requiredProgramPath("nsenter"), append([]string{"--mount=/proc/" + h.namespaceHolderPID + "/ns/mnt"}, args...)...)
+	return exec.Command(h.requiredProgramPath("nsenter"),
+		append([]string{"--mount=/proc/" + h.namespaceHolderPID + "/ns/mnt"}, args...)...)
 }
 
 // runShell runs shell commands on the mail host and fails the test if one fails.
@@ -129,8 +137,10 @@ func (h *mailHost) startAgent(extraConfig string) {
 	h.Helper()
 	config := signingDocExample(h.lab, "nodes = [") + extraConfig
 	for from, to := range map[string]string{
-		"https://192.0.2.11:8301": h.apiURL(1), "https://192.0.2.12:8301": h.apiURL(2), "https://192.0.2.13:8301": h.apiURL(3),
-		"127.0.0.1:8200": h.address + ":8200",
+		"https://192.0.2.11:8301": h.apiURL(1),
+		"https://192.0.2.12:8301": h.apiURL(2),
+		"https://192.0.2.13:8301": h.apiURL(3),
+		"127.0.0.1:8200":          h.address + ":8200",
 	} {
 		config = replaceOnce(h.lab, config, from, to)
 	}
@@ -155,7 +165,12 @@ func (h *mailHost) replaceAgentToken() {
 		Secret  string
 		Details struct{ ID string }
 	}
-	request := map[string]any{"role": "signer", "enforces_from": true, "allowed_subnets": []string{"127.0.0.0/8"}, "note": h.name}
+	request := map[string]any{
+		"role":            "signer",
+		"enforces_from":   true,
+		"allowed_subnets": []string{"127.0.0.0/8"},
+		"note":            h.name,
+	}
 	request["tracked"] = h.writesKeyFiles
 	if h.usesRemoteSigning {
 		request["key_location"] = "nodes"
@@ -185,7 +200,8 @@ func (h *mailHost) setOfflineKeyCacheTime(duration string) {
 
 // commandAsAgentUser is like hostCommand, but the command runs as the agent's user.
 func (h *mailHost) commandAsAgentUser(args ...string) *exec.Cmd {
-	return h.hostCommand(append([]string{"setpriv", "--reuid", h.agentUser, "--regid", h.agentUser, "--clear-groups"}, args...)...)
+	return h.hostCommand(append([]string{"setpriv", "--reuid", h.agentUser, "--regid", h.agentUser, "--clear-groups"},
+		args...)...)
 }
 
 // signingDocExample returns the only example in docs/how-to/mail-servers.md that contains substr.
@@ -265,7 +281,8 @@ func (h *mailHost) restartPostfix() {
 			return nil
 		})
 	}
-	h.postfix = h.startProcess("postfix-"+h.name, h.hostCommand("/usr/lib/postfix/sbin/master", "-d", "-c", "/etc/postfix"))
+	h.postfix = h.startProcess("postfix-"+h.name,
+		h.hostCommand("/usr/lib/postfix/sbin/master", "-d", "-c", "/etc/postfix"))
 	h.eventually(labStartTimeout, "Postfix on "+h.name, func() error {
 		c, err := net.Dial("tcp", h.address+":25")
 		if err == nil {
@@ -284,7 +301,8 @@ func (h *mailHost) startRspamdWithPostfix() {
 		config = strings.Replace(config, "127.0.0.1:8200", h.address+":8200", 1)
 		h.writeHostFile("/etc/rspamd/local.d/"+file, config)
 	}
-	h.writeHostFile("/etc/rspamd/rspamd.local.lua", strings.Replace(signingDocExample(h.lab, "-- /etc/rspamd/rspamd.local.lua"), "127.0.0.1:8200", h.address+":8200", 1))
+	h.writeHostFile("/etc/rspamd/rspamd.local.lua", strings.Replace(signingDocExample(h.lab,
+		"-- /etc/rspamd/rspamd.local.lua"), "127.0.0.1:8200", h.address+":8200", 1))
 	h.startRspamd()
 	h.startPostfix("inet:127.0.0.1:11332")
 }
@@ -293,7 +311,8 @@ func (h *mailHost) startRspamdWithPostfix() {
 func (h *mailHost) startRspamd() {
 	h.Helper()
 	h.writeHostFile("/etc/rspamd/tlds", "test\nexample\n")
-	h.writeHostFile("/etc/rspamd/local.d/options.inc", `filters = "dkim"; url_tld = "/etc/rspamd/tlds"; disable_hyperscan = true;`)
+	h.writeHostFile("/etc/rspamd/local.d/options.inc",
+		`filters = "dkim"; url_tld = "/etc/rspamd/tlds"; disable_hyperscan = true;`)
 	h.writeHostFile("/etc/rspamd/local.d/logging.inc", `type = "console"; level = "notice";`)
 	h.writeHostFile("/etc/rspamd/rspamd.conf.local", `lang_detection { languages = "/nonexistent/*"; }`)
 	h.runShell(`for m in /etc/rspamd/modules.d/*.conf; do
@@ -371,8 +390,10 @@ func (h *mailHost) startExim() {
 	h.Helper()
 	h.sendmailPath = "/usr/sbin/exim4"
 	h.startAgent(signingDocExample(h.lab, `format = "exim"`))
-	h.writeHostFile("/etc/exim4/exim4.conf", fmt.Sprintf(eximConfig, h.address, inboxAddress, signingDocExample(h.lab, "# at the top"),
-		signingDocExample(h.lab, "# in the ACL of"), signingDocExample(h.lab, "# the first router"), signingDocExample(h.lab, "# in the transport")))
+	h.writeHostFile("/etc/exim4/exim4.conf",
+		fmt.Sprintf(eximConfig, h.address, inboxAddress, signingDocExample(h.lab, "# at the top"),
+			signingDocExample(h.lab, "# in the ACL of"), signingDocExample(h.lab, "# the first router"),
+			signingDocExample(h.lab, "# in the transport")))
 	h.runShell(`install -d -o Debian-exim -g Debian-exim /var/spool/exim4 /var/log/exim4`)
 	h.startProcess("exim", h.hostCommand("exim4", "-bdf", "-q1s"))
 	h.Cleanup(func() {

@@ -33,22 +33,46 @@ type fakeOIDCProvider struct {
 }
 
 // startFakeOIDCProvider starts a provider whose only client is the console.
-func startFakeOIDCProvider(t *testing.T, redirectURI, secret, groupsScope string, userClaims map[string]map[string]any) *fakeOIDCProvider {
+func startFakeOIDCProvider(t *testing.T, redirectURI, secret, groupsScope string,
+	userClaims map[string]map[string]any) *fakeOIDCProvider {
 	t.Helper()
 	key, err := rsa.GenerateKey(rand.Reader, 2048)
 	if err != nil {
 		t.Fatal(err)
 	}
-	p := &fakeOIDCProvider{T: t, redirectURI: redirectURI, clientSecret: secret, groupsScope: groupsScope, userClaims: userClaims, authRequestByCode: map[string]url.Values{}}
+	p := &fakeOIDCProvider{
+		T:                 t,
+		redirectURI:       redirectURI,
+		clientSecret:      secret,
+		groupsScope:       groupsScope,
+		userClaims:        userClaims,
+		authRequestByCode: map[string]url.Values{},
+	}
 	mux := http.NewServeMux()
 	mux.HandleFunc("GET /.well-known/openid-configuration", func(w http.ResponseWriter, _ *http.Request) {
 		p.writeJSON(w, http.StatusOK, map[string]any{
-			"issuer": p.issuerURL, "authorization_endpoint": p.issuerURL + "/auth", "token_endpoint": p.issuerURL + "/token", "jwks_uri": p.issuerURL + "/keys",
-			"response_types_supported": []string{"code"}, "subject_types_supported": []string{"public"}, "id_token_signing_alg_values_supported": []string{"RS256"},
+			"issuer":                                p.issuerURL,
+			"authorization_endpoint":                p.issuerURL + "/auth",
+			"token_endpoint":                        p.issuerURL + "/token",
+			"jwks_uri":                              p.issuerURL + "/keys",
+			"response_types_supported":              []string{"code"},
+			"subject_types_supported":               []string{"public"},
+			"id_token_signing_alg_values_supported": []string{"RS256"},
 		})
 	})
 	mux.HandleFunc("GET /keys", func(w http.ResponseWriter, _ *http.Request) {
-		p.writeJSON(w, http.StatusOK, map[string]any{"keys": []any{map[string]string{"kty": "RSA", "use": "sig", "alg": "RS256", "kid": "1", "e": "AQAB", "n": base64URL(key.N.Bytes())}}})
+		p.writeJSON(w, http.StatusOK, map[string]any{
+			"keys": []any{
+				map[string]string{
+					"kty": "RSA",
+					"use": "sig",
+					"alg": "RS256",
+					"kid": "1",
+					"e":   "AQAB",
+					"n":   base64URL(key.N.Bytes()),
+				},
+			},
+		})
 	})
 	mux.HandleFunc("GET /auth", p.handleAuthorize)
 	mux.HandleFunc("POST /token", func(w http.ResponseWriter, r *http.Request) { p.handleToken(w, r, key) })
@@ -94,7 +118,8 @@ func (p *fakeOIDCProvider) handleAuthorize(w http.ResponseWriter, r *http.Reques
 	p.mu.Lock()
 	p.authRequestByCode[code] = q
 	p.mu.Unlock()
-	http.Redirect(w, r, p.redirectURI+"?"+url.Values{"code": {code}, "state": {q.Get("state")}}.Encode(), http.StatusFound)
+	http.Redirect(w, r, p.redirectURI+"?"+url.Values{"code": {code}, "state": {q.Get("state")}}.Encode(),
+		http.StatusFound)
 }
 
 // handleToken serves the token endpoint. It exchanges an authorization code for an ID token signed
@@ -110,12 +135,21 @@ func (p *fakeOIDCProvider) handleToken(w http.ResponseWriter, r *http.Request, k
 	case id != "authd" || secret != p.clientSecret:
 		p.writeJSON(w, http.StatusUnauthorized, map[string]string{"error": "invalid_client"})
 		return
-	case authRequest == nil || r.FormValue("grant_type") != "authorization_code" || r.FormValue("redirect_uri") != p.redirectURI || base64URL(challenge[:]) != authRequest.Get("code_challenge"):
+	case authRequest == nil || r.FormValue("grant_type") != "authorization_code" ||
+		r.FormValue("redirect_uri") != p.redirectURI || base64URL(challenge[:]) != authRequest.Get("code_challenge"):
 		p.writeJSON(w, http.StatusBadRequest, map[string]string{"error": "invalid_grant"})
 		return
 	}
 	name := authRequest.Get("login_hint")
-	claims := map[string]any{"iss": p.issuerURL, "aud": "authd", "sub": name, "nonce": authRequest.Get("nonce"), "iat": time.Now().Unix(), "exp": time.Now().Add(time.Minute).Unix(), "preferred_username": name}
+	claims := map[string]any{
+		"iss":                p.issuerURL,
+		"aud":                "authd",
+		"sub":                name,
+		"nonce":              authRequest.Get("nonce"),
+		"iat":                time.Now().Unix(),
+		"exp":                time.Now().Add(time.Minute).Unix(),
+		"preferred_username": name,
+	}
 	if slices.Contains(strings.Fields(authRequest.Get("scope")), p.groupsScope) {
 		maps.Copy(claims, p.userClaims[name])
 	}
@@ -129,7 +163,11 @@ func (p *fakeOIDCProvider) handleToken(w http.ResponseWriter, r *http.Request, k
 	if err != nil {
 		p.Error(err)
 	}
-	p.writeJSON(w, http.StatusOK, map[string]any{"access_token": rand.Text(), "token_type": "Bearer", "id_token": signingInput + "." + base64URL(signature)})
+	p.writeJSON(w, http.StatusOK, map[string]any{
+		"access_token": rand.Text(),
+		"token_type":   "Bearer",
+		"id_token":     signingInput + "." + base64URL(signature),
+	})
 }
 
 // logIn follows the redirects of a login at a [fakeOIDCProvider] as the named user, and returns the

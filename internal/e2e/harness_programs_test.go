@@ -59,7 +59,10 @@ func installFakePrograms(t *testing.T, dir string) {
 // when -f is set.
 func fakeCurl(args []string) (code int, err error) {
 	var (
-		client                          = http.Client{Timeout: time.Minute, CheckRedirect: func(*http.Request, []*http.Request) error { return http.ErrUseLastResponse }}
+		client = http.Client{
+			Timeout:       time.Minute,
+			CheckRedirect: func(*http.Request, []*http.Request) error { return http.ErrUseLastResponse },
+		}
 		header                          = http.Header{}
 		method, target                  string
 		body                            []string
@@ -207,7 +210,8 @@ func fakeDig(args []string) (code int, err error) {
 		if tries == 0 {
 			return 9, err
 		}
-		if resp, _, err = client.Exchange(q, net.JoinHostPort(server, port)); err == nil && resp.Truncated && client.Net == "" {
+		resp, _, err = client.Exchange(q, net.JoinHostPort(server, port))
+		if err == nil && resp.Truncated && client.Net == "" {
 			client.Net, resp = "tcp", nil
 			tries++
 		}

@@ -63,8 +63,10 @@ func (env *installGuideEnv) bootSystemd(address string) {
 		`mktemp -d "$(findmnt -nft cgroup2 -o TARGET)$(sed -n 's/^0:://p' /proc/self/cgroup)/authd-test-XXXXXX"`))
 	pidFile := env.writeFile(address+".systemd", "")
 	env.startProcess("systemd-"+address, exec.Command("nsenter", "--target="+m.holderPID, "--net", "--mount",
-		"sh", "-ec", `chmod 755 $0; echo 0 >$0/cgroup.procs; cd $1; shift; exec "$@"`, m.cgroup, filepath.Join(env.dir, "layers-"+address, "root"),
-		"unshare", "--mount", "--uts", "--ipc", "--cgroup", "--pid", "--kill-child", "bash", "-ec", bootSystemdScript, "boot", pidFile))
+		"sh", "-ec", `chmod 755 $0; echo 0 >$0/cgroup.procs; cd $1; shift; exec "$@"`,
+		m.cgroup, filepath.Join(env.dir, "layers-"+address, "root"),
+		"unshare", "--mount", "--uts", "--ipc", "--cgroup", "--pid",
+		"--kill-child", "bash", "-ec", bootSystemdScript, "boot", pidFile))
 	host := &freshHostEnv{installGuideEnv: env, address: address}
 	env.Cleanup(func() {
 		if env.Failed() && m.cgroup != "" {

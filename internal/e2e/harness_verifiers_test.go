@@ -24,7 +24,8 @@ type dkimVerifiers struct{ *mailHost }
 func (h *mailHost) startDKIMVerifiers() *dkimVerifiers {
 	h.Helper()
 	v := &dkimVerifiers{h}
-	h.writeHostFile("/etc/opendkim.conf", "Mode v\nNameservers 192.0.2.100\nResolverConfiguration /etc/opendkim.resolver\n")
+	h.writeHostFile("/etc/opendkim.conf",
+		"Mode v\nNameservers 192.0.2.100\nResolverConfiguration /etc/opendkim.resolver\n")
 	// Without this, OpenDKIM's built-in resolver answers NXDOMAIN for every name below test.
 	h.writeHostFile("/etc/opendkim.resolver", "server:\n  local-zone: \"test.\" nodefault\n")
 	h.writeHostFile("/etc/rspamd/local.d/dkim_signing.conf", "enabled = false;")
@@ -58,7 +59,8 @@ func (v *dkimVerifiers) verify(text []byte, domain string) error {
 	output := string(out)
 	if err != nil {
 		errs = errors.Join(errs, fmt.Errorf("run OpenDKIM: %w: %s", err, output))
-	} else if !strings.Contains(output, "dkim=pass ") || strings.Contains(output, "dkim=fail") || !strings.Contains(output, " header.d="+domain+" ") {
+	} else if !strings.Contains(output, "dkim=pass ") || strings.Contains(output, "dkim=fail") ||
+		!strings.Contains(output, " header.d="+domain+" ") {
 		errs = errors.Join(errs, fmt.Errorf("OpenDKIM: %s", output))
 	}
 	result, err := v.scanWithRspamd(text)

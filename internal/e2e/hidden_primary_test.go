@@ -27,7 +27,8 @@ func TestHiddenPrimaryToggleUnderLoad(t *testing.T) {
 	w.startDefaultCustomerZones(delegated.customerRecords(), cnames.customerRecords())
 	f := &secondaryLab{cluster: w.cluster}
 	for i, name := range []string{"face1", "face2"} {
-		f.secondaries = append(f.secondaries, f.addSecondary(name, "knot", fmt.Sprintf("192.0.2.%d", 61+i), "--serves-delegated-zones"))
+		f.secondaries = append(f.secondaries,
+			f.addSecondary(name, "knot", fmt.Sprintf("192.0.2.%d", 61+i), "--serves-delegated-zones"))
 	}
 	f.waitSecondariesServing()
 	w.startUnbound(rootHints, "cache-max-ttl: 1", "cache-max-negative-ttl: 1", "infra-host-ttl: 2")
@@ -81,11 +82,13 @@ func (w *internetEnv) setParentDelegation(servers string, generation int) {
 	}
 	customers := ""
 	for _, z := range []string{"customer", "customer2"} {
-		customers += nsRecords(z, []string{"ns1." + z, "ns2." + z}) + hostAddressRecords("ns1."+z, 21) + hostAddressRecords("ns2."+z, 22)
+		customers += nsRecords(z, []string{"ns1." + z, "ns2." + z}) +
+			hostAddressRecords("ns1."+z, 21) + hostAddressRecords("ns2."+z, 22)
 	}
 	for i, tld := range []string{"test", "example"} {
 		addr := fmt.Sprintf("127.0.0.1%d:%d", i+1, 5400+generation)
-		zone := soaRecord + "@ NS a.nic\n" + fmt.Sprintf("a.nic A 192.0.2.1%d\na.nic AAAA 2001:db8::1%d\n", i+1, i+1) + text
+		zone := soaRecord + "@ NS a.nic\n" +
+			fmt.Sprintf("a.nic A 192.0.2.1%d\na.nic AAAA 2001:db8::1%d\n", i+1, i+1) + text
 		if tld == "test" {
 			zone += customers
 		}
@@ -162,7 +165,8 @@ func (l *resolverLoad) queryLoop() {
 		l.mu.Lock()
 		l.numQueries++
 		if err != nil || r.Rcode != dns.RcodeSuccess || len(r.Answer) == 0 {
-			l.failures = append(l.failures, fmt.Sprintf("%s %s: %v, error %v", q.name, dns.TypeToString[q.qtype], r, err))
+			l.failures = append(l.failures,
+				fmt.Sprintf("%s %s: %v, error %v", q.name, dns.TypeToString[q.qtype], r, err))
 		}
 		l.mu.Unlock()
 	}
@@ -177,7 +181,8 @@ func (l *resolverLoad) checkNoFailuresAfterCacheExpiry(phase string) {
 	defer l.mu.Unlock()
 	l.env.Logf("%s: %d queries, %d failed", phase, l.numQueries, len(l.failures))
 	if len(l.failures) > 0 || l.numQueries == 0 {
-		l.env.Fatalf("%s: %d of %d queries failed, want 0 of at least 1; first failure: %s", phase, len(l.failures), l.numQueries, l.failures[:min(1, len(l.failures))])
+		l.env.Fatalf("%s: %d of %d queries failed, want 0 of at least 1; first failure: %s",
+			phase, len(l.failures), l.numQueries, l.failures[:min(1, len(l.failures))])
 	}
 }
 

@@ -93,7 +93,8 @@ func (c *cluster) checkAllAnswers(phase string, nodes ...int) (all []expectedAns
 			c.Logf("%s: %d correct answers from %d nodes over UDP and TCP", phase, numQueries, len(nodes))
 			return nil
 		}
-		err := fmt.Errorf("%d of %d answers are wrong, among them:\n%s", len(mismatches), numQueries, strings.Join(mismatches[:min(len(mismatches), 5)], "\n"))
+		err := fmt.Errorf("%d of %d answers are wrong, among them:\n%s",
+			len(mismatches), numQueries, strings.Join(mismatches[:min(len(mismatches), 5)], "\n"))
 		if c.appliedIndex(nodes[0]) == before {
 			err = fmt.Errorf("%w: %w", zonetest.ErrStopWaiting, err)
 		}
@@ -217,7 +218,8 @@ func (c *cluster) restartAll() {
 	c.Helper()
 	c.authdDevProcess.SignalAndWait(syscall.SIGTERM)
 	if c.authdDevProcess.Err != nil {
-		c.Fatalf("authd dev did not stop cleanly: %v\n%s", c.authdDevProcess.Err, zonetest.TailFile(c.authdDevProcess.LogFile, 20))
+		c.Fatalf("authd dev did not stop cleanly: %v\n%s",
+			c.authdDevProcess.Err, zonetest.TailFile(c.authdDevProcess.LogFile, 20))
 	}
 	*c = *c.startAuthdDev(c.binary)
 	c.waitForLeader(1, 2, 3)
@@ -351,7 +353,8 @@ func (l *lab) killLeaderWhileImporting(viaLeader bool) {
 		l.killLeaderWhileImporting(viaLeader)
 		return
 	}
-	l.Logf("killed the leader with at least %d of %d domains imported; import result: %v", numImported, domains, importer.Err)
+	l.Logf("killed the leader with at least %d of %d domains imported; import result: %v",
+		numImported, domains, importer.Err)
 	l.eventually(2*time.Minute, "the repeated import", func() error {
 		out, err := c.runCLI(survivors[1], "domain", "import", customersFile)
 		if err != nil {
@@ -359,7 +362,8 @@ func (l *lab) killLeaderWhileImporting(viaLeader bool) {
 		}
 		return err
 	})
-	if _, imported := c.checkAllAnswers("with the leader killed in the middle of the import", survivors...); imported != domains {
+	_, imported := c.checkAllAnswers("with the leader killed in the middle of the import", survivors...)
+	if imported != domains {
 		l.Fatalf("imported %d domains, want %d", imported, domains)
 	}
 	c.startNodeAndWait(leader)
@@ -384,7 +388,8 @@ func TestAnswersUnchangedAfterLeaderKill(t *testing.T) {
 	c.killNode(leader)
 	for attempt := 0; ; attempt++ {
 		l.requireAnswers("without the leader", all, c.dnsAddr(survivors[0]), c.dnsAddr(survivors[1]))
-		r, err := c.tryRequestWithIdempotencyKey(survivors[0], "late", "POST", "/v1/domains", map[string]any{"tenant": "acme", "from": "send.late.example", "mode": "delegated", "pool": "default"})
+		r, err := c.tryRequestWithIdempotencyKey(survivors[0], "late", "POST", "/v1/domains",
+			map[string]any{"tenant": "acme", "from": "send.late.example", "mode": "delegated", "pool": "default"})
 		if err != nil {
 			l.Fatal(err)
 		}

@@ -40,7 +40,8 @@ func TestCustomersFileMatchesGenerator(t *testing.T) {
 		t.Fatal(err)
 	}
 	if !bytes.Equal(got, want) {
-		t.Fatalf("%s differs from the generator's output; run this test with -update and review the diff", customersFile)
+		t.Fatalf("%s differs from the generator's output; run this test with -update and review the diff",
+			customersFile)
 	}
 }
 
@@ -118,7 +119,8 @@ var (
 	companyNameWords = []string{
 		"acorn", "amber", "arrow", "aspen", "basil", "beacon", "birch", "bloom", "bramble", "brook", "cedar", "clover",
 		"copper", "coral", "crane", "dahlia", "delta", "ember", "falcon", "fern", "flint", "garnet", "ginger", "harbor",
-		"hazel", "heron", "indigo", "iris", "ivory", "jasper", "juniper", "kestrel", "lantern", "larch", "lilac", "linden",
+		"hazel", "heron", "indigo", "iris", "ivory", "jasper",
+		"juniper", "kestrel", "lantern", "larch", "lilac", "linden",
 		"lotus", "maple", "marble", "meadow", "nectar", "north", "oak", "olive", "opal", "orchid", "otter", "pebble",
 		"pine", "plum", "quartz", "raven", "reed", "river", "rowan", "saffron", "sage", "sorrel", "spruce", "swift",
 		"thistle", "tulip", "umber", "violet", "walnut", "willow", "winter", "yarrow", "zephyr",
@@ -126,7 +128,8 @@ var (
 	industryNameWords = []string{
 		"bakery", "bikes", "books", "clinic", "coffee", "dental", "design", "events", "farms", "fitness", "foods",
 		"games", "health", "homes", "hotel", "insurance", "lab", "law", "legal", "logistics", "media", "motors",
-		"music", "news", "optics", "press", "shop", "sports", "studio", "supply", "tickets", "tools", "toys", "travel", "yoga",
+		"music", "news", "optics", "press", "shop", "sports", "studio",
+		"supply", "tickets", "tools", "toys", "travel", "yoga",
 	}
 	// idnLabels are A-labels of real words in several scripts (RFC 5890, section 2.3.2.1).
 	idnLabels = []string{
@@ -134,7 +137,8 @@ var (
 		"xn--hxajbheg2az3al", "xn--zckzah", "xn--kgbechtv", "xn--hgbk6aj7f53bba", "xn--11b5bs3a9aj6g", "xn--9t4b11yi5a",
 	}
 	// sendingSubdomainLabels are typical subdomains from which customers send mail.
-	sendingSubdomainLabels = []string{"send", "mail", "em", "e", "news", "mailer", "mktg", "post", "hello", "notify", "team-mail", "m1", "go", "bounce", "click"}
+	sendingSubdomainLabels = []string{"send", "mail", "em", "e", "news", "mailer",
+		"mktg", "post", "hello", "notify", "team-mail", "m1", "go", "bounce", "click"}
 )
 
 func TestImportParsesCustomersFile(t *testing.T) {
@@ -145,7 +149,8 @@ func TestImportParsesCustomersFile(t *testing.T) {
 	defer f.Close()
 	list, err := importfile.Read(f, nil)
 	if err != nil || len(list.BadLines) > 0 || len(list.Items) != numFixtureCustomers {
-		t.Fatalf("importfile.Read returned %d items, bad lines %v, error %v; want %d items and no errors", len(list.Items), list.BadLines, err, numFixtureCustomers)
+		t.Fatalf("importfile.Read returned %d items, bad lines %v, error %v; want %d items and no errors",
+			len(list.Items), list.BadLines, err, numFixtureCustomers)
 	}
 	for i, c := range generateCustomers() {
 		r := list.Items[i]
@@ -180,7 +185,8 @@ func generateCustomers() []customerRow {
 		}
 		for _, domain := range randomSendingDomains(r, base, i) {
 			if len(rows) < numFixtureCustomers {
-				rows = append(rows, customerRow{tenant, domain.name, domain.mode, pickRandom(r, "default", "default", "default", "bulk", "bulk")})
+				rows = append(rows, customerRow{tenant, domain.name, domain.mode,
+					pickRandom(r, "default", "default", "default", "bulk", "bulk")})
 			}
 		}
 	}
@@ -212,7 +218,8 @@ func randomCompanyDomain(r *rand.Rand, i int) string {
 
 func maxLengthLabel(r *rand.Rand, i int) string {
 	const maxLabel = 63
-	label := fmt.Sprintf("the-%s-%s-company-number-%d-of-", pickRandom(r, companyNameWords...), pickRandom(r, industryNameWords...), i)
+	label := fmt.Sprintf("the-%s-%s-company-number-%d-of-",
+		pickRandom(r, companyNameWords...), pickRandom(r, industryNameWords...), i)
 	for len(label) < maxLabel {
 		label += pickRandom(r, companyNameWords...)
 	}
@@ -229,9 +236,14 @@ func randomSendingDomains(r *rand.Rand, base string, i int) []sendingDomain {
 	case i%13 == 3: // an internationalized brand
 		return []sendingDomain{{pickRandom(r, idnLabels...) + "." + base, pickRandom(r, "delegated", "cname")}}
 	case i%30 == 17: // many labels
-		return []sendingDomain{{"a.b.eu-west.prod.mail." + pickRandom(r, sendingSubdomainLabels...) + "." + base, "delegated"}}
+		return []sendingDomain{
+			{"a.b.eu-west.prod.mail." + pickRandom(r, sendingSubdomainLabels...) + "." + base, "delegated"},
+		}
 	case i%90 == 23: // close to the maximum name length
-		return []sendingDomain{{maxLengthLabel(r, i) + "." + maxLengthLabel(r, i+1) + "." + strings.TrimRight(maxLengthLabel(r, i+2)[:40], "-") + "." + base, pickRandom(r, "delegated", "cname")}}
+		return []sendingDomain{
+			{maxLengthLabel(r, i) + "." + maxLengthLabel(r, i+1) + "." +
+				strings.TrimRight(maxLengthLabel(r, i+2)[:40], "-") + "." + base, pickRandom(r, "delegated", "cname")},
+		}
 	case i%12 == 2: // several brands or regions
 		var domains []sendingDomain
 		labels := slices.Clone(sendingSubdomainLabels)

@@ -49,7 +49,8 @@ func TestImportDoesNotWaitForKeys(t *testing.T) {
 	}
 	ready := w.getDomain(1, cnameDomain)
 	w.checkBounceHost(ready)
-	l.Logf("%d customers: imported after %s, and answered by all nodes after %s", count, importDuration, time.Since(start))
+	l.Logf("%d customers: imported after %s, and answered by all nodes after %s",
+		count, importDuration, time.Since(start))
 
 	w.startDefaultCustomerZones("", ready.customerRecords())
 	w.startResolver()
@@ -76,7 +77,8 @@ func (w *internetEnv) checkBounceHost(d domainResponse) {
 			continue
 		}
 		for node := 1; node <= numLabNodes; node++ {
-			if reply, err := queryDNS("udp", w.dnsAddr(node), dns.Fqdn(r.Value), dns.TypeMX); err != nil || len(reply.Answer) == 0 {
+			reply, err := queryDNS("udp", w.dnsAddr(node), dns.Fqdn(r.Value), dns.TypeMX)
+			if err != nil || len(reply.Answer) == 0 {
 				w.Fatalf("node %d: MX query for %s: error %v, reply %v; want an answer", node, r.Value, err, reply)
 			}
 		}

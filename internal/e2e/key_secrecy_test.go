@@ -38,12 +38,16 @@ func secretFragments(desc string, secret []byte) (fragments []secretFragment) {
 			secretFragment{desc + " in hex", []byte(hex.EncodeToString(part))},
 			secretFragment{desc + " in upper-case hex", []byte(strings.ToUpper(hex.EncodeToString(part)))})
 		for shift := range 3 {
-			for name, encoding := range map[string]*base64.Encoding{"base64": base64.StdEncoding, "base64url": base64.URLEncoding} {
+			for name, encoding := range map[string]*base64.Encoding{
+				"base64":    base64.StdEncoding,
+				"base64url": base64.URLEncoding,
+			} {
 				text := encoding.EncodeToString(append(make([]byte, shift), part...))
 				// Omit the characters that depend on the surrounding bytes.
 				first := (shift*8 + 5) / 6
 				last := (shift + secretFragmentSize) * 8 / 6
-				fragments = append(fragments, secretFragment{fmt.Sprintf("%s in %s", desc, name), []byte(text[first:last])})
+				fragments = append(fragments,
+					secretFragment{fmt.Sprintf("%s in %s", desc, name), []byte(text[first:last])})
 			}
 		}
 	}
@@ -200,5 +204,6 @@ func TestNoPlaintextPrivateKeysOnDisk(t *testing.T) {
 	if len(found) > 0 {
 		l.Fatalf("found plaintext private keys, want none:\n%s", strings.Join(found, "\n"))
 	}
-	t.Logf("found no fragment of %d private keys in %d files (%d fragments searched)", len(keys), len(files), len(secrets))
+	t.Logf("found no fragment of %d private keys in %d files (%d fragments searched)",
+		len(keys), len(files), len(secrets))
 }

@@ -68,7 +68,12 @@ func TestKubernetesManifestRunsCluster(t *testing.T) {
 	if l == nil {
 		return
 	}
-	k := &fakeKubelet{lab: l, ipByPod: map[string]string{}, processByPod: map[string]*zonetest.Process{}, lastAssignedIPByte: 20}
+	k := &fakeKubelet{
+		lab:                l,
+		ipByPod:            map[string]string{},
+		processByPod:       map[string]*zonetest.Process{},
+		lastAssignedIPByte: 20,
+	}
 	k.loadManifest("../../deploy/kubernetes.yml")
 	l.runProgram("ip", "link", "add", "lan", "type", "bridge")
 	l.runProgram("ip", "link", "set", "lan", "up")
@@ -170,7 +175,8 @@ func (k *fakeKubelet) startPod(name string) {
 			// Secret files belong to root and are readable by fsGroup.
 			k.runProgram("cp", "-rT", filepath.Join(k.dir, "secrets", v.Secret.SecretName), mountDir)
 			k.runProgram("chown", "-R", fmt.Sprintf("0:%d", spec.SecurityContext.FSGroup), mountDir)
-			k.runProgram("bash", "-c", fmt.Sprintf("chmod %o %s/* && chmod 0755 %s", v.Secret.DefaultMode|0o440, mountDir, mountDir))
+			k.runProgram("bash", "-c",
+				fmt.Sprintf("chmod %o %s/* && chmod 0755 %s", v.Secret.DefaultMode|0o440, mountDir, mountDir))
 		}
 	}
 	k.lastAssignedIPByte++
@@ -191,7 +197,8 @@ exec setpriv --no-new-privs --bounding-set -all,+sys_chroot,+setuid,+setgid env 
 	k.writeHostsFile()
 	port := fmt.Sprintf("pod%d", k.lastAssignedIPByte)
 	user := fmt.Sprintf("%d:%d", spec.SecurityContext.RunAsUser, spec.SecurityContext.RunAsGroup)
-	args := []string{"--net", "--mount", "--propagation", "private", "bash", "-c", setup, "pod", k.dir, name, root, user, k.ipByPod[name], port}
+	args := []string{"--net", "--mount", "--propagation", "private", "bash",
+		"-c", setup, "pod", k.dir, name, root, user, k.ipByPod[name], port}
 	args = append(args, spec.Containers[0].Args...)
 	_ = os.Remove(filepath.Join(k.dir, "pod-"+name))
 	c := exec.Command(k.requiredProgramPath("unshare"), args...)
@@ -207,7 +214,8 @@ exec setpriv --no-new-privs --bounding-set -all,+sys_chroot,+setuid,+setgid env 
 		}
 		// PID 1 is the test process, so the peer end of the veth pair joins the lab's network
 		// namespace.
-		out, err := exec.Command("nsenter", "--net=/proc/"+strings.TrimSpace(string(pid))+"/ns/net", "ip", "link", "add", "eth0", "type", "veth", "peer", "name", port, "netns", "1").CombinedOutput()
+		out, err := exec.Command("nsenter", "--net=/proc/"+strings.TrimSpace(string(pid))+"/ns/net", "ip",
+			"link", "add", "eth0", "type", "veth", "peer", "name", port, "netns", "1").CombinedOutput()
 		if err != nil {
 			err = fmt.Errorf("%w: %s", err, out)
 		}
@@ -243,7 +251,8 @@ func (k *fakeKubelet) execInPod(name string, command ...string) (string, error) 
 		return "", err
 	}
 	sc := k.statefulSet.Spec.Template.Spec.SecurityContext
-	nsenterArgs := []string{"--target=" + strings.TrimSpace(string(pid)), "--net", "--mount", "--root", "--setuid", fmt.Sprint(sc.RunAsUser), "--setgid", fmt.Sprint(sc.RunAsGroup), "/usr/bin/authd"}
+	nsenterArgs := []string{"--target=" + strings.TrimSpace(string(pid)), "--net", "--mount", "--root",
+		"--setuid", fmt.Sprint(sc.RunAsUser), "--setgid", fmt.Sprint(sc.RunAsGroup), "/usr/bin/authd"}
 	out, err := exec.Command(k.requiredProgramPath("nsenter"), append(nsenterArgs, command...)...).CombinedOutput()
 	if err != nil {
 		err = fmt.Errorf("%w: %s", err, out)
@@ -260,7 +269,8 @@ func (k *fakeKubelet) waitPodsReady() {
 				return fmt.Errorf("the pod exited: %w", zonetest.ErrStopWaiting)
 			}
 			probe := k.statefulSet.Spec.Template.Spec.Containers[0].ReadinessProbe.HTTPGet
-			if out, err := exec.Command("curl", "-skf", "https://"+address+":8301"+probe.Path).CombinedOutput(); err != nil {
+			if out, err := exec.Command("curl", "-skf",
+				"https://"+address+":8301"+probe.Path).CombinedOutput(); err != nil {
 				return fmt.Errorf("readiness probe: %w: %s", err, out)
 			}
 			_, err := zonetest.Query(address+":53", "x.test.", 6)

@@ -88,7 +88,8 @@ func newAwkwardMessage(seed uint64, id, from string) *awkwardMessage {
 		name := pick("References", "references", "Subject", "To", "List-Unsubscribe", "Content-Type", "X-Other")
 		unit := pick("word ", "a\t \t", " ", "f\xfcr ", "für ", "a\rb ", "a\x00b ", "<a@b.test> ", "abc\r\n def ",
 			"x", "<a@b.test>", "a@b.test,")
-		length := addLine(name+pick(": ", ": ", ":", " :\t", ":\r\n "), unit, 0, 80, 998, 998, 2048, 5000, 40_000, 65_000)
+		length := addLine(name+pick(": ", ": ", ":", " :\t", ":\r\n "),
+			unit, 0, 80, 998, 998, 2048, 5000, 40_000, 65_000)
 		isList := name == "To" && unit == "a@b.test," || name == "References" && unit == "<a@b.test>"
 		canFold := strings.Contains(unit, " ") || isList
 		endsHeader := strings.HasSuffix(m.text, "\n\n") || strings.HasSuffix(m.text, "\n\r\n") // the next field is body

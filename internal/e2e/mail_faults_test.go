@@ -51,7 +51,8 @@ func (m *mailLab) addOtherTenantSubdomain(parent string) (records string) {
 	m.mustRunCLI("tenant", "add", "other")
 	m.otherTenantSubdomain = "team." + parent
 	var d domainResponse
-	m.mustRequest(1, "POST", "/v1/domains?wait=propagated", map[string]any{"tenant": "other", "from": m.otherTenantSubdomain, "mode": "cname", "pool": "default"}, &d)
+	m.mustRequest(1, "POST", "/v1/domains?wait=propagated",
+		map[string]any{"tenant": "other", "from": m.otherTenantSubdomain, "mode": "cname", "pool": "default"}, &d)
 	m.otherTenantSubdomainID = d.ID
 	return d.customerRecords()
 }
@@ -62,7 +63,9 @@ func (m *mailLab) checkTenantSuspension() {
 	m.Helper()
 	m.verifyDomain(m.otherTenantSubdomainID, api.DomainVerified)
 	signedByOwnDomain := func(r receivedMessage) bool {
-		return len(r.signingKeyNames) > 0 && !slices.ContainsFunc(r.signingKeyNames, func(key string) bool { return !strings.HasSuffix(key, "."+m.otherTenantSubdomain) })
+		return len(r.signingKeyNames) > 0 && !slices.ContainsFunc(r.signingKeyNames, func(key string) bool {
+			return !strings.HasSuffix(key, "."+m.otherTenantSubdomain)
+		})
 	}
 	m.forEachSender(func(s *mailSender) error {
 		before := len(s.acceptedMessageIDs)
@@ -105,7 +108,8 @@ func (m *mailLab) checkTenantSuspension() {
 				return err
 			}
 			if r, _ := m.inbox.lookupMessage(id); !signedByOwnDomain(r) {
-				return fmt.Errorf("%s from a suspended tenant is signed with %v, want only keys of its own domain", id, r.signingKeyNames)
+				return fmt.Errorf("%s from a suspended tenant is signed with %v, want only keys of its own domain",
+					id, r.signingKeyNames)
 			}
 		}
 		if err := s.sendViaSendmail(m.otherTenantSubdomain); err != nil {
@@ -191,7 +195,8 @@ func (m *mailLab) runAgentChecks() {
 	for _, s := range m.senders {
 		out, err := s.commandAsAgentUser(s.binary, "agent", "check").CombinedOutput()
 		if err != nil || strings.Contains(string(out), "signed a test message") != (s.name == "milter") {
-			m.Errorf("%s: agent check = %v, want success, with a test signature only for the milter\n%s", s.name, err, out)
+			m.Errorf("%s: agent check = %v, want success, with a test signature only for the milter\n%s",
+				s.name, err, out)
 		}
 		if s.name != "opendkim" {
 			continue
@@ -200,7 +205,8 @@ func (m *mailLab) runAgentChecks() {
 		if err := s.sendOnceViaSMTP(m.customers[0].fromDomain); !isTemporarySMTPError(err) {
 			m.Errorf("sending through OpenDKIM with a world-writable key directory = %v, want a temporary failure", err)
 		}
-		if out, err := s.commandAsAgentUser(s.binary, "agent", "check").CombinedOutput(); err == nil || !strings.Contains(string(out), files+": it is world-writable") {
+		if out, err := s.commandAsAgentUser(s.binary, "agent", "check").CombinedOutput(); err == nil ||
+			!strings.Contains(string(out), files+": it is world-writable") {
 			m.Errorf("agent check with a world-writable key directory = %v, want an error that names it\n%s", err, out)
 		}
 		s.runShell("chmod 700 " + files)

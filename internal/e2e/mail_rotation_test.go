@@ -120,7 +120,8 @@ func requireDKIMPy(t *testing.T) {
 	t.Helper()
 	zonetest.RequirePrograms(t, debianPython) // skips with -short, without starting Python
 	if out, err := exec.Command(debianPython, "-c", "import dkim, dns.resolver").CombinedOutput(); err != nil {
-		zonetest.FailUnlessShort(t, "python3-dkim is missing (%v %s): apt-get install python3-dkim python3-dnspython", err, out)
+		zonetest.FailUnlessShort(t, "python3-dkim is missing (%v %s): apt-get install python3-dkim python3-dnspython",
+			err, out)
 	}
 }
 

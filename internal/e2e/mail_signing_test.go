@@ -93,7 +93,11 @@ func startMailLab(l *lab, customers []*mailCustomer, startServers func(*mailLab)
 	}
 	l.Setenv("AUTHD_LAB_PRIMES", l.writeFile("primes", generatePrimes(l, 10+len(customers))))
 	l.Setenv("AUTHD_LAB_CLOCK", filepath.Join(l.dir, "clock"))
-	m := &mailLab{internetEnv: startInternetEnv(l.startAuthdDev(l.buildAuthd("lab")), names...), customers: customers, keySwitchDelaysByServer: map[string][]time.Duration{}}
+	m := &mailLab{
+		internetEnv:             startInternetEnv(l.startAuthdDev(l.buildAuthd("lab")), names...),
+		customers:               customers,
+		keySwitchDelaysByServer: map[string][]time.Duration{},
+	}
 	m.startUnbound(rootHints, "cache-max-ttl: 0", "cache-max-negative-ttl: 0", "infra-host-ttl: 2")
 	m.restartWithLabResolver()
 	m.mustRequest(1, "PATCH", "/v1/settings", map[string]any{"verification_disabled": false}, nil)
@@ -296,7 +300,8 @@ func (m *mailLab) checkDeliveredMail() {
 	for _, s := range m.senders {
 		for _, id := range s.mustNotArriveIDs {
 			if r, ok := m.inbox.lookupMessage(id); ok {
-				m.Errorf("%s from a suspended tenant was delivered, signed with %v; want no delivery", id, r.signingKeyNames)
+				m.Errorf("%s from a suspended tenant was delivered, signed with %v; want no delivery",
+					id, r.signingKeyNames)
 			}
 		}
 	}
@@ -309,21 +314,24 @@ func (m *mailLab) checkDeliveredMail() {
 			switch {
 			case r.verifyErr == nil && len(r.signingKeyNames) != signaturesPerMessage[s.name]:
 				bad++
-				m.Errorf("%s is signed with %v, want %d signatures", id, r.signingKeyNames, signaturesPerMessage[s.name])
+				m.Errorf("%s is signed with %v, want %d signatures",
+					id, r.signingKeyNames, signaturesPerMessage[s.name])
 			case r.verifyErr == nil:
 			default:
 				bad++
 				m.Errorf("verifying %s, signed with %v: %v, want success", id, r.signingKeyNames, r.verifyErr)
 			}
 		}
-		if last, _ := m.inbox.lookupMessage(s.acceptedMessageIDs[len(s.acceptedMessageIDs)-1]); len(last.signingKeyNames) == 1 { // the dkimpy check handles only a single RSA signature
+		last, _ := m.inbox.lookupMessage(s.acceptedMessageIDs[len(s.acceptedMessageIDs)-1])
+		if len(last.signingKeyNames) == 1 { // the dkimpy check handles only a single RSA signature
 			if err := m.verifyDKIM(s.name, last.text); err != nil {
 				m.Error(err)
 			}
 		}
 		delays := m.keySwitchDelaysByServer[s.name]
 		slices.Sort(delays)
-		fmt.Fprintf(&table, "| %s | %d | %d | %d | %.2f s | %.2f s |\n", s.name, len(s.acceptedMessageIDs), bad, s.numDeferrals, delays[len(delays)/2].Seconds(), delays[len(delays)-1].Seconds())
+		fmt.Fprintf(&table, "| %s | %d | %d | %d | %.2f s | %.2f s |\n", s.name, len(s.acceptedMessageIDs),
+			bad, s.numDeferrals, delays[len(delays)/2].Seconds(), delays[len(delays)-1].Seconds())
 	}
 	m.Logf("%d messages\n%s", m.numSent(), table.String())
 }

@@ -39,7 +39,8 @@ func TestMilterRejectsForgedSenders(t *testing.T) {
 	s := m.senders[0]
 	s.runShell(`echo 'trusted_logins = ["billing"]' >>/etc/authd-dns-agent/agent.toml`)
 	s.restartAgent()
-	s.runShell("postconf smtpd_sasl_auth_enable=yes smtpd_sasl_type=dovecot smtpd_sasl_path=inet:" + m.startFakeDovecot())
+	s.runShell("postconf smtpd_sasl_auth_enable=yes smtpd_sasl_type=dovecot smtpd_sasl_path=inet:" +
+		m.startFakeDovecot())
 	s.restartPostfix()
 	bounceHost := func(domain string) string {
 		for _, r := range m.getDomain(1, domain).Records {
@@ -58,7 +59,8 @@ func TestMilterRejectsForgedSenders(t *testing.T) {
 	send := func(login, from, mailFrom string) string {
 		count++
 		id := fmt.Sprintf("<%d@forgery.test>", count)
-		text := "From: " + from + "\r\nTo: " + recipientAddress + "\r\nMessage-ID: " + id + "\r\nSubject: Invoice\r\n\r\nPay here.\r\n"
+		text := "From: " + from + "\r\nTo: " + recipientAddress +
+			"\r\nMessage-ID: " + id + "\r\nSubject: Invoice\r\n\r\nPay here.\r\n"
 		err := submitSMTP(remoteClientAddress, s.address+":25", login, mailFrom, []byte(text))
 		switch {
 		case isPermanentSMTPError(err):
@@ -92,7 +94,8 @@ func TestMilterRejectsForgedSenders(t *testing.T) {
 	checkAttempts := func(attempts []attempt) {
 		for _, a := range attempts {
 			if got := send(a.login, a.from, a.mailFrom); got != a.want {
-				t.Errorf("login %s, From: %q, MAIL FROM <%s>: got %s, want %s", a.login, a.from, a.mailFrom, got, a.want)
+				t.Errorf("login %s, From: %q, MAIL FROM <%s>: got %s, want %s",
+					a.login, a.from, a.mailFrom, got, a.want)
 			}
 		}
 	}
@@ -166,7 +169,8 @@ func (m *mailLab) passesAlignedSPF(r receivedMessage) bool {
 		return org
 	}
 	org := organization(r.mailFrom)
-	if org == "" || !slices.ContainsFunc(headerValues(r.text, "From"), func(from string) bool { return organization(from) == org }) {
+	if org == "" || !slices.ContainsFunc(headerValues(r.text,
+		"From"), func(from string) bool { return organization(from) == org }) {
 		return false
 	}
 	resolver, _, _ := strings.Cut(resolverAddress, ":")

@@ -38,7 +38,11 @@ func TestMailSigningSoak(t *testing.T) {
 		duration = 10 * time.Second
 	}
 	m := startMailLab(l, newMailCustomers(2), (*mailLab).startPostfixWithAgent)
-	m.customers = append(m.customers, &mailCustomer{fromDomain: m.otherTenantSubdomain, signingDomain: m.otherTenantSubdomain, domainID: m.otherTenantSubdomainID})
+	m.customers = append(m.customers, &mailCustomer{
+		fromDomain:    m.otherTenantSubdomain,
+		signingDomain: m.otherTenantSubdomain,
+		domainID:      m.otherTenantSubdomainID,
+	})
 	for _, c := range m.customers {
 		m.verifyDomain(c.domainID, api.DomainVerified)
 		m.forEachSender(func(s *mailSender) error { return s.sendWithRetry(c.fromDomain) })
@@ -186,7 +190,8 @@ var sloppyMessages = []string{
 	// No body.
 	"From: Shop <news@FROM>\r\nSender: other@receiver.example\r\nReply-To: a@FROM,\r\n b@FROM\r\nMessage-ID: <ID>\r\n",
 	// Comments, several authors, and a long header.
-	"From: (the) news@FROM (shop), \"Second, author\"\r\n <other@FROM>\r\nReferences:" + strings.Repeat("\r\n <1234567890@receiver.example>", 200) + "\r\nMessage-ID: <ID>\r\n\r\nThank you.\r\n",
+	"From: (the) news@FROM (shop), \"Second, author\"\r\n <other@FROM>\r\nReferences:" +
+		strings.Repeat("\r\n <1234567890@receiver.example>", 200) + "\r\nMessage-ID: <ID>\r\n\r\nThank you.\r\n",
 	// A large body.
 	"From: Shop <news@FROM>\r\nMessage-ID: <ID>\r\n\r\n" + strings.Repeat("Thank you.  \t Thank you.\r\n\r\n", 10_000),
 	// Display names that lack the required quotes.
@@ -267,7 +272,10 @@ func (s *mailStream) sendViaSendmail(mailFrom string, text []byte) error {
 // preceded by an aborted transaction.
 func (s *mailStream) sendViaSMTP(mailFrom string, text []byte) error {
 	if s.client == nil {
-		c, err := (&net.Dialer{LocalAddr: &net.TCPAddr{IP: net.ParseIP(s.localIP)}, Timeout: labSettleTimeout}).Dial("tcp", s.senders[0].address+":25")
+		c, err := (&net.Dialer{
+			LocalAddr: &net.TCPAddr{IP: net.ParseIP(s.localIP)},
+			Timeout:   labSettleTimeout,
+		}).Dial("tcp", s.senders[0].address+":25")
 		if err != nil {
 			return err
 		}
@@ -372,7 +380,8 @@ func (m *mailLab) checkMailStreams(streams []*mailStream) {
 			}
 			m.Errorf("%s arrived at %s, signed with %v, error %v; want only genuine mail with valid signatures of its own domain\n%.1500q", sent.id, r.arrivedAt.Format(time.TimeOnly), r.signingKeyNames, r.verifyErr, r.text)
 		}
-		fmt.Fprintf(&table, "| %s | %d | %d | %d | %d | %d | %s | %d |\n", s.name, arrived, unsigned, invalid, wrongSigner, s.numDeferred, s.longestOutage.Round(100*time.Millisecond), numForged)
+		fmt.Fprintf(&table, "| %s | %d | %d | %d | %d | %d | %s | %d |\n", s.name, arrived, unsigned,
+			invalid, wrongSigner, s.numDeferred, s.longestOutage.Round(100*time.Millisecond), numForged)
 	}
 	m.Logf("\n%s", table.String())
 }

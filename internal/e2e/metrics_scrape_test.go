@@ -43,7 +43,8 @@ func TestScrapeAndHTTP2AfterEveryRestart(t *testing.T) {
 				t.Fatalf("start %d of %d, node %d, HTTP/%d: %v", start+1, starts, node, major, err)
 			}
 		}
-		l.eventually(labSettleTimeout, fmt.Sprintf("start %d of %d, node %d scraped", start+1, starts, node), func() error {
+		l.eventually(labSettleTimeout, fmt.Sprintf("start %d of %d, node %d scraped",
+			start+1, starts, node), func() error {
 			return p.checkScrapedSince(c.apiURL(node), since)
 		})
 	}
@@ -75,8 +76,10 @@ func (p prometheusAPI) checkDashboardHasData() error {
 	for _, panel := range dashboard.Panels {
 		for _, target := range panel.Targets {
 			var found struct{ Result []json.RawMessage }
-			if err := p.getData("query?query="+url.QueryEscape(target.Expr), &found); err != nil || len(found.Result) == 0 {
-				errs = append(errs, fmt.Errorf("panel %s: query %s returned no data, want some (error: %v)", panel.Title, target.Expr, err))
+			err := p.getData("query?query="+url.QueryEscape(target.Expr), &found)
+			if err != nil || len(found.Result) == 0 {
+				errs = append(errs, fmt.Errorf("panel %s: query %s returned no data, want some (error: %v)",
+					panel.Title, target.Expr, err))
 			}
 		}
 	}
@@ -89,7 +92,11 @@ func (p prometheusAPI) checkDashboardHasData() error {
 // checkHTTPVersion requests /health from a node over a new TLS connection with the given major HTTP
 // version. It returns an error unless the node replies 200 OK in that version.
 func (c *cluster) checkHTTPVersion(node, major int) error {
-	transport := &http.Transport{TLSClientConfig: c.clientTLSConfig(), DisableKeepAlives: true, Protocols: new(http.Protocols)}
+	transport := &http.Transport{
+		TLSClientConfig:   c.clientTLSConfig(),
+		DisableKeepAlives: true,
+		Protocols:         new(http.Protocols),
+	}
 	transport.Protocols.SetHTTP1(major == 1)
 	transport.Protocols.SetHTTP2(major == 2)
 	reply, err := (&http.Client{Transport: transport, Timeout: labSettleTimeout}).Get(c.apiURL(node) + "/health")
@@ -163,7 +170,8 @@ func (p prometheusAPI) checkScrapedSince(url string, since time.Time) error {
 	for _, target := range reply.ActiveTargets {
 		if strings.HasPrefix(target.ScrapeURL, url) {
 			if target.Health != "up" || !target.LastScrape.After(since) {
-				return fmt.Errorf("target is %s, last scraped at %s (last error: %s); want a new successful scrape", target.Health, target.LastScrape, target.LastError)
+				return fmt.Errorf("target is %s, last scraped at %s (last error: %s); want a new successful scrape",
+					target.Health, target.LastScrape, target.LastError)
 			}
 			return nil
 		}
@@ -193,7 +201,8 @@ func (p prometheusAPI) checkNoAlertsSince(since time.Time) error {
 			// Two alerts are tolerated. The lab's zones have no parent.
 			// The disk is shared with the rest of the machine, so its first minute of usage does
 			// not predict a day.
-			tolerated := rule.Name == "AuthdWarningIssue" && rule.State == "pending" || rule.Name == "AuthdDiskFillingUp"
+			tolerated := rule.Name == "AuthdWarningIssue" && rule.State == "pending" ||
+				rule.Name == "AuthdDiskFillingUp"
 			idle := rule.State == "inactive" || tolerated
 			if !idle || rule.Health != "ok" || !rule.LastEvaluation.After(since) {
 				errs = append(errs, fmt.Errorf("alert %s is %s (health %s, last error: %s), want inactive and freshly evaluated", rule.Name, rule.State, rule.Health, rule.LastError))

@@ -51,7 +51,8 @@ func (m *scaleBench) measureRestoreUnderWrites() {
 		m.Fatalf("restoring a backup: %v\n%s", err, out)
 	}
 	m.addRow("backup restore, 8 clients writing", "", took.Round(100*time.Millisecond).String())
-	m.addRow("leader CPU time during the restore", "", (m.cpuTime(leader) - before).Round(100*time.Millisecond).String())
+	m.addRow("leader CPU time during the restore", "",
+		(m.cpuTime(leader) - before).Round(100*time.Millisecond).String())
 	m.addRow("peak VmRSS of the leader during the restore", "", formatGiB(peak))
 	replacedAt := m.stateReplacedAt(leader)
 	var maxTransferGap, maxEndGap time.Duration
@@ -63,7 +64,8 @@ func (m *scaleBench) measureRestoreUnderWrites() {
 			maxTransferGap = max(maxTransferGap, gap)
 		}
 	}
-	m.addRow("longest gap between commits while the backup is read and sent", "", maxTransferGap.Round(time.Millisecond).String())
+	m.addRow("longest gap between commits while the backup is read and sent",
+		"", maxTransferGap.Round(time.Millisecond).String())
 	m.addRow("longest gap between commits at the end of the restore", "1 s", maxEndGap.Round(time.Millisecond).String())
 }
 

@@ -47,7 +47,8 @@ func TestMillionDomainCluster(t *testing.T) {
 	b.addRow("VmRSS, steady", "3 GiB", formatGiB(steady))
 	before := b.cpuTime(1)
 	time.Sleep(30 * time.Second)
-	b.addRow("CPU at rest, of a core, everything included", "2 % for the collector", fmt.Sprintf("%.1f %%", (b.cpuTime(1)-before).Seconds()/30*100))
+	b.addRow("CPU at rest, of a core, everything included", "2 % for the collector",
+		fmt.Sprintf("%.1f %%", (b.cpuTime(1)-before).Seconds()/30*100))
 
 	b.addRow("install to an empty follower: exec to its first right answer", "60 s", b.startNode(3).String())
 	b.addRow("VmHWM of the follower by then", formatGiB(steady*21/10), formatGiB(b.memoryKiB(3, "VmHWM")))
@@ -55,7 +56,8 @@ func TestMillionDomainCluster(t *testing.T) {
 	b.measureSnapshotUnderWrites()
 	b.measureLogReplay()
 	b.measureRestoreUnderWrites()
-	t.Logf("%d domains, three keys each\n\n| What | Aim | Measured |\n|---|---|---|\n%s", b.numDomains, b.resultsTable.String())
+	t.Logf("%d domains, three keys each\n\n| What | Aim | Measured |\n|---|---|---|\n%s",
+		b.numDomains, b.resultsTable.String())
 }
 
 // A scaleBench measures a cluster with many domains and collects the results in a Markdown table.
@@ -192,7 +194,8 @@ func (b *scaleBench) evictSnapshotsFromPageCache(i int) {
 func (b *scaleBench) readProcFile(i int, file string) string {
 	b.Helper()
 	if b.procDirs[b.processByNode[i]] == "" {
-		b.procDirs[b.processByNode[i]] = b.findProcDir("serve", "--config", filepath.Join(b.dir, fmt.Sprintf("node-%d.toml", i)))
+		b.procDirs[b.processByNode[i]] = b.findProcDir("serve", "--config",
+			filepath.Join(b.dir, fmt.Sprintf("node-%d.toml", i)))
 	}
 	text, err := os.ReadFile(filepath.Join(b.procDirs[b.processByNode[i]], file))
 	if err != nil {

@@ -57,9 +57,11 @@ func (m *scaleBench) measureSnapshotUnderWrites() {
 		}
 	}
 	if len(idle) == 0 || len(busy) == 0 {
-		m.Fatalf("got %d commits outside snapshots and %d during the leader's, want at least 1 of each", len(idle), len(busy))
+		m.Fatalf("got %d commits outside snapshots and %d during the leader's, want at least 1 of each",
+			len(idle), len(busy))
 	}
-	m.addRow("the leader's snapshot, 8 clients writing, takes", "", last.to.Sub(last.from).Round(10*time.Millisecond).String())
+	m.addRow("the leader's snapshot, 8 clients writing, takes", "",
+		last.to.Sub(last.from).Round(10*time.Millisecond).String())
 	m.addRow("VmRSS, most during it", "3.5 GiB", formatGiB(peak))
 	m.addRow("longest gap between commits during it", "50 ms", maxGap.Round(100*time.Microsecond).String())
 	m.addRow("the same while no node makes one", "", maxIdleGap.Round(100*time.Microsecond).String())
@@ -154,7 +156,8 @@ func (m *scaleBench) measureLogReplay() {
 	var imported atomic.Int64
 	start := time.Now()
 	m.importUntil(func() bool { return imported.Load() >= bulkImportDomains }, &imported)
-	m.addRow(fmt.Sprintf("bulk import of %d domains, beside nothing else", imported.Load()), "", time.Since(start).Round(100*time.Millisecond).String())
+	m.addRow(fmt.Sprintf("bulk import of %d domains, beside nothing else", imported.Load()),
+		"", time.Since(start).Round(100*time.Millisecond).String())
 	m.processByNode[1].SignalAndWait(syscall.SIGKILL)
 	m.addRow("first right answer, right after a bulk import", "10 s", m.startNodeAndReport(1))
 	m.addRow("the tail it replayed", "", m.describeLogTail(1))
@@ -183,7 +186,12 @@ func (m *scaleBench) importUntil(done func() bool, imported *atomic.Int64) {
 				items := make([]map[string]any, importBatchSize)
 				from := imported.Add(importBatchSize) - importBatchSize
 				for k := range items {
-					items[k] = map[string]any{"tenant": "importer", "pool": m.pool, "mode": "cname", "domain": fmt.Sprintf("imported-%d.test", from+int64(k))}
+					items[k] = map[string]any{
+						"tenant": "importer",
+						"pool":   m.pool,
+						"mode":   "cname",
+						"domain": fmt.Sprintf("imported-%d.test", from+int64(k)),
+					}
 				}
 				r, err := m.tryRequest(2, "POST", "/v1/import", map[string]any{"items": items})
 				var got struct {
@@ -196,7 +204,8 @@ func (m *scaleBench) importUntil(done func() bool, imported *atomic.Int64) {
 					err = json.Unmarshal(r.body, &got)
 				}
 				if err != nil || got.Added != importBatchSize {
-					m.Errorf("import starting at %d: error %v, reply %.500s; want every domain added", from, err, formatReply(r))
+					m.Errorf("import starting at %d: error %v, reply %.500s; want every domain added",
+						from, err, formatReply(r))
 					return
 				}
 				mu.Lock()
@@ -257,7 +266,8 @@ func (m *scaleBench) describeLogTail(i int) string {
 		m.Fatalf("node %d has no metric %s", i, name)
 		return 0
 	}
-	return fmt.Sprintf("%.0f entries, %.0f MiB; %s", value("authd_raft_log_entries_since_snapshot"), value("authd_raft_log_since_snapshot_bytes")/(1<<20), m.describeStartupPhases(i))
+	return fmt.Sprintf("%.0f entries, %.0f MiB; %s", value("authd_raft_log_entries_since_snapshot"),
+		value("authd_raft_log_since_snapshot_bytes")/(1<<20), m.describeStartupPhases(i))
 }
 
 // describeStartupPhases formats the duration of each startup phase of node i, according to its log.

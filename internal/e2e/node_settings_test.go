@@ -24,14 +24,20 @@ func TestNodeSettingsTakeEffect(t *testing.T) {
 		if err := os.Mkdir(textDir, 0o700); err != nil {
 			o.Fatal(err)
 		}
-		if err := os.WriteFile(filepath.Join(textDir, "nl.json"), []byte(`{"done": "Klaar! Laat deze records staan."}`), 0o600); err != nil {
+		err := os.WriteFile(filepath.Join(textDir, "nl.json"),
+			[]byte(`{"done": "Klaar! Laat deze records staan."}`), 0o600)
+		if err != nil {
 			o.Fatal(err)
 		}
-		provider := startFakeOIDCProvider(t, o.consoleURL()+"/login/return", "a-secret", "roles-of-staff", map[string]map[string]any{
-			"ada": {"roles": []string{"/staff", "/dns-admins"}}, // Keycloak's format for groups
-			// Microsoft Entra omits the claim like this for users who are in too many groups.
-			"eve": {"_claim_names": map[string]any{"roles": "src1"}, "_claim_sources": map[string]any{"src1": map[string]any{"endpoint": "https://graph.example/"}}},
-		})
+		provider := startFakeOIDCProvider(t, o.consoleURL()+"/login/return",
+			"a-secret", "roles-of-staff", map[string]map[string]any{
+				"ada": {"roles": []string{"/staff", "/dns-admins"}}, // Keycloak's format for groups
+				// Microsoft Entra omits the claim like this for users who are in too many groups.
+				"eve": {
+					"_claim_names":   map[string]any{"roles": "src1"},
+					"_claim_sources": map[string]any{"src1": map[string]any{"endpoint": "https://graph.example/"}},
+				},
+			})
 		if err := os.WriteFile(filepath.Join(o.dir, "provider.secret"), []byte("a-secret\n"), 0o600); err != nil {
 			o.Fatal(err)
 		}
@@ -123,10 +129,12 @@ func (o *singleNode) checkOIDCRolesClaim() {
 		o.Errorf("login of ada: status %d, want 200\n%s", status, page)
 	}
 	ada.mustGetPage("/domains", http.StatusOK, "ada (ada) (single sign-on)")
-	if status, page := o.newConsoleUser().logIn("eve"); status != http.StatusForbidden || !strings.Contains(page, "because you are in too many") {
+	status, page := o.newConsoleUser().logIn("eve")
+	if status != http.StatusForbidden || !strings.Contains(page, "because you are in too many") {
 		o.Errorf("login of eve: status %d, want 403 for too many groups\n%s", status, page)
 	}
-	if log := o.readLog(); !strings.Contains(log, `omitted claim \"roles\"`) || !strings.Contains(log, "Groups assigned to the application") {
+	if log := o.readLog(); !strings.Contains(log, `omitted claim \"roles\"`) ||
+		!strings.Contains(log, "Groups assigned to the application") {
 		o.Errorf("node log does not explain why eve's login was denied:\n%s", log)
 	}
 }
@@ -135,7 +143,8 @@ func (o *singleNode) checkOIDCRolesClaim() {
 func (o *singleNode) checkCustomTranslation(domain string) {
 	o.Helper()
 	var link struct{ Secret string }
-	if err := json.Unmarshal([]byte(o.mustRunCLI("domain", "add-link", domain, "--language", "nl", "-o", "json")), &link); err != nil {
+	err := json.Unmarshal([]byte(o.mustRunCLI("domain", "add-link", domain, "--language", "nl", "-o", "json")), &link)
+	if err != nil {
 		o.Fatal(err)
 	}
 	o.newConsoleUser().mustGetPage("/s/"+link.Secret+"?language=nl", http.StatusOK, "Klaar! Laat deze records staan.")
@@ -152,8 +161,12 @@ func (o *singleNode) checkTrustedProxy() {
 		o.Fatal(err)
 	}
 	s := o.newConsoleUser()
-	for client, want := range map[string]int{"198.51.100.7": http.StatusSeeOther, "198.51.100.8": http.StatusUnauthorized} {
-		r, err := http.NewRequest("POST", o.consoleURL()+"/login", strings.NewReader(url.Values{"token": {string(token)}}.Encode()))
+	for client, want := range map[string]int{
+		"198.51.100.7": http.StatusSeeOther,
+		"198.51.100.8": http.StatusUnauthorized,
+	} {
+		r, err := http.NewRequest("POST", o.consoleURL()+"/login",
+			strings.NewReader(url.Values{"token": {string(token)}}.Encode()))
 		if err != nil {
 			o.Fatal(err)
 		}

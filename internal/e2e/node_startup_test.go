@@ -37,28 +37,120 @@ type startupFault struct {
 // cluster/sim_test.go.
 var startupFaults = []startupFault{
 	{name: "no fault", wantKind: ""},
-	{name: "unknown configuration key", injectScript: `echo 'nonsense = 1' >>node/authd.toml`, wantKind: "config_not_applied", wantIssueMessage: "nonsense"},
-	{name: "invalid TOML", injectScript: `echo '[[[' >>node/authd.toml`, wantKind: "config_not_applied", wantIssueMessage: "authd.toml:"},
-	{name: "no configuration", injectScript: `rm node/authd.toml`, wantKind: "config_not_applied", wantIssueMessage: "no such file"},
-	{name: "no resolv.conf", injectScript: `mount --bind /dev/null /etc/resolv.conf`, needsMount: true, wantKind: "config_not_applied", wantIssueMessage: "resolv.conf"},
-	{name: "world-readable key", injectScript: `chmod 644 node/key.pem`, wantKind: "config_not_applied", wantIssueMessage: "chmod 600"},
-	{name: "no CA", injectScript: `rm node/authority.pem`, wantKind: "config_not_applied", wantIssueMessage: "peer.encrypted_ca_file"},
+	{
+		name:             "unknown configuration key",
+		injectScript:     `echo 'nonsense = 1' >>node/authd.toml`,
+		wantKind:         "config_not_applied",
+		wantIssueMessage: "nonsense",
+	},
+	{
+		name:             "invalid TOML",
+		injectScript:     `echo '[[[' >>node/authd.toml`,
+		wantKind:         "config_not_applied",
+		wantIssueMessage: "authd.toml:",
+	},
+	{
+		name:             "no configuration",
+		injectScript:     `rm node/authd.toml`,
+		wantKind:         "config_not_applied",
+		wantIssueMessage: "no such file",
+	},
+	{
+		name:             "no resolv.conf",
+		injectScript:     `mount --bind /dev/null /etc/resolv.conf`,
+		needsMount:       true,
+		wantKind:         "config_not_applied",
+		wantIssueMessage: "resolv.conf",
+	},
+	{
+		name:             "world-readable key",
+		injectScript:     `chmod 644 node/key.pem`,
+		wantKind:         "config_not_applied",
+		wantIssueMessage: "chmod 600",
+	},
+	{
+		name:             "no CA",
+		injectScript:     `rm node/authority.pem`,
+		wantKind:         "config_not_applied",
+		wantIssueMessage: "peer.encrypted_ca_file",
+	},
 	{name: "broken copy of the CA", injectScript: `echo >data/authority.pem`, wantKind: ""},
-	{name: "wrong key-encryption key", injectScript: `echo "1 $(openssl rand -base64 32)" >node/kek`, wantKind: "kek_unavailable", wantIssueMessage: "KEK"},
+	{
+		name:             "wrong key-encryption key",
+		injectScript:     `echo "1 $(openssl rand -base64 32)" >node/kek`,
+		wantKind:         "kek_unavailable",
+		wantIssueMessage: "KEK",
+	},
 	{name: "no key-encryption key", injectScript: `rm node/kek`, wantKind: "kek_unavailable", wantIssueMessage: "kek"},
-	{name: "no pages certificate", injectScript: `rm node/pages.pem`, wantKind: "config_not_applied", wantIssueMessage: "web.cert_file"},
-	{name: "no login secret", injectScript: `rm node/provider.secret`, wantKind: "config_not_applied", wantIssueMessage: "web.oidc.client_secret_file"},
-	{name: "no custom texts", injectScript: `rm -r node/words`, wantKind: "config_not_applied", wantIssueMessage: "web.translations_dir"},
+	{
+		name:             "no pages certificate",
+		injectScript:     `rm node/pages.pem`,
+		wantKind:         "config_not_applied",
+		wantIssueMessage: "web.cert_file",
+	},
+	{
+		name:             "no login secret",
+		injectScript:     `rm node/provider.secret`,
+		wantKind:         "config_not_applied",
+		wantIssueMessage: "web.oidc.client_secret_file",
+	},
+	{
+		name:             "no custom texts",
+		injectScript:     `rm -r node/words`,
+		wantKind:         "config_not_applied",
+		wantIssueMessage: "web.translations_dir",
+	},
 	{name: "no PID directory", injectScript: `rm -r run; touch run`, wantKind: ""},
-	{name: "no audit directory", injectScript: `rm -rf data/audit; touch data/audit`, wantKind: "disk_failing", wantIssueMessage: "audit"},
-	{name: "no key access directory", injectScript: `rm -rf data/reads; touch data/reads`, wantKind: "disk_failing", wantIssueMessage: "reads"},
-	{name: "API port in use", busyPort: 28301, wantKind: "config_not_applied", wantIssueMessage: "address already in use"},
-	{name: "pages port in use", busyPort: 28311, wantKind: "config_not_applied", wantIssueMessage: "address already in use"},
+	{
+		name:             "no audit directory",
+		injectScript:     `rm -rf data/audit; touch data/audit`,
+		wantKind:         "disk_failing",
+		wantIssueMessage: "audit",
+	},
+	{
+		name:             "no key access directory",
+		injectScript:     `rm -rf data/reads; touch data/reads`,
+		wantKind:         "disk_failing",
+		wantIssueMessage: "reads",
+	},
+	{
+		name:             "API port in use",
+		busyPort:         28301,
+		wantKind:         "config_not_applied",
+		wantIssueMessage: "address already in use",
+	},
+	{
+		name:             "pages port in use",
+		busyPort:         28311,
+		wantKind:         "config_not_applied",
+		wantIssueMessage: "address already in use",
+	},
 	{name: "reports port in use", busyPort: 20025, wantKind: "config_not_applied", wantIssueMessage: "reports"},
-	{name: "peer port in use", busyPort: 27301, wantKind: "config_not_applied", wantIssueMessage: "address already in use"},
-	{name: "nonlocal API address", injectScript: `sed -i "s/$IP:28301/192.0.2.1:28301/" node/authd.toml`, wantKind: "config_not_applied", wantIssueMessage: "api.listen must be an address of this machine"},
-	{name: "one nonlocal DNS address", injectScript: `sed -i "s/$IP:20053/192.0.2.1:20053\", \"$IP:20053/" node/authd.toml`, wantKind: "config_not_applied", wantIssueMessage: "192.0.2.1:20053"},
-	{name: "full disk", injectScript: `cp -a data full; mount -t tmpfs -o size=96m tmpfs data; cp -a full/. data; cat /dev/zero >data/fill || true`, needsMount: true, wantKind: "disk_failing", wantIssueMessage: "free"},
+	{
+		name:             "peer port in use",
+		busyPort:         27301,
+		wantKind:         "config_not_applied",
+		wantIssueMessage: "address already in use",
+	},
+	{
+		name:             "nonlocal API address",
+		injectScript:     `sed -i "s/$IP:28301/192.0.2.1:28301/" node/authd.toml`,
+		wantKind:         "config_not_applied",
+		wantIssueMessage: "api.listen must be an address of this machine",
+	},
+	{
+		name:             "one nonlocal DNS address",
+		injectScript:     `sed -i "s/$IP:20053/192.0.2.1:20053\", \"$IP:20053/" node/authd.toml`,
+		wantKind:         "config_not_applied",
+		wantIssueMessage: "192.0.2.1:20053",
+	},
+	{
+		name:             "full disk",
+		injectScript:     `cp -a data full; mount -t tmpfs -o size=96m tmpfs data; cp -a full/. data; cat /dev/zero >data/fill || true`,
+		needsMount:       true,
+		wantKind:         "disk_failing",
+		wantIssueMessage: "free",
+	},
 }
 
 // A startupFixture is the directory of a single-node cluster, which subtests copy.
@@ -113,7 +205,8 @@ func TestNodeServesDNSDespiteStartupFaults(t *testing.T) {
 		c := exec.Command("unshare", "--mount", "--propagation", "private", "bash", "-ec",
 			"mount --bind data data; mount -o remount,bind,ro data; exec "+f.binary+" serve --config node/authd.toml")
 		c.Dir = f.dir
-		if out, err := c.CombinedOutput(); err == nil || !strings.Contains(string(out), "is read-only, so the node cannot start") {
+		out, err := c.CombinedOutput()
+		if err == nil || !strings.Contains(string(out), "is read-only, so the node cannot start") {
 			t.Errorf("authd serve on a read-only disk = %v, want an error that names the cause\n%s", err, out)
 		}
 	})
@@ -147,7 +240,8 @@ func TestCheckFindsErrorsBeforeRestart(t *testing.T) {
 		check := exec.Command(f.binary, "serve", "--check", "--config", "node/authd.toml")
 		check.Dir = f.dir
 		if out, err := check.CombinedOutput(); err == nil || !strings.Contains(string(out), c.wantMessage) {
-			t.Errorf("after %s: serve --check = %v, want an error that contains %q\n%s", c.shell, err, c.wantMessage, out)
+			t.Errorf("after %s: serve --check = %v, want an error that contains %q\n%s",
+				c.shell, err, c.wantMessage, out)
 		}
 		f.runShell(f.dir, ip, "[ ! -e node/lost ] || mv node/lost node/kek")
 		f.writeConfig(f.dir, ip)
@@ -224,7 +318,9 @@ func checkNoIssues(h api.Status) error {
 
 func (f *startupFixture) writeConfig(dir, ip string) {
 	f.Helper()
-	if err := os.WriteFile(filepath.Join(dir, "node", "authd.toml"), []byte(strings.ReplaceAll(startupNodeConfig, "IP", ip)), 0o600); err != nil {
+	err := os.WriteFile(filepath.Join(dir, "node", "authd.toml"),
+		[]byte(strings.ReplaceAll(startupNodeConfig, "IP", ip)), 0o600)
+	if err != nil {
 		f.Fatal(err)
 	}
 }
@@ -360,9 +456,15 @@ func (f *startupFixture) checkAnswersDNS(ip string) error {
 
 // fetchStatus requests the status over the node's Unix socket.
 func (f *startupFixture) fetchStatus() (h api.Status, err error) {
-	client := http.Client{Timeout: 5 * time.Second, Transport: &http.Transport{DisableKeepAlives: true, DialContext: func(ctx context.Context, _, _ string) (net.Conn, error) {
-		return new(net.Dialer).DialContext(ctx, "unix", fmt.Sprintf("/proc/%d/cwd/data/api.sock", f.pid)) // through /proc, because the node may have its own mounts
-	}}}
+	client := http.Client{
+		Timeout: 5 * time.Second,
+		Transport: &http.Transport{
+			DisableKeepAlives: true,
+			DialContext: func(ctx context.Context, _, _ string) (net.Conn, error) {
+				return new(net.Dialer).DialContext(ctx, "unix", fmt.Sprintf("/proc/%d/cwd/data/api.sock", f.pid)) // through /proc, because the node may have its own mounts
+			},
+		},
+	}
 	reply, err := client.Get("http://node/v1/status")
 	if err != nil {
 		return h, err

@@ -52,7 +52,8 @@ func (c *devCluster) newAdminRequester() func(method, path, body string) (int, e
 	}
 	return func(method, path, body string) (code int, err error) {
 		for deadline := time.Now().Add(scriptTimeout); ; time.Sleep(scriptPollInterval) {
-			if code, err = once(method, path, body); code != http.StatusServiceUnavailable || time.Now().After(deadline) {
+			code, err = once(method, path, body)
+			if code != http.StatusServiceUnavailable || time.Now().After(deadline) {
 				return code, err
 			}
 		}
@@ -81,7 +82,8 @@ func TestAPIAndDNSSurviveEachOthersFlood(t *testing.T) {
 		var written, throttled, unexpected atomic.Int64
 		enough := func() bool {
 			now := time.Now()
-			return now.After(deadline) && (written.Load() >= floodWriters && l.answered.Load() >= 100 || now.After(deadline.Add(scriptTimeout)))
+			return now.After(deadline) &&
+				(written.Load() >= floodWriters && l.answered.Load() >= 100 || now.After(deadline.Add(scriptTimeout)))
 		}
 		for w := range floodWriters {
 			wg.Go(func() {
@@ -133,7 +135,8 @@ func (c *devCluster) checkAPIDuringDNSFlood(t *testing.T, request func(method, p
 	})
 	numWrites := 0
 	for deadline := queries.start.Add(floodDuration); time.Now().Before(deadline); numWrites++ {
-		if code, err := request("POST", "/v1/tenants", fmt.Sprintf(`{"id":"dns-%d","name":"x"}`, numWrites)); err != nil || code != http.StatusCreated {
+		code, err := request("POST", "/v1/tenants", fmt.Sprintf(`{"id":"dns-%d","name":"x"}`, numWrites))
+		if err != nil || code != http.StatusCreated {
 			t.Errorf("write %d: status %d, error %v; want 201", numWrites, code, err)
 			break
 		}

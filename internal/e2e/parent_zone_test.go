@@ -37,9 +37,11 @@ func TestParentDelegationCheck(t *testing.T) {
 		wantOutput       string // substring of the output of "authd zone check"
 	}{
 		{"correct", correct, "match", "", "p-dns.test: the delegation in parent zone test is correct"},
-		{"stale glue", both + hostAddressRecords("ns1.p-dns", 31) + hostAddressRecords("ns2.p-dns", 99), "mismatch", "wrong_glue ns2.p-dns.test.",
+		{"stale glue", both + hostAddressRecords("ns1.p-dns", 31) + hostAddressRecords("ns2.p-dns", 99),
+			"mismatch", "wrong_glue ns2.p-dns.test.",
 			"ns2.p-dns.test: the parent's glue has 192.0.2.99 2001:db8::99, but authd has 192.0.2.32 2001:db8::32: change its addresses to 192.0.2.32 2001:db8::32"},
-		{"missing NS", nsRecords("p-dns", []string{"ns1.p-dns"}) + hostAddressRecords("ns1.p-dns", 31), "mismatch", "missing_ns ns2.p-dns.test.",
+		{"missing NS", nsRecords("p-dns", []string{"ns1.p-dns"}) + hostAddressRecords("ns1.p-dns", 31),
+			"mismatch", "missing_ns ns2.p-dns.test.",
 			"ns2.p-dns.test: this name server is missing from the delegation: add it, with 192.0.2.32 2001:db8::32"},
 		{"DS", correct + "p-dns DS 12345 13 2 " + strings.Repeat("ab", 32) + "\n", "mismatch", "wrong_ds p-dns.test.",
 			"p-dns.test: the parent has a DS record, but the zone is not signed"},
@@ -51,7 +53,8 @@ func TestParentDelegationCheck(t *testing.T) {
 	tldBackend := newDNSRelayBackend("")
 	w.startDNSRelay(&w.relayedQueries, "test.", tldBackend, "192.0.2.11", "2001:db8::11")
 	for i := range 2 {
-		w.startDNSRelay(&w.relayedQueries, "platform", newDNSRelayBackend(w.dnsAddr(i+1)), fmt.Sprintf("192.0.2.3%d", i+1), fmt.Sprintf("2001:db8::3%d", i+1))
+		w.startDNSRelay(&w.relayedQueries, "platform", newDNSRelayBackend(w.dnsAddr(i+1)),
+			fmt.Sprintf("192.0.2.3%d", i+1), fmt.Sprintf("2001:db8::3%d", i+1))
 		w.mustRequest(1, "PATCH", fmt.Sprintf("/v1/nameservers/ns%d?force=true", i+1), map[string]any{
 			"addresses": []string{fmt.Sprintf("192.0.2.3%d", i+1), fmt.Sprintf("2001:db8::3%d", i+1)},
 		}, nil)
@@ -66,7 +69,9 @@ func TestParentDelegationCheck(t *testing.T) {
 	for i, p := range parents {
 		addr := fmt.Sprintf("127.0.0.11:%d", 5400+i)
 		if p.name != "unreachable" {
-			w.startKnot("tld-test-"+fmt.Sprint(i), addr, map[string]string{"test.": soaRecord + "@ NS a.nic\na.nic A 192.0.2.11\na.nic AAAA 2001:db8::11\n" + p.delegation})
+			w.startKnot("tld-test-"+fmt.Sprint(i), addr, map[string]string{
+				"test.": soaRecord + "@ NS a.nic\na.nic A 192.0.2.11\na.nic AAAA 2001:db8::11\n" + p.delegation,
+			})
 		}
 		tldBackend.set(addr)
 		c := w.checkParentDelegation()

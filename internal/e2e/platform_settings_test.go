@@ -25,8 +25,10 @@ func (o *singleNode) checkBranding(domain, tenant string) {
 	if err := os.WriteFile(logo, []byte(image), 0o600); err != nil {
 		o.Fatal(err)
 	}
-	o.mustRunCLI("settings", "set", "--setup-base-url", o.consoleURL(), "--name", "Acme Mail", "--color", "#0a7d4f", "--logo", logo, "--help-contact", "help@acme.example",
-		"--home-url", "https://acme.example", "--return-url", "https://app.acme.example/done", "--tagline", "Your newsletters then come from your own name.", "--tagline-language", "en")
+	o.mustRunCLI("settings", "set", "--setup-base-url", o.consoleURL(), "--name", "Acme Mail",
+		"--color", "#0a7d4f", "--logo", logo, "--help-contact", "help@acme.example",
+		"--home-url", "https://acme.example", "--return-url", "https://app.acme.example/done",
+		"--tagline", "Your newsletters then come from your own name.", "--tagline-language", "en")
 	fetchSetupPage := func() string {
 		o.Helper()
 		address := regexp.MustCompile(`https://\S+/s/\S+`).FindString(o.mustRunCLI("domain", "add-link", domain))
@@ -37,7 +39,8 @@ func (o *singleNode) checkBranding(domain, tenant string) {
 		if err != nil {
 			o.Fatal(err)
 		}
-		if policy := reply.Header.Get("Content-Security-Policy"); !strings.Contains(policy, "frame-ancestors https://app.acme.example") {
+		policy := reply.Header.Get("Content-Security-Policy")
+		if !strings.Contains(policy, "frame-ancestors https://app.acme.example") {
 			o.Errorf("Content-Security-Policy = %s, want the platform's origin in frame-ancestors", policy)
 		}
 		defer reply.Body.Close()
@@ -48,7 +51,8 @@ func (o *singleNode) checkBranding(domain, tenant string) {
 		return html.UnescapeString(string(body))
 	}
 	text := fetchSetupPage()
-	for _, want := range []string{"Acme Mail", "help@acme.example", "https://acme.example", "https://app.acme.example/done", base64.StdEncoding.EncodeToString([]byte(image))} {
+	for _, want := range []string{"Acme Mail", "help@acme.example", "https://acme.example",
+		"https://app.acme.example/done", base64.StdEncoding.EncodeToString([]byte(image))} {
 		if !strings.Contains(text, want) {
 			o.Errorf("setup page does not contain %s:\n%s", want, text)
 		}
@@ -62,7 +66,8 @@ func (o *singleNode) checkFallbackAddress(tenant string) {
 	o.mustRunCLI("tenant", "add", "platform")
 	o.mustRunCLI("domain", "add", "notify-platform.example", "--tenant", "platform")
 	o.mustRunCLI("pool", "set", "default", "--fallback-address", "via-{tenant}@notify-platform.example")
-	request, err := http.NewRequestWithContext(o.Context(), "GET", "https://"+loopbackAddr(o.apiPort)+"/v1/tenants/"+tenant+"/senders/new-customer.example", nil)
+	request, err := http.NewRequestWithContext(o.Context(), "GET",
+		"https://"+loopbackAddr(o.apiPort)+"/v1/tenants/"+tenant+"/senders/new-customer.example", nil)
 	if err != nil {
 		o.Fatal(err)
 	}
@@ -97,5 +102,6 @@ func readPageText(reply *http.Response, err error) (string, error) {
 	if err == nil && reply.StatusCode != http.StatusOK {
 		err = fmt.Errorf("%s: %s", reply.Status, body)
 	}
-	return whitespacePattern.ReplaceAllString(html.UnescapeString(inlineMarkupPattern.ReplaceAllString(string(body), "")), " "), err
+	return whitespacePattern.ReplaceAllString(html.UnescapeString(inlineMarkupPattern.ReplaceAllString(string(body),
+		"")), " "), err
 }

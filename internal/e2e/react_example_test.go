@@ -102,10 +102,15 @@ func TestReactExampleMatchesOpenAPI(t *testing.T) {
 		t.Errorf("checked %d uses and found %q invalid, want at least 15 uses, all valid", numChecked, invalid)
 	}
 	for original, mutated := range map[string]string{
-		`"/v1/setup"`: `"/v1/set-up"`, "setup.from_domain": "setup.sendsAs", "domain.records": "domain.customerRecords", `=== "found"`: `=== "ok"`, `"]["Setup"]`: `"]["SetUp"]`,
+		`"/v1/setup"`:       `"/v1/set-up"`,
+		"setup.from_domain": "setup.sendsAs",
+		"domain.records":    "domain.customerRecords",
+		`=== "found"`:       `=== "ok"`,
+		`"]["Setup"]`:       `"]["SetUp"]`,
 	} {
 		if invalid, _ := d.findInvalidUses(strings.Replace(string(text), original, mutated, 1)); len(invalid) != 1 {
-			t.Errorf("with %s in place of %s, invalid uses = %s, want exactly one", mutated, original, fmt.Sprint(invalid))
+			t.Errorf("with %s in place of %s, invalid uses = %s, want exactly one",
+				mutated, original, fmt.Sprint(invalid))
 		}
 	}
 }

@@ -67,7 +67,8 @@ func TestImportedZoneAnswersLikeBIND(t *testing.T) {
 	styles := []string{"full", "relative", "axfr"}
 	var config strings.Builder
 	for _, style := range styles {
-		fmt.Fprintf(&config, "zone \"%s.test\" { type primary; file %q; notify no; allow-transfer { any; }; };\n", style, source)
+		fmt.Fprintf(&config, "zone \"%s.test\" { type primary; file %q; notify no; allow-transfer { any; }; };\n",
+			style, source)
 	}
 	named := l.zonetestLab().StartSecondary("bind", "192.0.2.62", config.String())
 	c := l.startAuthdDev(l.buildAuthd(""))

@@ -81,7 +81,8 @@ func TestColdResolverUpstreamQueries(t *testing.T) {
 		})
 	}
 	l.Run("authd", func(t *testing.T) { measureAuthdColdCache(&lab{T: t, dir: t.TempDir()}, &table) })
-	t.Logf("upstream queries of a cold unbound for one DKIM TXT; median (min–max) of %d rounds\n%s", rounds, table.String())
+	t.Logf("upstream queries of a cold unbound for one DKIM TXT; median (min–max) of %d rounds\n%s",
+		rounds, table.String())
 }
 
 // measureAuthdColdCache measures authd itself in both modes, with the records that it asks
@@ -107,7 +108,8 @@ func measureAuthdColdCache(l *lab, table *strings.Builder) {
 			world.waitForReplication(1, 2, 3)
 			for _, strict := range []string{"no", "yes"} {
 				if maxQueries := w.measureLayout(table, layout, strict); maxQueries > maxColdCacheQueries {
-					t.Errorf("resolver sent %d queries for one customer, want at most %d", maxQueries, maxColdCacheQueries)
+					t.Errorf("resolver sent %d queries for one customer, want at most %d",
+						maxQueries, maxColdCacheQueries)
 				}
 				if _, allLayouts := coldCacheRounds(); !allLayouts {
 					break
@@ -173,7 +175,8 @@ func startColdCacheBench(l *lab, layout delegationLayout) *coldCacheBench {
 		w.keyRecordNames = append(w.keyRecordNames, "k1._domainkey."+c)
 		tld["test."] += nsRecords(c, []string{"ns1." + c, "ns2." + c}) +
 			hostAddressRecords("ns1."+c, 21) + hostAddressRecords("ns2."+c, 22)
-		customers[c] = soaRecord + nsRecords("@", []string{"ns1", "ns2"}) + hostAddressRecords("ns1", 21) + hostAddressRecords("ns2", 22)
+		customers[c] = soaRecord + nsRecords("@", []string{"ns1", "ns2"}) +
+			hostAddressRecords("ns1", 21) + hostAddressRecords("ns2", 22)
 		if layout.nsTargetFormats == nil {
 			customers[c] += fmt.Sprintf("k1._domainkey CNAME k1.%s.dkim.p-dns.test.\n", coldCacheDomainIDs[i])
 			continue
@@ -194,8 +197,10 @@ func startColdCacheBench(l *lab, layout delegationLayout) *coldCacheBench {
 	w.startDNSRelay(w.log, "root", newDNSRelayBackend("127.0.0.10:5353"), "192.0.2.10", "2001:db8::10")
 	w.startDNSRelay(w.log, "test.", newDNSRelayBackend("127.0.0.11:5353"), "192.0.2.11", "2001:db8::11")
 	w.startDNSRelay(w.log, "example.", newDNSRelayBackend("127.0.0.12:5353"), "192.0.2.12", "2001:db8::12")
-	w.startDNSRelay(w.log, "customer", newDNSRelayBackend("127.0.0.21:5353"), "192.0.2.21", "192.0.2.22", "2001:db8::21", "2001:db8::22")
-	w.startDNSRelay(w.log, "platform", newDNSRelayBackend("127.0.0.31:5353"), "192.0.2.31", "192.0.2.32", "2001:db8::31", "2001:db8::32")
+	w.startDNSRelay(w.log, "customer", newDNSRelayBackend("127.0.0.21:5353"),
+		"192.0.2.21", "192.0.2.22", "2001:db8::21", "2001:db8::22")
+	w.startDNSRelay(w.log, "platform", newDNSRelayBackend("127.0.0.31:5353"),
+		"192.0.2.31", "192.0.2.32", "2001:db8::31", "2001:db8::32")
 	return w
 }
 
@@ -241,7 +246,8 @@ type upstreamQueryCount struct {
 // measureLayout adds a row to table. It resolves the first customer's key with an empty cache, and
 // then the second customer's with the same resolver. It returns the highest number of queries that
 // preceded an answer.
-func (w *coldCacheBench) measureLayout(table *strings.Builder, layout delegationLayout, strict string) (maxQueries int) {
+func (w *coldCacheBench) measureLayout(table *strings.Builder,
+	layout delegationLayout, strict string) (maxQueries int) {
 	w.Helper()
 	var first, second []upstreamQueryCount
 	rounds, _ := coldCacheRounds()
@@ -256,7 +262,8 @@ func (w *coldCacheBench) measureLayout(table *strings.Builder, layout delegation
 		glue = "none for the second"
 	}
 	minimisation := map[string]string{"no": "default", "yes": "strict"}[strict]
-	fmt.Fprintf(table, "| %s | %s | %s | %s | %s |\n", layout.title, glue, minimisation, formatCountCells(first), formatCountCells(second))
+	fmt.Fprintf(table, "| %s | %s | %s | %s | %s |\n",
+		layout.title, glue, minimisation, formatCountCells(first), formatCountCells(second))
 	for _, c := range append(first, second...) {
 		maxQueries = max(maxQueries, c.untilAnswer)
 	}

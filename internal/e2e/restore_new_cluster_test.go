@@ -39,10 +39,12 @@ func (i *installGuideEnv) startS3BackupServer() {
 			i.Fatal(err)
 		}
 	}
-	i.runProgram("openssl", "req", "-x509", "-newkey", "rsa:2048", "-nodes", "-days", "2", "-subj", "/CN="+s3Hostname, "-addext", "subjectAltName=DNS:"+s3Hostname,
+	i.runProgram("openssl", "req", "-x509", "-newkey", "rsa:2048", "-nodes", "-days",
+		"2", "-subj", "/CN="+s3Hostname, "-addext", "subjectAltName=DNS:"+s3Hostname,
 		"-keyout", dir+"/key", "-out", dir+"/certificate")
-	i.startProcess("store", exec.Command(s3ServerPath, "--port", s3Address+":7070", "--cert", dir+"/certificate", "--key", dir+"/key",
-		"--access", "owner", "--secret", "of the store", "--iam-dir", dir+"/users", "posix", dir+"/buckets"))
+	i.startProcess("store",
+		exec.Command(s3ServerPath, "--port", s3Address+":7070", "--cert", dir+"/certificate", "--key", dir+"/key",
+			"--access", "owner", "--secret", "of the store", "--iam-dir", dir+"/users", "posix", dir+"/buckets"))
 	i.writeFile("store/policy", s3Policy)
 	program, err := filepath.Abs(s3ServerPath)
 	if err != nil {
@@ -54,9 +56,11 @@ func (i *installGuideEnv) startS3BackupServer() {
 	})
 	if out, err := i.runOperatorShell(`echo "` + s3Address + " " + s3Hostname + `" >>/etc/hosts
 cat ` + dir + `/certificate >>/etc/ssl/certs/ca-certificates.crt
-` + program + ` admin --access owner --secret "of the store" --endpoint-url ` + s3URL + ` create-user --access ` + s3AccessKeyID + ` --secret ` + s3Secret + ` --role user
+` + program + ` admin --access owner --secret "of the store" --endpoint-url ` + s3URL +
+		` create-user --access ` + s3AccessKeyID + ` --secret ` + s3Secret + ` --role user
 curl -sSf --aws-sigv4 aws:amz:us-east-1:s3 --user "owner:of the store" --upload-file ` + dir + `/policy \
-    --header "x-amz-content-sha256: $(sha256sum <` + dir + `/policy | cut -d" " -f1)" "` + s3URL + `/authd-backups?policy="`); err != nil {
+    --header "x-amz-content-sha256: $(sha256sum <` + dir +
+		`/policy | cut -d" " -f1)" "` + s3URL + `/authd-backups?policy="`); err != nil {
 		i.Fatalf("setting up the S3 user and policy: %v\n%s", err, out)
 	}
 }
@@ -118,7 +122,9 @@ curl -sSf --unix-socket /var/lib/authd-dns/api.sock http://localhost/v1/dkim/$do
 done`
 	answers := func(address string) string {
 		t.Helper()
-		out, err := i.runOperatorShell(`for name in $(ssh root@` + address + ` authd domain show -o json ` + extraCNAMEDomain + ` | grep -o "[^ \"]*\.dkim\.p-dns\.[a-z]*" | sort -u); do dig +short @` + address + ` $name TXT; done
+		out, err := i.runOperatorShell(`for name in $(ssh root@` + address + ` authd domain show -o json ` +
+			extraCNAMEDomain + ` | grep -o "[^ \"]*\.dkim\.p-dns\.[a-z]*" | sort -u); do dig +short @` +
+			address + ` $name TXT; done
 dig +short @` + address + ` send.customer.test MX; dig +short @` + address + ` send.customer.test TXT`)
 		if err != nil || strings.Count(out, "\n") < 4 {
 			t.Fatalf("querying the customers' records: error %v, want at least 4 lines:\n%s", err, out)
@@ -128,7 +134,8 @@ dig +short @` + address + ` send.customer.test MX; dig +short @` + address + ` s
 	before := answers("192.0.2.11")
 	keysBefore := i.runOnNode("192.0.2.11", fetchKeys, "LAB KEY")
 
-	if out, err := i.runOperatorShell("cp /etc/authd-dns-backup/backup.env dist/authd-dns_*_amd64.deb " + safeDir + "; mv " + safeDir + "/authd-dns_*.deb " + safeDir + "/authd-dns.deb"); err != nil {
+	if out, err := i.runOperatorShell("cp /etc/authd-dns-backup/backup.env dist/authd-dns_*_amd64.deb " +
+		safeDir + "; mv " + safeDir + "/authd-dns_*.deb " + safeDir + "/authd-dns.deb"); err != nil {
 		t.Fatalf("copying backup.env and the package: %v\n%s", err, out)
 	}
 	for _, address := range []string{"192.0.2.11", "192.0.2.12", "192.0.2.13"} {
@@ -163,7 +170,14 @@ dig +short @` + address + ` send.customer.test MX; dig +short @` + address + ` s
 // and skips it with -short.
 func requireInstallPrograms(t *testing.T) {
 	t.Helper()
-	for program, pkg := range map[string]string{"nft": "nftables", "haproxy": "haproxy", "promtool": "prometheus", "curl": "curl", "rclone": "rclone", s3ServerPath: ""} {
+	for program, pkg := range map[string]string{
+		"nft":        "nftables",
+		"haproxy":    "haproxy",
+		"promtool":   "prometheus",
+		"curl":       "curl",
+		"rclone":     "rclone",
+		s3ServerPath: "",
+	} {
 		if _, err := zonetest.FindProgram(program); err != nil {
 			zonetest.FailUnlessShort(t, "%v: apt-get install %s", err, pkg)
 		}

@@ -162,7 +162,8 @@ func (node *singleNode) readLog() string {
 // output.
 func (node *singleNode) runCLI(args ...string) (string, error) {
 	c := exec.Command(node.binary, args...)
-	c.Env = append(append(os.Environ(), "AUTHD_YES=true", "AUTHD_ADDR=https://"+loopbackAddr(node.apiPort), "AUTHD_TOKEN="+node.token, "AUTHD_CA_FILE="+filepath.Join(node.dir, "ca.pem")), node.extraCLIEnv...)
+	c.Env = append(append(os.Environ(), "AUTHD_YES=true", "AUTHD_ADDR=https://"+loopbackAddr(node.apiPort),
+		"AUTHD_TOKEN="+node.token, "AUTHD_CA_FILE="+filepath.Join(node.dir, "ca.pem")), node.extraCLIEnv...)
 	out, err := c.CombinedOutput()
 	return string(out), err
 }
@@ -183,7 +184,12 @@ func (node *singleNode) newAPIClient() *api.Client {
 	if err != nil {
 		node.Fatal(err)
 	}
-	client, err := api.NewClient(api.ClientConfig{NodeAddresses: []string{"https://" + loopbackAddr(node.apiPort)}, Token: node.token, RootCAsPEM: ca, RetryTimeout: -1})
+	client, err := api.NewClient(api.ClientConfig{
+		NodeAddresses: []string{"https://" + loopbackAddr(node.apiPort)},
+		Token:         node.token,
+		RootCAsPEM:    ca,
+		RetryTimeout:  -1,
+	})
 	if err != nil {
 		node.Fatal(err)
 	}
@@ -233,8 +239,12 @@ func (node *singleNode) postSnapshot(snapshot []byte, length int) (status int, t
 	}
 	roots := x509.NewCertPool()
 	roots.AppendCertsFromPEM(ca)
-	client := &http.Client{Timeout: scriptTimeout, Transport: &http.Transport{DisableKeepAlives: true, TLSClientConfig: &tls.Config{RootCAs: roots}}}
-	r, err := http.NewRequest("POST", "https://"+loopbackAddr(node.apiPort)+"/v1/cluster/restore", io.MultiReader(bytes.NewReader(snapshot)))
+	client := &http.Client{
+		Timeout:   scriptTimeout,
+		Transport: &http.Transport{DisableKeepAlives: true, TLSClientConfig: &tls.Config{RootCAs: roots}},
+	}
+	r, err := http.NewRequest("POST", "https://"+loopbackAddr(node.apiPort)+"/v1/cluster/restore",
+		io.MultiReader(bytes.NewReader(snapshot)))
 	if err != nil {
 		node.Fatal(err)
 	}
@@ -246,7 +256,8 @@ func (node *singleNode) postSnapshot(snapshot []byte, length int) (status int, t
 	}
 	defer reply.Body.Close()
 	body, err := io.ReadAll(reply.Body)
-	if err != nil || reply.Header.Get("Content-Type") != "application/problem+json" && reply.StatusCode != http.StatusNoContent {
+	if err != nil || reply.Header.Get("Content-Type") != "application/problem+json" &&
+		reply.StatusCode != http.StatusNoContent {
 		node.Errorf("POST /v1/cluster/restore = %s %s, %v, want 204 or a problem document", reply.Status, body, err)
 	}
 	return reply.StatusCode, string(body)
@@ -330,7 +341,8 @@ func TestRestoreIntoEmptyNewerAndOlderClusters(t *testing.T) {
 		for i, serial := range [2]uint32{node.querySerial(customerApexWire), node.querySerial(platformApexWire)} {
 			ahead := int32(serial - atLeast[i]) // RFC 1982
 			if ahead < 0 || mustIncrease && ahead == 0 {
-				t.Errorf("serial of zone %d went from %d to %d, want no decrease (increase required: %t)", i, atLeast[i], serial, mustIncrease)
+				t.Errorf("serial of zone %d went from %d to %d, want no decrease (increase required: %t)",
+					i, atLeast[i], serial, mustIncrease)
 			}
 		}
 		if out, err := node.runCLI("domain", "restore", deletedID); err == nil {
@@ -390,17 +402,22 @@ func saveEncryptedBackup(t *testing.T, node, foreign *singleNode) (folder string
 		node.extraCLIEnv = []string{"AUTHD_BACKUP_RECIPIENT=" + recipient}
 		return node.runCLI("backup", "save", filepath.Join(t.TempDir(), name), "--copy-command", copy)
 	}
-	if out, err := save("x.snapshot", "", "true"); err == nil || !strings.Contains(out, "AUTHD_BACKUP_RECIPIENT is empty") {
+	if out, err := save("x.snapshot", "", "true"); err == nil ||
+		!strings.Contains(out, "AUTHD_BACKUP_RECIPIENT is empty") {
 		t.Errorf("backup save without a recipient printed:\n%s\nwant an error about AUTHD_BACKUP_RECIPIENT", out)
 	}
-	if out, err := save("x.snapshot", recipient, "exit 3"); err == nil || !strings.Contains(out, "the copy command failed: exit status 3") {
+	if out, err := save("x.snapshot", recipient, "exit 3"); err == nil ||
+		!strings.Contains(out, "the copy command failed: exit status 3") {
 		t.Errorf("backup save with a failing copy command printed:\n%s\nwant an error with its exit status", out)
 	}
 	if out, err := save("x.snapshot", recipient, `cp "$FILE" `+folder); err != nil {
 		t.Fatalf("backup save: %v\n%s", err, out)
 	}
 	identity := filepath.Join(node.dir, "backup.key")
-	if out := node.mustRunCLI("backup", "verify", folder, "--identity", identity, "--kek-file", filepath.Join(node.dir, "kek"), "--max-age", "1h"); !strings.Contains(out, "key-encryption key: version 1\n") || !strings.Contains(out, "decrypts the private keys") {
+	out := node.mustRunCLI("backup", "verify", folder, "--identity", identity,
+		"--kek-file", filepath.Join(node.dir, "kek"), "--max-age", "1h")
+	if !strings.Contains(out, "key-encryption key: version 1\n") ||
+		!strings.Contains(out, "decrypts the private keys") {
 		t.Errorf("backup verify printed %q, want key-encryption key version 1 and confirmation that it decrypts the private keys", out)
 	}
 	time.Sleep(time.Second) // a backup's timestamp has a resolution of one second
@@ -413,7 +430,8 @@ func saveEncryptedBackup(t *testing.T, node, foreign *singleNode) (folder string
 		{"of another cluster", []string{"--identity", identity, "--kek-file", filepath.Join(foreign.dir, "kek")}},
 		{"is older than 1ns", []string{"--identity", identity, "--max-age", "1ns"}},
 	} {
-		if out, err := node.runCLI(append([]string{"backup", "verify", folder}, tt.args...)...); err == nil || !strings.Contains(out, tt.wantErr) {
+		out, err := node.runCLI(append([]string{"backup", "verify", folder}, tt.args...)...)
+		if err == nil || !strings.Contains(out, tt.wantErr) {
 			t.Errorf("backup verify %v = %v, want an error that contains %q\n%s", tt.args, err, tt.wantErr, out)
 		}
 	}
@@ -484,7 +502,8 @@ func checkInvalidBackupsRejected(t *testing.T, node *singleNode, snapshot []byte
 	}
 	defer func(env []string) { node.extraCLIEnv = env }(node.extraCLIEnv)
 	node.extraCLIEnv = []string{"AUTHD_ADDR=unix:" + filepath.Join(node.dir, "data", "api.sock"), "AUTHD_TOKEN="}
-	if out := node.mustRunCLI("backup", "restore", filepath.Join(files, "another-key-encryption-key"), "--without-keys"); !strings.Contains(out, "restored") {
+	if out := node.mustRunCLI("backup", "restore", filepath.Join(files, "another-key-encryption-key"),
+		"--without-keys"); !strings.Contains(out, "restored") {
 		t.Errorf("backup restore --without-keys printed %q, want it to contain %q", out, "restored")
 	}
 }

@@ -120,7 +120,8 @@ func (c *devCluster) idempotentRequest(i int, key, method, path, body string) (s
 
 // requestWithToken is like idempotentRequest with the given token.
 func (c *devCluster) requestWithToken(i int, token, key, method, path, body string) (string, error) {
-	req, err := http.NewRequest(method, fmt.Sprintf("http://%s%s", loopbackAddr(c.apiPort+i-1), path), strings.NewReader(body))
+	req, err := http.NewRequest(method,
+		fmt.Sprintf("http://%s%s", loopbackAddr(c.apiPort+i-1), path), strings.NewReader(body))
 	if err != nil {
 		return "", err
 	}
@@ -420,7 +421,8 @@ func runFullDiskScenario(t *testing.T, dir string) {
 	pid := c.nodePID(2)
 	fill()
 	addTenant := func(id string) error {
-		_, err := c.adminRequest(1, http.MethodPost, "/v1/tenants", fmt.Sprintf(`{"id":%q,"name":%q}`, id, strings.Repeat("x", 200)))
+		_, err := c.adminRequest(1, http.MethodPost, "/v1/tenants",
+			fmt.Sprintf(`{"id":%q,"name":%q}`, id, strings.Repeat("x", 200)))
 		return err
 	}
 	written := 0

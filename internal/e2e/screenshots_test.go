@@ -151,7 +151,11 @@ func (s *browserEnv) importDemoCustomers(t *testing.T) {
 	t.Helper()
 	var req api.ImportRequest
 	for i := range 40 {
-		req.Items = append(req.Items, api.ImportItem{Tenant: "shop-" + strconv.Itoa(i), Domain: fmt.Sprintf("send.shop-%d.example", i), Mode: api.ModeDelegated})
+		req.Items = append(req.Items, api.ImportItem{
+			Tenant: "shop-" + strconv.Itoa(i),
+			Domain: fmt.Sprintf("send.shop-%d.example", i),
+			Mode:   api.ModeDelegated,
+		})
 	}
 	if _, err := s.admin.ImportDomains(t.Context(), req); err != nil {
 		t.Fatal(err)

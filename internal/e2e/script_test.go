@@ -122,8 +122,15 @@ func runScripts(t *testing.T, files []string) {
 			return nil
 		},
 		Cmds: map[string]func(*testscript.TestScript, bool, []string){
-			"exits": scriptCmdExitCode, "eventually": scriptCmdEventually, "capture": scriptCmdCapture, "ports": testPorts.scriptCmdAllocatePorts,
-			"mode": scriptCmdFileMode, "rsakey": scriptCmdWriteRSAKey, "awaitline": scriptCmdAwaitLine, "signal": scriptCmdSignal, "receiver": scriptCmdWebhookReceiver,
+			"exits":      scriptCmdExitCode,
+			"eventually": scriptCmdEventually,
+			"capture":    scriptCmdCapture,
+			"ports":      testPorts.scriptCmdAllocatePorts,
+			"mode":       scriptCmdFileMode,
+			"rsakey":     scriptCmdWriteRSAKey,
+			"awaitline":  scriptCmdAwaitLine,
+			"signal":     scriptCmdSignal,
+			"receiver":   scriptCmdWebhookReceiver,
 		},
 	})
 }
@@ -414,7 +421,8 @@ func TestScriptsUseDistinctDomains(t *testing.T) {
 		}
 		for _, found := range addPattern.FindAllStringSubmatch(string(text), -1) {
 			if other := owner[found[1]]; other != "" && other != file {
-				t.Errorf("%s and %s both add %s, want distinct domains", filepath.Base(other), filepath.Base(file), found[1])
+				t.Errorf("%s and %s both add %s, want distinct domains",
+					filepath.Base(other), filepath.Base(file), found[1])
 			}
 			owner[found[1]] = file
 		}

@@ -62,7 +62,8 @@ func compareReplies(node, secondary string, questions map[dnsQuestion]bool) erro
 	}
 	for q := range questions {
 		if want[q] != got[q] {
-			return fmt.Errorf("%s %s: the node answers\n%s\nbut the secondary answers\n%s\n%w", q.name, dns.TypeToString[q.qtype], want[q], got[q], zonetest.ErrStopWaiting)
+			return fmt.Errorf("%s %s: the node answers\n%s\nbut the secondary answers\n%s\n%w",
+				q.name, dns.TypeToString[q.qtype], want[q], got[q], zonetest.ErrStopWaiting)
 		}
 	}
 	return nil
@@ -94,7 +95,8 @@ func collectReplyBatch(server string, questions []dnsQuestion, replies map[dnsQu
 			return fmt.Errorf("querying %s for %s: %w", server, q.name, err)
 		}
 		r.Ns = slices.DeleteFunc(r.Ns, func(rr dns.RR) bool { return rr.Header().Rrtype != dns.TypeSOA })
-		replies[q] = fmt.Sprintf("%s aa=%v\n%s\n%s", dns.RcodeToString[r.Rcode], r.Authoritative, canonicalRRset(r.Answer), canonicalRRset(r.Ns))
+		replies[q] = fmt.Sprintf("%s aa=%v\n%s\n%s",
+			dns.RcodeToString[r.Rcode], r.Authoritative, canonicalRRset(r.Answer), canonicalRRset(r.Ns))
 	}
 	return nil
 }

@@ -32,7 +32,8 @@ func TestSecondariesServeDelegatedZones(t *testing.T) {
 	f := startSecondaryLab(l)
 	f.addDelegatedAndCNAMECustomers("early", steps) // these zones exist before the secondaries do
 	for i, software := range []string{"knot", "bind", "powerdns"} {
-		f.secondaries = append(f.secondaries, f.addSecondary(fmt.Sprintf("far%d", i+1), software, fmt.Sprintf("192.0.2.%d", 61+i), "--serves-delegated-zones"))
+		f.secondaries = append(f.secondaries, f.addSecondary(fmt.Sprintf("far%d", i+1),
+			software, fmt.Sprintf("192.0.2.%d", 61+i), "--serves-delegated-zones"))
 	}
 	f.waitDelegatedZonesInSync("the initial transfer")
 	f.waitSecondariesServing()
@@ -82,7 +83,8 @@ func (f *secondaryLab) addDelegatedAndCNAMECustomers(prefix string, count int) {
 	for i := range count {
 		for _, mode := range []string{"delegated", "cname"} {
 			domain := fmt.Sprintf("%s-%s%d.customer.test", prefix, mode, i)
-			f.mustRequest(1, "POST", "/v1/domains", map[string]any{"tenant": "acme", "from": domain, "mode": mode, "pool": "default"}, nil)
+			f.mustRequest(1, "POST", "/v1/domains",
+				map[string]any{"tenant": "acme", "from": domain, "mode": mode, "pool": "default"}, nil)
 		}
 	}
 }
@@ -108,7 +110,8 @@ func (f *secondaryLab) waitDelegatedZonesInSync(after string) {
 	f.Helper()
 	f.waitPlatformZonesInSync(after)
 	for _, s := range f.secondaries {
-		f.eventually(labSettleTimeout, fmt.Sprintf("after %s, the delegated zones of %s", after, s.software), func() error {
+		f.eventually(labSettleTimeout, fmt.Sprintf("after %s, the delegated zones of %s",
+			after, s.software), func() error {
 			questions, err := f.delegatedZoneQuestions(s)
 			if err != nil {
 				return err
@@ -171,7 +174,8 @@ func (f *secondaryLab) checkSecondariesWithoutNodes() {
 		}
 		for q, want := range before {
 			if answers[q] != want {
-				f.Errorf("without nodes, %s answers %s %s with\n%s\nwant\n%s", s.software, q.name, dns.TypeToString[q.qtype], answers[q], want)
+				f.Errorf("without nodes, %s answers %s %s with\n%s\nwant\n%s",
+					s.software, q.name, dns.TypeToString[q.qtype], answers[q], want)
 			}
 		}
 		r, err := queryDNS("tcp", s.Address+":53", "early-delegated0.customer.test", dns.TypeNS)
@@ -184,8 +188,13 @@ func (f *secondaryLab) checkSecondariesWithoutNodes() {
 				f.Fatal(err)
 			}
 			for _, other := range f.secondaries {
-				if !slices.ContainsFunc(r.Answer, func(rr dns.RR) bool { a, ok := rr.(*dns.A); return ok && a.A.String() == other.Address }) {
-					f.Errorf("%s resolves a customer's name server to %v, want the address of %s included", s.software, r.Answer, other.software)
+				if !slices.ContainsFunc(r.Answer, func(rr dns.RR) bool {
+					a, ok := rr.(*dns.A)
+					return ok &&
+						a.A.String() == other.Address
+				}) {
+					f.Errorf("%s resolves a customer's name server to %v, want the address of %s included",
+						s.software, r.Answer, other.software)
 				}
 			}
 		}

@@ -27,7 +27,8 @@ func TestSecondariesSurviveFaults(t *testing.T) {
 	f := startSecondaryLab(l)
 	f.enableIPv6()
 	for i, software := range []string{"knot", "bind", "nsd", "powerdns"} {
-		f.secondaries = append(f.secondaries, f.addSecondary(fmt.Sprintf("far%d", i+1), software, fmt.Sprintf("192.0.2.%d", 61+i), fmt.Sprintf("2001:db8::%d", 61+i)))
+		f.secondaries = append(f.secondaries, f.addSecondary(fmt.Sprintf("far%d", i+1),
+			software, fmt.Sprintf("192.0.2.%d", 61+i), fmt.Sprintf("2001:db8::%d", 61+i)))
 	}
 	f.waitSecondariesServing()
 	f.addCustomersAndCompare("first", 50) // two changes each: the domain and its first key
@@ -35,14 +36,17 @@ func TestSecondariesSurviveFaults(t *testing.T) {
 	f.checkWithIPFamilyBlocked("ip", "192.0.2.0/24", "192.0.2.6")
 
 	signer := f.secondaries[0]
-	if out, err := f.runCLI(1, "nameserver", "set", signer.name, signer.Address, signer.Address6, "--signs-zones"); err != nil {
+	out, err := f.runCLI(1, "nameserver", "set", signer.name, signer.Address, signer.Address6, "--signs-zones")
+	if err != nil {
 		f.Fatalf("authd nameserver set --signs-zones: %v\n%s", err, out)
 	}
 	for _, s := range f.secondaries {
 		s.Reconfigure(f.secondaryConfig(s))
 	}
 	for _, s := range f.secondaries {
-		f.eventually(labSettleTimeout, s.software+" has signatures", func() error { return checkHasRRSIG(s.Address+":53", "ns1.p-dns.test.") })
+		f.eventually(labSettleTimeout, s.software+" has signatures", func() error {
+			return checkHasRRSIG(s.Address+":53", "ns1.p-dns.test.")
+		})
 	}
 	f.addCustomersAndCompare("signed", 5)
 	f.checkPowerFailure()
@@ -58,14 +62,16 @@ func (f *secondaryLab) enableIPv6() {
 		f.runProgram("ip", "addr", "add", address+"/128", "dev", "lo", "nodad")
 		_, port, _ := strings.Cut(f.dnsAddr(i), ":")
 		for _, protocol := range []string{"udp", "tcp"} {
-			f.runProgram("nft", fmt.Sprintf("add rule ip6 lab out ip6 daddr %s %s dport 53 dnat to [::1]:%s", address, protocol, port))
+			f.runProgram("nft",
+				fmt.Sprintf("add rule ip6 lab out ip6 daddr %s %s dport 53 dnat to [::1]:%s", address, protocol, port))
 		}
 		path := filepath.Join(f.dir, fmt.Sprintf("node-%d.toml", i))
 		text, err := os.ReadFile(path)
 		if err != nil {
 			f.Fatal(err)
 		}
-		edited := strings.Replace(string(text), fmt.Sprintf("%q", f.dnsAddr(i)), fmt.Sprintf("%q, \"[::1]:%s\"", f.dnsAddr(i), port), 1)
+		edited := strings.Replace(string(text), fmt.Sprintf("%q", f.dnsAddr(i)),
+			fmt.Sprintf("%q, \"[::1]:%s\"", f.dnsAddr(i), port), 1)
 		if edited == string(text) {
 			f.Fatalf("%s does not contain the listen address %s:\n%s", path, f.dnsAddr(i), text)
 		}
@@ -76,7 +82,9 @@ func (f *secondaryLab) enableIPv6() {
 	}
 	f.waitForLeader(1, 2, 3)
 	for i := 1; i <= numLabNodes; i++ {
-		f.mustRequest(1, "PATCH", fmt.Sprintf("/v1/nameservers/ns%d?force=true", i), map[string]any{"addresses": []string{fmt.Sprintf("192.0.2.%d", 30+i), fmt.Sprintf("2001:db8::%d", 30+i)}}, nil)
+		f.mustRequest(1, "PATCH", fmt.Sprintf("/v1/nameservers/ns%d?force=true", i), map[string]any{
+			"addresses": []string{fmt.Sprintf("192.0.2.%d", 30+i), fmt.Sprintf("2001:db8::%d", 30+i)},
+		}, nil)
 	}
 }
 
@@ -88,7 +96,12 @@ func (f *secondaryLab) addCustomersAndCompare(prefix string, count int) {
 	var ids []string
 	for i := range count {
 		var created domainResponse
-		f.mustRequest(1, "POST", "/v1/domains", map[string]any{"tenant": "acme", "from": fmt.Sprintf("%s%d.customer.test", prefix, i), "mode": "cname", "pool": "default"}, &created)
+		f.mustRequest(1, "POST", "/v1/domains", map[string]any{
+			"tenant": "acme",
+			"from":   fmt.Sprintf("%s%d.customer.test", prefix, i),
+			"mode":   "cname",
+			"pool":   "default",
+		}, &created)
 		ids = append(ids, created.ID)
 	}
 	for _, id := range ids {
@@ -190,6 +203,8 @@ func (f *secondaryLab) checkPowerFailure() {
 		s.Start()
 	}
 	for _, s := range f.secondaries {
-		f.eventually(labSettleTimeout, s.software+" answers after a power failure, without nodes", func() error { return checkHasRRSIG(s.Address+":53", "ns1.p-dns.test.") })
+		f.eventually(labSettleTimeout, s.software+" answers after a power failure, without nodes", func() error {
+			return checkHasRRSIG(s.Address+":53", "ns1.p-dns.test.")
+		})
 	}
 }

@@ -59,7 +59,8 @@ func TestChangesReachSecondariesQuickly(t *testing.T) {
 	for i, s := range f.secondaries {
 		slices.Sort(took[i])
 		p99 := took[i][(changes*99+99)/100-1]
-		t.Logf("%s: median %s, p99 %s, longest %s", s.software, took[i][changes/2].Round(time.Millisecond), p99.Round(time.Millisecond), took[i][changes-1].Round(time.Millisecond))
+		t.Logf("%s: median %s, p99 %s, longest %s", s.software, took[i][changes/2].Round(time.Millisecond),
+			p99.Round(time.Millisecond), took[i][changes-1].Round(time.Millisecond))
 		if p99 > maxSecondaryPropagationDelay {
 			t.Errorf("%s: p99 latency = %s, want at most %s", s.software, p99, maxSecondaryPropagationDelay)
 		}

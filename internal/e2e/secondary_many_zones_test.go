@@ -33,7 +33,12 @@ func TestManyDelegatedZonesAtOneSecondary(t *testing.T) {
 	f := startSecondaryLab(l)
 	ids := f.importDomains(total, "delegated")
 	f.restartWithClockOffset(standbyReadyDelay)
-	m := &scaleBench{cluster: f.cluster, numDomains: total, processByNode: f.nodeProcesses, procDirs: map[*zonetest.Process]string{}}
+	m := &scaleBench{
+		cluster:       f.cluster,
+		numDomains:    total,
+		processByNode: f.nodeProcesses,
+		procDirs:      map[*zonetest.Process]string{},
+	}
 	latencies := startLatencySampler(l, f.dnsAddr(3), ids)
 	time.Sleep(10 * time.Second)
 	idle := m.totalCPUTime()
@@ -50,11 +55,14 @@ func TestManyDelegatedZonesAtOneSecondary(t *testing.T) {
 	m.processByNode[9] = knot.Process
 	m.procDirs[knot.Process] = m.findProcDir("-c", filepath.Join(l.dir, "knot-192.0.2.61", "server.conf"))
 	f.waitZonesTransferred(knot, zones, nil)
-	m.addRow("initial transfer of all zones", "", fmt.Sprintf("%s; CPU time: nodes %s, Knot %s", time.Since(start).Round(time.Second), m.totalCPUTime()-before, m.cpuTime(9)))
-	m.addRow("memory of Knot, and of a node", "", formatGiB(m.memoryKiB(9, "VmRSS"))+", "+formatGiB(m.memoryKiB(1, "VmRSS")))
+	m.addRow("initial transfer of all zones", "", fmt.Sprintf("%s; CPU time: nodes %s, Knot %s",
+		time.Since(start).Round(time.Second), m.totalCPUTime()-before, m.cpuTime(9)))
+	m.addRow("memory of Knot, and of a node", "",
+		formatGiB(m.memoryKiB(9, "VmRSS"))+", "+formatGiB(m.memoryKiB(1, "VmRSS")))
 
 	start = time.Now()
-	f.mustRequest(1, "POST", "/v1/domains", map[string]any{"tenant": "acme", "from": "new.fleet.test", "mode": "delegated", "pool": "default"}, nil)
+	f.mustRequest(1, "POST", "/v1/domains",
+		map[string]any{"tenant": "acme", "from": "new.fleet.test", "mode": "delegated", "pool": "default"}, nil)
 	f.waitZonesTransferred(knot, []string{"new.fleet.test"}, nil)
 	m.addRow("a new customer's zone", "", time.Since(start).Round(10*time.Millisecond).String())
 
@@ -70,10 +78,12 @@ func TestManyDelegatedZonesAtOneSecondary(t *testing.T) {
 	knotBefore := m.cpuTime(9)
 	f.mustRunCLI("rotation", "start-emergency", "--pool", "default", "--reason", "leaked", "--yes")
 	f.waitZonesTransferred(knot, zones, old)
-	m.addRow("emergency rotation of all domains, until Knot has the new keys", "", fmt.Sprintf("%s; CPU time: nodes %s, Knot %s",
-		time.Since(start).Round(time.Second), m.totalCPUTime()-before, m.cpuTime(9)-knotBefore))
+	m.addRow("emergency rotation of all domains, until Knot has the new keys",
+		"", fmt.Sprintf("%s; CPU time: nodes %s, Knot %s",
+			time.Since(start).Round(time.Second), m.totalCPUTime()-before, m.cpuTime(9)-knotBefore))
 	latencies.stop()
-	m.addRow("p99 query latency of a node, idle and during transfers", "", fmt.Sprintf("%s, %s", p99(latencies.latenciesBeforeRotation), p99(latencies.latenciesDuringRotation)))
+	m.addRow("p99 query latency of a node, idle and during transfers", "",
+		fmt.Sprintf("%s, %s", p99(latencies.latenciesBeforeRotation), p99(latencies.latenciesDuringRotation)))
 	t.Logf("%d zones\n\n| What | Aim | Measured |\n|---|---|---|\n%s", total, m.resultsTable.String())
 }
 
@@ -99,7 +109,8 @@ func (f *secondaryLab) waitZonesTransferred(s *labSecondary, zones []string, old
 			}
 			got, err := zonetest.QuerySerial(s.Address+":53", pending[0])
 			if err != nil || got != want || want == old[pending[0]] {
-				return fmt.Errorf("%d zones left; %s has serial %d, want %d, error %v", len(pending), pending[0], got, want, err)
+				return fmt.Errorf("%d zones left; %s has serial %d, want %d, error %v",
+					len(pending), pending[0], got, want, err)
 			}
 			pending = pending[1:]
 		}

@@ -137,7 +137,8 @@ func (f *secondaryLab) killLeaderAndWrite() (leader int) {
 func startWithSecondaries(l *lab) *secondaryLab {
 	f := startSecondaryLab(l)
 	for i, software := range secondaryconf.Software {
-		f.secondaries = append(f.secondaries, f.addSecondary(fmt.Sprintf("far%d", i+1), software, fmt.Sprintf("192.0.2.%d", 61+i)))
+		f.secondaries = append(f.secondaries,
+			f.addSecondary(fmt.Sprintf("far%d", i+1), software, fmt.Sprintf("192.0.2.%d", 61+i)))
 	}
 	return f
 }
@@ -152,11 +153,14 @@ func startSecondaryLab(l *lab) *secondaryLab {
 	for i := range numLabNodes {
 		address := fmt.Sprintf("192.0.2.%d", 31+i)
 		for _, protocol := range []string{"udp", "tcp"} {
-			f.runProgram("nft", fmt.Sprintf("add rule ip lab out ip daddr %s %s dport 53 dnat to %s", address, protocol, f.dnsAddr(i+1)))
+			f.runProgram("nft", fmt.Sprintf("add rule ip lab out ip daddr %s %s dport 53 dnat to %s",
+				address, protocol, f.dnsAddr(i+1)))
 		}
-		f.mustRequest(1, "PATCH", fmt.Sprintf("/v1/nameservers/ns%d?force=true", i+1), map[string]any{"addresses": []string{address}}, nil)
+		f.mustRequest(1, "PATCH", fmt.Sprintf("/v1/nameservers/ns%d?force=true", i+1),
+			map[string]any{"addresses": []string{address}}, nil)
 	}
-	f.mustRequest(1, "PATCH", "/v1/zones/p-dns.example?wait=propagated", map[string]any{"contact": "hostmaster.p-dns.example"}, nil)
+	f.mustRequest(1, "PATCH", "/v1/zones/p-dns.example?wait=propagated",
+		map[string]any{"contact": "hostmaster.p-dns.example"}, nil)
 	f.createPoolsAndTenant("default")
 	return f
 }
@@ -181,7 +185,8 @@ func (f *secondaryLab) startSecondary(name, software, address string, options ..
 	if err != nil || secret == "" {
 		f.Fatalf("authd nameserver show %s = %v, want a configuration with a TSIG secret\n%s", name, err, config)
 	}
-	return &labSecondary{f.zonetestLab().StartSecondary(software, address, config), name, software, "authd-" + name, secret}
+	return &labSecondary{f.zonetestLab().StartSecondary(software, address, config),
+		name, software, "authd-" + name, secret}
 }
 
 // secondaryConfig returns the configuration that authd currently prints for s.
@@ -217,7 +222,8 @@ func (f *secondaryLab) makeRandomChange() {
 		case n < 3 || len(f.domains) == 0:
 			domain := fmt.Sprintf("c%d.customer.test", f.random.IntN(1e9))
 			mode := []string{"cname", "cname", "delegated"}[f.random.IntN(3)]
-			if f.tryChange("POST", "/v1/domains", map[string]any{"tenant": "acme", "from": domain, "mode": mode, "pool": "default"}) {
+			if f.tryChange("POST", "/v1/domains",
+				map[string]any{"tenant": "acme", "from": domain, "mode": mode, "pool": "default"}) {
 				f.domains = append(f.domains, domain)
 			}
 		case n < 4:
@@ -257,7 +263,8 @@ func (f *secondaryLab) tryChange(method, path string, body any) bool {
 	var r *apiResponse
 	key := fmt.Sprintf("change %d", f.random.Uint64()) // makes retries safe, even if a killed node received the request
 	f.eventually(labSettleTimeout, method+" "+path, func() (err error) {
-		if r, err = f.tryRequestWithIdempotencyKey(f.runningNodes()[0], key, method, path, body); err == nil && r.status >= 500 {
+		r, err = f.tryRequestWithIdempotencyKey(f.runningNodes()[0], key, method, path, body)
+		if err == nil && r.status >= 500 {
 			err = errors.New(string(r.body)) // probably no leader
 		}
 		return err
@@ -276,7 +283,9 @@ func (f *secondaryLab) waitPlatformZonesInSync(after string) {
 	node := f.runningNodes()[0]
 	for _, s := range f.secondaries {
 		for _, apex := range transferredZones {
-			f.eventually(labSettleTimeout, fmt.Sprintf("after %s, %s of %s", after, apex, s.software), func() error { return f.compareZone(node, s, apex) })
+			f.eventually(labSettleTimeout, fmt.Sprintf("after %s, %s of %s", after, apex, s.software), func() error {
+				return f.compareZone(node, s, apex)
+			})
 		}
 	}
 	f.Logf("%s in sync after %s: %s", time.Now().Format("15:04:05"), after, time.Since(start).Round(time.Millisecond))
@@ -306,7 +315,8 @@ func (f *secondaryLab) compareZone(node int, s *labSecondary, apex string) error
 	}
 	if maps.Equal(nodeRecords, secondaryRecords) {
 		err := f.compareSampledNames(node, s, apex, nodeRecords)
-		if current, serialErr := zonetest.QuerySerial(f.dnsAddr(node), apex); err != nil && (current != want || serialErr != nil) {
+		current, serialErr := zonetest.QuerySerial(f.dnsAddr(node), apex)
+		if err != nil && (current != want || serialErr != nil) {
 			return fmt.Errorf("the serial changed from %d to %d during the comparison (%v)", want, current, serialErr)
 		}
 		return err
@@ -322,7 +332,8 @@ func (f *secondaryLab) compareZone(node int, s *labSecondary, apex string) error
 			diffs = append(diffs, "extra: "+r)
 		}
 	}
-	return fmt.Errorf("at serial %d, %d of %d records differ:\n%s\n%w", serial, len(diffs), len(nodeRecords), strings.Join(diffs[:min(len(diffs), 10)], "\n"), zonetest.ErrStopWaiting)
+	return fmt.Errorf("at serial %d, %d of %d records differ:\n%s\n%w",
+		serial, len(diffs), len(nodeRecords), strings.Join(diffs[:min(len(diffs), 10)], "\n"), zonetest.ErrStopWaiting)
 }
 
 // checkSeparateNotifyAddress checks that NOTIFY messages go to a secondary's --notify-addresses address.
@@ -336,7 +347,8 @@ func (f *secondaryLab) checkSeparateNotifyAddress() {
 	}
 	f.makeRandomChange()
 	f.waitPlatformZonesInSync("a NOTIFY to the separate address of " + s.software)
-	if rules := f.runProgram("nft", "list", "chain", "ip", "lab", "out"); strings.Contains(rules, "counter packets 0 ") {
+	rules := f.runProgram("nft", "list", "chain", "ip", "lab", "out")
+	if strings.Contains(rules, "counter packets 0 ") {
 		f.Errorf("the notify address received 0 packets, want at least 1:\n%s", rules)
 	}
 }
@@ -402,7 +414,8 @@ func (f *secondaryLab) replaceCluster(dir string) {
 func (f *secondaryLab) recoverFromNode1() {
 	f.Helper()
 	f.killAll(1, 2, 3)
-	out, err := exec.Command(f.binary, "node", "recover", "--config", filepath.Join(f.dir, "node-1.toml"), "--reason", "lab", "--confirm-dns-moved", "--yes").CombinedOutput()
+	out, err := exec.Command(f.binary, "node", "recover", "--config", filepath.Join(f.dir, "node-1.toml"),
+		"--reason", "lab", "--confirm-dns-moved", "--yes").CombinedOutput()
 	if err != nil {
 		f.Fatalf("recovering: %v\n%s", err, out)
 	}

@@ -50,7 +50,8 @@ func (s *browserEnv) checkEmbeddedSetupPage(t *testing.T) {
 		}
 	}))
 	t.Cleanup(platform.Close)
-	if _, err := s.admin.UpdateSettings(t.Context(), api.SettingsChange{ReturnURL: new(platform.URL + "/back")}); err != nil {
+	if _, err := s.admin.UpdateSettings(t.Context(),
+		api.SettingsChange{ReturnURL: new(platform.URL + "/back")}); err != nil {
 		t.Fatal(err)
 	}
 	created, err := s.admin.AddSetupLink(t.Context(), domain, api.AddSetupLinkRequest{})
@@ -104,7 +105,8 @@ func (s *browserEnv) checkWarningOnlyOutsideFrame(t *testing.T, parent *browserP
 		setInterval(() => { if (!document.querySelector(".state.busy")) done(document.body.innerText); }, 50);
 	})`
 	for _, script := range []string{readText, readTextAfterCheck} {
-		if text := evalInFrame[string](parent, script); !strings.Contains(text, "Check now") || strings.Contains(text, unprovenWarning) {
+		text := evalInFrame[string](parent, script)
+		if !strings.Contains(text, "Check now") || strings.Contains(text, unprovenWarning) {
 			t.Errorf("embedded page shows:\n%s\nwant the records without %q", text, unprovenWarning)
 		}
 	}
@@ -115,7 +117,8 @@ func evalInFrame[T any](p *browserPage, expression string) T {
 	p.Helper()
 	p.waitForJS("the frame", `document.readyState === "complete"`)
 	frame := callCDP(p, page.GetFrameTree, cdp.Empty{}).FrameTree.ChildFrames[0].Frame.ID
-	world := callCDP(p, page.CreateIsolatedWorld, page.CreateIsolatedWorldParams{FrameID: frame, WorldName: "test"}).ExecutionContextID
+	world := callCDP(p, page.CreateIsolatedWorld,
+		page.CreateIsolatedWorldParams{FrameID: frame, WorldName: "test"}).ExecutionContextID
 	inFrame := func(e *runtime.EvaluateParams) { e.ContextID, e.UserGesture = world, new(true) }
 	return runBrowserAction(p, chromedp.Evaluate[T](expression, inFrame, chromedp.EvalAwaitPromise))
 }

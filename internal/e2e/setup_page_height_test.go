@@ -14,7 +14,8 @@ func (env *browserEnv) testSetupPageIsShort(t *testing.T) {
 		screenHeight = 664 // of a 390 by 844 phone, without the browser's toolbars
 		maxHeight    = 2000
 	)
-	d, err := env.admin.AddDomain(t.Context(), api.NewDomain{Tenant: "initech", FromAddress: "phone.example", Mode: api.ModeCNAME})
+	d, err := env.admin.AddDomain(t.Context(),
+		api.NewDomain{Tenant: "initech", FromAddress: "phone.example", Mode: api.ModeCNAME})
 	if err != nil {
 		t.Fatal(err)
 	}
@@ -37,7 +38,8 @@ func (env *browserEnv) testSetupPageIsShort(t *testing.T) {
 			// A collapsed or hidden element is at 0.
 			top := evalJS[float64](p, `document.querySelector(".records tbody tr").getBoundingClientRect().top`)
 			if top <= 0 || top >= screenHeight {
-				t.Errorf("%s, %s: first record starts at %.0f px, want it within the first %d", name, tag, top, screenHeight)
+				t.Errorf("%s, %s: first record starts at %.0f px, want it within the first %d",
+					name, tag, top, screenHeight)
 			}
 			t.Logf("%s, %s: page is %.0f px high, first record starts at %.0f px", name, tag, height, top)
 		}

@@ -61,8 +61,10 @@ func TestStolenItems(t *testing.T) {
 		{"admin", (*theftEnv).stealAdminToken, theftResults{true, true, false, true}, (*theftEnv).revokeAdminToken},
 		{"join", (*theftEnv).stealJoinToken, everything, (*theftEnv).recoverCluster},
 		{"disk+KEK", func(e *theftEnv) { e.stealDisk(kekOnDisk) }, everything, (*theftEnv).recoverCluster},
-		{"backup+KEK", func(e *theftEnv) { e.stealBackup(); e.stealFiles("node-1/kek") }, everything, (*theftEnv).recoverCluster},
-		{"deleted", func(e *theftEnv) { e.stealDisk(kekOnDisk); e.deleteSecondNode() }, everything, (*theftEnv).recoverCluster},
+		{"backup+KEK", func(e *theftEnv) { e.stealBackup(); e.stealFiles("node-1/kek") },
+			everything, (*theftEnv).recoverCluster},
+		{"deleted", func(e *theftEnv) { e.stealDisk(kekOnDisk); e.deleteSecondNode() },
+			everything, (*theftEnv).recoverCluster},
 	} {
 		t.Run(tc.item, func(t *testing.T) {
 			t.Parallel()
@@ -200,7 +202,11 @@ func (e *theftEnv) isReady(n int) bool {
 func (e *theftEnv) client(token string) *api.Client {
 	ca, err := os.ReadFile(e.path("node-1/ca.pem"))
 	e.must(err)
-	c, err := api.NewClient(api.ClientConfig{NodeAddresses: []string{"https://" + loopbackAddr(e.apiPort)}, Token: token, RootCAsPEM: ca})
+	c, err := api.NewClient(api.ClientConfig{
+		NodeAddresses: []string{"https://" + loopbackAddr(e.apiPort)},
+		Token:         token,
+		RootCAsPEM:    ca,
+	})
 	e.must(err)
 	return c
 }
@@ -361,7 +367,8 @@ func (e *theftEnv) revokeAdminToken() {
 
 func (e *theftEnv) recoverCluster() {
 	e.stopNode()
-	e.run("node", "recover-compromised", "--yes", "--config", e.path("node-1/authd.toml"), "--recovery-file", e.path("recovery.key"))
+	e.run("node", "recover-compromised", "--yes", "--config",
+		e.path("node-1/authd.toml"), "--recovery-file", e.path("recovery.key"))
 	e.stopNode = e.serve(1)
 	e.run("webhook", "delete", e.webhookID)
 	e.addWebhook()
@@ -378,7 +385,8 @@ func (e *theftEnv) attack(domain string) (got theftResults) {
 	for _, text := range l.joinTokens {
 		token, err := authdcluster.ParseJoinToken(text)
 		e.must(err)
-		if joined, err := authdcluster.Join(ctx, e.peerAddr(1), authdcluster.JoinRequest{Token: token, WantsKEK: true}); err == nil {
+		if joined, err := authdcluster.Join(ctx, e.peerAddr(1),
+			authdcluster.JoinRequest{Token: token, WantsKEK: true}); err == nil {
 			l.ca = joined.CA
 			l.state = e.saveBackup() // a member receives all data
 			l.keks, err = keys.ParseKEKs(joined.KEK)
@@ -387,7 +395,11 @@ func (e *theftEnv) attack(domain string) (got theftResults) {
 	}
 	secret := "authd_" + rand.Text()
 	l.tokens = append(l.tokens, secret)
-	token := accounts.AccessToken{ID: fmt.Sprint("thief-", len(l.tokens)), Hash: sha256.Sum256([]byte(secret)), Role: accounts.RoleAdmin}
+	token := accounts.AccessToken{
+		ID:   fmt.Sprint("thief-", len(l.tokens)),
+		Hash: sha256.Sum256([]byte(secret)),
+		Role: accounts.RoleAdmin,
+	}
 	e.proposeAsNode(state.MaxStorageVersion, accounts.AddAccessToken{Token: token})
 
 	for _, token := range l.tokens {
@@ -454,7 +466,12 @@ func (e *theftEnv) proposeAsNode(storageVersion uint16, c state.Command) {
 		},
 		Logger: slog.New(slog.DiscardHandler),
 		LocalHello: func(string, peer.Hello) peer.Hello {
-			return peer.Hello{HasState: true, Epoch: status.RecoveryEpoch, StorageVersion: storageVersion, MaxStorageVersion: storageVersion}
+			return peer.Hello{
+				HasState:          true,
+				Epoch:             status.RecoveryEpoch,
+				StorageVersion:    storageVersion,
+				MaxStorageVersion: storageVersion,
+			}
 		},
 		Authorize:   func(string, peer.Hello) error { return nil },
 		DecodeError: func(_ uint8, text string) error { return errors.New(text) },

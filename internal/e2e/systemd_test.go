@@ -241,7 +241,8 @@ func (env *freshHostEnv) joinNewMachine(address, addCommand string) {
 	env.Helper()
 	for other, m := range env.systemdMachines {
 		if m.cgroup != "" {
-			env.on(other).runOnMachine("sed -i 's/^define nodes = {/& " + address + ",/' /etc/nftables.conf; nft -f /etc/nftables.conf")
+			env.on(other).runOnMachine("sed -i 's/^define nodes = {/& " +
+				address + ",/' /etc/nftables.conf; nft -f /etc/nftables.conf")
 		}
 	}
 	env.startFreshMachine(address)

@@ -66,13 +66,17 @@ func TestAbusiveTenantsDoNotDelayCustomer(t *testing.T) {
 		baseline := median(before[op])
 		attacked := median(during[op])
 		totals[0], totals[1] = totals[0]+baseline, totals[1]+attacked
-		t.Logf("%-45s %8s, then %8s: %.1f times as long (%d and %d times; the longest %s, then %s)", op, baseline.Round(time.Millisecond), attacked.Round(time.Millisecond),
-			float64(attacked)/float64(baseline), len(before[op]), len(during[op]), slices.Max(before[op]).Round(time.Millisecond), slices.Max(during[op]).Round(time.Millisecond))
+		t.Logf("%-45s %8s, then %8s: %.1f times as long (%d and %d times; the longest %s, then %s)",
+			op, baseline.Round(time.Millisecond), attacked.Round(time.Millisecond),
+			float64(attacked)/float64(baseline), len(before[op]), len(during[op]),
+			slices.Max(before[op]).Round(time.Millisecond), slices.Max(during[op]).Round(time.Millisecond))
 	}
-	t.Logf("all together: %s, then %s: %.2f times as long", totals[0].Round(time.Millisecond), totals[1].Round(time.Millisecond), float64(totals[1])/float64(totals[0]))
+	t.Logf("all together: %s, then %s: %.2f times as long",
+		totals[0].Round(time.Millisecond), totals[1].Round(time.Millisecond), float64(totals[1])/float64(totals[0]))
 	const noise = 2 * time.Second // other tests share the processors
 	if totals[1] > 2*totals[0]+noise {
-		t.Errorf("the customer's workload took %s during the attack, want at most twice %s plus %s", totals[1], totals[0], noise)
+		t.Errorf("the customer's workload took %s during the attack, want at most twice %s plus %s",
+			totals[1], totals[0], noise)
 	}
 }
 
@@ -85,14 +89,19 @@ func startFairnessFixture(t *testing.T) *fairnessFixture {
 	t.Helper()
 	binary := filepath.Join(t.TempDir(), "authd")
 	enableFastKeyGeneration(t, filepath.Dir(binary), 1600) // an hour needs thousands of keys, and tenants must not share any
-	if out, err := exec.Command("go", "build", "-ldflags=-w", "-o", binary, "../../cmd/authd").CombinedOutput(); err != nil {
+	if out, err := exec.Command("go", "build", "-ldflags=-w", "-o",
+		binary, "../../cmd/authd").CombinedOutput(); err != nil {
 		t.Fatalf("building authd: %v\n%s", err, out)
 	}
 	providerPort, mailPort, err := testPorts.allocate()
 	if err != nil {
 		t.Fatal(err)
 	}
-	f := &fairnessFixture{dnsProvider: startFakeDNSProvider(t, providerPort), dmarcMailboxAddr: loopbackAddr(mailPort), workDir: t.TempDir()}
+	f := &fairnessFixture{
+		dnsProvider:      startFakeDNSProvider(t, providerPort),
+		dmarcMailboxAddr: loopbackAddr(mailPort),
+		workDir:          t.TempDir(),
+	}
 	f.singleNode = startSingleNode(t, binary, "", func(*singleNode) string {
 		return fmt.Sprintf("\n[dns_checks]\nresolvers = [%q]\nnameserver_port = %d\nallowed_private_networks = [\"127.0.0.0/8\"]\ndnssec_test_name = \"signed.example\"\n[dmarc_reports]\nlisten = [%q]\n", loopbackAddr(providerPort), providerPort, f.dmarcMailboxAddr)
 	})
@@ -102,8 +111,11 @@ func startFairnessFixture(t *testing.T) *fairnessFixture {
 	}
 	roots := x509.NewCertPool()
 	roots.AppendCertsFromPEM(ca)
-	f.browser = &http.Client{Timeout: scriptTimeout, CheckRedirect: func(*http.Request, []*http.Request) error { return http.ErrUseLastResponse },
-		Transport: &http.Transport{TLSClientConfig: &tls.Config{RootCAs: roots}, MaxIdleConnsPerHost: 200}}
+	f.browser = &http.Client{
+		Timeout:       scriptTimeout,
+		CheckRedirect: func(*http.Request, []*http.Request) error { return http.ErrUseLastResponse },
+		Transport:     &http.Transport{TLSClientConfig: &tls.Config{RootCAs: roots}, MaxIdleConnsPerHost: 200},
+	}
 	t.Cleanup(f.browser.CloseIdleConnections)
 	f.admin = f.clientWithToken(f.token)
 	created, err := f.admin.AddToken(t.Context(), api.AddTokenRequest{Role: "app"})
@@ -124,7 +136,9 @@ func startFairnessFixture(t *testing.T) *fairnessFixture {
 // counts as verified.
 func (f *fairnessFixture) setDNSVerification(on bool) {
 	f.Helper()
-	if _, err := f.admin.UpdateSettings(f.Context(), api.SettingsChange{VerificationDisabled: new(!on), BrandLabel: new("mailer")}); err != nil {
+	_, err := f.admin.UpdateSettings(f.Context(),
+		api.SettingsChange{VerificationDisabled: new(!on), BrandLabel: new("mailer")})
+	if err != nil {
 		f.Fatal(err)
 	}
 }
@@ -136,7 +150,12 @@ func (f *fairnessFixture) clientWithToken(token string) *api.Client {
 	if err != nil {
 		f.Fatal(err)
 	}
-	c, err := api.NewClient(api.ClientConfig{NodeAddresses: []string{"https://" + loopbackAddr(f.apiPort)}, Token: token, RootCAsPEM: ca, WaitForPropagation: true})
+	c, err := api.NewClient(api.ClientConfig{
+		NodeAddresses:      []string{"https://" + loopbackAddr(f.apiPort)},
+		Token:              token,
+		RootCAsPEM:         ca,
+		WaitForPropagation: true,
+	})
 	if err != nil {
 		f.Fatal(err)
 	}
@@ -153,8 +172,10 @@ func (f *fairnessFixture) startAgent() {
 			f.Fatal(err)
 		}
 	}
-	write("reload", "#!/bin/sh\necho >>"+f.workDir+"/reloads\ncp "+f.workDir+"/files/KeyTable "+f.workDir+"/loaded.new && mv "+f.workDir+"/loaded.new "+f.workDir+"/loaded\n", 0o700)
-	head := fmt.Sprintf("nodes = [\"https://%s\"]\nca_file = %q\n", loopbackAddr(f.apiPort), filepath.Join(f.dir, "ca.pem"))
+	write("reload", "#!/bin/sh\necho >>"+f.workDir+"/reloads\ncp "+f.workDir+"/files/KeyTable "+
+		f.workDir+"/loaded.new && mv "+f.workDir+"/loaded.new "+f.workDir+"/loaded\n", 0o700)
+	head := fmt.Sprintf("nodes = [\"https://%s\"]\nca_file = %q\n",
+		loopbackAddr(f.apiPort), filepath.Join(f.dir, "ca.pem"))
 	write("agent.toml", head+fmt.Sprintf(`token_file = "token"
 [[output]]
 format = "opendkim"
@@ -253,7 +274,8 @@ func (f *fairnessFixture) addVerifiedCustomer() *verifiedCustomer {
 	f.Helper()
 	f.addTenantWithDomain("globex", "globex.example")
 	c := &verifiedCustomer{fairnessFixture: f, client: f.clientWithToken(f.appToken)}
-	d, err := f.admin.AddDomain(f.Context(), api.NewDomain{Tenant: "globex", FromAddress: "send.globex.example", Mode: api.ModeDelegated})
+	d, err := f.admin.AddDomain(f.Context(),
+		api.NewDomain{Tenant: "globex", FromAddress: "send.globex.example", Mode: api.ModeDelegated})
 	if err != nil {
 		f.Fatal(err)
 	}
@@ -294,7 +316,12 @@ func (c *verifiedCustomer) changeRecord() {
 	c.Helper()
 	c.measure("a changed record is in DNS", func() {
 		c.retryUntilOK("a record", func() error {
-			_, err := c.admin.UpdateRecord(c.Context(), "send.globex.example", api.RecordChange{Name: "www", Type: "TXT", TTL: 300, Values: []string{fmt.Sprintf("%q", fmt.Sprint(c.round))}})
+			_, err := c.admin.UpdateRecord(c.Context(), "send.globex.example", api.RecordChange{
+				Name:   "www",
+				Type:   "TXT",
+				TTL:    300,
+				Values: []string{fmt.Sprintf("%q", fmt.Sprint(c.round))},
+			})
 			return err
 		})
 	})
@@ -305,7 +332,10 @@ func (c *verifiedCustomer) waitKeyDeployed(domain string, isDeployed func(select
 	c.Helper()
 	c.retryUntilOK("a key of "+domain, func() error {
 		d, err := c.client.GetDomain(c.Context(), domain)
-		if err == nil && !slices.ContainsFunc(d.Keys, func(k api.Key) bool { return k.Stage == api.KeyActive && isDeployed(k.Selector) }) {
+		if err == nil && !slices.ContainsFunc(d.Keys, func(k api.Key) bool {
+			return k.Stage == api.KeyActive &&
+				isDeployed(k.Selector)
+		}) {
 			err = fmt.Errorf("keys = %+v, want a deployed active key", d.Keys)
 		}
 		return err
@@ -318,7 +348,8 @@ func (c *verifiedCustomer) addDomainForMailServer() {
 	var d api.AddDomainResult
 	c.measure("a new domain is added", func() {
 		c.retryUntilOK(name, func() (err error) {
-			d, err = c.client.AddDomain(c.Context(), api.NewDomain{Tenant: "globex", FromAddress: name, Mode: api.ModeCNAME})
+			d, err = c.client.AddDomain(c.Context(),
+				api.NewDomain{Tenant: "globex", FromAddress: name, Mode: api.ModeCNAME})
 			return err
 		})
 	})
@@ -353,9 +384,13 @@ func (c *verifiedCustomer) timePagesAndDMARCMailbox() {
 	page("staff log in", http.StatusSeeOther, func() (*http.Response, error) {
 		return c.browser.PostForm(c.consoleURL()+"/login", url.Values{"token": {c.token}})
 	})
-	page("the setup page opens", http.StatusOK, func() (*http.Response, error) { return c.browser.Get(c.consoleURL() + "/s/" + c.setupLinkSecret) })
+	page("the setup page opens", http.StatusOK, func() (*http.Response, error) {
+		return c.browser.Get(c.consoleURL() + "/s/" + c.setupLinkSecret)
+	})
 	c.measure("the mailbox accepts mail", func() {
-		c.retryUntilOK("the mailbox", func() error { return probeDMARCMailbox(c.Context(), c.dmarcMailboxAddr, "127.200.0.1") })
+		c.retryUntilOK("the mailbox", func() error {
+			return probeDMARCMailbox(c.Context(), c.dmarcMailboxAddr, "127.200.0.1")
+		})
 	})
 }
 
@@ -369,7 +404,8 @@ func probeDMARCMailbox(ctx context.Context, mailbox, from string) error {
 	defer conn.Close()
 	conn.SetDeadline(time.Now().Add(10 * time.Second))
 	in := bufio.NewReader(conn)
-	for _, command := range []string{"", "HELO receiver.example", "MAIL FROM:<>", "RCPT TO:<dmarc@reports.p-dns.test>"} {
+	for _, command := range []string{"", "HELO receiver.example",
+		"MAIL FROM:<>", "RCPT TO:<dmarc@reports.p-dns.test>"} {
 		if command != "" {
 			fmt.Fprint(conn, command+"\r\n")
 		}
@@ -384,7 +420,12 @@ func probeDMARCMailbox(ctx context.Context, mailbox, from string) error {
 func (f *fairnessFixture) addAttackers(accounts int) (list []*attacker) {
 	f.Helper()
 	for i := range accounts {
-		a := &attacker{fairnessFixture: f, index: i, tenant: fmt.Sprintf("evil-%d", i), domain: fmt.Sprintf("n%d.evil.example", i)}
+		a := &attacker{
+			fairnessFixture: f,
+			index:           i,
+			tenant:          fmt.Sprintf("evil-%d", i),
+			domain:          fmt.Sprintf("n%d.evil.example", i),
+		}
 		f.addTenantWithDomain(a.tenant, a.domain)
 		link, err := f.admin.AddSetupLink(f.Context(), a.domain, api.AddSetupLinkRequest{})
 		if err != nil {
@@ -440,21 +481,26 @@ func (a *attacker) attackOnce(n int) (op string, status int) {
 	case 0:
 		return "rotation", a.requestStatus("POST", domainPath+"/rotate", "")
 	case 1: // changes the mail server's tables
-		return "change", a.requestStatus("PATCH", domainPath, fmt.Sprintf(`{"signing_scope": %q}`, []string{a.domain, "evil.example"}[n/10%2]))
+		return "change", a.requestStatus("PATCH", domainPath,
+			fmt.Sprintf(`{"signing_scope": %q}`, []string{a.domain, "evil.example"}[n/10%2]))
 	case 2:
-		return "claim", a.requestStatus("POST", "/v1/domains", fmt.Sprintf(`{"tenant": %q, "from": "c%d-%d.free.example", "mode": "cname"}`, a.tenant, a.index, n))
+		return "claim", a.requestStatus("POST", "/v1/domains",
+			fmt.Sprintf(`{"tenant": %q, "from": "c%d-%d.free.example", "mode": "cname"}`, a.tenant, a.index, n))
 	case 3:
 		return "list", a.requestStatus("GET", "/v1/domains?limit=1000&tenant="+a.tenant, "")
 	case 4:
-		return "log-in", drainAndGetStatus(a.browser.PostForm(a.consoleURL()+"/login", url.Values{"token": {"authd_wrong"}}))
+		return "log-in", drainAndGetStatus(a.browser.PostForm(a.consoleURL()+"/login",
+			url.Values{"token": {"authd_wrong"}}))
 	case 5:
 		return "set-up page", drainAndGetStatus(a.browser.Get(a.consoleURL() + "/s/" + a.setupLinkSecret))
 	case 7:
 		return "DNS check", a.requestStatus("POST", domainPath+"/verify", "")
 	case 8:
-		return "DNS check of a claim", a.requestStatus("POST", fmt.Sprintf("/v1/domains/c%d-%d.free.example/verify", a.index, n-6), "")
+		return "DNS check of a claim", a.requestStatus("POST",
+			fmt.Sprintf("/v1/domains/c%d-%d.free.example/verify", a.index, n-6), "")
 	case 9:
-		return "check on a set-up page", drainAndGetStatus(a.browser.PostForm(a.consoleURL()+"/s/"+a.setupLinkSecret+"/check", nil))
+		return "check on a set-up page", drainAndGetStatus(a.browser.PostForm(a.consoleURL()+
+			"/s/"+a.setupLinkSecret+"/check", nil))
 	}
 	a.openIdleConns()
 	return "idle connections", 0
@@ -464,7 +510,8 @@ func (a *attacker) attackOnce(n int) (op string, status int) {
 func (a *attacker) openIdleConns() {
 	const maxIdle = 12
 	dialer := &net.Dialer{LocalAddr: &net.TCPAddr{IP: net.IPv4(127, byte(1+a.index%100), byte(a.index/100), 1)}}
-	for _, addr := range []string{a.dmarcMailboxAddr, a.dmarcMailboxAddr, loopbackAddr(a.apiPort), loopbackAddr(a.apiPort + webPagesPortOffset)} {
+	for _, addr := range []string{a.dmarcMailboxAddr, a.dmarcMailboxAddr,
+		loopbackAddr(a.apiPort), loopbackAddr(a.apiPort + webPagesPortOffset)} {
 		if conn, err := dialer.DialContext(a.Context(), "tcp", addr); err == nil {
 			a.idleConns = append(a.idleConns, conn)
 		}
@@ -484,7 +531,8 @@ func (a *attacker) closeIdleConns() {
 }
 
 func (a *attacker) requestStatus(method, path, body string) int {
-	r, err := http.NewRequestWithContext(a.Context(), method, "https://"+loopbackAddr(a.apiPort)+path, strings.NewReader(body))
+	r, err := http.NewRequestWithContext(a.Context(), method,
+		"https://"+loopbackAddr(a.apiPort)+path, strings.NewReader(body))
 	if err != nil {
 		return 0
 	}

@@ -56,15 +56,18 @@ func TestDomainRecoveryAfterTotalLoss(t *testing.T) {
 	}
 	for i := range impostors {
 		apex := fmt.Sprintf("stranger%d.test.", i)
-		zones[apex] = strings.ReplaceAll(zones[fmt.Sprintf("customer%d.test.", i)], fmt.Sprintf("customer%d.test.", i), apex)
+		zones[apex] = strings.ReplaceAll(zones[fmt.Sprintf("customer%d.test.", i)],
+			fmt.Sprintf("customer%d.test.", i), apex)
 		// Give the copied CNAMEs the names that authd looks for, so that only the ID is wrong.
 		copied := cnameSuffix(fmt.Sprintf("customer%d.test", i), fmt.Sprintf("t%d", i%10))
-		zones[apex] = strings.ReplaceAll(zones[apex], copied, cnameSuffix(strings.TrimSuffix(apex, "."), fmt.Sprintf("evil%d", i)))
+		zones[apex] = strings.ReplaceAll(zones[apex], copied,
+			cnameSuffix(strings.TrimSuffix(apex, "."), fmt.Sprintf("evil%d", i)))
 		fmt.Fprintf(&list, "evil%d,%s\n", i, strings.ReplaceAll(domainAndModeCSV(i), "customer", "stranger"))
 	}
 	fmt.Fprintf(&list, "evil,%s\n", domainAndModeCSV(0)) // another tenant's domain
 	owner, _, _ := strings.Cut(zones["customer1.test."], " ")
-	zones["pasted.test."] = strings.NewReplacer("customer1", "pasted", "-nik4", "-2npu").Replace(owner) + " TXT \"v=DKIM1; p=AAAA\"\n"
+	zones["pasted.test."] = strings.NewReplacer("customer1", "pasted", "-nik4", "-2npu").Replace(owner) +
+		" TXT \"v=DKIM1; p=AAAA\"\n"
 	list.WriteString("t1,pasted.test,cname\n")
 	file := l.writeFile("list.csv", list.String())
 	w.startManyCustomerZones(zones)
@@ -84,7 +87,8 @@ func TestDomainRecoveryAfterTotalLoss(t *testing.T) {
 	w.cluster = l.startAuthdDevIn(w.binary, filepath.Join(l.dir, "new"))
 	w.restartWithLabResolver()
 	w.mustRequest(1, "PATCH", "/v1/settings", verificationOn, nil)
-	w.mustRequest(1, "PATCH", "/v1/pools/default", map[string]any{"spf": []string{"ip4:198.51.100.0"}, "spf_all": "~all"}, nil)
+	w.mustRequest(1, "PATCH", "/v1/pools/default",
+		map[string]any{"spf": []string{"ip4:198.51.100.0"}, "spf_all": "~all"}, nil)
 	if out, err := w.runCLI(1, "domain", "recover", file); err == nil ||
 		!strings.Contains(out, "authd zone add p-dns.example") {
 		t.Fatalf("domain recover without a platform zone = %v, want an error that names it\n%s", err, out)
@@ -100,8 +104,10 @@ func TestDomainRecoveryAfterTotalLoss(t *testing.T) {
 	if err == nil || !strings.Contains("\n"+out, want) {
 		t.Fatalf("domain recover = %v, want an error for the impostors and the line %q\n%s", err, want, out)
 	}
-	if strings.Count(out, "another domain's ID") != impostors+1 || !strings.Contains(out, "the list must include the domain's CNAME targets or key") {
-		t.Errorf("domain recover printed:\n%s\nwant %d lines about another domain's ID, and one about the pasted key", out, impostors+1)
+	if strings.Count(out, "another domain's ID") != impostors+1 ||
+		!strings.Contains(out, "the list must include the domain's CNAME targets or key") {
+		t.Errorf("domain recover printed:\n%s\nwant %d lines about another domain's ID, and one about the pasted key",
+			out, impostors+1)
 	}
 	l.Logf("%d domains were recovered after %s", count, time.Since(start))
 	w.waitForStandbyKeys(count)
@@ -134,7 +140,8 @@ func (w *internetEnv) startManyCustomerZones(records map[string]string) {
 	w.Helper()
 	const firstHost, zonesPerHost = 101, 100
 	tldZone := soaRecord + "@ NS a.nic\na.nic A 192.0.2.11\na.nic AAAA 2001:db8::11\n" +
-		nsRecords("p-dns", []string{"ns1.p-dns", "ns2.p-dns"}) + hostAddressRecords("ns1.p-dns", 31) + hostAddressRecords("ns2.p-dns", 32)
+		nsRecords("p-dns", []string{"ns1.p-dns", "ns2.p-dns"}) +
+		hostAddressRecords("ns1.p-dns", 31) + hostAddressRecords("ns2.p-dns", 32)
 	zones, n := map[string]string{}, 0
 	for apex, added := range records {
 		host := fmt.Sprintf("192.0.2.%d", firstHost+n/zonesPerHost)

@@ -76,7 +76,8 @@ func TestCaddyGetsTrackingHostCertificates(t *testing.T) {
 	w.checkOnDemandTLSDuringNodeKill(trackingHost)
 
 	w.mustRequest(1, "DELETE", "/v1/domains/"+d.ID+"?reason=lab", nil, nil)
-	if r, err := w.tryRequest(1, "GET", "/v1/tls/certificate-allowed?domain="+trackingHost, nil); err != nil || r.status != http.StatusForbidden {
+	if r, err := w.tryRequest(1, "GET", "/v1/tls/certificate-allowed?domain="+trackingHost, nil); err != nil ||
+		r.status != http.StatusForbidden {
 		t.Errorf("TLS ask for a deleted domain's host = %v, %v, want status 403", r, err)
 	}
 }
@@ -85,9 +86,12 @@ func TestCaddyGetsTrackingHostCertificates(t *testing.T) {
 // certificates that it issues.
 func (w *internetEnv) startPebble(validitySeconds int) *x509.CertPool {
 	w.Helper()
-	w.runProgram("openssl", "req", "-x509", "-newkey", "ec", "-pkeyopt", "ec_paramgen_curve:P-256", "-nodes", "-days", "2", "-subj", "/CN=pebble",
-		"-addext", "subjectAltName=IP:127.0.0.1", "-keyout", filepath.Join(w.lab.dir, "pebble.key"), "-out", filepath.Join(w.lab.dir, "pebble.pem"))
-	c := exec.Command(pebblePath, "-dnsserver", resolverAddress, "-config", w.writeFile("pebble.json", fmt.Sprintf(pebbleConfig, w.lab.dir, validitySeconds)))
+	w.runProgram("openssl", "req", "-x509", "-newkey", "ec", "-pkeyopt",
+		"ec_paramgen_curve:P-256", "-nodes", "-days", "2", "-subj", "/CN=pebble",
+		"-addext", "subjectAltName=IP:127.0.0.1", "-keyout",
+		filepath.Join(w.lab.dir, "pebble.key"), "-out", filepath.Join(w.lab.dir, "pebble.pem"))
+	c := exec.Command(pebblePath, "-dnsserver", resolverAddress, "-config",
+		w.writeFile("pebble.json", fmt.Sprintf(pebbleConfig, w.lab.dir, validitySeconds)))
 	c.Env = append(os.Environ(), "PEBBLE_VA_NOSLEEP=1", "PEBBLE_WFE_NONCEREJECT=0")
 	w.startProcess("pebble", c)
 	serverCert, err := os.ReadFile(filepath.Join(w.lab.dir, "pebble.pem"))
@@ -97,7 +101,10 @@ func (w *internetEnv) startPebble(validitySeconds int) *x509.CertPool {
 	trusted := x509.NewCertPool()
 	roots := x509.NewCertPool()
 	trusted.AppendCertsFromPEM(serverCert)
-	client := &http.Client{Timeout: labSettleTimeout, Transport: &http.Transport{TLSClientConfig: &tls.Config{RootCAs: trusted}}}
+	client := &http.Client{
+		Timeout:   labSettleTimeout,
+		Transport: &http.Transport{TLSClientConfig: &tls.Config{RootCAs: trusted}},
+	}
 	w.eventually(labSettleTimeout, "the CA's root certificate", func() error {
 		r, err := client.Get("https://127.0.0.1:15000/roots/0")
 		if err != nil {
@@ -120,21 +127,27 @@ func (w *internetEnv) startCaddy() {
 		w.Fatal(err)
 	}
 	var created struct{ Secret string }
-	w.mustRequest(1, "POST", "/v1/tokens?wait=propagated", map[string]any{"role": "tls_proxy", "allowed_subnets": []string{"127.0.0.0/8"}}, &created)
+	w.mustRequest(1, "POST", "/v1/tokens?wait=propagated",
+		map[string]any{"role": "tls_proxy", "allowed_subnets": []string{"127.0.0.0/8"}}, &created)
 	config := string(text)
 	for from, to := range map[string]string{
-		"https://192.0.2.11:8301": w.apiURL(1), "https://192.0.2.12:8301": w.apiURL(2), "https://192.0.2.13:8301": w.apiURL(3),
+		"https://192.0.2.11:8301":      w.apiURL(1),
+		"https://192.0.2.12:8301":      w.apiURL(2),
+		"https://192.0.2.13:8301":      w.apiURL(3),
 		"/etc/caddy/authd-ca.pem":      w.caFile(),
 		"reverse_proxy 127.0.0.1:8080": `respond "counted"`,
-		"	on_demand_tls {":             "	admin off\n	acme_ca https://127.0.0.1:14000/dir\n	acme_ca_root " + filepath.Join(w.lab.dir, "pebble.pem") + "\n	on_demand_tls {",
+		"	on_demand_tls {": "	admin off\n	acme_ca https://127.0.0.1:14000/dir\n	acme_ca_root " +
+			filepath.Join(w.lab.dir, "pebble.pem") + "\n	on_demand_tls {",
 	} {
 		if strings.Count(config, from) != 1 {
 			w.Fatalf("deploy/Caddyfile contains %q %d times, want exactly once", from, strings.Count(config, from))
 		}
 		config = strings.Replace(config, from, to, 1)
 	}
-	c := exec.Command(w.zonetestLab().ProgramPath("caddy"), "run", "--adapter", "caddyfile", "--config", w.writeFile("Caddyfile", config))
-	c.Env = append(os.Environ(), "AUTHD_TOKEN="+created.Secret, "XDG_DATA_HOME="+w.lab.dir, "XDG_CONFIG_HOME="+w.lab.dir)
+	c := exec.Command(w.zonetestLab().ProgramPath("caddy"), "run",
+		"--adapter", "caddyfile", "--config", w.writeFile("Caddyfile", config))
+	c.Env = append(os.Environ(), "AUTHD_TOKEN="+created.Secret,
+		"XDG_DATA_HOME="+w.lab.dir, "XDG_CONFIG_HOME="+w.lab.dir)
 	w.startProcess("caddy", c)
 }
 
@@ -181,5 +194,6 @@ func (w *internetEnv) checkOnDemandTLSDuringNodeKill(trackingHost string) {
 		}
 	}
 	slices.Sort(took)
-	w.Logf("%d requests to one node while another was killed: median %s, p99 %s, longest %s", numRequests, took[numRequests/2], took[numRequests*99/100], took[numRequests-1])
+	w.Logf("%d requests to one node while another was killed: median %s, p99 %s, longest %s",
+		numRequests, took[numRequests/2], took[numRequests*99/100], took[numRequests-1])
 }

@@ -39,7 +39,11 @@ type upgradeCluster struct {
 func startNextReleaseUpgrade(t *testing.T) *upgradeCluster {
 	t.Helper()
 	dir := t.TempDir()
-	u := &upgradeCluster{oldBinary: filepath.Join(dir, "today"), newBinary: filepath.Join(dir, "tomorrow"), startTime: time.Now()}
+	u := &upgradeCluster{
+		oldBinary: filepath.Join(dir, "today"),
+		newBinary: filepath.Join(dir, "tomorrow"),
+		startTime: time.Now(),
+	}
 	buildWithEdits(t, u.oldBinary, fastUpgradeSourceEdits)
 	buildWithEdits(t, u.newBinary, slices.Concat(fastUpgradeSourceEdits, nextReleaseSourceEdits))
 	u.devCluster = &devCluster{T: t, binary: filepath.Join(dir, "authd")}
@@ -195,7 +199,8 @@ func firstLineDiff(a, b string) error {
 	for i < min(len(linesA), len(linesB))-1 && linesA[i] == linesB[i] {
 		i++
 	}
-	return fmt.Errorf("texts of %d and %d lines differ at line %d:\n%s\n%s", len(linesA), len(linesB), i+1, linesA[i], linesB[i])
+	return fmt.Errorf("texts of %d and %d lines differ at line %d:\n%s\n%s",
+		len(linesA), len(linesB), i+1, linesA[i], linesB[i])
 }
 
 // startWriter adds tenants in the background until the returned function is called. Each request
@@ -227,10 +232,12 @@ func (u *upgradeCluster) addTenantAndRepeatRequest() {
 	name, accepted := "t"+strconv.Itoa(u.numWrites), 0
 	var err error
 	for start, attempt := time.Now(), u.numWrites; accepted < 2; attempt++ {
-		_, err = u.idempotentRequest(attempt%numDevNodes+1, name, http.MethodPost, "/v1/tenants", fmt.Sprintf(`{"id":%q}`, name))
+		_, err = u.idempotentRequest(attempt%numDevNodes+1, name,
+			http.MethodPost, "/v1/tenants", fmt.Sprintf(`{"id":%q}`, name))
 		if err == nil {
 			accepted++
-		} else if strings.HasPrefix(err.Error(), "409") || strings.HasPrefix(err.Error(), "422") || time.Since(start) > scriptTimeout {
+		} else if strings.HasPrefix(err.Error(), "409") ||
+			strings.HasPrefix(err.Error(), "422") || time.Since(start) > scriptTimeout {
 			u.Errorf("adding tenant %s failed after %d of 2 accepted requests: %v", name, accepted, err)
 			return
 		}
@@ -300,7 +307,8 @@ func (u *upgradeCluster) checkSPFRenderingVersion(version int) {
 	u.Helper()
 	for i := 1; i <= numDevNodes; i++ {
 		text, err := u.adminRequest(i, http.MethodGet, "/v1/records/"+u.domainID+"?include_generated=true", "")
-		if wantAll := map[int]string{nextStorageVersion - 1: "~all", nextStorageVersion: "-all"}[version]; err != nil || !strings.Contains(text, wantAll) {
+		wantAll := map[int]string{nextStorageVersion - 1: "~all", nextStorageVersion: "-all"}[version]
+		if err != nil || !strings.Contains(text, wantAll) {
 			u.Errorf("%s serves no SPF record with %s (error: %v): %s", nodeName(i), wantAll, err, text)
 		}
 	}
@@ -377,7 +385,8 @@ func (u *upgradeCluster) inviteNode(id string) *joiningNode {
 		u.Fatal(err)
 	}
 	j.tokenFile = filepath.Join(u.dir, id+".token")
-	add := exec.Command(u.oldBinary, "node", "add", loopbackAddr(j.dnsPort+peerPortOffset), "--id", id, "--non-voter", "--save", j.tokenFile,
+	add := exec.Command(u.oldBinary, "node", "add", loopbackAddr(j.dnsPort+peerPortOffset),
+		"--id", id, "--non-voter", "--save", j.tokenFile,
 		"--addr", "unix:"+filepath.Join(u.dir, nodeName(1), "api.sock"))
 	if out, err := add.CombinedOutput(); err != nil {
 		u.Fatalf("authd node add: %v\n%s", err, out)
@@ -393,9 +402,11 @@ func (u *upgradeCluster) joinNode(j *joiningNode, binary string) error {
 	if err != nil {
 		return err
 	}
-	out, err := exec.Command(binary, "join", loopbackAddr(u.dnsPort+peerPortOffset), strings.TrimSpace(string(token)), "--kek-file", filepath.Join(u.dir, "kek"), "--no-start",
+	out, err := exec.Command(binary, "join", loopbackAddr(u.dnsPort+peerPortOffset),
+		strings.TrimSpace(string(token)), "--kek-file", filepath.Join(u.dir, "kek"), "--no-start",
 		"--config", filepath.Join(j.dir, "authd.toml"),
-		"--dns-listen", loopbackAddr(j.dnsPort), "--api-port", strconv.Itoa(j.apiPort), "--data-dir", filepath.Join(j.dir, "data")).CombinedOutput()
+		"--dns-listen", loopbackAddr(j.dnsPort), "--api-port", strconv.Itoa(j.apiPort),
+		"--data-dir", filepath.Join(j.dir, "data")).CombinedOutput()
 	if err != nil {
 		return fmt.Errorf("%w: %s", err, out)
 	}
@@ -451,8 +462,10 @@ func (u *upgradeCluster) runRunbookBlock(i int, substr string) {
 		}
 		// Stub apt-get with a copy of the binary, the only part of the package that matters here.
 		// Retry "authd status", which on a busy machine may briefly report a node as unreachable.
-		c := exec.Command("bash", "-ec", "apt-get() { install -m 755 "+u.newBinary+" "+u.binary+"; }\nsystemctl() { kill $(cat "+u.nodePath(i, "pid")+"); }\n"+
-			"authd() { until "+u.oldBinary+" \"$@\"; do [ $1 = status ] && [ $SECONDS -lt 60 ] || return; sleep 0.2; done; }\n"+block)
+		c := exec.Command("bash", "-ec", "apt-get() { install -m 755 "+u.newBinary+" "+
+			u.binary+"; }\nsystemctl() { kill $(cat "+u.nodePath(i, "pid")+"); }\n"+
+			"authd() { until "+u.oldBinary+
+			" \"$@\"; do [ $1 = status ] && [ $SECONDS -lt 60 ] || return; sleep 0.2; done; }\n"+block)
 		c.Env, c.Dir = u.cliEnv(i), u.TempDir()
 		if out, err := c.CombinedOutput(); err != nil {
 			u.Errorf("runbook commands:\n%s\nfailed: %v\n%s", block, err, out)
@@ -469,7 +482,8 @@ func (u *upgradeCluster) cliEnv(i int) []string {
 	if err != nil {
 		u.Fatal(err)
 	}
-	return append(os.Environ(), "AUTHD_YES=true", "AUTHD_ADDR=http://"+loopbackAddr(u.apiPort+i-1), "AUTHD_TOKEN="+strings.TrimSpace(string(token)))
+	return append(os.Environ(), "AUTHD_YES=true", "AUTHD_ADDR=http://"+loopbackAddr(u.apiPort+i-1),
+		"AUTHD_TOKEN="+strings.TrimSpace(string(token)))
 }
 
 // checkClientsWork runs several CLI commands and the agent of binary against node i.
@@ -490,7 +504,8 @@ func (u *upgradeCluster) checkClientsWork(binary string, i int) {
 	}
 	u.runCLI(binary, i, "agent", "run", "--once", "--config", filepath.Join(dir, "agent.toml"))
 	if keys, err := filepath.Glob(filepath.Join(dir, "keys/keys/*/*.pem")); len(keys) == 0 {
-		u.Errorf("the agent of %s fetched no keys from %s, want at least one (%v)", filepath.Base(binary), nodeName(i), err)
+		u.Errorf("the agent of %s fetched no keys from %s, want at least one (%v)",
+			filepath.Base(binary), nodeName(i), err)
 	}
 	u.logStep("a client and an agent of %s have used %s", filepath.Base(binary), nodeName(i))
 }
@@ -760,9 +775,11 @@ func (u *upgradeCluster) checkBinaryRejectsData(binary string) {
 	}
 	for i := 1; i <= numDevNodes; i++ {
 		before := checksumFiles(u.T, filepath.Dir(u.nodePath(i, "log")))
-		out, err := exec.Command(binary, "serve", "--config", filepath.Join(u.dir, nodeName(i)+".toml")).CombinedOutput()
+		out, err := exec.Command(binary, "serve", "--config",
+			filepath.Join(u.dir, nodeName(i)+".toml")).CombinedOutput()
 		if err == nil || !strings.Contains(string(out), "install authd") {
-			u.Errorf("authd serve with the old binary = %v, want an error that names the release to install\n%s", err, out)
+			u.Errorf("authd serve with the old binary = %v, want an error that names the release to install\n%s",
+				err, out)
 		}
 		if !maps.Equal(before, checksumFiles(u.T, filepath.Dir(u.nodePath(i, "log")))) {
 			u.Errorf("the old binary modified the data of %s, want it unchanged", nodeName(i))

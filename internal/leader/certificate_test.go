@@ -176,7 +176,11 @@ func TestACMEChallengeWaitsForAllNameServers(t *testing.T) {
 	c := newFakeCA(t)
 	tm := c.leader.term.Load()
 	c.apply(
-		platform.PutSecondary{Name: "backup", Addresses: []netip.Addr{netip.MustParseAddr("203.0.113.1")}, Secret: &nodes.Secret{Name: platform.SecondarySecretName("backup"), Sealed: make([]byte, 64)}},
+		platform.PutSecondary{
+			Name:      "backup",
+			Addresses: []netip.Addr{netip.MustParseAddr("203.0.113.1")},
+			Secret:    &nodes.Secret{Name: platform.SecondarySecretName("backup"), Sealed: make([]byte, 64)},
+		},
 		platform.RecordSecondaryStatus{Name: "backup", ListedInNS: new(true)},
 	)
 	for stale, want := range map[string]string{"192.0.2.1:53": "node-1: ", "203.0.113.1:53": "secondary backup: "} {
@@ -202,13 +206,19 @@ func TestNoCertificateRequestForUnresolvableZone(t *testing.T) {
 	apex := parseName(t, "p-dns.test.")
 	z := &parentCheckHistory{}
 	tm.parentChecker.historyByZone = map[zone.Name]*parentCheckHistory{apex: z}
-	tm.parentChecker.recordCheck(ParentCheck{Zone: apex, Status: ParentStatusDiffers, downReason: "the parent zone does not delegate it"}, c.now)
+	tm.parentChecker.recordCheck(ParentCheck{
+		Zone:       apex,
+		Status:     ParentStatusDiffers,
+		downReason: "the parent zone does not delegate it",
+	}, c.now)
 	second := c.advanceAndCheckRenewal(0)
-	if !strings.Contains(fmt.Sprint(first), "has not been checked yet") || !strings.Contains(fmt.Sprint(second), "the CA cannot resolve p-dns.test: the parent zone does not delegate it") || len(c.requestOffsets) != 0 {
+	if !strings.Contains(fmt.Sprint(first), "has not been checked yet") ||
+		!strings.Contains(fmt.Sprint(second), "the CA cannot resolve p-dns.test: the parent zone does not delegate it") || len(c.requestOffsets) != 0 {
 		t.Errorf("renewIfDue() = %v, then %v, with requests at %v; want an unchecked parent, then a missing delegation, and no requests", first, second, c.requestOffsets)
 	}
 	tm.parentChecker.recordCheck(ParentCheck{Zone: apex, Status: ParentStatusSame, resolvable: true}, c.now)
 	if err := c.advanceAndCheckRenewal(0); err != nil || len(c.requestOffsets) != 1 {
-		t.Errorf("renewIfDue() for a resolvable zone = %v with requests at %v, want nil and one request", err, c.requestOffsets)
+		t.Errorf("renewIfDue() for a resolvable zone = %v with requests at %v, want nil and one request",
+			err, c.requestOffsets)
 	}
 }

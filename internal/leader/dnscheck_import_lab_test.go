@@ -55,7 +55,8 @@ func TestImportAgainstRealNameServers(t *testing.T) {
 	var latencies []time.Duration
 	for n := 0; tc.State().DomainCountInState(state.DomainVerified) < domains; n++ {
 		if time.Since(start) > timeout {
-			t.Fatalf("only %d of %d domains verified after %s, want all; counts: %+v", tc.State().DomainCountInState(state.DomainVerified), domains, timeout, tc.leader.DNSCheckStats())
+			t.Fatalf("only %d of %d domains verified after %s, want all; counts: %+v",
+				tc.State().DomainCountInState(state.DomainVerified), domains, timeout, tc.leader.DNSCheckStats())
 		}
 		time.Sleep(time.Second)
 		pending := slices.IndexFunc(ids, func(id state.ID) bool { return tc.stateOf(id) == state.DomainPending })
@@ -71,7 +72,8 @@ func TestImportAgainstRealNameServers(t *testing.T) {
 	took := time.Since(start)
 	slices.Sort(latencies)
 	t.Logf("verified %d domains in %s; %d interactive checks took %s (median) and %s (maximum); %+v",
-		domains, took.Round(time.Second), len(latencies), latencies[len(latencies)/2].Round(time.Millisecond), latencies[len(latencies)-1].Round(time.Millisecond), tc.leader.DNSCheckStats())
+		domains, took.Round(time.Second), len(latencies), latencies[len(latencies)/2].Round(time.Millisecond),
+		latencies[len(latencies)-1].Round(time.Millisecond), tc.leader.DNSCheckStats())
 }
 
 // startProviderServer serves all customers' zones at the two addresses of one DNS provider, and

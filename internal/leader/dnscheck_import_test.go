@@ -41,7 +41,8 @@ func newFakeProvider(t *testing.T, customerDNS *fakeCustomerDNS) (*fakeDNSProvid
 	return fp, prober
 }
 
-func (fp *fakeDNSProvider) exchange(_ context.Context, _ string, question *dns.Msg, to netip.AddrPort) (*dns.Msg, error) {
+func (fp *fakeDNSProvider) exchange(_ context.Context, _ string,
+	question *dns.Msg, to netip.AddrPort) (*dns.Msg, error) {
 	time.Sleep(20 * time.Millisecond)
 	m := new(dns.Msg)
 	m.SetReply(question)
@@ -98,7 +99,8 @@ func (tc *testCluster) interactiveCheck(id state.ID) (took time.Duration, comple
 
 // newClusterWithImportedDomains returns a cluster with pending domains whose customers have added
 // all records at one DNS provider.
-func newClusterWithImportedDomains(t *testing.T, domains, tenants int) (tc *testCluster, provider *fakeDNSProvider, ids []state.ID) {
+func newClusterWithImportedDomains(t *testing.T,
+	domains, tenants int) (tc *testCluster, provider *fakeDNSProvider, ids []state.ID) {
 	t.Helper()
 	customerDNS := newFakeCustomerDNS(1)
 	provider, prober := newFakeProvider(t, customerDNS)
@@ -133,7 +135,9 @@ func TestImportAtOneProvider(t *testing.T) {
 				var slowest time.Duration
 				for tc.State().DomainCountInState(state.DomainVerified) < domains && time.Since(start) < 2*goal {
 					time.Sleep(20 * time.Second)
-					pending := slices.IndexFunc(ids, func(id state.ID) bool { return tc.stateOf(id) == state.DomainPending })
+					pending := slices.IndexFunc(ids, func(id state.ID) bool {
+						return tc.stateOf(id) == state.DomainPending
+					})
 					if pending < 0 {
 						break
 					}
@@ -148,7 +152,8 @@ func TestImportAtOneProvider(t *testing.T) {
 					t.Errorf("%d of %d domains verified after %s, slowest interactive check %s; want all within %s, and at most 10s", tc.State().DomainCountInState(state.DomainVerified), domains, took, slowest, goal)
 				}
 				tc.endTerm()
-				t.Logf("verified after %s; slowest interactive check %s; queries %v; %+v", took, slowest, provider.queriesByAddr, tc.leader.DNSCheckStats())
+				t.Logf("verified after %s; slowest interactive check %s; queries %v; %+v",
+					took, slowest, provider.queriesByAddr, tc.leader.DNSCheckStats())
 			})
 		})
 	}

@@ -76,7 +76,8 @@ func TestRoutineChecksAgainstRealNameServers(t *testing.T) {
 	if measure {
 		perCheck := used / time.Duration(domains)
 		t.Logf("%d checks in %s: %s of CPU time each; 100,000 an hour use %.1f %% of a core; %d bytes of extra memory per domain",
-			domains, took.Round(time.Millisecond), perCheck.Round(time.Microsecond), 100*perCheck.Seconds()*1e5/3600, (int64(memAfter.HeapAlloc)-int64(memBefore.HeapAlloc))/int64(domains))
+			domains, took.Round(time.Millisecond), perCheck.Round(time.Microsecond), 100*perCheck.Seconds()*1e5/3600,
+			(int64(memAfter.HeapAlloc)-int64(memBefore.HeapAlloc))/int64(domains))
 	}
 }
 
@@ -109,7 +110,8 @@ func startCustomerServers(lab *zonetest.Lab, customerDNS *fakeCustomerDNS) {
 		for i, apex := range batch {
 			records := ""
 			for n := range 2 {
-				records += fmt.Sprintf("%s NS ns%d.%s\nns%d.%s A %s\n", apex, n, apex, n, apex, addresses[(2*i+n)%labAddrsPerServer])
+				records += fmt.Sprintf("%s NS ns%d.%s\nns%d.%s A %s\n",
+					apex, n, apex, n, apex, addresses[(2*i+n)%labAddrsPerServer])
 			}
 			tldZone.WriteString(records)
 			served[apex] = records + zones[apex]
@@ -122,7 +124,10 @@ func startCustomerServers(lab *zonetest.Lab, customerDNS *fakeCustomerDNS) {
 // startRootAndResolver serves the root zone and the zone "test.", and starts a resolver.
 func startRootAndResolver(lab *zonetest.Lab, tldZone string) {
 	lab.Helper()
-	lab.StartKnot("root", []string{labRootAddr}, map[string]string{".": ". NS a.root.\na.root. A " + labRootAddr + "\ntest. NS a.root.\n", "test.": tldZone}, "test.")
+	lab.StartKnot("root", []string{labRootAddr}, map[string]string{
+		".":     ". NS a.root.\na.root. A " + labRootAddr + "\ntest. NS a.root.\n",
+		"test.": tldZone,
+	}, "test.")
 	r, err := zonetest.Query(labRootAddr+":53", "test.", dns.TypeDNSKEY)
 	if err != nil || len(r.Answer) == 0 {
 		lab.Fatalf("DNSKEY query for test. = %v, %v; want an answer", r, err)

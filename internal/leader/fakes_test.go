@@ -152,7 +152,8 @@ func (c *fakeCustomerDNS) ZoneCuts(context.Context, dnsprobe.Requester, zone.Nam
 func (c *fakeCustomerDNS) IsBogus(context.Context, zone.Question) (bool, error) { return false, nil }
 
 // NSECDenialTTL implements dnscheck.Prober.
-func (*fakeCustomerDNS) NSECDenialTTL(context.Context, dnsprobe.Requester, zone.Name, zone.Name) (time.Duration, error) {
+func (*fakeCustomerDNS) NSECDenialTTL(context.Context,
+	dnsprobe.Requester, zone.Name, zone.Name) (time.Duration, error) {
 	return 0, nil
 }
 
@@ -178,7 +179,8 @@ func (n *fakeNode) GenerateKeys(context.Context, fairqueue.Flow, state.ID, []key
 
 func (n *fakeNode) CallHelperNode(context.Context, any, any) bool { return false }
 
-func (n *fakeNode) Propose(ctx context.Context, _ cluster.Actor, commands ...state.Command) ([]state.Result, uint64, error) {
+func (n *fakeNode) Propose(ctx context.Context, _ cluster.Actor,
+	commands ...state.Command) ([]state.Result, uint64, error) {
 	if err := ctx.Err(); err != nil {
 		return nil, 0, err
 	}
@@ -236,12 +238,15 @@ func newTestCluster(t testing.TB, dns *fakeCustomerDNS) *testCluster {
 // verified is set, they are verified and have all their records.
 func (tc *testCluster) addDomains(tenant string, count int, verified bool) (ids []state.ID) {
 	tc.t.Helper()
-	return tc.addNamedDomains(tenant, count, verified, func(i int) string { return fmt.Sprintf("send.%s%d.test.", tenant, i) })
+	return tc.addNamedDomains(tenant, count, verified, func(i int) string {
+		return fmt.Sprintf("send.%s%d.test.", tenant, i)
+	})
 }
 
 // addNamedDomains is like addDomains, with names chosen by nameOf. The IDs are spread evenly, as in
 // production.
-func (tc *testCluster) addNamedDomains(tenant string, count int, verified bool, nameOf func(i int) string) (ids []state.ID) {
+func (tc *testCluster) addNamedDomains(tenant string, count int,
+	verified bool, nameOf func(i int) string) (ids []state.ID) {
 	tc.t.Helper()
 	if tc.cancelTerm != nil {
 		synctest.Wait() // the leader must not see the temporary settings

@@ -81,7 +81,15 @@ func newTestLeader(t testing.TB, configure func(*Config)) (*Leader, *fakeNode) {
 		platform.PutNameServer{Label: "ns1", Addresses: []netip.Addr{netip.MustParseAddr("192.0.2.53")}},
 		platform.PutNameServer{Label: "ns2", Addresses: []netip.Addr{netip.MustParseAddr("192.0.2.54")}},
 	)
-	c := Config{Node: n, Serving: n, Keyring: n, KEKs: keys.NewMemoryKEKs([32]byte{1}), Logger: slog.New(slog.DiscardHandler), Now: time.Now, Random: rand.Reader}
+	c := Config{
+		Node:    n,
+		Serving: n,
+		Keyring: n,
+		KEKs:    keys.NewMemoryKEKs([32]byte{1}),
+		Logger:  slog.New(slog.DiscardHandler),
+		Now:     time.Now,
+		Random:  rand.Reader,
+	}
 	c.QuerySOA = n.currentSerial
 	configure(&c)
 	l, err := New(c)
@@ -114,7 +122,8 @@ func parseName(t testing.TB, text string) zone.Name {
 
 func TestLeaderCallsAreServedOnlyDuringTerm(t *testing.T) {
 	l, _ := newTestLeader(t, func(*Config) {})
-	if reply, err := l.HandleLeaderCall(t.Context(), []byte{0xa1, 2, byte(requestSecondaryStates)}); err != nil || reply == nil {
+	reply, err := l.HandleLeaderCall(t.Context(), []byte{0xa1, 2, byte(requestSecondaryStates)})
+	if err != nil || reply == nil {
 		t.Errorf("HandleLeaderCall() on the leader = %v, %v; want a reply", reply, err)
 	}
 	if _, err := l.HandleLeaderCall(t.Context(), []byte("no CBOR")); err == nil {
@@ -132,9 +141,13 @@ func TestNewErrorNamesMissingConfigField(t *testing.T) {
 		name string
 		set  func()
 	}{
-		{"Node", func() { c.Node = n }}, {"Serving", func() { c.Serving = n }}, {"Keyring", func() { c.Keyring = n }},
-		{"KEKs", func() { c.KEKs = keys.NewMemoryKEKs([32]byte{1}) }}, {"Logger", func() { c.Logger = slog.New(slog.DiscardHandler) }},
-		{"Now", func() { c.Now = time.Now }}, {"Random", func() { c.Random = rand.Reader }},
+		{"Node", func() { c.Node = n }},
+		{"Serving", func() { c.Serving = n }},
+		{"Keyring", func() { c.Keyring = n }},
+		{"KEKs", func() { c.KEKs = keys.NewMemoryKEKs([32]byte{1}) }},
+		{"Logger", func() { c.Logger = slog.New(slog.DiscardHandler) }},
+		{"Now", func() { c.Now = time.Now }},
+		{"Random", func() { c.Random = rand.Reader }},
 	} {
 		if _, err := New(c); err == nil || !strings.Contains(err.Error(), part.name+" is not set") {
 			t.Errorf("New() without %s: error = %v, want it to name that field", part.name, err)
@@ -161,7 +174,13 @@ func TestLeaderReportsItsIssues(t *testing.T) {
 	// A machine was lost and its node removed, but a name server still has its address. Behind NAT,
 	// where no name server has a node's address, that cannot be detected.
 	checker := tm.parentChecker
-	checker.historyByZone = map[zone.Name]*parentCheckHistory{apex: {lastAnsweredCheck: ParentCheck{UnreachableServers: []unreachableServer{{Address: netip.MustParseAddr("192.0.2.53")}}}}}
+	checker.historyByZone = map[zone.Name]*parentCheckHistory{
+		apex: {
+			lastAnsweredCheck: ParentCheck{
+				UnreachableServers: []unreachableServer{{Address: netip.MustParseAddr("192.0.2.53")}},
+			},
+		},
+	}
 	if got := issueKinds(checker.issues(now)); got != "" {
 		t.Errorf("issues behind NAT = %s, want none", got)
 	}
@@ -172,10 +191,15 @@ func TestLeaderReportsItsIssues(t *testing.T) {
 
 	// Behind NAT, no node may ever reach the public addresses. If the delegation is correct, the
 	// zone's status is then unknown.
-	view := zone.ParentView{Hosts: []zone.ParentHost{{Address: netip.MustParseAddr("192.0.2.53"), QueryProblem: "no reply"}}}
+	view := zone.ParentView{
+		Hosts: []zone.ParentHost{{Address: netip.MustParseAddr("192.0.2.53"), QueryProblem: "no reply"}},
+	}
 	unreached := ParentCheck{Zone: apex, Status: ParentStatusSame}
 	unreached.checkResolvable(n.State(), []zone.ParentServer{parentServerWith(t, "ns1=192.0.2.53")}, &view, now)
-	for want, differences := range map[string][]ParentDifference{"install_incomplete p-dns.test": nil, "delegation_wrong p-dns.test": {{Kind: DifferenceGlue, Name: apex}}} {
+	for want, differences := range map[string][]ParentDifference{
+		"install_incomplete p-dns.test": nil,
+		"delegation_wrong p-dns.test":   {{Kind: DifferenceGlue, Name: apex}},
+	} {
 		checker.historyByZone = map[zone.Name]*parentCheckHistory{apex: {}}
 		unreached.Differences = differences
 		checker.recordCheck(unreached, now)
@@ -191,19 +215,25 @@ func TestLeaderReportsItsIssues(t *testing.T) {
 	}
 	checker.resolvedZones.Store(apex, true)
 	if changes := checker.parentStatusChanges(n.State()); len(changes) != 1 || !changes[0].Resolvable {
-		t.Errorf("parentStatusChanges() for a zone that was reached once = %+v, want one that marks it resolvable", changes)
+		t.Errorf("parentStatusChanges() for a zone that was reached once = %+v, want one that marks it resolvable",
+			changes)
 	}
 
 	// A zone that has never resolved is probably not delegated yet. One that has resolved before
 	// breaks mail, unless another node can still resolve it.
 	down := ParentCheck{Zone: apex, Status: ParentStatusDiffers, downReason: "no server answers"}
-	for _, c := range []struct{ resolvedBefore, elsewhere, breaksMail bool }{{false, false, false}, {true, false, true}, {true, true, false}} {
+	for _, c := range []struct{ resolvedBefore, elsewhere, breaksMail bool }{
+		{false, false, false},
+		{true, false, true},
+		{true, true, false},
+	} {
 		checker.historyByZone = map[zone.Name]*parentCheckHistory{apex: {}}
 		n.apply(platform.RecordParentStatus{Apex: apex, Resolvable: c.resolvedBefore})
 		down.resolvableFromOtherNode = c.elsewhere
 		checker.recordCheck(down, now)
 		checker.recordCheck(down, now)
-		if got := checker.issues(now); issueKinds(got) != "delegation_wrong p-dns.test" || got[0].BreaksMail != c.breaksMail {
+		got := checker.issues(now)
+		if issueKinds(got) != "delegation_wrong p-dns.test" || got[0].BreaksMail != c.breaksMail {
 			t.Errorf("%+v: issues = %+v, want delegation_wrong with BreaksMail = %t", c, got, c.breaksMail)
 		}
 	}

@@ -75,8 +75,13 @@ func (z signedZoneCase) compareWithParent(t *testing.T) ParentCheck {
 	}
 	return compareParentWithConfig(n.State(), apex, zone.ParentView{
 		ValidationProblem: z.validationProblem,
-		Parent:            parseName(t, "test."), Servers: []zone.ParentServer{parent}, MatchingDS: z.matchingDS, KeysProblem: z.dnskeyQueryProblem, RequestedDS: z.requestedDS,
-		Hosts: []zone.ParentHost{host("203.0.113.1", 10)}, OperatorHosts: []zone.ParentHost{face2},
+		Parent:            parseName(t, "test."),
+		Servers:           []zone.ParentServer{parent},
+		MatchingDS:        z.matchingDS,
+		KeysProblem:       z.dnskeyQueryProblem,
+		RequestedDS:       z.requestedDS,
+		Hosts:             []zone.ParentHost{host("203.0.113.1", 10)},
+		OperatorHosts:     []zone.ParentHost{face2},
 	}, now)
 }
 
@@ -91,23 +96,90 @@ func TestParentDSIsComparedWithSigningKeys(t *testing.T) {
 		down     bool
 		wantText string
 	}{
-		"matching DS":                          {zone: signedZoneCase{parentDS: current, matchingDS: current}, status: ParentStatusSame},
-		"no DS yet":                            {zone: signedZoneCase{matchingDS: current}, status: ParentStatusSame, wantText: "add DS " + currentDSRecord},
-		"no DS, public nodes":                  {zone: signedZoneCase{matchingDS: current, nodesPublic: true}, status: ParentStatusSame, wantText: "hidden primaries before"},
-		"matching DS, public nodes":            {zone: signedZoneCase{parentDS: current, matchingDS: current, nodesPublic: true}, status: ParentStatusDiffers, wantText: "hide the nodes with"},
-		"matching and stale DS":                {zone: signedZoneCase{parentDS: []string{currentDSRecord, otherDS}, matchingDS: current}, status: ParentStatusDiffers, wantText: otherDS + " no longer matches a key of the zone"},
-		"only stale DS":                        {zone: signedZoneCase{parentDS: other, matchingDS: current}, status: ParentStatusDiffers, down: true, wantText: "replace it with DS " + currentDSRecord},
-		"rollover, new key not yet propagated": {zone: signedZoneCase{parentDS: current, matchingDS: []string{otherDS, currentDSRecord}, requestedDS: currentDSRecord}, status: ParentStatusSame},
-		"rollover, new key propagated": {zone: signedZoneCase{parentDS: current, matchingDS: []string{currentDSRecord, otherDS}, requestedDS: otherDS}, status: ParentStatusSame,
-			wantText: "replace the old DS record with DS " + otherDS},
-		"rollover, new DS published":        {zone: signedZoneCase{parentDS: other, matchingDS: []string{currentDSRecord, otherDS}, requestedDS: otherDS}, status: ParentStatusSame},
-		"DS with another digest type":       {zone: signedZoneCase{parentDS: []string{"1 13 4 CC"}, matchingDS: []string{currentDSRecord, "1 13 4 CC"}, requestedDS: currentDSRecord}, status: ParentStatusSame},
-		"signing secondary does not answer": {zone: signedZoneCase{parentDS: other, dnskeyQueryProblem: "no reply"}, status: ParentStatusSame, wantText: "no reply"},
-		"stale DS, too early for a new one": {zone: signedZoneCase{parentDS: other, matchingDS: current, fullySignedFor: time.Hour}, status: ParentStatusDiffers, down: true, wantText: "reject every answer: delete it"},
-		"secondary without signatures": {zone: signedZoneCase{parentDS: current, matchingDS: current, signatureDaysLeft: signatureDaysUnsigned}, status: ParentStatusDiffers,
-			wantText: "203.0.113.2 returns unsigned answers"},
-		"expiring signatures, signing secondary down": {zone: signedZoneCase{parentDS: current, dnskeyQueryProblem: "no reply", signatureDaysLeft: 5}, status: ParentStatusDiffers,
-			wantText: "the signatures at 203.0.113.2 are not being refreshed"},
+		"matching DS": {
+			zone:   signedZoneCase{parentDS: current, matchingDS: current},
+			status: ParentStatusSame,
+		},
+		"no DS yet": {
+			zone:     signedZoneCase{matchingDS: current},
+			status:   ParentStatusSame,
+			wantText: "add DS " + currentDSRecord,
+		},
+		"no DS, public nodes": {
+			zone:     signedZoneCase{matchingDS: current, nodesPublic: true},
+			status:   ParentStatusSame,
+			wantText: "hidden primaries before",
+		},
+		"matching DS, public nodes": {
+			zone:     signedZoneCase{parentDS: current, matchingDS: current, nodesPublic: true},
+			status:   ParentStatusDiffers,
+			wantText: "hide the nodes with",
+		},
+		"matching and stale DS": {
+			zone:     signedZoneCase{parentDS: []string{currentDSRecord, otherDS}, matchingDS: current},
+			status:   ParentStatusDiffers,
+			wantText: otherDS + " no longer matches a key of the zone",
+		},
+		"only stale DS": {
+			zone:     signedZoneCase{parentDS: other, matchingDS: current},
+			status:   ParentStatusDiffers,
+			down:     true,
+			wantText: "replace it with DS " + currentDSRecord,
+		},
+		"rollover, new key not yet propagated": {
+			zone: signedZoneCase{
+				parentDS:    current,
+				matchingDS:  []string{otherDS, currentDSRecord},
+				requestedDS: currentDSRecord,
+			},
+			status: ParentStatusSame,
+		},
+		"rollover, new key propagated": {
+			zone: signedZoneCase{
+				parentDS:    current,
+				matchingDS:  []string{currentDSRecord, otherDS},
+				requestedDS: otherDS,
+			},
+			status:   ParentStatusSame,
+			wantText: "replace the old DS record with DS " + otherDS,
+		},
+		"rollover, new DS published": {
+			zone: signedZoneCase{
+				parentDS:    other,
+				matchingDS:  []string{currentDSRecord, otherDS},
+				requestedDS: otherDS,
+			},
+			status: ParentStatusSame,
+		},
+		"DS with another digest type": {
+			zone: signedZoneCase{
+				parentDS:    []string{"1 13 4 CC"},
+				matchingDS:  []string{currentDSRecord, "1 13 4 CC"},
+				requestedDS: currentDSRecord,
+			},
+			status: ParentStatusSame,
+		},
+		"signing secondary does not answer": {
+			zone:     signedZoneCase{parentDS: other, dnskeyQueryProblem: "no reply"},
+			status:   ParentStatusSame,
+			wantText: "no reply",
+		},
+		"stale DS, too early for a new one": {
+			zone:     signedZoneCase{parentDS: other, matchingDS: current, fullySignedFor: time.Hour},
+			status:   ParentStatusDiffers,
+			down:     true,
+			wantText: "reject every answer: delete it",
+		},
+		"secondary without signatures": {
+			zone:     signedZoneCase{parentDS: current, matchingDS: current, signatureDaysLeft: signatureDaysUnsigned},
+			status:   ParentStatusDiffers,
+			wantText: "203.0.113.2 returns unsigned answers",
+		},
+		"expiring signatures, signing secondary down": {
+			zone:     signedZoneCase{parentDS: current, dnskeyQueryProblem: "no reply", signatureDaysLeft: 5},
+			status:   ParentStatusDiffers,
+			wantText: "the signatures at 203.0.113.2 are not being refreshed",
+		},
 	} {
 		got := c.zone.compareWithParent(t)
 		text := got.Detail + strings.Join(got.Notes, "; ")
@@ -118,7 +190,8 @@ func TestParentDSIsComparedWithSigningKeys(t *testing.T) {
 			t.Errorf("%s: got messages %s, want none", name, text)
 		}
 		if got.Status != c.status || got.downReason != "" != c.down || !strings.Contains(text, c.wantText) {
-			t.Errorf("%s: status %s, down reason %q, messages %q; want status %s, down = %t, messages containing %q", name, got.Status, got.downReason, text, c.status, c.down, c.wantText)
+			t.Errorf("%s: status %s, down reason %q, messages %q; want status %s, down = %t, messages containing %q",
+				name, got.Status, got.downReason, text, c.status, c.down, c.wantText)
 		}
 	}
 }
@@ -130,20 +203,29 @@ func TestDSIsOfferedOnlyWhenFullySigned(t *testing.T) {
 		zone     signedZoneCase
 		wantText string // empty if the DS record is offered
 	}{
-		"ready":                            {},
-		"nodes hidden an hour ago":         {signedZoneCase{fullySignedFor: time.Hour}, "resolvers may cache unsigned answers until 20"},
-		"nodes hidden two days ago":        {signedZoneCase{fullySignedFor: assumedDelegationTTL}, ""},
-		"parent lists a node":              {signedZoneCase{extraNS: "ns1=192.0.2.53"}, "the delegation includes ns1.p-dns.test, which serves the zone unsigned"},
-		"parent lists a foreign server":    {signedZoneCase{extraNS: "ns.old.example."}, "the delegation includes ns.old.example"},
-		"secondary has an unsigned copy":   {signedZoneCase{signatureDaysLeft: signatureDaysUnsigned}, "secondary face2 returns no valid signature at 203.0.113.2"},
-		"secondary does not answer":        {signedZoneCase{queryProblem: "i/o timeout"}, "secondary face2 is unreachable at 203.0.113.2: i/o timeout"},
-		"secondary lacks the key":          {signedZoneCase{validationProblem: "face2 lacks it"}, "face2 lacks it"},
-		"secondary has expired signatures": {signedZoneCase{signatureDaysLeft: -2}, "secondary face2 returns no valid signature at 203.0.113.2"},
+		"ready": {},
+		"nodes hidden an hour ago": {signedZoneCase{fullySignedFor: time.Hour},
+			"resolvers may cache unsigned answers until 20"},
+		"nodes hidden two days ago": {signedZoneCase{fullySignedFor: assumedDelegationTTL}, ""},
+		"parent lists a node": {signedZoneCase{extraNS: "ns1=192.0.2.53"},
+			"the delegation includes ns1.p-dns.test, which serves the zone unsigned"},
+		"parent lists a foreign server": {signedZoneCase{extraNS: "ns.old.example."},
+			"the delegation includes ns.old.example"},
+		"secondary has an unsigned copy": {signedZoneCase{signatureDaysLeft: signatureDaysUnsigned},
+			"secondary face2 returns no valid signature at 203.0.113.2"},
+		"secondary does not answer": {signedZoneCase{queryProblem: "i/o timeout"},
+			"secondary face2 is unreachable at 203.0.113.2: i/o timeout"},
+		"secondary lacks the key": {signedZoneCase{validationProblem: "face2 lacks it"}, "face2 lacks it"},
+		"secondary has expired signatures": {signedZoneCase{signatureDaysLeft: -2},
+			"secondary face2 returns no valid signature at 203.0.113.2"},
 	} {
 		c.zone.matchingDS = []string{currentDSRecord}
 		got := c.zone.compareWithParent(t)
-		if shown := len(got.DS) > 0; shown != (c.wantText == "") || strings.Contains(got.Detail, currentDSRecord) != shown || !strings.Contains(got.Detail, c.wantText) {
-			t.Errorf("%s: DS = %q, Detail = %q; want DS offered = %t and Detail containing %q", name, got.DS, got.Detail, c.wantText == "", c.wantText)
+		shown := len(got.DS) > 0
+		if shown != (c.wantText == "") || strings.Contains(got.Detail, currentDSRecord) != shown ||
+			!strings.Contains(got.Detail, c.wantText) {
+			t.Errorf("%s: DS = %q, Detail = %q; want DS offered = %t and Detail containing %q",
+				name, got.DS, got.Detail, c.wantText == "", c.wantText)
 		}
 	}
 }
@@ -198,12 +280,26 @@ func TestZoneWithExpiredSignaturesIsDown(t *testing.T) {
 		ds       []string
 		validity time.Duration
 		down     bool
-	}{{nil, -time.Hour, false}, {[]string{currentDSRecord}, time.Hour, false}, {[]string{currentDSRecord}, -time.Hour, true}} {
+	}{
+		{nil, -time.Hour, false},
+		{[]string{currentDSRecord}, time.Hour, false},
+		{[]string{currentDSRecord}, -time.Hour, true},
+	} {
 		parent.DS = c.ds
-		view := zone.ParentView{MatchingDS: []string{currentDSRecord}, Servers: []zone.ParentServer{parent}, Hosts: []zone.ParentHost{
-			{Address: netip.MustParseAddr("192.0.2.53"), Primary: parseName(t, "ns1.p-dns.test."), SignedUntil: now.Add(c.validity).Unix()}}}
-		if got := compareParentWithConfig(n.State(), parseName(t, "p-dns.test."), view, now); got.downReason != "" != c.down || got.resolvable == c.down {
-			t.Errorf("DS %q, signatures expiring in %s: downReason = %q, want down = %t", c.ds, c.validity, got.downReason, c.down)
+		view := zone.ParentView{
+			MatchingDS: []string{currentDSRecord},
+			Servers:    []zone.ParentServer{parent},
+			Hosts: []zone.ParentHost{
+				{
+					Address:     netip.MustParseAddr("192.0.2.53"),
+					Primary:     parseName(t, "ns1.p-dns.test."),
+					SignedUntil: now.Add(c.validity).Unix(),
+				}},
+		}
+		got := compareParentWithConfig(n.State(), parseName(t, "p-dns.test."), view, now)
+		if got.downReason != "" != c.down || got.resolvable == c.down {
+			t.Errorf("DS %q, signatures expiring in %s: downReason = %q, want down = %t",
+				c.ds, c.validity, got.downReason, c.down)
 		}
 	}
 }
@@ -226,7 +322,11 @@ func TestFullySignedPeriodStartsWithSigning(t *testing.T) {
 	n.apply(state.SetSettings{Settings: settings})
 	checker := l.term.Load().parentChecker
 	checker.dueZones(time.Now())
-	checker.recordCheck(ParentCheck{Zone: parseName(t, "p-dns.test."), Status: ParentStatusSame, Servers: []zone.ParentServer{parentServerWith(t, "backup1=203.0.113.53")}}, time.Now())
+	checker.recordCheck(ParentCheck{
+		Zone:    parseName(t, "p-dns.test."),
+		Status:  ParentStatusSame,
+		Servers: []zone.ParentServer{parentServerWith(t, "backup1=203.0.113.53")},
+	}, time.Now())
 	if changes := checker.parentStatusChanges(n.State()); len(changes) != 0 {
 		t.Errorf("parentStatusChanges() without a signing secondary = %+v, want none", changes)
 	}
@@ -251,7 +351,8 @@ func TestRemovedDSIsRememberedForTwoDays(t *testing.T) {
 		check := func(ds ...string) time.Time {
 			parent := parentServerWith(t, defaultDelegation)
 			parent.DS = ds
-			checker.recordCheck(ParentCheck{Zone: apex, Status: ParentStatusSame, Servers: []zone.ParentServer{parent}}, time.Now())
+			checker.recordCheck(ParentCheck{Zone: apex, Status: ParentStatusSame, Servers: []zone.ParentServer{parent}},
+				time.Now())
 			checker.commitZoneStatus(time.Now())
 			return dsCachedUntil(n.State(), apex, time.Now())
 		}
@@ -266,7 +367,11 @@ func TestRemovedDSIsRememberedForTwoDays(t *testing.T) {
 		for _, c := range []struct {
 			after time.Duration
 			until time.Time
-		}{{0, removedAt.Add(assumedDelegationTTL)}, {47 * time.Hour, removedAt.Add(assumedDelegationTTL)}, {time.Hour, time.Time{}}} {
+		}{
+			{0, removedAt.Add(assumedDelegationTTL)},
+			{47 * time.Hour, removedAt.Add(assumedDelegationTTL)},
+			{time.Hour, time.Time{}},
+		} {
 			time.Sleep(c.after)
 			if until := check(); !until.Equal(c.until) {
 				t.Errorf("dsCachedUntil() %s after the removal = %s, want %s", time.Since(removedAt), until, c.until)

@@ -73,38 +73,81 @@ func TestDelegationAndGlueAreComparedWithTheParent(t *testing.T) {
 		wantDiffs string
 		wantText  string // substring of the messages
 	}{
-		"correct delegation": {servers: []zone.ParentServer{parentServerWith(t, defaultDelegation)}, status: ParentStatusSame},
-		"stale glue": {servers: []zone.ParentServer{parentServerWith(t, "ns1=192.0.2.9 ns2=192.0.2.54")},
-			status: ParentStatusDiffers, wantDiffs: "wrong_glue ns1.p-dns.test", wantText: "the parent's glue has 192.0.2.9, but authd has 192.0.2.53"},
-		"no glue": {servers: []zone.ParentServer{parentServerWith(t, "ns1 ns2=192.0.2.54")},
-			status: ParentStatusDiffers, wantDiffs: "wrong_glue ns1.p-dns.test", wantText: "the parent's glue has no address"},
+		"correct delegation": {
+			servers: []zone.ParentServer{parentServerWith(t, defaultDelegation)},
+			status:  ParentStatusSame,
+		},
+		"stale glue": {
+			servers:   []zone.ParentServer{parentServerWith(t, "ns1=192.0.2.9 ns2=192.0.2.54")},
+			status:    ParentStatusDiffers,
+			wantDiffs: "wrong_glue ns1.p-dns.test",
+			wantText:  "the parent's glue has 192.0.2.9, but authd has 192.0.2.53",
+		},
+		"no glue": {
+			servers:   []zone.ParentServer{parentServerWith(t, "ns1 ns2=192.0.2.54")},
+			status:    ParentStatusDiffers,
+			wantDiffs: "wrong_glue ns1.p-dns.test",
+			wantText:  "the parent's glue has no address",
+		},
 		"missing name server": {servers: []zone.ParentServer{parentServerWith(t, "ns1=192.0.2.53")},
 			status: ParentStatusDiffers, wantDiffs: "missing_ns ns2.p-dns.test", wantText: "add it, with 192.0.2.54"},
-		"foreign name server": {servers: []zone.ParentServer{parentServerWith(t, defaultDelegation+" ns1.old.example.")},
-			status: ParentStatusDiffers, wantDiffs: "extra_ns ns1.old.example", wantText: "delete it"},
+		"foreign name server": {
+			servers:   []zone.ParentServer{parentServerWith(t, defaultDelegation+" ns1.old.example.")},
+			status:    ParentStatusDiffers,
+			wantDiffs: "extra_ns ns1.old.example",
+			wantText:  "delete it",
+		},
 		"removed name server": {servers: []zone.ParentServer{parentServerWith(t, defaultDelegation+" ns3=192.0.2.55")},
 			status: ParentStatusDiffers, wantDiffs: "extra_ns ns3.p-dns.test"},
-		"DS difference comes first": {servers: []zone.ParentServer{signed, parentServerWith(t, "ns1=192.0.2.53")},
-			status: ParentStatusDiffers, wantDiffs: "wrong_ds p-dns.test, missing_ns ns2.p-dns.test", wantText: "1 of the 2 responding servers"},
-		"no delegation":                     {servers: []zone.ParentServer{parentServerWith(t, "")}, status: ParentStatusDiffers, wantDiffs: "not_delegated p-dns.test"},
-		"one parent server unreachable":     {servers: []zone.ParentServer{unreachable, parentServerWith(t, defaultDelegation)}, status: ParentStatusSame, wantText: "i/o timeout"},
-		"all parent servers unreachable":    {servers: []zone.ParentServer{unreachable}, status: ParentStatusUnknown, wantText: "i/o timeout"},
-		"parent also serves the child zone": {servers: []zone.ParentServer{{Server: "a", ServesChildZone: true}}, status: ParentStatusNone, wantText: "cannot be checked"},
-		"foreign server at our address": {servers: []zone.ParentServer{parentServerWith(t, defaultDelegation)},
-			hosts:  []zone.ParentHost{host("192.0.2.53", "", "REFUSED", ""), host("192.0.2.54", "ns.old.example.", "", "")},
-			status: ParentStatusDiffers, wantDiffs: "lame_ns ns1.p-dns.test, lame_ns ns2.p-dns.test", wantText: "REFUSED"},
+		"DS difference comes first": {
+			servers:   []zone.ParentServer{signed, parentServerWith(t, "ns1=192.0.2.53")},
+			status:    ParentStatusDiffers,
+			wantDiffs: "wrong_ds p-dns.test, missing_ns ns2.p-dns.test",
+			wantText:  "1 of the 2 responding servers",
+		},
+		"no delegation": {
+			servers:   []zone.ParentServer{parentServerWith(t, "")},
+			status:    ParentStatusDiffers,
+			wantDiffs: "not_delegated p-dns.test",
+		},
+		"one parent server unreachable": {
+			servers:  []zone.ParentServer{unreachable, parentServerWith(t, defaultDelegation)},
+			status:   ParentStatusSame,
+			wantText: "i/o timeout",
+		},
+		"all parent servers unreachable": {
+			servers:  []zone.ParentServer{unreachable},
+			status:   ParentStatusUnknown,
+			wantText: "i/o timeout",
+		},
+		"parent also serves the child zone": {
+			servers:  []zone.ParentServer{{Server: "a", ServesChildZone: true}},
+			status:   ParentStatusNone,
+			wantText: "cannot be checked",
+		},
+		"foreign server at our address": {
+			servers: []zone.ParentServer{parentServerWith(t, defaultDelegation)},
+			hosts: []zone.ParentHost{host("192.0.2.53", "", "REFUSED", ""),
+				host("192.0.2.54", "ns.old.example.", "", "")},
+			status:    ParentStatusDiffers,
+			wantDiffs: "lame_ns ns1.p-dns.test, lame_ns ns2.p-dns.test",
+			wantText:  "REFUSED",
+		},
 		"our address unreachable from this node": {servers: []zone.ParentServer{parentServerWith(t, defaultDelegation)},
-			hosts:  []zone.ParentHost{host("192.0.2.53", "ns1.p-dns.test.", "", ""), host("192.0.2.54", "", "", "i/o timeout")},
+			hosts: []zone.ParentHost{host("192.0.2.53", "ns1.p-dns.test.", "", ""),
+				host("192.0.2.54", "", "", "i/o timeout")},
 			status: ParentStatusSame, wantText: "192.0.2.54 (ns2.p-dns.test) did not respond"},
 	} {
 		t.Run(name, func(t *testing.T) {
-			got := compareParentWithConfig(n.State(), apex, zone.ParentView{Parent: parseName(t, "test."), Servers: c.servers, Hosts: c.hosts}, time.Now())
+			got := compareParentWithConfig(n.State(), apex,
+				zone.ParentView{Parent: parseName(t, "test."), Servers: c.servers, Hosts: c.hosts}, time.Now())
 			text := got.Detail + strings.Join(got.Notes, "; ")
 			for _, d := range got.Differences {
 				text += d.Message + ": " + d.Remedy
 			}
 			if got.Status != c.status || formatDifferences(got) != c.wantDiffs || !strings.Contains(text, c.wantText) {
-				t.Errorf("status %s, differences %q, messages %q; want %s, %q, and messages containing %q", got.Status, formatDifferences(got), text, c.status, c.wantDiffs, c.wantText)
+				t.Errorf("status %s, differences %q, messages %q; want %s, %q, and messages containing %q",
+					got.Status, formatDifferences(got), text, c.status, c.wantDiffs, c.wantText)
 			}
 		})
 	}
@@ -128,15 +171,23 @@ func TestGlueMismatchBlamesUnreachableAddress(t *testing.T) {
 		glueAnswers, configAnswers bool
 		wantRemedy                 string
 	}{
-		"outdated glue":               {"ns1=192.0.2.9 ns2=192.0.2.54", false, true, "change its addresses to 192.0.2.53"},
-		"both answer during a move":   {"ns1=192.0.2.9 ns2=192.0.2.54", true, true, "change its addresses to 192.0.2.53"},
-		"typo in the configuration":   {"ns1=192.0.2.9 ns2=192.0.2.54", true, false, "no change at the registrar; authd responds at 192.0.2.9 but not at 192.0.2.53, so correct the address in authd: authd nameserver set ns1 192.0.2.9"},
-		"neither answers":             {"ns1=192.0.2.9 ns2=192.0.2.54", false, false, "no change at the registrar yet, because authd does not respond at 192.0.2.53"},
+		"outdated glue": {"ns1=192.0.2.9 ns2=192.0.2.54",
+			false, true, "change its addresses to 192.0.2.53"},
+		"both answer during a move": {"ns1=192.0.2.9 ns2=192.0.2.54",
+			true, true, "change its addresses to 192.0.2.53"},
+		"typo in the configuration": {"ns1=192.0.2.9 ns2=192.0.2.54", true, false,
+			"no change at the registrar; authd responds at 192.0.2.9 but not at 192.0.2.53, so correct the address in authd: authd nameserver set ns1 192.0.2.9"},
+		"neither answers": {"ns1=192.0.2.9 ns2=192.0.2.54", false, false,
+			"no change at the registrar yet, because authd does not respond at 192.0.2.53"},
 		"new name server not running": {"ns2=192.0.2.54", false, false, "no change at the registrar yet"},
 		"new name server":             {"ns2=192.0.2.54", false, true, "add it, with 192.0.2.53"},
 	} {
-		view := zone.ParentView{Parent: parseName(t, "test."), Servers: []zone.ParentServer{parentServerWith(t, c.parent)},
-			Hosts: []zone.ParentHost{hostAt("192.0.2.9", c.glueAnswers), hostAt("192.0.2.54", true)}, OperatorHosts: []zone.ParentHost{hostAt("192.0.2.53", c.configAnswers)}}
+		view := zone.ParentView{
+			Parent:        parseName(t, "test."),
+			Servers:       []zone.ParentServer{parentServerWith(t, c.parent)},
+			Hosts:         []zone.ParentHost{hostAt("192.0.2.9", c.glueAnswers), hostAt("192.0.2.54", true)},
+			OperatorHosts: []zone.ParentHost{hostAt("192.0.2.53", c.configAnswers)},
+		}
 		got := compareParentWithConfig(n.State(), apex, view, time.Now())
 		if len(got.Differences) != 1 || !strings.HasPrefix(got.Differences[0].Remedy, c.wantRemedy) {
 			t.Errorf("%s: differences = %+v, want one whose remedy starts with %q", name, got.Differences, c.wantRemedy)
@@ -161,11 +212,19 @@ func TestCheckServerAddresses(t *testing.T) {
 			return h
 		}
 	})
-	if _, _, err := n.Propose(t.Context(), cluster.Actor{ID: "test"}, platform.PutSecondary{Name: "amazon", Addresses: []netip.Addr{netip.MustParseAddr("192.0.2.5")},
-		Secret: &nodes.Secret{Name: platform.SecondarySecretName("amazon"), Sealed: make([]byte, 100)}}); err != nil {
+	_, _, err := n.Propose(t.Context(), cluster.Actor{ID: "test"},
+		platform.PutSecondary{Name: "amazon", Addresses: []netip.Addr{netip.MustParseAddr("192.0.2.5")},
+			Secret: &nodes.Secret{Name: platform.SecondarySecretName("amazon"), Sealed: make([]byte, 100)}})
+	if err != nil {
 		t.Fatal(err)
 	}
-	for address, want := range map[string]string{"192.0.2.5": "", "192.0.2.1": "", "192.0.2.2": "REFUSED", "192.0.2.3": "ns.old.example", "192.0.2.4": "no name server responds at 192.0.2.4"} {
+	for address, want := range map[string]string{
+		"192.0.2.5": "",
+		"192.0.2.1": "",
+		"192.0.2.2": "REFUSED",
+		"192.0.2.3": "ns.old.example",
+		"192.0.2.4": "no name server responds at 192.0.2.4",
+	} {
 		got := strings.Join(l.CheckServerAddresses(t.Context(), []netip.Addr{netip.MustParseAddr(address)}), "; ")
 		if (got == "") != (want == "") || !strings.Contains(got, want) {
 			t.Errorf("CheckServerAddresses(%s) = %q, want %q", address, got, want)
@@ -183,7 +242,10 @@ func TestExpectedDelegationFollowsSecondaryStatus(t *testing.T) {
 	}{
 		{cmd: platform.PutSecondary{Name: "backup", Addresses: []netip.Addr{netip.MustParseAddr("203.0.113.53")},
 			Secret: &nodes.Secret{Name: platform.SecondarySecretName("backup"), Sealed: make([]byte, 100)}}},
-		{cmd: platform.RecordSecondaryStatus{Name: "backup", ListedInNS: new(true)}, without: "missing_ns backup.p-dns.test"},
+		{
+			cmd:     platform.RecordSecondaryStatus{Name: "backup", ListedInNS: new(true)},
+			without: "missing_ns backup.p-dns.test",
+		},
 		{cmd: platform.RemoveSecondary{Name: "backup"}, with: "extra_ns backup.p-dns.test"},
 		{cmd: platform.RemoveSecondary{Name: "backup", Immediate: true}, with: "extra_ns backup.p-dns.test"},
 	} {
@@ -191,7 +253,10 @@ func TestExpectedDelegationFollowsSecondaryStatus(t *testing.T) {
 			t.Fatal(err)
 		}
 		for delegation, want := range map[string]string{both: c.with, defaultDelegation: c.without} {
-			view := zone.ParentView{Parent: parseName(t, "test."), Servers: []zone.ParentServer{parentServerWith(t, delegation)}}
+			view := zone.ParentView{
+				Parent:  parseName(t, "test."),
+				Servers: []zone.ParentServer{parentServerWith(t, delegation)},
+			}
 			if got := formatDifferences(compareParentWithConfig(n.State(), apex, view, time.Now())); got != want {
 				t.Errorf("after %T, with delegation %s: differences = %q, want %q", c.cmd, delegation, got, want)
 			}
@@ -222,10 +287,14 @@ func TestParentDifferenceNeedsTwoAnsweredChecks(t *testing.T) {
 	}
 	check := func(delegation string, err error) summary {
 		t.Helper()
-		view = zone.ParentView{Parent: parseName(t, "test."), Servers: []zone.ParentServer{parentServerWith(t, delegation)}}
+		view = zone.ParentView{
+			Parent:  parseName(t, "test."),
+			Servers: []zone.ParentServer{parentServerWith(t, delegation)},
+		}
 		failure = err
 		checker.recordCheck(l.CheckParent(t.Context(), apex), now)
-		return summary{len(checker.historyByZone[apex].confirmedDifferences), checker.historyByZone[apex].unansweredReason != ""}
+		return summary{len(checker.historyByZone[apex].confirmedDifferences),
+			checker.historyByZone[apex].unansweredReason != ""}
 	}
 	stale := "ns1=192.0.2.9 ns2=192.0.2.54"
 	if s := check(stale, nil); s.Differences != 0 || s.Unknown {
@@ -240,7 +309,8 @@ func TestParentDifferenceNeedsTwoAnsweredChecks(t *testing.T) {
 	if s := check(stale, nil); s.Differences != 1 || s.Unknown {
 		t.Errorf("after two checks with stale glue: %+v, want one confirmed difference", s)
 	}
-	if issues := l.Issues(); len(issues) == 0 || issues[0].Kind != "delegation_wrong" || !strings.Contains(issues[0].Message, "192.0.2.9") {
+	issues := l.Issues()
+	if len(issues) == 0 || issues[0].Kind != "delegation_wrong" || !strings.Contains(issues[0].Message, "192.0.2.9") {
 		t.Errorf("Issues() = %+v, want a parents issue that names 192.0.2.9", issues)
 	}
 	if s := check("", errors.New("SERVFAIL")); s.Differences != 1 || !s.Unknown {
@@ -270,7 +340,10 @@ func TestConcurrentParentChecksAreDeduplicated(t *testing.T) {
 		started <- struct{}{}
 		select {
 		case <-release:
-			return zone.ParentView{Parent: parseName(t, "test."), Servers: []zone.ParentServer{parentServerWith(t, defaultDelegation)}}, nil
+			return zone.ParentView{
+				Parent:  parseName(t, "test."),
+				Servers: []zone.ParentServer{parentServerWith(t, defaultDelegation)},
+			}, nil
 		case <-ctx.Done():
 			return zone.ParentView{}, ctx.Err()
 		}
@@ -280,7 +353,8 @@ func TestConcurrentParentChecksAreDeduplicated(t *testing.T) {
 	canceled, cancel := context.WithCancel(t.Context())
 	cancel()
 	for range 20 {
-		if c := l.CheckParent(canceled, apex); c.Status != ParentStatusUnknown || c.Zone != apex || !strings.Contains(c.Detail, "canceled") {
+		c := l.CheckParent(canceled, apex)
+		if c.Status != ParentStatusUnknown || c.Zone != apex || !strings.Contains(c.Detail, "canceled") {
 			t.Errorf("CheckParent() with a canceled context = %+v, want status unknown", c)
 		}
 	}
@@ -356,7 +430,8 @@ func TestUnresolvableZoneIsMarked(t *testing.T) {
 		} {
 			f.setDown(step.apex, step.down)
 			time.Sleep(step.wait)
-			if z, _ := tc.State().PlatformConfig().ZoneByApex(step.apex); (z.UnresolvableSince != 0) != step.wantMarked {
+			z, _ := tc.State().PlatformConfig().ZoneByApex(step.apex)
+			if (z.UnresolvableSince != 0) != step.wantMarked {
 				t.Errorf("after %+v: UnresolvableSince = %d", step, z.UnresolvableSince)
 			}
 		}
@@ -407,7 +482,8 @@ func TestOutageOfAllPlatformZones(t *testing.T) {
 			for i := range 600 {
 				start := time.Now()
 				add := accounts.AddTenant{ID: fmt.Sprintf("t%d-%d", want, i)}
-				if results, _, err := log.Propose(t.Context(), cluster.Actor{}, add); err != nil || !results[0].Changed {
+				results, _, err := log.Propose(t.Context(), cluster.Actor{}, add)
+				if err != nil || !results[0].Changed {
 					t.Fatalf("adding a tenant: %+v, %v", results, err)
 				}
 				slowest = max(slowest, time.Since(start))

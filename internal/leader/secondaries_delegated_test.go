@@ -20,7 +20,14 @@ func withDelegatedZones(t *testing.T, test func(l *Leader, n *fakeNode, s *fakeS
 		backup := putTestSecondaryCommand().(platform.PutSecondary)
 		backup.ServesDelegatedZones = true
 		n.apply(backup, state.SetSettings{Settings: state.Settings{ClusterID: "test", VerificationDisabled: true}},
-			platform.PutPool{ID: "default", Spec: platform.PoolSpec{SPF: []string{"ip4:192.0.2.0/24"}, SPFAll: "~all", RotationPolicy: keys.DefaultPolicy()}},
+			platform.PutPool{
+				ID: "default",
+				Spec: platform.PoolSpec{
+					SPF:            []string{"ip4:192.0.2.0/24"},
+					SPFAll:         "~all",
+					RotationPolicy: keys.DefaultPolicy(),
+				},
+			},
 			accounts.AddTenant{ID: "acme", Name: "Acme"})
 		for i := range 10 {
 			n.addDelegatedDomain(t, i)
@@ -32,7 +39,15 @@ func withDelegatedZones(t *testing.T, test func(l *Leader, n *fakeNode, s *fakeS
 func (n *fakeNode) addDelegatedDomain(t *testing.T, i int) zone.Name {
 	t.Helper()
 	apex := parseName(t, fmt.Sprintf("send.c%d.test.", i))
-	n.apply(state.AddDomain{ID: state.ID{0: byte(i), 2: 1}, Name: apex, Mode: zone.ModeDelegated, Tenant: "acme", Pool: "default", RegisteredDomain: apex.Parent(), PurchasedDomain: apex.Parent()})
+	n.apply(state.AddDomain{
+		ID:               state.ID{0: byte(i), 2: 1},
+		Name:             apex,
+		Mode:             zone.ModeDelegated,
+		Tenant:           "acme",
+		Pool:             "default",
+		RegisteredDomain: apex.Parent(),
+		PurchasedDomain:  apex.Parent(),
+	})
 	return apex
 }
 
@@ -48,7 +63,8 @@ func TestDelegatedZoneRejectedBySecondaryIsReportedAlone(t *testing.T) {
 		}
 		time.Sleep(2 * time.Minute)
 		if n.mustGetTestSecondary(t).ListedInNSAt == 0 {
-			t.Fatalf("secondary that rejects one zone is not listed after maxSecondaryLag; states: %+v", l.term.Load().secondaryMonitor.listStates())
+			t.Fatalf("secondary that rejects one zone is not listed after maxSecondaryLag; states: %+v",
+				l.term.Load().secondaryMonitor.listStates())
 		}
 		changedAt := n.State().Time()
 		n.addDelegatedDomain(t, 20)
@@ -69,8 +85,10 @@ func TestDelegatedZoneRejectedBySecondaryIsReportedAlone(t *testing.T) {
 		}
 		s.locked(func() { s.rejectedZone = "" })
 		time.Sleep(2 * maxSerialPollInterval)
-		if issues := formatIssues(monitor.issues()); issues != "" || len(l.term.Load().secondaryMonitor.listStates()) != 2 {
-			t.Errorf("after the zone was transferred: issues = %q, states = %+v; want no issues and 2 states", issues, l.term.Load().secondaryMonitor.listStates())
+		if issues := formatIssues(monitor.issues()); issues != "" ||
+			len(l.term.Load().secondaryMonitor.listStates()) != 2 {
+			t.Errorf("after the zone was transferred: issues = %q, states = %+v; want no issues and 2 states",
+				issues, l.term.Load().secondaryMonitor.listStates())
 		}
 	})
 }
@@ -83,7 +101,8 @@ func TestSecondaryJoinsNSDespiteConstantNewZones(t *testing.T) {
 			time.Sleep(700 * time.Millisecond)
 		}
 		if n.mustGetTestSecondary(t).ListedInNSAt == 0 {
-			t.Errorf("secondary is not listed after 140s of constant new domains; states: %+v", l.term.Load().secondaryMonitor.listStates())
+			t.Errorf("secondary is not listed after 140s of constant new domains; states: %+v",
+				l.term.Load().secondaryMonitor.listStates())
 		}
 	})
 }
@@ -103,7 +122,8 @@ func TestDelegatedZonesAreNotifiedUntilTransferred(t *testing.T) {
 		s.takeCounts()
 		time.Sleep(time.Hour)
 		if notifies, queries := s.takeCounts(); notifies != 0 || queries > 260 {
-			t.Errorf("an hour without changes caused %d NOTIFYs and %d queries, want 0 and at most 260", notifies, queries)
+			t.Errorf("an hour without changes caused %d NOTIFYs and %d queries, want 0 and at most 260",
+				notifies, queries)
 		}
 		apex := n.addDelegatedDomain(t, 20)
 		time.Sleep(10 * time.Second)
@@ -117,9 +137,17 @@ func TestDelegatedZonesAreNotifiedUntilTransferred(t *testing.T) {
 			s.transfersStuck = true
 		})
 		changedAt := n.State().Time()
-		n.apply(platform.PutPool{ID: "default", Spec: platform.PoolSpec{SPF: []string{"ip4:198.51.100.0/24"}, SPFAll: "~all", RotationPolicy: keys.DefaultPolicy()}})
+		n.apply(platform.PutPool{
+			ID: "default",
+			Spec: platform.PoolSpec{
+				SPF:            []string{"ip4:198.51.100.0/24"},
+				SPFAll:         "~all",
+				RotationPolicy: keys.DefaultPolicy(),
+			},
+		})
 		time.Sleep(10 * time.Minute)
-		if zs := catalogState(); zs.BehindSince == 0 || zs.hasChange(changedAt+1, 0) || !strings.Contains(zs.Problem, "11 delegated zones") {
+		if zs := catalogState(); zs.BehindSince == 0 || zs.hasChange(changedAt+1, 0) ||
+			!strings.Contains(zs.Problem, "11 delegated zones") {
 			t.Errorf("catalog state with all zones stale = %+v, want it behind in 11 delegated zones", zs)
 		}
 		s.locked(func() { s.transfersStuck = false })

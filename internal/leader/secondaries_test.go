@@ -104,7 +104,8 @@ func serialInState(st state.State, apex zone.Name) uint32 {
 	return serial
 }
 
-func (s *fakeSecondary) querySerial(_ context.Context, addr netip.Addr, _ *platform.Secondary, apex zone.Name) (uint32, error) {
+func (s *fakeSecondary) querySerial(_ context.Context, addr netip.Addr,
+	_ *platform.Secondary, apex zone.Name) (uint32, error) {
 	s.mu.Lock()
 	defer s.mu.Unlock()
 	s.numQueries++
@@ -148,7 +149,10 @@ func withSecondary(t *testing.T, test func(l *Leader, n *fakeNode, s *fakeSecond
 			c.QueryParentZone = func(context.Context, zone.Name) (zone.ParentView, error) {
 				s.mu.Lock()
 				defer s.mu.Unlock()
-				return zone.ParentView{Parent: parseName(t, "test."), Servers: []zone.ParentServer{parentServerWith(t, s.parentDelegation)}}, nil
+				return zone.ParentView{
+					Parent:  parseName(t, "test."),
+					Servers: []zone.ParentServer{parentServerWith(t, s.parentDelegation)},
+				}, nil
 			}
 		})
 		s.node = n
@@ -190,7 +194,8 @@ func TestSecondaryJoinsNSOnceItServesAllZones(t *testing.T) {
 		s.locked(func() { s.down = false })
 		time.Sleep(2 * maxSerialPollInterval)
 		if one := n.mustGetTestSecondary(t); one.ListedInNSAt == 0 {
-			t.Errorf("secondary serves all zones but is not listed in the NS records; states: %+v", l.term.Load().secondaryMonitor.listStates())
+			t.Errorf("secondary serves all zones but is not listed in the NS records; states: %+v",
+				l.term.Load().secondaryMonitor.listStates())
 		}
 	})
 }
@@ -249,7 +254,8 @@ func TestSecondaryMovesOnlyToWorkingAddresses(t *testing.T) {
 		checkListedAddr := func(want string) {
 			t.Helper()
 			if sec := n.mustGetTestSecondary(t); sec.Addresses[0].String() != want || !sec.IsListedInNS() {
-				t.Errorf("listed addresses = %s, want %s; states: %+v", sec.Addresses, want, l.term.Load().secondaryMonitor.listStates())
+				t.Errorf("listed addresses = %s, want %s; states: %+v",
+					sec.Addresses, want, l.term.Load().secondaryMonitor.listStates())
 			}
 		}
 		time.Sleep(time.Minute)
@@ -261,13 +267,15 @@ func TestSecondaryMovesOnlyToWorkingAddresses(t *testing.T) {
 		if queried := monitor.progress(n.State()); len(queried) != 1 || formatIssues(monitor.issues()) != "" {
 			t.Errorf("after moving to a wrong address: keys wait for %+v, issues = %s; want only the old address and no issues", queried, formatIssues(monitor.issues()))
 		}
-		if states := l.term.Load().secondaryMonitor.listStates(); len(states) != 1 || states[0].Problem != "" || states[0].NewAddressesProblem != "no reply" {
+		states := l.term.Load().secondaryMonitor.listStates()
+		if len(states) != 1 || states[0].Problem != "" || states[0].NewAddressesProblem != "no reply" {
 			t.Errorf("states = %+v, want one with only a NewAddressesProblem", states)
 		}
 		move("203.0.113.54")
 		time.Sleep(2 * maxSerialPollInterval)
 		checkListedAddr("203.0.113.54")
-		if states := l.term.Load().secondaryMonitor.listStates(); len(states) != 1 || states[0].BehindSince != 0 || states[0].NewAddressesProblem != "" {
+		if states := l.term.Load().secondaryMonitor.listStates(); len(states) != 1 ||
+			states[0].BehindSince != 0 || states[0].NewAddressesProblem != "" {
 			t.Errorf("states after the move = %+v, want one that is up to date", states)
 		}
 		if len(monitor.watchers) != 1 {
@@ -307,20 +315,26 @@ func TestUnreachableAddressFamilyIsIgnored(t *testing.T) {
 				time.Sleep(2 * maxSerialPollInterval)
 				queried := monitor.progress(n.State())
 				if c.wantEffective == nil {
-					if states := l.term.Load().secondaryMonitor.listStates(); len(queried) != 0 || !strings.Contains(states[0].Problem, "no response at "+c.unreachableAddr.String()) || states[0].IgnoredAddresses != "" {
+					states := l.term.Load().secondaryMonitor.listStates()
+					if len(queried) != 0 || !strings.Contains(states[0].Problem, "no response at "+
+						c.unreachableAddr.String()) || states[0].IgnoredAddresses != "" {
 						t.Errorf("keys wait for %+v, states = %+v; want the secondary unlisted, with a problem that names the address", queried, states)
 					}
 					return
 				}
 				if len(queried) != 1 || !slices.Equal(queried[0].Addresses, c.wantEffective) {
-					t.Fatalf("keys wait for %+v, want addresses %v; states: %+v", queried, c.wantEffective, l.term.Load().secondaryMonitor.listStates())
+					t.Fatalf("keys wait for %+v, want addresses %v; states: %+v",
+						queried, c.wantEffective, l.term.Load().secondaryMonitor.listStates())
 				}
-				if states := l.term.Load().secondaryMonitor.listStates(); !strings.Contains(states[0].IgnoredAddresses, "no response at "+c.unreachableAddr.String()) || states[0].Problem != "" {
+				states := l.term.Load().secondaryMonitor.listStates()
+				if !strings.Contains(states[0].IgnoredAddresses, "no response at "+c.unreachableAddr.String()) ||
+					states[0].Problem != "" {
 					t.Errorf("states = %+v, want the unreachable address in IgnoredAddresses and no problem", states)
 				}
 				s.locked(func() { s.unreachableAddr = netip.Addr{} })
 				time.Sleep(2 * maxSerialPollInterval)
-				if queried := monitor.progress(n.State()); !slices.Equal(queried[0].Addresses, c.addresses) || l.term.Load().secondaryMonitor.listStates()[0].IgnoredAddresses != "" {
+				if queried := monitor.progress(n.State()); !slices.Equal(queried[0].Addresses, c.addresses) ||
+					l.term.Load().secondaryMonitor.listStates()[0].IgnoredAddresses != "" {
 					t.Errorf("after all addresses answer again, keys wait for %+v, want all addresses", queried)
 				}
 			})
@@ -339,7 +353,8 @@ func TestNewZoneListsSecondaryAfterTransfer(t *testing.T) {
 		time.Sleep(10 * time.Minute)
 		sec := n.mustGetTestSecondary(t)
 		monitor := l.term.Load().secondaryMonitor
-		if queried := monitor.progress(n.State()); n.State().PlatformConfig().IsInNSRRset(&sec, apex) || len(queried) != 1 || !queried[0].IsZonePending(apex) {
+		queried := monitor.progress(n.State())
+		if n.State().PlatformConfig().IsInNSRRset(&sec, apex) || len(queried) != 1 || !queried[0].IsZonePending(apex) {
 			t.Errorf("secondary lacks the new zone; progress() = %+v, want the zone pending and the secondary not in its NS records", queried)
 		}
 		if issues := formatIssues(monitor.issues()); !strings.Contains(issues, "does not serve the new platform zone new.test yet") || strings.Contains(issues, "blocks new keys") {
@@ -347,8 +362,10 @@ func TestNewZoneListsSecondaryAfterTransfer(t *testing.T) {
 		}
 		s.locked(func() { s.rejectedZone = "" })
 		time.Sleep(2 * maxSerialPollInterval)
-		if sec := n.mustGetTestSecondary(t); !n.State().PlatformConfig().IsInNSRRset(&sec, apex) || formatIssues(monitor.issues()) != "" {
-			t.Errorf("after the transfer: secondary = %+v, issues = %s; want it listed in the new zone and no issues", sec, formatIssues(monitor.issues()))
+		if sec := n.mustGetTestSecondary(t); !n.State().PlatformConfig().IsInNSRRset(&sec, apex) ||
+			formatIssues(monitor.issues()) != "" {
+			t.Errorf("after the transfer: secondary = %+v, issues = %s; want it listed in the new zone and no issues",
+				sec, formatIssues(monitor.issues()))
 		}
 	})
 }
@@ -362,13 +379,16 @@ func TestRejectedPlatformZoneDoesNotBlockOthers(t *testing.T) {
 		s.locked(func() { s.rejectedZone = apex })
 		n.apply(platform.PutZone{Apex: apex, Contact: parseName(t, "hostmaster.new.test.")}, putTestSecondaryCommand())
 		time.Sleep(maxSecondaryLag + time.Minute)
-		if sec := n.mustGetTestSecondary(t); sec.ListedInNSAt == 0 || !sec.IsZonePending(apex) || sec.IsZonePending(parseName(t, "p-dns.test.")) {
-			t.Errorf("secondary = %+v, want it listed with only new.test pending; states: %+v", sec, l.term.Load().secondaryMonitor.listStates())
+		sec := n.mustGetTestSecondary(t)
+		if sec.ListedInNSAt == 0 || !sec.IsZonePending(apex) || sec.IsZonePending(parseName(t, "p-dns.test.")) {
+			t.Errorf("secondary = %+v, want it listed with only new.test pending; states: %+v",
+				sec, l.term.Load().secondaryMonitor.listStates())
 		}
 		s.locked(func() { s.rejectedZone = "" })
 		time.Sleep(2 * maxSerialPollInterval)
 		if sec := n.mustGetTestSecondary(t); sec.IsZonePending(apex) {
-			t.Errorf("new.test is still pending although the secondary serves it; states: %+v", l.term.Load().secondaryMonitor.listStates())
+			t.Errorf("new.test is still pending although the secondary serves it; states: %+v",
+				l.term.Load().secondaryMonitor.listStates())
 		}
 	})
 }
@@ -386,7 +406,8 @@ func TestSecondaryFedBySigningSecondaryMayRefuseNotify(t *testing.T) {
 		n.apply(signer)
 		time.Sleep(time.Minute)
 		if n.mustGetTestSecondary(t).ListedInNSAt == 0 {
-			t.Errorf("secondary that refuses NOTIFY is not listed; states: %+v", l.term.Load().secondaryMonitor.listStates())
+			t.Errorf("secondary that refuses NOTIFY is not listed; states: %+v",
+				l.term.Load().secondaryMonitor.listStates())
 		}
 		s.locked(func() { s.transfersStuck = true })
 		n.apply(platform.PutZone{Apex: parseName(t, "p-dns.test"), Contact: parseName(t, "other.p-dns.test.")})
@@ -407,13 +428,17 @@ func TestUnsignedSecondaryStaysOutOfNSWhileDSExists(t *testing.T) {
 		signer.SignsZones, signer.Secret = true, nil
 		n.apply(signer, platform.RecordParentStatus{Apex: parseName(t, "p-dns.test."), HasDS: true})
 		time.Sleep(10 * time.Minute)
-		if c := l.term.Load().secondaryMonitor.listStates()[0]; n.mustGetTestSecondary(t).ListedInNSAt != 0 || c.BehindSince != 0 || !strings.Contains(c.Problem, "returns no valid signature at 203.0.113.53") {
-			t.Errorf("ListedInNSAt = %d, state = %+v; want it unlisted and up to date, with a signature problem", n.mustGetTestSecondary(t).ListedInNSAt, c)
+		c := l.term.Load().secondaryMonitor.listStates()[0]
+		if n.mustGetTestSecondary(t).ListedInNSAt != 0 || c.BehindSince != 0 ||
+			!strings.Contains(c.Problem, "returns no valid signature at 203.0.113.53") {
+			t.Errorf("ListedInNSAt = %d, state = %+v; want it unlisted and up to date, with a signature problem",
+				n.mustGetTestSecondary(t).ListedInNSAt, c)
 		}
 		s.locked(func() { s.dnssecSigned = true })
 		time.Sleep(2 * maxSerialPollInterval)
 		if n.mustGetTestSecondary(t).ListedInNSAt == 0 {
-			t.Errorf("secondary serves signatures but is not listed; states: %+v", l.term.Load().secondaryMonitor.listStates())
+			t.Errorf("secondary serves signatures but is not listed; states: %+v",
+				l.term.Load().secondaryMonitor.listStates())
 		}
 	})
 }
@@ -426,7 +451,8 @@ func TestUnreachableSigningSecondaryRaisesIssue(t *testing.T) {
 		signer.SignsZones, signer.Secret = true, nil
 		n.apply(signer)
 		time.Sleep(10 * time.Minute)
-		if issues := formatIssues(l.term.Load().secondaryMonitor.issues()); issues != "" || n.mustGetTestSecondary(t).ListedInNSAt == 0 {
+		if issues := formatIssues(l.term.Load().secondaryMonitor.issues()); issues != "" ||
+			n.mustGetTestSecondary(t).ListedInNSAt == 0 {
 			t.Errorf("issues while the signing secondary answers = %q, want none and the secondary listed", issues)
 		}
 		s.locked(func() { s.down = true })
@@ -443,10 +469,14 @@ func TestAlwaysLaggingSecondaryStillJoinsNS(t *testing.T) {
 	withSecondary(t, func(l *Leader, n *fakeNode, s *fakeSecondary) {
 		s.locked(func() { s.pollsWithoutTSIG = true })
 		for i := range 60 {
-			n.apply(platform.PutZone{Apex: parseName(t, "p-dns.test."), Contact: parseName(t, []string{"a.test.", "b.test."}[i%2])})
+			n.apply(platform.PutZone{
+				Apex:    parseName(t, "p-dns.test."),
+				Contact: parseName(t, []string{"a.test.", "b.test."}[i%2]),
+			})
 			time.Sleep(10 * time.Second)
 		}
-		if c := l.term.Load().secondaryMonitor.listStates()[0]; n.mustGetTestSecondary(t).ListedInNSAt == 0 || !strings.Contains(c.Problem, "not signed with TSIG") {
+		c := l.term.Load().secondaryMonitor.listStates()[0]
+		if n.mustGetTestSecondary(t).ListedInNSAt == 0 || !strings.Contains(c.Problem, "not signed with TSIG") {
 			t.Errorf("state = %+v, want the secondary listed, with a problem about unsigned replies", c)
 		}
 		time.Sleep(10 * time.Minute)
@@ -472,7 +502,8 @@ func TestNotifyRepeatsOnlyWhileSecondaryIsBehind(t *testing.T) {
 		s.takeCounts()
 		time.Sleep(time.Hour)
 		if notifies, queries := s.takeCounts(); notifies != 0 || queries > 130 {
-			t.Errorf("an hour without changes caused %d NOTIFYs and %d queries, want 0 and at most 130", notifies, queries)
+			t.Errorf("an hour without changes caused %d NOTIFYs and %d queries, want 0 and at most 130",
+				notifies, queries)
 		}
 		change("a.p-dns.test.")
 		time.Sleep(5 * time.Second)
@@ -485,10 +516,12 @@ func TestNotifyRepeatsOnlyWhileSecondaryIsBehind(t *testing.T) {
 		changedAt := time.Now()
 		time.Sleep(10 * time.Minute)
 		c := onlyState()
-		if c.BehindSince < changedAt.Unix() || c.BehindSince > changedAt.Unix()+2 || c.hasChange(n.State().Time(), c.PrimarySerial) {
+		if c.BehindSince < changedAt.Unix() || c.BehindSince > changedAt.Unix()+2 ||
+			c.hasChange(n.State().Time(), c.PrimarySerial) {
 			t.Errorf("want the secondary behind since %d, got state %+v", changedAt.Unix(), c)
 		}
-		if issues := formatIssues(l.term.Load().secondaryMonitor.issues()); !strings.Contains(issues, "secondary_behind: backup1 is out of date for p-dns.test") {
+		issues := formatIssues(l.term.Load().secondaryMonitor.issues())
+		if !strings.Contains(issues, "secondary_behind: backup1 is out of date for p-dns.test") {
 			t.Errorf("issues = %q, want secondary_behind for backup1", issues)
 		}
 		if notifies, _ := s.takeCounts(); notifies < 10 || notifies > 40 {
@@ -510,7 +543,8 @@ func TestSerialIsRaisedWhenSecondaryIsAhead(t *testing.T) {
 		s.locked(func() { s.serials[apex] = p.Serial + 1_000_000 })
 		time.Sleep(2 * maxSerialPollInterval)
 		if current, _ := n.State().PlatformConfig().ZoneByApex(apex); current.Serial != p.Serial+1_000_001 {
-			t.Errorf("serial went from %d to %d, want it one past the secondary's, which was a million ahead", p.Serial, current.Serial)
+			t.Errorf("serial went from %d to %d, want it one past the secondary's, which was a million ahead",
+				p.Serial, current.Serial)
 		}
 		time.Sleep(2 * maxSerialPollInterval)
 		if c := l.term.Load().secondaryMonitor.listStates()[0]; c.Serial != p.Serial+1_000_001 || c.BehindSince != 0 {
@@ -532,10 +566,12 @@ func TestRemovedSecondaryIsKeptUntilCachesExpire(t *testing.T) {
 		time.Sleep(2 * parentCheckInterval)
 		n.apply(platform.RemoveSecondary{Name: "backup1"})
 		time.Sleep(assumedDelegationTTL + time.Hour)
-		if n.mustGetTestSecondary(t).DeletingSince == 0 || len(l.term.Load().secondaryMonitor.progress(n.State())) != 1 {
+		if n.mustGetTestSecondary(t).DeletingSince == 0 ||
+			len(l.term.Load().secondaryMonitor.progress(n.State())) != 1 {
 			t.Error("keys do not wait for a removed secondary that the parent still lists")
 		}
-		if c := l.term.Load().secondaryMonitor.listStates()[0]; !strings.Contains(c.StillReferredBy, "the parent zone test;") {
+		c := l.term.Load().secondaryMonitor.listStates()[0]
+		if !strings.Contains(c.StillReferredBy, "the parent zone test;") {
 			t.Errorf("state = %+v, want StillReferredBy to name the parent zone", c)
 		}
 		s.locked(func() { s.parentDelegation = defaultDelegation })
@@ -543,7 +579,8 @@ func TestRemovedSecondaryIsKeptUntilCachesExpire(t *testing.T) {
 		n.mustGetTestSecondary(t)
 		time.Sleep(5 * time.Minute)
 		if _, exists := n.State().PlatformConfig().Secondary("backup1"); exists {
-			t.Errorf("secondary still exists %s after the last reference to it was removed; states: %+v", assumedDelegationTTL, l.term.Load().secondaryMonitor.listStates())
+			t.Errorf("secondary still exists %s after the last reference to it was removed; states: %+v",
+				assumedDelegationTTL, l.term.Load().secondaryMonitor.listStates())
 		}
 		time.Sleep(time.Minute)
 		if states := l.term.Load().secondaryMonitor.listStates(); len(states) != 0 {
@@ -562,8 +599,10 @@ func TestKeysDoNotWaitForSecondaryMarkedDown(t *testing.T) {
 		s.locked(func() { s.down = true })
 		n.apply(platform.RecordSecondaryStatus{Name: "backup1", MarkedDown: new(true)})
 		time.Sleep(time.Hour)
-		if sec := n.mustGetTestSecondary(t); sec.IsListedInNS() || len(monitor.progress(n.State())) != 0 || formatIssues(monitor.issues()) != "" {
-			t.Errorf("marked down: secondary = %+v, issues = %s; want it unlisted and ignored, with no issues", sec, formatIssues(monitor.issues()))
+		sec := n.mustGetTestSecondary(t)
+		if sec.IsListedInNS() || len(monitor.progress(n.State())) != 0 || formatIssues(monitor.issues()) != "" {
+			t.Errorf("marked down: secondary = %+v, issues = %s; want it unlisted and ignored, with no issues",
+				sec, formatIssues(monitor.issues()))
 		}
 		n.apply(platform.PutZone{Apex: parseName(t, "p-dns.test."), Contact: parseName(t, "other.p-dns.test.")})
 		s.locked(func() { s.down = false })
@@ -581,7 +620,10 @@ func TestKeysDoNotWaitForSecondaryMarkedDown(t *testing.T) {
 func putTestSecondaryCommand() state.Command {
 	return platform.PutSecondary{
 		Name: "backup1", Addresses: []netip.Addr{netip.MustParseAddr("203.0.113.53")},
-		Secret: &nodes.Secret{Name: platform.SecondarySecretName("backup1"), Sealed: bytes.Repeat([]byte{1}, keys.SealedOverhead+32)},
+		Secret: &nodes.Secret{
+			Name:   platform.SecondarySecretName("backup1"),
+			Sealed: bytes.Repeat([]byte{1}, keys.SealedOverhead+32),
+		},
 	}
 }
 

@@ -77,7 +77,8 @@ func (sim *simulation) servedByNodes(st state.State) *servedDNSData {
 	}
 	sim.primaryData = &servedDNSData{st.Index(), map[zone.Name]uint32{}, map[zone.Name]string{}}
 	for sec := range st.PlatformConfig().Secondaries() {
-		for _, z := range slices.AppendSeq(st.DelegatedZonesChangedSince(state.Empty()), st.PlatformConfig().ZonesTransferredBy(sec)) {
+		for _, z := range slices.AppendSeq(st.DelegatedZonesChangedSince(state.Empty()),
+			st.PlatformConfig().ZonesTransferredBy(sec)) {
 			sim.primaryData.serials[z.Apex] = z.Serial
 		}
 	}
@@ -259,7 +260,8 @@ func (sim *simulation) StateChanged() <-chan struct{} {
 	return sim.stateChanged
 }
 
-func (sim *simulation) Propose(ctx context.Context, actor cluster.Actor, commands ...state.Command) ([]state.Result, uint64, error) {
+func (sim *simulation) Propose(ctx context.Context, actor cluster.Actor,
+	commands ...state.Command) ([]state.Result, uint64, error) {
 	if err := ctx.Err(); err != nil {
 		return nil, 0, err
 	}
@@ -337,7 +339,8 @@ func (sim *simulation) sendNotify(_ context.Context, _ *platform.Secondary, apex
 	return nil
 }
 
-func (sim *simulation) querySerial(_ context.Context, _ netip.Addr, _ *platform.Secondary, apex zone.Name) (uint32, error) {
+func (sim *simulation) querySerial(_ context.Context, _ netip.Addr,
+	_ *platform.Secondary, apex zone.Name) (uint32, error) {
 	sim.envMu.Lock()
 	defer sim.envMu.Unlock()
 	if sim.secondaryDown {
@@ -350,9 +353,18 @@ func (sim *simulation) querySerial(_ context.Context, _ netip.Addr, _ *platform.
 }
 
 func newSimulation(t testing.TB, seed uint64) *simulation {
-	sim := &simulation{fakeNode: &fakeNode{t: t, st: state.Empty()}, t: t, rng: mrand.New(mrand.NewPCG(seed, 0)), stateChanged: make(chan struct{}),
-		customerTargetsByName: map[zone.Name][]zone.Name{}, isDelegation: map[zone.Name]bool{}, unreachableCustomerZones: map[zone.Name]bool{}, removalTimeByTarget: map[zone.Name]time.Time{},
-		secondaryZones: map[zone.Name]*servedDNSData{}, eventCounts: map[string]int{}}
+	sim := &simulation{
+		fakeNode:                 &fakeNode{t: t, st: state.Empty()},
+		t:                        t,
+		rng:                      mrand.New(mrand.NewPCG(seed, 0)),
+		stateChanged:             make(chan struct{}),
+		customerTargetsByName:    map[zone.Name][]zone.Name{},
+		isDelegation:             map[zone.Name]bool{},
+		unreachableCustomerZones: map[zone.Name]bool{},
+		removalTimeByTarget:      map[zone.Name]time.Time{},
+		secondaryZones:           map[zone.Name]*servedDNSData{},
+		eventCounts:              map[string]int{},
+	}
 	var err error
 	sim.leader, err = New(Config{
 		Node: sim, Serving: sim, Keyring: sim, KEKs: keys.NewMemoryKEKs([32]byte{1}),
@@ -369,7 +381,10 @@ func newSimulation(t testing.TB, seed uint64) *simulation {
 		platform.PutZone{Apex: parseName(t, "p-dns.example."), Contact: parseName(t, "hostmaster.p-dns.test.")},
 		platform.PutNameServer{Label: "ns1", Addresses: []netip.Addr{netip.MustParseAddr("192.0.2.53")}},
 		platform.PutNameServer{Label: "ns2", Addresses: []netip.Addr{netip.MustParseAddr("192.0.2.54")}},
-		platform.PutPool{ID: "default", Spec: platform.PoolSpec{SPF: []string{"ip4:192.0.2.0/24"}, SPFAll: "~all", RotationPolicy: policy}}, backup)
+		platform.PutPool{
+			ID:   "default",
+			Spec: platform.PoolSpec{SPF: []string{"ip4:192.0.2.0/24"}, SPFAll: "~all", RotationPolicy: policy},
+		}, backup)
 	for i := range 3 {
 		sim.mustApply(accounts.AddTenant{ID: fmt.Sprint("t", i), Name: fmt.Sprint("t", i)})
 	}

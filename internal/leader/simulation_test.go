@@ -100,7 +100,8 @@ func (sim *simulation) runFaultyPeriod(episode int) {
 			current[a.kind+a.subject] = since
 			if time.Since(since) > a.maxUnreportedDuration && !reported[a.subject] && !sim.wasReported(a) {
 				reported[a.subject] = true
-				sim.t.Errorf("episode %d: anomaly unreported for %s: %s: %s; issues: %q", episode, time.Since(since), a.kind, a.subject, issueKinds(sim.leader.Issues()))
+				sim.t.Errorf("episode %d: anomaly unreported for %s: %s: %s; issues: %q",
+					episode, time.Since(since), a.kind, a.subject, issueKinds(sim.leader.Issues()))
 			}
 		}
 		firstSeen = current
@@ -141,7 +142,9 @@ func (sim *simulation) injectRandomEvent() {
 		d := sim.addDomain()
 		if sim.numDomainsCreated%2 == 0 {
 			// Its customer adds the records in the last second.
-			time.AfterFunc(time.Until(time.Unix(d.DeleteAt, 0))-time.Second, func() { sim.setCustomerRecords(d, includeAllRecords) })
+			time.AfterFunc(time.Until(time.Unix(d.DeleteAt, 0))-time.Second, func() {
+				sim.setCustomerRecords(d, includeAllRecords)
+			})
 		}
 	case 7:
 		count("domain deleted")
@@ -153,7 +156,10 @@ func (sim *simulation) injectRandomEvent() {
 		sim.apply("api", accounts.PatchTenant{ID: tenant, Suspended: &suspended})
 	case 9, 10:
 		count("node outage toggled")
-		sim.changeNodesDNSView(func() { i := 1 + sim.rng.IntN(2); sim.nodeDown[i] = !sim.nodeDown[i] && !sim.nodeDown[3-i] })
+		sim.changeNodesDNSView(func() {
+			i := 1 + sim.rng.IntN(2)
+			sim.nodeDown[i] = !sim.nodeDown[i] && !sim.nodeDown[3-i]
+		})
 	case 11:
 		count("firewall closed")
 		sim.changeNodesDNSView(func() { sim.isFirewalled = true })
@@ -338,7 +344,8 @@ func (sim *simulation) remainingAnomalies() (list []anomaly) {
 		case !dead && (d.State == state.DomainVerified) != (found > 0),
 			d.Problems().CanSend() != (found > 0 && !dead),
 			d.Status() == health.Waiting, d.Status() == health.NeedsOperator:
-			add("domain is "+d.State.String(), "%s, %d of %d records, dead %t: %+v", d.Name, found, total, dead, d.Problems())
+			add("domain is "+d.State.String(), "%s, %d of %d records, dead %t: %+v",
+				d.Name, found, total, dead, d.Problems())
 		case found == total && !dead:
 			if due := st.RotationDueAt(d, &d.Rings[0]); due < now-3600 {
 				add("rotation is overdue", "%s %+v", d.Name, d.Rings)
@@ -433,7 +440,8 @@ func TestWaitsTimeOutUnderPermanentFaults(t *testing.T) {
 			waited := isWaiting()
 			time.Sleep(tt.latest - tt.earliest)
 			if !waited || isWaiting() {
-				t.Errorf("%s: waiting = %t after %s, and %t after %s", name, waited, tt.earliest, isWaiting(), tt.latest)
+				t.Errorf("%s: waiting = %t after %s, and %t after %s",
+					name, waited, tt.earliest, isWaiting(), tt.latest)
 			}
 		})
 	}

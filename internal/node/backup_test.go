@@ -72,10 +72,12 @@ func TestEachRecipientCanDecryptBackup(t *testing.T) {
 	second, secondKey := newAgeKey(t)
 	path, _ := saveEncrypted(t, first, second)
 	for _, key := range []string{firstKey, secondKey} {
-		if out, err := runInspect(VerifyBackupCmd{File: path, AgeIdentityFlag: AgeIdentityFlag{key}}); err != nil || !strings.Contains(out, "intact, cluster test") {
+		out, err := runInspect(VerifyBackupCmd{File: path, AgeIdentityFlag: AgeIdentityFlag{key}})
+		if err != nil || !strings.Contains(out, "intact, cluster test") {
 			t.Errorf("backup verify = %s, %v, want a complete backup of cluster test", out, err)
 		}
-		if out, err := exec.Command(program, "--decrypt", "--identity", key, path).Output(); err != nil || !bytes.Equal(out, testSnapshot(t)) {
+		if out, err := exec.Command(program, "--decrypt", "--identity", key, path).Output(); err != nil ||
+			!bytes.Equal(out, testSnapshot(t)) {
 			t.Errorf("age --decrypt = %d bytes, %v, want the test snapshot", len(out), err)
 		}
 	}
@@ -84,7 +86,10 @@ func TestEachRecipientCanDecryptBackup(t *testing.T) {
 		t.Fatal(err)
 	}
 	path, _ = saveEncrypted(t, hybrid.Recipient().String())
-	if out, err := runInspect(VerifyBackupCmd{File: path, AgeIdentityFlag: AgeIdentityFlag{writeFile(t, "hybrid.key", hybrid.String())}}); err != nil {
+	if out, err := runInspect(VerifyBackupCmd{
+		File:            path,
+		AgeIdentityFlag: AgeIdentityFlag{writeFile(t, "hybrid.key", hybrid.String())},
+	}); err != nil {
 		t.Errorf("backup verify with a post-quantum key = %s, %v, want success", out, err)
 	}
 }
@@ -107,13 +112,19 @@ func TestBackupDecryptionErrors(t *testing.T) {
 		{"trailing bytes", string(encrypted) + "x", key, "read snapshot"},
 	} {
 		path := writeFile(t, "x.snapshot", tt.file)
-		if out, err := runInspect(VerifyBackupCmd{File: path, AgeIdentityFlag: AgeIdentityFlag{tt.key}}); err == nil || !strings.Contains(err.Error(), tt.wantErr) {
+		out, err := runInspect(VerifyBackupCmd{File: path, AgeIdentityFlag: AgeIdentityFlag{tt.key}})
+		if err == nil || !strings.Contains(err.Error(), tt.wantErr) {
 			t.Errorf("%s: backup check = %s, %v, want an error containing %q", tt.name, out, err, tt.wantErr)
 		}
 	}
 	for n := range encrypted {
-		if out, err := runInspect(VerifyBackupCmd{File: writeFile(t, "x.snapshot", string(encrypted[:n])), AgeIdentityFlag: AgeIdentityFlag{key}}); err == nil {
-			t.Errorf("backup verify of a file truncated at %d of %d (payload at %d) = %s, want an error", n, len(encrypted), payload, out)
+		out, err := runInspect(VerifyBackupCmd{
+			File:            writeFile(t, "x.snapshot", string(encrypted[:n])),
+			AgeIdentityFlag: AgeIdentityFlag{key},
+		})
+		if err == nil {
+			t.Errorf("backup verify of a file truncated at %d of %d (payload at %d) = %s, want an error",
+				n, len(encrypted), payload, out)
 		}
 	}
 }
@@ -139,7 +150,8 @@ func TestParseRecipientsRejectsInvalidKeys(t *testing.T) {
 		t.Fatal(err)
 	}
 	for _, text := range []string{pair.String(), "", " ", "age1", "ssh-ed25519 AAAA"} {
-		if recipients, err := ParseRecipients([]string{text}); err == nil || strings.Contains(err.Error(), "AGE-SECRET-KEY-1") {
+		recipients, err := ParseRecipients([]string{text})
+		if err == nil || strings.Contains(err.Error(), "AGE-SECRET-KEY-1") {
 			t.Errorf("ParseRecipients(%q) = %v, %v, want an error without the private key", text, recipients, err)
 		}
 	}
@@ -154,7 +166,8 @@ func TestDamagedSnapshotIsNotSaved(t *testing.T) {
 			t.Fatal(err)
 		}
 		snapshot := testSnapshot(t)
-		if _, _, err := SaveSnapshot(bytes.NewReader(snapshot[:len(snapshot)-1]), filepath.Join(dir, "x.snapshot"), recipients); err == nil || !strings.Contains(err.Error(), "received data is corrupt") {
+		if _, _, err := SaveSnapshot(bytes.NewReader(snapshot[:len(snapshot)-1]), filepath.Join(dir, "x.snapshot"),
+			recipients); err == nil || !strings.Contains(err.Error(), "received data is corrupt") {
 			t.Errorf("SaveSnapshot(truncated snapshot) = %v, want an error about damaged data", err)
 		}
 	}
@@ -167,7 +180,8 @@ func TestDamagedSnapshotIsNotSaved(t *testing.T) {
 // old.
 func TestInspectChoosesNewestBackupInDirectory(t *testing.T) {
 	dir := t.TempDir()
-	if _, err := runInspect(VerifyBackupCmd{File: dir}); err == nil || !strings.Contains(err.Error(), "contains no backup") {
+	if _, err := runInspect(VerifyBackupCmd{File: dir}); err == nil ||
+		!strings.Contains(err.Error(), "contains no backup") {
 		t.Errorf("backup verify of an empty directory = %v, want an error about no backup", err)
 	}
 	now := time.Now()
@@ -188,7 +202,8 @@ func TestInspectChoosesNewestBackupInDirectory(t *testing.T) {
 	if err != nil || !strings.Contains(out, "a.snapshot: intact") || !strings.Contains(out, "\nsaved: ") {
 		t.Errorf("backup verify = %s, %v, want a.snapshot and its age", out, err)
 	}
-	if out, err := runInspect(VerifyBackupCmd{File: dir, MaxAge: 30 * time.Hour}); err == nil || !strings.Contains(err.Error(), "older than 30h") {
+	if out, err := runInspect(VerifyBackupCmd{File: dir, MaxAge: 30 * time.Hour}); err == nil ||
+		!strings.Contains(err.Error(), "older than 30h") {
 		t.Errorf("backup check --max-age 30h of a backup from 2023 = %s, %v, want an error", out, err)
 	}
 	backupAge := time.Since(time.Unix(1_700_000_000, 0))
@@ -225,7 +240,8 @@ func TestDescribeSnapshot(t *testing.T) {
 		t.Fatal(err)
 	}
 	out := summarizeSnapshot(st) + "\n" + describeSnapshot(st)
-	for _, want := range []string{"cluster test at index 7 (2023-11-14T22:13:20Z): 0 domains, 1 tenant", "domains: 0 verified", "keys: 0", "audit log: last entry 2, hash ", "state checksum: "} {
+	for _, want := range []string{"cluster test at index 7 (2023-11-14T22:13:20Z): 0 domains, 1 tenant",
+		"domains: 0 verified", "keys: 0", "audit log: last entry 2, hash ", "state checksum: "} {
 		if !strings.Contains(out, want) {
 			t.Errorf("description lacks %q:\n%s", want, out)
 		}
@@ -261,7 +277,8 @@ func TestDamagedSnapshotIsRejected(t *testing.T) {
 			t.Errorf("readState() with a bit flipped at %d succeeded, want an error", i)
 		}
 	}
-	if err := read([]byte("-----BEGIN CERTIFICATE-----\nMIIB")); err == nil || !strings.Contains(err.Error(), "not a snapshot") {
+	if err := read([]byte("-----BEGIN CERTIFICATE-----\nMIIB")); err == nil ||
+		!strings.Contains(err.Error(), "not a snapshot") {
 		t.Errorf("readState() of a PEM file = %v, want an error that it is not a snapshot", err)
 	}
 	if err := read(append(bytes.Clone(good), 'x')); err == nil {

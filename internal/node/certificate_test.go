@@ -37,7 +37,8 @@ func TestOpenUnlessTaken(t *testing.T) {
 }
 
 func TestCertificateHostsFollowConfiguration(t *testing.T) {
-	c, err := LoadConfig(writeTestConfig(t, `"127.0.0.1:8301"]`, `"192.0.2.1", "::"]`+"\nhosts = ['API.acme.example']\n[web]\nlisten = ['192.0.2.2']",
+	c, err := LoadConfig(writeTestConfig(t, `"127.0.0.1:8301"]`,
+		`"192.0.2.1", "::"]`+"\nhosts = ['API.acme.example']\n[web]\nlisten = ['192.0.2.2']",
 		"[peer]", "[peer]\nadvertise = 'n1.acme.example'"))
 	if err != nil {
 		t.Fatal(err)

@@ -93,48 +93,93 @@ func TestLoadConfigRejectsInvalidSettings(t *testing.T) {
 		edits []string
 		want  string // FILE is replaced by the file's path
 	}{
-		"unknown key":                        {[]string{"[dns]\n", "[dns]\nlistne = []\n"}, `FILE:9:1: unknown key "dns.listne"`},
-		"unknown table":                      {[]string{"[dns]\n", "[dsn]\nworkers = 1\n[dns]\n"}, `FILE:8:2: unknown key "dsn"`},
-		"syntax":                             {[]string{"[dns]\n", "[dns\n"}, "FILE:8:5: "},
-		"wrong type":                         {[]string{"[dns]\n", "[dns]\nworkers = \"two\"\n"}, `FILE:9:11: dns.workers: cannot be a string, in: workers = "two"`},
-		"string instead of list":             {[]string{`["127.0.0.1:5301"]`, `"127.0.0.1:5301"`}, `dns.listen: cannot be a string, in: listen = "127.0.0.1:5301"`},
-		"not an address":                     {[]string{`"127.0.0.1:5301"`, `"localhost:domain"`}, `FILE:9:11: dns.listen: invalid port "domain" parsing "localhost:domain", in: listen = ["localhost:domain"]`},
-		"not a duration":                     {[]string{"[dns]\n", "[dns]\ncatch_up_timeout = \"soon\"\n"}, "FILE:9:20: dns.catch_up_timeout"},
-		"not a size":                         {[]string{"[dns]\n", "[audit]\nmax_size = \"3GB\"\n[dns]\n"}, "FILE:9:12: audit.max_size"},
-		"missing key":                        {[]string{`id       = "node-1"`, ""}, "id: missing"},
-		"missing list":                       {[]string{`listen = ["127.0.0.1:5301"]`, ""}, "dns.listen: missing"},
-		"bad id":                             {[]string{`id       = "node-1"`, `id = "Node 1"`}, `id: "Node 1" may contain only`},
-		"plain HTTP off loopback":            {[]string{`"127.0.0.1:8301"`, `"0.0.0.0:8301"`, "[api]", "[api]\nplain_http = true"}, "api.listen[0]: 0.0.0.0:8301 is not a loopback address"},
-		"API certificate without key":        {[]string{"[api]\n", "[api]\ncert_file = \"cert.pem\"\n"}, "api.cert_file and api.key_file: set both"},
-		"verification off with public DNS":   {[]string{`"127.0.0.1:5301"`, `"192.0.2.1:53"`, "[demo]\n", "[demo]\nenabled = true\n"}, "demo.enabled: not allowed with 192.0.2.1:53"},
-		"verification off with public pages": {[]string{"[peer]\n", "[web]\nlisten = [\"192.0.2.1:443\"]\ncert_file = \"cert.pem\"\nkey_file = \"key.pem\"\n[peer]\n", "[demo]\n", "[demo]\nenabled = true\n"}, "demo.enabled: not allowed with 192.0.2.1:443"},
-		"pages without TLS":                  {[]string{"[peer]\n", "[web]\nlisten = [\"127.0.0.1:80\", \"[::]:80\"]\nplain_http = true\n[peer]\n"}, "web.listen[1]: [::]:80 is not a loopback address, so it requires TLS: delete web.plain_http"},
-		"pages key without certificate":      {[]string{"[peer]\n", "[web]\nkey_file = \"key.pem\"\n[peer]\n"}, "web.cert_file and web.key_file: set both"},
-		"proxy without length":               {[]string{"[peer]\n", "[web]\ntrusted_proxies = [\"192.0.2.1\"]\n[peer]\n"}, "web.trusted_proxies: "},
-		"demo with public DNS":               {[]string{`"127.0.0.1:5301"`, `"192.0.2.1:53"`, "[demo]\n", "[demo]\nenabled = true\ndns = \"127.0.0.1:5310\"\ntenant = \"*\"\n"}, "demo.enabled: not allowed with 192.0.2.1:53"},
-		"demo DNS with verification on":      {[]string{"[demo]\n", "[demo]\ndns = \"127.0.0.1:5310\"\n"}, "demo.dns: 127.0.0.1:5310 is not allowed"},
-		"demo DNS off loopback":              {[]string{"[demo]\n", "[demo]\nenabled = true\ndns = \"192.0.2.1:53\"\n"}, "demo.dns: 192.0.2.1:53 is not allowed"},
-		"link without a host":                {[]string{`listen    = "127.0.0.1:7301"`, `listen = ":7301"`}, `peer.listen: ":7301" is not host:port`},
-		"too much stock":                     {[]string{"[keys]\n", "[keys]\npregenerated_keys = 501\n"}, "keys.pregenerated_keys: 501 is not between 1 and 500"},
-		"no stock":                           {[]string{"[keys]\n", "[keys]\npregenerated_keys = 0\n"}, "keys.pregenerated_keys: 0 is not between 1 and 500"},
-		"too many workers":                   {[]string{"[dns]\n", "[dns]\nworkers = 257\n"}, "dns.workers: 257 is not between 0 and 256"},
-		"negative rate":                      {[]string{"[dns]\n", "[dns.rate_limit]\nnxdomains_per_second = -1\n[dns]\n"}, "dns.rate_limit.nxdomains_per_second: -1 is not between 0 and"},
-		"prefix with host bits":              {[]string{"[dns]\n", "[dns.rate_limit]\nexempt = [\"192.0.2.1/24\"]\n[dns]\n"}, "dns.rate_limit.exempt[0]: 192.0.2.1/24 has host bits set: use 192.0.2.0/24"},
-		"unknown log level":                  {[]string{"[dns]\n", "[log]\nlevel = \"loud\"\n[dns]\n"}, `log.level: "loud" is not`},
-		"unknown log format":                 {[]string{"[dns]\n", "[log]\nformat = \"xml\"\n[dns]\n"}, `log.format: "xml" is not`},
-		"API host with a port":               {[]string{"[api]", "[api]\nhosts = ['192.0.2.1:8301']"}, "api.hosts[0]: "},
-		"plain HTTP with a certificate":      {[]string{"[api]", "[api]\nplain_http = true\ncert_file = 'c'\nkey_file = 'k'"}, "set only one"},
-		"negative catch-up":                  {[]string{"[dns]\n", "[dns]\ncatch_up_timeout = \"-1s\"\n"}, "dns.catch_up_timeout: -1s is negative"},
-		"negative timeout":                   {[]string{"[dns]\n", "[dns_checks]\ntimeout = \"-1s\"\n[dns]\n"}, "dns_checks.timeout: -1s is negative"},
-		"signed name":                        {[]string{"[dns]\n", "[dns_checks]\ndnssec_test_name = \"a..test\"\n[dns]\n"}, "dns_checks.dnssec_test_name: parsing name \"a..test\""},
-		"id that ends in a -":                {[]string{`id       = "node-1"`, `id = "node-"`}, `id: "node-" may contain only`},
-		"long id":                            {[]string{`id       = "node-1"`, `id = "` + strings.Repeat("n", 64) + `"`}, "1 to 63 characters"},
-		"audit retention too short":          {[]string{"[dns]\n", "[audit]\nretention = \"1h\"\n[dns]\n"}, "audit.retention: 1h0m0s is less than a day"},
-		"negative audit retention":           {[]string{"[dns]\n", "[audit]\nretention = \"-48h\"\n[dns]\n"}, "audit.retention: -48h0m0s is less than a day"},
-		"fractional days":                    {[]string{"[dns]\n", "[audit]\nretention = \"1.5d\"\n[dns]\n"}, `"1.5d" is not a number of days`},
-		"too many days":                      {[]string{"[dns]\n", "[audit]\nretention = \"99999999d\"\n[dns]\n"}, "up to 36500"},
-		"days without a unit":                {[]string{"[dns]\n", "[audit]\nretention = \"400\"\n[dns]\n"}, "audit.retention: "},
-		"audit size too small":               {[]string{"[dns]\n", "[audit]\nmax_size = \"64MiB\"\n[dns]\n"}, "audit.max_size: 67108864 bytes is less than the minimum of 256MiB"},
+		"unknown key": {[]string{"[dns]\n", "[dns]\nlistne = []\n"},
+			`FILE:9:1: unknown key "dns.listne"`},
+		"unknown table": {[]string{"[dns]\n", "[dsn]\nworkers = 1\n[dns]\n"},
+			`FILE:8:2: unknown key "dsn"`},
+		"syntax": {[]string{"[dns]\n", "[dns\n"}, "FILE:8:5: "},
+		"wrong type": {[]string{"[dns]\n", "[dns]\nworkers = \"two\"\n"},
+			`FILE:9:11: dns.workers: cannot be a string, in: workers = "two"`},
+		"string instead of list": {[]string{`["127.0.0.1:5301"]`, `"127.0.0.1:5301"`},
+			`dns.listen: cannot be a string, in: listen = "127.0.0.1:5301"`},
+		"not an address": {[]string{`"127.0.0.1:5301"`, `"localhost:domain"`},
+			`FILE:9:11: dns.listen: invalid port "domain" parsing "localhost:domain", in: listen = ["localhost:domain"]`},
+		"not a duration": {[]string{"[dns]\n", "[dns]\ncatch_up_timeout = \"soon\"\n"},
+			"FILE:9:20: dns.catch_up_timeout"},
+		"not a size": {[]string{"[dns]\n", "[audit]\nmax_size = \"3GB\"\n[dns]\n"},
+			"FILE:9:12: audit.max_size"},
+		"missing key":  {[]string{`id       = "node-1"`, ""}, "id: missing"},
+		"missing list": {[]string{`listen = ["127.0.0.1:5301"]`, ""}, "dns.listen: missing"},
+		"bad id": {[]string{`id       = "node-1"`, `id = "Node 1"`},
+			`id: "Node 1" may contain only`},
+		"plain HTTP off loopback": {[]string{`"127.0.0.1:8301"`, `"0.0.0.0:8301"`, "[api]",
+			"[api]\nplain_http = true"}, "api.listen[0]: 0.0.0.0:8301 is not a loopback address"},
+		"API certificate without key": {[]string{"[api]\n", "[api]\ncert_file = \"cert.pem\"\n"},
+			"api.cert_file and api.key_file: set both"},
+		"verification off with public DNS": {[]string{`"127.0.0.1:5301"`, `"192.0.2.1:53"`,
+			"[demo]\n", "[demo]\nenabled = true\n"}, "demo.enabled: not allowed with 192.0.2.1:53"},
+		"verification off with public pages": {[]string{"[peer]\n",
+			"[web]\nlisten = [\"192.0.2.1:443\"]\ncert_file = \"cert.pem\"\nkey_file = \"key.pem\"\n[peer]\n",
+			"[demo]\n", "[demo]\nenabled = true\n"}, "demo.enabled: not allowed with 192.0.2.1:443"},
+		"pages without TLS": {[]string{"[peer]\n",
+			"[web]\nlisten = [\"127.0.0.1:80\", \"[::]:80\"]\nplain_http = true\n[peer]\n"},
+			"web.listen[1]: [::]:80 is not a loopback address, so it requires TLS: delete web.plain_http"},
+		"pages key without certificate": {[]string{"[peer]\n", "[web]\nkey_file = \"key.pem\"\n[peer]\n"},
+			"web.cert_file and web.key_file: set both"},
+		"proxy without length": {[]string{"[peer]\n",
+			"[web]\ntrusted_proxies = [\"192.0.2.1\"]\n[peer]\n"}, "web.trusted_proxies: "},
+		"demo with public DNS": {[]string{`"127.0.0.1:5301"`, `"192.0.2.1:53"`, "[demo]\n",
+			"[demo]\nenabled = true\ndns = \"127.0.0.1:5310\"\ntenant = \"*\"\n"},
+			"demo.enabled: not allowed with 192.0.2.1:53"},
+		"demo DNS with verification on": {[]string{"[demo]\n", "[demo]\ndns = \"127.0.0.1:5310\"\n"},
+			"demo.dns: 127.0.0.1:5310 is not allowed"},
+		"demo DNS off loopback": {[]string{"[demo]\n", "[demo]\nenabled = true\ndns = \"192.0.2.1:53\"\n"},
+			"demo.dns: 192.0.2.1:53 is not allowed"},
+		"link without a host": {[]string{`listen    = "127.0.0.1:7301"`, `listen = ":7301"`},
+			`peer.listen: ":7301" is not host:port`},
+		"too much stock": {[]string{"[keys]\n", "[keys]\npregenerated_keys = 501\n"},
+			"keys.pregenerated_keys: 501 is not between 1 and 500"},
+		"no stock": {[]string{"[keys]\n", "[keys]\npregenerated_keys = 0\n"},
+			"keys.pregenerated_keys: 0 is not between 1 and 500"},
+		"too many workers": {[]string{"[dns]\n", "[dns]\nworkers = 257\n"},
+			"dns.workers: 257 is not between 0 and 256"},
+		"negative rate": {[]string{"[dns]\n",
+			"[dns.rate_limit]\nnxdomains_per_second = -1\n[dns]\n"},
+			"dns.rate_limit.nxdomains_per_second: -1 is not between 0 and"},
+		"prefix with host bits": {[]string{"[dns]\n",
+			"[dns.rate_limit]\nexempt = [\"192.0.2.1/24\"]\n[dns]\n"},
+			"dns.rate_limit.exempt[0]: 192.0.2.1/24 has host bits set: use 192.0.2.0/24"},
+		"unknown log level": {[]string{"[dns]\n", "[log]\nlevel = \"loud\"\n[dns]\n"},
+			`log.level: "loud" is not`},
+		"unknown log format": {[]string{"[dns]\n", "[log]\nformat = \"xml\"\n[dns]\n"},
+			`log.format: "xml" is not`},
+		"API host with a port": {[]string{"[api]", "[api]\nhosts = ['192.0.2.1:8301']"},
+			"api.hosts[0]: "},
+		"plain HTTP with a certificate": {[]string{"[api]",
+			"[api]\nplain_http = true\ncert_file = 'c'\nkey_file = 'k'"}, "set only one"},
+		"negative catch-up": {[]string{"[dns]\n", "[dns]\ncatch_up_timeout = \"-1s\"\n"},
+			"dns.catch_up_timeout: -1s is negative"},
+		"negative timeout": {[]string{"[dns]\n", "[dns_checks]\ntimeout = \"-1s\"\n[dns]\n"},
+			"dns_checks.timeout: -1s is negative"},
+		"signed name": {[]string{"[dns]\n",
+			"[dns_checks]\ndnssec_test_name = \"a..test\"\n[dns]\n"},
+			"dns_checks.dnssec_test_name: parsing name \"a..test\""},
+		"id that ends in a -": {[]string{`id       = "node-1"`, `id = "node-"`},
+			`id: "node-" may contain only`},
+		"long id": {[]string{`id       = "node-1"`,
+			`id = "` + strings.Repeat("n", 64) + `"`}, "1 to 63 characters"},
+		"audit retention too short": {[]string{"[dns]\n", "[audit]\nretention = \"1h\"\n[dns]\n"},
+			"audit.retention: 1h0m0s is less than a day"},
+		"negative audit retention": {[]string{"[dns]\n", "[audit]\nretention = \"-48h\"\n[dns]\n"},
+			"audit.retention: -48h0m0s is less than a day"},
+		"fractional days": {[]string{"[dns]\n", "[audit]\nretention = \"1.5d\"\n[dns]\n"},
+			`"1.5d" is not a number of days`},
+		"too many days": {[]string{"[dns]\n", "[audit]\nretention = \"99999999d\"\n[dns]\n"},
+			"up to 36500"},
+		"days without a unit": {[]string{"[dns]\n", "[audit]\nretention = \"400\"\n[dns]\n"},
+			"audit.retention: "},
+		"audit size too small": {[]string{"[dns]\n", "[audit]\nmax_size = \"64MiB\"\n[dns]\n"},
+			"audit.max_size: 67108864 bytes is less than the minimum of 256MiB"},
 	} {
 		t.Run(name, func(t *testing.T) {
 			file := writeTestConfig(t, c.edits...)
@@ -197,7 +242,8 @@ resolvers = ["9.9.9.9", "[2620:fe::fe]:5353"]
 	if err != nil {
 		t.Fatal(err)
 	}
-	got := fmt.Sprintln(c.DNS.Listen, c.DNS.PropagationCheckAddress, c.API.Listen, c.Web.Listen, c.DMARCReports.Listen, c.Peer.Listen, c.Peer.Advertise, c.DNSChecks.Resolvers)
+	got := fmt.Sprintln(c.DNS.Listen, c.DNS.PropagationCheckAddress, c.API.Listen, c.Web.Listen,
+		c.DMARCReports.Listen, c.Peer.Listen, c.Peer.Advertise, c.DNSChecks.Resolvers)
 	const want = "[192.0.2.1:53 [2001:db8::1]:53 [2001:db8::2]:53 192.0.2.1:5301 192.0.2.1:0] 192.0.2.1:53 [192.0.2.1:8301] [[::1]:8311] [192.0.2.1:25] " +
 		"[2001:db8::1]:7301 n1.p-dns.test:7301 [9.9.9.9:53 [2620:fe::fe]:5353]"
 	if strings.Join(strings.Fields(got), " ") != want {
@@ -208,13 +254,15 @@ resolvers = ["9.9.9.9", "[2620:fe::fe]:5353"]
 func TestConfigRejectsWorldReadableSecrets(t *testing.T) {
 	for _, name := range []string{"kek", "key.pem"} {
 		file := writeTestConfig(t, "[api]", "[api]\ncert_file = 'cert.pem'\nkey_file = 'key.pem'")
-		servertest.WriteCertificate(t, filepath.Join(filepath.Dir(file), "cert.pem"), filepath.Join(filepath.Dir(file), "key.pem"), "api")
+		servertest.WriteCertificate(t, filepath.Join(filepath.Dir(file), "cert.pem"),
+			filepath.Join(filepath.Dir(file), "key.pem"), "api")
 		secret := filepath.Join(filepath.Dir(file), name)
 		if err := os.Chmod(secret, 0o604); err != nil {
 			t.Fatal(err)
 		}
 		err := (&ServeCmd{Config: file, Check: true}).Run(&cmdenv.Env{Stdout: io.Discard})
-		if err == nil || !strings.Contains(err.Error(), secret+" has mode 0604") || !strings.Contains(err.Error(), "chmod 600") {
+		if err == nil || !strings.Contains(err.Error(), secret+" has mode 0604") ||
+			!strings.Contains(err.Error(), "chmod 600") {
 			t.Errorf("serve --check with %s in mode 0604 = %v, want an error with the mode and the remedy", name, err)
 		}
 	}
@@ -222,7 +270,8 @@ func TestConfigRejectsWorldReadableSecrets(t *testing.T) {
 
 // Customers' mail depends on a node's DNS answers, which need no secret.
 func TestNodeStartsWithoutOptionalSecrets(t *testing.T) {
-	c, err := LoadConfig(writeTestConfig(t, `"kek"`, `"kek2"`, "[peer]", "cert_file = \"lost.pem\"\nkey_file = \"lost.pem\"\n\n[web.oidc]\nissuer = \"https://login.acme.test\"\nclient_secret_file = \"lost\"\n\n[peer]"))
+	c, err := LoadConfig(writeTestConfig(t, `"kek"`, `"kek2"`, "[peer]",
+		"cert_file = \"lost.pem\"\nkey_file = \"lost.pem\"\n\n[web.oidc]\nissuer = \"https://login.acme.test\"\nclient_secret_file = \"lost\"\n\n[peer]"))
 	if err != nil {
 		t.Fatal(err)
 	}
@@ -258,7 +307,8 @@ func TestNodeStartsWithOutdatedTranslations(t *testing.T) {
 	if err := os.WriteFile(filepath.Join(dir, "de.json"), []byte(`{"of-another-release":"Hallo"}`), 0o600); err != nil {
 		t.Fatal(err)
 	}
-	if err := (&ServeCmd{Config: file, Check: true}).Run(&cmdenv.Env{Stdout: io.Discard}); err == nil || !strings.Contains(err.Error(), "web.translations_dir: de.json") {
+	if err := (&ServeCmd{Config: file, Check: true}).Run(&cmdenv.Env{Stdout: io.Discard}); err == nil ||
+		!strings.Contains(err.Error(), "web.translations_dir: de.json") {
 		t.Errorf("serve --check = %v, want an error about de.json", err)
 	}
 	c, err := LoadConfig(file)
@@ -267,7 +317,8 @@ func TestNodeStartsWithOutdatedTranslations(t *testing.T) {
 	}
 	p := &process{config: startConfig{nodeConfig: c}, now: time.Now}
 	if _, err := p.readConfiguredFiles(); err != nil || strings.Contains(fmt.Sprint(p.nonFatalFileErrs), "words") {
-		t.Errorf("readConfiguredFiles() returned %v and recorded %v, want no error about translations", err, p.nonFatalFileErrs)
+		t.Errorf("readConfiguredFiles() returned %v and recorded %v, want no error about translations",
+			err, p.nonFatalFileErrs)
 	}
 }
 
@@ -304,7 +355,8 @@ func TestExampleConfigHasEveryKey(t *testing.T) {
 		t.Fatal(err)
 	}
 	if time.Duration(c.DNS.CatchUpTimeout) != defaultCatchUpTimeout {
-		t.Errorf("example's dns.catch_up_timeout = %s, want the default %s", time.Duration(c.DNS.CatchUpTimeout), defaultCatchUpTimeout)
+		t.Errorf("example's dns.catch_up_timeout = %s, want the default %s",
+			time.Duration(c.DNS.CatchUpTimeout), defaultCatchUpTimeout)
 	}
 	var walk func(typ reflect.Type, table string) // table is a prefix such as "" or "dns."
 	walk = func(typ reflect.Type, table string) {

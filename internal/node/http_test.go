@@ -36,7 +36,8 @@ func TestTrustProxiesFindsClientAddress(t *testing.T) {
 			got := ""
 			trustProxies(proxies, http.HandlerFunc(func(_ http.ResponseWriter, r *http.Request) { got = r.RemoteAddr })).ServeHTTP(httptest.NewRecorder(), r)
 			if got != c.want {
-				t.Errorf("RemoteAddr for %s with X-Forwarded-For %q = %s, want %s", c.remoteAddr, c.forwardedFor, got, c.want)
+				t.Errorf("RemoteAddr for %s with X-Forwarded-For %q = %s, want %s",
+					c.remoteAddr, c.forwardedFor, got, c.want)
 			}
 		})
 	}
@@ -91,7 +92,13 @@ func TestLoginConfigValidation(t *testing.T) {
 	if err := os.WriteFile(secret, []byte("x\n"), 0o600); err != nil {
 		t.Fatal(err)
 	}
-	valid := oidcConfig{Issuer: "https://login.acme.test", ClientID: "authd", ClientSecretFile: secret, ConsoleURL: "https://console.acme.test/", Groups: map[string]string{"a": "staff"}}
+	valid := oidcConfig{
+		Issuer:           "https://login.acme.test",
+		ClientID:         "authd",
+		ClientSecretFile: secret,
+		ConsoleURL:       "https://console.acme.test/",
+		Groups:           map[string]string{"a": "staff"},
+	}
 	if err := valid.validate(); err != nil {
 		t.Errorf("validate() of a valid configuration: %v", err)
 	}
@@ -102,7 +109,8 @@ func TestLoginConfigValidation(t *testing.T) {
 	} {
 		c := valid
 		change(&c)
-		if err := c.validate(); err == nil || !strings.Contains(err.Error(), "web.oidc") || !strings.Contains(err.Error(), want) {
+		err := c.validate()
+		if err == nil || !strings.Contains(err.Error(), "web.oidc") || !strings.Contains(err.Error(), want) {
 			t.Errorf("validate() = %v, want an error about web.oidc containing %q", err, want)
 		}
 	}

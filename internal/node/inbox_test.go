@@ -45,7 +45,8 @@ func TestSavedReportsAreBounded(t *testing.T) {
 	if err := store.save([]byte("the last"), 0); err != nil {
 		t.Errorf("save() of the last report that fits: %v", err)
 	}
-	if err := store.save([]byte("one more"), 0); err == nil || !strings.Contains(err.Error(), "delete the reports that you have processed") {
+	err := store.save([]byte("one more"), 0)
+	if err == nil || !strings.Contains(err.Error(), "delete the reports that you have processed") {
 		t.Errorf("save() in a full directory = %v, want an error about the limit", err)
 	}
 	if err := os.Remove(big); err != nil {

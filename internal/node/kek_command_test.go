@@ -42,7 +42,8 @@ func TestKEKCommandRun(t *testing.T) {
 		switch {
 		case tt.want == "" && (err != nil || !slices.Equal(store.Versions(), []uint16{1})):
 			t.Errorf("run(%q) = %v, %v, want version 1", tt.command, store, err)
-		case tt.want != "" && (err == nil || !strings.Contains(err.Error(), tt.want) || strings.Contains(err.Error(), testKEK)):
+		case tt.want != "" &&
+			(err == nil || !strings.Contains(err.Error(), tt.want) || strings.Contains(err.Error(), testKEK)):
 			t.Errorf("run(%q) = %v, want an error with %q and without the key", tt.command, err, tt.want)
 		}
 	}

@@ -32,14 +32,26 @@ func TestKEKInUseCannotBeReplaced(t *testing.T) {
 	binding := keyring.SecretSealBinding(nodes.RootSecretName)
 	sealed, err := parse(right).Seal(rand.Reader, binding, []byte("secret"))
 	must(err)
-	st, _, _ := state.Empty().Apply(1, []state.Entry{{At: 1, Actor: "test", Command: nodes.PutSecret{Secret: nodes.Secret{Name: nodes.RootSecretName, Sealed: sealed}}}})
+	st, _, _ := state.Empty().Apply(1, []state.Entry{
+		{
+			At:      1,
+			Actor:   "test",
+			Command: nodes.PutSecret{Secret: nodes.Secret{Name: nodes.RootSecretName, Sealed: sealed}},
+		},
+	})
 
 	// The CA's key is encrypted with a different version than the root secret, as during a KEK
 	// rotation.
 	const third, wrongThird = "\n3 " + testKEK, "\n3" + other
 	caKey, err := parse(right+third).SealWithVersion(rand.Reader, 3, keyring.CASealBinding(), []byte("key"))
 	must(err)
-	st, _, _ = st.Apply(2, []state.Entry{{At: 2, Actor: "test", Command: nodes.SetCA{CA: nodes.CA{Certificate: []byte("certificate"), SealedKey: caKey}}}})
+	st, _, _ = st.Apply(2, []state.Entry{
+		{
+			At:      2,
+			Actor:   "test",
+			Command: nodes.SetCA{CA: nodes.CA{Certificate: []byte("certificate"), SealedKey: caKey}},
+		},
+	})
 
 	if _, err := verifyKEKs(st, []uint16{1, 3}, parse(wrong+third), "kek"); err == nil {
 		t.Error("verifyKEKs() with a wrong key for the root secret = nil, want an error")

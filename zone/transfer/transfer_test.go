@@ -212,7 +212,8 @@ func TestAXFRSendsWholeZone(t *testing.T) {
 	c.rrsets = append(c.rrsets, mustRRset(t, "longest."+testZoneApex, zone.TypeTXT, strings.Repeat("y", 16_000)))
 	address, _, _ := startServer(t, c)
 	got, messages := receiveZoneTransfer(t, address, signedRequest(dns.TypeAXFR))
-	checkRecords(t, got, slices.Concat(formatRRsets(t, testSOA(7)), formatRRsets(t, c.rrsets...), formatRRsets(t, testSOA(7))))
+	checkRecords(t, got,
+		slices.Concat(formatRRsets(t, testSOA(7)), formatRRsets(t, c.rrsets...), formatRRsets(t, testSOA(7))))
 	if messages > 40 { // the zone has about 560 kB
 		t.Errorf("transfer took %d messages, want at most 40", messages)
 	}
@@ -222,7 +223,11 @@ func TestIXFRSendsChangesSinceSerial(t *testing.T) {
 	c := newSmallSource(t)
 	removed := mustRRset(t, "k2.abc."+testZoneApex, zone.TypeTXT, "old")
 	added := mustRRset(t, "k2.abc."+testZoneApex, zone.TypeTXT, "new")
-	c.changesBySerial[5] = Changes{SOA: testSOA(5), Removed: []zone.RRset{removed}, Added: []zone.RRset{added, c.rrsets[2]}}
+	c.changesBySerial[5] = Changes{
+		SOA:     testSOA(5),
+		Removed: []zone.RRset{removed},
+		Added:   []zone.RRset{added, c.rrsets[2]},
+	}
 	address, _, _ := startServer(t, c)
 	for _, test := range []struct {
 		serial uint32
@@ -238,7 +243,8 @@ func TestIXFRSendsChangesSinceSerial(t *testing.T) {
 	}
 
 	client := dns.Client{TsigSecret: testSecretsByKeyName, Timeout: 5 * time.Second}
-	for _, m := range []*dns.Msg{signedIXFR(5), signedRequest(dns.TypeSOA), signedRequest(dns.TypeSOA).SetEdns0(1232, false)} {
+	for _, m := range []*dns.Msg{signedIXFR(5), signedRequest(dns.TypeSOA),
+		signedRequest(dns.TypeSOA).SetEdns0(1232, false)} {
 		if m.IsEdns0() != nil { // the TSIG record must be last
 			m.Extra[0], m.Extra[1] = m.Extra[1], m.Extra[0]
 		}
@@ -301,7 +307,8 @@ func checkAnswerCount(t *testing.T, conn *dns.Conn, m *dns.Msg, records int) {
 	}
 	r, err := readUnverified(conn)
 	if err != nil || len(r.Answer) != records || r.Id != m.Id {
-		t.Fatalf("%s: reply = %v, %v; want ID %d and %d records", dns.TypeToString[m.Question[0].Qtype], r, err, m.Id, records)
+		t.Fatalf("%s: reply = %v, %v; want ID %d and %d records",
+			dns.TypeToString[m.Question[0].Qtype], r, err, m.Id, records)
 	}
 }
 
@@ -368,21 +375,30 @@ func TestBadRequestsAreRefused(t *testing.T) {
 		tsig   int // the TSIG error code, or -1 if the reply has no TSIG record
 		reason string
 	}{
-		{"unsigned AXFR", signAndPack(t, new(dns.Msg).SetAxfr(testZoneApex), ""), dns.RcodeRefused, -1, "without a TSIG signature"},
-		{"unsigned IXFR", signAndPack(t, new(dns.Msg).SetIxfr(testZoneApex, 5, "a.", "b."), ""), dns.RcodeRefused, -1, "without a TSIG signature"},
-		{"an unknown key", signAndPack(t, unknownKey, testTSIGSecret), dns.RcodeNotAuth, dns.RcodeBadKey, "unknown TSIG key"},
-		{"another algorithm", signAndPack(t, sha512, testTSIGSecret), dns.RcodeNotAuth, dns.RcodeBadKey, "algorithm other than hmac-sha256"},
-		{"a wrong secret", signAndPack(t, signedRequest(dns.TypeAXFR), wrongSecret), dns.RcodeNotAuth, dns.RcodeBadSig, "the TSIG secrets differ"},
-		{"a replayed message", signAndPack(t, old, testTSIGSecret), dns.RcodeNotAuth, dns.RcodeBadTime, "the message was replayed"},
+		{"unsigned AXFR", signAndPack(t, new(dns.Msg).SetAxfr(testZoneApex), ""),
+			dns.RcodeRefused, -1, "without a TSIG signature"},
+		{"unsigned IXFR", signAndPack(t, new(dns.Msg).SetIxfr(testZoneApex, 5, "a.", "b."), ""),
+			dns.RcodeRefused, -1, "without a TSIG signature"},
+		{"an unknown key", signAndPack(t, unknownKey, testTSIGSecret),
+			dns.RcodeNotAuth, dns.RcodeBadKey, "unknown TSIG key"},
+		{"another algorithm", signAndPack(t, sha512, testTSIGSecret),
+			dns.RcodeNotAuth, dns.RcodeBadKey, "algorithm other than hmac-sha256"},
+		{"a wrong secret", signAndPack(t, signedRequest(dns.TypeAXFR), wrongSecret),
+			dns.RcodeNotAuth, dns.RcodeBadSig, "the TSIG secrets differ"},
+		{"a replayed message", signAndPack(t, old, testTSIGSecret),
+			dns.RcodeNotAuth, dns.RcodeBadTime, "the message was replayed"},
 		{"a truncated MAC", truncateMAC(good, 20), dns.RcodeNotAuth, dns.RcodeBadTrunc, "a truncated signature"},
 		{"a MAC of four bytes", truncateMAC(good, 4), dns.RcodeFormatError, -1, "malformed"},
 		{"a message cut off", good[:len(good)-20], dns.RcodeFormatError, -1, "truncated"},
 		{"another zone", signAndPack(t, unknownZone, testTSIGSecret), dns.RcodeNotAuth, 0, "AXFR of other.test."},
-		{"another question", signAndPack(t, signedRequest(dns.TypeTXT), testTSIGSecret), dns.RcodeRefused, 0, "TXT of p-dns.test."},
-		{"IXFR without a serial", signAndPack(t, signedRequest(dns.TypeIXFR), testTSIGSecret), dns.RcodeFormatError, 0, "IXFR of p-dns.test."},
+		{"another question", signAndPack(t, signedRequest(dns.TypeTXT), testTSIGSecret),
+			dns.RcodeRefused, 0, "TXT of p-dns.test."},
+		{"IXFR without a serial", signAndPack(t, signedRequest(dns.TypeIXFR), testTSIGSecret),
+			dns.RcodeFormatError, 0, "IXFR of p-dns.test."},
 	} {
 		for _, network := range []string{"udp", "tcp"} {
-			if network == "udp" && strings.HasPrefix(test.desc, "another ") && test.tsig == 0 && test.rcode == dns.RcodeNotAuth {
+			if network == "udp" && strings.HasPrefix(test.desc, "another ") &&
+				test.tsig == 0 && test.rcode == dns.RcodeNotAuth {
 				continue // AXFR over UDP is malformed
 			}
 			reply := exchangeRaw(t, network, address, test.wire)
@@ -391,10 +407,12 @@ func TestBadRequestsAreRefused(t *testing.T) {
 				code = int(s.Error)
 			}
 			if reply.Rcode != test.rcode || code != test.tsig || len(reply.Answer) > 0 {
-				t.Errorf("%s over %s: reply = %v, want RCODE %d, TSIG error %d and no answers", test.desc, network, reply, test.rcode, test.tsig)
+				t.Errorf("%s over %s: reply = %v, want RCODE %d, TSIG error %d and no answers",
+					test.desc, network, reply, test.rcode, test.tsig)
 			}
 			if reason := refused.drain(); !strings.Contains(reason, test.reason) {
-				t.Errorf("%s over %s: reported refusal = %q, want it to contain %q", test.desc, network, reason, test.reason)
+				t.Errorf("%s over %s: reported refusal = %q, want it to contain %q",
+					test.desc, network, reason, test.reason)
 			}
 		}
 	}
@@ -494,7 +512,12 @@ func startFakeSecondary(t *testing.T, secrets map[string]string, handle dns.Hand
 	if err != nil {
 		t.Fatal(err)
 	}
-	server := &dns.Server{PacketConn: conn, TsigSecret: secrets, Handler: handle, MsgAcceptFunc: func(dns.Header) dns.MsgAcceptAction { return dns.MsgAccept }}
+	server := &dns.Server{
+		PacketConn:    conn,
+		TsigSecret:    secrets,
+		Handler:       handle,
+		MsgAcceptFunc: func(dns.Header) dns.MsgAcceptAction { return dns.MsgAccept },
+	}
 	go server.ActivateAndServe()
 	t.Cleanup(func() { conn.Close() })
 	return conn.LocalAddr().(*net.UDPAddr).AddrPort()
@@ -514,15 +537,24 @@ func TestNotifyAndQuerySerial(t *testing.T) {
 			reply.Rcode = dns.RcodeNotAuth
 		} else {
 			if m.Question[0].Qtype == dns.TypeTXT {
-				reply.Answer = []dns.RR{&dns.TXT{Hdr: dns.RR_Header{Name: m.Question[0].Name, Rrtype: dns.TypeTXT, Class: dns.ClassINET}, Txt: text.Load().([]string)}}
+				reply.Answer = []dns.RR{&dns.TXT{
+					Hdr: dns.RR_Header{Name: m.Question[0].Name, Rrtype: dns.TypeTXT, Class: dns.ClassINET},
+					Txt: text.Load().([]string),
+				}}
 			} else if m.Opcode == dns.OpcodeQuery {
-				reply.Answer = []dns.RR{&dns.SOA{Hdr: dns.RR_Header{Name: testZoneApex, Rrtype: dns.TypeSOA, Class: dns.ClassINET}, Ns: "ns1." + testZoneApex, Mbox: "a." + testZoneApex, Serial: 41}}
+				reply.Answer = []dns.RR{&dns.SOA{
+					Hdr:    dns.RR_Header{Name: testZoneApex, Rrtype: dns.TypeSOA, Class: dns.ClassINET},
+					Ns:     "ns1." + testZoneApex,
+					Mbox:   "a." + testZoneApex,
+					Serial: 41,
+				}}
 			}
 			reply.SetTsig("authd-far.", dns.HmacSHA256, 300, time.Now().Unix())
 		}
 		w.WriteMsg(reply)
 	})
-	primaries := []netip.Addr{netip.MustParseAddr("2001:db8::1"), netip.MustParseAddr("192.0.2.1"), netip.MustParseAddr("127.0.0.9")}
+	primaries := []netip.Addr{netip.MustParseAddr("2001:db8::1"),
+		netip.MustParseAddr("192.0.2.1"), netip.MustParseAddr("127.0.0.9")}
 	if err := Notify(t.Context(), server, k, testSOA(42), primaries); err != nil {
 		t.Fatal(err)
 	}
@@ -543,12 +575,14 @@ func TestNotifyAndQuerySerial(t *testing.T) {
 	}
 	for _, invalid := range []string{"", "4o", "4294967296", "-1"} {
 		text.Store([]string{invalid})
-		if _, err := QuerySourceSerial(t.Context(), server, k, mustName(testZoneApex)); err == nil || !strings.Contains(err.Error(), "invalid serial") {
+		_, err := QuerySourceSerial(t.Context(), server, k, mustName(testZoneApex))
+		if err == nil || !strings.Contains(err.Error(), "invalid serial") {
 			t.Errorf("QuerySourceSerial with TXT %q: error = %v, want an invalid serial", invalid, err)
 		}
 	}
 	k.Secret = []byte("another one")
-	if _, err := QuerySerial(t.Context(), server, k, mustName(testZoneApex)); err == nil || !strings.Contains(err.Error(), "unsigned reply") {
+	_, err := QuerySerial(t.Context(), server, k, mustName(testZoneApex))
+	if err == nil || !strings.Contains(err.Error(), "unsigned reply") {
 		t.Errorf("QuerySerial with a wrong secret: error = %v, want an unsigned reply", err)
 	}
 	ctx, cancel := context.WithTimeout(t.Context(), 50*time.Millisecond)
@@ -633,7 +667,8 @@ func TestThrottleIsSharedBetweenTransfers(t *testing.T) {
 func BenchmarkAXFR(b *testing.B) {
 	c := newSmallSource(b)
 	for i := range 100_000 {
-		c.rrsets = append(c.rrsets, mustRRset(b, fmt.Sprintf("k%d.n%026d.%s", i%3, i/3, testZoneApex), zone.TypeTXT, strings.Repeat("x", 400)))
+		c.rrsets = append(c.rrsets,
+			mustRRset(b, fmt.Sprintf("k%d.n%026d.%s", i%3, i/3, testZoneApex), zone.TypeTXT, strings.Repeat("x", 400)))
 	}
 	s, err := New(Config{Source: c, OnReject: func(netip.Addr, string) {}})
 	if err != nil {
@@ -660,7 +695,10 @@ func TestQuerySourceSerialUnsigned(t *testing.T) {
 	server := &dns.Server{Listener: listener, Handler: dns.HandlerFunc(func(w dns.ResponseWriter, r *dns.Msg) {
 		m := new(dns.Msg).SetReply(r)
 		if q := r.Question[0]; q.Name == "_serial.dkim."+testZoneApex && q.Qtype == dns.TypeTXT && text != "" {
-			m.Answer = []dns.RR{&dns.TXT{Hdr: dns.RR_Header{Name: q.Name, Rrtype: q.Qtype, Class: dns.ClassINET}, Txt: []string{text}}}
+			m.Answer = []dns.RR{&dns.TXT{
+				Hdr: dns.RR_Header{Name: q.Name, Rrtype: q.Qtype, Class: dns.ClassINET},
+				Txt: []string{text},
+			}}
 		}
 		if err := w.WriteMsg(m); err != nil {
 			t.Error(err)
@@ -672,9 +710,13 @@ func TestQuerySourceSerialUnsigned(t *testing.T) {
 	if serial, err := QuerySourceSerialUnsigned(t.Context(), addr, mustName(testZoneApex)); err != nil || serial != 17 {
 		t.Errorf("QuerySourceSerialUnsigned = %d, %v; want 17", serial, err)
 	}
-	for value, want := range map[string]string{"": "does not have _serial.dkim.p-dns.test TXT", "new": `invalid serial "new"`} {
+	for value, want := range map[string]string{
+		"":    "does not have _serial.dkim.p-dns.test TXT",
+		"new": `invalid serial "new"`,
+	} {
 		text = value
-		if _, err := QuerySourceSerialUnsigned(t.Context(), addr, mustName(testZoneApex)); err == nil || !strings.Contains(err.Error(), want) {
+		_, err := QuerySourceSerialUnsigned(t.Context(), addr, mustName(testZoneApex))
+		if err == nil || !strings.Contains(err.Error(), want) {
 			t.Errorf("QuerySourceSerialUnsigned with TXT %q: error = %v, want one containing %q", value, err, want)
 		}
 	}

@@ -109,10 +109,13 @@ func TestTSIGErrorReplies(t *testing.T) {
 			t.Fatalf("%s: Reply = %v, %v, want a TSIG record", tt.desc, reply, err)
 		}
 		got := *reply.IsTsig()
-		if got.Error != tt.want || got.MACSize != tt.wantMACSize || tt.want != 0 && got.TimeSigned != request.TimeSigned {
-			t.Errorf("%s: Reply has %v, want error %d, a MAC of %d bytes and the request's time", tt.desc, &got, tt.want, tt.wantMACSize)
+		if got.Error != tt.want || got.MACSize != tt.wantMACSize ||
+			tt.want != 0 && got.TimeSigned != request.TimeSigned {
+			t.Errorf("%s: Reply has %v, want error %d, a MAC of %d bytes and the request's time",
+				tt.desc, &got, tt.want, tt.wantMACSize)
 		}
-		if _, want, err := dns.TsigGenerate(reply, testTSIGSecret, mac[:2*tt.macSize], false); tt.want != 0 && got.MAC != want {
+		if _, want, err := dns.TsigGenerate(reply, testTSIGSecret, mac[:2*tt.macSize], false); tt.want != 0 &&
+			got.MAC != want {
 			t.Errorf("%s: MAC = %s, want %s, %v", tt.desc, got.MAC, want, err)
 		}
 	}
@@ -125,7 +128,8 @@ func TestTransferPreservesAllBytesInNames(t *testing.T) {
 		if err != nil {
 			t.Fatal(err)
 		}
-		c.rrsets = append(c.rrsets, zone.RRset{Owner: owner, Type: zone.TypeCNAME, TTL: 300, Data: [][]byte{[]byte("\x01a" + owner)}})
+		c.rrsets = append(c.rrsets,
+			zone.RRset{Owner: owner, Type: zone.TypeCNAME, TTL: 300, Data: [][]byte{[]byte("\x01a" + owner)}})
 	}
 	address, _, _ := startServer(t, c)
 	records, _ := receiveZoneTransfer(t, address, signedRequest(dns.TypeAXFR))
@@ -178,7 +182,8 @@ func TestQuerySerialIgnoresParentSOA(t *testing.T) {
 		w.WriteMsg(reply)
 	})
 	child := mustName("child." + testZoneApex)
-	if serial, err := QuerySerial(t.Context(), server, k, child); err == nil || !strings.Contains(err.Error(), "does not have the zone") {
+	serial, err := QuerySerial(t.Context(), server, k, child)
+	if err == nil || !strings.Contains(err.Error(), "does not have the zone") {
 		t.Errorf("QuerySerial(%s) = %d, %v, want an error with \"no such zone\"", child, serial, err)
 	}
 }

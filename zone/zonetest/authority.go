@@ -21,7 +21,8 @@ func AuthoritativeHandler(records ...string) func(m *dns.Msg, q dns.Question, tc
 	}
 	lookup := func(name string, types ...uint16) (found []dns.RR) {
 		for _, r := range all {
-			if strings.EqualFold(r.Header().Name, name) && (len(types) == 0 || slices.Contains(types, r.Header().Rrtype)) {
+			if strings.EqualFold(r.Header().Name, name) &&
+				(len(types) == 0 || slices.Contains(types, r.Header().Rrtype)) {
 				found = append(found, r)
 			}
 		}
@@ -34,7 +35,9 @@ func AuthoritativeHandler(records ...string) func(m *dns.Msg, q dns.Question, tc
 		return "."
 	}
 	exists := func(name string) bool {
-		return slices.ContainsFunc(all, func(r dns.RR) bool { return dns.IsSubDomain(name, strings.ToLower(r.Header().Name)) })
+		return slices.ContainsFunc(all, func(r dns.RR) bool {
+			return dns.IsSubDomain(name, strings.ToLower(r.Header().Name))
+		})
 	}
 	return func(m *dns.Msg, q dns.Question, tcp bool) {
 		name := strings.ToLower(q.Name)
@@ -65,7 +68,10 @@ func AuthoritativeHandler(records ...string) func(m *dns.Msg, q dns.Question, tc
 				}
 				if d := lookup(cut, dns.TypeDNAME); len(d) > 0 && cut != name {
 					target := strings.TrimSuffix(name, cut) + d[0].(*dns.DNAME).Target
-					m.Answer = append(m.Answer, d[0], &dns.CNAME{Hdr: dns.RR_Header{Name: name, Rrtype: dns.TypeCNAME, Class: dns.ClassINET}, Target: target})
+					m.Answer = append(m.Answer, d[0], &dns.CNAME{
+						Hdr:    dns.RR_Header{Name: name, Rrtype: dns.TypeCNAME, Class: dns.ClassINET},
+						Target: target,
+					})
 					name = target
 				}
 			}

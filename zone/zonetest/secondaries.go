@@ -13,7 +13,8 @@ import (
 
 // SecondaryPrograms lists the programs that [Lab.StartSecondary] uses. Pass them to
 // [RequirePrograms] before calling [EnterLab].
-var SecondaryPrograms = []string{"knotd", "named", "nsd", "pdns_server", "knotc", "rndc", "nsd-control", "pdnsutil", "pdns_control", "sqlite3"}
+var SecondaryPrograms = []string{"knotd", "named", "nsd", "pdns_server",
+	"knotc", "rndc", "nsd-control", "pdnsutil", "pdns_control", "sqlite3"}
 
 // pdnsSchema is the path of the database schema in the pdns-backend-sqlite3 package.
 const pdnsSchema = "/usr/share/doc/pdns-backend-sqlite3/schema.sqlite3.sql"
@@ -36,7 +37,12 @@ type Secondary struct {
 // script.
 func (l *Lab) StartSecondary(software, address, config string) *Secondary {
 	l.Helper()
-	s := &Secondary{lab: l, software: software, Address: address, Address6: "2001:db8::" + address[strings.LastIndexByte(address, '.')+1:]}
+	s := &Secondary{
+		lab:      l,
+		software: software,
+		Address:  address,
+		Address6: "2001:db8::" + address[strings.LastIndexByte(address, '.')+1:],
+	}
 	s.dir = filepath.Dir(filepath.Dir(l.WriteFile(filepath.Join(software+"-"+address, "zones", "none"), "")))
 	l.Run("ip", "addr", "replace", address+"/32", "dev", "lo") // BIND only listens on explicitly assigned addresses
 	l.Run("ip", "addr", "replace", s.Address6+"/128", "dev", "lo", "nodad")
@@ -63,7 +69,8 @@ func (s *Secondary) configure(config string) {
 		// address, because PowerDNS only accepts notifications from its primaries.
 		config = strings.NewReplacer("    master: [", "    storage: "+dir+"/zones\n    master: [",
 			"    address: ", "    via: ["+address+", \""+s.Address6+"\"]\n    address: ",
-			"    rrsig-refresh:", "    propagation-delay: 1\n    dnskey-ttl: 1\n    zone-max-ttl: 1\n    rrsig-refresh:").Replace(config)
+			"    rrsig-refresh:",
+			"    propagation-delay: 1\n    dnskey-ttl: 1\n    zone-max-ttl: 1\n    rrsig-refresh:").Replace(config)
 		s.controlCommand = []string{"knotc", "-b", "-s", filepath.Join(dir, "knot.sock")}
 		s.startCommand = []string{"knotd", "-c", l.WriteFile(file, fmt.Sprintf(`server:
   rundir: %[1]s
@@ -84,9 +91,11 @@ log:
 				options.WriteString("  " + option)
 			}
 		}
-		config = strings.ReplaceAll(config, "    signatures-refresh", "    dnskey-ttl PT1S; publish-safety PT1S; zone-propagation-delay PT1S; parent-ds-ttl PT1S; parent-propagation-delay PT1S;\n    signatures-refresh")
+		config = strings.ReplaceAll(config, "    signatures-refresh",
+			"    dnskey-ttl PT1S; publish-safety PT1S; zone-propagation-delay PT1S; parent-ds-ttl PT1S; parent-propagation-delay PT1S;\n    signatures-refresh")
 		control := `key "lab" { algorithm hmac-sha256; secret "bGFi"; };`
-		s.controlCommand = []string{"rndc", "-s", address, "-c", l.WriteFile(filepath.Join(relDir, "rndc.conf"), control+` options { default-key "lab"; };`)}
+		s.controlCommand = []string{"rndc", "-s", address, "-c",
+			l.WriteFile(filepath.Join(relDir, "rndc.conf"), control+` options { default-key "lab"; };`)}
 		s.startCommand = []string{"named", "-g", "-n", "1", "-c", l.WriteFile(file, fmt.Sprintf(`options {
   directory "%[1]s/zones";
   pid-file none;
@@ -121,7 +130,8 @@ remote-control:
 	case "powerdns":
 		s.startCommand = []string{"pdns_server", "--config-dir=" + dir}
 		s.controlCommand = []string{"pdns_control", "--config-dir=" + dir}
-		commands := strings.NewReplacer("/var/lib/powerdns/pdns.sqlite3", filepath.Join(dir, "zones.sqlite3"), "/etc/powerdns/pdns.d/", dir+"/pdns.d/").Replace(config)
+		commands := strings.NewReplacer("/var/lib/powerdns/pdns.sqlite3",
+			filepath.Join(dir, "zones.sqlite3"), "/etc/powerdns/pdns.d/", dir+"/pdns.d/").Replace(config)
 		l.Run("sh", "-e", "-c", "pdnsutil() { command pdnsutil --config-dir="+dir+` "$@"; }`+"\n"+commands)
 	default:
 		l.Fatalf("unknown secondary software %q", s.software)
@@ -175,7 +185,8 @@ loglevel=5
 // Start starts the server, or restarts it after [Secondary.Stop] or [Secondary.Crash].
 func (s *Secondary) Start() {
 	s.lab.Helper()
-	s.Process = s.lab.Start(s.software+"-"+s.Address, exec.Command(s.lab.ProgramPath(s.startCommand[0]), s.startCommand[1:]...))
+	s.Process = s.lab.Start(s.software+"-"+s.Address,
+		exec.Command(s.lab.ProgramPath(s.startCommand[0]), s.startCommand[1:]...))
 }
 
 // Control runs the server's control program, such as knotc or rndc, with the given arguments.
@@ -221,7 +232,11 @@ func QuerySerial(server, apex string) (uint32, error) {
 func TransferZone(server, apex, key, secret string) (serial uint32, records map[string]bool, err error) {
 	m := new(dns.Msg).SetAxfr(dns.Fqdn(apex))
 	m.SetTsig(dns.Fqdn(key), dns.HmacSHA256, 300, time.Now().Unix())
-	t := dns.Transfer{DialTimeout: 30 * time.Second, ReadTimeout: 30 * time.Second, TsigSecret: map[string]string{dns.Fqdn(key): secret}}
+	t := dns.Transfer{
+		DialTimeout: 30 * time.Second,
+		ReadTimeout: 30 * time.Second,
+		TsigSecret:  map[string]string{dns.Fqdn(key): secret},
+	}
 	in, err := t.In(m, server)
 	if err != nil {
 		return 0, nil, err

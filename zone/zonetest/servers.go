@@ -45,9 +45,11 @@ func (l *Lab) StartKnot(name string, addresses []string, zones map[string]string
 	for _, a := range addresses {
 		fmt.Fprintf(&conf, "  listen: %s@53\n", a)
 	}
-	fmt.Fprintf(&conf, "control:\n  listen: knot.sock\ndatabase:\n  storage: %s\nlog:\n  - target: stderr\n    any: warning\n", dir)
+	fmt.Fprintf(&conf,
+		"control:\n  listen: knot.sock\ndatabase:\n  storage: %s\nlog:\n  - target: stderr\n    any: warning\n", dir)
 	conf.WriteString("policy:\n  - id: one-key\n    algorithm: ecdsap256sha256\n    single-type-signing: on\n")
-	fmt.Fprintf(&conf, "template:\n  - id: default\n    storage: %s\n    zonefile-sync: -1\n    journal-content: none\nzone:\n", dir)
+	fmt.Fprintf(&conf,
+		"template:\n  - id: default\n    storage: %s\n    zonefile-sync: -1\n    journal-content: none\nzone:\n", dir)
 	for i, apex := range slices.Sorted(maps.Keys(zones)) {
 		k.zoneFileByApex[apex] = fmt.Sprintf("%d.zone", i)
 		fmt.Fprintf(&conf, "  - domain: %s\n    file: %s\n", apex, k.zoneFileByApex[apex])
@@ -56,7 +58,8 @@ func (l *Lab) StartKnot(name string, addresses []string, zones map[string]string
 		}
 		k.writeZoneFile(apex, zones[apex])
 	}
-	k.Process = l.Start(name, exec.Command(l.ProgramPath("knotd"), "-c", l.WriteFile(filepath.Join(name, "knot.conf"), conf.String())))
+	k.Process = l.Start(name,
+		exec.Command(l.ProgramPath("knotd"), "-c", l.WriteFile(filepath.Join(name, "knot.conf"), conf.String())))
 	for apex, text := range zones {
 		if text == "" {
 			continue
@@ -93,7 +96,8 @@ func (k *Knot) UpdateZone(apex, text string) error {
 	k.controlMu.Lock()
 	defer k.controlMu.Unlock()
 	k.writeZoneFile(apex, text)
-	out, err := exec.Command(k.lab.ProgramPath("knotc"), "-b", "-s", filepath.Join(k.lab.Dir, k.name, "knot.sock"), "zone-reload", apex).CombinedOutput()
+	out, err := exec.Command(k.lab.ProgramPath("knotc"), "-b", "-s",
+		filepath.Join(k.lab.Dir, k.name, "knot.sock"), "zone-reload", apex).CombinedOutput()
 	if err != nil {
 		return fmt.Errorf("reloading %s: %w: %s", apex, err, out)
 	}
@@ -116,7 +120,8 @@ func (l *Lab) StartUnbound(address, hints, anchor string) *Unbound {
 	l.Run("cp", l.ProgramPath("unbound"), binary)
 	modules := `module-config: "iterator"`
 	if anchor != "" {
-		modules = fmt.Sprintf("module-config: \"validator iterator\"\n  trust-anchor: %q", strings.ReplaceAll(anchor, "\t", " "))
+		modules = fmt.Sprintf("module-config: \"validator iterator\"\n  trust-anchor: %q",
+			strings.ReplaceAll(anchor, "\t", " "))
 	}
 	conf := fmt.Sprintf(`server:
   interface: %s@53

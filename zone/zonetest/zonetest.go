@@ -91,7 +91,8 @@ func runInNamespace(t *testing.T) {
 	if end, ok := t.Deadline(); ok {
 		limit = max(limit, time.Until(end)-10*time.Second)
 	}
-	c := exec.Command(os.Args[0], "-test.run="+runPatternFor(t.Name(), flag.Lookup("test.run").Value.String()), "-test.v", "-test.count=1", "-test.timeout="+limit.String())
+	c := exec.Command(os.Args[0], "-test.run="+runPatternFor(t.Name(), flag.Lookup("test.run").Value.String()),
+		"-test.v", "-test.count=1", "-test.timeout="+limit.String())
 	flag.Visit(func(f *flag.Flag) { // pass on custom flags such as -update
 		if !strings.HasPrefix(f.Name, "test.") {
 			c.Args = append(c.Args, "-"+f.Name+"="+f.Value.String())

@@ -67,6 +67,7 @@ func (f *fixture) checkSnapshotRoundTrip() {
 		ok = ok && loaded.LoadToken(t)
 	}
 	if !ok || loaded.Checksum() != f.accounts.Checksum() {
-		f.T.Errorf("snapshot round trip: valid = %t, checksum = %x, want true, %x", ok, loaded.Checksum(), f.accounts.Checksum())
+		f.T.Errorf("snapshot round trip: valid = %t, checksum = %x, want true, %x",
+			ok, loaded.Checksum(), f.accounts.Checksum())
 	}
 }

@@ -28,7 +28,8 @@ func TestEndSessionExpiryAndEviction(t *testing.T) {
 	if f.MustApply(EndSession{session(3, 0)}) {
 		t.Error("ending an expired session changed the state")
 	}
-	if !f.accounts.SessionEnded(first.CookieHash) || !f.accounts.SessionEnded(second.CookieHash) || f.accounts.SessionEnded([32]byte{9}) {
+	if !f.accounts.SessionEnded(first.CookieHash) ||
+		!f.accounts.SessionEnded(second.CookieHash) || f.accounts.SessionEnded([32]byte{9}) {
 		t.Error("SessionEnded() must be true for the two ended sessions and false for any other")
 	}
 	f.checkSnapshotRoundTrip()

@@ -27,7 +27,8 @@ func TestLimitsScaleWithVerifiedDomains(t *testing.T) {
 	} {
 		tenant := tenantWith(c.names, c.registrations)
 		if got := tenant.HourlyChangeLimit(); got != c.changes {
-			t.Errorf("with %d names under %d registered domains: HourlyChangeLimit() = %d, want %d", c.names, c.registrations, got, c.changes)
+			t.Errorf("with %d names under %d registered domains: HourlyChangeLimit() = %d, want %d",
+				c.names, c.registrations, got, c.changes)
 		}
 	}
 }
@@ -72,7 +73,8 @@ func TestTenantIDsAreUniqueIgnoringCase(t *testing.T) {
 	loaded := newFixture(t).accounts
 	added := []string{"acme"}
 	for _, id := range ids {
-		want := syntax.MatchString(id) && !slices.ContainsFunc(added, func(other string) bool { return strings.EqualFold(other, id) })
+		want := syntax.MatchString(id) &&
+			!slices.ContainsFunc(added, func(other string) bool { return strings.EqualFold(other, id) })
 		if want {
 			added = append(added, id)
 		}
@@ -82,7 +84,8 @@ func TestTenantIDsAreUniqueIgnoringCase(t *testing.T) {
 		_, found := f.accounts.Tenant(id)
 		isLoaded := loaded.LoadTenant(&Tenant{Number: 1, ID: id})
 		if (rejection == nil) != want || found != want || isLoaded != want {
-			t.Errorf("AddTenant(%q) = %v, found = %t, LoadTenant() = %t, want success = %t", id, rejection, found, isLoaded, want)
+			t.Errorf("AddTenant(%q) = %v, found = %t, LoadTenant() = %t, want success = %t",
+				id, rejection, found, isLoaded, want)
 		}
 	}
 	f.checkSnapshotRoundTrip()

@@ -46,7 +46,8 @@ func TestWebhookCursorIgnoresStaleProgress(t *testing.T) {
 	checkCursor := func(after uint64, failing int64) {
 		t.Helper()
 		if h, _ := f.accounts.Webhook("h1"); h.LastDeliveredSeq != after || h.FailingSince != failing {
-			t.Errorf("After = %d and FailingSince = %d, want %d and %d", h.LastDeliveredSeq, h.FailingSince, after, failing)
+			t.Errorf("After = %d and FailingSince = %d, want %d and %d",
+				h.LastDeliveredSeq, h.FailingSince, after, failing)
 		}
 	}
 	record := func(cursor RecordDeliveries) bool {

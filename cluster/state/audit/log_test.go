@@ -19,8 +19,16 @@ func newTestLog(t testing.TB, events int) *Log {
 	l := new(Log)
 	for n := range events {
 		l.Add(&Event{
-			RaftIndex: uint64(10 + n), Time: time.Unix(1_790_000_000+int64(n), 0).UTC(), Type: "domain.added", Domain: "send.customer.test", DomainID: fmt.Sprint("id", n%3),
-			Tenant: [...]string{"acme", "zeta"}[n%2], Actor: "a1", ClientAddress: "192.0.2.1", Reason: "why", Data: json.RawMessage(`{"state":"pending"}`),
+			RaftIndex:     uint64(10 + n),
+			Time:          time.Unix(1_790_000_000+int64(n), 0).UTC(),
+			Type:          "domain.added",
+			Domain:        "send.customer.test",
+			DomainID:      fmt.Sprint("id", n%3),
+			Tenant:        [...]string{"acme", "zeta"}[n%2],
+			Actor:         "a1",
+			ClientAddress: "192.0.2.1",
+			Reason:        "why",
+			Data:          json.RawMessage(`{"state":"pending"}`),
 		})
 	}
 	return l
@@ -91,7 +99,8 @@ func TestLogEvictsOldestEvents(t *testing.T) {
 	}
 	for e := range l.EventsAfter(base) {
 		if e.Seq != base+1 || e.ChainHash(hash).String() != e.Hash {
-			t.Errorf("first retained event has seq %d and hash %s, want seq %d and a hash chained to LastEvicted()", e.Seq, e.Hash, base+1)
+			t.Errorf("first retained event has seq %d and hash %s, want seq %d and a hash chained to LastEvicted()",
+				e.Seq, e.Hash, base+1)
 		}
 		break
 	}
@@ -105,7 +114,8 @@ func TestLogEvictsOldestEvents(t *testing.T) {
 		long.Add(&Event{Data: json.RawMessage(strings.Repeat("x", 1<<20))})
 	}
 	if long.sizeBytes > maxLogSize || long.entries.Len() < maxLogSize>>20-2 {
-		t.Errorf("log retains %d bytes in %d events, want at most %d bytes and at least %d events", long.sizeBytes, long.entries.Len(), maxLogSize, maxLogSize>>20-2)
+		t.Errorf("log retains %d bytes in %d events, want at most %d bytes and at least %d events",
+			long.sizeBytes, long.entries.Len(), maxLogSize, maxLogSize>>20-2)
 	}
 }
 

@@ -20,7 +20,8 @@ func TestArrayForksMatchMapModel(t *testing.T) {
 			old := versions[rapid.IntRange(0, len(versions)-1).Draw(t, "of")]
 			next := version{old.array.Fork(new(ForkID)), maps.Clone(old.want)}
 			for range rapid.IntRange(1, 10).Draw(t, "changes") {
-				index := rapid.OneOf(rapid.Uint32Range(0, 20), rapid.Uint32Range(0, ArraySize-1), rapid.Just(uint32(ArraySize-1))).Draw(t, "at")
+				index := rapid.OneOf(rapid.Uint32Range(0, 20), rapid.Uint32Range(0, ArraySize-1),
+					rapid.Just(uint32(ArraySize-1))).Draw(t, "at")
 				v := rapid.IntRange(0, 3).Draw(t, "value")
 				next.array.Set(index, v)
 				next.want[index] = v
@@ -32,7 +33,8 @@ func TestArrayForksMatchMapModel(t *testing.T) {
 			v.array.Scan(func(index uint32, value int) bool {
 				indexes = append(indexes, index)
 				if value != v.want[index] || value != v.array.Get(index) {
-					t.Fatalf("index %d: Scan yielded %d and Get returned %d, want %d", index, value, v.array.Get(index), v.want[index])
+					t.Fatalf("index %d: Scan yielded %d and Get returned %d, want %d",
+						index, value, v.array.Get(index), v.want[index])
 				}
 				return true
 			})

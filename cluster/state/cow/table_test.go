@@ -79,7 +79,8 @@ func (v *tableVersion) checkScanChanged(t *rapid.T, old *tableVersion) {
 // end means no upper bound.
 func checkNode(t *rapid.T, n *node[string, int], low, end string) {
 	if n.lowerBound < low || n.count == 0 {
-		t.Fatalf("node has %d entries and lower bound %q, want it nonempty with a bound of at least %q", n.count, n.lowerBound, low)
+		t.Fatalf("node has %d entries and lower bound %q, want it nonempty with a bound of at least %q",
+			n.count, n.lowerBound, low)
 	}
 	if n.children == nil {
 		for _, p := range n.items[:n.count] {
@@ -168,7 +169,8 @@ func TestTableStaysDense(t *testing.T) {
 		Put(&x, k, struct{}{})
 	}
 	if leaves, _, height := countNodes(x.root); leaves != (numKeys+maxLeafEntries-1)/maxLeafEntries || height != 5 {
-		t.Errorf("after %d sequential inserts: %d leaves and %d levels, want %d and 5", numKeys, leaves, height, (numKeys+maxLeafEntries-1)/maxLeafEntries)
+		t.Errorf("after %d sequential inserts: %d leaves and %d levels, want %d and 5",
+			numKeys, leaves, height, (numKeys+maxLeafEntries-1)/maxLeafEntries)
 	}
 	for k := range uint64(numKeys) {
 		if k%16 != 0 {

@@ -35,7 +35,8 @@ func TestNonvoterStatusLastsUntilRemoval(t *testing.T) {
 	f.MustApply(admit("node-4", false))
 	f.MustApply(admit("node-6", true))
 	f.MustApply(EndJoin{ID: "node-4"})
-	if !f.nodes.IsPermanentNonvoter("node-4") || !f.nodes.IsPermanentNonvoter("node-5") || f.nodes.IsPermanentNonvoter("node-6") {
+	if !f.nodes.IsPermanentNonvoter("node-4") || !f.nodes.IsPermanentNonvoter("node-5") ||
+		f.nodes.IsPermanentNonvoter("node-6") {
 		t.Errorf("permanent nonvoters = %v, want [node-4 node-5]", f.nodes.permanentNonvoterIDs)
 	}
 	f.MustApply(EndJoin{ID: "node-4", NodeRemoved: true}) // clears its nonvoter status
@@ -79,8 +80,16 @@ func TestJoinValidationAndLimit(t *testing.T) {
 
 func TestParseAPIHost(t *testing.T) {
 	for text, want := range map[string]string{
-		"10.0.0.14": "10.0.0.14", "2001:DB8::14": "2001:db8::14", "API.acme.example.": "api.acme.example",
-		"node-1": "", "10.0.0.14:8301": "", "https://api.acme.example": "", "::": "", "fe80::1%eth0": "", "*.acme.example": "", "": "",
+		"10.0.0.14":                "10.0.0.14",
+		"2001:DB8::14":             "2001:db8::14",
+		"API.acme.example.":        "api.acme.example",
+		"node-1":                   "",
+		"10.0.0.14:8301":           "",
+		"https://api.acme.example": "",
+		"::":                       "",
+		"fe80::1%eth0":             "",
+		"*.acme.example":           "",
+		"":                         "",
 	} {
 		if got, err := ParseAPIHost(text); got != want || (err != nil) != (want == "") {
 			t.Errorf("ParseAPIHost(%q) = %q, %v, want %q", text, got, err, want)

@@ -17,7 +17,8 @@ func TestCookieSecretRotation(t *testing.T) {
 	if changed, r := f.Apply(f.Env, SetCookieSecret{cookieSecret(1)}); changed || r != nil {
 		t.Errorf("setting the same secret again = %t, %+v, want false, nil", changed, r)
 	}
-	if r := f.MustReject(SetCookieSecret{cookieSecret(2)}, apply.KindTooEarly, "secret"); r.RetryAt != first+minCookieRotationInterval {
+	r := f.MustReject(SetCookieSecret{cookieSecret(2)}, apply.KindTooEarly, "secret")
+	if r.RetryAt != first+minCookieRotationInterval {
 		t.Errorf("immediate rotation: RetryAt = %d, want %d", r.RetryAt, first+minCookieRotationInterval)
 	}
 	f.MustReject(SetCookieSecret{}, apply.KindInvalid, "secret")
@@ -27,7 +28,8 @@ func TestCookieSecretRotation(t *testing.T) {
 	}
 	f.MustApply(SetCookieSecret{cookieSecret(2)})
 	want := CookieSecrets{Current: cookieSecret(2), RotatedAt: f.Now, Previous: cookieSecret(1)}
-	if got := f.nodes.CookieSecrets(); got != want || got.ForServer() != (zone.CookieSecrets{Current: cookieSecret(2), Previous: cookieSecret(1)}) {
+	if got := f.nodes.CookieSecrets(); got != want ||
+		got.ForServer() != (zone.CookieSecrets{Current: cookieSecret(2), Previous: cookieSecret(1)}) {
 		t.Errorf("CookieSecrets() = %v, want %v", got, want)
 	}
 	f.Now += 24 * 3600

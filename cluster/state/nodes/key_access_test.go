@@ -12,9 +12,12 @@ func TestKeyAccessHeadOnlyAdvances(t *testing.T) {
 	f := newFixture(t)
 	f.MustApply(RecordKeyAccessHead{Node: "node-1", Seq: 5, HeadHash: audit.Hash{5}, RepeatedFetches: 9})
 	f.MustApply(RecordKeyAccessHead{Node: "node-1", Seq: 5, HeadHash: audit.Hash{5}, RepeatedFetches: 10})
-	f.MustReject(RecordKeyAccessHead{Node: "node-1", Seq: 4, HeadHash: audit.Hash{4}, RepeatedFetches: 10}, apply.KindStale, "seq", "entry 5")
-	f.MustReject(RecordKeyAccessHead{Node: "node-1", Seq: 6, HeadHash: audit.Hash{6}, RepeatedFetches: 9}, apply.KindStale, "seq")
-	f.MustReject(RecordKeyAccessHead{Node: "node-1", Seq: 5, HeadHash: audit.Hash{6}, RepeatedFetches: 10}, apply.KindConflict, "head")
+	f.MustReject(RecordKeyAccessHead{Node: "node-1", Seq: 4, HeadHash: audit.Hash{4}, RepeatedFetches: 10},
+		apply.KindStale, "seq", "entry 5")
+	f.MustReject(RecordKeyAccessHead{Node: "node-1", Seq: 6, HeadHash: audit.Hash{6}, RepeatedFetches: 9},
+		apply.KindStale, "seq")
+	f.MustReject(RecordKeyAccessHead{Node: "node-1", Seq: 5, HeadHash: audit.Hash{6}, RepeatedFetches: 10},
+		apply.KindConflict, "head")
 	f.MustReject(RecordKeyAccessHead{Seq: 5}, apply.KindInvalid, "node")
 	f.advanceClock(60)
 	f.MustApply(RecordKeyAccessHead{Node: "node-1", Seq: 6, HeadHash: audit.Hash{6}, RepeatedFetches: 10})
@@ -47,7 +50,9 @@ func TestKeyAccessHeadsEvictOldest(t *testing.T) {
 // A replacement host has the ID of the lost node, but a new key access log.
 func TestRestoreKeepsLiveKeyAccessHeads(t *testing.T) {
 	var backup, live Nodes
-	backup.LoadHeader(SnapshotHeader{KeyAccessHeads: []KeyAccessLogHead{{Node: "node-1", Seq: 7}, {Node: "node-2", Seq: 3}}})
+	backup.LoadHeader(SnapshotHeader{
+		KeyAccessHeads: []KeyAccessLogHead{{Node: "node-1", Seq: 7}, {Node: "node-2", Seq: 3}},
+	})
 	live.LoadHeader(SnapshotHeader{KeyAccessHeads: []KeyAccessLogHead{{Node: "node-1", Seq: 2}}})
 	backup.KeepLiveDataOnRestore(&live, false)
 	if got := backup.KeyAccessHeads(); len(got) != 1 || got[0].Seq != 2 {

@@ -51,7 +51,8 @@ func newEmptyFixture(t *testing.T) *fixture {
 }
 
 func (f *fixture) checksum() apply.Checksum {
-	return f.cfg.Checksum() + apply.HashObject(apply.SeedHeader, f.cfg.SnapshotHeader()) + apply.HashObject(apply.SeedHeader, f.secrets.SnapshotHeader())
+	return f.cfg.Checksum() + apply.HashObject(apply.SeedHeader, f.cfg.SnapshotHeader()) +
+		apply.HashObject(apply.SeedHeader, f.secrets.SnapshotHeader())
 }
 
 func (f *fixture) apply(_ *applytest.Env, c any) (changed bool, r *apply.Rejection) {
@@ -133,7 +134,8 @@ func (f *fixture) checkSnapshotRoundTrip() {
 	}
 	for p := range f.cfg.AllZones() {
 		if got, _ := loaded.ZoneByApex(p.Apex); fmt.Sprint(got.ServedRRsets()) != fmt.Sprint(p.ServedRRsets()) {
-			f.T.Errorf("RRsets of %s after snapshot round trip = %v, want %v", p.Apex, got.ServedRRsets(), p.ServedRRsets())
+			f.T.Errorf("RRsets of %s after snapshot round trip = %v, want %v",
+				p.Apex, got.ServedRRsets(), p.ServedRRsets())
 		}
 	}
 }

@@ -27,26 +27,40 @@ func TestPutAndDropPoolValidation(t *testing.T) {
 		field    string
 		wantText string
 	}{
-		{"include of a wildcard", specWith(func(s *PoolSpec) { s.SPF = []string{"ip4:192.0.2.1", "include:*.x.test"} }), "spf[1]", "wildcard"},
-		{"duplicate include", specWith(func(s *PoolSpec) { s.SPF = []string{"include:x.test", "include:X.test."} }), "spf[1]", "twice"},
+		{"include of a wildcard", specWith(func(s *PoolSpec) { s.SPF = []string{"ip4:192.0.2.1", "include:*.x.test"} }),
+			"spf[1]", "wildcard"},
+		{"duplicate include", specWith(func(s *PoolSpec) { s.SPF = []string{"include:x.test", "include:X.test."} }),
+			"spf[1]", "twice"},
 		{"unsupported mechanism", specWith(func(s *PoolSpec) { s.SPF = []string{"a:x.test"} }), "spf[0]", "a:x.test"},
 		{"invalid address", specWith(func(s *PoolSpec) { s.SPF = []string{"ip4:x"} }), "spf[0]", "ip4:x"},
 		{"wrong address family", specWith(func(s *PoolSpec) { s.SPF = []string{"ip4:2001:db8::1"} }), "spf[0]", ""},
-		{"host bits set", specWith(func(s *PoolSpec) { s.SPF = []string{"ip4:192.0.2.1/24"} }), "spf[0]", "192.0.2.0/24"},
-		{"zero-length prefix", specWith(func(s *PoolSpec) { s.SPF = []string{"ip4:0.0.0.0/0"} }), "spf[0]", "every address"},
+		{"host bits set", specWith(func(s *PoolSpec) { s.SPF = []string{"ip4:192.0.2.1/24"} }),
+			"spf[0]", "192.0.2.0/24"},
+		{"zero-length prefix", specWith(func(s *PoolSpec) { s.SPF = []string{"ip4:0.0.0.0/0"} }),
+			"spf[0]", "every address"},
 		{"qualifier", specWith(func(s *PoolSpec) { s.SPF = []string{"+ip4:192.0.2.1"} }), "spf[0]", ""},
 		{"IPv6 zone", specWith(func(s *PoolSpec) { s.SPF = []string{"ip6:fe80::1%eth0"} }), "spf[0]", ""},
-		{"duplicate mechanism", specWith(func(s *PoolSpec) { s.SPF = []string{"ip6:2001:db8::1", "ip6:2001:0db8::1/128"} }), "spf[1]", "twice"},
+		{"duplicate mechanism", specWith(func(s *PoolSpec) {
+			s.SPF = []string{"ip6:2001:db8::1",
+				"ip6:2001:0db8::1/128"}
+		}), "spf[1]", "twice"},
 		{"?all", specWith(func(s *PoolSpec) { s.SPFAll = "?all" }), "spf_all", "~all"},
 		{"missing all", specWith(func(s *PoolSpec) { s.SPFAll = "" }), "spf_all", ""},
-		{"wildcard MX", specWith(func(s *PoolSpec) { s.MX = append(s.MX, zone.MX{Host: mustName("*.test")}) }), "mx[1]", "wildcard"},
+		{"wildcard MX", specWith(func(s *PoolSpec) { s.MX = append(s.MX, zone.MX{Host: mustName("*.test")}) }),
+			"mx[1]", "wildcard"},
 		{"duplicate MX", specWith(func(s *PoolSpec) { s.MX = append(s.MX, s.MX[0]) }), "mx[1]", "twice"},
-		{"tracking CNAME and addresses", specWith(func(s *PoolSpec) { s.TrackingCNAME = mustName("edge.example") }), "tracking", "cannot be combined"},
-		{"zero tracking address", specWith(func(s *PoolSpec) { s.TrackingAddresses = []netip.Addr{{}} }), "tracking[0]", ""},
-		{"DMARC policy too long", specWith(func(s *PoolSpec) { s.DMARC = "v=DMARC1; p=none; x=" + strings.Repeat("y", 1000) }), "dmarc_policy", "450"},
+		{"tracking CNAME and addresses", specWith(func(s *PoolSpec) { s.TrackingCNAME = mustName("edge.example") }),
+			"tracking", "cannot be combined"},
+		{"zero tracking address",
+			specWith(func(s *PoolSpec) { s.TrackingAddresses = []netip.Addr{{}} }), "tracking[0]", ""},
+		{"DMARC policy too long", specWith(func(s *PoolSpec) {
+			s.DMARC = "v=DMARC1; p=none; x=" +
+				strings.Repeat("y", 1000)
+		}), "dmarc_policy", "450"},
 		{"rotation period too short", specWith(func(s *PoolSpec) { s.RotationPolicy.Period = 1 }), "rotation_days", ""},
 		{"no algorithm", specWith(func(s *PoolSpec) { s.RotationPolicy.Algorithms = nil }), "algorithms", ""},
-		{"too many mechanisms", specWith(func(s *PoolSpec) { s.SPF = make([]string, MaxSPFMechanisms+1) }), "spf", fmt.Sprint(MaxSPFMechanisms)},
+		{"too many mechanisms", specWith(func(s *PoolSpec) { s.SPF = make([]string, MaxSPFMechanisms+1) }),
+			"spf", fmt.Sprint(MaxSPFMechanisms)},
 		{"too many SPF lookups", specWith(func(s *PoolSpec) {
 			s.SPF = nil
 			for i := range MaxSPFMechanisms {
@@ -65,7 +79,8 @@ func TestPutAndDropPoolValidation(t *testing.T) {
 		f.MustReject(PutPool{ID: id, Spec: defaultPoolSpec()}, apply.KindInvalid, "pool")
 	}
 	f.MustReject(RemovePool{ID: "none"}, apply.KindNotFound, "pool", "none")
-	newEmptyFixture(t).MustReject(PutPool{ID: "default", Spec: defaultPoolSpec()}, apply.KindConflict, "pool", "platform zone")
+	newEmptyFixture(t).MustReject(PutPool{ID: "default", Spec: defaultPoolSpec()},
+		apply.KindConflict, "pool", "platform zone")
 
 	f.cfg.AdjustPoolDomainCounts("default", 1, 1)
 	f.MustReject(RemovePool{ID: "default"}, apply.KindConflict, "pool", "1 domain:")
@@ -86,7 +101,12 @@ func TestPoolSPFIncludesAreNormalized(t *testing.T) {
 func TestPoolCAAValidation(t *testing.T) {
 	f := newFixture(t)
 	s := defaultPoolSpec()
-	for wantText, cas := range map[string][]string{"twice": {"a.example", "a.example"}, "at most 8": make([]string, 9), "1 to 255": {strings.Repeat("a", 256)}, "printable": {"a\x00"}} {
+	for wantText, cas := range map[string][]string{
+		"twice":     {"a.example", "a.example"},
+		"at most 8": make([]string, 9),
+		"1 to 255":  {strings.Repeat("a", 256)},
+		"printable": {"a\x00"},
+	} {
 		s.CAA = cas
 		f.MustReject(PutPool{ID: "default", Spec: s}, apply.KindInvalid, "caa", wantText)
 	}

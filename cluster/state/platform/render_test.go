@@ -47,7 +47,8 @@ func TestSetupAndAPIHostsResolveToNodes(t *testing.T) {
 func TestSecondaryCannotUseSetupOrAPIHostName(t *testing.T) {
 	f := newFixture(t)
 	secret := &nodes.Secret{Name: SecondarySecretName("api"), Sealed: make([]byte, 64)}
-	f.MustReject(PutSecondary{Name: "api", Addresses: []netip.Addr{netip.MustParseAddr("203.0.113.1")}, Secret: secret}, apply.KindInvalid, "name", "addresses of the nodes")
+	f.MustReject(PutSecondary{Name: "api", Addresses: []netip.Addr{netip.MustParseAddr("203.0.113.1")}, Secret: secret},
+		apply.KindInvalid, "name", "addresses of the nodes")
 }
 
 func TestReportHostRecords(t *testing.T) {
@@ -62,7 +63,8 @@ func TestReportHostRecords(t *testing.T) {
 		}
 		return text
 	}
-	const txtRecords = `*._report._dmarc.` + host + ` TXT "\bv=DMARC1"` + "\n" + `_dmarc.` + host + ` TXT "5v=DMARC1; p=none; rua=mailto:dmarc@` + host + `"`
+	const txtRecords = `*._report._dmarc.` + host + ` TXT "\bv=DMARC1"` + "\n" +
+		`_dmarc.` + host + ` TXT "5v=DMARC1; p=none; rua=mailto:dmarc@` + host + `"`
 	if got := f.recordsAtOrBelow(host); got != txtRecords+mx("ns1", "ns2") {
 		t.Errorf("records of the report host:\n%s\nwant:\n%s", got, txtRecords+mx("ns1", "ns2"))
 	}
@@ -75,7 +77,14 @@ func TestReportHostRecords(t *testing.T) {
 	poolSpec := defaultPoolSpec()
 	poolSpec.DMARC = "v=DMARC1; p=none; rua=mailto:a@" + host
 	f.MustApply(PutPool{ID: "default", Spec: poolSpec})
-	f.MustApply(putRecordsCommand{mustName("p-dns.test"), []zone.RRset{{Owner: mustName(host), Type: zone.TypeMX, TTL: 300, Data: [][]byte{append([]byte{0, 5}, mustName("mx.example")...)}}}})
+	f.MustApply(putRecordsCommand{mustName("p-dns.test"), []zone.RRset{
+		{
+			Owner: mustName(host),
+			Type:  zone.TypeMX,
+			TTL:   300,
+			Data:  [][]byte{append([]byte{0, 5}, mustName("mx.example")...)},
+		},
+	}})
 	if got := f.recordsAtOrBelow(host); got != txtRecords+"\n"+host+` MX "\x00\x05\x02mx\aexample\x00"` {
 		t.Errorf("records after the operator added an MX record:\n%s\nwant the TXT records and only that MX record", got)
 	}
@@ -97,12 +106,14 @@ func TestSharedPolicySurvivesReportHostChange(t *testing.T) {
 		if first == "" {
 			first = got
 		}
-		if want := map[bool]string{true: first, false: policy}[host == "reports.p-dns.test"]; got != want || !strings.Contains(got, policy) {
+		want := map[bool]string{true: first, false: policy}[host == "reports.p-dns.test"]
+		if got != want || !strings.Contains(got, policy) {
 			t.Errorf("with report host %q, records:\n%s\nwant:\n%s", host, got, want)
 		}
 	}
 	f.checkSnapshotRoundTrip()
-	f.MustApply(putRecordsCommand{mustName("p-dns.test"), []zone.RRset{{Owner: mustName("_dmarc.reports.p-dns.test"), Type: zone.TypeTXT}}})
+	f.MustApply(putRecordsCommand{mustName("p-dns.test"),
+		[]zone.RRset{{Owner: mustName("_dmarc.reports.p-dns.test"), Type: zone.TypeTXT}}})
 	if got := f.recordsAtOrBelow("reports.p-dns.test"); got != "" {
 		t.Errorf("records after the operator removed the policy:\n%s\nwant none", got)
 	}
@@ -113,7 +124,14 @@ func TestRejectedReportHostChangesNoRecords(t *testing.T) {
 	settings := f.cfg.Settings()
 	settings.DMARCReportHost = mustName("reports.p-dns.test")
 	f.MustApply(settings)
-	f.MustApply(putRecordsCommand{mustName("p-dns.test"), []zone.RRset{{Owner: mustName("others.p-dns.test"), Type: zone.TypeNS, TTL: 300, Data: [][]byte{[]byte(mustName("ns.example"))}}}})
+	f.MustApply(putRecordsCommand{mustName("p-dns.test"), []zone.RRset{
+		{
+			Owner: mustName("others.p-dns.test"),
+			Type:  zone.TypeNS,
+			TTL:   300,
+			Data:  [][]byte{[]byte(mustName("ns.example"))},
+		},
+	}})
 	settings.DMARCReportHost = mustName("others.p-dns.test")
 	f.MustReject(settings, apply.KindInvalid, "dmarc_report_host", "delegation")
 	if p, _ := f.cfg.ZoneByApex(mustName("p-dns.test")); len(p.Records) != 1 {
@@ -129,8 +147,10 @@ func TestSharedDMARCPolicyRequiresMX(t *testing.T) {
 	settings := f.cfg.Settings()
 	settings.DMARCReportHost = mustName("reports.p-dns.test")
 	f.MustApply(settings)
-	if policy, address := f.cfg.SharedDMARCPolicy(); policy != mustName("_dmarc.reports.p-dns.test") || address != "dmarc@reports.p-dns.test" {
-		t.Errorf("SharedDMARCPolicy() = %q, %q, want _dmarc.reports.p-dns.test and dmarc@reports.p-dns.test", policy, address)
+	if policy, address := f.cfg.SharedDMARCPolicy(); policy != mustName("_dmarc.reports.p-dns.test") ||
+		address != "dmarc@reports.p-dns.test" {
+		t.Errorf("SharedDMARCPolicy() = %q, %q, want _dmarc.reports.p-dns.test and dmarc@reports.p-dns.test",
+			policy, address)
 	}
 	for label, address := range map[string]string{"face1": "203.0.113.1", "face2": "203.0.113.2"} {
 		f.MustApply(newPutSecondary(label, address))
@@ -141,7 +161,14 @@ func TestSharedDMARCPolicyRequiresMX(t *testing.T) {
 	if policy, address := f.cfg.SharedDMARCPolicy(); policy != "" || address != "" {
 		t.Errorf("with hidden nodes: SharedDMARCPolicy() = %q, %q, want empty results", policy, address)
 	}
-	f.MustApply(putRecordsCommand{mustName("p-dns.test"), []zone.RRset{{Owner: mustName("reports.p-dns.test"), Type: zone.TypeMX, TTL: 300, Data: [][]byte{append([]byte{0, 5}, mustName("mx.example")...)}}}})
+	f.MustApply(putRecordsCommand{mustName("p-dns.test"), []zone.RRset{
+		{
+			Owner: mustName("reports.p-dns.test"),
+			Type:  zone.TypeMX,
+			TTL:   300,
+			Data:  [][]byte{append([]byte{0, 5}, mustName("mx.example")...)},
+		},
+	}})
 	if policy, _ := f.cfg.SharedDMARCPolicy(); policy == "" {
 		t.Error("with an operator's MX record: SharedDMARCPolicy() returned no policy, want one")
 	}

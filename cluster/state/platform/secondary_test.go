@@ -40,7 +40,11 @@ func TestSecondaryLifecycleUpdatesNSRecords(t *testing.T) {
 		}
 	}
 	checkNotify("203.0.113.54")
-	f.MustApply(PutSecondary{Name: "backup", Addresses: mustAddresses("203.0.113.54"), NotifyTargets: mustAddresses("203.0.113.99")})
+	f.MustApply(PutSecondary{
+		Name:          "backup",
+		Addresses:     mustAddresses("203.0.113.54"),
+		NotifyTargets: mustAddresses("203.0.113.99"),
+	})
 	checkNotify("203.0.113.99")
 	check("separate NOTIFY address", nodeNS+" backup.p-dns.test.", "203.0.113.54")
 	f.MustApply(RecordSecondaryStatus{Name: "backup", MarkedDown: new(true)})
@@ -135,14 +139,16 @@ func TestSecondaryAddressChangeAwaitsVerification(t *testing.T) {
 
 	move("203.0.113.45")
 	check("mistyped address", "203.0.113.53", true)
-	f.MustReject(PutNameServer{Label: "ns1", Addresses: mustAddresses("203.0.113.45")}, apply.KindConflict, "addresses", "secondary backup")
+	f.MustReject(PutNameServer{Label: "ns1", Addresses: mustAddresses("203.0.113.45")},
+		apply.KindConflict, "addresses", "secondary backup")
 	move("203.0.113.54")
 	configured, _ := f.cfg.Secondary("backup")
 	verify("203.0.113.45")
 	check("superseded address verified", "203.0.113.53", true)
 	verify("203.0.113.54")
 	check("new address verified", "203.0.113.54", true)
-	if got, _ := f.cfg.Secondary("backup"); got.ETag() != configured.ETag() || got.ETag() == original.ETag() || len(got.PendingAddresses) != 0 {
+	got, _ := f.cfg.Secondary("backup")
+	if got.ETag() != configured.ETag() || got.ETag() == original.ETag() || len(got.PendingAddresses) != 0 {
 		t.Errorf("after the move: secondary = %+v, want no PendingAddresses and the ETag from when the move was requested", got)
 	}
 	move("203.0.113.55")
@@ -186,23 +192,39 @@ func TestNewSigningSecondaryResetsFullySigned(t *testing.T) {
 
 func TestSecondaryNameConflicts(t *testing.T) {
 	f := newFixture(t)
-	f.MustApply(putRecordsCommand{mustName("p-dns.example"), []zone.RRset{mustRRset("www.p-dns.example", zone.TypeA, 300, "192.0.2.1")}})
-	f.MustApply(putRecordsCommand{mustName("p-dns.test"), []zone.RRset{mustRRset("a.b.p-dns.test", zone.TypeA, 300, "192.0.2.1")}})
+	f.MustApply(putRecordsCommand{mustName("p-dns.example"),
+		[]zone.RRset{mustRRset("www.p-dns.example", zone.TypeA, 300, "192.0.2.1")}})
+	f.MustApply(putRecordsCommand{mustName("p-dns.test"),
+		[]zone.RRset{mustRRset("a.b.p-dns.test", zone.TypeA, 300, "192.0.2.1")}})
 	f.domainIDByBoundName[mustName("rp.mail.p-dns.test")] = "its-id"
 	f.tombstonedNames = []zone.Name{mustName("old.p-dns.test")}
 	f.MustApply(newPutSecondary("backup", "203.0.113.53"))
 
 	for label, wantText := range map[string]string{
-		"ns3": "managed", "ns100": "managed", "dkim": "managed", "spf": "managed", "": "a-z", "a.b": "a-z", "Backup": "a-z",
-		strings.Repeat("a", maxSecondaryNameLen+1): "at most 50", strings.Repeat("a", 26): "ID",
+		"ns3":    "managed",
+		"ns100":  "managed",
+		"dkim":   "managed",
+		"spf":    "managed",
+		"":       "a-z",
+		"a.b":    "a-z",
+		"Backup": "a-z",
+		strings.Repeat("a", maxSecondaryNameLen+1): "at most 50",
+		strings.Repeat("a", 26):                    "ID",
 	} {
 		f.MustReject(newPutSecondary(label, "203.0.113.54"), apply.KindInvalid, "name", wantText)
 	}
-	for label, wantText := range map[string]string{"www": "www.p-dns.example", "b": "a.b.p-dns.test", "mail": "its-id", "old": "deleted domain"} {
-		f.MustReject(newPutSecondary(label, "203.0.113.54"), apply.KindConflict, "name", wantText, "choose another name")
+	for label, wantText := range map[string]string{
+		"www":  "www.p-dns.example",
+		"b":    "a.b.p-dns.test",
+		"mail": "its-id",
+		"old":  "deleted domain",
+	} {
+		f.MustReject(newPutSecondary(label, "203.0.113.54"),
+			apply.KindConflict, "name", wantText, "choose another name")
 	}
 	for _, owner := range []string{"backup.p-dns.test", "x.y.backup.p-dns.test"} {
-		f.MustReject(putRecordsCommand{mustName("p-dns.test"), []zone.RRset{mustRRset(owner, zone.TypeTXT, 300, "x")}}, apply.KindConflict, "name", "secondary backup")
+		f.MustReject(putRecordsCommand{mustName("p-dns.test"), []zone.RRset{mustRRset(owner, zone.TypeTXT, 300, "x")}},
+			apply.KindConflict, "name", "secondary backup")
 	}
 	clear(f.domainIDByBoundName)
 	f.tombstonedNames = []zone.Name{mustName("rp.mail.p-dns.test")}
@@ -214,9 +236,11 @@ func TestSecondaryAddressValidation(t *testing.T) {
 	f.MustReject(newPutSecondary("backup", "192.0.2.53"), apply.KindConflict, "addresses", "ns1")
 	f.MustReject(PutSecondary{Name: "backup", Secret: tsigSecret("backup")}, apply.KindInvalid, "addresses")
 	f.MustReject(PutSecondary{Name: "backup", Addresses: mustAddresses("203.0.113.53")}, apply.KindNotFound, "name")
-	f.MustReject(PutSecondary{Name: "backup", Addresses: mustAddresses("203.0.113.53"), Secret: tsigSecret("other")}, apply.KindInvalid, "secret", "secondary-backup")
+	f.MustReject(PutSecondary{Name: "backup", Addresses: mustAddresses("203.0.113.53"), Secret: tsigSecret("other")},
+		apply.KindInvalid, "secret", "secondary-backup")
 	f.MustApply(newPutSecondary("backup", "203.0.113.53"))
-	f.MustReject(PutNameServer{Label: "ns1", Addresses: mustAddresses("203.0.113.53")}, apply.KindConflict, "addresses", "secondary backup")
+	f.MustReject(PutNameServer{Label: "ns1", Addresses: mustAddresses("203.0.113.53")},
+		apply.KindConflict, "addresses", "secondary backup")
 	for n := range maxSecondaries - 1 {
 		f.MustApply(newPutSecondary("s"+strconv.Itoa(n), "203.0.113.60"))
 	}

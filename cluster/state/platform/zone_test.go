@@ -41,7 +41,8 @@ func TestPutAndDropZone(t *testing.T) {
 	for i := range MaxZones - 1 {
 		f.MustApply(PutZone{Apex: mustName(fmt.Sprintf("more%d.test", i)), Contact: contact})
 	}
-	f.MustReject(PutZone{Apex: mustName("toomany.test"), Contact: contact}, apply.KindInvalid, "zone", fmt.Sprint(MaxZones))
+	f.MustReject(PutZone{Apex: mustName("toomany.test"), Contact: contact},
+		apply.KindInvalid, "zone", fmt.Sprint(MaxZones))
 	if p, _ := f.cfg.ZoneByApex(mustName("more0.test")); p.Number != 4 {
 		t.Errorf("new zone has number %d, want 4, because numbers are never reused", p.Number)
 	}
@@ -70,7 +71,8 @@ func TestPutRecordsValidation(t *testing.T) {
 		{"unused name server label", mustRRset("x.ns9.p-dns.test", zone.TypeA, 300, "192.0.2.9"), "name"},
 		{"below dkim", mustRRset("x.y.dkim.p-dns.test", zone.TypeTXT, 300, "x"), "name"},
 		{"click", mustRRset("click.p-dns.test", zone.TypeA, 300, "192.0.2.9"), "name"},
-		{"report authorization name", mustRRset("c.test._report._dmarc.in.p-dns.test", zone.TypeTXT, 300, "v=DMARC1"), "name"},
+		{"report authorization name",
+			mustRRset("c.test._report._dmarc.in.p-dns.test", zone.TypeTXT, 300, "v=DMARC1"), "name"},
 		{"NS at the apex", mustRRset("p-dns.test", zone.TypeNS, 300, "ns.test."), "values"},
 		{"beside a CNAME", mustRRset("a.p-dns.test", zone.TypeA, 300, "192.0.2.9"), "type"},
 	} {
@@ -81,8 +83,10 @@ func TestPutRecordsValidation(t *testing.T) {
 	}
 	f.T = t
 	f.MustApply(put(mustRRset("ns0.p-dns.test", zone.TypeA, 300, "192.0.2.9"))) // ns0 is not a name server label
-	f.MustReject(putRecordsCommand{mustName("none.test"), []zone.RRset{mustRRset("x.none.test", zone.TypeA, 300, "192.0.2.9")}}, apply.KindNotFound, "zone")
-	f.MustReject(putRecordsCommand{"\x09", []zone.RRset{mustRRset("x.none.test", zone.TypeA, 300, "192.0.2.9")}}, apply.KindInvalid, "zone")
+	f.MustReject(putRecordsCommand{mustName("none.test"),
+		[]zone.RRset{mustRRset("x.none.test", zone.TypeA, 300, "192.0.2.9")}}, apply.KindNotFound, "zone")
+	f.MustReject(putRecordsCommand{"\x09", []zone.RRset{mustRRset("x.none.test", zone.TypeA, 300, "192.0.2.9")}},
+		apply.KindInvalid, "zone")
 }
 
 // DNSSEC is turned on and off according to how long resolvers may cache the parent's earlier

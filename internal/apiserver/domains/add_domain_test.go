@@ -37,16 +37,20 @@ func TestAddDomainReturnsSetupLink(t *testing.T) {
 	}
 	again := servertest.Decode[api.AddDomainResult](h, h.MustDo(http.StatusOK, "POST", "/v1/domains", body))
 	if again.ID != first.ID || again.SetupURL == "" {
-		t.Errorf("repeated request returned domain %s with link %q, want %s with a link", again.ID, again.SetupURL, first.ID)
+		t.Errorf("repeated request returned domain %s with link %q, want %s with a link",
+			again.ID, again.SetupURL, first.ID)
 	}
 	if a := h.DoAs("link", "PUT", "/v1/setup/mode", `{"mode":"delegated"}`); a.Code != http.StatusOK {
 		t.Errorf("switch to delegated mode = %d %s, want 200", a.Code, a.Body)
 	}
 	again = servertest.Decode[api.AddDomainResult](h, h.MustDo(http.StatusOK, "POST", "/v1/domains", body))
 	if again.ID != first.ID || again.Mode != api.ModeDelegated || again.Domain.Name != "send.initech.example" {
-		t.Errorf("request repeated after a mode change returned %s in mode %s, want %s in mode delegated", again.ID, again.Mode, first.ID)
+		t.Errorf("request repeated after a mode change returned %s in mode %s, want %s in mode delegated",
+			again.ID, again.Mode, first.ID)
 	}
-	if other := servertest.Decode[api.AddDomainResult](h, h.MustDo(http.StatusCreated, "POST", "/v1/domains", `{"tenant":"acme","from":"initech.example"}`)); other.ID == first.ID {
+	other := servertest.Decode[api.AddDomainResult](h,
+		h.MustDo(http.StatusCreated, "POST", "/v1/domains", `{"tenant":"acme","from":"initech.example"}`))
+	if other.ID == first.ID {
 		t.Error("another tenant got the same domain, want its own")
 	}
 }
@@ -57,12 +61,15 @@ func TestAddDomainIgnoresRelatedDomains(t *testing.T) {
 	h := newFixture(t)
 	h.AddTenants("7731")
 	const typed = `{"tenant":"7731","from":"ada@initech.example"}`
-	first := servertest.Decode[api.AddDomainResult](h, h.MustDo(http.StatusCreated, "POST", "/v1/domains", `{"tenant":"7731","from":"send.initech.example"}`))
+	first := servertest.Decode[api.AddDomainResult](h,
+		h.MustDo(http.StatusCreated, "POST", "/v1/domains", `{"tenant":"7731","from":"send.initech.example"}`))
 	second := servertest.Decode[api.AddDomainResult](h, h.MustDo(http.StatusCreated, "POST", "/v1/domains", typed))
 	if "send."+second.Domain.Name != first.Domain.Name || second.Mode != api.ModeCNAME {
-		t.Errorf("POST %s returned %s in mode %s, want the parent of %s in mode cname", typed, second.Domain.Name, second.Mode, first.Domain.Name)
+		t.Errorf("POST %s returned %s in mode %s, want the parent of %s in mode cname",
+			typed, second.Domain.Name, second.Mode, first.Domain.Name)
 	}
-	if again := servertest.Decode[api.AddDomainResult](h, h.MustDo(http.StatusOK, "POST", "/v1/domains", typed)); again.ID != second.ID {
+	again := servertest.Decode[api.AddDomainResult](h, h.MustDo(http.StatusOK, "POST", "/v1/domains", typed))
+	if again.ID != second.ID {
 		t.Errorf("repeated POST %s returned %s, want %s", typed, again.Domain.Name, second.Domain.Name)
 	}
 }
@@ -85,10 +92,12 @@ func TestRejectedAddDomainChangesNothing(t *testing.T) {
 			t.Errorf("POST %s changed the state, want no change", body)
 		}
 	}
-	if a := h.DoAs("app", "POST", "/v1/domains", `{"from":"customer.example"}`); a.Code != http.StatusUnprocessableEntity || a.Problem.Field != "tenant" {
+	a := h.DoAs("app", "POST", "/v1/domains", `{"from":"customer.example"}`)
+	if a.Code != http.StatusUnprocessableEntity || a.Problem.Field != "tenant" {
 		t.Errorf("adding a domain without a tenant = %d %s, want 422 for field tenant", a.Code, a.Body)
 	}
-	if d := servertest.Decode[api.AddDomainResult](h, h.DoAs("app", "POST", "/v1/domains", `{"tenant":"acme","from":"customer.example"}`)); d.Tenant != "acme" || d.SetupURLWarning == "" {
+	if d := servertest.Decode[api.AddDomainResult](h, h.DoAs("app", "POST", "/v1/domains",
+		`{"tenant":"acme","from":"customer.example"}`)); d.Tenant != "acme" || d.SetupURLWarning == "" {
 		t.Errorf("added domain = %+v, want tenant acme and a warning", d)
 	}
 }

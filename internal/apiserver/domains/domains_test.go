@@ -33,12 +33,16 @@ func TestInvalidDomainNameHasReasonCode(t *testing.T) {
 		{"co.uk", api.ModeCNAME, api.ReasonPublicSuffix},
 		{"co.uk", api.ModeDelegated, api.ReasonPublicSuffix},
 	} {
-		a := h.Do("POST", "/v1/domains", servertest.MustJSON(t, api.NewDomain{Tenant: "acme", FromAddress: c.domain, Mode: c.mode}))
-		if a.Code != http.StatusUnprocessableEntity || a.Problem.Code != api.CodeInvalid || a.Problem.InvalidDomainReason != c.reason {
-			t.Errorf("adding %s in mode %s = %d %s, want 422 with reason %s", c.domain, c.mode, a.Code, a.Body, c.reason)
+		a := h.Do("POST", "/v1/domains",
+			servertest.MustJSON(t, api.NewDomain{Tenant: "acme", FromAddress: c.domain, Mode: c.mode}))
+		if a.Code != http.StatusUnprocessableEntity || a.Problem.Code != api.CodeInvalid ||
+			a.Problem.InvalidDomainReason != c.reason {
+			t.Errorf("adding %s in mode %s = %d %s, want 422 with reason %s",
+				c.domain, c.mode, a.Code, a.Body, c.reason)
 		}
 	}
-	if a := h.Do("POST", "/v1/domains", `{"tenant":"acme","from":"co.uk","pool":"x"}`); a.Problem.Field != "pool" || a.Problem.InvalidDomainReason != "" {
+	if a := h.Do("POST", "/v1/domains", `{"tenant":"acme","from":"co.uk","pool":"x"}`); a.Problem.Field != "pool" ||
+		a.Problem.InvalidDomainReason != "" {
 		t.Errorf("adding a domain with an unknown pool = %s, want an error for field pool without a reason code", a.Body)
 	}
 }
@@ -50,7 +54,8 @@ func TestAddDomainReturnsRequiredRecords(t *testing.T) {
 		`{"tenant":"acme","from":"Send.Customer.Example.","mode":"delegated","pool":"default"}`)
 	d := servertest.Decode[api.Domain](h, a)
 	if a.Header().Get("Location") != "/v1/domains/"+d.ID || a.Header().Get("ETag") == "" {
-		t.Errorf("Location = %q, ETag = %q, want /v1/domains/%s and an ETag", a.Header().Get("Location"), a.Header().Get("ETag"), d.ID)
+		t.Errorf("Location = %q, ETag = %q, want /v1/domains/%s and an ETag",
+			a.Header().Get("Location"), a.Header().Get("ETag"), d.ID)
 	}
 	if d.Name != "send.customer.example" || d.Tenant != "acme" {
 		t.Errorf("added domain = %+v, want send.customer.example of acme", d)
@@ -68,8 +73,28 @@ func TestAddDomainReturnsRequiredRecords(t *testing.T) {
 		t.Errorf("added domain = %+v, want it unable to send", d)
 	}
 	want := []api.Record{
-		{Name: "send.customer.example", Type: "NS", Value: d.ID + ".ns1.p-dns.test.", TTL: 3600, Zone: "customer.example", RelativeName: "send", Purpose: api.PurposeDelegation, Status: api.RecordMissing, Fix: api.FixAdd},
-		{Name: "send.customer.example", Type: "NS", Value: d.ID + ".ns2.p-dns.test.", TTL: 3600, Zone: "customer.example", RelativeName: "send", Purpose: api.PurposeDelegation, Status: api.RecordMissing, Fix: api.FixAdd},
+		{
+			Name:         "send.customer.example",
+			Type:         "NS",
+			Value:        d.ID + ".ns1.p-dns.test.",
+			TTL:          3600,
+			Zone:         "customer.example",
+			RelativeName: "send",
+			Purpose:      api.PurposeDelegation,
+			Status:       api.RecordMissing,
+			Fix:          api.FixAdd,
+		},
+		{
+			Name:         "send.customer.example",
+			Type:         "NS",
+			Value:        d.ID + ".ns2.p-dns.test.",
+			TTL:          3600,
+			Zone:         "customer.example",
+			RelativeName: "send",
+			Purpose:      api.PurposeDelegation,
+			Status:       api.RecordMissing,
+			Fix:          api.FixAdd,
+		},
 	}
 	if len(d.Records) != 2 || d.Records[0] != want[0] || d.Records[1] != want[1] {
 		t.Errorf("records = %+v, want %+v", d.Records, want)
@@ -81,7 +106,8 @@ func TestAddDomainReturnsRequiredRecords(t *testing.T) {
 		t.Errorf("key in the details = %+v, want an RSA public key", k)
 	}
 	if n := len(h.WaitedIndexes); n != 1 || a.Header().Get("Authd-Raft-Index") != fmt.Sprint(h.WaitedIndexes[0]) {
-		t.Errorf("waited for indexes %v, want only Authd-Raft-Index %s", h.WaitedIndexes, a.Header().Get("Authd-Raft-Index"))
+		t.Errorf("waited for indexes %v, want only Authd-Raft-Index %s",
+			h.WaitedIndexes, a.Header().Get("Authd-Raft-Index"))
 	}
 	actor := h.ProposalActors[len(h.ProposalActors)-1]
 	if actor.ID == "" || actor.ClientAddress != "192.0.2.1" || actor.Reason != "signup" {
@@ -99,7 +125,8 @@ func TestCNAMEDomainListsFiveRecords(t *testing.T) {
 		}
 		names = append(names, r.Name)
 	}
-	if got := strings.Join(names, " "); got != "k1._domainkey.customer.example k2._domainkey.customer.example k3._domainkey.customer.example k-bounce.customer.example links.customer.example" {
+	got := strings.Join(names, " ")
+	if got != "k1._domainkey.customer.example k2._domainkey.customer.example k3._domainkey.customer.example k-bounce.customer.example links.customer.example" {
 		t.Errorf("record names = %s, want k1 to k3 below _domainkey, k-bounce and links", got)
 	}
 	if d.State != api.DomainVerified || !h.CanSend(d) {
@@ -148,7 +175,8 @@ func TestListDomainsPagesAndFilters(t *testing.T) {
 	}
 	inOrder := []string{}
 	for cursor, more := "", true; more; more = cursor != "" {
-		list := servertest.Decode[api.DomainList](h, h.MustDo(http.StatusOK, "GET", "/v1/domains?limit=3&cursor="+cursor, ""))
+		list := servertest.Decode[api.DomainList](h,
+			h.MustDo(http.StatusOK, "GET", "/v1/domains?limit=3&cursor="+cursor, ""))
 		for _, d := range list.Items {
 			inOrder = append(inOrder, d.Name)
 		}
@@ -157,8 +185,15 @@ func TestListDomainsPagesAndFilters(t *testing.T) {
 	if len(inOrder) != 8 || !slices.IsSorted(inOrder[:7]) || inOrder[7] != "send.customer2.example" {
 		t.Errorf("all domains = %q, want 8 sorted by name", inOrder)
 	}
-	for query, want := range map[string]int{"state=pending": 1, "state=verified": 7, "state=deleting": 0, "pool=default": 8, "pool=both": 0} {
-		if list := servertest.Decode[api.DomainList](h, h.MustDo(http.StatusOK, "GET", "/v1/domains?"+query, "")); len(list.Items) != want {
+	for query, want := range map[string]int{
+		"state=pending":  1,
+		"state=verified": 7,
+		"state=deleting": 0,
+		"pool=default":   8,
+		"pool=both":      0,
+	} {
+		list := servertest.Decode[api.DomainList](h, h.MustDo(http.StatusOK, "GET", "/v1/domains?"+query, ""))
+		if len(list.Items) != want {
 			t.Errorf("GET /v1/domains?%s listed %d domains, want %d", query, len(list.Items), want)
 		}
 	}
@@ -185,7 +220,8 @@ func TestOtherListsArePaginated(t *testing.T) {
 			}
 		}
 		if total != len(all.Items) || total < 2 || all.Next != "" {
-			t.Errorf("%s has %d items page by page and %d on one page, want the same number, at least 2", path, total, len(all.Items))
+			t.Errorf("%s has %d items page by page and %d on one page, want the same number, at least 2",
+				path, total, len(all.Items))
 		}
 	}
 }
@@ -205,7 +241,8 @@ func TestPatchDomainChangesOnlyGivenFields(t *testing.T) {
 	if got := h.GetDetails(d.ID).SigningScope; got != "customer.example" {
 		t.Errorf("signing scope after a reset = %s, want customer.example", got)
 	}
-	if kept := servertest.Decode[api.Domain](h, h.MustDo(http.StatusOK, "GET", "/v1/domains/"+d.ID, "")); kept.DMARCPolicy == "" || kept.Pool != "both" {
+	kept := servertest.Decode[api.Domain](h, h.MustDo(http.StatusOK, "GET", "/v1/domains/"+d.ID, ""))
+	if kept.DMARCPolicy == "" || kept.Pool != "both" {
 		t.Errorf("domain = %+v, want the omitted policy and pool unchanged", kept)
 	}
 }
@@ -284,7 +321,8 @@ func TestVerifyCommitsObservedDelegation(t *testing.T) {
 	if v := verify(rival.ID); v.State != api.DomainVerified || v.Tenant != "globex" {
 		t.Errorf("verify of the other tenant's domain = %+v, want it verified for globex", v)
 	}
-	if d := servertest.Decode[api.Domain](h, h.MustDo(http.StatusOK, "GET", "/v1/domains/"+d.ID, "")); d.State != api.DomainLost || h.CanSend(d) {
+	if d := servertest.Decode[api.Domain](h,
+		h.MustDo(http.StatusOK, "GET", "/v1/domains/"+d.ID, "")); d.State != api.DomainLost || h.CanSend(d) {
 		t.Errorf("previous domain = %+v, want it lost and unable to sign", d)
 	}
 }
@@ -316,7 +354,8 @@ func TestDNSQueriesAreChargedToDomainTenant(t *testing.T) {
 	d := h.AddDomain("acme", "send.customer.example", api.ModeDelegated)
 	other := h.AddDomain("globex", "send.other.example", api.ModeDelegated)
 	acme, _ := h.State().Accounts().Tenant("acme")
-	h.Handler.RateLimiter().Spend(domains.QueryLimitKeyPrefix+"acme", domains.QueriesPerAllowedChange*acme.HourlyChangeLimit(), h.Now)
+	h.Handler.RateLimiter().Spend(domains.QueryLimitKeyPrefix+"acme",
+		domains.QueriesPerAllowedChange*acme.HourlyChangeLimit(), h.Now)
 	h.Handler.RateLimiter().ChargeTenantExtra(domains.QueryLimitKeyPrefix, domains.QueriesPerAllowedChange, acme, 700)
 	for range 2 {
 		// The limit applies even to requests with the platform's own token.
@@ -355,10 +394,14 @@ func TestSetAndDeleteExtraRecords(t *testing.T) {
 	h := newFixture(t)
 	d := h.AddDelegatedDomain("acme", "send.customer.example")
 	base := "/v1/records/send.customer.example"
-	h.MustDo(http.StatusOK, "PATCH", base, servertest.RecordPatch("default._bimi/TXT", `{"ttl":300,"values":["v=BIMI1; l=https://customer.example/logo.svg"]}`))
-	h.MustDo(http.StatusOK, "PATCH", base, servertest.RecordPatch("@/CAA", `{"ttl":300,"values":["0 issue \"ca.example\""]}`))
-	h.MustDo(http.StatusOK, "PATCH", base, servertest.RecordPatch("absolute.send.customer.example./A", `{"ttl":300,"values":["192.0.2.2","192.0.2.1"]}`))
-	h.MustDo(http.StatusOK, "PATCH", base, servertest.RecordPatch("sub/NS", `{"ttl":300,"values":["ns.example.test."]}`))
+	h.MustDo(http.StatusOK, "PATCH", base, servertest.RecordPatch("default._bimi/TXT",
+		`{"ttl":300,"values":["v=BIMI1; l=https://customer.example/logo.svg"]}`))
+	h.MustDo(http.StatusOK, "PATCH", base,
+		servertest.RecordPatch("@/CAA", `{"ttl":300,"values":["0 issue \"ca.example\""]}`))
+	h.MustDo(http.StatusOK, "PATCH", base,
+		servertest.RecordPatch("absolute.send.customer.example./A", `{"ttl":300,"values":["192.0.2.2","192.0.2.1"]}`))
+	h.MustDo(http.StatusOK, "PATCH", base,
+		servertest.RecordPatch("sub/NS", `{"ttl":300,"values":["ns.example.test."]}`))
 	got := map[string]api.RRset{}
 	for _, r := range servertest.Decode[api.RecordList](h, h.MustDo(http.StatusOK, "GET", base, "")).Items {
 		got[r.Name+" "+r.Type] = r
@@ -381,7 +424,8 @@ func TestSetAndDeleteExtraRecords(t *testing.T) {
 	}
 	h.MustDo(http.StatusOK, "PATCH", base, servertest.RecordDeletion("sub/NS"))
 	h.MustDo(http.StatusOK, "PATCH", base, servertest.RecordDeletion("sub/NS"))
-	if remaining := servertest.Decode[api.RecordList](h, h.MustDo(http.StatusOK, "GET", base, "")).Items; len(remaining) != 3 {
+	remaining := servertest.Decode[api.RecordList](h, h.MustDo(http.StatusOK, "GET", base, "")).Items
+	if len(remaining) != 3 {
 		t.Errorf("records after a deletion = %+v, want 3", remaining)
 	}
 }
@@ -389,7 +433,8 @@ func TestSetAndDeleteExtraRecords(t *testing.T) {
 func TestPlatformZoneLifecycle(t *testing.T) {
 	h := newFixture(t)
 	base := "/v1/zones/p-dns.test"
-	h.MustDo(http.StatusOK, "PATCH", "/v1/records/p-dns.test", servertest.RecordPatch("mx1/A", `{"ttl":3600,"values":["192.0.2.25"]}`))
+	h.MustDo(http.StatusOK, "PATCH", "/v1/records/p-dns.test",
+		servertest.RecordPatch("mx1/A", `{"ttl":3600,"values":["192.0.2.25"]}`))
 	z := servertest.Decode[api.Zone](h, h.MustDo(http.StatusOK, "GET", base, ""))
 	if z.Contact != "host.master@p-dns.test" {
 		t.Errorf("zone = %+v, want the contact host.master@p-dns.test", z)
@@ -404,10 +449,12 @@ func TestPlatformZoneLifecycle(t *testing.T) {
 	if again.Contact != z.Contact {
 		t.Errorf("zone after an empty PATCH = %+v, want the same contact", again)
 	}
-	if served := h.MustDo(http.StatusOK, "GET", "/v1/records/p-dns.test?include_generated=true", ""); !strings.Contains(served.Body.String(), `"name":"mx1.p-dns.test."`) {
+	served := h.MustDo(http.StatusOK, "GET", "/v1/records/p-dns.test?include_generated=true", "")
+	if !strings.Contains(served.Body.String(), `"name":"mx1.p-dns.test."`) {
 		t.Errorf("served records = %s, want them to include mx1", served.Body)
 	}
-	if p := servertest.Decode[api.ParentDelegationCheck](h, h.MustDo(http.StatusOK, "GET", base+"/delegation", "")); len(p.Expected.Records) != 4 {
+	if p := servertest.Decode[api.ParentDelegationCheck](h,
+		h.MustDo(http.StatusOK, "GET", base+"/delegation", "")); len(p.Expected.Records) != 4 {
 		t.Errorf("parent check = %+v, want 4 required records", p)
 	}
 	h.MustDo(http.StatusOK, "PATCH", "/v1/records/p-dns.test", servertest.RecordDeletion("mx1/A"))
@@ -440,16 +487,20 @@ func TestSuspendedTenantCannotSign(t *testing.T) {
 	h := newFixture(t)
 	d := h.AddDelegatedDomain("acme", "send.customer.example")
 	before := h.MustDo(http.StatusOK, "GET", "/v1/records/"+d.ID+"?include_generated=true", "").Body.String()
-	if s := servertest.Decode[api.Tenant](h, h.MustDo(http.StatusOK, "PATCH", "/v1/tenants/acme", `{"suspended":true}`)); !s.Suspended {
+	s := servertest.Decode[api.Tenant](h, h.MustDo(http.StatusOK, "PATCH", "/v1/tenants/acme", `{"suspended":true}`))
+	if !s.Suspended {
 		t.Errorf("tenant = %+v, want it suspended", s)
 	}
-	if got := servertest.Decode[api.Domain](h, h.MustDo(http.StatusOK, "GET", "/v1/domains/"+d.ID, "")); h.CanSend(got) {
+	if got := servertest.Decode[api.Domain](h,
+		h.MustDo(http.StatusOK, "GET", "/v1/domains/"+d.ID, "")); h.CanSend(got) {
 		t.Errorf("domain of a suspended tenant = %+v, want it unable to sign", got)
 	}
-	if after := h.MustDo(http.StatusOK, "GET", "/v1/records/"+d.ID+"?include_generated=true", "").Body.String(); after != before {
+	if after := h.MustDo(http.StatusOK, "GET",
+		"/v1/records/"+d.ID+"?include_generated=true", "").Body.String(); after != before {
 		t.Error("suspending the tenant changed the served records")
 	}
-	if s := servertest.Decode[api.Tenant](h, h.MustDo(http.StatusOK, "PATCH", "/v1/tenants/acme", `{"suspended":false}`)); s.Suspended {
+	if s := servertest.Decode[api.Tenant](h,
+		h.MustDo(http.StatusOK, "PATCH", "/v1/tenants/acme", `{"suspended":false}`)); s.Suspended {
 		t.Errorf("tenant = %+v, want it no longer suspended", s)
 	}
 	h.MustDo(http.StatusNotFound, "PATCH", "/v1/tenants/nobody", `{"suspended":true}`)
@@ -478,12 +529,14 @@ func TestWriteReportsConcurrentDomainDeletion(t *testing.T) {
 	h := newFixture(t)
 	h.CommandAfterNextProposal = func(id state.ID) state.Command { return state.DeleteDomain{ID: id, Immediate: true} }
 	a := h.Do("POST", "/v1/domains", `{"tenant":"acme","from":"a.customer.example","mode":"delegated"}`)
-	if a.Code != http.StatusGone || a.Problem.Code != api.CodeGone || !strings.Contains(a.Problem.Detail, "was applied") {
+	if a.Code != http.StatusGone || a.Problem.Code != api.CodeGone ||
+		!strings.Contains(a.Problem.Detail, "was applied") {
 		t.Errorf("POST = %d %s, want 410 stating that the request was carried out", a.Code, a.Body)
 	}
 	d := h.AddDelegatedDomain("acme", "b.customer.example")
 	h.CommandAfterNextProposal = func(id state.ID) state.Command { return state.DeleteDomain{ID: id, Immediate: true} }
-	if a := h.Do("PATCH", "/v1/domains/"+d.ID, `{"pool":"both"}`); a.Code != http.StatusGone || !strings.Contains(a.Problem.Detail, d.ID) {
+	if a := h.Do("PATCH", "/v1/domains/"+d.ID, `{"pool":"both"}`); a.Code != http.StatusGone ||
+		!strings.Contains(a.Problem.Detail, d.ID) {
 		t.Errorf("PATCH = %d %s, want 410 with the domain's ID", a.Code, a.Body)
 	}
 	if a := h.Do("GET", "/v1/domains/"+d.ID, ""); a.Code != http.StatusNotFound {

@@ -57,7 +57,8 @@ func TestRequiredRecordsNeverChange(t *testing.T) {
 			first := h.addAndCheckDomains(requests, dnsSetup)
 			for i, d := range first {
 				if !slices.EqualFunc(d.Records, afterDataLoss[i].Records, func(a, b api.Record) bool { return a.Name == b.Name }) {
-					t.Errorf("%+v: records after a loss of all data = %q, want the names of %q", requests[i], requiredRecords(afterDataLoss[i]), requiredRecords(d))
+					t.Errorf("%+v: records after a loss of all data = %q, want the names of %q",
+						requests[i], requiredRecords(afterDataLoss[i]), requiredRecords(d))
 				}
 			}
 			h.checkRecordsStableForMonth(requests, first)
@@ -123,7 +124,9 @@ func (h *fixture) addAndCheckDomains(requests []addDomainCase, dnsSetup string) 
 		h.setCustomerDNS(r.wantNameOrRejection, dnsSetup)
 		body := servertest.MustJSON(h.T, r.body)
 		if !strings.Contains(r.wantNameOrRejection, ".") {
-			if a := h.Do("POST", "/v1/domains", body); a.Code != http.StatusUnprocessableEntity || a.Problem.InvalidDomainReason != r.wantNameOrRejection || a.Problem.Field != "from" {
+			a := h.Do("POST", "/v1/domains", body)
+			if a.Code != http.StatusUnprocessableEntity ||
+				a.Problem.InvalidDomainReason != r.wantNameOrRejection || a.Problem.Field != "from" {
 				h.Errorf("POST %s = %d %s, want 422 with reason %s", body, a.Code, a.Body, r.wantNameOrRejection)
 			}
 			continue
@@ -134,7 +137,8 @@ func (h *fixture) addAndCheckDomains(requests []addDomainCase, dnsSetup string) 
 		}
 		d := h.addDomain(http.StatusCreated, r.body)
 		if d.Name != r.wantNameOrRejection || len(d.Records) != r.wantNumRecords {
-			h.Errorf("POST %s added %s with %d records, want %s with %d", body, d.Name, len(d.Records), r.wantNameOrRejection, r.wantNumRecords)
+			h.Errorf("POST %s added %s with %d records, want %s with %d",
+				body, d.Name, len(d.Records), r.wantNameOrRejection, r.wantNumRecords)
 		}
 		h.Do("POST", "/v1/domains/"+d.ID+"/verify", "")
 		h.checkSameRecords("after a DNS check", d, h.GetDomainAs("admin", d.ID))
@@ -167,13 +171,15 @@ func (h *fixture) checkRecordsStableForMonth(requests []addDomainCase, first map
 
 func (h *fixture) addDomain(status int, body api.NewDomain) api.Domain {
 	h.Helper()
-	return servertest.Decode[api.AddDomainResult](h, h.MustDo(status, "POST", "/v1/domains", servertest.MustJSON(h.T, body))).Domain
+	return servertest.Decode[api.AddDomainResult](h,
+		h.MustDo(status, "POST", "/v1/domains", servertest.MustJSON(h.T, body))).Domain
 }
 
 func (h *fixture) checkSameRecords(when string, first, current api.Domain) {
 	h.Helper()
 	if !slices.Equal(requiredRecords(current), requiredRecords(first)) {
-		h.Errorf("tenant %s: records %s = %q, want %q", first.Tenant, when, requiredRecords(current), requiredRecords(first))
+		h.Errorf("tenant %s: records %s = %q, want %q",
+			first.Tenant, when, requiredRecords(current), requiredRecords(first))
 	}
 }
 

@@ -24,16 +24,20 @@ func TestListGrants(t *testing.T) {
 	h.AddTenantSigners()
 	delegated := h.AddDomain("acme", "send.customer.example", api.ModeDelegated)
 	cname := h.AddDomain("acme", "customer.example", api.ModeCNAME)
-	h.MustDo(http.StatusOK, "PATCH", "/v1/records/"+delegated.ID, servertest.RecordPatch("@/TXT", `{"values":["proof"]}`))
+	h.MustDo(http.StatusOK, "PATCH", "/v1/records/"+delegated.ID,
+		servertest.RecordPatch("@/TXT", `{"values":["proof"]}`))
 	h.MustDo(http.StatusOK, "PATCH", "/v1/pools/default", `{"tracking":["edge.vendor.example"]}`)
 	recordName := func(purpose api.RecordPurpose) string {
-		return cname.Records[slices.IndexFunc(cname.Records, func(r api.Record) bool { return r.Purpose == purpose })].Name
+		return cname.Records[slices.IndexFunc(cname.Records, func(r api.Record) bool {
+			return r.Purpose == purpose
+		})].Name
 	}
 	for _, tt := range []struct {
 		domain api.Domain
 		want   []string
 	}{
-		{delegated, []string{"record send.customer.example", "spf send.customer.example", "spf bounce.send.customer.example", "spf click.send.customer.example"}},
+		{delegated, []string{"record send.customer.example", "spf send.customer.example",
+			"spf bounce.send.customer.example", "spf click.send.customer.example"}},
 		{cname, []string{"spf " + recordName(api.PurposeBounce), "spf " + recordName(api.PurposeTracking)}},
 	} {
 		grants := h.GetDetails(tt.domain.ID).Grants
@@ -78,7 +82,8 @@ func TestOtherSendersKeyIsExtraRecord(t *testing.T) {
 				id, _ := state.ParseID(d.ID)
 				domain, _ := h.State().Domain(id)
 				served := slices.ContainsFunc(h.State().ServedRRsets(domain), func(s zone.RRset) bool {
-					return s.Owner.Host() == name && strings.Trim(strings.ReplaceAll(s.Values()[0], `" "`, ""), `"`) == value
+					return s.Owner.Host() == name &&
+						strings.Trim(strings.ReplaceAll(s.Values()[0], `" "`, ""), `"`) == value
 				})
 				grants := h.GetDetails(d.ID).Grants
 				listed := slices.ContainsFunc(grants, func(g api.SendAsGrant) bool {
@@ -111,15 +116,19 @@ func TestOtherSendersKeyIsExtraRecord(t *testing.T) {
 
 func TestRevokeCompromisedTokenEdgeCases(t *testing.T) {
 	h := servertest.New(t)
-	compromise := func(id string) servertest.Response { return h.Do("POST", "/v1/tokens/"+id+"/revoke-compromised", "") }
+	compromise := func(id string) servertest.Response {
+		return h.Do("POST", "/v1/tokens/"+id+"/revoke-compromised", "")
+	}
 	if a := compromise("0000000000000000"); a.Code != http.StatusNotFound {
 		t.Errorf("unknown token: status %d, want 404", a.Code)
 	}
-	if reply := servertest.Decode[api.RevokeCompromisedTokenResult](t, compromise(tokenID(t, h, "metrics"))); reply.Rotation != nil {
+	reply := servertest.Decode[api.RevokeCompromisedTokenResult](t, compromise(tokenID(t, h, "metrics")))
+	if reply.Rotation != nil {
 		t.Errorf("metrics token: rotation = %+v, want none", reply.Rotation)
 	}
 	// An admin can report its own token, even if there are no domains.
-	if reply := servertest.Decode[api.RevokeCompromisedTokenResult](t, compromise(tokenID(t, h, "admin"))); reply.Rotation == nil || reply.Review == "" {
+	if reply := servertest.Decode[api.RevokeCompromisedTokenResult](t,
+		compromise(tokenID(t, h, "admin"))); reply.Rotation == nil || reply.Review == "" {
 		t.Errorf("own token: reply = %+v, want a rotation and advice", reply)
 	}
 	h.MustDo(http.StatusUnauthorized, "GET", "/v1/tokens/self", "")
@@ -135,7 +144,8 @@ func TestGrantsListFormerTokens(t *testing.T) {
 	signer := tokenID(t, h, "signer")
 	h.MustDo(http.StatusNoContent, "DELETE", "/v1/tokens/"+signer, "")
 	key := h.GetDetails(d.ID).Grants[0]
-	if !slices.Equal(key.FormerHolderTokenIDs, []string{signer}) || !strings.Contains(key.DescribeHolder(), "formerly token "+signer) {
+	if !slices.Equal(key.FormerHolderTokenIDs, []string{signer}) ||
+		!strings.Contains(key.DescribeHolder(), "formerly token "+signer) {
 		t.Errorf("former tokens = %q (%s), want only %s", key.FormerHolderTokenIDs, key.DescribeHolder(), signer)
 	}
 }

@@ -30,7 +30,8 @@ func TestVerifyTakesEffectAtOnce(t *testing.T) {
 		},
 	} {
 		h := newFixture(t)
-		d := h.addDomain(http.StatusCreated, api.NewDomain{Tenant: "acme", FromAddress: "shop.example", Mode: "delegated"})
+		d := h.addDomain(http.StatusCreated,
+			api.NewDomain{Tenant: "acme", FromAddress: "shop.example", Mode: "delegated"})
 		h.SetDNSVerification(true)
 		h.SetCustomerRecords(d, "")
 		change(h.DNS)

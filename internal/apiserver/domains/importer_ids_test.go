@@ -24,15 +24,18 @@ func TestImportRecoversIDsFromCustomerDNS(t *testing.T) {
 		return fmt.Sprintf("k%d-%s._domainkey.%s", i+1, suffixes[domain], domain)
 	}
 	h.DNS.CNAMEs = map[string]string{
-		key(0, "shop.example"): "k1." + otherID + ".dkim.p-dns.test", key(1, "shop.example"): "k2." + ownID + ".dkim.p-dns.test",
-		key(0, "old.example"): "s1.u42.p-dns.test", key(0, "far.example"): "k1." + ownID + ".dkim.gone.example",
+		key(0, "shop.example"): "k1." + otherID + ".dkim.p-dns.test",
+		key(1, "shop.example"): "k2." + ownID + ".dkim.p-dns.test",
+		key(0, "old.example"):  "s1.u42.p-dns.test",
+		key(0, "far.example"):  "k1." + ownID + ".dkim.gone.example",
 	}
 	h.DNS.NS = []zone.Name{servertest.MustName(ownID + ".ns9.p-dns.test")}
 	item := `{"tenant":"acme","domain":%q,"mode":%q,"pool":"default"%s}`
 	find := func(domain, mode string) api.RecoveredDomainID {
 		t.Helper()
 		before := h.EncodedState()
-		out := servertest.Decode[api.RecoveredDomainIDList](h, h.MustDo(http.StatusOK, "POST", "/v1/import/recover-ids", `{"items":[`+fmt.Sprintf(item, domain, mode, "")+`]}`))
+		out := servertest.Decode[api.RecoveredDomainIDList](h, h.MustDo(http.StatusOK, "POST",
+			"/v1/import/recover-ids", `{"items":[`+fmt.Sprintf(item, domain, mode, "")+`]}`))
 		if string(h.EncodedState()) != string(before) || len(out.Results) != 1 {
 			t.Errorf("finding the ID of %s = %+v, want one result and no change to the state", domain, out)
 		}
@@ -55,7 +58,8 @@ func TestImportRecoversIDsFromCustomerDNS(t *testing.T) {
 	if f := find("far.example", "cname"); !slices.Equal(f.MissingZonesAndNameservers, []string{"zone gone.example"}) {
 		t.Errorf("result for far.example = %+v, want zone gone.example missing", f)
 	}
-	if f := find("send.far.example", "delegated"); !slices.Equal(f.MissingZonesAndNameservers, []string{"nameserver ns9"}) {
+	f := find("send.far.example", "delegated")
+	if !slices.Equal(f.MissingZonesAndNameservers, []string{"nameserver ns9"}) {
 		t.Errorf("result for send.far.example = %+v, want name server ns9 missing", f)
 	}
 	if f := find("old.example", "cname"); f.Status != "not_found" || !strings.Contains(f.Detail, "s1.u42.p-dns.test") {
@@ -68,11 +72,14 @@ func TestImportRecoversIDsFromCustomerDNS(t *testing.T) {
 		t.Errorf("result for *.example = %+v, want status refused with detail", f)
 	}
 
-	body := fmt.Sprintf(`{"items":[`+item+`]}`, "shop.example", "cname", fmt.Sprintf(`,"recovered_id":%q,"existing_target_names":[%q]`, ownID, copied[0]))
-	if out := servertest.Decode[api.ImportBatchResult](h, h.MustDo(http.StatusOK, "POST", "/v1/import", body)); out.AddedCount != 1 || out.Results[0].DomainID != ownID {
+	body := fmt.Sprintf(`{"items":[`+item+`]}`, "shop.example", "cname",
+		fmt.Sprintf(`,"recovered_id":%q,"existing_target_names":[%q]`, ownID, copied[0]))
+	if out := servertest.Decode[api.ImportBatchResult](h,
+		h.MustDo(http.StatusOK, "POST", "/v1/import", body)); out.AddedCount != 1 || out.Results[0].DomainID != ownID {
 		t.Fatalf("import = %+v, want one domain added with ID %s", out, ownID)
 	}
-	if d := servertest.Decode[api.Domain](h, h.MustDo(http.StatusOK, "GET", "/v1/domains/"+ownID, "")); d.Records[1].Value != copied[0]+"." {
+	if d := servertest.Decode[api.Domain](h,
+		h.MustDo(http.StatusOK, "GET", "/v1/domains/"+ownID, "")); d.Records[1].Value != copied[0]+"." {
 		t.Errorf("records = %+v, want the second to point to %s", d.Records, copied[0])
 	}
 	if f := find("shop.example", "cname"); f.Status != "exists" || f.ID != ownID {

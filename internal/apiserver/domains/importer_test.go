@@ -34,7 +34,8 @@ func newImportFixture(t *testing.T) *fixture {
 
 func TestImportReportsEachItem(t *testing.T) {
 	h := newImportFixture(t)
-	out := servertest.Decode[api.ImportBatchResult](h, h.MustDo(http.StatusOK, "POST", "/v1/import?wait=propagated&reason=migration", importBody(false)))
+	out := servertest.Decode[api.ImportBatchResult](h,
+		h.MustDo(http.StatusOK, "POST", "/v1/import?wait=propagated&reason=migration", importBody(false)))
 	if out.AddedCount != domains.ImportBatchSize+4 || out.RejectedCount != 2 || out.ExistingCount != 0 {
 		t.Errorf("import added %d, rejected %d and found %d existing, want %d, 2 and 0",
 			out.AddedCount, out.RejectedCount, out.ExistingCount, domains.ImportBatchSize+4)
@@ -61,9 +62,11 @@ func TestImportReportsEachItem(t *testing.T) {
 		t.Errorf("problem for the unknown pool = %+v, want field pool", p)
 	}
 	if h.State().DomainCount() != out.AddedCount || len(h.WaitedIndexes) != 1 {
-		t.Errorf("state has %d domains after waiting for indexes %v, want %d and one wait", h.State().DomainCount(), h.WaitedIndexes, out.AddedCount)
+		t.Errorf("state has %d domains after waiting for indexes %v, want %d and one wait",
+			h.State().DomainCount(), h.WaitedIndexes, out.AddedCount)
 	}
-	if list := servertest.Decode[api.TenantList](h, h.MustDo(http.StatusOK, "GET", "/v1/tenants", "")); len(list.Items) != 7 {
+	list := servertest.Decode[api.TenantList](h, h.MustDo(http.StatusOK, "GET", "/v1/tenants", ""))
+	if len(list.Items) != 7 {
 		t.Errorf("listed %d tenants, want 7", len(list.Items))
 	}
 }
@@ -90,9 +93,11 @@ func TestImportReportsInvalidTenant(t *testing.T) {
 
 func TestImportIsIdempotent(t *testing.T) {
 	h := newImportFixture(t)
-	first := servertest.Decode[api.ImportBatchResult](h, h.MustDo(http.StatusOK, "POST", "/v1/import", importBody(false)))
+	first := servertest.Decode[api.ImportBatchResult](h,
+		h.MustDo(http.StatusOK, "POST", "/v1/import", importBody(false)))
 	before := h.EncodedState()
-	again := servertest.Decode[api.ImportBatchResult](h, h.MustDo(http.StatusOK, "POST", "/v1/import?wait=propagated", importBody(false)))
+	again := servertest.Decode[api.ImportBatchResult](h,
+		h.MustDo(http.StatusOK, "POST", "/v1/import?wait=propagated", importBody(false)))
 	if len(h.WaitedIndexes) != 1 || h.WaitedIndexes[0] != h.State().Index() {
 		t.Errorf("waited for indexes %v, want only %d", h.WaitedIndexes, h.State().Index())
 	}
@@ -117,16 +122,20 @@ func TestImportDryRunMatchesRealRun(t *testing.T) {
 	if string(before) != string(h.EncodedState()) || !dry.DryRun {
 		t.Error("the dry run changed the state, or its response is not marked as a dry run")
 	}
-	actual := servertest.Decode[api.ImportBatchResult](h, h.MustDo(http.StatusOK, "POST", "/v1/import", importBody(false)))
+	actual := servertest.Decode[api.ImportBatchResult](h,
+		h.MustDo(http.StatusOK, "POST", "/v1/import", importBody(false)))
 	if dry.AddedCount != actual.AddedCount || dry.RejectedCount != actual.RejectedCount {
-		t.Errorf("dry run added %d and rejected %d, want %d and %d as in the real run", dry.AddedCount, dry.RejectedCount, actual.AddedCount, actual.RejectedCount)
+		t.Errorf("dry run added %d and rejected %d, want %d and %d as in the real run",
+			dry.AddedCount, dry.RejectedCount, actual.AddedCount, actual.RejectedCount)
 	}
 	for i := range dry.Results {
 		if dry.Results[i].Status != actual.Results[i].Status {
-			t.Errorf("line %d: dry run status = %s, want %s", dry.Results[i].Line, dry.Results[i].Status, actual.Results[i].Status)
+			t.Errorf("line %d: dry run status = %s, want %s",
+				dry.Results[i].Line, dry.Results[i].Status, actual.Results[i].Status)
 		}
 	}
-	again := servertest.Decode[api.ImportBatchResult](h, h.MustDo(http.StatusOK, "POST", "/v1/import", importBody(true)))
+	again := servertest.Decode[api.ImportBatchResult](h,
+		h.MustDo(http.StatusOK, "POST", "/v1/import", importBody(true)))
 	if again.ExistingCount != actual.AddedCount || again.AddedCount != 0 {
 		t.Errorf("dry run after the import = %+v, want %d existing and none added", again, actual.AddedCount)
 	}
@@ -179,10 +188,13 @@ func TestImportKeepsTargetsAndKeys(t *testing.T) {
 	item := api.ImportItem{Line: 1,
 		Tenant: "initech", Domain: "old.example", Mode: api.ModeCNAME, Pool: "default",
 		CNAMETargets: &api.CNAMETargets{Bounce: "b1.live.p-dns.test"},
-		ExistingKeys: []api.ExistingPrivateKey{{Selector: "s1", PrivateKey: api.SecretString(keystest.Pair(61).PKCS8())}},
+		ExistingKeys: []api.ExistingPrivateKey{
+			{Selector: "s1", PrivateKey: api.SecretString(keystest.Pair(61).PKCS8())},
+		},
 	}
 	for _, dry := range []bool{true, false} {
-		out := servertest.Decode[api.ImportBatchResult](h, h.MustDo(http.StatusOK, "POST", "/v1/import", servertest.MustJSON(t, api.ImportRequest{Items: []api.ImportItem{item}, DryRun: dry})))
+		out := servertest.Decode[api.ImportBatchResult](h, h.MustDo(http.StatusOK, "POST", "/v1/import",
+			servertest.MustJSON(t, api.ImportRequest{Items: []api.ImportItem{item}, DryRun: dry})))
 		if out.AddedCount != 1 {
 			t.Fatalf("dry run %v: item was not added: %+v", dry, out.Results[0].Problem)
 		}
@@ -206,7 +218,8 @@ func TestImportResumesAfterUnknownOutcome(t *testing.T) {
 		h := newImportFixture(t)
 		h.ProposeErr = cluster.ErrOutcomeUnknown
 		h.ApplyDespiteProposeErr = applied
-		if a := h.Do("POST", "/v1/import", importBody(false)); a.Code != http.StatusServiceUnavailable || a.Problem.Code != "outcome_unknown" {
+		a := h.Do("POST", "/v1/import", importBody(false))
+		if a.Code != http.StatusServiceUnavailable || a.Problem.Code != "outcome_unknown" {
 			t.Fatalf("import = %d %s, want 503 outcome_unknown", a.Code, a.Body)
 		}
 		existing := h.State().DomainCount()
@@ -214,7 +227,8 @@ func TestImportResumesAfterUnknownOutcome(t *testing.T) {
 			t.Errorf("applied = %v: state has %d domains, want some only if the batch was applied", applied, existing)
 		}
 		h.ProposeErr = nil
-		out := servertest.Decode[api.ImportBatchResult](h, h.MustDo(http.StatusOK, "POST", "/v1/import", importBody(false)))
+		out := servertest.Decode[api.ImportBatchResult](h,
+			h.MustDo(http.StatusOK, "POST", "/v1/import", importBody(false)))
 		if out.ExistingCount != existing || out.AddedCount+out.ExistingCount != domains.ImportBatchSize+4 {
 			t.Errorf("repeated import added %d and found %d existing, want %d existing and %d in all",
 				out.AddedCount, out.ExistingCount, existing, domains.ImportBatchSize+4)
@@ -236,7 +250,8 @@ func TestPartialImportReportsUnknownOutcome(t *testing.T) {
 		}
 	}
 	a := h.Do("POST", "/v1/import", importBody(false))
-	if a.Code != http.StatusServiceUnavailable || a.Problem.Code != api.CodeOutcomeUnknown || !strings.Contains(a.Problem.Detail, "the request was only partly applied") {
+	if a.Code != http.StatusServiceUnavailable || a.Problem.Code != api.CodeOutcomeUnknown ||
+		!strings.Contains(a.Problem.Detail, "the request was only partly applied") {
 		t.Errorf("import = %d %s, want 503 outcome_unknown stating that a part was carried out", a.Code, a.Body)
 	}
 	if h.State().DomainCount() == 0 {
@@ -250,13 +265,20 @@ func TestImportListsRecordsThatCustomersMustChange(t *testing.T) {
 	h := newFixture(t)
 	item := api.ImportItem{Line: 7,
 		Tenant: "initech", Domain: "old.example", Mode: api.ModeCNAME,
-		CNAMELabels:  &api.CNAMELabels{DKIM: []string{"s1", "s2"}, Bounce: "em42", Tracking: "url42"},
-		CNAMETargets: &api.CNAMETargets{DKIM: []string{"s1.u42.live.p-dns.test", "s2.u42.provider.example"}, Bounce: "u42.live.p-dns.test", Tracking: "u42.provider.example"},
-		ExistingKeys: []api.ExistingPrivateKey{{Selector: "s1", PrivateKey: api.SecretString(keystest.Pair(61).PKCS8())}},
+		CNAMELabels: &api.CNAMELabels{DKIM: []string{"s1", "s2"}, Bounce: "em42", Tracking: "url42"},
+		CNAMETargets: &api.CNAMETargets{
+			DKIM:     []string{"s1.u42.live.p-dns.test", "s2.u42.provider.example"},
+			Bounce:   "u42.live.p-dns.test",
+			Tracking: "u42.provider.example",
+		},
+		ExistingKeys: []api.ExistingPrivateKey{
+			{Selector: "s1", PrivateKey: api.SecretString(keystest.Pair(61).PKCS8())},
+		},
 	}
 	send := func(dry bool) api.ImportResult {
 		t.Helper()
-		out := servertest.Decode[api.ImportBatchResult](h, h.MustDo(http.StatusOK, "POST", "/v1/import", servertest.MustJSON(t, api.ImportRequest{Items: []api.ImportItem{item}, DryRun: dry})))
+		out := servertest.Decode[api.ImportBatchResult](h, h.MustDo(http.StatusOK, "POST", "/v1/import",
+			servertest.MustJSON(t, api.ImportRequest{Items: []api.ImportItem{item}, DryRun: dry})))
 		return out.Results[0]
 	}
 	var lists [3]string
@@ -280,8 +302,10 @@ func TestImportListsRecordsThatCustomersMustChange(t *testing.T) {
 
 	// A target can belong to only one domain.
 	item.Domain = "second.example"
-	if r := send(false); r.Status != "rejected" || r.Problem.Field != "cname_targets.dkim[0]" || len(r.Problem.ConflictingDomainIDs) != 1 {
-		t.Errorf("second domain with the same target = %+v with problem %v, want a conflict for targets.keys[0]", r, r.Problem)
+	if r := send(false); r.Status != "rejected" || r.Problem.Field != "cname_targets.dkim[0]" ||
+		len(r.Problem.ConflictingDomainIDs) != 1 {
+		t.Errorf("second domain with the same target = %+v with problem %v, want a conflict for targets.keys[0]",
+			r, r.Problem)
 	}
 }
 
@@ -289,7 +313,11 @@ func TestImportListsRecordsThatCustomersMustChange(t *testing.T) {
 func TestImportReportsDifferences(t *testing.T) {
 	h := newFixture(t)
 	h.AddDomain("acme", "mail.customer.example", api.ModeCNAME)
-	client, err := api.NewClient(api.ClientConfig{NodeAddresses: []string{"http://127.0.0.1"}, Token: h.Tokens["admin"], Transport: h.Handler.InProcessTransport("192.0.2.1:1")})
+	client, err := api.NewClient(api.ClientConfig{
+		NodeAddresses: []string{"http://127.0.0.1"},
+		Token:         h.Tokens["admin"],
+		Transport:     h.Handler.InProcessTransport("192.0.2.1:1"),
+	})
 	if err != nil {
 		t.Fatal(err)
 	}

@@ -97,9 +97,19 @@ func badKeys(t *testing.T) map[string][2]string {
 		composite.Mul(generateRSAKey(t, 1024).Primes[0], generateRSAKey(t, 1024).Primes[1])
 	}
 	return map[string][2]string{
-		"RSA of 16384 bits":               {rawRSAKey{N: huge, E: intact.E, D: intact.D, P: p, Q: q, DP: p, DQ: p, QI: p}.pem(t), "at most 4096"},
-		"an encrypted key":                {encodePEM(t, "ENCRYPTED PRIVATE KEY", edDER, err), "decrypt"},
-		"legacy PEM encryption":           {strings.Replace(intact.pem(t), "KEY-----\n", "KEY-----\nProc-Type: 4,ENCRYPTED\nDEK-Info: AES-128-CBC,00\n\n", 1), "decrypt"},
+		"RSA of 16384 bits": {rawRSAKey{
+			N:  huge,
+			E:  intact.E,
+			D:  intact.D,
+			P:  p,
+			Q:  q,
+			DP: p,
+			DQ: p,
+			QI: p,
+		}.pem(t), "at most 4096"},
+		"an encrypted key": {encodePEM(t, "ENCRYPTED PRIVATE KEY", edDER, err), "decrypt"},
+		"legacy PEM encryption": {strings.Replace(intact.pem(t), "KEY-----\n",
+			"KEY-----\nProc-Type: 4,ENCRYPTED\nDEK-Info: AES-128-CBC,00\n\n", 1), "decrypt"},
 		"a public key":                    {encodePEM(t, "PUBLIC KEY", publicDER, publicErr), "PUBLIC KEY"},
 		"primes of another modulus":       {wrongModulus.pem(t), "do not match"},
 		"private exponent of another key": {wrongExponent.pem(t), "another key"},
@@ -109,14 +119,15 @@ func badKeys(t *testing.T) map[string][2]string {
 		"p = q":                           {rsaKeyFromPrimes(p, p, 65537).pem(t), "too close"},
 		"adjacent primes":                 {rsaKeyFromPrimes(p, next, 65537).pem(t), "too close"},
 		"composite factor":                {rsaKeyFromPrimes(composite, p, 65537).pem(t), "not prime"},
-		"a small factor":                  {rsaKeyFromPrimes(big.NewInt(3), new(big.Int).Mul(p, q), 65537).pem(t), "divisible by 3"},
-		"EC P-256":                        {ecPEM, "RSA or Ed25519"},
-		"a short Ed25519 seed":            {encodePEM(t, "PRIVATE KEY", shortDER, err), "31"},
-		"two keys":                        {intact.pem(t) + edPEM, "import them separately"},
-		"no key":                          {"  \n", "empty"},
-		"no PEM":                          {"MIIEvQ", "PEM or base64"},
-		"truncated key":                   {intact.pem(t)[:400], "copy the whole file"},
-		"oversized input":                 {strings.Repeat("A", 17<<10), ""},
+		"a small factor": {rsaKeyFromPrimes(big.NewInt(3), new(big.Int).Mul(p, q), 65537).pem(t),
+			"divisible by 3"},
+		"EC P-256":             {ecPEM, "RSA or Ed25519"},
+		"a short Ed25519 seed": {encodePEM(t, "PRIVATE KEY", shortDER, err), "31"},
+		"two keys":             {intact.pem(t) + edPEM, "import them separately"},
+		"no key":               {"  \n", "empty"},
+		"no PEM":               {"MIIEvQ", "PEM or base64"},
+		"truncated key":        {intact.pem(t)[:400], "copy the whole file"},
+		"oversized input":      {strings.Repeat("A", 17<<10), ""},
 	}
 }
 

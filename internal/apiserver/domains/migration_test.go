@@ -149,7 +149,8 @@ func (h *fixture) importList(list string, keyFiles map[string]string) []api.Impo
 	}
 	out, err := importfile.Import(h.Context(), client, checked.Accepted, func(int) {})
 	if err != nil || len(out.BadLines) > 0 || out.Added != len(parsed.Items) {
-		h.Fatalf("Import() added %d domains with bad lines %v and error %v, want %d added", out.Added, out.BadLines, err, len(parsed.Items))
+		h.Fatalf("Import() added %d domains with bad lines %v and error %v, want %d added",
+			out.Added, out.BadLines, err, len(parsed.Items))
 	}
 	return parsed.Items
 }
@@ -165,10 +166,12 @@ func (h *fixture) checkMailVerifies(domain string) {
 	}
 	var signed bytes.Buffer
 	message := strings.NewReader("From: support@" + domain + "\r\nSubject: Hello\r\n\r\nHello\r\n")
-	if err := dkim.Sign(&signed, message, &dkim.SignOptions{Domain: delivered.Domain, Selector: delivered.Selector, Signer: pair.Signer()}); err != nil {
+	if err := dkim.Sign(&signed, message,
+		&dkim.SignOptions{Domain: delivered.Domain, Selector: delivered.Selector, Signer: pair.Signer()}); err != nil {
 		h.Fatal(err)
 	}
-	results, err := dkim.VerifyWithOptions(&signed, &dkim.VerifyOptions{LookupTXT: func(name string) ([]string, error) { return h.DNS.TXT(name), nil }})
+	results, err := dkim.VerifyWithOptions(&signed,
+		&dkim.VerifyOptions{LookupTXT: func(name string) ([]string, error) { return h.DNS.TXT(name), nil }})
 	if err != nil {
 		h.Fatal(err)
 	}
@@ -184,7 +187,8 @@ func (h *fixture) canReplaceKeys(item api.ImportItem) bool {
 	h.DNS.CNAMEs = map[string]string{}
 	d := h.DomainByName(item.Domain)
 	for i, selector := range item.CNAMELabels.DKIM {
-		if item.CNAMETargets != nil && i < len(item.CNAMETargets.DKIM) && strings.HasSuffix(item.CNAMETargets.DKIM[i], ".old.test") {
+		if item.CNAMETargets != nil && i < len(item.CNAMETargets.DKIM) &&
+			strings.HasSuffix(item.CNAMETargets.DKIM[i], ".old.test") {
 			h.DNS.CNAMEs[selector+"._domainkey."+item.Domain] = d.Targets.Keys[i].Name.Host()
 		}
 	}

@@ -39,7 +39,8 @@ func TestEveryProblemHasMessageAndRemedy(t *testing.T) {
 	for _, code := range codes {
 		p := describeProblem(health.OperatorProblem(code, health.Warning), values, i18n.English())
 		if p.Message == "" || p.Remedy == "" || strings.Contains(p.Text(), "{") {
-			t.Errorf("%s has the message %q and the remedy %q, want both without placeholders", code, p.Message, p.Remedy)
+			t.Errorf("%s has the message %q and the remedy %q, want both without placeholders",
+				code, p.Message, p.Remedy)
 		}
 	}
 }

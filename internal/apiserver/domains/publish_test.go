@@ -25,7 +25,8 @@ func TestCannotSmuggleRecordsViaPolicyOrName(t *testing.T) {
 		}
 	}
 	for _, name := range []string{"_domainkey", "s._domainkey", "*"} {
-		body := servertest.MustJSON(t, api.NewDomain{Tenant: "acme", FromAddress: name + ".send.customer.example", Mode: api.ModeDelegated})
+		body := servertest.MustJSON(t,
+			api.NewDomain{Tenant: "acme", FromAddress: name + ".send.customer.example", Mode: api.ModeDelegated})
 		if a := h.DoAs("app", "POST", "/v1/domains", body); a.Code != http.StatusUnprocessableEntity {
 			t.Errorf("adding %s below the zone = %d %s, want 422", name, a.Code, a.Body)
 		}

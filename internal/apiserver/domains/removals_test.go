@@ -24,13 +24,16 @@ func TestMassDeletionRequiresConfirmation(t *testing.T) {
 	d := h.AddDelegatedDomain("acme", "send.customer.example")
 	h.Handler.Domains().ShareRemovalCount(self, "t1")
 	a := h.Do("DELETE", "/v1/domains/"+d.ID, "")
-	if a.Code != http.StatusConflict || a.Problem.Code != api.CodeConfirmationRequired || !strings.Contains(a.Problem.Detail, "100 domains of 3 tenants") {
+	if a.Code != http.StatusConflict || a.Problem.Code != api.CodeConfirmationRequired ||
+		!strings.Contains(a.Problem.Detail, "100 domains of 3 tenants") {
 		t.Fatalf("deletion 101 = %d %s, want 409 asking for confirmation", a.Code, a.Body)
 	}
-	if d := servertest.Decode[api.Domain](h, h.MustDo(http.StatusOK, "GET", "/v1/domains/"+d.ID, "")); d.DeleteAt != nil {
+	if d := servertest.Decode[api.Domain](h,
+		h.MustDo(http.StatusOK, "GET", "/v1/domains/"+d.ID, "")); d.DeleteAt != nil {
 		t.Error("the domain was scheduled for deletion although the request was rejected")
 	}
-	deleted := servertest.Decode[api.Domain](h, h.MustDo(http.StatusOK, "DELETE", "/v1/domains/"+d.ID+"?confirm_count=2", ""))
+	deleted := servertest.Decode[api.Domain](h,
+		h.MustDo(http.StatusOK, "DELETE", "/v1/domains/"+d.ID+"?confirm_count=2", ""))
 	if by := h.GetDetails(deleted.ID).DeletedBy; by != self || !h.HasMetric("authd_api_domains_deleted_total 1") {
 		t.Errorf("DeletedBy = %q, want %q and a metric of 1", by, self)
 	}

@@ -91,11 +91,13 @@ func TestAuditLogListsLatestFirst(t *testing.T) {
 			query = fmt.Sprintf("?newest_first=true&limit=2&before=%d", *page.NextCursor)
 		}
 		if len(backward) != len(forward.Items) || len(backward) == 0 {
-			t.Fatalf("%s: listed %d events backward and %d forward, want the same nonzero number", role, len(backward), len(forward.Items))
+			t.Fatalf("%s: listed %d events backward and %d forward, want the same nonzero number",
+				role, len(backward), len(forward.Items))
 		}
 		for i, e := range forward.Items {
 			if backward[len(backward)-1-i] != e.Seq {
-				t.Errorf("%s: event %d from the end of the backward list has seq %d, want %d", role, i, backward[len(backward)-1-i], e.Seq)
+				t.Errorf("%s: event %d from the end of the backward list has seq %d, want %d",
+					role, i, backward[len(backward)-1-i], e.Seq)
 			}
 		}
 	}
@@ -107,7 +109,8 @@ func TestAuditLogListsLatestFirst(t *testing.T) {
 func TestTokenCanShowItself(t *testing.T) {
 	h := newFixture(t)
 	for _, role := range []string{"admin", "app", "staff", "signer"} {
-		if got := servertest.Decode[api.Token](h, h.DoAs(role, "GET", "/v1/tokens/self", "")); got.Role != role || got.ID == "" {
+		got := servertest.Decode[api.Token](h, h.DoAs(role, "GET", "/v1/tokens/self", ""))
+		if got.Role != role || got.ID == "" {
 			t.Errorf("GET /v1/tokens/self = %+v, want an ID and role %s", got, role)
 		}
 	}
@@ -120,25 +123,34 @@ func TestAuditLogFiltersByTypeAndActor(t *testing.T) {
 	admin := servertest.Decode[api.Token](h, h.MustDo(http.StatusOK, "GET", "/v1/tokens/self", "")).ID
 	for _, order := range []string{"", "&newest_first=true"} {
 		for query, matches := range map[string]func(api.Event) bool{
-			"type=domain.*":                   func(e api.Event) bool { return strings.HasPrefix(e.Type, "domain.") },
-			"type=domain.updated":             func(e api.Event) bool { return e.Type == "domain.updated" },
-			"type=key.*&actor=" + admin:       func(e api.Event) bool { return strings.HasPrefix(e.Type, "key") && e.Actor == admin },
-			"actor=" + admin + "&type=zone.*": func(e api.Event) bool { return strings.HasPrefix(e.Type, "zone") && e.Actor == admin },
+			"type=domain.*":       func(e api.Event) bool { return strings.HasPrefix(e.Type, "domain.") },
+			"type=domain.updated": func(e api.Event) bool { return e.Type == "domain.updated" },
+			"type=key.*&actor=" + admin: func(e api.Event) bool {
+				return strings.HasPrefix(e.Type, "key") &&
+					e.Actor == admin
+			},
+			"actor=" + admin + "&type=zone.*": func(e api.Event) bool {
+				return strings.HasPrefix(e.Type, "zone") &&
+					e.Actor == admin
+			},
 		} {
 			want := 0
-			for _, e := range servertest.Decode[api.AuditPage](h, h.MustDo(http.StatusOK, "GET", "/v1/audit?limit=1000", "")).Items {
+			for _, e := range servertest.Decode[api.AuditPage](h,
+				h.MustDo(http.StatusOK, "GET", "/v1/audit?limit=1000", "")).Items {
 				if matches(e) {
 					want++
 				}
 			}
-			got := servertest.Decode[api.AuditPage](h, h.MustDo(http.StatusOK, "GET", "/v1/audit?limit=1000&"+query+order, "")).Items
+			got := servertest.Decode[api.AuditPage](h,
+				h.MustDo(http.StatusOK, "GET", "/v1/audit?limit=1000&"+query+order, "")).Items
 			for _, e := range got {
 				if !matches(e) {
 					t.Errorf("filter %s%s listed %s by %s, which does not match", query, order, e.Type, e.Actor)
 				}
 			}
 			if len(got) != want || want == 0 && !strings.Contains(query, "key") {
-				t.Errorf("filter %s%s listed %d events, want %d, and at least one unless it is for keys", query, order, len(got), want)
+				t.Errorf("filter %s%s listed %d events, want %d, and at least one unless it is for keys",
+					query, order, len(got), want)
 			}
 		}
 	}

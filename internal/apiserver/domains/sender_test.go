@@ -73,7 +73,8 @@ func TestSenderFallsBack(t *testing.T) {
 		s := h.wantSending(address, "fallback "+problem)
 		isProven := address == "broken.example"
 		if *s.FallbackAddress != "via-acme@notify.platform.example" || s.OwnsDomain != isProven {
-			t.Errorf("sender %s = %s, want acme's fallback address, and owns_domain only for a proven domain", address, servertest.MustJSON(t, s))
+			t.Errorf("sender %s = %s, want acme's fallback address, and owns_domain only for a proven domain",
+				address, servertest.MustJSON(t, s))
 		}
 	}
 
@@ -121,7 +122,8 @@ func TestSenderWaitsForCachedDenialOfRestoredRecord(t *testing.T) {
 
 func TestSenderIgnoresEd25519BesideRSA(t *testing.T) {
 	h := newFixture(t)
-	d := servertest.Decode[api.Domain](h, h.MustDo(http.StatusCreated, "POST", "/v1/domains", `{"tenant":"acme","from":"customer.example","mode":"cname","pool":"both"}`))
+	d := servertest.Decode[api.Domain](h, h.MustDo(http.StatusCreated, "POST", "/v1/domains",
+		`{"tenant":"acme","from":"customer.example","mode":"cname","pool":"both"}`))
 	h.wantSending("customer.example", "send")
 	h.ObserveRecords(d, health.Bad, health.Bad, health.Bad, health.Good)
 	h.wantSending("customer.example", "defer record_missing")
@@ -139,8 +141,10 @@ func TestSenderRejectsBadInput(t *testing.T) {
 		}
 	}
 	h.AddDomain("acme", "notify.example", api.ModeCNAME)
-	for _, address := range []string{"notify.example", "all@notify.example", "{tenant}{tenant}@notify.example", "a {tenant}@notify.example", ".{tenant}@notify.example", "{tenant}@", "{tenant}@unverified.example"} {
-		if resp := h.Do("PATCH", "/v1/pools/default", `{"fallback_address":"`+address+`"}`); resp.Code != http.StatusUnprocessableEntity || resp.Problem.Field != "fallback_address" {
+	for _, address := range []string{"notify.example", "all@notify.example", "{tenant}{tenant}@notify.example",
+		"a {tenant}@notify.example", ".{tenant}@notify.example", "{tenant}@", "{tenant}@unverified.example"} {
+		resp := h.Do("PATCH", "/v1/pools/default", `{"fallback_address":"`+address+`"}`)
+		if resp.Code != http.StatusUnprocessableEntity || resp.Problem.Field != "fallback_address" {
 			t.Errorf("fallback address %q = %d %s, want 422 for fallback_address", address, resp.Code, resp.Body)
 		}
 	}
@@ -162,7 +166,8 @@ func TestPoolSettingsThatWouldBreakSending(t *testing.T) {
 	h.MustDo(http.StatusConflict, "PATCH", "/v1/pools/both", `{"fallback_address":"{tenant}@notify.platform.example"}`)
 
 	h.AddToken(accounts.AccessToken{Role: accounts.RoleSigner, Pools: []string{"both"}})
-	resp := h.MustDo(http.StatusOK, "PATCH", "/v1/pools/both", `{"fallback_address":"via-{tenant}@notify.platform.example"}`)
+	resp := h.MustDo(http.StatusOK, "PATCH", "/v1/pools/both",
+		`{"fallback_address":"via-{tenant}@notify.platform.example"}`)
 	if !strings.Contains(resp.Body.String(), "defer fallback mail") {
 		t.Errorf("pool = %s, want a warning about the token that lacks the fallback key", resp.Body)
 	}

@@ -18,19 +18,32 @@ func TestImportDomainsWithSharedCNAMETarget(t *testing.T) {
 	const name = "hd1._domainkey.helpdesk.test"
 	h := newFixture(t)
 	h.SetDNSVerification(true)
-	h.MustDo(http.StatusOK, "PATCH", "/v1/zones/helpdesk.test", `{"contact":"host.master@helpdesk.test","used_for_new_domains":false}`)
-	h.MustDo(http.StatusOK, "PATCH", "/v1/records/helpdesk.test", servertest.RecordPatch("hd1._domainkey/TXT", `{"values":["`+keystest.Pair(61).Payload()+`"]}`))
+	h.MustDo(http.StatusOK, "PATCH", "/v1/zones/helpdesk.test",
+		`{"contact":"host.master@helpdesk.test","used_for_new_domains":false}`)
+	h.MustDo(http.StatusOK, "PATCH", "/v1/records/helpdesk.test",
+		servertest.RecordPatch("hd1._domainkey/TXT", `{"values":["`+keystest.Pair(61).Payload()+`"]}`))
 	var items []api.ImportItem
 	for _, tenant := range []string{"acme", "globex"} {
 		items = append(items, api.ImportItem{
-			Tenant: tenant, Domain: tenant + ".example", Mode: api.ModeCNAME, CNAMELabels: &api.CNAMELabels{DKIM: []string{"hd1", "hd2"}},
-			ExistingKeys: []api.ExistingPrivateKey{{Selector: "hd1", PrivateKey: api.SecretString(keystest.Pair(61).PKCS8())}},
+			Tenant:      tenant,
+			Domain:      tenant + ".example",
+			Mode:        api.ModeCNAME,
+			CNAMELabels: &api.CNAMELabels{DKIM: []string{"hd1", "hd2"}},
+			ExistingKeys: []api.ExistingPrivateKey{
+				{Selector: "hd1", PrivateKey: api.SecretString(keystest.Pair(61).PKCS8())},
+			},
 		})
 	}
-	if out := servertest.Decode[api.ImportBatchResult](h, h.MustDo(http.StatusOK, "POST", "/v1/import", servertest.MustJSON(t, api.ImportRequest{Items: items}))); out.AddedCount != 2 {
+	out := servertest.Decode[api.ImportBatchResult](h,
+		h.MustDo(http.StatusOK, "POST", "/v1/import", servertest.MustJSON(t, api.ImportRequest{Items: items})))
+	if out.AddedCount != 2 {
 		t.Fatalf("import = %+v, want 2 domains added", out)
 	}
-	cnames := map[string]string{"hd1._domainkey.acme.example": name, "hd1._domainkey.globex.example": name, "hd1._domainkey.victim.example": name}
+	cnames := map[string]string{
+		"hd1._domainkey.acme.example":   name,
+		"hd1._domainkey.globex.example": name,
+		"hd1._domainkey.victim.example": name,
+	}
 	h.DNS.CNAMEs = cnames
 	stateAndSlot := func(domain string) string {
 		t.Helper()

@@ -19,8 +19,10 @@ func TestTenantIDKeepsItsCase(t *testing.T) {
 		token := h.MustDo(http.StatusCreated, "POST", "/v1/tokens", `{"role":"signer","tenant":"`+id+`"}`)
 		h.Tokens["own"] = servertest.Decode[map[string]any](t, token)["secret"].(string)
 		for _, role := range []string{"admin", "staff"} {
-			for _, path := range []string{"tenants/" + id, "tenants?q=" + lower, "domains?tenant=" + id, "domains/" + d.ID, "audit"} {
-				if got := h.DoAs(role, "GET", "/v1/"+path, ""); got.Code != http.StatusOK || !strings.Contains(got.Body.String(), `"`+id+`"`) {
+			for _, path := range []string{"tenants/" + id, "tenants?q=" + lower,
+				"domains?tenant=" + id, "domains/" + d.ID, "audit"} {
+				got := h.DoAs(role, "GET", "/v1/"+path, "")
+				if got.Code != http.StatusOK || !strings.Contains(got.Body.String(), `"`+id+`"`) {
 					t.Errorf("GET %s as %s = %d %s, want %s in it", path, role, got.Code, got.Body, id)
 				}
 			}
@@ -33,11 +35,15 @@ func TestTenantIDKeepsItsCase(t *testing.T) {
 
 		h.MustDo(http.StatusNotFound, "GET", "/v1/tenants/"+lower, "")
 		h.MustDo(http.StatusConflict, "POST", "/v1/tenants", `{"id":"`+lower+`"}`)
-		item := func(tenant string) string { return `{"tenant":"` + tenant + `","domain":"new.example","mode":"cname"}` }
+		item := func(tenant string) string {
+			return `{"tenant":"` + tenant + `","domain":"new.example","mode":"cname"}`
+		}
 		h.MustDo(http.StatusConflict, "POST", "/v1/tenants", `{"id":"`+lower+`"}`)
 		for _, dryRun := range []bool{true, false} {
-			got := h.Do("POST", "/v1/import", fmt.Sprintf(`{"dry_run":%t,"items":[%s,%s,%s]}`, dryRun, item(lower), item("New"), item("NEW")))
-			if servertest.Decode[api.ImportBatchResult](t, got).AddedCount != 1 || strings.Count(got.Body.String(), "only in case") != 2 {
+			got := h.Do("POST", "/v1/import",
+				fmt.Sprintf(`{"dry_run":%t,"items":[%s,%s,%s]}`, dryRun, item(lower), item("New"), item("NEW")))
+			if servertest.Decode[api.ImportBatchResult](t, got).AddedCount != 1 ||
+				strings.Count(got.Body.String(), "only in case") != 2 {
 				t.Errorf("import = %s, want one added item and two conflicts", got.Body)
 			}
 		}

@@ -34,7 +34,8 @@ func TestTLSAskAllowsOnlyTrackingHosts(t *testing.T) {
 			t.Errorf("GET /v1/tls/certificate-allowed for %q = %d %s, want %d", domain, a.Code, a.Body, want)
 		}
 	}
-	for _, query := range []string{"", "?domain=", "?host=links.customer.example", "?domain=" + strings.Repeat("a", 2000)} {
+	for _, query := range []string{"", "?domain=",
+		"?host=links.customer.example", "?domain=" + strings.Repeat("a", 2000)} {
 		if a := h.DoAs("tls_proxy", "GET", "/v1/tls/certificate-allowed"+query, ""); a.Code/100 != 4 {
 			t.Errorf("GET /v1/tls/certificate-allowed%.40s = %d %s, want 4xx", query, a.Code, a.Body)
 		}
@@ -76,11 +77,13 @@ func TestTLSAskRequiresVerificationAndQuota(t *testing.T) {
 
 func TestPoolStoresAndValidatesCAA(t *testing.T) {
 	h := newFixture(t)
-	p := servertest.Decode[api.Pool](h, h.MustDo(http.StatusOK, "PATCH", "/v1/pools/default", `{"tracking":["192.0.2.80"],"caa":["letsencrypt.org"]}`))
+	p := servertest.Decode[api.Pool](h,
+		h.MustDo(http.StatusOK, "PATCH", "/v1/pools/default", `{"tracking":["192.0.2.80"],"caa":["letsencrypt.org"]}`))
 	if len(p.CAA) != 1 || p.CAA[0] != "letsencrypt.org" {
 		t.Errorf("CAA = %q, want letsencrypt.org", p.CAA)
 	}
-	if a := h.Do("PATCH", "/v1/pools/default", `{"caa":["ca.example","0 issue \"ca.example\""]}`); a.Code != http.StatusUnprocessableEntity || a.Problem.Field != "caa[1]" {
+	a := h.Do("PATCH", "/v1/pools/default", `{"caa":["ca.example","0 issue \"ca.example\""]}`)
+	if a.Code != http.StatusUnprocessableEntity || a.Problem.Field != "caa[1]" {
 		t.Errorf("PATCH with a whole CAA record as an issuer = %d %s, want 422 for field caa[1]", a.Code, a.Body)
 	}
 }

@@ -65,7 +65,8 @@ func TestAuditPagesFormHashChain(t *testing.T) {
 		if page.NextCursor == nil {
 			break
 		}
-		page = servertest.Decode[api.AuditPage](env, env.MustDo(200, "GET", fmt.Sprintf("/v1/audit?limit=3&after=%d", *page.NextCursor), ""))
+		page = servertest.Decode[api.AuditPage](env,
+			env.MustDo(200, "GET", fmt.Sprintf("/v1/audit?limit=3&after=%d", *page.NextCursor), ""))
 	}
 	if count != page.NewestSeq || hash.String() != page.HeadHash {
 		t.Errorf("read %d events ending in hash %s, want %d ending in %s", count, hash, page.NewestSeq, page.HeadHash)
@@ -90,7 +91,9 @@ func TestTrimmedEventsReturnGone(t *testing.T) {
 	env := newTestEnv(t)
 	env.overflowAuditLog()
 	const path = "/v1/audit?after=3"
-	if resp := env.Do("GET", path, ""); resp.Code != http.StatusGone || resp.Problem.Code != api.CodeGone || !strings.Contains(resp.Problem.Detail, "events 4 to") {
+	resp := env.Do("GET", path, "")
+	if resp.Code != http.StatusGone || resp.Problem.Code != api.CodeGone ||
+		!strings.Contains(resp.Problem.Detail, "events 4 to") {
 		t.Errorf("GET %s = %d %s, want 410 naming the trimmed events", path, resp.Code, resp.Body)
 	}
 	page := servertest.Decode[api.AuditPage](env, env.MustDo(200, "GET", "/v1/audit?limit=1", ""))
@@ -102,13 +105,15 @@ func TestTrimmedEventsReturnGone(t *testing.T) {
 // A filter that matches few events must not make one request scan the whole log.
 func TestFilteredAuditScanIsLimited(t *testing.T) {
 	env := newTestEnv(t)
-	commands := slices.Repeat([]state.Command{state.RecordClusterEvent{Action: state.ClusterRestored}}, request.MaxScanPerPage)
+	commands := slices.Repeat([]state.Command{state.RecordClusterEvent{Action: state.ClusterRestored}},
+		request.MaxScanPerPage)
 	if _, _, err := env.Propose(t.Context(), cluster.Actor{ID: "test"}, commands...); err != nil {
 		t.Fatal(err)
 	}
 	page := servertest.Decode[api.AuditPage](env, env.DoAs("staff", "GET", "/v1/audit?actor=nobody", ""))
 	if page.NextCursor == nil || *page.NextCursor != request.MaxScanPerPage {
-		t.Errorf("next = %s with %d events in the log, want %d", servertest.MustJSON(t, page.NextCursor), page.NewestSeq, request.MaxScanPerPage)
+		t.Errorf("next = %s with %d events in the log, want %d",
+			servertest.MustJSON(t, page.NextCursor), page.NewestSeq, request.MaxScanPerPage)
 	}
 }
 
@@ -130,13 +135,15 @@ func TestAuditWaitsForUnappliedEvents(t *testing.T) {
 	r.Header.Set("Authorization", "Bearer "+env.Tokens["admin"])
 	ctx, cancel := context.WithTimeout(r.Context(), 50*time.Millisecond)
 	defer cancel()
-	if resp := env.Send(r.WithContext(ctx)); resp.Code != http.StatusGone || !strings.Contains(resp.Problem.Detail, "backup") {
+	resp := env.Send(r.WithContext(ctx))
+	if resp.Code != http.StatusGone || !strings.Contains(resp.Problem.Detail, "backup") {
 		t.Errorf("GET after an unknown event = %d %s, want 410 that mentions a backup", resp.Code, resp.Body)
 	}
 	env.Lag = time.Hour
 	ctx, cancel = context.WithTimeout(r.Context(), 50*time.Millisecond)
 	defer cancel()
-	if resp := env.Send(r.WithContext(ctx)); resp.Code != http.StatusServiceUnavailable || resp.Problem.Code != api.CodeNoLeader {
+	if resp := env.Send(r.WithContext(ctx)); resp.Code != http.StatusServiceUnavailable ||
+		resp.Problem.Code != api.CodeNoLeader {
 		t.Errorf("GET after an unknown event on a partitioned node = %d %s, want 503 no_leader", resp.Code, resp.Body)
 	}
 }

@@ -48,14 +48,16 @@ func (env *testEnv) deliverLatestEventOfType(id, eventType string) webhook.Resul
 	if !ok {
 		env.Fatalf("audit log has no event of type %s", eventType)
 	}
-	return env.Config.Webhooks.Deliver(env.Context(), leader.WebhookDelivery{Webhook: w, ID: "w_7", State: st, Event: e})
+	return env.Config.Webhooks.Deliver(env.Context(),
+		leader.WebhookDelivery{Webhook: w, ID: "w_7", State: st, Event: e})
 }
 
 func TestWebhookSignatureVerifiesWithReferenceLibrary(t *testing.T) {
 	env := newTestEnv(t)
 	env.SetTime(time.Now())
 	url, nextRequest := servertest.NewWebhookReceiver(t, http.StatusNoContent)
-	created := servertest.Decode[api.CreatedWebhook](env, env.MustDo(http.StatusCreated, "POST", "/v1/webhooks", `{"url":"`+url+`","event_types":["domain.*"]}`))
+	created := servertest.Decode[api.CreatedWebhook](env,
+		env.MustDo(http.StatusCreated, "POST", "/v1/webhooks", `{"url":"`+url+`","event_types":["domain.*"]}`))
 	id := created.Webhook.ID
 	first := string(created.Secret)
 	if !strings.HasPrefix(first, "whsec_") {
@@ -87,8 +89,10 @@ func TestWebhookTestReturnsReceiverResponse(t *testing.T) {
 	env := newTestEnv(t)
 	for status, ok := range map[int]bool{200: true, 302: false, 410: false, 500: false} {
 		url, nextRequest := servertest.NewWebhookReceiver(t, status)
-		created := servertest.Decode[api.CreatedWebhook](env, env.MustDo(http.StatusCreated, "POST", "/v1/webhooks", `{"url":"`+url+`"}`))
-		attempt := servertest.Decode[api.WebhookAttempt](env, env.MustDo(http.StatusOK, "POST", "/v1/webhooks/"+created.Webhook.ID+"/test", ""))
+		created := servertest.Decode[api.CreatedWebhook](env,
+			env.MustDo(http.StatusCreated, "POST", "/v1/webhooks", `{"url":"`+url+`"}`))
+		attempt := servertest.Decode[api.WebhookAttempt](env,
+			env.MustDo(http.StatusOK, "POST", "/v1/webhooks/"+created.Webhook.ID+"/test", ""))
 		if attempt.Accepted != ok {
 			t.Errorf("attempt for a receiver that replies %d = %+v, want accepted = %t", status, attempt, ok)
 		}
@@ -117,12 +121,15 @@ func TestInvalidWebhooksAreRejected(t *testing.T) {
 		"private address":     {`{"url":"https://10.0.0.1/"}`, 422, "url", "public address"},
 		"IPv4-mapped address": {`{"url":"https://[::ffff:127.0.0.1]/"}`, 422, "url", "public address"},
 		"nonstandard port":    {`{"url":"https://hooks.example:22/"}`, 422, "url", "port 443"},
-		"unknown event type":  {`{"url":"https://hooks.example/","event_types":["domain.*","domain.sold"]}`, 422, "event_types[1]", "domain.sold"},
-		"future event":        {`{"url":"https://hooks.example/","start_after_seq":99999}`, 422, "start_after_seq", "99999"},
+		"unknown event type": {`{"url":"https://hooks.example/","event_types":["domain.*","domain.sold"]}`,
+			422, "event_types[1]", "domain.sold"},
+		"future event": {`{"url":"https://hooks.example/","start_after_seq":99999}`,
+			422, "start_after_seq", "99999"},
 	} {
 		resp := env.Do("POST", "/v1/webhooks", c.body)
 		if resp.Code != c.status || resp.Problem.Field != c.field || !strings.Contains(resp.Problem.Detail, c.message) {
-			t.Errorf("%s: POST /v1/webhooks = %d %s, want %d for field %q with %q", name, resp.Code, resp.Body, c.status, c.field, c.message)
+			t.Errorf("%s: POST /v1/webhooks = %d %s, want %d for field %q with %q",
+				name, resp.Code, resp.Body, c.status, c.field, c.message)
 		}
 	}
 	if string(env.EncodedState()) != string(before) {
@@ -156,7 +163,8 @@ func TestActionableEventsIncludeSetupLink(t *testing.T) {
 	env.SetDNSVerification(true)
 	env.MustDo(http.StatusOK, "PATCH", "/v1/settings", `{"setup_base_url":"https://setup.acme.test"}`)
 	url, nextRequest := servertest.NewWebhookReceiver(t, http.StatusNoContent)
-	created := servertest.Decode[api.CreatedWebhook](env, env.MustDo(http.StatusCreated, "POST", "/v1/webhooks", `{"url":"`+url+`","event_types":["domain.*"]}`))
+	created := servertest.Decode[api.CreatedWebhook](env,
+		env.MustDo(http.StatusCreated, "POST", "/v1/webhooks", `{"url":"`+url+`","event_types":["domain.*"]}`))
 	d := env.AddDomain("acme", "send.customer.example", api.ModeCNAME)
 	env.RunKeyJobs()
 	env.ObserveRecords(d, health.Good)

@@ -149,7 +149,8 @@ func TestAnonymousRequestsAreLimitedPerNetwork(t *testing.T) {
 		r := httptest.NewRequest(http.MethodGet, path, nil)
 		w := httptest.NewRecorder()
 		done := make(chan struct{})
-		r = r.WithContext(context.WithValue(r.Context(), connContextKey{}, &trackedConn{client: netip.MustParseAddr(address)}))
+		r = r.WithContext(context.WithValue(r.Context(), connContextKey{},
+			&trackedConn{client: netip.MustParseAddr(address)}))
 		wg.Go(func() { defer close(done); h.ServeHTTP(w, r) })
 		select {
 		case <-started:
@@ -177,6 +178,7 @@ func TestAnonymousRequestsAreLimitedPerNetwork(t *testing.T) {
 	close(release)
 	wg.Wait()
 	if tracker.anonymousRequestSlots.Available() != slots {
-		t.Errorf("%d slots are free after all requests ended, want %d", tracker.anonymousRequestSlots.Available(), slots)
+		t.Errorf("%d slots are free after all requests ended, want %d",
+			tracker.anonymousRequestSlots.Available(), slots)
 	}
 }

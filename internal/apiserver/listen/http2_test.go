@@ -52,7 +52,8 @@ func TestRepeatedStartsAlwaysServeHTTP1AndHTTP2(t *testing.T) {
 			text, err := io.ReadAll(resp.Body)
 			resp.Body.Close()
 			if err != nil || resp.ProtoMajor != major || string(text) != "/x" {
-				t.Fatalf("start %d of %d, HTTP/%d: GET /x = %s %s %q, %v; want that protocol and body /x", start+1, starts, major, resp.Proto, resp.Status, text, err)
+				t.Fatalf("start %d of %d, HTTP/%d: GET /x = %s %s %q, %v; want that protocol and body /x",
+					start+1, starts, major, resp.Proto, resp.Status, text, err)
 			}
 		}
 	}
@@ -60,9 +61,11 @@ func TestRepeatedStartsAlwaysServeHTTP1AndHTTP2(t *testing.T) {
 
 // doRequest sends a request with client. It returns the response and the local address of the
 // connection that was used.
-func doRequest(t *testing.T, client *http.Client, token, method, url string, body io.Reader) (resp *http.Response, localAddr string) {
+func doRequest(t *testing.T, client *http.Client, token, method, url string,
+	body io.Reader) (resp *http.Response, localAddr string) {
 	t.Helper()
-	ctx := httptrace.WithClientTrace(t.Context(), &httptrace.ClientTrace{GotConn: func(i httptrace.GotConnInfo) { localAddr = i.Conn.LocalAddr().String() }})
+	ctx := httptrace.WithClientTrace(t.Context(),
+		&httptrace.ClientTrace{GotConn: func(i httptrace.GotConnInfo) { localAddr = i.Conn.LocalAddr().String() }})
 	r, err := http.NewRequestWithContext(ctx, method, url, body)
 	if err != nil {
 		t.Fatal(err)
@@ -89,7 +92,8 @@ func TestOversizedBodyKeepsHTTP2ConnectionOpen(t *testing.T) {
 			want = http.StatusRequestEntityTooLarge
 		}
 		var resp *http.Response
-		resp, localAddrs[i] = doRequest(t, client, env.Tokens["admin"], method, url+"/v1/tenants", strings.NewReader(body))
+		resp, localAddrs[i] = doRequest(t, client, env.Tokens["admin"],
+			method, url+"/v1/tenants", strings.NewReader(body))
 		if _, err := io.Copy(io.Discard, resp.Body); err != nil || resp.StatusCode != want {
 			t.Errorf("%s /v1/tenants = %s, %v; want %d", method, resp.Status, err, want)
 		}
@@ -175,8 +179,13 @@ func TestPublicCertificateIsSelectedBySNI(t *testing.T) {
 		}
 		return nil
 	}})
-	for host, want := range map[string]string{"api.p-dns.test": "api.p-dns.test", "node-1.p-dns.test": "node-1", "": "node-1"} {
-		c, err := tls.Dial("tcp", strings.TrimPrefix(url, "https://"), &tls.Config{InsecureSkipVerify: true, ServerName: host})
+	for host, want := range map[string]string{
+		"api.p-dns.test":    "api.p-dns.test",
+		"node-1.p-dns.test": "node-1",
+		"":                  "node-1",
+	} {
+		c, err := tls.Dial("tcp", strings.TrimPrefix(url, "https://"),
+			&tls.Config{InsecureSkipVerify: true, ServerName: host})
 		if err != nil {
 			t.Fatal(err)
 		}

@@ -28,7 +28,8 @@ func TestPlainHTTPRequiresLoopback(t *testing.T) {
 			Addrs:   []netip.AddrPort{servertest.AnyPort, netip.MustParseAddrPort(addr)},
 			Handler: http.NotFoundHandler(), Logger: slog.New(slog.DiscardHandler),
 		}
-		if s, err := listen.Open(c); err == nil || !strings.Contains(err.Error(), "loopback") || !strings.Contains(err.Error(), addr) {
+		s, err := listen.Open(c)
+		if err == nil || !strings.Contains(err.Error(), "loopback") || !strings.Contains(err.Error(), addr) {
 			t.Errorf("Open on %s without TLS = %v, want an error that mentions loopback and the address", addr, err)
 			if s != nil {
 				s.Close(t.Context())
@@ -88,7 +89,8 @@ func TestUnauthenticatedConnectionsAreEvictedFirst(t *testing.T) {
 	}
 	wantAuthenticated := func(c net.Conn) {
 		t.Helper()
-		if resp, err := http.ReadResponse(bufio.NewReader(c), nil); err != nil || resp.StatusCode != http.StatusContinue {
+		resp, err := http.ReadResponse(bufio.NewReader(c), nil)
+		if err != nil || resp.StatusCode != http.StatusContinue {
 			t.Fatalf("POST /v1/tenants = %v, %v; want 100", resp, err)
 		}
 	}
@@ -112,7 +114,8 @@ func TestUnauthenticatedConnectionsAreEvictedFirst(t *testing.T) {
 	wantAuthenticated(third)
 	wantClosed("connection beyond the limit", servertest.Dial(t, addr))
 	text := env.Do("GET", "/metrics", "").Body.String()
-	for _, line := range []string{`authd_api_limit_rejections_total{reason="unauthenticated_connections"} 2`, `authd_api_limit_rejections_total{reason="connections"} 1`} {
+	for _, line := range []string{`authd_api_limit_rejections_total{reason="unauthenticated_connections"} 2`,
+		`authd_api_limit_rejections_total{reason="connections"} 1`} {
 		if !strings.Contains(text, line) {
 			t.Errorf("metrics do not contain %s", line)
 		}
@@ -171,7 +174,14 @@ func TestCertificateIsReloaded(t *testing.T) {
 	if name := serverCertName(t, addr); name != "second" {
 		t.Errorf("certificate name with an invalid key file = %s, want second", name)
 	}
-	if _, err := listen.Open(listen.Config{Addrs: []netip.AddrPort{servertest.AnyPort}, CertFile: certFile, KeyFile: keyFile, Handler: http.NotFoundHandler(), Logger: slog.New(slog.DiscardHandler)}); err == nil {
+	_, err := listen.Open(listen.Config{
+		Addrs:    []netip.AddrPort{servertest.AnyPort},
+		CertFile: certFile,
+		KeyFile:  keyFile,
+		Handler:  http.NotFoundHandler(),
+		Logger:   slog.New(slog.DiscardHandler),
+	})
+	if err == nil {
 		t.Error("Open with an invalid key file succeeded, want an error")
 	}
 }
@@ -185,7 +195,9 @@ func TestAPIOverTLS(t *testing.T) {
 	keyFile := filepath.Join(dir, "key.pem")
 	servertest.WriteCertificate(t, certFile, keyFile, "node-1")
 	_, addr := servertest.StartServer(t, listen.Config{CertFile: certFile, KeyFile: keyFile, Handler: env.Handler})
-	client := &http.Client{Transport: &http.Transport{ForceAttemptHTTP2: true, TLSClientConfig: &tls.Config{InsecureSkipVerify: true}}}
+	client := &http.Client{
+		Transport: &http.Transport{ForceAttemptHTTP2: true, TLSClientConfig: &tls.Config{InsecureSkipVerify: true}},
+	}
 	defer client.CloseIdleConnections()
 	do := func(method, path string, body io.Reader) *http.Response {
 		r, err := http.NewRequest(method, "https://"+addr+path, body)
@@ -203,8 +215,10 @@ func TestAPIOverTLS(t *testing.T) {
 	if r := do("GET", "/v1/status", nil); r.StatusCode != http.StatusOK || r.ProtoMajor != 2 {
 		t.Errorf("GET /v1/status = %s %s, want HTTP/2 and 200", r.Proto, r.Status)
 	}
-	oversized := io.MultiReader(strings.NewReader(`{"id":"x","name":"`), io.LimitReader(servertest.InfiniteSpaceReader{}, 8<<20))
-	if r := do("POST", "/v1/tenants", oversized); r.StatusCode != http.StatusRequestEntityTooLarge || r.Header.Get("Content-Type") != "application/problem+json" {
+	oversized := io.MultiReader(strings.NewReader(`{"id":"x","name":"`),
+		io.LimitReader(servertest.InfiniteSpaceReader{}, 8<<20))
+	if r := do("POST", "/v1/tenants", oversized); r.StatusCode != http.StatusRequestEntityTooLarge ||
+		r.Header.Get("Content-Type") != "application/problem+json" {
 		t.Errorf("POST with an oversized body = %s, want 413 with a problem document", r.Status)
 	}
 	saved, err := io.ReadAll(do("GET", "/v1/cluster/backup", nil).Body)

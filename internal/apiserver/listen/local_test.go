@@ -23,10 +23,16 @@ import (
 // response.
 func createTokenOverSocket(t *testing.T, path, token string) (status int, body string) {
 	t.Helper()
-	client := http.Client{Transport: &http.Transport{DisableKeepAlives: true, DialContext: func(ctx context.Context, _, _ string) (net.Conn, error) {
-		return (&net.Dialer{}).DialContext(ctx, "unix", path)
-	}}}
-	r, err := http.NewRequestWithContext(t.Context(), "POST", "http://localhost/v1/tokens", strings.NewReader(`{"role":"admin"}`))
+	client := http.Client{
+		Transport: &http.Transport{
+			DisableKeepAlives: true,
+			DialContext: func(ctx context.Context, _, _ string) (net.Conn, error) {
+				return (&net.Dialer{}).DialContext(ctx, "unix", path)
+			},
+		},
+	}
+	r, err := http.NewRequestWithContext(t.Context(), "POST",
+		"http://localhost/v1/tokens", strings.NewReader(`{"role":"admin"}`))
 	if err != nil {
 		t.Fatal(err)
 	}
@@ -79,7 +85,8 @@ func TestLocalSocketIsOwnerOnlyAndNeedsNoToken(t *testing.T) {
 	}
 	// A mail server on a node's machine also calls other nodes, so its token is restricted to its
 	// network address.
-	limited := servertest.Decode[api.CreatedToken](env, env.MustDo(http.StatusCreated, "POST", "/v1/tokens", `{"role":"admin","allowed_subnets":["198.51.100.0/24"]}`))
+	limited := servertest.Decode[api.CreatedToken](env,
+		env.MustDo(http.StatusCreated, "POST", "/v1/tokens", `{"role":"admin","allowed_subnets":["198.51.100.0/24"]}`))
 	if status, body := createTokenOverSocket(t, path, string(limited.Secret)); status != http.StatusCreated {
 		t.Errorf("request with an address-restricted token = %d %s, want 201", status, body)
 	}
@@ -93,7 +100,8 @@ func TestLocalSocketFailureIsNotFatal(t *testing.T) {
 	if err := os.Mkdir(dir, 0o700); err != nil {
 		t.Fatal(err)
 	}
-	if _, err := listen.ListenUnixSocket(filepath.Join(dir, "api.sock")); err == nil || !strings.Contains(err.Error(), "data_dir") {
+	_, err := listen.ListenUnixSocket(filepath.Join(dir, "api.sock"))
+	if err == nil || !strings.Contains(err.Error(), "data_dir") {
 		t.Errorf("ListenUnixSocket with a long path = %v, want an error that mentions data_dir", err)
 	}
 	servertest.StartServer(t, listen.Config{SocketPath: filepath.Join(dir, "api.sock")})

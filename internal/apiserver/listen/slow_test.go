@@ -23,15 +23,16 @@ func TestSlowReaderIsDisconnected(t *testing.T) {
 	l := listen.DefaultLimits()
 	l.WriteTimeout = 200 * time.Millisecond
 	done := make(chan error, 1)
-	_, addr := servertest.StartServer(t, listen.Config{Limits: l, Handler: http.HandlerFunc(func(w http.ResponseWriter, _ *http.Request) {
-		block := make([]byte, 1<<20)
-		for {
-			if _, err := w.Write(block); err != nil {
-				done <- err
-				return
+	_, addr := servertest.StartServer(t,
+		listen.Config{Limits: l, Handler: http.HandlerFunc(func(w http.ResponseWriter, _ *http.Request) {
+			block := make([]byte, 1<<20)
+			for {
+				if _, err := w.Write(block); err != nil {
+					done <- err
+					return
+				}
 			}
-		}
-	})})
+		})})
 	c := servertest.Dial(t, addr)
 	fmt.Fprint(c, "GET / HTTP/1.1\r\nHost: a\r\n\r\n")
 	select {

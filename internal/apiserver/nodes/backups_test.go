@@ -26,8 +26,10 @@ func TestBackupIsRecordedOnlyWhenConfirmed(t *testing.T) {
 	if !history.savedAt.IsZero() {
 		t.Errorf("backup time before confirmation = %s, want zero", history.savedAt)
 	}
-	if resp := env.DoAs("backup", "POST", "/v1/cluster/backup/confirm", ""); resp.Code != http.StatusNoContent || !history.savedAt.Equal(env.Now) {
-		t.Errorf("confirm backup = %d %s with backup time %s, want 204 and the current time", resp.Code, resp.Body, history.savedAt)
+	resp := env.DoAs("backup", "POST", "/v1/cluster/backup/confirm", "")
+	if resp.Code != http.StatusNoContent || !history.savedAt.Equal(env.Now) {
+		t.Errorf("confirm backup = %d %s with backup time %s, want 204 and the current time",
+			resp.Code, resp.Body, history.savedAt)
 	}
 }
 
@@ -76,7 +78,8 @@ func TestBackupRecordsKEKVersionOfDownload(t *testing.T) {
 	}
 	for i, want := range versions {
 		if err := client.ConfirmBackup(t.Context(), snapshots[i].KEKVersion); err != nil || history.kekVersion != want {
-			t.Errorf("RecordSnapshotSaved(backup %d) = %v and recorded KEK version %d, want nil and %d", i+1, err, history.kekVersion, want)
+			t.Errorf("RecordSnapshotSaved(backup %d) = %v and recorded KEK version %d, want nil and %d",
+				i+1, err, history.kekVersion, want)
 		}
 	}
 	env.MustDo(http.StatusNoContent, "POST", "/v1/cluster/backup/confirm", "")

@@ -15,7 +15,8 @@ func TestKEKRotationRequiresKeyOnAllNodes(t *testing.T) {
 	env := servertest.New(t)
 	env.AddDomain("acme", "customer.example", api.ModeCNAME)
 	env.Members[0].KEKVersions = []uint16{1, 2}
-	env.Members = append(env.Members, cluster.MemberStatus{Member: cluster.Member{ID: "node-2", Voter: true}, KEKVersions: []uint16{1}},
+	env.Members = append(env.Members,
+		cluster.MemberStatus{Member: cluster.Member{ID: "node-2", Voter: true}, KEKVersions: []uint16{1}},
 		cluster.MemberStatus{Member: cluster.Member{ID: "node-3"}})
 	rotate := func(status int, wantText string) {
 		t.Helper()
@@ -47,7 +48,8 @@ func TestKEKRotationRequiresKeyOnAllNodes(t *testing.T) {
 	if resp := env.Do("POST", "/v1/cluster/kek", `{"target_version":0}`); resp.Code != http.StatusUnprocessableEntity {
 		t.Errorf("rotation to version 0 = %d, want 422", resp.Code)
 	}
-	if resp := env.Do("POST", "/v1/cluster/kek", `{"target_version":70000}`); resp.Code != http.StatusUnprocessableEntity {
+	if resp := env.Do("POST", "/v1/cluster/kek",
+		`{"target_version":70000}`); resp.Code != http.StatusUnprocessableEntity {
 		t.Errorf("rotation to version 70000 = %d, want 422", resp.Code)
 	}
 	var last audit.Event

@@ -48,7 +48,8 @@ func TestListMoveAndRemoveMembers(t *testing.T) {
 	if len(c.Nodes) != 1 {
 		t.Errorf("cluster after removing node-2 = %+v, want one member", c)
 	}
-	if resp := env.Do("DELETE", "/v1/cluster/nodes/node-1", ""); resp.Code != http.StatusConflict || !strings.Contains(resp.Problem.Detail, "last voter") {
+	resp := env.Do("DELETE", "/v1/cluster/nodes/node-1", "")
+	if resp.Code != http.StatusConflict || !strings.Contains(resp.Problem.Detail, "last voter") {
 		t.Errorf("remove the last voter = %d %s, want 409", resp.Code, resp.Body)
 	}
 }
@@ -62,7 +63,10 @@ func newInvitationRequest(body string) *http.Request {
 func TestAccessTokenCannotCreateJoinToken(t *testing.T) {
 	env := servertest.New(t)
 	const body = `{"address":"192.0.2.12"}`
-	for via, r := range map[string]*http.Request{"network": newInvitationRequest(body), "socket": servertest.OnLocalSocket(newInvitationRequest(body))} {
+	for via, r := range map[string]*http.Request{
+		"network": newInvitationRequest(body),
+		"socket":  servertest.OnLocalSocket(newInvitationRequest(body)),
+	} {
 		r.Header.Set("Authorization", "Bearer "+env.Tokens["admin"])
 		if resp := env.Send(r); resp.Code != http.StatusForbidden || env.Invited != (cluster.Member{}) {
 			t.Errorf("invitation with an admin token on the %s = %d %s, want 403", via, resp.Code, resp.Body)
@@ -82,7 +86,8 @@ func TestInvitationDefaultsPort(t *testing.T) {
 	} {
 		created := servertest.Decode[api.CreatedInvitation](env, invite(body))
 		if env.Invited != want || created.JoinAddress != "127.0.0.1:7301" {
-			t.Errorf("%s invited %+v through %q, want %+v through 127.0.0.1:7301", body, env.Invited, created.JoinAddress, want)
+			t.Errorf("%s invited %+v through %q, want %+v through 127.0.0.1:7301",
+				body, env.Invited, created.JoinAddress, want)
 		}
 	}
 	for _, address := range []string{"", "node-2", "https://192.0.2.12", "0.0.0.0"} {
@@ -115,7 +120,10 @@ func TestSnapshotSavesAndRestores(t *testing.T) {
 		t.Fatalf("last event = %+v, want the restore with seq %d", event, head+1)
 	}
 	want, _, _ = want.Apply(event.RaftIndex, []state.Entry{{
-		At: env.ClusterTime, Actor: event.Actor, Source: event.ClientAddress, Command: state.RecordClusterEvent{Action: state.ClusterRestored},
+		At:      env.ClusterTime,
+		Actor:   event.Actor,
+		Source:  event.ClientAddress,
+		Command: state.RecordClusterEvent{Action: state.ClusterRestored},
 	}})
 	got := env.EncodedState()
 	env.CurrentState = want
@@ -128,7 +136,8 @@ func TestMembershipChangesAreAudited(t *testing.T) {
 	env := servertest.New(t)
 	head, _ := env.State().AuditLog().Head()
 	env.Members = append(env.Members, cluster.MemberStatus{Member: cluster.Member{ID: "node-2"}})
-	env.MustDo(http.StatusNoContent, "POST", "/v1/cluster/nodes/node-2/address?reason=moved", `{"peer_address":"192.0.2.2:7300"}`)
+	env.MustDo(http.StatusNoContent, "POST",
+		"/v1/cluster/nodes/node-2/address?reason=moved", `{"peer_address":"192.0.2.2:7300"}`)
 	env.MustDo(http.StatusNoContent, "DELETE", "/v1/cluster/nodes/node-2?reason=broken", "")
 	var got []string
 	for e := range env.State().AuditLog().EventsAfter(head) {
@@ -155,12 +164,14 @@ func TestFailedSnapshotAbortsResponse(t *testing.T) {
 
 func TestMarkNodeDownAndUp(t *testing.T) {
 	env := servertest.New(t)
-	env.Members = append(env.Members, cluster.MemberStatus{Member: cluster.Member{ID: "node-2", Address: "192.0.2.12:7301", Voter: true}})
+	env.Members = append(env.Members,
+		cluster.MemberStatus{Member: cluster.Member{ID: "node-2", Address: "192.0.2.12:7301", Voter: true}})
 	patchNode := func(path string, status int, wantText string) servertest.Response {
 		t.Helper()
 		path, reason, _ := strings.Cut(path, "?")
 		node, action, _ := strings.Cut(path, "/")
-		resp := env.Do("PATCH", "/v1/cluster/nodes/"+node+"?"+reason, fmt.Sprintf(`{"marked_down":%t}`, action == "off"))
+		resp := env.Do("PATCH", "/v1/cluster/nodes/"+node+"?"+reason,
+			fmt.Sprintf(`{"marked_down":%t}`, action == "off"))
 		if resp.Code != status || !strings.Contains(resp.Body.String(), wantText) {
 			t.Errorf("PATCH %s = %d %s, want %d and %q", path, resp.Code, resp.Body, status, wantText)
 		}
@@ -184,7 +195,8 @@ func TestMarkNodeDownAndUp(t *testing.T) {
 	for e := range env.State().AuditLog().EventsAfter(0) {
 		last = *e
 	}
-	if c := api.Event(last).Decode(); c.ID != "node-2" || !c.Updates("marked_down") || last.Reason != "its host is dead" {
+	if c := api.Event(last).Decode(); c.ID != "node-2" ||
+		!c.Updates("marked_down") || last.Reason != "its host is dead" {
 		t.Errorf("last audit event = %+v, want marked_down with the reason", last)
 	}
 	patchNode("node-1/off?reason=dead", 409, "the only node that serves DNS")

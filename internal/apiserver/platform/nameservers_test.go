@@ -23,7 +23,8 @@ func newEnvWithSecondary(t *testing.T) *testEnv {
 	t.Helper()
 	env := newTestEnv(t)
 	env.MustDo(http.StatusOK, "PATCH", "/v1/nameservers/backup1", `{"addresses":["203.0.113.53"]}`)
-	results, _, err := env.Propose(t.Context(), cluster.Actor{ID: "secondary-monitor"}, platformstate.RecordSecondaryStatus{Name: "backup1", ListedInNS: new(true)})
+	results, _, err := env.Propose(t.Context(), cluster.Actor{ID: "secondary-monitor"},
+		platformstate.RecordSecondaryStatus{Name: "backup1", ListedInNS: new(true)})
 	if err != nil || results[0].Rejection != nil {
 		t.Fatalf("Propose(RecordSecondaryStatus) = %+v, %v, want success", results, err)
 	}
@@ -32,7 +33,8 @@ func newEnvWithSecondary(t *testing.T) *testEnv {
 
 func TestSecondaryKeepsItsTSIGKey(t *testing.T) {
 	env := newTestEnv(t)
-	secondary := servertest.Decode[api.NameServer](env, env.MustDo(http.StatusOK, "PATCH", "/v1/nameservers/backup1", `{"addresses":["203.0.113.53"]}`))
+	secondary := servertest.Decode[api.NameServer](env,
+		env.MustDo(http.StatusOK, "PATCH", "/v1/nameservers/backup1", `{"addresses":["203.0.113.53"]}`))
 	if !secondary.IsSecondary || secondary.State != api.SecondaryPending {
 		t.Errorf("added secondary = %+v, want a pending secondary", secondary)
 	}
@@ -40,7 +42,8 @@ func TestSecondaryKeepsItsTSIGKey(t *testing.T) {
 		t.Errorf("added secondary = %+v, want the name backup1.p-dns.test.", secondary)
 	}
 	config := func() api.SecondaryConfig {
-		return servertest.Decode[api.SecondaryConfig](env, env.MustDo(http.StatusOK, "GET", "/v1/nameservers/backup1/config", ""))
+		return servertest.Decode[api.SecondaryConfig](env,
+			env.MustDo(http.StatusOK, "GET", "/v1/nameservers/backup1/config", ""))
 	}
 	c := config()
 	if secret, err := base64.StdEncoding.DecodeString(string(c.TSIGSecret)); err != nil || len(secret) != sha256.Size {
@@ -66,11 +69,15 @@ func TestSecondaryKeepsItsTSIGKey(t *testing.T) {
 
 func TestSecondaryStillServesDelegatedZonesAfterAddressChange(t *testing.T) {
 	env := newTestEnv(t)
-	for _, body := range []string{`{"addresses":["203.0.113.53"],"serves_delegated_zones":true}`, `{"addresses":["203.0.113.54"]}`} {
-		secondary := servertest.Decode[api.NameServer](env, env.MustDo(http.StatusOK, "PATCH", "/v1/nameservers/backup1", body))
-		c := servertest.Decode[api.SecondaryConfig](env, env.MustDo(http.StatusOK, "GET", "/v1/nameservers/backup1/config", ""))
+	for _, body := range []string{`{"addresses":["203.0.113.53"],"serves_delegated_zones":true}`,
+		`{"addresses":["203.0.113.54"]}`} {
+		secondary := servertest.Decode[api.NameServer](env,
+			env.MustDo(http.StatusOK, "PATCH", "/v1/nameservers/backup1", body))
+		c := servertest.Decode[api.SecondaryConfig](env,
+			env.MustDo(http.StatusOK, "GET", "/v1/nameservers/backup1/config", ""))
 		if !secondary.ServesDelegatedZones || c.CatalogZone != "catalog.authd.invalid" {
-			t.Errorf("after PATCH %s: ServesDelegatedZones = %t, CatalogZone = %q, want true, catalog.authd.invalid", body, secondary.ServesDelegatedZones, c.CatalogZone)
+			t.Errorf("after PATCH %s: ServesDelegatedZones = %t, CatalogZone = %q, want true, catalog.authd.invalid",
+				body, secondary.ServesDelegatedZones, c.CatalogZone)
 		}
 	}
 }
@@ -86,11 +93,14 @@ func TestSecondaryNotifyAddresses(t *testing.T) {
 		{`{"addresses":["203.0.113.54"]}`, []string{"203.0.113.99"}},
 		{`{"addresses":["203.0.113.54"],"notify_addresses":[]}`, nil},
 	} {
-		if secondary := servertest.Decode[api.NameServer](env, env.MustDo(http.StatusOK, "PATCH", "/v1/nameservers/backup1", c.body)); !slices.Equal(secondary.NotifyAddresses, c.want) {
+		secondary := servertest.Decode[api.NameServer](env,
+			env.MustDo(http.StatusOK, "PATCH", "/v1/nameservers/backup1", c.body))
+		if !slices.Equal(secondary.NotifyAddresses, c.want) {
 			t.Errorf("after PATCH %s: Notify = %q, want %q", c.body, secondary.NotifyAddresses, c.want)
 		}
 	}
-	env.MustDo(http.StatusUnprocessableEntity, "PATCH", "/v1/nameservers/backup1", `{"addresses":["203.0.113.54"],"notify_addresses":["203.0.113.99","notify.example"]}`)
+	env.MustDo(http.StatusUnprocessableEntity, "PATCH", "/v1/nameservers/backup1",
+		`{"addresses":["203.0.113.54"],"notify_addresses":["203.0.113.99","notify.example"]}`)
 }
 
 // An unhealthy secondary may lack the current DKIM keys, or the DNSSEC signatures that resolvers
@@ -98,9 +108,14 @@ func TestSecondaryNotifyAddresses(t *testing.T) {
 func TestOnlyHealthySecondaryCanBeMarkedUp(t *testing.T) {
 	env := newEnvWithSecondary(t)
 	env.MustDo(http.StatusOK, "PATCH", "/v1/nameservers/backup1", `{"down":true}`)
-	secondary := leader.SecondaryState{Name: "backup1", Zone: servertest.MustName("p-dns.test"), Problem: "it gives no valid signature"}
+	secondary := leader.SecondaryState{
+		Name:    "backup1",
+		Zone:    servertest.MustName("p-dns.test"),
+		Problem: "it gives no valid signature",
+	}
 	env.SecondaryStates = []leader.SecondaryState{secondary}
-	if resp := env.Do("PATCH", "/v1/nameservers/backup1", `{"down":false}`); resp.Code != http.StatusConflict || !strings.Contains(resp.Body.String(), secondary.Problem) {
+	resp := env.Do("PATCH", "/v1/nameservers/backup1", `{"down":false}`)
+	if resp.Code != http.StatusConflict || !strings.Contains(resp.Body.String(), secondary.Problem) {
 		t.Errorf("marking an unhealthy secondary up = %d %s, want 409 with its problem", resp.Code, resp.Body)
 	}
 	env.SecondaryStates[0].Problem = ""
@@ -110,7 +125,8 @@ func TestOnlyHealthySecondaryCanBeMarkedUp(t *testing.T) {
 func TestServingSecondaryIsDelistedBeforeDeletion(t *testing.T) {
 	env := newEnvWithSecondary(t)
 	state := func() api.SecondaryState {
-		return servertest.Decode[api.NameServer](env, env.MustDo(http.StatusOK, "GET", "/v1/nameservers/backup1", "")).State
+		return servertest.Decode[api.NameServer](env,
+			env.MustDo(http.StatusOK, "GET", "/v1/nameservers/backup1", "")).State
 	}
 	if state() != api.SecondaryServing {
 		t.Errorf("state = %s, want serving", state())
@@ -162,7 +178,8 @@ func TestCannotDisableDNSSECWhileDSExists(t *testing.T) {
 	env.MustDo(http.StatusOK, "PATCH", "/v1/nameservers/signer1", `{"addresses":["203.0.113.53"],"signs_zones":true}`)
 	env.MustDo(http.StatusOK, "PATCH", "/v1/nameservers/face1", `{"addresses":["203.0.113.54"]}`)
 	config := func(name string) api.SecondaryConfig {
-		return servertest.Decode[api.SecondaryConfig](env, env.MustDo(http.StatusOK, "GET", "/v1/nameservers/"+name+"/config", ""))
+		return servertest.Decode[api.SecondaryConfig](env,
+			env.MustDo(http.StatusOK, "GET", "/v1/nameservers/"+name+"/config", ""))
 	}
 	signer := config("signer1")
 	follower := config("face1")
@@ -186,20 +203,26 @@ func TestCannotDisableDNSSECWhileDSExists(t *testing.T) {
 		parent  leader.ParentCheck
 		message string
 	}{
-		{leader.ParentCheck{Status: "match", Servers: []zone.ParentServer{{DS: []string{"1 13 2 AB"}}}}, "delete it at the registrar"},
+		{leader.ParentCheck{Status: "match", Servers: []zone.ParentServer{{DS: []string{"1 13 2 AB"}}}},
+			"delete it at the registrar"},
 		{leader.ParentCheck{Status: "unknown", Detail: "no reply"}, "no reply"},
-		{leader.ParentCheck{Status: "match", DSCachedUntil: time.Date(2026, 8, 3, 0, 0, 0, 0, time.UTC)}, "retry after 2026-08-03T00:00:00Z"},
+		{leader.ParentCheck{Status: "match", DSCachedUntil: time.Date(2026, 8, 3, 0, 0, 0, 0, time.UTC)},
+			"retry after 2026-08-03T00:00:00Z"},
 	} {
 		env.ParentZoneCheck = c.parent
-		for _, resp := range []servertest.Response{env.Do("PATCH", "/v1/nameservers/signer1", stopSigning), env.Do("DELETE", "/v1/nameservers/signer1", "")} {
+		for _, resp := range []servertest.Response{env.Do("PATCH", "/v1/nameservers/signer1", stopSigning),
+			env.Do("DELETE", "/v1/nameservers/signer1", "")} {
 			if resp.Code != http.StatusConflict || !strings.Contains(resp.Body.String(), c.message) {
-				t.Errorf("stopping signing with parent %+v = %d %s, want 409 containing %q", c.parent, resp.Code, resp.Body, c.message)
+				t.Errorf("stopping signing with parent %+v = %d %s, want 409 containing %q",
+					c.parent, resp.Code, resp.Body, c.message)
 			}
 		}
 	}
 	env.MustDo(http.StatusOK, "PATCH", "/v1/nameservers/signer1", `{"addresses":["203.0.113.55"]}`) // allowed, because it keeps signing
 	env.ParentZoneCheck = leader.ParentCheck{Status: "match"}
-	if secondary := servertest.Decode[api.NameServer](env, env.MustDo(http.StatusOK, "PATCH", "/v1/nameservers/signer1", stopSigning)); secondary.SignsZones {
+	secondary := servertest.Decode[api.NameServer](env,
+		env.MustDo(http.StatusOK, "PATCH", "/v1/nameservers/signer1", stopSigning))
+	if secondary.SignsZones {
 		t.Error("SignsZones = true after the DS record was removed, want false")
 	}
 }
@@ -211,18 +234,21 @@ func TestHiddenNodesRequireReachableSecondaries(t *testing.T) {
 	env.SetDNSVerification(true)
 	for _, s := range []string{"face1 203.0.113.61", "face2 203.0.113.62"} {
 		name, address, _ := strings.Cut(s, " ")
-		env.MustDo(http.StatusOK, "PATCH", "/v1/nameservers/"+name, `{"addresses":["`+address+`"],"serves_delegated_zones":true}`)
+		env.MustDo(http.StatusOK, "PATCH", "/v1/nameservers/"+name,
+			`{"addresses":["`+address+`"],"serves_delegated_zones":true}`)
 		env.MustApply(platformstate.RecordSecondaryStatus{Name: name, ListedInNS: new(true)})
 	}
 	checkConflict := func(method, path, body, message string) {
 		t.Helper()
-		if resp := env.Do(method, path, body); resp.Code != http.StatusConflict || !strings.Contains(resp.Problem.Detail, message) {
+		resp := env.Do(method, path, body)
+		if resp.Code != http.StatusConflict || !strings.Contains(resp.Problem.Detail, message) {
 			t.Errorf("%s %s = %d %s, want 409 containing %q", method, path, resp.Code, resp.Body, message)
 		}
 	}
 	face1 := []netip.Addr{netip.MustParseAddr("203.0.113.61")}
 	env.Replica.UnreachableAddrs = face1
-	checkConflict("PATCH", "/v1/settings", `{"hidden_primaries":true}`, "face1, but no name server answers at 203.0.113.61")
+	checkConflict("PATCH", "/v1/settings", `{"hidden_primaries":true}`,
+		"face1, but no name server answers at 203.0.113.61")
 	env.Replica.UnreachableAddrs = nil
 	env.MustDo(http.StatusOK, "PATCH", "/v1/settings", `{"hidden_primaries":true}`)
 	env.Replica.UnreachableAddrs = face1
@@ -240,7 +266,8 @@ func TestListedSecondaryStagesNewAddresses(t *testing.T) {
 	env.MustApply(platformstate.RecordSecondaryStatus{Name: "signer1", ListedInNS: new(true)})
 	env.MustApply(platformstate.RecordSecondaryStatus{Name: "face1", ListedInNS: new(true)})
 	env.MustDo(http.StatusOK, "PATCH", "/v1/nameservers/face1", `{"addresses":["203.0.113.64"]}`)
-	secondary := servertest.Decode[api.NameServer](env, env.MustDo(http.StatusOK, "PATCH", "/v1/nameservers/signer1", `{"addresses":["203.0.113.63"]}`))
+	secondary := servertest.Decode[api.NameServer](env,
+		env.MustDo(http.StatusOK, "PATCH", "/v1/nameservers/signer1", `{"addresses":["203.0.113.63"]}`))
 	if secondary.State != api.SecondaryServing || !slices.Equal(secondary.Addresses, []string{"203.0.113.53"}) {
 		t.Errorf("secondary = %+v, want it serving at 203.0.113.53", secondary)
 	}
@@ -248,7 +275,8 @@ func TestListedSecondaryStagesNewAddresses(t *testing.T) {
 		t.Errorf("secondary = %+v, want the pending address 203.0.113.63", secondary)
 	}
 	config := func(name string) api.SecondaryConfig {
-		return servertest.Decode[api.SecondaryConfig](env, env.MustDo(http.StatusOK, "GET", "/v1/nameservers/"+name+"/config", ""))
+		return servertest.Decode[api.SecondaryConfig](env,
+			env.MustDo(http.StatusOK, "GET", "/v1/nameservers/"+name+"/config", ""))
 	}
 	if c := config("face1"); !slices.Equal(c.SigningSecondary.Addresses, []string{"203.0.113.63"}) {
 		t.Errorf("follower copies from %s, want the new address 203.0.113.63", c.SigningSecondary.Addresses)
@@ -265,12 +293,15 @@ func TestNodesWithPrivateAddressesStayHidden(t *testing.T) {
 	env.Replica.UnreachableAddrs = []netip.Addr{netip.MustParseAddr("10.0.0.11")}
 	for _, s := range []string{"face1 203.0.113.61", "face2 203.0.113.62"} {
 		name, address, _ := strings.Cut(s, " ")
-		env.MustDo(http.StatusOK, "PATCH", "/v1/nameservers/"+name, `{"addresses":["`+address+`"],"serves_delegated_zones":true}`)
+		env.MustDo(http.StatusOK, "PATCH", "/v1/nameservers/"+name,
+			`{"addresses":["`+address+`"],"serves_delegated_zones":true}`)
 		env.MustApply(platformstate.RecordSecondaryStatus{Name: name, ListedInNS: new(true)})
 	}
 	env.MustDo(http.StatusOK, "PATCH", "/v1/settings", `{"hidden_primaries":true}`)
 	env.MustDo(http.StatusOK, "PATCH", "/v1/nameservers/ns1", `{"addresses":["10.0.0.11"]}`)
-	if resp := env.Do("PATCH", "/v1/settings", `{"hidden_primaries":false}`); resp.Code != http.StatusConflict || !strings.Contains(resp.Problem.Detail, "ns1 has the private address 10.0.0.11") {
+	resp := env.Do("PATCH", "/v1/settings", `{"hidden_primaries":false}`)
+	if resp.Code != http.StatusConflict ||
+		!strings.Contains(resp.Problem.Detail, "ns1 has the private address 10.0.0.11") {
 		t.Errorf("unhiding nodes with a private address = %d %s, want 409 naming the address", resp.Code, resp.Body)
 	}
 	env.MustDo(http.StatusOK, "PATCH", "/v1/nameservers/ns1", `{"addresses":["192.0.2.53"]}`)
@@ -283,7 +314,9 @@ func TestCannotDeleteLastReachableNameServer(t *testing.T) {
 	broken := netip.MustParseAddr("2001:db8::54") // only one of ns2's two addresses
 	env.MustDo(http.StatusOK, "PATCH", "/v1/nameservers/ns2", `{"addresses":["192.0.2.54","2001:db8::54"]}`)
 	env.UnreachableAddrs = []netip.Addr{netip.MustParseAddr("192.0.2.53"), netip.MustParseAddr("2001:db8::53"), broken}
-	if resp := env.Do("DELETE", "/v1/nameservers/ns2", ""); resp.Code != http.StatusConflict || !strings.Contains(resp.Problem.Detail, "ns2 is the only reachable name server") {
+	resp := env.Do("DELETE", "/v1/nameservers/ns2", "")
+	if resp.Code != http.StatusConflict ||
+		!strings.Contains(resp.Problem.Detail, "ns2 is the only reachable name server") {
 		t.Errorf("DELETE ns2 = %d %s, want 409 because it is the only reachable server", resp.Code, resp.Body)
 	}
 	env.MustDo(http.StatusNoContent, "DELETE", "/v1/nameservers/ns1", "")
@@ -296,10 +329,12 @@ func TestNameServerMustAnswerAtNewAddress(t *testing.T) {
 	env.UnreachableAddrs = []netip.Addr{netip.MustParseAddr("192.0.2.35"), netip.MustParseAddr("192.0.2.53")}
 	const typo = `{"addresses":["192.0.2.35","2001:db8::53"]}`
 	resp := env.Do("PATCH", "/v1/nameservers/ns1", typo)
-	if resp.Code != http.StatusUnprocessableEntity || resp.Problem.Field != "addresses" || !strings.Contains(resp.Problem.Detail, "no name server answers at 192.0.2.35") {
+	if resp.Code != http.StatusUnprocessableEntity || resp.Problem.Field != "addresses" ||
+		!strings.Contains(resp.Problem.Detail, "no name server answers at 192.0.2.35") {
 		t.Fatalf("PATCH with an unreachable address = %d %s, want 422 naming the address", resp.Code, resp.Body)
 	}
-	if s := servertest.Decode[api.NameServer](env, env.MustDo(http.StatusOK, "GET", "/v1/nameservers/ns1", "")); s.Addresses[0] != "192.0.2.53" {
+	s := servertest.Decode[api.NameServer](env, env.MustDo(http.StatusOK, "GET", "/v1/nameservers/ns1", ""))
+	if s.Addresses[0] != "192.0.2.53" {
 		t.Errorf("addresses after the rejected PATCH = %v, want 192.0.2.53 first", s.Addresses)
 	}
 	env.MustDo(http.StatusOK, "PATCH", "/v1/nameservers/ns1", `{"addresses":["192.0.2.53"]}`)
@@ -320,8 +355,10 @@ func TestFirstTwoZonesDefaultToCustomerUse(t *testing.T) {
 		{"more.test", `{"contact":"dns@more.test"}`, true}, // keeps its setting
 		{"q-dns.test", `{"used_for_new_domains":false}`, false},
 	} {
-		if z := servertest.Decode[api.Zone](env, env.MustDo(http.StatusOK, "PATCH", "/v1/zones/"+c.zone, c.body)); z.UsedForNewDomains != c.wantForCustomers {
-			t.Errorf("PUT %s %s: UsedForNewDomains = %t, want %t", c.zone, c.body, z.UsedForNewDomains, c.wantForCustomers)
+		z := servertest.Decode[api.Zone](env, env.MustDo(http.StatusOK, "PATCH", "/v1/zones/"+c.zone, c.body))
+		if z.UsedForNewDomains != c.wantForCustomers {
+			t.Errorf("PUT %s %s: UsedForNewDomains = %t, want %t",
+				c.zone, c.body, z.UsedForNewDomains, c.wantForCustomers)
 		}
 	}
 }

@@ -15,7 +15,8 @@ func TestClosedPoolRejectsOtherTenants(t *testing.T) {
 	env.MustDo(http.StatusOK, "PATCH", "/v1/pools/dedicated", `{"spf":["ip4:203.0.113.7"]}`)
 	claim := func(role, pool string) servertest.Response {
 		env.Helper()
-		return env.DoAs(role, "POST", "/v1/domains", fmt.Sprintf(`{"tenant":"acme","from":"send.customer.example","mode":"cname","pool":%q}`, pool))
+		return env.DoAs(role, "POST", "/v1/domains",
+			fmt.Sprintf(`{"tenant":"acme","from":"send.customer.example","mode":"cname","pool":%q}`, pool))
 	}
 	numIDs := env.NumGeneratedIDs
 	limitedResp := claim("app", "dedicated")
@@ -27,7 +28,8 @@ func TestClosedPoolRejectsOtherTenants(t *testing.T) {
 		t.Errorf("error for another tenant's pool = %+v, want that of a missing pool, %+v",
 			limitedResp.Problem, missingResp.Problem)
 	}
-	if resp := claim("app", "dedicated"); resp.Code != http.StatusUnprocessableEntity || !strings.Contains(resp.Problem.Detail, "ask an admin") {
+	resp := claim("app", "dedicated")
+	if resp.Code != http.StatusUnprocessableEntity || !strings.Contains(resp.Problem.Detail, "ask an admin") {
 		t.Errorf("adding the domain as app = %d %s, want 422 ask an admin", resp.Code, resp.Body)
 	}
 	if env.NumGeneratedIDs != numIDs {

@@ -14,7 +14,9 @@ import (
 
 // setRecordValue sets an RRset of send.customer.example to one value.
 func (env *testEnv) setRecordValue(name, rrType, value string) servertest.Response {
-	body := api.RecordChangeList{Items: []api.RecordChange{{Name: name, Type: rrType, TTL: 300, Values: []string{value}}}}
+	body := api.RecordChangeList{
+		Items: []api.RecordChange{{Name: name, Type: rrType, TTL: 300, Values: []string{value}}},
+	}
 	return env.Do("PATCH", "/v1/records/send.customer.example", servertest.MustJSON(env.T, body))
 }
 
@@ -35,8 +37,11 @@ func TestInvalidRecordErrorsSuggestFix(t *testing.T) {
 		{"_dmarc", "TXT", "v=DMARC1", "values", "managed"},
 	} {
 		resp := env.setRecordValue(c.owner, c.rrType, c.value)
-		if p := servertest.Decode[api.Problem](env, resp); resp.Code != http.StatusUnprocessableEntity || p.Field != "items[0]."+c.field || !strings.Contains(p.Detail, c.message) {
-			t.Errorf("PATCH %q %s %q = %d, field %q: %s; want 422, field %q, …%s…", c.owner, c.rrType, c.value, resp.Code, p.Field, p.Detail, c.field, c.message)
+		p := servertest.Decode[api.Problem](env, resp)
+		if resp.Code != http.StatusUnprocessableEntity ||
+			p.Field != "items[0]."+c.field || !strings.Contains(p.Detail, c.message) {
+			t.Errorf("PATCH %q %s %q = %d, field %q: %s; want 422, field %q, …%s…",
+				c.owner, c.rrType, c.value, resp.Code, p.Field, p.Detail, c.field, c.message)
 		}
 	}
 }
@@ -48,9 +53,15 @@ func TestDefaultRecordTTL(t *testing.T) {
 		for _, c := range []struct {
 			record, value string
 			ttl           uint32
-		}{{"@/TXT", "site-verification=1", 3600}, {"www/TXT", "text", 300}, {"@/CAA", `0 issue \"ca.example\"`, 300}, {"www/A", "192.0.2.7", 300}} {
+		}{
+			{"@/TXT", "site-verification=1", 3600},
+			{"www/TXT", "text", 300},
+			{"@/CAA", `0 issue \"ca.example\"`, 300},
+			{"www/A", "192.0.2.7", 300},
+		} {
 			body := servertest.RecordPatch(c.record, `{"values":["`+c.value+`"]}`)
-			if got := servertest.Decode[api.RecordList](env, env.MustDo(http.StatusOK, "PATCH", records, body)).Items[0]; got.TTL != c.ttl {
+			got := servertest.Decode[api.RecordList](env, env.MustDo(http.StatusOK, "PATCH", records, body)).Items[0]
+			if got.TTL != c.ttl {
 				env.Errorf("TTL of %s = %d, want %d", c.record, got.TTL, c.ttl)
 			}
 		}
@@ -95,7 +106,8 @@ func TestPastedTXTValuesAreNormalized(t *testing.T) {
 		" \n":                "empty",
 	} {
 		resp := env.setRecordValue("x", "TXT", value)
-		if p := servertest.Decode[api.Problem](env, resp); resp.Code != http.StatusUnprocessableEntity || !strings.Contains(p.Detail, message) {
+		p := servertest.Decode[api.Problem](env, resp)
+		if resp.Code != http.StatusUnprocessableEntity || !strings.Contains(p.Detail, message) {
 			t.Errorf("PATCH %q = %d %s; want 422 with …%s…", value, resp.Code, p.Detail, message)
 		}
 	}
@@ -106,8 +118,10 @@ func TestNullMXMustBeOnlyRecord(t *testing.T) {
 	env.AddDelegatedDomain("acme", "send.customer.example")
 	path := "/v1/records/send.customer.example"
 	env.MustDo(http.StatusOK, "PATCH", path, servertest.RecordPatch("x/MX", `{"ttl":300,"values":["0 ."]}`))
-	env.MustDo(http.StatusUnprocessableEntity, "PATCH", path, servertest.RecordPatch("x/MX", `{"ttl":300,"values":["0 .","10 mx.other.example."]}`))
-	pool := servertest.Decode[api.Pool](env, env.MustDo(http.StatusOK, "PATCH", "/v1/pools/silent", `{"spf":["ip4:192.0.2.0/24"],"mx":["0 ."]}`))
+	env.MustDo(http.StatusUnprocessableEntity, "PATCH", path,
+		servertest.RecordPatch("x/MX", `{"ttl":300,"values":["0 .","10 mx.other.example."]}`))
+	pool := servertest.Decode[api.Pool](env,
+		env.MustDo(http.StatusOK, "PATCH", "/v1/pools/silent", `{"spf":["ip4:192.0.2.0/24"],"mx":["0 ."]}`))
 	if len(pool.MX) != 1 || pool.MX[0] != "0 ." {
 		t.Errorf("MX = %q, want the null MX", pool.MX)
 	}
@@ -218,17 +232,22 @@ func TestPatchRecordAddsAndRemovesValues(t *testing.T) {
 // cache the name as missing in between (RFC 2308, section 5).
 func TestReplaceAddressesWithCNAMEAtomically(t *testing.T) {
 	forZoneAndDomain(t, func(env *testEnv, records string) {
-		env.MustDo(http.StatusOK, "PATCH", records, servertest.RecordPatch("www/A", `{"ttl":300,"values":["192.0.2.1"]}`))
-		env.MustDo(http.StatusOK, "PATCH", records, servertest.RecordPatch("www/AAAA", `{"ttl":300,"values":["2001:db8::1"]}`))
-		env.MustDo(http.StatusUnprocessableEntity, "PATCH", records, servertest.RecordPatch("www/CNAME", `{"ttl":300,"values":["cdn.example."]}`))
-		env.MustDo(http.StatusOK, "PATCH", records, servertest.RecordPatch("www/CNAME", `{"ttl":300,"values":["cdn.example."],"replace_all_types":true}`))
+		env.MustDo(http.StatusOK, "PATCH", records,
+			servertest.RecordPatch("www/A", `{"ttl":300,"values":["192.0.2.1"]}`))
+		env.MustDo(http.StatusOK, "PATCH", records,
+			servertest.RecordPatch("www/AAAA", `{"ttl":300,"values":["2001:db8::1"]}`))
+		env.MustDo(http.StatusUnprocessableEntity, "PATCH", records,
+			servertest.RecordPatch("www/CNAME", `{"ttl":300,"values":["cdn.example."]}`))
+		env.MustDo(http.StatusOK, "PATCH", records,
+			servertest.RecordPatch("www/CNAME", `{"ttl":300,"values":["cdn.example."],"replace_all_types":true}`))
 		if env.HasRRset(records, "www/A") {
 			env.Error("www/A still exists, want it replaced")
 		}
 		if env.HasRRset(records, "www/AAAA") {
 			env.Error("www/AAAA still exists, want it replaced")
 		}
-		env.MustDo(http.StatusOK, "PATCH", records, servertest.RecordPatch("www/A", `{"ttl":300,"values":["192.0.2.1"],"replace_all_types":true}`))
+		env.MustDo(http.StatusOK, "PATCH", records,
+			servertest.RecordPatch("www/A", `{"ttl":300,"values":["192.0.2.1"],"replace_all_types":true}`))
 		if env.HasRRset(records, "www/CNAME") {
 			env.Error("www/CNAME still exists, want it replaced")
 		}
@@ -237,7 +256,8 @@ func TestReplaceAddressesWithCNAMEAtomically(t *testing.T) {
 
 func TestInvalidRecordChangesHaveNoEffect(t *testing.T) {
 	forZoneAndDomain(t, func(env *testEnv, records string) {
-		env.MustDo(http.StatusOK, "PATCH", records, servertest.RecordPatch("www/A", `{"ttl":300,"values":["192.0.2.1"]}`))
+		env.MustDo(http.StatusOK, "PATCH", records,
+			servertest.RecordPatch("www/A", `{"ttl":300,"values":["192.0.2.1"]}`))
 		before := env.EncodedState()
 		for name, c := range map[string]struct{ rrset, body, field string }{
 			"nothing to change":          {"www/A", `{"add":[]}`, "values"},
@@ -250,13 +270,17 @@ func TestInvalidRecordChangesHaveNoEffect(t *testing.T) {
 			"a managed name":             {"bounce/MX", `{"add":["10 mx.example."]}`, ""},
 			"a CNAME beside others":      {"www/CNAME", `{"values":["a.example."]}`, "type"},
 			"an invalid replacement":     {"www/AAAA", `{"values":["192.0.2.1"],"replace_all_types":true}`, "values"},
-			"a name outside":             {"www.elsewhere.test./A", `{"values":["192.0.2.1"],"replace_all_types":true}`, "name"},
+			"a name outside": {"www.elsewhere.test./A",
+				`{"values":["192.0.2.1"],"replace_all_types":true}`, "name"},
 		} {
-			if resp := env.Do("PATCH", records, servertest.RecordPatch(c.rrset, c.body)); resp.Code != http.StatusUnprocessableEntity || c.field != "" && resp.Problem.Field != "items[0]."+c.field {
+			resp := env.Do("PATCH", records, servertest.RecordPatch(c.rrset, c.body))
+			if resp.Code != http.StatusUnprocessableEntity ||
+				c.field != "" && resp.Problem.Field != "items[0]."+c.field {
 				env.Errorf("%s: PATCH = %d %s, want 422 for the field %q", name, resp.Code, resp.Body, c.field)
 			}
 		}
-		env.MustDo(http.StatusUnprocessableEntity, "PATCH", records, `{"items":[{"name":"a","type":"TXT","values":["x"]},{"name":"b","type":"TXT","add":["x"]}]}`)
+		env.MustDo(http.StatusUnprocessableEntity, "PATCH", records,
+			`{"items":[{"name":"a","type":"TXT","values":["x"]},{"name":"b","type":"TXT","add":["x"]}]}`)
 		if !bytes.Equal(before, env.EncodedState()) {
 			env.Error("rejected requests changed the state")
 		}

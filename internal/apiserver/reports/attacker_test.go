@@ -44,7 +44,8 @@ func TestMain(m *testing.M) {
 		panic(err)
 	}
 	a.runUntilStdinCloses()
-	if err := json.NewEncoder(os.Stdout).Encode(attackStats{a.numMessagesSent.Load(), a.numAbandonedConns.Load()}); err != nil {
+	err := json.NewEncoder(os.Stdout).Encode(attackStats{a.numMessagesSent.Load(), a.numAbandonedConns.Load()})
+	if err != nil {
 		panic(err)
 	}
 }
@@ -124,7 +125,8 @@ func gzipMessage(from, file string) string {
 	w := gzip.NewWriter(&out)
 	_, _ = io.WriteString(w, file)
 	_ = w.Close()
-	return "From: " + from + "\r\nContent-Type: application/gzip\r\nContent-Transfer-Encoding: base64\r\n\r\n" + base64.StdEncoding.EncodeToString(out.Bytes()) + "\r\n"
+	return "From: " + from + "\r\nContent-Type: application/gzip\r\nContent-Transfer-Encoding: base64\r\n\r\n" +
+		base64.StdEncoding.EncodeToString(out.Bytes()) + "\r\n"
 }
 
 // An attackProcess is a running [attacker] subprocess.

@@ -60,7 +60,8 @@ func TestRunThrottledAppliesCooldown(t *testing.T) {
 		const work = 100 * time.Millisecond
 		queue, start := fairqueue.New(1), time.Now()
 		for i := range 3 {
-			if err := runThrottled(t.Context(), queue, fairqueue.Flow{}, false, func() { time.Sleep(work) }); err != nil {
+			err := runThrottled(t.Context(), queue, fairqueue.Flow{}, false, func() { time.Sleep(work) })
+			if err != nil {
 				t.Fatal(err)
 			}
 			elapsed := time.Since(start)
@@ -80,7 +81,10 @@ func TestRunThrottledAppliesCooldown(t *testing.T) {
 		}
 		shortCtx, cancel := context.WithTimeout(t.Context(), time.Second)
 		defer cancel()
-		if err := runThrottled(shortCtx, queue, fairqueue.Flow{Bucket: "b"}, true, func() { t.Error("work ran during the cooldown") }); !isTemporary(err) {
+		err := runThrottled(shortCtx, queue, fairqueue.Flow{Bucket: "b"}, true, func() {
+			t.Error("work ran during the cooldown")
+		})
+		if !isTemporary(err) {
 			t.Errorf("runThrottled() during the cooldown = %v, want a temporary error", err)
 		}
 		time.Sleep(time.Minute)
@@ -110,7 +114,11 @@ func TestFreeSubdomainsShareReportLimit(t *testing.T) {
 }
 
 func TestSmallSenderReportLimitIsCapped(t *testing.T) {
-	for verified, want := range map[int][2]int{3: {minHourlyReportLimit, minHourlyReportLimit}, 300: {600, 600}, 1_000_000: {maxSmallSenderReportsPerHour, 2_000_000}} {
+	for verified, want := range map[int][2]int{
+		3:         {minHourlyReportLimit, minHourlyReportLimit},
+		300:       {600, 600},
+		1_000_000: {maxSmallSenderReportsPerHour, 2_000_000},
+	} {
 		if got := [2]int{hourlyReportLimit(verified, false), hourlyReportLimit(verified, true)}; got != want {
 			t.Errorf("hourly limits of small and large senders with %d domains = %v, want %v", verified, got, want)
 		}

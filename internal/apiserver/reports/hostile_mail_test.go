@@ -25,8 +25,12 @@ func TestHostileReportsChangeNoTotals(t *testing.T) {
 	forgedRows := strings.ReplaceAll(rows, ">12<", ">999999<")
 	report := m.signedReport("dmarc@large.example", "large.example", d.Name, rows)
 	attack := startAttack(t, &attacker{
-		Inbox: m.inboxAddr, Report: report, Forged: m.signedReport("dmarc@large.example", "evil.example", d.Name, forgedRows),
-		Slow: m.sign("evil.example", gzipMessage("dmarc@evil.example", "<feedback><policy_published><domain>other.example</domain></policy_published>"+strings.Repeat(rows, 32<<20/len(rows)))),
+		Inbox:  m.inboxAddr,
+		Report: report,
+		Forged: m.signedReport("dmarc@large.example", "evil.example", d.Name, forgedRows),
+		Slow: m.sign("evil.example", gzipMessage("dmarc@evil.example",
+			"<feedback><policy_published><domain>other.example</domain></policy_published>"+
+				strings.Repeat(rows, 32<<20/len(rows)))),
 	})
 	peakMemory := watchMemory(t)
 
@@ -37,7 +41,8 @@ func TestHostileReportsChangeNoTotals(t *testing.T) {
 	time.Sleep(duration)
 	sendDuringAttack(t, m.inboxAddr, report)
 	stats, memory := attack.stop(), peakMemory()
-	t.Logf("attack sent %d messages and abandoned %d connections; peak heap %d MiB", stats.Messages, stats.AbandonedConns, memory>>20)
+	t.Logf("attack sent %d messages and abandoned %d connections; peak heap %d MiB",
+		stats.Messages, stats.AbandonedConns, memory>>20)
 	if memory > 600<<20 {
 		t.Errorf("peak heap = %d MiB, want at most 600", memory>>20)
 	}

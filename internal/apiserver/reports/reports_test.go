@@ -21,7 +21,8 @@ const reportMessage = "From: dmarc@receiver.example\r\nContent-Type: text/xml\r\
 func TestSlowKeyLookupsDoNotBlockReports(t *testing.T) {
 	h := newFixture(t)
 	selector := h.AddDelegatedDomain("acme", "send.customer.test").Keys[0].Selector
-	good := h.signedDailyReport("1", "customer.test", reportRowXML(platformMailServerIP, 5, "send.customer.test", "send.customer.test", selector, "pass"))
+	good := h.signedDailyReport("1", "customer.test",
+		reportRowXML(platformMailServerIP, 5, "send.customer.test", "send.customer.test", selector, "pass"))
 	lookup := h.DNS.TXT
 	queried := make(chan struct{})
 	release := make(chan struct{})
@@ -36,7 +37,8 @@ func TestSlowKeyLookupsDoNotBlockReports(t *testing.T) {
 	var wg sync.WaitGroup
 	for i := range numAttackers {
 		domain := fmt.Sprintf("n%d.silent.example", i)
-		message := "DKIM-Signature: v=1; a=ed25519-sha256; d=" + domain + "; s=s1; h=from; bh=; b=\r\n" + strings.Replace(reportMessage, "receiver.example", domain, 1)
+		message := "DKIM-Signature: v=1; a=ed25519-sha256; d=" + domain + "; s=s1; h=from; bh=; b=\r\n" +
+			strings.Replace(reportMessage, "receiver.example", domain, 1)
 		wg.Go(func() {
 			if err := h.Handler.DMARCReports().ReceiveMail(t.Context(), "203.0.113.0/24", []byte(message)); err != nil {
 				t.Errorf("ReceiveMail() = %v, want nil", err)
@@ -46,7 +48,8 @@ func TestSlowKeyLookupsDoNotBlockReports(t *testing.T) {
 	for range numAttackers {
 		<-queried
 	}
-	if a := h.PostAs("signer", "/v1/dmarc-reports", reports.MessageContentType, good); a.Code != http.StatusOK || !strings.Contains(a.Body.String(), `"counted":true`) {
+	a := h.PostAs("signer", "/v1/dmarc-reports", reports.MessageContentType, good)
+	if a.Code != http.StatusOK || !strings.Contains(a.Body.String(), `"counted":true`) {
 		t.Errorf("report while others wait for DNS = %d %s, want 200 and counted", a.Code, a.Body)
 	}
 	close(release)
@@ -71,7 +74,11 @@ func TestEveryReportInMessageIsCountedOrLogged(t *testing.T) {
 	}
 	message += "\r\n--b--\r\n"
 	var signed strings.Builder
-	options := &dkim.SignOptions{Domain: "receiver.example", Selector: "s1", Signer: ed25519.NewKeyFromSeed(make([]byte, ed25519.SeedSize))}
+	options := &dkim.SignOptions{
+		Domain:   "receiver.example",
+		Selector: "s1",
+		Signer:   ed25519.NewKeyFromSeed(make([]byte, ed25519.SeedSize)),
+	}
 	if err := dkim.Sign(&signed, strings.NewReader(message), options); err != nil {
 		t.Fatal(err)
 	}
@@ -83,7 +90,8 @@ func TestEveryReportInMessageIsCountedOrLogged(t *testing.T) {
 	if got := h.DomainByName(d.Name).DMARCTotals.Keys; len(got) != 1 || got[0].Passed != 10 {
 		t.Errorf("totals = %+v, want 10 passed messages from two reports", got)
 	}
-	for _, want := range []string{"not authenticated", "already counted", "no verified domain", "older than", "ends in the future", "truncated"} {
+	for _, want := range []string{"not authenticated", "already counted",
+		"no verified domain", "older than", "ends in the future", "truncated"} {
 		if !strings.Contains(h.LogBuffer.String(), want) {
 			t.Errorf("log lacks the reason %q:\n%s", want, h.LogBuffer)
 		}

@@ -38,7 +38,9 @@ func (h *fixture) signedReportEndingAt(end int64, id, policy, rows string) strin
 	message := fmt.Sprintf("From: dmarc@receiver.example\r\nContent-Type: text/xml\r\n\r\n<feedback><report_metadata><report_id>%s</report_id><date_range><begin>%d</begin>"+
 		"<end>%d</end></date_range></report_metadata><policy_published><domain>%s</domain></policy_published>%s</feedback>\r\n", id, end-86400, end, policy, rows)
 	var signed bytes.Buffer
-	if err := dkim.Sign(&signed, strings.NewReader(message), &dkim.SignOptions{Domain: "receiver.example", Selector: "s1", Signer: key}); err != nil {
+	err := dkim.Sign(&signed, strings.NewReader(message),
+		&dkim.SignOptions{Domain: "receiver.example", Selector: "s1", Signer: key})
+	if err != nil {
 		h.Fatal(err)
 	}
 	return signed.String()
@@ -74,15 +76,21 @@ func TestReportTotalsPerKey(t *testing.T) {
 		reportRowXML("203.0.113.9", 14, "send.customer.test", "other.test", selector, "fail") +
 		reportRowXML("203.0.113.9", 1000, "send.other.test", "send.other.test", selector, "fail") // outside the report's policy domain
 	message := h.signedDailyReport("1", "customer.test", rows)
-	if got := servertest.Decode[api.SubmitDMARCReportResponse](h, h.PostAs("signer", "/v1/dmarc-reports", reports.MessageContentType, message)); !got.Counted || got.NotCountedReason != "" || got.Sender.Address != "dmarc@receiver.example" {
+	if got := servertest.Decode[api.SubmitDMARCReportResponse](h,
+		h.PostAs("signer", "/v1/dmarc-reports", reports.MessageContentType, message)); !got.Counted ||
+		got.NotCountedReason != "" || got.Sender.Address != "dmarc@receiver.example" {
 		t.Errorf("response = %+v, want a counted report from dmarc@receiver.example", got)
 	}
-	if got := servertest.Decode[api.SubmitDMARCReportResponse](h, h.PostAs("admin", "/v1/dmarc-reports", reports.MessageContentType, message)); got.Counted || got.NotCountedReason != `ID "1" for customer.test: the report was already counted` {
+	if got := servertest.Decode[api.SubmitDMARCReportResponse](h,
+		h.PostAs("admin", "/v1/dmarc-reports", reports.MessageContentType, message)); got.Counted ||
+		got.NotCountedReason != `ID "1" for customer.test: the report was already counted` {
 		t.Errorf("response to a duplicate = %+v, want it not counted", got)
 	}
 	details := h.GetDetails("send.customer.test")
 	for _, k := range details.Keys {
-		if summary := k.DMARCSummary(); k.Selector == selector && (!strings.HasPrefix(summary, "Since the key switch on ") || !strings.HasSuffix(summary, ", 100,000 messages passed and none failed.")) {
+		summary := k.DMARCSummary()
+		if k.Selector == selector && (!strings.HasPrefix(summary, "Since the key switch on ") ||
+			!strings.HasSuffix(summary, ", 100,000 messages passed and none failed.")) {
 			t.Errorf("summary of key %s = %q, want 100,000 passed and none failed", k.Selector, summary)
 		} else if k.Selector != selector && summary != "" {
 			t.Errorf("summary of a key that did not sign = %q, want none", summary)
@@ -100,8 +108,10 @@ func TestReportTotalsPerKey(t *testing.T) {
 
 // reportedDomains returns what a report about customer.test with the given keys and rows adds to
 // each domain.
-func (h *fixture) reportedDomains(keys []api.DMARCReportKeyCounts, rows ...api.DMARCReportRow) []state.DMARCReportDomain {
-	domains, _ := reports.ReportedDomains(h.State(), &api.DMARCReport{Domain: "customer.test", End: time.Unix(h.ClusterTime, 0), Keys: keys, Rows: rows})
+func (h *fixture) reportedDomains(keys []api.DMARCReportKeyCounts,
+	rows ...api.DMARCReportRow) []state.DMARCReportDomain {
+	domains, _ := reports.ReportedDomains(h.State(),
+		&api.DMARCReport{Domain: "customer.test", End: time.Unix(h.ClusterTime, 0), Keys: keys, Rows: rows})
 	return domains
 }
 
@@ -113,9 +123,16 @@ func TestUnalignedFailuresAreCountedSeparately(t *testing.T) {
 	d := h.AddDelegatedDomain("acme", "send.customer.test")
 	selector := d.Keys[0].Selector
 	row := func(count int, result string, spf bool) api.DMARCReportRow {
-		return api.DMARCReportRow{SourceIP: "203.0.113.9", MessageCount: uint64(count), FromDomain: d.Name, DKIMSignatures: []api.DMARCReportSignature{{Domain: d.Name, Selector: selector, Result: result}}, SPFAligns: spf}
+		return api.DMARCReportRow{
+			SourceIP:       "203.0.113.9",
+			MessageCount:   uint64(count),
+			FromDomain:     d.Name,
+			DKIMSignatures: []api.DMARCReportSignature{{Domain: d.Name, Selector: selector, Result: result}},
+			SPFAligns:      spf,
+		}
 	}
-	got := h.reportedDomains([]api.DMARCReportKeyCounts{{Domain: d.Name, Selector: selector, Passed: 50, Failed: 27}}, row(50, "pass", false), row(7, "fail", true), row(20, "fail", false))
+	got := h.reportedDomains([]api.DMARCReportKeyCounts{{Domain: d.Name, Selector: selector, Passed: 50, Failed: 27}},
+		row(50, "pass", false), row(7, "fail", true), row(20, "fail", false))
 	if len(got) != 1 || len(got[0].Keys) != 1 {
 		t.Fatalf("totals = %+v, want one domain with one key", got)
 	}
@@ -130,7 +147,10 @@ func TestKeyNameVariantsAreMerged(t *testing.T) {
 	h := newFixture(t)
 	d := h.AddDelegatedDomain("acme", "send.customer.test")
 	selector := d.Keys[0].Selector
-	got := h.reportedDomains([]api.DMARCReportKeyCounts{{Domain: d.Name, Selector: selector, Passed: 5}, {Domain: d.Name + ".", Selector: selector, Passed: 2, Failed: 1}})
+	got := h.reportedDomains([]api.DMARCReportKeyCounts{
+		{Domain: d.Name, Selector: selector, Passed: 5},
+		{Domain: d.Name + ".", Selector: selector, Passed: 2, Failed: 1},
+	})
 	if len(got) != 1 || len(got[0].Keys) != 1 {
 		t.Fatalf("totals = %+v, want one domain with one key", got)
 	}
@@ -146,8 +166,16 @@ func TestBogusNamesDoNotDisplaceKeys(t *testing.T) {
 	var keys []api.DMARCReportKeyCounts
 	var rows []api.DMARCReportRow
 	for i := range 2000 {
-		keys = append(keys, api.DMARCReportKeyCounts{Domain: fmt.Sprintf("n%d.stranger.test", i), Selector: "x", Failed: 9}, api.DMARCReportKeyCounts{Domain: fmt.Sprintf("n%d.customer.test", i), Selector: "x", Failed: 9})
-		rows = append(rows, api.DMARCReportRow{SourceIP: "203.0.113.9", MessageCount: 9, FromDomain: fmt.Sprintf("n%d.customer.test", i)})
+		keys = append(keys, api.DMARCReportKeyCounts{
+			Domain:   fmt.Sprintf("n%d.stranger.test", i),
+			Selector: "x",
+			Failed:   9,
+		}, api.DMARCReportKeyCounts{Domain: fmt.Sprintf("n%d.customer.test", i), Selector: "x", Failed: 9})
+		rows = append(rows, api.DMARCReportRow{
+			SourceIP:     "203.0.113.9",
+			MessageCount: 9,
+			FromDomain:   fmt.Sprintf("n%d.customer.test", i),
+		})
 	}
 	keys = append(keys, api.DMARCReportKeyCounts{Domain: d.Name, Selector: d.Keys[0].Selector, Passed: 1})
 	rows = append(rows, api.DMARCReportRow{SourceIP: "203.0.113.9", MessageCount: 8, FromDomain: d.Name})
@@ -165,9 +193,14 @@ func TestPublicSuffixReportsAreIgnored(t *testing.T) {
 	h := newFixture(t)
 	d := h.AddDelegatedDomain("acme", "send.customer.co.uk")
 	other := h.AddDelegatedDomain("globex", "send.other.co.uk")
-	keys := []api.DMARCReportKeyCounts{{Domain: d.Name, Selector: d.Keys[0].Selector, Failed: 1}, {Domain: other.Name, Selector: other.Keys[0].Selector, Failed: 1}}
+	keys := []api.DMARCReportKeyCounts{
+		{Domain: d.Name, Selector: d.Keys[0].Selector, Failed: 1},
+		{Domain: other.Name, Selector: other.Keys[0].Selector, Failed: 1},
+	}
 	for policy, want := range map[string]int{"customer.co.uk": 1, "co.uk": 0, "uk": 0} {
-		if got, _ := reports.ReportedDomains(h.State(), &api.DMARCReport{Domain: policy, End: time.Unix(h.ClusterTime, 0), Keys: keys}); len(got) != want {
+		got, _ := reports.ReportedDomains(h.State(),
+			&api.DMARCReport{Domain: policy, End: time.Unix(h.ClusterTime, 0), Keys: keys})
+		if len(got) != want {
 			t.Errorf("a report about %s adds to %d domains, want %d", policy, len(got), want)
 		}
 	}
@@ -180,18 +213,24 @@ func TestInvalidReportsAreNotCounted(t *testing.T) {
 	before := h.EncodedState()
 	good := h.signedDailyReport("1", "send.customer.test", row)
 	for name, c := range map[string]struct{ message, want string }{
-		"unsigned":                {good[strings.Index(good, "From:"):], "the sender is not authenticated"},
-		"modified":                {strings.Replace(good, "<count>5<", "<count>6<", 1), "the sender is not authenticated"},
-		"unrelated policy domain": {h.signedDailyReport("1", "stranger.test", row), "the report covers no verified domain"},
-		"invalid policy domain":   {h.signedDailyReport("1", "a..b", row), "covers no verified domain"},
-		"unknown From domain":     {h.signedDailyReport("1", "send.customer.test", strings.ReplaceAll(row, "send.customer", "x.send.stranger")), "covers no verified domain"},
+		"unsigned": {good[strings.Index(good, "From:"):], "the sender is not authenticated"},
+		"modified": {strings.Replace(good, "<count>5<", "<count>6<", 1),
+			"the sender is not authenticated"},
+		"unrelated policy domain": {h.signedDailyReport("1", "stranger.test", row),
+			"the report covers no verified domain"},
+		"invalid policy domain": {h.signedDailyReport("1", "a..b", row), "covers no verified domain"},
+		"unknown From domain": {h.signedDailyReport("1", "send.customer.test",
+			strings.ReplaceAll(row, "send.customer", "x.send.stranger")), "covers no verified domain"},
 	} {
-		if got := servertest.Decode[api.SubmitDMARCReportResponse](h, h.PostAs("signer", "/v1/dmarc-reports", reports.MessageContentType, c.message)); got.Counted || !strings.Contains(got.NotCountedReason, c.want) {
+		got := servertest.Decode[api.SubmitDMARCReportResponse](h,
+			h.PostAs("signer", "/v1/dmarc-reports", reports.MessageContentType, c.message))
+		if got.Counted || !strings.Contains(got.NotCountedReason, c.want) {
 			t.Errorf("%s: response = %+v, want it not counted with reason %q", name, got, c.want)
 		}
 	}
 	h.DNS.Err = http.ErrServerClosed
-	if a := h.PostAs("signer", "/v1/dmarc-reports", reports.MessageContentType, good); a.Code != http.StatusBadGateway || a.Header().Get("Retry-After") == "" {
+	a := h.PostAs("signer", "/v1/dmarc-reports", reports.MessageContentType, good)
+	if a.Code != http.StatusBadGateway || a.Header().Get("Retry-After") == "" {
 		t.Errorf("report without DNS answers = %d %s, want 502 with Retry-After", a.Code, a.Body)
 	}
 	h.DNS.Err, h.DNS.CNAMETargetsUnreachable = nil, true
@@ -199,18 +238,23 @@ func TestInvalidReportsAreNotCounted(t *testing.T) {
 		t.Errorf("report whose key's CNAME target is unreachable = %d %s, want 502", a.Code, a.Body)
 	}
 	h.DNS.CNAMETargetsUnreachable = false
-	if a := h.PostAs("signer", "/v1/dmarc-reports", reports.MessageContentType, h.signedReportEndingAt(h.State().Time()+3*86400, "1", "send.customer.test", row)); a.Code != http.StatusUnprocessableEntity {
+	if a := h.PostAs("signer", "/v1/dmarc-reports", reports.MessageContentType,
+		h.signedReportEndingAt(h.State().Time()+3*86400, "1",
+			"send.customer.test", row)); a.Code != http.StatusUnprocessableEntity {
 		t.Errorf("report about the future = %d %s, want 422", a.Code, a.Body)
 	}
 	if !bytes.Equal(before, h.EncodedState()) {
 		t.Error("a report that was not counted changed the state")
 	}
-	if text := h.DoAs("metrics", "GET", "/metrics", "").Body.String(); !strings.Contains(text, `authd_dmarc_reports_total{result="counted"} 0`) {
+	if text := h.DoAs("metrics", "GET", "/metrics",
+		"").Body.String(); !strings.Contains(text, `authd_dmarc_reports_total{result="counted"} 0`) {
 		t.Error("metrics do not show 0 counted reports")
 	}
 	h.ClusterTime += 8 * 86400
 	h.MustDo(http.StatusOK, "PATCH", "/v1/domains/send.customer.test", `{"dmarc_policy":""}`) // a write sets the time
-	if got := servertest.Decode[api.SubmitDMARCReportResponse](h, h.PostAs("signer", "/v1/dmarc-reports", reports.MessageContentType, good)); got.Counted || !strings.Contains(got.NotCountedReason, "reports older than 5 days") {
+	if got := servertest.Decode[api.SubmitDMARCReportResponse](h,
+		h.PostAs("signer", "/v1/dmarc-reports", reports.MessageContentType, good)); got.Counted ||
+		!strings.Contains(got.NotCountedReason, "reports older than 5 days") {
 		t.Errorf("response to a report 8 days old = %+v, want it not counted as too old", got)
 	}
 }
@@ -218,15 +262,23 @@ func TestInvalidReportsAreNotCounted(t *testing.T) {
 func TestReportHostSetting(t *testing.T) {
 	h := newFixture(t)
 	const settings = "/v1/settings"
-	if s := servertest.Decode[api.Settings](h, h.MustDo(http.StatusOK, "PATCH", settings, `{"dmarc_report_host":"reports.p-dns.test"}`)); s.DMARCReportHost != "reports.p-dns.test" {
+	s := servertest.Decode[api.Settings](h,
+		h.MustDo(http.StatusOK, "PATCH", settings, `{"dmarc_report_host":"reports.p-dns.test"}`))
+	if s.DMARCReportHost != "reports.p-dns.test" {
 		t.Errorf("settings = %+v, want report host reports.p-dns.test", s)
 	}
-	for name, value := range map[string]string{"outside the platform zones": "reports.example", "the zone itself": "p-dns.test", "invalid name": "a b"} {
-		if a := h.Do("PATCH", settings, `{"dmarc_report_host":"`+value+`"}`); a.Code != http.StatusUnprocessableEntity || a.Problem.Field != "dmarc_report_host" {
+	for name, value := range map[string]string{
+		"outside the platform zones": "reports.example",
+		"the zone itself":            "p-dns.test",
+		"invalid name":               "a b",
+	} {
+		a := h.Do("PATCH", settings, `{"dmarc_report_host":"`+value+`"}`)
+		if a.Code != http.StatusUnprocessableEntity || a.Problem.Field != "dmarc_report_host" {
 			t.Errorf("%s: PATCH = %d %s, want 422 for field reports", name, a.Code, a.Body)
 		}
 	}
-	if s := servertest.Decode[api.Settings](h, h.MustDo(http.StatusOK, "PATCH", settings, `{"dmarc_report_host":""}`)); s.DMARCReportHost != "" {
+	if s := servertest.Decode[api.Settings](h,
+		h.MustDo(http.StatusOK, "PATCH", settings, `{"dmarc_report_host":""}`)); s.DMARCReportHost != "" {
 		t.Errorf("settings = %+v, want no report host", s)
 	}
 }
@@ -271,14 +323,16 @@ func TestCountedReportsAreSaved(t *testing.T) {
 	})
 	selector := h.AddDelegatedDomain("acme", "send.customer.test").Keys[0].Selector
 	report := func(id string) string {
-		return h.signedDailyReport(id, "customer.test", reportRowXML(platformMailServerIP, 5, "send.customer.test", "send.customer.test", selector, "pass"))
+		return h.signedDailyReport(id, "customer.test",
+			reportRowXML(platformMailServerIP, 5, "send.customer.test", "send.customer.test", selector, "pass"))
 	}
 	first, second := report("1"), report("2")
 	h.PostAs("signer", "/v1/dmarc-reports", reports.MessageContentType, first)
 	h.PostAs("signer", "/v1/dmarc-reports", reports.MessageContentType, first)
 	h.ProposeErr = cluster.ErrOutcomeUnknown
 	h.ApplyDespiteProposeErr = true
-	if err := h.Handler.DMARCReports().ReceiveMail(t.Context(), "198.51.100.0/24", []byte(second)); !errors.Is(err, inbox.ErrTryLater) {
+	err := h.Handler.DMARCReports().ReceiveMail(t.Context(), "198.51.100.0/24", []byte(second))
+	if !errors.Is(err, inbox.ErrTryLater) {
 		t.Errorf("ReceiveMail() with an unknown outcome = %v, want ErrTryLater", err)
 	}
 	h.ProposeErr, h.ApplyDespiteProposeErr = nil, false
@@ -290,14 +344,17 @@ func TestCountedReportsAreSaved(t *testing.T) {
 	}
 	saveErr = errors.New("no room")
 	for i := range 5 {
-		if got := servertest.Decode[api.SubmitDMARCReportResponse](h, h.PostAs("signer", "/v1/dmarc-reports", reports.MessageContentType, report(fmt.Sprint("more", i)))); !got.Counted {
+		got := servertest.Decode[api.SubmitDMARCReportResponse](h,
+			h.PostAs("signer", "/v1/dmarc-reports", reports.MessageContentType, report(fmt.Sprint("more", i))))
+		if !got.Counted {
 			t.Errorf("response when saving fails = %+v, want it counted", got)
 		}
 	}
 	if n := strings.Count(h.LogBuffer.String(), "no room"); n != 1 {
 		t.Errorf("the failure to save was logged %d times, want 1", n)
 	}
-	if text := h.DoAs("metrics", "GET", "/metrics", "").Body.String(); !strings.Contains(text, `authd_dmarc_reports_total{result="counted_not_saved"} 5`) {
+	if text := h.DoAs("metrics", "GET", "/metrics",
+		"").Body.String(); !strings.Contains(text, `authd_dmarc_reports_total{result="counted_not_saved"} 5`) {
 		t.Error("metrics do not show 5 unsaved reports")
 	}
 }
@@ -310,7 +367,8 @@ func TestReportsAreRateLimitedPerSender(t *testing.T) {
 	rows := reportRowXML("203.0.113.9", 1, "send.customer.test", "other.test", "x", "fail")
 	counted, last := 0, servertest.Response{}
 	for i := range 1000 {
-		last = h.PostAs("signer", "/v1/dmarc-reports", reports.MessageContentType, h.signedDailyReport(fmt.Sprint(i), "customer.test", rows))
+		last = h.PostAs("signer", "/v1/dmarc-reports", reports.MessageContentType,
+			h.signedDailyReport(fmt.Sprint(i), "customer.test", rows))
 		if last.Code != http.StatusOK {
 			break
 		}
@@ -323,7 +381,9 @@ func TestReportsAreRateLimitedPerSender(t *testing.T) {
 		t.Errorf("counted %d reports, want at least 50", counted)
 	}
 	h.AdvanceTime(10 * time.Hour)
-	if a := h.PostAs("signer", "/v1/dmarc-reports", reports.MessageContentType, h.signedDailyReport("later", "customer.test", rows)); a.Code != http.StatusOK {
+	a := h.PostAs("signer", "/v1/dmarc-reports", reports.MessageContentType,
+		h.signedDailyReport("later", "customer.test", rows))
+	if a.Code != http.StatusOK {
 		t.Errorf("report ten hours later = %d %s, want 200", a.Code, a.Body)
 	}
 }
@@ -338,7 +398,9 @@ func TestReplayedReportsDoNotUseRateLimit(t *testing.T) {
 	for range 300 {
 		h.PostAs("admin", "/v1/dmarc-reports", reports.MessageContentType, first)
 	}
-	if got := servertest.Decode[api.SubmitDMARCReportResponse](h, h.PostAs("admin", "/v1/dmarc-reports", reports.MessageContentType, h.signedDailyReport("2", "customer.test", row))); !got.Counted {
+	got := servertest.Decode[api.SubmitDMARCReportResponse](h, h.PostAs("admin", "/v1/dmarc-reports",
+		reports.MessageContentType, h.signedDailyReport("2", "customer.test", row)))
+	if !got.Counted {
 		t.Errorf("response to the next report = %+v, want it counted", got)
 	}
 }
@@ -350,7 +412,8 @@ func TestDomainsBeyondLimitAreLogged(t *testing.T) {
 		d := h.AddDelegatedDomain("acme", fmt.Sprintf("n%d.customer.test", i))
 		rows.WriteString(reportRowXML(platformMailServerIP, 5, d.Name, d.Name, "s", "pass"))
 	}
-	err := h.Handler.DMARCReports().ReceiveMail(t.Context(), "203.0.113.0/24", []byte(h.signedDailyReport("wide", "customer.test", rows.String())))
+	err := h.Handler.DMARCReports().ReceiveMail(t.Context(), "203.0.113.0/24",
+		[]byte(h.signedDailyReport("wide", "customer.test", rows.String())))
 	if want := "totals beyond 100 domains"; err != nil || !strings.Contains(h.LogBuffer.String(), want) {
 		t.Errorf("ReceiveMail() = %v, want nil and a log line with %q", err, want)
 	}

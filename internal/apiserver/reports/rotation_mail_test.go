@@ -37,9 +37,15 @@ type mailSimulation struct {
 const reportsHost = "reports.p-dns.test"
 
 func newMailSimulation(t *testing.T) *mailSimulation {
-	m := &mailSimulation{fixture: newFixture(t), reportSigningKey: ed25519.NewKeyFromSeed(make([]byte, ed25519.SeedSize)), pendingReportRows: map[[2]string]string{}, passFailCountsByKey: map[[2]string][2]uint{}}
+	m := &mailSimulation{
+		fixture:             newFixture(t),
+		reportSigningKey:    ed25519.NewKeyFromSeed(make([]byte, ed25519.SeedSize)),
+		pendingReportRows:   map[[2]string]string{},
+		passFailCountsByKey: map[[2]string][2]uint{},
+	}
 	m.DNS.TXT = func(string) []string {
-		return []string{"v=DKIM1; k=ed25519; p=" + base64.StdEncoding.EncodeToString(m.reportSigningKey.Public().(ed25519.PublicKey))}
+		return []string{"v=DKIM1; k=ed25519; p=" +
+			base64.StdEncoding.EncodeToString(m.reportSigningKey.Public().(ed25519.PublicKey))}
 	}
 	m.MustDo(http.StatusOK, "PATCH", "/v1/pools/default", `{"spf":["ip4:192.0.2.0/24"],"algorithms":["ed25519"]}`) // RSA keys are slow to generate
 	server, err := inbox.Listen(inbox.Config{
@@ -93,12 +99,14 @@ func (m *mailSimulation) sendCustomerMail(domain string, selector string, privat
 	}
 	var signed bytes.Buffer
 	message := "From: news@" + domain + "\r\nSubject: Your order\r\n\r\nThank you.\r\n"
-	if err := dkim.Sign(&signed, strings.NewReader(message), &dkim.SignOptions{Domain: domain, Selector: selector, Signer: ed25519.NewKeyFromSeed(seed)}); err != nil {
+	if err := dkim.Sign(&signed, strings.NewReader(message),
+		&dkim.SignOptions{Domain: domain, Selector: selector, Signer: ed25519.NewKeyFromSeed(seed)}); err != nil {
 		m.Fatal(err)
 	}
 	for _, receiver := range []string{"noreply-dmarc-support@google.com", "dmarc@other.example"} {
 		const recipients = 12
-		results, err := dkim.VerifyWithOptions(bytes.NewReader(signed.Bytes()), &dkim.VerifyOptions{LookupTXT: m.lookupKey})
+		results, err := dkim.VerifyWithOptions(bytes.NewReader(signed.Bytes()),
+			&dkim.VerifyOptions{LookupTXT: m.lookupKey})
 		if err != nil || len(results) != 1 {
 			m.Fatalf("verification returned %v, %v, want one result", results, err)
 		}
@@ -111,20 +119,24 @@ func (m *mailSimulation) sendCustomerMail(domain string, selector string, privat
 			totals[1] += recipients
 		}
 		m.passFailCountsByKey[[2]string{domain, selector}] = totals
-		m.pendingReportRows[[2]string{receiver, domain}] += reportRowXML("192.0.2.25", recipients, domain, results[0].Domain, selector, result)
+		m.pendingReportRows[[2]string{receiver, domain}] += reportRowXML("192.0.2.25",
+			recipients, domain, results[0].Domain, selector, result)
 	}
 }
 
 // signedReport returns a report from receiver about the last day, signed by the domain signer.
 func (m *mailSimulation) signedReport(receiver, signer, domain, rows string) []byte {
 	return m.sign(signer, fmt.Sprintf("From: %s\r\nContent-Type: text/xml\r\n\r\n<feedback><report_metadata><date_range><begin>%d</begin><end>%d</end></date_range></report_metadata>"+
-		"<policy_published><domain>%s</domain><p>none</p></policy_published>%s</feedback>\r\n", receiver, m.ClusterTime-86400, m.ClusterTime, domain, rows))
+		"<policy_published><domain>%s</domain><p>none</p></policy_published>%s</feedback>\r\n",
+		receiver, m.ClusterTime-86400, m.ClusterTime, domain, rows))
 }
 
 func (m *mailSimulation) sign(signer, message string) []byte {
 	m.Helper()
 	var signed bytes.Buffer
-	if err := dkim.Sign(&signed, strings.NewReader(message), &dkim.SignOptions{Domain: signer, Selector: "s1", Signer: m.reportSigningKey}); err != nil {
+	err := dkim.Sign(&signed, strings.NewReader(message),
+		&dkim.SignOptions{Domain: signer, Selector: "s1", Signer: m.reportSigningKey})
+	if err != nil {
 		m.Fatal(err)
 	}
 	return signed.Bytes()
@@ -241,9 +253,11 @@ func TestReportsDetectWrongKeyAfterRotation(t *testing.T) {
 	if !slices.Equal(failing, domains[badIndex:badIndex+1]) {
 		t.Errorf("domains with a dkim_failure event = %v, want only %s", failing, domains[badIndex])
 	}
-	list := servertest.Decode[api.DomainList](m.fixture, m.MustDo(http.StatusOK, "GET", "/v1/domains?problem=dkim_failing", ""))
+	list := servertest.Decode[api.DomainList](m.fixture,
+		m.MustDo(http.StatusOK, "GET", "/v1/domains?problem=dkim_failing", ""))
 	if len(list.Items) != 1 || !strings.Contains(m.GetDetails(list.Items[0].ID).DMARCResults.FailureMessage(), "mail signed with new key "+m.signingKey(domains[badIndex]).Selector+" has failed DKIM at receivers where it used to pass, as reported by noreply-dmarc-support@google.com") {
-		t.Errorf("domains with failing mail = %+v, want only %s, failing with its new key", list.Items, domains[badIndex])
+		t.Errorf("domains with failing mail = %+v, want only %s, failing with its new key",
+			list.Items, domains[badIndex])
 	}
 	if issues := m.ListIssues(); slices.Contains(issues, "critical many_domains_failing new keys") {
 		t.Errorf("issues = %q, want no page for one domain", issues)

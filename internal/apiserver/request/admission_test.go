@@ -16,15 +16,19 @@ func TestAdmissionReleasesRejectedRequest(t *testing.T) {
 		t.Fatalf("tryAcquire() = %v, want %v", err, errBodyLimit)
 	}
 	if a.RequestSlots.Available() != maxRequestsInFlight || a.BodyBytes.Available() != maxBodyBytesInFlight {
-		t.Errorf("after a rejection, %d requests and %d bytes are free, want all", a.RequestSlots.Available(), a.BodyBytes.Available())
+		t.Errorf("after a rejection, %d requests and %d bytes are free, want all",
+			a.RequestSlots.Available(), a.BodyBytes.Available())
 	}
 	release, err := a.tryAcquire(Identity{ID: "acme"}, 7)
-	if err != nil || a.RequestSlots.Available() != maxRequestsInFlight-1 || a.BodyBytes.Available() != maxBodyBytesInFlight-7 {
-		t.Fatalf("tryAcquire() = %v with requests %+v and bodies %+v, want 1 request and 7 bytes acquired", err, a.RequestSlots, a.BodyBytes)
+	if err != nil || a.RequestSlots.Available() != maxRequestsInFlight-1 ||
+		a.BodyBytes.Available() != maxBodyBytesInFlight-7 {
+		t.Fatalf("tryAcquire() = %v with requests %+v and bodies %+v, want 1 request and 7 bytes acquired",
+			err, a.RequestSlots, a.BodyBytes)
 	}
 	release()
 	if a.RequestSlots.Available() != maxRequestsInFlight || a.BodyBytes.Available() != maxBodyBytesInFlight {
-		t.Errorf("after release, %d requests and %d bytes are free, want all", a.RequestSlots.Available(), a.BodyBytes.Available())
+		t.Errorf("after release, %d requests and %d bytes are free, want all",
+			a.RequestSlots.Available(), a.BodyBytes.Available())
 	}
 }
 
@@ -35,7 +39,11 @@ func TestTenantsLeaveCapacityForPlatform(t *testing.T) {
 	for i := range 2 * maxRequestsInFlight {
 		var err error
 		for err == nil {
-			_, err = a.tryAcquire(Identity{ID: "x", ActsFor: state.TenantDomainFilter(fmt.Sprint("free", i)), SetupLink: &SetupLink{}}, 1000)
+			_, err = a.tryAcquire(Identity{
+				ID:        "x",
+				ActsFor:   state.TenantDomainFilter(fmt.Sprint("free", i)),
+				SetupLink: &SetupLink{},
+			}, 1000)
 		}
 	}
 	for i := range maxRequestsInFlight / 8 {
@@ -49,7 +57,11 @@ func TestTenantsLeaveCapacityForPlatform(t *testing.T) {
 func TestSetupLinksLeaveCapacityForPlatform(t *testing.T) {
 	a := newAdmission(1)
 	for i := range maxRequestsInFlight {
-		caller := Identity{ID: fmt.Sprint("setup-link:", i), ActsFor: state.TenantDomainFilter("acme"), SetupLink: &SetupLink{}}
+		caller := Identity{
+			ID:        fmt.Sprint("setup-link:", i),
+			ActsFor:   state.TenantDomainFilter("acme"),
+			SetupLink: &SetupLink{},
+		}
 		a.tryAcquire(caller, 0)
 	}
 	if _, err := a.tryAcquire(Identity{ID: "signer"}, 0); err != nil {

@@ -10,8 +10,10 @@ import (
 )
 
 func TestUnknownOutcomeTakesPrecedence(t *testing.T) {
-	for _, other := range []error{cluster.ErrNoLeader, cluster.ErrWritesStopped, cluster.ErrBusy, cluster.ErrNotCommitted} {
-		if p := FromProposeError(fmt.Errorf("%w: %w", cluster.ErrOutcomeUnknown, other)); p.Code != api.CodeOutcomeUnknown {
+	for _, other := range []error{cluster.ErrNoLeader,
+		cluster.ErrWritesStopped, cluster.ErrBusy, cluster.ErrNotCommitted} {
+		p := FromProposeError(fmt.Errorf("%w: %w", cluster.ErrOutcomeUnknown, other))
+		if p.Code != api.CodeOutcomeUnknown {
 			t.Errorf("code for an unknown outcome joined with %q = %s, want outcome_unknown", other, p.Code)
 		}
 		if p := FromProposeError(fmt.Errorf("writing: %w", other)); p.Code == api.CodeOutcomeUnknown {

@@ -71,7 +71,8 @@ func TestNewTenantsShareOneAllowance(t *testing.T) {
 		return allowed
 	}
 	if n := spendUpTo(&accounts.Tenant{ID: "agency"}, 300); n != burstSecondsAtPeakRate*minPeakChangesPerSecond {
-		t.Errorf("a new tenant alone made %d changes in a burst, want %d", n, burstSecondsAtPeakRate*minPeakChangesPerSecond)
+		t.Errorf("a new tenant alone made %d changes in a burst, want %d",
+			n, burstSecondsAtPeakRate*minPeakChangesPerSecond)
 	}
 	allowed := 0
 	for range 24 * 60 {
@@ -80,13 +81,15 @@ func TestNewTenantsShareOneAllowance(t *testing.T) {
 			allowed += spendUpTo(&accounts.Tenant{ID: fmt.Sprint("stranger", i)}, 100)
 		}
 	}
-	if limit := 24*accounts.TenantChangesPerHour + sustainedCapacitySeconds + 200*newTenantChangesPerHour*(24+3); allowed > limit {
+	if limit := 24*accounts.TenantChangesPerHour + sustainedCapacitySeconds +
+		200*newTenantChangesPerHour*(24+3); allowed > limit {
 		t.Errorf("200 accounts made %d changes in a day, want at most %d", allowed, limit)
 	}
 	if n := spendUpTo(&accounts.Tenant{ID: "customer"}, 20); n != 20 {
 		t.Errorf("a new tenant made %d changes during the attack, want 20", n)
 	}
-	if n := spendUpTo(&accounts.Tenant{ID: "agency2", RegisteredDomainBitmap: [4]uint64{1<<64 - 1, 1<<64 - 1}}, 90); n != 90 {
+	n := spendUpTo(&accounts.Tenant{ID: "agency2", RegisteredDomainBitmap: [4]uint64{1<<64 - 1, 1<<64 - 1}}, 90)
+	if n != 90 {
 		t.Errorf("an established tenant made %d changes during the attack, want 90", n)
 	}
 }

@@ -43,7 +43,12 @@ func TestDecodeValidBody(t *testing.T) {
 
 func TestDecodeStringEscapes(t *testing.T) {
 	for text, want := range map[string]string{
-		`"\ud83d\uDE00"`: "😀", `"\u00fc\u0041"`: "üA", `"\\ud800"`: `\ud800`, `"\\\ud83d\ude00"`: `\😀`, `"\ufffd"`: "\ufffd", `"\\"`: `\`,
+		`"\ud83d\uDE00"`:   "😀",
+		`"\u00fc\u0041"`:   "üA",
+		`"\\ud800"`:        `\ud800`,
+		`"\\\ud83d\ude00"`: `\😀`,
+		`"\ufffd"`:         "\ufffd",
+		`"\\"`:             `\`,
 	} {
 		var s testBody
 		var untyped any
@@ -87,8 +92,9 @@ func TestDecodeRejectsInvalidJSON(t *testing.T) {
 		"numbers in a list of objects": {`{"inner":[{},0,1]}`, "inner[1]", "cannot be a number"},
 		"an object for a string":       {`{"tags":{"a":{}}}`, "tags.a", "cannot be an object"},
 		"a boolean for a number":       {`{"count":true}`, "count", "cannot be true or false"},
-		"a long list":                  {`{"inner":[` + strings.Repeat("{},", maxJSONElements) + `{}]}`, "inner", "the limit is 100000"},
-		"a wide object":                {`{"tags":{` + tooManyJSONMembers() + `}}`, "tags", "the limit is 100000"},
+		"a long list": {`{"inner":[` + strings.Repeat("{},", maxJSONElements) + `{}]}`,
+			"inner", "the limit is 100000"},
+		"a wide object": {`{"tags":{` + tooManyJSONMembers() + `}}`, "tags", "the limit is 100000"},
 	} {
 		t.Run(name, func(t *testing.T) {
 			err := new(strictDecoder).decode([]byte(c.text), new(testBody))
@@ -97,7 +103,8 @@ func TestDecodeRejectsInvalidJSON(t *testing.T) {
 			}
 			field, rest, _ := cutFieldError(err.Error())
 			if field != c.field || !strings.Contains(rest, c.message) {
-				t.Errorf("error = field %q, message %q, want field %q, message containing %q", field, rest, c.field, c.message)
+				t.Errorf("error = field %q, message %q, want field %q, message containing %q",
+					field, rest, c.field, c.message)
 			}
 		})
 	}
@@ -127,10 +134,11 @@ func TestDecodeLimitsDepthOfUntypedValues(t *testing.T) {
 // Decoding stops at the first error, and small elements in a body must not become large in memory.
 func TestDecodeInvalidBodyAllocatesLittle(t *testing.T) {
 	for name, text := range map[string]string{
-		"a list of numbers":            "[" + strings.Repeat("0,", 8<<20-2) + "0]",
-		"items that are numbers":       `{"items":[` + strings.Repeat("0,", 8<<20-8) + "0]}",
-		"empty items":                  `{"items":[` + strings.Repeat("{},", 5<<20) + "{}]}",
-		"numbers for strings in items": `{"items":[` + strings.Repeat(`{"cname_labels":{"dkim":[`+strings.Repeat("0,", 80)+`0]}},`, 90_000) + `{}]}`,
+		"a list of numbers":      "[" + strings.Repeat("0,", 8<<20-2) + "0]",
+		"items that are numbers": `{"items":[` + strings.Repeat("0,", 8<<20-8) + "0]}",
+		"empty items":            `{"items":[` + strings.Repeat("{},", 5<<20) + "{}]}",
+		"numbers for strings in items": `{"items":[` +
+			strings.Repeat(`{"cname_labels":{"dkim":[`+strings.Repeat("0,", 80)+`0]}},`, 90_000) + `{}]}`,
 	} {
 		var m runtime.MemStats
 		runtime.ReadMemStats(&m)
@@ -185,7 +193,8 @@ func TestDecodeCostIsLinearInBodySize(t *testing.T) {
 func FuzzDecode(f *testing.F) {
 	for _, seed := range []string{
 		`{}`, `[]`, `null`, `{"name":"a","count":1}`, `{"inner":[{"deep":"\u0000"}]}`, `{"tags":{"":""}}`,
-		`{"name":"a","name":"b"}`, `{"a":{"b":[1,2,{"c":null}]}}`, "{\"name\":\"\xff\"}", `1e400`, `"\ud800"`, `{"more":"x"} `,
+		`{"name":"a","name":"b"}`, `{"a":{"b":[1,2,{"c":null}]}}`,
+		"{\"name\":\"\xff\"}", `1e400`, `"\ud800"`, `{"more":"x"} `,
 	} {
 		f.Add([]byte(seed))
 	}

@@ -13,8 +13,12 @@ import (
 
 func testSecondaryConfig() Config {
 	return Config{
-		Name: "backup1", TSIGKeyName: "authd-backup1", TSIGAlgorithm: "hmac-sha256", TSIGSecret: "c2VjcmV0IG9mIGEgc2Vjb25kYXJ5IGZvciB0ZXN0cyE=",
-		Primaries: []string{"192.0.2.53", "2001:db8::53"}, Zones: []string{"p-dns.test", "q-dns.test"},
+		Name:          "backup1",
+		TSIGKeyName:   "authd-backup1",
+		TSIGAlgorithm: "hmac-sha256",
+		TSIGSecret:    "c2VjcmV0IG9mIGEgc2Vjb25kYXJ5IGZvciB0ZXN0cyE=",
+		Primaries:     []string{"192.0.2.53", "2001:db8::53"},
+		Zones:         []string{"p-dns.test", "q-dns.test"},
 	}
 }
 
@@ -26,7 +30,11 @@ func TestSecondaryConfigPassesServerCheckers(t *testing.T) {
 	signing, follower := delegated, delegated
 	signing.SignsZones = true
 	signing.DownstreamSecondaries = []string{"198.51.100.53", "2001:db8:1::53"}
-	follower.SigningSecondary = &api.SigningSecondary{TSIGKeyName: "authd-signer1", TSIGSecret: delegated.TSIGSecret, Addresses: []string{"203.0.113.53"}}
+	follower.SigningSecondary = &api.SigningSecondary{
+		TSIGKeyName: "authd-signer1",
+		TSIGSecret:  delegated.TSIGSecret,
+		Addresses:   []string{"203.0.113.53"},
+	}
 	followerWithoutCatalog := follower
 	followerWithoutCatalog.CatalogZone = ""
 	for _, c := range []struct {
@@ -71,7 +79,8 @@ func TestSecondaryConfigListsPrimariesAndZones(t *testing.T) {
 		if err != nil {
 			t.Fatal(err)
 		}
-		for _, want := range append(append([]string{c.TSIGKeyName, string(c.TSIGSecret), c.TSIGAlgorithm}, c.Primaries...), c.Zones...) {
+		for _, want := range append(append([]string{c.TSIGKeyName, string(c.TSIGSecret), c.TSIGAlgorithm},
+			c.Primaries...), c.Zones...) {
 			if !strings.Contains(text, want) {
 				t.Errorf("%s configuration does not contain %q:\n%s", software, want, text)
 			}
@@ -94,17 +103,20 @@ func TestSecondaryConfigRejectsInvalidInput(t *testing.T) {
 			t.Errorf("Render(powerdns) = %v, want an error containing %q", err, want)
 		}
 	}
-	if _, err := testSecondaryConfig().Render("djbdns"); err == nil || !strings.Contains(err.Error(), `for djbdns: choose one of knot, bind, nsd, powerdns`) {
+	_, err := testSecondaryConfig().Render("djbdns")
+	if err == nil || !strings.Contains(err.Error(), `for djbdns: choose one of knot, bind, nsd, powerdns`) {
 		t.Errorf("Render(djbdns) = %v, want an error that lists all supported servers", err)
 	}
 	signing := testSecondaryConfig()
 	signing.SignsZones = true
-	if _, err := signing.Render("nsd"); err == nil || !strings.Contains(err.Error(), "as a signing secondary: choose one of knot, bind") {
+	if _, err := signing.Render("nsd"); err == nil ||
+		!strings.Contains(err.Error(), "as a signing secondary: choose one of knot, bind") {
 		t.Errorf("Render(nsd) for a signing secondary = %v, want an error that lists knot and bind", err)
 	}
 	delegated := testSecondaryConfig()
 	delegated.CatalogZone = "catalog.authd.invalid"
-	if _, err := delegated.Render("nsd"); err == nil || !strings.Contains(err.Error(), "with delegated domains: choose one of knot, bind, powerdns") {
+	if _, err := delegated.Render("nsd"); err == nil ||
+		!strings.Contains(err.Error(), "with delegated domains: choose one of knot, bind, powerdns") {
 		t.Errorf("Render(nsd) with a catalog zone = %v, want an error that lists knot, bind and powerdns", err)
 	}
 }

@@ -58,7 +58,11 @@ func (d *FakeCustomerDNS) Trace(_ context.Context, r dnsprobe.TraceRequest) ([]d
 			t.ServerFailures = []string{d.Err.Error()}
 			continue
 		}
-		v := dnsprobe.ServerView{Server: cmp.Or(d.RespondingServer, "a.nic.example") + "/192.0.2.1", Outcome: dnsprobe.OutcomeNXDomain, TTL: 300}
+		v := dnsprobe.ServerView{
+			Server:  cmp.Or(d.RespondingServer, "a.nic.example") + "/192.0.2.1",
+			Outcome: dnsprobe.OutcomeNXDomain,
+			TTL:     300,
+		}
 		if target := cmp.Or(d.CNAMEs[q.Name.Host()], d.CNAMEs["*."+q.Name.Parent().Host()]); target != "" {
 			v.Aliases = []zone.Name{MustName(target)}
 			v.Outcome = dnsprobe.OutcomeOwnZone
@@ -106,6 +110,7 @@ func (d *FakeCustomerDNS) ZoneCuts(context.Context, dnsprobe.Requester, zone.Nam
 func (d *FakeCustomerDNS) IsBogus(context.Context, zone.Question) (bool, error) { return false, d.Err }
 
 // NSECDenialTTL always returns zero.
-func (*FakeCustomerDNS) NSECDenialTTL(context.Context, dnsprobe.Requester, zone.Name, zone.Name) (time.Duration, error) {
+func (*FakeCustomerDNS) NSECDenialTTL(context.Context,
+	dnsprobe.Requester, zone.Name, zone.Name) (time.Duration, error) {
 	return 0, nil
 }

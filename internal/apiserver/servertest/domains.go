@@ -147,5 +147,6 @@ func RecordDeletion(rrset string) string { return RecordPatch(rrset, `{"values":
 func (e *Env) HasRRset(path, rrset string) bool {
 	e.Helper()
 	name, rrType, _ := strings.Cut(rrset, "/")
-	return len(Decode[api.RecordList](e, e.MustDo(http.StatusOK, "GET", path+"?name="+name+"&type="+rrType, "")).Items) > 0
+	return len(Decode[api.RecordList](e,
+		e.MustDo(http.StatusOK, "GET", path+"?name="+name+"&type="+rrType, "")).Items) > 0
 }

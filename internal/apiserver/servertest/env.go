@@ -72,18 +72,28 @@ func newEnv(t *testing.T, r *Replica, options []func(*apiserver.Config)) *Env {
 	e := &Env{T: t, Replica: r, DNS: &FakeCustomerDNS{}, LogBuffer: &bytes.Buffer{}, Tokens: map[string]string{}}
 	e.SetTime(time.Unix(e.ClusterTime, 0))
 	e.Config = apiserver.Config{
-		Replica: e.Replica, Members: e.Replica, Propagation: e.Replica, Certificates: e.Replica, Snapshots: e.Replica, KeyAccessLog: e.Replica, Keyring: e.Replica, DigestSigner: e.Replica, Leader: e.Replica, CustomerDNS: e.DNS, AllowedNetworks: []netip.Prefix{netip.MustParsePrefix("127.0.0.0/8")}, Logger: slog.New(slog.NewTextHandler(e.LogBuffer, nil)),
-		NodeID: "node-1", Version: "test", Now: func() time.Time { return *e.clock.Load() },
-		Webhooks: apiserver.NewWebhooks(webhook.New([]netip.Prefix{netip.MustParsePrefix("127.0.0.0/8")}, time.Now), e.Replica.DerivedKey, time.Now),
-		Catalog:  LoadCatalog(t),
+		Replica: e.Replica, Members: e.Replica, Propagation: e.Replica, Certificates: e.Replica, Snapshots: e.Replica,
+		KeyAccessLog: e.Replica, Keyring: e.Replica, DigestSigner: e.Replica, Leader: e.Replica, CustomerDNS: e.DNS,
+		AllowedNetworks: []netip.Prefix{netip.MustParsePrefix("127.0.0.0/8")},
+		Logger:          slog.New(slog.NewTextHandler(e.LogBuffer, nil)),
+		NodeID:          "node-1", Version: "test", Now: func() time.Time { return *e.clock.Load() },
+		Webhooks: apiserver.NewWebhooks(webhook.New([]netip.Prefix{netip.MustParsePrefix("127.0.0.0/8")}, time.Now),
+			e.Replica.DerivedKey, time.Now),
+		Catalog: LoadCatalog(t),
 
 		SwitchTimeout: time.Millisecond, // no leader runs by itself
 
 		DNSStats: func() zone.Stats {
-			return zone.Stats{Queries: map[string]uint64{"udp/ipv4/TXT": 3}, Responses: map[string]uint64{"udp/NOERROR": 3},
-				RateLimited: map[string]uint64{"answer": 1}, Durations: map[string]zone.DurationHistogram{"udp": {
-					Bounds: []time.Duration{2 * time.Microsecond, 4 * time.Microsecond}, Counts: []uint64{1, 1, 1}, Sum: 10 * time.Microsecond,
-				}}}
+			return zone.Stats{
+				Queries:     map[string]uint64{"udp/ipv4/TXT": 3},
+				Responses:   map[string]uint64{"udp/NOERROR": 3},
+				RateLimited: map[string]uint64{"answer": 1},
+				Durations: map[string]zone.DurationHistogram{"udp": {
+					Bounds: []time.Duration{2 * time.Microsecond, 4 * time.Microsecond},
+					Counts: []uint64{1, 1, 1},
+					Sum:    10 * time.Microsecond,
+				}},
+			}
 		},
 	}
 	for _, option := range options {
@@ -116,14 +126,16 @@ func New(t *testing.T, options ...func(*apiserver.Config)) *Env {
 		e.AddToken(accounts.AccessToken{Role: accounts.Role(role), SignerEnforcesFromDomains: role == "signer"})
 	}
 	setVersion := state.SetStorageVersion{StorageVersion: state.StorageVersion{Number: state.MaxStorageVersion}}
-	if results, _, err := e.Config.Replica.Propose(context.Background(), cluster.Actor{ID: "test"}, setVersion); err != nil || results[0].Rejection != nil {
+	results, _, err := e.Config.Replica.Propose(context.Background(), cluster.Actor{ID: "test"}, setVersion)
+	if err != nil || results[0].Rejection != nil {
 		e.Fatalf("set storage version: error %v, results %v", err, results)
 	}
 	e.SetDNSVerification(false)
 	e.MustDo(http.StatusOK, "PATCH", "/v1/nameservers/ns1", `{"addresses":["192.0.2.53","2001:db8::53"]}`)
 	e.MustDo(http.StatusOK, "PATCH", "/v1/nameservers/ns2", `{"addresses":["198.51.100.53"]}`)
 	e.MustDo(http.StatusOK, "PATCH", "/v1/zones/p-dns.test", `{"contact":"host.master@p-dns.test"}`)
-	e.MustDo(http.StatusOK, "PATCH", "/v1/pools/default", `{"spf":["ip4:192.0.2.0/24"],"spf_all":"~all","mx":["10 mx1.p-dns.test."],
+	e.MustDo(http.StatusOK, "PATCH", "/v1/pools/default",
+		`{"spf":["ip4:192.0.2.0/24"],"spf_all":"~all","mx":["10 mx1.p-dns.test."],
 		"tracking":["192.0.2.80","2001:db8::80"],"dmarc_policy":"","algorithms":["rsa"],"rotation_days":90}`)
 	e.MustDo(http.StatusOK, "PATCH", "/v1/pools/both", `{"spf":["ip4:198.51.100.0/24"],"algorithms":["rsa","ed25519"]}`)
 	e.MustDo(http.StatusCreated, "POST", "/v1/tenants", `{"id":"acme","name":"Acme"}`)
@@ -148,7 +160,9 @@ func (e *Env) SetDNSVerification(enabled bool) {
 	e.Helper()
 	s := e.State().Settings()
 	s.ClusterID, s.Brand, s.VerificationDisabled = "test", "k", !enabled
-	if results, _, err := e.Config.Replica.Propose(context.Background(), cluster.Actor{ID: "test"}, state.SetSettings{Settings: s}); err != nil || results[0].Rejection != nil {
+	results, _, err := e.Config.Replica.Propose(context.Background(),
+		cluster.Actor{ID: "test"}, state.SetSettings{Settings: s})
+	if err != nil || results[0].Rejection != nil {
 		e.Fatalf("set settings: error %v, results %v", err, results)
 	}
 }
@@ -158,7 +172,8 @@ func (e *Env) SetDNSVerification(enabled bool) {
 func (e *Env) AddToken(access accounts.AccessToken) string {
 	e.Helper()
 	secret := tokens.GenerateSecret(&access)
-	results, _, err := e.Config.Replica.Propose(context.Background(), cluster.Actor{ID: "test"}, accounts.AddAccessToken{Token: access})
+	results, _, err := e.Config.Replica.Propose(context.Background(),
+		cluster.Actor{ID: "test"}, accounts.AddAccessToken{Token: access})
 	if err != nil || results[0].Rejection != nil {
 		e.Fatalf("add token: error %v, results %v", err, results)
 	}
@@ -215,7 +230,8 @@ func (e *Env) Send(r *http.Request) Response {
 			e.Errorf("%s %s: decode problem document: %v", r.Method, r.URL, err)
 		}
 		if p := resp.Problem; p.Status != w.Code || p.Title == "" || p.Type == "" || p.Code == "" || p.Detail == "" {
-			e.Errorf("%s %s: problem = %s, want a matching status, and a title, type, code and detail", r.Method, r.URL, w.Body)
+			e.Errorf("%s %s: problem = %s, want a matching status, and a title, type, code and detail",
+				r.Method, r.URL, w.Body)
 		}
 	}
 	return resp
@@ -353,7 +369,16 @@ func ExpiredContext() (context.Context, context.CancelFunc) {
 // ForSubtest returns an Env that shares the server, replica and tokens of e, but reports failures
 // to t. Only e can set the server's clock.
 func (e *Env) ForSubtest(t *testing.T) *Env {
-	return &Env{T: t, Replica: e.Replica, Handler: e.Handler, Config: e.Config, DNS: e.DNS, LogBuffer: e.LogBuffer, Now: e.Now, Tokens: e.Tokens}
+	return &Env{
+		T:         t,
+		Replica:   e.Replica,
+		Handler:   e.Handler,
+		Config:    e.Config,
+		DNS:       e.DNS,
+		LogBuffer: e.LogBuffer,
+		Now:       e.Now,
+		Tokens:    e.Tokens,
+	}
 }
 
 // DoContext is like [Env.Do], but uses ctx for the request.

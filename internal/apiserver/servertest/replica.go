@@ -95,7 +95,15 @@ func newReplica() *Replica {
 	return &Replica{
 		CurrentState: state.Empty(), ClusterTime: StartTime,
 		KEKs: keys.NewMemoryKEKs([32]byte{1}), keySource: keystest.NewSource(),
-		Members: []cluster.MemberStatus{{Member: cluster.Member{ID: "node-1", Address: "127.0.0.1:7301", Voter: true}, Leader: true, Healthy: true, ServingDNS: true, AppliedIndex: 7}},
+		Members: []cluster.MemberStatus{
+			{
+				Member:       cluster.Member{ID: "node-1", Address: "127.0.0.1:7301", Voter: true},
+				Leader:       true,
+				Healthy:      true,
+				ServingDNS:   true,
+				AppliedIndex: 7,
+			},
+		},
 	}
 }
 
@@ -167,7 +175,8 @@ func (r *Replica) State() state.State {
 }
 
 // Propose applies commands immediately, as one log entry.
-func (r *Replica) Propose(_ context.Context, actor cluster.Actor, commands ...state.Command) ([]state.Result, uint64, error) {
+func (r *Replica) Propose(_ context.Context, actor cluster.Actor,
+	commands ...state.Command) ([]state.Result, uint64, error) {
 	if r.OnPropose != nil {
 		r.OnPropose()
 	}
@@ -178,7 +187,8 @@ func (r *Replica) Propose(_ context.Context, actor cluster.Actor, commands ...st
 		return nil, 0, r.ProposeErr
 	}
 	if r.CommandBeforeNextProposal != nil {
-		r.CurrentState, _, _ = r.CurrentState.Apply(r.CurrentState.Index()+1, []state.Entry{{At: r.ClusterTime, Command: r.CommandBeforeNextProposal}})
+		r.CurrentState, _, _ = r.CurrentState.Apply(r.CurrentState.Index()+1,
+			[]state.Entry{{At: r.ClusterTime, Command: r.CommandBeforeNextProposal}})
 		r.CommandBeforeNextProposal = nil
 	}
 	entries := []state.Entry{}
@@ -187,13 +197,29 @@ func (r *Replica) Propose(_ context.Context, actor cluster.Actor, commands ...st
 			add.CustomerNames = *r.customerNames
 			c = add
 		}
-		entries = append(entries, state.Entry{At: r.ClusterTime, Actor: actor.ID, ActorKind: actor.Kind, Source: actor.ClientAddress, Reason: actor.Reason, Idempotency: actor.Idempotency.ForCommand(i), Precondition: actor.Precondition, Command: c})
+		entries = append(entries, state.Entry{
+			At:           r.ClusterTime,
+			Actor:        actor.ID,
+			ActorKind:    actor.Kind,
+			Source:       actor.ClientAddress,
+			Reason:       actor.Reason,
+			Idempotency:  actor.Idempotency.ForCommand(i),
+			Precondition: actor.Precondition,
+			Command:      c,
+		})
 	}
 	next, results, _ := r.CurrentState.Apply(r.CurrentState.Index()+1, entries)
 	r.CurrentState = next
 	if r.CommandAfterNextProposal != nil {
 		i := slices.IndexFunc(results, func(result state.Result) bool { return result.ID != state.ID{} })
-		r.CurrentState, _, _ = next.Apply(next.Index()+1, []state.Entry{{At: r.ClusterTime, Actor: "admin-2", Reason: "cleaned up", Command: r.CommandAfterNextProposal(results[max(0, i)].ID)}})
+		r.CurrentState, _, _ = next.Apply(next.Index()+1, []state.Entry{
+			{
+				At:      r.ClusterTime,
+				Actor:   "admin-2",
+				Reason:  "cleaned up",
+				Command: r.CommandAfterNextProposal(results[max(0, i)].ID),
+			},
+		})
 		r.CommandAfterNextProposal = nil
 	}
 	if r.ProposeErr != nil {
@@ -240,7 +266,11 @@ func (r *Replica) Status(context.Context) []cluster.MemberStatus {
 
 // StorageVersion returns the state's storage version, with no upgrade available.
 func (r *Replica) StorageVersion(context.Context) cluster.StorageVersionStatus {
-	return cluster.StorageVersionStatus{StorageVersion: r.State().StorageVersion(), HighestCommon: r.State().StorageVersion(), Pinned: r.State().Settings().StorageVersionPinned}
+	return cluster.StorageVersionStatus{
+		StorageVersion: r.State().StorageVersion(),
+		HighestCommon:  r.State().StorageVersion(),
+		Pinned:         r.State().Settings().StorageVersionPinned,
+	}
 }
 
 // LastCaughtUp returns the time r.Lag ago.
@@ -330,7 +360,8 @@ func (r *Replica) Save(_ context.Context, w io.Writer) (uint64, error) {
 }
 
 // Restore replaces the state with the snapshot read from in. It fails on a follower.
-func (r *Replica) Restore(_ context.Context, actor cluster.Actor, in io.Reader, _ cluster.RestoreOptions) (uint64, error) {
+func (r *Replica) Restore(_ context.Context, actor cluster.Actor,
+	in io.Reader, _ cluster.RestoreOptions) (uint64, error) {
 	if r.IsFollower {
 		return 0, cluster.ErrNoLeader
 	}
@@ -340,7 +371,14 @@ func (r *Replica) Restore(_ context.Context, actor cluster.Actor, in io.Reader, 
 	}
 	r.Mutex.Lock()
 	defer r.Mutex.Unlock()
-	r.CurrentState, _, _ = st.Apply(st.Index()+1, []state.Entry{{At: r.ClusterTime, Actor: actor.ID, Source: actor.ClientAddress, Command: state.RecordClusterEvent{Action: state.ClusterRestored}}})
+	r.CurrentState, _, _ = st.Apply(st.Index()+1, []state.Entry{
+		{
+			At:      r.ClusterTime,
+			Actor:   actor.ID,
+			Source:  actor.ClientAddress,
+			Command: state.RecordClusterEvent{Action: state.ClusterRestored},
+		},
+	})
 	return r.CurrentState.Index(), nil
 }
 

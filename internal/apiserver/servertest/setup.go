@@ -32,7 +32,8 @@ func (e *Env) AddMailServers() {
 // AddSetupLink creates a setup link for a domain and returns its secret.
 func (e *Env) AddSetupLink(domain string) string {
 	e.Helper()
-	return string(Decode[api.SetupLink](e, e.MustDo(http.StatusCreated, "POST", "/v1/domains/"+domain+"/setup-links", `{}`)).Secret)
+	return string(Decode[api.SetupLink](e,
+		e.MustDo(http.StatusCreated, "POST", "/v1/domains/"+domain+"/setup-links", `{}`)).Secret)
 }
 
 // RequestSetup sends GET /v1/setup with the secret of a setup link, which it also stores as

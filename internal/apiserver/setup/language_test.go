@@ -42,7 +42,9 @@ func TestLinkURLIncludesLanguage(t *testing.T) {
 	if !strings.HasSuffix(l.URL, string(l.Secret)+"?language=pt-BR") {
 		t.Errorf("link URL = %s, want it to end with ?language=pt-BR", l.URL)
 	}
-	if a := h.Do("POST", "/v1/domains/"+d.ID+"/setup-links", `{"language":"tlh"}`); a.Code != http.StatusUnprocessableEntity || a.Problem.Field != "language" || !strings.Contains(a.Problem.Detail, "en, de, es, fr, ja, pt-BR") {
+	a := h.Do("POST", "/v1/domains/"+d.ID+"/setup-links", `{"language":"tlh"}`)
+	if a.Code != http.StatusUnprocessableEntity || a.Problem.Field != "language" ||
+		!strings.Contains(a.Problem.Detail, "en, de, es, fr, ja, pt-BR") {
 		t.Errorf("link with an unknown language = %d %s, want 422 listing the languages", a.Code, a.Body)
 	}
 }

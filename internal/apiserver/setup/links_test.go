@@ -46,7 +46,8 @@ func TestLinkOpensItsPageUntilExpiry(t *testing.T) {
 	if a := h.RequestSetup(first); a.Code != http.StatusUnauthorized || a.Problem.Code != api.CodeSetupLinkExpired {
 		t.Errorf("expired link = %d %s, want 401 %s", a.Code, a.Body, api.CodeSetupLinkExpired)
 	}
-	if a := h.RequestSetup(h.AddSetupLink(other.ID)); a.Code != http.StatusOK || servertest.Decode[api.Setup](h, a).Domain.ID != other.ID {
+	if a := h.RequestSetup(h.AddSetupLink(other.ID)); a.Code != http.StatusOK ||
+		servertest.Decode[api.Setup](h, a).Domain.ID != other.ID {
 		t.Errorf("another tenant's link = %d %s, want 200 for domain %s", a.Code, a.Body, other.ID)
 	}
 	if strings.Contains(h.LogBuffer.String(), first) {
@@ -117,9 +118,15 @@ func TestSuspendedTenantLinksAreRejected(t *testing.T) {
 	good := h.AddSetupLink(h.AddDomain("acme", "send.customer.example", api.ModeDelegated).ID)
 	other := h.AddSetupLink(h.AddDomain("globex", "send.customer.example", api.ModeDelegated).ID)
 	h.MustDo(http.StatusOK, "PATCH", "/v1/tenants/acme", `{"suspended":true}`)
-	for _, call := range [][3]string{{"GET", "/v1/setup", ""}, {"POST", "/v1/setup/check", ""}, {"PUT", "/v1/setup/mode", `{"mode":"cname"}`}} {
+	for _, call := range [][3]string{
+		{"GET", "/v1/setup", ""},
+		{"POST", "/v1/setup/check", ""},
+		{"PUT", "/v1/setup/mode", `{"mode":"cname"}`},
+	} {
 		h.Tokens["link"] = good
-		if a := h.DoAs("link", call[0], call[1], call[2]); a.Code != http.StatusForbidden || a.Problem.Code != api.CodeTenantSuspended || !strings.Contains(a.Problem.Detail, "contact K") {
+		a := h.DoAs("link", call[0], call[1], call[2])
+		if a.Code != http.StatusForbidden || a.Problem.Code != api.CodeTenantSuspended ||
+			!strings.Contains(a.Problem.Detail, "contact K") {
 			t.Errorf("%s %s = %d %s, want 403 naming the platform", call[0], call[1], a.Code, a.Body)
 		}
 	}
@@ -135,8 +142,11 @@ func TestSuspendedTenantLinksAreRejected(t *testing.T) {
 func TestLinkExpiryLimitsAndMissingKey(t *testing.T) {
 	h := newFixture(t)
 	d := h.AddDelegatedDomain("acme", "send.customer.example")
-	for _, at := range []time.Time{h.Now, h.Now.Add(-time.Hour), h.Now.Add(91 * 24 * time.Hour), time.Date(9999, 1, 1, 0, 0, 0, 0, time.UTC)} {
-		if a := h.Do("POST", "/v1/domains/"+d.ID+"/setup-links", fmt.Sprintf(`{"expires_at":%q}`, at.UTC().Format(time.RFC3339))); a.Code != http.StatusUnprocessableEntity || a.Problem.Field != "expires_at" {
+	for _, at := range []time.Time{h.Now, h.Now.Add(-time.Hour),
+		h.Now.Add(91 * 24 * time.Hour), time.Date(9999, 1, 1, 0, 0, 0, 0, time.UTC)} {
+		a := h.Do("POST", "/v1/domains/"+d.ID+"/setup-links",
+			fmt.Sprintf(`{"expires_at":%q}`, at.UTC().Format(time.RFC3339)))
+		if a.Code != http.StatusUnprocessableEntity || a.Problem.Field != "expires_at" {
 			t.Errorf("link expiring at %s = %d %s, want 422 for field expires_at", at, a.Code, a.Body)
 		}
 	}
@@ -175,17 +185,24 @@ func TestLinkExpiryIgnoresNodeClockSkew(t *testing.T) {
 	const decade = 10 * 365 * 24 * time.Hour
 	for _, skew := range []time.Duration{-decade, decade} {
 		h := newFixture(t)
-		h.MustDo(http.StatusOK, "PATCH", "/v1/settings", `{"name":"Platform","setup_base_url":"https://setup.platform.example"}`)
+		h.MustDo(http.StatusOK, "PATCH", "/v1/settings",
+			`{"name":"Platform","setup_base_url":"https://setup.platform.example"}`)
 		trueTime := h.Now
 		h.SetTime(trueTime.Add(skew))
-		added := servertest.Decode[api.AddDomainResult](h, h.MustDo(http.StatusCreated, "POST", "/v1/domains", `{"tenant":"acme","from":"customer.example"}`))
+		added := servertest.Decode[api.AddDomainResult](h,
+			h.MustDo(http.StatusCreated, "POST", "/v1/domains", `{"tenant":"acme","from":"customer.example"}`))
 		_, secret, _ := strings.Cut(string(added.SetupURL), "/s/")
-		another := servertest.Decode[api.SetupLink](h, h.MustDo(http.StatusCreated, "POST", "/v1/domains/"+added.ID+"/setup-links", `{}`))
-		for after, want := range map[time.Duration]int{0: http.StatusOK, domains.DefaultSetupLinkTTL + time.Hour: http.StatusUnauthorized} {
+		another := servertest.Decode[api.SetupLink](h,
+			h.MustDo(http.StatusCreated, "POST", "/v1/domains/"+added.ID+"/setup-links", `{}`))
+		for after, want := range map[time.Duration]int{
+			0:                                       http.StatusOK,
+			domains.DefaultSetupLinkTTL + time.Hour: http.StatusUnauthorized,
+		} {
 			h.SetTime(trueTime.Add(after))
 			for i, secret := range []string{secret, string(another.Secret)} {
 				if a := h.RequestSetup(secret); a.Code != want {
-					t.Errorf("link %d created with clock skew %s, after %s = %d %s, want %d", i, skew, after, a.Code, a.Body, want)
+					t.Errorf("link %d created with clock skew %s, after %s = %d %s, want %d",
+						i, skew, after, a.Code, a.Body, want)
 				}
 			}
 		}

@@ -52,7 +52,10 @@ func (h *fixture) startDNSProvider() *fakeDNSProvider {
 			}
 			return texts, nil
 		},
-		AddRecords: func(records []api.Record) error { p.addedRecords = append(p.addedRecords, records...); return nil },
+		AddRecords: func(records []api.Record) error {
+			p.addedRecords = append(p.addedRecords, records...)
+			return nil
+		},
 	}
 	return p
 }
@@ -60,7 +63,8 @@ func (h *fixture) startDNSProvider() *fakeDNSProvider {
 // servedRecords returns the records served for a platform zone, with full names and no trailing
 // dot.
 func (h *fixture) servedRecords(apex string) (records []api.RRset) {
-	for _, r := range servertest.Decode[api.RecordList](h, h.MustDo(http.StatusOK, "GET", "/v1/records/"+apex+"?include_generated=true", "")).Items {
+	for _, r := range servertest.Decode[api.RecordList](h,
+		h.MustDo(http.StatusOK, "GET", "/v1/records/"+apex+"?include_generated=true", "")).Items {
 		r.Name = strings.TrimSuffix(r.Name, ".")
 		records = append(records, r)
 	}
@@ -171,7 +175,8 @@ func TestSetupPageOffersOneClick(t *testing.T) {
 	h.SetDNSVerification(true)
 	p := h.startDNSProvider()
 	h.MustDo(http.StatusOK, "PATCH", "/v1/settings", `{"domain_connect_provider":"acme.example"}`)
-	h.MustDo(http.StatusOK, "PATCH", "/v1/settings", `{"name":"Acme","color":"#1d56c9","setup_base_url":"https://setup.acme.example"}`)
+	h.MustDo(http.StatusOK, "PATCH", "/v1/settings",
+		`{"name":"Acme","color":"#1d56c9","setup_base_url":"https://setup.acme.example"}`)
 	p.template = *h.GetDetails(h.AddDomain("acme", "send.globex.example", api.ModeDelegated).ID).DomainConnectTemplate
 	if p.template.ProviderName != "Acme" || p.template.SyncRedirectDomain != "setup.acme.example" {
 		t.Errorf("template = %+v, want provider name Acme and redirect domain setup.acme.example", p.template)
@@ -185,7 +190,8 @@ func TestSetupPageOffersOneClick(t *testing.T) {
 		r.Header.Set("Accept-Language", "de-AT, en;q=0.5")
 		return servertest.Decode[api.Setup](h, h.Send(r)).OneClickURL
 	}
-	if u, err := url.Parse(oneClickURL()); err != nil || u.Query().Get("redirect_uri") != "https://setup.acme.example/s/"+secret+"/back?language=de" {
+	u, err := url.Parse(oneClickURL())
+	if err != nil || u.Query().Get("redirect_uri") != "https://setup.acme.example/s/"+secret+"/back?language=de" {
 		t.Errorf("one-click URL = %s, %v, want a redirect back to the page in German", u, err)
 	}
 	for _, c := range []struct {

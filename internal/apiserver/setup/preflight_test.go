@@ -52,7 +52,8 @@ func TestConflictsStopOneClickAndAppearInSnippets(t *testing.T) {
 				t.Errorf("%s: Render(%s) = %q, %v, want %q", c.mode, format, text, err, c.warning)
 			}
 			for _, r := range s.Domain.Records {
-				if s.Domain.ProblemOf(r).Code == "name_in_use" && strings.Contains(text, strings.TrimSuffix(r.Value, ".")) {
+				if s.Domain.ProblemOf(r).Code == "name_in_use" &&
+					strings.Contains(text, strings.TrimSuffix(r.Value, ".")) {
 					t.Errorf("Render(%s) = %q, want no record at %s, which is in use", format, text, r.Name)
 				}
 			}

@@ -65,7 +65,8 @@ func TestSetupShowsAccountZoneAndProvider(t *testing.T) {
 		s = h.GetSetup()
 	}
 	if len(h.RequestedDNSChecks) != numRequested {
-		t.Errorf("%d DNS checks were requested after reloading the page, want still %d", len(h.RequestedDNSChecks), numRequested)
+		t.Errorf("%d DNS checks were requested after reloading the page, want still %d",
+			len(h.RequestedDNSChecks), numRequested)
 	}
 	if s.DNSProvider != "Hostinger" || s.ProviderHints == nil {
 		t.Fatalf("provider = %q with hints %+v, want Hostinger with hints", s.DNSProvider, s.ProviderHints)
@@ -101,7 +102,8 @@ func TestSetupHidesOtherTenantsFromClaims(t *testing.T) {
 			before := h.GetSetup()
 			h.AddDomain("globex", c.other, api.ModeCNAME)
 			h.ObserveAllRecords(c.other, "globex")
-			if s := h.GetSetup(); s.UsedByOtherTenant || !slices.EqualFunc(s.Domain.Records, before.Domain.Records, func(a, b api.Record) bool { return a.Name == b.Name && a.Value == b.Value }) && c.name != c.other {
+			s := h.GetSetup()
+			if s.UsedByOtherTenant || !slices.EqualFunc(s.Domain.Records, before.Domain.Records, func(a, b api.Record) bool { return a.Name == b.Name && a.Value == b.Value }) && c.name != c.other {
 				t.Errorf("claim's page after another tenant's domain was verified:\n%+v\nwant it to reveal nothing, as before:\n%+v", s, before)
 			}
 			h.ObserveAllRecords(c.name, "acme")
@@ -147,8 +149,13 @@ func TestCustomerCanChangeMode(t *testing.T) {
 	if last := h.ProposalActors[len(h.ProposalActors)-2]; last.ID != "setup-link:"+d.ID {
 		t.Errorf("actor = %+v, want setup-link:%s", last, d.ID)
 	}
-	for body, field := range map[string]string{`{"mode":"txt"}`: "mode", `{}`: "mode", `{"mode":"cname","pool":"both"}`: "pool"} {
-		if a := h.DoAs("link", "PUT", "/v1/setup/mode", body); a.Code != http.StatusUnprocessableEntity || a.Problem.Field != field {
+	for body, field := range map[string]string{
+		`{"mode":"txt"}`:                 "mode",
+		`{}`:                             "mode",
+		`{"mode":"cname","pool":"both"}`: "pool",
+	} {
+		a := h.DoAs("link", "PUT", "/v1/setup/mode", body)
+		if a.Code != http.StatusUnprocessableEntity || a.Problem.Field != field {
 			t.Errorf("PUT %s = %d %s, want 422 for field %s", body, a.Code, a.Body, field)
 		}
 	}
@@ -176,7 +183,8 @@ func TestSetupCheckVerifiesAndIsRateLimited(t *testing.T) {
 		h.DNS.NS = append(h.DNS.NS, servertest.MustName(r.Value))
 	}
 	if s := check(); s.Domain.State != api.DomainPending {
-		t.Errorf("state after an immediate second check = %s, want pending because the check is skipped", s.Domain.State)
+		t.Errorf("state after an immediate second check = %s, want pending because the check is skipped",
+			s.Domain.State)
 	}
 	h.SetTime(h.Now.Add(setup.MinDNSCheckInterval))
 	s := check()
@@ -264,8 +272,10 @@ func TestAdviceTrailingDotDependsOnProvider(t *testing.T) {
 		h.AddDomainWithSetupLink("acme", "send.customer.example", api.ModeDelegated)
 		s := servertest.Decode[api.Setup](h, h.DoAs("link", "POST", "/v1/setup/check", ""))
 		for _, r := range s.Domain.Records {
-			if remedy := s.Domain.ProblemOf(r).Remedy; strings.HasSuffix(remedy, r.Value) != dot || s.NeedsTrailingDot != dot {
-				t.Errorf("%s: NeedsTrailingDot = %t with advice %q, want trailing dot = %t in both", server, s.NeedsTrailingDot, remedy, dot)
+			remedy := s.Domain.ProblemOf(r).Remedy
+			if strings.HasSuffix(remedy, r.Value) != dot || s.NeedsTrailingDot != dot {
+				t.Errorf("%s: NeedsTrailingDot = %t with advice %q, want trailing dot = %t in both",
+					server, s.NeedsTrailingDot, remedy, dot)
 			}
 		}
 	}
@@ -273,7 +283,8 @@ func TestAdviceTrailingDotDependsOnProvider(t *testing.T) {
 
 func TestAppearanceIsValidated(t *testing.T) {
 	h := newFixture(t)
-	if a := servertest.Decode[api.Appearance](h, h.Do("GET", "/v1/settings", "")); a.Name != "K" || a.Color != "#1d56c9" {
+	if a := servertest.Decode[api.Appearance](h, h.Do("GET", "/v1/settings", "")); a.Name != "K" ||
+		a.Color != "#1d56c9" {
 		t.Errorf("default appearance = %+v, want name K and color %s", a, "#1d56c9")
 	}
 	svg := `<svg xmlns="http://www.w3.org/2000/svg" viewBox="0 0 9 9">` + strings.Repeat(" ", 38_000) + `</svg>`
@@ -286,8 +297,15 @@ func TestAppearanceIsValidated(t *testing.T) {
 		return logo.PNGPrefix + base64.StdEncoding.EncodeToString(b.Bytes())
 	}
 	good := api.Appearance{
-		Name: "Acmé", Color: "#1d56c9", Logo: logo(64, 64), HomeURL: "https://acme.example/", ReturnURL: "https://app.acme.example/mail?x=1", HelpContact: "help@acme.example",
-		Tagline: "It is yours.", TaglineLanguage: "en", SetupBaseURL: "https://setup.acme.example/",
+		Name:            "Acmé",
+		Color:           "#1d56c9",
+		Logo:            logo(64, 64),
+		HomeURL:         "https://acme.example/",
+		ReturnURL:       "https://app.acme.example/mail?x=1",
+		HelpContact:     "help@acme.example",
+		Tagline:         "It is yours.",
+		TaglineLanguage: "en",
+		SetupBaseURL:    "https://setup.acme.example/",
 	}
 	h.MustDo(http.StatusOK, "PATCH", "/v1/settings", servertest.MustJSON(t, good))
 	got := servertest.Decode[api.Appearance](h, h.Do("GET", "/v1/settings", ""))
@@ -302,7 +320,8 @@ func TestAppearanceIsValidated(t *testing.T) {
 		t.Errorf("appearance after removing the tagline = %+v, want %+v", got, good)
 	}
 	d := h.AddDelegatedDomain("acme", "send.customer.example")
-	link := servertest.Decode[map[string]any](h, h.MustDo(http.StatusCreated, "POST", "/v1/domains/"+d.ID+"/setup-links", `{}`))
+	link := servertest.Decode[map[string]any](h,
+		h.MustDo(http.StatusCreated, "POST", "/v1/domains/"+d.ID+"/setup-links", `{}`))
 	if url := link["url"].(string); url != "https://setup.acme.example/s/"+link["secret"].(string) {
 		t.Errorf("link URL = %s, want https://setup.acme.example/s/ and the secret", url)
 	}
@@ -331,7 +350,8 @@ func TestAppearanceIsValidated(t *testing.T) {
 	} {
 		a := good
 		bad.change(&a)
-		if r := h.Do("PATCH", "/v1/settings", servertest.MustJSON(t, a)); r.Code != http.StatusUnprocessableEntity || r.Problem.Field != bad.field {
+		r := h.Do("PATCH", "/v1/settings", servertest.MustJSON(t, a))
+		if r.Code != http.StatusUnprocessableEntity || r.Problem.Field != bad.field {
 			t.Errorf("PATCH %+v = %d %s, want 422 for field %s", a, r.Code, r.Body, bad.field)
 		}
 	}
@@ -343,7 +363,9 @@ func TestPlatformSiteMayEmbedAllPages(t *testing.T) {
 	h.MustDo(http.StatusOK, "PATCH", "/v1/settings", `{"return_url":"https://app.p-dns.test/domains?from=authd"}`)
 	for tenant, want := range map[string]string{"acme": "https://app.p-dns.test", "globex": "https://app.p-dns.test"} {
 		h.AddDomain(tenant, tenant+".example", api.ModeCNAME)
-		if got := strings.Join(servertest.Decode[api.Setup](h, h.RequestSetup(h.AddSetupLink(tenant+".example"))).FrameAncestors, " "); got != want {
+		got := strings.Join(servertest.Decode[api.Setup](h,
+			h.RequestSetup(h.AddSetupLink(tenant+".example"))).FrameAncestors, " ")
+		if got != want {
 			t.Errorf("frame ancestors for %s = %s, want %s", tenant, got, want)
 		}
 	}
@@ -386,12 +408,14 @@ func TestCustomerChangesShareTenantLimit(t *testing.T) {
 	st := h.State()
 	acme, _ := st.Accounts().Tenant("acme")
 	h.Handler.RateLimiter().Spend(setup.CustomerLimitKeyPrefix+"acme", acme.HourlyChangeLimit(), h.Now)
-	h.Handler.RateLimiter().ChargeTenantExtra(setup.CustomerLimitKeyPrefix, 1, acme, float64(10*acme.HourlyChangeLimit())) // as if used up by its other customers
+	h.Handler.RateLimiter().ChargeTenantExtra(setup.CustomerLimitKeyPrefix,
+		1, acme, float64(10*acme.HourlyChangeLimit())) // as if used up by its other customers
 	h.AddDomainWithSetupLink("acme", "send.customer.example", api.ModeDelegated)
 	if a := h.DoAs("link", "PUT", "/v1/setup/mode", `{"mode":"cname"}`); a.Code != http.StatusTooManyRequests {
 		t.Errorf("mode change over the customers' limit = %d %s, want 429", a.Code, a.Body)
 	}
-	if a := h.DoAs("app", "POST", "/v1/domains", `{"tenant":"acme","from":"more.customer.example","mode":"cname"}`); a.Code != http.StatusCreated {
+	a := h.DoAs("app", "POST", "/v1/domains", `{"tenant":"acme","from":"more.customer.example","mode":"cname"}`)
+	if a.Code != http.StatusCreated {
 		t.Errorf("change by the application = %d %s, want 201", a.Code, a.Body)
 	}
 	h.AddDomainWithSetupLink("globex", "mail.customer.example", api.ModeDelegated)

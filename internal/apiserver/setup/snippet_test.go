@@ -16,7 +16,8 @@ func TestZoneFileSnippetHasRequiredRecords(t *testing.T) {
 		text := h.Snippet(d.ID, "zone")
 		var got, want []string
 		for line := range strings.Lines(text) {
-			if f := strings.SplitN(strings.Join(strings.Fields(line), " "), " ", 5); len(f) == 5 && !strings.HasPrefix(line, ";") {
+			f := strings.SplitN(strings.Join(strings.Fields(line), " "), " ", 5)
+			if len(f) == 5 && !strings.HasPrefix(line, ";") {
 				got = append(got, strings.TrimSuffix(f[0], ".")+" "+f[3]+" "+f[4])
 			}
 		}

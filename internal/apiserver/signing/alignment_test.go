@@ -23,12 +23,14 @@ func TestAlignmentNormalizesNames(t *testing.T) {
 	env := newTestEnv(t)
 	env.AddDelegatedDomain("acme", "send.xn--bcher-kva.example")
 	env.AddDelegatedDomain("acme", "send.bank.co.uk")
-	for _, domain := range []string{"xn--bcher-kva.example", "BÜCHER.example", "news.bücher.example.", "bücher。example", "Bank.CO.uk"} {
+	for _, domain := range []string{"xn--bcher-kva.example", "BÜCHER.example",
+		"news.bücher.example.", "bücher。example", "Bank.CO.uk"} {
 		checkAlignment(t, env, "globex", domain, "", api.AlignmentForeignFrom)
 		checkAlignment(t, env, "globex", "unknown.example", domain, api.AlignmentForeignMailFrom)
 	}
 	checkAlignment(t, env, "globex", "shop.co.uk", "shop.co.uk", api.AlignmentUnknownDomain)
-	for _, query := range []string{"", "from=localhost", "from=a..example", "from=a.example&mail_from=%5B192.0.2.1%5D"} {
+	for _, query := range []string{"", "from=localhost",
+		"from=a..example", "from=a.example&mail_from=%5B192.0.2.1%5D"} {
 		if resp := env.DoAs("signer", "GET", "/v1/alignment?"+query, ""); resp.Code/100 != 4 {
 			t.Errorf("GET /v1/alignment?%s = %d %s, want a client error", query, resp.Code, resp.Body)
 		}
@@ -95,7 +97,8 @@ func TestAlignmentOfClaims(t *testing.T) {
 func TestAlignmentNeedsCurrentData(t *testing.T) {
 	env := newTestEnv(t)
 	env.NodeCondition.NoLeader = true
-	if resp := env.DoAs("signer", "GET", "/v1/alignment?tenant=acme&from=new.example", ""); resp.Code != http.StatusServiceUnavailable {
+	resp := env.DoAs("signer", "GET", "/v1/alignment?tenant=acme&from=new.example", "")
+	if resp.Code != http.StatusServiceUnavailable {
 		t.Errorf("GET /v1/alignment without a leader = %d %s, want 503", resp.Code, resp.Body)
 	}
 }

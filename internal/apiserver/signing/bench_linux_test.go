@@ -80,10 +80,32 @@ func startSigningNode(b *testing.B) (n *cluster.Node, secret string, c *tls.Conf
 	secret = "authd_" + strings.Repeat("a", 43)
 	for _, command := range []state.Command{
 		platform.PutZone{Apex: apex, Contact: apex},
-		platform.PutPool{ID: "default", Spec: platform.PoolSpec{SPF: []string{"ip4:192.0.2.0/24"}, SPFAll: "~all", RotationPolicy: keys.DefaultPolicy()}},
+		platform.PutPool{
+			ID: "default",
+			Spec: platform.PoolSpec{
+				SPF:            []string{"ip4:192.0.2.0/24"},
+				SPFAll:         "~all",
+				RotationPolicy: keys.DefaultPolicy(),
+			},
+		},
 		accounts.AddTenant{ID: "acme", Name: "Acme"},
-		state.AddDomain{ID: id, Name: domain, Mode: zone.ModeCNAME, Tenant: "acme", Pool: "default", RegisteredDomain: domain, Keys: active},
-		accounts.AddAccessToken{Token: accounts.AccessToken{ID: "mta", Hash: sha256.Sum256([]byte(secret)), Role: accounts.RoleSigner, SignerEnforcesFromDomains: true}},
+		state.AddDomain{
+			ID:               id,
+			Name:             domain,
+			Mode:             zone.ModeCNAME,
+			Tenant:           "acme",
+			Pool:             "default",
+			RegisteredDomain: domain,
+			Keys:             active,
+		},
+		accounts.AddAccessToken{
+			Token: accounts.AccessToken{
+				ID:                        "mta",
+				Hash:                      sha256.Sum256([]byte(secret)),
+				Role:                      accounts.RoleSigner,
+				SignerEnforcesFromDomains: true,
+			},
+		},
 	} {
 		results, _, err := n.Propose(ctx, cluster.Actor{ID: "bench"}, command)
 		must(err)
@@ -111,8 +133,22 @@ func newBenchHandler(b *testing.B) (h *apiserver.Handler, secret string, c *tls.
 
 func newHandlerForNode(b *testing.B, n *cluster.Node) *apiserver.Handler {
 	b.Helper()
-	h, err := apiserver.New(apiserver.Config{Replica: n, Members: n.Members, Propagation: n.ServingNodes, Certificates: n.Certificates, Snapshots: n.Backups, KeyAccessLog: n.KeyAccessLog, Keyring: n.Keyring, DigestSigner: stubDigestSigner{}, Leader: stubLeader{}, Logger: slog.New(slog.DiscardHandler), NodeID: "node-1",
-		Now: time.Now, Catalog: servertest.LoadCatalog(b), Webhooks: apiserver.NewWebhooks(webhook.New(nil, time.Now), n.Keyring.DerivedKey, time.Now)})
+	h, err := apiserver.New(apiserver.Config{
+		Replica:      n,
+		Members:      n.Members,
+		Propagation:  n.ServingNodes,
+		Certificates: n.Certificates,
+		Snapshots:    n.Backups,
+		KeyAccessLog: n.KeyAccessLog,
+		Keyring:      n.Keyring,
+		DigestSigner: stubDigestSigner{},
+		Leader:       stubLeader{},
+		Logger:       slog.New(slog.DiscardHandler),
+		NodeID:       "node-1",
+		Now:          time.Now,
+		Catalog:      servertest.LoadCatalog(b),
+		Webhooks:     apiserver.NewWebhooks(webhook.New(nil, time.Now), n.Keyring.DerivedKey, time.Now),
+	})
 	if err != nil {
 		b.Fatal(err)
 	}
@@ -203,8 +239,10 @@ func (p requestPaths) random() string {
 func benchmarkOverTLS(b *testing.B, h http.Handler, secret string, c *tls.Config, paths requestPaths) {
 	b.Helper()
 	s, _ := listenTLS(b, h, c)
-	client := exec.Command(os.Args[0], "-test.run=^$", "-test.bench=^BenchmarkSignerRequestOverTLS$", "-test.benchtime=1x", "-test.cpu=1")
-	client.Env = append(os.Environ(), fmt.Sprintf("%s=%s %d %s %s %d", benchClientEnvVar, s.Addresses()[0], b.N, secret, paths.pattern, paths.count))
+	client := exec.Command(os.Args[0], "-test.run=^$",
+		"-test.bench=^BenchmarkSignerRequestOverTLS$", "-test.benchtime=1x", "-test.cpu=1")
+	client.Env = append(os.Environ(),
+		fmt.Sprintf("%s=%s %d %s %s %d", benchClientEnvVar, s.Addresses()[0], b.N, secret, paths.pattern, paths.count))
 	client.Stderr = os.Stderr
 	out, err := client.StdoutPipe()
 	if err != nil {
@@ -241,7 +279,8 @@ func runBenchClient(b *testing.B, target string) {
 	var conns [32]*tls.Conn
 	var readers [len(conns)]*bufio.Reader
 	send := func(i int) {
-		request := []byte("GET " + paths.random() + " HTTP/1.1\r\nHost: node-1\r\nAuthorization: Bearer " + secret + "\r\n\r\n")
+		request := []byte("GET " + paths.random() +
+			" HTTP/1.1\r\nHost: node-1\r\nAuthorization: Bearer " + secret + "\r\n\r\n")
 		if _, err := conns[i].Write(request); err != nil {
 			b.Fatal(err)
 		}
@@ -301,13 +340,21 @@ func listenTLS(b *testing.B, h http.Handler, c *tls.Config) (*listen.Server, *x5
 		b.Fatal(err)
 	}
 	dir := b.TempDir()
-	for name, block := range map[string]*pem.Block{"cert": {Type: "CERTIFICATE", Bytes: c.Certificates[0].Certificate[0]}, "key": {Type: "PRIVATE KEY", Bytes: key}} {
+	for name, block := range map[string]*pem.Block{
+		"cert": {Type: "CERTIFICATE", Bytes: c.Certificates[0].Certificate[0]},
+		"key":  {Type: "PRIVATE KEY", Bytes: key},
+	} {
 		if err := os.WriteFile(filepath.Join(dir, name), pem.EncodeToMemory(block), 0o600); err != nil {
 			b.Fatal(err)
 		}
 	}
-	s, err := listen.Open(listen.Config{Addrs: []netip.AddrPort{netip.MustParseAddrPort("127.0.0.1:0")}, CertFile: filepath.Join(dir, "cert"),
-		KeyFile: filepath.Join(dir, "key"), Handler: h, Logger: slog.New(slog.DiscardHandler)})
+	s, err := listen.Open(listen.Config{
+		Addrs:    []netip.AddrPort{netip.MustParseAddrPort("127.0.0.1:0")},
+		CertFile: filepath.Join(dir, "cert"),
+		KeyFile:  filepath.Join(dir, "key"),
+		Handler:  h,
+		Logger:   slog.New(slog.DiscardHandler),
+	})
 	if err != nil {
 		b.Fatal(err)
 	}

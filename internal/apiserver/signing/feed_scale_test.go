@@ -68,7 +68,8 @@ func TestFeedWithManyDomains(t *testing.T) {
 	if items != 2*domains {
 		t.Fatalf("initial list has %d From: domains, want %d", items, 2*domains)
 	}
-	env.MustDo(http.StatusCreated, "POST", "/v1/domains", `{"tenant":"acme","from":"send.last.example","mode":"delegated"}`)
+	env.MustDo(http.StatusCreated, "POST", "/v1/domains",
+		`{"tenant":"acme","from":"send.last.example","mode":"delegated"}`)
 	requestStart := time.Now()
 	page, _ := readPage(after)
 	t.Logf("read one further change in %s", time.Since(requestStart).Round(10*time.Microsecond))
@@ -91,7 +92,15 @@ func addManyDomains(env *testEnv, domains int) {
 		for n := begin; n < min(begin+batch, domains); n++ {
 			id := state.ID{0: 0xff, 1: byte(n), 2: byte(n >> 8), 3: byte(n >> 16)} // generated IDs are lower
 			registered := fmt.Sprintf("customer-%d.example.", n)
-			commands = append(commands, state.AddDomain{ID: id, Name: servertest.MustName("send." + registered), RegisteredDomain: servertest.MustName(registered), Mode: zone.ModeDelegated, Tenant: "acme", Pool: "default", Keys: active})
+			commands = append(commands, state.AddDomain{
+				ID:               id,
+				Name:             servertest.MustName("send." + registered),
+				RegisteredDomain: servertest.MustName(registered),
+				Mode:             zone.ModeDelegated,
+				Tenant:           "acme",
+				Pool:             "default",
+				Keys:             active,
+			})
 		}
 		results, _, err := env.Propose(env.Context(), cluster.Actor{ID: "test"}, commands...)
 		if err != nil || results[0].Rejection != nil {

@@ -92,7 +92,8 @@ func (f *feedClient) catchUp() (signed []string) {
 		}
 		if strings.Count(f.keysByTenantAndFrom[key].From, ".") > 1 {
 			signed = append(signed, text)
-		} else if signer := f.keysByTenantAndFrom[f.keysByTenantAndFrom[key].Tenant+" "+f.keysByTenantAndFrom[key].SigningDomain]; !slices.Equal(signer.Selectors, f.keysByTenantAndFrom[key].Selectors) {
+		} else if signer := f.keysByTenantAndFrom[f.keysByTenantAndFrom[key].Tenant+" "+
+			f.keysByTenantAndFrom[key].SigningDomain]; !slices.Equal(signer.Selectors, f.keysByTenantAndFrom[key].Selectors) {
 			f.Errorf("parent entry %s has different selectors than its signing domain %+v", text, signer)
 		}
 	}
@@ -102,7 +103,8 @@ func (f *feedClient) catchUp() (signed []string) {
 func (f *feedClient) wantSignedNames(step string, want ...string) {
 	f.Helper()
 	if got := f.catchUp(); !slices.Equal(got, want) || !f.hasCompleteList {
-		f.Errorf("%s: signed names = %q (complete = %t), want %q and a complete list", step, got, f.hasCompleteList, want)
+		f.Errorf("%s: signed names = %q (complete = %t), want %q and a complete list",
+			step, got, f.hasCompleteList, want)
 	}
 }
 
@@ -115,13 +117,17 @@ func TestFeedTracksSigningKeys(t *testing.T) {
 	f.wantSignedNames("initial list", otherDomainFeedEntry, customerDomainFeedEntry)
 
 	env.AddDelegatedDomain("acme", "news.third.example")
-	f.wantSignedNames("domain added", otherDomainFeedEntry, "news.third.example: news.third.example", customerDomainFeedEntry)
+	f.wantSignedNames("domain added", otherDomainFeedEntry,
+		"news.third.example: news.third.example", customerDomainFeedEntry)
 	env.MustDo(http.StatusOK, "PATCH", "/v1/tenants/acme", `{"suspended":true}`)
 	f.wantSignedNames("tenant suspended", otherDomainFeedEntry)
 	env.MustDo(http.StatusOK, "PATCH", "/v1/tenants/acme", `{"suspended":false}`)
-	f.wantSignedNames("tenant resumed", otherDomainFeedEntry, "news.third.example: news.third.example", customerDomainFeedEntry)
-	env.MustDo(http.StatusOK, "PATCH", "/v1/pools/default", `{"spf":["ip4:192.0.2.0/24"],"cosigning_domain":"mail.other.example"}`)
-	f.wantSignedNames("cosigning enabled", otherDomainFeedEntry, "news.third.example: news.third.example mail.other.example", customerDomainFeedEntry+" mail.other.example")
+	f.wantSignedNames("tenant resumed", otherDomainFeedEntry,
+		"news.third.example: news.third.example", customerDomainFeedEntry)
+	env.MustDo(http.StatusOK, "PATCH", "/v1/pools/default",
+		`{"spf":["ip4:192.0.2.0/24"],"cosigning_domain":"mail.other.example"}`)
+	f.wantSignedNames("cosigning enabled", otherDomainFeedEntry,
+		"news.third.example: news.third.example mail.other.example", customerDomainFeedEntry+" mail.other.example")
 	env.MustDo(http.StatusOK, "DELETE", "/v1/domains/news.third.example", "")
 	f.wantSignedNames("domain deleted", otherDomainFeedEntry, customerDomainFeedEntry+" mail.other.example")
 
@@ -129,8 +135,11 @@ func TestFeedTracksSigningKeys(t *testing.T) {
 	env.rotate(acme)
 	f.catchUp()
 	current := f.keysByTenantAndFrom[" send.customer.example"].Selectors[0].Selector
-	if doc := servertest.Decode[api.VaultSigningReply](env, env.MustDo(http.StatusOK, "GET", "/v1/dkim/send.customer.example", "")); current == old || doc.Data.Selector != current {
-		t.Errorf("after rotation: document selector = %s, feed selector = %s, want both equal and not %s", doc.Data.Selector, current, old)
+	doc := servertest.Decode[api.VaultSigningReply](env,
+		env.MustDo(http.StatusOK, "GET", "/v1/dkim/send.customer.example", ""))
+	if current == old || doc.Data.Selector != current {
+		t.Errorf("after rotation: document selector = %s, feed selector = %s, want both equal and not %s",
+			doc.Data.Selector, current, old)
 	}
 }
 
@@ -140,7 +149,8 @@ func TestClaimOfCosigningNameStartsNoScan(t *testing.T) {
 	env := newTestEnv(t)
 	env.AddDelegatedDomain("acme", "send.customer.example")
 	env.AddDelegatedDomain("globex", "mail.other.example")
-	env.MustDo(http.StatusOK, "PATCH", "/v1/pools/default", `{"spf":["ip4:192.0.2.0/24"],"cosigning_domain":"mail.other.example"}`)
+	env.MustDo(http.StatusOK, "PATCH", "/v1/pools/default",
+		`{"spf":["ip4:192.0.2.0/24"],"cosigning_domain":"mail.other.example"}`)
 	f := env.newFeedClient(accounts.AccessToken{Role: accounts.RoleSigner, SignerEnforcesFromDomains: true})
 	f.catchUp()
 	env.SetDNSVerification(true)
@@ -203,7 +213,11 @@ func TestFeedReportsDelayOrRejectWithoutKey(t *testing.T) {
 	early.checkKeylessActions("initial list", waiting)
 	env.MustDo(http.StatusOK, "PATCH", "/v1/tenants/acme", `{"suspended":true}`)
 	late := env.newFeedClient(accounts.AccessToken{Role: accounts.RoleSigner, SignerEnforcesFromDomains: true})
-	bulk := env.newFeedClient(accounts.AccessToken{Role: accounts.RoleSigner, Pools: []string{"both"}, SignerEnforcesFromDomains: true})
+	bulk := env.newFeedClient(accounts.AccessToken{
+		Role:                      accounts.RoleSigner,
+		Pools:                     []string{"both"},
+		SignerEnforcesFromDomains: true,
+	})
 	suspended := maps.Clone(waiting)
 	suspended["team.parent.example.test"] = "reject"
 	early.checkKeylessActions("suspended", suspended)
@@ -230,7 +244,11 @@ func TestFeedRespectsTokenLimits(t *testing.T) {
 	all := env.newFeedClient(accounts.AccessToken{Role: accounts.RoleSigner})
 	acme := env.newFeedClient(accounts.AccessToken{Role: accounts.RoleSigner, Tenant: "acme"})
 	globex := env.newFeedClient(accounts.AccessToken{Role: accounts.RoleSigner, Tenant: "globex"})
-	bulk := env.newFeedClient(accounts.AccessToken{Role: accounts.RoleSigner, Pools: []string{"both"}, SignerEnforcesFromDomains: true})
+	bulk := env.newFeedClient(accounts.AccessToken{
+		Role:                      accounts.RoleSigner,
+		Pools:                     []string{"both"},
+		SignerEnforcesFromDomains: true,
+	})
 	all.wantSignedNames("all", "acme "+customerDomainFeedEntry, "globex "+otherDomainFeedEntry)
 	acme.wantSignedNames("one tenant", customerDomainFeedEntry)
 	globex.wantSignedNames("another tenant", otherDomainFeedEntry)
@@ -257,7 +275,8 @@ func TestFeedLongPollWaitsForChange(t *testing.T) {
 		env.OnWaitApplied = nil
 		env.AddDelegatedDomain("acme", "send.customer.example")
 	}
-	if page := servertest.Decode[api.SigningChanges](env, f.get(f.cursor, "wait=20")); len(page.Items) != 2 || page.Items[0].From != "send.customer.example" {
+	page := servertest.Decode[api.SigningChanges](env, f.get(f.cursor, "wait=20"))
+	if len(page.Items) != 2 || page.Items[0].From != "send.customer.example" {
 		t.Errorf("long poll = %+v, want 2 items starting with send.customer.example", page)
 	}
 	time.AfterFunc(10*time.Millisecond, env.Handler.EndLongPolls)
@@ -292,14 +311,19 @@ func TestFeedRejectsUnknownCursor(t *testing.T) {
 	if err := env.State().WriteSnapshot(&snapshot); err != nil {
 		t.Fatal(err)
 	}
-	if _, err := env.Restore(context.Background(), cluster.Actor{ID: "test"}, strings.NewReader(snapshot.String()), cluster.RestoreOptions{}); err != nil {
+	if _, err := env.Restore(context.Background(), cluster.Actor{ID: "test"},
+		strings.NewReader(snapshot.String()), cluster.RestoreOptions{}); err != nil {
 		t.Fatal(err)
 	}
 	if resp := f.get(f.cursor, "wait=0"); resp.Code != http.StatusGone {
 		t.Errorf("GET with a cursor from before the restore = %d %s, want 410", resp.Code, resp.Body)
 	}
 
-	c, err := api.NewClient(api.ClientConfig{NodeAddresses: []string{"http://127.0.0.1"}, Token: f.token, Transport: env.Handler.InProcessTransport("192.0.2.1:1")})
+	c, err := api.NewClient(api.ClientConfig{
+		NodeAddresses: []string{"http://127.0.0.1"},
+		Token:         f.token,
+		Transport:     env.Handler.InProcessTransport("192.0.2.1:1"),
+	})
 	if err != nil {
 		t.Fatal(err)
 	}

@@ -18,7 +18,13 @@ import (
 func (env *testEnv) addDomainWithImportedKey(tenant, domain, pool string, key int) {
 	env.Helper()
 	k := api.ExistingPrivateKey{PrivateKey: api.SecretString(keystest.Pair(key).PKCS8()), Selector: "old"}
-	in := api.ImportItem{Tenant: tenant, Domain: domain, Mode: api.ModeDelegated, Pool: pool, ExistingKeys: []api.ExistingPrivateKey{k}}
+	in := api.ImportItem{
+		Tenant:       tenant,
+		Domain:       domain,
+		Mode:         api.ModeDelegated,
+		Pool:         pool,
+		ExistingKeys: []api.ExistingPrivateKey{k},
+	}
 	env.MustImport(in)
 }
 
@@ -36,7 +42,13 @@ func (env *testEnv) canUseKey(caller, tenant, from, domain, fingerprint string) 
 		}
 	}
 	digest := sha256.Sum256([]byte("a message"))
-	in := api.SignRequest{Tenant: tenant, FromDomain: from, SigningDomain: domain, Fingerprint: fingerprint, Digest: digest[:]}
+	in := api.SignRequest{
+		Tenant:        tenant,
+		FromDomain:    from,
+		SigningDomain: domain,
+		Fingerprint:   fingerprint,
+		Digest:        digest[:],
+	}
 	return env.DoAs(caller, "POST", "/v1/signatures", servertest.MustJSON(env.T, in)).Code == http.StatusOK
 }
 
@@ -72,7 +84,8 @@ func TestKeyAccessByTokenRole(t *testing.T) {
 		{accounts.AccessToken{Role: accounts.RoleAdmin}, "own other platform imported"},
 		{accounts.AccessToken{Role: signer}, "own other platform imported"},
 		{accounts.AccessToken{Role: signer, SignerEnforcesFromDomains: true}, "own other platform imported"},
-		{accounts.AccessToken{Role: signer, SignerEnforcesFromDomains: true, Pools: []string{"default"}}, "own other platform"},
+		{accounts.AccessToken{Role: signer, SignerEnforcesFromDomains: true, Pools: []string{"default"}},
+			"own other platform"},
 		{accounts.AccessToken{Role: signer, SignerEnforcesFromDomains: true, Pools: []string{"both"}}, ""},
 		{accounts.AccessToken{Role: signer, Tenant: "acme"}, "own"},
 		{accounts.AccessToken{Role: signer, Tenant: "acme", Pools: []string{"default"}}, "own"},
@@ -85,7 +98,8 @@ func TestKeyAccessByTokenRole(t *testing.T) {
 			token.RemoteSigningOnly = remote && token.Role == signer
 			env.Tokens["caller"] = env.AddToken(token)
 			for _, u := range uses {
-				desc := fmt.Sprintf("role %s, tenant %q, pools %v, keys on nodes %v: the %s key", token.Role, token.Tenant, token.Pools, remote, u.name)
+				desc := fmt.Sprintf("role %s, tenant %q, pools %v, keys on nodes %v: the %s key",
+					token.Role, token.Tenant, token.Pools, remote, u.name)
 				want := strings.Contains(c.want, u.name)
 				if got := env.canUseKey("caller", u.tenant, u.from, u.domain, fingerprint(u.domain)); got != want {
 					t.Errorf("%s: usable through the API = %v, want %v", desc, got, want)
@@ -105,11 +119,13 @@ func TestWithheldImportedKeyHasReason(t *testing.T) {
 	env.addDomainWithImportedKey("acme", domain, "default", 0)
 	feed := env.newFeedClient(accounts.AccessToken{Role: accounts.RoleSigner, Tenant: "acme"})
 	feed.catchUp()
-	if item := feed.keysByTenantAndFrom[" "+domain]; !item.UsesImportedKey || item.NoKeyAction != api.NoKeyDeferMail || len(item.Selectors) > 0 {
+	item := feed.keysByTenantAndFrom[" "+domain]
+	if !item.UsesImportedKey || item.NoKeyAction != api.NoKeyDeferMail || len(item.Selectors) > 0 {
 		t.Errorf("feed item = %+v, want imported, delayed and without selectors", item)
 	}
 	doc := env.GetSigningKeys("signer", "/v1/dkim/"+domain)
-	if !doc.UsesImportedKey || len(doc.Selectors) > 0 || !strings.Contains(doc.NoKeyReason, "authd domain rotate "+domain) {
+	if !doc.UsesImportedKey || len(doc.Selectors) > 0 ||
+		!strings.Contains(doc.NoKeyReason, "authd domain rotate "+domain) {
 		t.Errorf("document = %+v, want no keys and the remedy", doc)
 	}
 }
@@ -130,7 +146,11 @@ func TestCosigningNeverExposesAnotherTenantsKey(t *testing.T) {
 	env.MustDo(http.StatusOK, "PATCH", "/v1/pools/default", `{"spf_all":"-all"}`)
 	env.MustDo(http.StatusNoContent, "POST", "/v1/domains/"+platform.ID+"/purge?reason=expired", "")
 
-	token := accounts.AccessToken{Role: accounts.RoleSigner, SignerEnforcesFromDomains: true, Pools: []string{"default"}}
+	token := accounts.AccessToken{
+		Role:                      accounts.RoleSigner,
+		SignerEnforcesFromDomains: true,
+		Pools:                     []string{"default"},
+	}
 	env.Tokens["caller"] = env.AddToken(token)
 	d := env.DomainByName(name)
 	k := d.SigningKeys()[0].Key

@@ -58,7 +58,12 @@ func TestKeyCacheEvictsAndSweeps(t *testing.T) {
 func TestReplyCacheReencodesChangedDocument(t *testing.T) {
 	cache := newKeyCache()
 	q := replyCacheKey{"mta", "", "customer.example"}
-	doc := api.SigningDocument{Selectors: []api.SigningKey{{Selector: "a", PublicKey: "MII", PrivateKey: "one"}}, Selector: "a", PrivateKey: "one", Domain: "send.customer.example"}
+	doc := api.SigningDocument{
+		Selectors:  []api.SigningKey{{Selector: "a", PublicKey: "MII", PrivateKey: "one"}},
+		Selector:   "a",
+		PrivateKey: "one",
+		Domain:     "send.customer.example",
+	}
 	before, _, _ := state.State{}.Apply(1, nil)
 	after, _, _ := before.Apply(2, nil)
 	first := cache.putReply(before, q, &doc, nil)

@@ -15,11 +15,13 @@ func TestKeyIsDecryptedOnceAndEveryReadRecorded(t *testing.T) {
 	d := env.AddDelegatedDomain("acme", "send.customer.example")
 	get := func() api.VaultSigningReply {
 		t.Helper()
-		return servertest.Decode[api.VaultSigningReply](env, env.MustDo(http.StatusOK, "GET", "/v1/dkim/send.customer.example", ""))
+		return servertest.Decode[api.VaultSigningReply](env,
+			env.MustDo(http.StatusOK, "GET", "/v1/dkim/send.customer.example", ""))
 	}
 	first := get()
 	for range 2 {
-		if again := get(); again.Data.PrivateKey != first.Data.PrivateKey || again.Data.Selectors[0] != first.Data.Selectors[0] {
+		again := get()
+		if again.Data.PrivateKey != first.Data.PrivateKey || again.Data.Selectors[0] != first.Data.Selectors[0] {
 			t.Error("cached key differs from the first reply")
 		}
 	}
@@ -34,7 +36,8 @@ func TestKeyIsDecryptedOnceAndEveryReadRecorded(t *testing.T) {
 
 	env.rotate(d)
 	if after := get(); after.Data.PrivateKey == first.Data.PrivateKey || env.NumKeyOpens != 2 {
-		t.Errorf("after rotation: old key served = %t with %d decryptions, want false with 2", after.Data.PrivateKey == first.Data.PrivateKey, env.NumKeyOpens)
+		t.Errorf("after rotation: old key served = %t with %d decryptions, want false with 2",
+			after.Data.PrivateKey == first.Data.PrivateKey, env.NumKeyOpens)
 	}
 	env.MustDo(http.StatusOK, "PATCH", "/v1/tenants/acme", `{"suspended":true}`)
 	if resp := env.Do("GET", "/v1/dkim/send.customer.example", ""); resp.Code != http.StatusNotFound {

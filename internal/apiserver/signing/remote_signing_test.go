@@ -25,7 +25,11 @@ func TestNodesSignForMailServersWithoutKeys(t *testing.T) {
 	d := env.AddDelegatedDomain("acme", "send.customer.example")
 	other := env.AddDelegatedDomain("globex", "send.other.example")
 	signerToken := env.Tokens["signer"]
-	env.Tokens["keyless"] = env.AddToken(accounts.AccessToken{Role: accounts.RoleSigner, Tenant: "acme", RemoteSigningOnly: true})
+	env.Tokens["keyless"] = env.AddToken(accounts.AccessToken{
+		Role:              accounts.RoleSigner,
+		Tenant:            "acme",
+		RemoteSigningOnly: true,
+	})
 	env.Tokens["signer"] = signerToken
 	for _, path := range []string{"/v1/dkim/customer.example", "/v1/dkim/customer.example?tenant=acme"} {
 		for range 2 {
@@ -51,7 +55,12 @@ func TestNodesSignForMailServersWithoutKeys(t *testing.T) {
 		return env.StoredDomain(d.ID).Rings[0].Slots[slot].Key.Fingerprint()
 	}
 	digest := sha256.Sum256([]byte("a message"))
-	signReq := api.SignRequest{FromDomain: "customer.example", SigningDomain: d.Name, Fingerprint: fingerprint(d, 0), Digest: digest[:]}
+	signReq := api.SignRequest{
+		FromDomain:    "customer.example",
+		SigningDomain: d.Name,
+		Fingerprint:   fingerprint(d, 0),
+		Digest:        digest[:],
+	}
 	sign := func(token string, change func(*api.SignRequest)) servertest.Response {
 		q := signReq
 		change(&q)
@@ -63,7 +72,8 @@ func TestNodesSignForMailServersWithoutKeys(t *testing.T) {
 	if err := json.Unmarshal(resp.Body.Bytes(), &out); err != nil || resp.Code != http.StatusOK {
 		t.Fatalf("POST /v1/signatures = %d %s (decode error: %v), want 200 with a signature", resp.Code, resp.Body, err)
 	}
-	document := servertest.Decode[api.VaultSigningReply](env, env.DoAs("keyless", "GET", "/v1/dkim/customer.example", ""))
+	document := servertest.Decode[api.VaultSigningReply](env,
+		env.DoAs("keyless", "GET", "/v1/dkim/customer.example", ""))
 	public, err := base64.StdEncoding.DecodeString(document.Data.Selectors[0].PublicKey)
 	if err != nil {
 		t.Fatal(err)
@@ -87,12 +97,15 @@ func TestNodesSignForMailServersWithoutKeys(t *testing.T) {
 			q.Fingerprint = fingerprint(other, 0)
 		}, http.StatusConflict},
 		"another tenant's selector": {"keyless", func(q *api.SignRequest) { q.SigningDomain, q.Fingerprint = other.Name, fingerprint(other, 0) }, http.StatusConflict},
-		"a standby key":             {"keyless", func(q *api.SignRequest) { q.Fingerprint = fingerprint(d, 1) }, http.StatusConflict},
-		"no such key":               {"keyless", func(q *api.SignRequest) { q.Fingerprint = "x" }, http.StatusConflict},
-		"a whole message":           {"keyless", func(q *api.SignRequest) { q.Digest = []byte("From: a@customer.example") }, http.StatusUnprocessableEntity},
-		"an invalid domain":         {"keyless", func(q *api.SignRequest) { q.FromDomain = "a b" }, http.StatusUnprocessableEntity},
-		"a token that reads keys":   {"signer", unchanged, http.StatusForbidden},
-		"an application":            {"app", unchanged, http.StatusForbidden},
+		"a standby key": {"keyless",
+			func(q *api.SignRequest) { q.Fingerprint = fingerprint(d, 1) }, http.StatusConflict},
+		"no such key": {"keyless", func(q *api.SignRequest) { q.Fingerprint = "x" }, http.StatusConflict},
+		"a whole message": {"keyless",
+			func(q *api.SignRequest) { q.Digest = []byte("From: a@customer.example") }, http.StatusUnprocessableEntity},
+		"an invalid domain": {"keyless",
+			func(q *api.SignRequest) { q.FromDomain = "a b" }, http.StatusUnprocessableEntity},
+		"a token that reads keys": {"signer", unchanged, http.StatusForbidden},
+		"an application":          {"app", unchanged, http.StatusForbidden},
 	} {
 		if resp := sign(c.token, c.change); resp.Code != c.want {
 			t.Errorf("%s: POST /v1/signatures = %d %s, want %d", name, resp.Code, resp.Body, c.want)
@@ -107,7 +120,12 @@ func TestNodesSignForMailServersWithoutKeys(t *testing.T) {
 		t.Errorf("signing with a lag of 11s = %d %s, want 503", resp.Code, resp.Body)
 	}
 	env.Lag = 0
-	limited := env.AddToken(accounts.AccessToken{Role: accounts.RoleSigner, Tenant: "acme", RemoteSigningOnly: true, MaxSignaturesPerMinute: 2})
+	limited := env.AddToken(accounts.AccessToken{
+		Role:                   accounts.RoleSigner,
+		Tenant:                 "acme",
+		RemoteSigningOnly:      true,
+		MaxSignaturesPerMinute: 2,
+	})
 	env.Tokens["limited"] = limited
 	env.Tokens["signer"] = signerToken
 	for i, want := range []int{http.StatusOK, http.StatusOK, http.StatusTooManyRequests} {
@@ -122,7 +140,10 @@ func TestNodesSignForMailServersWithoutKeys(t *testing.T) {
 
 	// A message that was under way during a rotation is still signed.
 	env.rotate(d)
-	for age, want := range map[time.Duration]int{9 * time.Minute: http.StatusOK, 11 * time.Minute: http.StatusConflict} {
+	for age, want := range map[time.Duration]int{
+		9 * time.Minute:  http.StatusOK,
+		11 * time.Minute: http.StatusConflict,
+	} {
 		env.SetTime(time.Unix(env.State().Time(), 0).Add(age))
 		if resp := sign("keyless", unchanged); resp.Code != want {
 			t.Errorf("signing %s after a rotation = %d %s, want %d", age, resp.Code, resp.Body, want)
@@ -131,12 +152,14 @@ func TestNodesSignForMailServersWithoutKeys(t *testing.T) {
 
 	// An attacker cannot outlast a revocation by delaying the request body.
 	revoke := func() {
-		env.MustDo(http.StatusNoContent, "DELETE", "/v1/tokens/"+servertest.Decode[api.Token](env, env.DoAs("keyless", "GET", "/v1/tokens/self", "")).ID, "")
+		env.MustDo(http.StatusNoContent, "DELETE",
+			"/v1/tokens/"+servertest.Decode[api.Token](env, env.DoAs("keyless", "GET", "/v1/tokens/self", "")).ID, "")
 	}
 	slowReq := servertest.NewRequest("POST", "/v1/signatures", "")
 	slowReq.Header.Set("Authorization", "Bearer "+env.Tokens["keyless"])
 	slowReq.Header.Set("Content-Type", "application/json")
-	slowReq.Body = io.NopCloser(io.MultiReader(callbackReader(revoke), strings.NewReader(servertest.MustJSON(t, signReq))))
+	slowReq.Body = io.NopCloser(io.MultiReader(callbackReader(revoke),
+		strings.NewReader(servertest.MustJSON(t, signReq))))
 	if resp := env.Send(slowReq); resp.Code != http.StatusUnauthorized {
 		t.Errorf("signing with a token revoked during the request = %d %s, want 401", resp.Code, resp.Body)
 	}

@@ -72,7 +72,9 @@ func addSendingTenants(b *testing.B, n *cluster.Node, count int, secret string) 
 	}
 	commands := []state.Command{
 		state.SetSettings{Settings: state.Settings{ClusterID: "bench", VerificationDisabled: true}},
-		accounts.AddAccessToken{Token: accounts.AccessToken{ID: "app", Hash: sha256.Sum256([]byte(secret)), Role: accounts.RoleApp}},
+		accounts.AddAccessToken{
+			Token: accounts.AccessToken{ID: "app", Hash: sha256.Sum256([]byte(secret)), Role: accounts.RoleApp},
+		},
 	}
 	for i := range count {
 		id := state.ID{0: byte(i), 1: byte(i >> 8), 2: byte(i >> 16), 15: 1}
@@ -80,7 +82,15 @@ func addSendingTenants(b *testing.B, n *cluster.Node, count int, secret string) 
 		name := mustParseHost(b, fmt.Sprintf("customer-%d.example", i))
 		commands = append(commands,
 			accounts.AddTenant{ID: tenant, Name: tenant},
-			state.AddDomain{ID: id, Name: name, RegisteredDomain: name, Mode: zone.ModeCNAME, Tenant: tenant, Pool: "default", Keys: distinctKeys(active, i)})
+			state.AddDomain{
+				ID:               id,
+				Name:             name,
+				RegisteredDomain: name,
+				Mode:             zone.ModeCNAME,
+				Tenant:           tenant,
+				Pool:             "default",
+				Keys:             distinctKeys(active, i),
+			})
 	}
 	commands = append(commands, state.SetSettings{Settings: state.Settings{ClusterID: "bench"}})
 	for batch := range slices.Chunk(commands, 150) {

@@ -39,7 +39,8 @@ func (env *testEnv) vaultRequest(method, path string) (int, vaultResponse) {
 func TestVaultReplyHasRequiredMembers(t *testing.T) {
 	env := newTestEnv(t)
 	env.AddDelegatedDomain("acme", "send.customer.example")
-	first := servertest.Decode[api.VaultSigningReply](env, env.MustDo(http.StatusOK, "GET", "/v1/dkim/send.customer.example", "")).Data
+	first := servertest.Decode[api.VaultSigningReply](env,
+		env.MustDo(http.StatusOK, "GET", "/v1/dkim/send.customer.example", "")).Data
 	ids := map[string]bool{}
 	for _, path := range []string{"/v1/dkim/send.customer.example", "/v1/dkim//send.customer.example"} {
 		r := servertest.NewRequest("GET", path, "")
@@ -82,15 +83,18 @@ func TestErrorsUseVaultFormat(t *testing.T) {
 			t.Errorf("GET %s = %d %v, want %d with an errors member", path, status, doc.Errors, want)
 		}
 	}
-	if status, doc := env.vaultRequest("PUT", "/v1/dkim/send.customer.example"); status != http.StatusMethodNotAllowed || len(doc.Errors) != 1 {
+	if status, doc := env.vaultRequest("PUT",
+		"/v1/dkim/send.customer.example"); status != http.StatusMethodNotAllowed || len(doc.Errors) != 1 {
 		t.Errorf("PUT = %d %v, want 405 with one error", status, doc.Errors)
 	}
 	r := servertest.NewRequest("GET", "/v1/dkim/send.customer.example", "")
 	r.Header.Set("X-Vault-Token", "s.wrong")
-	if resp := env.Send(r); resp.Code != http.StatusForbidden || !strings.Contains(resp.Body.String(), `{"errors":["permission denied"]}`) {
+	resp := env.Send(r)
+	if resp.Code != http.StatusForbidden || !strings.Contains(resp.Body.String(), `{"errors":["permission denied"]}`) {
 		t.Errorf("GET with an unknown token = %d %s, want 403 permission denied", resp.Code, resp.Body)
 	}
-	if resp := env.DoAs("staff", "GET", "/v1/dkim/send.customer.example", ""); resp.Code != http.StatusForbidden || !strings.Contains(resp.Body.String(), `"errors":[`) {
+	if resp := env.DoAs("staff", "GET", "/v1/dkim/send.customer.example", ""); resp.Code != http.StatusForbidden ||
+		!strings.Contains(resp.Body.String(), `"errors":[`) {
 		t.Errorf("GET with a staff token = %d %s, want 403 in Vault's format", resp.Code, resp.Body)
 	}
 }
@@ -99,7 +103,8 @@ func TestErrorsUseVaultFormat(t *testing.T) {
 // returned.
 func TestKeyReadIsLoggedBeforeDelivery(t *testing.T) {
 	env := newTestEnv(t)
-	env.MustDo(http.StatusCreated, "POST", "/v1/domains", `{"tenant":"acme","from":"both.example","mode":"cname","pool":"both"}`)
+	env.MustDo(http.StatusCreated, "POST", "/v1/domains",
+		`{"tenant":"acme","from":"both.example","mode":"cname","pool":"both"}`)
 	paths := map[string]int{"/v1/dkim/both.example": 2, "/v1/dkim/both.example?tenant=acme": 2}
 	for path, numKeys := range paths {
 		env.KeyReads = nil
@@ -146,11 +151,13 @@ func TestKeyReadIsLoggedBeforeDelivery(t *testing.T) {
 // instead of being sent unsigned.
 func TestEmptyClusterDelaysMail(t *testing.T) {
 	env := newTestEnv(t)
-	for _, p := range servertest.Decode[api.List[api.Pool]](env, env.MustDo(http.StatusOK, "GET", "/v1/pools", "")).Items {
+	for _, p := range servertest.Decode[api.List[api.Pool]](env,
+		env.MustDo(http.StatusOK, "GET", "/v1/pools", "")).Items {
 		env.MustDo(http.StatusNoContent, "DELETE", "/v1/pools/"+p.ID, "")
 	}
 	env.MustDo(http.StatusNoContent, "DELETE", "/v1/zones/p-dns.test", "")
-	if resp := env.DoAs("signer", "GET", "/v1/dkim/customer.example", ""); resp.Code != http.StatusServiceUnavailable || resp.Header().Get("Retry-After") == "" {
+	resp := env.DoAs("signer", "GET", "/v1/dkim/customer.example", "")
+	if resp.Code != http.StatusServiceUnavailable || resp.Header().Get("Retry-After") == "" {
 		t.Errorf("GET keys on an empty cluster = %d %s, want 503 with Retry-After", resp.Code, resp.Body)
 	}
 }

@@ -14,7 +14,8 @@ import (
 
 func TestTokenSecretIsReturnedOnlyOnCreation(t *testing.T) {
 	env := servertest.New(t)
-	resp := env.MustDo(http.StatusCreated, "POST", "/v1/tokens", `{"role":"signer","enforces_from":true,"allowed_subnets":["192.0.2.0/24"],"expires_at":"2030-01-01T00:00:00Z","note":"mta1"}`)
+	resp := env.MustDo(http.StatusCreated, "POST", "/v1/tokens",
+		`{"role":"signer","enforces_from":true,"allowed_subnets":["192.0.2.0/24"],"expires_at":"2030-01-01T00:00:00Z","note":"mta1"}`)
 	created := servertest.Decode[api.CreatedToken](env, resp)
 	if !strings.HasPrefix(string(created.Secret), "authd_") || len(created.Secret) < len("authd_")+43 {
 		t.Errorf("created token = %+v, want an authd_ secret of 256 bits", created)
@@ -22,7 +23,8 @@ func TestTokenSecretIsReturnedOnlyOnCreation(t *testing.T) {
 	if created.Details.Note != "mta1" || created.Details.ExpiresAt == nil {
 		t.Errorf("created token = %+v, want the note mta1 and an expiry", created)
 	}
-	if list := env.MustDo(http.StatusOK, "GET", "/v1/tokens", ""); strings.Contains(list.Body.String(), string(created.Secret)) {
+	list := env.MustDo(http.StatusOK, "GET", "/v1/tokens", "")
+	if strings.Contains(list.Body.String(), string(created.Secret)) {
 		t.Error("GET /v1/tokens contains the secret, want it omitted")
 	}
 	if strings.Contains(string(env.EncodedState()), string(created.Secret)) {
@@ -61,9 +63,11 @@ func TestAdminTokenExpiresByDefault(t *testing.T) {
 			t.Errorf("token %s is valid for %s, want %s", body, got, want)
 		}
 	}
-	resp := env.Do("POST", "/v1/tokens", fmt.Sprintf(`{"role":"admin","never_expires":true,"expires_at":%q}`, formatRFC3339(env.ClusterTime+3600)))
+	resp := env.Do("POST", "/v1/tokens",
+		fmt.Sprintf(`{"role":"admin","never_expires":true,"expires_at":%q}`, formatRFC3339(env.ClusterTime+3600)))
 	if resp.Code != http.StatusUnprocessableEntity || resp.Problem.Field != "never_expires" {
-		t.Errorf("POST with never_expires and expires_at = %d %s, want 422 for field never_expires", resp.Code, resp.Body)
+		t.Errorf("POST with never_expires and expires_at = %d %s, want 422 for field never_expires",
+			resp.Code, resp.Body)
 	}
 }
 

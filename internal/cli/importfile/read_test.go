@@ -83,8 +83,11 @@ func TestReadReportsEveryBadLine(t *testing.T) {
 		{3, "tenant: missing"}, {4, "domain: missing"}, {5, "domain: "}, {6, "domain: "}, {7, "domain: "},
 		{8, `mode: "both" is neither`}, {9, "send.good.example of tenant acme already appears on line 2"},
 		{10, `mode: "oops"`}, {11, `"a" appears twice`}, {12, "domain: "},
-		{13, `cname_targets: "s1=" is not in the format NAME=TARGET`}, {14, `cname_targets: "what:s1": the only valid prefixes are "bounce:" and "tracking:"`}, {15, "6 fields, but the header has 5"},
-		{16, `cname_targets: "s1" is the only selector`}, {17, `"s1" appears twice`}, {18, `"s1" appears twice`}, {19, "not CSV"},
+		{13, `cname_targets: "s1=" is not in the format NAME=TARGET`},
+		{14, `cname_targets: "what:s1": the only valid prefixes are "bounce:" and "tracking:"`},
+		{15, "6 fields, but the header has 5"},
+		{16, `cname_targets: "s1" is the only selector`},
+		{17, `"s1" appears twice`}, {18, `"s1" appears twice`}, {19, "not CSV"},
 	}
 	if len(bad) != len(want) {
 		t.Fatalf("got %d bad lines, want %d: %v", len(bad), len(want), bad)
@@ -98,7 +101,8 @@ func TestReadReportsEveryBadLine(t *testing.T) {
 
 // Spreadsheets write a byte order mark.
 func TestReadSkipsBOMAndRejectsDuplicates(t *testing.T) {
-	rows, bad := mustRead(t, "\ufefftenant,domain,mode\nacme,a.example,cname\nacme,a.example,delegated\nacme,a.example,cname\n")
+	rows, bad := mustRead(t,
+		"\ufefftenant,domain,mode\nacme,a.example,cname\nacme,a.example,delegated\nacme,a.example,cname\n")
 	if len(rows) != 1 {
 		t.Errorf("got %d items, want 1", len(rows))
 	}
@@ -143,7 +147,8 @@ func TestReadAcceptsSpreadsheetDialects(t *testing.T) {
 			t.Errorf("%s: item = %+v, want the mode cname and the pool Köln;gold", name, r)
 		}
 	}
-	if _, bad := mustRead(t, "tenant;domain;pool\nacme;a.example;x;gold\n"); len(bad) != 1 || !strings.Contains(bad[0].Reason, "quote any cell") {
+	if _, bad := mustRead(t, "tenant;domain;pool\nacme;a.example;x;gold\n"); len(bad) != 1 ||
+		!strings.Contains(bad[0].Reason, "quote any cell") {
 		t.Errorf("with an unquoted separator in a cell, bad lines = %v, want one that suggests quotes", bad)
 	}
 }
@@ -219,13 +224,16 @@ func TestReadRejectsMalformedFiles(t *testing.T) {
 // marked with #, and then ignores their contents.
 func TestReadRejectsUnknownColumns(t *testing.T) {
 	for _, c := range []struct{ header, marked, row, unknown string }{
-		{"Code,Company,tenant,domain,Domain 2", "#Code,# Company,tenant,domain,#Domain 2", "7,Initech,acme,a.example,b.example", "Code, Company, Domain 2"},
-		{"customer,tenant,domain,domain_name", "#customer,tenant,domain,#domain_name", "Initech Ltd,acme,a.example,x", "customer, domain_name"},
+		{"Code,Company,tenant,domain,Domain 2", "#Code,# Company,tenant,domain,#Domain 2",
+			"7,Initech,acme,a.example,b.example", "Code, Company, Domain 2"},
+		{"customer,tenant,domain,domain_name", "#customer,tenant,domain,#domain_name",
+			"Initech Ltd,acme,a.example,x", "customer, domain_name"},
 		{"tenant,domain,Stra\xdfe", "tenant,domain,#Stra\xdfe", "acme,a.example,K\xf6nigstr. 1", "Stra?e"},
 		{`"Plan, old";tenant;domain`, `"#Plan, old";tenant;domain`, "x;acme;a.example", "Plan, old"},
 		{"tenant,,domain", "tenant,#,domain", "acme,x,a.example", "number 2"},
 	} {
-		if _, err := Read(strings.NewReader(c.header+"\n"+c.row), noKeyFiles); err == nil || !strings.Contains(err.Error(), "unknown columns: "+c.unknown+".") {
+		if _, err := Read(strings.NewReader(c.header+"\n"+c.row), noKeyFiles); err == nil ||
+			!strings.Contains(err.Error(), "unknown columns: "+c.unknown+".") {
 			t.Errorf("Read(header %s) error = %v, want unknown columns: %s", c.header, err, c.unknown)
 		}
 		list, err := Read(strings.NewReader(c.marked+"\n"+c.row), noKeyFiles)
@@ -303,14 +311,17 @@ func TestRemoveSharedTargets(t *testing.T) {
 	if err != nil || len(list.BadLines) > 0 {
 		t.Fatalf("Read() = %+v, %v, want no errors", list, err)
 	}
-	if shared := removeSharedTargets(list.Items); len(shared) != 2 || shared["track.old.test"] != 2 || shared["s1.a.old.test"] != 2 {
+	shared := removeSharedTargets(list.Items)
+	if len(shared) != 2 || shared["track.old.test"] != 2 || shared["s1.a.old.test"] != 2 {
 		t.Errorf("removeSharedTargets() = %v, want track.old.test and s1.a.old.test with 2 items each", shared)
 	}
 	var got []string
 	for _, item := range list.Items {
-		got = append(got, strings.Join(item.CNAMETargets.DKIM, ";")+" "+item.CNAMETargets.Bounce+" "+item.CNAMETargets.Tracking)
+		got = append(got, strings.Join(item.CNAMETargets.DKIM, ";")+" "+
+			item.CNAMETargets.Bounce+" "+item.CNAMETargets.Tracking)
 	}
-	if want := []string{";s2.a.old.test  ", "s1.b.old.test;s2.b.old.test  ", ";s2.c.old.test  ", "s1.d.old.test;s2.d.old.test u4.old.test u4.old.test"}; !slices.Equal(got, want) {
+	if want := []string{";s2.a.old.test  ", "s1.b.old.test;s2.b.old.test  ", ";s2.c.old.test  ",
+		"s1.d.old.test;s2.d.old.test u4.old.test u4.old.test"}; !slices.Equal(got, want) {
 		t.Errorf("remaining targets = %q, want %q", got, want)
 	}
 }

@@ -20,25 +20,34 @@ func TestRecoveryAssignsIDOnlyToOwner(t *testing.T) {
 		reasons  []string // for the skipped lines, in order
 	}{
 		{"attacker copies another domain's ID", false,
-			[]string{"acme a.example: A tenant_and_domain", "evil evil.example: A none"}, []string{"a.example A"}, []string{"another domain's ID"}},
+			[]string{"acme a.example: A tenant_and_domain", "evil evil.example: A none"},
+			[]string{"a.example A"}, []string{"another domain's ID"}},
 		{"attacker claims another tenant's domain", false,
-			[]string{"evil a.example: A domain_only", "acme a.example: A tenant_and_domain"}, []string{"a.example A"}, []string{"another domain's ID"}},
+			[]string{"evil a.example: A domain_only", "acme a.example: A tenant_and_domain"},
+			[]string{"a.example A"}, []string{"another domain's ID"}},
 		{"domain was transferred", false, []string{"globex a.example: A domain_only"}, []string{"a.example A"}, nil},
 		{"transferred domain is also claimed by an attacker", false,
-			[]string{"evil a.example: A domain_only", "globex a.example: A domain_only"}, nil, []string{"globex (line 2)", "evil (line 1)"}},
-		{"the owner is not on the list", false, []string{"evil evil.example: A none"}, nil, []string{"another domain's ID"}},
-		{"KEK is lost", true, []string{"acme a.example: A none", "acme b.example: B none"}, []string{"a.example A", "b.example B"}, nil},
+			[]string{"evil a.example: A domain_only", "globex a.example: A domain_only"},
+			nil, []string{"globex (line 2)", "evil (line 1)"}},
+		{"the owner is not on the list", false, []string{"evil evil.example: A none"},
+			nil, []string{"another domain's ID"}},
+		{"KEK is lost", true, []string{"acme a.example: A none", "acme b.example: B none"},
+			[]string{"a.example A", "b.example B"}, nil},
 		{"KEK is lost and domains share an ID", true,
-			[]string{"acme a.example: A none", "evil evil.example: A none", "acme b.example: B none"}, []string{"b.example B"}, []string{"evil.example of evil", "a.example of acme"}},
+			[]string{"acme a.example: A none", "evil evil.example: A none", "acme b.example: B none"},
+			[]string{"b.example B"}, []string{"evil.example of evil", "a.example of acme"}},
 		{"KEK is lost for some domains", true,
-			[]string{"acme a.example: A tenant_and_domain", "evil evil.example: A none", "acme b.example: B none"}, []string{"a.example A", "b.example B"}, []string{"another domain's ID"}},
+			[]string{"acme a.example: A tenant_and_domain", "evil evil.example: A none", "acme b.example: B none"},
+			[]string{"a.example A", "b.example B"}, []string{"another domain's ID"}},
 	} {
 		var items []api.ImportItem
 		var found []api.RecoveredDomainID
 		for i, line := range c.lines {
 			var item api.ImportItem
 			f := api.RecoveredDomainID{Status: "found"}
-			if _, err := fmt.Sscanf(strings.ReplaceAll(line, ":", " "), "%s %s %s %s", &item.Tenant, &item.Domain, &f.ID, &f.VerifiedMatch); err != nil {
+			_, err := fmt.Sscanf(strings.ReplaceAll(line, ":", " "), "%s %s %s %s",
+				&item.Tenant, &item.Domain, &f.ID, &f.VerifiedMatch)
+			if err != nil {
 				t.Fatal(err)
 			}
 			item.Line = i + 1
@@ -51,7 +60,8 @@ func TestRecoveryAssignsIDOnlyToOwner(t *testing.T) {
 			got = append(got, item.Domain+" "+item.RecoveredID)
 		}
 		if !slices.Equal(got, c.want) || len(r.Skipped) != len(c.reasons) {
-			t.Errorf("%s: added %q and skipped %+v, want %q and %d skipped", c.name, got, r.Skipped, c.want, len(c.reasons))
+			t.Errorf("%s: added %q and skipped %+v, want %q and %d skipped",
+				c.name, got, r.Skipped, c.want, len(c.reasons))
 			continue
 		}
 		for i, want := range c.reasons {
@@ -68,8 +78,12 @@ func TestRecoveryWithoutIDNeedsTargetsOrKey(t *testing.T) {
 	items[0].CNAMETargets = &api.CNAMETargets{Bounce: "u42.old.test"}
 	items[1].ExistingKeys = []api.ExistingPrivateKey{{Selector: "s1"}}
 	r := assignIDs(items, []api.RecoveredDomainID{
-		{Status: "not_found", Detail: "CNAME u42.old.test."}, {Status: "not_found", Detail: "v=DKIM1; p=AAAA"}, {Status: "not_found", Detail: "v=DKIM1; p=BBBB"}, {Status: "not_found"},
-		{Status: "unreachable", Detail: "ns1.example answers SERVFAIL"}, {Status: "exists"},
+		{Status: "not_found", Detail: "CNAME u42.old.test."},
+		{Status: "not_found", Detail: "v=DKIM1; p=AAAA"},
+		{Status: "not_found", Detail: "v=DKIM1; p=BBBB"},
+		{Status: "not_found"},
+		{Status: "unreachable", Detail: "ns1.example answers SERVFAIL"},
+		{Status: "exists"},
 	}, false)
 	if len(r.Items) != 2 || r.Items[0].Line != 2 || r.Items[1].Line != 3 {
 		t.Fatalf("assignIDs() = %+v, want lines 2 and 3 added", r)
@@ -87,7 +101,18 @@ func TestRecoveryWithoutIDNeedsTargetsOrKey(t *testing.T) {
 func TestRecoveryListsMissingResources(t *testing.T) {
 	items := []api.ImportItem{{Line: 2}, {Line: 3}, {Line: 4}}
 	r := assignIDs(items, []api.RecoveredDomainID{
-		{Status: "found", ID: "A", VerifiedMatch: "tenant_and_domain", MissingZonesAndNameservers: []string{"nameserver ns3"}}, {Status: "found", ID: "B", VerifiedMatch: "tenant_and_domain", MissingZonesAndNameservers: []string{"zone p-dns.example"}},
+		{
+			Status:                     "found",
+			ID:                         "A",
+			VerifiedMatch:              "tenant_and_domain",
+			MissingZonesAndNameservers: []string{"nameserver ns3"},
+		},
+		{
+			Status:                     "found",
+			ID:                         "B",
+			VerifiedMatch:              "tenant_and_domain",
+			MissingZonesAndNameservers: []string{"zone p-dns.example"},
+		},
 		{Status: "found", ID: "C", VerifiedMatch: "none", MissingZonesAndNameservers: []string{"zone evil.example"}},
 	}, false)
 	if got := r.SortedMissingResources(); !slices.Equal(got, []string{"nameserver ns3", "zone p-dns.example"}) {

@@ -15,11 +15,13 @@ import (
 // alone.
 func BenchmarkDNSCheck(b *testing.B) {
 	const customers = 2000
-	names := []string{"TXT a1._domainkey", "TXT a2._domainkey", "TXT a3._domainkey", "MX a-bounce", "TXT a-bounce", "A links", "TXT _dmarc"}
+	names := []string{"TXT a1._domainkey", "TXT a2._domainkey",
+		"TXT a3._domainkey", "MX a-bounce", "TXT a-bounce", "A links", "TXT _dmarc"}
 	l := newLab(b, "0.0.0.0")
 	zones := map[string]string{}
 	for i := range customers {
-		zones[fmt.Sprintf("c%d.test.", i)] = fmt.Sprintf("@ NS ns\nns A 127.1.%d.%d\n_dmarc TXT \"v=DMARC1; p=none\"\n", i/250, i%250+1) +
+		zones[fmt.Sprintf("c%d.test.",
+			i)] = fmt.Sprintf("@ NS ns\nns A 127.1.%d.%d\n_dmarc TXT \"v=DMARC1; p=none\"\n", i/250, i%250+1) +
 			"a1._domainkey CNAME a1.p-dns.test.\na2._domainkey CNAME a2.p-dns.test.\na3._domainkey CNAME a3.p-dns.test.\na-bounce CNAME b.p-dns.test.\nlinks CNAME c.p-dns.test.\n"
 	}
 	l.startKnot([]string{"0.0.0.0"}, "", zones)
@@ -29,7 +31,11 @@ func BenchmarkDNSCheck(b *testing.B) {
 	for b.Loop() {
 		if checks%customers == 0 { // start again with an empty cache
 			var err error
-			p, err = New(Config{Resolvers: []netip.AddrPort{netip.AddrPortFrom(netip.MustParseAddr("127.0.0.1"), uint16(l.port))}, ServerPort: uint16(l.port), AllowedNetworks: loopbackNetworks})
+			p, err = New(Config{
+				Resolvers:       []netip.AddrPort{netip.AddrPortFrom(netip.MustParseAddr("127.0.0.1"), uint16(l.port))},
+				ServerPort:      uint16(l.port),
+				AllowedNetworks: loopbackNetworks,
+			})
 			if err != nil {
 				b.Fatal(err)
 			}

@@ -19,7 +19,8 @@ func TestOptionalQueriesChargeParentBudget(t *testing.T) {
 	MarkServerBusy(optionalCtx)
 	release()
 	if parent.queriesLeft.Load() != 2 || parent.ServerBusy() || !optional.ServerBusy() {
-		t.Errorf("queries left = %d, parent busy = %t, optional busy = %t, want 2, false, true", parent.queriesLeft.Load(), parent.ServerBusy(), optional.ServerBusy())
+		t.Errorf("queries left = %d, parent busy = %t, optional busy = %t, want 2, false, true",
+			parent.queriesLeft.Load(), parent.ServerBusy(), optional.ServerBusy())
 	}
 	optionalCtx, release = WithOptionalQueries(ctx)
 	_, optional, _ = ensureBudget(optionalCtx)

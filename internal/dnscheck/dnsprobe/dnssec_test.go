@@ -60,7 +60,14 @@ zone:
 		names = append(names, name+".lab.test.")
 	}
 	l.startServer(address, conf, "knotd", nil, names...)
-	p, err := New(Config{Stub: Stub{Parent: mustName("lab.test"), Server: mustName("ns.lab.test"), Address: netip.AddrPortFrom(netip.MustParseAddr(address), uint16(l.port))}, Resolvers: []netip.AddrPort{netip.MustParseAddrPort("127.0.0.1:1")}})
+	p, err := New(Config{
+		Stub: Stub{
+			Parent:  mustName("lab.test"),
+			Server:  mustName("ns.lab.test"),
+			Address: netip.AddrPortFrom(netip.MustParseAddr(address), uint16(l.port)),
+		},
+		Resolvers: []netip.AddrPort{netip.MustParseAddrPort("127.0.0.1:1")},
+	})
 	if err != nil {
 		t.Fatal(err)
 	}
@@ -73,11 +80,13 @@ zone:
 			}
 		}
 	}
-	if got, err := p.NSECDenialTTL(t.Context(), Requester{}, mustName("nsec.lab.test"), mustName("nsec.lab.test")); got != 0 || err != nil {
+	if got, err := p.NSECDenialTTL(t.Context(), Requester{},
+		mustName("nsec.lab.test"), mustName("nsec.lab.test")); got != 0 || err != nil {
 		t.Errorf("NSECDenialTTL(zone apex) = %s, %v, want 0, nil", got, err)
 	}
 	long := "abc." + strings.Repeat("a234567890.", 21) + "nsec.lab.test"
-	if got, err := p.NSECDenialTTL(t.Context(), Requester{}, mustName("nsec.lab.test"), mustName(long)); got != 0 || err != nil {
+	if got, err := p.NSECDenialTTL(t.Context(), Requester{}, mustName("nsec.lab.test"), mustName(long)); got != 0 ||
+		err != nil {
 		t.Errorf("NSECDenialTTL(name too long for a sibling) = %s, %v, want 0, nil", got, err)
 	}
 }

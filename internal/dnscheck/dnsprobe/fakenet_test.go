@@ -131,7 +131,9 @@ func resolverHandler(records ...string) handler {
 			if r.Header().Rrtype == q.Qtype && strings.EqualFold(r.Header().Name, name) {
 				m.Answer = append(m.Answer, r)
 			}
-			if ns, ok := r.(*dns.NS); ok && dns.IsSubDomain(ns.Hdr.Name, name) && (nearest == nil || len(ns.Hdr.Name) > len(nearest.Header().Name)) {
+			ns, ok := r.(*dns.NS)
+			if ok && dns.IsSubDomain(ns.Hdr.Name, name) &&
+				(nearest == nil || len(ns.Hdr.Name) > len(nearest.Header().Name)) {
 				nearest = ns
 			}
 		}

@@ -132,7 +132,8 @@ func (l *lab) startKnot(addresses []string, signed string, zones map[string]stri
 	l.Helper()
 	dir := filepath.Join(l.dir, addresses[0])
 	var conf strings.Builder
-	fmt.Fprintf(&conf, "server:\n  rundir: %q\n  udp-workers: 1\n  tcp-workers: 1\n  background-workers: 1\n  listen: [ ", dir)
+	fmt.Fprintf(&conf,
+		"server:\n  rundir: %q\n  udp-workers: 1\n  tcp-workers: 1\n  background-workers: 1\n  listen: [ ", dir)
 	for i, a := range addresses {
 		conf.WriteString(strings.Repeat(", ", min(i, 1)) + fmt.Sprintf("%s@%d", a, l.port))
 	}
@@ -140,7 +141,8 @@ func (l *lab) startKnot(addresses []string, signed string, zones map[string]stri
 	fmt.Fprintf(&conf, "template:\n  - id: default\n    storage: %q\n    zonefile-sync: -1\nzone:\n", dir)
 	var names []string
 	for apex, records := range zones {
-		l.writeFile(addresses[0], apex+"zone", "$TTL 300\n$ORIGIN "+apex+"\n@ SOA ns.nic.test. mail.nic.test. 1 3600 600 86400 60\n"+records)
+		l.writeFile(addresses[0], apex+"zone",
+			"$TTL 300\n$ORIGIN "+apex+"\n@ SOA ns.nic.test. mail.nic.test. 1 3600 600 86400 60\n"+records)
 		fmt.Fprintf(&conf, "  - domain: %q\n    file: %q\n", apex, apex+"zone")
 		if apex == signed {
 			conf.WriteString("    dnssec-signing: on\n")
@@ -162,7 +164,8 @@ func (l *lab) startUnbound(address, signedAt, signed string, stubs map[string]st
 		l.Fatalf("zone %s has no DNSKEY records", signed)
 	}
 	conf := fmt.Sprintf("server:\n  interface: %s@%d\n  username: \"\"\n  chroot: \"\"\n  directory: %q\n  pidfile: \"\"\n  use-syslog: no\n  do-daemonize: no\n"+
-		"  do-not-query-localhost: no\n  local-zone: \"test.\" nodefault\n%sremote-control:\n  control-enable: no\n", address, l.port, filepath.Join(l.dir, address), anchors.String())
+		"  do-not-query-localhost: no\n  local-zone: \"test.\" nodefault\n%sremote-control:\n  control-enable: no\n",
+		address, l.port, filepath.Join(l.dir, address), anchors.String())
 	for apex, addr := range stubs {
 		conf += fmt.Sprintf("stub-zone:\n  name: %q\n  stub-addr: %s@%d\n", apex, addr, l.port)
 	}
@@ -210,7 +213,8 @@ func TestProberAgainstKnotAndUnbound(t *testing.T) {
 		"customer.test.":      apex + delegations + names + "k1._domainkey CNAME k1.p-dns.test.\n",
 		"dept.customer.test.": "@ NS a.nic.test.\nk1._domainkey CNAME k1.p-dns.test.\n",
 	})
-	l.startKnot([]string{"127.0.0.5"}, "", map[string]string{"customer.test.": apex + delegations + names + "k1._domainkey CNAME k1.old.test.\n"})
+	l.startKnot([]string{"127.0.0.5"}, "",
+		map[string]string{"customer.test.": apex + delegations + names + "k1._domainkey CNAME k1.old.test.\n"})
 	l.startKnot([]string{"127.0.0.6"}, "", map[string]string{
 		"other.test.":          "@ NS x.nic.test.\nk2 CNAME k2.p-dns.test.\nk1.new TXT here\n",
 		"send.customer.test.":  "@ NS x.nic.test.\nk1._domainkey TXT there\n",
@@ -220,7 +224,12 @@ func TestProberAgainstKnotAndUnbound(t *testing.T) {
 	})
 	l.startTCPProxy("127.0.0.4", "127.0.0.2")
 	l.startUnbound("127.0.0.1", "127.0.0.2", "customer.test.", map[string]string{
-		"customer.test.": "127.0.0.2", "send.customer.test.": "127.0.0.6", "plain.customer.test.": "127.0.0.6", "other.test.": "127.0.0.6", "nic.test.": "127.0.0.6", "old.test.": "127.0.0.6",
+		"customer.test.":       "127.0.0.2",
+		"send.customer.test.":  "127.0.0.6",
+		"plain.customer.test.": "127.0.0.6",
+		"other.test.":          "127.0.0.6",
+		"nic.test.":            "127.0.0.6",
+		"old.test.":            "127.0.0.6",
 	})
 	w := &fakeNetwork{t: t, port: uint16(l.port), resolverIP: "127.0.0.1"}
 	p := w.newProber(func(c *Config) { c.Timeout, c.DNSSECTestName = 2*time.Second, mustName("customer.test") })
@@ -243,7 +252,8 @@ func (l *lab) checkTraces(p *Prober) {
 		question string
 		views    []string
 	}{
-		{"TXT k1._domainkey.customer.test", []string{"k1.old.test. → records TXT \"stranger\"", "k1.p-dns.test. → ours", "k1.p-dns.test. → ours"}},
+		{"TXT k1._domainkey.customer.test",
+			[]string{"k1.old.test. → records TXT \"stranger\"", "k1.p-dns.test. → ours", "k1.p-dns.test. → ours"}},
 		{"TXT k2._domainkey.customer.test", fromAll("k2.other.test. → k2.p-dns.test. → ours")},
 		{"TXT k1.wild.customer.test", fromAll("w.p-dns.test. → ours (synthesized)")},
 		{"TXT k1.moved.customer.test", fromAll("k1.new.other.test. → records TXT \"here\" (synthesized)")},
@@ -251,7 +261,8 @@ func (l *lab) checkTraces(p *Prober) {
 		{"TXT no.customer.test", fromAll("NXDOMAIN")},
 		{"MX long.customer.test", fromAll("no data")},
 		{"NS send.customer.test", fromAll("records NS x.nic.test.")},
-		{"DS send.customer.test", fromAll("records DS 4711 13 2 0123456789ABCDEF0123456789ABCDEF0123456789ABCDEF0123456789ABCDEF")},
+		{"DS send.customer.test",
+			fromAll("records DS 4711 13 2 0123456789ABCDEF0123456789ABCDEF0123456789ABCDEF0123456789ABCDEF")},
 		{"DS plain.customer.test", fromAll("no data")},
 		{"TXT k1._domainkey.send.customer.test", []string{"records TXT \"there\""}},
 	}
@@ -261,7 +272,8 @@ func (l *lab) checkTraces(p *Prober) {
 	}
 	for i, got := range mustTrace(l, p, r) {
 		if !slices.Equal(got.viewSummaries(), want[i].views) {
-			l.Errorf("Trace(%s) views = %q (failures %q), want %q", want[i].question, got.viewSummaries(), got.ServerFailures, want[i].views)
+			l.Errorf("Trace(%s) views = %q (failures %q), want %q",
+				want[i].question, got.viewSummaries(), got.ServerFailures, want[i].views)
 		}
 		namesGone := strings.Contains(fmt.Sprint(got.ServerFailures), "gone.nic.test./127.0.0.7: ")
 		if len(want[i].views) == numAnswering && (len(got.ServerFailures) != 2 || !namesGone) {

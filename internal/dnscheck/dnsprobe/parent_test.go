@@ -36,7 +36,8 @@ func delegationHandler(signed bool) handler {
 
 func TestCheckDelegationReportsGlueAndDS(t *testing.T) {
 	w := startServers(t, map[string]handler{
-		"127.0.0.1": resolverHandler("customer.test. 60 IN NS a.dns.test.", "customer.test. 60 IN NS b.dns.test.", "customer.test. 60 IN NS c.dns.test.",
+		"127.0.0.1": resolverHandler("customer.test. 60 IN NS a.dns.test.",
+			"customer.test. 60 IN NS b.dns.test.", "customer.test. 60 IN NS c.dns.test.",
 			"a.dns.test. 60 IN A 127.0.0.2", "b.dns.test. 60 IN A 127.0.0.3", "c.dns.test. 60 IN A 127.0.0.4"),
 		"127.0.0.2": delegationHandler(true),
 		"127.0.0.3": negativeAnswerHandler(dns.RcodeServerFailure),
@@ -46,7 +47,8 @@ func TestCheckDelegationReportsGlueAndDS(t *testing.T) {
 		},
 		"127.0.0.5": func(m *dns.Msg, q dns.Question, tcp bool) {
 			m.Authoritative = true
-			m.Answer = append(m.Answer, mustRR("send.customer.test. 300 IN SOA ns1.send.customer.test. mail.customer.test. 1 2 3 4 5"))
+			m.Answer = append(m.Answer,
+				mustRR("send.customer.test. 300 IN SOA ns1.send.customer.test. mail.customer.test. 1 2 3 4 5"))
 			m.Answer = append(m.Answer, mustRR("send.customer.test. 300 IN RRSIG SOA 13 3 300 20260815000000 20260801000000 1 send.customer.test. YWJj"))
 		},
 		"127.0.0.6": negativeAnswerHandler(dns.RcodeRefused),
@@ -66,7 +68,10 @@ func TestCheckDelegationReportsGlueAndDS(t *testing.T) {
 	c := v.Servers[2]
 	ns1 := mustName("ns1.send.customer.test")
 	ns2 := mustName("ns2.send.customer.test")
-	glue := []zone.Glue{{Name: ns1, Address: netip.MustParseAddr("127.0.0.5")}, {Name: ns2, Address: netip.MustParseAddr("127.0.0.6")}}
+	glue := []zone.Glue{
+		{Name: ns1, Address: netip.MustParseAddr("127.0.0.5")},
+		{Name: ns2, Address: netip.MustParseAddr("127.0.0.6")},
+	}
 	if !slices.Equal(a.NS, []zone.Name{ns1, ns2}) || !slices.Equal(a.Glue, glue) {
 		t.Errorf("referring server = %+v, want ns1 and ns2 with glue", a)
 	}
@@ -106,7 +111,8 @@ func TestCheckDelegationFailsOnlyWithoutParent(t *testing.T) {
 		"127.0.0.1": resolverHandler("customer.test. 60 IN NS a.dns.test.", "a.dns.test. 60 IN A 127.0.0.2"),
 		"127.0.0.2": func(m *dns.Msg, q dns.Question, tcp bool) { m.Rcode = rcodeNoResponse },
 	})
-	if v, err := w.newProber().CheckDelegation(t.Context(), mustName("send.customer.test")); err != nil || len(v.Servers) != 1 || v.Servers[0].QueryProblem == "" {
+	v, err := w.newProber().CheckDelegation(t.Context(), mustName("send.customer.test"))
+	if err != nil || len(v.Servers) != 1 || v.Servers[0].QueryProblem == "" {
 		t.Errorf("CheckDelegation() = %+v, %v, want one unresponsive server and no error", v, err)
 	}
 }
@@ -130,7 +136,8 @@ func TestValidDSRecordsPrefersCDS(t *testing.T) {
 				m.Answer = append(m.Answer, c.cds)
 			}
 		}})
-		valid, preferred, err := w.newProber().ValidDSRecords(t.Context(), netip.MustParseAddr("127.0.0.5"), mustName("send.customer.test"))
+		valid, preferred, err := w.newProber().ValidDSRecords(t.Context(),
+			netip.MustParseAddr("127.0.0.5"), mustName("send.customer.test"))
 		if err != nil {
 			t.Fatalf("with CDS %v: %v", c.cds, err)
 		}

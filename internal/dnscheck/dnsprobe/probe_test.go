@@ -34,7 +34,10 @@ func TestQueryIsRetried(t *testing.T) {
 					}
 				},
 			})
-			got := mustTrace(t, w.newProber(), TraceRequest{Questions: []zone.Question{mustQuestion("TXT k1.customer.test")}, UnqueriedZones: []zone.Name{mustName("p-dns.test")}})[0]
+			got := mustTrace(t, w.newProber(), TraceRequest{
+				Questions:      []zone.Question{mustQuestion("TXT k1.customer.test")},
+				UnqueriedZones: []zone.Name{mustName("p-dns.test")},
+			})[0]
 			if want := []string{"k1.p-dns.test. → ours"}; !slices.Equal(got.viewSummaries(), want) {
 				t.Errorf("Trace() views = %q (failures %q), want %q", got.viewSummaries(), got.ServerFailures, want)
 			}
@@ -55,8 +58,10 @@ func TestTraceReportsUnresolvableServers(t *testing.T) {
 	} {
 		t.Run(name, func(t *testing.T) {
 			p := startServers(t, map[string]handler{"127.0.0.1": h}).newProber()
-			if got := mustTrace(t, p, TraceRequest{Questions: []zone.Question{mustQuestion("TXT k1.customer.test")}})[0]; len(got.Views) != 0 || len(got.ServerFailures) != 1 {
-				t.Errorf("Trace() views = %q, failures = %q, want no views and one failure", got.viewSummaries(), got.ServerFailures)
+			got := mustTrace(t, p, TraceRequest{Questions: []zone.Question{mustQuestion("TXT k1.customer.test")}})[0]
+			if len(got.Views) != 0 || len(got.ServerFailures) != 1 {
+				t.Errorf("Trace() views = %q, failures = %q, want no views and one failure",
+					got.viewSummaries(), got.ServerFailures)
 			}
 			if v, err := p.CheckDelegation(t.Context(), mustName("send.customer.test")); err == nil {
 				t.Errorf("CheckDelegation() = %+v, want an error", v)
@@ -75,7 +80,8 @@ func TestTraceLimitsAndDeduplicatesServers(t *testing.T) {
 			good := authoritativeHandler("customer.test." + soaTextAfterOwner)
 			for i := range 100 {
 				address := fmt.Sprintf("127.0.0.%d", 2+i%addresses)
-				records = append(records, fmt.Sprintf("customer.test. 60 IN NS s%d.dns.test.", i), fmt.Sprintf("s%d.dns.test. 60 IN A %s", i, address))
+				records = append(records, fmt.Sprintf("customer.test. 60 IN NS s%d.dns.test.", i),
+					fmt.Sprintf("s%d.dns.test. 60 IN A %s", i, address))
 				handlers[address] = func(m *dns.Msg, q dns.Question, tcp bool) {
 					good(m, q, tcp)
 					if !tcp {
@@ -94,8 +100,10 @@ func TestTraceLimitsAndDeduplicatesServers(t *testing.T) {
 			w := startServers(t, handlers)
 			p := w.newProber(func(c *Config) { c.Timeout = maxTimeout }) // a retry would be counted
 			got := mustTrace(t, p, TraceRequest{Questions: []zone.Question{mustQuestion("TXT k1.customer.test")}})[0]
-			if want := min(addresses, maxServersPerZone); len(got.Views) != want || serverQueries.Load() != int64(want) {
-				t.Errorf("got %d views from %d queries, want %d of each (failures %q)", len(got.Views), serverQueries.Load(), want, got.ServerFailures)
+			want := min(addresses, maxServersPerZone)
+			if len(got.Views) != want || serverQueries.Load() != int64(want) {
+				t.Errorf("got %d views from %d queries, want %d of each (failures %q)",
+					len(got.Views), serverQueries.Load(), want, got.ServerFailures)
 			}
 			if limit := int64(1 + 2*maxServersPerZone); resolverQueries.Load() > limit {
 				t.Errorf("resolver received %d queries, want at most %d", resolverQueries.Load(), limit)

@@ -72,7 +72,8 @@ func TestRateLimiterAllowsTenPerSecond(t *testing.T) {
 	synctest.Test(t, func(t *testing.T) {
 		var q recordingLimiter
 		start := time.Now()
-		for _, delay := range []time.Duration{0, 950 * time.Millisecond, 100 * time.Millisecond, 300 * time.Millisecond, 5 * time.Second} {
+		for _, delay := range []time.Duration{0, 950 * time.Millisecond,
+			100 * time.Millisecond, 300 * time.Millisecond, 5 * time.Second} {
 			advanceTime(delay)
 			q.enqueue(t.Context(), "a", 7)
 			q.enqueue(t.Context(), "b", 6)
@@ -158,7 +159,8 @@ func TestCanceledWaiterLeavesQueue(t *testing.T) {
 		q.enqueue(t.Context(), "a", 1)
 		cancel()
 		synctest.Wait()
-		if err := q.wait(ctx, busyServerAddr, Requester{Tenant: "gone"}, &QueryBudget{}); !errors.Is(err, context.Canceled) {
+		err := q.wait(ctx, busyServerAddr, Requester{Tenant: "gone"}, &QueryBudget{})
+		if !errors.Is(err, context.Canceled) {
 			t.Errorf("wait() with a canceled context = %v, want context.Canceled", err)
 		}
 		advanceTime(time.Second)
@@ -181,7 +183,8 @@ func TestFullQueueRejectsOnlyNewChecks(t *testing.T) {
 		q.enqueue(ctx, "a", maxQueriesPerSecond+maxWaitersPerPriority)
 		late := &QueryBudget{priority: PriorityProven}
 		admitted := &QueryBudget{priority: PriorityProven}
-		if err := q.wait(ctx, busyServerAddr, Requester{Tenant: "a"}, late); !errors.Is(err, errServerBusy) || !late.ServerBusy() {
+		err := q.wait(ctx, busyServerAddr, Requester{Tenant: "a"}, late)
+		if !errors.Is(err, errServerBusy) || !late.ServerBusy() {
 			t.Errorf("wait() on a full queue = %v, want errServerBusy and a budget marked busy", err)
 		}
 		admitted.admittedByRateLimiter.Store(true)
@@ -230,7 +233,8 @@ func TestEachPriorityGetsMinimumRate(t *testing.T) {
 		n := elapsed("newcomer")
 		p := elapsed("patient")
 		if c > 8*time.Second || n > 2*time.Second || p > 4*time.Second {
-			t.Errorf("30 proven queries took %s, 6 interactive %s and 3 low-priority %s, want at most 8s, 2s and 4s", c, n, p)
+			t.Errorf("30 proven queries took %s, 6 interactive %s and 3 low-priority %s, want at most 8s, 2s and 4s",
+				c, n, p)
 		}
 		if claimQueries := len(q.times()) - 39; claimQueries != 200 {
 			t.Errorf("released %d queries of unverified domains, want 200", claimQueries)
@@ -281,12 +285,14 @@ func TestProberLimitsQueryRate(t *testing.T) {
 		}
 		for range 4 * maxQueriesPerSecond {
 			go func() {
-				_, _ = p.exchange(t.Context(), query{serverAddr: netip.AddrPortFrom(busyServerAddr, 53), name: "customer.example."})
+				_, _ = p.exchange(t.Context(),
+					query{serverAddr: netip.AddrPortFrom(busyServerAddr, 53), name: "customer.example."})
 			}()
 		}
 		advanceTime(time.Minute)
 		if len(sentAt) != 4*maxQueriesPerSecond || sentAt[maxQueriesPerSecond].Sub(sentAt[0]) < time.Second {
-			t.Errorf("sent %d queries, the first %d within %s, want 40 queries and at least 1s", len(sentAt), maxQueriesPerSecond+1, sentAt[min(maxQueriesPerSecond, len(sentAt)-1)].Sub(sentAt[0]))
+			t.Errorf("sent %d queries, the first %d within %s, want 40 queries and at least 1s",
+				len(sentAt), maxQueriesPerSecond+1, sentAt[min(maxQueriesPerSecond, len(sentAt)-1)].Sub(sentAt[0]))
 		}
 	})
 }
@@ -297,9 +303,11 @@ func TestRateLimiterIsFairAmongBuckets(t *testing.T) {
 	synctest.Test(t, func(t *testing.T) {
 		var q recordingLimiter
 		for n := range 200 {
-			q.enqueueForCheck(t.Context(), &QueryBudget{priority: PriorityProvenInteractive}, Requester{FairnessBucket: "greedy", Tenant: fmt.Sprint("stranger", n), RegisteredDomain: "greedy"}, 1)
+			q.enqueueForCheck(t.Context(), &QueryBudget{priority: PriorityProvenInteractive},
+				Requester{FairnessBucket: "greedy", Tenant: fmt.Sprint("stranger", n), RegisteredDomain: "greedy"}, 1)
 		}
-		q.enqueueForCheck(t.Context(), &QueryBudget{priority: PriorityUnproven}, Requester{FairnessBucket: "customer", Tenant: "customer"}, 20)
+		q.enqueueForCheck(t.Context(), &QueryBudget{priority: PriorityUnproven},
+			Requester{FairnessBucket: "customer", Tenant: "customer"}, 20)
 		advanceTime(4500 * time.Millisecond)
 		count := map[string]int{}
 		for _, granted := range q.tenants() {

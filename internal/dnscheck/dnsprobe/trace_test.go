@@ -20,19 +20,22 @@ import (
 func startCustomerZone(t *testing.T, first, second []string, other ...string) *fakeNetwork {
 	return startServers(t, map[string]handler{
 		"127.0.0.1": resolverHandler("test. 60 IN NS a.nic.test.", "a.nic.test. 60 IN A 127.0.0.5",
-			"customer.test. 60 IN NS a.dns.test.", "customer.test. 60 IN NS b.dns.test.", "other.test. 60 IN NS c.dns.test.",
+			"customer.test. 60 IN NS a.dns.test.", "customer.test. 60 IN NS b.dns.test.",
+			"other.test. 60 IN NS c.dns.test.",
 			"a.dns.test. 60 IN A 127.0.0.2", "b.dns.test. 60 IN A 127.0.0.3", "c.dns.test. 60 IN A 127.0.0.4"),
 		"127.0.0.2": authoritativeHandler(append(first, "customer.test."+soaTextAfterOwner)...),
 		"127.0.0.3": authoritativeHandler(append(second, "customer.test."+soaTextAfterOwner)...),
 		"127.0.0.4": authoritativeHandler(append(other, "other.test."+soaTextAfterOwner)...),
-		"127.0.0.5": authoritativeHandler("test."+soaTextAfterOwner, "customer.test. 60 IN NS a.dns.test.", "customer.test. 60 IN NS b.dns.test.", "other.test. 60 IN NS c.dns.test."),
+		"127.0.0.5": authoritativeHandler("test."+soaTextAfterOwner, "customer.test. 60 IN NS a.dns.test.",
+			"customer.test. 60 IN NS b.dns.test.", "other.test. 60 IN NS c.dns.test."),
 	})
 }
 
 func TestTraceFollowsAliasChains(t *testing.T) {
 	records := []string{
 		"k1._domainkey.customer.test. 300 IN CNAME k1.other.test.",
-		"k2._domainkey.customer.test. 300 IN CNAME near.customer.test.", "near.customer.test. 60 IN CNAME K2.T.p-dns.test.",
+		"k2._domainkey.customer.test. 300 IN CNAME near.customer.test.",
+		"near.customer.test. 60 IN CNAME K2.T.p-dns.test.",
 		`k3._domainkey.customer.test. 300 IN TXT "v=DKIM1; p=ab" "\"c\\\200"`,
 		"away.customer.test. 300 IN CNAME nothing.other.test.", "empty.customer.test. 300 IN CNAME other.test.",
 		"round.customer.test. 300 IN CNAME round.other.test.",
@@ -40,7 +43,8 @@ func TestTraceFollowsAliasChains(t *testing.T) {
 		"old.customer.test. 300 IN DNAME new.other.test.",
 		"secret.customer.test. 300 IN A 10.1.2.3", "customer.test. 300 IN MX 10 MX.customer.test.",
 	}
-	w := startCustomerZone(t, records, records, "k1.other.test. 60 IN CNAME k1.t.p-dns.test.", "round.other.test. 60 IN CNAME round.customer.test.",
+	w := startCustomerZone(t, records, records, "k1.other.test. 60 IN CNAME k1.t.p-dns.test.",
+		"round.other.test. 60 IN CNAME round.customer.test.",
 		`k1.new.other.test. 60 IN TXT "moved"`)
 	want := []struct{ question, view string }{
 		{"TXT k1._domainkey.customer.test", "k1.other.test. → k1.t.p-dns.test. → ours"},
@@ -70,15 +74,21 @@ func TestTraceFollowsAliasChains(t *testing.T) {
 			views = 1 // the parent zone has one server
 		}
 		if !slices.Equal(got.viewSummaries(), slices.Repeat([]string{want[i].view}, views)) {
-			t.Errorf("Trace(%s) views = %q (failures %q), want %d times %q", want[i].question, got.viewSummaries(), got.ServerFailures, views, want[i].view)
+			t.Errorf("Trace(%s) views = %q (failures %q), want %d times %q",
+				want[i].question, got.viewSummaries(), got.ServerFailures, views, want[i].view)
 		}
 	}
 }
 
 func TestTraceShowsWhichServersDisagree(t *testing.T) {
-	w := startCustomerZone(t, []string{"k1.customer.test. 300 IN CNAME mine.p-dns.test."}, []string{"k1.customer.test. 300 IN CNAME theirs.p-dns.test."})
-	got := mustTrace(t, w.newProber(), TraceRequest{Questions: []zone.Question{mustQuestion("TXT k1.customer.test")}, UnqueriedZones: []zone.Name{mustName("p-dns.test")}})[0]
-	if want := []string{"mine.p-dns.test. → ours", "theirs.p-dns.test. → ours"}; !slices.Equal(got.viewSummaries(), want) {
+	w := startCustomerZone(t, []string{"k1.customer.test. 300 IN CNAME mine.p-dns.test."},
+		[]string{"k1.customer.test. 300 IN CNAME theirs.p-dns.test."})
+	got := mustTrace(t, w.newProber(), TraceRequest{
+		Questions:      []zone.Question{mustQuestion("TXT k1.customer.test")},
+		UnqueriedZones: []zone.Name{mustName("p-dns.test")},
+	})[0]
+	want := []string{"mine.p-dns.test. → ours", "theirs.p-dns.test. → ours"}
+	if !slices.Equal(got.viewSummaries(), want) {
 		t.Errorf("Trace() views = %q, want %q", got.viewSummaries(), want)
 	}
 	if got.Views[0].Equivalent(got.Views[1]) || got.Zone != mustName("customer.test") {
@@ -93,28 +103,46 @@ func TestTraceReportsUnusableAnswers(t *testing.T) {
 		answer handler
 		reason string
 	}{
-		"refused":           {negativeAnswerHandler(dns.RcodeRefused), "answers REFUSED"},
-		"servfail":          {negativeAnswerHandler(dns.RcodeServerFailure), "answers SERVFAIL"},
-		"unresponsive":      {func(m *dns.Msg, q dns.Question, tcp bool) { m.Rcode = rcodeNoResponse }, "UDP: query timed out"},
-		"always truncated":  {func(m *dns.Msg, q dns.Question, tcp bool) { m.Truncated = true }, "UDP: response truncated; TCP: response truncated"},
-		"not authoritative": {func(m *dns.Msg, q dns.Question, tcp bool) { good(m, q, tcp); m.Authoritative = false }, "is not authoritative for customer.test."},
+		"refused":  {negativeAnswerHandler(dns.RcodeRefused), "answers REFUSED"},
+		"servfail": {negativeAnswerHandler(dns.RcodeServerFailure), "answers SERVFAIL"},
+		"unresponsive": {func(m *dns.Msg, q dns.Question, tcp bool) { m.Rcode = rcodeNoResponse },
+			"UDP: query timed out"},
+		"always truncated": {func(m *dns.Msg, q dns.Question, tcp bool) { m.Truncated = true },
+			"UDP: response truncated; TCP: response truncated"},
+		"not authoritative": {func(m *dns.Msg, q dns.Question, tcp bool) { good(m, q, tcp); m.Authoritative = false },
+			"is not authoritative for customer.test."},
 		"claims the root zone": {func(m *dns.Msg, q dns.Question, tcp bool) {
 			m.Authoritative = true
 			m.Ns = []dns.RR{mustRR("." + soaTextAfterOwner)}
 		}, "answers for . instead of customer.test."},
-		"mismatched":    {func(m *dns.Msg, q dns.Question, tcp bool) { good(m, q, tcp); m.Question[0].Name = "x.test." }, "UDP: response does not match the query"},
-		"refers upward": {func(m *dns.Msg, q dns.Question, tcp bool) { m.Ns = append(m.Ns, mustRR(". 300 IN NS a.root.test.")) }, "refers to . instead of answering for customer.test."},
+		"mismatched": {func(m *dns.Msg, q dns.Question, tcp bool) {
+			good(m, q,
+				tcp)
+			m.Question[0].Name = "x.test."
+		}, "UDP: response does not match the query"},
+		"refers upward": {func(m *dns.Msg, q dns.Question, tcp bool) {
+			m.Ns = append(m.Ns,
+				mustRR(". 300 IN NS a.root.test."))
+		}, "refers to . instead of answering for customer.test."},
 	} {
 		t.Run(name, func(t *testing.T) {
 			w := startServers(t, map[string]handler{
-				"127.0.0.1": resolverHandler("customer.test. 60 IN NS nowhere.dns.test.", "customer.test. 60 IN NS a.dns.test.", "customer.test. 60 IN NS b.dns.test.", "a.dns.test. 60 IN A 127.0.0.2", "b.dns.test. 60 IN A 127.0.0.3"),
+				"127.0.0.1": resolverHandler("customer.test. 60 IN NS nowhere.dns.test.",
+					"customer.test. 60 IN NS a.dns.test.", "customer.test. 60 IN NS b.dns.test.",
+					"a.dns.test. 60 IN A 127.0.0.2", "b.dns.test. 60 IN A 127.0.0.3"),
 				"127.0.0.2": bad.answer, "127.0.0.3": good,
 			})
-			r := TraceRequest{Questions: []zone.Question{mustQuestion("TXT k1.customer.test"), mustQuestion("TXT k2.customer.test")}, UnqueriedZones: []zone.Name{mustName("p-dns.test")}}
+			r := TraceRequest{
+				Questions: []zone.Question{mustQuestion("TXT k1.customer.test"),
+					mustQuestion("TXT k2.customer.test")},
+				UnqueriedZones: []zone.Name{mustName("p-dns.test")},
+			}
 			for i, got := range mustTrace(t, w.newProber(), r) {
 				want := []string{[]string{"k1.p-dns.test. → ours", "NXDOMAIN"}[i]}
-				if wantFailures := []string{"a.dns.test./127.0.0.2: " + bad.reason}; !slices.Equal(got.viewSummaries(), want) || !slices.Equal(got.ServerFailures, wantFailures) {
-					t.Errorf("Trace(%s) views = %q, failures = %q, want %q, %q", got.Question, got.viewSummaries(), got.ServerFailures, want, wantFailures)
+				wantFailures := []string{"a.dns.test./127.0.0.2: " + bad.reason}
+				if !slices.Equal(got.viewSummaries(), want) || !slices.Equal(got.ServerFailures, wantFailures) {
+					t.Errorf("Trace(%s) views = %q, failures = %q, want %q, %q",
+						got.Question, got.viewSummaries(), got.ServerFailures, want, wantFailures)
 				}
 			}
 		})
@@ -128,14 +156,22 @@ func TestTraceHidesPrivateNetworks(t *testing.T) {
 	}
 	w := startServers(t, map[string]handler{
 		// The operator's resolver also knows private names.
-		"127.0.0.1": resolverHandler("customer.test. 60 IN NS a.dns.test.", "a.dns.test. 60 IN A 127.0.0.2", "staff.test. 60 IN NS ns.staff.test.", "ns.staff.test. 60 IN A 127.0.1.3",
+		"127.0.0.1": resolverHandler("customer.test. 60 IN NS a.dns.test.", "a.dns.test. 60 IN A 127.0.0.2",
+			"staff.test. 60 IN NS ns.staff.test.", "ns.staff.test. 60 IN A 127.0.1.3",
 			"corp.internal. 60 IN NS a.dns.test.", "db.corp.internal. 60 IN A 10.0.0.1"),
-		"127.0.0.2": authoritativeHandler("customer.test."+soaTextAfterOwner, "a.customer.test. 60 IN CNAME db.corp.internal.", "b.customer.test. 60 IN CNAME db.staff.test.", "c.customer.test. 60 IN CNAME db.", "corp.internal."+soaTextAfterOwner, "db.corp.internal. 60 IN A 10.0.0.1"),
+		"127.0.0.2": authoritativeHandler("customer.test."+soaTextAfterOwner,
+			"a.customer.test. 60 IN CNAME db.corp.internal.", "b.customer.test. 60 IN CNAME db.staff.test.",
+			"c.customer.test. 60 IN CNAME db.", "corp.internal."+soaTextAfterOwner,
+			"db.corp.internal. 60 IN A 10.0.0.1"),
 		"127.0.1.3": count(authoritativeHandler("staff.test."+soaTextAfterOwner, "db.staff.test. 60 IN A 192.0.2.1")),
 	})
 	p := w.newProber(func(c *Config) { c.AllowedNetworks = []netip.Prefix{netip.MustParsePrefix("127.0.0.0/24")} })
-	r := TraceRequest{Questions: []zone.Question{mustQuestion("A a.customer.test"), mustQuestion("A b.customer.test"), mustQuestion("A c.customer.test"),
-		mustQuestion("A db.corp.internal"), mustQuestion("NS db.corp.internal"), mustQuestion("A db"), mustQuestion("A db.staff.test")}}
+	r := TraceRequest{
+		Questions: []zone.Question{mustQuestion("A a.customer.test"),
+			mustQuestion("A b.customer.test"), mustQuestion("A c.customer.test"),
+			mustQuestion("A db.corp.internal"), mustQuestion("NS db.corp.internal"),
+			mustQuestion("A db"), mustQuestion("A db.staff.test")},
+	}
 	for i := range 4 * maxFailuresPerServer { // enough for the tracer to give up on a silent server
 		r.Questions = append(r.Questions, mustQuestion(fmt.Sprintf("A db%d.staff.test", i)))
 	}
@@ -146,7 +182,8 @@ func TestTraceHidesPrivateNetworks(t *testing.T) {
 			}
 		}
 		for _, reason := range got.ServerFailures {
-			if strings.Contains(reason, "ns.staff") || strings.Contains(reason, "127.0.1.3") || strings.Contains(reason, "10.0.0.1") {
+			if strings.Contains(reason, "ns.staff") || strings.Contains(reason, "127.0.1.3") ||
+				strings.Contains(reason, "10.0.0.1") {
 				t.Errorf("Trace(%s) failure %q discloses a private name or address", got.Question, reason)
 			}
 		}
@@ -163,12 +200,15 @@ func TestTraceHonorsServersPerZone(t *testing.T) {
 	refused := negativeAnswerHandler(dns.RcodeRefused)
 	good := authoritativeHandler("customer.test."+soaTextAfterOwner, "k1.customer.test. 60 IN CNAME k1.p-dns.test.")
 	w := startServers(t, map[string]handler{
-		"127.0.0.1": resolverHandler("customer.test. 60 IN NS a.dns.test.", "customer.test. 60 IN NS b.dns.test.", "customer.test. 60 IN NS c.dns.test.", "customer.test. 60 IN NS d.dns.test.",
-			"a.dns.test. 60 IN A 127.0.0.2", "b.dns.test. 60 IN A 127.0.0.3", "c.dns.test. 60 IN A 127.0.0.4", "d.dns.test. 60 IN A 127.0.0.5"),
+		"127.0.0.1": resolverHandler("customer.test. 60 IN NS a.dns.test.", "customer.test. 60 IN NS b.dns.test.",
+			"customer.test. 60 IN NS c.dns.test.", "customer.test. 60 IN NS d.dns.test.",
+			"a.dns.test. 60 IN A 127.0.0.2", "b.dns.test. 60 IN A 127.0.0.3",
+			"c.dns.test. 60 IN A 127.0.0.4", "d.dns.test. 60 IN A 127.0.0.5"),
 		"127.0.0.2": refused, "127.0.0.3": good, "127.0.0.4": good, "127.0.0.5": refused,
 	})
 	for wanted, want := range []int{2, 1, 2, 2} {
-		got := mustTrace(t, w.newProber(), TraceRequest{Questions: []zone.Question{mustQuestion("TXT k1.customer.test")}, ServersPerZone: wanted})[0]
+		got := mustTrace(t, w.newProber(),
+			TraceRequest{Questions: []zone.Question{mustQuestion("TXT k1.customer.test")}, ServersPerZone: wanted})[0]
 		if len(got.Views) != want {
 			t.Errorf("ServersPerZone = %d: got %d views, want %d", wanted, len(got.Views), want)
 		}
@@ -200,7 +240,8 @@ func TestTraceRefreshesStaleServers(t *testing.T) {
 	p := w.newProber()
 	r := TraceRequest{Questions: []zone.Question{mustQuestion("TXT k1.customer.test")}}
 	for _, want := range []string{"a.dns.test./127.0.0.2", "a.dns.test./127.0.0.3"} {
-		if got := mustTrace(t, p, r)[0]; len(got.Views) != 1 || got.Views[0].Server != want || got.Views[0].Outcome != OutcomeNXDomain {
+		got := mustTrace(t, p, r)[0]
+		if len(got.Views) != 1 || got.Views[0].Server != want || got.Views[0].Outcome != OutcomeNXDomain {
 			t.Errorf("Trace() = %+v, want NXDOMAIN from %s", got, want)
 		}
 		moved.Store(true)
@@ -214,17 +255,21 @@ func TestTraceBoundsQueriesToHostileZone(t *testing.T) {
 	handlers := map[string]handler{}
 	for i := range 10 {
 		address := fmt.Sprintf("127.0.0.%d", i+2)
-		records = append(records, fmt.Sprintf("customer.test. 60 IN NS s%d.dns.test.", i), fmt.Sprintf("s%d.dns.test. 60 IN A %s", i, address))
+		records = append(records, fmt.Sprintf("customer.test. 60 IN NS s%d.dns.test.", i),
+			fmt.Sprintf("s%d.dns.test. 60 IN A %s", i, address))
 		handlers[address] = func(m *dns.Msg, q dns.Question, tcp bool) {
 			m.Authoritative = true
-			m.Answer = append(m.Answer, mustRR(fmt.Sprintf("%s 60 IN CNAME x%d.z.customer.test.", q.Name, queries.Add(1))))
+			m.Answer = append(m.Answer,
+				mustRR(fmt.Sprintf("%s 60 IN CNAME x%d.z.customer.test.", q.Name, queries.Add(1))))
 		}
 	}
 	handlers["127.0.0.1"] = resolverHandler(records...)
 	w := startServers(t, handlers)
-	got := mustTrace(t, w.newProber(), TraceRequest{Questions: []zone.Question{mustQuestion("TXT k1.customer.test")}})[0]
+	got := mustTrace(t, w.newProber(),
+		TraceRequest{Questions: []zone.Question{mustQuestion("TXT k1.customer.test")}})[0]
 	if queries.Load() > maxQueriesPerQuestion || len(got.Views) > 10*maxViewsPerServer {
-		t.Errorf("got %d queries and %d views, want at most %d and %d", queries.Load(), len(got.Views), maxQueriesPerQuestion, 10*maxViewsPerServer)
+		t.Errorf("got %d queries and %d views, want at most %d and %d",
+			queries.Load(), len(got.Views), maxQueriesPerQuestion, 10*maxViewsPerServer)
 	}
 	for _, v := range got.Views {
 		if v.Outcome != OutcomeUnknown && v.Outcome != OutcomeAliasLoop {
@@ -250,7 +295,8 @@ func TestTraceBoundsResolverQueries(t *testing.T) {
 		},
 		"127.0.0.2": func(m *dns.Msg, q dns.Question, tcp bool) {
 			m.Authoritative = true
-			m.Answer = append(m.Answer, mustRR(fmt.Sprintf("%s 60 IN CNAME %sx%d.deep.test.", q.Name, strings.Repeat("a.", 100), aliases.Add(1))))
+			m.Answer = append(m.Answer, mustRR(fmt.Sprintf("%s 60 IN CNAME %sx%d.deep.test.",
+				q.Name, strings.Repeat("a.", 100), aliases.Add(1))))
 		},
 	})
 	r := TraceRequest{}
@@ -266,8 +312,10 @@ func TestTraceBoundsResolverQueries(t *testing.T) {
 func TestTraceRejectsInvalidRequests(t *testing.T) {
 	w := startServers(t, map[string]handler{"127.0.0.1": resolverHandler()})
 	for name, questions := range map[string][]zone.Question{
-		"no name": {{Type: zone.TypeA}}, "no type": {{Name: mustName("customer.test")}}, "above the root": {{Name: zone.Root, Type: zone.TypeNS}},
-		"too many": slices.Repeat([]zone.Question{mustQuestion("A customer.test")}, maxQuestionsPerTrace+1),
+		"no name":        {{Type: zone.TypeA}},
+		"no type":        {{Name: mustName("customer.test")}},
+		"above the root": {{Name: zone.Root, Type: zone.TypeNS}},
+		"too many":       slices.Repeat([]zone.Question{mustQuestion("A customer.test")}, maxQuestionsPerTrace+1),
 	} {
 		if got, err := w.newProber().Trace(t.Context(), TraceRequest{Questions: questions}); err == nil {
 			t.Errorf("%s: Trace() = %+v, want an error", name, got)
@@ -288,7 +336,10 @@ func TestTraceReportsCanceledContextAsFailure(t *testing.T) {
 func TestAliasIsNotADelegation(t *testing.T) {
 	records := []string{"send.customer.test. 60 IN CNAME ns1.p-dns.test."}
 	w := startCustomerZone(t, records, records)
-	for _, got := range mustTrace(t, w.newProber(), TraceRequest{Questions: []zone.Question{mustQuestion("NS send.customer.test"), mustQuestion("DS send.customer.test")}, UnqueriedZones: []zone.Name{mustName("p-dns.test")}}) {
+	for _, got := range mustTrace(t, w.newProber(), TraceRequest{
+		Questions:      []zone.Question{mustQuestion("NS send.customer.test"), mustQuestion("DS send.customer.test")},
+		UnqueriedZones: []zone.Name{mustName("p-dns.test")},
+	}) {
 		if want := slices.Repeat([]string{"ns1.p-dns.test. → no data"}, 2); !slices.Equal(got.viewSummaries(), want) {
 			t.Errorf("Trace(%s) views = %q, want %q", got.Question, got.viewSummaries(), want)
 		}
@@ -298,8 +349,10 @@ func TestAliasIsNotADelegation(t *testing.T) {
 func TestDelegationBelowEmptyNonTerminals(t *testing.T) {
 	records := []string{"a.b.c.customer.test. 60 IN NS ns1.p-dns.test."}
 	w := startCustomerZone(t, records, records)
-	got := mustTrace(t, w.newProber(), TraceRequest{Questions: []zone.Question{mustQuestion("NS a.b.c.customer.test")}})[0]
-	if want := slices.Repeat([]string{"records NS ns1.p-dns.test."}, 2); got.Zone != mustName("customer.test") || !slices.Equal(got.viewSummaries(), want) {
+	got := mustTrace(t, w.newProber(),
+		TraceRequest{Questions: []zone.Question{mustQuestion("NS a.b.c.customer.test")}})[0]
+	want := slices.Repeat([]string{"records NS ns1.p-dns.test."}, 2)
+	if got.Zone != mustName("customer.test") || !slices.Equal(got.viewSummaries(), want) {
 		t.Errorf("Trace() zone = %s, views = %q, want customer.test, %q", got.Zone, got.viewSummaries(), want)
 	}
 }
@@ -307,12 +360,17 @@ func TestDelegationBelowEmptyNonTerminals(t *testing.T) {
 // One server still has an old delegation to a third party. That must not affect the other server's
 // view, in the same trace or a later one.
 func TestStaleReferralAffectsOnlyItsServer(t *testing.T) {
-	w := startCustomerZone(t, []string{"dept.customer.test. 300 IN NS c.dns.test."}, []string{"k1.dept.customer.test. 300 IN CNAME k1.p-dns.test."},
+	w := startCustomerZone(t, []string{"dept.customer.test. 300 IN NS c.dns.test."},
+		[]string{"k1.dept.customer.test. 300 IN CNAME k1.p-dns.test."},
 		"dept.customer.test."+soaTextAfterOwner, "k1.dept.customer.test. 300 IN CNAME stranger.p-dns.test.")
 	p := w.newProber()
 	for range 2 {
-		got := mustTrace(t, p, TraceRequest{Questions: []zone.Question{mustQuestion("TXT k1.dept.customer.test")}, UnqueriedZones: []zone.Name{mustName("p-dns.test")}})[0]
-		if want := []string{"k1.p-dns.test. → ours", "stranger.p-dns.test. → ours"}; !slices.Equal(got.viewSummaries(), want) {
+		got := mustTrace(t, p, TraceRequest{
+			Questions:      []zone.Question{mustQuestion("TXT k1.dept.customer.test")},
+			UnqueriedZones: []zone.Name{mustName("p-dns.test")},
+		})[0]
+		want := []string{"k1.p-dns.test. → ours", "stranger.p-dns.test. → ours"}
+		if !slices.Equal(got.viewSummaries(), want) {
 			t.Errorf("Trace() views = %q, want %q", got.viewSummaries(), want)
 		}
 	}
@@ -325,9 +383,11 @@ func TestStaleReferralAffectsOnlyItsServer(t *testing.T) {
 // An attacker controls one of the zone's servers and points it to a zone whose many servers all
 // answer differently. The answer of the zone's other server must still be reported.
 func TestExcessViewsDoNotHideOtherServers(t *testing.T) {
-	records := []string{"customer.test. 60 IN NS a.dns.test.", "customer.test. 60 IN NS b.dns.test.", "a.dns.test. 60 IN A 127.0.0.2", "b.dns.test. 60 IN A 127.0.0.3"}
+	records := []string{"customer.test. 60 IN NS a.dns.test.", "customer.test. 60 IN NS b.dns.test.",
+		"a.dns.test. 60 IN A 127.0.0.2", "b.dns.test. 60 IN A 127.0.0.3"}
 	handlers := map[string]handler{
-		"127.0.0.2": authoritativeHandler("customer.test."+soaTextAfterOwner, "k1.customer.test. 60 IN CNAME k1.other.test."),
+		"127.0.0.2": authoritativeHandler("customer.test."+soaTextAfterOwner,
+			"k1.customer.test. 60 IN CNAME k1.other.test."),
 		"127.0.0.3": authoritativeHandler("customer.test." + soaTextAfterOwner),
 	}
 	for i := range 40 {
@@ -337,11 +397,15 @@ func TestExcessViewsDoNotHideOtherServers(t *testing.T) {
 			records = append(records, fmt.Sprintf("other.test. 60 IN NS s%d.other.test.", i/4))
 		}
 		alias := fmt.Sprintf("x%d.other.test.", i)
-		handlers[address] = authoritativeHandler("other.test."+soaTextAfterOwner, "k1.other.test. 60 IN CNAME "+alias, alias+" 60 IN CNAME k1.p-dns.test.")
+		handlers[address] = authoritativeHandler("other.test."+soaTextAfterOwner,
+			"k1.other.test. 60 IN CNAME "+alias, alias+" 60 IN CNAME k1.p-dns.test.")
 	}
 	handlers["127.0.0.1"] = resolverHandler(records...)
 	w := startServers(t, handlers)
-	got := mustTrace(t, w.newProber(), TraceRequest{Questions: []zone.Question{mustQuestion("TXT k1.customer.test")}, UnqueriedZones: []zone.Name{mustName("p-dns.test")}})[0]
+	got := mustTrace(t, w.newProber(), TraceRequest{
+		Questions:      []zone.Question{mustQuestion("TXT k1.customer.test")},
+		UnqueriedZones: []zone.Name{mustName("p-dns.test")},
+	})[0]
 	if texts := got.viewSummaries(); !slices.Contains(texts, "NXDOMAIN") {
 		t.Errorf("got %d views %q, want the second server's NXDOMAIN among them", len(texts), texts)
 	}
@@ -350,7 +414,8 @@ func TestExcessViewsDoNotHideOtherServers(t *testing.T) {
 // A node without IPv6 must not blame a server's IPv6 address, however many questions it has.
 func TestTraceDoesNotBlameServerWithoutRoute(t *testing.T) {
 	w := startServers(t, map[string]handler{
-		"127.0.0.1": resolverHandler("customer.test. 60 IN NS a.dns.test.", "a.dns.test. 60 IN A 127.0.0.2", "a.dns.test. 60 IN AAAA 2001:db8::53"),
+		"127.0.0.1": resolverHandler("customer.test. 60 IN NS a.dns.test.",
+			"a.dns.test. 60 IN A 127.0.0.2", "a.dns.test. 60 IN AAAA 2001:db8::53"),
 		"127.0.0.2": authoritativeHandler("customer.test." + soaTextAfterOwner),
 	})
 	p := w.newProber(func(c *Config) {
@@ -370,7 +435,8 @@ func TestTraceDoesNotBlameServerWithoutRoute(t *testing.T) {
 	}
 	for _, got := range mustTrace(t, p, r) {
 		if len(got.Views) != 1 || len(got.ServerFailures) != 0 {
-			t.Fatalf("Trace(%s) views = %q, failures = %q, want one view and no failures", got.Question, got.viewSummaries(), got.ServerFailures)
+			t.Fatalf("Trace(%s) views = %q, failures = %q, want one view and no failures",
+				got.Question, got.viewSummaries(), got.ServerFailures)
 		}
 	}
 }

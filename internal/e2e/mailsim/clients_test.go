@@ -110,7 +110,12 @@ func newViewSim(sim *sendingSim, host *realHost, kind customerKind) *viewSim {
 	s.setupSecret = s.AddSetupLink(s.c.domain)
 
 	s.foreignName = "agency." + s.c.domain
-	agency := api.NewDomain{Tenant: s.customers[0].tenant, FromAddress: s.foreignName, Mode: api.ModeCNAME, Pool: "main"}
+	agency := api.NewDomain{
+		Tenant:      s.customers[0].tenant,
+		FromAddress: s.foreignName,
+		Mode:        api.ModeCNAME,
+		Pool:        "main",
+	}
 	reply := s.MustDo(http.StatusCreated, "POST", "/v1/domains", servertest.MustJSON(s.T, agency))
 	if kind == withCNAMEs { // in a delegated zone it remains a claim, which must not matter
 		s.zones.add(servertest.Decode[api.Domain](s, reply).Records...)

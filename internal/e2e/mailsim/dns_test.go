@@ -118,7 +118,11 @@ func (z *simDNS) Trace(_ context.Context, r dnsprobe.TraceRequest) (traces []dns
 	for _, q := range r.Questions {
 		name := q.Name.Host()
 		answer := z.query(simQuestion{name, dns.TypeToString[uint16(q.Type)]})
-		view := dnsprobe.ServerView{Server: "ns.provider.example/192.0.2.1", Outcome: dnsprobe.OutcomeNXDomain, TTL: answer.ttl}
+		view := dnsprobe.ServerView{
+			Server:  "ns.provider.example/192.0.2.1",
+			Outcome: dnsprobe.OutcomeNXDomain,
+			TTL:     answer.ttl,
+		}
 		if answer.alias != "" {
 			view.Outcome = dnsprobe.OutcomeOwnZone
 			view.Aliases = []zone.Name{servertest.MustName(answer.alias)}
@@ -274,7 +278,8 @@ func (r *simReceiver) checkDKIM(message []byte, from string) error {
 
 // checkReturnPath requires that SPF passes at host, and that bounces reach the platform.
 func (r *simReceiver) checkReturnPath(host string) error {
-	result, err := spf.CheckHostWithSender(net.ParseIP(simMailAddress), "mta.example", "bounce@"+host, spf.WithResolver(r))
+	result, err := spf.CheckHostWithSender(net.ParseIP(simMailAddress),
+		"mta.example", "bounce@"+host, spf.WithResolver(r))
 	if result != spf.Pass {
 		return fmt.Errorf("SPF result for %s = %s (%v), want pass", host, result, err)
 	}

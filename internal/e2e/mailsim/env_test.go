@@ -54,7 +54,8 @@ func (n *simNode) buildIndex() {
 	}
 }
 
-func (n *simNode) Propose(ctx context.Context, actor cluster.Actor, commands ...state.Command) ([]state.Result, uint64, error) {
+func (n *simNode) Propose(ctx context.Context, actor cluster.Actor,
+	commands ...state.Command) ([]state.Result, uint64, error) {
 	if n.lacksQuorum.Load() {
 		return nil, 0, cluster.ErrNoLeader
 	}
@@ -262,7 +263,8 @@ func (e *simEnv) startMailServer() {
 
 func (e *simEnv) sign(message []byte, domain, selector string, key crypto.Signer) []byte {
 	var out bytes.Buffer
-	e.must(dkim.Sign(&out, bytes.NewReader(message), &dkim.SignOptions{Domain: domain, Selector: selector, Signer: key}))
+	e.must(dkim.Sign(&out, bytes.NewReader(message),
+		&dkim.SignOptions{Domain: domain, Selector: selector, Signer: key}))
 	return out.Bytes()
 }
 

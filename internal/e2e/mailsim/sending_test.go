@@ -180,7 +180,9 @@ func (s *sendingSim) run(d time.Duration) {
 	advanceTime(time.Second) // lets the feed reach the mail server
 	s.sample()
 	for end := time.Now().Add(d); time.Now().Before(end); {
-		latest := slices.MaxFunc(s.customers, func(a, b *simCustomer) int { return a.disturbedAt.Compare(b.disturbedAt) })
+		latest := slices.MaxFunc(s.customers, func(a, b *simCustomer) int {
+			return a.disturbedAt.Compare(b.disturbedAt)
+		})
 		interval := maxAnswerAge
 		if calm := time.Since(latest.disturbedAt); calm > denseSamplingPeriod {
 			interval = min(calm/2, maxSampleInterval)

@@ -112,7 +112,8 @@ func deleteRecords(purpose api.RecordPurpose) simStep {
 			}
 		}
 		s.zones.remove(records...)
-		s.addHistory(c, fmt.Sprintf("delete %d of %d records, starting with %s", len(records), len(c.records), records[0].Name))
+		s.addHistory(c, fmt.Sprintf("delete %d of %d records, starting with %s",
+			len(records), len(c.records), records[0].Name))
 		c.detectionDeadline = time.Now().Add(detectionBound)
 		s.beginFault(c, faultRecords, d, func() bool {
 			s.checkOldLinks(c)

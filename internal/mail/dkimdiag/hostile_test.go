@@ -61,9 +61,12 @@ func unusualMessages(t testing.TB) []messageTestCase {
 		{"plain", signature + message, true},
 		{"name that only ToLower matches", "DK\u0130M-Signature: v=1\r\n" + signature + message, true},
 		{"name that only EqualFold matches", "DKIM-\u017fignature: v=1\r\n" + signature + message, true},
-		{"name that grows in lower case", makeSignatureField(t, message, "\u023a\u023a\u023a") + "\u023a\u023a\u023a:\n" + message, false},
-		{"signature that covers another", other + makeSignatureField(t, other+message, "DKIM-Signature") + other + message, true},
-		{"covered signature moved above", other + makeSignatureField(t, other+message, "DKIM-Signature") + message, false},
+		{"name that grows in lower case",
+			makeSignatureField(t, message, "\u023a\u023a\u023a") + "\u023a\u023a\u023a:\n" + message, false},
+		{"signature that covers another",
+			other + makeSignatureField(t, other+message, "DKIM-Signature") + other + message, true},
+		{"covered signature moved above",
+			other + makeSignatureField(t, other+message, "DKIM-Signature") + message, false},
 		{"signature last", testHeader + signature + testBody, true},
 		{"added field above the signature", "To: a\r\n" + makeSignatureField(t, message, "To") + message, false},
 		{"line of carriage returns", signature + testHeader + "\r\r\nSubject: Other\r\n" + testBody, false},
@@ -86,9 +89,10 @@ func TestCheckAllocatesLinearlyInMessageSize(t *testing.T) {
 	signature := makeSignatureField(t, testHeader+body)
 	subjects := strings.Repeat("Subject: "+strings.Repeat("a ", 45)+"\r\n", 200)
 	for name, message := range map[string]string{
-		"many subjects":       signature + testHeader + subjects + body,
-		"many signatures":     strings.Repeat(signature, 60) + testHeader + "Subject: Other\r\n" + body,
-		"many signed fields":  makeSignatureField(t, testHeader+body, "To") + strings.Repeat("To: a\r\n", 450) + testHeader + body,
+		"many subjects":   signature + testHeader + subjects + body,
+		"many signatures": strings.Repeat(signature, 60) + testHeader + "Subject: Other\r\n" + body,
+		"many signed fields": makeSignatureField(t, testHeader+body, "To") +
+			strings.Repeat("To: a\r\n", 450) + testHeader + body,
 		"many folded lines":   signature + testHeader + strings.Repeat(" a\r\n", 20000) + body,
 		"hidden folded lines": signature + testHeader + "\r\r\nTo: a\r\n" + strings.Repeat(" a\r\n", 20000) + body,
 		"many empty lines":    signature + testHeader + body + strings.Repeat("\n", 1<<17),

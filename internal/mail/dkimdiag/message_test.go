@@ -15,15 +15,19 @@ func TestReadMessageExtractsKeyNames(t *testing.T) {
 			"DKIM-Signature: v=1; d=customer.example; s=s1;\r\n b=AA=\r\nDKIM-Signature: s=x\r\n 1; d=relay.example\r\nFrom: =?utf-8?q?B=C3=BCcher?= <orders@customer.example>\r\n\r\nbody",
 			"orders@customer.example", []string{"s1._domainkey.customer.example", "x1._domainkey.relay.example"},
 		},
-		"no signature or body":         {"From: orders@customer.example\n", "orders@customer.example", nil},
-		"signature without a selector": {"DKIM-Signature: v=1; d=customer.example\nFrom: a@customer.example\n\n", "a@customer.example", nil},
-		"too many signatures":          {strings.Repeat("DKIM-Signature: d=a.example; s=b\n", 50) + "From: a@a.example\n\n", "a@a.example", slices.Repeat([]string{"b._domainkey.a.example"}, maxSignatures)},
+		"no signature or body": {"From: orders@customer.example\n", "orders@customer.example", nil},
+		"signature without a selector": {"DKIM-Signature: v=1; d=customer.example\nFrom: a@customer.example\n\n",
+			"a@customer.example", nil},
+		"too many signatures": {strings.Repeat("DKIM-Signature: d=a.example; s=b\n", 50) +
+			"From: a@a.example\n\n", "a@a.example", slices.Repeat([]string{"b._domainkey.a.example"}, maxSignatures)},
 	} {
-		if m, err := ReadMessage(strings.NewReader(c.message)); err != nil || m.From != c.address || !slices.Equal(m.Keys, c.keys) {
+		m, err := ReadMessage(strings.NewReader(c.message))
+		if err != nil || m.From != c.address || !slices.Equal(m.Keys, c.keys) {
 			t.Errorf("%s: ReadMessage() = %+v, %v, want From %s and Keys %q", name, m, err, c.address, c.keys)
 		}
 	}
-	for _, bad := range []string{"", "no headers at all", "To: a@b.example\n\n", "From: a@a.example, b@b.example\n\n", "From: nobody\n\n", strings.Repeat("a", maxMessageSize+1)} {
+	for _, bad := range []string{"", "no headers at all", "To: a@b.example\n\n",
+		"From: a@a.example, b@b.example\n\n", "From: nobody\n\n", strings.Repeat("a", maxMessageSize+1)} {
 		if m, err := ReadMessage(strings.NewReader(bad)); err == nil {
 			t.Errorf("ReadMessage(%.30q) = %+v, want an error", bad, m)
 		}

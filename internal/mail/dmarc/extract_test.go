@@ -33,7 +33,8 @@ func zipFiles(t *testing.T, method uint16, files ...string) string {
 }
 
 func attachment(file string) string {
-	return "Content-Type: application/octet-stream\nContent-Transfer-Encoding: base64\n\n" + base64.StdEncoding.EncodeToString([]byte(file))
+	return "Content-Type: application/octet-stream\nContent-Transfer-Encoding: base64\n\n" +
+		base64.StdEncoding.EncodeToString([]byte(file))
 }
 
 // multipartOf returns a multipart entity with two cover notes and the given parts.
@@ -57,14 +58,16 @@ type messageGenerator struct {
 func (g *messageGenerator) report() string {
 	id := fmt.Sprint(len(g.validIDs))
 	g.validIDs = append(g.validIDs, id)
-	return `<?xml version="1.0"?>` + strings.Replace(reportXMLPrefix, ">1<", ">"+id+"<", 1) + oneRowXML + reportXMLSuffix + "\n"
+	return `<?xml version="1.0"?>` + strings.Replace(reportXMLPrefix, ">1<", ">"+id+"<", 1) +
+		oneRowXML + reportXMLSuffix + "\n"
 }
 
 func (g *messageGenerator) file(depth int) string {
 	switch kind := g.random.IntN(6); {
 	case kind == 0:
 		g.numBroken++
-		broken := []string{"<feedback>", reportXMLPrefix, "<feedback/>", "BZh91AY", zipEntrySignature, "<x>" + reportXMLPrefix + reportXMLSuffix}
+		broken := []string{"<feedback>", reportXMLPrefix, "<feedback/>", "BZh91AY",
+			zipEntrySignature, "<x>" + reportXMLPrefix + reportXMLSuffix}
 		return broken[g.random.IntN(len(broken))]
 	case kind == 1:
 		return g.report() + g.report()
@@ -99,7 +102,8 @@ func TestEveryReportIsReadOrRejected(t *testing.T) {
 			ids = append(ids, r.ID)
 		}
 		if !slices.Equal(ids, g.validIDs) || len(rejected) != g.numBroken {
-			t.Fatalf("seed %d: ReadReports() = %v, %v, want %v and %d errors", seed, ids, rejected, g.validIDs, g.numBroken)
+			t.Fatalf("seed %d: ReadReports() = %v, %v, want %v and %d errors",
+				seed, ids, rejected, g.validIDs, g.numBroken)
 		}
 	}
 }
@@ -132,16 +136,19 @@ func TestPartlyReadMessageHasReason(t *testing.T) {
 		{"report in the epilogue", multipartOf() + attachment(report), "embedded"},
 		{"report after gzip", attachment(gzipText(t, report) + report), "read gzip member"},
 		{"two equal archives", attachment(strings.Repeat(zipFiles(t, zip.Deflate, report), 2)), "does not list"},
-		{"two archives", attachment(zipFiles(t, zip.Store, report) + zipFiles(t, zip.Deflate, report)), "does not list"},
+		{"two archives", attachment(zipFiles(t, zip.Store, report) + zipFiles(t, zip.Deflate, report)),
+			"does not list"},
 		{"gzip after zip", attachment(zipFiles(t, zip.Store, report) + gzipText(t, report)), "does not list"},
 		{"report after zip", attachment(zipFiles(t, zip.Store, report) + report), "embedded"},
 		{"gzip after report", attachment(report + gzipText(t, report)), "follows XML"},
 		{"zip after report", attachment(report + "<!-- -->" + zipFiles(t, zip.Deflate, report)), "follows XML"},
 		{"malformed row", attachment(strings.Replace(report, "192.0.2.1", "x", 1)), "rows skipped"},
 	} {
-		reports, rejected := ReadReports(api.DMARCReportSender{}, []byte(multipartOf(attachment(report), tt.part)), 1<<20)
+		reports, rejected := ReadReports(api.DMARCReportSender{},
+			[]byte(multipartOf(attachment(report), tt.part)), 1<<20)
 		if len(reports) == 0 || !strings.Contains(fmt.Sprint(rejected), tt.want) {
-			t.Errorf("%s: ReadReports() = %d reports, %v, want at least one, and %q", tt.name, len(reports), rejected, tt.want)
+			t.Errorf("%s: ReadReports() = %d reports, %v, want at least one, and %q",
+				tt.name, len(reports), rejected, tt.want)
 		}
 	}
 }
@@ -164,7 +171,8 @@ func TestDamagedReportIsNotCounted(t *testing.T) {
 		{"no end tag before a report", unclosed + report, "second report"},
 		{"partial row before a report", unclosed + "<record><row>" + report, "second report"},
 		{"gzip checksum", corrupt(stored), "checksum"},
-		{"gzip checksum of UTF-16", corrupt(storeInGzip(strings.Join(strings.Split(report, ""), "\x00") + "\x00")), "checksum"},
+		{"gzip checksum of UTF-16",
+			corrupt(storeInGzip(strings.Join(strings.Split(report, ""), "\x00") + "\x00")), "checksum"},
 		{"gzip checksum after another error", corrupt(storeInGzip(report + "<feedback/>" + report)), "checksum"},
 		{"gzip without checksum", stored[:len(stored)-8], "unexpected EOF"},
 		{"zip checksum", corrupt(zipFiles(t, zip.Store, report)), "checksum"},
@@ -172,7 +180,8 @@ func TestDamagedReportIsNotCounted(t *testing.T) {
 		message := multipartOf(attachment(stored), attachment(tt.file), attachment(stored))
 		reports, rejected := ReadReports(api.DMARCReportSender{}, []byte(message), MaxReportSize)
 		if len(reports) != 2 || !strings.Contains(fmt.Sprint(rejected), tt.want) {
-			t.Errorf("%s: ReadReports() = %d reports, %v, want the 2 intact ones, and %q", tt.name, len(reports), rejected, tt.want)
+			t.Errorf("%s: ReadReports() = %d reports, %v, want the 2 intact ones, and %q",
+				tt.name, len(reports), rejected, tt.want)
 		}
 	}
 }

@@ -198,7 +198,8 @@ func formatReport(r api.DMARCReport, err error) string {
 		fmt.Fprintf(&b, "key %q of %s: %d passed, %d failed\n", k.Selector, k.Domain, k.Passed, k.Failed)
 	}
 	for _, row := range r.Rows {
-		fmt.Fprintf(&b, "%d from %s as %s: dkim %v, spf %v", row.MessageCount, row.SourceIP, row.FromDomain, row.DKIMAligns, row.SPFAligns)
+		fmt.Fprintf(&b, "%d from %s as %s: dkim %v, spf %v",
+			row.MessageCount, row.SourceIP, row.FromDomain, row.DKIMAligns, row.SPFAligns)
 		for _, s := range row.DKIMSignatures {
 			fmt.Fprintf(&b, "; dkim %s %q %s", s.Domain, s.Selector, s.Result)
 		}

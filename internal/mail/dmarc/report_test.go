@@ -34,25 +34,39 @@ func TestReadRejectsHostileReports(t *testing.T) {
 	encrypted := []byte(encode("<feedback/>", "zip"))
 	encrypted[bytes.Index(encrypted, []byte(zipDirectorySignature))+8] |= 1
 	for name, c := range map[string]struct{ raw, want string }{
-		"decompression bomb":           {encode(reportXMLPrefix+strings.Repeat("\x00", MaxReportSize), "gzip"), "more than 32 MiB"},
-		"bomb of empty deflate blocks": {encode(encode("", "gzip")[:10]+strings.Repeat("\x00\x00\x00\xff\xff", 7_000_000), "gzip"), "more than 32 MiB"},
-		"too many rows":                {encode(reportXMLPrefix+strings.Repeat(oneRowXML, maxRowsPerMessage+1), "zip"), "more than 50000 rows"},
-		"long text":                    {reportXMLPrefix + "<x>" + strings.Repeat("y", maxXMLTokenSize+1), "more than 64 KiB without a tag"},
-		"a long comment":               {reportXMLPrefix + "<!--" + strings.Repeat("<", maxXMLTokenSize+1), "more than 64 KiB without a tag"},
-		"too many tags":                {encode(reportXMLPrefix+strings.Repeat("<x/>", maxXMLTagsPerMessage), "gzip"), "more than 4194304 tags"},
-		"deep nesting":                 {reportXMLPrefix + strings.Repeat("<x>", maxElementDepth), "more than 32 nested elements"},
-		"nested compression":           {encode("x", "gzip", "gzip", "gzip", "gzip"), "compressed more than 3 times"},
-		"several compressed files":     {"From: a@b.example\nContent-Type: multipart/mixed; boundary=b\n\n--b\n\n" + encode("<x/>", "gzip") + "\n--b\n\n" + encode(reportXMLPrefix+reportXMLSuffix, "gzip") + "\n--b--\n", "decompressed file is not a DMARC aggregate report"},
-		"truncated gzip file":          {encode(reportXMLPrefix+oneRowXML+reportXMLSuffix, "gzip")[:60], "unexpected EOF"},
-		"truncated report":             {reportXMLPrefix + oneRowXML, "report is truncated"},
-		"encrypted zip":                {string(encrypted), "password-protected"},
-		"no domain":                    {"<feedback></feedback>", "no policy domain"},
-		"no date range":                {"<feedback><policy_published><domain>a.example</domain></policy_published></feedback>", "no date range"},
-		"invalid time":                 {strings.Replace(reportXMLPrefix, "1764547200", "yesterday", 1) + reportXMLSuffix, `invalid Unix time "yesterday"`},
-		"negative time":                {strings.Replace(reportXMLPrefix, "1764547200", "-5", 1) + reportXMLSuffix, `invalid Unix time "-5"`},
-		"end before begin":             {strings.Replace(reportXMLPrefix, "1764633599", "5", 1) + reportXMLSuffix, "before it begins"},
-		"HTML":                         {"<!DOCTYPE html><html>", "root element is <html>"},
-		"plain text":                   {"hello\nworld", "parse message"},
+		"decompression bomb": {encode(reportXMLPrefix+strings.Repeat("\x00", MaxReportSize), "gzip"),
+			"more than 32 MiB"},
+		"bomb of empty deflate blocks": {encode(encode("",
+			"gzip")[:10]+strings.Repeat("\x00\x00\x00\xff\xff", 7_000_000), "gzip"), "more than 32 MiB"},
+		"too many rows": {encode(reportXMLPrefix+strings.Repeat(oneRowXML, maxRowsPerMessage+1), "zip"),
+			"more than 50000 rows"},
+		"long text": {reportXMLPrefix + "<x>" + strings.Repeat("y", maxXMLTokenSize+1),
+			"more than 64 KiB without a tag"},
+		"a long comment": {reportXMLPrefix + "<!--" + strings.Repeat("<", maxXMLTokenSize+1),
+			"more than 64 KiB without a tag"},
+		"too many tags": {encode(reportXMLPrefix+strings.Repeat("<x/>", maxXMLTagsPerMessage), "gzip"),
+			"more than 4194304 tags"},
+		"deep nesting": {reportXMLPrefix + strings.Repeat("<x>", maxElementDepth),
+			"more than 32 nested elements"},
+		"nested compression": {encode("x", "gzip", "gzip", "gzip", "gzip"), "compressed more than 3 times"},
+		"several compressed files": {"From: a@b.example\nContent-Type: multipart/mixed; boundary=b\n\n--b\n\n" +
+			encode("<x/>", "gzip") + "\n--b\n\n" + encode(reportXMLPrefix+reportXMLSuffix, "gzip") + "\n--b--\n",
+			"decompressed file is not a DMARC aggregate report"},
+		"truncated gzip file": {encode(reportXMLPrefix+oneRowXML+reportXMLSuffix, "gzip")[:60],
+			"unexpected EOF"},
+		"truncated report": {reportXMLPrefix + oneRowXML, "report is truncated"},
+		"encrypted zip":    {string(encrypted), "password-protected"},
+		"no domain":        {"<feedback></feedback>", "no policy domain"},
+		"no date range": {"<feedback><policy_published><domain>a.example</domain></policy_published></feedback>",
+			"no date range"},
+		"invalid time": {strings.Replace(reportXMLPrefix, "1764547200", "yesterday", 1) +
+			reportXMLSuffix, `invalid Unix time "yesterday"`},
+		"negative time": {strings.Replace(reportXMLPrefix, "1764547200", "-5", 1) + reportXMLSuffix,
+			`invalid Unix time "-5"`},
+		"end before begin": {strings.Replace(reportXMLPrefix, "1764633599", "5", 1) + reportXMLSuffix,
+			"before it begins"},
+		"HTML":       {"<!DOCTYPE html><html>", "root element is <html>"},
+		"plain text": {"hello\nworld", "parse message"},
 	} {
 		t.Run(name, func(t *testing.T) {
 			if _, err := authenticateAndRead([]byte(c.raw)); err == nil || !strings.Contains(err.Error(), c.want) {
@@ -79,23 +93,41 @@ func TestAuthenticateRequiresAlignedSignature(t *testing.T) {
 		authenticated bool
 		want          string // the address if authenticated, otherwise the reason
 	}{
-		"signed by author domain":         {signMessage(t, message("DMARC <a@Receiver.example>"), "receiver.example"), true, "a@receiver.example"},
-		"display name in unknown charset": {signMessage(t, message("=?iso-2022-jp?B?GyRC?= <a@receiver.example>"), "receiver.example"), true, "a@receiver.example"},
-		"signed by organizational domain": {signMessage(t, message("a@dmarc.receiver.example"), "receiver.example"), true, "a@dmarc.receiver.example"},
-		"also signed by a relay":          {signMessage(t, signMessage(t, message("a@receiver.example"), "receiver.example"), "relay.example"), true, "a@receiver.example"},
-		"mbox format":                     {append([]byte("From a@receiver.example Mon Dec  1 00:00:00 2025\n"), bytes.ReplaceAll(signMessage(t, message("a@receiver.example"), "receiver.example"), []byte("\r\n"), []byte("\n"))...), true, "a@receiver.example"},
-		"unsigned":                        {message("a@receiver.example"), false, "the message has no DKIM signature from receiver.example"},
-		"signed by unrelated domain":      {signMessage(t, message("a@receiver.example"), "thief.example"), false, "the message has no DKIM signature from receiver.example"},
-		"shares only a public suffix":     {signMessage(t, message("a@receiver.co.uk"), "thief.co.uk"), false, "the message has no DKIM signature from receiver.co.uk"},
-		"modified body":                   {bytes.Replace(signMessage(t, message("a@receiver.example"), "receiver.example"), []byte("customer"), []byte("Customer"), 1), false, "body hash did not verify"},
-		"missing key":                     {signMessage(t, message("a@gone.example"), "gone.example"), false, "no key for signature"},
-		"two From headers":                {append([]byte("From: b@receiver.example\r\n"), signMessage(t, message("a@receiver.example"), "receiver.example")...), false, "2 From: headers"},
-		"second From header disguised":    {append([]byte("From: b@receiver.example\r\n"), bytes.Replace(signMessage(t, message("a@receiver.example"), "receiver.example"), []byte("\r\nFrom:"), []byte("\r\nFrom :"), 1)...), false, "2 From: headers"},
-		"expensive folded header":         {append([]byte("X: y\r\n"+strings.Repeat(" \r\n", maxHeader)), signMessage(t, message("a@receiver.example"), "receiver.example")...), false, "oversized headers"},
-		"too many colons in header":       {append([]byte("X: "+strings.Repeat(":", maxColonsInHeader)+"\r\n"), signMessage(t, message("a@receiver.example"), "receiver.example")...), false, "too many headers"},
-		"too many empty lines":            {append(signMessage(t, message("a@receiver.example"), "receiver.example"), strings.Repeat("\n", maxConsecutiveNewlines+1)...), false, "thousands of empty lines"},
-		"no sender":                       {[]byte(body), false, "0 From: headers"},
-		"two addresses":                   {message("a@receiver.example, b@receiver.example"), false, "does not have exactly one address"},
+		"signed by author domain": {signMessage(t, message("DMARC <a@Receiver.example>"), "receiver.example"),
+			true, "a@receiver.example"},
+		"display name in unknown charset": {signMessage(t, message("=?iso-2022-jp?B?GyRC?= <a@receiver.example>"),
+			"receiver.example"), true, "a@receiver.example"},
+		"signed by organizational domain": {signMessage(t, message("a@dmarc.receiver.example"), "receiver.example"),
+			true, "a@dmarc.receiver.example"},
+		"also signed by a relay": {signMessage(t, signMessage(t, message("a@receiver.example"),
+			"receiver.example"), "relay.example"), true, "a@receiver.example"},
+		"mbox format": {append([]byte("From a@receiver.example Mon Dec  1 00:00:00 2025\n"),
+			bytes.ReplaceAll(signMessage(t, message("a@receiver.example"), "receiver.example"),
+				[]byte("\r\n"), []byte("\n"))...), true, "a@receiver.example"},
+		"unsigned": {message("a@receiver.example"),
+			false, "the message has no DKIM signature from receiver.example"},
+		"signed by unrelated domain": {signMessage(t, message("a@receiver.example"), "thief.example"),
+			false, "the message has no DKIM signature from receiver.example"},
+		"shares only a public suffix": {signMessage(t, message("a@receiver.co.uk"), "thief.co.uk"),
+			false, "the message has no DKIM signature from receiver.co.uk"},
+		"modified body": {bytes.Replace(signMessage(t, message("a@receiver.example"),
+			"receiver.example"), []byte("customer"), []byte("Customer"), 1), false, "body hash did not verify"},
+		"missing key": {signMessage(t, message("a@gone.example"), "gone.example"),
+			false, "no key for signature"},
+		"two From headers": {append([]byte("From: b@receiver.example\r\n"),
+			signMessage(t, message("a@receiver.example"), "receiver.example")...), false, "2 From: headers"},
+		"second From header disguised": {append([]byte("From: b@receiver.example\r\n"),
+			bytes.Replace(signMessage(t, message("a@receiver.example"), "receiver.example"),
+				[]byte("\r\nFrom:"), []byte("\r\nFrom :"), 1)...), false, "2 From: headers"},
+		"expensive folded header": {append([]byte("X: y\r\n"+strings.Repeat(" \r\n", maxHeader)),
+			signMessage(t, message("a@receiver.example"), "receiver.example")...), false, "oversized headers"},
+		"too many colons in header": {append([]byte("X: "+strings.Repeat(":", maxColonsInHeader)+"\r\n"),
+			signMessage(t, message("a@receiver.example"), "receiver.example")...), false, "too many headers"},
+		"too many empty lines": {append(signMessage(t, message("a@receiver.example"), "receiver.example"),
+			strings.Repeat("\n", maxConsecutiveNewlines+1)...), false, "thousands of empty lines"},
+		"no sender": {[]byte(body), false, "0 From: headers"},
+		"two addresses": {message("a@receiver.example, b@receiver.example"),
+			false, "does not have exactly one address"},
 	} {
 		t.Run(name, func(t *testing.T) {
 			report, err := authenticateAndRead(c.raw)
@@ -125,7 +157,8 @@ func TestAuthenticateRequiresAlignedSignature(t *testing.T) {
 
 // A few bytes from an attacker can decompress to gigabytes.
 func TestOnlyAuthenticatedReportsAreDecompressed(t *testing.T) {
-	compressed := "From: a@receiver.example\r\n\r\n" + string(encodePart(t, map[string][]byte{"x": []byte("no report")}, []string{"x", "gzip"}))
+	compressed := "From: a@receiver.example\r\n\r\n" +
+		string(encodePart(t, map[string][]byte{"x": []byte("no report")}, []string{"x", "gzip"}))
 	queries := 0
 	lookup := func(ctx context.Context, name string) ([]string, error) {
 		queries++
@@ -144,13 +177,18 @@ func TestOnlyAuthenticatedReportsAreDecompressed(t *testing.T) {
 		raw  []byte
 		want string
 	}{
-		"unsigned":                            {[]byte(compressed), "the message has no DKIM signature"},
-		"signed by unrelated domain":          {signMessage(t, []byte(compressed), "thief.example"), "the message has no DKIM signature"},
-		"modified":                            {append(signed[:len(signed):len(signed)], 'x'), "body hash did not verify"},
-		"bare file":                           {[]byte(compressed[strings.Index(compressed, "\x1f"):]), "the report is a bare file"},
-		"authenticated":                       {signed, "decompressed file is not XML"},
-		"a million headers":                   {[]byte(strings.Repeat("a:\r\n", 1_000_000)), "oversized headers"},
-		"a million headers in nested message": {signMessage(t, []byte("From: a@receiver.example\r\nContent-Type: message/rfc822\r\n\r\n"+strings.Repeat("a:\r\n", 1_000_000)), "receiver.example"), "more than 1024 KiB of headers"},
+		"unsigned": {[]byte(compressed), "the message has no DKIM signature"},
+		"signed by unrelated domain": {signMessage(t, []byte(compressed), "thief.example"),
+			"the message has no DKIM signature"},
+		"modified": {append(signed[:len(signed):len(signed)], 'x'),
+			"body hash did not verify"},
+		"bare file": {[]byte(compressed[strings.Index(compressed, "\x1f"):]),
+			"the report is a bare file"},
+		"authenticated":     {signed, "decompressed file is not XML"},
+		"a million headers": {[]byte(strings.Repeat("a:\r\n", 1_000_000)), "oversized headers"},
+		"a million headers in nested message": {signMessage(t,
+			[]byte("From: a@receiver.example\r\nContent-Type: message/rfc822\r\n\r\n"+
+				strings.Repeat("a:\r\n", 1_000_000)), "receiver.example"), "more than 1024 KiB of headers"},
 	} {
 		if got := read(c.raw); !strings.Contains(got, c.want) {
 			t.Errorf("%s: got %q, want %q in it", name, got, c.want)
@@ -160,14 +198,18 @@ func TestOnlyAuthenticatedReportsAreDecompressed(t *testing.T) {
 		t.Errorf("sent %d DNS queries, want 3, one per message with an aligned signature", queries)
 	}
 	wrapped := signMessage(t, []byte("From: mailbox@reports.example\r\nContent-Type: message/rfc822\r\n\r\nFrom: a@receiver.example\r\n\r\n"+reportXMLPrefix+reportXMLSuffix), "reports.example")
-	if report, err := readFirstReport(Authenticate(t.Context(), wrapped, fakeLookupTXT), wrapped, MaxReportSize); err != nil || report.Sender.Address != "mailbox@reports.example" || report.Domain != "customer.example" {
-		t.Errorf("ReadReports(nested message) = %+v, %v, want the report for customer.example from the outer sender", report, err)
+	if report, err := readFirstReport(Authenticate(t.Context(), wrapped, fakeLookupTXT), wrapped,
+		MaxReportSize); err != nil || report.Sender.Address != "mailbox@reports.example" ||
+		report.Domain != "customer.example" {
+		t.Errorf("ReadReports(nested message) = %+v, %v, want the report for customer.example from the outer sender",
+			report, err)
 	}
 }
 
 func TestPassingSignatureWinsForSameKey(t *testing.T) {
 	signature := "<dkim><domain>customer.example</domain><selector>s1</selector><result>%s</result></dkim>"
-	row := strings.Replace(oneRowXML, "</record>", "<auth_results>"+fmt.Sprintf(signature+signature+signature, "fail", "pass", "none")+"</auth_results></record>", 1)
+	row := strings.Replace(oneRowXML, "</record>", "<auth_results>"+
+		fmt.Sprintf(signature+signature+signature, "fail", "pass", "none")+"</auth_results></record>", 1)
 	report, err := authenticateAndRead([]byte(reportXMLPrefix + row + reportXMLSuffix))
 	if err != nil {
 		t.Fatal(err)
@@ -180,7 +222,8 @@ func TestPassingSignatureWinsForSameKey(t *testing.T) {
 // Receivers often fail to escape XML metacharacters in names and comments.
 func TestMalformedFreeTextDoesNotAffectCounts(t *testing.T) {
 	report := func(text string) string {
-		return "<feedback><report_metadata><org_name>" + text + "</org_name><email>" + text + "</email><extra_contact_info>" + text + "</extra_contact_info>" +
+		return "<feedback><report_metadata><org_name>" + text + "</org_name><email>" +
+			text + "</email><extra_contact_info>" + text + "</extra_contact_info>" +
 			"<report_id>1</report_id><date_range><begin>1764547200</begin><end>1764633599</end></date_range></report_metadata>" +
 			"<policy_published><domain>customer.example</domain></policy_published>" +
 			"<record><row><source_ip>192.0.2.1</source_ip><count>7</count><policy_evaluated><dkim>pass</dkim><reason><type>other</type><comment>" + text + "</comment></reason></policy_evaluated></row>" +
@@ -259,7 +302,8 @@ func FuzzRead(f *testing.F) {
 				t.Errorf("key %+v counts more than the total of %d messages", key, total)
 			}
 		}
-		for _, text := range []string{report.ID, report.Domain, report.Sender.Address, report.Sender.AuthFailureReason} {
+		for _, text := range []string{report.ID, report.Domain,
+			report.Sender.Address, report.Sender.AuthFailureReason} {
 			if strings.ContainsFunc(text, func(c rune) bool { return !unicode.IsPrint(c) }) {
 				t.Errorf("text %q contains non-printable characters", text)
 			}

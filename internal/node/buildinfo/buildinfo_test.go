@@ -19,12 +19,16 @@ func TestVersionIncludesReleaseCommitAndDate(t *testing.T) {
 		release, commit, date string
 		want                  string
 	}{
-		"make build":               {buildInfo("(devel)"), "v1.2.0", "4c88482f", "2026-12-19", "v1.2.0 commit 4c88482f of 2026-12-19 go1.26.8"},
-		"make build before a tag":  {buildInfo("(devel)"), "v0.0.0+7.g4c88482f", "4c88482f+changes", "2026-12-19", "v0.0.0+7.g4c88482f commit 4c88482f+changes of 2026-12-19 go1.26.8"},
-		"go install of a release":  {buildInfo("v1.2.0"), "", "", "", "v1.2.0 go1.26.8"},
-		"go build in a repository": {buildInfo("v1.2.1-0.20261219", "vcs.revision", "4c88482f", "vcs.time", "2026-12-19T20:00:00Z", "vcs.modified", "true"), "", "", "", "v1.2.1-0.20261219 commit 4c88482f+changes of 2026-12-19 go1.26.8"},
-		"go run without git":       {buildInfo("(devel)"), "", "", "", "(devel) go1.26.8"},
-		"nothing recorded":         {&debug.BuildInfo{}, "", "", "", "(devel)"},
+		"make build": {buildInfo("(devel)"), "v1.2.0", "4c88482f",
+			"2026-12-19", "v1.2.0 commit 4c88482f of 2026-12-19 go1.26.8"},
+		"make build before a tag": {buildInfo("(devel)"), "v0.0.0+7.g4c88482f", "4c88482f+changes",
+			"2026-12-19", "v0.0.0+7.g4c88482f commit 4c88482f+changes of 2026-12-19 go1.26.8"},
+		"go install of a release": {buildInfo("v1.2.0"), "", "", "", "v1.2.0 go1.26.8"},
+		"go build in a repository": {buildInfo("v1.2.1-0.20261219", "vcs.revision", "4c88482f", "vcs.time",
+			"2026-12-19T20:00:00Z", "vcs.modified", "true"), "", "", "",
+			"v1.2.1-0.20261219 commit 4c88482f+changes of 2026-12-19 go1.26.8"},
+		"go run without git": {buildInfo("(devel)"), "", "", "", "(devel) go1.26.8"},
+		"nothing recorded":   {&debug.BuildInfo{}, "", "", "", "(devel)"},
 	} {
 		if got := describeBuild(tt.info, tt.release, tt.commit, tt.date); got != tt.want {
 			t.Errorf("%s: describeBuild() = %q, want %q", name, got, tt.want)

@@ -32,7 +32,14 @@ func recordingTokenIssuer(issued *string) TokenIssuer {
 }
 
 func TestNewRejectsInvalidConfig(t *testing.T) {
-	good := Config{Issuer: "https://login.acme.test", ClientID: "authd", ClientSecret: "x", RedirectURL: testRedirectURL, RoleByGroup: map[string]string{"a": "admin"}, IssueToken: recordingTokenIssuer(new(string))}
+	good := Config{
+		Issuer:       "https://login.acme.test",
+		ClientID:     "authd",
+		ClientSecret: "x",
+		RedirectURL:  testRedirectURL,
+		RoleByGroup:  map[string]string{"a": "admin"},
+		IssueToken:   recordingTokenIssuer(new(string)),
+	}
 	if _, err := New(good); err != nil {
 		t.Fatal(err)
 	}
@@ -90,7 +97,13 @@ func startProvider(t *testing.T) *fakeIdentityProvider {
 	}
 	mux := http.NewServeMux()
 	mux.HandleFunc("GET /.well-known/openid-configuration", func(w http.ResponseWriter, _ *http.Request) {
-		metadata := map[string]any{"issuer": p.url, "authorization_endpoint": p.url + "/auth", "token_endpoint": p.url + "/token", "jwks_uri": p.url + "/keys", "id_token_signing_alg_values_supported": []string{"RS256"}}
+		metadata := map[string]any{
+			"issuer":                                p.url,
+			"authorization_endpoint":                p.url + "/auth",
+			"token_endpoint":                        p.url + "/token",
+			"jwks_uri":                              p.url + "/keys",
+			"id_token_signing_alg_values_supported": []string{"RS256"},
+		}
 		if p.userInfo != nil {
 			metadata["userinfo_endpoint"] = p.url + "/info"
 		}
@@ -98,7 +111,11 @@ func startProvider(t *testing.T) *fakeIdentityProvider {
 	})
 	encode := base64.RawURLEncoding.EncodeToString
 	mux.HandleFunc("GET /keys", func(w http.ResponseWriter, _ *http.Request) {
-		reply(w, map[string]any{"keys": []any{map[string]string{"kty": "RSA", "use": "sig", "alg": "RS256", "n": encode(key.N.Bytes()), "e": "AQAB"}}})
+		reply(w, map[string]any{
+			"keys": []any{
+				map[string]string{"kty": "RSA", "use": "sig", "alg": "RS256", "n": encode(key.N.Bytes()), "e": "AQAB"},
+			},
+		})
 	})
 	mux.HandleFunc("GET /info", func(w http.ResponseWriter, _ *http.Request) {
 		claims := maps.Clone(p.userInfo)
@@ -107,7 +124,14 @@ func startProvider(t *testing.T) *fakeIdentityProvider {
 	})
 	mux.HandleFunc("POST /token", func(w http.ResponseWriter, _ *http.Request) {
 		claims := maps.Clone(p.tokenClaims)
-		maps.Copy(claims, map[string]any{"iss": p.url, "aud": "authd", "sub": "7", "nonce": p.nonce, "iat": time.Now().Unix(), "exp": time.Now().Add(time.Minute).Unix()})
+		maps.Copy(claims, map[string]any{
+			"iss":   p.url,
+			"aud":   "authd",
+			"sub":   "7",
+			"nonce": p.nonce,
+			"iat":   time.Now().Unix(),
+			"exp":   time.Now().Add(time.Minute).Unix(),
+		})
 		body, err := json.Marshal(claims)
 		if err != nil {
 			t.Error(err)
@@ -118,7 +142,11 @@ func startProvider(t *testing.T) *fakeIdentityProvider {
 		if err != nil {
 			t.Error(err)
 		}
-		reply(w, map[string]any{"access_token": "a", "token_type": "Bearer", "id_token": text + "." + encode(signature)})
+		reply(w, map[string]any{
+			"access_token": "a",
+			"token_type":   "Bearer",
+			"id_token":     text + "." + encode(signature),
+		})
 	})
 	server := httptest.NewServer(mux)
 	t.Cleanup(server.Close)
@@ -129,7 +157,15 @@ func startProvider(t *testing.T) *fakeIdentityProvider {
 // logIn performs a complete login and returns the user and scope for which a token was issued.
 func (p *fakeIdentityProvider) logIn(groups map[string]string, claim string) (granted string, err error) {
 	p.Helper()
-	rp, err := New(Config{Issuer: p.url, ClientID: "authd", ClientSecret: "x", RedirectURL: testRedirectURL, RoleByGroup: groups, GroupsClaim: claim, IssueToken: recordingTokenIssuer(&granted)})
+	rp, err := New(Config{
+		Issuer:       p.url,
+		ClientID:     "authd",
+		ClientSecret: "x",
+		RedirectURL:  testRedirectURL,
+		RoleByGroup:  groups,
+		GroupsClaim:  claim,
+		IssueToken:   recordingTokenIssuer(&granted),
+	})
 	if err != nil {
 		p.Fatal(err)
 	}
@@ -161,24 +197,76 @@ func TestGroupClaimsOfCommonProviders(t *testing.T) {
 		want                  string // the scope, or else the message for the user
 		log                   string // additional text in the logged error
 	}{
-		"Keycloak":                       {tokenClaims: claimSet{"groups": list("/staff", "/dns-admins")}, want: "admin"},
-		"Keycloak, the path configured":  {tokenClaims: claimSet{"groups": list("/staff/dns")}, groups: map[string]string{"/staff/dns": "staff"}, want: "staff"},
+		"Keycloak": {
+			tokenClaims: claimSet{"groups": list("/staff", "/dns-admins")},
+			want:        "admin",
+		},
+		"Keycloak, the path configured": {
+			tokenClaims: claimSet{"groups": list("/staff/dns")},
+			groups:      map[string]string{"/staff/dns": "staff"},
+			want:        "staff",
+		},
 		"Keycloak without the full path": {tokenClaims: claimSet{"groups": list("staff", "dns-admins")}, want: "admin"},
-		"nested group with the same name": {tokenClaims: claimSet{"groups": list("/sales/dns-admins")},
-			want: `None of your groups has access to this console. According to your identity provider, you are in "/sales/dns-admins".`, log: `web.oidc.group_roles lists only "dns-admins"`},
-		"Entra": {tokenClaims: claimSet{"groups": list(admins)}, groups: map[string]string{admins: "staff"}, want: "staff"},
-		"Entra, too many groups": {tokenClaims: claimSet{"_claim_names": claimSet{"groups": "src1"}, "_claim_sources": claimSet{"src1": claimSet{"endpoint": "https://graph.example/"}}}, userInfo: claimSet{},
-			want: "because you are in too many", log: "Groups assigned to the application"},
-		"Entra, too many groups, in a short token": {tokenClaims: claimSet{"hasgroups": true}, want: "because you are in too many", log: "Groups assigned to the application"},
-		"Entra, roles of the application":          {tokenClaims: claimSet{"hasgroups": true, "roles": list("dns-admins")}, claim: "roles", want: "admin"},
-		"groups only in UserInfo":                  {tokenClaims: claimSet{}, userInfo: claimSet{"groups": list("dns-admins")}, want: "admin"},
-		"single group as a string":                 {tokenClaims: claimSet{"groups": "dns-admins"}, want: "admin"},
-		"no groups are sent": {tokenClaims: claimSet{"email": "ada@acme.test"}, userInfo: claimSet{"name": "Ada"}, want: "did not send your groups",
-			log: `did not send claim "groups", only "aud", "email", "exp", "iat", "iss", "name", "nonce", "sub"`},
-		"groups are numbers":           {tokenClaims: claimSet{"groups": list(7)}, want: "unsupported format", log: `claim "groups" is not a list of names: "[7]"`},
-		"null":                         {tokenClaims: claimSet{"groups": nil}, want: "You are not a member of any group. Ask"},
-		"user without groups":          {tokenClaims: claimSet{"groups": []any{}}, want: "You are not a member of any group. Ask"},
-		"UserInfo for another subject": {tokenClaims: claimSet{}, userInfo: claimSet{"groups": list("dns-admins"), "sub": "8"}, want: "did not send your groups", log: "did not send claim"},
+		"nested group with the same name": {
+			tokenClaims: claimSet{"groups": list("/sales/dns-admins")},
+			want:        `None of your groups has access to this console. According to your identity provider, you are in "/sales/dns-admins".`,
+			log:         `web.oidc.group_roles lists only "dns-admins"`,
+		},
+		"Entra": {
+			tokenClaims: claimSet{"groups": list(admins)},
+			groups:      map[string]string{admins: "staff"},
+			want:        "staff",
+		},
+		"Entra, too many groups": {
+			tokenClaims: claimSet{
+				"_claim_names":   claimSet{"groups": "src1"},
+				"_claim_sources": claimSet{"src1": claimSet{"endpoint": "https://graph.example/"}},
+			},
+			userInfo: claimSet{},
+			want:     "because you are in too many",
+			log:      "Groups assigned to the application",
+		},
+		"Entra, too many groups, in a short token": {
+			tokenClaims: claimSet{"hasgroups": true},
+			want:        "because you are in too many",
+			log:         "Groups assigned to the application",
+		},
+		"Entra, roles of the application": {
+			tokenClaims: claimSet{"hasgroups": true, "roles": list("dns-admins")},
+			claim:       "roles",
+			want:        "admin",
+		},
+		"groups only in UserInfo": {
+			tokenClaims: claimSet{},
+			userInfo:    claimSet{"groups": list("dns-admins")},
+			want:        "admin",
+		},
+		"single group as a string": {tokenClaims: claimSet{"groups": "dns-admins"}, want: "admin"},
+		"no groups are sent": {
+			tokenClaims: claimSet{"email": "ada@acme.test"},
+			userInfo:    claimSet{"name": "Ada"},
+			want:        "did not send your groups",
+			log:         `did not send claim "groups", only "aud", "email", "exp", "iat", "iss", "name", "nonce", "sub"`,
+		},
+		"groups are numbers": {
+			tokenClaims: claimSet{"groups": list(7)},
+			want:        "unsupported format",
+			log:         `claim "groups" is not a list of names: "[7]"`,
+		},
+		"null": {
+			tokenClaims: claimSet{"groups": nil},
+			want:        "You are not a member of any group. Ask",
+		},
+		"user without groups": {
+			tokenClaims: claimSet{"groups": []any{}},
+			want:        "You are not a member of any group. Ask",
+		},
+		"UserInfo for another subject": {
+			tokenClaims: claimSet{},
+			userInfo:    claimSet{"groups": list("dns-admins"), "sub": "8"},
+			want:        "did not send your groups",
+			log:         "did not send claim",
+		},
 	} {
 		t.Run(name, func(t *testing.T) {
 			p := startProvider(t)

@@ -24,7 +24,9 @@ func TestEveryLanguageHasAllTemplates(t *testing.T) {
 			}
 			// A translation must keep the split into problem and remedy, and a value to copy must
 			// stay at the end.
-			if want := English().templates[code]; strings.Count(text, "\n") != strings.Count(want, "\n") || strings.HasSuffix(want, "{value}") != strings.HasSuffix(text, "{value}") {
+			want := English().templates[code]
+			if strings.Count(text, "\n") != strings.Count(want, "\n") ||
+				strings.HasSuffix(want, "{value}") != strings.HasSuffix(text, "{value}") {
 				t.Errorf("%s.json: template %q = %q, want the same structure as in English", l.Tag, code, text)
 			}
 		}
@@ -64,11 +66,14 @@ func TestLoadCustomTranslations(t *testing.T) {
 		"new language":          {"nl.json", `{"language":"Nederlands","done":"Klaar!"}`, ""},
 		"lowercase tag":         {"pt-br.json", `{"done":"Geschafft!"}`, ""},
 		"a script and a region": {"sr-Latn-RS.json", `{"done":"Klaar!"}`, ""},
-		"an underscore":         {"pt_BR.json", `{"done":"Pronto!"}`, "pt_BR.json: invalid language tag: rename the file to pt-BR.json"},
-		"invalid tag":           {"deutsch.json", `{"done":"Geschafft!"}`, "deutsch.json: invalid language tag: name the file like de.json"},
-		"a code with a typo":    {"de.json", `{"doen":"Geschafft!"}`, `de.json has the code "doen"`},
-		"missing placeholder":   {"de.json", `{"title":"{platform} sendet"}`, "must have the placeholders {domain} {platform}"},
-		"invalid JSON":          {"de.json", `{"done":`, "parse translations for language de"},
+		"an underscore": {"pt_BR.json", `{"done":"Pronto!"}`,
+			"pt_BR.json: invalid language tag: rename the file to pt-BR.json"},
+		"invalid tag": {"deutsch.json", `{"done":"Geschafft!"}`,
+			"deutsch.json: invalid language tag: name the file like de.json"},
+		"a code with a typo": {"de.json", `{"doen":"Geschafft!"}`, `de.json has the code "doen"`},
+		"missing placeholder": {"de.json", `{"title":"{platform} sendet"}`,
+			"must have the placeholders {domain} {platform}"},
+		"invalid JSON": {"de.json", `{"done":`, "parse translations for language de"},
 	} {
 		dir := t.TempDir()
 		if err := os.WriteFile(filepath.Join(dir, tt.file), []byte(tt.text), 0o600); err != nil {
@@ -129,7 +134,10 @@ func TestLoadSkipsOnlyInvalidTemplates(t *testing.T) {
 		t.Fatal(err)
 	}
 	for _, tt := range []struct{ tag, code, want string }{
-		{"de", "done", "Geschafft!"}, {"nl", "done", "Klaar!"}, {"de", "title", builtin.Find("de").Template("title")}, {"fr", "done", builtin.Find("fr").Template("done")},
+		{"de", "done", "Geschafft!"},
+		{"nl", "done", "Klaar!"},
+		{"de", "title", builtin.Find("de").Template("title")},
+		{"fr", "done", builtin.Find("fr").Template("done")},
 	} {
 		if got := c.Find(tt.tag).Template(tt.code); got != tt.want {
 			t.Errorf("%s: Template(%q) = %q, want %q", tt.tag, tt.code, got, tt.want)

@@ -8,7 +8,8 @@ func TestMessageExpandsPlaceholdersOnce(t *testing.T) {
 		t.Errorf("Text = %q, want %q", m.Text, want)
 	}
 	problem, remedy := English().FormatProblemAndRemedy(m)
-	if problem != "The value {value} is not complete, or from an earlier setup." || remedy != "Change it to ns1.example" {
+	if problem != "The value {value} is not complete, or from an earlier setup." ||
+		remedy != "Change it to ns1.example" {
 		t.Errorf("FormatProblemAndRemedy() = %q, %q, want the text split before its last sentence", problem, remedy)
 	}
 }

@@ -52,7 +52,11 @@ func pageAsAdmin(t *testing.T, responses map[string]any, path, zone string) *htm
 
 func TestPagesUseBrowserTimeZone(t *testing.T) {
 	added := time.Date(2026, 12, 17, 23, 30, 0, 0, time.UTC)
-	responses := map[string]any{"GET /v1/audit": api.AuditPage{Items: []api.Event{{Seq: 1, Time: added, Type: "tenant.added", Data: []byte(`{"id":"acme"}`)}}}}
+	responses := map[string]any{
+		"GET /v1/audit": api.AuditPage{
+			Items: []api.Event{{Seq: 1, Time: added, Type: "tenant.added", Data: []byte(`{"id":"acme"}`)}},
+		},
+	}
 	for zone, want := range map[string][2]string{
 		"":              {"17 Dec, 23:30", "All times are UTC."},
 		"Europe/Berlin": {"18 Dec, 00:30", "Times are local (Europe/Berlin)."},
@@ -80,7 +84,8 @@ func TestAuditFilterUsesBrowserTimeZone(t *testing.T) {
 		t.Fatal(err)
 	}
 	f, err := parseAuditFilter(url.Values{"since": {"2026-12-18"}, "until": {"2026-12-18"}}, berlin)
-	if err != nil || webui.ISOTime(f.Since) != "2026-12-17T23:00:00Z" || webui.ISOTime(f.Until) != "2026-12-18T23:00:00Z" {
+	if err != nil || webui.ISOTime(f.Since) != "2026-12-17T23:00:00Z" ||
+		webui.ISOTime(f.Until) != "2026-12-18T23:00:00Z" {
 		t.Errorf("parseAuditFilter() = %s to %s, %v, want 2026-12-18 in Berlin", f.Since, f.Until, err)
 	}
 }

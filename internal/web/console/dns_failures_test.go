@@ -23,7 +23,14 @@ func TestFindDNSFailures(t *testing.T) {
 		if err != nil {
 			t.Fatal(err)
 		}
-		events = append(events, api.Event{Time: webuitest.Now().Add(-time.Duration(hoursAgo) * time.Hour), Type: eventType, Domain: domain, DomainID: domain, Actor: "dns-checks", Data: data})
+		events = append(events, api.Event{
+			Time:     webuitest.Now().Add(-time.Duration(hoursAgo) * time.Hour),
+			Type:     eventType,
+			Domain:   domain,
+			DomainID: domain,
+			Actor:    "dns-checks",
+			Data:     data,
+		})
 	}
 	addEvent(1, "back", api.StatusReady)
 	addEvent(2, "twice", api.StatusNeedsOperator, "outbound_dns_blocked")

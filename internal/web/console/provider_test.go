@@ -55,7 +55,8 @@ func TestForgedSSOLoginsAreRateLimited(t *testing.T) {
 		return w
 	}
 	for range 100 {
-		if w := webuitest.Browse(server, "/login/account", nil); w.Code != http.StatusSeeOther && w.Code != http.StatusTooManyRequests {
+		w := webuitest.Browse(server, "/login/account", nil)
+		if w.Code != http.StatusSeeOther && w.Code != http.StatusTooManyRequests {
 			t.Fatalf("GET /login/account = %d %s, want 303 or 429", w.Code, w.Body)
 		}
 		callback()

@@ -27,7 +27,8 @@ func TestUnreplicatedLogoutWarnsUser(t *testing.T) {
 	if err != nil {
 		t.Fatal(err)
 	}
-	r = httptest.NewRequest(http.MethodPost, "https://setup.acme.example/logout", strings.NewReader(url.Values{"csrf": {s.csrfToken}}.Encode()))
+	r = httptest.NewRequest(http.MethodPost, "https://setup.acme.example/logout",
+		strings.NewReader(url.Values{"csrf": {s.csrfToken}}.Encode()))
 	r.Header.Set("Content-Type", "application/x-www-form-urlencoded")
 	r.AddCookie(cookie)
 	w = httptest.NewRecorder()
@@ -46,7 +47,8 @@ func TestSessionIDIgnoresBase64Variants(t *testing.T) {
 	h := newConsole(t, &webuitest.FakeAPI{})
 	for _, token := range []string{"authd_x", "authd_xy", "authd_xyz"} {
 		w := httptest.NewRecorder()
-		if err := h.startSession(w, httptest.NewRequest(http.MethodPost, "https://setup.acme.example/login", nil), token); err != nil {
+		if err := h.startSession(w,
+			httptest.NewRequest(http.MethodPost, "https://setup.acme.example/login", nil), token); err != nil {
 			t.Fatal(err)
 		}
 		cookie := w.Result().Cookies()[0].Value

@@ -25,12 +25,23 @@ import (
 
 const testDomainID = "5yga6p4qinol7qu4nyp72ou2bu"
 
-var acmePlatform = Platform{ProviderID: "acme.example", Name: "Acme", KeyDomain: "p-dns.test", RedirectHost: "setup.acme.example"}
+var acmePlatform = Platform{
+	ProviderID:   "acme.example",
+	Name:         "Acme",
+	KeyDomain:    "p-dns.test",
+	RedirectHost: "setup.acme.example",
+}
 
 func delegatedDomain(domain string) api.Domain {
 	d := api.Domain{Name: domain, Mode: api.ModeDelegated, ID: testDomainID}
 	for _, server := range []string{"ns1", "ns2"} {
-		d.Records = append(d.Records, api.Record{Name: domain, Type: "NS", Value: testDomainID + "." + server + ".p-dns.test.", TTL: 3600, Purpose: api.PurposeDelegation})
+		d.Records = append(d.Records, api.Record{
+			Name:    domain,
+			Type:    "NS",
+			Value:   testDomainID + "." + server + ".p-dns.test.",
+			TTL:     3600,
+			Purpose: api.PurposeDelegation,
+		})
 	}
 	return d
 }
@@ -39,9 +50,18 @@ func cnameDomain(domain string) api.Domain {
 	d := api.Domain{Name: domain, Mode: api.ModeCNAME, ID: testDomainID}
 	suffix := "-" + strings.ReplaceAll(domain, ".", "")[:4] // differs for each customer
 	for name, target := range map[string]string{
-		"acme1" + suffix + "._domainkey": "k1." + testDomainID + ".dkim", "acme3" + suffix + "._domainkey": "k3." + testDomainID + ".dkim", "acme-bounce" + suffix: testDomainID + ".bounce", "links" + suffix: testDomainID + ".click",
+		"acme1" + suffix + "._domainkey": "k1." + testDomainID + ".dkim",
+		"acme3" + suffix + "._domainkey": "k3." + testDomainID + ".dkim",
+		"acme-bounce" + suffix:           testDomainID + ".bounce",
+		"links" + suffix:                 testDomainID + ".click",
 	} {
-		d.Records = append(d.Records, api.Record{Name: name + "." + domain, Type: "CNAME", Value: target + ".p-dns.test.", TTL: 3600, Purpose: api.PurposeDKIM})
+		d.Records = append(d.Records, api.Record{
+			Name:    name + "." + domain,
+			Type:    "CNAME",
+			Value:   target + ".p-dns.test.",
+			TTL:     3600,
+			Purpose: api.PurposeDKIM,
+		})
 	}
 	slices.SortFunc(d.Records, func(a, b api.Record) int { return strings.Compare(a.Name, b.Name) })
 	return d
@@ -81,20 +101,31 @@ func newFixture(t *testing.T, zone string) *fixture {
 		t.Fatal(err)
 	}
 	slices.Reverse(key) // DNS does not preserve order
-	w.txtByName = map[string][]string{"_domainconnect." + zone: {strings.TrimPrefix(s.URL, "http://")}, "_dck1.p-dns.test": append(key, "v=spf1 -all")}
+	w.txtByName = map[string][]string{
+		"_domainconnect." + zone: {strings.TrimPrefix(s.URL, "http://")},
+		"_dck1.p-dns.test":       append(key, "v=spf1 -all"),
+	}
 	txt := func(_ context.Context, name string) ([]string, error) { return w.txtByName[name], nil }
 	w.FakeProvider = &FakeProvider{
 		Name: "Example DNS", URL: s.URL, Zone: zone, LookupTXT: txt,
 		LookupTemplate: func(_ context.Context, path string) (api.DomainConnectTemplate, bool) {
-			i := slices.IndexFunc(w.templates, func(t api.DomainConnectTemplate) bool { return TemplatePath(t) == path })
+			i := slices.IndexFunc(w.templates, func(t api.DomainConnectTemplate) bool {
+				return TemplatePath(t) == path
+			})
 			if i < 0 {
 				return api.DomainConnectTemplate{}, false
 			}
 			return w.templates[i], true
 		},
-		AddRecords: func(records []api.Record) error { w.zoneRecords = MergeRecords(w.zoneRecords, records); return nil },
+		AddRecords: func(records []api.Record) error {
+			w.zoneRecords = MergeRecords(w.zoneRecords, records)
+			return nil
+		},
 	}
-	w.finder, err = NewFinder(Config{LookupTXT: txt, AllowedNetworks: []netip.Prefix{netip.MustParsePrefix("127.0.0.0/8")}})
+	w.finder, err = NewFinder(Config{
+		LookupTXT:       txt,
+		AllowedNetworks: []netip.Prefix{netip.MustParsePrefix("127.0.0.0/8")},
+	})
 	if err != nil {
 		t.Fatal(err)
 	}
@@ -141,9 +172,14 @@ func submitConsent(t *testing.T, link, button string) (status int, location stri
 }
 
 func TestProviderAddsRequiredRecords(t *testing.T) {
-	for _, d := range []api.Domain{delegatedDomain("send.initech.example"), delegatedDomain("send.shop.initech.example"), cnameDomain("initech.example"), cnameDomain("news.initech.example")} {
+	for _, d := range []api.Domain{delegatedDomain("send.initech.example"),
+		delegatedDomain("send.shop.initech.example"),
+		cnameDomain("initech.example"), cnameDomain("news.initech.example")} {
 		w := newFixture(t, "initech.example")
-		w.zoneRecords = []api.Record{{Name: "www.initech.example", Type: "A", Value: "192.0.2.80"}, {Name: "x." + d.Records[0].Name, Type: "TXT", Value: "old"}}
+		w.zoneRecords = []api.Record{
+			{Name: "www.initech.example", Type: "A", Value: "192.0.2.80"},
+			{Name: "x." + d.Records[0].Name, Type: "TXT", Value: "old"},
+		}
 		kept := len(w.zoneRecords)
 		if d.Mode == api.ModeDelegated {
 			kept-- // the delegation removes the record below it
@@ -163,7 +199,8 @@ func TestProviderAddsRequiredRecords(t *testing.T) {
 			t.Errorf("%s: declining leads to %s, want access_denied and user_cancel", d.Name, location)
 		}
 		if status, location = submitConsent(t, link, "yes"); status != http.StatusSeeOther || location != redirectURI {
-			t.Errorf("%s: after approving, got status %d, location %s, want 303, %s", d.Name, status, location, redirectURI)
+			t.Errorf("%s: after approving, got status %d, location %s, want 303, %s",
+				d.Name, status, location, redirectURI)
 		}
 		if got, want := formatRecords(w.zoneRecords[kept:]), formatRecords(d.Records); !slices.Equal(got, want) {
 			t.Errorf("%s: the provider added\n%s\nwant\n%s", d.Name, strings.Join(got, "\n"), strings.Join(want, "\n"))
@@ -217,7 +254,11 @@ func TestConsentPageNamesSendingAccount(t *testing.T) {
 	if err != nil || !strings.Contains(string(page), "Acme, for Initech, asks to change initech.example") {
 		t.Errorf("read error %v, consent page:\n%s\nwant it to name the platform, account and zone", err, page)
 	}
-	for name, account := range map[string]string{"none": "", "spaces alone": " \t", "invisible characters": "\u200b\u202e"} {
+	for name, account := range map[string]string{
+		"none":                 "",
+		"spaces alone":         " \t",
+		"invisible characters": "\u200b\u202e",
+	} {
 		a, err := NewApplyRequest(acmePlatform, account, delegatedDomain("send.initech.example"), w.Zone)
 		if err != nil {
 			t.Fatal(err)
@@ -249,12 +290,14 @@ func TestDomainsWithSameNamesShareTemplate(t *testing.T) {
 		t.Errorf("second application = %+v, want the host news and the ID %s", second, d.ID)
 	}
 	d.Records[0].Name = "x" + d.Records[0].Name
-	if third, err := NewApplyRequest(acmePlatform, "Initech", d, "globex.example"); err != nil || third.Template.ServiceID == first.Template.ServiceID {
+	if third, err := NewApplyRequest(acmePlatform, "Initech", d, "globex.example"); err != nil ||
+		third.Template.ServiceID == first.Template.ServiceID {
 		t.Errorf("with different record names, got the same service ID or error %v, want a new ID", err)
 	}
 	moved := acmePlatform
 	moved.KeyDomain = "p2-dns.test"
-	if third, err := NewApplyRequest(moved, "Initech", cnameDomain("initech.example"), "initech.example"); err != nil || third.Template.ServiceID == first.Template.ServiceID {
+	if third, err := NewApplyRequest(moved, "Initech", cnameDomain("initech.example"), "initech.example"); err != nil ||
+		third.Template.ServiceID == first.Template.ServiceID {
 		t.Errorf("with a different KeyDomain, got the same service ID or error %v, want a new ID", err)
 	}
 	imported := cnameDomain("initech.example")
@@ -266,7 +309,8 @@ func TestDomainsWithSameNamesShareTemplate(t *testing.T) {
 		"the whole zone":     {delegatedDomain("initech.example"), "initech.example"},
 		"an imported target": {imported, "initech.example"},
 		"another zone":       {cnameDomain("initech.example"), "globex.example"},
-		"no records":         {api.Domain{Name: "initech.example", Mode: api.ModeCNAME, ID: testDomainID}, "initech.example"},
+		"no records": {api.Domain{Name: "initech.example", Mode: api.ModeCNAME, ID: testDomainID},
+			"initech.example"},
 	} {
 		if a, err := NewApplyRequest(acmePlatform, "Initech", c.domain, c.zone); err == nil {
 			t.Errorf("%s: NewApplyRequest() = %+v, want an error", name, a)
@@ -308,9 +352,12 @@ func TestTemplatesFollowPublicRepositoryRules(t *testing.T) {
 			}
 		}
 		idPattern := regexp.MustCompile(`^[-._0-9A-Za-z]{1,64}$`)
-		rule(idPattern.MatchString(x.ProviderID) && idPattern.MatchString(x.ServiceID), "IDs have plain characters, at most 64")
-		rule(x.ProviderName != "" && len(x.ProviderName) <= 64 && x.ServiceName != "" && !strings.Contains(x.ProviderName+x.ServiceName, "%"), "names are present and contain no variables")
-		rule(a.Template.FileName() == strings.ToLower(x.ProviderID+"."+x.ServiceID+".json"), "the file is providerId.serviceId.json")
+		rule(idPattern.MatchString(x.ProviderID) &&
+			idPattern.MatchString(x.ServiceID), "IDs have plain characters, at most 64")
+		rule(x.ProviderName != "" && len(x.ProviderName) <= 64 && x.ServiceName != "" &&
+			!strings.Contains(x.ProviderName+x.ServiceName, "%"), "names are present and contain no variables")
+		rule(a.Template.FileName() == strings.ToLower(x.ProviderID+"."+x.ServiceID+".json"),
+			"the file is providerId.serviceId.json")
 		rule(x.Version > 0, "the version is positive")
 		rule(x.SyncPubKeyDomain != "" && !x.WarnPhishing, "links are signed")
 		rule(x.SyncRedirectDomain != "" && !strings.Contains(x.SyncRedirectDomain, " "), "the redirect domain is valid")
@@ -321,8 +368,10 @@ func TestTemplatesFollowPublicRepositoryRules(t *testing.T) {
 			host := r["host"].(string)
 			points := r["pointsTo"].(string)
 			rule(r["type"] == "NS" || r["type"] == "CNAME", "records are NS or CNAME")
-			rule(host != "" && host != "@" && !strings.HasPrefix(host, "%"), "hosts are subdomains that start with fixed text")
-			rule(regexp.MustCompile(`^([a-z0-9-]+\.|%id%\.)+[a-z0-9-]+$`).MatchString(points) && strings.Count(points, "%") == 2, "targets have exactly one variable")
+			rule(host != "" && host != "@" &&
+				!strings.HasPrefix(host, "%"), "hosts are subdomains that start with fixed text")
+			rule(regexp.MustCompile(`^([a-z0-9-]+\.|%id%\.)+[a-z0-9-]+$`).MatchString(points) &&
+				strings.Count(points, "%") == 2, "targets have exactly one variable")
 			rule(r["ttl"].(float64) > 0, "the TTL is positive")
 			rule(len(r) == 4, "records have no other properties")
 			for _, before := range x.Records[:i] {
@@ -330,7 +379,8 @@ func TestTemplatesFollowPublicRepositoryRules(t *testing.T) {
 				rule(before["host"] != host || r["type"] == "NS", "a CNAME is the only record at its name")
 			}
 			for label := range strings.SplitSeq(host, ".") {
-				rule(!strings.Contains(label, "_") || label == "_domainkey" || label == "_dmarc", "underscores appear only in registered labels")
+				rule(!strings.Contains(label, "_") || label == "_domainkey" ||
+					label == "_dmarc", "underscores appear only in registered labels")
 			}
 		}
 	}
@@ -351,7 +401,10 @@ func TestDiscoveryRejectsInvalidResponses(t *testing.T) {
 	var answer []string
 	var lookupErr error
 	loopback := []netip.Prefix{netip.MustParsePrefix("127.0.0.0/8")}
-	f, err := NewFinder(Config{LookupTXT: func(context.Context, string) ([]string, error) { return answer, lookupErr }, AllowedNetworks: loopback})
+	f, err := NewFinder(Config{
+		LookupTXT:       func(context.Context, string) ([]string, error) { return answer, lookupErr },
+		AllowedNetworks: loopback,
+	})
 	if err != nil {
 		t.Fatal(err)
 	}
@@ -361,20 +414,22 @@ func TestDiscoveryRejectsInvalidResponses(t *testing.T) {
 		status          int
 		unsupported, ok bool
 	}{
-		"good":                  {host, good, 200, false, true},
-		"no record":             {"", "", 200, true, false},
-		"a former provider":     {host, "", 404, true, false},
-		"only OAuth":            {host, `{"providerName":"x","urlAPI":"https://api.dns.example"}`, 200, true, false},
-		"server error":          {host, "", 500, false, false},
-		"a redirect":            {host, "", 302, false, false},
-		"no JSON":               {host, "<html>", 200, false, false},
-		"oversized response":    {host, `{"providerName":"` + strings.Repeat("x", maxResponseSize), 200, false, false},
-		"javascript URL":        {host, strings.Replace(good, "https://ux", "javascript://ux", 1), 200, false, false},
-		"plain HTTP":            {host, strings.Replace(good, "https://api", "http://api", 1), 200, false, false},
-		"a private address":     {host, strings.Replace(good, "api.dns.example", "10.0.0.1", 1), 200, false, false},
-		"a name without a dot":  {host, strings.Replace(good, "api.dns.example", "metadata", 1), 200, false, false},
-		"another port":          {host, strings.Replace(good, "api.dns.example", "api.dns.example:22", 1), 200, false, false},
-		"credentials in URL":    {host, strings.Replace(good, "api.dns.example", "me:secret@api.dns.example", 1), 200, false, false},
+		"good":                 {host, good, 200, false, true},
+		"no record":            {"", "", 200, true, false},
+		"a former provider":    {host, "", 404, true, false},
+		"only OAuth":           {host, `{"providerName":"x","urlAPI":"https://api.dns.example"}`, 200, true, false},
+		"server error":         {host, "", 500, false, false},
+		"a redirect":           {host, "", 302, false, false},
+		"no JSON":              {host, "<html>", 200, false, false},
+		"oversized response":   {host, `{"providerName":"` + strings.Repeat("x", maxResponseSize), 200, false, false},
+		"javascript URL":       {host, strings.Replace(good, "https://ux", "javascript://ux", 1), 200, false, false},
+		"plain HTTP":           {host, strings.Replace(good, "https://api", "http://api", 1), 200, false, false},
+		"a private address":    {host, strings.Replace(good, "api.dns.example", "10.0.0.1", 1), 200, false, false},
+		"a name without a dot": {host, strings.Replace(good, "api.dns.example", "metadata", 1), 200, false, false},
+		"another port": {host,
+			strings.Replace(good, "api.dns.example", "api.dns.example:22", 1), 200, false, false},
+		"credentials in URL": {host,
+			strings.Replace(good, "api.dns.example", "me:secret@api.dns.example", 1), 200, false, false},
 		"record is not a URL":   {"a b\x00", "", 200, false, false},
 		"a record with a query": {host + "/?x=", good, 200, false, false},
 	} {
@@ -386,7 +441,8 @@ func TestDiscoveryRejectsInvalidResponses(t *testing.T) {
 		}
 		got, err := f.DiscoverSettings(t.Context(), "initech.example")
 		if errors.Is(err, ErrNotSupported) != c.unsupported || (err == nil) != c.ok {
-			t.Errorf("%s: DiscoverSettings() = %+v, %v, want success = %t, ErrNotSupported = %t", name, got, err, c.ok, c.unsupported)
+			t.Errorf("%s: DiscoverSettings() = %+v, %v, want success = %t, ErrNotSupported = %t",
+				name, got, err, c.ok, c.unsupported)
 		}
 		if c.ok && (got.Name != "Example DNS" || got.SyncUXURL != "https://ux.dns.example/x") {
 			t.Errorf("%s: DiscoverSettings() = %+v, want a sanitized name and no trailing slash", name, got)
@@ -401,10 +457,12 @@ func TestDiscoveryRejectsInvalidResponses(t *testing.T) {
 	if err != nil {
 		t.Fatal(err)
 	}
-	if _, err := publicOnly.DiscoverSettings(t.Context(), "initech.example"); err == nil || errors.Is(err, ErrNotSupported) {
+	if _, err := publicOnly.DiscoverSettings(t.Context(), "initech.example"); err == nil ||
+		errors.Is(err, ErrNotSupported) {
 		t.Errorf("DiscoverSettings() with a loopback provider = %v, want an invalid URL error", err)
 	}
-	if known, err := publicOnly.getJSON(t.Context(), "https://localhost/", nil); err == nil || !strings.Contains(err.Error(), "no public address") {
+	if known, err := publicOnly.getJSON(t.Context(), "https://localhost/", nil); err == nil ||
+		!strings.Contains(err.Error(), "no public address") {
 		t.Errorf("getJSON(localhost) = %t, %v, want an error about the address", known, err)
 	}
 	if _, err := NewFinder(Config{}); err == nil {

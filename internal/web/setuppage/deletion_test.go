@@ -78,17 +78,20 @@ func TestUnprovenDomainShowsNoDeletionAdvice(t *testing.T) {
 	for name, s := range unproven {
 		h := newFakeHandler(t, &webuitest.FakeAPI{Responses: map[string]any{"GET /v1/setup": s}})
 		for language, verbs := range deletionVerbs {
-			for _, path := range []string{"?", "?returned&", "/steps.txt?", "/steps.txt?format=zone&", "/steps.txt?format=cloudflare&", "/steps.txt?format=route53&"} {
+			for _, path := range []string{"?", "?returned&", "/steps.txt?", "/steps.txt?format=zone&",
+				"/steps.txt?format=cloudflare&", "/steps.txt?format=route53&"} {
 				w := webuitest.Browse(h, "/s/secret"+path+"language="+language, nil)
 				text := w.Body.String()
 				if !strings.Contains(path, "steps") {
 					text = webuitest.Text(webuitest.Parse(t, text))
 				}
 				if w.Code != 200 || !strings.Contains(text, "Initech") {
-					t.Errorf("%s, %s%s: status = %d, want 200 and the name of the requesting account: %s", name, path, language, w.Code, text)
+					t.Errorf("%s, %s%s: status = %d, want 200 and the name of the requesting account: %s",
+						name, path, language, w.Code, text)
 				}
 				if loc := verbs.FindStringIndex(text); loc != nil {
-					t.Errorf("%s, %s%s asks for a deletion: …%s…", name, path, language, text[max(0, loc[0]-100):min(len(text), loc[1]+100)])
+					t.Errorf("%s, %s%s asks for a deletion: …%s…",
+						name, path, language, text[max(0, loc[0]-100):min(len(text), loc[1]+100)])
 				}
 			}
 		}

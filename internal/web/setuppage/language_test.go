@@ -37,11 +37,15 @@ func TestEveryPageIsFullyTranslated(t *testing.T) {
 	placeholder := regexp.MustCompile(`\{[a-z]+\}`)
 	for name, state := range goldenPageStates() {
 		h := newFakeHandler(t, &webuitest.FakeAPI{Responses: map[string]any{"GET /v1/setup": state}})
-		english := translatableTexts(webuitest.Parse(t, getInLanguage(h, "/s/secret"+goldenQueries[name], "en").Body.String()))
+		english := translatableTexts(webuitest.Parse(t,
+			getInLanguage(h, "/s/secret"+goldenQueries[name], "en").Body.String()))
 		for _, l := range c.Languages[1:] {
 			root := webuitest.Parse(t, getInLanguage(h, "/s/secret"+goldenQueries[name], l.Tag).Body.String())
 			checkPageInvariants(t, root)
-			if got := webuitest.Attr(webuitest.FindAll(root, func(n *html.Node) bool { return n.DataAtom == atom.Html })[0], "lang"); got != l.Tag {
+			got := webuitest.Attr(webuitest.FindAll(root, func(n *html.Node) bool {
+				return n.DataAtom == atom.Html
+			})[0], "lang")
+			if got != l.Tag {
 				t.Errorf("%s: lang attribute = %q, want %q", name, got, l.Tag)
 			}
 			if unfilled := placeholder.FindString(webuitest.Text(root)); unfilled != "" {
@@ -63,15 +67,19 @@ func TestEveryPageIsFullyTranslated(t *testing.T) {
 func translatableTexts(root *html.Node) (list []string) {
 	for n := range root.Descendants() {
 		text := strings.Join(strings.Fields(n.Data), " ")
-		if n.Type == html.TextNode && strings.Count(text, " ") > 1 && !strings.HasPrefix(text, "Terraform") && !strings.Contains(text, "v=") {
-			list = append(list, strings.ReplaceAll(text, "Your newsletters and receipts then come from your own name.", ""))
+		if n.Type == html.TextNode && strings.Count(text, " ") > 1 &&
+			!strings.HasPrefix(text, "Terraform") && !strings.Contains(text, "v=") {
+			list = append(list,
+				strings.ReplaceAll(text, "Your newsletters and receipts then come from your own name.", ""))
 		}
 	}
 	return list
 }
 
 func TestChosenLanguageIsPreserved(t *testing.T) {
-	h := newFakeHandler(t, &webuitest.FakeAPI{Responses: map[string]any{"GET /v1/setup": delegatedSetup(), "PUT /v1/setup/mode": cnameSetup()}})
+	h := newFakeHandler(t, &webuitest.FakeAPI{
+		Responses: map[string]any{"GET /v1/setup": delegatedSetup(), "PUT /v1/setup/mode": cnameSetup()},
+	})
 	root := webuitest.Parse(t, getInLanguage(h, "/s/secret?language=de", "fr").Body.String())
 	text := webuitest.Text(root)
 	if !strings.Contains(text, "Jetzt prüfen") {
@@ -89,10 +97,12 @@ func TestChosenLanguageIsPreserved(t *testing.T) {
 	if !strings.Contains(text, "%2Fs%2Fsecret%3Flanguage%3Dde") {
 		t.Errorf("mailto link lacks the language:\n%s", text)
 	}
-	if location := getInLanguage(h, "/s/secret/back?language=de", "fr").Header().Get("Location"); location != "/s/secret?returned&language=de" {
+	location := getInLanguage(h, "/s/secret/back?language=de", "fr").Header().Get("Location")
+	if location != "/s/secret?returned&language=de" {
 		t.Errorf("redirect from the provider = %s, want /s/secret?returned&language=de", location)
 	}
-	if steps := getInLanguage(h, "/s/secret/steps.txt?language=ja", "").Body.String(); !strings.Contains(steps, "タイプ: NS") || !strings.Contains(steps, "/s/secret?language=ja ") {
+	if steps := getInLanguage(h, "/s/secret/steps.txt?language=ja",
+		"").Body.String(); !strings.Contains(steps, "タイプ: NS") || !strings.Contains(steps, "/s/secret?language=ja ") {
 		t.Errorf("steps.txt lacks Japanese text or a link with the language:\n%s", steps)
 	}
 }

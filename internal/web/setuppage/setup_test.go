@@ -36,7 +36,14 @@ func TestTaglineShownOnlyInItsLanguage(t *testing.T) {
 	for _, c := range []struct {
 		taglineLanguage, page string
 		shown                 bool
-	}{{"de", "de", true}, {"de", "ja", false}, {"de", "en", false}, {"en", "de", false}, {"pt-BR", "pt-BR", true}, {"", "en", false}} {
+	}{
+		{"de", "de", true},
+		{"de", "ja", false},
+		{"de", "en", false},
+		{"en", "de", false},
+		{"pt-BR", "pt-BR", true},
+		{"", "en", false},
+	} {
 		s := delegatedSetup()
 		s.Appearance.Tagline = text
 		s.Appearance.TaglineLanguage = c.taglineLanguage
@@ -101,24 +108,29 @@ func checkPageInvariants(t *testing.T, root *html.Node) {
 		}
 		for _, a := range n.Attr {
 			if a.Key == "style" || strings.HasPrefix(a.Key, "on") || strings.Contains(a.Val, "ZgotmplZ") {
-				t.Errorf("<%s> has %s=%q, which the Content-Security-Policy or html/template rejects", n.Data, a.Key, a.Val)
+				t.Errorf("<%s> has %s=%q, which the Content-Security-Policy or html/template rejects",
+					n.Data, a.Key, a.Val)
 			}
 		}
 		if src := webuitest.Attr(n, "src") + webuitest.Attr(n, "action"); strings.Contains(src, "//") {
 			t.Errorf("<%s> refers to another origin: %s", n.Data, src)
 		}
 	}
-	primaryButtons := webuitest.FindAll(root, func(n *html.Node) bool { return strings.Contains(webuitest.Attr(n, "class"), "button main") })
+	primaryButtons := webuitest.FindAll(root, func(n *html.Node) bool {
+		return strings.Contains(webuitest.Attr(n, "class"), "button main")
+	})
 	if len(primaryButtons) > 1 {
 		t.Errorf("page has %d primary buttons, want at most 1", len(primaryButtons))
 	}
 	if h := webuitest.FindAll(root, func(n *html.Node) bool { return n.DataAtom == atom.H1 }); len(h) != 1 {
 		t.Errorf("page has %d h1 elements, want 1", len(h))
 	}
-	if statusRegions := webuitest.FindAll(root, func(n *html.Node) bool { return webuitest.Attr(n, "role") == "status" }); len(statusRegions) != 1 {
+	statusRegions := webuitest.FindAll(root, func(n *html.Node) bool { return webuitest.Attr(n, "role") == "status" })
+	if len(statusRegions) != 1 {
 		t.Errorf("page has %d status regions, want 1", len(statusRegions))
 	}
-	for _, n := range webuitest.FindAll(root, func(n *html.Node) bool { return webuitest.HasAttr(n, "aria-labelledby") }) {
+	for _, n := range webuitest.FindAll(root,
+		func(n *html.Node) bool { return webuitest.HasAttr(n, "aria-labelledby") }) {
 		if !ids[webuitest.Attr(n, "aria-labelledby")] {
 			t.Errorf("aria-labelledby refers to the missing id %s", webuitest.Attr(n, "aria-labelledby"))
 		}
@@ -131,12 +143,18 @@ func TestErrorPages(t *testing.T) {
 		status   int
 		title    string
 	}{
-		"expired":          {&api.Problem{Status: 401, Title: "Unauthorized", Code: api.CodeSetupLinkExpired}, http.StatusGone, "This link has expired"},
-		"forged, revoked":  {&api.Problem{Status: 401, Title: "Unauthorized", Code: api.CodeUnauthorized}, http.StatusNotFound, "This link does not work"},
-		"suspended":        {&api.Problem{Status: 403, Title: "Forbidden", Code: api.CodeTenantSuspended}, http.StatusForbidden, "There is nothing to set up now"},
-		"domain gone":      {&api.Problem{Status: 404, Title: "Not Found", Code: api.CodeNotFound}, http.StatusNotFound, "This link does not work"},
-		"no leader":        {&api.Problem{Status: 503, Title: "Service Unavailable", Code: api.CodeNoLeader}, http.StatusServiceUnavailable, "We cannot show this page now"},
-		"too many guesses": {&api.Problem{Status: 429, Title: "Too Many Requests", Code: api.CodeTooManyRequests}, http.StatusTooManyRequests, "We cannot show this page now"},
+		"expired": {&api.Problem{Status: 401, Title: "Unauthorized", Code: api.CodeSetupLinkExpired},
+			http.StatusGone, "This link has expired"},
+		"forged, revoked": {&api.Problem{Status: 401, Title: "Unauthorized", Code: api.CodeUnauthorized},
+			http.StatusNotFound, "This link does not work"},
+		"suspended": {&api.Problem{Status: 403, Title: "Forbidden", Code: api.CodeTenantSuspended},
+			http.StatusForbidden, "There is nothing to set up now"},
+		"domain gone": {&api.Problem{Status: 404, Title: "Not Found", Code: api.CodeNotFound},
+			http.StatusNotFound, "This link does not work"},
+		"no leader": {&api.Problem{Status: 503, Title: "Service Unavailable", Code: api.CodeNoLeader},
+			http.StatusServiceUnavailable, "We cannot show this page now"},
+		"too many guesses": {&api.Problem{Status: 429, Title: "Too Many Requests", Code: api.CodeTooManyRequests},
+			http.StatusTooManyRequests, "We cannot show this page now"},
 	} {
 		f := &webuitest.FakeAPI{Responses: map[string]any{"GET /v1/setup": c.response}}
 		w := webuitest.Browse(newFakeHandler(t, f), "/s/secret", nil)
@@ -156,7 +174,11 @@ func TestErrorPages(t *testing.T) {
 }
 
 func TestExpiredPageShowsHelpContact(t *testing.T) {
-	f := &webuitest.FakeAPI{Responses: map[string]any{"GET /v1/setup": &api.Problem{Status: 401, Title: "Unauthorized", Code: api.CodeSetupLinkExpired}}}
+	f := &webuitest.FakeAPI{
+		Responses: map[string]any{
+			"GET /v1/setup": &api.Problem{Status: 401, Title: "Unauthorized", Code: api.CodeSetupLinkExpired},
+		},
+	}
 	for _, path := range []string{"/s/secret", "/s/secret?language=en"} {
 		body := webuitest.Browse(newFakeHandler(t, f), path, nil).Body.String()
 		root := webuitest.Parse(t, body)
@@ -177,7 +199,13 @@ func TestModeFormWorksWithoutJavaScript(t *testing.T) {
 		"CNAMEs":       {"/s/secret/mode", "cname", `PUT /v1/setup/mode {"mode":"cname"}`, "/s/secret"},
 		"current mode": {"/s/secret/mode", "delegated", "GET /v1/setup", "/s/secret"},
 	} {
-		f := &webuitest.FakeAPI{Responses: map[string]any{"GET /v1/setup": delegatedSetup(), "POST /v1/setup/check": delegatedSetup(), "PUT /v1/setup/mode": cnameSetup()}}
+		f := &webuitest.FakeAPI{
+			Responses: map[string]any{
+				"GET /v1/setup":        delegatedSetup(),
+				"POST /v1/setup/check": delegatedSetup(),
+				"PUT /v1/setup/mode":   cnameSetup(),
+			},
+		}
 		w := webuitest.Browse(newFakeHandler(t, f), c.path, url.Values{"mode": {c.mode}})
 		if w.Code != http.StatusSeeOther || w.Header().Get("Location") != c.location {
 			t.Errorf("%s: got status %d to %q, want 303 to %q", name, w.Code, w.Header().Get("Location"), c.location)
@@ -194,9 +222,15 @@ func TestModeFormWorksWithoutJavaScript(t *testing.T) {
 }
 
 func TestCheckRendersFreshResult(t *testing.T) {
-	f := &webuitest.FakeAPI{Responses: map[string]any{"GET /v1/setup": delegatedSetup(), "POST /v1/setup/check": delegatedSetup(verified, found(0, 1))}}
+	f := &webuitest.FakeAPI{
+		Responses: map[string]any{
+			"GET /v1/setup":        delegatedSetup(),
+			"POST /v1/setup/check": delegatedSetup(verified, found(0, 1)),
+		},
+	}
 	h := newFakeHandler(t, f)
-	if w := webuitest.Browse(h, "/s/secret/check?returned", url.Values{}); w.Code != http.StatusOK || !strings.Contains(w.Body.String(), "All set") {
+	w := webuitest.Browse(h, "/s/secret/check?returned", url.Values{})
+	if w.Code != http.StatusOK || !strings.Contains(w.Body.String(), "All set") {
 		t.Errorf("POST check = %d, want 200 and the completed page: %s", w.Code, w.Body)
 	}
 	if w := webuitest.Browse(h, "/s/secret/check?returned", nil); w.Header().Get("Location") != "/s/secret?returned" {
@@ -206,18 +240,31 @@ func TestCheckRendersFreshResult(t *testing.T) {
 
 func TestRateLimitedModeChangeIsRetried(t *testing.T) {
 	synctest.Test(t, func(t *testing.T) {
-		busy := &api.Problem{Status: 429, Title: "Too Many Requests", Code: api.CodeTooManyRequests, RetryAfter: 5 * time.Second}
-		f := &webuitest.FakeAPI{Responses: map[string]any{"GET /v1/setup": delegatedSetup(), "PUT /v1/setup/mode": busy}}
+		busy := &api.Problem{
+			Status:     429,
+			Title:      "Too Many Requests",
+			Code:       api.CodeTooManyRequests,
+			RetryAfter: 5 * time.Second,
+		}
+		f := &webuitest.FakeAPI{
+			Responses: map[string]any{"GET /v1/setup": delegatedSetup(), "PUT /v1/setup/mode": busy},
+		}
 		start := time.Now()
 		webuitest.Browse(newFakeHandler(t, f), "/s/secret/mode", url.Values{"mode": {"cname"}})
-		if waited := time.Since(start); strings.Count(strings.Join(f.Calls, "\n"), "PUT ") != 2 || waited != busy.RetryAfter {
+		waited := time.Since(start)
+		if strings.Count(strings.Join(f.Calls, "\n"), "PUT ") != 2 || waited != busy.RetryAfter {
 			t.Errorf("got calls %q in %s, want two PUT requests in %s", f.Calls, waited, busy.RetryAfter)
 		}
 	})
 }
 
 func TestModeChangeRejectedAfterVerification(t *testing.T) {
-	f := &webuitest.FakeAPI{Responses: map[string]any{"GET /v1/setup": delegatedSetup(), "PUT /v1/setup/mode": &api.Problem{Status: 409, Title: "Conflict", Code: api.CodeConflict}}}
+	f := &webuitest.FakeAPI{
+		Responses: map[string]any{
+			"GET /v1/setup":      delegatedSetup(),
+			"PUT /v1/setup/mode": &api.Problem{Status: 409, Title: "Conflict", Code: api.CodeConflict},
+		},
+	}
 	w := webuitest.Browse(newFakeHandler(t, f), "/s/secret/mode", url.Values{"mode": {"cname"}})
 	// The language links must point to the setup page, because the form's URL does not accept GET.
 	if w.Code != http.StatusConflict || !strings.Contains(w.Body.String(), "This can no longer change") {
@@ -230,8 +277,13 @@ func TestModeChangeRejectedAfterVerification(t *testing.T) {
 
 func TestOneClickReturnRedirectsToSetupPage(t *testing.T) {
 	f := &webuitest.FakeAPI{}
-	for query, want := range map[string]string{"": "?returned", "?state=1": "?returned", "?error=access_denied&error_description=user_cancel": "?declined"} {
-		if w := webuitest.Browse(newFakeHandler(t, f), "/s/secret/back"+query, nil); w.Header().Get("Location") != "/s/secret"+want {
+	for query, want := range map[string]string{
+		"":         "?returned",
+		"?state=1": "?returned",
+		"?error=access_denied&error_description=user_cancel": "?declined",
+	} {
+		w := webuitest.Browse(newFakeHandler(t, f), "/s/secret/back"+query, nil)
+		if w.Header().Get("Location") != "/s/secret"+want {
 			t.Errorf("return with query %q redirects to %s, want /s/secret%s", query, w.Header().Get("Location"), want)
 		}
 	}
@@ -264,11 +316,20 @@ func TestHostileInputIsEscaped(t *testing.T) {
 	s.Domain.Name = evil
 	s.Domain.Records[1].Name = evil
 	s.Domain.Records[1].Value = evil
-	s.Appearance = api.Appearance{TaglineLanguage: "en", Name: evil, HomeURL: "javascript:alert(1)", HelpContact: "javascript:alert(1)", ReturnURL: "javascript:alert(1)", Tagline: evil, Logo: evil}
+	s.Appearance = api.Appearance{
+		TaglineLanguage: "en",
+		Name:            evil,
+		HomeURL:         "javascript:alert(1)",
+		HelpContact:     "javascript:alert(1)",
+		ReturnURL:       "javascript:alert(1)",
+		Tagline:         evil,
+		Logo:            evil,
+	}
 	s.OneClickURL = "javascript:alert(1)"
 	s.FrameAncestors = []string{"https://app.acme.example", "https://x.example; script-src *", "* 'unsafe-inline'"}
 	for _, state := range []string{"", "?returned"} {
-		w := webuitest.Browse(newFakeHandler(t, &webuitest.FakeAPI{Responses: map[string]any{"GET /v1/setup": s}}), "/s/secret"+state, nil)
+		w := webuitest.Browse(newFakeHandler(t, &webuitest.FakeAPI{Responses: map[string]any{"GET /v1/setup": s}}),
+			"/s/secret"+state, nil)
 		root := webuitest.Parse(t, w.Body.String())
 		if n := webuitest.FindAll(root, func(n *html.Node) bool { return n.DataAtom == atom.Script }); len(n) != 1 {
 			t.Errorf("%s: page has %d scripts, want 1", state, len(n))
@@ -278,7 +339,8 @@ func TestHostileInputIsEscaped(t *testing.T) {
 				t.Errorf("%s: page links to %s", state, href)
 			}
 		}
-		if csp := w.Header().Get("Content-Security-Policy"); !strings.Contains(csp, "frame-ancestors https://app.acme.example;") {
+		csp := w.Header().Get("Content-Security-Policy")
+		if !strings.Contains(csp, "frame-ancestors https://app.acme.example;") {
 			t.Errorf("Content-Security-Policy = %s, want only the valid origin in frame-ancestors", csp)
 		}
 	}
@@ -298,8 +360,11 @@ func TestHelpLinkOpensOutsideFrame(t *testing.T) {
 		s.Appearance.HelpContact = c.help
 		s.FrameAncestors = strings.Fields(c.frames)
 		s.AvailableModes = []api.DomainMode{api.ModeDelegated}
-		s.Conflicts = []api.ExistingRecord{{Name: "send.initech.example", Records: []string{"MX 10 mail.initech.example."}}}
-		root := webuitest.Parse(t, webuitest.Browse(newFakeHandler(t, &webuitest.FakeAPI{Responses: map[string]any{"GET /v1/setup": s}}), "/s/secret", nil).Body.String())
+		s.Conflicts = []api.ExistingRecord{
+			{Name: "send.initech.example", Records: []string{"MX 10 mail.initech.example."}},
+		}
+		root := webuitest.Parse(t, webuitest.Browse(newFakeHandler(t,
+			&webuitest.FakeAPI{Responses: map[string]any{"GET /v1/setup": s}}), "/s/secret", nil).Body.String())
 		links := webuitest.FindAll(root, func(n *html.Node) bool {
 			return n.DataAtom == atom.A && strings.HasSuffix(webuitest.Attr(n, "href"), c.help)
 		})

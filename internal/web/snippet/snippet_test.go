@@ -21,12 +21,23 @@ var update = flag.Bool("update", false, "rewrite the golden files")
 // delegatedSetup returns the setup page data of a delegated domain.
 func delegatedSetup() api.Setup {
 	ns := func(server string) api.Record {
-		return api.Record{Name: "send.initech.example", RelativeName: "send", Type: "NS", Value: "5yga6p4qinol7qu4nyp72ou2bu." + server + ".p-dns.test.", TTL: 3600, Purpose: api.PurposeDelegation, Status: api.RecordMissing}
+		return api.Record{
+			Name:         "send.initech.example",
+			RelativeName: "send",
+			Type:         "NS",
+			Value:        "5yga6p4qinol7qu4nyp72ou2bu." + server + ".p-dns.test.",
+			TTL:          3600,
+			Purpose:      api.PurposeDelegation,
+			Status:       api.RecordMissing,
+		}
 	}
 	return api.Setup{
-		Appearance: api.Appearance{Name: "Acme", HelpContact: "help@acme.example"}, Zone: "initech.example", DNSProvider: "GoDaddy",
-		Domain:     api.Domain{Name: "send.initech.example", Records: []api.Record{ns("ns1"), ns("ns2")}},
-		FromDomain: "send.initech.example", LinkExpiresAt: time.Date(2027, 1, 17, 12, 0, 0, 0, time.UTC),
+		Appearance:    api.Appearance{Name: "Acme", HelpContact: "help@acme.example"},
+		Zone:          "initech.example",
+		DNSProvider:   "GoDaddy",
+		Domain:        api.Domain{Name: "send.initech.example", Records: []api.Record{ns("ns1"), ns("ns2")}},
+		FromDomain:    "send.initech.example",
+		LinkExpiresAt: time.Date(2027, 1, 17, 12, 0, 0, 0, time.UTC),
 	}
 }
 
@@ -35,12 +46,20 @@ func cnameSetup() api.Setup {
 	s.Zone, s.FromDomain = s.Domain.Name, s.Domain.Name
 	add := func(host, rrType, value string, purpose api.RecordPurpose, status api.RecordStatus) {
 		s.Domain.Records = append(s.Domain.Records, api.Record{
-			Name: host + ".globex.example", RelativeName: host, Type: rrType, Value: value, TTL: 3600, Purpose: purpose, Status: status,
+			Name:         host + ".globex.example",
+			RelativeName: host,
+			Type:         rrType,
+			Value:        value,
+			TTL:          3600,
+			Purpose:      purpose,
+			Status:       status,
 		})
 	}
 	add("acme1._domainkey", "CNAME", "k1.b6tk3kfkxn4hnxvvwmrgjm4jwa.dkim.p-dns.test.", api.PurposeDKIM, api.RecordFound)
-	add("acme2._domainkey", "CNAME", "k2.b6tk3kfkxn4hnxvvwmrgjm4jwa.dkim.p-dns.test.", api.PurposeDKIM, api.RecordMissing)
-	add("acme3._domainkey", "CNAME", "k3.b6tk3kfkxn4hnxvvwmrgjm4jwa.dkim.p-dns.test.", api.PurposeDKIM, api.RecordMissing)
+	add("acme2._domainkey", "CNAME", "k2.b6tk3kfkxn4hnxvvwmrgjm4jwa.dkim.p-dns.test.",
+		api.PurposeDKIM, api.RecordMissing)
+	add("acme3._domainkey", "CNAME", "k3.b6tk3kfkxn4hnxvvwmrgjm4jwa.dkim.p-dns.test.",
+		api.PurposeDKIM, api.RecordMissing)
 	add("acme-bounce", "CNAME", "bounce.b6tk3kfkxn4hnxvvwmrgjm4jwa.p-dns.test.", api.PurposeBounce, api.RecordMissing)
 	return s
 }
@@ -99,14 +118,16 @@ func TestInstructionsReflectCurrentState(t *testing.T) {
 	s := delegatedSetup()
 	addProblem(&s, "preflight-existing-mx", "name", s.Domain.Name)
 	out := renderText(t, s)
-	if !strings.Contains(out, "Before you begin:\n- People receive mail at") || strings.Contains(out, "stay as they are") {
+	if !strings.Contains(out, "Before you begin:\n- People receive mail at") ||
+		strings.Contains(out, "stay as they are") {
 		t.Errorf("instructions lack the warning about existing mail records:\n%s", out)
 	}
 	for i := range s.Domain.Records {
 		s.Domain.Records[i].Status = api.RecordFound
 	}
 	s.Domain.Status = api.StatusReady
-	if done := renderText(t, s); !strings.Contains(done, "Everything is set up. Leave these records") || strings.Contains(done, "Please add") {
+	done := renderText(t, s)
+	if !strings.Contains(done, "Everything is set up. Leave these records") || strings.Contains(done, "Please add") {
 		t.Errorf("instructions ask for records that already exist:\n%s", done)
 	}
 	s.Domain.Status = api.StatusNeedsCustomer
@@ -157,7 +178,9 @@ func parseTerraform(t *testing.T, text string) (resources []map[string]cty.Value
 		}
 		labels[strings.Join(b.Labels, ".")] = true
 		if b.Type == "data" {
-			zone := cty.ObjectVal(map[string]cty.Value{b.Labels[1]: cty.ObjectVal(map[string]cty.Value{"zone_id": cty.StringVal("Z1")})})
+			zone := cty.ObjectVal(map[string]cty.Value{
+				b.Labels[1]: cty.ObjectVal(map[string]cty.Value{"zone_id": cty.StringVal("Z1")}),
+			})
 			zones = cty.ObjectVal(map[string]cty.Value{b.Labels[0]: zone})
 			continue
 		}
@@ -222,11 +245,13 @@ func TestHostileTextCannotBreakOutOfASnippet(t *testing.T) {
 		if err != nil {
 			t.Fatal(err)
 		}
-		if a, b := strings.Count(got, "\n"), strings.Count(want, "\n"); a != b || strings.ContainsAny(got, "\r\u2028\u0085") {
+		a, b := strings.Count(got, "\n"), strings.Count(want, "\n")
+		if a != b || strings.ContainsAny(got, "\r\u2028\u0085") {
 			t.Errorf("%s snippet has %d lines, want %d and no other line separators:\n%s", format, a, b, got)
 		}
 	}
-	for _, bad := range []string{"", "a b.example", "a\nb.example", `a".example`, "a;b.example", "${x}.example", `a\046b.example`, "ä.example"} {
+	for _, bad := range []string{"", "a b.example", "a\nb.example", `a".example`,
+		"a;b.example", "${x}.example", `a\046b.example`, "ä.example"} {
 		name, value := delegatedSetup(), delegatedSetup()
 		name.Domain.Records[1].Name = bad
 		value.Domain.Records[1].Value = bad
@@ -238,7 +263,8 @@ func TestHostileTextCannotBreakOutOfASnippet(t *testing.T) {
 			}
 		}
 	}
-	if _, err := snippet.Render(benign, "bind", snippet.Options{}); err == nil || !strings.Contains(err.Error(), `unknown format "bind", want one of text, zone`) {
+	if _, err := snippet.Render(benign, "bind", snippet.Options{}); err == nil ||
+		!strings.Contains(err.Error(), `unknown format "bind", want one of text, zone`) {
 		t.Errorf("Render(bind) error = %v, want an unknown format error", err)
 	}
 }
@@ -294,7 +320,8 @@ func TestSnippetsOmitRecordsOfOtherZones(t *testing.T) {
 			}
 		}
 		for line := range strings.Lines(got) {
-			if strings.Contains(line, "acme2._domainkey") && !strings.HasPrefix(line, "#") && !strings.HasPrefix(line, ";") {
+			if strings.Contains(line, "acme2._domainkey") &&
+				!strings.HasPrefix(line, "#") && !strings.HasPrefix(line, ";") {
 				t.Errorf("%s snippet adds a record below a zone cut: %s", format, line)
 			}
 		}

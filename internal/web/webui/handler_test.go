@@ -52,18 +52,22 @@ func (c *countingReader) Read(p []byte) (n int, err error) {
 // Unauthenticated clients can post forms, and forms are parsed in memory.
 func TestFormSizeIsLimited(t *testing.T) {
 	h := newHandler(t)
-	for _, target := range []string{"POST /login", "GET /login", "POST /logout", "POST /s/x/mode", "POST /s/x/check", "POST /domains/x/setup-link", "GET /domains"} {
+	for _, target := range []string{"POST /login", "GET /login", "POST /logout",
+		"POST /s/x/mode", "POST /s/x/check", "POST /domains/x/setup-link", "GET /domains"} {
 		for contentType, start := range map[string]string{
 			"application/x-www-form-urlencoded": "token=",
 			"multipart/form-data; boundary=x":   "--x\r\nContent-Disposition: form-data; name=\"token\"; filename=\"f\"\r\n\r\n",
 		} {
 			method, path, _ := strings.Cut(target, " ")
-			body := &countingReader{Reader: io.MultiReader(strings.NewReader(start), io.LimitReader(infiniteReader{}, 40<<20))}
+			body := &countingReader{
+				Reader: io.MultiReader(strings.NewReader(start), io.LimitReader(infiniteReader{}, 40<<20)),
+			}
 			r := httptest.NewRequest(method, "https://setup.acme.example"+path, body)
 			r.Header.Set("Content-Type", contentType)
 			h.ServeHTTP(httptest.NewRecorder(), r)
 			if body.numBytesRead > webui.MaxBodyBytes+8<<10 {
-				t.Errorf("%s, %s: handler read %d bytes, want about MaxBodyBytes at most", target, contentType, body.numBytesRead)
+				t.Errorf("%s, %s: handler read %d bytes, want about MaxBodyBytes at most",
+					target, contentType, body.numBytesRead)
 			}
 			if r.MultipartForm != nil {
 				_ = r.MultipartForm.RemoveAll()
@@ -95,7 +99,8 @@ func TestBrandedFilesUseRequestedColor(t *testing.T) {
 			t.Errorf("GET %s = %d %s, want a body containing %q", target, w.Code, w.Body, want)
 		}
 	}
-	if page := webuitest.Browse(h, "/login", nil).Body.String(); !strings.Contains(page, `href="/static/brand.css?color=%23`) {
+	page := webuitest.Browse(h, "/login", nil).Body.String()
+	if !strings.Contains(page, `href="/static/brand.css?color=%23`) {
 		t.Errorf("login page does not link brand.css with a color:\n%s", page)
 	}
 }

@@ -28,8 +28,11 @@ func startServer(t *testing.T, change func(*Config)) (address string, received c
 	received = make(chan string, 10)
 	c := Config{
 		Listen: []netip.AddrPort{netip.MustParseAddrPort("127.0.0.1:0")}, Host: func() string { return testHost },
-		HandleMessage: func(_ context.Context, _ string, message []byte) error { received <- string(message); return nil },
-		limits:        defaultLimits,
+		HandleMessage: func(_ context.Context, _ string, message []byte) error {
+			received <- string(message)
+			return nil
+		},
+		limits: defaultLimits,
 	}
 	change(&c)
 	s, err := Listen(c)
@@ -56,7 +59,8 @@ func (s *Server) hasConnsOrMemory() bool {
 func selfSignedCert(t *testing.T) *tls.Certificate {
 	t.Helper()
 	key := ed25519.NewKeyFromSeed(make([]byte, ed25519.SeedSize))
-	der, err := x509.CreateCertificate(nil, &x509.Certificate{SerialNumber: big.NewInt(1)}, &x509.Certificate{}, key.Public(), key)
+	der, err := x509.CreateCertificate(nil, &x509.Certificate{SerialNumber: big.NewInt(1)},
+		&x509.Certificate{}, key.Public(), key)
 	if err != nil {
 		t.Fatal(err)
 	}
@@ -133,19 +137,25 @@ func TestRepliesToInvalidMail(t *testing.T) {
 		lines  []string
 		want   string
 	}{
-		"other host":              {nil, []string{"EHLO x", mail, "RCPT TO:<a@elsewhere.example>"}, "550 5.7.1 This server accepts mail only for " + testHost},
-		"subdomain of host":       {nil, []string{"EHLO x", mail, "RCPT TO:<a@x." + testHost + ">"}, "550 5.7.1"},
-		"relay attempt":           {nil, []string{"EHLO x", mail, "RCPT TO:<a%elsewhere.example@b." + testHost + ".elsewhere.example>"}, "550 5.7.1"},
-		"no host configured":      {func(c *Config) { c.Host = func() string { return "" } }, []string{"EHLO x", mail, rcpt}, "550 5.7.1 This server does not accept mail"},
-		"no recipient":            {nil, []string{"EHLO x", mail, "DATA"}, "502"},
-		"message too large":       {small, []string{"EHLO x", mail, rcpt, "DATA", strings.Repeat(strings.Repeat("x", 70)+"\r\n", 40) + "."}, "4"},
+		"other host": {nil, []string{"EHLO x", mail, "RCPT TO:<a@elsewhere.example>"},
+			"550 5.7.1 This server accepts mail only for " + testHost},
+		"subdomain of host": {nil, []string{"EHLO x", mail, "RCPT TO:<a@x." + testHost + ">"}, "550 5.7.1"},
+		"relay attempt": {nil, []string{"EHLO x", mail,
+			"RCPT TO:<a%elsewhere.example@b." + testHost + ".elsewhere.example>"}, "550 5.7.1"},
+		"no host configured": {func(c *Config) { c.Host = func() string { return "" } },
+			[]string{"EHLO x", mail, rcpt}, "550 5.7.1 This server does not accept mail"},
+		"no recipient": {nil, []string{"EHLO x", mail, "DATA"}, "502"},
+		"message too large": {small,
+			[]string{"EHLO x", mail, rcpt, "DATA", strings.Repeat(strings.Repeat("x", 70)+"\r\n", 40) + "."}, "4"},
 		"declared size too large": {nil, []string{"EHLO x", "MAIL FROM:<> SIZE=99999999"}, "552"},
-		"chunk too large":         {small, []string{"EHLO x", mail, rcpt, "BDAT 3000 LAST\r\n" + strings.Repeat("x", 3000)}, "552"},
-		"out of memory":           {small, []string{"EHLO x", mail, rcpt, "DATA", strings.Repeat(strings.Repeat("x", 70)+"\r\n", 20) + "."}, "451 4.3.2"},
-		"line too long":           {nil, []string{"EHLO " + strings.Repeat("x", 70_000)}, "500"},
-		"not SMTP":                {nil, []string{"GET / HTTP/1.1", "Host: x", "a", "b", "c"}, "5"},
-		"AUTH command":            {nil, []string{"EHLO x", "AUTH PLAIN AGEAYg=="}, "5"},
-		"handler asks for retry":  {func(c *Config) { c.HandleMessage = func(context.Context, string, []byte) error { return ErrTryLater } }, []string{"EHLO x", mail, rcpt, "DATA", "."}, "451 4.3.2"},
+		"chunk too large": {small,
+			[]string{"EHLO x", mail, rcpt, "BDAT 3000 LAST\r\n" + strings.Repeat("x", 3000)}, "552"},
+		"out of memory": {small, []string{"EHLO x", mail, rcpt, "DATA",
+			strings.Repeat(strings.Repeat("x", 70)+"\r\n", 20) + "."}, "451 4.3.2"},
+		"line too long":          {nil, []string{"EHLO " + strings.Repeat("x", 70_000)}, "500"},
+		"not SMTP":               {nil, []string{"GET / HTTP/1.1", "Host: x", "a", "b", "c"}, "5"},
+		"AUTH command":           {nil, []string{"EHLO x", "AUTH PLAIN AGEAYg=="}, "5"},
+		"handler asks for retry": {func(c *Config) { c.HandleMessage = func(context.Context, string, []byte) error { return ErrTryLater } }, []string{"EHLO x", mail, rcpt, "DATA", "."}, "451 4.3.2"},
 		// Rejecting this message would cause a bounce to a possibly forged sender.
 		"handler fails": {func(c *Config) {
 			c.HandleMessage = func(context.Context, string, []byte) error { return errors.New("no report") }
@@ -198,7 +208,8 @@ func TestIdleConnectionsCannotBlockSenders(t *testing.T) {
 	for range 3 * maxConns {
 		dialFrom(1)
 	}
-	if _, err := io.WriteString(receiver, "HELO x\r\nMAIL FROM:<>\r\nRCPT TO:<a@"+testHost+">\r\nDATA\r\n"); err != nil {
+	if _, err := io.WriteString(receiver,
+		"HELO x\r\nMAIL FROM:<>\r\nRCPT TO:<a@"+testHost+">\r\nDATA\r\n"); err != nil {
 		t.Fatal(err)
 	}
 	for _, code := range []string{"250", "250", "250", "354"} {
@@ -286,7 +297,8 @@ func TestAbortedMessagesLeakNoGoroutines(t *testing.T) {
 		t.Fatal(err)
 	}
 	const count = 500
-	go io.WriteString(conn, "EHLO x\r\n"+strings.Repeat("MAIL FROM:<>\r\nRCPT TO:<a@"+testHost+">\r\nBDAT 1\r\nxRSET\r\n", count)+"QUIT\r\n")
+	go io.WriteString(conn, "EHLO x\r\n"+
+		strings.Repeat("MAIL FROM:<>\r\nRCPT TO:<a@"+testHost+">\r\nBDAT 1\r\nxRSET\r\n", count)+"QUIT\r\n")
 	replies, err := io.ReadAll(conn)
 	if err != nil {
 		t.Fatal(err)
@@ -305,7 +317,8 @@ func TestAbortedMessagesLeakNoGoroutines(t *testing.T) {
 
 func FuzzConversation(f *testing.F) {
 	f.Add([]byte("EHLO x\r\nMAIL FROM:<>\r\nRCPT TO:<a@" + testHost + ">\r\nDATA\r\nhello\r\n.\r\nQUIT\r\n"))
-	f.Add([]byte("EHLO x\r\nMAIL FROM:<>\r\nRCPT TO:<a@" + testHost + ">\r\nBDAT 3\r\nabcBDAT 0 LAST\r\nRSET\r\nQUIT\r\n"))
+	f.Add([]byte("EHLO x\r\nMAIL FROM:<>\r\nRCPT TO:<a@" + testHost +
+		">\r\nBDAT 3\r\nabcBDAT 0 LAST\r\nRSET\r\nQUIT\r\n"))
 	f.Fuzz(func(t *testing.T, raw []byte) {
 		address, _ := startServer(t, func(c *Config) {
 			c.limits.readTimeout = time.Second

@@ -40,7 +40,12 @@ func (f *FakeAPI) RoundTrip(r *http.Request) (*http.Response, error) {
 		response, ok = f.Responses[call]
 	}
 	if !ok {
-		response = &api.Problem{Status: http.StatusUnauthorized, Code: api.CodeUnauthorized, Title: "Unauthorized", Detail: "this token is not valid"}
+		response = &api.Problem{
+			Status: http.StatusUnauthorized,
+			Code:   api.CodeUnauthorized,
+			Title:  "Unauthorized",
+			Detail: "this token is not valid",
+		}
 	}
 	status := http.StatusOK
 	header := http.Header{"Content-Type": {"application/json"}}

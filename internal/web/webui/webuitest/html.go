@@ -46,7 +46,8 @@ func HasAttr(n *html.Node, name string) bool {
 
 // blockElements are the elements that [Text] puts on their own line.
 var blockElements = []atom.Atom{
-	atom.Title, atom.Header, atom.Footer, atom.H1, atom.H2, atom.H3, atom.P, atom.Li, atom.Tr, atom.Form, atom.Summary, atom.Section, atom.Table, atom.Br, atom.Div,
+	atom.Title, atom.Header, atom.Footer, atom.H1, atom.H2, atom.H3, atom.P, atom.Li,
+	atom.Tr, atom.Form, atom.Summary, atom.Section, atom.Table, atom.Br, atom.Div,
 }
 
 // Text renders root as plain text: "[Copy]" is a button, "text <address>" is a link, and "|"
