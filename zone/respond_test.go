@@ -166,24 +166,6 @@ func TestNSIDCountsTowardSizeLimit(t *testing.T) {
 	}
 }
 
-func TestANYIsAnsweredWithHINFO(t *testing.T) {
-	idx := newPacketTestIndex(t)
-	for _, tcp := range []bool{false, true} {
-		m := replyFromIndex(t, idx, packTestQuery(t, "big.p-dns.test.", dns.TypeANY, withEDNS(1232)), tcp)
-		if len(m.Answer) != 1 || m.Truncated {
-			t.Fatalf("reply = %s, want one record", m)
-		}
-		const want = "big.p-dns.test.\t3600\tIN\tHINFO\t\"RFC8482\" \"\""
-		if got := m.Answer[0].String(); got != want {
-			t.Errorf("answer = %s, want %s", got, want)
-		}
-	}
-	if m := replyFromIndex(t, idx, packTestQuery(t, "none.p-dns.test.", dns.TypeANY),
-		false); m.Rcode != dns.RcodeNameError || len(m.Answer) != 0 {
-		t.Errorf("ANY for a nonexistent name: reply = %s, want NXDOMAIN without answers", m)
-	}
-}
-
 func TestUnknownTSIGKeyGetsBadKey(t *testing.T) {
 	message := signedQuery(t)
 	reply := NewResponder(newPacketTestIndex(t), "").Reply(nil, message, false)

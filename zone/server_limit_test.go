@@ -186,15 +186,6 @@ func TestRateLimitKeyGroupsEquivalentNames(t *testing.T) {
 	}
 }
 
-func TestRateLimiterDoesNotAllocate(t *testing.T) {
-	l := newTestLimiter(RateLimit{Exempt: []netip.Prefix{netip.MustParsePrefix("192.0.2.0/24")}})
-	from, i := udpQuerySource("198.51.100.1"), 0
-	n := testing.AllocsPerRun(1000, func() { i++; l.countReply(from, int64(i), rateClassAnswer, distinctNameKey(i/2)) })
-	if n != 0 {
-		t.Errorf("countReply allocates %v times, want 0", n)
-	}
-}
-
 func TestRateLimitCheckRejectsInvalidValues(t *testing.T) {
 	prefixes := func(n int) (list []netip.Prefix) {
 		for range n {

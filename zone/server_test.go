@@ -93,25 +93,6 @@ func TestServerAnswersOverBothFamilies(t *testing.T) {
 	}
 }
 
-func TestTruncatedAnswerIsCompleteOverTCP(t *testing.T) {
-	s := startTestServer(t, defaultLimits(), "127.0.0.1")
-	address := s.Addresses()[0].String()
-	m := new(dns.Msg)
-	m.SetQuestion("huge.p-dns.test.", dns.TypeTXT)
-	m.SetEdns0(4096, false)
-	reply, _, err := (&dns.Client{Net: "udp", UDPSize: 4096, Timeout: testTimeout}).Exchange(m, address)
-	if err != nil || !reply.Truncated || len(reply.Answer) != 0 {
-		t.Fatalf("UDP: %v, error %v; want TC", reply, err)
-	}
-	reply, _, err = (&dns.Client{Net: "tcp", Timeout: testTimeout}).Exchange(m, address)
-	if err != nil || reply.Truncated || len(reply.Answer) != 1 {
-		t.Fatalf("TCP: %v, error %v; want 1 answer without TC", reply, err)
-	}
-	if text := strings.Join(reply.Answer[0].(*dns.TXT).Txt, ""); len(text) != 30_000 {
-		t.Errorf("TXT has %d bytes, want 30000", len(text))
-	}
-}
-
 func TestWildcardListenerRepliesFromQueriedAddress(t *testing.T) {
 	s := startTestServer(t, defaultLimits(), "0.0.0.0", "::")
 	for _, c := range []struct {

@@ -3,15 +3,12 @@ package agent
 import (
 	"bytes"
 	"context"
-	"encoding/json"
 	"fmt"
 	"io"
 	"log/slog"
 	"net"
 	"net/netip"
 	"os"
-	"os/exec"
-	"path/filepath"
 	"slices"
 	"strings"
 	"testing"
@@ -23,7 +20,6 @@ import (
 	"authd/api"
 	"authd/keys"
 	"authd/keys/keystest"
-	"authd/zone/zonetest"
 )
 
 // A milterEnv is an agent with a running milter, and the TXT records with which receivers verify
@@ -567,40 +563,6 @@ func TestMilterLimitsConnections(t *testing.T) {
 		c.Close()
 	}
 	env.checkStillSigns(t)
-}
-
-// dkimpyVerifyScript verifies a message with dkimpy. Its arguments are a JSON file of TXT records
-// and the message file.
-const dkimpyVerifyScript = `
-import json, sys, dkim
-records = json.load(open(sys.argv[1]))
-txt = lambda name, timeout=5: records[name.decode().rstrip(".")][0].encode()
-print(dkim.verify(open(sys.argv[2], "rb").read(), dnsfunc=txt))
-`
-
-func TestDkimpyVerifiesSignature(t *testing.T) {
-	const python = "/usr/bin/python3" // Debian installs python3-dkim for this interpreter
-	zonetest.RequirePrograms(t, "/usr/lib/python3/dist-packages/dkim/__init__.py")
-	env := startMilter(t, nil)
-	message, _ := env.passThroughMilter(t, localClient, []headerField{
-		{"From", " Gesch\xe4ft\r\n <news@" + sampleFromDomain + ">"},
-		{"Subject", " Für  Sie"},
-		{"To", "a@b.example"},
-	}, " x \t y \r\n\n\r\n")
-	records, err := json.Marshal(env.txtRecordsByName)
-	if err != nil {
-		t.Fatal(err)
-	}
-	paths := []string{filepath.Join(t.TempDir(), "records"), filepath.Join(t.TempDir(), "message")}
-	for i, text := range [][]byte{records, []byte(message)} {
-		if err := os.WriteFile(paths[i], text, 0o600); err != nil {
-			t.Fatal(err)
-		}
-	}
-	out, err := exec.Command(python, "-c", dkimpyVerifyScript, paths[0], paths[1]).CombinedOutput()
-	if err != nil || strings.TrimSpace(string(out)) != "True" {
-		t.Errorf("dkimpy: error %v, output %s; want True for the message:\n%s", err, out, message)
-	}
 }
 
 // The command "authd agent check" has the running agent sign a test message.

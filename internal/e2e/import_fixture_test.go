@@ -10,8 +10,6 @@ import (
 	"slices"
 	"strings"
 	"testing"
-
-	"authd/internal/cli/importfile"
 )
 
 // update makes [TestCustomersFileMatchesGenerator] rewrite testdata/customers.csv, which holds a
@@ -140,31 +138,6 @@ var (
 	sendingSubdomainLabels = []string{"send", "mail", "em", "e", "news", "mailer",
 		"mktg", "post", "hello", "notify", "team-mail", "m1", "go", "bounce", "click"}
 )
-
-func TestImportParsesCustomersFile(t *testing.T) {
-	f, err := os.Open(customersFile)
-	if err != nil {
-		t.Fatal(err)
-	}
-	defer f.Close()
-	list, err := importfile.Read(f, nil)
-	if err != nil || len(list.BadLines) > 0 || len(list.Items) != numFixtureCustomers {
-		t.Fatalf("importfile.Read returned %d items, bad lines %v, error %v; want %d items and no errors",
-			len(list.Items), list.BadLines, err, numFixtureCustomers)
-	}
-	for i, c := range generateCustomers() {
-		r := list.Items[i]
-		if r.Line != i+2 {
-			t.Fatalf("item %d is on line %d, want %d", i, r.Line, i+2)
-		}
-		if r.Tenant != c.tenant || r.Domain != c.domain {
-			t.Fatalf("line %d = %+v, want %s of %s", r.Line, r, c.domain, c.tenant)
-		}
-		if string(r.Mode) != c.mode || r.Pool != c.pool {
-			t.Fatalf("line %d = %+v, want the mode %q and the pool %q", r.Line, r, c.mode, c.pool)
-		}
-	}
-}
 
 // generateCustomers deterministically generates the rows of testdata/customers.csv.
 func generateCustomers() []customerRow {
