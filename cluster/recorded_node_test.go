@@ -24,7 +24,7 @@ func TestRecordedNodesStart(t *testing.T) {
 		if _, err := os.Stat(path); err != nil && *recordFlag && version == state.MaxStorageVersion {
 			synctest.Test(t, func(t *testing.T) { recordNode(t, path) })
 		}
-		synctest.Test(t, func(t *testing.T) { checkRecordedNode(t, path) })
+		synctest.Test(t, func(t *testing.T) { checkRecordedNode(t, path, version) })
 	}
 }
 
@@ -34,6 +34,7 @@ func recordNode(t *testing.T, path string) {
 	sim := newSimCluster(t, 1, hourScaleTuning())
 	sim.startAll()
 	n := sim.waitLeader()
+	mustCommit(t, n, state.SetStorageVersion{StorageVersion: state.StorageVersion{Number: state.MaxStorageVersion}})
 	seedPlatform(t, n)
 	sim.installCA()
 	addDomain(t, n, "first.customer.test.")
@@ -50,7 +51,7 @@ func recordNode(t *testing.T, path string) {
 	must(t, os.WriteFile(path, archive.Bytes(), 0o644))
 }
 
-func checkRecordedNode(t *testing.T, path string) {
+func checkRecordedNode(t *testing.T, path string, version int) {
 	archive, err := zip.OpenReader(path)
 	if err != nil {
 		t.Fatalf("%v; for a new storage version, run this test with -record", err)
@@ -63,6 +64,9 @@ func checkRecordedNode(t *testing.T, path string) {
 	sim.startAll()
 	n := sim.waitLeader()
 	addTenant(t, n, "later")
+	if got := int(n.State().StorageVersion().Number); got != version {
+		t.Errorf("%s has storage version %d, want %d", path, got, version)
+	}
 	wantDomainsWithKeys(t, n, 2)
 
 	backup, err := archive.Open("backup")

@@ -297,15 +297,15 @@ func checkAllFieldsSet(t *testing.T, v reflect.Value, path string) {
 		}
 	case reflect.Slice, reflect.Map, reflect.String:
 		if v.Len() == 0 {
-			t.Errorf("%s is empty in the example", path)
+			t.Errorf("%s is empty; set it in exampleCommands", path)
 		}
 	case reflect.Pointer:
 		if v.IsNil() {
-			t.Errorf("%s is nil in the example", path)
+			t.Errorf("%s is nil; set it in exampleCommands", path)
 		}
 	default:
 		if v.IsZero() {
-			t.Errorf("%s is zero in the example", path)
+			t.Errorf("%s is zero; set it in exampleCommands", path)
 		}
 	}
 }

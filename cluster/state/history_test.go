@@ -4,6 +4,7 @@ import (
 	"bytes"
 	"encoding/binary"
 	"flag"
+	"fmt"
 	"maps"
 	"net/netip"
 	"os"
@@ -52,6 +53,9 @@ func TestOldSnapshotsAndLogsOpen(t *testing.T) {
 			loaded, err := ReadUntrustedSnapshot(bytes.NewReader(data))
 			if err != nil {
 				t.Fatal(err)
+			}
+			if got := loaded.StorageVersion().Number; filepath.Base(path) != fmt.Sprintf("state-%d.snapshot", got) {
+				t.Errorf("snapshot has storage version %d, want the one in its name", got)
 			}
 			replayed := replayLog(t, strings.TrimSuffix(path, ".snapshot")+".log")
 			if !bytes.Equal(mustSnapshot(t, loaded), mustSnapshot(t, replayed)) {
@@ -276,6 +280,7 @@ func writeHistory(t *testing.T, path string) {
 	for _, c := range bootstrapCommands() {
 		f.mustApply(c)
 	}
+	f.mustApply(SetStorageVersion{StorageVersion{Number: MaxStorageVersion}})
 	for _, c := range commandsCreatingEverything() {
 		f.entryTemplate.Reason = "history"
 		f.mustApply(c)
