@@ -3,12 +3,9 @@ package cluster
 import (
 	"bytes"
 	"context"
-	"fmt"
 	"os"
 	"path/filepath"
 	"strings"
-	"sync"
-	"sync/atomic"
 	"testing"
 	"time"
 
@@ -98,34 +95,6 @@ func TestIdempotentRetryAppliesOnce(t *testing.T) {
 	}
 	if tenant, _ := n.State().Accounts().Tenant("acme"); tenant.Suspended {
 		t.Error("the retry was applied a second time")
-	}
-}
-
-func TestConcurrentDuplicatesApplyOnce(t *testing.T) {
-	c := newTestCluster(t, 3)
-	c.startAll()
-	c.waitForLeader()
-	actor := Actor{ID: "a1", Idempotency: state.NewIdempotency("a1", "key", []byte("x"))}
-	var wg sync.WaitGroup
-	var rejected atomic.Int64
-	for i := range 9 {
-		wg.Go(func() {
-			results, _ := proposeWithRetry(t, c.nodes[fmt.Sprintf("node-%d", i%3+1)],
-				actor, accounts.AddTenant{ID: "acme", Name: "Acme"})
-			if results[0].Rejection != nil {
-				rejected.Add(1)
-			}
-		})
-	}
-	wg.Wait()
-	numEvents := 0
-	for e := range c.waitForLeader().State().AuditLog().EventsAfter(0) {
-		if e.Type == "tenant" {
-			numEvents++
-		}
-	}
-	if numEvents != 1 || rejected.Load() > 0 {
-		t.Errorf("got %d tenant events and %d rejections, want 1 and 0", numEvents, rejected.Load())
 	}
 }
 

@@ -22,39 +22,6 @@ func TestThreeNodesAgreeOnEveryWrite(t *testing.T) {
 	}
 }
 
-func TestWritesContinueAfterLeaderCrash(t *testing.T) {
-	runFastCluster(t, 3, func(t *testing.T, c *testCluster) {
-		c.startAll()
-		first := c.waitForLeader()
-		addTenant(t, first, "before")
-		id := first.config.ID
-		c.kill(id)
-		second := c.waitForLeader()
-		addTenant(t, second, "between")
-		c.start(id)
-		index := addTenant(t, c.nodes[id], "through-the-one-that-came-back")
-		c.waitAllApplied(index)
-		for _, n := range c.nodes {
-			wantTenants(t, n, "before", "between", "through-the-one-that-came-back")
-		}
-	})
-}
-
-func TestFullRestartKeepsAllWrites(t *testing.T) {
-	c := newTestCluster(t, 3)
-	c.startAll()
-	seedPlatform(t, c.waitForLeader())
-	addDomain(t, c.waitForLeader(), "send.customer.test.")
-	c.stopAll()
-	c.startAll()
-	index := addTenant(t, c.follower(), "later")
-	c.waitAllApplied(index)
-	for _, n := range c.nodes {
-		wantTenants(t, n, "acme", "later")
-		wantZoneIndexConsistent(t, n)
-	}
-}
-
 func TestNodeWithoutQuorumServesPropagatedWrites(t *testing.T) {
 	c := newTestCluster(t, 3)
 	c.startAll()

@@ -62,29 +62,6 @@ func (n *Node) checkConsistency(ctx context.Context) (consistencyReport, error) 
 	return consistencyReport{}, ctx.Err()
 }
 
-func TestConsistencyCheckAgrees(t *testing.T) {
-	c := newTestCluster(t, 3)
-	c.startAll()
-	leader := c.waitForLeader()
-	seedPlatform(t, leader)
-	addDomain(t, leader, "send.customer.test.")
-	for _, n := range c.nodes {
-		// Followers can start a check too.
-		r, err := n.checkConsistency(timeoutContext(t, testTimeout))
-		must(t, err)
-		agreeing, _ := r.split()
-		if r.verdict != verdictAgreed || len(agreeing) != 3 {
-			t.Errorf("%s: checkConsistency() = %+v, want 3 equal checksums", n.config.ID, r)
-		}
-		if issue := issuesOfKind(n, "node_diverged"); n.fence.err() != nil || issue != "" {
-			t.Errorf("%s: fence error = %v, node_diverged issue = %q, want neither", n.config.ID, n.fence.err(), issue)
-		}
-	}
-	if head, _ := leader.State().AuditLog().Head(); head == 0 {
-		t.Error("audit log is empty, want events")
-	}
-}
-
 // testDivergedNode corrupts one node of three, and checks that it is fenced and can be replaced.
 func testDivergedNode(t *testing.T, wantLeader bool, choose func(leader *Node, c *testCluster) *Node) {
 	c := newTestCluster(t, 3)

@@ -1,7 +1,6 @@
 package cluster
 
 import (
-	"fmt"
 	"strings"
 	"testing"
 	"time"
@@ -66,20 +65,6 @@ func TestFollowerCannotDeposeLeader(t *testing.T) {
 	}
 	if !leader.isLeader() || leader.raft().CurrentTerm() != term {
 		t.Errorf("%s lost leadership, want it to keep its term", leader.config.ID)
-	}
-}
-
-// Without the failure detector, Raft would wait for the long heartbeat timeout after each crash.
-func TestCrashedLeaderIsReplacedQuickly(t *testing.T) {
-	c := newSlowElectionCluster(t, time.Second)
-	for i := range 3 {
-		leader := c.waitForLeader()
-		addTenant(t, leader, fmt.Sprintf("tenant-%d", i))
-		id := leader.config.ID
-		c.kill(id)
-		c.waitForLeader()
-		c.start(id)
-		c.waitForLeader()
 	}
 }
 

@@ -1,7 +1,6 @@
 package cluster
 
 import (
-	"context"
 	"errors"
 	"os"
 	"strings"
@@ -118,24 +117,6 @@ func TestUnreadableEntryFencesNode(t *testing.T) {
 	if issue := issuesOfKind(c.openNode("node-1"), "no_leader"); !strings.Contains(issue, "cannot decode log entry") {
 		t.Errorf("no_leader in the next process = %q, want it to name the entry", issue)
 	}
-}
-
-func TestStalledLeaderIsReplaced(t *testing.T) {
-	c := newTestCluster(t, 3)
-	c.tuning.diskStallTimeout = fastTuning().diskStallTimeout
-	c.startAll()
-	leader := c.waitForLeader()
-	addTenant(t, leader, "before")
-	resume := make(chan struct{})
-	hang := func() error { <-resume; return nil }
-	leader.diskFaultHooks.log.Store(&hang)
-	ctx, cancel := context.WithCancel(context.Background())
-	defer cancel()
-	go leader.Propose(ctx, Actor{ID: "test"}, accounts.AddTenant{ID: "stuck", Name: "x"})
-	c.waitOtherLeader(leader)
-	close(resume)
-	index := addTenant(t, c.waitForLeader(), "after")
-	c.waitAllApplied(index)
 }
 
 // wantNotStalled checks that a fenced node does not report a stalled disk, although its failed

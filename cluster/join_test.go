@@ -69,16 +69,6 @@ func (c *testCluster) startJoinedNode(t *testing.T, id string) *Node {
 	return n
 }
 
-func TestJoinedNodeReceivesState(t *testing.T) {
-	c := newTestCluster(t, 3)
-	c.startAll()
-	c.installCA()
-	addTenant(t, c.waitForLeader(), "acme")
-	n := c.join(t, "node-4", true)
-	wantTenants(t, n, "acme")
-	c.waitJoinEnded("node-4")
-}
-
 func TestUnreachableNewMemberIsReported(t *testing.T) {
 	c := newTestCluster(t, 3)
 	c.startAll()

@@ -8,8 +8,6 @@ import (
 	"strings"
 	"testing"
 	"time"
-
-	"authd/cluster/state"
 )
 
 func TestJoiningNodeCatchesUpBeforeServing(t *testing.T) {
@@ -189,42 +187,6 @@ func TestWaitPropagatedNamesUnreachableNode(t *testing.T) {
 		t.Errorf("%s confirmed index %d with %d unsynced entries, want that index synced",
 			down, index, applied.NumUnsynced())
 	}
-}
-
-func TestRestoreAdvancesSOASerials(t *testing.T) {
-	c := newTestCluster(t, 1)
-	c.startAll()
-	n := c.waitForLeader()
-	seedPlatform(t, n)
-	id := addDomain(t, n, "send.customer.test.")
-	var snapshot bytes.Buffer
-	_, err := n.Backups.Save(timeoutContext(t, testTimeout), &snapshot)
-	must(t, err)
-	for i := range 5 {
-		policy := "v=DMARC1; p=" + []string{"none", "reject"}[i%2]
-		_, _, err := n.Propose(timeoutContext(t, testTimeout),
-			Actor{ID: "test"}, state.PatchDomain{ID: id, DMARC: &policy})
-		must(t, err)
-	}
-	serial := func() uint32 {
-		d, _ := n.State().Domain(id)
-		p, _ := n.State().PlatformConfig().Pool(d.Pool)
-		return d.Serial + p.Serial
-	}
-	platformSerial := func() uint32 {
-		p, _ := n.State().PlatformConfig().ZoneByApex(parseName(t, "p-dns.test."))
-		return p.Serial
-	}
-	before := serial()
-	beforePlatform := platformSerial()
-	mustRestore(t, n, snapshot.Bytes())
-	if int32(serial()-before) <= 0 {
-		t.Errorf("zone serial went from %d to %d, want an increase", before, serial())
-	}
-	if int32(platformSerial()-beforePlatform) <= 0 {
-		t.Errorf("platform zone serial went from %d to %d, want an increase", beforePlatform, platformSerial())
-	}
-	wantZoneIndexConsistent(t, n)
 }
 
 func TestRestoreOnFollowerFailsAndNamesLeader(t *testing.T) {

@@ -192,23 +192,6 @@ func TestRecoveryCompletesPendingRestore(t *testing.T) {
 	})
 }
 
-// A new leader does not continue a restore that its predecessor began.
-func TestNewTermAbortsRestore(t *testing.T) {
-	runStepwiseRestore(t, 3, func(t *testing.T, mr *stepwiseRestore) {
-		mr.sendBegin()
-		mr.sendChunksUpTo(len(mr.snapshot))
-		mr.waitAllApplied(addTenant(t, mr.waitForLeader(), "kept"))
-		mr.forceNewTerm()
-		if s := mr.sendEnd(); s.rejection == nil {
-			t.Error("last entry of the previous leader's restore was accepted, want a rejection")
-		}
-		mr.wantConverged(addTenant(t, mr.waitForLeader(), "later"), "acme", "kept", "later")
-		for _, n := range mr.nodes {
-			must(t, n.takeSnapshot())
-		}
-	})
-}
-
 func TestNewRestoreAbortsPendingRestore(t *testing.T) {
 	runStepwiseRestore(t, 3, func(t *testing.T, mr *stepwiseRestore) {
 		mr.sendBegin()

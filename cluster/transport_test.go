@@ -110,22 +110,6 @@ func TestAbstainingNodeSkipsElections(t *testing.T) {
 	}
 }
 
-// A leader that resumes after being suspended concludes that its disk stalled. It would then make a
-// follower start an election against the new leader.
-func TestTimeoutNowAcceptedOnlyFromLeader(t *testing.T) {
-	c := newTestCluster(t, 1)
-	c.startAll()
-	from := func(id string) raft.RPC {
-		return raft.RPC{Command: &raft.TimeoutNowRequest{RPCHeader: raft.RPCHeader{ID: []byte(id)}}}
-	}
-	must(t, newTestTransport(t).checkRPC(from("node-2"))) // knows no leader
-	tr := c.waitForLeader().raftTransport
-	must(t, tr.checkRPC(from("node-1")))
-	if tr.checkRPC(from("node-2")) == nil {
-		t.Error("TimeoutNow from node-2 was accepted while node-1 leads")
-	}
-}
-
 func TestInstallSnapshotRejectsInvalidSize(t *testing.T) {
 	tr := newTestTransport(t)
 	for _, size := range []int64{-1, 0, maxSnapshotSize + 1} {

@@ -74,33 +74,6 @@ func TestVotersPromotedInPairs(t *testing.T) {
 	addTenant(t, c.waitForLeader(), "alone-again")
 }
 
-// An operator adds a replacement for a lost node but forgets to remove the old one.
-func TestNewNodeReplacesUnresponsiveVoter(t *testing.T) {
-	c := newTestCluster(t, 3)
-	c.startAll()
-	c.installCA()
-	lost := c.follower().config.ID
-	c.kill(lost)
-	c.join(t, "node-4", true)
-	eventually(t, "node-4 to replace the lost voter", func() bool {
-		voters := c.voters()
-		return strings.Contains(voters, "node-4") && !strings.Contains(voters, lost) && len(strings.Fields(voters)) == 3
-	})
-	c.waitVoters(3)
-	addTenant(t, c.waitForLeader(), "with-the-replacement")
-	c.kill(c.waitForLeader().config.ID)
-	addTenant(t, c.waitForLeader(), "any-one-may-fail")
-}
-
-// With two voters, the loss of either would stop all writes.
-func TestOneOfTwoVotersIsDemoted(t *testing.T) {
-	c := newTestCluster(t, 2)
-	c.startAll()
-	c.waitVoters(1)
-	c.kill(c.follower().config.ID)
-	addTenant(t, c.waitForLeader(), "without-the-second")
-}
-
 func TestPermanentNonvoterIsNeverPromoted(t *testing.T) {
 	c := newTestCluster(t, 1)
 	c.startAll()

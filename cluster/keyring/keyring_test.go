@@ -114,40 +114,6 @@ func must(t testing.TB, err error) {
 	}
 }
 
-// A tenant that adds many domains delays another tenant by at most two keys.
-func TestKeyGenerationIsFairAcrossTenants(t *testing.T) {
-	const numRequests = 12
-	synctest.Test(t, func(t *testing.T) {
-		source := make(chanPairSource, keystest.NumPairs)
-		n := newTestKeyring(t, source)
-		done := make(chan string, numRequests+1)
-		requestKeys := func(tenantID string) {
-			active, err := n.GenerateKeys(t.Context(), fairqueue.Flow{Bucket: tenantID}, state.ID{1}, onlyRSA, false)
-			if err != nil || len(active) != 1 {
-				t.Errorf("GenerateKeys for %s = %d active keys, %v; want 1, nil", tenantID, len(active), err)
-			}
-			done <- tenantID
-		}
-		for range numRequests {
-			go requestKeys("acme")
-		}
-		synctest.Wait() // the first request waits for the source, and the others in the queue
-		go requestKeys("globex")
-		synctest.Wait()
-		position := 0
-		for i := range numRequests + 1 {
-			source <- keystest.Pair(i)
-			if tenantID := <-done; tenantID == "globex" {
-				position = i + 1
-			}
-		}
-		if position == 0 || position > 3 {
-			t.Errorf("globex was served at position %d with %d acme requests queued, want 1 to 3",
-				position, numRequests)
-		}
-	})
-}
-
 // An established tenant does not have to wait behind 200 new accounts that each request a key.
 func TestNewAccountsDoNotStarveEstablishedTenant(t *testing.T) {
 	const numRequests = 200

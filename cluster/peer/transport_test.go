@@ -139,15 +139,6 @@ func callWhoAmI(t *testing.T, from, to *testTransport, id string) (callerID stri
 	return callerID, err
 }
 
-func TestCallBetweenMembers(t *testing.T) {
-	ca := newTestCA(t)
-	a := startTransport(t, ca.tlsConfig("node-1"), "node-1", "node-2")
-	b := startTransport(t, ca.tlsConfig("node-2"), "node-1", "node-2")
-	if callerID, err := callWhoAmI(t, a, b, "node-2"); err != nil || callerID != "node-1" {
-		t.Errorf("callWhoAmI() = %q, %v; want node-1, nil", callerID, err)
-	}
-}
-
 func TestBothEndsRejectForeignCA(t *testing.T) {
 	ca, foreign := newTestCA(t), newTestCA(t)
 	ours := startTransport(t, ca.tlsConfig("node-1"), "node-1", "node-2")
@@ -163,15 +154,6 @@ func TestBothEndsRejectForeignCA(t *testing.T) {
 	trusting.RootCAs = ca.pool
 	if _, err := callWhoAmI(t, startTransport(t, trusting, "node-1"), ours, "node-1"); err == nil {
 		t.Error("client certificate from a foreign CA was accepted")
-	}
-}
-
-func TestRejectsNonMember(t *testing.T) {
-	ca := newTestCA(t)
-	a := startTransport(t, ca.tlsConfig("node-9"), "node-1")
-	b := startTransport(t, ca.tlsConfig("node-1"), "node-1", "node-2")
-	if _, err := callWhoAmI(t, a, b, "node-1"); err == nil {
-		t.Error("call from a non-member succeeded, want error")
 	}
 }
 

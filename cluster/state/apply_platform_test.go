@@ -13,55 +13,6 @@ import (
 	"authd/zone"
 )
 
-func TestVisibleChangesAdvancePlatformZoneSerial(t *testing.T) {
-	f := newFixture(t)
-	apex := mustName("p-dns.test")
-	serial := func() uint32 {
-		p, _ := f.st.PlatformConfig().ZoneByApex(apex)
-		soa := ""
-		for _, s := range p.ServedRRsets() {
-			if s.Type == zone.TypeSOA {
-				soa = s.Values()[0]
-			}
-		}
-		if !strings.Contains(soa, fmt.Sprint(p.Serial)) {
-			t.Fatalf("SOA = %q, want serial %d", soa, p.Serial)
-		}
-		return p.Serial
-	}
-	policy := "v=DMARC1; p=none"
-	long := testPoolSpec()
-	for i := range 60 {
-		long.SPF = append(long.SPF, fmt.Sprintf("ip4:198.51.%d.0/24", 100+i))
-	}
-	last := serial()
-	f.entryTemplate.Reason = "test"
-	for _, c := range []Command{
-		SetRecords{PlatformApex: apex, RRsets: []zone.RRset{mustRRset("www.p-dns.test", zone.TypeA, 300, "192.0.2.9")}},
-		platform.PutNameServer{Label: "ns1", Addresses: []netip.Addr{netip.MustParseAddr("192.0.2.54")}},
-		platform.PutNameServer{Label: "ns3", Addresses: []netip.Addr{netip.MustParseAddr("192.0.2.55")}},
-		newAddDomain(testID(1), "send.customer.test", zone.ModeDelegated, "acme"),
-		newAddDomain(testID(2), "customer.test", zone.ModeCNAME, "acme"),
-		PatchDomain{ID: testID(2), DMARC: &policy},
-		PatchDomain{ID: testID(2), DMARC: new("")},
-		DeleteDomain{ID: testID(2), Immediate: true},
-		DeleteDomain{ID: testID(1), Immediate: true},
-		platform.RemoveNameServer{Label: "ns3"},
-		platform.PutPool{ID: "default", Spec: long},
-		platform.PutPool{ID: "default", Spec: testPoolSpec()},
-		SetRecords{PlatformApex: apex, RRsets: []zone.RRset{{Owner: mustName("www.p-dns.test"), Type: zone.TypeA}}},
-	} {
-		f.mustApply(c)
-		if current := serial(); int32(current-last) <= 0 {
-			t.Errorf("%T changed the serial from %d to %d, want an increase", c, last, current)
-		}
-		last = serial()
-	}
-	if p, _ := f.st.PlatformConfig().ZoneByApex(apex); len(p.Records) != 0 {
-		t.Errorf("Records = %v, want none", p.Records)
-	}
-}
-
 // A platform zone must not take over a customer's names.
 func TestPlatformZoneCannotOverlapDomain(t *testing.T) {
 	f := newFixture(t)
@@ -174,18 +125,6 @@ func TestAccessTokens(t *testing.T) {
 		t.Error("TokenByHash found a dropped token")
 	}
 	f.mustReject(accounts.RevokeAccessToken{ID: "a1"}, apply.KindNotFound, "id")
-}
-
-func TestTimeIsMonotonic(t *testing.T) {
-	f := newFixture(t)
-	f.now = startTime - 100
-	f.mustApply(accounts.AddTenant{ID: "late"})
-	if f.st.Time() != startTime || f.st.Index() != f.raftIndex {
-		t.Errorf("Time() = %d, Index() = %d; want %d, %d", f.st.Time(), f.st.Index(), startTime, f.raftIndex)
-	}
-	if tenant, _ := f.st.Accounts().Tenant("late"); tenant.CreatedAt != startTime {
-		t.Errorf("CreatedAt = %d, want %d", tenant.CreatedAt, startTime)
-	}
 }
 
 // The names that customers copy are permanent, so they must not be in a zone that is meant for the

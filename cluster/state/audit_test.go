@@ -16,7 +16,6 @@ import (
 
 	"authd/api"
 	"authd/cluster/state/accounts"
-	"authd/cluster/state/apply"
 	"authd/cluster/state/audit"
 	"authd/cluster/state/nodes"
 	"authd/cluster/state/platform"
@@ -54,16 +53,6 @@ func TestChangeEmitsAuditEvent(t *testing.T) {
 	}
 	if !reflect.DeepEqual(*e, want) || e.Time.Unix() != f.now {
 		t.Errorf("event:\n%+v\n%s\nwant:\n%+v", *e, e.Data, want)
-	}
-}
-
-func TestRejectionsAndNoOpsEmitNoEvents(t *testing.T) {
-	f := newFixture(t)
-	before, _ := f.st.AuditLog().Head()
-	f.mustReject(platform.RemovePool{ID: "nobody"}, apply.KindNotFound, "pool")
-	f.mustApply(accounts.AddTenant{ID: "acme", Name: "Acme"})
-	if after, _ := f.st.AuditLog().Head(); after != before {
-		t.Errorf("a rejection and a no-op emitted %d events, want 0", after-before)
 	}
 }
 

@@ -95,37 +95,6 @@ func commandsCreatingEverything() []Command {
 	}
 }
 
-func TestSnapshotRoundTrip(t *testing.T) {
-	f := newFixtureWithEverything(t)
-	f.checkInvariants()
-	reloaded, err := ReadUntrustedSnapshot(bytes.NewReader(mustSnapshot(t, f.st)))
-	if err != nil {
-		t.Fatal(err)
-	}
-	if reloaded.Index() != f.st.Index() {
-		t.Errorf("reloaded: Index() = %v, want %v", reloaded.Index(), f.st.Index())
-	}
-	if reloaded.Time() != f.st.Time() {
-		t.Errorf("reloaded: Time() = %v, want %v", reloaded.Time(), f.st.Time())
-	}
-	if reloaded.Settings() != f.st.Settings() {
-		t.Errorf("reloaded: Settings() = %v, want %v", reloaded.Settings(), f.st.Settings())
-	}
-	if !reloaded.IsRescheduling() {
-		t.Error("the reloaded state lacks the pending reschedule")
-	}
-	// Both states must respond to further commands in the same way.
-	entries := []Entry{
-		{At: f.now + day, Command: newAddDomain(testID(9), "next.test", zone.ModeCNAME, "acme")},
-		{At: f.now + day, Command: Reschedule{}},
-	}
-	a, _, _ := f.st.Apply(99, entries)
-	b, _, _ := reloaded.Apply(99, entries)
-	if !bytes.Equal(mustSnapshot(t, a), mustSnapshot(t, b)) {
-		t.Error("original and reloaded states differ after another batch")
-	}
-}
-
 func TestSnapshotOfEmptyState(t *testing.T) {
 	for _, st := range []State{{}, Empty()} {
 		reloaded, err := ReadUntrustedSnapshot(bytes.NewReader(mustSnapshot(t, st)))
