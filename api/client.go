@@ -425,8 +425,8 @@ func readProblem(r *http.Response) error {
 	return p
 }
 
-// joinHealthProblems returns the problems in a [Health] response, joined by semicolons. It returns
-// "" if data is not such a response.
+// joinHealthProblems returns the codes in a [Health] response, joined by semicolons. It returns ""
+// if data is not such a response.
 func joinHealthProblems(data []byte) string {
 	var h Health
 	if json.Unmarshal(data, &h) != nil {

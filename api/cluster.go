@@ -162,8 +162,9 @@ func (c *Client) ConfirmBackup(ctx context.Context, kekVersion uint16) error {
 }
 
 // RestoreBackup replaces the cluster's state with a snapshot. If withoutKeys is true, it accepts
-// a snapshot whose private keys this cluster cannot decrypt, and every domain gets new keys. If
-// unsealed is true, it accepts a snapshot that cannot be authenticated as the cluster's own.
+// a snapshot whose private keys this cluster cannot decrypt, and the domains that only the snapshot
+// has get new keys. If unsealed is true, it accepts a snapshot that cannot be authenticated as the
+// cluster's own.
 func (c *Client) RestoreBackup(ctx context.Context, snapshot io.Reader, withoutKeys, unsealed bool) error {
 	req := newRequest(http.MethodPost, v1Path("cluster", "restore"))
 	req.bodyStream, req.timeout = snapshot, bulkRequestTimeout

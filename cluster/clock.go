@@ -160,7 +160,7 @@ func (c *clusterClock) isSettled() bool {
 type clockSample struct {
 	id      string
 	voter   bool
-	settled bool // see clusterClock.settled
+	settled bool // see clockEstimate.settled
 	// offset is how far the member's wall clock is ahead, and measuredOffset how far its measured
 	// cluster time is.
 	offset, measuredOffset time.Duration

@@ -239,8 +239,7 @@ func (ms *Members) updateMemberAddresses(ctx context.Context, selfAddress string
 		}
 		old := m
 		m.Address = reached
-		// A removed node's name may have been given to a new node at another address. Accept the
-		// address only if the member responds there.
+		// The address may be out of date. Accept it only if the member responds there.
 		if m.ID != ms.node.config.ID && len(ms.pollStatus(ctx, []Member{m})) == 0 {
 			continue
 		}

@@ -318,8 +318,7 @@ type heartbeatTracker struct {
 }
 
 // markAdded records a new member, so that its failed heartbeats are not reported as an outage. It
-// also clears the failure of a removed node with the same name, because Raft would never report
-// that it ended.
+// also clears any earlier failure under that ID, because Raft would never report that it ended.
 func (h *heartbeatTracker) markAdded(id string) {
 	h.mu.Lock()
 	defer h.mu.Unlock()

@@ -317,8 +317,8 @@ func (n *Node) isDiskStalled() bool {
 }
 
 // mustAbstainFromElections reports whether this node must neither vote nor campaign, because its
-// log is incomplete. A node that joins with an empty disk may be a voter that lost its data, so it
-// also abstains until it knows the other nodes' index.
+// log is incomplete. A joining node cannot tell how much of the log it lacks, so it also abstains
+// until it knows the other nodes' index.
 func (n *Node) mustAbstainFromElections() bool {
 	_, stale := n.disk.Log.CorrectedLastIndex()
 	return stale || n.awaitsCatchUpIndex() || n.State().Index() < n.disk.Applied.Get().CatchUpIndex

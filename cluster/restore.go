@@ -51,8 +51,8 @@ const chunkEnqueueTimeout = 10 * time.Second
 
 // RestoreOptions relaxes the checks that [Backups.Restore] applies to a backup.
 type RestoreOptions struct {
-	// AllowMissingKeys accepts a backup whose private keys some node cannot decrypt. DNS then
-	// works, but signing does not. If the leader can decrypt them, the other nodes sign again once
+	// AllowMissingKeys accepts a backup whose private keys some node cannot decrypt. If the leader
+	// cannot, the keys count as lost, and are replaced. Otherwise the other nodes sign again once
 	// it has re-encrypted all keys.
 	AllowMissingKeys bool
 	// AllowUnsealed skips the check of the backup's seal, and so accepts a backup that an attacker

@@ -38,7 +38,7 @@ import (
 const restoreEntryTag = 'R'
 
 // The second byte of a restore entry is the kind of step. The fields listed below follow it, with
-// integers in big-endian order. [Node.storageVersionTracker.checkEntries] does not see these entries, so
+// integers in big-endian order. [storageVersionTracker.checkEntries] does not see these entries, so
 // [Backups.Restore] must check the storage version itself before it uses a new kind of step.
 const (
 	restoreStepBegin = 'b' // snapshot size, deadline, SHA-256 hash

@@ -1,6 +1,6 @@
 // Package fairqueue divides a scarce resource, such as key generation or connections, fairly among
 // its users. It does not know what the resource is. It does not limit queries to other name servers
-// (see package dnsprobe) or the rate of a tenant's changes (see package request).
+// (see package dnsprobe) or the rate of changes with setup links (see package request).
 //
 // Read [Flow] first. The package has three mechanisms:
 //
@@ -146,8 +146,8 @@ func (w *waiter) compare(other *waiter) int {
 }
 
 // recentUsage counts the recent uses of a resource by each bucket, with exponential decay. Callers
-// deny priority to a bucket that is over its quota, because any tenant can claim again and again
-// that all its keys were stolen. It is not safe for concurrent use.
+// deny priority to a bucket that is over its quota, so that one tenant's urgent requests cannot
+// starve all others. It is not safe for concurrent use.
 type recentUsage map[string]decayingCount
 
 type decayingCount struct {

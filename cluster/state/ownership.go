@@ -104,8 +104,8 @@ func (t *tables) proofCountsAt(d *Domain) int64 {
 }
 
 // checkZoneOwnershipConflict rejects d if another tenant owns a zone at, above or below its name,
-// so that every subtree has one owner. It ignores the stored version of d. Tenants see the
-// rejection, so it names the conflicting domain but not its tenant.
+// so that every subtree has one owner. It ignores the stored version of d. An application may show
+// the rejection to its tenant, so it names the conflicting domain but not its tenant.
 func (t *tables) checkZoneOwnershipConflict(d *Domain) *apply.Rejection {
 	conflict := func(relation string, other *Domain) *apply.Rejection {
 		return domainConflict(other.ID, "domain", "%s is %s %s, which another tenant has verified (domain %s)",

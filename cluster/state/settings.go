@@ -81,9 +81,9 @@ func (t *tables) settings() Settings {
 	return s
 }
 
-// Bootstrapped reports whether the cluster's initial state has been committed. Until then, a node
-// is waiting for its peers and has no tokens or domains. A bootstrapped cluster may also have no
-// tokens, because root on a node needs none.
+// Bootstrapped reports whether st includes the cluster's initial state. Until a joining node has
+// received that, it has no tokens or domains. A bootstrapped cluster may also have no tokens,
+// because root on a node needs none.
 func (st State) Bootstrapped() bool { return st.tables().nonPlatformSettings.ClusterID != "" }
 
 // storeNonPlatformSettings stores s without the part that platform.Config holds.

@@ -27,7 +27,7 @@ import (
 )
 
 // A vaultHandler serves keys to the mail server with versions 1 and 2 of HashiCorp Vault's KV API.
-// Its replies and errors match those of a node (see internal/apiserver/signing).
+// For version 1, its replies and errors match those of a node (see internal/apiserver/signing).
 type vaultHandler struct {
 	store *keyStore
 	// mailServerTokenHash is the SHA-256 hash of the token that clients must send, or nil if any

@@ -100,8 +100,8 @@ type Config struct {
 	Leader Leader
 	// Webhooks sends test messages and derives webhook secrets. It is required; see [NewWebhooks].
 	Webhooks *events.Webhooks
-	// CustomerDNS queries customers' name servers to verify their domains. If it is nil,
-	// verification requests fail with status 501.
+	// CustomerDNS queries customers' name servers on behalf of requests, except for DNS checks,
+	// which the leader runs. It is nil if this node cannot send queries.
 	CustomerDNS dnscheck.Prober
 	// AllowedNetworks lists the non-public networks in which the server may contact a customer's
 	// DNS provider.
@@ -117,8 +117,8 @@ type Config struct {
 	DNSStats func() zone.Stats
 	// BackupHistory, if not nil, records when the last backup was saved.
 	BackupHistory nodes.BackupHistory
-	// NotReadyReasons returns the reasons why the DNS server is not ready, for /ready. If it is
-	// nil, the DNS server is always considered ready.
+	// NotReadyReasons returns the reasons why the DNS server is not ready, for the status and
+	// /ready. If it is nil, the DNS server is always considered ready.
 	NotReadyReasons func() []string
 	// LabMode allows domain verification to be disabled through the API. Only lab builds set it.
 	LabMode bool

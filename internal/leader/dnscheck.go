@@ -221,8 +221,8 @@ func (c *dnsChecker) check(ctx context.Context, budget *dnsprobe.QueryBudget, jo
 }
 
 // admit applies the limits of scheduled checks to an observation. The caller must propose the
-// command if the result is checkChanged. Requested checks are exempt, because the API limits them to
-// the rate at which a tenant may make changes.
+// command if the result is checkChanged. Requested checks are exempt, because the API limits their
+// rate for each tenant.
 func (c *dnsChecker) admit(job *checkJob, seen health.Check) (state.RecordDNSCheck, checkResult) {
 	st, now := c.term.Node.State(), c.term.Now().Unix()
 	d := job.domain

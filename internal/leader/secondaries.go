@@ -141,7 +141,7 @@ type secondaryWatcher struct {
 
 	// aboutToJoinNS is set once the secondary serves all zones and is about to be added to the NS
 	// records. From then on, new keys wait for it. It must first reach serialsRequiredToJoin,
-	// because earlier keys were confirmed without it.
+	// because earlier keys did not wait for it.
 	aboutToJoinNS          bool
 	serialsRequiredToJoin  map[zone.Name]uint32
 	logIndexRequiredToJoin uint64 // log index whose delegated zones it must have

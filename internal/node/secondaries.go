@@ -228,7 +228,8 @@ func (s *zoneTransferSource) querySerial(
 	serial, err := transfer.QuerySourceSerial(signedCtx, server, k, apex)
 	unsigned := false
 	if err != nil {
-		// This is no weaker than the leader's queries for key records, which are also unsigned.
+		// This is no weaker than the leader's queries for the nodes' serials, which are also
+		// unsigned.
 		unsignedSerial, unsignedErr := transfer.QuerySourceSerialUnsigned(ctx, server, apex)
 		if unsignedErr == nil {
 			serial = unsignedSerial

@@ -615,8 +615,8 @@ func sleep(ctx context.Context, d time.Duration) bool {
 }
 
 // A node that was removed from the cluster stops answering DNS, because it no longer receives
-// changes. Its process keeps running, so that /ready can report the reason, until an operator stops
-// it or replaces the node.
+// changes. Its process keeps running, so that its API can report the reason, until an operator
+// stops it or replaces the node.
 
 // nodeRemovalPollInterval is how often a node checks whether it was removed.
 const nodeRemovalPollInterval = time.Second
@@ -625,7 +625,7 @@ const nodeRemovalPollInterval = time.Second
 // one.
 var errStillMember = errors.New("this node is a member of the cluster again: restart it to resume serving DNS")
 
-// markRemoved logs that the node was removed, and makes /ready report reason.
+// markRemoved logs that the node was removed, and makes its status report reason.
 func (p *process) markRemoved(reason string) {
 	p.removalReason.Store(&reason)
 	p.logger.Error("this node was removed from the cluster and does not serve DNS", "reason", reason)

@@ -53,7 +53,7 @@ func (j Join) isValid() bool {
 	return apply.CheckID("id", j.ID) == nil && !apply.HasControlChars(j.Address)
 }
 
-// SetCA stores a new CA, or the same CA with a resealed key.
+// SetCA stores a new CA.
 func (n *Nodes) SetCA(_ apply.Writer, c SetCA) (changed bool, r *apply.Rejection) {
 	a := c.CA
 	for _, part := range []struct {

@@ -36,8 +36,8 @@ type SetCookieSecret struct {
 
 func (SetCookieSecret) Code() apply.Code { return 4 }
 
-// SetCA is the command that stores the CA that issues node certificates, or the same CA with a
-// resealed key.
+// SetCA is the command that stores the CA that issues node certificates, when a cluster is created
+// or recovered from a compromise.
 type SetCA struct {
 	CA CA `cbor:"1,keyasint"`
 }

@@ -99,7 +99,7 @@ func (s *Secondary) IsZonePending(apex zone.Name) bool {
 // still list it.
 func (s *Secondary) MayBeQueried() bool { return s.ListedInNSAt != 0 && !s.MarkedDown }
 
-// clearPendingZone removes apex from s.PendingZones.
+// clearPendingZone removes apex from s.ZonesNotYetLoaded.
 func (s *Secondary) clearPendingZone(apex zone.Name) {
 	s.ZonesNotYetLoaded = slices.DeleteFunc(slices.Clone(s.ZonesNotYetLoaded), func(a zone.Name) bool {
 		return a == apex
@@ -507,7 +507,7 @@ func (cfg *Config) addPendingZone(apex zone.Name) {
 	}
 }
 
-// removePendingZone removes a deleted platform zone from the PendingZones of all secondaries.
+// removePendingZone removes a deleted platform zone from the ZonesNotYetLoaded of all secondaries.
 func (cfg *Config) removePendingZone(apex zone.Name) {
 	cfg.secondaries = slices.Clone(cfg.secondaries)
 	for i := range cfg.secondaries {

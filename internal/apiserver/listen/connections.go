@@ -18,7 +18,7 @@ import (
 // A connTracker tracks the open connections of all of a server's sockets. At a limit, it evicts a
 // connection that has no authenticated request, so that anonymous clients, however slow, cannot
 // lock out a client with a token. If all connections have authenticated requests, it evicts one
-// from the tenant bucket that holds the most.
+// of the setup links or the token that hold the most.
 type connTracker struct {
 	limits   Limits
 	onReject func(reason string)

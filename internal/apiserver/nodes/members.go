@@ -1,5 +1,5 @@
 // Package nodes serves the API operations that manage the cluster: its members, backups,
-// key-encryption key and storage version.
+// key-encryption key and time.
 //
 // The package only translates between HTTP and package cluster, which does the work. Start with
 // [API].

@@ -1,6 +1,6 @@
 // Package setup serves the API behind the setup page, on which customers see and check the DNS
 // records that they must add. It also serves setup links, one-click setup through Domain Connect,
-// a domain's details and the platform's appearance.
+// and a domain's details.
 //
 // It returns only data. Package setuppage renders that data as HTML.
 //
@@ -40,7 +40,7 @@ type Config struct {
 	Now             func() time.Time
 }
 
-// An API serves the requests of the setup page and those that configure it.
+// An API serves the requests of the setup page, and those for setup links and a domain's details.
 type API struct {
 	*request.Writer
 	dnsChecker  *domains.DNSChecker

@@ -226,7 +226,7 @@ const customerLimitKeyPrefix = "customers of "
 
 // chargeCustomerChange charges one change to the limit that all customers of a tenant share. If the
 // limit is exhausted, it returns how long to wait. Each change is stored and may need new keys, and
-// a tenant can create a link for each of its domains, so a per-domain limit is not enough.
+// a tenant can get a link for each of its domains, so a per-domain limit is not enough.
 func (a *API) chargeCustomerChange(st state.State, tenant string) (wait time.Duration) {
 	account, ok := st.Accounts().Tenant(tenant)
 	if !ok {

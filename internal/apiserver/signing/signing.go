@@ -37,7 +37,7 @@ type API struct {
 	Shutdown    <-chan struct{} // closed when the server stops
 
 	// OpenKey decrypts a private key, RecordKeyRead records who receives one, and Sign signs a
-	// digest in a separate process.
+	// digest.
 	OpenKey       func(*state.Domain, keys.Key) (*keys.Pair, error)
 	RecordKeyRead func(auditlog.KeyRead) error
 	Sign          func(ctx context.Context, tokenID string, private, digest []byte) ([]byte, error)

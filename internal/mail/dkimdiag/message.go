@@ -149,7 +149,7 @@ func parseSignature(value string) (s signature, ok bool) {
 		tags[strings.TrimSpace(name)] = strings.Join(strings.Fields(value), "")
 	}
 	key := tags["s"] + "._domainkey." + tags["d"]
-	invalid := func(c rune) bool { return c <= ' ' || c > '~' || c == ',' } // the API splits at commas
+	invalid := func(c rune) bool { return c <= ' ' || c > '~' || c == ',' }
 	if tags["s"] == "" || tags["d"] == "" || len(key) > maxKeyNameLen || strings.ContainsFunc(key, invalid) {
 		return s, false
 	}

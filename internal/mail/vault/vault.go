@@ -32,8 +32,8 @@ type VersionMetadata struct {
 	Version        int       `json:"version"`
 }
 
-// NewVersioned wraps data in the format of KV version 2. Keys never change, so the version is
-// always 1.
+// NewVersioned wraps data in the format of KV version 2. Earlier versions are not kept, so the
+// version is always 1.
 func NewVersioned(data any, created time.Time) Versioned {
 	return Versioned{data, VersionMetadata{CreatedTime: created.UTC().Truncate(time.Second), Version: 1}}
 }

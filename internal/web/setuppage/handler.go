@@ -142,8 +142,8 @@ func shareablePageURL(r *http.Request, a api.Appearance) string {
 	return strings.TrimSuffix(base, "/") + setupPath(r, pageParams{Language: r.URL.Query().Get("language")})
 }
 
-// renderError renders the page that explains err. Forged, revoked and truncated links all get the
-// same page.
+// renderError renders the page that explains err. Forged and truncated links get the same page as
+// those that a transfer has ended.
 func (h *Handler) renderError(w http.ResponseWriter, r *http.Request, err error) {
 	name := "unavailable"
 	status := http.StatusServiceUnavailable
