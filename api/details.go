@@ -46,8 +46,8 @@ type SendAsGrant struct {
 	KeyStage             KeyStage `json:"key_stage,omitempty" enum:"standby,active,retired" doc:"Omitted for a revoked key."`
 	Imported             bool     `json:"imported,omitempty" doc:"Whether the key was generated outside authd, so that third parties may have it."`
 	CustomerHasTXTCopy   bool     `json:"customer_has_txt_copy,omitempty" doc:"Whether the customer's DNS has a copy of the key, which only the customer can remove."`
-	HolderTokenIDs       []string `json:"holder_token_ids,omitempty" doc:"IDs of up to 100 unexpired tokens that can read the key or sign with it. Returned only for the admin, read and support roles."`
-	FormerHolderTokenIDs []string `json:"former_holder_token_ids,omitempty" doc:"IDs of up to 100 tokens that may have read the key before they were revoked or expired, or before the domain left their pool. Returned only for the admin, read and support roles."`
+	HolderTokenIDs       []string `json:"holder_token_ids,omitempty" doc:"IDs of up to 100 unexpired tokens that can read the key or sign with it."`
+	FormerHolderTokenIDs []string `json:"former_holder_token_ids,omitempty" doc:"IDs of up to 100 tokens that may have read the key before they were revoked or expired, or before the domain left their pool."`
 	OmittedTokenCount    int      `json:"omitted_token_count,omitempty" doc:"Number of tokens omitted from holder_token_ids and former_holder_token_ids."`
 }
 

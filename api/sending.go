@@ -34,7 +34,7 @@ func (a SendAction) Summary() string {
 
 // A Sender tells an application how to send a tenant's mail from one domain.
 type Sender struct {
-	Action           SendAction     `json:"action" enum:"send,fallback,defer,reject" doc:"send: use the customer's address. fallback: use fallback_address. defer: keep the message, and ask again later. reject: do not send it, because the tenant is suspended."`
+	Action           SendAction     `json:"action" enum:"send,fallback,defer,reject" doc:"send: use the customer's address. fallback: use fallback_address. defer: keep the message, and ask again later. reject: do not send it, because the tenant is suspended or deleted."`
 	FallbackAddress  *string        `json:"fallback_address" example:"via-acme@notify.example" doc:"Address for the From header. Null unless the action is fallback."`
 	OwnsDomain       bool           `json:"owns_domain" doc:"Whether the tenant has proven that it controls the domain. If not, put the customer's address in Reply-To only if you have confirmed it yourself."`
 	ReturnPathDomain *string        `json:"return_path_domain" example:"mailer-bounce-iegg.customer.example" doc:"Domain for the bounce address (MAIL FROM). If it is null, use your own."`

@@ -41,7 +41,7 @@ rejected. To ignore a column, prefix its name with #.
 
     tenant, domain    required
     mode              cname or delegated (default: the same as for "authd domain add")
-    pool              pool ID (default: default)
+    pool              pool ID (default: the tenant's)
     signing_scope     with key_file, the highest From: domain that the key signs for
                       (default: the domain itself)
     cname_targets     in CNAME mode, the customer's existing CNAMEs and their targets;

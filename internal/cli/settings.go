@@ -73,10 +73,6 @@ docs/how-to/install.md). By setting it, you agree to the CA's terms of service.
 
     authd settings set --acme-directory https://acme-v02.api.letsencrypt.org/directory
 
-A tenant can have its own branding, in which case only the page's address identifies your platform.
-An empty name restores the platform's branding.
-
-
 With one-click setup (Domain Connect), the customer's DNS provider adds all records. See
 docs/how-to/customers.md for the procedure.
 

@@ -93,8 +93,8 @@ func (a *API) registerBackups(routes *request.Routes) {
 	op.Parameters = []*huma.Param{{
 		Name: "without_keys",
 		In:   "query",
-		Description: "Restore even if the private keys cannot be decrypted. Only DNS is restored: signers " +
-			"receive no key for a domain until it is rotated. Use this on a new cluster. A cluster that " +
+		Description: "Restore even if the private keys cannot be decrypted. Domains whose keys are lost " +
+			"get new ones automatically. Use this on a new cluster. A cluster that " +
 			"has lost its own key-encryption key keeps a root secret that it cannot decrypt, and cannot " +
 			"generate keys even after this restore.",
 		Schema: &huma.Schema{Type: huma.TypeBoolean},

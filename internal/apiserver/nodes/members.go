@@ -66,7 +66,7 @@ var _ Certificates = (*cluster.Certificates)(nil)
 func (a *API) Register(routes *request.Routes) {
 	request.Register(routes, request.Op("update-node", "PATCH /v1/cluster/nodes/{id}",
 		"Mark a node as down, or clear the mark",
-		"Every serving node must serve a change before a key can be activated, and before a write with",
+		"Every serving node must serve a change before a planned key switch, and before a write with",
 		"`wait=propagated` is confirmed. A stopped node would block both indefinitely, so nodes that are marked",
 		"down are skipped. authd does not mark nodes automatically, because only an operator can know that a node",
 		"receives no more queries. The node remains a member of the cluster, and its `/ready` returns 503.",

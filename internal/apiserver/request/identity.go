@@ -108,7 +108,7 @@ func Authenticate(st state.State, r *http.Request, now time.Time) (Identity, *Er
 		return localRoot(), nil
 	case !st.Bootstrapped():
 		const detail = "this node has no data yet, so it cannot check tokens. " +
-			"It is waiting to be added to a cluster (authd node add); see /ready for details"
+			"It is waiting for the other nodes; try one of them"
 		return Identity{}, retryLater(http.StatusServiceUnavailable, api.CodeNoLeader, detail)
 	case secret == "":
 		return Identity{}, unauthorizedError("missing access token: send the header Authorization: Bearer authd_…, " +

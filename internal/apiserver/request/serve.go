@@ -179,6 +179,6 @@ func (rs *Routes) admit(r *http.Request, rt route, caller Identity) (release fun
 	}
 	rs.config.OnReject(err.Error())
 	return nil, retryLater(http.StatusTooManyRequests, api.CodeTooManyRequests,
-		"this token or its tenant has too many requests in progress, so this attempt changed nothing; "+
+		"too many requests are in progress, so this attempt changed nothing; "+
 			"try again when some have finished")
 }

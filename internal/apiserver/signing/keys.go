@@ -289,7 +289,7 @@ func (h *keyHandler) writeKeyError(w http.ResponseWriter, err error) {
 		w.Header().Set("Retry-After", "5")
 		vault.WriteErrors(w, http.StatusServiceUnavailable,
 			"this node cannot write its key access log, so it returns only keys that this token has fetched "+
-				"before; retry on another node, and see /health for the cause")
+				"before; retry on another node, and see authd status for the cause")
 		return
 	}
 	vault.WriteErrors(w, http.StatusServiceUnavailable,
