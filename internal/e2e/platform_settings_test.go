@@ -16,8 +16,8 @@ import (
 // This file checks the effect of platform-wide settings that an operator makes with "authd
 // settings".
 
-// checkBranding sets the appearance for the platform and then for one tenant, as
-// docs/how-to/customers.md describes, and checks that the setup page shows each.
+// checkBranding sets the platform's appearance, as docs/how-to/customers.md describes, and checks
+// that the setup page shows it.
 func (o *singleNode) checkBranding(domain, tenant string) {
 	o.Helper()
 	logo := filepath.Join(o.dir, "logo.svg")

@@ -160,7 +160,6 @@ func organizationalDomain(name string) string {
 	return strings.Join(labels[max(0, len(labels)-2):], ".")
 }
 
-// query asks the node's DNS server.
 // A nameServer returns the reply to a query in wire format.
 type nameServer func(query []byte) []byte
 
