@@ -71,6 +71,7 @@ type mistakeSim struct {
 	numWrites  int
 	mustRemain map[string]bool // acknowledged tenants that have survived on some disk
 	clone      *Node           // a second process of some member, or nil
+	backupDir  string          // a copy of a sole node's data from before it was damaged
 }
 
 // After a recovery, the cluster's snapshot lists the survivor as the only member. If the survivor
@@ -119,6 +120,7 @@ func runMistakes(t *testing.T, size int, r *rand.Rand) {
 		sim.divergeSilently, sim.cloneNode, sim.swapAddresses, sim.damageByte, sim.damageByte, sim.damageByte,
 	}
 	for _, i := range r.Perm(len(faults)) {
+		sim.backupDir = ""
 		sim.writeSome()
 		faults[i]()
 		sim.heal()
@@ -380,6 +382,9 @@ func (sim *mistakeSim) damageByte() {
 	sim.writeSome()
 	id := sim.randomMember()
 	sim.stopIfRunning(id, sim.stop)
+	if len(sim.memberIDs()) == 1 {
+		sim.backupDir = sim.copyDataDir(id)
+	}
 	files := sim.readFiles(sim.dataDir(id), func(path string) bool { return !isSetAside(path) })
 	paths := slices.Sorted(maps.Keys(files))
 	path := paths[sim.rand.IntN(len(paths))]

@@ -3,6 +3,7 @@ package cluster
 import (
 	"context"
 	"maps"
+	"os"
 	"slices"
 	"strings"
 	"time"
@@ -156,6 +157,14 @@ func (sim *mistakeSim) recoverFromBestNode() {
 		} else if best == nil || r.LastIndex > best.LastIndex {
 			best = r
 		}
+	}
+	if best == nil && sim.backupDir != "" {
+		id := sim.memberIDs()[0]
+		sim.note("restoring the backup of %s", id)
+		must(sim.t, os.RemoveAll(sim.dataDir(id)))
+		must(sim.t, os.Rename(sim.backupDir, sim.dataDir(id)))
+		must(sim.t, sim.tryStart(id))
+		return
 	}
 	if best == nil {
 		sim.t.Fatalf("%s: no node can be recovered, and the simulated operator has no backup to restore", sim.elapsed())
