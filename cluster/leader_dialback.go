@@ -3,6 +3,7 @@ package cluster
 import (
 	"context"
 	"fmt"
+	"slices"
 	"sync"
 )
 
@@ -76,18 +77,21 @@ type dialBackResult struct {
 	hasLeader    bool   // at least one of them knows a leader
 }
 
-// requestDialBacks asks all other voters to connect to this node.
+// requestDialBacks asks all other voters to connect to this node. If there are none, it asks the
+// nonvoters, which only confirm its address.
 func (ms *Members) requestDialBacks(ctx context.Context) (r dialBackResult) {
 	ctx, cancel := context.WithTimeout(ctx, 2*statusRPCTimeout)
 	defer cancel()
 	var mu sync.Mutex // guards r.numReachedBy, r.hasLeader and addressCounts
 	var wg sync.WaitGroup
 	addressCounts := make(map[string]int)
+	hasOtherVoters := slices.ContainsFunc(ms.listOthers(), func(m Member) bool { return m.Voter })
 	for _, m := range ms.list() {
-		if !m.Voter {
+		if m.Voter {
+			r.numVoters++
+		} else if hasOtherVoters {
 			continue
 		}
-		r.numVoters++
 		if m.ID == ms.node.config.ID {
 			mu.Lock()
 			r.numReachedBy++
@@ -104,8 +108,10 @@ func (ms *Members) requestDialBacks(ctx context.Context) (r dialBackResult) {
 			defer mu.Unlock()
 			r.hasLeader = r.hasLeader || resp.HasLeader
 			if resp.Address != "" {
-				r.numReachedBy++
 				addressCounts[resp.Address]++
+				if m.Voter {
+					r.numReachedBy++
+				}
 			}
 		})
 	}
@@ -227,7 +233,7 @@ func (r *leaderReachability) transferToReachableVoter() {
 }
 
 // updateMemberAddresses writes the new addresses of members that have moved to the Raft
-// configuration. selfAddress is where the other voters reach this leader.
+// configuration. selfAddress is where the other members reach this leader.
 func (ms *Members) updateMemberAddresses(ctx context.Context, selfAddress string) {
 	for _, m := range ms.list() {
 		advertised, reached := ms.node.peerTransport.PeerAddresses(m.ID)

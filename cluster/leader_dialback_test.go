@@ -113,15 +113,20 @@ func (c *testCluster) waitAddressesKnown(addresses map[string]string) {
 }
 
 func TestMovedNodeAnnouncesItsAddress(t *testing.T) {
-	for name, role := range map[string]func(*testCluster) *Node{
-		"the leader moves": (*testCluster).waitForLeader,
-		"a follower moves": (*testCluster).follower,
+	for name, tt := range map[string]struct {
+		size, voters int
+		role         func(*testCluster) *Node
+	}{
+		"the leader moves":     {3, 3, (*testCluster).waitForLeader},
+		"a follower moves":     {3, 3, (*testCluster).follower},
+		"the only voter moves": {2, 1, (*testCluster).waitForLeader},
 	} {
 		t.Run(name, func(t *testing.T) {
-			runFastCluster(t, 3, func(t *testing.T, c *testCluster) {
+			runFastCluster(t, tt.size, func(t *testing.T, c *testCluster) {
 				c.startAll()
+				c.waitVoters(tt.voters)
 				c.waitAllApplied(addTenant(t, c.waitForLeader(), "before"))
-				id := role(c).config.ID
+				id := tt.role(c).config.ID
 				c.stopAll()
 				addresses := c.changeNodeAddresses(id)
 				c.startAll()
