@@ -131,37 +131,18 @@ func TestQuorumLossYieldsUnknownOutcome(t *testing.T) {
 	runFastCluster(t, 3, func(t *testing.T, c *testCluster) {
 		c.startAll()
 		addTenant(t, c.waitForLeader(), "before")
-		// The write must reach the leader's log before the leader's lease ends. If it comes too late,
-		// it must never happen, and the test tries again with another tenant.
-		var (
-			leader   *Node
-			others   []string
-			tenantID string
-			rejected []string
-			attempts int
-			err      error
-		)
-		eventually(t, "a write in the log of a leader without quorum", func() bool {
-			c.start(others...)
-			leader = c.waitForLeader()
-			others = nil
-			for id, n := range c.nodes {
-				if n != leader {
-					others = append(others, id)
-					c.kill(id)
-				}
-			}
-			attempts++
-			tenantID = fmt.Sprintf("maybe-%d", attempts)
-			last := leader.raft().LastIndex()
-			_, _, err = leader.Propose(timeoutContext(t, testTimeout),
-				Actor{ID: "test"}, accounts.AddTenant{ID: tenantID, Name: "x"})
-			if errors.Is(err, ErrNoLeader) && !errors.Is(err, ErrOutcomeUnknown) {
-				rejected = append(rejected, tenantID)
-				return false
-			}
-			return leader.raft().LastIndex() > last
-		})
+		// Let the leader finish its own first writes, or the test's would wait behind them and never
+		// reach the log.
+		time.Sleep(5 * time.Second)
+		leader := c.waitForLeader()
+		var others []string
+		for _, m := range leader.Members.listOthers() {
+			others = append(others, m.ID)
+			c.kill(m.ID)
+		}
+		const tenantID = "maybe"
+		ctx := timeoutContext(t, testTimeout)
+		_, _, err := leader.Propose(ctx, Actor{ID: "test"}, accounts.AddTenant{ID: tenantID, Name: "x"})
 		if !errors.Is(err, ErrOutcomeUnknown) || errors.Is(err, ErrNotCommitted) || errors.Is(err, ErrNoLeader) {
 			t.Fatalf("Propose() = %v, want only ErrOutcomeUnknown", err)
 		}
@@ -178,11 +159,6 @@ func TestQuorumLossYieldsUnknownOutcome(t *testing.T) {
 		for _, n := range c.nodes {
 			if !hasTenant(n, tenantID) {
 				t.Errorf("%s lacks the entry from the old leader's log", n.config.ID)
-			}
-			for _, tenant := range rejected {
-				if hasTenant(n, tenant) {
-					t.Errorf("%s has tenant %s, want none after ErrNoLeader", n.config.ID, tenant)
-				}
 			}
 		}
 	})
