@@ -1,6 +1,7 @@
 package node
 
 import (
+	"context"
 	"net/netip"
 	"slices"
 
@@ -40,6 +41,25 @@ func demoStubZone(addr netip.AddrPort) dnsprobe.Stub {
 	parent, _ := zone.ParseName(DemoParentZone)
 	server, _ := zone.ParseName(DemoNameServer)
 	return dnsprobe.Stub{Parent: parent, Server: server, Address: addr}
+}
+
+// simulatesCustomers reports whether the node belongs to authd dev without --empty.
+func (c demoConfig) simulatesCustomers() bool { return c.Enabled && c.Tenant != "" }
+
+// keySource returns the source through which the node takes pairs from g. A demo that simulates its
+// customers does not wait for an idle CPU, because no real DNS answer competes with its keys.
+func (c demoConfig) keySource(g *keys.Generator) keys.PairSource {
+	if c.simulatesCustomers() {
+		return eagerGenerator{g}
+	}
+	return g
+}
+
+// An eagerGenerator treats every pair as urgent.
+type eagerGenerator struct{ *keys.Generator }
+
+func (g eagerGenerator) TakePair(_ context.Context, a keys.Algorithm) (*keys.Pair, error) {
+	return g.TakePairNow(a)
 }
 
 // demoKeyTiming returns the waits of the key life cycle for a demo that simulates its customers, so

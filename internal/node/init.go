@@ -66,7 +66,7 @@ func (in *Installer) Init(env *cmdenv.Env, flags InitFlags) error {
 		VerificationDisabled: in.config.Demo.Enabled,
 		AlwaysVerifyTenant:   in.config.Demo.Tenant,
 	}
-	if settings.VerificationDisabled && settings.AlwaysVerifyTenant != "" {
+	if in.config.Demo.simulatesCustomers() {
 		settings.KeyTiming = demoKeyTiming()
 	}
 	secrets, keks, err := in.ensureRecoveryFile(env, flags, settings.ClusterID)

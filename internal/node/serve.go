@@ -542,7 +542,10 @@ func (p *process) startKeyGenerator() (keys.PairSource, error) {
 		BufferedPairs: p.config.Keys.BufferedPairs,
 		Logger:        p.logger,
 	})
-	return p.keyGenerator, err
+	if err != nil {
+		return nil, err
+	}
+	return p.config.Demo.keySource(p.keyGenerator), nil
 }
 
 // dnsCookieSecretPollInterval is how soon a node adopts newly committed DNS cookie secrets. Until
