@@ -302,12 +302,13 @@ func TestRestoreIntoEmptyNewerAndOlderClusters(t *testing.T) {
 	first.mustRunCLI("domain", "add", "gone.example", "--tenant", "acme", "--mode", "cname", "--wait")
 	deletedID := first.showDomain("gone.example").Domain.ID
 	first.mustRunCLI("domain", "purge", "gone.example", "--reason", "a test")
+	// A standby key may raise the serials at any time, so read them before the backup.
+	serials := [2]uint32{first.querySerial(customerApexWire), first.querySerial(platformApexWire)}
 	backup := filepath.Join(files, "first.snapshot")
 	if out := first.mustRunCLI("backup", "save", backup); !strings.Contains(out, "2 domains") {
 		t.Errorf("backup save printed %q, want it to mention 2 domains", out)
 	}
 	saved := first.showDomain("send.acme.example")
-	serials := [2]uint32{first.querySerial(customerApexWire), first.querySerial(platformApexWire)}
 	snapshot, err := os.ReadFile(backup)
 	if err != nil {
 		t.Fatal(err)
