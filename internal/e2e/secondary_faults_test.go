@@ -184,11 +184,12 @@ func checkHasRRSIG(server, name string) error {
 func (f *secondaryLab) checkPowerFailure() {
 	f.Helper()
 	nsd := f.secondaries[2]
-	serial, err := zonetest.QuerySerial(nsd.Address+":53", "p-dns.test.")
-	if err != nil {
-		f.Fatal(err)
-	}
 	f.eventually(labSettleTimeout, "NSD writing the zone to its disk", func() error {
+		// Standby keys may still arrive, and NSD writes only the latest version.
+		serial, err := zonetest.QuerySerial(nsd.Address+":53", "p-dns.test.")
+		if err != nil {
+			return err
+		}
 		text, err := os.ReadFile(filepath.Join(f.lab.dir, "nsd-"+nsd.Address, "zones", "p-dns.test.authd"))
 		if err == nil && !strings.Contains(string(text), fmt.Sprint(serial)) {
 			err = errors.New("the zone file has an old serial")
