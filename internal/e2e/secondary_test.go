@@ -347,10 +347,14 @@ func (f *secondaryLab) checkSeparateNotifyAddress() {
 	}
 	f.makeRandomChange()
 	f.waitPlatformZonesInSync("a NOTIFY to the separate address of " + s.software)
-	rules := f.runProgram("nft", "list", "chain", "ip", "lab", "out")
-	if strings.Contains(rules, "counter packets 0 ") {
-		f.Errorf("the notify address received 0 packets, want at least 1:\n%s", rules)
-	}
+	// An earlier NOTIFY may have made the secondary transfer the change already.
+	f.eventually(labSettleTimeout, "a packet at the notify address", func() error {
+		rules := f.runProgram("nft", "list", "chain", "ip", "lab", "out")
+		if strings.Contains(rules, "counter packets 0 ") {
+			return fmt.Errorf("the notify address received 0 packets, want at least 1:\n%s", rules)
+		}
+		return nil
+	})
 }
 
 // checkUnsignedAXFRLoggedOnce sends several AXFR requests without TSIG. The node must refuse them
