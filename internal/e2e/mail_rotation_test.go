@@ -294,6 +294,26 @@ func (c *cluster) skipTime(d time.Duration) {
 	c.writeFile("clock", strconv.Itoa(skipped+int(d.Seconds())))
 }
 
+// skipTimeAndWait is like skipTime, but returns only when the leader's log entries have the new
+// time. Nodes notice a skip late, because they poll the file.
+func (c *cluster) skipTimeAndWait(d time.Duration) {
+	c.Helper()
+	clusterTime := func() time.Time {
+		// Only a write advances the time of the state.
+		body := txtRecordBody("clock", 60, fmt.Sprint(time.Now().UnixNano()))
+		c.mustRequest(1, "PATCH", "/v1/records/p-dns.test", body, nil)
+		return time.Unix(c.decodeSnapshot(c.fetchSnapshot()).Time(), 0)
+	}
+	want := clusterTime().Add(d)
+	c.skipTime(d)
+	c.eventually(labSettleTimeout, "the leader to skip "+d.String(), func() error {
+		if got := clusterTime(); got.Before(want) {
+			return fmt.Errorf("cluster time = %s, want at least %s", got, want)
+		}
+		return nil
+	})
+}
+
 // These are the commands that replace the keys of a domain.
 var (
 	plannedRotation   = []string{"domain", "rotate"}
@@ -306,7 +326,7 @@ func (c *cluster) rotateKey(domain string, command []string) {
 	c.Helper()
 	c.waitForStandbyOf(domain)
 	old := c.fetchSigningKeys(1, domain)
-	c.skipTime(2 * time.Hour)
+	c.skipTimeAndWait(2 * time.Hour) // a skip after an emergency would end its grace period
 	c.mustRunCLI(append(slices.Clone(command), domain)...)
 	skippedAt := time.Now()
 	c.eventually(labSettleTimeout, "the rotation of "+domain, func() error {
