@@ -50,6 +50,7 @@ func TestMailSigningSoak(t *testing.T) {
 	for _, c := range m.customers {
 		m.waitForStandbyOf(c.signingDomain)
 	}
+	m.waitForStandbyKeys(len(m.customers)) // skipped time counts only after their confirmation
 	v := l.startDKIMPyVerifier()
 	var checkVerifier sync.Once
 	m.inbox.verify = func(text []byte, _ string) error {
