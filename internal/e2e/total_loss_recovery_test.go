@@ -117,6 +117,7 @@ func TestDomainRecoveryAfterTotalLoss(t *testing.T) {
 	if fakeKeys {
 		return
 	}
+	w.waitForReplication(1, 2, 3)
 	for _, domain := range []string{"send.customer0.test", "customer1.test"} {
 		message, _ := w.signTestMessage(2, domain)
 		if err := l.verifyDKIM(domain, message); err != nil {
