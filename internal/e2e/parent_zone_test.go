@@ -74,6 +74,7 @@ func TestParentDelegationCheck(t *testing.T) {
 			})
 		}
 		tldBackend.set(addr)
+		w.checkParentDelegation() // it may share the leader's periodic check of the previous parent
 		c := w.checkParentDelegation()
 		var faults []string
 		for _, d := range c.Differences {
