@@ -166,7 +166,7 @@ func (e *theftEnv) run(args ...string) {
 	}
 }
 
-// serve starts node n, and waits until it is ready and knows the leader.
+// serve starts node n, and waits until it is ready. Clients retry until it knows the leader.
 func (e *theftEnv) serve(n int) (stop func()) {
 	cmd := exec.Command(e.binary, "serve", "--config", e.path(nodeName(n)+"/authd.toml"))
 	cmd.Stderr = e.Output()
@@ -194,8 +194,7 @@ func (e *theftEnv) isReady(n int) bool {
 		return false
 	}
 	defer resp.Body.Close()
-	body, err := io.ReadAll(resp.Body)
-	return err == nil && resp.StatusCode == http.StatusOK && !bytes.Contains(body, []byte("no_leader"))
+	return resp.StatusCode == http.StatusOK
 }
 
 // client returns a client of node-1 that connects over the network.
