@@ -5,12 +5,14 @@ package keys
 import (
 	"bytes"
 	"context"
+	"crypto/rand"
 	"crypto/rsa"
 	"crypto/sha256"
 	"encoding/base64"
 	"encoding/binary"
 	"fmt"
 	"math/big"
+	"sync"
 	"sync/atomic"
 )
 
@@ -49,35 +51,47 @@ func (s *fakePairSource) TakePair(_ context.Context, a Algorithm) (*Pair, error)
 // NumReady implements [PairSource]. The source is never exhausted.
 func (s *fakePairSource) NumReady() int { return MaxBufferedPairs }
 
-// NewPrimeCombiningSource returns a source of working RSA pairs that take about a millisecond each,
-// because it combines two of the given primes. The pairs sign and verify, but are insecure: two
-// public keys with a common prime reveal both private keys. The seed selects the first combination.
-func NewPrimeCombiningSource(seed uint64, primes []*big.Int) (PairSource, error) {
-	if len(primes) < 2 {
-		return nil, fmt.Errorf("lab signers: %d primes, want two or more", len(primes))
-	}
-	s := &primeCombiningSource{fakePairSource: fakePairSource{seed: seed}, primes: primes}
-	return s, nil
-}
+// NewPrimeCombiningSource returns a source of working RSA pairs, most of which take about a
+// millisecond, because it combines each prime that it generates with all earlier ones. The pairs are
+// distinct, but insecure: two public keys with a common prime reveal both private keys.
+func NewPrimeCombiningSource() PairSource { return new(primeCombiningSource) }
 
 type primeCombiningSource struct {
-	fakePairSource
+	mu     sync.Mutex // guards the fields below
 	primes []*big.Int
+	i, j   int // the last combination; i < j, except at first
 }
 
-// TakePair implements [PairSource]. It never blocks.
-func (s *primeCombiningSource) TakePair(ctx context.Context, a Algorithm) (*Pair, error) {
+// nextPrimes returns two primes that it has not returned together before.
+func (s *primeCombiningSource) nextPrimes() (p, q *big.Int, err error) {
+	s.mu.Lock()
+	defer s.mu.Unlock()
+	s.i++
+	if s.i >= s.j {
+		s.i, s.j = 0, s.j+1
+	}
+	for s.j >= len(s.primes) {
+		key, err := rsa.GenerateKey(rand.Reader, newKeyRSABits)
+		if err != nil {
+			return nil, nil, err
+		}
+		s.primes = append(s.primes, key.Primes...)
+	}
+	return s.primes[s.i], s.primes[s.j], nil
+}
+
+// NumReady implements [PairSource]. The source is never exhausted.
+func (s *primeCombiningSource) NumReady() int { return MaxBufferedPairs }
+
+// TakePair implements [PairSource].
+func (s *primeCombiningSource) TakePair(_ context.Context, a Algorithm) (*Pair, error) {
 	if a != RSA {
-		return s.fakePairSource.TakePair(ctx, a)
+		return Generate(rand.Reader, a)
 	}
-	count := uint64(len(s.primes))
-	n := (s.seed%(count*count) + s.pairCounter.Add(1)) % (count * (count - 1) / 2)
-	j := uint64(1) // find the nth combination of two indexes i < j
-	for n >= j {
-		n -= j
-		j++
+	p, q, err := s.nextPrimes()
+	if err != nil {
+		return nil, fmt.Errorf("taking lab pair: %w", err)
 	}
-	p, q := s.primes[n], s.primes[j]
 	key, err := rsaFromPrime(&rsa.PublicKey{N: new(big.Int).Mul(p, q), E: minRSAExponent}, p)
 	if err != nil {
 		return nil, fmt.Errorf("taking lab pair: %w", err)

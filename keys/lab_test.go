@@ -5,9 +5,7 @@ package keys
 import (
 	"bytes"
 	"context"
-	"crypto/rand"
 	"errors"
-	"math/big"
 	"testing"
 )
 
@@ -63,26 +61,16 @@ func TestFakePairsLookRealButCannotSign(t *testing.T) {
 }
 
 func TestPrimeCombiningSourceYieldsValidPairs(t *testing.T) {
-	var primes []*big.Int
-	for range 5 {
-		p, err := rand.Prime(rand.Reader, newKeyRSABits/2)
-		if err != nil {
-			t.Fatal(err)
-		}
-		primes = append(primes, p)
-	}
-	source, err := NewPrimeCombiningSource(12345, primes)
-	if err != nil {
-		t.Fatal(err)
-	}
+	// The nodes of a cluster must not share a pair either.
+	sources := []PairSource{NewPrimeCombiningSource(), NewPrimeCombiningSource()}
 	seen := map[string]bool{}
-	for range len(primes) * (len(primes) - 1) / 2 {
-		p, err := source.TakePair(context.Background(), RSA)
+	for i := range 30 {
+		p, err := sources[i%2].TakePair(context.Background(), RSA)
 		if err != nil {
 			t.Fatal(err)
 		}
 		if seen[p.Payload()] {
-			t.Error("TakePair repeated a pair before all combinations were used, want distinct pairs")
+			t.Error("TakePair repeated a pair, want distinct pairs")
 		}
 		seen[p.Payload()] = true
 		restored, err := PairFromCompactKey(p.Payload(), p.CompactPrivateKey())
@@ -93,11 +81,8 @@ func TestPrimeCombiningSourceYieldsValidPairs(t *testing.T) {
 			t.Error(err)
 		}
 	}
-	if ed, err := source.TakePair(context.Background(), Ed25519); err != nil || ed.SelfTest() != nil {
+	if ed, err := sources[0].TakePair(context.Background(), Ed25519); err != nil || ed.SelfTest() != nil {
 		t.Errorf("TakePair(Ed25519) = %v, %v; want a pair that passes SelfTest", ed, err)
-	}
-	if _, err := NewPrimeCombiningSource(1, primes[:1]); err == nil {
-		t.Error("NewPrimeCombiningSource accepted a single prime, want an error")
 	}
 }
 

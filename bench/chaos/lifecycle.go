@@ -266,10 +266,6 @@ func startLifecycleTest(ctx context.Context, o options, out io.Writer) (*lifecyc
 	if err := os.MkdirAll(o.dir, 0o755); err != nil {
 		return nil, err
 	}
-	primes := filepath.Join(o.dir, fmt.Sprintf("primes-%d", o.numRSAPrimes()))
-	if err := writePrimes(primes, o.numRSAPrimes()); err != nil {
-		return nil, fmt.Errorf("generate primes: %w", err)
-	}
 	dir := filepath.Join(o.dir, "life")
 	if err := os.RemoveAll(dir); err != nil {
 		return nil, err
@@ -311,7 +307,7 @@ func startLifecycleTest(ctx context.Context, o options, out io.Writer) (*lifecyc
 		return l, err
 	}
 	*l.clock = *newScaledClock(o.clockScale)
-	l.cluster.extraNodeEnv = []string{l.clock.envVar(), "AUTHD_LAB_PRIMES=" + primes}
+	l.cluster.extraNodeEnv = []string{l.clock.envVar(), "AUTHD_LAB_SIGNING=1"}
 	if err := forEach(l.cluster.nodes, (*node).start); err != nil {
 		return l, err
 	}

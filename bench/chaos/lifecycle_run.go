@@ -10,9 +10,6 @@ import (
 	"time"
 )
 
-// numRSAPrimes returns the number of primes from which the nodes build RSA keys.
-func (o *options) numRSAPrimes() int { return min(600, 100+o.targetRotations/10) }
-
 // minChecksPerTransitionKind returns how many verifications each kind of transition needs, of mail
 // from before it and from after it, for the run to pass. Short runs have no minimum.
 func (o *options) minChecksPerTransitionKind() int {

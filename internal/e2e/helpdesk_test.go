@@ -134,7 +134,7 @@ func TestHelpdeskRunsAgainstDev(t *testing.T) {
 		return
 	}
 	dir := filepath.Join(l.dir, "authd-dev")
-	l.Setenv("AUTHD_LAB_PRIMES", l.writeFile("primes", generatePrimes(l, 20)))
+	l.Setenv("AUTHD_LAB_SIGNING", "1")
 	dev := l.startProcess("dev", exec.Command(l.buildAuthd("lab"), "dev", "--data-dir", dir))
 	l.Cleanup(func() { dev.SignalAndWait(syscall.SIGTERM) })
 	l.waitForMatch(dev, "To test your application")
@@ -169,7 +169,7 @@ func TestHelpdeskRunsAgainstDev(t *testing.T) {
 func startHelpdeskLab(l *lab) *helpdeskLab {
 	l.Helper()
 	l.runProgram("go", "-C", "../../examples", "build", "-buildvcs=false", "-o", l.dir, "./helpdesk")
-	l.Setenv("AUTHD_LAB_PRIMES", l.writeFile("primes", generatePrimes(l, 14)))
+	l.Setenv("AUTHD_LAB_SIGNING", "1")
 	env := startInternetEnv(l.startAuthdDev(l.buildAuthd("lab")), "notify")
 	h := &helpdeskLab{
 		mailLab:      &mailLab{internetEnv: env, inbox: l.startInbox()},

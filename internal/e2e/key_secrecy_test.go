@@ -110,11 +110,7 @@ func TestNoPlaintextPrivateKeysOnDisk(t *testing.T) {
 	if l == nil {
 		return
 	}
-	primes := filepath.Join(t.TempDir(), "primes") // outside the files that are searched
-	if err := os.WriteFile(primes, []byte(generatePrimes(l, 24)), 0o600); err != nil {
-		l.Fatal(err)
-	}
-	t.Setenv("AUTHD_LAB_PRIMES", primes)
+	t.Setenv("AUTHD_LAB_SIGNING", "1")
 	c := l.startAuthdDev(l.buildAuthd("lab"))
 	c.createPoolsAndTenant("default")
 	c.mustRequest(1, "PATCH", "/v1/pools/other?wait=propagated", map[string]any{

@@ -134,7 +134,7 @@ func TestOldAndNewKeysVerifyAfterRotation(t *testing.T) {
 	if l == nil {
 		return
 	}
-	l.Setenv("AUTHD_LAB_PRIMES", l.writeFile("primes", generatePrimes(l, 12)))
+	l.Setenv("AUTHD_LAB_SIGNING", "1")
 	l.Setenv("AUTHD_LAB_CLOCK", l.writeFile("clock", "0"))
 	w := startInternetEnv(l.startAuthdDev(l.buildAuthd("lab")))
 	delegated := w.addDomainWithStandby(delegatedDomain, "delegated", "default")
@@ -198,7 +198,7 @@ func TestPostfixMailVerifiesAcrossRotation(t *testing.T) {
 	if l == nil {
 		return
 	}
-	l.Setenv("AUTHD_LAB_PRIMES", l.writeFile("primes", generatePrimes(l, 12)))
+	l.Setenv("AUTHD_LAB_SIGNING", "1")
 	l.Setenv("AUTHD_LAB_CLOCK", l.writeFile("clock", "0"))
 	m := &mailLab{internetEnv: startInternetEnv(l.startAuthdDev(l.buildAuthd("lab")), "shop")}
 	m.startUnbound(rootHints, "cache-max-ttl: 0", "cache-max-negative-ttl: 0", "infra-host-ttl: 2")

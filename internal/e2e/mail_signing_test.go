@@ -91,7 +91,7 @@ func startMailLab(l *lab, customers []*mailCustomer, startServers func(*mailLab)
 	for _, c := range customers {
 		names = append(names, strings.TrimSuffix(c.fromDomain, ".test"))
 	}
-	l.Setenv("AUTHD_LAB_PRIMES", l.writeFile("primes", generatePrimes(l, 10+len(customers))))
+	l.Setenv("AUTHD_LAB_SIGNING", "1")
 	l.Setenv("AUTHD_LAB_CLOCK", filepath.Join(l.dir, "clock"))
 	m := &mailLab{
 		internetEnv:             startInternetEnv(l.startAuthdDev(l.buildAuthd("lab")), names...),

@@ -36,7 +36,7 @@ func TestMigrationFromLegacyNameServer(t *testing.T) {
 	if l == nil {
 		return
 	}
-	t.Setenv("AUTHD_LAB_PRIMES", l.writeFile("primes", generatePrimes(l, 8)))
+	t.Setenv("AUTHD_LAB_SIGNING", "1")
 	w := startInternetEnv(l.startAuthdDev(l.buildAuthd("lab")))
 	w.restartWithLabResolver()
 	w.mustRequest(1, "PATCH", "/v1/settings", map[string]any{"verification_disabled": false}, nil)
@@ -106,21 +106,6 @@ func TestMigrationFromLegacyNameServer(t *testing.T) {
 	}
 	checkVerifies("after the rotation", next)
 	checkVerifies("signed before the rotation", message)
-}
-
-// generatePrimes returns n primes in hex, one per line. A lab build combines them into RSA keys if
-// AUTHD_LAB_PRIMES names a file that holds them.
-func generatePrimes(l *lab, n int) string {
-	l.Helper()
-	var list []string
-	for range n / 2 {
-		key, err := rsa.GenerateKey(rand.Reader, 2048)
-		if err != nil {
-			l.Fatal(err)
-		}
-		list = append(list, key.Primes[0].Text(16), key.Primes[1].Text(16))
-	}
-	return strings.Join(list, "\n")
 }
 
 // writeLegacyKey writes a new RSA private key to the named file, and returns the data of its TXT

@@ -23,7 +23,7 @@ func TestSESExampleFollowsRealFeed(t *testing.T) {
 		return
 	}
 	l.runProgram("go", "-C", "../../examples", "build", "-buildvcs=false", "-o", l.dir, "./ses")
-	l.Setenv("AUTHD_LAB_PRIMES", l.writeFile("primes", generatePrimes(l, 8)))
+	l.Setenv("AUTHD_LAB_SIGNING", "1")
 	c := l.startAuthdDev(l.buildAuthd("lab"))
 	c.createPoolsAndTenant("default")
 	c.addDomain(delegatedDomain, "delegated")

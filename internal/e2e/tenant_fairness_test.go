@@ -3,8 +3,6 @@ package e2e
 import (
 	"bufio"
 	"context"
-	"crypto/rand"
-	"crypto/rsa"
 	"crypto/tls"
 	"crypto/x509"
 	"fmt"
@@ -88,7 +86,8 @@ func median(list []time.Duration) time.Duration {
 func startFairnessFixture(t *testing.T) *fairnessFixture {
 	t.Helper()
 	binary := filepath.Join(t.TempDir(), "authd")
-	enableFastKeyGeneration(t, filepath.Dir(binary), 1600) // an hour needs thousands of keys, and tenants must not share any
+	t.Setenv("GOFLAGS", os.Getenv("GOFLAGS")+" -buildvcs=false -tags=lab") // an hour needs thousands of keys
+	t.Setenv("AUTHD_LAB_SIGNING", "1")
 	if out, err := exec.Command("go", "build", "-ldflags=-w", "-o",
 		binary, "../../cmd/authd").CombinedOutput(); err != nil {
 		t.Fatalf("building authd: %v\n%s", err, out)
@@ -550,23 +549,4 @@ func drainAndGetStatus(reply *http.Response, err error) int {
 	defer reply.Body.Close()
 	io.Copy(io.Discard, reply.Body)
 	return reply.StatusCode
-}
-
-// enableFastKeyGeneration makes the programs that the test builds derive valid RSA keys from
-// numPrimes precomputed primes. Each pair of primes yields a different key.
-func enableFastKeyGeneration(t *testing.T, dir string, numPrimes int) {
-	t.Helper()
-	t.Setenv("GOFLAGS", os.Getenv("GOFLAGS")+" -buildvcs=false -tags=lab")
-	t.Setenv("AUTHD_LAB_PRIMES", filepath.Join(dir, "primes"))
-	var primes []string
-	for range numPrimes / 2 {
-		key, err := rsa.GenerateKey(rand.Reader, 2048)
-		if err != nil {
-			t.Fatal(err)
-		}
-		primes = append(primes, key.Primes[0].Text(16), key.Primes[1].Text(16))
-	}
-	if err := os.WriteFile(filepath.Join(dir, "primes"), []byte(strings.Join(primes, "\n")), 0o600); err != nil {
-		t.Fatal(err)
-	}
 }

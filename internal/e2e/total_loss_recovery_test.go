@@ -34,7 +34,7 @@ func TestDomainRecoveryAfterTotalLoss(t *testing.T) {
 		return
 	}
 	if !fakeKeys {
-		l.Setenv("AUTHD_LAB_PRIMES", l.writeFile("primes", generatePrimes(l, 16)))
+		l.Setenv("AUTHD_LAB_SIGNING", "1")
 	}
 	l.Setenv("AUTHD_LAB_CLOCK", l.writeFile("clock", "0"))
 	w := startInternetEnv(l.startAuthdDev(l.buildAuthd("lab")))

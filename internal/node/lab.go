@@ -10,7 +10,6 @@ import (
 	"errors"
 	"fmt"
 	"log/slog"
-	"math/big"
 	"os"
 	"strconv"
 	"sync/atomic"
@@ -33,9 +32,8 @@ const (
 	// labClockErrorFileEnv is similar, but simulates a wrong wall clock. The node polls the file.
 	labSkippedTimeFileEnv = "AUTHD_LAB_CLOCK"
 	labClockErrorFileEnv  = "AUTHD_LAB_CLOCK_ERROR"
-	// labPrimesFileEnv names a file with one hexadecimal 1024-bit prime per line. RSA keys built
-	// from them can sign and take no time to generate.
-	labPrimesFileEnv = "AUTHD_LAB_PRIMES"
+	// labSigningEnv, if not empty, selects RSA keys that can sign, and take little time to generate.
+	labSigningEnv = "AUTHD_LAB_SIGNING"
 )
 
 // newClock returns the node's clock, which the environment may skew or speed up.
@@ -99,30 +97,14 @@ func shiftWallClock(t time.Time, seconds int64) time.Time {
 }
 
 // newLabKeySource returns the fast, insecure source of key pairs that lab builds use.
-func newLabKeySource(logger *slog.Logger) (keys.PairSource, error) {
-	var random [8]byte
-	if _, err := rand.Read(random[:]); err != nil {
-		return nil, err
+func newLabKeySource(logger *slog.Logger) keys.PairSource {
+	if os.Getenv(labSigningEnv) != "" {
+		logger.Warn("this is a lab build: its keys are insecure")
+		return keys.NewPrimeCombiningSource()
 	}
+	logger.Warn("this is a lab build: its keys cannot sign")
 	// Use a new seed on every start, so that no key pair repeats.
-	seed := binary.BigEndian.Uint64(random[:])
-	path := os.Getenv(labPrimesFileEnv)
-	if path == "" {
-		logger.Warn("this is a lab build: its keys cannot sign")
-		return keys.NewFakePairSource(seed), nil
-	}
-	logger.Warn("this is a lab build: its keys are insecure")
-	text, err := os.ReadFile(path)
-	if err != nil {
-		return nil, fmt.Errorf("reading %s: %w", labPrimesFileEnv, err)
-	}
-	var primes []*big.Int
-	for line := range bytes.FieldsSeq(text) {
-		p, ok := new(big.Int).SetString(string(line), 16)
-		if !ok {
-			return nil, fmt.Errorf("reading %s: %s contains an invalid number", labPrimesFileEnv, path)
-		}
-		primes = append(primes, p)
-	}
-	return keys.NewPrimeCombiningSource(seed, primes)
+	var seed [8]byte
+	_, _ = rand.Read(seed[:]) // it never fails
+	return keys.NewFakePairSource(binary.BigEndian.Uint64(seed[:]))
 }

@@ -17,7 +17,7 @@ const isLabBuild = false
 func newClock() (func() time.Time, error) { return time.Now, nil }
 
 // newLabKeySource returns nil, because only lab builds have an insecure key source.
-func newLabKeySource(*slog.Logger) (keys.PairSource, error) { return nil, nil }
+func newLabKeySource(*slog.Logger) keys.PairSource { return nil }
 
 // labSkipsTime reports false, because only lab builds can skip time.
 func labSkipsTime() bool { return false }

@@ -534,8 +534,8 @@ func (p *process) startKeyGenerator() (keys.PairSource, error) {
 	if err != nil {
 		return nil, err
 	}
-	if source, err := newLabKeySource(p.logger); source != nil || err != nil {
-		return source, err
+	if source := newLabKeySource(p.logger); source != nil {
+		return source, nil
 	}
 	p.keyGenerator, err = keys.StartGenerator(keys.GeneratorConfig{
 		Command:       []string{program, "generate-keys"},
