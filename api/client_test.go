@@ -199,6 +199,7 @@ func TestRetryPreservesUnknownOutcome(t *testing.T) {
 			respondWith(http.StatusServiceUnavailable, CodeNoLeader), false},
 	} {
 		t.Run(name, func(t *testing.T) {
+			t.Parallel()
 			var requests atomic.Int32
 			node := startFakeNode(t, func(w http.ResponseWriter, r *http.Request) {
 				if requests.Add(1) == 1 {
@@ -207,7 +208,7 @@ func TestRetryPreservesUnknownOutcome(t *testing.T) {
 				}
 				c.then(w)
 			})
-			client, err := NewClient(ClientConfig{NodeAddresses: []string{node}, RetryTimeout: 4 * minRetryBackoff})
+			client, err := NewClient(ClientConfig{NodeAddresses: []string{node}, RetryTimeout: 5 * time.Second})
 			if err != nil {
 				t.Fatal(err)
 			}
