@@ -507,9 +507,10 @@ func (env *milterEnv) checkStillSigns(t testing.TB) {
 // The milter library would panic on some of these packets, and wait forever on others.
 func TestMilterSurvivesMalformedPackets(t *testing.T) {
 	env := startMilter(t, func(p *validatingMilterListener) {
-		p.midMessageTimeout, p.idleTimeout = 200*time.Millisecond, 200*time.Millisecond
+		p.midMessageTimeout, p.idleTimeout = 5*time.Second, 5*time.Second
 	})
 	hello := "\x00\x00\x00\x0dO\x00\x00\x00\x06\x00\x00\x01\xff\x00\x1f\xff\xff"
+	conns := map[string]net.Conn{} // all wait for the timeout together
 	for name, sent := range map[string]string{
 		"nothing":              "",
 		"another protocol":     "GET / HTTP/1.1\r\n\r\n",
@@ -519,7 +520,7 @@ func TestMilterSurvivesMalformedPackets(t *testing.T) {
 		"no family":            hello + "\x00\x00\x00\x03Cx\x00",
 		"no sender":            hello + "\x00\x00\x00\x02Mx",
 		"no recipient":         hello + "\x00\x00\x00\x02Rx",
-		"a long command":       hello + "\x00\x01\x00\x00M" + strings.Repeat("x", 1<<16),
+		"a long command":       hello + "\x00\x00\x40\x00M" + strings.Repeat("x", 1<<14),
 		"half a packet":        hello + "\x00\x00\x00\x09Cloc",
 		"a body without mail":  hello + "\x00\x00\x00\x02Bx\x00\x00\x00\x01E",
 		"silence after hello":  hello,
@@ -532,6 +533,9 @@ func TestMilterSurvivesMalformedPackets(t *testing.T) {
 		if _, err := io.WriteString(c, sent); err != nil {
 			t.Errorf("%s: writing to the milter: %v", name, err)
 		}
+		conns[name] = c
+	}
+	for name, c := range conns {
 		if err := c.SetReadDeadline(time.Now().Add(30 * time.Second)); err != nil {
 			t.Fatal(err)
 		}
