@@ -61,6 +61,8 @@ func TestSlowAndOversizedHeadersAreRejected(t *testing.T) {
 			t.Errorf("read after an incomplete header: %v, want the server to close the connection", err)
 		}
 	}
+	l.ReadHeaderTimeout = servertest.EventuallyTimeout // a busy machine may send the request late
+	_, addr = servertest.StartServer(t, listen.Config{Limits: l})
 	large := servertest.Dial(t, addr)
 	fmt.Fprintf(large, "GET / HTTP/1.1\r\nHost: a\r\nX-Large: %s\r\n\r\n", strings.Repeat("a", 32<<10))
 	resp, err := http.ReadResponse(bufio.NewReader(large), nil)
