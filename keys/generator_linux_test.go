@@ -241,7 +241,11 @@ func TestGeneratorFaultReportsCrashAndStall(t *testing.T) {
 	stalled.mu.Lock()
 	stalled.stallTimeout = time.Millisecond
 	stalled.mu.Unlock()
-	waitForFault(t, stalled, "has produced no key")
+	waitFor(t, "the stall to be reported", func() bool {
+		stalled.tryTakePair() // a pair that this process generated as a fallback ends the fault
+		err := stalled.Fault()
+		return err != nil && strings.Contains(err.Error(), "has produced no key")
+	})
 	// A generator with a full buffer is idle, which is not a fault.
 	full, _ := startTestGenerator(t, "generator-real", 1)
 	waitForFault(t, full, "")
