@@ -65,7 +65,9 @@ func (c *fakeSource) Zone(n, _ zone.Name) (Zone, bool) {
 	return Zone{
 		SOA: testSOA(c.serial),
 		Records: func(yield func(zone.RRset) bool) {
+			c.mu.Lock()
 			c.peakFullTransfers.Store(max(c.peakFullTransfers.Load(), c.activeFullTransfers.Add(1)))
+			c.mu.Unlock()
 			defer c.activeFullTransfers.Add(-1)
 			for i, set := range sets {
 				if !yield(set) {
