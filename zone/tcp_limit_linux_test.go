@@ -213,6 +213,7 @@ func TestActiveConnSlotsAreReleased(t *testing.T) {
 func TestAlreadyServedWaitingConnIsEvictedForNewConn(t *testing.T) {
 	l := defaultLimits()
 	l.maxConns, l.maxActiveConns = 2, 1
+	l.evictionGracePeriod = testTimeout // a new connection must not count as stalled
 	s := startTestServer(t, l, "127.0.0.1")
 	query := frameMessages(queryWithID(t, "short.p-dns.test.", 1))
 	var served []net.Conn

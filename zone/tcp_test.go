@@ -255,6 +255,7 @@ func TestOldestIdleConnectionIsEvictedFirst(t *testing.T) {
 	const limit = 20
 	l := defaultLimits()
 	l.maxConns = limit
+	l.messageTimeout = testTimeout
 	s := startTestServer(t, l, "127.0.0.1")
 	var conns []net.Conn
 	for i := range limit {
@@ -355,7 +356,9 @@ func TestServerSurvivesResetDuringReply(t *testing.T) {
 }
 
 func TestCloseWaitsForActiveExchange(t *testing.T) {
-	s := startTestServer(t, defaultLimits(), "127.0.0.1")
+	l := defaultLimits()
+	l.messageTimeout = testTimeout
+	s := startTestServer(t, l, "127.0.0.1")
 	idle := mustDial(t, "tcp", s.Addresses()[0])
 	busy := mustDial(t, "tcp", s.Addresses()[0])
 	message := frameMessages(queryWithID(t, "short.p-dns.test.", 5))
