@@ -34,7 +34,8 @@ func TestQueryIsRetried(t *testing.T) {
 					}
 				},
 			})
-			got := mustTrace(t, w.newProber(), TraceRequest{
+			p := w.newProber(func(c *Config) { c.Timeout = defaultTimeout }) // there is no third attempt
+			got := mustTrace(t, p, TraceRequest{
 				Questions:      []zone.Question{mustQuestion("TXT k1.customer.test")},
 				UnqueriedZones: []zone.Name{mustName("p-dns.test")},
 			})[0]
