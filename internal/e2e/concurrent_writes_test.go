@@ -304,6 +304,9 @@ func setZoneCounter(ctx context.Context, c *api.Client, o *contendedObject, writ
 
 func readZoneCounter(ctx context.Context, c *api.Client, writer int) (counter int, err error) {
 	r, err := c.GetRecord(ctx, contendedZone, fmt.Sprintf("raced-%d", writer), "TXT")
+	if api.HasCode(err, api.CodeNotFound) {
+		return 0, nil // the run may end before the writer's first write
+	}
 	if err != nil {
 		return 0, err
 	}
