@@ -152,6 +152,10 @@ func testStalledLeaderRejectsWrites(t *testing.T, fault func(*Node) *diskFaultHo
 	c.startAll()
 	old := c.waitForLeader()
 	addTenant(t, old, "before")
+	// Delay the transfer of leadership, after which the node may forward writes to its successor.
+	old.raftTransport.detector.mu.Lock()
+	allowTransfer := sync.OnceFunc(old.raftTransport.detector.mu.Unlock)
+	defer allowTransfer()
 	resume := stallDisk(t, fault(old))
 	ctx, cancel := context.WithCancel(context.Background())
 	defer cancel()
@@ -175,6 +179,7 @@ func testStalledLeaderRejectsWrites(t *testing.T, fault func(*Node) *diskFaultHo
 	if st := old.State(); st.DomainCount() != 0 || !hasTenant(old, "before") {
 		t.Error("stalled node lost its state")
 	}
+	allowTransfer()
 	c.waitOtherLeader(old)
 	resume()
 	err = <-stuck
