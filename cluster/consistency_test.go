@@ -70,6 +70,7 @@ func testDivergedNode(t *testing.T, wantLeader bool, choose func(leader *Node, c
 	leader := c.waitForLeader()
 	seedPlatform(t, leader)
 	addDomain(t, leader, "send.customer.test.")
+	waitForStandbys(t, leader)
 	c.waitInitialWritesApplied(leader)
 	bad := choose(leader, c)
 	corruptState(t, bad)
