@@ -262,7 +262,7 @@ func TestLowDiskBlocksSnapshots(t *testing.T) {
 	c, d := newClusterWithFakeDisks(t, 1)
 	c.startAll()
 	n := c.waitForLeader()
-	install := raft.RPC{Command: &raft.InstallSnapshotRequest{Size: 1, LastLogIndex: addTenant(t, n, "a") + 1}}
+	install := raft.RPC{Command: &raft.InstallSnapshotRequest{Size: 1, LastLogIndex: addTenant(t, n, "a") + 100}}
 	must(t, n.raftTransport.checkRPC(install))
 	d.setFree(n.config.DataDir, 1)
 	eventually(t, "the node to notice the low space", func() bool { return n.DiskSpace().Low })
