@@ -658,6 +658,7 @@ func TestSupersededTailIsNeverCommitted(t *testing.T) {
 	c := newTestCluster(t, 3)
 	c.startAll()
 	leader := c.waitForLeader()
+	eventually(t, "the leader's first secrets", func() bool { return hasInitialSecrets(leader) })
 	before, index := addTenants(t, leader, "a", 5)
 	c.waitAllApplied(index)
 	follower := c.follower()
