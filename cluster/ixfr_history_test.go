@@ -18,8 +18,10 @@ import (
 // another node.
 func TestStateAtSerial(t *testing.T) {
 	c := newTestCluster(t, 1)
-	c.startAll()
-	n := c.waitForLeader()
+	n := c.openNode("node-1")
+	n.SetLeaderJobs(noLeaderJobs{}) // their writes would race with installSnapshot
+	must(t, n.Start())
+	c.waitForLeader()
 	seedPlatform(t, n)
 	apex := parseName(t, "p-dns.test.")
 	serial := func() uint32 { p, _ := n.State().PlatformConfig().ZoneByApex(apex); return p.Serial }
