@@ -12,7 +12,7 @@ import (
 func TestLeaderRotatesDNSCookieSecrets(t *testing.T) {
 	c := newTestCluster(t, 3)
 	var clock atomic.Int64
-	clock.Store(1_800_000_000)
+	clock.Store(time.Now().Unix())
 	c.editConfig = func(config *Config) { config.Now = func() time.Time { return time.Unix(clock.Load(), 0) } }
 	c.startAll()
 	waitSecrets := func(ok func(nodes.CookieSecrets) bool) (s nodes.CookieSecrets) {
