@@ -185,6 +185,9 @@ func TestNoPlaintextPrivateKeysOnDisk(t *testing.T) {
 		c.startNodeAndWait(i)
 	}
 	c.waitForLeader(1, 2, 3)
+	for i := 1; i <= numLabNodes; i++ {
+		c.nodeProcesses[i].SignalAndWait(syscall.SIGKILL) // a running node may rename a listed file
+	}
 	files := c.dataFiles()
 	var found []string
 	logs := 0
