@@ -61,6 +61,9 @@ func TestVerificationUsesCustomerNameServers(t *testing.T) {
 	env.mustRequest(1, "POST", "/v1/domains?wait=propagated",
 		map[string]any{"tenant": "rival", "from": cnameDomain, "mode": "cname", "pool": "default"}, &squatter)
 	cname := env.addDomain(cnameDomain, "cname")
+	// The leader checks a new domain within a second, which could verify it too early. This check
+	// has no resolver yet, and postpones the next one by a minute.
+	env.mustRequest(1, "POST", "/v1/domains/"+domain.ID+"/verify", nil, nil)
 	env.startDefaultCustomerZones(domain.customerRecords(), cname.customerRecords())
 	env.startResolver()
 
