@@ -215,17 +215,21 @@ func (env *internetEnv) waitForDMARCTotals(want string) {
 		}
 		return nil
 	})
-	results := ""
-	for i := 1; i <= 2; i++ {
-		r := env.mustRequest(i, "GET", "/metrics", nil, nil)
-		for line := range strings.Lines(string(r.body)) {
-			if strings.HasPrefix(line, "authd_dmarc_reports_total{") && !strings.HasSuffix(line, " 0\n") {
-				results += line
+	// The node that received a report may apply it later than node 3.
+	env.eventually(labSettleTimeout, "the reports in the metrics", func() error {
+		results := ""
+		for i := 1; i <= 2; i++ {
+			r := env.mustRequest(i, "GET", "/metrics", nil, nil)
+			for line := range strings.Lines(string(r.body)) {
+				if strings.HasPrefix(line, "authd_dmarc_reports_total{") && !strings.HasSuffix(line, " 0\n") {
+					results += line
+				}
 			}
 		}
-	}
-	countedOnce := "authd_dmarc_reports_total{result=\"counted\"} 1\n"
-	if results != countedOnce+countedOnce && results != strings.Replace(countedOnce, " 1", " 2", 1) {
-		env.Errorf("report metrics do not show exactly two counted reports:\n%s", results)
-	}
+		countedOnce := "authd_dmarc_reports_total{result=\"counted\"} 1\n"
+		if results != countedOnce+countedOnce && results != strings.Replace(countedOnce, " 1", " 2", 1) {
+			return fmt.Errorf("report metrics do not show exactly two counted reports:\n%s", results)
+		}
+		return nil
+	})
 }
