@@ -36,10 +36,14 @@ func TestKilledLeadersAreReplacedWithinSeconds(t *testing.T) {
 				}
 				t.Logf("%d leader kills with %d nodes: writes resumed after %s (p50), %s (p90), %s (p99), %s (max)",
 					count, size, quantile(.5), quantile(.9), quantile(.99), quantile(1))
-				// Four survivors can split their votes evenly, but two cannot.
 				limit := 2 * time.Second
+				if quantile(.5) > limit {
+					t.Errorf("median failover took %s, want at most %s", quantile(.5), limit)
+				}
+				// Unlike two survivors, four can split their votes evenly. That may happen several
+				// times in a row, because simulated nodes that start together time out together.
 				if size > 3 {
-					limit = 6 * time.Second
+					limit = 15 * time.Second
 				}
 				if quantile(1) > limit {
 					t.Errorf("slowest failover took %s, want at most %s", quantile(1), limit)
