@@ -145,7 +145,8 @@ func TestFollowerRejectsSnapshotOfNewerReleaseByHeader(t *testing.T) {
 	c.compactLogs()
 	id := c.follower().config.ID
 	c.stop(id)
-	addTenants(t, c.waitForLeader(), "a", 12)
+	// The leader holds one request until the follower returns, and it must not cover all entries.
+	addTenants(t, c.waitForLeader(), "a", maxAppendEntries+12)
 	c.compactLogs()
 	for other := range c.nodes {
 		rewriteSnapshotVersions(t, c.dataDir(other), currentStorageVersionLabel, futureStorageVersionLabel)
