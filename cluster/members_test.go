@@ -5,10 +5,22 @@ import (
 	"errors"
 	"os"
 	"path/filepath"
+	"slices"
 	"strings"
 	"testing"
 	"time"
 )
+
+// waitAllHealthy returns the members' statuses once all have responded to n within
+// statusRPCTimeout, and none is fenced.
+func waitAllHealthy(t *testing.T, n *Node) (statuses []MemberStatus) {
+	t.Helper()
+	eventually(t, "all members to be healthy", func() bool {
+		statuses = n.Members.Status(t.Context())
+		return !slices.ContainsFunc(statuses, func(s MemberStatus) bool { return !s.Healthy })
+	})
+	return statuses
+}
 
 func TestJoiningNodeCatchesUpBeforeServing(t *testing.T) {
 	c := newTestCluster(t, 3)
@@ -42,9 +54,9 @@ func TestJoiningNodeCatchesUpBeforeServing(t *testing.T) {
 	// As a nonvoter, it accepts writes and confirms indexes like the other nodes.
 	last := addTenant(t, n, "through-the-new-one")
 	must(t, c.waitForLeader().ServingNodes.WaitPropagated(timeoutContext(t, testTimeout), last))
-	for _, s := range n.Members.Status(timeoutContext(t, testTimeout)) {
-		if !s.Healthy || s.Voter == (s.ID == "node-4") {
-			t.Errorf("status = %+v, want healthy, with only node-4 as a nonvoter", s)
+	for _, s := range waitAllHealthy(t, n) {
+		if s.Voter == (s.ID == "node-4") {
+			t.Errorf("status = %+v, want only node-4 as a nonvoter", s)
 		}
 	}
 }

@@ -39,7 +39,7 @@ func TestResealContinuesAcrossLeaders(t *testing.T) {
 	if got, err := leader.Keyring.SealingKEKVersion(); got != 1 {
 		t.Fatalf("before the rotation, KEKVersion() = %d, %v, want 1", got, err)
 	}
-	for _, s := range leader.Members.Status(timeoutContext(t, testTimeout)) {
+	for _, s := range waitAllHealthy(t, leader) {
 		if len(s.KEKVersions) != 2 || s.KEKVersions[1] != version {
 			t.Errorf("%s: KEKVersions = %v, want 1 and %d", s.ID, s.KEKVersions, version)
 		}
