@@ -15,8 +15,8 @@ func TestThreeNodesAgreeOnEveryWrite(t *testing.T) {
 	index := addTenant(t, leader, "beta")
 	c.wantConverged(index, "acme", "beta")
 	must(t, leader.ServingNodes.WaitPropagated(timeoutContext(t, testTimeout), index))
-	for _, s := range c.follower().Members.Status(timeoutContext(t, testTimeout)) {
-		if !s.Healthy || s.AppliedIndex < index || !s.Voter {
+	for _, s := range waitAllHealthy(t, c.follower()) {
+		if s.AppliedIndex < index || !s.Voter {
 			t.Errorf("status = %+v, want a healthy voter at index %d or later", s, index)
 		}
 	}
