@@ -143,6 +143,7 @@ func TestDivergedLeaderStepsDownAndFences(t *testing.T) {
 // writes stop until the third node returns.
 func TestSplitVerdictStopsWritesWithoutFencing(t *testing.T) {
 	c := newTestCluster(t, 3)
+	c.tuning.checksumTimeout = steadyTimeout
 	c.startAll()
 	leader := c.waitForLeader()
 	seedPlatform(t, leader)
