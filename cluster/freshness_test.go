@@ -15,9 +15,10 @@ func TestLastCaughtUpWaitsForCommittedEntries(t *testing.T) {
 		index := addTenant(t, leader, fmt.Sprint("t", i))
 		for _, n := range c.nodes {
 			n.freshness = freshnessTracker{} // discard the cached result
-			if at := n.LastCaughtUp(t.Context()); at.IsZero() || n.State().Index() < index {
-				t.Fatalf("%s: LastCaughtUp() = %v at index %d, want a nonzero time at index %d or later",
-					n.config.ID, at, n.State().Index(), index)
+			// A check that takes longer than statusRPCTimeout has no result.
+			eventually(t, n.config.ID+" to catch up", func() bool { return !n.LastCaughtUp(t.Context()).IsZero() })
+			if got := n.State().Index(); got < index {
+				t.Fatalf("%s: LastCaughtUp() is nonzero at index %d, want index %d or later", n.config.ID, got, index)
 			}
 		}
 	}
