@@ -87,18 +87,11 @@ func TestWritesStopWhenAllDisksAreLow(t *testing.T) {
 	seedPlatform(t, leader)
 	addDomain(t, leader, "send.customer.test.")
 	c.waitAllApplied(leader.State().Index())
-	for _, n := range c.nodes {
-		d.setFree(n.config.DataDir, 1<<20)
+	// The leader is last, so that it finds no node to transfer leadership to.
+	for _, m := range append(leader.Members.listOthers(), c.member(leader.config.ID)) {
+		d.setFree(c.dataDir(m.ID), 1<<20)
+		eventually(t, m.ID+" to notice the low space", func() bool { return c.nodes[m.ID].DiskSpace().Low })
 	}
-	eventually(t, "all nodes to notice the low space", func() bool {
-		for _, n := range c.nodes {
-			if !n.DiskSpace().Low {
-				return false
-			}
-		}
-		return true
-	})
-	c.waitForLeader() // the first to notice may have transferred leadership
 	for _, n := range c.nodes {
 		_, _, err := n.Propose(timeoutContext(t, testTimeout),
 			Actor{ID: "test"}, accounts.AddTenant{ID: "x", Name: "x"})
