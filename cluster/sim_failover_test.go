@@ -26,6 +26,14 @@ func TestKilledLeadersAreReplacedWithinSeconds(t *testing.T) {
 		t.Run(fmt.Sprintf("%d nodes", size), func(t *testing.T) {
 			runSimOfSize(t, size, hourScaleTuning(), func(t *testing.T, sim *simCluster) {
 				r := rand.New(rand.NewPCG(rngSeed, uint64(size)))
+				// Nodes that have started at the same instant also time out together, unlike real ones.
+				for _, m := range sim.initialMembers {
+					sim.kill(m.ID)
+					time.Sleep(time.Duration(r.Int64N(int64(time.Second))))
+					sim.start(m.ID)
+				}
+				sim.waitLeader()
+				time.Sleep(time.Minute)
 				var gaps []time.Duration
 				for i := range count {
 					gaps = append(gaps, sim.killLeader(i, r))
@@ -40,10 +48,9 @@ func TestKilledLeadersAreReplacedWithinSeconds(t *testing.T) {
 				if quantile(.5) > limit {
 					t.Errorf("median failover took %s, want at most %s", quantile(.5), limit)
 				}
-				// Unlike two survivors, four can split their votes evenly. That may happen several
-				// times in a row, because simulated nodes that start together time out together.
+				// Four survivors can split their votes evenly, but two cannot.
 				if size > 3 {
-					limit = 15 * time.Second
+					limit = 6 * time.Second
 				}
 				if quantile(1) > limit {
 					t.Errorf("slowest failover took %s, want at most %s", quantile(1), limit)
