@@ -154,7 +154,7 @@ func startTourSession(t *testing.T, bin string) *tourSession {
 		"-p 5301", fmt.Sprint("-p ", dns), "-p 5310", fmt.Sprint("-p ", dns+dnsPanelPortOffset),
 	)
 	fakeGo := fmt.Sprintf("#!/bin/sh\nshift 2\nexec authd \"$@\" --dns-port %d --api-port %d\n", dns, api)
-	if err := os.WriteFile(filepath.Join(s.dir, "go"), []byte(fakeGo), 0o700); err != nil {
+	if err := writeProgram(filepath.Join(s.dir, "go"), []byte(fakeGo)); err != nil {
 		t.Fatal(err)
 	}
 	s.env = append(os.Environ(), "PATH="+s.dir+":"+bin+":"+os.Getenv("PATH"))

@@ -18,7 +18,7 @@ func TestNodeFilesArePrivateWithZeroUmask(t *testing.T) {
 	dir := t.TempDir()
 	binary := buildAuthd(t)
 	zeroUmaskAuthd := filepath.Join(dir, "loose")
-	if err := os.WriteFile(zeroUmaskAuthd, []byte("#!/bin/sh\numask 0\nexec "+binary+" \"$@\"\n"), 0o700); err != nil {
+	if err := writeProgram(zeroUmaskAuthd, []byte("#!/bin/sh\numask 0\nexec "+binary+" \"$@\"\n")); err != nil {
 		t.Fatal(err)
 	}
 	outDir := filepath.Join(dir, "made")

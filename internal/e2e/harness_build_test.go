@@ -8,6 +8,7 @@ import (
 	"path/filepath"
 	"strings"
 	"sync"
+	"syscall"
 	"testing"
 )
 
@@ -58,6 +59,15 @@ func buildAuthd(t *testing.T) (binary string) {
 		t.Fatalf("copy binary: %v: %s", err, out)
 	}
 	return binary
+}
+
+// writeProgram writes an executable file. It blocks forks meanwhile, because a child of another test
+// would keep the file open until it calls exec, and the program would fail to start with ETXTBSY
+// (https://go.dev/issue/22315).
+func writeProgram(path string, text []byte) error {
+	syscall.ForkLock.RLock()
+	defer syscall.ForkLock.RUnlock()
+	return os.WriteFile(path, text, 0o700)
 }
 
 // tieTestCacheToSources makes a cached test result depend on the sources of cmd/authd. The go

@@ -74,11 +74,7 @@ func (u *upgradeCluster) replaceBinary(binary string) {
 	u.Helper()
 	text, err := os.ReadFile(binary)
 	if err == nil {
-		// A child of another test would keep the file open for writing until it calls exec, and the
-		// binary would fail to start with ETXTBSY (https://go.dev/issue/22315).
-		syscall.ForkLock.RLock()
-		err = os.WriteFile(u.binary+".new", text, 0o700)
-		syscall.ForkLock.RUnlock()
+		err = writeProgram(u.binary+".new", text)
 	}
 	if err == nil {
 		err = os.Rename(u.binary+".new", u.binary)
