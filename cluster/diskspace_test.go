@@ -255,6 +255,7 @@ func TestLowDiskBlocksSnapshots(t *testing.T) {
 	c, d := newClusterWithFakeDisks(t, 1)
 	c.startAll()
 	n := c.waitForLeader()
+	// The snapshot must stay ahead of the log, to which the leader's jobs still append.
 	install := raft.RPC{Command: &raft.InstallSnapshotRequest{Size: 1, LastLogIndex: addTenant(t, n, "a") + 100}}
 	must(t, n.raftTransport.checkRPC(install))
 	d.setFree(n.config.DataDir, 1)

@@ -263,9 +263,6 @@ func (l *lifecycleTest) cacheUnconfirmedKeyAnswers(ctx context.Context) {
 
 // startLifecycleTest starts a cluster in accelerated time, along with the customers' fake DNS.
 func startLifecycleTest(ctx context.Context, o options, out io.Writer) (*lifecycleTest, error) {
-	if err := os.MkdirAll(o.dir, 0o755); err != nil {
-		return nil, err
-	}
 	dir := filepath.Join(o.dir, "life")
 	if err := os.RemoveAll(dir); err != nil {
 		return nil, err
