@@ -6,6 +6,7 @@ import (
 	"net/mail"
 	"slices"
 	"strings"
+	"unicode/utf8"
 )
 
 // A mailHeader collects the header fields of a message that its signatures cover.
@@ -36,6 +37,11 @@ const (
 	// maxSignedFieldListBytes limits a signature's h= tag. The tag is one line, and mail servers
 	// break lines of more than 998 bytes. Only a message with repeated fields can exceed the limit.
 	maxSignedFieldListBytes = 900
+	// maxFromFieldBytes limits From:, because net/mail does not promise linear time.
+	maxFromFieldBytes = 4 << 10
+	// maxOuterSpaceBytes limits the Unicode white space at the ends of a signed field. The DKIM
+	// library skips it again for each name in the h= tag.
+	maxOuterSpaceBytes = 256
 	// maxDomainLength is the length of the longest domain name (RFC 1035, section 2.3.4).
 	maxDomainLength = 253
 )
@@ -91,9 +97,13 @@ func (h *mailHeader) add(name, value string) {
 	if len(value) > maxSignedFieldBytes {
 		h.unsignable = rejectContent("%s: is longer than %d bytes, so it cannot be signed.", name, maxSignedFieldBytes)
 	}
-	value = headerUnfolder.Replace(value)
+	value = strings.Trim(headerUnfolder.Replace(value), " \t")
+	if len(value)-len(strings.TrimSpace(value)) > maxOuterSpaceBytes {
+		h.unsignable = rejectContent("%s: begins or ends with more than %d bytes of white space.",
+			name, maxOuterSpaceBytes)
+	}
 	// RFC 6376, section 3.4.2, strips only spaces and tabs, but dkimpy strips these too.
-	if text := strings.Trim(value, " \t"); text != strings.Trim(text, "\f\v") {
+	if value != strings.Trim(value, "\f\v") {
 		h.unsignable = rejectContent("%s: begins or ends with a form feed or vertical tab, "+
 			"so some receivers could not verify its DKIM signature.", name)
 	}
@@ -129,6 +139,9 @@ func (h *mailHeader) fromField() (string, *smtpRejection) {
 	if len(h.fromValues) != 1 {
 		return "", &smtpRejection{badFromFieldReply}
 	}
+	if len(h.fromValues[0]) > maxFromFieldBytes {
+		return "", rejectContent("From: is longer than %d bytes.", maxFromFieldBytes)
+	}
 	return h.fromValues[0], nil
 }
 
@@ -154,9 +167,10 @@ func (h *mailHeader) authorDomain() (domain string, rejection *smtpRejection) {
 		return "", rejection
 	}
 	for i, a := range addrs {
-		name := normalizeDomain(a.Address[strings.LastIndexByte(a.Address, '@')+1:])
+		written, ok := addressDomain(a.Address)
+		name := normalizeDomain(written)
 		switch {
-		case len(name) > maxDomainLength:
+		case !ok || len(name) > maxDomainLength:
 			return "", rejection
 		case i > 0 && name != domain:
 			return "", rejectContent("The addresses in From: must be in the same domain.")
@@ -164,6 +178,16 @@ func (h *mailHeader) authorDomain() (domain string, rejection *smtpRejection) {
 		domain = name
 	}
 	return domain, nil
+}
+
+// addressDomain returns the domain of address as it is written. It reports false if that is too
+// long for a domain name, because converting it to ASCII would take quadratic time.
+func addressDomain(address string) (domain string, ok bool) {
+	domain = address[strings.LastIndexByte(address, '@')+1:]
+	if utf8.RuneCountInString(strings.TrimSuffix(domain, ".")) > maxDomainLength {
+		return "", false
+	}
+	return domain, true
 }
 
 // parseFromWithUnquotedName parses a From: value whose display name lacks the required quotes. Many

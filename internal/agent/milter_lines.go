@@ -3,7 +3,6 @@ package agent
 import (
 	"bytes"
 	"fmt"
-	"regexp"
 	"strings"
 )
 
@@ -30,9 +29,58 @@ func hasLongLine(name, value string) bool {
 	return false
 }
 
-// listItem matches an item of a list with its comma. A comma is text if it is in quotes, angle
-// brackets, a comment or an encoded word (RFC 2047).
-var listItem = regexp.MustCompile(`("(\\.|[^"\\])*"?|<[^>]*>?|\([^)]*\)|=\?([^?\s]*\?){3}=|[^,])*,?`)
+// separateListItems returns list with a space after each comma that ends an item. A comma is text
+// if it is in quotes, angle brackets, a comment or an encoded word.
+func separateListItems(list string) string {
+	var out strings.Builder
+	lastParen := strings.LastIndexByte(list, ')')
+	var closer byte // ends the quotes, brackets or comment at i; 0 outside them
+	for i := 0; i < len(list); {
+		size := 1
+		switch c := list[i]; {
+		case closer == '"' && c == '\\':
+			size = min(2, len(list)-i)
+		case closer != 0:
+			if c == closer {
+				closer = 0
+			}
+		case c == '"':
+			closer = '"'
+		case c == '<':
+			closer = '>'
+		case c == '(' && i < lastParen:
+			closer = ')'
+		case c == '=':
+			size = max(1, encodedWordLen(list[i:]))
+		}
+		out.WriteString(list[i : i+size])
+		if closer == 0 && list[i] == ',' {
+			out.WriteByte(' ')
+		}
+		i += size
+	}
+	return out.String()
+}
+
+// encodedWordLen returns the length of the encoded word (RFC 2047) at the start of text, or 0. It
+// reads no further than the fourth question mark, so at most four calls read the same byte.
+func encodedWordLen(text string) int {
+	if !strings.HasPrefix(text, "=?") {
+		return 0
+	}
+	end := len("=?")
+	for range 3 { // the character set, the encoding and the text
+		i := strings.IndexAny(text[end:], "? \t\r\n\f")
+		if i < 0 || text[end+i] != '?' {
+			return 0
+		}
+		end += i + 1
+	}
+	if !strings.HasPrefix(text[end:], "=") {
+		return 0
+	}
+	return end + 1
+}
 
 // foldField returns value with line breaks between its words (RFC 5322, section 2.2.3). The result
 // still has a long line if a single word is too long.
@@ -42,7 +90,7 @@ func foldField(name, value string) string {
 	case "references", "in-reply-to":
 		value = strings.ReplaceAll(value, "<", " <")
 	case "to", "cc", "reply-to", "resent-to", "resent-cc", "list-unsubscribe":
-		value = listItem.ReplaceAllString(value, "$0 ")
+		value = separateListItems(value)
 	}
 	words := strings.FieldsFunc(value, func(r rune) bool { return strings.ContainsRune(" \t\r\n", r) })
 	if len(words) == 0 {

@@ -22,6 +22,26 @@ func TestFoldFieldSeparatesOnlyListItems(t *testing.T) {
 	}
 }
 
+// FuzzSeparateListItems compares separateListItems with the grammar of a list, written as a regular
+// expression. The expression is too slow for the milter, because each match may read the whole list.
+func FuzzSeparateListItems(f *testing.F) {
+	for _, list := range []string{`"a,\",b",c`, `<a,b>,(c,d),(e,f`, `=?a?q?b,c?=,=?d,e ?q?f?=,`, `"a,\`, `<a,b`} {
+		f.Add(list)
+	}
+	token := regexp.MustCompile(`(?s)"(\\.|[^"\\])*"?|<[^>]*>?|\([^)]*\)|=\?([^?\s]*\?){3}=|.`)
+	f.Fuzz(func(t *testing.T, list string) {
+		want := token.ReplaceAllStringFunc(list, func(token string) string {
+			if token == "," {
+				return ", "
+			}
+			return token
+		})
+		if got := separateListItems(list); got != want {
+			t.Errorf("separateListItems(%q) = %q, want %q", list, got, want)
+		}
+	})
+}
+
 func TestLongFieldNameIsRejected(t *testing.T) {
 	for length, want := range map[int]bool{997: false, 998: true} {
 		var h mailHeader

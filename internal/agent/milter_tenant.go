@@ -92,7 +92,9 @@ func envelopeDomain(address string) (domain string, ok bool) {
 		return "", true
 	}
 	address = strings.TrimSuffix(address, ".")
-	domain = address[strings.LastIndexByte(address, '@')+1:]
+	if domain, ok = addressDomain(address); !ok {
+		return "", false
+	}
 	parsed, err := mail.ParseAddress("<" + address + ">")
 	if err != nil || !strings.HasSuffix(parsed.Address, "@"+domain) {
 		return "", false
