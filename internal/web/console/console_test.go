@@ -17,7 +17,7 @@ import (
 )
 
 // newConsole returns a console that calls f.
-func newConsole(t *testing.T, f *webuitest.FakeAPI) *Handler {
+func newConsole(t testing.TB, f *webuitest.FakeAPI) *Handler {
 	t.Helper()
 	h, err := New(Config{
 		Config:       webuitest.Config(t, f),

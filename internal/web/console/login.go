@@ -77,12 +77,18 @@ func (h *Handler) renderLoginError(w http.ResponseWriter, status int, text strin
 // prevents open redirects.
 func safeRedirectPath(next string) string {
 	u, err := url.Parse(next)
-	isLocal := strings.HasPrefix(next, "/") && !strings.HasPrefix(next, "//") && !strings.Contains(next, `\`)
-	isLogin := strings.HasPrefix(next, "/login") || strings.HasPrefix(next, "/logout")
-	if err != nil || u.Scheme != "" || u.Host != "" || !isLocal || isLogin {
+	if err != nil || u.Scheme != "" || u.Host != "" {
 		return "/"
 	}
-	return u.RequestURI()
+	// Check the text that the browser gets. Encoding escapes backslashes, which browsers take for
+	// slashes, but it can also turn %2F into a slash.
+	target := u.RequestURI()
+	isLocal := strings.HasPrefix(target, "/") && !strings.HasPrefix(target, "//")
+	isLogin := strings.HasPrefix(target, "/login") || strings.HasPrefix(target, "/logout")
+	if !isLocal || isLogin {
+		return "/"
+	}
+	return target
 }
 
 func (h *Handler) serveLogin(w http.ResponseWriter, r *http.Request) {
