@@ -151,7 +151,7 @@ func TestEveryOperationRejectsBadInput(t *testing.T) {
 			}
 			reject := func(target, body, field string) {
 				resp := send(target, body, 0)
-				if !slices.Contains([]int{400, 404, 422}, resp.Code) || !namesField(resp, field) {
+				if !slices.Contains([]int{400, 422}, resp.Code) || !namesField(resp, field) {
 					t.Errorf("%s %.90s %.90q = %d %.300s, want an error about %q",
 						method, target, body, resp.Code, resp.Body, field)
 				}
@@ -171,7 +171,11 @@ func TestEveryOperationRejectsBadInput(t *testing.T) {
 						reject(strings.Replace(route, "{"+p.Name+"}", text, 1), "{}", p.Name)
 					}
 					if op.OperationID != "get-sender" { // it defers the mail of unknown tenants
-						reject(strings.Replace(route, "{"+p.Name+"}", "%FF.example", 1), "{}", "")
+						// Only here is 404 a rejection, because no object has this name.
+						target := strings.Replace(route, "{"+p.Name+"}", "%FF.example", 1)
+						if resp := send(target, "{}", 0); !slices.Contains([]int{400, 404, 422}, resp.Code) {
+							t.Errorf("%s %s = %d %.300s, want 400, 404 or 422", method, target, resp.Code, resp.Body)
+						}
 					}
 				}
 			}

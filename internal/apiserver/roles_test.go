@@ -121,6 +121,11 @@ func TestEveryOperationWithEveryRole(t *testing.T) {
 			if want := slices.Contains(cases[pattern].callers, caller); isRefused == want {
 				t.Errorf("%s as %s = %d %.200s, want allowed = %t", pattern, caller, got.Code, got.Body, want)
 			}
+			// callAs hangs up at once, so a new domain cannot wait for its key.
+			isIntended := pattern == "POST /v1/domains" && got.Problem.Code == api.CodeNoKeys
+			if got.Code >= 500 && !isIntended {
+				t.Errorf("%s as %s = %d %.200s, want no server error", pattern, caller, got.Code, got.Body)
+			}
 			if isRefused && env.State().Index() != before {
 				t.Errorf("%s as %s was refused, but reached the log", pattern, caller)
 			}

@@ -142,7 +142,7 @@ func (a *API) createDomain(
 
 // keyGenerationError converts a failure to generate keys into the error for the caller.
 func keyGenerationError(n zone.Name, err error) error {
-	if errors.Is(err, context.DeadlineExceeded) {
+	if errors.Is(err, context.DeadlineExceeded) || errors.Is(err, context.Canceled) {
 		return request.Errorf(http.StatusServiceUnavailable, api.CodeNoKeys, "",
 			"timed out generating a key for %s; this attempt changed nothing; try again", n.Host(),
 		).WithHeader("Retry-After", "5")
