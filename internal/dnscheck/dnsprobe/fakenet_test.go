@@ -1,13 +1,13 @@
 package dnsprobe
 
 import (
-	"fmt"
-	"net"
+	"context"
 	"net/netip"
+	"os"
 	"slices"
 	"strings"
+	"syscall"
 	"testing"
-	"time"
 
 	"github.com/miekg/dns"
 
@@ -15,12 +15,11 @@ import (
 	"authd/zone/zonetest"
 )
 
-// A fakeNetwork is a resolver and a set of authoritative servers on loopback addresses, all on the
-// same port.
+// A fakeNetwork is a resolver at 127.0.0.1 and a set of authoritative servers. It uses no sockets
+// and no timers, so a query times out if and only if its handler drops the response.
 type fakeNetwork struct {
-	t          *testing.T
-	port       uint16
-	resolverIP string // IP address
+	t        *testing.T
+	handlers map[string]handler // by IP address
 }
 
 // loopbackNetworks is the allowlist that lets a Prober query the test servers.
@@ -29,61 +28,28 @@ var loopbackNetworks = []netip.Prefix{netip.MustParsePrefix("127.0.0.0/8")}
 // A handler fills in m, the response to q.
 type handler func(m *dns.Msg, q dns.Question, tcp bool)
 
-// startServers serves each address with its handler, on one port over both UDP and TCP.
+// startServers returns a network that serves each address with its handler, over UDP and TCP.
 func startServers(t *testing.T, handlers map[string]handler) *fakeNetwork {
-	t.Helper()
-	for range 20 {
-		if port, ok := tryStartServers(t, handlers); ok {
-			return &fakeNetwork{t: t, port: port, resolverIP: "127.0.0.1"}
-		}
-	}
-	t.Fatal("no port is free on all addresses")
-	return nil
+	return &fakeNetwork{t: t, handlers: handlers}
 }
 
-func tryStartServers(t *testing.T, handlers map[string]handler) (uint16, bool) {
-	var port uint16
-	var servers []*dns.Server
-	for address, h := range handlers {
-		serve := dns.HandlerFunc(func(w dns.ResponseWriter, r *dns.Msg) {
-			m := new(dns.Msg)
-			m.SetReply(r)
-			_, tcp := w.RemoteAddr().(*net.TCPAddr)
-			h(m, r.Question[0], tcp)
-			if m.Rcode != rcodeNoResponse {
-				w.WriteMsg(m)
-			}
-		})
-		packets, err := net.ListenPacket("udp", fmt.Sprintf("%s:%d", address, port))
-		if err != nil {
-			break
-		}
-		servers = append(servers, &dns.Server{PacketConn: packets, Handler: serve})
-		port = packets.LocalAddr().(*net.UDPAddr).AddrPort().Port()
-		stream, err := net.Listen("tcp", fmt.Sprintf("%s:%d", address, port))
-		if err != nil {
-			break
-		}
-		servers = append(servers, &dns.Server{Listener: stream, Handler: serve})
+// exchange implements [Config.Exchange].
+func (w *fakeNetwork) exchange(_ context.Context, proto string, q *dns.Msg, to netip.AddrPort) (*dns.Msg, error) {
+	h, ok := w.handlers[to.Addr().String()]
+	if !ok {
+		return nil, syscall.ECONNREFUSED
 	}
-	if len(servers) != 2*len(handlers) {
-		for _, s := range servers {
-			if s.PacketConn != nil {
-				s.PacketConn.Close()
-			} else {
-				s.Listener.Close()
-			}
-		}
-		return 0, false
+	m := new(dns.Msg).SetReply(q)
+	h(m, q.Question[0], proto == "tcp")
+	if m.Rcode == rcodeNoResponse {
+		return nil, os.ErrDeadlineExceeded
 	}
-	for _, s := range servers {
-		started := make(chan struct{})
-		s.NotifyStartedFunc = func() { close(started) }
-		go s.ActivateAndServe()
-		<-started
-		t.Cleanup(func() { s.Shutdown() })
+	wire, err := m.Copy().Pack() // Pack may write to records that handlers share
+	if err != nil {
+		return nil, err
 	}
-	return port, true
+	response := new(dns.Msg)
+	return response, response.Unpack(wire)
 }
 
 const rcodeNoResponse = 4095 // a handler sets this RCODE to drop the response
@@ -150,9 +116,8 @@ func resolverHandler(records ...string) handler {
 func (w *fakeNetwork) newProber(options ...func(*Config)) *Prober {
 	w.t.Helper()
 	c := Config{
-		Resolvers:       []netip.AddrPort{netip.AddrPortFrom(netip.MustParseAddr(w.resolverIP), w.port)},
-		Timeout:         300 * time.Millisecond,
-		ServerPort:      w.port,
+		Resolvers:       []netip.AddrPort{netip.MustParseAddrPort("127.0.0.1:53")},
+		Exchange:        w.exchange,
 		AllowedNetworks: loopbackNetworks,
 	}
 	for _, f := range options {

@@ -231,14 +231,24 @@ func TestProberAgainstKnotAndUnbound(t *testing.T) {
 		"nic.test.":            "127.0.0.6",
 		"old.test.":            "127.0.0.6",
 	})
-	w := &fakeNetwork{t: t, port: uint16(l.port), resolverIP: "127.0.0.1"}
-	p := w.newProber(func(c *Config) { c.Timeout, c.DNSSECTestName = 2*time.Second, mustName("customer.test") })
+	newProber := func(resolver string) *Prober {
+		p, err := New(Config{
+			Resolvers:       []netip.AddrPort{netip.MustParseAddrPort(l.hostPort(resolver))},
+			Timeout:         maxTimeout,
+			ServerPort:      uint16(l.port),
+			AllowedNetworks: loopbackNetworks,
+			DNSSECTestName:  mustName("customer.test"),
+		})
+		if err != nil {
+			t.Fatal(err)
+		}
+		return p
+	}
+	p := newProber("127.0.0.1")
 	l.checkTraces(p)
 	l.checkZoneCuts(p)
 	l.checkDNSSECValidation(p)
-	p = w.newProber(func(c *Config) {
-		c.Resolvers = []netip.AddrPort{netip.AddrPortFrom(netip.MustParseAddr("127.0.0.6"), w.port)}
-	})
+	p = newProber("127.0.0.6")
 	if validates, err := p.HasValidatingResolver(t.Context()); validates || err != nil {
 		t.Errorf("HasValidatingResolver() = %t, %v for a non-validating server, want false, nil", validates, err)
 	}

@@ -34,7 +34,7 @@ func TestQueryIsRetried(t *testing.T) {
 					}
 				},
 			})
-			p := w.newProber(func(c *Config) { c.Timeout = defaultTimeout }) // there is no third attempt
+			p := w.newProber()
 			got := mustTrace(t, p, TraceRequest{
 				Questions:      []zone.Question{mustQuestion("TXT k1.customer.test")},
 				UnqueriedZones: []zone.Name{mustName("p-dns.test")},
@@ -99,7 +99,7 @@ func TestTraceLimitsAndDeduplicatesServers(t *testing.T) {
 				}
 			}
 			w := startServers(t, handlers)
-			p := w.newProber(func(c *Config) { c.Timeout = maxTimeout }) // a retry would be counted
+			p := w.newProber()
 			got := mustTrace(t, p, TraceRequest{Questions: []zone.Question{mustQuestion("TXT k1.customer.test")}})[0]
 			want := min(addresses, maxServersPerZone)
 			if len(got.Views) != want || serverQueries.Load() != int64(want) {

@@ -18,14 +18,10 @@ func TestStubZonesBypassResolvers(t *testing.T) {
 		"127.0.0.2": authoritativeHandler("customer.test."+soaTextAfterOwner,
 			"k1.customer.test. 60 IN CNAME k1.p-dns.example.", "customer.test. 60 IN MX 10 mx.customer.test."),
 	})
-	p, err := New(Config{
-		Resolvers: []netip.AddrPort{netip.AddrPortFrom(netip.MustParseAddr("127.0.0.1"), w.port)},
-		Stub: Stub{mustName("test"), mustName("ns.host.test"),
-			netip.AddrPortFrom(netip.MustParseAddr("127.0.0.2"), w.port)},
+	p := w.newProber(func(c *Config) {
+		c.AllowedNetworks = nil
+		c.Stub = Stub{mustName("test"), mustName("ns.host.test"), netip.MustParseAddrPort("127.0.0.2:53")}
 	})
-	if err != nil {
-		t.Fatal(err)
-	}
 	r := TraceRequest{UnqueriedZones: []zone.Name{mustName("p-dns.example")}}
 	for _, q := range []string{"TXT k1.customer.test", "NS k2.customer.test", "MX customer.test"} {
 		r.Questions = append(r.Questions, mustQuestion(q))
