@@ -258,6 +258,9 @@ func (s *scenario) checkDNS(changes []string) {
 		case "missing":
 			found.Result, found.CopyOf = health.Bad, 0
 			found.Advice.Code = health.CodeRecordMissing
+		case "partial":
+			found.Result, found.CopyOf = health.Partial, 0
+			found.Advice.Code = health.CodeRecordMissing
 		case "copy":
 			found.CopyOf = cmp.Or(d.health.CopyAt(r.Subject), health.HashKey(slot.Key.Payload))
 		}

@@ -254,7 +254,7 @@ func (f *fact) awaitCaches(old *fact, item Item, c *Check, env *Env) {
 	if old.Result != unchecked && !old.leadsTo(item.Key) && f.leadsTo(item.Key) {
 		f.visibleAt = max(f.visibleAt, expiry)
 	}
-	if f.Subject.LeadsToKey() && !old.isProof() && f.isProof() {
+	if f.Subject.LeadsToKey() && f.Result == Good && (old.Result != Good || old.CopyOf != f.CopyOf) {
 		f.settledAt = max(f.settledAt, expiry)
 	}
 }
@@ -346,6 +346,7 @@ func (h *Health) MoveFromNames(former []int) {
 // The link counts from the returned time, which excludes [Env.Jumps], and is missing until then.
 func (h *Health) Link(s Subject, stage keys.Stage, key string) (link keys.Link, from int64) {
 	f := h.get(s)
+	from = max(f.visibleAt, f.settledAt)
 	switch {
 	case !f.leadsTo(key):
 		return keys.Missing, 0
@@ -354,9 +355,9 @@ func (h *Health) Link(s Subject, stage keys.Stage, key string) (link keys.Link, 
 	case stage == keys.Active:
 		return keys.Pasted, 0
 	case stage == keys.Retired && f.Result == Good && f.CopyOf != 0:
-		return keys.Pasted, f.visibleAt
+		return keys.Pasted, from
 	case f.isProof():
-		return keys.Linked, max(f.visibleAt, f.settledAt)
+		return keys.Linked, from
 	}
 	return keys.Missing, 0
 }

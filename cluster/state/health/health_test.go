@@ -253,6 +253,56 @@ func TestLink(t *testing.T) {
 	}
 }
 
+// TestLinkWaitsForCaches tries every history of a few changes to a record. The oracle is a resolver
+// that asked the worst server just before each change. No key may start to sign while that
+// resolver cannot find it, and a correct record must count once the longest TTL has passed.
+func TestLinkWaitsForCaches(t *testing.T) {
+	const longestTTL = 9000
+	numChanges := 4
+	if testing.Short() {
+		numChanges = 3
+	}
+	partialCopy, longMissing := partial, missing
+	partialCopy.CopyOf = HashKey(key1)
+	longMissing.TTL = longestTTL
+	answers := map[string]Finding{
+		"cname": good, "copy": copyOf(key1), "other-copy": copyOf(key2),
+		"partial": partial, "partial-copy": partialCopy, "missing": missing, "long-missing": longMissing,
+	}
+	hasKey := func(answer string) bool { return answer == "cname" || answer == "copy" }
+
+	var explore func(w world, history []string, deniedUntil int64)
+	explore = func(w world, history []string, deniedUntil int64) {
+		current := history[len(history)-1]
+		for _, stage := range []keys.Stage{keys.Standby, keys.Retired} {
+			link, from := w.Link(k1, stage, key1)
+			isUsable := current == "cname" || current == "copy" && stage == keys.Retired
+			wait, minWait := max(from-w.now, 0), max(deniedUntil-w.now, 0)
+			switch {
+			case isUsable != (link != keys.Missing):
+				t.Fatalf("%v: the %s key has a link: %t, want %t", history, stage, !isUsable, isUsable)
+			case isUsable && (wait < minWait || wait > longestTTL+keys.ClockSkewMargin):
+				t.Fatalf("%v: the %s key waits for %d s, want %d s to the longest TTL", history, stage, wait, minWait)
+			}
+		}
+		if len(history) > 2*numChanges {
+			return
+		}
+		w.wait(ConfirmAfter)
+		if !hasKey(current) {
+			deniedUntil = max(deniedUntil, w.now+int64(answers[current].TTL))
+		}
+		for name, f := range answers {
+			for _, check := range []string{"scan", "verify"} {
+				next := w
+				next.set(f, k1).check(check == "verify")
+				explore(next, append(slices.Clip(history), check, name), deniedUntil)
+			}
+		}
+	}
+	explore(*newWorld(cnames).verify(), []string{"cname"}, 0)
+}
+
 func TestEncodedSize(t *testing.T) {
 	w := newWorld(cnames).verify().set(missing, k1).verify().set(good, k1).verify().wait(hour)
 	if n := len(w.AppendEncoded(nil)); n > 10 {
