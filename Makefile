@@ -127,7 +127,7 @@ test-long-samples: packages
 	AUTHD_VIRTUAL_DAYS=120 AUTHD_VIRTUAL_KILLS=500 $(LONG) ./cluster -run 'RotationsThroughFaults|KilledLeaders'
 	AUTHD_MISTAKE_SEEDS=10 $(LONG) ./cluster -run WrongClocksAndDisks
 	$(LONG) ./keys/checker -long
-	AUTHD_LIFE_STEPS=100000 $(LONG) ./cluster/state -run EverySignatureVerifies
+	RAPID_CHECKS=500 $(LONG) ./cluster/state -run EverySignatureVerifies
 	AUTHD_ZONES=2000 $(LONG) ./internal/dnscheck -run Differential
 	AUTHD_ADVERSARY_RUNS=1000 $(LONG) ./internal/apiserver -run Adversary
 	AUTHD_SENDING_RUNS=10 $(LONG) ./internal/e2e/mailsim

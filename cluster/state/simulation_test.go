@@ -2,9 +2,7 @@ package state
 
 import (
 	"fmt"
-	"os"
 	"slices"
-	"strconv"
 	"testing"
 
 	"pgregory.net/rapid"
@@ -37,34 +35,18 @@ const (
 )
 
 // TestEverySignatureVerifiesThroughEveryCache runs the simulation with crashes, partitions, clock
-// jumps, membership changes, rotations and emergencies. For a longer run, set AUTHD_LIFE_STEPS, for
-// example to 1000000.
+// jumps, membership changes, rotations and emergencies. RAPID_CHECKS sets the number of histories,
+// which is 100 by default.
 func TestEverySignatureVerifiesThroughEveryCache(t *testing.T) {
-	want := 20_000
-	if testing.Short() {
-		want /= 5
-	}
-	if v := os.Getenv("AUTHD_LIFE_STEPS"); v != "" {
-		n, err := strconv.Atoi(v)
-		if err != nil {
-			t.Fatalf("AUTHD_LIFE_STEPS=%q: %v", v, err)
-		}
-		want = n
-	}
 	initial := newInitialSimState(t)
 	total := map[string]int{}
-	for total["steps"] < want {
-		rapid.Check(t, func(t *rapid.T) {
-			sim := newSimulation(t, initial)
-			sim.counts = total
-			for range simStepsPerRun {
-				sim.step()
-			}
-		})
-		if t.Failed() {
-			return
+	rapid.Check(t, func(t *rapid.T) {
+		sim := newSimulation(t, initial)
+		sim.counts = total
+		for range simStepsPerRun {
+			sim.step()
 		}
-	}
+	})
 	t.Logf("%+v", total)
 	// Each case must occur once in the given number of steps.
 	for name, steps := range map[string]int{
