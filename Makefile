@@ -3,6 +3,7 @@
 #                   unless TESTFLAGS=-count=1 is set.
 # make test-all     Adds the tests with real servers and a browser, which it installs with apt.
 # make test-long    Runs the race detector, long simulations, and the package under systemd, as root.
+#                   It draws a new seed and prints it. AUTHD_SEED=N repeats a run.
 # make lint         Runs gofmt, go vet and staticcheck.
 # make fuzz         Runs every fuzz target for FUZZTIME.
 # make bench        Prints the table of bench/RESULTS.md. It needs two idle processors for 15
@@ -21,7 +22,7 @@ GO    ?= go
 TOOLS := $(CURDIR)/.tools
 
 TESTING := lint test test-all test-rest test-race test-long test-long-race test-long-samples \
-           test-long-systemd programs fuzz-short
+           test-long-systemd seed programs fuzz-short
 .PHONY: $(TESTING) build release release-twice module-path licence notices packages screenshots fuzz bench chaos clean
 
 # The values that "authd version" prints. The date is that of the commit, so that builds are
@@ -95,6 +96,15 @@ $(TESTING): export CGO_ENABLED := 0
 # A fixed seed makes property tests draw the same cases in each run. RAPID_SEED=0 draws new ones.
 $(TESTING): export RAPID_SEED ?= 1
 
+# A fixed seed never finds what it missed once, so the long tests draw a new one. It is the seed of
+# all property tests and simulations in the run.
+LONG_SEED := $(or $(AUTHD_SEED),$(shell od -An -N4 -tu4 /dev/urandom | tr -d ' '))
+test-long-race test-long-samples: export AUTHD_SEED := $(LONG_SEED)
+test-long-race test-long-samples: export RAPID_SEED := $(LONG_SEED)
+
+seed:
+	@echo "The seed is $(LONG_SEED). To repeat this run: make $(MAKECMDGOALS) AUTHD_SEED=$(LONG_SEED)"
+
 # Many tests wait, so more run at once than there are processors, and the slowest start first.
 SLOW := ./zone ./keys ./internal/e2e ./cluster ./internal/leader
 test:
@@ -107,22 +117,27 @@ RAFT_RACE := ^(TestMovedNodeAnnouncesItsAddress|TestClusterRecoversAfterNewAddre
 
 # The race detector can crash if two processors fire timers of one synctest bubble at once
 # (https://go.dev/issue/78156), so each package uses one processor.
-RACE = CGO_ENABLED=1 $(GO) test -race -cpu 1 -vet=off -parallel 4 -timeout 60m $(TESTFLAGS)
+RACE = CGO_ENABLED=1 $(GO) test -race -count=1 -cpu 1 -vet=off -parallel 4 -timeout 60m $(TESTFLAGS)
 
 test-race:
 	$(RACE) -short -skip '$(RAFT_RACE)' ./cluster
 
 # The variables select larger sizes than CI uses. testdata/README.md lists even longer runs.
-LONG = $(GO) test -vet=off -timeout 60m $(TESTFLAGS)
+# Go's test cache does not notice a change of RAPID_SEED, so LONG and RACE bypass it.
+LONG = $(GO) test -count=1 -vet=off -timeout 60m $(TESTFLAGS)
+
+# The packages that have property tests or simulations.
+SEEDED = $(sort $(dir $(shell git grep -lE 'rapid\.(Make)?Check|testseed\.Get' -- '*_test.go' | sed 's,^,./,')))
 
 test-long: test-long-race test-long-samples test-long-systemd
 
-test-long-race: packages
+test-long-race: seed packages
 	$(RACE) -short -skip $(BUILT)'|$(RAFT_RACE)' $$($(GO) list ./... | grep -v '/internal/leader$$')
 	$(RACE) ./internal/leader
 	cd examples && $(RACE) ./...
 
-test-long-samples: packages
+test-long-samples: seed packages
+	$(LONG) $(SEEDED)
 	AUTHD_IMPORT=2000 AUTHD_CHECKED=100000 $(LONG) ./internal/leader -run 'ImportAtOneProvider|HealthyDomains|OutageOfAll'
 	AUTHD_VIRTUAL_DAYS=120 AUTHD_VIRTUAL_KILLS=500 $(LONG) ./cluster -run 'RotationsThroughFaults|KilledLeaders'
 	AUTHD_MISTAKE_SEEDS=10 $(LONG) ./cluster -run WrongClocksAndDisks
@@ -133,7 +148,7 @@ test-long-samples: packages
 	AUTHD_SENDING_RUNS=10 $(LONG) ./internal/e2e/mailsim
 
 test-long-systemd: programs $(TOOLS)/debian-systemd
-	$(LONG) -count=1 ./internal/e2e -run UnderSystemd -systemd
+	$(LONG) ./internal/e2e -run UnderSystemd -systemd
 
 test-all: WHICH = echo ./...
 test-rest: WHICH = $(GO) run .ci/long.go -- $$(git ls-files '*_test.go' ':!deploy' ':!examples') && echo -skip $(BUILT)

@@ -9,6 +9,7 @@ import (
 	"time"
 
 	"authd/cluster/disk"
+	"authd/internal/testseed"
 )
 
 // The test measures how long the protocol blocks writes after the leader's process exits. Simulated
@@ -21,7 +22,7 @@ func TestKilledLeadersAreReplacedWithinSeconds(t *testing.T) {
 		kills = 5
 	}
 	count := int(envUint(t, "AUTHD_VIRTUAL_KILLS", kills))
-	rngSeed := envUint(t, "AUTHD_VIRTUAL_SEED", 1)
+	rngSeed := testseed.Get(t, defaultSimSeed)
 	for _, size := range []int{3, 5} {
 		t.Run(fmt.Sprintf("%d nodes", size), func(t *testing.T) {
 			runSimOfSize(t, size, hourScaleTuning(), func(t *testing.T, sim *simCluster) {

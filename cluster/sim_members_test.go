@@ -14,6 +14,7 @@ import (
 	"authd/cluster/state"
 	"authd/cluster/state/accounts"
 	"authd/cluster/state/nodes"
+	"authd/internal/testseed"
 	"authd/keys"
 )
 
@@ -24,10 +25,10 @@ const defaultMembershipSimDays = 1
 // The test adds and removes the members of a cluster of five voters while faults occur. For a
 // longer run:
 //
-//	AUTHD_VIRTUAL_DAYS=365 AUTHD_VIRTUAL_SEED=7 go test ./cluster -run MembersComeAndGo -v -timeout 1h
+//	AUTHD_VIRTUAL_DAYS=365 AUTHD_SEED=7 go test ./cluster -run MembersComeAndGo -v -timeout 1h
 func TestMembersComeAndGoThroughFaultsForAMonth(t *testing.T) {
 	duration := time.Duration(envUint(t, "AUTHD_VIRTUAL_DAYS", defaultMembershipSimDays)) * day
-	rngSeed := envUint(t, "AUTHD_VIRTUAL_SEED", defaultSimSeed)
+	rngSeed := testseed.Get(t, defaultSimSeed)
 	const size = 5
 	foreign := otherClusterBackup(t)
 	runLongSimOfSize(t, size, func(t *testing.T, sim *simCluster) {

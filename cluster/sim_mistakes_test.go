@@ -15,6 +15,7 @@ import (
 	"time"
 
 	"authd/cluster/state"
+	"authd/internal/testseed"
 	"authd/keys"
 )
 
@@ -30,7 +31,9 @@ func TestClusterSurvivesWrongClocksAndDisks(t *testing.T) {
 	if testing.Short() {
 		t.Skip("skipping long simulation in short mode")
 	}
-	for seed := range envUint(t, "AUTHD_MISTAKE_SEEDS", 1) {
+	first := testseed.Get(t, 0)
+	for i := range envUint(t, "AUTHD_MISTAKE_SEEDS", 1) {
+		seed := first + i
 		for _, size := range []int{1, 2, 3, 5} {
 			t.Run(fmt.Sprintf("seed=%d/size=%d", seed, size), func(t *testing.T) {
 				synctest.Test(t, func(t *testing.T) { runMistakes(t, size, rand.New(rand.NewPCG(seed, uint64(size)))) })

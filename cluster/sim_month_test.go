@@ -9,12 +9,14 @@ import (
 	"strconv"
 	"testing"
 	"time"
+
+	"authd/internal/testseed"
 )
 
 // These are the defaults for the fault simulation. A seed always yields the same schedule of
 // faults, regardless of how the cluster behaves. For a longer run:
 //
-//	AUTHD_VIRTUAL_DAYS=3650 AUTHD_VIRTUAL_SEED=7 go test ./cluster -run FaultsForAMonth -v -timeout 2h
+//	AUTHD_VIRTUAL_DAYS=3650 AUTHD_SEED=7 go test ./cluster -run FaultsForAMonth -v -timeout 2h
 const (
 	defaultSimDays = 30
 	defaultSimSeed = 1
@@ -96,7 +98,7 @@ func envUint(t *testing.T, name string, fallback uint64) uint64 {
 
 func TestRotationsThroughFaultsForAMonth(t *testing.T) {
 	duration := time.Duration(envUint(t, "AUTHD_VIRTUAL_DAYS", defaultSimDays)) * day
-	seed := envUint(t, "AUTHD_VIRTUAL_SEED", defaultSimSeed)
+	seed := testseed.Get(t, defaultSimSeed)
 	schedule := randomFaults(duration, seed, 3)
 	t.Logf("seed %d, %d faults", seed, len(schedule))
 	runLongSim(t, func(t *testing.T, sim *simCluster) {

@@ -15,6 +15,7 @@ import (
 
 	"authd/api"
 	"authd/cluster/state"
+	"authd/internal/testseed"
 )
 
 // defaultRestoreSimDays is the default duration of the restore simulation, and numKeptBackups is
@@ -57,10 +58,10 @@ type restoreAttempt struct {
 
 // For a longer run:
 //
-//	AUTHD_VIRTUAL_DAYS=365 AUTHD_VIRTUAL_SEED=7 go test ./cluster -run RestoresAmidFaults -v -timeout 1h
+//	AUTHD_VIRTUAL_DAYS=365 AUTHD_SEED=7 go test ./cluster -run RestoresAmidFaults -v -timeout 1h
 func TestRestoresAmidFaultsForAWeek(t *testing.T) {
 	duration := time.Duration(envUint(t, "AUTHD_VIRTUAL_DAYS", defaultRestoreSimDays)) * day
-	rngSeed := envUint(t, "AUTHD_VIRTUAL_SEED", defaultSimSeed)
+	rngSeed := testseed.Get(t, defaultSimSeed)
 	foreign := otherClusterBackup(t)
 	runLongSim(t, func(t *testing.T, sim *simCluster) {
 		sim.addRotatingDomains()

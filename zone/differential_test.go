@@ -3,7 +3,6 @@ package zone
 import (
 	"bytes"
 	"encoding/binary"
-	"flag"
 	"fmt"
 	"io"
 	"math/rand/v2"
@@ -18,6 +17,7 @@ import (
 	"testing"
 	"time"
 
+	"authd/internal/testseed"
 	"authd/zone/zonetest"
 
 	"github.com/miekg/dns"
@@ -25,8 +25,6 @@ import (
 
 // defaultZoneSeed is a seed whose zones trigger every rule in toleratedDifferences.
 const defaultZoneSeed = 100
-
-var zoneSeed = flag.Uint64("realm", defaultZoneSeed, "seed for the zones and queries of the differential test")
 
 // These set the size of the differential test.
 const (
@@ -40,15 +38,15 @@ const (
 func TestDifferentialAgainstKnotAndNSD(t *testing.T) {
 	zonetest.RequirePrograms(t, "knotd", "nsd")
 	c := &differentialRun{ruleHits: make([]int, len(toleratedDifferences))}
-	for i := range uint64(numZoneSets) {
-		seed := *zoneSeed + i
+	first := testseed.Get(t, defaultZoneSeed)
+	for seed := first; seed < first+numZoneSets; seed++ {
 		t.Run(fmt.Sprint("seed", seed), func(t *testing.T) { c.run(newRandomZoneSet(t, seed)) })
 	}
 	if c.numCompared < 2*20000 {
 		t.Errorf("compared %d replies, want at least 40000", c.numCompared)
 	}
 	for i, rule := range toleratedDifferences {
-		if c.ruleHits[i] == 0 && *zoneSeed == defaultZoneSeed { // other seeds need not trigger every rule
+		if c.ruleHits[i] == 0 && first == defaultZoneSeed { // other seeds need not trigger every rule
 			t.Errorf("rule %q matched no difference; remove it", rule.name)
 		}
 		t.Logf("%6d %s (%s)", c.ruleHits[i], rule.name, rule.rationale)

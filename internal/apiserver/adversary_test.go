@@ -25,6 +25,7 @@ import (
 	"authd/cluster/state"
 	"authd/cluster/state/accounts"
 	"authd/internal/apiserver/servertest"
+	"authd/internal/testseed"
 )
 
 // These are the numbers of random steps in each phase of a run.
@@ -75,10 +76,10 @@ func attackScenarios() []attackScenario {
 }
 
 // TestAdversaryCannotSendAsOthers runs each scenario once. AUTHD_ADVERSARY_RUNS sets the number of
-// runs, and AUTHD_ADVERSARY_SEED the first seed.
+// runs, and AUTHD_SEED the first seed.
 func TestAdversaryCannotSendAsOthers(t *testing.T) {
 	all := attackScenarios()
-	first := uintFromEnv(t, "AUTHD_ADVERSARY_SEED", 0)
+	first := testseed.Get(t, 0)
 	runs := uintFromEnv(t, "AUTHD_ADVERSARY_RUNS", uint64(len(all)))
 	cryptotest.SetGlobalRandom(t, 0)
 	f := newAdversaryFixture(t)
@@ -92,7 +93,7 @@ func TestAdversaryCannotSendAsOthers(t *testing.T) {
 				calls += a.numCalls
 				accepted += a.numAcceptedCalls
 				if t.Failed() {
-					t.Logf("to repeat, set AUTHD_ADVERSARY_SEED=%d AUTHD_ADVERSARY_RUNS=1. These calls had an effect:\n%s",
+					t.Logf("to repeat, set AUTHD_SEED=%d AUTHD_ADVERSARY_RUNS=1. These calls had an effect:\n%s",
 						seed, strings.Join(a.history, "\n"))
 				}
 			}()

@@ -16,6 +16,7 @@ import (
 	"authd/cluster/state"
 	"authd/cluster/state/health"
 	"authd/internal/apiserver/servertest"
+	"authd/internal/testseed"
 	"authd/keys"
 	"authd/zone"
 )
@@ -25,15 +26,16 @@ import (
 // full TTL. While the receiver accepts a forgery, the cluster must warn, and no view may state a
 // time before the last acceptance.
 func TestCompromisedKeyIsReported(t *testing.T) {
-	seeds := 40
+	seeds := uint64(40)
 	if testing.Short() {
 		seeds = 2
 	}
 	exposures := map[string]int{}
 	waits := []time.Duration{time.Second, 15 * time.Minute, 50 * time.Minute, 3 * time.Hour, 9 * 24 * time.Hour}
-	for seed := range seeds {
+	first := testseed.Get(t, 0)
+	for seed := first; seed < first+seeds; seed++ {
 		t.Run(fmt.Sprint("seed=", seed), func(t *testing.T) {
-			w := newKeyTheftSimulation(t, uint64(seed), exposures)
+			w := newKeyTheftSimulation(t, seed, exposures)
 			for range 20 {
 				w.actRandomly()
 				w.checkWarnings()

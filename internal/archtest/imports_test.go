@@ -69,7 +69,7 @@ var forbiddenImports = []struct {
 
 // testSupportPackages contains the packages that only tests may import. They belong to no layer.
 var testSupportPackages = packageSet{
-	"cluster/state/apply/applytest", "internal/apiserver/servertest",
+	"cluster/state/apply/applytest", "internal/apiserver/servertest", "internal/testseed",
 	"internal/web/webui/webuitest", "keys/keystest", "zone/zonetest",
 }
 
@@ -174,9 +174,9 @@ func checkImport(s *sourceFile, module, path string) error {
 	case s.isProductionCode():
 		return checkExternalImport(s.pkg, path)
 	}
-	// Tests may import upward, except from the core.
+	// Tests may import upward, except from the core. Package testseed imports nothing of authd.
 	isCore := packageSet{"zone/...", "keys/...", "cluster/...", "api/..."}.contains(s.pkg)
-	if isCore && isOwn && strings.HasPrefix(own, "internal/") &&
+	if isCore && isOwn && strings.HasPrefix(own, "internal/") && own != "internal/testseed" &&
 		!slices.Contains(coreTestsImportingInternal, s.path()) {
 		return fmt.Errorf("%s is outside the core", own)
 	}

@@ -22,6 +22,7 @@ import (
 	"authd/cluster/state/platform"
 	"authd/internal/dnscheck"
 	"authd/internal/dnscheck/dnsprobe"
+	"authd/internal/testseed"
 	"authd/keys"
 	"authd/keys/keystest"
 	"authd/zone"
@@ -35,7 +36,8 @@ import (
 //  2. If mail passes, authd does not say that it fails, or that a record is malformed.
 //  3. Adding authd's records changes no existing answer, unless authd warned about the name.
 //
-// AUTHD_ZONES sets the number of zones. A zone depends only on the number in its name.
+// AUTHD_ZONES sets the number of zones. A zone depends only on the number in its name, which counts
+// up from AUTHD_SEED.
 func TestDifferential(t *testing.T) {
 	zonetest.RequirePrograms(t, "/usr/lib/python3/dist-packages/dkim/__init__.py",
 		"/usr/lib/python3/dist-packages/spf.py", "/usr/share/perl5/Mail/DMARC.pm")
@@ -50,8 +52,9 @@ func TestDifferential(t *testing.T) {
 	w := &differential{Lab: l, counts: map[string]int{}}
 	servers := &labServers{lab: l}
 	servers.startAuthd()
-	for seed := range numZones {
-		c := newCustomer(t, seed)
+	first := int(testseed.Get(t, 0))
+	for i := range numZones {
+		c := newCustomer(t, first+i)
 		c.servers = servers
 		servers.updateAuthdAnswers(baseState(), c.st, c.deltaFromBase)
 		w.customers = append(w.customers, c)

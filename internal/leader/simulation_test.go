@@ -18,6 +18,7 @@ import (
 	"authd/cluster/state/accounts"
 	"authd/cluster/state/health"
 	"authd/cluster/state/platform"
+	"authd/internal/testseed"
 	"authd/zone"
 )
 
@@ -33,7 +34,7 @@ const (
 // customer's DNS. Any anomaly that lasts long must have been reported. AUTHD_YEARS=10 runs five
 // seeds for ten years each.
 func TestLongSimulationWithoutOperator(t *testing.T) {
-	days, seeds := 180, 1
+	days, seeds := 180, uint64(1)
 	if testing.Short() {
 		days = 45
 	}
@@ -41,9 +42,10 @@ func TestLongSimulationWithoutOperator(t *testing.T) {
 		days, seeds = 365*years, 5
 	}
 	defer debug.SetGCPercent(debug.SetGCPercent(800)) // the heap is tiny, so the collector would otherwise run constantly
-	for seed := range seeds {
-		t.Run(fmt.Sprint("seed", seed+1), func(t *testing.T) {
-			synctest.Test(t, func(t *testing.T) { runSimulation(t, uint64(seed+1), time.Duration(days)*day) })
+	first := testseed.Get(t, 1)
+	for seed := first; seed < first+seeds; seed++ {
+		t.Run(fmt.Sprint("seed", seed), func(t *testing.T) {
+			synctest.Test(t, func(t *testing.T) { runSimulation(t, seed, time.Duration(days)*day) })
 		})
 	}
 }

@@ -8,6 +8,7 @@ import (
 	"strings"
 	"testing"
 
+	"authd/internal/testseed"
 	. "authd/keys"
 )
 
@@ -237,7 +238,8 @@ func TestRandomWalks(t *testing.T) {
 	if *long {
 		walks = 50_000
 	}
-	for seed := range walks {
+	first := testseed.Get(t, 0)
+	for seed := first; seed < first+walks; seed++ {
 		rng := rand.New(rand.NewPCG(seed, 0))
 		sc := &scenario{links: three, faults: fault(rng.Uint32() | rng.Uint32()&^uint32(deadNode)), Timing: fine}
 		if seed%2 == 0 {

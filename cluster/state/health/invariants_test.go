@@ -4,6 +4,8 @@ import (
 	"math/rand/v2"
 	"slices"
 	"testing"
+
+	"authd/internal/testseed"
 )
 
 // violation returns the first invariant that w breaks, or "".
@@ -138,7 +140,7 @@ func TestEveryInput(t *testing.T) {
 }
 
 func TestHistories(t *testing.T) {
-	r := rand.New(rand.NewPCG(1, 1))
+	r := rand.New(rand.NewPCG(testseed.Get(t, 1), 1))
 	runs := 1500
 	if testing.Short() {
 		runs = 150

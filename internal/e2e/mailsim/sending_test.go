@@ -16,6 +16,7 @@ import (
 
 	"authd/api"
 	"authd/internal/apiserver/servertest"
+	"authd/internal/testseed"
 )
 
 const (
@@ -52,11 +53,11 @@ func TestSendingAfterEachStep(t *testing.T) {
 }
 
 // forEachSeed runs one history. AUTHD_SENDING_RUNS sets the number of histories, and
-// AUTHD_SENDING_SEED the first seed.
+// AUTHD_SEED the first seed.
 func forEachSeed(t *testing.T, run func(t *testing.T, seed uint64)) {
-	first, seedErr := strconv.ParseUint(cmp.Or(os.Getenv("AUTHD_SENDING_SEED"), "0"), 10, 64)
-	runs, runsErr := strconv.ParseUint(cmp.Or(os.Getenv("AUTHD_SENDING_RUNS"), "1"), 10, 64)
-	if err := cmp.Or(seedErr, runsErr); err != nil {
+	first := testseed.Get(t, 0)
+	runs, err := strconv.ParseUint(cmp.Or(os.Getenv("AUTHD_SENDING_RUNS"), "1"), 10, 64)
+	if err != nil {
 		t.Fatal(err)
 	}
 	for seed := first; seed < first+runs; seed++ {
