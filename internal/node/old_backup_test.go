@@ -1,0 +1,561 @@
+package node
+
+import (
+	"bytes"
+	"cmp"
+	"context"
+	"crypto/rand"
+	"crypto/sha256"
+	"encoding/json"
+	"errors"
+	"fmt"
+	"io"
+	"log/slog"
+	"net"
+	"net/http"
+	"net/netip"
+	"os"
+	"path/filepath"
+	"regexp"
+	"slices"
+	"strconv"
+	"strings"
+	"sync/atomic"
+	"testing"
+	"testing/synctest"
+	"time"
+
+	"github.com/emersion/go-msgauth/dkim"
+	"github.com/miekg/dns"
+
+	"authd/api"
+	"authd/cluster"
+	"authd/internal/apiserver"
+	"authd/internal/cmdenv"
+	"authd/internal/leader"
+	"authd/internal/leader/webhook"
+	"authd/internal/text/i18n"
+	"authd/keys"
+	"authd/keys/keystest"
+	"authd/zone"
+)
+
+// oldBackupDir holds a backup that v0.9.0 saved, and what that cluster answered at the time. Its
+// README describes the files.
+const oldBackupDir = "../../testdata/history/v0.9.0/"
+
+// TestRestoreBackupOfFirstRelease restores a backup of v0.9.0 into a new cluster, as "authd init
+// --restore" does. It runs in simulated time, on the day of the backup.
+func TestRestoreBackupOfFirstRelease(t *testing.T) {
+	exchanges := readExchanges(t, "answers.txt")
+	applyChanges(t, exchanges, readExchanges(t, "changes.txt"))
+	synctest.Test(t, func(t *testing.T) {
+		time.Sleep(time.Until(time.Date(2026, time.December, 28, 12, 0, 0, 0, time.UTC)))
+		n := restoreOnNewNode(t, oldBackupDir+"backup.snapshot", oldBackupDir+"recovery.key")
+		n.checkAnswers(exchanges, "")
+		n.checkSignatures(exchanges)
+		if t.Failed() {
+			return
+		}
+
+		// The new cluster must finish the emergencies, and leave the customers' records as they are.
+		for range 12 {
+			n.runLeaderJobs()
+			n.skip(15 * time.Minute)
+		}
+		n.checkAnswers(exchanges, " domain.records ")
+		n.checkSignatures(exchanges)
+		n.checkLeakedKeysAreGone(exchanges)
+		rotations, err := n.client.ListRotations(t.Context())
+		must(t, err)
+		for _, r := range rotations {
+			wantFinished := r.Reason != "pasted key" // only the customer can remove that key
+			if isFinished := r.FinishedAt != nil; r.Emergency && isFinished != wantFinished {
+				t.Errorf("emergency %q has finished = %t, want %t", r.Reason, isFinished, wantFinished)
+			}
+		}
+		sender, err := n.client.GetSender(t.Context(), "hooli", "stopped.example")
+		if err != nil || sender.Action != api.ActionSend {
+			t.Errorf("GetSender after an emergency that stopped signing = %+v, %v, want send", sender, err)
+		}
+	})
+}
+
+// Files that later code has written would make the restore succeed, and prove nothing.
+func TestBackupOfFirstReleaseIsUnchanged(t *testing.T) {
+	for name, want := range map[string]string{
+		"answers.txt":     "d9cd96e6843a2237cb19c5ff9f269f64ac40ba5baabe694080305a60e4966c82",
+		"backup.snapshot": "d7b7740f284a58b73b84b7c49b5fe88b5948f438af65d55a6a2538ac953ed34d",
+		"pasted.zone":     "4e5120bdaf9f914066c5a5284889870f4c5284103615fa330abea6f17623a966",
+		"recovery.key":    "7c441f3a9fb8cae2e05c216b0ad5f62ab6cf875e85f9bc362bc76865ca48b75e",
+	} {
+		data, err := os.ReadFile(oldBackupDir + name)
+		must(t, err)
+		if got := fmt.Sprintf("%x", sha256.Sum256(data)); got != want {
+			t.Errorf("SHA-256 of %s = %s, want %s; restore the file, and read the README beside it", name, got, want)
+		}
+	}
+}
+
+// An exchange is a question to a node, and the lines of its answer.
+type exchange struct {
+	question string
+	answer   []string
+}
+
+func readExchanges(t *testing.T, name string) (list []exchange) {
+	text, err := os.ReadFile(oldBackupDir + name)
+	must(t, err)
+	for line := range strings.SplitSeq(string(text), "\n") {
+		if question, ok := strings.CutPrefix(line, "> "); ok {
+			list = append(list, exchange{question: question})
+		} else if line != "" && line[0] != '#' {
+			last := &list[len(list)-1]
+			last.answer = append(last.answer, line)
+		}
+	}
+	return list
+}
+
+// applyChanges edits the answers in exchanges. Each line of a change begins with "- " or "+ ".
+func applyChanges(t *testing.T, exchanges, changes []exchange) {
+	for _, c := range changes {
+		i := slices.IndexFunc(exchanges, func(e exchange) bool { return e.question == c.question })
+		if i < 0 {
+			t.Fatalf("changes.txt has the question %q, but answers.txt does not", c.question)
+		}
+		e := &exchanges[i]
+		for _, line := range c.answer {
+			old := slices.IndexFunc(e.answer, func(old string) bool { return "- "+old == line })
+			if added, ok := strings.CutPrefix(line, "+ "); ok {
+				e.answer = append(e.answer, added)
+			} else if old >= 0 {
+				e.answer = slices.Delete(e.answer, old, old+1)
+			} else {
+				t.Fatalf("changes.txt has %q, which neither adds nor removes a line of %q", line, c.question)
+			}
+		}
+		slices.Sort(e.answer)
+	}
+}
+
+// A simulatedNode is the only node of a cluster in a synctest bubble. It has no sockets, does not
+// check customers' DNS, and runs the leader's jobs only on request.
+type simulatedNode struct {
+	t       *testing.T
+	node    *cluster.Node
+	leader  *leader.Leader
+	handler *apiserver.Handler
+	client  *api.Client  // acts as root on the node
+	skipped atomic.Int64 // the time.Duration by which the node's clock is ahead of the bubble's
+}
+
+// restoreOnNewNode takes the steps of "authd init --restore". It omits the last, which moves the
+// name servers to the new machine's address.
+func restoreOnNewNode(t *testing.T, backupFile, recoveryFile string) *simulatedNode {
+	// Git does not keep a file's mode, and authd rejects a key file that others can read.
+	text, err := os.ReadFile(recoveryFile)
+	must(t, err)
+	recoveryFile = filepath.Join(t.TempDir(), "recovery.key")
+	must(t, CreateSecretFile(recoveryFile, text))
+
+	flags := InitFlags{Address: "127.0.0.1", RecoveryFile: recoveryFile, Restore: backupFile}
+	n := startSimulatedNode(t, t.TempDir(), flags, keystest.NewSource())
+	backup, err := AgeIdentityFlag{Identity: recoveryFile}.FindBackup(backupFile)
+	must(t, err)
+	snapshot, err := backup.Open()
+	must(t, err)
+	defer snapshot.Close()
+	must(t, n.client.RestoreBackup(t.Context(), snapshot, false, false))
+	return n
+}
+
+// startSimulatedNode installs a new cluster in dir, and waits until its node leads.
+func startSimulatedNode(t *testing.T, dir string, flags InitFlags, source keys.PairSource) *simulatedNode {
+	in := Installer{
+		Config:    filepath.Join(dir, "authd.toml"),
+		DataDir:   filepath.Join(dir, "data"),
+		DNSListen: []netip.AddrPort{netip.MustParseAddrPort("127.0.0.1:53")},
+		APIPort:   apiPort,
+	}
+	must(t, in.Open())
+	must(t, in.Init(&cmdenv.Env{Ctx: t.Context(), Stdout: t.Output()}, flags))
+	keks, err := keys.OpenKEKFile(in.config.Keys.KEKFile)
+	must(t, err)
+
+	n := &simulatedNode{t: t}
+	logger := slog.New(slog.NewTextHandler(t.Output(), &slog.HandlerOptions{Level: slog.LevelError}))
+	n.node, err = cluster.Open(cluster.Config{
+		ID:               in.ID(),
+		DataDir:          in.DataDir,
+		DiskReserveBytes: 1,
+		Bind:             in.PeerAddress(),
+		Network:          make(emptyNetwork),
+		CAFile:           in.config.Peer.EncryptedCAFile,
+		KEKs:             keks,
+		ReadKEKFile:      func() ([]byte, error) { return nil, errors.ErrUnsupported },
+		KeySource:        source,
+		Logger:           logger,
+		Now:              func() time.Time { return time.Now().Add(time.Duration(n.skipped.Load())) },
+		TrustWallClock:   true,
+		Random:           rand.Reader,
+	})
+	must(t, err)
+	t.Cleanup(func() { must(t, n.node.Close(context.Background())) })
+	n.node.ServingNodes.SetDNSAddress(in.DNSListen[0])
+	n.node.ServingNodes.SetListening(true)
+	n.leader, err = leader.New(leader.Config{
+		Node:    nodeWithoutJobs{n.node},
+		Serving: n.node.ServingNodes,
+		Keyring: n.node.Keyring,
+		KEKs:    keks,
+		Logger:  logger,
+		Now:     n.node.Now,
+		Random:  rand.Reader,
+		QuerySOA: func(_ context.Context, _ string, apex zone.Name) (uint32, error) {
+			return n.querySerial(apex.String()), nil
+		},
+	})
+	must(t, err)
+	must(t, n.node.Start())
+	time.Sleep(time.Minute)
+
+	catalog, err := i18n.Load("")
+	must(t, err)
+	n.handler, err = apiserver.New(apiserver.Config{
+		Replica:      n.node,
+		Members:      n.node.Members,
+		Propagation:  n.node.ServingNodes,
+		Certificates: n.node.Certificates,
+		Snapshots:    n.node.Backups,
+		KeyAccessLog: n.node.KeyAccessLog,
+		Keyring:      n.node.Keyring,
+		DigestSigner: keys.NewSigningService(1),
+		Leader:       n.leader,
+		Webhooks:     apiserver.NewWebhooks(webhook.New(nil, n.node.Now), n.node.Keyring.DerivedKey, n.node.Now),
+		Catalog:      catalog,
+		Logger:       logger,
+		NodeID:       in.ID(),
+		Now:          n.node.Now,
+	})
+	must(t, err)
+	n.client, err = api.NewClient(api.ClientConfig{
+		NodeAddresses: []string{simulatedAPIURL},
+		Transport:     n.handler.RootTransport(simulatedClientAddr),
+	})
+	must(t, err)
+	return n
+}
+
+const (
+	simulatedAPIURL     = "http://127.0.0.1"
+	simulatedClientAddr = "192.0.2.25:50000"
+)
+
+// A nodeWithoutJobs does not start the leader's jobs when it leads.
+type nodeWithoutJobs struct{ *cluster.Node }
+
+func (nodeWithoutJobs) SetLeaderJobs(cluster.LeaderJobs) {}
+
+// runLeaderJobs gives the leader's jobs enough simulated time to do all that is due.
+func (n *simulatedNode) runLeaderJobs() {
+	ctx, cancel := context.WithTimeout(n.t.Context(), 30*time.Second)
+	defer cancel()
+	n.leader.Lead(ctx)
+	synctest.Wait()
+}
+
+// skip advances the node's clock, without the cost of running its timers for that long.
+func (n *simulatedNode) skip(d time.Duration) { n.skipped.Add(int64(d)) }
+
+// An emptyNetwork has no peers, and is its own listener. A real socket would stop the simulated
+// clock.
+type emptyNetwork chan struct{}
+
+func (emptyNetwork) Dial(context.Context, string) (net.Conn, error)         { return nil, net.ErrClosed }
+func (n emptyNetwork) Listen(context.Context, string) (net.Listener, error) { return n, nil }
+func (emptyNetwork) Addr() net.Addr                                         { return &net.TCPAddr{} }
+
+func (n emptyNetwork) Accept() (net.Conn, error) {
+	<-n
+	return nil, net.ErrClosed
+}
+
+func (n emptyNetwork) Close() error {
+	select {
+	case <-n:
+	default:
+		close(n)
+	}
+	return nil
+}
+
+// checkAnswers asks the questions that contain substr, and compares the answers.
+func (n *simulatedNode) checkAnswers(exchanges []exchange, substr string) {
+	n.t.Helper()
+	asked := 0
+	for _, e := range exchanges {
+		if !strings.Contains(e.question, substr) {
+			continue
+		}
+		asked++
+		got := n.ask(e.question)
+		if !slices.Equal(got, e.answer) {
+			n.t.Errorf("the answer has changed (- want, + got):\n> %s\n%s%s",
+				e.question, linesNotIn("- ", e.answer, got), linesNotIn("+ ", got, e.answer))
+		}
+	}
+	if asked == 0 {
+		n.t.Errorf("no question contains %q", substr)
+	}
+}
+
+// linesNotIn returns the lines that other lacks, each after prefix.
+func linesNotIn(prefix string, lines, other []string) (text string) {
+	for _, line := range lines {
+		if !slices.Contains(other, line) {
+			text += prefix + line + "\n"
+		}
+	}
+	return text
+}
+
+// ask returns the sorted lines of the answer to a question of answers.txt.
+func (n *simulatedNode) ask(question string) (lines []string) {
+	const maxWords = 7 // the last is a request body, which may contain spaces
+	words := append(strings.SplitN(question, " ", maxWords), "")
+	switch words[0] {
+	case "dns":
+		lines = n.askDNS(words[1])
+	case "serial-at-least":
+		old, err := strconv.ParseUint(words[2], 10, 32)
+		must(n.t, err)
+		lines = []string{fmt.Sprint(int32(n.querySerial(words[1])-uint32(old)) >= 0)} // RFC 1982
+	case "api":
+		status, body := n.request(words[1], words[2], words[3], words[6])
+		lines = formatResponse(status, body, words[4], strings.Split(words[5], ","))
+	default:
+		n.t.Fatalf("unknown question %q", question)
+	}
+	slices.Sort(lines)
+	return lines
+}
+
+func (n *simulatedNode) query(name string, qtype uint16) *dns.Msg {
+	query, err := new(dns.Msg).SetQuestion(dns.Fqdn(name), qtype).Pack()
+	reply := new(dns.Msg)
+	if err == nil {
+		err = reply.Unpack(zone.NewResponder(n.node.ZoneIndex(), "").Reply(nil, query, true))
+	}
+	if err != nil {
+		n.t.Errorf("query %s %s: %v", name, dns.Type(qtype), err)
+	}
+	return reply
+}
+
+// querySerial returns the serial of a zone, or 0 if the node does not serve it.
+func (n *simulatedNode) querySerial(apex string) uint32 {
+	for _, rr := range n.query(apex, dns.TypeSOA).Answer {
+		if soa, ok := rr.(*dns.SOA); ok {
+			return soa.Serial
+		}
+	}
+	return 0
+}
+
+// askDNS queries name for all types in the backup. It returns the response codes other than
+// NOERROR, and the records of answers and referrals. Serials are 0, because a restore raises them.
+func (n *simulatedNode) askDNS(name string) (lines []string) {
+	for _, qtype := range []uint16{
+		dns.TypeA, dns.TypeAAAA, dns.TypeCAA, dns.TypeCNAME, dns.TypeMX,
+		dns.TypeNS, dns.TypeSOA, dns.TypeSRV, dns.TypeTXT,
+	} {
+		reply := n.query(name, qtype)
+		if reply.Rcode != dns.RcodeSuccess {
+			lines = append(lines, dns.RcodeToString[reply.Rcode])
+		}
+		if !reply.Authoritative {
+			reply.Answer = append(reply.Answer, reply.Ns...)
+		}
+		for _, rr := range reply.Answer {
+			if soa, ok := rr.(*dns.SOA); ok {
+				soa.Serial = 0
+			}
+			lines = append(lines, strings.TrimPrefix(strings.ReplaceAll(rr.String(), "\t", " "), name+". "))
+		}
+	}
+	slices.Sort(lines)
+	return slices.Compact(lines)
+}
+
+// request sends an API request as caller, which is "root" or a secret. It returns the status code
+// and the decoded body.
+func (n *simulatedNode) request(caller, method, path, body string) (status int, reply any) {
+	r, err := http.NewRequestWithContext(n.t.Context(), method, simulatedAPIURL+path, strings.NewReader(body))
+	must(n.t, err)
+	r.Header.Set("Content-Type", "application/json")
+	transport := n.handler.RootTransport(simulatedClientAddr)
+	if caller != "root" {
+		transport = n.handler.InProcessTransport(simulatedClientAddr)
+		r.Header.Set("Authorization", "Bearer "+caller)
+	}
+	resp, err := transport.RoundTrip(r)
+	must(n.t, err)
+	defer resp.Body.Close()
+	if err := json.NewDecoder(resp.Body).Decode(&reply); err != nil && err != io.EOF {
+		n.t.Fatalf("%s %s: decode response with status %d: %v", method, path, resp.StatusCode, err)
+	}
+	return resp.StatusCode, reply
+}
+
+// formatResponse returns a line for the object at path in body, or for each object if there is a
+// list. A line has those of the fields that are not empty. An error has only its status code.
+func formatResponse(status int, body any, path string, fields []string) (lines []string) {
+	if status >= http.StatusBadRequest {
+		return []string{fmt.Sprint("status ", status)}
+	}
+	selected := jsonAt(body, path)
+	objects, isList := selected.([]any)
+	if !isList {
+		objects = []any{selected}
+	}
+	for _, object := range objects {
+		var pairs []string
+		for _, field := range fields {
+			value, _ := json.Marshal(jsonAt(object, field)) // it was decoded from JSON
+			if !slices.Contains([]string{"null", "false", `""`, "0", "[]"}, string(value)) {
+				pairs = append(pairs, field+"="+string(value))
+			}
+		}
+		lines = append(lines, cmp.Or(strings.Join(pairs, " "), "empty"))
+	}
+	return lines
+}
+
+// jsonAt returns the value at a path such as "domain.name", or nil. The path "." is v itself.
+func jsonAt(v any, path string) any {
+	for _, name := range strings.FieldsFunc(path, func(r rune) bool { return r == '.' }) {
+		object, _ := v.(map[string]any)
+		v = object[name]
+	}
+	return v
+}
+
+// checkSignatures repeats the key requests that have returned keys. It signs a message with each
+// key, and verifies it as a receiver would.
+func (n *simulatedNode) checkSignatures(exchanges []exchange) {
+	n.t.Helper()
+	options := &dkim.VerifyOptions{LookupTXT: n.newResolver()}
+	keyRequest := regexp.MustCompile(`^api root GET /v1/dkim/(\S+)\?tenant=(\S+) `)
+	verified := map[string]bool{} // by fingerprint and name
+	for _, e := range exchanges {
+		m := keyRequest.FindStringSubmatch(e.question)
+		if m == nil || len(e.answer) == 0 || !strings.Contains(e.answer[0], "selector=") {
+			continue
+		}
+		from, tenant := m[1], m[2]
+		doc, err := n.client.GetSigningKeys(n.t.Context(), tenant, from)
+		if err != nil || len(doc.Selectors) == 0 {
+			n.t.Errorf("GetSigningKeys(%q, %q) = %d keys, %v, want some", tenant, from, len(doc.Selectors), err)
+		}
+		for _, k := range doc.Selectors {
+			id := k.Fingerprint + k.Selector + k.Domain
+			if verified[id] {
+				continue
+			}
+			verified[id] = true
+			if err := signAndVerify(k, from, options); err != nil {
+				n.t.Errorf("mail from %s with key %s of %s: %v", from, k.Selector, k.Domain, err)
+			}
+		}
+	}
+	if len(verified) == 0 {
+		n.t.Error("no key request has returned a key")
+	}
+}
+
+func signAndVerify(k api.SigningKey, from string, options *dkim.VerifyOptions) error {
+	pair, err := keys.ParsePrivate(string(k.PrivateKey))
+	if err != nil {
+		return err
+	}
+	var signed bytes.Buffer
+	message := strings.NewReader("From: news@" + from + "\r\n\r\nHello\r\n")
+	err = dkim.Sign(&signed, message, &dkim.SignOptions{Domain: k.Domain, Selector: k.Selector, Signer: pair.Signer()})
+	if err != nil {
+		return err
+	}
+	results, err := dkim.VerifyWithOptions(&signed, options)
+	if err != nil {
+		return err
+	}
+	return results[0].Err
+}
+
+// newResolver returns a function that looks up a key as a receiver would, if all customers have the
+// CNAMEs that they were told to add, and still have the keys that they once pasted.
+func (n *simulatedNode) newResolver() func(name string) ([]string, error) {
+	aliases := map[string]string{}
+	for d, err := range n.client.ListDomains(n.t.Context(), api.DomainFilter{}) {
+		must(n.t, err)
+		for _, r := range d.Records {
+			if r.Type == "CNAME" {
+				aliases[r.Name] = r.Value
+			}
+		}
+	}
+	customers, err := os.Open(oldBackupDir + "pasted.zone")
+	must(n.t, err)
+	defer customers.Close()
+	pasted := map[string][]dns.RR{}
+	parser := dns.NewZoneParser(customers, ".", "")
+	for rr, ok := parser.Next(); ok; rr, ok = parser.Next() {
+		pasted[rr.Header().Name] = []dns.RR{rr}
+	}
+	must(n.t, parser.Err())
+	return func(name string) (texts []string, _ error) {
+		records, ok := pasted[name+"."]
+		if !ok {
+			records = n.query(cmp.Or(aliases[name], name), dns.TypeTXT).Answer
+		}
+		for _, rr := range records {
+			if txt, ok := rr.(*dns.TXT); ok {
+				texts = append(texts, strings.Join(txt.Txt, ""))
+			}
+		}
+		return texts, nil
+	}
+}
+
+// checkLeakedKeysAreGone checks that the node serves none of the keys that v0.9.0 knew as leaked.
+func (n *simulatedNode) checkLeakedKeysAreGone(exchanges []exchange) {
+	n.t.Helper()
+	leakedKey := regexp.MustCompile(`leaked=true public_key="(.+)"`)
+	var leaked []string
+	for _, e := range exchanges {
+		for _, m := range leakedKey.FindAllStringSubmatch(strings.Join(e.answer, "\n"), -1) {
+			leaked = append(leaked, m[1])
+		}
+	}
+	if len(leaked) == 0 {
+		n.t.Error("answers.txt has no leaked key")
+	}
+	for _, e := range exchanges {
+		name, ok := strings.CutPrefix(e.question, "dns ")
+		if !ok {
+			continue
+		}
+		for _, rr := range n.query(name, dns.TypeTXT).Answer {
+			if txt, ok := rr.(*dns.TXT); ok && slices.Contains(leaked, strings.Join(txt.Txt, "")) {
+				n.t.Errorf("%s still has a leaked key", name)
+			}
+		}
+	}
+}
+
+func must(t *testing.T, err error) {
+	t.Helper()
+	if err != nil {
+		t.Fatal(err)
+	}
+}
