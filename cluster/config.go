@@ -119,9 +119,8 @@ type nodeTuning struct {
 	// consistencyRetryInterval replaces it after a split verdict. checksumTimeout is how long the
 	// other nodes may take to reach the checkpoint.
 	consistencyCheckInterval, consistencyRetryInterval, checksumTimeout time.Duration
-	// memoryScrubInterval is the pause between recomputations of the state's checksum.
 	// peerCheckInterval is how often the leader checks the other members.
-	memoryScrubInterval, peerCheckInterval time.Duration
+	peerCheckInterval time.Duration
 	// storageVersionPollInterval is how often the leader polls the members for the storage versions
 	// that they support. storageVersionRaiseDelay is how long all must have supported a version
 	// before the leader raises it.
@@ -160,7 +159,6 @@ func defaultTuning() nodeTuning {
 		consistencyCheckInterval:   time.Hour,
 		consistencyRetryInterval:   time.Minute,
 		checksumTimeout:            5 * time.Second,
-		memoryScrubInterval:        memoryScrubInterval,
 		peerCheckInterval:          peerCheckInterval,
 		diskStallTimeout:           3 * time.Second,
 		removalGracePeriod:         removalGracePeriod,

@@ -25,8 +25,9 @@ const (
 // majority of the voters has a different checksum, the node fences itself. If the checksums differ
 // and none has a majority, the leader accepts no writes until a later check finds one.
 //
-// The checksum is maintained incrementally, because hashing a snapshot would read gigabytes. It is
-// not cryptographic, because it guards against bugs rather than attackers.
+// The checksum is maintained incrementally, because hashing a snapshot would read gigabytes. It
+// therefore reflects the data that was written, not the current contents of memory. It is not
+// cryptographic, because it guards against bugs rather than attackers.
 type consistencyChecker struct {
 	node    *Node
 	pending chan struct{} // signals that the last checksum has not been compared
@@ -338,49 +339,4 @@ func (b commandBatch) isConsistencyCheck() bool {
 		_, ok := e.Command.(state.CheckConsistency)
 		return !ok
 	})
-}
-
-// The checksums that nodes compare are updated with each change, so they reflect the data that was
-// written, not the current contents of memory. To detect memory corruption, each node slowly
-// recomputes the checksum of its whole state. A mismatch fences the node, and a restart reloads the
-// state from disk.
-const (
-	// memoryScrubInterval is the pause between two scrubs.
-	memoryScrubInterval = 10 * time.Minute
-	// scrubSleepToWorkRatio is the ratio of sleep time to work time during a scrub. It limits the
-	// scrub to 1% of a core.
-	scrubSleepToWorkRatio = 100
-)
-
-// runMemoryScrubber repeatedly recomputes the checksum of this node's state and compares it with
-// the stored one.
-func (c *consistencyChecker) runMemoryScrubber() {
-	n := c.node
-	for {
-		select {
-		case <-time.After(n.tuning.memoryScrubInterval):
-		case <-n.ctx.Done():
-			return
-		}
-		st := n.State()
-		start := time.Now()
-		computed := st.RecomputeChecksum(func() bool {
-			select {
-			case <-time.After(scrubSleepToWorkRatio * time.Since(start)):
-			case <-n.ctx.Done():
-				return false
-			}
-			start = time.Now()
-			return true
-		})
-		if n.ctx.Err() != nil {
-			return
-		}
-		stored := st.Checksum()
-		if computed != stored {
-			n.fence.trip(fmt.Errorf("the state in its memory is corrupt (stored checksum %016x, computed %016x, "+
-				"at index %d), so test the machine's memory", uint64(stored), uint64(computed), st.Index()))
-			return
-		}
-	}
 }

@@ -1,13 +1,11 @@
 package cluster
 
 import (
-	"bytes"
 	"context"
 	"errors"
 	"slices"
 	"strings"
 	"testing"
-	"testing/synctest"
 	"time"
 
 	"github.com/hashicorp/raft"
@@ -264,33 +262,6 @@ func TestCompareChecksums(t *testing.T) {
 				name, r.verdict, diverged, tc.verdict, tc.diverged)
 		}
 	}
-}
-
-func TestScrubDetectsMemoryCorruption(t *testing.T) {
-	RunSim(t, 1, func(t *testing.T, s *Sim) {
-		const interval = time.Minute
-		s.c.tuning.memoryScrubInterval = interval
-		s.c.startAll()
-		n := s.c.waitLeader()
-		seedPlatform(t, n)
-		addDomain(t, n, "send.customer.test.")
-		time.Sleep(3 * interval)
-		synctest.Wait()
-		if issue := issuesOfKind(n, "node_fenced"); issue != "" {
-			t.Fatalf("memory issue before the corruption = %q, want none", issue)
-		}
-		var snapshot bytes.Buffer
-		must(t, n.State().WriteSnapshot(&snapshot))
-		bad, err := state.ReadUntrustedSnapshot(&snapshot)
-		must(t, err)
-		tenant, _ := bad.Accounts().Tenant("acme")
-		tenant.Name = "Acne" // modifies immutable data
-		n.fsm.currentState.Store(&bad)
-		time.Sleep(2 * interval)
-		if issue := issuesOfKind(n, "node_fenced"); !strings.Contains(issue, "test the machine's memory") {
-			t.Errorf("memory issue = %q, want the remedy to test the memory", issue)
-		}
-	})
 }
 
 func TestDroppedChecksumIsNotAwaited(t *testing.T) {

@@ -98,8 +98,7 @@
 //   - Restoring a backup is a series of log entries. It is therefore ordered with all other
 //     changes, and happens on all nodes or on none.
 //   - Nodes compare their states every hour, because a bug could make them diverge without Raft
-//     noticing. A node that differs from the majority fences itself. Each node also verifies its
-//     own state continuously, because faulty memory can change data without a write.
+//     noticing. A node that differs from the majority fences itself.
 //   - A node never destroys data by itself, because it may hold the only good copy. A diverged node
 //     stays fenced across restarts until an operator chooses the data to keep.
 //   - Raft assumes that no disk is rolled back or cloned. A leader therefore fences itself if its

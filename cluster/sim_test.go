@@ -140,7 +140,6 @@ func monthScaleTuning() nodeTuning {
 	t.dialBackInterval = time.Hour
 	t.peerCheckInterval = 10 * time.Minute
 	t.storageVersionPollInterval = time.Hour
-	t.memoryScrubInterval = 6 * time.Hour
 	t.minTrailingLogs = 16
 	t.restoreChunkSize = 1 << 10
 	t.noSync = true

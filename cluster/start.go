@@ -59,7 +59,6 @@ func (n *Node) Start() error {
 	n.wg.Go(n.consistencyChecker.run)
 	n.wg.Go(n.diskMonitor.run)
 	n.wg.Go(n.consistencyChecker.runCheckpointProposer)
-	n.wg.Go(n.consistencyChecker.runMemoryScrubber)
 	n.wg.Go(n.auditLogs.runAccessLogHeadProposer)
 	n.wg.Go(n.auditLogs.runPruner)
 	return nil

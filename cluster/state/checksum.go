@@ -29,32 +29,6 @@ func (st State) Checksum() apply.Checksum {
 	return entries + t.headerChecksum()
 }
 
-// checksumEntriesPerPause is the number of entries that RecomputeChecksum hashes between calls of
-// its pause function.
-const checksumEntriesPerPause = 256
-
-// RecomputeChecksum computes [State.Checksum] from all data, which reveals memory corruption. It
-// periodically calls pause, unless that is nil. If pause returns false, the scan is cut short and
-// the result is meaningless.
-func (st State) RecomputeChecksum(pause func() bool) apply.Checksum {
-	t := st.tables()
-	var total apply.Checksum
-	entries := 0
-	add := func(v apply.Checksum) bool {
-		total += v
-		entries++
-		return pause == nil || entries%checksumEntriesPerPause != 0 || pause()
-	}
-	t.domains.Scan(func(_ string, r storedDomain) bool { return add(r.checksum()) })
-	t.tombstones.ids.Scan(func(v [16]byte) bool { return add(apply.HashStrings(apply.SeedIDTombstone, string(v[:]))) })
-	t.tombstones.names.Scan(func(v [16]byte) bool {
-		return add(apply.HashStrings(apply.SeedNameTombstone, string(v[:])))
-	})
-	t.accounts.RecomputeEntryChecksums(add)
-	t.idempotentResults.byKey.Scan(func(key string, v cachedResult) bool { return add(v.checksum(key)) })
-	return total + t.headerChecksum()
-}
-
 // headerChecksum hashes the parts of the state that are small: the snapshotCore, platform zones,
 // name servers and pools.
 func (t *tables) headerChecksum() apply.Checksum {

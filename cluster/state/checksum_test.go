@@ -6,7 +6,6 @@ import (
 
 	"authd/cluster/state/accounts"
 	"authd/cluster/state/apply"
-	"authd/cluster/state/cow"
 	"authd/cluster/state/nodes"
 	"authd/cluster/state/platform"
 	"authd/zone"
@@ -67,37 +66,34 @@ func withAuditLogOf(st, other State) State {
 	return State{t: t}
 }
 
-// Memory corruption in a stored domain does not change the incrementally maintained checksum, but
-// RecomputeChecksum detects it.
-func TestRecomputeChecksumDetectsMemoryCorruption(t *testing.T) {
-	f := newFixture(t)
-	f.mustApply(newAddDomain(testID(1), "send.customer.test", zone.ModeCNAME, "acme"))
-	if f.st.RecomputeChecksum(nil) != f.st.Checksum() {
-		t.Fatal("Checksum() differs from RecomputeChecksum before the corruption")
+// recomputeChecksum computes [State.Checksum] from all data, ignoring the sums that st maintains.
+func recomputeChecksum(st State) apply.Checksum {
+	t := st.tables()
+	total := t.headerChecksum()
+	add := func(v apply.Checksum) bool {
+		total += v
+		return true
 	}
-	corrupt := f.st.tables().fork()
-	r, _ := corrupt.domains.Get(testID(1).tableKey())
-	flipped := []byte(r.answers)
-	flipped[len(flipped)/2] ^= 1
-	cow.Put(&corrupt.domains.Table, testID(1).tableKey(), storedDomain{r.encodedFields, zone.Answers(flipped)})
-	st := State{t: corrupt}
-	if st.Checksum() != f.st.Checksum() || st.RecomputeChecksum(nil) == st.Checksum() {
-		t.Errorf("Checksum() = %x before and %x after the corruption, RecomputeChecksum = %x; want only the last to differ", f.st.Checksum(), st.Checksum(), st.RecomputeChecksum(nil))
+	t.domains.Scan(func(_ string, r storedDomain) bool { return add(r.checksum()) })
+	t.tombstones.ids.Scan(func(v [16]byte) bool { return add(apply.HashStrings(apply.SeedIDTombstone, string(v[:]))) })
+	t.tombstones.names.Scan(func(v [16]byte) bool {
+		return add(apply.HashStrings(apply.SeedNameTombstone, string(v[:])))
+	})
+	t.idempotentResults.byKey.Scan(func(key string, v cachedResult) bool { return add(v.checksum(key)) })
+	reloaded := Empty().tables().fork().accounts
+	for tenant := range t.accounts.StoredTenants() {
+		reloaded.LoadTenant(tenant)
 	}
+	for token := range t.accounts.Tokens() {
+		reloaded.LoadToken(token)
+	}
+	return total + reloaded.Checksum()
 }
 
-// BenchmarkChecksum compares Checksum, whose cost does not depend on the number of domains, with
-// RecomputeChecksum, which reads all of them.
+// The cost of Checksum must not depend on the number of domains.
 func BenchmarkChecksum(b *testing.B) {
 	p := newStateWithDNSIndex(b, 10_000)
-	b.Run("incremental", func(b *testing.B) {
-		for b.Loop() {
-			p.st.Checksum()
-		}
-	})
-	b.Run("recomputed", func(b *testing.B) {
-		for b.Loop() {
-			p.st.RecomputeChecksum(nil)
-		}
-	})
+	for b.Loop() {
+		p.st.Checksum()
+	}
 }

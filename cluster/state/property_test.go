@@ -214,8 +214,8 @@ func (r *randomLogRun) checkChecksums() {
 		if st.Checksum() != want {
 			r.t.Fatalf("replica %d: Checksum() = %x, want %x as on replica 0", i, st.Checksum(), want)
 		}
-		if recomputed := st.RecomputeChecksum(nil); recomputed != want {
-			r.t.Fatalf("replica %d: Checksum() = %x, but RecomputeChecksum = %x", i, want, recomputed)
+		if recomputed := recomputeChecksum(st); recomputed != want {
+			r.t.Fatalf("replica %d: Checksum() = %x, but recomputeChecksum = %x", i, want, recomputed)
 		}
 	}
 }

@@ -26,8 +26,8 @@ func mustRestore(t fataler, backup, atStart, current State) State {
 	if diff := index.Diff(next.BuildDNSIndex()); diff != nil {
 		t.Fatalf("index from Finish differs from a rebuilt one: %v", diff)
 	}
-	if next.Checksum() != next.RecomputeChecksum(nil) {
-		t.Fatalf("Checksum() differs from RecomputeChecksum after the restore")
+	if next.Checksum() != recomputeChecksum(next) {
+		t.Fatalf("Checksum() differs from recomputeChecksum after the restore")
 	}
 	checkStateInvariants(t, next)
 	return next
@@ -146,8 +146,8 @@ func TestRestoreKeepsNewerTombstones(t *testing.T) {
 	f.mustReject(bound(3, "third.test", "two"), apply.KindConflict, "cname_targets.bounce", "deleted domain")
 	f.mustReject(bound(3, "third.test", "one"), apply.KindConflict, "cname_targets.bounce", testID(1).String())
 	f.mustApply(bound(3, "third.test", "three"))
-	if f.st.Checksum() != f.st.RecomputeChecksum(nil) {
-		t.Error("Checksum() differs from RecomputeChecksum")
+	if f.st.Checksum() != recomputeChecksum(f.st) {
+		t.Error("Checksum() differs from recomputeChecksum")
 	}
 }
 
@@ -344,8 +344,8 @@ func TestRestoreAdvancesAllSerials(t *testing.T) {
 		if diff := next.BuildDNSIndex().Diff(reloaded.BuildDNSIndex()); diff != nil {
 			t.Errorf("%d changes: DNS answers differ after a snapshot round trip: %v", changes, diff)
 		}
-		if next.Checksum() != reloaded.Checksum() || next.Checksum() != next.RecomputeChecksum(nil) {
-			t.Error("Checksum() differs after a snapshot round trip or from RecomputeChecksum")
+		if next.Checksum() != reloaded.Checksum() || next.Checksum() != recomputeChecksum(next) {
+			t.Error("Checksum() differs after a snapshot round trip or from recomputeChecksum")
 		}
 	}
 }

@@ -67,8 +67,8 @@ func TestRaisingStorageVersionIsDeterministic(t *testing.T) {
 	if r != nil {
 		t.Fatal(r)
 	}
-	if st.RecomputeChecksum(nil) != st.Checksum() || st.Checksum() == before.Checksum() {
-		t.Error("Checksum() is unchanged by the new version, or differs from RecomputeChecksum")
+	if recomputeChecksum(st) != st.Checksum() || st.Checksum() == before.Checksum() {
+		t.Error("Checksum() is unchanged by the new version, or differs from recomputeChecksum")
 	}
 	if diff := before.BuildDNSIndex().Diff(st.BuildDNSIndex()); len(diff) != 0 {
 		t.Errorf("DNS answers changed, although no rule depends on the new version: %v", diff)

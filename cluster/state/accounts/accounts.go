@@ -69,13 +69,6 @@ func (a *Accounts) Fork(o *cow.ForkID) Accounts {
 // Checksum returns the incrementally maintained checksum of all tenants and tokens.
 func (a *Accounts) Checksum() apply.Checksum { return a.checksum }
 
-// RecomputeEntryChecksums recomputes the checksum of each tenant and token and passes it to add. It
-// stops scanning a table when add returns false.
-func (a *Accounts) RecomputeEntryChecksums(add func(apply.Checksum) bool) {
-	a.tenants.Scan(func(_ string, t *Tenant) bool { return add(t.checksum()) })
-	a.tokens.Scan(func(_ string, t *AccessToken) bool { return add(t.checksum()) })
-}
-
 // A SnapshotHeader is the part of [Accounts] that a snapshot stores in addition to the tenants and
 // tokens.
 type SnapshotHeader struct {

@@ -8,8 +8,8 @@ import (
 )
 
 // A Checksum summarizes a state. Equal states have equal checksums, even in different releases, and
-// different states collide with a probability of 2^-64. It detects bugs and memory corruption, but
-// does not resist an attacker who chooses the data.
+// different states collide with a probability of 2^-64. It detects bugs, but does not resist an
+// attacker who chooses the data.
 //
 // The checksum of a table is the sum, modulo 2^64, of the hashes of its entries. It is therefore
 // independent of order and can be updated incrementally. An entry is hashed again when it is
