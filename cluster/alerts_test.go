@@ -261,6 +261,13 @@ func newWorld(t *testing.T, sim *cluster.Sim, kind api.IssueKind) *world {
 	sim.Boot(w.newLeader, func(c *cluster.Config) {
 		c.KEKs = keys.DeferredKEKFile(filepath.Join(w.kekDir, c.ID))
 		c.LastBackup = w.LastBackup
+		querySOA := c.QuerySOA
+		c.QuerySOA = func(ctx context.Context, server string, apex zone.Name) (uint32, error) {
+			if w.fails(api.IssueRotationStalled) {
+				return 0, os.ErrDeadlineExceeded // a firewall hides the node's DNS port from the leader
+			}
+			return querySOA(ctx, server, apex)
+		}
 	})
 	w.Env = servertest.New(t, w.connectAPI)
 	w.saveBackup()
@@ -283,12 +290,6 @@ func (w *world) newLeader(c cluster.LeaderConfig) (cluster.LeaderUnderTest, erro
 	}
 	if w.kind == api.IssueDNSChecksFailing {
 		config.Prober = firewalledDNS{&servertest.FakeCustomerDNS{}, &w.broken}
-	}
-	config.QuerySOA = func(ctx context.Context, server string, apex zone.Name) (uint32, error) {
-		if w.fails(api.IssueRotationStalled) {
-			return 0, os.ErrDeadlineExceeded // a firewall hides the node's DNS port from the leader
-		}
-		return c.QuerySOA(ctx, server, apex)
 	}
 	config.QuerySerial = func(_ context.Context, _ netip.Addr, _ *platform.Secondary, apex zone.Name) (uint32, error) {
 		if w.fails(api.IssueSecondaryBehind) {

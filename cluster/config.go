@@ -1,6 +1,7 @@
 package cluster
 
 import (
+	"context"
 	"fmt"
 	"io"
 	"log/slog"
@@ -9,6 +10,7 @@ import (
 	"authd/cluster/auditlog"
 	"authd/cluster/peer"
 	"authd/keys"
+	"authd/zone"
 )
 
 // Config configures a [Node]. Fields are required unless their comment describes the zero value.
@@ -24,6 +26,8 @@ type Config struct {
 	Bind, Advertise string
 	// Network carries the peer connections. If it is nil, TCP is used.
 	Network peer.Network
+	// QuerySOA asks a DNS server for a zone's serial. If it is nil, [zone.Client.QuerySOA] is used.
+	QuerySOA func(ctx context.Context, server string, apex zone.Name) (uint32, error)
 	// CAFile holds the cluster's sealed CA (see [EncodeCA]). The node needs it to connect until it
 	// has the cluster's data.
 	CAFile string

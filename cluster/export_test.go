@@ -14,7 +14,6 @@ import (
 	"authd/cluster/state"
 	"authd/internal/dnscheck"
 	"authd/keys"
-	"authd/zone"
 )
 
 // Tests of whole nodes need the leader's jobs, but internal/leader imports this package. TestMain,
@@ -35,7 +34,6 @@ type LeaderConfig struct {
 	// DeliverWebhook is called for each webhook delivery and returns the HTTP status. If it is nil,
 	// nothing is delivered.
 	DeliverWebhook func(WebhookDelivery) (status int)
-	QuerySOA       func(ctx context.Context, server string, apex zone.Name) (uint32, error)
 }
 
 // A WebhookDelivery holds the fields of a leader.WebhookDelivery that tests inspect.

@@ -35,7 +35,6 @@ func TestMain(m *testing.M) {
 			Now:              c.Now,
 			Random:           c.Random,
 			MaxRoundInterval: c.MaxRoundInterval,
-			QuerySOA:         c.QuerySOA,
 			DeliverWebhook:   deliver,
 		})
 	}

@@ -180,7 +180,7 @@ func (n *Node) open() (err error) {
 	n.peerChecker = newPeerChecker(n)
 	n.clock = newClusterClock(n)
 	n.Members = &Members{node: n, changeSem: make(chan struct{}, 1)}
-	n.ServingNodes = &ServingNodes{node: n, dnsClient: zone.NewClient(n.ZoneIndex())}
+	n.ServingNodes = &ServingNodes{node: n, dnsClient: zone.NewClient()}
 	n.Backups = &Backups{node: n}
 	if err := n.Certificates.open(); err != nil {
 		return err

@@ -397,7 +397,7 @@ func (r *Recovery) findLiveMembers(ctx context.Context, network peer.Network) []
 // the old cluster or from its replacement. Old nodes may be reachable by DNS even if their peer
 // addresses are not.
 func (r *Recovery) FindLiveNameServers(ctx context.Context) []string {
-	client := zone.NewClient(zone.NewIndex())
+	client := zone.NewClient()
 	defer client.Close()
 	return r.findLiveNameServers(ctx, client.Query)
 }

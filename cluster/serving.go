@@ -13,6 +13,7 @@ import (
 	"sync/atomic"
 	"time"
 
+	"authd/cluster/state"
 	"authd/zone"
 )
 
@@ -47,33 +48,30 @@ func (s *ServingNodes) List() []Member {
 }
 
 const (
-	// confirmAttemptTimeout limits one RPC or one round of DNS queries. Between attempts,
-	// WaitPropagated checks again which nodes it must wait for.
-	confirmAttemptTimeout = time.Second
-	// maxConfirmBackoff is the delay before a node is asked to confirm again. Retries of DNS
-	// queries start at minConfirmBackoff and double, because the listener may be only a moment
-	// behind.
-	maxConfirmBackoff = 200 * time.Millisecond
-	minConfirmBackoff = time.Millisecond
+	// confirmAttemptTimeout limits one check of a node. Between attempts, WaitPropagated checks
+	// again which nodes it must wait for.
+	confirmAttemptTimeout = 2 * time.Second
+	// confirmRetryDelay is the delay before a node is checked again.
+	confirmRetryDelay = 200 * time.Millisecond
 )
 
-// WaitPropagated waits until every serving node answers DNS queries with the change at index. Each
-// node must confirm that it has applied the change durably, and its DNS listener must answer
-// questions in the same way as this node.
+// WaitPropagated waits until every serving node answers DNS queries with the change at index, as
+// [ServingNodes.CheckServed] determines.
 //
 // If a node is unreachable, WaitPropagated waits until ctx is done or an operator marks the node
 // down. The error lists the nodes that did not confirm, each with the reason.
-func (s *ServingNodes) WaitPropagated(ctx context.Context, index uint64, questions ...zone.Question) error {
-	// The other nodes' answers are compared with this node's, so it must apply the change first.
+func (s *ServingNodes) WaitPropagated(ctx context.Context, index uint64) error {
+	// The other nodes' serials are compared with this node's, so it must apply the change first.
 	if err := s.node.waitAppliedUnlessDiverged(ctx, index); err != nil {
 		return fmt.Errorf("waiting for the local node %s to serve index %d: %w", s.node.config.ID, index, err)
 	}
+	st := s.node.State()
 	var mu sync.Mutex
 	var wg sync.WaitGroup
 	var waiting []string
 	for _, m := range s.List() {
 		wg.Go(func() {
-			if err := s.waitForNode(ctx, m.ID, index, questions); err != nil {
+			if err := s.waitForNode(ctx, m.ID, st); err != nil {
 				mu.Lock()
 				defer mu.Unlock()
 				waiting = append(waiting, m.ID+" ("+err.Error()+")")
@@ -92,39 +90,27 @@ func (s *ServingNodes) WaitPropagated(ctx context.Context, index uint64, questio
 	return nil
 }
 
-// waitForNode waits until one node serves the change at index or is no longer a serving node. If it
+// waitForNode waits until one node serves every change in st or is no longer a serving node. If it
 // gives up, it returns the reason why the node failed the check.
-func (s *ServingNodes) waitForNode(
-	ctx context.Context, id string, index uint64, questions []zone.Question,
-) (reason error) {
-	var check *zone.PropagationCheck
-	backoff := maxConfirmBackoff
+func (s *ServingNodes) waitForNode(ctx context.Context, id string, st state.State) (reason error) {
 	for {
 		serving := s.List()
 		i := slices.IndexFunc(serving, func(m Member) bool { return m.ID == id })
 		if i < 0 {
 			return nil
 		}
-		if check == nil {
-			check, reason = s.newPropagationCheck(ctx, serving[i], index, questions)
-			if check != nil {
-				backoff = minConfirmBackoff
-			}
+		attemptCtx, cancel := context.WithTimeout(ctx, confirmAttemptTimeout)
+		err := s.CheckServed(attemptCtx, serving[i], st)
+		cancel()
+		if err == nil {
+			return nil
 		}
-		if check != nil {
-			err := runPropagationCheck(ctx, check)
-			if err == nil {
-				return nil
-			}
-			// A wrong answer is more informative than a timeout.
-			if _, isMismatch := errors.AsType[*zone.MismatchError](err); isMismatch || reason == nil ||
-				ctx.Err() == nil {
-				reason = err
-			}
+		// An attempt that ctx cut short is less informative than the previous one.
+		if reason == nil || ctx.Err() == nil {
+			reason = err
 		}
 		select {
-		case <-time.After(backoff):
-			backoff = min(2*backoff, maxConfirmBackoff)
+		case <-time.After(confirmRetryDelay):
 		case <-ctx.Done():
 			return reason
 		case <-s.node.fence.tripped:
@@ -135,21 +121,37 @@ func (s *ServingNodes) waitForNode(
 	}
 }
 
-// newPropagationCheck asks m to confirm index, and returns a check of its DNS listener. The check
-// has no questions if the listener is closed.
-func (s *ServingNodes) newPropagationCheck(
-	ctx context.Context, m Member, index uint64, questions []zone.Question,
-) (*zone.PropagationCheck, error) {
-	ctx, cancel := context.WithTimeout(ctx, confirmAttemptTimeout)
-	defer cancel()
-	server, err := s.ConfirmApplied(ctx, m, index)
-	if err != nil {
-		return nil, err
+// CheckServed returns an error unless m serves every change in st. The member must confirm that it
+// has applied st durably. CheckServed then asks its DNS listener for the serial of each platform
+// zone, because another process may own the port.
+func (s *ServingNodes) CheckServed(ctx context.Context, m Member, st state.State) error {
+	server, err := s.ConfirmApplied(ctx, m, st.Index())
+	if err != nil || server == "" {
+		return err // closed listeners open only after the node has caught up
 	}
-	if server == "" {
-		questions = nil // its listeners open only after it has caught up with its peers
+	for z := range st.PlatformConfig().AllZones() {
+		if _, ok := s.node.State().PlatformConfig().ZoneByNumber(z.Number); !ok {
+			continue // a later change has removed the zone
+		}
+		if err := s.CheckSerial(ctx, server, z.Apex, z.Serial); err != nil {
+			return err
+		}
 	}
-	return s.dnsClient.NewPropagationCheck(server, questions), nil
+	return nil
+}
+
+// CheckSerial returns an error unless the DNS server has at least the given serial of a zone, in
+// serial number arithmetic (RFC 1982, section 3.2).
+func (s *ServingNodes) CheckSerial(ctx context.Context, server string, apex zone.Name, want uint32) error {
+	querySOA := s.node.config.QuerySOA
+	if querySOA == nil {
+		querySOA = s.dnsClient.QuerySOA
+	}
+	serial, err := querySOA(ctx, server, apex)
+	if err == nil && int32(want-serial) > 0 {
+		return fmt.Errorf("%s returns serial %d of %s instead of %d", server, serial, apex.Host(), want)
+	}
+	return err
 }
 
 // ConfirmApplied asks m, which may be this node, to confirm that it has applied index and would
@@ -170,12 +172,6 @@ func (s *ServingNodes) ConfirmApplied(ctx context.Context, m Member, index uint6
 		return "", errors.New("it reported an invalid DNS address")
 	}
 	return dialableAddress(address, m.Address), nil
-}
-
-func runPropagationCheck(ctx context.Context, check *zone.PropagationCheck) error {
-	ctx, cancel := context.WithTimeout(ctx, confirmAttemptTimeout)
-	defer cancel()
-	return check.Poll(ctx)
 }
 
 // callConfirmApplied sends one confirmation request to m, or handles it locally if m is this node.

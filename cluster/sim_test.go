@@ -209,12 +209,12 @@ func newSimCluster(t *testing.T, size int, tuning nodeTuning) *simCluster {
 	sim.editConfig = func(c *Config) {
 		c.Now = sim.clocks[c.ID].now
 		c.Logger = slog.New(slog.NewTextHandler(sim.log.writerFor(c.ID), nil))
-	}
-	sim.editLeaderConfig = func(c *LeaderConfig) {
-		id := c.Node.config.ID
+		id := c.ID
 		c.QuerySOA = func(ctx context.Context, server string, apex zone.Name) (uint32, error) {
 			return sim.querySOA(ctx, id, server, apex)
 		}
+	}
+	sim.editLeaderConfig = func(c *LeaderConfig) {
 		c.MaxRoundInterval = min(tuning.heartbeatTimeout, 10*time.Minute) // minutes in long simulations, seconds otherwise
 	}
 	t.Cleanup(func() {

@@ -39,8 +39,8 @@ func newStaleDNSListener(t testing.TB, n *Node) *staleDNSListener {
 // update makes the listener answer from st.
 func (s *staleDNSListener) update(st state.State) { s.zoneIndex.ReplaceWith(st.BuildDNSIndex()) }
 
-// For every kind of change, WaitPropagated must detect a listener that still serves the old
-// answers, although its node has applied and confirmed the index.
+// For every kind of change to a platform zone, WaitPropagated must detect a listener that still
+// serves the old answers, although its node has applied and confirmed the index.
 func TestWaitPropagatedDetectsStaleListener(t *testing.T) {
 	c := newTestCluster(t, 3)
 	c.startAll()
@@ -48,7 +48,6 @@ func TestWaitPropagatedDetectsStaleListener(t *testing.T) {
 	seedPlatform(t, leader)
 	apex := parseName(t, "p-dns.test.")
 	ctx := timeoutContext(t, 5*testTimeout)
-	delegated := addDomain(t, leader, "send.customer.test.")
 	cname := c.addCNAMEDomain(leader, "customer-2.test")
 	deleted := addDomain(t, leader, "send-2.customer.test.")
 	// Wait for the first standby keys to be confirmed, so that only the test changes the state.
@@ -66,16 +65,9 @@ func TestWaitPropagatedDetectsStaleListener(t *testing.T) {
 		TTL:   300,
 		Data:  [][]byte{{192, 0, 2, 1}},
 	}
-	extra := zone.RRset{
-		Owner: parseName(t, "www.send.customer.test."),
-		Type:  zone.TypeA,
-		TTL:   300,
-		Data:  [][]byte{{192, 0, 2, 2}},
-	}
 	pool, _ := leader.State().PlatformConfig().Pool("default")
 	spec := pool.PoolSpec
 	spec.SPF = []string{"ip4:198.51.100.0/24"}
-	policy := "v=DMARC1; p=none"
 	for _, change := range []struct {
 		desc    string
 		command state.Command
@@ -90,34 +82,23 @@ func TestWaitPropagatedDetectsStaleListener(t *testing.T) {
 			platform.PutNameServer{Label: "ns3", Addresses: []netip.Addr{netip.MustParseAddr("192.0.2.56")}}},
 		{"remove name server", platform.RemoveNameServer{Label: "ns3"}},
 		{"change pool", platform.PutPool{ID: "default", Spec: spec}},
-		{"add domain record", state.SetRecords{Domain: delegated, RRsets: []zone.RRset{extra}}},
-		{"remove domain record",
-			state.SetRecords{Domain: delegated, RRsets: []zone.RRset{{Owner: extra.Owner, Type: extra.Type}}}},
-		{"change DMARC policy", state.PatchDomain{ID: delegated, DMARC: &policy}},
 		{"delete delegated domain", state.DeleteDomain{ID: deleted, Immediate: true}},
 		{"delete CNAME domain", state.DeleteDomain{ID: cname, Immediate: true}},
 	} {
-		before := leader.State()
-		results, index := mustCommit(t, leader, change.command)
-		questions := state.QuestionsWithChangedAnswers(before, leader.State(), change.command, results[0])
-		if len(questions) == 0 {
-			t.Errorf("%s: QuestionsWithChangedAnswers() is empty, want at least one", change.desc)
-			continue
-		}
+		_, index := mustCommit(t, leader, change.command)
 		must(t, stale.WaitApplied(ctx, index))
 		eventually(t, change.desc+" to be blocked by the stale listener", func() bool {
 			// Retry, because on a busy machine other nodes may time out too.
-			err := leader.ServingNodes.WaitPropagated(timeoutContext(t, 100*time.Millisecond), index, questions...)
+			err := leader.ServingNodes.WaitPropagated(timeoutContext(t, 100*time.Millisecond), index)
 			if err == nil {
-				t.Fatalf("%s: WaitPropagated(%v) succeeded with a stale listener, want an error",
-					change.desc, questions)
+				t.Fatalf("%s: WaitPropagated succeeded with a stale listener, want an error", change.desc)
 			}
 			msg := err.Error()
 			return strings.Contains(msg, stale.config.ID+" (") &&
-				strings.Contains(msg, "returned an unexpected answer for") && !strings.Contains(msg, leader.config.ID)
+				strings.Contains(msg, "returns serial") && !strings.Contains(msg, leader.config.ID)
 		})
 		s.update(leader.State())
-		if err := leader.ServingNodes.WaitPropagated(ctx, index, questions...); err != nil {
+		if err := leader.ServingNodes.WaitPropagated(ctx, index); err != nil {
 			t.Errorf("%s: WaitPropagated after the listener's update = %v, want nil", change.desc, err)
 		}
 	}
@@ -135,8 +116,7 @@ func TestWaitPropagatedWithConcurrentChanges(t *testing.T) {
 	}
 	apex := parseName(t, "p-dns.test.")
 	ctx := timeoutContext(t, 5*testTimeout)
-	change := func(i int) (index uint64, q []zone.Question) {
-		before := leader.State()
+	change := func(i int) uint64 {
 		set := zone.RRset{
 			Owner: parseName(t, "www.p-dns.test."),
 			Type:  zone.TypeTXT,
@@ -144,10 +124,10 @@ func TestWaitPropagatedWithConcurrentChanges(t *testing.T) {
 			Data:  [][]byte{fmt.Appendf([]byte{4}, "%04d", i)},
 		}
 		command := state.SetRecords{PlatformApex: apex, RRsets: []zone.RRset{set}}
-		results, index := mustCommit(t, leader, command)
-		return index, state.QuestionsWithChangedAnswers(before, leader.State(), command, results[0])
+		_, index := mustCommit(t, leader, command)
+		return index
 	}
-	index, questions := change(0)
+	index := change(0)
 	stop := make(chan struct{})
 	stopped := make(chan struct{})
 	go func() {
@@ -162,14 +142,29 @@ func TestWaitPropagatedWithConcurrentChanges(t *testing.T) {
 		}
 	}()
 	for range 20 {
-		must(t, leader.ServingNodes.WaitPropagated(ctx, index, questions...))
+		must(t, leader.ServingNodes.WaitPropagated(ctx, index))
 	}
 	close(stop)
 	<-stopped
 }
 
-// BenchmarkServedOnAllThree measures the latency of a write with ?wait=propagated on three nodes, with
-// only the index confirmed and with the DNS listeners queried as well.
+// A node that is ahead no longer serves a zone that a later change removed.
+func TestCheckServedIgnoresRemovedZone(t *testing.T) {
+	RunSim(t, 1, func(t *testing.T, s *Sim) {
+		s.c.startAll()
+		n := s.c.waitLeader()
+		seedPlatform(t, n)
+		apex := parseName(t, "p-dns.example.")
+		mustCommit(t, n, platform.PutZone{Apex: apex, Contact: parseName(t, "dns.p-dns.test.")})
+		withZone := n.State()
+		mustCommit(t, n, platform.RemoveZone{Apex: apex})
+		if err := n.ServingNodes.CheckServed(t.Context(), n.ServingNodes.List()[0], withZone); err != nil {
+			t.Errorf("CheckServed() = %v, want nil", err)
+		}
+	})
+}
+
+// BenchmarkServedOnAllThree measures the latency of a write with ?wait=propagated on three nodes.
 //
 //	go test ./cluster -run '^$' -bench Served -benchtime 300x
 func BenchmarkServedOnAllThree(b *testing.B) {
@@ -183,33 +178,25 @@ func BenchmarkServedOnAllThree(b *testing.B) {
 		c.serveAndAdvertiseDNS(n)
 	}
 	apex, i := parseName(b, "p-dns.test."), 0
-	for _, queryDNS := range []bool{false, true} {
-		b.Run(fmt.Sprintf("listeners-%t", queryDNS), func(b *testing.B) {
-			var latencies []time.Duration
-			cpuBefore := processCPUTime()
-			for b.Loop() {
-				i++
-				set := zone.RRset{
-					Owner: parseName(b, fmt.Sprintf("n%d.p-dns.test.", i%100)),
-					Type:  zone.TypeTXT,
-					TTL:   300,
-					Data:  [][]byte{fmt.Appendf([]byte{6}, "%06d", i)},
-				}
-				command := state.SetRecords{PlatformApex: apex, RRsets: []zone.RRset{set}}
-				start, before := time.Now(), leader.State()
-				results, index, err := leader.Propose(b.Context(), Actor{ID: "test"}, command)
-				must(b, err)
-				var questions []zone.Question
-				if queryDNS {
-					questions = state.QuestionsWithChangedAnswers(before, leader.State(), command, results[0])
-				}
-				must(b, leader.ServingNodes.WaitPropagated(b.Context(), index, questions...))
-				latencies = append(latencies, time.Since(start))
-			}
-			b.ReportMetric(float64((processCPUTime()-cpuBefore).Microseconds())/float64(b.N), "cpu-us/op")
-			slices.Sort(latencies)
-			b.ReportMetric(milliseconds(latencies[len(latencies)/2]), "p50-ms")
-			b.ReportMetric(milliseconds(latencies[len(latencies)*99/100]), "p99-ms")
-		})
+	var latencies []time.Duration
+	cpuBefore := processCPUTime()
+	for b.Loop() {
+		i++
+		set := zone.RRset{
+			Owner: parseName(b, fmt.Sprintf("n%d.p-dns.test.", i%100)),
+			Type:  zone.TypeTXT,
+			TTL:   300,
+			Data:  [][]byte{fmt.Appendf([]byte{6}, "%06d", i)},
+		}
+		command := state.SetRecords{PlatformApex: apex, RRsets: []zone.RRset{set}}
+		start := time.Now()
+		_, index, err := leader.Propose(b.Context(), Actor{ID: "test"}, command)
+		must(b, err)
+		must(b, leader.ServingNodes.WaitPropagated(b.Context(), index))
+		latencies = append(latencies, time.Since(start))
 	}
+	b.ReportMetric(float64((processCPUTime()-cpuBefore).Microseconds())/float64(b.N), "cpu-us/op")
+	slices.Sort(latencies)
+	b.ReportMetric(milliseconds(latencies[len(latencies)/2]), "p50-ms")
+	b.ReportMetric(milliseconds(latencies[len(latencies)*99/100]), "p99-ms")
 }

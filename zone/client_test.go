@@ -3,7 +3,6 @@ package zone
 import (
 	"context"
 	"encoding/binary"
-	"errors"
 	"fmt"
 	"io"
 	"net"
@@ -14,9 +13,9 @@ import (
 	"github.com/miekg/dns"
 )
 
-func newTestClient(t testing.TB, idx *Index) (*Client, context.Context) {
+func newTestClient(t testing.TB) (*Client, context.Context) {
 	t.Helper()
-	client := NewClient(idx)
+	client := NewClient()
 	t.Cleanup(client.Close)
 	ctx, cancel := context.WithTimeout(context.Background(), testTimeout)
 	t.Cleanup(cancel)
@@ -45,7 +44,7 @@ func sampleQuestions(t testing.TB) []Question {
 
 func TestClientSharesOneConnection(t *testing.T) {
 	s := startTestServer(t, defaultLimits(), "127.0.0.1")
-	client, ctx := newTestClient(t, newPacketTestIndex(t))
+	client, ctx := newTestClient(t)
 	questions := sampleQuestions(t)
 	var wg sync.WaitGroup
 	for i := range 40 {
@@ -75,7 +74,7 @@ func TestClientReconnectsAfterServerCloses(t *testing.T) {
 	l := defaultLimits()
 	l.maxQueriesPerConn = 9 // the server closes each connection in the middle of a batch
 	s := startTestServer(t, l, "127.0.0.1")
-	client, ctx := newTestClient(t, newPacketTestIndex(t))
+	client, ctx := newTestClient(t)
 	for range 20 {
 		if _, err := client.Query(ctx, s.Addresses()[0].String(), sampleQuestions(t)); err != nil {
 			t.Fatal(err)
@@ -135,7 +134,7 @@ func startFakeTCPServer(t testing.TB, answer func(query []byte) []byte) string {
 }
 
 func TestClientRejectsMismatchedReply(t *testing.T) {
-	client, ctx := newTestClient(t, newPacketTestIndex(t))
+	client, ctx := newTestClient(t)
 	server := startFakeTCPServer(t, func(query []byte) []byte {
 		reply := append([]byte{}, query...)
 		reply[2] |= 0x80
@@ -155,7 +154,7 @@ func TestClientRejectsMismatchedReply(t *testing.T) {
 // An unresponsive server may have vanished without closing the connection, so the client must not
 // reuse it.
 func TestClientDropsUnresponsiveConnection(t *testing.T) {
-	client, ctx := newTestClient(t, newPacketTestIndex(t))
+	client, ctx := newTestClient(t)
 	server := startFakeTCPServer(t, func(query []byte) []byte {
 		if strings.Contains(string(query), "nothing") {
 			<-ctx.Done() // this connection never answers again
@@ -172,30 +171,13 @@ func TestClientDropsUnresponsiveConnection(t *testing.T) {
 	}
 }
 
-// The check compares answers, negative answers and refusals, but ignores SOA serials.
-func TestPropagationCheckComparesServerWithIndex(t *testing.T) {
-	s := startTestServer(t, defaultLimits(), "127.0.0.1")
-	matching := newPacketTestIndex(t)
-	e := matching.Edit()
-	e.SetSerial(1, 4711)
-	e.Commit()
-	client, ctx := newTestClient(t, matching)
-	if err := client.NewPropagationCheck(s.Addresses()[0].String(), sampleQuestions(t)).Poll(ctx); err != nil {
-		t.Errorf("Poll with only the serial differing = %v, want nil", err)
-	}
-	empty, ctx := newTestClient(t, NewIndex())
-	check := empty.NewPropagationCheck(s.Addresses()[0].String(), sampleQuestions(t))
-	var mismatch *MismatchError
-	err := check.Poll(ctx)
-	if !errors.As(err, &mismatch) ||
-		!strings.Contains(err.Error(), "returned an unexpected answer for TXT of short.p-dns.test.: 1 record") {
-		t.Errorf("Poll against an empty index = %v, want a mismatch for short.p-dns.test", err)
-	}
-	if len(check.pendingQuestions) != len(sampleQuestions(t))-1 { // both sides refuse elsewhere.example
-		t.Errorf("%d questions are pending, want all but one", len(check.pendingQuestions))
-	}
-	if err := check.Poll(ctx); !errors.As(err, &mismatch) {
-		t.Errorf("second Poll = %v, want a mismatch", err)
+func TestQuerySOARequiresAuthority(t *testing.T) {
+	server := startTestServer(t, defaultLimits(), "127.0.0.1").Addresses()[0].String()
+	client, ctx := newTestClient(t)
+	for name, isApex := range map[string]bool{"p-dns.test": true, "short.p-dns.test": false, "other.example": false} {
+		if _, err := client.QuerySOA(ctx, server, mustParseName(t, name)); (err == nil) != isApex {
+			t.Errorf("QuerySOA(%s) = %v, want success = %t", name, err, isApex)
+		}
 	}
 }
 
@@ -256,7 +238,7 @@ func TestCompareReportsDifferingAnswers(t *testing.T) {
 	}
 	addQuestions("moved.old.test", TypeA)
 
-	client := NewClient(nil)
+	client := NewClient()
 	defer client.Close()
 	diffs, err := client.Compare(t.Context(), old, updated, questions)
 	if err != nil {

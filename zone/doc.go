@@ -39,8 +39,8 @@
 //
 // # Querying other servers
 //
-// A [Client] sends queries over TCP, and a [PropagationCheck] uses it to find out whether another
-// server has caught up with the local index.
+// A [Client] sends queries over TCP, for example to find out which serial of a zone another server
+// has.
 //
 // # Design
 //

@@ -47,7 +47,7 @@ type Replica interface {
 // A PropagationWaiter waits until the serving nodes serve a change. It is implemented by
 // [cluster.ServingNodes].
 type PropagationWaiter interface {
-	WaitPropagated(ctx context.Context, index uint64, questions ...zone.Question) error
+	WaitPropagated(ctx context.Context, index uint64) error
 }
 
 // A KeyAccessLog records who fetched which private key. It is implemented by

@@ -130,46 +130,29 @@ func TestHandlerRecoversFromPanic(t *testing.T) {
 	env.MustDo(http.StatusOK, "GET", "/v1/status", "")
 }
 
-// With wait=propagated, the propagation check queries the records that the write changed. Without it,
-// nothing is queried.
-func TestWaitServedParamChecksChangedRecords(t *testing.T) {
+// With wait=propagated, a write waits for its own index. Without it, the write does not wait.
+func TestWriteWaitsForPropagationOnlyIfAsked(t *testing.T) {
 	env := newTestEnv(t)
 	d := env.AddDelegatedDomain("acme", "send.customer.example")
-	takeQuestions := func() (questions []string) {
-		for _, q := range env.WaitedQuestions {
-			questions = append(questions, q.String())
-		}
-		env.WaitedQuestions = nil
-		return questions
-	}
-	wantQuestions := func(step string, names ...string) {
-		t.Helper()
-		got := takeQuestions()
-		for _, name := range names {
-			if !slices.Contains(got, name) {
-				t.Errorf("%s: queried %q, want %s among them", step, got, name)
-			}
-		}
-		if len(names) == 0 && len(got) > 0 {
-			t.Errorf("%s: queried %q, want nothing", step, got)
-		}
-	}
 	const records = "/v1/records/send.customer.example"
-	env.MustDo(http.StatusOK, "PATCH", records, servertest.RecordPatch("www/A", `{"ttl":300,"values":["192.0.2.1"]}`))
-	wantQuestions("without wait")
-	env.MustDo(http.StatusOK, "PATCH", records+"?wait=propagated",
-		servertest.RecordPatch("www/A", `{"ttl":300,"values":["192.0.2.2"]}`))
-	wantQuestions("put record", "A of www.send.customer.example.")
-	env.MustDo(http.StatusOK, "PATCH", records+"?wait=propagated", servertest.RecordDeletion("www/A"))
-	wantQuestions("delete record", "A of www.send.customer.example.")
-	env.MustDo(http.StatusCreated, "POST", "/v1/tenants?wait=propagated", `{"id":"initech"}`)
-	wantQuestions("add tenant")
-	env.MustDo(http.StatusOK, "PATCH", "/v1/domains/"+d.ID+"?wait=propagated", `{"dmarc_policy":"v=DMARC1; p=none"}`)
-	wantQuestions("change DMARC policy", "TXT of _dmarc.send.customer.example.")
-	env.MustDo(http.StatusOK, "PATCH", "/v1/nameservers/ns1?wait=propagated", `{"addresses":["192.0.2.99"]}`)
-	wantQuestions("change name server", "A of ns1.p-dns.test.")
-	env.MustDo(http.StatusOK, "PATCH", "/v1/pools/default?wait=propagated", `{"spf":["ip4:198.51.100.0/24"]}`)
-	wantQuestions("change pool", "TXT of send.customer.example.")
-	env.MustDo(http.StatusNoContent, "POST", "/v1/domains/"+d.ID+"/purge?reason=test&wait=propagated", "")
-	wantQuestions("delete domain", "NS of send.customer.example.", "A of "+d.ID+".ns1.p-dns.test.")
+	for _, c := range []struct{ method, path, body string }{
+		{"PATCH", records, servertest.RecordPatch("www/A", `{"ttl":300,"values":["192.0.2.1"]}`)},
+		{"PATCH", records + "?wait=propagated", servertest.RecordDeletion("www/A")},
+		{"POST", "/v1/tenants?wait=propagated", `{"id":"initech"}`},
+		{"PATCH", "/v1/domains/" + d.ID + "?wait=propagated", `{"dmarc_policy":"v=DMARC1; p=none"}`},
+		{"PATCH", "/v1/nameservers/ns1?wait=propagated", `{"addresses":["192.0.2.99"]}`},
+		{"PATCH", "/v1/pools/default?wait=propagated", `{"spf":["ip4:198.51.100.0/24"]}`},
+		{"POST", "/v1/domains/" + d.ID + "/purge?reason=test&wait=propagated", ""},
+	} {
+		env.WaitedIndexes = nil
+		resp := env.Do(c.method, c.path, c.body)
+		var want []uint64
+		if strings.Contains(c.path, "wait=") {
+			want = append(want, env.State().Index())
+		}
+		if resp.Code >= 300 || !slices.Equal(env.WaitedIndexes, want) {
+			t.Errorf("%s %s = %d and waited for %v, want success and %v",
+				c.method, c.path, resp.Code, env.WaitedIndexes, want)
+		}
+	}
 }

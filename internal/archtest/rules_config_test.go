@@ -21,6 +21,7 @@ var testOnlyConfigFields = map[string]string{
 	"internal/apiserver/listen.Config.Limits":    "DefaultLimits",
 	"internal/leader.Config.MaxRoundInterval":    "a default",
 	"cluster.Config.Network":                     "the real network; tests use a fake",
+	"cluster.Config.QuerySOA":                    "the real network; tests use a fake",
 	"cluster.Config.TLS":                         "the configuration from Identity, which reads files",
 	"internal/dnscheck/dnsprobe.Config.Exchange": "the real network; tests use a fake",
 }

@@ -318,7 +318,7 @@ func (c *domainImportCmd) compareAnswers(s *session, rows []api.ImportItem) (out
 		return out, fmt.Errorf("%s has no targets to compare: list the customers' CNAMEs in the column cname_targets",
 			c.File)
 	}
-	client := zone.NewClient(nil)
+	client := zone.NewClient()
 	defer client.Close()
 	diffs, err := client.Compare(s.Ctx, oldAddr, ownAddr, questions)
 	if err != nil {

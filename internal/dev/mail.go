@@ -64,7 +64,7 @@ func (lc *localCluster) startMailServer(ctx context.Context) error {
 		return err
 	}
 	r := &mailReceiver{
-		dns:           zone.NewClient(zone.NewIndex()),
+		dns:           zone.NewClient(),
 		providerAddrs: []string{lc.exampleDNSAddr()},
 		nodeAddrs:     lc.allNodes(lc.dnsAddr),
 	}

@@ -297,7 +297,7 @@ func (c *certRenewer) checkServed(ctx context.Context, st state.State, apex zone
 		}
 		for _, address := range s.Addresses {
 			server := netip.AddrPortFrom(address, SecondaryPort).String()
-			if err := c.term.checkSerial(ctx, server, apex, serial); err != nil {
+			if err := c.term.Serving.CheckSerial(ctx, server, apex, serial); err != nil {
 				return fmt.Errorf("secondary %s: %w", s.Name, err)
 			}
 		}

@@ -15,6 +15,7 @@ import (
 	"testing"
 	"time"
 
+	"authd/cluster"
 	"authd/cluster/keyring"
 	"authd/cluster/state"
 	"authd/cluster/state/nodes"
@@ -172,6 +173,26 @@ func TestCertificateThatIsAlreadyDueCausesBackoff(t *testing.T) {
 	}
 }
 
+// A oneStaleServer reports that one node or DNS address has the previous serial of each zone.
+type oneStaleServer struct {
+	*fakeNode
+	stale string
+}
+
+func (s oneStaleServer) CheckServed(_ context.Context, m cluster.Member, _ state.State) error {
+	if m.ID == s.stale {
+		return errors.New("old serial")
+	}
+	return nil
+}
+
+func (s oneStaleServer) CheckSerial(_ context.Context, server string, apex zone.Name, want uint32) error {
+	if current, _ := s.State().PlatformConfig().SerialOf(apex); server == s.stale && want == current {
+		return errors.New("old serial")
+	}
+	return nil
+}
+
 func TestACMEChallengeWaitsForAllNameServers(t *testing.T) {
 	c := newFakeCA(t)
 	tm := c.leader.term.Load()
@@ -183,14 +204,8 @@ func TestACMEChallengeWaitsForAllNameServers(t *testing.T) {
 		},
 		platform.RecordSecondaryStatus{Name: "backup", ListedInNS: new(true)},
 	)
-	for stale, want := range map[string]string{"192.0.2.1:53": "node-1: ", "203.0.113.1:53": "secondary backup: "} {
-		tm.QuerySOA = func(ctx context.Context, server string, apex zone.Name) (uint32, error) {
-			serial, err := c.currentSerial(ctx, server, apex)
-			if server == stale {
-				serial--
-			}
-			return serial, err
-		}
+	for stale, want := range map[string]string{"node-1": "node-1: ", "203.0.113.1:53": "secondary backup: "} {
+		tm.Serving = oneStaleServer{c.fakeNode, stale}
 		err := tm.certRenewer.checkServed(t.Context(), c.State(), parseName(t, "p-dns.test."))
 		if !strings.HasPrefix(fmt.Sprint(err), want) {
 			t.Errorf("checkServed() with an old zone at %s = %v, want the prefix %q", stale, err, want)

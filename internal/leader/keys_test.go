@@ -12,6 +12,7 @@ import (
 	"testing/synctest"
 	"time"
 
+	"authd/cluster"
 	"authd/cluster/fairqueue"
 	"authd/cluster/state"
 	"authd/cluster/state/accounts"
@@ -20,7 +21,8 @@ import (
 	"authd/zone"
 )
 
-// A keyTest runs the key jobs of a leader in virtual time. It is also their keyring.
+// A keyTest runs the key jobs of a leader in virtual time. It is also their keyring, and
+// checks the nodes for them.
 type keyTest struct {
 	*fakeNode
 	term       *term
@@ -47,6 +49,13 @@ func (k *keyTest) GenerateKeys(_ context.Context, _ fairqueue.Flow, _ state.ID,
 	return []keys.Key{key}, nil
 }
 
+func (k *keyTest) CheckServed(context.Context, cluster.Member, state.State) error {
+	if k.nodeDown.Load() {
+		return errors.New("connection refused")
+	}
+	return nil
+}
+
 func withKeyJobs(t *testing.T, test func(*testing.T, *keyTest)) {
 	synctest.Test(t, func(t *testing.T) {
 		l, n := newTestLeader(t, func(*Config) {})
@@ -62,12 +71,7 @@ func withKeyJobs(t *testing.T, test func(*testing.T, *keyTest)) {
 		defer cancel()
 		tm.ctx = ctx
 		tm.Keyring = k
-		tm.QuerySOA = func(ctx context.Context, server string, apex zone.Name) (uint32, error) {
-			if k.nodeDown.Load() {
-				return 0, errors.New("connection refused")
-			}
-			return n.currentSerial(ctx, server, apex)
-		}
+		tm.Serving = k
 		tm.repeat(tm.keyJob.takeSteps)
 		tm.repeat(tm.keyJob.publishKeys)
 		tm.repeat(tm.watermarkJob.record)

@@ -29,7 +29,6 @@ import (
 // Node is the part of [cluster.Node] that the leader's jobs use. See that type for the contracts.
 type Node interface {
 	State() state.State
-	ZoneIndex() *zone.Index
 	StateChanged() <-chan struct{}
 	Propose(ctx context.Context, actor cluster.Actor, commands ...state.Command) ([]state.Result, uint64, error)
 	WaitApplied(ctx context.Context, index uint64) error
@@ -43,6 +42,8 @@ type Node interface {
 type ServingNodes interface {
 	List() []cluster.Member
 	ConfirmApplied(ctx context.Context, m cluster.Member, index uint64) (server string, err error)
+	CheckServed(ctx context.Context, m cluster.Member, st state.State) error
+	CheckSerial(ctx context.Context, server string, apex zone.Name, want uint32) error
 }
 
 // Keyring is the part of [keyring.Keyring] that the leader's jobs use. See that type for the
@@ -104,8 +105,6 @@ type Config struct {
 	// minRoundInterval, if nonzero, slows down the jobs that poll more often than that. Tests that
 	// simulate years set it.
 	minRoundInterval time.Duration
-	// QuerySOA queries a DNS server for a zone's serial. If it is nil, a TCP client is used.
-	QuerySOA func(ctx context.Context, server string, apex zone.Name) (uint32, error)
 }
 
 // A Leader runs background jobs, such as key rotation, while its node is the Raft leader. Every
@@ -161,11 +160,6 @@ type term struct {
 // Lead implements [cluster.LeaderJobs]. It runs all jobs until ctx is done.
 func (l *Leader) Lead(ctx context.Context) {
 	t := &term{Config: l.cfg, leader: l, ctx: ctx}
-	if t.QuerySOA == nil {
-		client := zone.NewClient(t.Node.ZoneIndex())
-		defer client.Close()
-		t.QuerySOA = client.QuerySOA
-	}
 	t.keyJob = newKeyJob(t)
 	t.watermarkJob = &watermarkJob{term: t}
 	t.dnsChecker = newDNSChecker(t)

@@ -46,11 +46,9 @@ func (n *fakeNode) ConfirmApplied(context.Context, cluster.Member, uint64) (stri
 	return "192.0.2.1:53", nil
 }
 
-// currentSerial answers a query as a name server that is up to date.
-func (n *fakeNode) currentSerial(_ context.Context, _ string, apex zone.Name) (uint32, error) {
-	serial, _ := n.State().PlatformConfig().SerialOf(apex)
-	return serial, nil
-}
+func (n *fakeNode) CheckServed(context.Context, cluster.Member, state.State) error { return nil }
+
+func (n *fakeNode) CheckSerial(context.Context, string, zone.Name, uint32) error { return nil }
 
 // apply applies commands to the state, and fails the test if one is rejected.
 func (n *fakeNode) apply(commands ...state.Command) {
@@ -90,7 +88,6 @@ func newTestLeader(t testing.TB, configure func(*Config)) (*Leader, *fakeNode) {
 		Now:     time.Now,
 		Random:  rand.Reader,
 	}
-	c.QuerySOA = n.currentSerial
 	configure(&c)
 	l, err := New(c)
 	must(t, err)

@@ -294,6 +294,11 @@ func (sim *simulation) ConfirmApplied(_ context.Context, m cluster.Member, _ uin
 	return "192.0.2.1:53", nil
 }
 
+func (sim *simulation) CheckServed(ctx context.Context, m cluster.Member, st state.State) error {
+	_, err := sim.ConfirmApplied(ctx, m, st.Index())
+	return err
+}
+
 func (sim *simulation) GenerateKeys(
 	context.Context, fairqueue.Flow, state.ID, []keys.Algorithm, bool,
 ) ([]keys.Key, error) {
@@ -303,12 +308,6 @@ func (sim *simulation) GenerateKeys(
 		return nil, errors.New("key generator failed")
 	}
 	return []keys.Key{{Payload: "v=DKIM1; k=rsa; p=" + rand.Text(), SealedPrivateKey: []byte("sealed")}}, nil
-}
-
-// querySOA answers for the nodes.
-func (sim *simulation) querySOA(_ context.Context, _ string, apex zone.Name) (uint32, error) {
-	z, _ := sim.State().PlatformConfig().ZoneByApex(apex)
-	return z.Serial, nil
 }
 
 func (sim *simulation) sendNotify(_ context.Context, _ *platform.Secondary, apex zone.Name) error {
@@ -369,7 +368,7 @@ func newSimulation(t testing.TB, seed uint64) *simulation {
 	sim.leader, err = New(Config{
 		Node: sim, Serving: sim, Keyring: sim, KEKs: keys.NewMemoryKEKs([32]byte{1}),
 		Logger: slog.New(slog.DiscardHandler), Now: time.Now, Random: rand.Reader, Prober: simulatedProber{sim},
-		QuerySOA: sim.querySOA, SendNotify: sim.sendNotify, QuerySerial: sim.querySerial,
+		SendNotify: sim.sendNotify, QuerySerial: sim.querySerial,
 		MaxRoundInterval: simRoundInterval, minRoundInterval: simRoundInterval,
 	})
 	must(t, err)

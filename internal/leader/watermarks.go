@@ -13,7 +13,6 @@ import (
 	"authd/cluster/state"
 	"authd/cluster/state/platform"
 	"authd/keys"
-	"authd/zone"
 )
 
 const (
@@ -101,37 +100,13 @@ func (t *term) checkNodes(ctx context.Context, st state.State) error {
 	var wg sync.WaitGroup
 	for i, m := range members {
 		wg.Go(func() {
-			if err := t.checkNode(ctx, st, m); err != nil {
+			if err := t.Serving.CheckServed(ctx, m, st); err != nil {
 				errs[i] = fmt.Errorf("%s: %w", m.ID, err)
 			}
 		})
 	}
 	wg.Wait()
 	return cmp.Or(errs...)
-}
-
-// checkNode has m confirm that it has applied st durably. It then asks over DNS too, because
-// another process may own the port.
-func (t *term) checkNode(ctx context.Context, st state.State, m cluster.Member) error {
-	server, err := t.Serving.ConfirmApplied(ctx, m, st.Index())
-	if err != nil || server == "" {
-		return err // closed listeners open only after the node has caught up
-	}
-	for z := range st.PlatformConfig().AllZones() {
-		if err := t.checkSerial(ctx, server, z.Apex, z.Serial); err != nil {
-			return err
-		}
-	}
-	return nil
-}
-
-// checkSerial returns an error unless server has at least the given serial of a zone.
-func (t *term) checkSerial(ctx context.Context, server string, apex zone.Name, want uint32) error {
-	serial, err := t.QuerySOA(ctx, server, apex)
-	if err == nil && isLaterSerial(want, serial) {
-		return fmt.Errorf("%s returns serial %d of %s instead of %d", server, serial, apex.Host(), want)
-	}
-	return err
 }
 
 // A secondaryProgress describes a secondary that resolvers may query now or soon. It has only the

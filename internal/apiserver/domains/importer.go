@@ -64,7 +64,6 @@ func (im *importer) importDomains(ctx context.Context, in *struct {
 	}
 	out := &struct{ Body api.ImportBatchResult }{}
 	out.Body.DryRun = in.Body.DryRun
-	var questions []zone.Question
 	st := im.Replica.State()
 	for items := range slices.Chunk(in.Body.Items, importBatchSize) {
 		batch := im.plan(st, items, in.Body.DryRun)
@@ -79,10 +78,6 @@ func (im *importer) importDomains(ctx context.Context, in *struct {
 				return nil, err
 			}
 			recordRejections(owners, commands, results)
-			// All domains of a batch are in one log entry, so it is enough to query the last one.
-			last := len(commands) - 1
-			asked := im.PropagationQuestions(ctx, in.WaitParam, commands[last:], results[last:])
-			questions = append(questions, asked...)
 		}
 		if !in.Body.DryRun {
 			next = im.Replica.State()
@@ -98,7 +93,7 @@ func (im *importer) importDomains(ctx context.Context, in *struct {
 		return out, nil
 	}
 	// This also waits for existing domains, whose own request may have lost its response.
-	return out, im.AwaitPropagationIfRequested(ctx, in.WaitParam, st.Index(), questions...)
+	return out, im.AwaitPropagationIfRequested(ctx, in.WaitParam, st.Index())
 }
 
 // An importRow is an import item, and what has become of it.

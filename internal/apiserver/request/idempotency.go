@@ -14,7 +14,6 @@ import (
 	"authd/api"
 	"authd/cluster/state"
 	"authd/cluster/state/apply"
-	"authd/zone"
 )
 
 const maxIdempotencyKeyLen = 255
@@ -113,13 +112,8 @@ func (wr *Writer) PreviousIdempotentResult(ctx context.Context, w WaitParam) (st
 // MarkReplayed marks the response as a replay of an earlier result, and waits for propagation if
 // the caller requested that.
 func (wr *Writer) MarkReplayed(ctx context.Context, w WaitParam, previous state.Result) error {
-	req := FromContext(ctx)
-	req.setReplayedHeader(previous)
-	var questions []zone.Question
-	if w.Wait != "" {
-		questions = state.ChangedDomainQuestions(state.Empty(), req.State, previous.ID)
-	}
-	return wr.AwaitPropagationIfRequested(ctx, w, previous.FirstAppliedIndex, questions...)
+	FromContext(ctx).setReplayedHeader(previous)
+	return wr.AwaitPropagationIfRequested(ctx, w, previous.FirstAppliedIndex)
 }
 
 // setReplayedHeader marks the response as a replay if result came from an earlier request.

@@ -10,7 +10,6 @@ import (
 	"authd/api"
 	"authd/cluster"
 	"authd/cluster/state"
-	"authd/zone"
 )
 
 // WaitParam is embedded in the input of every write. It holds the query parameter "wait".
@@ -46,9 +45,8 @@ type Writer struct {
 		State() state.State
 		Propose(ctx context.Context, actor cluster.Actor, commands ...state.Command) ([]state.Result, uint64, error)
 	}
-	// WaitPropagated blocks until all serving nodes have applied index and answer the questions
-	// accordingly.
-	WaitPropagated func(ctx context.Context, index uint64, questions ...zone.Question) error
+	// WaitPropagated blocks until all serving nodes serve the change at index.
+	WaitPropagated func(ctx context.Context, index uint64) error
 	// DescribeBreakage describes anything that commands break and that the response does not
 	// already show.
 	DescribeBreakage func(before, after state.State, commands []state.Command) []string
@@ -151,43 +149,18 @@ func (wr *Writer) WriteAll(
 			return nil, FromRejection(r.Rejection)
 		}
 	}
-	questions := wr.PropagationQuestions(ctx, w, commands, results)
-	return results, wr.AwaitPropagationIfRequested(ctx, w, index, questions...)
-}
-
-// maxPropagationQuestions limits the DNS queries that verify the propagation of one request. The
-// first commands of a batch stand for the rest, which are in the same log entry.
-const maxPropagationQuestions = 32
-
-// PropagationQuestions returns the DNS questions whose answers the commands changed. It returns nil
-// if the caller does not wait for propagation.
-func (wr *Writer) PropagationQuestions(
-	ctx context.Context, w WaitParam, commands []state.Command, results []state.Result,
-) (list []zone.Question) {
-	if w.Wait == "" {
-		return nil
-	}
-	after := wr.Replica.State()
-	for i, c := range commands {
-		list = append(list, state.QuestionsWithChangedAnswers(FromContext(ctx).State, after, c, results[i])...)
-		if len(list) >= maxPropagationQuestions {
-			return list[:maxPropagationQuestions]
-		}
-	}
-	return list
+	return results, wr.AwaitPropagationIfRequested(ctx, w, index)
 }
 
 // AwaitPropagationIfRequested does nothing unless the request has ?wait=propagated. In that case, it
-// waits until every serving node has applied index and answers the questions as this node does.
-func (wr *Writer) AwaitPropagationIfRequested(
-	ctx context.Context, w WaitParam, index uint64, questions ...zone.Question,
-) error {
+// waits until every serving node serves the change at index.
+func (wr *Writer) AwaitPropagationIfRequested(ctx context.Context, w WaitParam, index uint64) error {
 	if w.Wait == "" {
 		return nil
 	}
 	waitCtx, cancel := context.WithTimeout(ctx, propagationTimeout)
 	defer cancel()
-	if err := wr.WaitPropagated(waitCtx, index, questions...); err != nil {
+	if err := wr.WaitPropagated(waitCtx, index); err != nil {
 		return Errorf(http.StatusGatewayTimeout, api.CodePropagationTimeout, "wait",
 			"the change was committed at Raft index %d, "+
 				"but not every serving node has confirmed that it serves it: %s", index, err)

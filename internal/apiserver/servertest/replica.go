@@ -40,7 +40,6 @@ type Replica struct {
 	NumGeneratedIDs         uint16          // number of IDs generated
 	ProposalActors          []cluster.Actor // the actor of each proposal
 	WaitedIndexes           []uint64        // the index of each WaitPropagated call
-	WaitedQuestions         []zone.Question // from the last WaitPropagated call
 
 	Invited cluster.Member // the argument of the last call to Invite
 
@@ -241,12 +240,11 @@ func (r *Replica) WaitApplied(ctx context.Context, index uint64) error {
 	return nil
 }
 
-// WaitPropagated records its arguments and returns r.PropagationErr.
-func (r *Replica) WaitPropagated(_ context.Context, index uint64, questions ...zone.Question) error {
+// WaitPropagated records index and returns r.PropagationErr.
+func (r *Replica) WaitPropagated(_ context.Context, index uint64) error {
 	r.Mutex.Lock()
 	defer r.Mutex.Unlock()
 	r.WaitedIndexes = append(r.WaitedIndexes, index)
-	r.WaitedQuestions = questions
 	return r.PropagationErr
 }
 

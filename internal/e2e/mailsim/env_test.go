@@ -85,13 +85,6 @@ func (n *simNode) WaitApplied(ctx context.Context, index uint64) error {
 	return nil
 }
 
-func (n *simNode) ZoneIndex() *zone.Index {
-	n.mu.Lock()
-	defer n.mu.Unlock()
-	n.buildIndex()
-	return n.index
-}
-
 func (n *simNode) replyToDNS(query []byte) []byte {
 	n.mu.Lock()
 	defer n.mu.Unlock()
@@ -129,6 +122,10 @@ func (*simNode) NewRootSecret(io.Reader) (nodes.PutSecret, error) {
 func (*simNode) ConfirmApplied(context.Context, cluster.Member, uint64) (string, error) {
 	return "192.0.2.53:53", nil
 }
+
+// A simNode answers DNS queries from its current state, so it is never behind.
+func (*simNode) CheckServed(context.Context, cluster.Member, state.State) error { return nil }
+func (*simNode) CheckSerial(context.Context, string, zone.Name, uint32) error   { return nil }
 
 func (*simNode) CallLeader(context.Context, any, any) bool     { return false }
 func (*simNode) CallHelperNode(context.Context, any, any) bool { return false }
@@ -202,7 +199,7 @@ func (e *simEnv) startFakeNode(t *testing.T) {
 	var err error
 	e.leader, err = leader.New(leader.Config{
 		Node: node, Serving: node, Keyring: node, KEKs: e.KEKs, Prober: e.zones,
-		QuerySOA: e.authd.querySOA, Logger: e.logger, Now: time.Now, Random: rand.Reader,
+		Logger: e.logger, Now: time.Now, Random: rand.Reader,
 		DeliverWebhook: e.Config.Webhooks.Deliver,
 	})
 	e.must(err)

@@ -43,7 +43,6 @@ func (e *simEnv) startRaftNode(t *testing.T) {
 		Keyring:        node.Keyring,
 		KEKs:           keks,
 		Prober:         e.zones,
-		QuerySOA:       e.authd.querySOA,
 		DeliverWebhook: webhooks.Deliver,
 		Logger:         e.logger,
 		Now:            node.Now,
@@ -83,6 +82,9 @@ func (e *simEnv) createNode(t *testing.T, keks keys.KEKStore) *cluster.Node {
 		Logger:           e.logger,
 		Now:              time.Now,
 		Random:           rand.Reader,
+		QuerySOA: func(ctx context.Context, server string, apex zone.Name) (uint32, error) {
+			return e.authd.querySOA(ctx, server, apex)
+		},
 	}
 	settings := state.Settings{ClusterID: "test", Brand: "k"}
 	ca, err := cluster.NewCA(keks, settings.ClusterID)
