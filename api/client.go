@@ -635,7 +635,7 @@ type ConfirmOptions struct {
 // HTTP headers for confirming changes that affect many domains.
 const (
 	// ConfirmThresholdHeader is a request header that holds a number of domains. The server rejects
-	// a change that affects at least that many with [CodeConfirmationRequired].
+	// a change that may affect at least that many with [CodeConfirmationRequired].
 	ConfirmThresholdHeader = "Authd-Confirm-Threshold"
 	// WarningHeader is a response header that describes something that a change broke. It may be
 	// repeated.

@@ -1,85 +1,29 @@
 package state
 
 import (
-	"fmt"
-	"maps"
 	"slices"
-	"strings"
 
+	"authd/cluster/state/apply"
 	"authd/cluster/state/platform"
 	"authd/keys"
 	"authd/zone"
 )
 
-// A sharedConfigText is a textual form of the data that many domains share, for comparing two
-// states.
-type sharedConfigText struct {
-	global          string
-	pools           map[string]string
-	algorithms      map[string]string    // by pool; they affect only delegated domains
-	platformRecords map[recordKey]string // the operator's records in the platform zones
-}
-
-func newSharedConfigText(st State) sharedConfigText {
-	s := sharedConfigText{
-		algorithms:      map[string]string{},
-		pools:           map[string]string{},
-		platformRecords: map[recordKey]string{},
+// MaxDomainsAffectedBy returns an upper bound on the number of domains whose DNS answers or signing
+// differ between st and next, or will as a result of the change. A changed platform zone counts as
+// all domains, and a changed pool as all of its own. New domains do not count. The state next must
+// be derived from st.
+func (st State) MaxDomainsAffectedBy(next State) int {
+	if !sameZonesForDomains(st, next) || !sameListedSecondaries(st, next) {
+		return st.DomainCount()
 	}
-	all := strings.Builder{}
-	for p := range st.PlatformConfig().AllZones() {
-		for _, set := range p.Records {
-			s.platformRecords[recordKey{set.Owner, set.Type}] = fmt.Sprint(set)
-		}
-		domainConnectKey, _ := p.Apex.Child(st.Settings().DomainConnect.KeyLabel())
-		spf, err := p.Apex.Child(platform.LabelSPF)
-		// Pass a fixed serial, so that the SOA does not differ.
-		for _, set := range p.Answers().RRsets(0) {
-			if err == nil && set.Owner.In(spf) {
-				continue // pools are compared separately
-			}
-			if set.Owner == domainConnectKey {
-				continue // only DNS providers read it
-			}
-			secondary := st.PlatformConfig().SecondaryOwningName(set.Owner, p.Apex)
-			if secondary != nil && !secondary.IsListedInNS() {
-				continue // an unlisted secondary gets no queries
-			}
-			if s.platformRecords[recordKey{set.Owner, set.Type}] == "" {
-				fmt.Fprint(&all, set)
-			}
-		}
-		fmt.Fprint(&all, p.UnresolvableSince != 0) // affects which keys and domains sign
-	}
-	for secondary := range st.PlatformConfig().Secondaries() {
-		if secondary.IsListedInNS() {
-			fmt.Fprint(&all, secondary.Name, secondary.DesiredAddresses()) // even unpublished ones
-		}
-	}
-	s.global = all.String()
+	inPools := 0
 	for p := range st.PlatformConfig().Pools() {
-		spec := p.PoolSpec
-		s.algorithms[p.ID] = fmt.Sprint(spec.RotationPolicy.Algorithms)
-		spec.RotationPolicy.Algorithms = nil
-		spec.Open = false // affects only new domains
-		s.pools[p.ID] = fmt.Sprintf("%+v", spec)
+		if changed, ok := next.PlatformConfig().Pool(p.ID); ok {
+			inPools += p.MaxDomainsAffectedBy(changed.PoolSpec)
+		}
 	}
-	return s
-}
-
-// DomainsAffectedBy returns the domains whose DNS answers or signing differ between st and next, or
-// will as a result of the change, mapped to their tenants. It omits new domains. The state next
-// must be derived from st.
-func (st State) DomainsAffectedBy(next State) map[ID]string {
-	c := stateDiff{
-		prev:          st,
-		next:          next,
-		sharedBefore:  newSharedConfigText(st),
-		sharedAfter:   newSharedConfigText(next),
-		affected:      map[ID]string{},
-		scannedScopes: map[zone.Name]bool{},
-	}
-	c.addDomainsOfChangedConfig()
+	c := stateDiff{prev: st, next: next, affected: map[ID]bool{}, scannedScopes: map[zone.Name]bool{}}
 	c.addDomainsOfRotations()
 	c.addDomainsOfSuspensionChanges()
 	old, cur := st.tables(), next.tables()
@@ -93,55 +37,56 @@ func (st State) DomainsAffectedBy(next State) map[ID]string {
 			c.addDomainsInSigningScope(old.decodeDomain(r))
 		}
 	})
-	return c.affected
+	return min(inPools+len(c.affected), st.DomainCount())
 }
 
-// A stateDiff collects the domains that a change affects. It compares shared data once rather than
-// for each domain.
-type stateDiff struct {
-	prev, next                State
-	sharedBefore, sharedAfter sharedConfigText
-	affected                  map[ID]string
-	scannedScopes             map[zone.Name]bool // names that addDomainsInSigningScope has scanned
+// sameZonesForDomains reports whether every platform zone of prev serves domains in the same way in
+// next. It ignores new zones, in which only new domains get names.
+func sameZonesForDomains(prev, next State) bool {
+	for p := range prev.PlatformConfig().AllZones() {
+		cur, ok := next.PlatformConfig().ZoneByNumber(p.Number)
+		if !ok || (p.UnresolvableSince == 0) != (cur.UnresolvableSince == 0) {
+			return false
+		}
+		if p.Answers() != cur.Answers() &&
+			!slices.EqualFunc(prev.sharedRRsets(p), next.sharedRRsets(cur), apply.EqualRRsets) {
+			return false
+		}
+	}
+	return true
 }
 
-// addDomainsOfChangedConfig adds the domains that depend on a pool, platform zone or secondary that
-// changed.
-func (diff *stateDiff) addDomainsOfChangedConfig() {
-	all := diff.sharedBefore.global != diff.sharedAfter.global
-	pools := map[string]bool{}
-	newAlgorithms := map[string]bool{}
-	for p := range diff.prev.PlatformConfig().Pools() {
-		pools[p.ID] = diff.sharedBefore.pools[p.ID] != diff.sharedAfter.pools[p.ID]
-		if diff.sharedBefore.algorithms[p.ID] != diff.sharedAfter.algorithms[p.ID] {
-			newAlgorithms[p.ID] = true
-		}
-	}
-	changed := func(key recordKey) {
-		all = all || key.owner == diff.prev.Settings().DMARCPolicyName
-		for p := range diff.prev.PlatformConfig().Pools() {
-			pools[p.ID] = pools[p.ID] || p.HasRecordPointingTo(key.owner)
-		}
-	}
-	for key, text := range diff.sharedBefore.platformRecords {
-		if diff.sharedAfter.platformRecords[key] != text {
-			changed(key)
-		}
-	}
-	for key := range diff.sharedAfter.platformRecords {
-		if diff.sharedBefore.platformRecords[key] == "" {
-			changed(key)
-		}
-	}
-	if !all && len(newAlgorithms) == 0 && !slices.Contains(slices.Collect(maps.Values(pools)), true) {
-		return
-	}
-	diff.prev.tables().domains.Scan(func(_ string, r storedDomain) bool {
-		if d := r.decodeBasicFields(); all || pools[d.Pool] || d.Mode == zone.ModeDelegated && newAlgorithms[d.Pool] {
-			diff.affected[d.ID] = d.Tenant
-		}
-		return true
+// sharedRRsets returns the RRsets of p on which any domain may depend, with a serial of 0. It omits
+// the pools' SPF records, and the Domain Connect key, which is used only to set up a domain.
+func (st State) sharedRRsets(p *platform.Zone) []zone.RRset {
+	// PutZone ensures that the labels fit.
+	spf, _ := p.Apex.Child(platform.LabelSPF)
+	domainConnectKey, _ := p.Apex.Child(st.Settings().DomainConnect.KeyLabel())
+	return slices.DeleteFunc(p.Answers().RRsets(0), func(s zone.RRset) bool {
+		return s.Owner.In(spf) || s.Owner == domainConnectKey
 	})
+}
+
+// sameListedSecondaries reports whether the secondaries in the NS records of prev keep their place
+// and their addresses in next. A new address reaches the zones only later.
+func sameListedSecondaries(prev, next State) bool {
+	for s := range prev.PlatformConfig().Secondaries() {
+		if !s.IsListedInNS() {
+			continue
+		}
+		cur, ok := next.PlatformConfig().Secondary(s.Name)
+		if !ok || !cur.IsListedInNS() || !slices.Equal(s.DesiredAddresses(), cur.DesiredAddresses()) {
+			return false
+		}
+	}
+	return true
+}
+
+// A stateDiff collects the domains that a change to domains, tenants or rotations affects.
+type stateDiff struct {
+	prev, next    State
+	affected      map[ID]bool
+	scannedScopes map[zone.Name]bool // names that addDomainsInSigningScope has scanned
 }
 
 // addDomainsOfRotations adds the domains of new rotations, whose keys will change later.
@@ -151,7 +96,7 @@ func (diff *stateDiff) addDomainsOfRotations() {
 			continue
 		}
 		for d := range diff.next.DomainsInScope(&r.RotationSpec) {
-			diff.affected[d.ID] = d.Tenant
+			diff.affected[d.ID] = true
 		}
 	}
 }
@@ -162,7 +107,7 @@ func (diff *stateDiff) addDomainsOfSuspensionChanges() {
 	for _, tenant := range diff.next.Accounts().SuspensionChangesSince(diff.prev.Accounts()) {
 		for d := range diff.prev.DomainsOfTenant(tenant, ID{}) {
 			if diff.prev.CanSign(d) != diff.next.CanSign(d) {
-				diff.affected[d.ID] = d.Tenant
+				diff.affected[d.ID] = true
 			}
 			diff.addDomainsInSigningScope(d)
 		}
@@ -178,25 +123,21 @@ func (diff *stateDiff) addDomainsInSigningScope(d *Domain) {
 	}
 	diff.scannedScopes[top] = true
 	for _, id := range diff.prev.tables().indexes[indexByName].inSubtree(top, maxSubdomainsScannedPerMessage) {
-		if _, ok := diff.affected[id]; ok {
+		if diff.affected[id] {
 			continue
 		}
 		if d, _ := diff.prev.Domain(id); diff.differs(d) {
-			diff.affected[id] = d.Tenant
+			diff.affected[id] = true
 		}
 	}
 }
 
-// differs reports whether the answers, tenant, pool settings or signing behavior of d differ in the
-// new state.
+// differs reports whether the answers, tenant, pool or signing behavior of d differ in the new
+// state.
 func (diff *stateDiff) differs(d *Domain) bool {
 	cur, ok := diff.next.Domain(d.ID)
 	if !ok || d.Answers != cur.Answers || d.Tenant != cur.Tenant || d.SigningScope() != cur.SigningScope() ||
-		diff.prev.CanSign(d) != diff.next.CanSign(cur) ||
-		diff.sharedBefore.pools[d.Pool] != diff.sharedAfter.pools[cur.Pool] {
-		return true
-	}
-	if d.Mode == zone.ModeDelegated && diff.sharedBefore.algorithms[d.Pool] != diff.sharedAfter.algorithms[cur.Pool] {
+		diff.prev.CanSign(d) != diff.next.CanSign(cur) || d.Pool != cur.Pool {
 		return true
 	}
 	sameKey := func(a, b keys.Slot) bool { return a.Key.Payload == b.Key.Payload }

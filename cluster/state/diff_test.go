@@ -15,7 +15,7 @@ import (
 )
 
 // describeRecordsAndSigning describes a domain as seen from outside: its records, and which domain
-// signs its mail. It is an oracle that is independent of [State.DomainsAffectedBy].
+// signs its mail. It is an oracle that is independent of [State.MaxDomainsAffectedBy].
 func describeRecordsAndSigning(st State, d *Domain) string {
 	var b strings.Builder
 	for _, set := range st.ServedRRsets(d) {
@@ -30,32 +30,26 @@ func describeRecordsAndSigning(st State, d *Domain) string {
 	return b.String()
 }
 
-// DomainsAffectedBy must report every domain whose DNS answers or signing change, whichever command
+// MaxDomainsAffectedBy must count every domain whose DNS answers or signing change, whichever command
 // is the cause. New commands are covered without being registered anywhere.
 func TestAffectedDomainsMissesNoChange(t *testing.T) {
 	changes := map[string]int{}
-	falsePositives := map[string]int{}
 	property := func(t *rapid.T) {
 		r := newRandomLogRun(t)
 		for range batchesPerRun {
 			st, e := r.replicas[0], r.generator.entry(r.replicas[0])
 			next, _, _ := st.Apply(st.Index()+1, []Entry{e})
-			affected := st.DomainsAffectedBy(next)
-			kind := reflect.TypeOf(e.Command).Name()
+			var changed []string
 			for d := range st.Domains(ID{}) {
 				after, ok := next.Domain(d.ID)
-				differs := !ok || describeRecordsAndSigning(st, d) != describeRecordsAndSigning(next, after)
-				_, reported := affected[d.ID]
-				if differs {
-					changes[kind]++
+				if !ok || describeRecordsAndSigning(st, d) != describeRecordsAndSigning(next, after) {
+					changed = append(changed, d.Name.Host())
+					changes[reflect.TypeOf(e.Command).Name()]++
 				}
-				if differs && !reported {
-					t.Fatalf("%+v changed %s, but DomainsAffectedBy omits it; before:\n%s\nafter:\n%s", e.Command,
-						d.Name.Host(), describeRecordsAndSigning(st, d), describeRecordsAndSigning(next, after))
-				}
-				if !differs && reported {
-					falsePositives[kind]++
-				}
+			}
+			if got := st.MaxDomainsAffectedBy(next); got < len(changed) || got > st.DomainCount() {
+				t.Fatalf("%+v changed %q of %d domains, but MaxDomainsAffectedBy() = %d",
+					e.Command, changed, st.DomainCount(), got)
 			}
 			r.apply([]Entry{e})
 		}
@@ -72,11 +66,10 @@ func TestAffectedDomainsMissesNoChange(t *testing.T) {
 		list = append(list, fmt.Sprint(kind, " ", n))
 	}
 	sort.Strings(list)
-	t.Logf("changed domains by command: %s\nfalse positives: %v", strings.Join(list, ", "), falsePositives)
+	t.Logf("changed domains by command: %s", strings.Join(list, ", "))
 }
 
-// A change to a pool or a tenant affects all of its domains. Finding those of a pool should take at
-// most a second with 100,000 domains.
+// A change to a pool or a tenant affects all of its domains.
 func BenchmarkAffectedDomains(b *testing.B) {
 	pub := newStateWithDNSIndex(b, 100_000)
 	p, _ := pub.st.PlatformConfig().Pool("default")
@@ -92,7 +85,7 @@ func BenchmarkAffectedDomains(b *testing.B) {
 		}
 		b.Run(reflect.TypeOf(c).Name(), func(b *testing.B) {
 			for b.Loop() {
-				b.ReportMetric(float64(len(pub.st.DomainsAffectedBy(next))), "domains")
+				b.ReportMetric(float64(pub.st.MaxDomainsAffectedBy(next)), "domains")
 			}
 		})
 	}
@@ -117,9 +110,8 @@ func TestLongSPFChangeAffectsOnlyItsPool(t *testing.T) {
 
 	before := f.st
 	f.mustApply(platform.PutPool{ID: "long", Spec: longSPF("198.51.100")})
-	want := map[ID]string{testID(1): "acme"}
-	if got := before.DomainsAffectedBy(f.st); !reflect.DeepEqual(got, want) {
-		t.Errorf("DomainsAffectedBy() = %v, want %v", got, want)
+	if got := before.MaxDomainsAffectedBy(f.st); got != 1 {
+		t.Errorf("MaxDomainsAffectedBy() = %d, want 1", got)
 	}
 }
 
@@ -131,7 +123,7 @@ func TestDomainConnectKeyAffectsNoDomain(t *testing.T) {
 	settings := before.Settings()
 	settings.DomainConnect = platform.DomainConnect{Provider: "acme.example", PublicKey: "p=1"}
 	f.mustApply(SetSettings{Settings: settings})
-	if got := before.DomainsAffectedBy(f.st); len(got) > 0 {
-		t.Errorf("DomainsAffectedBy() = %v, want none", got)
+	if got := before.MaxDomainsAffectedBy(f.st); got != 0 {
+		t.Errorf("MaxDomainsAffectedBy() = %d, want 0", got)
 	}
 }

@@ -16,7 +16,7 @@
 //
 // Versions share most of their memory, so callers must not modify anything that they obtain from a
 // State. In return, reading needs no lock, and a dry run is an Apply whose result is discarded;
-// [State.DomainsAffectedBy] reports what it would have changed.
+// [State.MaxDomainsAffectedBy] reports how many domains it may have changed.
 //
 // # Domains and keys
 //

@@ -12,7 +12,7 @@ import (
 )
 
 // A single typo could affect all customers. A client that sends the threshold header is first told
-// how many domains a change affects, and the previous values.
+// how many domains a change may affect, and the previous values.
 func TestBulkChangesRequireConfirmation(t *testing.T) {
 	env := newTestEnv(t)
 	env.MustDo(http.StatusOK, "PATCH", "/v1/records/p-dns.test",
@@ -30,23 +30,22 @@ func TestBulkChangesRequireConfirmation(t *testing.T) {
 			fmt.Sprintf(`{"tenant":"acme","from":"c%d.customer.example","mode":"cname","pool":%q}`, i, pool))
 	}
 	env.MustDo(http.StatusOK, "PATCH", "/v1/nameservers/copy", `{"addresses":["203.0.113.53"]}`)
-	env.MustDo(http.StatusOK, "PATCH", "/v1/nameservers/other", `{"addresses":["203.0.113.54"]}`) // not in the NS records yet
 	env.MustApply(platform.RecordSecondaryStatus{Name: "copy", ListedInNS: new(true)})
 	const records = "/v1/records/p-dns.test"
 	for _, c := range []struct {
 		method, path, body string
-		domains            int // affected domains; 0 if no confirmation is needed
+		domains            int // the upper bound; 0 if no confirmation is needed
 		message            string
 	}{
 		{"PATCH", "/v1/pools/default", `{"spf":["ip4:10.0.0.1"]}`, 3, "spf: ip4:192.0.2.0/24 -> "},
 		{"PATCH", "/v1/pools/default", `{"dmarc_policy":"v=DMARC1; p=reject"}`, 3, "dmarc_policy: (none) -> "},
 		{"PATCH", records, servertest.RecordPatch("mx1/A", `{"ttl":300,"values":["192.0.2.26"]}`),
-			3, "mx1.p-dns.test A: 192.0.2.25 (TTL 300) -> 192.0.2.26 (TTL 300)"},
-		{"PATCH", records, servertest.RecordDeletion("mx1/A"), 3,
+			4, "mx1.p-dns.test A: 192.0.2.25 (TTL 300) -> 192.0.2.26 (TTL 300)"},
+		{"PATCH", records, servertest.RecordDeletion("mx1/A"), 4,
 			"warning: pool default: mx[0]: mx1.p-dns.test has no address"},
 		{"PATCH", records, servertest.RecordPatch("*.edge/A", `{"ttl":300,"values":["192.0.2.82"]}`),
-			1, "1 domain of 1 tenant:"},
-		{"PATCH", records, servertest.RecordDeletion("_spf/TXT"), 1, "192.0.2.1 ~all"},
+			4, "192.0.2.82"},
+		{"PATCH", records, servertest.RecordDeletion("_spf/TXT"), 4, "192.0.2.1 ~all"},
 		{"PATCH", "/v1/nameservers/ns1?force=true", `{"addresses":["192.0.2.99"]}`,
 			4, "addresses: 192.0.2.53, 2001:db8::53 -> 192.0.2.99"},
 		{"PATCH", "/v1/settings", `{"dmarc_report_host":"reports.p-dns.test"}`, 4, "dmarc_report_host: (none) -> "},
@@ -55,12 +54,14 @@ func TestBulkChangesRequireConfirmation(t *testing.T) {
 		{"DELETE", "/v1/nameservers/copy", "", 4, "in_ns_records: true -> false"},
 		{"PATCH", "/v1/nameservers/copy?reason=dead", `{"down":true}`, 4, "down: false -> "},
 		{"PATCH", "/v1/tenants/acme", `{"suspended":true}`, 4, "tenant acme updated; suspended: false -> true"},
-		{"POST", "/v1/rotations/emergency", `{"all":true,"reason":"leak"}`, 4, "4 domains of 1 tenant"},
+		{"POST", "/v1/rotations/emergency", `{"all":true,"reason":"leak"}`, 4, "4 domains:"},
 
-		{"PATCH", "/v1/nameservers/other", `{"addresses":["203.0.113.98"]}`, 0, ""},
 		{"PATCH", "/v1/nameservers/copy", `{"addresses":["203.0.113.53"],"notify_addresses":["203.0.113.97"]}`, 0, ""},
 		{"PATCH", "/v1/pools/both", `{"open":false}`, 0, ""},
-		{"PATCH", records, servertest.RecordPatch("www/A", `{"ttl":300,"values":["192.0.2.1"]}`), 0, ""},
+		{"PATCH", "/v1/pools/default", `{"algorithms":["rsa","ed25519"]}`, 0, ""},
+		{"PATCH", "/v1/pools/new", `{"spf":["ip4:198.51.100.0/24"]}`, 0, ""},
+		{"PATCH", "/v1/zones/p-dns.example", `{"contact":"dns@p-dns.test"}`, 0, ""},
+		{"POST", "/v1/domains", `{"tenant":"acme","from":"new.customer.example","mode":"cname"}`, 0, ""},
 		{"POST", "/v1/tenants", `{"id":"initech","name":"Initech"}`, 0, ""},
 	} {
 		desc := c.method + " " + c.path + " " + c.body
@@ -73,7 +74,7 @@ func TestBulkChangesRequireConfirmation(t *testing.T) {
 		before := env.EncodedState()
 		resp := env.doWithHeader(api.ConfirmThresholdHeader, fmt.Sprint(c.domains), c.method, c.path, c.body)
 		if resp.Problem.Code != api.CodeConfirmationRequired ||
-			!strings.Contains(resp.Problem.Detail, fmt.Sprintf("affects %d domain", c.domains)) ||
+			!strings.Contains(resp.Problem.Detail, fmt.Sprintf("affects up to %d domain", c.domains)) ||
 			!strings.Contains(resp.Problem.Detail, c.message) {
 			t.Errorf("%s = %d %s, want a confirmation request for %d domains that contains %q",
 				desc, resp.Code, resp.Body, c.domains, c.message)
@@ -82,7 +83,7 @@ func TestBulkChangesRequireConfirmation(t *testing.T) {
 			t.Errorf("%s was rejected, but changed the state", desc)
 		}
 	}
-	resp := env.doWithHeader(api.ConfirmThresholdHeader, "5", "PATCH", records, servertest.RecordDeletion("mx1/A"))
+	resp := env.doWithHeader(api.ConfirmThresholdHeader, "6", "PATCH", records, servertest.RecordDeletion("mx1/A"))
 	if resp.Code != http.StatusOK {
 		t.Errorf("deletion below the threshold = %d, want 200", resp.Code)
 	}

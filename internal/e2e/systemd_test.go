@@ -150,7 +150,7 @@ func (env *freshHostEnv) checkUpgrade(nodes ...string) {
 	env.runProgram("sh", "-ec", `cd $0; dpkg-deb --raw-extract dist/authd-dns_*_amd64.deb newer
 sed -i "s/^Version: .*/Version: 0.0.0+2.g0/" newer/DEBIAN/control
 dpkg-deb --build -Znone newer authd-dns.deb`, env.dir)
-	env.runOnMachine("authd record set '*.load.p.acme.example' TXT up --wait")
+	env.runOnMachine("authd record set '*.load.p.acme.example' TXT up --wait --yes")
 	// A new resolver simulates the expiry of the second name server's old address.
 	env.resolver.SignalAndWait(syscall.SIGKILL)
 	env.startResolver()

@@ -196,6 +196,21 @@ func (p *Pool) SamePlatformZoneRecords(other *Pool) bool {
 	return p.numCNAMEDomains == 0 || other.numCNAMEDomains == 0 || p.answers.SameTargets(other.answers)
 }
 
+// MaxDomainsAffectedBy returns the number of the pool's domains that changing its settings to spec
+// may affect.
+func (p *Pool) MaxDomainsAffectedBy(spec PoolSpec) int {
+	sameAlgorithms := slices.Equal(spec.RotationPolicy.Algorithms, p.RotationPolicy.Algorithms)
+	spec.RotationPolicy.Algorithms = p.RotationPolicy.Algorithms
+	spec.Open = p.Open // affects only new domains
+	switch {
+	case !bytes.Equal(spec.marshal(), p.marshal()):
+		return p.numDomains
+	case !sameAlgorithms:
+		return p.numDomains - p.numCNAMEDomains // domains in CNAME mode keep their algorithms
+	}
+	return 0
+}
+
 // ETag returns the pool's ETag, which covers its PoolSpec.
 func (p *Pool) ETag() apply.ETag {
 	return apply.NewETag(apply.HashStrings(apply.SeedETag, string(p.marshal())))
@@ -366,25 +381,6 @@ func (cfg *Config) RemovePool(w Writer, c RemovePool) (changed bool, r *apply.Re
 	w.PoolChanged(p, nil)
 	w.Audit(api.ObjectPool, p.ID, p.fields(), nil)
 	return true, nil
-}
-
-// HasRecordPointingTo reports whether the pool's MX, SPF, tracking or reply records point to
-// target, which may be a wildcard.
-func (s *PoolSpec) HasRecordPointingTo(target zone.Name) bool {
-	matches := func(n zone.Name) bool { return n == target || target.FirstLabel() == "*" && n.In(target.Parent()) }
-	for _, mx := range s.MX {
-		if matches(mx.Host) {
-			return true
-		}
-	}
-	for _, term := range s.SPF {
-		if _, text, ok := strings.Cut(term, "include:"); ok {
-			if n, err := zone.ParseHost(text); err == nil && matches(n) {
-				return true
-			}
-		}
-	}
-	return s.TrackingCNAME != "" && matches(s.TrackingCNAME) || s.ReplyHost != "" && matches(s.ReplyHost)
 }
 
 // checkSPF validates SPF mechanisms and returns them in canonical form. It allows ip4, ip6 and

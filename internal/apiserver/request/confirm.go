@@ -12,10 +12,11 @@ import (
 
 // Many kinds of change can affect a large number of domains, so a client can ask for confirmation
 // with [api.ConfirmThresholdHeader]. authd then applies the change to a copy of the state, and
-// counts the domains whose mail or DNS answers differ; see [state.State.DomainsAffectedBy].
+// estimates its reach with [state.State.MaxDomainsAffectedBy].
 
 // confirmThresholdDoc is the OpenAPI description of [api.ConfirmThresholdHeader].
-const confirmThresholdDoc = "Reject the change if it affects at least this many domains. The response is " +
+const confirmThresholdDoc = "Reject the change if it may affect at least this many domains. A changed platform " +
+	"zone counts as all domains, and a changed pool as all of its own. The response is " +
 	"then 409 with the code `confirmation_required`, and " +
 	"describes the change's effects. If it has an ETag, send that in If-Match to confirm only the version " +
 	"that it describes. Without this header, every change is applied immediately. With it, the response header " +
@@ -41,8 +42,8 @@ func parseConfirmThreshold(h http.Header) (*int, *Error) {
 	return new(int(n)), nil
 }
 
-// requireConfirmation returns an error that describes the change if commands affect at least as
-// many domains as the caller's threshold. Otherwise it returns warnings about anything that the
+// requireConfirmation returns an error that describes the change if commands may affect at least
+// as many domains as the caller's threshold. Otherwise it returns warnings about anything that the
 // change breaks.
 func (wr *Writer) requireConfirmation(req *Request, commands []state.Command) (warnings []string, _ *Error) {
 	if req.confirmThreshold == nil || req.Caller.SetupLink != nil || req.isPartlyCommitted {
@@ -50,13 +51,9 @@ func (wr *Writer) requireConfirmation(req *Request, commands []state.Command) (w
 	}
 	st := wr.Replica.State()
 	after := stateAfter(st, req.Caller.Actor(""), commands)
-	affected := st.DomainsAffectedBy(after)
-	tenants := map[string]bool{}
-	for _, tenant := range affected {
-		tenants[tenant] = true
-	}
+	affected := st.MaxDomainsAffectedBy(after)
 	warnings = wr.DescribeBreakage(st, after, commands)
-	if len(affected) == 0 || len(affected) < *req.confirmThreshold {
+	if affected == 0 || affected < *req.confirmThreshold {
 		return warnings, nil
 	}
 	var lines []string
@@ -71,8 +68,7 @@ func (wr *Writer) requireConfirmation(req *Request, commands []state.Command) (w
 		lines = append(lines, "warning: "+text)
 	}
 	p := Errorf(http.StatusConflict, api.CodeConfirmationRequired, api.ConfirmThresholdHeader,
-		"this change affects %s of %s:\n  %s",
-		english.Count(len(affected), "domain"), english.Count(len(tenants), "tenant"), strings.Join(lines, "\n  "))
+		"this change affects up to %s:\n  %s", english.Count(affected, "domain"), strings.Join(lines, "\n  "))
 	if req.supportsPreconditions && len(commands) == 1 {
 		if etag := req.State.ETag(commands[0]); etag != 0 {
 			p.WithHeader("ETag", FormatETag(etag))
