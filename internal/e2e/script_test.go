@@ -31,16 +31,15 @@ import (
 )
 
 // The scripts in testdata/scripts run the real binary. They share one cluster that authd dev runs,
-// so each uses its own tenants and domains. Besides testscript's commands and the files
-// add-domain.sh and has-key.sh, they can use:
+// so each uses its own tenants and domains. A script acts once, waits for a named state if the
+// effect comes later, and then asserts. Besides testscript's commands, it can use:
 //
 //	exits CODE PROGRAM ARGS…     run a program that must exit with that code
-//	eventually PROGRAM ARGS…     retry a program until it succeeds
+//	await STATE ARGS…            wait for one of the states that states.sh defines
 //	capture NAME PATTERN         set $NAME to the pattern's group in the last output
 //	ports N                      set $DNS_i, $API_i and $LINK_i to free ports for N nodes
 //	mode WANT FILE               check a file's permissions, given in octal
 //	rsakey FILE [BITS]           write a new RSA private key
-//	awaitline FILE LINE          wait until a file contains a line
 //	signal NAME FILE             send a signal to the process named in a PID file
 //	receiver FILE                start a webhook receiver at $HOOK that logs events to a file
 
@@ -50,8 +49,7 @@ const (
 	scriptPollInterval = 20 * time.Millisecond
 	numDevNodes        = 3
 
-	// maxScriptPollInterval limits the backoff of "eventually", which starts a process for each
-	// attempt.
+	// maxScriptPollInterval limits the backoff of "await", which starts processes for each attempt.
 	maxScriptPollInterval = 500 * time.Millisecond
 )
 
@@ -98,6 +96,10 @@ func runScripts(t *testing.T, files []string) {
 	if err != nil {
 		t.Fatal(err)
 	}
+	states, err := os.ReadFile("../../testdata/scripts/states.sh")
+	if err != nil {
+		t.Fatal(err)
+	}
 	testscript.Run(t, testscript.Params{
 		Files: files,
 		Setup: func(e *testscript.Env) error {
@@ -110,27 +112,17 @@ func runScripts(t *testing.T, files []string) {
 				e.Setenv(fmt.Sprintf("DNS%d", i+1), strconv.Itoa(dnsPort+i))
 				e.Setenv(fmt.Sprintf("API%d", i+1), fmt.Sprintf("http://127.0.0.1:%d", apiPort+i))
 			}
-			for _, name := range []string{"add-domain.sh", "has-key.sh"} {
-				script, err := os.ReadFile(filepath.Join("../../testdata/scripts", name))
-				if err != nil {
-					return err
-				}
-				if err := os.WriteFile(filepath.Join(e.WorkDir, name), script, 0o600); err != nil {
-					return err
-				}
-			}
-			return nil
+			return os.WriteFile(filepath.Join(e.WorkDir, "states.sh"), states, 0o600)
 		},
 		Cmds: map[string]func(*testscript.TestScript, bool, []string){
-			"exits":      scriptCmdExitCode,
-			"eventually": scriptCmdEventually,
-			"capture":    scriptCmdCapture,
-			"ports":      testPorts.scriptCmdAllocatePorts,
-			"mode":       scriptCmdFileMode,
-			"rsakey":     scriptCmdWriteRSAKey,
-			"awaitline":  scriptCmdAwaitLine,
-			"signal":     scriptCmdSignal,
-			"receiver":   scriptCmdWebhookReceiver,
+			"exits":    scriptCmdExitCode,
+			"await":    scriptCmdAwait,
+			"capture":  scriptCmdCapture,
+			"ports":    testPorts.scriptCmdAllocatePorts,
+			"mode":     scriptCmdFileMode,
+			"rsakey":   scriptCmdWriteRSAKey,
+			"signal":   scriptCmdSignal,
+			"receiver": scriptCmdWebhookReceiver,
 		},
 	})
 }
@@ -281,14 +273,14 @@ func scriptCmdExitCode(ts *testscript.TestScript, neg bool, args []string) {
 	}
 }
 
-func scriptCmdEventually(ts *testscript.TestScript, neg bool, args []string) {
-	if len(args) < 1 {
-		ts.Fatalf("usage: eventually PROGRAM ARGS…")
+func scriptCmdAwait(ts *testscript.TestScript, neg bool, args []string) {
+	if neg || len(args) < 1 || !strings.Contains(ts.ReadFile("states.sh"), "\n"+args[0]+"() ") {
+		ts.Fatalf("usage: await STATE ARGS…, with a state from states.sh")
 	}
 	deadline := time.Now().Add(scriptTimeout)
 	for delay := scriptPollInterval; ; delay = min(2*delay, maxScriptPollInterval) {
-		err := ts.Exec(args[0], args[1:]...)
-		if (err == nil) != neg {
+		err := ts.Exec("sh", append([]string{"states.sh"}, args...)...)
+		if err == nil {
 			return
 		}
 		if time.Now().After(deadline) {
@@ -350,23 +342,6 @@ func scriptCmdWriteRSAKey(ts *testscript.TestScript, neg bool, args []string) {
 	ts.Check(os.WriteFile(ts.MkAbs(args[0]), text, 0o600))
 }
 
-func scriptCmdAwaitLine(ts *testscript.TestScript, neg bool, args []string) {
-	if neg || len(args) != 2 {
-		ts.Fatalf("usage: awaitline FILE LINE")
-	}
-	var text []byte
-	for deadline := time.Now().Add(scriptTimeout); time.Now().Before(deadline); time.Sleep(scriptPollInterval) {
-		var err error
-		if text, err = os.ReadFile(ts.MkAbs(args[0])); err != nil {
-			continue
-		}
-		if strings.Contains("\n"+string(text), "\n"+args[1]+"\n") {
-			return
-		}
-	}
-	ts.Fatalf("%s has no line %q:\n%s", args[0], args[1], text)
-}
-
 func scriptCmdSignal(ts *testscript.TestScript, neg bool, args []string) {
 	if neg || len(args) != 2 {
 		ts.Fatalf("usage: signal NAME FILE")
@@ -409,7 +384,7 @@ func TestScriptsUseDistinctDomains(t *testing.T) {
 	if err != nil || len(files) == 0 {
 		t.Fatalf("found no scripts: %v", err)
 	}
-	addPattern := regexp.MustCompile(`(?:authd domain add|add-domain\.sh) (?:send\.)?([a-z0-9][a-z0-9.-]*)`)
+	addPattern := regexp.MustCompile(`authd domain add (?:send\.)?([a-z0-9][a-z0-9.-]*)`)
 	owner := map[string]string{}
 	for _, file := range files {
 		text, err := os.ReadFile(file)
