@@ -231,6 +231,22 @@ func TestEveryChangeIsAuditedWithoutSecrets(t *testing.T) {
 	})
 }
 
+// A deleted domain keeps its state and its problems when another tenant takes its zone, but no
+// longer signs for the names above it.
+func TestDisplacementOfDeletedDomainIsAudited(t *testing.T) {
+	f := newFixtureRequiringVerification(t)
+	former := f.addDelegatedDomain(1, "send.customer.test", "acme")
+	f.verifyDomain(former)
+	f.mustApply(DeleteDomain{ID: former})
+	next := f.addDelegatedDomain(2, "send.customer.test", "zeta")
+
+	c := auditChecker{st: f.st}
+	c.apply(t, Entry{At: f.now, Command: f.newDNSCheck(next)})
+	if d, _ := c.st.Domain(former); d.SigningScope() != d.Name {
+		t.Errorf("former owner: SigningScope() = %s, want %s", d.SigningScope(), d.Name)
+	}
+}
+
 func TestReadSnapshotRejectsForgedEvent(t *testing.T) {
 	f := newFixture(t)
 	f.entryTemplate.Reason = "the true reason"

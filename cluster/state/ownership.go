@@ -192,6 +192,9 @@ func (w *writer) unverifyDomain(old *Domain) {
 	}
 	d.health.Record(&check, env)
 	w.storeDomain(old, d)
+	if d.State == old.State && d.SigningScope() != old.SigningScope() {
+		w.emitDomainUpdated(old, d)
+	}
 }
 
 // A claim is a domain whose records have never been found in the customer's DNS. Anyone can claim
