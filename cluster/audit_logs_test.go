@@ -2,7 +2,6 @@ package cluster
 
 import (
 	"bytes"
-	"context"
 	"os"
 	"path/filepath"
 	"strings"
@@ -17,141 +16,140 @@ import (
 // The restore itself must trigger a write of the audit log, so the test makes no further change
 // after it.
 func TestAuditLogRecordsRestoreOnEveryNode(t *testing.T) {
-	c := newTestCluster(t, 3)
-	c.startAll()
-	snapshot := saveBackup(t, c.waitForLeader())
-	addTenants(t, c.waitForLeader(), "gone", 5)
-	waitLogged := func(text string) {
-		t.Helper()
-		for id := range c.nodes {
-			eventually(t, id+" to write "+text, func() bool {
-				lines, _ := os.ReadFile(filepath.Join(c.dataDir(id), auditlog.EventLogName, "audit-0001.jsonl"))
-				return bytes.Contains(lines, []byte(text))
-			})
+	runCluster(t, 3, func(t *testing.T, c *simCluster) {
+		c.startAll()
+		c.settle()
+		snapshot := saveBackup(t, c.leader())
+		addTenants(t, c.leader(), "gone", 5)
+		wantLogged := func(text string) {
+			t.Helper()
+			for id := range c.nodes {
+				lines, err := os.ReadFile(filepath.Join(c.dataDir(id), auditlog.EventLogName, "audit-0001.jsonl"))
+				must(t, err)
+				if !bytes.Contains(lines, []byte(text)) {
+					t.Errorf("audit log of %s lacks %s", id, text)
+				}
+			}
 		}
-	}
-	waitLogged("gone-04")
-	c.restoreOnLeader(snapshot)
-	waitLogged(`"gap":`)
+		c.settle()
+		wantLogged("gone-04")
+		mustRestore(t, c.leader(), snapshot)
+		c.settle()
+		wantLogged(`"gap":`)
+	})
 }
 
 // Every node writes every event to its audit log, even if it was killed in between.
 func TestAuditLogCompleteOnEveryNode(t *testing.T) {
-	c := newTestCluster(t, 3)
-	c.startAll()
-	c.waitForLeader()
-	add := func(id string) uint64 {
-		t.Helper()
-		ids := []string{"node-1", "node-2"}
-		return addTenant(t, c.nodes[ids[len(id)%2]], id)
-	}
-	add("t1")
-	c.kill("node-3")
-	c.waitForLeader()
-	last := add("t22")
-	c.start("node-3")
-	must(t, c.nodes["node-3"].WaitApplied(timeoutContext(t, testTimeout), last))
-	must(t, c.nodes["node-1"].WaitApplied(timeoutContext(t, testTimeout), last))
-	eventually(t, "all nodes to write their audit logs", func() bool {
-		for _, id := range []string{"node-1", "node-2", "node-3"} {
-			head, _ := c.nodes[id].State().AuditLog().Head()
-			if lastAuditSeq(t, c.dataDir(id)) < head || head < 2 {
-				return false
+	runCluster(t, 3, func(t *testing.T, c *simCluster) {
+		c.startAll()
+		c.settle()
+		add := func(id string) uint64 {
+			t.Helper()
+			ids := []string{"node-1", "node-2"}
+			return addTenant(t, c.nodes[ids[len(id)%2]], id)
+		}
+		add("t1")
+		c.kill("node-3")
+		c.settle()
+		add("t22")
+		c.start("node-3")
+		c.settle()
+		for id, n := range c.nodes {
+			head, _ := n.State().AuditLog().Head()
+			if got := lastAuditSeq(t, c.dataDir(id)); got < head || head < 2 {
+				t.Errorf("%s has written %d of %d events, want all and at least 2", id, got, head)
 			}
 		}
-		return true
 	})
 }
 
 // The response to a write is lost. A retry with the same idempotency key returns the original
 // result.
 func TestIdempotentRetryAppliesOnce(t *testing.T) {
-	c := newTestCluster(t, 3)
-	c.startAll()
-	c.waitForLeader()
-	n := c.nodes["node-1"]
-	addTenant(t, n, "acme")
-	actor := Actor{ID: "a1", Idempotency: state.NewIdempotency("a1", "key", []byte("suspend"))}
-	ctx, cancel := context.WithCancel(context.Background())
-	errc := make(chan error, 1)
-	go func() {
-		_, _, err := n.Propose(ctx, actor, accounts.PatchTenant{ID: "acme", Suspended: new(true)})
-		errc <- err
-	}()
-	var original state.Result
-	eventually(t, "the write to be committed", func() (ok bool) {
-		original, ok = n.State().CachedIdempotentResult(actor.Idempotency)
-		return ok
-	})
-	cancel()
-	<-errc
-	mustCommit(t, n, accounts.PatchTenant{ID: "acme", Suspended: new(false)})
-	// The result is the same through every node.
-	for _, id := range []string{"node-2", "node-3", "node-1"} {
-		results, _ := proposeWithRetry(t, c.nodes[id], actor, accounts.PatchTenant{ID: "acme", Suspended: new(true)})
-		if results[0].FirstAppliedIndex != original.FirstAppliedIndex || !results[0].Changed {
-			t.Errorf("retry through %s = %+v, want the result of index %d", id, results[0], original.FirstAppliedIndex)
+	runCluster(t, 3, func(t *testing.T, c *simCluster) {
+		c.startAll()
+		c.settle()
+		n := c.nodes["node-1"]
+		addTenant(t, n, "acme")
+		actor := Actor{ID: "a1", Idempotency: state.NewIdempotency("a1", "key", []byte("suspend"))}
+		_, _, err := n.Propose(t.Context(), actor, accounts.PatchTenant{ID: "acme", Suspended: new(true)})
+		must(t, err)
+		original, ok := n.State().CachedIdempotentResult(actor.Idempotency)
+		if !ok {
+			t.Fatal("the result of the write was not kept")
 		}
-	}
-	if tenant, _ := n.State().Accounts().Tenant("acme"); tenant.Suspended {
-		t.Error("the retry was applied a second time")
-	}
+		mustCommit(t, n, accounts.PatchTenant{ID: "acme", Suspended: new(false)})
+		// The result is the same through every node.
+		for _, id := range []string{"node-2", "node-3", "node-1"} {
+			results, _, err := c.nodes[id].Propose(t.Context(), actor,
+				accounts.PatchTenant{ID: "acme", Suspended: new(true)})
+			must(t, err)
+			if results[0].FirstAppliedIndex != original.FirstAppliedIndex || !results[0].Changed {
+				t.Errorf("retry through %s = %+v, want the result of index %d",
+					id, results[0], original.FirstAppliedIndex)
+			}
+		}
+		if tenant, _ := n.State().Accounts().Tenant("acme"); tenant.Suspended {
+			t.Error("the retry was applied a second time")
+		}
+	})
 }
 
 // If the first key access after an idle period were committed only after a minute, an attacker
 // could truncate the log before the cluster knew of the access.
 func TestFirstKeyAccessIsCommittedImmediately(t *testing.T) {
-	c := newTestCluster(t, 1)
-	if c.tuning.accessLogHeadInterval < 30*time.Second {
-		t.Fatalf("accessLogHeadInterval = %s, want at least 30s for the test to prove anything",
-			c.tuning.accessLogHeadInterval)
-	}
-	c.startAll()
-	n := c.waitForLeader()
-	must(t, n.KeyAccessLog.RecordKeyRead(auditlog.KeyRead{TokenID: "one", Fingerprint: "1"}))
-	eventually(t, "the head of the key access log to be committed", func() bool {
-		h, ok := n.State().Nodes().KeyAccessHead("node-1")
-		return ok && h.Seq == 1
+	runCluster(t, 1, func(t *testing.T, c *simCluster) {
+		if c.tuning.accessLogHeadInterval < 30*time.Second {
+			t.Fatalf("accessLogHeadInterval = %s, want at least 30s for the test to prove anything",
+				c.tuning.accessLogHeadInterval)
+		}
+		c.startAll()
+		n := c.settle()
+		must(t, n.KeyAccessLog.RecordKeyRead(auditlog.KeyRead{TokenID: "one", Fingerprint: "1"}))
+		c.settle()
+		if h, _ := n.State().Nodes().KeyAccessHead("node-1"); h.Seq != 1 {
+			t.Fatalf("committed head = %+v, want entry 1", h)
+		}
 	})
 }
 
 // The cluster learns the head of a node's key access log, even if the accesses happened without a
 // quorum.
 func TestKeyAccessLogHeadIsReplicated(t *testing.T) {
-	c := newTestCluster(t, 3)
-	c.tuning.accessLogHeadInterval = 200 * time.Millisecond
-	c.start("node-1")
-	n := c.nodes["node-1"]
-	for range 2 {
-		must(t, n.KeyAccessLog.RecordKeyRead(auditlog.KeyRead{TokenID: "one", Fingerprint: "1"}))
-	}
-	seq, hash, repeats := n.KeyAccessLog.Head()
-	if seq != 1 || repeats != 1 {
-		t.Fatalf("key access log has %d entries and %d repeats, want 1 and 1", seq, repeats)
-	}
-	c.start("node-2", "node-3")
-	c.waitForLeader()
-	eventually(t, "all nodes to know the head", func() bool {
-		for _, other := range c.nodes {
-			h, ok := other.State().Nodes().KeyAccessHead("node-1")
-			isLatest := ok && h.Seq == seq && h.LastEntryHash == hash
-			if !isLatest || h.RepeatedFetches != repeats {
-				return false
+	runCluster(t, 3, func(t *testing.T, c *simCluster) {
+		c.start("node-1")
+		n := c.nodes["node-1"]
+		for range 2 {
+			must(t, n.KeyAccessLog.RecordKeyRead(auditlog.KeyRead{TokenID: "one", Fingerprint: "1"}))
+		}
+		seq, hash, repeats := n.KeyAccessLog.Head()
+		if seq != 1 || repeats != 1 {
+			t.Fatalf("key access log has %d entries and %d repeats, want 1 and 1", seq, repeats)
+		}
+		c.start("node-2", "node-3")
+		time.Sleep(c.tuning.accessLogHeadInterval)
+		c.settle()
+		for id, other := range c.nodes {
+			h, _ := other.State().Nodes().KeyAccessHead("node-1")
+			if h.Seq != seq || h.LastEntryHash != hash || h.RepeatedFetches != repeats {
+				t.Errorf("%s knows the head %+v, want entry %d with %d repeats", id, h, seq, repeats)
 			}
 		}
-		return true
-	})
-	c.stop("node-1")
-	must(t, os.RemoveAll(filepath.Join(c.dataDir("node-1"), auditlog.KeyAccessLogName)))
-	c.start("node-1")
-	n = c.nodes["node-1"]
-	eventually(t, "the deleted log to be reported", func() bool {
-		return strings.Contains(issueMessages(n), "the cluster recorded entry 1 with")
-	})
-	must(t, n.KeyAccessLog.RecordKeyRead(auditlog.KeyRead{TokenID: "one", Fingerprint: "1"}))
-	eventually(t, "the key access log to continue", func() bool {
-		h, _ := c.nodes["node-2"].State().Nodes().KeyAccessHead("node-1")
-		return h.Seq == 2
+		c.stop("node-1")
+		must(t, os.RemoveAll(filepath.Join(c.dataDir("node-1"), auditlog.KeyAccessLogName)))
+		c.start("node-1")
+		n = c.nodes["node-1"]
+		c.settle()
+		if issues := issueMessages(n); !strings.Contains(issues, "the cluster recorded entry 1 with") {
+			t.Fatalf("issues = %q, want the deleted log", issues)
+		}
+		must(t, n.KeyAccessLog.RecordKeyRead(auditlog.KeyRead{TokenID: "one", Fingerprint: "1"}))
+		time.Sleep(c.tuning.accessLogHeadInterval)
+		c.settle()
+		if h, _ := c.nodes["node-2"].State().Nodes().KeyAccessHead("node-1"); h.Seq != 2 {
+			t.Fatalf("committed head = %+v, want entry 2", h)
+		}
 	})
 }
 

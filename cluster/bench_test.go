@@ -15,11 +15,9 @@ import (
 //
 //	go test ./cluster -run '^$' -bench Visible -benchtime 300x
 func BenchmarkVisibleOnAllThree(b *testing.B) {
-	c := newTestCluster(b, 3)
-	c.tuning = defaultTuning()
-	c.tuning.leaderWaitTimeout = 20 * time.Second
+	c := newRealTimeCluster(b, 3)
 	c.startAll()
-	leader := c.waitForLeader()
+	leader := c.waitLeader()
 	addTenant(b, leader, "first")
 	var latencies []time.Duration
 	for i := 0; b.Loop(); i++ {
@@ -30,7 +28,9 @@ func BenchmarkVisibleOnAllThree(b *testing.B) {
 		_, index, err := leader.Propose(b.Context(), Actor{ID: "test"},
 			accounts.AddTenant{ID: fmt.Sprintf("t%d", i), Name: "x"})
 		must(b, err)
-		c.waitAllApplied(index)
+		for _, n := range c.nodes {
+			must(b, n.WaitApplied(b.Context(), index))
+		}
 		latencies = append(latencies, time.Since(start))
 	}
 	b.StopTimer()
@@ -64,11 +64,9 @@ func processCPUTime() time.Duration {
 func BenchmarkGroupCommit(b *testing.B) {
 	for _, writers := range []int{1, 8, 64} {
 		b.Run(fmt.Sprintf("writers-%d", writers), func(b *testing.B) {
-			c := newTestCluster(b, 3)
-			c.tuning = defaultTuning()
-			c.tuning.leaderWaitTimeout = 20 * time.Second
+			c := newRealTimeCluster(b, 3)
 			c.startAll()
-			leader := c.waitForLeader()
+			leader := c.waitLeader()
 			addTenant(b, leader, "first")
 			work := make(chan int)
 			done := make(chan struct{})

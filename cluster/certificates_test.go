@@ -73,15 +73,18 @@ func TestCertificateRenewal(t *testing.T) {
 }
 
 func TestFailedRenewalIsReported(t *testing.T) {
-	n := newTestCluster(t, 1).openNode("node-1")
-	c := n.Certificates
-	old := c.Current()
-	must(t, os.Remove(n.config.CAFile))
-	c.now = func() time.Time { return time.Now().Add(61 * day) }
-	c.refresh()
-	if issue := issuesOfKind(n, "credential_expiring"); !strings.Contains(issue, "valid until") || c.Current() != old {
-		t.Errorf("issue after a failed renewal = %q, want the expiry of the old certificate", issue)
-	}
+	runCluster(t, 1, func(t *testing.T, sim *simCluster) {
+		n := sim.openNode("node-1")
+		c := n.Certificates
+		old := c.Current()
+		must(t, os.Remove(n.config.CAFile))
+		c.now = func() time.Time { return time.Now().Add(61 * day) }
+		c.refresh()
+		issue := issuesOfKind(n, "credential_expiring")
+		if !strings.Contains(issue, "valid until") || c.Current() != old {
+			t.Errorf("issue after a failed renewal = %q, want the expiry of the old certificate", issue)
+		}
+	})
 }
 
 // A CA certificate with a damaged name still parses, but verifies no node's certificate.
@@ -99,12 +102,13 @@ func TestDamagedCAFileIsReported(t *testing.T) {
 
 // Without a certificate, a node cannot get the cluster's data.
 func TestEmptyNodeDoesNotStartWithoutKEK(t *testing.T) {
-	c := newTestCluster(t, 3)
-	c.initialMembers = nil
-	c.editConfig = func(config *Config) { config.KEKs = keys.EmptyKEKStore() }
-	if err := c.openNode("node-1").Start(); !strings.Contains(errorText(err), "KEK is wrong or missing") {
-		t.Errorf("Start() = %v, want an error about the KEK", err)
-	}
+	runCluster(t, 3, func(t *testing.T, c *simCluster) {
+		c.initialMembers = nil
+		c.editConfig = func(config *Config) { config.KEKs = keys.EmptyKEKStore() }
+		if err := c.openNode("node-1").Start(); !strings.Contains(errorText(err), "KEK is wrong or missing") {
+			t.Errorf("Start() = %v, want an error about the KEK", err)
+		}
+	})
 }
 
 // These lines of a KEK file hold the KEK of test clusters, and a second version.
@@ -142,25 +146,27 @@ func TestNodeWithoutKEKWaitsForIt(t *testing.T) {
 
 // The start of the log has the CA only under the retired version.
 func TestNodeJoinsAfterKEKRotation(t *testing.T) {
-	c := newTestCluster(t, 3)
-	path := filepath.Join(t.TempDir(), "kek")
-	must(t, os.WriteFile(path, []byte(firstKEKLine), 0o600))
-	c.keks = keys.DeferredKEKFile(path)
-	c.startAll()
-	c.installCA()
-	must(t, os.WriteFile(path, []byte(firstKEKLine+secondKEKLine), 0o600))
-	mustCommit(t, c.waitForLeader(), state.SetKEK{Version: 2})
-	eventually(t, "all members to store the resealed CA", func() bool {
-		for _, s := range c.waitForLeader().Members.Status(t.Context()) {
+	runCluster(t, 3, func(t *testing.T, c *simCluster) {
+		path := filepath.Join(t.TempDir(), "kek")
+		must(t, os.WriteFile(path, []byte(firstKEKLine), 0o600))
+		c.keks = keys.DeferredKEKFile(path)
+		c.enableLeaderJobs()
+		c.startAll()
+		c.settle()
+		c.installCA()
+		must(t, os.WriteFile(path, []byte(firstKEKLine+secondKEKLine), 0o600))
+		mustCommit(t, c.leader(), state.SetKEK{Version: 2})
+		time.Sleep(c.tuning.certificateCheckInterval)
+		for _, s := range c.settle().Members.Status(t.Context()) {
 			if s.CAKEKVersion != 2 {
-				return false
+				t.Fatalf("%s stores the CA under KEK version %d, want 2", s.ID, s.CAKEKVersion)
 			}
 		}
-		return true
+		must(t, os.WriteFile(path, []byte(secondKEKLine), 0o600))
+		c.join(t, "node-4", true)
+		addTenant(t, c.leader(), "acme")
+		c.settle()
 	})
-	must(t, os.WriteFile(path, []byte(secondKEKLine), 0o600))
-	c.join(t, "node-4", true)
-	c.waitAllApplied(addTenant(t, c.waitForLeader(), "acme"))
 }
 
 func TestSoleVoterWithoutKEKAcceptsNoWrites(t *testing.T) {

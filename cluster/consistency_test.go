@@ -13,7 +13,6 @@ import (
 	"authd/cluster/state"
 	"authd/cluster/state/accounts"
 	"authd/cluster/state/apply"
-	"authd/cluster/state/nodes"
 )
 
 // corruptState changes a node's state without a log entry, as faulty memory or a bug would. No
@@ -31,21 +30,6 @@ func corruptStateWithTenant(t testing.TB, n *Node, tenant string) {
 	n.fsm.currentState.Store(&bad)
 }
 
-// waitInitialWritesApplied waits until the leader has created its initial secrets and all nodes
-// have applied the same entries.
-func (c *testCluster) waitInitialWritesApplied(n *Node) {
-	c.t.Helper()
-	eventually(c.t, "the leader's first secrets", func() bool { return hasInitialSecrets(n) })
-	c.waitAllApplied(addTenant(c.t, n, "quiet"))
-}
-
-// hasInitialSecrets reports whether the leader has created the root secret and the DNS cookie
-// secrets.
-func hasInitialSecrets(n *Node) bool {
-	_, root := n.State().Nodes().Secret(nodes.RootSecretName)
-	return root && n.State().Nodes().CookieSecrets().RotatedAt != 0
-}
-
 // checkConsistency makes all nodes compare their states now, and waits for a conclusive report.
 func (n *Node) checkConsistency(ctx context.Context) (consistencyReport, error) {
 	_, index, err := n.Propose(ctx, Actor{ID: "consistency-check"}, state.CheckConsistency{})
@@ -61,69 +45,70 @@ func (n *Node) checkConsistency(ctx context.Context) (consistencyReport, error) 
 }
 
 // testDivergedNode corrupts one node of three, and checks that it is fenced and can be replaced.
-func testDivergedNode(t *testing.T, wantLeader bool, choose func(leader *Node, c *testCluster) *Node) {
-	c := newTestCluster(t, 3)
-	c.tuning.checksumTimeout = steadyTimeout
-	c.startAll()
-	leader := c.waitForLeader()
-	seedPlatform(t, leader)
-	addDomain(t, leader, "send.customer.test.")
-	waitForStandbys(t, leader)
-	c.waitInitialWritesApplied(leader)
-	bad := choose(leader, c)
-	corruptState(t, bad)
-	wasLeader := bad.isLeader()
-	if wasLeader != wantLeader {
-		t.Fatalf("corrupted node: isLeader() = %v, want %v", wasLeader, wantLeader)
-	}
-	go leader.checkConsistency(timeoutContext(t, testTimeout)) // a corrupted leader may get no result
-	eventually(t, "the diverged node to be fenced", func() bool { return bad.fence.err() != nil })
-	issues := issueMessages(bad)
-	if !strings.Contains(issues, "consistency check at index") || !strings.Contains(issues, "majority") {
-		t.Errorf("issues = %q, want a state check that differs from the majority", issues)
-	}
-	if wasLeader && bad.raft().State() == raft.Leader {
-		t.Error("diverged node is still the Raft leader, want a transfer before it is fenced")
-	}
-	if bad.State().DomainCount() != 1 {
-		t.Error("fenced node lost its domain, want it to keep serving")
-	}
-	id := bad.config.ID
-	delete(c.nodes, id)
-	next := c.waitForLeader()
-	index := addTenant(t, next, "after")
-	for _, n := range c.nodes {
-		if n.fence.err() != nil {
-			t.Errorf("%s agrees with the majority but was fenced: %v", n.config.ID, n.fence.err())
+func testDivergedNode(t *testing.T, wantLeader bool, choose func(leader *Node, c *simCluster) *Node) {
+	runCluster(t, 3, func(t *testing.T, c *simCluster) {
+		c.startAll()
+		leader := c.settle()
+		seedPlatform(t, leader)
+		addDomain(t, leader, "send.customer.test.")
+		c.settle()
+		bad := choose(leader, c)
+		corruptState(t, bad)
+		wasLeader := bad.isLeader()
+		if wasLeader != wantLeader {
+			t.Fatalf("corrupted node: isLeader() = %v, want %v", wasLeader, wantLeader)
 		}
-	}
-	must(t, bad.Close(timeoutContext(t, testTimeout)))
+		go leader.checkConsistency(timeoutContext(t, testTimeout)) // a corrupted leader may get no result
+		next := c.settle(bad)
+		if bad.fence.err() == nil {
+			t.Fatal("the diverged node is not fenced")
+		}
+		issues := issueMessages(bad)
+		if !strings.Contains(issues, "consistency check at index") || !strings.Contains(issues, "majority") {
+			t.Errorf("issues = %q, want a state check that differs from the majority", issues)
+		}
+		if wasLeader && bad.raft().State() == raft.Leader {
+			t.Error("diverged node is still the Raft leader, want a transfer before it is fenced")
+		}
+		if bad.State().DomainCount() != 1 {
+			t.Error("fenced node lost its domain, want it to keep serving")
+		}
+		id := bad.config.ID
+		index := addTenant(t, next, "after")
+		for _, n := range c.nodes {
+			if n != bad && n.fence.err() != nil {
+				t.Errorf("%s agrees with the majority but was fenced: %v", n.config.ID, n.fence.err())
+			}
+		}
+		must(t, bad.Close(timeoutContext(t, testTimeout)))
 
-	// A restart changes nothing.
-	c.start(id)
-	if n := c.nodes[id]; issuesOfKind(n, "node_diverged") == "" || n.State().DomainCount() != 1 {
-		t.Errorf("after a restart: issues %q and %d domains, want a diverged node that keeps its data",
-			issueMessages(n), n.State().DomainCount())
-	}
-	if _, err := next.ServingNodes.ConfirmApplied(timeoutContext(t, testTimeout), c.member(id), 1); err == nil {
-		t.Error("the diverged node confirmed an index, so keys would not wait for it")
-	}
-	c.stop(id)
-	c.installCA()
-	c.admit(t, Member{ID: "node-4", Address: c.member(id).Address, Voter: true})
-	replacement := c.startJoinedNode(t, "node-4")
-	must(t, replacement.WaitApplied(timeoutContext(t, testTimeout), index))
-	r, err := next.checkConsistency(timeoutContext(t, testTimeout))
-	must(t, err)
-	agreeing, _ := r.split()
-	if r.verdict != verdictAgreed || len(agreeing) != 3 || !slices.Contains(agreeing, "node-4") {
-		t.Errorf("checkConsistency() = %+v, want agreement of three nodes that include the replacement", r)
-	}
-	wantSameState(t, replacement, next)
+		// A restart changes nothing.
+		c.start(id)
+		if n := c.nodes[id]; issuesOfKind(n, "node_diverged") == "" || n.State().DomainCount() != 1 {
+			t.Errorf("after a restart: issues %q and %d domains, want a diverged node that keeps its data",
+				issueMessages(n), n.State().DomainCount())
+		}
+		if _, err := next.ServingNodes.ConfirmApplied(timeoutContext(t, testTimeout), c.member(id), 1); err == nil {
+			t.Error("the diverged node confirmed an index, so keys would not wait for it")
+		}
+		c.stop(id)
+		c.settle()
+		c.installCA()
+		c.admit(t, Member{ID: "node-4", Address: c.member(id).Address, Voter: true})
+		replacement := c.startJoinedNode(t, "node-4")
+		must(t, replacement.WaitApplied(timeoutContext(t, testTimeout), index))
+		r, err := next.checkConsistency(timeoutContext(t, testTimeout))
+		must(t, err)
+		agreeing, _ := r.split()
+		if r.verdict != verdictAgreed || len(agreeing) != 3 || !slices.Contains(agreeing, "node-4") {
+			t.Errorf("checkConsistency() = %+v, want agreement of three nodes that include the replacement", r)
+		}
+		wantSameState(t, replacement, next)
+	})
 }
 
 func TestDivergedFollowerFencesItself(t *testing.T) {
-	testDivergedNode(t, false, func(leader *Node, c *testCluster) *Node {
+	testDivergedNode(t, false, func(leader *Node, c *simCluster) *Node {
 		for _, n := range c.nodes {
 			if n != leader {
 				return n
@@ -134,90 +119,90 @@ func TestDivergedFollowerFencesItself(t *testing.T) {
 }
 
 func TestDivergedLeaderStepsDownAndFences(t *testing.T) {
-	testDivergedNode(t, true, func(leader *Node, _ *testCluster) *Node { return leader })
+	testDivergedNode(t, true, func(leader *Node, _ *simCluster) *Node { return leader })
 }
 
 // With one of three nodes down, two different checksums have no majority. No node is fenced and
 // writes stop until the third node returns.
 func TestSplitVerdictStopsWritesWithoutFencing(t *testing.T) {
-	c := newTestCluster(t, 3)
-	c.tuning.checksumTimeout = steadyTimeout
-	c.startAll()
-	leader := c.waitForLeader()
-	seedPlatform(t, leader)
-	c.waitInitialWritesApplied(leader)
-	var bad *Node
-	var down string
-	for id, n := range c.nodes {
-		switch {
-		case n == leader:
-		case bad == nil:
-			bad = n
-		default:
-			down = id
+	runCluster(t, 3, func(t *testing.T, c *simCluster) {
+		c.startAll()
+		leader := c.settle()
+		seedPlatform(t, leader)
+		c.settle()
+		var bad *Node
+		var down string
+		for id, n := range c.nodes {
+			switch {
+			case n == leader:
+			case bad == nil:
+				bad = n
+			default:
+				down = id
+			}
 		}
-	}
-	c.stop(down)
-	corruptState(t, bad)
-	r, err := leader.checkConsistency(timeoutContext(t, testTimeout))
-	must(t, err)
-	if r.verdict != verdictNoMajority {
-		t.Fatalf("checkConsistency() = %+v, want a split verdict", r)
-	}
-	for _, n := range []*Node{leader, bad} {
-		ctx, cancel := context.WithTimeout(context.Background(), 10*time.Second)
-		_, _, err := n.Propose(ctx, Actor{ID: "test"}, accounts.AddTenant{ID: "x", Name: "x"})
-		cancel()
-		if !errors.Is(err, ErrWritesStopped) || !strings.Contains(err.Error(), "no majority agrees") {
-			t.Errorf("Propose through %s = %v, want ErrWritesStopped because no majority agrees", n.config.ID, err)
+		c.stop(down)
+		corruptState(t, bad)
+		r, err := leader.checkConsistency(timeoutContext(t, testTimeout))
+		must(t, err)
+		if r.verdict != verdictNoMajority {
+			t.Fatalf("checkConsistency() = %+v, want a split verdict", r)
 		}
-		if !errors.Is(err, ErrNotCommitted) || errors.Is(err, ErrOutcomeUnknown) {
-			t.Errorf("Propose through %s = %v, want ErrNotCommitted as the only outcome", n.config.ID, err)
+		for _, n := range []*Node{leader, bad} {
+			ctx, cancel := context.WithTimeout(context.Background(), 10*time.Second)
+			_, _, err := n.Propose(ctx, Actor{ID: "test"}, accounts.AddTenant{ID: "x", Name: "x"})
+			cancel()
+			if !errors.Is(err, ErrWritesStopped) || !strings.Contains(err.Error(), "no majority agrees") {
+				t.Errorf("Propose through %s = %v, want ErrWritesStopped because no majority agrees", n.config.ID, err)
+			}
+			if !errors.Is(err, ErrNotCommitted) || errors.Is(err, ErrOutcomeUnknown) {
+				t.Errorf("Propose through %s = %v, want ErrNotCommitted as the only outcome", n.config.ID, err)
+			}
+			if n.fence.err() != nil {
+				t.Errorf("%s was fenced: %v", n.config.ID, n.fence.err())
+			}
 		}
-		if n.fence.err() != nil {
-			t.Errorf("%s was fenced: %v", n.config.ID, n.fence.err())
+		if issues := issueMessages(leader); !strings.Contains(issues, "Start any nodes that are down") {
+			t.Errorf("issues = %q, want the remedy to Start any nodes that are down", issues)
 		}
-	}
-	if issues := issueMessages(leader); !strings.Contains(issues, "Start any nodes that are down") {
-		t.Errorf("issues = %q, want the remedy to Start any nodes that are down", issues)
-	}
-	c.start(down) // the leader repeats the check on its own
-	eventually(t, "the diverged node to be fenced", func() bool { return bad.fence.err() != nil })
-	c.stop(bad.config.ID)
-	eventually(t, "writes to resume", func() bool { return leader.checkWritable() == nil })
-	c.waitAppliedOn(addTenant(t, c.waitForLeader(), "after"), leader.config.ID, down)
-	if leader.fence.err() != nil || c.nodes[down].fence.err() != nil {
-		t.Error("a node in the majority was fenced")
-	}
+		c.start(down) // the leader repeats the check on its own
+		time.Sleep(2 * c.tuning.consistencyRetryInterval)
+		c.settle(bad)
+		if bad.fence.err() == nil {
+			t.Fatal("the diverged node is not fenced")
+		}
+		c.stop(bad.config.ID)
+		c.settle()
+		addTenant(t, c.leader(), "after")
+		c.settle()
+		if leader.fence.err() != nil || c.nodes[down].fence.err() != nil {
+			t.Error("a node in the majority was fenced")
+		}
+	})
 }
 
 // An inconclusive check leaves the effect of the previous verdict in place.
 func TestWritesStopUntilMajorityChecksumsAgree(t *testing.T) {
-	n := newTestCluster(t, 1).openNode("node-1")
-	for _, s := range []struct {
-		verdict     consistencyVerdict
-		wantStopped bool
-	}{
-		{verdictTooFewResponses, false},
-		{verdictNoMajority, true},
-		{verdictTooFewResponses, true},
-		{verdictMinorityDiverged, false},
-		{verdictNoMajority, true},
-		{verdictAgreed, false},
-	} {
-		n.consistencyChecker.handleReport(consistencyReport{verdict: s.verdict})
-		if (n.checkWritable() != nil) != s.wantStopped {
-			t.Errorf("after verdict %s: checkWritable() = %v, want stopped = %t",
-				s.verdict, n.checkWritable(), s.wantStopped)
+	runCluster(t, 1, func(t *testing.T, c *simCluster) {
+		n := c.openNode("node-1")
+		for _, s := range []struct {
+			verdict     consistencyVerdict
+			wantStopped bool
+		}{
+			{verdictTooFewResponses, false},
+			{verdictNoMajority, true},
+			{verdictTooFewResponses, true},
+			{verdictMinorityDiverged, false},
+			{verdictNoMajority, true},
+			{verdictAgreed, false},
+		} {
+			n.consistencyChecker.handleReport(consistencyReport{verdict: s.verdict})
+			if (n.checkWritable() != nil) != s.wantStopped {
+				t.Errorf("after verdict %s: checkWritable() = %v, want stopped = %t",
+					s.verdict, n.checkWritable(), s.wantStopped)
+			}
 		}
-	}
-}
-
-func (c *testCluster) waitAppliedOn(index uint64, ids ...string) {
-	c.t.Helper()
-	for _, id := range ids {
-		must(c.t, c.nodes[id].WaitApplied(timeoutContext(c.t, testTimeout), index))
-	}
+	})
 }
 
 func TestCompareChecksums(t *testing.T) {
@@ -265,12 +250,14 @@ func TestCompareChecksums(t *testing.T) {
 }
 
 func TestDroppedChecksumIsNotAwaited(t *testing.T) {
-	c := newTestCluster(t, 1).openNode("node-1").consistencyChecker
-	c.checksums = []indexedChecksum{{index: 9}}
-	ctx := timeoutContext(t, testTimeout)
-	if _, err := c.handleChecksum(ctx, checksumRequest{Index: 5}); err == nil || ctx.Err() != nil {
-		t.Errorf("handleChecksum(5) = %v, want an error before the timeout", err)
-	}
+	runCluster(t, 1, func(t *testing.T, c *simCluster) {
+		checker := c.openNode("node-1").consistencyChecker
+		checker.checksums = []indexedChecksum{{index: 9}}
+		ctx := timeoutContext(t, testTimeout)
+		if _, err := checker.handleChecksum(ctx, checksumRequest{Index: 5}); err == nil || ctx.Err() != nil {
+			t.Errorf("handleChecksum(5) = %v, want an error before the timeout", err)
+		}
+	})
 }
 
 // A member that does not respond delays each comparison. Meanwhile, the others must report their

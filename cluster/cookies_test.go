@@ -1,7 +1,6 @@
 package cluster
 
 import (
-	"sync/atomic"
 	"testing"
 	"time"
 
@@ -10,30 +9,32 @@ import (
 )
 
 func TestLeaderRotatesDNSCookieSecrets(t *testing.T) {
-	c := newTestCluster(t, 3)
-	var clock atomic.Int64
-	clock.Store(time.Now().Unix())
-	c.editConfig = func(config *Config) { config.Now = func() time.Time { return time.Unix(clock.Load(), 0) } }
-	c.startAll()
-	waitSecrets := func(ok func(nodes.CookieSecrets) bool) (s nodes.CookieSecrets) {
-		eventually(t, "all nodes to have the same cookie secrets", func() bool {
-			s = c.waitForLeader().State().Nodes().CookieSecrets()
-			for _, n := range c.nodes {
+	runCluster(t, 3, func(t *testing.T, c *simCluster) {
+		c.editConfig = func(config *Config) { config.TrustWallClock = true }
+		c.enableLeaderJobs()
+		// settleSecrets returns the secrets of all nodes, which must have been rotated since start.
+		settleSecrets := func(start time.Time) nodes.CookieSecrets {
+			t.Helper()
+			leader := c.settle()
+			s := leader.State().Nodes().CookieSecrets()
+			if now := leader.Now(); s.RotatedAt < start.Unix() || s.RotatedAt > now.Unix() {
+				t.Errorf("RotatedAt = %d, want from %d to %d", s.RotatedAt, start.Unix(), now.Unix())
+			}
+			for id, n := range c.nodes {
 				if n.State().Nodes().CookieSecrets() != s {
-					return false
+					t.Errorf("%s has other secrets than the leader", id)
 				}
 			}
-			return ok(s)
-		})
-		return s
-	}
-	first := waitSecrets(func(s nodes.CookieSecrets) bool { return s.RotatedAt != 0 })
-	if first.RotatedAt != clock.Load() || first.Previous != (zone.CookieSecret{}) {
-		t.Errorf("first secrets = %+v, want no previous secret and rotation time %d", first, clock.Load())
-	}
-	clock.Add(24 * 3600)
-	second := waitSecrets(func(s nodes.CookieSecrets) bool { return s.RotatedAt != first.RotatedAt })
-	if second.Previous != first.Current || second.RotatedAt != clock.Load() {
-		t.Errorf("secrets after a day = %+v, want a rotation of %+v", second, first)
-	}
+			return s
+		}
+		c.startAll()
+		first := settleSecrets(time.Now())
+		if first.Previous != (zone.CookieSecret{}) {
+			t.Errorf("first secrets = %+v, want no previous secret", first)
+		}
+		c.setAllClocks(day)
+		if second := settleSecrets(time.Now().Add(day)); second.Previous != first.Current {
+			t.Errorf("secrets after a day = %+v, want a rotation of %+v", second, first)
+		}
+	})
 }

@@ -14,127 +14,137 @@ import (
 	raftboltdb "github.com/hashicorp/raft-boltdb/v2"
 	"go.etcd.io/bbolt"
 
-	"authd/cluster/disk"
 	"authd/cluster/state"
 )
 
 // bbolt does not detect a changed byte inside an entry. Without its own checksum, the node would
 // apply the damaged entry and diverge.
 func TestDamagedEntryIsNeverApplied(t *testing.T) {
-	c := newTestCluster(t, 3)
-	c.startAll()
-	addTenant(t, c.waitForLeader(), "first")
-	addTenant(t, c.waitForLeader(), "damaged-0")
-	index := addTenant(t, c.waitForLeader(), "last")
-	c.waitAllApplied(index)
-	id := c.follower().config.ID
-	c.stop(id)
-	path := filepath.Join(c.dataDir(id), "raft.db")
-	text, err := os.ReadFile(path)
-	must(t, err)
-	if !bytes.Contains(text, []byte("damaged-0")) {
-		t.Fatal("raft.db does not contain the entry to damage")
-	}
-	must(t, os.WriteFile(path, bytes.ReplaceAll(text, []byte("damaged-0"), []byte("damaged-1")), 0o600))
+	runCluster(t, 3, func(t *testing.T, c *simCluster) {
+		c.startAll()
+		c.settle()
+		addTenant(t, c.leader(), "first")
+		addTenant(t, c.leader(), "damaged-0")
+		index := addTenant(t, c.leader(), "last")
+		c.settle()
+		id := c.follower().config.ID
+		c.stop(id)
+		path := filepath.Join(c.dataDir(id), "raft.db")
+		text, err := os.ReadFile(path)
+		must(t, err)
+		if !bytes.Contains(text, []byte("damaged-0")) {
+			t.Fatal("raft.db does not contain the entry to damage")
+		}
+		must(t, os.WriteFile(path, bytes.ReplaceAll(text, []byte("damaged-0"), []byte("damaged-1")), 0o600))
 
-	n := c.openNode(id)
-	if hasTenant(n, "damaged-1") {
-		t.Fatal("node applied the damaged entry")
-	}
-	if n.MinServingIndex() < index {
-		t.Errorf("MinServingIndex() = %d, want at least %d", n.MinServingIndex(), index)
-	}
-	must(t, n.Start())
-	c.waitAllApplied(addTenant(t, c.waitForLeader(), "more"))
-	wantTenants(t, n, "damaged-0", "first", "last", "more")
+		n := c.openNode(id)
+		if hasTenant(n, "damaged-1") {
+			t.Fatal("node applied the damaged entry")
+		}
+		if n.MinServingIndex() < index {
+			t.Errorf("MinServingIndex() = %d, want at least %d", n.MinServingIndex(), index)
+		}
+		must(t, n.Start())
+		c.settle()
+		addTenant(t, c.leader(), "more")
+		c.settle()
+		wantTenants(t, n, "damaged-0", "first", "last", "more")
+	})
 }
 
 // Opening a recovery without committing it once deleted the whole log because of one damaged entry.
 // A later recovery then got back only the snapshot.
 func TestOpenRecoveryKeepsDamagedLog(t *testing.T) {
-	c := newTestCluster(t, 1)
-	c.startAll()
-	addTenant(t, c.waitForLeader(), "in-the-snapshot")
-	must(t, c.waitForLeader().takeSnapshot())
-	addTenant(t, c.waitForLeader(), "in-the-log")
-	damagedIndex := addTenant(t, c.waitForLeader(), "damaged")
-	last := addTenant(t, c.waitForLeader(), "last")
-	c.stop("node-1")
-	c.editLogEntry("node-1", damagedIndex, corruptEntryData)
-	for _, commit := range []bool{false, true} {
-		r, err := OpenRecovery("node-1", c.dataDir("node-1"), "", slog.New(slog.DiscardHandler))
-		must(t, err)
-		if r.LastIndex < last || len(r.SkippedEntries) != 1 || r.SkippedEntries[0].Index != damagedIndex {
-			t.Errorf("LastIndex = %d, SkippedEntries = %v, want at least %d, and entry %d",
-				r.LastIndex, r.SkippedEntries, last, damagedIndex)
+	runCluster(t, 1, func(t *testing.T, c *simCluster) {
+		c.startAll()
+		c.settle()
+		addTenant(t, c.leader(), "in-the-snapshot")
+		must(t, c.leader().takeSnapshot())
+		addTenant(t, c.leader(), "in-the-log")
+		damagedIndex := addTenant(t, c.leader(), "damaged")
+		last := addTenant(t, c.leader(), "last")
+		c.stop("node-1")
+		c.editLogEntry("node-1", damagedIndex, corruptEntryData)
+		for _, commit := range []bool{false, true} {
+			r, err := OpenRecovery("node-1", c.dataDir("node-1"), "", slog.New(slog.DiscardHandler))
+			must(t, err)
+			if r.LastIndex < last || len(r.SkippedEntries) != 1 || r.SkippedEntries[0].Index != damagedIndex {
+				t.Errorf("LastIndex = %d, SkippedEntries = %v, want at least %d, and entry %d",
+					r.LastIndex, r.SkippedEntries, last, damagedIndex)
+			}
+			if commit {
+				mustCommitRecovery(t, r, "the others are gone")
+			}
 		}
-		if commit {
-			mustCommitRecovery(t, r, "the others are gone")
-		}
-	}
-	c.start("node-1")
-	addTenant(t, c.waitForLeader(), "more")
-	wantTenants(t, c.waitForLeader(), "in-the-log", "in-the-snapshot", "last", "more")
+		c.start("node-1")
+		c.settle()
+		addTenant(t, c.leader(), "more")
+		wantTenants(t, c.leader(), "in-the-log", "in-the-snapshot", "last", "more")
+	})
 }
 
 // A forgotten jump would count toward the retirement of keys.
 func TestRecoveryKeepsDamagedTimeJumpUnmeasured(t *testing.T) {
-	c := newTestCluster(t, 1)
-	c.startAll()
-	n := c.waitForLeader()
-	addTenant(t, n, "before")
-	start := n.State().Time()
-	const jump = 30 * 24 * 3600
-	_, index, err := n.Propose(timeoutContext(t, testTimeout), Actor{ID: "test"}, state.AdvanceTime{To: start + jump})
-	must(t, err)
-	addTenant(t, n, "after")
-	want := n.State().TimeJumps().Total
-	c.stop("node-1")
-	c.editLogEntry("node-1", index, corruptEntryData)
-	r, err := OpenRecovery("node-1", c.dataDir("node-1"), "", slog.New(slog.DiscardHandler))
-	must(t, err)
-	if got := r.state.TimeJumps().Total; got < want || want == 0 {
-		t.Errorf("TimeJumps().Total = %d after the recovery, want at least %d and not 0", got, want)
-	}
+	runCluster(t, 1, func(t *testing.T, c *simCluster) {
+		c.startAll()
+		n := c.settle()
+		addTenant(t, n, "before")
+		start := n.State().Time()
+		const jump = 30 * 24 * 3600
+		_, index, err := n.Propose(timeoutContext(t, testTimeout), Actor{ID: "test"},
+			state.AdvanceTime{To: start + jump})
+		must(t, err)
+		addTenant(t, n, "after")
+		want := n.State().TimeJumps().Total
+		c.stop("node-1")
+		c.editLogEntry("node-1", index, corruptEntryData)
+		r, err := OpenRecovery("node-1", c.dataDir("node-1"), "", slog.New(slog.DiscardHandler))
+		must(t, err)
+		if got := r.state.TimeJumps().Total; got < want || want == 0 {
+			t.Errorf("TimeJumps().Total = %d after the recovery, want at least %d and not 0", got, want)
+		}
+	})
 }
 
 // Without its log, the node that created the cluster does not know that there are other
 // voters, and would elect itself.
 func TestFirstNodeWithLostLogDoesNotStart(t *testing.T) {
-	c := newTestCluster(t, 1)
-	c.startAll()
-	c.installCA()
-	must(t, c.waitForLeader().takeSnapshot())
-	damagedIndex := addTenant(t, c.waitForLeader(), "damaged")
-	c.join(t, "node-2", true)
-	c.join(t, "node-3", true)
-	eventually(t, "node-1 to record a known peer", func() bool {
-		return len(c.nodes["node-1"].knownPeers.listExcept("node-1")) > 0
-	})
-	c.stop("node-1")
-	c.editLogEntry("node-1", damagedIndex, corruptEntryData)
-	for range 2 {
-		// The first attempt must not hide the problem from the second.
-		if _, err := Open(c.nodeConfig("node-1")); err == nil || !strings.Contains(err.Error(), "second cluster") {
-			t.Fatalf("Open() = %v, want an error about a second cluster", err)
+	runCluster(t, 1, func(t *testing.T, c *simCluster) {
+		c.startAll()
+		c.settle()
+		c.installCA()
+		must(t, c.leader().takeSnapshot())
+		damagedIndex := addTenant(t, c.leader(), "damaged")
+		c.join(t, "node-2", true)
+		c.join(t, "node-3", true)
+		if len(c.nodes["node-1"].knownPeers.listExcept("node-1")) == 0 {
+			t.Fatal("node-1 has recorded no known peer")
 		}
-	}
-	r, err := OpenRecovery("node-1", c.dataDir("node-1"), "", slog.New(slog.DiscardHandler))
-	must(t, err)
-	if len(r.LostMembers) != 2 {
-		t.Errorf("LostMembers = %v, want node-2 and node-3", r.LostMembers)
-	}
-	if live := r.FindLiveMembers(timeoutContext(t, testTimeout)); len(live) != 2 {
-		t.Errorf("FindLiveMembers() = %q, want node-2 and node-3", live)
-	}
-	c.stopAll()
-	if live := r.FindLiveMembers(timeoutContext(t, testTimeout)); len(live) > 0 {
-		t.Errorf("FindLiveMembers() = %q after all nodes have stopped, want none", live)
-	}
+		c.stop("node-1")
+		c.editLogEntry("node-1", damagedIndex, corruptEntryData)
+		for range 2 {
+			// The first attempt must not hide the problem from the second.
+			if _, err := Open(c.nodeConfig("node-1")); err == nil || !strings.Contains(err.Error(), "second cluster") {
+				t.Fatalf("Open() = %v, want an error about a second cluster", err)
+			}
+		}
+		r, err := OpenRecovery("node-1", c.dataDir("node-1"), "", slog.New(slog.DiscardHandler))
+		must(t, err)
+		if len(r.LostMembers) != 2 {
+			t.Errorf("LostMembers = %v, want node-2 and node-3", r.LostMembers)
+		}
+		if live := r.findLiveMembers(t.Context(), c.networkOf("node-1")); len(live) != 2 {
+			t.Errorf("FindLiveMembers() = %q, want node-2 and node-3", live)
+		}
+		c.stopAll()
+		if live := r.findLiveMembers(t.Context(), c.networkOf("node-1")); len(live) > 0 {
+			t.Errorf("FindLiveMembers() = %q after all nodes have stopped, want none", live)
+		}
+	})
 }
 
 // editLogEntry modifies the stored bytes of an entry in the log of a stopped node.
-func (c *testCluster) editLogEntry(id string, index uint64, edit func(raw []byte)) {
+func (c *simCluster) editLogEntry(id string, index uint64, edit func(raw []byte)) {
 	c.t.Helper()
 	db, err := bbolt.Open(filepath.Join(c.dataDir(id), "raft.db"), 0o600, nil)
 	must(c.t, err)
@@ -157,43 +167,49 @@ func corruptEntryEncoding(raw []byte) { raw[0] = 0xc1 } // an invalid byte in Me
 // A damaged entry that a snapshot covers is needed only by a lagging follower. Reading it for that
 // follower once fenced the leader.
 func TestDamagedSnapshottedEntryDoesNotFenceLeader(t *testing.T) {
-	c := newTestCluster(t, 3)
-	c.startAll()
-	c.waitAllApplied(addTenant(t, c.waitForLeader(), "first"))
-	down := c.follower().config.ID
-	c.stop(down)
-	damagedIndex := addTenant(t, c.waitForLeader(), "damaged")
-	c.waitAllApplied(addTenant(t, c.waitForLeader(), "last"))
-	var others []string
-	for id, n := range c.nodes {
-		must(t, n.takeSnapshot())
-		others = append(others, id)
-	}
-	for _, id := range others {
-		c.stop(id)
-		c.editLogEntry(id, damagedIndex, corruptEntryData)
-	}
-	c.start(others...)
-	leader := c.waitForLeader()
-	c.start(down)
-	c.waitAllApplied(addTenant(t, leader, "more"))
-	for id, n := range c.nodes {
-		wantTenants(t, n, "damaged", "first", "last", "more")
-		if n.fence.err() != nil {
-			t.Errorf("%s was fenced: %v", id, n.fence.err())
+	runCluster(t, 3, func(t *testing.T, c *simCluster) {
+		c.startAll()
+		c.settle()
+		addTenant(t, c.leader(), "first")
+		c.settle()
+		down := c.follower().config.ID
+		c.stop(down)
+		c.settle()
+		damagedIndex := addTenant(t, c.leader(), "damaged")
+		addTenant(t, c.leader(), "last")
+		c.settle()
+		var others []string
+		for id, n := range c.nodes {
+			must(t, n.takeSnapshot())
+			others = append(others, id)
 		}
-	}
-	if damaged, _ := leader.disk.Log.CorruptReads(); damaged == 0 {
-		t.Fatal("leader never read the damaged entry, so the test proves nothing")
-	}
-	if issue := issuesOfKind(leader, "disk_failing"); !strings.Contains(issue, "is corrupt") {
-		t.Errorf("log issue = %q, want it to mention the damaged entry", issue)
-	}
-	c.compactLogs() // deletes the damaged entry
-	_, at := leader.disk.Log.CorruptReads()
-	if at > 0 && func() bool { first, _ := leader.disk.Log.FirstIndex(); return first > at }() {
-		t.Errorf("entry %d was deleted but is still reported as damaged", at)
-	}
+		for _, id := range others {
+			c.stop(id)
+			c.editLogEntry(id, damagedIndex, corruptEntryData)
+		}
+		c.start(others...)
+		leader := c.settle()
+		c.start(down)
+		addTenant(t, leader, "more")
+		c.settle()
+		for id, n := range c.nodes {
+			wantTenants(t, n, "damaged", "first", "last", "more")
+			if n.fence.err() != nil {
+				t.Errorf("%s was fenced: %v", id, n.fence.err())
+			}
+		}
+		if damaged, _ := leader.disk.Log.CorruptReads(); damaged == 0 {
+			t.Fatal("leader never read the damaged entry, so the test proves nothing")
+		}
+		if issue := issuesOfKind(leader, "disk_failing"); !strings.Contains(issue, "is corrupt") {
+			t.Errorf("log issue = %q, want it to mention the damaged entry", issue)
+		}
+		c.compactLogs() // deletes the damaged entry
+		_, at := leader.disk.Log.CorruptReads()
+		if at > 0 && func() bool { first, _ := leader.disk.Log.FirstIndex(); return first > at }() {
+			t.Errorf("entry %d was deleted but is still reported as damaged", at)
+		}
+	})
 }
 
 // Raft reads the last entry when it starts, even if a snapshot covers it.
@@ -203,87 +219,88 @@ func TestNodeStartsIfDamagedLastEntryIsSnapshotted(t *testing.T) {
 }
 
 func testStartWithDamagedLastEntry(t *testing.T, damage func([]byte)) {
-	c := newTestCluster(t, 1)
-	c.startAll()
-	addTenant(t, c.waitForLeader(), "kept")
-	must(t, c.waitForLeader().takeSnapshot())
-	c.stop("node-1")
-	store, err := raftboltdb.NewBoltStore(filepath.Join(c.dataDir("node-1"), "raft.db"))
-	must(t, err)
-	snaps, err := raft.NewFileSnapshotStore(c.dataDir("node-1"), 2, io.Discard)
-	must(t, err)
-	list, err := snaps.List()
-	must(t, err)
-	last, err := store.LastIndex()
-	must(t, err)
-	if len(list) == 0 || list[0].Index > last {
-		t.Fatalf("log ends at %d, snapshots = %v, want a snapshot within the log", last, list)
-	}
-	if last > list[0].Index {
-		must(t, store.DeleteRange(list[0].Index+1, last))
-	}
-	must(t, store.Close())
-	// The leader's jobs may have written after the snapshot. Their entries must not count as lost.
-	data, err := disk.Open(disk.Config{Dir: c.dataDir("node-1"), ID: "node-1", Logger: slog.New(slog.DiscardHandler)})
-	must(t, err)
-	must(t, data.Applied.Update(func(p *disk.Position) { p.AppliedIndex = list[0].Index }))
-	must(t, data.Close())
-	c.editLogEntry("node-1", list[0].Index, damage)
-	_, err = OpenRecovery("node-1", c.dataDir("node-1"), "", slog.New(slog.DiscardHandler))
-	must(t, err)
-	c.start("node-1")
-	addTenant(t, c.waitForLeader(), "more")
-	wantTenants(t, c.waitForLeader(), "kept", "more")
+	runCluster(t, 1, func(t *testing.T, c *simCluster) {
+		c.startAll()
+		c.settle()
+		addTenant(t, c.leader(), "kept")
+		must(t, c.leader().takeSnapshot())
+		c.stop("node-1")
+		store, err := raftboltdb.NewBoltStore(filepath.Join(c.dataDir("node-1"), "raft.db"))
+		must(t, err)
+		snaps, err := raft.NewFileSnapshotStore(c.dataDir("node-1"), 2, io.Discard)
+		must(t, err)
+		list, err := snaps.List()
+		must(t, err)
+		last, err := store.LastIndex()
+		must(t, err)
+		if len(list) == 0 || list[0].Index != last {
+			t.Fatalf("log ends at %d, snapshots = %v, want a snapshot of the whole log", last, list)
+		}
+		must(t, store.Close())
+		c.editLogEntry("node-1", list[0].Index, damage)
+		_, err = OpenRecovery("node-1", c.dataDir("node-1"), "", slog.New(slog.DiscardHandler))
+		must(t, err)
+		c.start("node-1")
+		c.settle()
+		addTenant(t, c.leader(), "more")
+		wantTenants(t, c.leader(), "kept", "more")
+	})
 }
 
 func TestLostAppliedIndexRequiresCatchUp(t *testing.T) {
-	c := newTestCluster(t, 3)
-	c.startAll()
-	names, index := addTenants(t, c.waitForLeader(), "a", 5)
-	c.waitAllApplied(index)
-	id := c.follower().config.ID
-	c.kill(id)
-	path := filepath.Join(c.dataDir(id), "applied")
-	info, err := os.Stat(path)
-	must(t, err)
-	must(t, os.WriteFile(path, make([]byte, info.Size()), 0o600))
-	n := c.openNode(id)
-	if n.boot.minServingIndex < index {
-		t.Fatalf("minServingIndex = %d, want at least %d", n.boot.minServingIndex, index)
-	}
-	must(t, n.Start())
-	last := addTenant(t, c.waitForLeader(), "b")
-	must(t, n.WaitApplied(timeoutContext(t, testTimeout), max(last, n.boot.minServingIndex)))
-	wantTenants(t, n, append(names, "b")...)
+	runCluster(t, 3, func(t *testing.T, c *simCluster) {
+		c.startAll()
+		c.settle()
+		names, index := addTenants(t, c.leader(), "a", 5)
+		c.settle()
+		id := c.follower().config.ID
+		c.kill(id)
+		path := filepath.Join(c.dataDir(id), "applied")
+		info, err := os.Stat(path)
+		must(t, err)
+		must(t, os.WriteFile(path, make([]byte, info.Size()), 0o600))
+		n := c.openNode(id)
+		if n.boot.minServingIndex < index {
+			t.Fatalf("minServingIndex = %d, want at least %d", n.boot.minServingIndex, index)
+		}
+		must(t, n.Start())
+		c.settle()
+		last := addTenant(t, c.leader(), "b")
+		must(t, n.WaitApplied(timeoutContext(t, testTimeout), max(last, n.boot.minServingIndex)))
+		wantTenants(t, n, append(names, "b")...)
+	})
 }
 
 // Snapshots were once verified only at startup. The leader kept sending a damaged one until its log
 // had grown enough for the next, so an idle cluster never got the follower back.
 func TestLeaderReplacesDamagedSnapshot(t *testing.T) {
-	for name, corrupt := range map[string]func(c *testCluster, id, snapshot string){
-		"changed byte": (*testCluster).damageSnapshot,
-		"truncated": func(c *testCluster, id, snapshot string) {
+	for name, corrupt := range map[string]func(c *simCluster, id, snapshot string){
+		"changed byte": (*simCluster).damageSnapshot,
+		"truncated": func(c *simCluster, id, snapshot string) {
 			must(c.t, os.Truncate(filepath.Join(c.dataDir(id), "snapshots", snapshot, "state.bin"), 100))
 		},
-		"deleted": func(c *testCluster, id, snapshot string) {
+		"deleted": func(c *simCluster, id, snapshot string) {
 			must(c.t, os.Remove(filepath.Join(c.dataDir(id), "snapshots", snapshot, "state.bin")))
 		},
 	} {
 		t.Run(name, func(t *testing.T) {
-			c := newTestCluster(t, 3)
-			c.tuning.minTrailingLogs = 1
-			c.startAll()
-			down := c.follower().config.ID
-			c.stop(down)
-			names, index := addTenants(t, c.waitForLeader(), "a", 12)
-			c.waitAllApplied(index)
-			c.compactLogs()
-			for id, n := range c.nodes {
-				newest, _ := newestSnapshot(t, n)
-				corrupt(c, id, newest.ID)
-			}
-			c.start(down)
-			c.wantConverged(index, names...)
+			runCluster(t, 3, func(t *testing.T, c *simCluster) {
+				c.tuning.minTrailingLogs = 1
+				c.startAll()
+				c.settle()
+				down := c.follower().config.ID
+				c.stop(down)
+				c.settle()
+				names, index := addTenants(t, c.leader(), "a", 12)
+				c.settle()
+				c.compactLogs()
+				for id, n := range c.nodes {
+					newest, _ := newestSnapshot(t, n)
+					corrupt(c, id, newest.ID)
+				}
+				c.start(down)
+				c.wantConverged(index, names...)
+			})
 		})
 	}
 }

@@ -91,9 +91,9 @@ func TestDNSChecksFollowTheLeader(t *testing.T) {
 	synctest.Test(t, func(t *testing.T) {
 		v := newSimCluster(t, 3, hourScaleTuning())
 		dns := &fakeParentZone{delegations: map[zone.Name][]zone.ServerName{}, tracesByNode: map[string]int{}}
-		prevEdit := v.editLeaderConfig
+		v.enableLeaderJobs()
+		v.checksInvariants = true
 		v.editLeaderConfig = func(c *LeaderConfig) {
-			prevEdit(c)
 			c.Prober = parentZoneProber{dns, c.Node.config.ID}
 		}
 		v.startAll()

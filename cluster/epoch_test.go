@@ -5,156 +5,158 @@ import (
 	"log/slog"
 	"os"
 	"path/filepath"
-	"slices"
 	"strings"
 	"testing"
+	"testing/synctest"
 	"time"
 
 	"authd/cluster/peer"
 )
 
-// newRecoveredCluster returns a cluster of three in which only node-3 runs, after being recovered
-// on its own. It never received the last write that the other two acknowledged.
-func newRecoveredCluster(t *testing.T) *testCluster {
+// recoverThirdNode starts a cluster of three, and leaves only node-3 running, after recovering it
+// on its own. That node never received the last write that the other two acknowledged.
+func (c *simCluster) recoverThirdNode() *Node {
+	t := c.t
 	t.Helper()
-	c := newTestCluster(t, 3)
 	c.startAll()
+	c.settle()
 	c.installCA()
-	index := addTenant(t, c.waitForLeader(), "acme")
-	must(t, c.waitForLeader().ServingNodes.WaitPropagated(timeoutContext(t, testTimeout), index))
+	addTenant(t, c.leader(), "acme")
+	c.settle()
 	c.kill("node-3")
-	c.waitAllApplied(addTenant(t, c.waitForLeader(), "without-3"))
+	addTenant(t, c.settle(), "without-3")
+	c.settle()
 	c.kill("node-1")
 	c.kill("node-2")
 	r, err := OpenRecovery("node-3", c.dataDir("node-3"), "", slog.New(slog.DiscardHandler))
 	must(t, err)
 	mustCommitRecovery(t, r, "their disks are destroyed")
-	old := c.members
-	c.members = slices.DeleteFunc(slices.Clone(old), func(m Member) bool { return m.ID != "node-3" })
 	c.start("node-3")
-	if e := c.waitForLeader().State().RecoveryEpoch(); e != 1 {
+	n := c.settle()
+	if e := n.State().RecoveryEpoch(); e != 1 {
 		t.Fatalf("epoch after a recovery = %d, want 1", e)
 	}
-	c.members = old
-	return c
+	return n
 }
 
 // Two returning nodes are a majority of the old configuration. Without epochs, they would elect a
 // leader and serve alongside the recovered node.
 func TestOldEpochNodesCannotElectLeader(t *testing.T) {
-	c := newRecoveredCluster(t)
-	survivor := c.nodes["node-3"]
-	index := addTenant(t, survivor, "after")
-	// Use long timeouts, so that they contact the recovered node before they elect a leader, even
-	// on a busy machine. With a leader, they would only report two clusters and keep running.
-	c.tuning.heartbeatTimeout = 30 * time.Second
-	c.tuning.electionTimeout = 30 * time.Second
-	c.start("node-1", "node-2")
-	for _, id := range []string{"node-1", "node-2"} {
-		n := c.nodes[id]
-		eventually(t, id+" to be fenced", func() bool {
-			n.QueryCatchUpIndex(timeoutContext(t, 5*time.Second)) // as a starting process does
-			return n.fence.err() != nil
-		})
-		if issue := issuesOfKind(n, "node_diverged"); !strings.Contains(issue, "epoch 1, local epoch 0") {
-			t.Errorf("%s: issue = %q, want both epochs", id, issue)
+	runCluster(t, 3, func(t *testing.T, c *simCluster) {
+		survivor := c.recoverThirdNode()
+		index := addTenant(t, survivor, "after")
+		c.start("node-1", "node-2")
+		c.settle(c.nodes["node-1"], c.nodes["node-2"])
+		for _, id := range []string{"node-1", "node-2"} {
+			n := c.nodes[id]
+			if n.fence.err() == nil {
+				t.Fatalf("%s is not fenced", id)
+			}
+			if issue := issuesOfKind(n, "node_diverged"); !strings.Contains(issue, "epoch 1, local epoch 0") {
+				t.Errorf("%s: issue = %q, want both epochs", id, issue)
+			}
+			if hasTenant(n, "after") {
+				t.Errorf("%s applied an entry from another epoch", id)
+			}
 		}
-		if hasTenant(n, "after") {
-			t.Errorf("%s applied an entry from another epoch", id)
+		if n := survivor; n.fence.err() != nil || !hasTenant(n, "after") || n.State().Index() < index {
+			t.Errorf("recovered node: fence error %v at index %d, want none and the write at index %d",
+				n.fence.err(), n.State().Index(), index)
 		}
-	}
-	if n := survivor; n.fence.err() != nil || !hasTenant(n, "after") || n.State().Index() < index {
-		t.Errorf("recovered node: fence error %v at index %d, want none and the write at index %d",
-			n.fence.err(), n.State().Index(), index)
-	}
-	if issue := issuesOfKind(survivor, "node_diverged"); issue != "" {
-		t.Errorf("nonmembers raised the issue %q, want none", issue)
-	}
-	if stats := survivor.Stats(); survivor.State().RecoveryEpoch() != 1 || stats.PeerRejections == 0 {
-		t.Errorf("epoch = %d, PeerRejections = %d, want epoch 1 and some rejections",
-			survivor.State().RecoveryEpoch(), stats.PeerRejections)
-	}
-	// The node stays superseded after a restart, even if no peer is running.
-	c.stop("node-1")
-	c.stop("node-3")
-	if _, err := openWithTuning(c.nodeConfig("node-1"), c.tuning); err == nil ||
-		!strings.Contains(err.Error(), "join --replace") {
-		t.Errorf("opening a superseded node = %v, want an error with the remedy", err)
-	}
-	must(t, os.Remove(filepath.Join(c.dataDir("node-1"), supersededMarkerFile)))
-	n, err := openWithTuning(c.nodeConfig("node-1"), c.tuning)
-	must(t, err)
-	must(t, n.Close(timeoutContext(t, testTimeout)))
+		if issue := issuesOfKind(survivor, "node_diverged"); issue != "" {
+			t.Errorf("nonmembers raised the issue %q, want none", issue)
+		}
+		if stats := survivor.Stats(); survivor.State().RecoveryEpoch() != 1 || stats.PeerRejections == 0 {
+			t.Errorf("epoch = %d, PeerRejections = %d, want epoch 1 and some rejections",
+				survivor.State().RecoveryEpoch(), stats.PeerRejections)
+		}
+		// The node stays superseded after a restart, even if no peer is running.
+		c.stop("node-1")
+		c.stop("node-3")
+		if _, err := openWithTuning(c.nodeConfig("node-1"), c.tuning); err == nil ||
+			!strings.Contains(err.Error(), "join --replace") {
+			t.Errorf("opening a superseded node = %v, want an error with the remedy", err)
+		}
+		must(t, os.Remove(filepath.Join(c.dataDir("node-1"), supersededMarkerFile)))
+		n, err := openWithTuning(c.nodeConfig("node-1"), c.tuning)
+		must(t, err)
+		must(t, n.Close(timeoutContext(t, testTimeout)))
+	})
 }
 
 // A node that was added again under its old name is a member of the new cluster, so only the epoch
 // distinguishes its old disk from an empty one.
 func TestOldEpochDiskIsRejected(t *testing.T) {
-	c := newRecoveredCluster(t)
-	survivor := c.nodes["node-3"]
-	must(t, survivor.Members.Add(timeoutContext(t, testTimeout),
-		Member{ID: "node-1", Address: c.member("node-1").Address}))
-	c.start("node-1")
-	old := c.nodes["node-1"]
-	eventually(t, "node-1 to be fenced", func() bool { return old.fence.err() != nil })
-	eventually(t, "node-1 to be reported", func() bool { return reportsDiverged(survivor, "node-1") })
-	index := addTenant(t, survivor, "after")
-	if hasTenant(old, "after") {
-		t.Error("node applied a new entry on top of the old epoch's log")
-	}
-	c.stop("node-1")
-	must(t, os.RemoveAll(c.dataDir("node-1")))
-	config := c.nodeConfig("node-1")
-	n, err := openWithTuning(config, c.tuning)
-	must(t, err)
-	c.nodes["node-1"] = n
-	must(t, n.Start())
-	must(t, n.WaitApplied(timeoutContext(t, testTimeout), index))
-	wantTenants(t, n, "acme", "after")
-	if e := n.State().RecoveryEpoch(); e != 1 {
-		t.Errorf("epoch of the new node = %d, want 1", e)
-	}
+	runCluster(t, 3, func(t *testing.T, c *simCluster) {
+		survivor := c.recoverThirdNode()
+		must(t, survivor.Members.Add(timeoutContext(t, testTimeout),
+			Member{ID: "node-1", Address: c.member("node-1").Address}))
+		c.start("node-1")
+		old := c.nodes["node-1"]
+		c.settle(old)
+		if old.fence.err() == nil || !reportsDiverged(survivor, "node-1") {
+			t.Fatalf("node-1 has the fence %v and node-3 the issues %v, want it fenced and reported",
+				old.fence.err(), survivor.Issues())
+		}
+		index := addTenant(t, survivor, "after")
+		if hasTenant(old, "after") {
+			t.Error("node applied a new entry on top of the old epoch's log")
+		}
+		c.stop("node-1")
+		must(t, os.RemoveAll(c.dataDir("node-1")))
+		c.start("node-1")
+		n := c.nodes["node-1"]
+		must(t, n.WaitApplied(timeoutContext(t, testTimeout), index))
+		wantTenants(t, n, "acme", "after")
+		if e := n.State().RecoveryEpoch(); e != 1 {
+			t.Errorf("epoch of the new node = %d, want 1", e)
+		}
+	})
 }
 
 // A mistaken recovery must not take down a majority that is still running.
 func TestMistakenRecoveryLeavesMajorityRunning(t *testing.T) {
-	c := newTestCluster(t, 3)
-	c.startAll()
-	c.waitAllApplied(addTenant(t, c.waitForLeader(), "acme"))
-	c.kill("node-3")
-	c.waitForLeader()
-	r, err := OpenRecovery("node-3", c.dataDir("node-3"), "", slog.New(slog.DiscardHandler))
-	must(t, err)
-	mustCommitRecovery(t, r, "their disks are destroyed")
-	recoveredNode := c.openNode("node-3")
-	must(t, recoveredNode.Start())
-	majority := []*Node{c.nodes["node-1"], c.nodes["node-2"]}
-	delete(c.nodes, "node-3")
-	t.Cleanup(func() { recoveredNode.Close(timeoutContext(t, 10*time.Second)) })
-	eventually(t, "the majority to report the epoch conflict", func() bool {
-		return reportsDiverged(majority[0], "node-3") || reportsDiverged(majority[1], "node-3")
-	})
-	c.waitAllApplied(addTenant(t, c.waitForLeader(), "goes-on"))
-	for _, n := range majority {
-		if n.fence.err() != nil || CheckSuperseded(n.config.DataDir) != nil {
-			t.Errorf("%s in the running majority was fenced or superseded: %v", n.config.ID, n.fence.err())
+	runCluster(t, 3, func(t *testing.T, c *simCluster) {
+		c.startAll()
+		c.settle()
+		addTenant(t, c.leader(), "acme")
+		c.settle()
+		c.kill("node-3")
+		c.settle()
+		r, err := OpenRecovery("node-3", c.dataDir("node-3"), "", slog.New(slog.DiscardHandler))
+		must(t, err)
+		mustCommitRecovery(t, r, "their disks are destroyed")
+		c.start("node-3")
+		recovered, majority := c.nodes["node-3"], []*Node{c.nodes["node-1"], c.nodes["node-2"]}
+		leader := c.settle(recovered)
+		if !reportsDiverged(majority[0], "node-3") && !reportsDiverged(majority[1], "node-3") {
+			t.Error("the majority does not report the epoch conflict")
 		}
-	}
+		addTenant(t, leader, "goes-on")
+		c.settle(recovered)
+		for _, n := range majority {
+			if n.fence.err() != nil || CheckSuperseded(n.config.DataDir) != nil {
+				t.Errorf("%s in the running majority was fenced or superseded: %v", n.config.ID, n.fence.err())
+			}
+		}
+	})
 }
 
 func TestPeerConflictExpires(t *testing.T) {
-	var r peerConflict
-	if err := r.err(); err != nil {
-		t.Errorf("err() of the zero value = %v, want nil", err)
-	}
-	r.record(errors.New("two clusters"))
-	if errorText(r.err()) != "two clusters" {
-		t.Errorf("err() after record = %v, want the recorded error", r.err())
-	}
-	r.recordedAt = r.recordedAt.Add(-peerConflictTTL - time.Second)
-	if err := r.err(); err != nil {
-		t.Errorf("err() after peerConflictTTL = %v, want nil", err)
-	}
+	synctest.Test(t, func(t *testing.T) {
+		var r peerConflict
+		if err := r.err(); err != nil {
+			t.Errorf("err() of the zero value = %v, want nil", err)
+		}
+		r.record(errors.New("two clusters"))
+		if errorText(r.err()) != "two clusters" {
+			t.Errorf("err() after record = %v, want the recorded error", r.err())
+		}
+		time.Sleep(peerConflictTTL + time.Second)
+		if err := r.err(); err != nil {
+			t.Errorf("err() after peerConflictTTL = %v, want nil", err)
+		}
+	})
 }
 
 // Nodes of different epochs do not connect, and a node without state is compatible with any epoch.

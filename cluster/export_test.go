@@ -49,30 +49,32 @@ type LeaderUnderTest interface {
 	VerifyDomain(ctx context.Context, id state.ID) (queries int, err error)
 }
 
-// attachLeaderJobs creates the leader's jobs for a node that has not started yet.
-func (c *testCluster) attachLeaderJobs(n *Node) {
-	c.t.Helper()
+// enableLeaderJobs makes the nodes that are opened from now on run the leader's jobs.
+func (sim *simCluster) enableLeaderJobs() { sim.newLeader = NewLeader }
+
+// attachLeaderJobs creates the leader's jobs, if enabled, for a node that has not started yet.
+func (sim *simCluster) attachLeaderJobs(n *Node) {
+	sim.t.Helper()
+	if sim.newLeader == nil {
+		return
+	}
 	config := LeaderConfig{
 		Node:             n,
 		KEKs:             n.config.KEKs,
 		Logger:           n.logger,
 		Now:              n.Now,
 		Random:           n.config.Random,
-		MaxRoundInterval: 200 * time.Millisecond,
+		MaxRoundInterval: sim.tuning.heartbeatTimeout, // minutes in long simulations, seconds otherwise
 	}
-	c.editLeaderConfig(&config)
-	newLeader := NewLeader
-	if c.newLeader != nil {
-		newLeader = c.newLeader
-	}
-	l, err := newLeader(config)
-	must(c.t, err)
-	c.leaderJobs.Store(n, l)
+	sim.editLeaderConfig(&config)
+	l, err := sim.newLeader(config)
+	must(sim.t, err)
+	sim.leaderJobs.Store(n, l)
 }
 
 // leaderJobsOf returns the jobs attached to n, whether or not n is the leader.
-func (c *testCluster) leaderJobsOf(n *Node) LeaderUnderTest {
-	l, _ := c.leaderJobs.Load(n)
+func (sim *simCluster) leaderJobsOf(n *Node) LeaderUnderTest {
+	l, _ := sim.leaderJobs.Load(n)
 	return l.(LeaderUnderTest)
 }
 
@@ -90,7 +92,6 @@ type Sim struct {
 func RunSim(t *testing.T, size int, test func(*testing.T, *Sim)) {
 	synctest.Test(t, func(t *testing.T) {
 		s := &Sim{c: newSimCluster(t, size, hourScaleTuning())}
-		s.c.skipInvariants = true
 		if size >= 3 {
 			s.c.members[2].Address = "192.0.2.53:7300"
 			s.c.initialMembers[2] = s.c.members[2]
@@ -108,12 +109,9 @@ func RunSim(t *testing.T, size int, test func(*testing.T, *Sim)) {
 // Boot starts all nodes, and makes node-1 the leader.
 func (s *Sim) Boot(newLeader func(LeaderConfig) (LeaderUnderTest, error), edit func(*Config)) {
 	s.c.newLeader = newLeader
-	base := s.c.editConfig
-	s.c.editConfig = func(c *Config) {
-		base(c)
-		edit(c)
-	}
+	s.c.editConfig = edit
 	s.c.startAll()
+	s.c.settle()
 	s.c.installCA()
 	for n := s.c.waitLeader(); n != s.Node("node-1"); n = s.c.waitLeader() {
 		must(s.c.t, n.Members.TransferLeadership(s.c.t.Context(), "node-1"))

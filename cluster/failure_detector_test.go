@@ -3,33 +3,11 @@ package cluster
 import (
 	"strings"
 	"testing"
+	"testing/synctest"
 	"time"
 
 	"github.com/hashicorp/raft"
 )
-
-func slowElectionTuning() nodeTuning {
-	t := fastTuning()
-	t.heartbeatTimeout = 40 * time.Second
-	t.electionTimeout = 40 * time.Second
-	t.dialBackInterval = testTimeout
-	return t
-}
-
-// newSlowElectionCluster returns a cluster of three whose heartbeat and election timeouts are 40
-// seconds. It forces the first election with TimeoutNow.
-func newSlowElectionCluster(t *testing.T, lease time.Duration) *testCluster {
-	t.Helper()
-	c := newTestCluster(t, 3)
-	c.tuning = slowElectionTuning()
-	c.tuning.leaderLeaseTimeout = lease
-	c.startAll()
-	first := c.nodes["node-1"]
-	second := c.nodes["node-2"]
-	must(t, sendTimeoutNow(second, first))
-	c.waitForLeader()
-	return c
-}
 
 // sendTimeoutNow makes one node ask another to start an election.
 func sendTimeoutNow(from, to *Node) error {
@@ -45,62 +23,65 @@ func sendTimeoutNow(from, to *Node) error {
 }
 
 func TestFollowerCannotDeposeLeader(t *testing.T) {
-	c := newTestCluster(t, 3)
-	c.startAll()
-	leader := c.waitForLeader()
-	c.waitAllApplied(addTenant(t, leader, "before"))
-	term := leader.raft().CurrentTerm()
-	for _, from := range c.nodes {
-		for _, to := range c.nodes {
-			if from == leader || from == to {
-				continue
-			}
-			eventually(t, to.config.ID+" to know the leader", func() bool { return to.Leader() == leader.config.ID })
-			err := sendTimeoutNow(from, to)
-			if err == nil || !strings.Contains(err.Error(), "the leader is "+leader.config.ID) {
-				t.Errorf("TimeoutNow from %s to %s = %v, want an error that names the leader",
-					from.config.ID, to.config.ID, err)
+	runCluster(t, 3, func(t *testing.T, c *simCluster) {
+		c.startAll()
+		leader := c.settle()
+		addTenant(t, leader, "before")
+		c.settle()
+		term := leader.raft().CurrentTerm()
+		for _, from := range c.nodes {
+			for _, to := range c.nodes {
+				if from == leader || from == to {
+					continue
+				}
+				err := sendTimeoutNow(from, to)
+				if err == nil || !strings.Contains(err.Error(), "the leader is "+leader.config.ID) {
+					t.Errorf("TimeoutNow from %s to %s = %v, want an error that names the leader",
+						from.config.ID, to.config.ID, err)
+				}
 			}
 		}
-	}
-	if !leader.isLeader() || leader.raft().CurrentTerm() != term {
-		t.Errorf("%s lost leadership, want it to keep its term", leader.config.ID)
-	}
+		if !leader.isLeader() || leader.raft().CurrentTerm() != term {
+			t.Errorf("%s lost leadership, want it to keep its term", leader.config.ID)
+		}
+	})
 }
 
 // Without a tie break, each candidate would grant the other's pre-vote and then vote for itself.
 func TestPreVoteTieBreak(t *testing.T) {
-	newCandidate := func(id string, term, index uint64) (*failureDetector, *raft.RequestPreVoteRequest) {
-		req := &raft.RequestPreVoteRequest{
-			RPCHeader:    raft.RPCHeader{ID: []byte(id)},
-			LastLogTerm:  term,
-			LastLogIndex: index,
+	synctest.Test(t, func(t *testing.T) {
+		newCandidate := func(id string, term, index uint64) (*failureDetector, *raft.RequestPreVoteRequest) {
+			req := &raft.RequestPreVoteRequest{
+				RPCHeader:    raft.RPCHeader{ID: []byte(id)},
+				LastLogTerm:  term,
+				LastLogIndex: index,
+			}
+			d := &failureDetector{node: &Node{tuning: defaultTuning()}}
+			if !d.allowPreVote(req) {
+				t.Fatal("allowPreVote() = false without another candidate, want true")
+			}
+			return d, req
 		}
-		d := &failureDetector{node: &Node{tuning: slowElectionTuning()}}
-		if !d.allowPreVote(req) {
-			t.Fatal("allowPreVote() = false without another candidate, want true")
+		for name, tc := range map[string]struct{ term, index uint64 }{
+			"of equal length":   {3, 100},
+			"longer":            {3, 101},
+			"with a later term": {4, 90},
+		} {
+			a, qa := newCandidate("node-2", tc.term, tc.index)
+			b, qb := newCandidate("node-1", 3, 100)
+			if !a.outranksCandidate(qb) || b.outranksCandidate(qa) {
+				t.Errorf("log %s: outranksCandidate() = %t for node-2 and %t for node-1, want true and false",
+					name, a.outranksCandidate(qb), b.outranksCandidate(qa))
+			}
 		}
-		return d, req
-	}
-	for name, tc := range map[string]struct{ term, index uint64 }{
-		"of equal length":   {3, 100},
-		"longer":            {3, 101},
-		"with a later term": {4, 90},
-	} {
-		a, qa := newCandidate("node-2", tc.term, tc.index)
-		b, qb := newCandidate("node-1", 3, 100)
-		if !a.outranksCandidate(qb) || b.outranksCandidate(qa) {
-			t.Errorf("log %s: outranksCandidate() = %t for node-2 and %t for node-1, want true and false",
-				name, a.outranksCandidate(qb), b.outranksCandidate(qa))
+		a, _ := newCandidate("node-2", 3, 100)
+		a.lastPreVoteAt = time.Time{}
+		if _, req := newCandidate("node-1", 3, 100); a.outranksCandidate(req) {
+			t.Error("outranksCandidate() = true with an expired pre-vote, want false")
 		}
-	}
-	a, _ := newCandidate("node-2", 3, 100)
-	a.lastPreVoteAt = time.Time{}
-	if _, req := newCandidate("node-1", 3, 100); a.outranksCandidate(req) {
-		t.Error("outranksCandidate() = true with an expired pre-vote, want false")
-	}
-	a.deferCandidacyUntil = time.Now().Add(time.Minute)
-	if a.allowPreVote(&raft.RequestPreVoteRequest{}) {
-		t.Error("allowPreVote() = true while deferring to another candidate, want false")
-	}
+		a.deferCandidacyUntil = time.Now().Add(time.Minute)
+		if a.allowPreVote(&raft.RequestPreVoteRequest{}) {
+			t.Error("allowPreVote() = true while deferring to another candidate, want false")
+		}
+	})
 }

@@ -6,52 +6,51 @@ import (
 	"strings"
 	"syscall"
 	"testing"
+	"testing/synctest"
 	"time"
 
 	"authd/cluster/state/accounts"
 )
 
 func TestDiskErrorFencesLeader(t *testing.T) {
-	c := newTestCluster(t, 3)
-	c.tuning.diskStallTimeout = fastTuning().diskStallTimeout
-	c.startAll()
-	leader := c.waitForLeader()
-	seedPlatform(t, leader)
-	addDomain(t, leader, "send.customer.test.")
-	id := leader.config.ID
-	full := func() error { return syscall.ENOSPC }
-	leader.diskFaultHooks.log.Store(&full)
+	runCluster(t, 3, func(t *testing.T, c *simCluster) {
+		c.startAll()
+		leader := c.settle()
+		seedPlatform(t, leader)
+		addDomain(t, leader, "send.customer.test.")
+		id := leader.config.ID
+		full := func() error { return syscall.ENOSPC }
+		leader.diskFaultHooks.log.Store(&full)
 
-	_, _, err := leader.Propose(timeoutContext(t, testTimeout),
-		Actor{ID: "test"}, accounts.AddTenant{ID: "lost", Name: "x"})
-	if err == nil {
-		t.Fatal("Propose on a full disk succeeded, want an error")
-	}
-	eventually(t, "the node to be fenced", func() bool { return leader.fence.err() != nil })
-	issues := issueMessages(leader)
-	if !strings.Contains(issues, "this node is fenced") || !strings.Contains(issues, "no space left") {
-		t.Errorf("issues = %q, want the fence and its cause", issues)
-	}
-	wantNotStalled(t, leader)
-	_, _, err = leader.Propose(timeoutContext(t, testTimeout),
-		Actor{ID: "test"}, accounts.AddTenant{ID: "lost", Name: "x"})
-	if !errors.Is(err, ErrNotCommitted) && !errors.Is(err, ErrNoLeader) {
-		t.Errorf("Propose on a fenced node = %v, want ErrNotCommitted or ErrNoLeader", err)
-	}
-	wantZoneIndexConsistent(t, leader) // the node still answers DNS queries
-	if leader.State().DomainCount() != 1 {
-		t.Error("the fenced node lost its state")
-	}
+		_, _, err := leader.Propose(timeoutContext(t, testTimeout),
+			Actor{ID: "test"}, accounts.AddTenant{ID: "lost", Name: "x"})
+		if err == nil {
+			t.Fatal("Propose on a full disk succeeded, want an error")
+		}
+		next := c.settle(leader)
+		issues := issueMessages(leader)
+		if !strings.Contains(issues, "this node is fenced") || !strings.Contains(issues, "no space left") {
+			t.Errorf("issues = %q, want the fence and its cause", issues)
+		}
+		wantNotStalled(t, leader)
+		_, _, err = leader.Propose(timeoutContext(t, testTimeout),
+			Actor{ID: "test"}, accounts.AddTenant{ID: "lost", Name: "x"})
+		if !errors.Is(err, ErrNotCommitted) && !errors.Is(err, ErrNoLeader) {
+			t.Errorf("Propose on a fenced node = %v, want ErrNotCommitted or ErrNoLeader", err)
+		}
+		wantZoneIndexConsistent(t, leader) // the node still answers DNS queries
+		if leader.State().DomainCount() != 1 {
+			t.Error("the fenced node lost its state")
+		}
 
-	delete(c.nodes, id)
-	next := c.waitForLeader()
-	index := addTenant(t, next, "after")
-	must(t, leader.Close(timeoutContext(t, testTimeout)))
+		addTenant(t, next, "after")
+		must(t, leader.Close(timeoutContext(t, testTimeout)))
 
-	// A new process catches up from the same data directory.
-	c.start(id)
-	must(t, c.nodes[id].WaitApplied(timeoutContext(t, testTimeout), index))
-	wantSameState(t, c.nodes[id], next)
+		// A new process catches up from the same data directory.
+		c.start(id)
+		c.settle()
+		wantSameState(t, c.nodes[id], next)
+	})
 }
 
 func TestCanResumeAfterFullDisk(t *testing.T) {
@@ -81,42 +80,31 @@ func TestCanResumeAfterFullDisk(t *testing.T) {
 	}
 }
 
-func TestAppliedIndexWriteErrorFences(t *testing.T) {
-	c := newTestCluster(t, 1)
-	c.startAll()
-	n := c.waitForLeader()
-	eventually(t, "the leader's first secrets", func() bool { return hasInitialSecrets(n) })
-	fail := func() error { return errors.New("the disk is gone") }
-	n.diskFaultHooks.applied.Store(&fail)
-	_, _, err := n.Propose(timeoutContext(t, testTimeout), Actor{ID: "test"}, accounts.AddTenant{ID: "x", Name: "x"})
-	if !errors.Is(err, ErrOutcomeUnknown) {
-		t.Errorf("Propose() = %v, want ErrOutcomeUnknown because the entry is in the log", err)
-	}
-	if n.fence.err() == nil {
-		t.Error("node is not fenced after the applied index could not be written")
-	}
-}
-
 func TestUnreadableEntryFencesNode(t *testing.T) {
-	c := newTestCluster(t, 1)
-	c.startAll()
-	n := c.waitForLeader()
-	addTenant(t, n, "before")
-	n.raft().Apply([]byte("no batch of this release"), time.Second)
-	eventually(t, "the node to be fenced", func() bool { return n.fence.err() != nil })
-	if issues := issueMessages(n); !strings.Contains(issues, "install the release") {
-		t.Errorf("issues = %q, want the remedy to install the release", issues)
-	}
-	if err := n.CheckReleaseCompatible(); err != nil {
-		t.Errorf("CheckReleaseCompatible() = %v, want nil, because the entry would stop every node", err)
-	}
-	if n.State().Index() >= n.raft().LastIndex() {
-		t.Error("unreadable entry was skipped, want the state to stay before it")
-	}
-	c.kill("node-1")
-	if issue := issuesOfKind(c.openNode("node-1"), "no_leader"); !strings.Contains(issue, "cannot decode log entry") {
-		t.Errorf("no_leader in the next process = %q, want it to name the entry", issue)
-	}
+	runCluster(t, 1, func(t *testing.T, c *simCluster) {
+		c.startAll()
+		n := c.settle()
+		addTenant(t, n, "before")
+		n.raft().Apply([]byte("no batch of this release"), time.Second)
+		synctest.Wait()
+		if n.fence.err() == nil {
+			t.Fatal("the node is not fenced")
+		}
+		if issues := issueMessages(n); !strings.Contains(issues, "install the release") {
+			t.Errorf("issues = %q, want the remedy to install the release", issues)
+		}
+		if err := n.CheckReleaseCompatible(); err != nil {
+			t.Errorf("CheckReleaseCompatible() = %v, want nil, because the entry would stop every node", err)
+		}
+		if n.State().Index() >= n.raft().LastIndex() {
+			t.Error("unreadable entry was skipped, want the state to stay before it")
+		}
+		c.kill("node-1")
+		issue := issuesOfKind(c.openNode("node-1"), "no_leader")
+		if !strings.Contains(issue, "cannot decode log entry") {
+			t.Errorf("no_leader in the next process = %q, want it to name the entry", issue)
+		}
+	})
 }
 
 // wantNotStalled checks that a fenced node does not report a stalled disk, although its failed

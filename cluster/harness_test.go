@@ -8,32 +8,23 @@ import (
 	"crypto/tls"
 	"crypto/x509"
 	"crypto/x509/pkix"
-	"errors"
-	"fmt"
-	"hash/fnv"
 	"log/slog"
 	"math/big"
-	"net"
 	"net/netip"
 	"os"
 	"path/filepath"
 	"slices"
-	"strconv"
 	"strings"
-	"sync"
 	"testing"
-	"testing/synctest"
 	"time"
 
 	"github.com/hashicorp/raft"
 
 	"authd/cluster/disk"
-	"authd/cluster/peer"
 	"authd/cluster/state"
 	"authd/cluster/state/accounts"
 	"authd/cluster/state/platform"
 	"authd/keys"
-	"authd/keys/keystest"
 	"authd/zone"
 )
 
@@ -98,8 +89,7 @@ func errorText(err error) string {
 	return err.Error()
 }
 
-// testTimeout limits waits that are expected to succeed. It is long enough for a heavily loaded
-// machine.
+// testTimeout limits calls that are expected to succeed.
 const testTimeout = 2 * time.Minute
 
 // timeoutContext returns a context that is canceled after d or at the end of the test.
@@ -109,126 +99,7 @@ func timeoutContext(t testing.TB, d time.Duration) context.Context {
 	return ctx
 }
 
-// fastTuning returns the production settings with short timers, for tests in which the nodes must
-// detect a failure themselves. See [runFastCluster].
-func fastTuning() nodeTuning {
-	t := defaultTuning()
-	t.heartbeatTimeout = 600 * time.Millisecond
-	t.electionTimeout = 600 * time.Millisecond
-	t.leaderLeaseTimeout = 500 * time.Millisecond
-	t.leaderWaitTimeout = 10 * time.Second
-	t.diskStallTimeout = 2 * t.heartbeatTimeout
-	t.diskCheckInterval = 20 * time.Millisecond
-	t.dialBackInterval = 200 * time.Millisecond
-	t.certificateCheckInterval = 50 * time.Millisecond
-	t.voterPromotionInterval = 50 * time.Millisecond
-	t.voterPromotionDelay = 200 * time.Millisecond
-	t.consistencyRetryInterval = 200 * time.Millisecond
-	t.checksumTimeout = time.Second
-	t.restoreChunkSize = 1 << 10 // test snapshots are small
-	return t
-}
-
-// steadyTimeout is much longer than a busy machine delays a heartbeat. Raft sends heartbeats at a
-// tenth of it, so a larger value slows the tests that wait for one.
-const steadyTimeout = 10 * time.Second
-
-// steadyTuning is like fastTuning, but a slow machine does not depose the leader. Tests need not
-// wait for the long timers, because [testCluster.waitForLeader] starts the elections.
-func steadyTuning() nodeTuning {
-	t := fastTuning()
-	t.heartbeatTimeout = steadyTimeout
-	t.electionTimeout = steadyTimeout
-	t.leaderLeaseTimeout = steadyTimeout
-	t.diskStallTimeout = testTimeout
-	t.dialBackInterval = testTimeout
-	return t
-}
-
-// A testCluster runs several nodes in this process, connected by TLS over loopback.
-type testCluster struct {
-	t                testing.TB
-	ca               *testCA
-	dir              string
-	sharedNetwork    peer.Network // replaces loopback, if not nil
-	tuning           nodeTuning
-	members          []Member
-	initialMembers   []Member
-	bootstrapped     sync.Map // IDs of the nodes that bootstrap has seen
-	nodes            map[string]*Node
-	keks             keys.KEKStore
-	keySource        keys.PairSource // shared by all nodes, so that no key is used twice
-	editConfig       func(*Config)   // called on each node's configuration before it opens
-	editLeaderConfig func(*LeaderConfig)
-	newLeader        func(LeaderConfig) (LeaderUnderTest, error) // replaces NewLeader, if not nil
-	leaderJobs       sync.Map                                    // maps *Node to its LeaderUnderTest
-}
-
-func newTestCluster(t testing.TB, size int) *testCluster {
-	t.Helper()
-	if t, ok := t.(*testing.T); ok {
-		t.Parallel() // cluster tests mostly wait for timers
-	}
-	return newNonParallelCluster(t, size)
-}
-
-// newNonParallelCluster is like newTestCluster but does not call t.Parallel, so a test can use it
-// for a second cluster.
-func newNonParallelCluster(t testing.TB, size int) *testCluster {
-	t.Helper()
-	c := &testCluster{
-		t: t, ca: newTestCA(t), dir: t.TempDir(), tuning: steadyTuning(),
-		nodes: make(map[string]*Node),
-		keks:  keys.NewMemoryKEKs([32]byte{1}), keySource: keystest.NewSource(),
-		editConfig: func(*Config) {}, editLeaderConfig: func(*LeaderConfig) {},
-	}
-	if t, ok := t.(*testing.T); ok {
-		c.dir = ramTempDir(t) // heartbeats queue behind syncs, which are slow on a busy disk
-	}
-	for i, address := range freeAddresses(t, size) {
-		c.members = append(c.members, Member{ID: fmt.Sprintf("node-%d", i+1), Address: address, Voter: true})
-	}
-	c.initialMembers = slices.Clone(c.members)
-	t.Cleanup(c.stopAll)
-	return c
-}
-
-// runFastCluster runs test on a cluster with fastTuning. Time and the network are simulated, so a
-// busy machine does not depose the leader.
-func runFastCluster(t *testing.T, size int, test func(*testing.T, *testCluster)) {
-	synctest.Test(t, func(t *testing.T) {
-		c := newNonParallelCluster(t, size)
-		c.tuning = fastTuning()
-		c.sharedNetwork = newSimNetwork(time.Millisecond).forHost("localhost")
-		test(t, c)
-	})
-}
-
-// usedAddresses holds every result of freeAddresses. The kernel may offer the port of a stopped
-// node again, and a test would mistake it for a new address.
-var usedAddresses sync.Map
-
-// freeAddresses returns count loopback addresses whose ports were free a moment ago. Each test has
-// its own IP address, so that neither other tests nor outgoing connections take a port while its
-// node is down.
-func freeAddresses(t testing.TB, count int) []string {
-	t.Helper()
-	h := fnv.New32a()
-	h.Write([]byte(t.Name()))
-	ip := h.Sum32() | 1
-	var addresses []string
-	for len(addresses) < count {
-		l, err := net.Listen("tcp", fmt.Sprintf("127.%d.%d.%d:0", 1+ip>>24%254, ip>>16&0xff, ip&0xff))
-		must(t, err)
-		defer l.Close() // keep the port in use until all are found
-		if _, used := usedAddresses.LoadOrStore(l.Addr().String(), true); !used {
-			addresses = append(addresses, l.Addr().String())
-		}
-	}
-	return addresses
-}
-
-func (c *testCluster) member(id string) Member {
+func (c *simCluster) member(id string) Member {
 	for _, m := range c.members {
 		if m.ID == id {
 			return m
@@ -238,10 +109,10 @@ func (c *testCluster) member(id string) Member {
 	return Member{}
 }
 
-func (c *testCluster) dataDir(id string) string { return filepath.Join(c.dir, id) }
+func (c *simCluster) dataDir(id string) string { return filepath.Join(c.dir, id) }
 
 // writeCAFile gives a node the test's CA, sealed under c.keks, unless it already has that file.
-func (c *testCluster) writeCAFile(id string) (path string) {
+func (c *simCluster) writeCAFile(id string) (path string) {
 	path = filepath.Join(c.dir, id+".pem")
 	if _, err := os.Stat(path); err != nil {
 		ca, err := sealCA(c.keks, slices.Max(c.keks.Versions()), c.ca.cert.Raw, c.ca.key)
@@ -251,23 +122,33 @@ func (c *testCluster) writeCAFile(id string) (path string) {
 	return path
 }
 
-func (c *testCluster) nodeConfig(id string) Config {
+func (c *simCluster) nodeConfig(id string) Config {
+	handler := uniqueLogKeysHandler{slog.NewTextHandler(c.log.writerFor(id), nil), c.t, nil}
 	config := Config{
-		Now: time.Now, Random: rand.Reader, ID: id, DataDir: c.dataDir(id), Bind: c.member(id).Address,
+		ID:          id,
+		DataDir:     c.dataDir(id),
+		Bind:        c.member(id).Address,
+		Network:     c.networkOf(id),
 		CAFile:      c.writeCAFile(id),
+		KEKs:        c.keks,
 		ReadKEKFile: func() ([]byte, error) { return []byte("1 secret\n"), nil },
-		KEKs:        c.keks, KeySource: c.keySource,
-		Logger: slog.New(uniqueLogKeysHandler{slog.NewTextHandler(testLogWriter{c.t, id},
-			&slog.HandlerOptions{Level: slog.LevelInfo}), c.t, nil}).With("node", id),
+		KeySource:   c.keySource,
+		Logger:      slog.New(handler).With("node", id),
+		Now:         c.clocks[id].now,
+		Random:      rand.Reader,
 	}
-	config.Network = c.sharedNetwork
+	if c.network != nil {
+		config.QuerySOA = func(ctx context.Context, server string, apex zone.Name) (uint32, error) {
+			return c.querySOA(ctx, id, server, apex)
+		}
+	}
 	c.editConfig(&config)
 	return config
 }
 
 // bootstrap writes the initial Raft configuration before an initial member first opens. That is
 // quicker than [Create] followed by joins.
-func (c *testCluster) bootstrap(id string) {
+func (c *simCluster) bootstrap(id string) {
 	c.t.Helper()
 	_, seen := c.bootstrapped.LoadOrStore(id, nil)
 	if seen || !containsMember(c.initialMembers, id) || HasStore(c.dataDir(id)) {
@@ -285,7 +166,7 @@ func (c *testCluster) bootstrap(id string) {
 }
 
 // openDisk opens the stores of a stopped node.
-func (c *testCluster) openDisk(id string) *disk.Store {
+func (c *simCluster) openDisk(id string) *disk.Store {
 	c.t.Helper()
 	logger := slog.New(slog.DiscardHandler)
 	s, err := disk.Open(disk.Config{
@@ -302,174 +183,6 @@ func (c *testCluster) openDisk(id string) *disk.Store {
 	return s
 }
 
-// A testLogWriter writes a node's log to the test's log.
-type testLogWriter struct {
-	t  testing.TB
-	id string
-}
-
-func (l testLogWriter) Write(b []byte) (int, error) {
-	l.t.Logf("%s: %s", l.id, strings.TrimSpace(string(b)))
-	return len(b), nil
-}
-
-// openNode opens a node without starting it.
-func (c *testCluster) openNode(id string) *Node {
-	c.t.Helper()
-	c.bootstrap(id)
-	n, err := openWithTuning(c.nodeConfig(id), c.tuning)
-	must(c.t, err)
-	c.attachLeaderJobs(n)
-	c.nodes[id] = n
-	return n
-}
-
-func (c *testCluster) start(ids ...string) {
-	c.t.Helper()
-	for _, id := range ids {
-		must(c.t, c.openNode(id).Start())
-		for _, n := range c.nodes {
-			if n.raft() != nil {
-				// Do not wait for a heartbeat. A real process's status request has this effect.
-				n.raftTransport.unreachablePeers.markReachable(raft.ServerID(id))
-			}
-		}
-	}
-}
-
-func (c *testCluster) startAll() {
-	c.t.Helper()
-	for _, m := range c.members {
-		c.start(m.ID)
-	}
-}
-
-func (c *testCluster) stop(id string) {
-	n := c.nodes[id]
-	delete(c.nodes, id)
-	if err := n.Close(timeoutContext(c.t, 10*time.Second)); err != nil {
-		c.t.Logf("closing %s: %v", id, err)
-	}
-}
-
-// kill stops a node without a leadership transfer, so that it appears to the others to have
-// crashed.
-func (c *testCluster) kill(id string) {
-	n := c.nodes[id]
-	n.fence.trip(errors.New("killed by the test"))
-	c.stop(id)
-}
-
-func (c *testCluster) stopAll() {
-	for id := range c.nodes {
-		c.stop(id)
-	}
-}
-
-// eventually polls ok until it returns true, and fails the test after testTimeout.
-func eventually(t testing.TB, desc string, ok func() bool) {
-	t.Helper()
-	deadline := time.Now().Add(testTimeout)
-	for !ok() {
-		if time.Now().After(deadline) {
-			t.Fatalf("timed out waiting for %s", desc)
-		}
-		time.Sleep(2 * time.Millisecond)
-	}
-}
-
-// waitOtherLeader waits until a node other than old is the leader.
-func (c *testCluster) waitOtherLeader(old *Node) {
-	c.t.Helper()
-	eventually(c.t, "another leader", func() bool {
-		for _, n := range c.nodes {
-			if n != old && n.isLeader() {
-				return true
-			}
-		}
-		return false
-	})
-}
-
-// waitForLeader waits until all running nodes agree on a running leader, and returns it.
-func (c *testCluster) waitForLeader() *Node {
-	c.t.Helper()
-	var leader *Node
-	eventually(c.t, "a leader", func() bool {
-		leader = nil
-		for _, n := range c.nodes {
-			if n.isLeader() {
-				leader = n
-			}
-		}
-		if leader == nil {
-			c.startElection()
-			return false
-		}
-		for _, n := range c.nodes {
-			if n.Leader() != leader.config.ID {
-				return false
-			}
-		}
-		return true
-	})
-	return leader
-}
-
-// startElection makes the voter with the most recent log campaign now. It does nothing unless all
-// running nodes are followers with steadyTuning.
-func (c *testCluster) startElection() {
-	var best *Node
-	var bestRank []uint64 // term and index of its last entry, then its current term
-	for _, n := range c.nodes {
-		if n.raft() == nil || n.fence.err() != nil {
-			continue
-		}
-		if n.tuning.leaderLeaseTimeout != steadyTimeout || n.raft().State() != raft.Follower {
-			return
-		}
-		isVoter := slices.ContainsFunc(n.Members.list(), func(m Member) bool { return m.ID == n.config.ID && m.Voter })
-		term, err := strconv.ParseUint(n.raft().Stats()["last_log_term"], 10, 64)
-		must(c.t, err)
-		rank := []uint64{term, n.raft().LastIndex(), n.raft().CurrentTerm()}
-		if isVoter && !n.mustAbstainFromElections() && slices.Compare(rank, bestRank) > 0 {
-			best, bestRank = n, rank
-		}
-	}
-	if best == nil {
-		return
-	}
-	done := make(chan raft.RPCResponse, 1)
-	req := &raft.TimeoutNowRequest{RPCHeader: raft.RPCHeader{ProtocolVersion: raft.ProtocolVersionMax}}
-	best.raftTransport.deliverToRaft(raft.RPC{Command: req, RespChan: done})
-	select {
-	case <-done:
-	case <-best.raftTransport.stop:
-	}
-}
-
-func (c *testCluster) follower() *Node {
-	c.t.Helper()
-	leader := c.waitForLeader()
-	for _, n := range c.nodes {
-		if n != leader {
-			return n
-		}
-	}
-	c.t.Fatal("no follower")
-	return nil
-}
-
-// removeMember removes a member, retrying if the leader changes during the removal.
-func (c *testCluster) removeMember(id string) {
-	c.t.Helper()
-	eventually(c.t, "the removal of "+id, func() bool {
-		leader := c.waitForLeader()
-		return leader.Members.Remove(timeoutContext(c.t, testTimeout), id) == nil ||
-			!containsMember(leader.Members.list(), id)
-	})
-}
-
 // addTenant adds a tenant through n and returns the log index.
 func addTenant(t testing.TB, n *Node, id string) uint64 {
 	t.Helper()
@@ -477,42 +190,17 @@ func addTenant(t testing.TB, n *Node, id string) uint64 {
 	return index
 }
 
-// mustCommit commits commands exactly once, and fails the test if any is rejected. It retries with
-// an idempotency key, because the leader may change on a busy machine.
+// mustCommit commits commands through n, and fails the test if any is rejected.
 func mustCommit(t testing.TB, n *Node, commands ...state.Command) (results []state.Result, index uint64) {
 	t.Helper()
-	requestID, err := n.Keyring.NewID()
+	results, index, err := n.Propose(timeoutContext(t, testTimeout), Actor{ID: "test", Reason: "test"}, commands...)
 	must(t, err)
-	results, index = proposeWithRetry(t, n,
-		Actor{ID: "test", Reason: "test", Idempotency: state.NewIdempotency("test", requestID.String())}, commands...)
 	for i, r := range results {
 		if r.Rejection != nil {
 			t.Fatalf("command %T was rejected: %v", commands[i], r.Rejection)
 		}
 	}
 	return results, index
-}
-
-// proposeWithRetry proposes commands until the outcome is known, at most five times. The actor
-// should have an idempotency key. Rejections are returned in the results.
-func proposeWithRetry(t testing.TB, n *Node, actor Actor,
-	commands ...state.Command) (results []state.Result, index uint64) {
-	t.Helper()
-	var err error
-	for range 5 {
-		if results, index, err = n.Propose(timeoutContext(t, testTimeout), actor, commands...); err == nil {
-			return results, index
-		}
-	}
-	t.Fatal(err)
-	return nil, 0
-}
-
-func (c *testCluster) waitAllApplied(index uint64) {
-	c.t.Helper()
-	for _, n := range c.nodes {
-		must(c.t, n.WaitApplied(timeoutContext(c.t, testTimeout), index))
-	}
 }
 
 func hasTenant(n *Node, tenant string) bool {

@@ -22,7 +22,7 @@ import (
 // These tests cover the rules under "The index contract" in the package documentation.
 
 // snapshotIDs returns the IDs of the snapshots on a node's disk, oldest first.
-func (c *testCluster) snapshotIDs(id string) []string {
+func (c *simCluster) snapshotIDs(id string) []string {
 	c.t.Helper()
 	entries, err := os.ReadDir(filepath.Join(c.dataDir(id), "snapshots"))
 	must(c.t, err)
@@ -43,7 +43,7 @@ func indexFromSnapshotID(id string) (index uint64) {
 }
 
 // damageSnapshot flips a bit in the middle of a snapshot file.
-func (c *testCluster) damageSnapshot(id, snapshot string) {
+func (c *simCluster) damageSnapshot(id, snapshot string) {
 	c.t.Helper()
 	path := filepath.Join(c.dataDir(id), "snapshots", snapshot, "state.bin")
 	b, err := os.ReadFile(path)
@@ -72,12 +72,14 @@ func concatSorted(lists ...[]string) []string {
 	return all
 }
 
-// wantConverged waits until all nodes have applied index, and checks that they have the given
-// tenants, identical states and consistent zone indexes.
-func (c *testCluster) wantConverged(index uint64, tenants ...string) {
+// wantConverged lets the cluster settle, and checks that all nodes have applied index and have the
+// given tenants, identical states and consistent zone indexes.
+func (c *simCluster) wantConverged(index uint64, tenants ...string) {
 	c.t.Helper()
-	c.waitAllApplied(index)
-	leader := c.waitForLeader()
+	leader := c.settle()
+	if got := leader.State().Index(); got < index {
+		c.t.Fatalf("the cluster has settled at index %d, want at least %d", got, index)
+	}
 	for _, n := range c.nodes {
 		wantTenants(c.t, n, tenants...)
 		wantZoneIndexConsistent(c.t, n)
@@ -85,15 +87,14 @@ func (c *testCluster) wantConverged(index uint64, tenants ...string) {
 	}
 }
 
-// wantSameState waits until a and b are at the same index, and checks that their snapshots are
-// identical.
+// wantSameState checks that a and b are at the same index, and that their snapshots are identical.
 func wantSameState(t testing.TB, a, b *Node) {
 	t.Helper()
-	var stateA, stateB state.State
-	eventually(t, "both nodes to reach the same index", func() bool {
-		stateA, stateB = a.State(), b.State()
-		return stateA.Index() == stateB.Index()
-	})
+	stateA, stateB := a.State(), b.State()
+	if stateA.Index() != stateB.Index() {
+		t.Fatalf("%s is at index %d and %s at %d, want the same",
+			a.config.ID, stateA.Index(), b.config.ID, stateB.Index())
+	}
 	var x, y bytes.Buffer
 	must(t, stateA.WriteSnapshot(&x))
 	must(t, stateB.WriteSnapshot(&y))
@@ -103,256 +104,277 @@ func wantSameState(t testing.TB, a, b *Node) {
 }
 
 func TestDamagedSnapshotFallsBackToOlder(t *testing.T) {
-	c := newTestCluster(t, 3)
-	c.startAll()
-	leader := c.waitForLeader()
-	seedPlatform(t, leader)
-	addDomain(t, leader, "send.customer.test.")
-	first, _ := addTenants(t, leader, "a", 5)
-	must(t, leader.takeSnapshot())
-	second, _ := addTenants(t, leader, "b", 5)
-	must(t, leader.takeSnapshot())
-	third, index := addTenants(t, leader, "c", 5)
-	id := leader.config.ID
-	want := concatSorted([]string{"acme"}, first, second, third)
-	c.kill(id)
+	runCluster(t, 3, func(t *testing.T, c *simCluster) {
+		c.startAll()
+		leader := c.settle()
+		seedPlatform(t, leader)
+		addDomain(t, leader, "send.customer.test.")
+		first, _ := addTenants(t, leader, "a", 5)
+		must(t, leader.takeSnapshot())
+		second, _ := addTenants(t, leader, "b", 5)
+		must(t, leader.takeSnapshot())
+		third, index := addTenants(t, leader, "c", 5)
+		id := leader.config.ID
+		want := concatSorted([]string{"acme"}, first, second, third)
+		c.kill(id)
 
-	snaps := c.snapshotIDs(id)
-	if len(snaps) != 2 {
-		t.Fatalf("snapshots %v, want 2", snaps)
-	}
-	c.damageSnapshot(id, snaps[1])
-	n := c.openNode(id)
-	wantTenants(t, n, want...)
-	wantZoneIndexConsistent(t, n)
-	if n.boot.minServingIndex != 0 || n.State().Index() < index {
-		t.Fatalf("state index = %d, minServingIndex = %d, want 0 required and index %d or later",
-			n.State().Index(), n.boot.minServingIndex, index)
-	}
-	listed, err := n.disk.Snapshots.List()
-	must(t, err)
-	if len(listed) != 1 || listed[0].ID != snaps[0] {
-		t.Fatalf("listed snapshots = %v, want only %s, from which the state was built", listed, snaps[0])
-	}
-	must(t, n.Start())
-	c.wantConverged(addTenant(t, c.waitForLeader(), "later"), concatSorted(want, []string{"later"})...)
+		snaps := c.snapshotIDs(id)
+		if len(snaps) != 2 {
+			t.Fatalf("snapshots %v, want 2", snaps)
+		}
+		c.damageSnapshot(id, snaps[1])
+		n := c.openNode(id)
+		wantTenants(t, n, want...)
+		wantZoneIndexConsistent(t, n)
+		if n.boot.minServingIndex != 0 || n.State().Index() < index {
+			t.Fatalf("state index = %d, minServingIndex = %d, want 0 required and index %d or later",
+				n.State().Index(), n.boot.minServingIndex, index)
+		}
+		listed, err := n.disk.Snapshots.List()
+		must(t, err)
+		if len(listed) != 1 || listed[0].ID != snaps[0] {
+			t.Fatalf("listed snapshots = %v, want only %s, from which the state was built", listed, snaps[0])
+		}
+		must(t, n.Start())
+		c.settle()
+		c.wantConverged(addTenant(t, c.leader(), "later"), concatSorted(want, []string{"later"})...)
+	})
 }
 
 func TestNodeWithDamagedSnapshotAndNoLogDoesNotVote(t *testing.T) {
-	c := newTestCluster(t, 3)
-	c.startAll()
-	leader := c.waitForLeader()
-	names, index := addTenants(t, leader, "a", 10)
-	c.waitAllApplied(index)
-	follower := c.follower()
-	id := follower.config.ID
-	must(t, follower.takeSnapshot())
-	c.kill(id)
-	// Delete the log before the snapshot, as compaction or InstallSnapshot would.
-	stopped := c.openDisk(id)
-	last, err := stopped.Log.LastIndex()
-	must(t, err)
-	must(t, stopped.Log.DeleteRange(1, last-1))
-	must(t, stopped.Close())
-	c.damageSnapshot(id, c.snapshotIDs(id)[0])
+	runCluster(t, 3, func(t *testing.T, c *simCluster) {
+		c.startAll()
+		leader := c.settle()
+		names, index := addTenants(t, leader, "a", 10)
+		c.settle()
+		follower := c.follower()
+		id := follower.config.ID
+		must(t, follower.takeSnapshot())
+		c.kill(id)
+		// Delete the log before the snapshot, as compaction or InstallSnapshot would.
+		stopped := c.openDisk(id)
+		last, err := stopped.Log.LastIndex()
+		must(t, err)
+		must(t, stopped.Log.DeleteRange(1, last-1))
+		must(t, stopped.Close())
+		c.damageSnapshot(id, c.snapshotIDs(id)[0])
 
-	n := c.openNode(id)
-	if n.boot.minServingIndex < index {
-		t.Fatalf("node at index %d has minServingIndex %d, want at least %d",
-			n.State().Index(), n.boot.minServingIndex, index)
-	}
-	if !n.mustAbstainFromElections() {
-		t.Fatal("mustAbstainFromElections() = false after losing acknowledged entries, want true")
-	}
-	if issues := issuesOfKind(n, "node_not_serving"); !strings.Contains(issues, "has applied only") {
-		t.Errorf("issues = %q, want one about unapplied entries", issues)
-	}
-	if !n.Condition().Abstains {
-		t.Errorf("issues = %q, want the node to abstain", issueMessages(n))
-	}
-	must(t, n.Start())
-	if required := n.QueryCatchUpIndex(timeoutContext(t, testTimeout)); required < index {
-		t.Errorf("QueryCatchUpIndex() = %d, want at least %d", required, index)
-	}
-	must(t, n.WaitApplied(timeoutContext(t, testTimeout), index))
-	wantTenants(t, n, names...)
-	eventually(t, "the node to stop abstaining", func() bool { return !n.mustAbstainFromElections() })
-	wantZoneIndexConsistent(t, n)
+		n := c.openNode(id)
+		if n.boot.minServingIndex < index {
+			t.Fatalf("node at index %d has minServingIndex %d, want at least %d",
+				n.State().Index(), n.boot.minServingIndex, index)
+		}
+		if !n.mustAbstainFromElections() {
+			t.Fatal("mustAbstainFromElections() = false after losing acknowledged entries, want true")
+		}
+		if issues := issuesOfKind(n, "node_not_serving"); !strings.Contains(issues, "has applied only") {
+			t.Errorf("issues = %q, want one about unapplied entries", issues)
+		}
+		if !n.Condition().Abstains {
+			t.Errorf("issues = %q, want the node to abstain", issueMessages(n))
+		}
+		must(t, n.Start())
+		if required := n.QueryCatchUpIndex(timeoutContext(t, testTimeout)); required < index {
+			t.Errorf("QueryCatchUpIndex() = %d, want at least %d", required, index)
+		}
+		must(t, n.WaitApplied(timeoutContext(t, testTimeout), index))
+		wantTenants(t, n, names...)
+		c.settle()
+		if n.mustAbstainFromElections() {
+			t.Fatal("mustAbstainFromElections() = true after catching up, want false")
+		}
+		wantZoneIndexConsistent(t, n)
+	})
 }
 
 // A node with nothing but a damaged snapshot would deny that any domain exists.
 func TestNodeWithOnlyDamagedSnapshotDoesNotServe(t *testing.T) {
-	c := newTestCluster(t, 1)
-	c.startAll()
-	addTenants(t, c.waitForLeader(), "a", 10)
-	must(t, c.waitForLeader().takeSnapshot())
-	c.kill("node-1")
-	c.damageSnapshot("node-1", c.snapshotIDs("node-1")[0])
-	entries, err := os.ReadDir(c.dataDir("node-1"))
-	must(t, err)
-	for _, e := range entries {
-		if e.Name() != "snapshots" {
-			must(t, os.RemoveAll(filepath.Join(c.dataDir("node-1"), e.Name())))
+	runCluster(t, 1, func(t *testing.T, c *simCluster) {
+		c.startAll()
+		c.settle()
+		addTenants(t, c.leader(), "a", 10)
+		must(t, c.leader().takeSnapshot())
+		c.kill("node-1")
+		c.damageSnapshot("node-1", c.snapshotIDs("node-1")[0])
+		entries, err := os.ReadDir(c.dataDir("node-1"))
+		must(t, err)
+		for _, e := range entries {
+			if e.Name() != "snapshots" {
+				must(t, os.RemoveAll(filepath.Join(c.dataDir("node-1"), e.Name())))
+			}
 		}
-	}
-	for range 2 {
-		// The first attempt sets the snapshot aside.
-		c.start("node-1")
-		index := c.nodes["node-1"].QueryCatchUpIndex(timeoutContext(t, time.Millisecond))
-		if index != NeverReachedIndex {
-			t.Fatalf("QueryCatchUpIndex() = %d, want NeverReachedIndex", index)
+		for range 2 {
+			// The first attempt sets the snapshot aside.
+			c.start("node-1")
+			index := c.nodes["node-1"].QueryCatchUpIndex(timeoutContext(t, time.Millisecond))
+			if index != NeverReachedIndex {
+				t.Fatalf("QueryCatchUpIndex() = %d, want NeverReachedIndex", index)
+			}
+			c.stop("node-1")
 		}
-		c.stop("node-1")
-	}
+	})
 }
 
 func TestNoSnapshotDuringLogReplay(t *testing.T) {
-	c := newTestCluster(t, 3)
-	c.startAll()
-	names, index := addTenants(t, c.waitForLeader(), "a", 10)
-	c.waitAllApplied(index)
-	for _, m := range c.members {
-		c.kill(m.ID)
-	}
-
-	// Without a quorum, Raft knows of no committed entries and delivers none.
-	c.start("node-1")
-	n := c.nodes["node-1"]
-	wantTenants(t, n, names...)
-	if err := n.takeSnapshot(); err != nil {
-		t.Fatalf("takeSnapshot() before any delivered entry = %v, want nil", err)
-	}
-	if snaps := c.snapshotIDs("node-1"); len(snaps) != 0 {
-		t.Fatalf("snapshots = %v, want none before Raft has delivered an entry", snaps)
-	}
-	// During the replay, a snapshot would be labeled with too low an index.
-	replaying := &fsm{bootIndex: n.fsm.bootIndex, lastDeliveredIndex: n.fsm.bootIndex - 1, node: n}
-	replaying.currentState.Store(n.fsm.currentState.Load())
-	if _, err := replaying.Snapshot(); !errors.Is(err, errReplayIncomplete) {
-		t.Fatalf("Snapshot() during the replay = %v, want errReplayIncomplete", err)
-	}
-
-	c.start("node-2", "node-3")
-	after, index := addTenants(t, c.waitForLeader(), "b", 3)
-	c.waitAllApplied(index)
-	for id, n := range c.nodes {
-		must(t, n.takeSnapshot())
-		snaps := c.snapshotIDs(id)
-		if len(snaps) != 1 || indexFromSnapshotID(snaps[0]) < index {
-			t.Fatalf("%s: snapshots %v, want one at %d or later", id, snaps, index)
+	runCluster(t, 3, func(t *testing.T, c *simCluster) {
+		c.startAll()
+		c.settle()
+		names, _ := addTenants(t, c.leader(), "a", 10)
+		c.settle()
+		for _, m := range c.initialMembers {
+			c.kill(m.ID)
 		}
-	}
-	c.stopAll()
-	for _, m := range c.members {
-		wantTenants(t, c.openNode(m.ID), concatSorted(names, after)...)
-	}
+
+		// Without a quorum, Raft knows of no committed entries and delivers none.
+		c.start("node-1")
+		n := c.nodes["node-1"]
+		wantTenants(t, n, names...)
+		if err := n.takeSnapshot(); err != nil {
+			t.Fatalf("takeSnapshot() before any delivered entry = %v, want nil", err)
+		}
+		if snaps := c.snapshotIDs("node-1"); len(snaps) != 0 {
+			t.Fatalf("snapshots = %v, want none before Raft has delivered an entry", snaps)
+		}
+		// During the replay, a snapshot would be labeled with too low an index.
+		replaying := &fsm{bootIndex: n.fsm.bootIndex, lastDeliveredIndex: n.fsm.bootIndex - 1, node: n}
+		replaying.currentState.Store(n.fsm.currentState.Load())
+		if _, err := replaying.Snapshot(); !errors.Is(err, errReplayIncomplete) {
+			t.Fatalf("Snapshot() during the replay = %v, want errReplayIncomplete", err)
+		}
+
+		c.start("node-2", "node-3")
+		c.settle()
+		after, index := addTenants(t, c.leader(), "b", 3)
+		c.settle()
+		for id, n := range c.nodes {
+			must(t, n.takeSnapshot())
+			snaps := c.snapshotIDs(id)
+			if len(snaps) != 1 || indexFromSnapshotID(snaps[0]) < index {
+				t.Fatalf("%s: snapshots %v, want one at %d or later", id, snaps, index)
+			}
+		}
+		c.stopAll()
+		for _, m := range c.initialMembers {
+			wantTenants(t, c.openNode(m.ID), concatSorted(names, after)...)
+		}
+	})
 }
 
 func TestPersistRejectsMismatchedIndex(t *testing.T) {
-	c := newTestCluster(t, 1)
-	c.startAll()
-	addTenant(t, c.waitForLeader(), "a")
-	n := c.waitForLeader()
-	sink, err := n.disk.Snapshots.Create(1, n.State().Index()-1, 1, raft.Configuration{}, 1, n.raftTransport)
-	must(t, err)
-	defer sink.Cancel()
-	if err := (&fsmSnapshot{n.State(), n.fsm, 0}).Persist(sink); err == nil {
-		t.Fatal("Persist under a lower index succeeded, want an error because entries would be applied twice")
-	}
+	runCluster(t, 1, func(t *testing.T, c *simCluster) {
+		c.startAll()
+		c.settle()
+		addTenant(t, c.leader(), "a")
+		n := c.leader()
+		sink, err := n.disk.Snapshots.Create(1, n.State().Index()-1, 1, raft.Configuration{}, 1, n.raftTransport)
+		must(t, err)
+		defer sink.Cancel()
+		if err := (&fsmSnapshot{n.State(), n.fsm, 0}).Persist(sink); err == nil {
+			t.Fatal("Persist under a lower index succeeded, want an error because entries would be applied twice")
+		}
+	})
 }
 
 // A snapshot beyond the durable applied index would not be trusted at the next start, and the log
 // before it has been compacted.
 func TestSnapshotSyncsAppliedIndex(t *testing.T) {
-	c := newTestCluster(t, 1)
-	c.startAll()
-	n := c.waitForLeader()
-	addTenant(t, n, "a")
-	must(t, n.takeSnapshot())
-	metas, err := n.disk.Snapshots.List()
-	must(t, err)
-	if durable := n.disk.Applied.Get().AppliedIndex - n.disk.Applied.NumUnsynced(); durable < metas[0].Index {
-		t.Errorf("snapshot index = %d, want at most the durable applied index %d", metas[0].Index, durable)
-	}
+	runCluster(t, 1, func(t *testing.T, c *simCluster) {
+		c.startAll()
+		n := c.settle()
+		addTenant(t, n, "a")
+		must(t, n.takeSnapshot())
+		metas, err := n.disk.Snapshots.List()
+		must(t, err)
+		if durable := n.disk.Applied.Get().AppliedIndex - n.disk.Applied.NumUnsynced(); durable < metas[0].Index {
+			t.Errorf("snapshot index = %d, want at most the durable applied index %d", metas[0].Index, durable)
+		}
+	})
 }
 
 // testRestoreAndRestart restores snapshot into a new cluster, and checks that all nodes agree after
 // further writes and after a restart.
 func testRestoreAndRestart(t *testing.T, snapshot []byte, wantFromSnapshot []string, longerLog bool) {
-	c := newTestCluster(t, 3)
-	c.startAll()
-	leader := c.waitForLeader()
-	count := 2
-	if longerLog {
-		count = 60
-	}
-	_, before := addTenants(t, leader, "gone", count)
-	restored := c.restoreOnLeader(snapshot)
-	if restored <= before {
-		t.Fatalf("restore index = %d, want more than the previous index %d", restored, before)
-	}
-	after, index := addTenants(t, leader, "after", 3)
-	want := concatSorted(wantFromSnapshot, after)
-	c.wantConverged(index, want...)
-	must(t, leader.ServingNodes.WaitPropagated(timeoutContext(t, testTimeout), index))
-	for _, m := range c.members {
-		c.kill(m.ID)
-	}
-	for _, m := range c.members {
-		n := c.openNode(m.ID)
-		wantTenants(t, n, want...)
-		wantZoneIndexConsistent(t, n)
-		if n.State().Index() < index {
-			t.Errorf("%s starts at %d, want %d", m.ID, n.State().Index(), index)
+	runCluster(t, 3, func(t *testing.T, c *simCluster) {
+		c.startAll()
+		leader := c.settle()
+		count := 2
+		if longerLog {
+			count = 60
 		}
-		must(t, n.Start())
-	}
-	more, index := addTenants(t, c.waitForLeader(), "again", 2)
-	c.wantConverged(index, concatSorted(want, more)...)
+		_, before := addTenants(t, leader, "gone", count)
+		restored := mustRestore(t, leader, snapshot)
+		if restored <= before {
+			t.Fatalf("restore index = %d, want more than the previous index %d", restored, before)
+		}
+		after, index := addTenants(t, leader, "after", 3)
+		want := concatSorted(wantFromSnapshot, after)
+		c.wantConverged(index, want...)
+		must(t, leader.ServingNodes.WaitPropagated(timeoutContext(t, testTimeout), index))
+		for _, m := range c.initialMembers {
+			c.kill(m.ID)
+		}
+		for _, m := range c.initialMembers {
+			n := c.openNode(m.ID)
+			wantTenants(t, n, want...)
+			wantZoneIndexConsistent(t, n)
+			if n.State().Index() < index {
+				t.Errorf("%s starts at %d, want %d", m.ID, n.State().Index(), index)
+			}
+			must(t, n.Start())
+		}
+		c.settle()
+		more, index := addTenants(t, c.leader(), "again", 2)
+		c.wantConverged(index, concatSorted(want, more)...)
+	})
 }
 
 // backupOfOtherCluster returns a backup of a separate cluster after the given number of writes, and
 // the tenants in it.
 func backupOfOtherCluster(t *testing.T, writes int) (snapshot []byte, tenants []string) {
-	c := newNonParallelCluster(t, 1)
-	defer c.stopAll()
-	c.startAll()
-	seedPlatform(t, c.waitForLeader())
-	addDomain(t, c.waitForLeader(), "send.customer.test.")
-	// A cluster that verifies domains accepts only backups from a cluster that does too.
-	_, _, err := c.waitForLeader().Propose(timeoutContext(t, testTimeout),
-		Actor{ID: "test"}, state.SetSettings{Settings: state.Settings{ClusterID: "test"}})
-	must(t, err)
-	tenants, _ = addTenants(t, c.waitForLeader(), "kept", writes)
-	var b bytes.Buffer
-	_, err = c.waitForLeader().Backups.Save(timeoutContext(t, testTimeout), &b)
-	must(t, err)
-	return b.Bytes(), append(tenants, "acme")
+	runCluster(t, 1, func(t *testing.T, c *simCluster) {
+		c.enableLeaderJobs() // they create the secret that seals the backup
+		c.startAll()
+		c.settle()
+		seedPlatform(t, c.leader())
+		addDomain(t, c.leader(), "send.customer.test.")
+		// A cluster that verifies domains accepts only backups from a cluster that does too.
+		_, _, err := c.leader().Propose(timeoutContext(t, testTimeout),
+			Actor{ID: "test"}, state.SetSettings{Settings: state.Settings{ClusterID: "test"}})
+		must(t, err)
+		tenants, _ = addTenants(t, c.leader(), "kept", writes)
+		var b bytes.Buffer
+		_, err = c.leader().Backups.Save(timeoutContext(t, testTimeout), &b)
+		must(t, err)
+		snapshot = b.Bytes()
+	})
+	return snapshot, append(tenants, "acme")
 }
 
 // Replaying a restore at startup loads its snapshot again, so a new snapshot must be due. The audit
 // log must still receive the events from just before the restore.
 func TestReplayedRestoreForcesSnapshotAndKeepsAuditEvents(t *testing.T) {
-	c := newTestCluster(t, 1)
-	c.tuning.snapshotCheckInterval = time.Hour // take no snapshot before the restart
-	c.startAll()
-	snapshot := saveBackup(t, c.waitForLeader())
-	addTenant(t, c.waitForLeader(), "gone")
-	mustRestore(t, c.waitForLeader(), snapshot)
-	c.kill("node-1")
-	n := c.openNode("node-1")
-	if !n.logTail.isSnapshotDue(time.Now(), 0) {
-		t.Error("isSnapshotDue() = false after replaying a restore, want true")
-	}
-	must(t, n.auditLogs.eventWriter.WriteNewEvents(n.State()))
-	files, err := filepath.Glob(filepath.Join(n.config.DataDir, "audit", "*"))
-	if err != nil || len(files) != 1 {
-		t.Fatalf("audit files = %v, %v, want exactly one", files, err)
-	}
-	if text, err := os.ReadFile(files[0]); err != nil || !strings.Contains(string(text), `"id":"gone"`) ||
-		!strings.Contains(string(text), `"restored_from"`) {
-		t.Errorf("audit log = %s, %v, want the last tenant before the restore and the restore event", text, err)
-	}
+	runCluster(t, 1, func(t *testing.T, c *simCluster) {
+		c.tuning.snapshotCheckInterval = time.Hour // take no snapshot before the restart
+		c.startAll()
+		c.settle()
+		snapshot := saveBackup(t, c.leader())
+		addTenant(t, c.leader(), "gone")
+		mustRestore(t, c.leader(), snapshot)
+		c.kill("node-1")
+		n := c.openNode("node-1")
+		if !n.logTail.isSnapshotDue(time.Now(), 0) {
+			t.Error("isSnapshotDue() = false after replaying a restore, want true")
+		}
+		must(t, n.auditLogs.eventWriter.WriteNewEvents(n.State()))
+		files, err := filepath.Glob(filepath.Join(n.config.DataDir, "audit", "*"))
+		if err != nil || len(files) != 1 {
+			t.Fatalf("audit files = %v, %v, want exactly one", files, err)
+		}
+		if text, err := os.ReadFile(files[0]); err != nil || !strings.Contains(string(text), `"id":"gone"`) ||
+			!strings.Contains(string(text), `"restored_from"`) {
+			t.Errorf("audit log = %s, %v, want the last tenant before the restore and the restore event", text, err)
+		}
+	})
 }
 
 func TestRestoreIntoClusterWithLowerIndex(t *testing.T) {
@@ -383,21 +405,23 @@ func isOnCallStack(name string) bool {
 func TestDamagedSnapshotIsNotRestored(t *testing.T) {
 	snapshot, _ := backupOfOtherCluster(t, 2)
 	snapshot[len(snapshot)/2] ^= 1
-	c := newTestCluster(t, 1)
-	c.startAll()
-	addTenant(t, c.waitForLeader(), "kept")
-	_, err := c.waitForLeader().Backups.Restore(timeoutContext(t, testTimeout),
-		Actor{}, bytes.NewReader(snapshot), RestoreOptions{AllowUnsealed: true})
-	if !errors.Is(err, ErrNotCommitted) {
-		t.Fatalf("Restore(damaged snapshot) = %v, want ErrNotCommitted", err)
-	}
-	addTenant(t, c.waitForLeader(), "later")
-	wantTenants(t, c.waitForLeader(), "kept", "later")
+	runCluster(t, 1, func(t *testing.T, c *simCluster) {
+		c.startAll()
+		c.settle()
+		addTenant(t, c.leader(), "kept")
+		_, err := c.leader().Backups.Restore(timeoutContext(t, testTimeout),
+			Actor{}, bytes.NewReader(snapshot), RestoreOptions{AllowUnsealed: true})
+		if !errors.Is(err, ErrNotCommitted) {
+			t.Fatalf("Restore(damaged snapshot) = %v, want ErrNotCommitted", err)
+		}
+		addTenant(t, c.leader(), "later")
+		wantTenants(t, c.leader(), "kept", "later")
+	})
 }
 
 // appendUncommittedTail appends count entries to the log of a stopped node, in the term of its last
 // entry. No leader ever commits them.
-func (c *testCluster) appendUncommittedTail(id string, count int) {
+func (c *simCluster) appendUncommittedTail(id string, count int) {
 	c.t.Helper()
 	stopped := c.openDisk(id)
 	defer stopped.Close()
@@ -422,15 +446,15 @@ func (c *testCluster) appendUncommittedTail(id string, count int) {
 
 // forceNewTerm transfers leadership, so that uncommitted entries of the previous term conflict with
 // the new leader's log.
-func (c *testCluster) forceNewTerm() {
+func (c *simCluster) forceNewTerm() {
 	c.t.Helper()
-	must(c.t, c.waitForLeader().Members.TransferLeadership(timeoutContext(c.t, testTimeout), ""))
-	c.waitForLeader()
+	must(c.t, c.leader().Members.TransferLeadership(timeoutContext(c.t, testTimeout), ""))
+	c.settle()
 }
 
 // compactLogs makes each running node take a snapshot and keep as little of its log as possible, so
 // that a lagging follower needs the snapshot.
-func (c *testCluster) compactLogs() {
+func (c *simCluster) compactLogs() {
 	c.t.Helper()
 	for _, n := range c.nodes {
 		n.logTail.mu.Lock()
@@ -441,125 +465,135 @@ func (c *testCluster) compactLogs() {
 }
 
 func TestDivergentTailStaysGoneAfterSnapshotDamage(t *testing.T) {
-	c := newTestCluster(t, 3)
-	c.tuning.minTrailingLogs = 1
-	c.startAll()
-	names, index := addTenants(t, c.waitForLeader(), "a", 5)
-	c.waitAllApplied(index)
-	follower := c.follower()
-	id := follower.config.ID
-	must(t, follower.takeSnapshot()) // the older snapshot, used as the fallback below
-	c.kill(id)
-	c.appendUncommittedTail(id, 30)
+	runCluster(t, 3, func(t *testing.T, c *simCluster) {
+		c.tuning.minTrailingLogs = 1
+		c.startAll()
+		c.settle()
+		names, _ := addTenants(t, c.leader(), "a", 5)
+		c.settle()
+		follower := c.follower()
+		id := follower.config.ID
+		must(t, follower.takeSnapshot()) // the older snapshot, used as the fallback below
+		c.kill(id)
+		c.appendUncommittedTail(id, 30)
 
-	// The other nodes continue in a new term and compact their logs.
-	c.forceNewTerm()
-	more, index := addTenants(t, c.waitForLeader(), "b", 10)
-	names = append(names, more...)
-	c.waitAllApplied(index)
-	c.compactLogs()
+		// The other nodes continue in a new term and compact their logs.
+		c.settle()
+		c.forceNewTerm()
+		more, index := addTenants(t, c.leader(), "b", 10)
+		names = append(names, more...)
+		c.settle()
+		c.compactLogs()
 
-	// The divergent tail is not replayed, and the installed snapshot replaces it.
-	n := c.openNode(id)
-	if hasTenant(n, "never-committed") {
-		t.Fatal("node applied an uncommitted entry")
-	}
-	must(t, n.Start())
-	must(t, n.WaitApplied(timeoutContext(t, testTimeout), index))
-	wantTenants(t, n, concatSorted(names)...)
-	if base := n.disk.Applied.Get().InstalledSnapshotIndex; base == 0 {
-		t.Fatal("node caught up without InstallSnapshot, so the test proves nothing")
-	}
-	more, index = addTenants(t, c.waitForLeader(), "c", 3)
-	names = append(names, more...)
-	c.waitAllApplied(index)
-	wantTenants(t, n, concatSorted(names)...)
-	c.kill(id)
+		// The divergent tail is not replayed, and the installed snapshot replaces it.
+		n := c.openNode(id)
+		if hasTenant(n, "never-committed") {
+			t.Fatal("node applied an uncommitted entry")
+		}
+		must(t, n.Start())
+		must(t, n.WaitApplied(timeoutContext(t, testTimeout), index))
+		wantTenants(t, n, concatSorted(names)...)
+		if base := n.disk.Applied.Get().InstalledSnapshotIndex; base == 0 {
+			t.Fatal("node caught up without InstallSnapshot, so the test proves nothing")
+		}
+		c.settle()
+		more, index = addTenants(t, c.leader(), "c", 3)
+		names = append(names, more...)
+		c.settle()
+		wantTenants(t, n, concatSorted(names)...)
+		c.kill(id)
 
-	// Now damage the installed snapshot. The older one still exists, but the log must not be
-	// replayed on top of it.
-	snaps := c.snapshotIDs(id)
-	if len(snaps) != 2 {
-		t.Fatalf("snapshots %v, want the older one and the installed one", snaps)
-	}
-	c.damageSnapshot(id, snaps[1])
-	n = c.openNode(id)
-	if hasTenant(n, "never-committed") {
-		t.Fatal("node applied the divergent tail after the restart")
-	}
-	if n.boot.minServingIndex < index || !n.mustAbstainFromElections() {
-		t.Fatalf("at index %d: minServingIndex = %d, want at least %d; mustAbstainFromElections() = %v, want true",
-			n.State().Index(), n.boot.minServingIndex, index, n.mustAbstainFromElections())
-	}
-	must(t, n.Start())
-	c.wantConverged(addTenant(t, c.waitForLeader(), "d"), concatSorted(names, []string{"d"})...)
+		// Now damage the installed snapshot. The older one still exists, but the log must not be
+		// replayed on top of it.
+		snaps := c.snapshotIDs(id)
+		if len(snaps) != 2 {
+			t.Fatalf("snapshots %v, want the older one and the installed one", snaps)
+		}
+		c.damageSnapshot(id, snaps[1])
+		n = c.openNode(id)
+		if hasTenant(n, "never-committed") {
+			t.Fatal("node applied the divergent tail after the restart")
+		}
+		if n.boot.minServingIndex < index || !n.mustAbstainFromElections() {
+			t.Fatalf("at index %d: minServingIndex = %d, want at least %d; mustAbstainFromElections() = %v, want true",
+				n.State().Index(), n.boot.minServingIndex, index, n.mustAbstainFromElections())
+		}
+		must(t, n.Start())
+		c.settle()
+		c.wantConverged(addTenant(t, c.leader(), "d"), concatSorted(names, []string{"d"})...)
+	})
 }
 
 func TestCrashAfterSnapshotInstallDropsDivergentTail(t *testing.T) {
-	c := newTestCluster(t, 3)
-	c.tuning.minTrailingLogs = 1
-	c.startAll()
-	names, index := addTenants(t, c.waitForLeader(), "a", 5)
-	c.waitAllApplied(index)
-	id := c.follower().config.ID
-	c.kill(id)
-	c.appendUncommittedTail(id, 30)
-	c.forceNewTerm()
-	more, index := addTenants(t, c.waitForLeader(), "b", 10)
-	names = append(names, more...)
-	c.waitAllApplied(index)
-	c.compactLogs()
-	// Simulate a crash during InstallSnapshot: the snapshot is on disk and the state is replaced,
-	// but the log is not yet cleared.
-	leader := c.waitForLeader()
-	meta, r := newestSnapshot(t, leader)
-	n := c.openNode(id)
-	sink, err := n.disk.Snapshots.Create(meta.Version, meta.Index, meta.Term,
-		meta.Configuration, meta.ConfigurationIndex, leader.raftTransport)
-	must(t, err)
-	b := new(bytes.Buffer)
-	_, err = b.ReadFrom(r)
-	must(t, err)
-	_, err = sink.Write(b.Bytes())
-	must(t, err)
-	must(t, sink.Close())
-	_, received, err := n.disk.Snapshots.Open(sink.ID())
-	must(t, err)
-	must(t, n.fsm.Restore(received))
-	must(t, received.Close())
-	c.stop(id)
+	runCluster(t, 3, func(t *testing.T, c *simCluster) {
+		c.tuning.minTrailingLogs = 1
+		c.startAll()
+		c.settle()
+		names, _ := addTenants(t, c.leader(), "a", 5)
+		c.settle()
+		id := c.follower().config.ID
+		c.kill(id)
+		c.appendUncommittedTail(id, 30)
+		c.settle()
+		c.forceNewTerm()
+		more, _ := addTenants(t, c.leader(), "b", 10)
+		names = append(names, more...)
+		c.settle()
+		c.compactLogs()
+		// Simulate a crash during InstallSnapshot: the snapshot is on disk and the state is replaced,
+		// but the log is not yet cleared.
+		leader := c.leader()
+		meta, r := newestSnapshot(t, leader)
+		n := c.openNode(id)
+		sink, err := n.disk.Snapshots.Create(meta.Version, meta.Index, meta.Term,
+			meta.Configuration, meta.ConfigurationIndex, leader.raftTransport)
+		must(t, err)
+		b := new(bytes.Buffer)
+		_, err = b.ReadFrom(r)
+		must(t, err)
+		_, err = sink.Write(b.Bytes())
+		must(t, err)
+		must(t, sink.Close())
+		_, received, err := n.disk.Snapshots.Open(sink.ID())
+		must(t, err)
+		must(t, n.fsm.Restore(received))
+		must(t, received.Close())
+		c.stop(id)
 
-	n = c.openNode(id)
-	wantTenants(t, n, concatSorted(names)...)
-	if first, err := n.disk.Log.FirstIndex(); err != nil || first != 0 {
-		t.Fatalf("FirstIndex() = %d, %v, want an empty log", first, err)
-	}
-	must(t, n.Start())
-	last := addTenant(t, c.waitForLeader(), "c")
-	c.waitAllApplied(last)
-	wantTenants(t, n, concatSorted(names, []string{"c"})...)
-	wantSameState(t, n, leader)
+		n = c.openNode(id)
+		wantTenants(t, n, concatSorted(names)...)
+		if first, err := n.disk.Log.FirstIndex(); err != nil || first != 0 {
+			t.Fatalf("FirstIndex() = %d, %v, want an empty log", first, err)
+		}
+		must(t, n.Start())
+		c.settle()
+		addTenant(t, c.leader(), "c")
+		c.settle()
+		wantTenants(t, n, concatSorted(names, []string{"c"})...)
+		wantSameState(t, n, leader)
+	})
 }
 
 func TestReceivedButNotInstalledSnapshotIsQuarantined(t *testing.T) {
-	c := newTestCluster(t, 1)
-	c.startAll()
-	n := c.waitForLeader()
-	names, _ := addTenants(t, n, "a", 3)
-	// The snapshot is written completely, but the process dies before the state is replaced.
-	sink, err := n.disk.Snapshots.Create(1, n.State().Index()+100, 99, raft.Configuration{}, 1, n.raftTransport)
-	must(t, err)
-	must(t, state.Empty().WriteSnapshot(sink))
-	must(t, sink.Close())
-	if listed, err := n.disk.Snapshots.List(); err != nil || len(listed) != 0 {
-		t.Fatalf("Snapshots.List() before the install = %v, %v, want none", listed, err)
-	}
-	c.kill("node-1")
-	n = c.openNode("node-1")
-	wantTenants(t, n, names...)
-	if remaining := c.snapshotIDs("node-1"); len(remaining) != 0 {
-		t.Errorf("snapshots after the restart = %v, want none", remaining)
-	}
+	runCluster(t, 1, func(t *testing.T, c *simCluster) {
+		c.startAll()
+		n := c.settle()
+		names, _ := addTenants(t, n, "a", 3)
+		// The snapshot is written completely, but the process dies before the state is replaced.
+		sink, err := n.disk.Snapshots.Create(1, n.State().Index()+100, 99, raft.Configuration{}, 1, n.raftTransport)
+		must(t, err)
+		must(t, state.Empty().WriteSnapshot(sink))
+		must(t, sink.Close())
+		if listed, err := n.disk.Snapshots.List(); err != nil || len(listed) != 0 {
+			t.Fatalf("Snapshots.List() before the install = %v, %v, want none", listed, err)
+		}
+		c.kill("node-1")
+		n = c.openNode("node-1")
+		wantTenants(t, n, names...)
+		if remaining := c.snapshotIDs("node-1"); len(remaining) != 0 {
+			t.Errorf("snapshots after the restart = %v, want none", remaining)
+		}
+	})
 }
 
 // newestSnapshot opens the snapshot that n would send to a follower.
@@ -629,70 +663,71 @@ func (l delayedRPCSender) appendEntries(t testing.TB,
 // A deposed leader with a compacted log may send its last snapshot to a node that has not heard of
 // the new leader. A node with a longer log must reject it.
 func TestOlderSnapshotDoesNotRollBackState(t *testing.T) {
-	c := newTestCluster(t, 3)
-	c.startAll()
-	leader := c.waitForLeader()
-	before, _ := addTenants(t, leader, "a", 3)
-	must(t, leader.takeSnapshot())
-	meta, snapshot := newestSnapshot(t, leader)
-	after, index := addTenants(t, leader, "b", 3)
-	c.waitAllApplied(index)
-	id := c.follower().config.ID
-	sender := newDelayedRPCSender(leader)
-	for _, m := range c.members {
-		c.kill(m.ID)
-	}
-	c.start(id)
-	sender.recipient = c.nodes[id]
-	err := sender.installSnapshot(meta, snapshot)
-	if err == nil || !strings.Contains(err.Error(), "rejecting snapshot") {
-		t.Errorf("installing a snapshot at %d on a node at %d = %v, want a rejection", meta.Index, index, err)
-	}
-	wantTenants(t, sender.recipient, concatSorted(before, after)...)
+	runCluster(t, 3, func(t *testing.T, c *simCluster) {
+		c.startAll()
+		leader := c.settle()
+		before, _ := addTenants(t, leader, "a", 3)
+		must(t, leader.takeSnapshot())
+		meta, snapshot := newestSnapshot(t, leader)
+		after, index := addTenants(t, leader, "b", 3)
+		c.settle()
+		id := c.follower().config.ID
+		sender := newDelayedRPCSender(leader)
+		for _, m := range c.initialMembers {
+			c.kill(m.ID)
+		}
+		c.start(id)
+		sender.recipient = c.nodes[id]
+		err := sender.installSnapshot(meta, snapshot)
+		if err == nil || !strings.Contains(err.Error(), "rejecting snapshot") {
+			t.Errorf("installing a snapshot at %d on a node at %d = %v, want a rejection", meta.Index, index, err)
+		}
+		wantTenants(t, sender.recipient, concatSorted(before, after)...)
+	})
 }
 
 // After a snapshot supersedes a follower's log, Raft still assumes the old last index. Neither a
 // commit index that arrives before its entries nor an RPC from before the snapshot may make the
 // follower skip entries.
 func TestSupersededTailIsNeverCommitted(t *testing.T) {
-	c := newTestCluster(t, 3)
-	c.startAll()
-	leader := c.waitForLeader()
-	eventually(t, "the leader's first secrets", func() bool { return hasInitialSecrets(leader) })
-	before, index := addTenants(t, leader, "a", 5)
-	c.waitAllApplied(index)
-	follower := c.follower()
-	id, lastIndex := follower.config.ID, follower.raft().LastIndex()
-	c.kill(id)
-	must(t, leader.takeSnapshot())
-	meta, snapshot := newestSnapshot(t, leader)
-	after, index := addTenants(t, leader, "b", 3)
-	var entries []*raft.Log
-	for i := meta.Index + 1; i <= index; i++ {
-		l := new(raft.Log)
-		must(t, leader.disk.Log.GetLog(i, l))
-		entries = append(entries, l)
-	}
-	sender := newDelayedRPCSender(leader)
-	c.stopAll()
-	c.appendUncommittedTail(id, int(index-lastIndex))
+	runCluster(t, 3, func(t *testing.T, c *simCluster) {
+		c.startAll()
+		leader := c.settle()
+		before, _ := addTenants(t, leader, "a", 5)
+		c.settle()
+		follower := c.follower()
+		id, lastIndex := follower.config.ID, follower.raft().LastIndex()
+		c.kill(id)
+		must(t, leader.takeSnapshot())
+		meta, snapshot := newestSnapshot(t, leader)
+		after, index := addTenants(t, leader, "b", 3)
+		var entries []*raft.Log
+		for i := meta.Index + 1; i <= index; i++ {
+			l := new(raft.Log)
+			must(t, leader.disk.Log.GetLog(i, l))
+			entries = append(entries, l)
+		}
+		sender := newDelayedRPCSender(leader)
+		c.stopAll()
+		c.appendUncommittedTail(id, int(index-lastIndex))
 
-	c.start(id)
-	n := c.nodes[id]
-	sender.recipient = n
-	must(t, sender.installSnapshot(meta, snapshot))
-	if _, stale := n.disk.Log.CorrectedLastIndex(); !stale || n.raft().LastIndex() != index {
-		t.Fatalf("stale tail ends at %d, want %d; the test proves nothing", n.raft().LastIndex(), index)
-	}
-	last := entries[len(entries)-1]
-	if sender.appendEntries(t, last.Index, last.Term, last.Index) {
-		t.Errorf("AppendEntries after stale entry %d succeeded with a snapshot at %d, want a failure",
-			last.Index, meta.Index)
-	}
-	if !sender.appendEntries(t, meta.Index, meta.Term, last.Index) ||
-		!sender.appendEntries(t, meta.Index, meta.Term, last.Index, entries...) {
-		t.Error("AppendEntries after the snapshot's index failed, want success")
-	}
-	must(t, n.WaitApplied(timeoutContext(t, testTimeout), index))
-	wantTenants(t, n, concatSorted(before, after)...)
+		c.start(id)
+		n := c.nodes[id]
+		sender.recipient = n
+		must(t, sender.installSnapshot(meta, snapshot))
+		if _, stale := n.disk.Log.CorrectedLastIndex(); !stale || n.raft().LastIndex() != index {
+			t.Fatalf("stale tail ends at %d, want %d; the test proves nothing", n.raft().LastIndex(), index)
+		}
+		last := entries[len(entries)-1]
+		if sender.appendEntries(t, last.Index, last.Term, last.Index) {
+			t.Errorf("AppendEntries after stale entry %d succeeded with a snapshot at %d, want a failure",
+				last.Index, meta.Index)
+		}
+		if !sender.appendEntries(t, meta.Index, meta.Term, last.Index) ||
+			!sender.appendEntries(t, meta.Index, meta.Term, last.Index, entries...) {
+			t.Error("AppendEntries after the snapshot's index failed, want success")
+		}
+		must(t, n.WaitApplied(timeoutContext(t, testTimeout), index))
+		wantTenants(t, n, concatSorted(before, after)...)
+	})
 }

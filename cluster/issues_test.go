@@ -12,69 +12,67 @@ import (
 )
 
 func TestNodeReportsIssues(t *testing.T) {
-	c, d := newClusterWithFakeDisks(t, 1)
-	c.startAll()
-	n := c.waitForLeader()
-	addTenant(t, n, "x")
-	if issues := issueMessages(n); issues != "" {
-		t.Errorf("issues of a healthy node = %q, want none", issues)
-	}
-	if stats := n.Stats(); stats.Disk.Total == 0 {
-		t.Errorf("Stats() = %+v, want a nonzero disk size", stats)
-	}
-	d.setFree(n.config.DataDir, 1)
-	eventually(t, "the disk issue", func() bool { return issuesOfKind(n, "disk_failing") != "" })
-	n.fence.trip(errors.New("a test"))
-	if issuesOfKind(n, "node_fenced") == "" {
-		t.Errorf("issues = %q, want a fence issue", issueMessages(n))
-	}
+	runCluster(t, 1, func(t *testing.T, c *simCluster) {
+		d := c.useFakeDisks()
+		c.startAll()
+		n := c.settle()
+		addTenant(t, n, "x")
+		if issues := issueMessages(n); issues != "" {
+			t.Errorf("issues of a healthy node = %q, want none", issues)
+		}
+		if stats := n.Stats(); stats.Disk.Total == 0 {
+			t.Errorf("Stats() = %+v, want a nonzero disk size", stats)
+		}
+		d.setFree(n.config.DataDir, 1)
+		c.settle()
+		if issuesOfKind(n, "disk_failing") == "" {
+			t.Fatalf("issues = %q, want one about the disk", issueMessages(n))
+		}
+		n.fence.trip(errors.New("a test"))
+		if issuesOfKind(n, "node_fenced") == "" {
+			t.Errorf("issues = %q, want a fence issue", issueMessages(n))
+		}
+	})
 }
 
 func TestLeaderReportsUnresponsiveNode(t *testing.T) {
-	c := newTestCluster(t, 3)
-	c.startAll()
-	leader := c.waitForLeader()
-	addTenant(t, leader, "x")
-	var stopped, other *Node
-	for _, n := range c.nodes {
-		if n != leader {
-			stopped, other = n, stopped
+	runCluster(t, 3, func(t *testing.T, c *simCluster) {
+		c.startAll()
+		leader := c.settle()
+		addTenant(t, leader, "x")
+		var stopped, other *Node
+		for _, n := range c.nodes {
+			if n != leader {
+				stopped, other = n, stopped
+			}
 		}
-	}
-	if issues := issuesOfKind(leader, "node_down"); issues != "" {
-		t.Errorf("node_down issue with all nodes running = %q, want none", issues)
-	}
-	if err := stopped.Close(t.Context()); err != nil {
-		t.Fatal(err)
-	}
-	eventually(t, "a failed heartbeat", func() bool {
-		leader.Members.heartbeats.mu.Lock()
-		defer leader.Members.heartbeats.mu.Unlock()
-		return !leader.Members.heartbeats.failingSinceByNode[stopped.config.ID].IsZero()
+		if issues := issuesOfKind(leader, "node_down"); issues != "" {
+			t.Errorf("node_down issue with all nodes running = %q, want none", issues)
+		}
+		c.stop(stopped.config.ID)
+		time.Sleep(unresponsiveTimeout - time.Second)
+		if issues := issuesOfKind(leader, "node_down"); issues != "" {
+			t.Errorf("node_down issue before %s = %q, want none", unresponsiveTimeout, issues)
+		}
+		c.settle()
+		issues := issuesOfKind(leader, "node_down")
+		if !strings.HasPrefix(issues, stopped.config.ID+" ") || strings.Contains(issues, other.config.ID) {
+			t.Errorf("node_down issue = %q, want only %s", issues, stopped.config.ID)
+		}
+		if issues := issuesOfKind(other, "node_down"); issues != "" {
+			t.Errorf("node_down issue on a follower = %q, want none", issues)
+		}
+		for _, s := range other.Members.Status(t.Context()) {
+			reported := len(s.Issues) == 1 && s.Issues[0].Subject == stopped.config.ID
+			if reported != (s.ID == leader.config.ID) {
+				t.Errorf("%s reports issues %+v, want only the leader to report the stopped node", s.ID, s.Issues)
+			}
+		}
+		mustCommit(t, leader, nodes.MarkDown{Node: stopped.config.ID, Down: true})
+		if issues := issuesOfKind(leader, "node_down"); issues != "" {
+			t.Errorf("node_down issue for a node marked down = %q, want none", issues)
+		}
 	})
-	if issues := issuesOfKind(leader, "node_down"); issues != "" {
-		t.Errorf("node_down issue before %s = %q, want none", unresponsiveTimeout, issues)
-	}
-	leader.Members.heartbeats.mu.Lock()
-	leader.Members.heartbeats.failingSinceByNode[stopped.config.ID] = leader.config.Now().Add(-unresponsiveTimeout)
-	leader.Members.heartbeats.mu.Unlock()
-	issues := issuesOfKind(leader, "node_down")
-	if !strings.HasPrefix(issues, stopped.config.ID+" ") || strings.Contains(issues, other.config.ID) {
-		t.Errorf("node_down issue = %q, want only %s", issues, stopped.config.ID)
-	}
-	if issues := issuesOfKind(other, "node_down"); issues != "" {
-		t.Errorf("node_down issue on a follower = %q, want none", issues)
-	}
-	for _, s := range other.Members.Status(t.Context()) {
-		reported := len(s.Issues) == 1 && s.Issues[0].Subject == stopped.config.ID
-		if reported != (s.ID == leader.config.ID) {
-			t.Errorf("%s reports issues %+v, want only the leader to report the stopped node", s.ID, s.Issues)
-		}
-	}
-	mustCommit(t, leader, nodes.MarkDown{Node: stopped.config.ID, Down: true})
-	if issues := issuesOfKind(leader, "node_down"); issues != "" {
-		t.Errorf("node_down issue for a node marked down = %q, want none", issues)
-	}
 }
 
 func TestMarkAddedClearsHeartbeatFailure(t *testing.T) {

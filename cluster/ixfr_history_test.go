@@ -17,67 +17,66 @@ import (
 // A secondary may ask any node for the changes since its serial, even if it got that serial from
 // another node.
 func TestStateAtSerial(t *testing.T) {
-	c := newTestCluster(t, 1)
-	n := c.openNode("node-1")
-	n.SetLeaderJobs(noLeaderJobs{}) // their writes would race with installSnapshot
-	must(t, n.Start())
-	c.waitForLeader()
-	seedPlatform(t, n)
-	apex := parseName(t, "p-dns.test.")
-	serial := func() uint32 { p, _ := n.State().PlatformConfig().ZoneByApex(apex); return p.Serial }
-	record := func(i byte) state.Command {
-		return state.SetRecords{
-			PlatformApex: apex,
-			RRsets: []zone.RRset{
-				{Owner: parseName(t, "www.p-dns.test."), Type: zone.TypeA, TTL: 300, Data: [][]byte{{192, 0, 2, i}}},
-			},
+	runCluster(t, 1, func(t *testing.T, c *simCluster) {
+		c.startAll()
+		n := c.settle()
+		seedPlatform(t, n)
+		apex := parseName(t, "p-dns.test.")
+		serial := func() uint32 { p, _ := n.State().PlatformConfig().ZoneByApex(apex); return p.Serial }
+		record := func(i byte) state.Command {
+			return state.SetRecords{
+				PlatformApex: apex,
+				RRsets: []zone.RRset{
+					{Owner: parseName(t, "www.p-dns.test."), Type: zone.TypeA, TTL: 300, Data: [][]byte{{192, 0, 2, i}}},
+				},
+			}
 		}
-	}
-	commit := func(command state.Command) uint32 {
-		t.Helper()
-		results, _, err := n.Propose(timeoutContext(t, testTimeout), Actor{ID: "test"}, command)
-		must(t, err)
-		if results[0].Rejection != nil {
-			t.Fatalf("command %T was rejected: %v", command, results[0].Rejection)
+		commit := func(command state.Command) uint32 {
+			t.Helper()
+			results, _, err := n.Propose(timeoutContext(t, testTimeout), Actor{ID: "test"}, command)
+			must(t, err)
+			if results[0].Rejection != nil {
+				t.Fatalf("command %T was rejected: %v", command, results[0].Rejection)
+			}
+			return serial()
 		}
-		return serial()
-	}
-	if _, ok := n.StateAtSerial(apex, commit(record(1))); ok {
-		t.Error("StateAtSerial() found a state without any secondary, want none kept")
-	}
-	commit(platform.PutSecondary{Name: "backup", Addresses: []netip.Addr{netip.MustParseAddr("203.0.113.53")},
-		Secret: &nodes.Secret{Name: platform.SecondarySecretName("backup"), Sealed: make([]byte, 100)}})
-	oldSerial := commit(record(2))
-	newSerial := commit(record(3))
-	st, ok := n.StateAtSerial(apex, oldSerial)
-	if !ok {
-		t.Fatalf("StateAtSerial(%d) found no state, want one", oldSerial)
-	}
-	removed, added, ok := n.State().PlatformZoneChanges(st, apex)
-	isSerialRecord := func(r zone.RRset) bool { return strings.HasPrefix(r.Owner.String(), "_serial.") } // changes with every serial
-	removed = slices.DeleteFunc(removed, isSerialRecord)
-	added = slices.DeleteFunc(added, isSerialRecord)
-	if !ok {
-		t.Errorf("PlatformZoneChanges from serial %d to %d failed", oldSerial, newSerial)
-	}
-	if len(removed) != 1 || removed[0].Data[0][3] != 2 {
-		t.Errorf("removed = %v, want 192.0.2.2", removed)
-	}
-	if len(added) != 1 || added[0].Data[0][3] != 3 {
-		t.Errorf("added = %v, want 192.0.2.3", added)
-	}
-	if _, ok := n.StateAtSerial(apex, newSerial+1); ok {
-		t.Error("StateAtSerial() found a state for a future serial, want none")
-	}
-	var snapshot bytes.Buffer
-	must(t, n.State().WriteSnapshot(&snapshot))
-	installSnapshot(t, n, snapshot.Bytes(), n.State().Index()+10)
-	if _, ok := n.StateAtSerial(apex, oldSerial); ok {
-		t.Error("StateAtSerial() found a state from before the snapshot, want none")
-	}
-	if _, ok := n.StateAtSerial(apex, newSerial); !ok {
-		t.Error("StateAtSerial() did not find the snapshot's state")
-	}
+		if _, ok := n.StateAtSerial(apex, commit(record(1))); ok {
+			t.Error("StateAtSerial() found a state without any secondary, want none kept")
+		}
+		commit(platform.PutSecondary{Name: "backup", Addresses: []netip.Addr{netip.MustParseAddr("203.0.113.53")},
+			Secret: &nodes.Secret{Name: platform.SecondarySecretName("backup"), Sealed: make([]byte, 100)}})
+		oldSerial := commit(record(2))
+		newSerial := commit(record(3))
+		st, ok := n.StateAtSerial(apex, oldSerial)
+		if !ok {
+			t.Fatalf("StateAtSerial(%d) found no state, want one", oldSerial)
+		}
+		removed, added, ok := n.State().PlatformZoneChanges(st, apex)
+		isSerialRecord := func(r zone.RRset) bool { return strings.HasPrefix(r.Owner.String(), "_serial.") } // changes with every serial
+		removed = slices.DeleteFunc(removed, isSerialRecord)
+		added = slices.DeleteFunc(added, isSerialRecord)
+		if !ok {
+			t.Errorf("PlatformZoneChanges from serial %d to %d failed", oldSerial, newSerial)
+		}
+		if len(removed) != 1 || removed[0].Data[0][3] != 2 {
+			t.Errorf("removed = %v, want 192.0.2.2", removed)
+		}
+		if len(added) != 1 || added[0].Data[0][3] != 3 {
+			t.Errorf("added = %v, want 192.0.2.3", added)
+		}
+		if _, ok := n.StateAtSerial(apex, newSerial+1); ok {
+			t.Error("StateAtSerial() found a state for a future serial, want none")
+		}
+		var snapshot bytes.Buffer
+		must(t, n.State().WriteSnapshot(&snapshot))
+		installSnapshot(t, n, snapshot.Bytes(), n.State().Index()+10)
+		if _, ok := n.StateAtSerial(apex, oldSerial); ok {
+			t.Error("StateAtSerial() found a state from before the snapshot, want none")
+		}
+		if _, ok := n.StateAtSerial(apex, newSerial); !ok {
+			t.Error("StateAtSerial() did not find the snapshot's state")
+		}
+	})
 }
 
 func TestIXFRHistoryIsBounded(t *testing.T) {

@@ -42,35 +42,36 @@ func issuesOfKind(n *Node, kind api.IssueKind) (text string) {
 // A KEK from another cluster, or a missing KEK version, is reported before a signer requests a key.
 // The node keeps running.
 func TestWrongKEKIsReported(t *testing.T) {
-	c := newTestCluster(t, 1)
-	c.startAll()
-	n := c.waitForLeader()
-	seedPlatform(t, n)
-	if issue := issuesOfKind(n, "kek_unavailable"); issue != "" {
-		t.Errorf("kek issue without any domain = %q, want none", issue)
-	}
-	for _, name := range []string{"a.customer.test.", "b.customer.test."} {
-		addDomain(t, n, name)
-	}
-	if issue := issuesOfKind(n, "kek_unavailable"); issue != "" {
-		t.Errorf("kek issue with the correct KEK = %q, want none", issue)
-	}
-	correctKEKs := c.keks
-	for _, tc := range []struct {
-		keks keys.KEKStore
-		want string
-	}{
-		{keys.NewMemoryKEKs([32]byte{2}), "cannot decrypt"},
-		{fixedVersionsKEKs{correctKEKs, []uint16{2, 3}}, "but this node has only versions [2 3]"},
-	} {
-		c.stop("node-1")
-		c.keks = tc.keks
-		c.start("node-1")
-		n := c.waitForLeader()
-		if issue := issuesOfKind(n, "kek_unavailable"); !strings.Contains(issue, tc.want) {
-			t.Errorf("kek issue = %q, want it to contain %q", issue, tc.want)
+	runCluster(t, 1, func(t *testing.T, c *simCluster) {
+		c.startAll()
+		n := c.settle()
+		seedPlatform(t, n)
+		if issue := issuesOfKind(n, "kek_unavailable"); issue != "" {
+			t.Errorf("kek issue without any domain = %q, want none", issue)
 		}
-	}
+		for _, name := range []string{"a.customer.test.", "b.customer.test."} {
+			addDomain(t, n, name)
+		}
+		if issue := issuesOfKind(n, "kek_unavailable"); issue != "" {
+			t.Errorf("kek issue with the correct KEK = %q, want none", issue)
+		}
+		correctKEKs := c.keks
+		for _, tc := range []struct {
+			keks keys.KEKStore
+			want string
+		}{
+			{keys.NewMemoryKEKs([32]byte{2}), "cannot decrypt"},
+			{fixedVersionsKEKs{correctKEKs, []uint16{2, 3}}, "but this node has only versions [2 3]"},
+		} {
+			c.stop("node-1")
+			c.keks = tc.keks
+			c.start("node-1")
+			n := c.settle()
+			if issue := issuesOfKind(n, "kek_unavailable"); !strings.Contains(issue, tc.want) {
+				t.Errorf("kek issue = %q, want it to contain %q", issue, tc.want)
+			}
+		}
+	})
 }
 
 // A brokenKeyGenerator is a key source that reports a fault.
@@ -81,12 +82,14 @@ func (brokenKeyGenerator) Fault() error {
 }
 
 func TestKeyGeneratorFailureIsReported(t *testing.T) {
-	c := newTestCluster(t, 1)
-	c.keySource = brokenKeyGenerator{keystest.NewSource()}
-	c.startAll()
-	if issue := issuesOfKind(c.waitForLeader(), "rotation_stalled"); !strings.Contains(issue, "no entropy today") {
-		t.Errorf("rotation_stalled issue = %q, want the generator's error", issue)
-	}
+	runCluster(t, 1, func(t *testing.T, c *simCluster) {
+		c.keySource = brokenKeyGenerator{keystest.NewSource()}
+		c.startAll()
+		c.settle()
+		if issue := issuesOfKind(c.leader(), "rotation_stalled"); !strings.Contains(issue, "no entropy today") {
+			t.Errorf("rotation_stalled issue = %q, want the generator's error", issue)
+		}
+	})
 }
 
 // A running node keeps the KEKs that it has read, but a restart would lose them.
@@ -99,30 +102,31 @@ func TestBrokenKEKFileIsReported(t *testing.T) {
 	if err != nil {
 		t.Fatal(err)
 	}
-	c := newTestCluster(t, 1)
-	if c.keks, err = keys.OpenKEKFile(path); err != nil {
-		t.Fatal(err)
-	}
-	c.startAll()
-	n := c.waitForLeader()
-	for _, tc := range []struct {
-		content []byte
-		ok      bool
-	}{{good, true}, {[]byte("not a key at all\n"), false}, {nil, false}, {good, true}} {
-		if tc.content == nil {
-			err = os.Remove(path)
-		} else {
-			err = os.WriteFile(path, tc.content, 0o600)
-		}
-		if err != nil {
+	runCluster(t, 1, func(t *testing.T, c *simCluster) {
+		if c.keks, err = keys.OpenKEKFile(path); err != nil {
 			t.Fatal(err)
 		}
-		issue := issuesOfKind(n, "kek_unavailable")
-		if (issue == "") != tc.ok || !tc.ok && !strings.Contains(issue, "deliver keys to mail servers") {
-			t.Errorf("kek_file issue for contents %q = %q, want an issue with the remedy: %t",
-				tc.content, issue, !tc.ok)
+		c.startAll()
+		n := c.settle()
+		for _, tc := range []struct {
+			content []byte
+			ok      bool
+		}{{good, true}, {[]byte("not a key at all\n"), false}, {nil, false}, {good, true}} {
+			if tc.content == nil {
+				err = os.Remove(path)
+			} else {
+				err = os.WriteFile(path, tc.content, 0o600)
+			}
+			if err != nil {
+				t.Fatal(err)
+			}
+			issue := issuesOfKind(n, "kek_unavailable")
+			if (issue == "") != tc.ok || !tc.ok && !strings.Contains(issue, "deliver keys to mail servers") {
+				t.Errorf("kek_file issue for contents %q = %q, want an issue with the remedy: %t",
+					tc.content, issue, !tc.ok)
+			}
 		}
-	}
+	})
 }
 
 // failedCommandKEKs is a KEK store whose command has failed.
@@ -131,11 +135,13 @@ type failedCommandKEKs struct{ keys.KEKStore }
 func (failedCommandKEKs) CommandError() error { return errors.New("exit status 7") }
 
 func TestKEKCommandFailureIsReported(t *testing.T) {
-	c := newTestCluster(t, 1)
-	c.keks = failedCommandKEKs{c.keks}
-	c.startAll()
-	const want = "exit status 7; this node still has the KEK"
-	if got := issuesOfKind(c.waitForLeader(), "kek_unavailable"); !strings.Contains(got, want) {
-		t.Errorf("kek_command = %q, want it to contain %q", got, want)
-	}
+	runCluster(t, 1, func(t *testing.T, c *simCluster) {
+		c.keks = failedCommandKEKs{c.keks}
+		c.startAll()
+		const want = "exit status 7; this node still has the KEK"
+		c.settle()
+		if got := issuesOfKind(c.leader(), "kek_unavailable"); !strings.Contains(got, want) {
+			t.Errorf("kek_command = %q, want it to contain %q", got, want)
+		}
+	})
 }

@@ -2,10 +2,8 @@ package cluster
 
 import (
 	"fmt"
-	"log/slog"
 	"net/netip"
 	"strings"
-	"sync"
 	"testing"
 	"time"
 
@@ -14,59 +12,9 @@ import (
 	"authd/cluster/state/nodes"
 	"authd/cluster/state/platform"
 	"authd/keys"
-	"authd/zone"
 )
 
-// A testClock is a fake clock that advances only when advance is called.
-type testClock struct {
-	mu      sync.Mutex
-	current time.Time
-}
-
-func (c *testClock) now() time.Time {
-	c.mu.Lock()
-	defer c.mu.Unlock()
-	return c.current
-}
-
-func (c *testClock) advance(d time.Duration) {
-	c.mu.Lock()
-	defer c.mu.Unlock()
-	c.current = c.current.Add(d)
-}
-
 const day = 24 * time.Hour
-
-func newTestClock() *testClock {
-	return &testClock{current: time.Date(2026, 11, 20, 12, 0, 0, 0, time.UTC)}
-}
-
-// useSharedClock makes all nodes use one fake clock, and returns it.
-func (c *testCluster) useSharedClock() *testClock {
-	clock := newTestClock()
-	c.editConfig = func(config *Config) { config.Now, config.TrustWallClock = clock.now, true }
-	return clock
-}
-
-// listenDNS starts a DNS server for n on a loopback port.
-func (c *testCluster) listenDNS(n *Node) *zone.Server {
-	c.t.Helper()
-	s, err := zone.Listen(zone.ServerConfig{
-		Listen: []netip.AddrPort{netip.MustParseAddrPort("127.0.0.1:0")}, Workers: 1,
-		Index: n.ZoneIndex(), Logger: slog.New(slog.DiscardHandler),
-	})
-	must(c.t, err)
-	c.t.Cleanup(func() { s.Close(timeoutContext(c.t, 5*time.Second)) })
-	return s
-}
-
-// serveAndAdvertiseDNS starts a DNS server for n and advertises its address to the other nodes.
-func (c *testCluster) serveAndAdvertiseDNS(n *Node) *zone.Server {
-	c.t.Helper()
-	s := c.listenDNS(n)
-	n.ServingNodes.SetDNSAddress(s.Addresses()[0])
-	return s
-}
 
 // startRotation starts a bulk rotation and returns its ID.
 func startRotation(t testing.TB, n *Node, spec state.RotationSpec) state.ID {
@@ -106,13 +54,14 @@ func countKeys(st state.State, stage keys.Stage) (count int) {
 	return count
 }
 
-// waitForStandbys waits until all nodes are known to serve a standby key for every domain.
-func waitForStandbys(t testing.TB, n *Node) {
+// wantStandbys checks that all nodes are known to serve a standby key for every domain.
+func wantStandbys(t testing.TB, n *Node) {
 	t.Helper()
-	eventually(t, "standby keys on all nodes", func() bool {
-		st := n.State()
-		return countKeys(st, keys.Standby) == st.DomainCount() && !st.Watermarks().ServersBehind()
-	})
+	st := n.State()
+	if got := countKeys(st, keys.Standby); got != st.DomainCount() || st.Watermarks().ServersBehind() {
+		t.Errorf("%d of %d domains have a standby key with the watermarks %+v, want all keys served",
+			got, st.DomainCount(), st.Watermarks())
+	}
 }
 
 // shortenCaches lets a standby key sign after two minutes. There must be no domains yet.
@@ -207,101 +156,99 @@ func TestDeadNodeHoldsPlannedRotation(t *testing.T) {
 	}
 }
 
+// setStaleListener sets whether a node's DNS listener keeps answering from its current state.
+func (c *simCluster) setStaleListener(id string, stale bool) {
+	c.mu.Lock()
+	defer c.mu.Unlock()
+	delete(c.staleListeners, id)
+	if stale {
+		c.staleListeners[id] = c.nodes[id].State()
+	}
+}
+
 // The node applies all entries, but another process answers on its DNS port.
 func TestStaleDNSListenerHoldsWatermark(t *testing.T) {
-	c := newTestCluster(t, 3)
-	c.startAll()
-	leader := c.waitForLeader()
-	seedPlatform(t, leader)
-	c.waitAllApplied(leader.State().Index())
-	stale := c.follower()
-	newStaleDNSListener(t, stale)
-	c.addCNAMEDomain(leader, "customer.test")
-	eventually(t, "the leader to wait", func() bool { return c.leaderJobsOf(leader).PropagationWait() > time.Second })
-	if !leader.State().Watermarks().ServersBehind() {
-		t.Error("the watermark has passed a key that one listener does not serve")
-	}
-	c.serveAndAdvertiseDNS(stale)
-	waitForStandbys(t, leader)
+	runCluster(t, 3, func(t *testing.T, c *simCluster) {
+		c.enableLeaderJobs()
+		c.startAll()
+		leader := c.settle()
+		seedPlatform(t, leader)
+		c.settle()
+		stale := c.follower().config.ID
+		c.setStaleListener(stale, true)
+		c.addCNAMEDomain(leader, "customer.test")
+		c.settle()
+		if wait := c.leaderJobsOf(leader).PropagationWait(); wait <= time.Second {
+			t.Errorf("PropagationWait() = %s, want more than a second", wait)
+		}
+		if !leader.State().Watermarks().ServersBehind() {
+			t.Error("the watermark has passed a key that one listener does not serve")
+		}
+		c.setStaleListener(stale, false)
+		c.settle()
+		wantStandbys(t, leader)
+	})
 }
 
 // Marking a node down releases everything that waits for it. The node reports the mark as an issue
 // when it returns, and changes wait for it again once the mark is removed.
 func TestMarkedDownNodeBlocksNothing(t *testing.T) {
-	c := newTestCluster(t, 3)
-	c.startAll()
-	seedPlatform(t, c.waitForLeader())
-	down := c.follower().config.ID
-	c.kill(down)
-	leader := c.waitForLeader()
-	addDomain(t, leader, "send.customer.test.")
-	errc := make(chan error, 1)
-	index := addTenant(t, leader, "acme-2")
-	go func() { errc <- leader.ServingNodes.WaitPropagated(timeoutContext(t, testTimeout), index) }()
-	markDown := func(isDown bool) uint64 {
-		t.Helper()
-		_, index := mustCommit(t, leader, nodes.MarkDown{Node: down, Down: isDown})
-		return index
-	}
-	markIndex := markDown(true)
-	must(t, <-errc)
-	waitForStandbys(t, leader)
-	must(t, leader.WaitApplied(timeoutContext(t, testTimeout), markIndex)) // it may be a follower by now
+	runCluster(t, 3, func(t *testing.T, c *simCluster) {
+		c.enableLeaderJobs()
+		c.startAll()
+		c.settle()
+		seedPlatform(t, c.leader())
+		down := c.follower().config.ID
+		c.kill(down)
+		leader := c.settle()
+		addDomain(t, leader, "send.customer.test.")
+		errc := make(chan error, 1)
+		index := addTenant(t, leader, "acme-2")
+		go func() { errc <- leader.ServingNodes.WaitPropagated(timeoutContext(t, testTimeout), index) }()
+		markDown := func(isDown bool) { mustCommit(t, leader, nodes.MarkDown{Node: down, Down: isDown}) }
+		markDown(true)
+		must(t, <-errc)
+		c.settle()
+		wantStandbys(t, leader)
 
-	c.start(down)
-	restarted := c.nodes[down]
-	must(t, restarted.WaitApplied(timeoutContext(t, testTimeout), index))
-	leader = c.waitForLeader()
-	markDown(false)
-	c.kill(down)
-	leader = c.waitForLeader() // the killed node may have been the leader
-	index = addTenant(t, leader, "acme-3")
-	must(t, leader.WaitApplied(timeoutContext(t, testTimeout), index))
-	err := leader.ServingNodes.WaitPropagated(timeoutContext(t, 300*time.Millisecond), index)
-	if err == nil || !strings.Contains(err.Error(), down) {
-		t.Errorf("WaitPropagated after the mark was removed = %v, want an error that names the node", err)
-	}
-	markDown(true)
-	c.removeMember(down)
-	leader = c.waitForLeader()
-	eventually(t, "the removed node's mark to be cleared", func() bool {
-		return len(leader.State().Nodes().DownNodes()) == 0
+		c.start(down)
+		leader = c.settle()
+		markDown(false)
+		c.kill(down)
+		index = addTenant(t, leader, "acme-3")
+		err := leader.ServingNodes.WaitPropagated(timeoutContext(t, 300*time.Millisecond), index)
+		if err == nil || !strings.Contains(err.Error(), down) {
+			t.Errorf("WaitPropagated after the mark was removed = %v, want an error that names the node", err)
+		}
+		markDown(true)
+		c.removeNode(leader, down)
+		if marked := c.settle().State().Nodes().DownNodes(); len(marked) > 0 {
+			t.Fatalf("DownNodes() = %v after the removal, want none", marked)
+		}
 	})
 }
 
 func TestPendingDomainsExpire(t *testing.T) {
-	c := newTestCluster(t, 1)
-	clock := c.useSharedClock()
-	c.startAll()
-	n := c.waitForLeader()
-	seedPlatform(t, n)
-	_, _, err := n.Propose(timeoutContext(t, testTimeout), Actor{ID: "test"},
-		state.SetSettings{Settings: state.Settings{ClusterID: "test"}})
-	must(t, err)
-	id := addDomain(t, n, "send.customer.test.")
-	if d, _ := n.State().Domain(id); d.State != state.DomainPending {
-		t.Fatalf("domain state = %v, want pending", d.State)
-	}
-	clock.advance(15 * day)
-	eventually(t, "the domain to be deleted", func() bool { _, exists := n.State().Domain(id); return !exists })
-	wantZoneIndexConsistent(t, n)
-}
-
-func TestQueryWithManyQuestions(t *testing.T) {
-	c := newTestCluster(t, 1)
-	c.startAll()
-	n := c.waitForLeader()
-	questions := make([]zone.Question, 3000)
-	for i := range questions {
-		questions[i] = zone.Question{Name: parseName(t, fmt.Sprintf("n%d.test.", i)), Type: zone.TypeTXT}
-	}
-	replies, err := n.ServingNodes.dnsClient.Query(t.Context(), c.listenDNS(n).Addresses()[0].String(), questions)
-	must(t, err)
-	for i, q := range questions {
-		if !strings.Contains(string(replies[i]), string(q.Name)) {
-			t.Fatalf("reply %d = %q, want one for %s", i, replies[i], q.Name)
+	runCluster(t, 1, func(t *testing.T, c *simCluster) {
+		c.editConfig = func(config *Config) { config.TrustWallClock = true }
+		c.enableLeaderJobs()
+		c.startAll()
+		n := c.settle()
+		seedPlatform(t, n)
+		_, _, err := n.Propose(timeoutContext(t, testTimeout), Actor{ID: "test"},
+			state.SetSettings{Settings: state.Settings{ClusterID: "test"}})
+		must(t, err)
+		id := addDomain(t, n, "send.customer.test.")
+		if d, _ := n.State().Domain(id); d.State != state.DomainPending {
+			t.Fatalf("domain state = %v, want pending", d.State)
 		}
-	}
+		c.setAllClocks(15 * day)
+		c.settle()
+		if _, exists := n.State().Domain(id); exists {
+			t.Fatal("the domain exists after 15 days, want it deleted")
+		}
+		wantZoneIndexConsistent(t, n)
+	})
 }
 
 func TestDialableAddress(t *testing.T) {

@@ -8,8 +8,6 @@ import (
 	"github.com/hashicorp/raft"
 )
 
-// The test uses simulated time, because on a busy machine an ordinary election can replace the
-// leader before it notices the firewall.
 func TestUnreachableLeaderTransfersLeadership(t *testing.T) {
 	runSim(t, defaultTuning(), func(t *testing.T, sim *simCluster) {
 		old := sim.waitLeader()
@@ -84,10 +82,10 @@ func TestUnreachableNodeLeadsAsLastResort(t *testing.T) {
 
 // changeNodeAddresses makes the given nodes listen at new addresses after their next start, without
 // telling the other nodes. It returns the addresses by node ID.
-func (c *testCluster) changeNodeAddresses(ids ...string) map[string]string {
+func (c *simCluster) changeNodeAddresses(ids ...string) map[string]string {
 	addresses := make(map[string]string)
-	for i, address := range freeAddresses(c.t, len(ids)) {
-		addresses[ids[i]] = address
+	for _, id := range ids {
+		addresses[id] = id + ":7301"
 	}
 	c.editConfig = func(config *Config) {
 		if address := addresses[config.ID]; address != "" {
@@ -97,52 +95,57 @@ func (c *testCluster) changeNodeAddresses(ids ...string) map[string]string {
 	return addresses
 }
 
-// waitAddressesKnown waits until every node's Raft configuration has the given addresses.
-func (c *testCluster) waitAddressesKnown(addresses map[string]string) {
+// settleAddresses gives the leader two rounds of dial-backs, and checks that every node's Raft
+// configuration then has the given addresses.
+func (c *simCluster) settleAddresses(addresses map[string]string) {
 	c.t.Helper()
-	eventually(c.t, "all nodes to know the new addresses", func() bool {
-		for _, n := range c.nodes {
-			for _, m := range n.Members.list() {
-				if address := addresses[m.ID]; address != "" && address != m.Address {
-					return false
-				}
+	time.Sleep(2 * c.tuning.dialBackInterval)
+	c.settle()
+	for id, n := range c.nodes {
+		for _, m := range n.Members.list() {
+			if want := addresses[m.ID]; want != "" && m.Address != want {
+				c.t.Errorf("%s knows %s at %s, want %s", id, m.ID, m.Address, want)
 			}
 		}
-		return true
-	})
+	}
 }
 
 func TestMovedNodeAnnouncesItsAddress(t *testing.T) {
 	for name, tt := range map[string]struct {
 		size, voters int
-		role         func(*testCluster) *Node
+		role         func(*simCluster) *Node
 	}{
-		"the leader moves":     {3, 3, (*testCluster).waitForLeader},
-		"a follower moves":     {3, 3, (*testCluster).follower},
-		"the only voter moves": {2, 1, (*testCluster).waitForLeader},
+		"the leader moves":     {3, 3, (*simCluster).leader},
+		"a follower moves":     {3, 3, (*simCluster).follower},
+		"the only voter moves": {2, 1, (*simCluster).leader},
 	} {
 		t.Run(name, func(t *testing.T) {
-			runFastCluster(t, tt.size, func(t *testing.T, c *testCluster) {
+			runCluster(t, tt.size, func(t *testing.T, c *simCluster) {
 				c.startAll()
-				c.waitVoters(tt.voters)
-				c.waitAllApplied(addTenant(t, c.waitForLeader(), "before"))
+				c.settleVoters(tt.voters)
+				c.settle()
+				addTenant(t, c.leader(), "before")
+				c.settle()
 				id := tt.role(c).config.ID
 				c.stopAll()
 				addresses := c.changeNodeAddresses(id)
 				c.startAll()
+				c.settle()
 				for id, n := range c.nodes {
 					addTenant(t, n, "through-"+id)
 				}
-				c.waitAddressesKnown(addresses)
+				c.settleAddresses(addresses)
 			})
 		})
 	}
 }
 
 func TestClusterRecoversAfterNewAddressesAreSupplied(t *testing.T) {
-	runFastCluster(t, 3, func(t *testing.T, c *testCluster) {
+	runCluster(t, 3, func(t *testing.T, c *simCluster) {
 		c.startAll()
-		c.waitAllApplied(addTenant(t, c.waitForLeader(), "before"))
+		c.settle()
+		addTenant(t, c.leader(), "before")
+		c.settle()
 		c.stopAll()
 		addresses := c.changeNodeAddresses("node-1", "node-2", "node-3")
 		c.startAll()
@@ -155,34 +158,38 @@ func TestClusterRecoversAfterNewAddressesAreSupplied(t *testing.T) {
 		for _, id := range []string{"node-2", "node-3"} {
 			must(t, n.Members.Add(timeoutContext(t, testTimeout), Member{ID: id, Address: addresses[id], Voter: true}))
 		}
+		c.settle()
 		for id, n := range c.nodes {
 			addTenant(t, n, "through-"+id)
 		}
-		c.waitAddressesKnown(addresses)
+		c.settleAddresses(addresses)
 	})
 }
 
 func TestFormerLeaderDropsUnreachableIssue(t *testing.T) {
-	c := newTestCluster(t, 3)
-	c.start("node-1") // it cannot be elected alone
-	n := c.nodes["node-1"]
-	for range maxFailedDialBackRounds {
-		n.reachability.recordRound(true, dialBackResult{numVoters: 3, numReachedBy: 1})
-	}
-	n.reachability.runRound()
-	if got := issuesOfKind(n, "node_down"); got != "" {
-		t.Errorf("issue on a node that does not lead = %q, want none", got)
-	}
+	runCluster(t, 3, func(t *testing.T, c *simCluster) {
+		c.start("node-1") // it cannot be elected alone
+		n := c.nodes["node-1"]
+		for range maxFailedDialBackRounds {
+			n.reachability.recordRound(true, dialBackResult{numVoters: 3, numReachedBy: 1})
+		}
+		n.reachability.runRound()
+		if got := issuesOfKind(n, "node_down"); got != "" {
+			t.Errorf("issue on a node that does not lead = %q, want none", got)
+		}
+	})
 }
 
 // One of the two nodes becomes the leader before the other starts, so only the third node knows
 // both addresses.
 func TestNodesSwapAddresses(t *testing.T) {
-	runFastCluster(t, 3, func(t *testing.T, c *testCluster) {
+	runCluster(t, 3, func(t *testing.T, c *simCluster) {
 		c.startAll()
-		c.waitAllApplied(addTenant(t, c.waitForLeader(), "before"))
+		c.settle()
+		addTenant(t, c.leader(), "before")
+		c.settle()
 		var followers []string
-		for _, m := range c.waitForLeader().Members.listOthers() {
+		for _, m := range c.leader().Members.listOthers() {
 			followers = append(followers, m.ID)
 		}
 		addresses := map[string]string{
@@ -193,15 +200,12 @@ func TestNodesSwapAddresses(t *testing.T) {
 		c.stop(followers[1])
 		c.editConfig = func(config *Config) { config.Bind = addresses[config.ID] }
 		c.start(followers[0])
-		eventually(t, "the moved node to lead", func() bool {
-			leader := c.waitForLeader()
-			return leader.config.ID == followers[0] ||
-				leader.Members.transferOwnLeadership(timeoutContext(t, testTimeout), followers[0]) == nil
-		})
+		must(t, c.settle().Members.transferOwnLeadership(timeoutContext(t, testTimeout), followers[0]))
 		c.start(followers[1])
-		c.waitAddressesKnown(addresses)
+		c.settleAddresses(addresses)
 		for id, n := range c.nodes {
-			c.waitAllApplied(addTenant(t, n, "through-"+id))
+			addTenant(t, n, "through-"+id)
+			c.settle()
 		}
 	})
 }

@@ -15,126 +15,133 @@ import (
 )
 
 func TestFollowerReadsItsOwnWrites(t *testing.T) {
-	c := newTestCluster(t, 3)
-	c.startAll()
-	for i := range 20 {
-		n := c.follower()
-		id := fmt.Sprintf("t%d", i)
-		index := addTenant(t, n, id)
-		if !hasTenant(n, id) || n.State().Index() < index {
-			t.Fatalf("write %d returned index %d, but the follower at index %d does not have it",
-				i, index, n.State().Index())
+	runCluster(t, 3, func(t *testing.T, c *simCluster) {
+		c.startAll()
+		c.settle()
+		for i := range 20 {
+			n := c.follower()
+			id := fmt.Sprintf("t%d", i)
+			index := addTenant(t, n, id)
+			if !hasTenant(n, id) || n.State().Index() < index {
+				t.Fatalf("write %d returned index %d, but the follower at index %d does not have it",
+					i, index, n.State().Index())
+			}
 		}
-	}
+	})
 }
 
 func TestForwardedProposalReturnsRejections(t *testing.T) {
-	c := newTestCluster(t, 3)
-	c.startAll()
-	results, _ := proposeWithRetry(t, c.follower(),
-		Actor{ID: "test", Idempotency: state.NewIdempotency("test", "once")},
-		accounts.AddTenant{ID: "good", Name: "Good"}, accounts.PatchTenant{ID: "nobody", Suspended: new(true)})
-	if len(results) != 2 || results[0].Rejection != nil || results[1].Rejection == nil {
-		t.Fatalf("results = %+v, want one success and one rejection", results)
-	}
-	if r := results[1].Rejection; r.Kind != apply.KindNotFound || r.Message == "" {
-		t.Errorf("rejection = %+v, want KindNotFound with a message", r)
-	}
+	runCluster(t, 3, func(t *testing.T, c *simCluster) {
+		c.startAll()
+		c.settle()
+		results, _, err := c.follower().Propose(timeoutContext(t, testTimeout), Actor{ID: "test"},
+			accounts.AddTenant{ID: "good", Name: "Good"}, accounts.PatchTenant{ID: "nobody", Suspended: new(true)})
+		must(t, err)
+		if len(results) != 2 || results[0].Rejection != nil || results[1].Rejection == nil {
+			t.Fatalf("results = %+v, want one success and one rejection", results)
+		}
+		if r := results[1].Rejection; r.Kind != apply.KindNotFound || r.Message == "" {
+			t.Errorf("rejection = %+v, want KindNotFound with a message", r)
+		}
+	})
 }
 
 func TestConcurrentProposalsShareLogEntries(t *testing.T) {
-	c := newTestCluster(t, 3)
-	c.startAll()
-	leader := c.waitForLeader()
-	before := addTenant(t, leader, "first")
-	const writers, perWriter = 64, 5
-	var wg sync.WaitGroup
-	for w := range writers {
-		wg.Go(func() {
-			for i := range perWriter {
-				id := fmt.Sprintf("w%02d-%d", w, i)
-				addTenant(t, leader, id)
-			}
-		})
-	}
-	wg.Wait()
-	entries := leader.State().Index() - before
-	t.Logf("%d writes in %d entries", writers*perWriter, entries)
-	if entries > writers*perWriter/2 {
-		t.Errorf("%d writes took %d log entries, want at most half as many", writers*perWriter, entries)
-	}
-	count := 0
-	for range leader.State().Accounts().Tenants("") {
-		count++
-	}
-	if count != writers*perWriter+1 {
-		t.Errorf("%d tenants, want %d", count, writers*perWriter+1)
-	}
+	runCluster(t, 3, func(t *testing.T, c *simCluster) {
+		c.startAll()
+		leader := c.settle()
+		before := addTenant(t, leader, "first")
+		const writers, perWriter = 64, 5
+		var wg sync.WaitGroup
+		for w := range writers {
+			wg.Go(func() {
+				for i := range perWriter {
+					id := fmt.Sprintf("w%02d-%d", w, i)
+					addTenant(t, leader, id)
+				}
+			})
+		}
+		wg.Wait()
+		entries := leader.State().Index() - before
+		t.Logf("%d writes in %d entries", writers*perWriter, entries)
+		if entries > writers*perWriter/2 {
+			t.Errorf("%d writes took %d log entries, want at most half as many", writers*perWriter, entries)
+		}
+		count := 0
+		for range leader.State().Accounts().Tenants("") {
+			count++
+		}
+		if count != writers*perWriter+1 {
+			t.Errorf("%d tenants, want %d", count, writers*perWriter+1)
+		}
+	})
 }
 
 func TestProposeSplitsManyCommands(t *testing.T) {
-	c := newTestCluster(t, 1)
-	c.startAll()
-	var commands []state.Command
-	for i := range state.MaxBatchCommands*2 + 10 {
-		commands = append(commands, accounts.AddTenant{ID: fmt.Sprintf("t%04d", i), Name: "x"})
-	}
-	// The last command conflicts with the first, so the results show the order of the entries.
-	commands = append(commands, accounts.AddTenant{ID: "t0000", Name: "y"})
-	before := c.waitForLeader().State().Index()
-	results, index, err := c.waitForLeader().Propose(timeoutContext(t, testTimeout), Actor{ID: "test"}, commands...)
-	must(t, err)
-	if got := index - before; got < 3 {
-		t.Errorf("Propose used %d log entries, want at least 3", got)
-	}
-	for i, r := range results {
-		if want := i == len(commands)-1; (r.Rejection != nil) != want {
-			t.Errorf("command %d: rejection = %v, want rejected = %t", i, r.Rejection, want)
+	runCluster(t, 1, func(t *testing.T, c *simCluster) {
+		c.startAll()
+		var commands []state.Command
+		for i := range state.MaxBatchCommands*2 + 10 {
+			commands = append(commands, accounts.AddTenant{ID: fmt.Sprintf("t%04d", i), Name: "x"})
 		}
-	}
-	if len(results) != len(commands) || c.waitForLeader().State().Index() < index {
-		t.Fatalf("Propose returned %d results at index %d with the state at %d, want %d applied results",
-			len(results), index, c.waitForLeader().State().Index(), len(commands))
-	}
-	batches, err := splitBatches(make([]state.Entry, 0))
-	if err != nil || len(batches) != 0 {
-		t.Errorf("splitBatches(empty) = %v, %v, want no batches", batches, err)
-	}
+		// The last command conflicts with the first, so the results show the order of the entries.
+		commands = append(commands, accounts.AddTenant{ID: "t0000", Name: "y"})
+		c.settle()
+		before := c.leader().State().Index()
+		results, index, err := c.leader().Propose(timeoutContext(t, testTimeout), Actor{ID: "test"}, commands...)
+		must(t, err)
+		if got := index - before; got < 3 {
+			t.Errorf("Propose used %d log entries, want at least 3", got)
+		}
+		for i, r := range results {
+			if want := i == len(commands)-1; (r.Rejection != nil) != want {
+				t.Errorf("command %d: rejection = %v, want rejected = %t", i, r.Rejection, want)
+			}
+		}
+		if len(results) != len(commands) || c.leader().State().Index() < index {
+			t.Fatalf("Propose returned %d results at index %d with the state at %d, want %d applied results",
+				len(results), index, c.leader().State().Index(), len(commands))
+		}
+		batches, err := splitBatches(make([]state.Entry, 0))
+		if err != nil || len(batches) != 0 {
+			t.Errorf("splitBatches(empty) = %v, %v, want no batches", batches, err)
+		}
+	})
 }
 
 func TestProposeRejectsOversizeCommand(t *testing.T) {
-	c := newTestCluster(t, 1)
-	c.startAll()
-	_, _, err := c.waitForLeader().Propose(timeoutContext(t, testTimeout), Actor{ID: "test"},
-		accounts.AddTenant{ID: "x", Name: strings.Repeat("x", maxEntrySize)})
-	if !errors.Is(err, ErrNotCommitted) || !strings.Contains(err.Error(), "bytes") {
-		t.Errorf("Propose(oversize command) = %v, want ErrNotCommitted with the size", err)
-	}
+	runCluster(t, 1, func(t *testing.T, c *simCluster) {
+		c.startAll()
+		c.settle()
+		_, _, err := c.leader().Propose(timeoutContext(t, testTimeout), Actor{ID: "test"},
+			accounts.AddTenant{ID: "x", Name: strings.Repeat("x", maxEntrySize)})
+		if !errors.Is(err, ErrNotCommitted) || !strings.Contains(err.Error(), "bytes") {
+			t.Errorf("Propose(oversize command) = %v, want ErrNotCommitted with the size", err)
+		}
+	})
 }
 
 func TestProposeWithoutLeader(t *testing.T) {
-	c := newTestCluster(t, 3)
-	c.tuning.leaderWaitTimeout = 300 * time.Millisecond
-	c.start("node-1")
-	start := time.Now()
-	_, _, err := c.nodes["node-1"].Propose(timeoutContext(t, testTimeout),
-		Actor{ID: "test"}, accounts.AddTenant{ID: "x", Name: "x"})
-	if !errors.Is(err, ErrNoLeader) || errors.Is(err, ErrOutcomeUnknown) {
-		t.Errorf("Propose() = %v, want ErrNoLeader", err)
-	}
-	if took := time.Since(start); took > testTimeout/2 {
-		t.Errorf("Propose took %s to fail, want at most %s", took, testTimeout/2)
-	}
+	runCluster(t, 3, func(t *testing.T, c *simCluster) {
+		c.start("node-1")
+		start := time.Now()
+		_, _, err := c.nodes["node-1"].Propose(timeoutContext(t, testTimeout),
+			Actor{ID: "test"}, accounts.AddTenant{ID: "x", Name: "x"})
+		if !errors.Is(err, ErrNoLeader) || errors.Is(err, ErrOutcomeUnknown) {
+			t.Errorf("Propose() = %v, want ErrNoLeader", err)
+		}
+		if took := time.Since(start); took > 2*c.tuning.leaderWaitTimeout {
+			t.Errorf("Propose took %s to fail, want at most %s", took, 2*c.tuning.leaderWaitTimeout)
+		}
+	})
 }
 
 func TestQuorumLossYieldsUnknownOutcome(t *testing.T) {
-	runFastCluster(t, 3, func(t *testing.T, c *testCluster) {
+	runCluster(t, 3, func(t *testing.T, c *simCluster) {
 		c.startAll()
-		addTenant(t, c.waitForLeader(), "before")
-		// Let the leader finish its own first writes, or the test's would wait behind them and never
-		// reach the log.
-		time.Sleep(5 * time.Second)
-		leader := c.waitForLeader()
+		c.settle()
+		addTenant(t, c.leader(), "before")
+		leader := c.settle()
 		var others []string
 		for _, m := range leader.Members.listOthers() {
 			others = append(others, m.ID)
@@ -152,10 +159,12 @@ func TestQuorumLossYieldsUnknownOutcome(t *testing.T) {
 		// The write takes effect after all. The old leader's log has the entry, so the one node that
 		// returns cannot win an election against it.
 		c.start(others[0])
-		addTenant(t, c.waitForLeader(), "after")
+		c.settle()
+		addTenant(t, c.leader(), "after")
 		c.start(others[1])
-		index := addTenant(t, c.waitForLeader(), "later")
-		c.waitAllApplied(index)
+		c.settle()
+		addTenant(t, c.leader(), "later")
+		c.settle()
 		for _, n := range c.nodes {
 			if !hasTenant(n, tenantID) {
 				t.Errorf("%s lacks the entry from the old leader's log", n.config.ID)
@@ -165,27 +174,28 @@ func TestQuorumLossYieldsUnknownOutcome(t *testing.T) {
 }
 
 func TestCanceledQueuedProposalIsNotCommitted(t *testing.T) {
-	c := newTestCluster(t, 1)
-	c.startAll()
-	leader := c.waitForLeader()
-	ctx, cancel := context.WithCancel(context.Background())
-	// This batcher is not running, so the proposal stays queued.
-	idle := newProposalBatcher(leader)
-	done := make(chan batchOutcome)
-	go func() {
-		done <- idle.submit(ctx,
-			commandBatch{entries: []state.Entry{{Command: accounts.AddTenant{ID: "x", Name: "x"}}}})
-	}()
-	p := <-idle.queue
-	cancel()
-	if o := <-done; !errors.Is(o.err, ErrNotCommitted) || errors.Is(o.err, ErrOutcomeUnknown) {
-		t.Errorf("submit after cancellation = %v, want ErrNotCommitted", o.err)
-	}
-	var g proposalGroup
-	g.add(p)
-	if list := g.drain(); len(list) != 0 {
-		t.Error("drain() returned a proposal that was reported as not committed")
-	}
+	runCluster(t, 1, func(t *testing.T, c *simCluster) {
+		c.startAll()
+		leader := c.settle()
+		ctx, cancel := context.WithCancel(context.Background())
+		// This batcher is not running, so the proposal stays queued.
+		idle := newProposalBatcher(leader)
+		done := make(chan batchOutcome)
+		go func() {
+			done <- idle.submit(ctx,
+				commandBatch{entries: []state.Entry{{Command: accounts.AddTenant{ID: "x", Name: "x"}}}})
+		}()
+		p := <-idle.queue
+		cancel()
+		if o := <-done; !errors.Is(o.err, ErrNotCommitted) || errors.Is(o.err, ErrOutcomeUnknown) {
+			t.Errorf("submit after cancellation = %v, want ErrNotCommitted", o.err)
+		}
+		var g proposalGroup
+		g.add(p)
+		if list := g.drain(); len(list) != 0 {
+			t.Error("drain() returned a proposal that was reported as not committed")
+		}
+	})
 }
 
 func TestProposalGroupOverflow(t *testing.T) {
@@ -219,59 +229,51 @@ func TestProposalGroupOverflow(t *testing.T) {
 }
 
 func TestFullQueueReturnsErrBusy(t *testing.T) {
-	c := newTestCluster(t, 1)
-	b := newProposalBatcher(c.openNode("node-1")) // not running, so its queue is never drained
-	for range maxQueuedProposals {
-		b.queue <- &proposal{}
-	}
-	o := b.submit(context.Background(), commandBatch{})
-	if !errors.Is(o.err, ErrBusy) || !errors.Is(o.err, ErrNotCommitted) || errors.Is(o.err, ErrOutcomeUnknown) {
-		t.Errorf("submit with a full queue = %v, want ErrBusy", o.err)
-	}
-	remote := codeToError(errorToCode(o.err), o.err.Error()) // as a follower receives it
-	if !errors.Is(remote, ErrBusy) || remote.Error() != o.err.Error() {
-		t.Errorf("error after an RPC round trip = %v, want %v", remote, o.err)
-	}
+	runCluster(t, 1, func(t *testing.T, c *simCluster) {
+		b := newProposalBatcher(c.openNode("node-1")) // not running, so its queue is never drained
+		for range maxQueuedProposals {
+			b.queue <- &proposal{}
+		}
+		o := b.submit(context.Background(), commandBatch{})
+		if !errors.Is(o.err, ErrBusy) || !errors.Is(o.err, ErrNotCommitted) || errors.Is(o.err, ErrOutcomeUnknown) {
+			t.Errorf("submit with a full queue = %v, want ErrBusy", o.err)
+		}
+		remote := codeToError(errorToCode(o.err), o.err.Error()) // as a follower receives it
+		if !errors.Is(remote, ErrBusy) || remote.Error() != o.err.Error() {
+			t.Errorf("error after an RPC round trip = %v, want %v", remote, o.err)
+		}
+	})
 }
 
 func TestProposeBeforeStart(t *testing.T) {
-	c := newTestCluster(t, 1)
-	n := c.openNode("node-1")
-	_, _, err := n.Propose(timeoutContext(t, time.Second), Actor{}, accounts.AddTenant{ID: "x", Name: "x"})
-	if !errors.Is(err, ErrNotCommitted) {
-		t.Errorf("Propose before Start = %v, want ErrNotCommitted", err)
-	}
+	runCluster(t, 1, func(t *testing.T, c *simCluster) {
+		n := c.openNode("node-1")
+		_, _, err := n.Propose(timeoutContext(t, time.Second), Actor{}, accounts.AddTenant{ID: "x", Name: "x"})
+		if !errors.Is(err, ErrNotCommitted) {
+			t.Errorf("Propose before Start = %v, want ErrNotCommitted", err)
+		}
+	})
 }
 
 // A leader with a stalled disk accepts a forwarded write and never responds. The write must fail as
 // soon as the leader steps down or is replaced, not only when its context expires.
 func TestForwardedWriteFailsWhenLeaderStalls(t *testing.T) {
-	c := newTestCluster(t, 3)
-	c.tuning.diskStallTimeout = fastTuning().diskStallTimeout
-	for _, m := range c.members {
-		// If a job's write stalled first, the test's would stay queued, and its outcome be known.
-		n := c.openNode(m.ID)
-		n.SetLeaderJobs(noLeaderJobs{})
-		must(t, n.Start())
-	}
-	old, follower := c.waitForLeader(), c.follower()
-	c.waitAllApplied(addTenant(t, old, "before"))
-	eventually(t, "the follower to track the leader", func() bool {
-		r := follower.leaderObserver.tenure.Load()
-		return r != nil && r.leader == old.config.ID
-	})
+	runCluster(t, 3, func(t *testing.T, c *simCluster) {
+		c.startAll()
+		c.settle()
+		old, follower := c.leader(), c.follower()
+		addTenant(t, old, "before")
+		c.settle()
 
-	resume := make(chan struct{})
-	defer close(resume)
-	hang := func() error { <-resume; return nil }
-	old.diskFaultHooks.log.Store(&hang)
-	ctx := timeoutContext(t, 60*time.Second)
-	_, _, err := follower.Propose(ctx, Actor{ID: "test"}, accounts.AddTenant{ID: "hangs", Name: "hangs"})
-	if !errors.Is(err, ErrOutcomeUnknown) || ctx.Err() != nil {
-		t.Fatalf("Propose() = %v with context error %v, want ErrOutcomeUnknown before the deadline", err, ctx.Err())
-	}
-	eventually(t, "another leader", func() bool {
-		current := follower.Leader()
-		return current != old.config.ID && current != ""
+		resume := make(chan struct{})
+		defer close(resume)
+		hang := func() error { <-resume; return nil }
+		old.diskFaultHooks.log.Store(&hang)
+		ctx := timeoutContext(t, 60*time.Second)
+		_, _, err := follower.Propose(ctx, Actor{ID: "test"}, accounts.AddTenant{ID: "hangs", Name: "hangs"})
+		if !errors.Is(err, ErrOutcomeUnknown) || ctx.Err() != nil {
+			t.Fatalf("Propose() = %v with context error %v, want ErrOutcomeUnknown before the deadline", err, ctx.Err())
+		}
+		c.settle(old)
 	})
 }

@@ -9,10 +9,12 @@ import (
 	"strings"
 	"sync"
 	"testing"
+	"testing/synctest"
 	"time"
 
 	"github.com/hashicorp/raft"
 
+	"authd/cluster/peer"
 	"authd/cluster/state"
 	"authd/cluster/state/accounts"
 )
@@ -21,20 +23,24 @@ import (
 // tests of the fence are in fence_test.go.
 
 // A plainStreamLayer is a [raft.StreamLayer] without TLS.
-type plainStreamLayer struct{ net.Listener }
-
-func (plainStreamLayer) Dial(a raft.ServerAddress, d time.Duration) (net.Conn, error) {
-	return net.DialTimeout("tcp", string(a), d)
+type plainStreamLayer struct {
+	net.Listener
+	network peer.Network
 }
 
-// newTestTransport returns a running transport on a new loopback port.
-func newTestTransport(t *testing.T) *raftTransport {
-	t.Helper()
-	l, err := net.Listen("tcp", "127.0.0.1:0")
-	must(t, err)
-	n := newNonParallelCluster(t, 1).openNode("node-1")
-	tr := wrapRaftTransport(newNetworkTransport(plainStreamLayer{l}, newRaftLogger(slog.New(slog.DiscardHandler))), n)
-	t.Cleanup(func() { tr.Close() })
+func (s plainStreamLayer) Dial(a raft.ServerAddress, _ time.Duration) (net.Conn, error) {
+	return s.network.Dial(context.Background(), string(a))
+}
+
+// newTransport opens a node, and returns a running transport for it that uses no TLS.
+func (c *simCluster) newTransport(id string) *raftTransport {
+	c.t.Helper()
+	network := c.networkOf(id)
+	l, err := network.Listen(c.t.Context(), c.member(id).Address)
+	must(c.t, err)
+	logger := newRaftLogger(slog.New(slog.DiscardHandler))
+	tr := wrapRaftTransport(newNetworkTransport(plainStreamLayer{l, network}, logger), c.openNode(id))
+	c.t.Cleanup(func() { tr.Close() })
 	go tr.run()
 	return tr
 }
@@ -44,67 +50,71 @@ func (t *raftTransport) address() raft.ServerAddress { return t.LocalAddr() }
 // A heartbeat on Raft's fast path changes the term and state concurrently with an append
 // (hashicorp/raft issue 695).
 func TestHeartbeatFastPathDisabled(t *testing.T) {
-	from := newTestTransport(t)
-	to := newTestTransport(t)
-	var _ raft.Transport = to // the interface through which Raft sets the handler
-	to.SetHeartbeatHandler(func(rpc raft.RPC) {
-		t.Error("a heartbeat took the fast path")
-		rpc.Respond(&raft.AppendEntriesResponse{}, nil)
+	runCluster(t, 2, func(t *testing.T, c *simCluster) {
+		from, to := c.newTransport("node-1"), c.newTransport("node-2")
+		var _ raft.Transport = to // the interface through which Raft sets the handler
+		to.SetHeartbeatHandler(func(rpc raft.RPC) {
+			t.Error("a heartbeat took the fast path")
+			rpc.Respond(&raft.AppendEntriesResponse{}, nil)
+		})
+		errc := make(chan error, 1)
+		go func() {
+			heartbeat := &raft.AppendEntriesRequest{
+				RPCHeader: raft.RPCHeader{ProtocolVersion: 3, Addr: []byte("node-1")},
+				Term:      7,
+			}
+			errc <- from.AppendEntries("node-2", to.address(), heartbeat, new(raft.AppendEntriesResponse))
+		}()
+		select {
+		case rpc := <-to.Consumer():
+			if req, ok := rpc.Command.(*raft.AppendEntriesRequest); !ok || req.Term != 7 {
+				t.Errorf("received %+v, want the heartbeat for term 7", rpc.Command)
+			}
+			rpc.Respond(&raft.AppendEntriesResponse{Term: 7, Success: true}, nil)
+			must(t, <-errc)
+		case err := <-errc:
+			t.Errorf("heartbeat returned %v without reaching the consumer channel", err)
+		}
 	})
-	errc := make(chan error, 1)
-	go func() {
-		heartbeat := &raft.AppendEntriesRequest{
-			RPCHeader: raft.RPCHeader{ProtocolVersion: 3, Addr: []byte("node-1")},
-			Term:      7,
-		}
-		errc <- from.AppendEntries("node-2", to.address(), heartbeat, new(raft.AppendEntriesResponse))
-	}()
-	select {
-	case rpc := <-to.Consumer():
-		if req, ok := rpc.Command.(*raft.AppendEntriesRequest); !ok || req.Term != 7 {
-			t.Errorf("received %+v, want the heartbeat for term 7", rpc.Command)
-		}
-		rpc.Respond(&raft.AppendEntriesResponse{Term: 7, Success: true}, nil)
-		must(t, <-errc)
-	case err := <-errc:
-		t.Errorf("heartbeat returned %v without reaching the consumer channel", err)
-	}
 }
 
 // A leader whose disk has stalled must stop its heartbeats, which Raft sends from separate
 // goroutines (hashicorp/raft issue 503).
 func TestStalledDiskSuppressesHeartbeats(t *testing.T) {
-	from := newTestTransport(t)
-	to := newTestTransport(t)
-	stalled := true
-	from.isDiskStalled = func() bool { return stalled }
-	header := raft.RPCHeader{ProtocolVersion: 3, Addr: []byte("node-1")}
-	heartbeat := &raft.AppendEntriesRequest{RPCHeader: header, Term: 7}
-	err := from.AppendEntries("node-2", to.address(), heartbeat, new(raft.AppendEntriesResponse))
-	if !errors.Is(err, errDiskStalled) {
-		t.Fatalf("heartbeat with a stalled disk = %v, want errDiskStalled", err)
-	}
-	go func() {
-		for range 2 {
-			rpc := <-to.Consumer()
-			rpc.Respond(&raft.AppendEntriesResponse{Term: 7, Success: true}, nil)
+	runCluster(t, 2, func(t *testing.T, c *simCluster) {
+		from, to := c.newTransport("node-1"), c.newTransport("node-2")
+		stalled := true
+		from.isDiskStalled = func() bool { return stalled }
+		header := raft.RPCHeader{ProtocolVersion: 3, Addr: []byte("node-1")}
+		heartbeat := &raft.AppendEntriesRequest{RPCHeader: header, Term: 7}
+		err := from.AppendEntries("node-2", to.address(), heartbeat, new(raft.AppendEntriesResponse))
+		if !errors.Is(err, errDiskStalled) {
+			t.Fatalf("heartbeat with a stalled disk = %v, want errDiskStalled", err)
 		}
-	}()
-	// Stored entries are still replicated, and heartbeats resume after the stall.
-	entries := &raft.AppendEntriesRequest{RPCHeader: header, Term: 7, Entries: []*raft.Log{{Index: 1, Term: 7}}}
-	from.verifiedTerms["node-2"] = entries.Term
-	must(t, from.AppendEntries("node-2", to.address(), entries, new(raft.AppendEntriesResponse)))
-	stalled = false
-	must(t, from.AppendEntries("node-2", to.address(), heartbeat, new(raft.AppendEntriesResponse)))
+		go func() {
+			for range 2 {
+				rpc := <-to.Consumer()
+				rpc.Respond(&raft.AppendEntriesResponse{Term: 7, Success: true}, nil)
+			}
+		}()
+		// Stored entries are still replicated, and heartbeats resume after the stall.
+		entries := &raft.AppendEntriesRequest{RPCHeader: header, Term: 7, Entries: []*raft.Log{{Index: 1, Term: 7}}}
+		from.verifiedTerms["node-2"] = entries.Term
+		must(t, from.AppendEntries("node-2", to.address(), entries, new(raft.AppendEntriesResponse)))
+		stalled = false
+		must(t, from.AppendEntries("node-2", to.address(), heartbeat, new(raft.AppendEntriesResponse)))
+	})
 }
 
 // Pipelined replication never resumes after a follower's disk has stalled (hashicorp/raft issue
 // 612).
 func TestReplicationUsesNoPipeline(t *testing.T) {
-	_, err := newTestTransport(t).AppendEntriesPipeline("node-2", "")
-	if !errors.Is(err, raft.ErrPipelineReplicationNotSupported) {
-		t.Errorf("AppendEntriesPipeline() = %v, want ErrPipelineReplicationNotSupported", err)
-	}
+	runCluster(t, 1, func(t *testing.T, c *simCluster) {
+		_, err := c.newTransport("node-1").AppendEntriesPipeline("node-2", "")
+		if !errors.Is(err, raft.ErrPipelineReplicationNotSupported) {
+			t.Errorf("AppendEntriesPipeline() = %v, want ErrPipelineReplicationNotSupported", err)
+		}
+	})
 }
 
 // A stalled leader blocks writes for at most ten seconds, even if its TimeoutNow is lost. It stops
@@ -127,14 +137,16 @@ var diskStallPoints = []struct {
 	{"applied index", func(n *Node) *diskFaultHook { return &n.diskFaultHooks.applied }},
 }
 
-// stallDisk blocks the disk operations of hook until resume is called.
-func stallDisk(t *testing.T, hook *diskFaultHook) (resume func()) {
-	resumed := make(chan struct{})
+// stallDisk blocks the disk operations of hook until resume is called. It closes stalled when the
+// first one begins.
+func stallDisk(t *testing.T, hook *diskFaultHook) (stalled chan struct{}, resume func()) {
+	stalled, resumed := make(chan struct{}), make(chan struct{})
+	begin := sync.OnceFunc(func() { close(stalled) })
 	resume = sync.OnceFunc(func() { close(resumed) })
 	t.Cleanup(resume) // runs before the node is closed
-	hang := func() error { <-resumed; return nil }
+	hang := func() error { begin(); <-resumed; return nil }
 	hook.Store(&hang)
-	return resume
+	return stalled, resume
 }
 
 // While its disk is stalled, the old leader reports the stall, accepts no writes and no longer
@@ -146,57 +158,58 @@ func TestStalledLeaderRejectsWrites(t *testing.T) {
 }
 
 func testStalledLeaderRejectsWrites(t *testing.T, fault func(*Node) *diskFaultHook) {
-	c := newTestCluster(t, 3)
-	c.tuning.diskStallTimeout = fastTuning().diskStallTimeout
-	c.tuning.leaderWaitTimeout = 10 * time.Millisecond
-	c.startAll()
-	old := c.waitForLeader()
-	addTenant(t, old, "before")
-	// Delay the transfer of leadership, after which the node may forward writes to its successor.
-	old.raftTransport.detector.mu.Lock()
-	allowTransfer := sync.OnceFunc(old.raftTransport.detector.mu.Unlock)
-	defer allowTransfer()
-	resume := stallDisk(t, fault(old))
-	ctx, cancel := context.WithCancel(context.Background())
-	defer cancel()
-	stuck := make(chan error, 1)
-	go func() {
-		_, _, err := old.Propose(ctx, Actor{ID: "test"}, accounts.AddTenant{ID: "stuck", Name: "x"})
-		stuck <- err
-	}()
-	eventually(t, "the stall to be noticed", old.isDiskStalled)
-	if old.isLeader() || old.Leader() == old.config.ID {
-		t.Error("stalled node still considers itself the leader")
-	}
-	if issues := issueMessages(old); !strings.Contains(issues, "a disk write in ") {
-		t.Errorf("issues = %q, want the stalled disk", issues)
-	}
-	_, _, err := old.Propose(timeoutContext(t, testTimeout),
-		Actor{ID: "test"}, accounts.AddTenant{ID: "late", Name: "x"})
-	if !errors.Is(err, ErrNoLeader) {
-		t.Errorf("Propose during the stall = %v, want ErrNoLeader", err)
-	}
-	if st := old.State(); st.DomainCount() != 0 || !hasTenant(old, "before") {
-		t.Error("stalled node lost its state")
-	}
-	allowTransfer()
-	c.waitOtherLeader(old)
-	resume()
-	err = <-stuck
-	index := addTenant(t, c.waitForLeader(), "after")
-	c.waitAllApplied(index)
-	switch applied := hasTenant(old, "stuck"); {
-	case errors.Is(err, ErrOutcomeUnknown):
-	case err == nil && applied:
-	case errors.Is(err, ErrNotCommitted) && !applied: // it was queued behind the stalled entry
-	default:
-		t.Errorf("stalled Propose = %v, applied = %t; want ErrOutcomeUnknown or the true outcome", err, applied)
-	}
-	wantSameState(t, old, c.waitForLeader())
+	runCluster(t, 3, func(t *testing.T, c *simCluster) {
+		c.tuning.leaderWaitTimeout = 10 * time.Millisecond
+		c.startAll()
+		old := c.settle()
+		addTenant(t, old, "before")
+		c.settle()
+		// Delay the transfer of leadership, after which the node may forward writes to its successor.
+		c.network.setLatency(100 * time.Millisecond)
+		stalled, resume := stallDisk(t, fault(old))
+		ctx, cancel := context.WithCancel(context.Background())
+		defer cancel()
+		stuck := make(chan error, 1)
+		go func() {
+			_, _, err := old.Propose(ctx, Actor{ID: "test"}, accounts.AddTenant{ID: "stuck", Name: "x"})
+			stuck <- err
+		}()
+		<-stalled
+		time.Sleep(c.tuning.diskStallTimeout + time.Millisecond)
+		if old.isLeader() || old.Leader() == old.config.ID {
+			t.Error("stalled node still considers itself the leader")
+		}
+		if issues := issueMessages(old); !strings.Contains(issues, "a disk write in ") {
+			t.Errorf("issues = %q, want the stalled disk", issues)
+		}
+		_, _, err := old.Propose(timeoutContext(t, testTimeout),
+			Actor{ID: "test"}, accounts.AddTenant{ID: "late", Name: "x"})
+		if !errors.Is(err, ErrNoLeader) {
+			t.Errorf("Propose during the stall = %v, want ErrNoLeader", err)
+		}
+		if st := old.State(); st.DomainCount() != 0 || !hasTenant(old, "before") {
+			t.Error("stalled node lost its state")
+		}
+		c.network.setLatency(time.Millisecond)
+		c.settle(old)
+		resume()
+		err = <-stuck
+		c.settle()
+		addTenant(t, c.leader(), "after")
+		c.settle()
+		switch applied := hasTenant(old, "stuck"); {
+		case errors.Is(err, ErrOutcomeUnknown):
+		case err == nil && applied:
+		case errors.Is(err, ErrNotCommitted) && !applied: // it was queued behind the stalled entry
+		default:
+			t.Errorf("stalled Propose = %v, applied = %t; want ErrOutcomeUnknown or the true outcome", err, applied)
+		}
+		wantSameState(t, old, c.leader())
+	})
 }
 
-// The followers' timeouts are long, so it is the stalled leader's TimeoutNow that starts the
-// election. The writes that wait for its disk fail at the same time.
+// The stalled leader's TimeoutNow starts an election before any follower can time out. The writes
+// that wait for its disk fail at the same time.
 func TestStalledLeaderSendsTimeoutNow(t *testing.T) {
 	for _, point := range diskStallPoints {
 		t.Run(point.name, func(t *testing.T) { testStalledLeaderSendsTimeoutNow(t, point.fault) })
@@ -204,22 +217,27 @@ func TestStalledLeaderSendsTimeoutNow(t *testing.T) {
 }
 
 func testStalledLeaderSendsTimeoutNow(t *testing.T, fault func(*Node) *diskFaultHook) {
-	c := newSlowElectionCluster(t, 30*time.Second)
-	old := c.waitForLeader()
-	c.waitAllApplied(addTenant(t, old, "before"))
-	resume := stallDisk(t, fault(old))
-	_, _, err := old.Propose(timeoutContext(t, time.Minute),
-		Actor{ID: "test"}, accounts.AddTenant{ID: "stuck", Name: "x"})
-	// The write is not committed if it was still queued behind an earlier entry.
-	if !errors.Is(err, ErrOutcomeUnknown) && !errors.Is(err, ErrNotCommitted) ||
-		!strings.Contains(err.Error(), "disk stalled") {
-		t.Errorf("stalled Propose = %v, want ErrOutcomeUnknown or ErrNotCommitted because the disk stalled", err)
-	}
-	c.waitOtherLeader(old)
-	resume()
-	index := addTenant(t, c.waitForLeader(), "after")
-	c.waitAllApplied(index)
-	wantSameState(t, old, c.waitForLeader())
+	runCluster(t, 3, func(t *testing.T, c *simCluster) {
+		c.startAll()
+		old := c.settle()
+		addTenant(t, old, "before")
+		c.settle()
+		_, resume := stallDisk(t, fault(old))
+		_, _, err := old.Propose(timeoutContext(t, time.Minute),
+			Actor{ID: "test"}, accounts.AddTenant{ID: "stuck", Name: "x"})
+		if !errors.Is(err, ErrOutcomeUnknown) || !strings.Contains(err.Error(), "disk stalled") {
+			t.Errorf("stalled Propose = %v, want ErrOutcomeUnknown because the disk stalled", err)
+		}
+		time.Sleep(c.tuning.leaderLeaseTimeout / 2)
+		if _, err := c.findAgreement([]*Node{old}); err != nil {
+			t.Errorf("half a lease after the leader noticed the stall: %v", err)
+		}
+		resume()
+		c.settle()
+		addTenant(t, c.leader(), "after")
+		c.settle()
+		wantSameState(t, old, c.leader())
+	})
 }
 
 func TestTransferTargetIsMostUpToDateVoter(t *testing.T) {
@@ -277,30 +295,31 @@ func installSnapshot(t *testing.T, n *Node, snapshot []byte, index uint64) {
 // A leader that sends one snapshot after another would never stop on its own (hashicorp/raft issue
 // 697).
 func TestRepeatedSnapshotInstallsFenceNode(t *testing.T) {
-	c := newTestCluster(t, 1)
-	n := c.openNode("node-1")
-	t.Cleanup(n.fence.releaseParked)
-	var snapshot bytes.Buffer
-	must(t, state.Empty().WriteSnapshot(&snapshot))
-	for i := range uint64(maxConsecutiveSnapshotInstalls) {
-		installSnapshot(t, n, snapshot.Bytes(), 10+i)
-	}
-	data, err := state.EncodeBatch([]state.Entry{{At: 1, Command: state.Reschedule{}}})
-	must(t, err)
-	n.fsm.Apply(&raft.Log{Index: 20, Type: raft.LogCommand, Data: data}) // an applied entry resets the count
-	for i := range uint64(maxConsecutiveSnapshotInstalls) {
-		installSnapshot(t, n, snapshot.Bytes(), 30+i)
-	}
-	if n.fence.err() != nil {
-		t.Fatalf("node was fenced although an entry was applied between the snapshots: %v", n.fence.err())
-	}
-	installSnapshot(t, n, snapshot.Bytes(), 40)
-	if err := n.fence.err(); err == nil || !strings.Contains(err.Error(), "consecutive snapshots") {
-		t.Fatalf("fence error = %v, want one about consecutive snapshots", err)
-	}
-	if readDivergedMarker(c.dataDir("node-1")) == nil {
-		t.Error("the data is not marked as diverged")
-	}
+	runCluster(t, 1, func(t *testing.T, c *simCluster) {
+		n := c.openNode("node-1")
+		t.Cleanup(n.fence.releaseParked)
+		var snapshot bytes.Buffer
+		must(t, state.Empty().WriteSnapshot(&snapshot))
+		for i := range uint64(maxConsecutiveSnapshotInstalls) {
+			installSnapshot(t, n, snapshot.Bytes(), 10+i)
+		}
+		data, err := state.EncodeBatch([]state.Entry{{At: 1, Command: state.Reschedule{}}})
+		must(t, err)
+		n.fsm.Apply(&raft.Log{Index: 20, Type: raft.LogCommand, Data: data}) // an applied entry resets the count
+		for i := range uint64(maxConsecutiveSnapshotInstalls) {
+			installSnapshot(t, n, snapshot.Bytes(), 30+i)
+		}
+		if n.fence.err() != nil {
+			t.Fatalf("node was fenced although an entry was applied between the snapshots: %v", n.fence.err())
+		}
+		installSnapshot(t, n, snapshot.Bytes(), 40)
+		if err := n.fence.err(); err == nil || !strings.Contains(err.Error(), "consecutive snapshots") {
+			t.Fatalf("fence error = %v, want one about consecutive snapshots", err)
+		}
+		if readDivergedMarker(c.dataDir("node-1")) == nil {
+			t.Error("the data is not marked as diverged")
+		}
+	})
 }
 
 // A deadlineRecordingConn records the latest deadline that is set on it.
@@ -330,18 +349,20 @@ func (s deadlineRecordingLayer) Dial(raft.ServerAddress, time.Duration) (net.Con
 // By default, Raft would wait eleven hours for a snapshot of 1 GiB, and replication to that
 // follower would be blocked meanwhile.
 func TestInstallSnapshotTimeoutIsBounded(t *testing.T) {
-	l, err := net.Listen("tcp", "127.0.0.1:0")
-	must(t, err)
-	var deadline time.Time
-	network := newNetworkTransport(deadlineRecordingLayer{plainStreamLayer{l}, &deadline},
-		newRaftLogger(slog.New(slog.DiscardHandler)))
-	defer network.Close()
-	args := &raft.InstallSnapshotRequest{Size: 1 << 30}
-	err = network.InstallSnapshot("node-2", "x", args, new(raft.InstallSnapshotResponse), bytes.NewReader(nil))
-	if err == nil {
-		t.Fatal("InstallSnapshot on a closed connection succeeded, want an error")
-	}
-	if timeout := time.Until(deadline); timeout > 6*time.Minute || timeout < time.Minute {
-		t.Errorf("timeout for a snapshot of 1 GiB = %s, want between 1 and 6 minutes", timeout)
-	}
+	synctest.Test(t, func(t *testing.T) {
+		l, err := newSimNetwork(0).forHost("node-1").Listen(t.Context(), "node-1:7300")
+		must(t, err)
+		var deadline time.Time
+		network := newNetworkTransport(deadlineRecordingLayer{plainStreamLayer{Listener: l}, &deadline},
+			newRaftLogger(slog.New(slog.DiscardHandler)))
+		defer network.Close()
+		args := &raft.InstallSnapshotRequest{Size: 1 << 30}
+		err = network.InstallSnapshot("node-2", "x", args, new(raft.InstallSnapshotResponse), bytes.NewReader(nil))
+		if err == nil {
+			t.Fatal("InstallSnapshot on a closed connection succeeded, want an error")
+		}
+		if timeout := time.Until(deadline); timeout > 6*time.Minute || timeout < time.Minute {
+			t.Errorf("timeout for a snapshot of 1 GiB = %s, want between 1 and 6 minutes", timeout)
+		}
+	})
 }

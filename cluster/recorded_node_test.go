@@ -32,6 +32,7 @@ func TestRecordedNodesStart(t *testing.T) {
 // its log.
 func recordNode(t *testing.T, path string) {
 	sim := newSimCluster(t, 1, hourScaleTuning())
+	sim.enableLeaderJobs()
 	sim.startAll()
 	n := sim.waitLeader()
 	mustCommit(t, n, state.SetStorageVersion{StorageVersion: state.StorageVersion{Number: state.MaxStorageVersion}})
@@ -59,7 +60,7 @@ func checkRecordedNode(t *testing.T, path string, version int) {
 	defer archive.Close()
 	time.Sleep(2 * time.Minute)
 	sim := newSimCluster(t, 1, hourScaleTuning())
-	sim.skipInvariants = true
+	sim.enableLeaderJobs()
 	must(t, os.CopyFS(sim.dir, archive))
 	sim.startAll()
 	n := sim.waitLeader()

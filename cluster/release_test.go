@@ -57,121 +57,131 @@ func fileHashes(t *testing.T, dir string) map[string][sha256.Size]byte {
 	return hashes
 }
 
-// newStoppedNode returns a cluster of one stopped node, which has two snapshots and a log, and the
-// node's data directory.
-func newStoppedNode(t *testing.T) (c *testCluster, dir string) {
-	c = newTestCluster(t, 1)
+// prepareStoppedNode leaves the only node stopped with two snapshots and a log, and returns its
+// data directory.
+func (c *simCluster) prepareStoppedNode() (dir string) {
 	c.tuning.minTrailingLogs = 1
 	c.startAll()
+	n := c.settle()
 	for _, tenant := range []string{"one", "two"} {
-		addTenant(t, c.waitForLeader(), tenant)
+		addTenant(c.t, n, tenant)
 		c.compactLogs()
 	}
-	addTenant(t, c.waitForLeader(), "three")
+	addTenant(c.t, n, "three")
 	c.stop("node-1")
-	return c, c.dataDir("node-1")
+	return c.dataDir("node-1")
 }
 
 // A single start of an older release once deleted the newest snapshot and the log.
 func TestDataOfNewerReleaseIsLeftUntouched(t *testing.T) {
-	c, dir := newStoppedNode(t)
-	storageVersionFile := filepath.Join(dir, "storage-version")
-	for name, relabel := range map[string]func(from, relabel []byte){
-		"the storage version file": func(_, to []byte) {
-			must(t, disk.WriteCheckedFile(storageVersionFile, string(to)+" for authd v7.0.0\n"))
-		},
-		"snapshots": func(from, to []byte) { rewriteSnapshotVersions(t, dir, from, to) },
-	} {
-		relabel(currentStorageVersionLabel, futureStorageVersionLabel)
-		before := fileHashes(t, dir)
-		_, openErr := Open(c.nodeConfig("node-1"))
-		_, recoverErr := OpenRecovery("node-1", dir, "", c.nodeConfig("node-1").Logger)
-		for op, err := range map[string]error{"start": openErr, "recovery": recoverErr, "check": CheckDataDir(dir)} {
-			if !errors.Is(err, state.ErrIncompatibleRelease) || !strings.Contains(err.Error(), "install") {
-				t.Errorf("%s of a newer release: %s = %v, want ErrIncompatibleRelease with the remedy", name, op, err)
+	runCluster(t, 1, func(t *testing.T, c *simCluster) {
+		dir := c.prepareStoppedNode()
+		storageVersionFile := filepath.Join(dir, "storage-version")
+		for name, relabel := range map[string]func(from, relabel []byte){
+			"the storage version file": func(_, to []byte) {
+				must(t, disk.WriteCheckedFile(storageVersionFile, string(to)+" for authd v7.0.0\n"))
+			},
+			"snapshots": func(from, to []byte) { rewriteSnapshotVersions(t, dir, from, to) },
+		} {
+			relabel(currentStorageVersionLabel, futureStorageVersionLabel)
+			before := fileHashes(t, dir)
+			_, openErr := Open(c.nodeConfig("node-1"))
+			_, recoverErr := OpenRecovery("node-1", dir, "", c.nodeConfig("node-1").Logger)
+			for op, err := range map[string]error{"start": openErr, "recovery": recoverErr, "check": CheckDataDir(dir)} {
+				if !errors.Is(err, state.ErrIncompatibleRelease) || !strings.Contains(err.Error(), "install") {
+					t.Errorf("%s of a newer release: %s = %v, want ErrIncompatibleRelease with the remedy",
+						name, op, err)
+				}
+				if name == "the storage version file" && !strings.Contains(err.Error(), "v7.0.0") {
+					t.Errorf("%s = %v, want an error that names v7.0.0", op, err)
+				}
 			}
-			if name == "the storage version file" && !strings.Contains(err.Error(), "v7.0.0") {
-				t.Errorf("%s = %v, want an error that names v7.0.0", op, err)
+			if !maps.Equal(before, fileHashes(t, dir)) {
+				t.Errorf("%s of a newer release: data directory changed, want it untouched", name)
 			}
+			relabel(futureStorageVersionLabel, currentStorageVersionLabel)
 		}
-		if !maps.Equal(before, fileHashes(t, dir)) {
-			t.Errorf("%s of a newer release: data directory changed, want it untouched", name)
-		}
-		relabel(futureStorageVersionLabel, currentStorageVersionLabel)
-	}
-	must(t, disk.WriteCheckedFile(storageVersionFile, string(currentStorageVersionLabel)+"\n"))
-	c.start("node-1")
-	wantTenants(t, c.waitForLeader(), "one", "three", "two")
+		must(t, disk.WriteCheckedFile(storageVersionFile, string(currentStorageVersionLabel)+"\n"))
+		c.start("node-1")
+		c.settle()
+		wantTenants(t, c.leader(), "one", "three", "two")
+	})
 }
 
 func TestLogEntryOfNewerReleaseIsKept(t *testing.T) {
-	c, dir := newStoppedNode(t)
-	store := c.openDisk("node-1")
-	last, err := store.Log.LastIndex()
-	must(t, err)
-	var original raft.Log
-	must(t, store.Log.GetLog(last, &original))
-	must(t, store.Log.StoreLog(&raft.Log{
-		Index: last,
-		Term:  original.Term,
-		Type:  raft.LogCommand,
-		Data:  []byte{2, 'x'},
-	}))
-	must(t, store.Applied.Update(func(v *disk.Position) { v.AppliedIndex = last }))
-	must(t, store.Close())
-	if _, err := Open(c.nodeConfig("node-1")); !errors.Is(err, state.ErrIncompatibleRelease) ||
-		strings.Contains(err.Error(), "delete") {
-		t.Errorf("Open() = %v, want ErrIncompatibleRelease without advice to delete the data", err)
-	}
-	if _, err := OpenRecovery("node-1", dir, "",
-		c.nodeConfig("node-1").Logger); !errors.Is(err, state.ErrIncompatibleRelease) {
-		t.Errorf("OpenRecovery() = %v, want ErrIncompatibleRelease", err)
-	}
-	store = c.openDisk("node-1")
-	must(t, store.Log.StoreLog(&original))
-	must(t, store.Close())
-	c.start("node-1")
-	wantTenants(t, c.waitForLeader(), "one", "three", "two")
+	runCluster(t, 1, func(t *testing.T, c *simCluster) {
+		dir := c.prepareStoppedNode()
+		store := c.openDisk("node-1")
+		last, err := store.Log.LastIndex()
+		must(t, err)
+		var original raft.Log
+		must(t, store.Log.GetLog(last, &original))
+		must(t, store.Log.StoreLog(&raft.Log{
+			Index: last,
+			Term:  original.Term,
+			Type:  raft.LogCommand,
+			Data:  []byte{2, 'x'},
+		}))
+		must(t, store.Applied.Update(func(v *disk.Position) { v.AppliedIndex = last }))
+		must(t, store.Close())
+		if _, err := Open(c.nodeConfig("node-1")); !errors.Is(err, state.ErrIncompatibleRelease) ||
+			strings.Contains(err.Error(), "delete") {
+			t.Errorf("Open() = %v, want ErrIncompatibleRelease without advice to delete the data", err)
+		}
+		if _, err := OpenRecovery("node-1", dir, "",
+			c.nodeConfig("node-1").Logger); !errors.Is(err, state.ErrIncompatibleRelease) {
+			t.Errorf("OpenRecovery() = %v, want ErrIncompatibleRelease", err)
+		}
+		store = c.openDisk("node-1")
+		must(t, store.Log.StoreLog(&original))
+		must(t, store.Close())
+		c.start("node-1")
+		c.settle()
+		wantTenants(t, c.leader(), "one", "three", "two")
+	})
 }
 
 // A follower once downloaded the same unreadable snapshot repeatedly, and deleted its own snapshots
 // to keep it.
 func TestFollowerRejectsSnapshotOfNewerReleaseByHeader(t *testing.T) {
-	c := newTestCluster(t, 3)
-	c.tuning.snapshotCheckInterval = time.Hour // a later snapshot would be readable
-	c.tuning.minTrailingLogs = 1
-	c.startAll()
-	c.waitAllApplied(addTenant(t, c.waitForLeader(), "one"))
-	c.compactLogs()
-	id := c.follower().config.ID
-	c.stop(id)
-	// The leader holds one request until the follower returns, and it must not cover all entries.
-	addTenants(t, c.waitForLeader(), "a", maxAppendEntries+12)
-	c.compactLogs()
-	for other := range c.nodes {
-		rewriteSnapshotVersions(t, c.dataDir(other), currentStorageVersionLabel, futureStorageVersionLabel)
-	}
-	snapshots := filepath.Join(c.dataDir(id), "snapshots")
-	before := fileHashes(t, snapshots)
-	n := c.openNode(id)
-	must(t, n.Start())
-	select {
-	case <-n.Fenced():
-	case <-time.After(testTimeout):
-		t.Fatal("follower was not fenced after receiving an unreadable snapshot")
-	}
-	if err := n.CheckReleaseCompatible(); !errors.Is(err, state.ErrReleaseTooOld) {
-		t.Errorf("CheckReleaseCompatible() = %v, want ErrReleaseTooOld", err)
-	}
-	if n.disk.Snapshots.BytesReceived() != 0 {
-		t.Errorf("BytesReceived() = %d, want 0", n.disk.Snapshots.BytesReceived())
-	}
-	c.stop(id)
-	if !maps.Equal(before, fileHashes(t, snapshots)) {
-		t.Error("follower's own snapshots changed, want them untouched")
-	}
-	n = c.openNode(id)
-	if !hasTenant(n, "one") {
-		t.Error("follower lost its data")
-	}
+	runCluster(t, 3, func(t *testing.T, c *simCluster) {
+		c.tuning.snapshotCheckInterval = time.Hour // a later snapshot would be readable
+		c.tuning.minTrailingLogs = 1
+		c.startAll()
+		c.settle()
+		addTenant(t, c.leader(), "one")
+		c.settle()
+		c.compactLogs()
+		id := c.follower().config.ID
+		c.stop(id)
+		// The leader holds one request until the follower returns, and it must not cover all entries.
+		c.settle()
+		addTenants(t, c.leader(), "a", maxAppendEntries+12)
+		c.compactLogs()
+		for other := range c.nodes {
+			rewriteSnapshotVersions(t, c.dataDir(other), currentStorageVersionLabel, futureStorageVersionLabel)
+		}
+		snapshots := filepath.Join(c.dataDir(id), "snapshots")
+		before := fileHashes(t, snapshots)
+		n := c.openNode(id)
+		must(t, n.Start())
+		c.settle(n)
+		if n.fence.err() == nil {
+			t.Fatal("follower was not fenced after receiving an unreadable snapshot")
+		}
+		if err := n.CheckReleaseCompatible(); !errors.Is(err, state.ErrReleaseTooOld) {
+			t.Errorf("CheckReleaseCompatible() = %v, want ErrReleaseTooOld", err)
+		}
+		if n.disk.Snapshots.BytesReceived() != 0 {
+			t.Errorf("BytesReceived() = %d, want 0", n.disk.Snapshots.BytesReceived())
+		}
+		c.stop(id)
+		if !maps.Equal(before, fileHashes(t, snapshots)) {
+			t.Error("follower's own snapshots changed, want them untouched")
+		}
+		n = c.openNode(id)
+		if !hasTenant(n, "one") {
+			t.Error("follower lost its data")
+		}
+	})
 }

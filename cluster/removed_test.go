@@ -192,12 +192,12 @@ func TestRemovalKeepsQuorum(t *testing.T) {
 		{5, 1, "follower", false},
 		{5, 2, "follower", true},
 	} {
-		RunSim(t, tt.size, func(t *testing.T, s *Sim) {
-			s.c.startAll()
-			leader := s.c.waitLeader()
-			others := s.c.memberIDsExcept(leader.config.ID)
+		runCluster(t, tt.size, func(t *testing.T, c *simCluster) {
+			c.startAll()
+			leader := c.settle()
+			others := c.memberIDsExcept(leader.config.ID)
 			for _, id := range others[:tt.down] {
-				s.Stop(id)
+				c.stop(id)
 			}
 			ids := map[string]string{"leader": leader.config.ID, "follower": others[tt.down], "down": others[0]}
 			err := leader.Members.Remove(t.Context(), ids[tt.target])
@@ -205,24 +205,24 @@ func TestRemovalKeepsQuorum(t *testing.T) {
 			if (err != nil) != tt.wantError || namesDownNode != tt.wantError {
 				t.Errorf("%+v: Remove() = %v", tt, err)
 			}
-			s.c.mustPropose(leader, accounts.AddTenant{ID: "after"})
+			c.mustPropose(leader, accounts.AddTenant{ID: "after"})
 		})
 	}
 }
 
 func TestInterruptedRemovalRevokesMilterToken(t *testing.T) {
-	RunSim(t, 3, func(t *testing.T, s *Sim) {
-		s.c.startAll()
-		leader := s.c.waitLeader()
-		others := s.c.memberIDsExcept(leader.config.ID)
+	runCluster(t, 3, func(t *testing.T, c *simCluster) {
+		c.startAll()
+		leader := c.settle()
+		others := c.memberIDsExcept(leader.config.ID)
 		for _, id := range others {
 			token := accounts.AccessToken{ID: id, Role: accounts.RoleSigner, Note: accounts.MilterNotePrefix + id}
 			copy(token.Hash[:], id)
-			s.c.mustPropose(leader, accounts.AddAccessToken{Token: token})
+			c.mustPropose(leader, accounts.AddAccessToken{Token: token})
 		}
 		removal := membershipRequest{Op: opRemoveMember, Member: Member{ID: others[0]}}
 		must(t, leader.Members.changeConfiguration(t.Context(), removal, nil))
-		time.Sleep(5 * time.Second)
+		c.settle(c.nodes[others[0]])
 		for id, want := range map[string]bool{others[0]: false, others[1]: true} {
 			if _, ok := leader.State().Accounts().Token(id); ok != want {
 				t.Errorf("the token of %s exists: %t, want %t", id, ok, want)

@@ -18,96 +18,97 @@ import (
 // Resealing under a new KEK continues after the leader that started it crashes, and every private
 // key is unchanged afterwards.
 func TestResealContinuesAcrossLeaders(t *testing.T) {
-	c := newTestCluster(t, 3)
-	path := filepath.Join(c.dir, "kek")
-	must(t, keystest.WriteKEKFile(path))
-	keks, err := keys.OpenKEKFile(path)
-	must(t, err)
-	c.keks = keks
-	c.startAll()
-	leader := c.waitForLeader()
-	seedPlatform(t, leader)
-	const domains = 12
-	before := map[state.ID]string{}
-	for n := range domains {
-		id := c.addCNAMEDomain(leader, fmt.Sprintf("customer-%d.test", n))
-		before[id] = c.activePrivateKey(leader, id)
-	}
-	derived := waitDerivedKey(t, c)
-	version, err := keys.AddKEKVersion(path)
-	must(t, err)
-	if got, err := leader.Keyring.SealingKEKVersion(); got != 1 {
-		t.Fatalf("before the rotation, KEKVersion() = %d, %v, want 1", got, err)
-	}
-	for _, s := range waitAllHealthy(t, leader) {
-		if len(s.KEKVersions) != 2 || s.KEKVersions[1] != version {
-			t.Errorf("%s: KEKVersions = %v, want 1 and %d", s.ID, s.KEKVersions, version)
+	runCluster(t, 3, func(t *testing.T, c *simCluster) {
+		path := filepath.Join(c.dir, "kek")
+		must(t, keystest.WriteKEKFile(path))
+		keks, err := keys.OpenKEKFile(path)
+		must(t, err)
+		c.keks = keks
+		c.enableLeaderJobs()
+		c.startAll()
+		leader := c.settle()
+		seedPlatform(t, leader)
+		const domains = 12
+		before := map[state.ID]string{}
+		for n := range domains {
+			id := c.addCNAMEDomain(leader, fmt.Sprintf("customer-%d.test", n))
+			before[id] = c.activePrivateKey(leader, id)
 		}
-	}
-	mustCommit(t, leader, state.SetKEK{Version: version})
-	c.kill(leader.config.ID)
-	leader = c.waitForLeader()
-	eventually(t, "all keys to be resealed", func() bool {
-		st := leader.State()
-		return st.KEKVersion() == version && st.NumKeysToReseal() == 0 && len(st.SealedCountByKEK()) == 1
+		derived := c.derivedKey()
+		version, err := keys.AddKEKVersion(path)
+		must(t, err)
+		if got, err := leader.Keyring.SealingKEKVersion(); got != 1 {
+			t.Fatalf("before the rotation, KEKVersion() = %d, %v, want 1", got, err)
+		}
+		for _, s := range wantAllHealthy(t, leader) {
+			if len(s.KEKVersions) != 2 || s.KEKVersions[1] != version {
+				t.Errorf("%s: KEKVersions = %v, want 1 and %d", s.ID, s.KEKVersions, version)
+			}
+		}
+		mustCommit(t, leader, state.SetKEK{Version: version})
+		c.kill(leader.config.ID)
+		leader = c.settle()
+		wantResealed(t, leader, version)
+		for id, pem := range before {
+			if got := c.activePrivateKey(leader, id); got != pem {
+				t.Errorf("domain %s: private key changed during resealing", id)
+			}
+		}
+		if got := c.derivedKey(); got != derived {
+			t.Error("derived key changed during resealing, which would invalidate setup links and sessions")
+		}
+		id := c.addCNAMEDomain(leader, "later.test")
+		d, _ := leader.State().Domain(id)
+		for s := range d.Slots() {
+			k := s.Key
+			if keys.SealingKEKVersion(k.SealedPrivateKey) != version {
+				t.Errorf("new key is sealed under KEK version %d, want %d",
+					keys.SealingKEKVersion(k.SealedPrivateKey), version)
+			}
+		}
 	})
-	for id, pem := range before {
-		if got := c.activePrivateKey(leader, id); got != pem {
-			t.Errorf("domain %s: private key changed during resealing", id)
-		}
-	}
-	if got := waitDerivedKey(t, c); got != derived {
-		t.Error("derived key changed during resealing, which would invalidate setup links and sessions")
-	}
-	id := c.addCNAMEDomain(leader, "later.test")
-	d, _ := leader.State().Domain(id)
-	for s := range d.Slots() {
-		k := s.Key
-		if keys.SealingKEKVersion(k.SealedPrivateKey) != version {
-			t.Errorf("new key is sealed under KEK version %d, want %d",
-				keys.SealingKEKVersion(k.SealedPrivateKey), version)
-		}
-	}
 }
 
 // After resealing, the old KEK can be deleted from the file, and nodes can still join.
 func TestCAResealedUnderNewKEK(t *testing.T) {
-	c := newTestCluster(t, 1)
-	path := filepath.Join(c.dir, "kek")
-	must(t, keystest.WriteKEKFile(path))
-	open := func() {
-		keks, err := keys.OpenKEKFile(path)
+	runCluster(t, 1, func(t *testing.T, c *simCluster) {
+		path := filepath.Join(c.dir, "kek")
+		must(t, keystest.WriteKEKFile(path))
+		open := func() {
+			keks, err := keys.OpenKEKFile(path)
+			must(t, err)
+			c.keks = keks
+		}
+		open()
+		c.enableLeaderJobs()
+		c.startAll()
+		c.settle()
+		c.installCA()
+		version, err := keys.AddKEKVersion(path)
 		must(t, err)
-		c.keks = keks
-	}
-	open()
-	c.startAll()
-	c.installCA()
-	version, err := keys.AddKEKVersion(path)
-	must(t, err)
-	_, _, err = c.waitForLeader().Propose(timeoutContext(t, testTimeout),
-		Actor{ID: "test"}, state.SetKEK{Version: version})
-	must(t, err)
-	eventually(t, "the CA key and the root secret to be resealed", func() bool {
-		counts := c.waitForLeader().State().SealedCountByKEK()
-		return len(counts) == 1 && counts[version] == 2
+		_, _, err = c.leader().Propose(timeoutContext(t, testTimeout),
+			Actor{ID: "test"}, state.SetKEK{Version: version})
+		must(t, err)
+		if counts := c.settle().State().SealedCountByKEK(); len(counts) != 1 || counts[version] != 2 {
+			t.Fatalf("SealedCountByKEK() = %v, want the CA key and the root secret under version %d", counts, version)
+		}
+		text, err := os.ReadFile(path)
+		must(t, err)
+		lines := strings.SplitAfter(strings.TrimSpace(string(text)), "\n")
+		must(t, os.WriteFile(path, []byte(lines[len(lines)-1]), 0o600))
+		c.kill("node-1")
+		open()
+		if versions := c.keks.Versions(); len(versions) != 1 || versions[0] != version {
+			t.Fatalf("KEK versions = %v, want only the new one for the test to prove anything", versions)
+		}
+		c.start("node-1")
+		c.settle()
+		c.join(t, "node-2", false)
 	})
-	text, err := os.ReadFile(path)
-	must(t, err)
-	lines := strings.SplitAfter(strings.TrimSpace(string(text)), "\n")
-	must(t, os.WriteFile(path, []byte(lines[len(lines)-1]), 0o600))
-	c.kill("node-1")
-	open()
-	if versions := c.keks.Versions(); len(versions) != 1 || versions[0] != version {
-		t.Fatalf("KEK versions = %v, want only the new one for the test to prove anything", versions)
-	}
-	c.start("node-1")
-	c.waitForLeader()
-	c.join(t, "node-2", false)
 }
 
 // addCNAMEDomain adds a domain in CNAME mode and returns its ID.
-func (c *testCluster) addCNAMEDomain(n *Node, domain string) state.ID {
+func (c *simCluster) addCNAMEDomain(n *Node, domain string) state.ID {
 	c.t.Helper()
 	name, err := zone.ParseName(domain)
 	must(c.t, err)
@@ -127,7 +128,7 @@ func (c *testCluster) addCNAMEDomain(n *Node, domain string) state.ID {
 }
 
 // activePrivateKey returns a domain's active RSA key in PKCS #8 format.
-func (c *testCluster) activePrivateKey(n *Node, id state.ID) string {
+func (c *simCluster) activePrivateKey(n *Node, id state.ID) string {
 	c.t.Helper()
 	d, ok := n.State().Domain(id)
 	if !ok {
@@ -139,22 +140,28 @@ func (c *testCluster) activePrivateKey(n *Node, id state.ID) string {
 	return string(p.PKCS8())
 }
 
-// waitDerivedKey waits until all running nodes derive the same key from the root secret, and
-// returns it.
-func waitDerivedKey(t *testing.T, c *testCluster) (key [32]byte) {
-	t.Helper()
-	eventually(t, "all nodes to derive the same key", func() bool {
-		seen := map[[32]byte]bool{}
-		for _, n := range c.nodes {
-			k, err := n.Keyring.DerivedKey("a test")
-			if err != nil {
-				return false
-			}
-			key, seen[k] = k, true
+// derivedKey returns the key that all running nodes must derive from the root secret.
+func (c *simCluster) derivedKey() [32]byte {
+	c.t.Helper()
+	want, err := c.leader().Keyring.DerivedKey("a test")
+	must(c.t, err)
+	for id, n := range c.nodes {
+		if got, err := n.Keyring.DerivedKey("a test"); got != want {
+			c.t.Errorf("%s derives another key than the leader (error %v)", id, err)
 		}
-		return len(seen) == 1
-	})
-	return key
+	}
+	return want
+}
+
+// wantResealed checks that everything is sealed under the given KEK version.
+func wantResealed(t testing.TB, n *Node, version uint16) {
+	t.Helper()
+	st := n.State()
+	counts := st.SealedCountByKEK()
+	if st.KEKVersion() != version || st.NumKeysToReseal() != 0 || len(counts) != 1 {
+		t.Fatalf("KEK version %d with %d keys to reseal and the counts %v, want only version %d",
+			st.KEKVersion(), st.NumKeysToReseal(), counts, version)
+	}
 }
 
 func TestLeaderWithWrongKEKDoesNotReseal(t *testing.T) {
@@ -165,34 +172,40 @@ func TestLeaderWithWrongKEKDoesNotReseal(t *testing.T) {
 		return store
 	}
 	correctKEKs, wrongKEKs := parse("C"), parse("D")
-	c := newTestCluster(t, 1)
-	c.keks = correctKEKs
-	c.startAll()
-	seedPlatform(t, c.waitForLeader())
-	waitDerivedKey(t, c)
-	late, err := c.waitForLeader().Keyring.SealSecret("late", []byte("secret"))
-	must(t, err)
-	mustCommit(t, c.waitForLeader(), state.SetKEK{Version: 2})
-	resealed := func() bool { return c.waitForLeader().State().NumKeysToReseal() == 0 }
-	eventually(t, "the root secret to be resealed", resealed)
+	runCluster(t, 1, func(t *testing.T, c *simCluster) {
+		c.keks = correctKEKs
+		c.enableLeaderJobs()
+		c.startAll()
+		c.settle()
+		seedPlatform(t, c.leader())
+		late, err := c.leader().Keyring.SealSecret("late", []byte("secret"))
+		must(t, err)
+		mustCommit(t, c.leader(), state.SetKEK{Version: 2})
+		wantResealed(t, c.settle(), 2)
 
-	c.stop("node-1")
-	c.keks = wrongKEKs
-	opens := new(atomic.Int64)
-	c.editConfig = func(config *Config) { config.KEKs = openCountingKEKs{config.KEKs, opens} }
-	c.start("node-1")
-	mustCommit(t, c.waitForLeader(), nodes.PutSecret{Secret: late})
-	before := opens.Load()
-	eventually(t, "the leader to attempt a reseal", func() bool { return opens.Load() > before+2 || resealed() })
+		c.stop("node-1")
+		c.keks = wrongKEKs
+		opens := new(atomic.Int64)
+		c.editConfig = func(config *Config) { config.KEKs = openCountingKEKs{config.KEKs, opens} }
+		c.start("node-1")
+		c.settle()
+		before := opens.Load()
+		mustCommit(t, c.leader(), nodes.PutSecret{Secret: late})
+		c.settle()
+		if opens.Load() == before {
+			t.Fatal("the leader has not attempted a reseal, so the test proves nothing")
+		}
 
-	c.stop("node-1")
-	c.keks = correctKEKs
-	c.start("node-1")
-	mustCommit(t, c.waitForLeader(), state.SetKEK{Version: 2})
-	eventually(t, "the late secret to be resealed", resealed)
-	if _, err := c.waitForLeader().Keyring.OpenSecret(late.Name); err != nil {
-		t.Errorf("OpenSecret() = %v, want nil", err)
-	}
+		c.stop("node-1")
+		c.keks = correctKEKs
+		c.start("node-1")
+		c.settle()
+		mustCommit(t, c.leader(), state.SetKEK{Version: 2})
+		wantResealed(t, c.settle(), 2)
+		if _, err := c.leader().Keyring.OpenSecret(late.Name); err != nil {
+			t.Errorf("OpenSecret() = %v, want nil", err)
+		}
+	})
 }
 
 // openCountingKEKs is a KEK store that counts the calls of Open.

@@ -17,8 +17,7 @@ import (
 // farDeadline is a restore deadline, in Unix seconds, that the tests never reach.
 const farDeadline = 1 << 40
 
-// A stepwiseRestore is a restore whose log entries a test proposes one by one. It runs in simulated
-// time, because an election on a busy machine would abort it.
+// A stepwiseRestore is a restore whose log entries a test proposes one by one.
 type stepwiseRestore struct {
 	*simCluster
 	snapshot  []byte
@@ -67,7 +66,7 @@ func (mr *stepwiseRestore) sendBegin() {
 
 func (mr *stepwiseRestore) proposeStep(data []byte) restoreStepResult {
 	mr.t.Helper()
-	f := mr.waitForLeader().raft().Apply(data, time.Second)
+	f := mr.leader().raft().Apply(data, time.Second)
 	must(mr.t, f.Error())
 	return f.Response().(restoreStepResult)
 }
@@ -111,12 +110,13 @@ func (mr *stepwiseRestore) finish() {
 // node may take a snapshot that would compact them.
 func TestRestoreSurvivesFollowerRestart(t *testing.T) {
 	runStepwiseRestore(t, 30, func(t *testing.T, mr *stepwiseRestore) {
-		_, before := addTenants(t, mr.waitForLeader(), "gone", 5)
-		mr.waitAllApplied(before)
+		_, before := addTenants(t, mr.leader(), "gone", 5)
+		mr.settle()
 		mr.compactLogs()
 		mr.sendBegin()
 		half := mr.sendChunksUpTo(len(mr.snapshot) / 2)
-		mr.waitAllApplied(addTenant(t, mr.waitForLeader(), "during"))
+		addTenant(t, mr.leader(), "during")
+		mr.settle()
 		for id, n := range mr.nodes {
 			err := n.takeSnapshot()
 			if err == nil || !strings.Contains(err.Error(), errRestorePending.Error()) || !n.fsm.restorePending.Load() {
@@ -133,10 +133,11 @@ func TestRestoreSurvivesFollowerRestart(t *testing.T) {
 		if index := n.State().Index(); index < half.index {
 			t.Fatalf("reopened at index %d, want at least %d", index, half.index)
 		}
-		must(t, n.Close(t.Context()))
+		mr.stop(id)
 		mr.start(id)
 		mr.finish()
-		after, index := addTenants(t, mr.waitForLeader(), "after", 2)
+		mr.settle()
+		after, index := addTenants(t, mr.leader(), "after", 2)
 		want := concatSorted(mr.tenants, after)
 		mr.wantConverged(index, want...)
 		for _, n := range mr.nodes {
@@ -149,7 +150,7 @@ func TestRestoreSurvivesFollowerRestart(t *testing.T) {
 		for _, id := range mr.memberIDs() {
 			n := mr.openNode(id)
 			wantTenants(t, n, want...)
-			must(t, n.Close(t.Context()))
+			mr.stop(id)
 		}
 	})
 }
@@ -157,9 +158,11 @@ func TestRestoreSurvivesFollowerRestart(t *testing.T) {
 // A restore whose last entry is beyond the applied index may have been acknowledged by other nodes.
 func TestRecoveryCompletesPendingRestore(t *testing.T) {
 	runStepwiseRestore(t, 3, func(t *testing.T, mr *stepwiseRestore) {
-		mr.waitAllApplied(addTenant(t, mr.waitForLeader(), "gone"))
+		addTenant(t, mr.leader(), "gone")
+		mr.settle()
 		mr.sendBegin()
-		mr.waitAllApplied(mr.sendChunksUpTo(len(mr.snapshot)).index)
+		mr.sendChunksUpTo(len(mr.snapshot))
+		mr.settle()
 		id := mr.follower().config.ID
 		mr.kill(id)
 		stopped := mr.openDisk(id)
@@ -196,16 +199,16 @@ func TestNewRestoreAbortsPendingRestore(t *testing.T) {
 	runStepwiseRestore(t, 3, func(t *testing.T, mr *stepwiseRestore) {
 		mr.sendBegin()
 		mr.sendChunksUpTo(len(mr.snapshot) / 2)
-		index := mustRestore(t, mr.waitForLeader(), mr.snapshot)
+		index := mustRestore(t, mr.leader(), mr.snapshot)
 		if s := mr.sendChunksUpTo(len(mr.snapshot)); s.rejection == nil {
 			t.Error("chunk of the older restore was accepted, want a rejection")
 		}
 		if s := mr.sendEnd(); s.rejection == nil {
 			t.Error("last entry of the older restore was accepted, want a rejection")
 		}
-		mr.waitAllApplied(index)
+		mr.settle()
 		event := ""
-		for e := range mr.waitForLeader().State().AuditLog().EventsAfter(0) {
+		for e := range mr.leader().State().AuditLog().EventsAfter(0) {
 			if e.RaftIndex == index {
 				event = e.Actor + ": " + e.Type
 			}
@@ -213,13 +216,13 @@ func TestNewRestoreAbortsPendingRestore(t *testing.T) {
 		if event != "test: cluster" {
 			t.Errorf("audit event = %q, want a change of the cluster by test", event)
 		}
-		mr.wantConverged(addTenant(t, mr.waitForLeader(), "after"), concatSorted(mr.tenants, []string{"after"})...)
-		for _, n := range mr.nodes {
-			eventually(t, "a snapshot that covers the restore", func() bool {
-				metas, err := n.disk.Snapshots.List()
-				must(t, err)
-				return len(metas) > 0 && metas[0].Index >= index
-			})
+		mr.wantConverged(addTenant(t, mr.leader(), "after"), concatSorted(mr.tenants, []string{"after"})...)
+		for id, n := range mr.nodes {
+			metas, err := n.disk.Snapshots.List()
+			must(t, err)
+			if len(metas) == 0 || metas[0].Index < index {
+				t.Fatalf("%s has the snapshots %v, want one that covers the restore at index %d", id, metas, index)
+			}
 		}
 	})
 }
@@ -230,13 +233,15 @@ func TestFollowerCatchesUpAfterMissedRestore(t *testing.T) {
 			runStepwiseRestore(t, 20, func(t *testing.T, mr *stepwiseRestore) {
 				mr.sendBegin()
 				mr.sendChunksUpTo(len(mr.snapshot) / 2)
-				mr.waitAllApplied(addTenant(t, mr.waitForLeader(), "gone"))
+				addTenant(t, mr.leader(), "gone")
+				mr.settle()
 				down := mr.follower().config.ID
 				mr.kill(down) // in the middle of the restore
 				mr.finish()
-				after, index := addTenants(t, mr.waitForLeader(), "after", 10)
+				mr.settle()
+				after, index := addTenants(t, mr.leader(), "after", 10)
 				if compact {
-					mr.waitAllApplied(index)
+					mr.settle()
 					mr.compactLogs()
 				}
 				mr.start(down)
@@ -245,7 +250,8 @@ func TestFollowerCatchesUpAfterMissedRestore(t *testing.T) {
 				if installed := n.disk.Applied.Get().InstalledSnapshotIndex > 0; installed != compact {
 					t.Errorf("follower installed a snapshot = %v, want %v", installed, compact)
 				}
-				last := addTenant(t, mr.waitForLeader(), "last")
+				mr.settle()
+				last := addTenant(t, mr.leader(), "last")
 				mr.wantConverged(last, concatSorted(mr.tenants, after, []string{"last"})...)
 				if n.fsm.restorePending.Load() {
 					t.Error("restore is still pending on the follower, want it finished")

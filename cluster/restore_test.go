@@ -16,7 +16,6 @@ import (
 
 	"authd/cluster/state"
 	"authd/cluster/state/accounts"
-	"authd/cluster/state/nodes"
 	"authd/cluster/state/platform"
 	"authd/keys"
 )
@@ -39,129 +38,119 @@ func mustRestore(t testing.TB, n *Node, snapshot []byte) (index uint64) {
 	return index
 }
 
-// restoreOnLeader restores snapshot through the leader, retrying if the leader changes.
-func (c *testCluster) restoreOnLeader(snapshot []byte) (index uint64) {
-	c.t.Helper()
-	eventually(c.t, "a restore", func() (ok bool) {
-		var err error
-		index, err = c.waitForLeader().Backups.Restore(timeoutContext(c.t, testTimeout),
-			Actor{ID: "test"}, bytes.NewReader(snapshot), RestoreOptions{AllowUnsealed: true})
-		return err == nil
-	})
-	return index
-}
-
 // An attacker who controls the host that saves backups can read and modify them, but only the
 // cluster can seal one.
 func TestRestoreRejectsInvalidSeal(t *testing.T) {
-	c := newTestCluster(t, 1)
-	c.startAll()
-	n := c.waitForLeader()
-	seedPlatform(t, n)
-	eventually(t, "the root secret", func() bool {
-		_, ok := n.State().Nodes().Secret(nodes.RootSecretName)
-		return ok
-	})
-	sealed := saveBackup(t, n)
-	snapshot := sealed[:len(sealed)-backupSealLength]
-	st, err := state.ReadUntrustedSnapshot(NewSealStrippingReader(iotest.OneByteReader(bytes.NewReader(sealed))))
-	must(t, err)
-	var tampered bytes.Buffer
-	st, _, _ = st.Apply(st.Index()+1,
-		[]state.Entry{{At: st.Time(), Actor: "thief", Command: accounts.AddTenant{ID: "thief", Name: "Thief"}}})
-	must(t, st.WriteSnapshot(&tampered))
+	runCluster(t, 1, func(t *testing.T, c *simCluster) {
+		c.enableLeaderJobs()
+		c.startAll()
+		n := c.settle()
+		seedPlatform(t, n)
+		sealed := saveBackup(t, n)
+		snapshot := sealed[:len(sealed)-backupSealLength]
+		st, err := state.ReadUntrustedSnapshot(NewSealStrippingReader(iotest.OneByteReader(bytes.NewReader(sealed))))
+		must(t, err)
+		var tampered bytes.Buffer
+		st, _, _ = st.Apply(st.Index()+1,
+			[]state.Entry{{At: st.Time(), Actor: "thief", Command: accounts.AddTenant{ID: "thief", Name: "Thief"}}})
+		must(t, st.WriteSnapshot(&tampered))
 
-	tryRestore := func(snapshot []byte, opts RestoreOptions) error {
-		_, err := n.Backups.Restore(timeoutContext(t, testTimeout), Actor{ID: "test"}, bytes.NewReader(snapshot), opts)
-		return err
-	}
-	for want, bad := range map[string][]byte{
-		"has no integrity seal": snapshot,
-		"seal is invalid":       append(bytes.Clone(tampered.Bytes()), sealed[len(snapshot):]...),
-		"trailing data":         append(bytes.Clone(sealed), '\n'),
-	} {
-		if err := tryRestore(bad, RestoreOptions{}); err == nil || !strings.Contains(err.Error(), want) {
-			t.Errorf("Restore(invalid backup) = %v, want an error containing %q", err, want)
+		tryRestore := func(snapshot []byte, opts RestoreOptions) error {
+			_, err := n.Backups.Restore(timeoutContext(t, testTimeout), Actor{ID: "test"},
+				bytes.NewReader(snapshot), opts)
+			return err
 		}
-	}
-	if _, ok := n.State().Accounts().Tenant("thief"); ok {
-		t.Error("state contains the tenant from the tampered backup")
-	}
-	must(t, tryRestore(sealed, RestoreOptions{}))
-	must(t, tryRestore(snapshot, RestoreOptions{AllowUnsealed: true}))
+		for want, bad := range map[string][]byte{
+			"has no integrity seal": snapshot,
+			"seal is invalid":       append(bytes.Clone(tampered.Bytes()), sealed[len(snapshot):]...),
+			"trailing data":         append(bytes.Clone(sealed), '\n'),
+		} {
+			if err := tryRestore(bad, RestoreOptions{}); err == nil || !strings.Contains(err.Error(), want) {
+				t.Errorf("Restore(invalid backup) = %v, want an error containing %q", err, want)
+			}
+		}
+		if _, ok := n.State().Accounts().Tenant("thief"); ok {
+			t.Error("state contains the tenant from the tampered backup")
+		}
+		must(t, tryRestore(sealed, RestoreOptions{}))
+		must(t, tryRestore(snapshot, RestoreOptions{AllowUnsealed: true}))
+	})
 }
 
 // A backup from authd dev contains domains that count as verified although their ownership was
 // never proved.
 func TestRestoreRejectsBackupWithDomainVerificationOff(t *testing.T) {
-	c := newTestCluster(t, 1)
-	c.startAll()
-	n := c.waitForLeader()
-	seedPlatform(t, n) // with verification off
-	demo := saveBackup(t, n)
-	mustRestore(t, n, demo)
+	runCluster(t, 1, func(t *testing.T, c *simCluster) {
+		c.startAll()
+		n := c.settle()
+		seedPlatform(t, n) // with verification off
+		demo := saveBackup(t, n)
+		mustRestore(t, n, demo)
 
-	mustCommit(t, n, state.SetSettings{Settings: state.Settings{ClusterID: "test"}})
-	addTenant(t, n, "later")
-	_, err := n.Backups.Restore(timeoutContext(t, testTimeout), Actor{ID: "test"},
-		bytes.NewReader(demo), RestoreOptions{AllowMissingKeys: true, AllowUnsealed: true})
-	if !errors.Is(err, ErrNotCommitted) || !strings.Contains(err.Error(), "authd dev") {
-		t.Errorf("Restore(demo backup) = %v, want ErrNotCommitted that names authd dev", err)
-	}
-	if n.State().Settings().VerificationDisabled || !hasTenant(n, "later") {
-		t.Error("Restore(demo backup) changed the state, want no change")
-	}
+		mustCommit(t, n, state.SetSettings{Settings: state.Settings{ClusterID: "test"}})
+		addTenant(t, n, "later")
+		_, err := n.Backups.Restore(timeoutContext(t, testTimeout), Actor{ID: "test"},
+			bytes.NewReader(demo), RestoreOptions{AllowMissingKeys: true, AllowUnsealed: true})
+		if !errors.Is(err, ErrNotCommitted) || !strings.Contains(err.Error(), "authd dev") {
+			t.Errorf("Restore(demo backup) = %v, want ErrNotCommitted that names authd dev", err)
+		}
+		if n.State().Settings().VerificationDisabled || !hasTenant(n, "later") {
+			t.Error("Restore(demo backup) changed the state, want no change")
+		}
+	})
 }
 
 // The serials after a restore must exceed all that were served before, including those of
 // concurrent writes.
 func TestSerialsIncreaseDuringConcurrentRestore(t *testing.T) {
-	c := newTestCluster(t, 1)
-	c.startAll()
-	n := c.waitForLeader()
-	seedPlatform(t, n)
-	snapshot := saveBackup(t, n)
-	stop := make(chan struct{})
-	done := make(chan struct{})
-	go func() {
-		defer close(done)
-		for i := byte(0); ; i++ {
-			select {
-			case <-stop:
-				return
-			default:
+	runCluster(t, 1, func(t *testing.T, c *simCluster) {
+		c.startAll()
+		n := c.settle()
+		seedPlatform(t, n)
+		snapshot := saveBackup(t, n)
+		stop := make(chan struct{})
+		done := make(chan struct{})
+		go func() {
+			defer close(done)
+			for i := byte(0); ; i++ {
+				select {
+				case <-stop:
+					return
+				default:
+				}
+				addresses := []netip.Addr{netip.AddrFrom4([4]byte{192, 0, 2, i})}
+				_, _, err := n.Propose(n.ctx, Actor{ID: "test"},
+					platform.PutNameServer{Label: "ns1", Addresses: addresses})
+				must(t, err)
 			}
-			_, _, err := n.Propose(n.ctx, Actor{ID: "test"},
-				platform.PutNameServer{Label: "ns1", Addresses: []netip.Addr{netip.AddrFrom4([4]byte{192, 0, 2, i})}})
-			must(t, err)
+		}()
+		go func() {
+			for last := uint32(0); ; {
+				changed := n.fsm.nextChange()
+				p, _ := n.State().PlatformConfig().ZoneByApex(parseName(t, "p-dns.test."))
+				if last != 0 && int32(p.Serial-last) < 0 {
+					t.Errorf("serial decreased from %d to %d at index %d", last, p.Serial, n.State().Index())
+				}
+				last = p.Serial
+				select {
+				case <-changed:
+				case <-done:
+					return
+				}
+			}
+		}()
+		for range 10 {
+			mustRestore(t, n, snapshot)
 		}
-	}()
-	go func() {
-		for last := uint32(0); ; {
-			changed := n.fsm.nextChange()
-			p, _ := n.State().PlatformConfig().ZoneByApex(parseName(t, "p-dns.test."))
-			if last != 0 && int32(p.Serial-last) < 0 {
-				t.Errorf("serial decreased from %d to %d at index %d", last, p.Serial, n.State().Index())
-			}
-			last = p.Serial
-			select {
-			case <-changed:
-			case <-done:
-				return
-			}
-		}
-	}()
-	for range 10 {
-		mustRestore(t, n, snapshot)
-	}
-	close(stop)
-	<-done
+		close(stop)
+		<-done
+	})
 }
 
 // restoreWithHook restores the snapshot with [Backups.Restore], and calls hook during the leader's
 // second append to its log.
 func (mr *stepwiseRestore) restoreWithHook(ctx context.Context, hook func(leader *Node)) error {
-	leader := mr.waitForLeader()
+	leader := mr.leader()
 	var appends atomic.Int64
 	fault := func() error {
 		if isOnCallStack("StoreLogs") && appends.Add(1) == 2 {
@@ -185,7 +174,7 @@ func TestConcurrentRestoreIsRejected(t *testing.T) {
 		if !errors.Is(second, ErrNotCommitted) || !strings.Contains(second.Error(), "in progress") {
 			t.Errorf("concurrent Restore() = %v, want ErrNotCommitted because another is in progress", second)
 		}
-		mr.wantConverged(addTenant(t, mr.waitForLeader(), "after"), concatSorted(mr.tenants, []string{"after"})...)
+		mr.wantConverged(addTenant(t, mr.leader(), "after"), concatSorted(mr.tenants, []string{"after"})...)
 	})
 }
 
@@ -198,7 +187,7 @@ func TestAbortedRestoreReturnsNotCommitted(t *testing.T) {
 		if !errors.Is(err, ErrNotCommitted) || !strings.Contains(err.Error(), "was aborted by") {
 			t.Errorf("aborted Restore() = %v, want ErrNotCommitted with the rejection", err)
 		}
-		mr.wantConverged(addTenant(t, mr.waitForLeader(), "after"), "acme", "after")
+		mr.wantConverged(addTenant(t, mr.leader(), "after"), "acme", "after")
 	})
 }
 
@@ -206,9 +195,9 @@ func TestAbortedRestoreReturnsNotCommitted(t *testing.T) {
 // continues after it.
 func TestSnapshotDuringRestoreStaysValid(t *testing.T) {
 	runStepwiseRestore(t, 2, func(t *testing.T, mr *stepwiseRestore) {
-		leader := mr.waitForLeader()
-		_, before := addTenants(t, leader, "gone", 10)
-		mr.waitAllApplied(before)
+		leader := mr.leader()
+		addTenants(t, leader, "gone", 10)
+		mr.settle()
 		reached := make(chan struct{})
 		release := make(chan struct{})
 		errc := make(chan error)
@@ -236,33 +225,36 @@ func TestSnapshotDuringRestoreStaysValid(t *testing.T) {
 		mr.kill(id)
 		n := mr.openNode(id)
 		wantTenants(t, n, want...)
-		must(t, n.Close(t.Context()))
+		mr.stop(id)
 		mr.start(id)
-		mr.wantConverged(addTenant(t, mr.waitForLeader(), "later"), concatSorted(want, []string{"later"})...)
+		mr.settle()
+		mr.wantConverged(addTenant(t, mr.leader(), "later"), concatSorted(want, []string{"later"})...)
 	})
 }
 
 // A snapshot must fail if InstallSnapshot replaces the state while it is being written. Raft would
 // otherwise treat it as the newest.
 func TestPersistFailsAfterSnapshotInstall(t *testing.T) {
-	c := newTestCluster(t, 1)
-	c.startAll()
-	addTenant(t, c.waitForLeader(), "a")
-	must(t, c.waitForLeader().takeSnapshot())
-	id := c.waitForLeader().config.ID
-	c.stop(id)
-	n := c.openNode(id)
-	n.fsm.lastDeliveredIndex = n.fsm.bootIndex
-	pending, err := n.fsm.Snapshot()
-	must(t, err)
-	sink, err := n.disk.Snapshots.Create(1, n.State().Index(), 1, raft.Configuration{}, 1, n.raftTransport)
-	must(t, err)
-	defer sink.Cancel()
-	_, r := newestSnapshot(t, n)
-	must(t, n.fsm.Restore(r))
-	if err := pending.Persist(sink); err == nil {
-		t.Error("Persist after a snapshot install succeeded, want an error")
-	}
+	runCluster(t, 1, func(t *testing.T, c *simCluster) {
+		c.startAll()
+		c.settle()
+		addTenant(t, c.leader(), "a")
+		must(t, c.leader().takeSnapshot())
+		id := c.leader().config.ID
+		c.stop(id)
+		n := c.openNode(id)
+		n.fsm.lastDeliveredIndex = n.fsm.bootIndex
+		pending, err := n.fsm.Snapshot()
+		must(t, err)
+		sink, err := n.disk.Snapshots.Create(1, n.State().Index(), 1, raft.Configuration{}, 1, n.raftTransport)
+		must(t, err)
+		defer sink.Cancel()
+		_, r := newestSnapshot(t, n)
+		must(t, n.fsm.Restore(r))
+		if err := pending.Persist(sink); err == nil {
+			t.Error("Persist after a snapshot install succeeded, want an error")
+		}
+	})
 }
 
 // All nodes agree on whether a restore happened, whichever append of the leader or of a follower
@@ -369,7 +361,8 @@ func (v *simCluster) partitionDuringRestore(appendNum int64, onLeader, kill bool
 // again.
 func TestCanceledRestoreIsAborted(t *testing.T) {
 	runStepwiseRestore(t, 10, func(t *testing.T, mr *stepwiseRestore) {
-		mr.waitAllApplied(addTenant(t, mr.waitForLeader(), "kept"))
+		addTenant(t, mr.leader(), "kept")
+		mr.settle()
 		ctx, cancel := context.WithCancel(t.Context())
 		err := mr.restoreWithHook(ctx, func(*Node) {
 			cancel()
@@ -378,10 +371,10 @@ func TestCanceledRestoreIsAborted(t *testing.T) {
 		if !errors.Is(err, ErrNotCommitted) {
 			t.Errorf("canceled Restore() = %v, want ErrNotCommitted", err)
 		}
-		leader := mr.waitForLeader()
-		mr.waitUntil("the restore to be aborted", time.Minute, func() bool {
-			return !leader.fsm.restorePending.Load() && !leader.Backups.restoring.Load()
-		})
+		leader := mr.settle()
+		if leader.fsm.restorePending.Load() || leader.Backups.restoring.Load() {
+			t.Fatal("the restore was not aborted")
+		}
 		must(t, leader.takeSnapshot())
 		if !hasTenant(leader, "kept") {
 			t.Error("canceled restore replaced the state")
@@ -404,48 +397,50 @@ func (k wrongVersionsKEKs) Versions() []uint16 {
 
 // Every node must be able to decrypt the private keys in a backup, not only the node that reads it.
 func TestRestoreRequiresKEKOnAllNodes(t *testing.T) {
-	c := newTestCluster(t, 3)
-	outdated := make(map[string]*atomic.Bool)
-	c.editConfig = func(config *Config) {
-		outdated[config.ID] = new(atomic.Bool)
-		config.KEKs = wrongVersionsKEKs{config.KEKs, outdated[config.ID]}
-	}
-	c.startAll()
-	n := c.waitForLeader()
-	seedPlatform(t, n)
-	addDomain(t, n, "send.customer.test.")
-	backup := saveBackup(t, n)
-	other := c.follower().config.ID
-	outdated[other].Store(true)
-	_, err := n.Backups.Restore(timeoutContext(t, testTimeout), Actor{ID: "test"},
-		bytes.NewReader(backup), RestoreOptions{AllowUnsealed: true})
-	if !errors.Is(err, ErrNotCommitted) || !strings.Contains(err.Error(), "node "+other+" has only versions [7]") {
-		t.Errorf("Restore while %s lacks the KEK = %v, want ErrNotCommitted that names the node", other, err)
-	}
-	outdated[other].Store(false)
-	c.restoreOnLeader(backup)
+	runCluster(t, 3, func(t *testing.T, c *simCluster) {
+		outdated := make(map[string]*atomic.Bool)
+		c.editConfig = func(config *Config) {
+			outdated[config.ID] = new(atomic.Bool)
+			config.KEKs = wrongVersionsKEKs{config.KEKs, outdated[config.ID]}
+		}
+		c.startAll()
+		n := c.settle()
+		seedPlatform(t, n)
+		addDomain(t, n, "send.customer.test.")
+		backup := saveBackup(t, n)
+		other := c.follower().config.ID
+		outdated[other].Store(true)
+		_, err := n.Backups.Restore(timeoutContext(t, testTimeout), Actor{ID: "test"},
+			bytes.NewReader(backup), RestoreOptions{AllowUnsealed: true})
+		if !errors.Is(err, ErrNotCommitted) || !strings.Contains(err.Error(), "node "+other+" has only versions [7]") {
+			t.Errorf("Restore while %s lacks the KEK = %v, want ErrNotCommitted that names the node", other, err)
+		}
+		outdated[other].Store(false)
+		mustRestore(t, n, backup)
+	})
 }
 
 func TestRestoreRejectsBackupFromFuture(t *testing.T) {
-	c := newTestCluster(t, 1)
-	c.startAll()
-	n := c.waitForLeader()
-	seedPlatform(t, n)
-	backupAhead := func(lead time.Duration) []byte {
-		st := n.State()
-		st, _, _ = st.Apply(st.Index()+1,
-			[]state.Entry{{Actor: "test", Command: state.AdvanceTime{To: time.Now().Add(lead).Unix()}}})
-		var b bytes.Buffer
-		must(t, st.WriteSnapshot(&b))
-		return b.Bytes()
-	}
-	_, err := n.Backups.Restore(timeoutContext(t, testTimeout), Actor{ID: "test"},
-		bytes.NewReader(backupAhead(25*time.Hour)), RestoreOptions{AllowUnsealed: true})
-	if !errors.Is(err, ErrNotCommitted) || !strings.Contains(err.Error(), "a day ahead") {
-		t.Errorf("Restore(25 hours ahead) = %v, want ErrNotCommitted because of the time", err)
-	}
-	mustRestore(t, n, backupAhead(23*time.Hour))
-	mustRestore(t, n, backupAhead(25*time.Hour)) // now close to cluster time
+	runCluster(t, 1, func(t *testing.T, c *simCluster) {
+		c.startAll()
+		n := c.settle()
+		seedPlatform(t, n)
+		backupAhead := func(lead time.Duration) []byte {
+			st := n.State()
+			st, _, _ = st.Apply(st.Index()+1,
+				[]state.Entry{{Actor: "test", Command: state.AdvanceTime{To: time.Now().Add(lead).Unix()}}})
+			var b bytes.Buffer
+			must(t, st.WriteSnapshot(&b))
+			return b.Bytes()
+		}
+		_, err := n.Backups.Restore(timeoutContext(t, testTimeout), Actor{ID: "test"},
+			bytes.NewReader(backupAhead(25*time.Hour)), RestoreOptions{AllowUnsealed: true})
+		if !errors.Is(err, ErrNotCommitted) || !strings.Contains(err.Error(), "a day ahead") {
+			t.Errorf("Restore(25 hours ahead) = %v, want ErrNotCommitted because of the time", err)
+		}
+		mustRestore(t, n, backupAhead(23*time.Hour))
+		mustRestore(t, n, backupAhead(25*time.Hour)) // now close to cluster time
+	})
 }
 
 func TestRestoreErrorAfterLostLeadership(t *testing.T) {

@@ -100,7 +100,8 @@ func startMistakeSim(t *testing.T, size int, r *rand.Rand) *mistakeSim {
 		rand:       r,
 		mustRemain: make(map[string]bool),
 	}
-	sim.skipInvariants, sim.splitBrain = true, true
+	sim.enableLeaderJobs()
+	sim.splitBrain = true
 	t.Cleanup(sim.stopClone)
 	sim.startAll()
 	seedPlatform(t, sim.waitLeader())

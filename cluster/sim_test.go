@@ -5,7 +5,7 @@ import (
 	"encoding/binary"
 	"errors"
 	"fmt"
-	"log/slog"
+	"maps"
 	"net/netip"
 	"os"
 	"slices"
@@ -17,6 +17,7 @@ import (
 	"testing/synctest"
 	"time"
 
+	"authd/cluster/peer"
 	"authd/cluster/state"
 	"authd/cluster/state/accounts"
 	"authd/cluster/state/apply"
@@ -29,16 +30,35 @@ import (
 // therefore never hold a lock while it waits for the network.
 
 // A simCluster runs a whole cluster in a [testing/synctest] bubble. The nodes and their stores are
-// real, the network is simulated, and time advances whenever all goroutines are blocked. It checks
-// its invariants on the states that the nodes publish.
+// real, the network is simulated, and time advances whenever all goroutines are blocked.
+//
+// A test acts, calls [simCluster.settle], and asserts once. Goroutines still run in any order and
+// elections are random, so it must not assume which node leads or how many elections took place.
+// Most tests start with [runCluster]. Simulations of the whole system start with [runSim].
 type simCluster struct {
-	*testCluster
-	network          *simNetwork
+	t              testing.TB
+	ca             *testCA
+	dir            string
+	members        []Member // all hosts, including those that are not members yet
+	initialMembers []Member
+	bootstrapped   sync.Map         // IDs of the nodes that bootstrap has seen
+	nodes          map[string]*Node // the open nodes
+	leaderJobs     sync.Map         // maps *Node to its LeaderUnderTest
+
+	// A test may change these fields before it opens a node.
+	tuning           nodeTuning
+	keks             keys.KEKStore
+	keySource        keys.PairSource // shared by all nodes, so that no key is used twice
+	editConfig       func(*Config)   // called on each node's configuration before it opens
+	editLeaderConfig func(*LeaderConfig)
+	newLeader        func(LeaderConfig) (LeaderUnderTest, error) // if nil, no leader jobs run
+	checksInvariants bool                                        // check every state that a node publishes
+
+	network          *simNetwork // nil in real time
 	clocks           map[string]*skewedClock
 	log              *simLog
 	logViolationOnce sync.Once // logs the context of the first key violation
 	startTime        time.Time
-	skipInvariants   bool        // set if there are too many domains to check every state
 	rotatesOften     atomic.Bool // see addRotatingDomains
 
 	// mu guards the fields below.
@@ -48,6 +68,7 @@ type simCluster struct {
 	expectedMembers         []string      // the nodes that the operator regards as members
 	nodeByDNSAddress        map[netip.AddrPort]string
 	running                 map[string]*Node
+	staleListeners          map[string]state.State // from which a node's DNS listener answers instead
 	lastSerials             map[nodeZone]uint32
 	checksumsByIndexAndNode map[uint64]map[string]apply.Checksum // by index and node ID
 	highestIndexByNode      map[string]uint64                    // highest index observed, by node ID
@@ -159,8 +180,17 @@ func runLongSimOfSize(t *testing.T, size int, test func(t *testing.T, sim *simCl
 	runSimOfSize(t, size, monthScaleTuning(), test)
 }
 
-// runSim runs test on a simulated cluster of three that has been bootstrapped and has a platform
-// zone and a CA.
+// runCluster runs test on a cluster with production timers. No node has been started yet, and no
+// leader jobs run unless the test calls [simCluster.enableLeaderJobs].
+func runCluster(t *testing.T, size int, test func(t *testing.T, c *simCluster)) {
+	t.Helper()
+	tuning := defaultTuning()
+	tuning.restoreChunkSize = 1 << 10 // test snapshots are small
+	synctest.Test(t, func(t *testing.T) { test(t, newSimCluster(t, size, tuning)) })
+}
+
+// runSim runs test on the whole system: a running cluster of three with a platform zone, a CA and
+// the leader's jobs. It checks the invariants throughout, and at the end that the cluster recovers.
 func runSim(t *testing.T, tuning nodeTuning, test func(t *testing.T, sim *simCluster)) {
 	t.Helper()
 	runSimOfSize(t, 3, tuning, test)
@@ -170,6 +200,8 @@ func runSimOfSize(t *testing.T, size int, tuning nodeTuning, test func(t *testin
 	t.Helper()
 	synctest.Test(t, func(t *testing.T) {
 		sim := newSimCluster(t, size, tuning)
+		sim.enableLeaderJobs()
+		sim.checksInvariants = true
 		sim.startAll()
 		seedPlatform(t, sim.waitLeader())
 		sim.installCA()
@@ -178,21 +210,35 @@ func runSimOfSize(t *testing.T, size int, tuning nodeTuning, test func(t *testin
 	})
 }
 
+// newSimCluster returns a cluster whose nodes have not been started. It panics outside a bubble.
 func newSimCluster(t *testing.T, size int, tuning nodeTuning) *simCluster {
 	t.Helper()
+	synctest.Wait()
+	sim := newCluster(t, size, tuning, ramTempDir(t))
+	sim.network = newSimNetwork(time.Millisecond)
+	return sim
+}
+
+// newCluster returns a cluster without a network, which keeps its data in dir.
+func newCluster(t testing.TB, size int, tuning nodeTuning, dir string) *simCluster {
+	t.Helper()
 	sim := &simCluster{
-		testCluster: &testCluster{
-			t: t, ca: newTestCA(t), dir: ramTempDir(t), tuning: tuning,
-			nodes: make(map[string]*Node),
-			keks:  keys.NewMemoryKEKs([32]byte{1}), keySource: keystest.NewSource(),
-		},
-		network:                 newSimNetwork(time.Millisecond),
+		t:                       t,
+		ca:                      newTestCA(t),
+		dir:                     dir,
+		nodes:                   make(map[string]*Node),
+		tuning:                  tuning,
+		keks:                    keys.NewMemoryKEKs([32]byte{1}),
+		keySource:               keystest.NewSource(),
+		editConfig:              func(*Config) {},
+		editLeaderConfig:        func(*LeaderConfig) {},
 		clocks:                  make(map[string]*skewedClock),
 		nodeByDNSAddress:        make(map[netip.AddrPort]string),
 		log:                     &simLog{},
 		startTime:               time.Now(),
 		lastSerials:             make(map[nodeZone]uint32),
 		running:                 make(map[string]*Node),
+		staleListeners:          make(map[string]state.State),
 		checksumsByIndexAndNode: make(map[uint64]map[string]apply.Checksum),
 		highestIndexByNode:      make(map[string]uint64),
 		keyHistories:            make(map[string]*keyHistory),
@@ -206,19 +252,8 @@ func newSimCluster(t *testing.T, size int, tuning nodeTuning) *simCluster {
 		}
 	}
 	sim.initialMembers = slices.Clone(sim.members[:size])
-	sim.editConfig = func(c *Config) {
-		c.Now = sim.clocks[c.ID].now
-		c.Logger = slog.New(slog.NewTextHandler(sim.log.writerFor(c.ID), nil))
-		id := c.ID
-		c.QuerySOA = func(ctx context.Context, server string, apex zone.Name) (uint32, error) {
-			return sim.querySOA(ctx, id, server, apex)
-		}
-	}
-	sim.editLeaderConfig = func(c *LeaderConfig) {
-		c.MaxRoundInterval = min(tuning.heartbeatTimeout, 10*time.Minute) // minutes in long simulations, seconds otherwise
-	}
 	t.Cleanup(func() {
-		sim.stopAll() // in case the test failed early
+		sim.stopAll()
 		sim.invariantWatchers.Wait()
 		if t.Failed() {
 			t.Log(sim.log.String())
@@ -274,12 +309,13 @@ func (sim *simCluster) openNode(id string) *Node {
 	sim.bootstrap(id)
 	n, err := sim.openOnHost(id, sim.nodeConfig(id))
 	must(sim.t, err)
+	sim.nodes[id] = n
 	return n
 }
 
 // openOnHost opens a node that uses the network and the clock of the given host.
 func (sim *simCluster) openOnHost(host string, config Config) (*Node, error) {
-	config.Network = sim.network.forHost(host)
+	config.Network = sim.networkOf(host)
 	tuning := sim.tuning
 	clock := sim.clocks[host]
 	clock.jumpBetween(time.Time{}, time.Time{}) // a new process has not seen earlier jumps
@@ -289,6 +325,14 @@ func (sim *simCluster) openOnHost(host string, config Config) (*Node, error) {
 		sim.attachLeaderJobs(n)
 	}
 	return n, err
+}
+
+// networkOf returns the network as seen from host. In real time it returns nil, which means TCP.
+func (sim *simCluster) networkOf(host string) peer.Network {
+	if sim.network == nil {
+		return nil
+	}
+	return sim.network.forHost(host)
 }
 
 // start opens and starts nodes, as authd serve does.
@@ -311,7 +355,7 @@ func (sim *simCluster) start(ids ...string) {
 func (sim *simCluster) register(n *Node) {
 	id := n.config.ID
 	for i, m := range sim.members {
-		if m.ID == id {
+		if m.ID == id && sim.network != nil {
 			n.ServingNodes.SetDNSAddress(simDNSAddress(i))
 		}
 	}
@@ -319,7 +363,7 @@ func (sim *simCluster) register(n *Node) {
 	sim.mu.Lock()
 	sim.running[id] = n
 	sim.mu.Unlock()
-	if !sim.skipInvariants {
+	if sim.checksInvariants {
 		sim.invariantWatchers.Go(func() { sim.watchInvariants(n) })
 		sim.invariantWatchers.Go(func() { sim.useKeysHourly(n) })
 	}
@@ -337,15 +381,107 @@ func (sim *simCluster) markListeningWhenCaughtUp(n *Node) {
 func (sim *simCluster) startAll() { sim.start(sim.memberIDs()...) }
 
 // stop shuts a node down cleanly.
-func (sim *simCluster) stop(id string) { sim.takeDown(id, sim.testCluster.stop) }
-
-func (sim *simCluster) kill(id string) { sim.takeDown(id, sim.testCluster.kill) }
-
-func (sim *simCluster) takeDown(id string, stop func(string)) {
+func (sim *simCluster) stop(id string) {
 	sim.mu.Lock()
 	delete(sim.running, id)
 	sim.mu.Unlock()
-	stop(id)
+	n := sim.nodes[id]
+	delete(sim.nodes, id)
+	if err := n.Close(timeoutContext(sim.t, 10*time.Second)); err != nil {
+		sim.t.Logf("closing %s: %v", id, err)
+	}
+}
+
+// kill stops a node without a leadership transfer, so that it appears to the others to have
+// crashed.
+func (sim *simCluster) kill(id string) {
+	sim.nodes[id].fence.trip(errors.New("killed by the test"))
+	sim.stop(id)
+}
+
+func (sim *simCluster) stopAll() {
+	for id := range sim.nodes {
+		sim.stop(id)
+	}
+}
+
+// settle advances time until the started nodes, apart from the given ones, agree on a leader and
+// have applied the same entries, and until nothing has changed for longer than the leader's jobs
+// and the disk monitor pause. It returns the leader. A test that depends on a slower timer sleeps
+// for that timer first.
+func (sim *simCluster) settle(except ...*Node) *Node {
+	sim.t.Helper()
+	step := sim.tuning.heartbeatTimeout / 8
+	quietPeriod := sim.tuning.heartbeatTimeout + 2*step
+	var last agreement
+	start, quietSince := time.Now(), time.Now()
+	for ; ; time.Sleep(step) {
+		synctest.Wait()
+		current, err := sim.findAgreement(except)
+		if err == nil && current != last {
+			err = fmt.Errorf("the leader %s is still writing, at index %d", current.leader.config.ID, current.index)
+		}
+		last = current
+		switch {
+		case err == nil && time.Since(quietSince) >= quietPeriod:
+			return current.leader
+		case err != nil && time.Since(start) > 2*sim.maxElectionDuration():
+			sim.t.Fatalf("%s: the cluster does not settle: %v", sim.elapsed(), err)
+		case err != nil:
+			quietSince = time.Now()
+		}
+	}
+}
+
+// An agreement is the leader that all nodes follow, and the index that all have applied.
+type agreement struct {
+	leader *Node
+	index  uint64
+}
+
+// findAgreement returns the agreement of the started nodes, apart from the given ones, or an error
+// that says why there is none.
+func (sim *simCluster) findAgreement(except []*Node) (agreement, error) {
+	nodes := slices.DeleteFunc(slices.Collect(maps.Values(sim.nodes)), func(n *Node) bool {
+		return n.raft() == nil || slices.Contains(except, n)
+	})
+	i := slices.IndexFunc(nodes, (*Node).isLeader)
+	if i < 0 {
+		return agreement{}, errors.New("there is no leader")
+	}
+	leader, index := nodes[i], nodes[i].State().Index()
+	for _, n := range nodes {
+		if n.Leader() != leader.config.ID || n.State().Index() != index {
+			return agreement{}, fmt.Errorf("%s follows %q at index %d with fence %v, want %s at index %d",
+				n.config.ID, n.Leader(), n.State().Index(), n.fence.err(), leader.config.ID, index)
+		}
+	}
+	return agreement{leader, index}, nil
+}
+
+// leader returns the node that leads now. It does not wait for an election.
+func (sim *simCluster) leader() *Node {
+	sim.t.Helper()
+	for _, n := range sim.nodes {
+		if n.isLeader() {
+			return n
+		}
+	}
+	sim.t.Fatalf("%s: there is no leader", sim.elapsed())
+	return nil
+}
+
+// follower returns an open node that is not the leader.
+func (sim *simCluster) follower() *Node {
+	sim.t.Helper()
+	leader := sim.leader()
+	for _, n := range sim.nodes {
+		if n != leader {
+			return n
+		}
+	}
+	sim.t.Fatalf("%s: there is no follower", sim.elapsed())
+	return nil
 }
 
 // shutdown runs the final checks, stops all nodes and logs the statistics. A leaked goroutine fails
@@ -375,7 +511,9 @@ func (sim *simCluster) totals() simCounts {
 
 func (sim *simCluster) elapsed() string { return "after " + time.Since(sim.startTime).String() }
 
-// waitUntil polls ok once per simulated second, and fails the test after timeout.
+// waitUntil checks that ok becomes true within timeout, and stops the clock at that second. It is
+// for deadlines that the product promises, and for simulations whose faults never let the cluster
+// settle. Other tests use [simCluster.settle].
 func (sim *simCluster) waitUntil(desc string, timeout time.Duration, ok func() bool) {
 	sim.t.Helper()
 	for start := time.Now(); !ok(); time.Sleep(time.Second) {
@@ -524,11 +662,15 @@ func (sim *simCluster) querySOA(ctx context.Context, caller, server string, apex
 	}
 	sim.mu.Lock()
 	n := sim.running[id]
+	st, isStale := sim.staleListeners[id]
 	sim.mu.Unlock()
 	if n == nil || !n.ServingNodes.listening.Load() {
 		return 0, syscall.ECONNREFUSED
 	}
-	serial, _ := n.State().PlatformConfig().SerialOf(apex)
+	if !isStale {
+		st = n.State()
+	}
+	serial, _ := st.PlatformConfig().SerialOf(apex)
 	return serial, nil
 }
 

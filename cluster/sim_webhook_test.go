@@ -51,9 +51,9 @@ func TestWebhookOutageKeepsEventOrder(t *testing.T) {
 	synctest.Test(t, func(t *testing.T) {
 		sim := newSimCluster(t, 3, hourScaleTuning())
 		hook := &webhookReceiver{available: true}
-		prevEdit := sim.editLeaderConfig
+		sim.enableLeaderJobs()
+		sim.checksInvariants = true
 		sim.editLeaderConfig = func(c *LeaderConfig) {
-			prevEdit(c)
 			c.DeliverWebhook = hook.receive
 		}
 		sim.startAll()
@@ -114,9 +114,9 @@ func TestSlowWebhookDoesNotDelayOthers(t *testing.T) {
 	synctest.Test(t, func(t *testing.T) {
 		sim := newSimCluster(t, 3, hourScaleTuning())
 		fast := &webhookReceiver{available: true}
-		prevEdit := sim.editLeaderConfig
+		sim.enableLeaderJobs()
+		sim.checksInvariants = true
 		sim.editLeaderConfig = func(c *LeaderConfig) {
-			prevEdit(c)
 			c.DeliverWebhook = func(d WebhookDelivery) int {
 				if strings.HasPrefix(d.ID, "slow") {
 					time.Sleep(15 * time.Second)

@@ -83,21 +83,23 @@ func TestStorageVersionRaisedAfterDelay(t *testing.T) {
 }
 
 func TestJoinByOutdatedReleaseDoesNotConsumeToken(t *testing.T) {
-	c := newTestCluster(t, 1)
-	c.startAll()
-	c.installCA()
-	n := c.waitForLeader()
-	token, _, err := n.Invite(t.Context(), Actor{ID: "test"}, Member{ID: "node-4", Address: freeAddresses(t, 1)[0]})
-	must(t, err)
-	req := joinRPCRequest{Secret: token.Secret[:], StorageVersion: state.FirstStorageVersion.Number - 1}
-	_, err = n.invitations.admitNode(t.Context(), req, "192.0.2.14:50000")
-	if err == nil || !strings.Contains(err.Error(), "install authd") {
-		t.Errorf("admitNode(outdated release) = %v, want an error with the release to install", err)
-	}
-	req.StorageVersion++
-	if _, err := n.invitations.admitNode(t.Context(), req, "192.0.2.14:50000"); err != nil {
-		t.Errorf("admitNode(current release, same token) = %v, want nil", err)
-	}
+	runCluster(t, 1, func(t *testing.T, c *simCluster) {
+		c.startAll()
+		c.settle()
+		c.installCA()
+		n := c.leader()
+		token, _, err := n.Invite(t.Context(), Actor{ID: "test"}, Member{ID: "node-4", Address: "node-4:7300"})
+		must(t, err)
+		req := joinRPCRequest{Secret: token.Secret[:], StorageVersion: state.FirstStorageVersion.Number - 1}
+		_, err = n.invitations.admitNode(t.Context(), req, "192.0.2.14:50000")
+		if err == nil || !strings.Contains(err.Error(), "install authd") {
+			t.Errorf("admitNode(outdated release) = %v, want an error with the release to install", err)
+		}
+		req.StorageVersion++
+		if _, err := n.invitations.admitNode(t.Context(), req, "192.0.2.14:50000"); err != nil {
+			t.Errorf("admitNode(current release, same token) = %v, want nil", err)
+		}
+	})
 }
 
 func TestCompareStorageVersions(t *testing.T) {

@@ -2,6 +2,7 @@ package cluster
 
 import (
 	"context"
+	"sync/atomic"
 	"testing"
 	"time"
 
@@ -10,49 +11,52 @@ import (
 	"authd/cluster/state/accounts"
 )
 
-// A recordingLeaderJobs is a [LeaderJobs] that signals when its jobs start and end.
-type recordingLeaderJobs struct {
+// A countingLeaderJobs is a [LeaderJobs] that counts how often its jobs start and end.
+type countingLeaderJobs struct {
 	noLeaderJobs
-	started, ended chan struct{}
+	started, ended atomic.Int64
 }
 
-func (jobs recordingLeaderJobs) Lead(ctx context.Context) {
-	jobs.started <- struct{}{}
+func (jobs *countingLeaderJobs) Lead(ctx context.Context) {
+	jobs.started.Add(1)
 	<-ctx.Done()
-	jobs.ended <- struct{}{}
+	jobs.ended.Add(1)
 }
 
-func (jobs recordingLeaderJobs) wait(t *testing.T, desc string, c chan struct{}) {
-	t.Helper()
-	select {
-	case <-c:
-	case <-time.After(testTimeout):
-		t.Fatalf("timed out waiting for %s", desc)
-	}
-}
-
-// Raft still considers a node the leader when its disk has stalled or it is fenced.
+// Raft still considers a node the leader when its disk has stalled or it is fenced. The cluster has
+// one node, so that no other can be elected.
 func TestLeaderJobsStopOnStallAndFence(t *testing.T) {
-	c := newTestCluster(t, 1) // no other node can be elected
-	c.tuning.diskStallTimeout = fastTuning().diskStallTimeout
-	n := c.openNode("node-1")
-	jobs := recordingLeaderJobs{started: make(chan struct{}, 10), ended: make(chan struct{}, 10)}
-	n.SetLeaderJobs(jobs)
-	must(t, n.Start())
-	c.waitForLeader()
-	jobs.wait(t, "the jobs to start", jobs.started)
-	addTenant(t, n, "before") // ensures that the next log operation is an append
-	resume := stallDisk(t, &n.diskFaultHooks.log)
-	go n.Propose(timeoutContext(t, testTimeout), Actor{ID: "test"}, accounts.AddTenant{ID: "stuck", Name: "x"})
-	jobs.wait(t, "the jobs to stop after the disk stalled", jobs.ended)
-	if n.raft().State() != raft.Leader {
-		t.Error("Raft stepped down by itself, so the test proves nothing")
-	}
-	resume()
-	jobs.wait(t, "the jobs to restart after the disk recovered", jobs.started)
-	n.fence.trip(context.Canceled)
-	jobs.wait(t, "the jobs to stop after the node was fenced", jobs.ended)
-	if len(jobs.started) > 0 {
-		t.Error("jobs started on a fenced node")
-	}
+	runCluster(t, 1, func(t *testing.T, c *simCluster) {
+		jobs := new(countingLeaderJobs)
+		wantRunning := func(when string, want int64) {
+			t.Helper()
+			if got := jobs.started.Load() - jobs.ended.Load(); got != want {
+				t.Errorf("%s, the jobs run %d times, want %d", when, got, want)
+			}
+		}
+		n := c.openNode("node-1")
+		n.SetLeaderJobs(jobs)
+		must(t, n.Start())
+		c.settle()
+		wantRunning("after the election", 1)
+
+		_, resume := stallDisk(t, &n.diskFaultHooks.log)
+		go n.Propose(timeoutContext(t, testTimeout), Actor{ID: "test"}, accounts.AddTenant{ID: "stuck", Name: "x"})
+		time.Sleep(c.tuning.diskStallTimeout + time.Second)
+		wantRunning("after the disk stalled", 0)
+		if n.raft().State() != raft.Leader {
+			t.Error("Raft stepped down by itself, so the test proves nothing")
+		}
+		resume()
+		c.settle()
+		wantRunning("after the disk recovered", 1)
+
+		started := jobs.started.Load()
+		n.fence.trip(context.Canceled)
+		time.Sleep(time.Second)
+		wantRunning("after the node was fenced", 0)
+		if jobs.started.Load() != started {
+			t.Error("jobs started on a fenced node")
+		}
+	})
 }

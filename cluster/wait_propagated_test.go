@@ -2,7 +2,6 @@ package cluster
 
 import (
 	"fmt"
-	"log/slog"
 	"net/netip"
 	"slices"
 	"strings"
@@ -14,145 +13,108 @@ import (
 	"authd/zone"
 )
 
-// A staleDNSListener is a DNS server with its own zone index, which does not follow its node's
-// state. It simulates a leftover process or a missed update.
-type staleDNSListener struct {
-	t         testing.TB
-	zoneIndex *zone.Index
-}
-
-func newStaleDNSListener(t testing.TB, n *Node) *staleDNSListener {
-	t.Helper()
-	s := &staleDNSListener{t: t, zoneIndex: n.State().BuildDNSIndex()}
-	server, err := zone.Listen(zone.ServerConfig{
-		Listen:  []netip.AddrPort{netip.MustParseAddrPort("127.0.0.1:0")},
-		Workers: 1,
-		Index:   s.zoneIndex,
-		Logger:  slog.New(slog.DiscardHandler),
-	})
-	must(t, err)
-	t.Cleanup(func() { server.Close(timeoutContext(t, 5*time.Second)) })
-	n.ServingNodes.SetDNSAddress(server.Addresses()[0])
-	return s
-}
-
-// update makes the listener answer from st.
-func (s *staleDNSListener) update(st state.State) { s.zoneIndex.ReplaceWith(st.BuildDNSIndex()) }
-
 // For every kind of change to a platform zone, WaitPropagated must detect a listener that still
 // serves the old answers, although its node has applied and confirmed the index.
 func TestWaitPropagatedDetectsStaleListener(t *testing.T) {
-	c := newTestCluster(t, 3)
-	c.startAll()
-	leader := c.waitForLeader()
-	seedPlatform(t, leader)
-	apex := parseName(t, "p-dns.test.")
-	ctx := timeoutContext(t, 5*testTimeout)
-	cname := c.addCNAMEDomain(leader, "customer-2.test")
-	deleted := addDomain(t, leader, "send-2.customer.test.")
-	// Wait for the first standby keys to be confirmed, so that only the test changes the state.
-	for _, n := range c.nodes {
-		c.serveAndAdvertiseDNS(n)
-	}
-	waitForStandbys(t, leader)
-	stale := c.follower()
-	c.waitAllApplied(leader.State().Index())
-	s := newStaleDNSListener(t, stale)
-
-	www := zone.RRset{
-		Owner: parseName(t, "www.p-dns.test."),
-		Type:  zone.TypeA,
-		TTL:   300,
-		Data:  [][]byte{{192, 0, 2, 1}},
-	}
-	pool, _ := leader.State().PlatformConfig().Pool("default")
-	spec := pool.PoolSpec
-	spec.SPF = []string{"ip4:198.51.100.0/24"}
-	for _, change := range []struct {
-		desc    string
-		command state.Command
-	}{
-		{"add platform zone record", state.SetRecords{PlatformApex: apex, RRsets: []zone.RRset{www}}},
-		{"remove platform zone record",
-			state.SetRecords{PlatformApex: apex, RRsets: []zone.RRset{{Owner: www.Owner, Type: www.Type}}}},
-		{"change zone contact", platform.PutZone{Apex: apex, Contact: parseName(t, "dns.p-dns.test.")}},
-		{"change name server address",
-			platform.PutNameServer{Label: "ns1", Addresses: []netip.Addr{netip.MustParseAddr("192.0.2.55")}}},
-		{"add name server",
-			platform.PutNameServer{Label: "ns3", Addresses: []netip.Addr{netip.MustParseAddr("192.0.2.56")}}},
-		{"remove name server", platform.RemoveNameServer{Label: "ns3"}},
-		{"change pool", platform.PutPool{ID: "default", Spec: spec}},
-		{"delete delegated domain", state.DeleteDomain{ID: deleted, Immediate: true}},
-		{"delete CNAME domain", state.DeleteDomain{ID: cname, Immediate: true}},
-	} {
-		_, index := mustCommit(t, leader, change.command)
-		must(t, stale.WaitApplied(ctx, index))
-		eventually(t, change.desc+" to be blocked by the stale listener", func() bool {
-			// Retry, because on a busy machine other nodes may time out too.
-			err := leader.ServingNodes.WaitPropagated(timeoutContext(t, 100*time.Millisecond), index)
-			if err == nil {
-				t.Fatalf("%s: WaitPropagated succeeded with a stale listener, want an error", change.desc)
-			}
-			msg := err.Error()
-			return strings.Contains(msg, stale.config.ID+" (") &&
-				strings.Contains(msg, "returns serial") && !strings.Contains(msg, leader.config.ID)
-		})
-		s.update(leader.State())
-		if err := leader.ServingNodes.WaitPropagated(ctx, index); err != nil {
-			t.Errorf("%s: WaitPropagated after the listener's update = %v, want nil", change.desc, err)
+	runCluster(t, 3, func(t *testing.T, c *simCluster) {
+		c.startAll()
+		leader := c.settle()
+		seedPlatform(t, leader)
+		apex := parseName(t, "p-dns.test.")
+		ctx := timeoutContext(t, 5*testTimeout)
+		cname := c.addCNAMEDomain(leader, "customer-2.test")
+		deleted := addDomain(t, leader, "send-2.customer.test.")
+		c.settle()
+		stale := c.follower()
+		www := zone.RRset{
+			Owner: parseName(t, "www.p-dns.test."),
+			Type:  zone.TypeA,
+			TTL:   300,
+			Data:  [][]byte{{192, 0, 2, 1}},
 		}
-	}
+		pool, _ := leader.State().PlatformConfig().Pool("default")
+		spec := pool.PoolSpec
+		spec.SPF = []string{"ip4:198.51.100.0/24"}
+		for _, change := range []struct {
+			desc    string
+			command state.Command
+		}{
+			{"add platform zone record", state.SetRecords{PlatformApex: apex, RRsets: []zone.RRset{www}}},
+			{"remove platform zone record",
+				state.SetRecords{PlatformApex: apex, RRsets: []zone.RRset{{Owner: www.Owner, Type: www.Type}}}},
+			{"change zone contact", platform.PutZone{Apex: apex, Contact: parseName(t, "dns.p-dns.test.")}},
+			{"change name server address",
+				platform.PutNameServer{Label: "ns1", Addresses: []netip.Addr{netip.MustParseAddr("192.0.2.55")}}},
+			{"add name server",
+				platform.PutNameServer{Label: "ns3", Addresses: []netip.Addr{netip.MustParseAddr("192.0.2.56")}}},
+			{"remove name server", platform.RemoveNameServer{Label: "ns3"}},
+			{"change pool", platform.PutPool{ID: "default", Spec: spec}},
+			{"delete delegated domain", state.DeleteDomain{ID: deleted, Immediate: true}},
+			{"delete CNAME domain", state.DeleteDomain{ID: cname, Immediate: true}},
+		} {
+			c.setStaleListener(stale.config.ID, true)
+			_, index := mustCommit(t, leader, change.command)
+			msg := errorText(leader.ServingNodes.WaitPropagated(timeoutContext(t, time.Second), index))
+			blamesStale := strings.Contains(msg, stale.config.ID+" (") && strings.Contains(msg, "returns serial")
+			if !blamesStale || strings.Contains(msg, leader.config.ID) {
+				t.Errorf("%s: WaitPropagated() = %q, want an error about the serial of only %s",
+					change.desc, msg, stale.config.ID)
+			}
+			c.setStaleListener(stale.config.ID, false)
+			if err := leader.ServingNodes.WaitPropagated(ctx, index); err != nil {
+				t.Errorf("%s: WaitPropagated after the listener's update = %v, want nil", change.desc, err)
+			}
+		}
+	})
 }
 
 // WaitPropagated succeeds for a name that changes constantly, although the nodes are queried at
 // different moments.
 func TestWaitPropagatedWithConcurrentChanges(t *testing.T) {
-	c := newTestCluster(t, 3)
-	c.startAll()
-	leader := c.waitForLeader()
-	seedPlatform(t, leader)
-	for _, n := range c.nodes {
-		c.serveAndAdvertiseDNS(n)
-	}
-	apex := parseName(t, "p-dns.test.")
-	ctx := timeoutContext(t, 5*testTimeout)
-	change := func(i int) uint64 {
-		set := zone.RRset{
-			Owner: parseName(t, "www.p-dns.test."),
-			Type:  zone.TypeTXT,
-			TTL:   300,
-			Data:  [][]byte{fmt.Appendf([]byte{4}, "%04d", i)},
-		}
-		command := state.SetRecords{PlatformApex: apex, RRsets: []zone.RRset{set}}
-		_, index := mustCommit(t, leader, command)
-		return index
-	}
-	index := change(0)
-	stop := make(chan struct{})
-	stopped := make(chan struct{})
-	go func() {
-		defer close(stopped)
-		for i := 1; i < 10000; i++ {
-			select {
-			case <-stop:
-				return
-			default:
-				change(i)
+	runCluster(t, 3, func(t *testing.T, c *simCluster) {
+		c.startAll()
+		leader := c.settle()
+		seedPlatform(t, leader)
+		apex := parseName(t, "p-dns.test.")
+		ctx := timeoutContext(t, 5*testTimeout)
+		change := func(i int) uint64 {
+			set := zone.RRset{
+				Owner: parseName(t, "www.p-dns.test."),
+				Type:  zone.TypeTXT,
+				TTL:   300,
+				Data:  [][]byte{fmt.Appendf([]byte{4}, "%04d", i)},
 			}
+			command := state.SetRecords{PlatformApex: apex, RRsets: []zone.RRset{set}}
+			_, index := mustCommit(t, leader, command)
+			return index
 		}
-	}()
-	for range 20 {
-		must(t, leader.ServingNodes.WaitPropagated(ctx, index))
-	}
-	close(stop)
-	<-stopped
+		index := change(0)
+		stop := make(chan struct{})
+		stopped := make(chan struct{})
+		go func() {
+			defer close(stopped)
+			for i := 1; i < 10000; i++ {
+				select {
+				case <-stop:
+					return
+				default:
+					change(i)
+				}
+			}
+		}()
+		for range 20 {
+			must(t, leader.ServingNodes.WaitPropagated(ctx, index))
+		}
+		close(stop)
+		<-stopped
+	})
 }
 
 // A node that is ahead no longer serves a zone that a later change removed.
 func TestCheckServedIgnoresRemovedZone(t *testing.T) {
-	RunSim(t, 1, func(t *testing.T, s *Sim) {
-		s.c.startAll()
-		n := s.c.waitLeader()
+	runCluster(t, 1, func(t *testing.T, c *simCluster) {
+		c.startAll()
+		n := c.settle()
 		seedPlatform(t, n)
 		apex := parseName(t, "p-dns.example.")
 		mustCommit(t, n, platform.PutZone{Apex: apex, Contact: parseName(t, "dns.p-dns.test.")})
@@ -168,11 +130,9 @@ func TestCheckServedIgnoresRemovedZone(t *testing.T) {
 //
 //	go test ./cluster -run '^$' -bench Served -benchtime 300x
 func BenchmarkServedOnAllThree(b *testing.B) {
-	c := newTestCluster(b, 3)
-	c.tuning = defaultTuning()
-	c.tuning.leaderWaitTimeout = 20 * time.Second
+	c := newRealTimeCluster(b, 3)
 	c.startAll()
-	leader := c.waitForLeader()
+	leader := c.waitLeader()
 	seedPlatform(b, leader)
 	for _, n := range c.nodes {
 		c.serveAndAdvertiseDNS(n)
