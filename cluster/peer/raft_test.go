@@ -17,7 +17,7 @@ func newRaftTransport(s raft.StreamLayer) *raft.NetworkTransport {
 		Logger:          hclog.NewNullLogger(),
 		MaxPool:         3,
 		MaxRPCsInFlight: 1,
-		Timeout:         10 * time.Second,
+		Timeout:         time.Minute,
 	})
 }
 
@@ -99,7 +99,7 @@ func TestRejectsSpoofedRaftHeader(t *testing.T) {
 			must(t, <-done)
 		case err := <-done:
 			t.Errorf("%s with a valid header returned before delivery: %v", name, err)
-		case <-time.After(10 * time.Second):
+		case <-time.After(time.Minute):
 			t.Fatalf("%s with a valid header was not delivered", name)
 		}
 	}

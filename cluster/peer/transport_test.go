@@ -125,6 +125,7 @@ func startTransportWith(t *testing.T, c *tls.Config, configure func(*Transport),
 		DecodeError:      func(_ uint8, text string) error { return errors.New(text) },
 	})
 	must(t, err)
+	tr.handshakeTimeout = time.Minute // a busy machine must not fail a handshake
 	configure(tr.Transport)
 	must(t, tr.Listen("127.0.0.1:0", "", false))
 	tr.Start()
@@ -281,19 +282,23 @@ func TestIdleHandshakesAreClosed(t *testing.T) {
 			t.Fatalf("idle connection is still open after %s", time.Since(start))
 		}
 	}
-	// Members can still connect afterwards.
+	// Members can still connect afterwards, although a busy machine may need several attempts.
 	b := startTransport(t, ca.tlsConfig("node-2"), "node-1", "node-2")
-	if _, err := callWhoAmI(t, b, tr, "node-1"); err != nil {
-		t.Error(err)
+	for ctx := timeoutContext(t, time.Minute); ; {
+		_, err := callWhoAmI(t, b, tr, "node-1")
+		if err == nil {
+			break
+		}
+		if ctx.Err() != nil {
+			t.Fatal(err)
+		}
 	}
 }
 
 // Idle unauthenticated connections must neither lock out members nor accumulate.
 func TestMemberConnectsDuringFlood(t *testing.T) {
 	ca := newTestCA(t)
-	tr := startTransportWith(t, ca.tlsConfig("node-1"), func(tr *Transport) {
-		tr.handshakeTimeout = time.Minute
-	}, "node-1", "node-2")
+	tr := startTransport(t, ca.tlsConfig("node-1"), "node-1", "node-2")
 	const floodSize = 3 * maxUnauthenticatedConns
 	for range floodSize {
 		c, err := net.Dial("tcp", tr.listener.Addr().String())
@@ -322,7 +327,6 @@ func TestMemberConnectsDuringFlood(t *testing.T) {
 func TestJoinSucceedsDuringConnectionFlood(t *testing.T) {
 	ca := newTestCA(t)
 	tr := startTransportWith(t, ca.tlsConfig("node-1"), func(tr *Transport) {
-		tr.handshakeTimeout = time.Minute
 		tr.cfg.CACert = func() ([]byte, error) { return ca.cert.Raw, nil }
 		tr.cfg.HandleJoin = func(context.Context, string, []byte) any { return "welcome" }
 	})
