@@ -3,6 +3,7 @@ package cluster
 import (
 	"bytes"
 	"cmp"
+	"math/rand/v2"
 	"sync"
 	"time"
 
@@ -47,7 +48,14 @@ type failureDetector struct {
 }
 
 func newFailureDetector(n *Node) *failureDetector {
-	return &failureDetector{node: n, isConnected: n.peerTransport.HasRaftConnFrom, followerSince: time.Now()}
+	d := &failureDetector{node: n, isConnected: n.peerTransport.HasRaftConnFrom, followerSince: time.Now()}
+	d.drawJitter()
+	return d
+}
+
+// drawJitter chooses the jitter for the next election. The caller must hold d.mu if d is in use.
+func (d *failureDetector) drawJitter() {
+	d.jitter = rand.N(d.node.tuning.heartbeatTimeout / detectorJitterDivisor)
 }
 
 // The failure detector derives its durations by dividing the heartbeat timeout by these values.
@@ -121,8 +129,7 @@ func (d *failureDetector) triggerElectionTimeout() {
 	}
 	d.lastElectionTriggerAt = time.Now()
 	d.heartbeatTimeoutLowered = true
-	// Random enough.
-	d.jitter = time.Duration(d.lastElectionTriggerAt.Nanosecond()) % (t.heartbeatTimeout / detectorJitterDivisor)
+	d.drawJitter()
 	d.setHeartbeatTimeout(t.heartbeatTimeout)
 	d.setHeartbeatTimeout(t.leaderLeaseTimeout)
 }

@@ -27,14 +27,6 @@ func TestKilledLeadersAreReplacedWithinSeconds(t *testing.T) {
 		t.Run(fmt.Sprintf("%d nodes", size), func(t *testing.T) {
 			runSimOfSize(t, size, hourScaleTuning(), func(t *testing.T, sim *simCluster) {
 				r := rand.New(rand.NewPCG(rngSeed, uint64(size)))
-				// Nodes that have started at the same instant also time out together, unlike real ones.
-				for _, m := range sim.initialMembers {
-					sim.kill(m.ID)
-					time.Sleep(time.Duration(r.Int64N(int64(time.Second))))
-					sim.start(m.ID)
-				}
-				sim.waitLeader()
-				time.Sleep(time.Minute)
 				var gaps []time.Duration
 				for i := range count {
 					gaps = append(gaps, sim.killLeader(i, r))
