@@ -24,51 +24,110 @@ func (st State) Apply(index uint64, entries []Entry) (State, []Result, AnswersDe
 
 // An Applier applies several Raft log entries in sequence and produces a single new State. That is
 // cheaper than calling [State.Apply] for each, because tree nodes are copied only once.
-type Applier struct{ w *writer }
+type Applier struct {
+	w *writer // a fork of saved that has taken the steps in redo
+	// saved has taken all earlier steps, and delta holds their changes.
+	saved *writer
+	delta AnswersDelta
+	redo  []func(*writer) Result
+}
 
 // NewApplier returns an Applier that starts from st. It does not modify st.
 func (st State) NewApplier() *Applier {
-	return &Applier{&writer{tables: st.tables().fork()}}
+	saved := &writer{tables: st.tables().fork()}
+	return &Applier{w: saved.fork(), saved: saved}
 }
 
-// Apply applies the commands of the Raft log entry at index, and returns their results.
+// Apply applies the commands of the Raft log entry at index, and returns their results. The caller
+// must not modify the commands afterward.
 func (a *Applier) Apply(index uint64, entries []Entry) []Result {
-	w := a.w
-	w.raftIndex = index
-	w.beforeEntry.reset()
+	a.do(func(w *writer) { w.beginEntry(index) })
 	results := make([]Result, len(entries))
 	for i, e := range entries {
-		results[i] = w.apply(e)
+		a.do(func(w *writer) { w.time = max(w.time, e.At) }) // even if the command is rejected
+		results[i] = a.transact(func(w *writer) Result { return w.apply(e) })
 	}
-	w.raiseChangedZoneSerials()
+	a.do((*writer).raiseChangedZoneSerials)
 	return results
+}
+
+// transact takes a step, and discards all that it wrote if it returns a rejection.
+//
+// Steps share one fork, because a fork for each would copy the same tree nodes many times. A
+// rejection therefore discards the earlier steps too, and they are repeated. No step is taken more
+// than twice.
+func (a *Applier) transact(step func(*writer) Result) Result {
+	result := step(a.w)
+	switch {
+	case result.Rejection != nil:
+		for _, earlier := range a.redo {
+			earlier(a.saved)
+		}
+		a.save(a.saved)
+	case len(a.redo) == maxRedoSteps:
+		a.save(a.w)
+	default:
+		a.redo = append(a.redo, step)
+	}
+	return result
+}
+
+// maxRedoSteps limits the commands that an Applier keeps in memory while it replays a long log.
+const maxRedoSteps = 4096
+
+// save makes w the version to which the next rejection returns.
+func (a *Applier) save(w *writer) {
+	a.delta.Merge(w.delta)
+	w.delta = AnswersDelta{}
+	a.saved, a.w, a.redo = w, w.fork(), nil
+}
+
+// do takes a step that cannot be rejected.
+func (a *Applier) do(step func(*writer)) {
+	a.transact(func(w *writer) Result {
+		step(w)
+		return resultUnchanged
+	})
 }
 
 // Finish returns the resulting state and the combined changes of all entries. The Applier must not
 // be used afterward.
 func (a *Applier) Finish() (State, AnswersDelta) {
-	w := a.w
-	a.w = nil
-	return w.state(), w.delta
+	w, delta := a.w, a.delta
+	*a = Applier{}
+	delta.Merge(w.delta)
+	return w.state(), delta
 }
 
 // Index returns the Raft index of the last entry applied.
 func (a *Applier) Index() uint64 { return a.w.raftIndex }
 
 // ConsistencyCheckRequested reports whether a [CheckConsistency] command has been applied.
-func (a *Applier) ConsistencyCheckRequested() bool { return a.w.delta.consistencyCheckRequested }
+func (a *Applier) ConsistencyCheckRequested() bool {
+	return a.delta.consistencyCheckRequested || a.w.delta.consistencyCheckRequested
+}
 
-// A writer is a mutable fork of a state's tables to which commands are applied. Each command method
-// validates before it writes, so that a rejected command changes nothing.
+// A writer is a mutable fork of a state's tables to which commands are applied. A rule may write
+// before it validates, because [Applier.transact] discards what a rejected command wrote.
 type writer struct {
 	*tables
-	delta       AnswersDelta
-	entry       Entry
+	delta       AnswersDelta // the changes since the fork
 	beforeEntry versionsBeforeEntry
+	entry       Entry
 	// healthChanges holds the changes of the current command for finishHealth.
 	healthChanges []healthChange
 	// oldIndexKeys and newIndexKeys are scratch buffers for reindex.
 	oldIndexKeys, newIndexKeys indexKeys
+}
+
+// fork returns a writer that continues after the last command of w, and leaves w unchanged.
+func (w *writer) fork() *writer {
+	return &writer{tables: w.tables.fork(), beforeEntry: w.beforeEntry.clone()}
+}
+
+func (w *writer) beginEntry(index uint64) {
+	w.raftIndex = index
+	w.beforeEntry.reset()
 }
 
 // These are the results of successful commands that do not concern a domain.
@@ -86,7 +145,6 @@ func rejected(r *apply.Rejection) Result { return Result{Rejection: r} }
 // apply applies one command. If its idempotency key has been seen before, it returns the earlier
 // result instead. The command's method is responsible for emitting events.
 func (w *writer) apply(e Entry) Result {
-	w.time = max(w.time, e.At)
 	if previous, ok := w.idempotentResults.lookup(e.Idempotency, w.time); ok {
 		return previous
 	}

@@ -77,7 +77,7 @@ func (w *writer) addDomain(c AddDomain) Result {
 	return Result{ID: d.ID, Changed: true}
 }
 
-// insertDomain stores the new domain d. It stores nothing if it returns a rejection.
+// insertDomain stores the new domain d.
 func (w *writer) insertDomain(d *Domain, c AddDomain) *apply.Rejection {
 	if r := w.platformConfig.CheckDomainModeServable(d.Mode); r != nil {
 		return r

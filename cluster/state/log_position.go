@@ -32,15 +32,17 @@ const maxEarlierTerms = 512
 
 // RecordEntry records the identity of the log entry at index. Call it before [Applier.Apply].
 func (a *Applier) RecordEntry(index, term, entryID uint64) {
-	h := &a.w.history
-	if h.position.Term != term {
-		if h.position.Term != 0 {
-			kept := h.earlierTerms[max(0, len(h.earlierTerms)+1-maxEarlierTerms):]
-			h.earlierTerms = append(slices.Clip(kept), h.position)
+	a.do(func(w *writer) {
+		h := &w.history
+		if h.position.Term != term {
+			if h.position.Term != 0 {
+				kept := h.earlierTerms[max(0, len(h.earlierTerms)+1-maxEarlierTerms):]
+				h.earlierTerms = append(slices.Clip(kept), h.position)
+			}
+			h.position = LogPosition{Term: term, TermID: entryID}
 		}
-		h.position = LogPosition{Term: term, TermID: entryID}
-	}
-	h.position.Index, h.position.EntryID = index, entryID
+		h.position.Index, h.position.EntryID = index, entryID
+	})
 }
 
 // An Origin is a random secret that a cluster's first leader appends to the log. Unlike the cluster
@@ -52,9 +54,11 @@ func (o Origin) IsZero() bool { return o == Origin{} }
 
 // RecordOrigin makes o the origin of the history, unless it already has one.
 func (a *Applier) RecordOrigin(o Origin) {
-	if a.w.history.origin.IsZero() {
-		a.w.history.origin = o
-	}
+	a.do(func(w *writer) {
+		if w.history.origin.IsZero() {
+			w.history.origin = o
+		}
+	})
 }
 
 // Origin returns the origin of h, or the zero value if it has none yet.
@@ -62,9 +66,11 @@ func (h *History) Origin() Origin { return h.origin }
 
 // RecordMember records that a Raft configuration includes the node with the given ID.
 func (a *Applier) RecordMember(id string) {
-	if i, found := slices.BinarySearch(a.w.history.allMemberIDs, id); !found {
-		a.w.history.allMemberIDs = slices.Insert(slices.Clone(a.w.history.allMemberIDs), i, id)
-	}
+	a.do(func(w *writer) {
+		if i, found := slices.BinarySearch(w.history.allMemberIDs, id); !found {
+			w.history.allMemberIDs = slices.Insert(slices.Clone(w.history.allMemberIDs), i, id)
+		}
+	})
 }
 
 // WasEverMember reports whether the node with the given ID is or was a member in h.

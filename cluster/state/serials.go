@@ -52,6 +52,14 @@ func (v *versionsBeforeEntry) reset() {
 	clear(v.minSerialByZone)
 }
 
+func (v versionsBeforeEntry) clone() versionsBeforeEntry {
+	v.answers = maps.Clone(v.answers)
+	v.zones = maps.Clone(v.zones)
+	v.pools = maps.Clone(v.pools)
+	v.minSerialByZone = maps.Clone(v.minSerialByZone)
+	return v
+}
+
 // raiseChangedZoneSerials completes a log entry by raising the serials of the platform zones and
 // the catalog whose records changed.
 func (w *writer) raiseChangedZoneSerials() {

@@ -129,12 +129,11 @@ func (w *writer) setSettings(c SetSettings) Result {
 	if logo := s.Appearance.Logo; len(logo) > maxLogoSize || !apply.IsPrintableASCII(logo) {
 		return rejected(apply.Invalid("logo", "the logo must be an ASCII data URL of at most %d bytes", maxLogoSize))
 	}
-	secrets := w.nodes
 	if s.DomainConnect.Provider == "" {
-		secrets.RemoveSecret(DomainConnectSecretName)
+		w.nodes.RemoveSecret(DomainConnectSecretName)
 	} else if c.DomainConnectKey != nil {
 		key := nodes.Secret{Name: DomainConnectSecretName, Sealed: c.DomainConnectKey}
-		if _, r := secrets.StoreSecret(key, true); r != nil {
+		if _, r := w.nodes.StoreSecret(key, true); r != nil {
 			return rejected(r)
 		}
 	}
@@ -145,7 +144,6 @@ func (w *writer) setSettings(c SetSettings) Result {
 	if r := w.platformConfig.SetSettings(w, s.Settings); r != nil {
 		return rejected(r)
 	}
-	w.nodes = secrets
 	w.storeNonPlatformSettings(s)
 	checksSameDomains := s.VerificationDisabled == old.VerificationDisabled &&
 		s.AlwaysVerifyTenant == old.AlwaysVerifyTenant

@@ -85,9 +85,6 @@ func (w *writer) changeMode(c ChangeMode) Result {
 	if r != nil {
 		return rejected(r)
 	}
-	// Work on a fork, so that a rejection changes nothing.
-	savedTables, savedDelta := w.tables, w.delta
-	w.tables, w.delta = savedTables.fork(), AnswersDelta{}
 	w.unregisterDomain(old)
 	isOutOfReach := func(from zone.Name) bool { return !mayListFromName(name, old.RegisteredDomain, from) }
 	add := AddDomain{
@@ -113,10 +110,8 @@ func (w *writer) changeMode(c ChangeMode) Result {
 		r = w.insertDomain(d, add)
 	}
 	if r != nil {
-		w.tables, w.delta = savedTables, savedDelta
 		return rejected(r)
 	}
-	w.delta.Merge(savedDelta)
 	w.healthChanges = append([]healthChange{{old, d}}, w.healthChanges...)
 	w.emitDomainUpdated(old, d)
 	return Result{ID: c.Domain, Changed: true}

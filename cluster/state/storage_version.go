@@ -144,11 +144,8 @@ func (t *tables) versionFields() apply.Fields {
 // node will when it next starts. Domains keep their answers until they change, because there may be
 // a million of them. Their due times are recomputed in batches.
 func (w *writer) raiseStorageVersion(version StorageVersion) *apply.Rejection {
-	saved := w.tables
-	w.tables = saved.fork()
 	w.storedVersion = version
 	if r := w.platformConfig.RaiseStorageVersion(w); r != nil {
-		w.tables = saved
 		return r
 	}
 	w.queueReschedule(rescheduleAllPools)

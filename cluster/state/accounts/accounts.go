@@ -2,8 +2,8 @@
 // sessions.
 //
 // [Accounts] is one version of this data, and is part of state.State. Each command is a struct
-// type, and the method of Accounts with the same name applies it. Methods validate before they
-// write, so a rejected command changes nothing.
+// type, and the method of Accounts with the same name applies it. The caller discards the Accounts
+// after a rejection.
 //
 // The package does not store domains. It only counts them, because a tenant's limits depend on how
 // many it has verified.

@@ -8,8 +8,8 @@
 //   - [Set] is a grow-only set of IDs and hashes.
 //
 // Any number of goroutines may read a container, without locking, while its forks are modified. A
-// container must not be modified once it has been forked. Forks that are modified together share
-// one [ForkID].
+// container must not be modified while a fork of it is in use. Forks that are modified together
+// share one [ForkID].
 //
 // The package does not depend on what is stored. Package state uses it for the replicated data.
 package cow

@@ -2,8 +2,8 @@
 // servers, secondaries and pools, together with their rendered answers.
 //
 // [Config] is one version of this data, and is part of state.State. Each command is a struct type,
-// and the method of Config with the same name applies it. A rejected command changes nothing. To
-// add a setting to pools, start at [PoolSpec].
+// and the method of Config with the same name applies it. The caller discards the Config after a
+// rejection. To add a setting to pools, start at [PoolSpec].
 //
 // The package does not store domains. It only counts them, so that objects in use cannot be
 // removed. It asks a [Writer] for anything else it needs to know about domains, and reports its
@@ -255,7 +255,7 @@ func (cfg *Config) KeepLiveSecondaries(w Writer, live *Config, liveNodes *nodes.
 			cow.Put(&cfg.zones, next.Number, &next)
 		}
 	}
-	cfg.renderAllZones(w, "", func() {}) // whether the nodes are hidden may have changed
+	cfg.renderAllZones(w, "") // whether the nodes are hidden may have changed
 }
 
 // RaisePoolSerial adds delta to the serial of a pool, which must exist.

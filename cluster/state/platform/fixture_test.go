@@ -10,6 +10,7 @@ import (
 
 	"authd/cluster/state/apply"
 	"authd/cluster/state/apply/applytest"
+	"authd/cluster/state/cow"
 	"authd/cluster/state/nodes"
 	"authd/keys"
 	"authd/zone"
@@ -56,6 +57,13 @@ func (f *fixture) checksum() apply.Checksum {
 }
 
 func (f *fixture) apply(_ *applytest.Env, c any) (changed bool, r *apply.Rejection) {
+	saved := *f.cfg
+	*f.cfg = saved.Fork(new(cow.ForkID))
+	defer func() {
+		if r != nil {
+			*f.cfg = saved // as package state does
+		}
+	}()
 	switch c := c.(type) {
 	case PutZone:
 		return f.cfg.PutZone(f, c)

@@ -71,11 +71,7 @@ func (cfg *Config) PutNameServer(w Writer, c PutNameServer) (changed bool, r *ap
 			cfg.nameServersByLabel.Len(), maxNameServers)
 	}
 	cow.Put(&cfg.nameServersByLabel, c.Label, next)
-	undo := func() { cow.Delete(&cfg.nameServersByLabel, c.Label) }
-	if ok {
-		undo = func() { cow.Put(&cfg.nameServersByLabel, c.Label, old) }
-	}
-	if r := cfg.renderAllZones(w, "addresses", undo); r != nil {
+	if r := cfg.renderAllZones(w, "addresses"); r != nil {
 		return false, r
 	}
 	w.Audit(api.ObjectNameServer, c.Label, old.fields(), next.fields())
@@ -99,7 +95,7 @@ func (cfg *Config) RemoveNameServer(w Writer, c RemoveNameServer) (changed bool,
 			"%s is the last name server of the platform zones: add another first", s.Label)
 	}
 	cow.Delete(&cfg.nameServersByLabel, c.Label)
-	if r := cfg.renderAllZones(w, "nameserver", func() { cow.Put(&cfg.nameServersByLabel, c.Label, s) }); r != nil {
+	if r := cfg.renderAllZones(w, "nameserver"); r != nil {
 		return false, r
 	}
 	w.Audit(api.ObjectNameServer, c.Label, s.fields(), nil)

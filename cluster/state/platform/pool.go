@@ -333,11 +333,7 @@ func (cfg *Config) storePool(w Writer, old, next *Pool) *apply.Rejection {
 		}
 	}
 	cow.Put(&cfg.pools, next.ID, next)
-	undo := func() { cow.Delete(&cfg.pools, next.ID) }
-	if old != nil {
-		undo = func() { cow.Put(&cfg.pools, old.ID, old) }
-	}
-	if r := cfg.rerenderZonesIfAffected(w, old, next, "spf", undo); r != nil {
+	if r := cfg.rerenderZonesIfAffected(w, old, next, "spf"); r != nil {
 		return r
 	}
 	w.PoolChanged(old, next)
@@ -345,8 +341,8 @@ func (cfg *Config) storePool(w Writer, old, next *Pool) *apply.Rejection {
 }
 
 // rerenderZonesIfAffected renders the platform zones again if the change from old to next affects
-// their records. A nil pool does not exist. If rendering fails, it calls undo.
-func (cfg *Config) rerenderZonesIfAffected(w Writer, old, next *Pool, field string, undo func()) *apply.Rejection {
+// their records. A nil pool does not exist.
+func (cfg *Config) rerenderZonesIfAffected(w Writer, old, next *Pool, field string) *apply.Rejection {
 	var oldIncludes, newIncludes []zone.RRset
 	var oldHosts, newHosts []zone.Name
 	if old != nil {
@@ -360,7 +356,7 @@ func (cfg *Config) rerenderZonesIfAffected(w Writer, old, next *Pool, field stri
 	if slices.EqualFunc(oldIncludes, newIncludes, apply.EqualRRsets) && slices.Equal(oldHosts, newHosts) {
 		return nil
 	}
-	return cfg.renderAllZones(w, field, undo)
+	return cfg.renderAllZones(w, field)
 }
 
 // RemovePool removes a pool. It rejects a pool that still has domains.
@@ -375,7 +371,7 @@ func (cfg *Config) RemovePool(w Writer, c RemovePool) (changed bool, r *apply.Re
 			p.ID, english.Count(int(p.numDomains), "domain"))
 	}
 	cow.Delete(&cfg.pools, p.ID)
-	if r := cfg.rerenderZonesIfAffected(w, p, nil, "pool", func() { cow.Put(&cfg.pools, p.ID, p) }); r != nil {
+	if r := cfg.rerenderZonesIfAffected(w, p, nil, "pool"); r != nil {
 		return false, r
 	}
 	w.PoolChanged(p, nil)

@@ -23,14 +23,12 @@ func (cfg *Config) renderZone(w Writer, next *Zone, field string) *apply.Rejecti
 	return nil
 }
 
-// renderAllZones renders and stores all platform zones after a change to data that they share. If
-// any fails, it stores nothing and calls undo.
-func (cfg *Config) renderAllZones(w Writer, field string, undo func()) *apply.Rejection {
+// renderAllZones renders and stores all platform zones after a change to data that they share.
+func (cfg *Config) renderAllZones(w Writer, field string) *apply.Rejection {
 	next := cfg.zones.Values()
 	for i, p := range next {
 		answers, err := zone.RenderPlatform(cfg.zonePlan(p, w.StorageVersion()))
 		if err != nil {
-			undo()
 			return apply.Invalid(field, "%v", err)
 		}
 		n := *p
@@ -100,7 +98,7 @@ func (cfg *Config) RaiseStorageVersion(w Writer) *apply.Rejection {
 		cow.Put(&cfg.pools, p.ID, &next)
 		w.PoolChanged(p, &next)
 	}
-	return cfg.renderAllZones(w, "storage_version", func() {})
+	return cfg.renderAllZones(w, "storage_version")
 }
 
 // If Settings.ACMEDirectoryURL is set, the names setup and api in each platform zone resolve to the
@@ -292,23 +290,22 @@ func sharedDMARCPolicyRRset(p *Zone, host zone.Name) *zone.RRset {
 }
 
 // preserveSharedDMARCPolicy turns the generated policy of a former report host into an operator's
-// record, because unknown customers' CNAMEs may point to it. It does not render the zone. It
-// returns the previous version of the zone, or nil if nothing changed.
-func (cfg *Config) preserveSharedDMARCPolicy(host zone.Name) (old *Zone, r *apply.Rejection) {
+// record, because unknown customers' CNAMEs may point to it. It does not render the zone.
+func (cfg *Config) preserveSharedDMARCPolicy(host zone.Name) *apply.Rejection {
 	if host == "" {
-		return nil, nil
+		return nil
 	}
 	p := cfg.EnclosingZone(host) // never nil: RemoveZone rejects the report host's zone
 	policy := sharedDMARCPolicyRRset(p, host)
 	if policy == nil {
-		return nil, nil
+		return nil
 	}
 	next, size := *p, apply.TotalRRsetSize(p.Records)
 	if _, r := apply.UpdateRRsets(&next.Records, &size, *policy, MaxZoneRRsets, maxZoneSize); r != nil {
-		return nil, r
+		return r
 	}
 	cow.Put(&cfg.zones, next.Number, &next)
-	return p, nil
+	return nil
 }
 
 // checkReportHost rejects a report host that is not below a platform zone, or whose names are in

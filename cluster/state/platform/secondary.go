@@ -308,7 +308,7 @@ func (cfg *Config) setSecondaries(w Writer, list []Secondary, field string) *app
 	}) {
 		return nil
 	}
-	return cfg.renderAllZones(w, field, func() { cfg.secondaries = old })
+	return cfg.renderAllZones(w, field)
 }
 
 // checkSecondaryName rejects a label that is invalid, reserved, or already in use in any platform

@@ -7,7 +7,6 @@ import (
 	"strings"
 
 	"authd/cluster/state/apply"
-	"authd/cluster/state/cow"
 	"authd/zone"
 )
 
@@ -69,7 +68,7 @@ func (cfg *Config) Settings() Settings { return cfg.settings }
 
 // SetSettings validates and stores s, and renders the platform zones again.
 func (cfg *Config) SetSettings(w Writer, s Settings) *apply.Rejection {
-	prev, oldZone := cfg.settings, (*Zone)(nil)
+	prev := cfg.settings
 	if s == prev {
 		return nil
 	}
@@ -79,7 +78,7 @@ func (cfg *Config) SetSettings(w Writer, s Settings) *apply.Rejection {
 	if s.DMARCReportHost != prev.DMARCReportHost {
 		r := cfg.checkReportHost(w, s.DMARCReportHost)
 		if r == nil {
-			oldZone, r = cfg.preserveSharedDMARCPolicy(prev.DMARCReportHost)
+			r = cfg.preserveSharedDMARCPolicy(prev.DMARCReportHost)
 		}
 		if r != nil {
 			return r
@@ -90,10 +89,5 @@ func (cfg *Config) SetSettings(w Writer, s Settings) *apply.Rejection {
 	if s.DMARCReportHost != prev.DMARCReportHost {
 		field = "dmarc_report_host"
 	}
-	return cfg.renderAllZones(w, field, func() {
-		cfg.settings = prev
-		if oldZone != nil {
-			cow.Put(&cfg.zones, oldZone.Number, oldZone)
-		}
-	})
+	return cfg.renderAllZones(w, field)
 }
