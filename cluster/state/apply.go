@@ -1,6 +1,7 @@
 package state
 
 import (
+	"cmp"
 	"fmt"
 	"slices"
 	"strings"
@@ -219,21 +220,41 @@ func (w *writer) putDomain(old, d *Domain) (changed bool) {
 	w.assess(old, d)
 	d.due, _ = w.dueTimes(d, w.keyTime())
 
-	next := encodeDomain(d)
-	prev, _ := w.domains.Get(d.ID.tableKey())
-	if next == prev {
+	if !w.replace(old, d) {
 		return false
-	}
-	w.domains.set(next)
-	w.reindex(old, d)
-	w.updateKeyIndex(d.ID, old, d)
-	w.updateDomainCounts(old, d)
-	if prev.answers != d.Answers {
-		w.delta.addDomain(d.ID)
-		setIfAbsent(w.beforeEntry.answers, d.ID, prev.answers)
 	}
 	if old != nil && w.entry.Command != nil { // A restore is no command, and has one event for all.
 		w.emitKeyEvents(old, d)
+	}
+	return true
+}
+
+// replace is the only way to change the domain table. It swaps old for d, either of which may be
+// nil, in the table, the indexes, the counters and the changes to publish. It reports whether
+// anything changed.
+func (w *writer) replace(old, d *Domain) (changed bool) {
+	id := cmp.Or(d, old).ID
+	prev, _ := w.domains.Get(id.tableKey())
+	var next storedDomain
+	if d == nil {
+		w.domains.drop(id)
+	} else if next = encodeDomain(d); next == prev {
+		return false
+	} else {
+		w.domains.set(next)
+	}
+	if d != nil && !d.isUnproven() {
+		w.accounts.MarkRegisteredDomainVerified(d.Tenant, cmp.Or(d.PurchasedDomain, d.RegisteredDomain, d.Name))
+	}
+	counts := make(tally, 8)
+	counts.add(old, -1)
+	counts.add(d, 1)
+	w.storeTally(counts)
+	w.reindex(old, d)
+	w.publicKeys.update(id, old, d)
+	if prev.answers != next.answers {
+		w.delta.addDomain(id)
+		setIfAbsent(w.beforeEntry.answers, id, prev.answers)
 	}
 	return true
 }

@@ -102,8 +102,7 @@ func (w *writer) resealKey(item *ResealedKey) bool {
 		if len(sealed) == len(item.Sealed) && bytes.HasPrefix(sealed, item.OldCiphertextPrefix) {
 			s.Key.SealedPrivateKey = item.Sealed
 			// Nothing else is derived from a ciphertext.
-			w.domains.set(encodeDomain(d))
-			w.updateKeyIndex(d.ID, old, d)
+			w.replace(old, d)
 			return true
 		}
 	}

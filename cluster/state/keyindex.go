@@ -1,7 +1,6 @@
 package state
 
 import (
-	"bytes"
 	"crypto/sha256"
 	"encoding/binary"
 	"maps"
@@ -205,62 +204,36 @@ func (d *Domain) slotWithKey(payload string) *keys.Slot {
 	return nil
 }
 
-// A keyIndexData is the part of a domain's keys that is indexed: the hashes of the public keys, and
-// the KEK versions under which the private keys are sealed.
-type keyIndexData struct {
-	publicKeyHashes []publicKeyHash
-	kekVersions     []uint16
-}
-
-// changedKeyIndexData returns the index data of d, omitting the keys that are unchanged in other.
-// Either may be nil.
-func changedKeyIndexData(d, other *Domain) (u keyIndexData) {
+// addedKeyHashes returns the hashes of the public keys that d has and other lacks. Either may be nil.
+func addedKeyHashes(d, other *Domain) (list []publicKeyHash) {
 	for s := range d.Slots() {
-		k, same := s.Key, other.slotWithKey(s.Key.Payload)
-		if same == nil && k.Payload != "" {
-			if h := hashPublicKey(k.Payload); !slices.Contains(u.publicKeyHashes, h) {
-				u.publicKeyHashes = append(u.publicKeyHashes, h)
+		if payload := s.Key.Payload; payload != "" && other.slotWithKey(payload) == nil {
+			if h := hashPublicKey(payload); !slices.Contains(list, h) {
+				list = append(list, h)
 			}
 		}
-		isResealed := same == nil || !bytes.Equal(k.SealedPrivateKey, same.Key.SealedPrivateKey)
-		if isResealed && len(k.SealedPrivateKey) > 0 {
-			u.kekVersions = append(u.kekVersions, keys.SealingKEKVersion(k.SealedPrivateKey))
-		}
 	}
-	return u
+	return list
 }
 
-// updateKeyIndex updates the public key index and the KEK counts after a domain changes from old to
-// next. Either may be nil.
-func (t *tables) updateKeyIndex(id ID, old, next *Domain) {
-	removed := changedKeyIndexData(old, next)
-	for _, h := range removed.publicKeyHashes {
-		t.publicKeys.remove(h, id)
+// update changes the keys of the domain id from those of old to those of next. Either may be nil.
+func (x *publicKeyIndex) update(id ID, old, next *Domain) {
+	for _, h := range addedKeyHashes(old, next) {
+		x.remove(h, id)
 	}
-	t.keyCountsByKEK.add(removed.kekVersions, -1)
-	t.addToKeyIndex(id, changedKeyIndexData(next, old))
-}
-
-func (t *tables) addToKeyIndex(id ID, u keyIndexData) {
-	for _, h := range u.publicKeyHashes {
-		t.publicKeys.add(h, id)
+	for _, h := range addedKeyHashes(next, old) {
+		x.add(h, id)
 	}
-	t.keyCountsByKEK.add(u.kekVersions, 1)
 }
 
 // kekCounts counts the domains' private keys by KEK version. The map is replaced, never modified.
 type kekCounts map[uint16]int
 
-// add adds delta to the count of each listed version, and removes counts that reach zero.
-func (c *kekCounts) add(versions []uint16, delta int) {
-	if len(versions) == 0 {
-		return
-	}
-	counts := make(map[uint16]int)
+// add adds delta to the count of a version, and removes the count if it reaches zero.
+func (c *kekCounts) add(version uint16, delta int) {
+	counts := make(kekCounts)
 	maps.Copy(counts, *c)
-	for _, v := range versions {
-		counts[v] += delta
-	}
+	counts[version] += delta
 	maps.DeleteFunc(counts, func(_ uint16, n int) bool { return n == 0 })
 	*c = counts
 }

@@ -94,7 +94,6 @@ func (w *writer) insertDomain(d *Domain, c AddDomain) *apply.Rejection {
 	if domains := w.domainsNamed(d.Name); len(domains) >= maxDomainsPerName {
 		w.withoutActor(func() { w.purgeDomain(claimToEvict(w.tables, domains)) })
 	}
-	w.adjustDomainCounts(d, 1)
 	w.rotateSharedKeys(d)
 	w.putDomain(nil, d)
 	return nil
@@ -296,8 +295,6 @@ func (w *writer) patchDomain(c PatchDomain) Result {
 	}
 	var leaked []leakedImport
 	if old.Pool != d.Pool {
-		w.adjustPoolDomainCount(old, -1)
-		w.adjustPoolDomainCount(d, 1)
 		w.leavePool(d, old.Pool)
 		leaked = w.visitBeforeLeaving(old, d)
 	}
@@ -391,8 +388,6 @@ func (w *writer) transferDomain(c TransferDomain) Result {
 	if r := w.checkTransfer(old, d); r != nil {
 		return rejected(r)
 	}
-	w.accounts.AdjustDomainCount(old.Tenant, -1)
-	w.accounts.AdjustDomainCount(d.Tenant, 1)
 	w.emitDomain(api.EventDomainUpdated, old, old.fields(), d.fields()) // for the former tenant
 	w.emitDomainUpdated(old, d)
 	leaked := w.visitBeforeLeaving(old, d)
@@ -540,14 +535,8 @@ func (w *writer) unregisterDomain(d *Domain) {
 		// A pasted copy cannot be tracked any further, because DNS checks need the domain.
 		w.leaksCachedUntil = max(w.leaksCachedUntil, w.goneFromCaches(w.time))
 	}
-	w.reindex(d, nil)
-	w.adjustDomainCounts(d, -1)
-	w.updateKeyIndex(d.ID, d, nil)
-	w.updateDomainCounts(d, nil)
+	w.replace(d, nil)
 	w.healthChanges = append(w.healthChanges, healthChange{d, nil})
-	prev := w.domains.drop(d.ID)
-	w.delta.addDomain(d.ID)
-	setIfAbsent(w.beforeEntry.answers, d.ID, prev.answers)
 }
 
 // adminBoundTargets returns the targets of d that an admin bound, as opposed to generated ones.
@@ -565,25 +554,4 @@ func (d *Domain) adminBoundTargets() (names []zone.Name) {
 	add(d.Targets.Tracking, platform.TrackingSubtreeLabel)
 	add(d.Targets.DMARC, platform.DMARCSubtreeLabel)
 	return names
-}
-
-// adjustDomainCounts adds delta to the domain counts of the pool, tenant, name servers and platform
-// zones that d uses.
-func (w *writer) adjustDomainCounts(d *Domain, delta int) {
-	w.adjustPoolDomainCount(d, delta)
-	w.accounts.AdjustDomainCount(d.Tenant, delta)
-	for _, s := range d.Servers {
-		w.platformConfig.AdjustNameServerDomainCount(s.Server, delta)
-	}
-	for _, number := range d.platformZoneNumbers() {
-		w.platformConfig.AdjustZoneDomainCount(number, delta)
-	}
-}
-
-func (w *writer) adjustPoolDomainCount(d *Domain, delta int) {
-	cnameDelta := 0
-	if d.Mode == zone.ModeCNAME {
-		cnameDelta = delta
-	}
-	w.platformConfig.AdjustPoolDomainCounts(d.Pool, delta, cnameDelta)
 }

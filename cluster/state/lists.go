@@ -1,7 +1,6 @@
 package state
 
 import (
-	"cmp"
 	"encoding/binary"
 	"iter"
 	"slices"
@@ -18,20 +17,6 @@ import (
 type domainCounts struct {
 	byState  [DomainLost + 1]int
 	byStatus [health.NumStatuses]int
-}
-
-func (c *domainCounts) add(d *Domain, n int) {
-	c.byState[d.State] += n
-	c.byStatus[d.Status()] += n
-}
-
-func (c *domainCounts) merge(other *domainCounts) {
-	for s, n := range other.byState {
-		c.byState[s] += n
-	}
-	for s, n := range other.byStatus {
-		c.byStatus[s] += n
-	}
 }
 
 // DomainCountInState returns the number of domains in the state s.
@@ -117,30 +102,6 @@ func (st State) indexedDomains(index int, prefix, from string) iter.Seq[*Domain]
 
 func tenantIndexPrefix(number uint32) string {
 	return string(binary.BigEndian.AppendUint32(nil, number))
-}
-
-// updateDomainCounts updates the total and the tenants' counters for the change from old to d. For
-// a new domain old is nil, and for a deleted one d is nil.
-func (w *writer) updateDomainCounts(old, d *Domain) {
-	wasUnproven := old != nil && old.isUnproven()
-	isUnproven := d != nil && d.isUnproven()
-	if wasUnproven != isUnproven || isUnproven && old.Tenant != d.Tenant {
-		if wasUnproven {
-			w.accounts.AdjustUnprovenDomainCount(old.Tenant, -1)
-		}
-		if isUnproven {
-			w.accounts.AdjustUnprovenDomainCount(d.Tenant, 1)
-		}
-	}
-	if d != nil && !d.isUnproven() {
-		w.accounts.MarkRegisteredDomainVerified(d.Tenant, cmp.Or(d.PurchasedDomain, d.RegisteredDomain, d.Name))
-	}
-	if old != nil {
-		w.domainCounts.add(old, -1)
-	}
-	if d != nil {
-		w.domainCounts.add(d, 1)
-	}
 }
 
 // These limit the work of SearchDomains.

@@ -10,7 +10,6 @@ import (
 	"authd/cluster/state/apply"
 	"authd/cluster/state/cow"
 	"authd/cluster/state/health"
-	"authd/keys"
 	"authd/zone"
 )
 
@@ -27,22 +26,15 @@ type indexBuilder struct {
 	keyChunks   [numIndexes]strings.Builder // see addIndexKey
 	scratch     indexKeys                   // keys of the current domain
 
-	keyData       []domainKeyData // only when rerendering; otherwise the snapshot's key index is used
-	numKeys       int
-	keyCountByKEK map[uint16]int
-	checksum      apply.Checksum // of the stored domains
-
-	// These count domains.
-	byNameServer, byPool, cnameByPool map[string]int
-	byPlatformZone                    map[uint32]int
-	byTenant                          map[string]int // for Tenant.DomainCount
-	unprovenByTenant                  map[string]int // for Tenant.UnprovenDomainCount
-	domainCounts                      domainCounts
+	keyData  []domainKeyData // only when rerendering; otherwise the snapshot's key index is used
+	numKeys  int
+	counts   tally
+	checksum apply.Checksum // of the stored domains
 }
 
 type domainKeyData struct {
 	domain ID
-	data   keyIndexData
+	hashes []publicKeyHash
 }
 
 // A frameDecodeJob is a frame to decode, with the channel for its result.
@@ -68,7 +60,7 @@ func (r *snapshotReader) readDomains(t *tables, f snapshotFrame) (*indexBuilder,
 			tables:          t,
 			shareMemoryWith: r.shareMemoryWith,
 			rerender:        r.rerender,
-			indexBuilder:    newIndexBuilder(),
+			indexBuilder:    indexBuilder{counts: tally{}},
 		}
 		wg.Go(func() {
 			for j := range jobs {
@@ -244,44 +236,27 @@ func (t *tables) answersAreCurrent(d *Domain) bool {
 // addKeys adds the keys of d to the index data. Their payloads are needed only when rerendering.
 func (b *indexBuilder) addKeys(d *Domain, rerender bool) error {
 	numKeys := 0
-	for s := range d.Slots() {
+	for range d.Slots() {
 		numKeys++
-		if sealed := s.Key.SealedPrivateKey; len(sealed) > 0 && !rerender {
-			b.keyCountByKEK[keys.SealingKEKVersion(sealed)]++
-		}
 	}
 	b.numKeys += numKeys
 	if !rerender {
 		return nil
 	}
-	data := changedKeyIndexData(d, nil)
-	if len(data.publicKeyHashes) != numKeys {
+	hashes := addedKeyHashes(d, nil)
+	if len(hashes) != numKeys {
 		return fmt.Errorf("domain %s has a duplicate or empty key: %w", d.ID, apply.ErrCorrupt)
 	}
-	b.keyData = append(b.keyData, domainKeyData{d.ID, data})
+	b.keyData = append(b.keyData, domainKeyData{d.ID, hashes})
 	return nil
 }
 
-// add adds the index keys and counters of d. It must agree with insertDomain and putDomain.
+// add adds the index keys and counters of d.
 func (b *indexBuilder) add(t *tables, d *Domain) {
 	b.scratch.clear()
 	t.appendIndexKeys(&b.scratch, d)
 	b.scratch.forEach(nil, b.addIndexKey)
-	b.domainCounts.add(d, 1)
-	b.byPool[d.Pool]++
-	b.byTenant[d.Tenant]++
-	if d.isUnproven() {
-		b.unprovenByTenant[d.Tenant]++
-	}
-	if d.Mode == zone.ModeCNAME {
-		b.cnameByPool[d.Pool]++
-	}
-	for _, server := range d.Servers {
-		b.byNameServer[server.Server]++
-	}
-	for _, number := range d.platformZoneNumbers() {
-		b.byPlatformZone[number]++
-	}
+	b.counts.add(d, 1)
 }
 
 // indexKeyChunkSize is the size in bytes of an allocation that loaded index keys share.
@@ -299,17 +274,6 @@ func (b *indexBuilder) addIndexKey(index int, key []byte) {
 	b.keysByIndex[index] = append(b.keysByIndex[index], chunk.String()[chunk.Len()-len(key):])
 }
 
-func newIndexBuilder() indexBuilder {
-	return indexBuilder{
-		keyCountByKEK: make(map[uint16]int), byPlatformZone: make(map[uint32]int),
-		byNameServer:     make(map[string]int),
-		byPool:           make(map[string]int),
-		cnameByPool:      make(map[string]int),
-		byTenant:         make(map[string]int),
-		unprovenByTenant: make(map[string]int),
-	}
-}
-
 // merge moves the data of other to b.
 func (b *indexBuilder) merge(other *indexBuilder) {
 	for i, entries := range other.keysByIndex {
@@ -317,22 +281,11 @@ func (b *indexBuilder) merge(other *indexBuilder) {
 	}
 	clear(other.keysByIndex[:])
 	b.keyData = append(b.keyData, other.keyData...)
-	b.domainCounts.merge(&other.domainCounts)
+	for c, n := range other.counts {
+		b.counts[c] += n
+	}
 	b.numKeys += other.numKeys
 	b.checksum += other.checksum
-	addCounts(b.keyCountByKEK, other.keyCountByKEK)
-	addCounts(b.byNameServer, other.byNameServer)
-	addCounts(b.byPool, other.byPool)
-	addCounts(b.cnameByPool, other.cnameByPool)
-	addCounts(b.byPlatformZone, other.byPlatformZone)
-	addCounts(b.byTenant, other.byTenant)
-	addCounts(b.unprovenByTenant, other.unprovenByTenant)
-}
-
-func addCounts[K comparable](to, from map[K]int) {
-	for k, n := range from {
-		to[k] += n
-	}
 }
 
 // startIndexing fills the domain indexes in the background. The caller may read other sections
@@ -359,25 +312,11 @@ func sortAndLoadIndex(t *domainIndex, list []string) {
 // storeCounts stores the counters of all domains in a snapshot. When rerendering, it also
 // rebuilds the public key index.
 func (b *indexBuilder) storeCounts(t *tables) {
-	t.domainCounts = b.domainCounts
+	t.storeTally(b.counts)
 	for _, u := range b.keyData {
-		t.addToKeyIndex(u.domain, u.data)
-	}
-	for version, n := range b.keyCountByKEK {
-		t.keyCountsByKEK.add([]uint16{version}, n)
-	}
-	for id, n := range b.byPool {
-		t.platformConfig.AdjustPoolDomainCounts(id, n, b.cnameByPool[id])
-	}
-	for id, n := range b.byTenant {
-		t.accounts.AdjustDomainCount(id, n)
-		t.accounts.AdjustUnprovenDomainCount(id, b.unprovenByTenant[id])
-	}
-	for label, n := range b.byNameServer {
-		t.platformConfig.AdjustNameServerDomainCount(label, n)
-	}
-	for number, n := range b.byPlatformZone {
-		t.platformConfig.AdjustZoneDomainCount(number, n)
+		for _, h := range u.hashes {
+			t.publicKeys.add(h, u.domain)
+		}
 	}
 }
 
