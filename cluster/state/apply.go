@@ -114,9 +114,13 @@ type writer struct {
 	*tables
 	delta       AnswersDelta // the changes since the fork
 	beforeEntry versionsBeforeEntry
-	entry       Entry
-	// healthChanges holds the changes of the current command for finishHealth.
+
+	// These fields describe the current command.
+	entry  Entry
+	target target
+	// healthChanges holds its changes for finishHealth.
 	healthChanges []healthChange
+
 	// oldIndexKeys and newIndexKeys are scratch buffers for reindex.
 	oldIndexKeys, newIndexKeys indexKeys
 }
@@ -154,12 +158,9 @@ func (w *writer) apply(e Entry) Result {
 		panic(fmt.Sprintf("apply log index %d: unsupported command type %T: "+
 			"install the release that the other nodes run", w.raftIndex, e.Command))
 	}
-	w.entry = e
+	w.entry, w.target = e, info.target(e.Command)
 	w.healthChanges = w.healthChanges[:0]
-	if r := w.authorize(e.Command); r != nil {
-		return rejected(r)
-	}
-	if r := w.checkPrecondition(e.Precondition, e.Command); r != nil {
+	if r := cmp.Or(w.authorize(), w.checkPrecondition()); r != nil {
 		return rejected(r)
 	}
 	result := info.apply(w, e.Command)
@@ -168,7 +169,9 @@ func (w *writer) apply(e Entry) Result {
 	}
 	w.finishHealth()
 	w.beforeEntry.lastCommandAt = w.time
-	result.ETag = w.etagAfterCommand(e.Command)
+	if w.target.etag != nil {
+		result.ETag = w.target.etag(w.state())
+	}
 	w.idempotentResults.store(e.Idempotency, result, w.raftIndex, w.time)
 	return result
 }

@@ -1,11 +1,10 @@
 package state
 
 import (
-	"slices"
+	"cmp"
 
 	"authd/cluster/state/accounts"
 	"authd/cluster/state/apply"
-	"authd/zone"
 )
 
 // authorize enforces the rules that depend on the state. A handler cannot, because the leader may
@@ -15,61 +14,29 @@ import (
 //     cannot block every write.
 //   - Only an admin can affect the platform's own tenants.
 //   - A suspended tenant gains no new way to send, even from an admin.
-func (w *writer) authorize(c Command) *apply.Rejection {
+func (w *writer) authorize() *apply.Rejection {
 	if w.entry.ActorKind == ActorToken && w.actorRole() == "" {
 		const format = "token %s was revoked before this change was applied; ask the operator for a new token"
 		return apply.Forbidden("", format, apply.Quote(w.entry.Actor))
 	}
-	id, enablesSending := w.affectedTenant(c)
+	if w.target.effect == maintains {
+		return nil
+	}
+	owner, _ := w.domains.basicFields(w.target.domain)
+	id := cmp.Or(w.target.tenant, owner.Tenant)
 	tenant, ok := w.accounts.Tenant(id)
 	switch {
 	case !ok:
 	case !w.actorIsAdminOrNode() && w.isPlatformTenant(id):
 		return apply.Forbidden("tenant", "tenant %s owns a pool's fallback or cosigning domain, "+
 			"so only an admin can change it or its domains", id)
-	case tenant.Suspended && enablesSending:
+	case tenant.Suspended && w.target.effect == enablesSending:
 		r := apply.Conflict("tenant", "tenant %s is suspended: lift the suspension first, "+
 			"or start an emergency if a key was stolen", id)
 		r.Kind = apply.KindSuspended
 		return r
 	}
 	return nil
-}
-
-// affectedTenant returns the tenant for which c makes a decision, or "", and reports whether c could
-// help it to send. DNS checks and DMARC reports decide nothing: they record what a node saw.
-func (t *tables) affectedTenant(c Command) (id string, enablesSending bool) {
-	owner := func(id ID) string {
-		d, _ := t.domains.basicFields(id)
-		return d.Tenant
-	}
-	switch c := c.(type) {
-	case accounts.PatchTenant:
-		return c.ID, false
-	case accounts.DeleteTenant:
-		return c.ID, false
-	case DeleteDomain:
-		return owner(c.ID), false
-	case PatchDomain: // an admin must be able to take an abuser out of a pool
-		return owner(c.ID), false
-	case AddDomain:
-		return c.Tenant, true
-	case TransferDomain:
-		return c.Tenant, true
-	case RestoreDomain:
-		return owner(c.ID), true
-	case SetFromNames:
-		return owner(c.ID), true
-	case AddSetupLink:
-		return owner(c.Domain), true
-	case ChangeMode:
-		return owner(c.Domain), true
-	case RequestRotation:
-		return owner(c.Domain), true
-	case SetRecords:
-		return owner(c.Domain), slices.ContainsFunc(c.RRsets, func(s zone.RRset) bool { return len(s.Data) > 0 })
-	}
-	return "", false
 }
 
 // isPlatformTenant reports whether a tenant owns a fallback or cosigning domain, on which the mail

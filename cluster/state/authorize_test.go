@@ -4,6 +4,7 @@ import (
 	"fmt"
 	"reflect"
 	"slices"
+	"strings"
 	"testing"
 
 	"authd/cluster/state/accounts"
@@ -146,6 +147,66 @@ func TestSuspendedTenantGainsNothingEvenFromAdmin(t *testing.T) {
 	removal := zone.RRset{Owner: mustName("x.send.customer.example"), Type: zone.TypeTXT}
 	f.mustApply(SetRecords{Domain: id, RRsets: []zone.RRset{removal}})
 	f.mustApply(TransferDomain{id, "zeta"})
+}
+
+// allowedWhileSuspended lists the commands that name a tenant or a domain, and yet cannot help a
+// suspended tenant to send.
+var allowedWhileSuspended = map[string]string{
+	"AddTenant":         "it changes no existing tenant",
+	"PatchTenant":       "it lifts the suspension",
+	"DeleteTenant":      "it only takes away",
+	"AddAccessToken":    "no token gets the key of a suspended tenant",
+	"PatchDomain":       "an admin must be able to take an abuser out of a pool",
+	"DeleteDomain":      "it only takes away",
+	"RecordDNSCheck":    "it records what a node saw",
+	"RecordDMARCReport": "it records what a node saw",
+	"AdvanceDomain":     "leaked keys must still be revoked",
+	"StartRotation":     "leaked keys must still be revoked",
+	"CancelRotation":    "its ID is that of a rotation",
+	"Reseal":            "the old KEK must still be retired",
+	"PutPool":           "a suspended tenant's domain signs for no pool",
+	"SetSettings":       "it only makes checks stricter for the tenant",
+}
+
+// The oracle is the shape of a command, so a new one cannot escape through a wrong target.
+func TestSuspensionCoversEveryCommand(t *testing.T) {
+	f := newFixture(t)
+	f.mustApply(newAddDomain(testID(1), "send.customer.test", zone.ModeDelegated, "acme"))
+	for _, tenant := range []string{"acme", "zeta"} {
+		f.mustApply(accounts.PatchTenant{ID: tenant, Suspended: new(true)})
+	}
+	for _, c := range exampleCommands() {
+		typ := reflect.TypeOf(c)
+		_, results, _ := f.st.Apply(f.raftIndex+1, []Entry{{At: f.now, Command: c}})
+		isRefused := results[0].Rejection != nil && results[0].Rejection.Kind == apply.KindSuspended
+		reason, isAllowed := allowedWhileSuspended[typ.Name()]
+		switch {
+		case isAllowed && isRefused:
+			t.Errorf("%s is refused for a suspended tenant, although %s", typ.Name(), reason)
+		case !isAllowed && !isRefused && namesTenantOrDomain(typ):
+			t.Errorf("%s names a tenant or a domain, but is not refused while that is suspended.\n"+
+				"Return it in the command's target in command.go, and use testID(1) or acme in exampleCommands. "+
+				"If the command cannot help a tenant to send, say why in allowedWhileSuspended.", typ.Name())
+		}
+	}
+}
+
+// namesTenantOrDomain reports whether typ contains an ID, or has a tenant in its name or in that of
+// a field.
+func namesTenantOrDomain(typ reflect.Type) bool {
+	switch {
+	case typ == reflect.TypeFor[ID](), strings.Contains(typ.Name(), "Tenant"):
+		return true
+	case typ.Kind() == reflect.Slice, typ.Kind() == reflect.Pointer:
+		return namesTenantOrDomain(typ.Elem())
+	case typ.Kind() == reflect.Struct:
+		for field := range typ.Fields() {
+			if field.IsExported() && (strings.Contains(field.Name, "Tenant") || namesTenantOrDomain(field.Type)) {
+				return true
+			}
+		}
+	}
+	return false
 }
 
 func TestDefaultTenantHasOneSpelling(t *testing.T) {

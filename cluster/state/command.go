@@ -44,91 +44,140 @@ const (
 	ActorSetupLink ActorKind = 2 // the holder of a setup link
 )
 
-// commandsByCode is the table of all commands, indexed by code. A new command needs a type with a
-// Code method and an entry here. The test that pins the codes lists the remaining steps.
+// commandsByCode is the table of all commands, indexed by code. A row has the rule that applies the
+// command, and a function that returns its [target]. CONTRIBUTING.md lists the steps for a new one.
 var commandsByCode = newCommandTable(
-	define((*writer).setSettings),
-	define((*writer).reschedule),
-	define((*writer).requestConsistencyCheck),
-	define((*writer).advanceTime),
-	define(auditSecret("dns-cookies", onNodes((*nodes.Nodes).SetCookieSecret))),
-	define((*writer).setKEK),
-	define((*writer).setStorageVersion),
-	define(onNodes((*nodes.Nodes).PutSecret)),
-	define((*writer).reseal),
-	define(onNodes((*nodes.Nodes).RecordKeyAccessHead)),
-	define((*writer).recordClusterEvent),
+	define((*writer).setSettings, func(SetSettings) target { return target{etag: settingsETag} }),
+	define((*writer).reschedule, noTenant),
+	define((*writer).requestConsistencyCheck, noTenant),
+	define((*writer).advanceTime, noTenant),
+	define(auditSecret("dns-cookies", onNodes((*nodes.Nodes).SetCookieSecret)), noTenant),
+	define((*writer).setKEK, noTenant),
+	define((*writer).setStorageVersion, noTenant),
+	define(onNodes((*nodes.Nodes).PutSecret), noTenant),
+	define((*writer).reseal, noTenant),
+	define(onNodes((*nodes.Nodes).RecordKeyAccessHead), noTenant),
+	define((*writer).recordClusterEvent, noTenant),
 
-	define(auditSecret("node-ca", onNodes((*nodes.Nodes).SetCA))),
-	define(onNodes((*nodes.Nodes).AdmitNode)),
-	define(onNodes((*nodes.Nodes).EndJoin)),
-	define(onNodes((*nodes.Nodes).MarkDown)),
+	define(auditSecret("node-ca", onNodes((*nodes.Nodes).SetCA)), noTenant),
+	define(onNodes((*nodes.Nodes).AdmitNode), noTenant),
+	define(onNodes((*nodes.Nodes).EndJoin), noTenant),
+	define(onNodes((*nodes.Nodes).MarkDown), noTenant),
 
-	define(onPlatform((*platform.Config).PutZone)),
-	define(onPlatform((*platform.Config).RemoveZone)),
-	define(onPlatform((*platform.Config).RecordZoneStatus)),
-	define(onPlatform((*platform.Config).RecordParentStatus)),
-	define(onPlatform((*platform.Config).PutNameServer)),
-	define(onPlatform((*platform.Config).RemoveNameServer)),
-	define(onPlatform((*platform.Config).PutSecondary)),
-	define(onPlatform((*platform.Config).RemoveSecondary)),
-	define(onPlatform((*platform.Config).RecordSecondaryStatus)),
-	define((*writer).raiseSerial),
-	define((*writer).putPool),
-	define((*writer).removePool),
+	define(onPlatform((*platform.Config).PutZone), func(c platform.PutZone) target {
+		return target{etag: zoneETag(c.Apex), creates: true}
+	}),
+	define(onPlatform((*platform.Config).RemoveZone), func(c platform.RemoveZone) target {
+		return target{etag: zoneETag(c.Apex)}
+	}),
+	define(onPlatform((*platform.Config).RecordZoneStatus), noTenant),
+	define(onPlatform((*platform.Config).RecordParentStatus), noTenant),
+	define(onPlatform((*platform.Config).PutNameServer), func(c platform.PutNameServer) target {
+		return target{etag: nameServerETag(c.Label), creates: true}
+	}),
+	define(onPlatform((*platform.Config).RemoveNameServer), func(c platform.RemoveNameServer) target {
+		return target{etag: nameServerETag(c.Label)}
+	}),
+	define(onPlatform((*platform.Config).PutSecondary), func(c platform.PutSecondary) target {
+		return target{etag: secondaryETag(c.Name), creates: true}
+	}),
+	define(onPlatform((*platform.Config).RemoveSecondary), func(c platform.RemoveSecondary) target {
+		return target{etag: secondaryETag(c.Name)}
+	}),
+	define(onPlatform((*platform.Config).RecordSecondaryStatus), func(c platform.RecordSecondaryStatus) target {
+		return target{etag: secondaryETag(c.Name)}
+	}),
+	define((*writer).raiseSerial, noTenant),
+	define((*writer).putPool, func(c platform.PutPool) target { return target{etag: poolETag(c.ID), creates: true} }),
+	define((*writer).removePool, func(c platform.RemovePool) target { return target{etag: poolETag(c.ID)} }),
 
-	define((*writer).addTenant),
-	define((*writer).patchTenant),
-	define((*writer).deleteTenant),
-	define(onAccounts((*accounts.Accounts).AddAccessToken)),
-	define(onAccounts((*accounts.Accounts).RevokeAccessToken)),
-	define((*writer).acknowledgeChanges),
-	define(onAccounts((*accounts.Accounts).EndSession)),
+	define((*writer).addTenant, noTenant),
+	define((*writer).patchTenant, func(c accounts.PatchTenant) target {
+		return target{tenant: c.ID, effect: administers, etag: tenantETag(c.ID)}
+	}),
+	define((*writer).deleteTenant, func(c accounts.DeleteTenant) target {
+		return target{tenant: c.ID, effect: administers, etag: tenantETag(c.ID)}
+	}),
+	define(onAccounts((*accounts.Accounts).AddAccessToken), noTenant),
+	define(onAccounts((*accounts.Accounts).RevokeAccessToken), noTenant),
+	define((*writer).acknowledgeChanges, noTenant),
+	define(onAccounts((*accounts.Accounts).EndSession), noTenant),
 
-	define(onAccounts((*accounts.Accounts).AddWebhook)),
-	define(onAccounts((*accounts.Accounts).RemoveWebhook)),
-	define(onAccounts((*accounts.Accounts).ReplayWebhook)),
-	define(onAccounts((*accounts.Accounts).RecordDeliveries)),
+	define(onAccounts((*accounts.Accounts).AddWebhook), noTenant),
+	define(onAccounts((*accounts.Accounts).RemoveWebhook), noTenant),
+	define(onAccounts((*accounts.Accounts).ReplayWebhook), noTenant),
+	define(onAccounts((*accounts.Accounts).RecordDeliveries), noTenant),
 
-	define((*writer).addDomain),
-	define((*writer).patchDomain),
-	define((*writer).setFromNames),
-	define((*writer).recordDNSCheck),
-	define((*writer).transferDomain),
-	define((*writer).addSetupLink),
-	define((*writer).changeMode),
-	define((*writer).deleteDomain),
-	define((*writer).restoreDomain),
-	define((*writer).recordDMARCReport),
+	define((*writer).addDomain, func(c AddDomain) target { return target{tenant: c.Tenant} }),
+	define((*writer).patchDomain, func(c PatchDomain) target {
+		// An admin must be able to take an abuser out of a pool.
+		return target{domain: c.ID, effect: administers, etag: domainETag(c.ID)}
+	}),
+	define((*writer).setFromNames, func(c SetFromNames) target { return target{domain: c.ID, etag: domainETag(c.ID)} }),
+	define((*writer).recordDNSCheck, func(c RecordDNSCheck) target { return target{domain: c.ID, effect: maintains} }),
+	define((*writer).transferDomain, func(c TransferDomain) target {
+		return target{domain: c.ID, tenant: c.Tenant, etag: domainETag(c.ID)}
+	}),
+	define((*writer).addSetupLink, func(c AddSetupLink) target { return target{domain: c.Domain} }),
+	define((*writer).changeMode, func(c ChangeMode) target { return target{domain: c.Domain} }),
+	define((*writer).deleteDomain, func(c DeleteDomain) target {
+		return target{domain: c.ID, effect: administers, etag: domainETag(c.ID)}
+	}),
+	define((*writer).restoreDomain, func(c RestoreDomain) target { return target{domain: c.ID} }),
+	define((*writer).recordDMARCReport, noTenant),
+	define((*writer).setRecords, SetRecords.target),
 
-	define((*writer).setRecords),
-
-	define((*writer).advanceDomain),
-	define((*writer).recordWatermarks),
-	define((*writer).requestRotation),
-	define((*writer).startRotation),
-	define((*writer).advanceRotations),
-	define((*writer).cancelRotation),
+	define((*writer).advanceDomain, func(c AdvanceDomain) target { return target{domain: c.ID, effect: maintains} }),
+	define((*writer).recordWatermarks, noTenant),
+	define((*writer).requestRotation, func(c RequestRotation) target { return target{domain: c.Domain} }),
+	define((*writer).startRotation, StartRotation.target),
+	define((*writer).advanceRotations, noTenant),
+	define((*writer).cancelRotation, noTenant),
 )
+
+// A target says what a command acts on. The rules that run before every command need nothing else.
+type target struct {
+	domain ID     // the one existing domain that the command names, if any
+	tenant string // the tenant that it affects; it defaults to the owner of domain
+	effect effect // on that tenant
+	// etag returns the ETag of the object that the command changes, or 0 if there is no such
+	// object. It is nil if the command accepts no [Precondition].
+	etag    func(State) apply.ETag
+	creates bool // the command adds its object if that is missing
+}
+
+// An effect says what a command does for its tenant. The zero value is the most restricted.
+type effect uint8
+
+const (
+	enablesSending effect = iota // it could help the tenant to send, so a suspension forbids it
+	administers                  // it decides something else for the tenant
+	maintains                    // it records what a node saw, or moves keys, which every domain needs
+)
+
+// noTenant returns the target of a command that concerns no single tenant.
+func noTenant[C Command](C) target { return target{} }
 
 // A commandInfo describes how to decode and apply one type of command.
 type commandInfo struct {
 	code               apply.Code
 	name               string
 	decode             func(body []byte) (Command, error)
+	target             func(Command) target
 	apply              func(*writer, Command) Result
 	minStorageVersion  uint16 // the version that introduced the command, or 0 for the first
 	hasVersionedFields bool   // some field has a storageVersionTag
 }
 
-// define describes the command that rule validates and then applies. A command that a later storage
-// version introduces has a MinStorageVersion method.
-func define[C Command](rule func(*writer, C) Result) commandInfo {
+// define describes the command that rule applies. A command that a later storage version introduces
+// has a MinStorageVersion method.
+func define[C Command](rule func(*writer, C) Result, targetOf func(C) target) commandInfo {
 	var zero C
 	info := commandInfo{
 		code:               zero.Code(),
 		name:               reflect.TypeFor[C]().Name(),
 		decode:             decodeCommandBody[C],
+		target:             func(c Command) target { return targetOf(c.(C)) },
 		apply:              func(w *writer, c Command) Result { return rule(w, c.(C)) },
 		hasVersionedFields: hasVersionTags(reflect.TypeFor[C](), map[reflect.Type]bool{}),
 	}

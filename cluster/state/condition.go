@@ -3,9 +3,7 @@ package state
 import (
 	"slices"
 
-	"authd/cluster/state/accounts"
 	"authd/cluster/state/apply"
-	"authd/cluster/state/platform"
 	"authd/zone"
 )
 
@@ -37,20 +35,21 @@ const (
 	BaseField        = "base"
 )
 
-// checkPrecondition rejects cmd if c does not hold. If the object is missing and the command cannot
-// create it, the command is left to reject that itself.
-func (t *tables) checkPrecondition(c Precondition, cmd Command) *apply.Rejection {
+// checkPrecondition rejects the current command if its precondition does not hold. If the object is
+// missing and the command cannot create it, the command is left to reject that itself.
+func (w *writer) checkPrecondition() *apply.Rejection {
+	c := w.entry.Precondition
 	if !c.isSet() {
 		return nil
 	}
-	current, ok := t.etag(cmd)
-	if !ok {
+	if w.target.etag == nil {
 		return apply.Invalid(IfMatchField, "this operation does not support conditional requests: omit the header")
 	}
+	current := w.target.etag(w.state())
 	switch {
 	case current != 0 && c.Absent:
 		return apply.Stale(IfNoneMatchField, "the resource already exists: get it, then update it")
-	case current == 0 && (c.Exists || len(c.ETags) > 0) && createsObject(cmd):
+	case current == 0 && (c.Exists || len(c.ETags) > 0) && w.target.creates:
 		return apply.Stale(IfMatchField, "the resource does not exist or has been deleted")
 	case current != 0 && len(c.ETags) > 0 && !slices.Contains(c.ETags, current):
 		return apply.Stale(IfMatchField, "the resource has changed since you read it: read it again and retry")
@@ -62,78 +61,45 @@ func (t *tables) checkPrecondition(c Precondition, cmd Command) *apply.Rejection
 
 // ETag returns the ETag of the object that c changes, or 0 if it does not exist or has no ETag.
 func (st State) ETag(c Command) apply.ETag {
-	tag, _ := st.tables().etag(c)
-	return tag
+	if etag := commandsByCode[c.Code()].target(c).etag; etag != nil {
+		return etag(st)
+	}
+	return 0
 }
 
-// etag is like [State.ETag], and also reports whether c accepts a Precondition.
-func (t *tables) etag(c Command) (tag apply.ETag, isConditional bool) {
-	var object interface{ ETag() apply.ETag }
-	var exists bool
-	switch c := c.(type) {
-	case platform.PutZone:
-		object, exists = t.platformConfig.ZoneByApex(c.Apex)
-	case platform.RemoveZone:
-		object, exists = t.platformConfig.ZoneByApex(c.Apex)
-	case platform.PutNameServer:
-		object, exists = t.platformConfig.NameServer(c.Label)
-	case platform.RemoveNameServer:
-		object, exists = t.platformConfig.NameServer(c.Label)
-	case platform.PutSecondary:
-		object, exists = t.platformConfig.Secondary(c.Name)
-	case platform.RemoveSecondary:
-		object, exists = t.platformConfig.Secondary(c.Name)
-	case platform.RecordSecondaryStatus:
-		object, exists = t.platformConfig.Secondary(c.Name)
-	case platform.PutPool:
-		object, exists = t.platformConfig.Pool(c.ID)
-	case platform.RemovePool:
-		object, exists = t.platformConfig.Pool(c.ID)
-	case accounts.PatchTenant:
-		object, exists = t.accounts.Tenant(c.ID)
-	case accounts.DeleteTenant:
-		object, exists = t.accounts.Tenant(c.ID)
-	case PatchDomain:
-		object, exists = t.findDomain(c.ID)
-	case SetFromNames:
-		object, exists = t.findDomain(c.ID)
-	case TransferDomain:
-		object, exists = t.findDomain(c.ID)
-	case DeleteDomain:
-		object, exists = t.findDomain(c.ID)
-	case SetSettings:
-		tag = t.settings().ETag()
-	case SetRecords:
-		if len(c.RRsets) == 1 {
-			tag = apply.RRsetETag(t.extraRecords(c.PlatformApex, c.Domain), c.RRsets[0].Owner, c.RRsets[0].Type)
-		}
-	default:
-		return 0, false
-	}
-	if exists {
-		tag = object.ETag()
-	}
-	return tag, true
+// The following functions provide the etag of a [target].
+
+func settingsETag(st State) apply.ETag { return st.Settings().ETag() }
+
+func zoneETag(apex zone.Name) func(State) apply.ETag {
+	return func(st State) apply.ETag { return etagOf(st.PlatformConfig().ZoneByApex(apex)) }
 }
 
-// createsObject reports whether c adds its object if that is missing.
-func createsObject(c Command) bool {
-	switch c.(type) {
-	case platform.PutZone, platform.PutNameServer, platform.PutSecondary, platform.PutPool, SetRecords:
-		return true
-	}
-	return false
+func nameServerETag(label string) func(State) apply.ETag {
+	return func(st State) apply.ETag { return etagOf(st.PlatformConfig().NameServer(label)) }
 }
 
-// etagAfterCommand returns the ETag of the object that c has just changed, which the client can use
-// as the precondition of its next write. It returns 0 if the object no longer exists or has no
-// ETag.
-func (t *tables) etagAfterCommand(c Command) apply.ETag {
-	if c, ok := c.(SetRecords); ok && c.Replace == ReplaceSameType && len(c.RRsets) == 1 {
-		// In the most common case, the command itself holds the new records.
-		return apply.RRsetETag(c.RRsets, c.RRsets[0].Owner, c.RRsets[0].Type)
+func secondaryETag(name string) func(State) apply.ETag {
+	return func(st State) apply.ETag { return etagOf(st.PlatformConfig().Secondary(name)) }
+}
+
+func poolETag(id string) func(State) apply.ETag {
+	return func(st State) apply.ETag { return etagOf(st.PlatformConfig().Pool(id)) }
+}
+
+func tenantETag(id string) func(State) apply.ETag {
+	return func(st State) apply.ETag { return etagOf(st.Accounts().Tenant(id)) }
+}
+
+func domainETag(id ID) func(State) apply.ETag {
+	return func(st State) apply.ETag { return etagOf(st.Domain(id)) }
+}
+
+func etagOf(object interface{ ETag() apply.ETag }, exists bool) apply.ETag {
+	if !exists {
+		return 0
 	}
-	return t.state().ETag(c)
+	return object.ETag()
 }
 
 // extraRecords returns the operator's records in the platform zone apex or, if apex is empty, the

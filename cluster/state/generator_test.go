@@ -51,7 +51,8 @@ func (g *commandGenerator) entry(st State) Entry {
 		e.Idempotency = NewIdempotency("admin-1",
 			g.pick("key", "a", "b", "c", "d", "e"), []byte(g.pick("request", "x", "y")))
 	}
-	if _, ok := Empty().tables().etag(e.Command); ok && g.oneIn("condition", 4) {
+	isConditional := commandsByCode[e.Command.Code()].target(e.Command).etag != nil
+	if isConditional && g.oneIn("condition", 4) {
 		tag := st.ETag(e.Command)
 		e.Precondition = rapid.SampledFrom([]Precondition{
 			{Exists: true},

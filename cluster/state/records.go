@@ -37,6 +37,20 @@ const (
 
 func (SetRecords) Code() apply.Code { return 47 }
 
+func (c SetRecords) target() target {
+	t := target{domain: c.Domain, creates: true}
+	if !slices.ContainsFunc(c.RRsets, func(s zone.RRset) bool { return len(s.Data) > 0 }) {
+		t.effect = administers // It only removes records.
+	}
+	t.etag = func(st State) apply.ETag {
+		if len(c.RRsets) != 1 {
+			return 0
+		}
+		return apply.RRsetETag(st.tables().extraRecords(c.PlatformApex, c.Domain), c.RRsets[0].Owner, c.RRsets[0].Type)
+	}
+	return t
+}
+
 // setRecords changes the extra records of a platform zone or a delegated domain.
 func (w *writer) setRecords(c SetRecords) Result {
 	sets := c.RRsets

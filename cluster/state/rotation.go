@@ -331,6 +331,14 @@ type StartRotation struct {
 
 func (StartRotation) Code() apply.Code { return 52 }
 
+func (c StartRotation) target() target {
+	t := target{effect: maintains} // A suspended tenant's keys can be stolen too.
+	if len(c.Scope.Domains) == 1 {
+		t.domain = c.Scope.Domains[0]
+	}
+	return t
+}
+
 func (w *writer) startRotation(c StartRotation) Result {
 	if w.rotations.find(c.ID) != nil {
 		return Result{ID: c.ID}
