@@ -118,7 +118,8 @@ type writer struct {
 	// These fields describe the current command.
 	entry  Entry
 	target target
-	// healthChanges holds its changes for finishHealth.
+	// These hold what it has left for markOtherHolders and finishHealth.
+	leakedImports []leakedImport
 	healthChanges []healthChange
 
 	// oldIndexKeys and newIndexKeys are scratch buffers for reindex.
@@ -167,6 +168,7 @@ func (w *writer) apply(e Entry) Result {
 	if result.Rejection != nil {
 		return result
 	}
+	w.markOtherHolders()
 	w.finishHealth()
 	w.beforeEntry.lastCommandAt = w.time
 	if w.target.etag != nil {
@@ -189,21 +191,50 @@ func (w *writer) requestConsistencyCheck(CheckConsistency) Result {
 	return resultUnchanged
 }
 
-// storeDomain is like putDomain, but first takes the key steps that need nothing from the leader.
-func (w *writer) storeDomain(old, d *Domain) {
-	if old != nil && old.VerifiedAt == 0 && d.VerifiedAt != 0 {
-		w.restartStandbys(d)
-	}
-	w.stepKeys(d, nil, false)
-	w.putDomain(old, d)
+// A domainEdit is the outcome of [writer.editDomain].
+type domainEdit struct {
+	Result
+	old, next *Domain // the domain before and after a change
 }
 
-// putDomain stores d, a clone of old, with all that is derived from it: answers, serial, problems,
-// due times, indexes, counters and key events. It reports whether anything changed.
-//
-// For a new domain, old is nil, and the caller renders the answers. After a client has changed
-// records, the caller must call checkRenders first.
-func (w *writer) putDomain(old, d *Domain) (changed bool) {
+// editDomain calls edit with a clone of the domain id. If edit reports a change, editDomain stores
+// the clone and does all that follows from the change. It rejects a domain that does not exist, or
+// whose records can no longer be served.
+func (w *writer) editDomain(id ID, edit func(old, d *Domain) Result) domainEdit {
+	old, r := w.requireDomain(id)
+	if r != nil {
+		return domainEdit{Result: rejected(r)}
+	}
+	d := old.clone()
+	e := domainEdit{edit(old, d), old, d}
+	e.ID = id
+	if !e.Changed {
+		return e
+	}
+	if r := w.checkEditRenders(old, d); r != nil {
+		return domainEdit{Result: rejected(r)}
+	}
+	if d.Pool != old.Pool {
+		d.Serial = serialAfterPoolMove(&w.platformConfig, old, d.Pool)
+		w.leavePool(d, old.Pool)
+	}
+	w.visitBeforeLeaving(old, d)
+	if old.VerifiedAt == 0 && d.VerifiedAt != 0 {
+		w.restartStandbys(d)
+	}
+	// Other domains wait for an AdvanceDomain, because the leader must limit switches to a rate that
+	// signers can follow.
+	if id == w.target.domain || d.VerifiedAt != old.VerifiedAt {
+		w.stepKeys(d, nil, false)
+	}
+	e.Changed = w.storeDomain(old, d)
+	return e
+}
+
+// storeDomain stores d in place of old with all that is derived from it: answers, serial, problems,
+// due times and key events. It reports whether anything changed. For a new domain, old is nil, and
+// the caller renders the answers.
+func (w *writer) storeDomain(old, d *Domain) (changed bool) {
 	w.updateExposure(old, d)
 	w.updateRings(d)
 	w.closeRequests(d)

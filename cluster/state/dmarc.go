@@ -153,20 +153,23 @@ func (w *writer) recordDMARCReport(c RecordDMARCReport) Result {
 	// If LargeReceiverNumber is 0, the shift count wraps to 255 and the bit is 0.
 	reported := receiverReport{report: &c, receiverBit: 1 << (c.LargeReceiverNumber - 1)}
 	result := resultUnchanged
+	if c.End < w.time-MaxDMARCReportAge {
+		return result
+	}
 	for i := range c.Domains {
-		old, ok := w.findDomain(c.Domains[i].Domain)
-		if !ok || c.End < w.time-MaxDMARCReportAge {
-			continue
-		}
-		d := old.clone()
 		reported.domain = &c.Domains[i]
-		if !d.DMARCTotals.addCounts(&c, reported.domain, d, w.tables) {
-			continue
+		var failingKey keys.Slot
+		e := w.editDomain(reported.domain.Domain, func(_, d *Domain) Result {
+			if !d.DMARCTotals.addCounts(&c, reported.domain, d, w.tables) {
+				return resultUnchanged
+			}
+			failingKey = d.DMARCTotals.applyVerdicts(&reported, d, w.tables)
+			return resultChanged
+		})
+		if e.Changed {
+			w.emitMailFailure(e.next, &reported, failingKey)
+			result = resultChanged
 		}
-		failingKey := d.DMARCTotals.applyVerdicts(&reported, d, w.tables)
-		w.putDomain(old, d)
-		w.emitMailFailure(d, &reported, failingKey)
-		result = resultChanged
 	}
 	return result
 }

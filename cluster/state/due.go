@@ -176,7 +176,7 @@ func (w *writer) reschedule(Reschedule) Result {
 	}
 	s := w.rescheduleScans[0]
 	pool, isOnePool := w.platformConfig.PoolByNumber(s.Pool)
-	var batch []*Domain
+	var batch []ID
 	scanned, next := 0, ""
 	w.domains.Ascend(s.Cursor, func(key string, r storedDomain) bool {
 		if len(batch) == maxDomainsStoredPerSweep || scanned == maxDomainsScannedPerSweep {
@@ -185,7 +185,7 @@ func (w *writer) reschedule(Reschedule) Result {
 		}
 		scanned++
 		if !isOnePool || r.decodeBasicFields().Pool == pool.ID {
-			batch = append(batch, w.decodeDomain(r))
+			batch = append(batch, idFromTableKey(key))
 		}
 		return true
 	})
@@ -194,8 +194,13 @@ func (w *writer) reschedule(Reschedule) Result {
 	if next == "" {
 		w.rescheduleScans = w.rescheduleScans[1:]
 	}
-	for _, old := range batch {
-		w.putDomain(old, old.clone())
+	for _, id := range batch {
+		w.refreshDomain(id)
 	}
 	return resultChanged
+}
+
+// refreshDomain updates all that the domain id derives from other data.
+func (w *writer) refreshDomain(id ID) {
+	w.editDomain(id, func(_, _ *Domain) Result { return resultChanged })
 }

@@ -76,6 +76,13 @@ func (w *writer) emitDomainUpdated(old, d *Domain) {
 	w.emitDomain(api.EventDomainUpdated, d, old.fields(), d.fields())
 }
 
+// emitScopeChange reports a new signing scope, unless a new state has an event of its own.
+func (w *writer) emitScopeChange(e domainEdit) {
+	if e.Changed && e.next.State == e.old.State && e.next.SigningScope() != e.old.SigningScope() {
+		w.emitDomainUpdated(e.old, e.next)
+	}
+}
+
 func (d *Domain) fields() apply.Fields {
 	mode := "delegated"
 	if d.Mode == zone.ModeCNAME {

@@ -63,33 +63,35 @@ func (t *tables) hasLeaked(r *Rotation, d *Domain, s *keys.Slot) bool {
 	return hadSigned && (r.Token == nil || t.state().CouldEverUseKey(&r.Token.Token, d, *s))
 }
 
-// markOtherHolders extends an emergency to the domains that share one of its leaked keys. A key
+// markOtherHolders extends emergencies to the domains that share a key in w.leakedImports. A key
 // that very many share is left to the operator, to whom the API names its holders.
-func (w *writer) markOtherHolders(imports []leakedImport) {
-	for _, k := range slices.Compact(imports) {
+func (w *writer) markOtherHolders() {
+	for _, k := range slices.Compact(w.leakedImports) {
 		r := w.rotations.find(k.rotation)
 		holders := w.domainIDsWithKey(hashPublicKey(k.payload))
 		if len(holders) == maxDomainsScannedPerKey {
 			continue
 		}
-		for _, old := range w.findDomains(holders) {
-			d := old.clone()
-			s := d.slotWithKey(k.payload)
-			if s == nil {
-				continue
-			}
-			mustStop := r.StopSigning && s.Stage == keys.Active
-			if s.Leaked && !mustStop {
-				continue
-			}
-			r.markSlot(d, s, w.keyTime())
-			if !r.Awaits(d) {
-				w.rotations.edit(r.ID).Counts.Total++
-				d.requestRotation(r.ID, 0)
-			}
-			w.putDomain(old, d)
+		for _, id := range holders {
+			w.editDomain(id, func(_, d *Domain) Result {
+				s := d.slotWithKey(k.payload)
+				if s == nil {
+					return resultUnchanged
+				}
+				mustStop := r.StopSigning && s.Stage == keys.Active
+				if s.Leaked && !mustStop {
+					return resultUnchanged
+				}
+				r.markSlot(d, s, w.keyTime())
+				if !r.Awaits(d) {
+					w.rotations.edit(r.ID).Counts.Total++
+					d.requestRotation(r.ID, 0)
+				}
+				return resultChanged
+			})
 		}
 	}
+	w.leakedImports = nil
 }
 
 // leak calls [keys.Ring.Leak] for each ring of d.

@@ -23,21 +23,20 @@ type SetFromNames struct {
 func (SetFromNames) Code() apply.Code { return 70 }
 
 func (w *writer) setFromNames(c SetFromNames) Result {
-	old, r := w.requireDomain(c.ID)
-	if r != nil {
-		return rejected(r)
+	e := w.editDomain(c.ID, func(_, d *Domain) Result {
+		if slices.Equal(d.FromNames, c.Names) {
+			return resultUnchanged
+		}
+		if r := d.checkFromNames(c.Names); r != nil {
+			return rejected(r)
+		}
+		d.replaceFromNames(slices.Clone(c.Names))
+		return resultChanged
+	})
+	if e.Changed {
+		w.emitDomainUpdated(e.old, e.next)
 	}
-	if slices.Equal(old.FromNames, c.Names) {
-		return Result{ID: c.ID}
-	}
-	if r := old.checkFromNames(c.Names); r != nil {
-		return rejected(r)
-	}
-	d := old.clone()
-	d.replaceFromNames(slices.Clone(c.Names))
-	w.storeDomain(old, d)
-	w.emitDomainUpdated(old, d)
-	return Result{ID: c.ID, Changed: true}
+	return e.Result
 }
 
 func (d *Domain) replaceFromNames(names []zone.Name) {

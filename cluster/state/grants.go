@@ -155,11 +155,10 @@ func (w *writer) recordFormerCosigner(prev, next *platform.Pool) {
 	if next != nil && next.CosigningDomain == prev.CosigningDomain && next.CosigningTenant == prev.CosigningTenant {
 		return
 	}
-	for _, old := range w.domainsNamed(prev.CosigningDomain) {
-		if old.Tenant == prev.CosigningTenant {
-			d := old.clone()
+	for _, id := range w.indexes[indexByName].lookup(prev.CosigningDomain) {
+		w.editDomain(id, func(_, d *Domain) Result {
 			d.addFormerPool(FormerPool{prev.ID, w.time, w.keyTime()})
-			w.putDomain(old, d)
-		}
+			return Result{Changed: d.Tenant == prev.CosigningTenant}
+		})
 	}
 }

@@ -301,7 +301,7 @@ func (w *writer) reassess(ids []ID) {
 		next := old.health
 		next.Assess(w.healthEnv(old, w.time))
 		if next.Problems().Differs(old.Problems()) {
-			w.putDomain(old, old.clone())
+			w.refreshDomain(old.ID)
 		}
 	}
 }
@@ -407,13 +407,12 @@ func (st State) PreviewDNSCheck(c RecordDNSCheck, now int64) (changes, confirmsF
 	if !ok || c.Basis != old.checkBasis() {
 		return false, false
 	}
-	d, confirmsFailure := st.tables().afterDNSCheck(old, &c.Check, max(now, st.Time()))
-	return d != nil, confirmsFailure
+	return st.tables().applyDNSCheck(old, old.clone(), &c.Check, max(now, st.Time()))
 }
 
-// afterDNSCheck returns a copy of old with check applied, or nil if it would not differ.
-func (t *tables) afterDNSCheck(old *Domain, check *health.Check, now int64) (d *Domain, confirmsFailure bool) {
-	d = old.clone()
+// applyDNSCheck applies check to d, a clone of old. Its results are those of
+// [State.PreviewDNSCheck].
+func (t *tables) applyDNSCheck(old, d *Domain, check *health.Check, now int64) (changes, confirmsFailure bool) {
 	env := t.healthEnv(d, now)
 	outcome := d.health.Record(check, env)
 
@@ -440,43 +439,34 @@ func (t *tables) afterDNSCheck(old *Domain, check *health.Check, now int64) (d *
 	hasSameNames := d.SigningScopeLabelCount == old.SigningScopeLabelCount &&
 		d.ZoneApexLabelCount == old.ZoneApexLabelCount
 	if d.State == old.State && hasSameNames && with.Equal(&without) {
-		return nil, false
+		return false, false
 	}
-	return d, outcome.ConfirmsFailure
+	return true, outcome.ConfirmsFailure
 }
 
 // recordDNSCheck stores a check. A newly verified delegation may displace other tenants' domains.
 func (w *writer) recordDNSCheck(c RecordDNSCheck) Result {
-	old, r := w.requireDomain(c.ID)
-	switch {
-	case r != nil:
-		return rejected(r)
-	case !c.Check.Valid():
-		r = apply.Invalid("check", "the DNS check of %s is malformed", apply.QuoteName(old.Name))
-	case c.Basis != old.checkBasis():
-		r = apply.Stale("domain", "%s changed during its DNS check: check again", apply.QuoteName(old.Name))
-	}
-	if r != nil {
-		return rejected(r)
-	}
-	d, _ := w.afterDNSCheck(old, &c.Check, w.time)
-	if d == nil {
-		return Result{ID: c.ID}
-	}
-	if d.State == DomainVerified && old.State != DomainVerified {
-		if d.VerifiedAt == 0 {
-			d.VerifiedAt, d.DeleteAt = w.time, 0
+	e := w.editDomain(c.ID, func(old, d *Domain) Result {
+		switch name := apply.QuoteName(d.Name); {
+		case !c.Check.Valid():
+			return rejected(apply.Invalid("check", "the DNS check of %s is malformed", name))
+		case c.Basis != d.checkBasis():
+			return rejected(apply.Stale("domain", "%s changed during its DNS check: check again", name))
 		}
-		if d.Mode == zone.ModeDelegated {
-			displaced, _ := w.zonesDisplacedBy(d)
-			w.unverifyDomains(displaced)
-			w.unverifyOtherTenantsInZone(d)
-			w.unverifyDomains(w.takeOverZone(d))
+		changes, _ := w.applyDNSCheck(old, d, &c.Check, w.time)
+		if d.State == DomainVerified && old.State != DomainVerified {
+			if d.VerifiedAt == 0 {
+				d.VerifiedAt, d.DeleteAt = w.time, 0
+			}
+			if d.Mode == zone.ModeDelegated {
+				displaced, _ := w.zonesDisplacedBy(d)
+				w.unverifyDomains(displaced)
+				w.unverifyOtherTenantsInZone(d)
+				w.unverifyDomains(w.takeOverZone(d))
+			}
 		}
-	}
-	w.storeDomain(old, d)
-	if d.State == old.State && d.SigningScope() != old.SigningScope() {
-		w.emitDomainUpdated(old, d)
-	}
-	return Result{ID: c.ID, Changed: true}
+		return Result{Changed: changes}
+	})
+	w.emitScopeChange(e)
+	return e.Result
 }

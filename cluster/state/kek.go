@@ -114,11 +114,12 @@ func (w *writer) resealKey(item *ResealedKey) bool {
 func (st State) WithoutPrivateKeys() State {
 	w := &writer{tables: st.tables().fork()}
 	for old := range st.Domains(ID{}) {
-		d := old.clone()
-		for s := range d.allSlots() {
-			s.Key.SealedPrivateKey = nil
-		}
-		w.putDomain(old, d)
+		w.editDomain(old.ID, func(_, d *Domain) Result {
+			for s := range d.allSlots() {
+				s.Key.SealedPrivateKey = nil
+			}
+			return resultChanged
+		})
 		w.healthChanges = nil
 	}
 	return w.state()

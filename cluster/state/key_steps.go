@@ -22,27 +22,26 @@ type AdvanceDomain struct {
 func (AdvanceDomain) Code() apply.Code { return 48 }
 
 func (w *writer) advanceDomain(c AdvanceDomain) Result {
-	result := Result{ID: c.ID}
-	old, ok := w.findDomain(c.ID)
-	if !ok {
-		return result
+	if _, ok := w.domains.Get(c.ID.tableKey()); !ok {
+		return Result{ID: c.ID}
 	}
-	if r := w.checkFreshKeys(old, c.Keys); r != nil {
-		return rejected(r)
+	isExpired := func(d *Domain) bool { return d.DeleteAt != 0 && d.DeleteAt <= w.time }
+	e := w.editDomain(c.ID, func(_, d *Domain) Result {
+		if r := w.checkFreshKeys(d, c.Keys); r != nil {
+			return rejected(r)
+		}
+		w.stepKeys(d, c.Keys, c.Rotate)
+		if isExpired(d) && d.State == DomainDeleting {
+			// A jump of the clock or a tracked signer may have delayed the revocations.
+			d.DeleteAt = max(d.DeleteAt, w.lastRevocation(d))
+		}
+		return resultChanged
+	})
+	if e.Rejection == nil && isExpired(e.next) {
+		w.purgeDomain(e.next)
+		e.Changed = true
 	}
-	d := old.clone()
-	w.stepKeys(d, c.Keys, c.Rotate)
-	isExpired := d.DeleteAt != 0 && d.DeleteAt <= w.time
-	if isExpired && d.State == DomainDeleting {
-		// A jump of the clock or a tracked signer may have delayed the revocations.
-		d.DeleteAt = max(d.DeleteAt, w.lastRevocation(d))
-		isExpired = d.DeleteAt <= w.time
-	}
-	result.Changed = w.putDomain(old, d) || isExpired
-	if isExpired {
-		w.purgeDomain(d)
-	}
-	return result
+	return e.Result
 }
 
 // lastRevocation returns the Unix time at which d, which is being deleted, is expected to revoke
@@ -248,12 +247,11 @@ func (w *writer) rotateSharedKeys(d *Domain) {
 		}
 		d.requestRotation(ID{}, keys.Never)
 		// Any other holders got their requests when they were imported.
-		old, _ := w.findDomain(holders[0])
-		if slices.ContainsFunc(old.SigningKeys(), func(s keys.Slot) bool { return s.Key.Imported }) {
-			first := old.clone()
+		w.editDomain(holders[0], func(_, first *Domain) Result {
 			first.requestRotation(ID{}, keys.Never)
-			w.putDomain(old, first)
-		}
+			isImported := func(s keys.Slot) bool { return s.Key.Imported }
+			return Result{Changed: slices.ContainsFunc(first.SigningKeys(), isImported)}
+		})
 	}
 }
 

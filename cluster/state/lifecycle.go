@@ -95,7 +95,7 @@ func (w *writer) insertDomain(d *Domain, c AddDomain) *apply.Rejection {
 		w.withoutActor(func() { w.purgeDomain(claimToEvict(w.tables, domains)) })
 	}
 	w.rotateSharedKeys(d)
-	w.putDomain(nil, d)
+	w.storeDomain(nil, d)
 	return nil
 }
 
@@ -275,33 +275,16 @@ func (PatchDomain) Code() apply.Code { return 38 }
 
 // patchDomain applies the non-nil fields of c to a domain.
 func (w *writer) patchDomain(c PatchDomain) Result {
-	old, r := w.requireDomain(c.ID)
-	if r != nil {
-		return rejected(r)
+	e := w.editDomain(c.ID, func(old, d *Domain) Result {
+		if r := w.applyPatch(d, c); r != nil {
+			return rejected(r)
+		}
+		return Result{Changed: !d.hasSameSettings(old) || d.ScopeLimitLabelCount != old.ScopeLimitLabelCount}
+	})
+	if e.Changed {
+		w.emitDomainUpdated(e.old, e.next)
 	}
-	d := old.clone()
-	if r := w.applyPatch(d, old, c); r != nil {
-		return rejected(r)
-	}
-	visible := d.Pool != old.Pool || d.DMARC != old.DMARC
-	if !visible && d.ScopeLimitLabelCount == old.ScopeLimitLabelCount {
-		return Result{ID: c.ID}
-	}
-	if visible {
-		d.Serial = serialAfterPoolMove(&w.platformConfig, old, d.Pool)
-	}
-	if err := w.checkRenders(d); err != nil {
-		return rejected(apply.Invalid("dmarc_policy", "%v", err))
-	}
-	var leaked []leakedImport
-	if old.Pool != d.Pool {
-		w.leavePool(d, old.Pool)
-		leaked = w.visitBeforeLeaving(old, d)
-	}
-	w.storeDomain(old, d)
-	w.markOtherHolders(leaked)
-	w.emitDomainUpdated(old, d)
-	return Result{ID: c.ID, Changed: true}
+	return e.Result
 }
 
 // leavePool records that d has left a pool, and replaces the keys that its signers may have.
@@ -311,10 +294,10 @@ func (w *writer) leavePool(d *Domain, pool string) {
 	d.requestRotation(ID{}, keys.Never)
 }
 
-// applyPatch validates the non-nil fields of c and writes them to d, which is a copy of old.
-func (w *writer) applyPatch(d, old *Domain, c PatchDomain) (r *apply.Rejection) {
-	if c.Pool != nil && *c.Pool != old.Pool {
-		if _, r := w.choosePool(*c.Pool, old.Tenant); r != nil {
+// applyPatch validates the non-nil fields of c and writes them to d.
+func (w *writer) applyPatch(d *Domain, c PatchDomain) (r *apply.Rejection) {
+	if c.Pool != nil && *c.Pool != d.Pool {
+		if _, r := w.choosePool(*c.Pool, d.Tenant); r != nil {
 			return r
 		}
 		d.Pool = *c.Pool
@@ -327,7 +310,7 @@ func (w *writer) applyPatch(d, old *Domain, c PatchDomain) (r *apply.Rejection) 
 	}
 	if c.SigningScope != nil {
 		top := *c.SigningScope
-		if r := checkAncestor("signing_scope", top, old.Name); r != nil {
+		if r := checkAncestor("signing_scope", top, d.Name); r != nil {
 			return r
 		}
 		d.ScopeLimitLabelCount = 0
@@ -373,31 +356,26 @@ func (TransferDomain) Code() apply.Code { return 40 }
 // transferDomain moves a domain to another tenant and ends all its grants. The records in the
 // customer's own DNS remain valid.
 func (w *writer) transferDomain(c TransferDomain) Result {
-	old, r := w.requireDomain(c.ID)
-	if r != nil {
-		return rejected(r)
+	e := w.editDomain(c.ID, func(old, d *Domain) Result {
+		if d.Tenant == c.Tenant {
+			return resultUnchanged
+		}
+		d.Tenant = c.Tenant
+		d.DMARCTotals = DMARCTotals{}
+		// Invalidate the former tenant's setup links, even if the domain is transferred back.
+		d.SetupLinkGeneration++
+		if r := w.checkTransfer(old, d); r != nil {
+			return rejected(r)
+		}
+		w.emitDomain(api.EventDomainUpdated, old, old.fields(), d.fields()) // for the former tenant
+		w.emitDomainUpdated(old, d)
+		w.endGrants(d)
+		return Result{Changed: true, DeletedRecords: old.Records}
+	})
+	if e.Changed && e.next.ownsZone() {
+		w.unverifyOtherTenantsInZone(e.next)
 	}
-	if old.Tenant == c.Tenant {
-		return Result{ID: c.ID}
-	}
-	d := old.clone()
-	d.Tenant = c.Tenant
-	d.DMARCTotals = DMARCTotals{}
-	// Invalidate the former tenant's setup links, even if the domain is transferred back.
-	d.SetupLinkGeneration++
-	if r := w.checkTransfer(old, d); r != nil {
-		return rejected(r)
-	}
-	w.emitDomain(api.EventDomainUpdated, old, old.fields(), d.fields()) // for the former tenant
-	w.emitDomainUpdated(old, d)
-	leaked := w.visitBeforeLeaving(old, d)
-	w.endGrants(d)
-	w.storeDomain(old, d)
-	w.markOtherHolders(leaked)
-	if d.ownsZone() {
-		w.unverifyOtherTenantsInZone(d)
-	}
-	return Result{ID: c.ID, Changed: true, DeletedRecords: old.Records}
+	return e.Result
 }
 
 // checkTransfer rejects the transfer if the new tenant, d.Tenant, cannot own the domain.
@@ -446,38 +424,43 @@ func (DeleteDomain) Code() apply.Code { return 44 }
 
 // deleteDomain schedules a domain for deletion, or deletes it at once if c.Immediate is set.
 func (w *writer) deleteDomain(c DeleteDomain) Result {
-	old, r := w.requireDomain(c.ID)
-	if r != nil {
-		if c.Immediate && w.tombstones.ids.Has(c.ID) {
-			return Result{ID: c.ID} // already deleted
-		}
-		return rejected(r)
-	}
-	result := Result{ID: c.ID, Changed: true}
 	if c.Immediate {
-		if w.entry.Reason == "" {
-			return rejected(apply.Invalid("reason",
-				"deleting %s immediately requires a reason, because bounces of mail that was already sent will be lost",
-				apply.QuoteName(old.Name)))
+		return w.deleteDomainNow(c.ID)
+	}
+	e := w.editDomain(c.ID, func(_, d *Domain) Result {
+		switch d.State {
+		case DomainDeleting:
+			return resultUnchanged
+		case DomainLost:
+			// Another tenant may own the name by now, so a restored domain must be verified again.
+			d.VerifiedAt = 0
 		}
-		w.purgeDomain(old)
-		return result
+		d.State = DomainDeleting
+		d.DeletingSince = w.time
+		d.DeletedBy = sanitizeText(w.entry.Actor, maxActorLen)
+		d.DeleteAt = max(w.time+domainDeletionDelay, w.lastRevocation(d))
+		return resultChanged
+	})
+	if e.Changed {
+		w.emitDomain(api.EventDomainDeleted, e.next, e.old.fields(), e.next.fields())
 	}
-	if old.State == DomainDeleting {
-		return Result{ID: c.ID}
+	return e.Result
+}
+
+func (w *writer) deleteDomainNow(id ID) Result {
+	d, r := w.requireDomain(id)
+	switch {
+	case r != nil && w.tombstones.ids.Has(id):
+		return Result{ID: id} // already deleted
+	case r != nil:
+		return rejected(r)
+	case w.entry.Reason == "":
+		return rejected(apply.Invalid("reason",
+			"deleting %s immediately requires a reason, because bounces of mail that was already sent will be lost",
+			apply.QuoteName(d.Name)))
 	}
-	d := old.clone()
-	if old.State == DomainLost {
-		// Another tenant may own the name by now, so a restored domain must be verified again.
-		d.VerifiedAt = 0
-	}
-	d.State = DomainDeleting
-	d.DeletingSince = w.time
-	d.DeletedBy = sanitizeText(w.entry.Actor, maxActorLen)
-	d.DeleteAt = max(w.time+domainDeletionDelay, w.lastRevocation(d))
-	w.storeDomain(old, d)
-	w.emitDomain(api.EventDomainDeleted, d, old.fields(), d.fields())
-	return result
+	w.purgeDomain(d)
+	return Result{ID: id, Changed: true}
 }
 
 // RestoreDomain is the command that cancels a domain's scheduled deletion.
@@ -489,30 +472,29 @@ func (RestoreDomain) Code() apply.Code { return 45 }
 
 // restoreDomain cancels the scheduled deletion of a domain.
 func (w *writer) restoreDomain(c RestoreDomain) Result {
-	old, r := w.requireDomain(c.ID)
-	if r != nil {
-		return rejected(r)
+	e := w.editDomain(c.ID, func(_, d *Domain) Result {
+		if d.State != DomainDeleting {
+			return resultUnchanged
+		}
+		d.DeletingSince = 0
+		d.DeletedBy = ""
+		d.DeleteAt = 0
+		if d.VerifiedAt == 0 {
+			d.State = DomainPending
+			d.DeleteAt = w.time + pendingDomainTimeout
+		} else {
+			d.State = DomainVerified
+		}
+		if w.settings().RequiresVerification(d) {
+			// A domain is not checked while it is scheduled for deletion.
+			d.health.Forget()
+		}
+		return resultChanged
+	})
+	if e.Changed {
+		w.emitDomainUpdated(e.old, e.next)
 	}
-	if old.State != DomainDeleting {
-		return Result{ID: c.ID}
-	}
-	d := old.clone()
-	d.DeletingSince = 0
-	d.DeletedBy = ""
-	d.DeleteAt = 0
-	if d.VerifiedAt == 0 {
-		d.State = DomainPending
-		d.DeleteAt = w.time + pendingDomainTimeout
-	} else {
-		d.State = DomainVerified
-	}
-	if w.settings().RequiresVerification(d) {
-		// A domain is not checked while it is scheduled for deletion.
-		d.health.Forget()
-	}
-	w.storeDomain(old, d)
-	w.emitDomainUpdated(old, d)
-	return Result{ID: c.ID, Changed: true}
+	return e.Result
 }
 
 // purgeDomain deletes d permanently. Its ID and bound names become tombstones, so that no other

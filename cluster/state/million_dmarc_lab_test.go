@@ -42,10 +42,10 @@ func TestMillionDMARCTotals(t *testing.T) {
 		all = append(all, d.ID)
 	}
 	for n, id := range all {
-		old, _ := w.findDomain(id)
-		d := old.clone()
-		d.DMARCTotals = totals
-		w.storeDomain(old, d)
+		w.editDomain(id, func(_, d *Domain) Result {
+			d.DMARCTotals = totals
+			return resultChanged
+		})
 		w = forkWriterAfterBatch(w, n)
 	}
 	logStateSize(t, "with totals", w.tables)

@@ -163,7 +163,7 @@ func (t *tables) delegatedZoneSerial(d *Domain) uint32 {
 func (w *writer) unverifyDomains(displaced []*Domain) {
 	w.withoutActor(func() {
 		for _, other := range displaced {
-			w.unverifyDomain(other)
+			w.emitScopeChange(w.editDomain(other.ID, w.unverifyDomain))
 		}
 	})
 }
@@ -171,8 +171,7 @@ func (w *writer) unverifyDomains(displaced []*Domain) {
 // unverifyDomain removes the verification of a domain to which DNS no longer points, and stops
 // serving its zone if it is delegated. Unless it is scheduled for deletion, the domain is lost
 // until a DNS check verifies it again.
-func (w *writer) unverifyDomain(old *Domain) {
-	d := old.clone()
+func (w *writer) unverifyDomain(_, d *Domain) Result {
 	d.VerifiedAt, d.SigningScopeLabelCount = 0, 0
 	if d.State != DomainDeleting {
 		d.State = DomainLost
@@ -191,10 +190,7 @@ func (w *writer) unverifyDomain(old *Domain) {
 		}
 	}
 	d.health.Record(&check, env)
-	w.storeDomain(old, d)
-	if d.State == old.State && d.SigningScope() != old.SigningScope() {
-		w.emitDomainUpdated(old, d)
-	}
+	return resultChanged
 }
 
 // A claim is a domain whose records have never been found in the customer's DNS. Anyone can claim

@@ -64,15 +64,36 @@ func (t *tables) checkRenders(d *Domain) error {
 	return err
 }
 
+// checkEditRenders rejects d, a later version of old, unless it renders.
+func (t *tables) checkEditRenders(old, d *Domain) *apply.Rejection {
+	if d.hasSameSettings(old) {
+		return nil
+	}
+	switch err := t.checkRenders(d); {
+	case err == nil:
+		return nil
+	case d.DMARC != old.DMARC || d.Pool != old.Pool:
+		return apply.Invalid("dmarc_policy", "%v", err)
+	default:
+		return apply.RejectionFromRenderError("values", err)
+	}
+}
+
+// hasSameSettings reports whether d and old agree in those inputs of renderAnswers that clients
+// choose.
+func (d *Domain) hasSameSettings(old *Domain) bool {
+	return d.Tenant == old.Tenant && d.Pool == old.Pool && d.DMARC == old.DMARC &&
+		slices.EqualFunc(d.Records, old.Records, apply.EqualRRsets)
+}
+
 // rendersLike reports whether renderAnswers has the same result for d and for old, an earlier
 // version of it. In particular, a switch between two keys changes no record.
 func (d *Domain) rendersLike(old *Domain) bool {
 	sameKey := func(a, b keys.Slot) bool { return a.Selector == b.Selector && a.Key.Payload == b.Key.Payload }
 	sameKeys := func(a, b Ring) bool { return slices.EqualFunc(a.Slots, b.Slots, sameKey) }
 	sameProof := d.Mode == zone.ModeCNAME || (d.VerifiedAt == 0) == (old.VerifiedAt == 0)
-	return sameProof && d.Tenant == old.Tenant && d.Pool == old.Pool &&
-		d.Serial == old.Serial && d.DMARC == old.DMARC &&
-		slices.EqualFunc(d.Rings, old.Rings, sameKeys) && slices.EqualFunc(d.Records, old.Records, apply.EqualRRsets)
+	return sameProof && d.Serial == old.Serial && d.hasSameSettings(old) &&
+		slices.EqualFunc(d.Rings, old.Rings, sameKeys)
 }
 
 // An AnswersDelta identifies the domains, pools and platform zones whose answers changed in one or

@@ -70,17 +70,16 @@ func (w *writer) setRecords(c SetRecords) Result {
 	case c.PlatformApex != "":
 		return newResult(w.platformConfig.PutRecords(w, c.PlatformApex, sets...))
 	}
-	return w.putDomainRecords(c.Domain, sets...)
+	e := w.editDomain(c.Domain, func(_, d *Domain) Result { return w.putDomainRecords(d, sets) })
+	if e.Changed {
+		before, after := e.old.Records, e.next.Records
+		w.auditDomain(api.ObjectRecords, e.next, apply.RecordFields(before, after), apply.RecordFields(after, before))
+	}
+	return e.Result
 }
 
-// putDomainRecords atomically stores extra RRsets of a delegated domain. An RRset without data is
-// removed.
-func (w *writer) putDomainRecords(id ID, sets ...zone.RRset) Result {
-	old, r := w.requireDomain(id)
-	if r != nil {
-		return rejected(r)
-	}
-	d := old.clone()
+// putDomainRecords changes the extra RRsets of d. An RRset without data is removed.
+func (w *writer) putDomainRecords(d *Domain, sets []zone.RRset) Result {
 	if d.Mode != zone.ModeDelegated {
 		return rejected(apply.Invalid("name",
 			"%s is in CNAME mode, so authd does not serve its zone: add the record at the customer's DNS provider",
@@ -94,7 +93,7 @@ func (w *writer) putDomainRecords(id ID, sets ...zone.RRset) Result {
 		}
 		if !w.actorIsAdminOrNode() {
 			return rejected(apply.Forbidden("name",
-				"this token cannot change records of %s; use an admin token", apply.QuoteName(old.Name)).WithRRset(set))
+				"this token cannot change records of %s; use an admin token", apply.QuoteName(d.Name)).WithRRset(set))
 		}
 		edited, r := apply.UpdateRRsets(&d.Records, &size, set, MaxDomainRRsets, maxDomainRecordBytes)
 		if r != nil {
@@ -103,18 +102,12 @@ func (w *writer) putDomainRecords(id ID, sets ...zone.RRset) Result {
 		changed = changed || edited
 	}
 	if !changed {
-		return Result{ID: id}
+		return resultUnchanged
 	}
 	if r := apply.CheckCNAMEExclusive(d.Records, sets); r != nil {
 		return rejected(r)
 	}
-	if err := w.checkRenders(d); err != nil {
-		return rejected(apply.RejectionFromRenderError("values", err))
-	}
-	w.storeDomain(old, d)
-	before := apply.RecordFields(old.Records, d.Records)
-	w.auditDomain(api.ObjectRecords, d, before, apply.RecordFields(d.Records, old.Records))
-	return Result{ID: id, Changed: true}
+	return resultChanged
 }
 
 // checkExtraRRset validates s as an extra RRset of the delegated zone apex.

@@ -240,24 +240,22 @@ func (w *reconciler) reconcileRestoredKeys(list []ID, backupRotations []*Rotatio
 			sharesLeak[id] = w.sharesLeakedKey(d, laterEmergencies) || w.live.sharesLeakedKey(d, laterEmergencies)
 		}
 	}
-	var leaked []leakedImport
 	for _, id := range list {
-		old, _ := w.findDomain(id)
-		d := old.clone()
-		if current, ok := w.live.findDomain(id); ok {
-			w.keepLiveDomainData(d, current)
-			leaked = append(leaked, w.visitBeforeLeaving(current, d)...)
-		} else {
+		w.editDomain(id, func(_, d *Domain) Result {
+			if current, ok := w.live.findDomain(id); ok {
+				w.keepLiveDomainData(d, current)
+				return resultChanged
+			}
 			recoverRings(d, w.keyTime())
 			// Any of its keys may have signed by the time of such an emergency.
 			if sharesLeak[id] || slices.ContainsFunc(laterEmergencies, func(r *Rotation) bool { return r.selects(d) }) {
 				w.leak(d, true)
 			}
-		}
-		w.putDomain(old, d)
+			return resultChanged
+		})
 		w.healthChanges = nil
 	}
-	w.markOtherHolders(leaked)
+	w.markOtherHolders()
 	w.healthChanges = nil
 }
 
@@ -283,12 +281,12 @@ func (t *tables) sharesLeakedKey(d *Domain, emergencies []*Rotation) bool {
 // keepLiveDomainData gives d, a domain of a backup, the keys of its live version, and all else that
 // a restore must not undo.
 func (w *reconciler) keepLiveDomainData(d, live *Domain) {
-	live = live.clone()
 	sameAlgorithm := func(a, b Ring) bool { return a.Algorithm == b.Algorithm }
 	sameSlots := slices.Equal(d.CustomerNames.DKIMSelectors, live.CustomerNames.DKIMSelectors) &&
 		(d.Mode == zone.ModeDelegated || slices.EqualFunc(d.Rings, live.Rings, sameAlgorithm))
 	kept := *d
-	kept.Rings, kept.requests, kept.exposedSince = live.Rings, live.requests, live.exposedSince
+	copied := live.clone()
+	kept.Rings, kept.requests, kept.exposedSince = copied.Rings, copied.requests, copied.exposedSince
 	if sameSlots && w.checkRenders(&kept) == nil {
 		*d = kept
 	} else {
@@ -308,6 +306,7 @@ func (w *reconciler) keepLiveDomainData(d, live *Domain) {
 	if d.Tenant != live.Tenant {
 		w.leak(d, false) // The restore undoes a transfer.
 	}
+	w.visitBeforeLeaving(live, d)
 }
 
 // recoverRings restarts the waits of d, a domain that only a backup has. The backup's key clock may

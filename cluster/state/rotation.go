@@ -297,29 +297,24 @@ type RequestRotation struct {
 func (RequestRotation) Code() apply.Code { return 50 }
 
 func (w *writer) requestRotation(c RequestRotation) Result {
-	old, r := w.requireDomain(c.Domain)
-	if r != nil {
-		return rejected(r)
-	}
-	const ifStolen = ", or start an emergency if a key was stolen"
-	name := apply.QuoteName(old.Name)
-	switch {
-	case old.State == DomainDeleting:
-		r = apply.Conflict("domain", "%s is scheduled for deletion and signs no mail: restore it first"+ifStolen, name)
-	case len(old.SigningKeys()) == 0:
-		const format = "%s has no active key to replace. To see why, run: authd domain show %s"
-		r = apply.TooEarly("domain", 0, format, name, old.Name.Host())
-	}
-	d := old.clone()
-	d.requestRotation(ID{}, keys.Never)
-	if r != nil || slices.Equal(d.requests, old.requests) {
-		return Result{ID: c.Domain, Rejection: r}
-	}
-	for _, s := range d.SigningKeys() {
-		w.emitKey("", d, s, apply.Fields{}, apply.Fields{"rotation": "requested"})
-	}
-	w.storeDomain(old, d)
-	return Result{ID: c.Domain, Changed: true}
+	return w.editDomain(c.Domain, func(old, d *Domain) Result {
+		switch name := apply.QuoteName(d.Name); {
+		case d.State == DomainDeleting:
+			return rejected(apply.Conflict("domain", "%s is scheduled for deletion and signs no mail: "+
+				"restore it first, or start an emergency if a key was stolen", name))
+		case len(d.SigningKeys()) == 0:
+			const format = "%s has no active key to replace. To see why, run: authd domain show %s"
+			return rejected(apply.TooEarly("domain", 0, format, name, d.Name.Host()))
+		}
+		d.requestRotation(ID{}, keys.Never)
+		if slices.Equal(d.requests, old.requests) {
+			return resultUnchanged
+		}
+		for _, s := range d.SigningKeys() {
+			w.emitKey("", d, s, apply.Fields{}, apply.Fields{"rotation": "requested"})
+		}
+		return resultChanged
+	}).Result
 }
 
 // StartRotation is the command that creates a [Rotation]. It visits a single domain at once, and
@@ -361,12 +356,8 @@ func (w *writer) startRotation(c StartRotation) Result {
 	w.rotations = append(slices.Clip(w.rotations), r)
 	w.emitRotation(api.EventRotationStarted, r)
 	if !r.Marking {
-		old, _ := w.findDomain(c.Scope.Domains[0])
-		d := old.clone()
 		r.Counts.Total++
-		leaked := w.visit(r, d)
-		w.storeDomain(old, d)
-		w.markOtherHolders(leaked)
+		w.visitDomain(r, c.Scope.Domains[0])
 		w.finishRotations()
 	}
 	return Result{ID: c.ID, Changed: true}
@@ -516,12 +507,11 @@ func (w *writer) advanceRotations(AdvanceRotations) Result {
 	return result
 }
 
-// visitBatch moves the cursor of r. It takes no key step, because the leader must limit switches to
-// a rate that signers can follow.
+// visitBatch moves the cursor of r.
 func (w *writer) visitBatch(r *Rotation) {
 	next := w.rotations.edit(r.ID)
 	next.Marking = false
-	var batch []*Domain
+	var batch []ID
 	scanned := 0
 	for id, d := range w.scanScope(&r.RotationSpec, r.Cursor) {
 		if len(batch) == maxDomainsStoredPerSweep || scanned == maxDomainsScannedPerSweep {
@@ -530,42 +520,47 @@ func (w *writer) visitBatch(r *Rotation) {
 		}
 		scanned++
 		if d != nil && r.mustVisit(d) {
-			batch = append(batch, d)
+			batch = append(batch, id)
 		}
 	}
 	next.Counts.Total += len(batch)
-	var leaked []leakedImport
-	for _, old := range batch {
-		d := old.clone()
-		leaked = append(leaked, w.visit(r, d)...)
-		w.putDomain(old, d)
+	for _, id := range batch {
+		w.visitDomain(r, id)
 	}
-	w.markOtherHolders(leaked)
 }
 
-// visit applies r to d. The caller must store d, and then pass the result to markOtherHolders.
-func (t *tables) visit(r *Rotation, d *Domain) []leakedImport {
+func (w *writer) visitDomain(r *Rotation, id ID) {
+	w.editDomain(id, func(_, d *Domain) Result {
+		w.visit(r, d)
+		return resultChanged
+	})
+}
+
+// visit applies r to d, which is being edited.
+func (w *writer) visit(r *Rotation, d *Domain) {
 	if !r.IsEmergency() {
 		d.requestRotation(r.ID, r.Before)
-		return nil
+		return
 	}
-	leaked, found := t.markLeaked(r, d)
+	leaked, found := w.markLeaked(r, d)
 	if found {
 		d.requestRotation(r.ID, 0)
 	}
-	return leaked
+	w.leakedImports = append(w.leakedImports, leaked...)
 }
 
 // visitBeforeLeaving applies those rotations to d that would miss it, because its pool or tenant is
-// no longer that of old. The result is like that of visit.
-func (w *writer) visitBeforeLeaving(old, d *Domain) (leaked []leakedImport) {
+// no longer that of old.
+func (w *writer) visitBeforeLeaving(old, d *Domain) {
+	if d.Pool == old.Pool && d.Tenant == old.Tenant {
+		return
+	}
 	for _, r := range w.rotations {
 		if r.mustVisit(old) && !r.mustVisit(d) {
 			w.rotations.edit(r.ID).Counts.Total++
-			leaked = append(leaked, w.visit(r, d)...)
+			w.visit(r, d)
 		}
 	}
-	return leaked
 }
 
 func (t *tables) canFinish(r *Rotation) bool {
@@ -576,6 +571,7 @@ func (t *tables) canFinish(r *Rotation) bool {
 }
 
 func (w *writer) finishRotations() {
+	w.markOtherHolders() // A rotation must wait for them too.
 	for _, r := range w.rotations {
 		if w.canFinish(r) {
 			r = w.rotations.edit(r.ID)

@@ -13,7 +13,7 @@ import (
 // and only this file decides that. A secondary transfers a zone only if its serial increased, and a
 // needless increase costs every secondary a transfer request. The catalog's serial follows the set
 // of delegated zones in the same way. For the serials of the delegated zones themselves, see
-// putDomain.
+// storeDomain.
 
 // serialJumpAfterRestore is added to serials after a restore or recovery, when it is unknown which
 // ones have been served. Serials track Unix time, so it corresponds to twelve days.
