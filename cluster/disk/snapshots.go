@@ -117,7 +117,7 @@ func (s *Snapshots) load(meta *raft.SnapshotMeta, maxIndex uint64) (state.State,
 		return state.State{}, err
 	}
 	defer r.Close()
-	return loadSnapshot(r, meta.Index, state.State{})
+	return loadSnapshot(r, meta.Index, state.Empty())
 }
 
 // loadSnapshot reads a state from r and sets its index to the one that Raft assigned to the

@@ -53,9 +53,8 @@ type DMARCIdentifiers struct {
 //
 // The cost does not depend on the total number of domains.
 func (st State) CheckAlignment(tenant string, mail DMARCIdentifiers) AlignmentResult {
-	t := st.tables()
 	ownKey := "" // the tenant's key in indexByOrgDomain
-	if account, ok := t.accounts.Tenant(tenant); ok && !account.Suspended {
+	if account, ok := st.accounts.Tenant(tenant); ok && !account.Suspended {
 		ownKey = tenantIndexPrefix(account.Number)
 	} else {
 		tenant = ""
@@ -63,7 +62,7 @@ func (st State) CheckAlignment(tenant string, mail DMARCIdentifiers) AlignmentRe
 
 	result := AlignmentOwnFrom
 	fallback := st.signerOfFallbackAddress(tenant, mail)
-	switch owners := t.tenantsOfClosestDomains(mail.From); {
+	switch owners := st.tenantsOfClosestDomains(mail.From); {
 	case slices.Contains(owners, tenant):
 	case fallback != nil:
 		result = AlignmentFallbackFrom
@@ -71,7 +70,7 @@ func (st State) CheckAlignment(tenant string, mail DMARCIdentifiers) AlignmentRe
 		if mail.MailFrom == mail.From || mail.MailFrom.Host() == host {
 			return result
 		}
-	case len(owners) > 0, t.orgDomainHasOtherTenant(mail.From, ownKey), t.hasPlatformZoneIn(mail.FromOrgDomain):
+	case len(owners) > 0, st.orgDomainHasOtherTenant(mail.From, ownKey), st.hasPlatformZoneIn(mail.FromOrgDomain):
 		return AlignmentForeignFrom
 	default:
 		result = AlignmentUnknownFrom
@@ -80,14 +79,14 @@ func (st State) CheckAlignment(tenant string, mail DMARCIdentifiers) AlignmentRe
 	if mail.MailFrom == "" {
 		return result
 	}
-	owners := t.tenantsOfBounceHost(mail.MailFrom)
+	owners := st.tenantsOfBounceHost(mail.MailFrom)
 	if len(owners) == 0 {
-		owners = t.tenantsOfClosestDomains(mail.MailFrom)
+		owners = st.tenantsOfClosestDomains(mail.MailFrom)
 	}
-	if d := t.domainOfBounceTarget(mail.MailFrom); d != nil {
+	if d := st.domainOfBounceTarget(mail.MailFrom); d != nil {
 		owners = []string{d.Tenant}
 	}
-	if !slices.Contains(owners, tenant) && (len(owners) > 0 || t.orgDomainHasOtherTenant(mail.MailFrom, ownKey)) {
+	if !slices.Contains(owners, tenant) && (len(owners) > 0 || st.orgDomainHasOtherTenant(mail.MailFrom, ownKey)) {
 		return AlignmentForeignMailFrom
 	}
 	return result
@@ -96,28 +95,28 @@ func (st State) CheckAlignment(tenant string, mail DMARCIdentifiers) AlignmentRe
 // tenantsOfClosestDomains returns the tenants of the verified domains that are closest to n. Those
 // are the domains named n, or else those below n that sign for it, or else the nearest ones above
 // it.
-func (t *tables) tenantsOfClosestDomains(n zone.Name) []string {
-	owners := t.tenantsOf(t.indexes[indexByName].lookup(n))
+func (st State) tenantsOfClosestDomains(n zone.Name) []string {
+	owners := st.tenantsOf(st.indexes[indexByName].lookup(n))
 	if len(owners) == 0 {
-		owners = t.tenantsOf(t.indexes[indexBySigningScope].lookupN(n, maxSubdomainsScannedPerMessage))
+		owners = st.tenantsOf(st.indexes[indexBySigningScope].lookupN(n, maxSubdomainsScannedPerMessage))
 	}
 	for ancestor := range n.Parent().Suffixes() {
 		if len(owners) > 0 {
 			break
 		}
-		owners = t.tenantsOf(t.indexes[indexByName].lookup(ancestor))
+		owners = st.tenantsOf(st.indexes[indexByName].lookup(ancestor))
 	}
 	return owners
 }
 
 // tenantsOf returns the tenants of the verified domains among ids. A domain that has its records
 // displaces one that does not, whose customer may have changed tenants.
-func (t *tables) tenantsOf(ids []ID) []string {
+func (st State) tenantsOf(ids []ID) []string {
 	var proven, others []string
 	for _, id := range ids {
-		switch d, _ := t.domains.basicFields(id); {
+		switch d, _ := st.domains.basicFields(id); {
 		case d.State != DomainVerified:
-		case len(ids) == 1 || t.hasProof(id):
+		case len(ids) == 1 || st.hasProof(id):
 			proven = append(proven, d.Tenant)
 		default:
 			others = append(others, d.Tenant)
@@ -131,10 +130,10 @@ func (t *tables) tenantsOf(ids []ID) []string {
 
 // hasProof reports whether the customer's DNS still leads to the domain id. It decodes only domains
 // that are not ready.
-func (t *tables) hasProof(id ID) bool {
+func (st State) hasProof(id ID) bool {
 	for s := health.Waiting; s < health.NumStatuses; s++ {
-		if _, ok := t.indexes[indexByStatus].Get(string(s) + id.tableKey()); ok {
-			d, _ := t.findDomain(id)
+		if _, ok := st.indexes[indexByStatus].Get(string(s) + id.tableKey()); ok {
+			d, _ := st.Domain(id)
 			return d.health.HasProof()
 		}
 	}
@@ -143,13 +142,13 @@ func (t *tables) hasProof(id ID) bool {
 
 // tenantsOfBounceHost returns the tenants of the active CNAME domains whose bounce record was found
 // at n. Other tenants with a domain of the same name must not use its SPF record.
-func (t *tables) tenantsOfBounceHost(n zone.Name) []string {
+func (st State) tenantsOfBounceHost(n zone.Name) []string {
 	var owners []string
-	for _, id := range t.indexes[indexByName].lookup(n.Parent()) {
-		if head, _ := t.domains.basicFields(id); head.Mode != zone.ModeCNAME || head.State != DomainVerified {
+	for _, id := range st.indexes[indexByName].lookup(n.Parent()) {
+		if head, _ := st.domains.basicFields(id); head.Mode != zone.ModeCNAME || head.State != DomainVerified {
 			continue
 		}
-		d, _ := t.findDomain(id)
+		d, _ := st.Domain(id)
 		if host, isFound := d.WorkingHostFor(PurposeBounce); isFound && host == n.Host() {
 			owners = append(owners, d.Tenant)
 		}
@@ -188,8 +187,8 @@ func (d *Domain) orgDomainVerificationRank() string {
 // orgDomainHasOtherTenant reports whether n is in an organizational domain in which a tenant other
 // than the one with the index key ownKey has a domain. Claims count only if no domain there is
 // active.
-func (t *tables) orgDomainHasOtherTenant(n zone.Name, ownKey string) bool {
-	index := &t.indexes[indexByOrgDomain]
+func (st State) orgDomainHasOtherTenant(n zone.Name, ownKey string) bool {
+	index := &st.indexes[indexByOrgDomain]
 	for n := range n.Suffixes() {
 		for _, rank := range [...]string{orgClassFormerlyVerified, orgClassVerified, orgClassBounceOnly} {
 			prefix := n.SortKey() + exactNameSep + rank
@@ -215,8 +214,8 @@ const keySuffixAfterAllIDs = "\xff\xff\xff\xff\xff\xff\xff\xff\xff\xff\xff\xff\x
 
 // hasPlatformZoneIn reports whether a platform zone is at or below org. The bounce targets in such
 // a zone have SPF records, and would let any tenant pass DMARC as the platform.
-func (t *tables) hasPlatformZoneIn(org zone.Name) bool {
-	for p := range t.platformConfig.AllZones() {
+func (st State) hasPlatformZoneIn(org zone.Name) bool {
+	for p := range st.platformConfig.AllZones() {
 		if p.Apex.In(org) {
 			return true
 		}
@@ -226,13 +225,13 @@ func (t *tables) hasPlatformZoneIn(org zone.Name) bool {
 
 // domainOfBounceTarget returns the domain whose bounce record points to n, or nil. Mail servers use
 // n as MAIL FROM until the customer has added that record (see [Domain.WorkingHostFor]).
-func (t *tables) domainOfBounceTarget(n zone.Name) *Domain {
-	ids := t.indexes[indexByBoundTarget].lookup(n)
+func (st State) domainOfBounceTarget(n zone.Name) *Domain {
+	ids := st.indexes[indexByBoundTarget].lookup(n)
 	if id, err := ParseID(n.FirstLabel()); err == nil {
 		ids = append(ids, id)
 	}
 	for _, id := range ids {
-		if d, ok := t.findDomain(id); ok && d.Targets.Bounce.Name == n {
+		if d, ok := st.Domain(id); ok && d.Targets.Bounce.Name == n {
 			return d
 		}
 	}

@@ -35,7 +35,7 @@ type Applier struct {
 
 // NewApplier returns an Applier that starts from st. It does not modify st.
 func (st State) NewApplier() *Applier {
-	saved := &writer{tables: st.tables().fork()}
+	saved := st.fork()
 	return &Applier{w: saved.fork(), saved: saved}
 }
 
@@ -97,7 +97,7 @@ func (a *Applier) Finish() (State, AnswersDelta) {
 	w, delta := a.w, a.delta
 	*a = Applier{}
 	delta.Merge(w.delta)
-	return w.state(), delta
+	return w.State, delta
 }
 
 // Index returns the Raft index of the last entry applied.
@@ -111,7 +111,7 @@ func (a *Applier) ConsistencyCheckRequested() bool {
 // A writer is a mutable fork of a state's tables to which commands are applied. A rule may write
 // before it validates, because [Applier.transact] discards what a rejected command wrote.
 type writer struct {
-	*tables
+	State
 	delta       AnswersDelta // the changes since the fork
 	beforeEntry versionsBeforeEntry
 
@@ -128,7 +128,9 @@ type writer struct {
 
 // fork returns a writer that continues after the last command of w, and leaves w unchanged.
 func (w *writer) fork() *writer {
-	return &writer{tables: w.tables.fork(), beforeEntry: w.beforeEntry.clone()}
+	next := w.State.fork()
+	next.beforeEntry = w.beforeEntry.clone()
+	return next
 }
 
 func (w *writer) beginEntry(index uint64) {
@@ -172,7 +174,7 @@ func (w *writer) apply(e Entry) Result {
 	w.finishHealth()
 	w.beforeEntry.lastCommandAt = w.time
 	if w.target.etag != nil {
-		result.ETag = w.target.etag(w.state())
+		result.ETag = w.target.etag(w.State)
 	}
 	w.idempotentResults.store(e.Idempotency, result, w.raftIndex, w.time)
 	return result

@@ -39,7 +39,7 @@ func withoutTTL(s zone.RRset) zone.RRset {
 func (f *fixture) checkRecords(site recordLocation, want ...zone.RRset) {
 	f.t.Helper()
 	var got []zone.RRset
-	for _, s := range f.st.tables().extraRecords(site.platformApex, site.domainID) {
+	for _, s := range f.st.extraRecords(site.platformApex, site.domainID) {
 		if s.Owner == mustName(site.owner) {
 			got = append(got, s)
 		}

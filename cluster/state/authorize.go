@@ -41,8 +41,8 @@ func (w *writer) authorize() *apply.Rejection {
 
 // isPlatformTenant reports whether a tenant owns a fallback or cosigning domain, on which the mail
 // of a whole pool depends.
-func (t *tables) isPlatformTenant(id string) bool {
-	for p := range t.platformConfig.Pools() {
+func (st State) isPlatformTenant(id string) bool {
+	for p := range st.platformConfig.Pools() {
 		if p.Fallback.Owner == id || p.CosigningTenant == id {
 			return true
 		}

@@ -24,15 +24,14 @@ func (r cachedResult) checksum(key string) apply.Checksum {
 // Checksum returns the checksum of st, which nodes compare to detect divergence. It is maintained
 // incrementally, so its cost does not depend on the number of domains.
 func (st State) Checksum() apply.Checksum {
-	t := st.tables()
-	entries := t.domains.checksum + t.tombstones.checksum + t.accounts.Checksum() + t.idempotentResults.checksum
-	return entries + t.headerChecksum()
+	entries := st.domains.checksum + st.tombstones.checksum + st.accounts.Checksum() + st.idempotentResults.checksum
+	return entries + st.headerChecksum()
 }
 
 // headerChecksum hashes the parts of the state that are small: the snapshotCore, platform zones,
 // name servers and pools.
-func (t *tables) headerChecksum() apply.Checksum {
-	return apply.HashObject(apply.SeedHeader, t.coreSnapshot()) + t.platformConfig.Checksum()
+func (st State) headerChecksum() apply.Checksum {
+	return apply.HashObject(apply.SeedHeader, st.coreSnapshot()) + st.platformConfig.Checksum()
 }
 
 // A domainTable holds the domains by [ID.tableKey]. It must be modified only through set, load and

@@ -61,30 +61,29 @@ func TestChecksumDistinguishesStates(t *testing.T) {
 // withAuditLogOf returns st with the audit log of other. Every change emits an event, which alone
 // would make all checksums differ.
 func withAuditLogOf(st, other State) State {
-	t := st.tables().fork()
-	t.audit = other.tables().audit
-	return State{t: t}
+	w := st.fork()
+	w.audit = other.audit
+	return w.State
 }
 
 // recomputeChecksum computes [State.Checksum] from all data, ignoring the sums that st maintains.
 func recomputeChecksum(st State) apply.Checksum {
-	t := st.tables()
-	total := t.headerChecksum()
+	total := st.headerChecksum()
 	add := func(v apply.Checksum) bool {
 		total += v
 		return true
 	}
-	t.domains.Scan(func(_ string, r storedDomain) bool { return add(r.checksum()) })
-	t.tombstones.ids.Scan(func(v [16]byte) bool { return add(apply.HashStrings(apply.SeedIDTombstone, string(v[:]))) })
-	t.tombstones.names.Scan(func(v [16]byte) bool {
+	st.domains.Scan(func(_ string, r storedDomain) bool { return add(r.checksum()) })
+	st.tombstones.ids.Scan(func(v [16]byte) bool { return add(apply.HashStrings(apply.SeedIDTombstone, string(v[:]))) })
+	st.tombstones.names.Scan(func(v [16]byte) bool {
 		return add(apply.HashStrings(apply.SeedNameTombstone, string(v[:])))
 	})
-	t.idempotentResults.byKey.Scan(func(key string, v cachedResult) bool { return add(v.checksum(key)) })
-	reloaded := Empty().tables().fork().accounts
-	for tenant := range t.accounts.StoredTenants() {
+	st.idempotentResults.byKey.Scan(func(key string, v cachedResult) bool { return add(v.checksum(key)) })
+	reloaded := Empty().fork().accounts
+	for tenant := range st.accounts.StoredTenants() {
 		reloaded.LoadTenant(tenant)
 	}
-	for token := range t.accounts.Tokens() {
+	for token := range st.accounts.Tokens() {
 		reloaded.LoadToken(token)
 	}
 	return total + reloaded.Checksum()

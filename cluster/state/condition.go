@@ -45,7 +45,7 @@ func (w *writer) checkPrecondition() *apply.Rejection {
 	if w.target.etag == nil {
 		return apply.Invalid(IfMatchField, "this operation does not support conditional requests: omit the header")
 	}
-	current := w.target.etag(w.state())
+	current := w.target.etag(w.State)
 	switch {
 	case current != 0 && c.Absent:
 		return apply.Stale(IfNoneMatchField, "the resource already exists: get it, then update it")
@@ -104,14 +104,14 @@ func etagOf(object interface{ ETag() apply.ETag }, exists bool) apply.ETag {
 
 // extraRecords returns the operator's records in the platform zone apex or, if apex is empty, the
 // extra records of the domain id.
-func (t *tables) extraRecords(apex zone.Name, id ID) []zone.RRset {
+func (st State) extraRecords(apex zone.Name, id ID) []zone.RRset {
 	if apex == "" {
-		if d, ok := t.findDomain(id); ok {
+		if d, ok := st.Domain(id); ok {
 			return d.Records
 		}
 		return nil
 	}
-	if p, ok := t.platformConfig.ZoneByApex(apex); ok {
+	if p, ok := st.platformConfig.ZoneByApex(apex); ok {
 		return p.Records
 	}
 	return nil

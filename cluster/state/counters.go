@@ -57,30 +57,30 @@ func (c tally) add(d *Domain, n int) {
 }
 
 // storeTally adds changes to the stored counters. The order does not affect the result.
-func (t *tables) storeTally(changes tally) {
+func (w *writer) storeTally(changes tally) {
 	for c, n := range changes {
 		if n == 0 {
 			continue
 		}
 		switch c.kind {
 		case countByState:
-			t.domainCounts.byState[c.number] += n
+			w.domainCounts.byState[c.number] += n
 		case countByStatus:
-			t.domainCounts.byStatus[c.number] += n
+			w.domainCounts.byStatus[c.number] += n
 		case countByTenant:
-			t.accounts.AdjustDomainCount(c.name, n)
+			w.accounts.AdjustDomainCount(c.name, n)
 		case countUnprovenByTenant:
-			t.accounts.AdjustUnprovenDomainCount(c.name, n)
+			w.accounts.AdjustUnprovenDomainCount(c.name, n)
 		case countByPool:
-			t.platformConfig.AdjustPoolDomainCounts(c.name, n, 0)
+			w.platformConfig.AdjustPoolDomainCounts(c.name, n, 0)
 		case countCNAMEByPool:
-			t.platformConfig.AdjustPoolDomainCounts(c.name, 0, n)
+			w.platformConfig.AdjustPoolDomainCounts(c.name, 0, n)
 		case countByNameServer:
-			t.platformConfig.AdjustNameServerDomainCount(c.name, n)
+			w.platformConfig.AdjustNameServerDomainCount(c.name, n)
 		case countByPlatformZone:
-			t.platformConfig.AdjustZoneDomainCount(c.number, n)
+			w.platformConfig.AdjustZoneDomainCount(c.number, n)
 		case countKeysByKEK:
-			t.keyCountsByKEK.add(uint16(c.number), n)
+			w.keyCountsByKEK.add(uint16(c.number), n)
 		}
 	}
 }

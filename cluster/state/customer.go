@@ -55,7 +55,7 @@ func (st State) Brand() string {
 // request come from the brand, with a suffix that makes them unique, so that they never
 // have to change because of other records in the customer's DNS.
 func (w *writer) chooseCustomerNames(d *Domain, c AddDomain, slots int) (CustomerNames, *apply.Rejection) {
-	brand, suffix := w.state().Brand(), defaultRecordNameSuffix(d.Name, d.Tenant)
+	brand, suffix := w.Brand(), defaultRecordNameSuffix(d.Name, d.Tenant)
 	names := CustomerNames{Bounce: brand + "-bounce" + suffix, Tracking: "links" + suffix}
 	for _, r := range d.Rings {
 		prefix := brand
@@ -114,9 +114,9 @@ func defaultRecordNameSuffix(domain zone.Name, tenant string) string {
 
 // recordNamesInUse maps the record names that are verified for other domains with the same name as
 // d to those domains.
-func (t *tables) recordNamesInUse(d *Domain) map[string]*Domain {
+func (st State) recordNamesInUse(d *Domain) map[string]*Domain {
 	taken := make(map[string]*Domain)
-	for _, other := range t.domainsNamed(d.Name) {
+	for _, other := range st.DomainsNamed(d.Name) {
 		if other.Mode == zone.ModeCNAME && other.ID != d.ID && other.health.HasProof() {
 			for _, n := range other.CustomerNames.relativeNames() {
 				taken[n] = other
@@ -190,12 +190,12 @@ func (d *Domain) childName(relative string) zone.Name {
 // RequiredRecords returns the records that the customer must add to set up d.
 func (st State) RequiredRecords(d *Domain) []CustomerRecord {
 	return slices.DeleteFunc(d.CustomerRecords(), func(r CustomerRecord) bool {
-		return !st.tables().requiresRecord(d, r.Subject)
+		return !st.requiresRecord(d, r.Subject)
 	})
 }
 
-func (t *tables) requiresRecord(d *Domain, s health.Subject) bool {
-	pool, ok := t.platformConfig.Pool(d.Pool)
+func (st State) requiresRecord(d *Domain, s health.Subject) bool {
+	pool, ok := st.platformConfig.Pool(d.Pool)
 	switch s {
 	case health.Bounce:
 		return ok && usesBounceHost(pool)
@@ -266,12 +266,11 @@ func (d *Domain) slotLabelAt(i int) string {
 
 // DomainOfTarget returns the domain that owns n, a bound or generated name in a platform zone.
 func (st State) DomainOfTarget(n zone.Name) (*Domain, bool) {
-	t := st.tables()
-	if holders := t.indexes[indexByBoundTarget].lookup(n); len(holders) > 0 {
-		return t.findDomain(holders[0])
+	if holders := st.indexes[indexByBoundTarget].lookup(n); len(holders) > 0 {
+		return st.Domain(holders[0])
 	}
 	if id, ok := FindIDInName(n); ok {
-		return t.findDomain(id)
+		return st.Domain(id)
 	}
 	return nil, false
 }
@@ -490,7 +489,7 @@ func (w *writer) checkBindable(field string, n zone.Name) (*platform.Zone, *appl
 				"spf and the names below spf", apply.QuoteName(n))
 	}
 	serial, _ := zone.SerialName(p.Apex)
-	reports := w.settings().DMARCReportHost
+	reports := w.Settings().DMARCReportHost
 	isForReports := reports != "" && n.In(reports)
 	if n == serial || isForReports || slices.ContainsFunc(platform.SetupAndAPIHosts(p.Apex), n.In) {
 		return nil, apply.Conflict(field,

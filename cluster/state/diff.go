@@ -26,15 +26,14 @@ func (st State) MaxDomainsAffectedBy(next State) int {
 	c := stateDiff{prev: st, next: next, affected: map[ID]bool{}, scannedScopes: map[zone.Name]bool{}}
 	c.addDomainsOfRotations()
 	c.addDomainsOfSuspensionChanges()
-	old, cur := st.tables(), next.tables()
-	cur.domains.scanChanged(&old.domains, func(id string, r storedDomain) {
-		if before, ok := old.domains.Get(id); !ok || before != r {
-			c.addDomainsInSigningScope(cur.decodeDomain(r))
+	next.domains.scanChanged(&st.domains, func(id string, r storedDomain) {
+		if before, ok := st.domains.Get(id); !ok || before != r {
+			c.addDomainsInSigningScope(next.decodeDomain(r))
 		}
 	})
-	old.domains.scanChanged(&cur.domains, func(id string, r storedDomain) {
-		if after, ok := cur.domains.Get(id); !ok || after != r {
-			c.addDomainsInSigningScope(old.decodeDomain(r))
+	st.domains.scanChanged(&next.domains, func(id string, r storedDomain) {
+		if after, ok := next.domains.Get(id); !ok || after != r {
+			c.addDomainsInSigningScope(st.decodeDomain(r))
 		}
 	})
 	return min(inPools+len(c.affected), st.DomainCount())
@@ -122,7 +121,7 @@ func (diff *stateDiff) addDomainsInSigningScope(d *Domain) {
 		return
 	}
 	diff.scannedScopes[top] = true
-	for _, id := range diff.prev.tables().indexes[indexByName].inSubtree(top, maxSubdomainsScannedPerMessage) {
+	for _, id := range diff.prev.indexes[indexByName].inSubtree(top, maxSubdomainsScannedPerMessage) {
 		if diff.affected[id] {
 			continue
 		}

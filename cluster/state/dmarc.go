@@ -160,10 +160,10 @@ func (w *writer) recordDMARCReport(c RecordDMARCReport) Result {
 		reported.domain = &c.Domains[i]
 		var failingKey keys.Slot
 		e := w.editDomain(reported.domain.Domain, func(_, d *Domain) Result {
-			if !d.DMARCTotals.addCounts(&c, reported.domain, d, w.tables) {
+			if !d.DMARCTotals.addCounts(&c, reported.domain, d, w.State) {
 				return resultUnchanged
 			}
-			failingKey = d.DMARCTotals.applyVerdicts(&reported, d, w.tables)
+			failingKey = d.DMARCTotals.applyVerdicts(&reported, d, w.State)
 			return resultChanged
 		})
 		if e.Changed {
@@ -183,8 +183,8 @@ func validFailureSources(list []DMARCFailureSource) bool {
 
 // addCounts adds the message counts in reported to m. It reports false if the report was already
 // counted.
-func (m *DMARCTotals) addCounts(c *RecordDMARCReport, reported *DMARCReportDomain, d *Domain, t *tables) bool {
-	now := t.time
+func (m *DMARCTotals) addCounts(c *RecordDMARCReport, reported *DMARCReportDomain, d *Domain, st State) bool {
+	now := st.time
 	if !m.markReportSeen(c, now) {
 		return false
 	}
@@ -199,7 +199,7 @@ func (m *DMARCTotals) addCounts(c *RecordDMARCReport, reported *DMARCReportDomai
 		}
 		for _, reportedItem := range reported.Keys {
 			if reportedItem.KeyID == id {
-				total.add(reportedItem, startOfDay(min(max(c.Begin, t.unixTime(k.FirstSigned)), c.End)))
+				total.add(reportedItem, startOfDay(min(max(c.Begin, st.unixTime(k.FirstSigned)), c.End)))
 			}
 		}
 		if total.Since != 0 {
@@ -405,7 +405,7 @@ func (r *receiverReport) forKey(key uint32) DMARCReportKey {
 // applyVerdicts updates the failure status from one receiver's verdicts. It returns the key for
 // which to emit an event, or the zero Slot. If messages are signed with two keys, it is enough that
 // one passes, because some receivers cannot verify Ed25519.
-func (m *DMARCTotals) applyVerdicts(reported *receiverReport, d *Domain, t *tables) (failing keys.Slot) {
+func (m *DMARCTotals) applyVerdicts(reported *receiverReport, d *Domain, st State) (failing keys.Slot) {
 	day := startOfDay(reported.report.End)
 	passes := false
 	if m.LastFailingDay < day-mailFailureTTL {
@@ -438,7 +438,7 @@ func (m *DMARCTotals) applyVerdicts(reported *receiverReport, d *Domain, t *tabl
 		}
 		return keys.Slot{}
 	}
-	activatedAt := t.unixTime(failing.FirstSigned)
+	activatedAt := st.unixTime(failing.FirstSigned)
 	isOtherReceiver := m.FailingReceiverBits&reported.receiverBit == 0
 	if m.FailingReceiverBits == 0 || isOtherReceiver && m.KeyFailingSince < startOfDay(activatedAt) {
 		// If the failure predates this key, it was another key's.
@@ -502,7 +502,7 @@ func (st State) CountDomainsWithFailingMail(isNew bool, limit int) (n int) {
 		kind = failingMailPrefixNewKey
 	}
 	from := failingIndexPrefix("", max(0, startOfDay(st.Time())-mailFailureTTL))
-	for range st.tables().indexes[indexByFailingMail].scan(kind, from) {
+	for range st.indexes[indexByFailingMail].scan(kind, from) {
 		if n == limit {
 			break
 		}

@@ -227,7 +227,7 @@ func TestRecordDMARCReportValidation(t *testing.T) {
 func TestDMARCTotalsSize(t *testing.T) {
 	f := newFixture(t)
 	f.mustApply(newAddDomain(testID(1), "send.customer.test", zone.ModeDelegated, "acme"))
-	before, _ := f.st.tables().domains.Get(testID(1).tableKey())
+	before, _ := f.st.domains.Get(testID(1).tableKey())
 	for n := range uint32(40) {
 		c := f.newDMARCReport(n*7919, testID(1), 5000, 20)
 		second := f.dmarcKeyID(testID(1), 2)
@@ -239,7 +239,7 @@ func TestDMARCTotalsSize(t *testing.T) {
 		f.mustApply(c)
 		f.advanceClock(day / 2)
 	}
-	after, _ := f.st.tables().domains.Get(testID(1).tableKey())
+	after, _ := f.st.domains.Get(testID(1).tableKey())
 	growth := len(after.encodedFields) - len(before.encodedFields)
 	t.Logf("%d bytes", growth)
 	if growth > 90 {
@@ -512,7 +512,7 @@ func TestKeyNotFlaggedWhileOtherSignaturePasses(t *testing.T) {
 				{KeyID: DMARCKeyID(slots[1]), Verdict: VerdictFailing},
 			},
 		}}
-		if got := totals.applyVerdicts(&report, d, new(tables)).FirstSigned; uint32(got) != c.wantKey {
+		if got := totals.applyVerdicts(&report, d, Empty()).FirstSigned; uint32(got) != c.wantKey {
 			t.Errorf("%d of 100 messages fail with the other key: applyVerdicts returned key %d, want %d",
 				c.failed, got, c.wantKey)
 		}

@@ -40,20 +40,19 @@ const minRequeueDelay = 60
 // Tasks iterates over the tasks in q that are due at the Unix time now, oldest first. It starts
 // behind after, which is the zero Task or one from the same queue.
 func (st State) Tasks(q Queue, after Task, now int64) iter.Seq[Task] {
-	t := st.tables()
-	at := t.keyTimeFor(now)
+	at := st.keyTimeFor(now)
 	from := timeIndexKey(q.position(0), ID{})
 	if d := after.Domain; d != nil {
 		from = timeIndexKey(q.position(d.due[q]), d.ID) + "\x00"
 	}
 	return func(yield func(Task) bool) {
-		t.indexes[indexByDueTime].Ascend(from, func(key string, _ struct{}) bool {
+		st.indexes[indexByDueTime].Ascend(from, func(key string, _ struct{}) bool {
 			if timeFromIndexKey(key) > q.position(at) {
 				return false
 			}
-			d, _ := t.findDomain(idAtEndOfKey(key))
+			d, _ := st.Domain(idAtEndOfKey(key))
 			task := Task{Domain: d}
-			due, fresh := t.dueTimes(d, at)
+			due, fresh := st.dueTimes(d, at)
 			switch {
 			case due[q] == 0 || due[q] > at+minRequeueDelay:
 				// The command will only queue the domain again.
@@ -72,15 +71,14 @@ func (st State) Tasks(q Queue, after Task, now int64) iter.Seq[Task] {
 // NextTaskAt returns a Unix time before which [State.Tasks] yields nothing, or 0 if all queues are
 // empty. It stays in the past while a domain expects a watermark.
 func (st State) NextTaskAt() int64 {
-	t := st.tables()
 	first := keys.Never
 	for q := range NumQueues {
-		t.indexes[indexByDueTime].Ascend(timeIndexKey(q.position(0), ID{}), func(key string, _ struct{}) bool {
+		st.indexes[indexByDueTime].Ascend(timeIndexKey(q.position(0), ID{}), func(key string, _ struct{}) bool {
 			first = min(first, keys.Time(timeFromIndexKey(key)%queueSpan))
 			return false
 		})
 	}
-	return t.unixTime(first)
+	return st.unixTime(first)
 }
 
 // queueSpan is the distance between two queues in indexByDueTime. It exceeds any real time.
@@ -93,7 +91,7 @@ func timeFromIndexKey(key string) int64 { return int64(binary.BigEndian.Uint64([
 
 // dueTimes returns when d is due in each queue, as seen at now, or 0 if it is not. It also returns
 // the algorithms that need a fresh key.
-func (t *tables) dueTimes(d *Domain, now keys.Time) (due [NumQueues]keys.Time, fresh []keys.Algorithm) {
+func (st State) dueTimes(d *Domain, now keys.Time) (due [NumQueues]keys.Time, fresh []keys.Algorithm) {
 	enqueue := func(q Queue, at keys.Time) {
 		at = max(at, now)
 		if at == now && d.due[q] != 0 {
@@ -103,12 +101,12 @@ func (t *tables) dueTimes(d *Domain, now keys.Time) (due [NumQueues]keys.Time, f
 			due[q] = at
 		}
 	}
-	enqueue(QueueRoutine, t.keyDeadline(d.DeleteAt))
-	enqueue(QueueRoutine, t.keyDeadline(d.Problems().Deadline()))
-	marks, timing := t.watermarks.caughtUp(now), t.keyTiming()
+	enqueue(QueueRoutine, st.keyDeadline(d.DeleteAt))
+	enqueue(QueueRoutine, st.keyDeadline(d.Problems().Deadline()))
+	marks, timing := st.watermarks.caughtUp(now), st.KeyTiming()
 	for i := range d.Rings {
 		r := &d.Rings[i]
-		f, linksChangeAt := t.keyFacts(d, r, &marks, now)
+		f, linksChangeAt := st.keyFacts(d, r, &marks, now)
 		// Mail does not wait for an algorithm that is being added.
 		isAdded := r.Active() < 0 && d.exposedSince == 0 && len(d.SigningKeys()) > 0
 		stepQueue, keyQueue := QueueRoutine, QueueKey
@@ -124,7 +122,7 @@ func (t *tables) dueTimes(d *Domain, now keys.Time) (due [NumQueues]keys.Time, f
 		stepAt := min(r.Due(f, timing), linksChangeAt)
 		enqueue(stepQueue, stepAt)
 		// A later switch is queued when that step is taken.
-		if f.RotateBefore = t.rotationDueAt(d, r); f.RotateBefore < stepAt {
+		if f.RotateBefore = st.rotationDueAt(d, r); f.RotateBefore < stepAt {
 			f.Now = max(now, f.RotateBefore)
 			if switchAt := r.Due(f, timing); switchAt < stepAt {
 				enqueue(QueueRotation, switchAt)

@@ -182,7 +182,7 @@ func (w *writer) emitKey(webhookType string, d *Domain, s keys.Slot, before, aft
 func (w *writer) emitRotation(webhookType string, r *Rotation) {
 	about := api.DomainEvent{TenantEvent: api.TenantEvent{Tenant: r.Scope.Tenant}}
 	if len(r.Scope.Domains) == 1 {
-		if d, ok := w.findDomain(r.Scope.Domains[0]); ok {
+		if d, ok := w.Domain(r.Scope.Domains[0]); ok {
 			about = d.event()
 		}
 	}

@@ -14,16 +14,16 @@ type leakedImport struct {
 
 // markLeaked marks the keys of d that the emergency r covers, and reports whether there are any.
 // It returns the imported ones.
-func (t *tables) markLeaked(r *Rotation, d *Domain) (imports []leakedImport, found bool) {
+func (st State) markLeaked(r *Rotation, d *Domain) (imports []leakedImport, found bool) {
 	for i := range d.Rings {
 		ring := &d.Rings[i]
 		for j := range ring.Slots {
 			s := &ring.Slots[j]
 			isGone := s.Stage == keys.Empty && s.FirstSigned == 0
-			if isGone || !t.hasLeaked(r, d, s) {
+			if isGone || !st.hasLeaked(r, d, s) {
 				continue
 			}
-			r.markSlot(d, s, t.keyTime())
+			r.markSlot(d, s, st.keyTime())
 			found = true
 			if s.Key.Imported {
 				imports = append(imports, leakedImport{r.ID, s.Key.Payload})
@@ -49,7 +49,7 @@ func (r *Rotation) markSlot(d *Domain, s *keys.Slot, now keys.Time) {
 
 // hasLeaked reports whether the emergency r covers s, a slot of d. The keys may have moved between
 // the start of r and its visit.
-func (t *tables) hasLeaked(r *Rotation, d *Domain, s *keys.Slot) bool {
+func (st State) hasLeaked(r *Rotation, d *Domain, s *keys.Slot) bool {
 	if former := d.formerPool(r.Scope.Pool); former.ID != "" && former.ID != d.Pool && former.Until < r.StartedAt {
 		return s.FirstSigned != 0 && s.FirstSigned <= former.KeyTime
 	}
@@ -60,7 +60,7 @@ func (t *tables) hasLeaked(r *Rotation, d *Domain, s *keys.Slot) bool {
 		return true // A standby may be older than it looks, because its wait can restart.
 	}
 	hadSigned := s.FirstSigned != 0 && s.FirstSigned < r.Before
-	return hadSigned && (r.Token == nil || t.state().CouldEverUseKey(&r.Token.Token, d, *s))
+	return hadSigned && (r.Token == nil || st.CouldEverUseKey(&r.Token.Token, d, *s))
 }
 
 // markOtherHolders extends emergencies to the domains that share a key in w.leakedImports. A key
@@ -95,20 +95,20 @@ func (w *writer) markOtherHolders() {
 }
 
 // leak calls [keys.Ring.Leak] for each ring of d.
-func (t *tables) leak(d *Domain, all bool) {
+func (st State) leak(d *Domain, all bool) {
 	for i := range d.Rings {
 		d.Rings[i].Leak(all)
 	}
-	d.exposedSince = t.keyTime()
+	d.exposedSince = st.keyTime()
 }
 
 // isInEmergency reports whether d signs with a leaked key, is waiting for the successor of one, or
 // has a pasted copy of one.
-func (t *tables) isInEmergency(d *Domain) bool {
+func (st State) isInEmergency(d *Domain) bool {
 	for i := range d.Rings {
 		r := &d.Rings[i]
 		active := r.Active()
-		awaitsKey := active < 0 && !d.isStopped(r) && !t.needsCustomer(d, r)
+		awaitsKey := active < 0 && !d.isStopped(r) && !st.needsCustomer(d, r)
 		if awaitsKey || active >= 0 && r.Slots[active].Leaked {
 			return true
 		}
@@ -118,8 +118,8 @@ func (t *tables) isInEmergency(d *Domain) bool {
 
 // goneFromCaches returns the Unix time at which a key that is revoked at the given one stops
 // verifying.
-func (t *tables) goneFromCaches(revokedAt int64) int64 {
-	timing := t.keyTiming()
+func (st State) goneFromCaches(revokedAt int64) int64 {
+	timing := st.KeyTiming()
 	return revokedAt + int64(timing.PropagationTimeout+timing.Cache)
 }
 
@@ -176,11 +176,10 @@ func (w *writer) updateExposure(old, d *Domain) {
 // It does not matter whether d is scheduled for deletion or its tenant is suspended: an attacker
 // needs only the public key in DNS.
 func (st State) Exposure(d *Domain, now int64) Exposure {
-	t := st.tables()
-	for _, r := range t.rotations {
+	for _, r := range st.rotations {
 		if r.IsEmergency() && r.mustVisit(d) {
 			d = d.clone()
-			t.markLeaked(r, d)
+			st.markLeaked(r, d)
 		}
 	}
 	e := d.leakedKeys()
@@ -188,10 +187,10 @@ func (st State) Exposure(d *Domain, now int64) Exposure {
 	left := slices.Clone(e.Selectors)
 	for i := 0; i < len(d.Rings) && len(left) > 0; i++ {
 		r := &d.Rings[i]
-		for step := range t.forecast(d, r, t.keyTimeFor(now), t.keyTiming().PropagationTimeout) {
+		for step := range st.forecast(d, r, st.keyTimeFor(now), st.KeyTiming().PropagationTimeout) {
 			if j := slices.Index(left, r.Slots[step.Slot].Selector); j >= 0 && step.To == keys.Empty {
 				left = slices.Delete(left, j, j+1)
-				until = max(until, t.goneFromCaches(step.At))
+				until = max(until, st.goneFromCaches(step.At))
 			}
 		}
 	}
@@ -206,8 +205,7 @@ func (st State) Exposure(d *Domain, now int64) Exposure {
 // domains, and moves while they are queued.
 func (st State) RotationExposedUntil(r *Rotation, now int64) int64 {
 	const sampleSize = 200
-	t := st.tables()
-	afterSwitch := t.goneFromCaches(int64(t.keyTiming().Grace) + 1)
+	afterSwitch := st.goneFromCaches(int64(st.KeyTiming().Grace) + 1)
 	if r.FinishedAt != 0 {
 		return r.FinishedAt + afterSwitch
 	}
@@ -241,23 +239,22 @@ func (s ExposureSummary) Exposed() bool { return len(s.Domains) > 0 || s.Marking
 // SummarizeExposures summarizes [State.Exposure] over all domains, including purged ones. It
 // examines at most limit of them.
 func (st State) SummarizeExposures(now int64, limit int) (s ExposureSummary) {
-	t := st.tables()
-	s.Marking = slices.ContainsFunc(t.rotations, func(r *Rotation) bool { return r.Marking && r.IsEmergency() })
-	until, isOpenEnded := t.leaksCachedUntil, s.Marking
+	s.Marking = slices.ContainsFunc(st.rotations, func(r *Rotation) bool { return r.Marking && r.IsEmergency() })
+	until, isOpenEnded := st.leaksCachedUntil, s.Marking
 	// With hidden nodes, the wait for the first secondary has no timeout.
-	marks := t.watermarks
+	marks := st.watermarks
 	allBehind := marks.ServersBehind() && marks.FastestServer.UpTo() <= marks.LastPublished
-	newKeysWait := allBehind && t.platformConfig.NodesHidden()
-	t.indexes[indexByKeyExposure].Scan(func(key string, _ struct{}) bool {
+	newKeysWait := allBehind && st.platformConfig.NodesHidden()
+	st.indexes[indexByKeyExposure].Scan(func(key string, _ struct{}) bool {
 		if s.HasMore = len(s.Domains) == limit; s.HasMore {
 			return false
 		}
-		d, _ := t.findDomain(idAtEndOfKey(key))
+		d, _ := st.Domain(idAtEndOfKey(key))
 		e := st.Exposure(d, now)
 		s.Domains = append(s.Domains, d)
 		s.HasPasted = s.HasPasted || len(e.Pasted) > 0
-		s.Overdue = s.Overdue || t.keyTimeFor(now) > d.exposedSince+t.keyTiming().MaxExposure()
-		isStalled := newKeysWait && t.isInEmergency(d)
+		s.Overdue = s.Overdue || st.keyTimeFor(now) > d.exposedSince+st.KeyTiming().MaxExposure()
+		isStalled := newKeysWait && st.isInEmergency(d)
 		isOpenEnded = isOpenEnded || e.Until == 0 || isStalled
 		until = max(until, e.Until)
 		return true

@@ -263,9 +263,9 @@ func (f *fixture) checkEventsMatchChange(c Command, r Result, next State) {
 
 // withIndexAndTimeOf returns st with the applied index and time of other.
 func withIndexAndTimeOf(st, other State) State {
-	t := *st.tables()
-	t.raftIndex, t.time = other.Index(), other.Time()
-	return State{t: &t}
+	w := st.fork()
+	w.raftIndex, w.time = other.Index(), other.Time()
+	return w.State
 }
 
 // mustApply applies c and fails the test if it is rejected.

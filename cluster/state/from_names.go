@@ -75,7 +75,7 @@ func mayListFromName(domain, registered, from zone.Name) bool {
 
 // fromNameRefusal returns the code of the reason why mail servers do not let d sign for a From name
 // other than its own, or "". It agrees with [State.CheckAlignment] while d has its records.
-func (t *tables) fromNameRefusal(d *Domain, from zone.Name) string {
+func (st State) fromNameRefusal(d *Domain, from zone.Name) string {
 	var owners []string
 	switch {
 	case d.State != DomainVerified:
@@ -84,9 +84,9 @@ func (t *tables) fromNameRefusal(d *Domain, from zone.Name) string {
 	case !from.In(d.SigningScope()):
 		return health.CodeFromOutsideScope
 	case d.Name.In(from): // only a domain of that very name is closer than d
-		owners = t.tenantsOf(t.indexes[indexByName].lookup(from))
+		owners = st.tenantsOf(st.indexes[indexByName].lookup(from))
 	default:
-		owners = t.tenantsOfClosestDomains(from)
+		owners = st.tenantsOfClosestDomains(from)
 	}
 	if len(owners) > 0 && !slices.Contains(owners, d.Tenant) {
 		return health.CodeFromOfAnotherTenant
@@ -96,7 +96,7 @@ func (t *tables) fromNameRefusal(d *Domain, from zone.Name) string {
 
 // hashStrictPolicies returns a hash of the alignment tags in the DMARC policies that authd serves
 // for d, or 0 if there are none. It also returns the From names that they concern.
-func (t *tables) hashStrictPolicies(d *Domain) (sum uint32, affected []zone.Name) {
+func (st State) hashStrictPolicies(d *Domain) (sum uint32, affected []zone.Name) {
 	add := func(at zone.Name, policy string) {
 		for _, tag := range alignmentTags(policy) {
 			sum += uint32(xxhash.Sum64String(string(at) + tag))
@@ -110,7 +110,7 @@ func (t *tables) hashStrictPolicies(d *Domain) (sum uint32, affected []zone.Name
 	policy := d.DMARC
 	isBelow := func(from zone.Name) bool { return !d.Name.In(from) }
 	if d.Mode == zone.ModeDelegated && slices.ContainsFunc(d.FromNames, isBelow) {
-		pool, _ := t.platformConfig.Pool(d.Pool)
+		pool, _ := st.platformConfig.Pool(d.Pool)
 		policy = cmp.Or(policy, pool.DMARC)
 	}
 	add(d.Name, policy)

@@ -79,7 +79,7 @@ func FuzzSnapshotSections(f *testing.F) {
 // usable state or an error with the zero State.
 func checkSnapshotReaders(t *testing.T, data []byte) {
 	st, err := ReadUntrustedSnapshot(bytes.NewReader(data))
-	loaded, loadErr := LoadTrustedSnapshot(bytes.NewReader(data), State{})
+	loaded, loadErr := LoadTrustedSnapshot(bytes.NewReader(data), Empty())
 	if err != nil && st != (State{}) || loadErr != nil && loaded != (State{}) {
 		t.Fatal("got a nonzero State together with an error")
 	}

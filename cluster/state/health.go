@@ -35,18 +35,18 @@ func (d *Domain) SignaturesVerifiable() bool {
 const maxResolverCacheTTL = 7 * 24 * 3600
 
 // healthEnv returns what package health must know about d at the Unix time now.
-func (t *tables) healthEnv(d *Domain, now int64) *health.Env {
-	timing := t.keyTiming()
+func (st State) healthEnv(d *Domain, now int64) *health.Env {
+	timing := st.KeyTiming()
 	env := &health.Env{
 		Now:             now,
-		Jumps:           t.timeJumps.Total,
+		Jumps:           st.timeJumps.Total,
 		MaxTTL:          maxResolverCacheTTL,
 		Verified:        d.State == DomainVerified,
 		Deleting:        d.State == DomainDeleting,
-		Suspended:       t.isDomainTenantSuspended(d),
-		NeverChecked:    !t.settings().RequiresVerification(d),
+		Suspended:       st.isDomainTenantSuspended(d),
+		NeverChecked:    !st.Settings().RequiresVerification(d),
 		Keyless:         !d.hasKeys(),
-		Items:           t.healthItems(d),
+		Items:           st.healthItems(d),
 		Scope:           d.SigningScopeLabelCount,
 		LeakCachedUntil: d.LeakCachedUntil,
 	}
@@ -66,7 +66,7 @@ func (t *tables) healthEnv(d *Domain, now int64) *health.Env {
 		env.KeyDueAt = max(env.KeyDueAt, int64(due)+env.Jumps)
 	}
 	if len(d.leakedKeys().Selectors) > 0 {
-		env.LeakDeadline = t.unixTime(d.exposedSince + timing.MaxExposure())
+		env.LeakDeadline = st.unixTime(d.exposedSince + timing.MaxExposure())
 	}
 	addTip := func(code string, until int64) {
 		tip := health.OperatorProblem(code, health.Tip)
@@ -84,7 +84,7 @@ func (t *tables) healthEnv(d *Domain, now int64) *health.Env {
 		addTip(health.CodeVerificationDisabled, 0)
 	}
 	if !env.Verified {
-		env.ProofCountsAt = t.proofCountsAt(d)
+		env.ProofCountsAt = st.proofCountsAt(d)
 	}
 	if d.State == DomainPending && d.Name != d.RegisteredDomain {
 		env.UncheckedTips = []string{health.CodeWildcardUnchecked}
@@ -96,7 +96,7 @@ func (t *tables) healthEnv(d *Domain, now int64) *health.Env {
 }
 
 // healthItems returns the subjects of d: its records, and then its From names.
-func (t *tables) healthItems(d *Domain) []health.Item {
+func (st State) healthItems(d *Domain) []health.Item {
 	const typicalCount = 6
 	items := make([]health.Item, 0, typicalCount)
 	needed := d.neededRing()
@@ -107,7 +107,7 @@ func (t *tables) healthItems(d *Domain) []health.Item {
 			Queried:  slices.ContainsFunc(d.Rings, func(r Ring) bool { return r.Used }),
 			Needed:   true,
 			Active:   slices.ContainsFunc(needed.Slots, signs),
-			ZoneDown: t.isZoneDown(server.Platform),
+			ZoneDown: st.isZoneDown(server.Platform),
 		})
 	}
 	if d.Mode == zone.ModeCNAME {
@@ -125,19 +125,19 @@ func (t *tables) healthItems(d *Domain) []health.Item {
 					Active:   signs(s) && !isWithdrawn,
 					Leaked:   s.Leaked,
 					Pasted:   target < 0,
-					ZoneDown: target >= 0 && t.isZoneDown(d.Targets.Keys[target].Platform),
+					ZoneDown: target >= 0 && st.isZoneDown(d.Targets.Keys[target].Platform),
 				})
 			}
 		}
 		for _, s := range [...]health.Subject{health.Bounce, health.Tracking, health.DMARC} {
-			if t.requiresRecord(d, s) {
+			if st.requiresRecord(d, s) {
 				items = append(items, health.Item{Subject: s, Queried: d.VerifiedAt != 0 && s != health.DMARC})
 			}
 		}
 	}
 	for i, from := range d.FromNames {
 		if from != d.Name {
-			items = append(items, health.Item{Subject: health.FromName(i), Refusal: t.fromNameRefusal(d, from)})
+			items = append(items, health.Item{Subject: health.FromName(i), Refusal: st.fromNameRefusal(d, from)})
 		}
 	}
 	return items
@@ -158,8 +158,8 @@ func (d *Domain) neededRing() *Ring {
 	return rsa
 }
 
-func (t *tables) isZoneDown(number uint32) bool {
-	p, ok := t.platformConfig.ZoneByNumber(number)
+func (st State) isZoneDown(number uint32) bool {
+	p, ok := st.platformConfig.ZoneByNumber(number)
 	return ok && p.UnresolvableSince != 0
 }
 
@@ -182,14 +182,14 @@ func (d *Domain) HasKeyCopy(r *Ring, slot int) bool {
 
 // links returns the link of each slot of r at the Unix time now, and the next time at which one
 // changes by itself, or 0.
-func (t *tables) links(d *Domain, r *Ring, now int64) (links []keys.Link, next int64) {
+func (st State) links(d *Domain, r *Ring, now int64) (links []keys.Link, next int64) {
 	links = make([]keys.Link, len(r.Slots))
 	if d.State != DomainVerified {
 		return links, 0
 	}
 	for i := range r.Slots {
-		link, from := t.link(d, r, i)
-		from += t.timeJumps.Total
+		link, from := st.link(d, r, i)
+		from += st.timeJumps.Total
 		if from <= now {
 			links[i] = link
 		} else if next == 0 || from < next {
@@ -200,12 +200,12 @@ func (t *tables) links(d *Domain, r *Ring, now int64) (links []keys.Link, next i
 }
 
 // link returns the link of a slot, as [health.Health.Link] does.
-func (t *tables) link(d *Domain, r *Ring, slot int) (link keys.Link, from int64) {
+func (st State) link(d *Domain, r *Ring, slot int) (link keys.Link, from int64) {
 	s := &r.Slots[slot]
 	if d.Mode == zone.ModeCNAME {
 		link, from = d.health.Link(d.keySubject(r, slot), s.Stage, s.Key.Payload)
 		target := d.TargetIndex(r, slot)
-		if link == keys.Linked && (target < 0 || t.isZoneDown(d.Targets.Keys[target].Platform)) {
+		if link == keys.Linked && (target < 0 || st.isZoneDown(d.Targets.Keys[target].Platform)) {
 			return keys.Missing, 0
 		}
 		return link, from
@@ -326,7 +326,7 @@ func (w *writer) initHealth(d *Domain, c AddDomain) *apply.Rejection {
 			return r
 		}
 	case isImport:
-	case !w.settings().RequiresVerification(d):
+	case !w.Settings().RequiresVerification(d):
 		scope = d.CustomerZoneApex()
 	case !w.tenantOwnsParentZone(d):
 		return nil
@@ -407,13 +407,13 @@ func (st State) PreviewDNSCheck(c RecordDNSCheck, now int64) (changes, confirmsF
 	if !ok || c.Basis != old.checkBasis() {
 		return false, false
 	}
-	return st.tables().applyDNSCheck(old, old.clone(), &c.Check, max(now, st.Time()))
+	return st.applyDNSCheck(old, old.clone(), &c.Check, max(now, st.Time()))
 }
 
 // applyDNSCheck applies check to d, a clone of old. Its results are those of
 // [State.PreviewDNSCheck].
-func (t *tables) applyDNSCheck(old, d *Domain, check *health.Check, now int64) (changes, confirmsFailure bool) {
-	env := t.healthEnv(d, now)
+func (st State) applyDNSCheck(old, d *Domain, check *health.Check, now int64) (changes, confirmsFailure bool) {
+	env := st.healthEnv(d, now)
 	outcome := d.health.Record(check, env)
 
 	labels := uint8(d.Name.NumLabels())
@@ -425,7 +425,7 @@ func (t *tables) applyDNSCheck(old, d *Domain, check *health.Check, now int64) (
 	switch {
 	case d.State == DomainVerified && outcome.Gone:
 		d.State = DomainLost
-	case awaitsProof && outcome.Proven && t.acceptsProof(d, now):
+	case awaitsProof && outcome.Proven && st.acceptsProof(d, now):
 		d.State = DomainVerified
 	}
 	if d.State == DomainPending || d.State == DomainLost {

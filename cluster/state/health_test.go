@@ -118,7 +118,7 @@ func TestHealthAfterRandomCommands(t *testing.T) {
 
 func checkDomainHealth(st State, d *Domain) error {
 	fresh := d.health
-	fresh.Assess(st.tables().healthEnv(d, st.Time()))
+	fresh.Assess(st.healthEnv(d, st.Time()))
 	isDue := d.Problems().Deadline() != 0 && d.Problems().Deadline() <= st.Time()
 	if !isDue && fresh.Problems().Differs(d.Problems()) {
 		return fmt.Errorf("stored problems = %v, want %v", d.Problems(), fresh.Problems())

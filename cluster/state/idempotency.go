@@ -119,7 +119,7 @@ func (c *idempotencyCache) trim(now int64) {
 // idempotency key within the last hour, if there is one. The result is a rejection if that was a
 // different request.
 func (st State) CachedIdempotentResult(idem Idempotency) (Result, bool) {
-	return st.tables().idempotentResults.lookup(idem, st.Time())
+	return st.idempotentResults.lookup(idem, st.Time())
 }
 
 func (c *idempotencyCache) lookup(idem Idempotency, now int64) (Result, bool) {

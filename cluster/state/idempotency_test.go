@@ -66,7 +66,7 @@ func TestIdempotencyKeyExpires(t *testing.T) {
 	if r.FirstAppliedIndex != 0 || !r.Changed {
 		t.Errorf("result with an expired key = %+v, want a newly applied change", r)
 	}
-	if n := f.st.tables().idempotentResults.keyBySeq.Len(); n != 1 || f.st.tables().idempotentResults.byKey.Len() != 1 {
+	if n := f.st.idempotentResults.keyBySeq.Len(); n != 1 || f.st.idempotentResults.byKey.Len() != 1 {
 		t.Errorf("%d results are cached, want 1", n)
 	}
 }
@@ -93,12 +93,12 @@ func TestCachedResultsAreBoundedAndExpire(t *testing.T) {
 		}
 	}
 	applyMany(startTime, maxCachedResults+10, 0)
-	if n := st.tables().idempotentResults.keyBySeq.Len(); n != maxCachedResults ||
-		st.tables().idempotentResults.byKey.Len() != n {
+	if n := st.idempotentResults.keyBySeq.Len(); n != maxCachedResults ||
+		st.idempotentResults.byKey.Len() != n {
 		t.Errorf("%d results are cached, want %d", n, maxCachedResults)
 	}
 	applyMany(startTime+idempotencyTTL, maxCachedResults/(maxResultsEvictedPerTrim-1)+1, maxCachedResults+10)
-	if n := st.tables().idempotentResults.keyBySeq.Len(); n > maxCachedResults/(maxResultsEvictedPerTrim-1)+
+	if n := st.idempotentResults.keyBySeq.Len(); n > maxCachedResults/(maxResultsEvictedPerTrim-1)+
 		maxResultsEvictedPerTrim {
 		t.Errorf("%d results are cached an hour later, want the old ones expired", n)
 	}

@@ -31,7 +31,7 @@ func checkStateInvariants(t fataler, st State) {
 	if !bytes.Equal(mustSnapshot(t, reloaded), written) {
 		t.Fatal("snapshot changed after a round trip")
 	}
-	loaded, err := LoadTrustedSnapshot(bytes.NewReader(written), State{})
+	loaded, err := LoadTrustedSnapshot(bytes.NewReader(written), Empty())
 	if err != nil {
 		t.Fatalf("LoadTrustedSnapshot: %v", err)
 	}
@@ -182,7 +182,7 @@ func checkDomainStates(t fataler, st State) {
 			t.Fatalf("DomainCountInState(%s) = %d, want %d", DomainState(s), got, want)
 		}
 	}
-	st.tables().indexes[indexBySigningScope].Scan(func(key string, _ struct{}) bool {
+	st.indexes[indexBySigningScope].Scan(func(key string, _ struct{}) bool {
 		if !scopeKeys[key] {
 			t.Fatalf("signing scope index has an extra entry for domain %s: %q", idAtEndOfKey(key), key)
 		}
@@ -197,7 +197,7 @@ func checkDomainStates(t fataler, st State) {
 // compareDerivedState checks that st and other have the same indexes, counters and DNS answers.
 func compareDerivedState(t fataler, st, other State) {
 	t.Helper()
-	a, b := st.tables(), other.tables()
+	a, b := st, other
 	for _, c := range []struct{ name, maintained, rebuilt string }{
 		{"indexes", dumpIndexes(a), dumpIndexes(b)},
 		{"groups", fmt.Sprint(a.domainCounts), fmt.Sprint(b.domainCounts)},
@@ -244,13 +244,13 @@ func checkQueues(t fataler, st State) {
 	if st.IsRescheduling() {
 		return
 	}
-	tables, marks := st.tables(), st.Watermarks()
+	marks := st.Watermarks()
 	for d := range st.Domains(ID{}) {
 		for i := range d.Rings {
 			r := &d.Rings[i]
 			for _, later := range []keys.Time{0, 601, 3601, 23 * day, 100 * day} {
-				f, _ := tables.keyFacts(d, r, &marks, st.KeyTime()+later)
-				if due := tables.rotationDueAt(d, r); due <= f.Now {
+				f, _ := st.keyFacts(d, r, &marks, st.KeyTime()+later)
+				if due := st.rotationDueAt(d, r); due <= f.Now {
 					f.RotateBefore = due
 				}
 				isQueued := slices.ContainsFunc(d.due[:], func(at keys.Time) bool { return at != 0 && at <= f.Now })
@@ -295,7 +295,7 @@ func (x *publicKeyIndex) dump() string {
 	return strings.Join(list, "\n")
 }
 
-func dumpIndexes(t *tables) string {
+func dumpIndexes(t State) string {
 	var b strings.Builder
 	for i := range t.indexes {
 		fmt.Fprintln(&b, "index", i, dumpTable(&t.indexes[i].Table))
@@ -303,7 +303,7 @@ func dumpIndexes(t *tables) string {
 	return b.String()
 }
 
-func dumpTokensByHash(t *tables) (found string) {
+func dumpTokensByHash(t State) (found string) {
 	for token := range t.accounts.Tokens() {
 		if byHash, ok := t.accounts.TokenByHash(token.Hash); ok {
 			found += byHash.ID + " "
@@ -312,7 +312,7 @@ func dumpTokensByHash(t *tables) (found string) {
 	return found
 }
 
-func dumpUsageCounts(t *tables) string {
+func dumpUsageCounts(t State) string {
 	var b strings.Builder
 	intField := func(ptr any, field string) int64 { return reflect.ValueOf(ptr).Elem().FieldByName(field).Int() }
 	for p := range t.platformConfig.Pools() {

@@ -13,17 +13,16 @@ const MaxResealBatch = 200
 
 // KEKVersion returns the version of the KEK under which private keys should be sealed, or 0 if none
 // has been chosen.
-func (st State) KEKVersion() uint16 { return st.tables().kekVersion }
+func (st State) KEKVersion() uint16 { return st.kekVersion }
 
 // NumKeysToReseal returns the number of private keys and secrets that are not sealed under the
 // current KEK version.
 func (st State) NumKeysToReseal() (backlog int) {
-	t := st.tables()
-	if t.kekVersion == 0 {
+	if st.kekVersion == 0 {
 		return 0
 	}
 	for v, count := range st.SealedCountByKEK() {
-		if v != t.kekVersion {
+		if v != st.kekVersion {
 			backlog += count
 		}
 	}
@@ -92,7 +91,7 @@ func (w *writer) resealKey(item *ResealedKey) bool {
 	if item.Domain == (ID{}) {
 		return w.nodes.Reseal(item.Secret, item.OldCiphertextPrefix, item.Sealed)
 	}
-	old, ok := w.findDomain(item.Domain)
+	old, ok := w.Domain(item.Domain)
 	if !ok {
 		return false
 	}
@@ -112,7 +111,7 @@ func (w *writer) resealKey(item *ResealedKey) bool {
 // WithoutPrivateKeys returns a copy of st in which all keys are lost, for a cluster that cannot
 // unseal them. They stay published for mail in transit, and are replaced at once.
 func (st State) WithoutPrivateKeys() State {
-	w := &writer{tables: st.tables().fork()}
+	w := st.fork()
 	for old := range st.Domains(ID{}) {
 		w.editDomain(old.ID, func(_, d *Domain) Result {
 			for s := range d.allSlots() {
@@ -122,5 +121,5 @@ func (st State) WithoutPrivateKeys() State {
 		})
 		w.healthChanges = nil
 	}
-	return w.state()
+	return w.State
 }

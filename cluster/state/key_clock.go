@@ -27,7 +27,7 @@ type TimeJumps struct {
 }
 
 // TimeJumps returns how far cluster time has jumped.
-func (st State) TimeJumps() TimeJumps { return st.tables().timeJumps }
+func (st State) TimeJumps() TimeJumps { return st.timeJumps }
 
 func (w *writer) advanceTime(c AdvanceTime) Result {
 	if c.To <= w.time {
@@ -42,17 +42,22 @@ func (w *writer) advanceTime(c AdvanceTime) Result {
 }
 
 // KeyTime returns the key clock's reading at the last entry.
-func (st State) KeyTime() keys.Time { return st.tables().keyTime() }
+func (st State) KeyTime() keys.Time { return st.keyTime() }
 
 // KeyTimeAt returns the key clock's reading at a cluster time after the last jump.
-func (st State) KeyTimeAt(unix int64) keys.Time { return st.tables().keyTimeAt(unix) }
+func (st State) KeyTimeAt(unix int64) keys.Time { return st.keyTimeAt(unix) }
 
 // UnixTime is the inverse of [State.KeyTimeAt]. It returns 0 for 0 and for [keys.Never]. A reading
 // from before a jump appears later by the length of the jump.
-func (st State) UnixTime(at keys.Time) int64 { return st.tables().unixTime(at) }
+func (st State) UnixTime(at keys.Time) int64 { return st.unixTime(at) }
 
 // KeyTiming returns the waits of the key life cycle.
-func (st State) KeyTiming() keys.Timing { return st.tables().keyTiming() }
+func (st State) KeyTiming() keys.Timing {
+	if timing := st.nonPlatformSettings.KeyTiming; timing != (keys.Timing{}) {
+		return timing
+	}
+	return keys.DefaultTiming()
+}
 
 // A clock holds cluster time, and converts between it and the key clock.
 type clock struct {
@@ -82,13 +87,6 @@ func (c *clock) unixTime(at keys.Time) int64 {
 	return int64(at) + c.timeJumps.Total
 }
 
-func (t *tables) keyTiming() keys.Timing {
-	if timing := t.nonPlatformSettings.KeyTiming; timing != (keys.Timing{}) {
-		return timing
-	}
-	return keys.DefaultTiming()
-}
-
 // Watermarks records how far name servers and tracked signers have followed the log, and how far
 // they must follow it. See [keys.Facts].
 type Watermarks struct {
@@ -100,7 +98,7 @@ type Watermarks struct {
 }
 
 // Watermarks returns the cluster's watermarks. The caller must not modify them.
-func (st State) Watermarks() Watermarks { return st.tables().watermarks }
+func (st State) Watermarks() Watermarks { return st.watermarks }
 
 // ServersBehind reports whether a key may be waiting for a new mark in Servers.
 func (m Watermarks) ServersBehind() bool {
@@ -149,7 +147,7 @@ type RecordWatermarks struct {
 func (RecordWatermarks) Code() apply.Code { return 49 }
 
 func (w *writer) recordWatermarks(c RecordWatermarks) (result Result) {
-	now, timing := w.keyTime(), w.keyTiming()
+	now, timing := w.keyTime(), w.KeyTiming()
 	add := func(to *keys.Watermark, upTo, keep keys.Time) {
 		mark := keys.Mark{At: now, UpTo: min(upTo, now)}
 		result.Changed = result.Changed || mark.UpTo > to.UpTo()

@@ -46,9 +46,9 @@ func (w *writer) advanceDomain(c AdvanceDomain) Result {
 
 // lastRevocation returns the Unix time at which d, which is being deleted, is expected to revoke
 // its last retired key, or 0 if it has none.
-func (t *tables) lastRevocation(d *Domain) (at int64) {
+func (st State) lastRevocation(d *Domain) (at int64) {
 	for i := range d.Rings {
-		for step := range t.forecast(d, &d.Rings[i], t.keyTime(), 0) {
+		for step := range st.forecast(d, &d.Rings[i], st.keyTime(), 0) {
 			at = max(at, step.At)
 		}
 	}
@@ -58,7 +58,7 @@ func (t *tables) lastRevocation(d *Domain) (at int64) {
 // stepKeys takes the steps that are due in the rings of d. It publishes only the keys in fresh, and
 // makes a planned switch only if rotate is set.
 func (w *writer) stepKeys(d *Domain, fresh []keys.Key, rotate bool) {
-	now, timing := w.keyTime(), w.keyTiming()
+	now, timing := w.keyTime(), w.KeyTiming()
 	for i := range d.Rings {
 		r := &d.Rings[i]
 		key := keyOf(fresh, r.Algorithm)
@@ -109,7 +109,7 @@ func (w *writer) restartStandbys(d *Domain) {
 // updateRings gives a delegated domain the algorithms of its pool, and removes the rings and extra
 // slots that are no longer needed. A domain in CNAME mode keeps its algorithms, because its
 // customer would have to add a record for each new slot.
-func (t *tables) updateRings(d *Domain) {
+func (st State) updateRings(d *Domain) {
 	if d.Mode == zone.ModeCNAME {
 		for i := range d.Rings {
 			r := &d.Rings[i]
@@ -120,7 +120,7 @@ func (t *tables) updateRings(d *Domain) {
 		}
 		return
 	}
-	algorithms := t.rotationPolicy(d).Algorithms
+	algorithms := st.rotationPolicy(d).Algorithms
 	hasSuccessor := false
 	for _, a := range algorithms {
 		if d.ring(a) == nil {
@@ -179,7 +179,7 @@ func (w *writer) initRings(d *Domain, c AddDomain) *apply.Rejection {
 		}
 		slot := slices.IndexFunc(r.Slots, func(s keys.Slot) bool { return s.Stage == keys.Empty })
 		r.Apply(keys.Step{Slot: slot, To: keys.Standby}, k, w.keyTime())
-		if !r.Used && !w.settings().RequiresVerification(d) {
+		if !r.Used && !w.Settings().RequiresVerification(d) {
 			// The customer's DNS does not exist, so there is no receiver to wait for.
 			r.Apply(keys.Step{Slot: slot, To: keys.Active}, keys.Key{}, w.keyTime())
 		}
@@ -278,7 +278,7 @@ func (w *writer) acknowledgeChanges(c AcknowledgeChanges) Result {
 		return rejected(apply.Conflict("signer", "the token belongs to %s", apply.Quote(t.Signer)))
 	}
 	// Subtracting even the jumps since the event can only make the cursor earlier.
-	cursor := max(t.Cursor, w.keyTimeAt(w.state().SyncedAt(c.Seq, w.time)))
+	cursor := max(t.Cursor, w.keyTimeAt(w.SyncedAt(c.Seq, w.time)))
 	if cursor == t.Cursor && c.Signer == t.Signer {
 		return resultUnchanged
 	}

@@ -121,18 +121,18 @@ func (x *publicKeyIndex) secondDomainWithKey(h publicKeyHash) (idPrefix string) 
 
 // domainIDsWithKey returns the IDs of up to maxDomainsScannedPerKey domains that have a key with
 // hash h, in order.
-func (t *tables) domainIDsWithKey(h publicKeyHash) (list []ID) {
-	shard := t.publicKeys.shards.Get(h.shard())
+func (st State) domainIDsWithKey(h publicKeyHash) (list []ID) {
+	shard := st.publicKeys.shards.Get(h.shard())
 	offset, found := h.searchShard(shard)
 	if !found {
 		return nil
 	}
-	list = append(list, t.domains.idWithPrefix(shard[offset+keyHashSuffixSize:][:idPrefixSize]))
-	t.publicKeys.sharedKeyEntries.Ascend(string(h[:]), func(key string, _ struct{}) bool {
+	list = append(list, st.domains.idWithPrefix(shard[offset+keyHashSuffixSize:][:idPrefixSize]))
+	st.publicKeys.sharedKeyEntries.Ascend(string(h[:]), func(key string, _ struct{}) bool {
 		if !strings.HasPrefix(key, string(h[:])) || len(list) == maxDomainsScannedPerKey {
 			return false
 		}
-		list = append(list, t.domains.idWithPrefix(key[keyHashSize:]))
+		list = append(list, st.domains.idWithPrefix(key[keyHashSize:]))
 		return true
 	})
 	return list
@@ -241,13 +241,12 @@ func (c *kekCounts) add(version uint16, delta int) {
 // SealedCountByKEK returns the number of sealed private keys and secrets, including the CA's key,
 // by KEK version.
 func (st State) SealedCountByKEK() map[uint16]int {
-	t := st.tables()
 	out := make(map[uint16]int)
-	maps.Copy(out, t.keyCountsByKEK)
-	if ca := t.nodes.CA(); len(ca.SealedKey) > 0 {
+	maps.Copy(out, st.keyCountsByKEK)
+	if ca := st.nodes.CA(); len(ca.SealedKey) > 0 {
 		out[keys.SealingKEKVersion(ca.SealedKey)]++
 	}
-	for _, s := range t.nodes.Secrets() {
+	for _, s := range st.nodes.Secrets() {
 		out[keys.SealingKEKVersion(s.Sealed)]++
 	}
 	return out
@@ -256,7 +255,6 @@ func (st State) SealedCountByKEK() map[uint16]int {
 // DomainsWithKey returns up to maxDomainsScannedPerKey domains that publish the key with the given
 // record.
 func (st State) DomainsWithKey(payload string) []*Domain {
-	t := st.tables()
-	holders := t.findDomains(t.domainIDsWithKey(hashPublicKey(payload)))
+	holders := st.findDomains(st.domainIDsWithKey(hashPublicKey(payload)))
 	return slices.DeleteFunc(holders, func(d *Domain) bool { return d.slotWithKey(payload) == nil })
 }

@@ -98,7 +98,7 @@ func TestSharedKeyLeavesIndexWithLastDomain(t *testing.T) {
 	f.mustApply(newImport(500, "zeta", "SHARED"))
 	f.checkInvariants()
 	// The cost of adding another domain with the key must not grow with their number.
-	if got := len(f.st.tables().domainIDsWithKey(hashPublicKey(payload))); got != maxDomainsScannedPerKey {
+	if got := len(f.st.domainIDsWithKey(hashPublicKey(payload))); got != maxDomainsScannedPerKey {
 		t.Errorf("domainIDsWithKey returned %d domains, want %d", got, maxDomainsScannedPerKey)
 	}
 	f.entryTemplate.Reason = "gone"

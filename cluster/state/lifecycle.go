@@ -91,8 +91,8 @@ func (w *writer) insertDomain(d *Domain, c AddDomain) *apply.Rejection {
 	if d.ownsZone() && len(c.ImportedKeys) > 0 {
 		w.unverifyOtherTenantsInZone(d)
 	}
-	if domains := w.domainsNamed(d.Name); len(domains) >= maxDomainsPerName {
-		w.withoutActor(func() { w.purgeDomain(claimToEvict(w.tables, domains)) })
+	if domains := w.DomainsNamed(d.Name); len(domains) >= maxDomainsPerName {
+		w.withoutActor(func() { w.purgeDomain(claimToEvict(w.State, domains)) })
 	}
 	w.rotateSharedKeys(d)
 	w.storeDomain(nil, d)
@@ -198,7 +198,7 @@ func (w *writer) checkNewDomain(c AddDomain) *apply.Rejection {
 	if r := checkClusterDomainLimits(w.domains.Len(), w.tombstones.ids.Len()); r != nil {
 		return r
 	}
-	domains := w.domainsNamed(c.Name)
+	domains := w.DomainsNamed(c.Name)
 	for _, other := range domains {
 		if other.Tenant != c.Tenant || other.Mode != c.Mode {
 			continue
@@ -211,7 +211,7 @@ func (w *writer) checkNewDomain(c AddDomain) *apply.Rejection {
 		return domainConflict(other.ID, "domain",
 			"%s already exists in tenant %s as domain %s", apply.QuoteName(c.Name), apply.Quote(c.Tenant), other.ID)
 	}
-	if len(domains) >= maxDomainsPerName && claimToEvict(w.tables, domains) == nil {
+	if len(domains) >= maxDomainsPerName && claimToEvict(w.State, domains) == nil {
 		return apply.Conflict("domain", "%s is already verified in %d domains, and at most %d are allowed",
 			apply.QuoteName(c.Name), len(domains), maxDomainsPerName)
 	}
@@ -334,7 +334,7 @@ func serialAfterPoolMove(cfg *platform.Config, d *Domain, pool string) uint32 {
 
 // requireDomain returns the domain with the given ID, or a rejection if it does not exist.
 func (w *writer) requireDomain(id ID) (*Domain, *apply.Rejection) {
-	if d, ok := w.findDomain(id); ok {
+	if d, ok := w.Domain(id); ok {
 		return d, nil
 	}
 	if w.tombstones.ids.Has(id) {
@@ -395,13 +395,13 @@ func (w *writer) checkTransfer(old, d *Domain) *apply.Rejection {
 		return domainConflict(d.ID, "domain",
 			"domain %s (%s) is scheduled for deletion: restore it first", d.ID, apply.QuoteName(d.Name))
 	}
-	if pool, _ := w.platformConfig.Pool(d.Pool); !pool.Open && d.Pool != w.state().TenantPool(d.Tenant) {
+	if pool, _ := w.platformConfig.Pool(d.Pool); !pool.Open && d.Pool != w.TenantPool(d.Tenant) {
 		// The pool's addresses may be the former tenant's.
 		return apply.Invalid("pool",
 			"pool %s is closed, and is not the pool of tenant %s: move the domain to another pool first",
 			apply.Quote(d.Pool), apply.Quote(d.Tenant))
 	}
-	for _, other := range w.domainsNamed(d.Name) {
+	for _, other := range w.DomainsNamed(d.Name) {
 		if other.Tenant == d.Tenant && other.Mode == d.Mode {
 			return domainConflict(other.ID, "tenant",
 				"tenant %s already has %s (domain %s)", apply.Quote(d.Tenant), apply.QuoteName(d.Name), other.ID)
@@ -485,7 +485,7 @@ func (w *writer) restoreDomain(c RestoreDomain) Result {
 		} else {
 			d.State = DomainVerified
 		}
-		if w.settings().RequiresVerification(d) {
+		if w.Settings().RequiresVerification(d) {
 			// A domain is not checked while it is scheduled for deletion.
 			d.health.Forget()
 		}
@@ -513,7 +513,7 @@ func (w *writer) purgeDomain(d *Domain) {
 
 // unregisterDomain removes d from the tables, indexes and counters.
 func (w *writer) unregisterDomain(d *Domain) {
-	if len(w.state().Exposure(d, w.time).Selectors) > 0 {
+	if len(w.Exposure(d, w.time).Selectors) > 0 {
 		// A pasted copy cannot be tracked any further, because DNS checks need the domain.
 		w.leaksCachedUntil = max(w.leaksCachedUntil, w.goneFromCaches(w.time))
 	}

@@ -382,7 +382,7 @@ func TestSerialIncreasesOnPoolChange(t *testing.T) {
 		f.mustApply(platform.PutPool{ID: "default", Spec: p})
 	}
 	f.mustApply(newAddDomain(testID(1), "send.customer.test", zone.ModeDelegated, "acme"))
-	serial := func() uint32 { return f.st.tables().delegatedZoneSerial(f.domain(testID(1))) }
+	serial := func() uint32 { return f.st.delegatedZoneSerial(f.domain(testID(1))) }
 	for _, pool := range []string{"other", "default", "other"} {
 		before := serial()
 		f.mustApply(PatchDomain{ID: testID(1), Pool: &pool})

@@ -20,11 +20,11 @@ type domainCounts struct {
 }
 
 // DomainCountInState returns the number of domains in the state s.
-func (st State) DomainCountInState(s DomainState) int { return st.tables().domainCounts.byState[s] }
+func (st State) DomainCountInState(s DomainState) int { return st.domainCounts.byState[s] }
 
 // DomainCountWithStatus returns the number of domains with the status s.
 func (st State) DomainCountWithStatus(s health.Status) int {
-	return st.tables().domainCounts.byStatus[s]
+	return st.domainCounts.byStatus[s]
 }
 
 // DomainsInState iterates over the domains in the state s in order of ID, starting at from.
@@ -80,19 +80,19 @@ func (st State) DomainsOfTenant(tenant string, from ID) iter.Seq[*Domain] {
 }
 
 // domainIDsOfTenant returns the IDs of up to limit domains of a tenant.
-func (t *tables) domainIDsOfTenant(tenant string, limit int) (list []ID) {
-	account, ok := t.accounts.Tenant(tenant)
+func (st State) domainIDsOfTenant(tenant string, limit int) (list []ID) {
+	account, ok := st.accounts.Tenant(tenant)
 	if !ok {
 		return nil
 	}
-	return t.indexes[indexByTenant].withPrefix(tenantIndexPrefix(account.Number), limit)
+	return st.indexes[indexByTenant].withPrefix(tenantIndexPrefix(account.Number), limit)
 }
 
 // indexedDomains iterates over the domains whose keys in an index begin with prefix, starting at
 // prefix+from.
 func (st State) indexedDomains(index int, prefix, from string) iter.Seq[*Domain] {
 	return func(yield func(*Domain) bool) {
-		for id := range st.tables().indexes[index].scan(prefix, from) {
+		for id := range st.indexes[index].scan(prefix, from) {
 			if d, ok := st.Domain(id); ok && !yield(d) {
 				return
 			}
@@ -151,7 +151,7 @@ func (st State) SearchDomains(
 	partial := strings.Join(labels, "\x00") // the format of zone.Name.SortKey
 	from := ""
 	for range maxSearchTLDs {
-		key := st.tables().indexes[indexByName].firstKey(from, "")
+		key := st.indexes[indexByName].firstKey(from, "")
 		if key == "" {
 			break
 		}

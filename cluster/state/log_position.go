@@ -15,7 +15,7 @@ type History struct {
 }
 
 // History returns the log history of st.
-func (st State) History() *History { return &st.tables().history }
+func (st State) History() *History { return &st.history }
 
 // A LogPosition identifies the last log entry that a state includes, and thereby its whole history.
 // The zero value is the position of the empty state.

@@ -22,7 +22,7 @@ func TestMemoryPerLoadedDomain(t *testing.T) {
 	defer runtime.GOMAXPROCS(runtime.GOMAXPROCS(2)) // each decoder has its own partly filled chunks
 	snapshot := snapshotWithFullSizeKeys(t, domains)
 	before := memStatsAfterGC()
-	st, err := LoadTrustedSnapshot(bytes.NewReader(snapshot), State{})
+	st, err := LoadTrustedSnapshot(bytes.NewReader(snapshot), Empty())
 	if err != nil {
 		t.Fatal(err)
 	}
@@ -52,9 +52,9 @@ func snapshotWithFullSizeKeys(t *testing.T, domains int) []byte {
 			k.SealedPrivateKey = append(k.SealedPrivateKey, make([]byte, sealedKeySize-len(k.SealedPrivateKey))...)
 		}
 		p.apply(c)
-		log := p.st.t.audit
+		log := p.st.tables.audit
 		p.apply(standby)
-		p.st.t.audit = log // The limits allow for only the events of a new domain.
+		p.st.tables.audit = log // The limits allow for only the events of a new domain.
 	}
 	var b bytes.Buffer
 	if err := p.st.WriteSnapshot(&b); err != nil {

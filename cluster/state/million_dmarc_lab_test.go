@@ -25,8 +25,7 @@ import (
 func TestMillionDMARCTotals(t *testing.T) {
 	const domains = 1_000_000
 	base := newFixture(t)
-	w := &writer{tables: base.st.tables().fork()}
-	w.entry = Entry{At: startTime}
+	w := base.st.fork()
 	for n := range 10_000 {
 		w.accounts.AddTenant(w, accounts.AddTenant{ID: fmt.Sprintf("tenant-%d", n)})
 	}
@@ -35,10 +34,10 @@ func TestMillionDMARCTotals(t *testing.T) {
 		addLabDomain(t, w, random, n*(numLabCNAMEDomains+numLabDelegatedDomains)/domains)
 		w = forkWriterAfterBatch(w, n)
 	}
-	logStateSize(t, "without totals", w.tables)
+	logStateSize(t, "without totals", w.State)
 	totals := typicalDMARCTotals(t)
 	var all []ID
-	for d := range (State{t: w.tables}).Domains(ID{}) {
+	for d := range w.State.Domains(ID{}) {
 		all = append(all, d.ID)
 	}
 	for n, id := range all {
@@ -48,7 +47,7 @@ func TestMillionDMARCTotals(t *testing.T) {
 		})
 		w = forkWriterAfterBatch(w, n)
 	}
-	logStateSize(t, "with totals", w.tables)
+	logStateSize(t, "with totals", w.State)
 }
 
 // forkWriterAfterBatch returns a new writer after every 10,000 domains, as for a new log entry.
@@ -57,7 +56,7 @@ func forkWriterAfterBatch(w *writer, n int) *writer {
 	if n%10_000 != 9_999 {
 		return w
 	}
-	return &writer{tables: w.tables.fork(), entry: w.entry}
+	return w.fork()
 }
 
 // typicalDMARCTotals returns the totals of a domain with two reports a day, two keys and some
@@ -79,9 +78,9 @@ func typicalDMARCTotals(t *testing.T) DMARCTotals {
 	return f.domain(testID(1)).DMARCTotals
 }
 
-// logStateSize logs the heap size, the size of a snapshot of tables, and the time to load that
+// logStateSize logs the heap size, the size of a snapshot of st, and the time to load that
 // snapshot.
-func logStateSize(t *testing.T, desc string, tables *tables) {
+func logStateSize(t *testing.T, desc string, st State) {
 	t.Helper()
 	var memory runtime.MemStats
 	runtime.GC()
@@ -92,7 +91,7 @@ func logStateSize(t *testing.T, desc string, tables *tables) {
 		t.Fatal(err)
 	}
 	defer file.Close()
-	if err := (State{t: tables}).WriteSnapshot(file); err != nil {
+	if err := st.WriteSnapshot(file); err != nil {
 		t.Fatal(err)
 	}
 	size, _ := file.Seek(0, 1)
@@ -100,7 +99,7 @@ func logStateSize(t *testing.T, desc string, tables *tables) {
 		t.Fatal(err)
 	}
 	cpu, start := processCPUTime(t), time.Now()
-	st, err := LoadTrustedSnapshot(bufio.NewReader(file), State{})
+	st, err = LoadTrustedSnapshot(bufio.NewReader(file), Empty())
 	if err != nil {
 		t.Fatal(err)
 	}

@@ -82,7 +82,7 @@ func TestMillionDomains(t *testing.T) {
 	debug.SetGCPercent(gcPercent)
 	base := newFixture(t)
 	base.mustApply(SetSettings{Settings: Settings{ClusterID: "test", VerificationDisabled: true}})
-	w := &writer{tables: base.st.tables().fork()}
+	w := base.st.fork()
 	for n := range 10_000 {
 		w.entry = Entry{At: startTime}
 		w.accounts.AddTenant(w, accounts.AddTenant{ID: fmt.Sprintf("tenant-%d", n)})
@@ -90,14 +90,14 @@ func TestMillionDomains(t *testing.T) {
 	random := rand.NewChaCha8([32]byte{1})
 	start := time.Now()
 	var index *zone.Index
-	st := State{t: w.tables}
-	published := State{}
+	st := w.State
+	published := Empty()
 	var answerBytes, metaBytes int
 	for n := range numLabCNAMEDomains + numLabDelegatedDomains {
 		addLabDomain(t, w, random, n)
 		if n%10_000 == 9_999 {
-			st = State{t: w.tables}
-			if published.t == nil {
+			st = w.State
+			if index == nil {
 				index = st.BuildDNSIndex()
 			} else {
 				e := index.Edit()
@@ -105,10 +105,10 @@ func TestMillionDomains(t *testing.T) {
 				e.Commit()
 			}
 			published = st
-			w = &writer{tables: w.tables.fork()}
+			w = w.fork()
 		}
 	}
-	st.tables().domains.Scan(func(_ string, r storedDomain) bool {
+	st.domains.Scan(func(_ string, r storedDomain) bool {
 		answerBytes += len(r.answers)
 		metaBytes += len(r.encodedFields)
 		return true
@@ -257,7 +257,7 @@ func measureSnapshot(t *testing.T, st State) {
 	logMemoryUse(t, "after writing the snapshot", false)
 	_, _ = f.Seek(0, 0)
 	start = time.Now()
-	loaded, err := LoadTrustedSnapshot(f, State{})
+	loaded, err := LoadTrustedSnapshot(f, Empty())
 	if err != nil {
 		t.Fatal(err)
 	}

@@ -18,7 +18,7 @@ func (w *writer) takeOverZone(d *Domain) (displaced []*Domain) {
 	if !d.ownsZone() {
 		return nil
 	}
-	for _, other := range w.domainsNamed(d.Name) {
+	for _, other := range w.DomainsNamed(d.Name) {
 		if other.ID == d.ID || other.Mode != zone.ModeDelegated || other.VerifiedAt == 0 {
 			continue
 		}
@@ -39,9 +39,9 @@ func (w *writer) takeOverZone(d *Domain) (displaced []*Domain) {
 //
 // The list is not limited, because the other tenant could then add zones faster than they are
 // superseded. Each was added by a command that cost as much as superseding it does.
-func (t *tables) zonesDisplacedBy(d *Domain) (list []*Domain, ok bool) {
+func (st State) zonesDisplacedBy(d *Domain) (list []*Domain, ok bool) {
 	for n := range d.Name.Parent().Suffixes() {
-		other := t.domainOwningZone(n)
+		other := st.domainOwningZone(n)
 		if other == nil {
 			continue
 		}
@@ -53,9 +53,9 @@ func (t *tables) zonesDisplacedBy(d *Domain) (list []*Domain, ok bool) {
 		}
 		list = append(list, other)
 	}
-	for top := range t.topZonesBelow(d.Name) {
+	for top := range st.topZonesBelow(d.Name) {
 		if top.Tenant != d.Tenant {
-			list = append(list, t.findDomains(t.indexes[indexByOwnedZone].inSubtree(top.Name, maxDomains))...)
+			list = append(list, st.findDomains(st.indexes[indexByOwnedZone].inSubtree(top.Name, maxDomains))...)
 		}
 	}
 	return list, true
@@ -85,18 +85,18 @@ func (w *writer) unverifyOtherTenantsInZone(d *Domain) {
 }
 
 // acceptsProof reports whether the records of d verify it at the Unix time now.
-func (t *tables) acceptsProof(d *Domain, now int64) bool {
+func (st State) acceptsProof(d *Domain, now int64) bool {
 	if d.Mode == zone.ModeDelegated {
-		_, ok := t.zonesDisplacedBy(d)
+		_, ok := st.zonesDisplacedBy(d)
 		return ok
 	}
-	return now >= t.proofCountsAt(d)
+	return now >= st.proofCountsAt(d)
 }
 
 // proofCountsAt returns the Unix time until which a check of d may see compromised records that
 // were removed from another tenant's zone around it, or 0.
-func (t *tables) proofCountsAt(d *Domain) int64 {
-	owner := t.domainOwningEnclosingZone(d.Name)
+func (st State) proofCountsAt(d *Domain) int64 {
+	owner := st.domainOwningEnclosingZone(d.Name)
 	if owner == nil || owner.Tenant == d.Tenant {
 		return 0
 	}
@@ -106,19 +106,19 @@ func (t *tables) proofCountsAt(d *Domain) int64 {
 // checkZoneOwnershipConflict rejects d if another tenant owns a zone at, above or below its name,
 // so that every subtree has one owner. It ignores the stored version of d. An application may show
 // the rejection to its tenant, so it names the conflicting domain but not its tenant.
-func (t *tables) checkZoneOwnershipConflict(d *Domain) *apply.Rejection {
+func (st State) checkZoneOwnershipConflict(d *Domain) *apply.Rejection {
 	conflict := func(relation string, other *Domain) *apply.Rejection {
 		return domainConflict(other.ID, "domain", "%s is %s %s, which another tenant has verified (domain %s)",
 			apply.QuoteName(d.Name), relation, apply.QuoteName(other.Name), other.ID)
 	}
-	above := t.domainOwningEnclosingZone(d.Name)
+	above := st.domainOwningEnclosingZone(d.Name)
 	if above != nil && above.ID == d.ID {
-		above = t.domainOwningEnclosingZone(d.Name.Parent())
+		above = st.domainOwningEnclosingZone(d.Name.Parent())
 	}
 	if above != nil && above.Tenant != d.Tenant {
 		return conflict("within", above)
 	}
-	for below := range t.topZonesBelow(d.Name) {
+	for below := range st.topZonesBelow(d.Name) {
 		if below.Tenant != d.Tenant {
 			return conflict("a parent of", below)
 		}
@@ -134,8 +134,8 @@ func (d *Domain) ownsZone() bool {
 }
 
 // domainOwningZone returns the domain that owns the zone n, or nil.
-func (t *tables) domainOwningZone(n zone.Name) *Domain {
-	owner := t.findDomains(t.indexes[indexByOwnedZone].lookup(n))
+func (st State) domainOwningZone(n zone.Name) *Domain {
+	owner := st.findDomains(st.indexes[indexByOwnedZone].lookup(n))
 	if len(owner) == 0 {
 		return nil
 	}
@@ -143,9 +143,9 @@ func (t *tables) domainOwningZone(n zone.Name) *Domain {
 }
 
 // domainOwningEnclosingZone returns the domain that owns the closest zone at or above n, or nil.
-func (t *tables) domainOwningEnclosingZone(n zone.Name) *Domain {
+func (st State) domainOwningEnclosingZone(n zone.Name) *Domain {
 	for n := range n.Suffixes() {
-		if d := t.domainOwningZone(n); d != nil {
+		if d := st.domainOwningZone(n); d != nil {
 			return d
 		}
 	}
@@ -153,8 +153,8 @@ func (t *tables) domainOwningEnclosingZone(n zone.Name) *Domain {
 }
 
 // delegatedZoneSerial returns the SOA serial of the delegated zone of d.
-func (t *tables) delegatedZoneSerial(d *Domain) uint32 {
-	pool, _ := t.platformConfig.Pool(d.Pool)
+func (st State) delegatedZoneSerial(d *Domain) uint32 {
+	pool, _ := st.platformConfig.Pool(d.Pool)
 	return d.Serial + pool.Serial
 }
 
@@ -208,9 +208,9 @@ func (d *Domain) isEvictableClaim() bool { return d.isUnproven() && len(d.adminB
 // evictable. It prefers claims that are already scheduled for deletion, then those of the tenant
 // with the most claims per verified registered domain, and then the oldest. That keeps an
 // attacker's accounts from evicting the claims of a tenant with many real customers.
-func claimToEvict(t *tables, domains []*Domain) (victim *Domain) {
+func claimToEvict(st State, domains []*Domain) (victim *Domain) {
 	claimRatio := func(d *Domain) float64 {
-		tenant, _ := t.accounts.Tenant(d.Tenant)
+		tenant, _ := st.accounts.Tenant(d.Tenant)
 		return float64(tenant.UnprovenDomainCount) / float64(1+tenant.RegisteredDomainCount())
 	}
 	isWeaker := func(d *Domain) bool {

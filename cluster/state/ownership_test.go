@@ -52,7 +52,7 @@ func TestZoneOwnershipFollowsDelegation(t *testing.T) {
 			RRsets: []zone.RRset{mustRRset("x.send.customer.test", zone.TypeA, uint32(300+f.raftIndex), "192.0.2.1")},
 		})
 	}
-	oldSerial := f.st.tables().delegatedZoneSerial(f.domain(a))
+	oldSerial := f.st.delegatedZoneSerial(f.domain(a))
 	b := f.addDelegatedDomain(2, "send.customer.test", "zeta")
 	f.advanceClock(5)
 	f.verifyDomain(b)
@@ -75,7 +75,7 @@ func TestZoneOwnershipFollowsDelegation(t *testing.T) {
 	if _, ok := f.servedRRset(b, "send.customer.test", zone.TypeMX); !ok {
 		t.Error("new owner's zone is not served")
 	}
-	if newSerial := f.st.tables().delegatedZoneSerial(f.domain(b)); int32(newSerial-oldSerial) <= 0 {
+	if newSerial := f.st.delegatedZoneSerial(f.domain(b)); int32(newSerial-oldSerial) <= 0 {
 		t.Errorf("zone serial went from %d to %d, want an increase", oldSerial, newSerial)
 	}
 	f.checkInvariants()
@@ -284,7 +284,7 @@ func TestOwnershipCheckCostIgnoresSubzoneRecords(t *testing.T) {
 	below := f.addDelegatedDomain(2, "a.mail.customer.example", "acme")
 	allocs := func() float64 {
 		return testing.AllocsPerRun(10, func() {
-			if r := f.st.tables().checkZoneOwnershipConflict(f.domain(top)); r != nil {
+			if r := f.st.checkZoneOwnershipConflict(f.domain(top)); r != nil {
 				t.Fatalf("checkZoneOwnershipConflict = %v, want nil", r)
 			}
 		})

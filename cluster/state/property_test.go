@@ -106,6 +106,7 @@ type randomLogRun struct {
 func newRandomLogRun(t *rapid.T) *randomLogRun {
 	r := &randomLogRun{
 		t:               t,
+		publishedState:  Empty(),
 		dnsIndex:        zone.NewIndex(),
 		tombstonedIDs:   make(map[ID]bool),
 		tombstonedNames: make(map[zone.Name]bool),

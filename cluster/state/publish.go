@@ -12,17 +12,17 @@ import (
 
 // renderAnswers returns the DNS records of d in wire format. Rendering a domain from a snapshot
 // reproduces the same answers.
-func (t *tables) renderAnswers(d *Domain) (zone.Answers, error) {
-	tenant, ok := t.accounts.Tenant(d.Tenant)
+func (st State) renderAnswers(d *Domain) (zone.Answers, error) {
+	tenant, ok := st.accounts.Tenant(d.Tenant)
 	if !ok {
 		return "", fmt.Errorf("domain %s: no tenant %s", d.ID, apply.Quote(d.Tenant))
 	}
-	pool, ok := t.platformConfig.Pool(d.Pool)
+	pool, ok := st.platformConfig.Pool(d.Pool)
 	if !ok {
 		return "", fmt.Errorf("domain %s: no pool %s", d.ID, apply.Quote(d.Pool))
 	}
 	p := zone.Plan{
-		StorageVersion: t.storageVersion(),
+		StorageVersion: st.storageVersion(),
 		Mode:           d.Mode,
 		Tenant:         tenant.Number,
 		Pool:           pool.Number,
@@ -39,7 +39,7 @@ func (t *tables) renderAnswers(d *Domain) (zone.Answers, error) {
 			p.Targets.DMARC = d.dmarcTarget()
 		}
 	}
-	ttl := max(t.keyTiming().TTL(), zone.MinTTL) // The demo's waits are shorter, but it has no cache.
+	ttl := max(st.KeyTiming().TTL(), zone.MinTTL) // The demo's waits are shorter, but it has no cache.
 	for _, r := range d.Rings {
 		for _, s := range r.Slots {
 			if owner, ok := d.KeyRecordName(s.Selector); ok {
@@ -53,23 +53,23 @@ func (t *tables) renderAnswers(d *Domain) (zone.Answers, error) {
 
 // checkRenders returns an error unless d renders with every selector that it may get, because
 // adding an algorithm to its pool must not fail.
-func (t *tables) checkRenders(d *Domain) error {
+func (st State) checkRenders(d *Domain) error {
 	full := d.clone()
 	for _, selector := range d.reservedSelectors() {
 		if _, ok := full.SlotBySelector(selector); !ok {
 			full.Rings[0].Slots = append(full.Rings[0].Slots, keys.Slot{Selector: selector})
 		}
 	}
-	_, err := t.renderAnswers(full)
+	_, err := st.renderAnswers(full)
 	return err
 }
 
 // checkEditRenders rejects d, a later version of old, unless it renders.
-func (t *tables) checkEditRenders(old, d *Domain) *apply.Rejection {
+func (st State) checkEditRenders(old, d *Domain) *apply.Rejection {
 	if d.hasSameSettings(old) {
 		return nil
 	}
-	switch err := t.checkRenders(d); {
+	switch err := st.checkRenders(d); {
 	case err == nil:
 		return nil
 	case d.DMARC != old.DMARC || d.Pool != old.Pool:
@@ -146,15 +146,14 @@ func (d *AnswersDelta) Merge(other AnswersDelta) {
 // PublishChangesToIndex writes the changes d between old and st to the index that DNS queries read.
 // The caller must commit e.
 func (st State) PublishChangesToIndex(e *zone.Editor, old State, d AnswersDelta) {
-	prev, cur := old.tables(), st.tables()
 	// Add shared answers before the domains that refer to them, and remove them afterward.
 	for number, id := range d.poolIDByNumber {
-		if p, ok := cur.platformConfig.Pool(id); ok && p.Number == number {
+		if p, ok := st.platformConfig.Pool(id); ok && p.Number == number {
 			e.SetPool(number, p.Answers())
 		}
 	}
 	for number, recordsChanged := range d.recordsChangedByZone {
-		if p, ok := cur.platformConfig.ZoneByNumber(number); ok {
+		if p, ok := st.platformConfig.ZoneByNumber(number); ok {
 			if recordsChanged {
 				e.SetPlatform(number, p.Answers())
 			}
@@ -162,19 +161,19 @@ func (st State) PublishChangesToIndex(e *zone.Editor, old State, d AnswersDelta)
 		}
 	}
 	for id := range d.domains {
-		before, _ := prev.domains.Get(id.tableKey())
-		after, _ := cur.domains.Get(id.tableKey())
+		before, _ := old.domains.Get(id.tableKey())
+		after, _ := st.domains.Get(id.tableKey())
 		if before.answers != after.answers {
 			e.Put(before.answers, after.answers)
 		}
 	}
 	for number := range d.recordsChangedByZone {
-		if _, ok := cur.platformConfig.ZoneByNumber(number); !ok {
+		if _, ok := st.platformConfig.ZoneByNumber(number); !ok {
 			e.SetPlatform(number, nil)
 		}
 	}
 	for number, id := range d.poolIDByNumber {
-		if p, ok := cur.platformConfig.Pool(id); !ok || p.Number != number {
+		if p, ok := st.platformConfig.Pool(id); !ok || p.Number != number {
 			e.SetPool(number, nil)
 		}
 	}
@@ -184,16 +183,15 @@ func (st State) PublishChangesToIndex(e *zone.Editor, old State, d AnswersDelta)
 func (st State) BuildDNSIndex() *zone.Index {
 	index := zone.NewIndex()
 	e := index.Edit()
-	t := st.tables()
-	for p := range t.platformConfig.Pools() {
+	for p := range st.platformConfig.Pools() {
 		e.SetPool(p.Number, p.Answers())
 	}
-	for p := range t.platformConfig.AllZones() {
+	for p := range st.platformConfig.AllZones() {
 		e.SetPlatform(p.Number, p.Answers())
 		e.SetSerial(p.Number, p.Serial)
 	}
-	answers := make([]zone.Answers, 0, t.domains.Len())
-	t.domains.Scan(func(_ string, r storedDomain) bool {
+	answers := make([]zone.Answers, 0, st.domains.Len())
+	st.domains.Scan(func(_ string, r storedDomain) bool {
 		answers = append(answers, r.answers)
 		return true
 	})

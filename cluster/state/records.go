@@ -46,7 +46,7 @@ func (c SetRecords) target() target {
 		if len(c.RRsets) != 1 {
 			return 0
 		}
-		return apply.RRsetETag(st.tables().extraRecords(c.PlatformApex, c.Domain), c.RRsets[0].Owner, c.RRsets[0].Type)
+		return apply.RRsetETag(st.extraRecords(c.PlatformApex, c.Domain), c.RRsets[0].Owner, c.RRsets[0].Type)
 	}
 	return t
 }
@@ -147,7 +147,7 @@ func (w *writer) mergeRRsetValues(c SetRecords) ([]zone.RRset, *apply.Rejection)
 	}
 	if next.TTL == 0 {
 		next.TTL = defaultNewRRsetTTL
-		d, ok := w.findDomain(c.Domain)
+		d, ok := w.Domain(c.Domain)
 		if ok && c.PlatformApex == "" && next.Owner == d.Name && next.Type == zone.TypeTXT {
 			next.TTL = zone.TTLMail // it shares an RRset with the SPF record
 		}

@@ -24,30 +24,29 @@ type PendingRestore struct {
 }
 
 // PrepareRestore reads a backup, as [LoadTrustedSnapshot] does, and prepares it to replace the
-// state from no later than deadline, in Unix seconds. If buildIndex is set, it also builds the DNS
+// live state no later than deadline, in Unix seconds. If buildIndex is set, it also builds the DNS
 // index, which takes some time.
-func PrepareRestore(r io.Reader, from State, deadline int64, buildIndex bool) (*PendingRestore, error) {
-	st, err := LoadTrustedSnapshot(r, from)
+func PrepareRestore(r io.Reader, live State, deadline int64, buildIndex bool) (*PendingRestore, error) {
+	st, err := LoadTrustedSnapshot(r, live)
 	if err != nil {
 		return nil, err
 	}
-	live := from.tables()
-	w := newReconciler(st, new(tables), live)
-	rs := &PendingRestore{liveAtStart: from, deadline: max(deadline, w.time, from.Time())}
+	w := newReconciler(st, Empty(), live)
+	rs := &PendingRestore{liveAtStart: live, deadline: max(deadline, w.time, live.Time())}
 	rs.backupRotations = st.Rotations()
 	w.keepLiveData()
 	w.reconcileRestoredKeys(w.domainsDifferingFrom(live), rs.backupRotations)
-	rs.reconciledBackup = w.state()
+	rs.reconciledBackup = w.State
 	if buildIndex {
 		rs.dnsIndex = rs.reconciledBackup.BuildDNSIndex()
 	}
 	return rs, nil
 }
 
-// Finish returns the state that replaces current, and its DNS index if PrepareRestore built one. It
-// raises the zones' serials past those in current, because a serial must never decrease (RFC 1982).
-func (rs *PendingRestore) Finish(current State) (State, *zone.Index) {
-	since, live := rs.liveAtStart.tables(), current.tables()
+// Finish returns the state that replaces live, and its DNS index if PrepareRestore built one. It
+// raises the zones' serials past those in live, because a serial must never decrease (RFC 1982).
+func (rs *PendingRestore) Finish(live State) (State, *zone.Index) {
+	since := rs.liveAtStart
 	w := newReconciler(rs.reconciledBackup, since, live)
 	w.keepLiveData()
 	changed := w.domainsChangedSince(since, live)
@@ -58,7 +57,7 @@ func (rs *PendingRestore) Finish(current State) (State, *zone.Index) {
 	w.reconcileRestoredKeys(changed, rs.backupRotations)
 	w.jumpSerialsPastServed(live, rs.deadline)
 	w.queueReschedule(rescheduleAllPools) // A domain's problems also depend on other domains.
-	next := w.state()
+	next := w.State
 	if rs.dnsIndex != nil {
 		e := rs.dnsIndex.Edit()
 		next.PublishChangesToIndex(e, rs.reconciledBackup, w.delta)
@@ -70,12 +69,12 @@ func (rs *PendingRestore) Finish(current State) (State, *zone.Index) {
 // A reconciler writes to a backup all that a restore must keep of the live state.
 type reconciler struct {
 	*writer
-	live  *tables
-	since *tables // the version of live with which the backup has already been reconciled
+	live  State
+	since State // the version of live with which the backup has already been reconciled
 }
 
-func newReconciler(backup State, since, live *tables) *reconciler {
-	return &reconciler{writer: &writer{tables: backup.tables().fork()}, live: live, since: since}
+func newReconciler(backup State, since, live State) *reconciler {
+	return &reconciler{writer: backup.fork(), live: live, since: since}
 }
 
 // keepLiveData copies the data other than domains that must survive a restore into the backup.
@@ -91,8 +90,8 @@ func (w *reconciler) keepLiveData() {
 	w.raiseDelegatedSerials()
 	w.copyNewTombstones()
 	w.accounts.KeepBlockedTenants(&since.accounts, &live.accounts)
-	backupID := w.settings().ClusterID
-	liveID := live.settings().ClusterID
+	backupID := w.Settings().ClusterID
+	liveID := live.Settings().ClusterID
 	sameCluster := backupID == liveID
 	if liveID != "" {
 		reusedPools := w.platformConfig.KeepLivePoolNumbers(&live.platformConfig)
@@ -135,7 +134,7 @@ func (w *reconciler) raiseDelegatedSerials() {
 		if liveDomain.Mode != zone.ModeDelegated {
 			return
 		}
-		for _, d := range w.domainsNamed(liveDomain.Name) {
+		for _, d := range w.DomainsNamed(liveDomain.Name) {
 			// In serial number arithmetic (RFC 1982), ahead >= 0 means that the live zone is not
 			// older.
 			ahead := int32(live.delegatedZoneSerial(liveDomain) - w.delegatedZoneSerial(d) - poolAdvance)
@@ -169,9 +168,9 @@ func (w *reconciler) copyNewTombstones() {
 }
 
 // boundNameHashes returns the hashes of all bound names, in the form that tombstones use.
-func (t *tables) boundNameHashes() map[[16]byte]bool {
+func (st State) boundNameHashes() map[[16]byte]bool {
 	bound := make(map[[16]byte]bool)
-	for d := range t.state().indexedDomains(indexByBoundTarget, "", "") {
+	for d := range st.indexedDomains(indexByBoundTarget, "", "") {
 		for _, n := range d.adminBoundTargets() {
 			bound[truncatedSHA256(string(n))] = true
 		}
@@ -179,9 +178,9 @@ func (t *tables) boundNameHashes() map[[16]byte]bool {
 	return bound
 }
 
-// domainsDifferingFrom returns the IDs of the domains in t that are missing or different in live.
-func (t *tables) domainsDifferingFrom(live *tables) (list []ID) {
-	t.domains.Scan(func(id string, r storedDomain) bool {
+// domainsDifferingFrom returns the IDs of the domains in st that are missing or different in live.
+func (st State) domainsDifferingFrom(live State) (list []ID) {
+	st.domains.Scan(func(id string, r storedDomain) bool {
 		if before, ok := live.domains.Get(id); !ok || before != r {
 			list = append(list, idFromTableKey(id))
 		}
@@ -190,14 +189,14 @@ func (t *tables) domainsDifferingFrom(live *tables) (list []ID) {
 	return list
 }
 
-// domainsChangedSince returns the IDs of the domains in t that changed between since and live and
+// domainsChangedSince returns the IDs of the domains in st that changed between since and live and
 // now differ from live.
-func (t *tables) domainsChangedSince(since, live *tables) []ID {
+func (st State) domainsChangedSince(since, live State) []ID {
 	found := make(map[ID]struct{})
 	visit := func(id string, _ storedDomain) {
 		before, _ := since.domains.Get(id)
 		liveStored, _ := live.domains.Get(id)
-		if backupDomain, ok := t.domains.Get(id); ok && liveStored != before && liveStored != backupDomain {
+		if backupDomain, ok := st.domains.Get(id); ok && liveStored != before && liveStored != backupDomain {
 			found[idFromTableKey(id)] = struct{}{}
 		}
 	}
@@ -236,13 +235,13 @@ func (w *reconciler) reconcileRestoredKeys(list []ID, backupRotations []*Rotatio
 	sharesLeak := make(map[ID]bool)
 	for _, id := range list {
 		if _, isLive := w.live.domains.Get(id.tableKey()); !isLive && len(laterEmergencies) > 0 {
-			d, _ := w.findDomain(id)
+			d, _ := w.Domain(id)
 			sharesLeak[id] = w.sharesLeakedKey(d, laterEmergencies) || w.live.sharesLeakedKey(d, laterEmergencies)
 		}
 	}
 	for _, id := range list {
 		w.editDomain(id, func(_, d *Domain) Result {
-			if current, ok := w.live.findDomain(id); ok {
+			if current, ok := w.live.Domain(id); ok {
 				w.keepLiveDomainData(d, current)
 				return resultChanged
 			}
@@ -260,16 +259,16 @@ func (w *reconciler) reconcileRestoredKeys(list []ID, backupRotations []*Rotatio
 }
 
 // sharesLeakedKey reports whether one of the emergencies covers an imported key of d in any domain
-// of t.
-func (t *tables) sharesLeakedKey(d *Domain, emergencies []*Rotation) bool {
+// of st.
+func (st State) sharesLeakedKey(d *Domain, emergencies []*Rotation) bool {
 	for s := range d.Slots() {
 		if !s.Key.Imported {
 			continue
 		}
-		for _, holder := range t.state().DomainsWithKey(s.Key.Payload) {
+		for _, holder := range st.DomainsWithKey(s.Key.Payload) {
 			shared := *holder.slotWithKey(s.Key.Payload)
 			shared.FirstSigned = 1 // It may have signed since the backup.
-			covers := func(r *Rotation) bool { return r.selects(holder) && t.hasLeaked(r, holder, &shared) }
+			covers := func(r *Rotation) bool { return r.selects(holder) && st.hasLeaked(r, holder, &shared) }
 			if slices.ContainsFunc(emergencies, covers) {
 				return true
 			}

@@ -28,7 +28,7 @@ func newLabState(t *testing.T, seed byte) (State, []byte) {
 	}
 	base := newFixture(t)
 	base.mustApply(SetSettings{Settings: Settings{ClusterID: "test", VerificationDisabled: true}})
-	w := &writer{tables: base.st.tables().fork()}
+	w := base.st.fork()
 	w.entry = Entry{At: startTime}
 	for n := range 10_000 {
 		w.accounts.AddTenant(w, accounts.AddTenant{ID: fmt.Sprintf("tenant-%d", n)})
@@ -40,7 +40,7 @@ func newLabState(t *testing.T, seed byte) (State, []byte) {
 		}
 		addLabDomain(t, w, random, n)
 	}
-	st := State{t: w.tables}
+	st := w.State
 	var b bytes.Buffer
 	if err := st.WriteSnapshot(&b); err != nil {
 		t.Fatal(err)
@@ -125,7 +125,7 @@ func TestLabStart(t *testing.T) {
 		var st State
 		logCost(t, "LoadSnapshot", func() {
 			var err error
-			if st, err = LoadTrustedSnapshot(bytes.NewReader(snapshot), State{}); err != nil {
+			if st, err = LoadTrustedSnapshot(bytes.NewReader(snapshot), Empty()); err != nil {
 				t.Fatal(err)
 			}
 		})

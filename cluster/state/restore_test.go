@@ -80,35 +80,33 @@ func TestRestoreAccountsForConcurrentChanges(t *testing.T) {
 // it keeps the tombstones of current.
 func checkRestoreSupersedes(t fataler, next, current State) {
 	t.Helper()
-	restoredTables := next.tables()
-	currentTables := current.tables()
 	if next.KeyTime() != current.KeyTime() {
 		t.Fatalf("KeyTime() went from %d to %d", current.KeyTime(), next.KeyTime())
 	}
 	for d := range current.Domains(ID{}) {
-		for _, restored := range restoredTables.domainsNamed(d.Name) {
+		for _, restored := range next.DomainsNamed(d.Name) {
 			if d.Mode == zone.ModeDelegated && restored.Mode == zone.ModeDelegated &&
-				int32(restoredTables.delegatedZoneSerial(restored)-currentTables.delegatedZoneSerial(d)) <= 0 {
+				int32(next.delegatedZoneSerial(restored)-current.delegatedZoneSerial(d)) <= 0 {
 				t.Fatalf("serial of %s went from %d to %d, want an increase",
-					d.Name, currentTables.delegatedZoneSerial(d), restoredTables.delegatedZoneSerial(restored))
+					d.Name, current.delegatedZoneSerial(d), next.delegatedZoneSerial(restored))
 			}
 		}
 	}
 	for p := range current.PlatformConfig().AllZones() {
-		restored, ok := restoredTables.platformConfig.ZoneByApex(p.Apex)
+		restored, ok := next.platformConfig.ZoneByApex(p.Apex)
 		if ok && int32(restored.Serial-p.Serial) <= 0 {
 			t.Fatalf("serial of %s went from %d to %d, want an increase", p.Apex, p.Serial, restored.Serial)
 		}
 	}
-	currentTables.tombstones.ids.Scan(func(v [16]byte) bool {
+	current.tombstones.ids.Scan(func(v [16]byte) bool {
 		if _, exists := next.Domain(ID(v)); !exists && !next.IsTombstoned(ID(v)) {
 			t.Fatalf("tombstone of ID %s was lost", ID(v))
 		}
 		return true
 	})
-	bound := restoredTables.boundNameHashes()
-	currentTables.tombstones.names.Scan(func(v [16]byte) bool {
-		if !bound[v] && !restoredTables.tombstones.names.Has(v) {
+	bound := next.boundNameHashes()
+	current.tombstones.names.Scan(func(v [16]byte) bool {
+		if !bound[v] && !next.tombstones.names.Has(v) {
 			t.Fatalf("tombstone of a bound target was lost")
 		}
 		return true
@@ -316,18 +314,16 @@ func TestRestoreAdvancesAllSerials(t *testing.T) {
 			f.mustApply(platform.PutPool{ID: "default", Spec: pool})
 		}
 		current := f.st.WithNextEpoch(f.now)
-		currentTables := current.tables()
 		next := mustRestore(t, backup, atStart, current)
-		restoredTables := next.tables()
 		d, _ := next.Domain(delegated)
 		before, _ := f.st.Domain(delegated)
-		oldSerial := currentTables.delegatedZoneSerial(before)
-		if got := restoredTables.delegatedZoneSerial(d); int32(got-oldSerial) <= 0 {
+		oldSerial := current.delegatedZoneSerial(before)
+		if got := next.delegatedZoneSerial(d); int32(got-oldSerial) <= 0 {
 			t.Errorf("%d changes: delegated zone's serial went from %d to %d, want an increase",
 				changes, oldSerial, got)
 		}
-		got, _ := restoredTables.platformConfig.ZoneByApex(mustName("p-dns.test"))
-		oldZone, _ := currentTables.platformConfig.ZoneByApex(mustName("p-dns.test"))
+		got, _ := next.platformConfig.ZoneByApex(mustName("p-dns.test"))
+		oldZone, _ := current.platformConfig.ZoneByApex(mustName("p-dns.test"))
 		if int32(got.Serial-oldZone.Serial) <= 0 {
 			t.Errorf("%d changes: platform zone's serial went from %d to %d, want an increase",
 				changes, oldZone.Serial, got.Serial)

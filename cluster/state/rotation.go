@@ -75,11 +75,11 @@ type Progress struct {
 
 // Rotations returns the unfinished and the most recent rotations, oldest first. The caller must not
 // modify them.
-func (st State) Rotations() []*Rotation { return st.tables().rotations }
+func (st State) Rotations() []*Rotation { return st.rotations }
 
 // Rotation returns the rotation with the given ID.
 func (st State) Rotation(id ID) (*Rotation, bool) {
-	r := st.tables().rotations.find(id)
+	r := st.rotations.find(id)
 	return r, r != nil
 }
 
@@ -133,24 +133,24 @@ func (r *Rotation) mustVisit(d *Domain) bool {
 
 // scanScope iterates over the domains that spec may select, in order of ID and starting at from. It
 // yields a nil domain for each other one, so that the caller can limit its work.
-func (t *tables) scanScope(spec *RotationSpec, from ID) iter.Seq2[ID, *Domain] {
+func (st State) scanScope(spec *RotationSpec, from ID) iter.Seq2[ID, *Domain] {
 	s := &spec.Scope
 	return func(yield func(ID, *Domain) bool) {
 		if len(s.Domains) > 0 {
 			start, _ := slices.BinarySearchFunc(s.Domains, from, compareIDs)
 			for _, id := range s.Domains[start:] {
-				if d, _ := t.findDomain(id); !yield(id, d) {
+				if d, _ := st.Domain(id); !yield(id, d) {
 					return
 				}
 			}
 			return
 		}
-		t.domains.Ascend(from.tableKey(), func(_ string, r storedDomain) bool {
+		st.domains.Ascend(from.tableKey(), func(_ string, r storedDomain) bool {
 			head := r.decodeBasicFields()
 			if !s.contains(&head) && !spec.coversFormerDomains() {
 				return yield(head.ID, nil)
 			}
-			return yield(head.ID, t.decodeDomain(r))
+			return yield(head.ID, st.decodeDomain(r))
 		})
 	}
 }
@@ -158,7 +158,7 @@ func (t *tables) scanScope(spec *RotationSpec, from ID) iter.Seq2[ID, *Domain] {
 // DomainsInScope iterates over the domains that a rotation would select if it started now.
 func (st State) DomainsInScope(s *RotationSpec) iter.Seq[*Domain] {
 	return func(yield func(*Domain) bool) {
-		for _, d := range st.tables().scanScope(s, ID{}) {
+		for _, d := range st.scanScope(s, ID{}) {
 			if d != nil && s.selects(d) && !yield(d) {
 				return
 			}
@@ -174,18 +174,17 @@ func (r *Rotation) Awaits(d *Domain) bool {
 // DomainsAwaiting iterates over the domains for which r is waiting, in order of ID and starting at
 // from.
 func (st State) DomainsAwaiting(r *Rotation, from ID) iter.Seq[*Domain] {
-	t := st.tables()
 	return func(yield func(*Domain) bool) {
 		if r.Marking {
-			for _, d := range t.scanScope(&r.RotationSpec, from) {
+			for _, d := range st.scanScope(&r.RotationSpec, from) {
 				if d != nil && r.Awaits(d) && !yield(d) {
 					return
 				}
 			}
 			return
 		}
-		for id := range t.domainsWithRequest(r, from) {
-			if d, _ := t.findDomain(id); !yield(d) {
+		for id := range st.domainsWithRequest(r, from) {
+			if d, _ := st.Domain(id); !yield(d) {
 				return
 			}
 		}
@@ -193,21 +192,20 @@ func (st State) DomainsAwaiting(r *Rotation, from ID) iter.Seq[*Domain] {
 }
 
 // domainsWithRequest iterates over the domains that have an open request from r.
-func (t *tables) domainsWithRequest(r *Rotation, from ID) iter.Seq[ID] {
+func (st State) domainsWithRequest(r *Rotation, from ID) iter.Seq[ID] {
 	if r.FinishedAt != 0 {
 		return func(func(ID) bool) {}
 	}
-	return t.indexes[indexByRotation].scan(r.ID.tableKey(), from.tableKey())
+	return st.indexes[indexByRotation].scan(r.ID.tableKey(), from.tableKey())
 }
 
 // RotationProgress counts the domains of r. Its cost is proportional to the number that wait.
 func (st State) RotationProgress(r *Rotation) Progress {
-	t := st.tables()
-	p := t.visitedProgress(r)
+	p := st.visitedProgress(r)
 	if !r.Marking {
 		return p
 	}
-	for _, d := range t.scanScope(&r.RotationSpec, r.Cursor) {
+	for _, d := range st.scanScope(&r.RotationSpec, r.Cursor) {
 		if d != nil && r.mustVisit(d) {
 			p.Total++
 			p.Waiting++
@@ -216,9 +214,9 @@ func (st State) RotationProgress(r *Rotation) Progress {
 	return p
 }
 
-func (t *tables) visitedProgress(r *Rotation) Progress {
+func (st State) visitedProgress(r *Rotation) Progress {
 	p := r.Counts
-	for range t.domainsWithRequest(r, ID{}) {
+	for range st.domainsWithRequest(r, ID{}) {
 		p.Waiting++
 	}
 	return p
@@ -250,11 +248,11 @@ func (d *Domain) requestRotation(rotation ID, before keys.Time) {
 }
 
 // isOpen reports whether q has not been canceled.
-func (t *tables) isOpen(q rotationRequest) bool {
+func (st State) isOpen(q rotationRequest) bool {
 	if q.rotation == (ID{}) {
 		return true
 	}
-	r := t.rotations.find(q.rotation)
+	r := st.rotations.find(q.rotation)
 	return r != nil && r.FinishedAt == 0
 }
 
@@ -384,7 +382,7 @@ func (w *writer) checkStartRotation(c StartRotation) *apply.Rejection {
 	case c.Leak != LeakOne || len(c.Scope.Domains) != 1:
 		return apply.Invalid("selector", "a selector applies only to an emergency for one key of one domain")
 	}
-	d, _ := w.findDomain(c.Scope.Domains[0])
+	d, _ := w.Domain(c.Scope.Domains[0])
 	if s, _ := d.SlotBySelector(c.Selector); s.Stage == keys.Empty && s.FirstSigned == 0 {
 		return apply.NotFound("selector", "%s has no key %s", apply.QuoteName(d.Name), apply.Quote(c.Selector))
 	}
@@ -490,12 +488,11 @@ func (AdvanceRotations) Code() apply.Code { return 53 }
 
 // RotationsNeedAdvance reports whether [AdvanceRotations] would change anything.
 func (st State) RotationsNeedAdvance() bool {
-	t := st.tables()
-	return slices.ContainsFunc(t.rotations, func(r *Rotation) bool { return r.Marking || t.canFinish(r) })
+	return slices.ContainsFunc(st.rotations, func(r *Rotation) bool { return r.Marking || st.canFinish(r) })
 }
 
 func (w *writer) advanceRotations(AdvanceRotations) Result {
-	result := Result{Changed: w.state().RotationsNeedAdvance()}
+	result := Result{Changed: w.RotationsNeedAdvance()}
 	i := slices.IndexFunc(w.rotations, func(r *Rotation) bool { return r.Marking && r.IsEmergency() })
 	if i < 0 {
 		i = slices.IndexFunc(w.rotations, func(r *Rotation) bool { return r.Marking })
@@ -563,11 +560,11 @@ func (w *writer) visitBeforeLeaving(old, d *Domain) {
 	}
 }
 
-func (t *tables) canFinish(r *Rotation) bool {
+func (st State) canFinish(r *Rotation) bool {
 	if r.FinishedAt != 0 || r.Marking {
 		return false
 	}
-	return len(t.indexes[indexByRotation].withPrefix(r.ID.tableKey(), 1)) == 0
+	return len(st.indexes[indexByRotation].withPrefix(r.ID.tableKey(), 1)) == 0
 }
 
 func (w *writer) finishRotations() {

@@ -93,7 +93,7 @@ func TestRestoreKeepsSecondaries(t *testing.T) {
 	if got := dnssecStatus(next); got != [2]bool{true, true} {
 		t.Errorf("DS and fully signed status after the restore = %v, want both kept", got)
 	}
-	fresh := State{t: new(tables)}
+	fresh := Empty()
 	if got := names(mustRestore(t, backup, fresh, fresh)); !slices.Equal(got, []string{"removed"}) {
 		t.Errorf("secondaries after a restore in a new cluster = %v, want [removed]", got)
 	}

@@ -67,17 +67,17 @@ func (st State) DecideSending(q SendQuery, now int64) SendDecision {
 		out.Problem = health.OperatorProblem(health.CodeTenantNotFound, health.Blocking)
 		return out
 	}
-	out.Domain = st.tables().sendingDomain(q)
+	out.Domain = st.sendingDomain(q)
 	if tenant.Suspended {
 		out.Action = ActionReject
 		out.Problem = health.OperatorProblem(health.CodeTenantSuspended, health.Blocking)
 		return out
 	}
-	out.OwnsDomain = slices.Contains(st.tables().tenantsOfClosestDomains(q.From), q.Tenant)
+	out.OwnsDomain = slices.Contains(st.tenantsOfClosestDomains(q.From), q.Tenant)
 	problem, isBlocked := out.Domain.blocker(q.From, out.OwnsDomain)
 	if !isBlocked {
 		out.Action = ActionSend
-		out.Route = st.tables().route(out.Domain, now)
+		out.Route = st.route(out.Domain, now)
 		return out
 	}
 	out.Problem = problem
@@ -99,7 +99,7 @@ func (st State) DecideSending(q SendQuery, now int64) SendDecision {
 }
 
 // homePool returns the ID of the pool that applies to addresses for which t has no domain.
-func homePool(t *accounts.Tenant) string { return cmp.Or(t.Pool, platform.DefaultPool) }
+func homePool(st *accounts.Tenant) string { return cmp.Or(st.Pool, platform.DefaultPool) }
 
 // maxInactiveSubdomainsScanned limits the domains below a name that are examined to find one that
 // will sign for it later. That domain affects only the explanation and the fallback address.
@@ -107,13 +107,13 @@ const maxInactiveSubdomainsScanned = 200
 
 // sendingDomain returns the tenant's domain that is closest to sending mail from q.From, or nil if
 // none covers the name.
-func (t *tables) sendingDomain(q SendQuery) (best *Domain) {
+func (st State) sendingDomain(q SendQuery) (best *Domain) {
 	var ids []ID
 	for n := range q.From.Suffixes() {
-		ids = append(ids, t.indexes[indexByName].lookup(n)...)
+		ids = append(ids, st.indexes[indexByName].lookup(n)...)
 	}
-	ids = append(ids, t.indexes[indexBySigningScope].lookupN(q.From, maxSubdomainsScannedPerMessage)...)
-	ids = append(ids, t.indexes[indexByName].inSubtree(q.From, maxInactiveSubdomainsScanned)...)
+	ids = append(ids, st.indexes[indexBySigningScope].lookupN(q.From, maxSubdomainsScannedPerMessage)...)
+	ids = append(ids, st.indexes[indexByName].inSubtree(q.From, maxInactiveSubdomainsScanned)...)
 
 	isBetter := func(d *Domain) bool {
 		order := cmp.Or(
@@ -126,11 +126,11 @@ func (t *tables) sendingDomain(q SendQuery) (best *Domain) {
 	}
 	compared := 0
 	for _, id := range slices.Compact(ids) { // usually, all lookups have found the same domain
-		if head, _ := t.domains.basicFields(id); head.Tenant != q.Tenant || compared == maxSigningCandidates {
+		if head, _ := st.domains.basicFields(id); head.Tenant != q.Tenant || compared == maxSigningCandidates {
 			continue
 		}
 		compared++
-		d, _ := t.findDomain(id)
+		d, _ := st.Domain(id)
 		covers := d.lists(q.From) || q.From.In(d.ExpectedSigningScope(d.CustomerZoneApex()))
 		if covers && (best == nil || isBetter(d)) {
 			best = d
@@ -171,17 +171,17 @@ func (d *Domain) blocker(from zone.Name, isOwner bool) (health.Problem, bool) {
 }
 
 // route returns the route for mail that d signs at the Unix time now.
-func (t *tables) route(d *Domain, now int64) Route {
+func (st State) route(d *Domain, now int64) Route {
 	// A host is left out while caches may deny its restored record.
 	host := func(p RecordPurpose, s health.Subject) string {
-		if from, ok := d.health.Present(s); ok && now < from+t.timeJumps.Total {
+		if from, ok := d.health.Present(s); ok && now < from+st.timeJumps.Total {
 			return ""
 		}
 		name, _ := d.WorkingHostFor(p)
 		return name
 	}
 	route := Route{Signer: d}
-	pool, _ := t.platformConfig.Pool(d.Pool)
+	pool, _ := st.platformConfig.Pool(d.Pool)
 	if len(pool.MX) > 0 {
 		route.ReturnPathDomain = host(PurposeBounce, health.Bounce)
 	}
@@ -201,11 +201,11 @@ func (st State) FallbackRoute(p *platform.Pool, now int64) Route {
 	if st.fallbackSigner(p) == nil {
 		return Route{}
 	}
-	d := st.tables().sendingDomain(SendQuery{Tenant: p.Fallback.Owner, From: p.Fallback.Domain})
+	d := st.sendingDomain(SendQuery{Tenant: p.Fallback.Owner, From: p.Fallback.Domain})
 	if _, isBlocked := d.blocker(p.Fallback.Domain, true); isBlocked {
 		return Route{}
 	}
-	return st.tables().route(d, now)
+	return st.route(d, now)
 }
 
 // fallbackSigner returns the domain that signs the fallback mail of p, or nil.
@@ -221,7 +221,7 @@ func (st State) fallbackSigner(p *platform.Pool) *Domain {
 func (st State) signerOfFallbackAddress(tenant string, mail DMARCIdentifiers) *Domain {
 	for p := range st.PlatformConfig().Pools() {
 		isMatch := p.Fallback.Domain == mail.From && equalFoldASCII(p.Fallback.LocalPartFor(tenant), mail.FromLocalPart)
-		if isMatch && st.tables().tenantUsesPool(tenant, p.ID) {
+		if isMatch && st.tenantUsesPool(tenant, p.ID) {
 			return st.fallbackSigner(p)
 		}
 	}
@@ -233,16 +233,16 @@ func (st State) signerOfFallbackAddress(tenant string, mail DMARCIdentifiers) *D
 func equalFoldASCII(ascii, s string) bool { return len(ascii) == len(s) && strings.EqualFold(ascii, s) }
 
 // tenantUsesPool reports whether the tenant, or one of its domains, is in the given pool.
-func (t *tables) tenantUsesPool(tenant, pool string) bool {
-	account, ok := t.accounts.Tenant(tenant)
+func (st State) tenantUsesPool(tenant, pool string) bool {
+	account, ok := st.accounts.Tenant(tenant)
 	if !ok {
 		return false
 	}
 	if homePool(account) == pool {
 		return true
 	}
-	return slices.ContainsFunc(t.domainIDsOfTenant(tenant, maxSubdomainsScannedPerMessage), func(id ID) bool {
-		d, _ := t.domains.basicFields(id)
+	return slices.ContainsFunc(st.domainIDsOfTenant(tenant, maxSubdomainsScannedPerMessage), func(id ID) bool {
+		d, _ := st.domains.basicFields(id)
 		return d.Pool == pool
 	})
 }

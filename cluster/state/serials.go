@@ -127,7 +127,7 @@ func laterSerial(a, b uint32) uint32 {
 
 // jumpSerialsPastServed raises the serials of all zones past any that may have been served. The
 // state in w is about to replace live.
-func (w *writer) jumpSerialsPastServed(live *tables, at int64) {
+func (w *writer) jumpSerialsPastServed(live State, at int64) {
 	w.setSerials(func(p *platform.Zone) uint32 {
 		serial := laterSerial(p.Serial, uint32(at))
 		if liveZone, ok := live.platformConfig.ZoneByApex(p.Apex); ok {

@@ -73,23 +73,21 @@ func (s Settings) RequiresVerification(d *Domain) bool {
 func (s Settings) ETag() apply.ETag { return apply.NewETag(apply.HashObject(apply.SeedETag, s)) }
 
 // Settings returns the cluster's settings.
-func (st State) Settings() Settings { return st.tables().settings() }
-
-func (t *tables) settings() Settings {
-	s := t.nonPlatformSettings
-	s.Settings = t.platformConfig.Settings()
+func (st State) Settings() Settings {
+	s := st.nonPlatformSettings
+	s.Settings = st.platformConfig.Settings()
 	return s
 }
 
 // Bootstrapped reports whether st includes the cluster's initial state. Until a joining node has
 // received that, it has no tokens or domains. A bootstrapped cluster may also have no tokens,
 // because root on a node needs none.
-func (st State) Bootstrapped() bool { return st.tables().nonPlatformSettings.ClusterID != "" }
+func (st State) Bootstrapped() bool { return st.nonPlatformSettings.ClusterID != "" }
 
 // storeNonPlatformSettings stores s without the part that platform.Config holds.
-func (t *tables) storeNonPlatformSettings(s Settings) {
+func (w *writer) storeNonPlatformSettings(s Settings) {
 	s.Settings = platform.Settings{}
-	t.nonPlatformSettings = s
+	w.nonPlatformSettings = s
 }
 
 // SetSettings is the command that updates the cluster's settings. ClusterID can be set only once.
@@ -103,7 +101,7 @@ func (SetSettings) Code() apply.Code { return 1 }
 
 // setSettings validates and stores the cluster's settings.
 func (w *writer) setSettings(c SetSettings) Result {
-	old := w.settings()
+	old := w.Settings()
 	s := c.Settings
 	if r := apply.CheckDisplayText("cluster_id", s.ClusterID); r != nil {
 		return rejected(r)

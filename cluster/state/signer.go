@@ -93,12 +93,12 @@ func (st State) CanUseKey(t *accounts.AccessToken, d *Domain, k keys.Key) bool {
 // CanSign reports whether signers may use the keys of d: it is verified, and not
 // suspended.
 func (st State) CanSign(d *Domain) bool {
-	return d.State == DomainVerified && !st.tables().isDomainTenantSuspended(d)
+	return d.State == DomainVerified && !st.isDomainTenantSuspended(d)
 }
 
 // isDomainTenantSuspended reports whether the tenant that owns d is suspended.
-func (t *tables) isDomainTenantSuspended(d *Domain) bool {
-	tenant, ok := t.accounts.Tenant(d.Tenant)
+func (st State) isDomainTenantSuspended(d *Domain) bool {
+	tenant, ok := st.accounts.Tenant(d.Tenant)
 	return ok && tenant.Suspended
 }
 
@@ -188,58 +188,56 @@ func (st State) SigningDomainFor(from zone.Name, s DomainFilter) (best *Domain, 
 // domain named exactly n. The domain's pool is ignored, because the tenant may send through any
 // mail server.
 func (st State) IsBlockedBySuspension(n zone.Name, s DomainFilter) bool {
-	t := st.tables()
-	return t.anySuspended(t.indexes[indexByName].lookup(n), s)
+	return st.anySuspended(st.indexes[indexByName].lookup(n), s)
 }
 
 // anySuspended reports whether one of the domains is verified, and belongs to a suspended tenant
 // that s allows.
-func (t *tables) anySuspended(ids []ID, s DomainFilter) bool {
+func (st State) anySuspended(ids []ID, s DomainFilter) bool {
 	return slices.ContainsFunc(ids, func(id ID) bool {
-		d, ok := t.domains.basicFields(id)
-		return ok && s.AllowsTenant(d.Tenant) && d.State == DomainVerified && t.isDomainTenantSuspended(&d)
+		d, ok := st.domains.basicFields(id)
+		return ok && s.AllowsTenant(d.Tenant) && d.State == DomainVerified && st.isDomainTenantSuspended(&d)
 	})
 }
 
 // HasPendingSigningDomain reports whether a pending or lost domain in s, at or below n, will sign
 // for n once the customer has added its records.
 func (st State) HasPendingSigningDomain(n zone.Name, s DomainFilter) bool {
-	t := st.tables()
-	sample := t.indexes[indexByName].inSubtree(n, publicSuffixSampleSize)
+	sample := st.indexes[indexByName].inSubtree(n, publicSuffixSampleSize)
 	isFull := len(sample) == publicSuffixSampleSize
-	if isFull && t.hasRegisteredDomainBelow(sample[0], n) && t.hasRegisteredDomainBelow(sample[len(sample)-1], n) {
+	if isFull && st.hasRegisteredDomainBelow(sample[0], n) && st.hasRegisteredDomainBelow(sample[len(sample)-1], n) {
 		return false // n is a public suffix such as com, for which no domain signs
 	}
-	candidates := t.indexes[indexByName].inSubtree(n, maxSubdomainsScannedPerMessage)
+	candidates := st.indexes[indexByName].inSubtree(n, maxSubdomainsScannedPerMessage)
 	if len(candidates) == maxSubdomainsScannedPerMessage && !s.AnyTenant {
 		// Other tenants' claims may have crowded out the sender's domains.
-		candidates = t.domainIDsOfTenant(s.Tenant, maxSubdomainsScannedPerMessage)
+		candidates = st.domainIDsOfTenant(s.Tenant, maxSubdomainsScannedPerMessage)
 	}
 	awaited := slices.ContainsFunc(candidates, func(id ID) bool {
-		d, ok := t.domains.basicFields(id)
+		d, ok := st.domains.basicFields(id)
 		awaitsProof := ok && (d.State == DomainPending || d.State == DomainLost)
-		if !awaitsProof || !d.Name.In(n) || !s.Allows(&d) || t.isDomainTenantSuspended(&d) {
+		if !awaitsProof || !d.Name.In(n) || !s.Allows(&d) || st.isDomainTenantSuspended(&d) {
 			return false
 		}
 		if d.Name == n {
 			return true
 		}
-		r, _ := t.domains.Get(id.tableKey())
-		return n.In(t.decodeDomain(r).ExpectedSigningScope(d.RegisteredDomain))
+		r, _ := st.domains.Get(id.tableKey())
+		return n.In(st.decodeDomain(r).ExpectedSigningScope(d.RegisteredDomain))
 	})
 	if awaited || len(candidates) < maxSubdomainsScannedPerMessage {
 		return awaited
 	}
 	// The customer's domain may be hidden behind thousands of claims. Err toward deferring the
 	// mail, which can be retried, rather than rejecting it.
-	last, _ := t.domains.basicFields(candidates[maxSubdomainsScannedPerMessage-1])
+	last, _ := st.domains.basicFields(candidates[maxSubdomainsScannedPerMessage-1])
 	return last.RegisteredDomain != "" && n.In(last.RegisteredDomain)
 }
 
 // hasRegisteredDomainBelow reports whether the registered domain of the domain id is strictly below
 // n.
-func (t *tables) hasRegisteredDomainBelow(id ID, n zone.Name) bool {
-	d, ok := t.domains.basicFields(id)
+func (st State) hasRegisteredDomainBelow(id ID, n zone.Name) bool {
+	d, ok := st.domains.basicFields(id)
 	return ok && d.RegisteredDomain != n && d.RegisteredDomain.In(n)
 }
 
@@ -256,29 +254,28 @@ func (t *domainTable) basicFields(id ID) (d Domain, ok bool) {
 // BestSigningDomain is like [State.SigningDomainFor], but ignores suspended tenants' domains at and
 // above from, and returns no reason.
 func (st State) BestSigningDomain(from zone.Name, s DomainFilter) (best *Domain) {
-	t := st.tables()
 	compared := 0
 	consider := func(ids []ID) {
 		for _, id := range ids {
 			// Domains that cannot sign do not count against the limit, so claims cannot crowd out
 			// verified domains.
-			d, ok := t.domains.basicFields(id)
+			d, ok := st.domains.basicFields(id)
 			if !ok || compared == maxSigningCandidates || !s.Allows(&d) || !st.CanSign(&d) {
 				continue
 			}
 			compared++
-			if d, _ := t.findDomain(id); best == nil || d.isBetterSigner(best, from) {
+			if d, _ := st.Domain(id); best == nil || d.isBetterSigner(best, from) {
 				best = d
 			}
 		}
 	}
 	for n := range from.Suffixes() {
-		consider(t.indexes[indexByName].lookup(n))
+		consider(st.indexes[indexByName].lookup(n))
 	}
 	// A suspended tenant may have sent the message through its domain below the name. In that case,
 	// only domains at or above the name may sign.
-	below := t.indexes[indexBySigningScope].lookupN(from, maxSubdomainsScannedPerMessage)
-	if !t.anySuspended(below, s) {
+	below := st.indexes[indexBySigningScope].lookupN(from, maxSubdomainsScannedPerMessage)
+	if !st.anySuspended(below, s) {
 		consider(below)
 	}
 	return best
@@ -287,10 +284,10 @@ func (st State) BestSigningDomain(from zone.Name, s DomainFilter) (best *Domain)
 // SigningScopeOverlapsOtherTenant reports whether a domain of another tenant signs for any address
 // in the signing scope of d.
 func (st State) SigningScopeOverlapsOtherTenant(d *Domain) bool {
-	t, top := st.tables(), d.SigningScope()
+	t, top := st, d.SigningScope()
 	anyOtherTenant := func(ids []ID) bool {
 		return slices.ContainsFunc(ids, func(id ID) bool {
-			other, ok := t.findDomain(id)
+			other, ok := t.Domain(id)
 			return ok && other.Tenant != d.Tenant && other.VerifiedAt != 0 && st.CanSign(other)
 		})
 	}
@@ -354,7 +351,7 @@ func (st State) CosigningDomain(p *platform.Pool) (*Domain, error) {
 		case candidate.Tenant != p.CosigningTenant: // any tenant can claim the name
 		case st.CanSign(candidate):
 			return candidate, nil
-		case st.tables().isDomainTenantSuspended(candidate):
+		case st.isDomainTenantSuspended(candidate):
 			reason = "belongs to a suspended tenant"
 		default:
 			reason = "is " + candidate.State.String()

@@ -334,7 +334,7 @@ func TestDomainAndTombstoneLimits(t *testing.T) {
 		f.entryTemplate.Reason = "churn"
 		f.mustApply(DeleteDomain{ID: testID(i + 1), Immediate: true})
 	}
-	if n := f.st.tables().tombstones.ids.Len(); n != 3 {
+	if n := f.st.tombstones.ids.Len(); n != 3 {
 		t.Errorf("got %d tombstones, want 3", n)
 	}
 }

@@ -160,7 +160,7 @@ func (sim *simulation) checkInvariants() {
 func (sim *simulation) checkSignature(k *simKey, payload string) {
 	d := k.domain
 	servers := slices.DeleteFunc(slices.Clone(sim.nodes), func(n *simNode) bool {
-		stored, _ := sim.stateAt(n.appliedIndex).tables().domains.Get(d.ID.tableKey())
+		stored, _ := sim.stateAt(n.appliedIndex).domains.Get(d.ID.tableKey())
 		return d.Mode == zone.ModeDelegated && stored.answers.Zone() == "" // it answers REFUSED
 	})
 	for _, s := range sim.secondaries {

@@ -197,9 +197,9 @@ func (sim *simulation) stateAt(index uint64) State {
 
 // domainsOf returns the domains of st. It decodes each version of a domain only once.
 func (sim *simulation) domainsOf(st State) (list []*Domain) {
-	for _, r := range st.tables().domains.Values() {
+	for _, r := range st.domains.Values() {
 		if sim.decoded[r] == nil {
-			sim.decoded[r] = st.tables().decodeDomain(r)
+			sim.decoded[r] = st.decodeDomain(r)
 		}
 		list = append(list, sim.decoded[r])
 	}
@@ -432,9 +432,9 @@ func (sim *simulation) mustCommit(c Command) {
 	}
 	sim.stateHistory = append(sim.stateHistory, next)
 	sim.leader.appliedIndex = next.Index()
-	next.tables().domains.scanChanged(&before.tables().domains, func(key string, r storedDomain) {
-		if prev, _ := before.tables().domains.Get(key); prev != r {
-			old, d := before.tables().decodeDomain(prev), next.tables().decodeDomain(r)
+	next.domains.scanChanged(&before.domains, func(key string, r storedDomain) {
+		if prev, _ := before.domains.Get(key); prev != r {
+			old, d := before.decodeDomain(prev), next.decodeDomain(r)
 			sim.notePublications(old, d)
 			sim.checkKeySwitch(old, d, c)
 		}

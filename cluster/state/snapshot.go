@@ -117,7 +117,7 @@ type snapshotCore struct {
 func (st State) WriteSnapshot(w io.Writer) error {
 	sw := &snapshotWriter{w: bufio.NewWriterSize(w, 64<<10)}
 	sw.writeHeader(st.StorageVersion().snapshotHeaderLine())
-	sw.writeTables(st.tables())
+	sw.writeTables(st)
 	sw.writeTrailer()
 	if sw.err == nil {
 		sw.err = sw.w.Flush()
@@ -150,57 +150,57 @@ func (sw *snapshotWriter) writeHeader(b []byte) {
 	sw.write(b)
 }
 
-func (sw *snapshotWriter) writeTables(t *tables) {
+func (sw *snapshotWriter) writeTables(st State) {
 	sw.beginSection(sectionCore)
-	sw.writeObject(t.coreSnapshot())
+	sw.writeObject(st.coreSnapshot())
 	sw.beginSection(sectionZones)
-	for p := range t.platformConfig.AllZones() {
+	for p := range st.platformConfig.AllZones() {
 		sw.writeObject(p)
 	}
 	sw.beginSection(sectionNameServers)
 	byLabel := func(a, b *platform.NameServer) int { return strings.Compare(a.Label, b.Label) }
-	for _, s := range slices.SortedFunc(t.platformConfig.NameServers(), byLabel) {
+	for _, s := range slices.SortedFunc(st.platformConfig.NameServers(), byLabel) {
 		sw.writeObject(s)
 	}
 	sw.beginSection(sectionPools)
-	for p := range t.platformConfig.Pools() {
+	for p := range st.platformConfig.Pools() {
 		sw.writeObject(p)
 	}
 	sw.beginSection(sectionTenants)
-	for tenant := range t.accounts.StoredTenants() {
+	for tenant := range st.accounts.StoredTenants() {
 		sw.writeObject(tenant)
 	}
 	sw.beginSection(sectionTokens)
-	for a := range t.accounts.Tokens() {
+	for a := range st.accounts.Tokens() {
 		sw.writeObject(a)
 	}
 	sw.beginSection(sectionTombstones)
-	t.tombstones.ids.Scan(func(v [16]byte) bool { return sw.writeItem(v[:]) })
+	st.tombstones.ids.Scan(func(v [16]byte) bool { return sw.writeItem(v[:]) })
 	sw.beginSection(sectionNameTombstones)
-	t.tombstones.names.Scan(func(v [16]byte) bool { return sw.writeItem(v[:]) })
+	st.tombstones.names.Scan(func(v [16]byte) bool { return sw.writeItem(v[:]) })
 	sw.beginSection(sectionDomains)
-	t.domains.Scan(func(_ string, r storedDomain) bool { return sw.writeDomain(r) })
-	sw.writeAuditAndResults(t)
+	st.domains.Scan(func(_ string, r storedDomain) bool { return sw.writeDomain(r) })
+	sw.writeAuditAndResults(st)
 	sw.beginSection(sectionRotations)
-	for _, r := range t.rotations {
+	for _, r := range st.rotations {
 		sw.writeObject(r)
 	}
-	sw.writeKeyIndex(&t.publicKeys)
+	sw.writeKeyIndex(&st.publicKeys)
 	sw.flush()
 }
 
 // coreSnapshot returns the small parts of t for a snapshot.
-func (t *tables) coreSnapshot() snapshotCore {
+func (st State) coreSnapshot() snapshotCore {
 	return snapshotCore{
-		Index: t.raftIndex, Time: t.time, TimeJumps: t.timeJumps, Epoch: t.epoch, StorageVersion: t.storedVersion,
-		Position: t.history.position, EarlierTerms: t.history.earlierTerms,
-		Origin: t.history.origin, AllMemberIDs: t.history.allMemberIDs,
-		Settings: t.nonPlatformSettings, KEKVersion: t.kekVersion, Audit: t.audit.ChainEnds(),
-		Accounts:       t.accounts.SnapshotHeader(),
-		Nodes:          t.nodes.SnapshotHeader(),
-		PlatformConfig: t.platformConfig.SnapshotHeader(),
-		Watermarks:     t.watermarks, RescheduleScans: t.rescheduleScans,
-		LeaksCachedUntil: t.leaksCachedUntil,
+		Index: st.raftIndex, Time: st.time, TimeJumps: st.timeJumps, Epoch: st.epoch, StorageVersion: st.storedVersion,
+		Position: st.history.position, EarlierTerms: st.history.earlierTerms,
+		Origin: st.history.origin, AllMemberIDs: st.history.allMemberIDs,
+		Settings: st.nonPlatformSettings, KEKVersion: st.kekVersion, Audit: st.audit.ChainEnds(),
+		Accounts:       st.accounts.SnapshotHeader(),
+		Nodes:          st.nodes.SnapshotHeader(),
+		PlatformConfig: st.platformConfig.SnapshotHeader(),
+		Watermarks:     st.watermarks, RescheduleScans: st.rescheduleScans,
+		LeaksCachedUntil: st.leaksCachedUntil,
 	}
 }
 
@@ -274,19 +274,19 @@ func (sw *snapshotWriter) writeTrailer() {
 // ReadUntrustedSnapshot reads a snapshot from an untrusted source, written by this or an earlier
 // release. It renders every answer again, so that DNS serves nothing that [zone.Render] would not
 // produce. It fails on any corruption, and returns no partial state.
-func ReadUntrustedSnapshot(r io.Reader) (State, error) { return ReadSnapshotSharingMemory(r, State{}) }
+func ReadUntrustedSnapshot(r io.Reader) (State, error) { return ReadSnapshotSharingMemory(r, Empty()) }
 
 // ReadSnapshotSharingMemory is like [ReadUntrustedSnapshot], but domains that are identical in base
 // share its memory.
 func ReadSnapshotSharingMemory(r io.Reader, base State) (State, error) {
-	return readState(&snapshotReader{rerender: true, shareMemoryWith: base.tables()}, r)
+	return readState(&snapshotReader{rerender: true, shareMemoryWith: base}, r)
 }
 
 // LoadTrustedSnapshot reads a snapshot written by this node or a peer. Unlike
 // [ReadUntrustedSnapshot], it only checks the structure of the answers and does not render them
 // again. Domains that are identical in base share its memory.
 func LoadTrustedSnapshot(r io.Reader, base State) (State, error) {
-	return readState(&snapshotReader{shareMemoryWith: base.tables()}, r)
+	return readState(&snapshotReader{shareMemoryWith: base}, r)
 }
 
 // VerifySnapshotChecksums verifies the checksums of a whole snapshot. It decodes nothing, and holds
@@ -302,40 +302,40 @@ func VerifySnapshotChecksums(r io.Reader) error {
 
 func readState(sr *snapshotReader, r io.Reader) (State, error) {
 	sr.r = bufio.NewReaderSize(r, 64<<10)
-	t, err := sr.readTables()
+	w, err := sr.readTables()
 	if err != nil {
 		return State{}, fmt.Errorf("read snapshot: %w", err)
 	}
-	return t.state(), nil
+	return w.State, nil
 }
 
-func (r *snapshotReader) readTables() (*tables, error) {
+func (r *snapshotReader) readTables() (*writer, error) {
 	if err := r.readHeader(); err != nil {
 		return nil, err
 	}
-	t := new(tables)
-	next, err := r.readSectionsBeforeDomains(t)
+	w := Empty().fork()
+	next, err := r.readSectionsBeforeDomains(w)
 	if err != nil {
 		return nil, err
 	}
-	if t.state().StorageVersion() != r.version {
+	if w.State.StorageVersion() != r.version {
 		return nil, fmt.Errorf("storage version in the header does not match the data: %w", apply.ErrCorrupt)
 	}
-	indexes, next, err := r.readDomains(t, next)
+	indexes, next, err := r.readDomains(w, next)
 	if err != nil {
 		return nil, err
 	}
-	indexing := indexes.startIndexing(t)
-	err = r.readSectionsAfterDomains(t, next)
+	indexing := indexes.startIndexing(w)
+	err = r.readSectionsAfterDomains(w, next)
 	indexing.Wait()
 	if err != nil {
 		return nil, err
 	}
-	indexes.storeCounts(t)
+	indexes.storeCounts(w)
 	if _, err := r.r.ReadByte(); err != io.EOF {
 		return nil, errors.New("trailing data after the last frame")
 	}
-	return t, nil
+	return w, nil
 }
 
 func (r *snapshotReader) readHeader() error {
@@ -361,7 +361,7 @@ func (r *snapshotReader) readHeader() error {
 type snapshotReader struct {
 	r                 *bufio.Reader
 	rerender          bool           // render all answers again
-	shareMemoryWith   *tables        // state with which domains may share memory, or nil
+	shareMemoryWith   State          // state with which domains may share memory
 	version           StorageVersion // from the header
 	headerCRC         uint32
 	numFrames         uint64
@@ -469,55 +469,55 @@ func (f snapshotFrame) forEachItem(fn func(item string) error) error {
 
 // readSectionsBeforeDomains reads all sections that precede the domains, and returns the first
 // frame after them.
-func (r *snapshotReader) readSectionsBeforeDomains(t *tables) (snapshotFrame, error) {
+func (r *snapshotReader) readSectionsBeforeDomains(w *writer) (snapshotFrame, error) {
 	for {
 		f, err := r.nextFrame()
 		if err != nil {
 			return snapshotFrame{}, err
 		}
 		if f.section >= sectionDomains {
-			return f, t.platformConfig.Render(t.storageVersion())
+			return f, w.platformConfig.Render(w.storageVersion())
 		}
-		if err := f.forEachItem(func(item string) error { return r.loadItem(t, f.section, item) }); err != nil {
+		if err := f.forEachItem(func(item string) error { return r.loadItem(w, f.section, item) }); err != nil {
 			return snapshotFrame{}, fmt.Errorf("section %d: %w", f.section, err)
 		}
 	}
 }
 
 // loadItem loads one item of a section that precedes the domains. Duplicates are an error.
-func (r *snapshotReader) loadItem(t *tables, section byte, item string) error {
+func (r *snapshotReader) loadItem(w *writer, section byte, item string) error {
 	switch section {
 	case sectionCore:
 		return decodeObject(item, func(core snapshotCore) bool {
-			t.raftIndex = core.Index
-			t.time = core.Time
-			t.timeJumps = core.TimeJumps
-			t.history = History{core.Position, core.EarlierTerms, core.Origin, core.AllMemberIDs}
-			t.epoch = core.Epoch
-			t.storedVersion = core.StorageVersion
-			t.leaksCachedUntil = core.LeaksCachedUntil
-			t.storeNonPlatformSettings(core.Settings)
-			t.kekVersion = core.KEKVersion
+			w.raftIndex = core.Index
+			w.time = core.Time
+			w.timeJumps = core.TimeJumps
+			w.history = History{core.Position, core.EarlierTerms, core.Origin, core.AllMemberIDs}
+			w.epoch = core.Epoch
+			w.storedVersion = core.StorageVersion
+			w.leaksCachedUntil = core.LeaksCachedUntil
+			w.storeNonPlatformSettings(core.Settings)
+			w.kekVersion = core.KEKVersion
 			r.auditChain = core.Audit
-			t.watermarks = core.Watermarks
-			t.rescheduleScans = core.RescheduleScans
-			return t.accounts.LoadHeader(core.Accounts) && t.nodes.LoadHeader(core.Nodes) &&
-				t.platformConfig.LoadHeader(core.PlatformConfig)
+			w.watermarks = core.Watermarks
+			w.rescheduleScans = core.RescheduleScans
+			return w.accounts.LoadHeader(core.Accounts) && w.nodes.LoadHeader(core.Nodes) &&
+				w.platformConfig.LoadHeader(core.PlatformConfig)
 		})
 	case sectionZones:
-		return decodeObject(item, func(p platform.Zone) bool { return t.platformConfig.LoadZone(&p) })
+		return decodeObject(item, func(p platform.Zone) bool { return w.platformConfig.LoadZone(&p) })
 	case sectionNameServers:
-		return decodeObject(item, func(s platform.NameServer) bool { return t.platformConfig.LoadNameServer(&s) })
+		return decodeObject(item, func(s platform.NameServer) bool { return w.platformConfig.LoadNameServer(&s) })
 	case sectionPools:
-		return decodeObject(item, func(p platform.Pool) bool { return t.platformConfig.LoadPool(&p) })
+		return decodeObject(item, func(p platform.Pool) bool { return w.platformConfig.LoadPool(&p) })
 	case sectionTenants:
-		return decodeObject(item, func(v accounts.Tenant) bool { return t.accounts.LoadTenant(&v) })
+		return decodeObject(item, func(v accounts.Tenant) bool { return w.accounts.LoadTenant(&v) })
 	case sectionTokens:
-		return decodeObject(item, func(a accounts.AccessToken) bool { return t.accounts.LoadToken(&a) })
+		return decodeObject(item, func(a accounts.AccessToken) bool { return w.accounts.LoadToken(&a) })
 	case sectionTombstones:
-		return readTombstone(&t.tombstones.ids, t.tombstones.addID, item)
+		return readTombstone(&w.tombstones.ids, w.tombstones.addID, item)
 	case sectionNameTombstones:
-		return readTombstone(&t.tombstones.names, t.tombstones.addName, item)
+		return readTombstone(&w.tombstones.names, w.tombstones.addName, item)
 	}
 	return errUnknownSection
 }
@@ -563,12 +563,12 @@ type snapshotIdempotentResult struct {
 
 // writeAuditAndResults writes the events, without their hashes, and then the cached results, oldest
 // first.
-func (sw *snapshotWriter) writeAuditAndResults(t *tables) {
+func (sw *snapshotWriter) writeAuditAndResults(st State) {
 	sw.beginSection(sectionAudit)
-	t.audit.ScanEncodedEvents(func(event string) bool { return sw.writeItem([]byte(event)) })
+	st.audit.ScanEncodedEvents(func(event string) bool { return sw.writeItem([]byte(event)) })
 	sw.beginSection(sectionIdempotentResults)
-	t.idempotentResults.keyBySeq.Scan(func(_ uint64, key string) bool {
-		v, _ := t.idempotentResults.byKey.Get(key)
+	st.idempotentResults.keyBySeq.Scan(func(_ uint64, key string) bool {
+		v, _ := st.idempotentResults.byKey.Get(key)
 		hash := [16]byte([]byte(key))
 		return sw.writeObject(snapshotIdempotentResult{
 			hash, v.requestHash, v.objectID, v.raftIndex, v.appliedAt, v.changed,
@@ -577,7 +577,7 @@ func (sw *snapshotWriter) writeAuditAndResults(t *tables) {
 }
 
 // readSectionsAfterDomains reads all sections that follow the domains, starting with the frame f.
-func (r *snapshotReader) readSectionsAfterDomains(t *tables, f snapshotFrame) error {
+func (r *snapshotReader) readSectionsAfterDomains(w *writer, f snapshotFrame) error {
 	chain := audit.ChainEnds{}
 	if r.auditChain != nil {
 		chain = *r.auditChain
@@ -593,13 +593,13 @@ func (r *snapshotReader) readSectionsAfterDomains(t *tables, f snapshotFrame) er
 				events = append(events, item)
 				return nil
 			case sectionIdempotentResults:
-				return decodeObject(item, t.idempotentResults.load)
+				return decodeObject(item, w.idempotentResults.load)
 			case sectionRotations:
-				return decodeObject(item, t.loadRotation)
+				return decodeObject(item, w.loadRotation)
 			case sectionKeyIndex:
-				return r.readKeyShard(t, item)
+				return r.readKeyShard(w, item)
 			case sectionSharedKeys:
-				return r.readSharedKeyEntry(t, item)
+				return r.readSharedKeyEntry(w, item)
 			}
 			return errUnknownSection
 		})
@@ -615,15 +615,15 @@ func (r *snapshotReader) readSectionsAfterDomains(t *tables, f snapshotFrame) er
 		return err
 	}
 	log, err := audit.Load(chain, events)
-	t.audit = log
+	w.audit = log
 	return err
 }
 
-func (t *tables) loadRotation(r Rotation) bool {
-	isNew := r.ID != ID{} && t.rotations.find(r.ID) == nil
-	t.rotations = append(t.rotations, &r)
+func (w *writer) loadRotation(r Rotation) bool {
+	isNew := r.ID != ID{} && w.rotations.find(r.ID) == nil
+	w.rotations = append(w.rotations, &r)
 	// A restore adds the unfinished rotations of the backup to those of the cluster.
-	return isNew && r.Leak <= LeakOne && len(t.rotations) <= 2*maxStoredRotations
+	return isNew && r.Leak <= LeakOne && len(w.rotations) <= 2*maxStoredRotations
 }
 
 func (c *idempotencyCache) load(v snapshotIdempotentResult) bool {
@@ -654,7 +654,7 @@ func (sw *snapshotWriter) writeKeyIndex(x *publicKeyIndex) {
 
 // readKeyShard validates and loads one shard of the public key index. When rerendering, it only
 // validates it, because the index is rebuilt.
-func (r *snapshotReader) readKeyShard(t *tables, item string) error {
+func (r *snapshotReader) readKeyShard(w *writer, item string) error {
 	if len(item) < shardNumberSize+keyIndexEntrySize || (len(item)-shardNumberSize)%keyIndexEntrySize != 0 {
 		return apply.ErrCorrupt
 	}
@@ -675,12 +675,12 @@ func (r *snapshotReader) readKeyShard(t *tables, item string) error {
 	if r.rerender {
 		return nil
 	}
-	duplicate := t.publicKeys.shards.Get(number) != ""
-	t.publicKeys.shards.Set(number, strings.Clone(shard)) // copy, so that the frame can be freed
+	duplicate := w.publicKeys.shards.Get(number) != ""
+	w.publicKeys.shards.Set(number, strings.Clone(shard)) // copy, so that the frame can be freed
 	return corruptIf(duplicate)
 }
 
-func (r *snapshotReader) readSharedKeyEntry(t *tables, item string) error {
+func (r *snapshotReader) readSharedKeyEntry(w *writer, item string) error {
 	if len(item) != keyHashSize+idPrefixSize {
 		return apply.ErrCorrupt
 	}
@@ -689,12 +689,12 @@ func (r *snapshotReader) readSharedKeyEntry(t *tables, item string) error {
 		return nil
 	}
 	h := publicKeyHash([]byte(item[:keyHashSize]))
-	shard := t.publicKeys.shards.Get(h.shard())
+	shard := w.publicKeys.shards.Get(h.shard())
 	offset, found := h.searchShard(shard)
 	if !found || shard[offset+keyHashSuffixSize:][:idPrefixSize] >= item[keyHashSize:] {
 		return apply.ErrCorrupt // the shard must hold the lowest ID that has the key
 	}
-	_, duplicate := cow.Put(&t.publicKeys.sharedKeyEntries, strings.Clone(item), struct{}{})
+	_, duplicate := cow.Put(&w.publicKeys.sharedKeyEntries, strings.Clone(item), struct{}{})
 	return corruptIf(duplicate)
 }
 

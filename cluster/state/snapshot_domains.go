@@ -46,7 +46,7 @@ type frameDecodeJob struct {
 // readDomains reads the section of domains, starting with the frame f. It returns their index data
 // and the first frame of the next section. Frames are decoded on all CPUs, a limited number at a
 // time.
-func (r *snapshotReader) readDomains(t *tables, f snapshotFrame) (*indexBuilder, snapshotFrame, error) {
+func (r *snapshotReader) readDomains(w *writer, f snapshotFrame) (*indexBuilder, snapshotFrame, error) {
 	workers := runtime.GOMAXPROCS(0)
 	jobs := make(chan frameDecodeJob)
 	order := make(chan frameDecodeJob, 2*workers)
@@ -57,7 +57,7 @@ func (r *snapshotReader) readDomains(t *tables, f snapshotFrame) (*indexBuilder,
 	for i := range decoders {
 		d := &decoders[i]
 		*d = domainDecoder{
-			tables:          t,
+			st:              w.State,
 			shareMemoryWith: r.shareMemoryWith,
 			rerender:        r.rerender,
 			indexBuilder:    indexBuilder{counts: tally{}},
@@ -88,7 +88,7 @@ func (r *snapshotReader) readDomains(t *tables, f snapshotFrame) (*indexBuilder,
 			}
 			key := stored.encodedFields[:len(ID{})]
 			id := idFromTableKey(key)
-			if key <= last || strings.HasPrefix(last, key[:idPrefixSize]) || t.tombstones.ids.Has(id) {
+			if key <= last || strings.HasPrefix(last, key[:idPrefixSize]) || w.tombstones.ids.Has(id) {
 				err = fmt.Errorf("domain %s: %w", id, apply.ErrCorrupt)
 			}
 			last = key
@@ -108,7 +108,7 @@ func (r *snapshotReader) readDomains(t *tables, f snapshotFrame) (*indexBuilder,
 	for i := range decoders[1:] {
 		total.merge(&decoders[1+i].indexBuilder)
 	}
-	t.domains.load(list, total.checksum)
+	w.domains.load(list, total.checksum)
 	r.keysNotYetIndexed = total.numKeys
 	return total, f, nil
 }
@@ -131,8 +131,8 @@ func (r *snapshotReader) dispatchFrames(
 
 // A domainDecoder decodes and validates domains on one goroutine.
 type domainDecoder struct {
-	tables           *tables
-	shareMemoryWith  *tables
+	st               State
+	shareMemoryWith  State
 	rerender         bool
 	answersValidator zone.AnswersValidator
 	indexBuilder
@@ -178,7 +178,7 @@ func (dec *domainDecoder) decode(meta, answers []byte) (storedDomain, error) {
 	r := dec.copyOrShare(meta, answers)
 	d := &dec.domainBuf
 	*d = Domain{}
-	if err := d.decode(r.encodedFields, dec.tables); err != nil {
+	if err := dec.st.decodeInto(d, r.encodedFields); err != nil {
 		return r, err
 	}
 	dec.metadataBuf = d.appendTo(dec.metadataBuf[:0])
@@ -191,7 +191,7 @@ func (dec *domainDecoder) decode(meta, answers []byte) (storedDomain, error) {
 	d.Answers = r.answers
 	if dec.rerender {
 		d.loadPublicKeys()
-		answers, err := dec.tables.renderAnswers(d)
+		answers, err := dec.st.renderAnswers(d)
 		if err != nil {
 			return r, fmt.Errorf("domain %s: %w", d.ID, err)
 		}
@@ -199,10 +199,10 @@ func (dec *domainDecoder) decode(meta, answers []byte) (storedDomain, error) {
 			// Keep equal answers, whose memory may be shared with the base state.
 			r.answers = answers
 		}
-	} else if !dec.tables.answersAreCurrent(d) {
+	} else if !dec.st.answersAreCurrent(d) {
 		return r, fmt.Errorf("domain %s: answers do not match its tenant, pool or serial: %w", d.ID, apply.ErrCorrupt)
 	}
-	dec.add(dec.tables, d)
+	dec.add(dec.st, d)
 	dec.checksum += r.checksum()
 	return r, dec.addKeys(d, dec.rerender)
 }
@@ -211,7 +211,7 @@ func (dec *domainDecoder) decode(meta, answers []byte) (storedDomain, error) {
 // identical data, it shares that memory instead, because a node that loads a newer snapshot of its
 // own cluster already has most of it.
 func (dec *domainDecoder) copyOrShare(meta, answers []byte) (r storedDomain) {
-	if dec.shareMemoryWith != nil && len(meta) >= len(ID{}) {
+	if len(meta) >= len(ID{}) {
 		r, _ = dec.shareMemoryWith.domains.Get(string(meta[:len(ID{})]))
 	}
 	if r.encodedFields != string(meta) {
@@ -224,12 +224,12 @@ func (dec *domainDecoder) copyOrShare(meta, answers []byte) (r storedDomain) {
 }
 
 // answersAreCurrent reports whether the answers of d were rendered for its tenant, pool and serial.
-func (t *tables) answersAreCurrent(d *Domain) bool {
-	tenant, ok := t.accounts.Tenant(d.Tenant)
+func (st State) answersAreCurrent(d *Domain) bool {
+	tenant, ok := st.accounts.Tenant(d.Tenant)
 	if !ok || tenant.Number != d.Answers.Tenant() {
 		return false
 	}
-	pool, ok := t.platformConfig.Pool(d.Pool)
+	pool, ok := st.platformConfig.Pool(d.Pool)
 	return ok && pool.Number == d.Answers.Pool() && d.Serial == d.Answers.Serial()
 }
 
@@ -252,9 +252,9 @@ func (b *indexBuilder) addKeys(d *Domain, rerender bool) error {
 }
 
 // add adds the index keys and counters of d.
-func (b *indexBuilder) add(t *tables, d *Domain) {
+func (b *indexBuilder) add(st State, d *Domain) {
 	b.scratch.clear()
-	t.appendIndexKeys(&b.scratch, d)
+	st.appendIndexKeys(&b.scratch, d)
 	b.scratch.forEach(nil, b.addIndexKey)
 	b.counts.add(d, 1)
 }
@@ -290,10 +290,10 @@ func (b *indexBuilder) merge(other *indexBuilder) {
 
 // startIndexing fills the domain indexes in the background. The caller may read other sections
 // until it waits for the result.
-func (b *indexBuilder) startIndexing(t *tables) *sync.WaitGroup {
+func (b *indexBuilder) startIndexing(w *writer) *sync.WaitGroup {
 	wg := new(sync.WaitGroup)
 	for i, list := range b.keysByIndex {
-		wg.Go(func() { sortAndLoadIndex(&t.indexes[i], list) })
+		wg.Go(func() { sortAndLoadIndex(&w.indexes[i], list) })
 	}
 	clear(b.keysByIndex[:]) // free each list as soon as it is loaded
 	return wg
@@ -311,11 +311,11 @@ func sortAndLoadIndex(t *domainIndex, list []string) {
 
 // storeCounts stores the counters of all domains in a snapshot. When rerendering, it also
 // rebuilds the public key index.
-func (b *indexBuilder) storeCounts(t *tables) {
-	t.storeTally(b.counts)
+func (b *indexBuilder) storeCounts(w *writer) {
+	w.storeTally(b.counts)
 	for _, u := range b.keyData {
 		for _, h := range u.hashes {
-			t.publicKeys.add(h, u.domain)
+			w.publicKeys.add(h, u.domain)
 		}
 	}
 }

@@ -96,14 +96,12 @@ func commandsCreatingEverything() []Command {
 }
 
 func TestSnapshotOfEmptyState(t *testing.T) {
-	for _, st := range []State{{}, Empty()} {
-		reloaded, err := ReadUntrustedSnapshot(bytes.NewReader(mustSnapshot(t, st)))
-		if err != nil || reloaded.DomainCount() != 0 {
-			t.Errorf("ReadUntrustedSnapshot = %d domains, %v; want 0, nil", reloaded.DomainCount(), err)
-		}
-		if diff := st.BuildDNSIndex().Diff(reloaded.BuildDNSIndex()); diff != nil {
-			t.Errorf("DNS answers differ after a round trip: %v", diff)
-		}
+	reloaded, err := ReadUntrustedSnapshot(bytes.NewReader(mustSnapshot(t, Empty())))
+	if err != nil || reloaded.DomainCount() != 0 {
+		t.Errorf("ReadUntrustedSnapshot = %d domains, %v; want 0, nil", reloaded.DomainCount(), err)
+	}
+	if diff := Empty().BuildDNSIndex().Diff(reloaded.BuildDNSIndex()); diff != nil {
+		t.Errorf("DNS answers differ after a round trip: %v", diff)
 	}
 }
 

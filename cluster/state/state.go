@@ -16,10 +16,10 @@ import (
 
 // A State is an immutable version of all replicated data, at one Raft index. Successive versions
 // share most of their memory, so keeping an old one is cheap, and taking a snapshot only copies
-// this struct. It is safe for concurrent use. The zero State is empty.
-type State struct {
-	t *tables // nil in the zero State
-}
+// this struct. It is safe for concurrent use. The zero State is not usable: start from [Empty].
+//
+// Its methods only read. To change anything, a rule needs the writer that fork returns.
+type State struct{ *tables }
 
 // A Result is the outcome of a command, which may be a rejection.
 type Result struct {
@@ -40,47 +40,42 @@ type Result struct {
 }
 
 // Empty returns the state before the first log entry.
-func Empty() State { return State{t: new(tables)} }
-
-// tables returns the tables of st for reading. The zero State has empty ones.
-func (st State) tables() *tables {
-	if st.t == nil {
-		return new(tables)
-	}
-	return st.t
-}
+func Empty() State { return State{new(tables)} }
 
 // Index returns the Raft index of the last entry applied.
-func (st State) Index() uint64 { return st.tables().raftIndex }
+func (st State) Index() uint64 { return st.raftIndex }
 
 // Time returns the replicated time, which is the latest [Entry.At] applied, in Unix seconds.
-func (st State) Time() int64 { return st.tables().time }
+func (st State) Time() int64 { return st.time }
 
 // StorageVersion returns the storage version of st, which determines the releases that can read it.
 func (st State) StorageVersion() StorageVersion {
-	t := st.tables()
-	return StorageVersion{t.storageVersion(), t.storedVersion.Release}
+	return StorageVersion{st.storageVersion(), st.storedVersion.Release}
 }
 
 // IsRescheduling reports whether the due times of some domains have yet to be recomputed after a
 // change of policy. The leader proposes [Reschedule] until it is false.
-func (st State) IsRescheduling() bool { return len(st.tables().rescheduleScans) > 0 }
+func (st State) IsRescheduling() bool { return len(st.rescheduleScans) > 0 }
 
 // Domain returns the domain with the given ID.
-func (st State) Domain(id ID) (*Domain, bool) { return st.tables().findDomain(id) }
+func (st State) Domain(id ID) (*Domain, bool) {
+	r, ok := st.domains.Get(id.tableKey())
+	if !ok {
+		return nil, false
+	}
+	return st.decodeDomain(r), true
+}
 
 // DomainsNamed returns all domains with the name n, in any state.
-func (st State) DomainsNamed(n zone.Name) []*Domain { return st.tables().domainsNamed(n) }
-
-func (t *tables) domainsNamed(n zone.Name) []*Domain {
-	return t.findDomains(t.indexes[indexByName].lookup(n))
+func (st State) DomainsNamed(n zone.Name) []*Domain {
+	return st.findDomains(st.indexes[indexByName].lookup(n))
 }
 
 // findDomains returns the domains with the given IDs, skipping those that do not exist.
-func (t *tables) findDomains(list []ID) []*Domain {
+func (st State) findDomains(list []ID) []*Domain {
 	out := make([]*Domain, 0, len(list))
 	for _, id := range list {
-		if d, ok := t.findDomain(id); ok {
+		if d, ok := st.Domain(id); ok {
 			out = append(out, d)
 		}
 	}
@@ -90,55 +85,52 @@ func (t *tables) findDomains(list []ID) []*Domain {
 // Domains iterates over all domains in order of ID, starting at from.
 func (st State) Domains(from ID) iter.Seq[*Domain] {
 	return func(yield func(*Domain) bool) {
-		t := st.tables()
-		t.domains.Ascend(from.tableKey(), func(_ string, r storedDomain) bool { return yield(t.decodeDomain(r)) })
+		st.domains.Ascend(from.tableKey(), func(_ string, r storedDomain) bool { return yield(st.decodeDomain(r)) })
 	}
 }
 
 // ScanChangedDomains calls visit for each domain that was added or changed since old, and for a few
 // others. If st derives from old, its cost depends only on the number of changes.
 func (st State) ScanChangedDomains(old State, visit func(*Domain)) {
-	t := st.tables()
-	t.domains.scanChanged(&old.tables().domains, func(_ string, r storedDomain) { visit(t.decodeDomain(r)) })
+	st.domains.scanChanged(&old.domains, func(_ string, r storedDomain) { visit(st.decodeDomain(r)) })
 }
 
 // DomainCount returns the number of domains.
-func (st State) DomainCount() int { return st.tables().domains.Len() }
+func (st State) DomainCount() int { return st.domains.Len() }
 
 // IsTombstoned reports whether id belonged to a domain that has been deleted.
-func (st State) IsTombstoned(id ID) bool { return st.tables().tombstones.ids.Has(id) }
+func (st State) IsTombstoned(id ID) bool { return st.tombstones.ids.Has(id) }
 
 // Accounts returns the tenants, access tokens and webhooks. The caller must not modify them.
-func (st State) Accounts() *accounts.Accounts { return &st.tables().accounts }
+func (st State) Accounts() *accounts.Accounts { return &st.accounts }
 
 // Nodes returns the CA, joining nodes, down nodes and platform secrets. The caller must not
 // modify them.
-func (st State) Nodes() *nodes.Nodes { return &st.tables().nodes }
+func (st State) Nodes() *nodes.Nodes { return &st.nodes }
 
 // PlatformConfig returns the platform zones, name servers, secondaries and pools. The caller must
 // not modify them.
-func (st State) PlatformConfig() *platform.Config { return &st.tables().platformConfig }
+func (st State) PlatformConfig() *platform.Config { return &st.platformConfig }
 
 // WithoutSecrets returns a copy of st without the platform's secrets, for a cluster that cannot
 // unseal them. The leader then generates new ones.
 func (st State) WithoutSecrets() State {
-	t := *st.tables()
-	t.nodes = t.nodes.WithoutSecrets()
-	return State{t: &t}
+	w := st.fork()
+	w.nodes = w.nodes.WithoutSecrets()
+	return w.State
 }
 
 // AuditLog returns the most recent events. The caller must not modify the log.
-func (st State) AuditLog() *audit.Log { return &st.tables().audit }
+func (st State) AuditLog() *audit.Log { return &st.audit }
 
 // ServedRRsets returns all RRsets that are served for d, including those from its pool.
 func (st State) ServedRRsets(d *Domain) []zone.RRset {
-	t := st.tables()
-	pool, ok := t.platformConfig.Pool(d.Pool)
+	pool, ok := st.platformConfig.Pool(d.Pool)
 	if !ok {
 		return nil // d belongs to another state
 	}
 	var zones []*zone.Platform
-	for p := range t.platformConfig.AllZones() {
+	for p := range st.platformConfig.AllZones() {
 		zones = append(zones, p.Answers())
 	}
 	return zone.ServedRRsets(d.Answers, pool.Answers(), zones)
@@ -147,23 +139,23 @@ func (st State) ServedRRsets(d *Domain) []zone.RRset {
 // WithRaftIndex returns a copy of st with the given Raft index. Raft assigns the index of a
 // restored snapshot, regardless of the one stored in it.
 func (st State) WithRaftIndex(index uint64) State {
-	t := st.tables().fork()
-	t.raftIndex = index
-	return t.state()
+	w := st.fork()
+	w.raftIndex = index
+	return w.State
 }
 
 // RecoveryEpoch returns the number of times that the cluster has been recovered from a single node.
 // The logs of nodes in different epochs have diverged.
-func (st State) RecoveryEpoch() uint32 { return st.tables().epoch }
+func (st State) RecoveryEpoch() uint32 { return st.epoch }
 
 // WithNextEpoch returns the state with which the next epoch begins at the given time. It advances
 // the zones' serials by a large margin, because other nodes may have served changes that are now
 // lost.
 func (st State) WithNextEpoch(at int64) State {
-	w := &writer{tables: st.tables().fork()}
+	w := st.fork()
 	w.epoch++
-	w.jumpSerialsPastServed(w.tables, max(at, w.time))
-	return w.state()
+	w.jumpSerialsPastServed(w.State, max(at, w.time))
+	return w.State
 }
 
 // tables holds the data of a State. It is never modified once Apply has returned it. Commands are
@@ -206,23 +198,20 @@ type tables struct {
 	rescheduleScans []rescheduleScan
 }
 
-// state returns t as a State, to read it.
-func (t *tables) state() State { return State{t} }
-
-// fork returns a copy of t that may be modified while t is being read.
-func (t *tables) fork() *tables {
-	n, o := *t, new(cow.ForkID)
-	n.domains.Table = t.domains.Fork(o)
+// fork returns a writer for a copy of st, which may be modified while st is being read.
+func (st State) fork() *writer {
+	n, o := *st.tables, new(cow.ForkID)
+	n.domains.Table = st.domains.Fork(o)
 	for i := range n.indexes {
-		n.indexes[i].Table = t.indexes[i].Fork(o)
+		n.indexes[i].Table = st.indexes[i].Fork(o)
 	}
-	n.publicKeys = t.publicKeys.fork(o)
-	n.tombstones = t.tombstones.fork(o)
-	n.accounts = t.accounts.Fork(o)
-	n.platformConfig = t.platformConfig.Fork(o)
-	n.audit = t.audit.Fork(o)
-	n.idempotentResults = t.idempotentResults.fork(o)
-	return &n
+	n.publicKeys = st.publicKeys.fork(o)
+	n.tombstones = st.tombstones.fork(o)
+	n.accounts = st.accounts.Fork(o)
+	n.platformConfig = st.platformConfig.Fork(o)
+	n.audit = st.audit.Fork(o)
+	n.idempotentResults = st.idempotentResults.fork(o)
+	return &writer{State: State{&n}}
 }
 
 // truncatedSHA256 returns the first 16 bytes of the SHA-256 hash of text.
@@ -240,22 +229,13 @@ func timeIndexKey(at int64, id ID) string {
 	return string(b[:])
 }
 
-// decodeDomain decodes r, which must be stored in t, and fills in the derived fields.
-func (t *tables) decodeDomain(r storedDomain) *Domain {
+// decodeDomain decodes r, which must be stored in st, and fills in the derived fields.
+func (st State) decodeDomain(r storedDomain) *Domain {
 	d := new(Domain)
-	if err := d.decode(r.encodedFields, t); err != nil {
+	if err := st.decodeInto(d, r.encodedFields); err != nil {
 		panic("decode in-memory domain: " + err.Error() + ": stop this node and restore it from a snapshot")
 	}
 	d.Answers = r.answers
 	d.loadPublicKeys()
 	return d
-}
-
-// findDomain returns the domain with the given ID.
-func (t *tables) findDomain(id ID) (*Domain, bool) {
-	r, ok := t.domains.Get(id.tableKey())
-	if !ok {
-		return nil, false
-	}
-	return t.decodeDomain(r), true
 }

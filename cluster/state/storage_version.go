@@ -132,10 +132,10 @@ func (w *writer) setStorageVersion(c SetStorageVersion) Result {
 	return resultChanged
 }
 
-func (t *tables) versionFields() apply.Fields {
-	f := apply.Fields{"storage_version": strconv.Itoa(int(t.storageVersion()))}
-	if t.kekVersion != 0 { // The state has no version before the first rotation.
-		f["kek_version"] = strconv.Itoa(int(t.kekVersion))
+func (st State) versionFields() apply.Fields {
+	f := apply.Fields{"storage_version": strconv.Itoa(int(st.storageVersion()))}
+	if st.kekVersion != 0 { // The state has no version before the first rotation.
+		f["kek_version"] = strconv.Itoa(int(st.kekVersion))
 	}
 	return f
 }
@@ -152,8 +152,8 @@ func (w *writer) raiseStorageVersion(version StorageVersion) *apply.Rejection {
 	return nil
 }
 
-func (t *tables) storageVersion() uint16 {
-	return max(t.storedVersion.Number, FirstStorageVersion.Number)
+func (st State) storageVersion() uint16 {
+	return max(st.storedVersion.Number, FirstStorageVersion.Number)
 }
 
 // storageVersionTag is the struct tag, such as `since:"2"`, that marks a field added in a later

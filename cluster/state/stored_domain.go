@@ -43,13 +43,13 @@ func (d *Domain) appendTo(b []byte) []byte {
 	return c.out
 }
 
-// decode decodes the output of appendTo into d, which must be zero. The strings in d alias meta.
-func (d *Domain) decode(meta string, t *tables) error {
+// decodeInto decodes the output of appendTo into d, which must be zero. The strings in d alias meta.
+func (st State) decodeInto(d *Domain, meta string) error {
 	if len(meta) < len(d.ID) {
 		return apply.ErrCorrupt
 	}
 	copy(d.ID[:], meta)
-	c := domainCodec{decoding: true, in: meta[len(d.ID):], domainIDLabel: d.ID.label(), tables: t}
+	c := domainCodec{decoding: true, in: meta[len(d.ID):], domainIDLabel: d.ID.label(), st: st}
 	c.domain(d)
 	if c.in != "" {
 		c.fail()
@@ -312,7 +312,7 @@ func (c *domainCodec) target(t *zone.Target, labels ...string) {
 // generatedName returns the name that is derived from the domain's ID and labels in the platform
 // zone with the given number.
 func (c *domainCodec) generatedName(platform uint32, labels ...string) zone.Name {
-	p, ok := c.tables.platformConfig.ZoneByNumber(platform)
+	p, ok := c.st.platformConfig.ZoneByNumber(platform)
 	if !ok || len(labels) == 0 || labels[0] == "" {
 		c.fail()
 		return ""
@@ -375,9 +375,9 @@ type domainCodec struct {
 	// formatVersion is the format version of the record. See domainFormatVersion.
 	formatVersion byte
 	// Generated names are not stored. They are derived from domainIDLabel, the domain's ID, and
-	// when decoding from the platform zones in tables.
+	// when decoding from the platform zones in st.
 	domainIDLabel idLabel
-	tables        *tables
+	st            State
 }
 
 // maxCodecListLen limits a decoded list length before anything is allocated.

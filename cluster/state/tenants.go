@@ -49,7 +49,7 @@ func (st State) isInClosedPool(tenant string) bool {
 
 // choosePool calls [State.ChoosePool] for the actor of the current entry.
 func (w *writer) choosePool(id, tenant string) (*platform.Pool, *apply.Rejection) {
-	return w.state().ChoosePool(id, tenant, w.actorRole())
+	return w.ChoosePool(id, tenant, w.actorRole())
 }
 
 func (w *writer) addTenant(c accounts.AddTenant) Result {
@@ -67,7 +67,7 @@ func (w *writer) patchTenant(c accounts.PatchTenant) Result {
 			return rejected(r)
 		}
 	}
-	if c.Pool != nil && *c.Pool == "" && w.state().isInClosedPool(c.ID) && !w.actorIsAdminOrNode() {
+	if c.Pool != nil && *c.Pool == "" && w.isInClosedPool(c.ID) && !w.actorIsAdminOrNode() {
 		return rejected(apply.Forbidden("pool", "only an admin can take tenant %s out of its closed pool", c.ID))
 	}
 	changed, r := w.accounts.PatchTenant(w, c)

@@ -29,10 +29,9 @@ const (
 // verified and not be scheduled for deletion, and the customer's DNS must still have the host's
 // CNAME or the delegation.
 func (st State) DomainOfTrackingHost(host zone.Name) (*Domain, bool) {
-	t := st.tables()
-	for _, id := range t.indexes[indexByName].lookup(host.Parent()) {
+	for _, id := range st.indexes[indexByName].lookup(host.Parent()) {
 		// The host is one label below its domain.
-		d, ok := t.findDomain(id)
+		d, ok := st.Domain(id)
 		if !ok || d.State == DomainDeleting || d.VerifiedAt == 0 || d.Mode == zone.ModeDelegated && !d.ownsZone() {
 			continue
 		}
@@ -46,12 +45,11 @@ func (st State) DomainOfTrackingHost(host zone.Name) (*Domain, bool) {
 // TrackingCertAllowedAt returns the time, in Unix seconds, from which web servers may obtain a
 // certificate for the tracking host of d, a verified domain.
 func (st State) TrackingCertAllowedAt(d *Domain) int64 {
-	t := st.tables()
 	// Domains that are scheduled for deletion count too, because they have had their certificates.
 	var times []int64
 	remaining := maxTrackingHostScan
-	for id := range t.indexes[indexByName].scan(cmp.Or(d.RegisteredDomain, d.Name).SortKey(), "") {
-		r, _ := t.domains.Get(id.tableKey())
+	for id := range st.indexes[indexByName].scan(cmp.Or(d.RegisteredDomain, d.Name).SortKey(), "") {
+		r, _ := st.domains.Get(id.tableKey())
 		at := r.verifiedAt()
 		if at == 0 {
 			continue // claims must not use up the scan limit

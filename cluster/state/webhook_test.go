@@ -67,9 +67,9 @@ func TestRestoreResetsWebhookCursors(t *testing.T) {
 	if all[0].DisabledReason != "" {
 		t.Errorf("webhook in the same cluster: DisabledReason = %q, want %q", all[0].DisabledReason, "")
 	}
-	staging := newFixture(t).st.tables().fork()
+	staging := newFixture(t).st.fork()
 	staging.nonPlatformSettings.ClusterID = "staging"
-	next = mustRestore(t, backup, State{t: staging}, State{t: staging})
+	next = mustRestore(t, backup, staging.State, staging.State)
 	if all := next.Accounts().Webhooks(); len(all) != 1 || all[0].ID != "old" || all[0].DisabledReason == "" {
 		t.Errorf("webhooks after a restore in another cluster = %+v, want only the backup's, disabled so that it does not reach customers", all)
 	}

@@ -27,8 +27,7 @@ const MaxDomainsPerIXFR = 20_000
 // apex and including those of domains. It does not buffer them, because a zone may have millions.
 func (st State) PlatformZoneRecords(p *platform.Zone) iter.Seq[zone.RRset] {
 	return func(yield func(zone.RRset) bool) {
-		t := st.tables()
-		current, ok := t.platformConfig.ZoneByNumber(p.Number)
+		current, ok := st.platformConfig.ZoneByNumber(p.Number)
 		if !ok {
 			return
 		}
@@ -37,8 +36,8 @@ func (st State) PlatformZoneRecords(p *platform.Zone) iter.Seq[zone.RRset] {
 				return
 			}
 		}
-		c := t.newPlatformZoneScanner(current)
-		t.domains.Scan(func(_ string, r storedDomain) bool { return c.yieldRecords(r.answers, yield) })
+		c := st.newPlatformZoneScanner(current)
+		st.domains.Scan(func(_ string, r storedDomain) bool { return c.yieldRecords(r.answers, yield) })
 	}
 }
 
@@ -49,14 +48,14 @@ func nonDomainRecords(p *platform.Zone) []zone.RRset {
 
 // A platformZoneScanner enumerates the records that domains have in one platform zone.
 type platformZoneScanner struct {
-	t             *tables
+	t             State
 	platformZone  *platform.Zone
 	poolsByNumber map[uint32]*platform.Pool // by pool number
 }
 
-func (t *tables) newPlatformZoneScanner(p *platform.Zone) *platformZoneScanner {
-	c := &platformZoneScanner{t, p, make(map[uint32]*platform.Pool)}
-	for pool := range t.platformConfig.Pools() {
+func (st State) newPlatformZoneScanner(p *platform.Zone) *platformZoneScanner {
+	c := &platformZoneScanner{st, p, make(map[uint32]*platform.Pool)}
+	for pool := range st.platformConfig.Pools() {
 		c.poolsByNumber[pool.Number] = pool
 	}
 	return c
@@ -72,18 +71,17 @@ func (c *platformZoneScanner) yieldRecords(b zone.Answers, yield func(zone.RRset
 // apex since old, for IXFR. The returned RRsets may be partial. It reports false if the whole zone
 // should be sent instead, because shared data or too many domains changed.
 func (st State) PlatformZoneChanges(old State, apex zone.Name) (removed, added []zone.RRset, ok bool) {
-	cur, prev := st.tables(), old.tables()
-	curZone, ok := cur.platformConfig.ZoneByApex(apex)
-	prevZone, existed := prev.platformConfig.ZoneByApex(apex)
+	curZone, ok := st.platformConfig.ZoneByApex(apex)
+	prevZone, existed := old.platformConfig.ZoneByApex(apex)
 	if !ok || !existed || curZone.Number != prevZone.Number {
 		return nil, nil, false
 	}
-	content := cur.newPlatformZoneScanner(curZone)
-	before := prev.newPlatformZoneScanner(prevZone)
+	content := st.newPlatformZoneScanner(curZone)
+	before := old.newPlatformZoneScanner(prevZone)
 	if !content.sameSharedData(before) {
 		return nil, nil, false
 	}
-	ids, ok := domainsWithChangedAnswers(cur, prev)
+	ids, ok := domainsWithChangedAnswers(st, old)
 	if !ok {
 		return nil, nil, false
 	}
@@ -112,7 +110,7 @@ func (c *platformZoneScanner) sameSharedData(old *platformZoneScanner) bool {
 
 // domainsWithChangedAnswers returns the IDs of the domains whose answers differ between cur and
 // prev. It reports false if there are more than MaxDomainsPerIXFR.
-func domainsWithChangedAnswers(cur, prev *tables) (ids map[ID]struct{}, ok bool) {
+func domainsWithChangedAnswers(cur, prev State) (ids map[ID]struct{}, ok bool) {
 	ids = make(map[ID]struct{})
 	visit := func(id string, _ storedDomain) {
 		after, _ := cur.domains.Get(id)
@@ -183,7 +181,7 @@ func (st State) CatalogRecords() iter.Seq[zone.RRset] {
 				return
 			}
 		}
-		st.tables().domains.Scan(func(_ string, r storedDomain) bool {
+		st.domains.Scan(func(_ string, r storedDomain) bool {
 			apex := r.answers.Zone()
 			return apex == "" || yield(catalogMemberRecord(apex))
 		})
@@ -201,16 +199,15 @@ func catalogMemberRecord(apex zone.Name) zone.RRset {
 // CatalogChanges returns the records that were removed from and added to the catalog zone since
 // old, for IXFR. It reports false if the whole zone should be sent instead.
 func (st State) CatalogChanges(old State) (removed, added []zone.RRset, ok bool) {
-	cur, prev := st.tables(), old.tables()
-	ids, ok := domainsWithChangedAnswers(cur, prev)
+	ids, ok := domainsWithChangedAnswers(st, old)
 	if !ok {
 		return nil, nil, false
 	}
 	curRecords := make(rrsetMap)
 	prevRecords := make(rrsetMap)
 	for id := range ids {
-		for t, sets := range map[*tables]rrsetMap{cur: curRecords, prev: prevRecords} {
-			r, _ := t.domains.Get(id.tableKey())
+		for version, sets := range map[State]rrsetMap{st: curRecords, old: prevRecords} {
+			r, _ := version.domains.Get(id.tableKey())
 			if apex := r.answers.Zone(); apex != "" {
 				sets.add([]zone.RRset{catalogMemberRecord(apex)})
 			}
@@ -243,17 +240,16 @@ func (st State) DelegatedZone(apex zone.Name) (soa zone.RRset, records []zone.RR
 // DelegatedZonesChangedSince returns the delegated zones that have changed since old, with their
 // new serials.
 func (st State) DelegatedZonesChangedSince(old State) (list []platform.ZoneSerial) {
-	cur, prev := st.tables(), old.tables()
 	pools := make(map[uint32]*platform.Pool) // by pool number
 	raised := make(map[uint32]bool)          // pools whose serial changed, and with it those of all their zones
-	for p := range cur.platformConfig.Pools() {
+	for p := range st.platformConfig.Pools() {
 		pools[p.Number] = p
-		if before, ok := prev.platformConfig.Pool(p.ID); ok && before.Serial != p.Serial {
+		if before, ok := old.platformConfig.Pool(p.ID); ok && before.Serial != p.Serial {
 			raised[p.Number] = true
 		}
 	}
 	visit := func(id string, r storedDomain) {
-		if before, _ := prev.domains.Get(id); before.answers == r.answers && !raised[r.answers.Pool()] {
+		if before, _ := old.domains.Get(id); before.answers == r.answers && !raised[r.answers.Pool()] {
 			return
 		}
 		if apex := r.answers.Zone(); apex != "" {
@@ -264,9 +260,9 @@ func (st State) DelegatedZonesChangedSince(old State) (list []platform.ZoneSeria
 		}
 	}
 	if len(raised) > 0 {
-		cur.domains.Scan(func(id string, r storedDomain) bool { visit(id, r); return true })
+		st.domains.Scan(func(id string, r storedDomain) bool { visit(id, r); return true })
 	} else {
-		cur.domains.scanChanged(&prev.domains, visit)
+		st.domains.scanChanged(&old.domains, visit)
 	}
 	return list
 }

@@ -278,7 +278,7 @@ func serialMayRiseWithoutChange(before, after State, entries []Entry) bool {
 }
 
 func stripSerial(st State, p *platform.Zone, all recordSet) (soa zone.RRset, records recordSet) {
-	e, _ := st.tables().platformConfig.ZoneByNumber(p.Number)
+	e, _ := st.platformConfig.ZoneByNumber(p.Number)
 	records = maps.Clone(all)
 	text := e.Answers().SerialRRset(p.Serial)
 	delete(records, encodeRecord(text, text.Data[0]))
@@ -488,7 +488,7 @@ func TestRestoreAdvancesDelegatedZoneSerials(t *testing.T) {
 	}
 	f.mustApply(newAddDomain(testID(2), "send.other.test", zone.ModeDelegated, "acme"))
 	lost, _, _ := f.st.DelegatedZone(mustName("send.customer.test"))
-	empty := State{t: new(tables)}
+	empty := Empty()
 	next := mustRestore(t, backup, empty, empty)
 	restored, _, _ := next.DelegatedZone(mustName("send.customer.test"))
 	if int32(soaSerial(restored)-soaSerial(lost)) <= 0 ||

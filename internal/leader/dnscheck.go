@@ -106,11 +106,11 @@ func newDNSChecker(t *term) *dnsChecker {
 
 // run starts the checks that are due, once a second, until the term ends.
 func (c *dnsChecker) run() {
-	var seen state.State
+	seen := state.Empty()
 	for {
 		st, now := c.term.Node.State(), c.term.Now().Unix()
 		if st.Settings().VerificationDisabled != seen.Settings().VerificationDisabled {
-			seen = state.State{}
+			seen = state.Empty()
 		}
 		st.ScanChangedDomains(seen, func(d *state.Domain) {
 			c.mu.Lock()

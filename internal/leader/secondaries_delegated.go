@@ -73,6 +73,7 @@ func (w *secondaryWatcher) addChangedZones(st state.State, sec *platform.Seconda
 	}
 	first := w.staleZones == nil
 	if first {
+		w.lastDiffedState = state.Empty()
 		w.staleZones = make(map[zone.Name]staleZone)
 		w.passBackoff = minSerialPollInterval
 	}

@@ -64,7 +64,7 @@ func TestReplyCacheReencodesChangedDocument(t *testing.T) {
 		PrivateKey: "one",
 		Domain:     "send.customer.example",
 	}
-	before, _, _ := state.State{}.Apply(1, nil)
+	before, _, _ := state.Empty().Apply(1, nil)
 	after, _, _ := before.Apply(2, nil)
 	first := cache.putReply(before, q, &doc, nil)
 	if cache.getReply(before, q) != first {
