@@ -3,7 +3,6 @@ package state
 import (
 	"bytes"
 	"fmt"
-	"maps"
 	"net/netip"
 	"reflect"
 	"strings"
@@ -238,12 +237,20 @@ func TestCommandCodesArePinned(t *testing.T) {
 	for _, c := range exampleCommands() {
 		inExamples[c.Code()] = reflect.TypeOf(c).Name()
 	}
-	if !maps.Equal(inTable, pinnedCommandNames) || !maps.Equal(inExamples, pinnedCommandNames) {
-		t.Errorf("command table:\n%v\nexamples:\n%v\nwant both to equal the pinned codes:\n%v\n"+
-			"A new command needs a type with a Code method (command.go) and one entry in the table (commands.go). It also needs: its code, pinned here; "+
-			"an example here; a generator in generator_test.go; a line in CHANGELOG.md; and the "+
-			"next storage version in its entry of the table. Existing codes must never change.",
-			inTable, inExamples, pinnedCommandNames)
+	for code, name := range inTable {
+		if pinnedCommandNames[code] != name {
+			t.Errorf("%s has the code %d: add that to pinnedCommandNames. An existing code must not change.", name, code)
+		}
+		if inExamples[code] != name {
+			t.Errorf("%s has no example: add one to exampleCommands", name)
+		}
+	}
+	for _, list := range []map[apply.Code]string{pinnedCommandNames, inExamples} {
+		for code, name := range list {
+			if inTable[code] == "" {
+				t.Errorf("%s has no row in commandsByCode: add one with define", name)
+			}
+		}
 	}
 }
 

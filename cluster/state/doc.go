@@ -34,6 +34,20 @@
 //     makes the keys of one domain due, and a [Rotation] those of all domains in a scope.
 //   - Deletion. [DeleteDomain] normally only schedules it, and [RestoreDomain] cancels that.
 //
+// # The write path
+//
+// Each command has a row in the table in command.go, with its rule and its target. The target says
+// which tenant the command affects, so suspensions and preconditions are checked before the rule
+// runs. A rule may write before it validates, because the [Applier] discards what a rejected command
+// wrote.
+//
+// The receiver of a method says what it may touch, which a test enforces:
+//
+//   - A [Domain] touches its own fields.
+//   - A [State] reads everything, and writes nothing.
+//   - A writer changes its fork of a state. It changes a domain with editDomain, which updates the
+//     answers, problems, due times, indexes and counters that follow from the edit.
+//
 // # Other data
 //
 // Subpackages hold the data that does not depend on domains, and define the commands that change
