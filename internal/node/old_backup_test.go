@@ -199,6 +199,9 @@ func startSimulatedNode(t *testing.T, dir string, flags InitFlags, source keys.P
 		Now:              func() time.Time { return time.Now().Add(time.Duration(n.skipped.Load())) },
 		TrustWallClock:   true,
 		Random:           rand.Reader,
+		QuerySOA: func(_ context.Context, _ string, apex zone.Name) (uint32, error) {
+			return n.querySerial(apex.String()), nil
+		},
 	})
 	must(t, err)
 	t.Cleanup(func() { must(t, n.node.Close(context.Background())) })
@@ -212,9 +215,6 @@ func startSimulatedNode(t *testing.T, dir string, flags InitFlags, source keys.P
 		Logger:  logger,
 		Now:     n.node.Now,
 		Random:  rand.Reader,
-		QuerySOA: func(_ context.Context, _ string, apex zone.Name) (uint32, error) {
-			return n.querySerial(apex.String()), nil
-		},
 	})
 	must(t, err)
 	must(t, n.node.Start())
