@@ -11,7 +11,6 @@ import (
 	"slices"
 	"strings"
 	"testing"
-	"time"
 
 	"github.com/miekg/dns"
 )
@@ -101,7 +100,7 @@ func replyInProcess(t *testing.T, idx *Index, m *dns.Msg, tcp bool) *dns.Msg {
 
 func exchangeOverSocket(t *testing.T, address string, m *dns.Msg, tcp bool) *dns.Msg {
 	t.Helper()
-	client := dns.Client{Net: "udp", Timeout: 10 * time.Second, UDPSize: MaxUDPSize}
+	client := dns.Client{Net: "udp", Timeout: testTimeout, UDPSize: MaxUDPSize}
 	if tcp {
 		client.Net = "tcp"
 	}

@@ -43,7 +43,7 @@ func sampleQuestions(t testing.TB) []Question {
 }
 
 func TestClientSharesOneConnection(t *testing.T) {
-	s := startTestServer(t, defaultLimits(), "127.0.0.1")
+	s := startTestServer(t, testLimits(), "127.0.0.1")
 	client, ctx := newTestClient(t)
 	questions := sampleQuestions(t)
 	var wg sync.WaitGroup
@@ -71,7 +71,7 @@ func TestClientSharesOneConnection(t *testing.T) {
 }
 
 func TestClientReconnectsAfterServerCloses(t *testing.T) {
-	l := defaultLimits()
+	l := testLimits()
 	l.maxQueriesPerConn = 9 // the server closes each connection in the middle of a batch
 	s := startTestServer(t, l, "127.0.0.1")
 	client, ctx := newTestClient(t)
@@ -80,9 +80,9 @@ func TestClientReconnectsAfterServerCloses(t *testing.T) {
 			t.Fatal(err)
 		}
 	}
-	defaultServer := startTestServer(t, defaultLimits(), "127.0.0.1")
+	defaultServer := startTestServer(t, testLimits(), "127.0.0.1")
 	var questions []Question
-	for len(questions) < defaultLimits().maxQueriesPerConn {
+	for len(questions) < testLimits().maxQueriesPerConn {
 		questions = append(questions, sampleQuestions(t)...)
 	}
 	var wg sync.WaitGroup
@@ -172,7 +172,7 @@ func TestClientDropsUnresponsiveConnection(t *testing.T) {
 }
 
 func TestQuerySOARequiresAuthority(t *testing.T) {
-	server := startTestServer(t, defaultLimits(), "127.0.0.1").Addresses()[0].String()
+	server := startTestServer(t, testLimits(), "127.0.0.1").Addresses()[0].String()
 	client, ctx := newTestClient(t)
 	for name, isApex := range map[string]bool{"p-dns.test": true, "short.p-dns.test": false, "other.example": false} {
 		if _, err := client.QuerySOA(ctx, server, mustParseName(t, name)); (err == nil) != isApex {

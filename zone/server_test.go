@@ -47,6 +47,17 @@ func startTestServer(t testing.TB, l serverLimits, addresses ...string) *Server 
 // testTimeout limits how long tests wait for an expected event.
 const testTimeout = time.Minute
 
+// testLimits returns the default limits with timeouts that no stall of the machine reaches. A test
+// of a timeout shortens it.
+func testLimits() serverLimits {
+	l := defaultLimits()
+	l.messageTimeout = 2 * testTimeout
+	l.idleTimeout = 2 * testTimeout
+	l.writeTimeout = 2 * testTimeout
+	l.transferWriteTimeout = 2 * testTimeout
+	return l
+}
+
 func mustDial(t testing.TB, network string, addr netip.AddrPort) net.Conn {
 	t.Helper()
 	conn, err := net.Dial(network, addr.String())
@@ -73,7 +84,7 @@ func exchangeUDP(t testing.TB, conn net.Conn, message []byte) []byte {
 }
 
 func TestServerAnswersOverBothFamilies(t *testing.T) {
-	s := startTestServer(t, defaultLimits(), "127.0.0.1", "::1")
+	s := startTestServer(t, testLimits(), "127.0.0.1", "::1")
 	for _, address := range s.Addresses() {
 		for _, network := range []string{"udp", "tcp"} {
 			t.Run(network+" "+address.Addr().String(), func(t *testing.T) {
@@ -94,7 +105,7 @@ func TestServerAnswersOverBothFamilies(t *testing.T) {
 }
 
 func TestWildcardListenerRepliesFromQueriedAddress(t *testing.T) {
-	s := startTestServer(t, defaultLimits(), "0.0.0.0", "::")
+	s := startTestServer(t, testLimits(), "0.0.0.0", "::")
 	for _, c := range []struct {
 		queried string
 		port    uint16
@@ -136,7 +147,7 @@ func TestWildcardListenerRepliesFromQueriedAddress(t *testing.T) {
 
 func TestEachDatagramInBatchIsAnswered(t *testing.T) {
 	const clients, perClient = 10, 20 // more than one batch
-	s := startTestServer(t, defaultLimits(), "127.0.0.1")
+	s := startTestServer(t, testLimits(), "127.0.0.1")
 	names := []string{"short.p-dns.test.", "key.p-dns.test.", "none.p-dns.test.", "elsewhere.test."}
 	var conns []net.Conn
 	for range clients {
@@ -170,7 +181,7 @@ func TestEachDatagramInBatchIsAnswered(t *testing.T) {
 }
 
 func TestServerSurvivesMalformedDatagrams(t *testing.T) {
-	s := startTestServer(t, defaultLimits(), "127.0.0.1")
+	s := startTestServer(t, testLimits(), "127.0.0.1")
 	conn := mustDial(t, "udp", s.Addresses()[0])
 	buffer := make([]byte, MaxTCPSize)
 	for _, tc := range malformedCases(t) {
@@ -214,7 +225,7 @@ func TestReflectionPortsGetNoReply(t *testing.T) {
 		return
 	}
 	defer conn.Close()
-	s := startTestServer(t, defaultLimits(), "127.0.0.1")
+	s := startTestServer(t, testLimits(), "127.0.0.1")
 	conn.WriteToUDPAddrPort(packTestQuery(t, "short.p-dns.test.", dns.TypeTXT), s.Addresses()[0])
 	waitFor(t, func() bool { return s.Stats().Dropped == 1 })
 }
@@ -235,7 +246,7 @@ func waitFor(t testing.TB, cond func() bool) {
 }
 
 func TestStatsCountQueriesAndResponses(t *testing.T) {
-	s := startTestServer(t, defaultLimits(), "127.0.0.1", "::1")
+	s := startTestServer(t, testLimits(), "127.0.0.1", "::1")
 	ipv4 := mustDial(t, "udp", s.Addresses()[0])
 	ipv6 := mustDial(t, "udp", s.Addresses()[1])
 	for range 3 {
@@ -300,7 +311,7 @@ func TestDurationBucketIndex(t *testing.T) {
 }
 
 func TestDurationHistogramCountsEveryMessage(t *testing.T) {
-	s := startTestServer(t, defaultLimits(), "127.0.0.1")
+	s := startTestServer(t, testLimits(), "127.0.0.1")
 	udp := mustDial(t, "udp", s.Addresses()[0])
 	tcp := mustDial(t, "tcp", s.Addresses()[0])
 	const messages = 10
@@ -357,7 +368,7 @@ func TestServerAppliesRateLimitsAndCookies(t *testing.T) {
 }
 
 func TestCloseReleasesPort(t *testing.T) {
-	s := startTestServer(t, defaultLimits(), "127.0.0.1")
+	s := startTestServer(t, testLimits(), "127.0.0.1")
 	address := s.Addresses()[0]
 	for range 2 { // Close is idempotent
 		if err := s.Close(t.Context()); err != nil {
@@ -381,7 +392,7 @@ func TestCloseReleasesPort(t *testing.T) {
 func TestCloseDropsNoQuerySilently(t *testing.T) {
 	const rounds, clients = 5, 6
 	query := packTestQuery(t, "short.p-dns.test.", dns.TypeTXT)
-	l := defaultLimits()
+	l := testLimits()
 	l.udpDrainDuration *= 2
 	for _, addrStr := range []string{"127.0.0.1", "0.0.0.0", "::1", "::"} {
 		var answered atomic.Int64
@@ -476,8 +487,7 @@ func TestListenOpensAllAddressesOrNone(t *testing.T) {
 }
 
 func TestCloseAbortsStalledConnection(t *testing.T) {
-	l := defaultLimits()
-	l.messageTimeout = time.Minute
+	l := testLimits()
 	s := startTestServer(t, l, "127.0.0.1")
 	conn := mustDial(t, "tcp", s.Addresses()[0])
 	conn.Write([]byte{0, 100, 1}) // an incomplete message

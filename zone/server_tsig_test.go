@@ -61,7 +61,7 @@ func startTSIGServer(t *testing.T, l serverLimits) (*Server, *fakeTSIGHandler) {
 		t.Fatal(err)
 	}
 	t.Cleanup(func() {
-		ctx, cancel := context.WithTimeout(context.Background(), 5*time.Second)
+		ctx, cancel := context.WithTimeout(context.Background(), testTimeout)
 		defer cancel()
 		if err := s.Close(ctx); err != nil {
 			t.Errorf("closing: %v", err)
@@ -83,7 +83,7 @@ func packSignedQuery(t *testing.T, key string, qtype uint16) []byte {
 }
 
 func TestSignedMessagesGoToTSIGHandler(t *testing.T) {
-	s, h := startTSIGServer(t, defaultLimits())
+	s, h := startTSIGServer(t, testLimits())
 	for _, network := range []string{"udp", "tcp"} {
 		send := func(message []byte) *dns.Msg {
 			conn := mustDial(t, network, s.Addresses()[0])
@@ -122,7 +122,7 @@ func TestSignedMessagesGoToTSIGHandler(t *testing.T) {
 
 // A transfer must end if the client stops reading, and also if it takes too long overall.
 func TestSlowTransferTimesOut(t *testing.T) {
-	l := defaultLimits()
+	l := testLimits()
 	l.transferWriteTimeout = 200 * time.Millisecond
 	s, h := startTSIGServer(t, l)
 	conn := mustDial(t, "tcp", s.Addresses()[0])
@@ -132,6 +132,7 @@ func TestSlowTransferTimesOut(t *testing.T) {
 		t.Errorf("transfer to a stalled client ended with %v, want a timeout", err)
 	}
 	// A client that keeps reading hits the overall timeout.
+	l = testLimits()
 	l.transferTimeout = 300 * time.Millisecond
 	s, h = startTSIGServer(t, l)
 	conn = mustDial(t, "tcp", s.Addresses()[0])
@@ -159,7 +160,7 @@ func discardInput(conn net.Conn) {
 // Queries must still be answered, and no transfer may be evicted.
 func TestTransfersDoNotBlockQueries(t *testing.T) {
 	const transfers = 4
-	l := defaultLimits()
+	l := testLimits()
 	l.maxActiveConns = 1
 	l.maxConnsPerPrefix = transfers + 2
 	l.evictionGracePeriod = 0

@@ -54,7 +54,7 @@ func dialFrom(t testing.TB, s *Server, from string) net.Conn {
 }
 
 func TestPrefixLimitEvictsOwnConnections(t *testing.T) {
-	l := defaultLimits()
+	l := testLimits()
 	l.maxConnsPerPrefix, l.maxConns = 4, 100
 	s := startServerLimitingLoopback(t, l)
 	query := frameMessages(queryWithID(t, "short.p-dns.test.", 1))
@@ -88,9 +88,8 @@ func TestPrefixLimitEvictsOwnConnections(t *testing.T) {
 }
 
 func TestIdleConnsAreEvictedBeforeStalled(t *testing.T) {
-	l := defaultLimits()
+	l := testLimits()
 	l.maxConnsPerPrefix = 3
-	l.messageTimeout = time.Minute
 	l.evictionGracePeriod = 0
 	s := startServerLimitingLoopback(t, l)
 	query := frameMessages(queryWithID(t, "short.p-dns.test.", 1))
@@ -141,10 +140,9 @@ func dialNonReadingClient(t *testing.T, s *Server) (conn net.Conn, closed chan s
 
 // A client that sends queries but does not read can be evicted, and its kernel buffers are limited.
 func TestNonReadingClientIsEvicted(t *testing.T) {
-	l := defaultLimits()
+	l := testLimits()
 	l.maxConns = 1
 	l.evictionGracePeriod = 20 * time.Millisecond
-	l.writeTimeout = time.Minute
 	l.maxQueriesPerConn = 1 << 20
 	s := startTestServer(t, l, "127.0.0.1")
 	_, closed := dialNonReadingClient(t, s)
@@ -174,10 +172,9 @@ func TestNonReadingClientIsEvicted(t *testing.T) {
 // A connection must release the activeConnSem semaphore while it waits for its client to read, and
 // however it ends.
 func TestActiveConnSlotsAreReleased(t *testing.T) {
-	l := defaultLimits()
+	l := testLimits()
 	l.maxActiveConns = 1
 	l.evictionGracePeriod = 20 * time.Millisecond
-	l.writeTimeout = time.Minute
 	l.maxQueriesPerConn = 1 << 20
 	s := startTestServer(t, l, "127.0.0.1")
 	conn, closed := dialNonReadingClient(t, s)
@@ -211,7 +208,7 @@ func TestActiveConnSlotsAreReleased(t *testing.T) {
 // A connection that has been served and is waiting to be served again is evicted in favor of one
 // that has not been served yet.
 func TestAlreadyServedWaitingConnIsEvictedForNewConn(t *testing.T) {
-	l := defaultLimits()
+	l := testLimits()
 	l.maxConns, l.maxActiveConns = 2, 1
 	l.evictionGracePeriod = testTimeout // a new connection must not count as stalled
 	s := startTestServer(t, l, "127.0.0.1")
@@ -258,8 +255,7 @@ func TestNonReadingClientsUseLittleMemory(t *testing.T) {
 		t.Skip("skipping slow test in short mode")
 	}
 	const readers, maxBytesPerConn = 24, 64 << 10
-	l := defaultLimits()
-	l.writeTimeout = time.Minute
+	l := testLimits()
 	l.evictionGracePeriod = 20 * time.Millisecond
 	l.maxQueriesPerConn = 1 << 20
 	s := startTestServer(t, l, "127.0.0.1")
@@ -284,7 +280,7 @@ func TestNonReadingClientsUseLittleMemory(t *testing.T) {
 
 // This is a small version of TestTCPAvailableWithTenThousandConnections.
 func TestTCPAvailableDuringConnectionFlood(t *testing.T) {
-	l := defaultLimits()
+	l := testLimits()
 	l.maxConns = 128
 	l.maxConnsPerPrefix = 32
 	l.evictionGracePeriod = 20 * time.Millisecond
@@ -302,7 +298,7 @@ func TestTCPAvailableDuringPipelinedFlood(t *testing.T) {
 	if testing.Short() {
 		t.Skip("skipping slow test in short mode")
 	}
-	l := defaultLimits()
+	l := testLimits()
 	l.maxConns = 64
 	l.maxConnsPerPrefix = 16
 	l.maxQueriesPerConn = 1 << 20

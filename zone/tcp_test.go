@@ -62,7 +62,7 @@ func queryWithID(t testing.TB, name string, n int) []byte {
 
 func TestPipelinedQueriesAreAnsweredInOrder(t *testing.T) {
 	const queries = 1000
-	s := startTestServer(t, defaultLimits(), "127.0.0.1")
+	s := startTestServer(t, testLimits(), "127.0.0.1")
 	conn := mustDial(t, "tcp", s.Addresses()[0])
 	names := []string{"short.p-dns.test.", "big.p-dns.test.", "none.p-dns.test."}
 	var stream []byte
@@ -79,7 +79,7 @@ func TestPipelinedQueriesAreAnsweredInOrder(t *testing.T) {
 }
 
 func TestSplitMessagesAreAnswered(t *testing.T) {
-	s := startTestServer(t, defaultLimits(), "127.0.0.1")
+	s := startTestServer(t, testLimits(), "127.0.0.1")
 	conn := mustDial(t, "tcp", s.Addresses()[0]).(*net.TCPConn)
 	conn.SetNoDelay(true)
 	both := frameMessages(queryWithID(t, "short.p-dns.test.", 1), queryWithID(t, "big.p-dns.test.", 2))
@@ -94,7 +94,7 @@ func TestSplitMessagesAreAnswered(t *testing.T) {
 }
 
 func TestHalfClosedConnectionGetsItsReplies(t *testing.T) {
-	s := startTestServer(t, defaultLimits(), "127.0.0.1")
+	s := startTestServer(t, testLimits(), "127.0.0.1")
 	conn := mustDial(t, "tcp", s.Addresses()[0]).(*net.TCPConn)
 	conn.Write(frameMessages(queryWithID(t, "short.p-dns.test.", 1), queryWithID(t, "huge.p-dns.test.", 2)))
 	conn.CloseWrite()
@@ -107,7 +107,7 @@ func TestHalfClosedConnectionGetsItsReplies(t *testing.T) {
 }
 
 func TestBareLengthPrefixGetsNoReply(t *testing.T) {
-	s := startTestServer(t, defaultLimits(), "127.0.0.1")
+	s := startTestServer(t, testLimits(), "127.0.0.1")
 	conn := mustDial(t, "tcp", s.Addresses()[0]).(*net.TCPConn)
 	conn.Write([]byte{0, 40})
 	conn.CloseWrite()
@@ -121,7 +121,7 @@ func TestUnanswerableMessageClosesConnection(t *testing.T) {
 		"response":  rawMessage(0x8000, 1, 0, 0, 0, txtQuestion),
 	} {
 		t.Run(name, func(t *testing.T) {
-			s := startTestServer(t, defaultLimits(), "127.0.0.1")
+			s := startTestServer(t, testLimits(), "127.0.0.1")
 			conn := mustDial(t, "tcp", s.Addresses()[0])
 			conn.Write(frameMessages(queryWithID(t, "short.p-dns.test.", 7), message))
 			if m := mustReadMessage(t, conn); m.Id != 7 {
@@ -133,7 +133,7 @@ func TestUnanswerableMessageClosesConnection(t *testing.T) {
 }
 
 func TestMalformedMessagesKeepTheConnection(t *testing.T) {
-	s := startTestServer(t, defaultLimits(), "127.0.0.1")
+	s := startTestServer(t, testLimits(), "127.0.0.1")
 	conn := mustDial(t, "tcp", s.Addresses()[0])
 	for _, tc := range malformedCases(t) {
 		if tc.want == "silence" {
@@ -147,7 +147,7 @@ func TestMalformedMessagesKeepTheConnection(t *testing.T) {
 }
 
 func TestOversizedMessageIsSkipped(t *testing.T) {
-	s := startTestServer(t, defaultLimits(), "127.0.0.1")
+	s := startTestServer(t, testLimits(), "127.0.0.1")
 	conn := mustDial(t, "tcp", s.Addresses()[0])
 	options := 65000
 	long := rawMessage(0, 1, 0, 0, 1, txtQuestion,
@@ -162,21 +162,50 @@ func TestOversizedMessageIsSkipped(t *testing.T) {
 	}
 }
 
+// dialAndExchange opens a connection, sends data and reads a reply. The server may close the
+// connection instead, but only if the machine has stalled for timeout. It then starts again.
+func dialAndExchange(t *testing.T, s *Server, data []byte, timeout time.Duration) net.Conn {
+	t.Helper()
+	for range maxStalls {
+		start := time.Now()
+		conn := mustDial(t, "tcp", s.Addresses()[0])
+		conn.Write(data)
+		_, err := readMessage(conn)
+		if err == nil {
+			return conn
+		}
+		if elapsed := time.Since(start); elapsed < timeout {
+			t.Fatalf("reading the reply after %s: %v, want no error before %s", elapsed, err, timeout)
+		}
+	}
+	t.Fatalf("no reply on %d connections", maxStalls)
+	return nil
+}
+
+// maxStalls limits how often a test of a timeout starts again because the machine has stalled.
+const maxStalls = 10
+
 func TestTricklingDoesNotExtendMessageDeadline(t *testing.T) {
 	for name, initialBytes := range map[string]int{
 		"after the length prefix": 0,
 		"beyond maxTCPQuerySize":  maxTCPQuerySize,
 	} {
 		t.Run(name, func(t *testing.T) {
-			l := defaultLimits()
+			l := testLimits()
 			l.messageTimeout = time.Second
 			s := startTestServer(t, l, "127.0.0.1")
-			conn := mustDial(t, "tcp", s.Addresses()[0])
+			prefix := append([]byte{0xff, 0xff}, make([]byte, initialBytes)...)
+			var conn net.Conn
+			if initialBytes > 0 {
+				conn = dialAndExchange(t, s, prefix, l.messageTimeout)
+			} else {
+				conn = mustDial(t, "tcp", s.Addresses()[0])
+				conn.Write(prefix)
+			}
 			start := time.Now()
 			stop := make(chan struct{})
 			defer close(stop)
 			go func() {
-				conn.Write(append([]byte{0xff, 0xff}, make([]byte, initialBytes)...))
 				tick := time.NewTicker(20 * time.Millisecond)
 				defer tick.Stop()
 				for {
@@ -188,9 +217,6 @@ func TestTricklingDoesNotExtendMessageDeadline(t *testing.T) {
 					}
 				}
 			}()
-			if initialBytes > 0 {
-				mustReadMessage(t, conn)
-			}
 			expectConnClosed(t, conn)
 			if elapsed := time.Since(start); elapsed > testTimeout/2 {
 				t.Errorf("connection lasted %s, want it closed soon after %s", elapsed, l.messageTimeout)
@@ -200,17 +226,14 @@ func TestTricklingDoesNotExtendMessageDeadline(t *testing.T) {
 }
 
 func TestIdleConnectionTimesOut(t *testing.T) {
-	l := defaultLimits()
-	l.idleTimeout = time.Second // long enough for a busy machine to send the first message
+	l := testLimits()
+	l.idleTimeout = time.Second
 	s := startTestServer(t, l, "127.0.0.1")
-	conn := mustDial(t, "tcp", s.Addresses()[0])
-	conn.Write(frameMessages(queryWithID(t, "short.p-dns.test.", 1)))
-	mustReadMessage(t, conn)
-	expectConnClosed(t, conn)
+	expectConnClosed(t, dialAndExchange(t, s, frameMessages(queryWithID(t, "short.p-dns.test.", 1)), l.idleTimeout))
 }
 
 func TestWriteTimeoutClosesConnection(t *testing.T) {
-	l := defaultLimits()
+	l := testLimits()
 	l.writeTimeout = 100 * time.Millisecond
 	s := startTestServer(t, l, "127.0.0.1")
 	dialer := net.Dialer{Control: func(_, _ string, c syscall.RawConn) error {
@@ -236,9 +259,7 @@ func TestWriteTimeoutClosesConnection(t *testing.T) {
 	if got := len(s.openConns()); got != 0 {
 		waitFor(t, func() bool { return len(s.openConns()) == 0 })
 	}
-	other := mustDial(t, "tcp", s.Addresses()[0])
-	other.Write(frameMessages(queryWithID(t, "short.p-dns.test.", 2)))
-	mustReadMessage(t, other)
+	dialAndExchange(t, s, frameMessages(queryWithID(t, "short.p-dns.test.", 2)), l.writeTimeout)
 }
 
 func (s *Server) openConns() []*tcpConn {
@@ -253,9 +274,8 @@ func (s *Server) openConns() []*tcpConn {
 
 func TestOldestIdleConnectionIsEvictedFirst(t *testing.T) {
 	const limit = 20
-	l := defaultLimits()
+	l := testLimits()
 	l.maxConns = limit
-	l.messageTimeout = testTimeout
 	s := startTestServer(t, l, "127.0.0.1")
 	var conns []net.Conn
 	for i := range limit {
@@ -291,7 +311,7 @@ func TestOldestIdleConnectionIsEvictedFirst(t *testing.T) {
 }
 
 func TestNewConnRejectedWhenAllAreBusy(t *testing.T) {
-	l := defaultLimits()
+	l := testLimits()
 	l.maxConns = 2
 	s := startTestServer(t, l, "127.0.0.1")
 	for range 2 {
@@ -307,7 +327,7 @@ func TestNewConnRejectedWhenAllAreBusy(t *testing.T) {
 }
 
 func TestQueriesPerConnectionAreLimited(t *testing.T) {
-	l := defaultLimits()
+	l := testLimits()
 	l.maxQueriesPerConn = 5
 	s := startTestServer(t, l, "127.0.0.1")
 	conn := mustDial(t, "tcp", s.Addresses()[0])
@@ -323,26 +343,31 @@ func TestQueriesPerConnectionAreLimited(t *testing.T) {
 	}
 }
 
+// Each write completes one message and begins the next, so the connection is always in mid-message.
+// The time from which the message timeout counts must advance nevertheless.
 func TestEachMessageGetsNewDeadline(t *testing.T) {
-	l := defaultLimits()
-	l.messageTimeout = 2 * time.Second
-	s := startTestServer(t, l, "127.0.0.1")
+	s := startTestServer(t, testLimits(), "127.0.0.1")
 	conn := mustDial(t, "tcp", s.Addresses()[0])
-	// Each write completes one message and begins the next, so the connection stays in mid-message
-	// for longer than the message timeout.
 	message := frameMessages(queryWithID(t, "short.p-dns.test.", 1))
 	conn.Write(message[:5])
-	tick := time.NewTicker(300 * time.Millisecond)
-	defer tick.Stop()
-	for range 9 {
-		<-tick.C
+	waitFor(t, func() bool { return s.numBusyConns() == 1 })
+	for range 3 {
+		sentAt := time.Since(s.shared.startTime)
 		conn.Write(slices.Concat(message[5:], message[:5]))
 		mustReadMessage(t, conn)
+		var state int64
+		waitFor(t, func() bool { // until the server waits for the rest of the next message
+			state = s.openConns()[0].state.Load()
+			return state >= 0 && state&waitFlagBlockedWrite == 0
+		})
+		if startedAt := time.Duration(state >> waitFlagBits); startedAt < sentAt {
+			t.Fatalf("the timeout counts from %s, want at least %s, when the message was sent", startedAt, sentAt)
+		}
 	}
 }
 
 func TestServerSurvivesResetDuringReply(t *testing.T) {
-	s := startTestServer(t, defaultLimits(), "127.0.0.1")
+	s := startTestServer(t, testLimits(), "127.0.0.1")
 	for range 20 {
 		conn := mustDial(t, "tcp", s.Addresses()[0]).(*net.TCPConn)
 		conn.Write(slices.Repeat(frameMessages(queryWithID(t, "huge.p-dns.test.", 1)), 10))
@@ -356,8 +381,7 @@ func TestServerSurvivesResetDuringReply(t *testing.T) {
 }
 
 func TestCloseWaitsForActiveExchange(t *testing.T) {
-	l := defaultLimits()
-	l.messageTimeout = testTimeout
+	l := testLimits()
 	s := startTestServer(t, l, "127.0.0.1")
 	idle := mustDial(t, "tcp", s.Addresses()[0])
 	busy := mustDial(t, "tcp", s.Addresses()[0])
@@ -394,7 +418,7 @@ func FuzzTCPStream(f *testing.F) {
 	f.Add(framed(append(bytes.Clone(seeds[0]), make([]byte, maxTCPQuerySize)...), seeds[0]), uint16(maxTCPQuerySize+1))
 	f.Add(framed(nil, seeds[0]), uint16(0))
 	f.Add([]byte{0xff, 0xff, 0}, uint16(2))
-	s := startTestServer(f, defaultLimits(), "127.0.0.1")
+	s := startTestServer(f, testLimits(), "127.0.0.1")
 	address := s.Addresses()[0]
 	oracle := newResponder(s.config.Index, s.config.NSID, s.shared)
 	f.Fuzz(func(t *testing.T, stream []byte, cut uint16) {

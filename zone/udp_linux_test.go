@@ -18,7 +18,7 @@ import (
 // the test serves them.
 func newUnstartedWorker(t *testing.T, address string) *udpWorker {
 	t.Helper()
-	s := newServer(ServerConfig{Index: newPacketTestIndex(t), Logger: slog.New(slog.DiscardHandler)}, defaultLimits())
+	s := newServer(ServerConfig{Index: newPacketTestIndex(t), Logger: slog.New(slog.DiscardHandler)}, testLimits())
 	addr := netip.AddrPortFrom(netip.MustParseAddr(address), 0)
 	socket, err := listenUDP(addr)
 	if err != nil {
@@ -133,7 +133,7 @@ func TestServeBatchDoesNotAllocate(t *testing.T) {
 }
 
 func TestListenOpensAddressesThatMachineLacks(t *testing.T) {
-	s := startTestServer(t, defaultLimits(), "192.0.2.99", "127.0.0.1")
+	s := startTestServer(t, testLimits(), "192.0.2.99", "127.0.0.1")
 	if got := s.Addresses(); len(got) != 2 {
 		t.Errorf("Addresses() = %v, want both addresses", got)
 	}
