@@ -18,7 +18,7 @@ import (
 // newTestClient returns a client for the given node addresses.
 func newTestClient(t *testing.T, nodes ...string) *Client {
 	t.Helper()
-	c, err := NewClient(ClientConfig{NodeAddresses: nodes, Token: "authd_x", RetryTimeout: 2 * time.Second})
+	c, err := NewClient(ClientConfig{NodeAddresses: nodes, Token: "authd_x", RetryTimeout: time.Minute})
 	if err != nil {
 		t.Fatal(err)
 	}
@@ -234,7 +234,9 @@ func TestNodeCrashDuringWriteIsUnknownOutcome(t *testing.T) {
 	})
 	node.Start()
 	defer node.Close()
-	_, err := newTestClient(t, node.URL).AddTenant(t.Context(), AddTenantRequest{ID: "acme"})
+	c := newTestClient(t, node.URL)
+	c.config.RetryTimeout = 2 * time.Second // the node stays down, so the retries must end
+	_, err := c.AddTenant(t.Context(), AddTenantRequest{ID: "acme"})
 	if err == nil || errors.Is(err, ErrUnreachable) ||
 		!strings.Contains(err.Error(), "it is unknown whether the change was applied") {
 		t.Errorf("AddTenant() = %v, want an unknown outcome that is not ErrUnreachable", err)
