@@ -10,6 +10,7 @@
 #                   minutes. BENCH=-h lists its flags.
 # make chaos        Injects faults into a real cluster for an hour, as root. testdata/README.md
 #                   describes other runs. CHAOSFLAGS=-h lists its flags.
+# make record       Records the logs, snapshots and stored fields again, after a change to stored data.
 # make screenshots  Regenerates docs/pictures.
 # make notices      Regenerates THIRD_PARTY_NOTICES.
 # make release      Writes packages, archives and container images to dist/. SIGNING_KEY=FILE signs
@@ -23,7 +24,7 @@ TOOLS := $(CURDIR)/.tools
 
 TESTING := lint test test-all test-rest test-race test-long test-long-race test-long-samples \
            test-long-systemd seed programs fuzz-short
-.PHONY: $(TESTING) build release release-twice module-path licence notices packages screenshots fuzz bench chaos clean
+.PHONY: $(TESTING) build release release-twice module-path licence notices packages record screenshots fuzz bench chaos clean
 
 # The values that "authd version" prints. The date is that of the commit, so that builds are
 # reproducible. All three are empty outside a git repository.
@@ -156,6 +157,11 @@ test-all test-rest: programs
 	which=$$($(WHICH)) && $(GO) test -vet=off -count=1 -timeout 60m -parallel 5 ./internal/e2e $$which
 	$(GO) -C deploy/release test -count=1 ./...
 	$(GO) -C examples test -vet=off ./...
+
+# The first command fails if a release has pinned the storage version.
+record:
+	$(GO) test -vet=off ./cluster/state -run 'OldSnapshots|StoredFields' -update
+	$(GO) test -vet=off ./cluster -run RecordedNodes -record
 
 screenshots: PROGRAMS += /usr/share/fonts/opentype/inter:fonts-inter /usr/share/fonts/truetype/jetbrains-mono:fonts-jetbrains-mono \
                          /usr/share/fonts/opentype/ipafont-gothic:fonts-ipafont-gothic

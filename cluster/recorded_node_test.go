@@ -14,16 +14,17 @@ import (
 	"authd/cluster/state"
 )
 
-var recordFlag = flag.Bool("record", false, "record a node's files, unless this storage version has a recording")
+var recordFlag = flag.Bool("record", false, "record a node's files for the newest storage version")
 
 // TestRecordedNodesStart starts from the data directory and the backup that each storage version's
 // release wrote. Simulated time keeps them from aging.
 func TestRecordedNodesStart(t *testing.T) {
-	for version := 1; version <= state.MaxStorageVersion; version++ {
+	for version := int(state.FirstStorageVersion.Number); version <= state.MaxStorageVersion; version++ {
 		path := fmt.Sprintf("../testdata/history/node-%d.zip", version)
-		if _, err := os.Stat(path); err != nil && *recordFlag && version == state.MaxStorageVersion {
+		if *recordFlag && version == state.MaxStorageVersion {
 			synctest.Test(t, func(t *testing.T) { recordNode(t, path) })
 		}
+		t.Logf(`if %s no longer works, see "Change stored data" in CONTRIBUTING.md`, path)
 		synctest.Test(t, func(t *testing.T) { checkRecordedNode(t, path, version) })
 	}
 }
@@ -54,9 +55,7 @@ func recordNode(t *testing.T, path string) {
 
 func checkRecordedNode(t *testing.T, path string, version int) {
 	archive, err := zip.OpenReader(path)
-	if err != nil {
-		t.Fatalf("%v; for a new storage version, run this test with -record", err)
-	}
+	must(t, err)
 	defer archive.Close()
 	time.Sleep(2 * time.Minute)
 	sim := newSimCluster(t, 1, hourScaleTuning())

@@ -34,11 +34,8 @@ const (
 // answers. Each storage version has random logs and the log of writeHistory, with a stateHash after
 // each entry.
 func TestOldRandomLogsReplayIdentically(t *testing.T) {
-	files, err := filepath.Glob(filepath.Join(historyDir, "drawn-*.gz"))
-	if err != nil || len(files) == 0 {
-		t.Fatalf("no random logs in %s: %v", historyDir, err)
-	}
-	for _, path := range files {
+	for version := FirstStorageVersion.Number; version <= MaxStorageVersion; version++ {
+		path := filepath.Join(historyDir, fmt.Sprintf("drawn-%d.gz", version))
 		t.Run(filepath.Base(path), func(t *testing.T) {
 			data := readGzipFile(t, path)
 			st := Empty()
@@ -53,13 +50,14 @@ func TestOldRandomLogsReplayIdentically(t *testing.T) {
 				}
 				entries, err := DecodeBatch(data[:size])
 				if err != nil {
-					t.Fatal(err)
+					t.Fatalf("%v; %s", err, changeAdvice(version))
 				}
 				index++
 				st, _, _ = st.Apply(index, entries)
 				data = data[size:]
 				if !bytes.Equal(data[:stateHashLen], stateHash(st)) {
-					t.Fatalf("state after entry %d differs from the recorded one; the behavior of one of these commands changed without a storage version: %s", index, commandNames(entries))
+					t.Fatalf("state after entry %d differs from the recorded one; the behavior of %s has changed; %s",
+						index, commandNames(entries), changeAdvice(version))
 				}
 				data = data[stateHashLen:]
 			}

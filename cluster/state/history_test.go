@@ -11,7 +11,6 @@ import (
 	"path/filepath"
 	"slices"
 	"strconv"
-	"strings"
 	"testing"
 
 	"authd/cluster/state/accounts"
@@ -29,49 +28,68 @@ const historyDir = "../../testdata/history"
 
 // TestOldSnapshotsAndLogsOpen checks that the recorded snapshot of each storage version can be read,
 // and that replaying its log produces the same state. Until a version has been released, it may
-// change, and -update rewrites its files.
+// change, and "make record" rewrites its files.
 func TestOldSnapshotsAndLogsOpen(t *testing.T) {
 	if *updateHistoryFlag {
 		if MaxStorageVersion <= pinnedStorageVersion {
-			t.Fatal("a release has pinned this storage version; follow storage_version.go to add the next")
+			t.Fatal(changeAdvice(MaxStorageVersion))
 		}
 		version := strconv.Itoa(MaxStorageVersion)
 		writeHistory(t, filepath.Join(historyDir, "state-"+version))
 		writeRandomLogs(t, filepath.Join(historyDir, "state-"+version+".log"),
 			filepath.Join(historyDir, "drawn-"+version+".gz"))
 	}
-	snapshots, err := filepath.Glob(filepath.Join(historyDir, "state-*.snapshot"))
-	if err != nil || len(snapshots) == 0 {
-		t.Fatalf("no snapshots in %s: %v", historyDir, err)
-	}
-	for _, path := range snapshots {
-		t.Run(filepath.Base(path), func(t *testing.T) {
-			data, err := os.ReadFile(path)
+	for version := FirstStorageVersion.Number; version <= MaxStorageVersion; version++ {
+		name := fmt.Sprint("state-", version)
+		t.Run(name, func(t *testing.T) {
+			loaded, err := readRecordedSnapshot(t, name+".snapshot")
 			if err != nil {
-				t.Fatal(err)
+				t.Fatalf("%v; %s", err, changeAdvice(version))
 			}
-			loaded, err := ReadUntrustedSnapshot(bytes.NewReader(data))
-			if err != nil {
-				t.Fatal(err)
+			if got := loaded.StorageVersion().Number; got != version {
+				t.Errorf("snapshot has storage version %d, want %d", got, version)
 			}
-			if got := loaded.StorageVersion().Number; filepath.Base(path) != fmt.Sprintf("state-%d.snapshot", got) {
-				t.Errorf("snapshot has storage version %d, want the one in its name", got)
-			}
-			replayed := replayLog(t, strings.TrimSuffix(path, ".snapshot")+".log")
+			replayed := replayLog(t, filepath.Join(historyDir, name+".log"))
 			if !bytes.Equal(mustSnapshot(t, loaded), mustSnapshot(t, replayed)) {
-				t.Error("replaying the log no longer produces the recorded snapshot, so nodes of different builds would diverge; follow storage_version.go")
+				t.Errorf("replaying the log no longer produces the recorded snapshot; %s", changeAdvice(version))
 			}
 			checkStateInvariants(t, loaded)
-			if d, _ := loaded.SigningDomainFor(mustName("brought.test"), AllDomainsFilter()); d == nil ||
-				d.ID != testID(5) {
-				t.Errorf("SigningDomainFor(brought.test) = %s, want testID(5)", idOrNone(d))
-			}
-			d, ok := loaded.Domain(testID(1))
-			if !ok || len(loaded.ServedRRsets(d)) == 0 || !loaded.IsTombstoned(testID(4)) {
-				t.Error("snapshot is missing domain 1, its records, or the tombstone of domain 4")
-			}
 		})
 	}
+}
+
+// TestSnapshotOfFirstReleaseOpens reads a snapshot in which v0.9.0 stored the effects of every type
+// of command. A backup has the same format.
+func TestSnapshotOfFirstReleaseOpens(t *testing.T) {
+	loaded, err := readRecordedSnapshot(t, "state-1.snapshot")
+	if err != nil {
+		t.Fatalf("%v; backups of v0.9.0 must stay readable, so change the code, and not the file", err)
+	}
+	if got := loaded.StorageVersion(); got != FirstStorageVersion {
+		t.Errorf("StorageVersion() = %v, want %v", got, FirstStorageVersion)
+	}
+}
+
+// readRecordedSnapshot reads a snapshot that writeHistory wrote, and checks a sample of its data.
+func readRecordedSnapshot(t *testing.T, name string) (State, error) {
+	t.Helper()
+	data, err := os.ReadFile(filepath.Join(historyDir, name))
+	if err != nil {
+		return State{}, err
+	}
+	loaded, err := ReadUntrustedSnapshot(bytes.NewReader(data))
+	if err != nil {
+		return State{}, err
+	}
+	if d, _ := loaded.SigningDomainFor(mustName("brought.test"), AllDomainsFilter()); d == nil ||
+		d.ID != testID(5) {
+		t.Errorf("SigningDomainFor(brought.test) = %s, want testID(5)", idOrNone(d))
+	}
+	d, ok := loaded.Domain(testID(1))
+	if !ok || len(loaded.ServedRRsets(d)) == 0 || !loaded.IsTombstoned(testID(4)) {
+		t.Error("snapshot is missing domain 1, its records, or the tombstone of domain 4")
+	}
+	return loaded, nil
 }
 
 // replayLog applies a log file to the empty state. The file is a sequence of batches, each preceded
@@ -265,7 +283,7 @@ func TestRecordedLogHasEveryCommandType(t *testing.T) {
 		}
 	}
 	if len(missing) > 0 {
-		t.Errorf("history log has no entry for %v; add them to commandsOfRemainingTypes and regenerate the files (go test ./cluster/state -run OldSnapshots -update)", missing)
+		t.Errorf("history log has no entry for %v; add them to commandsOfRemainingTypes and run \"make record\"", missing)
 	}
 }
 

@@ -344,6 +344,10 @@ func (r *snapshotReader) readHeader() error {
 		return err
 	}
 	version, err := SnapshotStorageVersion(head)
+	if version.Number == pilotStorageVersion {
+		// The format is still readable, and a restore assesses every domain by today's rules.
+		version = FirstStorageVersion
+	}
 	if err == nil {
 		err = version.Check()
 	}

@@ -11,13 +11,17 @@ import (
 	"authd/cluster/state/apply"
 )
 
-// Any change to the replicated data or to how commands are applied needs the next storage version.
-// To introduce one, increment MaxStorageVersion, and then:
+// No release has pinned FirstStorageVersion yet. Until one does, change formats and rules in place,
+// keep no old rule, and run "make record". Backups of v0.9.0 must still restore; see "Change stored
+// data" in CONTRIBUTING.md.
+//
+// After that release, any change to the replicated data or to how commands are applied needs the
+// next storage version. To introduce one, increment MaxStorageVersion, and then:
 //
 //   - Give a new command a MinStorageVersion method. Codes are never changed or reused.
-//   - Give a new field the struct tag since:"2" and omitzero, and run TestStoredFields with -update.
-//     The leader refuses a command that sets it too early. A field that the state machine sets or
-//     audits by itself is changed behavior.
+//   - Give a new field the struct tag since:"3" and omitzero. The leader refuses a command that
+//     sets it too early. A field that the state machine sets or audits by itself is changed
+//     behavior.
 //   - Make changed behavior conditional on the version, which [State.StorageVersion] and zone.Plan
 //     provide.
 //   - Do the same for new formats that a client may take to another node: setup links, cookies,
@@ -26,10 +30,14 @@ import (
 //   - If new behavior has a threshold, add cases on both sides of it to the recorded history in
 //     history_random_test.go, so that a test fails if it changes without a new version.
 //
-// Tests open the files of each released version, which testdata/history holds.
+// Tests open the files of each version, which testdata/history holds.
 
 // MaxStorageVersion is the highest storage version that this program can read and write.
-const MaxStorageVersion = 1
+const MaxStorageVersion = 2
+
+// pilotStorageVersion is the storage version of v0.9.0. This program lacks the rules by which that
+// release applied its log, so it reads only its backups.
+const pilotStorageVersion = 1
 
 // A StorageVersion determines which releases can read the replicated data. The commands, fields and
 // behavior that a release introduces belong to the next version, and are not used until the cluster
@@ -37,13 +45,13 @@ const MaxStorageVersion = 1
 type StorageVersion struct {
 	Number uint16 `cbor:"1,keyasint"`
 	// Release names a release that supports the version, such as v1.1.0, for error messages. It is
-	// empty for version 1, which all releases support.
+	// empty for FirstStorageVersion.
 	Release string `cbor:"2,keyasint,omitempty"`
 }
 
-// FirstStorageVersion is the storage version of the first release, and the default for data that
-// has none.
-var FirstStorageVersion = StorageVersion{Number: 1}
+// FirstStorageVersion is the lowest storage version on which this program runs, and the version of
+// an empty state.
+var FirstStorageVersion = StorageVersion{Number: 2}
 
 // ErrIncompatibleRelease indicates data that another release wrote and this one cannot read. The
 // data is not corrupt, so the caller must stop without deleting or moving anything.
@@ -52,9 +60,15 @@ var ErrIncompatibleRelease = errors.New("data was written by another release of 
 // ErrReleaseTooOld is an [ErrIncompatibleRelease] for data that declares a newer storage version.
 var ErrReleaseTooOld = fmt.Errorf("%w", ErrIncompatibleRelease)
 
-// Check returns nil if this program supports v. Otherwise it returns an error that wraps
-// [ErrReleaseTooOld] and names the release to install.
+// Check returns nil if this program can run on data of version v. Otherwise it returns an error that
+// wraps [ErrIncompatibleRelease] and names the release to install. If v is too new, the error also
+// wraps [ErrReleaseTooOld].
 func (v StorageVersion) Check() error {
+	if v.Number == pilotStorageVersion {
+		return fmt.Errorf("%w: this program can restore a backup of v0.9.0, but cannot run on its data. "+
+			"To keep DNS answering, install v0.9.0 again and start it. "+
+			`Then follow "Upgrade from v0.9.0" in docs/how-to/runbook.md of this release`, ErrIncompatibleRelease)
+	}
 	if v.Number <= MaxStorageVersion {
 		return nil
 	}

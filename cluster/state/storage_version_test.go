@@ -42,7 +42,7 @@ func applyStorageVersion(st State, c SetStorageVersion) (State, *apply.Rejection
 }
 
 func TestStorageVersionMonotonicAndPinnable(t *testing.T) {
-	next := StorageVersion{2, "v1.1.0"}
+	next := StorageVersion{FirstStorageVersion.Number + 1, "v1.1.0"}
 	f := newFixture(t)
 	unpinned, settings := f.st, f.st.Settings()
 	settings.StorageVersionPinned = true

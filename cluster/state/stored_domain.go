@@ -27,7 +27,8 @@ func encodeDomain(d *Domain) storedDomain {
 }
 
 // domainFormatVersion is the newest version of the encoding in storedDomain.encodedFields. A change
-// to the format needs a new version, and a new [StorageVersion].
+// to the format needs a new version, because backups have domains in the older ones. It is also a
+// change to stored data; see [StorageVersion].
 const domainFormatVersion = 1
 
 // formatVersion returns the oldest format version that can represent d, so that domains written by

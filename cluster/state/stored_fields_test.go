@@ -22,15 +22,23 @@ import (
 
 const (
 	storedFieldsFile = "../../testdata/stored-fields.txt"
-	// pinnedStorageVersion is the newest version whose fields must not change. A release raises it to
-	// MaxStorageVersion.
+	// pinnedStorageVersion is the newest version whose formats and rules must not change. A release
+	// raises it to MaxStorageVersion.
 	pinnedStorageVersion = 1
 )
 
 const pinnedFieldsAdvice = `Nodes of the previous release would be fenced during an upgrade, so -update refuses this.
 To add a field, give it the tags since:"%[1]d" and omitzero; to add a command, give it a MinStorageVersion method.
-Set MaxStorageVersion to %[1]d, follow storage_version.go, and run this test with -update.
+Set MaxStorageVersion to %[1]d, follow storage_version.go, and run "make record".
 If you only renamed something in Go, edit its line in %[2]s.`
+
+// changeAdvice says what to do if the recorded files of a storage version no longer match the code.
+func changeAdvice(version uint16) string {
+	if version <= pinnedStorageVersion {
+		return "a release has pinned this storage version, so follow storage_version.go to add the next"
+	}
+	return `if that is intended, run "make record" (see "Change stored data" in CONTRIBUTING.md)`
+}
 
 // TestStoredFields compares all that nodes store or hash with the list in storedFieldsFile.
 func TestStoredFields(t *testing.T) {
@@ -53,7 +61,7 @@ func TestStoredFields(t *testing.T) {
 			t.Fatal(err)
 		}
 	case unpinned != "":
-		t.Errorf("the next storage version has changed; run this test with -update:\n%s", unpinned)
+		t.Errorf("the stored fields have changed; %s:\n%s", changeAdvice(MaxStorageVersion), unpinned)
 	}
 }
 
@@ -87,7 +95,7 @@ func listStoredFields(t *testing.T) *storedFieldList {
 		if err != nil {
 			t.Fatal(err)
 		}
-		version := max(1, int(info.minStorageVersion))
+		version := int(max(FirstStorageVersion.Number, info.minStorageVersion))
 		list.versions[fmt.Sprintf("command %T %d", c, code)] = version
 		list.add("cbor", reflect.TypeOf(c), version)
 	}
@@ -100,7 +108,7 @@ func listStoredFields(t *testing.T) *storedFieldList {
 		"domain": {Domain{}},
 	} {
 		for _, root := range roots {
-			list.add(format, reflect.TypeOf(root), 1)
+			list.add(format, reflect.TypeOf(root), int(FirstStorageVersion.Number))
 		}
 	}
 	return list
