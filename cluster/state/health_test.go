@@ -657,7 +657,8 @@ func TestPreviewDNSCheckAgreesWithApply(t *testing.T) {
 		for range 20 {
 			at += rapid.SampledFrom([]int64{1, hour, day, 3 * day}).Draw(t, "later")
 			c := g.dnsCheck(st).(RecordDNSCheck)
-			want, _ := st.PreviewDNSCheck(c, at)
+			want, confirmsFailure := st.PreviewDNSCheck(c, at)
+			old, _ := st.Domain(c.ID)
 			if r := apply(c); r.Rejection == nil && r.Changed != want {
 				t.Fatalf("PreviewDNSCheck = %t, but Apply returned: %s", want, r.describe())
 			} else if r.Rejection != nil && want {
@@ -667,6 +668,15 @@ func TestPreviewDNSCheckAgreesWithApply(t *testing.T) {
 				changed++
 			} else {
 				unchanged++
+			}
+			// Failures need confirmation only while there is mail to lose. If this check has stopped
+			// the mail, the next one confirms those that are left.
+			if d, _ := st.Domain(c.ID); want {
+				isNewlyLost := old.State == DomainVerified && d.State == DomainLost
+				_, serversAnswer := d.Health().Present(health.Servers)
+				if isNewlyLost || confirmsFailure && !serversAnswer {
+					apply(c)
+				}
 			}
 			if again, _ := st.PreviewDNSCheck(c, at); again {
 				t.Fatalf("PreviewDNSCheck = true after applying the same check %+v", c)
