@@ -282,10 +282,7 @@ func (w *writer) replace(old, d *Domain) (changed bool) {
 	if d != nil && !d.isUnproven() {
 		w.accounts.MarkRegisteredDomainVerified(d.Tenant, cmp.Or(d.PurchasedDomain, d.RegisteredDomain, d.Name))
 	}
-	counts := make(tally, 8)
-	counts.add(old, -1)
-	counts.add(d, 1)
-	w.storeTally(counts)
+	w.recount(old, d)
 	w.reindex(old, d)
 	w.publicKeys.update(id, old, d)
 	if prev.answers != next.answers {

@@ -1,6 +1,8 @@
 package state
 
 import (
+	"slices"
+
 	"authd/keys"
 	"authd/zone"
 )
@@ -24,63 +26,74 @@ type counter struct {
 	name         string
 }
 
-// A tally holds changes to counters that have not been stored yet.
-type tally map[counter]int
-
-// add adds n to each counter that includes d, which may be nil. It alone defines the counters, both
-// for storing a domain and for loading a snapshot.
-func (c tally) add(d *Domain, n int) {
+// appendCounters appends the counters that include d, which may be nil, once for each time that they
+// count it. It alone defines the counters, both for storing a domain and for loading a snapshot.
+func appendCounters(list []counter, d *Domain) []counter {
 	if d == nil {
-		return
+		return list
 	}
-	c[counter{kind: countByState, number: uint32(d.State)}] += n
-	c[counter{kind: countByStatus, number: uint32(d.Status())}] += n
-	c[counter{kind: countByTenant, name: d.Tenant}] += n
+	list = append(list,
+		counter{kind: countByState, number: uint32(d.State)},
+		counter{kind: countByStatus, number: uint32(d.Status())},
+		counter{kind: countByTenant, name: d.Tenant},
+		counter{kind: countByPool, name: d.Pool})
 	if d.isUnproven() {
-		c[counter{kind: countUnprovenByTenant, name: d.Tenant}] += n
+		list = append(list, counter{kind: countUnprovenByTenant, name: d.Tenant})
 	}
-	c[counter{kind: countByPool, name: d.Pool}] += n
 	if d.Mode == zone.ModeCNAME {
-		c[counter{kind: countCNAMEByPool, name: d.Pool}] += n
+		list = append(list, counter{kind: countCNAMEByPool, name: d.Pool})
 	}
 	for _, s := range d.Servers {
-		c[counter{kind: countByNameServer, name: s.Server}] += n
+		list = append(list, counter{kind: countByNameServer, name: s.Server})
 	}
 	for _, number := range d.platformZoneNumbers() {
-		c[counter{kind: countByPlatformZone, number: number}] += n
+		list = append(list, counter{kind: countByPlatformZone, number: number})
 	}
-	for s := range d.Slots() {
-		if sealed := s.Key.SealedPrivateKey; len(sealed) > 0 {
-			c[counter{kind: countKeysByKEK, number: uint32(keys.SealingKEKVersion(sealed))}] += n
+	for s := range d.allSlots() {
+		if sealed := s.Key.SealedPrivateKey; s.Stage != keys.Empty && len(sealed) > 0 {
+			list = append(list, counter{kind: countKeysByKEK, number: uint32(keys.SealingKEKVersion(sealed))})
 		}
+	}
+	return list
+}
+
+// typicalCounters is a capacity for appendCounters that suffices for most domains.
+const typicalCounters = 16
+
+// recount updates the counters for the change from old to d. Either may be nil.
+func (w *writer) recount(old, d *Domain) {
+	added := appendCounters(make([]counter, 0, typicalCounters), d)
+	for _, c := range appendCounters(make([]counter, 0, typicalCounters), old) {
+		if i := slices.Index(added, c); i >= 0 {
+			added = slices.Delete(added, i, i+1)
+		} else {
+			w.adjustCounter(c, -1)
+		}
+	}
+	for _, c := range added {
+		w.adjustCounter(c, 1)
 	}
 }
 
-// storeTally adds changes to the stored counters. The order does not affect the result.
-func (w *writer) storeTally(changes tally) {
-	for c, n := range changes {
-		if n == 0 {
-			continue
-		}
-		switch c.kind {
-		case countByState:
-			w.domainCounts.byState[c.number] += n
-		case countByStatus:
-			w.domainCounts.byStatus[c.number] += n
-		case countByTenant:
-			w.accounts.AdjustDomainCount(c.name, n)
-		case countUnprovenByTenant:
-			w.accounts.AdjustUnprovenDomainCount(c.name, n)
-		case countByPool:
-			w.platformConfig.AdjustPoolDomainCounts(c.name, n, 0)
-		case countCNAMEByPool:
-			w.platformConfig.AdjustPoolDomainCounts(c.name, 0, n)
-		case countByNameServer:
-			w.platformConfig.AdjustNameServerDomainCount(c.name, n)
-		case countByPlatformZone:
-			w.platformConfig.AdjustZoneDomainCount(c.number, n)
-		case countKeysByKEK:
-			w.keyCountsByKEK.add(uint16(c.number), n)
-		}
+func (w *writer) adjustCounter(c counter, n int) {
+	switch c.kind {
+	case countByState:
+		w.domainCounts.byState[c.number] += n
+	case countByStatus:
+		w.domainCounts.byStatus[c.number] += n
+	case countByTenant:
+		w.accounts.AdjustDomainCount(c.name, n)
+	case countUnprovenByTenant:
+		w.accounts.AdjustUnprovenDomainCount(c.name, n)
+	case countByPool:
+		w.platformConfig.AdjustPoolDomainCounts(c.name, n, 0)
+	case countCNAMEByPool:
+		w.platformConfig.AdjustPoolDomainCounts(c.name, 0, n)
+	case countByNameServer:
+		w.platformConfig.AdjustNameServerDomainCount(c.name, n)
+	case countByPlatformZone:
+		w.platformConfig.AdjustZoneDomainCount(c.number, n)
+	case countKeysByKEK:
+		w.keyCountsByKEK.add(uint16(c.number), n)
 	}
 }

@@ -28,7 +28,7 @@ type indexBuilder struct {
 
 	keyData  []domainKeyData // only when rerendering; otherwise the snapshot's key index is used
 	numKeys  int
-	counts   tally
+	counts   map[counter]int
 	checksum apply.Checksum // of the stored domains
 }
 
@@ -60,7 +60,7 @@ func (r *snapshotReader) readDomains(w *writer, f snapshotFrame) (*indexBuilder,
 			st:              w.State,
 			shareMemoryWith: r.shareMemoryWith,
 			rerender:        r.rerender,
-			indexBuilder:    indexBuilder{counts: tally{}},
+			indexBuilder:    indexBuilder{counts: map[counter]int{}},
 		}
 		wg.Go(func() {
 			for j := range jobs {
@@ -256,7 +256,9 @@ func (b *indexBuilder) add(st State, d *Domain) {
 	b.scratch.clear()
 	st.appendIndexKeys(&b.scratch, d)
 	b.scratch.forEach(nil, b.addIndexKey)
-	b.counts.add(d, 1)
+	for _, c := range appendCounters(make([]counter, 0, typicalCounters), d) {
+		b.counts[c]++
+	}
 }
 
 // indexKeyChunkSize is the size in bytes of an allocation that loaded index keys share.
@@ -312,7 +314,9 @@ func sortAndLoadIndex(t *domainIndex, list []string) {
 // storeCounts stores the counters of all domains in a snapshot. When rerendering, it also
 // rebuilds the public key index.
 func (b *indexBuilder) storeCounts(w *writer) {
-	w.storeTally(b.counts)
+	for c, n := range b.counts { // The order does not affect the result.
+		w.adjustCounter(c, n)
+	}
 	for _, u := range b.keyData {
 		for _, h := range u.hashes {
 			w.publicKeys.add(h, u.domain)

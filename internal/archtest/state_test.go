@@ -20,12 +20,13 @@ var stateCallers = map[string][]string{
 	"storeDomain":                 {"editDomain", "insertDomain"},
 	"replace":                     {"storeDomain", "unregisterDomain", "resealKey"},
 	"reindex":                     {"replace"},
-	"storeTally":                  {"replace"},
-	"AdjustDomainCount":           {"storeTally"},
-	"AdjustUnprovenDomainCount":   {"storeTally"},
-	"AdjustPoolDomainCounts":      {"storeTally"},
-	"AdjustNameServerDomainCount": {"storeTally"},
-	"AdjustZoneDomainCount":       {"storeTally"},
+	"recount":                     {"replace"},
+	"adjustCounter":               {"recount"},
+	"AdjustDomainCount":           {"adjustCounter"},
+	"AdjustUnprovenDomainCount":   {"adjustCounter"},
+	"AdjustPoolDomainCounts":      {"adjustCounter"},
+	"AdjustNameServerDomainCount": {"adjustCounter"},
+	"AdjustZoneDomainCount":       {"adjustCounter"},
 }
 
 // stateFieldWriters likewise lists the only function that may change each table of domains.
@@ -33,8 +34,8 @@ var stateFieldWriters = map[string]string{
 	"domains":        "replace",
 	"publicKeys":     "replace",
 	"indexes":        "reindex",
-	"domainCounts":   "storeTally",
-	"keyCountsByKEK": "storeTally",
+	"domainCounts":   "adjustCounter",
+	"keyCountsByKEK": "adjustCounter",
 }
 
 // In cluster/state, the receiver is the permission. A Domain touches its own fields, a State reads
