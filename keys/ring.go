@@ -53,6 +53,7 @@ const (
 	Missing Link = iota // nothing that verifies
 	Linked              // a CNAME or delegation that leads to the slot
 	Pasted              // a TXT copy of the key
+	Partial             // like Linked, but only at half or more of the customer's name servers
 )
 
 // Facts is all that the rules know about the world outside a ring.
@@ -128,24 +129,29 @@ func (r *Ring) Next(f *Facts, t Timing) (Step, bool) {
 	}
 
 	urgent := r.IsUrgent(f)
+	// Mail through a partial link fails at some receivers, so it is the last resort.
+	link := Linked
+	if urgent && !r.hasBetterThanPartial(f) {
+		link = Partial
+	}
 	if urgent || r.Slots[active].Since < f.RotateBefore {
-		if i := r.newest(f, Standby, r.visibleBefore(f, t, urgent)); i >= 0 {
+		if i := r.newest(f, Standby, link, r.visibleBefore(f, t, urgent)); i >= 0 {
 			return Step{i, Active}, true
 		}
 	}
 	// No standby is ready, but receivers can still find a retired key.
-	if i := r.newest(f, Retired, f.Now+1); urgent && i >= 0 {
+	if i := r.newest(f, Retired, link, f.Now+1); urgent && i >= 0 {
 		return Step{i, Active}, true
 	}
 
-	empty := r.linked(f, Empty)
+	empty := r.first(f, Empty, link)
 	unusable := active >= 0 && !r.Slots[active].isUsable()
 	switch {
-	case r.linked(f, Standby) >= 0:
+	case r.first(f, Standby, link) >= 0:
 		// The successor exists.
 	case empty >= 0:
 		return Step{empty, Standby}, true
-	case unusable && f.Links[active] != Pasted && !r.freesSlotSoon(f):
+	case unusable && f.Links[active] != Pasted && !r.freesSlotSoon(f, link):
 		// No other slot can hold a successor, so mail must wait for this one.
 		return Step{active, Retired}, true
 	}
@@ -180,6 +186,17 @@ func (r *Ring) IsUrgent(f *Facts) bool {
 // isUsable reports whether authd, and no thief, has the private key.
 func (s *Slot) isUsable() bool { return !s.Leaked && !s.Key.IsLost() }
 
+// hasBetterThanPartial reports whether an urgent ring can get a key that all receivers find.
+func (r *Ring) hasBetterThanPartial(f *Facts) bool {
+	for i, s := range r.Slots {
+		isDraining := s.Stage >= Active && s.Key.IsLost() && !s.Leaked // for weeks
+		if f.Links[i] == Linked && !isDraining || f.Links[i] == Pasted && s.Stage == Retired && s.isUsable() {
+			return true
+		}
+	}
+	return false
+}
+
 // visibleBefore returns the time before which a key must have been published
 // for all receivers to see it now.
 func (r *Ring) visibleBefore(f *Facts, t Timing, urgent bool) Time {
@@ -199,11 +216,11 @@ func (r *Ring) visibleBefore(f *Facts, t Timing, urgent bool) Time {
 }
 
 // newest returns the last slot to enter stage before the given time, or -1.
-// It skips keys that are leaked or lost, or that receivers cannot find.
-func (r *Ring) newest(f *Facts, stage Stage, before Time) int {
+// It skips keys that are leaked or lost, and slots that neither have the link nor are pasted.
+func (r *Ring) newest(f *Facts, stage Stage, link Link, before Time) int {
 	best := -1
 	for i, s := range r.Slots {
-		if s.Stage != stage || s.Since >= before || !s.isUsable() || f.Links[i] == Missing {
+		if s.Stage != stage || s.Since >= before || !s.isUsable() || f.Links[i] != link && f.Links[i] != Pasted {
 			continue
 		}
 		if best < 0 || s.Since > r.Slots[best].Since {
@@ -213,20 +230,21 @@ func (r *Ring) newest(f *Facts, stage Stage, before Time) int {
 	return best
 }
 
-// linked returns the first [Linked] slot in stage, or -1.
-func (r *Ring) linked(f *Facts, stage Stage) int {
+// first returns the first slot in stage that has the link, or -1.
+func (r *Ring) first(f *Facts, stage Stage, link Link) int {
 	for i, s := range r.Slots {
-		if s.Stage == stage && f.Links[i] == Linked {
+		if s.Stage == stage && f.Links[i] == link {
 			return i
 		}
 	}
 	return -1
 }
 
-// freesSlotSoon reports whether a linked slot has a retired key that waits only for the grace period.
-func (r *Ring) freesSlotSoon(f *Facts) bool {
+// freesSlotSoon reports whether a slot with the link has a retired key that waits only for the
+// grace period.
+func (r *Ring) freesSlotSoon(f *Facts, link Link) bool {
 	for i, s := range r.Slots {
-		if s.Stage == Retired && s.Leaked && f.Links[i] == Linked {
+		if s.Stage == Retired && s.Leaked && f.Links[i] == link {
 			return true
 		}
 	}

@@ -1,6 +1,7 @@
 package state
 
 import (
+	"cmp"
 	"slices"
 
 	"github.com/cespare/xxhash/v2"
@@ -187,13 +188,21 @@ func (st State) links(d *Domain, r *Ring, now int64) (links []keys.Link, next in
 	if d.State != DomainVerified {
 		return links, 0
 	}
+	isLinkedSoon := false
 	for i := range r.Slots {
 		link, from := st.link(d, r, i)
 		from += st.timeJumps.Total
 		if from <= now {
 			links[i] = link
-		} else if next == 0 || from < next {
-			next = from
+			continue
+		}
+		isLinkedSoon = isLinkedSoon || link == keys.Linked
+		next = min(cmp.Or(next, from), from)
+	}
+	for i := range links {
+		// Mail that waits for the better slot is only late, but mail that fails DKIM may be lost.
+		if isLinkedSoon && links[i] == keys.Partial && i != r.Active() {
+			links[i] = keys.Missing
 		}
 	}
 	return links, next
@@ -205,14 +214,14 @@ func (st State) link(d *Domain, r *Ring, slot int) (link keys.Link, from int64) 
 	if d.Mode == zone.ModeCNAME {
 		link, from = d.health.Link(d.keySubject(r, slot), s.Stage, s.Key.Payload)
 		target := d.TargetIndex(r, slot)
-		if link == keys.Linked && (target < 0 || st.isZoneDown(d.Targets.Keys[target].Platform)) {
+		if link != keys.Pasted && (target < 0 || st.isZoneDown(d.Targets.Keys[target].Platform)) {
 			return keys.Missing, 0
 		}
 		return link, from
 	}
 	for i := range d.Servers {
 		l, at := d.health.Link(health.Delegation(i), s.Stage, "")
-		if l == keys.Linked && (link == keys.Missing || at < from) {
+		if link == keys.Missing || l == link && at < from || l == keys.Linked && link == keys.Partial {
 			link, from = l, at
 		}
 	}

@@ -57,7 +57,8 @@ func (sim *simulation) editCustomerDNS() {
 	sim.counts["customerDNSEdits"]++
 	editAll := rapid.IntRange(0, 3).Draw(sim.t, "all records") == 0
 	to := rapid.SampledFrom([]string{customerRecordCorrect, customerRecordCorrect,
-		customerRecordCorrect, customerRecordAbsent, customerRecordWrong, "pasted"}).Draw(sim.t, "to")
+		customerRecordCorrect, customerRecordAbsent, customerRecordWrong, "pasted",
+		customerRecordPartial}).Draw(sim.t, "to")
 	ttl := rapid.SampledFrom([]int64{60, 3600, 86400}).Draw(sim.t, "customer's ttl")
 	records := sim.customerRecords[d.ID]
 	chosen := rapid.IntRange(0, len(records)-1).Draw(sim.t, "record")
@@ -217,15 +218,21 @@ func (sim *simulation) checkKeySwitch(old, d *Domain, c Command) {
 	if k.leaked {
 		sim.t.Fatalf("%s: %T activated the leaked key at %s", d.Name, c, s.Selector)
 	}
-	if !hadSecretKey ||
-		!sim.customerRecords[d.ID][d.customerRecordIndexOf(before[0])].lastObserved().leadsTo(before[0]) {
-		k.wasUrgent = true
+	records := sim.customerRecords[d.ID]
+	isUrgent := !hadSecretKey || !records[d.customerRecordIndexOf(before[0])].lastObserved().leadsTo(before[0])
+	k.wasUrgent = k.wasUrgent || isUrgent
+	// Only if mail has no better way may a key start where some of the servers lack the record.
+	needsPartial := isUrgent && !slices.ContainsFunc(records, func(r *simCustomerRecord) bool {
+		return r.lastObserved().value == customerRecordCorrect
+	})
+	if needsPartial {
+		sim.counts["lastResorts"]++
 	}
 	if _, startedPending := sim.nsecTTLs[d.ID]; startedPending && sim.firstActivationIndex[d.ID] == 0 {
 		sim.checkFirstActivation(d, s, c)
 	}
 	for _, v := range sim.cachedValues(d.ID, d.customerRecordIndexOf(s), sim.latestState().Index()) {
-		if !v.leadsTo(s) || v.value == customerRecordPartial {
+		if !v.leadsTo(s) || v.value == customerRecordPartial && !needsPartial {
 			sim.t.Fatalf("%s: %T switched to %s, where caches may have %s for another %d s",
 				d.Name, c, s.Selector, v.value, v.expiresAt-sim.trueTime)
 		}
@@ -254,7 +261,7 @@ func (sim *simulation) checkFirstActivation(d *Domain, s keys.Slot, c Command) {
 }
 
 // checkSwitchPlanned checks that a switch is planned soon if the domain has no good active key, but
-// the customer has the record of a slot. The longest TTL of a customer is a day.
+// half of the customer's servers have the record of a slot. The longest TTL of a customer is a day.
 func (sim *simulation) checkSwitchPlanned(d *Domain) {
 	isLinked := false
 	for _, s := range d.Rings[0].Slots {
@@ -262,7 +269,9 @@ func (sim *simulation) checkSwitchPlanned(d *Domain) {
 		if s.Stage == keys.Active && v.leadsTo(s) && !sim.keys[s.Key.Payload].leaked {
 			return
 		}
-		isLinked = isLinked || v.value == customerRecordCorrect
+		// A partial record does not prove ownership.
+		isLinked = isLinked || v.value == customerRecordCorrect ||
+			v.value == customerRecordPartial && d.State == DomainVerified
 	}
 	now := sim.trueTime + sim.jumps
 	if at, wait := sim.latestState().NextSwitch(d, &d.Rings[0], now); isLinked && (at == 0 || at > now+day+2*hour) {

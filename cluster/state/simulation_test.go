@@ -52,7 +52,7 @@ func TestEverySignatureVerifiesThroughEveryCache(t *testing.T) {
 	for name, steps := range map[string]int{
 		"keySwitches": 100, "emergencies": 100, "revokedKeys": 200, "drainedKeys": 1000, "firstActivations": 1000,
 		"cacheChecks": 1, "verifiableSignatures": 1, "excusedFailures": 5000, "clockJumps": 200,
-		"transfers": 5, "stops": 200, "markDowns": 2000, "removals": 2000, "nsListings": 2000,
+		"transfers": 5, "stops": 200, "markDowns": 2000, "removals": 2000, "nsListings": 2000, "lastResorts": 2000,
 	} {
 		// A secondary returns so rarely that a short run has too few by chance, with one seed in 40.
 		isSampleTooSmall := testing.Short() && name == "nsListings"

@@ -21,6 +21,7 @@ const (
 	signedEarly violation = iota + 1
 	revokedEarly
 	wrongSlot
+	needlessPartial
 	needlessStop
 	noGrace
 	noGoodKey
@@ -31,15 +32,16 @@ const (
 
 func (v violation) String() string {
 	return [...]string{
-		signedEarly:   "a key signs before all receivers see it",
-		revokedEarly:  "a key is revoked before its mail has arrived",
-		wrongSlot:     "an unusable slot is chosen",
-		needlessStop:  "signing stops without need",
-		noGrace:       "a punctual signer uses a revoked key",
-		noGoodKey:     "no good key signs in time",
-		leakPublished: "a leaked key is published for too long",
-		leakVerifies:  "a leaked key verifies for too long",
-		stuck:         "rotation or deletion never finishes",
+		signedEarly:     "a key signs before all receivers see it",
+		revokedEarly:    "a key is revoked before its mail has arrived",
+		wrongSlot:       "an unusable slot is chosen",
+		needlessPartial: "a slot that some receivers cannot find is chosen without need",
+		needlessStop:    "signing stops without need",
+		noGrace:         "a punctual signer uses a revoked key",
+		noGoodKey:       "no good key signs in time",
+		leakPublished:   "a leaked key is published for too long",
+		leakVerifies:    "a leaked key verifies for too long",
+		stuck:           "rotation or deletion never finishes",
 	}[v]
 }
 
@@ -48,15 +50,16 @@ func (v violation) String() string {
 type fault uint16
 
 const (
-	leaks      fault = 1 << iota // any key is reported as leaked
-	partitions                   // the node lags without limit, and still answers
-	deadNode                     // the node never answers
-	keyFiles                     // the signer ignores its lease, but reports a cursor
-	edits                        // the customer adds and removes CNAMEs
-	deletions                    // the domain is deleted and undeleted
-	outages                      // the cluster is down, and its clock then jumps
-	restores                     // the cluster is rebuilt from a backup
-	lostKEK                      // the private keys are lost
+	leaks       fault = 1 << iota // any key is reported as leaked
+	partitions                    // the node lags without limit, and still answers
+	deadNode                      // the node never answers
+	keyFiles                      // the signer ignores its lease, but reports a cursor
+	edits                         // the customer adds and removes CNAMEs
+	deletions                     // the domain is deleted and undeleted
+	outages                       // the cluster is down, and its clock then jumps
+	restores                      // the cluster is rebuilt from a backup
+	lostKEK                       // the private keys are lost
+	staleServer                   // one of the customer's name servers loses a CNAME
 )
 
 type scenario struct {
@@ -86,12 +89,16 @@ var scenarios = []scenario{
 	{"pasted", []Link{Pasted, Missing}, leaks | edits, unit},
 	{"lost-kek", three[:2], leaks | keyFiles | lostKEK, coarse},
 	{"emergencies", three, leaks, unit},
+	{"all-partial", []Link{Partial, Partial}, leaks, fine},
+	{"stale-server", three[:2], leaks | edits | staleServer | lostKEK, coarse},
+	{"pasted-partial", []Link{Pasted, Linked, Partial}, edits, coarse},
 }
 
 var longScenarios = []scenario{
 	{"long/partition", three, leaks | partitions, fine},
 	{"long/imported", []Link{Pasted, Linked, Linked, Linked}, leaks | deletions, coarse},
 	{"long/edits", three, leaks | edits, coarse},
+	{"long/stale-server", three, leaks | staleServer, coarse},
 	{"long/restores", three, leaks | partitions | deletions | restores, coarse},
 	{"long/key-files", three, leaks | partitions | keyFiles | deletions, coarse},
 	{"long/all-lease", three[:2], ^(deadNode | keyFiles | lostKEK), coarse},
@@ -128,6 +135,7 @@ func (m *model) events() []event {
 		disturb(leaks, fmt.Sprint("leak ", i), func() { s.leaked = true })
 		disturb(edits, fmt.Sprint("link ", i), func() { s.link = Linked })
 		disturb(edits, fmt.Sprint("unlink ", i), func() { s.link = Missing })
+		disturb(staleServer, fmt.Sprint("halve ", i), func() { s.link = Partial })
 		disturb(restores, fmt.Sprint("restore ", i), func() { m.restore(i) })
 	}
 	return list
@@ -168,7 +176,7 @@ func (m *model) progresses() bool {
 			m.step(true)
 		}
 		signed := slices.ContainsFunc(m.slots[:], func(s slot) bool { return s.stage >= Active })
-		if m.stopped && !signed || !m.stopped && !m.linkedBesides(int(m.current().key)) {
+		if m.stopped && !signed || !m.stopped && !m.hasLinkBesides(Linked, int(m.current().key)) {
 			return true
 		}
 		m.syncNode()

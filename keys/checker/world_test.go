@@ -126,13 +126,16 @@ func (m *model) step(due bool) bool {
 	switch step.To {
 	case Standby:
 		m.require(s.stage == Empty && s.link != Pasted, wrongSlot)
+		m.require(s.link != Partial || m.needsPartial(), needlessPartial)
 		m.changeRecord(s)
 	case Active:
 		m.require(!s.leaked && !s.lost && s.link != Missing && !m.stopped, wrongSlot)
+		m.require(s.link != Partial || m.needsPartial(), needlessPartial)
 		s.excused = s.excused || s.late && !m.signsWell()
 		m.queried = true
 	case Retired:
-		needsItsSlot := (s.leaked || s.lost) && s.link != Pasted && !m.linkedBesides(step.Slot)
+		needsItsSlot := (s.leaked || s.lost) && s.link != Pasted && !m.hasLinkBesides(Linked, step.Slot) &&
+			!(m.needsPartial() && m.hasLinkBesides(Partial, step.Slot))
 		m.require(m.stopped || needsItsSlot, needlessStop)
 	case Empty:
 		m.revoke(step.Slot)
@@ -296,7 +299,7 @@ func (m *model) observe() {
 
 	// Each wait takes one more tick, because comparisons are strict.
 	grace, spread := int8(m.Grace+1), int8(m.PropagationTimeout+m.Cache+1)
-	mute := !m.stopped && m.linkedBesides(-1) && !m.signsWell()
+	mute := !m.stopped && (m.hasLinkBesides(Linked, -1) || m.hasLinkBesides(Partial, -1)) && !m.signsWell()
 	m.require(!mute || m.waited <= grace+spread, noGoodKey)
 	m.require(!exposed || m.waited <= 2*grace+spread, leakPublished)
 	m.require(m.forgeable == 0 || m.waited < 2*grace+2*spread, leakVerifies)
@@ -321,10 +324,18 @@ func (m *model) signsWell() bool {
 // isDraining reports whether s holds a key that cannot sign again, but whose mail must verify.
 func (s slot) isDraining() bool { return s.lost && !s.leaked && s.stage >= Active }
 
-// linkedBesides reports whether a slot other than i is linked, and available for signing.
-func (m *model) linkedBesides(i int) bool {
+// needsPartial reports whether mail has no better way than a link that some name servers lack.
+func (m *model) needsPartial() bool {
+	hasGoodCopy := slices.ContainsFunc(m.slots[:], func(s slot) bool {
+		return s.link == Pasted && s.stage != Empty && !s.leaked && !s.lost
+	})
+	return !m.signsWell() && !hasGoodCopy && !m.hasLinkBesides(Linked, -1)
+}
+
+// hasLinkBesides reports whether a slot other than i has the link, and is available for signing.
+func (m *model) hasLinkBesides(link Link, i int) bool {
 	for j, s := range m.slots {
-		if j != i && s.link == Linked && !s.isDraining() {
+		if j != i && s.link == link && !s.isDraining() {
 			return true
 		}
 	}

@@ -161,20 +161,25 @@ func (a *assessment) assessLeaks() {
 // assessKey reports whether a record leads to the active key, or to a slot for its successor. If
 // so, it adds the reason why receivers cannot verify a signature yet, if there is one.
 func (a *assessment) assessKey() bool {
-	var active, successor []int64 // from when each record counts
+	var active, successor, partial []int64 // from when each record counts
 	isZoneDown := false
 	for _, item := range a.Items {
 		f := a.get(item.Subject)
 		leadsToActive := item.Active && f.leadsTo(item.Key)
 		switch {
-		case !item.Needed, !leadsToActive && (!f.isProof() || item.Pasted):
+		case !item.Needed, !leadsToActive && (!f.isProof() && !f.isPartialLink() || item.Pasted):
 		case item.ZoneDown && f.CopyOf == 0:
 			isZoneDown = true
 		case leadsToActive:
 			active = append(active, f.visibleAt+a.Jumps)
-		default:
+		case f.isProof():
 			successor = append(successor, max(f.visibleAt, f.settledAt)+a.Jumps)
+		default:
+			partial = append(partial, max(f.visibleAt, f.settledAt)+a.Jumps)
 		}
+	}
+	if len(successor) == 0 {
+		successor = partial
 	}
 	switch {
 	case len(active) > 0:

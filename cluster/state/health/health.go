@@ -85,9 +85,13 @@ func (f *fact) outlastsSilence(now int64) bool {
 	return f.Result == Good || f.Result == Partial && now < f.since+silenceTimeout
 }
 
-// isProof reports whether all servers lead to authd, which establishes ownership and lets a new key
-// sign. A copy does neither, because domains may share a key.
+// isProof reports whether all servers lead to authd, which establishes ownership and allows a
+// planned switch. A copy does neither, because domains may share a key.
 func (f *fact) isProof() bool { return f.Result == Good && f.CopyOf == 0 && !f.assumed }
+
+// isPartialLink reports whether at least half of the servers lead to authd, but not all, and none
+// has a copy.
+func (f *fact) isPartialLink() bool { return f.Result == Partial && f.CopyOf == 0 }
 
 // leadsTo reports whether receivers find the key with the given record.
 func (f *fact) leadsTo(key string) bool {
@@ -254,7 +258,8 @@ func (f *fact) awaitCaches(old *fact, item Item, c *Check, env *Env) {
 	if old.Result != unchecked && !old.leadsTo(item.Key) && f.leadsTo(item.Key) {
 		f.visibleAt = max(f.visibleAt, expiry)
 	}
-	if f.Subject.LeadsToKey() && f.Result == Good && (old.Result != Good || old.CopyOf != f.CopyOf) {
+	isBetter := old.Result == unchecked || old.Result > f.Result || old.CopyOf != f.CopyOf
+	if f.Subject.LeadsToKey() && f.Result != Bad && isBetter {
 		f.settledAt = max(f.settledAt, expiry)
 	}
 }
@@ -350,7 +355,9 @@ func (h *Health) Link(s Subject, stage keys.Stage, key string) (link keys.Link, 
 	switch {
 	case !f.leadsTo(key):
 		return keys.Missing, 0
-	case stage == keys.Active && f.CopyOf == 0: // unconfirmed or partial results never retire a key
+	case stage == keys.Active && f.isPartialLink():
+		return keys.Partial, 0
+	case stage == keys.Active && f.CopyOf == 0: // an unconfirmed failure never retires a key
 		return keys.Linked, 0
 	case stage == keys.Active:
 		return keys.Pasted, 0
@@ -358,6 +365,8 @@ func (h *Health) Link(s Subject, stage keys.Stage, key string) (link keys.Link, 
 		return keys.Pasted, from
 	case f.isProof():
 		return keys.Linked, from
+	case f.isPartialLink():
+		return keys.Partial, from
 	}
 	return keys.Missing, 0
 }

@@ -216,7 +216,7 @@ func TestCases(t *testing.T) {
 }
 
 func TestLink(t *testing.T) {
-	const m, l, p = keys.Missing, keys.Linked, keys.Pasted
+	const m, l, p, half = keys.Missing, keys.Linked, keys.Pasted, keys.Partial
 	withTTL := func(ttl uint32) Finding { return Finding{Result: Bad, Advice: missing.Advice, TTL: ttl} }
 	for _, tt := range []struct {
 		name      string
@@ -228,7 +228,9 @@ func TestLink(t *testing.T) {
 		{"found before any key signed", nil, true, [3]keys.Link{l, l, l}, 0},
 		{"unconfirmed", []Finding{missing}, false, [3]keys.Link{m, l, m}, 0},
 		{"confirmed", []Finding{missing}, true, [3]keys.Link{m, m, m}, 0},
-		{"partial", []Finding{partial}, true, [3]keys.Link{m, l, m}, 0},
+		{"partial", []Finding{partial}, true, [3]keys.Link{half, half, half}, 0},
+		{"partly repaired", []Finding{withTTL(9000), partial}, false, [3]keys.Link{half, half, half}, 9060},
+		{"copy partly replaced", []Finding{copyOf(key1), partial}, true, [3]keys.Link{half, half, half}, 960},
 		{"copy", []Finding{copyOf(key1)}, true, [3]keys.Link{m, p, p}, 0},
 		{"copy of a former key", []Finding{copyOf(key2)}, true, [3]keys.Link{m, m, m}, 0},
 		{"one bad answer", []Finding{missing, good}, false, [3]keys.Link{l, l, l}, 660},
@@ -255,7 +257,8 @@ func TestLink(t *testing.T) {
 
 // TestLinkWaitsForCaches tries every history of a few changes to a record. The oracle is a resolver
 // that asked the worst server just before each change. No key may start to sign while that
-// resolver cannot find it, and a correct record must count once the longest TTL has passed.
+// resolver cannot find it, and a correct record must count once the longest TTL has passed. A
+// partial link must wait only for the answers from when most servers lacked the record.
 func TestLinkWaitsForCaches(t *testing.T) {
 	const longestTTL = 9000
 	numChanges := 4
@@ -271,14 +274,18 @@ func TestLinkWaitsForCaches(t *testing.T) {
 	}
 	hasKey := func(answer string) bool { return answer == "cname" || answer == "copy" }
 
-	var explore func(w world, history []string, deniedUntil int64)
-	explore = func(w world, history []string, deniedUntil int64) {
+	var explore func(w world, history []string, deniedUntil, absentUntil int64)
+	explore = func(w world, history []string, deniedUntil, absentUntil int64) {
 		current := history[len(history)-1]
 		for _, stage := range []keys.Stage{keys.Standby, keys.Retired} {
 			link, from := w.Link(k1, stage, key1)
 			isUsable := current == "cname" || current == "copy" && stage == keys.Retired
 			wait, minWait := max(from-w.now, 0), max(deniedUntil-w.now, 0)
 			switch {
+			case link == keys.Partial:
+				if current != "partial" || w.now+wait < absentUntil {
+					t.Fatalf("%v: the %s key has a partial link after %d s", history, stage, wait)
+				}
 			case isUsable != (link != keys.Missing):
 				t.Fatalf("%v: the %s key has a link: %t, want %t", history, stage, !isUsable, isUsable)
 			case isUsable && (wait < minWait || wait > longestTTL+keys.ClockSkewMargin):
@@ -292,15 +299,18 @@ func TestLinkWaitsForCaches(t *testing.T) {
 		if !hasKey(current) {
 			deniedUntil = max(deniedUntil, w.now+int64(answers[current].TTL))
 		}
+		if answers[current].Result == Bad {
+			absentUntil = max(absentUntil, w.now+int64(answers[current].TTL))
+		}
 		for name, f := range answers {
 			for _, check := range []string{"scan", "verify"} {
 				next := w
 				next.set(f, k1).check(check == "verify")
-				explore(next, append(slices.Clip(history), check, name), deniedUntil)
+				explore(next, append(slices.Clip(history), check, name), deniedUntil, absentUntil)
 			}
 		}
 	}
-	explore(*newWorld(cnames).verify(), []string{"cname"}, 0)
+	explore(*newWorld(cnames).verify(), []string{"cname"}, 0, 0)
 }
 
 func TestEncodedSize(t *testing.T) {
