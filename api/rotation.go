@@ -35,6 +35,7 @@ type StartEmergencyRequest struct {
 	Selection
 	AllKeys     bool   `json:"all_keys,omitempty" doc:"Whether the standby keys have leaked too."`
 	Selector    string `json:"selector,omitempty" maxLength:"63" doc:"The only key that has leaked, of one domain."`
+	AllHolders  bool   `json:"all_holders,omitempty" doc:"With selector, covers every domain that has the same key."`
 	StopSigning bool   `json:"stop_signing,omitempty" doc:"Whether to defer mail until a good key can sign."`
 	Reason      string `json:"reason" minLength:"1" maxLength:"500" doc:"Recorded in the audit log."`
 }
@@ -44,6 +45,8 @@ type Rotation struct {
 	ID string `json:"id" example:"k4vq2m5zr3w7ndax6ehtbc2yfi"`
 	Selection
 	Token      string     `json:"token,omitempty" doc:"ID of the stolen token whose keys are replaced."`
+	Selector   string     `json:"selector,omitempty" doc:"The only key that has leaked, of one domain."`
+	AllHolders bool       `json:"all_holders,omitempty" doc:"Whether all holders of one key are selected."`
 	Emergency  bool       `json:"emergency" doc:"Whether the old keys have leaked."`
 	Reason     string     `json:"reason"`
 	Actor      string     `json:"actor" doc:"Token that started the rotation, or local for root on a node."`
@@ -52,8 +55,8 @@ type Rotation struct {
 	Canceled   bool       `json:"canceled"`
 
 	TotalDomains     int `json:"total_domains"`
-	DoneDomains      int `json:"done_domains" doc:"Number of domains that need nothing more."`
-	PostponedDomains int `json:"postponed_domains" doc:"Number of domains that rotate when a record is added."`
+	DoneDomains      int `json:"done_domains" doc:"Number of domains that have switched. In an emergency, a good key signs there."`
+	PostponedDomains int `json:"postponed_domains" doc:"Number of domains that lack a record for the next key. In an emergency, also deleted ones."`
 
 	Exposure *Exposure `json:"exposure,omitempty" doc:"Present for an emergency, except in lists."`
 }
@@ -63,6 +66,8 @@ func (r *Rotation) DescribeSelection() string {
 	switch {
 	case r.Token != "":
 		return "the domains of token " + r.Token
+	case r.AllHolders:
+		return "the holders of one key"
 	case r.Tenant != "":
 		return "tenant " + r.Tenant
 	case r.Pool != "":
@@ -80,12 +85,21 @@ type RotationList struct {
 	Items []Rotation `json:"items" nullable:"false"`
 }
 
-// An Exposure says for how long leaked keys let an attacker forge mail.
+// An Exposure says for how long leaked keys let an attacker forge mail, and whose mail has stopped.
 type Exposure struct {
-	EndsAt    *time.Time        `json:"ends_at" doc:"Time until which forged mail can verify. Null if unknown."`
+	EndsAt    *time.Time        `json:"ends_at" doc:"Time until which forged mail can verify, except with the keys in remaining. Null if unknown."`
 	Message   string            `json:"message" doc:"The same for people, or why the time is unknown."`
 	Remaining []RemainingAccess `json:"remaining" nullable:"false" doc:"Keys that authd cannot revoke."`
 	Omitted   int               `json:"omitted,omitempty" doc:"Number of further items that remaining lacks."`
+
+	Stopped        []StoppedDomain `json:"stopped,omitempty" doc:"Domains whose mail waits, because no key signs."`
+	OmittedStopped int             `json:"omitted_stopped,omitempty" doc:"Number of further domains that stopped lacks."`
+}
+
+// A StoppedDomain is a domain whose mail waits for a new key.
+type StoppedDomain struct {
+	Domain    string     `json:"domain" example:"customer.example"`
+	ResumesAt *time.Time `json:"resumes_at" doc:"When a key is expected to sign. Null if the customer must add a record."`
 }
 
 // RemainingAccess is a key that an attacker can use until a person acts.

@@ -137,7 +137,7 @@ func exampleCommands() []Command {
 		RecordWatermarks{1, 2, 3},
 		RequestRotation{testID(1)},
 		StartRotation{testID(1), RotationSpec{
-			RotationScope{"acme", "default", []ID{testID(1)}, true}, LeakOne, "old", true,
+			RotationScope{"acme", "default", []ID{testID(1)}, true, "p=key"}, LeakOne, "old", true,
 			&CompromisedToken{accounts.AccessToken{ID: "a1", Pools: []string{"default"}}, names},
 		}},
 		AdvanceRotations{},

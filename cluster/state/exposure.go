@@ -1,8 +1,10 @@
 package state
 
 import (
+	"cmp"
 	"slices"
 
+	"authd/cluster/state/health"
 	"authd/keys"
 )
 
@@ -12,9 +14,8 @@ type leakedImport struct {
 	payload  string
 }
 
-// markLeaked marks the keys of d that the emergency r covers, and reports whether there are any.
-// It returns the imported ones.
-func (st State) markLeaked(r *Rotation, d *Domain) (imports []leakedImport, found bool) {
+// markLeaked marks the keys of d that the emergency r covers, and returns the imported ones.
+func (st State) markLeaked(r *Rotation, d *Domain) (imports []leakedImport) {
 	for i := range d.Rings {
 		ring := &d.Rings[i]
 		for j := range ring.Slots {
@@ -24,13 +25,12 @@ func (st State) markLeaked(r *Rotation, d *Domain) (imports []leakedImport, foun
 				continue
 			}
 			r.markSlot(d, s, st.keyTime())
-			found = true
 			if s.Key.Imported {
 				imports = append(imports, leakedImport{r.ID, s.Key.Payload})
 			}
 		}
 	}
-	return imports, found
+	return imports
 }
 
 // markSlot applies the emergency r to s, a slot of d.
@@ -55,7 +55,7 @@ func (st State) hasLeaked(r *Rotation, d *Domain, s *keys.Slot) bool {
 	}
 	switch r.Leak {
 	case LeakOne:
-		return s.Selector == r.Selector
+		return s.Selector == cmp.Or(r.Selector, d.selectorOfKey(r.Scope.Key))
 	case LeakAll:
 		return true // A standby may be older than it looks, because its wait can restart.
 	}
@@ -63,8 +63,23 @@ func (st State) hasLeaked(r *Rotation, d *Domain, s *keys.Slot) bool {
 	return hadSigned && (r.Token == nil || st.CouldEverUseKey(&r.Token.Token, d, *s))
 }
 
+// selectorOfKey returns the selector at which d or its customer publishes the key with the given
+// record, or "".
+func (d *Domain) selectorOfKey(payload string) string {
+	for i := range d.Rings {
+		r := &d.Rings[i]
+		for j, s := range r.Slots {
+			hasCopy := d.HasKeyCopy(r, j) && d.health.CopyAt(d.keySubject(r, j)) == health.HashKey(payload)
+			if s.Key.Payload == payload || hasCopy {
+				return s.Selector
+			}
+		}
+	}
+	return ""
+}
+
 // markOtherHolders extends emergencies to the domains that share a key in w.leakedImports. A key
-// that very many share is left to the operator, to whom the API names its holders.
+// that very many share is left to the operator, who can select them all with [RotationScope.Key].
 func (w *writer) markOtherHolders() {
 	for _, k := range slices.Compact(w.leakedImports) {
 		r := w.rotations.find(k.rotation)
@@ -108,12 +123,32 @@ func (st State) isInEmergency(d *Domain) bool {
 	for i := range d.Rings {
 		r := &d.Rings[i]
 		active := r.Active()
-		awaitsKey := active < 0 && !d.isStopped(r) && !st.needsCustomer(d, r)
+		links, _ := st.links(d, r, int64(keys.Never))
+		hasLink := slices.Contains(links, keys.Linked) || slices.Contains(links, keys.Partial)
+		awaitsKey := hasLink && !d.isStopped(r) && !st.hasGoodKey(d, r)
 		if awaitsKey || active >= 0 && r.Slots[active].Leaked {
 			return true
 		}
 	}
 	return len(d.leakedKeys().Pasted) > 0
+}
+
+// hasGoodKey reports whether r, a ring of d, has an active key that is secret and that receivers
+// can find.
+func (st State) hasGoodKey(d *Domain, r *Ring) bool {
+	links, _ := st.links(d, r, st.time)
+	return !r.IsUrgent(&keys.Facts{Links: links})
+}
+
+// MailStopped reports whether d has lost its active key, although it may sign. It also returns the
+// Unix time at which the next key is expected to sign, as seen at now, or 0 if the customer must act.
+func (st State) MailStopped(d *Domain, now int64) (resumesAt int64, isStopped bool) {
+	r := d.neededRing()
+	if !r.Used || r.Active() >= 0 || !st.CanSign(d) {
+		return 0, false
+	}
+	resumesAt, _ = st.NextSwitch(d, r, now)
+	return resumesAt, true
 }
 
 // goneFromCaches returns the Unix time at which a key that is revoked at the given one stops
@@ -211,16 +246,34 @@ func (st State) RotationExposedUntil(r *Rotation, now int64) int64 {
 	}
 	until, sampled := r.StartedAt+afterSwitch, 0
 	for d := range st.DomainsAwaiting(r, ID{}) {
-		until = max(until, st.Exposure(d, now).Until)
-		if sampled++; sampled == sampleSize {
+		if e := st.Exposure(d, now); e.Until != 0 {
+			until = max(until, e.Until)
+			sampled++
+		}
+		if sampled == sampleSize {
 			break
 		}
 	}
-	if sampled < r.Counts.Total || r.Marking {
-		// Another domain may have switched just now.
-		until = max(until, now+afterSwitch)
+	if sampled >= r.Counts.Total && !r.Marking {
+		return until
 	}
-	return until
+	// Another domain may have switched just now. Once only pasted copies keep r from finishing,
+	// which can take months, the time must stop moving.
+	latest := now + afterSwitch
+	if !r.Marking && !st.expectsRevocation(now) {
+		latest = min(latest, st.leaksCachedUntil)
+	}
+	return max(until, latest)
+}
+
+// expectsRevocation reports whether any domain will revoke a leaked key without its customer's help.
+func (st State) expectsRevocation(now int64) bool {
+	for d := range st.indexedDomains(indexByKeyExposure, "", "") {
+		if e := st.Exposure(d, now); len(e.Selectors) > 0 && e.Until != 0 {
+			return true
+		}
+	}
+	return false
 }
 
 // An ExposureSummary describes the leaked keys of all domains.
@@ -230,7 +283,7 @@ type ExposureSummary struct {
 	Marking   bool      // an emergency has yet to visit some domains
 	HasPasted bool      // only the customer can end the exposure of one of Domains
 	Overdue   bool      // one of Domains is exposed beyond [keys.Timing.MaxExposure]
-	Until     int64     // the Unix time at which the last exposure ends, or 0 if that is not known
+	Until     int64     // the Unix time at which all but pasted keys stop verifying, or 0 if unknown or past
 }
 
 // Exposed reports whether any leaked key may verify.
@@ -255,11 +308,11 @@ func (st State) SummarizeExposures(now int64, limit int) (s ExposureSummary) {
 		s.HasPasted = s.HasPasted || len(e.Pasted) > 0
 		s.Overdue = s.Overdue || st.keyTimeFor(now) > d.exposedSince+st.KeyTiming().MaxExposure()
 		isStalled := newKeysWait && st.isInEmergency(d)
-		isOpenEnded = isOpenEnded || e.Until == 0 || isStalled
+		isOpenEnded = isOpenEnded || e.Until == 0 && len(e.Pasted) == 0 || isStalled
 		until = max(until, e.Until)
 		return true
 	})
-	if until > now && !isOpenEnded && !s.HasPasted && !s.HasMore {
+	if until > now && !isOpenEnded && !s.HasMore {
 		s.Until = until
 	}
 	return s

@@ -36,7 +36,7 @@ type Rotation struct {
 type RotationSpec struct {
 	Scope    RotationScope `cbor:"1,keyasint"`
 	Leak     Leak          `cbor:"2,keyasint,omitempty"`
-	Selector string        `cbor:"3,keyasint,omitempty"` // for LeakOne
+	Selector string        `cbor:"3,keyasint,omitempty"` // for LeakOne, unless Scope has a Key
 	// StopSigning retires leaked keys at once, even if mail must then wait for their successors.
 	StopSigning bool `cbor:"4,keyasint,omitempty"`
 	// Token limits LeakSigned to the keys that a stolen token could use.
@@ -52,6 +52,8 @@ type RotationScope struct {
 	Pool    string `cbor:"2,keyasint,omitempty"`
 	Domains []ID   `cbor:"3,keyasint,omitempty"` // sorted, without duplicates
 	All     bool   `cbor:"4,keyasint,omitempty"`
+	// Key is the record of a leaked key. It selects every domain that has the key, or a copy of it.
+	Key string `cbor:"5,keyasint,omitempty"`
 }
 
 // A Leak says which keys of a domain an attacker may have. The values are stored in the log.
@@ -61,15 +63,16 @@ const (
 	LeakNone   Leak = iota // the rotation is planned
 	LeakSigned             // the keys that signers have had
 	LeakAll                // standbys too
-	LeakOne                // one key of one domain
+	LeakOne                // one key
 )
 
 // Progress counts the domains of a rotation.
 type Progress struct {
 	Total   int `cbor:"1,keyasint"`
 	Waiting int `cbor:"2,keyasint"`
-	// NeedCustomer counts the domains for which a planned rotation does not wait, because they lack
-	// a record for another key. They rotate when they get one.
+	// NeedCustomer counts the domains for which the rotation does not wait, because they lack a
+	// record for another key. They switch when they get one. In an emergency, these are all domains
+	// that are left without a good key, including deleted ones.
 	NeedCustomer int `cbor:"3,keyasint"`
 }
 
@@ -113,6 +116,9 @@ func (s *RotationScope) contains(d *Domain) bool {
 }
 
 func (s *RotationSpec) selects(d *Domain) bool {
+	if s.Scope.Key != "" {
+		return d.selectorOfKey(s.Scope.Key) != ""
+	}
 	if s.Scope.contains(d) {
 		return s.Token == nil || s.Token.mayHaveGrantsIn(d)
 	}
@@ -122,7 +128,7 @@ func (s *RotationSpec) selects(d *Domain) bool {
 }
 
 // coversFormerDomains reports whether s also selects the domains that have left its pool with a key
-// that signed there.
+// that signed there. That includes the pool's cosigning domain; see [writer.startRotation].
 func (s *RotationSpec) coversFormerDomains() bool { return s.IsEmergency() && s.Scope.Pool != "" }
 
 // mustVisit reports whether d belongs to r, and the cursor has yet to reach it.
@@ -147,7 +153,7 @@ func (st State) scanScope(spec *RotationSpec, from ID) iter.Seq2[ID, *Domain] {
 		}
 		st.domains.Ascend(from.tableKey(), func(_ string, r storedDomain) bool {
 			head := r.decodeBasicFields()
-			if !s.contains(&head) && !spec.coversFormerDomains() {
+			if !s.contains(&head) && !spec.coversFormerDomains() && s.Key == "" {
 				return yield(head.ID, nil)
 			}
 			return yield(head.ID, st.decodeDomain(r))
@@ -265,7 +271,13 @@ func (w *writer) closeRequests(d *Domain) {
 		}
 		order := w.rotations.find(q.rotation)
 		if order != nil && order.IsEmergency() {
-			return !w.isInEmergency(d)
+			if w.isInEmergency(d) {
+				return false
+			}
+			if !w.hasGoodKey(d, d.neededRing()) {
+				w.rotations.edit(order.ID).Counts.NeedCustomer++
+			}
+			return true
 		}
 		isDue, canRotate := false, false
 		for i := range d.Rings {
@@ -342,6 +354,10 @@ func (w *writer) startRotation(c StartRotation) Result {
 	if r := w.rotations.makeRoom(c.IsEmergency()); r != nil {
 		return rejected(r)
 	}
+	if pool, ok := w.platformConfig.Pool(c.Scope.Pool); ok && c.IsEmergency() {
+		// The pool's signers have had its cosigner's keys until now, like those of a former one.
+		w.recordFormerCosigner(pool, nil)
+	}
 	r := &Rotation{
 		ID:           c.ID,
 		RotationSpec: c.RotationSpec,
@@ -377,7 +393,9 @@ func (w *writer) checkStartRotation(c StartRotation) *apply.Rejection {
 		return apply.Invalid("stop_signing", "only an emergency can stop signing")
 	case c.Token != nil && c.Leak != LeakSigned:
 		return apply.Invalid("leaked", "a stolen token leaks the keys that have signed, and no others")
-	case c.Leak != LeakOne && c.Selector == "":
+	case c.Scope.Key != "" && (c.Leak != LeakOne || c.Selector != ""):
+		return apply.Invalid("all_holders", "only an emergency for one key can select the holders of that key")
+	case c.Scope.Key != "", c.Leak != LeakOne && c.Selector == "":
 		return nil
 	case c.Leak != LeakOne || len(c.Scope.Domains) != 1:
 		return apply.Invalid("selector", "a selector applies only to an emergency for one key of one domain")
@@ -391,7 +409,7 @@ func (w *writer) checkStartRotation(c StartRotation) *apply.Rejection {
 
 func (w *writer) checkRotationScope(s *RotationScope) *apply.Rejection {
 	numSet := 0
-	for _, isSet := range []bool{s.Tenant != "", s.Pool != "", len(s.Domains) > 0, s.All} {
+	for _, isSet := range []bool{s.Tenant != "", s.Pool != "", len(s.Domains) > 0, s.All, s.Key != ""} {
 		if isSet {
 			numSet++
 		}
@@ -539,11 +557,8 @@ func (w *writer) visit(r *Rotation, d *Domain) {
 		d.requestRotation(r.ID, r.Before)
 		return
 	}
-	leaked, found := w.markLeaked(r, d)
-	if found {
-		d.requestRotation(r.ID, 0)
-	}
-	w.leakedImports = append(w.leakedImports, leaked...)
+	w.leakedImports = append(w.leakedImports, w.markLeaked(r, d)...)
+	d.requestRotation(r.ID, 0)
 }
 
 // visitBeforeLeaving applies those rotations to d that would miss it, because its pool or tenant is

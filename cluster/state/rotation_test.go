@@ -169,6 +169,18 @@ func TestOnlyEmergenciesWaitForCustomers(t *testing.T) {
 	}
 }
 
+func TestSummaryHasEndDespitePastedKey(t *testing.T) {
+	f := newFixtureRequiringVerification(t)
+	f.mustApply(asImport(newAddDomain(testID(1), "customer.test", zone.ModeCNAME, "acme"), "old"))
+	f.verifyDomain(f.mustApply(newImport(2, "acme", "OTHER")).ID)
+	f.startRotation(rotationOfAll(LeakSigned))
+	f.mustApply(AdvanceRotations{})
+	want := f.st.Exposure(f.domain(testID(2)), f.now).Until
+	if s := f.st.SummarizeExposures(f.now, 10); !s.HasPasted || s.Until != want || want == 0 {
+		t.Errorf("SummarizeExposures() = %+v, want a copy, and the other domain's end %d", s, want)
+	}
+}
+
 func TestRotationSelectsItsDomainsWhenItStarts(t *testing.T) {
 	for _, leak := range []Leak{LeakNone, LeakSigned, LeakAll} {
 		f := newFixtureWithDomains(t, 2)
@@ -327,18 +339,19 @@ func TestStartRotationValidation(t *testing.T) {
 	f := newFixtureWithDomains(t, 1)
 	one, all := RotationScope{Domains: []ID{testID(1)}}, RotationScope{All: true}
 	for want, spec := range map[string]RotationSpec{
-		"(got 0)":           {},
-		"(got 2)":           {Scope: RotationScope{All: true, Tenant: "acme"}},
-		"no tenant":         {Scope: RotationScope{Tenant: "nobody"}},
-		"no pool":           {Scope: RotationScope{Pool: "nowhere"}},
-		"no domain":         emergencyFor(testID(9), LeakAll),
-		"out of order":      {Scope: RotationScope{Domains: []ID{testID(1), testID(1)}}},
-		"at most 5000":      {Scope: RotationScope{Domains: make([]ID, maxRotationDomainList+1)}},
-		"unknown kind":      {Scope: all, Leak: 9},
-		"only an emergency": {Scope: all, StopSigning: true},
-		"stolen token":      {Scope: all, Token: &CompromisedToken{}},
-		"of one domain":     {Scope: all, Leak: LeakOne, Selector: "k1"},
-		"has no key":        {Scope: one, Leak: LeakOne, Selector: "nope"},
+		"(got 0)":             {},
+		"(got 2)":             {Scope: RotationScope{All: true, Tenant: "acme"}},
+		"no tenant":           {Scope: RotationScope{Tenant: "nobody"}},
+		"no pool":             {Scope: RotationScope{Pool: "nowhere"}},
+		"no domain":           emergencyFor(testID(9), LeakAll),
+		"out of order":        {Scope: RotationScope{Domains: []ID{testID(1), testID(1)}}},
+		"at most 5000":        {Scope: RotationScope{Domains: make([]ID, maxRotationDomainList+1)}},
+		"unknown kind":        {Scope: all, Leak: 9},
+		"only an emergency":   {Scope: all, StopSigning: true},
+		"stolen token":        {Scope: all, Token: &CompromisedToken{}},
+		"of one domain":       {Scope: all, Leak: LeakOne, Selector: "k1"},
+		"holders of that key": {Scope: RotationScope{Key: "p=key"}, Leak: LeakAll},
+		"has no key":          {Scope: one, Leak: LeakOne, Selector: "nope"},
 	} {
 		if got := f.apply(StartRotation{testID(99), spec}).describe(); !strings.Contains(got, want) {
 			t.Errorf("StartRotation: got %q, want a rejection with %q", got, want)
@@ -375,5 +388,73 @@ func BenchmarkEmergency(b *testing.B) {
 			f.applyTasks(slices.Collect(f.st.Tasks(QueueUrgent, Task{}, f.now)))
 		}
 		f.wantProgress(testID(1<<40), Progress{Total: 10_000}, true)
+	}
+}
+
+func TestPoolEmergencyCoversCosigner(t *testing.T) {
+	for _, leak := range []Leak{LeakNone, LeakSigned} {
+		f := newFixtureWithDomains(t, 2)
+		spec := testPoolSpec()
+		spec.CosigningDomain, spec.CosigningTenant = f.domain(testID(1)).Name, "acme"
+		f.mustApply(platform.PutPool{ID: "bulk", Spec: spec})
+		f.startRotation(RotationSpec{Scope: RotationScope{Pool: "bulk"}, Leak: leak})
+		f.runFor(day)
+		if got, want := f.servesText(testID(1), "AAAA"), leak == LeakNone; got != want {
+			t.Errorf("leak %d: the cosigner's first key is served = %t, want %t", leak, got, want)
+		}
+		if !f.servesText(testID(2), "AAAA") {
+			t.Errorf("leak %d: the key of another pool's domain is revoked", leak)
+		}
+	}
+}
+
+func TestEmergencyByKeyCoversEveryHolder(t *testing.T) {
+	const n = maxDomainsScannedPerKey + 6
+	f := newFixtureWithDomains(t, 1)
+	for i := range uint64(n) {
+		f.mustApplyAll(newImport(i+2, "acme", "SHARED"))
+	}
+	key := f.signingKey(testID(2)).Key.Payload
+	numLeaked := func() (count int) {
+		for d := range f.st.Domains(ID{}) {
+			count += len(d.leakedKeys().Selectors)
+		}
+		return count
+	}
+	f.mustApply(TransferDomain{ID: testID(2), Tenant: "zeta"})
+	f.startRotation(emergencyFor(testID(3), LeakSigned))
+	if got := numLeaked(); got != 2 {
+		t.Errorf("a transfer and an emergency for one domain marked %d keys, want 2", got)
+	}
+	id := f.startRotation(RotationSpec{Scope: RotationScope{Key: key}, Leak: LeakOne})
+	f.reloadFromSnapshot()
+	f.mustApply(AdvanceRotations{})
+	if got := numLeaked(); got != n {
+		t.Errorf("the emergency by key marked %d keys, want %d", got, n)
+	}
+	f.runFor(day)
+	f.wantProgress(id, Progress{Total: n}, true)
+	for d := range f.st.Domains(ID{}) {
+		if f.servesText(d.ID, "SHARED") {
+			t.Errorf("%s still publishes the key", d.Name)
+		}
+	}
+}
+
+// A holder that has rotated long ago is still exposed if its customer has kept the copy.
+func TestEmergencyByKeyCoversCopies(t *testing.T) {
+	f := newFixtureRequiringVerification(t)
+	f.mustApply(asImport(newAddDomain(testID(1), "customer.test", zone.ModeCNAME, "acme"), "old"))
+	key := f.signingKey(testID(1)).Key.Payload
+	f.verifyDomain(testID(1))
+	f.mustApply(RequestRotation{testID(1)})
+	f.runFor(30 * day)
+	if f.domain(testID(1)).slotWithKey(key) != nil {
+		t.Fatal("the imported key is not revoked")
+	}
+	f.startRotation(RotationSpec{Scope: RotationScope{Key: key}, Leak: LeakOne})
+	f.mustApply(AdvanceRotations{})
+	if e := f.domain(testID(1)).leakedKeys(); len(e.Selectors) > 0 || !slices.Equal(e.Pasted, []string{"old"}) {
+		t.Errorf("leaked keys = %+v, want only the copy", e)
 	}
 }

@@ -100,6 +100,13 @@ func (f *forgedMail) noteEnd(end *time.Time) {
 	}
 }
 
+// noteExposure notes the end of e, unless e names the record of f as an exception.
+func (f *forgedMail) noteExposure(e *api.Exposure) {
+	if !slices.ContainsFunc(e.Remaining, func(r api.RemainingAccess) bool { return r.Record == f.key.owner }) {
+		f.noteEnd(e.EndsAt)
+	}
+}
+
 func newKeyTheftSimulation(t *testing.T, seed uint64, exposures map[string]int) *keyTheftSimulation {
 	w := &keyTheftSimulation{testEnv: newTestEnv(t), rand: rand.New(rand.NewPCG(seed, 0)), exposures: exposures}
 	for _, d := range []api.Domain{
@@ -231,7 +238,7 @@ func (w *keyTheftSimulation) stealKeys(st state.State, v *theftVictim, all bool,
 			verifies:  map[txtRecord]bool{},
 			emergency: emergency,
 		}
-		f.noteEnd(e.EndsAt)
+		f.noteExposure(e)
 		v.forgeries = append(v.forgeries, f)
 	}
 }
@@ -311,7 +318,7 @@ func (w *keyTheftSimulation) readWarnings(v *theftVictim, f *forgedMail) {
 		return
 	}
 	if f.emergency != "" {
-		f.noteEnd(w.GetRotation(f.emergency).Exposure.EndsAt)
+		f.noteExposure(w.GetRotation(f.emergency).Exposure)
 	}
 	details := w.GetDetails(v.id.String())
 	kind, code := "cached", ""

@@ -616,7 +616,9 @@ func (l *issueList) addCompromisedKeys() {
 	i := l.add(api.IssueCompromisedKeys, "", "receivers may still accept compromised keys of %s. %s",
 		cmp.Or(strings.Join(owners, " and of "), "domains whose old records are still cached"),
 		domains.DescribeExposureEnd(s.Until, s.HasPasted))
-	i.Until = request.UnixTimeOrNil(s.Until)
+	if !s.HasPasted {
+		i.Until = request.UnixTimeOrNil(s.Until)
+	}
 	pageIf(i, s.Overdue)
 }
 

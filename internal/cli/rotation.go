@@ -1,6 +1,7 @@
 package cli
 
 import (
+	"cmp"
 	"fmt"
 	"io"
 	"time"
@@ -49,7 +50,7 @@ func (a selectionArgs) selection() (api.Selection, error) {
 
 // followFlag is shared by the commands that print a rotation.
 type followFlag struct {
-	Follow bool `short:"f" help:"Show a progress bar until all domains have switched."`
+	Follow bool `short:"f" help:"Show a progress bar until the rotation has finished."`
 }
 
 type rotationStartCmd struct {
@@ -84,6 +85,7 @@ type emergencyStartCmd struct {
 	followFlag
 	AllKeys     bool   `xor:"keys" help:"The standby keys have leaked too, as from a node."`
 	Selector    string `xor:"keys" help:"Only this key of one domain has leaked."`
+	AllHolders  bool   `help:"With --selector, also cover every other domain that has this imported key."`
 	StopSigning bool   `help:"Retire the leaked keys even if no other key can sign yet. Mail then waits."`
 	Reason      string `required:"" help:"Reason to record in the audit log."`
 }
@@ -93,10 +95,12 @@ func (emergencyStartCmd) Help() string {
 once; otherwise the switch takes up to 75 minutes. The leaked keys are revoked ten minutes after
 they last signed, so mail that is still in transit then fails DKIM. This cannot be canceled.
 
-The output says until when forged mail can verify, and names the keys that authd cannot revoke.
+The output says until when forged mail can verify, and names the keys that authd cannot revoke. A
+domain counts as switched when a good key signs. Domains whose mail has stopped are listed.
 
     authd rotation start-emergency send.customer.example --reason "the key was in a public bucket"
     authd rotation start-emergency --tenant acme --reason "a mail server's disk was stolen"
+    authd rotation start-emergency customer.example --selector s1 --all-holders --reason "a shared key"
     authd rotation start-emergency --all --all-keys --reason "a node was compromised"
 `
 }
@@ -110,6 +114,7 @@ func (c *emergencyStartCmd) Run(s *session) error {
 		Selection:   selection,
 		AllKeys:     c.AllKeys,
 		Selector:    c.Selector,
+		AllHolders:  c.AllHolders,
 		StopSigning: c.StopSigning,
 		Reason:      c.Reason,
 	})
@@ -225,8 +230,14 @@ func printRotation(w io.Writer, r *api.Rotation) {
 	writeRow(w, "Selection", r.DescribeSelection())
 	writeRow(w, "Reason", r.Reason)
 	writeRow(w, "Started", formatTime(&r.StartedAt))
-	writeRow(w, "Switched", fmt.Sprintf("%d of %s", r.DoneDomains, english.Count(r.TotalDomains, "domain")))
-	if r.PostponedDomains > 0 {
+	switched := fmt.Sprintf("%d of %s", r.DoneDomains, english.Count(r.TotalDomains, "domain"))
+	if r.Selector != "" && r.DoneDomains > 0 {
+		switched += ", or had no need to: a good key signs"
+	}
+	writeRow(w, "Switched", switched)
+	if r.PostponedDomains > 0 && r.Emergency {
+		writeRow(w, "Without a key", fmt.Sprintf("%d, which lacked a DNS record or were deleted", r.PostponedDomains))
+	} else if r.PostponedDomains > 0 {
 		const format = "%d, until their customers add records: authd domain list --status needs_customer"
 		writeRow(w, "Postponed", fmt.Sprintf(format, r.PostponedDomains))
 	}
@@ -249,5 +260,14 @@ func printExposure(w io.Writer, e *api.Exposure) {
 	}
 	if e.Omitted > 0 {
 		fmt.Fprintf(w, "- and %d more\n", e.Omitted)
+	}
+	if len(e.Stopped) > 0 {
+		fmt.Fprint(w, "\nMail has stopped for these domains, because no key signs:\n")
+	}
+	for _, d := range e.Stopped {
+		fmt.Fprintf(w, "- %s, until %s\n", d.Domain, cmp.Or(formatTime(d.ResumesAt), "the customer adds a DNS record"))
+	}
+	if e.OmittedStopped > 0 {
+		fmt.Fprintf(w, "- and %d more\n", e.OmittedStopped)
 	}
 }

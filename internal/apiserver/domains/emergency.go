@@ -28,12 +28,32 @@ func (h *rotationHandler) startEmergency(ctx context.Context, in *struct {
 	switch {
 	case strings.TrimSpace(body.Reason) == "":
 		return nil, request.InvalidField("reason", "an emergency requires a reason, which is recorded in the audit log")
+	case body.AllHolders && (body.Selector == "" || len(body.Domains) != 1):
+		return nil, request.InvalidField("all_holders", "name the shared key by one domain and its selector")
 	case body.AllKeys:
 		spec.Leak = state.LeakAll
 	case body.Selector != "":
 		spec.Leak = state.LeakOne
 	}
-	return h.start(ctx, in.WaitParam, body.Reason, body.Selection, spec)
+	return h.start(ctx, in.WaitParam, body.Reason, body.Selection, spec, body.AllHolders)
+}
+
+// selectHolders replaces the one domain and the selector in spec with the key that they name.
+func selectHolders(st state.State, spec *state.RotationSpec) error {
+	d, _ := st.Domain(spec.Scope.Domains[0])
+	s, _ := d.SlotBySelector(spec.Selector)
+	if s.Key.Payload == "" {
+		const format = "%s has no key %q: name a domain that still has the key"
+		return request.NotFound("selector", format, d.Name.Host(), spec.Selector)
+	}
+	if !s.Key.Imported {
+		// The slot of a revoked key may have a new one by now.
+		return request.InvalidField("selector", "key %q of %s was not imported, so it is not shared",
+			spec.Selector, d.Name.Host())
+	}
+	spec.Scope.Domains, spec.Scope.Key = nil, s.Key.Payload
+	spec.Selector = ""
+	return nil
 }
 
 func (h *rotationHandler) transfer(ctx context.Context, in *struct {
@@ -148,7 +168,7 @@ func describeOtherAccess(t *accounts.AccessToken) string {
 	return ""
 }
 
-// domainsOfEmergency iterates over the domains that r selects, and the others for which it waits
+// domainsOfEmergency iterates over the domains that r selects, and the others that it concerns
 // because they share a key.
 func domainsOfEmergency(st state.State, r *state.Rotation) iter.Seq[*state.Domain] {
 	return func(yield func(*state.Domain) bool) {
@@ -161,6 +181,17 @@ func domainsOfEmergency(st state.State, r *state.Rotation) iter.Seq[*state.Domai
 		}
 		for d := range st.DomainsAwaiting(r, state.ID{}) {
 			if !seen[d.ID] && !yield(d) {
+				return
+			}
+			seen[d.ID] = true
+		}
+		if r.Counts.NeedCustomer == 0 || len(seen) >= r.Counts.Total {
+			return
+		}
+		// Nothing ties a domain to r once it has revoked a shared key. Listing another emergency's
+		// domain is better than omitting this one.
+		for d := range st.VerifiedDomainsNeedingCustomer(state.ID{}) {
+			if _, isStopped := st.MailStopped(d, st.Time()); isStopped && !seen[d.ID] && !yield(d) {
 				return
 			}
 		}
@@ -179,7 +210,7 @@ func (h *rotationHandler) viewExposure(
 		until = max(until, d.LeakCachedUntil)
 	}
 	stale := h.staleServers(ctx, st, scan.now, until)
-	if scan.hasPasted || len(stale) > 0 {
+	if scan.hasPasted && !scan.hasOthers || len(stale) > 0 {
 		until = 0
 	}
 	out := scan.Exposure
@@ -187,6 +218,9 @@ func (h *rotationHandler) viewExposure(
 	out.Message = DescribeExposureEnd(until, scan.hasPasted)
 	if until != 0 && until <= scan.now {
 		out.Message = "The keys that authd has revoked no longer verify."
+		if scan.hasPasted {
+			out.Message += pastedException
+		}
 	}
 	if len(stale) > 0 {
 		out.Message += fmt.Sprintf(" Changes do not reach %s, which may serve revoked keys until repaired or "+
@@ -202,27 +236,35 @@ func (h *rotationHandler) viewExposure(
 // argument is in Unix seconds, or 0 if unknown. The pasted argument reports whether a customer's
 // own DNS has a copy of one of the keys.
 func DescribeExposureEnd(until int64, pasted bool) string {
+	text := "Forged mail may pass DKIM until " + request.UnixTime(until).Format(time.RFC3339) + "."
 	switch {
-	case pasted:
+	case until == 0 && pasted:
 		return "Forged mail passes DKIM until the customer deletes the key's TXT record, which authd cannot change."
 	case until == 0:
 		return "Forged mail may pass DKIM, and it is not known yet until when."
+	case pasted:
+		return text + pastedException
 	}
-	return "Forged mail may pass DKIM until " + request.UnixTime(until).Format(time.RFC3339) + "."
+	return text
 }
 
-// An exposureScan collects the keys that an emergency does not revoke.
+const pastedException = " A pasted key verifies until the customer deletes its TXT record, which authd cannot change."
+
+// maxListed limits each list in the response to an emergency.
+const maxListed = 1000
+
+// An exposureScan collects the keys that an emergency does not revoke, and the mail that it stops.
 type exposureScan struct {
 	api.Exposure
 	st           state.State
 	now          int64
-	hasPasted    bool
+	hasPasted    bool            // some domain has a pasted copy of a leaked key
+	hasOthers    bool            // some domain has none
 	importedKeys map[string]bool // the payloads of the imported keys that have leaked
 }
 
 func (e *exposureScan) add(record string, responsible api.ResponsibleParty, remedy string) {
-	const maxRemaining = 1000
-	if len(e.Remaining) == maxRemaining {
+	if len(e.Remaining) == maxListed {
 		e.Omitted++
 		return
 	}
@@ -230,10 +272,16 @@ func (e *exposureScan) add(record string, responsible api.ResponsibleParty, reme
 }
 
 func (e *exposureScan) addDomain(d *state.Domain) {
+	if at, isStopped := e.st.MailStopped(d, e.now); isStopped && len(e.Stopped) == maxListed {
+		e.OmittedStopped++
+	} else if isStopped {
+		e.Stopped = append(e.Stopped, api.StoppedDomain{Domain: d.Name.Host(), ResumesAt: request.UnixTimeOrNil(at)})
+	}
+	isPasted := false
 	for i := range d.Rings {
 		for slot, s := range d.Rings[i].Slots {
 			if d.HasKeyCopy(&d.Rings[i], slot) && e.hasLeaked(d, s) {
-				e.hasPasted = true
+				isPasted = true
 				e.add(keyRecordName(d, s.Selector), api.ResponsibleCustomer, "This is a copy of a leaked key. Have "+
 					"the customer delete it, and add the records listed by: authd domain show "+d.ID.String())
 			}
@@ -242,6 +290,8 @@ func (e *exposureScan) addDomain(d *state.Domain) {
 			}
 		}
 	}
+	e.hasPasted = e.hasPasted || isPasted
+	e.hasOthers = e.hasOthers || !isPasted
 	for _, set := range d.Records {
 		leadsToText := set.Type == zone.TypeTXT || set.Type == zone.TypeCNAME || set.Type == zone.TypeNS
 		if leadsToText && strings.Contains(set.Owner.Host(), "_domainkey.") {
@@ -257,8 +307,9 @@ func (e *exposureScan) addImportedKey(payload string) {
 	for _, d := range e.st.DomainsWithKey(payload) {
 		for s := range d.Slots() {
 			if s.Key.Payload == payload && !e.hasLeaked(d, s) {
-				e.add(keyRecordName(d, s.Selector), api.ResponsibleOperator, fmt.Sprintf(
-					"Another domain has the same key. Run: authd rotation start-emergency %s --reason REASON", d.ID))
+				const format = "Another domain has the same key, and more may. Run: " +
+					"authd rotation start-emergency %s --selector %s --all-holders --reason REASON"
+				e.add(keyRecordName(d, s.Selector), api.ResponsibleOperator, fmt.Sprintf(format, d.ID, s.Selector))
 			}
 		}
 	}

@@ -9,6 +9,7 @@ import (
 
 	"authd/api"
 	"authd/cluster"
+	"authd/cluster/state/health"
 	"authd/internal/apiserver/servertest"
 	"authd/keys/keystest"
 )
@@ -133,4 +134,81 @@ func TestExposureHasNoEndWithStaleNodes(t *testing.T) {
 	h.Members[0].Issues = nil
 	h.Members = append(h.Members, cluster.MemberStatus{Member: cluster.Member{ID: "node-2"}, ServingDNS: true})
 	check("node-2")
+}
+
+func TestEmergencyForAllHolders(t *testing.T) {
+	h := newFixture(t)
+	h.importWithKey("send.a.example", api.ModeDelegated)
+	h.importWithKey("send.b.example", api.ModeDelegated)
+	for members, want := range map[string]int{
+		`"domains":["send.a.example"]`:                   http.StatusUnprocessableEntity,
+		`"all":true,"selector":"old"`:                    http.StatusUnprocessableEntity,
+		`"domains":["send.a.example"],"selector":"none"`: http.StatusNotFound,
+	} {
+		h.MustDo(want, "POST", "/v1/rotations/emergency", `{"reason":"leaked","all_holders":true,`+members+`}`)
+	}
+	r := h.startEmergency(`"domains":["send.a.example"],"selector":"old","all_holders":true`)
+	if !r.AllHolders || r.TotalDomains != 2 {
+		t.Errorf("rotation = %+v, want both holders", r)
+	}
+	h.wantRemaining(r.Exposure)
+}
+
+// The oracle is the stage of each domain's keys, as the API lists them.
+func TestEmergencyCountsOnlyGoodKeys(t *testing.T) {
+	for _, members := range []string{``, `,"all_keys":true`, `,"all_keys":true,"stop_signing":true`} {
+		h := newFixture(t)
+		h.SetDNSVerification(true)
+		h.AddDomain("acme", "pending.example", api.ModeCNAME)
+		names := []string{"good.example", "partial.example", "broken.example"}
+		for _, name := range names {
+			h.ObserveRecords(h.AddDomain("acme", name, api.ModeCNAME), health.Good)
+		}
+		h.runFor(3 * time.Hour)
+		h.ObserveRecords(h.GetDomainAs("admin", "partial.example"), health.Partial)
+		h.ObserveRecords(h.GetDomainAs("admin", "broken.example"), health.Bad)
+		r := h.startEmergency(`"all":true` + members)
+		for _, wait := range []time.Duration{time.Second, 20 * time.Minute, 3 * time.Hour} {
+			h.runFor(wait)
+			r = h.GetRotation(r.ID)
+			numGood := 0
+			for _, name := range names {
+				keys := h.GetDetails(name).Keys
+				active := slices.IndexFunc(keys, func(k api.KeyDetails) bool { return k.Stage == api.KeyActive })
+				if active >= 0 && !keys[active].Leaked {
+					numGood++
+				}
+				i := slices.IndexFunc(r.Exposure.Stopped, func(d api.StoppedDomain) bool { return d.Domain == name })
+				if (i >= 0) != (active < 0) {
+					t.Errorf("emergency%s: stopped = %+v, but %s has the keys %+v", members, r.Exposure.Stopped, name, keys)
+				} else if i >= 0 && (r.Exposure.Stopped[i].ResumesAt == nil) != (name == "broken.example") {
+					t.Errorf("emergency%s: %s resumes at %v", members, name, r.Exposure.Stopped[i].ResumesAt)
+				}
+			}
+			if r.DoneDomains != numGood {
+				t.Errorf("emergency%s: %d domains have switched, want %d", members, r.DoneDomains, numGood)
+			}
+		}
+		if r.DoneDomains != 2 || r.PostponedDomains != 2 || r.FinishedAt == nil {
+			t.Errorf("emergency%s = %+v, want it finished with 2 done and 2 postponed", members, r)
+		}
+	}
+}
+
+func TestPastedKeyDoesNotHideEndForOthers(t *testing.T) {
+	const record = "old._domainkey.a.example"
+	h := newFixture(t)
+	h.addWithStandby("acme", "b.example", api.ModeCNAME)
+	h.importWithKey("a.example", api.ModeCNAME)
+	h.paste(record, keystest.Pair(61).Payload())
+	start := h.Now
+	r := h.startEmergency(`"all":true`)
+	for _, wait := range []time.Duration{time.Second, 20 * time.Minute, 24 * time.Hour} {
+		h.runFor(wait)
+		e := h.GetRotation(r.ID).Exposure
+		h.wantRemaining(e, "customer "+record)
+		if e.EndsAt == nil || e.EndsAt.Sub(start) > 150*time.Minute || !strings.Contains(e.Message, "customer deletes") {
+			t.Errorf("after %v: exposure = %+v, want an end within 150 minutes, and the exception", h.Now.Sub(start), e)
+		}
+	}
 }

@@ -167,12 +167,14 @@ func (h *rotationHandler) startRotation(ctx context.Context, in *struct {
 	request.WaitParam
 	Body api.StartRotationRequest
 }) (*rotationResponse, error) {
-	return h.start(ctx, in.WaitParam, in.Body.Reason, in.Body.Selection, state.RotationSpec{})
+	return h.start(ctx, in.WaitParam, in.Body.Reason, in.Body.Selection, state.RotationSpec{}, false)
 }
 
-// start starts the rotation that spec describes, for the selected domains.
+// start starts the rotation that spec describes, for the selected domains. With allHolders, it
+// selects instead every domain that has the key at spec.Selector of the selected one.
 func (h *rotationHandler) start(
 	ctx context.Context, wait request.WaitParam, reason string, selection api.Selection, spec state.RotationSpec,
+	allHolders bool,
 ) (*rotationResponse, error) {
 	result, done, err := h.Writer.PreviousIdempotentResult(ctx, wait)
 	if err != nil {
@@ -183,6 +185,11 @@ func (h *rotationHandler) start(
 	}
 	if spec.Scope, err = parseSelection(request.FromContext(ctx), selection); err != nil {
 		return nil, err
+	}
+	if allHolders {
+		if err := selectHolders(request.FromContext(ctx).State, &spec); err != nil {
+			return nil, err
+		}
 	}
 	id, err := h.Keyring.NewID()
 	if err != nil {
@@ -281,6 +288,8 @@ func viewRotation(st state.State, r *state.Rotation) api.Rotation {
 		ID:               r.ID.String(),
 		Selection:        api.Selection{Tenant: r.Scope.Tenant, Pool: r.Scope.Pool, All: r.Scope.All},
 		Emergency:        r.IsEmergency(),
+		Selector:         r.Selector,
+		AllHolders:       r.Scope.Key != "",
 		Reason:           r.Reason,
 		Actor:            r.Actor,
 		StartedAt:        request.UnixTime(r.StartedAt),

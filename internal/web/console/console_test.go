@@ -110,6 +110,9 @@ func TestPagesNameCommands(t *testing.T) {
 		"GET /v1/tenants/acme": api.Tenant{ID: "acme", Name: "Acme"},
 		"GET /v1/audit":        api.AuditPage{},
 		"GET /v1/rotations/r":  api.Rotation{ID: "r"},
+		"GET /v1/rotations/e": api.Rotation{Emergency: true, PostponedDomains: 1, Exposure: &api.Exposure{
+			Stopped: []api.StoppedDomain{{Domain: "a.example"}, {Domain: "b.example", ResumesAt: new(time.Now())}},
+		}},
 		"GET /v1/domains/x/details": api.DomainDetails{
 			Domain: api.Domain{ID: "x", Tenant: "acme", FromDomains: []string{"initech.example"}},
 			Grants: []api.SendAsGrant{{Kind: api.GrantKindRecord, RecordValues: []string{"planted"}}},
@@ -120,6 +123,7 @@ func TestPagesNameCommands(t *testing.T) {
 		"/tenants/late": {"authd tenant set late --no-suspended"},
 		"/domains/x":    {"authd rotation start-emergency x", "authd domain delete x", "planted"},
 		"/rotations/r":  {"authd rotation cancel r"},
+		"/rotations/e":  {"1 domain without a key", "Mail has stopped", "waits for the customer", "resumes"},
 	} {
 		text := webuitest.Text(pageAsAdmin(t, responses, path, ""))
 		for _, want := range wants {
