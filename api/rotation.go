@@ -113,6 +113,18 @@ type RemainingAccess struct {
 type RevokeCompromisedTokenResult struct {
 	Rotation *Rotation `json:"rotation" doc:"Emergency for the keys that the token could use. Null if none."`
 	Review   string    `json:"review,omitempty" doc:"What else the thief could do, and how to review it."`
+
+	Descendants []DescendantToken `json:"descendants,omitempty" doc:"Tokens that it created, directly or not. Those that remain come first."`
+	Omitted     int               `json:"omitted,omitempty" doc:"Number of further tokens that descendants lacks."`
+}
+
+// A DescendantToken is a token that a stolen one created, directly or not.
+type DescendantToken struct {
+	ID        string    `json:"id" example:"4be0643f1d98573b"`
+	Role      string    `json:"role" example:"signer"`
+	Note      string    `json:"note"`
+	CreatedAt time.Time `json:"created_at"`
+	Revoked   bool      `json:"revoked" doc:"Whether this request revoked it."`
 }
 
 // A TransferRequest is the body of POST /v1/domains/{domain}/transfer.
@@ -168,10 +180,14 @@ func (c *Client) TransferDomain(
 }
 
 // RevokeCompromisedToken revokes a token, unless it is revoked already, and starts an emergency for
-// every key that the token could use.
+// every key that the token could use. Unless createdSince is zero, it also revokes the tokens that
+// this one created from then on, directly or not.
 func (c *Client) RevokeCompromisedToken(
-	ctx context.Context, id string, options ...RequestOption,
+	ctx context.Context, id string, createdSince time.Time, options ...RequestOption,
 ) (RevokeCompromisedTokenResult, error) {
+	if !createdSince.IsZero() {
+		options = append([]RequestOption{withQuery("created_since", createdSince.Format(time.RFC3339))}, options...)
+	}
 	path := v1Path("tokens", id, "revoke-compromised")
 	return doWrite[RevokeCompromisedTokenResult](ctx, c, http.MethodPost, path, nil, options)
 }

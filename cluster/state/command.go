@@ -98,7 +98,7 @@ var commandsByCode = newCommandTable(
 	define((*writer).deleteTenant, func(c accounts.DeleteTenant) target {
 		return target{tenant: c.ID, effect: administers, etag: tenantETag(c.ID)}
 	}),
-	define(onAccounts((*accounts.Accounts).AddAccessToken), noTenant),
+	define((*writer).addAccessToken, noTenant),
 	define(onAccounts((*accounts.Accounts).RevokeAccessToken), noTenant),
 	define((*writer).acknowledgeChanges, noTenant),
 	define(onAccounts((*accounts.Accounts).EndSession), noTenant),

@@ -57,6 +57,15 @@ func (w *writer) endGrants(d *Domain) {
 	d.Records = nil
 }
 
+// addAccessToken stores a token, with the ancestors that follow from the actor.
+func (w *writer) addAccessToken(c accounts.AddAccessToken) Result {
+	c.Token.Ancestors = nil
+	if parent, ok := w.accounts.Token(w.entry.Actor); ok && w.entry.ActorKind == ActorToken {
+		c.Token.Ancestors = slices.Concat(parent.Ancestors, []string{parent.ID})
+	}
+	return newResult(w.accounts.AddAccessToken(w, c))
+}
+
 // A CompromisedToken selects the grants that a rotation ends: the keys that the token could have
 // used. Only an admin can publish other grants, and ending them all would stop every customer's
 // mail. They are left for the operator to review.

@@ -363,3 +363,35 @@ func TestPoolChangeOfRestoredLostDomain(t *testing.T) {
 		}
 	}
 }
+
+// However long a thief makes the chain, its last token is traced to the first.
+func TestTokenChainKeepsItsFirstAncestor(t *testing.T) {
+	f := newFixture(t)
+	first := f.addToken("t0", accounts.AccessToken{Role: accounts.RoleAdmin})
+	last := first
+	for i := 1; ; i++ {
+		next := accounts.AccessToken{ID: fmt.Sprint("t", i), Hash: [32]byte{0, byte(i)}, Role: accounts.RoleAdmin}
+		next.Ancestors = []string{"forged"}
+		var r *apply.Rejection
+		f.withActor(last, func() { r = f.apply(accounts.AddAccessToken{Token: next}).Rejection })
+		if r != nil {
+			if i != 65 || !strings.Contains(r.Message, "chain") {
+				t.Fatalf("token %d was rejected with %q, want token 65 as the end of a chain", i, r.Message)
+			}
+			break
+		}
+		if i == 65 {
+			t.Fatal("the chain has no limit")
+		}
+		f.mustApply(accounts.RevokeAccessToken{ID: last})
+		last = next.ID
+	}
+	f.reloadFromSnapshot()
+	if got := f.st.Accounts().Descendants("forged"); len(got) > 0 {
+		t.Errorf("the command chose the ancestors of %s", got[0].ID)
+	}
+	f.mustApply(accounts.RevokeAccessToken{ID: first, DescendantsSince: 1})
+	if _, ok := f.st.Accounts().Token(last); ok {
+		t.Errorf("token %s is still valid", last)
+	}
+}

@@ -7,6 +7,7 @@ import (
 	"testing"
 	"time"
 
+	"authd/api"
 	"authd/internal/apiserver/servertest"
 )
 
@@ -70,4 +71,19 @@ func TestCommandsReportLeakedKey(t *testing.T) {
 	wantOutput(t, run(ExitOK, "domain", "transfer", d.Name, "--tenant", "globex"), "to tenant globex", "Forged mail")
 	out := run(ExitOK, "rotation", "start-emergency", d.Name, "--all-keys", "--stop-signing", "--reason", "stolen")
 	wantOutput(t, out, "Switched +0 of 1", "Mail has stopped", "- "+d.Name+", until 20")
+}
+
+func TestRevokeCompromisedListsDescendants(t *testing.T) {
+	fixture := servertest.New(t)
+	add := func(parent, body string) api.CreatedToken {
+		return servertest.Decode[api.CreatedToken](t, fixture.DoAs(parent, "POST", "/v1/tokens", body))
+	}
+	stolen := add("admin", `{"role":"admin"}`)
+	fixture.Tokens["stolen"] = string(stolen.Secret)
+	child := add("stolen", `{"role":"staff"}`).Details.ID
+	run := startAPI(t, fixture)
+	command := []string{"token", "revoke-compromised", stolen.Details.ID}
+	wantOutput(t, run(ExitOK, command...), child+` +staff +\S+ +no`)
+	command = append(command, "--created-since", "2020-01-01T00:00:00+02:00")
+	wantOutput(t, run(ExitOK, command...), child+` +staff +\S+ +yes`)
 }

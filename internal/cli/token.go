@@ -153,18 +153,26 @@ func (c *tokenRevokeCmd) Run(s *session) error {
 	return s.printLineOrJSON(nil, "token %s revoked", c.ID)
 }
 
-type tokenRevokeCompromisedCmd tokenRevokeCmd
+type tokenRevokeCompromisedCmd struct {
+	ID           string    `arg:"" help:"Token ID, as shown by \"authd token list\"."`
+	CreatedSince time.Time `placeholder:"TIME" help:"Also revoke the tokens that it created from then on, such as 2027-01-31T08:00:00Z."`
+	Reason       string    `help:"Reason to record in the audit log."`
+}
 
 func (tokenRevokeCompromisedCmd) Help() string {
 	return `Starts an emergency for every key that the token could use. The output says until when forged mail
 can verify, and what only you or a customer can end. The token may already be revoked.
 
+It lists the tokens that this one created, directly or not. They stay valid, because your mail servers
+may use them. To revoke those that the thief may have created, add --created-since.
+
     authd token revoke-compromised 3f9a0c12 --reason "break-in on mx1"
+    authd token revoke-compromised 3f9a0c12 --created-since 2027-01-31T08:00:00Z
 `
 }
 
 func (c *tokenRevokeCompromisedCmd) Run(s *session) error {
-	reply, err := s.api.RevokeCompromisedToken(s.Ctx, c.ID, api.WithReason(c.Reason))
+	reply, err := s.api.RevokeCompromisedToken(s.Ctx, c.ID, c.CreatedSince, api.WithReason(c.Reason))
 	if err != nil {
 		return err
 	}
@@ -172,6 +180,17 @@ func (c *tokenRevokeCompromisedCmd) Run(s *session) error {
 		fmt.Fprintf(w, "token %s revoked\n", c.ID)
 		if reply.Review != "" {
 			fmt.Fprintln(w, reply.Review)
+		}
+		if len(reply.Descendants) > 0 {
+			fmt.Fprint(w, "\nIt created these tokens, directly or not. To revoke more, use --created-since.\n")
+			writeRow(w, "ID", "ROLE", "CREATED", "REVOKED", "NOTE")
+			for _, t := range reply.Descendants {
+				writeRow(w, t.ID, t.Role, formatTime(&t.CreatedAt), yesNo(t.Revoked), t.Note)
+			}
+			if reply.Omitted > 0 {
+				fmt.Fprintf(w, "and %d more\n", reply.Omitted)
+			}
+			fmt.Fprintln(w)
 		}
 		if reply.Rotation == nil {
 			fmt.Fprintln(w, "Its role cannot use keys, so DNS is unchanged.")

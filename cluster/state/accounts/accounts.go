@@ -22,6 +22,9 @@ const (
 	MaxTenants         = 10_000_000
 	maxSubnetsPerToken = 64
 	MaxTokens          = 100_000
+	// maxAncestors limits [AccessToken.Ancestors]. It allows an admin token to renew itself every 90
+	// days for 15 years.
+	maxAncestors = 64
 	// MaxRememberedRevokedTokens is how many revoked tokens can still be reported as compromised.
 	MaxRememberedRevokedTokens = 500
 	// maxEndedSessions limits the logouts that are remembered within the 12 hours that a session
@@ -139,7 +142,7 @@ func (a *Accounts) KeepLiveTokens(live *Accounts, sameCluster bool, reusedPools 
 		losesTenant := isLimited && (!ok || restored.CreatedAt != owner.CreatedAt)
 		losesPool := slices.ContainsFunc(t.Pools, func(id string) bool { return slices.Contains(reusedPools, id) })
 		if losesTenant || losesPool {
-			a.revoke(t, now)
+			a.revoke(now, t)
 		}
 	}
 }

@@ -39,6 +39,9 @@ func (AddAccessToken) Code() apply.Code { return 30 }
 // RevokeAccessToken is the command that revokes an API credential.
 type RevokeAccessToken struct {
 	ID string `cbor:"1,keyasint"`
+	// DescendantsSince, if not 0, also revokes those of [Accounts.Descendants] that were created at
+	// or after this Unix time. The token itself then need not exist.
+	DescendantsSince int64 `cbor:"2,keyasint,omitempty"`
 }
 
 func (RevokeAccessToken) Code() apply.Code { return 31 }

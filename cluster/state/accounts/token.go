@@ -58,6 +58,10 @@ type AccessToken struct {
 	Signer string `cbor:"14,keyasint,omitempty"`
 	// Cursor is the key time before which it has loaded every change.
 	Cursor keys.Time `cbor:"15,keyasint,omitempty"`
+
+	// Ancestors holds the IDs of the token that created this one and of its ancestors, oldest first.
+	// It is empty if root on a node created the token, or if v0.9.0 did.
+	Ancestors []string `cbor:"16,keyasint,omitempty"`
 }
 
 // IsExpired reports whether t has expired at the Unix time now.
@@ -80,6 +84,17 @@ func (a *Accounts) Tokens() iter.Seq[*AccessToken] {
 	return func(yield func(*AccessToken) bool) {
 		a.tokens.Scan(func(_ string, t *AccessToken) bool { return yield(t) })
 	}
+}
+
+// Descendants returns the tokens that the token id created, directly or not, in order of ID. It
+// does not matter whether that token or those between still exist.
+func (a *Accounts) Descendants(id string) (list []*AccessToken) {
+	for t := range a.Tokens() {
+		if slices.Contains(t.Ancestors, id) {
+			list = append(list, t)
+		}
+	}
+	return list
 }
 
 // storeToken adds t. It reports false if a token with the same ID or hash already exists.
@@ -127,6 +142,10 @@ func (a *Accounts) AddAccessToken(w apply.Writer, c AddAccessToken) (changed boo
 	switch {
 	case t.Hash == [32]byte{}:
 		return false, apply.Invalid("id", "token %s has no hash", apply.Quote(t.ID))
+	case len(t.Ancestors) > maxAncestors:
+		// Forgetting an ancestor instead would let a thief hide behind a long chain.
+		return false, apply.Conflict("", "this token ends a chain of %d tokens that each created the next, "+
+			"so it cannot add another: run authd token add as root on a node", len(t.Ancestors))
 	case t.IsExpired(w.Time()):
 		return false, apply.Invalid("expires_at", "the expiry time of token %s is in the past", apply.Quote(t.ID))
 	}
@@ -192,22 +211,34 @@ func checkSubnets(subnets []netip.Prefix) *apply.Rejection {
 
 // RevokeAccessToken revokes an access token, and remembers its rights for [Accounts.RevokedToken].
 func (a *Accounts) RevokeAccessToken(w apply.Writer, c RevokeAccessToken) (changed bool, r *apply.Rejection) {
-	t, ok := a.Token(c.ID)
-	if !ok {
+	var list []*AccessToken
+	if c.DescendantsSince != 0 {
+		isOlder := func(t *AccessToken) bool { return t.CreatedAt < c.DescendantsSince }
+		list = slices.DeleteFunc(a.Descendants(c.ID), isOlder)
+	}
+	if t, ok := a.Token(c.ID); ok {
+		list = append(list, t)
+	}
+	if len(list) == 0 {
 		return false, apply.NotFound("id", "no token %s", apply.Quote(c.ID))
 	}
-	a.revoke(t, w.Time())
-	w.Audit(api.ObjectToken, t.ID, t.fields(), nil)
+	a.revoke(w.Time(), list...)
+	for _, t := range list {
+		w.Audit(api.ObjectToken, t.ID, t.fields(), nil)
+	}
 	return true, nil
 }
 
-func (a *Accounts) revoke(t *AccessToken, now int64) {
-	a.dropToken(t)
-	kept := a.revokedTokens[max(0, len(a.revokedTokens)+1-MaxRememberedRevokedTokens):]
-	rights := t.IdentityAndRights()
-	rights.Hash = t.Hash
-	rights.ExpiresAt = min(now, cmp.Or(t.ExpiresAt, now))
-	a.revokedTokens = append(slices.Clip(kept), rights)
+func (a *Accounts) revoke(now int64, list ...*AccessToken) {
+	revoked := slices.Clip(a.revokedTokens)
+	for _, t := range list {
+		a.dropToken(t)
+		rights := t.IdentityAndRights()
+		rights.Hash = t.Hash
+		rights.ExpiresAt = min(now, cmp.Or(t.ExpiresAt, now))
+		revoked = append(revoked[max(0, len(revoked)+1-MaxRememberedRevokedTokens):], rights)
+	}
+	a.revokedTokens = revoked
 }
 
 // RevokedToken returns the rights that a recently revoked token had. An operator often learns of a

@@ -94,22 +94,28 @@ type compromisedTokenResponse struct {
 }
 
 // revokeCompromisedToken revokes a token and starts the emergency for its keys. Both commands are
-// in one log entry, so the attacker cannot act between them.
+// in one log entry, so the attacker cannot act between them. Only an admin token has descendants,
+// and its emergency covers every key that they could use.
 func (h *rotationHandler) revokeCompromisedToken(ctx context.Context, in *struct {
-	ID string `path:"id" maxLength:"64"`
+	ID           string    `path:"id" maxLength:"64"`
+	CreatedSince time.Time `query:"created_since" doc:"Also revoke the tokens that it created from this time on, directly or not."`
 	request.WaitParam
 	request.ReasonParam
 }) (*compromisedTokenResponse, error) {
 	st := h.Replica.State()
+	descendants := st.Accounts().Descendants(in.ID)
 	t, isValid := st.Accounts().Token(in.ID)
 	if !isValid {
-		var ok bool
-		if t, ok = st.Accounts().RevokedToken(in.ID); !ok {
-			const format = "token %q not found among the valid tokens or the last %d revoked ones. Check the ID. " +
-				"If the token was revoked earlier, run: authd rotation start-emergency --all --reason REASON"
-			id := request.TruncateInput(in.ID)
-			return nil, request.NotFound("id", format, id, accounts.MaxRememberedRevokedTokens)
-		}
+		t, _ = st.Accounts().RevokedToken(in.ID)
+	}
+	if t == nil && len(descendants) > 0 {
+		// The thief may have revoked enough tokens to make authd forget this one.
+		t = &accounts.AccessToken{ID: in.ID, Role: accounts.RoleAdmin}
+	}
+	if t == nil {
+		const format = "token %q not found among the valid tokens or the last %d revoked ones. Check the ID. " +
+			"If the token was revoked earlier, run: authd rotation start-emergency --all --reason REASON"
+		return nil, request.NotFound("id", format, request.TruncateInput(in.ID), accounts.MaxRememberedRevokedTokens)
 	}
 	out := api.RevokeCompromisedTokenResult{Review: describeOtherAccess(t)}
 	var commands []state.Command
@@ -122,18 +128,17 @@ func (h *rotationHandler) revokeCompromisedToken(ctx context.Context, in *struct
 		// The emergency comes first, in case the caller is revoking its own token.
 		commands = append(commands, state.StartRotation{ID: id, RotationSpec: spec})
 	}
-	if isValid {
-		commands = append(commands, accounts.RevokeAccessToken{ID: t.ID})
+	revoke := accounts.RevokeAccessToken{ID: t.ID}
+	if !in.CreatedSince.IsZero() {
+		revoke.DescendantsSince = max(in.CreatedSince.Unix(), 1)
 	}
-	if len(commands) == 0 {
-		return &compromisedTokenResponse{out}, nil
-	}
+	commands = append(commands, revoke)
 	results, index, err := h.Writer.Propose(ctx, cmp.Or(in.Reason, "token "+t.ID+" was compromised"), commands...)
 	if err != nil {
 		return nil, err
 	}
-	// Another request may have revoked the token in the meantime.
-	if r := results[len(results)-1].Rejection; isValid && r != nil && r.Kind != apply.KindNotFound {
+	// The token may have been revoked before.
+	if r := results[len(results)-1].Rejection; r != nil && r.Kind != apply.KindNotFound {
 		return nil, request.FromRejection(r)
 	}
 	if hasKeys {
@@ -148,7 +153,29 @@ func (h *rotationHandler) revokeCompromisedToken(ctx context.Context, in *struct
 		}
 		out.Rotation = &resp.Body
 	}
+	out.Descendants, out.Omitted = viewDescendants(h.Replica.State(), t.ID, descendants)
 	return &compromisedTokenResponse{out}, h.Writer.AwaitPropagationIfRequested(ctx, in.WaitParam, index)
+}
+
+// viewDescendants lists the descendants of the token id that remain in st, and then those in before
+// that do not. It also returns how many it omits.
+func viewDescendants(st state.State, id string, before []*accounts.AccessToken) ([]api.DescendantToken, int) {
+	remains := func(t *accounts.AccessToken) bool {
+		_, ok := st.Accounts().Token(t.ID)
+		return ok
+	}
+	all := append(st.Accounts().Descendants(id), slices.DeleteFunc(before, remains)...)
+	var list []api.DescendantToken
+	for _, t := range all[:min(len(all), maxListed)] {
+		list = append(list, api.DescendantToken{
+			ID:        t.ID,
+			Role:      string(t.Role),
+			Note:      t.Note,
+			CreatedAt: request.UnixTime(t.CreatedAt),
+			Revoked:   !remains(t),
+		})
+	}
+	return list, len(all) - len(list)
 }
 
 // describeOtherAccess says what the thief of t could do apart from using keys, or returns "".
@@ -156,7 +183,8 @@ func describeOtherAccess(t *accounts.AccessToken) string {
 	review := " Such changes are not reverted. Review them with: authd audit list --actor " + t.ID
 	switch t.Role {
 	case accounts.RoleAdmin:
-		return "The token could publish records, change pools, and add tokens and webhooks." + review
+		return "The token could publish records, change pools, and add tokens and webhooks. " +
+			"Tokens that it added under v0.9.0 are neither listed nor revoked." + review
 	case accounts.RoleApp:
 		return "The token could add and delete tenants and domains, suspend tenants, and add setup links." + review
 	case accounts.RoleStaff:

@@ -1,6 +1,7 @@
 package domains_test
 
 import (
+	"maps"
 	"net/http"
 	"slices"
 	"strings"
@@ -9,6 +10,7 @@ import (
 
 	"authd/api"
 	"authd/cluster"
+	"authd/cluster/state/accounts"
 	"authd/cluster/state/health"
 	"authd/internal/apiserver/servertest"
 	"authd/keys/keystest"
@@ -209,6 +211,56 @@ func TestPastedKeyDoesNotHideEndForOthers(t *testing.T) {
 		h.wantRemaining(e, "customer "+record)
 		if e.EndsAt == nil || e.EndsAt.Sub(start) > 150*time.Minute || !strings.Contains(e.Message, "customer deletes") {
 			t.Errorf("after %v: exposure = %+v, want an end within 150 minutes, and the exception", h.Now.Sub(start), e)
+		}
+	}
+}
+
+func TestRevokeCompromisedTokenWithDescendants(t *testing.T) {
+	for _, fate := range []string{"valid", "revoked", "forgotten"} {
+		h := newFixture(t)
+		d := h.addWithStandby("acme", "a.example", api.ModeCNAME)
+		ids := map[string]string{}
+		add := func(parent, name, role string) {
+			resp := h.DoAs(parent, "POST", "/v1/tokens", `{"role":"`+role+`","note":"`+name+`"}`)
+			created := servertest.Decode[api.CreatedToken](t, resp)
+			h.Tokens[name], ids[name] = string(created.Secret), created.Details.ID
+		}
+		add("admin", "stolen", "admin")
+		add("stolen", "ours", "signer")
+		h.runFor(time.Hour)
+		theft := h.Now.UTC().Format(time.RFC3339)
+		add("admin", "unrelated", "signer")
+		add("stolen", "between", "admin")
+		add("between", "hidden", "signer")
+		h.MustDo(http.StatusNoContent, "DELETE", "/v1/tokens/"+ids["between"], "")
+		if fate != "valid" {
+			h.MustDo(http.StatusNoContent, "DELETE", "/v1/tokens/"+ids["stolen"], "")
+		}
+		for i := 0; fate == "forgotten" && i < accounts.MaxRememberedRevokedTokens; i++ {
+			token := accounts.AccessToken{ID: "churn", Hash: [32]byte{1}, Role: accounts.RoleMetrics}
+			h.MustApply(accounts.AddAccessToken{Token: token})
+			h.MustApply(accounts.RevokeAccessToken{ID: token.ID})
+		}
+		for _, query := range []string{"", "?created_since=" + theft} {
+			resp := h.MustDo(http.StatusAccepted, "POST", "/v1/tokens/"+ids["stolen"]+"/revoke-compromised"+query, "")
+			got := map[string]bool{}
+			for _, token := range servertest.Decode[api.RevokeCompromisedTokenResult](t, resp).Descendants {
+				got[token.Note] = token.Revoked
+			}
+			want := map[string]bool{"ours": false, "hidden": query != ""}
+			if !maps.Equal(got, want) {
+				t.Errorf("%s token, query %q: descendants are revoked = %v, want %v", fate, query, got, want)
+			}
+			want["stolen"], want["unrelated"] = true, false
+			for name, isRevoked := range want {
+				if code := h.DoAs(name, "GET", "/v1/tokens/self", "").Code; (code != http.StatusOK) != isRevoked {
+					t.Errorf("%s token, query %q: %s gets status %d", fate, query, name, code)
+				}
+			}
+		}
+		h.runFor(time.Minute)
+		if got := h.SelectorsByStage(d.ID)[api.KeyActive]; !slices.Equal(got, []string{"k2"}) {
+			t.Errorf("%s token: %v is active, want k2", fate, got)
 		}
 	}
 }

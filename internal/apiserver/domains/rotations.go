@@ -80,7 +80,8 @@ func (h *rotationHandler) Register(routes *request.Routes) {
 
 	revoke := request.Op("revoke-compromised-token", "POST /v1/tokens/{id}/revoke-compromised",
 		"Revoke a stolen token, and the keys that it could use",
-		"Starts an emergency. The token may already be expired or recently revoked.",
+		"Starts an emergency, and lists the tokens that this one created. The token may already be expired or",
+		"recently revoked.",
 	)
 	revoke.DefaultStatus = http.StatusAccepted
 	request.Register(routes, revoke, h.revokeCompromisedToken)
