@@ -13,6 +13,8 @@ import (
 	"sync/atomic"
 	"time"
 
+	"golang.org/x/sync/errgroup"
+
 	"authd/cluster/state"
 	"authd/zone"
 )
@@ -129,15 +131,15 @@ func (s *ServingNodes) CheckServed(ctx context.Context, m Member, st state.State
 	if err != nil || server == "" {
 		return err // closed listeners open only after the node has caught up
 	}
+	// Ask for all zones at once. A round trip for each could exceed the deadline of every attempt.
+	var group errgroup.Group
 	for z := range st.PlatformConfig().AllZones() {
 		if _, ok := s.node.State().PlatformConfig().ZoneByNumber(z.Number); !ok {
 			continue // a later change has removed the zone
 		}
-		if err := s.CheckSerial(ctx, server, z.Apex, z.Serial); err != nil {
-			return err
-		}
+		group.Go(func() error { return s.CheckSerial(ctx, server, z.Apex, z.Serial) })
 	}
-	return nil
+	return group.Wait()
 }
 
 // CheckSerial returns an error unless the DNS server has at least the given serial of a zone, in

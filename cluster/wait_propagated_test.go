@@ -1,6 +1,7 @@
 package cluster
 
 import (
+	"context"
 	"fmt"
 	"net/netip"
 	"slices"
@@ -107,6 +108,34 @@ func TestWaitPropagatedWithConcurrentChanges(t *testing.T) {
 		}
 		close(stop)
 		<-stopped
+	})
+}
+
+// The time to check a node on another continent must not grow with the number of platform zones.
+func TestWaitPropagatedWithManyZonesAndDistantNodes(t *testing.T) {
+	const roundTrip = 300 * time.Millisecond
+	runCluster(t, 3, func(t *testing.T, c *simCluster) {
+		c.startAll()
+		leader := c.settle()
+		seedPlatform(t, leader)
+		contact := parseName(t, "dns.p-dns.test.")
+		for i := 1; i < platform.MaxZones; i++ {
+			mustCommit(t, leader, platform.PutZone{Apex: parseName(t, fmt.Sprintf("p%d.test.", i)), Contact: contact})
+		}
+		c.settle()
+		querySOA := leader.config.QuerySOA
+		leader.config.QuerySOA = func(ctx context.Context, server string, apex zone.Name) (uint32, error) {
+			select {
+			case <-time.After(roundTrip):
+				return querySOA(ctx, server, apex)
+			case <-ctx.Done():
+				return 0, ctx.Err()
+			}
+		}
+		err := leader.ServingNodes.WaitPropagated(timeoutContext(t, 10*time.Second), leader.State().Index())
+		if err != nil {
+			t.Errorf("WaitPropagated() = %v, want nil", err)
+		}
 	})
 }
 
