@@ -15,11 +15,15 @@ import (
 )
 
 // The protocols between nodes, negotiated with ALPN (RFC 7301).
+//
+// Version 1 is that of v0.9.0. A cluster that is restored from its backup has the same CA, and may
+// have the same addresses. The old nodes must not receive a Hello from it, because its storage
+// version would make them stop serving DNS.
 const (
-	protocolRaft = "authd-raft/1"
-	protocolCall = "authd-node/1"
+	protocolRaft = "authd-raft/2"
+	protocolCall = "authd-node/2"
 	// protocolJoin requires no client certificate.
-	protocolJoin = "authd-join/1"
+	protocolJoin = "authd-join/2"
 )
 
 const (

@@ -258,6 +258,44 @@ func TestRejectsBadTLSParameters(t *testing.T) {
 	}
 }
 
+// A cluster that is restored from a backup of v0.9.0 has the CA of the old nodes, so only the
+// protocol keeps them apart.
+func TestNoHandshakeWithFirstRelease(t *testing.T) {
+	ca := newTestCA(t)
+	tr := startTransport(t, ca.tlsConfig("node-1"), "node-2")
+	old := ca.tlsConfig("node-2")
+	old.ServerName = "node-1"
+	old.NextProtos = []string{"authd-raft/1", "authd-node/1", "authd-join/1"}
+	const want = "no application protocol"
+	for _, protocol := range old.NextProtos {
+		client := old.Clone()
+		client.NextProtos = []string{protocol}
+		if _, err := tls.Dial("tcp", tr.listener.Addr().String(), client); !strings.Contains(fmt.Sprint(err), want) {
+			t.Errorf("handshake for %s = %v, want %q", protocol, err, want)
+		}
+	}
+
+	listener, err := tls.Listen("tcp", "127.0.0.1:0", old)
+	must(t, err)
+	defer listener.Close()
+	go func() {
+		for c, err := listener.Accept(); err == nil; c, err = listener.Accept() {
+			c.(*tls.Conn).Handshake()
+			c.Close()
+		}
+	}()
+	ctx, address := timeoutContext(t, time.Minute), listener.Addr().String()
+	for _, protocol := range []string{protocolRaft, protocolCall} {
+		if _, err := tr.dial(ctx, "node-2", address, protocol); !strings.Contains(fmt.Sprint(err), want) {
+			t.Errorf("dial(%s) = %v, want %q", protocol, err, want)
+		}
+	}
+	err = Join(ctx, nil, address, func([]*x509.Certificate) error { return nil }, nil, nil)
+	if !strings.Contains(fmt.Sprint(err), "Upgrade from v0.9.0") {
+		t.Errorf("Join() = %v, want an error that names the procedure", err)
+	}
+}
+
 func isTimeout(err error) bool {
 	var netErr net.Error
 	return errors.As(err, &netErr) && netErr.Timeout()
