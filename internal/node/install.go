@@ -17,6 +17,7 @@ import (
 	"time"
 
 	"authd/cluster"
+	"authd/cluster/state"
 	"authd/cluster/state/nodes"
 	"authd/internal/cmdenv"
 	"authd/internal/text/tomlfile"
@@ -67,7 +68,8 @@ type Installer struct {
 // IsInstalled reports whether this machine has a node's configuration file at the default path.
 func IsInstalled() bool { return fileExists(defaultConfigPath) }
 
-// Open checks the flags, and reads the configuration file if there is one. It changes nothing.
+// Open checks the flags and the data directory, and reads the configuration file if there is one. It
+// changes nothing.
 func (in *Installer) Open() (err error) {
 	var command kekCommand
 	if in.KEKCommand != "" {
@@ -82,7 +84,7 @@ func (in *Installer) Open() (err error) {
 	}
 	in.text, err = tomlfile.Read(in.Config)
 	if errors.Is(err, fs.ErrNotExist) {
-		return requireLinux()
+		return cmp.Or(requireLinux(), in.checkOldData())
 	}
 	if err != nil {
 		return err
@@ -95,6 +97,16 @@ func (in *Installer) Open() (err error) {
 	otherFile := in.KEKFile != "" && in.KEKFile != in.config.Keys.KEKFile
 	if otherCommand || otherFile {
 		return fmt.Errorf("%s names another source of the key-encryption key: change it, or omit the flag", in.Config)
+	}
+	return in.checkOldData()
+}
+
+// checkOldData returns an error if v0.9.0 wrote the data directory. It ignores the directory's other
+// faults, which "authd join --replace" repairs.
+func (in *Installer) checkOldData() error {
+	err := in.inDataDir(func() error { return cluster.CheckDataDir(in.DataDir) })
+	if errors.Is(err, state.ErrIncompatibleRelease) && !errors.Is(err, state.ErrReleaseTooOld) {
+		return err
 	}
 	return nil
 }

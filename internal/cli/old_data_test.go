@@ -1,0 +1,98 @@
+package cli
+
+import (
+	"archive/zip"
+	"bytes"
+	"context"
+	"crypto/sha256"
+	"fmt"
+	"io"
+	"io/fs"
+	"os"
+	"path/filepath"
+	"strings"
+	"testing"
+	"time"
+
+	"authd/cluster"
+)
+
+// TestDataOfFirstReleaseIsRefused runs the commands that open a data directory on one that v0.9.0
+// wrote.
+func TestDataOfFirstReleaseIsRefused(t *testing.T) {
+	const procedure = "Upgrade from v0.9.0"
+	check := func(err error) {
+		t.Helper()
+		if err != nil {
+			t.Fatal(err)
+		}
+	}
+	runbook, err := os.ReadFile("../../docs/how-to/runbook.md")
+	check(err)
+	if !bytes.Contains(runbook, []byte("\n## "+procedure+"\n")) {
+		t.Errorf("the runbook has no section %q", procedure)
+	}
+	archive, err := zip.OpenReader("../../testdata/history/node-1.zip")
+	check(err)
+	defer archive.Close()
+	oldData, err := fs.Sub(archive, "node-1")
+	check(err)
+
+	t.Chdir(t.TempDir())
+	const nodeFlags = " --config authd.toml --data-dir data --dns-listen 127.0.0.1:53"
+	const initCommand = "init --no-start --address 127.0.0.1 --recovery-file recovery.key" + nodeFlags
+	if code := Run(t.Context(), strings.Fields(initCommand), nil, io.Discard, t.Output()); code != ExitOK {
+		t.Fatalf("authd %s = %d, want success", initCommand, code)
+	}
+	check(os.RemoveAll("data"))
+	check(os.CopyFS("data", oldData))
+
+	wantRefusal := func(commands ...string) {
+		t.Helper()
+		before := hashWorkingDir(t)
+		for _, command := range commands {
+			ctx, cancel := context.WithTimeout(t.Context(), time.Minute) // in case a node starts
+			var stderr bytes.Buffer
+			code := Run(ctx, strings.Fields(command), nil, io.Discard, &stderr)
+			cancel()
+			if code != ExitFailure || !strings.Contains(stderr.String(), procedure) {
+				t.Errorf("authd %s = %d, %q; want a failure that names %q", command, code, &stderr, procedure)
+			}
+			if after := hashWorkingDir(t); after != before {
+				t.Fatalf("authd %s changed the files from\n%sto\n%s", command, before, after)
+			}
+		}
+	}
+	joinCommand := "join 127.0.0.1 " + cluster.JoinToken{}.SecretText() + nodeFlags
+	wantRefusal(initCommand, initCommand+" --restore authd.toml", joinCommand, joinCommand+" --replace")
+	wantRefusal(
+		"serve --config authd.toml",
+		"serve --check --config authd.toml",
+		"node recover --yes --reason test --config authd.toml",
+		"node recover-compromised --yes --recovery-file recovery.key --config authd.toml",
+	)
+
+	// The snapshot has the version too.
+	check(os.Remove("data/storage-version"))
+	wantRefusal("serve --config authd.toml")
+
+	check(os.Rename("authd.toml", "backup"))
+	wantRefusal(initCommand, initCommand+" --restore backup", joinCommand, joinCommand+" --replace")
+}
+
+// hashWorkingDir lists all below the working directory, with the hash of each file.
+func hashWorkingDir(t *testing.T) (list string) {
+	t.Helper()
+	err := filepath.WalkDir(".", func(path string, e fs.DirEntry, err error) error {
+		var data []byte
+		if err == nil && e.Type().IsRegular() {
+			data, err = os.ReadFile(path)
+		}
+		list += fmt.Sprintf("%x %s\n", sha256.Sum256(data), path)
+		return err
+	})
+	if err != nil {
+		t.Fatal(err)
+	}
+	return list
+}
