@@ -214,6 +214,12 @@ func TestPackagingToolsAcceptRelease(t *testing.T) {
 		"authd-dns-1.2.0-1.aarch64.rpm"); got != "authd-dns-1.2.0-1.aarch64" {
 		t.Errorf("rpm -qp = %q, want authd-dns-1.2.0-1.aarch64", got)
 	}
+	for _, script := range []string{
+		run(t, r.out, "dpkg-deb", "--info", "authd-dns_1.2.0_arm64.deb", "preinst"),
+		run(t, r.out, "rpm", "-qp", "--nosignature", "--queryformat", "%{PREIN}", "authd-dns-1.2.0-1.aarch64.rpm"),
+	} {
+		checkWarnsOfFirstRelease(t, script)
+	}
 	for _, kind := range []string{"oci-archive", "docker-archive"} {
 		var image struct {
 			Architecture string
@@ -225,6 +231,28 @@ func TestPackagingToolsAcceptRelease(t *testing.T) {
 		}
 		if image.Architecture != "arm64" || len(image.Config.Entrypoint) != 1 {
 			t.Errorf("%s: skopeo inspect = %+v, want arm64 and one entry point", kind, image)
+		}
+	}
+}
+
+// checkWarnsOfFirstRelease runs a package's preinstall script on machines with different data.
+func checkWarnsOfFirstRelease(t *testing.T, script string) {
+	t.Helper()
+	for _, tc := range []struct {
+		setup string
+		warns bool
+	}{
+		{`rmdir "$PWD"`, false},
+		{`echo 'data_dir = "/nonexistent"' >authd.toml`, false},
+		{`mkdir d; echo 'storage version 1' >d/storage-version; echo "data_dir = \"$PWD/d\"" >authd.toml`, true},
+		{`mkdir d; echo 'storage version 1' >d/storage-version; echo "data_dir='d' # relative" >authd.toml`, true},
+		{`mkdir d; echo 'storage version 2' >d/storage-version; echo 'data_dir = "d"' >authd.toml`, false},
+	} {
+		dir := t.TempDir()
+		run(t, dir, "sh", "-ec", tc.setup)
+		out := run(t, ".", "sh", "-c", strings.ReplaceAll(script, "/etc/authd-dns", dir), "preinst", "upgrade")
+		if got := strings.Contains(out, "Upgrade from v0.9.0"); got != tc.warns {
+			t.Errorf("after %s, the preinstall script prints %q; want a warning: %t", tc.setup, out, tc.warns)
 		}
 	}
 }
