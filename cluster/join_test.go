@@ -266,7 +266,7 @@ func TestJoinTokenWorksOnlyAtItsProcess(t *testing.T) {
 		check("another node", leader, token, "")
 		sim.stop(inviter)
 		sim.start(inviter)
-		sim.waitUntil("the leader", time.Hour, func() bool { return sim.nodes[inviter].Leader() != "" })
+		sim.settle()
 		check("after a restart", inviter, token, "")
 
 		token = invite(inviter, "node-4:7300")

@@ -16,16 +16,21 @@ func TestUnreachableLeaderTransfersLeadership(t *testing.T) {
 		for _, id := range others {
 			old.peerTransport.Disconnect(id) // the leader can reconnect, but the others cannot
 		}
-		sim.waitUntil("the old leader to abstain", time.Minute, old.reachability.isAvoidingCandidacy)
-		sim.waitLeader(others...)
+		time.Sleep((maxFailedDialBackRounds + 1) * sim.tuning.dialBackInterval)
+		sim.settle(old)
+		if !old.reachability.isAvoidingCandidacy() {
+			t.Fatal("the old leader does not abstain")
+		}
 		for _, id := range others {
 			addTenant(t, sim.nodes[id], "through-"+id)
 		}
 
 		sim.network.setFirewall(old.config.ID, false)
-		sim.waitUntil("the old leader to take part in elections again", time.Minute, func() bool {
-			return !old.reachability.isAvoidingCandidacy()
-		})
+		time.Sleep(sim.tuning.dialBackInterval)
+		sim.settle()
+		if old.reachability.isAvoidingCandidacy() {
+			t.Fatal("the old leader still abstains after the firewall has gone")
+		}
 		addTenant(t, old, "through-the-old-leader")
 	})
 }

@@ -44,7 +44,7 @@ func TestRunningNodeLearnsOfRemoval(t *testing.T) {
 		m := v.member(id)
 		must(t, v.waitLeader().Members.Add(timeoutContext(t, time.Minute), m))
 		v.setExpectedMember(id, true)
-		v.waitUntil("the node to hear from the leader", 5*time.Minute, func() bool { return removed.Leader() != "" })
+		v.settle()
 		if err := removed.CheckMembership(); err != nil {
 			t.Errorf("CheckMembership() after being added again = %v, want nil", err)
 		}
@@ -144,23 +144,22 @@ func TestReaddedNodeServesDespiteStalePeer(t *testing.T) {
 		stalePeer := v.nodes[others[1]]
 		v.removeNode(leader, readded.config.ID)
 		must(t, v.trackedWrite(v.waitLeader(), "after", time.Minute))
-		v.waitUntil("the removal to be known", time.Minute, func() bool {
-			return stalePeer.Members.isKnownNonMember(readded.config.ID) &&
-				stalePeer.fsm.current().Index() >= readded.fsm.current().Index()
-		})
+		v.settle(readded)
+		if !stalePeer.Members.isKnownNonMember(readded.config.ID) {
+			t.Fatal("the peer does not know of the removal")
+		}
 		for _, id := range v.memberIDsExcept(stalePeer.config.ID) {
 			v.network.cut(id, stalePeer.config.ID)
 			v.network.cut(stalePeer.config.ID, id)
 		}
 		v.setExpectedMember(stalePeer.config.ID, false)
-		v.waitUntil("the removed node to lose its leader", time.Minute, func() bool { return readded.Leader() == "" })
+		v.settle(readded, stalePeer)
 		if readded.QueryCatchUpIndex(timeoutContext(t, time.Minute)) != NeverReachedIndex {
 			t.Error("QueryCatchUpIndex() of a removed node is reachable, want NeverReachedIndex")
 		}
 		before := readded.fsm.currentState.Load()
 		must(t, v.waitLeader().Members.Add(timeoutContext(t, time.Minute), v.member(readded.config.ID)))
-		v.waitUntil("the node to hear from the leader", time.Minute, func() bool { return readded.Leader() != "" })
-		time.Sleep(10 * time.Second)                     // wait for the entries that follow the new membership
+		v.settle(stalePeer)
 		current := readded.fsm.currentState.Swap(before) // pretend that the node is still catching up
 		readded.removal.claim.record(nil)
 		readded.Members.pollStatus(readded.ctx, readded.Members.listOthers())

@@ -512,8 +512,8 @@ func (sim *simCluster) totals() simCounts {
 func (sim *simCluster) elapsed() string { return "after " + time.Since(sim.startTime).String() }
 
 // waitUntil checks that ok becomes true within timeout, and stops the clock at that second. It is
-// for deadlines that the product promises, and for simulations whose faults never let the cluster
-// settle. Other tests use [simCluster.settle].
+// for events that take minutes or hours, for passing states, and for simulations whose faults never
+// let the cluster settle. Other tests use [simCluster.settle].
 func (sim *simCluster) waitUntil(desc string, timeout time.Duration, ok func() bool) {
 	sim.t.Helper()
 	for start := time.Now(); !ok(); time.Sleep(time.Second) {
