@@ -313,6 +313,8 @@ func (c *Client) SetFromDomains(
 type DomainFilter struct {
 	// Query searches by name prefix, parent domain or ID, and selects only the best matches.
 	Query string
+	// From selects the domain that each owner of this name, or else Tenant, uses for mail from it.
+	From string
 
 	Tenant, Pool string
 	State        DomainState
@@ -324,6 +326,7 @@ type DomainFilter struct {
 func (f DomainFilter) query() url.Values {
 	return url.Values{
 		"q":        {f.Query},
+		"from":     {f.From},
 		"tenant":   {f.Tenant},
 		"pool":     {f.Pool},
 		"state":    {string(f.State)},

@@ -4,8 +4,6 @@ import (
 	"context"
 	"fmt"
 	"net/http"
-	"slices"
-	"strings"
 )
 
 // A SendAction tells an application what to do with a message.
@@ -36,6 +34,7 @@ func (a SendAction) Summary() string {
 type Sender struct {
 	Action           SendAction     `json:"action" enum:"send,fallback,defer,reject" doc:"send: use the customer's address. fallback: use fallback_address. defer: keep the message, and ask again later. reject: do not send it, because the tenant is suspended or deleted."`
 	FallbackAddress  *string        `json:"fallback_address" example:"via-acme@notify.example" doc:"Address for the From header. Null unless the action is fallback."`
+	SigningTenant    *string        `json:"signing_tenant" example:"acme" doc:"Tenant to name when you request the keys for the From address. For fallback, it is the platform's own tenant. Null for defer and reject."`
 	OwnsDomain       bool           `json:"owns_domain" doc:"Whether the tenant has proven that it controls the domain. If not, put the customer's address in Reply-To only if you have confirmed it yourself."`
 	ReturnPathDomain *string        `json:"return_path_domain" example:"mailer-bounce-iegg.customer.example" doc:"Domain for the bounce address (MAIL FROM). If it is null, use your own."`
 	TrackingDomain   *string        `json:"tracking_domain" example:"links-iegg.customer.example" doc:"Host for tracked links. If it is null, use your own."`
@@ -73,26 +72,19 @@ func (c *MailCheck) Problems() (list []DomainProblem) {
 // CheckMail combines [Client.GetSender] with the sending domain and the cluster's urgent issues. It
 // causes no DNS check. from is a domain name in lower-case ASCII.
 //
-// If tenant is empty, it is the tenant of the closest domain. The error then has [CodeNotFound] if
-// there is none, and [CodeAmbiguousDomain] if several tenants are equally close.
+// If tenant is empty, it is the tenant that owns the name or waits for it. The error then has
+// [CodeNotFound] if there is none, and [CodeAmbiguousDomain] if there are several.
 func (c *Client) CheckMail(ctx context.Context, from, tenant string) (MailCheck, error) {
 	out := MailCheck{Tenant: tenant, Issues: []Issue{}}
-	best, isAmbiguous := 0, false
-	for d, err := range c.ListDomains(ctx, DomainFilter{Query: from, Tenant: tenant}) {
+	for d, err := range c.ListDomains(ctx, DomainFilter{From: from, Tenant: tenant}) {
 		if err != nil {
 			return out, err
 		}
-		switch rank := d.closenessTo(from); {
-		case rank > best:
-			best, isAmbiguous = rank, false
-			out.Domain, out.Tenant = &d, d.Tenant
-		case rank == best && rank > 0 && d.Tenant != out.Tenant:
-			isAmbiguous = true
+		if out.Domain != nil {
+			detail := fmt.Sprintf("several tenants have a domain for %s: specify the tenant", from)
+			return out, &Problem{Status: http.StatusConflict, Code: CodeAmbiguousDomain, Detail: detail}
 		}
-	}
-	if isAmbiguous {
-		detail := fmt.Sprintf("several tenants have a domain for %s: specify the tenant", from)
-		return out, &Problem{Status: http.StatusConflict, Code: CodeAmbiguousDomain, Detail: detail}
+		out.Domain, out.Tenant = &d, d.Tenant
 	}
 	if out.Tenant == "" {
 		detail := fmt.Sprintf("no tenant has a domain for %s: add it, or specify the tenant", from)
@@ -109,24 +101,4 @@ func (c *Client) CheckMail(ctx context.Context, from, tenant string) (MailCheck,
 	}
 	out.Issues = append(out.Issues, status.IssuesOf(IssueCritical)...)
 	return out, nil
-}
-
-// closenessTo ranks d as the domain for mail from the given name. It returns 0 if d is unrelated. A
-// verified domain outranks all others, because anyone can claim any name.
-func (d *Domain) closenessTo(from string) (rank int) {
-	isParent := func(name string) bool { return strings.HasSuffix(from, "."+name) }
-	switch {
-	case d.Name == from:
-		rank = 3
-	case slices.Contains(d.FromDomains, from):
-		rank = 2
-	case isParent(d.Name), slices.ContainsFunc(d.FromDomains, isParent), strings.HasSuffix(d.Name, "."+from):
-		rank = 1
-	default:
-		return 0
-	}
-	if d.State == DomainVerified {
-		rank += 3
-	}
-	return rank
 }

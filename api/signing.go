@@ -194,7 +194,8 @@ type FromDomainKeys struct {
 	RegisteredDomain string            `json:"registered_domain,omitempty" doc:"Registered domain that contains from. Omitted if it equals from. Use it to divide limited capacity fairly, because accounts are free but registered domains are not."`
 	Selectors        []SigningSelector `json:"selectors" nullable:"false" doc:"Active keys, without their private parts. If empty, stop signing and delete earlier keys."`
 	UsesImportedKey  bool              `json:"uses_imported_key,omitempty" doc:"Whether signing_domain signs with an imported key. Tokens limited to a tenant or to pools receive no selectors, and no_key_action is defer."`
-	NoKeyAction      string            `json:"no_key_action,omitempty" enum:"defer,reject" doc:"Action to take if selectors is empty. defer: the customer's records do not exist yet, or this token may not use the imported key; defer mail from this domain and its subdomains unless another item signs it. reject: the tenant is suspended; reject mail from this domain and its subdomains regardless of other items. If omitted, discard the domain, and reject mail that no item signs."`
+	NoKeyAction      string            `json:"no_key_action,omitempty" enum:"defer,reject" doc:"Action for the mail that this item has no keys for. defer: the domain lacks its records or a key, was deleted, or uses an imported key that this token may not use. reject: the tenant is suspended. If the item also has selectors, the action is for subdomains. If it has neither, discard the item."`
+	ThisNameOnly     bool              `json:"this_name_only,omitempty" doc:"Whether the keys, or else the action, apply only to from itself. Otherwise they also apply to subdomains that have no closer item."`
 }
 
 // A SigningSelector identifies a signing key without its private part.

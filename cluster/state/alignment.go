@@ -96,7 +96,7 @@ func (st State) CheckAlignment(tenant string, mail DMARCIdentifiers) AlignmentRe
 // are the domains named n, or else those below n that sign for it, or else the nearest ones above
 // it.
 func (st State) tenantsOfClosestDomains(n zone.Name) []string {
-	owners := st.tenantsOf(st.indexes[indexByName].lookup(n))
+	owners := st.tenantsOf(st.indexes[indexByProvenName].lookup(n))
 	if len(owners) == 0 {
 		owners = st.tenantsOf(st.indexes[indexBySigningScope].lookupN(n, maxSubdomainsScannedPerMessage))
 	}
@@ -104,7 +104,7 @@ func (st State) tenantsOfClosestDomains(n zone.Name) []string {
 		if len(owners) > 0 {
 			break
 		}
-		owners = st.tenantsOf(st.indexes[indexByName].lookup(ancestor))
+		owners = st.tenantsOf(st.indexes[indexByProvenName].lookup(ancestor))
 	}
 	return owners
 }
@@ -144,7 +144,7 @@ func (st State) hasProof(id ID) bool {
 // at n. Other tenants with a domain of the same name must not use its SPF record.
 func (st State) tenantsOfBounceHost(n zone.Name) []string {
 	var owners []string
-	for _, id := range st.indexes[indexByName].lookup(n.Parent()) {
+	for _, id := range st.indexes[indexByProvenName].lookup(n.Parent()) {
 		if head, _ := st.domains.basicFields(id); head.Mode != zone.ModeCNAME || head.State != DomainVerified {
 			continue
 		}

@@ -237,6 +237,9 @@ func (w *writer) editDomain(id ID, edit func(old, d *Domain) Result) domainEdit 
 // due times and key events. It reports whether anything changed. For a new domain, old is nil, and
 // the caller renders the answers.
 func (w *writer) storeDomain(old, d *Domain) (changed bool) {
+	if old != nil {
+		d.wasVerified = d.VerifiedAt == 0 && !old.IsClaim()
+	}
 	w.updateExposure(old, d)
 	w.updateRings(d)
 	w.closeRequests(d)
@@ -279,7 +282,7 @@ func (w *writer) replace(old, d *Domain) (changed bool) {
 	} else {
 		w.domains.set(next)
 	}
-	if d != nil && !d.isUnproven() {
+	if d != nil && !d.IsClaim() {
 		w.accounts.MarkRegisteredDomainVerified(d.Tenant, cmp.Or(d.PurchasedDomain, d.RegisteredDomain, d.Name))
 	}
 	w.recount(old, d)
@@ -339,7 +342,7 @@ func (w *writer) OverlappingDomains(apex zone.Name) []string {
 		if ids != nil {
 			break
 		}
-		ids = w.indexes[indexByName].lookup(parent)
+		ids = w.indexes[indexByName].lookupN(parent, maxDomainsPerName)
 	}
 	return idStrings(ids)
 }

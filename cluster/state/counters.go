@@ -37,7 +37,7 @@ func appendCounters(list []counter, d *Domain) []counter {
 		counter{kind: countByStatus, number: uint32(d.Status())},
 		counter{kind: countByTenant, name: d.Tenant},
 		counter{kind: countByPool, name: d.Pool})
-	if d.isUnproven() {
+	if d.IsClaim() {
 		list = append(list, counter{kind: countUnprovenByTenant, name: d.Tenant})
 	}
 	if d.Mode == zone.ModeCNAME {

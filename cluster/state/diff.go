@@ -114,19 +114,16 @@ func (diff *stateDiff) addDomainsOfSuspensionChanges() {
 }
 
 // addDomainsInSigningScope adds the domains in the signing scope of d, including d, that differ
-// between the two states.
+// between the two states. It omits other claims, which no change to d affects.
 func (diff *stateDiff) addDomainsInSigningScope(d *Domain) {
-	top := d.SigningScope()
-	if diff.scannedScopes[top] {
-		return
+	ids := []ID{d.ID}
+	if top := d.SigningScope(); !diff.scannedScopes[top] {
+		diff.scannedScopes[top] = true
+		ids = append(ids, diff.prev.indexes[indexByProvenName].inSubtree(top, maxSubdomainsScannedPerMessage)...)
 	}
-	diff.scannedScopes[top] = true
-	for _, id := range diff.prev.indexes[indexByName].inSubtree(top, maxSubdomainsScannedPerMessage) {
-		if diff.affected[id] {
-			continue
-		}
-		if d, _ := diff.prev.Domain(id); diff.differs(d) {
-			diff.affected[id] = true
+	for _, d := range diff.prev.findDomains(ids) {
+		if !diff.affected[d.ID] && diff.differs(d) {
+			diff.affected[d.ID] = true
 		}
 	}
 }
@@ -144,7 +141,7 @@ func (diff *stateDiff) differs(d *Domain) bool {
 		return true
 	}
 	// Several tenants may have the same name.
-	old := diff.prev.BestSigningDomain(d.Name, AllDomainsFilter())
-	best := diff.next.BestSigningDomain(d.Name, AllDomainsFilter())
+	old := diff.prev.ChooseDomain(d.Name, AllDomainsFilter()).Signer
+	best := diff.next.ChooseDomain(d.Name, AllDomainsFilter()).Signer
 	return (old == nil) != (best == nil) || old != nil && old.ID != best.ID
 }

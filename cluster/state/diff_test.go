@@ -24,7 +24,7 @@ func describeRecordsAndSigning(st State, d *Domain) string {
 		}
 	}
 	fmt.Fprint(&b, st.CanSign(d))
-	if best := st.BestSigningDomain(d.Name, AllDomainsFilter()); best != nil {
+	if best := st.ChooseDomain(d.Name, AllDomainsFilter()).Signer; best != nil && !d.IsClaim() {
 		fmt.Fprint(&b, " ", best.ID)
 	}
 	return b.String()

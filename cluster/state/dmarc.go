@@ -323,7 +323,7 @@ func (c *domainCodec) dmarcTotals(m *DMARCTotals) {
 	c.uint32(&m.FailingReceiverBits)
 	if m.FailingReceiverBits != 0 {
 		c.uint32(&m.FailingKeyID)
-		c.bool(&m.FailingKeyIsNew)
+		c.flags(&m.FailingKeyIsNew)
 		c.dayRelativeTo(m.LastReportDay, &m.KeyFailingSince)
 		c.dayRelativeTo(m.LastReportDay, &m.LastFailingDay)
 	}

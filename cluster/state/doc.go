@@ -21,12 +21,12 @@
 // # Domains and keys
 //
 // A [Domain] is a name from which a customer sends mail. Look one up with [State.Domain] or
-// [State.DomainsNamed]. Its life has four parts:
+// [State.TenantDomainsNamed]. Its life has four parts:
 //
 //   - Setup. [AddDomain] creates it, and [State.RequiredRecords] lists the records that the
 //     customer must add. [RecordDNSCheck] stores which of them were found, which determines the
 //     [DomainState] and [Domain.Problems].
-//   - Signing. [State.SigningDomainFor] chooses the domain whose key signs a [DomainFilter]'s mail.
+//   - Signing. [State.ChooseDomain] chooses the domain whose key signs a [DomainFilter]'s mail.
 //     [State.DecideSending] tells an application whether to send or defer it. A [SendAsGrant] is
 //     anything that lets its holder send as a domain.
 //   - Rotation. Package [keys] defines the life cycle of a key. [State.Tasks] lists the domains
@@ -93,7 +93,7 @@
 //   - The customer's DNS determines a domain's signing scope. A domain signs for its own name and
 //     all names below it. It also signs for the names above it, up to the apex of the DNS zone that
 //     holds its records, but never for sibling names. A mail server states which tenant is sending,
-//     so that an attacker's mail cannot get a customer's signature. See [State.SigningDomainFor].
+//     so that an attacker's mail cannot get a customer's signature. See [State.ChooseDomain].
 //   - Ownership of names is decided when a command is applied, because concurrent requests are
 //     ordered only there.
 //   - A snapshot contains the rendered answers. Rendering a million domains takes over 30 seconds,

@@ -26,7 +26,7 @@ const (
 	// be restored until DeleteAt.
 	DomainDeleting DomainState = 3
 	// DomainLost means that the domain's records have been missing for three days, or point to
-	// another tenant. It no longer signs or blocks other tenants.
+	// another tenant. It no longer signs or keeps other tenants from verifying the name.
 	DomainLost DomainState = 4
 	// A deleted domain has no state. Only its ID and bound names remain, as tombstones.
 )
@@ -107,6 +107,7 @@ type Domain struct {
 	DMARCTotals DMARCTotals
 	Answers     zone.Answers
 
+	wasVerified  bool // VerifiedAt has been reset to 0; see [Domain.IsClaim]
 	health       health.Health
 	requests     []rotationRequest
 	exposedSince keys.Time            // the last report of a leak, while a leaked key is published; otherwise 0

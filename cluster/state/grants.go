@@ -164,10 +164,10 @@ func (w *writer) recordFormerCosigner(prev, next *platform.Pool) {
 	if next != nil && next.CosigningDomain == prev.CosigningDomain && next.CosigningTenant == prev.CosigningTenant {
 		return
 	}
-	for _, id := range w.indexes[indexByName].lookup(prev.CosigningDomain) {
-		w.editDomain(id, func(_, d *Domain) Result {
+	for _, cosigner := range w.TenantDomainsNamed(prev.CosigningTenant, prev.CosigningDomain) {
+		w.editDomain(cosigner.ID, func(_, d *Domain) Result {
 			d.addFormerPool(FormerPool{prev.ID, w.time, w.keyTime()})
-			return Result{Changed: d.Tenant == prev.CosigningTenant}
+			return resultChanged
 		})
 	}
 }

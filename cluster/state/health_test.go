@@ -125,7 +125,7 @@ func checkDomainHealth(st State, d *Domain) error {
 	}
 	for _, from := range append(slices.Clip(d.FromNames), d.Name, d.Name.Parent()) {
 		s := st.DecideSending(SendQuery{Tenant: d.Tenant, From: from}, st.Time())
-		signer, _ := st.SigningDomainFor(from, TenantDomainFilter(d.Tenant))
+		signer := st.ChooseDomain(from, TenantDomainFilter(d.Tenant)).Signer
 		isOwn := st.CheckAlignment(d.Tenant, newDMARCIdentifiers(from, "")) == AlignmentOwnFrom
 		switch {
 		case s.Action == ActionSend && (!isOwn || signer == nil || len(signer.SigningKeys()) == 0):

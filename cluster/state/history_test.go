@@ -81,9 +81,9 @@ func readRecordedSnapshot(t *testing.T, name string) (State, error) {
 	if err != nil {
 		return State{}, err
 	}
-	if d, _ := loaded.SigningDomainFor(mustName("brought.test"), AllDomainsFilter()); d == nil ||
+	if d := loaded.ChooseDomain(mustName("brought.test"), AllDomainsFilter()).Signer; d == nil ||
 		d.ID != testID(5) {
-		t.Errorf("SigningDomainFor(brought.test) = %s, want testID(5)", idOrNone(d))
+		t.Errorf("ChooseDomain(brought.test) = %s, want testID(5)", idOrNone(d))
 	}
 	d, ok := loaded.Domain(testID(1))
 	if !ok || len(loaded.ServedRRsets(d)) == 0 || !loaded.IsTombstoned(testID(4)) {

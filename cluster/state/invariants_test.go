@@ -49,7 +49,7 @@ func checkStateInvariants(t fataler, st State) {
 	checkSigningDomains(t, st)
 }
 
-// checkSigningDomains compares SigningDomainFor with an oracle, for every sender and every name at,
+// checkSigningDomains compares ChooseDomain with an oracle, for every sender and every name at,
 // above and directly below a domain.
 func checkSigningDomains(t fataler, st State) {
 	t.Helper()
@@ -70,9 +70,10 @@ func checkSigningDomains(t fataler, st State) {
 	for n := range from {
 		for desc, sender := range senders {
 			want, wantReason := signingDomainByScan(st, all, n, sender)
-			got, gotReason := st.SigningDomainFor(n, sender)
+			c := st.ChooseDomain(n, sender)
+			got, gotReason := c.Signer, c.Reason
 			if wantReason != gotReason || (want == nil) != (got == nil) || want != nil && want.ID != got.ID {
-				t.Fatalf("SigningDomainFor(%s, %q) = %s, %d; want %s, %d",
+				t.Fatalf("ChooseDomain(%s, %q) = %s, %d; want %s, %d",
 					n, desc, idOrNone(got), gotReason, idOrNone(want), wantReason)
 			}
 		}
@@ -86,41 +87,51 @@ func idOrNone(d *Domain) string {
 	return d.ID.String()
 }
 
-// signingDomainByScan is the oracle for [State.SigningDomainFor]. It uses no index.
+// signingDomainByScan is the oracle for [State.ChooseDomain]. It uses no index.
 func signingDomainByScan(st State, all []*Domain, from zone.Name,
 	s DomainFilter) (best *Domain, reason UnsignedReason) {
-	var above, below []*Domain // the sender's domains that can sign for from
-	suspended, suspendedBelow := false, false
+	// nearness orders domains as ownership does. It is positive.
+	nearness := func(d *Domain) int {
+		if from.In(d.Name) {
+			return 2 * d.Name.NumLabels()
+		}
+		return 2*from.NumLabels() - 1
+	}
+	var above []*Domain // the sender's domains that can sign for from
+	owners, suspended, awaited := st.tenantsOfClosestDomains(from), 0, 0
 	for _, d := range all {
 		if !s.AnyTenant && s.Tenant != d.Tenant {
 			continue
 		}
-		allowed := s.AnyPool || slices.Contains(s.Pools, d.Pool)
-		inScope := d.Name != from && d.Name.In(from) && d.VerifiedAt != 0 && d.SigningScopeLabelCount != 0 &&
+		inScope := d.Name.In(from) && d.SigningScopeLabelCount != 0 &&
 			from.NumLabels() >= int(d.SigningScopeLabelCount) && from.NumLabels() >= int(d.ScopeLimitLabelCount)
-		tenant, _ := st.Accounts().Tenant(d.Tenant)
-		switch proven := d.State == DomainVerified; {
-		case tenant.Suspended:
-			suspended = suspended || proven && from.In(d.Name)
-			suspendedBelow = suspendedBelow || proven && inScope
-		case !allowed:
-		case proven && from.In(d.Name):
-			above = append(above, d)
-		case proven && inScope:
-			below = append(below, d)
-		case d.State == DomainPending || d.State == DomainLost:
-			for n := from; n != zone.Root; n = n.Parent() {
-				if d.Name.In(n) && (d.Name == n || n.In(d.ExpectedSigningScope(d.RegisteredDomain))) {
-					reason = UnsignedAwaitingRecords
-				}
+		covers := d.State == DomainVerified && (from.In(d.Name) || inScope)
+		isSender := !s.AnyTenant || slices.Contains(owners, d.Tenant)
+		switch tenant, _ := st.Accounts().Tenant(d.Tenant); {
+		case covers && tenant.Suspended:
+			if isSender {
+				suspended = max(suspended, nearness(d))
+			}
+		case !s.AnyPool && !slices.Contains(s.Pools, d.Pool):
+		case covers:
+			if isSender || d.Name.In(from) {
+				above = append(above, d)
+			}
+		case d.State != DomainVerified && !d.IsClaim() && from.In(d.Name):
+			awaited = max(awaited, nearness(d))
+		case !s.AnyTenant && !tenant.Suspended && (d.State == DomainPending || d.State == DomainLost):
+			if from.In(d.Name) || d.Name.In(from) && from.In(d.ExpectedSigningScope(d.RegisteredDomain)) {
+				awaited = max(awaited, nearness(d))
 			}
 		}
 	}
-	if suspended {
-		return nil, UnsignedSuspended
+	if suspended > 0 && s.AnyTenant {
+		above = slices.DeleteFunc(above, func(d *Domain) bool { return !slices.Contains(owners, d.Tenant) })
 	}
-	if !suspendedBelow {
-		above = append(above, below...)
+	if suspended > awaited {
+		reason = UnsignedSuspended
+	} else if awaited > 0 {
+		reason = UnsignedAwaitingRecords
 	}
 	slices.SortStableFunc(above, func(a, b *Domain) int {
 		return cmp.Or(slices.Compare(signingRank(a, from), signingRank(b, from)),

@@ -91,9 +91,6 @@ func (w *writer) insertDomain(d *Domain, c AddDomain) *apply.Rejection {
 	if d.ownsZone() && len(c.ImportedKeys) > 0 {
 		w.unverifyOtherTenantsInZone(d)
 	}
-	if domains := w.DomainsNamed(d.Name); len(domains) >= maxDomainsPerName {
-		w.withoutActor(func() { w.purgeDomain(claimToEvict(w.State, domains)) })
-	}
 	w.rotateSharedKeys(d)
 	w.storeDomain(nil, d)
 	return nil
@@ -198,9 +195,8 @@ func (w *writer) checkNewDomain(c AddDomain) *apply.Rejection {
 	if r := checkClusterDomainLimits(w.domains.Len(), w.tombstones.ids.Len()); r != nil {
 		return r
 	}
-	domains := w.DomainsNamed(c.Name)
-	for _, other := range domains {
-		if other.Tenant != c.Tenant || other.Mode != c.Mode {
+	for _, other := range w.TenantDomainsNamed(c.Tenant, c.Name) {
+		if other.Mode != c.Mode {
 			continue
 		}
 		if other.State == DomainDeleting {
@@ -211,9 +207,9 @@ func (w *writer) checkNewDomain(c AddDomain) *apply.Rejection {
 		return domainConflict(other.ID, "domain",
 			"%s already exists in tenant %s as domain %s", apply.QuoteName(c.Name), apply.Quote(c.Tenant), other.ID)
 	}
-	if len(domains) >= maxDomainsPerName && claimToEvict(w.State, domains) == nil {
-		return apply.Conflict("domain", "%s is already verified in %d domains, and at most %d are allowed",
-			apply.QuoteName(c.Name), len(domains), maxDomainsPerName)
+	if w.isNameFull(c.Name) {
+		return apply.Conflict("domain", "%s has been verified in too many domains: at most %d are allowed",
+			apply.QuoteName(c.Name), maxDomainsPerName)
 	}
 	return nil
 }
@@ -401,8 +397,8 @@ func (w *writer) checkTransfer(old, d *Domain) *apply.Rejection {
 			"pool %s is closed, and is not the pool of tenant %s: move the domain to another pool first",
 			apply.Quote(d.Pool), apply.Quote(d.Tenant))
 	}
-	for _, other := range w.DomainsNamed(d.Name) {
-		if other.Tenant == d.Tenant && other.Mode == d.Mode {
+	for _, other := range w.TenantDomainsNamed(d.Tenant, d.Name) {
+		if other.Mode == d.Mode {
 			return domainConflict(other.ID, "tenant",
 				"tenant %s already has %s (domain %s)", apply.Quote(d.Tenant), apply.QuoteName(d.Name), other.ID)
 		}
@@ -505,7 +501,7 @@ func (w *writer) purgeDomain(d *Domain) {
 		w.tombstones.addName(truncatedSHA256(string(n)))
 	}
 	w.unregisterDomain(d)
-	if !d.isEvictableClaim() {
+	if !d.IsClaim() || len(d.adminBoundTargets()) > 0 {
 		w.tombstones.addID(d.ID)
 	}
 	w.emitDomain(api.EventDomainPurged, d, d.fields(), nil)

@@ -429,81 +429,6 @@ func TestTenantClaimsNameOncePerMode(t *testing.T) {
 		apply.KindConflict, "token", "same prefix")
 }
 
-// An attacker who claims a name from many accounts, without verifying it, cannot stop others from
-// claiming it.
-func TestNewClaimEvictsUnprovenClaim(t *testing.T) {
-	f := newFixtureRequiringVerification(t)
-	const contested = "send.customer1.example"
-	var entries []Entry
-	add := func(c Command) { f.now++; entries = append(entries, Entry{At: f.now, Command: c}) }
-	for n := range maxDomainsPerName - 2 {
-		id := fmt.Sprintf("t%d", n)
-		add(accounts.AddTenant{ID: id, Name: id})
-		add(newAddDomain(testID(uint64(n+1)), contested, zone.ModeCNAME, id))
-	}
-	add(newAddDomain(testID(1001), contested, zone.ModeCNAME, "acme")) // the real owner
-	add(newAddDomain(testID(1002), contested, zone.ModeDelegated, "t7"))
-	f.mustApplyBatch(entries)
-	f.verifyDomain(testID(1001))
-	f.mustApply(DeleteDomain{ID: testID(5)})
-	f.mustApply(accounts.AddTenant{ID: "third"})
-	before := len(f.st.DomainsNamed(mustName(contested)))
-
-	f.entryTemplate = Entry{Actor: "somebody", Source: "192.0.2.1", Reason: "secret"}
-	f.mustApply(newAddDomain(testID(2001), contested, zone.ModeCNAME, "third"))
-	f.checkEvicted(testID(5), "scheduled for deletion")
-	f.mustApply(newAddDomain(testID(2002), contested, zone.ModeDelegated, "zeta"))
-	f.checkEvicted(testID(8), "older claim of the tenant with two")
-	for e := range f.st.AuditLog().EventsOfDomain(testID(8).String()) {
-		if e.Type == "domain.purged" && (e.Actor != clusterActorName || e.ClientAddress != "" || e.Reason != "") {
-			t.Errorf("eviction event = %+v, want no details of the new claimant", e)
-		}
-	}
-	f.mustApply(newAddDomain(testID(2003), contested, zone.ModeDelegated, "third"))
-	f.checkEvicted(testID(1), "oldest pending claim")
-	if n := len(f.st.DomainsNamed(mustName(contested))); n != before || n != maxDomainsPerName {
-		t.Errorf("%d domains have the name, want %d as before", n, before)
-	}
-	if d := f.domain(testID(1001)); d.State != DomainVerified {
-		t.Errorf("state of the owner's domain = %s, want verified", d.State)
-	}
-	f.checkInvariants()
-}
-
-// A tenant that onboards many customers has more claims than any single account of an attacker. Its
-// claims must not be evicted for that reason.
-func TestClaimsOfProvenTenantAreNotEvicted(t *testing.T) {
-	if testing.Short() {
-		t.Skip("skipping slow test in short mode")
-	}
-	f := newFixtureRequiringVerification(t)
-	for n := range uint64(9) {
-		f.mustApply(newAddDomain(testID(n+1), fmt.Sprintf("send.c%d.example", n), zone.ModeCNAME, "acme"))
-		if n%2 == 0 {
-			f.verifyDomain(testID(n + 1))
-		}
-	}
-	f.mustApply(newAddDomain(testID(100), "send.wanted.example", zone.ModeCNAME, "acme"))
-	var entries []Entry
-	for n := range 2 * maxDomainsPerName {
-		id := fmt.Sprintf("t%d", n)
-		entries = append(entries, Entry{At: f.now, Command: accounts.AddTenant{ID: id, Name: id}},
-			Entry{At: f.now, Command: newAddDomain(testID(uint64(n+1000)), "send.wanted.example", zone.ModeCNAME, id)})
-	}
-	f.mustApplyBatch(entries)
-	if _, ok := f.st.Domain(testID(100)); !ok {
-		t.Error("claims of unproven tenants evicted the claim of a proven tenant")
-	}
-}
-
-// checkEvicted checks that the domain was removed without leaving a tombstone.
-func (f *fixture) checkEvicted(id ID, desc string) {
-	f.t.Helper()
-	if _, ok := f.st.Domain(id); ok || f.st.IsTombstoned(id) {
-		f.t.Errorf("claim (%s) still exists or left a tombstone, want it evicted", desc)
-	}
-}
-
 func TestLimitOnVerifiedDomainsPerName(t *testing.T) {
 	f := newFixture(t) // verifies domains immediately
 	var entries []Entry
@@ -666,7 +591,7 @@ func TestDeleteDomainIsDelayedAndReversible(t *testing.T) {
 	if d.State != DomainDeleting || d.DeleteAt != f.now+22*day+1 {
 		t.Fatalf("domain after DeleteDomain = %+v, want deleting with DeleteAt at the end of the grace period", d)
 	}
-	if signer, _ := f.st.SigningDomainFor(mustName("send.customer.test"), AllDomainsFilter()); signer != nil {
+	if signer := f.st.ChooseDomain(mustName("send.customer.test"), AllDomainsFilter()).Signer; signer != nil {
 		t.Error("domain scheduled for deletion still signs")
 	}
 	if _, ok := f.servedRRset(testID(1), "bounce.send.customer.test", zone.TypeMX); !ok {

@@ -19,8 +19,8 @@ const (
 	// maxTombstones limits the IDs of deleted domains plus those of existing ones, which will
 	// eventually be deleted. Each takes about 25 bytes.
 	maxTombstones = 50_000_000
-	// maxDomainsPerName limits the domains with the same name. A tenant can have only one for each
-	// mode, so reaching the limit takes many colluding tenants.
+	// maxDomainsPerName limits the domains with the same name that are not claims. Only those who
+	// have controlled the name can reach it.
 	maxDomainsPerName = 256
 
 	maxBrandLen = 20 // in bytes

@@ -79,6 +79,32 @@ func (st State) DomainsOfTenant(tenant string, from ID) iter.Seq[*Domain] {
 	return st.indexedDomains(indexByTenant, tenantIndexPrefix(t.Number), from.tableKey())
 }
 
+// waitingDomainIDs returns the first of a tenant's domains in indexWaitingByTenant whose reversed
+// names begin with prefix.
+func (st State) waitingDomainIDs(tenant, prefix string) []ID {
+	t, ok := st.accounts.Tenant(tenant)
+	if !ok {
+		return nil
+	}
+	return st.indexes[indexWaitingByTenant].withPrefix(tenantIndexPrefix(t.Number)+prefix, maxWaitingSubdomainsScanned)
+}
+
+// YieldingDomains iterates, in order of ID and starting at from, over the verified domains to which
+// [State.ChooseDomain] may prefer a parent domain. That parent always has the same tenant.
+func (st State) YieldingDomains(from ID) iter.Seq[*Domain] {
+	return st.indexedDomains(indexYieldingByID, "", from.tableKey())
+}
+
+// YieldingDomainsBelow iterates over those of [State.YieldingDomains] that belong to tenant and are
+// below n.
+func (st State) YieldingDomainsBelow(tenant string, n zone.Name) iter.Seq[*Domain] {
+	t, ok := st.accounts.Tenant(tenant)
+	if !ok {
+		return func(func(*Domain) bool) {}
+	}
+	return st.indexedDomains(indexYieldingByTenant, tenantIndexPrefix(t.Number)+n.SortKey(), subtreeSep)
+}
+
 // domainIDsOfTenant returns the IDs of up to limit domains of a tenant.
 func (st State) domainIDsOfTenant(tenant string, limit int) (list []ID) {
 	account, ok := st.accounts.Tenant(tenant)
@@ -116,55 +142,60 @@ var secondLevelLabels = [...]string{"", "co", "com", "net", "org", "ac", "edu", 
 
 // SearchDomains returns up to limit domains that match text, a prefix of a registered domain that
 // may be preceded by further labels. For example, "initech", "send.initec" and
-// "send.initech.example" all find send.initech.example. It returns only domains for which visible
-// is true, examines at most maxScanned, and reports whether there may be more.
+// "send.initech.example" all find send.initech.example. It reports whether there may be more. Claims
+// come last, because an attacker could fill the results by claiming a name in many accounts.
 //
 // It probes the name index for each top-level domain, so its cost does not depend on the number of
 // domains.
-func (st State) SearchDomains(
-	text string, limit, maxScanned int, visible func(*Domain) bool,
-) (found []*Domain, more bool) {
+func (st State) SearchDomains(text string, limit int) (found []*Domain, more bool) {
 	text = strings.Trim(strings.ToLower(text), ".")
 	if text == "" || len(text) > maxSearchTextLen {
 		return nil, false
 	}
 	seen := map[ID]bool{}
-	collect := func(prefix string) bool {
-		for d := range st.indexedDomains(indexByName, prefix, "") {
-			if len(found) == limit || maxScanned == 0 {
-				return false
-			}
-			maxScanned--
-			if !seen[d.ID] && visible(d) {
+	for _, index := range [...]int{indexByProvenName, indexByName} {
+		for prefix := range st.searchPrefixes(text) {
+			for d := range st.indexedDomains(index, prefix, "") {
+				if seen[d.ID] {
+					continue
+				}
+				if len(found) == limit {
+					return found, true
+				}
 				seen[d.ID] = true
 				found = append(found, d)
 			}
 		}
-		return true
-	}
-	if n, err := zone.ParseName(text); err == nil && !collect(n.SortKey()) {
-		// First collect the name itself and the names below it.
-		return found, true
-	}
-	labels := strings.Split(text, ".")
-	slices.Reverse(labels)
-	partial := strings.Join(labels, "\x00") // the format of zone.Name.SortKey
-	from := ""
-	for range maxSearchTLDs {
-		key := st.indexes[indexByName].firstKey(from, "")
-		if key == "" {
-			break
-		}
-		tld := key[:strings.IndexByte(key, 0)+1]
-		from = afterSubtree(tld)
-		for _, second := range secondLevelLabels {
-			if second != "" {
-				second += "\x00"
-			}
-			if !collect(tld + second + partial) {
-				return found, true
-			}
-		}
 	}
 	return found, false
+}
+
+// searchPrefixes iterates over the prefixes of the reversed names that match text. The first is
+// that of the name itself and the names below it.
+func (st State) searchPrefixes(text string) iter.Seq[string] {
+	return func(yield func(string) bool) {
+		if n, err := zone.ParseName(text); err == nil && !yield(n.SortKey()) {
+			return
+		}
+		labels := strings.Split(text, ".")
+		slices.Reverse(labels)
+		partial := strings.Join(labels, "\x00") // the format of zone.Name.SortKey
+		from := ""
+		for range maxSearchTLDs {
+			key := st.indexes[indexByName].firstKey(from, "")
+			if key == "" {
+				return
+			}
+			tld := key[:strings.IndexByte(key, 0)+1]
+			from = afterSubtree(tld)
+			for _, second := range secondLevelLabels {
+				if second != "" {
+					second += "\x00"
+				}
+				if !yield(tld + second + partial) {
+					return
+				}
+			}
+		}
+	}
 }

@@ -64,7 +64,6 @@ func TestSearchDomainsMatchesAtLabelBoundaries(t *testing.T) {
 		"initech.co.uk", "mail.initrode.test", "send.globex.example"} {
 		f.mustApply(newAddDomain(testID(uint64(i+1)), domain, zone.ModeCNAME, "acme"))
 	}
-	matchAll := func(*Domain) bool { return true }
 	for text, want := range map[string]string{
 		"initech":                "send.initech.example initech.co.uk",
 		"INIT":                   "send.initech.example mail.initrode.test initech.co.uk",
@@ -77,7 +76,7 @@ func TestSearchDomainsMatchesAtLabelBoundaries(t *testing.T) {
 		"\x00\x01\xff":           "",
 		strings.Repeat("a", 9e3): "",
 	} {
-		found, more := f.st.SearchDomains(text, 10, 100, matchAll)
+		found, more := f.st.SearchDomains(text, 10)
 		var names []string
 		for _, d := range found {
 			names = append(names, d.Name.Host())
@@ -86,10 +85,7 @@ func TestSearchDomainsMatchesAtLabelBoundaries(t *testing.T) {
 			t.Errorf("SearchDomains(%.40q) = %q, %t; want %q, false", text, got, more, want)
 		}
 	}
-	if found, more := f.st.SearchDomains("init", 1, 100, matchAll); len(found) != 1 || !more {
+	if found, more := f.st.SearchDomains("init", 1); len(found) != 1 || !more {
 		t.Errorf("SearchDomains with a limit of 1 = %d domains, more = %t; want 1, true", len(found), more)
-	}
-	if found, more := f.st.SearchDomains("init", 10, 2, func(*Domain) bool { return false }); len(found) != 0 || !more {
-		t.Errorf("SearchDomains with a scan limit of 2 = %d domains, more = %t; want 0, true", len(found), more)
 	}
 }

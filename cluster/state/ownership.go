@@ -1,7 +1,7 @@
 package state
 
 import (
-	"cmp"
+	"slices"
 
 	"authd/cluster/state/apply"
 	"authd/cluster/state/health"
@@ -18,7 +18,7 @@ func (w *writer) takeOverZone(d *Domain) (displaced []*Domain) {
 	if !d.ownsZone() {
 		return nil
 	}
-	for _, other := range w.DomainsNamed(d.Name) {
+	for _, other := range w.ProvenDomainsNamed(d.Name) {
 		if other.ID == d.ID || other.Mode != zone.ModeDelegated || other.VerifiedAt == 0 {
 			continue
 		}
@@ -69,7 +69,7 @@ func (st State) zonesDisplacedBy(d *Domain) (list []*Domain, ok bool) {
 // would let a domain in CNAME mode sign for three more days. A DNS check can verify them again.
 func (w *writer) unverifyOtherTenantsInZone(d *Domain) {
 	var list []*Domain
-	for id := range w.indexes[indexByName].scan(d.Name.SortKey(), "") {
+	for id := range w.indexes[indexByProvenName].scan(d.Name.SortKey(), "") {
 		r, _ := w.domains.Get(id.tableKey())
 		if id == d.ID || r.decodeBasicFields().Tenant == d.Tenant || r.verifiedAt() == 0 {
 			continue
@@ -86,6 +86,9 @@ func (w *writer) unverifyOtherTenantsInZone(d *Domain) {
 
 // acceptsProof reports whether the records of d verify it at the Unix time now.
 func (st State) acceptsProof(d *Domain, now int64) bool {
+	if d.IsClaim() && st.isNameFull(d.Name) {
+		return false
+	}
 	if d.Mode == zone.ModeDelegated {
 		_, ok := st.zonesDisplacedBy(d)
 		return ok
@@ -196,36 +199,16 @@ func (w *writer) unverifyDomain(_, d *Domain) Result {
 // A claim is a domain whose records have never been found in the customer's DNS. Anyone can claim
 // any name from any number of accounts, so a claim never affects or blocks other tenants' domains.
 
-// isUnproven reports whether d has never been verified.
-func (d *Domain) isUnproven() bool {
-	return d.VerifiedAt == 0 && (d.State == DomainPending || d.State == DomainDeleting)
+// IsClaim reports whether d has never been verified. v0.9.0 did not store wasVerified, so it also
+// accepts a key that has signed as evidence. A deleted domain keeps that key until it is purged.
+func (d *Domain) IsClaim() bool {
+	return d.VerifiedAt == 0 && d.State != DomainLost && !d.wasVerified &&
+		!slices.ContainsFunc(d.Rings, Ring.mayHaveMailInTransit)
 }
 
-// isEvictableClaim reports whether d has never been verified and has no names that an admin bound.
-func (d *Domain) isEvictableClaim() bool { return d.isUnproven() && len(d.adminBoundTargets()) == 0 }
-
-// claimToEvict returns the claim to delete when a name has too many domains, or nil if none is
-// evictable. It prefers claims that are already scheduled for deletion, then those of the tenant
-// with the most claims per verified registered domain, and then the oldest. That keeps an
-// attacker's accounts from evicting the claims of a tenant with many real customers.
-func claimToEvict(st State, domains []*Domain) (victim *Domain) {
-	claimRatio := func(d *Domain) float64 {
-		tenant, _ := st.accounts.Tenant(d.Tenant)
-		return float64(tenant.UnprovenDomainCount) / float64(1+tenant.RegisteredDomainCount())
-	}
-	isWeaker := func(d *Domain) bool {
-		return cmp.Or(
-			compareBools(victim.State == DomainDeleting, d.State == DomainDeleting),
-			cmp.Compare(claimRatio(victim), claimRatio(d)),
-			cmp.Compare(d.CreatedAt, victim.CreatedAt),
-		) < 0
-	}
-	for _, d := range domains {
-		if d.isEvictableClaim() && (victim == nil || isWeaker(d)) {
-			victim = d
-		}
-	}
-	return victim
+// isNameFull reports whether no further claim of the name n may be verified.
+func (st State) isNameFull(n zone.Name) bool {
+	return len(st.indexes[indexByProvenName].lookup(n)) >= maxDomainsPerName
 }
 
 // withoutActor calls fn, and omits the actor, source and reason from the events that it emits. It

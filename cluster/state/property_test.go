@@ -246,7 +246,7 @@ func (r *randomLogRun) checkTombstones(before State) {
 		if d.State == DomainLost && len(d.adminBoundTargets()) == 0 {
 			continue // one batch may make it an unproven claim and remove it, which leaves no tombstone
 		}
-		if _, ok := after.Domain(d.ID); !ok && (!d.isUnproven() || len(d.adminBoundTargets()) > 0) {
+		if _, ok := after.Domain(d.ID); !ok && (!d.IsClaim() || len(d.adminBoundTargets()) > 0) {
 			r.tombstonedIDs[d.ID] = true
 			for _, n := range d.adminBoundTargets() {
 				r.tombstonedNames[n] = true

@@ -126,23 +126,27 @@ func (w *reconciler) raiseDelegatedSerials() {
 			raise[p.ID] = poolAdvance
 		}
 	}
+	liveSerials := make(map[zone.Name]uint32) // the latest for each name, which may have many claims
 	live.domains.scanChanged(&since.domains, func(id string, r storedDomain) {
 		if before, _ := since.domains.Get(id); before == r {
 			return
 		}
-		liveDomain := live.decodeDomain(r)
-		if liveDomain.Mode != zone.ModeDelegated {
-			return
+		d := live.decodeDomain(r)
+		serial := live.delegatedZoneSerial(d)
+		if latest, ok := liveSerials[d.Name]; d.Mode == zone.ModeDelegated && (!ok || int32(serial-latest) > 0) {
+			liveSerials[d.Name] = serial
 		}
-		for _, d := range w.DomainsNamed(liveDomain.Name) {
+	})
+	for _, name := range slices.Sorted(maps.Keys(liveSerials)) {
+		for d := range w.indexedDomains(indexByName, name.SortKey()+exactNameSep, "") {
 			// In serial number arithmetic (RFC 1982), ahead >= 0 means that the live zone is not
 			// older.
-			ahead := int32(live.delegatedZoneSerial(liveDomain) - w.delegatedZoneSerial(d) - poolAdvance)
+			ahead := int32(liveSerials[name] - w.delegatedZoneSerial(d) - poolAdvance)
 			if d.Mode == zone.ModeDelegated && ahead >= 0 {
 				raise[d.Pool] = max(raise[d.Pool], poolAdvance+uint32(ahead)+1)
 			}
 		}
-	})
+	}
 	for _, id := range slices.Sorted(maps.Keys(raise)) {
 		w.platformConfig.RaisePoolSerial(w, id, raise[id])
 	}

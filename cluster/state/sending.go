@@ -67,14 +67,15 @@ func (st State) DecideSending(q SendQuery, now int64) SendDecision {
 		out.Problem = health.OperatorProblem(health.CodeTenantNotFound, health.Blocking)
 		return out
 	}
-	out.Domain = st.sendingDomain(q)
+	choice := st.ChooseDomain(q.From, TenantDomainFilter(q.Tenant))
+	out.Domain = choice.Closest
 	if tenant.Suspended {
 		out.Action = ActionReject
 		out.Problem = health.OperatorProblem(health.CodeTenantSuspended, health.Blocking)
 		return out
 	}
-	out.OwnsDomain = slices.Contains(st.tenantsOfClosestDomains(q.From), q.Tenant)
-	problem, isBlocked := out.Domain.blocker(q.From, out.OwnsDomain)
+	out.OwnsDomain = slices.Contains(choice.Owners, q.Tenant)
+	problem, isBlocked := out.Domain.blocker(q.From, out.OwnsDomain && out.Domain == choice.Signer)
 	if !isBlocked {
 		out.Action = ActionSend
 		out.Route = st.route(out.Domain, now)
@@ -100,44 +101,6 @@ func (st State) DecideSending(q SendQuery, now int64) SendDecision {
 
 // homePool returns the ID of the pool that applies to addresses for which t has no domain.
 func homePool(st *accounts.Tenant) string { return cmp.Or(st.Pool, platform.DefaultPool) }
-
-// maxInactiveSubdomainsScanned limits the domains below a name that are examined to find one that
-// will sign for it later. That domain affects only the explanation and the fallback address.
-const maxInactiveSubdomainsScanned = 200
-
-// sendingDomain returns the tenant's domain that is closest to sending mail from q.From, or nil if
-// none covers the name.
-func (st State) sendingDomain(q SendQuery) (best *Domain) {
-	var ids []ID
-	for n := range q.From.Suffixes() {
-		ids = append(ids, st.indexes[indexByName].lookup(n)...)
-	}
-	ids = append(ids, st.indexes[indexBySigningScope].lookupN(q.From, maxSubdomainsScannedPerMessage)...)
-	ids = append(ids, st.indexes[indexByName].inSubtree(q.From, maxInactiveSubdomainsScanned)...)
-
-	isBetter := func(d *Domain) bool {
-		order := cmp.Or(
-			compareBools(d.canSendFrom(q.From), best.canSendFrom(q.From)),
-			compareBools(d.State != DomainDeleting, best.State != DomainDeleting),
-			compareBools(d.lists(q.From), best.lists(q.From)),
-			compareBools(d.State == DomainVerified, best.State == DomainVerified),
-		)
-		return order > 0 || order == 0 && d.isBetterSigner(best, q.From)
-	}
-	compared := 0
-	for _, id := range slices.Compact(ids) { // usually, all lookups have found the same domain
-		if head, _ := st.domains.basicFields(id); head.Tenant != q.Tenant || compared == maxSigningCandidates {
-			continue
-		}
-		compared++
-		d, _ := st.Domain(id)
-		covers := d.lists(q.From) || q.From.In(d.ExpectedSigningScope(d.CustomerZoneApex()))
-		if covers && (best == nil || isBetter(d)) {
-			best = d
-		}
-	}
-	return best
-}
 
 func (d *Domain) lists(from zone.Name) bool {
 	return from == d.Name || slices.Contains(d.FromNames, from)
@@ -198,10 +161,7 @@ func (st State) route(d *Domain, now int64) Route {
 // FallbackRoute returns the route for the fallback mail of p at the Unix time now. It is zero if
 // the address is unusable or not set.
 func (st State) FallbackRoute(p *platform.Pool, now int64) Route {
-	if st.fallbackSigner(p) == nil {
-		return Route{}
-	}
-	d := st.sendingDomain(SendQuery{Tenant: p.Fallback.Owner, From: p.Fallback.Domain})
+	d := st.fallbackSigner(p)
 	if _, isBlocked := d.blocker(p.Fallback.Domain, true); isBlocked {
 		return Route{}
 	}
@@ -213,7 +173,7 @@ func (st State) fallbackSigner(p *platform.Pool) *Domain {
 	if !p.Fallback.IsSet() {
 		return nil
 	}
-	return st.BestSigningDomain(p.Fallback.Domain, TenantDomainFilter(p.Fallback.Owner))
+	return st.ChooseDomain(p.Fallback.Domain, TenantDomainFilter(p.Fallback.Owner)).Signer
 }
 
 // signerOfFallbackAddress returns the domain that signs mail if its From address is a fallback

@@ -121,7 +121,7 @@ func (w *writer) changeMode(c ChangeMode) Result {
 // extra records that would be lost.
 func checkModeChange(d *Domain) *apply.Rejection {
 	switch {
-	case d.State != DomainPending || d.VerifiedAt != 0 || d.hasSigned():
+	case d.State != DomainPending || !d.IsClaim() || d.hasSigned():
 		return domainConflict(d.ID, "mode",
 			"the mode of %s cannot be changed, because it has been verified: add a separate domain in the other mode",
 			apply.QuoteName(d.Name))

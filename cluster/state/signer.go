@@ -134,13 +134,13 @@ const (
 	// maxSigningCandidates limits the domains that are compared for one message. The owner of a
 	// zone can create any number of domains that sign for it.
 	maxSigningCandidates = 1000
-	// maxSubdomainsScannedPerMessage limits the domains below a name, of any tenant, that are
-	// examined for one message. A platform may have a million tenants' domains below one of its own
-	// names.
+	// maxSubdomainsScannedPerMessage limits the verified domains below a name, of any tenant, that
+	// are examined for one message. A platform may have a million tenants' domains below one of its
+	// own names.
 	maxSubdomainsScannedPerMessage = 10_000
-	// publicSuffixSampleSize is the number of domains below a name that are sampled to recognize it
-	// as a public suffix and skip the full scan.
-	publicSuffixSampleSize = 500
+	// maxWaitingSubdomainsScanned limits a tenant's own domains below a name that are examined to
+	// find one that will sign for it later.
+	maxWaitingSubdomainsScanned = 200
 )
 
 // An UnsignedReason explains why no domain can sign a message.
@@ -148,97 +148,134 @@ type UnsignedReason uint8
 
 // UnsignedNoDomain is permanent, whereas UnsignedAwaitingRecords is temporary.
 const (
-	// UnsignedNoDomain means that none of the sender's domains covers the name.
-	UnsignedNoDomain UnsignedReason = iota
-	// UnsignedAwaitingRecords means that a domain will sign for the name once the customer has
-	// added its records.
-	UnsignedAwaitingRecords
-	// UnsignedSuspended means that a suspended tenant, which may be the sender, has verified the
-	// name or an ancestor.
-	UnsignedSuspended
+	UnsignedNoDomain        UnsignedReason = iota // none of the sender's domains covers the name
+	UnsignedAwaitingRecords                       // see [Choice.Awaited]
+	UnsignedSuspended                             // the mail may be that of a suspended tenant
 )
 
-// SigningDomainFor returns the domain in s whose key should sign a message with the From: domain
-// from. It prefers a domain that the sender request approves for the name, then one whose key
-// receivers can find, the closest name, and the earliest verified. If there is none, it returns nil
-// and the reason.
+// A Choice is the result of [State.ChooseDomain].
+type Choice struct {
+	// Signer is the domain whose key signs the mail. If it is nil, Reason says why.
+	Signer *Domain
+	Reason UnsignedReason
+	// Cause is Signer, or else the domain to which Reason refers, or nil.
+	Cause *Domain
+	// Awaited is the nearest domain that may sign once it has its records or is restored, or nil.
+	Awaited *Domain
+	// Closest is the named tenant's domain, in any state, that is closest to sending from the name.
+	// It is Signer if that can send.
+	Closest *Domain
+	// Owners lists the tenants to which the name belongs, including suspended ones. It may have
+	// duplicates.
+	Owners []string
+}
+
+// ChooseDomain chooses among the domains in s for mail with the From: domain from. Every answer
+// about which key signs derives from it. It prefers a domain that the sender request approves for
+// the name, then one whose key receivers can find, the closest name, and the earliest verified.
 //
-// If a suspended tenant has verified the name or an ancestor, no domain signs, because the message
-// may be that tenant's and would go out with another's signature. This does not apply if s excludes
-// the suspended tenant.
-func (st State) SigningDomainFor(from zone.Name, s DomainFilter) (best *Domain, reason UnsignedReason) {
+// A claim counts only if s names its tenant. A domain that has been verified, but no longer is,
+// makes mail from its name and the names below it wait, so that a queue does not leave unsigned.
+//
+// If s names no tenant, a parent domain never signs for a name that only other tenants own. A
+// suspension does not change who owns a name. The mail may be the suspended owner's, so only
+// another owner may sign it.
+func (st State) ChooseDomain(from zone.Name, s DomainFilter) (c Choice) {
+	c.Owners = st.tenantsOfClosestDomains(from)
+	isSender := func(d *Domain) bool { return !s.AnyTenant || slices.Contains(c.Owners, d.Tenant) }
+	candidates := st.candidatesFor(from, s)
+	var suspended *Domain
+	for _, d := range candidates {
+		// The pool is ignored, because the tenant may send through any mail server.
+		if d.covers(from) && st.isDomainTenantSuspended(d) && isSender(d) && d.isNearer(suspended, from) {
+			suspended = d
+		}
+	}
+	for _, d := range candidates {
+		isMeant := d.lists(from) || from.In(d.ExpectedSigningScope(d.CustomerZoneApex()))
+		if !s.AnyTenant && isMeant && (c.Closest == nil || d.isCloserToSending(c.Closest, from)) {
+			c.Closest = d
+		}
+		switch {
+		case !s.AllowsPool(d.Pool):
+		case st.isAwaited(d, from, s) && d.isNearer(c.Awaited, from):
+			c.Awaited = d
+		case !d.covers(from), st.isDomainTenantSuspended(d):
+		case !isSender(d) && (suspended != nil || !d.Name.In(from)):
+		case c.Signer == nil || d.isBetterSigner(c.Signer, from):
+			c.Signer = d
+		}
+	}
+	switch {
+	case c.Signer != nil:
+		c.Cause = c.Signer
+		if !s.AnyTenant && c.Signer.canSendFrom(from) {
+			c.Closest = c.Signer
+		}
+	case suspended != nil && suspended.isNearer(c.Awaited, from):
+		c.Cause, c.Reason = suspended, UnsignedSuspended
+	case c.Awaited != nil:
+		c.Cause, c.Reason = c.Awaited, UnsignedAwaitingRecords
+	}
+	return c
+}
+
+// candidatesFor returns the domains of the tenants in s that may matter for mail from the given
+// name. All are at, above or below it. It reads only the claims of the tenant that s names.
+func (st State) candidatesFor(from zone.Name, s DomainFilter) (list []*Domain) {
+	var proven, waiting []ID
 	for n := range from.Suffixes() {
-		if st.IsBlockedBySuspension(n, s) {
-			return nil, UnsignedSuspended
-		}
+		proven = append(proven, st.indexes[indexByProvenName].lookup(n)...)
+		waiting = append(waiting, st.waitingDomainIDs(s.Tenant, n.SortKey()+exactNameSep)...)
 	}
-	best = st.BestSigningDomain(from, s)
-	if best != nil {
-		return best, UnsignedNoDomain
-	}
-	for n := range from.Suffixes() {
-		if st.HasPendingSigningDomain(n, s) {
-			return nil, UnsignedAwaitingRecords
-		}
-	}
-	return nil, UnsignedNoDomain
+	proven = append(proven, st.indexes[indexBySigningScope].lookupN(from, maxSubdomainsScannedPerMessage)...)
+	waiting = append(waiting, st.waitingDomainIDs(s.Tenant, from.SortKey())...)
+	proven = st.idsOfTenants(proven, s)
+	return st.findDomains(append(waiting, proven[:min(len(proven), maxSigningCandidates)]...))
 }
 
-// IsBlockedBySuspension reports whether a suspended tenant that s allows has a verified
-// domain named exactly n. The domain's pool is ignored, because the tenant may send through any
-// mail server.
-func (st State) IsBlockedBySuspension(n zone.Name, s DomainFilter) bool {
-	return st.anySuspended(st.indexes[indexByName].lookup(n), s)
+// covers reports whether d, which is at, above or below from, is verified for that name.
+func (d *Domain) covers(from zone.Name) bool {
+	return d.State == DomainVerified && from.In(d.SigningScope())
 }
 
-// anySuspended reports whether one of the domains is verified, and belongs to a suspended tenant
-// that s allows.
-func (st State) anySuspended(ids []ID, s DomainFilter) bool {
-	return slices.ContainsFunc(ids, func(id ID) bool {
-		d, ok := st.domains.basicFields(id)
-		return ok && s.AllowsTenant(d.Tenant) && d.State == DomainVerified && st.isDomainTenantSuspended(&d)
-	})
+// isAwaited reports whether mail from the given name waits for d if no other domain in s signs it.
+func (st State) isAwaited(d *Domain, from zone.Name, s DomainFilter) bool {
+	switch {
+	case d.State == DomainVerified:
+		return false
+	case !d.IsClaim() && from.In(d.Name):
+		return true
+	case s.AnyTenant, d.State == DomainDeleting, st.isDomainTenantSuspended(d):
+		return false
+	}
+	return from.In(d.ExpectedSigningScope(d.RegisteredDomain))
 }
 
-// HasPendingSigningDomain reports whether a pending or lost domain in s, at or below n, will sign
-// for n once the customer has added its records.
-func (st State) HasPendingSigningDomain(n zone.Name, s DomainFilter) bool {
-	sample := st.indexes[indexByName].inSubtree(n, publicSuffixSampleSize)
-	isFull := len(sample) == publicSuffixSampleSize
-	if isFull && st.hasRegisteredDomainBelow(sample[0], n) && st.hasRegisteredDomainBelow(sample[len(sample)-1], n) {
-		return false // n is a public suffix such as com, for which no domain signs
-	}
-	candidates := st.indexes[indexByName].inSubtree(n, maxSubdomainsScannedPerMessage)
-	if len(candidates) == maxSubdomainsScannedPerMessage && !s.AnyTenant {
-		// Other tenants' claims may have crowded out the sender's domains.
-		candidates = st.domainIDsOfTenant(s.Tenant, maxSubdomainsScannedPerMessage)
-	}
-	awaited := slices.ContainsFunc(candidates, func(id ID) bool {
-		d, ok := st.domains.basicFields(id)
-		awaitsProof := ok && (d.State == DomainPending || d.State == DomainLost)
-		if !awaitsProof || !d.Name.In(n) || !s.Allows(&d) || st.isDomainTenantSuspended(&d) {
-			return false
-		}
-		if d.Name == n {
-			return true
-		}
-		r, _ := st.domains.Get(id.tableKey())
-		return n.In(st.decodeDomain(r).ExpectedSigningScope(d.RegisteredDomain))
-	})
-	if awaited || len(candidates) < maxSubdomainsScannedPerMessage {
-		return awaited
-	}
-	// The customer's domain may be hidden behind thousands of claims. Err toward deferring the
-	// mail, which can be retried, rather than rejecting it.
-	last, _ := st.domains.basicFields(candidates[maxSubdomainsScannedPerMessage-1])
-	return last.RegisteredDomain != "" && n.In(last.RegisteredDomain)
+// isNearer reports whether d precedes other, which may be nil, in the order of ownership: the
+// domains named from, then those below it, and then those above it, upward.
+func (d *Domain) isNearer(other *Domain, from zone.Name) bool {
+	return other == nil || cmp.Or(
+		compareBools(d.Name == from, other.Name == from),
+		cmp.Compare(min(d.Name.NumLabels(), from.NumLabels()), min(other.Name.NumLabels(), from.NumLabels())),
+	) > 0
 }
 
-// hasRegisteredDomainBelow reports whether the registered domain of the domain id is strictly below
-// n.
-func (st State) hasRegisteredDomainBelow(id ID, n zone.Name) bool {
-	d, ok := st.domains.basicFields(id)
-	return ok && d.RegisteredDomain != n && d.RegisteredDomain.In(n)
+// isCloserToSending reports whether d needs fewer steps than other to send mail from the given name.
+func (d *Domain) isCloserToSending(other *Domain, from zone.Name) bool {
+	order := cmp.Or(
+		compareBools(d.State != DomainDeleting, other.State != DomainDeleting),
+		compareBools(d.lists(from), other.lists(from)),
+		compareBools(d.State == DomainVerified, other.State == DomainVerified),
+	)
+	return order > 0 || order == 0 && d.isBetterSigner(other, from)
+}
+
+// mayYieldToParent reports whether [State.ChooseDomain] may prefer a parent domain of the same
+// tenant to d: for the name of d while it cannot send, or for a name between the two.
+func (d *Domain) mayYieldToParent() bool {
+	hasNameBetween := d.SigningScope() != d.Name && d.Name.Parent() != cmp.Or(d.PurchasedDomain, d.RegisteredDomain)
+	return d.State == DomainVerified && (hasNameBetween || !d.canSendFrom(d.Name))
 }
 
 // basicFields returns the domain id with only its basic fields decoded: the mode, state,
@@ -249,36 +286,6 @@ func (t *domainTable) basicFields(id ID) (d Domain, ok bool) {
 		return d, false
 	}
 	return r.decodeBasicFields(), true
-}
-
-// BestSigningDomain is like [State.SigningDomainFor], but ignores suspended tenants' domains at and
-// above from, and returns no reason.
-func (st State) BestSigningDomain(from zone.Name, s DomainFilter) (best *Domain) {
-	compared := 0
-	consider := func(ids []ID) {
-		for _, id := range ids {
-			// Domains that cannot sign do not count against the limit, so claims cannot crowd out
-			// verified domains.
-			d, ok := st.domains.basicFields(id)
-			if !ok || compared == maxSigningCandidates || !s.Allows(&d) || !st.CanSign(&d) {
-				continue
-			}
-			compared++
-			if d, _ := st.Domain(id); best == nil || d.isBetterSigner(best, from) {
-				best = d
-			}
-		}
-	}
-	for n := range from.Suffixes() {
-		consider(st.indexes[indexByName].lookup(n))
-	}
-	// A suspended tenant may have sent the message through its domain below the name. In that case,
-	// only domains at or above the name may sign.
-	below := st.indexes[indexBySigningScope].lookupN(from, maxSubdomainsScannedPerMessage)
-	if !st.anySuspended(below, s) {
-		consider(below)
-	}
-	return best
 }
 
 // SigningScopeOverlapsOtherTenant reports whether a domain of another tenant signs for any address
@@ -292,7 +299,7 @@ func (st State) SigningScopeOverlapsOtherTenant(d *Domain) bool {
 		})
 	}
 	for n := range top.Suffixes() {
-		if anyOtherTenant(t.indexes[indexByName].lookupN(n, maxSigningCandidates)) {
+		if anyOtherTenant(t.indexes[indexByProvenName].lookupN(n, maxSigningCandidates)) {
 			return true
 		}
 	}
@@ -346,9 +353,8 @@ func (st State) CosigningDomain(p *platform.Pool) (*Domain, error) {
 		return nil, nil
 	}
 	reason := "does not belong to tenant " + p.CosigningTenant
-	for _, candidate := range st.DomainsNamed(p.CosigningDomain) {
+	for _, candidate := range st.TenantDomainsNamed(p.CosigningTenant, p.CosigningDomain) {
 		switch {
-		case candidate.Tenant != p.CosigningTenant: // any tenant can claim the name
 		case st.CanSign(candidate):
 			return candidate, nil
 		case st.isDomainTenantSuspended(candidate):

@@ -30,9 +30,9 @@ func (f *fixture) addVerifiedDomain(n uint64, domain, tenant, scope string) ID {
 // means that none does.
 func (f *fixture) checkSigningDomain(from string, s DomainFilter, want ID) {
 	f.t.Helper()
-	got, _ := f.st.SigningDomainFor(mustName(from), s)
+	got := f.st.ChooseDomain(mustName(from), s).Signer
 	if got == nil && want != (ID{}) || got != nil && got.ID != want {
-		f.t.Errorf("SigningDomainFor(%s, %v) = %s, want %s", from, s, idOrNone(got), want)
+		f.t.Errorf("ChooseDomain(%s, %v) = %s, want %s", from, s, idOrNone(got), want)
 	}
 }
 
@@ -40,8 +40,8 @@ func (f *fixture) checkSigningDomain(from string, s DomainFilter, want ID) {
 // want.
 func (f *fixture) checkUnsigned(from string, s DomainFilter, want UnsignedReason) {
 	f.t.Helper()
-	if got, reason := f.st.SigningDomainFor(mustName(from), s); got != nil || reason != want {
-		f.t.Errorf("SigningDomainFor(%s, %v) = %s, %d; want none, %d", from, s, idOrNone(got), reason, want)
+	if c := f.st.ChooseDomain(mustName(from), s); c.Signer != nil || c.Reason != want {
+		f.t.Errorf("ChooseDomain(%s, %v) = %s, %d; want none, %d", from, s, idOrNone(c.Signer), c.Reason, want)
 	}
 }
 
@@ -127,24 +127,48 @@ func TestUnsignedAwaitingRecordsOnlyIfRecordsWouldHelp(t *testing.T) {
 	dnsCheck.Check.PointsToOtherTenant = true
 	f.mustApply(dnsCheck)
 	f.checkUnsigned("customer.test", TenantDomainFilter("acme"), UnsignedAwaitingRecords) // lost, but signs again if the records return
-	f.mustApply(DeleteDomain{ID: testID(1)})
-	f.checkUnsigned("customer.test", TenantDomainFilter("acme"), UnsignedNoDomain)
+	f.mustApply(DeleteDomain{ID: testID(2)})
+	f.checkUnsigned("send.other.test", TenantDomainFilter("acme"), UnsignedNoDomain)
 }
 
-// A lookup for a public suffix such as com must not scan all domains below it.
-func TestPublicSuffixLookupIgnoresPendingSubdomains(t *testing.T) {
-	f := newFixtureRequiringVerification(t)
-	var entries []Entry
-	for i := range uint64(publicSuffixSampleSize + 1) {
-		entries = append(entries, Entry{
-			At:      f.now,
-			Command: newAddDomain(testID(i+10), fmt.Sprintf("customer%d.test", i), zone.ModeCNAME, "acme"),
+// Mail that was queued while a domain was verified must not leave unsigned. The fact outlasts each
+// step that resets VerifiedAt, with or without a key, and is derived if v0.9.0 stored the domain.
+func TestFormerlyVerifiedDomainDefersMailUntilPurged(t *testing.T) {
+	for _, kind := range []string{"without a key", "with a key", "from v0.9.0"} {
+		t.Run(kind, func(t *testing.T) {
+			f := newFixtureRequiringVerification(t)
+			id := testID(1)
+			if kind == "without a key" {
+				add := newAddDomain(id, "send.customer.test", zone.ModeCNAME, "acme")
+				add.Keys = nil
+				f.mustApply(add)
+				f.mustApply(f.newDNSCheck(id))
+			} else {
+				f.addVerifiedDomain(1, "send.customer.test", "acme", "customer.test")
+			}
+			takenOver := f.newDNSCheck(id, health.Bad)
+			takenOver.Check.PointsToOtherTenant = true
+			for _, c := range []Command{takenOver, DeleteDomain{ID: id}, RestoreDomain{ID: id}, DeleteDomain{ID: id}} {
+				f.mustApply(c)
+				if kind == "from v0.9.0" {
+					w, d := f.st.fork(), f.domain(id)
+					d.wasVerified = false
+					w.domains.set(encodeDomain(d))
+					f.st = w.State
+				}
+				f.checkUnsigned("send.customer.test", AllDomainsFilter(), UnsignedAwaitingRecords)
+				f.checkUnsigned("x.send.customer.test", AllDomainsFilter(), UnsignedAwaitingRecords)
+				f.checkUnsigned("customer.test", AllDomainsFilter(), UnsignedNoDomain)
+				f.checkUnsigned("send.customer.test", TenantDomainFilter("zeta"), UnsignedNoDomain)
+			}
+			f.entryTemplate.Reason = "the customer has left"
+			f.mustApply(DeleteDomain{ID: id, Immediate: true})
+			f.checkUnsigned("send.customer.test", AllDomainsFilter(), UnsignedNoDomain)
+			if !f.st.IsTombstoned(id) {
+				t.Error("the purged domain left no tombstone")
+			}
 		})
 	}
-	f.mustApplyBatch(entries)
-	f.checkUnsigned("test", TenantDomainFilter("acme"), UnsignedNoDomain)
-	f.checkUnsigned("nobodys.test", TenantDomainFilter("acme"), UnsignedNoDomain)
-	f.checkUnsigned("customer7.test", TenantDomainFilter("acme"), UnsignedAwaitingRecords)
 }
 
 // An attacker may claim thousands of names below a customer's domain. The customer's mail must
@@ -164,10 +188,8 @@ func TestManyClaimsDoNotCausePermanentFailure(t *testing.T) {
 	}
 	f.mustApplyBatch(unproven)
 	f.mustApply(accounts.PatchTenant{ID: "zeta", Suspended: new(true)}) // so that these claims are not awaited themselves
-	for _, s := range []DomainFilter{TenantDomainFilter("acme"), AllDomainsFilter()} {
-		f.checkUnsigned("customer.test", s, UnsignedAwaitingRecords)
-		f.checkUnsigned("other.test", s, UnsignedNoDomain)
-	}
+	f.checkUnsigned("customer.test", TenantDomainFilter("acme"), UnsignedAwaitingRecords)
+	f.checkUnsigned("customer.test", AllDomainsFilter(), UnsignedNoDomain)
 }
 
 // One tenant's mail with another tenant's customer in From must not get that customer's signature
@@ -201,11 +223,12 @@ func TestSuspendedTenantsMailNotSignedByParent(t *testing.T) {
 	below := f.addVerifiedDomain(3, "x.team.parent.test", "zeta", "x.team.parent.test")
 	f.checkSigningDomain("team.parent.test", AllDomainsFilter(), team)
 	f.mustApply(accounts.PatchTenant{ID: "acme", Suspended: new(true)})
-	for _, from := range []string{"team.parent.test", "y.team.parent.test", "x.team.parent.test"} {
+	for _, from := range []string{"team.parent.test", "y.team.parent.test"} {
 		f.checkUnsigned(from, AllDomainsFilter(), UnsignedSuspended)
 		f.checkUnsigned(from, DomainFilter{AnyTenant: true, Pools: []string{"default"}}, UnsignedSuspended)
 	}
 	f.checkUnsigned("team.parent.test", DomainFilter{AnyTenant: true, Pools: []string{"other"}}, UnsignedSuspended) // the tenant may send through any pool's mail server
+	f.checkSigningDomain("x.team.parent.test", AllDomainsFilter(), below)
 	f.checkSigningDomain("parent.test", AllDomainsFilter(), parent)
 	f.checkSigningDomain("z.parent.test", AllDomainsFilter(), parent)
 	f.mustApply(accounts.PatchTenant{ID: "acme", Suspended: new(false)})
@@ -221,21 +244,20 @@ func TestSuspendedTenantsMailNotSignedByParent(t *testing.T) {
 }
 
 // Two tenants have sibling domains, and both send from the parent name.
-func TestSuspendedTenantsMailNotSignedBySibling(t *testing.T) {
+func TestSuspensionLeavesSharedNameToSibling(t *testing.T) {
 	f := newFixtureRequiringVerification(t)
 	acme := f.addVerifiedDomain(1, "a.customer.test", "acme", "customer.test")
 	zeta := f.addVerifiedDomain(2, "z.customer.test", "zeta", "customer.test")
 	f.checkSigningDomain("customer.test", AllDomainsFilter(), acme)
 	f.mustApply(accounts.PatchTenant{ID: "acme", Suspended: new(true)})
-	f.checkSigningDomain("customer.test", AllDomainsFilter(), ID{})
+	f.checkSigningDomain("customer.test", AllDomainsFilter(), zeta)
 	f.checkSigningDomain("customer.test", TenantDomainFilter("zeta"), zeta)
 	f.checkSigningDomain("z.customer.test", AllDomainsFilter(), zeta)
 	apex := f.addVerifiedDomain(3, "customer.test", "zeta", "customer.test")
 	f.checkSigningDomain("customer.test", AllDomainsFilter(), apex) // a suspended subdomain does not block an exact match
 }
 
-// Two tenants have the same domain. If one is suspended, the other's mail is still signed, provided
-// that the request names the tenant.
+// Two tenants have the same domain. If one is suspended, the other's mail is still signed.
 func TestOtherTenantsSuspensionDoesNotBlockExplicitSender(t *testing.T) {
 	f := newFixtureRequiringVerification(t)
 	first := f.addVerifiedDomain(1, "customer.test", "acme", "customer.test")
@@ -244,7 +266,7 @@ func TestOtherTenantsSuspensionDoesNotBlockExplicitSender(t *testing.T) {
 	f.mustApply(accounts.PatchTenant{ID: "acme", Suspended: new(true)})
 	f.checkSigningDomain("customer.test", TenantDomainFilter("zeta"), second)
 	f.checkSigningDomain("customer.test", TenantDomainFilter("acme"), ID{}) // the suspended tenant never gets the other's key
-	f.checkSigningDomain("customer.test", AllDomainsFilter(), ID{})
+	f.checkSigningDomain("customer.test", AllDomainsFilter(), second)
 	f.mustApply(accounts.PatchTenant{ID: "acme", Suspended: new(false)})
 	f.checkSigningDomain("customer.test", AllDomainsFilter(), first)
 	f.mustApply(DeleteDomain{ID: first})

@@ -4,6 +4,7 @@ import (
 	"crypto/sha256"
 	"encoding/binary"
 	"iter"
+	"slices"
 
 	"authd/cluster/state/accounts"
 	"authd/cluster/state/apply"
@@ -66,9 +67,31 @@ func (st State) Domain(id ID) (*Domain, bool) {
 	return st.decodeDomain(r), true
 }
 
-// DomainsNamed returns all domains with the name n, in any state.
+// DomainsNamed returns the domains with the name n, in any state. Anyone can add claims, so it
+// returns at most 256, and no decision may assume that the list is complete.
 func (st State) DomainsNamed(n zone.Name) []*Domain {
-	return st.findDomains(st.indexes[indexByName].lookup(n))
+	return st.findDomains(st.indexes[indexByName].lookupN(n, maxDomainsPerName))
+}
+
+// ProvenDomainsNamed returns all domains with the name n that are not claims.
+func (st State) ProvenDomainsNamed(n zone.Name) []*Domain {
+	return st.findDomains(st.indexes[indexByProvenName].lookup(n))
+}
+
+// TenantDomainsNamed returns all domains of a tenant with the name n, in any state.
+func (st State) TenantDomainsNamed(tenant string, n zone.Name) []*Domain {
+	ids := st.idsOfTenants(st.indexes[indexByProvenName].lookup(n), TenantDomainFilter(tenant))
+	ids = append(ids, st.waitingDomainIDs(tenant, n.SortKey()+exactNameSep)...)
+	slices.SortFunc(ids, compareIDs)
+	return st.findDomains(slices.Compact(ids))
+}
+
+// idsOfTenants deletes from ids the domains whose tenants s does not allow.
+func (st State) idsOfTenants(ids []ID, s DomainFilter) []ID {
+	return slices.DeleteFunc(ids, func(id ID) bool {
+		d, _ := st.domains.basicFields(id)
+		return !s.AllowsTenant(d.Tenant)
+	})
 }
 
 // findDomains returns the domains with the given IDs, skipping those that do not exist.

@@ -29,11 +29,14 @@ func encodeDomain(d *Domain) storedDomain {
 // domainFormatVersion is the newest version of the encoding in storedDomain.encodedFields. A change
 // to the format needs a new version, because backups have domains in the older ones. It is also a
 // change to stored data; see [StorageVersion].
-const domainFormatVersion = 1
+const domainFormatVersion = 2
 
 // formatVersion returns the oldest format version that can represent d, so that domains written by
 // an older release re-encode to the same bytes.
 func (d *Domain) formatVersion() byte {
+	if d.wasVerified {
+		return 2
+	}
 	return 1
 }
 
@@ -208,7 +211,7 @@ func (c *domainCodec) basicFields(d *Domain) {
 	}
 	c.byte((*byte)(&d.Mode))
 	c.byte((*byte)(&d.State))
-	c.bool(&d.AllowApexDelegation)
+	c.flags(&d.AllowApexDelegation, &d.wasVerified)
 	c.string((*string)(&d.Name))
 	for _, suffix := range [...]*zone.Name{&d.RegisteredDomain, &d.PurchasedDomain} {
 		// Both are suffixes of the name, so only their lengths are stored.
@@ -403,15 +406,6 @@ func (c *domainCodec) byte(v *byte) {
 	default:
 		*v, c.in = c.in[0], c.in[1:]
 	}
-}
-
-func (c *domainCodec) bool(v *bool) {
-	var b byte
-	if *v {
-		b = 1
-	}
-	c.byte(&b)
-	*v = b == 1
 }
 
 func (c *domainCodec) uint32(v *uint32) {

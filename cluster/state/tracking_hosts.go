@@ -29,7 +29,7 @@ const (
 // verified and not be scheduled for deletion, and the customer's DNS must still have the host's
 // CNAME or the delegation.
 func (st State) DomainOfTrackingHost(host zone.Name) (*Domain, bool) {
-	for _, id := range st.indexes[indexByName].lookup(host.Parent()) {
+	for _, id := range st.indexes[indexByProvenName].lookup(host.Parent()) {
 		// The host is one label below its domain.
 		d, ok := st.Domain(id)
 		if !ok || d.State == DomainDeleting || d.VerifiedAt == 0 || d.Mode == zone.ModeDelegated && !d.ownsZone() {
@@ -48,11 +48,11 @@ func (st State) TrackingCertAllowedAt(d *Domain) int64 {
 	// Domains that are scheduled for deletion count too, because they have had their certificates.
 	var times []int64
 	remaining := maxTrackingHostScan
-	for id := range st.indexes[indexByName].scan(cmp.Or(d.RegisteredDomain, d.Name).SortKey(), "") {
+	for id := range st.indexes[indexByProvenName].scan(cmp.Or(d.RegisteredDomain, d.Name).SortKey(), "") {
 		r, _ := st.domains.Get(id.tableKey())
 		at := r.verifiedAt()
 		if at == 0 {
-			continue // claims must not use up the scan limit
+			continue // it must be verified again
 		}
 		if cmp.Or(cmp.Compare(at, d.VerifiedAt), compareIDs(id, d.ID)) < 0 {
 			times = append(times, at)

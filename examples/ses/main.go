@@ -184,7 +184,8 @@ func (s *signer) readFeed(ctx context.Context) error {
 				return errors.New("SES does not know tenants, so the token needs --enforces-from")
 			}
 			wanted[item.From] = ""
-			// An identity has one RSA key, and signs only with its own name.
+			// An identity has one RSA key, and signs only with its own name. An item with
+			// ThisNameOnly has the keys of another name, so it gets no identity.
 			for _, key := range item.Selectors {
 				if key.Algorithm == "rsa" && key.Domain == item.From {
 					wanted[item.From] = key.Fingerprint

@@ -218,7 +218,7 @@ func (f *fileWriter) applyChanges(ctx context.Context, page api.SigningChanges) 
 		for from, item := range changed {
 			if len(item.Selectors) > 0 {
 				next.DomainsMissingKeys[from] = item
-				next.TableDomains[from] = missingKeyEntry(from)
+				next.TableDomains[from] = missingKeyEntry(item)
 				delete(changed, from)
 				needsTables = true
 			}
@@ -266,7 +266,7 @@ func (f *fileWriter) updateFiles(
 			next.DomainsMissingKeys[from] = item
 			old := next.TableDomains[from]
 			if len(old.Selectors) == 0 {
-				old = missingKeyEntry(from)
+				old = missingKeyEntry(item)
 			} else if old.SupersededAt.IsZero() {
 				old.SupersededAt = f.state.LastConfirmedAt
 			}
@@ -462,8 +462,12 @@ func (s outputDirState) clone() outputDirState {
 }
 
 // missingKeyEntry returns the table entry for a domain whose keys are not in the files.
-func missingKeyEntry(from string) lookupTableDomain {
-	return lookupTableDomain{FromDomainKeys: api.FromDomainKeys{From: from, NoKeyAction: reasonKeyNotInFiles}}
+func missingKeyEntry(item api.FromDomainKeys) lookupTableDomain {
+	return lookupTableDomain{FromDomainKeys: api.FromDomainKeys{
+		From:         item.From,
+		NoKeyAction:  reasonKeyNotInFiles,
+		ThisNameOnly: item.ThisNameOnly && item.NoKeyAction == "",
+	}}
 }
 
 // handleFeedError keeps the files safe while the feed cannot be followed. If the token was revoked,
@@ -539,7 +543,7 @@ func (f *fileWriter) verifyIfDue(next *outputDirState) bool {
 		if _, ok := next.DomainsMissingKeys[from]; !ok {
 			next.DomainsMissingKeys[from] = s.FromDomainKeys
 		}
-		next.TableDomains[from] = missingKeyEntry(from)
+		next.TableDomains[from] = missingKeyEntry(s.FromDomainKeys)
 	}
 	if len(damaged) > 0 {
 		f.logger.Warn("key files were modified or deleted: writing them again",

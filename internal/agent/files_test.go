@@ -166,7 +166,9 @@ func selectorsInTables(t *testing.T, format, dir string) map[string]string {
 				continue // delay or refuse
 			}
 			checkKeyFile(s[0], s[1], s[2], s[4])
-			out[s[0]] = s[2]
+			if !strings.HasPrefix(s[0], "*.") {
+				out[s[0]] = s[2]
+			}
 		}
 	}
 	return out

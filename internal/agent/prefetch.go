@@ -32,9 +32,9 @@ type keyPrefetcher struct {
 	// pendingFingerprints maps each query that must be fetched to the fingerprint of its keys in
 	// the feed.
 	pendingFingerprints map[keyQuery]string
-	// suspendedDomains contains the From: domains of suspended tenants. A parent domain's key must
-	// not sign for them.
-	suspendedDomains map[keyQuery]bool
+	// keylessDomains contains the From: domains that have no keys, and for which a parent domain's key
+	// must not sign. The value says whether that also holds for their subdomains.
+	keylessDomains map[keyQuery]bool
 	// capacity limits the entries in sets and pendingFingerprints, and divides them among
 	// registered domains.
 	capacity *fairqueue.Semaphore
@@ -60,7 +60,7 @@ func newKeyPrefetcher(n *failoverClient, c *diskCache, logger *slog.Logger) (*ke
 		now:                 time.Now,
 		sets:                map[keyQuery]*keySet{},
 		pendingFingerprints: map[keyQuery]string{},
-		suspendedDomains:    map[keyQuery]bool{},
+		keylessDomains:      map[keyQuery]bool{},
 		capacity:            fairqueue.NewSemaphore(maxKeySets),
 		wake:                make(chan struct{}, 1),
 	}
@@ -79,7 +79,7 @@ func (p *keyPrefetcher) applyChanges(page api.SigningChanges) {
 	if page.StartsFullList {
 		p.seenInInitialListing = map[keyQuery]bool{}
 		p.initialListingDone = false
-		clear(p.suspendedDomains)
+		clear(p.keylessDomains)
 		clear(p.pendingFingerprints)
 		p.capacity = fairqueue.NewSemaphore(maxKeySets)
 	}
@@ -88,7 +88,7 @@ func (p *keyPrefetcher) applyChanges(page api.SigningChanges) {
 		if !p.initialListingDone {
 			p.seenInInitialListing[q] = true
 		}
-		delete(p.suspendedDomains, q)
+		delete(p.keylessDomains, q)
 		current := p.sets[q]
 		_, wasPending := p.pendingFingerprints[q]
 		delete(p.pendingFingerprints, q)
@@ -104,8 +104,8 @@ func (p *keyPrefetcher) applyChanges(page api.SigningChanges) {
 				p.capacity.Release(bucket, 1)
 			}
 			p.remove(q)
-			if item.NoKeyAction == api.NoKeyRejectMail {
-				p.suspendedDomains[q] = true
+			if item.NoKeyAction != "" && !yieldsToParent(item) {
+				p.keylessDomains[q] = !item.ThisNameOnly
 			}
 		case !known && !p.capacity.TryAcquire(bucket, 1):
 		case current == nil || !current.renewedByFeed:
@@ -142,25 +142,25 @@ func (p *keyPrefetcher) remove(q keyQuery) {
 
 // lookup returns the prefetched keys for q.FromDomain or its closest parent domain, or nil if there are
 // none. A nil prefetcher has no keys.
-func (p *keyPrefetcher) lookup(q keyQuery) (found *keySet) {
+func (p *keyPrefetcher) lookup(q keyQuery) *keySet {
 	if p == nil {
 		return nil
 	}
 	p.mu.Lock()
 	defer p.mu.Unlock()
+	from := q.FromDomain
 	for ok := true; ok; _, q.FromDomain, ok = strings.Cut(q.FromDomain, ".") {
-		if p.suspendedDomains[q] {
-			return nil
+		// The keys of a domain below q.FromDomain are for that name only.
+		if set := p.sets[q]; set != nil && (q.FromDomain == from || q.FromDomain == set.signingDomain) {
+			return set
 		}
-		if set := p.sets[q]; found == nil && set != nil {
-			found = set
-		}
-		if !p.initialListingDone {
-			// Until the listing is complete, a name in between may belong to another domain.
-			return found
+		// Until the listing is complete, a name in between may belong to another domain.
+		coversSubdomains, isKeyless := p.keylessDomains[q]
+		if coversSubdomains || isKeyless && q.FromDomain == from || !p.initialListingDone {
+			break
 		}
 	}
-	return found
+	return nil
 }
 
 // prefetchRetryDelay is the delay after a batch that did not succeed completely.

@@ -63,6 +63,35 @@ func TestPrefetchedKeysServedWhileNodesDown(t *testing.T) {
 	s.get(t, "/v1/dkim/"+sampleFromDomain, http.StatusServiceUnavailable)
 }
 
+func TestPrefetchedKeysFollowClosestItem(t *testing.T) {
+	c := newFakeCluster()
+	c.setKey("parent.example", "one")
+	c.setKey("other.suspended.parent.example", "two")
+	c.setKey("send.top.example", "three")
+	c.signingDocsByDomain["top.example"] = c.signingDocsByDomain["send.top.example"]
+	top := thisNameOnly(feedItem("send.top.example", "three"), "")
+	top.From = "top.example"
+	s := newPrefetchingAgent(t, c, nil, feedItem("parent.example", "one"), top,
+		feedItem("other.suspended.parent.example", "two"),
+		api.FromDomainKeys{From: "suspended.parent.example", NoKeyAction: api.NoKeyRejectMail},
+		api.FromDomainKeys{From: "lost.parent.example", NoKeyAction: api.NoKeyDeferMail},
+		thisNameOnly(api.FromDomainKeys{From: "above.parent.example"}, api.NoKeyRejectMail))
+	s.cluster.setDown(true, "one", "two")
+	for from, want := range map[string]string{
+		"other.suspended.parent.example": "two",
+		"lost.parent.example":            "one",
+		"any.above.parent.example":       "one",
+		"top.example":                    "three",
+	} {
+		if got := s.activeSelector(t, from); got != want {
+			t.Errorf("selector for %s = %q, want %q", from, got, want)
+		}
+	}
+	for _, from := range []string{"above.parent.example", "any.top.example"} {
+		s.get(t, "/v1/dkim/"+from, http.StatusServiceUnavailable)
+	}
+}
+
 func TestPrefetchedKeysFollowChangeFeed(t *testing.T) {
 	c := newFakeCluster()
 	c.setKey(sampleFromDomain, "one")

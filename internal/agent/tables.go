@@ -1,6 +1,7 @@
 package agent
 
 import (
+	"cmp"
 	"fmt"
 	"maps"
 	"slices"
@@ -70,34 +71,58 @@ var tableFormats = map[string]func(items []api.FromDomainKeys, fallback string, 
 // mail is deferred, even if a parent domain's key could sign it.
 const reasonKeyNotInFiles = "owed"
 
-// feedItemsForTables returns the items to write to the tables. A mail server uses the item with the
-// closest name, so a parent domain's refusal is copied to its subdomains. An internationalized name
+// wildcard begins a name in the tables that stands for all names below the rest.
+const wildcard = "*."
+
+// feedItemsForTables returns the items to write to the tables: one for each name, and one with a
+// wildcard for its subdomains. A mail server uses the closest match. An internationalized name
 // appears in both its ASCII and Unicode forms, because From: may use either.
 func feedItemsForTables(from map[string]lookupTableDomain) (items []api.FromDomainKeys) {
-	for _, name := range slices.Sorted(maps.Keys(from)) {
-		item := from[name].FromDomainKeys
-		parentSigns := false
-		for _, n, ok := strings.Cut(name, "."); ok; _, n, ok = strings.Cut(n, ".") {
-			parentSigns = parentSigns || len(from[n].Selectors) > 0
-			if from[n].NoKeyAction == api.NoKeyRejectMail {
-				item.NoKeyAction = api.NoKeyRejectMail
-			}
+	add := func(prefix string, item api.FromDomainKeys) {
+		name := item.From
+		if yieldsToParent(item) && parentSigns(from, name) {
+			return
 		}
-		switch {
-		case item.NoKeyAction == api.NoKeyRejectMail:
-			item.Selectors = nil
-		case item.NoKeyAction == api.NoKeyDeferMail && parentSigns && !item.UsesImportedKey:
-			continue
-		case len(item.Selectors) == 0:
+		if item.NoKeyAction == reasonKeyNotInFiles {
 			item.NoKeyAction = api.NoKeyDeferMail
 		}
+		item.From = prefix + name
 		items = append(items, item)
-		item.From, _ = idna.Lookup.ToUnicode(name)
-		if item.From != name {
+		if unicode, _ := idna.Lookup.ToUnicode(name); unicode != name {
+			item.From = prefix + unicode
 			items = append(items, item)
 		}
 	}
+	for _, name := range slices.Sorted(maps.Keys(from)) {
+		add("", from[name].FromDomainKeys)
+		if item, ok := forSubdomains(from[name].FromDomainKeys); ok {
+			add(wildcard, item)
+		}
+	}
 	return items
+}
+
+// forSubdomains returns the part of item that applies to the names below it, if there is one.
+func forSubdomains(item api.FromDomainKeys) (_ api.FromDomainKeys, ok bool) {
+	if !item.ThisNameOnly {
+		return item, item.From != ""
+	}
+	return api.FromDomainKeys{From: item.From, NoKeyAction: item.NoKeyAction}, len(item.Selectors) > 0 && item.NoKeyAction != ""
+}
+
+// yieldsToParent reports whether item defers mail only if no parent domain signs it.
+func yieldsToParent(item api.FromDomainKeys) bool {
+	return item.NoKeyAction == api.NoKeyDeferMail && item.SigningDomain == ""
+}
+
+// parentSigns reports whether the closest item above name that does not yield has keys.
+func parentSigns(from map[string]lookupTableDomain, name string) bool {
+	for _, n, ok := strings.Cut(name, "."); ok; _, n, ok = strings.Cut(n, ".") {
+		if item, ok := forSubdomains(from[n].FromDomainKeys); ok && !yieldsToParent(item) {
+			return len(item.Selectors) > 0
+		}
+	}
+	return false
 }
 
 // openDKIMTables returns a KeyTable and a SigningTable (of type refile). A key is named after its
@@ -122,30 +147,33 @@ func openDKIMTables(items []api.FromDomainKeys, fallback string, keyPath keyPath
 	// precede shorter ones.
 	items = slices.Clone(items)
 	slices.SortStableFunc(items, func(a, b api.FromDomainKeys) int {
-		return strings.Count(b.From, ".") - strings.Count(a.From, ".")
+		return cmp.Or(strings.Count(a.From, wildcard)-strings.Count(b.From, wildcard),
+			strings.Count(b.From, ".")-strings.Count(a.From, "."))
 	})
 	// With MultipleSignatures, OpenDKIM uses all matching lines instead of the first. See
-	// docs/how-to/mail-servers.md.
+	// docs/how-to/mail-servers.md. A wildcard without a key would then stop the domains below it.
 	multipleSignatures := false
-	for _, pattern := range []string{"*@", "*@*."} {
-		for _, from := range items {
-			hasKey := false
-			for _, s := range from.Selectors {
-				if s.Algorithm != "rsa" {
-					continue
-				}
-				name := from.From
-				if s.Domain != from.SigningDomain {
-					name += "/" + s.Domain // the platform's own signature
-					multipleSignatures = true
-				}
-				keyTable.linesByFirstWord[name] = fmt.Sprintf("%s %s:%s:%s", name, s.Domain, s.Selector, keyPath(s))
-				addSigningLine(pattern+from.From, name)
-				hasKey = true
+	hasKeyBelow := map[string]bool{}
+	for _, from := range items {
+		hasKey := false
+		for _, s := range from.Selectors {
+			if s.Algorithm != "rsa" {
+				continue
 			}
-			if !hasKey {
-				addSigningLine(pattern+from.From, noKeyName)
+			name := strings.TrimPrefix(from.From, wildcard)
+			for _, n, ok := strings.Cut(name, "."); ok; _, n, ok = strings.Cut(n, ".") {
+				hasKeyBelow[wildcard+n] = true
 			}
+			if s.Domain != from.SigningDomain {
+				name += "/" + s.Domain // the platform's own signature
+				multipleSignatures = true
+			}
+			keyTable.linesByFirstWord[name] = fmt.Sprintf("%s %s:%s:%s", name, s.Domain, s.Selector, keyPath(s))
+			addSigningLine("*@"+from.From, name)
+			hasKey = true
+		}
+		if !hasKey && !(multipleSignatures && hasKeyBelow[from.From]) {
+			addSigningLine("*@"+from.From, noKeyName)
 		}
 	}
 	if fallback == api.NoKeyDeferMail && !multipleSignatures {
@@ -177,14 +205,13 @@ func eximTables(items []api.FromDomainKeys, fallback string, _ keyPathFunc) []lo
 			value = from.NoKeyAction
 		}
 		domains.linesByFirstWord[from.From+":"] = from.From + ": " + value
-		domains.linesByFirstWord["*."+from.From+":"] = "*." + from.From + ": " + value
 	}
 	domains.linesByFirstWord["*:"] = "*: " + fallback
 	return []lookupTable{selectors, domains}
 }
 
-// pemTables returns one table for custom programs. Each line has a From: domain, followed either by
-// the d= domain, selector, algorithm and key path, or by "reject" or "defer".
+// pemTables returns one table for custom programs. Each line has a From: domain or a wildcard,
+// followed either by the d= domain, selector, algorithm and key path, or by "reject" or "defer".
 func pemTables(items []api.FromDomainKeys, fallback string, keyPath keyPathFunc) []lookupTable {
 	t := lookupTable{name: "keys.txt", linesByFirstWord: map[string]string{}}
 	add := func(words ...string) {

@@ -1,10 +1,12 @@
 package agent
 
 import (
+	"cmp"
 	"fmt"
 	"os"
 	"os/exec"
 	"path/filepath"
+	"slices"
 	"strings"
 	"testing"
 
@@ -26,6 +28,13 @@ func newWriterWithMixedDomains(t *testing.T, format string) (*fileWriter, *fakeC
 		{From: "new.parent.example", NoKeyAction: api.NoKeyDeferMail}, // its parent signs in the meantime
 		{From: "new.example", NoKeyAction: api.NoKeyDeferMail},
 		feedItemWithSelectors("xn--bcher-kva.example", "b1"),
+		{From: "lost.suspended.parent.example", NoKeyAction: api.NoKeyDeferMail},
+		{From: "keyless.parent.example", SigningDomain: "keyless.parent.example", NoKeyAction: api.NoKeyDeferMail},
+		thisNameOnly(feedItemWithSelectors("top.example", "t1"), ""),
+		{From: "new.top.example", NoKeyAction: api.NoKeyDeferMail},
+		thisNameOnly(feedItemWithSelectors("lost.example", "l1"), api.NoKeyDeferMail),
+		thisNameOnly(feedItemWithSelectors("lost.parent.example", "l2"), api.NoKeyDeferMail),
+		thisNameOnly(api.FromDomainKeys{From: "above.parent.example"}, api.NoKeyRejectMail),
 	} {
 		items[item.From] = item
 	}
@@ -44,7 +53,18 @@ func newWriterWithMixedDomains(t *testing.T, format string) (*fileWriter, *fakeC
 		"any.new.parent.example":         "p1",
 		"suspended.parent.example":       "reject",
 		"any.suspended.parent.example":   "reject",
-		"other.suspended.parent.example": "reject",
+		"other.suspended.parent.example": "o1",
+		"lost.suspended.parent.example":  "defer",
+		"keyless.parent.example":         "defer",
+		"top.example":                    "t1",
+		"any.top.example":                "reject",
+		"new.top.example":                "defer",
+		"lost.example":                   "l1",
+		"any.lost.example":               "defer",
+		"lost.parent.example":            "l2",
+		"any.lost.parent.example":        "p1",
+		"above.parent.example":           "reject",
+		"any.above.parent.example":       "p1",
 		"new.example":                    "defer",
 		"any.new.example":                "defer",
 		"unknown.example":                "reject",
@@ -52,6 +72,50 @@ func newWriterWithMixedDomains(t *testing.T, format string) (*fileWriter, *fakeC
 		"xn--bcher-kva.example":          "b1",
 		"bücher.example":                 "b1",
 		"shop.bücher.example":            "b1",
+	}
+}
+
+func thisNameOnly(item api.FromDomainKeys, action string) api.FromDomainKeys {
+	item.ThisNameOnly, item.NoKeyAction = true, action
+	return item
+}
+
+func TestPEMTableHasWildcardsForSubdomains(t *testing.T) {
+	f, _, want := newWriterWithMixedDomains(t, "pem")
+	text, err := os.ReadFile(filepath.Join(f.Dir, "keys.txt"))
+	if err != nil {
+		t.Fatal(err)
+	}
+	lines := parseTableLines(text)
+	for from, outcome := range want {
+		line := lines[from]
+		for _, n, ok := strings.Cut(from, "."); ok; _, n, ok = strings.Cut(n, ".") {
+			line = cmp.Or(line, lines["*."+n])
+		}
+		words := strings.Fields(cmp.Or(line, lines["*"]))
+		if got := words[min(2, len(words)-1)]; got != outcome {
+			t.Errorf("outcome for %s = %s, want %s", from, got, outcome)
+		}
+	}
+}
+
+// With MultipleSignatures, OpenDKIM defers mail if any matching line has no key.
+func TestSuspendedParentDoesNotStopCosignedMailInOpenDKIM(t *testing.T) {
+	child := feedItemWithSelectors("child.parent.example", "c1")
+	child.Selectors = append(child.Selectors, feedItemWithSelectors("platform.example", "p1").Selectors...)
+	items := feedItemsForTables(map[string]lookupTableDomain{
+		"parent.example": {FromDomainKeys: api.FromDomainKeys{From: "parent.example", NoKeyAction: api.NoKeyRejectMail}},
+		child.From:       {FromDomainKeys: child},
+	})
+	var got []string
+	for _, line := range openDKIMTables(items, api.NoKeyRejectMail, func(api.SigningSelector) string { return "" })[1].lineOrder {
+		pattern, key, _ := strings.Cut(line, " ")
+		if isMatch, _ := filepath.Match(pattern, "a@"+child.From); isMatch {
+			got = append(got, key)
+		}
+	}
+	if want := []string{child.From, child.From + "/send.platform.example"}; !slices.Equal(got, want) {
+		t.Errorf("keys for %s = %q, want %q", child.From, got, want)
 	}
 }
 
@@ -95,7 +159,7 @@ func TestInaccessibleImportedKeyDefersMail(t *testing.T) {
 		"parent.example": {FromDomainKeys: feedItemWithSelectors("parent.example", "p1")},
 		imported.From:    {FromDomainKeys: imported},
 	})
-	if len(got) != 2 || got[0].From != imported.From || got[0].NoKeyAction != api.NoKeyDeferMail {
+	if len(got) != 4 || got[0].From != imported.From || got[0].NoKeyAction != api.NoKeyDeferMail {
 		t.Errorf("feedItemsForTables() = %+v, want a delay for %s", got, imported.From)
 	}
 }
@@ -154,7 +218,7 @@ func TestOpenDKIMTablesDistinguishRejectFromDefer(t *testing.T) {
 		return "defer"
 	}
 	for from, outcome := range want {
-		if strings.HasSuffix(from, "suspended.parent.example") {
+		if outcome == "reject" && strings.HasSuffix(from, ".parent.example") {
 			outcome = "defer"
 		}
 		if got := openDKIMOutcome(from); got != outcome {

@@ -157,7 +157,7 @@ func (s *scenario) activeKey(n int) keys.Slot {
 // registrable domain, which must hold in every scenario.
 func (s *scenario) assertStrangerCannotSign() {
 	for apex := range s.zoneTextByApex {
-		d, _ := s.st.SigningDomainFor(mustName(apex), state.TenantDomainFilter("stranger"))
+		d := s.st.ChooseDomain(mustName(apex), state.TenantDomainFilter("stranger")).Signer
 		if d != nil && strings.Count(apex, ".") == 2 {
 			s.failures = append(s.failures, "domain takeover: tenant stranger can sign for "+apex)
 		}

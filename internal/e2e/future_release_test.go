@@ -103,13 +103,13 @@ func (a *Accounts) GreetTenant(w apply.Writer, c GreetTenant) (changed bool, r *
 	}
 	if command.DMARC != nil {
 `},
-	{"cluster/state/lifecycle.go", "func (w *writer) applyPatch(d, old *Domain, c PatchDomain) (r *apply.Rejection) {\n", "func (w *writer) applyPatch(d, old *Domain, c PatchDomain) (r *apply.Rejection) {\n\tif c.Colour != \"\" {\n\t\td.Colour = c.Colour\n\t}\n"},
+	{"cluster/state/lifecycle.go", "func (w *writer) applyPatch(d *Domain, c PatchDomain) (r *apply.Rejection) {\n", "func (w *writer) applyPatch(d *Domain, c PatchDomain) (r *apply.Rejection) {\n\tif c.Colour != \"\" {\n\t\td.Colour = c.Colour\n\t}\n"},
 	{"cluster/state/domain.go", "\ntype Domain struct {\n", "\ntype Domain struct {\n\tColour string\n"},
-	{"cluster/state/stored_domain.go", "const domainFormatVersion = 1", "const domainFormatVersion = 2"},
+	{"cluster/state/stored_domain.go", "const domainFormatVersion = 2", "const domainFormatVersion = 3"},
 	{"cluster/state/stored_domain.go", "func (d *Domain) formatVersion() byte {\n",
-		"func (d *Domain) formatVersion() byte {\n\tif d.Colour != \"\" {\n\t\treturn 2\n\t}\n"},
+		"func (d *Domain) formatVersion() byte {\n\tif d.Colour != \"\" {\n\t\treturn 3\n\t}\n"},
 	{"cluster/state/stored_domain.go", "func (c *domainCodec) lifecycle(d *Domain) {\n",
-		"func (c *domainCodec) lifecycle(d *Domain) {\n\tif c.formatVersion >= 2 {\n\t\tc.string(&d.Colour)\n\t}\n"},
+		"func (c *domainCodec) lifecycle(d *Domain) {\n\tif c.formatVersion >= 3 {\n\t\tc.string(&d.Colour)\n\t}\n"},
 	// Change behavior at storage version 3.
 	{"cluster/state/accounts/tenant.go", "\ta.storeTenant(added)\n",
 		"\tif w.StorageVersion() >= 3 {\n\t\tadded.CreatedAt++\n\t}\n\ta.storeTenant(added)\n"},

@@ -168,8 +168,8 @@ func findExisting(st state.State, tenant string, from zone.Name, mode api.Domain
 
 // findExact returns the tenant's domain with a name and mode, or nil. It ignores deleted ones.
 func findExact(st state.State, tenant string, name zone.Name, mode zone.Mode) *state.Domain {
-	for _, d := range st.DomainsNamed(name) {
-		if d.Tenant == tenant && d.Mode == mode && d.State != state.DomainDeleting {
+	for _, d := range st.TenantDomainsNamed(tenant, name) {
+		if d.Mode == mode && d.State != state.DomainDeleting {
 			return d
 		}
 	}

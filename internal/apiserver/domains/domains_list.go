@@ -1,8 +1,10 @@
 package domains
 
 import (
+	"cmp"
 	"context"
 	"iter"
+	"slices"
 	"strings"
 
 	"authd/api"
@@ -24,6 +26,7 @@ type listDomainsInput struct {
 	Rotation string           `query:"rotation" maxLength:"63" doc:"Return only domains for which the rotation with this ID still waits."`
 
 	Query string `query:"q" maxLength:"1024" example:"initech" doc:"Search by name prefix (initech, send.initech), parent domain or ID. For an email address or a URL, its domain name is used. If no domain has that name, domains at its parent names match. Returns at most the 20 best matches, without a cursor."`
+	From  string `query:"from" maxLength:"1024" example:"customer.example" doc:"Instead of searching, return the domain that the sender request uses for mail from this name. Without tenant, there is one for each tenant that owns the name or, if none does, that waits for it."`
 
 	order *state.Rotation // the rotation that Rotation names, or nil
 }
@@ -53,7 +56,7 @@ func (a *API) listDomains(ctx context.Context, in *listDomainsInput) (_ *struct{
 		}
 	}
 	list := a.collectPage
-	if in.Query != "" {
+	if in.Query != "" || in.From != "" {
 		list = a.searchDomains
 	}
 	out, err := list(ctx, in)
@@ -137,12 +140,9 @@ func States() []state.DomainState {
 	return []state.DomainState{state.DomainPending, state.DomainVerified, state.DomainLost, state.DomainDeleting}
 }
 
-const (
-	maxSearchResults = 20
-	maxSearchedNames = 2_000 // names that a search scans
-)
+const maxSearchResults = 20
 
-// searchDomains returns the best matches for in.Query that pass the other filters.
+// searchDomains returns the best matches for in.Query or in.From that pass the other filters.
 func (a *API) searchDomains(ctx context.Context, in *listDomainsInput) (out api.DomainList, err error) {
 	req := request.FromContext(ctx)
 	if in.Cursor != "" {
@@ -153,7 +153,7 @@ func (a *API) searchDomains(ctx context.Context, in *listDomainsInput) (out api.
 		return out, err
 	}
 	defer release()
-	text := strings.ToLower(strings.Trim(zone.NormalizeHostInput(in.Query), "."))
+	text := strings.ToLower(strings.Trim(zone.NormalizeHostInput(cmp.Or(in.From, in.Query)), "."))
 	domains := searchByID(req.State, text)
 	for _, name := range searchTerms(text) {
 		if len(domains) > 0 {
@@ -162,8 +162,15 @@ func (a *API) searchDomains(ctx context.Context, in *listDomainsInput) (out api.
 		if in.Tenant != "" {
 			domains, out.Truncated = searchTenantDomains(req.State, in.Tenant, name)
 		} else {
-			domains, out.Truncated = searchAllDomains(req.State, name)
+			domains, out.Truncated = req.State.SearchDomains(name, maxSearchResults)
 		}
+	}
+	if in.From != "" {
+		from, err := request.ParseHost("from", in.From)
+		if err != nil {
+			return out, err
+		}
+		domains, out.Truncated = chooseDomains(req.State, from, in.Tenant, domains), false
 	}
 	out.Items = []api.Domain{}
 	for _, d := range domains {
@@ -206,17 +213,32 @@ func searchByID(st state.State, text string) []*state.Domain {
 	return nil
 }
 
-// searchAllDomains searches the domains of all tenants. It lists verified domains first, because an
-// attacker could fill the results by claiming a customer's name in many accounts.
-func searchAllDomains(st state.State, text string) (found []*state.Domain, more bool) {
-	isProven := func(d *state.Domain) bool { return d.VerifiedAt != 0 }
-	found, more = st.SearchDomains(text, maxSearchResults, maxSearchedNames, isProven)
-	if len(found) == maxSearchResults {
-		return found, more
+// chooseDomains returns the domain that the sender request uses for a tenant's mail from the given
+// name. If tenant is empty, it does so for each owner of the name. If there is none, it does so for
+// the tenants of the matches, where claims count only if there is nothing else.
+func chooseDomains(st state.State, from zone.Name, tenant string, matches []*state.Domain) (found []*state.Domain) {
+	tenants := []string{tenant}
+	if tenant == "" {
+		c := st.ChooseDomain(from, state.AllDomainsFilter())
+		if tenants = c.Owners; len(tenants) == 0 && c.Awaited != nil {
+			tenants = []string{c.Awaited.Tenant}
+		}
 	}
-	isClaim := func(d *state.Domain) bool { return !isProven(d) }
-	claims, moreClaims := st.SearchDomains(text, maxSearchResults-len(found), maxSearchedNames, isClaim)
-	return append(found, claims...), more || moreClaims
+	if len(tenants) == 0 {
+		for _, d := range matches {
+			tenants = append(tenants, d.Tenant)
+		}
+	}
+	tenants = slices.Compact(slices.Sorted(slices.Values(tenants)))
+	for _, tenant := range tenants[:min(len(tenants), maxSearchResults)] {
+		if d := st.ChooseDomain(from, state.TenantDomainFilter(tenant)).Closest; d != nil {
+			found = append(found, d)
+		}
+	}
+	if proven := slices.DeleteFunc(slices.Clone(found), (*state.Domain).IsClaim); len(proven) > 0 {
+		return proven
+	}
+	return found
 }
 
 // searchTenantDomains returns the tenant's domains whose names contain text.

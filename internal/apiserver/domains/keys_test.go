@@ -182,15 +182,17 @@ func TestKeyFetchDistinguishesPendingFromUnknown(t *testing.T) {
 	h.AddDomain("acme", "xn--bcher-kva.example", api.ModeCNAME)
 	for _, domain := range []string{"send.customer.example", "customer.example",
 		"bücher.example", "b%C3%BCcher.example", "xn--bcher-kva.example", "news.bücher.example"} {
-		checkDeferred(domain)
+		checkDeferred(domain + "?tenant=acme")
+		checkRejected(domain)
 	}
 	h.SetDNSVerification(false)
 	deleting := h.AddDomain("acme", "left.example", api.ModeCNAME)
 	h.MustDo(http.StatusOK, "DELETE", "/v1/domains/"+deleting.ID, "")
+	checkDeferred("left.example")
 	h.AddDomain("globex", "suspended.example", api.ModeCNAME)
 	h.MustDo(http.StatusOK, "PATCH", "/v1/tenants/globex", `{"suspended":true}`)
 	for _, domain := range []string{
-		"left.example", "suspended.example", "nobody.example",
+		"suspended.example", "nobody.example",
 		"müller.example", "m%C3%BCller.example", "xn--mller-kva.example",
 		"not_a_name", "a..b", "*.example", strings.Repeat("a.", 200),
 	} {
@@ -204,7 +206,7 @@ func TestKeyFetchDistinguishesPendingFromUnknown(t *testing.T) {
 		if a.Code != http.StatusServiceUnavailable || a.Header().Get("Retry-After") == "" {
 			t.Errorf("key fetch with %+v = %d %s, want 503 with Retry-After", c, a.Code, a.Body)
 		}
-		checkDeferred("send.customer.example")
+		checkDeferred("send.customer.example?tenant=acme")
 	}
 }
 

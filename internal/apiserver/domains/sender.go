@@ -81,6 +81,7 @@ func (h *senderHandler) getSender(ctx context.Context, in *senderInput) (*sender
 	}
 	if decision.Action == state.ActionSend || decision.Action == state.ActionFallback {
 		out.CacheControl += senderStaleDirectives
+		out.Body.SigningTenant = &decision.Route.Signer.Tenant
 	}
 	if decision.Action == state.ActionFallback {
 		out.Body.FallbackAddress = &decision.FallbackAddress

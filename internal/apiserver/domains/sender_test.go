@@ -29,7 +29,7 @@ func TestSenderReply(t *testing.T) {
 	h.AddSigningDomain("send.customer.example", api.ModeDelegated)
 	h.AdvanceTime(time.Hour)
 	resp := h.DoAs("app", "GET", "/v1/tenants/acme/senders/Send.Customer.example", "")
-	const want = `{"action":"send","fallback_address":null,"owns_domain":true,` +
+	const want = `{"action":"send","fallback_address":null,"signing_tenant":"acme","owns_domain":true,` +
 		`"return_path_domain":"bounce.send.customer.example",` +
 		`"tracking_domain":"click.send.customer.example","problem":null}`
 	if got := strings.TrimSpace(resp.Body.String()); got != want {
@@ -71,6 +71,9 @@ func TestSenderFallsBack(t *testing.T) {
 		"broken.example":          "record_missing",
 	} {
 		s := h.wantSending(address, "fallback "+problem)
+		if *s.SigningTenant != fallback.Tenant {
+			t.Errorf("signing_tenant for %s = %s, want %s", address, *s.SigningTenant, fallback.Tenant)
+		}
 		isProven := address == "broken.example"
 		if *s.FallbackAddress != "via-acme@notify.platform.example" || s.OwnsDomain != isProven {
 			t.Errorf("sender %s = %s, want acme's fallback address, and owns_domain only for a proven domain",

@@ -208,7 +208,7 @@ func (t *reportTotals) addKey(k *api.DMARCReportKeyCounts, end int64) {
 	domains, cached := t.domainsByName[k.Domain]
 	if !cached {
 		if n, err := zone.ParseHost(k.Domain); err == nil && (n.In(t.policyDomain) || t.policyDomain.In(n)) {
-			domains = slices.DeleteFunc(t.st.DomainsNamed(n), func(d *state.Domain) bool { return !t.st.CanSign(d) })
+			domains = slices.DeleteFunc(t.st.ProvenDomainsNamed(n), func(d *state.Domain) bool { return !t.st.CanSign(d) })
 			slices.SortStableFunc(domains, func(a, b *state.Domain) int {
 				return cmp.Compare(verifiableRank(b), verifiableRank(a))
 			})
@@ -256,7 +256,7 @@ func (t *reportTotals) addRow(row *api.DMARCReportRow) {
 	d, cached := t.signingDomainsByFrom[row.FromDomain]
 	if !cached {
 		if n, err := zone.ParseHost(row.FromDomain); err == nil && n.In(t.policyDomain) {
-			d = t.st.BestSigningDomain(n, state.AllDomainsFilter())
+			d = t.st.ChooseDomain(n, state.AllDomainsFilter()).Signer
 		}
 		t.signingDomainsByFrom[row.FromDomain] = d
 	}

@@ -13,6 +13,7 @@ import (
 
 	"authd/api"
 	"authd/cluster/state"
+	"authd/cluster/state/accounts"
 	"authd/cluster/state/platform"
 	"authd/internal/text/i18n"
 	"authd/zone"
@@ -151,9 +152,10 @@ type DomainPath struct {
 	Domain string `path:"domain" maxLength:"1024" example:"send.customer.example" doc:"The domain's name, its ID, or the name that the customer entered when it was added. For example, customer.example also matches send.customer.example."`
 }
 
-// FindDomain calls [FindDomain] with the request's state.
+// FindDomain is like [FindDomain], but for the application, a claim makes a name ambiguous. The
+// application may be acting for the claimant, who must not reach the verified domain.
 func (r *Request) FindDomain(text string) (*state.Domain, error) {
-	return FindDomain(r.State, text)
+	return findDomain(r.State, text, r.Caller.Role == accounts.RoleApp)
 }
 
 // FindExactDomain is like [Request.FindDomain], but accepts only the domain's own name or its ID.
@@ -179,9 +181,13 @@ const maxListedAmbiguousDomains = 20
 // was added. It searches the domains of all tenants.
 //
 // The closest match of each tenant is a candidate. If there are several, FindDomain returns an
-// error that asks for the ID. Otherwise an attacker could take a customer's place by claiming the
-// same name.
+// error that asks for the ID. Tenants that have only claims count only if all do, so that an
+// attacker can neither take a customer's place nor delay an emergency.
 func FindDomain(st state.State, text string) (*state.Domain, error) {
+	return findDomain(st, text, false)
+}
+
+func findDomain(st state.State, text string, countsClaims bool) (*state.Domain, error) {
 	if id, err := state.ParseID(text); err == nil || !strings.Contains(text, ".") {
 		if d, ok := st.Domain(id); ok {
 			return d, nil
@@ -192,10 +198,25 @@ func FindDomain(st state.State, text string) (*state.Domain, error) {
 	if err != nil {
 		return nil, err
 	}
+	var owners []string
+	for _, name := range CandidateDomainNames(n) {
+		for _, d := range st.ProvenDomainsNamed(name) {
+			if !countsClaims && !slices.Contains(owners, d.Tenant) {
+				owners = append(owners, d.Tenant)
+			}
+		}
+	}
 	var found []*state.Domain
 	for _, name := range CandidateDomainNames(n) {
+		var named []*state.Domain
+		for _, tenant := range owners {
+			named = append(named, st.TenantDomainsNamed(tenant, name)...)
+		}
+		if len(owners) == 0 {
+			named = st.DomainsNamed(name)
+		}
 		closer := found
-		for _, d := range st.DomainsNamed(name) {
+		for _, d := range named {
 			hides := func(c *state.Domain) bool { return c.Tenant == d.Tenant && c.State != state.DomainDeleting }
 			if !slices.ContainsFunc(closer, hides) {
 				found = append(found, d)

@@ -78,7 +78,7 @@ func (h *alignmentHandler) checkAlignment(
 			break
 		}
 		// Mail from the tenant's own pending domain waits for its signature.
-		if _, unsigned := req.State.SigningDomainFor(mail.From, sender); unsigned != state.UnsignedNoDomain {
+		if req.State.ChooseDomain(mail.From, sender).Reason != state.UnsignedNoDomain {
 			out.Result = api.AlignmentOwnDomain
 		}
 	}

@@ -1,6 +1,7 @@
 package signing
 
 import (
+	"cmp"
 	"iter"
 	"net/http"
 
@@ -24,6 +25,8 @@ type feedPageBuilder struct {
 	listedNames map[tenantFromDomain]bool // the names already in items
 	items       []api.FromDomainKeys
 	hasMore     bool // the next page can be read without waiting
+	scanned     int  // events, and names that they refreshed
+	sweep       feedSweep
 }
 
 // A tenantFromDomain is a From: domain in the mail of one tenant, or of all tenants if tenant is
@@ -56,13 +59,27 @@ func newFeedPageBuilder(st state.State, caller request.Identity, limit int) *fee
 
 // fillFromCursor fills the page starting at cursor c and returns the cursor of the next page.
 func (f *feedPageBuilder) fillFromCursor(c feedCursor) (feedCursor, error) {
+	f.sweep = c.sweep
+	c, err := f.addEventsOrScan(c)
+	if f.sweep.passes > 0 {
+		if f.sweep.next = f.refresh(f.st.YieldingDomains(f.sweep.next)); f.sweep.next == (state.ID{}) {
+			f.sweep.passes--
+		}
+		f.hasMore = f.hasMore || f.sweep.passes > 0
+	}
+	c.sweep = f.sweep
+	return c, err
+}
+
+// addEventsOrScan is like fillFromCursor, but does not advance the sweep.
+func (f *feedPageBuilder) addEventsOrScan(c feedCursor) (feedCursor, error) {
 	if !c.isIn(f.st) {
 		return c, cursorExpiredError()
 	}
 	if c.scanKind != scanKindNone {
 		return f.scanDomains(c), nil
 	}
-	last, scanned := c.lastSeenSeq, 0
+	last := c.lastSeenSeq
 	for e := range f.st.AuditLog().EventsAfter(c.lastSeenSeq) {
 		if updates(e, api.ObjectCluster, "restored_from") {
 			return c, cursorExpiredError()
@@ -79,8 +96,8 @@ func (f *feedPageBuilder) fillFromCursor(c feedCursor) (feedCursor, error) {
 		}
 		f.addEvent(e)
 		last = e.Seq
-		scanned++
-		if scanned == maxEventsPerFeedPage || len(f.items) >= f.limit {
+		f.scanned++
+		if f.scanned >= maxEventsPerFeedPage || len(f.items) >= f.limit {
 			f.hasMore = true
 			break
 		}
@@ -138,6 +155,28 @@ func (f *feedPageBuilder) addEvent(e *audit.Event) {
 		return // unreachable: the state machine writes only valid names
 	}
 	f.addNamesUpTo(name, f.highestAffectedName(e, name), e.Tenant)
+	if f.refresh(f.st.YieldingDomainsBelow(e.Tenant, name)) != (state.ID{}) {
+		f.sweep.passes = 1
+		if f.sweep.next != (state.ID{}) {
+			f.sweep.passes = 2 // the current pass may be beyond some of the domains
+		}
+	}
+}
+
+// refresh adds the names for which the domains sign, up to about maxRefreshedNames. It returns the
+// first domain that it has left out, or the zero ID.
+func (f *feedPageBuilder) refresh(domains iter.Seq[*state.Domain]) (next state.ID) {
+	limit := f.scanned + maxRefreshedNames
+	for d := range domains {
+		if f.scanned >= limit {
+			return d.ID
+		}
+		f.scanned += 1 + d.Name.NumLabels() - d.SigningScope().NumLabels()
+		if f.caller.CanAccessTenant(d.Tenant) {
+			f.addNamesUpTo(d.Name, d.SigningScope(), d.Tenant)
+		}
+	}
+	return state.ID{}
 }
 
 // highestAffectedName returns the highest ancestor of name whose signing keys e may have changed.
@@ -167,7 +206,7 @@ func (f *feedPageBuilder) scanDomains(c feedCursor) feedCursor {
 		switch {
 		case !f.caller.CanAccessTenant(d.Tenant):
 			// Check only the tenant, because a suspension blocks a name in every pool. See
-			// [state.State.IsBlockedBySuspension].
+			// [state.State.ChooseDomain].
 		case c.scanKind == scanKindEventDomains:
 			f.addNamesUpTo(d.Name, d.ExpectedSigningScope(d.RegisteredDomain), d.Tenant)
 		default:
@@ -219,7 +258,9 @@ func (f *feedPageBuilder) addDomain(d *state.Domain) {
 // addNamesUpTo adds items for n and its ancestors, up to and including top.
 func (f *feedPageBuilder) addNamesUpTo(n, top zone.Name, tenant string) {
 	for n := range n.Suffixes() {
-		f.addItem(n, tenant, f.itemFor(n, tenant))
+		if !f.listedNames[f.key(n, tenant)] {
+			f.addItem(n, tenant, f.itemFor(n, tenant))
+		}
 		if n == top {
 			return
 		}
@@ -236,6 +277,8 @@ type feedItem struct {
 // itemFor returns the item for mail whose From: domain is n. It omits the keys of a parent domain
 // that also signs for n. Clients derive those from the parent's item, and a copy would become stale
 // at the parent's next rotation, which is announced only under the parent's name.
+//
+// The item does not depend on other tenants' parent domains, whose events do not refresh it.
 func (f *feedPageBuilder) itemFor(n zone.Name, tenant string) (item feedItem) {
 	sender := f.sender
 	if f.clientNamesTenant {
@@ -244,39 +287,57 @@ func (f *feedPageBuilder) itemFor(n zone.Name, tenant string) (item feedItem) {
 	}
 	item.From = n.Host()
 	item.Selectors = []api.SigningSelector{}
-	if f.st.IsBlockedBySuspension(n, sender) {
-		item.NoKeyAction = api.NoKeyRejectMail
-		return item
-	}
-	item.signingDomain = f.st.BestSigningDomain(n, sender)
-	if item.signingDomain == nil || !item.signingDomain.Name.In(n) {
-		item.signingDomain = nil
-		if f.st.HasPendingSigningDomain(n, sender) {
-			item.NoKeyAction = api.NoKeyDeferMail
+	c := f.st.ChooseDomain(n, sender)
+	if d := c.Signer; d != nil && d.Name.In(n) {
+		item.signingDomain = d
+		item.SigningDomain = d.Name.Host()
+		if d.PurchasedDomain != "" && d.PurchasedDomain != n {
+			item.RegisteredDomain = d.PurchasedDomain.Host()
 		}
-		return item
+		item.UsesImportedKey = signsWithImportedKey(d)
+		item.Selectors = f.appendSelectors(item.Selectors, d)
+		if cosigner := cosigningDomain(f.st, f.caller, d); cosigner != nil && len(item.Selectors) > 0 {
+			item.Selectors = f.appendSelectors(item.Selectors, cosigner)
+		}
 	}
-	item.SigningDomain = item.signingDomain.Name.Host()
-	if item.signingDomain.PurchasedDomain != "" && item.signingDomain.PurchasedDomain != n {
-		item.RegisteredDomain = item.signingDomain.PurchasedDomain.Host()
-	}
-	item.Selectors = f.appendSelectors(item.Selectors, item.signingDomain)
 	if len(item.Selectors) == 0 {
-		item.NoKeyAction = api.NoKeyDeferMail
+		if item.NoKeyAction = noKeyAction(c, n); item.NoKeyAction == "" {
+			return item
+		}
 	}
-	item.UsesImportedKey = signsWithImportedKey(item.signingDomain)
-	if cosigner := cosigningDomain(f.st, f.caller, item.signingDomain); cosigner != nil && len(item.Selectors) > 0 {
-		item.Selectors = f.appendSelectors(item.Selectors, cosigner)
+	if subdomain, err := n.Child("*"); err == nil && item.SigningDomain != item.From {
+		// A domain does not sign for its siblings, but their mail may wait for a domain named n.
+		action := noKeyAction(f.st.ChooseDomain(subdomain, sender), n)
+		item.ThisNameOnly = len(item.Selectors) > 0 || action == ""
+		item.NoKeyAction = cmp.Or(item.NoKeyAction, action)
 	}
 	return item
 }
 
-// addItem adds item to the page, unless the page already has an item for n and tenant.
-func (f *feedPageBuilder) addItem(n zone.Name, tenant string, item feedItem) {
+// noKeyAction returns the action for mail that the item for n has no keys for, or "" if c involves
+// no domain at or below n.
+func noKeyAction(c state.Choice, n zone.Name) string {
+	isBelow := func(d *state.Domain) bool { return d != nil && d.Name.In(n) }
+	switch {
+	case isBelow(c.Cause) && c.Reason == state.UnsignedSuspended:
+		return api.NoKeyRejectMail
+	case isBelow(c.Cause), isBelow(c.Awaited):
+		return api.NoKeyDeferMail
+	}
+	return ""
+}
+
+// key identifies the item for n and tenant.
+func (f *feedPageBuilder) key(n zone.Name, tenant string) tenantFromDomain {
 	if !f.clientNamesTenant {
 		tenant = ""
 	}
-	if key := (tenantFromDomain{n, tenant}); !f.listedNames[key] {
+	return tenantFromDomain{n, tenant}
+}
+
+// addItem adds item to the page, unless the page already has an item for n and tenant.
+func (f *feedPageBuilder) addItem(n zone.Name, tenant string, item feedItem) {
+	if key := f.key(n, tenant); !f.listedNames[key] {
 		f.listedNames[key] = true
 		f.items = append(f.items, item.FromDomainKeys)
 	}

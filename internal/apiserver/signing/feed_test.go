@@ -209,7 +209,9 @@ func TestFeedReportsDelayOrRejectWithoutKey(t *testing.T) {
 	env.SetDNSVerification(true)
 	env.AddDomain("globex", "send.new.example", api.ModeDelegated)
 	early := env.newFeedClient(accounts.AccessToken{Role: accounts.RoleSigner, SignerEnforcesFromDomains: true})
-	waiting := map[string]string{"send.new.example": "defer", "new.example": "defer"}
+	own := env.newFeedClient(accounts.AccessToken{Role: accounts.RoleSigner, Tenant: "globex"})
+	own.checkKeylessActions("own claim", map[string]string{"send.new.example": "defer", "new.example": "defer"})
+	waiting := map[string]string{} // a claim counts only if the request names its tenant
 	early.checkKeylessActions("initial list", waiting)
 	env.MustDo(http.StatusOK, "PATCH", "/v1/tenants/acme", `{"suspended":true}`)
 	late := env.newFeedClient(accounts.AccessToken{Role: accounts.RoleSigner, SignerEnforcesFromDomains: true})
@@ -222,7 +224,8 @@ func TestFeedReportsDelayOrRejectWithoutKey(t *testing.T) {
 	suspended["team.parent.example.test"] = "reject"
 	early.checkKeylessActions("suspended", suspended)
 	late.checkKeylessActions("initial list after suspension", suspended)
-	bulk.checkKeylessActions("token for another pool", map[string]string{"team.parent.example.test": "reject"})
+	bulk.checkKeylessActions("token for another pool",
+		map[string]string{"team.parent.example.test": "reject", "example.test": "reject"})
 	env.MustDo(http.StatusOK, "PATCH", "/v1/tenants/acme", `{"suspended":false}`)
 	for _, f := range []*feedClient{early, late} {
 		f.checkKeylessActions("resumed", waiting)

@@ -402,16 +402,18 @@ func (h *keyHandler) serveKeys(w http.ResponseWriter, r *http.Request) {
 		return
 	}
 	doc := api.SigningDocument{Selectors: []api.SigningKey{}, Domain: n.Host()}
-	switch d, unsigned := req.State.SigningDomainFor(n, sender); {
-	case d != nil:
-		if err := h.fillSigningDocument(req, &doc, d); err != nil {
+	switch c := req.State.ChooseDomain(n, sender); {
+	case c.Signer != nil:
+		if err := h.fillSigningDocument(req, &doc, c.Signer); err != nil {
 			h.writeKeyError(w, err)
 			return
 		}
-	case unsigned == state.UnsignedAwaitingRecords:
+	case c.Reason == state.UnsignedAwaitingRecords && c.Cause.State == state.DomainDeleting:
+		doc.NoKeyReason = "the domain has been deleted, but can still be restored"
+	case c.Reason == state.UnsignedAwaitingRecords:
 		doc.NoKeyReason = reasonAwaitingRecords
 	default:
-		h.writeNoSigningDomain(w, unsigned)
+		h.writeNoSigningDomain(w, c.Reason)
 		return
 	}
 	if len(doc.Selectors) > 0 && !req.hasWithheldKey {
