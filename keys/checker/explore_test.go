@@ -91,7 +91,7 @@ var scenarios = []scenario{
 	{"emergencies", three, leaks, unit},
 	{"all-partial", []Link{Partial, Partial}, leaks, fine},
 	{"stale-server", three[:2], leaks | edits | staleServer | lostKEK, coarse},
-	{"pasted-partial", []Link{Pasted, Linked, Partial}, edits, coarse},
+	{"pasted-partial", []Link{Pasted, Linked, Linked}, leaks | staleServer, coarse},
 }
 
 var longScenarios = []scenario{
