@@ -156,15 +156,17 @@ const (
 	AlignmentUnknownDomain   AlignmentResult = "unknown_domain"
 	AlignmentForeignFrom     AlignmentResult = "foreign_from"
 	AlignmentForeignMailFrom AlignmentResult = "foreign_mail_from"
+	AlignmentForeignFallback AlignmentResult = "foreign_fallback_address"
+	AlignmentTenantSuspended AlignmentResult = "tenant_suspended"
 )
 
 // AlignmentResponse is the reply to GET /v1/alignment.
 type AlignmentResponse struct {
-	Result AlignmentResult `json:"result" enum:"own_domain,fallback_address,unknown_domain,foreign_from,foreign_mail_from" doc:"own_domain: the tenant has added the From domain; send the message only with a signature. fallback_address: From is the tenant's fallback address; sign the message with the key from GET /v1/dkim/{domain}, or defer it. unknown_domain: no domain in authd signs for it; send the message unsigned. foreign_from, foreign_mail_from: the From or MAIL FROM domain aligns with a domain that the tenant may not use; reject the message."`
+	Result AlignmentResult `json:"result" enum:"own_domain,fallback_address,unknown_domain,foreign_from,foreign_mail_from,foreign_fallback_address,tenant_suspended" doc:"own_domain: the tenant has added the From domain; send the message only with a signature. fallback_address: From is the tenant's fallback address; sign the message with the key from GET /v1/dkim/{domain}, or defer it. unknown_domain: no domain in authd signs for it; send the message unsigned. foreign_from, foreign_mail_from: the From or MAIL FROM domain aligns with a domain that the tenant may not use; reject the message. foreign_fallback_address: MAIL FROM may be another tenant's fallback address; reject the message. tenant_suspended: the tenant may send nothing; reject the message."`
 }
 
 // CheckAlignment asks whether tenant may send a message with the given address or domain in From:,
-// and the given domain in MAIL FROM. mailFrom is empty for the null sender.
+// and the given address in MAIL FROM. mailFrom is empty for the null sender.
 func (c *Client) CheckAlignment(ctx context.Context, tenant, from, mailFrom string) (AlignmentResponse, error) {
 	return doGet[AlignmentResponse](ctx, c, v1Path("alignment"), withQuery("from", from), withQuery("tenant",
 		tenant), withQuery("mail_from", mailFrom))

@@ -3,8 +3,10 @@ package state
 import (
 	"slices"
 	"strings"
+	"unicode"
 
 	"authd/cluster/state/health"
+	"authd/cluster/state/platform"
 	"authd/zone"
 )
 
@@ -32,18 +34,25 @@ const (
 	// AlignmentFallbackFrom means that the From: address is a fallback address of the tenant, and
 	// that the MAIL FROM domain is not foreign.
 	AlignmentFallbackFrom
+	// AlignmentForeignFallback means that neither domain is foreign, but that MAIL FROM may be
+	// another tenant's fallback address.
+	AlignmentForeignFallback
+	// AlignmentSuspended means that the tenant is suspended.
+	AlignmentSuspended
 )
 
 // DMARCIdentifiers are the domains that DMARC compares in a message.
 type DMARCIdentifiers struct {
 	From          zone.Name
-	FromLocalPart string    // matters only for fallback addresses
 	FromOrgDomain zone.Name // the organizational domain of From, by the caller's public suffix list
 	MailFrom      zone.Name // empty for the null sender
+
+	// The local parts matter only for fallback addresses. They are not quoted.
+	FromLocalPart, MailFromLocalPart string
 }
 
 // CheckAlignment decides whether tenant may send a message with the given domains. A tenant that
-// does not exist, or is suspended, owns nothing.
+// does not exist owns nothing, and a suspended one may send nothing.
 //
 // A name belongs to the tenants whose active domains are closest to it, so several tenants can
 // share an organizational domain. Any other name is foreign if another tenant has verified a domain
@@ -54,10 +63,13 @@ type DMARCIdentifiers struct {
 // The cost does not depend on the total number of domains.
 func (st State) CheckAlignment(tenant string, mail DMARCIdentifiers) AlignmentResult {
 	ownKey := "" // the tenant's key in indexByOrgDomain
-	if account, ok := st.accounts.Tenant(tenant); ok && !account.Suspended {
-		ownKey = tenantIndexPrefix(account.Number)
-	} else {
+	switch account, ok := st.accounts.Tenant(tenant); {
+	case !ok:
 		tenant = ""
+	case account.Suspended:
+		return AlignmentSuspended
+	default:
+		ownKey = tenantIndexPrefix(account.Number)
 	}
 
 	result := AlignmentOwnFrom
@@ -68,6 +80,10 @@ func (st State) CheckAlignment(tenant string, mail DMARCIdentifiers) AlignmentRe
 		result = AlignmentFallbackFrom
 		host, _ := fallback.WorkingHostFor(PurposeBounce)
 		if mail.MailFrom == mail.From || mail.MailFrom.Host() == host {
+			// The bounce host receives mail for the same tenants as the fallback domain.
+			if st.isForeignFallbackAddress(tenant, mail.MailFromLocalPart, mail.From) {
+				return AlignmentForeignFallback
+			}
 			return result
 		}
 	case len(owners) > 0, st.orgDomainHasOtherTenant(mail.From, ownKey), st.hasPlatformZoneIn(mail.FromOrgDomain):
@@ -89,7 +105,43 @@ func (st State) CheckAlignment(tenant string, mail DMARCIdentifiers) AlignmentRe
 	if !slices.Contains(owners, tenant) && (len(owners) > 0 || st.orgDomainHasOtherTenant(mail.MailFrom, ownKey)) {
 		return AlignmentForeignMailFrom
 	}
+	if st.isForeignFallbackAddress(tenant, mail.MailFromLocalPart, mail.MailFrom) {
+		return AlignmentForeignFallback
+	}
 	return result
+}
+
+// isForeignFallbackAddress reports whether a bounce to localPart at domain may count as one to the
+// fallback address of another tenant, even a deleted one. The platform's tenant that owns the
+// fallback domain may use all addresses there.
+func (st State) isForeignFallbackAddress(tenant, localPart string, domain zone.Name) bool {
+	var fallback platform.Fallback // all pools have the same pattern in one domain
+	for p := range st.platformConfig.Pools() {
+		if p.Fallback.Domain == domain {
+			fallback = p.Fallback
+			if fallback.Owner == tenant {
+				return false
+			}
+		}
+	}
+	if !fallback.IsSet() {
+		return false
+	}
+	// A mail server may remove a route before the name, or fold other letters to ASCII.
+	if strings.ContainsFunc(localPart, func(r rune) bool { return r == '!' || r == ':' || r > unicode.MaxASCII }) {
+		return true
+	}
+	// Any punctuation may begin a subaddress (RFC 5233), but IDs contain punctuation too. The
+	// longest match decides, so that the tenants a and a-b can each use their own address.
+	isPunctuation := func(r rune) bool { return !unicode.IsLetter(r) && !unicode.IsDigit(r) }
+	for name := strings.ToLower(localPart); name != ""; name = name[:max(0, strings.LastIndexFunc(name, isPunctuation))] {
+		if id, ok := fallback.TenantOf(name); ok {
+			if id, exists := st.accounts.TenantIDIgnoringCase(id); exists {
+				return id != tenant
+			}
+		}
+	}
+	return false
 }
 
 // tenantsOfClosestDomains returns the tenants of the verified domains that are closest to n. Those

@@ -84,7 +84,8 @@ func TestCheckAlignment(t *testing.T) {
 	// The SPF record outlasts a suspension and a removal.
 	f.mustApply(accounts.PatchTenant{ID: "acme", Suspended: new(true)})
 	check("zeta", "bank.test", "", AlignmentForeignFrom)
-	check("acme", "news.bank.test", "bounce.send.bank.test", AlignmentForeignFrom)
+	check("acme", "news.bank.test", "bounce.send.bank.test", AlignmentSuspended)
+	check("acme", "stranger.test", "", AlignmentSuspended)
 	f.mustApply(DeleteDomain{ID: bank})
 	check("zeta", "bank.test", "", AlignmentForeignFrom)
 	f.entryTemplate.Reason = "test"
@@ -114,8 +115,10 @@ func TestCheckAlignmentAfterChangeOfTenant(t *testing.T) {
 
 // alignmentByScan is the oracle for CheckAlignment. It looks at every domain and uses no index.
 func alignmentByScan(st State, all []*Domain, tenant string, mail DMARCIdentifiers) AlignmentResult {
-	if account, ok := st.Accounts().Tenant(tenant); !ok || account.Suspended {
+	if account, ok := st.Accounts().Tenant(tenant); !ok {
 		tenant = "no tenant"
+	} else if account.Suspended {
+		return AlignmentSuspended
 	}
 	org := func(d *Domain) zone.Name { return cmp.Or(d.RegisteredDomain, d.Name) }
 	classify := func(n zone.Name) (own, foreign bool) {
@@ -229,8 +232,9 @@ func TestCheckAlignmentMatchesScan(t *testing.T) {
 			}
 		}
 	})
+	delete(results, AlignmentSuspended) // not every seed suspends a tenant
 	if len(results) != 4 {
-		t.Errorf("results = %v, want all four kinds", results)
+		t.Errorf("results = %v, want all four kinds that depend on domains", results)
 	}
 }
 

@@ -32,7 +32,8 @@ type fakeCluster struct {
 	remoteKeys          map[string]*keys.Pair          // private keys that stay on the nodes, by fingerprint
 	numSignatures       int                            // signatures made with remoteKeys
 	lease               api.Lease                      // of key requests; testLease if zero
-	// alignments has the replies of /v1/alignment. All other senders are foreign.
+	// alignments has the replies of /v1/alignment, by the address or the domain in MAIL FROM. All
+	// other senders are foreign.
 	alignments map[tenantSender]api.AlignmentResult
 	// beforeNextReply is called once, after a node has prepared its next reply and before it
 	// returns it.
@@ -103,8 +104,12 @@ func (c *fakeCluster) RoundTrip(r *http.Request) (*http.Response, error) {
 	case path == "alignment":
 		q := r.URL.Query()
 		_, fromDomain, _ := strings.Cut(q.Get("from"), "@")
-		result := cmp.Or(c.alignments[tenantSender{q.Get("tenant"), fromDomain, q.Get("mail_from")}],
-			api.AlignmentForeignFrom)
+		_, envelopeDomain, _ := strings.Cut(q.Get("mail_from"), "@")
+		result := cmp.Or(
+			c.alignments[tenantSender{q.Get("tenant"), fromDomain, q.Get("mail_from")}],
+			c.alignments[tenantSender{q.Get("tenant"), fromDomain, envelopeDomain}],
+			api.AlignmentForeignFrom,
+		)
 		if err := json.NewEncoder(w).Encode(api.AlignmentResponse{Result: result}); err != nil {
 			return nil, err
 		}

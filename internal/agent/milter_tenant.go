@@ -2,6 +2,7 @@ package agent
 
 import (
 	"context"
+	"fmt"
 	"net/mail"
 	"regexp"
 	"strings"
@@ -48,7 +49,9 @@ func (f *mailFilter) keysForTenantMessage(
 	if len(login) > maxLoginLength {
 		m.tenant = ""
 	}
-	result, err := f.checkAlignment(m, localPart)
+	// The nodes get the local part as it was written, and the domain in ASCII.
+	envelopeAddress := reversePath[:strings.LastIndexByte(reversePath, '@')+1] + mailFrom
+	result, err := f.checkAlignment(m, localPart+"@"+from, envelopeAddress)
 	foreignDomain := from
 	switch result {
 	case api.AlignmentUnknownDomain:
@@ -69,11 +72,20 @@ func (f *mailFilter) keysForTenantMessage(
 			rejection = &smtpRejection{"4.7.0 This mail server cannot sign for " + from + ". Try again later."}
 		}
 		return keys, rejection
+	case api.AlignmentTenantSuspended:
+		f.logger.Warn("mail is rejected: the tenant is suspended", "login", m.tenant)
+		return nil, &smtpRejection{"5.7.1 The account " + m.tenant + " is suspended, and may not send mail. " +
+			"Ask your provider to resume it."}
+	case api.AlignmentForeignFallback:
+		f.logger.Warn("mail is rejected: MAIL FROM may be another tenant's fallback address",
+			"login", m.tenant, "mail_from", envelopeAddress)
+		return nil, &smtpRejection{fmt.Sprintf("5.7.1 MAIL FROM %+.320q may belong to another account. "+
+			"Use the address in From: instead.", envelopeAddress)}
 	case api.AlignmentForeignMailFrom:
 		foreignDomain = mailFrom
 		fallthrough
 	case api.AlignmentForeignFrom:
-		f.logger.Warn("mail is rejected: the login is not an active tenant that owns the domain. "+
+		f.logger.Warn("mail is rejected: the login is not a tenant that owns the domain. "+
 			"If the login belongs to your own application, add it to trusted_logins in [milter]",
 			"login", m.tenant, "domain", foreignDomain)
 		return nil, &smtpRejection{"5.7.1 Your login may not send as " + foreignDomain + "."}
@@ -110,19 +122,23 @@ func envelopeDomain(address string) (domain string, ok bool) {
 	return name.Host(), true
 }
 
-// checkAlignment asks the nodes whether the tenant may use the domains in m. It does so for every
-// message, because a domain that was unknown a moment ago may belong to a customer now.
+// checkAlignment asks the nodes whether the tenant may use the addresses from and mailFrom, whose
+// domains are in m. It does so for every message, because a domain that was unknown a moment ago
+// may belong to a customer now.
 //
 // If no node answers, an earlier approval stays valid for the lease. That cannot admit a
 // forgery, because approved mail leaves only with the tenant's own signature. Fallback mail has
-// the platform's, so it is deferred.
-func (f *mailFilter) checkAlignment(m tenantSender, localPart string) (api.AlignmentResult, error) {
+// the platform's, so it is deferred, as is all mail of a tenant that was last known to be suspended.
+func (f *mailFilter) checkAlignment(m tenantSender, from, mailFrom string) (api.AlignmentResult, error) {
 	nodes, now := f.store.nodes, f.store.now()
 	approved := f.alignmentApprovals.isApprovedSince(m, now.Add(-f.store.maxAge))
 	if approved && nodes.AllNodesUnreachable() {
 		return api.AlignmentOwnDomain, nil
 	}
-	reply, err := nodes.CheckAlignment(context.Background(), m.tenant, localPart+"@"+m.fromDomain, m.envelopeDomain)
+	reply, err := nodes.CheckAlignment(context.Background(), m.tenant, from, mailFrom)
+	if err == nil {
+		f.alignmentApprovals.setSuspended(m.tenant, reply.Result == api.AlignmentTenantSuspended)
+	}
 	switch {
 	case err == nil && reply.Result == api.AlignmentOwnDomain:
 		f.alignmentApprovals.add(m, now)
@@ -140,8 +156,9 @@ func (f *mailFilter) checkAlignment(m tenantSender, localPart string) (api.Align
 // An alignmentApprovalCache records when a node last confirmed that a sender uses its own domain.
 // The zero value is empty and ready to use.
 type alignmentApprovalCache struct {
-	mu         sync.Mutex // guards approvedAt
+	mu         sync.Mutex // guards the fields below
 	approvedAt map[tenantSender]time.Time
+	suspended  map[string]bool // the tenants whose approvals do not count
 }
 
 // isApprovedSince reports whether m was approved after since.
@@ -149,7 +166,21 @@ func (c *alignmentApprovalCache) isApprovedSince(m tenantSender, since time.Time
 	c.mu.Lock()
 	defer c.mu.Unlock()
 	at, ok := c.approvedAt[m]
-	return ok && at.After(since)
+	return ok && at.After(since) && !c.suspended[m.tenant]
+}
+
+// setSuspended records what a node has said about tenant.
+func (c *alignmentApprovalCache) setSuspended(tenant string, isSuspended bool) {
+	c.mu.Lock()
+	defer c.mu.Unlock()
+	if !isSuspended {
+		delete(c.suspended, tenant)
+		return
+	}
+	if c.suspended == nil {
+		c.suspended = map[string]bool{}
+	}
+	c.suspended[strings.Clone(tenant)] = true
 }
 
 // add records an approval. If there are too many, it drops an arbitrary one.

@@ -66,10 +66,26 @@ func TestMilterChecksTenantLogins(t *testing.T) {
 	check("../shop", sampleFromDomain, "", "550 5.7.1")
 	check(strings.Repeat("x", 1000), sampleFromDomain, "", "550 5.7.1")
 
+	env.cluster.alignments[tenantSender{"newcomer", sampleFromDomain, `"Via-shop"@notify.example`}] =
+		api.AlignmentForeignFallback
+	check("newcomer", sampleFromDomain, `"Via-shop"@Notify.example.`, `550 5.7.1 MAIL FROM "\"Via-shop\"@notify.example"`)
+
+	// Two tenants have approvals and cached keys when they are suspended. One is resumed.
+	for _, tenant := range []string{"spammer", "debtor"} {
+		env.cluster.signingDocsByDomain[tenant+"/"+sampleFromDomain] = env.cluster.signingDocsByDomain[sampleFromDomain]
+		env.cluster.alignments[tenantSender{tenant, sampleFromDomain, sampleFromDomain}] = api.AlignmentOwnDomain
+		check(tenant, sampleFromDomain, "b@"+sampleFromDomain, "signed")
+		env.cluster.alignments[tenantSender{tenant, "other.example", ""}] = api.AlignmentTenantSuspended
+		check(tenant, "other.example", "", "550 5.7.1 The account "+tenant+" is suspended")
+	}
+	check("debtor", sampleFromDomain, "b@"+sampleFromDomain, "signed")
+
 	// While the nodes are down, only previously approved senders pass, and only for the hold
 	// period.
 	env.cluster.setDown(true, "one", "two")
 	check("shop", sampleFromDomain, "b@"+sampleFromDomain, "signed")
+	check("debtor", sampleFromDomain, "b@"+sampleFromDomain, "signed")
+	check("spammer", sampleFromDomain, "b@"+sampleFromDomain, "451")
 	check("shop", "other.example", "", "451")
 	check("shop", "bank.example", "", "451")
 	check("shop", sampleFromDomain, "b@bank.example", "451")

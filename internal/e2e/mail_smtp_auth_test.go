@@ -133,6 +133,27 @@ func TestMilterRejectsForgedSenders(t *testing.T) {
 		{"other", "a@stranger.test\r\nFrom : ceo@shop1.test", nested, "rejected"},
 	})
 
+	// All tenants share the fallback domain, but not their addresses there.
+	m.mustRunCLI("tenant", "add", "new")
+	m.mustRunCLI("pool", "set", "default", "--fallback-address", "via-{tenant}@shop1.test")
+	m.waitForReplication(1, 2, 3)
+	_, fallbackBounceHost, _ := strings.Cut(cname, "@")
+	checkAttempts([]attempt{
+		{"new", "via-new@shop1.test", "via-new+1@" + fallbackBounceHost, both},
+		{"new", "via-new@shop1.test", "via-other@shop1.test", "rejected"},
+		{"new", "via-new@shop1.test", `"Via-Other+1"@` + fallbackBounceHost, "rejected"},
+	})
+
+	// A suspended tenant sends nothing, although the milter has its key.
+	m.mustRequest(1, "PATCH", "/v1/tenants/other?wait=propagated", map[string]any{"suspended": true}, nil)
+	checkAttempts([]attempt{
+		{"other", "ceo@" + m.otherTenantSubdomain, nested, "rejected"},
+		{"other", "ceo@stranger.test", "b@stranger.test", "rejected"},
+		{"other", "ceo@stranger.test", "", "rejected"},
+	})
+	m.mustRequest(1, "PATCH", "/v1/tenants/other?wait=propagated", map[string]any{"suspended": false}, nil)
+	checkAttempts([]attempt{{"other", "ceo@stranger.test", "", neither}})
+
 	// A removed domain no longer signs, but its SPF record is still served.
 	m.mustRequest(1, "DELETE", "/v1/domains/send.shop0.test?wait=propagated", nil, nil)
 	checkAttempts([]attempt{

@@ -92,6 +92,17 @@ func (a *Accounts) IsDeletedTenant(id string) bool {
 	return ok && t.Deleted
 }
 
+// TenantIDIgnoringCase returns the ID of the tenant, which may be deleted, that equals id except for
+// case. It reports whether there is one.
+func (a *Accounts) TenantIDIgnoringCase(id string) (string, bool) {
+	id = strings.ToLower(id)
+	if mixed, ok := a.mixedCaseTenantIDs.Get(id); ok {
+		id = mixed
+	}
+	_, ok := a.tenants.Get(id)
+	return id, ok
+}
+
 // Tenants iterates over the tenants in order of ID, starting at the ID from.
 func (a *Accounts) Tenants(from string) iter.Seq[*Tenant] {
 	return func(yield func(*Tenant) bool) {
@@ -124,17 +135,14 @@ func (a *Accounts) checkNewTenantID(id string) *apply.Rejection {
 			"%s must be 1 to %d characters from A-Z, a-z, 0-9, underscores and hyphens",
 			apply.Quote(id), apply.MaxTenantIDLen)
 	}
-	other := strings.ToLower(id)
-	if other == "default" && id != other {
+	if strings.ToLower(id) == "default" && id != "default" {
 		return apply.Invalid("id", "the ID default must be in lower case, because authd domain add needs it")
 	}
-	if mixed, ok := a.mixedCaseTenantIDs.Get(other); ok {
-		other = mixed
-	}
+	other, exists := a.TenantIDIgnoringCase(id)
 	if a.IsDeletedTenant(other) {
 		return apply.Conflict("id", "tenant %s was deleted, and IDs are never reused: choose another ID", other)
 	}
-	if _, ok := a.tenants.Get(other); ok {
+	if exists {
 		return apply.Conflict("id",
 			"tenant %s already exists, and IDs cannot differ only in case: use that spelling, or choose another ID",
 			other)

@@ -530,6 +530,15 @@ func (f Fallback) LocalPartFor(tenant string) string {
 	return strings.Replace(f.LocalPart, tenantPlaceholder, tenant, 1)
 }
 
+// TenantOf is the inverse of [Fallback.LocalPartFor]. It reports whether localPart has the pattern
+// of f, which is in lower case.
+func (f Fallback) TenantOf(localPart string) (tenant string, ok bool) {
+	prefix, suffix, _ := strings.Cut(f.LocalPart, tenantPlaceholder)
+	tenant, hasPrefix := strings.CutPrefix(localPart, prefix)
+	tenant, hasSuffix := strings.CutSuffix(tenant, suffix)
+	return tenant, hasPrefix && hasSuffix && len(tenant) <= apply.MaxTenantIDLen
+}
+
 func (f Fallback) check() *apply.Rejection {
 	const field = "fallback_address"
 	if f == (Fallback{}) {

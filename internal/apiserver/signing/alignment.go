@@ -29,7 +29,7 @@ func (h *alignmentHandler) Register(routes *request.Routes) {
 type alignmentQuery struct {
 	Tenant   string `query:"tenant" maxLength:"255" doc:"The sending tenant. If it is omitted, unknown or not covered by the token, the sender is treated as owning no domains."`
 	From     string `query:"from" required:"true" maxLength:"1024" example:"customer.example" doc:"The address in the From header. Its domain is enough, except for a fallback address."`
-	MailFrom string `query:"mail_from" maxLength:"1024" doc:"The domain in MAIL FROM. Omit it for the null sender."`
+	MailFrom string `query:"mail_from" maxLength:"1024" doc:"The address in MAIL FROM. Omit it for the null sender. With only a domain, other tenants' fallback addresses are not detected."`
 }
 
 func (h *alignmentHandler) checkAlignment(
@@ -46,7 +46,9 @@ func (h *alignmentHandler) checkAlignment(
 	}
 	mail.FromOrgDomain, _ = request.LookupRegistrableDomain(mail.From)
 	if in.MailFrom != "" {
-		if mail.MailFrom, err = zone.ParseMailDomain(in.MailFrom); err != nil {
+		at := strings.LastIndexByte(in.MailFrom, '@')
+		mail.MailFromLocalPart = unquoteLocalPart(in.MailFrom[:max(0, at)])
+		if mail.MailFrom, err = zone.ParseMailDomain(in.MailFrom[at+1:]); err != nil {
 			return nil, request.InvalidField("mail_from", "%s", err)
 		}
 	}
@@ -68,6 +70,10 @@ func (h *alignmentHandler) checkAlignment(
 	case state.AlignmentForeignFrom:
 	case state.AlignmentForeignMailFrom:
 		out.Result = api.AlignmentForeignMailFrom
+	case state.AlignmentForeignFallback:
+		out.Result = api.AlignmentForeignFallback
+	case state.AlignmentSuspended:
+		out.Result = api.AlignmentTenantSuspended
 	case state.AlignmentOwnFrom:
 		out.Result = api.AlignmentOwnDomain
 	case state.AlignmentFallbackFrom:
@@ -83,4 +89,9 @@ func (h *alignmentHandler) checkAlignment(
 		}
 	}
 	return &struct{ Body api.AlignmentResponse }{out}, nil
+}
+
+// unquoteLocalPart removes all quotes, backslashes and white space, which can disguise an address.
+func unquoteLocalPart(localPart string) string {
+	return strings.Join(strings.FieldsFunc(localPart, func(r rune) bool { return strings.ContainsRune("\"\\ \t", r) }), "")
 }

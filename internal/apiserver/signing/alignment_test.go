@@ -82,7 +82,53 @@ func TestAlignmentOfFallbackAddresses(t *testing.T) {
 		checkAlignment(t, env, tt.tenant, tt.from, tt.mailFrom, tt.want)
 	}
 	env.MustDo(http.StatusOK, "PATCH", "/v1/tenants/acme", `{"suspended":true}`)
-	checkAlignment(t, env, "acme", own, "", api.AlignmentForeignFrom)
+	for _, from := range []string{own, "a@unknown.example", "a@send.globex.example"} {
+		checkAlignment(t, env, "acme", from, "", api.AlignmentTenantSuspended)
+	}
+}
+
+// A tenant must not direct its bounces to another tenant's fallback address.
+func TestAlignmentOfFallbackAddressInMailFrom(t *testing.T) {
+	env := newTestEnv(t)
+	env.AddFallbackAddress("default", "notify.platform.example")
+	for _, id := range []string{"acme-eu", "acme2", "Kiss", "gone"} {
+		env.MustDo(http.StatusCreated, "POST", "/v1/tenants", `{"id":"`+id+`"}`)
+	}
+	if resp := env.DoAs("admin", "DELETE", "/v1/tenants/gone", ""); resp.Code/100 != 2 {
+		t.Fatalf("DELETE /v1/tenants/gone = %d %s, want success", resp.Code, resp.Body)
+	}
+	for _, tt := range []struct {
+		tenant           string
+		allowed, refused []string
+	}{
+		{
+			"acme",
+			[]string{"via-acme", "VIA-Acme", `"via-acme"`, "via-acme+via-globex", "via-acme-17", "via-acme-europe",
+				"bounces", "bounces+globex", "globex", "via-nobody", "via-"},
+			[]string{"via-globex", "Via-GLOBEX", "via-globex+x", "via-globex+via-acme", "via-globex-17",
+				"via-globex=a=b.example", `"via-globex"`, `"via-\globex"`, " via-globex", `"via-globex@a.example"`,
+				"via-globex%a.example", "a.example!via-globex", `"@a.example:via-globex"`, "via-acme-eu",
+				"via-acme-eu+x", "via-acme2", "via-kiss", "via-kiß", "via-gone"},
+		},
+		{"acme-eu", []string{"via-acme-eu", "via-acme-eu+x"}, []string{"via-acme", "via-acme+eu", "via-acme-e"}},
+		{"Kiss", []string{"via-Kiss", "via-kiss"}, []string{"via-acme"}},
+	} {
+		from := "via-" + tt.tenant + "@notify.platform.example"
+		for _, host := range []string{"@notify.platform.example", "@Bounce.notify.platform.example"} {
+			for _, localPart := range tt.allowed {
+				checkAlignment(t, env, tt.tenant, from, localPart+host, api.AlignmentFallbackAddress)
+			}
+			for _, localPart := range tt.refused {
+				checkAlignment(t, env, tt.tenant, from, localPart+host, api.AlignmentForeignFallback)
+			}
+		}
+	}
+
+	// The pattern means nothing in other domains, and the platform sends for all tenants.
+	const other = "via-globex@notify.platform.example"
+	checkAlignment(t, env, "acme", "via-acme@notify.platform.example", "via-globex@a.example", api.AlignmentFallbackAddress)
+	checkAlignment(t, env, "acme", "a@a.example", other, api.AlignmentForeignMailFrom)
+	checkAlignment(t, env, "platform", other, other, api.AlignmentOwnDomain)
 }
 
 func TestAlignmentOfClaims(t *testing.T) {
