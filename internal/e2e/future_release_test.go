@@ -71,8 +71,8 @@ const nextStorageVersion = 3
 var nextReleaseSourceEdits = []sourceEdit{
 	{"cluster/state/storage_version.go", "const MaxStorageVersion = 2", "const MaxStorageVersion = 3"},
 	// Add a command.
-	{"cluster/state/command.go", "\tdefine((*writer).patchTenant),",
-		"\tdefine(onAccounts((*accounts.Accounts).GreetTenant)),\n\tdefine((*writer).patchTenant),"},
+	{"cluster/state/command.go", "var commandsByCode = newCommandTable(\n",
+		"var commandsByCode = newCommandTable(\n\tdefine(onAccounts((*accounts.Accounts).GreetTenant), noTenant),\n"},
 	{"cluster/state/accounts/command.go", "// AddTenant ", `// GreetTenant tells a tenant that it is welcome.
 type GreetTenant struct {
 	ID string ` + "`cbor:\"1,keyasint\"`" + `
