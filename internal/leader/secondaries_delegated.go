@@ -38,6 +38,7 @@ const (
 // others read.
 type delegatedZoneSync struct {
 	// Every change up to lastDiffedState is either on the secondary or tracked in staleZones.
+	// Both are zero until addChangedZones first runs.
 	lastDiffedState state.State
 	staleZones      map[zone.Name]staleZone
 	// zonesLeftInPass holds the stale zones that remain to be checked in the current pass. The next

@@ -152,6 +152,9 @@ func (w *secondaryWatcher) allZonesSyncedUntil(st state.State, sec *platform.Sec
 		}
 	}
 	if sec.ServesDelegatedZones {
+		if w.staleZones == nil {
+			return 0
+		}
 		until = min(until, w.lastDiffedState.Time())
 		for _, z := range w.staleZones {
 			isRejected := !w.catalogUnreachable && w.isIndividuallyStale(z) && w.isOverdue(z.staleSince)
