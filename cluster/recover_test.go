@@ -227,7 +227,7 @@ func TestFindLiveMembers(t *testing.T) {
 		listenAsPeer := func(ca *testCA) string {
 			// Listen as a node of that CA would.
 			config := ca.tlsConfig("node-2")
-			config.NextProtos = []string{"authd-node/1"}
+			config.NextProtos = []string{"authd-node/2"}
 			config.ClientAuth = tls.RequireAndVerifyClientCert
 			return listen(func(c net.Conn) { tls.Server(c, config).Handshake(); c.Close() })
 		}
