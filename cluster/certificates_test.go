@@ -119,7 +119,7 @@ const (
 
 func TestNodeWithoutKEKWaitsForIt(t *testing.T) {
 	runSim(t, hourScaleTuning(), func(t *testing.T, sim *simCluster) {
-		leader := sim.waitLeader()
+		leader := sim.settle()
 		id := sim.memberIDsExcept(leader.config.ID)[0]
 		path := filepath.Join(t.TempDir(), "kek")
 		sim.stop(id)
@@ -171,7 +171,7 @@ func TestNodeJoinsAfterKEKRotation(t *testing.T) {
 
 func TestSoleVoterWithoutKEKAcceptsNoWrites(t *testing.T) {
 	runSimOfSize(t, 1, hourScaleTuning(), func(t *testing.T, sim *simCluster) {
-		sim.joinVia(sim.waitLeader(), "node-1", "node-2", true)
+		sim.joinVia(sim.settle(), "node-1", "node-2", true)
 		path := filepath.Join(t.TempDir(), "kek")
 		sim.stop("node-1")
 		sim.keks = keys.DeferredKEKFile(path)

@@ -65,7 +65,7 @@ func (sim *simCluster) wantTrueTime() {
 
 func TestWrongClockIsReportedUntilCorrected(t *testing.T) {
 	runSim(t, hourScaleTuning(), func(t *testing.T, sim *simCluster) {
-		leader := sim.waitLeader().config.ID
+		leader := sim.settle().config.ID
 		for _, id := range []string{leader, sim.memberIDsExcept(leader)[0]} {
 			for _, skew := range []time.Duration{time.Minute, -400 * day} {
 				sim.clocks[id].setSkew(skew)
@@ -83,8 +83,8 @@ func TestWrongClockIsReportedUntilCorrected(t *testing.T) {
 func TestWrongClocksDoNotBlockEmergencies(t *testing.T) {
 	for _, skew := range []time.Duration{366 * day, 20 * 366 * day} {
 		runSim(t, hourScaleTuning(), func(t *testing.T, sim *simCluster) {
-			shortenCaches(t, sim.waitLeader())
-			id := addDomain(t, sim.waitLeader(), "send.customer.test.")
+			shortenCaches(t, sim.settle())
+			id := addDomain(t, sim.settle(), "send.customer.test.")
 			sim.setAllClocks(skew)
 			sim.waitClockIssues("jump")
 			time.Sleep(2 * sim.tuning.certificateCheckInterval)
@@ -92,7 +92,7 @@ func TestWrongClocksDoNotBlockEmergencies(t *testing.T) {
 				sim.stop(id)
 			}
 			sim.startAll()
-			leader := sim.waitLeader()
+			leader := sim.settle()
 			startRotation(t, leader, state.RotationSpec{Scope: state.RotationScope{All: true}, Leak: state.LeakAll})
 			sim.waitUntil("the emergency rotation", time.Hour, func() bool {
 				return firstSlot(t, leader, id).Stage == keys.Retired
@@ -119,8 +119,8 @@ func TestWrongClocksDoNotBlockEmergencies(t *testing.T) {
 // published for its whole period.
 func TestClusterResumesAfterMonthsWithoutPower(t *testing.T) {
 	runSim(t, hourScaleTuning(), func(t *testing.T, sim *simCluster) {
-		shortenCaches(t, sim.waitLeader())
-		id := addDomain(t, sim.waitLeader(), "send.customer.test.")
+		shortenCaches(t, sim.settle())
+		id := addDomain(t, sim.settle(), "send.customer.test.")
 		time.Sleep(3 * time.Minute)
 		for _, id := range sim.memberIDs() {
 			sim.kill(id)
@@ -128,7 +128,7 @@ func TestClusterResumesAfterMonthsWithoutPower(t *testing.T) {
 		time.Sleep(200 * day)
 		sim.startAll()
 		sim.waitClockIssues("jump")
-		leader := sim.waitLeader()
+		leader := sim.settle()
 		mustCommit(t, leader, state.RequestRotation{Domain: id})
 		time.Sleep(time.Minute)
 		follower := sim.nodes[sim.memberIDsExcept(leader.config.ID)[0]]
@@ -150,7 +150,7 @@ func TestClusterTimeNeverMovesBack(t *testing.T) {
 	runSim(t, hourScaleTuning(), func(t *testing.T, sim *simCluster) {
 		const skew = 366 * day
 		sim.allowTimeAhead(skew)
-		leader := sim.waitLeader()
+		leader := sim.settle()
 		sim.setAllClocks(skew)
 		must(t, leader.ConfirmTime(t.Context(), Actor{ID: "test"}, time.Now().Add(skew)))
 		time.Sleep(5 * time.Minute)
@@ -179,7 +179,7 @@ func TestClusterTimeReturnsAfterSmallJump(t *testing.T) {
 	runSimOfSize(t, 1, hourScaleTuning(), func(t *testing.T, sim *simCluster) {
 		sim.allowTimeAhead(maxUnconfirmedJump)
 		sim.setAllClocks(10 * time.Minute)
-		n := sim.waitLeader()
+		n := sim.settle()
 		sim.waitUntil("cluster time to follow", 2*time.Minute, func() bool {
 			return time.Until(n.Now()) > 9*time.Minute
 		})
@@ -226,7 +226,7 @@ func TestRollingRestartDoesNotConfirmJump(t *testing.T) {
 func TestCorrectClockIsNotBlamed(t *testing.T) {
 	runSimOfSize(t, 2, hourScaleTuning(), func(t *testing.T, sim *simCluster) {
 		time.Sleep(time.Minute) // the leader demotes the other node
-		voter := sim.waitLeader().config.ID
+		voter := sim.settle().config.ID
 		for _, skew := range []time.Duration{10 * time.Minute, 366 * day, -day} {
 			sim.clocks[voter].setSkew(skew)
 			time.Sleep(2 * time.Minute)

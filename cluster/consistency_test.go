@@ -264,7 +264,7 @@ func TestDroppedChecksumIsNotAwaited(t *testing.T) {
 // checksums for any number of new checkpoints, and must compare the last one.
 func TestSilentMemberDelaysButDropsNoCheck(t *testing.T) {
 	runSim(t, hourScaleTuning(), func(t *testing.T, sim *simCluster) {
-		leader := sim.waitLeader()
+		leader := sim.settle()
 		silent := leader.Members.listOthers()[0].ID
 		for id := range sim.nodes {
 			sim.network.cut(id, silent)

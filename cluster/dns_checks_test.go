@@ -97,10 +97,10 @@ func TestDNSChecksFollowTheLeader(t *testing.T) {
 			c.Prober = parentZoneProber{dns, c.Node.config.ID}
 		}
 		v.startAll()
-		seedPlatform(t, v.waitLeader())
-		mustCommit(t, v.waitLeader(), state.SetSettings{Settings: state.Settings{ClusterID: "test"}})
+		seedPlatform(t, v.settle())
+		mustCommit(t, v.settle(), state.SetSettings{Settings: state.Settings{ClusterID: "test"}})
 		v.installCA()
-		leader := v.waitLeader()
+		leader := v.settle()
 		id := addDomain(t, leader, "send.customer.test.")
 		canSend := func() bool {
 			d, _ := leader.State().Domain(id)

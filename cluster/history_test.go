@@ -24,7 +24,7 @@ func TestLeaderRestoredToBeforeJoinIsFenced(t *testing.T) {
 			snapshot := t.TempDir()
 			must(t, os.CopyFS(snapshot, os.DirFS(sim.dataDir(restored))))
 			sim.start(restored)
-			sim.joinVia(sim.waitLeader(), restored, forgotten, true)
+			sim.joinVia(sim.settle(), restored, forgotten, true)
 			sim.stop(forgotten)
 			sim.stop(restored)
 			sim.wipeDisk(restored)
@@ -55,7 +55,7 @@ func TestLeaderRestoredToBeforeJoinIsFenced(t *testing.T) {
 
 func TestNonmemberCannotFenceLeader(t *testing.T) {
 	runSim(t, hourScaleTuning(), func(t *testing.T, sim *simCluster) {
-		n := sim.waitLeader()
+		n := sim.settle()
 		wantNotFenced := func(name, id string, epoch uint32, proof uint64) {
 			t.Helper()
 			hello := n.newHello(id, peer.Hello{})
@@ -97,7 +97,7 @@ func TestNonmemberCannotFenceLeader(t *testing.T) {
 func TestDeletedNodeCannotAffectMembers(t *testing.T) {
 	runSim(t, hourScaleTuning(), func(t *testing.T, sim *simCluster) {
 		const deleted = "node-4"
-		leader := sim.waitLeader()
+		leader := sim.settle()
 		sim.joinVia(leader, leader.config.ID, deleted, false)
 		intruder := sim.nodes[deleted].Members
 		members := intruder.listOthers()

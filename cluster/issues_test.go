@@ -91,7 +91,7 @@ func TestMarkAddedClearsHeartbeatFailure(t *testing.T) {
 // reports the end of such a failure.
 func TestLateHeartbeatFailureClears(t *testing.T) {
 	runSim(t, hourScaleTuning(), func(t *testing.T, sim *simCluster) {
-		leader := sim.waitLeader()
+		leader := sim.settle()
 		follower := raft.ServerID(sim.memberIDsExcept(leader.config.ID)[0])
 		leader.Members.heartbeats.observe(raft.FailedHeartbeatObservation{PeerID: follower}, leader.Now())
 		time.Sleep(2 * unresponsiveTimeout)

@@ -244,7 +244,7 @@ func TestJoinRejectsExpiredToken(t *testing.T) {
 
 func TestJoinTokenWorksOnlyAtItsProcess(t *testing.T) {
 	runSim(t, hourScaleTuning(), func(t *testing.T, sim *simCluster) {
-		leader := sim.waitLeader().config.ID
+		leader := sim.settle().config.ID
 		inviter := sim.memberIDsExcept(leader)[0]
 		invite := func(via, address string) JoinToken {
 			token, _, err := sim.nodes[via].Invite(t.Context(), Actor{}, Member{Address: address})

@@ -75,7 +75,7 @@ func shortenCaches(t testing.TB, n *Node) {
 
 func TestScheduledRotationCompletes(t *testing.T) {
 	runLongSim(t, func(t *testing.T, sim *simCluster) {
-		leader := sim.waitLeader()
+		leader := sim.settle()
 		pool, _ := leader.State().PlatformConfig().Pool("default")
 		spec := pool.PoolSpec
 		spec.RotationPolicy = keys.Policy{Period: 23 * day, Algorithms: []keys.Algorithm{keys.RSA, keys.Ed25519}}
@@ -104,7 +104,7 @@ func TestScheduledRotationCompletes(t *testing.T) {
 func TestEmergencyOutlastsDeadLeader(t *testing.T) {
 	runSim(t, hourScaleTuning(), func(t *testing.T, sim *simCluster) {
 		const domains = 6
-		leader := sim.waitLeader()
+		leader := sim.settle()
 		shortenCaches(t, leader)
 		for i := range domains {
 			addDomain(t, leader, fmt.Sprintf("c%d.customer.test.", i))
@@ -131,7 +131,7 @@ func TestEmergencyOutlastsDeadLeader(t *testing.T) {
 func TestDeadNodeHoldsPlannedRotation(t *testing.T) {
 	for _, outcome := range []string{"back", "removed"} {
 		runSim(t, hourScaleTuning(), func(t *testing.T, sim *simCluster) {
-			leader := sim.waitLeader()
+			leader := sim.settle()
 			shortenCaches(t, leader)
 			down := sim.memberIDsExcept(leader.config.ID)[0]
 			sim.kill(down)

@@ -10,7 +10,7 @@ import (
 
 func TestUnreachableLeaderTransfersLeadership(t *testing.T) {
 	runSim(t, defaultTuning(), func(t *testing.T, sim *simCluster) {
-		old := sim.waitLeader()
+		old := sim.settle()
 		sim.network.setFirewall(old.config.ID, true)
 		others := sim.memberIDsExcept(old.config.ID)
 		for _, id := range others {
@@ -38,7 +38,7 @@ func TestUnreachableLeaderTransfersLeadership(t *testing.T) {
 // A restart must not wait for a dial to a node that has moved away.
 func TestCloseDoesNotWaitForUnresponsivePeers(t *testing.T) {
 	runSim(t, defaultTuning(), func(t *testing.T, sim *simCluster) {
-		id := sim.memberIDsExcept(sim.waitLeader().config.ID)[0]
+		id := sim.memberIDsExcept(sim.settle().config.ID)[0]
 		sim.isolate(id)
 		for _, other := range sim.memberIDsExcept(id) {
 			sim.nodes[id].peerTransport.Disconnect(other)

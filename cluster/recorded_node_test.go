@@ -35,7 +35,7 @@ func recordNode(t *testing.T, path string) {
 	sim := newSimCluster(t, 1, hourScaleTuning())
 	sim.enableLeaderJobs()
 	sim.startAll()
-	n := sim.waitLeader()
+	n := sim.settle()
 	mustCommit(t, n, state.SetStorageVersion{StorageVersion: state.StorageVersion{Number: state.MaxStorageVersion}})
 	seedPlatform(t, n)
 	sim.installCA()
@@ -62,7 +62,7 @@ func checkRecordedNode(t *testing.T, path string, version int) {
 	sim.enableLeaderJobs()
 	must(t, os.CopyFS(sim.dir, archive))
 	sim.startAll()
-	n := sim.waitLeader()
+	n := sim.settle()
 	addTenant(t, n, "later")
 	if got := int(n.State().StorageVersion().Number); got != version {
 		t.Errorf("%s has storage version %d, want %d", path, got, version)

@@ -25,14 +25,14 @@ func TestRunningNodeLearnsOfRemoval(t *testing.T) {
 		t.Skip("skipping slow test in short mode")
 	}
 	runSimOfSize(t, 5, hourScaleTuning(), func(t *testing.T, v *simCluster) {
-		leader := v.waitLeader()
+		leader := v.settle()
 		id := v.memberIDsExcept(leader.config.ID)[0]
 		removed := v.nodes[id]
 		if err := v.pollMembership(removed, 5*time.Minute); err != nil {
 			t.Fatalf("CheckMembership() of a member = %v, want nil", err)
 		}
 		v.removeNode(leader, id)
-		must(t, v.trackedWrite(v.waitLeader(), "after", time.Minute))
+		must(t, v.trackedWrite(v.settle(), "after", time.Minute))
 		err := v.pollMembership(removed, 5*time.Minute)
 		if !strings.Contains(errorText(err), "not a member of the cluster") && !errors.Is(err, errRemovedInLog) {
 			t.Errorf("CheckMembership() of a removed node = %v, want its removal", err)
@@ -42,16 +42,16 @@ func TestRunningNodeLearnsOfRemoval(t *testing.T) {
 		}
 		// Once it is added again, the node hears from the leader and is a member immediately.
 		m := v.member(id)
-		must(t, v.waitLeader().Members.Add(timeoutContext(t, time.Minute), m))
+		must(t, v.settle().Members.Add(timeoutContext(t, time.Minute), m))
 		v.setExpectedMember(id, true)
 		v.settle()
 		if err := removed.CheckMembership(); err != nil {
 			t.Errorf("CheckMembership() after being added again = %v, want nil", err)
 		}
 
-		old := v.waitLeader()
+		old := v.settle()
 		v.removeNode(old, old.config.ID)
-		v.waitLeader()
+		v.settle()
 		if err := v.pollMembership(old, 5*time.Minute); err == nil {
 			t.Error("CheckMembership() of a leader that removed itself = nil, want an error")
 		}
@@ -63,7 +63,7 @@ func TestRunningNodeLearnsOfRemoval(t *testing.T) {
 func TestJoinedNodeLearnsOfRemovalFromPeers(t *testing.T) {
 	synctest.Test(t, func(t *testing.T) {
 		sim := startMistakeSim(t, 3, nil)
-		leader := sim.waitLeader()
+		leader := sim.settle()
 		host := sim.memberIDsExcept(leader.config.ID)[0]
 		sim.replace(host, leader)
 		sim.followAdvice()
@@ -89,7 +89,7 @@ func TestUncommittedRemovalIsIgnored(t *testing.T) {
 		t.Skip("skipping slow test in short mode")
 	}
 	runSimOfSize(t, 5, hourScaleTuning(), func(t *testing.T, v *simCluster) {
-		leader := v.waitLeader()
+		leader := v.settle()
 		others := v.memberIDsExcept(leader.config.ID)
 		target := v.nodes[others[0]]
 		for _, far := range others[1:] {
@@ -111,7 +111,7 @@ func TestUncommittedRemovalIsIgnored(t *testing.T) {
 			t.Errorf("CheckMembership() during the partition = %v, want nil", err)
 		}
 		v.heal()
-		v.waitLeader()
+		v.settle()
 		if err := v.pollMembership(target, time.Minute); err != nil {
 			t.Errorf("CheckMembership() after the partition = %v, want nil", err)
 		}
@@ -121,7 +121,7 @@ func TestUncommittedRemovalIsIgnored(t *testing.T) {
 // A lagging peer may not know yet that a node was added again, but the leader does.
 func TestPeerRemovalClaimIgnoredWhileLeaderIsKnown(t *testing.T) {
 	runSim(t, hourScaleTuning(), func(t *testing.T, v *simCluster) {
-		n := v.nodes[v.memberIDsExcept(v.waitLeader().config.ID)[0]]
+		n := v.nodes[v.memberIDsExcept(v.settle().config.ID)[0]]
 		for range 120 {
 			n.removal.claim.record(errRemovedInLog)
 			if err := n.CheckMembership(); err != nil {
@@ -138,12 +138,12 @@ func TestPeerRemovalClaimIgnoredWhileLeaderIsKnown(t *testing.T) {
 // A peer that was partitioned after a node's removal does not know that the node was added again.
 func TestReaddedNodeServesDespiteStalePeer(t *testing.T) {
 	runSimOfSize(t, 5, hourScaleTuning(), func(t *testing.T, v *simCluster) {
-		leader := v.waitLeader()
+		leader := v.settle()
 		others := v.memberIDsExcept(leader.config.ID)
 		readded := v.nodes[others[0]]
 		stalePeer := v.nodes[others[1]]
 		v.removeNode(leader, readded.config.ID)
-		must(t, v.trackedWrite(v.waitLeader(), "after", time.Minute))
+		must(t, v.trackedWrite(leader, "after", time.Minute))
 		v.settle(readded)
 		if !stalePeer.Members.isKnownNonMember(readded.config.ID) {
 			t.Fatal("the peer does not know of the removal")
@@ -174,7 +174,7 @@ func TestReaddedNodeServesDespiteStalePeer(t *testing.T) {
 		v.setExpectedMember(readded.config.ID, true)
 		v.setExpectedMember(stalePeer.config.ID, true)
 		v.heal()
-		v.waitLeader()
+		v.settle()
 	})
 }
 

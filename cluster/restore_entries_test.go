@@ -35,9 +35,9 @@ func runStepwiseRestore(t *testing.T, writes int, test func(t *testing.T, mr *st
 	tuning.restoreChunkSize = 1 << 10
 	tuning.minTrailingLogs = 1
 	runSimOfSize(t, 1, tuning, func(t *testing.T, v *simCluster) {
-		kept, _ := addTenants(t, v.waitLeader(), "kept", writes)
+		kept, _ := addTenants(t, v.settle(), "kept", writes)
 		mr.tenants = append(mr.tenants, kept...)
-		mr.snapshot = stripSeal(t, saveBackup(t, v.waitLeader()))
+		mr.snapshot = stripSeal(t, saveBackup(t, v.settle()))
 	})
 	runSim(t, tuning, func(t *testing.T, v *simCluster) {
 		mr.simCluster = v

@@ -307,9 +307,9 @@ func TestLeaderPartitionedDuringRestore(t *testing.T) {
 // returns the error of the restore.
 func (v *simCluster) partitionDuringRestore(appendNum int64, onLeader, kill bool) error {
 	t := v.t
-	addDomain(t, v.waitLeader(), "send.customer.test.")
+	addDomain(t, v.settle(), "send.customer.test.")
 	v.healAndVerify()
-	old := v.waitLeader()
+	old := v.settle()
 	id, snapshot := old.config.ID, v.saveAndVerifyBackup(old)
 	must(t, v.trackedWrite(old, "since", time.Minute))
 	var appends atomic.Int64

@@ -8,13 +8,13 @@ import (
 
 func TestStatusListsSignersOfAllNodes(t *testing.T) {
 	runSim(t, hourScaleTuning(), func(t *testing.T, sim *simCluster) {
-		now := sim.waitLeader().Now().Unix()
+		now := sim.settle().Now().Unix()
 		for id, n := range sim.nodes {
 			n.RecordSigner(SignerContact{TokenID: id, LastRequestAt: now - 1, Polls: true, SyncedAt: 7})
 			n.RecordSigner(SignerContact{TokenID: id, LastRequestAt: now})
 			n.RecordSigner(SignerContact{TokenID: "gone", LastRequestAt: now - signerContactRetention - 1})
 		}
-		for _, m := range sim.waitLeader().Members.Status(t.Context()) {
+		for _, m := range sim.settle().Members.Status(t.Context()) {
 			want := []SignerContact{{TokenID: m.ID, LastRequestAt: now, Polls: true, SyncedAt: 7}}
 			if !slices.Equal(m.Signers, want) {
 				t.Errorf("signers of %s = %+v, want %+v", m.ID, m.Signers, want)

@@ -28,7 +28,7 @@ func (f slowFuture) Error() error {
 // leak.
 func TestCloseDrainsPendingFutures(t *testing.T) {
 	runSimOfSize(t, 1, monthScaleTuning(), func(t *testing.T, v *simCluster) {
-		n := v.waitLeader()
+		n := v.settle()
 		future := slowFuture{node: n, waiting: make(chan struct{}), stateWhenResolved: make(chan raft.RaftState, 1)}
 		go n.waitFuture(context.Background(), future)
 		<-future.waiting

@@ -161,7 +161,7 @@ func TestCheckServedIgnoresRemovedZone(t *testing.T) {
 func BenchmarkServedOnAllThree(b *testing.B) {
 	c := newRealTimeCluster(b, 3)
 	c.startAll()
-	leader := c.waitLeader()
+	leader := c.settle()
 	seedPlatform(b, leader)
 	for _, n := range c.nodes {
 		c.serveAndAdvertiseDNS(n)
