@@ -88,7 +88,10 @@ func (c routeCase) buildRequest(pattern string, d api.Domain, rotation string) (
 func (env *testEnv) callAs(role, method, path, body string) servertest.Response {
 	env.Helper()
 	ctx, cancel := context.WithCancel(context.Background())
-	cancel() // makes a long poll end immediately
+	defer cancel()
+	if method != http.MethodPost || path != "/v1/domains" { // That waits for a key.
+		cancel() // makes a long poll end immediately
+	}
 	r := servertest.NewRequest(method, path, body).WithContext(ctx)
 	r.Header.Set("Content-Type", "application/json")
 	switch role {
@@ -121,9 +124,7 @@ func TestEveryOperationWithEveryRole(t *testing.T) {
 			if want := slices.Contains(cases[pattern].callers, caller); isRefused == want {
 				t.Errorf("%s as %s = %d %.200s, want allowed = %t", pattern, caller, got.Code, got.Body, want)
 			}
-			// callAs hangs up at once, so a new domain cannot wait for its key.
-			isIntended := pattern == "POST /v1/domains" && got.Problem.Code == api.CodeNoKeys
-			if got.Code >= 500 && !isIntended {
+			if got.Code >= 500 {
 				t.Errorf("%s as %s = %d %.200s, want no server error", pattern, caller, got.Code, got.Body)
 			}
 			if isRefused && env.State().Index() != before {
