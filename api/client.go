@@ -622,7 +622,7 @@ func failedPrecondition(err error, header string) bool {
 // ConfirmOptions lets the caller review a change that affects many domains before the cluster makes
 // it.
 type ConfirmOptions struct {
-	// DomainThreshold is the number of affected domains at or above which a change needs
+	// DomainThreshold is the number of domains that a change may affect, at or above which it needs
 	// confirmation.
 	DomainThreshold int
 	// Confirm is called with a description of the change. If it returns an error, the change is not

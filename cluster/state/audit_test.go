@@ -193,7 +193,7 @@ func (c *auditChecker) apply(t rapid.TB, entry Entry) {
 		}
 	}
 	if !namesActor && !isBookkeeping(entry.Command) && c.st.Checksum() != idle.Checksum() {
-		t.Fatalf("%T changed the state, but no entry has its actor and reason", entry.Command)
+		t.Fatalf("%T changed the state, but its rule emitted no event with its actor and reason", entry.Command)
 	}
 	before, after := auditedFacts(idle), auditedFacts(c.st)
 	for _, facts := range []map[string]string{before, after} {

@@ -3,6 +3,7 @@ package state
 import (
 	"bytes"
 	"fmt"
+	"log"
 	"net/netip"
 	"reflect"
 	"strings"
@@ -218,6 +219,16 @@ func exampleCommands() []Command {
 	}
 }
 
+// Many tests apply the examples, and would panic on one that has no row.
+func TestMain(m *testing.M) {
+	for _, c := range exampleCommands() {
+		if _, ok := lookupCommand(c.Code()); !ok {
+			log.Fatalf("%T has no row in commandsByCode: add one with define", c)
+		}
+	}
+	m.Run()
+}
+
 // fakeCookieSecret returns a secret whose bytes are all n.
 func fakeCookieSecret(n byte) (s zone.CookieSecret) {
 	for i := range s {
@@ -245,11 +256,9 @@ func TestCommandCodesArePinned(t *testing.T) {
 			t.Errorf("%s has no example: add one to exampleCommands", name)
 		}
 	}
-	for _, list := range []map[apply.Code]string{pinnedCommandNames, inExamples} {
-		for code, name := range list {
-			if inTable[code] == "" {
-				t.Errorf("%s has no row in commandsByCode: add one with define", name)
-			}
+	for code, name := range pinnedCommandNames {
+		if inTable[code] == "" {
+			t.Errorf("%s has no row in commandsByCode: add one with define", name)
 		}
 	}
 }

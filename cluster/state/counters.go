@@ -7,9 +7,11 @@ import (
 	"authd/zone"
 )
 
-// These are the kinds of counters that are derived from the domains.
+// A counterKind says by what a counter groups the domains or their keys.
+type counterKind uint8
+
 const (
-	countByState = iota
+	countByState counterKind = iota
 	countByStatus
 	countByTenant
 	countUnprovenByTenant
@@ -22,8 +24,9 @@ const (
 
 // A counter identifies one count by its kind, and the name or number of the object that has it.
 type counter struct {
-	kind, number uint32
-	name         string
+	kind   counterKind
+	number uint32
+	name   string
 }
 
 // appendCounters appends the counters that include d, which may be nil, once for each time that they

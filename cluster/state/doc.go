@@ -75,10 +75,10 @@
 //  3. A rejection is an ordinary result, and is identical on all nodes.
 //  4. Command codes are never changed or reused.
 //
-// During an upgrade, nodes of two releases apply the same commands, so a command that one release
-// accepts must be accepted by the next. New validation of user input therefore belongs in the API,
-// which runs before the proposal. New commands, fields and behavior must be conditional on the
-// [StorageVersion].
+// During an upgrade, nodes of two releases apply the same commands. Once a release has pinned the
+// [StorageVersion], a command that it accepts must therefore be accepted by the next. New validation
+// of user input then belongs in the API, which runs before the proposal, and new commands, fields
+// and behavior must be conditional on the next version.
 //
 // The package starts goroutines only to read a snapshot on all CPUs, and waits for them.
 //

@@ -208,15 +208,14 @@ func checkDomainStates(t fataler, st State) {
 // compareDerivedState checks that st and other have the same indexes, counters and DNS answers.
 func compareDerivedState(t fataler, st, other State) {
 	t.Helper()
-	a, b := st, other
 	for _, c := range []struct{ name, maintained, rebuilt string }{
-		{"indexes", dumpIndexes(a), dumpIndexes(b)},
-		{"groups", fmt.Sprint(a.domainCounts), fmt.Sprint(b.domainCounts)},
-		{"keys", a.publicKeys.dump(), b.publicKeys.dump()},
-		{"sealed", fmt.Sprint(a.keyCountsByKEK), fmt.Sprint(b.keyCountsByKEK)},
-		{"access hashes", dumpTokensByHash(a), dumpTokensByHash(b)},
-		{"domains", dumpTable(&a.domains.Table), dumpTable(&b.domains.Table)},
-		{"counts", dumpUsageCounts(a), dumpUsageCounts(b)},
+		{"indexes", dumpIndexes(st), dumpIndexes(other)},
+		{"groups", fmt.Sprint(st.domainCounts), fmt.Sprint(other.domainCounts)},
+		{"keys", st.publicKeys.dump(), other.publicKeys.dump()},
+		{"sealed", fmt.Sprint(st.keyCountsByKEK), fmt.Sprint(other.keyCountsByKEK)},
+		{"access hashes", dumpTokensByHash(st), dumpTokensByHash(other)},
+		{"domains", dumpTable(&st.domains.Table), dumpTable(&other.domains.Table)},
+		{"counts", dumpUsageCounts(st), dumpUsageCounts(other)},
 	} {
 		if c.maintained != c.rebuilt {
 			t.Fatalf("%s: maintained incrementally:\n%s\nrebuilt from the snapshot:\n%s",

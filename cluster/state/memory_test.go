@@ -52,9 +52,9 @@ func snapshotWithFullSizeKeys(t *testing.T, domains int) []byte {
 			k.SealedPrivateKey = append(k.SealedPrivateKey, make([]byte, sealedKeySize-len(k.SealedPrivateKey))...)
 		}
 		p.apply(c)
-		log := p.st.tables.audit
+		log := p.st.audit
 		p.apply(standby)
-		p.st.tables.audit = log // The limits allow for only the events of a new domain.
+		p.st.audit = log // The limits allow for only the events of a new domain.
 	}
 	var b bytes.Buffer
 	if err := p.st.WriteSnapshot(&b); err != nil {

@@ -79,7 +79,8 @@ func TestStoredFieldsCoverAllCBORTypes(t *testing.T) {
 		for _, match := range declaration.FindAllSubmatch(source, -1) {
 			name := filepath.Base(filepath.Dir(file)) + "." + string(match[1])
 			if !strings.HasSuffix(file, "_test.go") && !strings.Contains(listed, " cbor "+name+".") {
-				t.Errorf("%s has CBOR tags, but listStoredFields does not reach it: add it there", name)
+				t.Errorf("%s has CBOR tags, but listStoredFields does not reach it: "+
+					"add a command to commandsByCode, and anything else there", name)
 			}
 		}
 	}
