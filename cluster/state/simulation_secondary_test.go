@@ -102,7 +102,7 @@ func (sim *simulation) disturbRandomSecondary() {
 	case action < 3:
 		s.transfersStalled = true
 	case sim.leader == nil:
-	case action == 3 && exists && !s.up && !config.MarkedDown:
+	case (action == 3 || action > 40) && exists && !s.up && !config.MarkedDown:
 		// The operator knows that it is not answering.
 		sim.mustCommit(platform.RecordSecondaryStatus{Name: s.name, MarkedDown: new(true)})
 		sim.counts["markDowns"]++

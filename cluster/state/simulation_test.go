@@ -54,9 +54,7 @@ func TestEverySignatureVerifiesThroughEveryCache(t *testing.T) {
 		"cacheChecks": 1, "verifiableSignatures": 1, "excusedFailures": 5000, "clockJumps": 200,
 		"transfers": 5, "stops": 200, "markDowns": 2000, "removals": 2000, "nsListings": 2000, "lastResorts": 2000,
 	} {
-		// A secondary returns so rarely that a short run has too few by chance, with one seed in 40.
-		isSampleTooSmall := testing.Short() && name == "nsListings"
-		if total[name]*steps < total["steps"] && !isSampleTooSmall {
+		if total[name]*steps < total["steps"] {
 			t.Errorf("simulation exercised too few %s", name)
 		}
 	}
