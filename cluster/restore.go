@@ -246,6 +246,10 @@ func (b *Backups) sendSnapshot(
 	if err := b.sendChunks(ctx, first.index, staged); err != nil {
 		return 0, false, err
 	}
+	// A thief could otherwise draw out the upload, and roll back the cluster after the revocation.
+	if _, ok := b.node.State().Accounts().Token(actor.ID); !ok && actor.Kind == state.ActorToken {
+		return 0, false, restoreStepRejectedError("token " + actor.ID + " was revoked during the restore")
+	}
 	commands, err := state.EncodeBatch([]state.Entry{{
 		At: b.node.clock.proposalTime(), Actor: actor.ID, Source: actor.ClientAddress, Reason: actor.Reason,
 		Command: state.RecordClusterEvent{Action: state.ClusterRestored},

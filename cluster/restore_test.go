@@ -5,6 +5,7 @@ import (
 	"context"
 	"errors"
 	"fmt"
+	"io"
 	"net/netip"
 	"strings"
 	"sync/atomic"
@@ -74,6 +75,43 @@ func TestRestoreRejectsInvalidSeal(t *testing.T) {
 		}
 		must(t, tryRestore(sealed, RestoreOptions{}))
 		must(t, tryRestore(snapshot, RestoreOptions{AllowUnsealed: true}))
+	})
+}
+
+func TestRestoreEndsWithItsToken(t *testing.T) {
+	runCluster(t, 1, func(t *testing.T, c *simCluster) {
+		c.enableLeaderJobs()
+		c.startAll()
+		n := c.settle()
+		seedPlatform(t, n)
+		propose := func(command state.Command) {
+			_, _, err := n.Propose(timeoutContext(t, testTimeout), Actor{ID: "test"}, command)
+			must(t, err)
+		}
+		token := accounts.AccessToken{ID: "stolen", Hash: [32]byte{1}, Role: accounts.RoleAdmin}
+		propose(accounts.AddAccessToken{Token: token})
+		backup := saveBackup(t, n)
+		restore := func(r io.Reader) error {
+			actor := Actor{ID: token.ID, Kind: state.ActorToken}
+			_, err := n.Backups.Restore(timeoutContext(t, testTimeout), actor, r, RestoreOptions{})
+			return err
+		}
+		must(t, restore(bytes.NewReader(backup)))
+
+		propose(accounts.AddTenant{ID: "later", Name: "Later"})
+		r, w := io.Pipe()
+		defer r.Close()
+		done := make(chan error)
+		go func() { done <- restore(r) }()
+		w.Write(backup)
+		propose(accounts.RevokeAccessToken{ID: token.ID})
+		w.Close()
+		if err := <-done; !errors.Is(err, ErrNotCommitted) || !strings.Contains(err.Error(), "revoked") {
+			t.Errorf("Restore with a token that was revoked during the upload = %v, want a rejection", err)
+		}
+		if _, ok := n.State().Accounts().Tenant("later"); !ok {
+			t.Error("the restore has removed a tenant")
+		}
 	})
 }
 

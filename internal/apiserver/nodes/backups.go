@@ -200,8 +200,7 @@ func (a *API) restoreBackup(w http.ResponseWriter, r *http.Request) {
 		fail(err, toNoLeaderError)
 		return
 	}
-	actor := cluster.Actor{ID: req.Caller.ID, ClientAddress: req.Caller.ClientAddr}
-	index, err := a.Snapshots.Restore(r.Context(), actor, body, opts)
+	index, err := a.Snapshots.Restore(r.Context(), req.Caller.Actor(""), body, opts)
 	if err != nil {
 		fail(err, toRestoreError)
 		return
