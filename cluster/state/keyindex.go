@@ -3,6 +3,7 @@ package state
 import (
 	"crypto/sha256"
 	"encoding/binary"
+	"iter"
 	"maps"
 	"slices"
 	"sort"
@@ -122,20 +123,23 @@ func (x *publicKeyIndex) secondDomainWithKey(h publicKeyHash) (idPrefix string) 
 // domainIDsWithKey returns the IDs of up to maxDomainsScannedPerKey domains that have a key with
 // hash h, in order.
 func (st State) domainIDsWithKey(h publicKeyHash) (list []ID) {
-	shard := st.publicKeys.shards.Get(h.shard())
-	offset, found := h.searchShard(shard)
-	if !found {
-		return nil
-	}
-	list = append(list, st.domains.idWithPrefix(shard[offset+keyHashSuffixSize:][:idPrefixSize]))
-	st.publicKeys.sharedKeyEntries.Ascend(string(h[:]), func(key string, _ struct{}) bool {
-		if !strings.HasPrefix(key, string(h[:])) || len(list) == maxDomainsScannedPerKey {
-			return false
-		}
-		list = append(list, st.domains.idWithPrefix(key[keyHashSize:]))
-		return true
+	st.scanDomainsWithKey(h, func(id ID) bool {
+		list = append(list, id)
+		return len(list) < maxDomainsScannedPerKey
 	})
 	return list
+}
+
+// scanDomainsWithKey calls yield for each domain that has a key with hash h, until it returns false.
+func (st State) scanDomainsWithKey(h publicKeyHash, yield func(ID) bool) {
+	shard := st.publicKeys.shards.Get(h.shard())
+	offset, found := h.searchShard(shard)
+	if !found || !yield(st.domains.idWithPrefix(shard[offset+keyHashSuffixSize:][:idPrefixSize])) {
+		return
+	}
+	st.publicKeys.sharedKeyEntries.Ascend(string(h[:]), func(key string, _ struct{}) bool {
+		return strings.HasPrefix(key, string(h[:])) && yield(st.domains.idWithPrefix(key[keyHashSize:]))
+	})
 }
 
 // idWithPrefix returns the ID of the domain whose ID begins with idPrefix, or the zero ID if there
@@ -252,9 +256,12 @@ func (st State) SealedCountByKEK() map[uint16]int {
 	return out
 }
 
-// DomainsWithKey returns up to maxDomainsScannedPerKey domains that publish the key with the given
-// record.
-func (st State) DomainsWithKey(payload string) []*Domain {
-	holders := st.findDomains(st.domainIDsWithKey(hashPublicKey(payload)))
-	return slices.DeleteFunc(holders, func(d *Domain) bool { return d.slotWithKey(payload) == nil })
+// DomainsWithKey iterates over all domains that publish the key with the given record.
+func (st State) DomainsWithKey(payload string) iter.Seq[*Domain] {
+	return func(yield func(*Domain) bool) {
+		st.scanDomainsWithKey(hashPublicKey(payload), func(id ID) bool {
+			d, _ := st.Domain(id)
+			return d.slotWithKey(payload) == nil || yield(d)
+		})
+	}
 }

@@ -107,7 +107,7 @@ func TestSharedKeyLeavesIndexWithLastDomain(t *testing.T) {
 	for n := range uint64(maxDomainsScannedPerKey + 1) {
 		f.mustApply(DeleteDomain{ID: testID(n + 1), Immediate: true})
 	}
-	if len(f.st.DomainsWithKey(payload)) > 0 {
+	if len(slices.Collect(f.st.DomainsWithKey(payload))) > 0 {
 		t.Error("DomainsWithKey still finds the key after its last domain was removed")
 	}
 	f.checkInvariants()

@@ -269,8 +269,12 @@ func (st State) sharesLeakedKey(d *Domain, emergencies []*Rotation) bool {
 		if !s.Key.Imported {
 			continue
 		}
-		for _, holder := range st.DomainsWithKey(s.Key.Payload) {
-			shared := *holder.slotWithKey(s.Key.Payload)
+		for _, holder := range st.findDomains(st.domainIDsWithKey(hashPublicKey(s.Key.Payload))) {
+			slot := holder.slotWithKey(s.Key.Payload)
+			if slot == nil {
+				continue
+			}
+			shared := *slot
 			shared.FirstSigned = 1 // It may have signed since the backup.
 			covers := func(r *Rotation) bool { return r.selects(holder) && st.hasLeaked(r, holder, &shared) }
 			if slices.ContainsFunc(emergencies, covers) {

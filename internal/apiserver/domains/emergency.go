@@ -77,8 +77,9 @@ func (h *rotationHandler) transfer(ctx context.Context, in *struct {
 		return nil, ConcurrentDeletionError(old.ID)
 	}
 	now := request.ClusterTime(st, h.Now())
+	until := max(now, st.Exposure(d, now).Until)
 	out := api.TransferResult{
-		Exposure:       h.viewExposure(ctx, st, slices.Values([]*state.Domain{d}), max(now, st.Exposure(d, now).Until)),
+		Exposure:       h.viewExposure(ctx, st, slices.Values([]*state.Domain{d}), 1, until),
 		DeletedRecords: []api.RRset{},
 		Domain:         newDomainResponse(ctx, st, d).Body,
 	}
@@ -213,11 +214,13 @@ func domainsOfEmergency(st state.State, r *state.Rotation) iter.Seq[*state.Domai
 			}
 			seen[d.ID] = true
 		}
-		if r.Counts.NeedCustomer == 0 || len(seen) >= r.Counts.Total {
+		// Only a list of domains is sure to select no domain that r has not counted.
+		isComplete := len(r.Scope.Domains) > 0 && len(seen) >= r.Counts.Total
+		if r.Counts.NeedCustomer == 0 || isComplete {
 			return
 		}
-		// Nothing ties a domain to r once it has revoked a shared key. Listing another emergency's
-		// domain is better than omitting this one.
+		// Nothing ties a domain to r once it has revoked a shared key, or left the pool or tenant.
+		// Listing another emergency's domain is better than omitting this one.
 		for d := range st.VerifiedDomainsNeedingCustomer(state.ID{}) {
 			if _, isStopped := st.MailStopped(d, st.Time()); isStopped && !seen[d.ID] && !yield(d) {
 				return
@@ -227,9 +230,10 @@ func domainsOfEmergency(st state.State, r *state.Rotation) iter.Seq[*state.Domai
 }
 
 // viewExposure describes the leaked keys of domains. Those that authd can revoke stop verifying at
-// the Unix time until, if all name servers follow.
+// the Unix time until, if all name servers follow. The leak concerned total domains, of which
+// domains may lack those that have revoked their keys.
 func (h *rotationHandler) viewExposure(
-	ctx context.Context, st state.State, domains iter.Seq[*state.Domain], until int64,
+	ctx context.Context, st state.State, domains iter.Seq[*state.Domain], total int, until int64,
 ) api.Exposure {
 	scan := exposureScan{st: st, now: request.ClusterTime(st, h.Now()), importedKeys: map[string]bool{}}
 	scan.Remaining = []api.RemainingAccess{}
@@ -238,15 +242,17 @@ func (h *rotationHandler) viewExposure(
 		until = max(until, d.LeakCachedUntil)
 	}
 	stale := h.staleServers(ctx, st, scan.now, until)
-	if scan.hasPasted && !scan.hasOthers || len(stale) > 0 {
+	hasPasted := scan.numPasted > 0
+	hasOthers := scan.numPasted < max(scan.numDomains, total)
+	if hasPasted && !hasOthers || len(stale) > 0 {
 		until = 0
 	}
 	out := scan.Exposure
 	out.EndsAt = request.UnixTimeOrNil(until)
-	out.Message = DescribeExposureEnd(until, scan.hasPasted)
+	out.Message = DescribeExposureEnd(until, hasPasted)
 	if until != 0 && until <= scan.now {
 		out.Message = "The keys that authd has revoked no longer verify."
-		if scan.hasPasted {
+		if hasPasted {
 			out.Message += pastedException
 		}
 	}
@@ -286,8 +292,8 @@ type exposureScan struct {
 	api.Exposure
 	st           state.State
 	now          int64
-	hasPasted    bool            // some domain has a pasted copy of a leaked key
-	hasOthers    bool            // some domain has none
+	numDomains   int
+	numPasted    int             // the domains that have a pasted copy of a leaked key
 	importedKeys map[string]bool // the payloads of the imported keys that have leaked
 }
 
@@ -318,8 +324,10 @@ func (e *exposureScan) addDomain(d *state.Domain) {
 			}
 		}
 	}
-	e.hasPasted = e.hasPasted || isPasted
-	e.hasOthers = e.hasOthers || !isPasted
+	e.numDomains++
+	if isPasted {
+		e.numPasted++
+	}
 	for _, set := range d.Records {
 		leadsToText := set.Type == zone.TypeTXT || set.Type == zone.TypeCNAME || set.Type == zone.TypeNS
 		if leadsToText && strings.Contains(set.Owner.Host(), "_domainkey.") {
@@ -329,16 +337,22 @@ func (e *exposureScan) addDomain(d *state.Domain) {
 	}
 }
 
-// addImportedKey adds the domains that share a leaked key, and are not replacing it.
+// addImportedKey adds the first domains that share a leaked key, and are not replacing it.
 func (e *exposureScan) addImportedKey(payload string) {
+	const maxHolders = 64 // The remedy for any of them covers all.
 	e.importedKeys[payload] = true
-	for _, d := range e.st.DomainsWithKey(payload) {
+	numHolders := 0
+	for d := range e.st.DomainsWithKey(payload) {
 		for s := range d.Slots() {
 			if s.Key.Payload == payload && !e.hasLeaked(d, s) {
 				const format = "Another domain has the same key, and more may. Run: " +
 					"authd rotation start-emergency %s --selector %s --all-holders --reason REASON"
 				e.add(keyRecordName(d, s.Selector), api.ResponsibleOperator, fmt.Sprintf(format, d.ID, s.Selector))
+				numHolders++
 			}
+		}
+		if numHolders == maxHolders {
+			return
 		}
 	}
 }

@@ -1,6 +1,8 @@
 package domains_test
 
 import (
+	"bytes"
+	"fmt"
 	"maps"
 	"net/http"
 	"slices"
@@ -262,5 +264,59 @@ func TestRevokeCompromisedTokenWithDescendants(t *testing.T) {
 		if got := h.SelectorsByStage(d.ID)[api.KeyActive]; !slices.Equal(got, []string{"k2"}) {
 			t.Errorf("%s token: %v is active, want k2", fate, got)
 		}
+	}
+}
+
+// The holders that an emergency has marked must not hide the last one, however many they are.
+func TestEmergencyNamesLastHolderOfSharedKey(t *testing.T) {
+	h := newFixture(t)
+	var holders []api.Domain
+	for i := range 70 {
+		holders = append(holders, h.importWithKey(fmt.Sprintf("send.customer-%d.example", i), api.ModeDelegated))
+	}
+	slices.SortFunc(holders, func(a, b api.Domain) int {
+		return bytes.Compare(h.StoredDomain(a.ID).ID[:], h.StoredDomain(b.ID).ID[:])
+	})
+	var ids []string
+	for _, d := range holders[:69] {
+		ids = append(ids, d.ID)
+	}
+	e := h.startEmergency(`"domains":` + servertest.MustJSON(t, ids)).Exposure
+	h.wantRemaining(e, "operator old._domainkey."+holders[69].Name)
+}
+
+// A holder of a shared key leaves the selection when it revokes the key, while caches still have it.
+func TestPastedKeyDoesNotHideEndForOtherHolders(t *testing.T) {
+	for _, members := range []string{``, `,"selector":"old","all_holders":true`} {
+		h := newFixture(t)
+		h.importWithKey("a.example", api.ModeCNAME)
+		h.paste("old._domainkey.a.example", keystest.Pair(61).Payload())
+		h.importWithKey("send.b.example", api.ModeDelegated)
+		h.ObserveAllRecords("send.b.example", "acme")
+		h.runFor(3 * time.Hour)
+		r := h.startEmergency(`"domains":["a.example"]` + members)
+		for _, wait := range []time.Duration{time.Second, 20 * time.Minute} {
+			h.runFor(wait)
+			if e := h.GetRotation(r.ID).Exposure; e.EndsAt == nil || !e.EndsAt.After(h.Now) {
+				t.Errorf("emergency%s, after %v: exposure = %+v, want an end for send.b.example", members, wait, e)
+			}
+		}
+	}
+}
+
+// A domain that joins the selection later must not hide a stopped one that has left it.
+func TestFinishedEmergencyListsStoppedDomainThatLeft(t *testing.T) {
+	h := newFixture(t)
+	h.SetDNSVerification(true)
+	h.ObserveRecords(h.AddDomain("acme", "broken.example", api.ModeCNAME), health.Good)
+	h.runFor(3 * time.Hour)
+	h.ObserveRecords(h.GetDomainAs("admin", "broken.example"), health.Bad)
+	r := h.startEmergency(`"tenant":"acme"`)
+	h.runFor(time.Hour)
+	h.MustDo(http.StatusOK, "POST", "/v1/domains/broken.example/transfer", `{"tenant":"globex"}`)
+	h.AddDomain("acme", "new.example", api.ModeCNAME)
+	r = h.GetRotation(r.ID)
+	if want := []api.StoppedDomain{{Domain: "broken.example"}}; !slices.Equal(r.Exposure.Stopped, want) {
+		t.Errorf("stopped = %+v, want %+v", r.Exposure.Stopped, want)
 	}
 }
