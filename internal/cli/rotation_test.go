@@ -87,3 +87,12 @@ func TestRevokeCompromisedListsDescendants(t *testing.T) {
 	command = append(command, "--created-since", "2020-01-01T00:00:00+02:00")
 	wantOutput(t, run(ExitOK, command...), child+` +staff +\S+ +yes`)
 }
+
+func TestEmergencyForStandbyClaimsNoSwitch(t *testing.T) {
+	fixture := servertest.New(t)
+	d := fixture.AddDomain("acme", "a.example", api.ModeCNAME)
+	fixture.RunKeyJobs()
+	standby := fixture.SelectorsByStage(d.ID)[api.KeyStandby][0]
+	out := startAPI(t, fixture)(ExitOK, "rotation", "start-emergency", d.Name, "--selector", standby, "--reason", "stolen")
+	wantOutput(t, out, "Switched +1 of 1 domain, or had no need to", "Forged mail may pass DKIM until 20")
+}
