@@ -228,7 +228,7 @@ func (d *Domain) orgDomainVerificationRank() string {
 	switch {
 	case d.State == DomainVerified:
 		return orgClassVerified
-	case d.VerifiedAt != 0:
+	case !d.IsClaim():
 		return orgClassFormerlyVerified
 	case hasBounceRecord:
 		return orgClassBounceOnly

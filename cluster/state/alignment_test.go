@@ -129,7 +129,7 @@ func alignmentByScan(st State, all []*Domain, tenant string, mail DMARCIdentifie
 			isActiveBeside := func(o *Domain) bool {
 				return o.State == DomainVerified && org(o) == org(d)
 			}
-			protects := d.VerifiedAt != 0 ||
+			protects := !d.IsClaim() ||
 				d.Mode == zone.ModeCNAME && hasBounce && !slices.ContainsFunc(all, isActiveBeside)
 			if protects && d.Tenant != tenant && n.In(org(d)) {
 				foreign = true

@@ -160,6 +160,10 @@ func TestFormerlyVerifiedDomainDefersMailUntilPurged(t *testing.T) {
 				f.checkUnsigned("x.send.customer.test", AllDomainsFilter(), UnsignedAwaitingRecords)
 				f.checkUnsigned("customer.test", AllDomainsFilter(), UnsignedNoDomain)
 				f.checkUnsigned("send.customer.test", TenantDomainFilter("zeta"), UnsignedNoDomain)
+				mail := DMARCIdentifiers{From: mustName("customer.test"), FromOrgDomain: mustName("customer.test")}
+				if got := f.st.CheckAlignment("zeta", mail); got != AlignmentForeignFrom {
+					t.Errorf("after %T, CheckAlignment(zeta, %s) = %d, want AlignmentForeignFrom", c, mail.From, got)
+				}
 			}
 			f.entryTemplate.Reason = "the customer has left"
 			f.mustApply(DeleteDomain{ID: id, Immediate: true})
