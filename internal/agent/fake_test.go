@@ -35,6 +35,8 @@ type fakeCluster struct {
 	// alignments has the replies of /v1/alignment, by the address or the domain in MAIL FROM. All
 	// other senders are foreign.
 	alignments map[tenantSender]api.AlignmentResult
+	// feedPages has the pages of the change feed, by the cursor that they follow. Others are empty.
+	feedPages map[string]api.SigningChanges
 	// beforeNextReply is called once, after a node has prepared its next reply and before it
 	// returns it.
 	beforeNextReply func()
@@ -132,7 +134,9 @@ func (c *fakeCluster) RoundTrip(r *http.Request) (*http.Response, error) {
 		w.WriteHeader(http.StatusForbidden)
 		_, _ = io.WriteString(w, `{"errors":["`+c.tokenRejectionText+`"]}`)
 	case from == "changes":
-		if err := json.NewEncoder(w).Encode(api.SigningChanges{Lease: s.Lease}); err != nil {
+		page := c.feedPages[r.URL.Query().Get("after")]
+		page.Lease = s.Lease
+		if err := json.NewEncoder(w).Encode(page); err != nil {
 			return nil, err
 		}
 	case c.noKeyReasons[from] != "":

@@ -1,6 +1,7 @@
 package agent
 
 import (
+	"cmp"
 	"context"
 	"errors"
 	"fmt"
@@ -29,7 +30,7 @@ func (s *keyStore) applyChanges(_ context.Context, page api.SigningChanges) erro
 	case page.StartsFullList:
 		// The listing adds nothing for sets fetched from now on, but earlier sets may have missed a
 		// change.
-		s.markStale(func(string, string) bool { return true })
+		s.markStale(func(keyQuery, string) bool { return true })
 	case !isListing && len(page.Items) > 0:
 		s.refetchChanged(page.Items)
 	}
@@ -71,16 +72,16 @@ func (s *keyStore) handleFeedError(_ context.Context, err error) error {
 // markStale stops the feed from confirming the matching key sets, so that they are fetched again
 // once they reach [revalidateAge]. It also restarts matching fetches that are in progress. It
 // returns the queries of the marked sets.
-func (s *keyStore) markStale(matches func(from, domain string) bool) (marked []keyQuery) {
+func (s *keyStore) markStale(matches func(q keyQuery, domain string) bool) (marked []keyQuery) {
 	s.mu.Lock()
 	for q, set := range s.sets {
-		if matches(set.FromDomain, set.signingDomain) {
+		if matches(q, set.signingDomain) {
 			s.sets[q] = set.withoutRenewal()
 			marked = append(marked, q)
 		}
 	}
 	for q, f := range s.inFlight {
-		f.keysChangedMidFetch = f.keysChangedMidFetch || matches(q.FromDomain, "")
+		f.keysChangedMidFetch = f.keysChangedMidFetch || matches(q, "")
 	}
 	s.mu.Unlock()
 	s.save(marked)
@@ -88,25 +89,28 @@ func (s *keyStore) markStale(matches func(from, domain string) bool) (marked []k
 }
 
 // refetchChanged fetches the key sets that items affect, including those of subdomains, for which a
-// domain also signs.
+// domain also signs. An item that names a tenant affects no other, because anyone can claim a name.
 func (s *keyStore) refetchChanged(items []api.FromDomainKeys) {
-	changed := map[string]string{} // the new fingerprint, by domain
+	changed := map[keyQuery]string{} // the new fingerprints
 	for _, item := range items {
-		changed[item.From] = feedFingerprint(item)
-		if _, ok := changed[item.SigningDomain]; !ok && item.SigningDomain != "" {
-			changed[item.SigningDomain] = ""
+		changed[keyQuery{item.Tenant, item.From}] = feedFingerprint(item)
+		signer := keyQuery{item.Tenant, item.SigningDomain}
+		if _, ok := changed[signer]; !ok && item.SigningDomain != "" {
+			changed[signer] = ""
 		}
 	}
-	matches := func(from, domain string) bool {
-		if _, ok := changed[domain]; ok {
-			return true
-		}
-		for name := from; name != ""; _, name, _ = strings.Cut(name, ".") {
-			if _, ok := changed[name]; ok {
+	isChanged := func(tenant, name string) bool {
+		_, forTenant := changed[keyQuery{tenant, name}]
+		_, forAll := changed[keyQuery{"", name}]
+		return forTenant || forAll
+	}
+	matches := func(q keyQuery, domain string) bool {
+		for name := q.FromDomain; name != ""; _, name, _ = strings.Cut(name, ".") {
+			if isChanged(q.Tenant, name) {
 				return true
 			}
 		}
-		return false
+		return isChanged(q.Tenant, domain)
 	}
 	var wg sync.WaitGroup
 	sem := make(chan struct{}, maxConcurrentFetches)
@@ -114,7 +118,7 @@ func (s *keyStore) refetchChanged(items []api.FromDomainKeys) {
 		sem <- struct{}{}
 		wg.Go(func() {
 			defer func() { <-sem }()
-			s.refetchUntilMatch(q, changed[q.FromDomain])
+			s.refetchUntilMatch(q, cmp.Or(changed[q], changed[keyQuery{"", q.FromDomain}]))
 		})
 	}
 	wg.Wait()
@@ -133,7 +137,7 @@ func (s *keyStore) refetchUntilMatch(q keyQuery, want string) {
 		time.Sleep(retryDelay)
 	}
 	s.logger.Warn("the nodes return different keys than the change feed lists", "from", q.FromDomain, "keys", want)
-	s.markStale(func(from, _ string) bool { return from == q.FromDomain })
+	s.markStale(func(other keyQuery, _ string) bool { return other == q })
 }
 
 // syncOnce applies the change feed to the files until it has caught up.
@@ -148,10 +152,11 @@ func (f *fileWriter) syncOnce(ctx context.Context) error {
 		if err != nil {
 			return fmt.Errorf("%s: %w", f.Dir, err)
 		}
-		after = page.NextCursor
-		if page.FullListComplete && len(page.Items) == 0 {
+		// An empty page is not the end, because claims can fill one.
+		if page.FullListComplete && len(page.Items) == 0 && page.NextCursor == after {
 			return nil
 		}
+		after = page.NextCursor
 	}
 }
 

@@ -1,6 +1,7 @@
 package agent
 
 import (
+	"path/filepath"
 	"testing"
 	"time"
 
@@ -59,6 +60,38 @@ func TestFeedChangeRefetchesSubdomains(t *testing.T) {
 	s.applyFeedPage(t, feedPage("2", 3, acmeFeedItem("two")))
 	if got := s.activeSelector(t, subdomain); got != "two" {
 		t.Errorf("selector of the subdomain = %q, want two", got)
+	}
+}
+
+// A stranger's claim must neither make the agent fetch a tenant's keys, nor end their renewal.
+func TestFeedItemAffectsOnlyItsTenant(t *testing.T) {
+	for tenant, wantRenewed := range map[string]bool{"stranger": true, "acme": false, "": false} {
+		s := newAgentFollowingFeed(t)
+		q := keyQuery{"acme", sampleFromDomain}
+		set := *s.store.sets[keyQuery{FromDomain: sampleFromDomain}]
+		set.keyQuery = q
+		s.store.sets[q] = &set
+		s.cluster.setDown(true, "one", "two")
+		s.applyFeedPage(t, feedPage("2", 3, api.FromDomainKeys{Tenant: tenant, From: sampleFromDomain}))
+		if got := s.store.sets[q].renewedByFeed; got != wantRenewed {
+			t.Errorf("after an item of tenant %q, renewedByFeed = %t, want %t", tenant, got, wantRenewed)
+		}
+	}
+}
+
+// A page may have no items because all its events concern claims.
+func TestSyncOnceReadsPastEmptyPage(t *testing.T) {
+	s := newTestAgent(t, newFakeCluster(), nil)
+	s.cluster.feedPages = map[string]api.SigningChanges{
+		"":  feedPage("", 1),
+		"1": feedPage("1", 2),
+		"2": feedPage("2", 3, api.FromDomainKeys{From: sampleFromDomain, NoKeyAction: api.NoKeyRejectMail}),
+		"3": feedPage("3", 3),
+	}
+	f := newTestWriter(t, "pem", filepath.Join(t.TempDir(), "files"), s.clock)
+	f.nodes = s.store.nodes
+	if err := f.syncOnce(t.Context()); err != nil || f.state.FeedCursor != "3" {
+		t.Errorf("syncOnce() = %v at cursor %q, want nil at 3", err, f.state.FeedCursor)
 	}
 }
 
