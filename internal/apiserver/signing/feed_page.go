@@ -150,11 +150,17 @@ func (f *feedPageBuilder) addEvent(e *audit.Event) {
 	if e.DomainID == "" || !mayChangeSigning(e) || !f.caller.CanAccessTenant(e.Tenant) {
 		return
 	}
-	name, err := zone.ParseHost(e.Domain)
-	if err != nil {
-		return // unreachable: the state machine writes only valid names
+	name, nameErr := zone.ParseHost(e.Domain)
+	id, idErr := state.ParseID(e.DomainID)
+	if nameErr != nil || idErr != nil {
+		return // unreachable: the state machine writes only valid names and IDs
 	}
-	f.addNamesUpTo(name, f.highestAffectedName(e, name), e.Tenant)
+	d, ok := f.st.Domain(id)
+	isClaim := ok && d.IsClaim() || !ok && !f.st.IsTombstoned(id)
+	if isClaim && f.ignoresClaims() {
+		return
+	}
+	f.addNamesUpTo(name, highestAffectedName(d, name), e.Tenant)
 	if f.refresh(f.st.YieldingDomainsBelow(e.Tenant, name)) != (state.ID{}) {
 		f.sweep.passes = 1
 		if f.sweep.next != (state.ID{}) {
@@ -162,6 +168,10 @@ func (f *feedPageBuilder) addEvent(e *audit.Event) {
 		}
 	}
 }
+
+// ignoresClaims reports whether no claim can affect the client's items. Repeating them would let
+// anyone make the client fetch keys and reload, and delay later changes.
+func (f *feedPageBuilder) ignoresClaims() bool { return f.sender.AnyTenant && !f.clientNamesTenant }
 
 // refresh adds the names for which the domains sign, up to about maxRefreshedNames. It returns the
 // first domain that it has left out, or the zero ID.
@@ -179,11 +189,11 @@ func (f *feedPageBuilder) refresh(domains iter.Seq[*state.Domain]) (next state.I
 	return state.ID{}
 }
 
-// highestAffectedName returns the highest ancestor of name whose signing keys e may have changed.
-// The domain's previous signing scope is unknown, but it was no higher than the registrable domain.
-func (f *feedPageBuilder) highestAffectedName(e *audit.Event, name zone.Name) zone.Name {
-	id, err := state.ParseID(e.DomainID)
-	if d, ok := f.st.Domain(id); err == nil && ok && name.In(d.RegisteredDomain) {
+// highestAffectedName returns the highest ancestor of name whose signing keys an event of d may
+// have changed. The previous signing scope is unknown, but it was no higher than the registrable
+// domain. If the domain has been purged, d is nil.
+func highestAffectedName(d *state.Domain, name zone.Name) zone.Name {
+	if d != nil && name.In(d.RegisteredDomain) {
 		return d.RegisteredDomain
 	}
 	// The domain is gone, so assume the highest name that can be registered.
@@ -207,6 +217,7 @@ func (f *feedPageBuilder) scanDomains(c feedCursor) feedCursor {
 		case !f.caller.CanAccessTenant(d.Tenant):
 			// Check only the tenant, because a suspension blocks a name in every pool. See
 			// [state.State.ChooseDomain].
+		case d.IsClaim() && f.ignoresClaims():
 		case c.scanKind == scanKindEventDomains:
 			f.addNamesUpTo(d.Name, d.ExpectedSigningScope(d.RegisteredDomain), d.Tenant)
 		default:

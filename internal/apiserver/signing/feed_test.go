@@ -162,6 +162,27 @@ func TestClaimOfCosigningNameStartsNoScan(t *testing.T) {
 	f.wantSignedNames("after the claim", otherDomainFeedEntry, customerDomainFeedEntry+" mail.other.example")
 }
 
+// Each page with items makes a mail server fetch keys and reload, and later changes wait for that.
+func TestClaimsAddNoItemsUnlessFeedNamesTenants(t *testing.T) {
+	env := newTestEnv(t)
+	env.AddDelegatedDomain("acme", "send.customer.example")
+	f := env.newFeedClient(accounts.AccessToken{Role: accounts.RoleSigner, SignerEnforcesFromDomains: true})
+	f.catchUp()
+	wantNoItems := func(step string) {
+		t.Helper()
+		if page := f.read(1000); len(page.Items) > 0 {
+			t.Errorf("page after %s has the items %+v, want none", step, page.Items)
+		}
+	}
+	env.SetDNSVerification(true)
+	claim := env.AddDomain("globex", "x.customer.example", api.ModeCNAME)
+	wantNoItems("adding a claim")
+	env.MustDo(http.StatusOK, "PATCH", "/v1/tenants/globex", `{"suspended":true}`)
+	wantNoItems("suspending its tenant")
+	env.MustDo(http.StatusNoContent, "POST", "/v1/domains/"+claim.ID+"/purge?reason=abuse", "")
+	wantNoItems("purging it")
+}
+
 // A domain that also signs for its parent appears in the feed under both names, and both are
 // updated when it is lost.
 func TestFeedListsDomainUnderParentNameItSignsFor(t *testing.T) {
