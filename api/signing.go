@@ -192,12 +192,13 @@ const (
 type FromDomainKeys struct {
 	From             string            `json:"from" example:"customer.example" doc:"Domain of the From address."`
 	Tenant           string            `json:"tenant,omitempty" example:"acme" doc:"Tenant to whose mail the item applies. Omitted if your token does not need to name the tenant when requesting keys."`
-	SigningDomain    string            `json:"signing_domain,omitempty" example:"send.customer.example" doc:"Customer domain that signs the mail. Omitted if no domain signs it any longer."`
+	SigningDomain    string            `json:"signing_domain,omitempty" example:"send.customer.example" doc:"Customer domain that signs the mail, or will. If it is omitted, a deferral yields to the keys of a parent domain."`
 	RegisteredDomain string            `json:"registered_domain,omitempty" doc:"Registered domain that contains from. Omitted if it equals from. Use it to divide limited capacity fairly, because accounts are free but registered domains are not."`
 	Selectors        []SigningSelector `json:"selectors" nullable:"false" doc:"Active keys, without their private parts. If empty, stop signing and delete earlier keys."`
 	UsesImportedKey  bool              `json:"uses_imported_key,omitempty" doc:"Whether signing_domain signs with an imported key. Tokens limited to a tenant or to pools receive no selectors, and no_key_action is defer."`
-	NoKeyAction      string            `json:"no_key_action,omitempty" enum:"defer,reject" doc:"Action for the mail that this item has no keys for. defer: the domain lacks its records or a key, was deleted, or uses an imported key that this token may not use. reject: the tenant is suspended. If the item also has selectors, the action is for subdomains. If it has neither, discard the item."`
+	NoKeyAction      string            `json:"no_key_action,omitempty" enum:"defer,reject" doc:"Action to take if selectors is empty. defer: the domain lacks its records or a key, was deleted, or uses an imported key that this token may not use. reject: the tenant is suspended. If it is omitted too, discard the item."`
 	ThisNameOnly     bool              `json:"this_name_only,omitempty" doc:"Whether the keys, or else the action, apply only to from itself. Otherwise they also apply to subdomains that have no closer item."`
+	DeferSubdomains  bool              `json:"defer_subdomains,omitempty" doc:"Set only with this_name_only. Whether to defer mail from subdomains that no other item signs."`
 }
 
 // A SigningSelector identifies a signing key without its private part.

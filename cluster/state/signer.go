@@ -150,7 +150,7 @@ type UnsignedReason uint8
 const (
 	UnsignedNoDomain        UnsignedReason = iota // none of the sender's domains covers the name
 	UnsignedAwaitingRecords                       // see [Choice.Awaited]
-	UnsignedSuspended                             // the mail may be that of a suspended tenant
+	UnsignedSuspended                             // see [Choice.Suspended]
 )
 
 // A Choice is the result of [State.ChooseDomain].
@@ -158,8 +158,8 @@ type Choice struct {
 	// Signer is the domain whose key signs the mail. If it is nil, Reason says why.
 	Signer *Domain
 	Reason UnsignedReason
-	// Cause is Signer, or else the domain to which Reason refers, or nil.
-	Cause *Domain
+	// Suspended is the nearest verified domain of a suspended tenant whose mail this may be, or nil.
+	Suspended *Domain
 	// Awaited is the nearest domain that may sign once it has its records or is restored, or nil.
 	Awaited *Domain
 	// Closest is the named tenant's domain, in any state, that is closest to sending from the name.
@@ -184,11 +184,10 @@ func (st State) ChooseDomain(from zone.Name, s DomainFilter) (c Choice) {
 	c.Owners = st.tenantsOfClosestDomains(from)
 	isSender := func(d *Domain) bool { return !s.AnyTenant || slices.Contains(c.Owners, d.Tenant) }
 	candidates := st.candidatesFor(from, s)
-	var suspended *Domain
 	for _, d := range candidates {
 		// The pool is ignored, because the tenant may send through any mail server.
-		if d.covers(from) && st.isDomainTenantSuspended(d) && isSender(d) && d.isNearer(suspended, from) {
-			suspended = d
+		if d.covers(from) && st.isDomainTenantSuspended(d) && isSender(d) && d.isNearer(c.Suspended, from) {
+			c.Suspended = d
 		}
 	}
 	for _, d := range candidates {
@@ -201,21 +200,20 @@ func (st State) ChooseDomain(from zone.Name, s DomainFilter) (c Choice) {
 		case st.isAwaited(d, from, s) && d.isNearer(c.Awaited, from):
 			c.Awaited = d
 		case !d.covers(from), st.isDomainTenantSuspended(d):
-		case !isSender(d) && (suspended != nil || !d.Name.In(from)):
+		case !isSender(d) && (c.Suspended != nil || !d.Name.In(from)):
 		case c.Signer == nil || d.isBetterSigner(c.Signer, from):
 			c.Signer = d
 		}
 	}
 	switch {
 	case c.Signer != nil:
-		c.Cause = c.Signer
 		if !s.AnyTenant && c.Signer.canSendFrom(from) {
 			c.Closest = c.Signer
 		}
-	case suspended != nil && suspended.isNearer(c.Awaited, from):
-		c.Cause, c.Reason = suspended, UnsignedSuspended
+	case c.Suspended != nil && c.Suspended.isNearer(c.Awaited, from):
+		c.Reason = UnsignedSuspended
 	case c.Awaited != nil:
-		c.Cause, c.Reason = c.Awaited, UnsignedAwaitingRecords
+		c.Reason = UnsignedAwaitingRecords
 	}
 	return c
 }

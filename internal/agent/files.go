@@ -464,9 +464,10 @@ func (s outputDirState) clone() outputDirState {
 // missingKeyEntry returns the table entry for a domain whose keys are not in the files.
 func missingKeyEntry(item api.FromDomainKeys) lookupTableDomain {
 	return lookupTableDomain{FromDomainKeys: api.FromDomainKeys{
-		From:         item.From,
-		NoKeyAction:  reasonKeyNotInFiles,
-		ThisNameOnly: item.ThisNameOnly && item.NoKeyAction == "",
+		From:            item.From,
+		NoKeyAction:     reasonKeyNotInFiles,
+		ThisNameOnly:    item.ThisNameOnly,
+		DeferSubdomains: item.DeferSubdomains,
 	}}
 }
 

@@ -69,13 +69,13 @@ func TestPrefetchedKeysFollowClosestItem(t *testing.T) {
 	c.setKey("other.suspended.parent.example", "two")
 	c.setKey("send.top.example", "three")
 	c.signingDocsByDomain["top.example"] = c.signingDocsByDomain["send.top.example"]
-	top := thisNameOnly(feedItem("send.top.example", "three"), "")
+	top := thisNameOnly(feedItem("send.top.example", "three"), false)
 	top.From = "top.example"
 	s := newPrefetchingAgent(t, c, nil, feedItem("parent.example", "one"), top,
 		feedItem("other.suspended.parent.example", "two"),
 		api.FromDomainKeys{From: "suspended.parent.example", NoKeyAction: api.NoKeyRejectMail},
 		api.FromDomainKeys{From: "lost.parent.example", NoKeyAction: api.NoKeyDeferMail},
-		thisNameOnly(api.FromDomainKeys{From: "above.parent.example"}, api.NoKeyRejectMail))
+		thisNameOnly(api.FromDomainKeys{From: "above.parent.example", NoKeyAction: api.NoKeyRejectMail}, false))
 	s.cluster.setDown(true, "one", "two")
 	for from, want := range map[string]string{
 		"other.suspended.parent.example": "two",

@@ -107,7 +107,7 @@ func forSubdomains(item api.FromDomainKeys) (_ api.FromDomainKeys, ok bool) {
 	if !item.ThisNameOnly {
 		return item, item.From != ""
 	}
-	return api.FromDomainKeys{From: item.From, NoKeyAction: item.NoKeyAction}, len(item.Selectors) > 0 && item.NoKeyAction != ""
+	return api.FromDomainKeys{From: item.From, NoKeyAction: api.NoKeyDeferMail}, item.DeferSubdomains
 }
 
 // yieldsToParent reports whether item defers mail only if no parent domain signs it.

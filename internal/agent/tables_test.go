@@ -30,11 +30,11 @@ func newWriterWithMixedDomains(t *testing.T, format string) (*fileWriter, *fakeC
 		feedItemWithSelectors("xn--bcher-kva.example", "b1"),
 		{From: "lost.suspended.parent.example", NoKeyAction: api.NoKeyDeferMail},
 		{From: "keyless.parent.example", SigningDomain: "keyless.parent.example", NoKeyAction: api.NoKeyDeferMail},
-		thisNameOnly(feedItemWithSelectors("top.example", "t1"), ""),
+		thisNameOnly(feedItemWithSelectors("top.example", "t1"), false),
 		{From: "new.top.example", NoKeyAction: api.NoKeyDeferMail},
-		thisNameOnly(feedItemWithSelectors("lost.example", "l1"), api.NoKeyDeferMail),
-		thisNameOnly(feedItemWithSelectors("lost.parent.example", "l2"), api.NoKeyDeferMail),
-		thisNameOnly(api.FromDomainKeys{From: "above.parent.example"}, api.NoKeyRejectMail),
+		thisNameOnly(feedItemWithSelectors("lost.example", "l1"), true),
+		thisNameOnly(feedItemWithSelectors("lost.parent.example", "l2"), true),
+		thisNameOnly(api.FromDomainKeys{From: "above.parent.example", NoKeyAction: api.NoKeyRejectMail}, false),
 	} {
 		items[item.From] = item
 	}
@@ -75,8 +75,8 @@ func newWriterWithMixedDomains(t *testing.T, format string) (*fileWriter, *fakeC
 	}
 }
 
-func thisNameOnly(item api.FromDomainKeys, action string) api.FromDomainKeys {
-	item.ThisNameOnly, item.NoKeyAction = true, action
+func thisNameOnly(item api.FromDomainKeys, deferSubdomains bool) api.FromDomainKeys {
+	item.ThisNameOnly, item.DeferSubdomains = true, deferSubdomains
 	return item
 }
 

@@ -1,7 +1,6 @@
 package signing
 
 import (
-	"cmp"
 	"iter"
 	"net/http"
 
@@ -22,6 +21,8 @@ type feedPageBuilder struct {
 	// usableCosigningDomains holds the pools' cosigning domains whose keys the client may use.
 	usableCosigningDomains map[tenantFromDomain]bool
 
+	// builtItems caches itemFor, because a name with many domains below it is costly and asked for often.
+	builtItems  map[tenantFromDomain]feedItem
 	listedNames map[tenantFromDomain]bool // the names already in items
 	items       []api.FromDomainKeys
 	hasMore     bool // the next page can be read without waiting
@@ -43,6 +44,7 @@ func newFeedPageBuilder(st state.State, caller request.Identity, limit int) *fee
 		sender:                 caller.ActsFor,
 		clientNamesTenant:      !caller.ImpliesSendingTenant(),
 		limit:                  limit,
+		builtItems:             map[tenantFromDomain]feedItem{},
 		listedNames:            map[tenantFromDomain]bool{},
 		items:                  []api.FromDomainKeys{},
 		usableCosigningDomains: map[tenantFromDomain]bool{},
@@ -269,9 +271,7 @@ func (f *feedPageBuilder) addDomain(d *state.Domain) {
 // addNamesUpTo adds items for n and its ancestors, up to and including top.
 func (f *feedPageBuilder) addNamesUpTo(n, top zone.Name, tenant string) {
 	for n := range n.Suffixes() {
-		if !f.listedNames[f.key(n, tenant)] {
-			f.addItem(n, tenant, f.itemFor(n, tenant))
-		}
+		f.addItem(n, tenant, f.itemFor(n, tenant))
 		if n == top {
 			return
 		}
@@ -290,7 +290,17 @@ type feedItem struct {
 // at the parent's next rotation, which is announced only under the parent's name.
 //
 // The item does not depend on other tenants' parent domains, whose events do not refresh it.
-func (f *feedPageBuilder) itemFor(n zone.Name, tenant string) (item feedItem) {
+func (f *feedPageBuilder) itemFor(n zone.Name, tenant string) feedItem {
+	key := f.key(n, tenant)
+	item, ok := f.builtItems[key]
+	if !ok {
+		item = f.buildItem(n, tenant)
+		f.builtItems[key] = item
+	}
+	return item
+}
+
+func (f *feedPageBuilder) buildItem(n zone.Name, tenant string) (item feedItem) {
 	sender := f.sender
 	if f.clientNamesTenant {
 		sender = sender.NarrowToTenant(tenant)
@@ -298,44 +308,49 @@ func (f *feedPageBuilder) itemFor(n zone.Name, tenant string) (item feedItem) {
 	}
 	item.From = n.Host()
 	item.Selectors = []api.SigningSelector{}
-	c := f.st.ChooseDomain(n, sender)
-	if d := c.Signer; d != nil && d.Name.In(n) {
-		item.signingDomain = d
-		item.SigningDomain = d.Name.Host()
-		if d.PurchasedDomain != "" && d.PurchasedDomain != n {
-			item.RegisteredDomain = d.PurchasedDomain.Host()
-		}
-		item.UsesImportedKey = signsWithImportedKey(d)
-		item.Selectors = f.appendSelectors(item.Selectors, d)
-		if cosigner := cosigningDomain(f.st, f.caller, d); cosigner != nil && len(item.Selectors) > 0 {
-			item.Selectors = f.appendSelectors(item.Selectors, cosigner)
-		}
+	isAtOrBelow := func(d *state.Domain) bool { return d != nil && d.Name.In(n) }
+	item.NoKeyAction = api.NoKeyDeferMail
+	var d *state.Domain // the domain that the item stands for
+	switch c := f.st.ChooseDomain(n, sender); {
+	case isAtOrBelow(c.Signer):
+		d = c.Signer
+		f.setSigningDomain(&item, n, d)
+	case isAtOrBelow(c.Suspended) && c.Reason == state.UnsignedSuspended:
+		d = c.Suspended
+		item.NoKeyAction = api.NoKeyRejectMail
+	case isAtOrBelow(c.Suspended) && c.Signer == nil:
+		d = c.Suspended
+		item.SigningDomain = c.Awaited.Name.Host() // so that the item does not yield to a parent
+	case isAtOrBelow(c.Awaited):
+		d = c.Awaited
+	default:
+		item.NoKeyAction = ""
+		return item
 	}
-	if len(item.Selectors) == 0 {
-		if item.NoKeyAction = noKeyAction(c, n); item.NoKeyAction == "" {
-			return item
-		}
-	}
-	if subdomain, err := n.Child("*"); err == nil && item.SigningDomain != item.From {
-		// A domain does not sign for its siblings, but their mail may wait for a domain named n.
-		action := noKeyAction(f.st.ChooseDomain(subdomain, sender), n)
-		item.ThisNameOnly = len(item.Selectors) > 0 || action == ""
-		item.NoKeyAction = cmp.Or(item.NoKeyAction, action)
+	// A domain does not sign for its siblings, but their mail may wait for a domain named n.
+	item.ThisNameOnly = d.Name != n
+	if subdomain, err := n.Child("*"); err == nil && item.ThisNameOnly {
+		c := f.st.ChooseDomain(subdomain, sender)
+		item.DeferSubdomains = isAtOrBelow(c.Signer) || isAtOrBelow(c.Awaited)
 	}
 	return item
 }
 
-// noKeyAction returns the action for mail that the item for n has no keys for, or "" if c involves
-// no domain at or below n.
-func noKeyAction(c state.Choice, n zone.Name) string {
-	isBelow := func(d *state.Domain) bool { return d != nil && d.Name.In(n) }
-	switch {
-	case isBelow(c.Cause) && c.Reason == state.UnsignedSuspended:
-		return api.NoKeyRejectMail
-	case isBelow(c.Cause), isBelow(c.Awaited):
-		return api.NoKeyDeferMail
+// setSigningDomain makes d sign in the item for n.
+func (f *feedPageBuilder) setSigningDomain(item *feedItem, n zone.Name, d *state.Domain) {
+	item.signingDomain = d
+	item.SigningDomain = d.Name.Host()
+	if d.PurchasedDomain != "" && d.PurchasedDomain != n {
+		item.RegisteredDomain = d.PurchasedDomain.Host()
 	}
-	return ""
+	item.UsesImportedKey = signsWithImportedKey(d)
+	if item.Selectors = f.appendSelectors(item.Selectors, d); len(item.Selectors) == 0 {
+		return
+	}
+	item.NoKeyAction = ""
+	if cosigner := cosigningDomain(f.st, f.caller, d); cosigner != nil {
+		item.Selectors = f.appendSelectors(item.Selectors, cosigner)
+	}
 }
 
 // key identifies the item for n and tenant.

@@ -408,7 +408,7 @@ func (h *keyHandler) serveKeys(w http.ResponseWriter, r *http.Request) {
 			h.writeKeyError(w, err)
 			return
 		}
-	case c.Reason == state.UnsignedAwaitingRecords && c.Cause.State == state.DomainDeleting:
+	case c.Reason == state.UnsignedAwaitingRecords && c.Awaited.State == state.DomainDeleting:
 		doc.NoKeyReason = "the domain has been deleted, but can still be restored"
 	case c.Reason == state.UnsignedAwaitingRecords:
 		doc.NoKeyReason = reasonAwaitingRecords
