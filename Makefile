@@ -146,6 +146,7 @@ test-long-samples: seed packages
 	RAPID_CHECKS=500 $(LONG) ./cluster/state -run EverySignatureVerifies
 	AUTHD_ZONES=2000 $(LONG) ./internal/dnscheck -run Differential
 	AUTHD_ADVERSARY_RUNS=1000 $(LONG) ./internal/apiserver -run Adversary
+	AUTHD_ISOLATION_RUNS=600 $(LONG) ./internal/apiserver/signing -run TestIsolation
 	AUTHD_SENDING_RUNS=10 $(LONG) ./internal/e2e/mailsim
 
 test-long-systemd: programs $(TOOLS)/debian-systemd

@@ -1,0 +1,806 @@
+package signing
+
+import (
+	"cmp"
+	"crypto/sha256"
+	"errors"
+	"fmt"
+	"maps"
+	"math/rand/v2"
+	"net/netip"
+	"os"
+	"reflect"
+	"regexp"
+	"runtime"
+	"slices"
+	"strconv"
+	"strings"
+	"testing"
+
+	"authd/api"
+	"authd/cluster/state"
+	"authd/cluster/state/accounts"
+	"authd/cluster/state/health"
+	"authd/cluster/state/platform"
+	"authd/internal/apiserver/request"
+	"authd/internal/testseed"
+	"authd/keys"
+	"authd/zone"
+)
+
+var noiseKinds = [...]string{"claims", "many accounts", "many names", "own zones", "suspensions"}
+
+// TestIsolation runs each random history twice: with and without the noise of other tenants. The
+// honest tenants must observe the same in both. The noise is:
+//
+//   - everything that strangers do. They claim the honest tenants' names, but never get a record
+//     there. They do verify and lose names of their own, one of which is a zone below corp.test.
+//   - the suspensions of a relative, who verifies the same names as the honest tenants.
+//
+// After each step, it also checks the rules in checkMail, and that the feed's followers know what a
+// new client is told. AUTHD_ISOLATION_RUNS sets the number of histories, and AUTHD_SEED the first.
+func TestIsolation(t *testing.T) {
+	runs, err := strconv.ParseUint(cmp.Or(os.Getenv("AUTHD_ISOLATION_RUNS"), "5"), 10, 32)
+	if err != nil {
+		t.Fatal(err)
+	}
+	first, approved := testseed.Get(t, 0), 0
+	for seed := first; seed < first+runs; seed++ {
+		seen := map[string]bool{}
+		approved += runHistory(t, seed, func(class, format string, args ...any) {
+			if !seen[class] {
+				seen[class] = true
+				t.Errorf("AUTHD_SEED=%d: %s: %.600s", seed, class, fmt.Sprintf(format, args...))
+			}
+		})
+	}
+	if approved == 0 {
+		t.Error("no mail was approved, so the histories show nothing")
+	}
+	t.Logf("%d approvals were checked", approved)
+}
+
+const (
+	relative      = "relative"
+	outsider      = "outsider" // has no domain
+	strangerCount = 510        // claims of two names exceed what one command reassesses
+	historyLength = 60
+)
+
+var (
+	honestTenants = []string{"acme", "zeta", "platform"}
+	honestNames   = names("corp.test", "send.corp.test", "news.corp.test", "lab.corp.test", "send.lab.corp.test",
+		"x.lab.corp.test", "a.b.x.lab.corp.test", "shop.test", "send.shop.test")
+	fallbackName  = name("notify.platform.test")
+	observedNames = append(names("notify.platform.test", "platform.test", "other.corp.test"), honestNames...)
+	unnamedNames  = append(names("student.corp.test", "x.student.corp.test"), observedNames...) // asked without a tenant
+	strangerZones = names("student.corp.test", "stranger.test")
+)
+
+func name(text string) zone.Name {
+	n, err := zone.ParseName(text)
+	if err != nil {
+		panic(err)
+	}
+	return n
+}
+
+func names(texts ...string) (list []zone.Name) {
+	for _, text := range texts {
+		list = append(list, name(text))
+	}
+	return list
+}
+
+// A step is one action in a history. It must derive its commands only from its world.
+type step struct {
+	kind    string
+	isNoise bool
+	wait    int64
+	do      func(*world) []state.Command
+}
+
+func pick[T any](r *rand.Rand, list ...T) T { return list[r.IntN(len(list))] }
+
+func fixed(list ...state.Command) func(*world) []state.Command {
+	return func(*world) []state.Command { return list }
+}
+
+func newClaim(r *rand.Rand, tenant string, n zone.Name) state.AddDomain {
+	sum := sha256.Sum256(fmt.Append(nil, r.Uint64()))
+	c := state.AddDomain{ID: state.ID(sum[:16]), Name: n, Mode: zone.ModeCNAME, Tenant: tenant, Pool: "default",
+		RegisteredDomain: n.Suffix(2)}
+	if n != c.RegisteredDomain && r.IntN(4) == 0 {
+		c.Mode = zone.ModeDelegated
+	}
+	return c
+}
+
+// check returns a check of a domain whose records are in the zone apex.
+func check(id state.ID, apex zone.Name, result health.Result, isTakenOver bool) func(*world) []state.Command {
+	return func(w *world) []state.Command {
+		d, ok := w.st.Domain(id)
+		if !ok {
+			return nil
+		}
+		labels := uint8(apex.NumLabels())
+		c := health.Check{Requested: true, SigningScopeLabelCount: labels, ZoneApexLabelCount: labels,
+			PointsToOtherTenant: isTakenOver, Findings: []health.Finding{{Subject: health.Servers, Result: health.Good}}}
+		for _, record := range w.st.CheckedRecords(d) {
+			f := health.Finding{Subject: record.Subject, Result: result}
+			if result != health.Good {
+				f.Advice.Code = health.CodeRecordMissing
+			}
+			c.Findings = append(c.Findings, f)
+		}
+		for i := range d.FromNames {
+			c.Findings = append(c.Findings, health.Finding{Subject: health.FromName(i), Result: health.Good})
+		}
+		return []state.Command{state.NewDNSCheck(d, c)}
+	}
+}
+
+// newHistory returns random steps. It has one kind of noise, so that a failure names its cause.
+func newHistory(r *rand.Rand, noise string) (steps []step) {
+	add := func(kind string, do func(*world) []state.Command) { steps = append(steps, step{kind: kind, do: do}) }
+	addNoise := func(do func(*world) []state.Command) { steps = append(steps, step{kind: noise, isNoise: true, do: do}) }
+	stranger := func(i int) string { return fmt.Sprint("stranger", i) }
+	var accountsOfStrangers []state.Command
+	for i := range strangerCount {
+		accountsOfStrangers = append(accountsOfStrangers, accounts.AddTenant{ID: stranger(i)})
+	}
+	if noise != "many accounts" {
+		accountsOfStrangers = accountsOfStrangers[:12]
+	}
+	addNoise(fixed(accountsOfStrangers...))
+
+	var honest, claims []state.AddDomain
+	floods := 0
+	makeNoise := func() {
+		tenant, n := stranger(r.IntN(3)), pick(r, observedNames...)
+		var flood []state.Command
+		switch noise {
+		case "claims":
+			claims = append(claims, newClaim(r, tenant, pick(r, n, pick(r, honest...).Name)))
+			old := pick(r, claims...)
+			addNoise(fixed(claims[len(claims)-1]))
+			addNoise(pick(r, check(old.ID, old.RegisteredDomain, health.Bad, false),
+				fixed(state.DeleteDomain{ID: old.ID, Immediate: r.IntN(2) == 0}), fixed(state.RestoreDomain{ID: old.ID}),
+				fixed(state.SetFromNames{ID: old.ID, Names: []zone.Name{old.RegisteredDomain}}),
+				fixed(accounts.PatchTenant{ID: tenant, Suspended: new(r.IntN(2) == 0)}),
+				fixed(accounts.DeleteTenant{ID: stranger(3 + r.IntN(9))})))
+		case "many accounts":
+			n = pick(r, honest...).Name
+			for n := range n.SuffixesBelow(n.Suffix(max(1, n.NumLabels()-2))) {
+				for i := range strangerCount {
+					flood = append(flood, newClaim(r, stranger(i), n))
+				}
+			}
+			addNoise(fixed(flood...))
+			late := newClaim(r, pick(r, "acme", "zeta"), n)
+			honest = append(honest, late)
+			add("add", fixed(late))
+			add("verify", check(late.ID, late.RegisteredDomain, health.Good, false))
+		case "many names":
+			for i := range 250 {
+				flood = append(flood, newClaim(r, tenant, name(fmt.Sprintf("a%d.%s", i, n.Host()))))
+			}
+			addNoise(fixed(flood...))
+		case "own zones":
+			c := newClaim(r, tenant, pick(r, strangerZones...))
+			c.Mode = zone.ModeCNAME
+			addNoise(fixed(c))
+			addNoise(check(c.ID, c.Name, health.Good, false))
+			for range 2 {
+				addNoise(pick(r, check(c.ID, c.Name, health.Bad, true), fixed(state.DeleteDomain{ID: c.ID}),
+					fixed(accounts.PatchTenant{ID: tenant, Suspended: new(r.IntN(2) == 0)})))
+			}
+		case "suspensions":
+			addNoise(fixed(accounts.PatchTenant{ID: relative, Suspended: new(r.IntN(3) > 0)}))
+		}
+	}
+	apexOf := func(c state.AddDomain) zone.Name {
+		if lab := name("lab.corp.test"); c.Name.In(lab) && c.Name != lab {
+			return lab
+		}
+		return c.RegisteredDomain
+	}
+	for len(steps) < historyLength {
+		// The relative cannot add or restore domains while it is suspended, so it adds them first.
+		isEarly := len(honest) < 3
+		choice := r.IntN(16)
+		if isEarly || choice < 3 {
+			tenant := pick(r, "acme", "zeta")
+			if isEarly && noise == "suspensions" {
+				tenant = relative
+			}
+			n := pick(r, honestNames...)
+			if !isEarly && r.IntN(2) == 0 { // give a domain a parent that can stand in for it
+				if child := pick(r, honest...); child.Tenant != relative && child.Name != child.RegisteredDomain {
+					tenant, n = child.Tenant, child.Name.Parent()
+					add("break", check(child.ID, apexOf(child), health.Bad, false))
+				}
+			}
+			c := newClaim(r, tenant, n)
+			c.FromNames = []zone.Name{pick(r, c.Name, apexOf(c), c.RegisteredDomain)}
+			if below := pick(r, honestNames...); below.In(c.Name) && below != c.FromNames[0] {
+				c.FromNames = append(c.FromNames, below)
+			}
+			add("add", fixed(c))
+			if honest = append(honest, c); r.IntN(3) > 0 {
+				add("verify", check(c.ID, apexOf(c), health.Good, false))
+			}
+			continue
+		}
+		switch c := pick(r, honest...); {
+		case choice < 5:
+			add("verify", check(c.ID, apexOf(c), health.Good, false))
+		case choice < 7:
+			add("break", check(c.ID, apexOf(c), health.Bad, r.IntN(3) > 0))
+			if r.IntN(2) == 0 {
+				add("delete", fixed(state.DeleteDomain{ID: c.ID}))
+			}
+		case choice < 8:
+			add("delete", fixed(state.DeleteDomain{ID: c.ID, Immediate: r.IntN(4) == 0}))
+		case choice < 9 && c.Tenant != relative:
+			add("change", pick(r, fixed(state.RestoreDomain{ID: c.ID}), fixed(state.RequestRotation{Domain: c.ID}),
+				fixed(state.SetFromNames{ID: c.ID, Names: []zone.Name{apexOf(c)}})))
+		case choice < 11:
+			steps = append(steps, step{kind: "wait", wait: pick[int64](r, 60, 4000, 4000, 4*24*3600), do: fixed()})
+		case !strings.HasPrefix(noise, "many"):
+			makeNoise()
+		case floods < 2:
+			floods++
+			makeNoise()
+		}
+	}
+	return steps
+}
+
+type reportFunc func(class, format string, args ...any)
+
+func runHistory(t *testing.T, seed uint64, reportAny reportFunc) (approved int) {
+	noise := noiseKinds[seed%uint64(len(noiseKinds))]
+	quiet, noisy := newWorld(t), newWorld(t)
+	steps := newHistory(rand.New(rand.NewPCG(seed, 1)), noise)
+	for i, s := range steps {
+		report := func(class, format string, args ...any) {
+			reportAny(class, "step %d (%s): %s", i, s.kind, fmt.Sprintf(format, args...))
+		}
+		want, got := quiet.run(s, !s.isNoise), noisy.run(s, true)
+		for _, o := range slices.SortedFunc(maps.Keys(want), observation.compare) {
+			isExcused := func(l interference) bool { return l.excuses != nil && l.excuses(o, got[o], noisy) }
+			if want[o] != got[o] && !slices.ContainsFunc(legitimateInterference, isExcused) {
+				report(noise+" change "+o.kind, "%s %s is %q, want %q", o.tenant, o.name, got[o], want[o])
+			}
+		}
+		for _, n := range unnamedNames {
+			approved += checkMail(quiet, noisy, n, report)
+		}
+		if isFlooded := noisy.st.DomainCount() > 200; !isFlooded || i == len(steps)-1 {
+			noisy.checkFollowers(report)
+		}
+	}
+	return approved
+}
+
+// checkMail checks the rules for mail from n in the world w, and returns the number of approvals.
+func checkMail(quiet, w *world, n zone.Name, report reportFunc) (approved int) {
+	isShared := false
+	for _, tenant := range honestTenants {
+		d := w.st.DecideSending(state.SendQuery{Tenant: tenant, From: n}, w.now)
+		isShared = isShared || d.OwnsDomain
+		if d.Action != state.ActionSend && d.Action != state.ActionFallback {
+			continue
+		}
+		approved++
+		from := n
+		if d.Action == state.ActionFallback {
+			from = fallbackName
+		}
+		for _, named := range []string{d.Route.Signer.Tenant, ""} {
+			signer := w.st.ChooseDomain(from, filterFor(named)).Signer
+			if signer == nil || len(signer.SigningKeys()) == 0 || named != "" && signer.ID != d.Route.Signer.ID {
+				report("approved mail has no key", "%s from %s, naming %q", tenant, from, named)
+			}
+			if signer := w.feedSigner(named, from); signer == nil || !signer.SignaturesVerifiable() {
+				report("approved mail has no good key in the feed", "%s from %s, naming %q", tenant, from, named)
+			}
+		}
+	}
+
+	c, item := w.st.ChooseDomain(n, state.AllDomainsFilter()), w.feedItem("", n)
+	wouldSend := quiet.st.DecideSending(state.SendQuery{Tenant: relative, From: n}, quiet.now).Action == state.ActionSend
+	// isShared is the exception for suspended co-owners.
+	if w.isSuspended(relative) && wouldSend && !isShared && (c.Signer != nil || len(item.Selectors) > 0) {
+		report("suspended mail is signed", "from %s, by %s and in the feed by %q", n, describe(c.Signer), item.SigningDomain)
+	}
+	if d := w.feedSigner("", n); d != nil && !n.In(d.Name) && !d.Name.In(n) {
+		report("a sibling signs in the feed", "from %s, by %s", n, d.Name)
+	}
+	isAtName := func(d *state.Domain) bool { return d.State == state.DomainVerified && d.Name == n }
+	if c.Signer != nil && !c.Signer.Name.In(n) && w.anyProven(isAtName) &&
+		!w.anyProven(func(d *state.Domain) bool { return isAtName(d) && d.Tenant == c.Signer.Tenant }) {
+		report("a parent signs for another tenant's name", "from %s, by %s", n, describe(c.Signer))
+	}
+
+	// Only a lost or deleted domain makes mail wait, and never mail from above its name.
+	mustWait := w.anyProven(func(d *state.Domain) bool { return d.State != state.DomainVerified && n.In(d.Name) })
+	mayReject := w.anyProven(func(d *state.Domain) bool { return covers(d, n) && w.isSuspended(d.Tenant) })
+	if c.Signer == nil && !(c.Reason == state.UnsignedSuspended && mayReject) {
+		if (c.Reason == state.UnsignedAwaitingRecords) != mustWait || (item.NoKeyAction == api.NoKeyDeferMail) != mustWait {
+			report("the wrong mail waits", "from %s: reason %d and item %+v, want waiting = %t", n, c.Reason, item, mustWait)
+		}
+	}
+	if w.anyProven(func(d *state.Domain) bool { return d.VerifiedAt != 0 && n.In(d.RegisteredDomain) }) {
+		mail := state.DMARCIdentifiers{From: n, FromOrgDomain: n.Suffix(2)}
+		if got := w.st.CheckAlignment(outsider, mail); got != state.AlignmentForeignFrom {
+			report("a login may use another tenant's SPF record", "from %s: %d", n, got)
+		}
+	}
+	return approved
+}
+
+// covers reports whether d is verified for the name n.
+func covers(d *state.Domain, n zone.Name) bool {
+	return d.State == state.DomainVerified && (n.In(d.Name) || d.Name.In(n) && n.In(d.SigningScope()))
+}
+
+// An interference is a way in which one tenant may affect another.
+type interference struct {
+	title string // in SECURITY.md
+	// excuses reports whether it explains that o has the value got in the world with noise. It is
+	// nil if it may change no observation.
+	excuses func(o observation, got string, w *world) bool
+}
+
+var legitimateInterference = []interference{
+	{"Shared names", func(o observation, _ string, w *world) bool {
+		return o.namesNoTenant() && w.anyOfNoise(func(d *state.Domain) bool { return covers(d, o.name) })
+	}},
+	{"Suspended co-owners", nil}, // see checkMail
+	{"Lost and deleted domains", func(o observation, got string, w *world) bool {
+		return o.namesNoTenant() && strings.HasPrefix(got, api.NoKeyDeferMail) &&
+			w.anyOfNoise(func(d *state.Domain) bool { return d.State != state.DomainVerified && o.name.In(d.Name) })
+	}},
+	{"Neighbors' SPF records", func(o observation, _ string, w *world) bool {
+		q := state.SendQuery{Tenant: o.tenant, From: o.name}
+		return o.kind == "alignment" && !w.st.DecideSending(q, w.now).OwnsDomain &&
+			w.anyProven(func(d *state.Domain) bool { return isStranger(d.Tenant) && o.name.In(d.RegisteredDomain) })
+	}},
+	{"Certificate quotas", nil},
+	{"Names in the application's requests", func(o observation, got string, _ *world) bool {
+		return o.kind == "lookup by the application" && strings.Contains(got, api.CodeAmbiguousDomain)
+	}},
+	{"New platform zones", nil},
+	{"Capacity", nil},
+}
+
+func TestSecurityPolicyListsLegitimateInterference(t *testing.T) {
+	text, err := os.ReadFile("../../../SECURITY.md")
+	if err != nil {
+		t.Fatal(err)
+	}
+	_, section, _ := strings.Cut(string(text), "\n## Isolation between tenants\n")
+	section, _, _ = strings.Cut(section, "\n## ")
+	var got, want []string
+	for _, m := range regexp.MustCompile(`(?m)^- (?:\*\*(.*?)\.\*\*)?`).FindAllStringSubmatch(section, -1) {
+		got = append(got, m[1])
+	}
+	for _, l := range legitimateInterference {
+		want = append(want, l.title)
+	}
+	if !slices.Equal(got, want) {
+		t.Errorf("SECURITY.md lists %q, but TestIsolation excuses %q", got, want)
+	}
+}
+
+// A change to the parent of many broken domains refreshes them all, but only a few in each page, and
+// another tenant's later change does not wait for that.
+func TestParentOfManyDomainsDoesNotDelayFeed(t *testing.T) {
+	w, r := newWorld(t), rand.New(rand.NewPCG(1, 1))
+	add := func(tenant, text string) state.ID {
+		c := newClaim(r, tenant, name(text))
+		c.Mode = zone.ModeCNAME
+		w.apply(c)
+		w.apply(check(c.ID, c.RegisteredDomain, health.Good, false)(w)...)
+		return c.ID
+	}
+	parent, bystander := add("acme", "corp.test"), add("zeta", "shop.test")
+	for i := range 2 * maxRefreshedNames {
+		child := add("acme", fmt.Sprintf("d%d.corp.test", i))
+		w.apply(check(child, name("corp.test"), health.Bad, false)(w)...)
+	}
+	w.settle()
+	f := w.followers[0]
+	for _, c := range []state.Command{state.DeleteDomain{ID: parent}, state.RestoreDomain{ID: parent}} {
+		w.apply(c, state.DeleteDomain{ID: bystander}, state.RestoreDomain{ID: bystander})
+		items, _ := f.read(w)
+		hasBystander := slices.ContainsFunc(items, func(i api.FromDomainKeys) bool { return i.From == "shop.test" })
+		if !hasBystander || len(items) > 2*maxRefreshedNames {
+			t.Errorf("page after %T has %d items (shop.test: %t), want at most %d with shop.test",
+				c, len(items), hasBystander, 2*maxRefreshedNames)
+		}
+	}
+	report := func(class, format string, args ...any) { t.Fatalf(class+": "+format, args...) }
+	w.settle()
+	w.checkFollowers(report)
+	w.apply(check(parent, name("corp.test"), health.Good, false)(w)...)
+	w.settle()
+	w.now += 24 * 3600
+	w.settle()
+	w.checkFollowers(report)
+	if d := w.feedSigner("", name("d0.corp.test")); d == nil || d.ID != parent {
+		t.Errorf("%s signs for the broken domain, want its parent", describe(d))
+	}
+	// The next change comes in the middle of the sweep for this one.
+	w.apply(state.SetFromNames{ID: parent, Names: names("d1.corp.test")})
+	f.read(w)
+	w.apply(state.DeleteDomain{ID: parent})
+	w.settle()
+	w.checkFollowers(report)
+}
+
+// Anyone can claim a name any number of times, so no request, command or check may read all claims.
+func TestCostIndependentOfClaims(t *testing.T) {
+	many := 100_000
+	if testing.Short() {
+		many = 3000
+	}
+	w, r, n := newWorld(t), rand.New(rand.NewPCG(1, 1)), name("send.corp.test")
+	own := newClaim(r, "acme", n)
+	own.Mode = zone.ModeDelegated
+	w.apply(own)
+	verify := check(own.ID, own.RegisteredDomain, health.Good, false)(w)[0]
+	below, _ := n.Child("x")
+	try := func(st state.State, c state.Command) state.State {
+		next, _, _ := st.Apply(st.Index()+1, []state.Entry{{At: w.now, Actor: "admin", Reason: "test", Command: c}})
+		return next
+	}
+	another := newClaim(r, "zeta", n)
+	operations := map[string]func(st state.State){
+		"add":           func(st state.State) { try(st, another) },
+		"verify":        func(st state.State) { try(w.st, verify) },
+		"transfer":      func(st state.State) { try(st, state.TransferDomain{ID: own.ID, Tenant: "zeta"}) },
+		"delete":        func(st state.State) { st.MaxDomainsAffectedBy(try(st, state.DeleteDomain{ID: own.ID})) },
+		"platform zone": func(st state.State) { try(st, platform.PutZone{Apex: below, Contact: below}) },
+		"key":           func(st state.State) { st.ChooseDomain(below, state.AllDomainsFilter()) },
+		"sender":        func(st state.State) { st.DecideSending(state.SendQuery{Tenant: "zeta", From: n.Parent()}, w.now) },
+		"alignment":     func(st state.State) { st.CheckAlignment("zeta", state.DMARCIdentifiers{From: n, MailFrom: below}) },
+		"lookup":        func(st state.State) { lookUp(st, accounts.RoleAdmin, n); lookUp(st, accounts.RoleApp, n) },
+		"search":        func(st state.State) { st.SearchDomains(n.Host(), 20) },
+		"zone":          func(st state.State) { st.DelegatedZone(n); st.DomainOfTrackingHost(below) },
+	}
+	claims := 0
+	measure := func(count int) map[string]uint64 {
+		var flood []state.Command
+		for ; claims < count; claims++ {
+			tenant := fmt.Sprint("stranger", claims)
+			flood = append(flood, accounts.AddTenant{ID: tenant}, newClaim(r, tenant, n))
+		}
+		if rejections := w.apply(flood...); len(rejections) > 0 {
+			t.Fatal(rejections[0])
+		}
+		st, bytes := try(w.st, verify), map[string]uint64{}
+		if found, _ := st.SearchDomains(n.Host(), 1); found[0].ID != own.ID || found[0].State != state.DomainVerified {
+			t.Fatalf("search finds %s, want the verified domain", describe(found[0]))
+		}
+		for what, do := range operations {
+			var before, after runtime.MemStats
+			bytes[what] = 1 << 62
+			for range 5 { // other goroutines may allocate too
+				runtime.ReadMemStats(&before)
+				do(st)
+				runtime.ReadMemStats(&after)
+				bytes[what] = min(bytes[what], after.TotalAlloc-before.TotalAlloc)
+			}
+		}
+		return bytes
+	}
+	small := measure(strangerCount)
+	for what, large := range measure(many) {
+		if large > 2*small[what] {
+			t.Errorf("%s allocates %d bytes with %d claims, and %d with %d", what, large, many, small[what], strangerCount)
+		}
+	}
+}
+
+// A world is a cluster's state, with mail servers that follow the feed.
+type world struct {
+	t         *testing.T
+	st        state.State
+	now       int64
+	lastSeq   uint64
+	followers []*follower       // the first names no tenant, and the second does
+	proven    map[state.ID]bool // the domains that have been seen verified
+}
+
+// anyProven reports whether a domain that has been verified, and still exists, matches.
+func (w *world) anyProven(matches func(*state.Domain) bool) bool {
+	for id := range w.proven {
+		if d, ok := w.st.Domain(id); ok && matches(d) {
+			return true
+		}
+	}
+	return false
+}
+
+// anyOfNoise is like anyProven for the domains of strangers and suspended tenants.
+func (w *world) anyOfNoise(matches func(*state.Domain) bool) bool {
+	return w.anyProven(func(d *state.Domain) bool { return (isStranger(d.Tenant) || w.isSuspended(d.Tenant)) && matches(d) })
+}
+
+func isStranger(tenant string) bool { return strings.HasPrefix(tenant, "stranger") }
+
+func (w *world) isSuspended(tenant string) bool {
+	account, _ := w.st.Accounts().Tenant(tenant)
+	return account.Suspended
+}
+
+// A follower is a client of the feed.
+type follower struct {
+	token  accounts.AccessToken
+	cursor feedCursor
+	items  map[[2]string]api.FromDomainKeys // by tenant, which may be "", and name
+}
+
+func newFollower(w *world, token accounts.AccessToken) *follower {
+	token.Role = accounts.RoleSigner
+	f := &follower{token: token, items: map[[2]string]api.FromDomainKeys{}}
+	head, _ := w.st.AuditLog().Head()
+	f.cursor, _ = cursorAfterEvent(w.st, head)
+	f.cursor.scanKind = scanKindAllSigningDomains
+	f.catchUp(w)
+	return f
+}
+
+// read applies one page, and reports whether there may be another.
+func (f *follower) read(w *world) (items []api.FromDomainKeys, more bool) {
+	caller := request.Identity{Role: f.token.Role, Token: &f.token, ActsFor: state.TokenDomainFilter(&f.token)}
+	page := newFeedPageBuilder(w.st, caller, 1000)
+	next, err := page.fillFromCursor(f.cursor)
+	parsed, ok := parseFeedCursor(next.String())
+	if err != nil || !ok {
+		w.t.Fatalf("page after %s has the cursor %s: %v", f.cursor, next, err)
+	}
+	for _, item := range page.items {
+		key := [2]string{item.Tenant, item.From}
+		f.items[key] = item
+		if len(item.Selectors) == 0 && item.NoKeyAction == "" {
+			delete(f.items, key)
+		}
+	}
+	more, f.cursor = page.hasMore || parsed != f.cursor, parsed
+	return page.items, more
+}
+
+func (f *follower) catchUp(w *world) {
+	for more := true; more; {
+		_, more = f.read(w)
+	}
+}
+
+func (w *world) checkFollowers(report reportFunc) {
+	for i, f := range w.followers {
+		fresh := newFollower(w, f.token)
+		for _, items := range []map[[2]string]api.FromDomainKeys{f.items, fresh.items} {
+			for key := range items {
+				if got, want := f.items[key], fresh.items[key]; !reflect.DeepEqual(got, want) {
+					report("a follower differs from a fresh listing", "follower %d has %+v, want %+v", i, got, want)
+				}
+			}
+		}
+	}
+}
+
+func newWorld(t *testing.T) *world {
+	w := &world{t: t, st: state.Empty(), now: 1767225600, proven: map[state.ID]bool{}}
+	spec := platform.PoolSpec{SPF: []string{"ip4:192.0.2.0/24"}, SPFAll: "~all", RotationPolicy: keys.DefaultPolicy(),
+		MX:                []zone.MX{{Preference: 10, Host: name("mx.p-dns.test")}},
+		TrackingAddresses: []netip.Addr{netip.MustParseAddr("192.0.2.80")}}
+	own := newClaim(rand.New(rand.NewPCG(0, 0)), "platform", fallbackName)
+	must := func(list ...state.Command) {
+		if rejections := w.apply(list...); len(rejections) > 0 {
+			t.Fatal(rejections)
+		}
+	}
+	must(state.SetSettings{Settings: state.Settings{ClusterID: "test", Brand: "acme"}},
+		platform.PutZone{Apex: name("p-dns.test"), Contact: name("hostmaster.p-dns.test")},
+		platform.PutNameServer{Label: "ns1", Addresses: []netip.Addr{netip.MustParseAddr("192.0.2.53")}},
+		platform.PutNameServer{Label: "ns2", Addresses: []netip.Addr{netip.MustParseAddr("198.51.100.53")}},
+		platform.PutPool{ID: "default", Spec: spec}, accounts.AddTenant{ID: "acme"}, accounts.AddTenant{ID: "zeta"},
+		accounts.AddTenant{ID: "platform"}, accounts.AddTenant{ID: relative}, accounts.AddTenant{ID: outsider}, own)
+	must(check(own.ID, own.RegisteredDomain, health.Good, false)(w)...)
+	spec.Fallback = platform.Fallback{LocalPart: "via-{tenant}", Domain: fallbackName, Owner: "platform"}
+	must(platform.PutPool{ID: "default", Spec: spec})
+	for _, token := range []accounts.AccessToken{{SignerEnforcesFromDomains: true}, {}, {Tenant: "acme"}} {
+		w.followers = append(w.followers, newFollower(w, token))
+	}
+	return w
+}
+
+func (w *world) apply(list ...state.Command) (rejections []string) {
+	for batch := range slices.Chunk(list, state.MaxBatchCommands) {
+		var entries []state.Entry
+		for _, c := range batch {
+			entries = append(entries, state.Entry{At: w.now, Actor: "admin", Reason: "test", Command: c})
+		}
+		next, results, _ := w.st.Apply(w.st.Index()+1, entries)
+		w.st = next
+		for _, r := range results {
+			if r.Rejection != nil {
+				rejections = append(rejections, r.Rejection.Message)
+			} else if d, ok := next.Domain(r.ID); ok && d.State == state.DomainVerified {
+				w.proven[d.ID] = true
+			}
+		}
+	}
+	return rejections
+}
+
+// settle does the leader's work. It takes the same time in every world.
+func (w *world) settle() {
+	for range 3 {
+		w.now++
+		w.apply(state.RecordWatermarks{Servers: keys.Never, FastestServer: keys.Never, Signers: keys.Never})
+		w.now++
+		for w.st.IsRescheduling() {
+			w.apply(state.Reschedule{})
+		}
+		for q := range state.NumQueues {
+			var list []state.Command
+			for task := range w.st.Tasks(q, state.Task{}, w.now) {
+				c := state.AdvanceDomain{ID: task.Domain.ID, Rotate: task.Rotate}
+				for _, a := range task.Algorithms {
+					payload := fmt.Sprintf("v=DKIM1; k=%s; p=%s%d%d", a, c.ID, w.now, q)
+					c.Keys = append(c.Keys, keys.Key{Payload: payload, SealedPrivateKey: []byte("sealed key")})
+				}
+				list = append(list, c)
+			}
+			w.apply(list...)
+		}
+	}
+	for _, f := range w.followers {
+		f.catchUp(w)
+	}
+}
+
+func filterFor(tenant string) state.DomainFilter {
+	if tenant == "" {
+		return state.AllDomainsFilter()
+	}
+	return state.TenantDomainFilter(tenant)
+}
+
+// feedItem returns the item that applies to n, as docs/reference/signer-protocol.md describes.
+func (w *world) feedItem(tenant string, n zone.Name) (yielding api.FromDomainKeys) {
+	f := w.followers[min(len(tenant), 1)]
+	for parent := range n.Suffixes() {
+		item, ok := f.items[[2]string{tenant, parent.Host()}]
+		if parent != n && item.ThisNameOnly {
+			ok = item.DeferSubdomains
+			item = api.FromDomainKeys{NoKeyAction: api.NoKeyDeferMail}
+		}
+		switch {
+		case !ok:
+		case len(item.Selectors) > 0:
+			return item
+		case item.NoKeyAction == api.NoKeyDeferMail && item.SigningDomain == "":
+			yielding = item
+		case yielding.NoKeyAction != "":
+			return yielding
+		default:
+			return item
+		}
+	}
+	return yielding
+}
+
+// feedSigner returns the domain whose key the feed lists for n, or nil.
+func (w *world) feedSigner(tenant string, n zone.Name) (signer *state.Domain) {
+	for _, s := range w.feedItem(tenant, n).Selectors {
+		w.anyProven(func(d *state.Domain) bool {
+			if k, _ := d.SlotBySelector(s.Selector); k.Stage == keys.Active && k.Key.Fingerprint() == s.Fingerprint {
+				signer = d
+			}
+			return signer != nil
+		})
+	}
+	return signer
+}
+
+// lookUp describes the domain that a caller with the given role finds by name, or the error.
+func lookUp(st state.State, role accounts.Role, n zone.Name) string {
+	req := request.Request{State: st, Caller: request.Identity{Role: role}}
+	d, err := req.FindDomain(n.Host())
+	if p, ok := errors.AsType[*request.Error](err); ok {
+		return p.Code
+	}
+	return describe(d)
+}
+
+type observation struct {
+	kind, tenant string
+	name         zone.Name
+}
+
+// namesNoTenant reports whether o is what a mail server learns if it names no tenant.
+func (o observation) namesNoTenant() bool {
+	return o.tenant == "" && (o.kind == "key" || o.kind == "feed")
+}
+
+func (a observation) compare(b observation) int {
+	return cmp.Or(cmp.Compare(a.kind, b.kind), cmp.Compare(a.tenant, b.tenant), cmp.Compare(a.name, b.name))
+}
+
+func describe(d *state.Domain) string {
+	if d == nil {
+		return "none"
+	}
+	text := fmt.Sprintf("%s of %s", d.Name, d.Tenant)
+	for _, s := range d.SigningKeys() {
+		text += " " + s.Key.Payload
+	}
+	return text
+}
+
+// run lets the time of s pass, applies its commands if isActive, and returns what the honest
+// tenants observe.
+func (w *world) run(s step, isActive bool) map[observation]string {
+	seen := map[observation]string{}
+	note := func(kind, tenant string, n zone.Name, values ...any) {
+		seen[observation{kind, tenant, n}] += fmt.Sprintln(values...)
+	}
+	w.now += s.wait
+	if isActive {
+		if rejections := w.apply(s.do(w)...); !s.isNoise {
+			note("result", "", "", rejections)
+			note("sweep of all domains", "", "", w.st.IsRescheduling())
+		}
+	}
+	w.settle()
+	st := w.st
+	for _, tenant := range honestTenants {
+		note("events", tenant, "")
+		for d := range st.DomainsOfTenant(tenant, state.ID{}) {
+			note("domain", tenant, d.Name, d.ID, d.State, d.Problems())
+			note("DNS", tenant, d.Name, st.ServedRRsets(d))
+			if w.proven[d.ID] {
+				note("lookup by an admin", tenant, d.Name, lookUp(st, accounts.RoleAdmin, d.Name))
+				note("lookup by the application", tenant, d.Name, lookUp(st, accounts.RoleApp, d.Name))
+			}
+		}
+		for _, n := range observedNames {
+			d := st.DecideSending(state.SendQuery{Tenant: tenant, From: n}, w.now)
+			note("sender", tenant, n, d.Action, d.Problem.Code, describe(d.Domain), d.OwnsDomain, d.FallbackAddress,
+				describe(d.Route.Signer), d.Route.ReturnPathDomain, d.Route.TrackingDomain)
+			note("alignment", tenant, n,
+				st.CheckAlignment(tenant, state.DMARCIdentifiers{From: n, FromOrgDomain: n.Suffix(2), MailFrom: n}))
+		}
+	}
+	actions := map[state.UnsignedReason]string{
+		state.UnsignedAwaitingRecords: api.NoKeyDeferMail,
+		state.UnsignedSuspended:       api.NoKeyRejectMail,
+	}
+	noteKeys := func(tenant string, n zone.Name) {
+		c, item := st.ChooseDomain(n, filterFor(tenant)), w.feedItem(tenant, n)
+		note("key", tenant, n, actions[c.Reason], describe(c.Signer))
+		note("feed", tenant, n, item.NoKeyAction, item.Selectors)
+	}
+	for _, n := range unnamedNames {
+		noteKeys("", n)
+	}
+	for _, n := range observedNames {
+		soa, records, _ := st.DelegatedZone(n)
+		note("DNS", "", n, soa, records)
+		for _, tenant := range honestTenants {
+			noteKeys(tenant, n)
+		}
+	}
+	for e := range st.AuditLog().EventsAfter(w.lastSeq) {
+		if w.lastSeq = e.Seq; slices.Contains(honestTenants, e.Tenant) {
+			note("events", e.Tenant, "", e.Type, e.DomainID, e.Time, e.Actor, string(e.Data))
+		}
+	}
+	return seen
+}
