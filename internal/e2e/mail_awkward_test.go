@@ -8,8 +8,6 @@ import (
 	"strconv"
 	"strings"
 	"testing"
-
-	"authd/api"
 )
 
 // TestAwkwardMailVerifiesOrIsRefused sends random malformed messages through Postfix and the
@@ -28,8 +26,7 @@ func TestAwkwardMailVerifiesOrIsRefused(t *testing.T) {
 	}
 	m := startMailLab(l, newMailCustomers(1)[:2], (*mailLab).startPostfixWithAgent)
 	c := m.customers[1]
-	m.verifyDomain(c.domainID, api.DomainVerified)
-	m.forEachSender(func(s *mailSender) error { return s.sendWithRetry(c.fromDomain) })
+	m.verifyAndSend(c)
 	m.waitForAllMail()
 	v := l.startDKIMPyVerifier()
 	m.inbox.verify = func(text []byte, _ string) error { return v.verify(text) }

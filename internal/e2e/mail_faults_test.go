@@ -17,7 +17,8 @@ import (
 // permanently.
 func (m *mailLab) checkUnknownSenders() {
 	m.Helper()
-	for _, from := range []string{"stranger.test", "bücher.test", "xn--bcher-kva.test"} {
+	m.addDomain("claimed.test", "cname") // a claim makes no difference
+	for _, from := range []string{"stranger.test", "claimed.test", "bücher.test", "xn--bcher-kva.test"} {
 		m.forEachSender(func(s *mailSender) error {
 			if s.name == "milter" {
 				return s.sendExpectUnsigned(from)

@@ -61,11 +61,10 @@ func TestMailIsAlwaysSigned(t *testing.T) {
 	}
 	messages, _ := strconv.Atoi(os.Getenv("AUTHD_LAB_MAIL")) // if unset, send only what the scenarios need
 	m := startMailLab(l, newMailCustomers(1+messages/500), (*mailLab).startAllMailServers)
-	m.checkUnverifiedMailDeferred()
+	m.checkDeletedMailDeferred()
 	m.checkUnknownSenders()
 	for _, c := range m.customers {
-		m.verifyDomain(c.domainID, api.DomainVerified)
-		m.forEachSender(func(s *mailSender) error { return s.sendWithRetry(c.fromDomain) })
+		m.verifyAndSend(c)
 	}
 	m.runAgentChecks()
 	m.checkTenantSuspension()
@@ -181,14 +180,27 @@ func (m *mailLab) numSent() (n int) {
 	return n
 }
 
-// checkUnverifiedMailDeferred checks that every mail server defers mail from a domain without
-// records.
-func (m *mailLab) checkUnverifiedMailDeferred() {
+// verifyAndSend verifies the domain of c, and sends a message through each mail server. Key files
+// reject its mail until they have the change, because a claim has no entry in them.
+func (m *mailLab) verifyAndSend(c *mailCustomer) {
 	m.Helper()
-	m.addDomain("pending.test", "cname")
-	m.eventually(labStartTimeout, "all mail servers to defer mail from an unverified domain", func() error {
+	m.verifyDomain(c.domainID, api.DomainVerified)
+	m.forEachSender(func(s *mailSender) error {
+		return s.sendUntilReplyMatches(c.fromDomain, func(err error) bool { return err == nil })
+	})
+}
+
+// checkDeletedMailDeferred checks that every mail server defers mail from a domain that was
+// verified, and can be restored.
+func (m *mailLab) checkDeletedMailDeferred() {
+	m.Helper()
+	m.mustRequest(1, "PATCH", "/v1/settings", map[string]any{"verification_disabled": true}, nil)
+	m.addDomain("deleted.test", "cname")
+	m.mustRequest(1, "DELETE", "/v1/domains/deleted.test?wait=propagated", nil, nil)
+	m.mustRequest(1, "PATCH", "/v1/settings", map[string]any{"verification_disabled": false}, nil)
+	m.eventually(labStartTimeout, "all mail servers to defer mail from a deleted domain", func() error {
 		for _, s := range m.senders {
-			if err := s.sendOnceViaSMTP("pending.test"); !isTemporarySMTPError(err) {
+			if err := s.sendOnceViaSMTP("deleted.test"); !isTemporarySMTPError(err) {
 				return fmt.Errorf("%s returned %v, want a temporary failure", s.name, err)
 			}
 		}

@@ -44,8 +44,7 @@ func TestMailSigningSoak(t *testing.T) {
 		domainID:      m.otherTenantSubdomainID,
 	})
 	for _, c := range m.customers {
-		m.verifyDomain(c.domainID, api.DomainVerified)
-		m.forEachSender(func(s *mailSender) error { return s.sendWithRetry(c.fromDomain) })
+		m.verifyAndSend(c)
 	}
 	for _, c := range m.customers {
 		m.waitForStandbyOf(c.signingDomain)
