@@ -209,8 +209,11 @@ func highestAffectedName(d *state.Domain, name zone.Name) zone.Name {
 // the next cursor.
 func (f *feedPageBuilder) scanDomains(c feedCursor) feedCursor {
 	scanned := 0
+	// Claims can have a hundred names each, and yield no item. Each name is therefore examined only
+	// once, and counts toward the limit.
+	examined := map[tenantFromDomain]feedItem{}
 	for d := range f.domainsToScan(c) {
-		if len(f.items) >= f.limit || scanned == request.MaxScanPerPage {
+		if max(len(f.items), len(examined)) >= f.limit || scanned == request.MaxScanPerPage {
 			c.nextDomainID, f.hasMore = d.ID, true
 			return c
 		}
@@ -223,7 +226,7 @@ func (f *feedPageBuilder) scanDomains(c feedCursor) feedCursor {
 		case c.scanKind == scanKindEventDomains:
 			f.addNamesUpTo(d.Name, d.ExpectedSigningScope(d.RegisteredDomain), d.Tenant)
 		default:
-			f.addDomain(d)
+			f.addDomain(d, examined)
 		}
 	}
 	c.scanKind, c.nextDomainID = scanKindNone, state.ID{}
@@ -253,11 +256,16 @@ func (f *feedPageBuilder) hasCosigningDomain(tenant string) bool {
 }
 
 // addDomain adds the names for which d signs or will sign. A name for which another domain signs is
-// listed with that domain.
-func (f *feedPageBuilder) addDomain(d *state.Domain) {
+// listed with that domain. It caches the items in examined.
+func (f *feedPageBuilder) addDomain(d *state.Domain, examined map[tenantFromDomain]feedItem) {
 	top := d.ExpectedSigningScope(d.RegisteredDomain)
 	for n := range d.Name.Suffixes() {
-		item := f.itemFor(n, d.Tenant)
+		key := f.key(n, d.Tenant)
+		item, ok := examined[key]
+		if !ok {
+			item = f.itemFor(n, d.Tenant)
+			examined[key] = item
+		}
 		signs := item.signingDomain != nil && item.signingDomain.ID == d.ID
 		if signs || item.NoKeyAction != "" {
 			f.addItem(n, d.Tenant, item)

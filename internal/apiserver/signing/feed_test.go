@@ -183,6 +183,21 @@ func TestClaimsAddNoItemsUnlessFeedNamesTenants(t *testing.T) {
 	wantNoItems("purging it")
 }
 
+// Deleted claims yield no items, but choosing a domain for each of their names takes time.
+func TestNamesWithoutItemsCountTowardFeedLimit(t *testing.T) {
+	env := newTestEnv(t)
+	env.SetDNSVerification(true)
+	for i := range 3 {
+		claim := env.AddDomain("globex", fmt.Sprintf("a.b.c.d%d.example", i), api.ModeCNAME)
+		env.MustDo(http.StatusOK, "DELETE", "/v1/domains/"+claim.ID, "")
+	}
+	f := env.newFeedClient(accounts.AccessToken{Role: accounts.RoleSigner})
+	if page := f.read(5); page.FullListComplete {
+		t.Errorf("first page with limit 5 = %+v, want it to end before the last of 12 names", page)
+	}
+	f.wantSignedNames("only claims")
+}
+
 // A domain that also signs for its parent appears in the feed under both names, and both are
 // updated when it is lost.
 func TestFeedListsDomainUnderParentNameItSignsFor(t *testing.T) {
