@@ -318,6 +318,9 @@ func checkMail(quiet, w *world, n zone.Name, report reportFunc) (approved int) {
 	if d := w.feedSigner("", n); d != nil && !n.In(d.Name) && !d.Name.In(n) {
 		report("a sibling signs in the feed", "from %s, by %s", n, d.Name)
 	}
+	if c.Signer == nil && len(item.Selectors) > 0 {
+		report("only the feed signs", "from %s, by %s", n, item.SigningDomain)
+	}
 	isAtName := func(d *state.Domain) bool { return d.State == state.DomainVerified && d.Name == n }
 	if c.Signer != nil && !c.Signer.Name.In(n) && w.anyProven(isAtName) &&
 		!w.anyProven(func(d *state.Domain) bool { return isAtName(d) && d.Tenant == c.Signer.Tenant }) {
@@ -332,7 +335,7 @@ func checkMail(quiet, w *world, n zone.Name, report reportFunc) (approved int) {
 			report("the wrong mail waits", "from %s: reason %d and item %+v, want waiting = %t", n, c.Reason, item, mustWait)
 		}
 	}
-	if w.anyProven(func(d *state.Domain) bool { return d.VerifiedAt != 0 && n.In(d.RegisteredDomain) }) {
+	if w.anyProven(func(d *state.Domain) bool { return n.In(d.RegisteredDomain) }) {
 		mail := state.DMARCIdentifiers{From: n, FromOrgDomain: n.Suffix(2)}
 		if got := w.st.CheckAlignment(outsider, mail); got != state.AlignmentForeignFrom {
 			report("a login may use another tenant's SPF record", "from %s: %d", n, got)
