@@ -80,15 +80,6 @@ func ParseRecord(text string) (PublicKey, error) {
 	return p, nil
 }
 
-// truncateForError shortens text so that it can be quoted in an error message.
-func truncateForError(text string) string {
-	const maxLen = 60
-	if len(text) > maxLen {
-		return text[:maxLen] + "…"
-	}
-	return text
-}
-
 func publicKeyFromRecord(r mailauth.DKIMRecord) (PublicKey, error) {
 	switch err := r.CheckUsable(); {
 	case err != nil:

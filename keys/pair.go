@@ -34,7 +34,7 @@ func ParseAlgorithm(text string) (Algorithm, error) {
 	case "ed25519":
 		return Ed25519, nil
 	}
-	return 0, fmt.Errorf("unknown algorithm %q, want rsa or ed25519", truncateForError(text))
+	return 0, fmt.Errorf("unknown algorithm %.60q, want rsa or ed25519", text)
 }
 
 // String returns the algorithm's name in the API.

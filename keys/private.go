@@ -91,7 +91,7 @@ func parsePrivatePEM(text string) (*Pair, error) {
 	case b.Type == "PRIVATE KEY" || b.Type == "RSA PRIVATE KEY":
 		return parsePrivateDER(b.Bytes)
 	default:
-		return nil, fmt.Errorf("input is a PEM block of type %q: %w", truncateForError(b.Type), errKeyFormat)
+		return nil, fmt.Errorf("input is a PEM block of type %.60q: %w", b.Type, errKeyFormat)
 	}
 }
 
@@ -130,7 +130,7 @@ var unsupportedAlgorithmNames = map[string]string{
 func unsupportedAlgorithm(algorithm string) error {
 	name, ok := unsupportedAlgorithmNames[algorithm]
 	if !ok {
-		name = "a key of algorithm " + truncateForError(algorithm)
+		name = fmt.Sprintf("a key of algorithm %.60s", algorithm)
 	}
 	return errors.New("input is " + name + ", which DKIM does not support: generate an RSA or Ed25519 key")
 }

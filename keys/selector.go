@@ -28,8 +28,7 @@ func CheckSelector(selector string) error {
 		return errors.New("no selector")
 	}
 	if len(selector) > maxSelectorLen {
-		return fmt.Errorf("selector %q has %d bytes, but the limit is %d",
-			truncateForError(selector), len(selector), maxSelectorLen)
+		return fmt.Errorf("selector %.60q has %d bytes, but the limit is %d", selector, len(selector), maxSelectorLen)
 	}
 	for label := range strings.SplitSeq(selector, ".") {
 		if label == "" {

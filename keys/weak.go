@@ -23,8 +23,8 @@ func checkRSAPublic(n, e *big.Int) error {
 		return fmt.Errorf("rsa key has %d bits, at most %d are supported: generate a new one", n.BitLen(), maxRSABits)
 	}
 	if e.Cmp(big.NewInt(minRSAExponent)) < 0 || e.Cmp(big.NewInt(maxRSAExponent)) > 0 || e.Bit(0) == 0 {
-		return fmt.Errorf("rsa public exponent %s, want an odd number from %d to %d",
-			truncateForError(e.String()), minRSAExponent, maxRSAExponent)
+		return fmt.Errorf("rsa public exponent %.60s, want an odd number from %d to %d",
+			e.String(), minRSAExponent, maxRSAExponent)
 	}
 	if n.Bit(0) == 0 {
 		return errors.New("rsa modulus is even")

@@ -28,7 +28,7 @@ func ParseDKIM(text string) (DKIMRecord, error) {
 			return DKIMRecord{}, fmt.Errorf("part %d is not tag=value", i+1)
 		}
 		if seen[tag.Name] {
-			return DKIMRecord{}, fmt.Errorf("duplicate tag %s=", truncateForError(tag.Name))
+			return DKIMRecord{}, fmt.Errorf("duplicate tag %.60s=", tag.Name)
 		}
 		seen[tag.Name] = true
 		switch tag.Name {
@@ -37,7 +37,7 @@ func ParseDKIM(text string) (DKIMRecord, error) {
 				return DKIMRecord{}, errors.New("v= must be the first tag")
 			}
 			if tag.Value != "DKIM1" {
-				return DKIMRecord{}, fmt.Errorf("v=%s, want DKIM1", truncateForError(tag.Value))
+				return DKIMRecord{}, fmt.Errorf("v=%.60s, want DKIM1", tag.Value)
 			}
 		case "k":
 			r.KeyType = tag.Value
@@ -64,11 +64,11 @@ func ParseDKIM(text string) (DKIMRecord, error) {
 func (r DKIMRecord) CheckUsable() error {
 	switch {
 	case !listContains(r.hashes, "sha256"):
-		return fmt.Errorf("h=%s does not allow sha256", truncateForError(r.hashes))
+		return fmt.Errorf("h=%.60s does not allow sha256", r.hashes)
 	case !listContains(r.services, "email") && !listContains(r.services, "*"):
-		return fmt.Errorf("s=%s is not for email", truncateForError(r.services))
+		return fmt.Errorf("s=%.60s is not for email", r.services)
 	case r.KeyType != "rsa" && r.KeyType != "ed25519":
-		return fmt.Errorf("k=%s, want rsa or ed25519", truncateForError(r.KeyType))
+		return fmt.Errorf("k=%.60s, want rsa or ed25519", r.KeyType)
 	}
 	return nil
 }

@@ -29,12 +29,3 @@ func splitTags(text string) (tags []Tag) {
 	}
 	return tags
 }
-
-// truncateForError shortens text so that it can be quoted in an error message.
-func truncateForError(text string) string {
-	const maxLen = 60
-	if len(text) > maxLen {
-		return text[:maxLen] + "…"
-	}
-	return text
-}

@@ -410,7 +410,7 @@ func addDefaultDNSPort(address string) (string, error) {
 		host, port = strings.Trim(address, "[]"), "53"
 	}
 	if host == "" || strings.ContainsAny(host+port, "/ ") {
-		return "", fmt.Errorf("%q is not a valid name server address, such as 192.0.2.53", truncateInput(address))
+		return "", fmt.Errorf("%q is not a valid name server address, such as 192.0.2.53", importfile.Truncate(address))
 	}
 	return net.JoinHostPort(host, port), nil
 }
@@ -428,18 +428,9 @@ func dnsAddrFromAPIAddr(addr string) (string, error) {
 	u, err := url.Parse(addr)
 	if err != nil || u.Hostname() == "" {
 		return "", fmt.Errorf("API address %q has no host: specify the address of an authd name server",
-			truncateInput(addr))
+			importfile.Truncate(addr))
 	}
 	return net.JoinHostPort(u.Hostname(), "53"), nil
-}
-
-// truncateInput shortens user input for use in an error message.
-func truncateInput(text string) string {
-	const maxLen = 100
-	if len(text) > maxLen {
-		return text[:maxLen] + "…"
-	}
-	return text
 }
 
 type domainRecoverCmd struct {

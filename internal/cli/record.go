@@ -10,6 +10,7 @@ import (
 
 	"authd/api"
 	"authd/api/english"
+	"authd/internal/cli/importfile"
 	"authd/zone"
 )
 
@@ -80,7 +81,7 @@ func (s *session) locateRecord(name string) (recordLocation, error) {
 	}
 	return recordLocation{}, fmt.Errorf(
 		"%s is not in any platform zone or domain. To see them, run \"authd zone list\" or \"authd domain list\"",
-		truncateInput(name))
+		importfile.Truncate(name))
 }
 
 // isNameOrID reports whether text is d's own name or ID. The API also finds a domain by the name
@@ -111,7 +112,7 @@ func (c *recordListCmd) Run(s *session) error {
 	}
 	if loc.relativeName != "@" {
 		return fmt.Errorf("%s is a name within %s, not a platform zone or domain. Run: authd record list %s",
-			truncateInput(c.Name), loc.apex, loc.apex)
+			importfile.Truncate(c.Name), loc.apex, loc.apex)
 	}
 	list := s.api.ListRecords
 	if c.IncludeGenerated {

@@ -15,6 +15,7 @@ import (
 
 	"authd/api"
 	"authd/api/english"
+	"authd/internal/cli/importfile"
 	"authd/zone"
 )
 
@@ -42,7 +43,7 @@ func (c *recordImportCmd) Run(s *session) error {
 		return err
 	}
 	if loc.relativeName != "@" {
-		return fmt.Errorf("%s is not a platform zone or a domain: import into %s", truncateInput(c.Name), loc.apex)
+		return fmt.Errorf("%s is not a platform zone or a domain: import into %s", importfile.Truncate(c.Name), loc.apex)
 	}
 	apex, err := zone.ParseName(loc.apex)
 	if err != nil {

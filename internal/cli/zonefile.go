@@ -5,6 +5,8 @@ import (
 	"fmt"
 	"regexp"
 	"strings"
+
+	"authd/internal/cli/importfile"
 )
 
 var (
@@ -34,7 +36,7 @@ func normalizeZoneFile(text []byte) (out []byte, ends []int, err error) {
 	for _, loc := range zoneFileDirectivePattern.FindAllIndex(text, -1) {
 		if !supportedDirectivePattern.Match(text[loc[0]:]) {
 			return fail(loc[0], fmt.Sprintf("%q is not supported: expand it with named-compilezone",
-				truncateInput(string(text[loc[0]:loc[1]]))))
+				importfile.Truncate(string(text[loc[0]:loc[1]]))))
 		}
 	}
 	var (

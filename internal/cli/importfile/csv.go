@@ -78,7 +78,7 @@ func mapColumns(line int, cells []string) (columns []string, err error) {
 			continue
 		case slices.Contains(columns, name):
 			return nil, fmt.Errorf("line %d: column %q appears twice, the second time as %q: rename one of them",
-				line, name, truncate(cells[i]))
+				line, name, Truncate(cells[i]))
 		}
 		columns[i] = name
 	}
@@ -92,10 +92,10 @@ func mapColumns(line int, cells []string) (columns []string, err error) {
 			if !slices.Contains(columns, name) && isMisspelling(names[i], name) {
 				return nil, fmt.Errorf("line %d: unknown column %q: if it is %q, correct it; "+
 					"otherwise, rename or remove it",
-					line, truncate(cell), name)
+					line, Truncate(cell), name)
 			}
 		}
-		unknown = append(unknown, cmp.Or(truncate(cell), fmt.Sprintf("number %d", i+1)))
+		unknown = append(unknown, cmp.Or(Truncate(cell), fmt.Sprintf("number %d", i+1)))
 	}
 	for _, required := range []string{"tenant", "domain"} {
 		if !slices.Contains(columns, required) {

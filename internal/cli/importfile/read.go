@@ -129,7 +129,7 @@ func (p *parser) parseRow(n int, text string) (*api.ImportItem, error) {
 			return nil, fmt.Errorf("key_file: %w", err)
 		}
 		if key == "" {
-			return nil, fmt.Errorf("key_file: %s is empty", truncate(file))
+			return nil, fmt.Errorf("key_file: %s is empty", Truncate(file))
 		}
 		item.ExistingKeys = []api.ExistingPrivateKey{{Selector: row["selector"], PrivateKey: api.SecretString(key)}}
 	} else if row["selector"] != "" {
@@ -156,7 +156,7 @@ func (p *parser) validate(item *api.ImportItem) error {
 	}
 	item.Domain = name.Host()
 	if !slices.Contains([]api.DomainMode{"", api.ModeDelegated, api.ModeCNAME}, item.Mode) {
-		return fmt.Errorf("mode: %q is neither delegated nor cname", truncate(string(item.Mode)))
+		return fmt.Errorf("mode: %q is neither delegated nor cname", Truncate(string(item.Mode)))
 	}
 	key := [2]string{item.Tenant, item.Domain}
 	if first, ok := p.lines[key]; ok {
@@ -166,7 +166,7 @@ func (p *parser) validate(item *api.ImportItem) error {
 	lower := strings.ToLower(item.Tenant)
 	if first, ok := p.tenants[lower]; ok && first != item.Tenant {
 		const format = "tenant: %q differs only in case from %q on an earlier line"
-		return fmt.Errorf(format, truncate(item.Tenant), truncate(first))
+		return fmt.Errorf(format, Truncate(item.Tenant), Truncate(first))
 	}
 	p.tenants[lower] = item.Tenant
 	return nil
@@ -211,7 +211,7 @@ func parseTargets(cell string) (*api.CNAMELabels, *api.CNAMETargets, error) {
 	for part := range strings.SplitSeq(cell, ";") {
 		name, target, ok := strings.Cut(strings.TrimSpace(part), "=")
 		if name == "" || ok && target == "" || !ok && strings.Contains(name, ":") {
-			return nil, nil, fmt.Errorf("%q is not in the format NAME=TARGET;NAME=TARGET", truncate(part))
+			return nil, nil, fmt.Errorf("%q is not in the format NAME=TARGET;NAME=TARGET", Truncate(part))
 		}
 		purpose, label, hasPrefix := strings.Cut(name, ":")
 		if !hasPrefix {
@@ -236,9 +236,9 @@ func parseTargets(cell string) (*api.CNAMELabels, *api.CNAMETargets, error) {
 		case purpose == "dmarc" && !hasPrefix:
 			targets.DMARC = target
 		case hasPrefix:
-			err = fmt.Errorf(`%q: the only valid prefixes are "bounce:" and "tracking:"`, truncate(name))
+			err = fmt.Errorf(`%q: the only valid prefixes are "bounce:" and "tracking:"`, Truncate(name))
 		case slices.Contains(names.DKIM, label):
-			err = fmt.Errorf("%q appears twice", truncate(label))
+			err = fmt.Errorf("%q appears twice", Truncate(label))
 		default:
 			names.DKIM = append(names.DKIM, label)
 			targets.DKIM = append(targets.DKIM, target)
@@ -249,7 +249,7 @@ func parseTargets(cell string) (*api.CNAMELabels, *api.CNAMETargets, error) {
 	}
 	if len(names.DKIM) == 1 {
 		return nil, nil, fmt.Errorf("%q is the only selector, but key rotation needs two: "+
-			"add a second, even if the customer does not have its record yet", truncate(names.DKIM[0]))
+			"add a second, even if the customer does not have its record yet", Truncate(names.DKIM[0]))
 	}
 	if strings.Join(targets.DKIM, "") == "" {
 		targets.DKIM = nil
@@ -257,8 +257,8 @@ func parseTargets(cell string) (*api.CNAMELabels, *api.CNAMETargets, error) {
 	return names, targets, nil
 }
 
-// truncate shortens text for use in an error message.
-func truncate(text string) string {
+// Truncate shortens text for use in an error message.
+func Truncate(text string) string {
 	const maxLen = 100
 	if len(text) > maxLen {
 		return text[:maxLen] + "…"
