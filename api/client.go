@@ -275,6 +275,12 @@ func doWrite[T any](ctx context.Context, c *Client, method, path string, body an
 	return doJSONWithConfirm[T](ctx, c, req, err)
 }
 
+// doDelete is like doWrite for a DELETE request whose response has no body.
+func doDelete(ctx context.Context, c *Client, path string, options []RequestOption) error {
+	_, err := doWrite[struct{}](ctx, c, http.MethodDelete, path, nil, options)
+	return err
+}
+
 // doControlRequest sends a request that is not a single replicated command, such as a membership
 // change. It has no idempotency key, so it is not retried if a node may have carried it out.
 func doControlRequest[T any](

@@ -97,8 +97,7 @@ func (c *Client) GetNameserver(ctx context.Context, label string) (NameServer, e
 // DeleteNameserver removes a name server. It fails if customers have been told to delegate to it.
 // A secondary leaves the NS records at once, and is deleted when those have expired from caches.
 func (c *Client) DeleteNameserver(ctx context.Context, label string, options ...RequestOption) error {
-	_, err := doWrite[struct{}](ctx, c, http.MethodDelete, v1Path("nameservers", label), nil, options)
-	return err
+	return doDelete(ctx, c, v1Path("nameservers", label), options)
 }
 
 // GetSecondaryConfig returns the settings that a secondary needs for zone transfers, including its

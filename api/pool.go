@@ -60,6 +60,5 @@ func (c *Client) SetPool(ctx context.Context, id string, s PoolSettings, options
 
 // DeletePool deletes a pool. It fails if a domain uses the pool.
 func (c *Client) DeletePool(ctx context.Context, id string, options ...RequestOption) error {
-	_, err := doWrite[struct{}](ctx, c, http.MethodDelete, v1Path("pools", id), nil, options)
-	return err
+	return doDelete(ctx, c, v1Path("pools", id), options)
 }

@@ -63,6 +63,5 @@ func (c *Client) UpdateTenant(
 
 // DeleteTenant deletes a tenant that no domain, token or pool names. Its ID is never reused.
 func (c *Client) DeleteTenant(ctx context.Context, tenant string, options ...RequestOption) error {
-	_, err := doWrite[struct{}](ctx, c, http.MethodDelete, v1Path("tenants", tenant), nil, options)
-	return err
+	return doDelete(ctx, c, v1Path("tenants", tenant), options)
 }

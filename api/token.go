@@ -80,8 +80,7 @@ func (c *Client) ListTokens(ctx context.Context) iter.Seq2[Token, error] {
 
 // RevokeToken revokes an access token.
 func (c *Client) RevokeToken(ctx context.Context, id string, options ...RequestOption) error {
-	_, err := doWrite[struct{}](ctx, c, http.MethodDelete, v1Path("tokens", id), nil, options)
-	return err
+	return doDelete(ctx, c, v1Path("tokens", id), options)
 }
 
 // A SecretString is a private key or token in a request or response. It is encoded normally in

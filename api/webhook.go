@@ -94,8 +94,7 @@ func (c *Client) ListWebhooks(ctx context.Context) ([]Webhook, error) {
 
 // DeleteWebhook removes the webhook with the given ID.
 func (c *Client) DeleteWebhook(ctx context.Context, id string, options ...RequestOption) error {
-	_, err := doWrite[struct{}](ctx, c, http.MethodDelete, v1Path("webhooks", id), nil, options)
-	return err
+	return doDelete(ctx, c, v1Path("webhooks", id), options)
 }
 
 // TestWebhook sends a test message to a webhook and returns the result of the delivery attempt.

@@ -86,8 +86,7 @@ func (c *Client) GetZone(ctx context.Context, zone string) (Zone, error) {
 
 // DeleteZone removes a platform zone. It fails if the zone is in use.
 func (c *Client) DeleteZone(ctx context.Context, zone string, options ...RequestOption) error {
-	_, err := doWrite[struct{}](ctx, c, http.MethodDelete, v1Path("zones", zone), nil, options)
-	return err
+	return doDelete(ctx, c, v1Path("zones", zone), options)
 }
 
 // CheckZoneDelegation queries the parent zone's name servers and compares their delegation with the

@@ -62,14 +62,12 @@ type DMARCIdentifiers struct {
 //
 // The cost does not depend on the total number of domains.
 func (st State) CheckAlignment(tenant string, mail DMARCIdentifiers) AlignmentResult {
-	ownKey := "" // the tenant's key in indexByOrgDomain
+	ownKey := st.prefixOfTenant(tenant)
 	switch account, ok := st.accounts.Tenant(tenant); {
 	case !ok:
 		tenant = ""
 	case account.Suspended:
 		return AlignmentSuspended
-	default:
-		ownKey = tenantIndexPrefix(account.Number)
 	}
 
 	result := AlignmentOwnFrom
@@ -249,7 +247,7 @@ func (st State) orgDomainHasOtherTenant(n zone.Name, ownKey string) bool {
 				continue
 			}
 			// Each tenant's keys are one range, so any other tenant's are before or after it.
-			isFirstOwn := ownKey != "" && strings.HasPrefix(first, prefix+ownKey)
+			isFirstOwn := strings.HasPrefix(first, prefix+ownKey)
 			if !isFirstOwn || index.firstKey(prefix+ownKey+keySuffixAfterAllIDs, prefix) != "" {
 				return true
 			}

@@ -3,6 +3,7 @@ package state
 import (
 	"encoding/binary"
 	"iter"
+	"math"
 	"slices"
 	"strings"
 
@@ -72,21 +73,13 @@ func (st State) DomainsSortedByName(name zone.Name, id ID) iter.Seq[*Domain] {
 
 // DomainsOfTenant iterates over a tenant's domains in order of ID, starting at from.
 func (st State) DomainsOfTenant(tenant string, from ID) iter.Seq[*Domain] {
-	t, ok := st.Accounts().Tenant(tenant)
-	if !ok {
-		return func(func(*Domain) bool) {}
-	}
-	return st.indexedDomains(indexByTenant, tenantIndexPrefix(t.Number), from.tableKey())
+	return st.indexedDomains(indexByTenant, st.prefixOfTenant(tenant), from.tableKey())
 }
 
 // waitingDomainIDs returns the first of a tenant's domains in indexWaitingByTenant whose reversed
 // names begin with prefix.
 func (st State) waitingDomainIDs(tenant, prefix string) []ID {
-	t, ok := st.accounts.Tenant(tenant)
-	if !ok {
-		return nil
-	}
-	return st.indexes[indexWaitingByTenant].withPrefix(tenantIndexPrefix(t.Number)+prefix, maxWaitingSubdomainsScanned)
+	return st.indexes[indexWaitingByTenant].withPrefix(st.prefixOfTenant(tenant)+prefix, maxWaitingSubdomainsScanned)
 }
 
 // YieldingDomains iterates, in order of ID and starting at from, over the verified domains to which
@@ -98,20 +91,12 @@ func (st State) YieldingDomains(from ID) iter.Seq[*Domain] {
 // YieldingDomainsBelow iterates over those of [State.YieldingDomains] that belong to tenant and are
 // below n.
 func (st State) YieldingDomainsBelow(tenant string, n zone.Name) iter.Seq[*Domain] {
-	t, ok := st.accounts.Tenant(tenant)
-	if !ok {
-		return func(func(*Domain) bool) {}
-	}
-	return st.indexedDomains(indexYieldingByTenant, tenantIndexPrefix(t.Number)+n.SortKey(), subtreeSep)
+	return st.indexedDomains(indexYieldingByTenant, st.prefixOfTenant(tenant)+n.SortKey(), subtreeSep)
 }
 
 // domainIDsOfTenant returns the IDs of up to limit domains of a tenant.
 func (st State) domainIDsOfTenant(tenant string, limit int) (list []ID) {
-	account, ok := st.accounts.Tenant(tenant)
-	if !ok {
-		return nil
-	}
-	return st.indexes[indexByTenant].withPrefix(tenantIndexPrefix(account.Number), limit)
+	return st.indexes[indexByTenant].withPrefix(st.prefixOfTenant(tenant), limit)
 }
 
 // indexedDomains iterates over the domains whose keys in an index begin with prefix, starting at
@@ -124,6 +109,15 @@ func (st State) indexedDomains(index int, prefix, from string) iter.Seq[*Domain]
 			}
 		}
 	}
+}
+
+// prefixOfTenant returns the prefix of a tenant's keys in an index. If the tenant does not exist, no
+// key has that prefix.
+func (st State) prefixOfTenant(tenant string) string {
+	if t, ok := st.accounts.Tenant(tenant); ok {
+		return tenantIndexPrefix(t.Number)
+	}
+	return tenantIndexPrefix(math.MaxUint32)
 }
 
 func tenantIndexPrefix(number uint32) string {

@@ -408,30 +408,22 @@ func (c *domainCodec) byte(v *byte) {
 	}
 }
 
-func (c *domainCodec) uint32(v *uint32) {
-	if !c.decoding {
-		c.out = binary.AppendUvarint(c.out, uint64(*v))
-		return
-	}
-	n := c.uvarint()
-	if n > 1<<32-1 {
-		n = 0
-		c.fail()
-	}
-	*v = uint32(n)
-}
+func (c *domainCodec) uint32(v *uint32) { codeNumber(c, v, 1<<32-1) }
 
-func (c *domainCodec) time(v *int64) {
+func (c *domainCodec) time(v *int64) { codeNumber(c, v, 1<<62) }
+
+// codeNumber encodes *v, or decodes a number that is at most limit.
+func codeNumber[T uint32 | int64](c *domainCodec, v *T, limit uint64) {
 	if !c.decoding {
 		c.out = binary.AppendUvarint(c.out, uint64(*v))
 		return
 	}
 	n := c.uvarint()
-	if n > 1<<62 {
+	if n > limit {
 		n = 0
 		c.fail()
 	}
-	*v = int64(n)
+	*v = T(n)
 }
 
 func (c *domainCodec) keyTime(v *keys.Time) {

@@ -28,20 +28,16 @@ import (
 
 // Replica is the subset of [cluster.Node] that the API uses. The methods are documented there.
 type Replica interface {
+	nodes.Node
 	State() state.State
 	Propose(ctx context.Context, actor cluster.Actor, commands ...state.Command) ([]state.Result, uint64, error)
 	WaitApplied(ctx context.Context, index uint64) error
 	StorageVersion(ctx context.Context) cluster.StorageVersionStatus
-	Leader() string
 	LastCaughtUp(ctx context.Context) time.Time
 	CatchUp(ctx context.Context) error
 	RecordSigner(c cluster.SignerContact)
-	Condition() cluster.Condition
 	Issues() []cluster.Issue
 	Stats() cluster.Stats
-
-	Invite(ctx context.Context, actor cluster.Actor, m cluster.Member) (cluster.JoinToken, time.Time, error)
-	ConfirmTime(ctx context.Context, actor cluster.Actor, confirmed time.Time) error
 }
 
 // A PropagationWaiter waits until the serving nodes serve a change. It is implemented by

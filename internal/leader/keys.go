@@ -197,7 +197,7 @@ func (j *keyJob) readyTasks(q state.Queue) (ready []state.Task) {
 			ready = append(ready, task)
 		default:
 			// Each tenant gets a key before any gets two, so that an import delays no one else.
-			bucket := quotaBucketOf(st, d.Tenant)
+			bucket := st.Accounts().QuotaBucket(d.Tenant)
 			keysByBucket[bucket]++
 			if keysByBucket[bucket] == 1 {
 				ready = append(ready, task)
@@ -215,15 +215,6 @@ func (j *keyJob) readyTasks(q state.Queue) (ready []state.Task) {
 	}
 	ready = append(ready, moreKeys...)
 	return ready[:min(len(ready), maxStepsPerRound)]
-}
-
-// quotaBucketOf returns the bucket that tenant's use of scarce resources counts against, or "" if
-// the tenant does not exist.
-func quotaBucketOf(st state.State, tenant string) string {
-	if t, ok := st.Accounts().Tenant(tenant); ok {
-		return t.QuotaBucketKey()
-	}
-	return ""
 }
 
 // newCommand returns the command for a task of the queue q, with the fresh keys that it needs.

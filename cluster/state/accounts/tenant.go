@@ -251,6 +251,14 @@ func setIfPresent[T any](dst, field *T) {
 	}
 }
 
+// QuotaBucket returns [Tenant.QuotaBucketKey] for a tenant, or "" if it does not exist.
+func (a *Accounts) QuotaBucket(tenant string) string {
+	if t, ok := a.Tenant(tenant); ok {
+		return t.QuotaBucketKey()
+	}
+	return ""
+}
+
 // AdjustDomainCount adds delta to a tenant's count of domains.
 func (a *Accounts) AdjustDomainCount(tenant string, delta int) {
 	a.updateTenant(tenant, func(t *Tenant) { t.DomainCount += delta })

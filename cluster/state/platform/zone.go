@@ -101,14 +101,12 @@ func (cfg *Config) ZoneByApex(apex zone.Name) (*Zone, bool) {
 func (cfg *Config) ZoneByNumber(number uint32) (*Zone, bool) { return cfg.zones.Get(number) }
 
 // EnclosingZone returns the platform zone that contains n, or nil.
-func (cfg *Config) EnclosingZone(n zone.Name) (found *Zone) {
-	cfg.zones.Scan(func(_ uint32, p *Zone) bool {
-		if n.In(p.Apex) {
-			found = p
-		}
-		return found == nil
-	})
-	return found
+func (cfg *Config) EnclosingZone(n zone.Name) *Zone {
+	// Platform zones never overlap, so no other zone contains n if one is below it.
+	if p := cfg.OverlappingZone(n); p != nil && n.In(p.Apex) {
+		return p
+	}
+	return nil
 }
 
 // OverlappingZone returns a platform zone whose apex is at, above or below n, or nil.

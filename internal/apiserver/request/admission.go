@@ -8,7 +8,6 @@ import (
 
 	"authd/api"
 	"authd/cluster/fairqueue"
-	"authd/cluster/state"
 )
 
 // Limits on the requests that are in progress on a node. Each write occupies one place in the
@@ -112,13 +111,4 @@ func TenantCapacityQuota(tenantBucket, tenant string) (bucket string, reservedQu
 		return tenant, 3
 	}
 	return tenantBucket, 2
-}
-
-// TenantQuotaBucket returns the quota bucket of a tenant, or "" if the tenant does not exist. See
-// [accounts.Tenant.QuotaBucketKey].
-func TenantQuotaBucket(st state.State, tenant string) string {
-	if t, ok := st.Accounts().Tenant(tenant); ok {
-		return t.QuotaBucketKey()
-	}
-	return ""
 }

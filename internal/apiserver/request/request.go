@@ -8,6 +8,7 @@ import (
 	"strconv"
 
 	"authd/cluster/state"
+	"authd/internal/mail/vault"
 	"authd/internal/text/i18n"
 )
 
@@ -115,16 +116,8 @@ func (w *Recorder) Write(b []byte) (int, error) {
 	return w.Body.Write(b)
 }
 
-// WriteJSON sends v as a JSON response, for handlers that do not use huma. It sets Content-Length,
-// because net/http would otherwise send a long body in chunks, each with its own TLS record and
-// system call.
-func WriteJSON(w http.ResponseWriter, status int, v any) {
-	body := EncodeJSON(v)
-	w.Header().Set("Content-Type", "application/json")
-	w.Header().Set("Content-Length", strconv.Itoa(len(body)))
-	w.WriteHeader(status)
-	_, _ = w.Write(body) // an error means that the client has disconnected
-}
+// WriteJSON sends v as a JSON response, for handlers that do not use huma.
+func WriteJSON(w http.ResponseWriter, status int, v any) { vault.WriteJSON(w, status, EncodeJSON(v)) }
 
 // EncodeJSON returns v as JSON, followed by a newline. It panics if v cannot be encoded.
 func EncodeJSON(v any) []byte {

@@ -124,8 +124,8 @@ func (c Config) retransferCommands(command string) (commands string) {
 
 // renderBIND returns a configuration for BIND 9.16 or later. Delegated domains need 9.18.3.
 func (c Config) renderBIND() string {
-	var b strings.Builder
-	line := func(format string, args ...any) { fmt.Fprintf(&b, format+"\n", args...) }
+	var b configBuilder
+	line := b.writeLine
 	if c.CatalogZone != "" {
 		line("// BIND: add these lines within options { … }; in /etc/bind/named.conf.options:")
 		line("//     catalog-zones { zone %q default-primaries { \"authd\"; } min-update-interval 1; };", c.CatalogZone)
@@ -213,8 +213,8 @@ const nsdZoneWriteSeconds = 5
 
 // renderNSD returns a configuration for NSD 4.3 or later.
 func (c Config) renderNSD() string {
-	var b strings.Builder
-	line := func(format string, args ...any) { fmt.Fprintf(&b, format+"\n", args...) }
+	var b configBuilder
+	line := b.writeLine
 	line("# NSD: write this to /etc/nsd/nsd.conf.d/authd.conf. Then run: systemctl restart nsd%s",
 		c.retransferCommands("; nsd-control force_transfer"))
 	line("server:")
@@ -255,8 +255,8 @@ func (c Config) renderNSD() string {
 // empty non-terminals such as ID.dkim.ZONE, and resolvers then do not look for keys below them (RFC
 // 8020).
 func (c Config) renderPowerDNS() string {
-	var b strings.Builder
-	line := func(format string, args ...any) { fmt.Fprintf(&b, format+"\n", args...) }
+	var b configBuilder
+	line := b.writeLine
 	line("# PowerDNS requires a database. These commands are for SQLite (launch=gsqlite3 in pdns.conf). " +
 		"For another backend, replace gsqlite3.")
 	line("# With SQLite, " +
@@ -296,20 +296,19 @@ func (c Config) renderPowerDNS() string {
 // first label may be a wildcard.
 func isConfigSafeName(name string) bool {
 	name = strings.TrimPrefix(name, "*.")
-	return name != "" && !strings.ContainsFunc(name, func(c rune) bool {
-		return (c < 'a' || c > 'z') && (c < 'A' || c > 'Z') && (c < '0' || c > '9') && c != '-' && c != '_' && c != '.'
-	})
+	const safe = "abcdefghijklmnopqrstuvwxyzABCDEFGHIJKLMNOPQRSTUVWXYZ0123456789-_."
+	return name != "" && strings.Trim(name, safe) == ""
 }
 
-// A knotConfigBuilder builds a Knot DNS configuration.
-type knotConfigBuilder struct{ strings.Builder }
+// A configBuilder builds a configuration line by line.
+type configBuilder struct{ strings.Builder }
 
-func (b *knotConfigBuilder) writeLine(format string, args ...any) {
+func (b *configBuilder) writeLine(format string, args ...any) {
 	fmt.Fprintf(b, format+"\n", args...)
 }
 
-// writeRemotes writes a remote for each address, and returns their IDs separated by commas.
-func (b *knotConfigBuilder) writeRemotes(name, key string, addresses []string) string {
+// writeRemotes writes a Knot remote for each address, and returns their IDs separated by commas.
+func (b *configBuilder) writeRemotes(name, key string, addresses []string) string {
 	var list []string
 	for i, a := range addresses {
 		list = append(list, fmt.Sprintf("%s%d", name, i+1))
@@ -322,7 +321,7 @@ func (b *knotConfigBuilder) writeRemotes(name, key string, addresses []string) s
 
 // renderKnot returns a configuration for Knot DNS 3.0 or later. Delegated domains need 3.2.
 func (c Config) renderKnot() string {
-	b := new(knotConfigBuilder)
+	b := new(configBuilder)
 	b.writeLine("# Knot DNS: add this to /etc/knot/knot.conf, replacing any earlier configuration from authd. "+
 		"Then run: knotc reload%s", c.retransferCommands("; knotc zone-retransfer"))
 	b.writeLine(
@@ -383,7 +382,7 @@ func (c Config) renderKnot() string {
 }
 
 // writeSigningTemplate writes the template for the zones that this server signs.
-func (b *knotConfigBuilder) writeSigningTemplate(nodes, followers string) {
+func (b *configBuilder) writeSigningTemplate(nodes, followers string) {
 	b.writeLine("  - id: signed")
 	b.writeLine("    master: [%s]", nodes)
 	b.writeLine("    acl: authd")
@@ -396,7 +395,7 @@ func (b *knotConfigBuilder) writeSigningTemplate(nodes, followers string) {
 }
 
 // writeKnotCatalog writes the catalog zone that lists the delegated domains, if c has one.
-func (c Config) writeKnotCatalog(b *knotConfigBuilder) {
+func (c Config) writeKnotCatalog(b *configBuilder) {
 	if c.CatalogZone == "" {
 		return
 	}

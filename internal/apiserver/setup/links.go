@@ -130,7 +130,7 @@ func (h *linkHandler) authenticate(st state.State, r *http.Request, text string)
 		ID:          id,
 		Role:        "setup link",
 		ActsFor:     state.TenantDomainFilter(d.Tenant),
-		QuotaBucket: request.TenantQuotaBucket(st, d.Tenant),
+		QuotaBucket: st.Accounts().QuotaBucket(d.Tenant),
 		ClientAddr:  request.Source(r),
 		SetupLink:   &l,
 	}, nil

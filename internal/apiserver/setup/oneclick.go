@@ -109,7 +109,7 @@ func (h *oneClickHandler) findProvider(
 	ctx context.Context, st state.State, tenant string, a domainconnect.ApplyRequest,
 ) *domainconnect.Settings {
 	key, now := offerKey{a.Domain, a.Template.ServiceID}, h.now()
-	bucket, reservedQuarters := request.TenantCapacityQuota(request.TenantQuotaBucket(st, tenant), tenant)
+	bucket, reservedQuarters := request.TenantCapacityQuota(st.Accounts().QuotaBucket(tenant), tenant)
 	reserve := reservedQuarters * h.querySlots.Limit() / 4
 
 	h.mu.Lock()

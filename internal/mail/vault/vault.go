@@ -51,12 +51,12 @@ var envelopeParts = sync.OnceValue(func() [3][]byte {
 // keys takes most of the time of a response, so callers encode them once and cache the result.
 func WriteReply(w http.ResponseWriter, data []byte) {
 	parts := envelopeParts()
-	writeJSON(w, http.StatusOK, slices.Concat(parts[0], []byte(newRequestID()), parts[1], data, parts[2]))
+	WriteJSON(w, http.StatusOK, slices.Concat(parts[0], []byte(newRequestID()), parts[1], data, parts[2]))
 }
 
 // WriteErrors writes an error response in Vault's format.
 func WriteErrors(w http.ResponseWriter, status int, errs ...string) {
-	writeJSON(w, status, append(mustMarshal(api.VaultErrors{Errors: append([]string{}, errs...)}), '\n'))
+	WriteJSON(w, status, append(mustMarshal(api.VaultErrors{Errors: append([]string{}, errs...)}), '\n'))
 }
 
 // WriteMount writes the description of the mount that contains path, including its KV version.
@@ -83,7 +83,9 @@ func mustMarshal(v any) []byte {
 	return text
 }
 
-func writeJSON(w http.ResponseWriter, status int, body []byte) {
+// WriteJSON sends body as a JSON response. It sets Content-Length, because net/http would otherwise
+// send a long body in chunks, each with its own TLS record and system call.
+func WriteJSON(w http.ResponseWriter, status int, body []byte) {
 	w.Header().Set("Content-Type", "application/json")
 	w.Header().Set("Content-Length", strconv.Itoa(len(body)))
 	w.WriteHeader(status)

@@ -116,9 +116,8 @@ func (rd renderer) renderZoneFile(records []record) string {
 
 // needsNoEscaping reports whether name needs no escaping in any format.
 func needsNoEscaping(name string) bool {
-	return name != "" && !strings.ContainsFunc(name, func(c rune) bool {
-		return (c < 'a' || c > 'z') && (c < 'A' || c > 'Z') && (c < '0' || c > '9') && c != '-' && c != '_' && c != '.'
-	})
+	const safe = "abcdefghijklmnopqrstuvwxyzABCDEFGHIJKLMNOPQRSTUVWXYZ0123456789-_."
+	return name != "" && strings.Trim(name, safe) == ""
 }
 
 // warnings returns what the customer must know before adding the records: which existing records
