@@ -12,10 +12,10 @@ import (
 type DMARCRecord struct {
 	Text string
 	// Policy is the effective value of p=. It is empty if the record makes receivers skip DMARC.
-	Policy                string
-	StrictDKIM, StrictSPF bool
-	PSD                   string   // "y", "n", "u" or ""
-	ReportURIs            []string // the valid URIs in rua=
+	Policy     string
+	StrictDKIM bool
+	PSD        string   // "y", "n", "u" or ""
+	ReportURIs []string // the valid URIs in rua=
 	// Malformed is set if a mistake keeps receivers from applying the intended policy.
 	Malformed bool
 }
@@ -50,7 +50,6 @@ func ParseDMARC(text string) (r DMARCRecord, ok bool) {
 		}
 	}
 	r.StrictDKIM = values["adkim"] == "s"
-	r.StrictSPF = values["aspf"] == "s"
 	r.PSD = values["psd"]
 	hasPolicy := values["p"] != ""
 	if r.Malformed || !hasPolicy { // RFC 9989, section 4.10.1

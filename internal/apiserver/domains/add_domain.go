@@ -189,9 +189,6 @@ func explainNameError(err error, reason string) error {
 	return err
 }
 
-// DefaultSetupLinkTTL is how long a setup link is valid if the request specifies no expiry time.
-const DefaultSetupLinkTTL = state.DefaultSetupLinkTTL * time.Second
-
 // keyGenerationTimeout is how long a request waits for new keys before it proposes its command.
 const keyGenerationTimeout = 8 * time.Second
 

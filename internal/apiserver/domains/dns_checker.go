@@ -77,11 +77,10 @@ type QueryBudget struct {
 }
 
 // AcquireQueryBudget returns a context in which a request can query customers' DNS on behalf of a
-// tenant. The proven argument reports whether the domain has ever been verified, which raises the
-// priority of the queries. AcquireQueryBudget fails if the tenant has exceeded its query limit.
+// tenant, with the priority of a claim. It fails if the tenant has exceeded its query limit.
 // Otherwise the caller must call ReleaseAndCharge on the budget after its last query.
 func (c *DNSChecker) AcquireQueryBudget(
-	ctx context.Context, st state.State, tenant string, proven bool,
+	ctx context.Context, st state.State, tenant string,
 ) (context.Context, QueryBudget, error) {
 	if c.prober == nil {
 		return ctx, QueryBudget{}, request.NotImplemented("",
@@ -91,11 +90,7 @@ func (c *DNSChecker) AcquireQueryBudget(
 	if err != nil {
 		return ctx, QueryBudget{}, err
 	}
-	priority := dnsprobe.PriorityUnprovenInteractive
-	if proven {
-		priority = dnsprobe.PriorityProvenInteractive
-	}
-	ctx, budget := dnsprobe.WithQueryBudget(ctx, priority)
+	ctx, budget := dnsprobe.WithQueryBudget(ctx, dnsprobe.PriorityUnprovenInteractive)
 	return ctx, QueryBudget{budget, func() {
 		budget.Release()
 		charge(budget.QueriesUsed())
@@ -128,7 +123,7 @@ func (c *DNSChecker) hasOwnZone(ctx context.Context, d *state.Domain) bool {
 	ctx, cancel := context.WithTimeout(ctx, zoneDiscoveryTimeout)
 	defer cancel()
 	st := c.Replica.State()
-	ctx, budget, err := c.AcquireQueryBudget(ctx, st, d.Tenant, false)
+	ctx, budget, err := c.AcquireQueryBudget(ctx, st, d.Tenant)
 	if err != nil {
 		return false
 	}

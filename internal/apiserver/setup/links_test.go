@@ -11,7 +11,6 @@ import (
 	"authd/api"
 	"authd/cluster/state"
 	"authd/cluster/state/accounts"
-	"authd/internal/apiserver/domains"
 	"authd/internal/apiserver/servertest"
 	"authd/internal/apiserver/setup"
 )
@@ -42,7 +41,7 @@ func TestLinkOpensItsPageUntilExpiry(t *testing.T) {
 			t.Errorf("GET /v1/setup = %d %s, want no use by another tenant", a.Code, a.Body)
 		}
 	}
-	h.advanceClocks(domains.DefaultSetupLinkTTL)
+	h.advanceClocks(state.DefaultSetupLinkTTL * time.Second)
 	if a := h.RequestSetup(first); a.Code != http.StatusUnauthorized || a.Problem.Code != api.CodeSetupLinkExpired {
 		t.Errorf("expired link = %d %s, want 401 %s", a.Code, a.Body, api.CodeSetupLinkExpired)
 	}
@@ -195,8 +194,8 @@ func TestLinkExpiryIgnoresNodeClockSkew(t *testing.T) {
 		another := servertest.Decode[api.SetupLink](h,
 			h.MustDo(http.StatusCreated, "POST", "/v1/domains/"+added.ID+"/setup-links", `{}`))
 		for after, want := range map[time.Duration]int{
-			0:                                       http.StatusOK,
-			domains.DefaultSetupLinkTTL + time.Hour: http.StatusUnauthorized,
+			0: http.StatusOK,
+			state.DefaultSetupLinkTTL*time.Second + time.Hour: http.StatusUnauthorized,
 		} {
 			h.SetTime(trueTime.Add(after))
 			for i, secret := range []string{secret, string(another.Secret)} {

@@ -160,7 +160,7 @@ func (h *oneClickHandler) queryProvider(
 ) (*domainconnect.Settings, error) {
 	ctx, cancel := context.WithTimeout(ctx, providerQueryTimeout)
 	defer cancel()
-	ctx, budget, err := h.dnsChecker.AcquireQueryBudget(ctx, st, tenant, false)
+	ctx, budget, err := h.dnsChecker.AcquireQueryBudget(ctx, st, tenant)
 	if err != nil {
 		return nil, err
 	}
