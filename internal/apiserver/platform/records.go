@@ -35,11 +35,12 @@ type recordZone struct {
 	served   func() []zone.RRset // includes the records that authd generates
 }
 
-func findRecordZone(st state.State, text string) (recordZone, error) {
+func findRecordZone(req *request.Request, text string) (recordZone, error) {
+	st := req.State
 	if p, err := findZone(st, text); err == nil {
 		return recordZone{apex: p.Apex, records: p.Records, served: p.ServedRRsets}, nil
 	}
-	d, err := request.FindDomain(st, text)
+	d, err := req.FindDomain(text)
 	if p, ok := errors.AsType[*request.Error](err); ok && p.Status == http.StatusNotFound {
 		err = request.NotFound("zone", "platform zone or domain %q not found", request.TruncateInput(text))
 	}
@@ -55,7 +56,7 @@ func listRecords(ctx context.Context, in *struct {
 	Name   string `query:"name" maxLength:"1024" doc:"Only this name: relative, @, or absolute with a trailing dot."`
 	Type   string `query:"type" maxLength:"20" example:"TXT" doc:"Only this type."`
 }) (*reply[api.RecordList], error) {
-	z, err := findRecordZone(request.FromContext(ctx).State, in.Zone)
+	z, err := findRecordZone(request.FromContext(ctx), in.Zone)
 	if err != nil {
 		return nil, err
 	}
@@ -96,7 +97,7 @@ func (a *API) updateRecords(ctx context.Context, in *struct {
 	Body api.RecordChangeList
 }) (*reply[api.RecordList], error) {
 	req := request.FromContext(ctx)
-	z, err := findRecordZone(req.State, in.Zone)
+	z, err := findRecordZone(req, in.Zone)
 	if err != nil {
 		return nil, err
 	}
@@ -136,7 +137,8 @@ func (a *API) updateRecords(ctx context.Context, in *struct {
 	if err != nil {
 		return nil, err
 	}
-	if z, err = findRecordZone(a.Writer.Replica.State(), in.Zone); err != nil {
+	req.State = a.Writer.Replica.State()
+	if z, err = findRecordZone(req, in.Zone); err != nil {
 		return nil, err
 	}
 	wasChanged := func(s zone.RRset) bool { return fields[zone.Question{Name: s.Owner, Type: s.Type}] != "" }

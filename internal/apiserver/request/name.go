@@ -152,12 +152,6 @@ type DomainPath struct {
 	Domain string `path:"domain" maxLength:"1024" example:"send.customer.example" doc:"The domain's name, its ID, or the name that the customer entered when it was added. For example, customer.example also matches send.customer.example."`
 }
 
-// FindDomain is like [FindDomain], but for the application, a claim makes a name ambiguous. The
-// application may be acting for the claimant, who must not reach the verified domain.
-func (r *Request) FindDomain(text string) (*state.Domain, error) {
-	return findDomain(r.State, text, r.Caller.Role == accounts.RoleApp)
-}
-
 // FindExactDomain is like [Request.FindDomain], but accepts only the domain's own name or its ID.
 // It is for changes that cannot be undone.
 func (r *Request) FindExactDomain(text string) (*state.Domain, error) {
@@ -183,11 +177,11 @@ const maxListedAmbiguousDomains = 20
 // The closest match of each tenant is a candidate. If there are several, FindDomain returns an
 // error that asks for the ID. Tenants that have only claims count only if all do, so that an
 // attacker can neither take a customer's place nor delay an emergency.
-func FindDomain(st state.State, text string) (*state.Domain, error) {
-	return findDomain(st, text, false)
-}
-
-func findDomain(st state.State, text string, countsClaims bool) (*state.Domain, error) {
+//
+// For the application, a claim always makes a name ambiguous. The application may be acting for the
+// claimant, who must not reach the verified domain.
+func (r *Request) FindDomain(text string) (*state.Domain, error) {
+	st := r.State
 	if id, err := state.ParseID(text); err == nil || !strings.Contains(text, ".") {
 		if d, ok := st.Domain(id); ok {
 			return d, nil
@@ -201,7 +195,7 @@ func findDomain(st state.State, text string, countsClaims bool) (*state.Domain, 
 	var owners []string
 	for _, name := range CandidateDomainNames(n) {
 		for _, d := range st.ProvenDomainsNamed(name) {
-			if !countsClaims && !slices.Contains(owners, d.Tenant) {
+			if r.Caller.Role != accounts.RoleApp && !slices.Contains(owners, d.Tenant) {
 				owners = append(owners, d.Tenant)
 			}
 		}
