@@ -136,12 +136,12 @@ func (f *mailFilter) checkAlignment(m tenantSender, from, mailFrom string) (api.
 		return api.AlignmentOwnDomain, nil
 	}
 	reply, err := nodes.CheckAlignment(context.Background(), m.tenant, from, mailFrom)
-	if err == nil {
-		f.alignmentApprovals.setSuspended(m.tenant, reply.Result == api.AlignmentTenantSuspended)
-	}
 	switch {
 	case err == nil && reply.Result == api.AlignmentOwnDomain:
 		f.alignmentApprovals.add(m, now)
+		f.alignmentApprovals.add(tenantSender{tenant: m.tenant}, now)
+	case err == nil && reply.Result == api.AlignmentTenantSuspended:
+		f.alignmentApprovals.remove(tenantSender{tenant: m.tenant})
 	case err == nil || isRejected(err):
 		f.alignmentApprovals.remove(m)
 	case approved:
@@ -154,33 +154,18 @@ func (f *mailFilter) checkAlignment(m tenantSender, from, mailFrom string) (api.
 }
 
 // An alignmentApprovalCache records when a node last confirmed that a sender uses its own domain.
-// The zero value is empty and ready to use.
+// An approval counts only together with an entry that has just the tenant, so that a suspension can
+// withdraw them all at once. The zero value is empty and ready to use.
 type alignmentApprovalCache struct {
-	mu         sync.Mutex // guards the fields below
+	mu         sync.Mutex // guards approvedAt
 	approvedAt map[tenantSender]time.Time
-	suspended  map[string]bool // the tenants whose approvals do not count
 }
 
 // isApprovedSince reports whether m was approved after since.
 func (c *alignmentApprovalCache) isApprovedSince(m tenantSender, since time.Time) bool {
 	c.mu.Lock()
 	defer c.mu.Unlock()
-	at, ok := c.approvedAt[m]
-	return ok && at.After(since) && !c.suspended[m.tenant]
-}
-
-// setSuspended records what a node has said about tenant.
-func (c *alignmentApprovalCache) setSuspended(tenant string, isSuspended bool) {
-	c.mu.Lock()
-	defer c.mu.Unlock()
-	if !isSuspended {
-		delete(c.suspended, tenant)
-		return
-	}
-	if c.suspended == nil {
-		c.suspended = map[string]bool{}
-	}
-	c.suspended[strings.Clone(tenant)] = true
+	return c.approvedAt[m].After(since) && c.approvedAt[tenantSender{tenant: m.tenant}].After(since)
 }
 
 // add records an approval. If there are too many, it drops an arbitrary one.
