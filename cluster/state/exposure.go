@@ -235,26 +235,29 @@ func (st State) Exposure(d *Domain, now int64) Exposure {
 	return e
 }
 
+// maxExposuresExamined limits the domains that each step of [State.RotationExposedUntil] decodes.
+const maxExposuresExamined = 1000
+
 // RotationExposedUntil returns the Unix time at which the keys that leaked in the emergency r stop
 // verifying, apart from pasted copies. Until r has finished, it is an estimate from a sample of the
 // domains, and moves while they are queued.
 func (st State) RotationExposedUntil(r *Rotation, now int64) int64 {
-	const sampleSize = 200
 	afterSwitch := st.goneFromCaches(int64(st.KeyTiming().Grace) + 1)
 	if r.FinishedAt != 0 {
 		return r.FinishedAt + afterSwitch
 	}
-	until, sampled := r.StartedAt+afterSwitch, 0
+	until := r.StartedAt + afterSwitch
+	examined, withKnownEnd := 0, 0
 	for d := range st.DomainsAwaiting(r, ID{}) {
 		if e := st.Exposure(d, now); e.Until != 0 {
 			until = max(until, e.Until)
-			sampled++
+			withKnownEnd++
 		}
-		if sampled == sampleSize {
+		if examined++; examined == maxExposuresExamined {
 			break
 		}
 	}
-	if sampled >= r.Counts.Total && !r.Marking {
+	if withKnownEnd >= r.Counts.Total && !r.Marking {
 		return until
 	}
 	// Another domain may have switched just now. Once only pasted copies keep r from finishing,
@@ -266,14 +269,14 @@ func (st State) RotationExposedUntil(r *Rotation, now int64) int64 {
 	return max(until, latest)
 }
 
-// expectsRevocation reports whether any domain will revoke a leaked key without its customer's help.
+// expectsRevocation reports whether any domain may revoke a leaked key without its customer's help.
+// If too many are exposed to examine them, it assumes so, which can only make the estimate later.
 func (st State) expectsRevocation(now int64) bool {
-	for d := range st.indexedDomains(indexByKeyExposure, "", "") {
-		if e := st.Exposure(d, now); len(e.Selectors) > 0 && e.Until != 0 {
-			return true
-		}
-	}
-	return false
+	ids := st.indexes[indexByKeyExposure].withPrefix("", maxExposuresExamined)
+	return len(ids) == maxExposuresExamined || slices.ContainsFunc(st.findDomains(ids), func(d *Domain) bool {
+		e := st.Exposure(d, now)
+		return len(e.Selectors) > 0 && e.Until != 0
+	})
 }
 
 // An ExposureSummary describes the leaked keys of all domains.
