@@ -198,9 +198,13 @@ func TestCheckAlignmentMatchesScan(t *testing.T) {
 		for range 6 {
 			r.applyRandomBatch()
 		}
-		st := r.replicas[1] // it may have been restored from a snapshot
+		st := r.replicas[1]                        // it may have been restored from a snapshot
+		st, _, _ = st.Apply(st.Index()+1, []Entry{ // not every seed suspends a tenant
+			{At: st.Time(), Command: accounts.AddTenant{ID: "debtor", Name: "Debtor"}},
+			{At: st.Time(), Command: accounts.PatchTenant{ID: "debtor", Suspended: new(true)}},
+		})
 		all := slices.Collect(st.Domains(ID{}))
-		tenants := []string{"", "acme", "zeta"}
+		tenants := []string{"", "acme", "zeta", "debtor"}
 		names := []zone.Name{mustName("unknown.test")}
 		for _, d := range all {
 			tenants = append(tenants, d.Tenant)
@@ -232,9 +236,8 @@ func TestCheckAlignmentMatchesScan(t *testing.T) {
 			}
 		}
 	})
-	delete(results, AlignmentSuspended) // not every seed suspends a tenant
-	if len(results) != 4 {
-		t.Errorf("results = %v, want all four kinds that depend on domains", results)
+	if len(results) != 5 {
+		t.Errorf("results = %v, want all five kinds that involve no fallback address", results)
 	}
 }
 

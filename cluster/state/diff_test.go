@@ -24,6 +24,8 @@ func describeRecordsAndSigning(st State, d *Domain) string {
 		}
 	}
 	fmt.Fprint(&b, st.CanSign(d))
+	// Anyone can claim a name below a domain. Counting such claims would let a stranger make each
+	// change to that domain need a confirmation. A claim signs nothing, before or after.
 	if best := st.ChooseDomain(d.Name, AllDomainsFilter()).Signer; best != nil && !d.IsClaim() {
 		fmt.Fprint(&b, " ", best.ID)
 	}

@@ -98,22 +98,37 @@ func signingDomainByScan(st State, all []*Domain, from zone.Name,
 		return 2*from.NumLabels() - 1
 	}
 	var above []*Domain // the sender's domains that can sign for from
-	owners, suspended, awaited := st.tenantsOfClosestDomains(from), 0, 0
+	covers := func(d *Domain) bool {
+		inScope := d.Name.In(from) && d.SigningScopeLabelCount != 0 &&
+			from.NumLabels() >= int(d.SigningScopeLabelCount) && from.NumLabels() >= int(d.ScopeLimitLabelCount)
+		return d.State == DomainVerified && (from.In(d.Name) || inScope)
+	}
+	// The nearest domains own the name. Among them, those that still have their records win.
+	ownersByRank, topRank := map[int][]string{}, 0
+	for _, d := range all {
+		if !covers(d) {
+			continue
+		}
+		rank := 2 * nearness(d)
+		if d.health.HasProof() {
+			rank++
+		}
+		ownersByRank[rank] = append(ownersByRank[rank], d.Tenant)
+		topRank = max(topRank, rank)
+	}
+	owners, suspended, awaited := ownersByRank[topRank], 0, 0
 	for _, d := range all {
 		if !s.AnyTenant && s.Tenant != d.Tenant {
 			continue
 		}
-		inScope := d.Name.In(from) && d.SigningScopeLabelCount != 0 &&
-			from.NumLabels() >= int(d.SigningScopeLabelCount) && from.NumLabels() >= int(d.ScopeLimitLabelCount)
-		covers := d.State == DomainVerified && (from.In(d.Name) || inScope)
 		isSender := !s.AnyTenant || slices.Contains(owners, d.Tenant)
 		switch tenant, _ := st.Accounts().Tenant(d.Tenant); {
-		case covers && tenant.Suspended:
+		case covers(d) && tenant.Suspended:
 			if isSender {
 				suspended = max(suspended, nearness(d))
 			}
 		case !s.AnyPool && !slices.Contains(s.Pools, d.Pool):
-		case covers:
+		case covers(d):
 			if isSender || d.Name.In(from) {
 				above = append(above, d)
 			}

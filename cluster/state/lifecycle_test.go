@@ -442,6 +442,32 @@ func TestLimitOnVerifiedDomainsPerName(t *testing.T) {
 		apply.KindConflict, "domain", "at most 256")
 }
 
+// Claims that were added while the name had room cannot be verified beyond the limit.
+func TestClaimIsNotVerifiedBeyondLimitPerName(t *testing.T) {
+	const name = "customer1.example"
+	f := newFixture(t) // verifies domains immediately
+	var entries []Entry
+	for n := range maxDomainsPerName - 1 {
+		id := fmt.Sprintf("t%d", n)
+		entries = append(entries, Entry{At: f.now, Command: accounts.AddTenant{ID: id, Name: id}},
+			Entry{At: f.now, Command: newAddDomain(testID(uint64(n+1)), name, zone.ModeCNAME, id)})
+	}
+	f.mustApplyBatch(entries)
+	f.mustApply(SetSettings{Settings: Settings{ClusterID: "test", Brand: "acme"}})
+	last, extra := testID(maxDomainsPerName), testID(maxDomainsPerName+1)
+	f.mustApply(newAddDomain(last, name, zone.ModeCNAME, "acme"))
+	f.mustApply(newAddDomain(extra, name, zone.ModeCNAME, "zeta"))
+	f.verifyDomain(last)
+	f.mustHaveState(last, DomainVerified)
+	f.verifyDomain(extra)
+	f.mustHaveState(extra, DomainPending)
+
+	f.entryTemplate.Reason = "test"
+	f.mustApply(DeleteDomain{ID: last, Immediate: true})
+	f.verifyDomain(extra)
+	f.mustHaveState(extra, DomainVerified)
+}
+
 // authd serves the parent zone, so the customer has no record to create. A parent zone of another
 // tenant does not verify the domain.
 func TestSubzoneOfOwnDelegationVerifiedImmediately(t *testing.T) {

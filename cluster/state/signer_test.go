@@ -191,7 +191,6 @@ func TestManyClaimsDoNotCausePermanentFailure(t *testing.T) {
 		})
 	}
 	f.mustApplyBatch(unproven)
-	f.mustApply(accounts.PatchTenant{ID: "zeta", Suspended: new(true)}) // so that these claims are not awaited themselves
 	f.checkUnsigned("customer.test", TenantDomainFilter("acme"), UnsignedAwaitingRecords)
 	f.checkUnsigned("customer.test", AllDomainsFilter(), UnsignedNoDomain)
 }
@@ -262,7 +261,7 @@ func TestSuspensionLeavesSharedNameToSibling(t *testing.T) {
 }
 
 // Two tenants have the same domain. If one is suspended, the other's mail is still signed.
-func TestOtherTenantsSuspensionDoesNotBlockExplicitSender(t *testing.T) {
+func TestOtherTenantsSuspensionDoesNotBlockNamedTenant(t *testing.T) {
 	f := newFixtureRequiringVerification(t)
 	first := f.addVerifiedDomain(1, "customer.test", "acme", "customer.test")
 	second := f.addVerifiedDomain(2, "customer.test", "zeta", "customer.test")
