@@ -221,7 +221,9 @@ func (st State) link(d *Domain, r *Ring, slot int) (link keys.Link, from int64) 
 	}
 	for i := range d.Servers {
 		l, at := d.health.Link(health.Delegation(i), s.Stage, "")
-		if link == keys.Missing || l == link && at < from || l == keys.Linked && link == keys.Partial {
+		isBetter := link == keys.Missing || link == keys.Partial && l == keys.Linked
+		isSooner := l == link && at < from
+		if isBetter || isSooner {
 			link, from = l, at
 		}
 	}

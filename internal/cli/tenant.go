@@ -87,7 +87,7 @@ type tenantSetCmd struct {
 	ID        string  `arg:"" help:"Tenant ID."`
 	Name      *string `placeholder:"TEXT" help:"Name on the setup page. Without it, the page names no sender."`
 	Pool      *string `placeholder:"ID" help:"Pool of the tenant's new domains. Existing domains stay in their pools."`
-	Suspended *bool   `negatable:"" help:"Withhold its keys from signers. DNS still serves mail in transit."`
+	Suspended *bool   `negatable:"" help:"Withhold its keys, and have the milter reject its login. DNS is unchanged."`
 	Reason    string  `help:"Reason to record in the audit log."`
 }
 
