@@ -97,10 +97,7 @@ func summarizeTokenIDs(ids []string, more int) string {
 // ASCII.
 func abbreviateRecordValue(value string) string {
 	const maxLen = 60
-	if len(value) > maxLen {
-		return value[:maxLen] + "…"
-	}
-	return value
+	return english.Truncate(value, maxLen)
 }
 
 // DMARCResults summarizes the DMARC aggregate reports that authd has counted for a domain.

@@ -2,7 +2,10 @@
 // api because every layer uses it, and is not part of the HTTP API.
 package english
 
-import "strconv"
+import (
+	"strconv"
+	"strings"
+)
 
 // Number formats n with thousands separators, as in "18,204".
 func Number(n int) string {
@@ -20,4 +23,12 @@ func Count(n int, noun string) string {
 		return "1 " + noun
 	}
 	return Number(n) + " " + noun + "s"
+}
+
+// Truncate shortens text to at most maxLen bytes and an ellipsis, without splitting a character.
+func Truncate(text string, maxLen int) string {
+	if len(text) <= maxLen {
+		return text
+	}
+	return strings.ToValidUTF8(text[:maxLen], "") + "…"
 }

@@ -152,14 +152,7 @@ func (w *EventWriter) gapReason(events *audit.Log) string {
 
 // write appends complete lines, the last of which is for the event with the given seq and hash.
 func (w *EventWriter) write(lines []byte, seq uint64, hash audit.Hash) error {
-	var header []byte
-	if w.lastSeq > 0 {
-		var err error
-		if header, err = appendLine(nil, Line{PreviousSeq: w.lastSeq, Hash: w.lastHash.String()}); err != nil {
-			return err
-		}
-	}
-	if err := w.appendLines(lines, header); err != nil {
+	if err := w.appendLines(lines, w.lastSeq, w.lastHash); err != nil {
 		return err
 	}
 	w.lastSeq, w.lastHash = seq, hash

@@ -10,6 +10,8 @@ import (
 	"strconv"
 	"strings"
 	"time"
+
+	"authd/cluster/state/audit"
 )
 
 // A fileSeries is a sequence of numbered files, such as audit-0001.jsonl, of which the last is
@@ -52,7 +54,7 @@ func (f *fileSeries) open(number int, size int64) error {
 
 // appendLines appends complete lines and syncs them. If they begin a new file, it writes header
 // first, which may be nil.
-func (f *fileSeries) appendLines(lines, header []byte) error {
+func (f *fileSeries) appendLines(lines []byte, lastSeq uint64, lastHash audit.Hash) error {
 	if err := f.truncateFailedWrite(); err != nil {
 		return err
 	}
@@ -61,7 +63,11 @@ func (f *fileSeries) appendLines(lines, header []byte) error {
 			return err
 		}
 	}
-	if f.syncedSize == 0 && len(header) > 0 {
+	if f.syncedSize == 0 && lastSeq > 0 {
+		header, err := appendLine(nil, Line{PreviousSeq: lastSeq, Hash: lastHash.String()})
+		if err != nil {
+			return err
+		}
 		lines = append(header, lines...)
 	}
 	f.needsTruncation = true

@@ -199,14 +199,7 @@ func (log *KeyAccessLog) writeEntries(reads []*KeyRead) error {
 			return err
 		}
 	}
-	var header []byte
-	if log.lastSeq > 0 {
-		var err error
-		if header, err = appendLine(nil, Line{PreviousSeq: log.lastSeq, Hash: log.lastHash.String()}); err != nil {
-			return err
-		}
-	}
-	if err := log.appendLines(lines, header); err != nil {
+	if err := log.appendLines(lines, log.lastSeq, log.lastHash); err != nil {
 		return err
 	}
 	log.mu.Lock()
@@ -315,7 +308,7 @@ func (log *KeyAccessLog) recordGap(committed nodes.KeyAccessLogHead, reason erro
 	if err != nil {
 		return err
 	}
-	if err := log.appendLines(line, nil); err != nil {
+	if err := log.appendLines(line, 0, audit.Hash{}); err != nil {
 		return err
 	}
 	log.lastSeq = gap.Until

@@ -74,7 +74,7 @@ func (w *writer) chooseCustomerNames(d *Domain, c AddDomain, slots int) (Custome
 	// The brand can yield an invalid selector too.
 	for i, s := range names.DKIMSelectors {
 		if err := keys.CheckSelector(s); err != nil {
-			return names, apply.Invalid(apply.IndexedFieldName("cname_labels.dkim", i), "%v", err)
+			return names, apply.Invalid(apply.IndexedField("cname_labels.dkim", i), "%v", err)
 		}
 	}
 	const notLabel = "%s must be a single DNS label of a-z, 0-9 and hyphens"
@@ -454,7 +454,7 @@ func (w *writer) assignCNAMETargets(d *Domain, c AddDomain) *apply.Rejection {
 		if len(b.Keys) > 0 {
 			bound = b.Keys[i]
 		}
-		t, r := assign(apply.IndexedFieldName("cname_targets.dkim", i), bound, i%slots, d.slotLabelAt(i),
+		t, r := assign(apply.IndexedField("cname_targets.dkim", i), bound, i%slots, d.slotLabelAt(i),
 			platform.DKIMSubtreeLabel)
 		if r != nil {
 			return r

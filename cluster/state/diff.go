@@ -26,16 +26,8 @@ func (st State) MaxDomainsAffectedBy(next State) int {
 	c := stateDiff{prev: st, next: next, affected: map[ID]bool{}, scannedScopes: map[zone.Name]bool{}}
 	c.addDomainsOfRotations()
 	c.addDomainsOfSuspensionChanges()
-	next.domains.scanChanged(&st.domains, func(id string, r storedDomain) {
-		if before, ok := st.domains.Get(id); !ok || before != r {
-			c.addDomainsInSigningScope(next.decodeDomain(r))
-		}
-	})
-	st.domains.scanChanged(&next.domains, func(id string, r storedDomain) {
-		if after, ok := next.domains.Get(id); !ok || after != r {
-			c.addDomainsInSigningScope(st.decodeDomain(r))
-		}
-	})
+	c.addDomainsThatDiffer(next, st)
+	c.addDomainsThatDiffer(st, next)
 	return min(inPools+len(c.affected), st.DomainCount())
 }
 
@@ -111,6 +103,16 @@ func (diff *stateDiff) addDomainsOfSuspensionChanges() {
 			diff.addDomainsInSigningScope(d)
 		}
 	}
+}
+
+// addDomainsThatDiffer adds the signing scopes of the domains in st that other lacks, or has in
+// another version.
+func (diff *stateDiff) addDomainsThatDiffer(st, other State) {
+	st.domains.scanChanged(&other.domains, func(id string, r storedDomain) {
+		if counterpart, _ := other.domains.Get(id); counterpart != r {
+			diff.addDomainsInSigningScope(st.decodeDomain(r))
+		}
+	})
 }
 
 // addDomainsInSigningScope adds the domains in the signing scope of d, including d, that differ

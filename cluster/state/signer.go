@@ -289,23 +289,23 @@ func (t *domainTable) basicFields(id ID) (d Domain, ok bool) {
 // SigningScopeOverlapsOtherTenant reports whether a domain of another tenant signs for any address
 // in the signing scope of d.
 func (st State) SigningScopeOverlapsOtherTenant(d *Domain) bool {
-	t, top := st, d.SigningScope()
+	top := d.SigningScope()
 	anyOtherTenant := func(ids []ID) bool {
 		return slices.ContainsFunc(ids, func(id ID) bool {
-			other, ok := t.Domain(id)
-			return ok && other.Tenant != d.Tenant && other.VerifiedAt != 0 && st.CanSign(other)
+			other, _ := st.domains.basicFields(id)
+			return other.Tenant != d.Tenant && st.CanSign(&other)
 		})
 	}
 	for n := range top.Suffixes() {
-		if anyOtherTenant(t.indexes[indexByProvenName].lookupN(n, maxSigningCandidates)) {
+		if anyOtherTenant(st.indexes[indexByProvenName].lookupN(n, maxSigningCandidates)) {
 			return true
 		}
 	}
-	if anyOtherTenant(t.indexes[indexBySigningScope].lookupN(top, maxSigningCandidates)) {
+	if anyOtherTenant(st.indexes[indexBySigningScope].lookupN(top, maxSigningCandidates)) {
 		return true
 	}
 	examined := 0
-	for below := range t.topZonesBelow(top) {
+	for below := range st.topZonesBelow(top) {
 		if below.Tenant != d.Tenant && st.CanSign(below) {
 			return true
 		}

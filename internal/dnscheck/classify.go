@@ -8,6 +8,7 @@ import (
 
 	"blitiri.com.ar/go/spf"
 
+	"authd/api/english"
 	"authd/cluster/state"
 	"authd/cluster/state/health"
 	"authd/internal/dnscheck/dnsprobe"
@@ -439,26 +440,19 @@ func describeView(v dnsprobe.ServerView) string {
 	for _, r := range v.Records {
 		parts = append(parts, r.String())
 	}
-	return truncate(decodeUTF8Escapes(strings.Join(parts, ", ")), maxAnswerTextLen)
+	return english.Truncate(decodeUTF8Escapes(strings.Join(parts, ", ")), maxAnswerTextLen)
 }
 
 // describeHosts lists host names in an order that does not depend on that of the answers.
 func describeHosts(servers []string) string {
 	slices.Sort(servers)
-	return truncate(strings.Join(slices.Compact(servers), ", "), maxAnswerTextLen)
+	return english.Truncate(strings.Join(slices.Compact(servers), ", "), maxAnswerTextLen)
 }
 
 // serverHost returns the host name in a string that starts with "name/address".
 func serverHost(server string) string {
 	name, _, _ := strings.Cut(server, "/")
 	return strings.TrimSuffix(name, ".")
-}
-
-func truncate(text string, maxLen int) string {
-	if len(text) > maxLen {
-		text = strings.ToValidUTF8(text[:maxLen], "") + "…"
-	}
-	return text
 }
 
 const maxAnswerTextLen = 200 // in bytes

@@ -7,6 +7,7 @@ import (
 	"slices"
 	"strings"
 
+	"authd/api/english"
 	"authd/internal/dnscheck/dnsprobe"
 	"authd/zone"
 )
@@ -189,7 +190,7 @@ func (c *checker) describeCopies(n zone.Name, records []string) string {
 
 // joinCopies joins the records to copy, and truncates the list to maxCopiesTextLen.
 func joinCopies(lines []string) string {
-	return truncate(strings.Join(lines, "; "), maxCopiesTextLen)
+	return english.Truncate(strings.Join(lines, "; "), maxCopiesTextLen)
 }
 
 // firstSuffixesBelow returns n and its closest ancestors below apex, at most limit names in all.

@@ -189,9 +189,9 @@ func (a *Accounts) PatchTenant(w apply.Writer, c PatchTenant) (changed bool, r *
 		return false, apply.NotFound("tenant", "no tenant %s", apply.Quote(c.ID))
 	}
 	t := *old
-	setIfPresent(&t.Name, c.Name)
-	setIfPresent(&t.Pool, c.Pool)
-	setIfPresent(&t.Suspended, c.Suspended)
+	apply.SetIfPresent(&t.Name, c.Name)
+	apply.SetIfPresent(&t.Pool, c.Pool)
+	apply.SetIfPresent(&t.Suspended, c.Suspended)
 	if r := apply.CheckDisplayText("name", t.Name); r != nil || t == *old {
 		return false, r
 	}
@@ -242,13 +242,6 @@ func (a *Accounts) KeepBlockedTenants(since, live *Accounts) {
 			})
 		}
 	})
-}
-
-// setIfPresent copies *field to *dst unless field is nil.
-func setIfPresent[T any](dst, field *T) {
-	if field != nil {
-		*dst = *field
-	}
 }
 
 // QuotaBucket returns [Tenant.QuotaBucketKey] for a tenant, or "" if it does not exist.

@@ -202,7 +202,7 @@ func checkSubnets(subnets []netip.Prefix) *apply.Rejection {
 	}
 	for i, p := range subnets {
 		if !p.IsValid() || p != p.Masked() {
-			return apply.Invalid(apply.IndexedFieldName("allowed_subnets", i),
+			return apply.Invalid(apply.IndexedField("allowed_subnets", i),
 				"%s must be a network prefix with no host bits set", apply.Quote(p.String()))
 		}
 	}

@@ -134,7 +134,7 @@ func (h *Webhook) check() *apply.Rejection {
 	}
 	for i, t := range h.Types {
 		if t == "" || len(t) > maxEventTypeLen || apply.HasControlChars(t) {
-			return apply.Invalid(apply.IndexedFieldName("event_types", i), "%s is not an event type", apply.Quote(t))
+			return apply.Invalid(apply.IndexedField("event_types", i), "%s is not an event type", apply.Quote(t))
 		}
 	}
 	return nil

@@ -148,3 +148,10 @@ func formatRDATA(t zone.Type, data []byte) string {
 	}
 	return fmt.Sprintf(`\# %d %x`, len(data), data)
 }
+
+// SetIfPresent copies an optional field of a patch to dst, unless it is nil.
+func SetIfPresent[T any](dst, field *T) {
+	if field != nil {
+		*dst = *field
+	}
+}

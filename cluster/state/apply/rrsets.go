@@ -37,10 +37,10 @@ func CheckRRset(s zone.RRset, apex zone.Name) *Rejection {
 	}
 	for i, data := range s.Data {
 		if len(data) > 65535 {
-			return Invalid(IndexedFieldName("values", i), "the value exceeds the maximum record size of 65535 bytes")
+			return Invalid(IndexedField("values", i), "the value exceeds the maximum record size of 65535 bytes")
 		}
 		if i > 0 && string(s.Data[i-1]) >= string(data) {
-			return Invalid(IndexedFieldName("values", i), "values must be sorted and unique")
+			return Invalid(IndexedField("values", i), "values must be sorted and unique")
 		}
 	}
 	return nil

@@ -101,7 +101,7 @@ func CheckAddresses(path string, in []netip.Addr) ([]netip.Addr, *Rejection) {
 		return nil, Invalid(path, "got %d addresses, but at most %d are allowed", len(in), MaxAddressesPerHost)
 	}
 	for i, a := range in {
-		field := IndexedFieldName(path, i)
+		field := IndexedField(path, i)
 		switch {
 		case !a.IsValid():
 			return nil, Invalid(field, "not an IP address")
@@ -122,8 +122,8 @@ func CheckAddresses(path string, in []netip.Addr) ([]netip.Addr, *Rejection) {
 	return out, nil
 }
 
-// IndexedFieldName returns the API's name for element i of a list field, such as "spf[1]".
-func IndexedFieldName(field string, i int) string {
+// IndexedField returns the API's name for element i of a list field, such as "spf[1]".
+func IndexedField(field string, i int) string {
 	return field + "[" + strconv.Itoa(i) + "]"
 }
 

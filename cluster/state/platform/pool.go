@@ -387,12 +387,12 @@ func checkSPF(in []string) ([]string, *apply.Rejection) {
 	}
 	out := make([]string, 0, len(in))
 	for i, mechanism := range in {
-		canonical, r := checkSPFMechanism(apply.IndexedFieldName("spf", i), mechanism)
+		canonical, r := checkSPFMechanism(apply.IndexedField("spf", i), mechanism)
 		if r != nil {
 			return nil, r
 		}
 		if slices.Contains(out, canonical) {
-			return nil, apply.Invalid(apply.IndexedFieldName("spf", i), "%s is listed twice", apply.Quote(mechanism))
+			return nil, apply.Invalid(apply.IndexedField("spf", i), "%s is listed twice", apply.Quote(mechanism))
 		}
 		out = append(out, canonical)
 	}
@@ -448,7 +448,7 @@ func checkMX(in []zone.MX) ([]zone.MX, *apply.Rejection) {
 		return nil, apply.Invalid("mx", "got %d hosts, but at most %d are allowed", len(in), maxMXHosts)
 	}
 	for i, mx := range in {
-		field := apply.IndexedFieldName("mx", i)
+		field := apply.IndexedField("mx", i)
 		if mx.Host == zone.Root {
 			if len(in) > 1 || mx.Preference != 0 {
 				return nil, apply.Invalid(field,

@@ -11,6 +11,7 @@ import (
 	"authd/api"
 	"authd/api/english"
 	"authd/cluster/state"
+	"authd/cluster/state/apply"
 	"authd/internal/apiserver/request"
 	"authd/zone"
 )
@@ -90,7 +91,7 @@ func (a *API) setFromDomains(ctx context.Context, in *struct {
 	}
 	command := state.SetFromNames{ID: d.ID}
 	for i, text := range in.Body.FromDomains {
-		name, err := request.ParseMailDomain(request.IndexedField("from_domains", i), text)
+		name, err := request.ParseMailDomain(apply.IndexedField("from_domains", i), text)
 		if err != nil {
 			return nil, err
 		}

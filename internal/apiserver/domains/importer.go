@@ -337,7 +337,7 @@ func (row *importRow) parse(st state.State) (err error) {
 func (row *importRow) parseKeys(algorithms []keys.Algorithm) error {
 	seen := map[keys.Algorithm]bool{}
 	for i, k := range row.ExistingKeys {
-		field := request.IndexedField("existing_keys", i)
+		field := apply.IndexedField("existing_keys", i)
 		if len(k.PrivateKey) > 16<<10 {
 			return request.InvalidField(field+".private_key", "private key is longer than 16 KiB")
 		}
@@ -375,7 +375,7 @@ func (row *importRow) seal(keyring Keyring) (err error) {
 	for i, pair := range row.pairs {
 		key, err := keyring.SealImportedKey(c.ID, pair)
 		if err != nil {
-			return request.InvalidField(request.IndexedField("existing_keys", i), "%s", err)
+			return request.InvalidField(apply.IndexedField("existing_keys", i), "%s", err)
 		}
 		c.ImportedKeys = append(c.ImportedKeys, state.ImportedKey{Selector: row.ExistingKeys[i].Selector, Key: key})
 	}
@@ -395,7 +395,7 @@ func parseTargets(st state.State, in api.CNAMETargets) (own, foreign state.Bound
 		return "", own
 	}
 	for i, text := range in.DKIM {
-		o, f := parse(request.IndexedField("dkim", i), text)
+		o, f := parse(apply.IndexedField("dkim", i), text)
 		own.Keys = append(own.Keys, o)
 		foreign.Keys = append(foreign.Keys, f)
 	}

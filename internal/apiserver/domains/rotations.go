@@ -10,6 +10,7 @@ import (
 
 	"authd/api"
 	"authd/cluster/state"
+	"authd/cluster/state/apply"
 	"authd/internal/apiserver/request"
 )
 
@@ -212,7 +213,7 @@ func parseSelection(req *request.Request, s api.Selection) (state.RotationScope,
 	for i, name := range s.Domains {
 		d, err := req.FindDomain(name)
 		if p := request.AsClientError(err); p != nil {
-			p.Field = request.IndexedField("domains", i)
+			p.Field = apply.IndexedField("domains", i)
 			return scope, p
 		}
 		if err != nil {

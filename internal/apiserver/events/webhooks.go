@@ -12,6 +12,7 @@ import (
 	"authd/api"
 	"authd/cluster/state"
 	"authd/cluster/state/accounts"
+	"authd/cluster/state/apply"
 	"authd/internal/apiserver/request"
 	"authd/internal/leader"
 	"authd/internal/leader/webhook"
@@ -186,7 +187,7 @@ func checkEventTypes(patterns []string) error {
 	}
 	for i, pattern := range patterns {
 		if !slices.ContainsFunc(names, func(name string) bool { return api.MatchEventType(pattern, name) }) {
-			return request.InvalidField(request.IndexedField("event_types", i),
+			return request.InvalidField(apply.IndexedField("event_types", i),
 				"unknown event type %q: use a pattern such as domain.*, or one of %s",
 				request.TruncateInput(pattern), strings.Join(names, ", "))
 		}

@@ -11,6 +11,7 @@ import (
 
 	"authd/api"
 	"authd/cluster/state"
+	"authd/cluster/state/apply"
 	"authd/cluster/state/platform"
 	"authd/internal/apiserver/request"
 	"authd/internal/leader"
@@ -125,8 +126,8 @@ func (a *API) secondaryCommand(ctx context.Context, name string, in api.NameServ
 		c = old.AsPutCommand()
 		req.Precondition.Exists = true // a retry must not reverse a deletion
 	}
-	assign(&c.ServesDelegatedZones, in.ServesDelegatedZones)
-	assign(&c.SignsZones, in.SignsZones)
+	apply.SetIfPresent(&c.ServesDelegatedZones, in.ServesDelegatedZones)
+	apply.SetIfPresent(&c.SignsZones, in.SignsZones)
 	err := cmp.Or(
 		parseList("addresses", &c.Addresses, in.Addresses, parseAddress),
 		parseList("notify_addresses", &c.NotifyTargets, in.NotifyAddresses, parseAddress),

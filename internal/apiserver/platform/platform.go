@@ -89,13 +89,6 @@ func conflict(field, format string, args ...any) error {
 	return request.Errorf(http.StatusConflict, api.CodeConflict, field, format, args...)
 }
 
-// assign copies a field of a request to dst, unless the request omits it.
-func assign[T any](dst, src *T) {
-	if src != nil {
-		*dst = *src
-	}
-}
-
 // parseField is like [assign] for a field that must be parsed. An empty text clears dst.
 func parseField[T any](field string, dst *T, src *string, parse func(string) (T, error)) (err error) {
 	if src == nil {
@@ -118,7 +111,7 @@ func parseList[T any](field string, dst *[]T, src []string, parse func(string) (
 	}
 	for i, text := range src {
 		if (*dst)[i], err = parse(text); err != nil {
-			return request.InvalidField(request.IndexedField(field, i), "%s", err)
+			return request.InvalidField(apply.IndexedField(field, i), "%s", err)
 		}
 	}
 	return nil

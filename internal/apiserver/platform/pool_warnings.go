@@ -9,6 +9,7 @@ import (
 
 	"authd/cluster/state"
 	"authd/cluster/state/accounts"
+	"authd/cluster/state/apply"
 	"authd/cluster/state/platform"
 	"authd/internal/apiserver/request"
 	"authd/internal/dnscheck"
@@ -42,7 +43,7 @@ func poolWarnings(st state.State, p *platform.Pool) (list []string) {
 	}
 	for i, mx := range p.MX {
 		if mx.Host == zone.Root {
-			list = append(list, request.IndexedField("mx", i)+": a null MX declares that the domain accepts no "+
+			list = append(list, apply.IndexedField("mx", i)+": a null MX declares that the domain accepts no "+
 				"bounces, so receivers may reject its mail (RFC 7505, section 4.2). Specify a mail host")
 			continue
 		}
@@ -50,12 +51,12 @@ func poolWarnings(st state.State, p *platform.Pool) (list []string) {
 		case hostNoAddress:
 			list = append(list, fmt.Sprintf(
 				"%s: %s has no address in platform zone %s, so mail to it bounces. Add an A or AAAA record",
-				request.IndexedField("mx", i), mx.Host.Host(), apex.Host()))
+				apply.IndexedField("mx", i), mx.Host.Host(), apex.Host()))
 		case hostIsAlias:
 			list = append(list, fmt.Sprintf("%s: %s is an alias (CNAME), "+
 				"which is not allowed in an MX record (RFC 2181, section 10.3). "+
 				"Replace the CNAME with address records, or use its target",
-				request.IndexedField("mx", i), mx.Host.Host()))
+				apply.IndexedField("mx", i), mx.Host.Host()))
 		}
 	}
 	if n := p.TrackingCNAME; n != "" {
@@ -182,18 +183,18 @@ func (a *API) checkSPFIncludes(ctx context.Context, id string, spec platform.Poo
 			continue // the state machine rejects malformed mechanisms
 		}
 		if n.In(includeName) {
-			return nil, request.InvalidField(request.IndexedField("spf", i),
+			return nil, request.InvalidField(apply.IndexedField("spf", i),
 				"%s is this pool's own SPF record and cannot include itself", name)
 		}
 		cost := a.countSPFLookups(ctx, n)
 		if cost.PermError != "" {
-			return nil, request.InvalidField(request.IndexedField("spf", i),
+			return nil, request.InvalidField(apply.IndexedField("spf", i),
 				"receivers would reject the SPF record of this pool: %s", cost.PermError)
 		}
 		if cost.TempError != "" {
 			warnings = append(warnings, fmt.Sprintf(
 				"%s: cannot determine how many DNS lookups %s requires (receivers allow %d in total): %s",
-				request.IndexedField("spf", i), mechanism, dnscheck.MaxSPFLookups, cost.TempError))
+				apply.IndexedField("spf", i), mechanism, dnscheck.MaxSPFLookups, cost.TempError))
 		}
 		lookups += cost.Lookups
 		voidLookups += cost.VoidLookups

@@ -114,8 +114,8 @@ func findPool(st state.State, id string) (*platform.Pool, error) {
 // is checked only here, because it may change between releases. The state machine checks the rest.
 func patchPool(st state.State, old platform.PoolSpec, in api.PoolSettings) (platform.PoolSpec, error) {
 	s := old
-	assign(&s.SPFAll, in.SPFAll)
-	assign(&s.Open, in.Open)
+	apply.SetIfPresent(&s.SPFAll, in.SPFAll)
+	apply.SetIfPresent(&s.Open, in.Open)
 	if in.SPF != nil {
 		s.SPF = in.SPF
 	}

@@ -112,7 +112,7 @@ func (a *API) updateRecords(ctx context.Context, in *struct {
 	}
 	fields := map[zone.Question]string{} // the item of each RRset, such as "items[2]"
 	for i, item := range in.Body.Items {
-		field := request.IndexedField("items", i)
+		field := apply.IndexedField("items", i)
 		if err := z.addChange(&c, field, item); err != nil {
 			return nil, err
 		}
@@ -205,7 +205,7 @@ func (z recordZone) parseValues(field string, set zone.RRset, values []string) (
 	for i, v := range values {
 		if target := likelyRelativeTarget(set.Type, v); target != "" {
 			absolute := strings.TrimPrefix(request.TruncateInput(target)+"."+z.apex.String(), "@.")
-			return nil, request.InvalidField(request.IndexedField(field, i), "%q: names in record values must be "+
+			return nil, request.InvalidField(apply.IndexedField(field, i), "%q: names in record values must be "+
 				"fully qualified; use %s, or add a trailing dot if the name really has only one label",
 				request.TruncateInput(v), absolute)
 		}

@@ -72,13 +72,13 @@ func (a *API) updateSettings(ctx context.Context, in *struct {
 func (a *API) patchSettings(old state.Settings, in api.SettingsChange) (state.Settings, error) {
 	s := old
 	look := &s.Appearance
-	assign(&s.Brand, in.BrandLabel)
-	assign(&s.HideNodesBehindSecondaries, in.HiddenPrimaries)
-	assign(&s.StorageVersionPinned, in.StorageVersionPinned)
-	assign(&s.VerificationDisabled, in.VerificationDisabled)
-	assign(&look.Color, in.Color)
-	assign(&look.Tagline, in.Tagline)
-	assign(&look.TaglineLanguage, in.TaglineLanguage)
+	apply.SetIfPresent(&s.Brand, in.BrandLabel)
+	apply.SetIfPresent(&s.HideNodesBehindSecondaries, in.HiddenPrimaries)
+	apply.SetIfPresent(&s.StorageVersionPinned, in.StorageVersionPinned)
+	apply.SetIfPresent(&s.VerificationDisabled, in.VerificationDisabled)
+	apply.SetIfPresent(&look.Color, in.Color)
+	apply.SetIfPresent(&look.Tagline, in.Tagline)
+	apply.SetIfPresent(&look.TaglineLanguage, in.TaglineLanguage)
 	err := cmp.Or(
 		parseField("dmarc_report_host", &s.DMARCReportHost, in.DMARCReportHost, zone.ParseHostInput),
 		parseField("acme_directory", &s.ACMEDirectoryURL, in.ACMEDirectory, checked(checkACMEDirectory)),

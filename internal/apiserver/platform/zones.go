@@ -11,6 +11,7 @@ import (
 
 	"authd/api"
 	"authd/cluster/state"
+	"authd/cluster/state/apply"
 	"authd/cluster/state/platform"
 	"authd/internal/apiserver/request"
 	"authd/internal/leader"
@@ -71,8 +72,8 @@ func (a *API) setZone(ctx context.Context, in *struct {
 		contact = old.Contact()
 		req.Precondition.Exists = true // a retry must not reverse a deletion
 	}
-	assign(&isUsed, in.Body.UsedForNewDomains)
-	assign(&contact, in.Body.Contact)
+	apply.SetIfPresent(&isUsed, in.Body.UsedForNewDomains)
+	apply.SetIfPresent(&contact, in.Body.Contact)
 	rname, err := parseZoneContact(contact, apex)
 	if err != nil {
 		return nil, err

@@ -13,6 +13,7 @@ import (
 	"github.com/danielgtaylor/huma/v2"
 
 	"authd/api"
+	"authd/api/english"
 	"authd/cluster"
 	"authd/cluster/keyring"
 	"authd/cluster/state/apply"
@@ -309,12 +310,7 @@ func toFieldError(e *huma.ErrorDetail) api.FieldError {
 const maxQuotedInputLen = 256
 
 // TruncateInput shortens client input so that it can be quoted in an error message.
-func TruncateInput(text string) string {
-	if len(text) <= maxQuotedInputLen {
-		return text
-	}
-	return strings.ToValidUTF8(text[:maxQuotedInputLen], "") + "…"
-}
+func TruncateInput(text string) string { return english.Truncate(text, maxQuotedInputLen) }
 
 // InternalServerError returns the 500 error for a bug. The caller must log the cause.
 func InternalServerError() *Error {

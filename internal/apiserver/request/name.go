@@ -6,7 +6,6 @@ import (
 	"net/netip"
 	"net/url"
 	"slices"
-	"strconv"
 	"strings"
 
 	"golang.org/x/net/publicsuffix"
@@ -14,6 +13,7 @@ import (
 	"authd/api"
 	"authd/cluster/state"
 	"authd/cluster/state/accounts"
+	"authd/cluster/state/apply"
 	"authd/cluster/state/platform"
 	"authd/internal/text/i18n"
 	"authd/zone"
@@ -47,7 +47,7 @@ func ParseMailDomain(field, text string) (zone.Name, error) {
 func ParseHosts(field string, texts []string) ([]zone.Name, error) {
 	var names []zone.Name
 	for i, text := range texts {
-		n, err := ParseHost(IndexedField(field, i), text)
+		n, err := ParseHost(apply.IndexedField(field, i), text)
 		if err != nil {
 			return nil, err
 		}
@@ -102,9 +102,6 @@ func DomainBoughtFromRegistry(n zone.Name) zone.Name {
 	}
 	return n
 }
-
-// IndexedField returns the name of element i of a list field, such as "mx[0]".
-func IndexedField(field string, i int) string { return field + "[" + strconv.Itoa(i) + "]" }
 
 // IsWebOrigin reports whether text is a web origin in the form that browsers compare: a lowercase
 // scheme and host, and an optional port.

@@ -19,6 +19,7 @@ import (
 	"authd/api"
 	"authd/cluster/state"
 	"authd/cluster/state/accounts"
+	"authd/cluster/state/apply"
 	"authd/internal/apiserver/request"
 )
 
@@ -208,7 +209,7 @@ func parseToken(st state.State, in api.AddTokenRequest, now time.Time) (*account
 		}
 	}
 	for i, text := range in.AllowedSubnets {
-		field := request.IndexedField("allowed_subnets", i)
+		field := apply.IndexedField("allowed_subnets", i)
 		p, err := netip.ParsePrefix(text)
 		if err != nil {
 			const format = "invalid subnet %q: must be in CIDR notation, such as 192.0.2.0/24"

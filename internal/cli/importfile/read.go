@@ -15,6 +15,7 @@ import (
 	"unicode/utf8"
 
 	"authd/api"
+	"authd/api/english"
 	"authd/zone"
 )
 
@@ -258,10 +259,4 @@ func parseTargets(cell string) (*api.CNAMELabels, *api.CNAMETargets, error) {
 }
 
 // Truncate shortens text for use in an error message.
-func Truncate(text string) string {
-	const maxLen = 100
-	if len(text) > maxLen {
-		return text[:maxLen] + "…"
-	}
-	return text
-}
+func Truncate(text string) string { return english.Truncate(text, 100) }

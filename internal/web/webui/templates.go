@@ -13,6 +13,7 @@ import (
 	"unicode/utf8"
 
 	"authd/api"
+	"authd/api/english"
 	"authd/internal/text/i18n"
 	"authd/internal/web/logo"
 )
@@ -114,10 +115,7 @@ func addRecordValueBreakPoints(value string) template.HTML {
 // TruncateValue shortens a long DNS record value for display.
 func TruncateValue(value string) string {
 	const maxLen = 160 // fits two values and a suffix that a control panel appended
-	if len(value) <= maxLen {
-		return value
-	}
-	return strings.ToValidUTF8(value[:maxLen], "") + "…"
+	return english.Truncate(value, maxLen)
 }
 
 // initialLetter returns the first letter of name in upper case.
