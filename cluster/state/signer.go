@@ -149,7 +149,7 @@ type UnsignedReason uint8
 // UnsignedNoDomain is permanent, whereas UnsignedAwaitingRecords is temporary.
 const (
 	UnsignedNoDomain        UnsignedReason = iota // none of the sender's domains covers the name
-	UnsignedAwaitingRecords                       // see [Choice.Awaited]
+	UnsignedAwaitingRecords                       // a domain lacks its records or was deleted; see [Choice.Awaited]
 	UnsignedSuspended                             // see [Choice.Suspended]
 )
 

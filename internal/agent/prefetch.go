@@ -33,8 +33,8 @@ type keyPrefetcher struct {
 	// the feed.
 	pendingFingerprints map[keyQuery]string
 	// keylessDomains contains the From: domains that have no keys, and for which a parent domain's key
-	// must not sign. The value says whether that also holds for their subdomains.
-	keylessDomains map[keyQuery]bool
+	// must not sign.
+	keylessDomains map[keyQuery]keylessDomain
 	// capacity limits the entries in sets and pendingFingerprints, and divides them among
 	// registered domains.
 	capacity *fairqueue.Semaphore
@@ -44,6 +44,8 @@ type keyPrefetcher struct {
 	initialListingDone   bool          // the initial listing has been read to the end
 	wake                 chan struct{} // signals run that there are pending queries
 }
+
+type keylessDomain struct{ coversSubdomains bool }
 
 const (
 	// maxConcurrentPrefetches is small, because no message waits for these requests.
@@ -60,7 +62,7 @@ func newKeyPrefetcher(n *failoverClient, c *diskCache, logger *slog.Logger) (*ke
 		now:                 time.Now,
 		sets:                map[keyQuery]*keySet{},
 		pendingFingerprints: map[keyQuery]string{},
-		keylessDomains:      map[keyQuery]bool{},
+		keylessDomains:      map[keyQuery]keylessDomain{},
 		capacity:            fairqueue.NewSemaphore(maxKeySets),
 		wake:                make(chan struct{}, 1),
 	}
@@ -105,7 +107,7 @@ func (p *keyPrefetcher) applyChanges(page api.SigningChanges) {
 			}
 			p.remove(q)
 			if item.NoKeyAction != "" && !yieldsToParent(item) {
-				p.keylessDomains[q] = !item.ThisNameOnly
+				p.keylessDomains[q] = keylessDomain{coversSubdomains: !item.ThisNameOnly}
 			}
 		case !known && !p.capacity.TryAcquire(bucket, 1):
 		case current == nil || !current.renewedByFeed:
@@ -155,8 +157,8 @@ func (p *keyPrefetcher) lookup(q keyQuery) *keySet {
 			return set
 		}
 		// Until the listing is complete, a name in between may belong to another domain.
-		coversSubdomains, isKeyless := p.keylessDomains[q]
-		if coversSubdomains || isKeyless && q.FromDomain == from || !p.initialListingDone {
+		keyless, isKeyless := p.keylessDomains[q]
+		if keyless.coversSubdomains || isKeyless && q.FromDomain == from || !p.initialListingDone {
 			break
 		}
 	}

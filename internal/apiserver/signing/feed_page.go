@@ -220,7 +220,7 @@ func (f *feedPageBuilder) scanDomains(c feedCursor) feedCursor {
 		scanned++
 		switch {
 		case !f.caller.CanAccessTenant(d.Tenant):
-			// Check only the tenant, because a suspension blocks a name in every pool. See
+			// Check only the tenant, because a suspended owner's mail is refused in every pool. See
 			// [state.State.ChooseDomain].
 		case d.IsClaim() && f.ignoresClaims():
 		case c.scanKind == scanKindEventDomains:

@@ -371,6 +371,9 @@ var legitimateInterference = []interference{
 		return o.kind == "alignment" && !w.st.DecideSending(q, w.now).OwnsDomain &&
 			w.anyProven(func(d *state.Domain) bool { return isStranger(d.Tenant) && o.name.In(d.RegisteredDomain) })
 	}},
+	{"Claims with a bounce record", nil},
+	{"Similar tenant IDs", nil},
+	{"OpenDKIM with cosigning", nil},
 	{"Certificate quotas", nil},
 	{"Names in the application's requests", func(o observation, got string, _ *world) bool {
 		return o.kind == "lookup by the application" && strings.Contains(got, api.CodeAmbiguousDomain)
