@@ -19,7 +19,7 @@ var recordFlag = flag.Bool("record", false, "record a node's files for the newes
 // TestRecordedNodesStart starts from the data directory and the backup that each storage version's
 // release wrote. Simulated time keeps them from aging.
 func TestRecordedNodesStart(t *testing.T) {
-	for version := int(state.FirstStorageVersion.Number); version <= state.MaxStorageVersion; version++ {
+	for version := int(state.MinStorageVersion.Number); version <= state.MaxStorageVersion; version++ {
 		path := fmt.Sprintf("../testdata/history/node-%d.zip", version)
 		if *recordFlag && version == state.MaxStorageVersion {
 			synctest.Test(t, func(t *testing.T) { recordNode(t, path) })

@@ -19,7 +19,7 @@ import (
 )
 
 // These are storage versions as they appear in file headers. Both have the same length.
-var currentStorageVersionLabel, futureStorageVersionLabel = []byte(state.FirstStorageVersion.String()), []byte("storage version 9")
+var currentStorageVersionLabel, futureStorageVersionLabel = []byte(state.MinStorageVersion.String()), []byte("storage version 9")
 
 // rewriteSnapshotVersions replaces the storage version in the header of every snapshot in the data
 // directory dir.

@@ -51,7 +51,7 @@ func TestStorageVersionBlockedReason(t *testing.T) {
 func TestStorageVersionRaisedAfterDelay(t *testing.T) {
 	now := time.Date(2026, 3, 1, 0, 0, 0, 0, time.UTC)
 	newStatus := func(supported ...uint16) StorageVersionStatus {
-		s := StorageVersionStatus{StorageVersion: state.FirstStorageVersion}
+		s := StorageVersionStatus{StorageVersion: state.MinStorageVersion}
 		for i, k := range supported {
 			s.Nodes = append(s.Nodes, NodeStorageVersion{ID: []string{"node-1", "node-2"}[i], MaxSupported: k})
 		}
@@ -90,7 +90,7 @@ func TestJoinByOutdatedReleaseDoesNotConsumeToken(t *testing.T) {
 		n := c.leader()
 		token, _, err := n.Invite(t.Context(), Actor{ID: "test"}, Member{ID: "node-4", Address: "node-4:7300"})
 		must(t, err)
-		req := joinRPCRequest{Secret: token.Secret[:], StorageVersion: state.FirstStorageVersion.Number - 1}
+		req := joinRPCRequest{Secret: token.Secret[:], StorageVersion: state.MinStorageVersion.Number - 1}
 		_, err = n.invitations.admitNode(t.Context(), req, "192.0.2.14:50000")
 		if err == nil || !strings.Contains(err.Error(), "install authd") {
 			t.Errorf("admitNode(outdated release) = %v, want an error with the release to install", err)

@@ -24,7 +24,7 @@ func CheckStorageVersion(dir string) error {
 	version, err := readStorageVersion(dir)
 	if errors.Is(err, fs.ErrNotExist) || errors.Is(err, ErrCorrupt) {
 		// The directory is new, or the snapshots and log entries must speak for themselves.
-		version, err = state.FirstStorageVersion, nil
+		version, err = state.MinStorageVersion, nil
 	}
 	if err == nil {
 		err = version.Check()

@@ -146,7 +146,7 @@ func (st State) isForeignFallbackAddress(tenant, localPart string, domain zone.N
 // are the domains named n, or else those below n that sign for it, or else the nearest ones above
 // it.
 func (st State) tenantsOfClosestDomains(n zone.Name) []string {
-	owners := st.tenantsOf(st.indexes[indexByProvenName].lookup(n))
+	owners := st.tenantsOf(st.indexes[indexOnceVerifiedByName].lookup(n))
 	if len(owners) == 0 {
 		owners = st.tenantsOf(st.indexes[indexBySigningScope].lookupN(n, maxSubdomainsScannedPerMessage))
 	}
@@ -154,7 +154,7 @@ func (st State) tenantsOfClosestDomains(n zone.Name) []string {
 		if len(owners) > 0 {
 			break
 		}
-		owners = st.tenantsOf(st.indexes[indexByProvenName].lookup(ancestor))
+		owners = st.tenantsOf(st.indexes[indexOnceVerifiedByName].lookup(ancestor))
 	}
 	return owners
 }
@@ -194,7 +194,7 @@ func (st State) hasProof(id ID) bool {
 // at n. Other tenants with a domain of the same name must not use its SPF record.
 func (st State) tenantsOfBounceHost(n zone.Name) []string {
 	var owners []string
-	for _, id := range st.indexes[indexByProvenName].lookup(n.Parent()) {
+	for _, id := range st.indexes[indexOnceVerifiedByName].lookup(n.Parent()) {
 		if head, _ := st.domains.basicFields(id); head.Mode != zone.ModeCNAME || head.State != DomainVerified {
 			continue
 		}

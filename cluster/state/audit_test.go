@@ -259,7 +259,7 @@ func TestReadSnapshotRejectsForgedEvent(t *testing.T) {
 		for i := range frames {
 			frames[i].body = bytes.Replace(frames[i].body, []byte("the true reason"), []byte(c.reason), 1)
 		}
-		_, err := ReadUntrustedSnapshot(bytes.NewReader(assembleSnapshot(FirstStorageVersion.snapshotHeaderLine(),
+		_, err := ReadUntrustedSnapshot(bytes.NewReader(assembleSnapshot(MinStorageVersion.snapshotHeaderLine(),
 			frames)))
 		if (err == nil) != c.valid || !c.valid && !strings.Contains(err.Error(), "chain") {
 			t.Errorf("reason %q: ReadUntrustedSnapshot error = %v, want valid = %t (else a hash chain error)",

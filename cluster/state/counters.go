@@ -14,7 +14,7 @@ const (
 	countByState counterKind = iota
 	countByStatus
 	countByTenant
-	countUnprovenByTenant
+	countClaimsByTenant
 	countByPool
 	countCNAMEByPool
 	countByNameServer
@@ -41,7 +41,7 @@ func appendCounters(list []counter, d *Domain) []counter {
 		counter{kind: countByTenant, name: d.Tenant},
 		counter{kind: countByPool, name: d.Pool})
 	if d.IsClaim() {
-		list = append(list, counter{kind: countUnprovenByTenant, name: d.Tenant})
+		list = append(list, counter{kind: countClaimsByTenant, name: d.Tenant})
 	}
 	if d.Mode == zone.ModeCNAME {
 		list = append(list, counter{kind: countCNAMEByPool, name: d.Pool})
@@ -86,8 +86,8 @@ func (w *writer) adjustCounter(c counter, n int) {
 		w.domainCounts.byStatus[c.number] += n
 	case countByTenant:
 		w.accounts.AdjustDomainCount(c.name, n)
-	case countUnprovenByTenant:
-		w.accounts.AdjustUnprovenDomainCount(c.name, n)
+	case countClaimsByTenant:
+		w.accounts.AdjustClaimCount(c.name, n)
 	case countByPool:
 		w.platformConfig.AdjustPoolDomainCounts(c.name, n, 0)
 	case countCNAMEByPool:

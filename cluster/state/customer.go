@@ -116,7 +116,7 @@ func defaultRecordNameSuffix(domain zone.Name, tenant string) string {
 // d to those domains.
 func (st State) recordNamesInUse(d *Domain) map[string]*Domain {
 	taken := make(map[string]*Domain)
-	for _, other := range st.ProvenDomainsNamed(d.Name) {
+	for _, other := range st.OnceVerifiedDomainsNamed(d.Name) {
 		if other.Mode == zone.ModeCNAME && other.ID != d.ID && other.health.HasProof() {
 			for _, n := range other.CustomerNames.relativeNames() {
 				taken[n] = other

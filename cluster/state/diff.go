@@ -121,7 +121,7 @@ func (diff *stateDiff) addDomainsInSigningScope(d *Domain) {
 	ids := []ID{d.ID}
 	if top := d.SigningScope(); !diff.scannedScopes[top] {
 		diff.scannedScopes[top] = true
-		ids = append(ids, diff.prev.indexes[indexByProvenName].inSubtree(top, maxSubdomainsScannedPerMessage)...)
+		ids = append(ids, diff.prev.indexes[indexOnceVerifiedByName].inSubtree(top, maxSubdomainsScannedPerMessage)...)
 	}
 	for _, d := range diff.prev.findDomains(ids) {
 		if !diff.affected[d.ID] && diff.differs(d) {

@@ -84,7 +84,7 @@ func (st State) fromNameRefusal(d *Domain, from zone.Name) string {
 	case !from.In(d.SigningScope()):
 		return health.CodeFromOutsideScope
 	case d.Name.In(from): // only a domain of that very name is closer than d
-		owners = st.tenantsOf(st.indexes[indexByProvenName].lookup(from))
+		owners = st.tenantsOf(st.indexes[indexOnceVerifiedByName].lookup(from))
 	default:
 		owners = st.tenantsOfClosestDomains(from)
 	}

@@ -71,7 +71,7 @@ func FuzzSnapshotSections(f *testing.F) {
 	f.Fuzz(func(t *testing.T, index uint8, body []byte) {
 		list := append([]snapshotFrame(nil), frames...)
 		list[int(index)%len(list)].body = body
-		checkSnapshotReaders(t, assembleSnapshot(FirstStorageVersion.snapshotHeaderLine(), list))
+		checkSnapshotReaders(t, assembleSnapshot(MinStorageVersion.snapshotHeaderLine(), list))
 	})
 }
 

@@ -295,7 +295,7 @@ func (w *writer) finishHealth() {
 func (w *writer) reassessOverlapping(n zone.Name) {
 	ids := w.indexes[indexBySigningScope].lookupN(n, maxReassessedAtOnce+1)
 	for ancestor := range n.Suffixes() {
-		ids = append(ids, w.indexes[indexByProvenName].lookup(ancestor)...)
+		ids = append(ids, w.indexes[indexOnceVerifiedByName].lookup(ancestor)...)
 	}
 	w.reassess(ids)
 }

@@ -34,7 +34,7 @@ const (
 // answers. Each storage version has random logs and the log of writeHistory, with a stateHash after
 // each entry.
 func TestOldRandomLogsReplayIdentically(t *testing.T) {
-	for version := FirstStorageVersion.Number; version <= MaxStorageVersion; version++ {
+	for version := MinStorageVersion.Number; version <= MaxStorageVersion; version++ {
 		path := filepath.Join(historyDir, fmt.Sprintf("drawn-%d.gz", version))
 		t.Run(filepath.Base(path), func(t *testing.T) {
 			data := readGzipFile(t, path)

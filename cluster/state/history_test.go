@@ -39,7 +39,7 @@ func TestOldSnapshotsAndLogsOpen(t *testing.T) {
 		writeRandomLogs(t, filepath.Join(historyDir, "state-"+version+".log"),
 			filepath.Join(historyDir, "drawn-"+version+".gz"))
 	}
-	for version := FirstStorageVersion.Number; version <= MaxStorageVersion; version++ {
+	for version := MinStorageVersion.Number; version <= MaxStorageVersion; version++ {
 		name := fmt.Sprint("state-", version)
 		t.Run(name, func(t *testing.T) {
 			loaded, err := readRecordedSnapshot(t, name+".snapshot")
@@ -65,8 +65,8 @@ func TestSnapshotOfFirstReleaseOpens(t *testing.T) {
 	if err != nil {
 		t.Fatalf("%v; backups of v0.9.0 must stay readable, so change the code, and not the file", err)
 	}
-	if got := loaded.StorageVersion(); got != FirstStorageVersion {
-		t.Errorf("StorageVersion() = %v, want %v", got, FirstStorageVersion)
+	if got := loaded.StorageVersion(); got != MinStorageVersion {
+		t.Errorf("StorageVersion() = %v, want %v", got, MinStorageVersion)
 	}
 }
 
@@ -182,7 +182,7 @@ func commandsOfRemainingTypes(f *fixture) []Command {
 		accounts.ReplayWebhook{ID: "h1", After: new(uint64(1))},
 		accounts.RemoveWebhook{ID: "h2"},
 		SetKEK{2},
-		SetStorageVersion{FirstStorageVersion},
+		SetStorageVersion{MinStorageVersion},
 		Reseal{
 			[]ResealedKey{
 				{

@@ -347,7 +347,7 @@ func dumpUsageCounts(t State) string {
 		fmt.Fprintln(&b, "server", s.Label, intField(s, "domains"))
 	}
 	for e := range t.accounts.Tenants("") {
-		fmt.Fprintln(&b, "tenant", e.ID, e.DomainCount, e.UnprovenDomainCount)
+		fmt.Fprintln(&b, "tenant", e.ID, e.DomainCount, e.ClaimCount)
 	}
 	for p := range t.platformConfig.AllZones() {
 		fmt.Fprintln(&b, "platform", p.Number, p.DomainCount())

@@ -76,10 +76,10 @@ func (st State) DomainsOfTenant(tenant string, from ID) iter.Seq[*Domain] {
 	return st.indexedDomains(indexByTenant, st.prefixOfTenant(tenant), from.tableKey())
 }
 
-// waitingDomainIDs returns the first of a tenant's domains in indexWaitingByTenant whose reversed
+// incompleteDomainIDs returns the first of a tenant's domains in indexIncompleteByTenant whose reversed
 // names begin with prefix.
-func (st State) waitingDomainIDs(tenant, prefix string) []ID {
-	return st.indexes[indexWaitingByTenant].withPrefix(st.prefixOfTenant(tenant)+prefix, maxWaitingSubdomainsScanned)
+func (st State) incompleteDomainIDs(tenant, prefix string) []ID {
+	return st.indexes[indexIncompleteByTenant].withPrefix(st.prefixOfTenant(tenant)+prefix, maxIncompleteDomainsScanned)
 }
 
 // YieldingDomains iterates, in order of ID and starting at from, over the verified domains to which
@@ -147,7 +147,7 @@ func (st State) SearchDomains(text string, limit int) (found []*Domain, more boo
 		return nil, false
 	}
 	seen := map[ID]bool{}
-	for _, index := range [...]int{indexByProvenName, indexByName} {
+	for _, index := range [...]int{indexOnceVerifiedByName, indexByName} {
 		for prefix := range st.searchPrefixes(text) {
 			for d := range st.indexedDomains(index, prefix, "") {
 				if seen[d.ID] {

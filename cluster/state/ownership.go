@@ -18,7 +18,7 @@ func (w *writer) takeOverZone(d *Domain) (displaced []*Domain) {
 	if !d.ownsZone() {
 		return nil
 	}
-	for _, other := range w.ProvenDomainsNamed(d.Name) {
+	for _, other := range w.OnceVerifiedDomainsNamed(d.Name) {
 		if other.ID == d.ID || other.Mode != zone.ModeDelegated || other.VerifiedAt == 0 {
 			continue
 		}
@@ -69,7 +69,7 @@ func (st State) zonesDisplacedBy(d *Domain) (list []*Domain, ok bool) {
 // would let a domain in CNAME mode sign for three more days. A DNS check can verify them again.
 func (w *writer) unverifyOtherTenantsInZone(d *Domain) {
 	var list []*Domain
-	for id := range w.indexes[indexByProvenName].scan(d.Name.SortKey(), "") {
+	for id := range w.indexes[indexOnceVerifiedByName].scan(d.Name.SortKey(), "") {
 		r, _ := w.domains.Get(id.tableKey())
 		if id == d.ID || r.decodeBasicFields().Tenant == d.Tenant || r.verifiedAt() == 0 {
 			continue
@@ -209,7 +209,7 @@ func (d *Domain) IsClaim() bool {
 
 // isNameFull reports whether no further claim of the name n may be verified.
 func (st State) isNameFull(n zone.Name) bool {
-	return len(st.indexes[indexByProvenName].lookup(n)) >= maxDomainsPerName
+	return len(st.indexes[indexOnceVerifiedByName].lookup(n)) >= maxDomainsPerName
 }
 
 // withoutActor calls fn, and omits the actor, source and reason from the events that it emits. It

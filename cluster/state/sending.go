@@ -68,7 +68,7 @@ func (st State) DecideSending(q SendQuery, now int64) SendDecision {
 		return out
 	}
 	choice := st.ChooseDomain(q.From, TenantDomainFilter(q.Tenant))
-	out.Domain = choice.Closest
+	out.Domain = choice.Intended
 	if tenant.Suspended {
 		out.Action = ActionReject
 		out.Problem = health.OperatorProblem(health.CodeTenantSuspended, health.Blocking)

@@ -138,9 +138,9 @@ const (
 	// are examined for one message. A platform may have a million tenants' domains below one of its
 	// own names.
 	maxSubdomainsScannedPerMessage = 10_000
-	// maxWaitingSubdomainsScanned limits a tenant's own domains below a name that are examined to
+	// maxIncompleteDomainsScanned limits a tenant's own domains below a name that are examined to
 	// find one that will sign for it later.
-	maxWaitingSubdomainsScanned = 200
+	maxIncompleteDomainsScanned = 200
 )
 
 // An UnsignedReason explains why no domain can sign a message.
@@ -162,9 +162,9 @@ type Choice struct {
 	Suspended *Domain
 	// Awaited is the nearest domain that may sign once it has its records or is restored, or nil.
 	Awaited *Domain
-	// Closest is the named tenant's domain, in any state, that is closest to sending from the name.
+	// Intended is the named tenant's domain, in any state, that is closest to sending from the name.
 	// It is Signer if that can send.
-	Closest *Domain
+	Intended *Domain
 	// Owners lists the tenants to which the name belongs, including suspended ones. It may have
 	// duplicates.
 	Owners []string
@@ -186,18 +186,18 @@ func (st State) ChooseDomain(from zone.Name, s DomainFilter) (c Choice) {
 	candidates := st.candidatesFor(from, s)
 	for _, d := range candidates {
 		// The pool is ignored, because the tenant may send through any mail server.
-		if d.covers(from) && st.isDomainTenantSuspended(d) && isSender(d) && d.isNearer(c.Suspended, from) {
+		if d.covers(from) && st.isDomainTenantSuspended(d) && isSender(d) && d.precedesAsOwner(c.Suspended, from) {
 			c.Suspended = d
 		}
 	}
 	for _, d := range candidates {
-		isMeant := d.lists(from) || from.In(d.ExpectedSigningScope(d.CustomerZoneApex()))
-		if !s.AnyTenant && isMeant && (c.Closest == nil || d.isCloserToSending(c.Closest, from)) {
-			c.Closest = d
+		isIntended := d.lists(from) || from.In(d.ExpectedSigningScope(d.CustomerZoneApex()))
+		if !s.AnyTenant && isIntended && (c.Intended == nil || d.needsFewerSteps(c.Intended, from)) {
+			c.Intended = d
 		}
 		switch {
 		case !s.AllowsPool(d.Pool):
-		case st.isAwaited(d, from, s) && d.isNearer(c.Awaited, from):
+		case st.isAwaited(d, from, s) && d.precedesAsOwner(c.Awaited, from):
 			c.Awaited = d
 		case !d.covers(from), st.isDomainTenantSuspended(d):
 		case !isSender(d) && (c.Suspended != nil || !d.Name.In(from)):
@@ -208,9 +208,9 @@ func (st State) ChooseDomain(from zone.Name, s DomainFilter) (c Choice) {
 	switch {
 	case c.Signer != nil:
 		if !s.AnyTenant && c.Signer.canSendFrom(from) {
-			c.Closest = c.Signer
+			c.Intended = c.Signer
 		}
-	case c.Suspended != nil && c.Suspended.isNearer(c.Awaited, from):
+	case c.Suspended != nil && c.Suspended.precedesAsOwner(c.Awaited, from):
 		c.Reason = UnsignedSuspended
 	case c.Awaited != nil:
 		c.Reason = UnsignedAwaitingRecords
@@ -221,15 +221,15 @@ func (st State) ChooseDomain(from zone.Name, s DomainFilter) (c Choice) {
 // candidatesFor returns the domains of the tenants in s that may matter for mail from the given
 // name. All are at, above or below it. It reads only the claims of the tenant that s names.
 func (st State) candidatesFor(from zone.Name, s DomainFilter) (list []*Domain) {
-	var proven, waiting []ID
+	var onceVerified, incomplete []ID
 	for n := range from.Suffixes() {
-		proven = append(proven, st.indexes[indexByProvenName].lookup(n)...)
-		waiting = append(waiting, st.waitingDomainIDs(s.Tenant, n.SortKey()+exactNameSep)...)
+		onceVerified = append(onceVerified, st.indexes[indexOnceVerifiedByName].lookup(n)...)
+		incomplete = append(incomplete, st.incompleteDomainIDs(s.Tenant, n.SortKey()+exactNameSep)...)
 	}
-	proven = append(proven, st.indexes[indexBySigningScope].lookupN(from, maxSubdomainsScannedPerMessage)...)
-	waiting = append(waiting, st.waitingDomainIDs(s.Tenant, from.SortKey())...)
-	proven = st.idsOfTenants(proven, s)
-	return st.findDomains(append(waiting, proven[:min(len(proven), maxSigningCandidates)]...))
+	onceVerified = append(onceVerified, st.indexes[indexBySigningScope].lookupN(from, maxSubdomainsScannedPerMessage)...)
+	incomplete = append(incomplete, st.incompleteDomainIDs(s.Tenant, from.SortKey())...)
+	onceVerified = st.idsOfTenants(onceVerified, s)
+	return st.findDomains(append(incomplete, onceVerified[:min(len(onceVerified), maxSigningCandidates)]...))
 }
 
 // covers reports whether d, which is at, above or below from, is verified for that name.
@@ -250,17 +250,17 @@ func (st State) isAwaited(d *Domain, from zone.Name, s DomainFilter) bool {
 	return from.In(d.ExpectedSigningScope(d.RegisteredDomain))
 }
 
-// isNearer reports whether d precedes other, which may be nil, in the order of ownership: the
+// precedesAsOwner reports whether d precedes other, which may be nil, in the order of ownership: the
 // domains named from, then those below it, and then those above it, upward.
-func (d *Domain) isNearer(other *Domain, from zone.Name) bool {
+func (d *Domain) precedesAsOwner(other *Domain, from zone.Name) bool {
 	return other == nil || cmp.Or(
 		compareBools(d.Name == from, other.Name == from),
 		cmp.Compare(min(d.Name.NumLabels(), from.NumLabels()), min(other.Name.NumLabels(), from.NumLabels())),
 	) > 0
 }
 
-// isCloserToSending reports whether d needs fewer steps than other to send mail from the given name.
-func (d *Domain) isCloserToSending(other *Domain, from zone.Name) bool {
+// needsFewerSteps reports whether d needs fewer steps than other to send mail from the given name.
+func (d *Domain) needsFewerSteps(other *Domain, from zone.Name) bool {
 	order := cmp.Or(
 		compareBools(d.State != DomainDeleting, other.State != DomainDeleting),
 		compareBools(d.lists(from), other.lists(from)),
@@ -297,7 +297,7 @@ func (st State) SigningScopeOverlapsOtherTenant(d *Domain) bool {
 		})
 	}
 	for n := range top.Suffixes() {
-		if anyOtherTenant(st.indexes[indexByProvenName].lookupN(n, maxSigningCandidates)) {
+		if anyOtherTenant(st.indexes[indexOnceVerifiedByName].lookupN(n, maxSigningCandidates)) {
 			return true
 		}
 	}

@@ -94,7 +94,7 @@ type snapshotCore struct {
 	Index           uint64                  `cbor:"1,keyasint"`
 	Time            int64                   `cbor:"2,keyasint"`
 	Epoch           uint32                  `cbor:"3,keyasint,omitempty"`
-	StorageVersion  StorageVersion          `cbor:"4,keyasint,omitzero"` // zero means FirstStorageVersion
+	StorageVersion  StorageVersion          `cbor:"4,keyasint,omitzero"` // zero means MinStorageVersion
 	Settings        Settings                `cbor:"6,keyasint"`          // without the part that PlatformConfig holds
 	KEKVersion      uint16                  `cbor:"7,keyasint,omitempty"`
 	Audit           *audit.ChainEnds        `cbor:"8,keyasint,omitempty"` // nil if there has been no event
@@ -344,9 +344,9 @@ func (r *snapshotReader) readHeader() error {
 		return err
 	}
 	version, err := SnapshotStorageVersion(head)
-	if version.Number == pilotStorageVersion {
+	if version.Number == firstReleaseStorageVersion {
 		// The format is still readable, and a restore assesses every domain by today's rules.
-		version = FirstStorageVersion
+		version = MinStorageVersion
 	}
 	if err == nil {
 		err = version.Check()

@@ -146,10 +146,10 @@ func TestReadSnapshotDetectsBitFlips(t *testing.T) {
 
 func TestReadSnapshotErrorMessages(t *testing.T) {
 	data := mustSnapshot(t, newFixtureWithEverything(t).st)
-	newer := bytes.Replace(data, FirstStorageVersion.snapshotHeaderLine(),
+	newer := bytes.Replace(data, MinStorageVersion.snapshotHeaderLine(),
 		StorageVersion{MaxStorageVersion + 1, "v7.0.0"}.snapshotHeaderLine(), 1)
 	other := append([]byte("something else\n"), data...)
-	header := FirstStorageVersion.snapshotHeaderLine()
+	header := MinStorageVersion.snapshotHeaderLine()
 	for name, c := range map[string]struct {
 		snapshot []byte
 		wantText string
@@ -171,7 +171,7 @@ func TestReadSnapshotErrorMessages(t *testing.T) {
 
 func TestReadSnapshotDistrustsFrameLength(t *testing.T) {
 	var head bytes.Buffer
-	head.Write(FirstStorageVersion.snapshotHeaderLine())
+	head.Write(MinStorageVersion.snapshotHeaderLine())
 	head.WriteByte(sectionDomains)
 	_ = binary.Write(&head, binary.BigEndian, [2]uint32{maxSnapshotFrameSize, 0})
 	var before, after runtime.MemStats
@@ -234,7 +234,7 @@ func assembleSnapshot(head []byte, frames []snapshotFrame) []byte {
 
 // splitSnapshot returns the frames of a snapshot, without the end frame.
 func splitSnapshot(t testing.TB, snapshot []byte) (frames []snapshotFrame) {
-	header := len(FirstStorageVersion.snapshotHeaderLine())
+	header := len(MinStorageVersion.snapshotHeaderLine())
 	r := &snapshotReader{
 		r:         bufio.NewReader(bytes.NewReader(snapshot[header:])),
 		headerCRC: crc32.Checksum(snapshot[:header], castagnoli),

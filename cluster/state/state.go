@@ -73,15 +73,15 @@ func (st State) DomainsNamed(n zone.Name) []*Domain {
 	return st.findDomains(st.indexes[indexByName].lookupN(n, maxDomainsPerName))
 }
 
-// ProvenDomainsNamed returns all domains with the name n that are not claims.
-func (st State) ProvenDomainsNamed(n zone.Name) []*Domain {
-	return st.findDomains(st.indexes[indexByProvenName].lookup(n))
+// OnceVerifiedDomainsNamed returns all domains with the name n that are not claims.
+func (st State) OnceVerifiedDomainsNamed(n zone.Name) []*Domain {
+	return st.findDomains(st.indexes[indexOnceVerifiedByName].lookup(n))
 }
 
 // TenantDomainsNamed returns all domains of a tenant with the name n, in any state.
 func (st State) TenantDomainsNamed(tenant string, n zone.Name) []*Domain {
-	ids := st.idsOfTenants(st.indexes[indexByProvenName].lookup(n), TenantDomainFilter(tenant))
-	ids = append(ids, st.waitingDomainIDs(tenant, n.SortKey()+exactNameSep)...)
+	ids := st.idsOfTenants(st.indexes[indexOnceVerifiedByName].lookup(n), TenantDomainFilter(tenant))
+	ids = append(ids, st.incompleteDomainIDs(tenant, n.SortKey()+exactNameSep)...)
 	slices.SortFunc(ids, compareIDs)
 	return st.findDomains(slices.Compact(ids))
 }
@@ -192,7 +192,7 @@ type tables struct {
 	epoch      uint32
 	watermarks Watermarks
 	history    History
-	// storedVersion is zero for FirstStorageVersion.
+	// storedVersion is zero for MinStorageVersion.
 	storedVersion StorageVersion
 
 	domains      domainTable

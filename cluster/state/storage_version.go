@@ -11,7 +11,7 @@ import (
 	"authd/cluster/state/apply"
 )
 
-// No release has pinned FirstStorageVersion yet. Until one does, change formats and rules in place,
+// No release has pinned MinStorageVersion yet. Until one does, change formats and rules in place,
 // keep no old rule, and run "make record". Backups of v0.9.0 must still restore; see "Change stored
 // data" in CONTRIBUTING.md.
 //
@@ -35,9 +35,9 @@ import (
 // MaxStorageVersion is the highest storage version that this program can read and write.
 const MaxStorageVersion = 2
 
-// pilotStorageVersion is the storage version of v0.9.0. This program lacks the rules by which that
+// firstReleaseStorageVersion is the storage version of v0.9.0. This program lacks the rules by which that
 // release applied its log, so it reads only its backups.
-const pilotStorageVersion = 1
+const firstReleaseStorageVersion = 1
 
 // A StorageVersion determines which releases can read the replicated data. The commands, fields and
 // behavior that a release introduces belong to the next version, and are not used until the cluster
@@ -45,13 +45,13 @@ const pilotStorageVersion = 1
 type StorageVersion struct {
 	Number uint16 `cbor:"1,keyasint"`
 	// Release names a release that supports the version, such as v1.1.0, for error messages. It is
-	// empty for FirstStorageVersion.
+	// empty for MinStorageVersion.
 	Release string `cbor:"2,keyasint,omitempty"`
 }
 
-// FirstStorageVersion is the lowest storage version on which this program runs, and the version of
+// MinStorageVersion is the lowest storage version on which this program runs, and the version of
 // an empty state.
-var FirstStorageVersion = StorageVersion{Number: 2}
+var MinStorageVersion = StorageVersion{Number: 2}
 
 // ErrIncompatibleRelease indicates data that another release wrote and this one cannot read. The
 // data is not corrupt, so the caller must stop without deleting or moving anything.
@@ -64,7 +64,7 @@ var ErrReleaseTooOld = fmt.Errorf("%w", ErrIncompatibleRelease)
 // wraps [ErrIncompatibleRelease] and names the release to install. If v is too new, the error also
 // wraps [ErrReleaseTooOld].
 func (v StorageVersion) Check() error {
-	if v.Number == pilotStorageVersion {
+	if v.Number == firstReleaseStorageVersion {
 		return fmt.Errorf("%w: this program can restore a backup of v0.9.0, but cannot run on its data. "+
 			"To keep DNS answering, install v0.9.0 again and start it. "+
 			`Then follow "Upgrade from v0.9.0" in docs/how-to/runbook.md of this release`, ErrIncompatibleRelease)
@@ -167,7 +167,7 @@ func (w *writer) raiseStorageVersion(version StorageVersion) *apply.Rejection {
 }
 
 func (st State) storageVersion() uint16 {
-	return max(st.storedVersion.Number, FirstStorageVersion.Number)
+	return max(st.storedVersion.Number, MinStorageVersion.Number)
 }
 
 // storageVersionTag is the struct tag, such as `since:"2"`, that marks a field added in a later
@@ -178,7 +178,7 @@ const storageVersionTag = "since"
 // RequiredStorageVersion returns the storage version that the cluster must have before entries can
 // be written to the log. It is the highest version of their commands and nonzero fields.
 func RequiredStorageVersion(entries []Entry) uint16 {
-	required := FirstStorageVersion.Number
+	required := MinStorageVersion.Number
 	for i := range entries {
 		c, ok := lookupCommand(entries[i].Command.Code())
 		if !ok {

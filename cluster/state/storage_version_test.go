@@ -13,7 +13,7 @@ import (
 )
 
 func TestParseStorageVersion(t *testing.T) {
-	for _, v := range []StorageVersion{FirstStorageVersion, {2, "v1.1.0"}, {65535, "(devel) commit 1a2b3c"}} {
+	for _, v := range []StorageVersion{MinStorageVersion, {2, "v1.1.0"}, {65535, "(devel) commit 1a2b3c"}} {
 		if got, err := ParseStorageVersion(v.String()); err != nil || got != v {
 			t.Errorf("ParseStorageVersion(%q) = %+v, %v; want the original version", v, got, err)
 		}
@@ -42,17 +42,17 @@ func applyStorageVersion(st State, c SetStorageVersion) (State, *apply.Rejection
 }
 
 func TestStorageVersionMonotonicAndPinnable(t *testing.T) {
-	next := StorageVersion{FirstStorageVersion.Number + 1, "v1.1.0"}
+	next := StorageVersion{MinStorageVersion.Number + 1, "v1.1.0"}
 	f := newFixture(t)
 	unpinned, settings := f.st, f.st.Settings()
 	settings.StorageVersionPinned = true
 	f.mustApply(SetSettings{Settings: settings})
 	pinned, r := applyStorageVersion(f.st, SetStorageVersion{StorageVersion: next})
-	if r == nil || r.Kind != apply.KindConflict || pinned.StorageVersion() != FirstStorageVersion {
+	if r == nil || r.Kind != apply.KindConflict || pinned.StorageVersion() != MinStorageVersion {
 		t.Errorf("raising a pinned storage version: rejection = %v, want a conflict and no change", r)
 	}
 	st, _ := applyStorageVersion(unpinned, SetStorageVersion{StorageVersion: next})
-	st, _ = applyStorageVersion(st, SetStorageVersion{StorageVersion: FirstStorageVersion})
+	st, _ = applyStorageVersion(st, SetStorageVersion{StorageVersion: MinStorageVersion})
 	if st.StorageVersion() != next || st.Settings().StorageVersionPinned {
 		t.Errorf("StorageVersion() = %+v, want %+v, unpinned", st.StorageVersion(), next)
 	}

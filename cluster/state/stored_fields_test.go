@@ -96,7 +96,7 @@ func listStoredFields(t *testing.T) *storedFieldList {
 		if err != nil {
 			t.Fatal(err)
 		}
-		version := int(max(FirstStorageVersion.Number, info.minStorageVersion))
+		version := int(max(MinStorageVersion.Number, info.minStorageVersion))
 		list.versions[fmt.Sprintf("command %T %d", c, code)] = version
 		list.add("cbor", reflect.TypeOf(c), version)
 	}
@@ -109,7 +109,7 @@ func listStoredFields(t *testing.T) *storedFieldList {
 		"domain": {Domain{}},
 	} {
 		for _, root := range roots {
-			list.add(format, reflect.TypeOf(root), int(FirstStorageVersion.Number))
+			list.add(format, reflect.TypeOf(root), int(MinStorageVersion.Number))
 		}
 	}
 	return list

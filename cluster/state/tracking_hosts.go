@@ -29,7 +29,7 @@ const (
 // verified and not be scheduled for deletion, and the customer's DNS must still have the host's
 // CNAME or the delegation.
 func (st State) DomainOfTrackingHost(host zone.Name) (*Domain, bool) {
-	for _, id := range st.indexes[indexByProvenName].lookup(host.Parent()) {
+	for _, id := range st.indexes[indexOnceVerifiedByName].lookup(host.Parent()) {
 		// The host is one label below its domain.
 		d, ok := st.Domain(id)
 		if !ok || d.State == DomainDeleting || d.VerifiedAt == 0 || d.Mode == zone.ModeDelegated && !d.ownsZone() {
@@ -48,7 +48,7 @@ func (st State) TrackingCertAllowedAt(d *Domain) int64 {
 	// Domains that are scheduled for deletion count too, because they have had their certificates.
 	var times []int64
 	remaining := maxTrackingHostScan
-	for id := range st.indexes[indexByProvenName].scan(cmp.Or(d.RegisteredDomain, d.Name).SortKey(), "") {
+	for id := range st.indexes[indexOnceVerifiedByName].scan(cmp.Or(d.RegisteredDomain, d.Name).SortKey(), "") {
 		r, _ := st.domains.Get(id.tableKey())
 		at := r.verifiedAt()
 		if at == 0 {

@@ -219,7 +219,7 @@ func (st State) CatalogChanges(old State) (removed, added []zone.RRset, ok bool)
 // DelegatedZone returns the records of the delegated zone apex as they are served. It reports false
 // if there is no such zone.
 func (st State) DelegatedZone(apex zone.Name) (soa zone.RRset, records []zone.RRset, ok bool) {
-	for _, d := range st.ProvenDomainsNamed(apex) {
+	for _, d := range st.OnceVerifiedDomainsNamed(apex) {
 		if d.Answers.Zone() != apex {
 			continue
 		}

@@ -106,7 +106,7 @@ func (p *keyPrefetcher) applyChanges(page api.SigningChanges) {
 				p.capacity.Release(bucket, 1)
 			}
 			p.remove(q)
-			if item.NoKeyAction != "" && !yieldsToParent(item) {
+			if item.NoKeyAction != "" && !defersUnlessParentSigns(item) {
 				p.keylessDomains[q] = keylessDomain{coversSubdomains: !item.ThisNameOnly}
 			}
 		case !known && !p.capacity.TryAcquire(bucket, 1):

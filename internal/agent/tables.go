@@ -80,7 +80,7 @@ const wildcard = "*."
 func feedItemsForTables(from map[string]lookupTableDomain) (items []api.FromDomainKeys) {
 	add := func(prefix string, item api.FromDomainKeys) {
 		name := item.From
-		if yieldsToParent(item) && parentSigns(from, name) {
+		if defersUnlessParentSigns(item) && parentSigns(from, name) {
 			return
 		}
 		if item.NoKeyAction == reasonKeyNotInFiles {
@@ -110,15 +110,16 @@ func forSubdomains(item api.FromDomainKeys) (_ api.FromDomainKeys, ok bool) {
 	return api.FromDomainKeys{From: item.From, NoKeyAction: api.NoKeyDeferMail}, item.DeferSubdomains
 }
 
-// yieldsToParent reports whether item defers mail only if no parent domain signs it.
-func yieldsToParent(item api.FromDomainKeys) bool {
+// defersUnlessParentSigns reports whether item defers mail only if no parent domain signs it.
+func defersUnlessParentSigns(item api.FromDomainKeys) bool {
 	return item.NoKeyAction == api.NoKeyDeferMail && item.SigningDomain == ""
 }
 
-// parentSigns reports whether the closest item above name that does not yield has keys.
+// parentSigns reports whether the closest item above name has keys. It skips those that defer mail
+// only if no parent signs.
 func parentSigns(from map[string]lookupTableDomain, name string) bool {
 	for _, n, ok := strings.Cut(name, "."); ok; _, n, ok = strings.Cut(n, ".") {
-		if item, ok := forSubdomains(from[n].FromDomainKeys); ok && !yieldsToParent(item) {
+		if item, ok := forSubdomains(from[n].FromDomainKeys); ok && !defersUnlessParentSigns(item) {
 			return len(item.Selectors) > 0
 		}
 	}

@@ -572,7 +572,7 @@ func (l *issueList) addSuspensions(many int) {
 	for t := range l.st.Accounts().Tenants("") {
 		if t.Suspended {
 			tenants = append(tenants, t)
-			proven += t.DomainCount - t.UnprovenDomainCount
+			proven += t.DomainCount - t.ClaimCount
 		}
 	}
 	if proven < many {

@@ -231,7 +231,7 @@ func chooseDomains(st state.State, from zone.Name, tenant string, matches []*sta
 	}
 	tenants = slices.Compact(slices.Sorted(slices.Values(tenants)))
 	for _, tenant := range tenants[:min(len(tenants), maxSearchResults)] {
-		if d := st.ChooseDomain(from, state.TenantDomainFilter(tenant)).Closest; d != nil {
+		if d := st.ChooseDomain(from, state.TenantDomainFilter(tenant)).Intended; d != nil {
 			found = append(found, d)
 		}
 	}

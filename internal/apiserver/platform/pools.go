@@ -209,7 +209,7 @@ func findDomainOwner(st state.State, field string, n zone.Name) (string, error) 
 		return "", nil
 	}
 	tenant := ""
-	for _, d := range st.ProvenDomainsNamed(n) {
+	for _, d := range st.OnceVerifiedDomainsNamed(n) {
 		if d.State != state.DomainVerified {
 			continue
 		}

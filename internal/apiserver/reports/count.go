@@ -208,7 +208,8 @@ func (t *reportTotals) addKey(k *api.DMARCReportKeyCounts, end int64) {
 	domains, cached := t.domainsByName[k.Domain]
 	if !cached {
 		if n, err := zone.ParseHost(k.Domain); err == nil && (n.In(t.policyDomain) || t.policyDomain.In(n)) {
-			domains = slices.DeleteFunc(t.st.ProvenDomainsNamed(n), func(d *state.Domain) bool { return !t.st.CanSign(d) })
+			domains = slices.DeleteFunc(t.st.OnceVerifiedDomainsNamed(n),
+				func(d *state.Domain) bool { return !t.st.CanSign(d) })
 			slices.SortStableFunc(domains, func(a, b *state.Domain) int {
 				return cmp.Compare(verifiableRank(b), verifiableRank(a))
 			})

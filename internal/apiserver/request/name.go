@@ -191,7 +191,7 @@ func (r *Request) FindDomain(text string) (*state.Domain, error) {
 	}
 	var owners []string
 	for _, name := range CandidateDomainNames(n) {
-		for _, d := range st.ProvenDomainsNamed(name) {
+		for _, d := range st.OnceVerifiedDomainsNamed(name) {
 			if r.Caller.Role != accounts.RoleApp && !slices.Contains(owners, d.Tenant) {
 				owners = append(owners, d.Tenant)
 			}

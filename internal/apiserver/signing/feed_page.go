@@ -328,7 +328,7 @@ func (f *feedPageBuilder) buildItem(n zone.Name, tenant string) (item feedItem) 
 		item.NoKeyAction = api.NoKeyRejectMail
 	case isAtOrBelow(c.Suspended) && c.Signer == nil:
 		d = c.Suspended
-		item.SigningDomain = c.Awaited.Name.Host() // so that the item does not yield to a parent
+		item.SigningDomain = c.Awaited.Name.Host() // so that no parent signs instead
 	case isAtOrBelow(c.Awaited):
 		d = c.Awaited
 	default:
