@@ -1,4 +1,4 @@
-// Package english formats numbers and plurals in the text that operators read. It is below package
+// Package english formats numbers, plurals and excerpts in the text that operators read. It is below
 // api because every layer uses it, and is not part of the HTTP API.
 package english
 

@@ -52,8 +52,8 @@ func (f *fileSeries) open(number int, size int64) error {
 	return nil
 }
 
-// appendLines appends complete lines and syncs them. If they begin a new file, it writes header
-// first, which may be nil.
+// appendLines appends complete lines and syncs them. If they begin a new file, a header first
+// names the entry that precedes them, unless lastSeq is 0.
 func (f *fileSeries) appendLines(lines []byte, lastSeq uint64, lastHash audit.Hash) error {
 	if err := f.truncateFailedWrite(); err != nil {
 		return err
