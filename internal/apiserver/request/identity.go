@@ -38,7 +38,7 @@ type Identity struct {
 	ClientAddr  string                // see Source
 	Token       *accounts.AccessToken // nil for the local socket and for setup links
 	SetupLink   *SetupLink            // nil unless the caller holds a setup link
-	QuotaBucket string                // for a setup link, its tenant's quota bucket; see TenantQuotaBucket
+	QuotaBucket string                // for a setup link, its tenant's quota bucket
 }
 
 // SignsRemotely reports whether the caller is a mail server that gets signatures from the nodes
