@@ -54,7 +54,10 @@ for d in etc usr var; do
     mount -t overlay overlay -o lowerdir=$files:/$d,upperdir=$state/$d/new,workdir=$state/$d/work /$d
 done
 mount -t tmpfs tmpfs /run; mount -t proc proc /proc
-for user; do id $user >/dev/null 2>&1 || useradd --system --user-group --no-create-home --home-dir /nonexistent $user; done
+for user; do
+    groupadd --system --force $user # postdrop exists as a group if Postfix is installed
+    id $user >/dev/null 2>&1 || useradd --system --gid $user --no-create-home --home-dir /nonexistent $user
+done
 rm -f /etc/resolv.conf; echo nameserver 192.0.2.100 >/etc/resolv.conf
 for d in /etc/authd-dns-agent /var/lib/authd-dns-agent /var/lib/authd-dns-agent-files /run/authd-dns-agent; do install -d -m 700 -o $1 -g $1 $d; done
 echo $pid >$state.new; mv $state.new $state.pid
@@ -253,6 +256,7 @@ relayhost = [%s]
 maillog_file = /dev/stdout
 minimal_backoff_time = 1s
 queue_run_delay = 1s
+in_flow_delay = 0
 `, h.address, inboxAddress))
 	// Do the work of the package's install script.
 	h.runShell(`cp /usr/share/postfix/master.cf.dist /etc/postfix/master.cf
