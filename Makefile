@@ -127,8 +127,9 @@ test-race:
 # Go's test cache does not notice a change of RAPID_SEED, so LONG and RACE bypass it.
 LONG = $(GO) test -count=1 -vet=off -timeout 60m $(TESTFLAGS)
 
-# The packages that have property tests or simulations.
-SEEDED = $(sort $(dir $(shell git grep -lE 'rapid\.(Make)?Check|testseed\.Get' -- '*_test.go' | sed 's,^,./,')))
+# The packages that have property tests or simulations. In internal/e2e, only one test has a seed.
+SEEDED = $(filter-out ./internal/e2e/, \
+  $(sort $(dir $(shell git grep -lE 'rapid\.(Make)?Check|testseed\.Get' -- '*_test.go' | sed 's,^,./,'))))
 
 test-long: test-long-race test-long-samples test-long-systemd
 
@@ -137,7 +138,7 @@ test-long-race: seed packages
 	$(RACE) ./internal/leader
 	cd examples && $(RACE) ./...
 
-test-long-samples: seed packages
+test-long-samples: seed packages $(TOOLS)/mailservers
 	$(LONG) $(SEEDED)
 	AUTHD_IMPORT=2000 AUTHD_CHECKED=100000 $(LONG) ./internal/leader -run 'ImportAtOneProvider|HealthyDomains|OutageOfAll'
 	AUTHD_VIRTUAL_DAYS=120 AUTHD_VIRTUAL_KILLS=500 $(LONG) ./cluster -run 'RotationsThroughFaults|KilledLeaders'
@@ -148,6 +149,7 @@ test-long-samples: seed packages
 	AUTHD_ADVERSARY_RUNS=1000 $(LONG) ./internal/apiserver -run Adversary
 	AUTHD_ISOLATION_RUNS=600 $(LONG) ./internal/apiserver/signing -run TestIsolation
 	AUTHD_SENDING_RUNS=10 $(LONG) ./internal/e2e/mailsim
+	AUTHD_ARRANGEMENTS=100 $(LONG) ./internal/e2e -run ApprovedMailIsSigned -timeout 2h
 
 test-long-systemd: programs $(TOOLS)/debian-systemd
 	$(LONG) ./internal/e2e -run UnderSystemd -systemd

@@ -90,11 +90,26 @@ func startMailLab(l *lab, customers []*mailCustomer, startServers func(*mailLab)
 	for _, c := range customers {
 		names = append(names, strings.TrimSuffix(c.fromDomain, ".test"))
 	}
+	m := startEmptyMailLab(l, names, startServers)
+	m.customers = customers
+	records := map[string]string{}
+	for _, c := range customers {
+		d := m.addDomain(c.signingDomain, c.mode)
+		c.domainID, records[c.fromDomain+"."] = d.ID, d.customerRecords()
+	}
+	records[customers[1].fromDomain+"."] += m.addOtherTenantSubdomain(customers[1].fromDomain)
+	m.startCustomerZones(records)
+	return m
+}
+
+// startEmptyMailLab is like startMailLab, but has no customers. It delegates the given labels below
+// test to the customers' name server, which the caller must start.
+func startEmptyMailLab(l *lab, names []string, startServers func(*mailLab) []*mailHost) *mailLab {
+	l.Helper()
 	l.Setenv("AUTHD_LAB_SIGNING", "1")
 	l.Setenv("AUTHD_LAB_CLOCK", filepath.Join(l.dir, "clock"))
 	m := &mailLab{
 		internetEnv:             startInternetEnv(l.startAuthdDev(l.buildAuthd("lab")), names...),
-		customers:               customers,
 		keySwitchDelaysByServer: map[string][]time.Duration{},
 	}
 	m.startUnbound(rootHints, "cache-max-ttl: 0", "cache-max-negative-ttl: 0", "infra-host-ttl: 2")
@@ -107,14 +122,6 @@ func startMailLab(l *lab, customers []*mailCustomer, startServers func(*mailLab)
 	for _, h := range startServers(m) {
 		m.senders = append(m.senders, &mailSender{mailHost: h, inbox: m.inbox})
 	}
-
-	records := map[string]string{}
-	for _, c := range customers {
-		d := m.addDomain(c.signingDomain, c.mode)
-		c.domainID, records[c.fromDomain+"."] = d.ID, d.customerRecords()
-	}
-	records[customers[1].fromDomain+"."] += m.addOtherTenantSubdomain(customers[1].fromDomain)
-	m.startCustomerZones(records)
 	return m
 }
 

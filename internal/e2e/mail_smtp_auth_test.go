@@ -39,9 +39,7 @@ func TestMilterRejectsForgedSenders(t *testing.T) {
 	s := m.senders[0]
 	s.runShell(`echo 'trusted_logins = ["billing"]' >>/etc/authd-dns-agent/agent.toml`)
 	s.restartAgent()
-	s.runShell("postconf smtpd_sasl_auth_enable=yes smtpd_sasl_type=dovecot smtpd_sasl_path=inet:" +
-		m.startFakeDovecot())
-	s.restartPostfix()
+	m.enableLogins(s)
 	bounceHost := func(domain string) string {
 		for _, r := range m.getDomain(1, domain).Records {
 			if strings.Contains(r.Value, ".bounce.") {
@@ -200,6 +198,14 @@ func (m *mailLab) passesAlignedSPF(r receivedMessage) bool {
 		m.Fatalf("pyspf: %v\n%s", err, out)
 	}
 	return strings.TrimSpace(string(out)) == "pass"
+}
+
+// enableLogins makes the Postfix of s accept every login.
+func (m *mailLab) enableLogins(s *mailSender) {
+	m.Helper()
+	s.runShell("postconf smtpd_sasl_auth_enable=yes smtpd_sasl_type=dovecot smtpd_sasl_path=inet:" +
+		m.startFakeDovecot())
+	s.restartPostfix()
 }
 
 // startFakeDovecot starts a SASL server for Postfix that speaks version 1.1 of Dovecot's

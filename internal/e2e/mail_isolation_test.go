@@ -1,0 +1,562 @@
+package e2e_test
+
+import (
+	"cmp"
+	"encoding/json"
+	"errors"
+	"fmt"
+	"maps"
+	"math/rand/v2"
+	"net/http"
+	"os"
+	"os/exec"
+	"slices"
+	"strconv"
+	"strings"
+	"sync"
+	"syscall"
+	"testing"
+	"time"
+
+	"golang.org/x/sync/errgroup"
+
+	"authd/api"
+	"authd/internal/testseed"
+	"authd/zone/zonetest"
+)
+
+const (
+	defaultArrangements = 5
+	// Signers follow the changes of each round through the feed, with the keys of the earlier rounds
+	// in their caches and files.
+	arrangementRounds = 3
+	changesPerRound   = 6
+
+	maxConcurrentChecks = 10
+	// authd sends ten queries per second to one address, so each zone's name server has its own.
+	// They begin at this host number in 192.0.2.0/24, and are reused only in very long runs.
+	firstNameServerHost, numNameServerHosts = 101, 100
+)
+
+// TestApprovedMailIsSigned builds random arrangements of related tenants, with claims, deletions and
+// suspensions. Every message that the sender request approves must pass through Postfix at the first
+// attempt, and arrive with an aligned signature that dkimpy verifies. Each is sent in three ways: to
+// the milter with and without the tenant's login, and to OpenDKIM, which reads key files.
+//
+// The arrangement with seed N is the zone corpN.test. To repeat only that one:
+//
+//	AUTHD_SEED=N AUTHD_ARRANGEMENTS=1 go test ./internal/e2e -run ApprovedMailIsSigned -v
+func TestApprovedMailIsSigned(t *testing.T) {
+	requireDKIMPy(t)
+	requireMailServers(t)
+	l := enterLab(t)
+	if l == nil {
+		return
+	}
+	count, _ := strconv.Atoi(os.Getenv("AUTHD_ARRANGEMENTS"))
+	count = cmp.Or(count, defaultArrangements)
+	firstSeed := testseed.Get(t, 1)
+	m := &isolationLab{mailLab: startEmptyMailLab(l, nil, func(m *mailLab) []*mailHost {
+		opendkim := m.newMailHost("opendkim", "127.0.0.52", "opendkim", "postfix", "postdrop")
+		opendkim.startOpenDKIMWithPostfix()
+		return append(m.startPostfixWithAgent(), opendkim)
+	})}
+	m.inbox.verify = func([]byte, string) error { return nil } // dkimpy does that
+	m.enableLogins(m.senders[0])
+	for i := range uint64(count) {
+		m.arrangements = append(m.arrangements, m.newArrangement(firstSeed+i))
+	}
+	m.delegateZones()
+	m.publishZones()
+
+	// The arrangements advance together, because a wait for the signers takes as long for all of them
+	// as for one.
+	situations := map[string]int{}
+	for round := range arrangementRounds {
+		for _, a := range m.arrangements {
+			a.change(round)
+		}
+		m.publishZones()
+		m.checkDNS()
+		var approved []approvedMail
+		for _, a := range m.arrangements {
+			a.waitUntilSettled()
+			if round == 0 {
+				a.setFallbackAddress()
+			}
+			approved = append(approved, a.askSenderRequests(situations)...)
+		}
+		m.waitForSignersToReachFeed()
+		m.checkMailIsSigned(round, approved)
+		if t.Failed() {
+			return
+		}
+	}
+	t.Logf("approved senders by situation: %v", situations)
+	for _, s := range requiredSituations {
+		if count >= defaultArrangements && situations[s] == 0 {
+			t.Errorf("no mail was approved in the situation %q, want some", s)
+		}
+	}
+}
+
+// requiredSituations keeps the test from passing because little mail was approved.
+var requiredSituations = []string{
+	"fallback",
+	"send, cname", "send, delegated",
+	"send from above the domain", "send from below the domain",
+	"send, another tenant has the same name", "send, another tenant has a parent", "send, another tenant has a child",
+	"send, another tenant has a sibling",
+	"send beside a claim", "send beside a deleted domain", "send beside a suspended tenant",
+}
+
+// An isolationLab is a mailLab whose first sender uses the milter, and whose second uses OpenDKIM.
+type isolationLab struct {
+	*mailLab
+	arrangements []*arrangement
+	nameServer   *zonetest.Process // serves the customers' zones
+}
+
+// An arrangement is a customer's zone, and the tenants that have domains in it. The tenants share a
+// pool, whose fallback domain is in that zone too.
+type arrangement struct {
+	*mailLab
+	rand      *rand.Rand
+	label     string // names the pool, and begins the names of the zone and the tenants
+	apex      string
+	tenants   []string
+	suspended map[string]bool
+	domains   []*arrangedDomain
+	records   []api.Record // published in the zone
+	history   []string     // for failure messages
+
+	delegation string // the zone's NS record and its glue
+}
+
+// An arrangedDomain is what the test has done with a domain.
+type arrangedDomain struct {
+	api.Domain
+	isPublished, isDeleted bool // a domain without published records is a claim
+	needsCheck             bool
+}
+
+// These names are relative to an arrangement's apex. Domains have the first ones, and mail uses all.
+var (
+	arrangedDomainNames = []string{"", "", "a.", "a.", "b.", "x.a.", "y.a."}
+	arrangedFromNames   = []string{"", "a.", "b.", "x.a.", "y.a.", "send.", "news.", "news.a.", "news.x.a."}
+)
+
+const arrangedFallbackName = "notify."
+
+func (m *isolationLab) newArrangement(seed uint64) *arrangement {
+	m.Helper()
+	label := fmt.Sprint("corp", seed)
+	a := &arrangement{
+		mailLab:   m.mailLab,
+		rand:      rand.New(rand.NewPCG(seed, 0)),
+		label:     label,
+		apex:      label + ".test",
+		tenants:   []string{label + "-a", label + "-a-b", label + "-c"},
+		suspended: map[string]bool{},
+	}
+	m.mustRequest(1, "PATCH", "/v1/pools/"+label,
+		map[string]any{"spf": []string{"ip4:" + poolSPFAddress}, "mx": []string{"10 mx1.p-dns.test."}}, nil)
+	for _, id := range append([]string{label + "-platform"}, a.tenants...) {
+		m.mustRequest(1, "POST", "/v1/tenants", api.AddTenantRequest{ID: id, Pool: label}, nil)
+	}
+	return a
+}
+
+func randomElement[T any](r *rand.Rand, list []T) T { return list[r.IntN(len(list))] }
+
+// isAtOrBelow reports whether name is parent or one of its subdomains.
+func isAtOrBelow(name, parent string) bool { return strings.HasSuffix("."+name, "."+parent) }
+
+// change makes the random changes of one round. The first round only adds domains.
+func (a *arrangement) change(round int) {
+	a.Helper()
+	if round == 0 {
+		a.addDomain(a.label+"-platform", arrangedFallbackName, true)
+	}
+	for range changesPerRound {
+		tenant := randomElement(a.rand, a.tenants)
+		d := randomElement(a.rand, a.domains)
+		canChange := slices.Contains(a.tenants, d.Tenant) && !d.isDeleted && !a.suspended[d.Tenant]
+		switch n := a.rand.IntN(10); {
+		case a.suspended[tenant] && n < 3, round > 0 && n < 2:
+			a.suspended[tenant] = !a.suspended[tenant]
+			a.record("set %s suspended=%t", tenant, a.suspended[tenant])
+			a.mustRequest(1, "PATCH", "/v1/tenants/"+tenant, map[string]any{"suspended": a.suspended[tenant]}, nil)
+		case round > 0 && n == 3 && canChange:
+			d.isDeleted, d.needsCheck = true, false
+			a.record("delete %s of %s", d.Name, d.Tenant)
+			a.mustRequest(1, "DELETE", "/v1/domains/"+d.ID, nil, nil)
+		case round > 0 && n == 4 && canChange:
+			a.setFromDomains(d)
+		case a.suspended[tenant]: // it cannot add a domain
+		case n < 8:
+			a.addDomain(tenant, randomElement(a.rand, arrangedDomainNames), true)
+		default:
+			a.addDomain(tenant, randomElement(a.rand, append([]string{arrangedFallbackName}, arrangedFromNames...)), false)
+		}
+	}
+}
+
+func (a *arrangement) record(format string, args ...any) {
+	a.history = append(a.history, fmt.Sprintf(format, args...))
+}
+
+// addDomain adds a domain in a random mode, unless authd refuses it because of another domain. If
+// publish is set, the customer adds its records, unless they would hide or be hidden by others.
+// Receivers could otherwise miss a key before authd has confirmed that it is gone.
+func (a *arrangement) addDomain(tenant, relativeName string, publish bool) {
+	a.Helper()
+	request := api.NewDomain{
+		Tenant:      tenant,
+		FromAddress: relativeName + a.apex,
+		Mode:        randomElement(a.rand, []api.DomainMode{api.ModeCNAME, api.ModeCNAME, api.ModeDelegated}),
+	}
+	if r, err := a.tryRequest(1, "POST", "/v1/domains", request); err == nil && r.status == http.StatusConflict {
+		return
+	}
+	d := &arrangedDomain{}
+	a.mustRequest(1, "POST", "/v1/domains", request, &d.Domain) // a repeated request returns the same domain
+	if slices.ContainsFunc(a.domains, func(old *arrangedDomain) bool { return old.ID == d.ID }) {
+		return
+	}
+	overlaps := func(old api.Record) bool {
+		return old.Type == "NS" && isAtOrBelow(d.Name, strings.TrimSuffix(old.Name, ".")) ||
+			d.Mode == api.ModeDelegated && isAtOrBelow(strings.TrimSuffix(old.Name, "."), d.Name)
+	}
+	d.isPublished = publish && !slices.ContainsFunc(a.records, overlaps)
+	d.needsCheck = d.isPublished
+	for _, r := range d.Records {
+		hasCNAME := func(old api.Record) bool { return old.Type == "CNAME" && old.Name == r.Name }
+		if d.isPublished && !slices.ContainsFunc(a.records, hasCNAME) { // domains of one name share _dmarc
+			a.records = append(a.records, r)
+		}
+	}
+	a.domains = append(a.domains, d)
+	a.record("add %s to %s, %s, published=%t", d.Name, tenant, d.Mode, d.isPublished)
+	if slices.Contains(a.tenants, tenant) {
+		a.setFromDomains(d)
+	}
+}
+
+// setFromDomains lists the name of d, and a random choice of the names above and below it.
+func (a *arrangement) setFromDomains(d *arrangedDomain) {
+	a.Helper()
+	names := []string{d.Name}
+	for _, relative := range arrangedFromNames {
+		name := relative + a.apex
+		if name != d.Name && (isAtOrBelow(name, d.Name) || isAtOrBelow(d.Name, name)) && a.rand.IntN(2) == 0 {
+			names = append(names, name)
+		}
+	}
+	d.FromDomains, d.needsCheck = names, d.isPublished
+	a.record("list %v in %s of %s", names, d.Name, d.Tenant)
+	a.mustRequest(1, "PUT", "/v1/domains/"+d.ID+"/from-domains", api.FromDomains{FromDomains: names}, nil)
+}
+
+// delegateZones gives each arrangement's name server an address, and replaces the zone test with one
+// that delegates to them.
+func (m *isolationLab) delegateZones() {
+	m.Helper()
+	tld := soaRecord + "@ NS a.nic\n" + hostAddressRecords("a.nic", 11) +
+		nsRecords("p-dns", []string{"ns1.p-dns", "ns2.p-dns"}) +
+		hostAddressRecords("ns1.p-dns", 31) + hostAddressRecords("ns2.p-dns", 32)
+	for i, a := range m.arrangements {
+		address := fmt.Sprint("192.0.2.", firstNameServerHost+i%numNameServerHosts)
+		if i < numNameServerHosts {
+			m.startDNSRelay(&m.relayedQueries, "customer", newDNSRelayBackend("127.0.0.21:5353"), address)
+		}
+		a.delegation = fmt.Sprintf("%[1]s. NS ns1.%[1]s.\nns1.%[1]s. A %[2]s\n", a.apex, address)
+		tld += a.delegation
+	}
+	m.startKnot("tld-arrangements", "127.0.0.11:5354", map[string]string{"test.": tld})
+	m.tldBackends[0].set("127.0.0.11:5354")
+}
+
+// publishZones restarts the customers' name server with the current records.
+func (m *isolationLab) publishZones() {
+	m.Helper()
+	zones := map[string]string{}
+	for _, a := range m.arrangements {
+		// Negative answers expire at once, or authd would wait for receivers' caches.
+		text := "@ SOA ns1 hostmaster 1 3600 600 86400 1\n" + a.delegation
+		for _, r := range a.records {
+			text += fmt.Sprintf("%s. %s %s.\n", strings.TrimSuffix(r.Name, "."), r.Type, strings.TrimSuffix(r.Value, "."))
+		}
+		zones[a.apex+"."] = text
+	}
+	if m.nameServer != nil {
+		m.nameServer.SignalAndWait(syscall.SIGTERM)
+	}
+	m.nameServer = m.startKnot("customers", "127.0.0.21:5353", zones)
+}
+
+// checkDNS has authd check the published domains that have changed. A check mostly waits for authd's
+// limit on queries to one server, so the arrangements are first tried concurrently.
+func (m *isolationLab) checkDNS() {
+	m.Helper()
+	var g errgroup.Group
+	g.SetLimit(maxConcurrentChecks)
+	for _, a := range m.arrangements {
+		g.Go(func() error {
+			for _, d := range a.domains {
+				if !d.needsCheck {
+					continue
+				}
+				var got api.Domain
+				r, err := m.tryRequest(1, "POST", "/v1/domains/"+d.ID+"/verify", nil)
+				if err == nil && r.status == http.StatusOK && json.Unmarshal(r.body, &got) == nil {
+					d.needsCheck = got.State != api.DomainVerified || got.HasProblem("nameservers_unreachable")
+				}
+			}
+			return nil
+		})
+	}
+	_ = g.Wait() // failed checks are repeated below
+	for _, a := range m.arrangements {
+		for _, d := range a.domains {
+			if d.needsCheck {
+				m.verifyDomain(d.ID, api.DomainVerified)
+				d.needsCheck = false
+			}
+		}
+	}
+}
+
+// waitUntilSettled waits until no published domain has a problem that stops mail and ends by itself.
+func (a *arrangement) waitUntilSettled() {
+	a.Helper()
+	for _, d := range a.domains {
+		if !d.isPublished || d.isDeleted {
+			continue
+		}
+		a.eventually(labSettleTimeout, d.Name+" to stop waiting", func() error {
+			var got api.Domain
+			a.mustRequest(1, "GET", "/v1/domains/"+d.ID, nil, &got)
+			for _, p := range got.Problems {
+				if p.Severity == api.SeverityBlocking && p.Responsible == api.ResponsibleNone {
+					return fmt.Errorf("problem = %+v", p)
+				}
+			}
+			return nil
+		})
+	}
+}
+
+func (a *arrangement) setFallbackAddress() {
+	a.Helper()
+	a.mustRequest(1, "PATCH", "/v1/pools/"+a.label+"?wait=propagated",
+		map[string]any{"fallback_address": "via-{tenant}@" + arrangedFallbackName + a.apex}, nil)
+}
+
+// An approvedMail has the addresses with which the sender request has told a tenant to send.
+type approvedMail struct {
+	arrangement            *arrangement
+	tenant, from, mailFrom string
+}
+
+// askSenderRequests asks about each name for each tenant, and returns the distinct approvals. It
+// counts them in situations.
+func (a *arrangement) askSenderRequests(situations map[string]int) (approved []approvedMail) {
+	a.Helper()
+	for _, tenant := range a.tenants {
+		for _, relative := range arrangedFromNames {
+			name := relative + a.apex
+			var sender api.Sender
+			a.mustRequest(1, "GET", "/v1/tenants/"+tenant+"/senders/"+name, nil, &sender)
+			mail := approvedMail{arrangement: a, tenant: tenant, from: "news@" + name}
+			if sender.ReturnPathDomain != nil {
+				mail.mailFrom = "bounces@" + *sender.ReturnPathDomain
+			}
+			switch sender.Action {
+			case api.ActionSend:
+				approved = append(approved, mail)
+				for s := range a.situationsOf(tenant, name) {
+					situations[s]++
+				}
+			case api.ActionFallback:
+				mail.from = *sender.FallbackAddress
+				if !slices.Contains(approved, mail) {
+					approved = append(approved, mail)
+					situations["fallback"]++
+				}
+			}
+		}
+	}
+	return approved
+}
+
+// situationsOf returns the set of [requiredSituations] that describe a tenant's mail from name.
+func (a *arrangement) situationsOf(tenant, name string) map[string]bool {
+	set := map[string]bool{}
+	for _, d := range a.domains {
+		isSame, isParent, isChild := d.Name == name, isAtOrBelow(name, d.Name), isAtOrBelow(d.Name, name)
+		isRelated := isParent || isChild
+		switch {
+		case d.Tenant == tenant:
+			if d.isPublished && !d.isDeleted && slices.Contains(d.FromDomains, name) {
+				set["send, "+string(d.Mode)] = true
+				set["send from above the domain"] = set["send from above the domain"] || !isParent
+				set["send from below the domain"] = set["send from below the domain"] || !isChild
+			}
+		case !slices.Contains(a.tenants, d.Tenant): // the fallback domain is beside everything
+		case !isRelated:
+			set["send, another tenant has a sibling"] = set["send, another tenant has a sibling"] || d.isPublished
+		case !d.isPublished:
+			set["send beside a claim"] = true
+		case d.isDeleted:
+			set["send beside a deleted domain"] = true
+		case a.suspended[d.Tenant]:
+			set["send beside a suspended tenant"] = true
+		case isSame:
+			set["send, another tenant has the same name"] = true
+		case isParent:
+			set["send, another tenant has a parent"] = true
+		default:
+			set["send, another tenant has a child"] = true
+		}
+	}
+	maps.DeleteFunc(set, func(_ string, applies bool) bool { return !applies })
+	return set
+}
+
+// waitForSignersToReachFeed waits until each agent has applied the feed up to its current end. The
+// milter reports that with its next request, and the writer of key files by an acknowledgment, after
+// it has made OpenDKIM reload.
+func (m *isolationLab) waitForSignersToReachFeed() {
+	m.Helper()
+	var page api.AuditPage
+	m.mustRequest(1, "GET", "/v1/audit?newest_first=true&limit=1", nil, &page)
+	// Nodes report a signer's position as a time, in whole seconds. One that lacks an event has a
+	// time up to that of the event, or of its last request.
+	end := max(page.Items[0].Time.Unix(), time.Now().Unix())
+	// Each suspension is a page of its own, and the writer pauses for five seconds after each reload.
+	timeout := labSettleTimeout + time.Duration(len(m.arrangements))*time.Minute
+	m.eventually(timeout, fmt.Sprint("the signers to reach event ", page.NewestSeq), func() error {
+		var status api.Status
+		m.mustRequest(1, "GET", "/v1/status", nil, &status)
+		for _, sender := range m.senders {
+			if !slices.ContainsFunc(status.Signers, func(s api.Signer) bool {
+				return s.TokenID == sender.agentTokenID && s.SyncedAt != nil && s.SyncedAt.Unix() > end
+			}) {
+				return fmt.Errorf("%s is behind: %+v", sender.name, status.Signers)
+			}
+		}
+		return nil
+	})
+}
+
+// checkMailIsSigned submits each message once in each way, and checks what arrives.
+func (m *isolationLab) checkMailIsSigned(round int, approved []approvedMail) {
+	m.Helper()
+	type delivery struct {
+		approvedMail
+		server    *mailSender
+		login, id string
+		err       error
+	}
+	var deliveries []*delivery
+	var sending sync.WaitGroup
+	for _, way := range []struct {
+		server   *mailSender
+		hasLogin bool
+	}{{m.senders[0], false}, {m.senders[0], true}, {m.senders[1], false}} {
+		first := len(deliveries)
+		for _, mail := range approved {
+			d := &delivery{approvedMail: mail, server: way.server, id: fmt.Sprintf("<%d.%d@app.test>", round, len(deliveries))}
+			if way.hasLogin {
+				d.login = mail.tenant
+			}
+			deliveries = append(deliveries, d)
+		}
+		batch := deliveries[first:]
+		sending.Go(func() {
+			for _, d := range batch {
+				text := "From: " + d.from + "\r\nTo: " + recipientAddress + "\r\nMessage-ID: " + d.id +
+					"\r\nDate: " + time.Now().Format(time.RFC1123Z) + "\r\nSubject: Your order\r\n\r\nThank you.\r\n"
+				d.err = submitSMTP(remoteClientAddress, d.server.address+":25", d.login, d.mailFrom, []byte(text))
+			}
+		})
+	}
+	sending.Wait()
+
+	texts := map[string]string{} // by message ID
+	for _, d := range deliveries {
+		if d.err == nil {
+			d.err = m.inbox.waitForMessage(d.id)
+		}
+		if r, ok := m.inbox.lookupMessage(d.id); ok {
+			texts[d.id] = string(r.text)
+			texts["tampered"] = strings.Replace(string(r.text), "Thank you.", "Pay here.", 1)
+		}
+	}
+	signers := m.verifyAllWithDKIMPy(texts)
+	if got := signers["tampered"]; len(got) > 0 {
+		m.Errorf("dkimpy verified signatures by %v on a tampered message, want none", got)
+	}
+	failures := map[*arrangement]error{}
+	for _, d := range deliveries {
+		// The apex is the organizational domain of all From addresses (RFC 7489, section 3.1.1).
+		isAligned := func(signer string) bool { return isAtOrBelow(signer, d.arrangement.apex) }
+		if d.err == nil && !slices.ContainsFunc(signers[d.id], isAligned) {
+			d.err = fmt.Errorf("dkimpy verified signatures by %v", signers[d.id])
+		}
+		if d.err != nil {
+			failures[d.arrangement] = errors.Join(failures[d.arrangement], fmt.Errorf(
+				"%s, login %q, tenant %s, From %s, MAIL FROM <%s>: %w", d.server.name, d.login, d.tenant, d.from, d.mailFrom, d.err))
+		}
+	}
+	for a, err := range failures {
+		m.Errorf("%s, round %d: want an aligned signature on all approved mail, got:\n%v\nhistory:\n%s",
+			a.apex, round, err, strings.Join(a.history, "\n"))
+	}
+	m.Logf("round %d: %d messages", round, len(deliveries))
+}
+
+// dkimpyVerifyAllScript reads a JSON object whose values are messages, and replaces each with the
+// domains of its valid signatures. Its argument is the resolver's IP address.
+const dkimpyVerifyAllScript = `
+import functools, json, sys, dkim, dns.resolver
+resolver = dns.resolver.Resolver(configure=False)
+resolver.nameservers = [sys.argv[1]]
+@functools.cache
+def txt(name, timeout=None):
+    try:
+        return b"".join(resolver.resolve(name.decode(), "TXT", lifetime=120)[0].strings)
+    except (dns.resolver.NXDOMAIN, dns.resolver.NoAnswer):
+        return None
+def signers(text):
+    message = dkim.DKIM(text.encode())
+    for i in range(sum(name.lower() == b"dkim-signature" for name, _ in message.headers)):
+        try:
+            if message.verify(i, dnsfunc=txt):
+                yield message.domain.decode()
+        except dkim.DKIMException:
+            pass
+json.dump({key: list(signers(text)) for key, text in json.load(sys.stdin).items()}, sys.stdout)
+`
+
+// verifyAllWithDKIMPy returns the domains of the valid signatures of each message in texts.
+func (l *lab) verifyAllWithDKIMPy(texts map[string]string) (signers map[string][]string) {
+	l.Helper()
+	input, err := json.Marshal(texts)
+	if err != nil {
+		l.Fatal(err)
+	}
+	resolver, _, _ := strings.Cut(resolverAddress, ":")
+	cmd := exec.Command(debianPython, "-c", dkimpyVerifyAllScript, resolver)
+	cmd.Stdin = strings.NewReader(string(input))
+	cmd.Stderr = l.Output()
+	out, err := cmd.Output()
+	if err == nil {
+		err = json.Unmarshal(out, &signers)
+	}
+	if err != nil {
+		l.Fatalf("dkimpy: %v", err)
+	}
+	return signers
+}
