@@ -134,6 +134,9 @@ func (s *keyStore) refetchUntilMatch(q keyQuery, want string) {
 		if f.err != nil || want == "" || f.result.fingerprint == want {
 			return
 		}
+		if q.Tenant != "" && f.result.renewedByFeed {
+			return // the node is current, and the item has the keys of another tenant with that name
+		}
 		time.Sleep(retryDelay)
 	}
 	s.logger.Warn("the nodes return different keys than the change feed lists", "from", q.FromDomain, "keys", want)

@@ -131,3 +131,18 @@ func TestExpiredFeedCursorRevalidatesKeys(t *testing.T) {
 		t.Errorf("selector after a new listing = %q, want two", got)
 	}
 }
+
+// If two tenants have one name, its item lists the keys of only one. The other's are not stale.
+func TestFeedConfirmsKeysOfTenantThatSharesName(t *testing.T) {
+	s := newAgentFollowingFeed(t)
+	path := "/v1/tenants/zeta/dkim/" + sampleFromDomain
+	s.cluster.setSigningDomain("zeta/"+sampleFromDomain, sampleFromDomain, "zeta")
+	s.get(t, path, 200)
+	s.applyFeedPage(t, feedPage("2", 3, acmeFeedItem("one")))
+	s.cluster.setDown(true, "one", "two")
+	s.clock.advance(time.Hour)
+	s.applyFeedPage(t, feedPage("3", 4))
+	if _, header := s.get(t, path, 200); header.Get("Age") != "0" {
+		t.Errorf("Age = %q, want 0", header.Get("Age"))
+	}
+}
