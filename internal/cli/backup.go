@@ -130,6 +130,7 @@ There, compromised keys that you replaced since are active again. If there are a
   authd rotation start-emergency --all --all-keys --reason "stolen before the restore"
 Later record changes and domain transfers were also reverted. Repeat the transfers, and revoke each stolen token again:
   authd token revoke-compromised ID
+A new cluster rejects old admin tokens, and may not find their IDs. If one was stolen, also run the first command.
 `, summary)
 	return err
 }
