@@ -110,6 +110,7 @@ func TestPagesNameCommands(t *testing.T) {
 		"GET /v1/tenants/acme": api.Tenant{ID: "acme", Name: "Acme"},
 		"GET /v1/audit":        api.AuditPage{},
 		"GET /v1/rotations/r":  api.Rotation{ID: "r"},
+		"GET /v1/rotations/f":  api.Rotation{Emergency: true, PostponedDomains: 1, FinishedAt: new(time.Now())},
 		"GET /v1/rotations/e": api.Rotation{Emergency: true, PostponedDomains: 1, Exposure: &api.Exposure{
 			Stopped: []api.StoppedDomain{{Domain: "a.example"}, {Domain: "b.example", ResumesAt: new(time.Now())}},
 		}},
@@ -123,6 +124,7 @@ func TestPagesNameCommands(t *testing.T) {
 		"/tenants/late": {"authd tenant set late --no-suspended"},
 		"/domains/x":    {"authd rotation start-emergency x", "authd domain delete x", "planted"},
 		"/rotations/r":  {"authd rotation cancel r"},
+		"/rotations/f":  {"Ended, not all switched"},
 		"/rotations/e":  {"1 domain without a key", "Mail has stopped", "waits for the customer", "resumes"},
 	} {
 		text := webuitest.Text(pageAsAdmin(t, responses, path, ""))
