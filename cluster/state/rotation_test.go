@@ -98,6 +98,16 @@ func (f *fixture) wantSwitched(want int) {
 	}
 }
 
+func TestPurgedDomainHasNotSwitchedInEmergency(t *testing.T) {
+	f := newFixtureWithDomains(t, 1)
+	id := f.startRotation(emergencyFor(testID(1), LeakAll))
+	f.wantProgress(id, Progress{Total: 1, Waiting: 1}, false)
+	f.entryTemplate.Reason = "the customer has left"
+	f.mustApply(DeleteDomain{ID: testID(1), Immediate: true})
+	f.mustApply(AdvanceRotations{})
+	f.wantProgress(id, Progress{Total: 1, NeedCustomer: 1}, true)
+}
+
 func TestRotationCountsItsDomains(t *testing.T) {
 	const n = maxDomainsStoredPerSweep + 10
 	for _, leak := range []Leak{LeakNone, LeakSigned} {
