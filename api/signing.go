@@ -196,7 +196,7 @@ type FromDomainKeys struct {
 	RegisteredDomain string            `json:"registered_domain,omitempty" doc:"Registered domain that contains from. Omitted if it equals from. Use it to divide limited capacity fairly, because accounts are free but registered domains are not."`
 	Selectors        []SigningSelector `json:"selectors" nullable:"false" doc:"Active keys, without their private parts. If empty, stop signing and delete earlier keys."`
 	UsesImportedKey  bool              `json:"uses_imported_key,omitempty" doc:"Whether signing_domain signs with an imported key. Tokens limited to a tenant or to pools receive no selectors, and no_key_action is defer."`
-	NoKeyAction      string            `json:"no_key_action,omitempty" enum:"defer,reject" doc:"Action to take if selectors is empty. defer: the domain lacks its records or a key, was deleted, or uses an imported key that this token may not use. reject: the tenant is suspended. If it is omitted too, discard the item."`
+	NoKeyAction      string            `json:"no_key_action,omitempty" enum:"defer,reject" doc:"Action to take if selectors is empty. defer: the domain lacks its records or a key, was deleted, or uses an imported key that this token may not use. reject: the tenant is suspended. If it is omitted too, use the item of signing_domain, or without one, discard the item."`
 	ThisNameOnly     bool              `json:"this_name_only,omitempty" doc:"Whether the keys, or else the action, apply only to from itself. Otherwise they also apply to subdomains that have no closer item."`
 	DeferSubdomains  bool              `json:"defer_subdomains,omitempty" doc:"Set only with this_name_only. Whether to defer mail from subdomains that no other item signs."`
 }

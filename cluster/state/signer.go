@@ -162,6 +162,8 @@ type Choice struct {
 	Suspended *Domain
 	// Awaited is the nearest domain that may sign once it has its records or is restored, or nil.
 	Awaited *Domain
+	// Nearest is the nearest domain that could sign, even if Signer is a better one, or nil.
+	Nearest *Domain
 	// Intended is the named tenant's domain, in any state, that is closest to sending from the name.
 	// It is Signer if that can send.
 	Intended *Domain
@@ -201,8 +203,13 @@ func (st State) ChooseDomain(from zone.Name, s DomainFilter) (c Choice) {
 			c.Awaited = d
 		case !d.covers(from), st.isDomainTenantSuspended(d):
 		case !isSender(d) && (c.Suspended != nil || !d.Name.In(from)):
-		case c.Signer == nil || d.isBetterSigner(c.Signer, from):
-			c.Signer = d
+		default:
+			if d.precedesAsOwner(c.Nearest, from) {
+				c.Nearest = d
+			}
+			if c.Signer == nil || d.isBetterSigner(c.Signer, from) {
+				c.Signer = d
+			}
 		}
 	}
 	switch {

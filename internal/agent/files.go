@@ -272,7 +272,7 @@ func (f *fileWriter) updateFiles(
 			}
 			next.TableDomains[from] = old
 			f.logger.Warn("cannot fetch the keys of a domain", "from", from, "error", missing[from])
-		case len(item.Selectors) == 0 && item.NoKeyAction == "":
+		case len(item.Selectors) == 0 && item.NoKeyAction == "" && !namesParent(item):
 			delete(next.TableDomains, from)
 		default:
 			next.TableDomains[from] = lookupTableDomain{FromDomainKeys: item}

@@ -45,7 +45,10 @@ type keyPrefetcher struct {
 	wake                 chan struct{} // signals run that there are pending queries
 }
 
-type keylessDomain struct{ coversSubdomains bool }
+type keylessDomain struct {
+	coversSubdomains bool
+	parent           string // the domain above that signs instead, if the feed names one
+}
 
 const (
 	// maxConcurrentPrefetches is small, because no message waits for these requests.
@@ -106,7 +109,9 @@ func (p *keyPrefetcher) applyChanges(page api.SigningChanges) {
 				p.capacity.Release(bucket, 1)
 			}
 			p.remove(q)
-			if item.NoKeyAction != "" && !defersUnlessParentSigns(item) {
+			if namesParent(item) {
+				p.keylessDomains[q] = keylessDomain{coversSubdomains: !item.ThisNameOnly, parent: item.SigningDomain}
+			} else if item.NoKeyAction != "" && !defersUnlessParentSigns(item) {
 				p.keylessDomains[q] = keylessDomain{coversSubdomains: !item.ThisNameOnly}
 			}
 		case !known && !p.capacity.TryAcquire(bucket, 1):
@@ -159,7 +164,10 @@ func (p *keyPrefetcher) lookup(q keyQuery) *keySet {
 		// Until the listing is complete, a name in between may belong to another domain.
 		keyless, isKeyless := p.keylessDomains[q]
 		if keyless.coversSubdomains || isKeyless && q.FromDomain == from || !p.initialListingDone {
-			break
+			if keyless.parent == "" || !p.initialListingDone {
+				break
+			}
+			q.FromDomain = "." + keyless.parent // skip the names in between
 		}
 	}
 	return nil

@@ -171,3 +171,23 @@ func TestOneDomainCannotExhaustPrefetchCapacity(t *testing.T) {
 		t.Error("a pending query was dropped when its feed item was repeated, want it to stay pending")
 	}
 }
+
+func TestPrefetcherSkipsToNamedParent(t *testing.T) {
+	parent := &keySet{signingDomain: "corp.example"}
+	p := &keyPrefetcher{
+		sets: map[keyQuery]*keySet{
+			{"", "corp.example"}:     parent,
+			{"", "lab.corp.example"}: {signingDomain: "lab.corp.example"},
+		},
+		keylessDomains:     map[keyQuery]keylessDomain{},
+		initialListingDone: true,
+	}
+	p.applyChanges(api.SigningChanges{Items: []api.FromDomainKeys{
+		{From: "x.lab.corp.example", SigningDomain: "corp.example"},
+	}})
+	for _, from := range []string{"x.lab.corp.example", "y.x.lab.corp.example"} {
+		if got := p.lookup(keyQuery{"", from}); got != parent {
+			t.Errorf("lookup(%s) = %+v, want the keys of corp.example", from, got)
+		}
+	}
+}

@@ -80,8 +80,11 @@ const wildcard = "*."
 func feedItemsForTables(from map[string]lookupTableDomain) (items []api.FromDomainKeys) {
 	add := func(prefix string, item api.FromDomainKeys) {
 		name := item.From
-		if defersUnlessParentSigns(item) && parentSigns(from, name) {
+		if defersUnlessParentSigns(item) && len(inheritedItem(from, name).Selectors) > 0 {
 			return
+		}
+		if namesParent(item) {
+			item = inheritedItem(from, "."+item.SigningDomain)
 		}
 		if item.NoKeyAction == reasonKeyNotInFiles {
 			item.NoKeyAction = api.NoKeyDeferMail
@@ -115,15 +118,23 @@ func defersUnlessParentSigns(item api.FromDomainKeys) bool {
 	return item.NoKeyAction == api.NoKeyDeferMail && item.SigningDomain == ""
 }
 
-// parentSigns reports whether the closest item above name has keys. It skips those that defer mail
-// only if no parent signs.
-func parentSigns(from map[string]lookupTableDomain, name string) bool {
+// namesParent reports whether item stands for the item of its SigningDomain, which is above it.
+func namesParent(item api.FromDomainKeys) bool {
+	return len(item.Selectors) == 0 && item.NoKeyAction == "" && strings.HasSuffix(item.From, "."+item.SigningDomain)
+}
+
+// inheritedItem returns the closest item above name, or else a deferral. It skips those that defer
+// mail only if no parent signs.
+func inheritedItem(from map[string]lookupTableDomain, name string) api.FromDomainKeys {
 	for _, n, ok := strings.Cut(name, "."); ok; _, n, ok = strings.Cut(n, ".") {
-		if item, ok := forSubdomains(from[n].FromDomainKeys); ok && !defersUnlessParentSigns(item) {
-			return len(item.Selectors) > 0
+		switch item, ok := forSubdomains(from[n].FromDomainKeys); {
+		case namesParent(item):
+			return inheritedItem(from, "."+item.SigningDomain)
+		case ok && !defersUnlessParentSigns(item):
+			return item
 		}
 	}
-	return false
+	return api.FromDomainKeys{NoKeyAction: api.NoKeyDeferMail}
 }
 
 // openDKIMTables returns a KeyTable and a SigningTable (of type refile). A key is named after its

@@ -286,8 +286,8 @@ func (f *feedPageBuilder) addNamesUpTo(n, top zone.Name, tenant string) {
 	}
 }
 
-// A feedItem is an item of the feed together with the domain that signs for it, which is nil if
-// there is none.
+// A feedItem is an item of the feed together with the domain that signs for it, or for which a
+// named parent does. That is nil if there is none.
 type feedItem struct {
 	api.FromDomainKeys
 	signingDomain *state.Domain
@@ -329,6 +329,12 @@ func (f *feedPageBuilder) buildItem(n zone.Name, tenant string) (item feedItem) 
 	case isAtOrBelow(c.Suspended) && c.Signer == nil:
 		d = c.Suspended
 		item.SigningDomain = c.Awaited.Name.Host() // so that no parent signs instead
+	case isAtOrBelow(c.Nearest) && c.Signer.Name != n.Parent():
+		// Name the parent, because a name in between may be another tenant's.
+		d = c.Nearest
+		item.signingDomain = d
+		item.SigningDomain = c.Signer.Name.Host()
+		item.NoKeyAction = ""
 	case isAtOrBelow(c.Awaited):
 		d = c.Awaited
 	default:

@@ -401,6 +401,35 @@ func TestSecurityPolicyListsLegitimateInterference(t *testing.T) {
 	}
 }
 
+// A parent stands in for its tenant's broken domain, even if another tenant has a name in between.
+func TestFeedSkipsOtherTenantBetweenDomainAndParent(t *testing.T) {
+	w, r := newWorld(t), rand.New(rand.NewPCG(1, 1))
+	from := name("x.lab.corp.test")
+	add := func(tenant string, n zone.Name, fromNames ...zone.Name) state.ID {
+		c := newClaim(r, tenant, n)
+		c.Mode, c.FromNames = zone.ModeCNAME, fromNames
+		w.apply(c)
+		w.apply(check(c.ID, n, health.Good, false)(w)...)
+		return c.ID
+	}
+	parent, child := add("acme", name("corp.test"), from), add("acme", from)
+	add("zeta", name("lab.corp.test"))
+	w.settle()
+	w.apply(check(child, from, health.Bad, false)(w)...)
+	for _, isSuspended := range []bool{false, true} {
+		w.apply(accounts.PatchTenant{ID: "zeta", Suspended: &isSuspended})
+		w.now += 24 * 3600
+		w.settle()
+		w.checkFollowers(func(class, format string, args ...any) { t.Errorf(class+": "+format, args...) })
+		if d := w.st.DecideSending(state.SendQuery{Tenant: "acme", From: from}, w.now); d.Action != state.ActionSend {
+			t.Fatalf("sender request = %v, want send", d.Action)
+		}
+		if d := w.feedSigner("", from); d == nil || d.ID != parent {
+			t.Errorf("with zeta suspended = %t, %s signs in the feed, want corp.test", isSuspended, describe(d))
+		}
+	}
+}
+
 // A change to the parent of many broken domains refreshes them all, but only a few in each page, and
 // another tenant's later change does not wait for that.
 func TestParentOfManyDomainsDoesNotDelayFeed(t *testing.T) {
@@ -572,7 +601,7 @@ func (f *follower) read(w *world) (items []api.FromDomainKeys, more bool) {
 	for _, item := range page.items {
 		key := [2]string{item.Tenant, item.From}
 		f.items[key] = item
-		if len(item.Selectors) == 0 && item.NoKeyAction == "" {
+		if len(item.Selectors) == 0 && item.NoKeyAction == "" && item.SigningDomain == "" {
 			delete(f.items, key)
 		}
 	}
@@ -681,6 +710,7 @@ func filterFor(tenant string) state.DomainFilter {
 // feedItem returns the item that applies to n, as docs/reference/signer-protocol.md describes.
 func (w *world) feedItem(tenant string, n zone.Name) (yielding api.FromDomainKeys) {
 	f := w.followers[min(len(tenant), 1)]
+	next := n // the names below it are skipped
 	for parent := range n.Suffixes() {
 		item, ok := f.items[[2]string{tenant, parent.Host()}]
 		if parent != n && item.ThisNameOnly {
@@ -688,9 +718,11 @@ func (w *world) feedItem(tenant string, n zone.Name) (yielding api.FromDomainKey
 			item = api.FromDomainKeys{NoKeyAction: api.NoKeyDeferMail}
 		}
 		switch {
-		case !ok:
+		case !ok, !next.In(parent):
 		case len(item.Selectors) > 0:
 			return item
+		case item.NoKeyAction == "":
+			next = name(item.SigningDomain)
 		case item.NoKeyAction == api.NoKeyDeferMail && item.SigningDomain == "":
 			yielding = item
 		case yielding.NoKeyAction != "":
