@@ -100,7 +100,7 @@ func (st State) DecideSending(q SendQuery, now int64) SendDecision {
 }
 
 // homePool returns the ID of the pool that applies to addresses for which t has no domain.
-func homePool(st *accounts.Tenant) string { return cmp.Or(st.Pool, platform.DefaultPool) }
+func homePool(t *accounts.Tenant) string { return cmp.Or(t.Pool, platform.DefaultPool) }
 
 func (d *Domain) lists(from zone.Name) bool {
 	return from == d.Name || slices.Contains(d.FromNames, from)

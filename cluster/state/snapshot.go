@@ -189,7 +189,7 @@ func (sw *snapshotWriter) writeTables(st State) {
 	sw.flush()
 }
 
-// coreSnapshot returns the small parts of t for a snapshot.
+// coreSnapshot returns the small parts of st for a snapshot.
 func (st State) coreSnapshot() snapshotCore {
 	return snapshotCore{
 		Index: st.raftIndex, Time: st.time, TimeJumps: st.timeJumps, Epoch: st.epoch, StorageVersion: st.storedVersion,
