@@ -149,7 +149,7 @@ test-long-samples: seed packages $(TOOLS)/mailservers
 	AUTHD_ADVERSARY_RUNS=1000 $(LONG) ./internal/apiserver -run Adversary
 	AUTHD_ISOLATION_RUNS=600 $(LONG) ./internal/apiserver/signing -run TestIsolation
 	AUTHD_SENDING_RUNS=10 $(LONG) ./internal/e2e/mailsim
-	AUTHD_ARRANGEMENTS=100 $(LONG) ./internal/e2e -run ApprovedMailIsSigned -timeout 2h
+	AUTHD_ARRANGEMENTS=100 $(LONG) ./internal/e2e -run ApprovedMailIsSigned
 
 test-long-systemd: programs $(TOOLS)/debian-systemd
 	$(LONG) ./internal/e2e -run UnderSystemd -systemd

@@ -434,8 +434,7 @@ func (m *isolationLab) waitForSignersToReachFeed() {
 	// Nodes report a signer's position as a time, in whole seconds. One that lacks an event has a
 	// time up to that of the event, or of its last request.
 	end := max(page.Items[0].Time.Unix(), time.Now().Unix())
-	// Each suspension is a page of its own, and the writer pauses for five seconds after each reload.
-	timeout := labSettleTimeout + time.Duration(len(m.arrangements))*time.Minute
+	timeout := labSettleTimeout + time.Duration(len(m.arrangements))*10*time.Second
 	m.eventually(timeout, fmt.Sprint("the signers to reach event ", page.NewestSeq), func() error {
 		var status api.Status
 		m.mustRequest(1, "GET", "/v1/status", nil, &status)

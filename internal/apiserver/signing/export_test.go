@@ -2,6 +2,5 @@ package signing
 
 // Constants exported for the external tests.
 const (
-	FeedPath         = feedPath
-	ScanEventDomains = scanKindEventDomains
+	FeedPath = feedPath
 )

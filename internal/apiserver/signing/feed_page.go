@@ -26,7 +26,7 @@ type feedPageBuilder struct {
 	listedNames map[tenantFromDomain]bool // the names already in items
 	items       []api.FromDomainKeys
 	hasMore     bool // the next page can be read without waiting
-	scanned     int  // events, and names that they refreshed
+	scanned     int  // events, domains, and names that were refreshed
 	sweep       feedSweep
 }
 
@@ -86,17 +86,15 @@ func (f *feedPageBuilder) addEventsOrScan(c feedCursor) (feedCursor, error) {
 		if updates(e, api.ObjectCluster, "restored_from") {
 			return c, cursorExpiredError()
 		}
+		f.addEvent(e) // A scan would miss the names that e's own domain has lost.
 		if f.affectsManyDomains(e) {
-			if len(f.items) > 0 {
-				f.hasMore = true // deliver the earlier items first
-				break
-			}
-			f.addEvent(e) // the scan misses the names that e's own domain has lost
 			c, _ = cursorAfterEvent(f.st, e.Seq)
 			c.scanKind = scanKindEventDomains
-			return f.scanDomains(c), nil
+			// Short scans share a page, because a mail server may pause after each.
+			if c = f.scanDomains(c); c.scanKind != scanKindNone {
+				return c, nil
+			}
 		}
-		f.addEvent(e)
 		last = e.Seq
 		f.scanned++
 		if f.scanned >= maxEventsPerFeedPage || len(f.items) >= f.limit {
@@ -208,16 +206,15 @@ func highestAffectedName(d *state.Domain, name zone.Name) zone.Name {
 // scanDomains continues the scan at cursor c until the page is full or the scan ends. It returns
 // the next cursor.
 func (f *feedPageBuilder) scanDomains(c feedCursor) feedCursor {
-	scanned := 0
 	// Claims can have a hundred names each, and yield no item. Each name is therefore examined only
 	// once, and counts toward the limit.
 	examined := map[tenantFromDomain]feedItem{}
 	for d := range f.domainsToScan(c) {
-		if max(len(f.items), len(examined)) >= f.limit || scanned == request.MaxScanPerPage {
+		if max(len(f.items), len(examined)) >= f.limit || f.scanned >= request.MaxScanPerPage {
 			c.nextDomainID, f.hasMore = d.ID, true
 			return c
 		}
-		scanned++
+		f.scanned++
 		switch {
 		case !f.caller.CanAccessTenant(d.Tenant):
 			// Check only the tenant, because a suspended owner's mail is refused in every pool. See

@@ -156,7 +156,7 @@ func TestClaimOfCosigningNameStartsNoScan(t *testing.T) {
 	env.SetDNSVerification(true)
 	claim := env.AddDomain("acme", "mail.other.example", api.ModeCNAME)
 	env.MustDo(http.StatusOK, "PATCH", "/v1/domains/"+claim.ID, `{"pool":"both"}`)
-	if page := f.read(1000); strings.Contains(page.NextCursor, signing.ScanEventDomains) {
+	if page := f.read(1000); len(page.Items) > 0 {
 		t.Errorf("page after changing another tenant's claim = %+v, want no scan", page)
 	}
 	f.wantSignedNames("after the claim", otherDomainFeedEntry, customerDomainFeedEntry+" mail.other.example")
@@ -181,6 +181,26 @@ func TestClaimsAddNoItemsUnlessFeedNamesTenants(t *testing.T) {
 	wantNoItems("suspending its tenant")
 	env.MustDo(http.StatusNoContent, "POST", "/v1/domains/"+claim.ID+"/purge?reason=abuse", "")
 	wantNoItems("purging it")
+}
+
+// A mail server with key files pauses after each page, so a page for each suspension would delay
+// other tenants' changes by minutes.
+func TestSuspensionsShareFeedPage(t *testing.T) {
+	const count = 20
+	env := newTestEnv(t)
+	for i := range count {
+		env.MustDo(http.StatusCreated, "POST", "/v1/tenants", fmt.Sprintf(`{"id":"t%d"}`, i))
+		env.AddDomain(fmt.Sprint("t", i), fmt.Sprintf("d%d.example", i), api.ModeCNAME)
+	}
+	f := env.newFeedClient(accounts.AccessToken{Role: accounts.RoleSigner, SignerEnforcesFromDomains: true})
+	f.read(1000)
+	for i := range count {
+		env.MustDo(http.StatusOK, "PATCH", fmt.Sprint("/v1/tenants/t", i), `{"suspended":true}`)
+	}
+	env.AddDomain("acme", "later.example", api.ModeCNAME)
+	if page := f.read(1000); len(page.Items) != count+1 {
+		t.Errorf("page after %d suspensions and a new domain has %d items, want all", count, len(page.Items))
+	}
 }
 
 // Deleted claims yield no items, but choosing a domain for each of their names takes time.
