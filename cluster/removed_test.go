@@ -32,7 +32,7 @@ func TestRunningNodeLearnsOfRemoval(t *testing.T) {
 			t.Fatalf("CheckMembership() of a member = %v, want nil", err)
 		}
 		v.removeNode(leader, id)
-		must(t, v.trackedWrite(v.settle(), "after", time.Minute))
+		must(t, v.trackedWrite(v.settle(removed), "after", time.Minute))
 		err := v.pollMembership(removed, 5*time.Minute)
 		if !strings.Contains(errorText(err), "not a member of the cluster") && !errors.Is(err, errRemovedInLog) {
 			t.Errorf("CheckMembership() of a removed node = %v, want its removal", err)
@@ -42,7 +42,7 @@ func TestRunningNodeLearnsOfRemoval(t *testing.T) {
 		}
 		// Once it is added again, the node hears from the leader and is a member immediately.
 		m := v.member(id)
-		must(t, v.settle().Members.Add(timeoutContext(t, time.Minute), m))
+		must(t, v.settle(removed).Members.Add(timeoutContext(t, time.Minute), m))
 		v.setExpectedMember(id, true)
 		v.settle()
 		if err := removed.CheckMembership(); err != nil {
@@ -51,7 +51,7 @@ func TestRunningNodeLearnsOfRemoval(t *testing.T) {
 
 		old := v.settle()
 		v.removeNode(old, old.config.ID)
-		v.settle()
+		v.settle(old)
 		if err := v.pollMembership(old, 5*time.Minute); err == nil {
 			t.Error("CheckMembership() of a leader that removed itself = nil, want an error")
 		}
@@ -158,7 +158,7 @@ func TestReaddedNodeServesDespiteStalePeer(t *testing.T) {
 			t.Error("QueryCatchUpIndex() of a removed node is reachable, want NeverReachedIndex")
 		}
 		before := readded.fsm.currentState.Load()
-		must(t, v.waitLeader().Members.Add(timeoutContext(t, time.Minute), v.member(readded.config.ID)))
+		must(t, v.settle(readded, stalePeer).Members.Add(timeoutContext(t, time.Minute), v.member(readded.config.ID)))
 		v.settle(stalePeer)
 		current := readded.fsm.currentState.Swap(before) // pretend that the node is still catching up
 		readded.removal.claim.record(nil)

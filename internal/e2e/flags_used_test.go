@@ -117,7 +117,8 @@ func TestNoFlagIsIgnored(t *testing.T) {
 	t.Setenv("AUTHD_TOKEN", strings.TrimSpace(string(token)))
 	for _, command := range []string{
 		"tenant add default",
-		"domain add gone.example --tenant acme", "domain delete gone.example", "nameserver add backup1 203.0.113.53",
+		"domain add gone.example --tenant acme", "domain delete gone.example",
+		"nameserver add backup1 203.0.113.53 --yes",
 	} {
 		// Provide a deleted domain for the examples that restore one, and a secondary to change.
 		if out, code := rec.runCommand(strings.Fields(command)); code != cli.ExitOK {

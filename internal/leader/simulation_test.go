@@ -198,7 +198,7 @@ func (sim *simulation) injectRandomEvent() {
 		count("backup saved")
 		sim.backup = sim.State()
 	case 23:
-		if sim.backup.Index() != 0 {
+		if sim.backup != (state.State{}) {
 			count("backup restored")
 			sim.restoreBackup()
 		}
