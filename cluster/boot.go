@@ -251,11 +251,10 @@ func (b *bootStateBuilder) readLog(batches chan<- []replayEntry, done <-chan str
 	batch := make([]replayEntry, 0, maxReplayBatchEntries)
 	size := 0
 	for index := b.snapshotIndex + 1; index <= b.lastIndex; index++ {
-		var e replayEntry
-		e.Index = index
+		var e replayEntry // Its fields must be zero, or they would hide those that the entry has lost.
 		if err := b.disk.Log.GetLog(index, &e.Log); errors.Is(err, raft.ErrLogNotFound) ||
 			errors.Is(err, disk.ErrCorrupt) {
-			e.err = err
+			e.Index, e.err = index, err
 		} else if err != nil {
 			e.err = fmt.Errorf("entry %d: %w; %s", index, err, disk.DamagedDataAdvice)
 		} else if index <= appliedIndex {

@@ -7,13 +7,16 @@ import (
 	"log/slog"
 	"os"
 	"path/filepath"
+	"reflect"
 	"strings"
+	"syscall"
 	"testing"
 
 	"github.com/hashicorp/raft"
 	raftboltdb "github.com/hashicorp/raft-boltdb/v2"
 	"go.etcd.io/bbolt"
 
+	"authd/cluster/disk"
 	"authd/cluster/state"
 )
 
@@ -49,6 +52,39 @@ func TestDamagedEntryIsNeverApplied(t *testing.T) {
 		addTenant(t, c.leader(), "more")
 		c.settle()
 		wantTenants(t, n, "damaged-0", "first", "last", "more")
+	})
+}
+
+// The decoder skips a field whose name it does not know. Startup must notice whatever Raft would.
+func TestNodeCatchesUpAfterDamageToFieldName(t *testing.T) {
+	for field := range reflect.TypeFor[raft.Log]().Fields() {
+		t.Run(field.Name, func(t *testing.T) {
+			runCluster(t, 3, func(t *testing.T, c *simCluster) {
+				c.startAll()
+				index := addTenant(t, c.settle(), "damaged")
+				addTenant(t, c.leader(), "last")
+				c.settle()
+				id := c.follower().config.ID
+				c.stop(id)
+				c.editLogEntry(id, index, func(raw []byte) { raw[bytes.Index(raw, []byte(field.Name))] ^= 1 })
+				c.start(id)
+				c.settle()
+				wantTenants(t, c.nodes[id], "damaged", "last")
+			})
+		})
+	}
+}
+
+func TestStartReturnsDiskError(t *testing.T) {
+	runCluster(t, 1, func(t *testing.T, c *simCluster) {
+		n := c.openNode("node-1")
+		fail := func() error { return syscall.EIO }
+		n.diskFaultHooks.log.Store(&fail)
+		if err := n.Start(); !strings.Contains(errorText(err), disk.DamagedDataAdvice) {
+			t.Errorf("Start() with an unreadable log = %v, want an error with advice", err)
+		}
+		n.diskFaultHooks.log.Store(nil)
+		c.stop("node-1")
 	})
 }
 

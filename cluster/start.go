@@ -10,6 +10,8 @@ import (
 
 	"github.com/hashicorp/go-hclog"
 	"github.com/hashicorp/raft"
+
+	"authd/cluster/disk"
 )
 
 const (
@@ -85,12 +87,12 @@ func (n *Node) startRaft() error {
 		return err
 	}
 	n.proposalBatcher = newProposalBatcher(n)
-	n.disk.Log.EnableFencing()
 	config := n.tuning.raftConfig(n.config.ID, newRaftLogger(n.logger))
 	r, err := newRaft(config, n.fsm, cache, n.disk.Log, n.disk.Snapshots, n.raftTransport)
 	if err != nil {
-		return err
+		return fmt.Errorf("%w; %s", err, disk.DamagedDataAdvice)
 	}
+	n.disk.Log.EnableFencing() // Any sooner, a disk error would park this goroutine for good.
 	n.raftInstance.Store(r)
 	n.peerTransport.Start()
 	return nil
