@@ -401,7 +401,9 @@ func (w *differential) compareNotes(c *customer, messages []message) {
 	if c.hasCopies {
 		expect(c.forgottenCopy != "", "wildcard-stopped", ": "+c.forgottenCopy)
 	}
-	if name := "_dmarc." + c.apex; !c.hasDMARCTypo && strings.Contains(c.records, name) {
+	// Receivers need not read the apex's policy if the signing domain is the From name, and has its own.
+	hasOwnPolicy := c.from == c.host && c.host != c.apex && strings.Contains(c.records, "_dmarc."+c.host)
+	if name := "_dmarc." + c.apex; !c.hasDMARCTypo && !hasOwnPolicy && strings.Contains(c.records, name) {
 		expect(len(w.resolve(name, dns.TypeTXT)) == 0, "dmarc-dnssec-broken", "of "+c.apex)
 	}
 }
