@@ -102,11 +102,11 @@ func (sim *simulation) disturbRandomSecondary() {
 	case action < 3:
 		s.transfersStalled = true
 	case sim.leader == nil:
-	case (action == 3 || action > 40) && exists && !s.up && !config.MarkedDown:
+	case action == 3 && exists && !s.up && !config.MarkedDown:
 		// The operator knows that it is not answering.
 		sim.mustCommit(platform.RecordSecondaryStatus{Name: s.name, MarkedDown: new(true)})
 		sim.counts["markDowns"]++
-	case action == 4 && exists && config.DeletingSince == 0 && !config.MarkedDown:
+	case (action == 4 || action > 30) && exists && config.IsListedInNS() && !config.MarkedDown:
 		sim.mustCommit(platform.RemoveSecondary{Name: s.name})
 		sim.counts["removals"]++
 	case action < 20 && !exists && sim.trueTime >= s.nsCachedUntil:
