@@ -124,6 +124,9 @@ func (w *writer) emitHealthEvents(old, d *Domain) {
 			"problems":    strings.Join(problemCodes(d.Problems()), ", "),
 			"verified_at": apply.FormatTime(d.VerifiedAt),
 		})
+	} else if has := d.health.HasProof(); !isNewState && has != old.health.HasProof() {
+		// A suspension hides this from the problems, but it decides who owns a shared name.
+		w.auditDomain(api.ObjectDomain, d, apply.Fields{}, apply.Fields{"has_records": strconv.FormatBool(has)})
 	}
 }
 

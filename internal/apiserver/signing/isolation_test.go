@@ -359,7 +359,13 @@ type interference struct {
 
 var legitimateInterference = []interference{
 	{"Shared names", func(o observation, _ string, w *world) bool {
-		return o.namesNoTenant() && w.anyOfNoise(func(d *state.Domain) bool { return covers(d, o.name) })
+		signsForBrokenParent := func(d *state.Domain) bool {
+			return o.kind == "feed" && w.anyProven(func(p *state.Domain) bool {
+				return o.name.In(p.Name) && !p.SignaturesVerifiable() && !p.Name.In(d.Name) && covers(d, p.Name)
+			})
+		}
+		return o.namesNoTenant() &&
+			w.anyOfNoise(func(d *state.Domain) bool { return covers(d, o.name) || signsForBrokenParent(d) })
 	}},
 	{"Suspended co-owners", nil}, // see checkMail
 	{"Lost and deleted domains", func(o observation, got string, w *world) bool {
@@ -426,6 +432,28 @@ func TestFeedSkipsOtherTenantBetweenDomainAndParent(t *testing.T) {
 		}
 		if d := w.feedSigner("", from); d == nil || d.ID != parent {
 			t.Errorf("with zeta suspended = %t, %s signs in the feed, want corp.test", isSuspended, describe(d))
+		}
+	}
+}
+
+// A suspended tenant stops being the only owner of a shared name when its records disappear.
+func TestFeedFollowsRecordsOfSuspendedTenant(t *testing.T) {
+	w, r, n := newWorld(t), rand.New(rand.NewPCG(1, 1)), name("send.corp.test")
+	var ids []state.ID
+	for _, tenant := range []string{"acme", relative} {
+		c := newClaim(r, tenant, n)
+		c.Mode = zone.ModeCNAME
+		w.apply(c)
+		w.apply(check(c.ID, n, health.Good, false)(w)...)
+		ids = append(ids, c.ID)
+	}
+	w.settle()
+	w.apply(accounts.PatchTenant{ID: relative, Suspended: new(true)})
+	for i, want := range []string{api.NoKeyRejectMail, ""} {
+		w.apply(check(ids[i], n, health.Bad, false)(w)...)
+		w.settle()
+		if got := w.feedItem("", n).NoKeyAction; got != want {
+			t.Errorf("action after %d domains lost their records = %q, want %q", i+1, got, want)
 		}
 	}
 }
