@@ -21,6 +21,8 @@ import (
 	"syscall"
 	"testing"
 	"time"
+
+	"authd/api"
 )
 
 // A devCluster is a three-node cluster that "authd dev" runs on loopback ports for one test.
@@ -431,10 +433,16 @@ func runFullDiskScenario(t *testing.T, dir string) {
 			written++
 		}
 		text, err := c.adminRequest(2, http.MethodGet, "/v1/status", "")
-		if err == nil && !strings.Contains(text, "node is fenced") {
-			err = errors.New("the status reports no fence")
+		var status api.Status
+		if err := errors.Join(err, json.Unmarshal([]byte(text), &status)); err != nil {
+			return err
 		}
-		return err
+		// The full disk can be reported before a write has failed, with a remedy that mentions fencing.
+		isFence := func(i api.Issue) bool { return strings.Contains(i.Message, "node is fenced") }
+		if !slices.ContainsFunc(status.Issues, isFence) {
+			return fmt.Errorf("the status reports no fence: %s", text)
+		}
+		return nil
 	})
 	must(querySOA("udp", c.dnsAddr(2), 1))
 	l.stopAndCount()
