@@ -29,12 +29,12 @@ type SigningDocument struct {
 	Domain     string       `json:"domain" doc:"Signing domain (d=) of the signature."`
 	Lease      Lease        `json:"lease,omitzero"`
 
-	Unverifiable    bool   `json:"unverifiable,omitempty" doc:"Whether receivers currently cannot verify the domain's signatures, because the customer's DNS lacks the record. Sign anyway: a failing signature is no worse than none."`
-	BounceHost      string `json:"bounce_host,omitempty" example:"bounce.send.customer.example" doc:"Host to use in the bounce address (MAIL FROM): the customer's if its record was found, and otherwise the platform's. Omitted for a delegated domain whose delegation was not found; use your own host in that case."`
-	TrackingHost    string `json:"tracking_host,omitempty" example:"click.send.customer.example" doc:"Tracking host to use in links. Omitted under the same condition as bounce_host."`
-	SPFAligns       bool   `json:"spf_aligns" doc:"Whether SPF passes for the From domain when bounce_host is used."`
-	NoKeyReason     string `json:"no_key_reason,omitempty" doc:"Reason why no key is available yet. Defer the message."`
-	UsesImportedKey bool   `json:"uses_imported_key,omitempty" doc:"Whether the domain signs with an imported key, which other domains may share. Tokens limited to a tenant or to pools receive no keys until the domain's first rotation."`
+	Unverifiable     bool   `json:"unverifiable,omitempty" doc:"Whether receivers currently cannot verify the domain's signatures, because the customer's DNS lacks the record. Sign anyway: a failing signature is no worse than none."`
+	ReturnPathDomain string `json:"return_path_domain,omitempty" example:"bounce.send.customer.example" doc:"Host to use in the bounce address (MAIL FROM): the customer's if its record was found, and otherwise the platform's. Omitted for a delegated domain whose delegation was not found; use your own host in that case."`
+	TrackingDomain   string `json:"tracking_domain,omitempty" example:"click.send.customer.example" doc:"Tracking host to use in links. Omitted under the same condition as return_path_domain."`
+	SPFAligns        bool   `json:"spf_aligns" doc:"Whether SPF passes for the From domain when return_path_domain is used."`
+	NoKeyReason      string `json:"no_key_reason,omitempty" doc:"Reason why no key is available yet. Defer the message."`
+	UsesImportedKey  bool   `json:"uses_imported_key,omitempty" doc:"Whether the domain signs with an imported key, which other domains may share. Tokens limited to a tenant or to pools receive no keys until the domain's first rotation."`
 }
 
 // GetSigningKeys returns the private keys that currently sign mail with the given From domain. If

@@ -101,7 +101,7 @@ func (s *signer) installKey(ctx context.Context, d *domain, id *identity) (bounc
 	case dkim.Status != types.DkimStatusSuccess || !id.VerifiedForSendingStatus:
 		return "", fmt.Errorf("SES has not verified key %s: its status is %s", key.Selector, dkim.Status)
 	default:
-		return doc.BounceHost, nil
+		return doc.ReturnPathDomain, nil
 	}
 	return "", fmt.Errorf("key %s was just uploaded", key.Selector)
 }

@@ -173,7 +173,7 @@ func (w *world) RoundTrip(r *http.Request) (*http.Response, error) {
 		}
 		private := pem.EncodeToMemory(&pem.Block{Type: "PRIVATE KEY", Bytes: []byte(keys[name])})
 		key := object{"domain": name, "selector": "s1", "fingerprint": keys[name], "key": string(private)}
-		return reply(200, object{"data": object{"selectors": []object{key}, "bounce_host": "bounce." + name}})
+		return reply(200, object{"data": object{"selectors": []object{key}, "return_path_domain": "bounce." + name}})
 	}
 }
 

@@ -80,7 +80,7 @@ func TestReplyCacheReencodesChangedDocument(t *testing.T) {
 		t.Error("putReply() encoded an unchanged document again, want the previous encoding")
 	}
 	for name, change := range map[string]func(*api.SigningDocument){
-		"another bounce host": func(s *api.SigningDocument) { s.BounceHost = "b.example" },
+		"another bounce host": func(s *api.SigningDocument) { s.ReturnPathDomain = "b.example" },
 		"unverifiable":        func(s *api.SigningDocument) { s.Unverifiable = true },
 		"another selector": func(s *api.SigningDocument) {
 			s.Selectors = []api.SigningKey{{Selector: "b", PublicKey: "MII", PrivateKey: "one"}}

@@ -106,8 +106,8 @@ func (h *keyHandler) writeNoSigningDomain(w http.ResponseWriter, unsigned state.
 // checked against the bounce host, so it aligns if that host is in the customer's domain (RFC 7489,
 // section 3.1.2).
 func setBounceAndTrackingHosts(out *api.SigningDocument, d *state.Domain) {
-	out.BounceHost, out.SPFAligns = d.WorkingHostFor(state.PurposeBounce)
-	out.TrackingHost, _ = d.WorkingHostFor(state.PurposeTracking)
+	out.ReturnPathDomain, out.SPFAligns = d.WorkingHostFor(state.PurposeBounce)
+	out.TrackingDomain, _ = d.WorkingHostFor(state.PurposeTracking)
 }
 
 // fillSigningDocument fills in out with the signing keys of d, the hosts to use, and their
