@@ -344,7 +344,7 @@ func (c *campaign) setUpCluster(size int, seed uint64) error {
 	if err := os.MkdirAll(dir, 0o700); err != nil {
 		return err
 	}
-	tc, err := startCluster(c.ctx, dir, c.binary, size, c.plainDirsAsDisks, nil)
+	tc, err := startCluster(c.ctx, dir, c.binary, size, c.plainDirsAsDisks)
 	c.cluster = tc
 	if err != nil {
 		return fmt.Errorf("start cluster: %w", err)

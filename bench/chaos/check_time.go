@@ -6,6 +6,7 @@ import (
 	"context"
 	"fmt"
 	"net/http"
+	"slices"
 	"strconv"
 	"strings"
 	"time"
@@ -27,13 +28,17 @@ const retiredKeyDomain = "retired.chaos.test"
 // wait an hour for the standby.
 func (w *workload) retireKey(ctx context.Context) error {
 	tc, n := w.cluster, w.cluster.nodes[0]
-	var d apiDomain
+	var d api.Domain
 	err := tc.retryRequest(ctx, n, http.MethodPost, "/v1/domains?wait=propagated",
 		map[string]any{"tenant": "acme", "from": retiredKeyDomain, "mode": api.ModeDelegated}, &d)
 	if err != nil {
 		return err
 	}
-	w.retiredKeyName = selectorInStage(&d, api.KeyActive) + "._domainkey." + retiredKeyDomain
+	i := slices.IndexFunc(d.Keys, func(k api.Key) bool { return k.Stage == api.KeyActive })
+	if i < 0 {
+		return fmt.Errorf("%s has no active key", retiredKeyDomain)
+	}
+	w.retiredKeyName = d.Keys[i].Selector + "._domainkey." + retiredKeyDomain
 	return tc.retryRequest(ctx, n, http.MethodDelete, "/v1/domains/"+d.ID+"?wait=propagated", nil, nil)
 }
 

@@ -39,19 +39,16 @@ const (
 
 // A testCluster is a cluster of real authd processes, each in its own network namespace.
 type testCluster struct {
-	dir          string
-	binary       string
-	token        string
-	extraNodeEnv []string // additional environment variables for the nodes
-	nodes        []*node
-	clone        *node // a second process of one of the nodes, or nil
-	httpClients  [maxNodes]*http.Client
+	dir         string
+	binary      string
+	token       string
+	nodes       []*node
+	clone       *node // a second process of one of the nodes, or nil
+	httpClients [maxNodes]*http.Client
 }
 
-// startCluster sets up a cluster as an operator would, and starts it. The HTTP clients validate
-// certificates against now, or against the system clock if now is nil.
-func startCluster(ctx context.Context, dir, binary string, size int,
-	plainDirs bool, now func() time.Time) (*testCluster, error) {
+// startCluster sets up a cluster as an operator would, and starts it.
+func startCluster(ctx context.Context, dir, binary string, size int, plainDirs bool) (*testCluster, error) {
 	tc := &testCluster{dir: dir, binary: binary, nodes: make([]*node, size)}
 	var err error
 	roots := x509.NewCertPool()
@@ -68,7 +65,7 @@ func startCluster(ctx context.Context, dir, binary string, size int,
 			return nil, err
 		}
 		tc.httpClients[i] = &http.Client{Transport: &http.Transport{
-			TLSClientConfig:     &tls.Config{RootCAs: roots, MinVersion: tls.VersionTLS13, Time: now},
+			TLSClientConfig:     &tls.Config{RootCAs: roots, MinVersion: tls.VersionTLS13},
 			DialContext:         (&net.Dialer{Timeout: 2 * time.Second}).DialContext,
 			MaxIdleConnsPerHost: 64,
 		}}
@@ -92,7 +89,7 @@ func startCluster(ctx context.Context, dir, binary string, size int,
 		return tc, err
 	}
 	err = waitFor(ctx, startTimeout, "an admin token", func() error {
-		// The cluster's clock may be accelerated.
+		// A fault may set the clocks far ahead.
 		out, err := first.run(ctx, "token", "add", "--role", "admin", "--never-expires")
 		tc.token = regexp.MustCompile(`authd_\S+`).FindString(out)
 		return err

@@ -1,6 +1,6 @@
 // Command chaos repeatedly injects faults into a real authd cluster, and checks that the cluster's
 // answers stay consistent with the writes that it acknowledged. It creates networks and disks in
-// its own namespaces, which disappear when it exits. It needs root, except with -plain or -life.
+// its own namespaces, which disappear when it exits. It needs root, except with -plain.
 //
 //	go build -tags lab -o authd ./cmd/authd
 //	chaos -binary ./authd -faults leader-kill,disk-full -runs 3 -seed 7
@@ -8,12 +8,7 @@
 // A fault with a name such as disk-rollback/5 runs on a cluster of that size, and a simulated
 // operator repairs the damage. The file journal.log in -dir records the steps of both.
 //
-// With -life, it tests the key life cycle instead. The nodes' clocks run thousands of times faster,
-// keys rotate while nodes are killed and partitioned, and all signed mail must verify.
-//
-//	chaos -binary ./authd -life 10000 -seed 7
-//
-// Read the campaign type first for fault injection, and lifecycleTest for -life.
+// Read the campaign type first.
 package main
 
 import (
@@ -38,9 +33,6 @@ type options struct {
 	seed                                           uint64
 	timeLimit, meanThinkTime                       time.Duration
 	listFaults, plainDirsAsDisks, allowLateAnswers bool
-
-	targetRotations, numDomains, numWatchedDomains int
-	clockScale                                     int64
 }
 
 func parseOptions(args []string) (o options, err error) {
@@ -64,21 +56,11 @@ func parseOptions(args []string) (o options, err error) {
 		"do not count late answers as failures, for machines that are busy with other work")
 	f.BoolVar(&o.plainDirsAsDisks, "plain", false,
 		"use ordinary directories as disks; needs no root, but does not support disk faults")
-	f.IntVar(&o.targetRotations, "life", 0,
-		"test the key life cycle in accelerated time until this many rotations have happened")
-	f.IntVar(&o.numDomains, "domains", 900, "with -life: number of domains")
-	f.IntVar(&o.numWatchedDomains, "watched", 150,
-		"with -life: number of domains whose mail is verified at each transition")
-	f.Int64Var(&o.clockScale, "scale", 20000, "with -life: cluster seconds per real second")
 	if err := f.Parse(args); err != nil {
 		return o, err
 	}
 	if !o.listFaults && o.binary == "" {
 		return o, fmt.Errorf("-binary is required")
-	}
-	if o.targetRotations > 0 && (o.numDomains < 9 || o.numWatchedDomains < 1 ||
-		o.numWatchedDomains > o.numDomains || o.clockScale < 100 || o.clockScale > 50000) {
-		return o, fmt.Errorf("-life requires -domains of at least 9, -watched from 1 to -domains, and -scale from 100 to 50000")
 	}
 	if o.queryRatePerNode < 1 || o.queryRatePerNode > 20000 {
 		return o, fmt.Errorf("-rate: %d is not between 1 and 20000", o.queryRatePerNode)
@@ -106,7 +88,7 @@ func main() {
 		return
 	}
 	if !inOwnNamespaces() {
-		status, err := reexecInNamespaces(os.Stdout, os.Stderr, o.plainDirsAsDisks || o.targetRotations > 0)
+		status, err := reexecInNamespaces(os.Stdout, os.Stderr, o.plainDirsAsDisks)
 		if err != nil {
 			fmt.Fprintln(os.Stderr, "chaos:", err)
 		}
@@ -114,11 +96,7 @@ func main() {
 	}
 	ctx, cancel := signal.NotifyContext(context.Background(), os.Interrupt, syscall.SIGTERM)
 	defer cancel()
-	run := runCampaign
-	if o.targetRotations > 0 {
-		run = runLifecycleTest
-	}
-	passed, err := run(ctx, o, os.Stdout)
+	passed, err := runCampaign(ctx, o, os.Stdout)
 	if err != nil {
 		fmt.Fprintln(os.Stderr, "chaos:", err)
 	}

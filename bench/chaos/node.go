@@ -61,10 +61,9 @@ func (n *node) startUnder(prefix ...string) error {
 	args = append(args, n.cluster.binary, "serve", "--config", n.configPath)
 	c := exec.Command("nsenter", args...)
 	c.Stdout, c.Stderr = logFile, logFile
-	c.Env = append(append(os.Environ(), "STATE_DIRECTORY="+n.dataDir()), n.cluster.extraNodeEnv...) // as systemd does
-	if len(n.cluster.extraNodeEnv) == 0 {                                                           // otherwise env sets an accelerated clock
-		c.Env = append(c.Env, "AUTHD_LAB_CLOCK_ERROR="+n.clockOffsetFile())
-	}
+	c.Env = append(os.Environ(),
+		"STATE_DIRECTORY="+n.dataDir(), // as systemd does
+		"AUTHD_LAB_CLOCK_ERROR="+n.clockOffsetFile())
 	c.SysProcAttr = &syscall.SysProcAttr{Setpgid: true}
 	if err := c.Start(); err != nil {
 		return fmt.Errorf("start %s: %w", n.id(), err)
@@ -234,6 +233,9 @@ advertise = "%s:7301"
 encrypted_ca_file = "authority.pem"
 [keys]
 kek_file = "kek"
+[dns_checks]
+resolvers = ["` + hostAddress + `:53"] # nothing answers there
+timeout = "500ms"
 `
 
 // writeConfig writes a configuration for "authd init" or "authd join" to complete.
@@ -242,7 +244,7 @@ func (n *node) writeConfig() error {
 	n.configPath = filepath.Join(dir, "authd.toml")
 	text := fmt.Sprintf(configTemplate,
 		n.dataDir(), clientFacingAddr6(n.num), peerNetwork, clientFacingAddr(n.num), n.peerAddr)
-	return errors.Join(os.MkdirAll(dir, 0o700), os.WriteFile(n.configPath, []byte(text+dnsCheckConfigSection), 0o600))
+	return errors.Join(os.MkdirAll(dir, 0o700), os.WriteFile(n.configPath, []byte(text), 0o600))
 }
 
 // updateAdvertisedAddr writes the node's current peer address to its configuration file.
@@ -259,7 +261,7 @@ func (n *node) updateAdvertisedAddr() error {
 func (n *node) run(ctx context.Context, args ...string) (string, error) {
 	c := exec.CommandContext(ctx, "nsenter", "--net=/run/netns/"+netnsName(n.num), "--", n.cluster.binary)
 	c.Args = append(c.Args, args...)
-	c.Env = append(append(os.Environ(), "AUTHD_ADDR="+n.socketAddr()), n.cluster.extraNodeEnv...)
+	c.Env = append(os.Environ(), "AUTHD_ADDR="+n.socketAddr())
 	out, err := c.CombinedOutput()
 	if err != nil {
 		err = fmt.Errorf("%s: authd %s: %w: %s", n, strings.Join(args, " "), err, out)
