@@ -204,14 +204,6 @@ func (c *simCluster) listenDNS(n *Node) *zone.Server {
 	return s
 }
 
-// serveAndAdvertiseDNS starts a DNS server for n and advertises its address to the other nodes.
-func (c *simCluster) serveAndAdvertiseDNS(n *Node) *zone.Server {
-	c.t.Helper()
-	s := c.listenDNS(n)
-	n.ServingNodes.SetDNSAddress(s.Addresses()[0])
-	return s
-}
-
 // The test uses real time because the subject is a DNS connection.
 func TestQueryWithManyQuestions(t *testing.T) {
 	c := newRealTimeCluster(t, 1)

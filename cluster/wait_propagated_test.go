@@ -4,7 +4,6 @@ import (
 	"context"
 	"fmt"
 	"net/netip"
-	"slices"
 	"strings"
 	"testing"
 	"time"
@@ -153,39 +152,4 @@ func TestCheckServedIgnoresRemovedZone(t *testing.T) {
 			t.Errorf("CheckServed() = %v, want nil", err)
 		}
 	})
-}
-
-// BenchmarkServedOnAllThree measures the latency of a write with ?wait=propagated on three nodes.
-//
-//	go test ./cluster -run '^$' -bench Served -benchtime 300x
-func BenchmarkServedOnAllThree(b *testing.B) {
-	c := newRealTimeCluster(b, 3)
-	c.startAll()
-	leader := c.settle()
-	seedPlatform(b, leader)
-	for _, n := range c.nodes {
-		c.serveAndAdvertiseDNS(n)
-	}
-	apex, i := parseName(b, "p-dns.test."), 0
-	var latencies []time.Duration
-	cpuBefore := processCPUTime()
-	for b.Loop() {
-		i++
-		set := zone.RRset{
-			Owner: parseName(b, fmt.Sprintf("n%d.p-dns.test.", i%100)),
-			Type:  zone.TypeTXT,
-			TTL:   300,
-			Data:  [][]byte{fmt.Appendf([]byte{6}, "%06d", i)},
-		}
-		command := state.SetRecords{PlatformApex: apex, RRsets: []zone.RRset{set}}
-		start := time.Now()
-		_, index, err := leader.Propose(b.Context(), Actor{ID: "test"}, command)
-		must(b, err)
-		must(b, leader.ServingNodes.WaitPropagated(b.Context(), index))
-		latencies = append(latencies, time.Since(start))
-	}
-	b.ReportMetric(float64((processCPUTime()-cpuBefore).Microseconds())/float64(b.N), "cpu-us/op")
-	slices.Sort(latencies)
-	b.ReportMetric(milliseconds(latencies[len(latencies)/2]), "p50-ms")
-	b.ReportMetric(milliseconds(latencies[len(latencies)*99/100]), "p99-ms")
 }

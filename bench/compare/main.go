@@ -3,7 +3,7 @@
 // Command compare measures authd beside other programs, and prints the table of bench/RESULTS.md,
 // which describes the method. "make bench" builds the programs and runs it.
 //
-//	compare [flags] [signing] [dns] [sender] [emergency]
+//	compare [flags] [dns] [writes] [signing] [sender] [emergency] [growth]
 //
 // It runs in its own network and PID namespaces, so its ports are free, no packet leaves the
 // machine, and all servers end with it. Any error is fatal.
@@ -28,6 +28,7 @@ var (
 	mailServers = flag.String("mailservers", ".tools/mailservers", "`directory` with the unpacked rspamd package")
 	numRounds   = flag.Int("rounds", 30, "rounds of each comparison")
 	numDomains  = flag.Int("domains", 100_000, "domains in CNAME mode; a tenth as many are delegated")
+	maxDomains  = flag.Int("max-domains", 1_000_000, "largest of the three sizes at which growth is measured")
 )
 
 //go:embed peers
@@ -60,7 +61,7 @@ func main() {
 
 	rows := flag.Args()
 	if len(rows) == 0 {
-		rows = []string{"signing", "dns", "sender", "emergency"}
+		rows = []string{"dns", "writes", "signing", "sender", "emergency", "growth"}
 	}
 	fmt.Println("| | authd | Compared with | | Ratio |\n|---|--:|---|--:|--:|")
 	for _, row := range rows {
@@ -74,8 +75,12 @@ func main() {
 		case "emergency":
 			measureEmergency()
 			measureStandbyKeys()
+		case "writes":
+			measureWrites()
+		case "growth":
+			measureGrowth()
 		default:
-			log.Fatalf("unknown row %q: want signing, dns, sender or emergency", row)
+			log.Fatalf("unknown row %q: want dns, writes, signing, sender, emergency or growth", row)
 		}
 	}
 	check(os.RemoveAll(dir))

@@ -116,14 +116,15 @@ func createCluster(dir string, flags ...string) {
 	dev.waitForExit()
 }
 
-// generateCluster creates a cluster with the domains of bench/data, unless dir exists.
-func generateCluster(dir string, nodes, cnames, delegated int) {
+// generateCluster creates a cluster with the domains of bench/data, unless dir exists. The flags
+// are those of bench/data.
+func generateCluster(dir string, nodes, cnames, delegated int, flags ...string) {
 	if _, err := os.Stat(dir); err == nil {
 		return
 	}
 	createCluster(dir, "--nodes", strconv.Itoa(nodes))
-	run("taskset", "-c", bothCPUs, *binDir+"/lab/data", "-dir", dir,
-		fmt.Sprint("-n=", cnames), fmt.Sprint("-m=", delegated))
+	run("taskset", append([]string{"-c", bothCPUs, *binDir + "/lab/data", "-dir", dir,
+		fmt.Sprint("-n=", cnames), fmt.Sprint("-m=", delegated)}, flags...)...)
 	run("sync", "-f", dir)
 }
 

@@ -16,35 +16,29 @@ import (
 	"fmt"
 	"os"
 	"path/filepath"
-	"strings"
 	"time"
 )
 
 // options holds the command-line flags.
 type options struct {
 	outputDir           string // output directory
-	clusterDir          string // data directory of a stopped "authd dev", for its KEK and members
+	clusterDir          string // of a stopped "authd dev", for its KEK and members
 	numCNAMEDomains     int
 	numDelegatedDomains int
 	numQueries          int
 	seed                uint64
-	skipAuxiliaryFiles  bool   // write only the snapshots and a sample of names
-	nodeWithoutDomains  string // ID of a node that gets the state without any domains
+	skipAuxiliaryFiles  bool // write only the snapshots
 }
 
 func main() {
 	var o options
-	flag.StringVar(&o.outputDir, "dir", "", "output directory")
-	flag.StringVar(&o.clusterDir, "cluster", "",
-		"directory of a stopped authd dev, whose nodes get the snapshot (default DIR/authd)")
+	flag.StringVar(&o.outputDir, "dir", "", "output directory, with a stopped cluster of authd dev in DIR/authd")
 	flag.IntVar(&o.numCNAMEDomains, "n", 100_000, "number of domains in CNAME mode")
 	flag.IntVar(&o.numDelegatedDomains, "m", 10_000, "number of delegated zones")
 	flag.IntVar(&o.numQueries, "q", 1_000_000, "number of queries")
 	flag.Uint64Var(&o.seed, "seed", 1, "random seed")
 	flag.BoolVar(&o.skipAuxiliaryFiles, "bare", false,
-		"write only the snapshots and a sample of names (DIR/names), without zone files or queries")
-	flag.StringVar(&o.nodeWithoutDomains, "behind", "",
-		"give this node the state without domains, so that the leader sends it a snapshot")
+		"write only the snapshots, without zone files or queries")
 	flag.Parse()
 	if err := generateBenchmarkData(o); err != nil {
 		fmt.Fprintln(os.Stderr, "data:", err)
@@ -59,9 +53,7 @@ func generateBenchmarkData(o options) (err error) {
 	if o.outputDir, err = filepath.Abs(o.outputDir); err != nil {
 		return err
 	}
-	if o.clusterDir == "" {
-		o.clusterDir = filepath.Join(o.outputDir, "authd")
-	}
+	o.clusterDir = filepath.Join(o.outputDir, "authd")
 	start := time.Now()
 	logProgress := func(step string) { fmt.Printf("%6.1fs %s\n", time.Since(start).Seconds(), step) }
 	g, err := newGenerator(o)
@@ -85,7 +77,7 @@ func generateBenchmarkData(o options) (err error) {
 // writeAuxiliaryFiles writes all output other than the snapshots.
 func (g *generator) writeAuxiliaryFiles(logProgress func(string)) error {
 	if g.skipAuxiliaryFiles {
-		return g.writeSampleNames()
+		return nil
 	}
 	if err := g.exportZones(); err != nil {
 		return err
@@ -96,20 +88,4 @@ func (g *generator) writeAuxiliaryFiles(logProgress func(string)) error {
 	}
 	logProgress("queries")
 	return g.writeServerConfigs()
-}
-
-// writeSampleNames writes the file "names", which samples 1,000 domains evenly. Each line holds the
-// name of a DKIM record and the domain's ID.
-func (g *generator) writeSampleNames() error {
-	var b strings.Builder
-	for i := range 1000 {
-		n := i * len(g.domains) / 1000
-		c := g.domains[n]
-		if n < g.numCNAMEDomains {
-			fmt.Fprintf(&b, "k1.%s.dkim.%s. %[1]s\n", c.id, platformApex)
-		} else {
-			fmt.Fprintf(&b, "%s._domainkey.%s. %s\n", c.selectors[0], delegatedZoneName(n-g.numCNAMEDomains), c.id)
-		}
-	}
-	return os.WriteFile(filepath.Join(g.outputDir, "names"), []byte(b.String()), 0o600)
 }

@@ -40,11 +40,7 @@ func (g *generator) installSnapshots() error {
 				return err
 			}
 		}
-		st := g.st
-		if n.id == g.nodeWithoutDomains {
-			st = g.stateWithoutDomains
-		}
-		if err := writeRaftSnapshot(dir, n.id, st, members); err != nil {
+		if err := writeRaftSnapshot(dir, n.id, g.st, members); err != nil {
 			return fmt.Errorf("write snapshot for %s: %w", n.id, err)
 		}
 	}

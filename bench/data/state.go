@@ -40,15 +40,14 @@ type domainInfo struct {
 // A generator builds the benchmark's state by applying the commands that a leader would propose.
 type generator struct {
 	options
-	st                  state.State
-	stateWithoutDomains state.State // the state before the first domain was added
-	logIndex            uint64
-	now                 int64 // Unix time of the next log entry
-	random              *rand.Rand
-	entropy             *rand.ChaCha8
-	keks                keys.KEKStore
-	keyPairSource       keys.PairSource
-	domains             []domainInfo // domains in CNAME mode, then delegated domains
+	st            state.State
+	logIndex      uint64
+	now           int64 // Unix time of the next log entry
+	random        *rand.Rand
+	entropy       *rand.ChaCha8
+	keks          keys.KEKStore
+	keyPairSource keys.PairSource
+	domains       []domainInfo // domains in CNAME mode, then delegated domains
 }
 
 func newGenerator(o options) (*generator, error) {
@@ -160,7 +159,6 @@ func (g *generator) apply(commands []state.Command) error {
 // addDomains adds every domain with an active key and a visible standby, so that the nodes have no
 // work due when they start. With -bare, each also has a retired key, as after its first rotation.
 func (g *generator) addDomains() error {
-	g.stateWithoutDomains = g.st
 	g.domains = make([]domainInfo, g.numCNAMEDomains+g.numDelegatedDomains)
 	requestRotation := func(i int) (state.Command, error) { return state.RequestRotation{Domain: g.domains[i].id}, nil }
 	passes := []func(int) (state.Command, error){g.newDomainCommand, g.advanceCommand}
