@@ -6,8 +6,8 @@
 #                   It draws a new seed and prints it. AUTHD_SEED=N repeats a run.
 # make lint         Runs gofmt, go vet and staticcheck.
 # make fuzz         Runs every fuzz target for FUZZTIME.
-# make bench        Prints the table of bench/RESULTS.md. It needs two idle processors for 15
-#                   minutes. BENCH=-h lists its flags.
+# make bench        Prints the tables of bench/RESULTS.md. It needs two idle processors, and 10 GB of
+#                   memory for a million domains. BENCH=-h lists its flags.
 # make chaos        Injects faults into a real cluster for an hour, as root. testdata/README.md
 #                   describes other runs. CHAOSFLAGS=-h lists its flags.
 # make record       Records the logs, snapshots and stored fields again, after a change to stored data.
@@ -138,7 +138,7 @@ test-long-race: seed packages
 	$(RACE) ./internal/leader
 	cd examples && $(RACE) ./...
 
-test-long-samples: seed packages $(TOOLS)/mailservers
+test-long-samples: seed programs
 	$(LONG) $(SEEDED)
 	AUTHD_IMPORT=2000 AUTHD_CHECKED=100000 $(LONG) ./internal/leader -run 'ImportAtOneProvider|HealthyDomains|OutageOfAll'
 	AUTHD_VIRTUAL_DAYS=120 AUTHD_VIRTUAL_KILLS=500 $(LONG) ./cluster -run 'RotationsThroughFaults|KilledLeaders'
@@ -150,6 +150,10 @@ test-long-samples: seed packages $(TOOLS)/mailservers
 	AUTHD_ISOLATION_RUNS=600 $(LONG) ./internal/apiserver/signing -run TestIsolation
 	AUTHD_SENDING_RUNS=10 $(LONG) ./internal/e2e/mailsim
 	AUTHD_ARRANGEMENTS=100 $(LONG) ./internal/e2e -run ApprovedMailIsSigned
+	AUTHD_SIGNER=knot $(LONG) ./internal/e2e -run ResolversValidate
+	AUTHD_SIGNER=bind $(LONG) ./internal/e2e -run 'ResolversValidate|RecoversFromLostSigningKeys'
+	$(LONG) -tags lab ./keys -run 'FakePairs|PrimeCombining'
+	$(LONG) -tags lab ./zone -run 'TenThousandConnections|TenMillion'
 
 test-long-systemd: programs $(TOOLS)/debian-systemd
 	$(LONG) ./internal/e2e -run UnderSystemd -systemd
@@ -195,7 +199,7 @@ chaos:
 	$(GO) build -tags lab -o $(TOOLS)/chaos-authd ./cmd/authd
 	$(GO) build -o $(TOOLS)/chaos ./bench/chaos
 	$(TOOLS)/chaos -binary $(TOOLS)/chaos-authd -dir $(TOOLS)/chaos-run -faults '$(CHAOS)' -runs $(or $(RUNS),0) \
-	  -rate $(or $(RATE),1000) -queries $(or $(QUERIES),0) -seed $(or $(SEED),0) -limit $(or $(LIMIT),55m) -life $(or $(LIFE),0) \
+	  -rate $(or $(RATE),1000) -queries $(or $(QUERIES),0) -seed $(or $(SEED),0) -limit $(or $(LIMIT),55m) \
 	  $(CHAOSFLAGS) -commit "$$(git describe --always --dirty)"
 
 clean:

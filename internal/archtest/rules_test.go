@@ -189,7 +189,7 @@ var packagesWithoutUnusedExports = []string{"internal/apiserver/domains", "inter
 func TestExportedNamesAreUsedOutsidePackage(t *testing.T) {
 	all := parsedSources(t)
 	for _, pkg := range packagesWithoutUnusedExports {
-		used := map[string]bool{}
+		used := map[string]bool{"Push": true, "Pop": true} // by container/heap
 		for _, s := range all {
 			if s.pkg == pkg {
 				continue

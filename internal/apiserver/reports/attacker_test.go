@@ -36,7 +36,7 @@ type attacker struct {
 type attackStats struct{ Messages, AbandonedConns uint64 }
 
 func TestMain(m *testing.M) {
-	if os.Getenv("AUTHD_STRANGERS") == "" {
+	if os.Getenv("AUTHD_TEST_ATTACKER") == "" {
 		os.Exit(m.Run())
 	}
 	in, a := json.NewDecoder(os.Stdin), attacker{}
@@ -140,7 +140,7 @@ type attackProcess struct {
 func startAttack(t *testing.T, config *attacker) *attackProcess {
 	t.Helper()
 	a := &attackProcess{t: t, process: exec.Command(os.Args[0])}
-	a.process.Env = append(os.Environ(), "AUTHD_STRANGERS=1")
+	a.process.Env = append(os.Environ(), "AUTHD_TEST_ATTACKER=1")
 	a.process.Stdout = &a.output
 	a.process.Stderr = os.Stderr
 	in, err := a.process.StdinPipe()

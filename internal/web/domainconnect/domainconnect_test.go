@@ -12,7 +12,6 @@ import (
 	"net/http/httptest"
 	"net/netip"
 	"net/url"
-	"os"
 	"reflect"
 	"regexp"
 	"slices"
@@ -330,11 +329,6 @@ func TestTemplatesFollowPublicRepositoryRules(t *testing.T) {
 		raw, err := json.Marshal(a.Template)
 		if err != nil {
 			t.Fatal(err)
-		}
-		if dir := os.Getenv("AUTHD_TEMPLATES"); dir != "" { // for validation against the repository's schema
-			if err := os.WriteFile(dir+"/"+a.Template.FileName(), raw, 0o600); err != nil {
-				t.Fatal(err)
-			}
 		}
 		var x struct {
 			ProviderID, ProviderName, ServiceID, ServiceName, SyncPubKeyDomain, SyncRedirectDomain string
