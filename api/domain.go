@@ -58,6 +58,8 @@ type Domain struct {
 	Mode           DomainMode      `json:"mode" enum:"delegated,cname"`
 	State          DomainState     `json:"state" enum:"pending,verified,lost,deleting" doc:"Ownership. pending: the customer's records have never been found. verified: they prove that the tenant may use the name. lost: they have been missing for three days, or point to another tenant's domain. deleting: the domain can be restored until delete_at."`
 	Status         DomainStatus    `json:"status" enum:"ready,waiting,needs_operator,needs_customer" doc:"Who must act, according to the problems that are not tips. The customer comes before the operator. waiting: the problems end by themselves. ready: there are none."`
+	CanSend        bool            `json:"can_send" doc:"Whether mail is sent from all of the From domains."`
+	NeedsRepair    bool            `json:"needs_repair" doc:"Whether the customer must repair something that broke after verification, or delete a leaked key. An unfinished setup or import does not count."`
 	FromDomains    []string        `json:"from_domains" nullable:"false" example:"[\"customer.example\"]" doc:"Domains of the From addresses that the tenant uses. The sender request approves only these and the domain's name."`
 	DMARCPolicy    string          `json:"dmarc_policy"`
 	CreatedAt      time.Time       `json:"created_at"`
@@ -67,11 +69,6 @@ type Domain struct {
 	Records        []Record        `json:"records" nullable:"false" doc:"Records that the customer must add to their DNS, once."`
 	Keys           []Key           `json:"keys" nullable:"false"`
 	Problems       []DomainProblem `json:"problems" nullable:"false" doc:"Everything that is wrong, most severe first."`
-}
-
-// CanSend reports whether mail can be sent from all of d's From domains.
-func (d *Domain) CanSend() bool {
-	return len(d.Problems) == 0 || d.Problems[0].Severity != SeverityBlocking
 }
 
 // WorstProblem returns the summary of d's first problem, or "" if d has only tips.
@@ -319,12 +316,13 @@ type DomainFilter struct {
 	Tenant, Pool string
 	State        DomainState
 	Status       DomainStatus
+	NeedsRepair  bool
 	Problem      string // the code of a problem that the domain has
 	Rotation     string // the ID of a rotation for which the domain still waits
 }
 
 func (f DomainFilter) query() url.Values {
-	return url.Values{
+	query := url.Values{
 		"q":        {f.Query},
 		"from":     {f.From},
 		"tenant":   {f.Tenant},
@@ -334,6 +332,10 @@ func (f DomainFilter) query() url.Values {
 		"problem":  {f.Problem},
 		"rotation": {f.Rotation},
 	}
+	if f.NeedsRepair {
+		query.Set("needs_repair", "true")
+	}
+	return query
 }
 
 // ListDomains iterates over the domains that match f, in the order of GET /v1/domains.

@@ -19,6 +19,7 @@ const (
 	EventDomainAdded           = "domain.added"
 	EventDomainVerified        = "domain.verified"
 	EventDomainProblemsChanged = "domain.problems_changed"
+	EventDomainNeedsRepair     = "domain.needs_repair"
 	EventDomainUpdated         = "domain.updated"
 	EventDomainDeleted         = "domain.deleted"
 	EventDomainPurged          = "domain.purged"
@@ -37,8 +38,9 @@ func EventTypes() []EventType {
 	return []EventType{
 		{EventTenantUpdated, "A tenant was changed, suspended or resumed."},
 		{EventDomainAdded, "A domain was added. Its initial keys have no events of their own."},
-		{EventDomainVerified, "The customer's records prove ownership. The status tells whether the domain can send."},
-		{EventDomainProblemsChanged, "The problems changed. Contact the customer if the status is needs_customer."},
+		{EventDomainVerified, "The customer's records prove ownership. can_send tells whether mail flows."},
+		{EventDomainProblemsChanged, "The problems changed."},
+		{EventDomainNeedsRepair, "Something broke, or got worse. Write to the customer if needs_repair is still true."},
 		{EventDomainUpdated, "A domain was changed, restored or transferred. A transfer has one event per tenant."},
 		{EventDomainDeleted, "A domain was deleted, and signing has stopped. It can be restored until delete_at."},
 		{EventDomainPurged, "A domain was removed permanently."},

@@ -128,6 +128,11 @@ func (w *writer) emitHealthEvents(old, d *Domain) {
 		// A suspension hides this from the problems, but it decides who owns a shared name.
 		w.auditDomain(api.ObjectDomain, d, apply.Fields{}, apply.Fields{"has_records": strconv.FormatBool(has)})
 	}
+	isKnown := old != nil && old.NeedsRepair() && old.Tenant == d.Tenant && !d.health.AsksMoreThan(old.Problems())
+	if d.NeedsRepair() && !isKnown {
+		canSend := strconv.FormatBool(d.Problems().CanSend())
+		w.emitDomain(api.EventDomainNeedsRepair, d, nil, apply.Fields{"can_send": canSend})
+	}
 }
 
 // problemCodes returns the distinct codes of problems, as the API spells them.

@@ -25,6 +25,9 @@ func (d *Domain) Problems() health.Problems { return d.health.Problems() }
 // Status returns the summary of the problems of d.
 func (d *Domain) Status() health.Status { return d.Problems().Status() }
 
+// NeedsRepair reports whether the customer should be asked to repair d.
+func (d *Domain) NeedsRepair() bool { return d.health.NeedsRepair() }
+
 // SignaturesVerifiable reports whether nothing stops mail from the domain's own name.
 func (d *Domain) SignaturesVerifiable() bool {
 	_, isBlocked := d.Problems().Blocker(0)
@@ -125,6 +128,7 @@ func (st State) healthItems(d *Domain) []health.Item {
 					Needed:   r == needed,
 					Active:   signs(s) && !isWithdrawn,
 					Leaked:   s.Leaked,
+					Imported: s.Key.Imported,
 					Pasted:   target < 0,
 					ZoneDown: target >= 0 && st.isZoneDown(d.Targets.Keys[target].Platform),
 				})
@@ -249,6 +253,9 @@ func (w *writer) assess(old, d *Domain) {
 	}
 	d.strictPolicies = policies
 	d.health.Assess(w.healthEnv(d, w.time))
+	if old != nil && old.VerifiedAt != 0 {
+		d.health.NoteBreakage(old.Problems())
+	}
 	if c := (healthChange{old, d}); c.changesOwnership() || old.Problems().Differs(d.Problems()) {
 		w.healthChanges = append(w.healthChanges, c)
 	}
@@ -361,6 +368,12 @@ func (w *writer) initHealth(d *Domain, c AddDomain) *apply.Rejection {
 		case isImport && (item.Active || isFromName):
 			d.health.Assume(item.Subject, 0, w.time)
 		}
+		if isImport && !isFromName {
+			d.health.MarkImported(item.Subject)
+		}
+	}
+	if isImport {
+		d.health.MarkImported(health.Servers)
 	}
 	return nil
 }

@@ -93,6 +93,11 @@ func TestHealthAfterRandomCommands(t *testing.T) {
 						t.Fatalf("%T emitted %s %d times for %s, want once: %t", e.Command, typ, n, d.Name, isDue)
 					}
 				}
+				n := events[d.ID.String()+"domain.needs_repair"]
+				hasBegun := d.NeedsRepair() && !(existed && old.NeedsRepair())
+				if n > 1 || hasBegun && n == 0 || n == 1 && !d.NeedsRepair() {
+					t.Fatalf("%T emitted domain.needs_repair %d times for %s: %v", e.Command, n, d.Name, d.Problems())
+				}
 				if err := checkDomainHealth(st, d); err != nil && !st.IsRescheduling() {
 					t.Fatalf("after %T: %s: %v", e.Command, d.Name, err)
 				}
@@ -329,7 +334,7 @@ func TestPastedKey(t *testing.T) {
 		f.runFor(health.LostAfter)
 		f.mustApply(f.newDNSCheck(id, bad, bad, bad, good))
 		f.checkSending("acme", "customer.test", "send")
-		f.checkHealth(id, "needs_customer record-missing")
+		f.checkHealth(id, "needs_operator import-unfinished record-missing")
 	}
 	f.verifyDomain(id)
 	f.checkHealth(id, "ready")

@@ -101,7 +101,7 @@ func (f *fixture) RoundTrip(r *http.Request) (*http.Response, error) {
 		body, _ := io.ReadAll(r.Body)
 		f.suspended = bytes.Contains(body, []byte(`"suspended":true`))
 	case r.URL.Path == "/v1/domains":
-		fmt.Fprintf(w, `{"items": [{"tenant": %q, "status": "needs_customer"}]}`, f.tenant)
+		fmt.Fprintf(w, `{"items": [{"tenant": %q, "status": "needs_customer", "can_send": true}]}`, f.tenant)
 	case r.Method == "GET":
 		control := "public, max-age=60"
 		if action == "send" || action == "fallback" {
@@ -263,7 +263,7 @@ func TestDeletedDomainIsForgotten(t *testing.T) {
 			{api.DomainDeleting, 0, "comes from our address"},
 			{api.DomainVerified, 1, "comes from help@wonka.example"},
 		} {
-			d := api.Domain{Tenant: f.tenant, State: step.state, Status: api.StatusReady}
+			d := api.Domain{Tenant: f.tenant, State: step.state, Status: api.StatusReady, CanSend: true}
 			if err := f.h.domainChanged(f.Context(), fmt.Sprint(i), d, ""); err != nil {
 				f.Fatal(err)
 			}
@@ -329,7 +329,7 @@ func TestWebhooks(t *testing.T) {
 			return r
 		}
 		changed := func(id string, status api.DomainStatus, problems ...api.DomainProblem) *http.Request {
-			d := &api.Domain{Tenant: f.tenant, Status: status, Problems: problems}
+			d := &api.Domain{Tenant: f.tenant, Status: status, CanSend: len(problems) == 0, Problems: problems}
 			return signed(id, api.WebhookMessage{Data: api.WebhookData{Domain: d}})
 		}
 		check := func(r *http.Request, wantStatus, wantMail int) {

@@ -49,7 +49,7 @@ func (h *helpdesk) domainChanged(ctx context.Context, eventID string, d api.Doma
 	if err != nil || c.ID == "" || c.ID == h.ownTenant {
 		return err
 	}
-	canSend := d.CanSend()
+	canSend := d.CanSend
 	if d.State == api.DomainDeleting { // as before the domain was added
 		d.Status = ""
 		canSend = false

@@ -170,7 +170,7 @@ domains too, or keep signing for them with your own keys. See docs/how-to/custom
 	if len(r.SharedTargets) > 0 {
 		fmt.Fprint(w, `
 These CNAME targets are shared by several customers. Keep their existing records. authd cannot rotate a shared key.
-Rotation starts for each customer who adds their own CNAME records (authd domain list --status needs_customer).
+Rotation starts for each customer who adds their own CNAME records (authd domain list --problem import_unfinished).
 
 `)
 		writeRow(w, "NAME", "DOMAINS")

@@ -238,7 +238,7 @@ func printRotation(w io.Writer, r *api.Rotation) {
 	if r.PostponedDomains > 0 && r.Emergency {
 		writeRow(w, "Without a key", fmt.Sprintf("%d, which lacked a DNS record or were deleted", r.PostponedDomains))
 	} else if r.PostponedDomains > 0 {
-		const format = "%d, until their customers add records: authd domain list --status needs_customer"
+		const format = "%d, until their records lead to authd: authd domain list"
 		writeRow(w, "Postponed", fmt.Sprintf(format, r.PostponedDomains))
 	}
 	if r.FinishedAt == nil {

@@ -135,7 +135,7 @@ func (env *internetEnv) fetchRecordsVisibleAt(domain string) time.Time {
 	env.Helper()
 	var d api.Domain
 	env.mustRequest(2, "GET", "/v1/domains/"+domain, nil, &d)
-	if d.CanSend() || d.Problems[0].Until == nil {
+	if d.CanSend || d.Problems[0].Until == nil {
 		return time.Time{}
 	}
 	return *d.Problems[0].Until

@@ -43,6 +43,7 @@ type Item struct {
 	Needed   bool   // the algorithm is the one on which delivery depends
 	Active   bool   // the key signs
 	Leaked   bool   // the key, or the last one in the slot, has leaked
+	Imported bool   // the key was imported
 	Pasted   bool   // the slot has no target, so its record can only be a copy
 	ZoneDown bool   // the target's platform zone does not resolve
 }
@@ -62,6 +63,7 @@ func (h *Health) Assess(env *Env) {
 	a.assessLeaks()
 	slices.SortStableFunc(a.list, func(p, q Problem) int { return cmp.Compare(q.Severity, p.Severity) })
 	h.problems = a.list
+	h.hasBroken = h.hasBroken && h.problems.Status() == NeedsCustomer
 	h.hasProof = !h.isLongSilent(env.Now) && slices.ContainsFunc(env.Items, func(item Item) bool {
 		f := h.get(item.Subject)
 		return item.Subject.LeadsToKey() && f.leadsTo(item.Key)
@@ -86,7 +88,13 @@ func (o *observation) followItems(env *Env) {
 	current := subjectSet(1<<Servers | 1<<scope)
 	for _, item := range env.Items {
 		current.add(item.Subject)
-		switch f := o.get(item.Subject); {
+		f := o.get(item.Subject)
+		if item.Leaked && item.Imported {
+			// Once the key is revoked, a check cannot recognize a copy that it has not seen before.
+			f.imported = false
+			o.set(f)
+		}
+		switch {
 		case env.NeverChecked && env.Verified && (f.Result == unchecked || f.assumed):
 			o.set(fact{Finding: Finding{Subject: f.Subject, Result: Good, CopyOf: f.CopyOf}})
 		case f.Result == unchecked && f.since == 0:
@@ -127,6 +135,9 @@ func (a *assessment) assessRecords() {
 			a.assessItem(item, Warning)
 		}
 	}
+	if a.Verified && slices.ContainsFunc(a.Items, a.awaitsMigration) {
+		a.add(OperatorProblem(CodeImportUnfinished, Warning))
+	}
 	if f := a.get(scope); f.unconfirmed {
 		a.awaitCheck(Problem{Advice: Advice{Code: CodeNotCheckedYet}, Severity: Warning}, f.since)
 	}
@@ -141,11 +152,24 @@ func (a *assessment) assessRecords() {
 	a.list = append(a.list, a.Tips...)
 }
 
+// awaitsMigration reports whether a check found the key record of item as it was before the import.
+// A pasted key cannot change, so it waits for the other key records.
+func (a *assessment) awaitsMigration(item Item) bool {
+	f := a.get(item.Subject)
+	isPresent := f.CopyOf != 0 || f.Advice.Observed != ""
+	if !item.Subject.LeadsToKey() || !f.imported || f.assumed || f.unconfirmed || !isPresent {
+		return false
+	}
+	return !item.Pasted || item.Active && slices.ContainsFunc(a.Items, func(other Item) bool {
+		return other.Subject.LeadsToKey() && !other.Pasted && a.get(other.Subject).imported
+	})
+}
+
 // assessLeaks adds the warnings that forged mail can verify. No other problem hides them.
 func (a *assessment) assessLeaks() {
 	for _, item := range a.Items {
 		p, _ := a.list.About(item.Subject)
-		if item.Leaked && a.get(item.Subject).CopyOf != 0 && p.Code != CodeStolenKeyPublished {
+		if item.Leaked && a.get(item.Subject).CopyOf != 0 && !p.isStolenKey() {
 			a.list = append(a.list, Problem{Advice{Code: CodeStolenKeyPublished}, item.Subject, Warning, Customer, 0})
 		}
 	}
@@ -247,6 +271,9 @@ func (a *assessment) assessItem(item Item, severity Severity) {
 		return
 	default:
 		return
+	}
+	if f.imported && a.Verified && p.Severity == Warning && !p.isStolenKey() {
+		p.Severity = Tip
 	}
 	a.add(p)
 }

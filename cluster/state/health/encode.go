@@ -29,7 +29,7 @@ const maxTime = 1 << 62
 // code encodes or decodes h.
 func (h *Health) code(c *codec) {
 	hasDetails := len(h.facts)+len(h.tips)+len(h.problems)+len(h.provider) > 0
-	c.flags(&h.hasProof, &h.blind, &hasDetails)
+	c.flags(&h.hasProof, &h.blind, &hasDetails, &h.hasBroken)
 	codeNumber(c, &h.good, 1<<numSubjects-1)
 	codeNumber(c, &h.changedAt, maxTime)
 	if !hasDetails {
@@ -40,7 +40,7 @@ func (h *Health) code(c *codec) {
 		f := &h.facts[i]
 		codeNumber(c, &f.Subject, numSubjects-1)
 		codeNumber(c, &f.Result, Bad)
-		c.flags(&f.unconfirmed, &f.assumed)
+		c.flags(&f.unconfirmed, &f.assumed, &f.imported)
 		c.advice(&f.Advice)
 		codeNumber(c, &f.CopyOf, 1<<64-1)
 		codeNumber(c, &f.TTL, 1<<32-1)

@@ -43,6 +43,8 @@ type Health struct {
 	observation
 	problems Problems
 	hasProof bool
+	// hasBroken is set from when the customer gains a problem after verification until they have none.
+	hasBroken bool
 }
 
 // An observation holds the latest finding about each subject.
@@ -65,6 +67,7 @@ type fact struct {
 	Finding
 	unconfirmed bool
 	assumed     bool  // an admin's import vouches for it
+	imported    bool  // the domain was imported, and this subject has not been right since
 	since       int64 // when Result last changed; 0 if a check found it good
 
 	// visibleAt is when caches have dropped the last confirmed failure, and settledAt when they
@@ -219,6 +222,7 @@ func (f *fact) after(found Finding, c *Check, hasMailToLose bool, now int64) fac
 	if f.Result != unchecked {
 		next.TTL = max(f.TTL, found.TTL) // caches may hold any answer since the last good one
 	}
+	next.imported = f.imported && !next.isProof()
 	switch {
 	case next.isProof():
 		next.Finding = goodFact(f.Subject).Finding
@@ -319,12 +323,45 @@ func (h *Health) Assume(s Subject, copyOf KeyHash, now int64) {
 	h.set(fact{Finding: Finding{Subject: s, Result: Good, CopyOf: copyOf}, assumed: true, since: now})
 }
 
+// MarkImported records that the customer was never asked for s. Until s is right, it is not their
+// problem, unless mail stops or the imported key leaks.
+func (h *Health) MarkImported(s Subject) {
+	f := h.get(s)
+	f.imported = true
+	h.set(f)
+}
+
+// AsksMoreThan reports whether the customer has a problem that old lacks, or has in a milder form.
+func (h *Health) AsksMoreThan(old Problems) bool {
+	servers := h.get(Servers)
+	hasNeverAnswered := servers.imported && servers.isBroken()
+	return slices.ContainsFunc(h.problems, func(p Problem) bool {
+		covers := func(o Problem) bool {
+			hasAdvice := !p.isStolenKey() || o.isStolenKey()
+			return o.Responsible == Customer && o.Subject == p.Subject && o.Severity >= p.Severity && hasAdvice
+		}
+		isUrgent := p.Severity == Blocking || p.isStolenKey() || p.Severity == Warning && !hasNeverAnswered
+		return p.Responsible == Customer && isUrgent && !slices.ContainsFunc(old, covers)
+	})
+}
+
+// NoteBreakage follows [Health.Assess] for a domain that was already verified when it had the
+// problems in old.
+func (h *Health) NoteBreakage(old Problems) { h.hasBroken = h.hasBroken || h.AsksMoreThan(old) }
+
+// NeedsRepair reports whether the customer must repair something that broke, or delete a leaked key.
+// What they never finished does not count.
+func (h *Health) NeedsRepair() bool {
+	return h.hasBroken || slices.ContainsFunc(h.problems, Problem.isStolenKey)
+}
+
 // Forget makes all that was present count as unchecked. It remembers copies, which may be stolen.
 func (h *Health) Forget() {
 	for s := Servers + 1; s < numSubjects; s++ {
 		if f := h.get(s); f.isPresent() {
 			h.set(fact{
 				Finding:   Finding{Subject: s, CopyOf: f.CopyOf, TTL: f.TTL},
+				imported:  f.imported,
 				visibleAt: f.visibleAt,
 				settledAt: f.settledAt,
 			})
@@ -414,5 +451,6 @@ func (h *Health) AwaitsCheck() bool {
 
 // Equal reports whether h and other have the same encoding.
 func (h *Health) Equal(other *Health) bool {
-	return h.equal(&other.observation) && h.hasProof == other.hasProof && slices.Equal(h.problems, other.problems)
+	return h.equal(&other.observation) && h.hasProof == other.hasProof && h.hasBroken == other.hasBroken &&
+		slices.Equal(h.problems, other.problems)
 }

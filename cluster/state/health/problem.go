@@ -103,6 +103,7 @@ const (
 	CodeFromOutsideScope     = "from-outside-scope"     // remove it, and add it as a domain
 	CodePlatformZoneDown     = "platform-zone-down"
 	CodeOutboundDNSBlocked   = "outbound-dns-blocked"
+	CodeImportUnfinished     = "import-unfinished" // a key record still leads to the former system
 	CodeKeyDelayed           = "key-delayed"
 	CodeCheckDelayed         = "check-delayed"
 	CodeKeyShort             = "key-short"             // a tip: rotate an RSA key below 2,048 bits
@@ -150,6 +151,8 @@ type Problem struct {
 	// nobody is responsible.
 	Until int64
 }
+
+func (p Problem) isStolenKey() bool { return p.Code == CodeStolenKeyPublished }
 
 // A Status summarizes a domain's problems. It selects the headline, the badge, the list filter and
 // the exit code.

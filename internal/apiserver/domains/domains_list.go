@@ -25,6 +25,8 @@ type listDomainsInput struct {
 	Problem  string           `query:"problem" maxLength:"63" example:"key_copied" doc:"Return only domains that have a problem with this code."`
 	Rotation string           `query:"rotation" maxLength:"63" doc:"Return only domains for which the rotation with this ID still waits."`
 
+	NeedsRepair bool `query:"needs_repair" doc:"If true, return only domains whose needs_repair is true."`
+
 	Query string `query:"q" maxLength:"1024" example:"initech" doc:"Search by name prefix (initech, send.initech), parent domain or ID. For an email address or a URL, its domain name is used. If no domain has that name, domains at its parent names match. Returns at most the 20 best matches, without a cursor."`
 	From  string `query:"from" maxLength:"1024" example:"customer.example" doc:"Instead of searching, return the domain that the sender request uses for mail from this name. Without tenant, there is one for each tenant that owns the name or, if none does, that waits for it."`
 
@@ -38,6 +40,7 @@ func (in *listDomainsInput) matches(d *state.Domain) bool {
 		in.Pool != "" && in.Pool != d.Pool,
 		in.State != "" && string(in.State) != d.State.String(),
 		in.Status != "" && string(in.Status) != d.Status().String(),
+		in.NeedsRepair && !d.NeedsRepair(),
 		in.Problem != "" && !hasProblem(d, i18n.MessageCode(in.Problem)),
 		in.order != nil && !in.order.Awaits(d):
 		return false
@@ -124,7 +127,7 @@ func (in *listDomainsInput) candidates(st state.State, id state.ID, name zone.Na
 		return st.DomainsWithStatus(health.NeedsOperator, id)
 	case in.Status == api.StatusNeedsCustomer && in.State == api.DomainVerified:
 		return st.VerifiedDomainsNeedingCustomer(id)
-	case in.Status == api.StatusNeedsCustomer && in.State == "":
+	case in.NeedsRepair, in.Status == api.StatusNeedsCustomer && in.State == "":
 		return st.DomainsWithStatus(health.NeedsCustomer, id)
 	}
 	for _, s := range States() {

@@ -158,7 +158,7 @@ func TestShortKeyShowsItsSize(t *testing.T) {
 	if k := d.Keys[0]; k.Bits != 1024 || k.Algorithm != "rsa" {
 		t.Errorf("key = %+v, want RSA with 1,024 bits", k)
 	}
-	if !d.HasProblem("key_short") || !d.CanSend() {
+	if !d.HasProblem("key_short") || !d.CanSend {
 		t.Errorf("domain = %+v, want it to send despite the problem key_short", d)
 	}
 	h.rotate(id)

@@ -42,8 +42,12 @@ func TestImportedPastedKeyDomainRequiresCNAMEs(t *testing.T) {
 	h.paste("old._domainkey.customer.example", keystest.Pair(61).Payload())
 	h.mustVerify(d.Name)
 	d = h.GetDomainAs("app", d.ID)
-	if !h.CanSend(d) || d.Status != api.StatusNeedsCustomer {
-		t.Fatalf("problems = %+v, want the customer's, and none that blocks", d.Problems)
+	if !h.CanSend(d) || d.Status != api.StatusNeedsOperator {
+		t.Fatalf("problems = %+v, want the operator's, and none that blocks", d.Problems)
+	}
+	page := servertest.Decode[api.Setup](h, h.RequestSetup(h.AddSetupLink(d.Name))).Domain
+	if page.Status != api.StatusNeedsCustomer || page.Problems[0].Severity != api.SeverityWarning {
+		t.Errorf("the setup page has the status %s and the problems %+v, want the customer's", page.Status, page.Problems)
 	}
 	target := strings.TrimSuffix(d.Records[0].Value, ".")
 	for name, text := range map[string]string{

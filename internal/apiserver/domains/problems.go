@@ -59,6 +59,11 @@ var operatorTemplates = map[string][2]string{
 		"The key of {domain} is in a platform zone that receivers cannot resolve.",
 		"Repair the zone's delegation. For details, run: authd status",
 	},
+	health.CodeImportUnfinished: {
+		"A key record of {domain} does not lead to authd yet, so the imported key cannot be replaced.",
+		"If it is a CNAME to a name of yours, point that name to its target in: authd domain show {id}. " +
+			"Otherwise send the customer a link from: authd domain add-link {id}",
+	},
 	health.CodeKeyDelayed: {
 		"{domain} should have an active key by now.",
 		"To find the node or name server that delays it, run: authd status",

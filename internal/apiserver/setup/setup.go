@@ -11,6 +11,7 @@ import (
 
 	"authd/api"
 	"authd/cluster/state"
+	"authd/cluster/state/health"
 	"authd/internal/apiserver/domains"
 	"authd/internal/apiserver/platform"
 	"authd/internal/apiserver/request"
@@ -118,6 +119,7 @@ func viewSetup(st state.State, d *state.Domain, l *i18n.Language) api.Setup {
 		AvailableModes: []api.DomainMode{},
 		Conflicts:      viewConflicts(d),
 	}
+	askToFinishImport(&out.Domain)
 	hideInternals(&out.Domain, l)
 	if p := dnsprovider.ByName(d.Health().Provider()); p != nil {
 		out.DNSProvider = p.Name
@@ -129,6 +131,22 @@ func viewSetup(st state.State, d *state.Domain, l *i18n.Language) api.Setup {
 		}
 	}
 	return out
+}
+
+// askToFinishImport makes an unfinished import the customer's task, because the operator who sends
+// a link has chosen to ask them.
+func askToFinishImport(d *api.Domain) {
+	code := i18n.ProblemCode(health.CodeImportUnfinished)
+	if !d.HasProblem(code) {
+		return
+	}
+	d.Status = api.StatusNeedsCustomer
+	d.Problems = slices.DeleteFunc(d.Problems, func(p api.DomainProblem) bool { return p.Code == code })
+	for _, r := range d.Records {
+		if p := d.ProblemOf(r); p != nil && p.Severity == api.SeverityTip {
+			p.Severity = api.SeverityWarning
+		}
+	}
 }
 
 // hideInternals removes from d what the holder of a link must not learn about the platform and its

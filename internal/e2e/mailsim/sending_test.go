@@ -250,7 +250,7 @@ func (s *sendingSim) checkAction(c *simCustomer) {
 		s.failf(c, "action = %s, want reject exactly while the tenant is suspended", a.Action)
 	case s.hasFault(c, faultDeleted) && a.Action == api.ActionSend:
 		s.failf(c, "action = send for a deleted domain")
-	case (a.Action == api.ActionSend) != c.view.CanSend():
+	case (a.Action == api.ActionSend) != c.view.CanSend:
 		s.failf(c, "action = %s, but problems = %v", a.Action, c.view.Problems)
 	case a.Action == api.ActionDefer && s.customers[0].answer.Action == api.ActionSend:
 		s.failf(c, "action = defer, although the fallback domain can send")

@@ -138,7 +138,7 @@ func (s *viewSim) findDisagreement(d api.Domain) string {
 		return p.Responsible == api.ResponsibleNone && (p.Until == nil || time.Since(*p.Until) > time.Minute)
 	}
 	switch {
-	case sendsAll != d.CanSend(), isReady && !sendsAll:
+	case sendsAll != d.CanSend, isReady && !sendsAll:
 		return fmt.Sprintf("the sender request approves all From names: %t", sendsAll)
 	case isReady && slices.ContainsFunc(d.Records, isNotFound):
 		return fmt.Sprintf("the records are %v", d.Records)

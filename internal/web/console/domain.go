@@ -111,7 +111,7 @@ func (req *request) renderDomain(wasChecked bool) error {
 		Commands:   domainCommands(d),
 		WasChecked: wasChecked,
 	}
-	if !d.CanSend() {
+	if !d.CanSend {
 		p.Summary = strings.TrimSpace("A problem stops mail. " + deletionNotice(&d, req.now))
 	}
 	for _, r := range d.Records {

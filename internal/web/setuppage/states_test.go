@@ -53,6 +53,7 @@ func delegatedSetup(changes ...change) *api.Setup {
 			api.ResponsibleNone:     api.StatusWaiting,
 		}[d.Problems[0].Responsible]
 	}
+	d.CanSend = len(d.Problems) == 0 || d.Problems[0].Severity != api.SeverityBlocking
 	return s
 }
 

@@ -37,7 +37,7 @@ func (v *setupView) headingCode() string {
 		return "propagating"
 	case v.Domain.VerifiedAt == nil:
 		return ""
-	case v.NumFound == 0 && !v.Domain.CanSend():
+	case v.NumFound == 0 && !v.Domain.CanSend:
 		return "records-lost"
 	}
 	return "incomplete"
@@ -50,7 +50,7 @@ func (v *setupView) LeadText() string {
 	if code := v.headingCode(); code != "" {
 		lead := v.lang.Text(code+"-lead", "platform", platform, "provider", v.ProviderName, "zone", v.Zone,
 			"domain", v.SendsAs)
-		if v.Domain.CanSend() {
+		if v.Domain.CanSend {
 			return v.lang.Text("can-send", "platform", platform) + " " + lead
 		}
 		return lead
