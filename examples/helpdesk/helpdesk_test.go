@@ -103,7 +103,7 @@ func (f *fixture) RoundTrip(r *http.Request) (*http.Response, error) {
 	case r.URL.Path == "/v1/domains":
 		fmt.Fprintf(w, `{"items": [{"tenant": %q, "status": "needs_customer", "can_send": true}]}`, f.tenant)
 	case r.Method == "GET":
-		control := "public, max-age=60"
+		control := "private, max-age=60"
 		if action == "send" || action == "fallback" {
 			control += ", stale-while-revalidate=3600, stale-if-error=86400"
 		}

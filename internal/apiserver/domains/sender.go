@@ -15,9 +15,9 @@ import (
 )
 
 const (
-	// senderCacheControl lets the application's cache reuse an answer briefly (RFC 9111). A shared
-	// cache such as nginx stores only public answers.
-	senderCacheControl = "public, max-age=60"
+	// senderCacheControl lets the application's cache reuse an answer briefly (RFC 9111). It is
+	// private, because a shared cache could give the answer to callers without a token.
+	senderCacheControl = "private, max-age=60"
 	// senderStaleDirectives keeps mail flowing while no node responds (RFC 5861).
 	senderStaleDirectives = ", stale-while-revalidate=3600, stale-if-error=86400"
 	// maxAgeWithoutWaiting is the age of a node's data up to which it answers at once.
@@ -37,8 +37,8 @@ type senderHandler struct {
 func (h *senderHandler) Register(routes *request.Routes) {
 	request.Register(routes, request.Op("get-sender", "GET /v1/tenants/{tenant}/senders/{domain}",
 		"Find out how to send a message from a domain",
-		"Call this before each message. Any node responds from memory, even without a quorum. Follow",
-		"`Cache-Control` in your own cache, never in a CDN, and defer the message if you have no answer. An",
+		"Call this before each message. Any node responds from memory, even without a quorum. Defer",
+		"the message if no node answers. If you cache answers, follow `Cache-Control`. An",
 		"unknown tenant gets `defer`, because an error would not replace a cached `send`.",
 	), h.getSender)
 }

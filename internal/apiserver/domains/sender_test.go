@@ -36,8 +36,8 @@ func TestSenderReply(t *testing.T) {
 		t.Errorf("body = %s, want %s", got, want)
 	}
 	for tenant, want := range map[string]string{
-		"acme":   "send | public, max-age=60, stale-while-revalidate=3600, stale-if-error=86400 | Authorization",
-		"nobody": "defer tenant_not_found | public, max-age=60 | Authorization, Accept-Language",
+		"acme":   "send | private, max-age=60, stale-while-revalidate=3600, stale-if-error=86400 | Authorization",
+		"nobody": "defer tenant_not_found | private, max-age=60 | Authorization, Accept-Language",
 	} {
 		resp := h.MustDo(http.StatusOK, "GET", "/v1/tenants/"+tenant+"/senders/send.customer.example", "")
 		got := servertest.FormatSending(new(servertest.Decode[api.Sender](h, resp)))
@@ -176,7 +176,7 @@ func TestPoolSettingsThatWouldBreakSending(t *testing.T) {
 	}
 }
 
-// A shared cache would give the answer to callers without a token.
+// A cache that varies only by Authorization would give the answer to callers without a token.
 func TestSenderRefusesVaultHeader(t *testing.T) {
 	h := newFixture(t)
 	r := servertest.NewRequest("GET", "/v1/tenants/acme/senders/customer.example", "")

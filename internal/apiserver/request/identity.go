@@ -163,7 +163,7 @@ func unauthorizedError(detail string) *Error {
 // X-Vault-Token. It returns "" if the token is missing or malformed.
 func BearerToken(r *http.Request) string {
 	var text string
-	// Other paths have answers that a shared cache may store, and that vary only by Authorization.
+	// Other paths have answers that a cache may store, and that vary only by Authorization.
 	if strings.HasPrefix(r.URL.Path, "/v1/dkim/") {
 		text = r.Header.Get("X-Vault-Token")
 	}
