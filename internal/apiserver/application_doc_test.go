@@ -56,7 +56,7 @@ func TestApplicationReference(t *testing.T) {
 		method, path, body := m[1], m[2], m[3]
 		status, excerpt := m[4], m[5]
 		if strings.HasSuffix(path, "/verify") {
-			env.SetCustomerRecords(env.GetDomainAs("app", "initech.example"), "")
+			env.SetCustomerRecords(env.GetDomainAs("app", "vandelay.example"), "")
 		}
 		resp := env.DoAs("app", method, path, body)
 		var got, fields any

@@ -88,7 +88,7 @@ func TestMigrationGuideListKeepsMailSigned(t *testing.T) {
 	}
 	block := regexp.MustCompile(`    tenant,.*\n(    .*\n)+`).Find(page)
 	list := strings.ReplaceAll(string(block), "    ", "")
-	customers := []string{"acme", "hooli"}
+	customers := []string{"stark", "oscorp"}
 	for _, isShared := range []bool{false, true} {
 		files := map[string]string{}
 		records := map[string][]string{}
