@@ -59,8 +59,8 @@ $(TOOLS)/debian $(TOOLS)/debian-systemd:
 	sudo=; [ "$$(id -u)" = 0 ] || sudo=sudo; \
 	$$sudo rm -rf $@.new && $$sudo debootstrap --variant=minbase --include=curl,iproute2,nftables$(EXTRA) bookworm $@.new >$@.log && $$sudo mv $@.new $@
 
-# Client generators and a linter for api/openapi.json. Only tests use them. They must run on
-# Debian's Node.js 18.
+# Client generators and a linter for api/openapi.json, and nodemailer. Only tests use them. They
+# must run on Debian's Node.js 18.
 $(TOOLS)/clients/installed: testdata/clients/package.json
 	@mkdir -p $(TOOLS)/clients
 	cp $< $(TOOLS)/clients

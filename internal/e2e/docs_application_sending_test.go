@@ -2,11 +2,10 @@ package e2e
 
 import (
 	"bytes"
-	"crypto"
-	"crypto/x509"
-	"encoding/pem"
+	"encoding/json"
 	"fmt"
 	"os"
+	"os/exec"
 	"path/filepath"
 	"regexp"
 	"slices"
@@ -19,63 +18,96 @@ import (
 	"authd/api"
 )
 
+// These are the customer that docs/how-to/application.md adds, and the fallback domain of "authd dev".
+const (
+	guideTenant        = "7731"
+	guideDomain        = "vandelay.example"
+	guideAddress       = "a/b+c?@" + guideDomain
+	demoFallbackDomain = "send.mailer.example"
+)
+
 // A sendingSession runs the application of docs/how-to/application.md against "authd dev", in each
 // language.
 type sendingSession struct {
 	*tourSession
 	nodes    []string
 	apps     []*docApplication
-	signer   *api.Client // fetches the keys of the platform's own servers
-	messages []deliveredMessage
+	messages []relayedMessage // all that the applications have sent
 }
 
-// A deliveredMessage is a signed message, with the answer from which it was built.
-type deliveredMessage struct {
-	from   string
-	sender api.Sender
-	text   []byte
-}
-
-// TestDocumentedApplicationSends signs up one customer, who edits DNS once. The application then
-// sends before and after a key rotation and a change of the pool's SPF addresses, bounce host and
-// link host, knowing only the answers to the sender request. go-msgauth verifies every message.
+// TestDocumentedApplicationSends signs up one customer, who edits DNS once. The application signs
+// and sends before that, after it, after a key rotation, after a change of the pool's SPF addresses,
+// bounce host and link host, and while nodes fail. dkimpy and go-msgauth verify every message.
 func TestDocumentedApplicationSends(t *testing.T) {
 	markLongParallel(t)
 	s := startSendingSession(t)
+	s.checkExampleNamesAreFree()
 	s.checkSeededTenants()
 
-	id := s.apps[0].addCustomer("org_9fK2", "Wonka", "help@wonka.example")
-	again := s.apps[1].addCustomer("org_9fK2", "Wonka", "help@wonka.example")
-	if again != id || strings.HasPrefix(id, "error") {
-		t.Fatalf("addCustomer = %q, and then %q, want the same ID twice", id, again)
-	}
-	s.mustRun("authd pool add main --spf ip4:192.0.2.0/24 --mx '10 mx.old.example.' --tracking 192.0.2.80")
-	s.mustRun("authd domain set wonka.example --pool main")
-	s.mustRun("curl -sSf -d domain=wonka.example http://127.0.0.1:8310/all")
-	s.messages = nil
-	s.sendCustomerMail()
-	s.checkHosts(s.messages[0], "ip4:192.0.2.0/24", "mx.old.example.", "192.0.2.80")
+	const fallbackAddress = "via-" + guideTenant + "@" + demoFallbackDomain
+	s.mustRun("authd pool set default --algorithms rsa,ed25519 --fallback-address 'via-{tenant}@" + demoFallbackDomain + "'")
+	s.mustRun("authd pool set default --wait --spf ip4:203.0.113.0/24 --mx '10 mx.old.example.' --tracking 203.0.113.80")
+	s.signUp()
+	s.waitForKeys(demoFallbackDomain, nil)
+	s.sendAs(fallbackAddress, "fallback")
 
-	oldKey := s.signingKey("wonka.example").Selector
-	s.mustRun("authd domain rotate wonka.example")
-	s.waitUntil("the next key signs", func() bool { return s.signingKey("wonka.example").Selector != oldKey })
-	s.sendCustomerMail()
-	s.mustRun("authd pool set main --wait --spf ip4:198.51.100.0/24 --mx '10 mx.new.example.' --tracking 198.51.100.80")
-	s.sendCustomerMail()
-	for _, m := range s.messages {
-		s.verify(m) // it may have been in transit until now
-		s.checkHosts(m, "ip4:198.51.100.0/24", "mx.new.example.", "198.51.100.80")
-	}
+	s.mustRun("curl -sSf -d domain=" + guideDomain + " http://127.0.0.1:8310/all")
+	oldSelectors := s.waitForKeys(guideDomain, nil)
+	s.waitUntil("all nodes say send, with the customer's bounce and link hosts", func() bool {
+		return !slices.ContainsFunc(s.nodes, func(node string) bool {
+			sender, err := s.client(node, "app.token").GetSender(t.Context(), guideTenant, guideDomain)
+			return err != nil || sender.Action != api.ActionSend ||
+				!isCustomerHost(sender.ReturnPathDomain) || !isCustomerHost(sender.TrackingDomain)
+		})
+	})
+	s.sendAs(guideAddress, "verified")
+	s.checkHosts("ip4:203.0.113.0/24", "mx.old.example.", "203.0.113.80")
 
-	// The last node answers without a quorum. The domain is new, so no answer is cached.
-	s.mustRun("kill -9 $(cat authd-dev/node-1/pid) $(cat authd-dev/node-2/pid)")
-	for _, app := range s.apps {
-		if got := app.sendMail("acme", "a/b+c?@send.acme.example", func(from string, _ api.Sender) bool {
-			return from == "a/b+c?@send.acme.example"
-		}); got != "sent" {
-			t.Errorf("%s: sendMail with one node left = %q, want sent", app.language, got)
+	s.mustRun("authd domain rotate " + guideDomain)
+	newSelectors := s.waitForKeys(guideDomain, oldSelectors)
+	for _, m := range s.sendAs(guideAddress, "rotated") {
+		for _, selector := range m.signatureTags("s") {
+			if !slices.Contains(newSelectors, selector) {
+				t.Errorf("selector after the rotation = %s, want one of %s", selector, newSelectors)
+			}
 		}
 	}
+	s.mustRun("authd pool set default --wait --spf ip4:198.51.100.0/24 --mx '10 mx.new.example.' --tracking 198.51.100.80")
+	s.sendAs(guideAddress, "new hosts")
+	s.checkHosts("ip4:198.51.100.0/24", "mx.new.example.", "198.51.100.80")
+	s.verify(s.messages) // they may have been in transit until now
+
+	// Node 2 fails, because the test's resolver needs node 1. New applications ask it first.
+	s.nodes[0], s.nodes[1] = s.nodes[1], s.nodes[0]
+	s.startApplications()
+	for _, app := range s.apps {
+		app.hungNode = s.nodes[0]
+	}
+	pid := s.mustRun("cat authd-dev/node-2/pid")
+	s.mustRun("kill -STOP " + pid)
+	s.sendAs(guideAddress, "one node hangs")
+
+	// Node 2 misses a change, so that it cannot be elected. It then returns, but does not listen at
+	// the address that it advertises.
+	s.mustRun("kill -9 " + pid)
+	s.waitForDevOutputLine("node-2 exited …")
+	s.waitForCommandOutput("AUTHD_ADDR="+s.nodes[1]+" authd tenant add later && echo succeeded", "succeeded")
+	s.mustRun(`sed -i -E '/^\[peer\]/{n;s/listen = "127.0.0.1(.*)/listen = "127.0.0.2\1\nadvertise = "127.0.0.1\1/}' authd-dev/node-2.toml`)
+	s.runCommand("authd serve --config authd-dev/node-2.toml >>authd-dev/node-2/log 2>&1 &")
+	cutOff := s.client(s.nodes[0], "app.token")
+	s.waitUntil("node 2 answers", func() bool {
+		_, err := cutOff.GetSender(t.Context(), guideTenant, guideDomain)
+		return err == nil
+	})
+	s.startApplications()
+	s.sendAs(guideAddress, "one node is cut off")
+	sender, err := cutOff.GetSender(t.Context(), "later", "later.example")
+	if err != nil || sender.Problem.Code != "tenant_not_found" {
+		t.Errorf("node 2 says %+v, %v about a new tenant, want tenant_not_found because it is cut off", sender, err)
+	}
+
+	s.mustRun("kill -9 $(cat authd-dev/node-2/pid) $(cat authd-dev/node-3/pid)")
+	s.sendAs(guideAddress, "one node is left")
 }
 
 func startSendingSession(t *testing.T) *sendingSession {
@@ -83,21 +115,45 @@ func startSendingSession(t *testing.T) *sendingSession {
 	bin := filepath.Dir(buildAuthd(t))
 	installFakePrograms(t, bin)
 	s := &sendingSession{tourSession: startTourSession(t, bin)}
-	nodes := s.mustRun("echo $AUTHD_ADDR")
-	s.nodes = strings.Split(nodes, ",")
-	for _, language := range docLanguages {
-		s.apps = append(s.apps, startDocApplication(t, language, nodes, s.mustRun("cat authd-dev/app.token")))
-	}
-	signer, err := api.NewClient(api.ClientConfig{
-		NodeAddresses: s.nodes,
-		Token:         s.mustRun("cat authd-dev/mail-server.token"),
-	})
-	if err != nil {
-		t.Fatal(err)
-	}
-	t.Cleanup(func() { signer.Close() })
-	s.signer = signer
+	s.nodes = strings.Split(s.mustRun("echo $AUTHD_ADDR"), ",")
+	s.mustRun("cd authd-dev && " + s.findInDoc(apiDocPath, `authd token add --role signer .*`)[0][0] + " --wait")
+	s.startApplications()
 	return s
+}
+
+// startApplications replaces the applications with ones that have not yet seen a node fail.
+func (s *sendingSession) startApplications() {
+	s.Helper()
+	s.apps = nil
+	for _, language := range docLanguages {
+		s.apps = append(s.apps, startDocApplication(s.T, language, s.nodes, s.token("app.token"), s.token("signer.token")))
+	}
+}
+
+func (s *sendingSession) token(file string) string {
+	return strings.TrimSpace(s.readFile("authd-dev/" + file))
+}
+
+// client returns a client of one node.
+func (s *sendingSession) client(node, tokenFile string) *api.Client {
+	s.Helper()
+	c, err := api.NewClient(api.ClientConfig{NodeAddresses: []string{node}, Token: s.token(tokenFile)})
+	if err != nil {
+		s.Fatal(err)
+	}
+	s.Cleanup(func() { c.Close() })
+	return c
+}
+
+// findInDoc returns the matches of pattern in a document, of which there must be at least one.
+func (s *sendingSession) findInDoc(path, pattern string) [][]string {
+	s.Helper()
+	page, err := os.ReadFile(path)
+	matches := regexp.MustCompile(pattern).FindAllStringSubmatch(string(page), -1)
+	if len(matches) == 0 {
+		s.Fatalf("%s has no match for %s; error: %v", path, pattern, err)
+	}
+	return matches
 }
 
 // mustRun runs a shell command as the operator, and returns its trimmed output.
@@ -110,126 +166,184 @@ func (s *sendingSession) mustRun(command string) string {
 	return strings.TrimSpace(out)
 }
 
+// checkExampleNamesAreFree checks that the demo has none of the domains that the guides add.
+func (s *sendingSession) checkExampleNamesAreFree() {
+	s.Helper()
+	taken := s.mustRun("authd domain list")
+	const added = `(?:domain add |"from": "(?:\w+@)?|\n    \w+,)(?:\w+\.)*(\w+\.example)`
+	for _, page := range []string{"how-to/application.md", "how-to/customers.md", "how-to/mail-servers.md", "reference/application-api.md"} {
+		for _, match := range s.findInDoc("../../docs/"+page, added) {
+			if strings.Contains(taken, match[1]) {
+				s.Errorf("docs/%s adds %s, which authd dev already has", page, match[1])
+			}
+		}
+	}
+}
+
 // checkSeededTenants checks that each tenant in the table of docs/how-to/application.md gets its
 // action.
 func (s *sendingSession) checkSeededTenants() {
 	s.Helper()
-	page, err := os.ReadFile(apiDocPath)
-	if err != nil {
-		s.Fatal(err)
-	}
 	for action, want := range map[api.SendAction]string{
-		api.ActionSend:     "sent",
-		api.ActionFallback: "sent",
+		api.ActionSend:     "sent from help@acme.example",
+		api.ActionFallback: "sent from via-newcomer@" + demoFallbackDomain,
 		api.ActionDefer:    "deferred",
 		api.ActionReject:   "rejected",
 	} {
-		row := regexp.MustCompile("(?m)^\\| `" + string(action) +
-			"` .*\\| `(.+)`, `(.+)` \\|$").FindStringSubmatch(string(page))
-		if row == nil {
-			s.Fatalf("%s names no tenant for %s", apiDocPath, action)
-		}
+		row := s.findInDoc(apiDocPath, "(?m)^\\| `"+string(action)+"` .*\\| `(.+)`, `(.+)` \\|$")[0]
 		for _, app := range s.apps {
-			got := app.sendMail(row[1], "help@"+row[2], func(from string, sender api.Sender) bool {
-				return sender.Action == action && s.deliver(from, sender)
-			})
+			got, m := app.sendMail(row[1], "help@"+row[2])
+			if got == "sent" {
+				got += " from " + m.address("From")
+				s.messages = append(s.messages, m)
+			}
 			if got != want {
-				s.Errorf("%s: sendMail(%q, %q) = %q, want %q by the action %s",
-					app.language, row[1], row[2], got, want, action)
+				s.Errorf("%s: sendMail(%q, %q) = %q, want %q", app.language, row[1], row[2], got, want)
 			}
 		}
 	}
+	s.verify(s.messages)
 	s.waitUntil("authd status finds no issues", func() bool {
 		return strings.HasPrefix(s.runCommand("authd status"), "No issues found.")
 	})
 }
 
-// sendCustomerMail has each application send one message from the customer's address. After the
-// first message, none may be deferred.
-func (s *sendingSession) sendCustomerMail() {
+// signUp adds the guide's customer with its shell commands. Each application then repeats that
+// under another name.
+func (s *sendingSession) signUp() {
 	s.Helper()
+	commands := strings.TrimSpace(fencedCodeBlocks(s.T, apiDocPath, "sh")[0])
+	added := s.mustRun("cd authd-dev; AUTHD_ADDR=" + s.nodes[0] + "\n" + commands)
 	for _, app := range s.apps {
-		s.waitUntil(app.language+" sends", func() bool {
-			app.now += 60 // the cached answer expires
-			got := app.sendMail("org_9fK2", "help@wonka.example", s.deliver)
-			if len(s.messages) == 0 {
-				return false
-			}
-			last := s.messages[len(s.messages)-1]
-			if got != "sent" || last.from != "help@wonka.example" {
-				s.Fatalf("%s: sendMail = %q from %s, want sent from the customer's address",
-					app.language, got, last.from)
-			}
-			return true
-		})
+		name := "Renamed in " + app.language
+		if id := app.addCustomer(guideTenant, name, "help@"+guideDomain); !strings.Contains(added, `"id":"`+id+`"`) {
+			s.Fatalf("%s: addCustomer = %q, want the ID in:\n%s", app.language, id, added)
+		}
+		s.waitForCommandOutput("authd tenant list", name)
+		tenant := "org_" + app.language
+		if id := app.addCustomer(tenant, "New", app.language+".example"); strings.HasPrefix(id, "error") {
+			s.Errorf("%s: addCustomer(%q) = %q, want an ID", app.language, tenant, id)
+		}
 	}
 }
 
-// checkHosts checks the SPF and MX records of m's bounce host, and the address of its link host.
-func (s *sendingSession) checkHosts(m deliveredMessage, spf, mx, linkAddr string) {
+// waitForKeys waits until each node gives mail servers an RSA and an Ed25519 key for a From domain,
+// with selectors that are not in old. It returns the selectors.
+func (s *sendingSession) waitForKeys(domain string, old []string) (selectors []string) {
+	s.Helper()
+	for _, node := range s.nodes {
+		signer := s.client(node, "mail-server.token")
+		s.waitUntil(node+" has two new keys for "+domain, func() bool {
+			signing, _ := signer.GetSigningKeys(s.Context(), "", domain) // an error has no keys
+			selectors = nil
+			for _, key := range signing.Selectors {
+				if !slices.Contains(old, key.Selector) {
+					selectors = append(selectors, key.Selector)
+				}
+			}
+			return len(selectors) == 2
+		})
+	}
+	return selectors
+}
+
+// sendAs has each application send one message for the customer, and returns the messages. They
+// must come from the given address, with a valid signature for each algorithm of the library.
+func (s *sendingSession) sendAs(from, situation string) (sent []relayedMessage) {
+	s.Helper()
+	for _, app := range s.apps {
+		got, m := app.sendMail(guideTenant, guideAddress)
+		if got != "sent" || m.address("From") != from {
+			s.Fatalf("%s, %s: sendMail = %q from %q, want sent from %s", app.language, situation, got, m.address("From"), from)
+		}
+		want := map[string]string{"ts": "[rsa-sha256]", "python": "[ed25519-sha256 rsa-sha256]"}[app.language]
+		if got := fmt.Sprint(m.signatureTags("a")); got != want {
+			s.Errorf("%s, %s: algorithms = %s, want %s", app.language, situation, got, want)
+		}
+		sent = append(sent, m)
+	}
+	s.verify(sent)
+	s.messages = append(s.messages, sent...)
+	return sent
+}
+
+func isCustomerHost(host *string) bool {
+	return host != nil && strings.HasSuffix(*host, "."+guideDomain)
+}
+
+// checkHosts checks the SPF and MX records of the bounce host of each message from the customer's
+// address, and the address of the link host.
+func (s *sendingSession) checkHosts(spf, mx, linkAddr string) {
 	s.Helper()
 	check := func(host *string, qtype uint16, want string) {
 		s.Helper()
-		if host == nil || !strings.HasSuffix(*host, ".wonka.example") {
-			s.Fatalf("sender = %+v, want bounce and link hosts in the customer's domain", m.sender)
+		if !isCustomerHost(host) {
+			s.Fatalf("the host for %s is not in the customer's domain", want)
 		}
 		got, err := s.resolver(qtype)(*host)
 		if len(got) != 1 || !slices.Contains(strings.Fields(got[0]), want) {
 			s.Errorf("%s %s = %q, %v, want one record with %s", *host, dns.Type(qtype), got, err, want)
 		}
 	}
-	check(m.sender.ReturnPathDomain, dns.TypeTXT, spf)
-	check(m.sender.ReturnPathDomain, dns.TypeMX, mx)
-	check(m.sender.TrackingDomain, dns.TypeA, linkAddr)
-}
-
-// deliver is a [deliverFunc] that verifies and records each accepted message.
-func (s *sendingSession) deliver(from string, sender api.Sender) bool {
-	text := fmt.Appendf(nil, "From: %s\r\nTo: somebody@receiver.example\r\nSubject: News\r\n\r\nGood news!\r\n", from)
-	_, domain, _ := strings.Cut(from, "@")
-	signed, err := s.sign(domain, text)
+	for _, m := range s.messages {
+		if m.address("From") == guideAddress {
+			_, bounceHost, _ := strings.Cut(m.mailFrom, "@")
+			check(&bounceHost, dns.TypeTXT, spf)
+			check(&bounceHost, dns.TypeMX, mx)
+		}
+	}
+	sender, err := s.client(s.nodes[0], "app.token").GetSender(s.Context(), guideTenant, guideDomain)
 	if err != nil {
 		s.Fatal(err)
 	}
-	m := deliveredMessage{from, sender, signed}
-	s.verify(m)
-	s.messages = append(s.messages, m)
-	return true
+	check(sender.TrackingDomain, dns.TypeA, linkAddr)
 }
 
-// signingKey returns the key that authd gives to mail servers for a From domain.
-func (s *sendingSession) signingKey(domain string) api.SigningKey {
-	signing, err := s.signer.GetSigningKeys(s.Context(), "", domain)
-	if err != nil || len(signing.Selectors) == 0 {
-		s.Fatalf("GetSigningKeys(%q) = %q, %v, want a key", domain, signing.NoKeyReason, err)
-	}
-	return signing.Selectors[0]
-}
+// dkimpyVerifyScript reads messages and the TXT records of their keys as JSON. It fails unless all
+// signatures are valid.
+const dkimpyVerifyScript = `
+import base64, json, sys, dkim
+given = json.load(sys.stdin)
+for text in map(base64.b64decode, given["Texts"]):
+    message = dkim.DKIM(text)
+    for i in range(sum(name.lower() == b"dkim-signature" for name, _ in message.headers)):
+        if not message.verify(i, dnsfunc=lambda name, timeout: given["Records"][name.decode().rstrip(".")].encode()):
+            sys.exit(f"signature {i} is invalid: {text}")
+`
 
-func (s *sendingSession) sign(domain string, text []byte) ([]byte, error) {
-	key := s.signingKey(domain)
-	block, _ := pem.Decode([]byte(key.PrivateKey))
-	private, err := x509.ParsePKCS8PrivateKey(block.Bytes)
-	if err != nil {
-		return nil, err
-	}
-	var signed bytes.Buffer
-	err = dkim.Sign(&signed, bytes.NewReader(text),
-		&dkim.SignOptions{Domain: key.Domain, Selector: key.Selector, Signer: private.(crypto.Signer)})
-	return signed.Bytes(), err
-}
-
-// verify checks that m has one valid signature, by its From domain or a subdomain of it.
-func (s *sendingSession) verify(m deliveredMessage) {
+// verify checks that each message is signed, and that go-msgauth and dkimpy accept all signatures.
+// They must be by the From domain or a subdomain of it.
+func (s *sendingSession) verify(messages []relayedMessage) {
 	s.Helper()
-	results, err := dkim.VerifyWithOptions(bytes.NewReader(m.text),
-		&dkim.VerifyOptions{LookupTXT: s.resolver(dns.TypeTXT)})
-	if err != nil || len(results) != 1 {
-		s.Fatalf("message has %d signatures, %v, want one:\n%s", len(results), err, m.text)
+	var texts [][]byte
+	records := map[string]string{}
+	for _, m := range messages {
+		results, err := dkim.VerifyWithOptions(bytes.NewReader(m.text),
+			&dkim.VerifyOptions{LookupTXT: s.resolver(dns.TypeTXT)})
+		if err != nil || len(results) == 0 {
+			s.Fatalf("message has no signature, error %v:\n%s", err, m.text)
+		}
+		_, from, _ := strings.Cut(m.address("From"), "@")
+		for _, r := range results {
+			if r.Err != nil || !dns.IsSubDomain(from+".", r.Domain+".") {
+				s.Fatalf("signature by %s: %v, want a valid one that aligns with %s:\n%s", r.Domain, r.Err, from, m.text)
+			}
+		}
+		for _, selector := range m.signatureTags("s") {
+			name := selector + "._domainkey." + results[0].Domain
+			values, _ := s.resolver(dns.TypeTXT)(name) // dkimpy fails without the record
+			records[name] = strings.Join(values, "")
+		}
+		texts = append(texts, m.text)
 	}
-	_, from, _ := strings.Cut(m.from, "@")
-	if r := results[0]; r.Err != nil || !dns.IsSubDomain(from+".", r.Domain+".") {
-		s.Fatalf("signature by %s: %v, want a valid one that aligns with %s:\n%s", r.Domain, r.Err, from, m.text)
+	input, err := json.Marshal(map[string]any{"Texts": texts, "Records": records})
+	if err != nil {
+		s.Fatal(err)
+	}
+	cmd := exec.Command(systemPython, "-c", dkimpyVerifyScript)
+	cmd.Stdin = bytes.NewReader(input)
+	if out, err := cmd.CombinedOutput(); err != nil {
+		s.Fatalf("dkimpy: %v\n%s", err, out)
 	}
 }
 

@@ -1,18 +1,32 @@
 package e2e
 
 import (
+	"bytes"
 	"context"
+	"crypto/ed25519"
+	"crypto/rand"
+	"crypto/rsa"
+	"crypto/x509"
+	"encoding/base64"
 	"encoding/json"
+	"encoding/pem"
 	"fmt"
+	"io"
+	"net"
 	"net/http"
 	"net/http/httptest"
+	"net/mail"
 	"os"
 	"os/exec"
 	"path/filepath"
+	"slices"
+	"strconv"
 	"strings"
 	"sync"
 	"testing"
 	"time"
+
+	"github.com/emersion/go-smtp"
 
 	"authd/api"
 	"authd/zone/zonetest"
@@ -21,35 +35,41 @@ import (
 // docLanguages are the languages in which docs/how-to/application.md shows the application.
 var docLanguages = []string{"ts", "python"}
 
+// systemPython is the interpreter for which Debian installs dkimpy and httpx.
+const systemPython = "/usr/bin/python3"
+
 // A docApplication runs the unmodified code of docs/how-to/application.md under a driver from
-// testdata/clients, which controls its clock and scales its timeouts.
+// testdata/clients. The test writes each call as a line of JSON, and the driver writes its result.
 //
-// The test and the driver exchange lines of JSON. The test writes a call. The driver writes the
-// arguments of each call to deliver, and reads its result. Finally, it writes the call's result.
+// The driver disables the timeout of requests to all nodes but hungNode, so that a slow machine
+// does not look like an outage.
 type docApplication struct {
-	t             *testing.T
-	language      string
-	now           int64 // the application's clock, in Unix seconds
-	timeoutFactor float64
-	in            *json.Encoder
-	out           *json.Decoder
+	t        *testing.T
+	language string
+	hungNode string // a URL, or ""
+	relay    *mailRelay
+	in       *json.Encoder
+	out      *json.Decoder
 }
 
-// A deliverFunc passes a message to a mail server, and reports whether the server accepted it.
-type deliverFunc func(from string, sender api.Sender) bool
-
-// startDocApplication starts the application. The nodes argument is a comma-separated list of URLs.
-func startDocApplication(t *testing.T, language, nodes, token string) *docApplication {
+// startDocApplication starts the application, with a relay of its own.
+func startDocApplication(t *testing.T, language string, nodes []string, appToken, signerToken string) *docApplication {
 	t.Helper()
-	zonetest.RequirePrograms(t, "node", "python3", filepath.Join(clientGeneratorDir, "installed"))
-	program, driver := "python3", "../../testdata/clients/application.py"
+	zonetest.RequirePrograms(t, "node", filepath.Join(clientGeneratorDir, "installed"),
+		"/usr/lib/python3/dist-packages/dkim/__init__.py", "/usr/lib/python3/dist-packages/httpx/__init__.py")
+	program, driver := systemPython, "../../testdata/clients/application.py"
 	if language == "ts" {
 		program, driver = "node", "../../testdata/clients/application.js"
 	}
+	relay, relayAddr := startMailRelay(t)
 	ctx, cancel := context.WithTimeout(t.Context(), 5*scriptTimeout)
 	t.Cleanup(cancel)
 	cmd := exec.CommandContext(ctx, program, driver, strings.Join(fencedCodeBlocks(t, apiDocPath, language), ""))
-	cmd.Env = append(os.Environ(), "AUTHD_ADDR="+nodes, "AUTHD_TOKEN="+token,
+	cmd.Env = append(os.Environ(),
+		"AUTHD_NODES="+strings.Join(nodes, ","),
+		"AUTHD_APP_TOKEN="+appToken,
+		"AUTHD_SIGNER_TOKEN="+signerToken,
+		"SMTP_URL=smtp://"+relayAddr,
 		"NODE_PATH="+filepath.Join(clientGeneratorDir, "node_modules"))
 	cmd.Stderr = t.Output()
 	in, err := cmd.StdinPipe()
@@ -64,215 +84,289 @@ func startDocApplication(t *testing.T, language, nodes, token string) *docApplic
 		t.Fatal(err)
 	}
 	t.Cleanup(func() { _ = cmd.Wait() }) // the end of the test kills it
-	return &docApplication{
-		t:             t,
-		language:      language,
-		now:           time.Now().Unix(),
-		timeoutFactor: 60,
-		in:            json.NewEncoder(in),
-		out:           json.NewDecoder(out),
+	return &docApplication{t: t, language: language, relay: relay, in: json.NewEncoder(in), out: json.NewDecoder(out)}
+}
+
+// addCustomer returns the domain's ID, or "error: " and the message of an exception.
+func (a *docApplication) addCustomer(tenant, name, typed string) string {
+	a.t.Helper()
+	return a.call("addCustomer", tenant, name, typed)
+}
+
+// sendMail returns "sent", "deferred", "rejected", or "error: " and the message of an exception. If
+// the result is "sent", it also returns the message that the relay got.
+func (a *docApplication) sendMail(tenant, address string) (string, relayedMessage) {
+	a.t.Helper()
+	// Each part of this text must be encoded or escaped, which a signature has to survive.
+	text := "Grüße  \n.\n" + strings.Repeat("Good news! ", 100) + "\n\n"
+	result := a.call("sendMail", tenant, "Zoë, Sales", address, "somebody@receiver.example", "News – today", text)
+	select {
+	case m := <-a.relay.messages:
+		if result != "sent" {
+			a.t.Errorf("%s: sendMail = %q, but the relay got:\n%s", a.language, result, m.text)
+		}
+		return result, m
+	default:
+		if result == "sent" {
+			a.t.Fatalf("%s: sendMail = sent, but the relay got nothing", a.language)
+		}
+		return result, relayedMessage{}
 	}
 }
 
-// addCustomer returns the new domain's ID, or "error: " and the message of an exception.
-func (a *docApplication) addCustomer(tenant, name, typed string) string {
+func (a *docApplication) call(function string, args ...string) (result string) {
 	a.t.Helper()
-	return a.call("addCustomer", nil, tenant, name, typed)
-}
-
-// sendMail returns "sent", "deferred", "rejected", or "error: " and the message of an exception.
-func (a *docApplication) sendMail(tenant, address string, deliver deliverFunc) string {
-	a.t.Helper()
-	result := a.call("sendMail", deliver, tenant, address)
-	a.call("settle", nil, "") // waits for requests in the background
+	err := a.in.Encode(map[string]any{"Function": function, "Args": args, "HungNode": a.hungNode})
+	if err == nil {
+		err = a.out.Decode(&result)
+	}
+	if err != nil {
+		a.t.Fatalf("%s: %s(%q): %v", a.language, function, args, err)
+	}
 	return result
 }
 
-func (a *docApplication) call(function string, deliver deliverFunc, args ...string) string {
-	a.t.Helper()
-	var input any = map[string]any{"Function": function, "Args": args, "Now": a.now, "TimeoutFactor": a.timeoutFactor}
-	for {
-		var output struct {
-			Result, From string
-			Sender       *api.Sender
-		}
-		err := a.in.Encode(input)
-		if err == nil {
-			err = a.out.Decode(&output)
-		}
-		if err != nil {
-			a.t.Fatalf("%s: %s(%q): %v", a.language, function, args, err)
-		}
-		if output.Sender == nil {
-			return output.Result
-		}
-		input = deliver(output.From, *output.Sender)
+// A relayedMessage is a message as it arrived over SMTP.
+type relayedMessage struct {
+	mailFrom string
+	header   mail.Header
+	text     []byte
+}
+
+// address returns the address in a header field, or "" unless it has exactly one.
+func (m relayedMessage) address(field string) string {
+	if list, _ := m.header.AddressList(field); len(list) == 1 {
+		return list[0].Address
 	}
+	return ""
 }
 
-// A scriptedCluster plays two nodes, at the paths /0 and /1.
+// signatureTags returns the sorted values that a tag has in the signatures of m.
+func (m relayedMessage) signatureTags(name string) (values []string) {
+	for _, signature := range m.header["Dkim-Signature"] {
+		for tag := range strings.SplitSeq(signature, ";") {
+			if value, ok := strings.CutPrefix(strings.TrimSpace(tag), name+"="); ok {
+				values = append(values, value)
+			}
+		}
+	}
+	slices.Sort(values)
+	return values
+}
+
+// A mailRelay is an SMTP server that accepts all mail.
+type mailRelay struct{ messages chan relayedMessage }
+
+func startMailRelay(t *testing.T) (r *mailRelay, addr string) {
+	t.Helper()
+	listener, err := net.Listen("tcp", "127.0.0.1:0")
+	if err != nil {
+		t.Fatal(err)
+	}
+	t.Cleanup(func() { listener.Close() })
+	r = &mailRelay{make(chan relayedMessage, 1)}
+	newSession := func(*smtp.Conn) (smtp.Session, error) { return &relaySession{relay: r}, nil }
+	go smtp.NewServer(smtp.BackendFunc(newSession)).Serve(listener)
+	return r, listener.Addr().String()
+}
+
+// A relaySession implements [smtp.Session].
+type relaySession struct {
+	relay    *mailRelay
+	mailFrom string
+}
+
+func (s *relaySession) Reset()                               {}
+func (s *relaySession) Logout() error                        { return nil }
+func (s *relaySession) Rcpt(string, *smtp.RcptOptions) error { return nil }
+
+func (s *relaySession) Mail(from string, _ *smtp.MailOptions) error {
+	s.mailFrom = from
+	return nil
+}
+
+func (s *relaySession) Data(r io.Reader) error {
+	text, err := io.ReadAll(r)
+	if err != nil {
+		return err
+	}
+	m, err := mail.ReadMessage(bytes.NewReader(text))
+	if err == nil {
+		s.relay.messages <- relayedMessage{s.mailFrom, m.Header, text}
+	}
+	return err
+}
+
+// A scriptedCluster plays two nodes, at the paths /0 and /1. Each request gets the next reply of a
+// script, whichever node it goes to.
 type scriptedCluster struct {
-	mu       sync.Mutex // guards the fields below
-	replies  [2]string  // for each node: an action and its age, an error status, or a fault
-	requests int
+	keys map[string]api.SigningKey // by algorithm
+
+	mu      sync.Mutex // guards the fields below
+	replies []string
+	asked   string // the number of the node, for each request
 }
 
-// setReplies sets what the nodes reply, and returns the number of requests since the last call.
-func (c *scriptedCluster) setReplies(first, second string) int {
+// setScript sets the comma-separated replies, and returns the nodes that were asked since the last
+// call.
+func (c *scriptedCluster) setScript(replies string) string {
 	c.mu.Lock()
 	defer c.mu.Unlock()
-	c.replies = [2]string{first, second}
-	requests := c.requests
-	c.requests = 0
-	return requests
+	c.replies = strings.Split(replies, ", ")
+	asked := c.asked
+	c.asked = ""
+	return asked
+}
+
+func (c *scriptedCluster) nextReply(node string) string {
+	c.mu.Lock()
+	defer c.mu.Unlock()
+	c.asked += node
+	if len(c.replies) == 0 {
+		return "down"
+	}
+	reply := c.replies[0]
+	c.replies = c.replies[1:]
+	return reply
 }
 
 func (c *scriptedCluster) ServeHTTP(w http.ResponseWriter, r *http.Request) {
-	c.mu.Lock()
-	c.requests++
-	reply := c.replies[r.URL.Path[1]-'0']
-	c.mu.Unlock()
 	w.Header().Set("Connection", "close") // so that no HTTP library retries by itself
-	switch kind, age, _ := strings.Cut(reply, " "); kind {
+	kind, argument, _ := strings.Cut(c.nextReply(r.URL.Path[1:2]), " ")
+	switch kind {
 	case "down":
 		panic(http.ErrAbortHandler)
-	case "silent":
-		<-r.Context().Done()
+	case "slow":
+		time.Sleep(time.Second)
+		panic(http.ErrAbortHandler)
 	case "truncated":
 		w.Header().Set("Content-Length", "100")
 		fmt.Fprint(w, "{")
-	case "404":
-		http.Error(w, `{"detail": "not found"}`, http.StatusNotFound)
-	case "429":
-		http.Error(w, "{}", http.StatusTooManyRequests)
-	case "503":
-		http.Error(w, "{}", http.StatusServiceUnavailable)
-	default:
-		w.Header().Set("Cache-Control", "public, max-age=20, stale-if-error=86400")
+	case "html":
+		http.Error(w, "<h1>Bad Gateway</h1>", http.StatusBadGateway)
+	case "send", "fallback", "defer", "reject", "unknown":
+		w.Header().Set("Cache-Control", "private, max-age=20, stale-if-error=86400")
+		age, isOwner := strings.CutSuffix(argument, " owner")
 		w.Header().Set("Age", age)
-		fmt.Fprintf(w, `{"action": %q, "fallback_address": null}`, kind)
-	}
-}
-
-// TestDocumentedApplicationCaches checks how the code in docs/how-to/application.md caches answers,
-// and what it does if nodes fail or lag.
-func TestDocumentedApplicationCaches(t *testing.T) {
-	markLongParallel(t)
-	const hour, day = 3600, 86400
-	steps := []struct {
-		name          string
-		elapsed       int64 // seconds since the previous step
-		first, second string
-		want          string
-		wantRequests  int
-	}{
-		{"outage with an empty cache", 0, "down", "down", "deferred", 2},
-		{"end of the outage is found in the background", 0, "send 0", "down", "deferred", 1},
-		{"before max-age", 19, "defer 0", "down", "sent", 0},
-		{"at max-age", 1, "defer 15", "down", "sent", 1},
-		{"before max-age less Age", 4, "fallback 0", "down", "deferred", 0},
-		{"at max-age less Age", 1, "fallback 0", "down", "sent", 1},
-		{"stale for an hour, and the first node lags", 20 + hour, "send 50", "reject 0", "rejected", 2},
-		{"expired rejection is newer than the node", 20, "send 70", "down", "deferred", 2},
-		{"both nodes lag", 100, "defer 30", "send 60", "deferred", 2},
-		{"a node catches up", 0, "defer 0", "down", "deferred", 1},
-		{"both nodes refuse", 20, "404", "404", "deferred", 2},
-		{"first node refuses", 0, "404", "reject 0", "rejected", 2},
-		{"first node is down", 20, "down", "send 0", "sent", 2},
-		{"overload", 20, "429", "503", "sent", 2},
-		{"outage of less than a day", day - 21, "truncated", "down", "sent", 2},
-		{"outage of a day", 1, "down", "down", "deferred", 2},
-		{"one node returns", 0, "send 200000", "down", "deferred", 2},
-		{"no quorum for days", 0, "send 200000", "down", "sent", 2},
-		{"recovery", 0, "send 0", "down", "sent", 1},
-	}
-	accept := func(string, api.Sender) bool { return true }
-	for _, language := range docLanguages {
-		t.Run(language, func(t *testing.T) {
-			cluster := new(scriptedCluster)
-			server := httptest.NewServer(cluster)
-			t.Cleanup(server.Close)
-			app := startDocApplication(t, language, server.URL+"/0,"+server.URL+"/1", "token")
-			for _, step := range steps {
-				app.now += step.elapsed
-				cluster.setReplies(step.first, step.second)
-				got := app.sendMail("acme", "help@acme.example", accept)
-				requests := cluster.setReplies("down", "down")
-				if got != step.want || requests != step.wantRequests {
-					t.Errorf("%s: sendMail = %q after %d requests, want %q after %d",
-						step.name, got, requests, step.want, step.wantRequests)
-				}
-			}
-			if got := app.sendMail("acme", "help@acme.example",
-				func(string, api.Sender) bool { return false }); got != "deferred" {
-				t.Errorf("sendMail when the mail server refuses = %q, want deferred", got)
-			}
-			if got := app.sendMail("other", "help@acme.example", accept); got != "deferred" {
-				t.Errorf("sendMail with only another tenant's answer cached = %q, want deferred", got)
-			}
-			if got := app.addCustomer("acme", "Acme", "acme.example"); got != "error: authd is unavailable" {
-				t.Errorf("addCustomer in an outage = %q, want an error", got)
-			}
-			cluster.setReplies("404", "404")
-			if got := app.addCustomer("acme", "Acme", "acme.example"); got != "error: not found" {
-				t.Errorf("addCustomer when the nodes refuse = %q, want their error", got)
-			}
-			cluster.setReplies("silent", "silent")
-			app.now += 20
-			app.timeoutFactor = 0.01
-			if got := app.sendMail("acme", "help@acme.example", accept); got != "sent" {
-				t.Errorf("sendMail when all nodes time out = %q, want sent", got)
-			}
+		_ = json.NewEncoder(w).Encode(api.Sender{
+			Action:          api.SendAction(kind),
+			FallbackAddress: new("via-acme@acme.example"),
+			SigningTenant:   new("acme"),
+			OwnsDomain:      isOwner,
 		})
+	case "rsa", "ed25519", "keyless":
+		age, _ := strconv.ParseInt(argument, 10, 64)
+		doc := api.SigningDocument{
+			Selectors: []api.SigningKey{},
+			Domain:    "acme.example",
+			Lease:     api.Lease{AgeSeconds: age, MaxAgeSeconds: 10_000},
+		}
+		if key, ok := c.keys[kind]; ok {
+			key.Selector, key.Domain = "age"+argument, doc.Domain
+			cosigningKey := c.keys["rsa"]
+			cosigningKey.Selector, cosigningKey.Domain = "cosigner", "platform.example"
+			doc.Selectors = append(doc.Selectors, key, cosigningKey)
+		}
+		_ = json.NewEncoder(w).Encode(api.VaultSigningReply{Data: doc})
+	default: // a status and an error code
+		status, _ := strconv.Atoi(kind)
+		http.Error(w, fmt.Sprintf(`{"code": %[1]q, "detail": %[1]q, "errors": [%[1]q]}`, argument), status)
 	}
 }
 
-// TestDocumentedApplicationDoesNotStall lets the nodes hang, with timeouts that outlast the test. A
-// call that waits for a node therefore never returns.
-func TestDocumentedApplicationDoesNotStall(t *testing.T) {
+func newScriptedCluster(t *testing.T) *scriptedCluster {
+	t.Helper()
+	private, err := rsa.GenerateKey(rand.Reader, 1024)
+	if err != nil {
+		t.Fatal(err)
+	}
+	der, err := x509.MarshalPKCS8PrivateKey(private)
+	if err != nil {
+		t.Fatal(err)
+	}
+	rsaKey := pem.EncodeToMemory(&pem.Block{Type: "PRIVATE KEY", Bytes: der})
+	seed := base64.StdEncoding.EncodeToString(make([]byte, ed25519.SeedSize))
+	return &scriptedCluster{keys: map[string]api.SigningKey{
+		"rsa":     {Algorithm: "rsa", PrivateKey: api.SecretString(rsaKey)},
+		"ed25519": {Algorithm: "ed25519", PrivateKey: api.SecretString(seed)},
+	}}
+}
+
+// TestDocumentedApplicationChoosesAnswers checks what the code in docs/how-to/application.md does
+// if nodes fail, lag or disagree.
+func TestDocumentedApplicationChoosesAnswers(t *testing.T) {
 	markLongParallel(t)
-	accept := func(string, api.Sender) bool { return true }
+	// A number after an action or an algorithm is the answer's age. The application must use up all
+	// replies. If it sends, want has the local parts of From and Reply-To, and the selectors.
+	steps := []struct{ name, replies, want string }{
+		{"at max-age", "send 20, rsa 59", "help [age59 cosigner]"},
+		{"fallback", "fallback 0, rsa 0", "via-acme [age0 cosigner]"},
+		{"fallback for the domain's owner", "fallback 0 owner, rsa 0", "via-acme help [age0 cosigner]"},
+		{"deferral", "defer 0", "deferred"},
+		{"rejection", "reject 20", "rejected"},
+		{"action of a later release", "unknown 0", "deferred"},
+		{"outage", "down, down", "deferred"},
+		{"overload", "429, 503", "deferred"},
+		{"both nodes refuse", "401, 401", "deferred"},
+		{"first node is down", "down, send 0, down, rsa 0", "help [age0 cosigner]"},
+		{"first node lacks the tokens", "401, send 0, 403 denied, rsa 0", "help [age0 cosigner]"},
+		{"damaged replies", "truncated, send 0, html, rsa 0", "help [age0 cosigner]"},
+		{"first node missed a suspension", "send 21, reject 0", "rejected"},
+		{"first node missed its end", "reject 21, send 0, rsa 0", "help [age0 cosigner]"},
+		{"stale rejection", "reject 21, down", "deferred"},
+		{"stale rejection is the newest answer", "send 90, reject 30", "deferred"},
+		{"first of two stale answers is newer", "fallback 30, send 90, rsa 60, rsa 90", "via-acme [age60 cosigner]"},
+		{"second of two stale answers is newer", "fallback 90, send 30, rsa 90, rsa 60", "help [age60 cosigner]"},
+		{"one node, without a quorum", "send 9000, down, rsa 9000, down", "help [age9000 cosigner]"},
+		{"first node missed a rotation", "send 0, rsa 60, rsa 0", "help [age0 cosigner]"},
+		{"no key yet", "send 0, keyless 0", "deferred"},
+		{"first node missed the end of the keys", "send 0, rsa 60, keyless 0", "deferred"},
+		{"no node has keys", "send 0, 503, down", "deferred"},
+		{"lease has ended", "send 0, rsa 10000, down", "deferred"},
+		{"lease ends during the requests", "send 0, rsa 9999, slow", "deferred"},
+		{"first node missed the token's revocation", "send 0, rsa 60, 403 token_revoked: ask", "deferred"},
+		{"suspension between the requests", "send 0, rsa 60, 404 no_signing_domain: tenant_suspended", "deferred"},
+	}
 	for _, language := range docLanguages {
 		t.Run(language, func(t *testing.T) {
-			cluster := new(scriptedCluster)
+			cluster := newScriptedCluster(t)
 			server := httptest.NewServer(cluster)
 			t.Cleanup(server.Close)
-			app := startDocApplication(t, language, server.URL+"/0,"+server.URL+"/1", "token")
-			app.timeoutFactor = 10_000
-			send := func(tenant, want string) {
+			app := startDocApplication(t, language, []string{server.URL + "/0", server.URL + "/1"}, "app", "signer")
+			check := func(name, replies, want string, call func() string) {
 				t.Helper()
-				if got := app.call("sendMail", accept, tenant, "help@acme.example"); got != want {
-					t.Errorf("sendMail(%q) = %q, want %q", tenant, got, want)
+				cluster.setScript(replies)
+				got := call()
+				requests, wantRequests := len(cluster.setScript("")), strings.Count(replies, ",")+1
+				if got != want || requests != wantRequests {
+					t.Errorf("%s: got %q after %d requests, want %q after %d", name, got, requests, want, wantRequests)
 				}
 			}
-			cluster.setReplies("send 0", "down")
-			send("acme", "sent")
-			cluster.setReplies("silent", "silent")
-			for range 50 {
-				app.now += 60
-				send("acme", "sent")
-			}
-			if requests := cluster.setReplies("down", "down"); requests > 1 {
-				t.Errorf("%d requests hang, want at most 1", requests)
-			}
-			send("other", "deferred") // notices the outage
-			cluster.setReplies("silent", "silent")
-			app.now += 7200
-			send("acme", "sent")
-			send("other", "deferred")
-		})
-		t.Run(language+" without a quorum", func(t *testing.T) {
-			cluster := new(scriptedCluster)
-			server := httptest.NewServer(cluster)
-			t.Cleanup(server.Close)
-			app := startDocApplication(t, language, server.URL+"/0,"+server.URL+"/1", "token")
-			app.timeoutFactor = 10_000
-			for _, fault := range []string{"down", "silent"} {
-				cluster.setReplies(fault, "send 200000")
-				if got := app.call("sendMail", accept, "acme", "help@acme.example"); got != "sent" {
-					t.Errorf("sendMail while one node is %s and one lags = %q, want sent", fault, got)
+			send := func() string {
+				result, m := app.sendMail("acme", "help@acme.example")
+				if result != "sent" {
+					return result
 				}
+				addresses := strings.TrimSpace(m.address("From") + " " + m.address("Reply-To"))
+				return fmt.Sprint(strings.ReplaceAll(addresses, "@acme.example", ""), " ", m.signatureTags("s"))
 			}
+
+			cluster.setScript("down, send 0, rsa 0, send 0, rsa 0")
+			send()
+			send()
+			if asked := cluster.setScript(""); asked != "01111" {
+				t.Errorf("two messages asked the nodes %s, want 01111: the failed node only once", asked)
+			}
+			for _, step := range steps {
+				check(step.name, step.replies, step.want, send)
+			}
+			// nodemailer lacks Ed25519, and the platform's signature alone would fail DMARC.
+			want := map[string]string{"ts": "deferred", "python": "help [age0 cosigner]"}[language]
+			check("only Ed25519", "send 0, ed25519 0", want, send)
+
+			add := func() string { return app.addCustomer("acme", "Acme", "acme.example") }
+			check("sign-up in an outage", "down, 503", "error: no node accepted the request", add)
+			check("sign-up is refused", "401, 422 invalid", "error: invalid", add)
 		})
 	}
 }

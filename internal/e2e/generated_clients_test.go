@@ -99,9 +99,9 @@ func TestGeneratedClientsWork(t *testing.T) {
 	for program, wants := range map[string][]string{
 		"node built/with-openapi-fetch.js": {"._domainkey.fetch.example k3.",
 			"link https://setup.acme.example/s/", "ready true", "removed"},
-		"node built/with-hey-api.js":       {"NS send.hey.example", "rotated"},
-		"/usr/bin/python3 with-redocly.py": {"NS send.python.example", "rotated"},
-		"with-oapi-codegen/built":          {"NS send.go.example", "rotated"},
+		"node built/with-hey-api.js":      {"NS send.hey.example", "rotated"},
+		systemPython + " with-redocly.py": {"NS send.python.example", "rotated"},
+		"with-oapi-codegen/built":         {"NS send.go.example", "rotated"},
 	} {
 		command := strings.Fields(program)
 		out := run(command[0], command[1:]...)
@@ -168,8 +168,8 @@ func TestAPIDocExamplesWork(t *testing.T) {
 	var added api.AddDomainResult
 	replies := json.NewDecoder(strings.NewReader(run("sh", "-ec", commands[0])))
 	err := errors.Join(replies.Decode(new(api.Tenant)), replies.Decode(&added))
-	if err != nil || added.Name != "initech.example" || added.SetupURL == "" {
-		t.Fatalf("first example returned %+v, %v, want initech.example with a setup URL", added, err)
+	if err != nil || added.Name != "vandelay.example" || added.SetupURL == "" {
+		t.Fatalf("first example returned %+v, %v, want vandelay.example with a setup URL", added, err)
 	}
 	t.Setenv("ID", added.ID)
 	replies = json.NewDecoder(strings.NewReader(run("sh", "-ec", strings.Join(commands[1:], ""))))
@@ -179,12 +179,11 @@ func TestAPIDocExamplesWork(t *testing.T) {
 			t.Errorf("example returned %+v, %v, want state %q and no error detail", reply, err, want)
 		}
 	}
-	if err := os.WriteFile(filepath.Join(dir, "page.py"),
-		[]byte(strings.Join(fencedCodeBlocks(t, apiDocPath, "python"), "")), 0o600); err != nil {
-		t.Fatal(err)
-	}
-	out := run("python3", "-c", "import page; d = page.add_customer('python', 'Snake Ltd', 'python.example'); print(d['setup_url'], page.send_mail('python', 'help@python.example', lambda *_: True))")
-	if !strings.HasPrefix(out, "https://setup.acme.example/s/") || !strings.HasSuffix(out, " sent\n") {
-		t.Errorf("Python example printed %q, want a setup URL followed by sent", out)
+	t.Setenv("AUTHD_NODES", os.Getenv("AUTHD_ADDR"))
+	t.Setenv("AUTHD_APP_TOKEN", os.Getenv("AUTHD_TOKEN"))
+	out := run(systemPython, "-c", strings.Join(fencedCodeBlocks(t, apiDocPath, "python")[:2], "")+
+		"print(add_customer('python', 'Snake Ltd', 'python.example')['setup_url'], get_sender('python', 'help@python.example')['action'])")
+	if !strings.HasPrefix(out, "https://setup.acme.example/s/") || !strings.HasSuffix(out, " send\n") {
+		t.Errorf("Python example printed %q, want a setup URL followed by send", out)
 	}
 }

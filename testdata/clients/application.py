@@ -1,31 +1,22 @@
 # Runs the Python code of docs/how-to/application.md, which is the argument. The type docApplication in
 # internal/e2e describes the protocol.
-import json, sys, time, urllib.request
+import json, sys, httpx
 
-call = {"Now": 0}
-urlopen = urllib.request.urlopen
-urllib.request.urlopen = lambda request, timeout: urlopen(request, timeout=timeout * call["TimeoutFactor"])
-time.time = lambda: call["Now"]
+real_request = httpx.Client.request
+
+def request(client, method, url, timeout, **options):
+    is_hung = call["HungNode"] and url.startswith(call["HungNode"])
+    return real_request(client, method, url, timeout=timeout if is_hung else None, **options)
+
+httpx.Client.request = request
 page = {}
 exec(sys.argv[1], page)
-
-def write(**message):
-    print(json.dumps(message), flush=True)
-
-def deliver(address, sender):
-    write(From=address, Sender=sender)
-    return json.loads(sys.stdin.readline())
+functions = {"addCustomer": lambda *args: page["add_customer"](*args)["id"], "sendMail": page["send_mail"]}
 
 for line in sys.stdin:
     call = json.loads(line)
     try:
-        if call["Function"] == "addCustomer":
-            write(Result=page["add_customer"](*call["Args"])["id"])
-        elif call["Function"] == "settle":
-            for renewal in page["renewals"].values():
-                renewal.join()
-            write(Result="")
-        else:
-            write(Result=page["send_mail"](*call["Args"], deliver))
-    except RuntimeError as error:
-        write(Result="error: " + error.args[0])
+        result = functions[call["Function"]](*call["Args"])
+    except Exception as error:
+        result = f"error: {error}"
+    print(json.dumps(result), flush=True)
