@@ -8,6 +8,7 @@ import (
 	"authd/cluster/state"
 	"authd/cluster/state/audit"
 	"authd/internal/apiserver/request"
+	"authd/keys"
 	"authd/zone"
 )
 
@@ -359,6 +360,9 @@ func (f *feedPageBuilder) setSigningDomain(item *feedItem, n zone.Name, d *state
 		return
 	}
 	item.NoKeyAction = ""
+	for s := range d.Slots() {
+		item.Emergency = item.Emergency || s.Leaked && s.Stage != keys.Empty
+	}
 	if cosigner := cosigningDomain(f.st, f.caller, d); cosigner != nil {
 		item.Selectors = f.appendSelectors(item.Selectors, cosigner)
 	}

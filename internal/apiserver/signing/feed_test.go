@@ -143,6 +143,31 @@ func TestFeedTracksSigningKeys(t *testing.T) {
 	}
 }
 
+func TestFeedMarksOnlyEmergencies(t *testing.T) {
+	env := newTestEnv(t)
+	d := env.AddDelegatedDomain("acme", "send.customer.example")
+	f := env.newFeedClient(accounts.AccessToken{Role: accounts.RoleSigner, SignerEnforcesFromDomains: true})
+	previous := ""
+	check := func(step string, want bool) {
+		t.Helper()
+		f.catchUp()
+		item := f.keysByTenantAndFrom[" "+d.Name]
+		if item.Emergency != want || item.Selectors[0].Fingerprint == previous {
+			t.Errorf("item after %s = %+v, want a new key and Emergency = %t", step, item, want)
+		}
+		previous = item.Selectors[0].Fingerprint
+	}
+	check("the first key", false)
+	env.RunKeyJobs()
+	env.AdvanceTime(2 * time.Hour)
+	spec := state.RotationSpec{Scope: state.RotationScope{All: true}, Leak: state.LeakSigned}
+	env.MustApply(state.StartRotation{ID: state.ID{1}, RotationSpec: spec})
+	env.RunKeyJobs()
+	check("an emergency", true)
+	env.rotate(d)
+	check("a later rotation", false)
+}
+
 // Any tenant can claim the name of the cosigning domain. That must not make every mail server list
 // all domains again.
 func TestClaimOfCosigningNameStartsNoScan(t *testing.T) {
