@@ -37,6 +37,7 @@ type domain struct {
 	WantedAt   time.Time
 	Uploaded   string // fingerprint of the key that SES has, or "" if unknown; SES does not tell
 	UploadedAt time.Time
+	IsUrgent   bool  // Want replaces a leaked key, which authd revokes without waiting
 	Hold       *hold // nil once SES does what Want says
 	NextCheck  time.Time
 }
@@ -46,6 +47,8 @@ type hold struct {
 	Cursor string // the last one before the change
 	Batch  int    // orders the cursors, which are opaque
 	Since  time.Time
+	// IsLifted is set once the hold is overdue and signing is disabled, so that no old key signs.
+	IsLifted bool
 }
 
 func (d *domain) isOverdue() bool { return d.Hold != nil && time.Since(d.Hold.Since) >= maxHold }
@@ -160,19 +163,25 @@ func (s *signer) save(domains ...*domain) error {
 	})
 }
 
+// A wantedKey is what the feed says about a domain. The zero value means that no key may sign.
+type wantedKey struct {
+	fingerprint string
+	isEmergency bool
+}
+
 // readFeed applies the next batch of changes, or a complete list of the domains.
 func (s *signer) readFeed(ctx context.Context) error {
 	wait := api.MaxLongPollSeconds
 	if s.cursor == "" || len(s.dueDomains()) > 0 {
 		wait = 1
 	}
-	wanted := map[string]string{}
+	wanted := map[string]wantedKey{}
 	for cursor := s.cursor; ; {
 		batch, err := s.authd.ListSigningChanges(ctx, cursor, wait)
 		switch {
 		case api.HasCode(err, api.CodeTokenRevoked): // no key may sign any more
 			s.cursor = ""
-			return errors.Join(err, s.apply(map[string]string{}, ""))
+			return errors.Join(err, s.apply(map[string]wantedKey{}, ""))
 		case api.HasCode(err, api.CodeGone):
 			s.cursor = ""
 			return err
@@ -183,12 +192,12 @@ func (s *signer) readFeed(ctx context.Context) error {
 			if item.Tenant != "" {
 				return errors.New("SES does not know tenants, so the token needs --enforces-from")
 			}
-			wanted[item.From] = ""
+			wanted[item.From] = wantedKey{}
 			// An identity has one RSA key, and signs only with its own name. An item with
 			// ThisNameOnly has the keys of another name, so it gets no identity.
 			for _, key := range item.Selectors {
 				if key.Algorithm == "rsa" && key.Domain == item.From {
-					wanted[item.From] = key.Fingerprint
+					wanted[item.From] = wantedKey{key.Fingerprint, item.Emergency}
 				}
 			}
 		}
@@ -200,18 +209,19 @@ func (s *signer) readFeed(ctx context.Context) error {
 }
 
 // apply records the wanted key of each domain, and advances the cursor to next.
-func (s *signer) apply(wanted map[string]string, next string) error {
+func (s *signer) apply(wanted map[string]wantedKey, next string) error {
 	isFullList := s.cursor == ""
 	if isFullList {
 		for name := range s.domains {
 			if _, isListed := wanted[name]; !isListed {
-				wanted[name] = ""
+				wanted[name] = wantedKey{}
 			}
 		}
 	}
 	s.batch++
 	var affected []*domain
-	for name, want := range wanted {
+	for name, key := range wanted {
+		want := key.fingerprint
 		if s.domains[name] == nil && want == "" {
 			continue
 		}
@@ -225,7 +235,10 @@ func (s *signer) apply(wanted map[string]string, next string) error {
 		if d.Want != want {
 			d.Want = want
 			d.WantedAt = time.Now()
+			d.Hold.IsLifted = false // SES may have enabled signing although its response was lost
 		}
+		// The feed stops reporting an emergency once the leaked key is revoked.
+		d.IsUrgent = (d.IsUrgent || key.isEmergency) && d.Want != d.Uploaded
 		s.domains[name] = d
 		affected = append(affected, d)
 	}
@@ -245,12 +258,16 @@ func (s *signer) dueDomains() (due []*domain) {
 	}
 	rank := func(d *domain) int {
 		switch {
-		case d.Hold != nil && d.Want == "": // must stop signing
+		case d.Hold == nil:
+			return 4
+		case d.Want == "": // must stop signing
 			return 0
-		case d.Hold != nil && d.Want != d.Uploaded: // the old key may have leaked
+		case d.IsUrgent:
 			return 1
+		case d.Uploaded != "" && d.Uploaded != d.Want: // an emergency may have passed unseen
+			return 2
 		}
-		return 2
+		return 3
 	}
 	slices.SortFunc(due, func(a, b *domain) int { return cmp.Or(rank(a)-rank(b), a.NextCheck.Compare(b.NextCheck)) })
 	return due
@@ -289,7 +306,7 @@ func (s *signer) checkDueDomains(ctx context.Context) error {
 func (s *signer) acknowledge(ctx context.Context) error {
 	oldest := &hold{Cursor: s.cursor, Batch: s.batch + 1}
 	for _, d := range s.domains {
-		if d.Hold != nil && !d.isOverdue() && d.Hold.Batch < oldest.Batch {
+		if d.Hold != nil && !d.Hold.IsLifted && d.Hold.Batch < oldest.Batch {
 			oldest = d.Hold
 		}
 	}

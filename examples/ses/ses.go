@@ -57,8 +57,10 @@ func (s *signer) reconcile(ctx context.Context, d *domain) error {
 
 	bounceHost, err := s.installKey(ctx, d, id)
 	if err != nil {
-		if isOwn && d.isOverdue() { // authd will now revoke the old key, with which SES may sign
-			err = errors.Join(err, s.ses.setSigning(ctx, d.Name, id, false))
+		if d.isOverdue() { // let authd revoke the old key, but only once SES cannot sign with it
+			disableErr := s.ses.setSigning(ctx, d.Name, id, false)
+			d.Hold.IsLifted = disableErr == nil
+			err = errors.Join(err, disableErr)
 		}
 		return err
 	}
@@ -98,6 +100,7 @@ func (s *signer) installKey(ctx context.Context, d *domain, id *identity) (bounc
 		}
 		d.Uploaded = d.Want
 		d.UploadedAt = time.Now()
+		d.IsUrgent = false
 	case dkim.Status != types.DkimStatusSuccess || !id.VerifiedForSendingStatus:
 		return "", fmt.Errorf("SES has not verified key %s: its status is %s", key.Selector, dkim.Status)
 	default:

@@ -39,6 +39,7 @@ type world struct {
 	changes    []change   // a cursor is a length of this list
 	acked      int
 	feedError  string // the code with which authd refuses cursors
+	emergency  string // the domain whose items report an emergency
 	lags       bool   // authd delivers an old key
 	identities map[string]*fakeIdentity
 	sesFault   string // "down", "loses replies", "refuses keys" or "refuses hosts"
@@ -161,7 +162,8 @@ func (w *world) RoundTrip(r *http.Request) (*http.Response, error) {
 				{Domain: "cosigner.example", Algorithm: "rsa", Fingerprint: "other"},
 			}
 			if key != "" {
-				out.Items = append(out.Items, api.FromDomainKeys{From: domain, Selectors: selectors})
+				item := api.FromDomainKeys{From: domain, Selectors: selectors, Emergency: domain == w.emergency}
+				out.Items = append(out.Items, item)
 			} else if after > 0 {
 				out.Items = append(out.Items, api.FromDomainKeys{From: domain})
 			}
@@ -301,7 +303,7 @@ func TestAcknowledgesOnlyKeysThatSign(t *testing.T) {
 }
 
 func TestHoldEndsAfterThreeDays(t *testing.T) {
-	for fault, keyAfterHold := range map[string]string{"": "", "refuses keys": "", "down": "1"} {
+	for _, fault := range []string{"", "refuses keys", "down"} {
 		runWorld(t, func(w *world) {
 			w.sesFault = fault
 			w.brokenDNS = "a.example"
@@ -314,7 +316,12 @@ func TestHoldEndsAfterThreeDays(t *testing.T) {
 			w.wait(2*time.Hour - time.Minute)
 			w.want("a.example", "1", 1)
 			w.wait(3 * time.Minute)
-			w.want("a.example", keyAfterHold, 3)
+			if fault == "down" {
+				w.want("a.example", "1", 1)
+				w.sesFault = ""
+				w.wait(maxBackoff)
+			}
+			w.want("a.example", "", 3)
 			w.stop()
 			if !strings.Contains(w.log.String(), `level=ERROR msg="SES has not followed`) {
 				w.Errorf("log has no report:\n%s", &w.log)
@@ -329,6 +336,49 @@ func TestHoldEndsAfterThreeDays(t *testing.T) {
 			w.want("a.example", "3", 3)
 		})
 	}
+}
+
+func TestAcknowledgesOnlyAfterDisablingAllOverdueDomains(t *testing.T) {
+	runWorld(t, func(w *world) {
+		const numDomains = 20 // more than fit into maxWorkTime
+		setKeys := func(key string) {
+			for i := range numDomains {
+				w.setKey(fmt.Sprintf("%d.example", i), key)
+			}
+			w.wait(time.Hour)
+		}
+		setKeys("1")
+		before := w.acked
+		w.sesFault = "refuses keys"
+		setKeys("2")
+		w.stop()
+		w.wait(maxHold)
+		w.start()
+		for deadline := time.Now().Add(time.Hour); w.acked == before && time.Now().Before(deadline); {
+			w.wait(time.Second)
+		}
+		for i := range numDomains {
+			w.want(fmt.Sprintf("%d.example", i), "", len(w.changes))
+		}
+	})
+}
+
+func TestEmergencyOvertakesUploads(t *testing.T) {
+	runWorld(t, func(w *world) {
+		w.emergency = "a.example"
+		for _, key := range []string{"2", "3"} { // the others' first keys, and their planned rotation
+			for i := range 60 {
+				w.setKey(fmt.Sprintf("%d.example", i), key)
+			}
+			w.wait(time.Minute)
+			w.setKey("a.example", key)
+			w.wait(2 * maxWorkTime)
+			if got := w.identities["a.example"].key; got != key {
+				w.Errorf("uploaded key = %s, want %s", got, key)
+			}
+			w.wait(time.Hour)
+		}
+	})
 }
 
 func TestSuspensionOvertakesUploads(t *testing.T) {
