@@ -4,10 +4,14 @@ import (
 	"encoding/json"
 	"fmt"
 	"os"
+	"os/exec"
+	"path/filepath"
 	"regexp"
 	"slices"
 	"strings"
 	"testing"
+
+	"authd/zone/zonetest"
 )
 
 // An openAPISchema holds the parts of a schema object that the test needs.
@@ -34,10 +38,11 @@ func (d *openAPIDocument) resolveRef(s openAPISchema) openAPISchema {
 // reactVariableSchemas maps the variables in examples/nextjs to the names of their schemas.
 var reactVariableSchemas = map[string]string{
 	"setup": "Setup", "record": "Record", "problem": "DomainProblem", "data": "SetupLink", "error": "Problem",
+	"conflict": "ExistingRecord",
 }
 
 var (
-	fieldAccessPattern = regexp.MustCompile(`\b(setup|record|problem|data|error)((?:\??\.\w+)+)(?: === "(\w+)")?`)
+	fieldAccessPattern = regexp.MustCompile(`\b(setup|record|problem|conflict|data|error)((?:\??\.\w+)+)(?: === "(\w+)")?`)
 	apiCallPattern     = regexp.MustCompile(`authd\.([A-Z]+)\("([^"]+)"`)
 	schemaTypePattern  = regexp.MustCompile(`\["schemas"\]\["(\w+)"\]`)
 )
@@ -105,12 +110,67 @@ func TestReactExampleMatchesOpenAPI(t *testing.T) {
 		`"/v1/setup"`:       `"/v1/set-up"`,
 		"setup.from_domain": "setup.sendsAs",
 		"domain.records":    "domain.customerRecords",
-		`=== "found"`:       `=== "ok"`,
+		`=== "ready"`:       `=== "ok"`,
 		`"]["Setup"]`:       `"]["SetUp"]`,
 	} {
 		if invalid, _ := d.findInvalidUses(strings.Replace(string(text), original, mutated, 1)); len(invalid) != 1 {
 			t.Errorf("with %s in place of %s, invalid uses = %s, want exactly one",
 				mutated, original, fmt.Sprint(invalid))
 		}
+	}
+}
+
+// reactPageScript runs the page with the few parts of React and of a browser that it needs. For each
+// of the replies, it prints the page's text, and whether the page still polls.
+const reactPageScript = `
+const ts = require("typescript"), [source, replies] = process.argv.slice(1);
+const state = [];
+let index, timer, reply, effect = {};
+const React = {
+  createElement: (type, props, ...children) => children,
+  useState(initial) {
+    const i = index++;
+    return [state[i] ?? initial, (value) => state[i] = value];
+  },
+  useEffect(start, deps) {
+    if (effect.deps === JSON.stringify(deps)) return;
+    effect.stop?.();
+    effect = { deps: JSON.stringify(deps), stop: start() };
+  },
+};
+const scope = {
+  React, exports: {}, require: () => React, document: {},
+  fetch: async () => ({ ok: true, json: async () => reply ?? Promise.reject() }),
+  setInterval: (f) => timer = f,
+  clearInterval: () => timer = undefined,
+};
+require("vm").runInNewContext(ts.transpile(source, { jsx: "react", module: "commonjs", target: "es2022" }), scope);
+const render = () => (index = 0, scope.exports.default().flat(Infinity).filter(Boolean).join(""));
+(async () => {
+  render();
+  for (reply of JSON.parse(replies)) {
+    await timer();
+    console.log(render(), timer ? "[polls]" : "[stopped]");
+  }
+})();`
+
+func TestReactExampleShowsEachState(t *testing.T) {
+	skipIfShort(t)
+	zonetest.RequirePrograms(t, "node", filepath.Join(clientGeneratorDir, "installed"))
+	source, err := os.ReadFile("../../examples/nextjs/app/page.tsx")
+	if err != nil {
+		t.Fatal(err)
+	}
+	const replies = `[null,
+		{"appearance": {}, "conflicts": [{"name": "send.a.example", "records": ["MX 10 mail.a.example"]}],
+		 "domain": {"problems": [], "records": [{"value": "new.example", "status": "incorrect", "observed": "old.example"}]}},
+		{"domain": {"status": "ready", "from_domains": ["a.example"]}}]`
+	const want = `does not answer.*\[polls]\n` +
+		`.*MX 10 mail.a.example.*new.example.*Wrong.*old.example.*\[polls]\n` +
+		`All set.*\[stopped]\n`
+	cmd := exec.Command("node", "-e", reactPageScript, "--", string(source), replies)
+	cmd.Dir = clientGeneratorDir
+	if out, err := cmd.CombinedOutput(); err != nil || !regexp.MustCompile(want).Match(out) {
+		t.Errorf("page printed (error %v):\n%s\nwant %s", err, out, want)
 	}
 }

@@ -1,34 +1,52 @@
-// This page refreshes while the customer adds the records.
+// This page refreshes while the customer adds the records, and stops when all is set.
 "use client";
 import { useEffect, useState } from "react";
 import type { components } from "../authd";
 
+const statusText: Record<components["schemas"]["Record"]["status"], string> = {
+  found: "Found", missing: "Not there yet", incorrect: "Wrong", unknown: "Not checked yet",
+};
+
 export default function MailDomain() {
   const [setup, show] = useState<components["schemas"]["Setup"]>();
   const [trouble, tell] = useState("");
+  const isReady = setup?.domain.status === "ready";
   useEffect(() => {
+    if (isReady) return;
     const ask = async () => {
-      const reply = document.hidden ? undefined : await fetch("/mail-domain");
-      const body = await reply?.json();
-      if (reply?.ok) show(body);
-      if (reply) tell(reply.ok ? "" : body.detail);
+      if (document.hidden) return;
+      try {
+        const reply = await fetch("/mail-domain");
+        const body = await reply.json();
+        if (reply.ok) show(body);
+        tell(reply.ok ? "" : body.detail);
+      } catch {
+        tell("The server does not answer. Trying again …");
+      }
     };
     ask();
     const timer = setInterval(ask, 5000);
     return () => clearInterval(timer);
-  }, []);
-  if (trouble || !setup) return <p>{trouble || "One moment …"}</p>;
-  if (setup.domain.status === "ready") return <p>All set. You can send as {setup.domain.from_domains.join(", ")}.</p>;
+  }, [isReady]);
+  if (!setup) return <p>{trouble || "One moment …"}</p>;
+  const otherTenant = setup.used_by_other_tenant && <p>Another account sends from {setup.from_domain} too. If you do not know why, ask us.</p>;
+  if (isReady) return <><p>All set. You can send as {setup.domain.from_domains.join(", ")}.</p>{otherTenant}</>;
+  // Warnings come before the records, because adding those may disable the customer's mail or website.
   return <>
+    {trouble && <p role="alert">{trouble}</p>}
     <p>{setup.appearance.name} will send mail for {setup.tenant_name} from addresses at {setup.from_domain}.</p>
+    {otherTenant}
+    {setup.conflicts?.map((conflict) => <p role="alert" key={conflict.name}>
+      {conflict.name} is in use. The records below would disable these: {conflict.records.join(", ")}
+    </p>)}
+    <ul>{setup.domain.problems.map((problem, i) => <li key={i}>{problem.record} {problem.message} {problem.remedy}</li>)}</ul>
     {setup.one_click_url && <a href={setup.one_click_url}>Have {setup.dns_provider ?? "your DNS provider"} add the records</a>}
     <table>
     <caption>Add these records in the DNS settings of {setup.zone}</caption>
     <tbody>{setup.domain.records.map((record) => <tr key={record.name + record.value}>
       <td>{record.type}</td><td>{record.relative_name}</td><td>{setup.needs_trailing_dot ? record.value : record.value.replace(/\.$/, "")}</td>
-      <td>{record.status === "found" ? "Found" : "Not there yet"}</td>
+      <td>{statusText[record.status]}{record.observed && ` (your DNS has ${record.observed})`}</td>
     </tr>)}</tbody>
     </table>
-    <ul>{setup.domain.problems.map((problem, i) => <li key={i}>{problem.record} {problem.message} {problem.remedy}</li>)}</ul>
   </>;
 }
