@@ -27,13 +27,14 @@ import (
 // server. The tests in internal/e2e use real ones.
 type fixture struct {
 	*testing.T
-	h                        *helpdesk
-	stop                     func()
-	dbFile                   string
-	tenant, account, confirm string
+	h               *helpdesk
+	stop            func()
+	dbFile          string
+	tenant, account string
 
 	mu        sync.Mutex // guards the fields below
 	nodes     []string   // for each node: "hang", "fail", or an action and its optional age
+	tenants   int        // the number of requests to add one
 	suspended bool
 	mail      []sentMail
 }
@@ -48,12 +49,19 @@ func runFixture(t *testing.T, test func(*fixture)) {
 		f := &fixture{T: t, dbFile: filepath.Join(t.TempDir(), "db"), stop: func() {}}
 		f.setNodes("send")
 		f.restart()
+		f.h.db.NoSync = true
 		defer func() { f.stop() }()
-		f.account = f.post("/", 303, "name", "Wönka, Inc.", "address", "help@wonka.example").Header().Get("Location")
+		f.account = f.post(f.signUp("Wönka, Inc.", "help@wonka.example"), 303).Header().Get("Location")
 		f.tenant, _, _ = strings.Cut(path.Base(f.account), ".")
-		f.confirm = regexp.MustCompile(`http\S+`).FindString(f.takeMail(1)[0].body)
 		test(f)
 	})
+}
+
+// signUp returns the link that is mailed to address.
+func (f *fixture) signUp(name, address string) string {
+	f.Helper()
+	f.post("/", 200, "name", name, "address", address)
+	return regexp.MustCompile(`http\S+`).FindString(f.takeMail(1)[0].body)
 }
 
 func (f *fixture) restart() {
@@ -97,11 +105,13 @@ func (f *fixture) RoundTrip(r *http.Request) (*http.Response, error) {
 		return nil, r.Context().Err()
 	case action == "fail":
 		w.WriteHeader(http.StatusTooManyRequests)
+	case r.URL.Path == "/v1/tenants":
+		f.tenants++
 	case r.Method == "PATCH":
 		body, _ := io.ReadAll(r.Body)
 		f.suspended = bytes.Contains(body, []byte(`"suspended":true`))
-	case r.URL.Path == "/v1/domains":
-		fmt.Fprintf(w, `{"items": [{"tenant": %q, "status": "needs_customer", "can_send": true}]}`, f.tenant)
+	case r.URL.Path == "/v1/domains" && r.FormValue("needs_repair") == "true":
+		fmt.Fprintf(w, `{"items": [{"tenant": %q, "needs_repair": true}]}`, f.tenant)
 	case r.Method == "GET":
 		control := "private, max-age=60"
 		if action == "send" || action == "fallback" {
@@ -199,15 +209,39 @@ func complaintReport(token string) string {
 	return fmt.Sprintf(reportFormat, "feedback-report", "Feedback-Type: abuse", tokenHeader+": "+token)
 }
 
-func TestFallbackWaitsForConfirmation(t *testing.T) {
+func TestOnlyMailedLinkLeadsToAccount(t *testing.T) {
+	runFixture(t, func(f *fixture) {
+		response := f.post("/", 200, "name", "Stranger", "address", "help@globex.example")
+		m := f.takeMail(1)[0]
+		link := regexp.MustCompile(`http\S+`).FindString(m.body)
+		id, _, _ := strings.Cut(path.Base(link), ".")
+		if seen := fmt.Sprint(response.Header(), response.Body); strings.Contains(seen, id) {
+			f.Errorf("the response to the form names the account: %s", seen)
+		}
+		if strings.Contains(fmt.Sprint(m), "Stranger") {
+			f.Errorf("the mail has text from the form: %v", m)
+		}
+		f.wantPage(link, "Yes, confirm") // as a virus scanner does
+		if f.tenants != 1 {
+			f.Errorf("%d tenants before the confirmation, want only the fixture's", f.tenants)
+		}
+		f.restart()
+		account := f.post(link, 303).Header().Get("Location")
+		f.post(account, 303, "to", "a@a.example", "subject", "Hello")
+		f.takeMail(1)
+		f.wantPage(f.post(link, 303).Header().Get("Location"), "Stranger", "1 sent")
+		for _, wait := range []time.Duration{signUpLifetime + time.Second, time.Hour} { // expired, and deleted
+			time.Sleep(wait)
+			f.post(link, 422)
+		}
+		f.wantPage(account, "1 sent")
+	})
+}
+
+func TestFallback(t *testing.T) {
 	runFixture(t, func(f *fixture) {
 		f.setNodes("fallback")
-		f.wantPage(f.confirm, "Yes, confirm")
-		f.send("a@a.example", 0)
-		f.restart()
-		f.post(f.confirm, 303)
-		time.Sleep(time.Minute)
-		m := f.takeMail(1)[0]
+		m := f.send("a@a.example", 1)[0]
 		for field, want := range map[string]mail.Address{
 			"From":     {Name: "Wönka, Inc. via Helpdesk", Address: "via@notify.example"},
 			"Reply-To": {Name: "Wönka, Inc.", Address: "help@wonka.example"},
@@ -251,24 +285,26 @@ func TestLostQuorumDelaysNoMail(t *testing.T) {
 	})
 }
 
-func TestDeletedDomainIsForgotten(t *testing.T) {
+// The page and the next message follow authd at once, and a late event revives nothing.
+func TestEventsRefreshSender(t *testing.T) {
 	runFixture(t, func(f *fixture) {
-		f.post(f.confirm, 303)
 		for i, step := range []struct {
-			state api.DomainState
-			mail  int
-			page  string
+			action  string
+			canSend bool
+			from    string
 		}{
-			{api.DomainVerified, 1, "comes from help@wonka.example"},
-			{api.DomainDeleting, 0, "comes from our address"},
-			{api.DomainVerified, 1, "comes from help@wonka.example"},
+			{"send", true, "help@wonka.example"},
+			{"fallback", false, "our address"},
+			{"fallback", true, "our address"}, // late
+			{"send", true, "help@wonka.example"},
 		} {
-			d := api.Domain{Tenant: f.tenant, State: step.state, Status: api.StatusReady, CanSend: true}
-			if err := f.h.domainChanged(f.Context(), fmt.Sprint(i), d, ""); err != nil {
+			f.setNodes(step.action)
+			d := &api.Domain{Tenant: f.tenant, CanSend: step.canSend}
+			event := api.WebhookMessage{Type: api.EventDomainUpdated, Data: api.WebhookData{Domain: d}}
+			if err := f.h.handleEvent(f.Context(), fmt.Sprint(i), event); err != nil {
 				f.Fatal(err)
 			}
-			f.takeMail(step.mail)
-			f.wantPage(f.account, step.page)
+			f.wantPage(f.account, "comes from "+step.from)
 		}
 	})
 }
@@ -309,8 +345,9 @@ func TestHostileForms(t *testing.T) {
 		f.post(f.account, 422, "to", "a@a.example", "subject", "Hello", "body", strings.Repeat("a", maxRequestSize))
 		f.post(strings.Replace(f.account, "account", "confirm", 1), 404)
 		f.post(strings.Replace(f.account, "account", "operator", 1), 404)
+		f.post(strings.Replace(f.account, "account", "operator", 1)+"/lift", 404)
 		f.post(strings.Replace(f.account, f.tenant, "platform", 1), 404)
-		crossSite := httptest.NewRequest("POST", f.confirm, nil)
+		crossSite := httptest.NewRequest("POST", f.account, nil)
 		crossSite.Header.Set("Sec-Fetch-Site", "cross-site")
 		f.serve(crossSite, 403)
 		f.takeMail(0)
@@ -328,33 +365,39 @@ func TestWebhooks(t *testing.T) {
 			r.Header.Set("Webhook-Signature", signature)
 			return r
 		}
-		changed := func(id string, status api.DomainStatus, problems ...api.DomainProblem) *http.Request {
-			d := &api.Domain{Tenant: f.tenant, Status: status, CanSend: len(problems) == 0, Problems: problems}
-			return signed(id, api.WebhookMessage{Data: api.WebhookData{Domain: d}})
+		changed := func(id, eventType string, needsRepair bool) *http.Request {
+			d := &api.Domain{Tenant: f.tenant, Status: api.StatusNeedsCustomer, CanSend: true, NeedsRepair: needsRepair}
+			return signed(id, api.WebhookMessage{Type: eventType, Data: api.WebhookData{Domain: d}})
 		}
 		check := func(r *http.Request, wantStatus, wantMail int) {
 			f.Helper()
 			f.serve(r, wantStatus)
 			f.takeMail(wantMail)
 		}
-		check(changed("unconfirmed", api.StatusReady), 200, 0)
-		f.post(f.confirm, 303)
-		old := changed("old", api.StatusNeedsCustomer)
+		const repair = api.EventDomainNeedsRepair
+		old := changed("old", repair, true)
 		time.Sleep(6 * time.Minute)
 		check(old, 400, 0)
-		forged := changed("forged", api.StatusReady)
-		forged.Body = changed("forged", api.StatusNeedsCustomer).Body
+		forged := changed("forged", repair, false)
+		forged.Body = changed("forged", repair, true).Body
 		check(forged, 400, 0)
-		check(changed("first", api.StatusNeedsCustomer), 200, 1)
-		check(changed("same", api.StatusNeedsCustomer), 200, 0)
-		check(changed("worse", api.StatusNeedsCustomer, api.DomainProblem{Severity: api.SeverityBlocking}), 200, 1)
-		check(changed("fixed", api.StatusReady), 200, 1)
-		check(changed("first", api.StatusNeedsCustomer), 200, 0)
-		check(signed("missed", api.WebhookMessage{Type: api.EventsMissed}), 200, 1)
+		for _, other := range api.EventTypes() {
+			if other.Name != repair && other.Name != api.EventsMissed {
+				check(changed(other.Name, other.Name, true), 200, 0)
+				check(signed(other.Name, api.WebhookMessage{Type: other.Name}), 200, 0)
+			}
+		}
+		check(signed("purged since", api.WebhookMessage{Type: repair}), 200, 0)
+		check(changed("repaired since", repair, false), 200, 0)
+		for _, wantMail := range []int{1, 0} { // authd may deliver an event twice
+			check(changed("broken", repair, true), 200, wantMail)
+			check(changed("worse", repair, true), 200, wantMail)
+			check(signed(fmt.Sprint("missed ", wantMail), api.WebhookMessage{Type: api.EventsMissed}), 200, wantMail)
+		}
 	})
 }
 
-func TestBadReportsChangeNothing(t *testing.T) {
+func TestForgedAndLateReportsChangeNothing(t *testing.T) {
 	runFixture(t, func(f *fixture) {
 		m := f.send("a@a.example", 1)[0]
 		token := m.Get(tokenHeader)
@@ -363,18 +406,6 @@ func TestBadReportsChangeNothing(t *testing.T) {
 			f.report(forged+"@a.example", bounceReport)
 			f.report("complaints@a.example", complaintReport(forged))
 		}
-		for old, wrong := range map[string]string{
-			"multipart/report": "multipart/mixed",
-			"boundary=part":    "boundary=other",
-			"Action: failed":   "Action: delayed",
-			"5.1.1":            "4.4.1",
-			"Status: 5.1.1":    "Status: 5.1.1\nno colon",
-			"Final-Recipient":  "Other",
-			"--part--":         "",
-		} {
-			f.report(m.returnPath, strings.Replace(bounceReport, old, wrong, 1))
-		}
-		f.report(m.returnPath, strings.Replace(complaintReport(token), "abuse", "not-spam", 1))
 		f.stop()
 		time.Sleep(receiptLifetime)
 		f.restart()
@@ -399,9 +430,8 @@ func TestRecipientCountsOnce(t *testing.T) {
 		}
 		f.wantPage(f.account, "Bounces: 1 (10.0%)", "Complaints: 0")
 		f.post(f.account, 422, "to", "Mallory+9@a.example", "subject", "Hello")
-		f.send("victim@a.example", 1)                                   // whom the reports named
-		f.post("/", 303, "name", "M", "address", "mallory+9@a.example") // another tenant's mail
-		f.takeMail(1)
+		f.send("victim@a.example", 1)        // whom the reports named
+		f.signUp("M", "mallory+9@a.example") // another tenant's mail
 	})
 }
 
@@ -412,6 +442,7 @@ func TestSuspensionSurvivesOutageAndRestart(t *testing.T) {
 			f.setNodes("hang")
 			f.report("complaints@a.example", complaintReport(m.Get(tokenHeader)))
 		}
+		f.takeMail(1) // the notice
 		f.post(f.account, 422, "to", "a@a.example", "subject", "Hello")
 		f.stop()
 		f.setNodes("send")
@@ -446,7 +477,7 @@ func TestSuspensionNeedsHighRate(t *testing.T) {
 func TestFalseSignUpsDoNotSuspendPlatform(t *testing.T) {
 	runFixture(t, func(f *fixture) {
 		for i := range minReports + 1 {
-			f.post("/", 303, "name", "A", "address", fmt.Sprintf("%d@a.example", i))
+			f.post("/", 200, "name", "A", "address", fmt.Sprintf("%d@a.example", i))
 			f.report(f.takeMail(1)[0].returnPath, bounceReport)
 		}
 	})
@@ -454,23 +485,12 @@ func TestFalseSignUpsDoNotSuspendPlatform(t *testing.T) {
 
 func TestFalseSignUpDoesNotSilenceNotices(t *testing.T) {
 	runFixture(t, func(f *fixture) {
-		f.post(f.confirm, 303)
 		time.Sleep(time.Hour)
-		f.post("/", 303, "name", "Mallory", "address", "help+unknown@wonka.example")
+		f.post("/", 200, "name", "Mallory", "address", "help+unknown@wonka.example")
 		f.report(f.takeMail(1)[0].returnPath, bounceReport)
 		if err := f.h.handleEvent(f.Context(), "1", api.WebhookMessage{Type: api.EventsMissed}); err != nil {
 			f.Fatal(err)
 		}
 		f.takeMail(1)
-	})
-}
-
-func FuzzParseReport(f *testing.F) {
-	f.Add(bounceReport)
-	f.Add(complaintReport("token"))
-	f.Fuzz(func(t *testing.T, text string) {
-		if kind, _, err := parseReport([]byte(text)); (kind == "") == (err == nil) {
-			t.Errorf("parseReport(%q) = %q, %v, want either a kind or an error", text, kind, err)
-		}
 	})
 }

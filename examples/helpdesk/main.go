@@ -133,7 +133,6 @@ func (h *helpdesk) start(transport http.RoundTripper) (err error) {
 		own.ID = h.ownTenant
 		own.Name = platformName
 		own.Address = h.ownAddress
-		own.Confirmed = true
 		customers.put(tx, own.ID, own)
 		for _, c := range customers.all(tx) {
 			if c.Standing == suspending {

@@ -17,10 +17,12 @@ import (
 type table[T any] string
 
 const (
+	signUps    table[signUp]     = "signups"    // by the ID that the tenant will get
 	customers  table[customer]   = "customers"  // by tenant ID
 	queue      table[email]      = "queue"      // by message ID
 	receipts   table[receipt]    = "receipts"   // by message ID
 	suppressed table[reportKind] = "suppressed" // by suppressionKey
+	inbox      table[string]     = "inbox"      // the operator's mail, by time of arrival
 	seen       table[time.Time]  = "seen"       // see isFirst
 	responses  table[[]byte]     = "responses"  // the HTTP cache, by URL
 	secrets    table[string]     = "secrets"
@@ -84,13 +86,21 @@ func (t table[T]) get(tx *txn, key string) (v T, ok bool) {
 	return v, ok
 }
 
-func (t table[T]) all(tx *txn) map[string]T {
-	rows := map[string]T{}
+// keys returns the keys in ascending order.
+func (t table[T]) keys(tx *txn) (keys []string) {
 	if b := tx.Bucket([]byte(t)); b != nil {
 		c := b.Cursor()
 		for key, _ := c.First(); key != nil; key, _ = c.Next() {
-			rows[string(key)], _ = t.get(tx, string(key))
+			keys = append(keys, string(key))
 		}
+	}
+	return keys
+}
+
+func (t table[T]) all(tx *txn) map[string]T {
+	rows := map[string]T{}
+	for _, key := range t.keys(tx) {
+		rows[key], _ = t.get(tx, key)
 	}
 	return rows
 }
@@ -122,6 +132,11 @@ func deleteExpired(tx *txn) error {
 	for key, expires := range seen.all(tx) {
 		if time.Now().After(expires) {
 			seen.delete(tx, key)
+		}
+	}
+	for id, s := range signUps.all(tx) {
+		if time.Now().After(s.Expires) {
+			signUps.delete(tx, id)
 		}
 	}
 	for id, r := range receipts.all(tx) {

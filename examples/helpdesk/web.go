@@ -12,15 +12,22 @@ import (
 	"authd/api"
 )
 
-const maxRequestSize = 128 << 10
+const (
+	maxRequestSize = 128 << 10
+	signUpLifetime = day
+)
+
+// A signUp is a form that anyone may have filled in. It becomes a customer only through the link
+// that is mailed to Address.
+type signUp struct {
+	ID, Name, Address string
+	Expires           time.Time
+}
 
 // A customer is an account. Its ID is also that of its tenant in authd.
 type customer struct {
 	ID, Name, Address string
-	Confirmed         bool // the customer has followed a link that was mailed to Address
 	Standing          standing
-	DomainStatus      api.DomainStatus
-	DomainCanSend     bool
 
 	Queued, Sent, Failed, Bounces, Complaints int
 }
@@ -60,8 +67,8 @@ var (
 func isAddress(s string) bool { return len(s) <= 254 && addressPattern.MatchString(s) }
 
 // link returns the secret URL of a page. Such links stand in for your application's login.
-func (h *helpdesk) link(page, tenant string) string {
-	return h.baseURL + "/" + page + "/" + h.db.token(page, tenant)
+func (h *helpdesk) link(page, id string) string {
+	return h.baseURL + "/" + page + "/" + h.db.token(page, id)
 }
 
 func (h *helpdesk) handler() http.Handler {
@@ -75,37 +82,40 @@ func (h *helpdesk) handler() http.Handler {
 			writeError(w, err)
 		}
 	})
-	for pattern, serve := range map[string]func(http.ResponseWriter, *http.Request, customer) error{
-		"GET /account/{token}":        h.showAccount,
-		"POST /account/{token}":       h.sendReply,
-		"POST /account/{token}/setup": h.setUpDomain,
-		"GET /confirm/{token}":        h.showConfirmation,
-		"POST /confirm/{token}":       h.confirm,
-		"GET /operator/{token}":       h.showRates,
-		"POST /operator/{token}":      h.resume,
-	} {
-		page := strings.Split(pattern, "/")[1]
-		mux.HandleFunc(pattern, func(w http.ResponseWriter, r *http.Request) {
-			id, ok := h.db.verifyToken(page, r.PathValue("token"))
-			if !ok {
-				http.NotFound(w, r)
-				return
-			}
-			c, err := customers.load(h.db, id)
-			if err == nil {
-				err = serve(w, r, c)
-			}
-			if err != nil {
-				writeError(w, err)
-			}
-		})
-	}
+	handleLink(mux, h.db, "GET /confirm/{token}", signUps, h.showConfirmation)
+	handleLink(mux, h.db, "POST /confirm/{token}", signUps, h.confirm)
+	handleLink(mux, h.db, "GET /account/{token}", customers, h.showAccount)
+	handleLink(mux, h.db, "POST /account/{token}", customers, h.sendReply)
+	handleLink(mux, h.db, "POST /account/{token}/setup", customers, h.setUpDomain)
+	handleLink(mux, h.db, "GET /operator/{token}", customers, h.showOperatorPage)
+	handleLink(mux, h.db, "POST /operator/{token}", customers, h.resume)
+	handleLink(mux, h.db, "POST /operator/{token}/lift", customers, h.liftSuppression)
 	protected := http.NewCrossOriginProtection().Handler(http.MaxBytesHandler(mux, maxRequestSize))
 	return http.HandlerFunc(func(w http.ResponseWriter, r *http.Request) {
 		w.Header().Set("Content-Security-Policy", "script-src 'none'; frame-ancestors 'none'")
 		w.Header().Set("Referrer-Policy", "same-origin")
 		w.Header().Set("Cache-Control", "no-store")
 		protected.ServeHTTP(w, r)
+	})
+}
+
+// handleLink serves a pattern that begins with a secret link. It passes serve the link's row of t.
+func handleLink[T any](mux *http.ServeMux, db *store, pattern string, t table[T],
+	serve func(http.ResponseWriter, *http.Request, T) error) {
+	page := strings.Split(pattern, "/")[1]
+	mux.HandleFunc(pattern, func(w http.ResponseWriter, r *http.Request) {
+		id, ok := db.verifyToken(page, r.PathValue("token"))
+		if !ok {
+			http.NotFound(w, r)
+			return
+		}
+		row, err := t.load(db, id)
+		if err == nil {
+			err = serve(w, r, row)
+		}
+		if err != nil {
+			writeError(w, err)
+		}
 	})
 }
 
@@ -118,47 +128,67 @@ func writeError(w http.ResponseWriter, err error) {
 	http.Error(w, "something went wrong; try again later", http.StatusServiceUnavailable)
 }
 
+// signUp only mails a link. The person who filled in the form may be a stranger, and gets nothing.
 func (h *helpdesk) signUp(w http.ResponseWriter, r *http.Request) error {
-	c := customer{ID: newID(), Name: r.PostFormValue("name"), Address: r.PostFormValue("address")}
-	if !namePattern.MatchString(c.Name) || !isAddress(c.Address) {
+	s := signUp{
+		ID:      newID(),
+		Name:    r.PostFormValue("name"),
+		Address: r.PostFormValue("address"),
+		Expires: time.Now().Add(signUpLifetime),
+	}
+	if !namePattern.MatchString(s.Name) || !isAddress(s.Address) {
 		return refusal("enter a plain name and an email address")
 	}
-	tenant := api.AddTenantRequest{ID: c.ID, Name: c.Name, Pool: h.pool}
+	err := h.db.update(func(tx *txn) error {
+		// The owner of the address may not have asked for mail, so send little, and no text from the form.
+		if !isFirst(tx, "signup "+mailboxOf(s.Address), time.Hour) {
+			return refusal("this address was just used; try again in an hour")
+		}
+		signUps.put(tx, s.ID, s)
+		text := "If you have just signed up, open this link. Do not pass it on.\n\n" + h.link("confirm", s.ID)
+		return h.enqueue(tx, h.ownTenant, s.Address, "Confirm your address", text)
+	})
+	if err != nil {
+		return err
+	}
+	return pages.ExecuteTemplate(w, "mailed", s.Address)
+}
+
+const errLinkExpired = refusal("this link has expired; sign up again")
+
+// showConfirmation only shows a button, because virus scanners open the links in incoming mail.
+func (h *helpdesk) showConfirmation(w http.ResponseWriter, r *http.Request, s signUp) error {
+	if time.Now().After(s.Expires) {
+		return errLinkExpired
+	}
+	return pages.ExecuteTemplate(w, "confirm", s)
+}
+
+// confirm creates the account, and is the only way into it. It can be repeated.
+func (h *helpdesk) confirm(w http.ResponseWriter, r *http.Request, s signUp) error {
+	if time.Now().After(s.Expires) {
+		return errLinkExpired
+	}
+	tenant := api.AddTenantRequest{ID: s.ID, Name: s.Name, Pool: h.pool}
 	if _, err := h.authd.AddTenant(r.Context(), tenant); err != nil {
 		return err
 	}
-	err := h.db.update(func(tx *txn) error {
-		// The address may be a stranger's, so it gets little mail, and no text from the form.
-		if !isFirst(tx, "signup "+mailboxOf(c.Address), time.Hour) {
-			return refusal("this address was just used; try again in an hour")
-		}
-		customers.put(tx, c.ID, c)
-		text := "If you have just signed up, open this link:\n\n" + h.link("confirm", c.ID)
-		return h.enqueue(tx, h.ownTenant, c.Address, "Confirm your address", text)
+	err := h.updateCustomer(s.ID, func(c *customer) {
+		c.ID = s.ID
+		c.Name = s.Name
+		c.Address = s.Address
 	})
 	if err != nil {
-		logError("delete unused tenant", h.authd.DeleteTenant(h.ctx, c.ID))
 		return err
 	}
-	http.Redirect(w, r, h.link("account", c.ID), http.StatusSeeOther)
-	return nil
-}
-
-// showConfirmation only shows a button, because virus scanners open the links in incoming mail.
-func (h *helpdesk) showConfirmation(w http.ResponseWriter, r *http.Request, c customer) error {
-	return pages.ExecuteTemplate(w, "confirm", c)
-}
-
-func (h *helpdesk) confirm(w http.ResponseWriter, r *http.Request, c customer) error {
-	if err := h.updateCustomer(c.ID, func(c *customer) { c.Confirmed = true }); err != nil {
-		return err
-	}
-	http.Redirect(w, r, r.URL.Path, http.StatusSeeOther)
+	http.Redirect(w, r, h.link("account", s.ID), http.StatusSeeOther)
 	return nil
 }
 
 func (h *helpdesk) showAccount(w http.ResponseWriter, r *http.Request, c customer) error {
-	return pages.ExecuteTemplate(w, "account", map[string]any{"Customer": c, "Path": r.URL.Path})
+	sender, err := h.senders.get(r.Context(), c, false)
+	logError("ask for sender", err)
+	return pages.ExecuteTemplate(w, "account", map[string]any{"Customer": c, "Action": sender.Action, "Path": r.URL.Path})
 }
 
 // setUpDomain leads to authd's setup page. Adding a domain again only returns a new link.
@@ -187,8 +217,31 @@ func (h *helpdesk) sendReply(w http.ResponseWriter, r *http.Request, c customer)
 	return nil
 }
 
-func (h *helpdesk) showRates(w http.ResponseWriter, r *http.Request, _ customer) error {
-	return h.db.view(func(tx *txn) error { return pages.ExecuteTemplate(w, "operator", customers.all(tx)) })
+func (h *helpdesk) showOperatorPage(w http.ResponseWriter, r *http.Request, _ customer) error {
+	data := map[string]any{"Path": r.URL.Path}
+	err := h.db.view(func(tx *txn) error {
+		data["Customers"] = customers.all(tx)
+		data["Suppressed"] = suppressed.all(tx)
+		data["Inbox"] = inbox.all(tx)
+		return nil
+	})
+	if err != nil {
+		return err
+	}
+	return pages.ExecuteTemplate(w, "operator", data)
+}
+
+// liftSuppression lets a customer write to an address again.
+func (h *helpdesk) liftSuppression(w http.ResponseWriter, r *http.Request, operator customer) error {
+	err := h.db.update(func(tx *txn) error {
+		suppressed.delete(tx, r.PostFormValue("key"))
+		return nil
+	})
+	if err != nil {
+		return err
+	}
+	http.Redirect(w, r, h.link("operator", operator.ID), http.StatusSeeOther)
+	return nil
 }
 
 // resume ends a suspension, and starts the customer's rates afresh.

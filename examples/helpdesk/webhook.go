@@ -3,7 +3,9 @@ package main
 import (
 	"cmp"
 	"context"
+	"crypto/sha256"
 	"encoding/json"
+	"fmt"
 	"io"
 	"net/http"
 	"time"
@@ -24,73 +26,72 @@ func (h *helpdesk) serveWebhook(w http.ResponseWriter, r *http.Request) {
 	}
 }
 
+// handleEvent stores nothing about a domain, so events may come in any order. An application that
+// keeps a copy of the attached state must compare versions, as the guide explains.
 func (h *helpdesk) handleEvent(ctx context.Context, eventID string, event api.WebhookMessage) error {
-	if d := event.Data.Domain; d != nil {
-		return h.domainChanged(ctx, eventID, *d, event.Data.SetupURL)
+	if event.Type == api.EventsMissed {
+		for d, err := range h.authd.ListDomains(ctx, api.DomainFilter{NeedsRepair: true}) {
+			if err == nil {
+				err = h.askForRepair(d, "", "")
+			}
+			if err != nil {
+				return err
+			}
+		}
 	}
-	if event.Data.DomainID == "" && event.Type != api.EventsMissed {
+	d := event.Data.Domain
+	if d == nil {
 		return nil
 	}
-	// Either the tenant's domain was too large to attach, or events of all tenants were lost.
-	for d, err := range h.authd.ListDomains(ctx, api.DomainFilter{Tenant: event.Data.Tenant}) {
-		if err == nil {
-			err = h.domainChanged(ctx, eventID, d, "")
-		}
-		if err != nil {
-			return err
-		}
+	h.refreshSender(ctx, *d)
+	if event.Type == api.EventDomainNeedsRepair && d.NeedsRepair {
+		return h.askForRepair(*d, eventID, event.Data.SetupURL)
 	}
 	return nil
 }
 
-// domainChanged records the status of d, and tells its customer if they must act or are done.
-func (h *helpdesk) domainChanged(ctx context.Context, eventID string, d api.Domain, setupURL string) error {
+// refreshSender lets the next message follow a change of d, without waiting for the cache to expire.
+func (h *helpdesk) refreshSender(ctx context.Context, d api.Domain) {
 	c, err := customers.load(h.db, d.Tenant)
-	if err != nil || c.ID == "" || c.ID == h.ownTenant {
-		return err
+	if err != nil || c.ID == "" {
+		return
 	}
-	canSend := d.CanSend
-	if d.State == api.DomainDeleting { // as before the domain was added
-		d.Status = ""
-		canSend = false
-	}
-	// Let the next message follow the change. The node that answers may learn of it a moment later.
+	// The node that answers may learn of the change a moment later.
 	for deadline := time.Now().Add(time.Second); time.Now().Before(deadline); time.Sleep(100 * time.Millisecond) {
 		sender, err := h.senders.get(ctx, c, true)
 		isApproved := sender.Action == api.ActionSend
-		if err != nil || isApproved == canSend {
-			break
+		if err != nil || isApproved == d.CanSend {
+			return
+		}
+	}
+}
+
+// askForRepair tells the customer what to do, once for each event. Without an event, it skips a
+// customer who was told the same in the last week.
+func (h *helpdesk) askForRepair(d api.Domain, eventID, setupURL string) error {
+	text := "Your mail still comes from your domain.\n\n"
+	if !d.CanSend {
+		text = "Your mail cannot come from your domain until you repair it.\n\n"
+	}
+	for _, p := range d.Problems {
+		if p.Responsible == api.ResponsibleCustomer && p.Severity != api.SeverityTip {
+			text += p.Summary() + " " + p.Remedy + "\n\n"
 		}
 	}
 	return h.db.update(func(tx *txn) error {
-		if !isFirst(tx, "event "+eventID+" "+d.ID, 7*day) {
-			return nil // a retry or a replay
+		isNew := isFirst(tx, fmt.Sprintf("repair %s %x", d.ID, sha256.Sum256([]byte(text))), 7*day)
+		if eventID != "" {
+			isNew = isFirst(tx, "event "+eventID, 7*day)
 		}
-		c, _ := customers.get(tx, d.Tenant)
-		isNew := d.Status != c.DomainStatus
-		hasStopped := c.DomainCanSend && !canSend
-		switch {
-		case d.Status == api.StatusNeedsCustomer && (isNew || hasStopped):
-			var text string
-			for _, p := range d.Problems {
-				if p.Responsible == api.ResponsibleCustomer && p.Severity != api.SeverityTip {
-					text += p.Summary() + " " + p.Remedy + "\n\n"
-				}
-			}
-			h.notify(tx, c, "Your domain needs your attention", text+cmp.Or(setupURL, "See your account page."))
-		case d.Status == api.StatusReady && isNew:
-			h.notify(tx, c, "Your domain is ready", "Your mail now comes from "+c.Address+".")
+		if c, ok := customers.get(tx, d.Tenant); ok && isNew && c.ID != h.ownTenant {
+			link := cmp.Or(setupURL, `Press "Set up your domain" on your account page.`)
+			h.notify(tx, c, "Your domain needs your attention", text+link)
 		}
-		c.DomainStatus = d.Status
-		c.DomainCanSend = canSend
-		customers.put(tx, c.ID, c)
 		return nil
 	})
 }
 
-// notify writes to a customer. An unconfirmed address gets nothing, because it may be a stranger's.
+// notify writes to a customer.
 func (h *helpdesk) notify(tx *txn, c customer, subject, body string) {
-	if c.Confirmed {
-		logError("notify "+c.ID, h.enqueue(tx, h.ownTenant, c.Address, subject, body))
-	}
+	logError("notify "+c.ID, h.enqueue(tx, h.ownTenant, c.Address, subject, body))
 }

@@ -60,18 +60,15 @@ func TestHelpdeskStory(t *testing.T) {
 	globex := &helpdeskCustomer{name: "Globex", zone: "customer2.test", mode: api.ModeCNAME}
 	customers := []*helpdeskCustomer{wonka, globex}
 
-	t.Log("Mail waits for the confirmation, also across a crash, and then uses the fallback address.")
+	t.Log("The mailed link leads to the account, also after a crash. Mail uses the fallback address.")
 	for _, c := range customers {
 		l.signUpAtHelpdesk(c)
-		l.sendFromHelpdesk(c, "early@receiver.example", http.StatusSeeOther)
 		h.receive(c.address(), "Confirm your address")
-		l.waitForPage(c.accountURL, "1 queued, 0 sent")
 	}
 	h.restartHelpdesk()
 	for _, c := range customers {
-		l.submitForm(h.linkIn(h.receive(c.address(), "Confirm your address")), nil, http.StatusSeeOther)
-	}
-	for _, c := range customers {
+		l.confirmAtHelpdesk(c, h.linkIn(h.receive(c.address(), "Confirm your address")))
+		l.sendFromHelpdesk(c, "early@receiver.example", http.StatusSeeOther)
 		m := h.receive("early@receiver.example", c.name)
 		h.checkAddress(m, "From", c.name+" via Helpdesk", "via-"+c.tenant+"@notify.test")
 		h.checkAddress(m, "Reply-To", c.name, c.address())
@@ -95,7 +92,8 @@ func TestHelpdeskStory(t *testing.T) {
 		token, _, _ := strings.Cut(m.mailFrom, "@")
 		h.complain(strings.ReplaceAll(string(m.text), token, token[:len(token)-8]+"00000000"))
 		l.waitForPage(c.accountURL, "Complaints: 0")
-		h.complain(string(m.text))
+		tooLongLine := strings.Repeat("x", 10_000)
+		h.complain(string(m.text) + tooLongLine)
 		h.complain(string(m.text))
 		l.waitForPage(c.accountURL, "Complaints: 1 (25.0%)")
 		l.sendFromHelpdesk(c, "angry@receiver.example", http.StatusUnprocessableEntity)
@@ -104,7 +102,10 @@ func TestHelpdeskStory(t *testing.T) {
 	t.Log("A customer deletes the records, and is told.")
 	h.forgetMail()
 	h.publish(globex.zone, "")
-	h.checkUntilMail(globex, "Your domain needs your attention")
+	h.checkUntil(globex, "a request for repair", func() bool {
+		_, ok := h.findMail(globex.address(), "Your domain needs your attention")
+		return ok
+	})
 	h.openSetupLink(h.linkIn(h.receive(globex.address(), "Your domain needs your attention")))
 
 	t.Log("Mail flows while all nodes hang, even after a restart.")
@@ -148,7 +149,7 @@ func TestHelpdeskRunsAgainstDev(t *testing.T) {
 
 	c := &helpdeskCustomer{name: "Wonka", zone: "wonka.example"}
 	l.signUpAtHelpdesk(c)
-	l.submitForm(l.waitForMatch(helpdesk, `http\S+/confirm/\S+`), nil, http.StatusSeeOther)
+	l.confirmAtHelpdesk(c, l.waitForMatch(helpdesk, `http\S+/confirm/\S+`))
 	l.sendFromHelpdesk(c, "bounce1@a.example", http.StatusSeeOther)
 	l.waitForMatch(helpdesk, `From: "Wonka via Helpdesk"`)
 	l.waitForPage(l.submitForm(c.accountURL+"/setup", nil, http.StatusSeeOther), c.zone)
@@ -159,7 +160,7 @@ func TestHelpdeskRunsAgainstDev(t *testing.T) {
 	}
 	l.waitForPage(step[1], step[2])
 	l.submitForm("http://127.0.0.1:8310/all", url.Values{"domain": {c.zone}}, http.StatusOK)
-	l.waitForMatch(helpdesk, "Subject: Your domain is ready")
+	l.waitForPage(c.accountURL, "comes from "+c.address())
 	l.sendFromHelpdesk(c, "complain1@a.example", http.StatusSeeOther)
 	l.waitForMatch(helpdesk, `From: "Wonka" <help@wonka.example>`)
 	l.waitForPage(c.accountURL, "Bounces: 1 (50.0%)")
@@ -281,21 +282,25 @@ func (h *helpdeskLab) setUpDomain(c *helpdeskCustomer) {
 	}
 	d := h.getDomain(1, c.domainID)
 	h.publish(c.zone, d.customerRecords())
-	h.checkUntilMail(c, "Your domain is ready")
+	h.checkUntil(c, "the status ready", func() bool {
+		d, err := h.app.GetDomain(h.Context(), c.domainID)
+		return err == nil && d.Status == api.StatusReady
+	})
+	h.waitForPage(c.accountURL, "comes from "+c.address())
 }
 
-// checkUntilMail has authd check c's records until c gets a message with the given subject.
-func (h *helpdeskLab) checkUntilMail(c *helpdeskCustomer, subject string) {
+// checkUntil has authd check c's records until isDone returns true.
+func (h *helpdeskLab) checkUntil(c *helpdeskCustomer, what string, isDone func() bool) {
 	h.Helper()
-	h.eventually(labSettleTimeout, subject, func() error {
-		if _, ok := h.findMail(c.address(), subject); ok {
+	h.eventually(labSettleTimeout, what, func() error {
+		if isDone() {
 			return nil
 		}
 		r, err := h.tryRequest(1, "POST", "/v1/domains/"+c.domainID+"/verify", nil)
 		if err != nil {
 			return err
 		}
-		return fmt.Errorf("no such mail; last check: %s", r.body)
+		return fmt.Errorf("last check: %s", r.body)
 	})
 }
 
@@ -408,7 +413,12 @@ Content-Type: message/rfc822
 func (l *lab) signUpAtHelpdesk(c *helpdeskCustomer) {
 	l.Helper()
 	form := url.Values{"name": {c.name}, "address": {c.address()}}
-	c.accountURL = l.submitForm(helpdeskURL, form, http.StatusSeeOther)
+	l.submitForm(helpdeskURL, form, http.StatusOK)
+}
+
+func (l *lab) confirmAtHelpdesk(c *helpdeskCustomer, link string) {
+	l.Helper()
+	c.accountURL = l.submitForm(link, nil, http.StatusSeeOther)
 	c.tenant, _, _ = strings.Cut(path.Base(c.accountURL), ".")
 }
 
