@@ -52,14 +52,14 @@ rejected. To ignore a column, prefix its name with #.
                       true to delegate an entire registered domain
 
     tenant,domain,mode,pool
-    acme,send.acme.example,delegated,default
-    globex,globex.example,cname,bulk
+    stark,send.stark.example,delegated,default
+    tyrell,tyrell.example,cname,bulk
 
 To migrate customers who already have your CNAMEs without changing their DNS, put the CNAMEs in
 "cname_targets" and the current signing key in "key_file":
 
     tenant,domain,mode,cname_targets,key_file,selector
-    acme,acme.example,cname,s1=s1.u42.old.test;s2=s2.u42.old.test;bounce:em42=u42.old.test;tracking:url42=c.u42.old.test,42.pem,s1
+    stark,stark.example,cname,s1=s1.u42.old.test;s2=s2.u42.old.test;bounce:em42=u42.old.test;tracking:url42=c.u42.old.test,42.pem,s1
 
 If CNAMEs point into a zone that authd does not serve, the command lists them with their new values.
 If you own that zone, customers need not act. Either add the zone before the import, so that authd

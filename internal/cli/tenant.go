@@ -20,7 +20,7 @@ type tenantCmd struct {
 func (tenantCmd) Help() string {
 	return `A tenant is an account on your platform. Every domain belongs to one.
 
-    authd tenant add acme --name "Acme Incorporated"
+    authd tenant add stark --name "Stark Industries"
     authd tenant list
 `
 }

@@ -171,7 +171,10 @@ func (s *sendingSession) checkExampleNamesAreFree() {
 	s.Helper()
 	taken := s.mustRun("authd domain list")
 	const added = `(?:domain add |"from": "(?:\w+@)?|\n    \w+,)(?:\w+\.)*(\w+\.example)`
-	for _, page := range []string{"how-to/application.md", "how-to/customers.md", "how-to/mail-servers.md", "reference/application-api.md"} {
+	for _, page := range []string{
+		"how-to/application.md", "how-to/customers.md", "how-to/mail-servers.md",
+		"reference/application-api.md", "reference/commands.md",
+	} {
 		for _, match := range s.findInDoc("../../docs/"+page, added) {
 			if strings.Contains(taken, match[1]) {
 				s.Errorf("docs/%s adds %s, which authd dev already has", page, match[1])
