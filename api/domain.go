@@ -65,7 +65,7 @@ type Domain struct {
 	CreatedAt      time.Time       `json:"created_at"`
 	VerifiedAt     *time.Time      `json:"verified_at" doc:"Time at which the customer's DNS first pointed to authd."`
 	NextRotationAt *time.Time      `json:"next_rotation_at" doc:"Expected time of the next key switch. Null if no key signs, or someone must act first."`
-	DeleteAt       *time.Time      `json:"delete_at" doc:"Time at which a pending or deleting domain will be deleted. Null if no deletion is scheduled."`
+	DeleteAt       *time.Time      `json:"delete_at" doc:"Time at which a pending or deleting domain will be deleted. Requesting a setup link keeps a pending domain until the link expires. Null if no deletion is scheduled."`
 	Records        []Record        `json:"records" nullable:"false" doc:"Records that the customer must add to their DNS, once."`
 	Keys           []Key           `json:"keys" nullable:"false"`
 	Problems       []DomainProblem `json:"problems" nullable:"false" doc:"Everything that is wrong, most severe first."`

@@ -39,7 +39,7 @@ type Setup struct {
 	Conflicts         []ExistingRecord  `json:"conflicts,omitempty" doc:"Existing records that a delegation would disable."`
 	DMARCCNAMETarget  string            `json:"dmarc_cname_target,omitempty" example:"b6tk3kfkxn4hnxvvwmrgjm4jwa.dmarc.p-dns.test" doc:"Target of the CNAME record that is offered to customers without a DMARC record. Customers who undo the setup must also delete that record."`
 	FrameAncestors    []string          `json:"frame_ancestors,omitempty" example:"[\"https://app.acme.example\"]" doc:"Origins that may embed this page."`
-	LinkExpiresAt     time.Time         `json:"link_expires_at,omitzero" doc:"Expiration time of the setup link."`
+	LinkExpiresAt     time.Time         `json:"link_expires_at,omitzero" doc:"Time at which the setup link expires or, if that is earlier, the domain is deleted."`
 }
 
 // IsUnproven reports whether the page must ask its reader to check who made the request.

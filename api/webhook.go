@@ -74,7 +74,7 @@ type WebhookData struct {
 	MissedEvents *MissedEvents  `json:"missed_events,omitempty"`
 
 	Domain   *Domain `json:"domain,omitempty" doc:"The domain now. Omitted if it was purged, or exceeds 20 kB."`
-	SetupURL string  `json:"setup_url,omitempty" doc:"Secret setup link for 30 days, if the status is needs_customer."`
+	SetupURL string  `json:"setup_url,omitempty" doc:"Secret setup link for 30 days, if the status is needs_customer. It does not postpone delete_at."`
 }
 
 // AddWebhook creates a webhook and returns it with its secret.

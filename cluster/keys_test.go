@@ -7,7 +7,6 @@ import (
 	"testing"
 	"time"
 
-	"authd/cluster/fairqueue"
 	"authd/cluster/state"
 	"authd/cluster/state/nodes"
 	"authd/cluster/state/platform"
@@ -28,7 +27,7 @@ func startRotation(t testing.TB, n *Node, spec state.RotationSpec) state.ID {
 // newKeys returns a sealed RSA key for the domain id.
 func newKeys(t testing.TB, n *Node, id state.ID) []keys.Key {
 	t.Helper()
-	list, err := n.Keyring.GenerateKeys(t.Context(), fairqueue.Flow{}, id, []keys.Algorithm{keys.RSA}, false)
+	list, err := n.Keyring.GenerateKeys(t.Context(), id, []keys.Algorithm{keys.RSA}, false)
 	must(t, err)
 	return list
 }

@@ -71,7 +71,7 @@ const (
 	generatorStallTimeout = 30 * time.Second
 
 	// If other programs occupy all CPUs, the child may produce nothing for hours. The parent then
-	// keeps minPairsDuringStall ready itself, so that domains can still be added. It generates at
+	// keeps minPairsDuringStall ready itself, so that standbys are still published. It generates at
 	// most one pair per inProcessGenerationInterval, which takes about 5% of one CPU from DNS
 	// answers.
 	inProcessGenerationInterval = time.Second

@@ -39,7 +39,7 @@ type Targets struct {
 // A KeyRecord is a DKIM key record (RFC 6376, section 3.6.1) to be published.
 type KeyRecord struct {
 	Owner   Name   // <selector>._domainkey.<zone> (the selector may have dots), or a CNAME target
-	TTL     uint32 // in seconds
+	TTL     uint32 // in seconds; 0 forbids caching (RFC 1035, section 3.2.1)
 	Payload string // record text of any length, such as "v=DKIM1; p=..."
 }
 

@@ -1,6 +1,7 @@
 package zone
 
 import (
+	"cmp"
 	"fmt"
 	"slices"
 )
@@ -156,13 +157,14 @@ func (b *blockBuilder) addDMARC(bn *draftNode, text string) error {
 
 // addDKIMKey publishes the DKIM key record k at bn.
 func (b *blockBuilder) addDKIMKey(bn *draftNode, k KeyRecord) error {
-	s := TextRRset(k.Owner, k.TTL, k.Payload)
+	s := TextRRset(k.Owner, cmp.Or(k.TTL, MinTTL), k.Payload)
 	if k.Payload == "" {
 		return fmt.Errorf("key %s: no payload", k.Owner)
 	}
 	if err := checkStoredRRset(s); err != nil {
 		return err
 	}
+	s.TTL = k.TTL // Unlike other records, it may be 0.
 	bn.flags |= nodeFlagDKIMKey
 	return bn.add(s)
 }

@@ -4,6 +4,7 @@ import (
 	"bufio"
 	"bytes"
 	"context"
+	"errors"
 	"fmt"
 	"net/http"
 	"slices"
@@ -34,11 +35,20 @@ func (w *workload) retireKey(ctx context.Context) error {
 	if err != nil {
 		return err
 	}
-	i := slices.IndexFunc(d.Keys, func(k api.Key) bool { return k.Stage == api.KeyActive })
-	if i < 0 {
-		return fmt.Errorf("%s has no active key", retiredKeyDomain)
+	err = waitFor(ctx, time.Minute, "the first key of "+retiredKeyDomain, func() error {
+		if err := tc.retryRequest(ctx, n, http.MethodGet, "/v1/domains/"+d.ID, nil, &d); err != nil {
+			return err
+		}
+		i := slices.IndexFunc(d.Keys, func(k api.Key) bool { return k.Stage == api.KeyActive })
+		if i < 0 {
+			return errors.New("no key is active")
+		}
+		w.retiredKeyName = d.Keys[i].Selector + "._domainkey." + retiredKeyDomain
+		return nil
+	})
+	if err != nil {
+		return err
 	}
-	w.retiredKeyName = d.Keys[i].Selector + "._domainkey." + retiredKeyDomain
 	return tc.retryRequest(ctx, n, http.MethodDelete, "/v1/domains/"+d.ID+"?wait=propagated", nil, nil)
 }
 

@@ -57,6 +57,10 @@ func measureSigning() {
 	nodes, client := startCluster("signing", "authd", "https", serverCPU)
 	must(client.AddTenant(ctx, api.AddTenantRequest{ID: "shop"}))
 	must(client.AddDomain(ctx, api.NewDomain{Tenant: "shop", FromAddress: fromDomain, Mode: "cname"}))
+	waitFor("the first key", func() bool {
+		_, err := client.GetSigningKeys(ctx, "shop", fromDomain)
+		return err == nil
+	})
 	keyPEM := must(client.GetSigningKeys(ctx, "shop", fromDomain)).Selectors[0].PrivateKey
 	writeFile("key.pem", string(keyPEM))
 	block, _ := pem.Decode([]byte(keyPEM))

@@ -1,4 +1,4 @@
-// Package fairqueue divides a scarce resource, such as key generation or connections, fairly among
+// Package fairqueue divides a scarce resource, such as memory or connections, fairly among
 // its users. It does not know what the resource is. It does not limit queries to other name servers
 // (see package dnsprobe) or the rate of changes with setup links (see package request).
 //
@@ -31,8 +31,8 @@ type Flow struct {
 	Account string
 }
 
-// A Queue limits how many callers do something at once, such as generating a key. Waiting flows are
-// served in round-robin order: if one account requests a thousand keys, another account waits for
+// A Queue limits how many callers do something at once, such as scanning domains. Waiting flows are
+// served in round-robin order: if one account requests a thousand scans, another account waits for
 // one of them, not for all. Urgent requests go first, unless their bucket has made many recently. A
 // Queue is safe for concurrent use.
 type Queue struct {

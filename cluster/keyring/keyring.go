@@ -6,7 +6,6 @@ import (
 	"io"
 	"time"
 
-	"authd/cluster/fairqueue"
 	"authd/cluster/state"
 	"authd/keys"
 )
@@ -25,14 +24,13 @@ type Config struct {
 // A Keyring generates IDs, DKIM keys and secrets, and seals and opens the latter two. It is safe
 // for concurrent use.
 type Keyring struct {
-	config       Config
-	rsaPairQueue *fairqueue.Queue // orders the callers that wait for an RSA pair
-	sealer       *sealer
+	config Config
+	sealer *sealer
 }
 
 // New returns a Keyring with the given configuration.
 func New(config Config) *Keyring {
-	return &Keyring{config: config, rsaPairQueue: fairqueue.New(1), sealer: &sealer{config: config}}
+	return &Keyring{config: config, sealer: &sealer{config: config}}
 }
 
 // NewID generates a random ID for an object other than a domain. For domains, use
@@ -45,39 +43,24 @@ func (kr *Keyring) NewID() (state.ID, error) {
 	return id, kr.checkIDUnused(id)
 }
 
-// takePair takes a pair from the source. RSA pairs are slow to generate, so callers wait for them
-// in a fair queue, in which emergencies have priority.
-func (kr *Keyring) takePair(
-	ctx context.Context, flow fairqueue.Flow, a keys.Algorithm, emergency bool,
-) (*keys.Pair, error) {
-	if a == keys.RSA {
-		if err := kr.rsaPairQueue.Acquire(ctx, flow, emergency); err != nil {
-			return nil, fmt.Errorf("generating %s key: %w", a, err)
-		}
-		defer kr.rsaPairQueue.Release()
+// takePair takes a pair from the source.
+func (kr *Keyring) takePair(ctx context.Context, a keys.Algorithm, urgent bool) (*keys.Pair, error) {
+	if source, ok := kr.config.PairSource.(keys.UrgentPairSource); ok && urgent {
+		return source.TakePairNow(a) // on a busy host, TakePair yields only one pair a second
 	}
-	var p *keys.Pair
-	var err error
-	if urgent, ok := kr.config.PairSource.(keys.UrgentPairSource); ok && emergency {
-		p, err = urgent.TakePairNow(a) // on a busy host, TakePair yields only one pair a second
-	} else {
-		p, err = kr.config.PairSource.TakePair(ctx, a)
-	}
-	if err != nil {
-		return nil, fmt.Errorf("generating %s key: %w", a, err)
-	}
-	return p, nil
+	return kr.config.PairSource.TakePair(ctx, a)
 }
 
-// GenerateKeys returns one new key per algorithm, sealed for the domain id. RSA keys are queued
-// under flow, with priority if urgent is set.
-func (kr *Keyring) GenerateKeys(ctx context.Context, flow fairqueue.Flow, id state.ID,
-	algorithms []keys.Algorithm, urgent bool) ([]keys.Key, error) {
+// GenerateKeys returns one new key per algorithm, sealed for the domain id. If urgent is set, it
+// does not wait for idle CPUs.
+func (kr *Keyring) GenerateKeys(
+	ctx context.Context, id state.ID, algorithms []keys.Algorithm, urgent bool,
+) ([]keys.Key, error) {
 	list := make([]keys.Key, len(algorithms))
 	for i, a := range algorithms {
-		p, err := kr.takePair(ctx, flow, a, urgent)
+		p, err := kr.takePair(ctx, a, urgent)
 		if err != nil {
-			return nil, err
+			return nil, fmt.Errorf("generating %s key: %w", a, err)
 		}
 		if list[i], err = kr.sealPair(id, p); err != nil {
 			return nil, err

@@ -3,7 +3,6 @@ package keyring
 import (
 	"context"
 	"crypto/rand"
-	"fmt"
 	"io"
 	"net/netip"
 	"slices"
@@ -11,7 +10,6 @@ import (
 	"testing/synctest"
 	"time"
 
-	"authd/cluster/fairqueue"
 	"authd/cluster/state"
 	"authd/cluster/state/accounts"
 	"authd/cluster/state/platform"
@@ -58,7 +56,7 @@ func (n *testKeyring) addDomain(name string) *state.Domain {
 	n.t.Helper()
 	id, err := n.NewID()
 	must(n.t, err)
-	active, err := n.GenerateKeys(n.t.Context(), fairqueue.Flow{Bucket: "acme"}, id, onlyRSA, false)
+	active, err := n.GenerateKeys(n.t.Context(), id, onlyRSA, false)
 	must(n.t, err)
 	parseName := func(text string) zone.Name {
 		name, err := zone.ParseName(text)
@@ -114,59 +112,6 @@ func must(t testing.TB, err error) {
 	}
 }
 
-// An established tenant does not have to wait behind 200 new accounts that each request a key.
-func TestNewAccountsDoNotStarveEstablishedTenant(t *testing.T) {
-	const numRequests = 200
-	synctest.Test(t, func(t *testing.T) {
-		source := make(chanPairSource, keystest.NumPairs)
-		n := newTestKeyring(t, source)
-		var entries []state.Entry
-		for i := range numRequests {
-			entries = append(entries, state.Entry{
-				At:      time.Now().Unix(),
-				Actor:   "test",
-				Command: accounts.AddTenant{ID: fmt.Sprint("free", i)},
-			})
-		}
-		entries = append(entries,
-			state.Entry{At: time.Now().Unix(), Actor: "test", Command: accounts.AddTenant{ID: "agency"}})
-		n.st, _, _ = n.st.Apply(1, entries)
-		ctx, cancel := context.WithCancel(t.Context())
-		done := make(chan string, numRequests+1)
-		requestKeys := func(tenantID string) {
-			stored, _ := n.st.Accounts().Tenant(tenantID)
-			tenant := *stored
-			if tenantID == "agency" {
-				tenant.RegisteredDomainBitmap[0] = 1
-			}
-			flow := fairqueue.Flow{Bucket: tenant.QuotaBucketKey(), Account: tenantID}
-			if _, err := n.GenerateKeys(ctx, flow, state.ID{1}, onlyRSA, false); err == nil {
-				done <- tenantID
-			}
-		}
-		for i := range numRequests {
-			go requestKeys(fmt.Sprint("free", i))
-		}
-		synctest.Wait()
-		go requestKeys("agency")
-		synctest.Wait()
-		for i := range 3 {
-			source <- keystest.Pair(i)
-			synctest.Wait()
-		}
-		cancel()
-		synctest.Wait()
-		close(done)
-		served := false
-		for tenantID := range done {
-			served = served || tenantID == "agency"
-		}
-		if !served {
-			t.Error("the established tenant got none of the first three keys, want one")
-		}
-	})
-}
-
 // A cpuStarvedPairSource is a generator whose child gets no CPU time.
 type cpuStarvedPairSource struct{ chanPairSource }
 
@@ -174,15 +119,15 @@ func (cpuStarvedPairSource) TakePairNow(keys.Algorithm) (*keys.Pair, error) {
 	return keystest.Pair(0), nil
 }
 
-func TestOnlyEmergenciesBypassTheGenerator(t *testing.T) {
+func TestOnlyUrgentKeysBypassTheGenerator(t *testing.T) {
 	synctest.Test(t, func(t *testing.T) {
 		n := newTestKeyring(t, cpuStarvedPairSource{})
-		for _, emergency := range []bool{true, false} {
+		for _, urgent := range []bool{true, false} {
 			ctx, cancel := context.WithTimeout(t.Context(), time.Minute)
-			_, err := n.GenerateKeys(ctx, fairqueue.Flow{Bucket: "acme"}, state.ID{1}, onlyRSA, emergency)
+			_, err := n.GenerateKeys(ctx, state.ID{1}, onlyRSA, urgent)
 			cancel()
-			if got := err == nil; got != emergency {
-				t.Errorf("GenerateKeys(emergency=%t) = %v; got a pair: %t, want %t", emergency, err, got, emergency)
+			if got := err == nil; got != urgent {
+				t.Errorf("GenerateKeys(urgent=%t) = %v; got a pair: %t, want %t", urgent, err, got, urgent)
 			}
 		}
 	})

@@ -254,7 +254,7 @@ func (kr *Keyring) CheckGenerator() error {
 	}
 	if err := s.Fault(); err != nil {
 		return fmt.Errorf("key generation is failing: %w; pregenerated keys left: %d. When none are left, "+
-			"new domains and rotations are blocked", err, kr.config.PairSource.NumReady())
+			"planned rotations are delayed", err, kr.config.PairSource.NumReady())
 	}
 	return nil
 }

@@ -9,7 +9,6 @@ import (
 	"testing"
 	"time"
 
-	"authd/cluster/fairqueue"
 	"authd/cluster/state"
 	"authd/cluster/state/nodes"
 	"authd/keys"
@@ -95,7 +94,7 @@ func TestWrongKEKSealsNothing(t *testing.T) {
 	d := n.addDomain("a.customer.test.")
 	algorithms := []keys.Algorithm{keys.RSA}
 	errs := make(map[string]error)
-	_, errs["GenerateKeys"] = wrongKEK.GenerateKeys(t.Context(), fairqueue.Flow{}, state.ID{1}, algorithms, false)
+	_, errs["GenerateKeys"] = wrongKEK.GenerateKeys(t.Context(), state.ID{1}, algorithms, false)
 	_, errs["SealImportedKey"] = wrongKEK.SealImportedKey(d.ID, keystest.Pair(0))
 	_, errs["SealSecret"] = wrongKEK.SealSecret("other", []byte("secret"))
 	_, errs["NewDomainID"] = wrongKEK.NewDomainID(d.Name, "acme")

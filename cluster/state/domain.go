@@ -17,7 +17,7 @@ type DomainState uint8
 
 const (
 	// DomainPending means that the customer's DNS has never pointed to the domain. Queries for a
-	// delegated zone get REFUSED. The domain is deleted after a timeout.
+	// delegated zone get REFUSED. The domain is deleted after a timeout, unless it was imported.
 	DomainPending DomainState = 1
 	// DomainVerified means that the customer's DNS points to the domain, which proves that the
 	// tenant may use the name.
@@ -86,6 +86,8 @@ type Domain struct {
 	// AllowApexDelegation is set if an admin allowed Name to be a public suffix or a delegated
 	// registered domain.
 	AllowApexDelegation bool
+	// Imported is set if an admin's import added the domain, and not a customer's sign-up.
+	Imported bool
 	// SetupLinkGeneration counts the transfers, which end the domain's setup links. It is part of each
 	// link's signature.
 	SetupLinkGeneration uint32
@@ -96,7 +98,7 @@ type Domain struct {
 	VerifiedAt    int64
 	DeletingSince int64
 	DeletedBy     string // the actor that scheduled the deletion
-	DeleteAt      int64  // when a pending or deleting domain expires
+	DeleteAt      int64  // when a pending or deleting domain expires, or 0
 	PoolChangedAt int64  // when the domain last moved to another pool, or 0
 	// FormerPools lets a stolen token be traced to domains that have left its pools.
 	FormerPools []FormerPool
@@ -107,11 +109,12 @@ type Domain struct {
 	DMARCTotals DMARCTotals
 	Answers     zone.Answers
 
-	wasVerified  bool // VerifiedAt has been reset to 0; see [Domain.IsClaim]
-	health       health.Health
-	requests     []rotationRequest
-	exposedSince keys.Time            // the last report of a leak, while a leaked key is published; otherwise 0
-	due          [NumQueues]keys.Time // 0 for the queues that the domain is not in
+	wasVerified   bool  // VerifiedAt has been reset to 0; see [Domain.IsClaim]
+	linksExpireAt int64 // when the last setup link expires that was added while the domain was pending
+	health        health.Health
+	requests      []rotationRequest
+	exposedSince  keys.Time            // the last report of a leak, while a leaked key is published; otherwise 0
+	due           [NumQueues]keys.Time // 0 for the queues that the domain is not in
 }
 
 // clone returns a copy of d whose fields, rings and requests may be modified. Its other slices must

@@ -18,11 +18,12 @@ import (
 type Queue uint8
 
 const (
-	QueueUrgent    Queue = iota // a step of a ring that has leaked keys, or no good active one
+	QueueUrgent    Queue = iota // a step of a ring that has leaked keys, or needs a good active one
 	QueueUrgentKey              // a fresh key for a ring without a good active one
-	QueueRoutine                // any other revocation, the deadline of a problem, or a purge
+	QueueRoutine                // a first switch, any other revocation, a problem's deadline, or a purge
 	QueueRotation               // a planned switch
 	QueueKey                    // a fresh standby
+	QueueFirstKey               // like QueueUrgentKey, for a new domain that was not imported
 	NumQueues
 )
 
@@ -58,7 +59,7 @@ func (st State) Tasks(q Queue, after Task, now int64) iter.Seq[Task] {
 				// The command will only queue the domain again.
 			case due[q] > at:
 				return true
-			case q == QueueUrgentKey || q == QueueKey:
+			case q == QueueFirstKey || q == QueueUrgentKey || q == QueueKey:
 				task.Algorithms = fresh
 			case q == QueueRotation:
 				task.Rotate = true
@@ -110,9 +111,14 @@ func (st State) dueTimes(d *Domain, now keys.Time) (due [NumQueues]keys.Time, fr
 		// Mail does not wait for an algorithm that is being added.
 		isAdded := r.Active() < 0 && d.exposedSince == 0 && len(d.SigningKeys()) > 0
 		stepQueue, keyQueue := QueueRoutine, QueueKey
-		if r.IsUrgent(&f) && !f.Stopped && !isAdded {
+		isUrgent := r.IsUrgent(&f) && !f.Stopped && !isAdded
+		switch {
+		case isUrgent && !r.Used && !d.Imported && d.exposedSince == 0:
+			// A customer is watching, and must not wait for an import or an emergency.
+			keyQueue = QueueFirstKey
+		case isUrgent:
 			stepQueue, keyQueue = QueueUrgent, QueueUrgentKey
-		} else if d.exposedSince != 0 {
+		case d.exposedSince != 0:
 			stepQueue = QueueUrgent
 		}
 		if step, ok := r.Next(&f, timing); ok && step.To == keys.Standby {

@@ -395,6 +395,7 @@ func (g *commandGenerator) addDomain(st State) Command {
 	c.Pool = g.pick("pool", "default", "default", "second")
 	c.DMARC = g.dmarcPolicy()
 	c.AllowApexDelegation = g.oneIn("override", 2)
+	c.Imported = g.oneIn("import", 4)
 	if mode == zone.ModeCNAME && g.oneIn("names", 3) {
 		c.CustomerNames = g.customerNames(1)
 	}

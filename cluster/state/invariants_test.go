@@ -187,7 +187,7 @@ func checkDomainStates(t fataler, st State) {
 				scopeKeys[nameIndexKey(n, d.ID)] = true
 			}
 		}
-		expires := d.State == DomainPending || d.State == DomainDeleting
+		expires := d.State == DomainPending && !d.Imported || d.State == DomainDeleting
 		if (d.DeleteAt != 0) != expires || (d.DeletingSince != 0) != (d.State == DomainDeleting) {
 			t.Fatalf("domain %s: state %s is inconsistent with DeletingSince %d, DeleteAt %d",
 				d.ID, d.State, d.DeletingSince, d.DeleteAt)

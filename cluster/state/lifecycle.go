@@ -25,8 +25,9 @@ type AddDomain struct {
 	// BoundTargets lists existing names in the platform zones that an admin chose as the targets of
 	// a domain in CNAME mode. Empty fields get generated names.
 	BoundTargets BoundTargets `cbor:"12,keyasint"`
-	// Keys has at most one generated key per algorithm, which becomes the first standby. A ring
-	// without one gets its first key when the customer's DNS leads to a slot.
+	// Keys has at most one generated key per algorithm, which becomes the first standby. Only
+	// benchmarks and tests set it. Otherwise the leader supplies the first key when the customer's DNS
+	// leads to a slot.
 	Keys []keys.Key `cbor:"13,keyasint,omitempty"`
 	// FromNames sets [Domain.FromNames]. It defaults to Name.
 	FromNames []zone.Name `cbor:"14,keyasint,omitempty"`
@@ -45,6 +46,8 @@ type AddDomain struct {
 	// domain is recovered after all data was lost. The domain gets these names instead of those
 	// that the current platform zones and name servers would yield.
 	RecoveredTargets []zone.Name `cbor:"20,keyasint,omitempty"`
+	// Imported sets [Domain.Imported].
+	Imported bool `cbor:"21,keyasint,omitempty"`
 }
 
 func (AddDomain) Code() apply.Code { return 37 }
@@ -115,8 +118,9 @@ func (w *writer) newDomain(c AddDomain) (*Domain, *apply.Rejection) {
 		State:               DomainPending,
 		Serial:              uint32(w.time), // past that of any earlier domain with this name
 		CreatedAt:           w.time,
-		DeleteAt:            w.time + pendingDomainTimeout,
+		Imported:            c.Imported,
 	}
+	d.expireAfter(w.time + pendingDomainTimeout)
 	for _, a := range pool.RotationPolicy.Algorithms {
 		d.Rings = append(d.Rings, Ring{Algorithm: a})
 	}
@@ -141,6 +145,14 @@ func (w *writer) newDomain(c AddDomain) (*Domain, *apply.Rejection) {
 		return nil, r
 	}
 	return d, w.initHealth(d, c)
+}
+
+// expireAfter schedules the deletion of d, a pending domain, for the Unix time at or for when its
+// setup links have expired, whichever is later. An imported domain never expires.
+func (d *Domain) expireAfter(at int64) {
+	if !d.Imported {
+		d.DeleteAt = max(at, d.linksExpireAt)
+	}
 }
 
 // tenantOwnsParentZone reports whether d is a delegated domain inside a verified zone that authd
@@ -477,7 +489,7 @@ func (w *writer) restoreDomain(c RestoreDomain) Result {
 		d.DeleteAt = 0
 		if d.VerifiedAt == 0 {
 			d.State = DomainPending
-			d.DeleteAt = w.time + pendingDomainTimeout
+			d.expireAfter(w.time + pendingDomainTimeout)
 		} else {
 			d.State = DomainVerified
 		}

@@ -43,8 +43,12 @@ func (st State) renderAnswers(d *Domain) (zone.Answers, error) {
 	for _, r := range d.Rings {
 		for _, s := range r.Slots {
 			if owner, ok := d.KeyRecordName(s.Selector); ok {
-				payload := cmp.Or(s.Key.Payload, keys.RevokedPayload(r.Algorithm))
-				p.Keys = append(p.Keys, zone.KeyRecord{Owner: owner, TTL: ttl, Payload: payload})
+				k := zone.KeyRecord{Owner: owner, TTL: ttl}
+				k.Payload = cmp.Or(s.Key.Payload, keys.RevokedPayload(r.Algorithm))
+				if s.Key.Payload == "" && !r.Used {
+					k.TTL = 0 // A first key does not wait for caches, so none may keep the empty record.
+				}
+				p.Keys = append(p.Keys, k)
 			}
 		}
 	}
@@ -90,7 +94,7 @@ func (d *Domain) hasSameSettings(old *Domain) bool {
 // version of it. In particular, a switch between two keys changes no record.
 func (d *Domain) rendersLike(old *Domain) bool {
 	sameKey := func(a, b keys.Slot) bool { return a.Selector == b.Selector && a.Key.Payload == b.Key.Payload }
-	sameKeys := func(a, b Ring) bool { return slices.EqualFunc(a.Slots, b.Slots, sameKey) }
+	sameKeys := func(a, b Ring) bool { return a.Used == b.Used && slices.EqualFunc(a.Slots, b.Slots, sameKey) }
 	sameProof := d.Mode == zone.ModeCNAME || (d.VerifiedAt == 0) == (old.VerifiedAt == 0)
 	return sameProof && d.Serial == old.Serial && d.hasSameSettings(old) &&
 		slices.EqualFunc(d.Rings, old.Rings, sameKeys)

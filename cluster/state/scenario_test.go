@@ -151,8 +151,10 @@ func (s *scenario) check(verb string, want []string) string {
 		return fmt.Sprint("exists = ", exists)
 	case verb == "purged":
 	case verb == "keys":
-		for slot := range d.allSlots() {
-			got = append(got, s.describeSlot(d, slot))
+		for _, r := range d.Rings {
+			for _, slot := range r.Slots {
+				got = append(got, s.describeSlot(d, slot, r.Used))
+			}
 		}
 	case verb == "switch":
 		at, wait := s.st.NextSwitch(d, &d.Rings[0], s.now)
@@ -174,12 +176,16 @@ func (s *scenario) check(verb string, want []string) string {
 }
 
 // describeSlot returns the key that DNS serves for a slot, and its stage.
-func (s *scenario) describeSlot(d *Domain, slot *keys.Slot) string {
+func (s *scenario) describeSlot(d *Domain, slot keys.Slot, isUsed bool) string {
 	record := slot.Key.Payload
 	if name, ok := d.KeyRecordName(slot.Selector); ok && !zoneAnswersRefused(d) {
 		set, _ := s.servedRRset(d.ID, name.Host(), zone.TypeTXT)
-		if set.TTL != 1800 {
-			s.t.Fatalf("%s has the TTL %d, want 1800", name, set.TTL)
+		want := uint32(1800)
+		if slot.Stage == keys.Empty && !isUsed {
+			want = 0
+		}
+		if set.TTL != want {
+			s.t.Fatalf("%s has the TTL %d, want %d", name, set.TTL, want)
 		}
 		record = strings.Trim(set.Values()[0], `"`)
 	}
@@ -225,15 +231,13 @@ func (s *scenario) newKeys(algorithms []keys.Algorithm) (list []keys.Key) {
 
 func (s *scenario) add(options []string) {
 	c := newAddDomain(testID(1), "send.customer.test", s.mode, "acme")
-	pool, _ := s.st.PlatformConfig().Pool(c.Pool)
-	c.Keys = s.newKeys(pool.RotationPolicy.Algorithms)
+	c.Keys = nil
 	for _, option := range options {
 		switch option {
-		case "no-key":
-			c.Keys, s.numKeys = nil, 0
 		case "two-selectors":
 			c.CustomerNames.DKIMSelectors = []string{"s1", "s2"}
 		case "imported":
+			c.Keys = s.newKeys([]keys.Algorithm{keys.RSA})
 			c = asImport(c, "old")
 		case "recovered":
 			c.RecoveredTargets = []zone.Name{mustName(c.ID.String() + ".ns1.p-dns.test")}

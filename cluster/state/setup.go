@@ -1,12 +1,12 @@
 package state
 
 import (
+	"cmp"
 	"slices"
 
 	"authd/api"
 	"authd/cluster/state/apply"
 	"authd/cluster/state/platform"
-	"authd/keys"
 	"authd/zone"
 )
 
@@ -27,28 +27,36 @@ type AddSetupLink struct {
 
 func (AddSetupLink) Code() apply.Code { return 41 }
 
-// addSetupLink validates the expiry of a new setup link and emits an event. It stores nothing else.
+// addSetupLink validates the expiry of a new setup link, and keeps a pending domain until then.
 func (w *writer) addSetupLink(c AddSetupLink) Result {
-	d, r := w.requireDomain(c.Domain)
-	if r != nil {
-		return rejected(r)
+	expiresAt := cmp.Or(c.ExpiresAt, w.time+DefaultSetupLinkTTL)
+	e := w.editDomain(c.Domain, func(_, d *Domain) Result {
+		switch {
+		case d.State == DomainDeleting:
+			return rejected(domainConflict(d.ID, "domain",
+				"%s is scheduled for deletion, so it cannot get a setup link: restore it first",
+				apply.QuoteName(d.Name)))
+		case expiresAt <= w.time || expiresAt > w.time+MaxSetupLinkTTL+setupLinkMaxClockSkew:
+			return rejected(apply.Invalid("expires_at",
+				"a setup link must expire in the future, and within %d days", MaxSetupLinkTTL/(24*3600)))
+		case d.State != DomainPending:
+			return resultUnchanged
+		}
+		d.linksExpireAt = max(d.linksExpireAt, expiresAt)
+		d.expireAfter(d.DeleteAt)
+		return resultChanged
+	})
+	if e.Rejection == nil {
+		w.auditDomain(api.ObjectSetupLink, e.next, nil, apply.Fields{"expires_at": apply.FormatTime(expiresAt)})
+		e.Changed = true
 	}
-	result := Result{ID: c.Domain}
-	if c.ExpiresAt == 0 {
-		c.ExpiresAt = w.time + DefaultSetupLinkTTL
-	}
-	switch {
-	case d.State == DomainDeleting:
-		result.Rejection = domainConflict(d.ID, "domain",
-			"%s is scheduled for deletion, so it cannot get a setup link: restore it first", apply.QuoteName(d.Name))
-	case c.ExpiresAt <= w.time || c.ExpiresAt > w.time+MaxSetupLinkTTL+setupLinkMaxClockSkew:
-		result.Rejection = apply.Invalid("expires_at",
-			"a setup link must expire in the future, and within %d days", MaxSetupLinkTTL/(24*3600))
-	default:
-		w.auditDomain(api.ObjectSetupLink, d, nil, apply.Fields{"expires_at": apply.FormatTime(c.ExpiresAt)})
-		result.Changed = true
-	}
-	return result
+	return e.Result
+}
+
+// SetupLinkEnd returns when a link to the setup page of d that expires at the given Unix time stops
+// working. That is earlier if d is deleted first.
+func (d *Domain) SetupLinkEnd(expiresAt int64) int64 {
+	return min(expiresAt, cmp.Or(d.DeleteAt, expiresAt))
 }
 
 // setupLinkMaxClockSkew is the difference between two nodes' clocks that is tolerated in a setup
@@ -92,18 +100,16 @@ func (w *writer) changeMode(c ChangeMode) Result {
 		RegisteredDomain:    old.RegisteredDomain,
 		PurchasedDomain:     old.PurchasedDomain,
 		AllowApexDelegation: old.AllowApexDelegation,
+		Imported:            old.Imported,
 		FromNames:           slices.DeleteFunc(slices.Clone(old.FromNames), isOutOfReach),
-	}
-	for _, a := range w.rotationPolicy(old).Algorithms {
-		if r := old.ring(a); r != nil {
-			if s := r.Slots[0]; s.Stage == keys.Standby && s.FirstSigned == 0 && !s.Leaked && !s.Key.IsLost() {
-				add.Keys = append(add.Keys, s.Key)
-			}
-		}
 	}
 	d, r := w.newDomain(add)
 	if r == nil {
 		d.CreatedAt = old.CreatedAt
+		d.linksExpireAt = old.linksExpireAt
+		if d.State == DomainPending {
+			d.DeleteAt = old.DeleteAt
+		}
 		d.SetupLinkGeneration = old.SetupLinkGeneration
 		d.Serial = max(d.Serial, old.Serial+1)
 		d.ScopeLimitLabelCount = min(old.ScopeLimitLabelCount, uint8(d.Name.NumLabels())) // it may be shorter now

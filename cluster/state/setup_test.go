@@ -33,9 +33,6 @@ func TestChangeModeOnlyBeforeVerification(t *testing.T) {
 	if d.State != DomainPending {
 		t.Errorf("State = %v, want %v", d.State, DomainPending)
 	}
-	if d.slotWithKey(c.Keys[0].Payload) == nil {
-		t.Error("ChangeMode dropped the key")
-	}
 	if d.SetupLinkGeneration != 2 {
 		t.Errorf("SetupLinkGeneration = %v, want 2", d.SetupLinkGeneration)
 	}

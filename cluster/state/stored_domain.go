@@ -34,7 +34,7 @@ const domainFormatVersion = 2
 // formatVersion returns the oldest format version that can represent d, so that domains written by
 // an older release re-encode to the same bytes.
 func (d *Domain) formatVersion() byte {
-	if d.wasVerified {
+	if d.wasVerified || d.Imported || d.linksExpireAt != 0 || d.due[QueueFirstKey] != 0 {
 		return 2
 	}
 	return 1
@@ -138,8 +138,10 @@ func (c *domainCodec) keys(d *Domain) {
 		c.keyTime(&q.before)
 	}
 	c.keyTime(&d.exposedSince)
-	for q := range d.due {
-		c.keyTime(&d.due[q])
+	for q := range NumQueues {
+		if q < QueueFirstKey || c.formatVersion >= 2 {
+			c.keyTime(&d.due[q])
+		}
 	}
 }
 
@@ -211,7 +213,7 @@ func (c *domainCodec) basicFields(d *Domain) {
 	}
 	c.byte((*byte)(&d.Mode))
 	c.byte((*byte)(&d.State))
-	c.flags(&d.AllowApexDelegation, &d.wasVerified)
+	c.flags(&d.AllowApexDelegation, &d.wasVerified, &d.Imported)
 	c.string((*string)(&d.Name))
 	for _, suffix := range [...]*zone.Name{&d.RegisteredDomain, &d.PurchasedDomain} {
 		// Both are suffixes of the name, so only their lengths are stored.
@@ -236,6 +238,9 @@ func (c *domainCodec) lifecycle(d *Domain) {
 	c.time(&d.VerifiedAt)
 	c.time(&d.DeletingSince)
 	c.time(&d.DeleteAt)
+	if c.formatVersion >= 2 {
+		c.time(&d.linksExpireAt)
+	}
 }
 
 // dnsNames encodes or decodes the names of d in the platform zones and, in CNAME mode, in the

@@ -121,7 +121,9 @@ func (lc *localCluster) seedCustomers(ctx context.Context, c *api.Client) error 
 		return err
 	}
 	customers := append(slices.Clip(defaultCustomers), fallbackOwner)
-	if !lc.onlyDemoTenantDNS {
+	if lc.onlyDemoTenantDNS {
+		customers = append(customers, rotatingCustomer, suspendedCustomer) // seedSenders suspends the tenant
+	} else {
 		customers = append(customers, theftVictim, autoRotatedCustomer)
 	}
 	for _, customer := range customers {
@@ -129,11 +131,11 @@ func (lc *localCluster) seedCustomers(ctx context.Context, c *api.Client) error 
 			return err
 		}
 	}
-	if lc.onlyDemoTenantDNS {
-		return lc.dnsProvider.seedExampleDomains(ctx, c)
-	}
 	customers = slices.DeleteFunc(customers, func(c demoCustomer) bool { return c.tenant == demoTenant })
 	for _, customer := range customers {
+		if lc.onlyDemoTenantDNS {
+			break // their records count as found
+		}
 		if _, err := lc.dnsProvider.addRequiredRecords(ctx, c, customer.fromDomain()); err != nil {
 			return err
 		}
@@ -153,6 +155,9 @@ func (lc *localCluster) seedCustomers(ctx context.Context, c *api.Client) error 
 		if err != nil {
 			return err
 		}
+	}
+	if lc.onlyDemoTenantDNS {
+		return lc.dnsProvider.seedExampleDomains(ctx, c)
 	}
 	return nil
 }
@@ -322,9 +327,6 @@ func (p *fakeDNSProvider) seedExampleDomains(ctx context.Context, c *api.Client)
 	}
 	rotation := api.StartRotationRequest{Reason: "an example"}
 	rotation.Tenant = rotatingCustomer.tenant
-	if _, err := c.StartRotation(ctx, rotation); err != nil {
-		return err
-	}
-	_, err = addCustomer(ctx, c, suspendedCustomer) // seedSenders suspends the tenant
+	_, err = c.StartRotation(ctx, rotation)
 	return err
 }

@@ -366,12 +366,13 @@ func isTestingKey(record string) bool {
 }
 
 // markFlattenedEmptySlots recognizes empty key records as copies of authd's if the customer's DNS
-// also has a copy of a key. A provider that flattens aliases serves both.
+// also has a copy of a key, or if there is no key to copy yet. A provider that flattens aliases
+// serves both kinds.
 func (c *checker) markFlattenedEmptySlots() {
 	hasCopy := slices.ContainsFunc(c.records, func(r record) bool { return r.copyOf != 0 })
 	for i := range c.records {
 		r := &c.records[i]
-		if hasCopy && r.misconfig == misconfigEmptySlot {
+		if (hasCopy || c.domain.IsClaim()) && r.misconfig == misconfigEmptySlot {
 			r.misconfig = misconfigCopiedKey
 		}
 	}

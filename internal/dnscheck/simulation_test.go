@@ -164,9 +164,6 @@ func (sim *simulation) addDomain(words []string) error {
 		c.CustomerNames.Tracking = cmp.Or(c.CustomerNames.Tracking, "links")
 	}
 	c.AllowApexDelegation = c.Mode == zone.ModeDelegated && c.Name == c.RegisteredDomain
-	if c.ImportedKeys == nil {
-		c.Keys = []keys.Key{sim.newKey()}
-	}
 	if c.FromNames == nil {
 		c.FromNames = []zone.Name{c.RegisteredDomain}
 	}

@@ -166,7 +166,8 @@ func (c *cluster) waitForStandbyKeys(domains int) {
 		served := st.Watermarks().Servers.UpTo()
 		isServedStandby := func(s keys.Slot) bool { return s.Stage == keys.Standby && s.Since < served }
 		for d := range st.Domains(state.ID{}) {
-			if !slices.ContainsFunc(d.Rings[0].Slots, isServedStandby) {
+			// The standby of an unused ring is its first key.
+			if r := d.Rings[0]; !r.Used || !slices.ContainsFunc(r.Slots, isServedStandby) {
 				return fmt.Errorf("%s has no confirmed standby key", d.Name.Host())
 			}
 		}

@@ -39,6 +39,10 @@ var rsaModulusPrefixPattern = regexp.MustCompile(`CAQEA[A-Za-z0-9+/]+`)
 // only the port numbers, and does not put authd on the PATH.
 func runREADMETranscript(t *testing.T, tools string) {
 	n := startTourSession(t, filepath.Dir(buildAuthd(t)))
+	waitUntilSigned := func(selector string) {
+		signed := regexp.MustCompile(`wonka\.example: mail is signed with .* ` + selector + `-\w+ and verifies`)
+		n.waitUntil("mail is verified with "+selector, func() bool { return signed.MatchString(n.devOutput()) })
+	}
 	var shownKeys, servedKeys []string
 	for _, step := range readDocCommands(t, "../../README.md", "authd") {
 		var got string
@@ -53,6 +57,10 @@ func runREADMETranscript(t *testing.T, tools string) {
 		if !transcriptPattern(want).MatchString(got) {
 			t.Fatalf("%s printed\n%s\nwant\n%s", step.command, got, want)
 		}
+		if strings.Contains(step.command, "/all ") {
+			// A reader needs longer to enter the next command than the first key does to sign.
+			waitUntilSigned("mailer1")
+		}
 		if strings.Contains(step.command, "._domainkey.") {
 			shownKeys = append(shownKeys, rsaModulusPrefixPattern.FindString(want))
 			servedKeys = append(servedKeys, rsaModulusPrefixPattern.FindString(got))
@@ -65,8 +73,7 @@ func runREADMETranscript(t *testing.T, tools string) {
 		t.Errorf("dig printed the key %s before and after the rotation, want different keys", servedKeys[0])
 	}
 	// The demo's receiver confirms that the second key is the one that now signs.
-	signed := regexp.MustCompile(`wonka\.example: mail is signed with .* mailer2-\w+ and verifies`)
-	n.waitUntil("mail is verified with the second key", func() bool { return signed.MatchString(n.devOutput()) })
+	waitUntilSigned("mailer2")
 }
 
 // runInShell runs command in dir, with tools first on the PATH, and returns its standard output.

@@ -116,6 +116,9 @@ func (env *faultEnv) signingFaults() []injectedFault {
 				env.mustRequest(1, "POST", "/v1/domains",
 					map[string]any{"from": fmt.Sprintf("c%d.test", i), "tenant": "default", "mode": "cname"}, nil)
 			}
+			for i := range numFaultEnvCustomers {
+				env.waitActiveKeyRecordName(fmt.Sprintf("c%d.test", i))
+			}
 		}},
 		{"A key is stolen", "compromised_keys", func() {
 			env.runCommandLine("rotation start-emergency c0.test --stop-signing --reason stolen")

@@ -116,11 +116,16 @@ func (c *cluster) createPoolsAndTenant(pools ...string) {
 	c.mustRequest(1, "POST", "/v1/tenants?wait=propagated", map[string]any{"id": "acme", "name": "Acme"}, nil)
 }
 
-// addDomain adds a domain for the tenant acme and returns the API's response.
+// addDomain adds a domain for the tenant acme and returns the API's response. If verification is
+// disabled, it waits until the first key signs.
 func (c *cluster) addDomain(domain, mode string) (d domainResponse) {
 	c.Helper()
 	c.mustRequest(1, "POST", "/v1/domains?wait=propagated",
 		map[string]any{"tenant": "acme", "from": domain, "mode": mode, "pool": "default"}, &d)
+	if d.State == api.DomainVerified {
+		c.waitActiveKeyRecordName(d.ID)
+		c.waitForReplication(1, 2, 3)
+	}
 	return d
 }
 

@@ -125,6 +125,59 @@ func requireDKIMPy(t *testing.T) {
 	}
 }
 
+// TestFirstMailVerifiesAtResolverThatAskedEarlier has a caching resolver look up the first selector
+// after the customers have added their records, but before authd has found them and made a key.
+func TestFirstMailVerifiesAtResolverThatAskedEarlier(t *testing.T) {
+	requireDKIMPy(t)
+	l := enterLab(t)
+	if l == nil {
+		return
+	}
+	l.Setenv("AUTHD_LAB_SIGNING", "1")
+	env := startInternetEnv(l.startAuthdDev(l.buildAuthd("lab")))
+	env.restartWithLabResolver()
+	env.mustRequest(1, "PATCH", "/v1/settings", map[string]any{"verification_disabled": false}, nil)
+	delegated := env.addDomain(delegatedDomain, "delegated")
+	cname := env.addDomain(cnameDomain, "cname")
+	delegatedName := "k1-" + delegated.ID[:6] + "._domainkey." + delegatedDomain
+
+	// Without a quorum, no check can verify the domains before the resolver has asked.
+	env.killNode(2)
+	env.killNode(3)
+	env.platformNSBackends[1].set(env.dnsAddr(1))
+	env.startDefaultCustomerZones(delegated.customerRecords(), cname.customerRecords())
+	env.startResolver()
+	env.eventually(labSettleTimeout, "the empty key record", func() error {
+		if got, err := lookupTXT(cname.Records[0].Name); !slices.Equal(got, []string{"v=DKIM1; k=rsa; p="}) {
+			return fmt.Errorf("got %q, %v", got, err)
+		}
+		return nil
+	})
+	if got, err := lookupTXT(delegatedName); err == nil {
+		t.Fatalf("%s = %q before its zone is verified, want an error", delegatedName, got)
+	}
+	env.startNodeAndWait(2)
+	env.startNodeAndWait(3)
+	env.waitForLeader(1, 2, 3)
+
+	for name, d := range map[string]domainResponse{delegatedName: delegated, cname.Records[0].Name: cname} {
+		env.verifyDomain(d.ID, api.DomainVerified)
+		// Receivers retry after SERVFAIL, but not after an empty record.
+		env.eventually(labSettleTimeout, "an answer for "+name, func() error {
+			_, err := lookupTXT(name)
+			return err
+		})
+		env.waitActiveKeyRecordName(d.ID)
+		message, selector := env.signTestMessage(1, d.Domain)
+		if !strings.HasPrefix(name, selector+".") {
+			t.Fatalf("the first selector is %s, but the resolver asked for %s", selector, name)
+		}
+		if err := l.verifyDKIM("first mail from "+d.Domain, message); err != nil {
+			t.Error(err)
+		}
+	}
+}
+
 // TestOldAndNewKeysVerifyAfterRotation signs one message before and one after a rotation, in both
 // modes. Two verifiers must accept both messages against every node, through a resolver that
 // follows the customers' own DNS.

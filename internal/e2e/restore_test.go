@@ -302,6 +302,14 @@ func TestRestoreIntoEmptyNewerAndOlderClusters(t *testing.T) {
 	first.mustRunCLI("domain", "add", "gone.example", "--tenant", "acme", "--mode", "cname", "--wait")
 	deletedID := first.showDomain("gone.example").Domain.ID
 	first.mustRunCLI("domain", "purge", "gone.example", "--reason", "a test")
+	for deadline := time.Now().Add(scriptTimeout); ; time.Sleep(100 * time.Millisecond) {
+		if keys := first.showDomain("send.acme.example").Keys; len(keys) > 0 && keys[0].Stage == api.KeyActive {
+			break
+		}
+		if time.Now().After(deadline) {
+			t.Fatal("send.acme.example has no active key")
+		}
+	}
 	// A standby key may raise the serials at any time, so read them before the backup.
 	serials := [2]uint32{first.querySerial(customerApexWire), first.querySerial(platformApexWire)}
 	backup := filepath.Join(files, "first.snapshot")

@@ -373,12 +373,18 @@ func (e *theftEnv) recoverCluster() {
 	e.addWebhook()
 }
 
-// attack adds a domain, and then tries everything that the loot allows. The domain's key stands for
+// attack imports a domain, and then tries everything that the loot allows. The domain's key stands for
 // those from the emergency rotation, which ends the keys that the thief already has.
 func (e *theftEnv) attack(domain string) (got theftResults) {
 	ctx, l := e.Context(), &e.loot
 	got.write = l.forgedBackup != "" && e.restoresForgery()
-	e.run("domain", "add", domain, "--tenant", "acme", "--mode", "delegated")
+	// An imported key signs at once, but a generated one would wait for the nodes that do not run.
+	pair, err := keys.Generate(rand.Reader, keys.RSA)
+	e.must(err)
+	e.must(os.WriteFile(e.path("key.b64"), []byte(base64.StdEncoding.EncodeToString(pair.PKCS8())), 0o600))
+	csv := "tenant,domain,mode,key_file,selector\nacme," + domain + ",cname," + e.path("key.b64") + ",old\n"
+	e.must(os.WriteFile(e.path("domain.csv"), []byte(csv), 0o600))
+	e.run("domain", "import", e.path("domain.csv"))
 
 	// Turn join tokens into a node's credentials, and those into an admin token.
 	for _, text := range l.joinTokens {

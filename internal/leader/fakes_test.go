@@ -15,7 +15,6 @@ import (
 	"time"
 
 	"authd/cluster"
-	"authd/cluster/fairqueue"
 	"authd/cluster/state"
 	"authd/cluster/state/accounts"
 	"authd/cluster/state/health"
@@ -173,7 +172,7 @@ func (n *fakeNode) NewRootSecret(io.Reader) (c nodes.PutSecret, err error) {
 	return c, errors.New("fakeNode does not create secrets")
 }
 
-func (n *fakeNode) GenerateKeys(context.Context, fairqueue.Flow, state.ID, []keys.Algorithm, bool) ([]keys.Key, error) {
+func (n *fakeNode) GenerateKeys(context.Context, state.ID, []keys.Algorithm, bool) ([]keys.Key, error) {
 	return nil, errors.New("fakeNode does not generate keys")
 }
 

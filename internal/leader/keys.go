@@ -12,7 +12,6 @@ import (
 
 	"authd/api"
 	"authd/cluster"
-	"authd/cluster/fairqueue"
 	"authd/cluster/state"
 )
 
@@ -104,7 +103,8 @@ func (j *keyJob) takeSteps(st state.State) time.Duration {
 
 // publishKeys advances the domains that need fresh keys. It returns the time until the next round.
 func (j *keyJob) publishKeys(st state.State) time.Duration {
-	if j.advance(state.QueueUrgentKey) > 0 {
+	// These queues alternate, because mail waits for both, and either can take hours to drain.
+	if j.advance(state.QueueFirstKey)+j.advance(state.QueueUrgentKey) > 0 {
 		return 0
 	}
 	if !j.hasUrgentBacklog.Load() && j.advance(state.QueueKey) > 0 {
@@ -196,7 +196,7 @@ func (j *keyJob) readyTasks(q state.Queue) (ready []state.Task) {
 		case len(task.Algorithms) == 0:
 			ready = append(ready, task)
 		default:
-			// Each tenant gets a key before any gets two, so that an import delays no one else.
+			// Each tenant gets a key before any gets two, so that a flood delays no one else.
 			bucket := st.Accounts().QuotaBucket(d.Tenant)
 			keysByBucket[bucket]++
 			if keysByBucket[bucket] == 1 {
@@ -213,6 +213,9 @@ func (j *keyJob) readyTasks(q state.Queue) (ready []state.Task) {
 			break
 		}
 	}
+	// A round may end after two keys, so the tenants that need the fewest go first.
+	numKeys := func(t state.Task) int { return keysByBucket[st.Accounts().QuotaBucket(t.Domain.Tenant)] }
+	slices.SortStableFunc(ready, func(a, b state.Task) int { return cmp.Compare(numKeys(a), numKeys(b)) })
 	ready = append(ready, moreKeys...)
 	return ready[:min(len(ready), maxStepsPerRound)]
 }
@@ -224,14 +227,9 @@ func (j *keyJob) newCommand(q state.Queue, task state.Task) (c state.AdvanceDoma
 	if len(task.Algorithms) == 0 {
 		return c, nil
 	}
-	urgent := q == state.QueueUrgentKey
-	flow := fairqueue.Flow{Bucket: keyActor}
-	if urgent {
-		flow = fairqueue.Flow{Bucket: string(cmp.Or(d.PurchasedDomain, d.Name)), Account: d.Tenant}
-	}
 	ctx, cancel := context.WithTimeout(j.term.ctx, keyGenTimeout)
 	defer cancel()
-	c.Keys, err = j.term.Keyring.GenerateKeys(ctx, flow, d.ID, task.Algorithms, urgent)
+	c.Keys, err = j.term.Keyring.GenerateKeys(ctx, d.ID, task.Algorithms, q != state.QueueKey)
 	return c, err
 }
 

@@ -13,7 +13,6 @@ import (
 	"time"
 
 	"authd/cluster"
-	"authd/cluster/fairqueue"
 	"authd/cluster/state"
 	"authd/cluster/state/accounts"
 	"authd/cluster/state/platform"
@@ -36,7 +35,7 @@ func fakeKey() keys.Key {
 	return keys.Key{Payload: "v=DKIM1; k=rsa; p=" + rand.Text(), SealedPrivateKey: []byte(rand.Text() + rand.Text())}
 }
 
-func (k *keyTest) GenerateKeys(_ context.Context, _ fairqueue.Flow, _ state.ID,
+func (k *keyTest) GenerateKeys(_ context.Context, _ state.ID,
 	_ []keys.Algorithm, urgent bool) ([]keys.Key, error) {
 	time.Sleep(time.Duration(k.keyDelay.Load()))
 	if urgent {
@@ -81,17 +80,23 @@ func withKeyJobs(t *testing.T, test func(*testing.T, *keyTest)) {
 
 // add adds a verified domain. Tenants whose names differ only in a number share a registered domain.
 func (k *keyTest) add(tenant string, first ...keys.Key) state.ID {
+	return k.addWith(tenant, func(c *state.AddDomain) { c.Keys = first })
+}
+
+// addWith is like add, but lets edit change the command.
+func (k *keyTest) addWith(tenant string, edit func(*state.AddDomain)) state.ID {
 	if _, ok := k.State().Accounts().Tenant(tenant); !ok {
 		k.apply(accounts.AddTenant{ID: tenant, Name: tenant})
 	}
 	i := k.State().DomainCount()
-	id := state.ID{byte(i >> 8), byte(i), 1}
 	name := parseName(k.t, fmt.Sprintf("c%d.%s.test.", i, strings.TrimRight(tenant, "0123456789")))
-	k.apply(state.AddDomain{
-		ID: id, Name: name, Mode: zone.ModeCNAME, Tenant: tenant, Pool: "default",
-		RegisteredDomain: name.Parent(), PurchasedDomain: name.Parent(), Keys: first,
-	})
-	return id
+	c := state.AddDomain{
+		ID: state.ID{byte(i >> 8), byte(i), 1}, Name: name, Mode: zone.ModeCNAME, Tenant: tenant, Pool: "default",
+		RegisteredDomain: name.Parent(), PurchasedDomain: name.Parent(),
+	}
+	edit(&c)
+	k.apply(c)
+	return c.ID
 }
 
 // hasStage reports whether the first slot of a domain is in stage.
@@ -192,16 +197,64 @@ func TestSwitchesSlowDownAfterBurst(t *testing.T) {
 	})
 }
 
-func TestManyNewDomainsDoNotDelayOtherTenant(t *testing.T) {
+// A customer signs up behind a crowd, on a machine that needs a second for each key.
+func TestFirstKeyDoesNotQueueBehindCrowd(t *testing.T) {
+	const crowdSize = 5000
+	for name, addCrowd := range map[string]func(*keyTest){
+		"import": func(k *keyTest) {
+			for i := range crowdSize {
+				k.addWith(fmt.Sprint("old", i, "x"), func(c *state.AddDomain) { c.Imported = true })
+			}
+		},
+		"emergency": func(k *keyTest) {
+			k.term.keyJob.signersBusyUntil = time.Now().Add(time.Hour) // its switches are paced
+			for i := range crowdSize {
+				k.add(fmt.Sprint("old", i, "x"), fakeKey())
+			}
+			spec := state.RotationSpec{Scope: state.RotationScope{All: true}, Leak: state.LeakAll}
+			k.apply(state.StartRotation{ID: state.ID{1}, RotationSpec: spec})
+		},
+		"free accounts": func(k *keyTest) {
+			for i := range crowdSize {
+				k.add(fmt.Sprint("free", i%30))
+			}
+		},
+		"three tenants": func(k *keyTest) {
+			for i := range crowdSize {
+				k.add(fmt.Sprint("agency", i%3, "x"))
+			}
+		},
+	} {
+		t.Run(name, func(t *testing.T) {
+			withKeyJobs(t, func(t *testing.T, k *keyTest) {
+				k.keyDelay.Store(int64(time.Second))
+				synctest.Wait()
+				addCrowd(k)
+				time.Sleep(10 * time.Second)
+				id := k.add("acme")
+				time.Sleep(time.Minute)
+				if !k.hasStage(id, keys.Active) {
+					t.Error("the new customer has no active key after a minute")
+				}
+				if n := k.urgentKeys.Load(); n < 60 {
+					t.Errorf("the leader generated %d urgent keys in 70 seconds, want at least 60", n)
+				}
+			})
+		})
+	}
+}
+
+func TestSignUpsDoNotStarveEmergency(t *testing.T) {
 	withKeyJobs(t, func(t *testing.T, k *keyTest) {
 		k.keyDelay.Store(int64(time.Second))
-		for i := range maxTasksExamined + 100 {
-			k.add(fmt.Sprint("free", i%30))
+		id := k.add("acme", fakeKey())
+		for i := range 300 {
+			k.add(fmt.Sprint("new", i, "x"))
 		}
-		id := k.add("acme")
-		time.Sleep(30 * time.Second)
-		if !k.hasStage(id, keys.Active) || k.urgentKeys.Load() == 0 {
-			t.Errorf("the other tenant has no active key after %d urgent keys", k.urgentKeys.Load())
+		k.startEmergency()
+		time.Sleep(10 * time.Second)
+		if d, _ := k.State().Domain(id); d.Rings[0].Slots[1].Stage != keys.Standby {
+			t.Error("the leaked key has no successor after ten seconds")
 		}
 	})
 }

@@ -16,7 +16,6 @@ import (
 	"golang.org/x/sync/singleflight"
 
 	"authd/cluster"
-	"authd/cluster/fairqueue"
 	"authd/cluster/state"
 	"authd/cluster/state/nodes"
 	"authd/cluster/state/platform"
@@ -50,8 +49,7 @@ type ServingNodes interface {
 // contracts.
 type Keyring interface {
 	NewRootSecret(random io.Reader) (nodes.PutSecret, error)
-	GenerateKeys(ctx context.Context, flow fairqueue.Flow, id state.ID,
-		algorithms []keys.Algorithm, urgent bool) ([]keys.Key, error)
+	GenerateKeys(ctx context.Context, id state.ID, algorithms []keys.Algorithm, urgent bool) ([]keys.Key, error)
 	OpenSecret(name string) ([]byte, error)
 	SealSecret(name string, plain []byte) (nodes.Secret, error)
 }

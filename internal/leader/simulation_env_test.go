@@ -16,7 +16,6 @@ import (
 	"time"
 
 	"authd/cluster"
-	"authd/cluster/fairqueue"
 	"authd/cluster/state"
 	"authd/cluster/state/accounts"
 	"authd/cluster/state/health"
@@ -300,7 +299,7 @@ func (sim *simulation) CheckServed(ctx context.Context, m cluster.Member, st sta
 }
 
 func (sim *simulation) GenerateKeys(
-	context.Context, fairqueue.Flow, state.ID, []keys.Algorithm, bool,
+	context.Context, state.ID, []keys.Algorithm, bool,
 ) ([]keys.Key, error) {
 	sim.envMu.Lock()
 	defer sim.envMu.Unlock()

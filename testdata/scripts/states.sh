@@ -46,6 +46,9 @@ applied_index() {
 # key DOMAIN SELECTOR STAGE: a key with a matching selector is in that stage. It prints the key.
 key() { authd domain show "$1" | grep -E "^$2 +rsa +[0-9]+ +$3"; }
 
+# standby DOMAIN: a key signs, and its successor is published.
+standby() { key "$1" '\S+' active && key "$1" '\S+' standby; }
+
 # key_replaced DOMAIN SELECTOR: another key than this one is active.
 key_replaced() { key "$1" '\S+' active | grep -v "^$2 "; }
 

@@ -13,7 +13,6 @@ import (
 	"authd/cluster/state"
 	"authd/cluster/state/platform"
 	"authd/internal/apiserver/request"
-	"authd/keys"
 	"authd/zone"
 )
 
@@ -84,7 +83,7 @@ func (a *API) ensureDomain(ctx context.Context, in *addDomainInput) (id state.ID
 
 	d := findExisting(req.State, body.Tenant, from, body.Mode)
 	if d == nil {
-		id, err = a.createDomain(ctx, in, command, pool.RotationPolicy.Algorithms)
+		id, err = a.createDomain(ctx, in, command)
 		if p := request.AsClientError(err); p != nil && p.Code == api.CodeConflict {
 			// An identical concurrent request may have added the domain first.
 			d = findExisting(a.Replica.State(), body.Tenant, from, body.Mode)
@@ -106,7 +105,7 @@ func (a *API) ensureDomain(ctx context.Context, in *addDomainInput) (id state.ID
 	return d.ID, http.StatusOK, err
 }
 
-// newAddCommand returns a command that has neither an ID nor keys yet.
+// newAddCommand returns a command that has no ID yet.
 func newAddCommand(name zone.Name, mode api.DomainMode, tenant, pool string) state.AddDomain {
 	registered, isSuffix := request.LookupRegistrableDomain(name)
 	return state.AddDomain{
@@ -120,34 +119,17 @@ func newAddCommand(name zone.Name, mode api.DomainMode, tenant, pool string) sta
 	}
 }
 
-// createDomain completes c with an ID and keys, and proposes it.
-func (a *API) createDomain(
-	ctx context.Context, in *addDomainInput, c state.AddDomain, algorithms []keys.Algorithm,
-) (id state.ID, err error) {
+// createDomain completes c with an ID, and proposes it. The leader generates the first key once the
+// customer's records are found.
+func (a *API) createDomain(ctx context.Context, in *addDomainInput, c state.AddDomain) (id state.ID, err error) {
 	if c.ID, err = a.keyring.NewDomainID(c.Name, c.Tenant); err != nil {
 		return id, fmt.Errorf("generate domain ID: %w", err)
-	}
-	keyCtx, cancel := context.WithTimeout(ctx, keyGenerationTimeout)
-	defer cancel()
-	flow := request.FromContext(ctx).Caller.FairQueueFlow()
-	if c.Keys, err = a.keyring.GenerateKeys(keyCtx, flow, c.ID, algorithms, false); err != nil {
-		return id, keyGenerationError(c.Name, err)
 	}
 	results, err := a.WriteAll(ctx, in.WaitParam, in.Reason, c, state.AddSetupLink{Domain: c.ID})
 	if err != nil {
 		return id, err
 	}
 	return results[0].ID, nil
-}
-
-// keyGenerationError converts a failure to generate keys into the error for the caller.
-func keyGenerationError(n zone.Name, err error) error {
-	if errors.Is(err, context.DeadlineExceeded) || errors.Is(err, context.Canceled) {
-		return request.Errorf(http.StatusServiceUnavailable, api.CodeNoKeys, "",
-			"timed out generating a key for %s; this attempt changed nothing; try again", n.Host(),
-		).WithHeader("Retry-After", "5")
-	}
-	return fmt.Errorf("generate keys for %s: %w", n, err)
 }
 
 // findExisting returns the tenant's domain that adding from would yield, or nil. Without a mode,
@@ -188,9 +170,6 @@ func explainNameError(err error, reason string) error {
 	}
 	return err
 }
-
-// keyGenerationTimeout is how long a request waits for new keys before it proposes its command.
-const keyGenerationTimeout = 8 * time.Second
 
 // firstCheckTimeout is how long the response for a new domain waits for its first DNS check.
 const firstCheckTimeout = 8 * time.Second

@@ -18,7 +18,6 @@ import (
 
 	"authd/api"
 	"authd/cluster"
-	"authd/cluster/fairqueue"
 	"authd/cluster/keyring"
 	"authd/cluster/state"
 	"authd/internal/apiserver/request"
@@ -37,14 +36,12 @@ type Replica interface {
 	LastCaughtUp(ctx context.Context) time.Time
 }
 
-// Keyring is the subset of [keyring.Keyring] that this package uses. It generates IDs and keys.
+// Keyring is the subset of [keyring.Keyring] that this package uses. It generates IDs, and seals
+// imported keys.
 type Keyring interface {
 	NewID() (state.ID, error)
 	NewDomainID(n zone.Name, tenant string) (state.ID, error)
 	VerifyDomainID(id state.ID, n zone.Name, tenant string) keyring.DomainIDProof
-	GenerateKeys(
-		ctx context.Context, flow fairqueue.Flow, id state.ID, algorithms []keys.Algorithm, urgent bool,
-	) ([]keys.Key, error)
 	SealImportedKey(id state.ID, p *keys.Pair) (keys.Key, error)
 }
 

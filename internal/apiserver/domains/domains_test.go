@@ -99,11 +99,8 @@ func TestAddDomainReturnsRequiredRecords(t *testing.T) {
 	if len(d.Records) != 2 || d.Records[0] != want[0] || d.Records[1] != want[1] {
 		t.Errorf("records = %+v, want %+v", d.Records, want)
 	}
-	if len(d.Keys) != 1 || d.Keys[0].Stage != api.KeyStandby {
-		t.Errorf("keys = %+v, want a standby key", d.Keys)
-	}
-	if k := h.GetDetails(d.ID).Keys[0]; !strings.HasPrefix(k.PublicKey, "v=DKIM1; k=rsa; p=") {
-		t.Errorf("key in the details = %+v, want an RSA public key", k)
+	if len(d.Keys) != 0 {
+		t.Errorf("keys = %+v, want none before the records are found", d.Keys)
 	}
 	if n := len(h.WaitedIndexes); n != 1 || a.Header().Get("Authd-Raft-Index") != fmt.Sprint(h.WaitedIndexes[0]) {
 		t.Errorf("waited for indexes %v, want only Authd-Raft-Index %s",

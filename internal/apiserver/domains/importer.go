@@ -299,6 +299,7 @@ func (row *importRow) parse(st state.State) (err error) {
 	}
 	row.command = newAddCommand(name, row.Mode, row.Tenant, pool.ID)
 	c := &row.command
+	c.Imported = true
 	c.DMARC = row.DMARCPolicy
 	c.AllowApexDelegation = row.AllowApexDelegation
 	if row.Mode == "" {
@@ -363,8 +364,7 @@ func (row *importRow) parseKeys(algorithms []keys.Algorithm) error {
 	return nil
 }
 
-// seal gives the command an ID and the imported keys. The leader generates other keys later, so
-// that an import of 50,000 domains finishes within a minute.
+// seal gives the command an ID and the imported keys.
 func (row *importRow) seal(keyring Keyring) (err error) {
 	c := &row.command
 	if c.ID == (state.ID{}) {

@@ -77,23 +77,6 @@ func TestAddDomainWithImportedKey(t *testing.T) {
 	}
 }
 
-func TestKeyGenerationTimeoutChangesNothing(t *testing.T) {
-	h := newFixture(t)
-	h.KeySourceBlocked = true
-	before := h.EncodedState()
-	ctx, cancel := servertest.ExpiredContext()
-	defer cancel()
-	a := h.DoContext(ctx, "POST", "/v1/domains", `{"tenant":"acme","from":"send.customer.example","mode":"delegated"}`)
-	if a.Code != http.StatusServiceUnavailable ||
-		a.Problem.Code != "keys_unavailable" || a.Header().Get("Retry-After") == "" {
-		t.Errorf("adding a domain without available keys = %d %s, want 503 keys_unavailable with Retry-After",
-			a.Code, a.Body)
-	}
-	if string(before) != string(h.EncodedState()) {
-		t.Error("the failed request changed the state")
-	}
-}
-
 // The document must have the members that Vault clients require, with the right types.
 func TestSigningDocumentMatchesVaultFormat(t *testing.T) {
 	h := newFixture(t)

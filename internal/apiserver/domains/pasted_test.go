@@ -66,12 +66,12 @@ func TestImportedPastedKeyDomainRequiresCNAMEs(t *testing.T) {
 	}
 }
 
-// Anyone can copy a public key, so a copy proves no ownership.
+// Anyone can copy a key record, so a copy proves no ownership.
 func TestPastedKeyWithoutProofIsNotVerified(t *testing.T) {
 	h := newFixture(t)
 	h.SetDNSVerification(true)
 	d := h.AddDomain("acme", "customer.example", api.ModeCNAME)
-	h.paste(d.Records[0].Name, h.GetDetails(d.ID).Keys[0].PublicKey)
+	h.paste(d.Records[0].Name, "v=DKIM1; k=rsa; p=")
 	h.mustVerify(d.Name)
 	if d := h.GetDomainAs("app", d.ID); d.State != api.DomainPending || d.Status != api.StatusNeedsCustomer {
 		t.Errorf("domain is %s and %s, want pending and needs_customer", d.State, d.Status)

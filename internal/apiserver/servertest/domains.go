@@ -7,7 +7,6 @@ import (
 	"time"
 
 	"authd/api"
-	"authd/cluster/fairqueue"
 	"authd/cluster/state"
 	"authd/cluster/state/health"
 	"authd/keys"
@@ -27,7 +26,7 @@ func (e *Env) RunKeyJobs() {
 		st := e.State()
 		for q := range state.NumQueues {
 			for task := range st.Tasks(q, state.Task{}, e.ClusterTime) {
-				fresh, err := e.GenerateKeys(e.Context(), fairqueue.Flow{}, task.Domain.ID, task.Algorithms, false)
+				fresh, err := e.GenerateKeys(e.Context(), task.Domain.ID, task.Algorithms, false)
 				if err != nil {
 					e.Fatal(err)
 				}

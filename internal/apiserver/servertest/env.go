@@ -279,8 +279,7 @@ func (e *Env) AddDomain(tenant, domain string, mode api.DomainMode) api.Domain {
 	return Decode[api.Domain](e, e.MustDo(http.StatusCreated, "POST", "/v1/domains", MustJSON(e.T, body)))
 }
 
-// AddDomainWithSelectors adds a domain whose CNAMEs have names that tests can refer to. Unlike an
-// imported domain, it has a key at once.
+// AddDomainWithSelectors adds a domain whose CNAMEs have names that tests can refer to.
 func (e *Env) AddDomainWithSelectors(body api.NewDomain, selectors ...string) api.Domain {
 	e.Helper()
 	e.customerNames = &state.CustomerNames{DKIMSelectors: selectors, Bounce: "k-bounce", Tracking: "links"}
@@ -359,11 +358,6 @@ func OnLocalSocket(r *http.Request) *http.Request {
 // NewRequest returns a request without a token.
 func NewRequest(method, path, body string) *http.Request {
 	return httptest.NewRequest(method, path, strings.NewReader(body))
-}
-
-// ExpiredContext returns a context whose deadline has passed.
-func ExpiredContext() (context.Context, context.CancelFunc) {
-	return context.WithDeadline(context.Background(), time.Unix(0, 0))
 }
 
 // ForSubtest returns an Env that shares the server, replica and tokens of e, but reports failures

@@ -5,10 +5,8 @@ import (
 	"crypto/rand"
 	"crypto/sha256"
 	"errors"
-	"fmt"
 	"slices"
 
-	"authd/cluster/fairqueue"
 	"authd/cluster/keyring"
 	"authd/cluster/state"
 	"authd/cluster/state/nodes"
@@ -55,12 +53,8 @@ func (r *Replica) SealSecret(name string, plaintext []byte) (nodes.Secret, error
 
 // GenerateKeys returns a new key for each algorithm.
 func (r *Replica) GenerateKeys(
-	ctx context.Context, _ fairqueue.Flow, id state.ID, algorithms []keys.Algorithm, _ bool,
+	ctx context.Context, id state.ID, algorithms []keys.Algorithm, _ bool,
 ) (list []keys.Key, err error) {
-	if r.KeySourceBlocked {
-		<-ctx.Done()
-		return nil, fmt.Errorf("generate key: %w", ctx.Err())
-	}
 	for _, a := range algorithms {
 		pair, err := r.keySource.TakePair(ctx, a)
 		if err != nil {

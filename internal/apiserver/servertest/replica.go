@@ -66,8 +66,6 @@ type Replica struct {
 	// proposal and its response. It receives the ID of the domain that the proposal created or
 	// changed.
 	CommandAfterNextProposal func(state.ID) state.Command
-	// KeySourceBlocked makes GenerateKeys block until its context ends.
-	KeySourceBlocked bool
 	// FailKeyOpensAndSnapshots makes opening private keys and saving snapshots fail. NumKeyOpens
 	// counts the keys that were opened.
 	FailKeyOpensAndSnapshots bool
@@ -173,8 +171,9 @@ func (r *Replica) State() state.State {
 	return r.CurrentState
 }
 
-// Propose applies commands immediately, as one log entry.
-func (r *Replica) Propose(_ context.Context, actor cluster.Actor,
+// Propose applies commands immediately, as one log entry. While DNS verification is disabled, it
+// gives a domain that is not imported its first keys, so that tests need not run the leader's jobs.
+func (r *Replica) Propose(ctx context.Context, actor cluster.Actor,
 	commands ...state.Command) ([]state.Result, uint64, error) {
 	if r.OnPropose != nil {
 		r.OnPropose()
@@ -192,8 +191,17 @@ func (r *Replica) Propose(_ context.Context, actor cluster.Actor,
 	}
 	entries := []state.Entry{}
 	for i, c := range commands {
-		if add, ok := c.(state.AddDomain); ok && r.customerNames != nil {
-			add.CustomerNames = *r.customerNames
+		if add, ok := c.(state.AddDomain); ok {
+			if r.customerNames != nil {
+				add.CustomerNames = *r.customerNames
+			}
+			pool, hasPool := r.CurrentState.PlatformConfig().Pool(add.Pool)
+			if hasPool && r.CurrentState.Settings().VerificationDisabled && !add.Imported && add.Keys == nil {
+				var err error
+				if add.Keys, err = r.GenerateKeys(ctx, add.ID, pool.RotationPolicy.Algorithms, false); err != nil {
+					return nil, 0, err
+				}
+			}
 			c = add
 		}
 		entries = append(entries, state.Entry{

@@ -190,6 +190,7 @@ func (h *linkHandler) newLink(
 	if err != nil {
 		return api.SetupLink{}, err
 	}
+	expiresAt = d.SetupLinkEnd(expiresAt)
 	secret := signedLinkSecret(key, d, expiresAt)
 	return api.SetupLink{
 		Secret:    api.SecretString(secret),

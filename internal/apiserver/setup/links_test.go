@@ -213,3 +213,55 @@ func (h *fixture) advanceClocks(d time.Duration) {
 	h.SetTime(h.Now.Add(d))
 	h.ClusterTime += int64(d / time.Second)
 }
+
+// A page never names a date after its domain's deletion, and only a request moves that deletion.
+func TestPendingDomainOutlivesRequestedLinks(t *testing.T) {
+	const day = 24 * time.Hour
+	h := newFixture(t)
+	h.MustDo(http.StatusOK, "PATCH", "/v1/settings", `{"setup_base_url":"https://setup.platform.example"}`)
+	start := h.Now
+	id := h.AddDomainWithSetupLink("acme", "send.customer.example", api.ModeDelegated).ID
+	imported := h.MustImport(`{"tenant":"acme","domain":"imported.example"}`).ID
+	path := "/v1/domains/" + id
+	addLink := func(expiry time.Duration) {
+		body := api.AddSetupLinkRequest{ExpiresAt: new(start.Add(expiry))}
+		h.MustDo(http.StatusCreated, "POST", path+"/setup-links", servertest.MustJSON(t, body))
+	}
+	// check opens a link from a webhook, which is valid for 30 days.
+	check := func(after string, want time.Duration) {
+		t.Helper()
+		_, h.Tokens["link"], _ = strings.Cut(
+			setup.SetupURLForWebhook(h.DerivedKey, h.State(), h.StoredDomain(id), h.Now), "/s/")
+		onPage := start.Add(min(want, h.Now.Sub(start)+30*day))
+		if s := h.GetSetup(); !s.Domain.DeleteAt.Equal(start.Add(want)) || !s.LinkExpiresAt.Equal(onPage) {
+			t.Errorf("after %s: delete_at = %v, link_expires_at = %v; want %v, %v",
+				after, s.Domain.DeleteAt, s.LinkExpiresAt, start.Add(want), onPage)
+		}
+	}
+	check("the sign-up", 30*day)
+	h.advanceClocks(20 * day)
+	check("20 days", 30*day)
+	if a := h.DoAs("link", "PUT", "/v1/setup/mode", `{"mode":"cname"}`); a.Code != http.StatusOK {
+		t.Fatalf("change of mode = %d %s, want 200", a.Code, a.Body)
+	}
+	check("a change of mode", 30*day)
+	addLink(80 * day)
+	addLink(21 * day)
+	check("a long link and a short one", 80*day)
+	h.AddSetupLink(imported)
+	for _, d := range []string{id, imported} {
+		h.MustDo(http.StatusOK, "DELETE", "/v1/domains/"+d, "")
+		h.MustDo(http.StatusOK, "POST", "/v1/domains/"+d+"/restore", "")
+	}
+	check("a deletion was undone", 80*day)
+
+	h.advanceClocks(60*day - time.Minute)
+	h.RunKeyJobs()
+	h.MustDo(http.StatusOK, "GET", path, "")
+	h.advanceClocks(day)
+	h.RunKeyJobs()
+	h.MustDo(http.StatusNotFound, "GET", path, "")
+	if d := h.GetDomainAs("admin", imported); d.State != api.DomainPending || d.DeleteAt != nil {
+		t.Errorf("imported domain: state = %s, delete_at = %v; want pending, null", d.State, d.DeleteAt)
+	}
+}

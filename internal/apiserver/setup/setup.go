@@ -66,7 +66,7 @@ func (a *API) showSetup(ctx context.Context) (*setupResponse, error) {
 	}
 	out := viewSetup(st, d, req.Language())
 	out.UsedByOtherTenant = isSharedWithOtherTenant(st, d)
-	out.LinkExpiresAt = request.UnixTime(link.ExpiresAt)
+	out.LinkExpiresAt = request.UnixTime(d.SetupLinkEnd(link.ExpiresAt))
 	for _, mode := range st.AvailableModes(d) {
 		out.AvailableModes = append(out.AvailableModes, domains.ModeName(mode))
 	}

@@ -12,7 +12,6 @@ import (
 
 	"authd/api"
 	"authd/cluster"
-	"authd/cluster/fairqueue"
 	"authd/cluster/state"
 	"authd/internal/apiserver/servertest"
 	"authd/keys"
@@ -82,7 +81,7 @@ func TestFeedWithManyDomains(t *testing.T) {
 func addManyDomains(env *testEnv, domains int) {
 	env.Helper()
 	algorithms := []keys.Algorithm{keys.RSA}
-	active, err := env.GenerateKeys(env.Context(), fairqueue.Flow{Bucket: "acme"}, state.ID{}, algorithms, false)
+	active, err := env.GenerateKeys(env.Context(), state.ID{}, algorithms, false)
 	if err != nil {
 		env.Fatal(err)
 	}

@@ -21,7 +21,6 @@ import (
 
 	"authd/api"
 	"authd/cluster"
-	"authd/cluster/fairqueue"
 	"authd/cluster/state"
 	"authd/cluster/state/accounts"
 	"authd/cluster/state/nodes"
@@ -93,11 +92,11 @@ func (n *simNode) replyToDNS(query []byte) []byte {
 }
 
 func (n *simNode) GenerateKeys(
-	ctx context.Context, flow fairqueue.Flow, id state.ID, algorithms []keys.Algorithm, urgent bool,
+	ctx context.Context, id state.ID, algorithms []keys.Algorithm, urgent bool,
 ) ([]keys.Key, error) {
 	n.mu.Lock()
 	defer n.mu.Unlock()
-	return n.Replica.GenerateKeys(ctx, flow, id, algorithms, urgent)
+	return n.Replica.GenerateKeys(ctx, id, algorithms, urgent)
 }
 
 func (n *simNode) OpenKey(d *state.Domain, k keys.Key) (_ *keys.Pair, err error) {
