@@ -219,6 +219,7 @@ type Record struct {
 
 // DomainList is one page of domains.
 type DomainList struct {
+	Version    string   `json:"version" doc:"Version of this page, which can be compared with that of a webhook message."`
 	Items      []Domain `json:"items" nullable:"false"`
 	NextCursor string   `json:"next,omitempty" doc:"Cursor for the next page. Omitted on the last page."`
 	Truncated  bool     `json:"truncated,omitempty" doc:"Whether a search with q has more matches. Use a longer search text to narrow them."`

@@ -87,11 +87,11 @@ type RotationEvent struct {
 }
 
 // MissedEvents is a range of events that a webhook will not get, because the cluster no longer
-// retains them, or their delivery has failed for five days.
+// retains them, or their delivery has failed for five days. It may include delivered events.
 type MissedEvents struct {
 	FirstSeq        uint64 `json:"first_seq,omitempty" doc:"Sequence number of the first missed event."`
-	LastSeq         uint64 `json:"last_seq" doc:"Sequence number after which delivery continues."`
-	CausedByRestore bool   `json:"caused_by_restore,omitempty" doc:"Whether a backup has replaced all events."`
+	LastSeq         uint64 `json:"last_seq" doc:"Sequence number of the last event that may have been missed."`
+	CausedByRestore bool   `json:"caused_by_restore,omitempty" doc:"Whether a restore or a recovery may have undone changes."`
 }
 
 // An Object is a kind of thing whose changes the audit log records.

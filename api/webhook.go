@@ -13,9 +13,9 @@ type Webhook struct {
 	URL                 string     `json:"url" example:"https://hooks.example" doc:"Only the scheme and host."`
 	EventTypes          []string   `json:"event_types" nullable:"false" example:"[\"domain.*\",\"key.activated\"]" doc:"Event types that the webhook receives. A pattern such as domain.* matches all types with that prefix. Empty if it receives all types."`
 	Note                string     `json:"note"`
-	State               string     `json:"state" enum:"ok,failing,disabled" doc:"ok: deliveries succeed. failing: the last delivery failed and is being retried. disabled: nothing is delivered; see disabled_reason."`
-	DeliveredThroughSeq uint64     `json:"delivered_through_seq" doc:"Sequence number up to which all events have been delivered. Later events for other domains may also have been delivered."`
-	FailingSince        *time.Time `json:"failing_since,omitempty" doc:"Time at which delivery of the next event began to fail."`
+	State               string     `json:"state" enum:"ok,failing,disabled" doc:"ok: deliveries succeed. failing: an event was not accepted, and is being retried. disabled: nothing is delivered; see disabled_reason."`
+	DeliveredThroughSeq uint64     `json:"delivered_through_seq" doc:"Sequence number up to which all events have been delivered. Later events may also have been delivered."`
+	FailingSince        *time.Time `json:"failing_since,omitempty" doc:"Time of the first failure among the events that are being retried."`
 	DisabledReason      string     `json:"disabled_reason,omitempty" doc:"Why it is disabled. A replay resumes it."`
 	CreatedAt           time.Time  `json:"created_at"`
 
@@ -65,7 +65,8 @@ type WebhookMessage struct {
 	Data      WebhookData `json:"data"`
 }
 
-// WebhookData identifies the subject of an event, and has the current state of its domain.
+// WebhookData identifies the subject of an event, and has the current state of its domain and
+// tenant. Messages arrive in any order, so a receiver must compare their versions.
 type WebhookData struct {
 	Seq uint64 `json:"seq,omitempty" doc:"Sequence number of the event in the audit log."`
 	DomainEvent
@@ -73,8 +74,10 @@ type WebhookData struct {
 	Rotation     *RotationEvent `json:"rotation,omitempty"`
 	MissedEvents *MissedEvents  `json:"missed_events,omitempty"`
 
-	Domain   *Domain `json:"domain,omitempty" doc:"The domain now. Omitted if it was purged, or exceeds 20 kB."`
-	SetupURL string  `json:"setup_url,omitempty" doc:"Secret setup link for 30 days, if the status is needs_customer. It does not postpone delete_at."`
+	Version       string  `json:"version,omitempty" example:"001800000000-0000000000081234" doc:"Version of domain and current_tenant. Compared as text, a later one is greater, also after a restore."`
+	Domain        *Domain `json:"domain,omitempty" doc:"The domain with domain_id now. Omitted if it no longer exists."`
+	CurrentTenant *Tenant `json:"current_tenant,omitempty" doc:"The tenant with the ID in tenant now. Omitted if it no longer exists."`
+	SetupURL      string  `json:"setup_url,omitempty" doc:"Secret setup link for 30 days, if the status is needs_customer. It does not postpone delete_at."`
 }
 
 // AddWebhook creates a webhook and returns it with its secret.

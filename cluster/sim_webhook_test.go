@@ -40,10 +40,10 @@ func (r *webhookReceiver) setAvailable(available bool) (attempts int) {
 	return r.attempts
 }
 
-// A receiver that fails for an hour gets all events afterwards, in order for each domain. The
+// A receiver that fails for an hour gets all events afterwards. The
 // leader crashes once during the outage and once while the receiver catches up. A repeated delivery
 // has the same ID.
-func TestWebhookOutageKeepsEventOrder(t *testing.T) {
+func TestWebhookOutageLosesNoEvent(t *testing.T) {
 	if testing.Short() {
 		t.Skip("skipping slow test in short mode")
 	}
@@ -97,7 +97,7 @@ func TestWebhookOutageKeepsEventOrder(t *testing.T) {
 		}
 		sim.waitUntil("the last event", 3*time.Hour, func() bool {
 			h, _ := sim.waitLeader().State().Accounts().Webhook("h1")
-			return h.LastDeliveredSeq >= last && h.FailingSince == 0
+			return h.DeliveredThrough() >= last && h.FailingSince == 0
 		})
 		hook.mu.Lock()
 		defer hook.mu.Unlock()
@@ -105,7 +105,7 @@ func TestWebhookOutageKeepsEventOrder(t *testing.T) {
 		if len(want) < domains*rounds {
 			t.Errorf("%d events, want at least %d", len(want), domains*rounds)
 		}
-		wantDeliveredInOrder(t, hook.received, want)
+		wantDelivered(t, hook.received, want)
 		sim.shutdown()
 	})
 }
@@ -165,12 +165,10 @@ func (sim *simCluster) replaceLeader() {
 	sim.waitLeader()
 }
 
-// wantDeliveredInOrder checks that received contains every event in want, in order for each domain
-// and ignoring duplicates. It empties want.
-func wantDeliveredInOrder(t *testing.T, received []WebhookDelivery, want map[uint64]string) {
+// wantDelivered checks that received contains every event in want, ignoring duplicates. It empties want.
+func wantDelivered(t *testing.T, received []WebhookDelivery, want map[uint64]string) {
 	t.Helper()
 	ids := map[string]uint64{}
-	last := map[string]uint64{}
 	for _, d := range received {
 		if seq, duplicate := ids[d.ID]; duplicate {
 			if seq != d.Seq {
@@ -182,10 +180,6 @@ func wantDeliveredInOrder(t *testing.T, received []WebhookDelivery, want map[uin
 		if want[d.Seq] != d.Domain {
 			t.Errorf("event %d has domain %q, want %q", d.Seq, d.Domain, want[d.Seq])
 		}
-		if d.Seq < last[d.Domain] {
-			t.Errorf("%s: event %d arrived after event %d, want ascending order", d.Domain, d.Seq, last[d.Domain])
-		}
-		last[d.Domain] = d.Seq
 		delete(want, d.Seq)
 	}
 	for seq, domain := range want {

@@ -163,6 +163,7 @@ func exampleCommands() []Command {
 				DisabledReason:       "gone",
 				CursorRevision:       11,
 				RestoreNoticePending: true,
+				Pending:              []accounts.SeqRange{{First: 2, Last: 3}},
 			},
 		},
 		accounts.RemoveWebhook{ID: "h1"},
@@ -174,6 +175,7 @@ func exampleCommands() []Command {
 			FailingSince:     6,
 			RestoreAnnounced: true,
 			Gone:             true,
+			Pending:          []accounts.SeqRange{{First: 2, Last: 3}},
 		},
 		platform.PutSecondary{
 			Name:      "backup",

@@ -56,6 +56,7 @@ func (rs *PendingRestore) Finish(live State) (State, *zone.Index) {
 	}
 	w.reconcileRestoredKeys(changed, rs.backupRotations)
 	w.jumpSerialsPastServed(live, rs.deadline)
+	w.rewoundAt = max(w.rewoundAt+1, live.rewoundAt+1, rs.deadline)
 	w.queueReschedule(rescheduleAllPools) // A domain's problems also depend on other domains.
 	next := w.State
 	if rs.dnsIndex != nil {

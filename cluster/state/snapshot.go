@@ -110,6 +110,7 @@ type snapshotCore struct {
 	EarlierTerms     []LogPosition `cbor:"19,keyasint,omitempty"`
 	Origin           Origin        `cbor:"20,keyasint,omitzero"`
 	AllMemberIDs     []string      `cbor:"21,keyasint,omitempty"`
+	RewoundAt        int64         `cbor:"22,keyasint,omitempty"`
 }
 
 // WriteSnapshot writes st to w in the versioned, checksummed snapshot format. Equal states produce
@@ -201,6 +202,7 @@ func (st State) coreSnapshot() snapshotCore {
 		PlatformConfig: st.platformConfig.SnapshotHeader(),
 		Watermarks:     st.watermarks, RescheduleScans: st.rescheduleScans,
 		LeaksCachedUntil: st.leaksCachedUntil,
+		RewoundAt:        st.rewoundAt,
 	}
 }
 
@@ -498,6 +500,7 @@ func (r *snapshotReader) loadItem(w *writer, section byte, item string) error {
 			w.timeJumps = core.TimeJumps
 			w.history = History{core.Position, core.EarlierTerms, core.Origin, core.AllMemberIDs}
 			w.epoch = core.Epoch
+			w.rewoundAt = core.RewoundAt
 			w.storedVersion = core.StorageVersion
 			w.leaksCachedUntil = core.LeaksCachedUntil
 			w.storeNonPlatformSettings(core.Settings)

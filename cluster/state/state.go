@@ -3,6 +3,7 @@ package state
 import (
 	"crypto/sha256"
 	"encoding/binary"
+	"fmt"
 	"iter"
 	"slices"
 
@@ -45,6 +46,13 @@ func Empty() State { return State{new(tables)} }
 
 // Index returns the Raft index of the last entry applied.
 func (st State) Index() uint64 { return st.raftIndex }
+
+// Version returns text that sorts after the version of every earlier state.
+//
+// The Raft index alone would not do: a recovery loses entries, and a cluster that is rebuilt from a
+// backup starts anew. Nor would a counter of those, because one backup may be restored twice. Only
+// the clock orders such clusters.
+func (st State) Version() string { return fmt.Sprintf("%012d-%016d", st.rewoundAt, st.raftIndex) }
 
 // Time returns the replicated time, which is the latest [Entry.At] applied, in Unix seconds.
 func (st State) Time() int64 { return st.time }
@@ -177,6 +185,8 @@ func (st State) RecoveryEpoch() uint32 { return st.epoch }
 func (st State) WithNextEpoch(at int64) State {
 	w := st.fork()
 	w.epoch++
+	w.rewoundAt = max(w.rewoundAt+1, at)
+	w.accounts.AnnounceRestore()
 	w.jumpSerialsPastServed(w.State, max(at, w.time))
 	return w.State
 }
@@ -189,7 +199,9 @@ type tables struct {
 	// nonPlatformSettings holds the settings without the part that platformConfig stores.
 	nonPlatformSettings Settings
 	// epoch counts the recoveries of the cluster from a single node.
-	epoch      uint32
+	epoch uint32
+	// rewoundAt is the Unix time of the last restore or recovery, or 0. Each one increases it.
+	rewoundAt  int64
 	watermarks Watermarks
 	history    History
 	// storedVersion is zero for MinStorageVersion.

@@ -108,7 +108,7 @@ func NewWebhooks(
 	sender *webhook.Sender, deriveKey func(purpose string) ([32]byte, error), now func() time.Time,
 ) *events.Webhooks {
 	return &events.Webhooks{
-		Sender: sender, DeriveKey: deriveKey, Now: now, ViewDomain: domains.ViewDomain,
+		Sender: sender, DeriveKey: deriveKey, Now: now, ViewDomain: domains.ViewDomain, ViewTenant: platform.ViewTenant,
 		SetupLink: func(st state.State, d *state.Domain, createdAt time.Time) string {
 			return setup.SetupURLForWebhook(deriveKey, st, d, createdAt)
 		},

@@ -41,8 +41,8 @@ func (webhookAddCmd) Help() string {
 can verify it with an existing library. The signing secret is printed only once. See
 docs/how-to/application.md for an example.
 
-Events for one domain are delivered in order. Failed deliveries are retried for five days. An event
-may be delivered more than once, with the same webhook-id. The endpoint must be reachable from the
+A failed delivery is retried for five days, and delays no other event. So events arrive in any order,
+and perhaps more than once, with the same webhook-id. The endpoint must be reachable from the
 Internet over HTTPS on port 443.
 
 Examples:

@@ -5,6 +5,7 @@ import (
 	"context"
 	"fmt"
 	"net/http"
+	"reflect"
 	"slices"
 	"sync"
 	"time"
@@ -17,22 +18,24 @@ import (
 )
 
 const (
-	// webhookCommitInterval is the shortest time between two commits of a webhook's progress. The
-	// next leader repeats the deliveries since the last commit.
+	// webhookCommitInterval is how long a webhook's progress waits to be committed. The next
+	// leader repeats the deliveries since the last commit.
 	webhookCommitInterval = time.Second
 	// maxWebhookCursorLag is how many unsubscribed events may pass without a commit. The next
 	// leader would report them as missed once the audit log has evicted them.
 	maxWebhookCursorLag = audit.MaxEvents / 10
 
-	maxWebhookQueueLen  = 1000 // undelivered events in memory
-	maxWebhookBatchSize = 8    // concurrent requests to one receiver
-	maxWebhookAttempts  = 20   // attempts that the leader remembers
+	maxWebhookAttempts = 20 // attempts that the leader remembers
+
+	// webhookSlots is the number of concurrent requests in a [webhookLane].
+	webhookSlots = 8
+	// webhookStallTimeout is when a first attempt that has no answer stops counting as one of them.
+	// Requests time out after 15 seconds, so at most 240 hang at once.
+	webhookStallTimeout = 500 * time.Millisecond
 
 	// The delay before a message is retried doubles from minWebhookBackoff to maxWebhookBackoff.
 	minWebhookBackoff = 5 * time.Second
 	maxWebhookBackoff = 5 * time.Minute
-	// maxWebhookPause limits how long the Retry-After for one message delays the others.
-	maxWebhookPause = time.Minute
 	// webhookGiveUpTimeout is how long an event is retried before it is reported as missed.
 	webhookGiveUpTimeout = 5 * 24 * time.Hour
 )
@@ -40,7 +43,7 @@ const (
 // A WebhookDelivery is one message to a webhook. Either Event or Missed is set.
 type WebhookDelivery struct {
 	Webhook accounts.Webhook
-	ID      string      // the same for all attempts and leaders
+	ID      string      // the same for all attempts, and for an event also for all leaders
 	State   state.State // the current state
 	Event   *audit.Event
 	Missed  *api.MissedEvents
@@ -104,207 +107,300 @@ func (l *Leader) RecentWebhookAttempts(ctx context.Context, id string) ([]api.We
 	return callLeader[[]api.WebhookAttempt](ctx, l, leaderRequest{Webhook: id, Kind: requestWebhookAttempts})
 }
 
-// A webhookSender delivers the events of one webhook in batches. It sends only the oldest event of
-// each domain or tenant, so that they arrive in order, and a rejected event blocks no other one.
+// A webhookSender sends each event of one webhook at once, whatever became of earlier ones, and
+// retries the failures on the side. Events may thus arrive in any order.
+//
+// Only the goroutine of run uses its fields, unless they say otherwise.
 type webhookSender struct {
-	term *term
-	hook accounts.Webhook // as it was when the sender started
-	ctx  context.Context
-	stop context.CancelFunc
+	term  *term
+	hook  accounts.Webhook // as it was when the sender started
+	ctx   context.Context
+	stop  context.CancelFunc
+	calls chan func() // see call
 
-	// queue holds the undelivered events up to lastRead, oldest first, or else one notice.
-	queue       []*webhookMessage
-	lastRead    uint64
-	pausedUntil time.Time
+	lastRead uint64
+	// pending holds the unaccepted events up to lastRead, oldest first, among some that are done.
+	// The audit log limits its length.
+	pending        []*webhookMessage
+	notice         *webhookMessage // or nil
+	first, retries webhookLane
 
 	progress, committed accounts.RecordDeliveries
-	nextCommit          time.Time
+	needsCommit         bool
 
 	mu       sync.Mutex
 	attempts []api.WebhookAttempt // newest first; guarded by mu
 }
 
-// A webhookMessage is a queued event, or a notice of missed events.
+// A webhookMessage is an event, or a notice of missed events.
 type webhookMessage struct {
-	id      string
-	event   *audit.Event
-	missed  *api.MissedEvents
-	backoff time.Duration
-	retryAt time.Time
+	id     string
+	seq    uint64
+	tenant string
+	at     time.Time // of the event
+	missed *api.MissedEvents
+
+	backoff      time.Duration
+	failingSince int64 // in Unix seconds, or 0
+	isDone       bool  // it was accepted, or a notice has replaced it
+}
+
+// A webhookLane holds the messages that wait for one of [webhookSlots]. Tenants take turns, so that
+// one's backlog does not delay the others.
+type webhookLane struct {
+	queues  map[string][]*webhookMessage // by tenant
+	tenants []string                     // the keys of queues, the next one first
+	numBusy int
+}
+
+func (l *webhookLane) push(m *webhookMessage) {
+	if l.queues[m.tenant] == nil {
+		l.tenants = append(l.tenants, m.tenant)
+	}
+	l.queues[m.tenant] = append(l.queues[m.tenant], m)
+}
+
+// pop removes the next message. The lane must not be empty.
+func (l *webhookLane) pop() *webhookMessage {
+	tenant := l.tenants[0]
+	queue := l.queues[tenant]
+	l.tenants = l.tenants[1:]
+	delete(l.queues, tenant)
+	if len(queue) > 1 {
+		l.tenants = append(l.tenants, tenant)
+		l.queues[tenant] = queue[1:]
+	}
+	return queue[0]
 }
 
 func newWebhookSender(t *term, h accounts.Webhook) *webhookSender {
-	s := &webhookSender{term: t, hook: h, lastRead: h.LastDeliveredSeq}
+	s := &webhookSender{term: t, hook: h, lastRead: h.LastDeliveredSeq, calls: make(chan func())}
 	s.ctx, s.stop = context.WithCancel(t.ctx)
+	s.first.queues = map[string][]*webhookMessage{}
+	s.retries.queues = map[string][]*webhookMessage{}
 	s.progress = accounts.RecordDeliveries{
 		ID:               h.ID,
 		Revision:         h.CursorRevision,
 		LastDeliveredSeq: h.LastDeliveredSeq,
+		Pending:          h.Pending,
 		FailingSince:     h.FailingSince,
 	}
 	s.committed = s.progress
-	if h.RestoreNoticePending {
-		s.replaceQueue(api.MissedEvents{LastSeq: s.lastRead, CausedByRestore: true})
-	}
 	return s
 }
 
 func (s *webhookSender) run() {
-	for s.ctx.Err() == nil {
+	defer s.stop()
+	s.resume(s.term.Node.State())
+	var commitDue <-chan time.Time
+	for {
 		changed := s.term.Node.StateChanged()
-		sent := s.sendBatch(s.term.Node.State())
-		s.commit()
-		switch {
-		case sent:
-		case s.progress != s.committed:
-			waitForChange(s.ctx, changed, time.After(webhookCommitInterval))
-		case s.progress.Gone:
+		st := s.term.Node.State()
+		h, ok := st.Accounts().Webhook(s.hook.ID)
+		if !ok || h.CursorRevision != s.hook.CursorRevision || h.DisabledReason != "" {
 			return
-		case len(s.queue) > 0:
-			waitForChange(s.ctx, changed, time.After(minWebhookBackoff))
-		default:
-			waitForChange(s.ctx, changed, nil)
+		}
+		s.readNewEvents(st)
+		s.expire(st)
+		s.send(st, &s.first, webhookStallTimeout)
+		s.send(st, &s.retries, minWebhookBackoff)
+		if s.needsCommit && commitDue == nil {
+			commitDue = time.After(webhookCommitInterval)
+		}
+		select {
+		case <-changed:
+		case f := <-s.calls:
+			f()
+		case <-commitDue:
+			commitDue = nil
+			s.commit()
+		case <-s.ctx.Done():
+			return
 		}
 	}
 }
 
-// replaceQueue drops the queued events in favor of a notice that covers them.
-func (s *webhookSender) replaceQueue(missed api.MissedEvents) {
-	id := fmt.Sprintf("%s_missed_%d_%d", s.hook.ID, s.hook.CursorRevision, missed.LastSeq)
-	s.queue = []*webhookMessage{{id: id, missed: &missed}}
-	s.lastRead = missed.LastSeq
+// call makes the goroutine of run call f, unless the sender stops first.
+func (s *webhookSender) call(f func()) {
+	select {
+	case s.calls <- f:
+	case <-s.ctx.Done():
+	}
 }
 
-// fillQueue reads new events, unless a notice must precede them.
-func (s *webhookSender) fillQueue(log *audit.Log) {
-	if len(s.queue) > 0 && s.queue[0].missed != nil {
+// resume queues what the previous sender left.
+func (s *webhookSender) resume(st state.State) {
+	if s.hook.RestoreNoticePending {
+		s.announce(st, api.MissedEvents{LastSeq: s.lastRead, CausedByRestore: true})
+	}
+	for _, r := range s.hook.Pending {
+		s.enqueue(st, r, s.hook.FailingSince)
+	}
+}
+
+func (s *webhookSender) readNewEvents(st state.State) {
+	head, _ := st.AuditLog().Head()
+	if head <= s.lastRead {
 		return
 	}
-	if evicted, _ := log.LastEvicted(); s.lastRead < evicted {
-		s.replaceQueue(api.MissedEvents{FirstSeq: s.progress.LastDeliveredSeq + 1, LastSeq: evicted})
-		return
+	s.enqueue(st, accounts.SeqRange{First: s.lastRead + 1, Last: head}, 0)
+	s.lastRead = head
+	s.needsCommit = s.needsCommit || head > s.committed.LastDeliveredSeq+maxWebhookCursorLag
+}
+
+// enqueue queues the first attempts of the subscribed events in r.
+func (s *webhookSender) enqueue(st state.State, r accounts.SeqRange, failingSince int64) {
+	if evicted, _ := st.AuditLog().LastEvicted(); r.First <= evicted {
+		s.announce(st, api.MissedEvents{FirstSeq: r.First, LastSeq: min(r.Last, evicted)})
 	}
-	for e := range log.EventsAfter(s.lastRead) {
-		if len(s.queue) == maxWebhookQueueLen {
+	for e := range st.AuditLog().EventsAfter(r.First - 1) {
+		if e.Seq > r.Last {
 			break
 		}
-		s.lastRead = e.Seq
 		if s.hook.SubscribesToType(e.Type) {
 			id := fmt.Sprintf("%s_%d_%s", s.hook.ID, e.Seq, e.Hash[:8])
-			s.queue = append(s.queue, &webhookMessage{id: id, event: e})
+			m := &webhookMessage{id: id, seq: e.Seq, tenant: e.Tenant, at: e.Time, failingSince: failingSince}
+			s.pending = append(s.pending, m)
+			s.first.push(m)
 		}
-	}
-	if len(s.queue) == 0 && s.lastRead > s.progress.LastDeliveredSeq+maxWebhookCursorLag {
-		s.progress.LastDeliveredSeq = s.lastRead
 	}
 }
 
-// due returns the next batch. Messages that have not failed come first.
-func (s *webhookSender) due(now time.Time) (batch []*webhookMessage) {
-	seen := map[string]bool{}
-	for _, m := range s.queue {
-		var subject string
-		if m.event != nil {
-			subject = cmp.Or(m.event.DomainID, m.event.Tenant)
-		}
-		if !seen[subject] && !now.Before(m.retryAt) {
-			batch = append(batch, m)
-		}
-		seen[subject] = true
+// expire gives up on the oldest event if it has left the audit log, or has failed for too long. It
+// includes those that would soon follow, because each notice makes the receiver read everything.
+func (s *webhookSender) expire(st state.State) {
+	for len(s.pending) > 0 && s.pending[0].isDone {
+		s.pending = s.pending[1:]
 	}
-	slices.SortStableFunc(batch, func(a, b *webhookMessage) int { return a.retryAt.Compare(b.retryAt) })
-	return batch[:min(len(batch), maxWebhookBatchSize)]
-}
-
-// sendBatch sends the messages that are due, and reports whether there were any.
-func (s *webhookSender) sendBatch(st state.State) bool {
-	h, exists := st.Accounts().Webhook(s.hook.ID)
-	isCurrent := exists && h.CursorRevision == s.hook.CursorRevision
-	if !isCurrent || s.progress.Gone || s.term.Now().Before(s.pausedUntil) {
-		return false
-	}
-	s.fillQueue(st.AuditLog())
-	batch := s.due(s.term.Now())
-	if len(batch) == 0 {
-		return false
-	}
-	results := make([]webhook.Result, len(batch))
-	var wg sync.WaitGroup
-	for i, m := range batch {
-		d := WebhookDelivery{Webhook: h, ID: m.id, State: st, Event: m.event, Missed: m.missed}
-		wg.Go(func() { results[i] = s.term.DeliverWebhook(s.ctx, d) })
-	}
-	wg.Wait()
-
-	now := s.term.Now()
-	var pause time.Duration
-	if !slices.ContainsFunc(results, webhook.Result.OK) {
-		pause = minWebhookBackoff // The receiver may be down.
-	}
-	for i, m := range batch {
-		r := results[i]
-		s.remember(m, r, now)
-		if r.OK() {
-			s.dequeue(m)
-			continue
-		}
-		m.backoff = min(max(2*m.backoff, r.RetryAfter, minWebhookBackoff), maxWebhookBackoff)
-		m.retryAt = now.Add(m.backoff)
-		pause = max(pause, min(r.RetryAfter, maxWebhookPause))
-		s.progress.Gone = s.progress.Gone || r.Status == http.StatusGone
-	}
-	s.pausedUntil = now.Add(pause)
-	if len(s.queue) > 0 && s.queue[0].backoff > 0 {
-		s.noteOldestFails(now)
-	}
-	return true
-}
-
-// dequeue removes a delivered message, and advances the cursor if it was the oldest.
-func (s *webhookSender) dequeue(m *webhookMessage) {
-	i := slices.Index(s.queue, m)
-	s.queue = slices.Delete(s.queue, i, i+1)
-	if i > 0 {
+	if len(s.pending) == 0 {
 		return
 	}
-	s.progress.FailingSince = 0
-	s.progress.RestoreAnnounced = true // That notice precedes all other messages.
-	s.progress.LastDeliveredSeq = s.lastRead
-	if len(s.queue) > 0 {
-		s.progress.LastDeliveredSeq = s.queue[0].event.Seq - 1
+	oldest := s.pending[0]
+	cutoff := s.term.Now().Add(-webhookGiveUpTimeout)
+	missed := api.MissedEvents{FirstSeq: oldest.seq}
+	switch evicted, _ := st.AuditLog().LastEvicted(); {
+	case oldest.seq <= evicted:
+		missed.LastSeq = evicted + maxWebhookCursorLag
+	case oldest.backoff > 0 && oldest.at.Before(cutoff):
+		missed.LastSeq = st.AuditLog().LastSeqBefore(cutoff.Add(24 * time.Hour))
+	default:
+		return
+	}
+	for _, m := range s.pending {
+		m.isDone = m.isDone || m.seq <= missed.LastSeq
+	}
+	s.term.Logger.Warn("giving up on webhook events", "webhook", s.hook.ID, "first", oldest.seq, "last", missed.LastSeq)
+	s.announce(st, missed)
+}
+
+// announce queues a notice of missed events. It includes any that the receiver has yet to accept.
+func (s *webhookSender) announce(st state.State, missed api.MissedEvents) {
+	if old := s.notice; old != nil {
+		old.isDone = true
+		missed.FirstSeq = min(missed.FirstSeq, cmp.Or(old.missed.FirstSeq, missed.FirstSeq))
+		missed.LastSeq = max(missed.LastSeq, old.missed.LastSeq)
+		missed.CausedByRestore = old.missed.CausedByRestore
+	}
+	s.notice = &webhookMessage{id: s.hook.ID + "_missed_" + st.Version(), missed: &missed}
+	s.first.push(s.notice)
+}
+
+// send starts a request for each free slot of lane. A request keeps its slot for at most timeout. A
+// failed retry keeps it that long, which spares a receiver that is down.
+func (s *webhookSender) send(st state.State, lane *webhookLane, timeout time.Duration) {
+	for lane.numBusy < webhookSlots && len(lane.tenants) > 0 && !s.progress.Gone {
+		m := lane.pop()
+		if m.isDone {
+			continue
+		}
+		d := WebhookDelivery{Webhook: s.hook, ID: m.id, State: st, Missed: m.missed}
+		if m.missed == nil {
+			d.Event, _ = st.AuditLog().Event(m.seq)
+		}
+		lane.numBusy++
+		release := sync.OnceFunc(func() { s.call(func() { lane.numBusy-- }) })
+		time.AfterFunc(timeout, release)
+		s.term.wg.Go(func() {
+			r := s.term.DeliverWebhook(s.ctx, d)
+			s.remember(d, r)
+			s.call(func() { s.finish(m, r) })
+			if r.OK() || lane == &s.first {
+				release()
+			}
+		})
 	}
 }
 
-// noteOldestFails marks the webhook as failing, and gives up on the queue after too long.
-func (s *webhookSender) noteOldestFails(now time.Time) {
-	s.progress.FailingSince = cmp.Or(s.progress.FailingSince, now.Unix())
-	isOverdue := now.Sub(time.Unix(s.progress.FailingSince, 0)) >= webhookGiveUpTimeout
-	if e := s.queue[0].event; e != nil && isOverdue {
-		s.term.Logger.Warn("skipping webhook events after five days of failures", "webhook", s.hook.ID, "event", e.Seq)
-		s.replaceQueue(api.MissedEvents{FirstSeq: e.Seq, LastSeq: s.lastRead})
+// finish handles the result of an attempt to deliver m.
+func (s *webhookSender) finish(m *webhookMessage, r webhook.Result) {
+	s.needsCommit = true
+	if r.OK() {
+		m.isDone = true
+		if m == s.notice {
+			s.notice = nil
+			s.progress.RestoreAnnounced = true
+		}
+		return
 	}
+	s.progress.Gone = s.progress.Gone || r.Status == http.StatusGone
+	m.failingSince = cmp.Or(m.failingSince, s.term.Now().Unix())
+	m.backoff = min(max(2*m.backoff, r.RetryAfter, minWebhookBackoff), maxWebhookBackoff)
+	time.AfterFunc(m.backoff, func() { s.call(func() { s.retries.push(m) }) })
 }
 
 // remember keeps an attempt, to help operators debug the receiver.
-func (s *webhookSender) remember(m *webhookMessage, r webhook.Result, now time.Time) {
-	a := r.Attempt(m.id, api.EventsMissed, now)
-	if m.event != nil {
-		a.MessageType = m.event.Type
-		a.EventSeq = m.event.Seq
-		a.Domain = m.event.Domain
+func (s *webhookSender) remember(d WebhookDelivery, r webhook.Result) {
+	a := r.Attempt(d.ID, api.EventsMissed, s.term.Now())
+	if d.Event != nil {
+		a.MessageType = d.Event.Type
+		a.EventSeq = d.Event.Seq
+		a.Domain = d.Event.Domain
 	}
 	s.mu.Lock()
 	defer s.mu.Unlock()
 	s.attempts = slices.Insert(s.attempts[:min(len(s.attempts), maxWebhookAttempts-1)], 0, a)
 }
 
-// commit tells the next leader where to resume, if that is due.
+// commit tells the next leader where to resume.
 func (s *webhookSender) commit() {
-	if s.ctx.Err() != nil || s.progress == s.committed || s.term.Now().Before(s.nextCommit) {
-		return
+	s.pending = slices.DeleteFunc(s.pending, func(m *webhookMessage) bool { return m.isDone })
+	var ranges []accounts.SeqRange
+	var failingSince int64
+	if s.notice != nil {
+		failingSince = s.notice.failingSince
+		if missed := s.notice.missed; missed.FirstSeq != 0 {
+			ranges = append(ranges, accounts.SeqRange{First: missed.FirstSeq, Last: missed.LastSeq})
+		}
 	}
-	s.nextCommit = s.term.Now().Add(webhookCommitInterval)
-	if len(s.term.propose("webhooks", s.progress)) > 0 {
+	for _, m := range s.pending {
+		ranges = append(ranges, accounts.SeqRange{First: m.seq, Last: m.seq})
+		if m.failingSince != 0 {
+			failingSince = min(m.failingSince, cmp.Or(failingSince, m.failingSince))
+		}
+	}
+	s.progress.LastDeliveredSeq = s.lastRead
+	s.progress.Pending = mergeRanges(ranges)
+	s.progress.FailingSince = failingSince
+	if reflect.DeepEqual(s.progress, s.committed) || len(s.term.propose("webhooks", s.progress)) > 0 {
 		s.committed = s.progress
+		s.needsCommit = false
+	}
+}
+
+// mergeRanges returns at most [accounts.MaxPendingRanges] ranges that cover the given ones, which
+// are sorted by their start. The next leader repeats the accepted events in the gaps that it closes.
+func mergeRanges(ranges []accounts.SeqRange) []accounts.SeqRange {
+	for gap := uint64(1); ; gap *= 2 {
+		var merged []accounts.SeqRange
+		for _, r := range ranges {
+			if n := len(merged); n > 0 && r.First <= merged[n-1].Last+gap {
+				merged[n-1].Last = max(merged[n-1].Last, r.Last)
+			} else {
+				merged = append(merged, r)
+			}
+		}
+		if len(merged) <= accounts.MaxPendingRanges {
+			return merged
+		}
 	}
 }

@@ -8,6 +8,7 @@ import (
 	"strings"
 	"sync"
 	"testing"
+	"testing/synctest"
 	"time"
 
 	"authd/api"
@@ -16,270 +17,303 @@ import (
 	"authd/internal/leader/webhook"
 )
 
-// A webhookFixture is a sender with a fake clock and receiver.
+// A webhookFixture runs the sender of one webhook in simulated time, with a fake receiver.
 type webhookFixture struct {
-	*webhookSender
-	node    *fakeNode
-	now     time.Time
-	respond func(WebhookDelivery) webhook.Result
-	got     []WebhookDelivery
+	*fakeNode
+	term   *term
+	sender *webhookSender
+
+	mu       sync.Mutex // guards the fields below
+	changed  chan struct{}
+	refusals map[string]webhook.Result // by tenant, which is "" for a notice; all else is accepted
+	attempts []webhookAttempt
 }
 
-func newWebhookFixture(t *testing.T) *webhookFixture {
-	f := &webhookFixture{now: time.Unix(1_800_000_000, 0)}
-	f.respondWith(http.StatusOK)
-	var mu sync.Mutex
-	l, n := newTestLeader(t, func(c *Config) {
-		c.Now = func() time.Time { return f.now }
-		c.DeliverWebhook = func(_ context.Context, d WebhookDelivery) webhook.Result {
-			mu.Lock()
-			defer mu.Unlock()
-			f.got = append(f.got, d)
-			return f.respond(d)
-		}
+type webhookAttempt struct {
+	WebhookDelivery
+	at         time.Time
+	isAccepted bool
+}
+
+// hang is the result of a request that gets no answer.
+var hang = webhook.Result{Duration: 15 * time.Second}
+
+func testWebhook(t *testing.T, test func(*testing.T, *webhookFixture)) {
+	synctest.Test(t, func(t *testing.T) {
+		f := &webhookFixture{changed: make(chan struct{}), refusals: map[string]webhook.Result{}}
+		l, n := newTestLeader(t, func(c *Config) { c.DeliverWebhook = f.receive })
+		n.apply(accounts.AddWebhook{Webhook: accounts.Webhook{ID: "h1", URL: "https://hooks.example/"}})
+		f.fakeNode, f.term = n, l.term.Load()
+		f.term.Node = f
+		f.changeLeader()
+		defer func() {
+			f.sender.stop()
+			f.term.wg.Wait()
+		}()
+		test(t, f)
 	})
-	h := accounts.Webhook{ID: "h1", URL: "https://hooks.example/"}
-	n.apply(accounts.AddWebhook{Webhook: h})
-	f.node = n
-	f.webhookSender = newWebhookSender(l.term.Load(), h)
-	return f
 }
 
-func (f *webhookFixture) respondWith(status int) {
-	f.respond = func(WebhookDelivery) webhook.Result { return webhook.Result{Status: status} }
+func (f *webhookFixture) StateChanged() <-chan struct{} {
+	f.mu.Lock()
+	defer f.mu.Unlock()
+	return f.changed
 }
 
-// emit appends an event to the fixture's own audit log, and returns its number.
-func (f *webhookFixture) emit(eventType string, domain int) uint64 {
-	e := &audit.Event{Type: eventType, DomainID: fmt.Sprint(domain), Data: []byte("{}")}
-	f.node.State().AuditLog().Add(e)
+func (f *webhookFixture) receive(ctx context.Context, d WebhookDelivery) webhook.Result {
+	var tenant string
+	if d.Event != nil {
+		tenant = d.Event.Tenant
+	}
+	f.mu.Lock()
+	r, isRefused := f.refusals[tenant]
+	f.attempts = append(f.attempts, webhookAttempt{d, time.Now(), !isRefused})
+	f.mu.Unlock()
+	if !isRefused {
+		return webhook.Result{Status: http.StatusNoContent}
+	}
+	select {
+	case <-time.After(r.Duration):
+	case <-ctx.Done():
+	}
+	return r
+}
+
+// refuse makes the receiver answer r for the given tenants, and accept all else.
+func (f *webhookFixture) refuse(r webhook.Result, tenants ...string) {
+	f.mu.Lock()
+	defer f.mu.Unlock()
+	clear(f.refusals)
+	for _, tenant := range tenants {
+		f.refusals[tenant] = r
+	}
+}
+
+func (f *webhookFixture) hook() accounts.Webhook {
+	h, _ := f.State().Accounts().Webhook("h1")
+	return h
+}
+
+// changeLeader replaces the sender with one that knows only what was stored.
+func (f *webhookFixture) changeLeader() {
+	if f.sender != nil {
+		f.sender.stop()
+		f.term.wg.Wait()
+	}
+	f.sender = newWebhookSender(f.term, f.hook())
+	f.term.wg.Go(f.sender.run)
+}
+
+// emit appends an event to the audit log, and returns its number. The sender sees it in runFor.
+func (f *webhookFixture) emit(eventType, tenant string) uint64 {
+	synctest.Wait()
+	f.fakeNode.mu.Lock()
+	defer f.fakeNode.mu.Unlock()
+	e := &audit.Event{Type: eventType, Tenant: tenant, Time: time.Now(), Data: []byte("{}")}
+	f.st.AuditLog().Add(e)
 	return e.Seq
 }
 
-// runFor returns the deliveries from now until just before d has passed.
-func (f *webhookFixture) runFor(d time.Duration) []WebhookDelivery {
-	f.got = nil
-	for end := f.now.Add(d); f.now.Before(end); f.now = f.now.Add(minWebhookBackoff) {
-		for f.sendBatch(f.node.State()) {
+// runFor lets d pass, and returns the attempts since the last call.
+func (f *webhookFixture) runFor(d time.Duration) (attempts []webhookAttempt) {
+	f.mu.Lock()
+	close(f.changed)
+	f.changed = make(chan struct{})
+	f.mu.Unlock()
+	time.Sleep(d)
+	synctest.Wait()
+	f.mu.Lock()
+	defer f.mu.Unlock()
+	attempts, f.attempts = f.attempts, nil
+	return attempts
+}
+
+func countAccepted(attempts []webhookAttempt) map[uint64]int {
+	counts := map[uint64]int{}
+	for _, a := range attempts {
+		if a.isAccepted && a.Event != nil {
+			counts[a.Event.Seq]++
 		}
 	}
-	return f.got
+	return counts
 }
 
-func TestWebhookCatchesUpInOrderAfterOutage(t *testing.T) {
-	f := newWebhookFixture(t)
-	const numEvents = maxWebhookQueueLen + 100
-	var last uint64
-	for i := range numEvents {
-		f.emit(string(api.ObjectKey), i%20)
-		last = f.emit(api.EventDomainUpdated, i%20)
-	}
-	f.respondWith(http.StatusBadGateway)
-	if n := len(f.runFor(minWebhookBackoff)); n != maxWebhookBatchSize || f.progress.FailingSince == 0 {
-		t.Errorf("a dead receiver got %d requests, progress = %+v; want one batch and a failure", n, f.progress)
-	}
-	f.runFor(time.Hour)
-	f.respondWith(http.StatusNoContent)
-	got := f.runFor(maxWebhookBackoff + minWebhookBackoff)
-	newest := map[string]uint64{}
-	for _, d := range got {
-		if d.Event.Seq <= newest[d.Event.DomainID] {
-			t.Fatalf("event %d arrived after event %d", d.Event.Seq, newest[d.Event.DomainID])
-		}
-		newest[d.Event.DomainID] = d.Event.Seq
-	}
-	if len(got) != numEvents || f.progress.LastDeliveredSeq != last || f.progress.FailingSince != 0 {
-		t.Errorf("delivered %d events, progress = %+v; want %d, through %d", len(got), f.progress, numEvents, last)
-	}
-	if len(f.attempts) != maxWebhookAttempts || !f.attempts[0].Accepted {
-		t.Errorf("attempts = %+v, want the last %d", f.attempts, maxWebhookAttempts)
-	}
-}
-
-func TestRejectedEventBlocksOnlyItsDomainForFiveDays(t *testing.T) {
-	f := newWebhookFixture(t)
-	rejected := f.emit(api.EventDomainAdded, 1)
-	f.emit(api.EventDomainUpdated, 1)
-	f.respond = func(d WebhookDelivery) webhook.Result {
-		if d.Event != nil && d.Event.Seq == rejected {
-			return webhook.Result{Status: http.StatusBadRequest}
-		}
-		return webhook.Result{Status: http.StatusOK}
-	}
-	id := f.runFor(time.Hour)[0].ID
-	others := func(list []WebhookDelivery) []WebhookDelivery {
-		return slices.DeleteFunc(list, func(d WebhookDelivery) bool { return d.ID == id })
-	}
-	other := f.emit(api.EventDomainAdded, 2)
-	if got := others(f.runFor(minWebhookBackoff)); len(got) != 1 || got[0].Event.Seq != other {
-		t.Fatalf("got %d other deliveries, want only the other domain's event", len(got))
-	}
-	got := f.runFor(webhookGiveUpTimeout - 2*time.Hour)
-	if n := len(got); n > int(webhookGiveUpTimeout/maxWebhookBackoff) || len(others(got)) > 0 {
-		t.Errorf("got %d deliveries, want only retries with a backoff", n)
-	}
-	if f.progress.LastDeliveredSeq >= rejected {
-		t.Errorf("progress = %+v, want a cursor before event %d", f.progress, rejected)
-	}
-	got = others(f.runFor(2 * time.Hour))
-	want := api.MissedEvents{FirstSeq: rejected, LastSeq: other}
-	if len(got) != 1 || *got[0].Missed != want || f.progress.LastDeliveredSeq != other {
-		t.Errorf("got %d deliveries, progress = %+v; want the notice %+v", len(got), f.progress, want)
-	}
-}
-
-func TestWebhookHonorsRetryAfter(t *testing.T) {
-	for _, retryAfter := range []time.Duration{2 * time.Minute, time.Hour} {
-		f := newWebhookFixture(t)
-		f.emit(api.EventDomainAdded, 1)
-		f.respond = func(WebhookDelivery) webhook.Result { return webhook.Result{Status: 429, RetryAfter: retryAfter} }
-		f.sendBatch(f.node.State())
-		f.respondWith(http.StatusOK)
-		f.emit(api.EventDomainAdded, 2)
-		got := []int{
-			len(f.runFor(maxWebhookPause)),
-			len(f.runFor(min(retryAfter, maxWebhookBackoff) - maxWebhookPause)),
-			len(f.runFor(minWebhookBackoff)),
-		}
-		if want := []int{0, 1, 1}; !slices.Equal(got, want) {
-			t.Errorf("Retry-After %s: deliveries = %v, want %v", retryAfter, got, want)
+func notices(attempts []webhookAttempt) (list []api.MissedEvents) {
+	for _, a := range attempts {
+		if a.isAccepted && a.Missed != nil {
+			list = append(list, *a.Missed)
 		}
 	}
+	return list
 }
 
-func TestStatusGoneDisablesWebhook(t *testing.T) {
-	f := newWebhookFixture(t)
-	f.emit(api.EventDomainAdded, 1)
-	f.respondWith(http.StatusGone)
-	got := f.runFor(time.Hour)
-	f.node.apply(f.progress)
-	if h, _ := f.node.State().Accounts().Webhook("h1"); len(got) != 1 || h.DisabledReason == "" {
-		t.Errorf("got %d deliveries to %+v, want one, and the webhook disabled", len(got), h)
-	}
-}
-
-func TestWebhookNoticesPrecedeEvents(t *testing.T) {
-	f := newWebhookFixture(t)
-	f.hook.RestoreNoticePending = true
-	f.webhookSender = newWebhookSender(f.term, f.hook)
-	for range audit.MaxEvents {
-		f.emit(string(api.ObjectKey), 1)
-	}
-	last := f.emit(api.EventDomainAdded, 1)
-	f.respondWith(http.StatusBadGateway)
-	if got := f.runFor(minWebhookBackoff); len(got) != 1 || f.progress.RestoreAnnounced {
-		t.Fatalf("got %d deliveries, progress = %+v; want one failed notice", len(got), f.progress)
-	}
-	f.respondWith(http.StatusOK)
-	got := f.runFor(time.Minute)
-	if len(got) != 3 || !f.progress.RestoreAnnounced {
-		t.Fatalf("got %d deliveries, progress = %+v; want two notices and an event", len(got), f.progress)
-	}
-	evicted := api.MissedEvents{FirstSeq: 1, LastSeq: last - audit.MaxEvents}
-	if !got[0].Missed.CausedByRestore || *got[1].Missed != evicted || got[2].Event.Seq != last {
-		t.Errorf("notices = %+v, %+v; want the restore and %+v", got[0].Missed, got[1].Missed, evicted)
+func TestFailingEventsDelayNoOther(t *testing.T) {
+	for _, tt := range []struct {
+		name       string
+		result     webhook.Result
+		numTenants int
+		maxWait    time.Duration
+	}{
+		{"refused", webhook.Result{Status: http.StatusNotFound}, 1000, 0},
+		{"asked to wait", webhook.Result{Status: http.StatusTooManyRequests, RetryAfter: time.Hour}, 1, 0},
+		{"one tenant hangs", hang, 1, webhookStallTimeout},
+		{"200 tenants hang", hang, 200, 15 * time.Second},
+	} {
+		testWebhook(t, func(t *testing.T, f *webhookFixture) {
+			var tenants []string
+			for i := range 1000 {
+				tenants = append(tenants, fmt.Sprint(i%tt.numTenants))
+				f.emit(api.EventDomainAdded, tenants[i])
+			}
+			f.refuse(tt.result, tenants...)
+			for _, when := range []string{"at first", "during the retries"} {
+				seq := f.emit(api.EventDomainAdded, "bystander")
+				if countAccepted(f.runFor(tt.maxWait))[seq] != 1 {
+					t.Errorf("%s: %s, another event has not arrived after %s", tt.name, when, tt.maxWait)
+				}
+				f.runFor(2 * time.Minute)
+			}
+		})
 	}
 }
 
-func TestWebhookCursorPassesUnsubscribedEvents(t *testing.T) {
-	f := newWebhookFixture(t)
-	var last uint64
-	for range maxWebhookCursorLag {
-		last = f.emit(string(api.ObjectKey), 1)
-	}
-	if got := f.runFor(time.Minute); len(got) != 0 || f.progress.LastDeliveredSeq != last {
-		t.Errorf("got %d deliveries, progress = %+v; want none, through %d", len(got), f.progress, last)
-	}
+func TestWebhookLosesNothingInOutage(t *testing.T) {
+	testWebhook(t, func(t *testing.T, f *webhookFixture) {
+		const rounds, perRound, round = 6, 200, 10 * time.Minute
+		f.refuse(webhook.Result{Status: http.StatusBadGateway}, "acme")
+		start := time.Now().Unix()
+		var last uint64
+		for i := range rounds {
+			for range perRound {
+				f.emit(string(api.ObjectKey), "acme")
+				last = f.emit(api.EventDomainUpdated, "acme")
+			}
+			limit := perRound + webhookSlots*int(round/minWebhookBackoff+1)
+			if i == 3 {
+				f.changeLeader()
+				limit += i * perRound
+			}
+			if n := len(f.runFor(round)); n > limit {
+				t.Errorf("a dead receiver got %d requests in %s, want at most %d", n, round, limit)
+			}
+		}
+		if got := f.hook().FailingSince; got != start {
+			t.Errorf("FailingSince = %d, want %d", got, start)
+		}
+		f.refuse(webhook.Result{})
+		got := f.runFor(maxWebhookBackoff + 2*minWebhookBackoff)
+		h := f.hook()
+		if n := rounds * perRound; len(got) != n || len(countAccepted(got)) != n {
+			t.Errorf("got %d deliveries of %d events, want %d of each", len(got), len(countAccepted(got)), n)
+		}
+		if h.DeliveredThrough() != last || h.FailingSince != 0 {
+			t.Errorf("webhook = %+v, want all events through %d delivered", h, last)
+		}
+		if a := f.sender.attempts; len(a) != maxWebhookAttempts || !a[0].Accepted {
+			t.Errorf("attempts = %+v, want the last %d", a, maxWebhookAttempts)
+		}
+	})
 }
 
-func TestRejectedTenantEventBlocksOnlyItsTenant(t *testing.T) {
-	now := time.Now()
-	s := &webhookSender{queue: []*webhookMessage{
-		{id: "rejected", event: &audit.Event{Tenant: "acme"}, retryAt: now.Add(time.Minute)},
-		{id: "same tenant", event: &audit.Event{Tenant: "acme"}},
-		{id: "domain", event: &audit.Event{Tenant: "acme", DomainID: "1"}},
-		{id: "other tenant", event: &audit.Event{Tenant: "globex"}},
-		{id: "platform", event: &audit.Event{}},
-	}}
-	var got []string
-	for _, m := range s.due(now) {
-		got = append(got, m.id)
-	}
-	if want := []string{"domain", "other tenant", "platform"}; !slices.Equal(got, want) {
-		t.Errorf("due() = %q, want %q", got, want)
+func TestNewLeaderRepeatsFewAcceptedEvents(t *testing.T) {
+	for _, tt := range []struct{ refused, between, maxRepeats int }{{1, 500, 0}, {30, 20, 0}, {500, 0, 0}, {500, 1, 499}} {
+		testWebhook(t, func(t *testing.T, f *webhookFixture) {
+			f.refuse(webhook.Result{Status: http.StatusNotFound}, "unknown")
+			for range tt.refused {
+				f.emit(api.EventDomainUpdated, "unknown")
+				for range tt.between {
+					f.emit(api.EventDomainUpdated, "acme")
+				}
+			}
+			got := f.runFor(2 * webhookCommitInterval)
+			f.refuse(webhook.Result{})
+			f.changeLeader()
+			got = append(got, f.runFor(time.Minute)...)
+			want := tt.refused * (1 + tt.between)
+			repeats := len(got) - tt.refused - want
+			if n := len(countAccepted(got)); n != want || repeats > tt.maxRepeats {
+				t.Errorf("%+v: %d of %d events arrived, with %d repeats", tt, n, want, repeats)
+			}
+		})
 	}
 }
 
 func TestWebhookRetriesBackOffAndKeepTheirID(t *testing.T) {
-	f := newWebhookFixture(t)
-	f.emit(api.EventDomainAdded, 1)
-	start := f.now
-	var got []int
-	f.respond = func(WebhookDelivery) webhook.Result {
-		got = append(got, int(f.now.Sub(start).Seconds()))
-		return webhook.Result{Status: http.StatusInternalServerError}
+	for retryAfter, want := range map[time.Duration]string{
+		0:               "5s 10s 20s 40s 1m20s 2m40s 5m0s 5m0s",
+		2 * time.Minute: "2m0s 4m0s 5m0s 5m0s",
+		time.Hour:       "5m0s 5m0s 5m0s",
+	} {
+		testWebhook(t, func(t *testing.T, f *webhookFixture) {
+			f.refuse(webhook.Result{Status: http.StatusServiceUnavailable, RetryAfter: retryAfter}, "acme")
+			f.emit(api.EventDomainAdded, "acme")
+			got := f.runFor(17 * time.Minute)
+			var gaps []string
+			for i, a := range got[1:] {
+				gaps = append(gaps, a.at.Sub(got[i].at).String())
+			}
+			if strings.Join(gaps, " ") != want {
+				t.Errorf("with Retry-After %s, the delays are %v, want %s", retryAfter, gaps, want)
+			}
+			f.changeLeader()
+			got = append(got, f.runFor(0)[0])
+			if slices.ContainsFunc(got, func(a webhookAttempt) bool { return a.ID != got[0].ID }) {
+				t.Error("the attempts have different IDs")
+			}
+		})
 	}
-	list := f.runFor(20 * time.Minute)
-	if want := []int{0, 5, 15, 35, 75, 155, 315, 615, 915}; !slices.Equal(got, want) {
-		t.Errorf("attempts after %d seconds, want %d", got, want)
-	}
-	for _, d := range list {
-		// A dot separates the ID from the rest of the signed text.
-		if d.ID != list[0].ID || strings.Contains(d.ID, ".") {
-			t.Errorf("ID = %s, want %s as in the first attempt, without a dot", d.ID, list[0].ID)
+}
+
+func TestStatusGoneDisablesWebhook(t *testing.T) {
+	testWebhook(t, func(t *testing.T, f *webhookFixture) {
+		f.refuse(webhook.Result{Status: http.StatusGone}, "acme")
+		seq := f.emit(api.EventDomainAdded, "acme")
+		n := len(f.runFor(time.Hour))
+		if h := f.hook(); n != 1 || h.DisabledReason == "" || h.DeliveredThrough() >= seq {
+			t.Errorf("got %d deliveries, webhook = %+v; want 1, and the event kept", n, h)
 		}
-	}
+	})
 }
 
-func TestRetryAfterIsNotCutShort(t *testing.T) {
-	f := newWebhookFixture(t)
-	delayed := f.emit(api.EventDomainAdded, 1)
-	f.emit(api.EventDomainAdded, 2)
-	f.respond = func(d WebhookDelivery) webhook.Result {
-		if d.Event.Seq == delayed {
-			return webhook.Result{Status: http.StatusServiceUnavailable, RetryAfter: 3 * time.Minute}
+func TestWebhookAnnouncesWhatItGivesUp(t *testing.T) {
+	testWebhook(t, func(t *testing.T, f *webhookFixture) {
+		notFound := webhook.Result{Status: http.StatusNotFound}
+		f.refuse(notFound, "unknown")
+		want := api.MissedEvents{FirstSeq: f.emit(api.EventDomainAdded, "unknown")}
+		f.runFor(time.Hour)
+		want.LastSeq = f.emit(api.EventDomainAdded, "unknown")
+		if got := notices(f.runFor(webhookGiveUpTimeout - 2*time.Hour)); got != nil {
+			t.Fatalf("notices before five days have passed = %+v, want none", got)
 		}
-		return webhook.Result{Status: http.StatusOK}
-	}
-	f.sendBatch(f.node.State())
-	f.respondWith(http.StatusOK)
-	f.emit(api.EventDomainUpdated, 1)
-	if n := len(f.runFor(3 * time.Minute)); n != 0 {
-		t.Errorf("got %d deliveries during Retry-After, want 0", n)
-	}
-	if n := len(f.runFor(minWebhookBackoff)); n != 2 {
-		t.Errorf("got %d deliveries after Retry-After, want 2", n)
-	}
+		f.refuse(notFound, "unknown", "")
+		f.runFor(2 * time.Hour)
+		f.refuse(notFound, "unknown")
+		f.changeLeader()
+		if got := notices(f.runFor(time.Hour)); len(got) != 1 || got[0] != want || f.hook().FailingSince != 0 {
+			t.Errorf("notices = %+v, webhook = %+v; want only %+v", got, f.hook(), want)
+		}
+	})
 }
 
-func TestRetryAfterDoesNotStallFullWebhook(t *testing.T) {
-	f := newWebhookFixture(t)
-	var last uint64
-	for range maxWebhookQueueLen + 10 {
-		last = f.emit(api.EventDomainUpdated, 1)
-	}
-	f.respond = func(WebhookDelivery) webhook.Result { return webhook.Result{Status: 429, RetryAfter: time.Hour} }
-	f.sendBatch(f.node.State())
-	if len(f.queue) != maxWebhookQueueLen {
-		t.Errorf("%d events are queued, want %d", len(f.queue), maxWebhookQueueLen)
-	}
-	f.respondWith(http.StatusOK)
-	f.runFor(maxWebhookBackoff + minWebhookBackoff)
-	if f.progress.LastDeliveredSeq != last {
-		t.Errorf("progress = %+v, want all events through %d delivered", f.progress, last)
-	}
-}
-
-func TestNewEventsDoNotFloodDeadReceiver(t *testing.T) {
-	f := newWebhookFixture(t)
-	f.respondWith(http.StatusBadGateway)
-	for i := range 600 {
-		f.emit(api.EventDomainAdded, i)
-		f.sendBatch(f.node.State())
-		f.now = f.now.Add(100 * time.Millisecond)
-	}
-	limit := maxWebhookBatchSize * int(time.Minute/minWebhookBackoff)
-	if n := len(f.got); n < limit/2 || n > limit {
-		t.Errorf("got %d attempts in a minute, want %d to %d", n, limit/2, limit)
-	}
+func TestWebhookAnnouncesEvictedEvents(t *testing.T) {
+	testWebhook(t, func(t *testing.T, f *webhookFixture) {
+		f.refuse(webhook.Result{Status: http.StatusNotFound}, "unknown")
+		refused := f.emit(api.EventDomainAdded, "unknown")
+		f.runFor(time.Minute)
+		var last uint64
+		for range audit.MaxEvents + 1 {
+			last = f.emit(string(api.ObjectKey), "acme")
+		}
+		got := notices(f.runFor(time.Minute))
+		if len(got) != 1 || got[0].FirstSeq != refused || got[0].LastSeq <= refused {
+			t.Errorf("notices = %+v, want one for event %d and the unread one after it", got, refused)
+		}
+		for range maxWebhookCursorLag + 1 {
+			last = f.emit(string(api.ObjectKey), "acme")
+		}
+		n := len(f.runFor(time.Minute))
+		if h := f.hook(); n != 0 || h.DeliveredThrough() != last {
+			t.Errorf("got %d deliveries, webhook = %+v; want it to pass the unsubscribed events through %d", n, h, last)
+		}
+	})
 }

@@ -155,18 +155,26 @@ func (a *Accounts) ReplaceOrDisableWebhooks(live *Accounts, sameCluster bool, la
 	if sameCluster {
 		a.webhooks = live.webhooks
 	}
-	a.webhooks = slices.Clone(a.webhooks)
+	a.AnnounceRestore()
 	for i := range a.webhooks {
 		h := &a.webhooks[i]
 		h.LastDeliveredSeq = lastEvent
+		h.Pending = nil
 		if !sameCluster || h.DisabledReason == "" {
 			h.FailingSince = 0
 		}
-		h.RestoreNoticePending = true
 		h.CursorRevision++
 		if !sameCluster && h.DisabledReason == "" {
 			h.DisabledReason = "it was restored from another cluster's backup"
 			h.FailingSince = now
 		}
+	}
+}
+
+// AnnounceRestore makes all webhooks tell their receivers that changes may have been undone.
+func (a *Accounts) AnnounceRestore() {
+	a.webhooks = slices.Clone(a.webhooks)
+	for i := range a.webhooks {
+		a.webhooks[i].RestoreNoticePending = true
 	}
 }

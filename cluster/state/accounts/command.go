@@ -86,6 +86,8 @@ type RecordDeliveries struct {
 	FailingSince     int64  `cbor:"4,keyasint,omitempty"`
 	RestoreAnnounced bool   `cbor:"5,keyasint,omitempty"`
 	Gone             bool   `cbor:"6,keyasint,omitempty"` // the receiver wants no more messages
+
+	Pending []SeqRange `cbor:"7,keyasint,omitempty"`
 }
 
 func (RecordDeliveries) Code() apply.Code { return 36 }

@@ -18,22 +18,34 @@ type Webhook struct {
 	// Types holds patterns for [api.MatchEventType]. If it is empty, all types are delivered.
 	Types []string `cbor:"4,keyasint,omitempty"`
 	Note  string   `cbor:"5,keyasint,omitempty"`
-	// LastDeliveredSeq is the sequence number up to which all events have been delivered.
+	// LastDeliveredSeq is the sequence number up to which all events have been delivered, except
+	// those in Pending.
 	LastDeliveredSeq uint64 `cbor:"6,keyasint,omitempty"`
 	CreatedAt        int64  `cbor:"9,keyasint"`
-	// FailingSince is when delivery of the next event began to fail, or 0 if deliveries succeed.
+	// FailingSince is when the delivery of a pending event first failed, or 0 if none has.
 	FailingSince int64 `cbor:"10,keyasint,omitempty"`
 	// DisabledReason explains why the webhook is disabled. It is empty for an enabled webhook.
 	DisabledReason string `cbor:"11,keyasint,omitempty"`
 	// CursorRevision is incremented when LastDeliveredSeq is changed other than by a delivery, so
 	// that stale progress from the leader cannot undo the change.
 	CursorRevision uint32 `cbor:"13,keyasint,omitempty"`
-	// RestoreNoticePending is set after a backup was restored, until the receiver has been
-	// notified. That notice precedes all other events.
+	// RestoreNoticePending is set after a restore or a recovery, until the receiver has been
+	// notified.
 	RestoreNoticePending bool `cbor:"14,keyasint,omitempty"`
+	// Pending covers the events up to LastDeliveredSeq that the receiver has yet to accept, in
+	// ascending order. It may cover accepted ones too.
+	Pending []SeqRange `cbor:"15,keyasint,omitempty"`
+}
+
+// A SeqRange holds the sequence numbers from First to Last, inclusive.
+type SeqRange struct {
+	First uint64 `cbor:"1,keyasint"`
+	Last  uint64 `cbor:"2,keyasint"`
 }
 
 const (
+	// MaxPendingRanges limits [Webhook.Pending].
+	MaxPendingRanges = 32
 	// MaxWebhooks limits the webhooks for which the leader scans events. It also bounds the
 	// sockets that slow receivers can hold.
 	MaxWebhooks = 100
@@ -48,6 +60,14 @@ func (h *Webhook) SubscribesToType(eventType string) bool {
 	isWebhookType := strings.Contains(eventType, ".") // The other types are names of objects.
 	matches := func(pattern string) bool { return api.MatchEventType(pattern, eventType) }
 	return isWebhookType && (len(h.Types) == 0 || slices.ContainsFunc(h.Types, matches))
+}
+
+// DeliveredThrough returns the sequence number up to which the receiver has accepted all events.
+func (h *Webhook) DeliveredThrough() uint64 {
+	if len(h.Pending) > 0 {
+		return h.Pending[0].First - 1
+	}
+	return h.LastDeliveredSeq
 }
 
 // DisplayURL returns the URL without its path and query, which may hold a secret.
@@ -169,6 +189,9 @@ func (a *Accounts) ReplayWebhook(w apply.Writer, c ReplayWebhook) (changed bool,
 	h := a.mutableWebhook(i)
 	h.CursorRevision++
 	h.LastDeliveredSeq = after
+	if c.After != nil {
+		h.Pending = nil
+	}
 	h.DisabledReason = ""
 	h.FailingSince = 0
 	w.Audit(api.ObjectWebhook, h.ID, before, h.fields())
@@ -187,11 +210,13 @@ func (a *Accounts) RecordDeliveries(w apply.Writer, c RecordDeliveries) (changed
 	}
 	old := a.webhooks[i]
 	isStale := old.CursorRevision != c.Revision || c.LastDeliveredSeq < old.LastDeliveredSeq
-	if isStale || old.DisabledReason != "" || c.LastDeliveredSeq > w.LastEventSeq() {
+	isInvalid := c.LastDeliveredSeq > w.LastEventSeq() || len(c.Pending) > MaxPendingRanges
+	if isStale || isInvalid || old.DisabledReason != "" {
 		return false, nil
 	}
 	h := a.mutableWebhook(i)
 	h.LastDeliveredSeq = c.LastDeliveredSeq
+	h.Pending = c.Pending
 	h.FailingSince = c.FailingSince
 	h.RestoreNoticePending = h.RestoreNoticePending && !c.RestoreAnnounced
 	if c.Gone {
@@ -199,7 +224,7 @@ func (a *Accounts) RecordDeliveries(w apply.Writer, c RecordDeliveries) (changed
 		w.Audit(api.ObjectWebhook, h.ID, old.fields(), h.fields())
 	}
 	moved := h.LastDeliveredSeq != old.LastDeliveredSeq || h.RestoreNoticePending != old.RestoreNoticePending
-	return c.Gone || moved || h.FailingSince != old.FailingSince, nil
+	return c.Gone || moved || !slices.Equal(h.Pending, old.Pending) || h.FailingSince != old.FailingSince, nil
 }
 
 // mutableWebhook clones the list of webhooks and returns a pointer to element i.
@@ -215,7 +240,7 @@ func (h *Webhook) fields() apply.Fields {
 		"event_types":           strings.Join(h.Types, ", "),
 		"disabled_reason":       h.DisabledReason,
 		"note":                  h.Note,
-		"delivered_through_seq": strconv.FormatUint(h.LastDeliveredSeq, 10),
+		"delivered_through_seq": strconv.FormatUint(h.DeliveredThrough(), 10),
 	}
 }
 

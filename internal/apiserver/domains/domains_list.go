@@ -63,6 +63,7 @@ func (a *API) listDomains(ctx context.Context, in *listDomainsInput) (_ *struct{
 		list = a.searchDomains
 	}
 	out, err := list(ctx, in)
+	out.Version = request.FromContext(ctx).State.Version()
 	return &struct{ Body api.DomainList }{out}, err
 }
 

@@ -48,7 +48,7 @@ func (h *API) Register(routes *request.Routes) {
 	request.Register(routes, audit, h.listAudit)
 
 	add := op("add-webhook", "POST /v1/webhooks", "Add a webhook",
-		"Events of one domain are delivered in order, at least once. Any status other than 2xx is retried for",
+		"Events are delivered at least once, in any order. Any status other than 2xx is retried for",
 		"five days, except that 410 disables the webhook.")
 	add.DefaultStatus = http.StatusCreated
 	request.Register(routes, add, h.addWebhook)

@@ -18,10 +18,6 @@ import (
 	"authd/internal/leader/webhook"
 )
 
-// maxMessageSize is the size in bytes above which the domain is omitted from a message. Standard
-// Webhooks recommends this limit.
-const maxMessageSize = 20_000
-
 // Webhooks builds, signs and sends webhook messages. It is safe for concurrent use. All exported
 // fields are required.
 type Webhooks struct {
@@ -33,6 +29,8 @@ type Webhooks struct {
 	Now func() time.Time
 	// ViewDomain returns a domain as GET /v1/domains presents it.
 	ViewDomain func(state.State, *state.Domain) api.Domain
+	// ViewTenant does the same for GET /v1/tenants.
+	ViewTenant func(*accounts.Tenant) api.Tenant
 	// SetupLink returns the domain's setup link as if it had been created at the given time, or ""
 	// if there is none.
 	SetupLink func(st state.State, d *state.Domain, createdAt time.Time) string
@@ -41,19 +39,27 @@ type Webhooks struct {
 // secret returns the signing secret of a webhook, which is never stored.
 func (w *Webhooks) secret(id string) ([32]byte, error) { return w.DeriveKey("webhook " + id) }
 
-// Deliver implements [leader.Config.DeliverWebhook]. It attaches the event's domain as it is now,
-// and a setup link if its customer must act. The same event yields the same link.
+// Deliver implements [leader.Config.DeliverWebhook].
 func (w *Webhooks) Deliver(ctx context.Context, d leader.WebhookDelivery) webhook.Result {
+	return w.post(ctx, d.Webhook, d.ID, w.Message(d))
+}
+
+// Message returns the body of d. It attaches the event's domain and tenant as they are now, and a
+// setup link if the customer must act. The same event yields the same link.
+func (w *Webhooks) Message(d leader.WebhookDelivery) api.WebhookMessage {
 	e := d.Event
 	if e == nil {
-		data := api.WebhookData{MissedEvents: d.Missed}
-		return w.post(ctx, d.Webhook, d.ID, api.WebhookMessage{Type: api.EventsMissed, Timestamp: w.Now(), Data: data})
+		data := api.WebhookData{Version: d.State.Version(), MissedEvents: d.Missed}
+		return api.WebhookMessage{Type: api.EventsMissed, Timestamp: w.Now(), Data: data}
 	}
 	logged := api.Event(*e).Decode()
-	data := api.WebhookData{Seq: e.Seq, Key: logged.Key, Rotation: logged.Rotation}
+	data := api.WebhookData{Seq: e.Seq, Version: d.State.Version(), Key: logged.Key, Rotation: logged.Rotation}
 	data.Tenant = e.Tenant
 	data.DomainID = e.DomainID
 	data.DomainName = e.Domain
+	if tenant, ok := d.State.Accounts().Tenant(e.Tenant); ok {
+		data.CurrentTenant = new(w.ViewTenant(tenant))
+	}
 	id, err := state.ParseID(e.DomainID)
 	if domain, ok := d.State.Domain(id); ok && err == nil {
 		data.Domain = new(w.ViewDomain(d.State, domain))
@@ -63,16 +69,12 @@ func (w *Webhooks) Deliver(ctx context.Context, d leader.WebhookDelivery) webhoo
 			data.SetupURL = w.SetupLink(d.State, domain, e.Time)
 		}
 	}
-	return w.post(ctx, d.Webhook, d.ID, api.WebhookMessage{Type: e.Type, Timestamp: e.Time, Data: data})
+	return api.WebhookMessage{Type: e.Type, Timestamp: e.Time, Data: data}
 }
 
 func (w *Webhooks) post(ctx context.Context, hook accounts.Webhook, id string, m api.WebhookMessage) webhook.Result {
 	m.Timestamp = m.Timestamp.UTC().Truncate(time.Second)
 	body, err := json.Marshal(m)
-	if len(body) > maxMessageSize {
-		m.Data.Domain = nil
-		body, err = json.Marshal(m)
-	}
 	if err != nil {
 		return webhook.Result{Failure: "encode message: " + err.Error()}
 	}
@@ -104,7 +106,7 @@ func viewWebhook(w accounts.Webhook) api.Webhook {
 		EventTypes:          append([]string{}, w.Types...),
 		Note:                w.Note,
 		State:               w.State(),
-		DeliveredThroughSeq: w.LastDeliveredSeq,
+		DeliveredThroughSeq: w.DeliveredThrough(),
 		FailingSince:        request.UnixTimeOrNil(w.FailingSince),
 		DisabledReason:      w.DisabledReason,
 		CreatedAt:           request.UnixTime(w.CreatedAt),

@@ -53,7 +53,7 @@ func (a *API) listTenants(ctx context.Context, in *struct {
 		}
 		return strings.Contains(strings.ToLower(t.ID), text) || strings.Contains(strings.ToLower(t.Name), text)
 	}
-	out := &tenantsPage{Body: api.TenantList{Items: []api.Tenant{}}}
+	out := &tenantsPage{Body: api.TenantList{Version: req.State.Version(), Items: []api.Tenant{}}}
 	if in.Query != "" {
 		release, err := a.ScanLimiter.Acquire(ctx)
 		if err != nil {
@@ -72,7 +72,7 @@ func (a *API) listTenants(ctx context.Context, in *struct {
 		}
 		last, scanned = t.ID, scanned+1
 		if matches(t) {
-			out.Body.Items = append(out.Body.Items, viewTenant(t))
+			out.Body.Items = append(out.Body.Items, ViewTenant(t))
 		}
 	}
 	return out, nil
@@ -134,10 +134,11 @@ func (a *API) currentTenant(id string) (*reply[api.Tenant], error) {
 	if !ok {
 		return nil, request.NotFound("tenant", "tenant %q not found", id)
 	}
-	return newReply(t.ETag(), viewTenant(t)), nil
+	return newReply(t.ETag(), ViewTenant(t)), nil
 }
 
-func viewTenant(t *accounts.Tenant) api.Tenant {
+// ViewTenant converts a tenant to its API form.
+func ViewTenant(t *accounts.Tenant) api.Tenant {
 	return api.Tenant{
 		ID: t.ID, Name: t.Name, Pool: t.Pool, Suspended: t.Suspended, CreatedAt: request.UnixTime(t.CreatedAt),
 		DomainCount: t.DomainCount,

@@ -2,6 +2,7 @@ package mailsim
 
 import (
 	"bytes"
+	"cmp"
 	"encoding/json"
 	"io"
 	"maps"
@@ -34,7 +35,9 @@ type realHost struct {
 	requests  chan *http.Request // of the running command
 	responses chan *httptest.ResponseRecorder
 	exits     chan commandExit
-	webhooks  sync.Map // the last api.Domain that was delivered, by ID
+
+	mu       sync.Mutex
+	webhooks map[string]api.WebhookData // the newest by domain ID; guarded by mu
 
 	domainAfterCommand api.Domain // from the last response
 }
@@ -50,6 +53,7 @@ func newRealHost(t *testing.T) *realHost {
 		requests:  make(chan *http.Request),
 		responses: make(chan *httptest.ResponseRecorder),
 		exits:     make(chan commandExit),
+		webhooks:  map[string]api.WebhookData{},
 	}
 	server := httptest.NewServer(h)
 	h.url = server.URL
@@ -73,7 +77,11 @@ func (h *realHost) ServeHTTP(w http.ResponseWriter, r *http.Request) {
 	if r.URL.Path == "/webhook" {
 		var m api.WebhookMessage
 		if json.Unmarshal(body, &m) == nil && m.Data.Domain != nil {
-			h.webhooks.Store(m.Data.Domain.ID, *m.Data.Domain)
+			h.mu.Lock()
+			defer h.mu.Unlock()
+			if m.Data.Version >= h.webhooks[m.Data.DomainID].Version {
+				h.webhooks[m.Data.DomainID] = m.Data
+			}
 		}
 		return
 	}
@@ -87,9 +95,9 @@ func (h *realHost) ServeHTTP(w http.ResponseWriter, r *http.Request) {
 }
 
 func (h *realHost) lastWebhook(id string) api.Domain {
-	value, _ := h.webhooks.Load(id)
-	d, _ := value.(api.Domain)
-	return d
+	h.mu.Lock()
+	defer h.mu.Unlock()
+	return *cmp.Or(h.webhooks[id].Domain, &api.Domain{})
 }
 
 // A viewSim is a simulation with one customer, who is seen through every client.

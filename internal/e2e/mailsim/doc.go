@@ -14,5 +14,7 @@
 // Agreement: the API, the sender request, the pages, the exit code and the webhooks tell the same,
 // and following the first remedy again and again makes a domain ready.
 //
+// Webhooks: a receiver that follows the guide ends with the state that the API has.
+//
 // A seed fixes the steps but not the order of goroutines, so all must hold for any order.
 package mailsim
