@@ -1,15 +1,14 @@
 package e2e
 
 import (
+	"context"
 	"encoding/json"
 	"errors"
 	"os"
 	"os/exec"
 	"path/filepath"
-	"regexp"
 	"strings"
 	"testing"
-	"time"
 
 	"authd/api"
 	"authd/zone/zonetest"
@@ -76,7 +75,9 @@ func TestGeneratedClientsWork(t *testing.T) {
 	t.Setenv("REDOCLY_SUPPRESS_UPDATE_NOTICE", "true")
 	run := func(name string, args ...string) string {
 		t.Helper()
-		c := exec.Command(name, args...)
+		ctx, cancel := context.WithTimeout(t.Context(), 5*scriptTimeout) // some programs wait for a key
+		defer cancel()
+		c := exec.CommandContext(ctx, name, args...)
 		c.Dir = dir
 		out, err := c.CombinedOutput()
 		if err != nil {
@@ -124,18 +125,6 @@ func startNodeForAPIClients(t *testing.T) (tokenFile string) {
 	o.mustRunCLI("zone", "add", "p-dns.test")
 	o.mustRunCLI("pool", "add", "default", "--spf", "ip4:192.0.2.0/24")
 	o.mustRunCLI("settings", "set", "--setup-base-url", "https://setup.acme.example")
-	// Wait for the node to generate keys.
-	enoughKeys := regexp.MustCompile(`(?m)^authd_pregenerated_keys ([89]|\d\d+)$`)
-	for deadline := time.Now().Add(scriptTimeout); ; time.Sleep(scriptPollInterval) {
-		metrics, err := exec.Command("curl", "-sS", "--cacert", filepath.Join(o.dir, "ca.pem"), "-H",
-			"Authorization: Bearer "+o.token, "https://"+loopbackAddr(o.apiPort)+"/metrics").Output()
-		if err == nil && enoughKeys.Match(metrics) {
-			break
-		}
-		if time.Now().After(deadline) {
-			t.Fatalf("timed out waiting for 8 ready keys, enough for four domains; last error: %v", err)
-		}
-	}
 	tokenFile = filepath.Join(o.dir, "app.token")
 	o.mustRunCLI("token", "add", "--role", "app", "--save", tokenFile)
 	text, err := os.ReadFile(tokenFile)
@@ -156,7 +145,9 @@ func TestAPIDocExamplesWork(t *testing.T) {
 	dir := filepath.Dir(startNodeForAPIClients(t))
 	run := func(name string, args ...string) string {
 		t.Helper()
-		c := exec.Command(name, args...)
+		ctx, cancel := context.WithTimeout(t.Context(), 5*scriptTimeout) // some programs wait for a key
+		defer cancel()
+		c := exec.CommandContext(ctx, name, args...)
 		c.Dir, c.Stderr = dir, t.Output()
 		out, err := c.Output()
 		if err != nil {
@@ -172,6 +163,7 @@ func TestAPIDocExamplesWork(t *testing.T) {
 		t.Fatalf("first example returned %+v, %v, want vandelay.example with a setup URL", added, err)
 	}
 	t.Setenv("ID", added.ID)
+	run("sh", "-c", `until curl -s -H @app.header $AUTHD_ADDR/v1/domains/$ID | grep -q '"can_send":true'; do sleep 0.1; done`)
 	replies = json.NewDecoder(strings.NewReader(run("sh", "-ec", strings.Join(commands[1:], ""))))
 	for _, want := range []string{"verified", "verified", "verified", "deleting"} { // DNS verification is off
 		var reply struct{ State, Detail string }
@@ -181,8 +173,11 @@ func TestAPIDocExamplesWork(t *testing.T) {
 	}
 	t.Setenv("AUTHD_NODES", os.Getenv("AUTHD_ADDR"))
 	t.Setenv("AUTHD_APP_TOKEN", os.Getenv("AUTHD_TOKEN"))
-	out := run(systemPython, "-c", strings.Join(fencedCodeBlocks(t, apiDocPath, "python")[:2], "")+
-		"print(add_customer('python', 'Snake Ltd', 'python.example')['setup_url'], get_sender('python', 'help@python.example')['action'])")
+	out := run(systemPython, "-c", strings.Join(fencedCodeBlocks(t, apiDocPath, "python")[:2], "")+`
+print(add_customer("python", "Snake Ltd", "python.example")["setup_url"], end=" ")
+while (action := get_sender("python", "help@python.example")["action"]) == "defer":
+    time.sleep(0.1)
+print(action)`)
 	if !strings.HasPrefix(out, "https://setup.acme.example/s/") || !strings.HasSuffix(out, " send\n") {
 		t.Errorf("Python example printed %q, want a setup URL followed by send", out)
 	}

@@ -1,4 +1,5 @@
 // Adds, reads and deletes a domain with openapi-fetch.
+import { setTimeout } from "node:timers/promises";
 import createClient from "openapi-fetch";
 import type { paths } from "./openapi";
 
@@ -14,7 +15,11 @@ async function main() {
   if (added.error) throw new Error(added.error.detail);
   for (const record of added.data.records) console.log(record.type, record.name, record.value);
   const params = { path: { domain: added.data.id } };
-  const shown = await authd.GET("/v1/domains/{domain}", { params });
+  let shown;
+  do {
+    await setTimeout(100); // the first key follows shortly
+    shown = await authd.GET("/v1/domains/{domain}", { params });
+  } while (shown.data && shown.data.status !== "ready");
   console.log("link", added.data.setup_url, "ready", shown.data?.status === "ready");
   const { error } = await authd.DELETE("/v1/domains/{domain}", { params });
   if (error) throw new Error(error.detail);

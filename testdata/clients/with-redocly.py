@@ -1,5 +1,6 @@
 # Example use of the Python client that Redocly generates.
 import os
+import time
 
 from authd import AddTenantRequest, Client, NewDomain
 
@@ -10,6 +11,9 @@ client.add_tenant(AddTenantRequest(id="python"))
 added = client.add_domain(NewDomain(tenant="python", from_="python.example", mode="delegated"))
 for record in added.records:
     print(record.type_, record.name, record.value)
+
+while not client.get_domain(added.id).can_send:
+    time.sleep(0.1)
 
 rotated = client.rotate_key(added.id)
 print("rotated", rotated.name)

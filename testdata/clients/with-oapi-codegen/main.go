@@ -8,6 +8,7 @@ import (
 	"log"
 	"net/http"
 	"os"
+	"time"
 )
 
 //go:generate oapi-codegen -generate types,client -package main -o client.gen.go openapi.json
@@ -39,6 +40,16 @@ func main() {
 	}
 	for _, record := range added.JSON201.Records {
 		fmt.Println(record.Type, record.Name, record.Value)
+	}
+	for canSend := false; !canSend; time.Sleep(100 * time.Millisecond) {
+		shown, err := authd.GetDomainWithResponse(ctx, added.JSON201.Id)
+		if err != nil {
+			log.Fatal(err)
+		}
+		if shown.JSON200 == nil {
+			log.Fatal(string(shown.Body))
+		}
+		canSend = shown.JSON200.CanSend
 	}
 	rotated, err := authd.RotateKeyWithResponse(ctx, added.JSON201.Id, nil)
 	if err != nil {
