@@ -129,7 +129,12 @@ var lenientAddressParser = mail.AddressParser{WordDecoder: &mime.WordDecoder{
 	CharsetReader: func(_ string, in io.Reader) (io.Reader, error) { return in, nil },
 }}
 
-const badFromFieldReply = "5.6.0 The message must have one From: field, with an address such as news@customer.example."
+const badFromFieldReply = "5.6.0 The message must have one From: field, with an address such as " +
+	"news@customer.example. " + quoteNameAdvice
+
+// quoteNameAdvice ends the replies to a From: field whose mistake may be an unquoted name. Before the
+// milter sees "Acme, Inc. <news@acme.example>", a mail server may turn Acme into a local address.
+const quoteNameAdvice = `Quote a name that has punctuation: "Acme, Inc." <news@customer.example>`
 
 // fromField returns the value of the only From: field.
 func (h *mailHeader) fromField() (string, *smtpRejection) {
@@ -173,7 +178,7 @@ func (h *mailHeader) authorDomain() (domain string, rejection *smtpRejection) {
 		case !ok || len(name) > maxDomainLength:
 			return "", rejection
 		case i > 0 && name != domain:
-			return "", rejectContent("The addresses in From: must be in the same domain.")
+			return "", rejectContent("The addresses in From: must be in the same domain. %s", quoteNameAdvice)
 		}
 		domain = name
 	}

@@ -229,9 +229,8 @@ func (h *mailHeader) tenantAuthor() (localPart, domain string, rejection *smtpRe
 	}
 	localPart, domain, ok := parseMailbox(from)
 	if !ok {
-		return "", "", &smtpRejection{`5.6.0 From: must be one plain address with an optional name, ` +
-			`such as "Doe, Jane" <jane@customer.example>. ` +
-			"Quote a name that has punctuation, and put no second address in it."}
+		return "", "", &smtpRejection{"5.6.0 From: must be one plain address with an optional name, " +
+			"and the name must have no second address. " + quoteNameAdvice}
 	}
 	return localPart, domain, nil
 }

@@ -372,6 +372,9 @@ func TestMilterRejectsOrPassesUnsignableMail(t *testing.T) {
 			"x\r\n", "550 5.6.0 Cc: begins or ends with more than 256 bytes of white space"},
 		"an empty group": {[]headerField{{"From", " Team:;"}},
 			"x\r\n", "550 5.6.0 The message must have one From: field"},
+		"an unquoted name, as Postfix rewrites it": {[]headerField{
+			{"From", ` Acme@mta.example, "Inc." <news@` + sampleFromDomain + ">"},
+		}, "x\r\n", "550 5.6.0 The addresses in From: must be in the same domain. Quote a name"},
 		"two domains": {[]headerField{{"From", " a@" + sampleFromDomain + ", b@other.example"}},
 			"x\r\n", "550 5.6.0 The addresses in From: must be in the same domain"},
 		"a long header": {append(typicalHeader(sampleFromDomain),
