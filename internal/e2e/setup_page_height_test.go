@@ -7,7 +7,8 @@ import (
 )
 
 // testSetupPageIsShort opens the setup page of a new customer on a phone, in every language. The
-// first record must be on the first screen, and the whole page must fit on a few screens.
+// first record must be on the first screen, and the whole page must fit on a few screens. On
+// a desktop, no name or value may wrap.
 func (env *browserEnv) testSetupPageIsShort(t *testing.T) {
 	const (
 		screenWidth  = 390
@@ -42,6 +43,16 @@ func (env *browserEnv) testSetupPageIsShort(t *testing.T) {
 					name, tag, top, screenHeight)
 			}
 			t.Logf("%s, %s: page is %.0f px high, first record starts at %.0f px", name, tag, height, top)
+		}
+	}
+	p.setViewport(1280, false)
+	for _, tag := range setupPageLanguages {
+		p.navigate("/s/" + string(fiveRecords.Secret) + "?language=" + tag)
+		// A line is 1.5 times as high as its font.
+		const wrappedJS = `[...document.querySelectorAll(".records .value code")].filter(c =>
+			c.offsetHeight > 2.5 * parseFloat(getComputedStyle(c).fontSize)).map(c => c.textContent).join(" ")`
+		if wrapped := evalJS[string](p, wrappedJS); wrapped != "" {
+			t.Errorf("%s: on a desktop, the page wraps %s", tag, wrapped)
 		}
 	}
 	p.checkDefects()

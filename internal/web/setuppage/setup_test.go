@@ -74,6 +74,10 @@ func TestSetupPagesMatchGoldenFiles(t *testing.T) {
 			checkPageInvariants(t, root)
 			text := webuitest.Text(root)
 			compareGolden(t, name, text)
+			_, heading, _ := strings.Cut(text, "\n# ")
+			if heading, _, _ = strings.Cut(heading, "\n"); !strings.Contains(heading, unicodeName(state.FromDomain)) {
+				t.Errorf("heading = %q, want it to name %s", heading, state.FromDomain)
+			}
 			if strings.Contains(text, "All set") != (state.Domain.Status == api.StatusReady) {
 				t.Errorf("the page disagrees with the status %s", state.Domain.Status)
 			}
