@@ -21,8 +21,7 @@ func TestConsoleSearchExplainsMailFailure(t *testing.T) {
 	b := newBrowser(env)
 	b.signIn(env.Tokens["staff"])
 	for address, want := range map[string][]string{
-		"orders@customer.example": {"Mail from orders@customer.example can be sent",
-			"Ready", "View customer.example"},
+		"orders@customer.example": {"Mail from orders@customer.example can be sent", "View customer.example"},
 		"orders@waits.example": {"Mail from orders@waits.example is deferred",
 			"Add this record", "Add a setup link"},
 		"orders@stranger.example":           {"No results for “stranger.example”"},

@@ -103,7 +103,8 @@ func printMailCheck(w io.Writer, from string, c *api.MailCheck) {
 	if c.Sender.FallbackAddress != nil {
 		fmt.Fprintf(w, "Fallback address: %s\n", *c.Sender.FallbackAddress)
 	}
-	if d := c.Domain; d != nil {
+	// The domain may be ready for other addresses than this one.
+	if d := c.Domain; d != nil && (c.Sender.Problem == nil || d.Status != api.StatusReady) {
 		fmt.Fprintf(w, "%s: %s\n", d.Name, d.Status)
 	}
 	printProblems(w, c.Problems())

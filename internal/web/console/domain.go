@@ -308,7 +308,6 @@ func (req *request) serveSetupLink() error {
 type mailCheckPage struct {
 	api.MailCheck
 	Title          string
-	Badge          badge // of the domain
 	Problems       []problemRow
 	OfferSetupLink bool // the customer must act
 }
@@ -329,9 +328,6 @@ func (req *request) serveMailCheck() error {
 	}
 	p := mailCheckPage{MailCheck: check, Title: "Mail from " + address + " " + check.Sender.Action.Summary()}
 	p.Problems = req.problemRows(check.Problems())
-	if d := check.Domain; d != nil {
-		p.Badge = statusBadges[d.Status]
-		p.OfferSetupLink = d.Status == api.StatusNeedsCustomer
-	}
+	p.OfferSetupLink = check.Domain != nil && check.Domain.Status == api.StatusNeedsCustomer
 	return req.render("/domains", "mail-check", p)
 }

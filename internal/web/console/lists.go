@@ -71,7 +71,7 @@ var domainListFilters = []struct {
 }
 
 // domainFilterLinks returns a link for each of [domainListFilters] that keeps the tenant and the
-// pool of current. counts may be nil.
+// pool of current. counts may be nil. A state gets no count, because its domains also have a status.
 func domainFilterLinks(current api.DomainFilter, counts *api.DomainCounts) (links []filterLink) {
 	for _, f := range domainListFilters {
 		query := url.Values{
@@ -84,11 +84,9 @@ func domainFilterLinks(current api.DomainFilter, counts *api.DomainCounts) (link
 		link := filterLink{Path: urlWithQuery("/domains", query), Name: f.name}
 		link.Current = f.status == current.Status && f.state == current.State
 		switch {
-		case counts == nil:
+		case counts == nil, f.state != "":
 		case f.status != "":
 			link.Count = english.Number(counts.ByStatus[f.status])
-		case f.state != "":
-			link.Count = english.Number(counts.ByState[f.state])
 		default:
 			link.Count = english.Number(counts.Total)
 		}
