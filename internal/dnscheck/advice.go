@@ -18,6 +18,24 @@ import (
 	"authd/zone"
 )
 
+// diagnoseRegistration reports whether the registered domain may exist. If its parent zone denies
+// that, it gives all records the same advice, because the customer has nowhere to add them.
+func (c *checker) diagnoseRegistration(ctx context.Context) (exists bool) {
+	if !c.registryAnswered || slices.ContainsFunc(c.records, func(r record) bool { return r.status != statusMissing }) {
+		return true
+	}
+	// Some registries keep a domain's records in their own zone.
+	apex := zone.Question{Name: c.domain.RegisteredDomain, Type: zone.TypeSOA}
+	c.queryAdvice(ctx, false, []zone.Question{apex})
+	if v, _ := c.firstServerAnswer(apex.Name, apex.Type); v.Outcome != dnsprobe.OutcomeNXDomain || len(v.Aliases) > 0 {
+		return true
+	}
+	for i := range c.records {
+		c.records[i].advice = newAdvice("domain-not-in-dns", "zone", apex.Name.Host())
+	}
+	return false
+}
+
 // diagnose looks for the common misconfigurations behind each record that was not found, and sets
 // the advice of every record.
 func (c *checker) diagnose(ctx context.Context) {

@@ -40,6 +40,8 @@ type checker struct {
 	serversPerZone int
 	// viewIndex selects the server whose answer lookup returns, modulo the number of answers.
 	viewIndex int
+	// registryAnswered is set if a zone above the registered domain answered for it.
+	registryAnswered bool
 
 	zone         zone.Name // in which the customer adds records, or "" if unknown
 	signingScope zone.Name // the highest name that the domain may sign for, or "" if unknown
@@ -103,13 +105,16 @@ func Check(ctx context.Context, prober Prober, st state.State, d *state.Domain) 
 	fromFindings := c.checkFromNames(ctx)
 
 	// The rest is advice, and comes last in case the queries run out.
-	c.diagnose(ctx)
-	if d.VerifiedAt == 0 && !c.hasOwnershipProof() {
-		c.preflight(ctx, fromFindings)
+	exists := c.diagnoseRegistration(ctx)
+	if exists {
+		c.diagnose(ctx)
+		if d.VerifiedAt == 0 && !c.hasOwnershipProof() {
+			c.preflight(ctx, fromFindings)
+		}
+		c.noteTestingKeys()
+		c.noteLostWildcard(ctx)
+		c.checkMailRecords(ctx)
 	}
-	c.noteTestingKeys()
-	c.noteLostWildcard(ctx)
-	c.checkMailRecords(ctx)
 
 	check := health.Check{
 		Findings:               append(c.recordFindings(), fromFindings...),
@@ -119,7 +124,7 @@ func Check(ctx context.Context, prober Prober, st state.State, d *state.Domain) 
 		SigningScopeLabelCount: uint8(c.signingScope.NumLabels()),
 		ZoneApexLabelCount:     uint8(c.zone.NumLabels()),
 	}
-	if p := dnsprovider.Detect(c.zoneServers()); p != nil {
+	if p := dnsprovider.Detect(c.zoneServers()); p != nil && exists {
 		check.Provider = p.Name
 	}
 	return check, nil
@@ -323,6 +328,7 @@ func (c *checker) addTrace(t dnsprobe.Trace) {
 	case t.Zone == "" || !c.domain.Name.In(t.Zone):
 	case c.zone == "":
 		c.zone = c.editableZone(t.Zone)
+		c.registryAnswered = c.zone != t.Zone
 	case t.Question.Name.In(c.zone) && c.zone.In(t.Zone):
 		t.Zone = c.zone // the parent's servers also host this zone
 	}

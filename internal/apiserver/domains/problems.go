@@ -109,7 +109,7 @@ func viewProblem(st state.State, d *state.Domain, p health.Problem, l *i18n.Lang
 	values := domainValues(d, name)
 	recordName := ""
 	for _, r := range st.CheckedRecords(d) {
-		if r.Subject == p.Subject {
+		if r.Subject == p.Subject && p.Code != codeNotInDNS {
 			recordName = r.Owner.Host()
 			values["type"] = r.Type
 			values["name"] = r.Owner.RelativeHost(d.CustomerZoneApex())
@@ -172,6 +172,7 @@ func describeProblem(p health.Problem, values map[string]string, l *i18n.Languag
 
 const (
 	codeOtherZone     = "record-at-wrong-provider" // the record's name is delegated to another provider
+	codeNotInDNS      = "domain-not-in-dns"        // each record has it, but the API lists it once
 	codeServersSilent = "nameservers-unreachable"
 	codeServersDiffer = "record-not-on-all-nameservers"
 )
@@ -181,7 +182,8 @@ func recordStatus(p health.Problem) (api.RecordStatus, api.RecordFix) {
 	switch p.Code {
 	case health.CodeNameTaken, health.CodeOldAnswerCached:
 		return api.RecordFound, ""
-	case health.CodeNotCheckedYet, health.CodeCheckDelayed, health.CodeOutboundDNSBlocked, codeServersSilent:
+	case health.CodeNotCheckedYet, health.CodeCheckDelayed, health.CodeOutboundDNSBlocked,
+		codeServersSilent, codeNotInDNS:
 		return api.RecordUnknown, ""
 	case health.CodeRecordMissing, "record-answered-by-wildcard":
 		return api.RecordMissing, api.FixAdd

@@ -48,8 +48,11 @@ func ViewDomainIn(st state.State, d *state.Domain, l *i18n.Language) api.Domain 
 	for _, r := range st.RequiredRecords(d) {
 		out.Records = append(out.Records, viewRecord(d, r))
 	}
-	for _, p := range d.Problems() {
-		out.Problems = append(out.Problems, viewProblem(st, d, p, l))
+	for i, p := range d.Problems() {
+		isSame := func(q health.Problem) bool { return q.Code == p.Code && q.Responsible == p.Responsible }
+		if p.Code != codeNotInDNS || slices.IndexFunc(d.Problems(), isSame) == i {
+			out.Problems = append(out.Problems, viewProblem(st, d, p, l))
+		}
 	}
 	return out
 }
