@@ -105,6 +105,9 @@ type Domain struct {
 	// LeakCachedUntil is when caches will have dropped the leaked keys that were revoked, and the
 	// extra records that a transfer removed. It is 0 if there were none.
 	LeakCachedUntil int64
+	// LeakedByTransfer is set if a transfer is the only reason why keys count as leaked. It selects
+	// the wording of messages, and nothing else.
+	LeakedByTransfer bool
 	// DMARCTotals summarizes receivers' reports about the domain's mail.
 	DMARCTotals DMARCTotals
 	Answers     zone.Answers

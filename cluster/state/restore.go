@@ -295,6 +295,7 @@ func (w *reconciler) keepLiveDomainData(d, live *Domain) {
 	kept := *d
 	copied := live.clone()
 	kept.Rings, kept.requests, kept.exposedSince = copied.Rings, copied.requests, copied.exposedSince
+	kept.LeakedByTransfer = live.LeakedByTransfer
 	if sameSlots && w.checkRenders(&kept) == nil {
 		*d = kept
 	} else {

@@ -34,7 +34,7 @@ const domainFormatVersion = 2
 // formatVersion returns the oldest format version that can represent d, so that domains written by
 // an older release re-encode to the same bytes.
 func (d *Domain) formatVersion() byte {
-	if d.wasVerified || d.Imported || d.linksExpireAt != 0 || d.due[QueueFirstKey] != 0 {
+	if d.wasVerified || d.Imported || d.LeakedByTransfer || d.linksExpireAt != 0 || d.due[QueueFirstKey] != 0 {
 		return 2
 	}
 	return 1
@@ -213,7 +213,7 @@ func (c *domainCodec) basicFields(d *Domain) {
 	}
 	c.byte((*byte)(&d.Mode))
 	c.byte((*byte)(&d.State))
-	c.flags(&d.AllowApexDelegation, &d.wasVerified, &d.Imported)
+	c.flags(&d.AllowApexDelegation, &d.wasVerified, &d.Imported, &d.LeakedByTransfer)
 	c.string((*string)(&d.Name))
 	for _, suffix := range [...]*zone.Name{&d.RegisteredDomain, &d.PurchasedDomain} {
 		// Both are suffixes of the name, so only their lengths are stored.

@@ -602,8 +602,17 @@ func (l *issueList) addCompromisedKeys() {
 		return
 	}
 	var names, owners []string
+	isTheft := s.Marking || s.HasMore
 	for _, d := range s.Domains {
 		names = append(names, d.Name.Host())
+		isTheft = isTheft || !d.LeakedByTransfer
+	}
+	format, mail := "receivers may still accept compromised keys of %s. %s", "Forged mail"
+	if !isTheft { // once only caches have the keys, the cause is unknown
+		format, mail = "receivers may still accept former keys of %s. %s", "Mail that they sign"
+	}
+	if !isTheft && len(names) > 0 {
+		format = "after a transfer, " + format
 	}
 	if s.HasMore {
 		owners = append(owners, "more than "+countWithNames("domain", names))
@@ -613,9 +622,9 @@ func (l *issueList) addCompromisedKeys() {
 	if s.Marking {
 		owners = append(owners, "the domains that an emergency rotation has not processed yet")
 	}
-	i := l.add(api.IssueCompromisedKeys, "", "receivers may still accept compromised keys of %s. %s",
+	i := l.add(api.IssueCompromisedKeys, "", format,
 		cmp.Or(strings.Join(owners, " and of "), "domains whose old records are still cached"),
-		domains.DescribeExposureEnd(s.Until, s.HasPasted))
+		domains.DescribeExposureEnd(mail, s.Until, s.HasPasted))
 	if !s.HasPasted {
 		i.Until = request.UnixTimeOrNil(s.Until)
 	}

@@ -79,7 +79,7 @@ func (h *rotationHandler) transfer(ctx context.Context, in *struct {
 	now := request.ClusterTime(st, h.Now())
 	until := max(now, st.Exposure(d, now).Until)
 	out := api.TransferResult{
-		Exposure:       h.viewExposure(ctx, st, slices.Values([]*state.Domain{d}), 1, until),
+		Exposure:       h.viewExposure(ctx, st, "The former tenant's mail", slices.Values([]*state.Domain{d}), 1, until),
 		DeletedRecords: []api.RRset{},
 		Domain:         newDomainResponse(ctx, st, d).Body,
 	}
@@ -231,14 +231,14 @@ func domainsOfEmergency(st state.State, r *state.Rotation) iter.Seq[*state.Domai
 
 // viewExposure describes the leaked keys of domains. Those that authd can revoke stop verifying at
 // the Unix time until, if all name servers follow. The leak concerned total domains, of which
-// domains may lack those that have revoked their keys.
+// domains may lack those that have revoked their keys. mail is as in [DescribeExposureEnd].
 func (h *rotationHandler) viewExposure(
-	ctx context.Context, st state.State, domains iter.Seq[*state.Domain], total int, until int64,
+	ctx context.Context, st state.State, mail string, domains iter.Seq[*state.Domain], total int, until int64,
 ) api.Exposure {
 	scan := exposureScan{st: st, now: request.ClusterTime(st, h.Now()), importedKeys: map[string]bool{}}
 	scan.Remaining = []api.RemainingAccess{}
 	for d := range domains {
-		scan.addDomain(d)
+		scan.addExposedDomain(d)
 		until = max(until, d.LeakCachedUntil)
 	}
 	stale := h.staleServers(ctx, st, scan.now, until)
@@ -249,7 +249,7 @@ func (h *rotationHandler) viewExposure(
 	}
 	out := scan.Exposure
 	out.EndsAt = request.UnixTimeOrNil(until)
-	out.Message = DescribeExposureEnd(until, hasPasted)
+	out.Message = DescribeExposureEnd(mail, until, hasPasted)
 	if until != 0 && until <= scan.now {
 		out.Message = "The keys that authd has revoked no longer verify."
 		if hasPasted {
@@ -266,16 +266,17 @@ func (h *rotationHandler) viewExposure(
 	return out
 }
 
-// DescribeExposureEnd returns a sentence that states until when forged mail verifies. The until
-// argument is in Unix seconds, or 0 if unknown. The pasted argument reports whether a customer's
-// own DNS has a copy of one of the keys.
-func DescribeExposureEnd(until int64, pasted bool) string {
-	text := "Forged mail may pass DKIM until " + request.UnixTime(until).Format(time.RFC3339) + "."
+// DescribeExposureEnd returns a sentence that states until when mail with a leaked key verifies.
+// The mail argument is its subject, such as "Forged mail". The until argument is in Unix seconds, or
+// 0 if unknown. The pasted argument reports whether a customer's own DNS has a copy of one of the
+// keys.
+func DescribeExposureEnd(mail string, until int64, pasted bool) string {
+	text := mail + " may pass DKIM until " + request.UnixTime(until).Format(time.RFC3339) + "."
 	switch {
 	case until == 0 && pasted:
-		return "Forged mail passes DKIM until the customer deletes the key's TXT record, which authd cannot change."
+		return mail + " passes DKIM until the customer deletes the key's TXT record, which authd cannot change."
 	case until == 0:
-		return "Forged mail may pass DKIM, and it is not known yet until when."
+		return mail + " may pass DKIM, and it is not known yet until when."
 	case pasted:
 		return text + pastedException
 	}
@@ -305,7 +306,7 @@ func (e *exposureScan) add(record string, responsible api.ResponsibleParty, reme
 	e.Remaining = append(e.Remaining, api.RemainingAccess{Record: record, Responsible: responsible, Remedy: remedy})
 }
 
-func (e *exposureScan) addDomain(d *state.Domain) {
+func (e *exposureScan) addExposedDomain(d *state.Domain) {
 	if at, isStopped := e.st.MailStopped(d, e.now); isStopped && len(e.Stopped) == maxListed {
 		e.OmittedStopped++
 	} else if isStopped {
@@ -316,7 +317,7 @@ func (e *exposureScan) addDomain(d *state.Domain) {
 		for slot, s := range d.Rings[i].Slots {
 			if d.HasKeyCopy(&d.Rings[i], slot) && e.hasLeaked(d, s) {
 				isPasted = true
-				e.add(keyRecordName(d, s.Selector), api.ResponsibleCustomer, "This is a copy of a leaked key. Have "+
+				e.add(keyRecordName(d, s.Selector), api.ResponsibleCustomer, "This is a copy of the key. Have "+
 					"the customer delete it, and add the records listed by: authd domain show "+d.ID.String())
 			}
 			if s.Key.Imported && !e.importedKeys[s.Key.Payload] && e.hasLeaked(d, s) {

@@ -117,8 +117,12 @@ func viewProblem(st state.State, d *state.Domain, p health.Problem, l *i18n.Lang
 			values["host"] = recordName
 		}
 	}
+	code := i18n.ProblemCode(p.Code)
+	if variant := "transferred-" + p.Code; d.LeakedByTransfer && isProblemCode(variant) {
+		p.Code = variant
+	}
 	out := describeProblem(p, values, l)
-	out.Record = recordName
+	out.Code, out.Record = code, recordName
 	return out
 }
 

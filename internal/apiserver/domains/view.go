@@ -210,7 +210,7 @@ func viewKeyDetails(st state.State, d *state.Domain) []api.KeyDetails {
 			}
 			k := api.KeyDetails{
 				Key:          viewKey(st, s),
-				Leaked:       s.Leaked,
+				Leaked:       s.Leaked && !d.LeakedByTransfer,
 				PublicKey:    s.Key.Payload,
 				DMARCResults: reports.ViewKeyDMARCResults(d, state.DMARCKeyID(s)),
 			}
