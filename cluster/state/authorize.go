@@ -32,7 +32,7 @@ func (w *writer) authorize() *apply.Rejection {
 			"so only an admin can change it or its domains", id)
 	case tenant.Suspended && w.target.effect == enablesSending:
 		r := apply.Conflict("tenant", "tenant %s is suspended: lift the suspension first, "+
-			"or start an emergency if a key was stolen", id)
+			"or have the operator start an emergency if a key was stolen", id)
 		r.Kind = apply.KindSuspended
 		return r
 	}

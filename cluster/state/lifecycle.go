@@ -195,8 +195,7 @@ func (w *writer) checkNewDomain(c AddDomain) *apply.Rejection {
 		return apply.Invalid("mode", "the mode must be delegated or cname")
 	}
 	if _, ok := w.accounts.Tenant(c.Tenant); !ok {
-		return apply.NotFound("tenant", "no tenant %s: add it with POST /v1/tenants or \"authd tenant add\"",
-			apply.Quote(c.Tenant))
+		return apply.NotFound("tenant", "no tenant %s: add it first", apply.Quote(c.Tenant))
 	}
 	if p := w.platformConfig.OverlappingZone(c.Name); p != nil {
 		return apply.Conflict("domain", "%s overlaps the platform zone %s", apply.QuoteName(c.Name), p.Apex.Host())

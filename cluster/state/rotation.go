@@ -311,10 +311,9 @@ func (w *writer) requestRotation(c RequestRotation) Result {
 		switch name := apply.QuoteName(d.Name); {
 		case d.State == DomainDeleting:
 			return rejected(apply.Conflict("domain", "%s is scheduled for deletion and signs no mail: "+
-				"restore it first, or start an emergency if a key was stolen", name))
+				"restore it first. If a key was stolen, the operator must start an emergency", name))
 		case len(d.SigningKeys()) == 0:
-			const format = "%s has no active key to replace. To see why, run: authd domain show %s"
-			return rejected(apply.TooEarly("domain", 0, format, name, d.Name.Host()))
+			return rejected(apply.TooEarly("domain", 0, "%s has no active key to replace: its problems say why", name))
 		}
 		d.requestRotation(ID{}, keys.Never)
 		if slices.Equal(d.requests, old.requests) {

@@ -105,6 +105,44 @@ func TestCommandsInMessagesExist(t *testing.T) {
 	}
 }
 
+// operatorMessages lists the declarations whose messages no operation for applications returns.
+var operatorMessages = []string{
+	"AddAccessToken", "CheckCNAMEExclusive", "checkCanHideNodes", "checkReportHost", "RemoveZone", "setStorageVersion",
+	"removePool", "checkDMARCPolicy", "revokeCompromisedToken", "describeOtherAccess", "viewExposure",
+	"addExposedDomain", "addImportedKey", "findRotation",
+}
+
+// An application has no shell, so the code that serves it must not suggest a command.
+func TestAppMessagesNameNoCommand(t *testing.T) {
+	k, unused := authdParser(t), slices.Clone(operatorMessages)
+	serveApps := packageSet{"cluster/state/...", "zone", "internal/dnscheck/...", "internal/apiserver/domains",
+		"internal/apiserver/request", "internal/apiserver/setup"}
+	for _, s := range parsedSources(t) {
+		if !s.isProductionCode() || !serveApps.contains(s.pkg) && s.path() != "internal/apiserver/platform/tenants.go" {
+			continue
+		}
+		for _, d := range s.file.Decls {
+			name := s.path()
+			if f, ok := d.(*ast.FuncDecl); ok {
+				name = f.Name.Name
+			}
+			for _, text := range findStringLiterals(d) {
+				if n, _, _ := checkMentionedCommands(k, text.value); n == 0 {
+					continue
+				}
+				unused = slices.DeleteFunc(unused, func(other string) bool { return other == name })
+				if !slices.Contains(operatorMessages, name) {
+					t.Errorf("%s: %s suggests a command; name a request, or add it to operatorMessages",
+						s.fset.Position(text.pos), name)
+				}
+			}
+		}
+	}
+	if len(unused) > 0 {
+		t.Errorf("%v suggest no command; remove them from operatorMessages", unused)
+	}
+}
+
 func TestCommandsInDocsExist(t *testing.T) {
 	k := authdParser(t)
 	if _, problems, _ := checkMentionedCommands(k,

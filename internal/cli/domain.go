@@ -717,7 +717,7 @@ func printProblems(w io.Writer, problems []api.DomainProblem) {
 			label += " before " + formatTime(p.Until)
 		}
 		if p.Remedy != "" {
-			fmt.Fprintf(w, "  %s: %s\n", label, p.Remedy)
+			fmt.Fprintf(w, "  %s: %s\n", label, p.ShellRemedy())
 		}
 	}
 }

@@ -136,7 +136,7 @@ func (a *Accounts) checkNewTenantID(id string) *apply.Rejection {
 			apply.Quote(id), apply.MaxTenantIDLen)
 	}
 	if strings.ToLower(id) == "default" && id != "default" {
-		return apply.Invalid("id", "the ID default must be in lower case, because authd domain add needs it")
+		return apply.Invalid("id", "the ID default must be in lower case, because the command line needs it")
 	}
 	other, exists := a.TenantIDIgnoringCase(id)
 	if a.IsDeletedTenant(other) {
@@ -207,7 +207,7 @@ func (a *Accounts) DeleteTenant(w apply.Writer, c DeleteTenant) (changed bool, r
 		return false, apply.NotFound("tenant", "no tenant %s", apply.Quote(c.ID))
 	}
 	if t.ID == "default" {
-		return false, apply.Conflict("tenant", "tenant %s cannot be deleted, because authd domain add needs it", t.ID)
+		return false, apply.Conflict("tenant", "tenant %s cannot be deleted, because the command line needs it", t.ID)
 	}
 	if t.DomainCount > 0 {
 		return false, apply.Conflict("tenant", "tenant %s still has %s, and deleted ones count until they are purged: "+

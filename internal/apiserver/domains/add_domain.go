@@ -50,8 +50,7 @@ func (a *API) addDomain(ctx context.Context, in *addDomainInput) (*addDomainResp
 	out.Location = "/v1/domains/" + view.Body.ID
 	out.Body = api.AddDomainResult{Domain: view.Body, SetupURL: link.URL}
 	if link.URL == "" {
-		out.Body.SetupURLWarning = "no setup link was generated, because the base URL of the setup pages is not set. " +
-			"To set it, run: authd settings set --setup-base-url https://setup.example.com"
+		out.Body.SetupURLWarning = "no setup link was generated, because the operator must first set setup_base_url"
 	}
 	return out, err
 }
@@ -96,8 +95,7 @@ func (a *API) ensureDomain(ctx context.Context, in *addDomainInput) (id state.ID
 		return id, http.StatusCreated, explainNameError(err, api.ReasonInvalidName)
 	case body.Pool != "" && body.Pool != d.Pool:
 		p := request.Errorf(http.StatusConflict, api.CodeConflict, "pool",
-			"%s already exists with pool %q: an admin can move it with PATCH /v1/domains/%s",
-			d.Name.Host(), d.Pool, d.ID)
+			"%s already exists with pool %q: to change that, the operator must move it", d.Name.Host(), d.Pool)
 		p.ConflictingDomainIDs = []string{d.ID.String()}
 		return id, 0, p
 	}

@@ -51,8 +51,8 @@ func (c *DNSChecker) Verify(ctx context.Context, d *state.Domain) error {
 	if errors.Is(err, cluster.ErrNoLeader) {
 		code = api.CodeNoLeader
 	}
-	if request.FromContext(ctx).Caller.SetupLink != nil {
-		err = errors.New("the platform is temporarily unavailable") // the cause may name nodes
+	if request.FromContext(ctx).Caller.IsOutsider() {
+		err = errors.New("the platform is temporarily unavailable")
 	}
 	const format = "the DNS check of %s has no result yet: %v; try again"
 	return request.Errorf(http.StatusServiceUnavailable, code, "", format, d.Name.Host(), err).

@@ -14,83 +14,91 @@ import (
 )
 
 // operatorTemplates holds the message and the remedy of each problem for which the operator is
-// responsible. They name commands, so they are not translated. Package i18n has all others.
+// responsible. They are for the platform, so they are not translated. Package i18n has all others.
+//
+// Applications read them, so a remedy names a request that an app token can make, or says that the
+// operator must act. [api.DomainProblem.ShellRemedy] turns the requests into commands.
 var operatorTemplates = map[string][2]string{
 	health.CodeTenantSuspended: {
 		"Tenant {tenant} is suspended.",
-		"To lift the suspension, run: authd tenant set {tenant} --no-suspended",
+		`To lift the suspension, send: PATCH /v1/tenants/{tenant} {"suspended":false}`,
 	},
 	health.CodeTenantDeleted: {
 		"Tenant {tenant} was deleted.",
-		"Its ID cannot be used again. If the customer returns, add a tenant with a new ID.",
+		`Its ID cannot be used again. If the customer returns, send: POST /v1/tenants {"id":"NEW-ID"}`,
 	},
 	health.CodeTenantNotFound: {
 		"Tenant {tenant} does not exist.",
-		"To add it, run: authd tenant add {tenant}",
+		`To add it, send: POST /v1/tenants {"id":"{tenant}"}`,
 	},
 	health.CodeDomainNotFound: {
 		"Tenant {tenant} has no domain for {name}.",
-		"If the customer controls it, run: authd domain add {name} --tenant {tenant}",
+		`If the customer controls it, send: POST /v1/domains {"tenant":"{tenant}","from":"{name}"}`,
 	},
 	health.CodeDomainDeleting: {
 		"{domain} is scheduled for deletion.",
-		"To restore it, run: authd domain restore {id}",
+		"To restore it, send: POST /v1/domains/{id}/restore",
 	},
 	health.CodeNameTaken: {
 		"The records of {domain} exist, but another tenant's domain overlaps it.",
-		"Ask the customer which account should have the name, and delete or transfer the other's domain. " +
-			"Then run: authd domain verify {id}",
+		"Ask the customer which account should have the name, and delete the other's domain, or have the operator " +
+			"transfer it. Then send: POST /v1/domains/{id}/verify",
 	},
 	health.CodeFromNotListed: {
 		"{name} is not one of the From domains of {domain}.",
-		"To list it, run: authd domain set {id} --from-domains {listed},{name}",
+		`To list it, send: PUT /v1/domains/{id}/from-domains {"from_domains":["{listed}","{name}"]}`,
 	},
 	health.CodeFromOfAnotherTenant: {
 		"Mail from {name} belongs to another tenant.",
 		"If the customer has left that tenant, delete its domain, which otherwise keeps the name for three days " +
-			"after its records are gone. To send only from other names, run: authd domain set {id} " +
-			"--from-domains {listed}",
+			"after its records are gone. To use only the other names, " +
+			`send: PUT /v1/domains/{id}/from-domains {"from_domains":["{listed}"]}`,
 	},
 	health.CodeFromOutsideScope: {
 		"{name} is outside the signing scope of {domain}.",
-		"Add it as a separate domain, and run: authd domain set {id} --from-domains {listed}",
+		`Add it as a separate domain, and send: PUT /v1/domains/{id}/from-domains {"from_domains":["{listed}"]}`,
 	},
 	health.CodePlatformZoneDown: {
 		"The key of {domain} is in a platform zone that receivers cannot resolve.",
-		"Repair the zone's delegation. For details, run: authd status",
+		"The operator must repair the zone's delegation. For details, see the cluster's status.",
 	},
 	health.CodeImportUnfinished: {
 		"A key record of {domain} does not lead to authd yet, so the imported key cannot be replaced.",
-		"If it is a CNAME to a name of yours, point that name to its target in: authd domain show {id}. " +
-			"Otherwise send the customer a link from: authd domain add-link {id}",
+		"If it is a CNAME to a name of the platform, the operator must point that name to the record's value. " +
+			"Otherwise, to get a link for the customer, send: POST /v1/domains/{id}/setup-links {}",
 	},
 	health.CodeKeyDelayed: {
 		"{domain} should have an active key by now.",
-		"To find the node or name server that delays it, run: authd status",
+		"The operator must find the node or name server that delays it. For details, see the cluster's status.",
 	},
 	health.CodeKeyCompromised: {
 		"A leaked key of {domain} should have been revoked by now. Forged mail passes DKIM.",
-		"Solve the domain's other problems. If there are none, run: authd status",
+		"Solve the domain's other problems. If there are none, the operator must see the cluster's status.",
+	},
+	"transferred-" + health.CodeKeyCompromised: {
+		"{domain} was transferred, and its former tenant's key should have been revoked by now.",
+		"Solve the domain's other problems. If there are none, the operator must see the cluster's status.",
 	},
 	health.CodeCheckDelayed: {
 		"The DNS check of {domain} is overdue.",
-		"To check now, run: authd domain verify {id}",
+		"To check now, send: POST /v1/domains/{id}/verify",
 	},
 	health.CodeOutboundDNSBlocked: {
 		"authd cannot check {domain}, because its queries do not even reach the top-level domain.",
-		"Let all nodes reach any address on UDP and TCP port 53. Then run: authd domain verify {id}",
+		"The operator must let all nodes reach any address on UDP and TCP port 53. " +
+			"Then send: POST /v1/domains/{id}/verify",
 	},
 	health.CodeDKIMFailing: {
 		"According to DMARC reports, mail from {domain} fails DKIM at receivers where it used to pass.",
-		"To check a recent message, run: authd mail check - <message.eml",
+		"The operator must check a recent message.",
 	},
 	health.CodeKeyShort: {
 		"The RSA key of {domain} has fewer than 2,048 bits.",
-		"To replace it, run: authd domain rotate {id}",
+		"To replace it, send: POST /v1/domains/{id}/rotate",
 	},
 	health.CodeVerificationDisabled: {
 		"DNS checks are disabled, so it is unknown whether receivers can verify the mail.",
-		"Use this cluster only for tests.",
+		"The operator must use this cluster only for tests.",
 	},
 }
 
@@ -139,7 +147,7 @@ func domainValues(d *state.Domain, name zone.Name) map[string]string {
 		"pool":   d.Pool,
 		"zone":   d.CustomerZoneApex().Host(),
 		"name":   name.Host(),
-		"listed": strings.Join(listed, ","),
+		"listed": strings.Join(listed, `","`),
 
 		// The state drops a check's arguments if they are too large.
 		"wrong": "…", "others": "…", "provider": "…", "count": "…", "value": "…",

@@ -1,46 +1,48 @@
-package domains
+package domains_test
 
 import (
-	"go/ast"
-	"go/parser"
-	"go/token"
-	"path/filepath"
+	"net/http"
+	"regexp"
 	"strings"
 	"testing"
 
-	"authd/cluster/state"
-	"authd/cluster/state/health"
-	"authd/internal/text/i18n"
-	"authd/zone"
+	"authd/api"
+	"authd/internal/apiserver/domains"
+	"authd/internal/apiserver/servertest"
 )
 
-func TestEveryProblemHasMessageAndRemedy(t *testing.T) {
-	files, _ := filepath.Glob("../../../cluster/state/health/*.go")
-	var codes []string
-	for _, name := range files {
-		file, err := parser.ParseFile(token.NewFileSet(), name, nil, 0)
-		if err != nil {
-			t.Fatal(err)
+// TestAppCanFollowEveryRemedy covers the problems of domains and senders, which webhooks have too.
+func TestAppCanFollowEveryRemedy(t *testing.T) {
+	env := servertest.New(t)
+	d := env.StoredDomain(env.AddDelegatedDomain("acme", "send.customer.example").ID)
+	hasPlaceholder := regexp.MustCompile(`{\w+}`).MatchString
+	for _, p := range domains.OperatorProblems(d, servertest.MustName("a.send.customer.example")) {
+		namesRequest := env.CheckAdvice(p.Code, p.Text())
+		if !namesRequest && !strings.Contains(p.Remedy, "operator must") || hasPlaceholder(p.Text()) {
+			t.Errorf("%s = %q, want a request or the operator, and no placeholder", p.Code, p.Text())
 		}
-		for node := range ast.Preorder(file) {
-			if spec, ok := node.(*ast.ValueSpec); ok && strings.HasPrefix(spec.Names[0].Name, "Code") {
-				if text, ok := spec.Values[0].(*ast.BasicLit); ok {
-					codes = append(codes, strings.Trim(text.Value, `"`))
-				}
-			}
+		if text := p.ShellRemedy(); strings.Contains(text, "/v1/") || namesRequest && !strings.Contains(text, "run: ") {
+			t.Errorf("ShellRemedy() for %s = %q, want a command in place of the request", p.Code, text)
 		}
 	}
-	if len(codes) == 0 {
-		t.Fatal("found no problem codes in package health")
-	}
-	name, _ := zone.ParseHost("shop.example")
-	values := domainValues(&state.Domain{Name: name, RegisteredDomain: name}, name)
-	values["type"] = "CNAME"
-	for _, code := range codes {
-		p := describeProblem(health.OperatorProblem(code, health.Warning), values, i18n.English())
-		if p.Message == "" || p.Remedy == "" || strings.Contains(p.Text(), "{") {
-			t.Errorf("%s has the message %q and the remedy %q, want both without placeholders",
-				code, p.Message, p.Remedy)
+}
+
+func TestDomainThatDoesNotExistHasOneProblem(t *testing.T) {
+	for _, mode := range []api.DomainMode{api.ModeCNAME, api.ModeDelegated} {
+		env := servertest.New(t)
+		env.SetDNSVerification(true)
+		env.DNS.Zone = servertest.MustName("example")
+		path := "/v1/domains/" + env.AddDomain("acme", "send.shpo.example", mode).ID + "/verify"
+		d := servertest.Decode[api.Domain](t, env.MustDo(http.StatusOK, "POST", path, ""))
+		if p := d.Problems; len(p) != 1 || p[0].Summary() != "shpo.example does not exist in DNS." {
+			t.Errorf("%s: problems = %+v, want only that shpo.example does not exist", mode, p)
+		}
+
+		// Some registries keep the records of a domain in their own zone.
+		env.DNS.TXT = func(name string) []string { return map[string][]string{"shpo.example": {"x"}}[name] }
+		d = servertest.Decode[api.Domain](t, env.MustDo(http.StatusOK, "POST", path, ""))
+		if !d.HasProblem("record_missing") || d.HasProblem("domain_not_in_dns") {
+			t.Errorf("%s: problems without a delegation = %+v, want missing records", mode, d.Problems)
 		}
 	}
 }

@@ -81,7 +81,7 @@ func TestSenderFallsBack(t *testing.T) {
 		}
 	}
 
-	if p := h.wantSending("gmail.com", "fallback domain_not_found").Problem; strings.Contains(p.Remedy, "authd") {
+	if p := h.wantSending("gmail.com", "fallback domain_not_found").Problem; strings.Contains(p.Remedy, "POST") {
 		t.Errorf("remedy for gmail.com = %q, want no advice to add it", p.Remedy)
 	}
 

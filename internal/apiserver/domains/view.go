@@ -157,7 +157,7 @@ func domainResponseAfterWrite(ctx context.Context, w *request.Writer, id state.I
 func ConcurrentDeletionError(id state.ID) error {
 	return request.Errorf(http.StatusGone, api.CodeGone, "domain",
 		"the change was applied, but another request has since deleted domain %s, so there is no result to "+
-			"return. Do not retry. To see both changes, run: authd audit list", id)
+			"return. Do not retry", id)
 }
 
 func newDomainResponse(ctx context.Context, st state.State, d *state.Domain) *domainResponse {

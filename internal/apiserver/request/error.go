@@ -156,7 +156,8 @@ func AsClientError(err error) *Error {
 		return FromRejection(r)
 	}
 	if errors.Is(err, keyring.ErrWrongKEK) {
-		return Errorf(http.StatusServiceUnavailable, api.CodeNoKeys, "", "this attempt changed nothing: %s", err)
+		return Errorf(http.StatusServiceUnavailable, api.CodeNoKeys, "",
+			"this attempt changed nothing, and the operator must act: %s", err)
 	}
 	for _, clusterErr := range []error{cluster.ErrNoLeader, cluster.ErrNotCommitted, cluster.ErrOutcomeUnknown} {
 		if errors.Is(err, clusterErr) {

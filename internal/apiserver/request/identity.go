@@ -48,6 +48,10 @@ func (i Identity) SignsRemotely() bool { return i.Token != nil && i.Token.Remote
 // IsTracked reports whether the caller has a tracked signer token.
 func (i Identity) IsTracked() bool { return i.Token != nil && i.Token.Tracked }
 
+// IsOutsider reports whether the caller is a customer or an application. Neither can use the cause of
+// a fault in the cluster, which names nodes and shell commands.
+func (i Identity) IsOutsider() bool { return i.SetupLink != nil || i.Role == accounts.RoleApp }
+
 // IsLocalRoot reports whether the request arrived on the local socket without an access token.
 func (i Identity) IsLocalRoot() bool { return i.Token == nil && i.ID == LocalActorID }
 

@@ -73,7 +73,7 @@ func (rt route) checkRequest(w http.ResponseWriter, r *http.Request, req *Reques
 		case link:
 			p.Detail += ": use the secret of a setup link instead"
 		case root:
-			p.Detail += ": run this as root on a node, without AUTHD_ADDR or a token"
+			p.Detail += ": the operator must do this as root on a node, without AUTHD_ADDR or a token"
 		}
 		return p
 	}

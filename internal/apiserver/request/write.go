@@ -91,8 +91,9 @@ func (wr *Writer) Propose(
 			wr.OnReject("write_queue")
 		}
 		codesWithInternals := []string{api.CodeTooManyRequests, api.CodeWritesStopped, api.CodeNotImplemented}
-		if req.Caller.SetupLink != nil && slices.Contains(codesWithInternals, p.Code) {
-			p.Detail = "this attempt changed nothing: the platform is temporarily not accepting changes"
+		if req.Caller.IsOutsider() && slices.Contains(codesWithInternals, p.Code) {
+			p.Detail = "this attempt changed nothing: the platform is temporarily not accepting changes. " +
+				"If that lasts, the operator must act"
 		}
 		wr.Logger.Warn("write not confirmed", "code", p.Code, "error", err)
 		if req.isPartlyCommitted && p.Code != api.CodeOutcomeUnknown {

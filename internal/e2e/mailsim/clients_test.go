@@ -173,19 +173,20 @@ func (s *viewSim) setupPageText() string {
 	return webuitest.Text(webuitest.Parse(s.T, w.Body.String()))
 }
 
-// consoleBadge logs in, and returns the label of the badge on a domain's page.
-func (s *viewSim) consoleBadge(id string) string {
+// consoleText logs in, and returns the text of the first element of a page whose attribute has the
+// given value.
+func (s *viewSim) consoleText(path, attribute, value string) string {
 	login := webuitest.Browse(s.pages, "/login", url.Values{"token": {s.Tokens["admin"]}})
-	r := httptest.NewRequest("GET", "https://setup.acme.example/domains/"+id, nil)
+	r := httptest.NewRequest("GET", "https://setup.acme.example"+path, nil)
 	for _, cookie := range login.Result().Cookies() {
 		r.AddCookie(cookie)
 	}
 	w := httptest.NewRecorder()
 	s.pages.ServeHTTP(w, r)
-	isTitle := func(n *html.Node) bool { return webuitest.Attr(n, "id") == "title" }
-	titles := webuitest.FindAll(webuitest.Parse(s.T, w.Body.String()), isTitle)
-	if len(titles) == 0 {
-		s.Fatalf("login = %d, and the domain's page = %d %s", login.Code, w.Code, w.Body)
+	matches := func(n *html.Node) bool { return webuitest.Attr(n, attribute) == value }
+	found := webuitest.FindAll(webuitest.Parse(s.T, w.Body.String()), matches)
+	if len(found) == 0 {
+		s.Fatalf("login = %d, and %s = %d %s", login.Code, path, w.Code, w.Body)
 	}
-	return webuitest.Attr(titles[0], "data-live")
+	return webuitest.Text(found[0])
 }

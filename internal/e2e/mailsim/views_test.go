@@ -7,6 +7,7 @@ import (
 	"net/http"
 	"regexp"
 	"slices"
+	"strconv"
 	"strings"
 	"testing"
 	"testing/synctest"
@@ -131,7 +132,8 @@ func (s *viewSim) findDisagreement(d api.Domain) string {
 	isReady := d.Status == api.StatusReady
 	query := "/v1/domains?tenant=" + d.Tenant + "&status=" + string(d.Status)
 	list := servertest.Decode[api.DomainList](s, s.MustDo(http.StatusOK, "GET", query, ""))
-	page, badge := s.setupPageText(), s.consoleBadge(d.ID)
+	page, title := s.setupPageText(), s.consoleText("/domains/"+d.ID, "id", "title")
+	badge := "\n" + strings.ReplaceAll(string(d.Status), "_", " ") + " "
 	webhook := s.host.lastWebhook(d.ID)
 	isNotFound := func(r api.Record) bool { return r.Status != api.RecordFound }
 	isEndless := func(p api.DomainProblem) bool {
@@ -153,10 +155,37 @@ func (s *viewSim) findDisagreement(d api.Domain) string {
 		strings.Contains(page, "has to fix something") && d.Status != api.StatusNeedsOperator,
 		strings.Contains(page, "can send your mail") && !sendsAll:
 		return "the setup page says: " + page
-	case strings.ReplaceAll(strings.ToLower(badge), " ", "_") != string(d.Status):
-		return "the console says: " + badge
+	case !strings.Contains(strings.ToLower(title), badge):
+		return "the console says: " + title
 	case summarize(&webhook) != summarize(&d):
 		return "the last webhook says: " + summarize(&webhook)
+	}
+	return s.findContradictionInConsole(d)
+}
+
+var countPattern = regexp.MustCompile(`\d+`)
+
+// findContradictionInConsole describes the first page that contradicts itself or the sender request,
+// or returns "".
+func (s *viewSim) findContradictionInConsole(d api.Domain) string {
+	// Both give the total first.
+	for _, text := range []string{s.consoleText("/", "id", "domains"), s.consoleText("/domains", "class", "filter")} {
+		counts := countPattern.FindAllString(text, -1)
+		sum := 0
+		for _, count := range counts[1:] {
+			n, _ := strconv.Atoi(count)
+			sum += n
+		}
+		if strconv.Itoa(sum) != counts[0] {
+			return "the console's counts do not add up: " + text
+		}
+	}
+	for _, from := range []string{s.c.from, "unlisted." + s.c.domain} {
+		action := s.GetSender("app", d.Tenant, from).Action
+		text := s.consoleText("/mail-check?tenant="+d.Tenant+"&from="+from, "id", "main")
+		if !strings.Contains(text, action.Summary()) || action != api.ActionSend && strings.Contains(text, "Ready") {
+			return fmt.Sprintf("the answer for %s is %s, but the console says: %s", from, action, text)
+		}
 	}
 	return ""
 }
@@ -227,17 +256,20 @@ var (
 )
 
 // follow does what the remedy of p says. It goes by the text wherever that names a record or
-// command.
+// request. An application sends the request, or an operator runs the command that stands for it.
 func (s *viewSim) follow(p api.DomainProblem) {
 	z, apex := s.zones, s.c.from
 	record := recordRemedyPattern.FindStringSubmatch(p.Remedy)
 	deletion := deleteRemedyPattern.FindStringSubmatch(p.Remedy)
-	_, command, _ := strings.Cut(p.Remedy, "run: authd ")
+	_, command, _ := strings.Cut(p.ShellRemedy(), "run: authd ")
+	request := servertest.RequestPattern.FindStringSubmatch(p.Remedy)
 	switch {
 	case p.Responsible == api.ResponsibleNone:
 		advanceTime(time.Until(*p.Until))
 	case p.Code == "outbound_dns_blocked" && p.Responsible == api.ResponsibleOperator:
 		z.isBlocked.Store(false)
+	case request != nil && s.rand.IntN(2) == 0:
+		s.addHistory(s.c, s.DoAs("app", request[1], request[2], request[3]).Problem.Detail)
 	case p.Responsible == api.ResponsibleOperator:
 		_, output := s.runCommand(command)
 		s.addHistory(s.c, output)

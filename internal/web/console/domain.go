@@ -56,7 +56,7 @@ var (
 // problemRows returns a row for each distinct problem.
 func (req *request) problemRows(problems []api.DomainProblem) (rows []problemRow) {
 	for _, p := range problems {
-		row := problemRow{severityBadges[p.Severity], p.Summary(), partyLabels[p.Responsible], p.Remedy, ""}
+		row := problemRow{severityBadges[p.Severity], p.Summary(), partyLabels[p.Responsible], p.ShellRemedy(), ""}
 		if p.Responsible == api.ResponsibleNone && p.Until != nil {
 			row.Until = formatDayWithTimeIfToday(req.now, *p.Until)
 		}
