@@ -60,37 +60,45 @@ const (
 // is suspended.
 const SuspendedDetailPrefix = CodeNoSigningDomain + ": " + CodeTenantSuspended
 
-// Values of [Problem.Code], with their HTTP status. The meaning of a code never changes.
+// Values of [Problem.Code], with their HTTP status. The meaning of a code never changes. The
+// reference is generated from these comments.
 const (
+	// The caller must change the request.
 	CodeMalformed             = "malformed_request"      // 400: invalid JSON or HTTP
-	CodeUnauthorized          = "unauthorized"           // 401
-	CodeTokenRevoked          = "token_revoked"          // 401, 403: revoked or expired signer token; delete its keys
-	CodeSetupLinkExpired      = "setup_link_expired"     // 401: the setup link has expired
-	CodeForbidden             = "forbidden"              // 403
-	CodeTenantSuspended       = "tenant_suspended"       // 403, 409
-	CodeNotFound              = "not_found"              // 404
-	CodeNoSigningDomain       = "no_signing_domain"      // 404: no domain may sign; reject the message
 	CodeSendingTenantRequired = "tenant_required"        // 403: the request for keys does not name the sending tenant
-	CodeMethodNotAllowed      = "method_not_allowed"     // 405
-	CodeConflict              = "conflict"               // 409
-	CodeAmbiguousDomain       = "ambiguous_domain"       // 409: several domains have the name
-	CodeConfirmationRequired  = "confirmation_required"  // 409: a large change; Field names what confirms it
-	CodeTooEarly              = "too_early"              // 409
-	CodeGone                  = "gone"                   // 410: the events or the domain no longer exist
-	CodePreconditionFailed    = "precondition_failed"    // 412
-	CodeTooLarge              = "too_large"              // 413, 414
-	CodeUnsupportedMediaType  = "unsupported_media_type" // 415
-	CodeInvalid               = "invalid"                // 422
-	CodeTooManyRequests       = "rate_limited"           // 429: too many requests or writes
-	CodeInternal              = "internal"               // 500
-	CodeNotImplemented        = "not_implemented"        // 501: needs a later release on all nodes
-	CodeUpstreamDNSFailure    = "upstream_dns_failure"   // 502: the customer's name servers did not respond
-	CodeNoKeys                = "keys_unavailable"       // 503: the write did not happen
-	CodeNoLeader              = "no_leader"              // 503: the write did not happen
-	CodeNotCommitted          = "not_committed"          // 503: the write did not happen
-	CodeWritesStopped         = "writes_stopped"         // 503: the write did not happen; the detail gives the reason
-	CodeOutcomeUnknown        = "outcome_unknown"        // 503: the write may have happened
-	CodePropagationTimeout    = "propagation_timeout"    // 504: committed, but not yet confirmed by every serving node
+	CodeNotFound              = "not_found"              // 404: the path, or an object that the request names, is unknown
+	CodeMethodNotAllowed      = "method_not_allowed"     // 405: the path takes another method
+	CodeConflict              = "conflict"               // 409: the change conflicts with an existing object or a limit
+	CodeAmbiguousDomain       = "ambiguous_domain"       // 409: several domains have the name, so use the ID
+	CodeConfirmationRequired  = "confirmation_required"  // 409: a large change; the field names what confirms it
+	CodePreconditionFailed    = "precondition_failed"    // 412: the object has changed, so read it again
+	CodeTooLarge              = "too_large"              // 413, 414: the body or the URL is too long
+	CodeUnsupportedMediaType  = "unsupported_media_type" // 415: the body has the wrong Content-Type
+	CodeInvalid               = "invalid"                // 422: a field has an invalid value
+
+	// The caller must try again later.
+	CodeTooEarly           = "too_early"            // 409: the change is not possible yet
+	CodeTooManyRequests    = "rate_limited"         // 429: too many requests or writes
+	CodeUpstreamDNSFailure = "upstream_dns_failure" // 502: the customer's name servers did not respond
+	CodeNoKeys             = "keys_unavailable"     // 503: no key could be made or decrypted; nothing changed
+	CodeNoLeader           = "no_leader"            // 503: the cluster has no leader; nothing changed
+	CodeNotCommitted       = "not_committed"        // 503: the write reached no majority; nothing changed
+	CodeOutcomeUnknown     = "outcome_unknown"      // 503: the write may have happened, so use the same Idempotency-Key
+
+	// The caller must not repeat the request.
+	CodeSetupLinkExpired   = "setup_link_expired"  // 401: the setup link has expired, so get a new one
+	CodeTenantSuspended    = "tenant_suspended"    // 403, 409: the tenant is suspended, until that is lifted
+	CodeNoSigningDomain    = "no_signing_domain"   // 404: no domain may sign; reject the message
+	CodeGone               = "gone"                // 410: the events or the domain no longer exist
+	CodePropagationTimeout = "propagation_timeout" // 504: committed, but not yet confirmed by every serving node
+
+	// The operator must act.
+	CodeUnauthorized   = "unauthorized"    // 401: the token is missing or invalid
+	CodeTokenRevoked   = "token_revoked"   // 401, 403: revoked or expired signer token; delete its keys
+	CodeForbidden      = "forbidden"       // 403: the token does not allow this
+	CodeInternal       = "internal"        // 500: a bug, which the node's log describes
+	CodeNotImplemented = "not_implemented" // 501: not supported, or needs a later release on all nodes
+	CodeWritesStopped  = "writes_stopped"  // 503: the cluster accepts no writes, as with a full disk; nothing changed
 )
 
 // HasCode reports whether err wraps a [*Problem] with the given code.

@@ -118,7 +118,7 @@ func writeAPIReference(t *testing.T, page *markdown) {
 	page.paragraph("# HTTP API")
 	page.paragraph("This page lists all operations, [events](#events) and [types](#types).\n" +
 		"Every node serves [the OpenAPI document](../../api/openapi.json) at `/openapi.json`.\n" +
-		"Send the token as `Authorization: Bearer TOKEN`. Errors have the type [Problem](#problem-type).\n" +
+		"Send the token as `Authorization: Bearer TOKEN`. Errors have the type [Problem](#problem-type) and [a code](codes.md).\n" +
 		"An asterisk marks what is required, and values are strings unless a type is given.")
 
 	var patterns, common []string

@@ -22,6 +22,7 @@ const (
 
 // referenceGenerators maps the path of each generated page to the function that writes it.
 var referenceGenerators = map[string]func(*testing.T, *markdown){
+	"../../docs/reference/codes.md":         writeCodeReference,
 	"../../docs/reference/commands.md":      writeCommandReference,
 	"../../docs/reference/configuration.md": writeConfigReference,
 	"../../docs/reference/metrics.md":       writeMetricReference,

@@ -78,7 +78,8 @@ func (a Args) Values() map[string]string {
 }
 
 // These are the codes of the problems that do not come from a check's advice. They have no
-// arguments: the subject identifies the record or From name.
+// arguments: the subject identifies the record or From name. The reference takes its headings from
+// the comments above the groups.
 const (
 	// The customer must act.
 	CodeRecordMissing      = "record-missing" // add the record; checks use this code too
@@ -110,7 +111,7 @@ const (
 	CodeDKIMFailing          = "dkim-failing"          // a tip: receivers report that signatures fail
 	CodeVerificationDisabled = "verification-disabled" // a tip: nothing checks the records
 
-	// Only the sender's answer has these. The operator's application must act.
+	// The operator's application must act. Only the sender's answer has these.
 	CodeTenantDeleted  = "tenant-deleted"
 	CodeTenantNotFound = "tenant-not-found"
 	CodeDomainNotFound = "domain-not-found"
