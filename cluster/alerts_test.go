@@ -4,6 +4,7 @@ import (
 	"context"
 	"crypto/rand"
 	"fmt"
+	mathrand "math/rand/v2"
 	"net/http"
 	"net/netip"
 	"os"
@@ -27,6 +28,7 @@ import (
 	"authd/internal/dnscheck/dnsprobe"
 	"authd/internal/leader"
 	"authd/internal/leader/webhook"
+	"authd/internal/testseed"
 	"authd/keys"
 	"authd/zone"
 )
@@ -219,6 +221,107 @@ func TestEachFaultGivesOneIssue(t *testing.T) {
 	}
 }
 
+// Two mail servers and three nodes stop and start at random, and nodes are cut off. The test keeps
+// its own record of who has been silent, and who has been up, since when.
+func TestSilentMailServerAlwaysPages(t *testing.T) {
+	if testing.Short() {
+		t.Skip("skipping slow test in short mode")
+	}
+	cluster.RunSim(t, 3, func(t *testing.T, sim *cluster.Sim) {
+		w := newWorld(t, sim, api.IssueSignerFailing)
+		random := mathrand.New(mathrand.NewPCG(testseed.Get(t, 1), 0))
+		type node struct {
+			id      string
+			handler *apiserver.Handler // nil while it is down
+			since   time.Time
+		}
+		connect := func(n *node) {
+			w.Configure(func(c *apiserver.Config) { w.connectAPITo(c, n.id) })
+			n.handler, n.since = w.Handler, time.Now()
+		}
+		type server struct {
+			role, tokenID string
+			stopped       bool
+			node          int
+			heardAt       time.Time
+			workingSince  time.Time // the start of its current series of requests
+		}
+		servers := []*server{{role: "mx1"}, {role: "mx2", node: 1}}
+		for _, s := range servers {
+			w.Tokens[s.role] = w.AddToken(accounts.AccessToken{Role: accounts.RoleSigner})
+			s.tokenID = servertest.Decode[api.Token](w, w.DoAs(s.role, "GET", "/v1/tokens/self", "")).ID
+		}
+		nodes := []*node{{id: "node-1"}, {id: "node-2"}, {id: "node-3"}}
+		for _, n := range nodes {
+			connect(n)
+		}
+		var isolated *node
+		numPagesDue, numQuietWithoutNode := 0, 0
+		for tick := range 900 {
+			switch n, draw := nodes[random.IntN(3)], random.IntN(100); {
+			case tick < 3: // each server has worked once
+			case draw < 2:
+				s := servers[random.IntN(2)]
+				s.stopped = !s.stopped
+			case draw < 3 && isolated == nil:
+				isolated = n
+				sim.Isolate(n.id)
+			case draw < 8 && isolated != nil:
+				isolated = nil
+				sim.Heal()
+			case draw >= 95 && n.handler != nil:
+				sim.Stop(n.id)
+				n.handler = nil
+			case draw >= 70 && n.handler == nil:
+				sim.Start(n.id)
+				connect(n)
+			}
+			time.Sleep(20 * time.Second)
+			reachable := slices.DeleteFunc(slices.Clone(nodes), func(n *node) bool { return n.handler == nil || n == isolated })
+			for _, s := range servers {
+				if w.Handler = nodes[s.node].handler; s.stopped || !slices.Contains(reachable, nodes[s.node]) {
+					s.node = (s.node + 1) % 3 // a server needs some time to try the next
+				} else if w.DoAs(s.role, "GET", "/v1/dkim/changes?wait=1", "").Code == http.StatusOK {
+					if time.Since(s.heardAt) > 90*time.Second {
+						s.workingSince = time.Now()
+					}
+					s.heardAt = time.Now()
+				}
+			}
+
+			var all, ofReachable []string
+			hadTime := false
+			for _, n := range nodes {
+				if w.Handler = n.handler; n.handler != nil {
+					all = append(all, w.ListIssues()...)
+					hadTime = hadTime || time.Since(n.since) > 10*time.Minute
+					if n != isolated {
+						ofReachable = append(ofReachable, w.ListIssues()...)
+					}
+				}
+			}
+			allWork := true
+			for _, s := range servers {
+				page := "critical signer_failing " + s.tokenID
+				if hadTime && time.Since(s.heardAt) > 15*time.Minute {
+					numPagesDue++
+					if !slices.Contains(all, page) {
+						t.Fatalf("tick %d: %s is silent since %v, but the issues are %q", tick, s.role, s.heardAt, all)
+					}
+				}
+				allWork = allWork && time.Since(s.heardAt) < 45*time.Second && time.Since(s.workingSince) > 2*time.Minute
+			}
+			if allWork && len(reachable) >= 2 {
+				numQuietWithoutNode += 3 - len(reachable)
+				if slices.ContainsFunc(ofReachable, func(i string) bool { return strings.HasPrefix(i, "critical") }) {
+					t.Fatalf("tick %d: all mail servers work, but the issues are %q", tick, ofReachable)
+				}
+			}
+		}
+		t.Logf("a page was due %d times, and none without a node %d times", numPagesDue, numQuietWithoutNode)
+	})
+}
+
 func TestEachIssueKindHasScenarioAndRunbookSection(t *testing.T) {
 	find := func(path, pattern string) (kinds []string) {
 		text, err := os.ReadFile(path)
@@ -340,8 +443,11 @@ func (d firewalledDNS) Trace(ctx context.Context, r dnsprobe.TraceRequest) ([]dn
 	return (&servertest.FakeCustomerDNS{Blocked: d.blocked.Load()}).Trace(ctx, r)
 }
 
-func (w *world) connectAPI(c *apiserver.Config) {
-	n := w.sim.Node("node-1")
+func (w *world) connectAPI(c *apiserver.Config) { w.connectAPITo(c, "node-1") }
+
+func (w *world) connectAPITo(c *apiserver.Config, id string) {
+	n := w.sim.Node(id)
+	c.NodeID = id
 	c.Replica = n
 	c.Members = n.Members
 	c.Keyring = n.Keyring

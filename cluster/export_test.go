@@ -122,6 +122,8 @@ func (s *Sim) Boot(newLeader func(LeaderConfig) (LeaderUnderTest, error), edit f
 func (s *Sim) Node(id string) *Node { return s.c.nodes[id] }
 func (s *Sim) Start(ids ...string)  { s.c.start(ids...) }
 func (s *Sim) Stop(id string)       { s.c.stop(id) }
+func (s *Sim) Isolate(id string)    { s.c.isolate(id) }
+func (s *Sim) Heal()                { s.c.heal() }
 func (s *Sim) Replace(id string)    { (&mistakeSim{simCluster: s.c}).replace(id, s.Node("node-1")) }
 
 // FillDisk leaves no space on the given node's disk, and frees all others.

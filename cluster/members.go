@@ -152,7 +152,7 @@ type MemberStatus struct {
 	LastBackupAt time.Time // when a backup was last saved through it, or zero if unknown
 	// OldestBackupKEKVersion is the oldest KEK version that the last backup needs.
 	OldestBackupKEKVersion uint16
-	// Signers lists the mail servers that have contacted the member during its Uptime.
+	// Signers lists the mail servers of which the member has learned during its Uptime.
 	Signers []SignerContact
 	Uptime  time.Duration
 }

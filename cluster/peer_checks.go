@@ -25,6 +25,8 @@ type peerCheckRequest struct {
 	LeaderTime   int64  `cbor:"1,keyasint,omitempty"`
 	Term         uint64 `cbor:"2,keyasint,omitempty"` // the caller's Raft term
 	ClockSettled bool   `cbor:"3,keyasint,omitempty"`
+
+	Signers []SignerContact `cbor:"4,keyasint,omitempty"` // see [SignerContact]
 }
 
 type peerCheckResponse struct {
@@ -36,6 +38,7 @@ type peerCheckResponse struct {
 	Term         uint64            `cbor:"4,keyasint"`
 	Fenced       bool              `cbor:"5,keyasint,omitempty"`
 	ClockSettled bool              `cbor:"6,keyasint,omitempty"`
+	Signers      []SignerContact   `cbor:"7,keyasint,omitempty"`
 }
 
 // A peerChecker compares the leader's clock and history with those of the other members.
@@ -110,8 +113,10 @@ func (p *peerChecker) handle(peerID string, req peerCheckRequest) peerCheckRespo
 		n.clock.adoptLeaderTime(time.UnixMilli(req.LeaderTime), req.ClockSettled)
 		p.markPassed()
 	}
+	n.signers.record(req.Signers...)
 	wall, measured := n.clock.readings()
 	r := peerCheckResponse{
+		Signers:   n.PollingSigners(),
 		WallClock: wall.UnixMilli(),
 		Position:  n.State().History().Position(),
 		Fenced:    n.raft() == nil || n.fence.err() != nil,
@@ -133,6 +138,7 @@ func (p *peerChecker) newRequest() (req peerCheckRequest) {
 		req.LeaderTime = measured.UnixMilli()
 		req.ClockSettled = n.clock.isSettled()
 		req.Term = n.raft().CurrentTerm()
+		req.Signers = n.PollingSigners()
 	}
 	return req
 }
@@ -204,6 +210,7 @@ func (p *peerChecker) checkAsLeader() bool {
 		if p.verifyHistory(id, r, term) != nil {
 			return false
 		}
+		n.signers.record(r.Signers...)
 	}
 	p.allowReplication()
 	jumpTo, agreed := n.clock.correct(n.State(), check.clocks, check.numVoters)

@@ -7,7 +7,9 @@ import (
 )
 
 // A SignerContact is what a node has seen of one mail server. It only informs operators: no key
-// waits for it, and it is lost in a restart. Times are in Unix seconds, and 0 means never.
+// waits for it, and no disk holds it. The leader's periodic check of its peers spreads the contacts
+// of the platform's servers. Otherwise a server would seem silent whenever its node dies, until it
+// has found another. Times are in Unix seconds, and 0 means never.
 type SignerContact struct {
 	TokenID string `cbor:"1,keyasint"`
 	// Address is empty for a token that is limited to a tenant, whose servers all count as one.
@@ -44,19 +46,27 @@ type signerContacts struct {
 // RecordSigner notes a request from a mail server, which [Members.Status] then reports.
 func (n *Node) RecordSigner(c SignerContact) { n.signers.record(c) }
 
-func (s *signerContacts) record(c SignerContact) {
-	limit := maxSignerContacts
-	if c.Address == "" {
-		limit /= 2
-	}
+// PollingSigners returns the platform's agents and milters that this node knows of.
+func (n *Node) PollingSigners() []SignerContact {
+	isOther := func(c SignerContact) bool { return !c.Polls || c.Address == "" }
+	return slices.DeleteFunc(n.signers.list(n.Now().Unix()), isOther)
+}
+
+func (s *signerContacts) record(contacts ...SignerContact) {
 	s.mu.Lock()
 	defer s.mu.Unlock()
 	if s.contacts == nil {
 		s.contacts = make(map[[2]string]SignerContact)
 	}
-	key := [2]string{c.TokenID, c.Address}
-	if old, known := s.contacts[key]; known || len(s.contacts) < limit {
-		s.contacts[key] = c.Merge(old)
+	for _, c := range contacts {
+		limit := maxSignerContacts
+		if c.Address == "" {
+			limit /= 2
+		}
+		key := [2]string{c.TokenID, c.Address}
+		if old, known := s.contacts[key]; known || len(s.contacts) < limit {
+			s.contacts[key] = c.Merge(old)
+		}
 	}
 }
 

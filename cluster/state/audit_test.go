@@ -116,7 +116,7 @@ func isBookkeeping(c Command) bool {
 	switch c.(type) {
 	case AdvanceTime, Reschedule, Reseal, RaiseSerial, AcknowledgeChanges, RecordWatermarks, AdvanceDomain,
 		AdvanceRotations, RecordDNSCheck, RecordDMARCReport, nodes.RecordKeyAccessHead, nodes.EndJoin,
-		platform.RecordParentStatus, accounts.EndSession, accounts.RecordDeliveries:
+		platform.RecordParentStatus, accounts.EndSession, accounts.RecordDeliveries, accounts.MarkTokenPolling:
 		return true
 	}
 	return false

@@ -101,6 +101,7 @@ var commandsByCode = newCommandTable(
 	define((*writer).addAccessToken, noTenant),
 	define(onAccounts((*accounts.Accounts).RevokeAccessToken), noTenant),
 	define((*writer).acknowledgeChanges, noTenant),
+	define(onAccounts((*accounts.Accounts).MarkTokenPolling), noTenant),
 	define(onAccounts((*accounts.Accounts).EndSession), noTenant),
 
 	define(onAccounts((*accounts.Accounts).AddWebhook), noTenant),

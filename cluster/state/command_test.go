@@ -34,7 +34,7 @@ var pinnedCommandNames = map[apply.Code]string{
 	47: "SetRecords", 48: "AdvanceDomain", 49: "RecordWatermarks", 50: "RequestRotation",
 	52: "StartRotation", 53: "AdvanceRotations", 54: "CancelRotation",
 	57: "RecordDMARCReport", 58: "RecordParentStatus",
-	61: "EndSession", 62: "AdvanceTime", 70: "SetFromNames", 90: "AcknowledgeChanges",
+	61: "EndSession", 62: "AdvanceTime", 70: "SetFromNames", 90: "AcknowledgeChanges", 91: "MarkTokenPolling",
 }
 
 // exampleCommands returns one command of each type, with every field set.
@@ -128,6 +128,7 @@ func exampleCommands() []Command {
 		RestoreDomain{testID(1)},
 		SetFromNames{testID(1), names},
 		AcknowledgeChanges{"a1", "mx1", 1},
+		accounts.MarkTokenPolling{ID: "a1"},
 		RecordDMARCReport{1, startTime, startTime + 1, []DMARCReportDomain{
 			{testID(1), []DMARCReportKey{{1, 2, 3, 4, VerdictPassing}}, 4, []DMARCFailureSource{{addresses[0], 4}}},
 		}, "a@b.test", 1},

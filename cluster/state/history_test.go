@@ -135,6 +135,7 @@ func commandsOfRemainingTypes(f *fixture) []Command {
 		SetFromNames{testID(2), []zone.Name{mustName("news.customer.test")}},
 		accounts.AddAccessToken{Token: tracked},
 		AcknowledgeChanges{Token: "mta", Signer: "mx1", Seq: 1},
+		accounts.MarkTokenPolling{ID: "mta"},
 		SetSettings{Settings: Settings{
 			ClusterID: "test", Brand: "acme", VerificationDisabled: true, StorageVersionPinned: true,
 			Appearance: Appearance{Name: "Acme", SetupBaseURL: "https://setup.acme.example", Logo: "data:x"},

@@ -42,7 +42,7 @@ var remedies = map[api.IssueKind]string{
 	api.IssueDNSChecksFailing: "Give each node DNSSEC-validating resolvers in dns_checks.resolvers, " +
 		"and unfiltered access to UDP and TCP port 53 on the Internet",
 	api.IssueSignerFailing: "Start the milter or the agent, and run on its machine: authd agent check. " +
-		"If the mail server is retired, run: authd token revoke SUBJECT",
+		"If the mail server is retired, run: authd token revoke SUBJECT. Give each mail server a token of its own",
 	api.IssueCredentialExpiring: "Replace the token or the certificate, or fix what prevents its renewal",
 	api.IssueFallbackUnusable:   "To find the cause, run authd domain show with the pool's fallback or cosigning domain",
 	api.IssueManyDomainsFailing: "Lift a mistaken suspension with: authd tenant set --no-suspended TENANT; " +
@@ -69,8 +69,9 @@ const (
 	expiryWarningPeriod = 14 * 24 * time.Hour
 	// maxOneOffTokenTTL is the longest lifetime of a token for one job, such as an export.
 	maxOneOffTokenTTL = 2 * time.Hour
-	// maxTimeToContact is how long mail servers have to use a new token or a restarted node.
-	maxTimeToContact = 10 * time.Minute
+	// maxLeaderlessSilence is how long a mail server may seem silent to a node without a leader. It
+	// may be using nodes that this one cannot see.
+	maxLeaderlessSilence = 10 * time.Minute
 	// minManyDomains is the smallest number of failing domains that is an issue. They must also be
 	// a tenth of the verified ones, because platforms suspend spammers every day.
 	minManyDomains = 10
@@ -412,69 +413,55 @@ func describeExpiry(expiry, now time.Time) string {
 
 // addSigners adds the platform's tokens whose mail servers do not follow changes of keys.
 func (l *issueList) addSigners() {
-	// Signers may be using nodes that this one cannot see, or have none to use.
-	if l.self.NoLeader || !slices.ContainsFunc(l.members, deliversKeys) {
-		return
+	if !slices.ContainsFunc(l.members, deliversKeys) {
+		return // the missing KEK pages
 	}
 	byToken := make(map[string][]api.Signer)
-	var seen, active []*accounts.AccessToken
 	for _, s := range l.signers {
-		if s.Tenant == "" {
+		if s.Tenant == "" && s.State != api.SignerOnDemand && (!l.self.NoLeader || l.isLongSilent(s)) {
 			byToken[s.TokenID] = append(byToken[s.TokenID], s)
-			if t, ok := l.st.Accounts().Token(s.TokenID); ok {
-				seen = append(seen, t)
-				if l.isActive(s) {
-					active = append(active, t)
-				}
-			}
 		}
 	}
-	// Nodes forget their contacts in a restart, so a mail server that stays away is never listed.
-	hadTime := slices.ContainsFunc(l.members, func(m cluster.MemberStatus) bool {
-		return hasResponded(m) && m.Uptime >= maxTimeToContact
-	})
-	expectsContact := l.hasCustomers() && hadTime
-	for t := range l.st.Accounts().Tokens() {
-		node, isMilter := t.MilterNode()
-		isMachineDown := isMilter && !hasResponded(l.node(node)) && l.hasAbout(node, api.IssueNodeDown)
-		isExpired := t.IsExpired(l.now.Unix())
-		isNew := l.now.Sub(time.Unix(t.CreatedAt, 0)) < maxTimeToContact
-		switch {
-		case !isPlatformSigner(t):
-		case isExpired && l.hasAbout(t.ID, api.IssueCredentialExpiring):
-		case isMachineDown:
-			if !l.coverPoolsOf(t, active) {
-				const format = "%s runs a milter, and one of its pools has no mail server that is known to work"
-				l.add(api.IssueNodeDown, node, format, node).Severity = api.IssueCritical
-			}
-		case expectsContact && !isNew && !isExpired && !l.coverPoolsOf(t, seen):
-			const format = "no mail server has fetched keys recently, with token %s or others for all its pools"
-			l.add(api.IssueSignerFailing, t.ID, format, t.ID).Severity = api.IssueCritical
-		default:
-			l.addSignersOf(t, byToken[t.ID])
+	for id, signers := range byToken {
+		t, _ := l.st.Accounts().Token(id)
+		if !t.IsExpired(l.now.Unix()) || !l.hasAbout(id, api.IssueCredentialExpiring) {
+			l.addSignersOf(t, signers)
 		}
 	}
-	if len(l.signers) == 0 && l.st.DomainCount() > 0 && !l.has(api.IssueNodeDown, api.IssueSignerFailing) {
+	if len(l.signers) == 0 && l.st.DomainCount() > 0 {
 		l.add(api.IssueInstallIncomplete, "mail server",
 			"no mail server has fetched keys recently. Connect one as in docs/how-to/mail-servers.md")
 	}
 }
 
-// coverPoolsOf reports whether each pool that t may sign for is also allowed to one of tokens.
-func (f *facts) coverPoolsOf(t *accounts.AccessToken, tokens []*accounts.AccessToken) bool {
-	for p := range f.st.PlatformConfig().Pools() {
-		allows := func(t *accounts.AccessToken) bool { return state.TokenDomainFilter(t).AllowsPool(p.ID) }
-		if allows(t) && !slices.ContainsFunc(tokens, allows) {
-			return false
-		}
+// isLongSilent reports whether no mail server with the token of s has been heard for
+// maxLeaderlessSilence.
+func (f *facts) isLongSilent(s api.Signer) bool {
+	isRecent := func(other api.Signer) bool {
+		return other.TokenID == s.TokenID && other.State != api.SignerOnDemand &&
+			other.LastRequestAt != nil && f.now.Sub(*other.LastRequestAt) < maxLeaderlessSilence
 	}
-	return true
+	hadTime := func(m cluster.MemberStatus) bool { return m.Uptime >= maxLeaderlessSilence }
+	return !slices.ContainsFunc(f.signers, isRecent) && (s.LastRequestAt != nil || slices.ContainsFunc(f.members, hadTime))
 }
 
 // addSignersOf adds t if any of signers, the mail servers that use it, is failing.
 func (l *issueList) addSignersOf(t *accounts.AccessToken, signers []api.Signer) {
-	allSilent := !slices.ContainsFunc(signers, l.isActive)
-	var names []string
+	var running, names []string
+	for _, s := range signers {
+		if s.State != api.SignerSilent {
+			running = append(running, s.Name)
+		}
+	}
+	if len(running) > 1 {
+		const format = "%s share token %s, so the failure of one does not page"
+		l.add(api.IssueSignerFailing, t.ID, format, countWithNames("mail server", running), t.ID)
+	}
+	allSilent := len(running) == 0
+	if node, isMilter := t.MilterNode(); isMilter && allSilent && l.hasAbout(node, api.IssueNodeDown) {
+		l.add(api.IssueNodeDown, node, "the milter on %s is silent", node).Severity = api.IssueCritical
+		return
+	}
 	usesRevokedKeys := false
 	for _, s := range signers {
 		missed := l.hasMissedEmergency(t, s)
@@ -509,14 +496,6 @@ func (f *facts) hasCustomers() bool {
 // hasLease reports whether s may still sign with the keys that it has cached.
 func (f *facts) hasLease(s api.Signer) bool {
 	return s.LastRequestAt != nil && f.now.Unix()-s.LastRequestAt.Unix() < int64(f.st.KeyTiming().Lease)
-}
-
-// isActive reports whether s is still running, as far as the nodes can tell.
-func (f *facts) isActive(s api.Signer) bool {
-	if s.State == api.SignerOnDemand {
-		return s.LastRequestAt != nil && f.now.Sub(*s.LastRequestAt) < time.Hour
-	}
-	return s.State != api.SignerSilent
 }
 
 // hasMissedEmergency reports whether s may lack changes of an emergency whose grace period is over.

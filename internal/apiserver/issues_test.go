@@ -135,7 +135,7 @@ func TestBackupMustExistAndUseCurrentKEK(t *testing.T) {
 	env.wantIssues("warning backup_overdue")
 }
 
-func TestRetiredMailServerIsNoIssue(t *testing.T) {
+func TestMailServersThatShareToken(t *testing.T) {
 	env := newTestEnv(t)
 	env.AddMailServer(env.Now, "shared")
 	poll := func(address string) {
@@ -147,22 +147,41 @@ func TestRetiredMailServerIsNoIssue(t *testing.T) {
 	env.wantIssues("critical signer_failing shared")
 	poll("192.0.2.27")
 	env.wantIssues()
+	poll("192.0.2.26")
+	env.wantIssues("warning signer_failing shared")
 }
 
-func TestMilterThatNeverStartsPages(t *testing.T) {
+// The nodes have restarted, so they know only which tokens were ever used.
+func TestOnlyPlatformTokensThatHavePolledPage(t *testing.T) {
 	env := newTestEnv(t)
-	token := accounts.AccessToken{ID: "milter", Hash: [32]byte{1}, Role: accounts.RoleSigner, Note: "milter on node-1"}
-	env.MustApply(accounts.AddAccessToken{Token: token})
-	env.AdvanceTime(time.Hour)
-	env.wantIssues() // the node has just started
-	env.Members[0].Uptime = 3 * time.Minute
-	env.wantIssues("critical signer_failing milter")
-	for _, address := range []string{"127.0.0.1", "192.0.2.11"} {
-		env.RecordSigner(cluster.SignerContact{TokenID: "milter", Address: address, LastRequestAt: env.Now.Unix()})
-	}
-	env.wantIssues()
-	if got := servertest.Decode[api.Status](env, env.Do("GET", "/v1/status", "")).Signers; len(got) != 1 {
-		t.Errorf("signers = %+v, want one milter", got)
+	for _, tt := range []struct {
+		token accounts.AccessToken
+		path  string
+		pages bool
+	}{
+		{accounts.AccessToken{}, "/v1/dkim/changes?wait=1", true},
+		{accounts.AccessToken{Tracked: true}, "/v1/dkim/changes?wait=1", true},
+		{accounts.AccessToken{Note: "milter on node-1"}, "/v1/dkim/changes?wait=1", true},
+		{accounts.AccessToken{Tenant: "acme"}, "/v1/dkim/changes?wait=1", false},
+		{accounts.AccessToken{}, "/v1/dkim/changes?wait=0", false},
+		{accounts.AccessToken{}, "/v1/tokens/self", false},
+	} {
+		tt.token.Role = accounts.RoleSigner
+		env.Tokens["mx"] = env.AddToken(tt.token)
+		id := servertest.Decode[api.Token](env, env.DoAs("mx", "GET", "/v1/tokens/self", "")).ID
+		env.DoAs("mx", "GET", tt.path, "")
+		env.Members[0].Signers, env.Members[0].Uptime = nil, time.Minute
+		env.wantIssues()
+		env.Members[0].Uptime = 3 * time.Minute
+		env.AddMailServer(env.Now, id) // a request for one key does not show that the agent runs
+		if _, isMilter := tt.token.MilterNode(); isMilter || tt.token.Tracked {
+			env.AdvanceTime(3 * time.Minute) // their addresses are not told apart
+		}
+		if got := slices.Contains(env.ListIssues(), "critical signer_failing "+id); got != tt.pages {
+			t.Errorf("token %+v pages after GET %s = %t, want %t", tt.token, tt.path, got, tt.pages)
+		}
+		env.MustDo(http.StatusNoContent, "DELETE", "/v1/tokens/"+id, "")
+		env.wantIssues()
 	}
 }
 
@@ -206,40 +225,15 @@ func TestSilentSignerPagesOnlyForEmergencyThatConcernsIt(t *testing.T) {
 	}
 }
 
-// addMailServerOfOtherPool adds a working mail server that cannot sign for the default pool.
-func (env *testEnv) addMailServerOfOtherPool() {
-	env.MustDo(http.StatusOK, "PATCH", "/v1/pools/other", `{}`)
-	token := accounts.AccessToken{ID: "other", Hash: [32]byte{1}, Role: accounts.RoleSigner, Pools: []string{"other"}}
+func TestDeadNodePagesOnlyIfItsMilterWasUsed(t *testing.T) {
+	env := newTestEnv(t)
+	token := accounts.AccessToken{ID: "milter", Hash: [32]byte{1}, Role: accounts.RoleSigner, Note: "milter on node-3"}
 	env.MustApply(accounts.AddAccessToken{Token: token})
-	env.AddMailServer(env.Now, token.ID)
-}
-
-func TestNodeWithLastMilterPages(t *testing.T) {
-	env := newTestEnv(t)
-	env.AddToken(accounts.AccessToken{Role: accounts.RoleSigner, Note: "milter on node-3"})
 	env.setVoters(reporting(), reporting(), cluster.MemberStatus{})
-	env.wantIssues("critical node_down node-3")
-	env.addMailServerOfOtherPool()
-	env.wantIssues("critical node_down node-3")
-	env.AddMailServer(env.Now, "mx")
+	env.Members[0].Uptime = time.Hour
 	env.wantIssues("warning node_down node-3")
-}
-
-func TestAgentThatStaysAwayAfterRestartPages(t *testing.T) {
-	env := newTestEnv(t)
-	env.AddDelegatedDomain("acme", "send.a.example")
-	env.SetDNSVerification(true)
-	env.AdvanceTime(time.Hour)
-	env.wantIssues() // the node has just started
-	env.Members[0].Uptime = 11 * time.Minute
-	token := env.findIssue(api.IssueSignerFailing).Subject
-	env.wantIssues("critical signer_failing " + token)
-	env.addMailServerOfOtherPool()
-	env.wantIssues("critical signer_failing " + token)
-	env.setVoters(env.Members[0], reporting(), reporting()) // the others have just started
-	env.wantIssues("critical signer_failing " + token)
-	env.AddMailServer(env.Now, token)
-	env.wantIssues()
+	env.MustApply(accounts.MarkTokenPolling{ID: token.ID})
+	env.wantIssues("critical node_down node-3")
 }
 
 func TestShortLivedTokenPagesUntilRevoked(t *testing.T) {

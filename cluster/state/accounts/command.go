@@ -46,6 +46,13 @@ type RevokeAccessToken struct {
 
 func (RevokeAccessToken) Code() apply.Code { return 31 }
 
+// MarkTokenPolling is the command that records the first use of a token by an agent or a milter.
+type MarkTokenPolling struct {
+	ID string `cbor:"1,keyasint"`
+}
+
+func (MarkTokenPolling) Code() apply.Code { return 91 }
+
 // EndSession is the command that invalidates a console session on all nodes when its user logs out.
 type EndSession struct {
 	Session EndedSession `cbor:"1,keyasint"`

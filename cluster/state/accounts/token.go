@@ -62,6 +62,10 @@ type AccessToken struct {
 	// Ancestors holds the IDs of the token that created this one and of its ancestors, oldest first.
 	// It is empty if root on a node created the token, or if v0.9.0 did.
 	Ancestors []string `cbor:"16,keyasint,omitempty"`
+
+	// Polls is set once a mail server of the platform has used the token to wait for changes, as an
+	// agent or a milter does. From then on, its silence means that mail has stopped.
+	Polls bool `cbor:"17,keyasint,omitempty"`
 }
 
 // IsExpired reports whether t has expired at the Unix time now.
@@ -123,6 +127,18 @@ func (a *Accounts) SetCursor(t *AccessToken, signer string, cursor keys.Time) {
 	next.Cursor = cursor
 	a.dropToken(t)
 	a.storeToken(&next)
+}
+
+// MarkTokenPolling sets [AccessToken.Polls].
+func (a *Accounts) MarkTokenPolling(_ apply.Writer, c MarkTokenPolling) (changed bool, r *apply.Rejection) {
+	t, ok := a.Token(c.ID)
+	if !ok || t.Polls {
+		return false, nil
+	}
+	next := *t
+	next.Polls = true
+	a.dropToken(t)
+	return a.storeToken(&next), nil
 }
 
 func (t *AccessToken) checksum() apply.Checksum { return apply.HashObject(apply.SeedAccessToken, t) }

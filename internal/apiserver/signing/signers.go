@@ -4,6 +4,7 @@ import (
 	"cmp"
 	"context"
 	"slices"
+	"time"
 
 	"authd/api"
 	"authd/cluster"
@@ -19,6 +20,9 @@ const (
 	maxSignerLag     = 600
 )
 
+// markTimeout limits how long a token's first poll waits for the cluster to record it.
+const markTimeout = time.Second
+
 // recordContact completes c with the caller's identity, and records it if that is a mail server.
 func (a *API) recordContact(ctx context.Context, c cluster.SignerContact) {
 	caller := request.FromContext(ctx).Caller
@@ -31,9 +35,15 @@ func (a *API) recordContact(ctx context.Context, c cluster.SignerContact) {
 		c.Address = caller.ClientAddr
 	}
 	a.Replica.RecordSigner(c)
+	if c.Polls && c.Address != "" && !caller.Token.Polls {
+		// Keys must flow without a quorum too. If this fails, the next request tries again.
+		ctx, cancel := context.WithTimeout(ctx, markTimeout)
+		defer cancel()
+		_, _, _ = a.Writer.Replica.Propose(ctx, caller.Actor(""), accounts.MarkTokenPolling{ID: caller.ID})
+	}
 }
 
-// ListSigners returns the mail servers that are tracked, run on a node or have contacted one,
+// ListSigners returns the mail servers that are tracked, have ever polled or have contacted a node,
 // those with problems first. It omits those whose tokens were revoked.
 func ListSigners(st state.State, members []cluster.MemberStatus, now int64) []api.Signer {
 	type signerKey struct {
@@ -41,16 +51,7 @@ func ListSigners(st state.State, members []cluster.MemberStatus, now int64) []ap
 		address string
 	}
 	contacts := make(map[signerKey]cluster.SignerContact)
-	for t := range st.Accounts().Tokens() {
-		c := cluster.SignerContact{Polls: shouldHavePolled(t, members, now)}
-		if !t.Tracked && !c.Polls {
-			continue
-		}
-		if t.Cursor != 0 {
-			c.SyncedAt = st.UnixTime(t.Cursor)
-		}
-		contacts[signerKey{token: t}] = c
-	}
+	isSeen := make(map[string]bool) // by ID, for the tokens with which a known server polls
 	for _, m := range members {
 		for _, c := range m.Signers {
 			t, ok := st.Accounts().Token(c.TokenID)
@@ -64,6 +65,20 @@ func ListSigners(st state.State, members []cluster.MemberStatus, now int64) []ap
 				key.address = c.Address
 			}
 			contacts[key] = c.Merge(contacts[key])
+			isSeen[t.ID] = isSeen[t.ID] || c.Polls
+		}
+	}
+	// Nodes forget their contacts in a restart, but a working server soon returns.
+	hadTime := slices.ContainsFunc(members, func(m cluster.MemberStatus) bool {
+		return m.Uptime.Seconds() > maxSignerSilence
+	})
+	for t := range st.Accounts().Tokens() {
+		c := cluster.SignerContact{Polls: t.Polls && !isSeen[t.ID] && hadTime}
+		if t.Cursor != 0 {
+			c.SyncedAt = st.UnixTime(t.Cursor)
+		}
+		if key := (signerKey{token: t}); t.Tracked || c.Polls {
+			contacts[key] = contacts[key].Merge(c)
 		}
 	}
 	list := make([]api.Signer, 0, len(contacts))
@@ -90,16 +105,6 @@ func ListSigners(st state.State, members []cluster.MemberStatus, now int64) []ap
 		)
 	})
 	return list
-}
-
-// shouldHavePolled reports whether t belongs to the milter of a node that has run for a while.
-// Nodes forget their contacts in a reboot, so a milter that then fails to start is never seen.
-func shouldHavePolled(t *accounts.AccessToken, members []cluster.MemberStatus, now int64) bool {
-	node, isMilter := t.MilterNode()
-	isNew := now-t.CreatedAt <= maxSignerLag
-	return isMilter && !isNew && slices.ContainsFunc(members, func(m cluster.MemberStatus) bool {
-		return m.ID == node && m.Uptime.Seconds() > maxSignerSilence
-	})
 }
 
 func signerState(st state.State, t *accounts.AccessToken, c cluster.SignerContact, now int64) api.SignerState {
