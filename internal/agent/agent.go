@@ -5,6 +5,7 @@ import (
 	"errors"
 	"fmt"
 	"log/slog"
+	"math"
 	"net"
 	"net/http"
 	"path/filepath"
@@ -14,6 +15,7 @@ import (
 	"sync"
 	"time"
 
+	"golang.org/x/net/netutil"
 	"golang.org/x/sync/errgroup"
 )
 
@@ -30,6 +32,7 @@ const (
 	readHeaderTimeout  = 10 * time.Second
 	httpIdleTimeout    = 10 * time.Minute // mail servers keep connections open
 	maxHTTPHeaderBytes = 16 << 10
+	maxMetricsConns    = 64              // so that other machines cannot use up the file descriptors
 	shutdownTimeout    = 2 * time.Second // for requests in progress
 )
 
@@ -78,8 +81,9 @@ func Run(ctx context.Context, opts Options) error {
 // An agent holds the running components.
 type agent struct {
 	nodes   *failoverClient
-	store   *keyStore // nil if the mail server only reads files
-	handler *vaultHandler
+	store   *keyStore     // nil if the mail server only reads files
+	handler *vaultHandler // likewise
+	filter  *mailFilter   // nil if the milter is disabled
 	writers []*fileWriter
 	logger  *slog.Logger
 }
@@ -133,15 +137,15 @@ func newAgent(c *config, logger *slog.Logger) (*agent, error) {
 			return nil, err
 		}
 	}
-	a.handler = &vaultHandler{store: a.store, mailServerTokenHash: token, writers: a.writers}
+	a.handler = &vaultHandler{store: a.store, mailServerTokenHash: token}
 	if len(c.Milter.Listen) > 0 {
 		if slices.ContainsFunc(c.Nodes, func(node string) bool { return strings.HasPrefix(node, "unix:") }) {
 			logger.Warn("the milter uses a node's admin socket, " +
 				"so a flaw in the milter would expose the whole cluster. " +
 				"Run it as its own user, with an https address in nodes and a signer token")
 		}
-		a.handler.milterFilter = &mailFilter{store: a.store, trustedLogins: c.Milter.TrustedLogins, logger: logger}
-		a.handler.milterFilter.trustedNetworks, err = c.Milter.parseNetworks()
+		a.filter = &mailFilter{store: a.store, trustedLogins: c.Milter.TrustedLogins, logger: logger}
+		a.filter.trustedNetworks, err = c.Milter.parseNetworks()
 	}
 	return a, err
 }
@@ -174,26 +178,29 @@ func (a *agent) writeFilesOnce(ctx context.Context) error {
 // serve runs the HTTP and milter servers until ctx is done or one of them fails.
 func (a *agent) serve(ctx context.Context, c *config) error {
 	g, ctx := errgroup.WithContext(ctx)
-	g.Go(func() error {
+	serveHTTP := func(message string, handler http.Handler, addresses []string, maxConns int) {
 		server := &http.Server{
-			Handler:           a.handler,
+			Handler:           handler,
 			ReadHeaderTimeout: readHeaderTimeout,
 			IdleTimeout:       httpIdleTimeout,
 			MaxHeaderBytes:    maxHTTPHeaderBytes,
 			ErrorLog:          slog.NewLogLogger(a.logger.Handler(), slog.LevelWarn),
 		}
-		return listenAndServe(ctx, server, c.Listen, func(l net.Listener) net.Listener {
-			a.logger.Info("serving keys", "address", l.Addr().String())
-			return l
-		})
-	})
-	if len(c.Milter.Listen) > 0 {
-		filter := a.handler.milterFilter
-		g.Go(func() error { return filter.checkTokenNeedsNoTenant(ctx) })
 		g.Go(func() error {
-			err := listenAndServe(ctx, filter.newServer(), c.Milter.Listen, func(l net.Listener) net.Listener {
+			return listenAndServe(ctx, server, addresses, func(l net.Listener) net.Listener {
+				a.logger.Info(message, "address", l.Addr().String())
+				return netutil.LimitListener(l, maxConns)
+			})
+		})
+	}
+	serveHTTP("serving keys", a.handler, c.Listen, math.MaxInt)
+	serveHTTP("serving metrics", http.HandlerFunc(a.serveMetrics), c.MetricsListen, maxMetricsConns)
+	if len(c.Milter.Listen) > 0 {
+		g.Go(func() error { return a.filter.checkTokenNeedsNoTenant(ctx) })
+		g.Go(func() error {
+			err := listenAndServe(ctx, a.filter.newServer(), c.Milter.Listen, func(l net.Listener) net.Listener {
 				a.logger.Info("signing mail", "address", l.Addr().String())
-				return filter.wrapListener(l)
+				return a.filter.wrapListener(l)
 			})
 			if err != nil {
 				return fmt.Errorf("milter: %w", err)

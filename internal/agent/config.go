@@ -29,6 +29,7 @@ type config struct {
 	NodeTokenFile       string            `toml:"token_file"`
 	Listen              []string          `toml:"listen"`
 	MailServerTokenFile string            `toml:"client_token_file"`
+	MetricsListen       []string          `toml:"metrics_listen"`
 	Prefetch            bool              `toml:"prefetch"`
 	CacheTTL            tomlfile.Duration `toml:"cache_ttl"`
 	CacheDir            string            `toml:"cache_dir"`
@@ -79,6 +80,11 @@ func (c *config) validate() error {
 	for _, l := range c.Listen {
 		if err := validateLocalListenAddress(l, "127.0.0.1:8200", "replies contain private keys"); err != nil {
 			return fmt.Errorf("listen: %w", err)
+		}
+	}
+	for _, l := range c.MetricsListen {
+		if _, err := netip.ParseAddrPort(l); err != nil {
+			return fmt.Errorf("metrics_listen: %q is not an address such as 192.0.2.25:9301", l)
 		}
 	}
 	if err := c.Milter.validate(); err != nil {

@@ -180,8 +180,10 @@ func (c *fakeClock) advance(d time.Duration) {
 // A testAgent is an agent's HTTP handler together with its fake cluster and clock.
 type testAgent struct {
 	*vaultHandler
-	cluster *fakeCluster
-	clock   *fakeClock
+	writers      []*fileWriter
+	milterFilter *mailFilter
+	cluster      *fakeCluster
+	clock        *fakeClock
 }
 
 var testStartTime = time.Date(2026, 12, 1, 12, 0, 0, 0, time.UTC)
@@ -202,7 +204,7 @@ func newTestAgent(t testing.TB, c *fakeCluster, cache *diskCache) *testAgent {
 	}
 	clock := &fakeClock{now: testStartTime}
 	d.now = clock.read
-	return &testAgent{&vaultHandler{store: d}, c, clock}
+	return &testAgent{vaultHandler: &vaultHandler{store: d}, cluster: c, clock: clock}
 }
 
 // newMailServerRequest returns a request from a mail server that sends a placeholder token.
@@ -220,10 +222,17 @@ func (a *testAgent) get(t *testing.T, path string, status int) (body string, hea
 	if w.Code != status {
 		t.Fatalf("GET %s = %d %s, want status %d", path, w.Code, w.Body, status)
 	}
-	if !json.Valid(w.Body.Bytes()) && path != "/metrics" {
+	if !json.Valid(w.Body.Bytes()) {
 		t.Fatalf("GET %s returned %s, want JSON", path, w.Body)
 	}
 	return w.Body.String(), w.Result().Header
+}
+
+func (a *testAgent) metrics() string {
+	w := httptest.NewRecorder()
+	whole := agent{store: a.store, handler: a.vaultHandler, filter: a.milterFilter, writers: a.writers}
+	whole.serveMetrics(w, httptest.NewRequest(http.MethodGet, "/metrics", nil))
+	return w.Body.String()
 }
 
 // activeSelector returns the selector that the agent serves for a From: domain.

@@ -325,7 +325,7 @@ func TestFetchFailureAffectsOnlyOneDomain(t *testing.T) {
 	metrics := func() string {
 		s := newTestAgent(t, newFakeCluster(), nil)
 		s.writers = []*fileWriter{f}
-		body, _ := s.get(t, "/metrics", http.StatusOK)
+		body := s.metrics()
 		return body
 	}
 	f.SignerName = "mx-1"

@@ -272,7 +272,7 @@ func TestMilterSignaturesVerify(t *testing.T) {
 			t.Errorf("%s: signers = %q, want %q", name, got, tt.want)
 		}
 	}
-	if body, _ := env.get(t, "/metrics", 200); !strings.Contains(body, "\nauthd_agent_messages_signed_total 19\n") {
+	if body := env.metrics(); !strings.Contains(body, "\nauthd_agent_messages_signed_total 19\n") {
 		t.Errorf("metrics = %s, want authd_agent_messages_signed_total 19", body)
 	}
 }
@@ -401,7 +401,7 @@ func TestMilterRejectsOrPassesUnsignableMail(t *testing.T) {
 	env.passThroughMilter(t, stranger, typicalHeader(sampleFromDomain), "x\r\n")
 	for _, reason := range []string{"unknown_domain", "untrusted_client"} {
 		want := fmt.Sprintf("\nauthd_agent_messages_unsigned_total{reason=%q} 1\n", reason)
-		if body, _ := env.get(t, "/metrics", 200); !strings.Contains(body, want) {
+		if body := env.metrics(); !strings.Contains(body, want) {
 			t.Errorf("metrics = %s, want %s", body, want)
 		}
 	}
@@ -410,7 +410,7 @@ func TestMilterRejectsOrPassesUnsignableMail(t *testing.T) {
 		"x\r\n"); !strings.HasPrefix(reply, "451 4.7.0 The DKIM key of unused.example is not available now. Try again later.") {
 		t.Errorf("reply while no node is reachable = %q, want 451 4.7.0", reply)
 	}
-	if body, _ := env.get(t, "/metrics", 200); !strings.Contains(body, "\nauthd_agent_key_unavailable_total 1\n") {
+	if body := env.metrics(); !strings.Contains(body, "\nauthd_agent_key_unavailable_total 1\n") {
 		t.Errorf("metrics = %s, want authd_agent_key_unavailable_total 1", body)
 	}
 }

@@ -33,9 +33,6 @@ type vaultHandler struct {
 	// mailServerTokenHash is the SHA-256 hash of the token that clients must send, or nil if any
 	// token will do.
 	mailServerTokenHash []byte
-	// writers and milterFilter are used only for metrics.
-	writers      []*fileWriter
-	milterFilter *mailFilter // nil if the milter is disabled
 
 	numUnavailableReplies atomic.Uint64 // replies without keys because no node answered or accepted the token
 }
@@ -88,9 +85,6 @@ func (h *vaultHandler) ServeHTTP(w http.ResponseWriter, r *http.Request) {
 		return
 	}
 	switch {
-	case r.URL.Path == "/metrics":
-		h.serveMetrics(w)
-		return
 	case !h.isAuthorized(r):
 		vault.WriteErrors(w, http.StatusForbidden, "permission denied: send the header X-Vault-Token with the "+
 			"contents of the agent's client_token_file, or with any value if none is configured")

@@ -144,7 +144,7 @@ func TestVaultPathVariants(t *testing.T) {
 			t.Errorf("GET %s = %s, want a Vault error list", path, body)
 		}
 	}
-	body, _ := s.get(t, "/metrics", http.StatusOK)
+	body := s.metrics()
 	if !strings.Contains(body, "\nauthd_agent_key_unavailable_total 0\n") {
 		t.Errorf("metrics = %s, want authd_agent_key_unavailable_total 0", body)
 	}
@@ -268,7 +268,7 @@ func TestBrowserAndSSRFRequestsRejected(t *testing.T) {
 		return w.Code
 	}
 	for _, path := range []string{"/v1/dkim/" + sampleFromDomain, "/v1/dkim/" + sampleFromDomain + "/one",
-		"/v1/secret/data/dkim/" + sampleFromDomain, "/v1/tenants/t1/dkim/" + sampleFromDomain, "/metrics"} {
+		"/v1/secret/data/dkim/" + sampleFromDomain, "/v1/tenants/t1/dkim/" + sampleFromDomain} {
 		for host, allowed := range map[string]bool{
 			"127.0.0.1:8200":                  true,
 			"127.0.0.1":                       true,
@@ -291,9 +291,8 @@ func TestBrowserAndSSRFRequestsRejected(t *testing.T) {
 				t.Errorf("GET %s with header %s = %d, want 403", path, header, got)
 			}
 		}
-		got := statusOf(path, "127.0.0.1:8200", "X-Vault-Token", "")
-		if (got == http.StatusForbidden) != (path != "/metrics") {
-			t.Errorf("GET %s without a token = %d, want 403 for all paths but /metrics", path, got)
+		if got := statusOf(path, "127.0.0.1:8200", "X-Vault-Token", ""); got != http.StatusForbidden {
+			t.Errorf("GET %s without a token = %d, want 403", path, got)
 		}
 	}
 }

@@ -265,7 +265,7 @@ func writeMetricReference(t *testing.T, page *markdown) {
 	namePattern := regexp.MustCompile(`[( \t]"(authd_[a-z_]+)"`) // excludes struct tags
 	for _, exporter := range []struct{ pkg, title, intro string }{
 		{"internal/apiserver", "Node", "The API serves these at `/metrics`, with the standard `go_` and `process_` metrics. Use a token with the role `metrics`."},
-		{"internal/agent", "Agent", "The agent serves these at `/metrics` on its `listen` address."},
+		{"internal/agent", "Agent", "The agent serves these at `/metrics` on its `metrics_listen` addresses."},
 	} {
 		var rows [][]string
 		for _, s := range parsedSources(t) {

@@ -50,6 +50,8 @@ const milterConfigTemplate = `# Configuration of the milter, which signs mail fo
 nodes = ["https://%s"]` + milterNodesComment + `
 ca_file = "ca.pem"
 token_file = "/run/authd-dns-milter/token"
+# To let Prometheus scrape the milter, name an address of this machine:
+# metrics_listen = ["192.0.2.11:9301"]
 
 [milter]
 listen = ["` + MilterAddress + `"]
