@@ -244,7 +244,7 @@ func TestSilentMailServerAlwaysPages(t *testing.T) {
 			stopped       bool
 			node          int
 			heardAt       time.Time
-			workingSince  time.Time // the start of its current series of requests
+			recent        []time.Time // its requests in the last four minutes
 		}
 		servers := []*server{{role: "mx1"}, {role: "mx2", node: 1}}
 		for _, s := range servers {
@@ -256,23 +256,25 @@ func TestSilentMailServerAlwaysPages(t *testing.T) {
 			connect(n)
 		}
 		var isolated *node
+		var quorumSince time.Time
 		numPagesDue, numQuietWithoutNode := 0, 0
 		for tick := range 900 {
 			switch n, draw := nodes[random.IntN(3)], random.IntN(100); {
 			case tick < 3: // each server has worked once
-			case draw < 2:
-				s := servers[random.IntN(2)]
-				s.stopped = !s.stopped
-			case draw < 3 && isolated == nil:
+			case tick%300 == 150: // for 35 minutes
+				servers[random.IntN(2)].stopped = true
+			case tick%300 == 250:
+				servers[0].stopped, servers[1].stopped = false, false
+			case draw < 1 && isolated == nil:
 				isolated = n
 				sim.Isolate(n.id)
 			case draw < 8 && isolated != nil:
 				isolated = nil
 				sim.Heal()
-			case draw >= 95 && n.handler != nil:
+			case draw >= 96 && n.handler != nil:
 				sim.Stop(n.id)
 				n.handler = nil
-			case draw >= 70 && n.handler == nil:
+			case draw >= 75 && n.handler == nil:
 				sim.Start(n.id)
 				connect(n)
 			}
@@ -282,10 +284,8 @@ func TestSilentMailServerAlwaysPages(t *testing.T) {
 				if w.Handler = nodes[s.node].handler; s.stopped || !slices.Contains(reachable, nodes[s.node]) {
 					s.node = (s.node + 1) % 3 // a server needs some time to try the next
 				} else if w.DoAs(s.role, "GET", "/v1/dkim/changes?wait=1", "").Code == http.StatusOK {
-					if time.Since(s.heardAt) > 90*time.Second {
-						s.workingSince = time.Now()
-					}
 					s.heardAt = time.Now()
+					s.recent = append(s.recent, s.heardAt)
 				}
 			}
 
@@ -309,9 +309,13 @@ func TestSilentMailServerAlwaysPages(t *testing.T) {
 						t.Fatalf("tick %d: %s is silent since %v, but the issues are %q", tick, s.role, s.heardAt, all)
 					}
 				}
-				allWork = allWork && time.Since(s.heardAt) < 45*time.Second && time.Since(s.workingSince) > 2*time.Minute
+				s.recent = slices.DeleteFunc(s.recent, func(at time.Time) bool { return time.Since(at) > 4*time.Minute })
+				allWork = allWork && len(s.recent) >= 10 // it has missed at most one turn
 			}
-			if allWork && len(reachable) >= 2 {
+			if len(reachable) < 2 {
+				quorumSince = time.Now()
+			}
+			if allWork && time.Since(quorumSince) > 4*time.Minute {
 				numQuietWithoutNode += 3 - len(reachable)
 				if slices.ContainsFunc(ofReachable, func(i string) bool { return strings.HasPrefix(i, "critical") }) {
 					t.Fatalf("tick %d: all mail servers work, but the issues are %q", tick, ofReachable)

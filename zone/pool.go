@@ -4,6 +4,7 @@ import (
 	"fmt"
 	"net/netip"
 	"net/url"
+	"slices"
 	"strconv"
 	"strings"
 )
@@ -102,14 +103,20 @@ func (p *Pool) renderSPF(plan *PoolPlan) error {
 			return err
 		}
 	}
-	text := formatSPF(plan.SPF, plan.SPFAll)
+	// An include whose record has vanished is a permanent error, but only for the addresses that no
+	// earlier mechanism matches (RFC 7208, sections 4.6.2 and 5.2).
+	mechanisms := slices.Clone(plan.SPF)
+	slices.SortStableFunc(mechanisms, func(a, b string) int {
+		return CountSPFLookups([]string{a}) - CountSPFLookups([]string{b})
+	})
+	text := formatSPF(mechanisms, plan.SPFAll)
 	if len(text) > MaxSPFLength {
 		if plan.IncludeBase == "" {
 			return fmt.Errorf("spf: the record is too long (%d bytes) and cannot be split without a platform zone",
 				len(text))
 		}
 		var err error
-		if text, err = p.splitSPF(plan); err != nil {
+		if text, err = p.splitSPF(plan, mechanisms); err != nil {
 			return err
 		}
 	}
@@ -170,9 +177,9 @@ func formatSPF(mechanisms []string, all string) string {
 // splitSPF distributes the mechanisms over several records, adds them to p.spfIncludes, and returns an
 // SPF record that includes them all. Each part ends in -all, because an include only matches on a
 // pass (RFC 7208, section 5.2).
-func (p *Pool) splitSPF(plan *PoolPlan) (string, error) {
+func (p *Pool) splitSPF(plan *PoolPlan, mechanisms []string) (string, error) {
 	var includes []string
-	for rest := plan.SPF; len(rest) > 0; {
+	for rest := mechanisms; len(rest) > 0; {
 		n := len(rest)
 		for len(formatSPF(rest[:n], "-all")) > MaxSPFLength {
 			n--

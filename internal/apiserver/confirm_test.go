@@ -3,10 +3,15 @@ package apiserver_test
 import (
 	"fmt"
 	"net/http"
+	"net/netip"
+	"regexp"
+	"slices"
 	"strings"
 	"testing"
 
 	"authd/api"
+	"authd/cluster"
+	"authd/cluster/state/accounts"
 	"authd/cluster/state/platform"
 	"authd/internal/apiserver/servertest"
 )
@@ -90,6 +95,32 @@ func TestBulkChangesRequireConfirmation(t *testing.T) {
 	if warnings := resp.Header().Values(api.WarningHeader); len(warnings) != 1 ||
 		!strings.Contains(warnings[0], "so mail to it bounces") {
 		t.Errorf("warnings = %q, want one about bounces", warnings)
+	}
+}
+
+func TestConfirmationWarnsIfSPFDropsMailServer(t *testing.T) {
+	env := newTestEnv(t)
+	env.AddDelegatedDomain("acme", "send.a.example")
+	env.AddMailServer(env.Now, "mx") // at 192.0.2.25
+	env.MustApply(accounts.AddAccessToken{Token: accounts.AccessToken{
+		ID: "milter", Hash: [32]byte{1}, Role: accounts.RoleSigner, Note: "milter on node-1",
+		AllowedSubnets: []netip.Prefix{netip.MustParsePrefix("192.0.2.200/32")},
+	}})
+	env.RecordSigner(cluster.SignerContact{TokenID: "milter", Address: "127.0.0.1", Polls: true})
+	for mechanism, want := range map[string][]string{
+		"ip4:192.0.0.0/16":   nil,
+		"ip4:192.0.2.25":     {"192.0.2.200"},
+		"ip4:192.0.2.128/25": {"192.0.2.25"},
+		"ip6:2001:db8::/32":  {"192.0.2.200", "192.0.2.25"},
+	} {
+		resp := env.doWithHeader(api.ConfirmThresholdHeader, "1", "PATCH", "/v1/pools/default", `{"spf":["`+mechanism+`"]}`)
+		var got []string
+		for _, m := range regexp.MustCompile(`no longer lists (\S+),`).FindAllStringSubmatch(resp.Problem.Detail, -1) {
+			got = append(got, m[1])
+		}
+		if resp.Code != http.StatusConflict || !slices.Equal(got, want) {
+			t.Errorf("setting %s = %d %s, want a confirmation that warns about %q", mechanism, resp.Code, resp.Body, want)
+		}
 	}
 }
 

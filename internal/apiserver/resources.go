@@ -20,11 +20,14 @@ import (
 // registerResources creates all resources of the API, and adds their operations.
 func (h *Handler) registerResources(c *Config) error {
 	w := &request.Writer{
-		Replica:          c.Replica,
-		WaitPropagated:   c.Propagation.WaitPropagated,
-		DescribeBreakage: platform.IntroducedPoolWarnings,
-		Logger:           c.Logger,
-		OnReject:         h.RecordRejection,
+		Replica:        c.Replica,
+		WaitPropagated: c.Propagation.WaitPropagated,
+		Logger:         c.Logger,
+		OnReject:       h.RecordRejection,
+		DescribeBreakage: func(before, after state.State, commands []state.Command) []string {
+			return append(platform.IntroducedPoolWarnings(before, after, commands),
+				platform.DroppedMailServers(before, after, c.Replica.PollingSigners())...)
+		},
 	}
 	signing := &signing.API{
 		Writer: w, ScanLimiter: h.scanLimiter, Replica: c.Replica, Now: c.Now, Shutdown: h.shutdown,

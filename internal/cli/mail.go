@@ -35,9 +35,9 @@ type mailCheckCmd struct {
 }
 
 func (mailCheckCmd) Help() string {
-	return `Prints the answer that your application gets for the address, the problems of its domain, and the
-cluster's urgent issues. A saved message is also verified, without being sent to the cluster. The
-command sends no DNS queries: to check the customer's DNS first, run "authd domain verify".
+	return `Prints the answer that your application gets for the address, the problems of its domain and its pool,
+and the cluster's urgent issues. A saved message is also verified, without being sent to the cluster.
+The command does not query the customer's DNS: to check that first, run "authd domain verify".
 
     authd mail check orders@customer.example
     authd mail check ann@gmail.com --tenant acme
@@ -63,10 +63,18 @@ func (c *mailCheckCmd) Run(s *session) (err error) {
 	}
 	var reply struct {
 		api.MailCheck
-		Signature string `json:"signature,omitempty"`
+		PoolWarnings []string `json:"pool_warnings,omitempty"`
+		Signature    string   `json:"signature,omitempty"`
 	}
 	if reply.MailCheck, err = s.api.CheckMail(s.Ctx, from.Host(), c.Tenant); err != nil {
 		return err
+	}
+	if reply.Domain != nil {
+		pool, err := s.api.GetPool(s.Ctx, reply.Domain.Pool)
+		if err != nil && !api.HasCode(err, api.CodeForbidden) {
+			return err
+		}
+		reply.PoolWarnings = pool.Warnings
 	}
 	signatureFailed := false
 	if message != nil && reply.Domain != nil {
@@ -79,6 +87,9 @@ func (c *mailCheckCmd) Run(s *session) (err error) {
 
 	err = s.printTableOrJSON(reply, func(w io.Writer) {
 		printMailCheck(w, from.Host(), &reply.MailCheck)
+		for _, text := range reply.PoolWarnings {
+			fmt.Fprintf(w, "\nwarning: pool %s: %s\n", reply.Domain.Pool, text)
+		}
 		if reply.Signature != "" {
 			fmt.Fprintf(w, "\n%s\n", reply.Signature)
 		}

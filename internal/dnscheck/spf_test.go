@@ -3,6 +3,9 @@ package dnscheck
 import (
 	"context"
 	"errors"
+	"fmt"
+	"net"
+	"slices"
 	"strings"
 	"testing"
 	"time"
@@ -167,6 +170,50 @@ func TestFlattenedSPFInclude(t *testing.T) {
 		got := c.evaluateIncludeOrCopy(t.Context(), "include:relay.test", d.Name)
 		if got != tt.want {
 			t.Errorf("included %q, customer %q: result = %s, want %s", tt.included, tt.terms, got, tt.want)
+		}
+	}
+}
+
+// A txtResolver is a resolver for an SPF evaluator. It knows only TXT records, by name.
+type txtResolver struct {
+	spf.DNSResolver
+	records map[string]string
+}
+
+func (r txtResolver) LookupTXT(_ context.Context, name string) ([]string, error) {
+	if text, ok := r.records[name]; ok {
+		return []string{text}, nil
+	}
+	return nil, &net.DNSError{IsNotFound: true}
+}
+
+// No vendor's record exists here. The long lists are split into several records.
+func TestPoolAddressesPassWithoutVendorsRecords(t *testing.T) {
+	for _, size := range []int{1, 3, 30, 70} {
+		for position := range size + 1 {
+			plan := zone.PoolPlan{ID: "p", SPFAll: "-all", IncludeBase: parseNameOrEmpty("p.spf.p-dns.test")}
+			for i := range size {
+				plan.SPF = append(plan.SPF, fmt.Sprint("ip4:192.0.2.", i))
+			}
+			plan.SPF = slices.Insert(plan.SPF, position, "include:vendor.example")
+			pool, err := zone.RenderPool(plan)
+			if err != nil {
+				t.Fatal(err)
+			}
+			resolver := txtResolver{records: map[string]string{}}
+			for _, set := range pool.Includes() {
+				resolver.records[set.Owner.Host()] = strings.NewReplacer(`" "`, "", `"`, "").Replace(set.Values()[0])
+			}
+			for i := range size + 1 {
+				want := spf.Pass
+				if i == size {
+					want = spf.PermError
+				}
+				ip := net.IPv4(192, 0, 2, byte(i))
+				if got, _ := spf.CheckHostWithSender(ip, "", "a@p.spf.p-dns.test", spf.WithResolver(resolver)); got != want {
+					t.Fatalf("SPF for %s = %s, want %s; records: %q", ip, got, want, resolver.records)
+				}
+			}
 		}
 	}
 }

@@ -3,10 +3,12 @@ package platform
 import (
 	"context"
 	"fmt"
+	"net/netip"
 	"slices"
 	"strings"
 	"time"
 
+	"authd/cluster"
 	"authd/cluster/state"
 	"authd/cluster/state/accounts"
 	"authd/cluster/state/apply"
@@ -14,6 +16,7 @@ import (
 	"authd/internal/apiserver/request"
 	"authd/internal/dnscheck"
 	"authd/internal/dnscheck/dnsprobe"
+	"authd/internal/mail/dmarc"
 	"authd/zone"
 )
 
@@ -154,6 +157,44 @@ func IntroducedPoolWarnings(before, after state.State, commands []state.Command)
 		}
 	}
 	return list
+}
+
+// DroppedMailServers returns a warning for each of servers whose address a pool's SPF record lists
+// before a change, but not after it.
+func DroppedMailServers(before, after state.State, servers []cluster.SignerContact) (list []string) {
+	for _, s := range servers {
+		t, ok := after.Accounts().Token(s.TokenID)
+		if !ok {
+			continue
+		}
+		address, _ := netip.ParseAddr(s.Address)
+		addresses := []netip.Addr{address}
+		if _, isMilter := t.MilterNode(); isMilter { // it connects through loopback
+			for _, subnet := range t.AllowedSubnets {
+				addresses = append(addresses, subnet.Addr())
+			}
+		}
+		for p := range after.PlatformConfig().Pools() {
+			old, ok := before.PlatformConfig().Pool(p.ID)
+			if !ok || slices.Equal(old.SPF, p.SPF) || !state.TokenDomainFilter(t).AllowsPool(p.ID) {
+				continue
+			}
+			for _, a := range addresses {
+				if listsAddress(old, a) && !listsAddress(p, a) {
+					list = append(list, fmt.Sprintf("pool %s: spf no longer lists %s, where a mail server uses "+
+						"token %s, so its mail may fail SPF. --spf replaces the whole list", p.ID, a, t.ID))
+				}
+			}
+		}
+	}
+	slices.Sort(list)
+	return slices.Compact(list)
+}
+
+func listsAddress(p *platform.Pool, a netip.Addr) bool {
+	var c dmarc.SourceClassifier
+	c.AddSPF(p.SPF)
+	return c.Classify(a) == "platform"
 }
 
 // spfCheckTimeout limits the DNS queries for included SPF records during a pool change.
