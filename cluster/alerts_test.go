@@ -258,12 +258,19 @@ func TestSilentMailServerAlwaysPages(t *testing.T) {
 		var isolated *node
 		var quorumSince time.Time
 		numPagesDue, numQuietWithoutNode := 0, 0
-		for tick := range 900 {
+		for tick := range 600 {
 			switch n, draw := nodes[random.IntN(3)], random.IntN(100); {
 			case tick < 3: // each server has worked once
-			case tick%300 == 150: // for 35 minutes
+			case tick%300 == 150:
 				servers[random.IntN(2)].stopped = true
-			case tick%300 == 250:
+			case tick%300 == 190: // a power failure erases all contacts
+				for _, n := range nodes {
+					if n.handler != nil {
+						sim.Stop(n.id)
+						n.handler = nil
+					}
+				}
+			case tick%300 == 280:
 				servers[0].stopped, servers[1].stopped = false, false
 			case draw < 1 && isolated == nil:
 				isolated = n

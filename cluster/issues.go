@@ -138,7 +138,7 @@ func (n *Node) Issues() (list []Issue) {
 }
 
 func (n *Node) noLeaderIssue() Issue {
-	message := "the cluster has no leader, so no changes are possible. Running nodes still answer DNS queries"
+	message := n.config.ID + " knows no leader, so it can make no changes. It still answers DNS queries"
 	if index := n.boot.undecodableIndex; n.State().Index() < index {
 		// Without a leader, the node does not reach that entry, and is not fenced.
 		message += fmt.Sprintf(". %s cannot decode log entry %d. Install the release that wrote the entry, "+

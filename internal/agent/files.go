@@ -629,7 +629,7 @@ func (f *fileWriter) deleteObsoleteFiles(next *outputDirState) error {
 }
 
 // Export writes the active private keys and OpenDKIM's tables to the empty directory dir, and
-// returns the number of From: domains that have keys. The cluster does not track the copies.
+// returns the number of domains whose keys it wrote. The cluster does not track the copies.
 func Export(ctx context.Context, cfg api.ClientConfig, dir string) (domains int, err error) {
 	logger := slog.New(slog.DiscardHandler)
 	nodes, err := newFailoverClient(cfg, logger)
@@ -649,10 +649,11 @@ func Export(ctx context.Context, cfg api.ClientConfig, dir string) (domains int,
 		return 0, fmt.Errorf("could not fetch the keys of %s: try again",
 			english.Count(len(f.state.DomainsMissingKeys), "domain"))
 	}
+	written := make(map[string]bool) // one domain may sign for several From: names
 	for _, from := range f.state.TableDomains {
-		if len(from.Selectors) > 0 {
-			domains++
+		for _, k := range from.Selectors {
+			written[k.Domain] = true
 		}
 	}
-	return domains, os.Remove(filepath.Join(dir, stateFile))
+	return len(written), os.Remove(filepath.Join(dir, stateFile))
 }

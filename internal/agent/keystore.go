@@ -45,8 +45,9 @@ type keySet struct {
 	// confirmedAt is when the data of the node that delivered the set was last known to be current.
 	confirmedAt time.Time
 	// maxAge is the length of the lease, which starts at each confirmation.
-	maxAge  time.Duration
-	hasKeys bool
+	maxAge      time.Duration
+	hasKeys     bool
+	noKeyReason string // the node's explanation, unless hasKeys
 	// imported is set if the domain signs with an imported key, which a limited token may not use.
 	imported bool
 	// signsRemotely is set if the private keys stay on the nodes, which compute the signatures.
@@ -75,6 +76,7 @@ func newKeySet(q keyQuery, signing api.SigningDocument, requestedAt time.Time) (
 		confirmedAt:       leaseStart(lease, requestedAt),
 		maxAge:            time.Duration(lease.MaxAgeSeconds) * time.Second,
 		hasKeys:           len(signing.Selectors) > 0,
+		noKeyReason:       signing.NoKeyReason,
 		imported:          signing.UsesImportedKey,
 		signsRemotely:     len(signing.Selectors) > 0 && signing.Selectors[0].PrivateKey == "",
 		signingDomain:     signing.Domain,

@@ -158,8 +158,7 @@ func (f *mailFilter) keysFor(q keyQuery) ([]dkimKey, *smtpRejection) {
 			". Try again later."}
 	}
 	if err == nil && !set.hasKeys {
-		return nil, &smtpRejection{"4.7.0 " + from + " cannot send yet, because its DNS records are new or missing. " +
-			"Try again later."}
+		return nil, &smtpRejection{"4.7.0 " + from + " cannot send now: " + set.noKeyReason + ". Try again later."}
 	}
 	if err == nil {
 		keys, err := set.dkimKeys()

@@ -52,7 +52,7 @@ func TestMilterChecksTenantLogins(t *testing.T) {
 	check("shop", sampleFromDomain, "b@"+sampleFromDomain, "signed")
 	check("shop", sampleFromDomain, "", "signed")
 	check("shop", "other.example", "", "unsigned")
-	check("shop", "new.example", "", "451 4.7.0 new.example cannot send yet")
+	check("shop", "new.example", "", "451 4.7.0 new.example cannot send now")
 	check("shop", "other-pool.example", "", "550 5.7.1 This mail server cannot sign")
 	check("newcomer", sampleFromDomain, "", "signed")
 	env.cluster.noKeyReasons["other-pool.example"] = api.CodeNoSigningDomain + ": no domain"

@@ -67,7 +67,7 @@ func startMilter(t testing.TB, configure func(*validatingMilterListener)) *milte
 	env.cluster.noKeyReasons["suspended.example"] = api.SuspendedDetailPrefix +
 		": the tenant that owns this domain is suspended"
 	env.cluster.signingDocsByDomain["new.example"] = api.SigningDocument{Domain: "new.example",
-		Selectors: []api.SigningKey{}}
+		Selectors: []api.SigningKey{}, NoKeyReason: "the records are missing"}
 	env.cluster.signingDocsByDomain["imported.example"] = api.SigningDocument{
 		Selectors:       []api.SigningKey{},
 		Domain:          "imported.example",
@@ -345,7 +345,7 @@ func TestMilterRejectsOrPassesUnsignableMail(t *testing.T) {
 		want   string // prefix of the SMTP reply, or "" if the message passes unchanged
 	}{
 		"unknown domain": {typicalHeader("other.example"), "x\r\n", ""},
-		"not ready":      {typicalHeader("new.example"), "x\r\n", "451 4.7.0 new.example cannot send yet"},
+		"not ready":      {typicalHeader("new.example"), "x\r\n", "451 4.7.0 new.example cannot send now: the records are missing"},
 		"imported key": {typicalHeader("imported.example"),
 			"x\r\n", "451 4.7.0 This server may not use the imported DKIM key"},
 		"suspended": {typicalHeader("suspended.example"),

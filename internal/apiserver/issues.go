@@ -233,6 +233,9 @@ func (l *issueList) addNodeReports() {
 			if r.Kind == api.IssueNoLeader && !l.self.NoLeader {
 				continue // the leader reports that node as unreachable
 			}
+			if r.Kind == api.IssueNoLeader && m.ID == l.self.ID {
+				r.Message += describeIsolation(others)
+			}
 			if slices.Contains(nodeKinds, r.Kind) {
 				r.Subject = cmp.Or(r.Subject, m.ID)
 			}
@@ -241,6 +244,17 @@ func (l *issueList) addNodeReports() {
 			pageIf(i, r.BreaksMail)
 		}
 	}
+}
+
+// describeIsolation returns what a node without a leader can tell about the others, or "".
+func describeIsolation(others []cluster.MemberStatus) string {
+	switch {
+	case slices.ContainsFunc(others, func(m cluster.MemberStatus) bool { return m.Healthy && !m.NoLeader }):
+		return ". Other nodes have a leader, so this one is merely cut off from it: check the network"
+	case len(others) > 0 && !slices.ContainsFunc(others, hasResponded):
+		return ". It reaches no other node, so it may merely be cut off: run authd status on the others first"
+	}
+	return ""
 }
 
 // addUnreachableNodes adds the members that have not responded, unless the reason is known.

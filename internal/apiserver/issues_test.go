@@ -96,6 +96,20 @@ func TestNodeDownExplainsQuorum(t *testing.T) {
 	}
 }
 
+func TestNodeThatIsCutOffSaysSo(t *testing.T) {
+	env := newTestEnv(t)
+	var down cluster.MemberStatus
+	leaderless := reporting("no_leader")
+	leaderless.NoLeader = true
+	for want, other := range map[string]cluster.MemberStatus{"is merely": reporting(), "may merely": down, "": leaderless} {
+		env.setVoters(leaderless, other, down, down, down)
+		got := env.findIssue(api.IssueNoLeader).Message
+		if !strings.Contains(got, want) || strings.Contains(got, "cut off") != (want != "") {
+			t.Errorf("message = %q, want %q about being cut off", got, want)
+		}
+	}
+}
+
 // A node that joins knows no members at first, and a deleted node is not among them.
 func TestNonMemberListsItsOwnIssues(t *testing.T) {
 	env := newTestEnv(t)
@@ -250,6 +264,22 @@ func TestShortLivedTokenPagesUntilRevoked(t *testing.T) {
 		env.wantIssues("critical credential_expiring " + token)
 		env.MustDo(http.StatusNoContent, "DELETE", "/v1/tokens/"+token, "")
 		env.wantIssues()
+	}
+}
+
+func TestKeyResponseSaysWhyMailIsDeferred(t *testing.T) {
+	env := newTestEnv(t)
+	env.AddDelegatedDomain("acme", "send.a.example")
+	for _, step := range []struct{ method, path, body, want string }{
+		{"POST", "/v1/rotations/emergency", `{"all":true,"all_keys":true,"stop_signing":true,"reason":"x"}`, "an emergency"},
+		{"DELETE", "/v1/domains/send.a.example", "", "has been deleted"},
+	} {
+		env.Do(step.method, step.path, step.body)
+		env.RunKeyJobs()
+		got := env.DoAs("signer", "GET", "/v1/dkim/send.a.example?tenant=acme", "").Body.String()
+		if !strings.Contains(got, step.want) {
+			t.Errorf("keys after %s %s = %s, want the reason %q", step.method, step.path, got, step.want)
+		}
 	}
 }
 

@@ -27,8 +27,9 @@ func TestExportWorksWithKnotAndOpenDKIM(t *testing.T) {
 	c.addDomainWithStandby("send.one.test", "delegated", "default")
 	c.addDomainWithStandby("two.test", "cname", "default")
 	dir := filepath.Join(l.dir, "export")
-	if out, err := c.runCLI(1, "export", dir); err != nil || !strings.Contains(out, "Wrote 2 zone files") {
-		t.Fatalf("authd export: error = %v, want 2 zone files written:\n%s", err, out)
+	if out, err := c.runCLI(1, "export", dir); err != nil ||
+		!strings.Contains(out, "Wrote 2 zone files and the private keys of 2 domains") {
+		t.Fatalf("authd export: error = %v, want 2 zone files and 2 domains written:\n%s", err, out)
 	}
 	if out, err := c.runCLI(1, "export", dir); err == nil || !strings.Contains(out, "is not empty") {
 		t.Errorf("second export to the same directory: error = %v, want a rejection:\n%s", err, out)

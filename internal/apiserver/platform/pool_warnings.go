@@ -182,7 +182,7 @@ func DroppedMailServers(before, after state.State, servers []cluster.SignerConta
 			for _, a := range addresses {
 				if listsAddress(old, a) && !listsAddress(p, a) {
 					list = append(list, fmt.Sprintf("pool %s: spf no longer lists %s, where a mail server uses "+
-						"token %s, so its mail may fail SPF. --spf replaces the whole list", p.ID, a, t.ID))
+						"token %s, so its mail may fail SPF. A new list replaces the whole old one", p.ID, a, t.ID))
 				}
 			}
 		}
