@@ -310,9 +310,6 @@ func (c *checker) traceUnresolvedQuestions(ctx context.Context, r dnsprobe.Trace
 // up its owner's quota.
 func (c *checker) requester() dnsprobe.Requester {
 	p := dnsprobe.Requester{Tenant: c.domain.Tenant}
-	if t, ok := c.st.Accounts().Tenant(c.domain.Tenant); ok {
-		p.FairnessBucket = t.QuotaBucketKey()
-	}
 	if c.domain.VerifiedAt != 0 {
 		p.RegisteredDomain = c.domain.PurchasedDomain
 	}

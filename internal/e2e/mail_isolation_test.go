@@ -33,7 +33,7 @@ const (
 	changesPerRound   = 6
 
 	maxConcurrentChecks = 10
-	// authd sends ten queries per second to one address, so each zone's name server has its own.
+	// authd limits its queries to each address, so each zone's name server has its own.
 	// They begin at this host number in 192.0.2.0/24, and are reused only in very long runs.
 	firstNameServerHost, numNameServerHosts = 101, 100
 )

@@ -82,7 +82,7 @@ func TestRoutineChecksAgainstRealNameServers(t *testing.T) {
 }
 
 // Each lab server has labZonesPerServer zones, because more would make it slow to start. It has
-// labAddrsPerServer addresses, because each address gets at most ten queries a second.
+// labAddrsPerServer addresses, because the queries to each address are limited.
 const (
 	labZonesPerServer = 2000
 	labAddrsPerServer = 50

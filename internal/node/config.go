@@ -114,6 +114,7 @@ type keysConfig struct {
 type dnsCheckConfig struct {
 	Resolvers              configAddrs    `toml:"resolvers"`
 	Timeout                duration       `toml:"timeout"`
+	QueriesPerSecond       uint16         `toml:"queries_per_second"`
 	NameServerPort         uint16         `toml:"nameserver_port"`
 	AllowedPrivateNetworks []netip.Prefix `toml:"allowed_private_networks"`
 	SignedZone             string         `toml:"dnssec_test_name"`

@@ -502,12 +502,13 @@ func (p *process) readConfiguredFiles() (keks keys.KEKStore, err error) {
 	}
 	checks := &p.config.DNSChecks
 	p.prober, err = dnsprobe.New(dnsprobe.Config{
-		Resolvers:       checks.Resolvers.addrPorts(),
-		Timeout:         time.Duration(checks.Timeout),
-		ServerPort:      checks.NameServerPort,
-		AllowedNetworks: p.config.withDemoNetworks(checks.AllowedPrivateNetworks),
-		DNSSECTestName:  checks.signedZone(),
-		Stub:            demoStubZone(p.config.Demo.DNS),
+		Resolvers:        checks.Resolvers.addrPorts(),
+		Timeout:          time.Duration(checks.Timeout),
+		QueriesPerSecond: checks.QueriesPerSecond,
+		ServerPort:       checks.NameServerPort,
+		AllowedNetworks:  p.config.withDemoNetworks(checks.AllowedPrivateNetworks),
+		DNSSECTestName:   checks.signedZone(),
+		Stub:             demoStubZone(p.config.Demo.DNS),
 	})
 	if err != nil {
 		return nil, fmt.Errorf("configure DNS checks: %w", err)

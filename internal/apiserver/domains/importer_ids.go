@@ -68,7 +68,7 @@ func (im *importer) recoverDomainID(
 	if row.err != nil {
 		return api.RecoveredDomainID{}, row.err
 	}
-	budgetCtx, budget := dnsprobe.WithQueryBudget(ctx, dnsprobe.PriorityProven)
+	budgetCtx, budget := dnsprobe.WithQueryBudget(ctx, dnsprobe.PriorityProvenInteractive)
 	defer budget.Release()
 	published, err := dnscheck.FindPublishedIDs(budgetCtx, im.prober, st, d)
 	if err != nil {

@@ -13,8 +13,10 @@ import (
 // with its context. The limits are needed because the owner of a zone controls how much work its
 // resolution causes.
 type QueryBudget struct {
-	priority Priority
-	cancel   context.CancelCauseFunc
+	priority  Priority
+	startedAt time.Time
+	turn      time.Time // the check's place in its class, which the rate limiter sets once
+	cancel    context.CancelCauseFunc
 	// queriesLeft is the number of queries that may still be sent, and resolverQueriesLeft is how
 	// many of them may go to resolvers.
 	queriesLeft, resolverQueriesLeft atomic.Int32
@@ -27,10 +29,14 @@ type QueryBudget struct {
 	timeLeft      time.Duration
 	timer         *time.Timer
 	servers       map[netip.Addr]queryCounts
+	numDoubtful   int // queries that failed at the high rate
 }
 
 // queryCounts counts the queries of one check to one server.
-type queryCounts struct{ sent, answered int }
+type queryCounts struct {
+	sent, answered int
+	isFailing      bool // a query failed at the low rate, and none has succeeded since
+}
 
 // These are the limits of one check.
 const (
@@ -42,6 +48,9 @@ const (
 	// maxQueryTimePerCheck limits the total time during which queries are in flight. Time spent in
 	// the rate limiter is excluded, so that a busy DNS provider does not make a check time out.
 	maxQueryTimePerCheck = 20 * time.Second
+	// After maxDoubtfulPerCheck failures at the high rate, a check keeps to the low rate. Further
+	// losses could use up its time, which would count against the domain.
+	maxDoubtfulPerCheck = 3
 )
 
 // ErrBudgetExhausted is returned for the remaining queries of a check that has used up its
@@ -54,7 +63,7 @@ type budgetContextKey struct{}
 // The caller must call [QueryBudget.Release] after the last call.
 func WithQueryBudget(ctx context.Context, priority Priority) (context.Context, *QueryBudget) {
 	ctx, cancel := context.WithCancelCause(ctx)
-	b := &QueryBudget{priority: priority, cancel: cancel, timeLeft: maxQueryTimePerCheck}
+	b := &QueryBudget{priority: priority, startedAt: time.Now(), cancel: cancel, timeLeft: maxQueryTimePerCheck}
 	b.servers = map[netip.Addr]queryCounts{}
 	b.queriesLeft.Store(MaxQueriesPerCheck)
 	b.resolverQueriesLeft.Store(maxResolverQueriesPerCheck)
@@ -62,14 +71,16 @@ func WithQueryBudget(ctx context.Context, priority Priority) (context.Context, *
 }
 
 // WithOptionalQueries returns a context for queries that a check can do without. They are charged
-// to the check's budget but have the lowest priority, and a server that is too busy for them does
-// not make the check incomplete. The caller must call release after the last query.
+// to the check's budget, but a server that is too busy for them does not make the check
+// incomplete. The caller must call release after the last query.
 func WithOptionalQueries(ctx context.Context) (optionalCtx context.Context, release func()) {
 	parent, ok := ctx.Value(budgetContextKey{}).(*QueryBudget)
 	if !ok {
 		return ctx, func() {}
 	}
-	optionalCtx, b := WithQueryBudget(ctx, PriorityLow)
+	optionalCtx, b := WithQueryBudget(ctx, parent.priority)
+	b.turn = parent.turn
+	b.admittedByRateLimiter.Store(true)
 	queries := max(0, parent.queriesLeft.Load())
 	resolverQueries := max(0, parent.resolverQueriesLeft.Load())
 	b.queriesLeft.Store(queries)
@@ -107,7 +118,7 @@ func ensureBudget(ctx context.Context) (context.Context, *QueryBudget, func()) {
 	if b, ok := ctx.Value(budgetContextKey{}).(*QueryBudget); ok {
 		return ctx, b, func() {}
 	}
-	ctx, b := WithQueryBudget(ctx, PriorityProven)
+	ctx, b := WithQueryBudget(ctx, PriorityProvenInteractive) // the platform's own queries are few
 	return ctx, b, b.Release
 }
 
@@ -120,6 +131,28 @@ func (b *QueryBudget) countQuery(server netip.Addr, answered bool) {
 		n.answered++
 	}
 	b.servers[server] = n
+}
+
+// recordResult notes whether a query to server has failed, and reports whether that is in doubt
+// because the server may be limiting this node's rate.
+func (b *QueryBudget) recordResult(server netip.Addr, failed, isLowRate bool) (isDoubtful bool) {
+	b.mu.Lock()
+	defer b.mu.Unlock()
+	n := b.servers[server]
+	if failed && !isLowRate && !n.isFailing {
+		b.numDoubtful++
+		return true
+	}
+	n.isFailing = failed
+	b.servers[server] = n
+	return false
+}
+
+// needsLowRate reports whether the check's next query to server must be sent at the low rate.
+func (b *QueryBudget) needsLowRate(server netip.Addr) bool {
+	b.mu.Lock()
+	defer b.mu.Unlock()
+	return b.numDoubtful >= maxDoubtfulPerCheck && !b.servers[server].isFailing
 }
 
 // isSilent reports whether server has had several queries of this check, and answered none.

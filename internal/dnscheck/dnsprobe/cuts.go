@@ -167,7 +167,7 @@ func (p *Prober) StartAtTLD(ctx context.Context, requester Requester, domain zon
 	for range maxReferrals {
 		child, err := p.findAnyCutAt(ctx, requester, z, domain)
 		if err != nil && z == tld {
-			p.evictZone(tld)
+			p.evictZone(ctx, tld)
 			return ctx, fmt.Errorf("%w: %w", ErrTLDUnreachable, err)
 		}
 		if budget, ok := ctx.Value(budgetContextKey{}).(*QueryBudget); ok {

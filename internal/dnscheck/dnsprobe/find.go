@@ -209,8 +209,12 @@ func (p *Prober) lookupServerAddrs(ctx context.Context, name zone.Name) ([]netip
 	return nil, joinFirstErrors(errs)
 }
 
-// evictZone removes z and the addresses of its servers from the cache.
-func (p *Prober) evictZone(z *zoneServers) {
+// evictZone removes z and the addresses of its servers from the cache, unless they were only too
+// busy to be asked.
+func (p *Prober) evictZone(ctx context.Context, z *zoneServers) {
+	if b, ok := ctx.Value(budgetContextKey{}).(*QueryBudget); ok && b.ServerBusy() {
+		return
+	}
 	p.cache.serversByZone.remove(z.apex)
 	for _, s := range z.servers {
 		p.cache.addrsByHost.remove(s.name)
@@ -235,8 +239,8 @@ func cacheTTL(records []dns.RR) time.Duration {
 
 // A serverCache caches the name servers of zones and the addresses of those servers.
 type serverCache struct {
-	serversByZone ttlCache[*zoneServers]
-	addrsByHost   ttlCache[[]netip.Addr]
+	serversByZone ttlCache[zone.Name, *zoneServers]
+	addrsByHost   ttlCache[zone.Name, []netip.Addr]
 }
 
 // getZone returns a copy of the zone cached for name, with fromCache set.
@@ -250,9 +254,9 @@ func (c *serverCache) getZone(name zone.Name) (*zoneServers, bool) {
 
 // A ttlCache is a cache with expiring entries in two generations. When the current generation is
 // full, the previous one is discarded.
-type ttlCache[T any] struct {
+type ttlCache[K comparable, T any] struct {
 	mu                                    sync.Mutex // guards the fields below
-	currentGeneration, previousGeneration map[zone.Name]cacheEntry[T]
+	currentGeneration, previousGeneration map[K]cacheEntry[T]
 }
 
 type cacheEntry[T any] struct {
@@ -260,12 +264,12 @@ type cacheEntry[T any] struct {
 	expires time.Time
 }
 
-func (c *ttlCache[T]) get(name zone.Name) (value T, ok bool) {
+func (c *ttlCache[K, T]) get(key K) (value T, ok bool) {
 	c.mu.Lock()
 	defer c.mu.Unlock()
-	entry, ok := c.currentGeneration[name]
+	entry, ok := c.currentGeneration[key]
 	if !ok {
-		entry, ok = c.previousGeneration[name]
+		entry, ok = c.previousGeneration[key]
 	}
 	if !ok || time.Now().After(entry.expires) {
 		return value, false
@@ -273,18 +277,18 @@ func (c *ttlCache[T]) get(name zone.Name) (value T, ok bool) {
 	return entry.value, true
 }
 
-func (c *ttlCache[T]) put(name zone.Name, value T, ttl time.Duration) {
+func (c *ttlCache[K, T]) put(key K, value T, ttl time.Duration) {
 	c.mu.Lock()
 	defer c.mu.Unlock()
 	if c.currentGeneration == nil || len(c.currentGeneration) >= maxCacheEntries {
-		c.currentGeneration, c.previousGeneration = map[zone.Name]cacheEntry[T]{}, c.currentGeneration
+		c.currentGeneration, c.previousGeneration = map[K]cacheEntry[T]{}, c.currentGeneration
 	}
-	c.currentGeneration[name] = cacheEntry[T]{value, time.Now().Add(ttl)}
+	c.currentGeneration[key] = cacheEntry[T]{value, time.Now().Add(ttl)}
 }
 
-func (c *ttlCache[T]) remove(name zone.Name) {
+func (c *ttlCache[K, T]) remove(key K) {
 	c.mu.Lock()
 	defer c.mu.Unlock()
-	delete(c.currentGeneration, name)
-	delete(c.previousGeneration, name)
+	delete(c.currentGeneration, key)
+	delete(c.previousGeneration, key)
 }

@@ -60,7 +60,7 @@ func (p *Prober) lookupDelegation(ctx context.Context, apex zone.Name) (zone.Par
 		if !parent.fromCache || slices.ContainsFunc(view.Servers, hasAnswered) {
 			break
 		}
-		p.evictZone(parent) // its servers may have changed
+		p.evictZone(ctx, parent) // its servers may have changed
 	}
 	return view, nil
 }

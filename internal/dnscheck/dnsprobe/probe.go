@@ -12,8 +12,10 @@
 // Apart from the last item, resolvers are used only to find name servers and their addresses.
 //
 // The owner of a zone controls which servers the package is directed to. It therefore queries only
-// public addresses, limits each to ten queries per second, and bounds the work of
-// each check ([QueryBudget]).
+// public addresses, and bounds the work of each check ([QueryBudget]). An address gets ten queries a
+// second, or [Config.QueriesPerSecond] while it answers authoritatively. A query that fails at that
+// higher rate is repeated at the low one, so that a provider's rate limit never looks like a broken
+// zone. At a busy address, queries go by [Priority].
 package dnsprobe
 
 import (
@@ -41,6 +43,9 @@ type Config struct {
 	Resolvers []netip.AddrPort
 	// Timeout limits each query. Zero means 2 seconds.
 	Timeout time.Duration
+	// QueriesPerSecond limits the queries to an address that has recently answered authoritatively.
+	// Zero means 100.
+	QueriesPerSecond uint16
 	// ServerPort is the port of authoritative servers. Zero means 53.
 	ServerPort uint16
 	// AllowedNetworks lists non-public networks that may be queried.
@@ -116,7 +121,10 @@ func New(c Config) (*Prober, error) {
 			return m, err
 		}
 	}
-	return &Prober{config: c}, nil
+	p := &Prober{config: c}
+	p.limiter.interval = time.Second / time.Duration(cmp.Or(c.QueriesPerSecond, defaultHighRate))
+	p.limiter.queues = map[netip.Addr]*serverQueue{}
+	return p, nil
 }
 
 // Resolvers returns the configured resolvers, or those currently in /etc/resolv.conf. The file is
@@ -247,9 +255,9 @@ func (q query) message() *dns.Msg {
 func (p *Prober) exchange(ctx context.Context, c query) (*dns.Msg, error) {
 	var errs [2]error
 	for i, proto := range [...]string{"udp", "tcp"} {
-		m, err := p.sendOnce(ctx, proto, c)
+		m, err := p.send(ctx, proto, c)
 		if wasLost := err != nil && !isNotSent(err); wasLost && c.needsUDP && proto == "udp" {
-			if m, err = p.sendOnce(ctx, proto, c); err != nil {
+			if m, err = p.send(ctx, proto, c); err != nil {
 				return nil, fmt.Errorf("UDP: %w", err)
 			}
 		}
@@ -278,15 +286,34 @@ func isNotSent(err error) bool {
 	return ok || errors.Is(err, errNoRoute)
 }
 
-// sendOnce waits for the rate limiter and sends c over "udp" or "tcp".
-func (p *Prober) sendOnce(ctx context.Context, proto string, c query) (*dns.Msg, error) {
+// send waits for the rate limiter and sends c over "udp" or "tcp". If the server is silent or refuses
+// at the high rate, send repeats c at the low rate.
+func (p *Prober) send(ctx context.Context, proto string, c query) (*dns.Msg, error) {
 	ctx, budget, release := ensureBudget(ctx)
 	defer release()
-	if !c.recursionDesired && c.serverAddr != p.config.Stub.Address {
-		if err := p.limiter.wait(ctx, c.serverAddr.Addr(), c.requester, budget); err != nil {
+	if c.recursionDesired || c.serverAddr == p.config.Stub.Address {
+		return p.sendNow(ctx, proto, c, budget)
+	}
+	to := c.serverAddr.Addr()
+	for needsLowRate := budget.needsLowRate(to); ; needsLowRate = true {
+		isLowRate, err := p.limiter.wait(ctx, c, budget, needsLowRate)
+		if err != nil {
 			return nil, notSentError{fmt.Errorf("wait for rate limiter: %w", err)}
 		}
+		m, err := p.sendNow(ctx, proto, c, budget)
+		failed := err != nil || checkRcode(m) != nil
+		// A parent is the authority for its delegations, although it does not set the AA bit.
+		if !failed && (m.Authoritative || !m.RecursionAvailable && len(nsTargets(m.Ns, c.name)) > 0) {
+			p.limiter.recordAnswer(to)
+		}
+		if isNotSent(err) || !budget.recordResult(to, failed, isLowRate) {
+			return m, err
+		}
 	}
+}
+
+// sendNow sends c once, and charges it to budget.
+func (p *Prober) sendNow(ctx context.Context, proto string, c query, budget *QueryBudget) (*dns.Msg, error) {
 	done, err := budget.startQuery()
 	if err != nil {
 		return nil, notSentError{err}

@@ -4,7 +4,6 @@ import (
 	"cmp"
 	"context"
 	"errors"
-	"math"
 	"net/netip"
 	"slices"
 	"sync"
@@ -13,297 +12,251 @@ import (
 	"authd/zone"
 )
 
-// A server receives at most maxQueriesPerSecond queries from this node in any one second. Further
-// queries wait and are released at even intervals, so that a check does not stall for a full second
-// at each step. Each priority is guaranteed some of the slots. Within a priority, buckets are
-// served round-robin, as are the requesters in each bucket.
 const (
-	maxQueriesPerSecond = 10
-	// maxWaitersPerPriority is the queue length at which a server counts as busy. Beyond it, only a
-	// requester with no waiting query may start a check, until that many distinct requesters are
-	// waiting.
-	maxWaitersPerPriority = 300
-	// interactiveWaitTimeout limits the time that a query is queued while a user waits for the
-	// result. A check has up to 25 queries queued at once, and other requesters may take half of
-	// the slots.
-	interactiveWaitTimeout = 5 * time.Second
+	// A claimant chooses the addresses that a check queries. An address therefore gets lowRate
+	// queries a second, unless it has answered authoritatively within highRateTimeout.
+	lowRate         = 10
+	defaultHighRate = 100
+	highRateTimeout = 2 * time.Second
+	// A busy address pauses for a second if queries need the low rate, but only once per
+	// minPauseInterval. A few lame zones would otherwise slow down all others at their provider.
+	minPauseInterval = 5 * time.Second
+
+	// A background check does not start at a server where maxWaitersAhead queries of its class would
+	// go first. The checks for one crowded provider would otherwise occupy all of the leader's workers.
+	maxWaitersAhead = 64
+
+	// The checks of a class are served in the order of their turns. A requester gets one turn per
+	// turnInterval, at most maxTurnDelay from now, so one who asks often goes after those who do not.
+	turnInterval = time.Minute
+	maxTurnDelay = 10 * time.Minute
+	// An interactive check that has run for promptCheckTime is probably part of a crowd. It goes after
+	// newer ones, so that the crowd does not delay those who come later.
+	promptCheckTime = 3 * time.Second
 )
 
 var errServerBusy = errors.New("too many queries are waiting for this server")
 
-// A Priority determines which queries a busy server receives first. Accounts are free, so fairness
-// among tenants alone would not stop an attacker. Domains that have been verified therefore come
-// before those that never were.
+// A Priority is a class of queries. The classes share a busy server, so none can starve
+// another. Accounts are free, so fairness among tenants alone would not stop an attacker.
 type Priority uint8
 
 const (
 	PriorityProvenInteractive   Priority = iota // a domain that has been verified, while a user waits
+	PriorityUnprovenInteractive                 // a claim, while a user waits
 	PriorityProven                              // a domain that has been verified, in the background
-	PriorityUnprovenInteractive                 // a domain that was never verified, while a user waits
-	PriorityUnproven                            // the first check of a domain that was never verified
-	PriorityLow                                 // repeated checks of such a domain
+	PriorityUnproven                            // the first check of a claim, in the background
+	PriorityLow                                 // a check of a claim that is unlikely to verify it
 	numPriorities
 )
 
-// priorityByRateSlot assigns each of the ten slots in a second to a priority, which guarantees
-// every priority a minimum rate. A slot that its priority does not need goes to another; see
-// [serverQueue.priorityForSpareSlot].
-var priorityByRateSlot = [maxQueriesPerSecond]Priority{
-	PriorityProvenInteractive, PriorityUnprovenInteractive, PriorityUnproven, PriorityUnprovenInteractive,
-	PriorityProven, PriorityUnprovenInteractive, PriorityUnproven, PriorityUnprovenInteractive, PriorityProven,
-	PriorityLow,
-}
+func (p Priority) isInteractive() bool { return p < PriorityProven }
 
-// A Requester identifies on whose behalf a query is sent. The rate limiter is fair among both
-// tenants and registered domains. A tenant with a thousand domains gets no more slots than a tenant
-// with one, and an attacker with hundreds of accounts gains nothing by verifying free subdomains of
-// one registered domain.
+// cost returns the inverse of the class's share of a busy server.
+func (p Priority) cost() int64 { return [numPriorities]int64{1, 1, 8, 8, 64}[p] }
+
+// A Requester identifies on whose behalf a query is sent. Requesters with the same registered domain
+// count as one, because subdomains are free. Those without one count by tenant.
 type Requester struct {
-	// FairnessBucket is the fairness bucket, which stands for something that costs money, such as a
-	// registered domain. All unverified accounts share one bucket. Each bucket gets the same rate,
-	// however many accounts it holds.
-	FairnessBucket   string
 	Tenant           string
 	RegisteredDomain zone.Name // empty if the domain has never been verified
 }
 
-// A rateLimiter limits the rate of queries to each server address and queues them fairly. The zero
-// value is ready to use.
+// A rateLimiter spaces the queries to each server address, and decides which goes next.
 type rateLimiter struct {
-	mu             sync.Mutex // guards queuesByServer and their contents
-	queuesByServer map[netip.Addr]*serverQueue
+	interval time.Duration // between two queries at the high rate
+
+	mu        sync.Mutex // guards the fields below, and the contents of the queues
+	queues    map[netip.Addr]*serverQueue
+	nextTurns ttlCache[turnKey, time.Time]
 }
 
-// A serverQueue holds the recent query times and the waiting queries of one server address.
+type turnKey struct {
+	priority  Priority
+	requester string
+}
+
+// A serverQueue holds the recent and the waiting queries of one server address.
 type serverQueue struct {
-	recentSendTimes   [maxQueriesPerSecond]time.Time // ring buffer with the times of the latest queries
-	oldestSendIndex   int                            // index of the oldest entry in recentSendTimes
-	waitersByPriority [numPriorities][]*waiter       // by priority, in order of arrival
-	numWaiting        int
-	numGranted        uint64      // waiters released so far
-	dispatchTimer     *time.Timer // calls rateLimiter.dispatch
+	sentAt     [lowRate]time.Time // of the latest queries, oldest first
+	answeredAt time.Time          // of the latest authoritative answer
+	pausedAt   time.Time          // start of the latest pause
+	waiters    []*waiter
+	timer      *time.Timer // calls rateLimiter.dispatch
+
+	// The class that has spent least goes next, as in start-time fair queuing (Goyal et al., 1996). A
+	// class that was idle resumes at minSpent, so it saves up nothing.
+	spent    [numPriorities]int64 // the sum of the costs of its queries
+	minSpent int64
 }
 
 // A waiter is a query that is queued in the rate limiter.
 type waiter struct {
-	requester Requester
-	ready     chan struct{}
-	// These hold the value of numGranted when a query of the same bucket, tenant or registered
-	// domain was last released. They start at its value when the waiter is queued.
-	bucketLastServedSeq, tenantLastServedSeq, domainLastServedSeq uint64
+	budget       *QueryBudget
+	needsLowRate bool
+	ready        chan bool // receives whether the query is within the low rate
 }
 
-// goesBefore reports whether w should be released before o, because its requester was served less
-// recently.
-func (w *waiter) goesBefore(o *waiter) bool {
-	own := max(w.tenantLastServedSeq, w.domainLastServedSeq)
-	other := max(o.tenantLastServedSeq, o.domainLastServedSeq)
-	return cmp.Or(cmp.Compare(own, other), cmp.Compare(w.tenantLastServedSeq, o.tenantLastServedSeq)) < 0
+// turn returns the place of w in its class.
+func (w *waiter) turn(now time.Time) time.Time {
+	b := w.budget
+	if age := now.Sub(b.startedAt); b.priority.isInteractive() && age > promptCheckTime {
+		return b.turn.Add(2 * age) // reverses the order of arrival
+	}
+	return b.turn
 }
 
-// wait blocks until a query may be sent to the given address. It returns errServerBusy if the queue
-// is full or the wait takes too long.
-func (l *rateLimiter) wait(ctx context.Context, to netip.Addr, req Requester, budget *QueryBudget) error {
+// wait blocks until c may be sent, and reports whether its server then has had at most lowRate
+// queries in a second. If needsLowRate is set, it waits for that, and other queries may have to pause.
+// It returns errServerBusy if the check may not start, or ends while it waits.
+func (l *rateLimiter) wait(
+	ctx context.Context, c query, budget *QueryBudget, needsLowRate bool,
+) (isLowRate bool, err error) {
 	if err := ctx.Err(); err != nil {
-		return err
+		return false, err
 	}
-	if budget.ServerBusy() {
-		return errServerBusy // the check is already incomplete
-	}
-	l.mu.Lock()
-	q := l.queuesByServer[to]
-	if q == nil {
-		if l.queuesByServer == nil {
-			l.queuesByServer = map[netip.Addr]*serverQueue{}
+	w := &waiter{budget: budget, needsLowRate: needsLowRate, ready: make(chan bool, 1)}
+	if q := l.enqueue(c.serverAddr.Addr(), c.requester, w); q != nil {
+		select {
+		case isLowRate = <-w.ready:
+			return isLowRate, nil
+		case <-ctx.Done():
 		}
-		q = &serverQueue{dispatchTimer: time.AfterFunc(time.Second, func() { l.dispatch(to) })}
-		l.queuesByServer[to] = q
-	}
-	if q.numWaiting == 0 && q.tryAcquire(time.Now()) {
-		budget.admittedByRateLimiter.Store(true)
-		l.mu.Unlock()
-		return nil
-	}
-	ready := q.enqueue(budget.priority, req, budget.admittedByRateLimiter.Load())
-	q.resetTimer(time.Now())
-	l.mu.Unlock()
-	if ready == nil {
-		budget.serverBusy.Store(true)
-		return errServerBusy
-	}
-	budget.admittedByRateLimiter.Store(true)
-	if budget.priority == PriorityProvenInteractive || budget.priority == PriorityUnprovenInteractive {
-		var cancel context.CancelFunc
-		ctx, cancel = context.WithTimeout(ctx, interactiveWaitTimeout)
-		defer cancel()
-	}
-	select {
-	case <-ready:
-		return nil
-	case <-ctx.Done():
 		l.mu.Lock()
-		defer l.mu.Unlock()
-		q.remove(budget.priority, ready)
-		if cause := context.Cause(ctx); cause == ErrBudgetExhausted {
-			return cause
-		}
-		budget.serverBusy.Store(true)
-		return errServerBusy
+		q.remove(w)
+		l.mu.Unlock()
 	}
+	if cause := context.Cause(ctx); cause == ErrBudgetExhausted {
+		return false, cause
+	}
+	budget.serverBusy.Store(true)
+	return false, errServerBusy
 }
 
-// dispatch releases the next waiter for an address if a slot is free, and schedules itself again.
-// It removes the queue once that has been idle for a second.
-func (l *rateLimiter) dispatch(to netip.Addr) {
+// enqueue adds w to the queue of an address, and returns that queue. It returns nil if it refuses w.
+func (l *rateLimiter) enqueue(to netip.Addr, req Requester, w *waiter) *serverQueue {
 	l.mu.Lock()
 	defer l.mu.Unlock()
-	q, now := l.queuesByServer[to], time.Now()
+	b, now := w.budget, time.Now()
+	if b.turn.IsZero() {
+		key := turnKey{b.priority, cmp.Or(string(req.RegisteredDomain), req.Tenant)}
+		next, _ := l.nextTurns.get(key)
+		delay := min(max(next.Sub(now), 0), maxTurnDelay)
+		b.turn = now.Add(delay)
+		l.nextTurns.put(key, b.turn.Add(turnInterval), delay+turnInterval)
+	}
+	q := l.queues[to]
+	if q == nil {
+		q = new(serverQueue)
+		q.timer = time.AfterFunc(highRateTimeout, func() {
+			l.mu.Lock()
+			defer l.mu.Unlock()
+			l.dispatch(to)
+		})
+		l.queues[to] = q
+	}
+	mayBeRefused := !b.priority.isInteractive() && !b.admittedByRateLimiter.Load()
+	if b.ServerBusy() || mayBeRefused && q.numAhead(b) >= maxWaitersAhead {
+		return nil
+	}
+	b.admittedByRateLimiter.Store(true)
+	q.spent[b.priority] = max(q.spent[b.priority], q.minSpent)
+	q.waiters = append(q.waiters, w)
+	l.dispatch(to)
+	return q
+}
+
+// recordAnswer allows the high rate for an address that has just answered authoritatively.
+func (l *rateLimiter) recordAnswer(from netip.Addr) {
+	l.mu.Lock()
+	defer l.mu.Unlock()
+	q := l.queues[from]
+	if q == nil {
+		return
+	}
+	wasSlow := time.Since(q.answeredAt) > highRateTimeout
+	q.answeredAt = time.Now()
+	if wasSlow {
+		l.dispatch(from)
+	}
+}
+
+// dispatch releases the next query to an address if it is due, and sets the timer for the next call.
+// It removes the queue once that is idle. The caller must hold l.mu.
+func (l *rateLimiter) dispatch(to netip.Addr) {
+	q, now := l.queues[to], time.Now()
 	if q == nil {
 		return // the timer was reset while an earlier call was removing the queue
 	}
-	priority := priorityByRateSlot[q.oldestSendIndex]
-	if q.numWaiting > 0 && now.Sub(q.lastSentAt()) >= time.Second/maxQueriesPerSecond && q.tryAcquire(now) {
-		close(q.dequeue(priority))
-	}
-	if q.numWaiting == 0 && now.Sub(q.lastSentAt()) >= time.Second {
-		delete(l.queuesByServer, to)
+	elapsed := now.Sub(q.sentAt[lowRate-1])
+	if len(q.waiters) == 0 {
+		if elapsed >= highRateTimeout {
+			delete(l.queues, to)
+		} else {
+			q.timer.Reset(highRateTimeout - elapsed)
+		}
 		return
 	}
-	q.resetTimer(now)
+	interval := l.interval
+	isSlow := now.Sub(q.answeredAt) > highRateTimeout
+	if isSlow {
+		interval = max(interval, time.Second/lowRate)
+	}
+	if elapsed < interval {
+		q.timer.Reset(interval - elapsed)
+		return
+	}
+	untilLowRate := q.sentAt[0].Add(time.Second).Sub(now)
+	isLowRate := untilLowRate <= 0
+	// At the high rate, a query that needs the low one takes any opportunity, even out of turn.
+	isHeld := func(w *waiter) bool { return w.needsLowRate && !isSlow }
+	held := q.next(now, isHeld)
+	w := q.next(now, func(w *waiter) bool { return !isHeld(w) })
+	if held != nil && !isLowRate && now.Sub(q.pausedAt) >= minPauseInterval {
+		q.pausedAt = now
+	}
+	switch isPausing := now.Sub(q.pausedAt) < time.Second; {
+	case isLowRate && held != nil:
+		w = held
+	case !isLowRate && (isSlow || isPausing || w == nil):
+		q.timer.Reset(untilLowRate)
+		return
+	default:
+		q.minSpent = q.spent[w.budget.priority]
+		q.spent[w.budget.priority] += w.budget.priority.cost()
+	}
+	q.sentAt = [lowRate]time.Time(append(q.sentAt[1:], now))
+	q.remove(w)
+	w.ready <- isLowRate
+	q.timer.Reset(interval)
 }
 
-// lastSentAt returns the time of the most recent query.
-func (q *serverQueue) lastSentAt() time.Time {
-	return q.recentSendTimes[(q.oldestSendIndex+maxQueriesPerSecond-1)%maxQueriesPerSecond]
-}
-
-// resetTimer schedules the next dispatch for when a slot becomes free or the idle queue can be
-// removed.
-func (q *serverQueue) resetTimer(now time.Time) {
-	due := q.lastSentAt().Add(time.Second)
-	if q.numWaiting > 0 {
-		due = q.lastSentAt().Add(time.Second / maxQueriesPerSecond)
-		if free := q.recentSendTimes[q.oldestSendIndex].Add(time.Second); free.After(due) {
-			due = free
+// next returns the first in turn of the waiters that match, or nil.
+func (q *serverQueue) next(now time.Time, matches func(*waiter) bool) (first *waiter) {
+	for _, w := range q.waiters {
+		if !matches(w) {
+			continue
+		}
+		first = cmp.Or(first, w)
+		own, other := w.budget.priority, first.budget.priority
+		if cmp.Or(cmp.Compare(q.spent[own], q.spent[other]), cmp.Compare(own, other),
+			w.turn(now).Compare(first.turn(now))) < 0 {
+			first = w
 		}
 	}
-	q.dispatchTimer.Reset(due.Sub(now))
+	return first
 }
 
-// tryAcquire takes a slot if the rate limit allows a query now, and reports whether it did.
-func (q *serverQueue) tryAcquire(now time.Time) bool {
-	if now.Sub(q.recentSendTimes[q.oldestSendIndex]) < time.Second {
-		return false
+// numAhead returns the number of waiting queries in the class of b whose checks have no later turn.
+func (q *serverQueue) numAhead(b *QueryBudget) (n int) {
+	for _, w := range q.waiters {
+		if w.budget.priority == b.priority && !w.budget.turn.After(b.turn) {
+			n++
+		}
 	}
-	q.recentSendTimes[q.oldestSendIndex] = now
-	q.oldestSendIndex = (q.oldestSendIndex + 1) % maxQueriesPerSecond
-	return true
+	return n
 }
 
-// enqueue adds a waiter and returns the channel that is closed when it may proceed. It returns nil
-// if the queue is full, unless the check has already been admitted.
-func (q *serverQueue) enqueue(priority Priority, req Requester, admitted bool) chan struct{} {
-	if !admitted && q.isFullFor(priority, req) {
-		return nil
-	}
-	w := &waiter{
-		requester:           req,
-		ready:               make(chan struct{}),
-		tenantLastServedSeq: q.numGranted,
-		domainLastServedSeq: q.numGranted,
-	}
-	if q.numGranted > 0 { // a newcomer goes before the bucket that was served last
-		w.bucketLastServedSeq = q.numGranted - 1
-	}
-	for _, waiters := range q.waitersByPriority { // a tenant's bucket changes when it verifies a domain
-		for _, o := range waiters {
-			if o.requester.Tenant == req.Tenant {
-				o.requester.FairnessBucket = req.FairnessBucket
-			}
-		}
-	}
-	q.waitersByPriority[priority] = append(q.waitersByPriority[priority], w)
-	q.numWaiting++
-	return w.ready
-}
-
-// isFullFor reports whether req may not start a check at this server. A long queue admits only
-// requesters that are not yet in it.
-func (q *serverQueue) isFullFor(priority Priority, req Requester) bool {
-	if len(q.waitersByPriority[priority]) < maxWaitersPerPriority {
-		return false
-	}
-	buckets := map[string]bool{}
-	tenants := map[string]bool{}
-	domains := map[zone.Name]bool{}
-	for _, w := range q.waitersByPriority[priority] {
-		buckets[w.requester.FairnessBucket] = true
-		tenants[w.requester.Tenant] = true
-		domains[w.requester.RegisteredDomain] = true
-	}
-	if !buckets[req.FairnessBucket] {
-		return len(buckets) >= maxWaitersPerPriority
-	}
-	if req.RegisteredDomain != "" && !domains[req.RegisteredDomain] {
-		return tenants[req.Tenant] || len(domains) >= maxWaitersPerPriority
-	}
-	return tenants[req.Tenant] || len(tenants) >= maxWaitersPerPriority
-}
-
-// dequeue removes the next waiter of the given priority, or of another priority if that has none,
-// and returns its channel. In both cases, buckets are served round-robin.
-func (q *serverQueue) dequeue(priority Priority) chan struct{} {
-	if len(q.waitersByPriority[priority]) == 0 {
-		priority = q.priorityForSpareSlot()
-	}
-	best := q.waitersByPriority[priority][0]
-	for _, w := range q.waitersByPriority[priority] {
-		if w.bucketLastServedSeq < best.bucketLastServedSeq ||
-			w.bucketLastServedSeq == best.bucketLastServedSeq && w.goesBefore(best) {
-			best = w
-		}
-	}
-	q.remove(priority, best.ready)
-	q.numGranted++
-	for _, waiters := range q.waitersByPriority {
-		for _, w := range waiters {
-			if w.requester.FairnessBucket == best.requester.FairnessBucket {
-				w.bucketLastServedSeq = q.numGranted
-			}
-		}
-	}
-	for _, w := range q.waitersByPriority[priority] {
-		if w.requester.Tenant == best.requester.Tenant {
-			w.tenantLastServedSeq = q.numGranted
-		}
-		if w.requester.RegisteredDomain == best.requester.RegisteredDomain {
-			w.domainLastServedSeq = q.numGranted
-		}
-	}
-	return best.ready
-}
-
-// priorityForSpareSlot returns the priority that receives an unused slot: the highest priority of
-// the bucket that has waited longest. PriorityLow comes last, because otherwise the repeated
-// checks of abandoned claims would delay all first checks.
-func (q *serverQueue) priorityForSpareSlot() Priority {
-	next := PriorityLow
-	oldestSeq := uint64(math.MaxUint64)
-	for priority := range PriorityLow {
-		for _, w := range q.waitersByPriority[priority] {
-			if w.bucketLastServedSeq < oldestSeq {
-				next, oldestSeq = priority, w.bucketLastServedSeq
-			}
-		}
-	}
-	return next
-}
-
-// remove deletes the waiter with the given channel from the queue, if it is still there.
-func (q *serverQueue) remove(priority Priority, ready chan struct{}) {
-	isWaiter := func(w *waiter) bool { return w.ready == ready }
-	if i := slices.IndexFunc(q.waitersByPriority[priority], isWaiter); i >= 0 {
-		q.waitersByPriority[priority] = slices.Delete(q.waitersByPriority[priority], i, i+1)
-		q.numWaiting--
-	}
+func (q *serverQueue) remove(w *waiter) {
+	q.waiters = slices.DeleteFunc(q.waiters, func(o *waiter) bool { return o == w })
 }

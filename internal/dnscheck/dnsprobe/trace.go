@@ -215,7 +215,7 @@ func (tr *questionTracer) traceAt(
 	answers := tr.queryServers(ctx, z, q, visited)
 	if !slices.ContainsFunc(answers, answer.isUsable) && z.fromCache {
 		// The zone's servers may have changed since they were cached.
-		tr.prober.evictZone(z)
+		tr.prober.evictZone(ctx, z)
 		if refreshed, err := tr.prober.zoneToQuery(ctx, q); err == nil {
 			t.Zone, answers = refreshed.apex, tr.queryServers(ctx, refreshed, q, visited)
 		}
