@@ -140,7 +140,7 @@ test-long-race: seed packages
 
 test-long-samples: seed programs
 	$(LONG) $(SEEDED)
-	AUTHD_IMPORT=2000 AUTHD_CHECKED=100000 $(LONG) ./internal/leader -run 'ImportAtOneProvider|HealthyDomains|OutageOfAll'
+	AUTHD_IMPORT=5000 AUTHD_CHECKED=100000 $(LONG) ./internal/leader -run 'ImportAtOneProvider|InACrowd|HealthyDomains|OutageOfAll'
 	AUTHD_VIRTUAL_DAYS=120 AUTHD_VIRTUAL_KILLS=500 $(LONG) ./cluster -run 'RotationsThroughFaults|KilledLeaders'
 	AUTHD_MISTAKE_SEEDS=10 $(LONG) ./cluster -run WrongClocksAndDisks
 	$(LONG) ./keys/checker -long

@@ -21,7 +21,7 @@ const (
 	// maxFrameSize is large enough for a Raft log entry or its result.
 	maxFrameSize = 4 << 20
 	// maxConcurrentCalls limits the handlers running for one connection.
-	maxConcurrentCalls = 128
+	maxConcurrentCalls = 2048
 	// writeTimeout limits how long writing a frame to the socket may block.
 	writeTimeout = 5 * time.Second
 	// maxCallTimeout caps the deadline of a handler. It also applies when the caller has set no

@@ -425,7 +425,7 @@ func TestConcurrentCallsShareConn(t *testing.T) {
 	}
 	slow := make(chan error, 1)
 	go func() { slow <- call(slowKind) }()
-	for range 3 * maxConcurrentCalls {
+	for range maxConcurrentCalls + 1 {
 		must(t, call(fastKind))
 	}
 	close(release)

@@ -40,7 +40,8 @@ var remedies = map[api.IssueKind]string{
 	api.IssueSecondaryBehind: "Repair it, or stop it and run: authd nameserver set SUBJECT --down --reason REASON",
 	api.IssueDelegationWrong: "Show the differences and how to fix them: authd zone check SUBJECT",
 	api.IssueDNSChecksFailing: "Give each node DNSSEC-validating resolvers in dns_checks.resolvers, " +
-		"and unfiltered access to UDP and TCP port 53 on the Internet",
+		"and unfiltered access to UDP and TCP port 53 on the Internet. If checks are delayed, " +
+		"adjust dns_checks.queries_per_second",
 	api.IssueSignerFailing: "Start the milter or the agent, and run on its machine: authd agent check. " +
 		"If the mail server is retired, run: authd token revoke SUBJECT. Give each mail server a token of its own",
 	api.IssueCredentialExpiring: "Replace the token or the certificate, or fix what prevents its renewal",

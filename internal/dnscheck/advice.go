@@ -39,7 +39,9 @@ func (c *checker) diagnoseRegistration(ctx context.Context) (exists bool) {
 // diagnose looks for the common misconfigurations behind each record that was not found, and sets
 // the advice of every record.
 func (c *checker) diagnose(ctx context.Context) {
-	c.findMisplacedRecords(ctx)
+	if !c.domain.Health().IsAssumed() { // an imported customer has not been asked to add a record
+		c.findMisplacedRecords(ctx)
+	}
 	c.queryConflictingRecords(ctx)
 	c.locateMissingRecords(ctx)
 	for i := range c.records {

@@ -130,8 +130,9 @@ func Check(ctx context.Context, prober Prober, st state.State, d *state.Domain) 
 	return check, nil
 }
 
-// CheckQuick reports whether one of the customer's name servers has every record as required, and
-// DMARC accepts all From names. If so, a domain without problems needs no [Check].
+// CheckQuick reports whether one of the customer's name servers gives the stored result for every
+// record and From name. If so, a [Check] would probably change only advice. It returns false for a
+// claim that has the record of a key, because only a Check can verify it.
 func CheckQuick(ctx context.Context, prober Prober, st state.State, d *state.Domain) bool {
 	c := newChecker(prober, st, d)
 	c.serversPerZone = 1
@@ -139,8 +140,11 @@ func CheckQuick(ctx context.Context, prober Prober, st state.State, d *state.Dom
 		return false
 	}
 	c.checkDNSSEC(ctx)
-	isSuspect := func(f health.Finding) bool { return f.Result != health.Good || f.CopyOf != 0 }
-	return !slices.ContainsFunc(append(c.recordFindings(), c.checkFromNames(ctx)...), isSuspect)
+	if d.State != state.DomainVerified {
+		isFound := func(r record) bool { return r.status == statusFound && r.Subject.LeadsToKey() }
+		return !slices.ContainsFunc(c.records, isFound) && !slices.ContainsFunc(c.recordFindings(), d.Health().Differs)
+	}
+	return !slices.ContainsFunc(append(c.recordFindings(), c.checkFromNames(ctx)...), d.Health().Differs)
 }
 
 // recordFindings returns the findings about the name servers, which have answered, and the records.

@@ -25,21 +25,23 @@ import (
 const ActorDNSChecks = "dns-checks"
 
 const (
-	// One in quickChecksPerFullCheck checks of a settled domain is a full one, which updates its tips.
-	quickChecksPerFullCheck = 24
 	// A check counts as recent for recentCheckSeconds. A key step waits at most maxCheckWaitSeconds
 	// for one, and jumps the routine lane only while fewer than maxExpeditedBuckets are queued.
 	recentCheckSeconds  = 600
 	maxCheckWaitSeconds = 24 * 3600
 	maxExpeditedBuckets = 4 * maxChecksPerSecond
+	// A postponed routine check waits routineRetrySeconds, so that the retries for one crowded provider
+	// do not fill their lane.
+	routineRetrySeconds = 300
 	// maxDNSCheckLag is how long checks may be overdue before that is an issue.
 	maxDNSCheckLag = 20 * time.Minute
 
 	// verifyTimeout limits a requested check, including its waits.
 	verifyTimeout = 25 * time.Second
 	// maxRequestedChecks limits the requested checks in progress. They may take only half of the
-	// calls that a peer connection allows, because forwarded writes need the rest.
-	maxRequestedChecks = 64
+	// calls that a peer connection allows, because forwarded writes need the rest. It is large
+	// because a check of silent name servers takes many seconds.
+	maxRequestedChecks = 1024
 )
 
 // A checkResult is the outcome of a DNS check.
@@ -58,7 +60,7 @@ const (
 type DNSCheckStats struct {
 	// Results counts the checks since the node started, by result.
 	Results map[string]uint64
-	// Lag is how long the oldest check that is not routine has been overdue.
+	// Lag is how long the oldest check has been overdue.
 	Lag time.Duration
 }
 
@@ -155,9 +157,7 @@ func (c *dnsChecker) startDueChecks(now int64) {
 			} else if e.checkedAt == 0 || e.wantsFull {
 				priority = dnsprobe.PriorityUnproven
 			}
-			isFullDue := (now/routineCheckInterval+int64(e.id[4]))%quickChecksPerFullCheck == 0
-			mayBeQuick := d.State == state.DomainVerified && isSettled(d) && !e.wantsFull && !isFullDue
-			job := checkJob{entry: e, st: st, domain: d, mayBeQuick: mayBeQuick}
+			job := checkJob{entry: e, st: st, domain: d, isQuick: e.mayBeQuick(d, now)}
 			ctx, budget := dnsprobe.WithQueryBudget(c.term.ctx, priority)
 			e.running = &runningCheck{preempt: budget.Release, done: make(chan struct{})}
 			c.numRunning[l]++
@@ -178,16 +178,17 @@ type checkJob struct {
 	entry       *checkEntry
 	st          state.State
 	domain      *state.Domain
-	mayBeQuick  bool
+	isQuick     bool // cleared when the check becomes a full one
 	isRequested bool
 	heldSince   int64 // set by the check; see [checkEntry]
 }
 
 // check observes the customer's DNS and commits any change. The error says why it was postponed.
 func (c *dnsChecker) check(ctx context.Context, budget *dnsprobe.QueryBudget, job *checkJob) (checkResult, error) {
-	if job.mayBeQuick && dnscheck.CheckQuick(ctx, c.term.Prober, job.st, job.domain) {
+	if job.isQuick && dnscheck.CheckQuick(ctx, c.term.Prober, job.st, job.domain) && !budget.ServerBusy() {
 		return checkUnchanged, nil
 	}
+	job.isQuick = false
 	seen, err := dnscheck.Check(ctx, c.term.Prober, job.st, job.domain)
 	switch {
 	case budget.ServerBusy():
@@ -270,6 +271,9 @@ func (c *dnsChecker) finish(job *checkJob, result checkResult) {
 		c.blindSince = cmp.Or(c.blindSince, now)
 	case checkUnchanged, checkChanged:
 		c.blindSince = 0
+		if job.isQuick {
+			break
+		}
 		e.checkedAt = now
 		after, ok := st.Domain(e.id)
 		e.stayedPending = ok && after.State == state.DomainPending && job.domain.State == state.DomainPending
@@ -281,10 +285,19 @@ func (c *dnsChecker) finish(job *checkJob, result checkResult) {
 	}
 	c.update(d, now)
 	if result == checkPostponed {
-		c.schedule(e, e.lane, now+minCheckInterval)
+		// The ID spreads the retries. If they came in waves, the server would be idle between them.
+		delay := minCheckInterval - int64(e.id[0])%(minCheckInterval*3/4)
+		if e.lane == laneRoutine {
+			delay = routineRetrySeconds
+		}
+		c.schedule(e, e.lane, now+delay)
 		return
 	}
-	e.wantsFull = result == checkThrottled
+	if !job.isQuick {
+		e.wantsFull = result == checkThrottled || result == checkBlind
+	} else if e.wantsFull {
+		c.expedite(e) // the request came during the quick check
+	}
 	if !e.wasBlind {
 		e.overdueSince = 0
 		e.heldSince = job.heldSince
@@ -302,14 +315,14 @@ func (c *dnsChecker) checkSoon(id state.ID) {
 	c.mu.Lock()
 	defer c.mu.Unlock()
 	if d, ok := st.Domain(id); ok && c.isScheduled(st, d) {
-		e := c.update(d, now)
-		e.wantsFull = true
-		c.expedite(e)
+		c.expedite(c.update(d, now))
 	}
 }
 
-// expedite brings the next check of e forward. A bulk rotation must not crowd the recheck lane.
+// expedite brings the next check of e forward, and makes it a full one. A bulk rotation must not
+// crowd the recheck lane.
 func (c *dnsChecker) expedite(e *checkEntry) {
+	e.wantsFull = true
 	l := e.lane
 	if l == laneRoutine && c.numExpedited+len(c.queues[laneRecheck].turns) < maxExpeditedBuckets {
 		l = laneRecheck
@@ -318,9 +331,9 @@ func (c *dnsChecker) expedite(e *checkEntry) {
 	c.schedule(e, l, e.attemptedAt+minCheckInterval)
 }
 
-// checkedRecently reports whether the state has the result of a recent check of d, which a planned
-// switch and the expiry of a claim need. If not, it schedules one. It also returns true if d gets no
-// checks, or if they have been postponed or blind for a day.
+// checkedRecently reports whether the state has the result of a recent full check of d, which a
+// planned switch and the expiry of a claim need. If not, it schedules one. It also returns true if d
+// gets no checks, or if they have been postponed or blind for a day.
 func (c *dnsChecker) checkedRecently(d *state.Domain) bool {
 	if !c.isScheduled(c.term.Node.State(), d) {
 		return true
@@ -369,13 +382,22 @@ func (l *Leader) VerifyDomain(ctx context.Context, id state.ID) (queries int, er
 
 // verify runs a requested check, and waits for it until ctx ends.
 func (c *dnsChecker) verify(ctx context.Context, id state.ID) verifyReply {
-	d, ok := c.term.Node.State().Domain(id)
+	st := c.term.Node.State()
+	d, ok := st.Domain(id)
 	if !ok || c.term.Prober == nil {
 		return verifyReply{Error: "the leader cannot check this domain"}
 	}
-	// Claims are free, so they leave part of the capacity to verified domains.
-	priority, reserve := dnsprobe.PriorityProvenInteractive, int64(0)
-	if d.State != state.DomainVerified {
+	// Claims are free, so they leave part of the capacity to verified domains. Those that are unlikely
+	// to succeed leave most of it to other claims.
+	var priority dnsprobe.Priority
+	var reserve int64
+	_, isSilent := d.Problems().About(health.Servers)
+	switch {
+	case d.State == state.DomainVerified:
+		priority = dnsprobe.PriorityProvenInteractive
+	case isSilent || st.SigningScopeOverlapsOtherTenant(d):
+		priority, reserve = dnsprobe.PriorityLow, maxRequestedChecks*3/4
+	default:
 		priority, reserve = dnsprobe.PriorityUnprovenInteractive, maxRequestedChecks/4
 	}
 	if !c.requests.TryAcquireLeavingReserve(reserve, checkBucket(d), 1) {
@@ -448,8 +470,7 @@ func (c *dnsChecker) summarize(now int64) {
 	c.summarizedAt = now
 	c.lag, c.numHeld = 0, 0
 	for _, e := range c.entries {
-		isLate := e.overdueSince != 0 && !e.wasBlind // blindness has its own issue
-		if isLate && e.lane != laneRoutine {
+		if e.overdueSince != 0 && !e.wasBlind { // blindness has its own issue
 			c.lag = max(c.lag, time.Duration(now-e.overdueSince)*time.Second)
 		}
 		if e.heldSince != 0 {
@@ -473,7 +494,7 @@ func (c *dnsChecker) issues() (list []cluster.Issue) {
 		list = append(list, cluster.Issue{Kind: api.IssueDNSChecksFailing, Message: message})
 	}
 	if c.lag > maxDNSCheckLag {
-		message := fmt.Sprintf("DNS checks of new or failing domains are delayed by %s", c.lag.Round(time.Minute))
+		message := fmt.Sprintf("DNS checks are delayed by up to %s", c.lag.Round(time.Minute))
 		list = append(list, cluster.Issue{Kind: api.IssueDNSChecksFailing, Message: message})
 	}
 	isDevelopment := c.term.Node.State().Settings().VerificationDisabled

@@ -1,160 +1,333 @@
 package leader
 
 import (
+	"cmp"
 	"context"
 	"fmt"
 	"net/netip"
 	"os"
 	"slices"
 	"strconv"
+	"strings"
 	"sync"
+	"sync/atomic"
 	"testing"
-	"testing/synctest"
 	"time"
 
 	"github.com/miekg/dns"
 
 	"authd/cluster/state"
+	"authd/cluster/state/accounts"
+	"authd/cluster/state/health"
 	"authd/internal/dnscheck/dnsprobe"
+	"authd/keys"
 	"authd/zone"
 )
 
-// A fakeDNSProvider is a DNS provider that serves all customers' zones at two addresses. It also
-// acts as the resolver.
-type fakeDNSProvider struct {
-	*fakeCustomerDNS
-	mu            sync.Mutex // guards queriesByAddr
-	queriesByAddr map[netip.Addr]int
-}
+// These are the numbers of the name servers in useProviders. Server n is called nsN.host.test.
+const (
+	resolverServer = 1
+	tldServer      = 2  // and the next
+	crowdedServer  = 4  // and the next
+	otherServers   = 10 // and the next 99
+	silentServers  = 110
+)
 
-const fakeResolverAddr = "192.0.2.100:53"
-
-// newFakeProvider returns a provider, and a real prober that queries it in virtual time.
-func newFakeProvider(t *testing.T, customerDNS *fakeCustomerDNS) (*fakeDNSProvider, *dnsprobe.Prober) {
-	t.Helper()
-	fp := &fakeDNSProvider{fakeCustomerDNS: customerDNS, queriesByAddr: map[netip.Addr]int{}}
+// useProviders gives the leader a real prober, and returns the number of queries to the crowded pair
+// of servers. That pair has all zones, except those whose names start with "elsewhere" or "silent".
+// It refuses those that start with "lame".
+func (tc *testCluster) useProviders() *atomic.Int64 {
+	var numCrowded atomic.Int64
+	exchange := func(_ context.Context, _ string, question *dns.Msg, to netip.AddrPort) (*dns.Msg, error) {
+		server := int(to.Addr().As4()[3])
+		if server >= silentServers {
+			time.Sleep(2 * time.Second)
+			return nil, os.ErrDeadlineExceeded
+		}
+		time.Sleep(20 * time.Millisecond)
+		if server/2 == crowdedServer/2 {
+			numCrowded.Add(1)
+		}
+		return tc.respond(question, server), nil
+	}
 	prober, err := dnsprobe.New(dnsprobe.Config{
-		Resolvers: []netip.AddrPort{netip.MustParseAddrPort(fakeResolverAddr)}, Exchange: fp.exchange,
+		Resolvers:       []netip.AddrPort{netip.MustParseAddrPort("192.0.2.1:53")},
+		Exchange:        exchange,
 		AllowedNetworks: []netip.Prefix{netip.MustParsePrefix("192.0.2.0/24")},
 	})
-	must(t, err)
-	return fp, prober
-}
-
-func (fp *fakeDNSProvider) exchange(_ context.Context, _ string,
-	question *dns.Msg, to netip.AddrPort) (*dns.Msg, error) {
-	time.Sleep(20 * time.Millisecond)
-	m := new(dns.Msg)
-	m.SetReply(question)
-	q := question.Question[0]
-	name, err := zone.ParseName(q.Name)
-	if err != nil {
-		return nil, err
-	}
-	addAnswer := func(text string) {
-		r, err := dns.NewRR(text)
-		if err != nil {
-			panic(err)
-		}
-		m.Answer = append(m.Answer, r)
-	}
-	apex := registrableDomainOf(name)
-	soa, err := dns.NewRR(apex.String() + " 300 IN SOA ns1.host.test. hostmaster.host.test. 1 3600 600 86400 300")
-	if err != nil {
-		return nil, err
-	}
-	if to.String() != fakeResolverAddr {
-		fp.mu.Lock()
-		fp.queriesByAddr[to.Addr()]++
-		fp.mu.Unlock()
-		m.Authoritative = true
-	}
-	fp.fakeCustomerDNS.mu.Lock()
-	target, aliased := fp.cnameTargetByName[name]
-	fp.fakeCustomerDNS.mu.Unlock()
-	switch {
-	case q.Qtype == dns.TypeNS && q.Name == "test.":
-		for i := 3; i <= 9; i++ {
-			addAnswer(fmt.Sprintf("test. 3600 IN NS ns%d.host.test.", i))
-		}
-	case q.Qtype == dns.TypeNS && name == apex:
-		addAnswer(q.Name + " 3600 IN NS ns1.host.test.")
-		addAnswer(q.Name + " 3600 IN NS ns2.host.test.")
-	case q.Qtype == dns.TypeA && apex.String() == "host.test.":
-		addAnswer(q.Name + " 3600 IN A 192.0.2." + string(q.Name[2]))
-	case aliased:
-		addAnswer(q.Name + " 300 IN CNAME " + target.String())
-	default:
-		m.Ns = append(m.Ns, soa)
-	}
-	return m, nil
-}
-
-// interactiveCheck runs the check that the API runs when a user asks for a domain's status.
-func (tc *testCluster) interactiveCheck(id state.ID) (took time.Duration, complete bool) {
-	start := time.Now()
-	_, err := tc.leader.VerifyDomain(tc.t.Context(), id)
-	return time.Since(start), err == nil && tc.stateOf(id) == state.DomainVerified
-}
-
-// newClusterWithImportedDomains returns a cluster with pending domains whose customers have added
-// all records at one DNS provider.
-func newClusterWithImportedDomains(t *testing.T,
-	domains, tenants int) (tc *testCluster, provider *fakeDNSProvider, ids []state.ID) {
-	t.Helper()
-	customerDNS := newFakeCustomerDNS(1)
-	provider, prober := newFakeProvider(t, customerDNS)
-	tc = newTestCluster(t, customerDNS)
+	must(tc.t, err)
 	tc.leader.cfg.Prober = prober
-	for n := range tenants {
-		ids = append(ids, tc.addDomains(fmt.Sprint("tenant", n), domains/tenants, false)...)
-	}
-	for _, id := range ids {
-		tc.addCustomerRecords(id)
-	}
-	return tc, provider, ids
+	return &numCrowded
 }
 
-// A platform imports domains whose records all exist at one DNS provider. The provider has two
-// addresses, each limited to ten queries a second. AUTHD_IMPORT sets the number of domains.
-func TestImportAtOneProvider(t *testing.T) {
+const importedKeyRecord = "v=DKIM1; k=rsa; p=aW1wb3J0ZWQ="
+
+// respond returns the response of a server in useProviders.
+func (tc *testCluster) respond(question *dns.Msg, server int) *dns.Msg {
+	m := new(dns.Msg).SetReply(question)
+	q := question.Question[0]
+	name := parseName(tc.t, q.Name)
+	apex := registrableDomainOf(name)
+	header := func(owner zone.Name, t uint16) dns.RR_Header {
+		return dns.RR_Header{Name: owner.String(), Rrtype: t, Class: dns.ClassINET, Ttl: 3600}
+	}
+	first := crowdedServer
+	switch label := apex.FirstLabel(); {
+	case label == "test":
+		first = tldServer
+	case strings.HasPrefix(label, "elsewhere"):
+		first = otherServers + firstProviderServerNumber(apex)
+	case strings.HasPrefix(label, "silent"):
+		first = silentServers + firstProviderServerNumber(apex)
+	}
+	var ns []dns.RR
+	for n := range 2 {
+		ns = append(ns, &dns.NS{Hdr: header(apex, dns.TypeNS), Ns: fmt.Sprintf("ns%d.host.test.", first+n)})
+	}
+	var target zone.Name
+	tc.customerDNS.locked(func() { target = tc.customerDNS.cnameTargetByName[name] })
+	m.Authoritative = server >= crowdedServer
+	switch h := header(name, q.Qtype); {
+	case server != resolverServer && !m.Authoritative:
+		m.Ns = ns
+	case m.Authoritative && strings.HasPrefix(apex.FirstLabel(), "lame"):
+		m.Rcode = dns.RcodeRefused
+	case q.Qtype == dns.TypeNS && name == apex:
+		m.Answer = ns
+	case q.Qtype == dns.TypeA && apex.FirstLabel() == "host":
+		n, _ := strconv.Atoi(name.FirstLabel()[2:])
+		m.Answer = []dns.RR{&dns.A{Hdr: h, A: []byte{192, 0, 2, byte(n)}}}
+	case q.Qtype == dns.TypeTXT && name.FirstLabel() == "old":
+		m.Answer = []dns.RR{&dns.TXT{Hdr: h, Txt: []string{importedKeyRecord}}}
+	case target != "":
+		m.Answer = []dns.RR{&dns.CNAME{Hdr: header(name, dns.TypeCNAME), Target: target.String()}}
+	default:
+		m.Ns = []dns.RR{&dns.SOA{Hdr: header(apex, dns.TypeSOA), Minttl: 300}}
+		if name != apex && name.FirstLabel() != "send" && name.FirstLabel() != "_domainkey" {
+			m.Rcode = dns.RcodeNameError
+		}
+	}
+	return m
+}
+
+// addCustomers adds count tenants with one claim each. They have added their records.
+func (tc *testCluster) addCustomers(prefix string, count int) (ids []state.ID) {
+	for n := range count {
+		ids = append(ids, tc.addDomains(fmt.Sprint(prefix, n, "x"), 1, false)...)
+		tc.addCustomerRecords(ids[n])
+	}
+	return ids
+}
+
+// importCustomers imports count tenants with one domain each. They have only a copy of their key.
+func (tc *testCluster) importCustomers(count int) (ids []state.ID) {
+	for n := range count {
+		tenant := fmt.Sprint("imported", n)
+		name := parseName(tc.t, "send."+tenant+".test.")
+		id := state.ID{0: byte(n), 1: byte(n >> 8), 4: byte(n), 15: 0xff}
+		key := keys.Key{Payload: importedKeyRecord, SealedPrivateKey: []byte("sealed")}
+		tc.apply(accounts.AddTenant{ID: tenant, Name: tenant}, state.AddDomain{
+			ID: id, Name: name, Mode: zone.ModeCNAME, Tenant: tenant, Pool: "default",
+			RegisteredDomain: name, PurchasedDomain: name,
+			ImportedKeys: []state.ImportedKey{{Selector: "old", Key: key}},
+		})
+		ids = append(ids, id)
+	}
+	return ids
+}
+
+// importSize returns the number of domains that AUTHD_IMPORT asks for, and the time in which they
+// must be checked: 20 minutes for 5,000.
+func importSize(t *testing.T) (domains int, goal time.Duration) {
 	if testing.Short() {
 		t.Skip("skipping slow test in short mode")
 	}
-	domains := 400
-	if n, err := strconv.Atoi(os.Getenv("AUTHD_IMPORT")); err == nil {
-		domains = n
-	}
-	goal := 3*time.Minute + 5*time.Second*time.Duration(domains)/2
-	for name, tenants := range map[string]int{"one tenant": 1, "one tenant per domain": domains} {
+	domains, err := strconv.Atoi(cmp.Or(os.Getenv("AUTHD_IMPORT"), "400"))
+	must(t, err)
+	return domains, 3*time.Minute + 17*time.Minute*time.Duration(domains)/5000
+}
+
+// waitForChecks fails the test unless all domains are checked and verified within goal.
+func (tc *testCluster) waitForChecks(ids []state.ID, goal time.Duration) time.Duration {
+	tc.t.Helper()
+	return tc.waitFor(goal, "the checks of the import", func() bool {
+		for ; len(ids) > 0; ids = ids[1:] {
+			d := tc.domain(ids[0])
+			if p, isSilent := d.Problems().About(health.Servers); isSilent {
+				tc.t.Fatalf("%s has the problem %v", d.Name, p)
+			}
+			if d.State != state.DomainVerified || d.Health().AwaitsCheck() {
+				return false
+			}
+		}
+		return true
+	})
+}
+
+// A platform imports domains that all have the same pair of name servers.
+func TestImportAtOneProvider(t *testing.T) {
+	domains, goal := importSize(t)
+	for name, add := range map[string]func(tc *testCluster) []state.ID{
+		"with keys":             func(tc *testCluster) []state.ID { return tc.importCustomers(domains) },
+		"one tenant per domain": func(tc *testCluster) []state.ID { return tc.addCustomers("tenant", domains) },
+		"one tenant": func(tc *testCluster) []state.ID {
+			ids := tc.addDomains("acme", domains, false)
+			for _, id := range ids {
+				tc.addCustomerRecords(id)
+			}
+			return ids
+		},
+	} {
 		t.Run(name, func(t *testing.T) {
-			synctest.Test(t, func(t *testing.T) {
-				tc, provider, ids := newClusterWithImportedDomains(t, domains, tenants)
-				start := time.Now()
+			withTestCluster(t, func(t *testing.T, tc *testCluster) {
+				queries := tc.useProviders()
+				ids := add(tc)
 				tc.startTerm()
-				var slowest time.Duration
-				for tc.State().DomainCountInState(state.DomainVerified) < domains && time.Since(start) < 2*goal {
-					time.Sleep(20 * time.Second)
-					pending := slices.IndexFunc(ids, func(id state.ID) bool {
-						return tc.stateOf(id) == state.DomainPending
-					})
-					if pending < 0 {
-						break
-					}
-					took, complete := tc.interactiveCheck(ids[pending])
-					slowest = max(slowest, took)
-					if !complete {
-						t.Errorf("after %s, an interactive check was incomplete", time.Since(start))
-					}
-				}
-				took := time.Since(start)
-				if took > goal || slowest > 10*time.Second {
-					t.Errorf("%d of %d domains verified after %s, slowest interactive check %s; want all within %s, and at most 10s", tc.State().DomainCountInState(state.DomainVerified), domains, took, slowest, goal)
-				}
-				tc.endTerm()
-				t.Logf("verified after %s; slowest interactive check %s; queries %v; %+v",
-					took, slowest, provider.queriesByAddr, tc.leader.DNSCheckStats())
+				took := tc.waitForChecks(ids, goal)
+				t.Logf("%d domains checked after %s and %d queries", domains, took, queries.Load())
+				tc.wantIssues("")
 			})
 		})
 	}
+}
+
+// checkNow presses "Check now" as a client does, which retries after five seconds. It returns the
+// time until the domain is verified.
+func (tc *testCluster) checkNow(id state.ID) time.Duration {
+	start := time.Now()
+	for {
+		_, err := tc.leader.VerifyDomain(tc.t.Context(), id)
+		if err == nil && tc.stateOf(id) == state.DomainVerified {
+			return time.Since(start)
+		}
+		if time.Since(start) > 30*time.Second {
+			tc.t.Errorf("VerifyDomain(%s) = %v after 30s of retries", tc.domain(id).Name, err)
+			return time.Since(start)
+		}
+		time.Sleep(5 * time.Second)
+	}
+}
+
+// During an import, 300 customers press "Check now" at the same moment, 50 of them at the
+// crowded provider. So do 200 free accounts, again and again. Old and new customers of that provider
+// must not notice.
+func TestCheckNowInACrowd(t *testing.T) {
+	domains, goal := importSize(t)
+	for name, claim := range map[string]string{
+		"names of others":           "send.imported%d.test.",
+		"silent name servers":       "silent%d.test.",
+		"zones that the pair lacks": "lame%d.test.",
+	} {
+		t.Run(name, func(t *testing.T) {
+			withTestCluster(t, func(t *testing.T, tc *testCluster) {
+				tc.useProviders()
+				imported := tc.importCustomers(domains)
+				live := tc.addDomains("live", 1, true)[0]
+				newcomers := tc.addCustomers("new", 100)
+				signUps := append(tc.addCustomers("signup", 50), tc.addCustomers("elsewhere", 250)...)
+				var hostile []state.ID
+				for n := range 200 {
+					nameOf := func(int) string { return fmt.Sprintf(claim, n) }
+					hostile = append(hostile, tc.addNamedDomains(fmt.Sprint("free", n), 1, false, nameOf)...)
+				}
+				tc.startTerm()
+				ctx, stop := context.WithCancel(t.Context())
+				var crowd, bystanders sync.WaitGroup
+				defer crowd.Wait()
+				defer stop()
+				for _, id := range hostile {
+					crowd.Go(func() {
+						for ctx.Err() == nil {
+							tc.leader.VerifyDomain(t.Context(), id)
+							time.Sleep(5 * time.Second)
+						}
+					})
+				}
+				signUpWaits := make([]time.Duration, len(signUps))
+				for i, id := range signUps {
+					time.Sleep(time.Microsecond)
+					bystanders.Go(func() { signUpWaits[i] = tc.checkNow(id) })
+				}
+				waits := make([]time.Duration, 2*len(newcomers))
+				for i, id := range newcomers {
+					bystanders.Go(func() {
+						time.Sleep(time.Duration(i+1) * 2 * time.Second)
+						waits[2*i] = tc.checkNow(id)
+						waits[2*i+1] = tc.checkNow(live)
+					})
+				}
+				took := tc.waitForChecks(imported, goal)
+				bystanders.Wait()
+				slices.Sort(waits)
+				p99 := waits[len(waits)*99/100-1]
+				t.Logf("import %s; bystanders wait %s (median), %s (99%%), %s (maximum); sign-ups at most %s",
+					took, waits[len(waits)/2], p99, slices.Max(waits), slices.Max(signUpWaits))
+				if p99 > 5*time.Second || slices.Max(signUpWaits) > 30*time.Second {
+					t.Error("want at most 5s for 99% of the bystanders, and 30s for every sign-up")
+				}
+			})
+		})
+	}
+}
+
+// Repeated checks are quick ones, but those do not count for a key switch or an expiry.
+func TestKeyStepsNeedFullCheck(t *testing.T) {
+	for _, verified := range []bool{false, true} {
+		withTestCluster(t, func(t *testing.T, tc *testCluster) {
+			queries := tc.useProviders()
+			id := tc.addDomains("acme", 1, verified)[0]
+			time.Sleep(time.Until(time.Unix(tc.domain(id).DeleteAt, 0)))
+			tc.startTerm()
+			_, err := tc.leader.VerifyDomain(t.Context(), id)
+			must(t, err)
+			time.Sleep(30 * time.Minute)
+			// nextCheck returns the number of queries of the next check.
+			nextCheck := func() int64 {
+				checks, before := tc.numChecks("unchanged"), queries.Load()
+				tc.waitFor(5*hour, "a check", func() bool { return tc.numChecks("unchanged") > checks })
+				return queries.Load() - before
+			}
+			quick := nextCheck()
+			if tc.checker().checkedRecently(tc.domain(id)) {
+				t.Errorf("verified = %t: checkedRecently() = true after a quick check", verified)
+			}
+			full := nextCheck()
+			if quick > 10 || full < 25 || !tc.checker().checkedRecently(tc.domain(id)) {
+				t.Errorf("verified = %t: checks sent %d and %d queries, want a quick one, then a full one that counts",
+					verified, quick, full)
+			}
+		})
+	}
+}
+
+func TestLateRoutineChecksRaiseIssue(t *testing.T) {
+	withTestCluster(t, func(t *testing.T, tc *testCluster) {
+		tc.addDomains("acme", 1, true)
+		time.Sleep(day)
+		prober := &busyProber{fakeCustomerDNS: tc.customerDNS}
+		prober.isBusy.Store(true)
+		tc.leader.cfg.Prober = prober
+		tc.startTerm()
+		tc.waitFor(hour, "an attempt", func() bool { return tc.numChecks("postponed") > 0 })
+		time.Sleep(19 * time.Minute)
+		tc.wantIssues("")
+		time.Sleep(3 * time.Minute)
+		tc.wantIssues("dns_checks_failing")
+		prober.isBusy.Store(false)
+		time.Sleep(7 * time.Minute)
+		tc.wantIssues("")
+	})
+}
+
+// A busyProber fails while isBusy is set, as if too many queries were waiting.
+type busyProber struct {
+	*fakeCustomerDNS
+	isBusy atomic.Bool
+}
+
+func (p *busyProber) Trace(ctx context.Context, r dnsprobe.TraceRequest) ([]dnsprobe.Trace, error) {
+	if p.isBusy.Load() {
+		dnsprobe.MarkServerBusy(ctx)
+	}
+	return p.fakeCustomerDNS.Trace(ctx, r)
 }

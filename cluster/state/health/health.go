@@ -449,6 +449,17 @@ func (h *Health) AwaitsCheck() bool {
 	return slices.ContainsFunc(h.facts, func(f fact) bool { return f.Result == unchecked || f.assumed })
 }
 
+// IsAssumed reports whether an import vouches for a record that no check has seen yet.
+func (h *Health) IsAssumed() bool {
+	return slices.ContainsFunc(h.facts, func(f fact) bool { return f.assumed })
+}
+
+// Differs reports whether found differs from the stored finding in more than its advice.
+func (h *Health) Differs(found Finding) bool {
+	f := h.get(found.Subject)
+	return f.Result != found.Result || f.CopyOf != found.CopyOf || f.assumed
+}
+
 // Equal reports whether h and other have the same encoding.
 func (h *Health) Equal(other *Health) bool {
 	return h.equal(&other.observation) && h.hasProof == other.hasProof && h.hasBroken == other.hasBroken &&
