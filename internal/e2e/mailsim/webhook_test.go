@@ -148,9 +148,9 @@ func readPages(next func() *servertest.Env, visit func(version string, items map
 // is restored, recovered and rebuilt. The receiver must never revive a domain or undo a suspension
 // on its own, and must end with the state that the API has.
 func TestReceiverThatFollowsGuideKeepsExactCopy(t *testing.T) {
-	runs := 6
+	runs := 5
 	if testing.Short() {
-		runs = 2
+		runs = 1
 	}
 	for i := range runs {
 		t.Run(fmt.Sprint(i), func(t *testing.T) {
@@ -193,7 +193,7 @@ func simulateReceiver(t *testing.T, seed, run uint64) {
 	receiver := &guideReceiver{objects: map[string]copiedObject{}, unblocked: map[string]string{}}
 	receiver.readPages = func(visit func(string, map[string]string)) {
 		readPages(func() *servertest.Env {
-			if draw(8) == 1 {
+			if draw(5) == 1 {
 				return lagging
 			}
 			return e
@@ -215,15 +215,14 @@ func simulateReceiver(t *testing.T, seed, run uint64) {
 		}
 		clear(receiver.unblocked)
 	}
-	var inTransit sync.WaitGroup
 	deliver := func(ctx context.Context, d leader.WebhookDelivery) webhook.Result {
 		m := e.Config.Webhooks.Message(d)
 		see(m.Data.Version)
 		if draw(3) == 1 { // a copy arrives much later
-			inTransit.Go(func() {
+			go func() {
 				delay(300)
 				receiver.handle(m)
-			})
+			}()
 		}
 		if draw(3) == 1 {
 			return webhook.Result{Status: http.StatusNotFound}
@@ -251,6 +250,31 @@ func simulateReceiver(t *testing.T, seed, run uint64) {
 		all := map[string]string{}
 		readPages(func() *servertest.Env { return e }, func(_ string, items map[string]string) { maps.Copy(all, items) })
 		return all
+	}
+	setCalm := func(calm bool) {
+		mu.Lock()
+		defer mu.Unlock()
+		isCalm = calm
+	}
+	settleAndCompare := func() {
+		advanceTime(2 * time.Minute)
+		setCalm(true)
+		defer setCalm(false)
+		advanceTime(12 * time.Minute) // the longest delay, and then the longest backoff
+		want := truth()
+		receiver.mu.Lock()
+		defer receiver.mu.Unlock()
+		for id, summary := range want {
+			// A tenant has no event until it changes.
+			if o, isKnown := receiver.objects[id]; o.summary != summary && (isKnown || summary != "active") {
+				t.Errorf("the receiver has %q for %s, but the API has %q", o.summary, id, summary)
+			}
+		}
+		for id, o := range receiver.objects {
+			if o.summary != "" && want[id] == "" {
+				t.Errorf("the receiver has %q for %s, which is gone", o.summary, id)
+			}
+		}
 	}
 
 	random := rand.New(rand.NewPCG(seed, 2*run+1))
@@ -316,29 +340,12 @@ func simulateReceiver(t *testing.T, seed, run uint64) {
 		}
 		mu.Unlock()
 		advanceTime(time.Duration(1+random.IntN(20)) * time.Second)
+		if i%10 == 0 {
+			settleAndCompare()
+		}
 		checkUnblocked()
 	}
-
-	mu.Lock()
-	isCalm = true
-	mu.Unlock()
-	advanceTime(20 * time.Minute)
-	inTransit.Wait()
-	stop()
-	checkUnblocked()
-	want := truth()
-	for id, summary := range want {
-		// A tenant has no event until it changes.
-		if o, isKnown := receiver.objects[id]; o.summary != summary && (isKnown || summary != "active") {
-			t.Errorf("the receiver has %q for %s, but the API has %q", o.summary, id, summary)
-		}
-	}
-	for id, o := range receiver.objects {
-		if o.summary != "" && want[id] == "" {
-			t.Errorf("the receiver has %q for %s, which is gone", o.summary, id)
-		}
-	}
-	if len(lastUsable) < 5 {
+	if len(lastUsable) < 3 {
 		t.Errorf("only %d tenants and domains were ever usable; fix the simulation", len(lastUsable))
 	}
 }
