@@ -4,6 +4,7 @@ import (
 	"cmp"
 	"fmt"
 	"slices"
+	"strings"
 )
 
 // Render validates a plan and compiles it into [Answers]. It rejects records that are outside the
@@ -279,20 +280,23 @@ func (m managedNames) checkConflict(apex Name, s RRset) error {
 	case s.Owner == apex && s.Type == TypeTXT:
 		return checkTXTBesideSPF(s)
 	case s.Owner.In(m.domainKeyParent):
-		return checkThirdPartyDKIMRecord(s)
+		return m.checkThirdPartyDKIMRecord(s)
 	}
 	return nil
 }
 
 // checkThirdPartyDKIMRecord validates an RRset below _domainkey, where the customer's other mail
-// services may publish their keys. It rejects wildcards, which would answer for managed selectors
-// that are not published yet, and resolvers would cache those answers.
-func checkThirdPartyDKIMRecord(s RRset) error {
+// services may publish their keys. It rejects a wildcard that could answer for a managed selector
+// that is not published yet, because resolvers would cache that answer. No label of a selector
+// begins with an underscore, so *._aprf._domainkey is allowed.
+func (m managedNames) checkThirdPartyDKIMRecord(s RRset) error {
 	if s.Type != TypeTXT && s.Type != TypeCNAME {
 		return fmt.Errorf("%s %s: only DKIM keys (TXT or CNAME records) are allowed below %s",
 			s.Owner, s.Type, labelDomainKey)
 	}
-	if s.Owner.FirstLabel() == "*" {
+	parent := s.Owner.Parent()
+	isBesideSelectors := parent != m.domainKeyParent && strings.HasPrefix(parent.FirstLabel(), "_")
+	if s.Owner.FirstLabel() == "*" && !isBesideSelectors {
 		return fmt.Errorf("%s %s: a wildcard would match every selector: use a specific selector", s.Owner, s.Type)
 	}
 	return nil

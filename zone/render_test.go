@@ -51,6 +51,8 @@ func TestRenderValidatesUserRecords(t *testing.T) {
 		{"other._domainkey.send.customer.test", TypeNS, []string{"x.test."}, "only DKIM keys"},
 		{"*._domainkey.send.customer.test", TypeTXT, []string{"x"}, "use a specific selector"},
 		{"*.other._domainkey.send.customer.test", TypeCNAME, []string{"x.test."}, "use a specific selector"},
+		{"*._domainkey._domainkey.send.customer.test", TypeTXT, []string{"x"}, ""},
+		{"*._aprf._domainkey.send.customer.test", TypeTXT, []string{"x"}, ""},
 		{"*.send.customer.test", TypeNS, []string{"ns.test."}, "wildcard"},
 		{"x.send.customer.test", TypeDS,
 			[]string{"1 13 1 00112233445566778899AABBCCDDEEFF00112233"}, "requires a delegation"},
