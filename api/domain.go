@@ -264,6 +264,13 @@ type NewDomain struct {
 	FromAddress string     `json:"from" minLength:"1" maxLength:"1024" example:"customer.example" doc:"What the customer typed: a domain, an email address or a URL."`
 	Mode        DomainMode `json:"mode,omitempty" enum:"delegated,cname" doc:"cname, the default: the customer adds a few CNAMEs. delegated: the customer adds NS records. A registered domain such as customer.example is delegated as send.customer.example."`
 	Pool        string     `json:"pool,omitempty" maxLength:"63" example:"default" doc:"Defaults to the tenant's pool. Any other must be open, unless an admin chooses it."`
+	ChosenHosts
+}
+
+// ChosenHosts holds the names that a customer in CNAME mode wants instead of generated ones.
+type ChosenHosts struct {
+	ReturnPathDomain string `json:"return_path_domain,omitempty" maxLength:"1024" example:"bounces.customer.example" doc:"Name of the bounce host, exactly one label below the domain. Only for CNAME mode. It is generated if omitted, and never changes."`
+	TrackingDomain   string `json:"tracking_domain,omitempty" maxLength:"1024" example:"links.customer.example" doc:"Name of the host for tracked links, with the same rules as return_path_domain."`
 }
 
 // A DomainPatch is the body of PATCH /v1/domains/{domain}. Nil fields are left unchanged.

@@ -22,8 +22,9 @@ type ImportItem struct {
 	DMARCPolicy string     `json:"dmarc_policy,omitempty"`
 
 	AllowApexDelegation bool          `json:"allow_apex_delegation,omitempty" doc:"Whether to allow a public suffix, or the delegation of a registered domain itself."`
-	CNAMELabels         *CNAMELabels  `json:"cname_labels,omitempty" doc:"Names of the customer's CNAMEs. Omitted ones are generated."`
-	CNAMETargets        *CNAMETargets `json:"cname_targets,omitempty" doc:"Names to which those CNAMEs already point."`
+	DKIMSelectors       []string      `json:"dkim_selectors,omitempty" maxItems:"6" nullable:"false" example:"[\"s1\",\"s2\"]" doc:"Selectors of the customer's CNAMEs, two or three per algorithm. They are generated if omitted."`
+	CNAMETargets        *CNAMETargets `json:"cname_targets,omitempty" doc:"Names to which the customer's CNAMEs already point."`
+	ChosenHosts
 
 	ExistingKeys []ExistingPrivateKey `json:"existing_keys,omitempty" maxItems:"2" doc:"One private key per algorithm. They are assumed to be in use, so the domain is verified until a DNS check shows otherwise."`
 	SigningScope string               `json:"signing_scope,omitempty" doc:"Highest From domain that existing_keys sign for. Defaults to the domain itself."`
@@ -93,14 +94,6 @@ func (c *Client) RecoverDomainIDs(ctx context.Context, in ImportRequest) (Recove
 	req := newRequest(http.MethodPost, v1Path("import", "recover-ids"))
 	req.idempotent, req.timeout = true, bulkRequestTimeout // the request changes nothing
 	return doJSON[RecoveredDomainIDList](ctx, c, req, req.setBodyAndOptions(in, nil))
-}
-
-// CNAMELabels holds the labels, relative to the domain, at which a customer in CNAME mode adds
-// records.
-type CNAMELabels struct {
-	DKIM     []string `json:"dkim,omitempty" maxItems:"6" nullable:"false" example:"[\"s1\",\"s2\"]" doc:"DKIM selectors, two or three per algorithm."`
-	Bounce   string   `json:"bounce,omitempty" maxLength:"63" example:"em77" doc:"Name of the bounce host."`
-	Tracking string   `json:"tracking,omitempty" maxLength:"63" example:"links" doc:"Name of the tracking host."`
 }
 
 // CNAMETargets holds CNAME targets that an admin has chosen for a new domain. authd generates those

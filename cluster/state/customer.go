@@ -56,7 +56,7 @@ func (st State) Brand() string {
 // have to change because of other records in the customer's DNS.
 func (w *writer) chooseCustomerNames(d *Domain, c AddDomain, slots int) (CustomerNames, *apply.Rejection) {
 	brand, suffix := w.Brand(), defaultRecordNameSuffix(d.Name, d.Tenant)
-	names := CustomerNames{Bounce: brand + "-bounce" + suffix, Tracking: "links" + suffix}
+	names := w.defaultHostLabels(d)
 	for _, r := range d.Rings {
 		prefix := brand
 		if r.Algorithm == keys.Ed25519 {
@@ -72,31 +72,31 @@ func (w *writer) chooseCustomerNames(d *Domain, c AddDomain, slots int) (Custome
 		names.DKIMSelectors = slices.Clone(requested.DKIMSelectors)
 	}
 	// The brand can yield an invalid selector too.
+	others := w.OnceVerifiedDomainsNamed(d.Name)
 	for i, s := range names.DKIMSelectors {
+		field := apply.IndexedField("dkim_selectors", i)
 		if err := keys.CheckSelector(s); err != nil {
-			return names, apply.Invalid(apply.IndexedField("cname_labels.dkim", i), "%v", err)
+			return names, apply.Invalid(field, "%v", err)
 		}
-	}
-	const notLabel = "%s must be a single DNS label of a-z, 0-9 and hyphens"
-	switch {
-	case requested.Bounce != "" && !isValidLabel(requested.Bounce):
-		return names, apply.Invalid("cname_labels.bounce", notLabel, apply.Quote(requested.Bounce))
-	case requested.Tracking != "" && !isValidLabel(requested.Tracking):
-		return names, apply.Invalid("cname_labels.tracking", notLabel, apply.Quote(requested.Tracking))
+		if slices.Contains(names.DKIMSelectors[:i], s) {
+			return names, apply.Invalid(field, "%s is listed twice", apply.Quote(s))
+		}
+		for _, other := range others {
+			if other.health.HasProof() && slices.Contains(other.CustomerNames.DKIMSelectors, s) {
+				return names, domainConflict(other.ID, field,
+					"domain %s already uses the selector %s at %s: choose another",
+					other.ID, apply.Quote(s), apply.QuoteName(d.Name))
+			}
+		}
 	}
 	names.Bounce = cmp.Or(requested.Bounce, names.Bounce)
 	names.Tracking = cmp.Or(requested.Tracking, names.Tracking)
-	taken := w.recordNamesInUse(d)
-	list := names.relativeNames()
-	for i, n := range list {
-		if slices.Contains(list[:i], n) {
-			return names, apply.Invalid("cname_labels", "%s is listed twice", apply.Quote(n))
-		}
-		if other := taken[n]; other != nil {
-			return names, domainConflict(other.ID, "cname_labels",
-				"domain %s already uses the label %s at %s: choose another",
-				other.ID, apply.Quote(n), apply.QuoteName(d.Name))
-		}
+	r := cmp.Or(w.checkChosenHost(d, "return_path_domain", requested.Bounce, names.Tracking),
+		w.checkChosenHost(d, "tracking_domain", requested.Tracking, names.Bounce))
+	if r != nil {
+		return names, r
+	}
+	for _, n := range names.relativeNames() {
 		if _, err := d.Name.Child(strings.Split(n, ".")...); err != nil {
 			return names, apply.Invalid("domain",
 				"%s is too long for the record names that authd needs below it: %v", apply.QuoteName(d.Name), err)
@@ -105,25 +105,71 @@ func (w *writer) chooseCustomerNames(d *Domain, c AddDomain, slots int) (Custome
 	return names, nil
 }
 
+// defaultHostLabels returns the labels of the bounce and tracking hosts that d gets by default.
+func (st State) defaultHostLabels(d *Domain) CustomerNames {
+	suffix := defaultRecordNameSuffix(d.Name, d.Tenant)
+	return CustomerNames{Bounce: st.Brand() + "-bounce" + suffix, Tracking: "links" + suffix}
+}
+
+// checkChosenHost validates the label that was requested for one host of d, whose other host has
+// the label sibling. It accepts "". A default label is never refused, because another tenant can
+// predict it, and could otherwise block d by choosing it first.
+func (st State) checkChosenHost(d *Domain, field, label, sibling string) *apply.Rejection {
+	switch {
+	case label == "":
+		return nil
+	case !isValidLabel(label):
+		return apply.Invalid(field, "%s must be a single DNS label of a-z, 0-9 and hyphens", apply.Quote(label))
+	case label == sibling:
+		return apply.Invalid(field, "%s is used twice: the bounce and tracking hosts must differ", apply.Quote(label))
+	}
+	host, err := d.Name.Child(label)
+	if err != nil {
+		return apply.Invalid(field, "%v", err)
+	}
+	for _, other := range st.provenDomainsAtOrJustAbove(host) {
+		isAtHost := func(s zone.RRset) bool { return s.Owner == host }
+		isTaken := other.Name == host || other.ReturnPathDomain() == host || other.TrackingDomain() == host ||
+			slices.ContainsFunc(other.Records, isAtHost)
+		if isTaken && other.State == DomainVerified {
+			return domainConflict(other.ID, field,
+				"domain %s already uses %s: choose another name", other.ID, apply.QuoteName(host))
+		}
+	}
+	return nil
+}
+
+// provenDomainsAtOrJustAbove returns the domains named n or its parent to which the customer's DNS
+// leads. It reads no claims.
+func (st State) provenDomainsAtOrJustAbove(n zone.Name) []*Domain {
+	list := append(st.OnceVerifiedDomainsNamed(n), st.OnceVerifiedDomainsNamed(n.Parent())...)
+	return slices.DeleteFunc(list, func(d *Domain) bool { return !d.health.HasProof() })
+}
+
+// RivalAtHost returns a domain other than d to which the mail or web records at n belong, or nil.
+// All domains of a pool have the same such records, so unlike a CNAME, they do not name their owner.
+func (st State) RivalAtHost(d *Domain, n zone.Name) *Domain {
+	for _, other := range st.provenDomainsAtOrJustAbove(n) {
+		isDelegated := other.Mode == zone.ModeDelegated
+		if other.ID == d.ID || !isDelegated && other.State != DomainVerified {
+			continue
+		}
+		bounce, _ := other.WorkingHostFor(PurposeBounce)
+		tracking, _ := other.WorkingHostFor(PurposeTracking)
+		// A host of d must not take MAIL FROM from a domain of that name, but it may be an alias for it.
+		hasName := other.Name == n && (isDelegated || n.Parent() == d.Name)
+		if hasName || bounce == n.Host() || tracking == n.Host() {
+			return other
+		}
+	}
+	return nil
+}
+
 // defaultRecordNameSuffix returns the suffix of the default record names for a domain and tenant.
 // It depends on nothing else, so that authd can find the records again after losing all data.
 func defaultRecordNameSuffix(domain zone.Name, tenant string) string {
 	sum := sha256.Sum256([]byte(domain.Host() + " " + tenant))
 	return "-" + idEncoding.EncodeToString(sum[:])[:4]
-}
-
-// recordNamesInUse maps the record names that are verified for other domains with the same name as
-// d to those domains.
-func (st State) recordNamesInUse(d *Domain) map[string]*Domain {
-	taken := make(map[string]*Domain)
-	for _, other := range st.OnceVerifiedDomainsNamed(d.Name) {
-		if other.Mode == zone.ModeCNAME && other.ID != d.ID && other.health.HasProof() {
-			for _, n := range other.CustomerNames.relativeNames() {
-				taken[n] = other
-			}
-		}
-	}
-	return taken
 }
 
 // A RecordPurpose identifies the function of a record that a customer adds.
@@ -180,6 +226,23 @@ func (d *Domain) CustomerRecords() (records []CustomerRecord) {
 		add(PurposeDMARC, health.DMARC, "CNAME", d.childName("_dmarc"), d.Targets.DMARC.Name)
 	}
 	return records
+}
+
+// ReturnPathDomain returns the name of the bounce host of d, whether or not its record was found.
+func (d *Domain) ReturnPathDomain() zone.Name {
+	return d.hostName(d.CustomerNames.Bounce, platform.BounceSubtreeLabel)
+}
+
+// TrackingDomain returns the name of the tracking host of d, whether or not its record was found.
+func (d *Domain) TrackingDomain() zone.Name {
+	return d.hostName(d.CustomerNames.Tracking, platform.TrackingSubtreeLabel)
+}
+
+func (d *Domain) hostName(cnameLabel, delegatedLabel string) zone.Name {
+	if d.Mode == zone.ModeDelegated {
+		return d.childName(delegatedLabel)
+	}
+	return d.childName(cnameLabel)
 }
 
 func (d *Domain) childName(relative string) zone.Name {
@@ -313,19 +376,15 @@ func (st State) MissingZoneAndServerFor(n zone.Name) (apex zone.Name, server str
 // customer's record was found, that is the customer's name and isCustomers is true. Otherwise it is
 // the target in the platform zone, or "" for a delegated domain.
 func (d *Domain) WorkingHostFor(p RecordPurpose) (host string, isCustomers bool) {
-	subject, subtree := health.Bounce, platform.BounceSubtreeLabel
-	label, target := d.CustomerNames.Bounce, d.Targets.Bounce
+	subject, name, target := health.Bounce, d.ReturnPathDomain, d.Targets.Bounce
 	if p == PurposeTracking {
-		subject, subtree = health.Tracking, platform.TrackingSubtreeLabel
-		label, target = d.CustomerNames.Tracking, d.Targets.Tracking
+		subject, name, target = health.Tracking, d.TrackingDomain, d.Targets.Tracking
 	}
-	switch _, isPresent := d.health.Present(subject); {
-	case isPresent:
-		return label + "." + d.Name.Host(), true
-	case d.Mode == zone.ModeCNAME:
+	if _, isPresent := d.health.Present(subject); isPresent || d.Mode == zone.ModeDelegated && d.health.HasProof() {
+		return name().Host(), true
+	}
+	if d.Mode == zone.ModeCNAME {
 		return target.Name.Host(), false
-	case d.health.HasProof():
-		return subtree + "." + d.Name.Host(), true
 	}
 	return "", false
 }
@@ -409,7 +468,7 @@ func (w *writer) assignCNAMETargets(d *Domain, c AddDomain) *apply.Rejection {
 	for _, list := range []struct {
 		field string
 		count int
-	}{{"cname_targets.dkim", len(b.Keys)}, {"cname_labels.dkim", len(c.CustomerNames.DKIMSelectors)}} {
+	}{{"cname_targets.dkim", len(b.Keys)}, {"dkim_selectors", len(c.CustomerNames.DKIMSelectors)}} {
 		if list.count == 0 {
 			continue
 		}
@@ -420,7 +479,7 @@ func (w *writer) assignCNAMETargets(d *Domain, c AddDomain) *apply.Rejection {
 		}
 	}
 	if n := len(c.CustomerNames.DKIMSelectors); n > 0 && len(b.Keys) > 0 && n != len(b.Keys) {
-		return apply.Invalid("cname_labels.dkim",
+		return apply.Invalid("dkim_selectors",
 			"the number of selectors (%d) must match the number of DKIM targets (%d)", n, len(b.Keys))
 	}
 	var r *apply.Rejection

@@ -89,7 +89,7 @@ func TestTenantsGetDistinctCustomerNames(t *testing.T) {
 	c := newAddDomain(testID(4), "customer.test", zone.ModeCNAME, "fourth")
 	f.mustApply(accounts.AddTenant{ID: "fourth"})
 	c.CustomerNames = CustomerNames{Bounce: second.Bounce}
-	f.mustReject(c, apply.KindConflict, "cname_labels", testID(2).String(), second.Bounce, "choose another")
+	f.mustReject(c, apply.KindConflict, "return_path_domain", testID(2).String(), second.Bounce, "choose another")
 }
 
 // An attacker adds the victim's domain with the record names that the victim has used for years.
@@ -107,8 +107,18 @@ func TestUnprovenDomainReservesNoCustomerNames(t *testing.T) {
 	f.mustApply(accounts.AddTenant{ID: "third"})
 	late := newAddDomain(testID(3), "customer.test", zone.ModeCNAME, "third")
 	late.CustomerNames = CustomerNames{Bounce: "em77"}
-	f.mustReject(late, apply.KindConflict, "cname_labels", "em77", "choose another")
+	f.mustReject(late, apply.KindConflict, "return_path_domain", "em77", "choose another")
 	f.checkInvariants()
+}
+
+func TestChosenHostCannotBlockDefaultNames(t *testing.T) {
+	f := newFixture(t)
+	victim := newAddDomain(testID(1), "customer.test", zone.ModeCNAME, "acme")
+	attacker := newAddDomain(testID(2), "customer.test", zone.ModeCNAME, "zeta")
+	attacker.CustomerNames = f.st.defaultHostLabels(&Domain{Name: victim.Name, Tenant: victim.Tenant})
+	f.mustApply(attacker)
+	f.verifyDomain(attacker.ID)
+	f.mustApply(victim)
 }
 
 func TestCustomerNamesValidation(t *testing.T) {
@@ -118,14 +128,14 @@ func TestCustomerNamesValidation(t *testing.T) {
 		field    string
 		wantText string
 	}{
-		{CustomerNames{DKIMSelectors: []string{"a", "b", "c", "d"}}, "cname_labels.dkim", "2 or 3"},
-		{CustomerNames{DKIMSelectors: []string{"a"}}, "cname_labels.dkim", "2 or 3"},
-		{CustomerNames{DKIMSelectors: []string{"a", "b", "a"}}, "cname_labels", "twice"},
-		{CustomerNames{DKIMSelectors: []string{"a", "b c"}}, "cname_labels.dkim[1]", "b c"},
-		{CustomerNames{DKIMSelectors: []string{"a", ""}}, "cname_labels.dkim[1]", "no selector"},
-		{CustomerNames{Bounce: "a.b"}, "cname_labels.bounce", "single DNS label"},
-		{CustomerNames{Tracking: "_x"}, "cname_labels.tracking", "single DNS label"},
-		{CustomerNames{Bounce: "links", Tracking: "links"}, "cname_labels", "twice"},
+		{CustomerNames{DKIMSelectors: []string{"a", "b", "c", "d"}}, "dkim_selectors", "2 or 3"},
+		{CustomerNames{DKIMSelectors: []string{"a"}}, "dkim_selectors", "2 or 3"},
+		{CustomerNames{DKIMSelectors: []string{"a", "b", "a"}}, "dkim_selectors[2]", "twice"},
+		{CustomerNames{DKIMSelectors: []string{"a", "b c"}}, "dkim_selectors[1]", "b c"},
+		{CustomerNames{DKIMSelectors: []string{"a", ""}}, "dkim_selectors[1]", "no selector"},
+		{CustomerNames{Bounce: "a.b"}, "return_path_domain", "single DNS label"},
+		{CustomerNames{Tracking: "_x"}, "tracking_domain", "single DNS label"},
+		{CustomerNames{Bounce: "links", Tracking: "links"}, "return_path_domain", "twice"},
 	} {
 		add := newAddDomain(testID(1), "customer.test", zone.ModeCNAME, "acme")
 		add.CustomerNames = c.names
@@ -133,7 +143,7 @@ func TestCustomerNamesValidation(t *testing.T) {
 	}
 	delegated := newAddDomain(testID(1), "send.customer.test", zone.ModeDelegated, "acme")
 	delegated.CustomerNames.Bounce = "rp"
-	f.mustReject(delegated, apply.KindInvalid, "cname_labels", "CNAME mode")
+	f.mustReject(delegated, apply.KindInvalid, "mode", "CNAME mode")
 }
 
 // A record name that would be too long is rejected when the domain is added, before the customer

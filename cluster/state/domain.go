@@ -55,7 +55,8 @@ type Domain struct {
 	Tenant string
 	Pool   string
 	DMARC  string // the domain's own policy, or empty
-	// CustomerNames holds the owner names of the customer's records in CNAME mode.
+	// CustomerNames holds the owner names of the customer's records in CNAME mode. A delegated
+	// domain has only the hosts that were chosen before a [ChangeMode].
 	CustomerNames CustomerNames
 	Servers       []zone.ServerName
 	Targets       zone.Targets

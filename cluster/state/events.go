@@ -85,26 +85,28 @@ func (w *writer) emitScopeChange(e domainEdit) {
 
 func (d *Domain) fields() apply.Fields {
 	mode := "delegated"
+	var bounce, tracking zone.Name
 	if d.Mode == zone.ModeCNAME {
 		mode = "cname"
+		bounce, tracking = d.ReturnPathDomain(), d.TrackingDomain()
 	}
 	var scopeLimit zone.Name
 	if d.ScopeLimitLabelCount != 0 {
 		scopeLimit = d.Name.Suffix(int(d.ScopeLimitLabelCount))
 	}
 	return apply.Fields{
-		"mode":                  mode,
-		"tenant":                d.Tenant,
-		"state":                 d.State.String(),
-		"delete_at":             apply.FormatTime(d.DeleteAt),
-		"pool":                  d.Pool,
-		"dmarc_policy":          d.DMARC,
-		"from_domains":          apply.FormatList(d.FromNames, zone.Name.Host),
-		"signing_scope":         d.SigningScope().Host(),
-		"signing_scope_limit":   apply.FormatHost(scopeLimit),
-		"cname_labels.dkim":     strings.Join(d.CustomerNames.DKIMSelectors, ", "),
-		"cname_labels.bounce":   d.CustomerNames.Bounce,
-		"cname_labels.tracking": d.CustomerNames.Tracking,
+		"mode":                mode,
+		"tenant":              d.Tenant,
+		"state":               d.State.String(),
+		"delete_at":           apply.FormatTime(d.DeleteAt),
+		"pool":                d.Pool,
+		"dmarc_policy":        d.DMARC,
+		"from_domains":        apply.FormatList(d.FromNames, zone.Name.Host),
+		"signing_scope":       d.SigningScope().Host(),
+		"signing_scope_limit": apply.FormatHost(scopeLimit),
+		"dkim_selectors":      strings.Join(d.CustomerNames.DKIMSelectors, ", "),
+		"return_path_domain":  apply.FormatHost(bounce),
+		"tracking_domain":     apply.FormatHost(tracking),
 	}
 }
 

@@ -134,8 +134,8 @@ func (w *writer) newDomain(c AddDomain) (*Domain, *apply.Rejection) {
 				"CNAME targets apply only to CNAME mode, not to a delegated domain")
 		}
 		if n := c.CustomerNames; len(n.DKIMSelectors) > 0 || cmp.Or(n.Bounce, n.Tracking) != "" {
-			return nil, apply.Invalid("cname_labels",
-				"CNAME labels apply only to CNAME mode, not to a delegated domain")
+			return nil, apply.Invalid("mode",
+				"chosen selectors and hosts apply only to CNAME mode, not to a delegated domain")
 		}
 		if r := assignNameServers(&w.platformConfig, d, c); r != nil {
 			return nil, r

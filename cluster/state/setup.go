@@ -85,8 +85,11 @@ func (w *writer) changeMode(c ChangeMode) Result {
 	if r := checkModeChange(old); r != nil {
 		return rejected(r)
 	}
+	hosts := w.chosenHostLabels(old)
 	name := old.Name
-	if c.Mode == zone.ModeCNAME {
+	// Hosts that were chosen below a name such as send.customer.example must return there.
+	keepsName := cmp.Or(hosts.Bounce, hosts.Tracking) != "" && old.FromNames[0].In(name)
+	if c.Mode == zone.ModeCNAME && !keepsName {
 		name = platform.FromDomainOfDelegation(name)
 	}
 	name, r = platform.DomainToSetUpFor(name, old.RegisteredDomain, c.Mode)
@@ -103,8 +106,14 @@ func (w *writer) changeMode(c ChangeMode) Result {
 		Imported:            old.Imported,
 		FromNames:           slices.DeleteFunc(slices.Clone(old.FromNames), isOutOfReach),
 	}
+	if c.Mode == zone.ModeCNAME {
+		add.CustomerNames = hosts
+	}
 	d, r := w.newDomain(add)
 	if r == nil {
+		if c.Mode == zone.ModeDelegated {
+			d.CustomerNames = hosts
+		}
 		d.CreatedAt = old.CreatedAt
 		d.linksExpireAt = old.linksExpireAt
 		if d.State == DomainPending {
@@ -121,6 +130,18 @@ func (w *writer) changeMode(c ChangeMode) Result {
 	w.healthChanges = append([]healthChange{{old, d}}, w.healthChanges...)
 	w.emitDomainUpdated(old, d)
 	return Result{ID: c.Domain, Changed: true}
+}
+
+// chosenHostLabels returns the labels of the hosts of d that are not the default ones.
+func (st State) chosenHostLabels(d *Domain) (chosen CustomerNames) {
+	defaults := st.defaultHostLabels(d)
+	if label := d.CustomerNames.Bounce; label != defaults.Bounce {
+		chosen.Bounce = label
+	}
+	if label := d.CustomerNames.Tracking; label != defaults.Tracking {
+		chosen.Tracking = label
+	}
+	return chosen
 }
 
 // checkModeChange rejects recreating d if it has been verified, or if it has bound names or

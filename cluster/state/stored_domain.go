@@ -1,6 +1,7 @@
 package state
 
 import (
+	"cmp"
 	"encoding/binary"
 	"fmt"
 
@@ -34,7 +35,9 @@ const domainFormatVersion = 2
 // formatVersion returns the oldest format version that can represent d, so that domains written by
 // an older release re-encode to the same bytes.
 func (d *Domain) formatVersion() byte {
-	if d.wasVerified || d.Imported || d.LeakedByTransfer || d.linksExpireAt != 0 || d.due[QueueFirstKey] != 0 {
+	keepsHosts := d.Mode == zone.ModeDelegated && cmp.Or(d.CustomerNames.Bounce, d.CustomerNames.Tracking) != ""
+	hasNewFlag := d.wasVerified || d.Imported || d.LeakedByTransfer
+	if hasNewFlag || d.linksExpireAt != 0 || d.due[QueueFirstKey] != 0 || keepsHosts {
 		return 2
 	}
 	return 1
@@ -259,7 +262,7 @@ func (c *domainCodec) dnsNames(d *Domain) {
 	for i := range targets {
 		c.target(&targets[i], d.slotLabelAt(i), platform.DKIMSubtreeLabel)
 	}
-	if d.Mode == zone.ModeCNAME {
+	if d.Mode == zone.ModeCNAME || c.formatVersion >= 2 {
 		c.string(&d.CustomerNames.Bounce)
 		c.string(&d.CustomerNames.Tracking)
 	}

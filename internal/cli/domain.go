@@ -56,6 +56,9 @@ type domainAddCmd struct {
 	Pool   string `placeholder:"ID" help:"Pool with the SPF, host and rotation settings (default: the tenant's)."`
 
 	Mode api.DomainMode `placeholder:"MODE" enum:"delegated,cname," default:"" help:"cname (default) or delegated."`
+
+	ReturnPathDomain string `placeholder:"NAME" help:"Bounce host, one label below the domain (default: generated)."`
+	TrackingDomain   string `placeholder:"NAME" help:"Host for links, one label below the domain (default: generated)."`
 }
 
 func (domainAddCmd) Help() string {
@@ -68,6 +71,7 @@ for a subdomain such as send.customer.example.
 
     authd domain add customer.example
     authd domain add news.customer.example --tenant 7731
+    authd domain add customer.example --tenant 7731 --tracking-domain links.customer.example
     authd domain add customer.example --tenant 7731 --mode delegated
 `
 }
@@ -80,6 +84,7 @@ func (c *domainAddCmd) Run(s *session) error {
 		return err
 	}
 	body := api.NewDomain{Tenant: c.Tenant, FromAddress: c.Domain, Mode: c.Mode, Pool: c.Pool}
+	body.ReturnPathDomain, body.TrackingDomain = c.ReturnPathDomain, c.TrackingDomain
 	added, err := s.api.AddDomain(s.Ctx, body)
 	if err != nil {
 		return err

@@ -46,6 +46,8 @@ rejected. To ignore a column, prefix its name with #.
                       (default: the domain itself)
     cname_targets     in CNAME mode, the customer's existing CNAMEs and their targets;
                       empty if the key is published as a TXT record
+    return_path_domain, tracking_domain
+                      in CNAME mode, the names of the bounce and link hosts (default: generated)
     key_file          existing private key in PEM format, relative to the CSV file
     selector          selector of that key
     allow_apex_delegation
@@ -58,8 +60,8 @@ rejected. To ignore a column, prefix its name with #.
 To migrate customers who already have your CNAMEs without changing their DNS, put the CNAMEs in
 "cname_targets" and the current signing key in "key_file":
 
-    tenant,domain,mode,cname_targets,key_file,selector
-    stark,stark.example,cname,s1=s1.u42.old.test;s2=s2.u42.old.test;bounce:em42=u42.old.test;tracking:url42=c.u42.old.test,42.pem,s1
+    tenant,domain,mode,cname_targets,key_file,selector,return_path_domain,tracking_domain
+    stark,stark.example,cname,s1=s1.u42.old.test;s2=s2.u42.old.test;bounce=u42.old.test;tracking=c.u42.old.test,42.pem,s1,em42.stark.example,url42.stark.example
 
 If CNAMEs point into a zone that authd does not serve, the command lists them with their new values.
 If you own that zone, customers need not act. Either add the zone before the import, so that authd
@@ -451,6 +453,9 @@ is also lost, add --skip-ownership-check. The command then skips and lists all d
 First restore your brand, name servers, zones and pools, as described in docs/how-to/runbook.md. If a
 customer's records depend on a missing zone or name server, the command reports it and makes no
 changes.
+
+If a customer chose names for the bounce and link hosts, list them in the columns return_path_domain
+and tracking_domain. The domain otherwise gets generated names, which need new records.
 
 Existing CNAME targets that you bound to a domain, and keys that customers published as TXT records,
 contain no ID. For those domains, the file needs the column cname_targets, or the columns key_file and

@@ -148,6 +148,8 @@ func (c *checker) chooseAdvice(r *record) health.Advice {
 		return newAdvice("record-not-on-all-nameservers", "zone", zone)
 	case r.status == statusFound:
 		return health.Advice{}
+	case c.mayReplaceService(r):
+		return newAdvice("name-in-use", "name", r.Owner.Host())
 	case r.misplacementAdviceCode != "":
 		return c.messageAboutRecord(r, r.misplacementAdviceCode, "zone", zone,
 			"wrong", c.relativeToCustomerZone(r.misplacedAt))
@@ -439,6 +441,16 @@ func (c *checker) isForeignRecord(r *record) bool {
 		return !c.hasOnlyStaleServers(r)
 	}
 	return r.Purpose != state.PurposeDelegation || r.status != statusMissing || !strings.HasPrefix(r.answer, "NS ")
+}
+
+// mayReplaceService reports whether r has a name such as www, which answers in a way that would be
+// harmless to replace at a generated name: through a wildcard, or with an alias to the platform.
+func (c *checker) mayReplaceService(r *record) bool {
+	isCommon := r.Purpose != state.PurposeDMARC && r.Owner.Parent() == c.domain.Name &&
+		slices.Contains(commonMailAndWebLabels[:], r.Owner.FirstLabel())
+	view, _ := c.firstServerAnswer(r.Owner, r.question().Type)
+	_, isTarget := state.FindIDInName(view.FinalName(r.Owner))
+	return isCommon && r.answer != "" && (r.fromWildcard || r.misconfig == misconfigDeletedDomain && !isTarget)
 }
 
 // hasOnlyOwnKey reports whether every TXT record at the name of r is a copy or fragment of one of

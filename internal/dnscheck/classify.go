@@ -194,6 +194,16 @@ func (c *checker) classifyServerView(r state.CustomerRecord, view dnsprobe.Serve
 		v.status = statusFound
 		v.misconfig = misconfigNone
 	}
+	isHost := r.Purpose == state.PurposeBounce || r.Purpose == state.PurposeTracking
+	if isHost && v.status == statusFound && view.Outcome == dnsprobe.OutcomeRecords {
+		for _, n := range append([]zone.Name{r.Owner}, view.Aliases...) {
+			if rival := c.st.RivalAtHost(c.domain, n); rival != nil {
+				v.status = statusWrong
+				v.misconfig = misconfigOtherDomain
+				v.pointsToDomainID = rival.ID
+			}
+		}
+	}
 	if v.misconfig == misconfigSwappedTarget && v.fromWildcard {
 		// The customer's *._domainkey record answers for a missing selector.
 		return classification{status: statusMissing, ttl: view.TTL}

@@ -24,8 +24,9 @@ url42 CNAME c.u42.p-dns.example.
 `
 
 // legacyImportFile imports the customer with [legacyCNAMEs], and the key in the file 42.pem.
-const legacyImportFile = "tenant,domain,mode,cname_targets,key_file,selector\nacme," + cnameDomain +
-	",cname,s1=s1.u42.p-dns.example;s2=s2.u42.dkim.p-dns.example;bounce:em42=u42.p-dns.example;tracking:url42=c.u42.p-dns.example,42.pem,s1\n"
+const legacyImportFile = "tenant,domain,mode,cname_targets,key_file,selector,return_path_domain,tracking_domain\n" +
+	"acme," + cnameDomain + ",cname,s1=s1.u42.p-dns.example;s2=s2.u42.dkim.p-dns.example;" +
+	"bounce=u42.p-dns.example;tracking=c.u42.p-dns.example,42.pem,s1,em42." + cnameDomain + ",url42." + cnameDomain + "\n"
 
 // TestMigrationFromLegacyNameServer moves a platform zone from another name server to authd. The
 // customer changes no record, and mail must verify before and after the move, and after a key

@@ -38,7 +38,7 @@ func (a *API) addDomain(ctx context.Context, in *addDomainInput) (*addDomainResp
 	if err != nil {
 		return nil, err
 	}
-	a.discoverCustomerZone(ctx, id)
+	a.awaitFirstCheck(ctx, id, status == http.StatusCreated && in.Body.ChosenHosts != api.ChosenHosts{})
 	st := a.Replica.State()
 	d, ok := st.Domain(id)
 	if !ok {
@@ -79,6 +79,9 @@ func (a *API) ensureDomain(ctx context.Context, in *addDomainInput) (id state.ID
 	}
 	command := newAddCommand(name, body.Mode, body.Tenant, pool.ID)
 	command.FromNames = []zone.Name{from}
+	if err := setChosenHosts(&command, body.ChosenHosts); err != nil {
+		return id, 0, err
+	}
 
 	d := findExisting(req.State, body.Tenant, from, body.Mode)
 	if d == nil {
@@ -88,16 +91,24 @@ func (a *API) ensureDomain(ctx context.Context, in *addDomainInput) (id state.ID
 			d = findExisting(a.Replica.State(), body.Tenant, from, body.Mode)
 		}
 	}
-	switch {
+	conflict := func(field, format string, args ...any) error {
+		p := request.Errorf(http.StatusConflict, api.CodeConflict, field, format, args...)
+		p.ConflictingDomainIDs = []string{d.ID.String()}
+		return p
+	}
+	const otherHost = "%s already exists with another name for that host: omit the name, or delete the domain first"
+	switch hosts := command.CustomerNames; {
 	case d == nil && command.IsPublicSuffix:
 		return id, http.StatusCreated, explainNameError(err, api.ReasonPublicSuffix)
 	case d == nil:
 		return id, http.StatusCreated, explainNameError(err, api.ReasonInvalidName)
-	case body.Pool != "" && body.Pool != d.Pool:
-		p := request.Errorf(http.StatusConflict, api.CodeConflict, "pool",
-			"%s already exists with pool %q: to change that, the operator must move it", d.Name.Host(), d.Pool)
-		p.ConflictingDomainIDs = []string{d.ID.String()}
-		return id, 0, p
+	case differs(body.Pool, d.Pool):
+		return id, 0, conflict("pool", "%s already exists with pool %q: to change that, the operator must move it",
+			d.Name.Host(), d.Pool)
+	case differs(hosts.Bounce, d.CustomerNames.Bounce):
+		return id, 0, conflict("return_path_domain", otherHost, d.Name.Host())
+	case differs(hosts.Tracking, d.CustomerNames.Tracking):
+		return id, 0, conflict("tracking_domain", otherHost, d.Name.Host())
 	}
 	_, err = a.Write(ctx, in.WaitParam, in.Reason, state.AddSetupLink{Domain: d.ID})
 	return d.ID, http.StatusOK, err
@@ -115,6 +126,31 @@ func newAddCommand(name zone.Name, mode api.DomainMode, tenant, pool string) sta
 		IsPublicSuffix:   isSuffix,
 		PurchasedDomain:  request.DomainBoughtFromRegistry(registered),
 	}
+}
+
+// differs reports whether a request gives a value other than the current one.
+func differs(given, current string) bool { return given != "" && given != current }
+
+// setChosenHosts stores the labels of hosts in c. The state machine validates them further.
+func setChosenHosts(c *state.AddDomain, hosts api.ChosenHosts) error {
+	set := func(label *string, field, text string) error {
+		if text == "" {
+			return nil
+		}
+		n, err := request.ParseHost(field, text)
+		switch {
+		case err != nil:
+			return err
+		case c.Mode != zone.ModeCNAME:
+			return request.InvalidField(field, "only a domain in CNAME mode can choose this name")
+		case n.Parent() != c.Name:
+			return request.InvalidField(field, "%s must be exactly one label below %s", n.Host(), c.Name.Host())
+		}
+		*label = n.FirstLabel()
+		return nil
+	}
+	return cmp.Or(set(&c.CustomerNames.Bounce, "return_path_domain", hosts.ReturnPathDomain),
+		set(&c.CustomerNames.Tracking, "tracking_domain", hosts.TrackingDomain))
 }
 
 // createDomain completes c with an ID, and proposes it. The leader generates the first key once the
@@ -172,9 +208,10 @@ func explainNameError(err error, reason string) error {
 // firstCheckTimeout is how long the response for a new domain waits for its first DNS check.
 const firstCheckTimeout = 8 * time.Second
 
-// discoverCustomerZone waits briefly for the first check of a new domain whose records may belong
-// in a zone below the registered domain, because their relative names depend on that.
-func (a *API) discoverCustomerZone(ctx context.Context, id state.ID) {
+// awaitFirstCheck waits briefly for the first check of a new domain whose records may belong in a
+// zone below the registered domain, because their relative names depend on that. It also waits if
+// the customer has chosen names, so that the response warns about those that are in use.
+func (a *API) awaitFirstCheck(ctx context.Context, id state.ID, hasChosenHosts bool) {
 	d, ok := a.Replica.State().Domain(id)
 	if !ok || d.State != state.DomainPending || d.ZoneApexLabelCount != 0 {
 		return
@@ -183,7 +220,7 @@ func (a *API) discoverCustomerZone(ctx context.Context, id state.ID) {
 	if d.Mode == zone.ModeDelegated {
 		parent = parent.Parent()
 	}
-	if parent != d.RegisteredDomain && a.dnsChecker.hasOwnZone(ctx, d) {
+	if hasChosenHosts || parent != d.RegisteredDomain && a.dnsChecker.hasOwnZone(ctx, d) {
 		ctx, cancel := context.WithTimeout(ctx, firstCheckTimeout)
 		defer cancel()
 		_ = a.dnsChecker.Verify(ctx, d) // without a result, the registered domain is assumed

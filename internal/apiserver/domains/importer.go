@@ -245,7 +245,6 @@ func (row *importRow) find(st state.State) *state.Domain {
 // differingFields returns the fields of row that are set and differ from d, with d's values.
 func (row *importRow) differingFields(d *state.Domain) map[string]string {
 	fields := map[string]string{}
-	differs := func(given, current string) bool { return given != "" && given != current }
 	compare := func(field, given, current string) {
 		if differs(given, current) {
 			fields[field] = current
@@ -257,11 +256,13 @@ func (row *importRow) differingFields(d *state.Domain) map[string]string {
 	if row.SigningScope != "" {
 		compare("signing_scope", row.command.SigningScope.Host(), d.SigningScope().Host())
 	}
-	given, current := row.command.CustomerNames, d.CustomerNames
-	selectors := strings.Join(current.DKIMSelectors, " ")
-	hostsDiffer := differs(given.Bounce, current.Bounce) || differs(given.Tracking, current.Tracking)
-	if hostsDiffer || differs(strings.Join(given.DKIMSelectors, " "), selectors) {
-		fields["cname_labels"] = selectors + " " + current.Bounce + " " + current.Tracking
+	names := row.command.CustomerNames
+	compare("dkim_selectors", strings.Join(names.DKIMSelectors, " "), strings.Join(d.CustomerNames.DKIMSelectors, " "))
+	if differs(names.Bounce, d.CustomerNames.Bounce) {
+		fields["return_path_domain"] = d.ReturnPathDomain().Host()
+	}
+	if differs(names.Tracking, d.CustomerNames.Tracking) {
+		fields["tracking_domain"] = d.TrackingDomain().Host()
 	}
 	for _, s := range d.SigningKeys() {
 		for _, pair := range row.pairs {
@@ -305,8 +306,9 @@ func (row *importRow) parse(st state.State) (err error) {
 	if row.Mode == "" {
 		c.FromNames = []zone.Name{name}
 	}
-	if l := row.CNAMELabels; l != nil {
-		c.CustomerNames = state.CustomerNames{DKIMSelectors: l.DKIM, Bounce: l.Bounce, Tracking: l.Tracking}
+	c.CustomerNames.DKIMSelectors = row.DKIMSelectors
+	if err := setChosenHosts(c, row.ChosenHosts); err != nil {
+		return err
 	}
 	if row.CNAMETargets != nil {
 		if c.BoundTargets, row.foreignTargets, err = parseTargets(st, *row.CNAMETargets); err != nil {

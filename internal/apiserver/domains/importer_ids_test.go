@@ -26,6 +26,7 @@ func TestImportRecoversIDsFromCustomerDNS(t *testing.T) {
 	h.DNS.CNAMEs = map[string]string{
 		key(0, "shop.example"): "k1." + otherID + ".dkim.p-dns.test",
 		key(1, "shop.example"): "k2." + ownID + ".dkim.p-dns.test",
+		"go.own.example":       ownID + ".click.p-dns.test",
 		key(0, "old.example"):  "s1.u42.p-dns.test",
 		key(0, "far.example"):  "k1." + ownID + ".dkim.gone.example",
 	}
@@ -70,6 +71,12 @@ func TestImportRecoversIDsFromCustomerDNS(t *testing.T) {
 	}
 	if f := find("*.example", "cname"); f.Status != "rejected" || f.Detail == "" {
 		t.Errorf("result for *.example = %+v, want status refused with detail", f)
+	}
+
+	chosen := fmt.Sprintf(`{"items":[`+item+`]}`, "own.example", "cname", `,"tracking_domain":"go.own.example"`)
+	answer := h.MustDo(http.StatusOK, "POST", "/v1/import/recover-ids", chosen)
+	if f := servertest.Decode[api.RecoveredDomainIDList](h, answer).Results[0]; f.ID != ownID {
+		t.Errorf("result for own.example = %+v, want the ID %s from its chosen tracking host", f, ownID)
 	}
 
 	body := fmt.Sprintf(`{"items":[`+item+`]}`, "shop.example", "cname",

@@ -265,7 +265,8 @@ func TestImportListsRecordsThatCustomersMustChange(t *testing.T) {
 	h := newFixture(t)
 	item := api.ImportItem{Line: 7,
 		Tenant: "initech", Domain: "old.example", Mode: api.ModeCNAME,
-		CNAMELabels: &api.CNAMELabels{DKIM: []string{"s1", "s2"}, Bounce: "em42", Tracking: "url42"},
+		DKIMSelectors: []string{"s1", "s2"},
+		ChosenHosts:   api.ChosenHosts{ReturnPathDomain: "em42.old.example", TrackingDomain: "url42.old.example"},
 		CNAMETargets: &api.CNAMETargets{
 			DKIM:     []string{"s1.u42.live.p-dns.test", "s2.u42.provider.example"},
 			Bounce:   "u42.live.p-dns.test",
@@ -301,7 +302,7 @@ func TestImportListsRecordsThatCustomersMustChange(t *testing.T) {
 	}
 
 	// A target can belong to only one domain.
-	item.Domain = "second.example"
+	item.Domain, item.ChosenHosts = "second.example", api.ChosenHosts{}
 	if r := send(false); r.Status != "rejected" || r.Problem.Field != "cname_targets.dkim[0]" ||
 		len(r.Problem.ConflictingDomainIDs) != 1 {
 		t.Errorf("second domain with the same target = %+v with problem %v, want a conflict for targets.keys[0]",

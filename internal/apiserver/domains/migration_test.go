@@ -186,7 +186,7 @@ func (h *fixture) checkMailVerifies(domain string) {
 func (h *fixture) canReplaceKeys(item api.ImportItem) bool {
 	h.DNS.CNAMEs = map[string]string{}
 	d := h.DomainByName(item.Domain)
-	for i, selector := range item.CNAMELabels.DKIM {
+	for i, selector := range item.DKIMSelectors {
 		if item.CNAMETargets != nil && i < len(item.CNAMETargets.DKIM) &&
 			strings.HasSuffix(item.CNAMETargets.DKIM[i], ".old.test") {
 			h.DNS.CNAMEs[selector+"._domainkey."+item.Domain] = d.Targets.Keys[i].Name.Host()
@@ -221,7 +221,7 @@ func (h *fixture) canReplaceKeys(item api.ImportItem) bool {
 			return false
 		}
 	}
-	return !slices.ContainsFunc(item.CNAMELabels.DKIM, func(selector string) bool {
+	return !slices.ContainsFunc(item.DKIMSelectors, func(selector string) bool {
 		name := selector + "._domainkey." + item.Domain
 		return h.DNS.CNAMEs[name] == "" && len(oldTXT(name)) > 0
 	})

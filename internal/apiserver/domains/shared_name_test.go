@@ -25,10 +25,10 @@ func TestImportDomainsWithSharedCNAMETarget(t *testing.T) {
 	var items []api.ImportItem
 	for _, tenant := range []string{"acme", "globex"} {
 		items = append(items, api.ImportItem{
-			Tenant:      tenant,
-			Domain:      tenant + ".example",
-			Mode:        api.ModeCNAME,
-			CNAMELabels: &api.CNAMELabels{DKIM: []string{"hd1", "hd2"}},
+			Tenant:        tenant,
+			Domain:        tenant + ".example",
+			Mode:          api.ModeCNAME,
+			DKIMSelectors: []string{"hd1", "hd2"},
 			ExistingKeys: []api.ExistingPrivateKey{
 				{Selector: "hd1", PrivateKey: api.SecretString(keystest.Pair(61).PKCS8())},
 			},

@@ -138,7 +138,7 @@ func TestDecodeInvalidBodyAllocatesLittle(t *testing.T) {
 		"items that are numbers": `{"items":[` + strings.Repeat("0,", 8<<20-8) + "0]}",
 		"empty items":            `{"items":[` + strings.Repeat("{},", 5<<20) + "{}]}",
 		"numbers for strings in items": `{"items":[` +
-			strings.Repeat(`{"cname_labels":{"dkim":[`+strings.Repeat("0,", 80)+`0]}},`, 90_000) + `{}]}`,
+			strings.Repeat(`{"cname_targets":{"dkim":[`+strings.Repeat("0,", 80)+`0]}},`, 90_000) + `{}]}`,
 	} {
 		var m runtime.MemStats
 		runtime.ReadMemStats(&m)

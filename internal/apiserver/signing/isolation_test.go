@@ -34,7 +34,8 @@ var noiseKinds = [...]string{"claims", "many accounts", "many names", "own zones
 // honest tenants must observe the same in both. The noise is:
 //
 //   - everything that strangers do. They claim the honest tenants' names, but never get a record
-//     there. They do verify and lose names of their own, one of which is a zone below corp.test.
+//     there, and choose the same names for their hosts. They do verify and lose names of their
+//     own, one of which is a zone below corp.test.
 //   - the suspensions of a relative, who verifies the same names as the honest tenants.
 //
 // After each step, it also checks the rules in checkMail, and that the feed's followers know what a
@@ -75,6 +76,8 @@ var (
 	observedNames = append(names("notify.platform.test", "platform.test", "other.corp.test"), honestNames...)
 	unnamedNames  = append(names("student.corp.test", "x.student.corp.test"), observedNames...) // asked without a tenant
 	strangerZones = names("student.corp.test", "stranger.test")
+	// hostLabels are chosen for hosts. Some are those of other domains, and of a delegated zone's hosts.
+	hostLabels = []string{"", "go", "rp", "bounce", "click", "news", "x"}
 )
 
 func name(text string) zone.Name {
@@ -112,6 +115,13 @@ func newClaim(r *rand.Rand, tenant string, n zone.Name) state.AddDomain {
 		RegisteredDomain: n.Suffix(2)}
 	if n != c.RegisteredDomain && r.IntN(4) == 0 {
 		c.Mode = zone.ModeDelegated
+	}
+	if c.Mode == zone.ModeCNAME && sum[16]%2 == 0 {
+		c.CustomerNames.Bounce = hostLabels[int(sum[17])%len(hostLabels)]
+		c.CustomerNames.Tracking = hostLabels[int(sum[18])%len(hostLabels)]
+	}
+	if c.CustomerNames.Bounce == c.CustomerNames.Tracking {
+		c.CustomerNames.Tracking = ""
 	}
 	return c
 }
@@ -380,6 +390,7 @@ var legitimateInterference = []interference{
 	{"Claims with a bounce record", nil},
 	{"Similar tenant IDs", nil},
 	{"OpenDKIM with cosigning", nil},
+	{"Chosen host names", nil}, // no stranger verifies one of hostLabels
 	{"Certificate quotas", nil},
 	{"Names in the application's requests", func(o observation, got string, _ *world) bool {
 		return o.kind == "lookup by the application" && strings.Contains(got, api.CodeAmbiguousDomain)
@@ -413,7 +424,7 @@ func TestFeedSkipsOtherTenantBetweenDomainAndParent(t *testing.T) {
 	from := name("x.lab.corp.test")
 	add := func(tenant string, n zone.Name, fromNames ...zone.Name) state.ID {
 		c := newClaim(r, tenant, n)
-		c.Mode, c.FromNames = zone.ModeCNAME, fromNames
+		c.Mode, c.FromNames, c.CustomerNames = zone.ModeCNAME, fromNames, state.CustomerNames{}
 		w.apply(c)
 		w.apply(check(c.ID, n, health.Good, false)(w)...)
 		return c.ID
@@ -832,6 +843,13 @@ func (w *world) run(s step, isActive bool) map[observation]string {
 			note("domain", tenant, d.Name, d.ID, d.State, d.Problems())
 			note("DNS", tenant, d.Name, st.ServedRRsets(d))
 			if w.proven[d.ID] {
+				certified, _ := st.DomainOfTrackingHost(d.TrackingDomain())
+				note("certificate", tenant, d.Name, describe(certified))
+				note("rival", tenant, d.Name, describe(st.RivalAtHost(d, d.ReturnPathDomain())))
+				for _, sender := range honestTenants {
+					mail := state.DMARCIdentifiers{From: d.Name, FromOrgDomain: d.RegisteredDomain, MailFrom: d.ReturnPathDomain()}
+					note("alignment", sender, d.Name, st.CheckAlignment(sender, mail))
+				}
 				note("lookup by an admin", tenant, d.Name, lookUp(st, accounts.RoleAdmin, d.Name))
 				note("lookup by the application", tenant, d.Name, lookUp(st, accounts.RoleApp, d.Name))
 			}

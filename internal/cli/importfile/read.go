@@ -121,7 +121,9 @@ func (p *parser) parseRow(n int, text string) (*api.ImportItem, error) {
 	if item.AllowApexDelegation, err = strconv.ParseBool(cmp.Or(row["allow_apex_delegation"], "false")); err != nil {
 		return nil, errors.New("allow_apex_delegation: must be true or false")
 	}
-	if item.CNAMELabels, item.CNAMETargets, err = parseTargets(row["cname_targets"]); err != nil {
+	item.ReturnPathDomain = row["return_path_domain"]
+	item.TrackingDomain = row["tracking_domain"]
+	if err := parseTargets(item, row["cname_targets"]); err != nil {
 		return nil, fmt.Errorf("cname_targets: %w", err)
 	}
 	if file := row["key_file"]; file != "" {
@@ -200,62 +202,43 @@ func decodeToUTF8(in *bufio.Reader) (io.Reader, error) {
 	return strings.NewReader(string(utf16.Decode(units[1:]))), nil
 }
 
-// parseTargets parses the customer's existing CNAME records from a cell such as
-// "s1=…;s2=…;bounce:em42=…;tracking:url42=…". A name other than bounce, tracking or dmarc is a DKIM
-// selector. A selector may omit its target, as in "s1=…;s2", and authd then chooses a new one.
-func parseTargets(cell string) (*api.CNAMELabels, *api.CNAMETargets, error) {
+// parseTargets stores the customer's existing CNAME records in item, from a cell such as
+// "s1=…;s2=…;bounce=…;tracking=…". A name other than bounce, tracking or dmarc is a DKIM selector.
+// A selector may omit its target, as in "s1=…;s2", and authd then chooses a new one.
+func parseTargets(item *api.ImportItem, cell string) error {
 	if cell == "" {
-		return nil, nil, nil
+		return nil
 	}
-	names := &api.CNAMELabels{}
 	targets := &api.CNAMETargets{}
+	byPurpose := map[string]*string{"bounce": &targets.Bounce, "tracking": &targets.Tracking, "dmarc": &targets.DMARC}
 	for part := range strings.SplitSeq(cell, ";") {
 		name, target, ok := strings.Cut(strings.TrimSpace(part), "=")
-		if name == "" || ok && target == "" || !ok && strings.Contains(name, ":") {
-			return nil, nil, fmt.Errorf("%q is not in the format NAME=TARGET;NAME=TARGET", Truncate(part))
-		}
-		purpose, label, hasPrefix := strings.Cut(name, ":")
-		if !hasPrefix {
-			label = purpose
-		}
-		setHost := func(name, to *string) error {
-			if *to != "" {
-				return fmt.Errorf("more than one %s host", purpose)
-			}
-			*name, *to = label, target
-			return nil
-		}
-		var err error
-		switch {
-		case !ok && !slices.Contains(names.DKIM, label):
-			names.DKIM = append(names.DKIM, label)
-			targets.DKIM = append(targets.DKIM, "")
-		case purpose == "bounce":
-			err = setHost(&names.Bounce, &targets.Bounce)
-		case purpose == "tracking":
-			err = setHost(&names.Tracking, &targets.Tracking)
-		case purpose == "dmarc" && !hasPrefix:
-			targets.DMARC = target
-		case hasPrefix:
-			err = fmt.Errorf(`%q: the only valid prefixes are "bounce:" and "tracking:"`, Truncate(name))
-		case slices.Contains(names.DKIM, label):
-			err = fmt.Errorf("%q appears twice", Truncate(label))
+		switch to := byPurpose[name]; {
+		case name == "" || ok && target == "":
+			return fmt.Errorf("%q is not in the format NAME=TARGET;NAME=TARGET", Truncate(part))
+		case strings.Contains(name, ":"),
+			ok && name == "bounce" && item.ReturnPathDomain == "",
+			ok && name == "tracking" && item.TrackingDomain == "":
+			return fmt.Errorf("%q: write bounce=TARGET or tracking=TARGET, "+
+				"and name the host in the column return_path_domain or tracking_domain", Truncate(name))
+		case slices.Contains(item.DKIMSelectors, name), to != nil && *to != "":
+			return fmt.Errorf("%q appears twice", Truncate(name))
+		case ok && to != nil:
+			*to = target
 		default:
-			names.DKIM = append(names.DKIM, label)
+			item.DKIMSelectors = append(item.DKIMSelectors, name)
 			targets.DKIM = append(targets.DKIM, target)
 		}
-		if err != nil {
-			return nil, nil, err
-		}
 	}
-	if len(names.DKIM) == 1 {
-		return nil, nil, fmt.Errorf("%q is the only selector, but key rotation needs two: "+
-			"add a second, even if the customer does not have its record yet", Truncate(names.DKIM[0]))
+	if len(item.DKIMSelectors) == 1 {
+		return fmt.Errorf("%q is the only selector, but key rotation needs two: "+
+			"add a second, even if the customer does not have its record yet", Truncate(item.DKIMSelectors[0]))
 	}
 	if strings.Join(targets.DKIM, "") == "" {
 		targets.DKIM = nil
 	}
-	return names, targets, nil
+	item.CNAMETargets = targets
+	return nil
 }
 
 // Truncate shortens text for use in an error message.

@@ -23,9 +23,9 @@ func mustRead(t *testing.T, text string) ([]api.ImportItem, []BadLine) {
 }
 
 func TestReadProducesAPIItems(t *testing.T) {
-	csvRows, bad := mustRead(t, "domain,tenant,mode,pool,signing_scope,cname_targets\n"+
+	csvRows, bad := mustRead(t, "domain,tenant,mode,pool,signing_scope,cname_targets,return_path_domain\n"+
 		"send.a.example,acme,delegated,bulk,a.example,\n"+
-		"b.example,acme,cname,,,s1=x.p-dns.test;s2=y.p-dns.test;bounce:em4=z.p-dns.test\n"+
+		"b.example,acme,cname,,,s1=x.p-dns.test;s2=y.p-dns.test;bounce=z.p-dns.test,em4.b.example\n"+
 		"c.example,acme,cname,,,s1;s2\n"+
 		"d.example,acme,cname,,,s1=w.p-dns.test;s2\n")
 	if len(bad) > 0 {
@@ -34,9 +34,9 @@ func TestReadProducesAPIItems(t *testing.T) {
 	var jsonRows []api.ImportItem
 	err := json.Unmarshal([]byte(`[
 {"tenant":"acme","domain":"send.a.example","mode":"delegated","pool":"bulk","signing_scope":"a.example"},
-{"tenant":"acme","domain":"b.example","mode":"cname","cname_labels":{"dkim":["s1","s2"],"bounce":"em4"},"cname_targets":{"dkim":["x.p-dns.test","y.p-dns.test"],"bounce":"z.p-dns.test"}},
-{"tenant":"acme","domain":"c.example","mode":"cname","cname_labels":{"dkim":["s1","s2"]},"cname_targets":{}},
-{"tenant":"acme","domain":"d.example","mode":"cname","cname_labels":{"dkim":["s1","s2"]},"cname_targets":{"dkim":["w.p-dns.test",""]}}
+{"tenant":"acme","domain":"b.example","mode":"cname","dkim_selectors":["s1","s2"],"return_path_domain":"em4.b.example","cname_targets":{"dkim":["x.p-dns.test","y.p-dns.test"],"bounce":"z.p-dns.test"}},
+{"tenant":"acme","domain":"c.example","mode":"cname","dkim_selectors":["s1","s2"],"cname_targets":{}},
+{"tenant":"acme","domain":"d.example","mode":"cname","dkim_selectors":["s1","s2"],"cname_targets":{"dkim":["w.p-dns.test",""]}}
 ]`), &jsonRows)
 	if err != nil {
 		t.Fatal(err)
@@ -84,7 +84,7 @@ func TestReadReportsEveryBadLine(t *testing.T) {
 		{8, `mode: "both" is neither`}, {9, "send.good.example of tenant acme already appears on line 2"},
 		{10, `mode: "oops"`}, {11, `"a" appears twice`}, {12, "domain: "},
 		{13, `cname_targets: "s1=" is not in the format NAME=TARGET`},
-		{14, `cname_targets: "what:s1": the only valid prefixes are "bounce:" and "tracking:"`},
+		{14, `cname_targets: "what:s1": write bounce=TARGET or tracking=TARGET, and name the host in the column return_path_domain or tracking_domain`},
 		{15, "6 fields, but the header has 5"},
 		{16, `cname_targets: "s1" is the only selector`},
 		{17, `"s1" appears twice`}, {18, `"s1" appears twice`}, {19, "not CSV"},
@@ -302,11 +302,11 @@ func mustMarshal(t *testing.T, v any) string {
 // A target that several customers' CNAME records point to cannot be bound to one domain, so it is
 // removed from the items.
 func TestRemoveSharedTargets(t *testing.T) {
-	text := "tenant,domain,mode,cname_targets\n" +
-		"acme,a.example,cname,s1=s1.a.old.test;s2=s2.a.old.test;tracking:click=track.old.test\n" +
-		"acme,b.example,cname,s1=s1.b.old.test;s2=s2.b.old.test;tracking:click=Track.old.test.\n" +
+	text := "tenant,domain,mode,cname_targets,tracking_domain,return_path_domain\n" +
+		"acme,a.example,cname,s1=s1.a.old.test;s2=s2.a.old.test;tracking=track.old.test,click.a.example\n" +
+		"acme,b.example,cname,s1=s1.b.old.test;s2=s2.b.old.test;tracking=Track.old.test.,click.b.example\n" +
 		"acme,c.example,cname,s1=s1.a.old.test;s2=s2.c.old.test\n" +
-		"acme,d.example,cname,s1=s1.d.old.test;s2=s2.d.old.test;bounce:em=u4.old.test;tracking:url=u4.old.test\n"
+		"acme,d.example,cname,s1=s1.d.old.test;s2=s2.d.old.test;bounce=u4.old.test;tracking=u4.old.test,url.d.example,em.d.example\n"
 	list, err := Read(strings.NewReader(text), noKeyFiles)
 	if err != nil || len(list.BadLines) > 0 {
 		t.Fatalf("Read() = %+v, %v, want no errors", list, err)
