@@ -47,6 +47,7 @@ func (st State) healthEnv(d *Domain, now int64) *health.Env {
 		MaxTTL:          maxResolverCacheTTL,
 		Verified:        d.State == DomainVerified,
 		Deleting:        d.State == DomainDeleting,
+		DeleteAt:        d.DeleteAt,
 		Suspended:       st.isDomainTenantSuspended(d),
 		NeverChecked:    !st.Settings().RequiresVerification(d),
 		Keyless:         !d.hasKeys(),

@@ -34,8 +34,8 @@ func TestListFiltersByStatus(t *testing.T) {
 	env.addDomainsOfEachStatus()
 	for query, want := range map[string]string{
 		"status=ready":                         "ready",
-		"status=waiting":                       "waiting",
-		"status=needs_operator":                "deleted",
+		"status=waiting":                       "deleted waiting",
+		"status=needs_operator":                "",
 		"status=needs_customer":                "broken new",
 		"status=needs_customer&state=verified": "broken",
 		"status=needs_customer&tenant=globex":  "new",
@@ -61,7 +61,7 @@ func TestListFiltersByStatus(t *testing.T) {
 			t.Errorf("GET /v1/domains?%s = %q, want %q", query, got, want)
 		}
 	}
-	const want = "{5 map[needs_customer:2 needs_operator:1 ready:1 waiting:1] " +
+	const want = "{5 map[needs_customer:2 needs_operator:0 ready:1 waiting:2] " +
 		"map[deleting:1 lost:0 pending:1 verified:3]}"
 	if got := fmt.Sprint(servertest.Decode[api.Status](env, env.Do("GET", "/v1/status", "")).Domains); got != want {
 		t.Errorf("overview = %s, want %s", got, want)
@@ -92,7 +92,7 @@ func TestConsoleListsAndExportsDomains(t *testing.T) {
 		"/domains?status=needs_customer": {"Needs customer " + problem, "new.example", "will be deleted"},
 		"/domains/broken.example":        {"Needs customer A problem stops mail", problem, "Add this record"},
 		"/domains/waiting.example":       {"Waiting A problem stops mail", "Nobody, until"},
-		"/domains/deleted.example":       {"Needs operator", "authd domain restore"},
+		"/domains/deleted.example":       {"Waiting", "authd domain restore"},
 	} {
 		text := b.open("GET", path, nil).mainText
 		for _, want := range wants {

@@ -20,6 +20,8 @@ type Env struct {
 	// KeyDueAt is when a key can sign at the earliest, if none does and the customer's DNS allows
 	// it.
 	KeyDueAt int64
+	// DeleteAt is when the domain is purged, if Deleting is set.
+	DeleteAt int64
 	// LeakDeadline is when authd must have revoked all leaked keys, or 0 if it serves none.
 	LeakDeadline int64
 	// LeakCachedUntil is when caches have dropped the leaked keys that are revoked.
@@ -53,10 +55,14 @@ func (h *Health) Assess(env *Env) {
 	h.followItems(env)
 	a := assessment{observation: &h.observation, Env: env}
 	switch {
+	case env.Deleting: // It only waits to be purged, so nobody must act.
+		code := CodeDomainDeleting
+		if env.Suspended {
+			code = CodeTenantSuspended // which must end before the domain can be restored
+		}
+		a.add(Problem{Advice: Advice{Code: code}, Severity: Blocking, Until: env.DeleteAt})
 	case env.Suspended:
 		a.add(OperatorProblem(CodeTenantSuspended, Blocking))
-	case env.Deleting:
-		a.add(OperatorProblem(CodeDomainDeleting, Blocking))
 	default:
 		a.assessRecords()
 	}

@@ -57,6 +57,7 @@ func newWorld(subjects []Subject) *world {
 
 func (w *world) env() *Env {
 	env := &Env{Now: w.now, MaxTTL: 168 * hour, Verified: w.verified, Deleting: w.deleting, Suspended: w.suspended}
+	env.DeleteAt = start + 10_000*hour
 	env.Items = make([]Item, len(w.subjects))
 	for i, s := range w.subjects {
 		item := Item{Subject: s, Queried: w.queried && s != from, Needed: s.LeadsToKey(), ZoneDown: w.zoneDown}

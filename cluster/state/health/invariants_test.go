@@ -52,6 +52,8 @@ func (w world) followRemedies() bool {
 			return true
 		}
 		switch p := w.Problems()[0]; {
+		case p.Code == CodeDomainDeleting:
+			w.deleting = false
 		case p.Responsible == Nobody:
 			w.wait(p.Until - w.now)
 		case p.Responsible == Customer && p.Code == silent.Advice.Code:
@@ -60,8 +62,6 @@ func (w world) followRemedies() bool {
 			w.set(good, p.Subject)
 		case p.Code == CodeTenantSuspended:
 			w.suspended = false
-		case p.Code == CodeDomainDeleting:
-			w.deleting = false
 		case p.Code == CodeNameTaken:
 			w.nameTaken = false
 		case p.Code == CodeFromOfAnotherTenant:

@@ -91,6 +91,7 @@ const (
 	CodeSubdomainsUnknown  = conflictPrefix + "subdomains-unknown" // likewise
 
 	// Nobody must act.
+	CodeDomainDeleting  = "domain-deleting"
 	CodeNotCheckedYet   = "not-checked-yet"
 	CodeKeyNotReady     = "key-not-ready"
 	CodeOldAnswerCached = "old-answer-cached"
@@ -98,7 +99,6 @@ const (
 
 	// The operator must act.
 	CodeTenantSuspended      = "tenant-suspended"
-	CodeDomainDeleting       = "domain-deleting"
 	CodeNameTaken            = "name-taken"             // another tenant's zone encloses the name
 	CodeFromOfAnotherTenant  = "from-of-another-tenant" // remove the From name from the list
 	CodeFromOutsideScope     = "from-outside-scope"     // remove it, and add it as a domain

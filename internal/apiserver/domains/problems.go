@@ -166,7 +166,7 @@ func describeProblem(p health.Problem, values map[string]string, l *i18n.Languag
 	}
 	message := i18n.Message{Code: p.Code, Values: values, Text: out.Code}
 	switch template, ok := operatorTemplates[p.Code]; {
-	case ok && p.Responsible == health.Operator:
+	case ok && (p.Responsible == health.Operator || i18n.English().Template(p.Code) == ""):
 		out.Message = i18n.Expand(template[0], values)
 		out.Remedy = i18n.Expand(template[1], values)
 	case p.Code == health.CodeRecordMissing:

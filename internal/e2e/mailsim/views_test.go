@@ -260,17 +260,18 @@ var (
 func (s *viewSim) follow(p api.DomainProblem) {
 	z, apex := s.zones, s.c.from
 	record := recordRemedyPattern.FindStringSubmatch(p.Remedy)
+	isDeleted := p.Code == "domain_deleting" || p.Code == "tenant_suspended" && p.Responsible == api.ResponsibleNone
 	deletion := deleteRemedyPattern.FindStringSubmatch(p.Remedy)
 	_, command, _ := strings.Cut(p.ShellRemedy(), "run: authd ")
 	request := servertest.RequestPattern.FindStringSubmatch(p.Remedy)
 	switch {
-	case p.Responsible == api.ResponsibleNone:
+	case p.Responsible == api.ResponsibleNone && !isDeleted:
 		advanceTime(time.Until(*p.Until))
 	case p.Code == "outbound_dns_blocked" && p.Responsible == api.ResponsibleOperator:
 		z.isBlocked.Store(false)
 	case request != nil && s.rand.IntN(2) == 0:
 		s.addHistory(s.c, s.DoAs("app", request[1], request[2], request[3]).Problem.Detail)
-	case p.Responsible == api.ResponsibleOperator:
+	case p.Responsible == api.ResponsibleOperator, isDeleted:
 		_, output := s.runCommand(command)
 		s.addHistory(s.c, output)
 	case record != nil && record[1] == "NS":
