@@ -157,7 +157,8 @@ func (p DomainProblem) Text() string { return strings.TrimSpace(p.Message + " " 
 // ShellRemedy returns the remedy for a person who has the command line, with a command in place of
 // a request.
 func (p DomainProblem) ShellRemedy() string {
-	if p.Responsible != ResponsibleOperator { // other remedies may quote the customer's DNS
+	mayBeOfDeletedDomain := p.Code == "domain_deleting" || p.Code == CodeTenantSuspended
+	if p.Responsible != ResponsibleOperator && !mayBeOfDeletedDomain { // other remedies may quote the customer's DNS
 		return p.Remedy
 	}
 	text := strings.ReplaceAll(p.Remedy, `"`, "")

@@ -119,6 +119,10 @@ type Domain struct {
 	requests      []rotationRequest
 	exposedSince  keys.Time            // the last report of a leak, while a leaked key is published; otherwise 0
 	due           [NumQueues]keys.Time // 0 for the queues that the domain is not in
+
+	// isUnused is set while the domain is a claim that was not imported, and none of its records was
+	// ever found. v0.9.0 did not store that, so its domains count as used.
+	isUnused bool
 }
 
 // clone returns a copy of d whose fields, rings and requests may be modified. Its other slices must

@@ -253,10 +253,16 @@ func (w *writer) assess(old, d *Domain) {
 		d.health.MoveFromNames(former)
 	}
 	d.strictPolicies = policies
-	d.health.Assess(w.healthEnv(d, w.time))
+	env := w.healthEnv(d, w.time)
+	d.health.Assess(env)
 	if old != nil && old.VerifiedAt != 0 {
 		d.health.NoteBreakage(old.Problems())
 	}
+	d.isUnused = d.isUnused && d.IsClaim() && !slices.ContainsFunc(env.Items, func(item health.Item) bool {
+		_, isFromName := item.Subject.FromIndex()
+		_, isPresent := d.health.Present(item.Subject)
+		return !isFromName && isPresent || d.health.CopyAt(item.Subject) != 0
+	})
 	if c := (healthChange{old, d}); c.changesOwnership() || old.Problems().Differs(d.Problems()) {
 		w.healthChanges = append(w.healthChanges, c)
 	}

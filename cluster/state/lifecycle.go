@@ -99,8 +99,14 @@ func (w *writer) insertDomain(d *Domain, c AddDomain) *apply.Rejection {
 	return nil
 }
 
-// newDomain validates c and returns the domain that it describes.
+// newDomain validates c and returns the domain that it describes. It purges a deleted claim that is
+// in the way.
 func (w *writer) newDomain(c AddDomain) (*Domain, *apply.Rejection) {
+	for _, other := range w.TenantDomainsNamed(c.Tenant, c.Name) {
+		if other.Mode == c.Mode && other.isDisposable() {
+			w.purgeDomain(other)
+		}
+	}
 	if r := cmp.Or(w.checkIDUnused(c.ID), w.checkNewDomain(c), apply.CheckDMARC("dmarc_policy", c.DMARC)); r != nil {
 		return nil, r
 	}
@@ -115,6 +121,7 @@ func (w *writer) newDomain(c AddDomain) (*Domain, *apply.Rejection) {
 		RegisteredDomain:    c.RegisteredDomain,
 		PurchasedDomain:     c.PurchasedDomain,
 		AllowApexDelegation: c.AllowApexDelegation,
+		isUnused:            !c.Imported,
 		State:               DomainPending,
 		Serial:              uint32(w.time), // past that of any earlier domain with this name
 		CreatedAt:           w.time,
@@ -503,6 +510,10 @@ func (w *writer) restoreDomain(c RestoreDomain) Result {
 	}
 	return e.Result
 }
+
+// isDisposable reports whether d is a deleted claim on which no mail and no record depends, so that
+// it may be purged early.
+func (d *Domain) isDisposable() bool { return d.State == DomainDeleting && d.isUnused }
 
 // purgeDomain deletes d permanently. Its ID and bound names become tombstones, so that no other
 // tenant can take over a stale delegation or CNAME. A claim leaves no tombstone, because no record

@@ -180,6 +180,7 @@ func TestAddDomainValidation(t *testing.T) {
 	f.verifyDomain(testID(3))
 	f.mustApply(DeleteDomain{ID: testID(3), Immediate: true})
 	f.mustApply(newAddDomain(testID(4), "left.customer.test", zone.ModeCNAME, "acme"))
+	f.verifyDomain(testID(4))
 	f.mustApply(DeleteDomain{ID: testID(4)})
 	f.mustApply(platform.PutZone{Apex: mustName("dns.platform.test"), Contact: mustName("hostmaster.p-dns.test")})
 

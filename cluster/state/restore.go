@@ -251,6 +251,7 @@ func (w *reconciler) reconcileRestoredKeys(list []ID, backupRotations []*Rotatio
 				return resultChanged
 			}
 			recoverRings(d, w.keyTime())
+			d.isUnused = false // It may have been verified since the backup.
 			// Any of its keys may have signed by the time of such an emergency.
 			if sharesLeak[id] || slices.ContainsFunc(laterEmergencies, func(r *Rotation) bool { return r.selects(d) }) {
 				w.leak(d, true)
@@ -304,6 +305,7 @@ func (w *reconciler) keepLiveDomainData(d, live *Domain) {
 		w.leak(d, true)
 	}
 	d.adoptHealth(live)
+	d.isUnused = d.isUnused && live.isUnused
 	d.LeakCachedUntil = max(d.LeakCachedUntil, live.LeakCachedUntil)
 	d.SetupLinkGeneration = max(d.SetupLinkGeneration, live.SetupLinkGeneration)
 	for _, p := range live.FormerPools {

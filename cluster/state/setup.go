@@ -114,6 +114,7 @@ func (w *writer) changeMode(c ChangeMode) Result {
 		if c.Mode == zone.ModeDelegated {
 			d.CustomerNames = hosts
 		}
+		d.isUnused = old.isUnused
 		d.CreatedAt = old.CreatedAt
 		d.linksExpireAt = old.linksExpireAt
 		if d.State == DomainPending {

@@ -36,7 +36,7 @@ const domainFormatVersion = 2
 // an older release re-encode to the same bytes.
 func (d *Domain) formatVersion() byte {
 	keepsHosts := d.Mode == zone.ModeDelegated && cmp.Or(d.CustomerNames.Bounce, d.CustomerNames.Tracking) != ""
-	hasNewFlag := d.wasVerified || d.Imported || d.LeakedByTransfer
+	hasNewFlag := d.wasVerified || d.Imported || d.LeakedByTransfer || d.isUnused
 	if hasNewFlag || d.linksExpireAt != 0 || d.due[QueueFirstKey] != 0 || keepsHosts {
 		return 2
 	}
@@ -216,7 +216,7 @@ func (c *domainCodec) basicFields(d *Domain) {
 	}
 	c.byte((*byte)(&d.Mode))
 	c.byte((*byte)(&d.State))
-	c.flags(&d.AllowApexDelegation, &d.wasVerified, &d.Imported, &d.LeakedByTransfer)
+	c.flags(&d.AllowApexDelegation, &d.wasVerified, &d.Imported, &d.LeakedByTransfer, &d.isUnused)
 	c.string((*string)(&d.Name))
 	for _, suffix := range [...]*zone.Name{&d.RegisteredDomain, &d.PurchasedDomain} {
 		// Both are suffixes of the name, so only their lengths are stored.

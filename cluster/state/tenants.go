@@ -118,5 +118,16 @@ func (w *writer) deleteTenant(c accounts.DeleteTenant) Result {
 		const format = "a pool names tenant %s as the owner of its fallback or cosigning domain: change the pool first"
 		return rejected(apply.Conflict("tenant", format, c.ID))
 	}
+	var claims []ID
+	for d := range w.DomainsOfTenant(c.ID, ID{}) {
+		if !d.isDisposable() {
+			claims = nil // The command is rejected below.
+			break
+		}
+		claims = append(claims, d.ID)
+	}
+	for _, d := range w.findDomains(claims) {
+		w.purgeDomain(d)
+	}
 	return newResult(w.accounts.DeleteTenant(w, c))
 }

@@ -130,7 +130,7 @@ type tenantDeleteCmd struct {
 
 func (tenantDeleteCmd) Help() string {
 	return `The ID can never be used again. Deleted domains count until they are purged, so suspend the tenant
-in the meantime.
+in the meantime. Those that were not imported, and whose records were never found, are purged with it.
 
     authd tenant delete wonka
 `

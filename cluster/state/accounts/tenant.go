@@ -210,8 +210,8 @@ func (a *Accounts) DeleteTenant(w apply.Writer, c DeleteTenant) (changed bool, r
 		return false, apply.Conflict("tenant", "tenant %s cannot be deleted, because the command line needs it", t.ID)
 	}
 	if t.DomainCount > 0 {
-		return false, apply.Conflict("tenant", "tenant %s still has %s, and deleted ones count until they are purged: "+
-			"suspend the tenant in the meantime", t.ID, english.Count(t.DomainCount, "domain"))
+		return false, apply.Conflict("tenant", "tenant %s still has %s, and deleted ones that were in use count "+
+			"until they are purged: suspend the tenant in the meantime", t.ID, english.Count(t.DomainCount, "domain"))
 	}
 	for token := range a.Tokens() {
 		if token.Tenant == t.ID {

@@ -30,7 +30,8 @@ func (a *API) registerTenants(routes *request.Routes) {
 		a.patchTenant)
 	request.Register(routes, request.Op("delete-tenant", "DELETE /v1/tenants/{tenant}", "Delete a tenant",
 		"Fails while a domain, token or pool names the tenant. Deleted domains count until they are purged, so",
-		"suspend it first. The ID is never reused, and its sender requests get `reject`.",
+		"suspend it first. Those that were not imported, and whose records were never found, are purged with it.",
+		"The ID is never reused, and its sender requests get `reject`.",
 	), a.deleteTenant)
 }
 
