@@ -69,9 +69,6 @@ type outputDirState struct {
 	// its length.
 	LastConfirmedAt time.Time `json:"last_reply"`
 	MaxAgeSeconds   int64     `json:"max_age_seconds"`
-	// NodesUnreachable is set while no node answers. There may then be new domains that the agent
-	// does not know.
-	NodesUnreachable bool `json:"alone,omitempty"`
 	// TableDomains holds the domains in the tables, by From: domain.
 	TableDomains map[string]lookupTableDomain `json:"from"`
 	// DomainsMissingKeys holds the domains whose current keys are not in the files. If such a
@@ -205,7 +202,6 @@ func (f *fileWriter) applyChanges(ctx context.Context, page api.SigningChanges) 
 	next.FeedCursor = page.NextCursor
 	next.LastConfirmedAt = leaseStart(page.Lease, f.now())
 	next.MaxAgeSeconds = page.Lease.MaxAgeSeconds
-	next.NodesUnreachable = false
 	needsTables := f.verifyIfDue(&next)
 	for from, item := range next.DomainsMissingKeys {
 		if _, ok := changed[from]; !ok {
@@ -224,7 +220,7 @@ func (f *fileWriter) applyChanges(ctx context.Context, page api.SigningChanges) 
 			}
 		}
 	}
-	if len(changed) > 0 || f.initialListing != nil || needsTables || f.state.NodesUnreachable {
+	if len(changed) > 0 || f.initialListing != nil || needsTables {
 		// After a listing, the mail server needs its tables even if they are empty.
 		if err := f.updateFiles(ctx, &next, changed); err != nil {
 			return err
@@ -376,14 +372,10 @@ func (f *fileWriter) writeIfChanged(name string, text []byte) (wrote bool, err e
 // writeTables replaces the tables that have changed. At every step, each line that a table refers
 // to exists.
 func (f *fileWriter) writeTables(next *outputDirState) (wrote bool, err error) {
-	fallback := api.NoKeyRejectMail
-	if next.NodesUnreachable {
-		fallback = api.NoKeyDeferMail
-	}
 	keyPath := func(k api.SigningSelector) string {
 		return filepath.Join(f.Dir, f.keyFileName(k.Domain, k.Selector, k.Fingerprint))
 	}
-	tables := tableFormats[f.Format](feedItemsForTables(next.TableDomains), fallback, keyPath)
+	tables := tableFormats[f.Format](feedItemsForTables(next.TableDomains), keyPath)
 	root, err := f.outputDir.Open()
 	if err != nil {
 		return false, err
@@ -480,7 +472,7 @@ func (f *fileWriter) handleFeedError(ctx context.Context, err error) error {
 	if f.state.FeedCursor == "" {
 		return nil // there are no files, or they are gone already
 	}
-	next := outputDirState{NodesUnreachable: true}
+	var next outputDirState
 	err = f.updateTables(ctx, &next, true)
 	root, openErr := f.outputDir.Open()
 	if openErr != nil {
@@ -494,15 +486,13 @@ func (f *fileWriter) handleFeedError(ctx context.Context, err error) error {
 	return f.saveState(next)
 }
 
-// handleOffline updates the tables while no node answers. Mail from unknown domains is deferred,
-// because they may be new. Expired and damaged keys are removed from the tables, so their mail is
-// deferred too.
+// handleOffline updates the tables while no node answers. Expired and damaged keys are removed from
+// them, so their mail is deferred.
 func (f *fileWriter) handleOffline(ctx context.Context) error {
 	next := f.state.clone()
-	if next.LastConfirmedAt.IsZero() || !f.verifyIfDue(&next) && next.NodesUnreachable {
+	if next.LastConfirmedAt.IsZero() || !f.verifyIfDue(&next) {
 		return nil
 	}
-	next.NodesUnreachable = true
 	if err := f.updateTables(ctx, &next, false); err != nil {
 		return err
 	}

@@ -59,9 +59,9 @@ func parseTableLines(text []byte) map[string]string {
 // A keyPathFunc returns the path of a private key.
 type keyPathFunc func(api.SigningSelector) string
 
-// tableFormats maps each output format to the function that builds its tables. The fallback,
-// [api.NoKeyRejectMail] or [api.NoKeyDeferMail], applies to mail that matches no item.
-var tableFormats = map[string]func(items []api.FromDomainKeys, fallback string, keyPath keyPathFunc) []lookupTable{
+// tableFormats maps each output format to the function that builds its tables. All of them defer
+// mail that matches no item, because its domain may have been verified since they were written.
+var tableFormats = map[string]func(items []api.FromDomainKeys, keyPath keyPathFunc) []lookupTable{
 	"opendkim": openDKIMTables,
 	"exim":     eximTables,
 	"pem":      pemTables,
@@ -144,7 +144,7 @@ func inheritedItem(from map[string]lookupTableDomain, name string) api.FromDomai
 // OpenDKIM defers mail whose key it cannot read, so all mail that must wait is mapped to a key
 // without a file. OpenDKIM cannot reject mail from a subdomain while signing mail from its parent,
 // so that mail is deferred too.
-func openDKIMTables(items []api.FromDomainKeys, fallback string, keyPath keyPathFunc) []lookupTable {
+func openDKIMTables(items []api.FromDomainKeys, keyPath keyPathFunc) []lookupTable {
 	const noKeyName = "no-key"
 	keyTable := lookupTable{name: "KeyTable", linesByFirstWord: map[string]string{}, referencedByLaterTable: true}
 	signingTable := lookupTable{name: "SigningTable", linesByFirstWord: map[string]string{}}
@@ -188,7 +188,7 @@ func openDKIMTables(items []api.FromDomainKeys, fallback string, keyPath keyPath
 			addSigningLine("*@"+from.From, noKeyName)
 		}
 	}
-	if fallback == api.NoKeyDeferMail && !multipleSignatures {
+	if !multipleSignatures {
 		addSigningLine("*", noKeyName)
 	}
 	return []lookupTable{keyTable, signingTable}
@@ -197,7 +197,7 @@ func openDKIMTables(items []api.FromDomainKeys, fallback string, keyPath keyPath
 // eximTables returns two files for Exim's lsearch. One maps a signing domain to its selectors. The
 // other maps a From: domain to its signing domains, or to "reject" or "defer". Exim derives the
 // key's path from the domain and selector.
-func eximTables(items []api.FromDomainKeys, fallback string, _ keyPathFunc) []lookupTable {
+func eximTables(items []api.FromDomainKeys, _ keyPathFunc) []lookupTable {
 	selectors := lookupTable{name: "selectors", linesByFirstWord: map[string]string{}, referencedByLaterTable: true}
 	domains := lookupTable{name: "domains", linesByFirstWord: map[string]string{}}
 	for _, from := range items {
@@ -218,13 +218,13 @@ func eximTables(items []api.FromDomainKeys, fallback string, _ keyPathFunc) []lo
 		}
 		domains.linesByFirstWord[from.From+":"] = from.From + ": " + value
 	}
-	domains.linesByFirstWord["*:"] = "*: " + fallback
+	domains.linesByFirstWord["*:"] = "*: " + api.NoKeyDeferMail
 	return []lookupTable{selectors, domains}
 }
 
 // pemTables returns one table for custom programs. Each line has a From: domain or a wildcard,
 // followed either by the d= domain, selector, algorithm and key path, or by "reject" or "defer".
-func pemTables(items []api.FromDomainKeys, fallback string, keyPath keyPathFunc) []lookupTable {
+func pemTables(items []api.FromDomainKeys, keyPath keyPathFunc) []lookupTable {
 	t := lookupTable{name: "keys.txt", linesByFirstWord: map[string]string{}}
 	add := func(words ...string) {
 		line := strings.Join(words, " ")
@@ -238,6 +238,6 @@ func pemTables(items []api.FromDomainKeys, fallback string, keyPath keyPathFunc)
 			add(from.From, from.NoKeyAction)
 		}
 	}
-	add("*", fallback)
+	add("*", api.NoKeyDeferMail)
 	return []lookupTable{t}
 }

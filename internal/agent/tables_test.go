@@ -67,7 +67,7 @@ func newWriterWithMixedDomains(t *testing.T, format string) (*fileWriter, *fakeC
 
 		"keyless.parent.example":   "defer",
 		"top.example":              "t1",
-		"any.top.example":          "reject",
+		"any.top.example":          "defer",
 		"new.top.example":          "defer",
 		"lost.example":             "l1",
 		"any.lost.example":         "defer",
@@ -77,8 +77,8 @@ func newWriterWithMixedDomains(t *testing.T, format string) (*fileWriter, *fakeC
 		"any.above.parent.example": "p1",
 		"new.example":              "defer",
 		"any.new.example":          "defer",
-		"unknown.example":          "reject",
-		"example":                  "reject",
+		"unknown.example":          "defer",
+		"example":                  "defer",
 		"xn--bcher-kva.example":    "b1",
 		"bücher.example":           "b1",
 		"shop.bücher.example":      "b1",
@@ -118,7 +118,7 @@ func TestSuspendedParentDoesNotStopCosignedMailInOpenDKIM(t *testing.T) {
 		child.From:       {FromDomainKeys: child},
 	})
 	var got []string
-	for _, line := range openDKIMTables(items, api.NoKeyRejectMail, func(api.SigningSelector) string { return "" })[1].lineOrder {
+	for _, line := range openDKIMTables(items, func(api.SigningSelector) string { return "" })[1].lineOrder {
 		pattern, key, _ := strings.Cut(line, " ")
 		if isMatch, _ := filepath.Match(pattern, "a@"+child.From); isMatch {
 			got = append(got, key)
@@ -185,25 +185,16 @@ func TestEximTablesDistinguishRejectFromDefer(t *testing.T) {
 	if err := f.handleOffline(t.Context()); err != nil {
 		t.Fatal(err)
 	}
-	if got := eximLookup(t, f, "unknown.example"); got != "defer" {
-		t.Errorf("outcome for an unknown domain while offline = %s, want defer", got)
-	}
 	if got := eximLookup(t, f, "suspended.parent.example"); got != "reject" {
 		t.Errorf("outcome for a suspended tenant while offline = %s, want reject", got)
-	}
-	if err := f.applyChanges(t.Context(), feedPage("1", 1)); err != nil {
-		t.Fatal(err)
-	}
-	if got := eximLookup(t, f, "unknown.example"); got != "reject" {
-		t.Errorf("outcome for an unknown domain when back online = %s, want reject", got)
 	}
 }
 
 // OpenDKIM cannot reject mail from a subdomain while signing mail from its parent, so it defers
 // that mail.
-func TestOpenDKIMTablesDistinguishRejectFromDefer(t *testing.T) {
+func TestOpenDKIMTablesSignOrDefer(t *testing.T) {
 	opendkim := zonetest.RequirePrograms(t, "opendkim")[0]
-	f, clock, want := newWriterWithMixedDomains(t, "opendkim")
+	f, _, want := newWriterWithMixedDomains(t, "opendkim")
 	openDKIMOutcome := func(from string) string {
 		t.Helper()
 		message := filepath.Join(t.TempDir(), "message")
@@ -228,18 +219,11 @@ func TestOpenDKIMTablesDistinguishRejectFromDefer(t *testing.T) {
 		return "defer"
 	}
 	for from, outcome := range want {
-		if outcome == "reject" && strings.HasSuffix(from, ".parent.example") {
+		if outcome == "reject" {
 			outcome = "defer"
 		}
 		if got := openDKIMOutcome(from); got != outcome {
 			t.Errorf("outcome for %s = %s, want %s", from, got, outcome)
 		}
-	}
-	clock.advance(fileVerifyInterval)
-	if err := f.handleOffline(t.Context()); err != nil {
-		t.Fatal(err)
-	}
-	if got := openDKIMOutcome("unknown.example"); got != "defer" {
-		t.Errorf("outcome for an unknown domain while offline = %s, want defer", got)
 	}
 }

@@ -13,17 +13,20 @@ import (
 // This file holds the fault scenarios of TestMailIsAlwaysSigned.
 
 // checkUnknownSenders sends mail from domains that belong to no customer. The agent's milter passes
-// it unsigned, because the domain may be the mail server's own. The other signers reject it
-// permanently.
+// it unsigned, because the domain may be the mail server's own. rspamd rejects it, and key files
+// defer it.
 func (m *mailLab) checkUnknownSenders() {
 	m.Helper()
 	m.addDomain("claimed.test", "cname") // a claim makes no difference
 	for _, from := range []string{"stranger.test", "claimed.test", "bücher.test", "xn--bcher-kva.test"} {
 		m.forEachSender(func(s *mailSender) error {
-			if s.name == "milter" {
+			switch s.name {
+			case "milter":
 				return s.sendExpectUnsigned(from)
+			case "rspamd":
+				return s.sendUntilReplyMatches(from, isPermanentSMTPError)
 			}
-			return s.sendUntilReplyMatches(from, isPermanentSMTPError)
+			return s.sendUntilReplyMatches(from, isTemporarySMTPError)
 		})
 	}
 }

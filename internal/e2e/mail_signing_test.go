@@ -187,13 +187,18 @@ func (m *mailLab) numSent() (n int) {
 	return n
 }
 
-// verifyAndSend verifies the domain of c, and sends a message through each mail server. Key files
-// reject its mail until they have the change, because a claim has no entry in them.
+// verifyAndSend verifies the domain of c, and sends a message through each mail server. They may defer
+// it, but must not reject it.
 func (m *mailLab) verifyAndSend(c *mailCustomer) {
 	m.Helper()
 	m.verifyDomain(c.domainID, api.DomainVerified)
 	m.forEachSender(func(s *mailSender) error {
-		return s.sendUntilReplyMatches(c.fromDomain, func(err error) bool { return err == nil })
+		var reply error
+		err := s.sendUntilReplyMatches(c.fromDomain, func(err error) bool {
+			reply = err
+			return err == nil || isPermanentSMTPError(err)
+		})
+		return errors.Join(err, reply)
 	})
 }
 
