@@ -381,8 +381,8 @@ func (e *theftEnv) attack(domain string) (got theftResults) {
 	// An imported key signs at once, but a generated one would wait for the nodes that do not run.
 	pair, err := keys.Generate(rand.Reader, keys.RSA)
 	e.must(err)
-	e.must(os.WriteFile(e.path("key.b64"), []byte(base64.StdEncoding.EncodeToString(pair.PKCS8())), 0o600))
-	csv := "tenant,domain,mode,key_file,selector\nacme," + domain + ",cname," + e.path("key.b64") + ",old\n"
+	e.must(os.WriteFile(e.path("key.pem"), pair.PKCS8(), 0o600))
+	csv := "tenant,domain,mode,key_file,selector\nacme," + domain + ",cname," + e.path("key.pem") + ",old\n"
 	e.must(os.WriteFile(e.path("domain.csv"), []byte(csv), 0o600))
 	e.run("domain", "import", e.path("domain.csv"))
 
