@@ -84,10 +84,9 @@ type serverQueue struct {
 	waiters    []*waiter
 	timer      *time.Timer // calls rateLimiter.dispatch
 
-	// The class that has spent least goes next, as in start-time fair queuing (Goyal et al., 1996). A
-	// class that was idle resumes at minSpent, so it saves up nothing.
-	spent    [numPriorities]int64 // the sum of the costs of its queries
-	minSpent int64
+	// spent sums the costs of each class's queries. The class that has spent least goes next, as in
+	// start-time fair queuing (Goyal et al., 1996).
+	spent [numPriorities]int64
 }
 
 // A waiter is a query that is queued in the rate limiter.
@@ -160,7 +159,6 @@ func (l *rateLimiter) enqueue(to netip.Addr, req Requester, w *waiter) *serverQu
 		return nil
 	}
 	b.admittedByRateLimiter.Store(true)
-	q.spent[b.priority] = max(q.spent[b.priority], q.minSpent)
 	q.waiters = append(q.waiters, w)
 	l.dispatch(to)
 	return q
@@ -222,8 +220,11 @@ func (l *rateLimiter) dispatch(to netip.Addr) {
 		q.timer.Reset(untilLowRate)
 		return
 	default:
-		q.minSpent = q.spent[w.budget.priority]
-		q.spent[w.budget.priority] += w.budget.priority.cost()
+		priority := w.budget.priority
+		for other := range q.spent { // a class that is idle or held saves up nothing
+			q.spent[other] = max(q.spent[other], q.spent[priority])
+		}
+		q.spent[priority] += priority.cost()
 	}
 	q.sentAt = [lowRate]time.Time(append(q.sentAt[1:], now))
 	q.remove(w)

@@ -179,6 +179,9 @@ func TestBystanderGetsItsShare(t *testing.T) {
 				if own == theirs && name == "free accounts" {
 					limit = 6 * time.Second // it waits for the checks that have started
 				}
+				if own.isInteractive() && !theirs.isInteractive() {
+					limit = 300 * time.Millisecond // it goes first, and needs 200ms alone
+				}
 				start := time.Now()
 				err := s.check(ctx, own, Requester{Tenant: "customer"}, 20)
 				if took := time.Since(start); err != nil || took > limit {
