@@ -3,6 +3,17 @@
 // the cluster's settings. It does no I/O and knows nothing of Raft; package [authd/cluster] orders
 // the commands, applies them here, and publishes the results.
 //
+// # Files
+//
+// Start with state.go and domain.go, which define the data. The other names begin with a subject:
+//
+//   - write: the path that every command takes. It begins in write.go, and write_commands.go lists
+//     all commands.
+//   - domain and key: the commands that change a domain or its keys, each beside the data that it
+//     concerns. Those for tenants and settings are in tenants.go and settings.go.
+//   - query: questions that change nothing, such as who signs a message.
+//   - store: snapshots, restores, checksums and the versions of the stored form.
+//
 // # States and commands
 //
 // A [State] is one immutable version of the data, starting from [Empty]. The only way to change the
@@ -36,10 +47,10 @@
 //
 // # The write path
 //
-// Each command has a row in the table in command.go, with its rule and its target. The target says
-// which tenant the command affects, so suspensions and preconditions are checked before the rule
-// runs. A rule may write before it validates, because the [Applier] discards what a rejected command
-// wrote.
+// Each command has a row in the table in write_commands.go, with its rule and its target. The target
+// says which tenant the command affects, so suspensions and preconditions are checked before the
+// rule runs. A rule may write before it validates, because the [Applier] discards what a rejected
+// command wrote.
 //
 // The receiver of a method says what it may touch, which a test enforces:
 //

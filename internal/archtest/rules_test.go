@@ -69,7 +69,7 @@ var vaguePackageNames = []string{"util", "utils", "common", "helper", "helpers",
 
 // A sourceFile is a parsed Go file of the repository.
 type sourceFile struct {
-	pkg, name string // such as "cluster/state" and "apply.go"
+	pkg, name string // such as "cluster/state" and "write.go"
 	isTest    bool
 	text      []byte
 	file      *ast.File

@@ -69,9 +69,9 @@ const nextStorageVersion = 3
 //
 // Unlike a build tag, edits leave no test-only code in the program.
 var nextReleaseSourceEdits = []sourceEdit{
-	{"cluster/state/storage_version.go", "const MaxStorageVersion = 2", "const MaxStorageVersion = 3"},
+	{"cluster/state/store_version.go", "const MaxStorageVersion = 2", "const MaxStorageVersion = 3"},
 	// Add a command.
-	{"cluster/state/command.go", "var commandsByCode = newCommandTable(\n",
+	{"cluster/state/write_commands.go", "var commandsByCode = newCommandTable(\n",
 		"var commandsByCode = newCommandTable(\n\tdefine(onAccounts((*accounts.Accounts).GreetTenant), noTenant),\n"},
 	{"cluster/state/accounts/command.go", "// AddTenant ", `// GreetTenant tells a tenant that it is welcome.
 type GreetTenant struct {
@@ -95,7 +95,7 @@ func (a *Accounts) GreetTenant(w apply.Writer, c GreetTenant) (changed bool, r *
 	}
 	command := accounts.AddTenant{`},
 	// Add a field to PatchDomain and to Domain.
-	{"cluster/state/lifecycle.go", "}\n\nfunc (PatchDomain)",
+	{"cluster/state/domain_lifecycle.go", "}\n\nfunc (PatchDomain)",
 		"\tColour string `cbor:\"90,keyasint,omitzero\" since:\"3\"`\n}\n\nfunc (PatchDomain)"},
 	{"internal/apiserver/domains/domains.go", "	if command.DMARC != nil {\n",
 		`	if in.ReasonParam.Reason == "blue" {
@@ -103,12 +103,12 @@ func (a *Accounts) GreetTenant(w apply.Writer, c GreetTenant) (changed bool, r *
 	}
 	if command.DMARC != nil {
 `},
-	{"cluster/state/lifecycle.go", "func (w *writer) applyPatch(d *Domain, c PatchDomain) (r *apply.Rejection) {\n", "func (w *writer) applyPatch(d *Domain, c PatchDomain) (r *apply.Rejection) {\n\tif c.Colour != \"\" {\n\t\td.Colour = c.Colour\n\t}\n"},
+	{"cluster/state/domain_lifecycle.go", "func (w *writer) applyPatch(d *Domain, c PatchDomain) (r *apply.Rejection) {\n", "func (w *writer) applyPatch(d *Domain, c PatchDomain) (r *apply.Rejection) {\n\tif c.Colour != \"\" {\n\t\td.Colour = c.Colour\n\t}\n"},
 	{"cluster/state/domain.go", "\ntype Domain struct {\n", "\ntype Domain struct {\n\tColour string\n"},
-	{"cluster/state/stored_domain.go", "const domainFormatVersion = 2", "const domainFormatVersion = 3"},
-	{"cluster/state/stored_domain.go", "func (d *Domain) formatVersion() byte {\n",
+	{"cluster/state/store_domain.go", "const domainFormatVersion = 2", "const domainFormatVersion = 3"},
+	{"cluster/state/store_domain.go", "func (d *Domain) formatVersion() byte {\n",
 		"func (d *Domain) formatVersion() byte {\n\tif d.Colour != \"\" {\n\t\treturn 3\n\t}\n"},
-	{"cluster/state/stored_domain.go", "func (c *domainCodec) lifecycle(d *Domain) {\n",
+	{"cluster/state/store_domain.go", "func (c *domainCodec) lifecycle(d *Domain) {\n",
 		"func (c *domainCodec) lifecycle(d *Domain) {\n\tif c.formatVersion >= 3 {\n\t\tc.string(&d.Colour)\n\t}\n"},
 	// Change behavior at storage version 3.
 	{"cluster/state/accounts/tenant.go", "\ta.storeTenant(added)\n",

@@ -29,13 +29,13 @@ const (
 
 const pinnedFieldsAdvice = `Nodes of the previous release would be fenced during an upgrade, so -update refuses this.
 To add a field, give it the tags since:"%[1]d" and omitzero; to add a command, give it a MinStorageVersion method.
-Set MaxStorageVersion to %[1]d, follow storage_version.go, and run "make record".
+Set MaxStorageVersion to %[1]d, follow store_version.go, and run "make record".
 If you only renamed something in Go, edit its line in %[2]s.`
 
 // changeAdvice says what to do if the recorded files of a storage version no longer match the code.
 func changeAdvice(version uint16) string {
 	if version <= pinnedStorageVersion {
-		return "a release has pinned this storage version, so follow storage_version.go to add the next"
+		return "a release has pinned this storage version, so follow store_version.go to add the next"
 	}
 	return `if that is intended, run "make record" (see "Change stored data" in CONTRIBUTING.md)`
 }

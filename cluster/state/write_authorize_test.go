@@ -185,7 +185,7 @@ func TestSuspensionCoversEveryCommand(t *testing.T) {
 			t.Errorf("%s is refused for a suspended tenant, although %s", typ.Name(), reason)
 		case !isAllowed && !isRefused && namesTenantOrDomain(typ):
 			t.Errorf("%s names a tenant or a domain, but is not refused while that is suspended.\n"+
-				"Return it in the command's target in command.go, and use testID(1) or acme in exampleCommands. "+
+				"Return it in the command's target in write_commands.go, and use testID(1) or acme in exampleCommands. "+
 				"If the command cannot help a tenant to send, say why in allowedWhileSuspended.", typ.Name())
 		}
 	}
