@@ -204,7 +204,7 @@ func exampleCommands() []Command {
 				AllowedSubnets: []netip.Prefix{netip.MustParsePrefix("192.0.2.0/24")}, ExpiresAt: 5, CreatedAt: 6,
 				Note: "note", Tenant: "acme", Pools: []string{"default"},
 				SignerEnforcesFromDomains: true, RemoteSigningOnly: true, MaxSignaturesPerMinute: 600,
-				Tracked: true, Signer: "mx1", Cursor: 7, Ancestors: []string{"a0"}},
+				Tracked: true, Signer: "mx1", Cursor: 7, Ancestors: []string{"a0"}, Polls: true},
 		},
 		accounts.RevokeAccessToken{ID: "a1", DescendantsSince: 1},
 		accounts.EndSession{Session: accounts.EndedSession{CookieHash: [32]byte{1}, ExpiresAt: 5}},
