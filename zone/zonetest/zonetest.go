@@ -7,7 +7,7 @@
 package zonetest
 
 import (
-	"bytes"
+	"bufio"
 	"cmp"
 	"errors"
 	"flag"
@@ -108,8 +108,11 @@ func runInNamespace(t *testing.T) {
 		c.SysProcAttr.UidMappings = []syscall.SysProcIDMap{{ContainerID: 0, HostID: os.Getuid(), Size: 1}}
 		c.SysProcAttr.GidMappings = []syscall.SysProcIDMap{{ContainerID: 0, HostID: os.Getgid(), Size: 1}}
 	}
-	var out bytes.Buffer
-	c.Stdout, c.Stderr = &out, &out
+	out, err := c.StdoutPipe()
+	if err != nil {
+		t.Fatal(err)
+	}
+	c.Stderr = c.Stdout
 	// Pdeathsig fires when the thread that started the child ends.
 	runtime.LockOSThread()
 	defer runtime.UnlockOSThread()
@@ -117,18 +120,20 @@ func runInNamespace(t *testing.T) {
 		FailUnlessShort(t, "starting a process in new network and process namespaces: %v: run as root", err)
 		return
 	}
-	err := c.Wait()
-	var filtered strings.Builder
-	for line := range strings.Lines(out.String()) {
+	// Pass each line on at once, so that "go test -v" shows the progress of a long test.
+	hasPassed := false
+	for lines := bufio.NewReader(out); err == nil; {
+		var line string
+		line, err = lines.ReadString('\n')
+		hasPassed = hasPassed || strings.Contains(line, "--- PASS: "+t.Name())
 		if line != "PASS\n" && !strings.HasPrefix(line, "=== ") {
-			filtered.WriteString(line)
+			fmt.Fprint(t.Output(), line)
 		}
 	}
-	t.Logf("in the namespace:\n%s", filtered.String())
-	if err != nil {
+	if err := c.Wait(); err != nil {
 		t.Fatalf("in the namespace: %v", err)
 	}
-	if !strings.Contains(out.String(), "--- PASS: "+t.Name()) {
+	if !hasPassed {
 		t.Fatal("in the namespace: the test did not run")
 	}
 }
