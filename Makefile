@@ -10,6 +10,8 @@
 #                   memory for a million domains. BENCH=-h lists its flags.
 # make chaos        Injects faults into a real cluster for an hour, as root. testdata/README.md
 #                   describes other runs. CHAOSFLAGS=-h lists its flags.
+# make rehearsal    Plays a platform's first day with a release build, as root. It needs two idle
+#                   processors for almost two hours. testdata/README.md describes other sizes.
 # make record       Records the logs, snapshots and stored fields again, after a change to stored data.
 # make screenshots  Regenerates docs/pictures.
 # make notices      Regenerates THIRD_PARTY_NOTICES.
@@ -24,7 +26,7 @@ TOOLS := $(CURDIR)/.tools
 
 TESTING := lint test test-all test-rest test-race test-long test-long-race test-long-samples \
            test-long-systemd seed programs fuzz-short
-.PHONY: $(TESTING) build release release-twice module-path licence notices packages record screenshots fuzz bench chaos clean
+.PHONY: $(TESTING) build release release-twice module-path licence notices packages record screenshots fuzz bench chaos rehearsal clean
 
 # The values that "authd version" prints. The date is that of the commit, so that builds are
 # reproducible. All three are empty outside a git repository.
@@ -201,6 +203,10 @@ chaos:
 	$(TOOLS)/chaos -binary $(TOOLS)/chaos-authd -dir $(TOOLS)/chaos-run -faults '$(CHAOS)' -runs $(or $(RUNS),0) \
 	  -rate $(or $(RATE),1000) -queries $(or $(QUERIES),0) -seed $(or $(SEED),0) -limit $(or $(LIMIT),55m) \
 	  $(CHAOSFLAGS) -commit "$$(git describe --always --dirty)"
+
+rehearsal: build packages $(TOOLS)/mailservers
+	$(GO) test -count=1 -v -timeout 4h ./internal/e2e -run Rehearsal -rehearsal.release $(CURDIR)/authd -rehearsal.timed \
+	  -rehearsal.customers 5000 -rehearsal.signups 300 -rehearsal.connections 100 -rehearsal.hostile 200 -rehearsal.rate 10 $(TESTFLAGS)
 
 clean:
 	rm -rf authd dist $(TOOLS)

@@ -175,23 +175,18 @@ func relayTCP(log *queryLog, name string, backend *dnsRelayBackend, ln net.Liste
 }
 
 // startKnot starts a Knot server on addr (host:port) and waits until it answers for all zones. The
-// zones map holds the master file text for each apex.
-func (l *lab) startKnot(name, addr string, zones map[string]string) *zonetest.Process {
+// zones map holds the master file text for each apex. The server also listens on moreAddrs.
+func (l *lab) startKnot(name, addr string, zones map[string]string, moreAddrs ...string) *zonetest.Process {
 	l.Helper()
-	host, port, err := net.SplitHostPort(addr)
-	if err != nil {
-		l.Fatal(err)
-	}
+	listen := strings.ReplaceAll(strings.Join(append([]string{addr}, moreAddrs...), ", "), ":", "@")
 	dir := filepath.Join(l.dir, name)
 	var conf strings.Builder
-	fmt.Fprintf(&conf, "server:\n  rundir: %s\n  listen: %s@%s\n  udp-workers: 1\n  tcp-workers: 1\n  background-workers: 1\n", dir, host, port)
+	fmt.Fprintf(&conf, "server:\n  rundir: %s\n  listen: [%s]\n  udp-workers: 1\n  tcp-workers: 1\n  background-workers: 1\n", dir, listen)
 	fmt.Fprintf(&conf, "database:\n  storage: %s\nlog:\n  - target: stderr\n    any: warning\n", dir)
 	fmt.Fprintf(&conf,
 		"template:\n  - id: default\n    storage: %s\n    zonefile-sync: -1\n    journal-content: none\nzone:\n", dir)
-	i := 0
 	for apex, text := range zones {
-		file := fmt.Sprintf("%d.zone", i)
-		i++
+		file := apex + "zone"
 		l.writeFile(filepath.Join(name, file), "$TTL 3600\n$ORIGIN "+apex+"\n"+text)
 		fmt.Fprintf(&conf, "  - domain: %s\n    file: %s\n", apex, file)
 	}
@@ -233,7 +228,9 @@ func (l *lab) startUnbound(hints string, extra ...string) *zonetest.Process {
 		l.runProgram("cp", l.requiredProgramPath("unbound"), binary)
 	}
 	host, port, _ := net.SplitHostPort(resolverAddress)
-	conf := fmt.Sprintf(`server:
+	conf := fmt.Sprintf(`remote-control:
+  control-enable: no
+server:
   interface: %s@%s
   access-control: 0.0.0.0/0 allow
   access-control: ::0/0 allow
@@ -247,8 +244,6 @@ func (l *lab) startUnbound(hints string, extra ...string) *zonetest.Process {
   local-zone: "test." nodefault
   root-hints: %q
   %s
-remote-control:
-  control-enable: no
 `, host, port, dir, l.writeFile(filepath.Join(filepath.Base(dir), "root.hints"), hints), strings.Join(extra, "\n  "))
 	p := l.startProcess("unbound",
 		exec.Command(binary, "-d", "-c", l.writeFile(filepath.Join(filepath.Base(dir), "unbound.conf"), conf)))
