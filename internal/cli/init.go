@@ -31,7 +31,9 @@ type initClusterCmd struct {
 }
 
 func (initClusterCmd) Help() string {
-	return `The node serves DNS, signs mail at ` + node.MilterAddress + `, and saves a backup every night.
+	return `The node serves DNS, and saves a backup every night. Unless another machine sends the mail, it
+also signs mail at ` + node.MilterAddress + `.
+
 The command prints the records that delegate the zone, and waits until they are published. You can
 interrupt it and run it again. Once it has finished, repeating it changes nothing.
 
@@ -131,7 +133,7 @@ func isRegistrableDomain(z zone.Name) bool {
 
 const delegationPollInterval = 2 * time.Second
 
-// setUpPlatform creates or restores the platform zone, starts the milter and the backups, and waits
+// setUpPlatform creates or restores the platform zone, starts any milter and the backups, and waits
 // until the zone is delegated. Each step can be repeated.
 func (c *initClusterCmd) setUpPlatform(s *session) error {
 	ps := platformSetup{session: s, zoneName: c.Zone, publicAddr: c.PublicAddress(), mailAddrs: c.MailServerIP}

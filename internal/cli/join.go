@@ -29,7 +29,8 @@ command to run here.
 
 The command obtains the key-encryption key and all data from the cluster, and starts the node.
 Without systemd, as in a container, run "authd serve" beside it. If two name servers still share an
-address, one of them moves to this machine.
+address, one of them moves to this machine. If a pool's SPF record lists its address, or it had a
+milter before, it also gets a milter.
 
 The join token admits only one node. You can interrupt the command and run it again. Once it has
 finished, repeating it changes nothing.
@@ -79,7 +80,7 @@ func (c *joinClusterCmd) Run(env *cmdenv.Env) (err error) {
 	return err
 }
 
-// finishJoin moves a name server to the new node, and starts its milter. It then prints how many
+// finishJoin moves a name server to the new node, and starts any milter. It then prints how many
 // node failures the cluster tolerates.
 func (c *joinClusterCmd) finishJoin(s *session) error {
 	cluster, err := s.api.GetStatus(s.Ctx)

@@ -16,7 +16,7 @@ type nodeCmd struct {
 	Set    nodeSetCmd    `cmd:"" help:"Mark a node as down or up, or set its address."`
 
 	WriteMilterToken node.WriteMilterTokenCmd `cmd:"" help:"Give this machine's milter its token."`
-	AddMilterToken   node.AddMilterTokenCmd   `cmd:"" help:"Replace the revoked token of this machine's milter."`
+	EnableMilter     node.EnableMilterCmd     `cmd:"" help:"Sign this machine's mail, or replace its milter's revoked token."`
 
 	Recover            node.RecoverCmd            `cmd:"" help:"Rebuild the cluster from the only surviving node."`
 	RecoverCompromised node.RecoverCompromisedCmd `cmd:"" help:"Rebuild the cluster from a trusted node, with new credentials."`
@@ -46,7 +46,7 @@ afterwards.
 Then erase its disk. A default installation keeps the key-encryption key there, with which a thief
 can read all private keys and act as any node. Deleting the node does not change that.
 
-Its milter's token is revoked, so first move its mail to another machine.
+If it runs a milter, that token is revoked, so first move its mail to another machine.
 
     authd node delete node-4
 `

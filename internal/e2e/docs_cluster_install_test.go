@@ -94,11 +94,16 @@ func (env *installGuideEnv) runInstallSteps() {
 	env.registerDelegations(zoneShowOutput)
 	env.runNextCodeBlock("dig +short ns1", "the delegation in parent zone test is correct",
 		"the delegation in parent zone example is correct", "192.0.2.11", "192.0.2.12", "192.0.2.13")
+	// Another machine sends the mail, so no node has a milter until the operator asks for one.
+	for _, address := range []string{"192.0.2.11", "192.0.2.12", "192.0.2.13"} {
+		env.runOnNode(address, hasNoMilterScript)
+	}
 	// Resuming the installation must not replace a revoked token.
 	env.runOnNode("192.0.2.11",
-		`set -- $(authd token list | grep "milter on node-1"); authd token revoke $1`)
+		`authd node enable-milter && set -- $(authd token list | grep "milter on node-1") && authd token revoke $1`)
 	env.runNextCodeBlock("authd init", "Delegation of p-dns.test confirmed")
-	env.runOnNode("192.0.2.11", "authd node write-milter-token; authd node add-milter-token", "the milter has no token")
+	env.runOnNode("192.0.2.11", "authd node write-milter-token; authd node enable-milter && authd node write-milter-token",
+		"the milter has no token")
 	env.runNextCodeBlock("authd domain add", "ask the customer to add these DNS records")
 	second, err := env.runOperatorShell("authd domain add --mode cname --tenant acme " + extraCNAMEDomain)
 	if err != nil {

@@ -80,9 +80,14 @@ func (env *freshHostEnv) followGrowGuide() {
 		} else {
 			env.address, line.command = added, join
 			env.runTranscriptCommand(line)
-			env.runOnMachine(checkMilterIsolationScript)
+			env.runOnMachine(hasNoMilterScript)
 		}
 	}
+
+	// The second machine begins to send mail too.
+	env.address = "192.0.2.12"
+	env.runOnMachine(commandsInSection(env.lab, installDocPath, "## The milter")[0])
+	env.runOnMachine(checkMilterIsolationScript)
 
 	env.address = first
 	env.runOnMachine("grep '^nodes.*127.0.0.1:8301.*2.12:8301.*2.13:8301' /etc/authd-dns-milter/milter.toml")

@@ -1,6 +1,7 @@
 package e2e_test
 
-import ()
+// hasNoMilterScript fails if the machine has a milter's files.
+const hasNoMilterScript = "test ! -e /etc/authd-dns-milter"
 
 // checkMilterIsolationScript fails unless the machine's milter is isolated from its node. It finds
 // the running milter, and then probes access with the same user and groups.

@@ -269,8 +269,11 @@ func (e *theftEnv) stealBackup() {
 func (e *theftEnv) stealDisk(kekSetting string) {
 	e.install(2, kekSetting, "join", e.peerAddr(1), e.newJoinToken())
 	stop := e.serve(2)
-	e.run("node", "add-milter-token", "--config", e.path("node-2/authd.toml"),
-		"--milter-dir", e.path("node-2"), "--run-dir", e.path("run"))
+	local, err := api.NewClient(api.ClientConfig{NodeAddresses: []string{"unix:" + e.path("node-2/data/api.sock")}})
+	e.must(err)
+	defer local.Close()
+	_, err = local.AddMilterToken(e.Context(), api.MilterTokenRequest{AllowedSubnets: []string{"127.0.0.1/32"}})
+	e.must(err)
 	e.loot.state = e.saveBackup() // the same as in the node's log
 	token := e.milterToken()
 	if e.milterToken() != token {

@@ -87,11 +87,10 @@ func (env *freshHostEnv) recoverFromCompromise(others ...string) (rotate string)
 	for _, address := range others {
 		join := regexp.MustCompile("authd join .*").FindString(env.runOnMachine("authd node add " + address))
 		env.on(address).runOnMachine(join + " --replace")
-		env.on(address).runOnMachine(checkMilterIsolationScript)
+		env.on(address).runOnMachine(hasNoMilterScript)
 	}
 	env.waitForThreeHealthyVoters()
-	replaceToken := strings.Join(commandsInSection(env.lab, installDocPath, "## The milter"), "\n")
-	env.runOnMachine("cp /etc/authd-dns/ca.pem /etc/authd-dns-milter\n" + replaceToken)
+	env.runOnMachine(commandsInSection(env.lab, installDocPath, "## The milter")[0])
 	env.runOnMachine(`cd /etc/authd-dns-backup; cp ../authd-dns/ca.pem .
 rm backup.token; authd token add --role backup --save backup.token`)
 	env.checkMailIsSigned()
@@ -194,7 +193,7 @@ dpkg-deb --build -Znone newer authd-dns.deb`, env.dir)
 		if out := m.runOnMachine(install); !strings.Contains(out, "this node still runs the old one") {
 			env.Errorf("%s does not ask for a restart:\n%s", install, out)
 		}
-		m.waitOnMachine(fmt.Sprintf(runsInstalledProgram, "authd-dns-milter"))
+		m.waitOnMachine(hasNoMilterScript + " || " + fmt.Sprintf(runsInstalledProgram, "authd-dns-milter"))
 		m.runOnMachine(fmt.Sprintf("systemctl is-active authd-dns; ! "+runsInstalledProgram, "authd-dns"))
 		m.runOnMachine(restart)
 		m.runOnMachine(fmt.Sprintf(runsInstalledProgram, "authd-dns"))

@@ -112,12 +112,47 @@ func UpdateMilterNodes(ctx context.Context, admin *api.Client, joining ...string
 	return systemctl(ctx, milterName, "try-restart")
 }
 
-// SetUpMilter writes the milter's files, which only root can change and only the milter can read,
-// and starts it if systemd runs. It does nothing unless the node is installed from the package.
+// SetUpMilter starts a milter if this machine sends mail: if it has a milter's configuration, or a
+// pool's SPF record lists its address. An idle milter would page when its node dies. SetUpMilter
+// does nothing unless the node is installed from the package.
 func (in *Installer) SetUpMilter(env *cmdenv.Env, admin *api.Client) error {
-	group, err := user.LookupGroup(milterName)
-	if err != nil || in.Config != defaultConfigPath {
+	if _, err := user.LookupGroup(milterName); err != nil || in.Config != defaultConfigPath {
 		return nil //nolint:nilerr // the package creates the group
+	}
+	pools, err := admin.ListPools(env.Ctx)
+	if err != nil || !fileExists(MilterConfigPath) && !listsAddress(pools, in.PublicAddress()) {
+		return err
+	}
+	// The token is added only once, so that repeating an unfinished installation does not undo a
+	// revocation.
+	if !fileExists(filepath.Join(in.DataDir, milterTokenAddedFile)) {
+		if err := in.addMilterToken(env.Ctx, admin); err != nil {
+			return err
+		}
+	}
+	return in.startMilter(env, admin)
+}
+
+// listsAddress reports whether the SPF record of a pool has a mechanism for ip alone. A network
+// does not count, because it may also hold machines that send no mail.
+func listsAddress(pools []api.Pool, ip netip.Addr) bool {
+	for _, p := range pools {
+		for _, mechanism := range p.SPF {
+			_, value, _ := strings.Cut(mechanism, ":")
+			if value == ip.String() || value == netip.PrefixFrom(ip, ip.BitLen()).String() {
+				return true
+			}
+		}
+	}
+	return false
+}
+
+// startMilter writes the milter's files, which only root can change and only the milter can read,
+// and restarts it if systemd runs.
+func (in *Installer) startMilter(env *cmdenv.Env, admin *api.Client) error {
+	group, err := user.LookupGroup(milterName)
+	if err != nil {
+		return err
 	}
 	gid, _ := strconv.Atoi(group.Gid) // always a number on Linux
 	ca, err := cluster.ReadCA(in.config.Peer.EncryptedCAFile)
@@ -130,10 +165,6 @@ func (in *Installer) SetUpMilter(env *cmdenv.Env, admin *api.Client) error {
 	// The operator may have edited an existing configuration.
 	err = createFile(MilterConfigPath, fmt.Appendf(nil, milterConfigTemplate, in.config.localAPIAddr()), 0o644)
 	if err != nil && !errors.Is(err, fs.ErrExist) {
-		return err
-	}
-
-	if err := in.addMilterToken(env.Ctx, admin); err != nil {
 		return err
 	}
 	err = errors.Join(
@@ -156,12 +187,8 @@ func (in *Installer) SetUpMilter(env *cmdenv.Env, admin *api.Client) error {
 	return nil
 }
 
-// addMilterToken adds the milter's token only once, so that repeating an unfinished installation
-// does not undo a revocation.
+// addMilterToken adds a token for the milter, unless it has one.
 func (in *Installer) addMilterToken(ctx context.Context, admin *api.Client) error {
-	if fileExists(filepath.Join(in.DataDir, milterTokenAddedFile)) {
-		return nil
-	}
 	if _, err := admin.AddMilterToken(ctx, milterTokenRequest(in.config, in.PublicIP)); err != nil {
 		return err
 	}
@@ -192,6 +219,36 @@ func (in *Installer) ensureToken(ctx context.Context, admin *api.Client, path st
 	return replaceFile(path, []byte(string(created.Secret)+"\n"), 0o600)
 }
 
+// EnableMilterCmd implements "authd node enable-milter".
+type EnableMilterCmd struct{}
+
+func (EnableMilterCmd) Help() string {
+	return `Run this as root on a node whose machine sends mail. It sets up the milter, which signs at
+` + MilterAddress + `, and restarts it. It keeps an existing configuration, renews the copy of the CA
+certificate, and replaces a revoked token. From then on, the cluster pages if the milter is silent.
+
+    authd node enable-milter
+`
+}
+
+// Run adds a token if the milter has none, and starts the milter.
+func (EnableMilterCmd) Run(env *cmdenv.Env) error {
+	config, err := loadStartConfig(defaultConfigPath)
+	if err != nil {
+		return fmt.Errorf("read the configuration of this machine's node: %w", err)
+	}
+	in := Installer{Config: defaultConfigPath, DataDir: config.DataDir, config: config.nodeConfig}
+	admin, err := api.NewClient(api.ClientConfig{NodeAddresses: []string{in.Socket()}})
+	if err != nil {
+		return err
+	}
+	defer admin.Close()
+	if err := in.addMilterToken(env.Ctx, admin); err != nil {
+		return err
+	}
+	return in.startMilter(env, admin)
+}
+
 // milterTokenTimeout limits how long a node that does not respond delays the milter's start.
 const milterTokenTimeout = 5 * time.Second
 
@@ -201,8 +258,6 @@ type WriteMilterTokenCmd struct {
 	Config    string `type:"path" default:"/etc/authd-dns/authd.toml" placeholder:"FILE" help:"Path of the node's configuration file (default: ${default})."`
 	MilterDir string `hidden:"" default:"/etc/authd-dns-milter"`
 	RunDir    string `hidden:"" default:"/run/authd-dns-milter"`
-
-	add bool // whether to add a token if the milter has none
 }
 
 func (WriteMilterTokenCmd) Help() string {
@@ -212,21 +267,6 @@ provided that the key-encryption key is in a file. It never replaces a revoked t
 
     authd node write-milter-token
 `
-}
-
-// AddMilterTokenCmd implements "authd node add-milter-token".
-type AddMilterTokenCmd struct{ WriteMilterTokenCmd }
-
-func (AddMilterTokenCmd) Help() string { return "    authd node add-milter-token\n" }
-
-// Run adds a token if the milter has none, and writes it.
-func (c *AddMilterTokenCmd) Run(env *cmdenv.Env) error {
-	c.add = true
-	if err := c.WriteMilterTokenCmd.Run(env); err != nil {
-		return err
-	}
-	fmt.Fprintln(env.Stdout, "The milter has a valid token. To use it, run: systemctl restart authd-dns-milter")
-	return nil
 }
 
 // Run writes the token, with the owner and the group of the milter's directory.
@@ -256,13 +296,8 @@ func (c *WriteMilterTokenCmd) loadToken(env *cmdenv.Env, config *nodeConfig) ([]
 	defer admin.Close()
 	ctx, cancel := context.WithTimeout(env.Ctx, milterTokenTimeout)
 	defer cancel()
+	// A start never adds a token, because an intruder in the milter can make its unit restart.
 	created, nodeErr := admin.GetMilterToken(ctx)
-	if c.add { // never at a start, because an intruder in the milter can make its unit restart
-		created, nodeErr = admin.AddMilterToken(ctx, milterTokenRequest(config, netip.Addr{}))
-		if nodeErr != nil {
-			return nil, nodeErr
-		}
-	}
 	token := []byte(created.Secret)
 
 	// Root must not run keys.kek_command, because the node's user can change it.

@@ -5,7 +5,25 @@ import (
 	"net/netip"
 	"strings"
 	"testing"
+
+	"authd/api"
 )
+
+func TestListsAddress(t *testing.T) {
+	pools := []api.Pool{
+		{PoolSettings: api.PoolSettings{SPF: []string{"ip4:198.51.100.0/24", "include:vendor.example", "ip4:192.0.2.25"}}},
+		{PoolSettings: api.PoolSettings{SPF: []string{"ip4:192.0.2.26/32", "ip6:2001:db8::25"}}},
+	}
+	for address, want := range map[string]bool{
+		"192.0.2.25": true, "192.0.2.26": true, "2001:db8::25": true,
+		"192.0.2.2": false, "198.51.100.0": false, "198.51.100.7": false, "a host name": false,
+	} {
+		ip, _ := netip.ParseAddr(address)
+		if got := listsAddress(pools, ip); got != want {
+			t.Errorf("listsAddress(%s) = %t, want %t", address, got, want)
+		}
+	}
+}
 
 func TestWithMilterNodes(t *testing.T) {
 	local := netip.MustParseAddrPort("192.0.2.11:8301")

@@ -148,7 +148,7 @@ func (a *API) getMilter(ctx context.Context, _ *struct{}) (*secretOutput, error)
 			return withSecret(t, secret), nil
 		}
 	}
-	return nil, request.NotFound("", "the milter has no token. Once it is safe, run: authd node add-milter-token")
+	return nil, request.NotFound("", "the milter has no token. Once it is safe, run: authd node enable-milter")
 }
 
 func (a *API) addMilter(ctx context.Context, in *struct{ Body api.MilterTokenRequest }) (*secretOutput, error) {
