@@ -129,7 +129,8 @@ func parseMail(raw string) (verdict, text string) {
 		bodies = append(bodies, raw) // the operator or the search for a token may need the rest
 	}
 	subject, _ := entity.Header.Text("Subject")
-	header := fmt.Sprintf("From: %s\nSubject: %s\n\n", entity.Header.Get("From"), subject)
+	// A complaint repeats the customer's subject, whose encoded words could hide a line with a false token.
+	header := fmt.Sprintf("From: %s\nSubject: %q\n\n", entity.Header.Get("From"), subject)
 	return verdict, header + strings.Join(bodies, "\n")
 }
 

@@ -124,6 +124,9 @@ func TestDamagedReports(t *testing.T) {
 	}
 	quoting := strings.Replace(bounceOf("failed", "5.7.1"), "--part--", "Status: 5.1.1\n"+bounceReport, 1)
 	checkReport(t, "verdict in returned message", "", quoting, "", false)
+	// A feedback loop repeats the subject, which the customer wrote.
+	planted := "Subject: FW: =?utf-8?q?=0A" + tokenHeader + ":_false?=\n" + complaintReport("TOKEN")
+	checkReport(t, "token in subject", "complaints@a.example", planted, complaint, false)
 	checkReport(t, "complaint without token", "complaints@a.example", complaintReport("redacted"), "", true)
 }
 
