@@ -96,7 +96,7 @@ func (a *API) ensureDomain(ctx context.Context, in *addDomainInput) (id state.ID
 		p.ConflictingDomainIDs = []string{d.ID.String()}
 		return p
 	}
-	const otherHost = "%s already exists with another name for that host: omit the name, or delete the domain first"
+	const otherHost = "%s already exists with another name for that host, which cannot change: omit the name"
 	switch hosts := command.CustomerNames; {
 	case d == nil && command.IsPublicSuffix:
 		return id, http.StatusCreated, explainNameError(err, api.ReasonPublicSuffix)
@@ -139,12 +139,11 @@ func setChosenHosts(c *state.AddDomain, hosts api.ChosenHosts) error {
 		}
 		n, err := request.ParseHost(field, text)
 		switch {
-		case err != nil:
-			return err
 		case c.Mode != zone.ModeCNAME:
 			return request.InvalidField(field, "only a domain in CNAME mode can choose this name")
-		case n.Parent() != c.Name:
-			return request.InvalidField(field, "%s must be exactly one label below %s", n.Host(), c.Name.Host())
+		case err != nil || n.Parent() != c.Name:
+			return request.InvalidField(field, "give a full host name exactly one label below the domain, such as go.%s",
+				c.Name.Host())
 		}
 		*label = n.FirstLabel()
 		return nil

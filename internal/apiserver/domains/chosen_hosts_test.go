@@ -65,6 +65,9 @@ func TestChosenHostsAreValidated(t *testing.T) {
 			if got.Code != c.want || c.want != 201 && servertest.Decode[api.Problem](h, got).Field != field {
 				t.Errorf("POST %s = %d %.300s, want %d", body, got.Code, got.Body, c.want)
 			}
+			if c.host == "links" && !strings.Contains(servertest.Decode[api.Problem](h, got).Detail, "."+c.from) {
+				t.Errorf("POST %s = %s, want an example below %s", body, got.Body, c.from)
+			}
 		}
 	}
 }
