@@ -19,7 +19,9 @@ var mentionOnlyTestFilePattern = regexp.MustCompile(`^(rules_|documents_|runbook
 // to succeed.
 func sourceRunsCommand(text string, command []string, isScript bool) bool {
 	if !isScript {
-		return strings.Contains(text, `"`+strings.Join(command, `", "`)+`"`) ||
+		// Some commands need a machine on which the package is installed.
+		onNode := regexp.MustCompile(`runOnNode\("[\d.]+",\s*.authd ` + strings.Join(command, " ") + ` &&`)
+		return strings.Contains(text, `"`+strings.Join(command, `", "`)+`"`) || onNode.MatchString(text) ||
 			strings.Contains(text, `mustRunDocCommand("`+strings.Join(command, " ")+" ")
 	}
 	for line := range strings.Lines(text) {
