@@ -153,8 +153,14 @@ type webhookLane struct {
 	numBusy int
 }
 
+// push adds m. An early retry of a tenant without a backlog goes first: it probably met a restart of
+// the receiver, whereas each turn of an event that always fails takes seconds.
 func (l *webhookLane) push(m *webhookMessage) {
-	if l.queues[m.tenant] == nil {
+	switch {
+	case l.queues[m.tenant] != nil:
+	case m.backoff > 0 && m.backoff < time.Minute:
+		l.tenants = slices.Insert(l.tenants, 0, m.tenant)
+	default:
 		l.tenants = append(l.tenants, m.tenant)
 	}
 	l.queues[m.tenant] = append(l.queues[m.tenant], m)

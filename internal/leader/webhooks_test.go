@@ -177,6 +177,28 @@ func TestFailingEventsDelayNoOther(t *testing.T) {
 	}
 }
 
+// A receiver that restarts also fails events that it would accept.
+func TestFailingEventsDelayNoEarlyRetry(t *testing.T) {
+	testWebhook(t, func(t *testing.T, f *webhookFixture) {
+		var tenants []string
+		for i := range 1000 {
+			tenants = append(tenants, fmt.Sprint(i%200))
+			f.emit(api.EventDomainAdded, tenants[i])
+		}
+		refused := webhook.Result{Status: http.StatusBadGateway}
+		for _, outage := range []time.Duration{time.Second, 30 * time.Second} {
+			f.refuse(refused, append(tenants, "bystander")...)
+			f.runFor(2 * time.Minute)
+			seq := f.emit(api.EventDomainAdded, "bystander")
+			f.runFor(outage)
+			f.refuse(refused, tenants...)
+			if countAccepted(f.runFor(outage + 2*minWebhookBackoff))[seq] != 1 {
+				t.Errorf("an event that failed for %s waits behind those that always fail", outage)
+			}
+		}
+	})
+}
+
 func TestWebhookLosesNothingInOutage(t *testing.T) {
 	testWebhook(t, func(t *testing.T, f *webhookFixture) {
 		const rounds, perRound, round = 6, 200, 10 * time.Minute
