@@ -256,7 +256,7 @@ func (w *writer) assess(old, d *Domain) {
 	env := w.healthEnv(d, w.time)
 	d.health.Assess(env)
 	if old != nil && old.VerifiedAt != 0 {
-		d.health.NoteBreakage(old.Problems())
+		d.health.NoteBreakage(old.Problems(), old.VerifiedAt)
 	}
 	d.isUnused = d.isUnused && d.IsClaim() && !slices.ContainsFunc(env.Items, func(item health.Item) bool {
 		_, isFromName := item.Subject.FromIndex()

@@ -345,9 +345,21 @@ func (h *Health) AsksMoreThan(old Problems) bool {
 	})
 }
 
-// NoteBreakage follows [Health.Assess] for a domain that was already verified when it had the
-// problems in old.
-func (h *Health) NoteBreakage(old Problems) { h.hasBroken = h.hasBroken || h.AsksMoreThan(old) }
+// NoteBreakage follows [Health.Assess] for a domain that had the problems in old after it was
+// verified at the given time.
+func (h *Health) NoteBreakage(old Problems, verifiedAt int64) {
+	hidesOthers := func(p Problem) bool {
+		return p.Code == CodeTenantSuspended || p.Code == CodeDomainDeleting || p.Code == CodeOutboundDNSBlocked
+	}
+	if slices.ContainsFunc(old, hidesOthers) { // An unfinished setup that reappears is no breakage.
+		for _, f := range h.facts {
+			if f.Result != Good && f.since <= verifiedAt {
+				old = append(slices.Clip(old), Problem{Subject: f.Subject, Severity: Warning, Responsible: Customer})
+			}
+		}
+	}
+	h.hasBroken = h.hasBroken || h.AsksMoreThan(old)
+}
 
 // NeedsRepair reports whether the customer must repair something that broke, or delete a leaked key.
 // What they never finished does not count.

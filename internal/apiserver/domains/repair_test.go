@@ -45,12 +45,22 @@ func TestOnlyBreakageNeedsRepair(t *testing.T) {
 		h.runFor(2 * time.Hour)
 		h.checkRepairs(step, d.Name, &seq, wantEvent, want)
 	}
+	suspendAndResume := func(want bool) {
+		t.Helper()
+		for _, body := range []string{`{"suspended":true}`, `{"suspended":false}`} {
+			h.MustDo(http.StatusOK, "PATCH", "/v1/tenants/acme", body)
+			h.runFor(time.Hour)
+		}
+		h.checkRepairs("resumed", d.Name, &seq, want, want)
+	}
 	allButLast := d.Records[:len(d.Records)-1]
 	publish("sign-up", nil, false, false)
 	publish("half of the setup", allButLast, false, false)
+	suspendAndResume(false)
 	publish("all records", d.Records, false, false)
 	publish("one removed", allButLast, true, true)
 	publish("no change", allButLast, false, true)
+	suspendAndResume(true)
 	publish("all removed", nil, true, true)
 	publish("repaired", d.Records, false, false)
 }
