@@ -143,6 +143,9 @@ func (w *writer) setSettings(c SetSettings) Result {
 		return rejected(r)
 	}
 	w.storeNonPlatformSettings(s)
+	if old.ClusterID == "" {
+		w.rewoundAt = w.time // This cluster may replace one of which nothing is left.
+	}
 	checksSameDomains := s.VerificationDisabled == old.VerificationDisabled &&
 		s.AlwaysVerifyTenant == old.AlwaysVerifyTenant
 	if !checksSameDomains && w.domains.Len() > 0 {

@@ -200,7 +200,7 @@ type tables struct {
 	nonPlatformSettings Settings
 	// epoch counts the recoveries of the cluster from a single node.
 	epoch uint32
-	// rewoundAt is the Unix time of the last restore or recovery, or 0. Each one increases it.
+	// rewoundAt is the Unix time of the cluster's creation. Each restore or recovery increases it.
 	rewoundAt  int64
 	watermarks Watermarks
 	history    History

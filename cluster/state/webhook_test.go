@@ -74,3 +74,15 @@ func TestRestoreResetsWebhookCursors(t *testing.T) {
 		t.Errorf("webhooks after a restore in another cluster = %+v, want only the backup's, disabled so that it does not reach customers", all)
 	}
 }
+
+// If everything is lost, a new cluster recovers the domains with their IDs, and receivers still have
+// the versions of the old one.
+func TestNewClusterHasLaterVersion(t *testing.T) {
+	versionOf := func(at int64, index uint64) string {
+		st, _, _ := Empty().Apply(index, []Entry{{At: at, Command: bootstrapCommands()[0]}})
+		return st.Version()
+	}
+	if lost, next := versionOf(startTime, 1000), versionOf(startTime+1, 1); next <= lost {
+		t.Errorf("Version() = %s, want more than the lost cluster's %s", next, lost)
+	}
+}
