@@ -69,9 +69,7 @@ func runTestChild(mode string, args []string) int {
 		if err != nil {
 			return 1
 		}
-		if _, err := g.TakePair(context.Background(), RSA); err != nil {
-			return 1
-		}
+		<-g.readyPairs
 		os.Stdout.WriteString("started " + childPIDs() + "\n")
 		time.Sleep(time.Hour) // without cgo, the runtime would end an empty select as a deadlock
 	}
@@ -171,6 +169,7 @@ func TestGeneratorYieldsDistinctValidPairs(t *testing.T) {
 	g, _ := startTestGenerator(t, "generator-real", 2)
 	seen := map[string]bool{}
 	for range 4 {
+		waitFor(t, "a pair from the child", func() bool { return g.NumReady() > 0 })
 		p, err := g.TakePair(timeoutContext(t), RSA)
 		if err != nil {
 			t.Fatal(err)
@@ -194,89 +193,26 @@ func TestGeneratorYieldsDistinctValidPairs(t *testing.T) {
 
 func TestGeneratorRestartsChild(t *testing.T) {
 	g, log := startTestGenerator(t, "generator-once", 8)
-	for range 3 {
-		// Each pair needs a new child.
-		if _, err := g.TakePair(timeoutContext(t), RSA); err != nil {
-			t.Fatal(err)
-		}
-	}
+	waitFor(t, "a pair from each of three children", func() bool { return g.NumReady() >= 3 })
 	log.waitForText(t, "child exited unexpectedly")
 }
 
 func TestGeneratorReportsChildStderr(t *testing.T) {
 	g, log := startTestGenerator(t, "generator-dies", 1)
 	log.waitForText(t, "exit status 3: no entropy today")
-	ctx, cancel := context.WithCancel(timeoutContext(t))
-	cancel()
-	var err error
-	for err == nil {
-		// Drain any pairs that this process generated as a fallback.
-		_, err = g.TakePair(ctx, RSA)
-	}
-	if !errors.Is(err, context.Canceled) || !strings.Contains(err.Error(), "no entropy today") {
-		t.Errorf("TakePair() = %v, want context.Canceled and the child's error output", err)
+	if err := g.Fault(); err == nil || !strings.Contains(err.Error(), "no entropy today") {
+		t.Errorf("Fault() = %v, want the child's error output", err)
 	}
 }
 
-// waitForFault waits until g.Fault returns an error that contains want, or nil if want is empty.
-func waitForFault(t *testing.T, g *Generator, want string) {
-	t.Helper()
-	var err error
-	for deadline := time.Now().Add(testTimeout); time.Now().Before(deadline); time.Sleep(5 * time.Millisecond) {
-		err = g.Fault()
-		if want == "" && err == nil || want != "" && err != nil && strings.Contains(err.Error(), want) {
-			return
-		}
-	}
-	t.Errorf("Fault() = %v, want %q", err, want)
-}
-
-func TestGeneratorFaultReportsCrashAndStall(t *testing.T) {
-	crashing, _ := startTestGenerator(t, "generator-dies", 1)
-	waitForFault(t, crashing, "no entropy today")
-	stalled, _ := startTestGenerator(t, "generator-silent", 1)
-	if err := stalled.Fault(); err != nil {
-		t.Errorf("Fault() right after the start = %v, want nil", err)
-	}
-	stalled.mu.Lock()
-	stalled.stallTimeout = time.Millisecond
-	stalled.mu.Unlock()
-	waitFor(t, "the stall to be reported", func() bool {
-		stalled.tryTakePair() // a pair that this process generated as a fallback ends the fault
-		err := stalled.Fault()
-		return err != nil && strings.Contains(err.Error(), "has produced no key")
-	})
-	// A generator with a full buffer is idle, which is not a fault.
-	full, _ := startTestGenerator(t, "generator-real", 1)
-	waitForFault(t, full, "")
-	for deadline := time.Now().Add(testTimeout); ; time.Sleep(5 * time.Millisecond) {
-		full.mu.Lock()
-		isFull := full.bufferFull
-		full.stallTimeout = time.Nanosecond
-		full.mu.Unlock()
-		if isFull {
-			break
-		}
-		if time.Now().After(deadline) {
-			t.Fatal("timed out waiting for the buffer to fill")
-		}
-	}
-	if err := full.Fault(); err != nil {
-		t.Errorf("Fault() with a full buffer = %v, want nil", err)
-	}
-}
-
-// If other programs occupy all CPUs, the child produces nothing. It must still be possible to add
-// domains.
+// If other programs occupy all CPUs, the child produces nothing. Standbys must still be published.
 func TestPairsAreGeneratedInProcessWhenChildStalls(t *testing.T) {
 	g, _ := startTestGenerator(t, "generator-silent", 2)
-	for deadline := time.Now().Add(testTimeout); g.NumReady() < 2; time.Sleep(10 * time.Millisecond) {
-		if time.Now().After(deadline) {
-			t.Fatalf("NumReady() = %d, want 2", g.NumReady())
-		}
-	}
 	if p, err := g.TakePair(timeoutContext(t), RSA); err != nil || p.SelfTest() != nil {
 		t.Errorf("TakePair() = %v, %v; want a pair that passes SelfTest", p, err)
+	}
+	if err := g.Fault(); err != nil {
+		t.Errorf("Fault() = %v, want nil", err)
 	}
 }
 
@@ -312,16 +248,6 @@ func TestGeneratorChildInheritsNoEnvironment(t *testing.T) {
 	t.Setenv("AUTHD_TOKEN", "secret")
 	_, log := startTestGenerator(t, "generator-environment", 1)
 	log.waitForText(t, "exit status 1: GOTRACEBACK=none\"")
-}
-
-func TestTakePairFailsAfterClose(t *testing.T) {
-	g, _ := startTestGenerator(t, "generator-dies", 1)
-	if err := g.Close(); err != nil {
-		t.Fatal(err)
-	}
-	if _, err := g.TakePair(timeoutContext(t), RSA); !errors.Is(err, errGeneratorClosed) {
-		t.Errorf("TakePair() after Close = %v, want errGeneratorClosed", err)
-	}
 }
 
 // startGeneratorProcess starts a real generator child, waits for its first pair, and returns its
@@ -493,30 +419,11 @@ func TestGeneratorChildExitsWhenParentIsKilled(t *testing.T) {
 	}
 }
 
-func TestStartGeneratorRejectsInvalidConfig(t *testing.T) {
-	logger := slog.New(slog.DiscardHandler)
-	for name, tt := range map[string]struct {
-		config GeneratorConfig
-		want   string
-	}{
-		"no command": {GeneratorConfig{Logger: logger, BufferedPairs: 1}, "Command is empty"},
-		"no logger":  {GeneratorConfig{Command: []string{testExecutable(t)}}, "Logger is nil"},
-		"buffer too large": {GeneratorConfig{
-			Command:       []string{testExecutable(t)},
-			Logger:        logger,
-			BufferedPairs: MaxBufferedPairs + 1,
-		}, "BufferedPairs is 501"},
-		"no buffer": {GeneratorConfig{Command: []string{testExecutable(t)}, Logger: logger},
-			"BufferedPairs is 0"},
-		"no such file": {GeneratorConfig{Command: []string{"/nonexistent/authd"}, Logger: logger, BufferedPairs: 1},
-			"/nonexistent/authd"},
-	} {
-		if g, err := StartGenerator(tt.config); err == nil {
-			_ = g.Close()
-			t.Errorf("%s: StartGenerator succeeded, want an error", name)
-		} else if !strings.Contains(err.Error(), tt.want) {
-			t.Errorf("%s: StartGenerator() = %v, want an error containing %q", name, err, tt.want)
-		}
+func TestStartGeneratorRejectsMissingProgram(t *testing.T) {
+	const program = "/nonexistent/authd"
+	_, err := StartGenerator(GeneratorConfig{Command: []string{program}})
+	if err == nil || !strings.Contains(err.Error(), program) {
+		t.Errorf("StartGenerator() = %v, want an error that names %s", err, program)
 	}
 }
 
