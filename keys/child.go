@@ -3,12 +3,11 @@ package keys
 import (
 	"cmp"
 	"context"
-	"encoding/binary"
+	"encoding/json"
 	"errors"
 	"fmt"
 	"io"
 	"os/exec"
-	"sync"
 	"time"
 )
 
@@ -54,95 +53,41 @@ func (g *Generator) runChild(ctx context.Context) (received int, err error) {
 	waitErr := child.Wait()
 	killTimer.Stop()
 	err = cmp.Or(readErr, waitErr, errors.New("child exited unexpectedly"))
-	if text := stderr.String(); text != "" {
-		err = fmt.Errorf("%w: %s", err, text)
+	if len(stderr) > 0 {
+		err = fmt.Errorf("%w: %s", err, stderr)
 	}
 	return received, err
 }
 
 // A tailBuffer is an [io.Writer] that keeps the last maxChildStderrBytes bytes written to it.
-type tailBuffer struct {
-	mu   sync.Mutex // guards text
-	text []byte
-}
+type tailBuffer []byte
 
 func (t *tailBuffer) Write(b []byte) (int, error) {
-	t.mu.Lock()
-	defer t.mu.Unlock()
-	t.text = append(t.text, b...)
-	if extra := len(t.text) - maxChildStderrBytes; extra > 0 {
-		t.text = append(t.text[:0], t.text[extra:]...)
-	}
+	text := append(*t, b...)
+	*t = text[max(0, len(text)-maxChildStderrBytes):]
 	return len(b), nil
 }
 
-func (t *tailBuffer) String() string {
-	t.mu.Lock()
-	defer t.mu.Unlock()
-	return string(t.text)
+// A pairMessage is a pair that the child sends to its parent, as one line of JSON.
+type pairMessage struct {
+	Payload           string
+	CompactPrivateKey []byte
 }
 
-// The key generator sends each pair as one frame. A frame consists of the length of the rest (two
-// bytes), the algorithm (one byte), the length of the payload (two bytes), the payload, and the
-// compact private key.
-const (
-	frameHeaderSize  = 2
-	pairHeaderSize   = 3
-	maxPairFrameSize = 4096
-)
-
-// writePairFrame writes p as one frame, in a single call to Write.
-func writePairFrame(w io.Writer, p *Pair) error {
-	compact := p.CompactPrivateKey()
-	defer clear(compact)
-	length := pairHeaderSize + len(p.payload) + len(compact)
-	if length > maxPairFrameSize-frameHeaderSize {
-		return fmt.Errorf("pair of %d bytes exceeds the limit of %d", length, maxPairFrameSize-frameHeaderSize)
-	}
-	frame := make([]byte, 0, frameHeaderSize+length)
-	defer func() { clear(frame[:cap(frame)]) }()
-	frame = binary.BigEndian.AppendUint16(frame, uint16(length))
-	frame = append(frame, byte(p.Algorithm()))
-	frame = binary.BigEndian.AppendUint16(frame, uint16(len(p.payload)))
-	frame = append(frame, p.payload...)
-	frame = append(frame, compact...)
-	_, err := w.Write(frame)
-	return err
+// writePair writes p in a single call to Write.
+func writePair(w io.Writer, p *Pair) error {
+	m := pairMessage{p.payload, p.CompactPrivateKey()}
+	defer clear(m.CompactPrivateKey)
+	return json.NewEncoder(w).Encode(m)
 }
 
-// readPairFrame reads a frame written by [writePairFrame] and checks that the private and public
-// keys match. The sender has already run [Pair.SelfTest]. It returns [io.EOF] only at a frame
-// boundary.
-func readPairFrame(r io.Reader) (*Pair, error) {
-	var header [frameHeaderSize]byte
-	if _, err := io.ReadFull(r, header[:]); err != nil {
-		return nil, err // callers test for io.EOF
-	}
-	length := int(binary.BigEndian.Uint16(header[:]))
-	if length <= pairHeaderSize || length > maxPairFrameSize-frameHeaderSize {
-		return nil, fmt.Errorf("invalid frame size %d, want %d to %d",
-			length, pairHeaderSize+1, maxPairFrameSize-frameHeaderSize)
-	}
-	frame := make([]byte, length)
-	defer clear(frame)
-	if _, err := io.ReadFull(r, frame); err != nil {
-		if errors.Is(err, io.EOF) {
-			err = io.ErrUnexpectedEOF
-		}
+// readPair reads a pair written by [writePair] and checks that the private and public keys match.
+// The sender has already run [Pair.SelfTest]. It returns [io.EOF] only between two pairs.
+func readPair(in *json.Decoder) (*Pair, error) {
+	var m pairMessage
+	if err := in.Decode(&m); err != nil {
 		return nil, err
 	}
-	algorithm := Algorithm(frame[0])
-	size := int(binary.BigEndian.Uint16(frame[1:]))
-	rest := frame[pairHeaderSize:]
-	if size > len(rest) {
-		return nil, fmt.Errorf("payload size %d exceeds frame size %d", size, length)
-	}
-	p, err := PairFromCompactKey(string(rest[:size]), rest[size:])
-	if err != nil {
-		return nil, err
-	}
-	if p.Algorithm() != algorithm {
-		return nil, fmt.Errorf("pair has algorithm %s, but the frame header has %s", p.Algorithm(), algorithm)
-	}
-	return p, nil
+	defer clear(m.CompactPrivateKey)
+	return PairFromCompactKey(m.Payload, m.CompactPrivateKey)
 }

@@ -2,6 +2,7 @@ package keys
 
 import (
 	"bytes"
+	"encoding/json"
 	"testing"
 )
 
@@ -47,15 +48,20 @@ func FuzzParsePrivate(f *testing.F) {
 
 // FuzzReadPair checks that no output from the key generator's child can crash the parent.
 func FuzzReadPair(f *testing.F) {
-	f.Fuzz(func(t *testing.T, frames []byte) {
-		in := bytes.NewReader(frames)
+	var seed bytes.Buffer
+	if err := writePair(&seed, mustGenerate(f, Ed25519)); err != nil {
+		f.Fatal(err)
+	}
+	f.Add(seed.Bytes())
+	f.Fuzz(func(t *testing.T, output []byte) {
+		in := json.NewDecoder(bytes.NewReader(output))
 		for {
-			p, err := readPairFrame(in)
+			p, err := readPair(in)
 			if err != nil {
 				return
 			}
 			if p.Payload() == "" {
-				t.Fatal("readPairFrame returned a pair with an empty payload, want a public key")
+				t.Fatal("readPair returned a pair with an empty payload, want a public key")
 			}
 		}
 	})

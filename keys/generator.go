@@ -1,9 +1,9 @@
 package keys
 
 import (
-	"bufio"
 	"context"
 	"crypto/rand"
+	"encoding/json"
 	"errors"
 	"fmt"
 	"io"
@@ -189,9 +189,9 @@ func (g *Generator) superviseChild(ctx context.Context) {
 // receivePairs moves pairs from the child into the buffer. While the buffer is full it stops
 // reading, so the pipe fills up and the child blocks.
 func (g *Generator) receivePairs(ctx context.Context, r io.Reader) (received int, err error) {
-	in := bufio.NewReaderSize(r, maxPairFrameSize)
+	in := json.NewDecoder(r)
 	for {
-		p, err := readPairFrame(in)
+		p, err := readPair(in)
 		if errors.Is(err, io.EOF) {
 			return received, nil
 		}
@@ -256,7 +256,7 @@ func writeGeneratedPairs(ctx context.Context, w io.Writer) error {
 					return err
 				}
 				mu.Lock()
-				err = writePairFrame(w, p)
+				err = writePair(w, p)
 				mu.Unlock()
 				if err != nil {
 					return fmt.Errorf("writing key pair: %w", err)

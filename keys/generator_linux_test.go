@@ -3,7 +3,7 @@ package keys
 import (
 	"bytes"
 	"context"
-	"encoding/binary"
+	"encoding/json"
 	"errors"
 	"io"
 	"log/slog"
@@ -47,13 +47,13 @@ func runTestChild(mode string, args []string) int {
 		p, _ := generateTestedPair(RSA)
 		other, _ := generateTestedPair(RSA)
 		p.payload = other.payload
-		_ = writePairFrame(os.Stdout, p)
+		_ = writePair(os.Stdout, p)
 		_, _ = io.Copy(io.Discard, os.Stdin)
 	case "generator-silent": // runs, but sends nothing
 		_, _ = io.Copy(io.Discard, os.Stdin)
 	case "generator-once": // sends one pair and exits
 		p, _ := generateTestedPair(RSA)
-		_ = writePairFrame(os.Stdout, p)
+		_ = writePair(os.Stdout, p)
 	case "generator-environment": // prints its environment to standard error
 		os.Stderr.WriteString(strings.Join(os.Environ(), ","))
 		return 1
@@ -251,8 +251,8 @@ func TestGeneratorChildInheritsNoEnvironment(t *testing.T) {
 }
 
 // startGeneratorProcess starts a real generator child, waits for its first pair, and returns its
-// standard input and output.
-func startGeneratorProcess(t *testing.T) (in io.WriteCloser, out io.ReadCloser) {
+// standard input and output, and a decoder for the remaining pairs.
+func startGeneratorProcess(t *testing.T) (in io.WriteCloser, out io.ReadCloser, pairs *json.Decoder) {
 	t.Helper()
 	child := exec.Command(testExecutable(t), "generator-real")
 	in, err := child.StdinPipe()
@@ -270,10 +270,11 @@ func startGeneratorProcess(t *testing.T) (in io.WriteCloser, out io.ReadCloser) 
 		_ = child.Process.Kill() // normally the child has already exited
 		_ = child.Wait()
 	})
-	if _, err := readPairFrame(out); err != nil {
+	pairs = json.NewDecoder(out)
+	if _, err := readPair(pairs); err != nil {
 		t.Fatal(err)
 	}
-	return in, out
+	return in, out, pairs
 }
 
 // A threadPriority is the scheduling policy and the nice value of a thread.
@@ -354,7 +355,7 @@ func waitForChild(t *testing.T) (pid int) {
 }
 
 func TestGeneratorChildShrinksPipeAndStopsAtEOF(t *testing.T) {
-	in, out := startGeneratorProcess(t)
+	in, out, pairs := startGeneratorProcess(t)
 	size, err := unix.FcntlInt(out.(*os.File).Fd(), unix.F_GETPIPE_SZ, 0)
 	if err != nil {
 		t.Fatal(err)
@@ -367,7 +368,7 @@ func TestGeneratorChildShrinksPipeAndStopsAtEOF(t *testing.T) {
 	}
 	// The pairs already written arrive intact, followed by EOF.
 	for {
-		_, err := readPairFrame(out)
+		_, err := readPair(pairs)
 		if errors.Is(err, io.EOF) {
 			return
 		}
@@ -424,44 +425,5 @@ func TestStartGeneratorRejectsMissingProgram(t *testing.T) {
 	_, err := StartGenerator(GeneratorConfig{Command: []string{program}})
 	if err == nil || !strings.Contains(err.Error(), program) {
 		t.Errorf("StartGenerator() = %v, want an error that names %s", err, program)
-	}
-}
-
-func TestReadPairRejectsMalformedFrames(t *testing.T) {
-	var buf bytes.Buffer
-	p := mustGenerate(t, Ed25519)
-	if err := writePairFrame(&buf, p); err != nil {
-		t.Fatal(err)
-	}
-	good := buf.Bytes()
-	again, err := readPairFrame(bytes.NewReader(good))
-	if err != nil || again.Payload() != p.Payload() {
-		t.Fatalf("readPairFrame() = %v, %v; want the pair that was written", again, err)
-	}
-	if _, err := readPairFrame(bytes.NewReader(nil)); !errors.Is(err, io.EOF) {
-		t.Errorf("readPairFrame(empty input) = %v, want io.EOF", err)
-	}
-	for length := 1; length < len(good); length++ {
-		if _, err := readPairFrame(bytes.NewReader(good[:length])); err == nil || errors.Is(err, io.EOF) {
-			t.Errorf("readPairFrame(first %d bytes) = %v, want an error other than io.EOF", length, err)
-		}
-	}
-	change := func(at int, value uint16) []byte {
-		b := bytes.Clone(good)
-		binary.BigEndian.PutUint16(b[at:], value)
-		return b
-	}
-	algorithm := bytes.Clone(good)
-	algorithm[frameHeaderSize] = byte(RSA)
-	for name, b := range map[string][]byte{
-		"length 0":     change(0, 0),
-		"length large": change(0, 65535),
-		"payload long": change(frameHeaderSize+pairHeaderSize-2, 65535),
-		"payload none": change(frameHeaderSize+pairHeaderSize-2, 0),
-		"algorithm":    algorithm,
-	} {
-		if _, err := readPairFrame(bytes.NewReader(b)); err == nil {
-			t.Errorf("%s: readPairFrame succeeded, want an error", name)
-		}
 	}
 }

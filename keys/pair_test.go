@@ -20,7 +20,7 @@ import (
 	"testing"
 )
 
-func mustGenerate(t *testing.T, a Algorithm) *Pair {
+func mustGenerate(t testing.TB, a Algorithm) *Pair {
 	t.Helper()
 	p, err := Generate(rand.Reader, a)
 	if err != nil {
