@@ -90,9 +90,6 @@ type SecretString string
 // String returns a placeholder instead of the secret.
 func (SecretString) String() string { return redactedPlaceholder }
 
-// GoString returns a placeholder instead of the secret.
-func (SecretString) GoString() string { return redactedPlaceholder }
-
 // Format writes a placeholder instead of the secret, for every verb.
 func (SecretString) Format(f fmt.State, _ rune) { _, _ = io.WriteString(f, redactedPlaceholder) }
 

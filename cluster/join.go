@@ -12,7 +12,6 @@ import (
 	"errors"
 	"fmt"
 	"io"
-	"log/slog"
 	"maps"
 	"net"
 	"slices"
@@ -65,14 +64,8 @@ func joinTokenChecksum(data []byte) []byte {
 // String returns a placeholder that does not reveal the secret.
 func (t JoinToken) String() string { return "join token" }
 
-// GoString returns the same placeholder as String.
-func (t JoinToken) GoString() string { return t.String() }
-
 // Format writes the same placeholder as String for every verb.
 func (t JoinToken) Format(f fmt.State, _ rune) { _, _ = io.WriteString(f, t.String()) }
-
-// LogValue returns the same placeholder as String.
-func (t JoinToken) LogValue() slog.Value { return slog.StringValue(t.String()) }
 
 // MarshalText returns the same placeholder as String. Only [JoinToken.SecretText] encodes the
 // secret.

@@ -11,7 +11,6 @@ import (
 	"errors"
 	"fmt"
 	"io"
-	"log/slog"
 	"math/big"
 	"strings"
 
@@ -280,20 +279,8 @@ func (p Pair) String() string {
 	return p.payload
 }
 
-// GoString implements [fmt.GoStringer]. It shows only the public key.
-func (p Pair) GoString() string { return fmt.Sprintf("keys.Pair(%q)", p.String()) }
-
 // Format implements [fmt.Formatter]. It writes only the public key, for every verb.
-func (p Pair) Format(f fmt.State, verb rune) {
-	if verb == 'v' && f.Flag('#') {
-		_, _ = io.WriteString(f, p.GoString())
-		return
-	}
-	_, _ = io.WriteString(f, p.String())
-}
-
-// LogValue implements [slog.LogValuer]. It shows only the public key.
-func (p Pair) LogValue() slog.Value { return slog.StringValue(p.String()) }
+func (p Pair) Format(f fmt.State, _ rune) { _, _ = io.WriteString(f, p.String()) }
 
 // MarshalText returns only the public key, so that encoders never see the private key.
 func (p Pair) MarshalText() ([]byte, error) { return []byte(p.String()), nil }

@@ -13,7 +13,6 @@ import (
 	"io"
 	"io/fs"
 	"iter"
-	"log/slog"
 	"os"
 	"slices"
 	"strconv"
@@ -189,17 +188,8 @@ func (k *memoryKEKs) String() string {
 	return fmt.Sprintf("KEK store at version %d", k.currentVersion)
 }
 
-// GoString implements [fmt.GoStringer] without revealing the keys.
-func (k *memoryKEKs) GoString() string { return k.String() }
-
 // Format implements [fmt.Formatter] without revealing the keys, for every verb.
 func (k *memoryKEKs) Format(f fmt.State, _ rune) { _, _ = io.WriteString(f, k.String()) }
-
-// LogValue implements [slog.LogValuer] without revealing the keys.
-func (k *memoryKEKs) LogValue() slog.Value { return slog.StringValue(k.String()) }
-
-// MarshalText returns the result of String, so that encoders never see the keys.
-func (k *memoryKEKs) MarshalText() ([]byte, error) { return []byte(k.String()), nil }
 
 // maxKEKFileSize limits the size of a KEK file in bytes. Each version takes about 50.
 const maxKEKFileSize = 64 << 10

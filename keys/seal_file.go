@@ -7,7 +7,6 @@ import (
 	"fmt"
 	"io"
 	"io/fs"
-	"log/slog"
 	"os"
 	"path/filepath"
 	"strconv"
@@ -126,17 +125,8 @@ func (k *kekFile) loadedKEKsWithVersion(version uint16) *memoryKEKs {
 // String describes the store without revealing its keys.
 func (k *kekFile) String() string { return k.loadedKEKs(false).String() }
 
-// GoString implements [fmt.GoStringer] without revealing the keys.
-func (k *kekFile) GoString() string { return k.String() }
-
 // Format implements [fmt.Formatter] without revealing the keys, for every verb.
 func (k *kekFile) Format(f fmt.State, _ rune) { _, _ = io.WriteString(f, k.String()) }
-
-// LogValue implements [slog.LogValuer] without revealing the keys.
-func (k *kekFile) LogValue() slog.Value { return slog.StringValue(k.String()) }
-
-// MarshalText returns the result of String, so that encoders never see the keys.
-func (k *kekFile) MarshalText() ([]byte, error) { return []byte(k.String()), nil }
 
 // AddKEKVersion generates a KEK, appends it to a KEK file as the current key, and returns its
 // version. It replaces the file atomically and durably, and preserves its mode. The cluster does
