@@ -2,9 +2,14 @@
 // its users. It does not know what the resource is. It does not limit queries to other name servers
 // (see package dnsprobe) or the rate of changes with setup links (see package request).
 //
-// Read [Flow] first. The package has three mechanisms:
+// Accounts are free, so an attacker may have hundreds, but registered domains cost money. Resources
+// are therefore divided among buckets. A bucket names something that is paid for: a registered
+// domain, a contract or a network. All users who have none of these share one bucket.
 //
-//   - A [Queue] limits concurrency, and serves waiting flows in round-robin order.
+// The package has four mechanisms:
+//
+//   - A [Queue] limits concurrency, and serves waiting buckets in round-robin order.
+//   - A [RoundRobin] holds work in that order, for a caller that does its own scheduling.
 //   - A [Semaphore] limits a quantity, and keeps one bucket from using all of it.
 //   - [ChooseEvictionVictim] picks an item of the largest bucket to evict when capacity has run
 //     out.
@@ -14,53 +19,37 @@ import (
 	"cmp"
 	"context"
 	"fmt"
-	"math"
 	"slices"
 	"sync"
-	"time"
 )
 
-// A Flow identifies the user of a resource for fair scheduling. Accounts are free, so an attacker
-// may have hundreds, but registered domains cost money. Resources are therefore divided among
-// buckets that stand for something paid for, and the accounts in one bucket split its portion.
-type Flow struct {
-	// Bucket names a registered domain, a contract or a network. All users who have none of these
-	// share one bucket.
-	Bucket string
-	// Account identifies an account within the bucket. It is empty if the bucket has only one.
-	Account string
-}
-
-// A Queue limits how many callers do something at once, such as scanning domains. Waiting flows are
-// served in round-robin order: if one account requests a thousand scans, another account waits for
-// one of them, not for all. Urgent requests go first, unless their bucket has made many recently. A
-// Queue is safe for concurrent use.
+// A Queue limits how many callers do something at once, such as scanning domains. Waiting buckets
+// are served in round-robin order: if one requests a thousand scans, another waits for one of them,
+// not for all. Urgent requests go first. A Queue is safe for concurrent use.
 type Queue struct {
-	mu          sync.Mutex  // guards the fields below
-	freeSlots   int         // unused slots; 0 while there are waiters
-	waiters     []*waiter   // in order of arrival
-	numGranted  uint64      // slots granted to waiters so far
-	urgentUsage recentUsage // recent urgent requests, by bucket
+	mu         sync.Mutex // guards the fields below
+	freeSlots  int        // unused slots; 0 while there are waiters
+	waiters    []*waiter  // in order of arrival
+	numGranted uint64     // slots granted to waiters so far
 }
 
 // A waiter is a caller that is blocked in [Queue.Acquire].
 type waiter struct {
-	flow   Flow
+	bucket string
 	urgent bool
 	ready  chan struct{} // closed when the waiter is granted a slot
-	// bucketLastServedTurn and accountLastServedTurn hold the queue's numGranted at the time when
-	// the waiter's bucket or account was last served, or when the waiter arrived if that is later.
-	// Lower values go first.
-	bucketLastServedTurn, accountLastServedTurn uint64
+	// turn is the queue's numGranted at the time when the waiter's bucket was last served, or when
+	// the waiter arrived if that is later. Lower values go first.
+	turn uint64
 }
 
 // New returns a Queue that admits up to slots callers at a time.
-func New(slots int) *Queue { return &Queue{freeSlots: slots, urgentUsage: recentUsage{}} }
+func New(slots int) *Queue { return &Queue{freeSlots: slots} }
 
 // Acquire blocks until a slot is available or ctx is done. If it returns nil, the caller must call
 // [Queue.Release] after use.
-func (q *Queue) Acquire(ctx context.Context, flow Flow, urgent bool) error {
-	w := q.enqueue(flow, urgent)
+func (q *Queue) Acquire(ctx context.Context, bucket string, urgent bool) error {
+	w := q.enqueue(bucket, urgent)
 	if w == nil {
 		return nil
 	}
@@ -76,25 +65,14 @@ func (q *Queue) Acquire(ctx context.Context, flow Flow, urgent bool) error {
 }
 
 // enqueue takes a free slot and returns nil. If no slot is free, it adds a waiter and returns it.
-func (q *Queue) enqueue(flow Flow, urgent bool) *waiter {
+func (q *Queue) enqueue(bucket string, urgent bool) *waiter {
 	q.mu.Lock()
 	defer q.mu.Unlock()
-	now := time.Now()
-	if urgent {
-		urgent = !q.urgentUsage.overQuota(flow.Bucket, now)
-		q.urgentUsage.record(flow.Bucket, now)
-	}
 	if q.freeSlots > 0 {
 		q.freeSlots--
 		return nil
 	}
-	w := &waiter{
-		flow:                  flow,
-		urgent:                urgent,
-		ready:                 make(chan struct{}),
-		bucketLastServedTurn:  q.numGranted,
-		accountLastServedTurn: q.numGranted,
-	}
+	w := &waiter{bucket: bucket, urgent: urgent, ready: make(chan struct{}), turn: q.numGranted}
 	q.waiters = append(q.waiters, w)
 	return w
 }
@@ -122,18 +100,15 @@ func (q *Queue) Release() {
 	q.waiters = slices.DeleteFunc(q.waiters, func(w *waiter) bool { return w == next })
 	q.numGranted++
 	for _, w := range q.waiters {
-		if w.flow.Bucket == next.flow.Bucket {
-			w.bucketLastServedTurn = q.numGranted
-		}
-		if w.flow == next.flow {
-			w.accountLastServedTurn = q.numGranted
+		if w.bucket == next.bucket {
+			w.turn = q.numGranted
 		}
 	}
 	close(next.ready)
 }
 
 // compare returns a negative number if w is served before other. Urgent waiters go first, then the
-// bucket that has waited longest, and within it the account that has waited longest.
+// bucket that has waited longest.
 func (w *waiter) compare(other *waiter) int {
 	if w.urgent != other.urgent {
 		if w.urgent {
@@ -141,45 +116,47 @@ func (w *waiter) compare(other *waiter) int {
 		}
 		return 1
 	}
-	return cmp.Or(cmp.Compare(w.bucketLastServedTurn, other.bucketLastServedTurn),
-		cmp.Compare(w.accountLastServedTurn, other.accountLastServedTurn))
+	return cmp.Compare(w.turn, other.turn)
 }
 
-// recentUsage counts the recent uses of a resource by each bucket, with exponential decay. Callers
-// deny priority to a bucket that is over its quota, so that one tenant's urgent requests cannot
-// starve all others. It is not safe for concurrent use.
-type recentUsage map[string]decayingCount
-
-type decayingCount struct {
-	count     float64
-	updatedAt time.Time // when count was last brought up to date
+// A RoundRobin is a queue of items in which the buckets take turns, so that one's backlog does not
+// delay the others. The zero value is empty. It is not safe for concurrent use.
+type RoundRobin[T any] struct {
+	items   map[string][]T // by bucket, oldest first
+	buckets []string       // the keys of items, the next one first
 }
 
-const (
-	// recentUsesQuota is the decayed count above which a bucket loses its priority.
-	recentUsesQuota = 30
-	usageHalfLife   = 10 * time.Minute
-	// maxTrackedBuckets is the number of buckets at which idle ones are dropped.
-	maxTrackedBuckets = 10_000
-)
+// NumBuckets returns the number of buckets that have items.
+func (r *RoundRobin[T]) NumBuckets() int { return len(r.buckets) }
 
-func (c decayingCount) valueAt(t time.Time) float64 {
-	return c.count * math.Exp2(-t.Sub(c.updatedAt).Seconds()/usageHalfLife.Seconds())
-}
-
-// record counts one use by bucket.
-func (r recentUsage) record(bucket string, now time.Time) {
-	if len(r) >= maxTrackedBuckets {
-		for name, usage := range r {
-			if usage.valueAt(now) < 1 {
-				delete(r, name)
-			}
-		}
+// Push adds an item after the others of its bucket.
+func (r *RoundRobin[T]) Push(bucket string, item T) {
+	if r.items == nil {
+		r.items = map[string][]T{}
 	}
-	r[bucket] = decayingCount{r[bucket].valueAt(now) + 1, now}
+	if r.items[bucket] == nil {
+		r.buckets = append(r.buckets, bucket)
+	}
+	r.items[bucket] = append(r.items[bucket], item)
 }
 
-// overQuota reports whether bucket has recently had more than its quota of uses.
-func (r recentUsage) overQuota(bucket string, now time.Time) bool {
-	return r[bucket].valueAt(now) > recentUsesQuota
+// PushFirst is like Push, but a bucket that has no other items gets the next turn.
+func (r *RoundRobin[T]) PushFirst(bucket string, item T) {
+	r.Push(bucket, item)
+	if len(r.items[bucket]) == 1 {
+		r.buckets = slices.Insert(r.buckets[:len(r.buckets)-1], 0, bucket)
+	}
+}
+
+// Pop removes and returns the oldest item of the bucket whose turn it is. r must not be empty.
+func (r *RoundRobin[T]) Pop() T {
+	bucket := r.buckets[0]
+	items := r.items[bucket]
+	r.buckets = r.buckets[1:]
+	delete(r.items, bucket)
+	if len(items) > 1 {
+		r.buckets = append(r.buckets, bucket)
+		r.items[bucket] = items[1:]
+	}
+	return items[0]
 }

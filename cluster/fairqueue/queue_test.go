@@ -7,23 +7,17 @@ import (
 	"strings"
 	"testing"
 	"testing/synctest"
-	"time"
 )
 
-func parseFlow(name string) Flow {
-	bucket, account, _ := strings.Cut(strings.TrimSuffix(name, "!"), "/")
-	return Flow{bucket, account}
-}
-
 // startWaiters adds one waiter to q for each name, in order. The returned function releases a slot
-// and returns the names in the order in which they were served. A name has the form "bucket" or
-// "bucket/account", followed by "!" if the request is urgent.
+// and returns the names in the order in which they were served. A name is a bucket,
+// followed by "!" if the request is urgent.
 func startWaiters(t *testing.T, q *Queue, names ...string) func() string {
 	t.Helper()
 	order := make(chan string, len(names))
 	for _, name := range names {
 		go func() {
-			if q.Acquire(t.Context(), parseFlow(name), strings.HasSuffix(name, "!")) == nil {
+			if q.Acquire(t.Context(), strings.TrimSuffix(name, "!"), strings.HasSuffix(name, "!")) == nil {
 				order <- name
 				q.Release()
 			}
@@ -42,10 +36,10 @@ func startWaiters(t *testing.T, q *Queue, names ...string) func() string {
 	}
 }
 
-func TestQueueServesFlowsRoundRobin(t *testing.T) {
+func TestQueueServesBucketsRoundRobin(t *testing.T) {
 	synctest.Test(t, func(t *testing.T) {
 		q := New(1)
-		if err := q.Acquire(t.Context(), parseFlow("first"), false); err != nil {
+		if err := q.Acquire(t.Context(), "first", false); err != nil {
 			t.Fatal(err)
 		}
 		run := startWaiters(t, q, "a", "a", "a", "a", "b", "a", "b", "c")
@@ -58,23 +52,10 @@ func TestQueueServesFlowsRoundRobin(t *testing.T) {
 	})
 }
 
-// The accounts of one bucket together get the turns of one account, and alternate among themselves.
-func TestAccountsInOneBucketSplitItsTurns(t *testing.T) {
-	synctest.Test(t, func(t *testing.T) {
-		q := New(1)
-		if err := q.Acquire(t.Context(), parseFlow("first"), false); err != nil {
-			t.Fatal(err)
-		}
-		if got := startWaiters(t, q, "a/1", "a/1", "a/2", "a/3", "b", "b", "c")(); got != "a/1 b c a/2 b a/3 a/1" {
-			t.Errorf("service order = %q, want %q", got, "a/1 b c a/2 b a/3 a/1")
-		}
-	})
-}
-
 func TestUrgentRequestsGoFirst(t *testing.T) {
 	synctest.Test(t, func(t *testing.T) {
 		q := New(1)
-		if err := q.Acquire(t.Context(), parseFlow("first"), false); err != nil {
+		if err := q.Acquire(t.Context(), "first", false); err != nil {
 			t.Fatal(err)
 		}
 		if got := startWaiters(t, q, "a", "a", "b", "a!", "c!")(); got != "a! c! b a a" {
@@ -87,14 +68,14 @@ func TestCanceledWaiterHoldsNoSlot(t *testing.T) {
 	synctest.Test(t, func(t *testing.T) {
 		q := New(2)
 		for range 2 {
-			if err := q.Acquire(t.Context(), parseFlow("first"), false); err != nil {
+			if err := q.Acquire(t.Context(), "first", false); err != nil {
 				t.Fatal(err)
 			}
 		}
 		ctx, cancel := context.WithCancel(t.Context())
 		errs := make(chan error, 4)
 		for i, name := range []string{"a", "a", "b", "c"} {
-			go func() { errs <- q.Acquire(ctx, parseFlow(name), i == 3) }()
+			go func() { errs <- q.Acquire(ctx, name, i == 3) }()
 		}
 		synctest.Wait()
 		run := startWaiters(t, q, "a")
@@ -127,7 +108,7 @@ func TestConcurrentCancellationLeaksNoSlots(t *testing.T) {
 				go cancel()
 			}
 			defer cancel()
-			if q.Acquire(ctx, parseFlow(fmt.Sprint("share", i%5)), i%7 == 0) == nil {
+			if q.Acquire(ctx, fmt.Sprint("share", i%5), i%7 == 0) == nil {
 				q.Release()
 			}
 		}()
@@ -138,31 +119,4 @@ func TestConcurrentCancellationLeaksNoSlots(t *testing.T) {
 	if q.freeSlots != slots || len(q.waiters) != 0 {
 		t.Errorf("%d slots are free, want %d and no waiters; queue = %+v", q.freeSlots, slots, q)
 	}
-}
-
-// A tenant can claim again and again that all its keys were stolen. That must not delay another
-// tenant's urgent request.
-func TestFrequentUrgentRequestsLosePriority(t *testing.T) {
-	synctest.Test(t, func(t *testing.T) {
-		q := New(1)
-		for range recentUsesQuota + 1 {
-			if err := q.Acquire(t.Context(), parseFlow("greedy/1"), true); err != nil {
-				t.Fatal(err)
-			}
-			q.Release()
-		}
-		if err := q.Acquire(t.Context(), parseFlow("first"), false); err != nil {
-			t.Fatal(err)
-		}
-		if got := startWaiters(t, q, "greedy/2!", "greedy/3!", "a", "b!")(); got != "b! greedy/2! a greedy/3!" {
-			t.Errorf("service order = %q, want %q", got, "b! greedy/2! a greedy/3!")
-		}
-		time.Sleep(time.Hour)
-		if err := q.Acquire(t.Context(), parseFlow("first"), false); err != nil {
-			t.Fatal(err)
-		}
-		if got := startWaiters(t, q, "a", "greedy/2!")(); got != "greedy/2! a" {
-			t.Errorf("service order an hour later = %q, want %q", got, "greedy/2! a")
-		}
-	})
 }

@@ -163,7 +163,7 @@ func (h *Handler) ServeHTTP(w http.ResponseWriter, r *http.Request) {
 			return
 		}
 		header.Del("Connection")
-		defer listen.MarkAuthenticated(r, caller.FairQueueFlow().Bucket, caller.SetupLink != nil)()
+		defer listen.MarkAuthenticated(r, caller.FairQueueBucket(), caller.SetupLink != nil)()
 	}
 	matched, p := h.routes.Match(r)
 	if p == nil {

@@ -192,7 +192,7 @@ func TestConcurrentScansAreLimited(t *testing.T) {
 	scanPaths := []string{"/v1/domains", "/v1/audit", "/v1/audit?domain=" + id}
 	for range cap(env.Handler.Routes().AdmissionControl.DecodeSlots) {
 		// Occupy all scan slots, of which there are as many as decoding slots.
-		err := env.Handler.ScanLimiter().Queue.Acquire(t.Context(), fairqueue.Flow{Bucket: "other"}, false)
+		err := env.Handler.ScanLimiter().Queue.Acquire(t.Context(), "other", false)
 		if err != nil {
 			t.Fatal(err)
 		}

@@ -324,7 +324,7 @@ func (c *dnsChecker) checkSoon(id state.ID) {
 func (c *dnsChecker) expedite(e *checkEntry) {
 	e.wantsFull = true
 	l := e.lane
-	if l == laneRoutine && c.numExpedited+len(c.queues[laneRecheck].turns) < maxExpeditedBuckets {
+	if l == laneRoutine && c.numExpedited+c.queues[laneRecheck].NumBuckets() < maxExpeditedBuckets {
 		l = laneRecheck
 		c.numExpedited++
 	}

@@ -11,6 +11,7 @@ import (
 	"time"
 
 	"authd/api"
+	"authd/cluster/fairqueue"
 	"authd/cluster/state"
 	"authd/cluster/state/accounts"
 	"authd/cluster/state/audit"
@@ -148,42 +149,13 @@ type webhookMessage struct {
 // A webhookLane holds the messages that wait for one of [webhookSlots]. Tenants take turns, so that
 // one's backlog does not delay the others.
 type webhookLane struct {
-	queues  map[string][]*webhookMessage // by tenant
-	tenants []string                     // the keys of queues, the next one first
+	fairqueue.RoundRobin[*webhookMessage]
 	numBusy int
-}
-
-// push adds m. An early retry of a tenant without a backlog goes first: it probably met a restart of
-// the receiver, whereas each turn of an event that always fails takes seconds.
-func (l *webhookLane) push(m *webhookMessage) {
-	switch {
-	case l.queues[m.tenant] != nil:
-	case m.backoff > 0 && m.backoff < time.Minute:
-		l.tenants = slices.Insert(l.tenants, 0, m.tenant)
-	default:
-		l.tenants = append(l.tenants, m.tenant)
-	}
-	l.queues[m.tenant] = append(l.queues[m.tenant], m)
-}
-
-// pop removes the next message. The lane must not be empty.
-func (l *webhookLane) pop() *webhookMessage {
-	tenant := l.tenants[0]
-	queue := l.queues[tenant]
-	l.tenants = l.tenants[1:]
-	delete(l.queues, tenant)
-	if len(queue) > 1 {
-		l.tenants = append(l.tenants, tenant)
-		l.queues[tenant] = queue[1:]
-	}
-	return queue[0]
 }
 
 func newWebhookSender(t *term, h accounts.Webhook) *webhookSender {
 	s := &webhookSender{term: t, hook: h, lastRead: h.LastDeliveredSeq, calls: make(chan func())}
 	s.ctx, s.stop = context.WithCancel(t.ctx)
-	s.first.queues = map[string][]*webhookMessage{}
-	s.retries.queues = map[string][]*webhookMessage{}
 	s.progress = accounts.RecordDeliveries{
 		ID:               h.ID,
 		Revision:         h.CursorRevision,
@@ -267,7 +239,7 @@ func (s *webhookSender) enqueue(st state.State, r accounts.SeqRange, failingSinc
 			id := fmt.Sprintf("%s_%d_%s", s.hook.ID, e.Seq, e.Hash[:8])
 			m := &webhookMessage{id: id, seq: e.Seq, tenant: e.Tenant, at: e.Time, failingSince: failingSince}
 			s.pending = append(s.pending, m)
-			s.first.push(m)
+			s.first.Push(m.tenant, m)
 		}
 	}
 }
@@ -308,14 +280,14 @@ func (s *webhookSender) announce(st state.State, missed api.MissedEvents) {
 		missed.CausedByRestore = old.missed.CausedByRestore
 	}
 	s.notice = &webhookMessage{id: s.hook.ID + "_missed_" + st.Version(), missed: &missed}
-	s.first.push(s.notice)
+	s.first.Push("", s.notice)
 }
 
 // send starts a request for each free slot of lane. A request keeps its slot for at most timeout. A
 // failed retry keeps it that long, which spares a receiver that is down.
 func (s *webhookSender) send(st state.State, lane *webhookLane, timeout time.Duration) {
-	for lane.numBusy < webhookSlots && len(lane.tenants) > 0 && !s.progress.Gone {
-		m := lane.pop()
+	for lane.numBusy < webhookSlots && lane.NumBuckets() > 0 && !s.progress.Gone {
+		m := lane.Pop()
 		if m.isDone {
 			continue
 		}
@@ -351,7 +323,13 @@ func (s *webhookSender) finish(m *webhookMessage, r webhook.Result) {
 	s.progress.Gone = s.progress.Gone || r.Status == http.StatusGone
 	m.failingSince = cmp.Or(m.failingSince, s.term.Now().Unix())
 	m.backoff = min(max(2*m.backoff, r.RetryAfter, minWebhookBackoff), maxWebhookBackoff)
-	time.AfterFunc(m.backoff, func() { s.call(func() { s.retries.push(m) }) })
+	// An early retry goes first: it probably met a restart of the receiver, whereas each turn of an
+	// event that always fails takes seconds.
+	push := s.retries.Push
+	if m.backoff < time.Minute {
+		push = s.retries.PushFirst
+	}
+	time.AfterFunc(m.backoff, func() { s.call(func() { push(m.tenant, m) }) })
 }
 
 // remember keeps an attempt, to help operators debug the receiver.

@@ -60,7 +60,7 @@ func TestRunThrottledAppliesCooldown(t *testing.T) {
 		const work = 100 * time.Millisecond
 		queue, start := fairqueue.New(1), time.Now()
 		for i := range 3 {
-			err := runThrottled(t.Context(), queue, fairqueue.Flow{}, false, func() { time.Sleep(work) })
+			err := runThrottled(t.Context(), queue, "", false, func() { time.Sleep(work) })
 			if err != nil {
 				t.Fatal(err)
 			}
@@ -72,7 +72,7 @@ func TestRunThrottledAppliesCooldown(t *testing.T) {
 		}
 		start = time.Now()
 		for range 2 {
-			_ = runThrottled(t.Context(), queue, fairqueue.Flow{}, false, func() { time.Sleep(time.Minute) })
+			_ = runThrottled(t.Context(), queue, "", false, func() { time.Sleep(time.Minute) })
 		}
 		elapsed := time.Since(start)
 		want := queueIdleToWorkRatio*work + 2*time.Minute + maxQueueCooldown
@@ -81,7 +81,7 @@ func TestRunThrottledAppliesCooldown(t *testing.T) {
 		}
 		shortCtx, cancel := context.WithTimeout(t.Context(), time.Second)
 		defer cancel()
-		err := runThrottled(shortCtx, queue, fairqueue.Flow{Bucket: "b"}, true, func() {
+		err := runThrottled(shortCtx, queue, "b", true, func() {
 			t.Error("work ran during the cooldown")
 		})
 		if !isTemporary(err) {

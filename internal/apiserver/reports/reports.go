@@ -8,7 +8,6 @@
 package reports
 
 import (
-	"cmp"
 	"context"
 	"errors"
 	"fmt"
@@ -133,7 +132,7 @@ func (a *API) Register(routes *request.Routes) {
 func (a *API) submitReport(
 	ctx context.Context, in *struct{ RawBody []byte },
 ) (*struct{ Body api.SubmitDMARCReportResponse }, error) {
-	out, err := a.processMessage(ctx, request.FromContext(ctx).Caller.FairQueueFlow(), true, in.RawBody)
+	out, err := a.processMessage(ctx, request.FromContext(ctx).Caller.FairQueueBucket(), true, in.RawBody)
 	if err != nil {
 		return nil, err
 	}
@@ -141,17 +140,17 @@ func (a *API) submitReport(
 }
 
 // processMessage authenticates a message, and counts each report in it or logs why it does not.
-// Messages are queued fairly by flow, and urgent ones go first. After a temporary error, the sender
+// Messages are queued fairly by bucket, and urgent ones go first. After a temporary error, the sender
 // must resend the whole message, and the reports that were already counted are duplicates.
 func (a *API) processMessage(
-	ctx context.Context, flow fairqueue.Flow, urgent bool, message []byte,
+	ctx context.Context, bucket string, urgent bool, message []byte,
 ) (out api.SubmitDMARCReportResponse, err error) {
 	defer func() {
 		if isTemporary(err) {
 			a.ResultCounter.WithLabelValues(string(reportDeferred)).Inc()
 		}
 	}()
-	m, err := a.parseMessage(ctx, flow, urgent, message)
+	m, err := a.parseMessage(ctx, bucket, urgent, message)
 	if err != nil {
 		return out, err
 	}
@@ -230,18 +229,18 @@ type parsedReport struct {
 // it. It does the lookups before it enters a queue, because an attacker chooses which name servers
 // are queried and could stall it.
 func (a *API) parseMessage(
-	ctx context.Context, flow fairqueue.Flow, urgent bool, message []byte,
+	ctx context.Context, bucket string, urgent bool, message []byte,
 ) (out parsedMessage, err error) {
 	lookupCtx, cancel := context.WithTimeout(ctx, keyLookupTimeout)
 	defer cancel()
 	lookupCtx, budget := dnsprobe.WithQueryBudget(lookupCtx, dnsprobe.PriorityLow) // DNS checks take precedence
 	defer budget.Release()
 	keys := dmarc.PrefetchKeys(lookupCtx, message, func(ctx context.Context, name string) ([]string, error) {
-		return a.lookupKeyRecord(ctx, flow, name)
+		return a.lookupKeyRecord(ctx, bucket, name)
 	})
 	queueCtx, cancel := context.WithTimeout(ctx, queueTimeout)
 	defer cancel()
-	err = runThrottled(queueCtx, a.authenticationQueue, flow, urgent, func() {
+	err = runThrottled(queueCtx, a.authenticationQueue, bucket, urgent, func() {
 		out.sender = dmarc.Authenticate(ctx, message, keys)
 	})
 	if err != nil || !out.sender.Authenticated {
@@ -253,7 +252,7 @@ func (a *API) parseMessage(
 	if largeReceiverID(out.sender.Address) != 0 {
 		queue, maxSize = a.largeReceiverQueue, dmarc.MaxReportSize
 	}
-	err = runThrottled(queueCtx, queue, fairqueue.Flow{Bucket: registryDomainOf(out.sender.Address)}, urgent, func() {
+	err = runThrottled(queueCtx, queue, registryDomainOf(out.sender.Address), urgent, func() {
 		var reports []api.DMARCReport
 		reports, out.rejected = dmarc.ReadReports(out.sender, message, maxSize)
 		for _, r := range reports {
@@ -283,8 +282,8 @@ const (
 
 // runThrottled waits for its turn in queue and calls work. It returns without waiting for the
 // cooldown, after which the queue is released.
-func runThrottled(ctx context.Context, queue *fairqueue.Queue, flow fairqueue.Flow, urgent bool, work func()) error {
-	if queue.Acquire(ctx, flow, urgent) != nil {
+func runThrottled(ctx context.Context, queue *fairqueue.Queue, bucket string, urgent bool, work func()) error {
+	if queue.Acquire(ctx, bucket, urgent) != nil {
 		return request.Errorf(http.StatusTooManyRequests, api.CodeTooManyRequests, "",
 			"too many reports are being processed; retry later").WithHeader("Retry-After", "10")
 	}
@@ -296,8 +295,8 @@ func runThrottled(ctx context.Context, queue *fairqueue.Queue, flow fairqueue.Fl
 
 // lookupKeyRecord returns the TXT records of a DKIM key. It marks all errors as temporary, because
 // the sender may be authenticated on a retry.
-func (a *API) lookupKeyRecord(ctx context.Context, flow fairqueue.Flow, name string) ([]string, error) {
-	texts, err := a.lookupTXT(ctx, dnsprobe.Requester{Tenant: cmp.Or(flow.Account, flow.Bucket)}, name)
+func (a *API) lookupKeyRecord(ctx context.Context, bucket string, name string) ([]string, error) {
+	texts, err := a.lookupTXT(ctx, dnsprobe.Requester{Tenant: bucket}, name)
 	if err != nil {
 		return nil, &net.DNSError{Err: err.Error(), Name: name, IsTemporary: true}
 	}
@@ -330,7 +329,7 @@ func (a *API) ReceiveMail(ctx context.Context, network string, message []byte) (
 		}
 	}()
 	ctx = request.ContextWithNodeAsCaller(ctx, a.Replica.State())
-	if _, err := a.processMessage(ctx, fairqueue.Flow{Bucket: network}, false, message); isTemporary(err) {
+	if _, err := a.processMessage(ctx, network, false, message); isTemporary(err) {
 		return inbox.ErrTryLater
 	}
 	return nil

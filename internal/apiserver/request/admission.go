@@ -73,7 +73,7 @@ const scanQueueTimeout = 8 * time.Second
 func (l *ScanLimiter) Acquire(ctx context.Context) (release func(), err error) {
 	waitCtx, cancel := context.WithTimeout(ctx, scanQueueTimeout)
 	defer cancel()
-	if l.Queue.Acquire(waitCtx, FromContext(ctx).Caller.FairQueueFlow(), true) != nil {
+	if l.Queue.Acquire(waitCtx, FromContext(ctx).Caller.FairQueueBucket(), false) != nil {
 		l.OnReject("concurrent_lists")
 		return nil, retryLater(http.StatusTooManyRequests, api.CodeTooManyRequests,
 			"too many list requests are in progress; retry when some have finished")
@@ -81,13 +81,13 @@ func (l *ScanLimiter) Acquire(ctx context.Context) (release func(), err error) {
 	return l.Queue.Release, nil
 }
 
-// FairQueueFlow returns the fair queuing flow of the caller. All setup links of a tenant share one
-// flow, because a tenant can get a link for each domain.
-func (i Identity) FairQueueFlow() fairqueue.Flow {
+// FairQueueBucket returns the caller's bucket for fair queuing. All setup links of a tenant share
+// one, because a tenant can get a link for each domain.
+func (i Identity) FairQueueBucket() string {
 	if i.SetupLink != nil {
-		return fairqueue.Flow{Bucket: customerBucketPrefix + i.QuotaBucket, Account: i.ActsFor.Tenant}
+		return customerBucketPrefix + i.QuotaBucket
 	}
-	return fairqueue.Flow{Bucket: i.ID}
+	return i.ID
 }
 
 const customerBucketPrefix = "customers of "

@@ -328,7 +328,7 @@ func (c *limitedConn) Write(reply []byte) (int, error) {
 
 // throttle blocks until it is this network's turn to do I/O.
 func (c *limitedConn) throttle() {
-	if c.server.ioQueue.Acquire(context.Background(), fairqueue.Flow{Bucket: c.clientNetwork}, false) == nil {
+	if c.server.ioQueue.Acquire(context.Background(), c.clientNetwork, false) == nil {
 		time.AfterFunc(c.server.limits.minIOInterval, c.server.ioQueue.Release)
 	}
 }
