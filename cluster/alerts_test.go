@@ -390,7 +390,7 @@ func newWorld(t *testing.T, sim *cluster.Sim, kind api.IssueKind) *world {
 
 func (w *world) fails(kind api.IssueKind) bool { return w.kind == kind && w.broken.Load() }
 
-func (w *world) newLeader(c cluster.LeaderConfig) (cluster.LeaderUnderTest, error) {
+func (w *world) newLeader(c cluster.LeaderConfig) cluster.LeaderUnderTest {
 	config := leader.Config{
 		Node:            c.Node,
 		Serving:         c.Node.ServingNodes,

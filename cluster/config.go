@@ -2,7 +2,6 @@ package cluster
 
 import (
 	"context"
-	"fmt"
 	"io"
 	"log/slog"
 	"time"
@@ -74,33 +73,6 @@ type Member struct {
 	ID      string
 	Address string // host and port for peer connections
 	Voter   bool
-}
-
-func (c *Config) validate() error {
-	missing := func(field string) error { return fmt.Errorf("opening node: %s is not set", field) }
-	switch {
-	case c.ID == "":
-		return missing("ID")
-	case c.DataDir == "":
-		return missing("DataDir")
-	case c.Bind == "":
-		return missing("Bind")
-	case c.CAFile == "":
-		return missing("CAFile")
-	case c.ReadKEKFile == nil:
-		return missing("ReadKEKFile")
-	case c.KEKs == nil:
-		return missing("KEKs")
-	case c.KeySource == nil:
-		return missing("KeySource")
-	case c.Logger == nil:
-		return missing("Logger")
-	case c.Now == nil:
-		return missing("Now")
-	case c.Random == nil:
-		return missing("Random")
-	}
-	return nil
 }
 
 // nodeTuning holds the timers and hooks that tests override.

@@ -20,7 +20,7 @@ import (
 // in package cluster_test, therefore injects them through NewLeader.
 
 // NewLeader creates the leader's jobs for a node and attaches them to it. TestMain sets it.
-var NewLeader func(LeaderConfig) (LeaderUnderTest, error)
+var NewLeader func(LeaderConfig) LeaderUnderTest
 
 // LeaderConfig holds the fields of leader.Config that tests set.
 type LeaderConfig struct {
@@ -67,9 +67,7 @@ func (sim *simCluster) attachLeaderJobs(n *Node) {
 		MaxRoundInterval: sim.tuning.heartbeatTimeout, // minutes in long simulations, seconds otherwise
 	}
 	sim.editLeaderConfig(&config)
-	l, err := sim.newLeader(config)
-	must(sim.t, err)
-	sim.leaderJobs.Store(n, l)
+	sim.leaderJobs.Store(n, sim.newLeader(config))
 }
 
 // leaderJobsOf returns the jobs attached to n, whether or not n is the leader.
@@ -107,7 +105,7 @@ func RunSim(t *testing.T, size int, test func(*testing.T, *Sim)) {
 }
 
 // Boot starts all nodes, and makes node-1 the leader.
-func (s *Sim) Boot(newLeader func(LeaderConfig) (LeaderUnderTest, error), edit func(*Config)) {
+func (s *Sim) Boot(newLeader func(LeaderConfig) LeaderUnderTest, edit func(*Config)) {
 	s.c.newLeader = newLeader
 	s.c.editConfig = edit
 	s.c.startAll()

@@ -13,7 +13,7 @@ import (
 // TestMain installs the real leader jobs for the tests in package cluster. Those cannot import
 // internal/leader, because it imports package cluster.
 func TestMain(m *testing.M) {
-	cluster.NewLeader = func(c cluster.LeaderConfig) (cluster.LeaderUnderTest, error) {
+	cluster.NewLeader = func(c cluster.LeaderConfig) cluster.LeaderUnderTest {
 		var deliver func(context.Context, leader.WebhookDelivery) webhook.Result
 		if c.DeliverWebhook != nil {
 			deliver = func(_ context.Context, d leader.WebhookDelivery) webhook.Result {

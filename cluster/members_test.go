@@ -152,26 +152,6 @@ func TestOpenRejectsMissingLog(t *testing.T) {
 	})
 }
 
-func TestOpenErrorNamesMissingConfigField(t *testing.T) {
-	runCluster(t, 1, func(t *testing.T, c *simCluster) {
-		for field, change := range map[string]func(*Config){
-			"ID":        func(c *Config) { c.ID = "" },
-			"DataDir":   func(c *Config) { c.DataDir = "" },
-			"Bind":      func(c *Config) { c.Bind = "" },
-			"CAFile":    func(c *Config) { c.CAFile = "" },
-			"KEKs":      func(c *Config) { c.KEKs = nil },
-			"KeySource": func(c *Config) { c.KeySource = nil },
-			"Logger":    func(c *Config) { c.Logger = nil },
-		} {
-			config := c.nodeConfig("node-1")
-			change(&config)
-			if _, err := Open(config); err == nil || !strings.Contains(err.Error(), field) {
-				t.Errorf("Open with invalid %s = %v, want an error that names the field", field, err)
-			}
-		}
-	})
-}
-
 func TestTransferLeadership(t *testing.T) {
 	runCluster(t, 3, func(t *testing.T, c *simCluster) {
 		c.startAll()

@@ -120,9 +120,6 @@ func Open(c Config) (*Node, error) {
 }
 
 func openWithTuning(c Config, t nodeTuning) (n *Node, err error) {
-	if err := c.validate(); err != nil {
-		return nil, err
-	}
 	n = &Node{config: c, tuning: t, logger: c.Logger, processID: newProcessID(), fence: newFence(c.DataDir, c.Logger)}
 	n.openedAt = time.Now()
 	n.invitations = invitations{node: n, sem: make(chan struct{}, 1), byHash: make(map[[32]byte]invitation)}

@@ -51,7 +51,7 @@ type simCluster struct {
 	keySource        keys.PairSource // shared by all nodes, so that no key is used twice
 	editConfig       func(*Config)   // called on each node's configuration before it opens
 	editLeaderConfig func(*LeaderConfig)
-	newLeader        func(LeaderConfig) (LeaderUnderTest, error) // if nil, no leader jobs run
+	newLeader        func(LeaderConfig) LeaderUnderTest // if nil, no leader jobs run
 	checksInvariants bool                                        // check every state that a node publishes
 
 	network          *simNetwork // nil in real time

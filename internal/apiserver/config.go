@@ -3,11 +3,9 @@ package apiserver
 import (
 	"cmp"
 	"context"
-	"errors"
 	"log/slog"
 	"net/netip"
 	"runtime"
-	"slices"
 	"time"
 
 	"authd/api"
@@ -133,18 +131,9 @@ type Config struct {
 	BodyReadTimeout time.Duration
 }
 
-// validateAndSetDefaults checks that the required fields are set, and assigns defaults to the
-// others.
-func (c *Config) validateAndSetDefaults() error {
-	required := []any{
-		c.Replica, c.Members, c.Propagation, c.Certificates, c.Snapshots,
-		c.KeyAccessLog, c.Keyring, c.DigestSigner, c.Leader,
-	}
-	if slices.Contains(required, nil) || c.Logger == nil || c.Now == nil || c.Webhooks == nil || c.Catalog == nil {
-		return errors.New("a required field of Config is nil")
-	}
+// setDefaults assigns defaults to the optional fields.
+func (c *Config) setDefaults() {
 	c.MaxProcs = cmp.Or(c.MaxProcs, runtime.GOMAXPROCS(0))
 	c.SwitchTimeout = cmp.Or(c.SwitchTimeout, 10*time.Second)
 	c.BodyReadTimeout = cmp.Or(c.BodyReadTimeout, listen.DefaultLimits().ReadTimeout)
-	return nil
 }

@@ -2,7 +2,6 @@ package apiserver
 
 import (
 	"errors"
-	"fmt"
 	"io"
 	"log/slog"
 	"net/http"
@@ -53,12 +52,9 @@ type Handler struct {
 	endLongPolls          func()        // closes shutdown
 }
 
-// New returns a Handler with the given configuration. It returns an error if a required field is
-// not set.
-func New(c Config) (*Handler, error) {
-	if err := c.validateAndSetDefaults(); err != nil {
-		return nil, fmt.Errorf("create API handler: %w", err)
-	}
+// New returns a Handler with the given configuration.
+func New(c Config) *Handler {
+	c.setDefaults()
 	h := &Handler{
 		replica:               c.Replica,
 		logger:                c.Logger,
@@ -80,10 +76,8 @@ func New(c Config) (*Handler, error) {
 	h.metrics = newMetrics(h.status, h.tokenMetrics.authFailures, h.tokenMetrics.adminTokensCreated)
 	h.scanLimiter = &request.ScanLimiter{Queue: fairqueue.New(c.MaxProcs), OnReject: h.RecordRejection}
 	h.endLongPolls = sync.OnceFunc(func() { close(h.shutdown) })
-	if err := h.registerResources(&c); err != nil {
-		return nil, fmt.Errorf("create API handler: %w", err)
-	}
-	return h, nil
+	h.registerResources(&c)
+	return h
 }
 
 // LocalIssues returns the issues of this node's API and DNS servers, so that other nodes can report

@@ -141,7 +141,7 @@ func TestOpenAPIDocumentListsEveryRoute(t *testing.T) {
 // OpenAPI document.
 func newStubHandler(t *testing.T) *apiserver.Handler {
 	t.Helper()
-	h, err := apiserver.New(apiserver.Config{
+	h := apiserver.New(apiserver.Config{
 		Replica:      stubReplica{},
 		Members:      stubMembers{},
 		Propagation:  stubPropagation{},
@@ -157,9 +157,6 @@ func newStubHandler(t *testing.T) *apiserver.Handler {
 		Webhooks: apiserver.NewWebhooks(webhook.New(nil, time.Now),
 			func(string) (key [32]byte, err error) { return key, nil }, time.Now),
 	})
-	if err != nil {
-		t.Fatal(err)
-	}
 	return h
 }
 

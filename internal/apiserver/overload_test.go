@@ -244,10 +244,7 @@ func TestSlowBodyTimesOut(t *testing.T) {
 	env := newTestEnv(t)
 	config := env.Config
 	config.BodyReadTimeout = 300 * time.Millisecond
-	handler, err := apiserver.New(config)
-	if err != nil {
-		t.Fatal(err)
-	}
+	handler := apiserver.New(config)
 	_, addr := servertest.StartServer(t, listen.Config{Handler: handler})
 	before := env.EncodedState()
 	c := servertest.Dial(t, addr)

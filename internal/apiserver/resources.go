@@ -18,7 +18,7 @@ import (
 )
 
 // registerResources creates all resources of the API, and adds their operations.
-func (h *Handler) registerResources(c *Config) error {
+func (h *Handler) registerResources(c *Config) {
 	w := &request.Writer{
 		Replica:        c.Replica,
 		WaitPropagated: c.Propagation.WaitPropagated,
@@ -49,8 +49,7 @@ func (h *Handler) registerResources(c *Config) error {
 		},
 	})
 	h.metrics.registry.MustRegister(h.domains.DeletionCounter())
-	var err error
-	h.setup, err = setup.New(setup.Config{
+	h.setup = setup.New(setup.Config{
 		Domains:         h.domains,
 		RateLimiter:     h.rateLimiter,
 		Keyring:         c.Keyring,
@@ -58,9 +57,6 @@ func (h *Handler) registerResources(c *Config) error {
 		Catalog:         c.Catalog,
 		Now:             c.Now,
 	})
-	if err != nil {
-		return err
-	}
 	h.dmarcReports = reports.New(w, h.domains.DNSChecker().LookupTXTChargedTo, h.rateLimiter, c.SaveDMARCReport, c.Now)
 	h.metrics.registry.MustRegister(h.dmarcReports.ResultCounter)
 	resources := []interface{ Register(*request.Routes) }{
@@ -102,7 +98,6 @@ func (h *Handler) registerResources(c *Config) error {
 		r.Register(h.routes)
 	}
 	h.routes.Finish()
-	return nil
 }
 
 // NewWebhooks returns an [events.Webhooks] that builds messages and posts them with sender.

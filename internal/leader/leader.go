@@ -115,27 +115,11 @@ type Leader struct {
 }
 
 // New returns a Leader and registers it with cfg.Node.
-func New(cfg Config) (*Leader, error) {
-	switch {
-	case cfg.Node == nil:
-		return nil, errors.New("creating leader: Node is not set")
-	case cfg.Serving == nil:
-		return nil, errors.New("creating leader: Serving is not set")
-	case cfg.Keyring == nil:
-		return nil, errors.New("creating leader: Keyring is not set")
-	case cfg.KEKs == nil:
-		return nil, errors.New("creating leader: KEKs is not set")
-	case cfg.Logger == nil:
-		return nil, errors.New("creating leader: Logger is not set")
-	case cfg.Now == nil:
-		return nil, errors.New("creating leader: Now is not set")
-	case cfg.Random == nil:
-		return nil, errors.New("creating leader: Random is not set")
-	}
+func New(cfg Config) *Leader {
 	cfg.MaxRoundInterval = cmp.Or(cfg.MaxRoundInterval, defaultMaxRoundInterval)
 	l := &Leader{cfg: cfg}
 	cfg.Node.SetLeaderJobs(l)
-	return l, nil
+	return l
 }
 
 // A term holds the jobs and in-memory data of one period of leadership. The next leader starts from

@@ -89,8 +89,7 @@ func newTestLeader(t testing.TB, configure func(*Config)) (*Leader, *fakeNode) {
 		Random:  rand.Reader,
 	}
 	configure(&c)
-	l, err := New(c)
-	must(t, err)
+	l := New(c)
 	tm := &term{Config: l.cfg, leader: l, ctx: context.Background()}
 	tm.keyJob = newKeyJob(tm)
 	tm.watermarkJob = &watermarkJob{term: tm}
@@ -129,30 +128,6 @@ func TestLeaderCallsAreServedOnlyDuringTerm(t *testing.T) {
 	l.term.Store(nil)
 	if _, err := l.HandleLeaderCall(t.Context(), []byte{0xa1, 2, byte(requestSecondaryStates)}); err == nil {
 		t.Error("HandleLeaderCall() outside a term succeeded, want error")
-	}
-}
-
-func TestNewErrorNamesMissingConfigField(t *testing.T) {
-	n, c := &fakeNode{}, Config{}
-	for _, part := range []struct {
-		name string
-		set  func()
-	}{
-		{"Node", func() { c.Node = n }},
-		{"Serving", func() { c.Serving = n }},
-		{"Keyring", func() { c.Keyring = n }},
-		{"KEKs", func() { c.KEKs = keys.NewMemoryKEKs([32]byte{1}) }},
-		{"Logger", func() { c.Logger = slog.New(slog.DiscardHandler) }},
-		{"Now", func() { c.Now = time.Now }},
-		{"Random", func() { c.Random = rand.Reader }},
-	} {
-		if _, err := New(c); err == nil || !strings.Contains(err.Error(), part.name+" is not set") {
-			t.Errorf("New() without %s: error = %v, want it to name that field", part.name, err)
-		}
-		part.set()
-	}
-	if _, err := New(c); err != nil {
-		t.Errorf("New() with all required fields: %v", err)
 	}
 }
 

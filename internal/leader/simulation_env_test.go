@@ -363,14 +363,12 @@ func newSimulation(t testing.TB, seed uint64) *simulation {
 		secondaryZones:           map[zone.Name]*servedDNSData{},
 		eventCounts:              map[string]int{},
 	}
-	var err error
-	sim.leader, err = New(Config{
+	sim.leader = New(Config{
 		Node: sim, Serving: sim, Keyring: sim, KEKs: keys.NewMemoryKEKs([32]byte{1}),
 		Logger: slog.New(slog.DiscardHandler), Now: time.Now, Random: rand.Reader, Prober: simulatedProber{sim},
 		SendNotify: sim.sendNotify, QuerySerial: sim.querySerial,
 		MaxRoundInterval: simRoundInterval, minRoundInterval: simRoundInterval,
 	})
-	must(t, err)
 	policy := keys.DefaultPolicy()
 	policy.Period = 30 * 24 * time.Hour
 	backup := putTestSecondaryCommand().(platform.PutSecondary)

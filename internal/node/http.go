@@ -32,7 +32,7 @@ func (p *process) startAPI(ctx context.Context) error {
 		p.reportConfigProblem("words", fmt.Errorf("%w: the setup page uses the built-in text for the invalid entries",
 			err))
 	}
-	handler, err := apiserver.New(apiserver.Config{
+	handler := apiserver.New(apiserver.Config{
 		Catalog:         catalog,
 		Replica:         p.node,
 		Members:         p.node.Members,
@@ -57,9 +57,6 @@ func (p *process) startAPI(ctx context.Context) error {
 		MaxProcs:        p.numCPUs,
 		DigestSigner:    keys.NewSigningService(p.numCPUs),
 	})
-	if err != nil {
-		return err
-	}
 	p.node.SetExtraIssues(handler.LocalIssues)
 	listenConfig := listen.Config{
 		Addrs:      p.config.API.Listen.addrPorts(),

@@ -207,7 +207,7 @@ func startSimulatedNode(t *testing.T, dir string, flags InitFlags, source keys.P
 	t.Cleanup(func() { must(t, n.node.Close(context.Background())) })
 	n.node.ServingNodes.SetDNSAddress(in.DNSListen[0])
 	n.node.ServingNodes.SetListening(true)
-	n.leader, err = leader.New(leader.Config{
+	n.leader = leader.New(leader.Config{
 		Node:    nodeWithoutJobs{n.node},
 		Serving: n.node.ServingNodes,
 		Keyring: n.node.Keyring,
@@ -216,13 +216,12 @@ func startSimulatedNode(t *testing.T, dir string, flags InitFlags, source keys.P
 		Now:     n.node.Now,
 		Random:  rand.Reader,
 	})
-	must(t, err)
 	must(t, n.node.Start())
 	time.Sleep(time.Minute)
 
 	catalog, err := i18n.Load("")
 	must(t, err)
-	n.handler, err = apiserver.New(apiserver.Config{
+	n.handler = apiserver.New(apiserver.Config{
 		Replica:      n.node,
 		Members:      n.node.Members,
 		Propagation:  n.node.ServingNodes,
@@ -238,7 +237,6 @@ func startSimulatedNode(t *testing.T, dir string, flags InitFlags, source keys.P
 		NodeID:       in.ID(),
 		Now:          n.node.Now,
 	})
-	must(t, err)
 	n.client, err = api.NewClient(api.ClientConfig{
 		NodeAddresses: []string{simulatedAPIURL},
 		Transport:     n.handler.RootTransport(simulatedClientAddr),

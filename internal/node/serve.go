@@ -225,7 +225,7 @@ func (p *process) start(ctx context.Context) error {
 	p.webhooks = apiserver.NewWebhooks(sender, p.node.Keyring.DerivedKey, p.now)
 	p.zoneTransferSource = newZoneTransferSource(p.node, p.logger)
 	p.publicCert = &publicCertCache{node: p.node, logger: p.logger}
-	p.leader, err = leader.New(leader.Config{
+	p.leader = leader.New(leader.Config{
 		Node:                    p.node,
 		Serving:                 p.node.ServingNodes,
 		Keyring:                 p.node.Keyring,
@@ -244,9 +244,6 @@ func (p *process) start(ctx context.Context) error {
 		ObtainCertificate:       p.obtainCertificate,
 		WallClock:               p.now,
 	})
-	if err != nil {
-		return err
-	}
 	if err := p.node.Start(); err != nil {
 		return err
 	}
@@ -277,13 +274,10 @@ func (p *process) checkDemoIsLocal() error {
 
 // startDNS opens the DNS listeners. It retries until it has all of them, or ctx is done.
 func (p *process) startDNS(ctx context.Context) error {
-	transfers, err := transfer.New(transfer.Config{
+	transfers := transfer.New(transfer.Config{
 		Source:   p.zoneTransferSource,
 		OnReject: p.zoneTransferSource.logRefusal,
 	})
-	if err != nil {
-		return err
-	}
 	config := zone.ServerConfig{
 		Listen:      p.config.DNS.Listen.addrPorts(),
 		Processors:  p.numCPUs,
@@ -295,6 +289,7 @@ func (p *process) startDNS(ctx context.Context) error {
 		TSIGHandler: transfers,
 	}
 	var dns *zone.Server
+	var err error
 	for {
 		if err := p.node.CheckReleaseCompatible(); err != nil {
 			return err

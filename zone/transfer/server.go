@@ -2,7 +2,6 @@ package transfer
 
 import (
 	"encoding/binary"
-	"errors"
 	"fmt"
 	"iter"
 	"net/netip"
@@ -83,17 +82,14 @@ type Server struct {
 }
 
 // New returns a server with the given configuration.
-func New(c Config) (*Server, error) {
-	if c.Source == nil || c.OnReject == nil {
-		return nil, errors.New("invalid zone transfer configuration: Source and OnReject are required")
-	}
+func New(c Config) *Server {
 	return &Server{
 		config:              c,
 		transferSem:         make(chan struct{}, maxConcurrentTransfers),
 		transferSlotTimeout: transferSlotTimeout,
 		throttle:            throttle{timePerRecord: throttleTimePerRecord},
 		transferSemByKey:    make(map[zone.Name]chan struct{}),
-	}, nil
+	}
 }
 
 // HasKey reports whether the source has a key with the given wire-format name.

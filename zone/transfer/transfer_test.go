@@ -131,10 +131,7 @@ func (r *refusalLog) drain() string {
 func startServer(t testing.TB, c *fakeSource) (address string, s *Server, refused *refusalLog) {
 	t.Helper()
 	refused = &refusalLog{}
-	s, err := New(Config{Source: c, OnReject: refused.add})
-	if err != nil {
-		t.Fatal(err)
-	}
+	s = New(Config{Source: c, OnReject: refused.add})
 	server, err := zone.Listen(zone.ServerConfig{
 		Listen: []netip.AddrPort{netip.MustParseAddrPort("127.0.0.1:0")}, Workers: 1,
 		Index: zone.NewIndex(), TSIGHandler: s, Logger: slog.New(slog.DiscardHandler),
@@ -597,10 +594,7 @@ func TestNotifyAndQuerySerial(t *testing.T) {
 
 // FuzzReply checks that any input gets a parsable reply that is not much longer than the input.
 func FuzzReply(f *testing.F) {
-	s, err := New(Config{Source: newSmallSource(f), OnReject: func(netip.Addr, string) {}})
-	if err != nil {
-		f.Fatal(err)
-	}
+	s := New(Config{Source: newSmallSource(f), OnReject: func(netip.Addr, string) {}})
 	good := signAndPack(f, signedRequest(dns.TypeAXFR), testTSIGSecret)
 	f.Add(good)
 	f.Add(truncateMAC(good, 16))
@@ -626,10 +620,7 @@ func FuzzReply(f *testing.F) {
 // BenchmarkForgedRequest measures the cost of rejecting a request that is signed with the wrong
 // secret.
 func BenchmarkForgedRequest(b *testing.B) {
-	s, err := New(Config{Source: newSmallSource(b), OnReject: func(netip.Addr, string) {}})
-	if err != nil {
-		b.Fatal(err)
-	}
+	s := New(Config{Source: newSmallSource(b), OnReject: func(netip.Addr, string) {}})
 	wire := signAndPack(b, signedRequest(dns.TypeSOA), "d3JvbmcgIG9mIHRoaXJ0eS10d28gb2N0ZXRzIGxvbmc=")
 	out := make([]byte, 0, zone.MaxUDPSize)
 	for _, network := range []string{"tcp", "udp"} {
@@ -672,10 +663,7 @@ func BenchmarkAXFR(b *testing.B) {
 		c.rrsets = append(c.rrsets,
 			mustRRset(b, fmt.Sprintf("k%d.n%026d.%s", i%3, i/3, testZoneApex), zone.TypeTXT, strings.Repeat("x", 400)))
 	}
-	s, err := New(Config{Source: c, OnReject: func(netip.Addr, string) {}})
-	if err != nil {
-		b.Fatal(err)
-	}
+	s := New(Config{Source: c, OnReject: func(netip.Addr, string) {}})
 	s.throttle.timePerRecord = 0
 	wire := signAndPack(b, signedRequest(dns.TypeAXFR), testTSIGSecret)
 	size := 0

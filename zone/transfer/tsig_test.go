@@ -16,10 +16,7 @@ import (
 
 func newTestServer(t testing.TB, c *fakeSource) *Server {
 	t.Helper()
-	s, err := New(Config{Source: c, OnReject: func(netip.Addr, string) {}})
-	if err != nil {
-		t.Fatal(err)
-	}
+	s := New(Config{Source: c, OnReject: func(netip.Addr, string) {}})
 	return s
 }
 

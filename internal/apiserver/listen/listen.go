@@ -118,9 +118,6 @@ type Server struct {
 // because tokens and private keys would be sent in the clear. If it cannot listen on an address,
 // the error names that address.
 func Open(c Config) (*Server, error) {
-	if c.Handler == nil || c.Logger == nil || len(c.Addrs) == 0 {
-		return nil, errors.New("open HTTP server: addresses, handler and logger are required")
-	}
 	c.Name = cmp.Or(c.Name, "the API")
 	c.Limits = cmp.Or(c.Limits, DefaultLimits())
 	s := &Server{closing: make(chan struct{})}

@@ -148,10 +148,7 @@ func (e *Env) Configure(option func(*apiserver.Config)) {
 	e.Helper()
 	option(&e.Config)
 	e.prober = e.Config.CustomerDNS
-	var err error
-	if e.Handler, err = apiserver.New(e.Config); err != nil {
-		e.Fatal(err)
-	}
+	e.Handler = apiserver.New(e.Config)
 }
 
 // SetDNSVerification enables or disables DNS verification. While it is disabled, all customers'

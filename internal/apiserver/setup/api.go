@@ -52,15 +52,12 @@ type API struct {
 }
 
 // New returns an API that uses the dependencies in c.
-func New(c Config) (*API, error) {
+func New(c Config) *API {
 	w, checker := c.Domains.Writer, c.Domains.DNSChecker()
-	finder, err := domainconnect.NewFinder(domainconnect.Config{
+	finder := domainconnect.NewFinder(domainconnect.Config{
 		LookupTXT:       checker.LookupTXT,
 		AllowedNetworks: c.AllowedNetworks,
 	})
-	if err != nil {
-		return nil, err
-	}
 	connect := &oneClickHandler{
 		Writer:         w,
 		keyring:        c.Keyring,
@@ -79,7 +76,7 @@ func New(c Config) (*API, error) {
 		linkHandler: links,
 		limiter:     c.RateLimiter,
 		now:         c.Now,
-	}, nil
+	}
 }
 
 // SignedSetupLink returns a link to d's setup page that is valid until expiresAt, in Unix seconds.

@@ -195,13 +195,11 @@ func (e *simEnv) startFakeNode(t *testing.T) {
 		pairs:       map[string]*keys.Pair{},
 	}
 	e.authd = node.replyToDNS
-	var err error
-	e.leader, err = leader.New(leader.Config{
+	e.leader = leader.New(leader.Config{
 		Node: node, Serving: node, Keyring: node, KEKs: e.KEKs, Prober: e.zones,
 		Logger: e.logger, Now: time.Now, Random: rand.Reader,
 		DeliverWebhook: e.Config.Webhooks.Deliver,
 	})
-	e.must(err)
 	e.Configure(func(c *apiserver.Config) {
 		c.Replica = node
 		c.Keyring = node

@@ -36,8 +36,7 @@ func (e *simEnv) startRaftNode(t *testing.T) {
 
 	loopback := []netip.Prefix{netip.MustParsePrefix("127.0.0.0/8")}
 	webhooks := apiserver.NewWebhooks(webhook.New(loopback, node.Now), node.Keyring.DerivedKey, node.Now)
-	var err error
-	e.leader, err = leader.New(leader.Config{
+	e.leader = leader.New(leader.Config{
 		Node:           node,
 		Serving:        node.ServingNodes,
 		Keyring:        node.Keyring,
@@ -48,7 +47,6 @@ func (e *simEnv) startRaftNode(t *testing.T) {
 		Now:            node.Now,
 		Random:         rand.Reader,
 	})
-	must(t, err)
 	must(t, node.Start())
 	advanceTime(time.Minute) // until the node leads
 

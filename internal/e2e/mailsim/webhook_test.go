@@ -234,11 +234,10 @@ func simulateReceiver(t *testing.T, seed, run uint64) {
 		return webhook.Result{Status: http.StatusNoContent}
 	}
 	lead := func() (stop func()) {
-		l, err := leader.New(leader.Config{
+		l := leader.New(leader.Config{
 			Node: node, Serving: node, Keyring: node, KEKs: e.KEKs, DeliverWebhook: deliver,
 			Logger: slog.New(slog.DiscardHandler), Now: time.Now, Random: cryptorand.Reader,
 		})
-		must(t, err)
 		return (&simEnv{Env: e}).start(l.Lead)
 	}
 	setState := func(r *servertest.Replica, st state.State) {

@@ -68,9 +68,6 @@ func New(c Config) (*Provider, error) {
 	if err := c.Check(); err != nil {
 		return nil, err
 	}
-	if c.IssueToken == nil {
-		return nil, errors.New("invalid login configuration: IssueToken is not set")
-	}
 	c.GroupsClaim = cmp.Or(c.GroupsClaim, "groups")
 	return &Provider{config: c, client: &http.Client{Timeout: 10 * time.Second}}, nil
 }

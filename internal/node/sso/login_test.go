@@ -48,7 +48,6 @@ func TestNewRejectsInvalidConfig(t *testing.T) {
 		"console_url":             func(c *Config) { c.RedirectURL = "console.acme.test/login/return" },
 		"client_secret_file":      func(c *Config) { c.ClientSecret = "" },
 		"group_roles is required": func(c *Config) { c.RoleByGroup = nil },
-		"IssueToken is not set":   func(c *Config) { c.IssueToken = nil },
 		`"root" is not one of`:    func(c *Config) { c.RoleByGroup = map[string]string{"a": "root"} },
 	} {
 		c := good

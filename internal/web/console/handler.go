@@ -52,12 +52,6 @@ type Handler struct {
 
 // New returns a console. Pass it to [webui.NewHandler] to serve it.
 func New(c Config) (*Handler, error) {
-	if err := c.Validate(); err != nil {
-		return nil, fmt.Errorf("create console: %w", err)
-	}
-	if c.DeriveKey == nil || c.SessionEnded == nil || c.EndSession == nil {
-		return nil, errors.New("create console: DeriveKey, SessionEnded and EndSession are required")
-	}
 	templates, err := webui.ParseTemplates(templateFiles, templateFuncs)
 	if err != nil {
 		return nil, fmt.Errorf("create console: %w", err)

@@ -44,11 +44,8 @@ type Finder struct {
 	client *http.Client
 }
 
-// NewFinder returns a Finder, or an error if c is invalid.
-func NewFinder(c Config) (*Finder, error) {
-	if c.LookupTXT == nil {
-		return nil, errors.New("invalid Domain Connect configuration: LookupTXT is required")
-	}
+// NewFinder returns a Finder with the given configuration.
+func NewFinder(c Config) *Finder {
 	f := &Finder{config: c}
 	control := dnsprobe.Allowlist(c.AllowedNetworks).DialControl(errors.New("provider has no public address"))
 	dialer := &net.Dialer{Timeout: requestTimeout, Control: control}
@@ -62,7 +59,7 @@ func NewFinder(c Config) (*Finder, error) {
 		},
 		CheckRedirect: func(*http.Request, []*http.Request) error { return http.ErrUseLastResponse },
 	}
-	return f, nil
+	return f
 }
 
 // Settings holds a DNS provider's Domain Connect settings for one zone.

@@ -121,13 +121,10 @@ func newFixture(t *testing.T, zone string) *fixture {
 			return nil
 		},
 	}
-	w.finder, err = NewFinder(Config{
+	w.finder = NewFinder(Config{
 		LookupTXT:       txt,
 		AllowedNetworks: []netip.Prefix{netip.MustParsePrefix("127.0.0.0/8")},
 	})
-	if err != nil {
-		t.Fatal(err)
-	}
 	return w
 }
 
@@ -395,13 +392,10 @@ func TestDiscoveryRejectsInvalidResponses(t *testing.T) {
 	var answer []string
 	var lookupErr error
 	loopback := []netip.Prefix{netip.MustParsePrefix("127.0.0.0/8")}
-	f, err := NewFinder(Config{
+	f := NewFinder(Config{
 		LookupTXT:       func(context.Context, string) ([]string, error) { return answer, lookupErr },
 		AllowedNetworks: loopback,
 	})
-	if err != nil {
-		t.Fatal(err)
-	}
 	good := `{"providerName":"Example\n DNS","urlSyncUX":"https://ux.dns.example/x/","urlAPI":"https://api.dns.example"}`
 	for name, c := range map[string]struct {
 		record, reply   string
@@ -447,10 +441,7 @@ func TestDiscoveryRejectsInvalidResponses(t *testing.T) {
 		t.Errorf("DiscoverSettings() with failing DNS = %v, want the lookup error", err)
 	}
 	answer, lookupErr = []string{host}, nil
-	publicOnly, err := NewFinder(Config{LookupTXT: f.config.LookupTXT})
-	if err != nil {
-		t.Fatal(err)
-	}
+	publicOnly := NewFinder(Config{LookupTXT: f.config.LookupTXT})
 	if _, err := publicOnly.DiscoverSettings(t.Context(), "initech.example"); err == nil ||
 		errors.Is(err, ErrNotSupported) {
 		t.Errorf("DiscoverSettings() with a loopback provider = %v, want an invalid URL error", err)
@@ -458,8 +449,5 @@ func TestDiscoveryRejectsInvalidResponses(t *testing.T) {
 	if known, err := publicOnly.getJSON(t.Context(), "https://localhost/", nil); err == nil ||
 		!strings.Contains(err.Error(), "no public address") {
 		t.Errorf("getJSON(localhost) = %t, %v, want an error about the address", known, err)
-	}
-	if _, err := NewFinder(Config{}); err == nil {
-		t.Error("NewFinder() without LookupTXT succeeded, want an error")
 	}
 }

@@ -32,9 +32,6 @@ type Handler struct {
 
 // New returns a setup page. Pass it to [webui.NewHandler] to serve it.
 func New(c webui.Config) (*Handler, error) {
-	if err := c.Validate(); err != nil {
-		return nil, fmt.Errorf("create setup page: %w", err)
-	}
 	templates, err := webui.ParseTemplates(templateFiles, templateFuncs)
 	if err != nil {
 		return nil, fmt.Errorf("create setup page: %w", err)

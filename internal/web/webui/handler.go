@@ -120,14 +120,6 @@ type Config struct {
 	Now func() time.Time
 }
 
-// Validate returns an error if a field is missing.
-func (c Config) Validate() error {
-	if c.APITransport == nil || c.Appearance == nil || c.Logger == nil || c.Catalog == nil || c.Now == nil {
-		return errors.New("APITransport, Appearance, Logger, Catalog and Now are required")
-	}
-	return nil
-}
-
 // Language returns the language that r asks for in its query, or else in Accept-Language.
 func (c Config) Language(r *http.Request) *i18n.Language {
 	return c.Catalog.Negotiate(r.URL.Query().Get("language"), r.Header.Get("Accept-Language"))
