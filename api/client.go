@@ -455,14 +455,10 @@ func listAll[T any](ctx context.Context, c *Client, path string, query url.Value
 	return func(yield func(T, error) bool) {
 		cursor := ""
 		for {
-			options := []RequestOption{withQuery("limit", "500"), withQuery("cursor", cursor)}
-			for name := range query {
-				options = append(options, withQuery(name, query.Get(name)))
-			}
-			page, err := doGet[struct {
+			page, err := getPage[struct {
 				Items []T    `json:"items"`
 				Next  string `json:"next"`
-			}](ctx, c, path, options...)
+			}](ctx, c, path, query, cursor, 500)
 			if err != nil {
 				var zero T
 				yield(zero, err)

@@ -96,18 +96,11 @@ func (c *Client) DeleteNode(ctx context.Context, id string, options ...RequestOp
 	return err
 }
 
-// MarkNodeDown declares that a node receives no DNS queries, so that changes do not wait for it. It
-// requires [WithReason].
-func (c *Client) MarkNodeDown(ctx context.Context, id string, options ...RequestOption) error {
+// SetNodeDown declares whether a node receives no DNS queries, so that changes do not wait for it.
+// If down is set, it requires [WithReason].
+func (c *Client) SetNodeDown(ctx context.Context, id string, down bool, options ...RequestOption) error {
 	path := v1Path("cluster", "nodes", id)
-	_, err := doControlRequest[struct{}](ctx, c, http.MethodPatch, path, NodeChange{MarkedDown: true}, options...)
-	return err
-}
-
-// MarkNodeUp reverses [Client.MarkNodeDown].
-func (c *Client) MarkNodeUp(ctx context.Context, id string, options ...RequestOption) error {
-	path := v1Path("cluster", "nodes", id)
-	_, err := doControlRequest[struct{}](ctx, c, http.MethodPatch, path, NodeChange{}, options...)
+	_, err := doControlRequest[struct{}](ctx, c, http.MethodPatch, path, NodeChange{MarkedDown: down}, options...)
 	return err
 }
 

@@ -87,7 +87,7 @@ func (c *Client) SetNameserver(
 
 // SkipAddressCheck lets [Client.SetNameserver] set addresses at which the cluster does not answer
 // DNS queries yet.
-func SkipAddressCheck() RequestOption { return func(r *request) { r.query.Set("force", "true") } }
+func SkipAddressCheck() RequestOption { return withQuery("force", "true") }
 
 // GetNameserver returns the name server with the given label, such as "ns1".
 func (c *Client) GetNameserver(ctx context.Context, label string) (NameServer, error) {

@@ -49,18 +49,14 @@ func (c *Client) ListRecords(ctx context.Context, zone string) (RecordList, erro
 // ListServedRecords lists all RRsets that DNS serves, including those that authd generates. Their names
 // are absolute.
 func (c *Client) ListServedRecords(ctx context.Context, zone string) (RecordList, error) {
-	req := newRequest(http.MethodGet, v1Path("records", zone))
-	req.query.Set("include_generated", "true")
-	return doJSON[RecordList](ctx, c, req, nil)
+	return doGet[RecordList](ctx, c, v1Path("records", zone), withQuery("include_generated", "true"))
 }
 
 // GetRecord returns the RRset with the given name and type, or an error with [CodeNotFound]. The name
 // is relative to the zone, and "@" is the apex.
 func (c *Client) GetRecord(ctx context.Context, zone, name, recordType string) (RRset, error) {
-	req := newRequest(http.MethodGet, v1Path("records", zone))
-	req.query.Set("name", name)
-	req.query.Set("type", recordType)
-	list, err := doJSON[RecordList](ctx, c, req, nil)
+	path := v1Path("records", zone)
+	list, err := doGet[RecordList](ctx, c, path, withQuery("name", name), withQuery("type", recordType))
 	if err == nil && len(list.Items) == 0 {
 		err = &Problem{
 			Status: http.StatusNotFound,

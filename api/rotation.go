@@ -161,8 +161,7 @@ func (c *Client) GetRotation(ctx context.Context, id string) (Rotation, error) {
 
 // ListRotations returns the running and the recently finished rotations, newest first.
 func (c *Client) ListRotations(ctx context.Context) ([]Rotation, error) {
-	list, err := doGet[RotationList](ctx, c, v1Path("rotations"))
-	return list.Items, err
+	return getItems[Rotation](ctx, c, v1Path("rotations"))
 }
 
 // CancelRotation ends a planned rotation. Domains that have switched keep their new keys.

@@ -128,11 +128,6 @@ const (
 	ResponsibleNone     ResponsibleParty = "none"     // the problem resolves itself
 )
 
-// SearchTenants returns the first tenants whose ID or name contains text.
-func (c *Client) SearchTenants(ctx context.Context, text string, limit int) (TenantList, error) {
-	return getPage[TenantList](ctx, c, v1Path("tenants"), url.Values{"q": {text}}, "", limit)
-}
-
 // GetMilterToken returns the token of the milter on the node's machine, with its secret. It works
 // only on the node's local socket.
 func (c *Client) GetMilterToken(ctx context.Context) (CreatedToken, error) {
@@ -156,25 +151,19 @@ func (c *Client) ListDomainsPage(ctx context.Context, f DomainFilter, cursor str
 	return getPage[DomainList](ctx, c, v1Path("domains"), f.query(), cursor, limit)
 }
 
-// ListTenantsPage returns one page of the tenants.
-func (c *Client) ListTenantsPage(ctx context.Context, cursor string, limit int) (TenantList, error) {
-	return getPage[TenantList](ctx, c, v1Path("tenants"), url.Values{}, cursor, limit)
+// ListTenantsPage returns one page of the tenants whose ID or name contains text.
+func (c *Client) ListTenantsPage(ctx context.Context, text, cursor string, limit int) (TenantList, error) {
+	return getPage[TenantList](ctx, c, v1Path("tenants"), url.Values{"q": {text}}, cursor, limit)
 }
 
 func getPage[T any](
 	ctx context.Context, c *Client, path string, query url.Values, cursor string, limit int,
 ) (T, error) {
-	req := newRequest(http.MethodGet, path)
-	for name, values := range query {
-		if values[0] != "" {
-			req.query[name] = values
-		}
+	options := []RequestOption{withQuery("limit", strconv.Itoa(limit)), withQuery("cursor", cursor)}
+	for name := range query {
+		options = append(options, withQuery(name, query.Get(name)))
 	}
-	req.query.Set("limit", strconv.Itoa(limit))
-	if cursor != "" {
-		req.query.Set("cursor", cursor)
-	}
-	return doJSON[T](ctx, c, req, nil)
+	return doGet[T](ctx, c, path, options...)
 }
 
 // An AuditFilter selects events from the audit log. Fields with zero values are ignored.

@@ -146,12 +146,12 @@ func (c *nodeSetCmd) Run(s *session) (err error) {
 	case c.Down == nil:
 		return cmdenv.Usagef("nothing to change: specify --down, --no-down or --address")
 	case !*c.Down:
-		err = s.api.MarkNodeUp(s.Ctx, c.ID, api.WithReason(c.Reason))
+		err = s.api.SetNodeDown(s.Ctx, c.ID, false, api.WithReason(c.Reason))
 		result = c.ID + " marked up. Changes wait for it again."
 	case c.Reason == "":
 		return cmdenv.Usagef("--down requires --reason")
 	default:
-		err = s.api.MarkNodeDown(s.Ctx, c.ID, api.WithReason(c.Reason))
+		err = s.api.SetNodeDown(s.Ctx, c.ID, true, api.WithReason(c.Reason))
 		result = c.ID + " marked down. Changes no longer wait for it."
 	}
 	if api.HasCode(err, api.CodeNotFound) {

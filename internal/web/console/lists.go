@@ -185,7 +185,7 @@ func (req *request) serveSearch() error {
 	if err != nil {
 		return err
 	}
-	tenants, err := req.SearchTenants(req.ctx, text, maxSearchResults)
+	tenants, err := req.ListTenantsPage(req.ctx, text, "", maxSearchResults)
 	if err != nil {
 		return err
 	}
@@ -202,7 +202,7 @@ type tenantsPage struct {
 }
 
 func (req *request) serveTenants() error {
-	list, err := req.ListTenantsPage(req.ctx, req.r.FormValue("cursor"), listPageSize)
+	list, err := req.ListTenantsPage(req.ctx, "", req.r.FormValue("cursor"), listPageSize)
 	if err != nil {
 		return err
 	}
