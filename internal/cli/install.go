@@ -65,10 +65,8 @@ func waitForCluster(s *session, timeout time.Duration, isReady func(*api.Status)
 		if time.Now().After(deadline) {
 			return cluster, errors.Join(fmt.Errorf("the node is not ready after %s. See: authd status", timeout), err)
 		}
-		select {
-		case <-s.Ctx.Done():
-			return cluster, s.Ctx.Err()
-		case <-time.After(clusterPollInterval):
+		if err := s.Sleep(clusterPollInterval); err != nil {
+			return cluster, err
 		}
 	}
 }
