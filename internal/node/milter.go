@@ -8,6 +8,7 @@ import (
 	"fmt"
 	"io/fs"
 	"net"
+	"net/http"
 	"net/netip"
 	"os"
 	"os/user"
@@ -208,7 +209,8 @@ func (in *Installer) ensureToken(ctx context.Context, admin *api.Client, path st
 			return err
 		}
 		defer client.Close()
-		if _, err := client.GetCurrentToken(ctx); err == nil {
+		// A backup token may not read itself, but only a valid token gets that answer.
+		if _, err := client.GetCurrentToken(ctx); err == nil || api.HasStatus(err, http.StatusForbidden) {
 			return nil
 		}
 	}
