@@ -77,12 +77,13 @@ groups:
         annotations:
           summary: "the agent on {{ $labels.instance }} has no valid keys: mail is deferred or sent unsigned"
           runbook: "signer_failing"
-      # Actions by people and programs.
+      # Actions by people and programs. The API stops a token at 100 deletions, so the first
+      # threshold must be below that.
       - alert: AuthdManyDomainsDeleted
-        expr: sum(increase(authd_api_domains_deleted_total[1h])) > 100
+        expr: sum(increase(authd_api_domains_deleted_total[1h])) > 90
         labels: {severity: critical}
         annotations:
-          summary: "more than 100 domains were deleted within an hour: their mail is no longer signed"
+          summary: "more than 90 domains were deleted within an hour: their mail is no longer signed"
           runbook: "A change was a mistake"
       - alert: AuthdAdminTokenAdded
         expr: sum by (instance) (increase(authd_api_admin_tokens_added_total[15m])) > 0

@@ -75,11 +75,11 @@ tests:
               summary: "the agent on mx-2 has no valid keys: mail is deferred or sent unsigned"
               runbook: signer_failing
 
-  - name: deleting ten domains does not fire, and deleting hundreds does
+  - name: deleting ten domains does not fire, and deleting the 100 that the API allows does
     interval: 1m
     input_series:
-      - {series: 'authd_api_domains_deleted_total{instance="a"}', values: '0x10 10x100 400x60'}
-      - {series: 'authd_api_domains_deleted_total{instance="b"}', values: '0x200'}
+      - {series: 'authd_api_domains_deleted_total{instance="a"}', values: '0x10 10x100 70x60'}
+      - {series: 'authd_api_domains_deleted_total{instance="b"}', values: '0x111 40x60'}
     alert_rule_test:
       - {eval_time: 60m, alertname: AuthdManyDomainsDeleted, exp_alerts: []}
       - eval_time: 120m
@@ -87,7 +87,7 @@ tests:
         exp_alerts:
           - exp_labels: {severity: critical}
             exp_annotations:
-              summary: "more than 100 domains were deleted within an hour: their mail is no longer signed"
+              summary: "more than 90 domains were deleted within an hour: their mail is no longer signed"
               runbook: A change was a mistake
 
   - name: rejected requests
