@@ -48,6 +48,7 @@ type Glue struct {
 type ParentHost struct {
 	Address      netip.Addr
 	Primary      Name   // MNAME of the SOA record; empty if the host does not serve the zone
+	Serial       uint32 // of the SOA record; 0 if the host does not serve the zone
 	Answer       string // summary of the reply if the host does not serve the zone
 	QueryProblem string // why the host gave no usable reply
 	// SignedUntil is the expiration of the SOA record's signature in Unix seconds, or 0 if the

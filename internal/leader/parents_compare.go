@@ -306,29 +306,37 @@ func (l *Leader) querySOAAtAddresses(ctx context.Context, apex zone.Name, addres
 // names a server in the zone, or it is a configured secondary. DNS providers such as Amazon serve
 // an SOA record of their own.
 func isOwnServer(st state.State, apex zone.Name, h zone.ParentHost) bool {
-	switch {
-	case h.Primary == "":
-		return false
-	case h.Primary.In(apex):
-		return true
-	}
+	return h.Primary != "" && (h.Primary.In(apex) || isSecondaryAddress(st, h.Address))
+}
+
+func isSecondaryAddress(st state.State, address netip.Addr) bool {
 	for s := range st.PlatformConfig().Secondaries() {
-		if slices.Contains(s.Addresses, h.Address) {
+		if slices.Contains(s.Addresses, address) {
 			return true
 		}
 	}
 	return false
 }
 
+// maxSerialDistance is how far a node's serial may be from this one's. Serials follow the time in
+// seconds, and a restore adds twelve days, so the cluster that a backup came from is farther away.
+const maxSerialDistance = 24 * 60 * 60
+
 // checkOwnServer returns an error if another server answers at h.Address in place of this cluster's
 // name server.
 func checkOwnServer(st state.State, apex zone.Name, h zone.ParentHost) error {
+	serial, _ := st.PlatformConfig().SerialOf(apex)
+	distance := int32(h.Serial - serial)
+	isDistant := h.Serial != 0 && (distance > maxSerialDistance || distance < -maxSerialDistance)
 	switch {
 	case h.Answer != "":
 		return fmt.Errorf("the server at %s does not serve %s: %s", h.Address, apex.Host(), h.Answer)
 	case !isOwnServer(st, apex, h):
 		return fmt.Errorf("the server at %s is not authd: its SOA record has the primary %s", h.Address,
 			h.Primary.Host())
+	case isDistant && !isSecondaryAddress(st, h.Address): // a secondary may assign its own serials
+		return fmt.Errorf("the server at %s belongs to another cluster, or is cut off from this one: "+
+			"its serial is %d instead of %d", h.Address, h.Serial, serial)
 	}
 	return nil
 }

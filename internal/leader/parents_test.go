@@ -66,6 +66,12 @@ func TestDelegationAndGlueAreComparedWithTheParent(t *testing.T) {
 		}
 		return h
 	}
+	serial, _ := n.State().PlatformConfig().SerialOf(apex)
+	nodeWithSerial := func(address string, serial uint32) zone.ParentHost {
+		h := host(address, "ns1.p-dns.test.", "", "")
+		h.Serial = serial
+		return h
+	}
 	for name, c := range map[string]struct {
 		servers   []zone.ParentServer
 		hosts     []zone.ParentHost
@@ -132,6 +138,14 @@ func TestDelegationAndGlueAreComparedWithTheParent(t *testing.T) {
 			status:    ParentStatusDiffers,
 			wantDiffs: "lame_ns ns1.p-dns.test, lame_ns ns2.p-dns.test",
 			wantText:  "REFUSED",
+		},
+		"one node lags, and one is in the cluster that the backup came from": {
+			servers: []zone.ParentServer{parentServerWith(t, defaultDelegation)},
+			hosts: []zone.ParentHost{nodeWithSerial("192.0.2.53", serial-60),
+				nodeWithSerial("192.0.2.54", serial-1<<20)},
+			status:    ParentStatusDiffers,
+			wantDiffs: "lame_ns ns2.p-dns.test",
+			wantText:  "another cluster",
 		},
 		"our address unreachable from this node": {servers: []zone.ParentServer{parentServerWith(t, defaultDelegation)},
 			hosts: []zone.ParentHost{host("192.0.2.53", "ns1.p-dns.test.", "", ""),

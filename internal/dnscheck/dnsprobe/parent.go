@@ -195,8 +195,8 @@ func addressOf(rr dns.RR) (address netip.Addr) {
 	return address
 }
 
-// QueryZoneHost queries addr for the SOA record of apex and reports its primary server and when its
-// signature expires.
+// QueryZoneHost queries addr for the SOA record of apex and reports its primary server, its serial,
+// and when its signature expires.
 func (p *Prober) QueryZoneHost(ctx context.Context, addr netip.Addr, apex zone.Name) zone.ParentHost {
 	host := zone.ParentHost{Address: addr}
 	if p.isForbiddenAddr(addr) {
@@ -217,6 +217,9 @@ func (p *Prober) QueryZoneHost(ctx context.Context, addr netip.Addr, apex zone.N
 	default:
 		host.Primary, host.Answer = parseSOA(m)
 		for _, rr := range m.Answer {
+			if soa, ok := rr.(*dns.SOA); ok {
+				host.Serial = soa.Serial
+			}
 			if s, ok := rr.(*dns.RRSIG); ok && s.TypeCovered == dns.TypeSOA {
 				host.SignedUntil = max(host.SignedUntil, int64(s.Expiration))
 			}
