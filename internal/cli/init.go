@@ -405,90 +405,22 @@ func (ps *platformSetup) restoreBackup(in *node.Installer, backup, recoveryFile 
 		fmt.Fprintln(ps.Stdout, "API tokens that were revoked after the backup are valid again. "+
 			"Find and revoke them: authd token list")
 	}
-	return ps.replaceLostAddresses()
+	return ps.moveLostNameServers()
 }
 
-// replaceLostAddresses replaces the addresses of the lost name servers with this machine's address.
-// It also updates the platform's records and pools, because the first machine sends mail too.
-func (ps *platformSetup) replaceLostAddresses() error {
+// moveLostNameServers points all name servers at this machine. It changes no pool and no record,
+// because a mail server may have survived at the address of a lost node.
+func (ps *platformSetup) moveLostNameServers() error {
 	servers, err := ps.ownNameServers()
 	if err != nil {
 		return err
 	}
-	var lost []string
 	for _, s := range servers {
-		for _, addr := range s.Addresses {
-			ip, err := netip.ParseAddr(addr)
-			sameFamily := err == nil && ip.Is4() == ps.publicAddr.Is4()
-			if sameFamily && ip != ps.publicAddr && !slices.Contains(lost, addr) {
-				lost = append(lost, addr)
-			}
-		}
-	}
-	if len(lost) == 0 {
-		return nil
-	}
-	zones, err := ps.api.ListZones(ps.Ctx)
-	if err != nil {
-		return err
-	}
-	for _, z := range zones {
-		records, err := ps.api.ListRecords(ps.Ctx, z.Zone)
-		if err != nil {
-			return err
-		}
-		for _, r := range records.Items {
-			change := api.RecordChange{
-				Name:   r.Name,
-				Type:   r.Type,
-				TTL:    r.TTL,
-				Values: ps.substituteAddress(r.Values, lost),
-			}
-			if _, err := ps.api.UpdateRecord(ps.Ctx, z.Zone, change); err != nil {
-				return err
-			}
-		}
-	}
-	pools, err := ps.api.ListPools(ps.Ctx)
-	if err != nil {
-		return err
-	}
-	for _, p := range pools {
-		p, err := ps.api.GetPool(ps.Ctx, p.ID) // for its ETag
-		if err != nil {
-			return err
-		}
-		settings := api.PoolSettings{
-			SPF:      ps.substituteAddress(p.SPF, lost),
-			Tracking: ps.substituteAddress(p.Tracking, lost),
-		}
-		if _, err := ps.api.SetPool(ps.Ctx, p.ID, settings, api.IfUnchanged(p.ETag)); err != nil {
-			return err
-		}
-	}
-	for _, s := range servers {
-		// Update the name servers last, because a retry needs them to find the lost addresses.
 		if err := ps.setNameServerAddress(s.Name, ps.publicAddr, api.SkipAddressCheck()); err != nil {
 			return err
 		}
 	}
-	_, err = fmt.Fprintf(ps.Stdout, "Name servers, records and SPF that used %s now use %s.\n",
-		strings.Join(lost, " or "), ps.publicAddr)
+	_, err = fmt.Fprintf(ps.Stdout, "The name servers now use %s. SPF and MX records are unchanged.\n"+
+		"To resume mail, continue with \"Restore on a new machine\" in docs/how-to/runbook.md.\n", ps.publicAddr)
 	return err
-}
-
-// substituteAddress returns a copy of values in which every lost address, bare or in an SPF
-// mechanism, is replaced with this machine's address. It removes duplicates.
-func (ps *platformSetup) substituteAddress(values, lost []string) []string {
-	out := values[:0:0]
-	for _, v := range values {
-		address := strings.TrimPrefix(strings.TrimPrefix(v, "ip4:"), "ip6:")
-		if slices.Contains(lost, address) {
-			v = strings.TrimSuffix(v, address) + ps.publicAddr.String()
-		}
-		if !slices.Contains(out, v) {
-			out = append(out, v)
-		}
-	}
-	return out
 }

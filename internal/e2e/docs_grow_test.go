@@ -109,23 +109,25 @@ func (env *freshHostEnv) restoreOnNewMachine(backupHost string, nodes ...string)
 	}
 	env.address = "192.0.2.14"
 	env.runOnMachine("apt-get install -y /root/authd-dns_*_amd64.deb")
-	printed := ""
-	for i, line := range commandsInSection(env.lab, runbookPath, "### Restore on a new machine") {
-		printed, _ = env.runTranscriptCommand(transcriptCommand{line, "…"})
-		if i > 0 {
-			continue
+	run := func(heading string) (printed string) {
+		for _, line := range commandsInSection(env.lab, runbookPath, heading) {
+			printed, _ = env.runTranscriptCommand(transcriptCommand{"AUTHD_YES=true " + line, "…"})
 		}
-		// The backup has the last error from the unreachable CA, which may name the old address.
-		out := env.runOnMachine("authd record list p.acme.example; authd pool show default; " +
-			"authd status | grep -v 'No public certificate'")
-		hasMoved := strings.Count(out, "192.0.2.14") >= 3 && !strings.Contains(out, "192.0.2.11")
-		if !hasMoved || strings.Contains(out, "access log:") {
-			env.Errorf("after %s, want only the new address 192.0.2.14 and no issue about the key access log:\n%s",
-				line, out)
-		}
+		return printed
 	}
-	if !strings.Contains(printed, "is correct") {
+	if printed := run("#### 2. Restore the backup"); !strings.Contains(printed, "is correct") {
 		env.Errorf("last restore command did not confirm the delegation:\n%s", printed)
+	}
+	// The mail server may have survived its node, so only the operator may replace it.
+	env.runOnMachine("authd pool show default | grep ip4:192.0.2.11; " +
+		"authd record list p.acme.example | grep 'mx1.*192.0.2.11'; " + hasNoMilterScript)
+	run("#### 4. Only if a lost machine sent mail")
+	// The backup has the last error from the unreachable CA, which may name the old address.
+	out := env.runOnMachine("authd record list p.acme.example; authd pool show default; " +
+		"authd status | grep -v 'No public certificate'")
+	hasMoved := strings.Count(out, "192.0.2.14") >= 3 && !strings.Contains(out, "192.0.2.11")
+	if !hasMoved || strings.Contains(out, "access log:") {
+		env.Errorf("want only the new address 192.0.2.14 and no issue about the key access log:\n%s", out)
 	}
 	env.waitOnMachine(canSendScript)
 	env.runOnMachine("authd domain verify news.acme.example")

@@ -155,7 +155,7 @@ dig +short @` + address + ` send.customer.test MX; dig +short @` + address + ` s
 		t.Fatalf("%s: %v\n%s", upload, err, out)
 	}
 	i.runOnNode("192.0.2.14", "apt-get install -y /root/authd-dns.deb")
-	restore := commandsInSection(l, runbookPath, "### Restore on a new machine")[0]
+	restore := commandsInSection(l, runbookPath, "#### 2. Restore the backup")[0]
 	i.runOnNode("192.0.2.14", restore+" --no-wait", "2 domains, 1 tenant", "are active again", "ns1.p-dns.test.")
 
 	if after := answers("192.0.2.14"); after != before {
