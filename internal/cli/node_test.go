@@ -31,6 +31,15 @@ func TestNodeAddDoesNotPrintSavedToken(t *testing.T) {
 	}
 }
 
+func TestTokenAddSaysHowToReplaceSavedToken(t *testing.T) {
+	run := startAPI(t, servertest.New(t))
+	args := []string{"token", "add", "--role", "backup", "--save", filepath.Join(t.TempDir(), "token")}
+	run(ExitOK, args...)
+	if out, want := run(ExitFailure, args...), "delete the file"; !strings.Contains(out, want) {
+		t.Errorf("authd token add --save with an existing file printed %q, want %q in it", out, want)
+	}
+}
+
 func TestKEKStatusNamesNodesThatNeedOldVersion(t *testing.T) {
 	var out strings.Builder
 	printKEKStatus(&out, &api.KEKStatus{CurrentVersion: 2, Nodes: []api.NodeKEKVersions{

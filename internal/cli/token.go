@@ -2,8 +2,10 @@ package cli
 
 import (
 	"cmp"
+	"errors"
 	"fmt"
 	"io"
+	"io/fs"
 	"strings"
 	"time"
 
@@ -93,6 +95,9 @@ func (c *tokenAddCmd) Run(s *session) error {
 		})
 		return string(t.Secret), err
 	})
+	if errors.Is(err, fs.ErrExist) {
+		return hintError{err, "No token was added. To replace the one in that file, delete the file first."}
+	}
 	if err != nil {
 		return err
 	}

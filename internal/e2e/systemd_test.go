@@ -78,8 +78,8 @@ func TestPackageUnderSystemd(t *testing.T) {
 // recoverFromCompromise follows the runbook on the current machine, and joins the others again. It
 // returns the last command instead of running it, because new DKIM keys wait for caches to expire.
 func (env *freshHostEnv) recoverFromCompromise(others ...string) (rotate string) {
-	commands := commandsInSection(env.lab, runbookPath, "## A node was compromised")
-	stop, rebuild, start, rotate := commands[0], commands[1], commands[2], commands[3]
+	commands := commandsInSection(env.lab, runbookPath, "### 1. Recover one node")
+	stop, rebuild, start := commands[0], commands[1], commands[2]
 	for _, address := range others {
 		env.on(address).runOnMachine(stop)
 	}
@@ -91,10 +91,9 @@ func (env *freshHostEnv) recoverFromCompromise(others ...string) (rotate string)
 	}
 	env.waitForThreeHealthyVoters()
 	env.runOnMachine(commandsInSection(env.lab, installDocPath, "## The milter")[0])
-	env.runOnMachine(`cd /etc/authd-dns-backup; cp ../authd-dns/ca.pem .
-rm backup.token; authd token add --role backup --save backup.token`)
+	env.runOnMachine(strings.Join(commandsInSection(env.lab, runbookPath, "### 4. Replace the other credentials"), "\n"))
 	env.checkMailIsSigned()
-	return rotate
+	return commandsInSection(env.lab, runbookPath, "### 5. Rotate all keys")[0]
 }
 
 // on returns a copy of env whose current machine has the given address.
