@@ -11,7 +11,7 @@
 # make chaos        Injects faults into a real cluster for an hour, as root. testdata/README.md
 #                   describes other runs. CHAOSFLAGS=-h lists its flags.
 # make rehearsal    Plays a platform's first day with a release build, as root. It needs two idle
-#                   processors for almost two hours. testdata/README.md describes other sizes.
+#                   processors for about two hours. testdata/README.md describes other sizes.
 # make record       Records the logs, snapshots and stored fields again, after a change to stored data.
 # make screenshots  Regenerates docs/pictures.
 # make notices      Regenerates THIRD_PARTY_NOTICES.

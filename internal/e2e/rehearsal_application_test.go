@@ -131,7 +131,7 @@ func (r *rehearsal) askSender(c *customer) error {
 }
 
 // signUpAll has all new customers sign up at once. People take a while to edit their DNS, so they
-// then finish one after another, one each second.
+// then finish one after another, one each second. It does not wait for them.
 func (r *rehearsal) signUpAll() {
 	start := time.Now()
 	for connection := range *rehearsalConnections {

@@ -39,7 +39,7 @@ const (
 	waitForFirstKey   figure = "Wait for a first key"
 	waitForWebhook    figure = "Wait for a webhook"
 
-	timeToCheckImport figure = "Time until the import is checked"
+	timeToCheckImport figure = "Import checked within" // the test looks only after the sign-ups
 	timeToMigrate     figure = "Time to migrate"
 	timeToEndTheft    figure = "Time to end the theft"
 )

@@ -62,12 +62,13 @@ func TestRehearsal(t *testing.T) {
 	r.logf("%d hostile accounts arrive, and stay all day.", len(r.hostile))
 	r.startHostileAccounts()
 
-	r.logf("%d customers sign up, while the operator imports %d.", len(r.signUps), len(r.migrated))
+	r.logf("The operator imports %d customers.", len(r.migrated))
 	migrationStart := r.now()
-	r.background.Go(r.signUpAll)
 	targets := r.importCustomers()
 	importedAt := time.Now()
 
+	r.logf("While their DNS is checked, %d new customers sign up.", len(r.signUps))
+	r.signUpAll()
 	r.waitForSignUps(len(r.signUps) / 3)
 	r.stopAndRestart(r.waitForLeader(1, 2, 3), syscall.SIGKILL)
 	r.waitForSignUps(len(r.signUps) * 2 / 3)
@@ -123,6 +124,7 @@ func (r *rehearsal) importCustomers() []api.RecordToChange {
 	if out, err := r.runCLI(1, "domain", "import", file, "--dry-run"); err != nil {
 		r.Fatalf("authd domain import --dry-run: %v\n%.2000s", err, out)
 	}
+	r.logf("The dry run has found no error.")
 	out, err := r.runCLI(1, "domain", "import", file, "-o", "json")
 	var report struct {
 		Targets []api.RecordToChange `json:"records_to_change"`
