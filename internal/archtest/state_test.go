@@ -86,7 +86,7 @@ func findStateViolations(t *testing.T, extra string) (violations []string) {
 			violations = append(violations, fmt.Sprintf("%s: %s ", c.fset.Position(n.Pos()), fn.Name)+
 				fmt.Sprintf(format, args...))
 		}
-		loadsSnapshot := strings.HasPrefix(path.Base(c.fset.Position(fn.Pos()).Filename), "snapshot")
+		loadsSnapshot := strings.HasPrefix(path.Base(c.fset.Position(fn.Pos()).Filename), "store_snapshot")
 		switch sig := c.info.Defs[fn.Name].(*types.Func).Signature(); {
 		case sig.Recv() == nil:
 		case isNamed(sig.Recv().Type(), "tables"):
