@@ -96,7 +96,7 @@ type Config struct {
 	// Webhooks sends test messages and derives webhook secrets. It is required; see [NewWebhooks].
 	Webhooks *events.Webhooks
 	// CustomerDNS queries customers' name servers on behalf of requests, except for DNS checks,
-	// which the leader runs. It is nil if this node cannot send queries.
+	// which the leader runs.
 	CustomerDNS dnscheck.Prober
 	// AllowedNetworks lists the non-public networks in which the server may contact a customer's
 	// DNS provider.

@@ -21,7 +21,7 @@ import (
 type DNSChecker struct {
 	*request.Writer
 	leader  Leader
-	prober  dnscheck.Prober // nil if this node cannot send queries
+	prober  dnscheck.Prober
 	limiter *request.RateLimiter
 	now     func() time.Time
 }
@@ -82,10 +82,6 @@ type QueryBudget struct {
 func (c *DNSChecker) AcquireQueryBudget(
 	ctx context.Context, st state.State, tenant string,
 ) (context.Context, QueryBudget, error) {
-	if c.prober == nil {
-		return ctx, QueryBudget{}, request.NotImplemented("",
-			"this node has no resolver, so it cannot check customers' DNS: use another node")
-	}
 	charge, err := c.admitQueries(st, tenant)
 	if err != nil {
 		return ctx, QueryBudget{}, err
@@ -140,9 +136,6 @@ func (c *DNSChecker) LookupTXT(ctx context.Context, name string) ([]string, erro
 func (c *DNSChecker) LookupTXTChargedTo(
 	ctx context.Context, requester dnsprobe.Requester, name string,
 ) ([]string, error) {
-	if c.prober == nil {
-		return nil, errors.New("this node cannot query name servers")
-	}
 	n, err := zone.ParseName(name)
 	if err != nil {
 		return nil, err

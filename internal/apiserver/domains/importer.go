@@ -32,7 +32,7 @@ const MaxImportBodySize = 64 << 20
 type importer struct {
 	*request.Writer
 	keyring Keyring
-	prober  dnscheck.Prober // nil if this node cannot send queries
+	prober  dnscheck.Prober
 }
 
 func (im *importer) Register(routes *request.Routes) {

@@ -3,7 +3,6 @@ package domains
 import (
 	"context"
 	"fmt"
-	"net/http"
 	"slices"
 	"strings"
 
@@ -28,10 +27,6 @@ const maxConcurrentIDLookups = 32
 func (im *importer) recoverDomainIDs(
 	ctx context.Context, in *struct{ Body api.ImportRequest },
 ) (*struct{ Body api.RecoveredDomainIDList }, error) {
-	if im.prober == nil {
-		return nil, request.Errorf(http.StatusBadGateway, api.CodeUpstreamDNSFailure, "",
-			"this node cannot query customers' name servers: see its log for the cause")
-	}
 	st := request.FromContext(ctx).State
 	out := api.RecoveredDomainIDList{Results: make([]api.RecoveredDomainID, len(in.Body.Items))}
 	var group errgroup.Group

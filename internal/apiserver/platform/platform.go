@@ -30,7 +30,7 @@ type API struct {
 	ScanLimiter            *request.ScanLimiter
 	Leader                 Leader
 	Secrets                Secrets
-	CustomerDNS            dnscheck.Prober // resolves included SPF records; nil if this node cannot
+	CustomerDNS            dnscheck.Prober // resolves included SPF records
 	Catalog                *i18n.Catalog   // the languages available to customers
 	CanDisableVerification bool            // set only in lab builds
 }

@@ -227,7 +227,7 @@ func (a *API) checkSPFIncludes(ctx context.Context, id string, spec platform.Poo
 			return nil, request.InvalidField(apply.IndexedField("spf", i),
 				"%s is this pool's own SPF record and cannot include itself", name)
 		}
-		cost := a.countSPFLookups(ctx, n)
+		cost := dnscheck.CountSPFLookups(ctx, a.CustomerDNS, dnsprobe.Requester{}, n)
 		if cost.PermError != "" {
 			return nil, request.InvalidField(apply.IndexedField("spf", i),
 				"receivers would reject the SPF record of this pool: %s", cost.PermError)
@@ -255,13 +255,6 @@ func (a *API) checkSPFIncludes(ctx context.Context, id string, spec platform.Poo
 			voidLookups, dnscheck.MaxSPFVoidLookups)
 	}
 	return warnings, nil
-}
-
-func (a *API) countSPFLookups(ctx context.Context, n zone.Name) dnscheck.SPFCost {
-	if a.CustomerDNS == nil {
-		return dnscheck.SPFCost{Include: n, Lookups: 1, TempError: "DNS lookups are not available on this node"}
-	}
-	return dnscheck.CountSPFLookups(ctx, a.CustomerDNS, dnsprobe.Requester{}, n)
 }
 
 // countOwnSPFLookups returns the lookups that the pool's record costs by itself: one for each part
