@@ -92,7 +92,7 @@ func (a *API) ensureDomain(ctx context.Context, in *addDomainInput) (id state.ID
 		}
 	}
 	conflict := func(field, format string, args ...any) error {
-		p := request.Errorf(http.StatusConflict, api.CodeConflict, field, format, args...)
+		p := request.Conflict(field, format, args...)
 		p.ConflictingDomainIDs = []string{d.ID.String()}
 		return p
 	}

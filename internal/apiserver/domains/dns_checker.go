@@ -103,8 +103,7 @@ func (c *DNSChecker) admitQueries(st state.State, tenant string) (charge func(qu
 	if wait := c.limiter.SpendTenant(queryLimitKeyPrefix, queriesPerAllowedChange, account, c.now()); wait > 0 {
 		c.OnReject("dns_queries")
 		const format = "nothing was checked: tenant %q has exceeded its query limit for DNS checks; try again in %s"
-		return nil, request.Errorf(http.StatusTooManyRequests, api.CodeTooManyRequests, "", format, tenant, wait).
-			WithHeader("Retry-After", fmt.Sprint(int(wait.Seconds())))
+		return nil, request.TooManyRequests(wait, format, tenant, wait)
 	}
 	return func(queries int) {
 		c.limiter.ChargeTenantExtra(queryLimitKeyPrefix, queriesPerAllowedChange, account, float64(queries-1))

@@ -4,7 +4,6 @@ import (
 	"cmp"
 	"context"
 	"fmt"
-	"net/http"
 	"slices"
 	"strings"
 
@@ -123,7 +122,7 @@ func (im *importer) plan(st state.State, items []api.ImportItem, dryRun bool) (b
 		isInEarlierBatch := dryRun && row.existing != nil && row.find(im.Replica.State()) == nil
 		switch {
 		case seen[key] || isInEarlierBatch:
-			row.err = request.Errorf(http.StatusConflict, api.CodeConflict, "domain",
+			row.err = request.Conflict("domain",
 				"%s appears more than once for tenant %s in this import",
 				request.TruncateInput(item.Domain), request.TruncateInput(item.Tenant))
 		case row.existing == nil:

@@ -106,9 +106,8 @@ func (h *API) stateWithEvent(ctx context.Context, seq int64, hash string) (state
 	for head, _ := st.AuditLog().Head(); uint64(seq) > head; head, _ = st.AuditLog().Head() {
 		if h.Replica.WaitApplied(waitCtx, st.Index()+1) != nil {
 			if h.Replica.LastCaughtUp(ctx).Before(start) || h.Replica.State().Index() > st.Index() {
-				return st, request.Errorf(http.StatusServiceUnavailable, api.CodeNoLeader, "",
-					"this node is not in sync with the leader, and does not have event %d; retry on another node",
-					seq).WithHeader("Retry-After", "1")
+				return st, request.NoLeader(time.Second,
+					"this node is not in sync with the leader, and does not have event %d; retry on another node", seq)
 			}
 			return st, request.Errorf(http.StatusGone, api.CodeGone, "after",
 				"event %d does not exist; the newest event is %d. If the cluster was restored from a backup, "+

@@ -4,7 +4,6 @@ import (
 	"context"
 	"encoding/json"
 	"fmt"
-	"net/http"
 	"slices"
 	"strings"
 	"time"
@@ -171,8 +170,7 @@ func (h *API) addWebhook(ctx context.Context, in *struct {
 	}
 	secret, err := h.Webhooks.secret(w.ID)
 	if err != nil {
-		return nil, request.Errorf(http.StatusServiceUnavailable, api.CodeNoLeader, "",
-			"the webhook secret is not available yet: %s", err).WithHeader("Retry-After", "1")
+		return nil, request.NoLeader(time.Second, "the webhook secret is not available yet: %s", err)
 	}
 	if _, err := h.Writer.Write(ctx, in.WaitParam, in.Reason, accounts.AddWebhook{Webhook: w}); err != nil {
 		return nil, err

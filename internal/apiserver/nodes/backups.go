@@ -128,7 +128,7 @@ func (a *API) awaitElection(ctx context.Context) {
 // backups then do not count. It still delivers them, because it may hold the only good copy.
 func (a *API) checkDataIsCurrent() error {
 	if a.Node.Condition().MayLackChanges() {
-		return request.Errorf(http.StatusConflict, api.CodeConflict, "", "the backup may lack changes, because %s "+
+		return request.Conflict("", "the backup may lack changes, because %s "+
 			"is not up to date; see authd status. Save another one from a healthy node", a.NodeID)
 	}
 	return nil
@@ -150,9 +150,8 @@ func (a *API) getBackup(w http.ResponseWriter, r *http.Request) {
 	caller := request.FromContext(r.Context()).Caller
 	if !a.SnapshotDownloadSlots.TryAcquire(caller.ID, 1) {
 		a.OnReject("concurrent_backups")
-		request.Errorf(http.StatusTooManyRequests, api.CodeTooManyRequests, "",
-			"too many backups are being downloaded; retry when one has finished").
-			WithHeader("Retry-After", "60").Write(w)
+		request.TooManyRequests(time.Minute,
+			"too many backups are being downloaded; retry when one has finished").Write(w)
 		return
 	}
 	defer a.SnapshotDownloadSlots.Release(caller.ID, 1)
@@ -258,8 +257,7 @@ func toRestoreError(err error) error {
 
 // toNoLeaderError returns the API error for a restore that failed because this node does not lead.
 func toNoLeaderError(err error) error {
-	return request.Errorf(http.StatusServiceUnavailable, api.CodeNoLeader, "", "nothing was changed: %s", err).
-		WithHeader("Retry-After", "1")
+	return request.NoLeader(time.Second, "nothing was changed: %s", err)
 }
 
 // writeError writes an error response for a handler that bypasses Huma. It logs an internal error

@@ -2,7 +2,6 @@ package nodes
 
 import (
 	"context"
-	"net/http"
 	"slices"
 	"strconv"
 
@@ -50,18 +49,18 @@ func (a *API) rotateKEK(ctx context.Context, in *struct {
 	st := a.Replica.State()
 	current := max(st.KEKVersion(), keys.SealingKEKVersion(st.Nodes().CA().SealedKey))
 	if in.Body.TargetVersion < current {
-		return nil, request.Errorf(http.StatusConflict, api.CodeConflict, "target_version",
+		return nil, request.Conflict("target_version",
 			"the cluster already uses KEK version %d, and older versions may have been stolen; add a new "+
 				"one with: authd kek add", current)
 	}
 	for _, s := range a.Members.Status(ctx) {
 		switch {
 		case s.KEKVersions == nil:
-			return nil, request.Errorf(http.StatusConflict, api.CodeConflict, "target_version",
+			return nil, request.Conflict("target_version",
 				"%s is unreachable, so authd cannot confirm that it has KEK version %d; start the node, or "+
 					"delete it from the cluster", s.ID, in.Body.TargetVersion)
 		case !slices.Contains(s.KEKVersions, in.Body.TargetVersion):
-			return nil, request.Errorf(http.StatusConflict, api.CodeConflict, "target_version",
+			return nil, request.Conflict("target_version",
 				"%s does not have KEK version %d; add that version to its KEK file, or add it to the output "+
 					"of its keys.kek_command and restart the node", s.ID, in.Body.TargetVersion)
 		}

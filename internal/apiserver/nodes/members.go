@@ -137,7 +137,7 @@ func (a *API) inviteNode(ctx context.Context, in *struct {
 	members := a.Members.Status(ctx)
 	self := slices.IndexFunc(members, func(s cluster.MemberStatus) bool { return s.ID == a.NodeID })
 	if self < 0 {
-		return nil, request.Errorf(http.StatusConflict, api.CodeConflict, "",
+		return nil, request.Conflict("",
 			"%s is not a member of the cluster; send the request to another node", a.NodeID)
 	}
 	address, err := withDefaultPort(in.Body.NodeAddress, members[self].Address)
@@ -230,7 +230,7 @@ func toMembershipError(err error) error {
 	if errors.Is(err, context.DeadlineExceeded) || errors.Is(err, context.Canceled) {
 		return request.FromProposeError(err)
 	}
-	return request.Errorf(http.StatusConflict, api.CodeConflict, "", "%s", err)
+	return request.Conflict("", "%s", err)
 }
 
 // A markDownRequest asks to mark a node down, or to mark it up again.
@@ -260,13 +260,13 @@ func (a *API) setNodeDown(ctx context.Context, in *markDownRequest) (*struct{}, 
 			"a reason is required: state why %s receives no more DNS queries, for example because it is "+
 				"powered off, or its address was deleted from DNS more than one TTL ago", in.ID)
 	case down && otherServing == 0:
-		return nil, request.Errorf(http.StatusConflict, api.CodeConflict, "id",
+		return nil, request.Conflict("id",
 			"%s cannot be marked down, because it is the only node that serves DNS", in.ID)
 	case !down && !node.Healthy:
-		return nil, request.Errorf(http.StatusConflict, api.CodeConflict, "id",
+		return nil, request.Conflict("id",
 			"%s is unreachable; start it before you mark it up, because changes would otherwise wait for it", in.ID)
 	case !down && node.AppliedIndex < st.Index():
-		return nil, request.Errorf(http.StatusConflict, api.CodeConflict, "id",
+		return nil, request.Conflict("id",
 			"%s has applied the Raft log only up to index %d of %d; mark it up once it has caught up",
 			in.ID, node.AppliedIndex, st.Index())
 	}

@@ -10,7 +10,6 @@ package platform
 import (
 	"context"
 	"fmt"
-	"net/http"
 	"net/netip"
 
 	"authd/api"
@@ -83,10 +82,6 @@ type listReply[T any] struct{ Body api.List[T] }
 
 func newListReply[T any](items []T) *listReply[T] {
 	return &listReply[T]{api.List[T]{Items: append([]T{}, items...)}}
-}
-
-func conflict(field, format string, args ...any) error {
-	return request.Errorf(http.StatusConflict, api.CodeConflict, field, format, args...)
 }
 
 // parseField is like [assign] for a field that must be parsed. An empty text clears dst.

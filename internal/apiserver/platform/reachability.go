@@ -22,7 +22,7 @@ import (
 func (a *API) checkCanHideNodes(ctx context.Context, st state.State) error {
 	for _, secondary := range st.PlatformConfig().PublicSecondaries() {
 		if problems := a.Leader.CheckServerAddresses(ctx, secondary.Addresses); len(problems) > 0 {
-			return conflict("hidden_primaries",
+			return request.Conflict("hidden_primaries",
 				"resolvers would query secondary %s, but %s; fix it first, or run: authd nameserver set NAME --down",
 				secondary.Name, strings.Join(problems, "; "))
 		}
@@ -39,7 +39,7 @@ func (a *API) checkCanPublishNodes(ctx context.Context, st state.State) error {
 	for s := range st.PlatformConfig().NameServers() {
 		private := slices.DeleteFunc(slices.Clone(s.Addresses), func(a netip.Addr) bool { return !a.IsPrivate() })
 		if len(private) > 0 && len(a.Leader.CheckServerAddresses(ctx, private)) > 0 {
-			return conflict("hidden_primaries", "%s has the private address %s, which resolvers cannot reach; "+
+			return request.Conflict("hidden_primaries", "%s has the private address %s, which resolvers cannot reach; "+
 				"first give it public addresses with authd nameserver set", s.Label, private[0])
 		}
 	}
@@ -73,7 +73,7 @@ func (a *API) checkNotLastReachable(ctx context.Context, st state.State, name st
 		}
 		warnings = append(warnings, problems...)
 	}
-	return conflict("name",
+	return request.Conflict("name",
 		"%s is the only reachable name server that serves all customers; fix another one first. %s",
 		name, strings.Join(warnings, "; "))
 }
@@ -89,18 +89,18 @@ func (a *API) checkCanDisableDNSSEC(ctx context.Context, field string) error {
 	for p := range st.PlatformConfig().AllZones() {
 		c := a.Leader.CheckParent(ctx, p.Apex)
 		if c.Status == leader.ParentStatusUnknown {
-			return conflict(field, "cannot determine whether the parent zone has a DS record for %s, "+
+			return request.Conflict(field, "cannot determine whether the parent zone has a DS record for %s, "+
 				"which must be deleted first; retry later. %s", p.Apex.Host(), c.Detail)
 		}
 		for _, s := range c.Servers {
 			if len(s.DS) > 0 {
-				return conflict(field, "the parent zone has a DS record for %s, "+
+				return request.Conflict(field, "the parent zone has a DS record for %s, "+
 					"so resolvers would reject unsigned answers; delete it at the registrar, wait two days, "+
 					"and retry", p.Apex.Host())
 			}
 		}
 		if !c.DSCachedUntil.IsZero() {
-			return conflict(field, "resolvers may still have the DS record of %s cached, "+
+			return request.Conflict(field, "resolvers may still have the DS record of %s cached, "+
 				"and would reject unsigned answers; retry after %s",
 				p.Apex.Host(), c.DSCachedUntil.UTC().Format(time.RFC3339))
 		}
@@ -119,15 +119,15 @@ func (a *API) checkSecondaryCaughtUp(ctx context.Context, s *platform.Secondary)
 		}
 		known = true
 		if c.BehindSince == 0 && c.Problem != "" {
-			return conflict("name", "%s cannot be marked up yet. %s: %s", s.Name, c.Zone.Host(), c.Problem)
+			return request.Conflict("name", "%s cannot be marked up yet. %s: %s", s.Name, c.Zone.Host(), c.Problem)
 		}
 		if c.BehindSince != 0 {
-			return conflict("name", "%s has an outdated copy of %s; start it, "+
+			return request.Conflict("name", "%s has an outdated copy of %s; start it, "+
 				"and mark it up once authd nameserver list shows that it is up to date", s.Name, c.Zone.Host())
 		}
 	}
 	if !known {
-		return conflict("name",
+		return request.Conflict("name",
 			"cannot check whether %s is up to date, because the cluster has no leader; retry shortly", s.Name)
 	}
 	return nil

@@ -7,7 +7,6 @@ import (
 	"encoding/binary"
 	"fmt"
 	"math"
-	"net/http"
 	"net/netip"
 	"slices"
 	"strings"
@@ -56,9 +55,9 @@ func (a *API) countReport(
 		return reportDuplicate, duplicateReportReason, nil
 	}
 	if wait := a.chargeReportToSender(st, c.Sender); wait > 0 {
-		return reportDeferred, "", request.Errorf(http.StatusTooManyRequests, api.CodeTooManyRequests, "",
+		return reportDeferred, "", request.TooManyRequests(wait,
 			"%s has sent too many reports; resubmit this one later",
-			request.TruncateInput(c.Sender)).WithHeader("Retry-After", fmt.Sprint(int(wait.Seconds())))
+			request.TruncateInput(c.Sender))
 	}
 	// Save the message before the write. If the leader changes now, the outcome is unknown, and a
 	// second delivery may be dropped as a duplicate.

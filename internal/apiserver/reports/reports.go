@@ -284,8 +284,7 @@ const (
 // cooldown, after which the queue is released.
 func runThrottled(ctx context.Context, queue *fairqueue.Queue, bucket string, urgent bool, work func()) error {
 	if queue.Acquire(ctx, bucket, urgent) != nil {
-		return request.Errorf(http.StatusTooManyRequests, api.CodeTooManyRequests, "",
-			"too many reports are being processed; retry later").WithHeader("Retry-After", "10")
+		return request.TooManyRequests(10*time.Second, "too many reports are being processed; retry later")
 	}
 	start := time.Now()
 	defer func() { time.AfterFunc(min(queueIdleToWorkRatio*time.Since(start), maxQueueCooldown), queue.Release) }()

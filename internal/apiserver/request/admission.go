@@ -3,10 +3,8 @@ package request
 import (
 	"context"
 	"errors"
-	"net/http"
 	"time"
 
-	"authd/api"
 	"authd/cluster/fairqueue"
 )
 
@@ -75,7 +73,7 @@ func (l *ScanLimiter) Acquire(ctx context.Context) (release func(), err error) {
 	defer cancel()
 	if l.Queue.Acquire(waitCtx, FromContext(ctx).Caller.FairQueueBucket(), false) != nil {
 		l.OnReject("concurrent_lists")
-		return nil, retryLater(http.StatusTooManyRequests, api.CodeTooManyRequests,
+		return nil, TooManyRequests(time.Second,
 			"too many list requests are in progress; retry when some have finished")
 	}
 	return l.Queue.Release, nil

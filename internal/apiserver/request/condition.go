@@ -8,7 +8,6 @@ import (
 
 	"github.com/danielgtaylor/huma/v2"
 
-	"authd/api"
 	"authd/cluster/state"
 	"authd/cluster/state/apply"
 )
@@ -141,7 +140,6 @@ func Edit[I, O any](wr *Writer, handler func(context.Context, *I) (*O, error)) f
 			}
 			req.State = wr.Replica.State()
 		}
-		return nil, Errorf(http.StatusConflict, api.CodeConflict, "",
-			"nothing was changed, because other clients keep changing the same object: try again")
+		return nil, Conflict("", "nothing was changed, because other clients keep changing the same object: try again")
 	}
 }

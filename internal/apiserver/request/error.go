@@ -9,6 +9,7 @@ import (
 	"slices"
 	"strconv"
 	"strings"
+	"time"
 
 	"github.com/danielgtaylor/huma/v2"
 
@@ -70,8 +71,23 @@ func NotImplemented(field, detail string) *Error {
 	return Errorf(http.StatusNotImplemented, api.CodeNotImplemented, field, "%s", detail)
 }
 
-func retryLater(status int, code, detail string) *Error {
-	return Errorf(status, code, "", "%s", detail).WithHeader("Retry-After", "1")
+// Conflict returns a 409 error for a request that the current state does not allow.
+func Conflict(field, format string, args ...any) *Error {
+	return Errorf(http.StatusConflict, api.CodeConflict, field, format, args...)
+}
+
+// TooManyRequests returns a 429 error that asks the caller to retry after wait.
+func TooManyRequests(wait time.Duration, format string, args ...any) *Error {
+	return Errorf(http.StatusTooManyRequests, api.CodeTooManyRequests, "", format, args...).withRetryAfter(wait)
+}
+
+// NoLeader returns a 503 error that asks the caller to retry after wait, or on another node.
+func NoLeader(wait time.Duration, format string, args ...any) *Error {
+	return Errorf(http.StatusServiceUnavailable, api.CodeNoLeader, "", format, args...).withRetryAfter(wait)
+}
+
+func (e *Error) withRetryAfter(wait time.Duration) *Error {
+	return e.WithHeader("Retry-After", fmt.Sprint(int(wait.Seconds())))
 }
 
 // WithHeader sets a header of the error response and returns e.
@@ -128,17 +144,16 @@ func FromProposeError(err error) *Error {
 	switch {
 	case errors.Is(err, cluster.ErrOutcomeUnknown): // takes precedence, because part of the write may have been applied
 	case errors.Is(err, cluster.ErrNoLeader):
-		return retryLater(http.StatusServiceUnavailable, api.CodeNoLeader,
-			"the cluster has no leader, so this attempt changed nothing; try again")
+		return NoLeader(time.Second, "the cluster has no leader, so this attempt changed nothing; try again")
 	case errors.Is(err, cluster.ErrWritesStopped):
 		return Errorf(http.StatusServiceUnavailable, api.CodeWritesStopped, "", "this attempt changed nothing: %s", err).WithHeader("Retry-After", "60")
 	case errors.Is(err, cluster.ErrBusy):
-		return Errorf(http.StatusTooManyRequests, api.CodeTooManyRequests, "", "this attempt changed nothing: %s", err).WithHeader("Retry-After", "1")
+		return TooManyRequests(time.Second, "this attempt changed nothing: %s", err)
 	case errors.Is(err, cluster.ErrStorageVersionTooLow):
 		return Errorf(http.StatusNotImplemented, api.CodeNotImplemented, "", "this attempt changed nothing: %s", err)
 	case errors.Is(err, cluster.ErrNotCommitted):
-		return retryLater(http.StatusServiceUnavailable, api.CodeNotCommitted,
-			"the write was not committed, so this attempt changed nothing; try again")
+		return Errorf(http.StatusServiceUnavailable, api.CodeNotCommitted, "",
+			"the write was not committed, so this attempt changed nothing; try again").withRetryAfter(time.Second)
 	}
 	return Errorf(http.StatusServiceUnavailable, api.CodeOutcomeUnknown, "",
 		"the change may or may not have been applied. If the request had an Idempotency-Key, retry with the same key, and the change is applied only once. Otherwise, check the resource before you retry")

@@ -113,7 +113,7 @@ func Authenticate(st state.State, r *http.Request, now time.Time) (Identity, *Er
 	case !st.Bootstrapped():
 		const detail = "this node has no data yet, so it cannot check tokens. " +
 			"It is waiting for the other nodes; try one of them"
-		return Identity{}, retryLater(http.StatusServiceUnavailable, api.CodeNoLeader, detail)
+		return Identity{}, NoLeader(time.Second, detail)
 	case secret == "":
 		return Identity{}, unauthorizedError("missing access token: send the header Authorization: Bearer authd_…, " +
 			"or for /v1/setup, the secret of a setup link")

@@ -178,7 +178,7 @@ func (rs *Routes) admit(r *http.Request, rt route, caller Identity) (release fun
 		return release, nil
 	}
 	rs.config.OnReject(err.Error())
-	return nil, retryLater(http.StatusTooManyRequests, api.CodeTooManyRequests,
+	return nil, TooManyRequests(time.Second,
 		"too many requests are in progress, so this attempt changed nothing; "+
 			"try again when some have finished")
 }

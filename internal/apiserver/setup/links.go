@@ -114,8 +114,8 @@ func (h *linkHandler) authenticate(st state.State, r *http.Request, text string)
 	key, err := h.keyring.DerivedKey(linkKeyPurpose)
 	if err != nil {
 		h.Logger.Error("cannot derive the key for setup links", "error", err)
-		return request.Identity{}, request.Errorf(http.StatusServiceUnavailable, api.CodeNoLeader, "",
-			"this node cannot verify setup links right now: try again").WithHeader("Retry-After", "1")
+		return request.Identity{}, request.NoLeader(time.Second,
+			"this node cannot verify setup links right now: try again")
 	}
 	l, d, p := verifyLinkSecret(key, st, text, h.now())
 	if p != nil {

@@ -2,8 +2,8 @@ package signing
 
 import (
 	"context"
-	"net/http"
 	"strings"
+	"time"
 
 	"authd/api"
 	"authd/cluster/state"
@@ -56,8 +56,7 @@ func (h *alignmentHandler) checkAlignment(
 	// A stale node would treat a new domain as unknown, which would let an attacker forge it.
 	req := request.FromContext(ctx)
 	if _, hasData := req.State.PlatformConfig().FirstZone(); !hasData || h.replica.Condition().MayLackChanges() {
-		return nil, request.Errorf(http.StatusServiceUnavailable, api.CodeNoLeader, "",
-			"this node's data may be out of date; retry on another node").WithHeader("Retry-After", "5")
+		return nil, request.NoLeader(5*time.Second, "this node's data may be out of date; retry on another node")
 	}
 
 	tenant := in.Tenant

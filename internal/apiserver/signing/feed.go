@@ -3,7 +3,6 @@ package signing
 import (
 	"context"
 	"encoding/hex"
-	"net/http"
 	"strconv"
 	"strings"
 	"time"
@@ -209,11 +208,11 @@ func (h *keyFeedHandler) acknowledge(ctx context.Context, in *struct{ Body api.A
 	case token != nil && token.Tenant != "":
 		return nil, nil
 	case !caller.IsTracked():
-		return nil, request.Errorf(http.StatusConflict, api.CodeConflict, "",
+		return nil, request.Conflict("",
 			"the token is not tracked, so authd could revoke keys that this signer still uses; "+
 				"add one with: authd token add --role signer --enforces-from --tracked")
 	case token.Signer != "" && token.Signer != in.Body.Signer:
-		return nil, request.Errorf(http.StatusConflict, api.CodeConflict, "signer",
+		return nil, request.Conflict("signer",
 			"the token belongs to %s; each signer needs its own tracked token", token.Signer)
 	}
 	command := state.AcknowledgeChanges{Token: token.ID, Signer: in.Body.Signer}

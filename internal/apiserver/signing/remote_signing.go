@@ -69,9 +69,9 @@ func (h *signatureHandler) sign(
 		return nil, err
 	}
 	if !h.allowSignature(req.Caller.Token) {
-		return nil, request.Errorf(http.StatusTooManyRequests, api.CodeTooManyRequests, "",
+		return nil, request.TooManyRequests(time.Minute,
 			"this token has reached its limit of signatures per minute on this node (%d); try again in the "+
-				"next minute", req.Caller.Token.MaxSignaturesPerMinute).WithHeader("Retry-After", "60")
+				"next minute", req.Caller.Token.MaxSignaturesPerMinute)
 	}
 	signature, err := h.Sign(ctx, req.Caller.Token.ID, []byte(private), in.Body.Digest)
 	if errors.Is(err, keys.ErrBusy) {
@@ -141,7 +141,7 @@ func (h *signatureHandler) findKey(req *request.Request, in *api.SignRequest) (p
 		}
 		return decrypted.PEM, err
 	}
-	return "", request.Errorf(http.StatusConflict, api.CodeConflict, "fingerprint",
+	return "", request.Conflict("fingerprint",
 		"key %s of %s is not active for mail from %s; fetch the current keys again",
 		request.TruncateInput(in.Fingerprint), request.TruncateInput(in.SigningDomain), n.Host())
 }

@@ -17,7 +17,6 @@ package signing
 
 import (
 	"context"
-	"net/http"
 	"time"
 
 	"authd/api"
@@ -96,7 +95,6 @@ func (a *API) newLease(ctx context.Context) (api.Lease, *request.Error) {
 }
 
 func staleNodeError() *request.Error {
-	return request.Errorf(http.StatusServiceUnavailable, api.CodeNoLeader, "",
-		"this node cannot reach a leader, and its data may be too old; retry on another node").
-		WithHeader("Retry-After", "5")
+	return request.NoLeader(5*time.Second,
+		"this node cannot reach a leader, and its data may be too old; retry on another node")
 }

@@ -122,7 +122,7 @@ func (a *API) add(ctx context.Context, in *struct {
 // token with the given ID. The secret is not stored, and a client would mistake a response without
 // it for a usable token.
 func secretUnavailableError(id string) *request.Error {
-	return request.Errorf(http.StatusConflict, api.CodeConflict, state.IdempotencyKeyHeader,
+	return request.Conflict(state.IdempotencyKeyHeader,
 		"an earlier request with this Idempotency-Key added token %s, and its secret cannot be shown again; "+
 			"revoke %s, and add another token with a new Idempotency-Key", id, id)
 }
@@ -180,8 +180,7 @@ func (a *API) addMilter(ctx context.Context, in *struct{ Body api.MilterTokenReq
 func (a *API) milterSecret(tokenID string) (string, error) {
 	key, err := a.DerivedKey("milter token " + tokenID)
 	if err != nil {
-		return "", request.Errorf(http.StatusServiceUnavailable, api.CodeNoLeader, "",
-			"this node cannot derive the milter's token: %v", err).WithHeader("Retry-After", "1")
+		return "", request.NoLeader(time.Second, "this node cannot derive the milter's token: %v", err)
 	}
 	return secretPrefix + base64.RawURLEncoding.EncodeToString(key[:]), nil
 }
