@@ -87,10 +87,12 @@ func (w *writer) changeMode(c ChangeMode) Result {
 	}
 	hosts := w.chosenHostLabels(old)
 	name := old.Name
-	// Hosts that were chosen below a name such as send.customer.example must return there.
-	keepsName := cmp.Or(hosts.Bounce, hosts.Tracking) != "" && old.FromNames[0].In(name)
-	if c.Mode == zone.ModeCNAME && !keepsName {
-		name = platform.FromDomainOfDelegation(name)
+	if from := platform.FromDomainOfDelegation(name); c.Mode == zone.ModeCNAME {
+		name = from
+	} else if from != name && cmp.Or(hosts.Bounce, hosts.Tracking) != "" {
+		return rejected(domainConflict(old.ID, "mode",
+			"%s cannot be delegated, because a change back would move its chosen hosts to %s: add a separate domain",
+			apply.QuoteName(name), apply.QuoteName(from)))
 	}
 	name, r = platform.DomainToSetUpFor(name, old.RegisteredDomain, c.Mode)
 	if r != nil {

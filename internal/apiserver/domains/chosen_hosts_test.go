@@ -88,6 +88,12 @@ func TestChosenHostsNeverChange(t *testing.T) {
 		h.Tokens["link"] = h.AddSetupLink(d.ID)
 		for _, mode := range []string{"delegated", "cname"} {
 			h.AdvanceTime(time.Minute)
+			if from == "send.shop.example" { // it would return as shop.example
+				if got := h.DoAs("link", "PUT", "/v1/setup/mode", `{"mode":"delegated"}`); got.Code != http.StatusConflict {
+					t.Errorf("switch %s to delegation = %d %s, want 409", from, got.Code, got.Body)
+				}
+				break
+			}
 			if got := h.DoAs("link", "PUT", "/v1/setup/mode", `{"mode":"`+mode+`"}`); got.Code != http.StatusOK {
 				t.Fatalf("switch %s to mode %s = %d %s, want 200", from, mode, got.Code, got.Body)
 			}
