@@ -107,7 +107,7 @@ type Domain struct {
 	// extra records that a transfer removed. It is 0 if there were none.
 	LeakCachedUntil int64
 	// LeakedByTransfer is set if a transfer is the only reason why keys count as leaked. It selects
-	// the wording of messages, and nothing else.
+	// how messages and views describe them, and affects no rule.
 	LeakedByTransfer bool
 	// DMARCTotals summarizes receivers' reports about the domain's mail.
 	DMARCTotals DMARCTotals
