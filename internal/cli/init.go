@@ -416,6 +416,9 @@ func (ps *platformSetup) moveLostNameServers() error {
 		return err
 	}
 	for _, s := range servers {
+		if slices.Contains(s.Addresses, ps.publicAddr.String()) {
+			continue // its other addresses, such as one for IPv6, probably lead here too
+		}
 		if err := ps.setNameServerAddress(s.Name, ps.publicAddr, api.SkipAddressCheck()); err != nil {
 			return err
 		}
