@@ -52,7 +52,7 @@ type simCluster struct {
 	editConfig       func(*Config)   // called on each node's configuration before it opens
 	editLeaderConfig func(*LeaderConfig)
 	newLeader        func(LeaderConfig) LeaderUnderTest // if nil, no leader jobs run
-	checksInvariants bool                                        // check every state that a node publishes
+	checksInvariants bool                               // check every state that a node publishes
 
 	network          *simNetwork // nil in real time
 	clocks           map[string]*skewedClock

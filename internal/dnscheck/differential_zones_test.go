@@ -82,7 +82,8 @@ func newCustomer(t *testing.T, seed int) *customer {
 		mode = "delegated"
 	}
 	pool := [...]string{"default", "relay"}[seed%2] // both authorize the same addresses
-	if err := c.addDomain([]string{c.host, mode, "shop", "pool", pool, "from", c.from}); err != nil {
+	// The receivers need a signature to judge, even where the records are wrong.
+	if err := c.addDomain([]string{c.host, mode, "shop", "pool", pool, "from", c.from, "key", "rsa"}); err != nil {
 		t.Fatal(err)
 	}
 	c.isSigned = c.oneIn(3)

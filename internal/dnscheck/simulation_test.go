@@ -136,6 +136,8 @@ func (sim *simulation) addDomain(words []string) error {
 			c.ImportedKeys = []state.ImportedKey{{Selector: "letters1", Key: sim.newKey()}}
 			c.ImportedKeys[0].Key.Imported = true
 			c.CustomerNames.DKIMSelectors = []string{"letters2", "letters3", "letters4"}
+		case "key": // as if the domain had been verified before
+			c.Keys = []keys.Key{sim.newKey()}
 		case "from":
 			c.FromNames = []zone.Name{mustName(options[1])}
 		case "selectors":

@@ -67,6 +67,7 @@ format = "json"
 	o.mustRunCLI("pool", "add", "default", "--spf", "ip4:192.0.2.0/24")
 	o.mustRunCLI("tenant", "add", "acme")
 	o.mustRunCLI("domain", "add", "shop.example", "--tenant", "acme", "--mode", "cname", "--wait")
+	o.waitForActiveKey("shop.example")
 	o.checkAuditRetention()
 	o.checkOIDCRolesClaim()
 	o.checkCustomTranslation("shop.example")

@@ -149,6 +149,18 @@ func (node *singleNode) waitForPort(port int) {
 	}
 }
 
+// waitForActiveKey waits until the leader has made the first key of domain, and that signs.
+func (node *singleNode) waitForActiveKey(domain string) {
+	node.Helper()
+	isActive := func(k api.KeyDetails) bool { return k.Stage == api.KeyActive }
+	deadline := time.Now().Add(scriptTimeout)
+	for ; !slices.ContainsFunc(node.showDomain(domain).Keys, isActive); time.Sleep(100 * time.Millisecond) {
+		if time.Now().After(deadline) {
+			node.Fatalf("%s has no active key", domain)
+		}
+	}
+}
+
 // readLog returns everything that the node has logged so far.
 func (node *singleNode) readLog() string {
 	text, err := os.ReadFile(node.logFile)
@@ -302,14 +314,8 @@ func TestRestoreIntoEmptyNewerAndOlderClusters(t *testing.T) {
 	first.mustRunCLI("domain", "add", "gone.example", "--tenant", "acme", "--mode", "cname", "--wait")
 	deletedID := first.showDomain("gone.example").Domain.ID
 	first.mustRunCLI("domain", "purge", "gone.example", "--reason", "a test")
-	for deadline := time.Now().Add(scriptTimeout); ; time.Sleep(100 * time.Millisecond) {
-		if keys := first.showDomain("send.acme.example").Keys; len(keys) > 0 && keys[0].Stage == api.KeyActive {
-			break
-		}
-		if time.Now().After(deadline) {
-			t.Fatal("send.acme.example has no active key")
-		}
-	}
+	first.waitForActiveKey("send.acme.example")
+	first.waitForActiveKey("cname.example")
 	// A standby key may raise the serials at any time, so read them before the backup.
 	serials := [2]uint32{first.querySerial(customerApexWire), first.querySerial(platformApexWire)}
 	backup := filepath.Join(files, "first.snapshot")
