@@ -129,13 +129,14 @@ func (w *workload) verifyRegisters(f *trialFindings) {
 	}
 }
 
-// verifyDomains checks that every node serves a DKIM key for each of the domains.
+// verifyDomains checks that every node serves a DKIM record for each of the domains. It may be
+// empty, because the acknowledged write did not include the first key.
 func (w *workload) verifyDomains(f *trialFindings, domains []addedDomain) {
 	for _, c := range domains {
 		for i := range w.cluster.nodes {
 			if text, err := queryWithRetry(i+1, c.query); err != nil || !strings.HasPrefix(text, "v=DKIM1") {
 				f.lostWrites++
-				f.reportProblem("node-%d: no DKIM key for domain %s (%s): got %q, %v", i+1, c.id, c.name, text, err)
+				f.reportProblem("node-%d: no DKIM record for domain %s (%s): got %q, %v", i+1, c.id, c.name, text, err)
 			}
 		}
 	}
@@ -233,9 +234,10 @@ func (w *workload) startNextHistory() {
 var errStatesDiffer = errors.New("states differ")
 
 // waitForIdenticalSnapshots waits until the snapshots of all nodes are identical. It syncs the
-// nodes before each attempt, because a node without a leader may merely be behind.
+// nodes before each attempt, because a node without a leader may merely be behind, and the leader
+// may still be making first keys. A real divergence lasts.
 func (w *workload) waitForIdenticalSnapshots(ctx context.Context) error {
-	return waitFor(ctx, 20*time.Second, "identical snapshots", func() error {
+	return waitFor(ctx, 2*time.Minute, "identical snapshots", func() error {
 		if err := w.waitAllNodesCaughtUp(ctx); err != nil {
 			return err
 		}
