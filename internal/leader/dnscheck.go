@@ -287,7 +287,7 @@ func (c *dnsChecker) finish(job *checkJob, result checkResult) {
 	if result == checkPostponed {
 		// The ID spreads the retries. If they came in waves, the server would be idle between them.
 		delay := minCheckInterval - int64(e.id[0])%(minCheckInterval*3/4)
-		if e.lane == laneRoutine {
+		if e.lane == laneRoutine && !e.wantsFull { // otherwise a key step may be waiting
 			delay = routineRetrySeconds
 		}
 		c.schedule(e, e.lane, now+delay)
