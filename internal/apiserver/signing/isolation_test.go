@@ -848,7 +848,10 @@ func (w *world) run(s step, isActive bool) map[observation]string {
 				note("rival", tenant, d.Name, describe(st.RivalAtHost(d, d.ReturnPathDomain())))
 				for _, sender := range honestTenants {
 					mail := state.DMARCIdentifiers{From: d.Name, FromOrgDomain: d.RegisteredDomain, MailFrom: d.ReturnPathDomain()}
-					note("alignment", sender, d.Name, st.CheckAlignment(sender, mail))
+					// A host that does not work has no owner, so "Neighbors' SPF records" applies to it.
+					if _, works := d.WorkingHostFor(state.PurposeBounce); works && d.State == state.DomainVerified {
+						note("alignment", sender, d.Name, st.CheckAlignment(sender, mail))
+					}
 				}
 				note("lookup by an admin", tenant, d.Name, lookUp(st, accounts.RoleAdmin, d.Name))
 				note("lookup by the application", tenant, d.Name, lookUp(st, accounts.RoleApp, d.Name))
