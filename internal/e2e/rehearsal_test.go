@@ -261,7 +261,7 @@ func (r *rehearsal) revokeStolenToken() {
 }
 
 // replaceStolenKeys waits until all mail is signed with new keys, and every name server has revoked
-// the stolen ones. The times are those of "Guarantees" in docs/concepts.md.
+// the stolen ones. The times are those of "Guarantees" in docs/reference/rules.md.
 func (r *rehearsal) replaceStolenKeys(forgeries map[*customer]forgery) {
 	r.Helper()
 	r.waitForMailRound() // the stolen keys sign until receivers can see their successors
@@ -281,7 +281,7 @@ func (r *rehearsal) replaceStolenKeys(forgeries map[*customer]forgery) {
 }
 
 // checkForgeriesFail verifies the forgeries again, as a receiver does once its cache has expired.
-// It allows one of the "Exceptions" in docs/concepts.md: only the customer can revoke a pasted key.
+// It allows one of the "Exceptions" in docs/reference/rules.md: only the customer can revoke a pasted key.
 func (r *rehearsal) checkForgeriesFail(forgeries map[*customer]forgery) {
 	r.Helper()
 	r.logf("The receiver's cache is flushed, and the thief tries again.")
