@@ -147,12 +147,17 @@ func (f *secondaryLab) reachableAddr(s *labSecondary) string {
 	return s.Address + ":53"
 }
 
-// checkWithIPFamilyBlocked rejects all packets to and from network, in the given nftables address
+// checkWithIPFamilyBlocked rejects all queries to and from network, in the given nftables address
 // family. New domains must still get keys, and authd must list each secondary's address that starts
 // with addrPrefix as unreachable.
 func (f *secondaryLab) checkWithIPFamilyBlocked(family, network, addrPrefix string) {
 	f.Helper()
-	f.runProgram("nft", fmt.Sprintf("add table %[1]s off; add chain %[1]s off in { type filter hook input priority 0; }; add rule %[1]s off in %[1]s daddr %[2]s reject; add rule %[1]s off in %[1]s saddr %[2]s reject", family, network))
+	// The ICMP errors must get through. Otherwise each primary's address costs BIND a timeout of one
+	// minute, and NSD one of two.
+	f.runProgram("nft", fmt.Sprintf(`add table %[1]s off
+		add chain %[1]s off in { type filter hook input priority 0; }
+		add rule %[1]s off in meta l4proto { tcp, udp } %[1]s daddr %[2]s reject
+		add rule %[1]s off in meta l4proto { tcp, udp } %[1]s saddr %[2]s reject`, family, network))
 	f.addCustomersAndCompare("without-"+family+"-", 2)
 	f.eventually(labSettleTimeout, "authd nameserver list to name the unreachable addresses", func() error {
 		list, err := f.runCLI(1, "nameserver", "list")

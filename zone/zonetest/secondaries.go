@@ -177,6 +177,7 @@ include-dir=%[1]s/pdns.d
 cache-ttl=0
 query-cache-ttl=0
 negquery-cache-ttl=0
+zone-metadata-cache-ttl=0
 loglevel=5
 `, dir, address))
 	l.Run("sqlite3", filepath.Join(dir, "zones.sqlite3"), ".read "+pdnsSchema)
