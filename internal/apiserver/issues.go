@@ -21,7 +21,7 @@ import (
 // remedies has the remedy for each kind of issue, in which SUBJECT stands for the issue's subject.
 // Remedies are labels of a metric, so all other details belong in the message.
 var remedies = map[api.IssueKind]string{
-	api.IssueNodeDown: "On SUBJECT, run: systemctl start authd-dns. If it is running, check the firewalls. " +
+	api.IssueNodeDown: "On SUBJECT, run: systemctl restart authd-dns. If that does not help, check the firewalls. " +
 		"For a long outage, run: authd node set SUBJECT --down --reason REASON. " +
 		"If it has moved, run: authd node set SUBJECT --address HOST:PORT. " +
 		"If it will not return, run: authd node delete SUBJECT",
