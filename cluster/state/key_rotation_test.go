@@ -290,15 +290,28 @@ func TestEmergencyCoversSharedKeyOfLeavingDomain(t *testing.T) {
 }
 
 func TestRestoreRepeatsEmergencyForSharedKey(t *testing.T) {
-	f := newFixtureWithSharedKey(t)
-	backup := f.st
-	f.startRotation(emergencyFor(testID(1), LeakSigned))
-	f.entryTemplate.Reason = "gone"
-	f.mustApply(DeleteDomain{ID: testID(2), Immediate: true})
-	f.runFor(day)
-	f.st = mustRestore(t, backup, f.st, f.st)
-	if !f.signingKey(testID(2)).Leaked {
-		t.Error("the purged holder's key has not leaked")
+	for _, holders := range []uint64{2, maxDomainsScannedPerKey + 2} {
+		f := newFixtureWithSharedKey(t)
+		for i := uint64(3); i <= holders; i++ {
+			f.verifyDomain(f.mustApply(newImport(i, "zeta", "SHARED")).ID)
+		}
+		backup := f.st
+		// The emergency names the holder that a scan finds last. All others are purged before it.
+		found := slices.Collect(f.st.DomainsWithKey(f.signingKey(testID(1)).Key.Payload))
+		named, others := found[holders-1], found[:holders-1]
+		f.entryTemplate.Reason = "gone"
+		for _, d := range others {
+			f.mustApply(DeleteDomain{ID: d.ID, Immediate: true})
+		}
+		f.runFor(day)
+		f.startRotation(emergencyFor(named.ID, LeakAll))
+		f.runFor(day)
+		f.st = mustRestore(t, backup, f.st, f.st)
+		for _, d := range others {
+			if !f.signingKey(d.ID).Leaked {
+				t.Fatalf("%d holders: the key of the purged %s has not leaked", holders, d.Name)
+			}
+		}
 	}
 }
 

@@ -237,11 +237,17 @@ func (w *reconciler) reconcileRestoredKeys(list []ID, backupRotations []*Rotatio
 		return !r.IsEmergency() || slices.ContainsFunc(backupRotations, wasMarked)
 	})
 	// Find these first, because the other holders are about to lose the keys that they have revoked.
-	sharesLeak := make(map[ID]bool)
+	isLeaked := make(map[string]bool) // by the record of an imported key
 	for _, id := range list {
-		if _, isLive := w.live.domains.Get(id.tableKey()); !isLive && len(laterEmergencies) > 0 {
-			d, _ := w.Domain(id)
-			sharesLeak[id] = w.sharesLeakedKey(d, laterEmergencies) || w.live.sharesLeakedKey(d, laterEmergencies)
+		if _, isLive := w.live.domains.Get(id.tableKey()); isLive || len(laterEmergencies) == 0 {
+			continue
+		}
+		d, _ := w.Domain(id)
+		for s := range d.Slots() {
+			key := s.Key.Payload
+			if _, ok := isLeaked[key]; !ok && s.Key.Imported {
+				isLeaked[key] = w.coversKey(laterEmergencies, key) || w.live.coversKey(laterEmergencies, key)
+			}
 		}
 	}
 	for _, id := range list {
@@ -253,7 +259,11 @@ func (w *reconciler) reconcileRestoredKeys(list []ID, backupRotations []*Rotatio
 			recoverRings(d, w.keyTime())
 			d.isUnused = false // It may have been verified since the backup.
 			// Any of its keys may have signed by the time of such an emergency.
-			if sharesLeak[id] || slices.ContainsFunc(laterEmergencies, func(r *Rotation) bool { return r.selects(d) }) {
+			hasLeak := slices.ContainsFunc(laterEmergencies, func(r *Rotation) bool { return r.selects(d) })
+			for s := range d.Slots() {
+				hasLeak = hasLeak || isLeaked[s.Key.Payload]
+			}
+			if hasLeak {
 				w.leak(d, true)
 			}
 			return resultChanged
@@ -264,24 +274,15 @@ func (w *reconciler) reconcileRestoredKeys(list []ID, backupRotations []*Rotatio
 	w.healthChanges = nil
 }
 
-// sharesLeakedKey reports whether one of the emergencies covers an imported key of d in any domain
-// of st.
-func (st State) sharesLeakedKey(d *Domain, emergencies []*Rotation) bool {
-	for s := range d.Slots() {
-		if !s.Key.Imported {
-			continue
-		}
-		for _, holder := range st.findDomains(st.domainIDsWithKey(hashPublicKey(s.Key.Payload))) {
-			slot := holder.slotWithKey(s.Key.Payload)
-			if slot == nil {
-				continue
-			}
-			shared := *slot
-			shared.FirstSigned = 1 // It may have signed since the backup.
-			covers := func(r *Rotation) bool { return r.selects(holder) && st.hasLeaked(r, holder, &shared) }
-			if slices.ContainsFunc(emergencies, covers) {
-				return true
-			}
+// coversKey reports whether one of the emergencies covers the key with the given record in any
+// domain of st.
+func (st State) coversKey(emergencies []*Rotation, payload string) bool {
+	for holder := range st.DomainsWithKey(payload) {
+		shared := *holder.slotWithKey(payload)
+		shared.FirstSigned = 1 // It may have signed since the backup.
+		covers := func(r *Rotation) bool { return r.selects(holder) && st.hasLeaked(r, holder, &shared) }
+		if slices.ContainsFunc(emergencies, covers) {
+			return true
 		}
 	}
 	return false
