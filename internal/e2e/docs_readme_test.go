@@ -1,6 +1,8 @@
 package e2e
 
 import (
+	"context"
+	"errors"
 	"os"
 	"os/exec"
 	"path/filepath"
@@ -31,72 +33,81 @@ func TestREADMETranscriptWithRealTools(t *testing.T) {
 	runREADMETranscript(t, tools)
 }
 
-// rsaModulusPrefixPattern matches the first random digits of an RSA-2048 key in a DKIM record. The
-// text before them is the same in every key.
-var rsaModulusPrefixPattern = regexp.MustCompile(`CAQEA[A-Za-z0-9+/]+`)
+var (
+	// transcriptBlocksPattern matches the commands below "Try it", and the output that follows them.
+	transcriptBlocksPattern = regexp.MustCompile("(?s)\n## Try it\n.*?```sh\n(.*?)```.*?```text\n(.*?)```")
 
-// runREADMETranscript runs the transcript with the curl and dig in the directory tools. It changes
-// only the port numbers, and does not put authd on the PATH.
+	// rsaModulusPrefixPattern matches the first random digits of an RSA-2048 key in a DKIM record.
+	// The text before them is the same in every key.
+	rsaModulusPrefixPattern = regexp.MustCompile(`CAQEA[A-Za-z0-9+/]+`)
+
+	// selectorPattern matches any selector of the transcript's domain. The first key is not always
+	// at the first one: a check that runs while the records are added may find only the later ones.
+	selectorPattern = regexp.MustCompile(`mailer[123]-ojoj`)
+
+	// rotatedPattern matches both answers to a rotation: it is done, or it follows by itself.
+	rotatedPattern = regexp.MustCompile(`"rotated":(?:true|false)`)
+)
+
+// runREADMETranscript gives the transcript to one shell, once, with the curl and dig in the
+// directory tools. It changes only the port numbers, and does not put authd on the PATH.
 func runREADMETranscript(t *testing.T, tools string) {
-	n := startTourSession(t, filepath.Dir(buildAuthd(t)))
-	waitUntilSigned := func(selector string) {
-		signed := regexp.MustCompile(`wonka\.example: mail is signed with .* ` + selector + `-\w+ and verifies`)
-		n.waitUntil("mail is verified with "+selector, func() bool { return signed.MatchString(n.devOutput()) })
+	readme, err := os.ReadFile("../../README.md")
+	if err != nil {
+		t.Fatal(err)
 	}
-	var shownKeys, servedKeys []string
-	for _, step := range readDocCommands(t, "../../README.md", "authd") {
-		var got string
-		// On a busy machine, the next key may not have been generated yet. The timeout is far
-		// shorter than the wait for caches in production.
-		n.waitUntil(step.command+" is not too early", func() bool {
-			got = runInShell(t, n.dir, tools, n.portReplacer.Replace(step.command))
-			return !strings.Contains(got, `"code":"too_early"`) && !strings.Contains(got, `"rotated":false`)
-		})
-		got = strings.TrimSpace(got)
-		want := strings.TrimSpace(step.wantOutput)
-		if !transcriptPattern(want).MatchString(got) {
-			t.Fatalf("%s printed\n%s\nwant\n%s", step.command, got, want)
-		}
-		if strings.Contains(step.command, "/all ") {
-			// A reader needs longer to enter the next command than the first key does to sign.
-			waitUntilSigned("mailer1")
-		}
-		if strings.Contains(step.command, "._domainkey.") {
-			shownKeys = append(shownKeys, rsaModulusPrefixPattern.FindString(want))
-			servedKeys = append(servedKeys, rsaModulusPrefixPattern.FindString(got))
+	blocks := transcriptBlocksPattern.FindStringSubmatch(string(readme))
+	if blocks == nil {
+		t.Fatal(`README.md has no commands and output below "Try it"`)
+	}
+	commands, want := blocks[1], blocks[2]
+
+	s := startTourSession(t, filepath.Dir(buildAuthd(t)))
+	got := pasteIntoShell(t, s.dir, tools, s.portReplacer.Replace(commands))
+	if !transcriptPattern(want).MatchString(got) {
+		t.Fatalf("the transcript printed\n%s\nwant\n%s", got, want)
+	}
+	for name, text := range map[string]string{"README.md shows": want, "the transcript printed": got} {
+		for _, pattern := range []*regexp.Regexp{rsaModulusPrefixPattern, selectorPattern} {
+			if found := pattern.FindAllString(text, -1); len(found) != 2 || found[0] == found[1] {
+				t.Fatalf("%s %q before and after the rotation, want two that differ", name, found)
+			}
 		}
 	}
-	if len(shownKeys) != 2 || shownKeys[0] == shownKeys[1] {
-		t.Fatalf("README.md shows the keys %q, want two different ones", shownKeys)
-	}
-	if servedKeys[0] == servedKeys[1] {
-		t.Errorf("dig printed the key %s before and after the rotation, want different keys", servedKeys[0])
-	}
+
 	// The demo's receiver confirms that the second key is the one that now signs.
-	waitUntilSigned("mailer2")
+	second := selectorPattern.FindAllString(got, -1)[1]
+	signed := regexp.MustCompile(`wonka\.example: mail is signed with .* ` + second + ` and verifies`)
+	s.waitUntil("mail is verified with "+second, func() bool { return signed.MatchString(s.devOutput()) })
 }
 
-// runInShell runs command in dir, with tools first on the PATH, and returns its standard output.
-func runInShell(t *testing.T, dir, tools, command string) string {
+// pasteIntoShell writes commands to the standard input of a shell in dir, with tools first on the
+// PATH. It returns all that a terminal would show.
+func pasteIntoShell(t *testing.T, dir, tools, commands string) string {
 	t.Helper()
-	var stderr strings.Builder
-	cmd := exec.Command("sh", "-c", command)
+	ctx, cancel := context.WithTimeout(t.Context(), 2*scriptTimeout) // the transcript has two loops
+	defer cancel()
+	cmd := exec.CommandContext(ctx, "sh")
 	cmd.Dir = dir
 	cmd.Env = []string{"PATH=" + tools + ":" + os.Getenv("PATH")}
-	cmd.Stderr = &stderr
-	out, err := cmd.Output()
+	cmd.Stdin = strings.NewReader(commands)
+	out, err := cmd.CombinedOutput()
 	if err != nil {
-		t.Fatalf("%s: %v\n%s%s", command, err, out, &stderr)
+		t.Fatalf("the transcript failed: %v\n%s", errors.Join(err, ctx.Err()), out)
 	}
 	return string(out)
 }
 
-// transcriptPattern returns a pattern for the whole output of a command. The output must equal
-// shown, except that "…" stands for any text within a line, and that keys may differ.
+// transcriptPattern returns a pattern for the whole output of the transcript. The output must equal
+// shown, except that "…" stands for any text within a line, and for the parts that vary by run.
 func transcriptPattern(shown string) *regexp.Regexp {
 	parts := rsaModulusPrefixPattern.Split(shown, -1)
 	for i, part := range parts {
 		parts[i] = strings.ReplaceAll(regexp.QuoteMeta(part), "…", ".*")
 	}
-	return regexp.MustCompile("^" + strings.Join(parts, rsaModulusPrefixPattern.String()) + "$")
+	pattern := strings.Join(parts, rsaModulusPrefixPattern.String())
+	for _, varying := range []*regexp.Regexp{selectorPattern, rotatedPattern} {
+		pattern = varying.ReplaceAllLiteralString(pattern, varying.String())
+	}
+	return regexp.MustCompile("^" + pattern + "$")
 }
