@@ -6,14 +6,14 @@
 #                   It draws a new seed and prints it. AUTHD_SEED=N repeats a run.
 # make lint         Runs gofmt, go vet and staticcheck.
 # make fuzz         Runs every fuzz target for FUZZTIME.
-# make bench        Prints the tables of bench/RESULTS.md. It needs two idle processors, and 10 GB of
-#                   memory for a million domains. BENCH=-h lists its flags.
+# make bench        Prints the tables of bench/RESULTS.md, and draws the README's chart. It needs two idle
+#                   processors, and 10 GB of memory for a million domains. BENCH=-h lists its flags.
 # make chaos        Injects faults into a real cluster for an hour, as root. testdata/README.md
 #                   describes other runs. CHAOSFLAGS=-h lists its flags.
 # make rehearsal    Plays a platform's first day with a release build, as root. It needs two idle
 #                   processors for about two hours. testdata/README.md describes other sizes.
 # make record       Records the logs, snapshots and stored fields again, after a change to stored data.
-# make screenshots  Regenerates docs/pictures.
+# make screenshots  Regenerates the screenshots in docs/pictures.
 # make notices      Regenerates THIRD_PARTY_NOTICES.
 # make release      Writes packages, archives and container images to dist/. SIGNING_KEY=FILE signs
 #                   their checksums with an SSH key. release-twice checks that they are reproducible.
@@ -188,11 +188,10 @@ fuzz:
 	  done; \
 	done
 
-bench: PROGRAMS := knotd:knot nsd:nsd opendkim:opendkim dnsperf:dnsperf wrk:wrk ip:iproute2 pgrep:procps \
-                   gcc:gcc /usr/include/stdio.h:libc6-dev
+bench: PROGRAMS := knotd:knot nsd:nsd opendkim:opendkim dnsperf:dnsperf wrk:wrk ip:iproute2 pgrep:procps
 bench: export CGO_ENABLED := 0
 bench: packages $(TOOLS)/mailservers
-	$(GO) build -trimpath -o $(TOOLS)/bench/ ./cmd/authd ./bench/compare
+	info=$$($(GO) list ./internal/node/buildinfo); $(BUILD) -o $(TOOLS)/bench/ ./cmd/authd ./bench/compare
 	$(GO) build -trimpath -tags lab -o $(TOOLS)/bench/lab/ ./cmd/authd ./bench/data
 	$(TOOLS)/bench/compare $(BENCH)
 

@@ -10,11 +10,11 @@ import (
 	"time"
 )
 
-// measureGrowth prints a table of its own, with the costs of one node at three sizes. Three in ten
-// domains are delegated, and each has three fake keys, as after its first rotation.
+// measureGrowth reports the costs of one node at three sizes. Three in ten domains are delegated,
+// and each has three fake keys, as after its first rotation.
 func measureGrowth() {
-	fmt.Println("\n| Domains | Memory | Disk | Writes a second | First answer after a start | Backup | " +
-		"Restore | Memory during a restore |\n|--:|--:|--:|--:|--:|--:|--:|--:|")
+	printHeader("Growth", "Domains", "Memory | Writes a second | First answer after a crash | One backup | "+
+		"Time to restore it | Peak memory in the restore | Disk after the restore")
 	for _, n := range []int{*maxDomains / 100, *maxDomains / 10, *maxDomains} {
 		dir := fmt.Sprint("growth-", n)
 		generateCluster(dir, 1, n-n*3/10, n*3/10, "-bare")
@@ -44,7 +44,7 @@ func measureGrowth() {
 		disk := numberAfter("^", " "+run("du", "-sm", nodes[0].name))
 		stop(node)
 		check(os.RemoveAll(dir))
-		fmt.Printf("| %d | %.0f MiB | %.0f MiB | %.0f | %.1f s | %d MiB | %.1f s | %.0f MiB |\n",
-			n, memory, disk, rate, startup.Seconds(), size>>20, restore.Seconds(), peak)
+		fmt.Printf("| %d | %.0f MiB | %.0f | %.1f s | %d MiB | %.1f s | %.0f MiB | %.0f MiB |\n",
+			n, memory, rate, startup.Seconds(), size>>20, restore.Seconds(), peak, disk)
 	}
 }

@@ -1,9 +1,10 @@
 //go:build linux
 
-// Command compare measures authd beside other programs, and prints the table of bench/RESULTS.md,
-// which describes the method. "make bench" builds the programs and runs it.
+// Command compare measures authd beside other programs. It prints the tables of bench/RESULTS.md,
+// which describes the method, and draws the README's chart. "make bench" builds the programs and
+// runs it.
 //
-//	compare [flags] [dns] [writes] [signing] [sender] [emergency] [growth]
+//	compare [flags] [dns] [writes] [emergency] [signing] [sender] [growth]
 //
 // It runs in its own network and PID namespaces, so its ports are free, no packet leaves the
 // machine, and all servers end with it. Any error is fatal.
@@ -20,12 +21,15 @@ import (
 	"os/exec"
 	"path/filepath"
 	"slices"
+	"strings"
 	"syscall"
+	"time"
 )
 
 var (
 	binDir      = flag.String("bin", ".tools/bench", "`directory` with the programs authd, lab/authd and lab/data")
 	mailServers = flag.String("mailservers", ".tools/mailservers", "`directory` with the unpacked rspamd package")
+	chartFile   = flag.String("chart", "docs/pictures/benchmark.svg", "`file` for the chart, which needs dns and signing")
 	numRounds   = flag.Int("rounds", 30, "rounds of each comparison")
 	numDomains  = flag.Int("domains", 100_000, "domains in CNAME mode; a tenth as many are delegated")
 	maxDomains  = flag.Int("max-domains", 1_000_000, "largest of the three sizes at which growth is measured")
@@ -40,8 +44,11 @@ const serverCPU, clientCPU, bothCPUs = "0", "1", "0,1"
 func main() {
 	log.SetFlags(log.Ltime | log.Lshortfile)
 	flag.Parse()
-	if flag.Arg(0) == "serve-http" {
-		serveHTTP(flag.Arg(1))
+	all := []string{"dns", "writes", "emergency", "signing", "sender", "growth"}
+	for _, name := range flag.Args() {
+		if !slices.Contains(all, name) {
+			log.Fatalf("unknown table %q: want one of %q", name, all)
+		}
 	}
 	if os.Getpid() != 1 {
 		command := append([]string{
@@ -54,33 +61,38 @@ func main() {
 	run("ip", "link", "set", "lo", "up")
 	*binDir = must(filepath.Abs(*binDir))
 	*mailServers = must(filepath.Abs(*mailServers))
+	*chartFile = must(filepath.Abs(*chartFile))
 	dir := must(os.MkdirTemp("", "authd-bench"))
 	log.Print("data and logs are in ", dir)
 	check(os.Chdir(dir))
 	check(os.CopyFS(".", peerFiles))
 
-	rows := flag.Args()
-	if len(rows) == 0 {
-		rows = []string{"dns", "writes", "signing", "sender", "emergency", "growth"}
-	}
-	fmt.Println("| | authd | Compared with | | Ratio |\n|---|--:|---|--:|--:|")
-	for _, row := range rows {
-		switch row {
-		case "signing":
-			measureSigning()
+	build, _, _ := strings.Cut(run(*binDir+"/authd", "version"), "\n")
+	fmt.Printf("Measured on %s with %s.\n", time.Now().Format(time.DateOnly), build)
+	var panels []panel
+	for _, name := range all {
+		if flag.NArg() > 0 && !slices.Contains(flag.Args(), name) {
+			continue
+		}
+		switch name {
 		case "dns":
-			measureDNS()
-		case "sender":
-			measureSender()
+			panels = append(panels, measureDNS())
+		case "writes":
+			measureWrites()
 		case "emergency":
 			measureEmergency()
 			measureStandbyKeys()
-		case "writes":
-			measureWrites()
+		case "signing":
+			panels = append(panels, measureSigning())
+			if len(panels) == 2 {
+				release, _, _ := strings.Cut(build, " commit ")
+				writeFile(*chartFile, drawChart(release, panels...))
+				log.Print("the chart is in ", *chartFile)
+			}
+		case "sender":
+			measureSender()
 		case "growth":
 			measureGrowth()
-		default:
-			log.Fatalf("unknown row %q: want dns, writes, signing, sender, emergency or growth", row)
 		}
 	}
 	check(os.RemoveAll(dir))
@@ -114,41 +126,47 @@ func ratio(a, b series) (r, margin float64) {
 	return r, 2 * math.Sqrt(squares/(n-1)/n) / b.mean()
 }
 
-// A result is the outcome of one round for one program.
-type result struct {
-	operations float64
-	p99        float64 // in milliseconds, if it was measured
-}
-
 // interleave calls load for each server in each round, in random order, after a round that warms
-// them up. It returns their CPU time per operation in microseconds, and their latency.
-func interleave(servers []server, load func(server) result) (cpu, p99 []series) {
+// them up. The function load returns its number of operations, and interleave returns the servers'
+// CPU time per operation in microseconds.
+func interleave(servers []server, load func(server) float64) (cpu []series) {
 	for _, s := range servers {
 		load(s)
 		cpu = append(cpu, series{name: s.name})
 	}
-	p99 = slices.Clone(cpu)
 	for range *numRounds {
 		for _, i := range rand.Perm(len(servers)) {
 			pids := servers[i].processes()
 			before := cpuTime(pids)
-			r := load(servers[i])
+			operations := load(servers[i])
 			used := cpuTime(pids) - before
-			cpu[i].add(float64(used.Microseconds()) / r.operations)
-			p99[i].add(r.p99)
+			cpu[i].add(float64(used.Microseconds()) / operations)
 		}
 	}
-	return cpu, p99
+	return cpu
 }
 
-// printRows prints a row of the table for each peer. The format is that of one value.
-func printRows(title, format string, authd series, peers ...series) {
+// comparisonColumns are the columns that [printComparison] fills.
+const comparisonColumns = "authd | Peer | Its result | authd ÷ peer"
+
+// printHeader begins a table. The first column names the rows, and columns names the others.
+func printHeader(heading, first, columns string) {
+	fmt.Printf("\n## %s\n\n| %s | %s |\n|---|%s\n", heading, first, columns,
+		strings.Repeat("--:|", 1+strings.Count(columns, "|")))
+}
+
+// printComparison prints a row of the table for each peer. The format is that of one value.
+func printComparison(title, format string, authd series, peers ...series) {
 	own := fmt.Sprintf(format, authd.mean())
 	for _, peer := range peers {
 		r, margin := ratio(authd, peer)
-		fmt.Printf("| %s | %s | %s | %s | %.2f", title, own, peer.name, fmt.Sprintf(format, peer.mean()), r)
+		decimals := 2
+		if r < 0.1 {
+			decimals = 4
+		}
+		fmt.Printf("| %s | %s | %s | %s | %.*f", title, own, peer.name, fmt.Sprintf(format, peer.mean()), decimals, r)
 		if len(peer.values) > 1 {
-			fmt.Printf(" ± %.2f", margin)
+			fmt.Printf(" ± %.*f", decimals, margin)
 		}
 		fmt.Println(" |")
 		title, own = "", ""

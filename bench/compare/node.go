@@ -4,12 +4,9 @@ package main
 
 import (
 	"context"
-	"encoding/json"
 	"fmt"
-	"io"
 	"log"
 	"math/rand/v2"
-	"net/http"
 	"slices"
 	"strings"
 	"time"
@@ -19,16 +16,16 @@ import (
 	"authd/api"
 )
 
-// measureDNS compares the CPU time per query at a fixed rate, and then the memory.
-func measureDNS() {
+// measureDNS compares the CPU time per query at a fixed rate, and then the memory. It returns
+// the CPU times for the chart.
+func measureDNS() panel {
 	const rate, perRound, numCompared = 50_000, 25_000, 3000
 	node, _ := startLargeNode()
+	node.name = "authd"
 	node.address = nodeDNSPort
-	run("gcc", "-O2", "-o", "echo", "peers/echo.c")
-	echo := start("echo", "5503", serverCPU, "./echo")
-	knot := start("Knot", "5501", serverCPU, "knotd", "-c", "large/conf/knot.conf")
-	nsd := start("NSD", "5502", serverCPU, "nsd", "-d", "-c", "large/conf/nsd.conf")
-	defer stop(node, echo, knot, nsd)
+	knot := start(withVersion("Knot", "knotd", "-V"), "5501", serverCPU, "knotd", "-c", "large/conf/knot.conf")
+	nsd := start(withVersion("NSD", "nsd", "-v"), "5502", serverCPU, "nsd", "-d", "-c", "large/conf/nsd.conf")
+	defer stop(node, knot, nsd)
 
 	queries := slices.Collect(strings.Lines(readFile("large/queries")))
 	for _, peer := range []server{knot, nsd} {
@@ -39,7 +36,7 @@ func measureDNS() {
 			}
 		}
 	}
-	cpu, _ := interleave([]server{node, echo, knot, nsd}, func(s server) result {
+	cpu := interleave([]server{node, knot, nsd}, func(s server) float64 {
 		first := rand.N(len(queries) - perRound)
 		writeFile("queries", strings.Join(queries[first:first+perRound], ""))
 		// The queries in flight must fit into every server's receive buffer.
@@ -47,10 +44,12 @@ func measureDNS() {
 		if got := numberAfter("Queries per second:", output); got < 0.9*rate {
 			log.Printf("%s answered only %.0f queries a second", s.name, got)
 		}
-		return result{operations: numberAfter("Queries completed:", output)}
+		return numberAfter("Queries completed:", output)
 	})
-	printRows("DNS query", "%.1f µs", cpu[0], cpu[1:]...)
-	printRows("Memory", "%.0f MiB", node.memory(), knot.memory(), nsd.memory())
+	printHeader("DNS queries", "Lower is better", comparisonColumns)
+	printComparison("CPU time per query", "%.1f µs", cpu[0], cpu[1:]...)
+	printComparison("Memory", "%.0f MiB", node.memory(), knot.memory(), nsd.memory())
+	return panel{"Answering a DNS query", "%.1f µs", cpu}
 }
 
 // lookUp returns the sorted answers to a query of bench/data, or the SOA record if there are none.
@@ -72,40 +71,27 @@ func lookUp(s server, query string) (records []string) {
 	return records
 }
 
-// measureSender compares the sender request at saturation with a constant reply of the same size.
+// measureSender reports the cost of the sender request, on a node that it saturates.
 func measureSender() {
 	ctx := context.Background()
 	node, client := startLargeNode()
+	defer stop(node)
 	token := must(client.AddToken(ctx, api.AddTokenRequest{Role: "app"})).Secret
 	sender := must(client.GetSender(ctx, "tenant0", "k0000000.test"))
-	reply := must(json.Marshal(sender))
 	if sender.Action != "send" {
-		log.Fatalf("the domains cannot send: %s", reply)
+		log.Fatalf("the domains cannot send: %+v", sender)
 	}
-	bare := start("net/http", "http://"+bareAddress, serverCPU, "/proc/1/exe", "serve-http", string(reply))
-	defer stop(node, bare)
-	bare.waitUntilIdle()
-	cpu, p99 := interleave([]server{node, bare}, func(s server) result {
+	cpu := interleave([]server{node}, func(s server) float64 {
 		output := run("wrk", "-t1", "-c16", "-d2s", "-H", "Authorization: Bearer "+string(token),
 			"-s", "peers/sender.lua", s.address, fmt.Sprint(*numDomains))
 		if numberAfter("failed:", output) > 0 {
 			log.Fatalf("requests to %s failed:\n%s", s.name, output)
 		}
-		return result{numberAfter("requests:", output), numberAfter("p99:", output) / 1000}
+		return numberAfter("requests:", output)
 	})
-	printRows("Sender request", "%.0f µs", cpu[0], cpu[1])
-	printRows("Its p99 at saturation", "%.1f ms", p99[0], p99[1])
-	fmt.Printf("| Memory under that load | %.0f MiB | | | |\n", node.memory().values[0])
-}
-
-const bareAddress = "127.0.0.1:8400"
-
-// serveHTTP answers every request with reply. It does not return.
-func serveHTTP(reply string) {
-	log.Fatal(http.ListenAndServe(bareAddress, http.HandlerFunc(func(w http.ResponseWriter, _ *http.Request) {
-		w.Header().Set("Content-Type", "application/json")
-		io.WriteString(w, reply)
-	})))
+	printHeader("The sender request", "One node on one core", "authd")
+	fmt.Printf("| CPU time per request | %.0f µs |\n", cpu[0].mean())
+	fmt.Printf("| Memory under full load | %.0f MiB |\n", node.memory().values[0])
 }
 
 // measureEmergency reports how soon three nodes with fake keys switch all domains to their standbys.
@@ -116,7 +102,8 @@ func measureEmergency() {
 	defer stop(nodes...)
 	began := time.Now()
 	runEmergency(client)
-	fmt.Printf("| Emergency for %d domains | %.0f s | | | |\n", *numDomains, time.Since(began).Seconds())
+	printHeader("An emergency", fmt.Sprintf("The active keys of %d domains are stolen", *numDomains), "authd")
+	fmt.Printf("| Until all sign with their standby keys | %.0f s |\n", time.Since(began).Seconds())
 }
 
 // measureStandbyKeys reports how soon real keys replace the standbys that an emergency has used. It
@@ -137,7 +124,8 @@ func measureStandbyKeys() {
 			return slices.ContainsFunc(keys, func(k api.Key) bool { return k.Stage == "standby" })
 		})
 	}
-	fmt.Printf("| New standby keys, extrapolated from %d | %.0f min | | | |\n", n, scale*time.Since(began).Minutes())
+	fmt.Printf("| Until all have new standby keys, extrapolated from %d domains | %.0f min |\n",
+		n, scale*time.Since(began).Minutes())
 }
 
 // runEmergency reports all active keys as leaked, and waits until other keys sign.

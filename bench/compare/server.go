@@ -21,7 +21,7 @@ import (
 )
 
 const (
-	waitTimeout  = 10 * time.Minute
+	waitTimeout  = 30 * time.Minute
 	pollInterval = 250 * time.Millisecond
 
 	// These are the addresses of the first node of "authd dev".
@@ -174,6 +174,11 @@ func run(program string, args ...string) string {
 		log.Fatalf("%s %s: %v\n%s", program, args, err, output)
 	}
 	return string(output)
+}
+
+// withVersion appends to name the first version number that a program prints.
+func withVersion(name, program string, args ...string) string {
+	return name + " " + regexp.MustCompile(`\d+(\.\d+)+`).FindString(run(program, args...))
 }
 
 // numberAfter returns the integer that follows label in text.

@@ -15,9 +15,7 @@ import (
 	"io"
 	"log"
 	"net"
-	"os"
 	"path/filepath"
-	"runtime"
 	"slices"
 	"strings"
 
@@ -50,56 +48,53 @@ func newBody(size int) []byte {
 	return append(body, "--part--\r\n"...)
 }
 
-// measureSigning compares the CPU time per message. All signers use the same RSA-2048 key.
-func measureSigning() {
+// measureSigning compares the CPU time per message. All signers use the same RSA-2048 key. It
+// returns the times for a small message, for the chart.
+func measureSigning() panel {
 	ctx := context.Background()
 	createCluster("signing", "--nodes=1", "--tls")
 	nodes, client := startCluster("signing", "authd", "https", serverCPU)
 	must(client.AddTenant(ctx, api.AddTenantRequest{ID: "shop"}))
 	must(client.AddDomain(ctx, api.NewDomain{Tenant: "shop", FromAddress: fromDomain, Mode: "cname"}))
 	waitFor("the first key", func() bool {
-		_, err := client.GetSigningKeys(ctx, "shop", fromDomain)
-		return err == nil
+		keys, err := client.GetSigningKeys(ctx, "shop", fromDomain)
+		return err == nil && len(keys.Selectors) > 0
 	})
 	keyPEM := must(client.GetSigningKeys(ctx, "shop", fromDomain)).Selectors[0].PrivateKey
 	writeFile("key.pem", string(keyPEM))
 	block, _ := pem.Decode([]byte(keyPEM))
 	key := must(x509.ParsePKCS8PrivateKey(block.Bytes)).(*rsa.PrivateKey)
 
-	agent := startAgent(client, "agent", "")
+	agent := startAgent(client, "authd", "")
 	keyless := startAgent(client, "keyless", "nodes")
 	keyless.pids = append(keyless.pids, nodes[0].pids...)
-	openDKIM := start("OpenDKIM", "opendkim.sock", serverCPU, "opendkim", "-f", "-x", "peers/opendkim.conf")
+	openDKIM := start(withVersion("OpenDKIM", "opendkim", "-V"), "opendkim.sock", serverCPU,
+		"opendkim", "-f", "-x", "peers/opendkim.conf")
 	rspamd := startRspamd()
-	library := server{name: "go-msgauth", pids: []int{os.Getpid()}}
-	defer runtime.KeepAlive(make([]byte, 16<<20)) // gives the library the agent's heap headroom
 	defer stop(agent, keyless, openDKIM, rspamd, nodes[0])
 	keyless.waitUntilIdle()
 	rspamd.waitUntilIdle()
 
-	compare := func(title string, size, perRound int, signers ...server) {
+	compare := func(title string, size, perRound int, signers ...server) []series {
 		body := newBody(size)
-		sign := func(s server) string {
-			if s.name == library.name {
-				return signWithLibrary(key, body)
-			}
-			return signWithMilter(s, body)
-		}
 		for _, s := range signers {
-			verify(s, key, sign(s)+header+"\r\n"+string(body))
+			verify(s, key, signWithMilter(s, body)+header+"\r\n"+string(body))
 		}
-		cpu, _ := interleave(signers, func(s server) result {
+		cpu := interleave(signers, func(s server) float64 {
 			for range perRound {
-				sign(s)
+				signWithMilter(s, body)
 			}
-			return result{operations: float64(perRound)}
+			return float64(perRound)
 		})
-		printRows(title, "%.0f µs", cpu[0], cpu[1:]...)
+		printComparison(title, "%.0f µs", cpu[0], cpu[1:]...)
+		return cpu
 	}
-	compare("Signing 4 kB", 4000, 60, agent, openDKIM, rspamd, library)
-	compare("The same, with keys on the nodes", 4000, 60, keyless, openDKIM)
-	compare("Signing 100 kB", 100_000, 40, agent, openDKIM, rspamd, library)
-	compare("Signing 2 MB", 2_000_000, 6, agent, openDKIM, rspamd, library)
+	printHeader("Signing", "CPU time per message; lower is better", comparisonColumns)
+	small := compare("4 kB", 4000, 60, agent, openDKIM, rspamd)
+	compare("100 kB", 100_000, 40, agent, openDKIM, rspamd)
+	compare("2 MB", 2_000_000, 6, agent, openDKIM, rspamd)
+	compare("4 kB, with keys on the nodes", 4000, 60, keyless, openDKIM)
+	return panel{"Signing a message of 4 kB", "%.0f µs", small}
 }
 
 const agentConfig = `nodes = ["https://` + nodeAPI + `"]
@@ -119,8 +114,9 @@ func startAgent(client *api.Client, name, keyLocation string) server {
 func startRspamd() server {
 	usr := *mailServers + "/usr"
 	libraries := append(must(filepath.Glob(usr+"/lib/*")), usr+"/lib")
-	return start("rspamd", "rspamd.sock", serverCPU, "env", "LD_LIBRARY_PATH="+strings.Join(libraries, ":"),
-		usr+"/bin/rspamd", "--no-fork", "--insecure", "--config=peers/rspamd.conf", "--var=DBDIR=.",
+	env, program := "LD_LIBRARY_PATH="+strings.Join(libraries, ":"), usr+"/bin/rspamd"
+	return start(withVersion("rspamd", "env", env, program, "--version"), "rspamd.sock", serverCPU,
+		"env", env, program, "--no-fork", "--insecure", "--config=peers/rspamd.conf", "--var=DBDIR=.",
 		"--var=SHAREDIR="+usr+"/share/rspamd", "--var=LUALIBDIR="+usr+"/share/rspamd/lualib")
 }
 
@@ -132,21 +128,6 @@ func verify(s server, key *rsa.PrivateKey, message string) {
 	if len(results) != 1 || results[0].Err != nil {
 		log.Fatalf("%s did not add one valid signature:\n%.2000s", s.name, message)
 	}
-}
-
-// signWithLibrary returns the DKIM-Signature field that go-msgauth computes in this process.
-func signWithLibrary(key *rsa.PrivateKey, body []byte) string {
-	signer := must(dkim.NewSigner(&dkim.SignOptions{
-		Domain:                 fromDomain,
-		Selector:               "k1",
-		Signer:                 key,
-		HeaderCanonicalization: dkim.CanonicalizationRelaxed,
-		BodyCanonicalization:   dkim.CanonicalizationRelaxed,
-	}))
-	must(io.WriteString(signer, header+"\r\n"))
-	must(signer.Write(body))
-	check(signer.Close())
-	return signer.Signature()
 }
 
 // signWithMilter passes a message to s over a new connection, and returns the signatures that it

@@ -40,7 +40,8 @@ func measureWrites() {
 	servers, client := startCluster("writes", "authd", "http", bothCPUs)
 	authd := &replicaSet{ports: []string{"5301", "5302", "5303"}, write: recordWriter(client)}
 	knot := &replicaSet{ports: []string{"5511", "5512", "5513"}, write: sendUpdate}
-	knot.delay.name, knot.rate.name = "Knot", "Knot"
+	knot.delay.name = withVersion("Knot", "knotd", "-V")
+	knot.rate.name = knot.delay.name
 	for i, port := range knot.ports {
 		role := "secondary"
 		if i == 0 {
@@ -64,8 +65,9 @@ func measureWrites() {
 			sets[i].delay.add(sets[i].timeUntilServed().Seconds() * 1000)
 		}
 	}
-	printRows("A write is served by three servers", "%.1f ms", authd.delay, knot.delay)
-	printRows("Writes a second from 64 clients (higher is better)", "%.0f", authd.rate, knot.rate)
+	printHeader("Writes", "Three servers", comparisonColumns)
+	printComparison("Time until all serve a write (lower is better)", "%.1f ms", authd.delay, knot.delay)
+	printComparison("Writes a second from 64 clients (higher is better)", "%.0f", authd.rate, knot.rate)
 }
 
 // timeUntilServed returns the time from the start of a write until all servers answer with it.
@@ -99,10 +101,12 @@ func (r *replicaSet) writesPerSecond() float64 {
 }
 
 // waitForAnswer queries the server at port until it answers for name with the TXT record value.
+// Its pauses grow with the wait, so that it takes little CPU time from a server that is starting.
 func waitForAnswer(port, name, value string) {
+	const minPause = 200 * time.Microsecond
 	isWanted := func(rr dns.RR) bool { return dns.Field(rr, 1) == value }
 	client := dns.Client{Timeout: 100 * time.Millisecond}
-	for began := time.Now(); time.Since(began) < waitTimeout; time.Sleep(200 * time.Microsecond) {
+	for began := time.Now(); time.Since(began) < waitTimeout; time.Sleep(minPause + time.Since(began)/100) {
 		reply, _, err := client.Exchange(new(dns.Msg).SetQuestion(name, dns.TypeTXT), "127.0.0.1:"+port)
 		if err == nil && slices.ContainsFunc(reply.Answer, isWanted) {
 			return

@@ -10,9 +10,8 @@ function request()
   return template:format(i % 1000, i)
 end
 
-function done(summary, latency)
+function done(summary)
   local e = summary.errors
   print("requests:", summary.requests)
   print("failed:", e.connect + e.read + e.write + e.status + e.timeout)
-  print("p99:", latency:percentile(99))
 end
