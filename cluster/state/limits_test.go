@@ -8,6 +8,7 @@ import (
 	"testing"
 
 	"authd/cluster/state/accounts"
+	"authd/cluster/state/apply"
 	"authd/cluster/state/audit"
 	"authd/cluster/state/platform"
 )
@@ -30,6 +31,7 @@ func TestDocumentedLimitsMatchCode(t *testing.T) {
 		"Webhooks":                                                  accounts.MaxWebhooks,
 		"Rotations of many domains at once":                         maxStoredRotations,
 		"Entries that `authd audit list` shows; the files keep all": audit.MaxEvents,
+		"Values with one name and type, which count as one record":  apply.MaxRecordsPerRRset,
 	} {
 		row := regexp.MustCompile(`(?m)^\| ` + regexp.QuoteMeta(label) + ` \| ([0-9,]+)[ ;]`).FindSubmatch(text)
 		if row == nil {
