@@ -21,7 +21,9 @@ func measureGrowth() {
 		nodes, client := startCluster(dir, "authd", "http", bothCPUs)
 		memory := nodes[0].memory().values[0]
 		set := replicaSet{write: recordWriter(client)}
-		rate := set.writesPerSecond()
+		for range 5 {
+			set.rate.add(set.writesPerSecond())
+		}
 		set.write("restart."+platformZone, "written")
 
 		stop(nodes...)
@@ -45,6 +47,6 @@ func measureGrowth() {
 		stop(node)
 		check(os.RemoveAll(dir))
 		fmt.Printf("| %d | %.0f MiB | %.0f | %.1f s | %d MiB | %.1f s | %.0f MiB | %.0f MiB |\n",
-			n, memory, rate, startup.Seconds(), size>>20, restore.Seconds(), peak, disk)
+			n, memory, set.rate.mean(), startup.Seconds(), size>>20, restore.Seconds(), peak, disk)
 	}
 }
