@@ -625,6 +625,7 @@ func TestDeleteAndRestoreDomainInEachState(t *testing.T) {
 					f.mustHaveState(id, DomainDeleting)
 					f.checkInvariants()
 				}
+				f.advanceClock(undoDeletionPeriod + 1)
 				f.mustApply(RestoreDomain{ID: id})
 				f.mustHaveState(id, c.want)
 				if d := f.domain(id); d.Problems().CanSend() || d.health.HasProof() {
@@ -634,6 +635,73 @@ func TestDeleteAndRestoreDomainInEachState(t *testing.T) {
 				f.verifyDomain(id)
 				f.mustHaveState(id, DomainVerified)
 				f.checkInvariants()
+			})
+		}
+	}
+}
+
+// Mail flows right after an admin has undone a recent deletion. Any other restore waits for a DNS
+// check, and so does one that could revive a proof which no longer holds.
+func TestUndoOfRecentDeletion(t *testing.T) {
+	const name = "send.customer.test"
+	id, rival := testID(1), testID(2)
+	verifyRival := func(f *fixture) {
+		f.mustApply(newAddDomain(rival, name, f.domain(id).Mode, "zeta"))
+		f.verifyDomain(rival)
+	}
+	claim := func(f *fixture) { f.mustApply(newAddDomain(rival, name, f.domain(id).Mode, "zeta")) }
+	wait := func(seconds int64) func(*fixture) { return func(f *fixture) { f.advanceClock(seconds) } }
+	breakRecords := func(f *fixture) { f.mustApply(f.newDNSCheck(id, health.Bad)) }
+	loseDomain := func(f *fixture) {
+		breakRecords(f)
+		f.advanceClock(health.LostAfter)
+		breakRecords(f)
+	}
+	nothing := func(*fixture) {}
+	for _, mode := range []zone.Mode{zone.ModeCNAME, zone.ModeDelegated} {
+		for _, c := range []struct {
+			name           string
+			before, during func(*fixture)
+			role           accounts.Role
+			wantSend       bool
+		}{
+			{"at once", nothing, nothing, accounts.RoleAdmin, true},
+			{"after an hour", nothing, wait(hour), accounts.RoleAdmin, true},
+			{"claimed meanwhile", nothing, claim, accounts.RoleAdmin, true},
+			{"too late", nothing, wait(hour + 1), accounts.RoleAdmin, false},
+			{"by the application", nothing, nothing, accounts.RoleApp, false},
+			{"verified by another tenant meanwhile", nothing, verifyRival, accounts.RoleAdmin, false},
+			{"broken before", breakRecords, nothing, accounts.RoleAdmin, false},
+			{"lost before", loseDomain, nothing, accounts.RoleAdmin, false},
+		} {
+			t.Run(fmt.Sprint(mode, " ", c.name), func(t *testing.T) {
+				f := newFixtureRequiringVerification(t)
+				token := accounts.AccessToken{ID: "restorer", Hash: [32]byte{1}, Role: c.role}
+				f.mustApply(accounts.AddAccessToken{Token: token})
+				f.mustApply(newAddDomain(id, name, mode, "acme"))
+				f.verifyDomain(id)
+				f.runFor(day)
+				f.checkSending("acme", name, "send")
+				c.before(f)
+				f.mustApply(DeleteDomain{ID: id})
+				c.during(f)
+
+				f.entryTemplate = Entry{Actor: token.ID, ActorKind: ActorToken}
+				f.mustApply(RestoreDomain{ID: id})
+				f.checkInvariants()
+				decision := f.st.DecideSending(SendQuery{Tenant: "acme", From: mustName(name)}, f.now)
+				if got := decision.Action == ActionSend; got != c.wantSend {
+					t.Errorf("DecideSending = %s (%s), want send: %t", decision.Action, decision.Problem.Code, c.wantSend)
+				}
+				if got := len(f.domain(id).SigningKeys()) > 0; got != c.wantSend {
+					t.Errorf("domain has an active key: %t, want %t", got, c.wantSend)
+				}
+				if c.wantSend {
+					f.checkSigningDomain(name, AllDomainsFilter(), id)
+				}
+				if d, ok := f.st.Domain(rival); ok && !d.IsClaim() {
+					f.checkSigningDomain(name, AllDomainsFilter(), rival)
+				}
 			})
 		}
 	}

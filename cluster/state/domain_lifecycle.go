@@ -2,6 +2,7 @@ package state
 
 import (
 	"cmp"
+	"slices"
 
 	"authd/api"
 	"authd/cluster/state/apply"
@@ -490,6 +491,9 @@ func (w *writer) restoreDomain(c RestoreDomain) Result {
 		if d.State != DomainDeleting {
 			return resultUnchanged
 		}
+		if w.Settings().RequiresVerification(d) && !w.trustsFindings(d) {
+			d.health.Forget()
+		}
 		d.DeletingSince = 0
 		d.DeletedBy = ""
 		d.DeleteAt = 0
@@ -499,16 +503,24 @@ func (w *writer) restoreDomain(c RestoreDomain) Result {
 		} else {
 			d.State = DomainVerified
 		}
-		if w.Settings().RequiresVerification(d) {
-			// A domain is not checked while it is scheduled for deletion.
-			d.health.Forget()
-		}
 		return resultChanged
 	})
 	if e.Changed {
 		w.emitDomainUpdated(e.old, e.next)
 	}
 	return e.Result
+}
+
+// trustsFindings reports whether the restore of d may keep what checks found before its deletion, so
+// that its mail flows at once.
+//
+// A deleted domain is not checked, so the deletion must be recent. The actor must be an admin,
+// because a tenant could otherwise be deleted whenever a check is due. If another tenant has verified
+// the name too, only a check can tell whose records the customer has now.
+func (w *writer) trustsFindings(d *Domain) bool {
+	isRival := func(other *Domain) bool { return other.Tenant != d.Tenant }
+	return d.VerifiedAt != 0 && w.time <= d.DeletingSince+undoDeletionPeriod && w.actorIsAdminOrNode() &&
+		!slices.ContainsFunc(w.OnceVerifiedDomainsNamed(d.Name), isRival)
 }
 
 // isDisposable reports whether d is a deleted claim on which no mail and no record depends, so that

@@ -591,8 +591,10 @@ type domainRestoreCmd struct {
 }
 
 func (domainRestoreCmd) Help() string {
-	return `A restored domain keeps its names, so the customer's records need no change. Its mail waits until
-authd has checked them again, which "authd domain verify" does at once.
+	return `A restored domain keeps its names, so the customer's records need no change. If an admin restores
+it within an hour of its deletion, its mail resumes at once, unless another tenant has verified the
+same name. Otherwise its mail waits until authd has checked the records again, which
+"authd domain verify" does at once.
 
 With --tenant, --actor or --within, the command restores every removed domain that matches all the
 given flags.
@@ -617,7 +619,7 @@ func (c *domainRestoreCmd) Run(s *session) error {
 			return err
 		}
 		const format = "%s restored. Its mail waits for a DNS check. To check now, run: authd domain verify %[1]s"
-		if !slices.ContainsFunc(d.Keys, func(k api.Key) bool { return k.Stage == api.KeyActive }) {
+		if !hasActiveKey(d) {
 			return s.printLineOrJSON(d, format, d.Name)
 		}
 		return s.printLineOrJSON(d, "%s restored", d.Name)
@@ -630,14 +632,16 @@ func (c *domainRestoreCmd) Run(s *session) error {
 		}
 	}
 	bar := newProgressBar(s.Stderr, "restored", len(ids))
-	failed := 0
+	failed, waiting := 0, 0
 	for i, id := range ids {
-		if _, err := s.api.RestoreDomain(s.Ctx, id); err != nil {
+		if d, err := s.api.RestoreDomain(s.Ctx, id); err != nil {
 			if s.Ctx.Err() != nil {
 				return err
 			}
 			failed++
 			fmt.Fprintf(s.Stderr, "%s: %v\n", id, err)
+		} else if !hasActiveKey(d) {
+			waiting++
 		}
 		bar.update(i + 1)
 	}
@@ -646,7 +650,15 @@ func (c *domainRestoreCmd) Run(s *session) error {
 		return fmt.Errorf("%s restored, %d failed: run the same command again to retry",
 			english.Count(len(ids)-failed, "domain"), failed)
 	}
-	return s.printLineOrJSON(nil, "%s restored. Mail resumes after a DNS check.", english.Count(len(ids), "domain"))
+	text := english.Count(len(ids), "domain") + " restored"
+	if waiting > 0 {
+		text += ". Mail waits for a DNS check of " + english.Count(waiting, "domain")
+	}
+	return s.printLineOrJSON(nil, "%s", text)
+}
+
+func hasActiveKey(d api.Domain) bool {
+	return slices.ContainsFunc(d.Keys, func(k api.Key) bool { return k.Stage == api.KeyActive })
 }
 
 // findDeletingDomains returns the IDs of the deleted domains that match the command's flags.
