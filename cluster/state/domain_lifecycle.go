@@ -26,9 +26,10 @@ type AddDomain struct {
 	// BoundTargets lists existing names in the platform zones that an admin chose as the targets of
 	// a domain in CNAME mode. Empty fields get generated names.
 	BoundTargets BoundTargets `cbor:"12,keyasint"`
-	// Keys has at most one generated key per algorithm, which becomes the first standby. Only
-	// benchmarks and tests set it. Otherwise the leader supplies the first key when the customer's DNS
-	// leads to a slot.
+	// Keys has at most one generated key per algorithm, which becomes the first standby. A node
+	// never sets it, because the leader supplies the first key when the customer's DNS leads to a
+	// slot. It lets tests and benchmarks build a signing domain with one command. An [AdvanceDomain]
+	// cannot replace it there, because its key waits for a DNS check and for the name servers.
 	Keys []keys.Key `cbor:"13,keyasint,omitempty"`
 	// FromNames sets [Domain.FromNames]. It defaults to Name.
 	FromNames []zone.Name `cbor:"14,keyasint,omitempty"`

@@ -162,7 +162,7 @@ func TestFailedSnapshotAbortsResponse(t *testing.T) {
 	t.Error("response ended normally, want it aborted")
 }
 
-func TestMarkNodeDownAndUp(t *testing.T) {
+func TestSetNodeDown(t *testing.T) {
 	env := servertest.New(t)
 	env.Members = append(env.Members,
 		cluster.MemberStatus{Member: cluster.Member{ID: "node-2", Address: "192.0.2.12:7301", Voter: true}})
