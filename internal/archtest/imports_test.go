@@ -70,7 +70,7 @@ var forbiddenImports = []struct {
 // testSupportPackages contains the packages that only tests may import. They belong to no layer.
 var testSupportPackages = packageSet{
 	"cluster/state/apply/applytest", "internal/apiserver/servertest", "internal/testseed",
-	"internal/web/webui/webuitest", "keys/keystest", "zone/zonetest",
+	"internal/web/domainconnect/domainconnecttest", "internal/web/webui/webuitest", "keys/keystest", "zone/zonetest",
 }
 
 // nonProductPackages contains the programs and test suites that are not part of the product.

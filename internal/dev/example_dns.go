@@ -373,29 +373,7 @@ func (p *dnsControlPanel) domainConnectProvider(addr string) *domainconnect.Fake
 			}
 			return *d.DomainConnectTemplate, domainconnect.TemplatePath(*d.DomainConnectTemplate) == path
 		},
-		LookupTXT: func(ctx context.Context, name string) ([]string, error) {
-			return lookupPlatformTXT(ctx, p.client, name)
-		},
 	}
-}
-
-// lookupPlatformTXT returns the TXT records that the nodes serve for a name directly below a
-// platform zone's apex.
-func lookupPlatformTXT(ctx context.Context, c *api.Client, name string) (texts []string, err error) {
-	_, zone, _ := strings.Cut(name, ".")
-	served, err := c.ListServedRecords(ctx, zone)
-	if err != nil {
-		return nil, err
-	}
-	for _, r := range served.Items {
-		if r.Type != "TXT" || strings.TrimSuffix(r.Name, ".") != name {
-			continue
-		}
-		for _, v := range r.Values {
-			texts = append(texts, strings.Trim(v, `"`))
-		}
-	}
-	return texts, nil
 }
 
 // publishDomainConnect publishes addr in the _domainconnect TXT record, through which authd

@@ -16,6 +16,7 @@ import (
 	"authd/cluster/state/health"
 	"authd/internal/apiserver/servertest"
 	"authd/internal/web/domainconnect"
+	"authd/internal/web/domainconnect/domainconnecttest"
 )
 
 // A fakeDNSProvider is the fake DNS provider of customer.example. It supports one template.
@@ -36,21 +37,24 @@ func (h *fixture) startDNSProvider() *fakeDNSProvider {
 		}
 		return nil
 	}
+	// The provider looks up the platform's key in the records that authd serves.
+	lookupKey := func(name string) (texts []string) {
+		for _, r := range h.servedRecords("p-dns.test") {
+			if r.Name == name && r.Type == "TXT" {
+				for _, v := range r.Values {
+					texts = append(texts, strings.Trim(v, `"`))
+				}
+			}
+		}
+		return texts
+	}
 	p.FakeProvider = &domainconnect.FakeProvider{
 		Name: "Example DNS", URL: s.URL, Zone: "customer.example",
 		LookupTemplate: func(_ context.Context, path string) (api.DomainConnectTemplate, bool) {
 			return p.template, strings.HasSuffix(path, "/"+p.template.ProviderID+"/services/"+p.template.ServiceID)
 		},
-		// The provider looks up the platform's key in the records that authd serves.
-		LookupTXT: func(_ context.Context, name string) (texts []string, err error) {
-			for _, r := range h.servedRecords("p-dns.test") {
-				if r.Name == name && r.Type == "TXT" {
-					for _, v := range r.Values {
-						texts = append(texts, strings.Trim(v, `"`))
-					}
-				}
-			}
-			return texts, nil
+		CheckSignature: func(t api.DomainConnectTemplate, query string) error {
+			return domainconnecttest.CheckSignature(t, query, lookupKey)
 		},
 		AddRecords: func(records []api.Record) error {
 			p.addedRecords = append(p.addedRecords, records...)

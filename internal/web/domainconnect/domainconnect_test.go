@@ -20,6 +20,7 @@ import (
 	"testing"
 
 	"authd/api"
+	"authd/internal/web/domainconnect/domainconnecttest"
 )
 
 const testDomainID = "5yga6p4qinol7qu4nyp72ou2bu"
@@ -106,7 +107,10 @@ func newFixture(t *testing.T, zone string) *fixture {
 	}
 	txt := func(_ context.Context, name string) ([]string, error) { return w.txtByName[name], nil }
 	w.FakeProvider = &FakeProvider{
-		Name: "Example DNS", URL: s.URL, Zone: zone, LookupTXT: txt,
+		Name: "Example DNS", URL: s.URL, Zone: zone,
+		CheckSignature: func(t api.DomainConnectTemplate, query string) error {
+			return domainconnecttest.CheckSignature(t, query, func(name string) []string { return w.txtByName[name] })
+		},
 		LookupTemplate: func(_ context.Context, path string) (api.DomainConnectTemplate, bool) {
 			i := slices.IndexFunc(w.templates, func(t api.DomainConnectTemplate) bool {
 				return TemplatePath(t) == path

@@ -2,12 +2,7 @@ package domainconnect
 
 import (
 	"context"
-	"crypto"
-	"crypto/rsa"
-	"crypto/sha256"
-	"crypto/x509"
 	_ "embed"
-	"encoding/base64"
 	"encoding/json"
 	"errors"
 	"fmt"
@@ -15,7 +10,6 @@ import (
 	"net/http"
 	"net/url"
 	"slices"
-	"strconv"
 	"strings"
 
 	"authd/api"
@@ -30,8 +24,8 @@ type FakeProvider struct {
 	// LookupTemplate returns the template that is registered at path, and reports whether there is
 	// one.
 	LookupTemplate func(ctx context.Context, path string) (api.DomainConnectTemplate, bool)
-	// LookupTXT returns the TXT records of a name.
-	LookupTXT func(ctx context.Context, name string) ([]string, error)
+	// CheckSignature, if not nil, verifies the query string of a request to apply the template t.
+	CheckSignature func(t api.DomainConnectTemplate, query string) error
 	// AddRecords adds records to the zone and removes those that conflict with them; see
 	// [MergeRecords].
 	AddRecords func(records []api.Record) error
@@ -125,12 +119,10 @@ func (p *FakeProvider) parseApplyRequest(r *http.Request) (api.DomainConnectTemp
 	if query.Get("domain") != p.Zone {
 		return t, nil, fmt.Errorf("%s does not have the domain %q", p.Name, query.Get("domain"))
 	}
-	texts, err := p.LookupTXT(r.Context(), query.Get("key")+"."+t.SyncPubKeyDomain)
-	if err != nil {
-		return t, nil, err
-	}
-	if err := verifySignature(r.URL.RawQuery, texts); err != nil {
-		return t, nil, err
+	if p.CheckSignature != nil {
+		if err := p.CheckSignature(t, r.URL.RawQuery); err != nil {
+			return t, nil, err
+		}
 	}
 	records, err := ExpandRecords(t, p.Zone, query.Get("host"), query.Get)
 	return t, records, err
@@ -141,75 +133,6 @@ func (p *FakeProvider) render(w http.ResponseWriter, status int, page consentPag
 	w.Header().Set("Content-Security-Policy", "default-src 'none'; style-src 'unsafe-inline'; frame-ancestors 'none'")
 	w.WriteHeader(status)
 	_ = consentTemplate.Execute(w, page) // fails only if the client has disconnected
-}
-
-// verifySignature verifies a query string as a provider does, given the TXT records of the public
-// key. The signature covers all parameters except key and sig.
-func verifySignature(query string, texts []string) error {
-	var signed []string
-	signature := ""
-	for part := range strings.SplitSeq(query, "&") {
-		switch name, value, _ := strings.Cut(part, "="); name {
-		case "sig":
-			signature = value
-		case "key":
-		default:
-			signed = append(signed, part)
-		}
-	}
-	text, err := url.QueryUnescape(signature)
-	if err != nil {
-		return fmt.Errorf("decode signature: %w", err)
-	}
-	raw, err := base64.StdEncoding.DecodeString(text)
-	if err != nil {
-		return fmt.Errorf("decode signature: %w", err)
-	}
-	key, err := parsePublicKeyRecords(texts)
-	if err != nil {
-		return err
-	}
-	digest := sha256.Sum256([]byte(strings.Join(signed, "&")))
-	if err := rsa.VerifyPKCS1v15(key, crypto.SHA256, digest[:], raw); err != nil {
-		return errors.New("invalid signature")
-	}
-	return nil
-}
-
-// parsePublicKeyRecords reassembles a public key from its TXT records, which may be in any order.
-func parsePublicKeyRecords(texts []string) (*rsa.PublicKey, error) {
-	parts := map[int]string{}
-	for _, text := range texts {
-		number, data := 0, ""
-		for field := range strings.SplitSeq(text, ",") {
-			switch name, value, _ := strings.Cut(field, "="); name {
-			case "p":
-				number, _ = strconv.Atoi(value) // 0 for an unrelated record
-			case "d":
-				data = value
-			}
-		}
-		if number > 0 {
-			parts[number] = data
-		}
-	}
-	encoded := ""
-	for i := range len(parts) {
-		encoded += parts[i+1]
-	}
-	der, err := base64.StdEncoding.DecodeString(encoded)
-	if err != nil || encoded == "" {
-		return nil, errors.New("no public key found in DNS")
-	}
-	public, err := x509.ParsePKIXPublicKey(der)
-	if err != nil {
-		return nil, fmt.Errorf("parse public key from DNS: %w", err)
-	}
-	key, ok := public.(*rsa.PublicKey)
-	if !ok {
-		return nil, errors.New("public key in DNS is not an RSA key")
-	}
-	return key, nil
 }
 
 // ExpandRecords returns the records that a provider adds for the template t, given the values of
