@@ -5,11 +5,10 @@ package keys
 import (
 	"bytes"
 	"context"
+	"crypto/ed25519"
 	"crypto/rand"
 	"crypto/rsa"
-	"crypto/sha256"
-	"encoding/base64"
-	"encoding/binary"
+	"crypto/sha3"
 	"fmt"
 	"math/big"
 	"sync"
@@ -35,21 +34,34 @@ func (s *fakePairSource) TakePair(_ context.Context, a Algorithm) (*Pair, error)
 	if !a.isValid() {
 		return nil, fmt.Errorf("taking lab pair: %s is unknown", a)
 	}
-	var label [17]byte
-	label[0] = byte(a)
-	binary.BigEndian.PutUint64(label[1:], s.seed)
-	binary.BigEndian.PutUint64(label[9:], s.pairCounter.Add(1))
+	label := fmt.Append(nil, s.seed, s.pairCounter.Add(1))
 	if a == Ed25519 {
-		seed := sha256.Sum256(label[:])
-		return Generate(bytes.NewReader(seed[:]), Ed25519)
+		return Generate(bytes.NewReader(sha3.SumSHAKE256(label, ed25519.SeedSize)), a)
 	}
-	compact := make([]byte, labPrivateKeySize)
-	fillPseudorandom(compact, label[:])
+	compact := sha3.SumSHAKE256(label, labPrivateKeySize)
+	compact[0] |= 0x80
 	return newFakePair(compact), nil
 }
 
 // NumReady implements [PairSource]. The source is never exhausted.
 func (s *fakePairSource) NumReady() int { return MaxBufferedPairs }
+
+// newFakePair derives a fake public key from compact, which lets [PairFromCompactKey] recognize a
+// lab pair. The private key has no exponent, so package rsa refuses to sign with it.
+func newFakePair(compact []byte) *Pair {
+	modulus := sha3.SumSHAKE256(compact, newKeyRSABits/8)
+	modulus[0] |= 0xc0
+	modulus[len(modulus)-1] |= 1
+	return newRSAPair(&rsa.PrivateKey{
+		PublicKey: rsa.PublicKey{N: new(big.Int).SetBytes(modulus), E: minRSAExponent},
+		Primes:    []*big.Int{new(big.Int).SetBytes(compact)},
+	})
+}
+
+func fakePairFromCompact(payload string, compact []byte) (*Pair, bool) {
+	p := newFakePair(compact)
+	return p, p.payload == payload
+}
 
 // NewPrimeCombiningSource returns a source of working RSA pairs, most of which take about a
 // millisecond, because it combines each prime that it generates with all earlier ones. The pairs are
@@ -97,56 +109,4 @@ func (s *primeCombiningSource) TakePair(_ context.Context, a Algorithm) (*Pair, 
 		return nil, fmt.Errorf("taking lab pair: %w", err)
 	}
 	return newRSAPair(key), nil
-}
-
-// newFakePair derives a fake public key from compact, which lets [PairFromCompactKey] recognize a
-// lab pair.
-//
-// Taking a buffered real pair costs nothing, so this function must be cheap too. It therefore
-// assembles the DER by hand.
-func newFakePair(compact []byte) *Pair {
-	const offset = len(spkiPrefix)
-	var spki [offset + newKeyRSABits/8 + len(spkiSuffix)]byte
-	copy(spki[:], spkiPrefix)
-	modulus := spki[offset : offset+newKeyRSABits/8]
-	fillPseudorandom(modulus, compact)
-	modulus[0] |= 0xc0
-	modulus[len(modulus)-1] |= 1
-	copy(spki[offset+len(modulus):], spkiSuffix)
-	public := PublicKey{Algorithm: RSA, rsa: &rsa.PublicKey{N: new(big.Int).SetBytes(modulus), E: minRSAExponent}}
-	payload := payloadPrefix(RSA) + base64.StdEncoding.EncodeToString(spki[:])
-	return &Pair{
-		public:  public,
-		payload: payload,
-		private: func() *privateKey { return &privateKey{fakeCompact: compact} },
-	}
-}
-
-// These bytes precede and follow the modulus in the SubjectPublicKeyInfo of a 2048-bit key with
-// exponent 65537 (RFC 8017, appendix A.1.1).
-const (
-	spkiPrefix = "\x30\x82\x01\x22\x30\x0d\x06\x09\x2a\x86\x48\x86\xf7\x0d\x01\x01\x01\x05\x00" +
-		"\x03\x82\x01\x0f\x00\x30\x82\x01\x0a\x02\x82\x01\x01\x00"
-	spkiSuffix = "\x02\x03\x01\x00\x01"
-)
-
-func fakePairFromCompact(payload string, compact []byte) (*Pair, bool) {
-	if len(compact) != labPrivateKeySize {
-		return nil, false
-	}
-	p := newFakePair(bytes.Clone(compact))
-	return p, p.payload == payload
-}
-
-// fillPseudorandom fills out with pseudorandom bytes derived from seed. The length of out must be a
-// multiple of eight.
-func fillPseudorandom(out, seed []byte) {
-	sum := sha256.Sum256(seed)
-	state := binary.LittleEndian.Uint64(sum[:])
-	for ; len(out) > 0; out = out[8:] { // SplitMix64
-		state += 0x9e3779b97f4a7c15
-		z := (state ^ state>>30) * 0xbf58476d1ce4e5b9
-		z = (z ^ z>>27) * 0x94d049bb133111eb
-		binary.LittleEndian.PutUint64(out, z^z>>31)
-	}
 }

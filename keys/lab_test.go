@@ -5,7 +5,7 @@ package keys
 import (
 	"bytes"
 	"context"
-	"errors"
+	"crypto"
 	"testing"
 )
 
@@ -39,11 +39,11 @@ func TestFakePairsLookRealButCannotSign(t *testing.T) {
 		}
 	}
 	p, _ := source.TakePair(context.Background(), RSA)
-	if err := p.SelfTest(); !errors.Is(err, errFakePairCannotSign) {
-		t.Errorf("SelfTest() = %v, want errFakePairCannotSign", err)
+	if err := p.SelfTest(); err == nil {
+		t.Error("SelfTest succeeded, want an error")
 	}
-	if _, err := p.Signer().Sign(nil, nil, nil); !errors.Is(err, errFakePairCannotSign) {
-		t.Errorf("Sign() = %v, want errFakePairCannotSign", err)
+	if _, err := p.Signer().Sign(nil, make([]byte, crypto.SHA256.Size()), crypto.SHA256); err == nil {
+		t.Error("Sign succeeded, want an error")
 	}
 	if _, err := ParsePrivate(string(p.PKCS8())); err == nil {
 		t.Error("ParsePrivate accepted a lab key, want an error")

@@ -61,9 +61,8 @@ type Pair struct {
 }
 
 type privateKey struct {
-	rsa         *rsa.PrivateKey
-	ed          ed25519.PrivateKey
-	fakeCompact []byte // compact private key of a lab pair, which cannot sign
+	rsa *rsa.PrivateKey
+	ed  ed25519.PrivateKey
 }
 
 func newPair(public PublicKey, private privateKey) *Pair {
@@ -164,9 +163,6 @@ const selfTestMessage = "From: check@authd.example\r\nTo: check@authd.example\r\
 // SelfTest signs a message with the pair, and verifies the DKIM signature against [Pair.Payload] as
 // a receiving mail server would.
 func (p *Pair) SelfTest() error {
-	if p.private().fakeCompact != nil {
-		return fmt.Errorf("checking pair: %w", errFakePairCannotSign)
-	}
 	var signed bytes.Buffer
 	err := dkim.Sign(&signed, strings.NewReader(selfTestMessage), &dkim.SignOptions{
 		Domain:   "authd.example",
@@ -203,11 +199,8 @@ func (p *Pair) Payload() string { return p.payload }
 // the public key yields the rest, or the seed for Ed25519. The result is secret, and the caller
 // should clear it after use.
 func (p *Pair) CompactPrivateKey() []byte {
-	switch {
-	case p.private().fakeCompact != nil:
-		return bytes.Clone(p.private().fakeCompact)
-	case p.private().rsa != nil:
-		return p.private().rsa.Primes[0].Bytes()
+	if key := p.private().rsa; key != nil {
+		return key.Primes[0].Bytes()
 	}
 	return p.private().ed.Seed()
 }
@@ -215,16 +208,11 @@ func (p *Pair) CompactPrivateKey() []byte {
 // PKCS8 returns the private key in PEM-encoded PKCS #8 (RFC 5958). For a lab pair it returns a PEM
 // block that no parser accepts as a key.
 func (p *Pair) PKCS8() []byte {
-	var der []byte
-	switch {
-	case p.private().fakeCompact != nil:
-		return pem.EncodeToMemory(&pem.Block{Type: "LAB KEY", Bytes: p.private().fakeCompact})
-	case p.private().rsa != nil:
-		der, _ = x509.MarshalPKCS8PrivateKey(p.private().rsa)
-	default:
-		der, _ = x509.MarshalPKCS8PrivateKey(p.private().ed)
+	if key := p.private().rsa; key != nil && key.D == nil {
+		return pem.EncodeToMemory(&pem.Block{Type: "LAB KEY", Bytes: p.CompactPrivateKey()})
 	}
-	if der == nil {
+	der, err := x509.MarshalPKCS8PrivateKey(p.Signer())
+	if err != nil {
 		panic("keys: cannot marshal a valid private key")
 	}
 	defer clear(der)
@@ -251,24 +239,10 @@ func (p *Pair) SeedBase64() string {
 
 // Signer returns the private key as a [crypto.Signer]. For a lab pair, every call to Sign fails.
 func (p *Pair) Signer() crypto.Signer {
-	switch {
-	case p.private().fakeCompact != nil:
-		return fakePairSigner{p.public.rsa}
-	case p.private().rsa != nil:
-		return p.private().rsa
+	if key := p.private().rsa; key != nil {
+		return key
 	}
 	return p.private().ed
-}
-
-// errFakePairCannotSign is returned for an attempt to sign with a lab pair.
-var errFakePairCannotSign = errors.New("a lab pair for scale tests cannot sign")
-
-type fakePairSigner struct{ public *rsa.PublicKey }
-
-func (s fakePairSigner) Public() crypto.PublicKey { return s.public }
-
-func (s fakePairSigner) Sign(io.Reader, []byte, crypto.SignerOpts) ([]byte, error) {
-	return nil, errFakePairCannotSign
 }
 
 // String returns the public key's TXT payload.

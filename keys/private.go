@@ -4,7 +4,6 @@ import (
 	"bytes"
 	"crypto/ed25519"
 	"crypto/rsa"
-	"crypto/x509"
 	"encoding/asn1"
 	"encoding/base64"
 	"encoding/pem"
@@ -216,11 +215,6 @@ func rsaFromNumbers(n, e, d, p, q *big.Int) (*Pair, error) {
 			return nil, errors.New("rsa private and public keys do not match: " +
 				"the private exponent belongs to another key")
 		}
-	}
-	// The key was rebuilt from one prime, as in [PairFromCompactKey], so both encode to the same
-	// bytes. Check that it can be encoded.
-	if _, err := x509.MarshalPKCS8PrivateKey(private); err != nil {
-		return nil, fmt.Errorf("rsa key: %w", err)
 	}
 	return newRSAPair(private), nil
 }
