@@ -154,7 +154,8 @@ test-long-samples: seed programs
 	AUTHD_ARRANGEMENTS=100 $(LONG) ./internal/e2e -run ApprovedMailIsSigned
 	AUTHD_SIGNER=knot $(LONG) ./internal/e2e -run ResolversValidate
 	AUTHD_SIGNER=bind $(LONG) ./internal/e2e -run 'ResolversValidate|RecoversFromLostSigningKeys'
-	$(LONG) -tags lab ./keys -run 'FakePairs|PrimeCombining'
+	$(LONG) -tags lab ./keys -run FakePairs
+	$(LONG) -tags lab ./internal/lab -run PrimeCombining
 	$(LONG) -tags lab ./zone -run 'TenThousandConnections|TenMillion'
 
 test-long-systemd: programs $(TOOLS)/debian-systemd

@@ -6,12 +6,10 @@ import (
 	"bytes"
 	"context"
 	"crypto/ed25519"
-	"crypto/rand"
 	"crypto/rsa"
 	"crypto/sha3"
 	"fmt"
 	"math/big"
-	"sync"
 	"sync/atomic"
 )
 
@@ -61,52 +59,4 @@ func newFakePair(compact []byte) *Pair {
 func fakePairFromCompact(payload string, compact []byte) (*Pair, bool) {
 	p := newFakePair(compact)
 	return p, p.payload == payload
-}
-
-// NewPrimeCombiningSource returns a source of working RSA pairs, most of which take about a
-// millisecond, because it combines each prime that it generates with all earlier ones. The pairs are
-// distinct, but insecure: two public keys with a common prime reveal both private keys.
-func NewPrimeCombiningSource() PairSource { return new(primeCombiningSource) }
-
-type primeCombiningSource struct {
-	mu     sync.Mutex // guards the fields below
-	primes []*big.Int
-	i, j   int // the last combination; i < j, except at first
-}
-
-// nextPrimes returns two primes that it has not returned together before.
-func (s *primeCombiningSource) nextPrimes() (p, q *big.Int, err error) {
-	s.mu.Lock()
-	defer s.mu.Unlock()
-	s.i++
-	if s.i >= s.j {
-		s.i, s.j = 0, s.j+1
-	}
-	for s.j >= len(s.primes) {
-		key, err := rsa.GenerateKey(rand.Reader, newKeyRSABits)
-		if err != nil {
-			return nil, nil, err
-		}
-		s.primes = append(s.primes, key.Primes...)
-	}
-	return s.primes[s.i], s.primes[s.j], nil
-}
-
-// NumReady implements [PairSource]. The source is never exhausted.
-func (s *primeCombiningSource) NumReady() int { return MaxBufferedPairs }
-
-// TakePair implements [PairSource].
-func (s *primeCombiningSource) TakePair(_ context.Context, a Algorithm) (*Pair, error) {
-	if a != RSA {
-		return Generate(rand.Reader, a)
-	}
-	p, q, err := s.nextPrimes()
-	if err != nil {
-		return nil, fmt.Errorf("taking lab pair: %w", err)
-	}
-	key, err := rsaFromPrime(&rsa.PublicKey{N: new(big.Int).Mul(p, q), E: minRSAExponent}, p)
-	if err != nil {
-		return nil, fmt.Errorf("taking lab pair: %w", err)
-	}
-	return newRSAPair(key), nil
 }

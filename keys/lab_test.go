@@ -60,32 +60,6 @@ func TestFakePairsLookRealButCannotSign(t *testing.T) {
 	}
 }
 
-func TestPrimeCombiningSourceYieldsValidPairs(t *testing.T) {
-	// The nodes of a cluster must not share a pair either.
-	sources := []PairSource{NewPrimeCombiningSource(), NewPrimeCombiningSource()}
-	seen := map[string]bool{}
-	for i := range 30 {
-		p, err := sources[i%2].TakePair(context.Background(), RSA)
-		if err != nil {
-			t.Fatal(err)
-		}
-		if seen[p.Payload()] {
-			t.Error("TakePair repeated a pair, want distinct pairs")
-		}
-		seen[p.Payload()] = true
-		restored, err := PairFromCompactKey(p.Payload(), p.CompactPrivateKey())
-		if err != nil {
-			t.Fatal(err)
-		}
-		if err := restored.SelfTest(); err != nil {
-			t.Error(err)
-		}
-	}
-	if ed, err := sources[0].TakePair(context.Background(), Ed25519); err != nil || ed.SelfTest() != nil {
-		t.Errorf("TakePair(Ed25519) = %v, %v; want a pair that passes SelfTest", ed, err)
-	}
-}
-
 func BenchmarkGenerateFakePair(b *testing.B) {
 	source := NewFakePairSource(1)
 	for b.Loop() {
