@@ -13,6 +13,7 @@ import (
 
 	"authd/cluster/state"
 	"authd/keys"
+	"authd/keys/keystest"
 )
 
 // newTestCertificates returns the unopened Certificates of a node without data.
@@ -23,7 +24,7 @@ func newTestCertificates(t *testing.T) *Certificates {
 		DataDir: dir,
 		CAFile:  filepath.Join(dir, "configured.pem"),
 		Hosts:   []string{"192.0.2.14", "api.acme.example"},
-		KEKs:    keys.NewMemoryKEKs([32]byte{1}),
+		KEKs:    keystest.NewKEKs([32]byte{1}),
 		Now:     time.Now,
 		Logger:  slog.New(slog.DiscardHandler),
 	}

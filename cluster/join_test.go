@@ -12,7 +12,7 @@ import (
 
 	"authd/cluster/keyring"
 	"authd/cluster/state/nodes"
-	"authd/keys"
+	"authd/keys/keystest"
 )
 
 // installCA stores the test's CA in the cluster, so that nodes can join through any member.
@@ -319,7 +319,7 @@ func TestJoinWithWrongKEKChangesNothing(t *testing.T) {
 		via, ctx := c.leader(), timeoutContext(t, testTimeout)
 		token, _, err := via.Invite(ctx, Actor{ID: "test"}, Member{Address: "node-2:7300"})
 		must(t, err)
-		_, err = c.tryJoin(via, JoinRequest{Token: token, KEKs: keys.NewMemoryKEKs([32]byte{99})})
+		_, err = c.tryJoin(via, JoinRequest{Token: token, KEKs: keystest.NewKEKs([32]byte{99})})
 		if members := via.Members.list(); !errors.Is(err, keyring.ErrWrongKEK) || len(members) != 1 {
 			t.Errorf("Join with a wrong KEK = %v with members %v, want ErrWrongKEK and one member", err, members)
 		}

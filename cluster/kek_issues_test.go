@@ -60,7 +60,7 @@ func TestWrongKEKIsReported(t *testing.T) {
 			keks keys.KEKStore
 			want string
 		}{
-			{keys.NewMemoryKEKs([32]byte{2}), "cannot decrypt"},
+			{keystest.NewKEKs([32]byte{2}), "cannot decrypt"},
 			{fixedVersionsKEKs{correctKEKs, []uint16{2, 3}}, "but this node has only versions [2 3]"},
 		} {
 			c.stop("node-1")

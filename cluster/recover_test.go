@@ -23,6 +23,7 @@ import (
 	"authd/cluster/state/accounts"
 	"authd/cluster/state/nodes"
 	"authd/keys"
+	"authd/keys/keystest"
 	"authd/zone"
 )
 
@@ -114,7 +115,7 @@ func mustCommitRecovery(t testing.TB, r *Recovery, statement string) {
 }
 
 func TestReplaceCredentialsAfterSabotage(t *testing.T) {
-	ca, err := NewCA(keys.NewMemoryKEKs([32]byte{1}), "test")
+	ca, err := NewCA(keystest.NewKEKs([32]byte{1}), "test")
 	must(t, err)
 	keks, err := keys.ParseKEKs([]byte(firstKEKLine + secondKEKLine))
 	must(t, err)

@@ -228,7 +228,7 @@ func newCluster(t testing.TB, size int, tuning nodeTuning, dir string) *simClust
 		dir:                     dir,
 		nodes:                   make(map[string]*Node),
 		tuning:                  tuning,
-		keks:                    keys.NewMemoryKEKs([32]byte{1}),
+		keks:                    keystest.NewKEKs([32]byte{1}),
 		keySource:               keystest.NewSource(),
 		editConfig:              func(*Config) {},
 		editLeaderConfig:        func(*LeaderConfig) {},

@@ -6,6 +6,7 @@ import (
 	"log"
 
 	"authd/keys"
+	"authd/keys/keystest"
 )
 
 // This example follows a domain's first key through its life cycle, by applying each step when it
@@ -54,7 +55,7 @@ func ExampleParseRecord() {
 func ExampleKEKStore() {
 	var kek [32]byte
 	rand.Read(kek[:])
-	store := keys.NewMemoryKEKs(kek)
+	store := keystest.NewKEKs(kek)
 
 	pair, err := keys.Generate(rand.Reader, keys.Ed25519)
 	if err != nil {

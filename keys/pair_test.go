@@ -308,7 +308,7 @@ func TestPrivateKeysAreNeverPrinted(t *testing.T) {
 	if _, err := rand.Read(kek[:]); err != nil {
 		t.Fatal(err)
 	}
-	keks := NewMemoryKEKs(kek)
+	keks := newMemoryKEKs(kek)
 	for _, a := range []Algorithm{RSA, Ed25519} {
 		p := mustGenerate(t, a)
 		var secrets []string

@@ -74,15 +74,6 @@ type memoryKEKs struct {
 	macKeyByVersion map[uint16][32]byte // by KEK version
 }
 
-// NewMemoryKEKs returns a store that holds key as version 1. It is intended for tests.
-func NewMemoryKEKs(key [kekSize]byte) KEKStore {
-	return &memoryKEKs{
-		currentVersion:  1,
-		aeadByVersion:   map[uint16]cipher.AEAD{1: newAEAD(key[:])},
-		macKeyByVersion: map[uint16][32]byte{1: deriveMACKey(key[:])},
-	}
-}
-
 // deriveMACKey derives the key for [KEKStore.MAC] from a KEK, using HKDF (RFC 5869).
 func deriveMACKey(kek []byte) (key [32]byte) {
 	derived, err := hkdf.Key(sha256.New, kek, nil, "authd message authentication", len(key))

@@ -2,6 +2,7 @@ package keys
 
 import (
 	"bytes"
+	"crypto/cipher"
 	"crypto/rand"
 	"encoding/base64"
 	"errors"
@@ -18,7 +19,7 @@ func randomKEKStore(t *testing.T) KEKStore {
 	if _, err := rand.Read(key[:]); err != nil {
 		t.Fatal(err)
 	}
-	return NewMemoryKEKs(key)
+	return newMemoryKEKs(key)
 }
 
 func TestOpenRequiresSameBindingAndIntactData(t *testing.T) {
@@ -207,5 +208,14 @@ func TestOnlyRootOwnedKEKFileMayBeGroupReadable(t *testing.T) {
 	}
 	if _, err := OpenKEKFile(path); err == nil {
 		t.Error("OpenKEKFile succeeded for another user's group-readable file, want an error")
+	}
+}
+
+// newMemoryKEKs returns a store that holds key as version 1.
+func newMemoryKEKs(key [kekSize]byte) KEKStore {
+	return &memoryKEKs{
+		currentVersion:  1,
+		aeadByVersion:   map[uint16]cipher.AEAD{1: newAEAD(key[:])},
+		macKeyByVersion: map[uint16][32]byte{1: deriveMACKey(key[:])},
 	}
 }

@@ -177,7 +177,7 @@ func TestTransfersDoNotBlockQueries(t *testing.T) {
 		conn.Write(frameMessages(queryWithID(t, "short.p-dns.test.", i)))
 		mustReadMessage(t, conn)
 	}
-	if got := s.Stats().Connections; got.Evicted == 0 || len(h.transferErrs) != 0 {
+	if got := s.countConns(); got.Evicted == 0 || len(h.transferErrs) != 0 {
 		t.Errorf("connection stats = %+v and %d transfers ended; want evictions, but no ended transfer",
 			got, len(h.transferErrs))
 	}

@@ -16,16 +16,6 @@ type Stats struct {
 	// KernelDropped counts the datagrams that the kernel dropped because a socket's receive buffer
 	// was full.
 	KernelDropped uint64
-
-	Connections ConnectionStats
-}
-
-// ConnectionStats holds the counters for TCP connections.
-type ConnectionStats struct {
-	Open     int
-	Accepted uint64
-	Evicted  uint64 // closed to admit a new connection
-	Rejected uint64 // closed on arrival because no connection could be evicted
 }
 
 // A DurationHistogram is a histogram of durations.
@@ -142,7 +132,6 @@ func (s *Server) Stats() Stats {
 	merged := Stats{
 		Queries: map[string]uint64{}, Responses: map[string]uint64{},
 		RateLimited: map[string]uint64{}, Durations: map[string]DurationHistogram{},
-		Connections: s.connectionStats(),
 	}
 	for _, w := range s.workers {
 		merged.KernelDropped += w.kernelDropCount()

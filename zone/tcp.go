@@ -226,17 +226,6 @@ func (s *Server) chooseConnToEvict(set map[*tcpConn]struct{}) (chosen *tcpConn, 
 	return chosen, state
 }
 
-func (s *Server) connectionStats() ConnectionStats {
-	s.mu.Lock()
-	defer s.mu.Unlock()
-	return ConnectionStats{
-		Open:     len(s.conns),
-		Accepted: s.numAcceptedConns,
-		Evicted:  s.numEvictedConns,
-		Rejected: s.numRejectedConns,
-	}
-}
-
 // closeIdleConns closes the connections that are idle or in a zone transfer, which another node can
 // serve instead. New connections get closingReadTimeout, because their first message may be in
 // transit. Connections that become idle later close themselves.

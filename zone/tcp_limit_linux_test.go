@@ -74,7 +74,7 @@ func TestPrefixLimitEvictsOwnConnections(t *testing.T) {
 	for _, conn := range append(conns[8:], neighbor) {
 		roundTrip(conn)
 	}
-	if got := s.Stats().Connections; got != (ConnectionStats{Open: 5, Accepted: 13, Evicted: 8}) {
+	if got := s.countConns(); got != (connCounts{Open: 5, Accepted: 13, Evicted: 8}) {
 		t.Errorf("connection stats = %+v, want 5 open, 13 accepted, 8 evicted", got)
 	}
 	for range 12 { // an exempt prefix has no connection limit
@@ -82,7 +82,7 @@ func TestPrefixLimitEvictsOwnConnections(t *testing.T) {
 		roundTrip(conn)
 		conns = append(conns, conn)
 	}
-	if got := s.Stats().Connections.Open; got != 17 {
+	if got := s.countConns().Open; got != 17 {
 		t.Errorf("%d connections open, want 17", got)
 	}
 }
@@ -164,7 +164,7 @@ func TestNonReadingClientIsEvicted(t *testing.T) {
 	other.Write(frameMessages(queryWithID(t, "short.p-dns.test.", 2)))
 	mustReadMessage(t, other)
 	<-closed
-	if got := s.Stats().Connections; got != (ConnectionStats{Open: 1, Accepted: 2, Evicted: 1}) {
+	if got := s.countConns(); got != (connCounts{Open: 1, Accepted: 2, Evicted: 1}) {
 		t.Errorf("connection stats = %+v, want 1 open, 2 accepted, 1 evicted", got)
 	}
 }
@@ -243,7 +243,7 @@ func TestAlreadyServedWaitingConnIsEvictedForNewConn(t *testing.T) {
 	<-s.activeConnSem
 	mustReadMessage(t, first)
 	mustReadMessage(t, second)
-	if got := s.Stats().Connections; got != (ConnectionStats{Open: 2, Accepted: 4, Evicted: 2, Rejected: 1}) {
+	if got := s.countConns(); got != (connCounts{Open: 2, Accepted: 4, Evicted: 2, Rejected: 1}) {
 		t.Errorf("connection stats = %+v, want 2 open, 4 accepted, 2 evicted, 1 rejected", got)
 	}
 }
@@ -334,7 +334,7 @@ func checkAvailableDuringConnFlood(t *testing.T, l serverLimits, c connFloodConf
 		attackers.Go(func() { runAttacker(address, from, data, c.redialDelay, stop) })
 	}
 	waitFor(t, func() bool {
-		stats := s.Stats().Connections
+		stats := s.countConns()
 		return stats.Accepted+stats.Rejected >= uint64(c.numIdleConns+c.numStallingConns+c.numPipeliningConns)
 	})
 	answered, failures := 0, map[string]int{}
@@ -355,7 +355,7 @@ func checkAvailableDuringConnFlood(t *testing.T, l serverLimits, c connFloodConf
 			t.Fatalf("%d connections open, want at most %d", open, l.maxConns)
 		}
 	}
-	t.Logf("%d of %d answered, the slowest after %s; %+v", answered, numQueries, longest, s.Stats().Connections)
+	t.Logf("%d of %d answered, the slowest after %s; %+v", answered, numQueries, longest, s.countConns())
 	if answered < numQueries*99/100 { // rounds down, so one of twenty may fail
 		t.Errorf("%d of %d queries answered, want at least 99 percent; failures: %v", answered, numQueries, failures)
 	}

@@ -491,3 +491,22 @@ func compareReplies(t *testing.T, got []byte, want [][]byte, mayBeIncomplete boo
 		t.Fatalf("got %d bytes after the last reply, want none: %x", len(got), got)
 	}
 }
+
+// connCounts holds the counters for TCP connections.
+type connCounts struct {
+	Open     int
+	Accepted uint64
+	Evicted  uint64 // closed to admit a new connection
+	Rejected uint64 // closed on arrival because no connection could be evicted
+}
+
+func (s *Server) countConns() connCounts {
+	s.mu.Lock()
+	defer s.mu.Unlock()
+	return connCounts{
+		Open:     len(s.conns),
+		Accepted: s.numAcceptedConns,
+		Evicted:  s.numEvictedConns,
+		Rejected: s.numRejectedConns,
+	}
+}

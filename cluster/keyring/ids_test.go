@@ -58,7 +58,7 @@ func TestDomainIDAuthenticatesNameAndTenant(t *testing.T) {
 // Customers copy IDs into their DNS, so every later release must be able to verify them. The
 // expected ID was computed with Python's hmac module.
 func TestDomainIDFormatIsPinned(t *testing.T) {
-	kr := &Keyring{config: Config{KEKs: keys.NewMemoryKEKs([32]byte{1})}}
+	kr := &Keyring{config: Config{KEKs: keystest.NewKEKs([32]byte{1})}}
 	id, err := state.ParseID("aebagbafaz5wsfp7reiaxgdmpu")
 	must(t, err)
 	for _, text := range []string{"customer.test.", "send.customer.test."} {

@@ -31,7 +31,7 @@ func newTestKeyring(t testing.TB, source keys.PairSource) *testKeyring {
 	n := &testKeyring{t: t, st: state.Empty()}
 	n.Keyring = New(Config{
 		State: func() state.State { return n.st },
-		KEKs:  keys.NewMemoryKEKs([32]byte{1}), PairSource: source, Now: time.Now, Random: rand.Reader,
+		KEKs:  keystest.NewKEKs([32]byte{1}), PairSource: source, Now: time.Now, Random: rand.Reader,
 	})
 	return n
 }

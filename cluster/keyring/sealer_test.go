@@ -31,7 +31,7 @@ func TestCheckSealingFindsUndecryptableKey(t *testing.T) {
 		}
 	}
 	c := n.config
-	c.KEKs = keys.NewMemoryKEKs([32]byte{2})
+	c.KEKs = keystest.NewKEKs([32]byte{2})
 	foreign := &testKeyring{Keyring: New(c), t: t, st: state.Empty()}
 	foreign.addDomain("alone.customer.test.")
 	if err := n.CheckCanDecrypt(foreign.st); err == nil || !strings.Contains(err.Error(), "cannot decrypt") {

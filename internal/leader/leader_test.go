@@ -14,7 +14,7 @@ import (
 	"authd/cluster"
 	"authd/cluster/state"
 	"authd/cluster/state/platform"
-	"authd/keys"
+	"authd/keys/keystest"
 	"authd/zone"
 )
 
@@ -83,7 +83,7 @@ func newTestLeader(t testing.TB, configure func(*Config)) (*Leader, *fakeNode) {
 		Node:    n,
 		Serving: n,
 		Keyring: n,
-		KEKs:    keys.NewMemoryKEKs([32]byte{1}),
+		KEKs:    keystest.NewKEKs([32]byte{1}),
 		Logger:  slog.New(slog.DiscardHandler),
 		Now:     time.Now,
 		Random:  rand.Reader,

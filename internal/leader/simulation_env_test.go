@@ -22,6 +22,7 @@ import (
 	"authd/cluster/state/platform"
 	"authd/internal/dnscheck/dnsprobe"
 	"authd/keys"
+	"authd/keys/keystest"
 	"authd/zone"
 )
 
@@ -364,7 +365,7 @@ func newSimulation(t testing.TB, seed uint64) *simulation {
 		eventCounts:              map[string]int{},
 	}
 	sim.leader = New(Config{
-		Node: sim, Serving: sim, Keyring: sim, KEKs: keys.NewMemoryKEKs([32]byte{1}),
+		Node: sim, Serving: sim, Keyring: sim, KEKs: keystest.NewKEKs([32]byte{1}),
 		Logger: slog.New(slog.DiscardHandler), Now: time.Now, Random: rand.Reader, Prober: simulatedProber{sim},
 		SendNotify: sim.sendNotify, QuerySerial: sim.querySerial,
 		MaxRoundInterval: simRoundInterval, minRoundInterval: simRoundInterval,

@@ -14,7 +14,6 @@ import (
 	"authd/cluster"
 	"authd/internal/apiserver/servertest"
 	"authd/internal/cmdenv"
-	"authd/keys"
 	"authd/keys/keystest"
 )
 
@@ -46,7 +45,7 @@ kek_file = "kek"
 func writeTestConfig(t *testing.T, edits ...string) string {
 	t.Helper()
 	dir := t.TempDir()
-	ca, err := cluster.NewCA(keys.NewMemoryKEKs([32]byte{1}), "test")
+	ca, err := cluster.NewCA(keystest.NewKEKs([32]byte{1}), "test")
 	if err != nil {
 		t.Fatal(err)
 	}

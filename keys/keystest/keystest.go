@@ -150,3 +150,12 @@ func WriteKEKFile(path string) error {
 	rand.Read(key[:])
 	return os.WriteFile(path, []byte("1 "+base64.StdEncoding.EncodeToString(key[:])+"\n"), 0o600)
 }
+
+// NewKEKs returns a store that holds key as version 1.
+func NewKEKs(key [32]byte) keys.KEKStore {
+	store, err := keys.ParseKEKs([]byte("1 " + base64.StdEncoding.EncodeToString(key[:])))
+	if err != nil {
+		panic("keystest: " + err.Error())
+	}
+	return store
+}

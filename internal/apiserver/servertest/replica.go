@@ -91,7 +91,7 @@ const StartTime = 1_800_000_000
 func newReplica() *Replica {
 	return &Replica{
 		CurrentState: state.Empty(), ClusterTime: StartTime,
-		KEKs: keys.NewMemoryKEKs([32]byte{1}), keySource: keystest.NewSource(),
+		KEKs: keystest.NewKEKs([32]byte{1}), keySource: keystest.NewSource(),
 		Members: []cluster.MemberStatus{
 			{
 				Member:       cluster.Member{ID: "node-1", Address: "127.0.0.1:7301", Voter: true},

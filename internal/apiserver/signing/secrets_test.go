@@ -44,7 +44,7 @@ func TestSecretsAreNeverPrintedOrLogged(t *testing.T) {
 		"a pair":                {pair, false},
 		"a pair by value":       {*pair, false},
 		"pairs":                 {map[string]*keys.Pair{"k1": pair}, false},
-		"a KEK store in memory": {keys.NewMemoryKEKs(kek), false},
+		"a KEK store in memory": {keystest.NewKEKs(kek), false},
 		"a KEK store of a file": {fileKEKs, false},
 		"a join token":          {join, false},
 		"join tokens":           {[]cluster.JoinToken{join}, false},

@@ -26,7 +26,7 @@ import (
 // startRaftNode runs a real cluster of one node, with its log on disk. Its timers make a simulated
 // hour far more expensive than with [simEnv.startFakeNode].
 func (e *simEnv) startRaftNode(t *testing.T) {
-	keks := keys.NewMemoryKEKs([32]byte{1})
+	keks := keystest.NewKEKs([32]byte{1})
 	node := e.createNode(t, keks)
 	node.ServingNodes.SetDNSAddress(netip.MustParseAddrPort("192.0.2.53:53"))
 	node.ServingNodes.SetListening(true)
