@@ -338,10 +338,10 @@ func readName(wire []byte) (Name, bool) {
 	return Name(folded), true
 }
 
-// isCanonical reports whether n is well formed and in lower case.
-func (n Name) isCanonical() bool {
-	folded, ok := readName([]byte(n))
-	return ok && folded == n
+// IsCanonical reports whether n is well formed and in lower case. It does not allocate.
+func (n Name) IsCanonical() bool {
+	isUpper := func(r rune) bool { return r >= 'A' && r <= 'Z' } // no length byte is that large
+	return n != "" && nameLength(string(n)) == len(n) && !strings.ContainsFunc(string(n), isUpper)
 }
 
 // toLowerASCII converts an ASCII letter to lower case (RFC 4343). Label length bytes are below 64

@@ -47,7 +47,7 @@ func RenderPlatform(p PlatformPlan) (*Platform, error) {
 	if p.Apex.NumLabels() < 2 {
 		return nil, fmt.Errorf("rendering %q: a platform zone needs at least two labels", p.Apex)
 	}
-	if !p.Contact.isCanonical() {
+	if !p.Contact.IsCanonical() {
 		return nil, fmt.Errorf("rendering %s: contact %q is not a valid name", p.Apex, p.Contact)
 	}
 	out := &Platform{number: p.Number, apex: p.Apex, apexDepth: p.Apex.NumLabels(),

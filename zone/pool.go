@@ -205,7 +205,7 @@ func (p *Pool) renderMX(plan *PoolPlan) (err error) {
 func newMXRRset(list []MX) (wireRRset, error) {
 	var data [][]byte
 	for _, mx := range list {
-		if !mx.Host.isCanonical() {
+		if !mx.Host.IsCanonical() {
 			return wireRRset{}, fmt.Errorf("mx: host %q is not a valid name", mx.Host)
 		}
 		if mx.Host == Root && len(list) > 1 {
@@ -225,7 +225,7 @@ func (p *Pool) renderTrackingHost(plan *PoolPlan) error {
 		if len(plan.TrackingAddresses) > 0 {
 			return fmt.Errorf("tracking: specify either addresses or a CNAME, not both (RFC 1034 section 3.6.2)")
 		}
-		if !plan.TrackingCNAME.isCanonical() || plan.TrackingCNAME == Root {
+		if !plan.TrackingCNAME.IsCanonical() || plan.TrackingCNAME == Root {
 			return fmt.Errorf("tracking: CNAME %q is not a valid host name", plan.TrackingCNAME)
 		}
 		p.trackingCNAME = newWireRRset(TypeCNAME, TTLTracking, [][]byte{[]byte(plan.TrackingCNAME)})

@@ -535,7 +535,7 @@ func (w *writer) assignCNAMETargets(d *Domain, c AddDomain) *apply.Rejection {
 // checkBindable verifies that an admin may bind n to a domain as a target, and returns the platform
 // zone that contains it.
 func (w *writer) checkBindable(field string, n zone.Name) (*platform.Zone, *apply.Rejection) {
-	if !apply.IsCanonicalName(n) {
+	if !n.IsCanonical() {
 		return nil, apply.Invalid(field, "%s is not a domain name", apply.Quote(string(n)))
 	}
 	p := w.platformConfig.EnclosingZone(n)

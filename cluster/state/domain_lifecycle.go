@@ -271,7 +271,7 @@ func checkPublicSuffixRules(c AddDomain) *apply.Rejection {
 
 // checkAncestor rejects top unless it is empty, n itself, or a parent of n other than the root.
 func checkAncestor(field string, top, n zone.Name) *apply.Rejection {
-	if top != "" && (!apply.IsCanonicalName(top) || !n.In(top) || top == zone.Root) {
+	if top != "" && (!top.IsCanonical() || !n.In(top) || top == zone.Root) {
 		return apply.Invalid(field, "%s must be %s or one of its parents", apply.QuoteName(top), apply.QuoteName(n))
 	}
 	return nil

@@ -164,7 +164,7 @@ func (s Settings) fields() apply.Fields {
 		"verification_disabled":   strconv.FormatBool(s.VerificationDisabled),
 		"brand_label":             s.Brand,
 		"hidden_primaries":        strconv.FormatBool(s.HideNodesBehindSecondaries),
-		"dmarc_report_host":       apply.FormatHost(s.DMARCReportHost),
+		"dmarc_report_host":       s.DMARCReportHost.Host(),
 		"acme_directory":          s.ACMEDirectoryURL,
 		"domain_connect_provider": s.DomainConnect.Provider,
 		"storage_version_pinned":  strconv.FormatBool(s.StorageVersionPinned),

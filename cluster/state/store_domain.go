@@ -107,7 +107,7 @@ func (c *domainCodec) health(d *Domain) {
 		case labels == 0:
 			c.string((*string)(&names[i]))
 		case !c.decoding:
-		case !apply.IsCanonicalName(d.Name) || int(labels) > d.Name.NumLabels():
+		case !d.Name.IsCanonical() || int(labels) > d.Name.NumLabels():
 			c.fail()
 		default:
 			names[i] = d.Name.Suffix(int(labels))

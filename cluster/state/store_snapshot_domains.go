@@ -326,8 +326,8 @@ func (b *indexBuilder) storeCounts(w *writer) {
 
 // isValid reports whether the fields of a decoded domain satisfy the state's invariants.
 func (d *Domain) isValid() bool {
-	isOptionalName := func(n zone.Name) bool { return n == "" || apply.IsCanonicalName(n) }
-	ok := apply.IsCanonicalName(d.Name) && isOptionalName(d.RegisteredDomain) && isOptionalName(d.PurchasedDomain)
+	isOptionalName := func(n zone.Name) bool { return n == "" || n.IsCanonical() }
+	ok := d.Name.IsCanonical() && isOptionalName(d.RegisteredDomain) && isOptionalName(d.PurchasedDomain)
 	ok = ok && (d.Mode == zone.ModeDelegated || d.Mode == zone.ModeCNAME)
 	ok = ok && d.State >= DomainPending && d.State <= DomainLost
 	ok = ok && d.validRings()
@@ -335,14 +335,14 @@ func (d *Domain) isValid() bool {
 	ok = ok && int(labels) <= d.Name.NumLabels()
 	ok = ok && len(d.FromNames) > 0 && len(d.FromNames) <= health.MaxFromNames
 	for _, n := range d.FromNames {
-		ok = ok && apply.IsCanonicalName(n) && mayListFromName(d.Name, d.RegisteredDomain, n)
+		ok = ok && n.IsCanonical() && mayListFromName(d.Name, d.RegisteredDomain, n)
 	}
 	ok = ok && d.DMARCTotals.isValid() && apply.ValidOwnerNames(d.Records)
 	for _, t := range d.Targets.Keys {
-		ok = ok && apply.IsCanonicalName(t.Name)
+		ok = ok && t.Name.IsCanonical()
 	}
 	for _, t := range []zone.Target{d.Targets.Bounce, d.Targets.Tracking, d.Targets.DMARC} {
-		ok = ok && (apply.IsCanonicalName(t.Name) || d.Mode == zone.ModeDelegated && t.Name == "")
+		ok = ok && (t.Name.IsCanonical() || d.Mode == zone.ModeDelegated && t.Name == "")
 	}
 	return ok
 }

@@ -103,10 +103,10 @@ func (d *Domain) fields() apply.Fields {
 		"dmarc_policy":        d.DMARC,
 		"from_domains":        apply.FormatList(d.FromNames, zone.Name.Host),
 		"signing_scope":       d.SigningScope().Host(),
-		"signing_scope_limit": apply.FormatHost(scopeLimit),
+		"signing_scope_limit": scopeLimit.Host(),
 		"dkim_selectors":      strings.Join(d.CustomerNames.DKIMSelectors, ", "),
-		"return_path_domain":  apply.FormatHost(bounce),
-		"tracking_domain":     apply.FormatHost(tracking),
+		"return_path_domain":  bounce.Host(),
+		"tracking_domain":     tracking.Host(),
 	}
 }
 

@@ -96,14 +96,6 @@ func FormatList[T any](list []T, format func(T) string) string {
 	return strings.Join(texts, ", ")
 }
 
-// FormatHost formats a name, which may be unset, as a value of [Fields].
-func FormatHost(n zone.Name) string {
-	if n == "" {
-		return ""
-	}
-	return n.Host()
-}
-
 // RecordFields returns a field for each RRset in sets that is not in except. Both lists must be
 // sorted and valid.
 func RecordFields(sets, except []zone.RRset) Fields {
@@ -128,11 +120,11 @@ func formatRDATA(t zone.Type, data []byte) string {
 			return addr.String()
 		}
 	case zone.TypeCNAME, zone.TypeNS, zone.TypePTR:
-		if IsCanonicalName(zone.Name(data)) {
+		if zone.Name(data).IsCanonical() {
 			return zone.Name(data).String()
 		}
 	case zone.TypeMX:
-		if len(data) > 2 && IsCanonicalName(zone.Name(data[2:])) {
+		if len(data) > 2 && zone.Name(data[2:]).IsCanonical() {
 			return fmt.Sprintf("%d %s", binary.BigEndian.Uint16(data), zone.Name(data[2:]))
 		}
 	case zone.TypeTXT:

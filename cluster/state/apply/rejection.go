@@ -103,7 +103,7 @@ func Quote(text string) string {
 
 // QuoteName is like [Quote] for a domain name, which may be malformed.
 func QuoteName(n zone.Name) string {
-	if !IsCanonicalName(n) {
+	if !n.IsCanonical() {
 		return Quote(string(n))
 	}
 	return Quote(n.Host())

@@ -17,7 +17,7 @@ const MaxRecordsPerRRset = 100
 // CheckRRset validates the owner, type and TTL of s, and the number and order of its records.
 // Conflicts between RRsets are detected later, by [zone.Render].
 func CheckRRset(s zone.RRset, apex zone.Name) *Rejection {
-	if !IsCanonicalName(s.Owner) {
+	if !s.Owner.IsCanonical() {
 		return Invalid("name", "%s is not a domain name", Quote(string(s.Owner)))
 	}
 	if !s.Owner.In(apex) {
@@ -153,7 +153,7 @@ func EqualRRsets(a, b zone.RRset) bool {
 
 // ValidOwnerNames reports whether every owner name in list is well formed.
 func ValidOwnerNames(list []zone.RRset) bool {
-	return !slices.ContainsFunc(list, func(s zone.RRset) bool { return !IsCanonicalName(s.Owner) })
+	return !slices.ContainsFunc(list, func(s zone.RRset) bool { return !s.Owner.IsCanonical() })
 }
 
 // RRsetETag returns the ETag of the RRset in list with the given owner and type, or 0 if there is

@@ -25,33 +25,9 @@ const (
 	MaxDisplayTextLen = 255 // in bytes; for tenant names, token notes and cluster IDs
 )
 
-// IsCanonicalName reports whether n is a valid name in lower-case wire format. A name from a
-// command must pass this check before the methods of [zone.Name] are called on it.
-func IsCanonicalName(n zone.Name) bool {
-	if len(n) == 0 || len(n) > 255 {
-		return false
-	}
-	for i := 0; i < len(n); {
-		size := int(n[i])
-		if size == 0 {
-			return i == len(n)-1
-		}
-		if size > 63 || i+1+size >= len(n) {
-			return false
-		}
-		for _, c := range []byte(n[i+1 : i+1+size]) {
-			if 'A' <= c && c <= 'Z' {
-				return false
-			}
-		}
-		i += 1 + size
-	}
-	return false
-}
-
 // CheckHost rejects n unless it is a host name that [zone.ParseHost] accepts.
 func CheckHost(field string, n zone.Name) *Rejection {
-	if !IsCanonicalName(n) {
+	if !n.IsCanonical() {
 		return Invalid(field, "%s is not a domain name", Quote(string(n)))
 	}
 	parsed, err := zone.ParseHost(n.Host())

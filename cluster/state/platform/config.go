@@ -172,7 +172,7 @@ func (cfg *Config) LoadHeader(h SnapshotHeader) bool {
 // LoadZone adds a platform zone from a snapshot, and reports whether it is valid and not a
 // duplicate.
 func (cfg *Config) LoadZone(p *Zone) bool {
-	if !apply.IsCanonicalName(p.Apex) || !apply.IsCanonicalName(p.SOAContact) || !apply.ValidOwnerNames(p.Records) {
+	if !p.Apex.IsCanonical() || !p.SOAContact.IsCanonical() || !apply.ValidOwnerNames(p.Records) {
 		return false
 	}
 	_, duplicate := cow.Put(&cfg.zones, p.Number, p)

@@ -87,12 +87,12 @@ func (s *PoolSpec) isWellFormed() bool {
 		return false // splitting the record would take too long
 	}
 	for _, n := range []zone.Name{s.ReplyHost, s.TrackingCNAME, s.CosigningDomain, s.Fallback.Domain} {
-		if n != "" && !apply.IsCanonicalName(n) {
+		if n != "" && !n.IsCanonical() {
 			return false
 		}
 	}
 	for _, mx := range s.MX {
-		if !apply.IsCanonicalName(mx.Host) {
+		if !mx.Host.IsCanonical() {
 			return false
 		}
 	}
@@ -157,11 +157,11 @@ func (p *Pool) fields() apply.Fields {
 		"spf":              strings.Join(p.SPF, " "),
 		"spf_all":          p.SPFAll,
 		"mx":               apply.FormatList(p.MX, zone.MX.String),
-		"reply_host":       apply.FormatHost(p.ReplyHost),
+		"reply_host":       p.ReplyHost.Host(),
 		"tracking":         strings.Join(p.Tracking(), ", "),
 		"caa":              strings.Join(p.CAA, ", "),
 		"dmarc_policy":     p.DMARC,
-		"cosigning_domain": apply.FormatHost(p.CosigningDomain),
+		"cosigning_domain": p.CosigningDomain.Host(),
 		"fallback_address": p.Fallback.String(),
 		"algorithms":       apply.FormatList(p.RotationPolicy.Algorithms, keys.Algorithm.String),
 		"rotation_days":    strconv.Itoa(p.RotationPolicy.Days()),

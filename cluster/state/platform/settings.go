@@ -57,7 +57,7 @@ func (d DomainConnect) keyRecord(apex zone.Name) zone.RRset {
 // WithDerivedDMARCPolicyName returns s with the DMARCPolicyName that results when s replaces prev.
 func (s Settings) WithDerivedDMARCPolicyName(prev Settings) Settings {
 	s.DMARCPolicyName = prev.DMARCPolicyName
-	if apply.IsCanonicalName(s.DMARCReportHost) && s.DMARCReportHost != prev.DMARCReportHost {
+	if s.DMARCReportHost.IsCanonical() && s.DMARCReportHost != prev.DMARCReportHost {
 		s.DMARCPolicyName, _ = s.DMARCReportHost.Child("_dmarc") // checkReportHost verifies that a longer name fits
 	}
 	return s

@@ -86,7 +86,7 @@ func (cfg *Config) AllZones() iter.Seq[*Zone] {
 
 // ZoneByApex returns the platform zone with the given apex.
 func (cfg *Config) ZoneByApex(apex zone.Name) (*Zone, bool) {
-	if !apply.IsCanonicalName(apex) {
+	if !apex.IsCanonical() {
 		// The name may come from a command that has not been validated.
 		return nil, false
 	}
@@ -136,7 +136,7 @@ func (cfg *Config) PutZone(w Writer, c PutZone) (changed bool, r *apply.Rejectio
 	if r := apply.CheckHost("zone", c.Apex); r != nil {
 		return false, r
 	}
-	if !apply.IsCanonicalName(c.Contact) || c.Contact.NumLabels() < 2 {
+	if !c.Contact.IsCanonical() || c.Contact.NumLabels() < 2 {
 		return false, apply.Invalid("contact", "%s is not a mailbox in domain name form, such as hostmaster.%s",
 			apply.QuoteName(c.Contact), c.Apex.Host())
 	}
@@ -211,7 +211,7 @@ const maxZoneNameLen = 160
 // RemoveZone removes a platform zone. It rejects a zone that domains, pools, the report host or
 // the default DMARC policy still use.
 func (cfg *Config) RemoveZone(w Writer, c RemoveZone) (changed bool, r *apply.Rejection) {
-	if !apply.IsCanonicalName(c.Apex) {
+	if !c.Apex.IsCanonical() {
 		return false, apply.Invalid("zone", "%s is not a domain name", apply.Quote(string(c.Apex)))
 	}
 	p, ok := cfg.ZoneByApex(c.Apex)
@@ -320,7 +320,7 @@ func (z *Zone) fields() apply.Fields {
 // PutRecords atomically stores the operator's RRsets in a platform zone. An RRset without data is
 // removed.
 func (cfg *Config) PutRecords(w Writer, apex zone.Name, sets ...zone.RRset) (changed bool, r *apply.Rejection) {
-	if !apply.IsCanonicalName(apex) {
+	if !apex.IsCanonical() {
 		return false, apply.Invalid("zone", "%s is not a domain name", apply.Quote(string(apex)))
 	}
 	p, ok := cfg.ZoneByApex(apex)

@@ -147,14 +147,14 @@ func viewPool(p *platform.Pool, warnings []string) api.Pool {
 		SPF:             append([]string{}, p.SPF...),
 		SPFAll:          &p.SPFAll,
 		MX:              request.Strings(p.MX),
-		ReplyHost:       new(apply.FormatHost(p.ReplyHost)),
+		ReplyHost:       new(p.ReplyHost.Host()),
 		Tracking:        p.Tracking(),
 		CAA:             append([]string{}, p.CAA...),
 		DMARCPolicy:     &p.DMARC,
 		Algorithms:      request.Strings(p.RotationPolicy.Algorithms),
 		RotationDays:    new(p.RotationPolicy.Days()),
 		FallbackAddress: new(p.Fallback.String()),
-		CosigningDomain: new(apply.FormatHost(p.CosigningDomain)),
+		CosigningDomain: new(p.CosigningDomain.Host()),
 		Open:            &p.Open,
 	}}
 }

@@ -186,7 +186,7 @@ func viewSettings(st state.State) api.Settings {
 	return api.Settings{
 		BrandLabel:            s.Brand,
 		HiddenPrimaries:       s.HideNodesBehindSecondaries,
-		DMARCReportHost:       apply.FormatHost(s.DMARCReportHost),
+		DMARCReportHost:       s.DMARCReportHost.Host(),
 		ACMEDirectory:         s.ACMEDirectoryURL,
 		DomainConnectProvider: s.DomainConnect.Provider,
 		StorageVersionPinned:  s.StorageVersionPinned,
