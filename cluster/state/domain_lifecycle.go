@@ -329,10 +329,7 @@ func (w *writer) applyPatch(d *Domain, c PatchDomain) (r *apply.Rejection) {
 		if r := checkAncestor("signing_scope", top, d.Name); r != nil {
 			return r
 		}
-		d.ScopeLimitLabelCount = 0
-		if top != "" {
-			d.ScopeLimitLabelCount = uint8(top.NumLabels())
-		}
+		d.ScopeLimitLabelCount = uint8(top.NumLabels())
 	}
 	return nil
 }

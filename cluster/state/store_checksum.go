@@ -41,13 +41,11 @@ type domainTable struct {
 	checksum apply.Checksum
 }
 
-func (t *domainTable) set(r storedDomain) (old storedDomain) {
-	old, ok := cow.Put(&t.Table, r.encodedFields[:len(ID{})], r)
-	if ok {
+func (t *domainTable) set(r storedDomain) {
+	if old, ok := cow.Put(&t.Table, r.encodedFields[:len(ID{})], r); ok {
 		t.checksum -= old.checksum()
 	}
 	t.checksum += r.checksum()
-	return old
 }
 
 // load fills the empty domain table from lists, which must be sorted by ID and have the
@@ -63,12 +61,10 @@ func (t *domainTable) load(lists [][]storedDomain, sum apply.Checksum) {
 	t.checksum += sum
 }
 
-func (t *domainTable) drop(id ID) (old storedDomain) {
-	old, ok := cow.Delete(&t.Table, id.tableKey())
-	if ok {
+func (t *domainTable) drop(id ID) {
+	if old, ok := cow.Delete(&t.Table, id.tableKey()); ok {
 		t.checksum -= old.checksum()
 	}
-	return old
 }
 
 // scanChanged visits the domains that were added or changed since old, and a few others.

@@ -105,25 +105,9 @@ func (w *Window[V, M]) Scan(yield func(uint64, V) bool) { w.Ascend(w.firstSeq, y
 // Ascend calls yield for the entries with sequence numbers of at least from, oldest first, until
 // yield returns false.
 func (w *Window[V, M]) Ascend(from uint64, yield func(uint64, V) bool) {
-	from = max(from, w.firstSeq)
-	end := w.firstSeq + uint64(w.count)
-	if from >= end {
-		return
-	}
-	scanChunk := func(chunkIndex uint64, c *chunk[V, M]) bool {
-		for i := max(from, chunkIndex*chunkSize); i < min(end, (chunkIndex+1)*chunkSize); i++ {
-			if !yield(i, c.entries[i%chunkSize]) {
-				return false
-			}
+	for seq := max(from, w.firstSeq); ; seq++ {
+		if entry, ok := w.Get(seq); !ok || !yield(seq, entry) {
+			return
 		}
-		return true
-	}
-	stopped := false
-	w.fullChunks.Ascend(from/chunkSize, func(chunkIndex uint64, c *chunk[V, M]) bool {
-		stopped = !scanChunk(chunkIndex, c)
-		return !stopped
-	})
-	if !stopped && w.partialChunk != nil {
-		scanChunk((end-1)/chunkSize, w.partialChunk)
 	}
 }
