@@ -12,6 +12,7 @@ import (
 	"sync"
 	"sync/atomic"
 	"testing"
+	"testing/synctest"
 	"time"
 )
 
@@ -170,16 +171,25 @@ func TestRetryableErrorCodes(t *testing.T) {
 	}
 }
 
+// A transportFunc is an [http.RoundTripper] without a network, for tests in simulated time.
+type transportFunc func(*http.Request) (*http.Response, error)
+
+func (f transportFunc) RoundTrip(r *http.Request) (*http.Response, error) { return f(r) }
+
 // Once an attempt has an unknown outcome, later failures must not hide it, because each covers only
 // its own attempt. Only the cluster's decision on the change itself overrides it.
 func TestRetryPreservesUnknownOutcome(t *testing.T) {
-	dropResponse := func(w http.ResponseWriter) { panic(http.ErrAbortHandler) }
-	respondWith := func(status int, code string) func(http.ResponseWriter) {
-		return func(w http.ResponseWriter) { writeProblem(w, status, code) }
+	dropResponse := func(*http.Request) (*http.Response, error) { return nil, io.ErrUnexpectedEOF }
+	respondWith := func(status int, code string) transportFunc {
+		return func(*http.Request) (*http.Response, error) {
+			w := httptest.NewRecorder()
+			writeProblem(w, status, code)
+			return w.Result(), nil
+		}
 	}
 	unknown := respondWith(http.StatusServiceUnavailable, CodeOutcomeUnknown)
 	for name, c := range map[string]struct {
-		first, then func(http.ResponseWriter)
+		first, then transportFunc
 		wantUnknown bool
 	}{
 		"unknown, then no leader": {unknown, respondWith(http.StatusServiceUnavailable, CodeNoLeader), true},
@@ -198,17 +208,16 @@ func TestRetryPreservesUnknownOutcome(t *testing.T) {
 		"no leader both times": {respondWith(http.StatusServiceUnavailable, CodeNoLeader),
 			respondWith(http.StatusServiceUnavailable, CodeNoLeader), false},
 	} {
-		t.Run(name, func(t *testing.T) {
-			t.Parallel()
-			var requests atomic.Int32
-			node := startFakeNode(t, func(w http.ResponseWriter, r *http.Request) {
-				if requests.Add(1) == 1 {
-					c.first(w)
-					return
+		synctest.Test(t, func(t *testing.T) {
+			requests := 0
+			node := transportFunc(func(r *http.Request) (*http.Response, error) {
+				requests++
+				if requests == 1 {
+					return c.first(r)
 				}
-				c.then(w)
+				return c.then(r)
 			})
-			client, err := NewClient(ClientConfig{NodeAddresses: []string{node}, RetryTimeout: 5 * time.Second})
+			client, err := NewClient(ClientConfig{NodeAddresses: []string{"node-1.example"}, Transport: node})
 			if err != nil {
 				t.Fatal(err)
 			}
@@ -216,9 +225,9 @@ func TestRetryPreservesUnknownOutcome(t *testing.T) {
 			p, isProblem := errors.AsType[*Problem](err)
 			gotUnknown := HasCode(err, CodeOutcomeUnknown) || err != nil && !isProblem &&
 				strings.Contains(err.Error(), "it is unknown whether the change was applied")
-			if gotUnknown != c.wantUnknown || requests.Load() < 2 {
-				t.Errorf("AddTenant() = %v (%+v) after %d attempts, want unknown outcome = %t after at least 2",
-					err, p, requests.Load(), c.wantUnknown)
+			if gotUnknown != c.wantUnknown || requests < 2 {
+				t.Errorf("%s: AddTenant() = %v (%+v) after %d attempts, want unknown outcome = %t after at least 2",
+					name, err, p, requests, c.wantUnknown)
 			}
 		})
 	}
@@ -383,7 +392,7 @@ type deadlineRecorder struct{ timeouts []time.Duration }
 func (d *deadlineRecorder) RoundTrip(r *http.Request) (*http.Response, error) {
 	remaining := time.Duration(0)
 	if deadline, ok := r.Context().Deadline(); ok {
-		remaining = time.Until(deadline).Round(time.Second)
+		remaining = time.Until(deadline)
 	}
 	d.timeouts = append(d.timeouts, remaining)
 	return &http.Response{StatusCode: http.StatusOK, Body: io.NopCloser(strings.NewReader("{}")), Request: r}, nil
@@ -391,6 +400,10 @@ func (d *deadlineRecorder) RoundTrip(r *http.Request) (*http.Response, error) {
 
 // A snapshot can be gigabytes long, so the usual request timeout must not apply to it.
 func TestSnapshotsBypassRequestTimeout(t *testing.T) {
+	synctest.Test(t, testSnapshotsBypassRequestTimeout)
+}
+
+func testSnapshotsBypassRequestTimeout(t *testing.T) {
 	c := newTestClient(t, "127.0.0.1")
 	recorder := &deadlineRecorder{}
 	c.nodes[0].http.Transport = recorder
