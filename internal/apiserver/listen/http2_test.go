@@ -35,7 +35,7 @@ func newClient(t *testing.T, major int) *http.Client {
 	transport.Protocols.SetHTTP1(major == 1)
 	transport.Protocols.SetHTTP2(major == 2)
 	t.Cleanup(transport.CloseIdleConnections)
-	return &http.Client{Transport: transport, Timeout: 10 * time.Second}
+	return &http.Client{Transport: transport, Timeout: servertest.EventuallyTimeout}
 }
 
 // The local socket and the TLS listener start serving concurrently. Both HTTP versions must work

@@ -50,7 +50,7 @@ func TestServerListensOnEveryAddress(t *testing.T) {
 }
 
 func TestSlowAndOversizedHeadersAreRejected(t *testing.T) {
-	l := listen.DefaultLimits()
+	l := servertest.Limits()
 	l.ReadHeaderTimeout = 50 * time.Millisecond
 	_, addr := servertest.StartServer(t, listen.Config{Limits: l})
 	c := servertest.Dial(t, addr)
@@ -61,8 +61,7 @@ func TestSlowAndOversizedHeadersAreRejected(t *testing.T) {
 			t.Errorf("read after an incomplete header: %v, want the server to close the connection", err)
 		}
 	}
-	l.ReadHeaderTimeout = servertest.EventuallyTimeout // a busy machine may send the request late
-	_, addr = servertest.StartServer(t, listen.Config{Limits: l})
+	_, addr = servertest.StartServer(t, listen.Config{})
 	large := servertest.Dial(t, addr)
 	fmt.Fprintf(large, "GET / HTTP/1.1\r\nHost: a\r\nX-Large: %s\r\n\r\n", strings.Repeat("a", 32<<10))
 	resp, err := http.ReadResponse(bufio.NewReader(large), nil)
@@ -76,7 +75,7 @@ func TestSlowAndOversizedHeadersAreRejected(t *testing.T) {
 // request is kept.
 func TestUnauthenticatedConnectionsAreEvictedFirst(t *testing.T) {
 	env := servertest.New(t)
-	l := listen.DefaultLimits()
+	l := servertest.Limits()
 	l.MaxConns = 3
 	_, addr := servertest.StartServer(t, listen.Config{Limits: l, Handler: env.Handler})
 	// The request stays open because its body is never sent.
@@ -143,9 +142,7 @@ func TestUnauthenticatedConnectionsAreEvictedFirst(t *testing.T) {
 // body.
 func TestUnauthenticatedBodyIsNotAwaited(t *testing.T) {
 	env := servertest.New(t)
-	l := listen.DefaultLimits()
-	l.ReadTimeout = time.Minute
-	_, addr := servertest.StartServer(t, listen.Config{Limits: l, Handler: env.Handler})
+	_, addr := servertest.StartServer(t, listen.Config{Handler: env.Handler})
 	for _, requestLine := range []string{"POST /v1/tenants", "GET /ready", "POST /none"} {
 		c := servertest.Dial(t, addr)
 		fmt.Fprintf(c, "%s HTTP/1.1\r\nHost: a\r\nContent-Length: 100\r\n\r\n{", requestLine)
@@ -160,7 +157,7 @@ func TestCertificateIsReloaded(t *testing.T) {
 	certFile := filepath.Join(dir, "cert.pem")
 	keyFile := filepath.Join(dir, "key.pem")
 	servertest.WriteCertificate(t, certFile, keyFile, "first")
-	l := listen.DefaultLimits()
+	l := servertest.Limits()
 	l.CertReloadInterval = 0
 	_, addr := servertest.StartServer(t, listen.Config{CertFile: certFile, KeyFile: keyFile, Limits: l})
 	if name := serverCertName(t, addr); name != "first" {

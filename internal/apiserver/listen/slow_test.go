@@ -20,7 +20,7 @@ import (
 
 // A client that does not read its response is disconnected after the write timeout.
 func TestSlowReaderIsDisconnected(t *testing.T) {
-	l := listen.DefaultLimits()
+	l := servertest.Limits()
 	l.WriteTimeout = 200 * time.Millisecond
 	done := make(chan error, 1)
 	_, addr := servertest.StartServer(t,
@@ -46,7 +46,7 @@ func TestSlowReaderIsDisconnected(t *testing.T) {
 }
 
 func TestIdleConnectionsAreClosed(t *testing.T) {
-	l := listen.DefaultLimits()
+	l := servertest.Limits()
 	l.ReadHeaderTimeout = 100 * time.Millisecond
 	l.IdleTimeout = 100 * time.Millisecond
 	dir := t.TempDir()
@@ -71,7 +71,10 @@ func TestIdleConnectionsAreClosed(t *testing.T) {
 
 // An HTTP/2 server announces its limits in its first SETTINGS frame (RFC 9113, section 6.5.2).
 func TestHTTP2SettingsAdvertiseLimits(t *testing.T) {
-	_, settings := dialHTTP2(t, listen.Config{}, nil)
+	_, settings, err := dialHTTP2(t, listen.Config{}, nil)
+	if err != nil {
+		t.Fatal(err)
+	}
 	got := map[uint16]uint32{}
 	for ; len(settings) >= 6; settings = settings[6:] {
 		got[binary.BigEndian.Uint16(settings)] = binary.BigEndian.Uint32(settings[2:])
@@ -95,31 +98,48 @@ func TestHTTP2SettingsAdvertiseLimits(t *testing.T) {
 // disconnected like an HTTP/1 client. The request's deadline alone would not interrupt the blocked
 // write.
 func TestSlowHTTP2ReaderIsDisconnected(t *testing.T) {
-	l := listen.DefaultLimits()
-	l.WriteTimeout = 2 * time.Second // also limits the TLS handshake
-	done := make(chan struct{})
+	const maxStalls = 10
+	frames := []byte("\x00\x00\x06\x04\x00\x00\x00\x00\x00\x00\x04\x7f\xff\xff\xff" + // SETTINGS: the largest window
+		"\x00\x00\x04\x08\x00\x00\x00\x00\x00\x7f\xff\x00\x00" + // WINDOW_UPDATE of the connection
+		"\x00\x00\x06\x01\x05\x00\x00\x00\x01\x82\x84\x87\x41\x01a") // HEADERS: GET https://a/
+	l := servertest.Limits()
+	l.WriteTimeout = 2 * time.Second
 	block := make([]byte, 1<<20)
-	c := listen.Config{Limits: l, Handler: http.HandlerFunc(func(w http.ResponseWriter, _ *http.Request) {
-		defer close(done)
-		for {
-			if _, err := w.Write(block); err != nil {
-				return
+	for range maxStalls {
+		done := make(chan struct{})
+		handler := http.HandlerFunc(func(w http.ResponseWriter, _ *http.Request) {
+			defer close(done)
+			for {
+				if _, err := w.Write(block); err != nil {
+					return
+				}
 			}
+		})
+		start := time.Now()
+		c, _, err := dialHTTP2(t, listen.Config{Limits: l, Handler: handler}, frames)
+		if err == nil { // read until the handler is writing
+			c.SetReadDeadline(time.Now().Add(l.WriteTimeout))
+			_, err = io.CopyN(io.Discard, c, 2*listen.MaxHTTP2FrameSize)
 		}
-	})}
-	dialHTTP2(t, c, []byte("\x00\x00\x06\x04\x00\x00\x00\x00\x00\x00\x04\x7f\xff\xff\xff"+ // SETTINGS: the largest window
-		"\x00\x00\x04\x08\x00\x00\x00\x00\x00\x7f\xff\x00\x00"+ // WINDOW_UPDATE of the connection
-		"\x00\x00\x06\x01\x05\x00\x00\x00\x01\x82\x84\x87\x41\x01a")) // HEADERS: GET https://a/
-	select {
-	case <-done:
-	case <-time.After(servertest.EventuallyTimeout):
-		t.Fatal("handler is still writing to a client that does not read, want a write error")
+		if err != nil && time.Since(start) >= l.WriteTimeout {
+			continue // the machine has stalled, and the timeout also limits the TLS handshake
+		}
+		if err != nil {
+			t.Fatal(err)
+		}
+		select {
+		case <-done:
+			return
+		case <-time.After(servertest.EventuallyTimeout):
+			t.Fatal("handler is still writing to a client that does not read, want a write error")
+		}
 	}
+	t.Fatalf("no response on %d connections", maxStalls)
 }
 
 // dialHTTP2 starts a server, opens an HTTP/2 connection to it and sends frames. It returns the
 // connection and the payload of the server's first SETTINGS frame.
-func dialHTTP2(t *testing.T, config listen.Config, frames []byte) (c net.Conn, settings []byte) {
+func dialHTTP2(t *testing.T, config listen.Config, frames []byte) (c net.Conn, settings []byte, err error) {
 	t.Helper()
 	dir := t.TempDir()
 	config.CertFile = filepath.Join(dir, "cert.pem")
@@ -129,9 +149,9 @@ func dialHTTP2(t *testing.T, config listen.Config, frames []byte) (c net.Conn, s
 	dialer := &tls.Dialer{Config: &tls.Config{InsecureSkipVerify: true, NextProtos: []string{"h2"}}}
 	ctx, cancel := context.WithTimeout(t.Context(), servertest.EventuallyTimeout)
 	defer cancel()
-	c, err := dialer.DialContext(ctx, "tcp", addr)
+	c, err = dialer.DialContext(ctx, "tcp", addr)
 	if err != nil {
-		t.Fatal(err)
+		return nil, nil, err
 	}
 	t.Cleanup(func() { c.Close() })
 	c.SetDeadline(time.Now().Add(servertest.EventuallyTimeout))
@@ -139,15 +159,15 @@ func dialHTTP2(t *testing.T, config listen.Config, frames []byte) (c net.Conn, s
 		frames = []byte("\x00\x00\x00\x04\x00\x00\x00\x00\x00") // SETTINGS, none
 	}
 	if _, err := c.Write(append([]byte("PRI * HTTP/2.0\r\n\r\nSM\r\n\r\n"), frames...)); err != nil {
-		t.Fatal(err)
+		return nil, nil, err
 	}
 	var frameHeader [9]byte
 	if _, err := io.ReadFull(c, frameHeader[:]); err != nil || frameHeader[3] != 4 {
-		t.Fatalf("first frame header = %v, %v; want a SETTINGS frame", frameHeader, err)
+		return nil, nil, fmt.Errorf("first frame header = %v, %v; want a SETTINGS frame", frameHeader, err)
 	}
 	settings = make([]byte, int(frameHeader[0])<<16|int(frameHeader[1])<<8|int(frameHeader[2]))
 	if _, err := io.ReadFull(c, settings); err != nil {
-		t.Fatal(err)
+		return nil, nil, err
 	}
-	return c, settings
+	return c, settings, nil
 }

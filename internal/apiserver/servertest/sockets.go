@@ -2,6 +2,7 @@ package servertest
 
 import (
 	"bufio"
+	"cmp"
 	"context"
 	"crypto/ecdsa"
 	"crypto/elliptic"
@@ -26,10 +27,22 @@ import (
 // AnyPort is a loopback address whose port the system chooses.
 var AnyPort = netip.MustParseAddrPort("127.0.0.1:0")
 
+// Limits returns the default limits with timeouts that no stall of the machine reaches. A test of a
+// timeout shortens it.
+func Limits() listen.Limits {
+	l := listen.DefaultLimits()
+	l.ReadHeaderTimeout = 2 * EventuallyTimeout
+	l.ReadTimeout = 2 * EventuallyTimeout
+	l.WriteTimeout = 2 * EventuallyTimeout
+	l.IdleTimeout = 2 * EventuallyTimeout
+	return l
+}
+
 // StartServer starts a server on two loopback ports, and returns it with its first address. If c
-// has no handler, the server echoes the URL path.
+// has no handler, the server echoes the URL path. If c has no limits, the server uses [Limits].
 func StartServer(t *testing.T, c listen.Config) (*listen.Server, string) {
 	t.Helper()
+	c.Limits = cmp.Or(c.Limits, Limits())
 	if c.Handler == nil {
 		c.Handler = http.HandlerFunc(func(w http.ResponseWriter, r *http.Request) { io.WriteString(w, r.URL.Path) })
 	}
