@@ -5,6 +5,7 @@ import (
 	"compress/gzip"
 	"encoding/base64"
 	"encoding/json"
+	"errors"
 	"fmt"
 	"io"
 	"math/rand/v2"
@@ -16,6 +17,9 @@ import (
 	"sync"
 	"sync/atomic"
 	"testing"
+	"time"
+
+	"authd/internal/apiserver/servertest"
 )
 
 // An attacker floods the SMTP server that accepts reports. It runs in its own process, so that the
@@ -44,13 +48,18 @@ func TestMain(m *testing.M) {
 		panic(err)
 	}
 	a.runUntilStdinCloses()
+	a.printStats()
+}
+
+func (a *attacker) printStats() {
 	err := json.NewEncoder(os.Stdout).Encode(attackStats{a.numMessagesSent.Load(), a.numAbandonedConns.Load()})
 	if err != nil {
 		panic(err)
 	}
 }
 
-// runUntilStdinCloses attacks until standard input is closed.
+// runUntilStdinCloses attacks until standard input is closed. It prints its statistics once the
+// attack is under way.
 func (a *attacker) runUntilStdinCloses() {
 	a.decompressionBomb = []byte(gzipMessage("a@b.example", "<feedback><record>"+strings.Repeat("\x00", 40<<20)))
 	a.foldedHeaderMessage = []byte("From: a@evil.example\r\nX: a\r\n" + strings.Repeat(" \r\n", 10_000) + "\r\n")
@@ -60,6 +69,11 @@ func (a *attacker) runUntilStdinCloses() {
 	for seed := range uint64(8) {
 		wg.Go(func() { a.runWorker(rand.New(rand.NewPCG(seed, 1))) })
 	}
+	deadline := time.Now().Add(servertest.EventuallyTimeout)
+	for (a.numMessagesSent.Load() == 0 || a.numAbandonedConns.Load() == 0) && time.Now().Before(deadline) {
+		time.Sleep(10 * time.Millisecond)
+	}
+	a.printStats()
 	_, _ = io.Copy(io.Discard, os.Stdin)
 	a.stopped.Store(true)
 	wg.Wait()
@@ -134,24 +148,33 @@ type attackProcess struct {
 	t       *testing.T
 	process *exec.Cmd
 	stdin   io.WriteCloser
-	output  bytes.Buffer
+	output  *json.Decoder
 }
 
+// startAttack starts an attacker, and waits until it has delivered a message and abandoned a
+// connection.
 func startAttack(t *testing.T, config *attacker) *attackProcess {
 	t.Helper()
 	a := &attackProcess{t: t, process: exec.Command(os.Args[0])}
 	a.process.Env = append(os.Environ(), "AUTHD_TEST_ATTACKER=1")
-	a.process.Stdout = &a.output
 	a.process.Stderr = os.Stderr
-	in, err := a.process.StdinPipe()
+	out, err := a.process.StdoutPipe()
+	if err == nil {
+		a.stdin, err = a.process.StdinPipe()
+	}
 	if err == nil {
 		err = a.process.Start()
 	}
 	if err == nil {
-		a.stdin, err = in, json.NewEncoder(in).Encode(config)
+		err = json.NewEncoder(a.stdin).Encode(config)
 	}
 	if err != nil {
 		t.Fatal(err)
+	}
+	a.output = json.NewDecoder(out)
+	var stats attackStats
+	if err := a.output.Decode(&stats); err != nil || stats.Messages == 0 || stats.AbandonedConns == 0 {
+		t.Errorf("attack stats = %+v, %v; want some messages and abandoned connections", stats, err)
 	}
 	return a
 }
@@ -159,10 +182,7 @@ func startAttack(t *testing.T, config *attacker) *attackProcess {
 func (a *attackProcess) stop() (stats attackStats) {
 	a.t.Helper()
 	a.stdin.Close()
-	if err := a.process.Wait(); err != nil {
-		a.t.Fatal(err)
-	}
-	if err := json.Unmarshal(a.output.Bytes(), &stats); err != nil {
+	if err := errors.Join(a.output.Decode(&stats), a.process.Wait()); err != nil {
 		a.t.Fatal(err)
 	}
 	return stats

@@ -7,6 +7,8 @@ import (
 	"strings"
 	"sync"
 	"testing"
+	"testing/synctest"
+	"time"
 
 	"github.com/emersion/go-msgauth/dkim"
 
@@ -19,6 +21,11 @@ const reportMessage = "From: dmarc@receiver.example\r\nContent-Type: text/xml\r\
 
 // An attacker can send messages signed by domains whose name servers do not answer.
 func TestSlowKeyLookupsDoNotBlockReports(t *testing.T) {
+	synctest.Test(t, testSlowKeyLookupsDoNotBlockReports)
+}
+
+func testSlowKeyLookupsDoNotBlockReports(t *testing.T) {
+	t.Cleanup(func() { time.Sleep(time.Hour) }) // lets the API server's background work end
 	h := newFixture(t)
 	selector := h.AddDelegatedDomain("acme", "send.customer.test").Keys[0].Selector
 	good := h.signedDailyReport("1", "customer.test",
