@@ -188,6 +188,9 @@ type testAgent struct {
 
 var testStartTime = time.Date(2026, 12, 1, 12, 0, 0, 0, time.UTC)
 
+// testTimeout replaces the timeouts that a stall of the machine could reach.
+const testTimeout = 2 * time.Minute
+
 func newTestAgent(t testing.TB, c *fakeCluster, cache *diskCache) *testAgent {
 	t.Helper()
 	logger := slog.New(slog.DiscardHandler)
@@ -204,6 +207,7 @@ func newTestAgent(t testing.TB, c *fakeCluster, cache *diskCache) *testAgent {
 	}
 	clock := &fakeClock{now: testStartTime}
 	d.now = clock.read
+	d.timeout, n.timeout = testTimeout, testTimeout
 	return &testAgent{vaultHandler: &vaultHandler{store: d}, cluster: c, clock: clock}
 }
 

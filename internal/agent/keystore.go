@@ -103,6 +103,7 @@ type keyStore struct {
 	cache      *diskCache
 	logger     *slog.Logger
 	maxAge     time.Duration
+	timeout    time.Duration // fetchWaitTimeout, except in tests
 	now        func() time.Time
 
 	saveMu sync.Mutex // keeps an older version of a set from reaching the disk last
@@ -125,6 +126,7 @@ func newKeyStore(n *failoverClient, c *diskCache, maxAge time.Duration, logger *
 		cache:    c,
 		maxAge:   maxAge,
 		logger:   logger,
+		timeout:  fetchWaitTimeout,
 		now:      time.Now,
 		sets:     map[keyQuery]*keySet{},
 		inFlight: map[keyQuery]*keyFetch{},
@@ -184,7 +186,7 @@ func (s *keyStore) get(ctx context.Context, q keyQuery) (*keySet, time.Duration,
 	if usable && s.nodes.AllNodesUnreachable() {
 		return cached, cached.timeSinceConfirmed(now, feedConfirmedAt), nil
 	}
-	ctx, cancel := context.WithTimeout(ctx, fetchWaitTimeout)
+	ctx, cancel := context.WithTimeout(ctx, s.timeout)
 	defer cancel()
 	select {
 	case <-fetch.done:

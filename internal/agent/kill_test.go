@@ -184,7 +184,13 @@ func testRandomKills(t *testing.T, format, opendkim string) {
 		t.Errorf("%d of %d kills interrupted an update, want at least one in twenty", midUpdate, kills)
 	}
 	last := n.stopRotating()
-	runAgentUntil(t, n, config, func(after string) bool { return after == last })
+	requests := 0
+	runAgentUntil(t, n, config, func(after string) bool {
+		if after == last {
+			requests++
+		}
+		return requests > 2 // each page retries a key that has not arrived in time
+	})
 	if got := selectorsInTables(t, format, dir); !maps.Equal(got, n.currentSelectors()) {
 		t.Errorf("the last agent wrote %v, want %v", got, n.currentSelectors())
 	}

@@ -45,7 +45,7 @@ func TestMilterSignsRemotelyWithoutPrivateKeys(t *testing.T) {
 	}
 
 	// The mail server aborts a message in the middle of its body, so it must not be signed.
-	c, err := milter.NewClient("tcp", env.address).Session(nil)
+	c, err := env.newClient().Session(nil)
 	if err != nil {
 		t.Fatal(err)
 	}
@@ -146,6 +146,7 @@ func TestMilterFailsOverFromLocalNode(t *testing.T) {
 		t.Fatal(err)
 	}
 	defer env.store.nodes.Close()
+	env.store.nodes.timeout = testTimeout
 	for _, nodeName := range []string{"own", "other"} {
 		from := nodeName + ".customer.example" // the agent has no key for it yet
 		env.addCustomer(t, from, keystest.Pair(1))

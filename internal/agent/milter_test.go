@@ -105,6 +105,16 @@ func (env *milterEnv) addCustomer(t testing.TB, from string, pairs ...*keys.Pair
 	env.cluster.signingDocsByDomain[from] = s
 }
 
+// newClient returns a client of the milter, as a mail server has one.
+func (env *milterEnv) newClient(options ...milter.Option) *milter.Client {
+	defaults := []milter.Option{
+		milter.WithDialer(new(net.Dialer)),
+		milter.WithReadTimeout(testTimeout),
+		milter.WithWriteTimeout(testTimeout),
+	}
+	return milter.NewClient("tcp", env.address, append(defaults, options...)...)
+}
+
 // An smtpClient describes the connection on which a message reaches the mail server.
 type smtpClient struct {
 	host, address, login, serverAddress string
@@ -127,7 +137,7 @@ func (env *milterEnv) passThroughMilter(t testing.TB, from smtpClient,
 		macros.Set(milter.MacroAuthAuthen, from.login)
 	}
 	macros.Set(milter.MacroIfAddr, from.serverAddress)
-	s, err := milter.NewClient("tcp", env.address).Session(macros)
+	s, err := env.newClient().Session(macros)
 	if err != nil {
 		t.Fatal(err)
 	}
@@ -453,8 +463,7 @@ func TestSignedFieldListFitsOneLine(t *testing.T) {
 func TestMilterHandlesAbortedMessagesOnOneConnection(t *testing.T) {
 	env := startMilter(t, nil)
 	for _, version := range []uint32{2, 6} {
-		s, err := milter.NewClient("tcp", env.address,
-			milter.WithMaximumVersion(version), milter.WithProtocols(0)).Session(nil)
+		s, err := env.newClient(milter.WithMaximumVersion(version), milter.WithProtocols(0)).Session(nil)
 		if err != nil {
 			t.Fatal(err)
 		}
@@ -543,7 +552,7 @@ func TestMilterSurvivesMalformedPackets(t *testing.T) {
 		conns[name] = c
 	}
 	for name, c := range conns {
-		if err := c.SetReadDeadline(time.Now().Add(30 * time.Second)); err != nil {
+		if err := c.SetReadDeadline(time.Now().Add(testTimeout)); err != nil {
 			t.Fatal(err)
 		}
 		if _, err := io.Copy(io.Discard, c); os.IsTimeout(err) {
@@ -565,7 +574,7 @@ func TestMilterLimitsConnections(t *testing.T) {
 		defer c.Close()
 		conns[i] = c
 	}
-	client := milter.NewClient("tcp", env.address, milter.WithReadTimeout(100*time.Millisecond))
+	client := env.newClient(milter.WithReadTimeout(100 * time.Millisecond))
 	if s, err := client.Session(nil); err == nil {
 		s.Close()
 		t.Errorf("the agent served more than %d connections", maxMilterConns)

@@ -25,6 +25,7 @@ type failoverClient struct {
 	// accept the token.
 	tokenRevoked atomic.Bool
 	logger       *slog.Logger
+	timeout      time.Duration // requestTimeout, except in tests
 }
 
 type node struct {
@@ -42,7 +43,7 @@ const (
 
 // newFailoverClient returns a client for the nodes in c. The caller must close it.
 func newFailoverClient(c api.ClientConfig, logger *slog.Logger) (*failoverClient, error) {
-	n := &failoverClient{logger: logger}
+	n := &failoverClient{logger: logger, timeout: requestTimeout}
 	for _, address := range c.NodeAddresses {
 		nodeConfig := c
 		nodeConfig.NodeAddresses = []string{address}
@@ -117,7 +118,7 @@ func (fc *failoverClient) try(ctx context.Context, timeout time.Duration, call n
 // SigningKeys returns the keys that currently sign mail from a domain. If tenant is empty, the
 // token determines the sender.
 func (fc *failoverClient) SigningKeys(ctx context.Context, tenant, from string) (out api.SigningDocument, err error) {
-	err = fc.try(ctx, requestTimeout, func(ctx context.Context, c *api.Client) error {
+	err = fc.try(ctx, fc.timeout, func(ctx context.Context, c *api.Client) error {
 		out, err = c.GetSigningKeys(ctx, tenant, from)
 		return err
 	})
@@ -126,7 +127,7 @@ func (fc *failoverClient) SigningKeys(ctx context.Context, tenant, from string) 
 
 // SignDigest calls [api.Client.SignDigest].
 func (fc *failoverClient) SignDigest(ctx context.Context, in api.SignRequest) (out api.SignResponse, err error) {
-	err = fc.try(ctx, requestTimeout, func(ctx context.Context, c *api.Client) error {
+	err = fc.try(ctx, fc.timeout, func(ctx context.Context, c *api.Client) error {
 		out, err = c.SignDigest(ctx, in)
 		return err
 	})
@@ -137,7 +138,7 @@ func (fc *failoverClient) SignDigest(ctx context.Context, in api.SignRequest) (o
 func (fc *failoverClient) CheckAlignment(
 	ctx context.Context, tenant, from, mailFrom string,
 ) (out api.AlignmentResponse, err error) {
-	err = fc.try(ctx, requestTimeout, func(ctx context.Context, c *api.Client) error {
+	err = fc.try(ctx, fc.timeout, func(ctx context.Context, c *api.Client) error {
 		out, err = c.CheckAlignment(ctx, tenant, from, mailFrom)
 		return err
 	})
@@ -149,7 +150,7 @@ func (fc *failoverClient) LastReplyUnix() int64 { return fc.lastReplyAt.Load() }
 
 // Acknowledge calls [api.Client.AcknowledgeChanges].
 func (fc *failoverClient) Acknowledge(ctx context.Context, in api.Acknowledgment) error {
-	return fc.try(ctx, requestTimeout, func(ctx context.Context, c *api.Client) error {
+	return fc.try(ctx, fc.timeout, func(ctx context.Context, c *api.Client) error {
 		return c.AcknowledgeChanges(ctx, in)
 	})
 }
