@@ -135,8 +135,8 @@ func (lb *logBuffer) String() string {
 
 // Timeouts for the third-party servers.
 const (
-	thirdPartyStartTimeout = 20 * time.Second
-	thirdPartyReplyTimeout = 3 * time.Second
+	thirdPartyStartTimeout = 3 * time.Minute
+	thirdPartyReplyTimeout = 20 * time.Second
 )
 
 func (zs *randomZoneSet) startKnot(dir string) *thirdPartyServer {

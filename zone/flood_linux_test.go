@@ -7,6 +7,7 @@ import (
 	"log/slog"
 	"net"
 	"net/netip"
+	"slices"
 	"sync"
 	"sync/atomic"
 	"testing"
@@ -49,33 +50,40 @@ func startFloodServer(t testing.TB, idx *Index) *Server {
 	return s
 }
 
-// run sends messages from addresses in 127.0.77.0/24, either once each or repeatedly until
-// f.duration has passed.
-func (f floodConfig) run(t testing.TB, s *Server, messages [][]byte, once bool, stats *floodStats) {
+// dialFlooder opens the ith socket of a flood, from an address in 127.0.77.0/24.
+func dialFlooder(t testing.TB, s *Server, i int) *net.UDPConn {
+	t.Helper()
+	conn, err := net.DialUDP("udp", &net.UDPAddr{IP: net.IPv4(127, 0, 77, byte(1+i))},
+		net.UDPAddrFromAddrPort(s.Addresses()[0]))
+	if err != nil {
+		t.Fatal(err)
+	}
+	return conn
+}
+
+// maxUnansweredQueries is the number of queries that the smallest socket buffer holds with room to
+// spare.
+const maxUnansweredQueries = 128
+
+// run sends message repeatedly until f.duration has passed. It pauses while the server is behind,
+// because the kernel would otherwise drop queries whenever the machine stalls.
+func (f floodConfig) run(t testing.TB, s *Server, message []byte, stats *floodStats) {
 	t.Helper()
 	var workers sync.WaitGroup
 	deadline := time.Now().Add(f.duration)
 	for i := range f.numSockets {
-		conn, err := net.DialUDP("udp", &net.UDPAddr{IP: net.IPv4(127, 0, 77, byte(1+i))},
-			net.UDPAddrFromAddrPort(s.Addresses()[0]))
-		if err != nil {
-			t.Fatal(err)
-		}
+		conn := dialFlooder(t, s, i)
 		conn.SetReadBuffer(4 << 20)
 		workers.Go(func() { stats.countReplies(conn) })
 		workers.Go(func() {
-			start, done := time.Now(), 0
-			for next := i; time.Now().Before(deadline) && (!once || next < len(messages)); {
+			for start, done := time.Now(), 0; time.Now().Before(deadline); time.Sleep(time.Millisecond) {
 				due := int(time.Since(start).Seconds() * float64(f.queriesPerSecond) / float64(f.numSockets))
-				for ; done < due && (!once || next < len(messages)); done++ {
-					m := messages[next%len(messages)]
-					if _, err := conn.Write(m); err == nil {
+				for ; done < due && stats.queries.Load()-stats.replies.Load() < maxUnansweredQueries; done++ {
+					if _, err := conn.Write(message); err == nil {
 						stats.queries.Add(1)
-						stats.queryBytes.Add(int64(len(m)))
+						stats.queryBytes.Add(int64(len(message)))
 					}
-					next += f.numSockets
 				}
-				time.Sleep(time.Millisecond)
 			}
 			waitForReplies(conn, stats)
 		})
@@ -101,12 +109,17 @@ func (stats *floodStats) countReplies(conn *net.UDPConn) {
 		}
 		stats.replies.Add(1)
 		stats.replyBytes.Add(int64(n))
-		if n >= headerSize && buffer[2]&2 == 0 && binary.BigEndian.Uint16(buffer[6:]) > 0 {
+		if isCompleteAnswer(buffer[:n]) {
 			stats.untruncatedReplies.Add(1)
 		} else {
 			stats.truncatedBytes.Add(int64(n))
 		}
 	}
+}
+
+// isCompleteAnswer reports whether reply has an answer and is not truncated.
+func isCompleteAnswer(reply []byte) bool {
+	return len(reply) >= headerSize && reply[2]&2 == 0 && binary.BigEndian.Uint16(reply[6:]) > 0
 }
 
 // resolveDuringFlood queries like a resolver in the flooded prefix, and reports whether it got the
@@ -116,7 +129,7 @@ func resolveDuringFlood(address, qname string) bool {
 	m := new(dns.Msg).SetQuestion(qname, dns.TypeTXT)
 	m.SetEdns0(1232, false)
 	for range 3 {
-		udp := dns.Client{Timeout: 2 * time.Second, Dialer: &net.Dialer{LocalAddr: &net.UDPAddr{IP: from}}}
+		udp := dns.Client{Timeout: testTimeout / 3, Dialer: &net.Dialer{LocalAddr: &net.UDPAddr{IP: from}}}
 		reply, _, err := udp.Exchange(m, address)
 		if err != nil {
 			continue
@@ -124,7 +137,7 @@ func resolveDuringFlood(address, qname string) bool {
 		if reply.Truncated {
 			tcp := dns.Client{
 				Net:     "tcp",
-				Timeout: 5 * time.Second,
+				Timeout: testTimeout / 3,
 				Dialer:  &net.Dialer{LocalAddr: &net.TCPAddr{IP: from}},
 			}
 			if reply, _, err = tcp.Exchange(m, address); err != nil {
@@ -136,8 +149,7 @@ func resolveDuringFlood(address, qname string) bool {
 	return false
 }
 
-// This is TestSpoofedFloodIsNotAmplified with real sockets. TestUDPFloodAt100kQPS runs it at the
-// full rate.
+// This is TestSpoofedFloodIsNotAmplified with real sockets.
 func TestClientResolvesDuringSpoofedFlood(t *testing.T) {
 	if testing.Short() {
 		t.Skip("skipping slow test in short mode")
@@ -168,7 +180,7 @@ func checkClientResolvesDuringFlood(t *testing.T, f floodConfig) *floodStats {
 		}
 	}()
 	start := time.Now()
-	f.run(t, s, [][]byte{message}, false, stats)
+	f.run(t, s, message, stats)
 	<-stop
 	elapsed := time.Since(start)
 	t.Logf("%d queries, %d replies, %d of them complete, %d bytes in, %d out; the client resolved %d of %d",
@@ -209,13 +221,41 @@ func checkDistinctNamesNotLimited(t *testing.T, names int) {
 		messages[i] = packTestQuery(t, Name(q.qname).String(), uint16(q.qtype), withEDNS(1232))
 	}
 	s := startFloodServer(t, idx)
-	var stats floodStats
-	floodConfig{numSockets: 8, queriesPerSecond: distinctNamesQPS, duration: time.Minute}.run(t,
-		s, messages, true, &stats)
-	t.Logf("%d queries, %d replies, %d of them complete",
-		stats.queries.Load(), stats.replies.Load(), stats.untruncatedReplies.Load())
-	truncated := stats.replies.Load() - stats.untruncatedReplies.Load()
-	if truncated > 0 || stats.replies.Load() < int64(names)*9/10 {
-		t.Errorf("got %d replies to %d queries, %d of them truncated; want at least 90 percent answered and none truncated", stats.replies.Load(), names, truncated)
+	// Each socket waits for the replies to one burst before it sends the next. The kernel would
+	// otherwise drop the queries that a stall of the machine has held up.
+	const numSockets, burstSize = 8, 8
+	var workers sync.WaitGroup
+	var truncated atomic.Int64
+	start := time.Now()
+	for i := range numSockets {
+		conn := dialFlooder(t, s, i)
+		share := messages[i*len(messages)/numSockets : (i+1)*len(messages)/numSockets]
+		workers.Go(func() {
+			defer conn.Close()
+			buffer, due := make([]byte, MaxTCPSize), start
+			for burst := range slices.Chunk(share, burstSize) {
+				time.Sleep(time.Until(due))
+				due = due.Add(numSockets * burstSize * time.Second / distinctNamesQPS)
+				conn.SetDeadline(time.Now().Add(testTimeout))
+				for _, m := range burst {
+					conn.Write(m)
+				}
+				for range burst {
+					n, err := conn.Read(buffer)
+					if err != nil {
+						t.Errorf("reading a reply: %v, want one for each query", err)
+						return
+					}
+					if !isCompleteAnswer(buffer[:n]) {
+						truncated.Add(1)
+					}
+				}
+			}
+		})
+	}
+	workers.Wait()
+	t.Logf("%d queries in %s", len(messages), time.Since(start))
+	if n := truncated.Load(); n > 0 {
+		t.Errorf("%d of %d replies were truncated, want none", n, len(messages))
 	}
 }

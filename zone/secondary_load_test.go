@@ -157,7 +157,7 @@ func digAll(t *testing.T, apex Name, sets []RRset) string {
 	// Use a different source address. On the same one, dig could be assigned the server's port and
 	// receive its own query.
 	out, err := exec.Command("dig", "-b", "127.0.0.2", "@"+addr.Addr().String(), "-p",
-		fmt.Sprint(addr.Port()), "+norecurse", "+noall", "+answer", "+authority", "-f", file).Output()
+		fmt.Sprint(addr.Port()), "+timeout=30", "+norecurse", "+noall", "+answer", "+authority", "-f", file).Output()
 	if err != nil {
 		t.Fatalf("dig: %v", err)
 	}

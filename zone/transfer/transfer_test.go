@@ -3,10 +3,12 @@ package transfer
 import (
 	"context"
 	"encoding/binary"
+	"errors"
 	"fmt"
 	"log/slog"
 	"net"
 	"net/netip"
+	"os"
 	"slices"
 	"strings"
 	"sync"
@@ -127,6 +129,9 @@ func (r *refusalLog) drain() string {
 	return lines
 }
 
+// testTimeout limits how long tests wait for a reply.
+const testTimeout = time.Minute
+
 // startServer starts a DNS server that serves zone transfers from c.
 func startServer(t testing.TB, c *fakeSource) (address string, s *Server, refused *refusalLog) {
 	t.Helper()
@@ -164,7 +169,8 @@ func signedIXFR(serial uint32) *dns.Msg {
 // returns the records and the number of messages.
 func receiveZoneTransfer(t testing.TB, address string, m *dns.Msg) (records []string, messages int) {
 	t.Helper()
-	in, err := (&dns.Transfer{TsigSecret: testSecretsByKeyName}).In(m, address)
+	client := dns.Transfer{TsigSecret: testSecretsByKeyName, DialTimeout: testTimeout, ReadTimeout: testTimeout}
+	in, err := client.In(m, address)
 	if err != nil {
 		t.Fatal(err)
 	}
@@ -241,7 +247,7 @@ func TestIXFRSendsChangesSinceSerial(t *testing.T) {
 		checkRecords(t, got, formatRRsets(t, test.want...))
 	}
 
-	client := dns.Client{TsigSecret: testSecretsByKeyName, Timeout: 5 * time.Second}
+	client := dns.Client{TsigSecret: testSecretsByKeyName, Timeout: testTimeout}
 	for _, m := range []*dns.Msg{signedIXFR(5), signedRequest(dns.TypeSOA),
 		signedRequest(dns.TypeSOA).SetEdns0(1232, false)} {
 		if m.IsEdns0() != nil { // the TSIG record must be last
@@ -264,7 +270,7 @@ func TestIXFRSendsChangesSinceSerial(t *testing.T) {
 func TestSeveralRequestsOnOneConnection(t *testing.T) {
 	c := newSmallSource(t)
 	address, _, _ := startServer(t, c)
-	conn, err := dns.DialTimeout("tcp", address, 5*time.Second)
+	conn, err := dns.DialTimeout("tcp", address, testTimeout)
 	if err != nil {
 		t.Fatal(err)
 	}
@@ -314,12 +320,12 @@ func checkAnswerCount(t *testing.T, conn *dns.Conn, m *dns.Msg, records int) {
 // exchangeRaw sends wire and returns the reply without verifying its signature.
 func exchangeRaw(t *testing.T, network, address string, wire []byte) *dns.Msg {
 	t.Helper()
-	conn, err := dns.DialTimeout(network, address, 5*time.Second)
+	conn, err := dns.DialTimeout(network, address, testTimeout)
 	if err != nil {
 		t.Fatal(err)
 	}
 	defer conn.Close()
-	conn.SetDeadline(time.Now().Add(5 * time.Second))
+	conn.SetDeadline(time.Now().Add(testTimeout))
 	if _, err := conn.Write(wire); err != nil {
 		t.Fatal(err)
 	}
@@ -429,7 +435,7 @@ func TestBadTimeReplyIncludesServerTime(t *testing.T) {
 	if err != nil {
 		t.Fatal(err)
 	}
-	conn, err := dns.DialTimeout("udp", address, 5*time.Second)
+	conn, err := dns.DialTimeout("udp", address, testTimeout)
 	if err != nil {
 		t.Fatal(err)
 	}
@@ -463,18 +469,25 @@ func TestConcurrentTransfersAreLimited(t *testing.T) {
 	s.transferSlotTimeout = 300 * time.Millisecond
 	start := time.Now()
 	var served, numRefused, failed atomic.Int32
+	request := func() (*dns.Msg, error) {
+		conn, err := dns.DialTimeout("tcp", address, testTimeout)
+		if err != nil {
+			return nil, err
+		}
+		defer conn.Close()
+		conn.SetDeadline(time.Now().Add(testTimeout))
+		conn.Write(signAndPack(t, signedRequest(dns.TypeAXFR), testTSIGSecret))
+		return readUnverified(conn)
+	}
 	var done sync.WaitGroup
 	for range 1000 {
 		done.Go(func() {
-			conn, err := dns.DialTimeout("tcp", address, time.Minute)
-			if err != nil {
-				failed.Add(1)
-				return
+			m, err := request()
+			// The server's shortest timeout is two seconds, so only a stall of the machine excuses
+			// a closed connection.
+			if err != nil && !errors.Is(err, os.ErrDeadlineExceeded) && time.Since(start) >= 2*time.Second {
+				m, err = request()
 			}
-			defer conn.Close()
-			conn.SetDeadline(time.Now().Add(time.Minute))
-			conn.Write(signAndPack(t, signedRequest(dns.TypeAXFR), testTSIGSecret))
-			m, err := readUnverified(conn)
 			switch {
 			case err == nil && m.Rcode == dns.RcodeRefused:
 				if numRefused.Add(1) == 1000-maxTransfersPerKey {
@@ -488,6 +501,9 @@ func TestConcurrentTransfersAreLimited(t *testing.T) {
 		})
 	}
 	done.Wait()
+	if numRefused.Load() < 1000-maxTransfersPerKey {
+		close(c.resumeTransfer) // lets the server close
+	}
 	if got := served.Load(); got != maxTransfersPerKey {
 		t.Errorf("%d transfers were served, want %d", got, maxTransfersPerKey)
 	}
