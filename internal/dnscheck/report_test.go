@@ -29,6 +29,7 @@ func newProber() *dnsprobe.Prober {
 		Resolvers: []netip.AddrPort{netip.MustParseAddrPort(resolverAddress + ":53")}, DNSSECTestName: mustName("test"),
 		AllowedNetworks: []netip.Prefix{netip.MustParsePrefix("192.0.2.0/24"),
 			netip.MustParsePrefix("198.51.100.0/24"), netip.MustParsePrefix("203.0.113.0/24")},
+		Exchange: exchangeInLab,
 	})
 	if err != nil {
 		panic(err)

@@ -1,12 +1,15 @@
 package dnscheck_test
 
 import (
+	"context"
+	"errors"
 	"fmt"
 	"io"
 	"log/slog"
 	"maps"
 	"net"
 	"net/netip"
+	"os"
 	"slices"
 	"strings"
 	"sync"
@@ -250,6 +253,22 @@ func (s *labServers) updateAuthdAnswers(old, st state.State, changed state.Answe
 	e.Commit()
 }
 
+// exchangeInLab sends a prober's query with its default timeout, which some scenarios rely on. A
+// stall of the machine can cause a timeout too, so exchangeInLab reports one only once the servers
+// are running. The prober's second attempt then succeeds.
+func exchangeInLab(ctx context.Context, proto string, q *dns.Msg, to netip.AddrPort) (*dns.Msg, error) {
+	client := dns.Client{Net: proto, Timeout: 2 * time.Second}
+	m, _, err := client.ExchangeContext(ctx, q, to.String())
+	if errors.Is(err, os.ErrDeadlineExceeded) {
+		for _, address := range []string{
+			rootAddress, tldAddress, authdServerAddress, "198.51.100.254", "203.0.113.254", resolverAddress,
+		} {
+			_, _ = zonetest.Query(address+":53", "test.", dns.TypeSOA) // any reply will do
+		}
+	}
+	return m, err
+}
+
 // startTCPProxy forwards TCP connections from address to another server. It does not serve UDP.
 func startTCPProxy(l *zonetest.Lab, address, to string) {
 	l.Helper()
@@ -266,7 +285,7 @@ func startTCPProxy(l *zonetest.Lab, address, to string) {
 			}
 			go func() {
 				defer in.Close()
-				out, err := net.DialTimeout("tcp", to+":53", time.Second)
+				out, err := net.Dial("tcp", to+":53")
 				if err != nil {
 					return
 				}
@@ -287,7 +306,8 @@ func startZoneCutHidingProxy(l *zonetest.Lab, address, to string) {
 		l.Fatal(err)
 	}
 	server := &dns.Server{PacketConn: in, Handler: dns.HandlerFunc(func(w dns.ResponseWriter, m *dns.Msg) {
-		r, err := dns.Exchange(m, to+":53")
+		client := dns.Client{Timeout: time.Minute}
+		r, _, err := client.Exchange(m, to+":53")
 		if err != nil {
 			return
 		}

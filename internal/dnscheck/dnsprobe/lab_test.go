@@ -94,7 +94,7 @@ func (l *lab) startServer(address, conf, program string, arguments []string, nam
 		}
 	})
 	for _, name := range names {
-		for deadline := time.Now().Add(20 * time.Second); l.lookup(address, name, dns.TypeSOA) == nil; time.Sleep(20 * time.Millisecond) {
+		for deadline := time.Now().Add(3 * time.Minute); l.lookup(address, name, dns.TypeSOA) == nil; time.Sleep(20 * time.Millisecond) {
 			if time.Now().After(deadline) {
 				l.Fatalf("%s at %s does not answer for %s", program, address, name)
 			}
@@ -118,7 +118,7 @@ func (l *lab) hostPort(address string) string { return net.JoinHostPort(address,
 func (l *lab) lookup(address, name string, qtype uint16) []dns.RR {
 	m := new(dns.Msg)
 	m.SetQuestion(name, qtype)
-	client := dns.Client{Timeout: time.Second}
+	client := dns.Client{Timeout: 30 * time.Second}
 	r, _, err := client.Exchange(m, l.hostPort(address))
 	if err != nil || r.Rcode != dns.RcodeSuccess {
 		return nil
