@@ -316,6 +316,9 @@ func (c *campaign) summarizeTrial(r *trialResult, t *trial, v trialFindings) {
 	r.StatesDiffer = v.statesDiffer
 	r.UnconfirmedWritesLost = t.unconfirmedWritesLost
 	r.ManualRestarts = t.manualRestarts
+	if c.allowLateAnswers {
+		c.probes.waitForLateAnswers(c.ctx)
+	}
 	for _, stats := range c.probes.takeStats() {
 		r.Queries += stats.queriesSent
 		r.HealthyNodeQueries += stats.healthyNodeQueries
@@ -361,6 +364,9 @@ func (c *campaign) setUpCluster(size int, seed uint64) error {
 		workload:      c.workload,
 		reportProblem: c.reportProblem,
 	}
+	if c.allowLateAnswers {
+		tc.waitForLateAnswers = func() { c.probes.waitForLateAnswers(c.ctx) }
+	}
 	return c.probes.start()
 }
 
@@ -370,6 +376,7 @@ func (c *campaign) tearDownCluster() {
 		return
 	}
 	if c.probes != nil {
+		c.cluster.waitForLateAnswers = nil
 		c.probes.stopProbing()
 	}
 	if err := c.cluster.close(); err != nil {

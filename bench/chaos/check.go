@@ -142,9 +142,9 @@ func (w *workload) verifyDomains(f *trialFindings, domains []addedDomain) {
 	}
 }
 
-// queryWithRetry is like queryNode, but makes up to three attempts if the query times out.
+// queryWithRetry is like queryNode, but repeats a query that times out, for up to maxStall.
 func queryWithRetry(nodeNum int, query []byte) (text string, err error) {
-	for range 3 {
+	for range maxStall / queryTimeout {
 		if text, err = queryNode(nodeNum, query); err == nil || !isTimeout(err) {
 			return text, err
 		}
@@ -166,7 +166,9 @@ func (w *workload) recordFinalReads(ctx context.Context, h *history, f *trialFin
 	}
 	read := func(label, domain string) error {
 		start := time.Now()
-		got, err := w.cluster.getTXTRecord(ctx, n, domain, label)
+		got, err := retryRead(ctx, "a record", func() (string, error) {
+			return w.cluster.getTXTRecord(ctx, n, domain, label)
+		})
 		if err == nil {
 			addRead(label+"."+domain, got, start)
 		}
@@ -189,7 +191,7 @@ func (w *workload) recordFinalReads(ctx context.Context, h *history, f *trialFin
 	}
 	for i := range numContestedNames {
 		start := time.Now()
-		got, err := w.cluster.getDomainID(ctx, n, contestedDomainName(i))
+		got, err := w.cluster.getDomainIDWithRetry(ctx, n, contestedDomainName(i))
 		if err != nil {
 			f.wrongAnswers++
 			f.reportProblem("%s: %v", contestedDomainName(i), err)

@@ -61,7 +61,7 @@ func (w *workload) verifyTime(ctx context.Context, f *trialFindings) error {
 			f.wrongAnswers++
 			f.reportProblem("%s: the retired key was revoked early: got %q, %v", n, text, err)
 		}
-		lag, err := n.fetchClusterTimeLag(ctx)
+		lag, err := retryRead(ctx, "the metrics", func() (time.Duration, error) { return n.fetchClusterTimeLag(ctx) })
 		if err != nil {
 			return err
 		}

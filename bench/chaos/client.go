@@ -282,6 +282,10 @@ func (tc *testCluster) getDomainID(ctx context.Context, n *node, name string) (s
 	return "", fmt.Errorf("%d: %s", r.status, r.body)
 }
 
+func (tc *testCluster) getDomainIDWithRetry(ctx context.Context, n *node, name string) (string, error) {
+	return retryRead(ctx, "the domain "+name, func() (string, error) { return tc.getDomainID(ctx, n, name) })
+}
+
 func parseDomainID(r *response) string {
 	var d struct {
 		ID string `json:"id"`

@@ -3,6 +3,7 @@ package main
 import (
 	"bytes"
 	"context"
+	"crypto/rand"
 	"crypto/tls"
 	"crypto/x509"
 	"encoding/json"
@@ -32,6 +33,7 @@ const (
 const (
 	startTimeout       = 5 * time.Minute
 	recoveryTimeout    = 5 * time.Minute
+	maxStall           = time.Minute           // for which a busy machine may not run a process
 	requestTimeout     = 9 * time.Second       // a node decides a write within 8s
 	propagationTimeout = 21 * time.Second      // and waits up to 12s more for all nodes to serve it
 	pollInterval       = 20 * time.Millisecond // minimum between attempts in waitFor
@@ -45,6 +47,9 @@ type testCluster struct {
 	nodes       []*node
 	clone       *node // a second process of one of the nodes, or nil
 	httpClients [maxNodes]*http.Client
+
+	// waitForLateAnswers is [probeSet.waitForLateAnswers] while late answers are allowed, or nil.
+	waitForLateAnswers func()
 }
 
 // startCluster sets up a cluster as an operator would, and starts it.
@@ -145,6 +150,8 @@ func (tc *testCluster) close() error {
 	return errors.Join(errs...)
 }
 
+const restorePath = "/v1/cluster/restore"
+
 // A response is the status and body of an API response.
 type response struct {
 	status int
@@ -166,8 +173,11 @@ func (tc *testCluster) request(ctx context.Context, n *node,
 		content = bytes.NewReader(text)
 	}
 	timeout := requestTimeout
-	if strings.Contains(path, "wait=propagated") {
+	switch {
+	case strings.Contains(path, "wait=propagated"):
 		timeout = propagationTimeout
+	case path == restorePath:
+		timeout = recoveryTimeout // an abandoned restore could discard later writes
 	}
 	ctx, cancel := context.WithTimeout(ctx, timeout)
 	defer cancel()
@@ -202,8 +212,12 @@ func (tc *testCluster) request(ctx context.Context, n *node,
 // retryRequest repeats an API request until it succeeds or recoveryTimeout expires. It decodes the
 // response into result, unless that is nil.
 func (tc *testCluster) retryRequest(ctx context.Context, n *node, method, path string, body, result any) error {
+	header := map[string]string{}
+	if !strings.HasPrefix(path, "/v1/cluster/") { // those operations are safe to repeat, and accept no key
+		header["Idempotency-Key"] = rand.Text()
+	}
 	return waitFor(ctx, recoveryTimeout, fmt.Sprintf("%s %s", method, path), func() error {
-		r, err := tc.request(ctx, n, method, path, body, nil)
+		r, err := tc.request(ctx, n, method, path, body, header)
 		if err != nil {
 			return err
 		}
@@ -237,6 +251,15 @@ func waitFor(ctx context.Context, timeout time.Duration, condition string, try f
 		case <-time.After(max(pollInterval, time.Since(start)/20)):
 		}
 	}
+}
+
+// retryRead repeats read until it succeeds, for as long as a stall of the machine can last.
+func retryRead[T any](ctx context.Context, what string, read func() (T, error)) (result T, err error) {
+	err = waitFor(ctx, maxStall, what, func() (err error) {
+		result, err = read()
+		return err
+	})
+	return result, err
 }
 
 // findLeader waits until a running node reports a leader that is also running, and returns that

@@ -257,14 +257,17 @@ func (t *trial) downloadSnapshot(ctx context.Context) (leader *node, snapshot []
 		return nil, nil, err
 	}
 	t.workload.markFaultStart()
-	r, err := t.request(ctx, leader, http.MethodGet, "/v1/cluster/backup", nil, nil)
-	if err != nil {
-		return nil, nil, err
-	}
-	if r.status != http.StatusOK {
-		return nil, nil, fmt.Errorf("download snapshot: %d: %s", r.status, r.body)
-	}
-	return leader, r.body, nil
+	snapshot, err = retryRead(ctx, "a snapshot", func() ([]byte, error) {
+		r, err := t.request(ctx, leader, http.MethodGet, "/v1/cluster/backup", nil, nil)
+		if err != nil {
+			return nil, err
+		}
+		if r.status != http.StatusOK {
+			return nil, fmt.Errorf("%d: %s", r.status, r.body)
+		}
+		return r.body, nil
+	})
+	return leader, snapshot, err
 }
 
 // interruptRestore kills the leader while it restores a snapshot. The snapshot equals the current
@@ -293,7 +296,7 @@ func (t *trial) killLeaderDuringRestore(ctx context.Context) (*node, error) {
 	finished := make(chan struct{})
 	go func() {
 		defer close(finished)
-		t.request(ctx, leader, http.MethodPost, "/v1/cluster/restore", snapshot, nil)
+		t.request(ctx, leader, http.MethodPost, restorePath, snapshot, nil)
 	}()
 	sleep(ctx, t.randomDuration(0, 100*time.Millisecond))
 	err = t.markFaultyAndInject(leader, leader.kill)
@@ -310,13 +313,20 @@ func saveAndRestoreSnapshot(ctx context.Context, t *trial) error {
 	if err != nil {
 		return err
 	}
-	r, err := t.request(ctx, leader, http.MethodPost, "/v1/cluster/restore", snapshot, nil)
+	err = waitFor(ctx, recoveryTimeout, "a restore", func() error {
+		r, err := t.request(ctx, leader, http.MethodPost, restorePath, snapshot, nil)
+		switch {
+		case err != nil:
+			return err
+		case r.status/100 == 2, writeOutcome(r) == outcomeUnknown:
+			return nil // the snapshot equals the current state, so an unknown outcome is acceptable
+		case r.status == http.StatusServiceUnavailable: // a stall of the machine has caused an election
+			return fmt.Errorf("%d: %s", r.status, bytes.TrimSpace(r.body))
+		}
+		return fmt.Errorf("%d: %s: %w", r.status, bytes.TrimSpace(r.body), errPermanent)
+	})
 	if err != nil {
 		return err
-	}
-	// The snapshot equals the current state, so an unknown outcome is acceptable.
-	if r.status/100 != 2 && writeOutcome(r) != outcomeUnknown {
-		return fmt.Errorf("restore snapshot: %d: %s", r.status, bytes.TrimSpace(r.body))
 	}
 	if err := t.waitHealthy(ctx, recoveryTimeout); err != nil {
 		return err

@@ -236,7 +236,7 @@ func (t *trial) rollBackDisks(ctx context.Context) error {
 	}
 	for name := range t.destroyed {
 		for _, n := range intact {
-			if id, err := t.getDomainID(ctx, n, name); err != nil {
+			if id, err := t.getDomainIDWithRetry(ctx, n, name); err != nil {
 				return err
 			} else if id != "" {
 				delete(t.destroyed, name)

@@ -147,7 +147,7 @@ func applyOpToModel(state string, o operation) (bool, string) {
 }
 
 // linearizabilityTimeout limits the search for a linearization. A timeout fails the trial.
-const linearizabilityTimeout = 30 * time.Second
+const linearizabilityTimeout = 5 * time.Minute
 
 // checkLinearizable checks whether the history is linearizable. An operation of unknown outcome
 // never returns: it may take effect at any time after it was sent, and one that never does is

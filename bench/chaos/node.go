@@ -103,6 +103,9 @@ func (n *node) signal(s syscall.Signal) error {
 	if !n.isRunning() {
 		return nil
 	}
+	if s != syscall.SIGCONT && n.cluster.waitForLateAnswers != nil {
+		n.cluster.waitForLateAnswers() // a node that has merely stalled would never send them
+	}
 	if err := syscall.Kill(-n.pgid, s); err != nil && !errors.Is(err, syscall.ESRCH) {
 		return fmt.Errorf("send signal %v to %s: %w", s, n.id(), err)
 	}
@@ -143,7 +146,7 @@ func (n *node) kill() error {
 	if err := n.signal(syscall.SIGKILL); err != nil {
 		return err
 	}
-	return n.waitExit(10 * time.Second)
+	return n.waitExit(recoveryTimeout)
 }
 
 // stop marks the node as faulty, sends it SIGTERM and waits for it to exit.

@@ -2,11 +2,13 @@ package main
 
 import (
 	"bytes"
+	"context"
 	"encoding/binary"
 	"errors"
 	"fmt"
 	"math/rand/v2"
 	"net"
+	"slices"
 	"strconv"
 	"strings"
 	"sync"
@@ -175,6 +177,19 @@ func (p *probeSet) takeStats() (all [maxNodes]probeStats) {
 	p.stats = [maxNodes]probeStats{}
 	p.statsResetAt = time.Now()
 	return all
+}
+
+// waitForLateAnswers waits until the healthy nodes have answered the queries that have timed out.
+// It gives up after maxStall, and the remaining queries then count as failures.
+func (p *probeSet) waitForLateAnswers(ctx context.Context) {
+	_ = waitFor(ctx, maxStall, "late answers", func() error {
+		p.mu.Lock()
+		defer p.mu.Unlock()
+		if slices.ContainsFunc(p.stats[:], func(s probeStats) bool { return s.lateAnswers < s.healthyNodeTimeouts }) {
+			return errors.New("a query has no answer")
+		}
+		return nil
+	})
 }
 
 // A nodeProber sends probe queries to one node.

@@ -98,7 +98,8 @@ func (w *workload) setUp(ctx context.Context) error {
 	}
 	for c := range numClients {
 		for range 2 {
-			if err := w.addRegister(ctx, c); err != nil {
+			err := waitFor(ctx, recoveryTimeout, "a register", func() error { return w.addRegister(ctx, c) })
+			if err != nil {
 				return err
 			}
 		}
@@ -115,8 +116,10 @@ func (w *workload) addRegister(ctx context.Context, client int) error {
 	r.maxValueAcked.Store(1)
 	path := recordsPath(r.domain) + "?wait=propagated"
 	body, start := recordBody(r.label, registerValue(1)), time.Now()
+	// The key keeps an attempt that a stalled node carries out later from resetting the register.
+	header := map[string]string{"Idempotency-Key": "chaos-" + r.label}
 	for _, n := range w.cluster.nodes { // try each node until one accepts the write
-		got, err := w.cluster.request(ctx, n, http.MethodPatch, path, body, nil)
+		got, err := w.cluster.request(ctx, n, http.MethodPatch, path, body, header)
 		if err == nil && got.status == http.StatusOK {
 			r.maxServedByAllNodes.Store(1)
 			w.history.Load().record(operation{
