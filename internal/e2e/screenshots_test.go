@@ -8,6 +8,7 @@ import (
 	"os"
 	"path/filepath"
 	"strconv"
+	"slices"
 	"strings"
 	"syscall"
 	"testing"
@@ -53,9 +54,9 @@ func TestScreenshots(t *testing.T) {
 	s.captureConsolePages(t)
 }
 
-// setDemoBrand gives the platform the name that the documentation uses.
+// setDemoBrand gives the platform the name that docs/concepts.md uses.
 func (s *browserEnv) setDemoBrand(t *testing.T) {
-	a := api.SettingsChange{Name: new("Acme"), HelpContact: new("help@acme.example")}
+	a := api.SettingsChange{Name: new("Mailer"), HelpContact: new("help@mailer.example")}
 	if _, err := s.admin.UpdateSettings(t.Context(), a); err != nil {
 		t.Fatal(err)
 	}
@@ -77,12 +78,25 @@ func (s *browserEnv) captureSetupPages(t *testing.T) {
 	s.postToPanel(t, "add", d.Records[0].Type, "send", d.Records[0].Value)
 	s.postToPanel(t, "add", d.Records[1].Type, demoDomain, d.Records[1].Value)
 	p.waitForText("Wrong name")
+	s.waitForStandby(t)
 	p.navigate(link)
 	p.waitForText("Still to do")
 	p.saveScreenshot("setup-mistake", 1280)
 	s.postToPanel(t, "all")
 	p.waitForText("All set")
 	p.saveScreenshot("setup-done", 1280)
+}
+
+// waitForStandby waits until the demo's domain has all its keys, so that no page shows a passing state.
+func (s *browserEnv) waitForStandby(t *testing.T) {
+	s.waitFor("a standby key", func() error {
+		d, err := s.admin.GetDomain(t.Context(), demoDomain)
+		isStandby := func(k api.Key) bool { return k.Stage == api.KeyStandby }
+		if err == nil && (!d.CanSend || !slices.ContainsFunc(d.Keys, isStandby)) {
+			err = errors.New("a key is missing")
+		}
+		return err
+	})
 }
 
 // captureConsolePages captures the console's pages for a domain, a running bulk rotation, and the
@@ -92,6 +106,7 @@ func (s *browserEnv) captureConsolePages(t *testing.T) {
 	if _, err := s.admin.RotateKey(t.Context(), demoDomain); err != nil {
 		t.Fatal(err)
 	}
+	s.waitForStandby(t)
 	p.navigate("/domains/" + demoDomain)
 	p.waitForText(demoDomain, "Mail can be sent")
 	p.saveScreenshot("console-domain", 1280)
