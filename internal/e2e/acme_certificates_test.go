@@ -47,7 +47,7 @@ func TestACMEIssuesAndRenewsNodeCertificate(t *testing.T) {
 	patchSettings(map[string]any{"acme_directory": directory})
 
 	var first *x509.Certificate
-	env.eventually(2*time.Minute, "a public certificate", func() (err error) {
+	env.eventually(labSettleTimeout, "a public certificate", func() (err error) {
 		first, err = fetchServedCertificate(roots, "127.0.0.1:443", "setup.p-dns.test", "/static/pages.css", "text/css")
 		return err
 	})
@@ -72,7 +72,7 @@ func TestACMEIssuesAndRenewsNodeCertificate(t *testing.T) {
 			}
 		}
 	}
-	env.eventually(2*time.Minute, "the renewed certificate", func() error {
+	env.eventually(labSettleTimeout, "the renewed certificate", func() error {
 		next, err := fetchServedCertificate(roots, "127.0.0.1:443", "setup.p-dns.test", "/static/pages.css", "text/css")
 		if err == nil && next.Equal(first) {
 			err = errors.New("node still serves the first certificate")

@@ -170,7 +170,7 @@ func (env *dnssecEnv) advanceClock(step time.Duration) {
 func (env *dnssecEnv) eventuallyAdvancingClock(step time.Duration, description string, condition func() error) {
 	env.Helper()
 	var lastAdvance time.Time
-	env.eventually(2*time.Minute, description, func() error {
+	env.eventually(labSettleTimeout, description, func() error {
 		if time.Since(lastAdvance) > 6*time.Second {
 			env.advanceClock(step)
 			lastAdvance = time.Now()

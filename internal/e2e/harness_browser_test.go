@@ -32,7 +32,7 @@ const axeCoreScriptPath = "../../.tools/axe-core.js"
 
 // browserTimeout is how long a test waits for a page to load or to show a text. It is generous
 // because the machine may be busy.
-const browserTimeout = 2 * time.Minute
+const browserTimeout = 4 * time.Minute
 
 // browserPollInterval is how often a waiting test reads the page. Each read costs the browser CPU
 // time.

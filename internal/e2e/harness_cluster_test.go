@@ -31,10 +31,11 @@ const (
 
 // labStartTimeout limits the wait for a cluster to start, and labSettleTimeout the wait for it to
 // recover from the loss of a node or leader. Both allow for a busy machine. Tests poll, so they
-// wait only as long as necessary.
+// wait only as long as necessary. The limits must stay below five minutes, after which a first key
+// no longer waits for a name server.
 const (
-	labStartTimeout  = 3 * time.Minute
-	labSettleTimeout = 2 * time.Minute
+	labStartTimeout  = 4 * time.Minute
+	labSettleTimeout = 4 * time.Minute
 )
 
 // A cluster is an authd cluster that runs from the built binary on the lab's loopback interface.

@@ -355,7 +355,7 @@ func (l *lab) killLeaderWhileImporting(viaLeader bool) {
 	}
 	l.Logf("killed the leader with at least %d of %d domains imported; import result: %v",
 		numImported, domains, importer.Err)
-	l.eventually(2*time.Minute, "the repeated import", func() error {
+	l.eventually(labSettleTimeout, "the repeated import", func() error {
 		out, err := c.runCLI(survivors[1], "domain", "import", customersFile)
 		if err != nil {
 			err = fmt.Errorf("%w\n%s", err, out)

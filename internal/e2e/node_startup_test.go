@@ -426,7 +426,7 @@ func (f *startupFixture) waitForStatus(dir, ip string, check func(api.Status) er
 		return check(h)
 	}
 	var err error
-	for deadline := time.Now().Add(time.Minute); time.Now().Before(deadline); time.Sleep(200 * time.Millisecond) {
+	for deadline := time.Now().Add(scriptTimeout); time.Now().Before(deadline); time.Sleep(200 * time.Millisecond) {
 		if err = poll(); err == nil {
 			return
 		}

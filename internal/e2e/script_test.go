@@ -45,7 +45,7 @@ import (
 
 // These are the timeouts and the cluster size for scripts and other tests that use authd dev.
 const (
-	scriptTimeout      = 2 * time.Minute // generous for busy machines; waits end as soon as they succeed
+	scriptTimeout      = 4 * time.Minute // generous for busy machines; waits end as soon as they succeed
 	scriptPollInterval = 20 * time.Millisecond
 	numDevNodes        = 3
 

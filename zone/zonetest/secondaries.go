@@ -152,15 +152,12 @@ func (s *Secondary) Reconfigure(config string) {
 			s.Stop()
 			s.Start()
 		case len(args) > 0 && args[0] == s.controlCommand[0]:
-			s.lab.Eventually(controlTimeout, command, func() error { return s.Control(args[1:]...) }) // retry, because the server may have just started
+			s.lab.Eventually(startTimeout, command, func() error { return s.Control(args[1:]...) }) // retry, because the server may have just started
 		default:
 			s.lab.Fatalf("%s configuration has unsupported command %q", s.software, command)
 		}
 	}
 }
-
-// controlTimeout is how long to wait for a server to accept control commands.
-const controlTimeout = 20 * time.Second
 
 // setUpPowerDNS creates the base configuration and database of PowerDNS.
 func (l *Lab) setUpPowerDNS(dir, address string) {
