@@ -158,8 +158,9 @@ test-long-samples: seed programs
 	$(LONG) -tags lab ./internal/lab -run PrimeCombining
 	$(LONG) -tags lab ./zone -run 'TenThousandConnections|TenMillion'
 
+# PROCEDURE selects subtests of TestRunbookUnderSystemd.
 test-long-systemd: programs $(TOOLS)/debian-systemd
-	$(LONG) ./internal/e2e -run UnderSystemd -systemd
+	$(LONG) ./internal/e2e -run '$(if $(PROCEDURE),RunbookUnderSystemd/$(PROCEDURE),UnderSystemd)' -systemd
 
 test-all: WHICH = echo ./...
 test-rest: WHICH = $(GO) run .ci/long.go -- $$(git ls-files '*_test.go' ':!deploy' ':!examples') && echo -skip $(BUILT)

@@ -1,12 +1,42 @@
 package e2e_test
 
 import (
+	"flag"
 	"fmt"
 	"os"
 	"os/exec"
 	"path/filepath"
 	"strings"
+	"testing"
+
+	"authd/zone/zonetest"
 )
+
+var systemdFlag = flag.Bool("systemd", false, "run the tests that boot systemd, which need root and writable cgroups")
+
+// requireSystemd skips the test without the flag -systemd, and fails it if programs are missing.
+func requireSystemd(t *testing.T) {
+	t.Helper()
+	if !*systemdFlag {
+		t.Skip("make test-long runs it")
+	}
+	requireDKIMPy(t)
+	zonetest.RequirePrograms(t, debianRootFSDir+systemdRootFSSuffix)
+}
+
+// newSystemdEnv starts the network and the public DNS for machines that boot systemd.
+func newSystemdEnv(l *lab) *freshHostEnv {
+	l.Helper()
+	env := &freshHostEnv{address: "192.0.2.11", installGuideEnv: &installGuideEnv{
+		lab:                   l,
+		docPath:               installDocPath,
+		namespacePIDByAddress: map[string]string{},
+		systemdMachines:       map[string]*systemdMachine{},
+	}}
+	env.createNetwork()
+	env.startPublicDNS()
+	return env
+}
 
 // systemdRootFSSuffix follows debianRootFSDir in the path of a Debian installation with systemd and
 // Postfix. "make test-long" creates it.
@@ -35,11 +65,13 @@ mount -t devpts -o newinstance,ptmxmode=666 devpts dev/pts
 ln -s pts/ptmx dev/ptmx
 : >etc/machine-id
 
-# The node must be allowed to query the customers' name servers in the lab's network.
+# The node must be allowed to query the customers' name servers in the lab's network. A lab build
+# also gets keys that can sign, and a clock that the test can advance.
 mkdir -p etc/systemd/system/authd-dns.service.d
 printf '[dns_checks]\nallowed_private_networks = ["192.0.2.0/24"]\n' >etc/lab.toml
 cat >etc/systemd/system/authd-dns.service.d/lab.conf <<'END'
 [Service]
+Environment=AUTHD_LAB_SIGNING=1 AUTHD_LAB_CLOCK=/etc/lab-clock
 ExecStartPre=+/bin/sh -c 'cd /etc/authd-dns; grep -q ^.dns_checks authd.toml || cat ../lab.toml >>authd.toml'
 END
 

@@ -1,7 +1,6 @@
 package e2e_test
 
 import (
-	"flag"
 	"fmt"
 	"regexp"
 	"strings"
@@ -16,29 +15,17 @@ import (
 	"authd/zone/zonetest"
 )
 
-var systemdFlag = flag.Bool("systemd", false, "run the tests that boot systemd, which need root and writable cgroups")
-
 // TestPackageUnderSystemd takes a cluster through its life, with the Debian package and the guides'
-// commands. The first machine also sends mail.
+// commands. The first machine also sends mail, and the program is a release build.
+// [TestRunbookUnderSystemd] has a separate mail server instead.
 func TestPackageUnderSystemd(t *testing.T) {
-	if !*systemdFlag {
-		t.Skip("make test-long runs it")
-	}
-	requireDKIMPy(t)
-	zonetest.RequirePrograms(t, debianRootFSDir+systemdRootFSSuffix)
+	requireSystemd(t)
 	l := enterLab(t)
 	if l == nil {
 		return
 	}
 	l.makeReleaseWithTags("packages", "")
-	env := &freshHostEnv{address: "192.0.2.11", installGuideEnv: &installGuideEnv{
-		lab:                   l,
-		docPath:               installDocPath,
-		namespacePIDByAddress: map[string]string{},
-		systemdMachines:       map[string]*systemdMachine{},
-	}}
-	env.createNetwork()
-	env.startPublicDNS()
+	env := newSystemdEnv(l)
 	env.startFreshMachine(env.address)
 	env.runOnMachine("postconf -e myhostname=mail.acme.example inet_protocols=ipv4 defer_transports=smtp; systemctl restart postfix postfix@-")
 	for _, line := range readInstallTranscript(l, installHeading) {
@@ -142,12 +129,24 @@ func (env *freshHostEnv) verifyAndEmptyMailQueue(n int) {
 	env.runOnMachine("postsuper -d ALL")
 }
 
+// makeNewerPackages writes copies of the packages with a higher version to the lab's directory newer.
+func (l *lab) makeNewerPackages() {
+	l.Helper()
+	l.runProgram("sh", "-ec", `mkdir $0/newer; cd $0/newer
+for name in authd-dns authd-dns-agent; do
+    dpkg-deb --raw-extract ../dist/${name}_*_amd64.deb $name
+    sed -i "s/^Version: .*/Version: 0.0.0+2.g0/" $name/DEBIAN/control
+    dpkg-deb --build -Znone $name ${name}_amd64.deb
+done`, l.dir)
+}
+
+// runsInstalledProgramScript fails if the unit that replaces %s runs a program that was since replaced.
+const runsInstalledProgramScript = "test /proc/$(systemctl show --value -p MainPID %s)/exe -ef /usr/bin/authd"
+
 // checkUpgrade upgrades the nodes as the runbook says, while the resolver asks for names that it has
 // not cached, and the current machine sends mail.
 func (env *freshHostEnv) checkUpgrade(nodes ...string) {
-	env.runProgram("sh", "-ec", `cd $0; dpkg-deb --raw-extract dist/authd-dns_*_amd64.deb newer
-sed -i "s/^Version: .*/Version: 0.0.0+2.g0/" newer/DEBIAN/control
-dpkg-deb --build -Znone newer authd-dns.deb`, env.dir)
+	env.makeNewerPackages()
 	env.runOnMachine("authd record set '*.load.p.acme.example' TXT up --wait --yes")
 	// A new resolver simulates the expiry of the second name server's old address.
 	env.resolver.SignalAndWait(syscall.SIGKILL)
@@ -185,17 +184,16 @@ dpkg-deb --build -Znone newer authd-dns.deb`, env.dir)
 	commands := commandsInSection(env.lab, runbookPath, "## Upgrade")
 	backup, install, restart := commands[0], commands[1], commands[2]
 	env.runOnMachine(backup)
-	const runsInstalledProgram = "test /proc/$(systemctl show --value -p MainPID %s)/exe -ef /usr/bin/authd"
 	for _, address := range nodes {
-		env.runProgram("cp", env.dir+"/authd-dns.deb", env.rootHomeDir(address))
+		env.runProgram("cp", env.dir+"/newer/authd-dns_amd64.deb", env.rootHomeDir(address)+"/authd-dns.deb")
 		m := env.on(address)
 		if out := m.runOnMachine(install); !strings.Contains(out, "this node still runs the old one") {
 			env.Errorf("%s does not ask for a restart:\n%s", install, out)
 		}
-		m.waitOnMachine(hasNoMilterScript + " || " + fmt.Sprintf(runsInstalledProgram, "authd-dns-milter"))
-		m.runOnMachine(fmt.Sprintf("systemctl is-active authd-dns; ! "+runsInstalledProgram, "authd-dns"))
+		m.waitOnMachine(hasNoMilterScript + " || " + fmt.Sprintf(runsInstalledProgramScript, "authd-dns-milter"))
+		m.runOnMachine(fmt.Sprintf("systemctl is-active authd-dns; ! "+runsInstalledProgramScript, "authd-dns"))
 		m.runOnMachine(restart)
-		m.runOnMachine(fmt.Sprintf(runsInstalledProgram, "authd-dns"))
+		m.runOnMachine(fmt.Sprintf(runsInstalledProgramScript, "authd-dns"))
 		m.waitForThreeHealthyVoters()
 	}
 	stop()

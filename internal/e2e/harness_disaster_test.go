@@ -1,0 +1,439 @@
+package e2e_test
+
+import (
+	"bytes"
+	"encoding/json"
+	"errors"
+	"fmt"
+	"net"
+	"net/textproto"
+	"os"
+	"os/exec"
+	"path/filepath"
+	"regexp"
+	"slices"
+	"strconv"
+	"strings"
+	"sync"
+	"syscall"
+	"time"
+
+	"github.com/emersion/go-msgauth/dkim"
+	"github.com/miekg/dns"
+
+	"authd/api"
+)
+
+// The machines and the customers of a [disasterLab]. The addresses are those in the runbook.
+const (
+	machine1, machine2, machine3 = "192.0.2.11", "192.0.2.12", "192.0.2.13"
+	machine4, machine5           = "192.0.2.14", "192.0.2.15"
+	mailMachine                  = "192.0.2.25"
+
+	delegatedCustomer, cnameCustomer = "send.acme.example", "news.acme.example"
+)
+
+// A disasterLab is a platform under systemd, with three nodes, two name servers, and a separate mail
+// server that runs Postfix and the agent. An application sends mail all the time, and the test fails
+// if a message arrives without a valid signature.
+type disasterLab struct {
+	*freshHostEnv
+	packageDir string            // has the packages for new machines
+	mailFrom   map[string]string // the bounce address of each customer
+	isMailHeld bool              // whether the mail server must defer all mail after each step
+	inbox      *smtpInbox
+	dkimpy     *dkimpyVerifier
+
+	// mu guards the fields below. It is held while a message is in transit, so that no time is
+	// skipped between its signature and its verification.
+	mu                        sync.Mutex
+	skipped                   time.Duration
+	numDelivered, numDeferred int
+}
+
+// startDisasterLab installs the packages in the directory packageDir of the lab.
+func startDisasterLab(l *lab, packageDir string) *disasterLab {
+	d := &disasterLab{freshHostEnv: newSystemdEnv(l), packageDir: packageDir}
+	d.flushResolver()
+	for _, address := range []string{machine1, machine2, machine3, mailMachine} {
+		d.addMachine(address)
+	}
+	d.shell(machine1, "authd init p.acme.example --brand-label mailer --mail-server-ip "+mailMachine)
+	d.join(machine2, d.shell(machine1, "authd node add "+machine2))
+	d.join(machine3, d.shell(machine1, "authd node add "+machine3))
+	d.shell(machine1, "authd tenant add acme")
+	d.shell(machine1, "authd domain add --tenant acme --mode delegated "+delegatedCustomer)
+	d.shell(machine1, "authd domain add --tenant acme --mode cname "+cnameCustomer)
+	d.mailFrom = map[string]string{
+		delegatedCustomer: "bounces@bounce." + delegatedCustomer,
+		cnameCustomer:     "bounces@" + regexp.MustCompile(`mailer-bounce\S*example`).FindString(d.providerRecords),
+	}
+	for domain := range d.mailFrom {
+		d.waitOnMachine(fmt.Sprintf("authd domain verify %s; authd domain show %[1]s | grep -w standby", domain))
+	}
+
+	d.shell(machine1, "authd token add --role signer --enforces-from --note mx-1 --save signer.token")
+	d.copyFiles(machine1, mailMachine, "signer.token", "/etc/authd-dns/ca.pem")
+	d.shell(mailMachine, `dpkg -i authd-dns-agent.deb
+mv signer.token /etc/authd-dns-agent/token; mv ca.pem /etc/authd-dns-agent
+printf '[milter]\nlisten = ["127.0.0.1:8891"]\ntrusted_networks = ["192.0.2.0/24"]\n' >>/etc/authd-dns-agent/agent.toml
+chown -R authd-dns-agent: /etc/authd-dns-agent
+systemctl enable --now authd-dns-agent
+postconf -e smtpd_milters=inet:127.0.0.1:8891 milter_default_action=tempfail myhostname=mail.acme.example \
+    inet_protocols=ipv4 inet_interfaces=all mynetworks=192.0.2.0/24 relayhost=[192.0.2.1] smtpd_peername_lookup=no \
+    default_transport=smtp relay_transport=relay in_flow_delay=0
+systemctl restart postfix postfix@-`)
+	d.startReceiver()
+	d.checkMail()
+	return d
+}
+
+// addMachine boots a machine, and installs the package authd-dns there.
+func (d *disasterLab) addMachine(address string) {
+	d.Helper()
+	d.startMachine(address)
+	d.copyPackages(d.packageDir, address)
+	d.skipTime(0) // sets its clock
+	d.shell(address, "dpkg -i authd-dns.deb")
+}
+
+// copyPackages copies the packages in a directory of the lab to /root on a machine.
+func (d *disasterLab) copyPackages(dir, address string) {
+	d.Helper()
+	d.runProgram("sh", "-ec", `for name in authd-dns authd-dns-agent; do cp $0/${name}_*amd64.deb $1/$name.deb; done`,
+		filepath.Join(d.dir, dir), d.rootHomeDir(address))
+}
+
+// diskPath returns the path through which the test can access a machine's file, even without power.
+// A relative path starts at /root.
+func (d *disasterLab) diskPath(address, path string) string {
+	if !filepath.IsAbs(path) {
+		path = "/root/" + path
+	}
+	return "/proc/" + d.systemdMachines[address].holderPID + "/root" + path
+}
+
+// copyFiles copies files from one machine to /root on another.
+func (d *disasterLab) copyFiles(from, to string, paths ...string) {
+	d.Helper()
+	for _, path := range paths {
+		d.runProgram("cp", d.diskPath(from, path), d.diskPath(to, ""))
+	}
+}
+
+// shell runs commands in /root on a machine, which becomes the current one, and returns their
+// output. It confirms all questions, and enters the records that a command asks for at the DNS
+// provider.
+func (d *disasterLab) shell(address, commands string) string {
+	d.Helper()
+	d.address = address
+	out, elapsed := d.runTranscriptCommand(transcriptCommand{"set -e; export AUTHD_YES=true\n" + commands, "…"})
+	d.Logf("on %s, in %v:\n%s\n%s", address, elapsed.Round(time.Second/10), strings.TrimRight(commands, "\n"), out)
+	return out
+}
+
+// step is like shell, but then checks the mail.
+func (d *disasterLab) step(address, commands string) string {
+	d.Helper()
+	out := d.shell(address, commands)
+	d.checkMail()
+	return out
+}
+
+// join runs the command that "authd node add" has printed on a machine.
+func (d *disasterLab) join(address, printed string, flags ...string) {
+	d.Helper()
+	defer func(current string) { d.address = current }(d.address)
+	d.shell(address, regexp.MustCompile("authd join .*").FindString(printed)+" "+strings.Join(flags, " "))
+}
+
+// updateRegistrar enters the records that "authd zone check" has printed at the DNS provider.
+func (d *disasterLab) updateRegistrar(printed string) {
+	d.Helper()
+	d.publishAtDNSProvider(regexp.MustCompile(` \d+ IN `).ReplaceAllString(extractRecords(printed), " "))
+}
+
+// A procedure holds the code blocks of a section of the docs that have not run yet.
+type procedure struct {
+	*lab
+	blocks []string
+}
+
+// openProcedure reads the section below heading, with its numbered steps. The test fails unless it
+// takes all the code blocks. Each pair in oldNew replaces an example value.
+func (d *disasterLab) openProcedure(path, heading string, oldNew ...string) *procedure {
+	d.Helper()
+	text, err := os.ReadFile(path)
+	if err != nil {
+		d.Fatal(err)
+	}
+	_, section, _ := strings.Cut(string(text), "\n"+heading+"\n")
+	section = regexp.MustCompile(`\n#+ \D`).Split(section, 2)[0]
+	oldNew = append(oldNew, "send.customer.example", delegatedCustomer, "customer.example", cnameCustomer, "\n    ", "\n")
+	p := &procedure{lab: d.lab}
+	for _, block := range regexp.MustCompile(`\n(\n    .*)+`).FindAllString(section, -1) {
+		p.blocks = append(p.blocks, strings.TrimSpace(strings.NewReplacer(oldNew...).Replace(block))+"\n")
+	}
+	d.Cleanup(func() {
+		if len(p.blocks) > 0 && !d.Failed() {
+			d.Errorf("the test did not run these blocks of %q: %q", heading, p.blocks)
+		}
+	})
+	return p
+}
+
+// next returns the next code block, which must contain substr.
+func (p *procedure) next(substr string) string {
+	p.Helper()
+	if len(p.blocks) == 0 || !strings.Contains(p.blocks[0], substr) {
+		p.Fatalf("the next code block does not contain %q; remaining blocks: %q", substr, p.blocks)
+	}
+	block := p.blocks[0]
+	p.blocks = p.blocks[1:]
+	return block
+}
+
+// cacheFlushInterval is the skipped time after which the resolver's cache expires. Keys have a TTL of
+// one hour, of which some passes in real time.
+const cacheFlushInterval = 45 * time.Minute
+
+// skipTime advances the nodes' clocks, and lets the resolver's cache expire accordingly.
+func (d *disasterLab) skipTime(by time.Duration) {
+	d.Helper()
+	d.mu.Lock()
+	defer d.mu.Unlock()
+	if (d.skipped+by)/cacheFlushInterval > d.skipped/cacheFlushInterval {
+		d.flushResolver()
+	}
+	d.skipped += by
+	for address := range d.systemdMachines {
+		seconds := strconv.Itoa(int(d.skipped.Seconds()))
+		if err := os.WriteFile(d.diskPath(address, "/etc/lab-clock"), []byte(seconds), 0o644); err != nil {
+			d.Fatal(err)
+		}
+	}
+}
+
+// flushResolver replaces the resolver with one that has an empty cache, and that soon retries a
+// name server that was down.
+func (d *disasterLab) flushResolver() {
+	d.Helper()
+	d.resolver.SignalAndWait(syscall.SIGKILL)
+	d.resolver = d.startUnbound(rootHints, "do-ip6: no", "infra-host-ttl: 2")
+}
+
+// skipUntil skips time until shell commands succeed on a machine. Each skip is shorter than the ten
+// minutes in which the agent must stop using a leaked key.
+func (d *disasterLab) skipUntil(address, commands string) {
+	d.Helper()
+	d.address = address
+	d.eventually(labStartTimeout, commands, func() error {
+		out, err := d.machineCommand("bash", "-ec", commands).CombinedOutput()
+		if err != nil {
+			d.skipTime(9 * time.Minute)
+			time.Sleep(time.Second) // only limits how far the clock runs ahead of the leader's work
+			return fmt.Errorf("%w: %s", err, out)
+		}
+		return nil
+	})
+}
+
+// startReceiver starts the SMTP server to which Postfix delivers. [disasterLab.sendMail] verifies the mail.
+func (d *disasterLab) startReceiver() {
+	d.Helper()
+	d.dkimpy = d.startDKIMPyVerifier()
+	d.inbox = &smtpInbox{verify: func([]byte, string) error { return nil }, messagesByID: map[string]*receivedMessage{}}
+	listener, err := net.Listen("tcp", "192.0.2.1:25")
+	if err != nil {
+		d.Fatal(err)
+	}
+	d.Cleanup(func() { listener.Close() })
+	go func() {
+		for c, err := listener.Accept(); err == nil; c, err = listener.Accept() {
+			go d.inbox.serveSMTP(textproto.NewConn(c))
+		}
+	}()
+}
+
+// runWithMail calls f while the application sends mail.
+func (d *disasterLab) runWithMail(f func(*disasterLab)) {
+	var wg sync.WaitGroup
+	done := make(chan struct{})
+	wg.Go(func() {
+		for {
+			for domain := range d.mailFrom {
+				if _, err := d.sendMail(domain); err != nil && !isTemporarySMTPError(err) {
+					d.Errorf("send mail from %s: %v", domain, err)
+					return
+				}
+			}
+			select {
+			case <-done:
+				return
+			case <-time.After(time.Second):
+			}
+		}
+	})
+	defer func() {
+		close(done)
+		wg.Wait()
+		d.Logf("%d messages were delivered, and %d deferred", d.numDelivered, d.numDeferred)
+	}()
+	f(d)
+}
+
+// sendMail submits a message, and returns it as it has arrived. The test fails unless dkimpy accepts
+// it, with the resolver's cache, and go-msgauth does with the key of each name server that is up.
+func (d *disasterLab) sendMail(domain string) (r receivedMessage, err error) {
+	d.mu.Lock()
+	defer d.mu.Unlock()
+	id := fmt.Sprintf("<%d@%s>", d.numDelivered, domain)
+	text := "From: hello@" + domain + "\r\nTo: " + recipientAddress + "\r\nSubject: Test\r\nMessage-ID: " + id + "\r\n\r\nHello\r\n"
+	if err := submitSMTP("192.0.2.1", mailMachine+":25", "", d.mailFrom[domain], []byte(text)); err != nil {
+		d.numDeferred++
+		return r, err
+	}
+	d.numDelivered++
+	for deadline := time.Now().Add(labSettleTimeout); r.text == nil; time.Sleep(20 * time.Millisecond) {
+		if time.Now().After(deadline) {
+			return r, fmt.Errorf("the mail server accepted %s, but did not deliver it", id)
+		}
+		r, _ = d.inbox.lookupMessage(id)
+	}
+	if err := d.dkimpy.verify(r.text); err != nil {
+		d.Errorf("dkimpy rejects %s, signed with %s: %v", id, r.signingKeyNames, err)
+	}
+	for _, server := range delegatedAddresses() {
+		isDown := false
+		results, err := dkim.VerifyWithOptions(bytes.NewReader(r.text), &dkim.VerifyOptions{
+			LookupTXT: func(name string) ([]string, error) {
+				texts, err := lookupKeyAt(server, name)
+				dnsErr, ok := errors.AsType[*net.DNSError](err)
+				// After no answer, SERVFAIL or REFUSED, a resolver asks another name server.
+				isDown = err != nil && !(ok && dnsErr.IsNotFound)
+				return texts, err
+			},
+		})
+		for _, result := range results {
+			err = errors.Join(err, result.Err)
+		}
+		if err != nil && !isDown {
+			d.Errorf("%s, signed with %s, fails with the key at %s: %v", id, r.signingKeyNames, server, err)
+		}
+	}
+	return r, nil
+}
+
+const dnsProviderAddress = "192.0.2.21:53"
+
+// delegatedAddresses returns the glue of the platform zone, or nil while the DNS provider restarts.
+func delegatedAddresses() (addresses []string) {
+	r, err := queryDNS("udp", dnsProviderAddress, "p.acme.example.", dns.TypeNS)
+	if err != nil {
+		return nil
+	}
+	for _, rr := range r.Extra {
+		if a, ok := rr.(*dns.A); ok {
+			addresses = append(addresses, a.A.String())
+		}
+	}
+	return addresses
+}
+
+// lookupKeyAt asks one node for the key at name, after following any CNAME of the customer's.
+func lookupKeyAt(address, name string) ([]string, error) {
+	r, err := queryDNS("udp", dnsProviderAddress, name, dns.TypeCNAME)
+	if err != nil {
+		return nil, err
+	}
+	if r.Rcode != dns.RcodeSuccess && r.Rcode != dns.RcodeNameError {
+		return nil, errors.New("the DNS provider has not loaded its zone")
+	}
+	if len(r.Answer) > 0 {
+		name = r.Answer[0].(*dns.CNAME).Target
+	}
+	return lookupTXTAt(address+":53", name)
+}
+
+// checkMail waits until mail from each customer arrives, and returns it. While mail is held, it
+// waits until the mail server defers it instead.
+func (d *disasterLab) checkMail() map[string]receivedMessage {
+	d.Helper()
+	messages := map[string]receivedMessage{}
+	for domain := range d.mailFrom {
+		d.eventually(labSettleTimeout, "mail from "+domain, func() (err error) {
+			messages[domain], err = d.sendMail(domain)
+			switch {
+			case !d.isMailHeld:
+				return err
+			case isTemporarySMTPError(err):
+				return nil
+			}
+			return fmt.Errorf("submission = %v, want a deferral", err)
+		})
+	}
+	return messages
+}
+
+// checkPlatform checks the result of a procedure. The first of the nodes saves the backups.
+func (d *disasterLab) checkPlatform(nodes ...string) {
+	d.Helper()
+	d.isMailHeld = false
+	d.skipTime(time.Hour) // so that no cache hides a fault
+	resolver, _, _ := strings.Cut(resolverAddress, ":")
+	for _, r := range d.checkMail() {
+		out, err := exec.Command(debianPython, "-c", pyspfScript, resolver, mailMachine, r.mailFrom).CombinedOutput()
+		if err != nil || string(out) != "pass\n" {
+			d.Errorf("SPF of %s = %q, %v; want pass", r.mailFrom, out, err)
+		}
+	}
+	delegated := delegatedAddresses()
+	if len(delegated) != 2 || !slices.Contains(nodes, delegated[0]) || !slices.Contains(nodes, delegated[1]) {
+		d.Errorf("the zone is delegated to %s, want two name servers among %s", delegated, nodes)
+	}
+	d.checkOutput(d.shell(nodes[0], "authd zone check; systemctl start authd-dns-backup"), " is correct")
+	for domain := range d.mailFrom {
+		d.eventually(labSettleTimeout, "the same keys of "+domain+" on all nodes", func() error {
+			return d.compareKeys(domain, nodes)
+		})
+	}
+	d.eventually(labStartTimeout, "a clean status", func() error {
+		var status api.Status
+		out, _ := d.machineCommand("authd", "status", "-o", "json").Output() // it fails if there are issues
+		if err := json.Unmarshal(out, &status); err != nil {
+			return err
+		}
+		issues := slices.DeleteFunc(status.IssuesOf(api.IssueCritical, api.IssueWarning), func(i api.Issue) bool {
+			// The lab has neither DNSSEC nor a public CA.
+			return strings.Contains(i.Message, "validates DNSSEC") || strings.Contains(i.Message, "public certificate")
+		})
+		voters := slices.DeleteFunc(slices.Clone(status.Nodes), func(m api.Member) bool { return !m.IsVoter || !m.Healthy })
+		if len(issues) > 0 || len(status.Nodes) != len(nodes) || len(voters) != len(nodes) {
+			return fmt.Errorf("want %d healthy voters, and no issue: %s", len(nodes), out)
+		}
+		return nil
+	})
+}
+
+// compareKeys returns an error unless all nodes publish the same keys for a domain.
+func (d *disasterLab) compareKeys(domain string, nodes []string) error {
+	var shown domainResponse
+	out, _ := d.machineCommand("authd", "domain", "show", domain, "-o", "json").Output() // checked below
+	if err := json.Unmarshal(out, &shown); err != nil || len(shown.Keys) == 0 {
+		return fmt.Errorf("authd domain show = %s, want keys", out)
+	}
+	for _, key := range shown.Keys {
+		name := key.Selector + "._domainkey." + domain
+		var want []string
+		for i, address := range nodes {
+			got, err := lookupKeyAt(address, name)
+			if i == 0 {
+				want = got
+			}
+			if err != nil || len(got) != 1 || !slices.Equal(got, want) {
+				return fmt.Errorf("%s at %s = %q, %v; want %q", name, address, got, err, want)
+			}
+		}
+	}
+	return nil
+}

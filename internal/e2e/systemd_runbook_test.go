@@ -1,0 +1,447 @@
+package e2e_test
+
+import (
+	"encoding/json"
+	"fmt"
+	"net/http"
+	"net/url"
+	"os"
+	"os/exec"
+	"slices"
+	"strings"
+	"testing"
+	"time"
+
+	"authd/zone/zonetest"
+)
+
+const (
+	operationsDocPath = "../../docs/how-to/operations.md"
+	exampleTokenID    = "4be0643f1d98573b"
+)
+
+// TestRunbookUnderSystemd runs each disaster procedure from the text of the runbook, on a platform of
+// its own, while a separate mail server sends mail. To run only one:
+//
+//	go test ./internal/e2e -run RunbookUnderSystemd/NodeLost -systemd -v
+func TestRunbookUnderSystemd(t *testing.T) {
+	requireSystemd(t)
+	zonetest.RequirePrograms(t, "prometheus", "/usr/lib/python3/dist-packages/spf.py")
+	for _, test := range []struct {
+		name string
+		run  func(*disasterLab)
+	}{
+		{"MailServerSilent", (*disasterLab).silenceMailServer},
+		{"KeyStolen", (*disasterLab).stealKeys},
+		{"NodeCompromised", (*disasterLab).compromiseNode},
+		{"NodeLost", (*disasterLab).loseNode},
+		{"QuorumLost", (*disasterLab).loseQuorum},
+		{"NodeMoves", (*disasterLab).moveNode},
+		{"Upgrade", (*disasterLab).upgrade},
+		{"FromFirstRelease", (*disasterLab).upgradeFromFirstRelease},
+		{"Restore", (*disasterLab).restore},
+		{"NewMachine", (*disasterLab).restoreAfterLosingNodes},
+		{"EverythingLost", (*disasterLab).loseEverything},
+		{"KEKLost", (*disasterLab).loseKEK},
+	} {
+		t.Run(test.name, func(t *testing.T) {
+			l := enterLab(t)
+			if l == nil {
+				return
+			}
+			l.makeRelease("packages")
+			packageDir := "dist"
+			if test.name == "FromFirstRelease" {
+				packageDir = l.makeFirstRelease()
+			}
+			startDisasterLab(l, packageDir).runWithMail(test.run)
+		})
+	}
+}
+
+// makeFirstRelease builds the packages of v0.9.0 from the repository's history, with a lower version
+// than those of [lab.makeRelease], which must have run. It returns their directory in the lab.
+func (l *lab) makeFirstRelease() (dir string) {
+	l.Helper()
+	l.runProgram("sh", "-ec", `git -C ../.. archive --prefix=old/ -o $0/old.tar 'HEAD^{/^all: release v0.9.0}'
+cd $0; tar xf old.tar; cd old
+go build -buildvcs=false -ldflags=-w -o ../programs/amd64/authd ./cmd/authd
+../release -version v0.0.0+0.g0 -time 1 -programs ../programs -out dist -only packages`, l.dir)
+	return "old/dist"
+}
+
+// silenceMailServer stops the agent, and restarts all nodes. Prometheus, with the shipped
+// configuration and rules, must page exactly once. That takes five real minutes.
+func (d *disasterLab) silenceMailServer() {
+	d.step(mailMachine, `sed -i 's/^# metrics_listen/metrics_listen/' /etc/authd-dns-agent/agent.toml
+systemctl restart authd-dns-agent`)
+	d.shell(machine1, "authd token add --role metrics --save metrics.token")
+	d.runProgram("sh", "-ec", `cp $1 $0/authd.token; cp $2 $0/authd-ca.pem; cp ../../deploy/alerts.yml $0/authd-alerts.yml
+{ echo 'global: {scrape_interval: 10s, evaluation_interval: 10s}'; cat ../../deploy/prometheus.yml; } >$0/prometheus.yml`,
+		d.dir, d.diskPath(machine1, "metrics.token"), d.diskPath(machine1, "/etc/authd-dns/ca.pem"))
+	prometheus := exec.Command(d.requiredProgramPath("prometheus"),
+		"--config.file=prometheus.yml", "--storage.tsdb.path=tsdb", "--web.listen-address=127.0.0.1:9090")
+	prometheus.Dir = d.dir
+	d.startProcess("prometheus", prometheus)
+	d.awaitSeries("up == 1", 4)
+
+	d.isMailHeld = true
+	d.step(mailMachine, "systemctl stop authd-dns-agent")
+	for _, address := range []string{machine1, machine2, machine3} {
+		d.step(address, "systemctl restart authd-dns")
+		d.waitForThreeHealthyVoters()
+	}
+	d.skipTime(15 * time.Minute)
+	d.awaitSeries(`ALERTS{alertstate="firing", severity="critical", kind="signer_failing"}`, 1)
+	d.awaitSeries(`count_over_time(ALERTS{alertstate="firing", severity="critical"}[1h])`, 1)
+
+	d.isMailHeld = false
+	d.step(mailMachine, d.openProcedure(runbookPath, "### Postfix defers all mail").next("restart authd-dns-agent"))
+	d.awaitSeries(`authd_issue{severity="critical"} > 0`, 0)
+	d.checkPlatform(machine1, machine2, machine3)
+}
+
+// awaitSeries waits until Prometheus answers a query with n time series.
+func (d *disasterLab) awaitSeries(query string, n int) {
+	d.Helper()
+	d.eventually(15*time.Minute, query, func() error {
+		time.Sleep(time.Second) // Prometheus has new results only every few seconds
+		resp, err := http.Get("http://127.0.0.1:9090/api/v1/query?query=" + url.QueryEscape(query))
+		if err != nil {
+			return err
+		}
+		defer resp.Body.Close()
+		var reply struct {
+			Status string
+			Data   struct{ Result []any }
+		}
+		if err := json.NewDecoder(resp.Body).Decode(&reply); err != nil {
+			return err
+		}
+		if reply.Status != "success" || len(reply.Data.Result) != n {
+			return fmt.Errorf("reply = %v, want %d series", reply, n)
+		}
+		return nil
+	})
+}
+
+// stealKeys runs each case of "A key was stolen".
+func (d *disasterLab) stealKeys() {
+	stolen := d.checkMail()
+	p := d.openProcedure(runbookPath, "### The key of one domain")
+	rotate, rotateShared := p.next("start-emergency "+delegatedCustomer), p.next("--all-holders")
+	d.step(machine1, rotate)
+	d.step(machine2, strings.ReplaceAll(rotate, delegatedCustomer, cnameCustomer))
+	d.checkKeysAreRevoked(stolen)
+
+	stolen = d.checkMail()
+	p = d.openProcedure(runbookPath, "### A mail server or its token", exampleTokenID, d.tokenID(machine1, "mx-1"))
+	d.isMailHeld = true
+	d.step(machine1, p.next("revoke-compromised"))
+	d.isMailHeld = false
+	d.replaceSignerToken(machine1)
+	d.checkKeysAreRevoked(stolen)
+
+	stolen = d.checkMail()
+	d.shell(machine1, `authd token add --role admin --note stolen --save admin.token
+AUTHD_ADDR=https://127.0.0.1:8301 AUTHD_CA_FILE=/etc/authd-dns/ca.pem AUTHD_TOKEN_FILE=admin.token \
+    authd token add --role signer --enforces-from --note thief --save thief.token`)
+	p = d.openProcedure(runbookPath, "### An admin token",
+		exampleTokenID, d.tokenID(machine1, "stolen"), "2027-01-31T08:00:00Z", time.Now().UTC().Format(time.RFC3339))
+	d.step(machine1, p.next("--created-since")+"authd token list >tokens; ! grep -E 'stolen|thief' tokens")
+	d.checkKeysAreRevoked(stolen)
+	d.checkPlatform(machine1, machine2, machine3)
+
+	// Two more domains share an imported key. Only their customers could revoke it, so this comes last.
+	d.runProgram("openssl", "genrsa", "-out", d.diskPath(machine1, "shared.pem"), "2048")
+	d.shell(machine1, `printf '%s\n' tenant,domain,mode,key_file,selector acme,{one,two}.acme.example,cname,shared.pem,s1 >shared.csv
+authd domain import shared.csv`)
+	d.checkOutput(d.step(machine1, strings.ReplaceAll(rotateShared, cnameCustomer, "one.acme.example")), " of 2 domains")
+}
+
+// tokenID returns the ID of the token with the given note.
+func (d *disasterLab) tokenID(node, note string) string {
+	d.Helper()
+	return strings.Fields(d.shell(node, "authd token list | grep '"+note+"$'"))[0]
+}
+
+func (d *disasterLab) replaceSignerToken(node string) {
+	d.Helper()
+	p := d.openProcedure(runbookPath, "### Replace a mail server's token")
+	d.shell(node, p.next("authd token add"))
+	d.copyFiles(node, mailMachine, "signer.token", "/etc/authd-dns/ca.pem")
+	d.step(mailMachine, p.next("authd agent check"))
+}
+
+// awaitNewKeys skips time until all rotations have finished, and waits until the mail server has
+// stopped using the keys of the old messages.
+func (d *disasterLab) awaitNewKeys(old map[string]receivedMessage) {
+	d.Helper()
+	d.skipUntil(machine1, `list=$(authd rotation list); echo "$list"; [[ $list != *running* ]]`)
+	d.eventually(labSettleTimeout, "mail with new keys", func() error {
+		for domain, r := range d.checkMail() {
+			if slices.Equal(r.signingKeyNames, old[domain].signingKeyNames) {
+				return fmt.Errorf("%s still signs", r.signingKeyNames)
+			}
+		}
+		return nil
+	})
+}
+
+// checkKeysAreRevoked skips time until the status says that an emergency is over. Receivers must then
+// reject the messages that were signed with the stolen keys.
+func (d *disasterLab) checkKeysAreRevoked(stolen map[string]receivedMessage) {
+	d.Helper()
+	d.awaitNewKeys(stolen)
+	d.skipUntil(machine1, `status=$(authd status || [ $? = 3 ]); echo "$status"; [[ $status != *compromised_keys* ]]`)
+	for _, r := range stolen {
+		if d.dkimpy.verify(r.text) == nil {
+			d.Errorf("dkimpy still accepts the stolen key %s", r.signingKeyNames)
+		}
+	}
+}
+
+func (d *disasterLab) compromiseNode() {
+	stolen := d.checkMail()
+	p := d.openProcedure(runbookPath, "## A node was compromised")
+	stop := p.next("systemctl stop")
+	for _, address := range []string{machine3, machine2, machine1} {
+		d.step(address, stop)
+	}
+	d.step(machine1, "exec <<<node-1\n"+p.next("recover-compromised"))
+	add := p.next("authd node add " + machine2)
+	for _, address := range []string{machine2, machine3} {
+		d.join(address, d.step(machine1, strings.ReplaceAll(add, machine2, address)), "--replace")
+	}
+	d.checkOutput(d.step(machine1, p.next("authd zone check")), " is correct")
+	d.replaceSignerToken(machine1)
+	d.step(machine1, p.next("--role backup"))
+	d.step(machine1, p.next("--all-keys"))
+	d.step(machine1, p.next("start authd-dns-backup")+
+		"authd backup verify /var/lib/authd-dns-backup/ --identity authd-recovery.key")
+	d.checkKeysAreRevoked(stolen)
+	d.checkPlatform(machine1, machine2, machine3)
+}
+
+func (d *disasterLab) checkOutput(out, want string) {
+	d.Helper()
+	if !strings.Contains(out, want) {
+		d.Errorf("the output does not contain %q:\n%s", want, out)
+	}
+}
+
+// tellClients gives the mail server the addresses of three nodes.
+func (d *disasterLab) tellClients(first, second, third string) {
+	d.Helper()
+	p := d.openProcedure(runbookPath, "### Tell the clients about new nodes", machine1, first, machine3, second, machine5, third)
+	d.step(mailMachine, p.next("agent.toml"))
+}
+
+// growFrom adds two new machines to a cluster of one node.
+func (d *disasterLab) growFrom(node string) (nodes []string) {
+	d.Helper()
+	nodes = []string{node, machine5, "192.0.2.16"}
+	for _, address := range nodes[1:] {
+		d.addMachine(address)
+		d.join(address, d.step(node, "authd node add "+address))
+	}
+	return nodes
+}
+
+func (d *disasterLab) loseNode() {
+	d.cutPower(machine2)
+	p := d.openProcedure(runbookPath, "## A node is lost")
+	d.updateRegistrar(d.step(machine1, p.next("authd nameserver set")))
+	d.addMachine(machine5)
+	d.join(machine5, d.step(machine1, p.next("authd node add")))
+	d.step(machine1, p.next("authd node delete"))
+	d.tellClients(machine1, machine3, machine5)
+	d.checkPlatform(machine1, machine3, machine5)
+}
+
+func (d *disasterLab) loseQuorum() {
+	d.cutPower(machine2)
+	d.cutPower(machine3)
+	p := d.openProcedure(runbookPath, "## Quorum is lost")
+	d.step(machine1, "exec <<<node-1\n"+p.next("authd node recover"))
+	d.updateRegistrar(d.step(machine1, p.next("authd nameserver set")))
+	d.growAndCheck(machine1)
+}
+
+// growAndCheck ends a procedure that has left one node.
+func (d *disasterLab) growAndCheck(node string) {
+	d.Helper()
+	nodes := d.growFrom(node)
+	d.tellClients(nodes[0], nodes[1], nodes[2])
+	d.checkPlatform(nodes...)
+}
+
+func (d *disasterLab) moveNode() {
+	p := d.openProcedure(runbookPath, "## A node moves to another address")
+	d.addMachine(machine5)
+	d.join(machine5, d.step(machine1, p.next("authd node add")))
+	d.updateRegistrar(d.step(machine1, p.next("authd nameserver set")+"authd zone check"))
+	d.tellClients(machine1, machine3, machine5)
+	d.skipTime(48 * time.Hour)
+	d.step(machine1, p.next("authd node delete"))
+	d.step(machine2, p.next("systemctl disable"))
+	d.checkPlatform(machine1, machine3, machine5)
+}
+
+func (d *disasterLab) upgrade() {
+	d.makeNewerPackages()
+	p := d.openProcedure(runbookPath, "## Upgrade")
+	d.step(machine1, p.next("authd backup save"))
+	install, status := p.next("apt-get install"), p.next("authd status")
+	for _, address := range []string{machine1, machine2, machine3} {
+		d.copyPackages("newer", address)
+		d.step(address, install+fmt.Sprintf(runsInstalledProgramScript, "authd-dns"))
+		d.waitForThreeHealthyVoters()
+		d.shell(address, strings.TrimSpace(status)+" || [ $? = 3 ]") // the lab causes warnings
+	}
+	d.upgradeMailServer("newer", p.next("authd-dns-agent.deb"))
+	d.checkPlatform(machine1, machine2, machine3)
+}
+
+func (d *disasterLab) upgradeMailServer(packageDir, commands string) {
+	d.Helper()
+	d.copyPackages(packageDir, mailMachine)
+	d.step(mailMachine, commands)
+	d.waitOnMachine(fmt.Sprintf(runsInstalledProgramScript, "authd-dns-agent"))
+}
+
+func (d *disasterLab) upgradeFromFirstRelease() {
+	nodes := []string{machine1, machine2, machine3}
+	for i, address := range nodes {
+		d.copyPackages("dist", address)
+		id := d.tokenID(address, "milter on node-"+fmt.Sprint(i+1))
+		d.step(address, d.openProcedure(installDocPath, "### Retire a milter", exampleTokenID, id).next("authd-dns-milter"))
+	}
+	p := d.openProcedure(runbookPath, "## Upgrade from v0.9.0")
+	stop := p.next("systemctl disable")
+	d.step(machine3, stop)
+	d.step(machine1, stop)
+	// The command fails once the node has noticed that it is alone, but it has saved the file.
+	d.step(machine2, strings.TrimSpace(p.next("authd backup save"))+" || test -s v0.9.0.snapshot")
+	d.copyFiles(machine2, machine1, "v0.9.0.snapshot")
+	replace := p.next("apt-get install")
+	d.step(machine1, replace)
+	d.step(machine1, p.next("authd backup restore"))
+	p.next("dig +short") // the machines have no dig
+	for domain := range d.mailFrom {
+		if err := d.compareKeys(domain, nodes[:2]); err != nil {
+			d.Error(err)
+		}
+	}
+	add := p.next("authd node add " + machine3)
+	d.step(machine3, replace)
+	d.join(machine3, d.step(machine1, add))
+	d.step(machine2, stop+replace)
+	d.join(machine2, d.step(machine1, strings.ReplaceAll(add, machine3, machine2)))
+	d.step(machine1, "authd init")
+	d.upgradeMailServer("dist", strings.Join(commandsInSection(d.lab, runbookPath, "## Upgrade")[4:], "\n"))
+	d.checkPlatform(nodes...)
+}
+
+// saveBackupAndRotate copies a nightly backup to /root/last.snapshot on the first machine. It then
+// rotates twice, so that mail is signed with keys that the backup lacks.
+func (d *disasterLab) saveBackupAndRotate() {
+	d.Helper()
+	d.shell(machine1, "systemctl start authd-dns-backup; cp $(ls /var/lib/authd-dns-backup/*.snapshot | tail -1) last.snapshot")
+	for range 2 {
+		old := d.checkMail()
+		d.shell(machine1, "authd rotation start --all")
+		d.awaitNewKeys(old)
+	}
+}
+
+func (d *disasterLab) restore() {
+	d.saveBackupAndRotate()
+	d.step(machine1, "authd record set mistake.p.acme.example TXT oops")
+	d.copyFiles(machine1, machine2, "last.snapshot", "authd-recovery.key")
+	d.checkOutput(d.step(machine2, d.openProcedure(runbookPath, "### Restore").next("authd backup restore")), "restored")
+	d.shell(machine2, "authd record list p.acme.example >records; ! grep mistake records")
+	d.checkPlatform(machine1, machine2, machine3)
+}
+
+// loseAllNodes cuts the power of all nodes, runs the commands that hold the mail, and boots a new
+// machine that has the recovery file.
+func (d *disasterLab) loseAllNodes(holdMail string) {
+	d.Helper()
+	d.checkMail() // the receiver caches the keys, so it need not wait for DNS to return
+	for _, address := range []string{machine1, machine2, machine3} {
+		d.cutPower(address)
+	}
+	d.checkMail()
+	d.isMailHeld = true
+	d.step(mailMachine, holdMail)
+	d.addMachine(machine4)
+	d.copyFiles(machine1, machine4, "authd-recovery.key")
+}
+
+// checkMessage saves a message on a node, and runs the command that checks it.
+func (d *disasterLab) checkMessage(node, command string) {
+	d.Helper()
+	if err := os.WriteFile(d.diskPath(node, "message.eml"), d.checkMail()[cnameCustomer].text, 0o600); err != nil {
+		d.Fatal(err)
+	}
+	d.address = node
+	d.waitOnMachine("cd /root; " + command)
+}
+
+func (d *disasterLab) restoreAfterLosingNodes() {
+	d.saveBackupAndRotate()
+	p := d.openProcedure(runbookPath, "### Restore on a new machine")
+	d.loseAllNodes(p.next("systemctl stop"))
+	d.copyFiles(machine1, machine4, "last.snapshot")
+	d.checkOutput(d.step(machine4, p.next("authd init --restore")), " is correct")
+	d.isMailHeld = false
+	d.step(mailMachine, p.next("agent.toml"))
+	p.next("authd node enable-milter") // only for a node that sent mail, as in TestPackageUnderSystemd
+	d.checkMessage(machine4, p.next("authd mail check"))
+	d.growAndCheck(machine4)
+}
+
+func (d *disasterLab) loseEverything() {
+	p := d.openProcedure(runbookPath, "### Everything is lost")
+	d.loseAllNodes(p.next("systemctl stop"))
+	d.step(machine4, p.next("authd init"))
+	d.shell(machine4, "cat >customers.csv <<END\n"+p.next("tenant,domain")+"END")
+	d.step(machine4, p.next("authd domain recover"))
+	d.waitOnMachine("authd domain list; [ $(authd domain list | grep -cw verified) = 2 ]")
+	d.step(mailMachine, p.next("agent.toml"))
+	d.replaceSignerToken(machine4)
+	d.skipUntil(machine4, "for domain in "+delegatedCustomer+" "+cnameCustomer+"; do authd domain show $domain | grep -w active; done")
+	d.isMailHeld = false
+	d.checkMessage(machine4, p.next("authd mail check"))
+	d.growAndCheck(machine4)
+}
+
+func (d *disasterLab) loseKEK() {
+	// On a real platform, some keys are due on any day. Here, all are due during the wait.
+	d.shell(machine1, "authd pool set default --rotation-days 23; rm authd-recovery.key")
+	d.skipTime(20 * 24 * time.Hour)
+	old := []string{machine1, machine2, machine3}
+	for _, address := range old {
+		d.step(address, "rm /etc/authd-dns/kek")
+	}
+	p := d.openProcedure(operationsDocPath, "### If every copy is lost")
+	d.step(machine1, p.next("authd backup save"))
+	d.addMachine(machine4)
+	d.copyFiles(machine1, machine4, "last.snapshot")
+	d.step(machine4, p.next("--without-keys"))
+	nodes := d.growFrom(machine4)
+	for range 6 {
+		d.skipTime(24 * time.Hour)
+		d.step(machine1, "authd domain verify "+cnameCustomer)
+	}
+	d.copyFiles(machine4, mailMachine, "/etc/authd-dns/ca.pem")
+	d.step(mailMachine, p.next("agent.toml"))
+	d.tellClients(nodes[0], nodes[1], nodes[2])
+	stop := p.next("systemctl disable")
+	for _, address := range old {
+		d.step(address, stop)
+	}
+	d.checkMessage(machine4, p.next("authd mail check"))
+	d.checkPlatform(nodes...)
+}
