@@ -193,12 +193,16 @@ func newInstallGuideEnv(l *lab) *installGuideEnv {
 	return env
 }
 
+// bridgeAddress is the MAC address of a lab's bridge. Without one, the bridge takes the lowest of its
+// ports, so a new machine can cut the others off until their ARP entries expire.
+const bridgeAddress = "02:00:00:00:00:01"
+
 // createNetwork creates the bridge that connects the machines. It moves the lab's network from the
 // loopback interface to the bridge, because the machines have addresses in it too.
 func (env *installGuideEnv) createNetwork() {
 	env.Helper()
 	env.runProgram("ip", "addr", "del", zonetest.Network, "dev", "lo")
-	env.runProgram("ip", "link", "add", "lan", "type", "bridge")
+	env.runProgram("ip", "link", "add", "lan", "address", bridgeAddress, "type", "bridge")
 	env.runProgram("ip", "link", "set", "lan", "up")
 	for _, addr := range []string{zonetest.Network, "192.0.2.10/32", "192.0.2.21/32",
 		"192.0.2.41/32", "192.0.2.42/32", s3Address + "/32", "192.0.2.100/32"} {

@@ -75,7 +75,7 @@ func TestKubernetesManifestRunsCluster(t *testing.T) {
 		lastAssignedIPByte: 20,
 	}
 	k.loadManifest("../../deploy/kubernetes.yml")
-	l.runProgram("ip", "link", "add", "lan", "type", "bridge")
+	l.runProgram("ip", "link", "add", "lan", "address", bridgeAddress, "type", "bridge")
 	l.runProgram("ip", "link", "set", "lan", "up")
 	l.runProgram("ip", "addr", "add", "10.0.0.1/24", "dev", "lan")
 	binary := filepath.Join(l.dir, "authd")
