@@ -11,6 +11,7 @@ import (
 	"path/filepath"
 	"strconv"
 	"sync"
+	"syscall"
 )
 
 // A kekFile is a [KEKStore] backed by a file that may gain versions while it is in use. It checks
@@ -65,7 +66,7 @@ func (k *kekFile) loadedKEKs(reload bool) *memoryKEKs {
 	info, err := os.Stat(k.path)
 	k.reloadErr = err
 	isUnchanged := err == nil && os.SameFile(info, k.fileInfo) &&
-		info.ModTime().Equal(k.fileInfo.ModTime()) && info.Size() == k.fileInfo.Size()
+		info.ModTime().Equal(k.fileInfo.ModTime()) && info.Size() == k.fileInfo.Size() && hasSameAccess(info, k.fileInfo)
 	if err != nil || isUnchanged {
 		return k.keks
 	}
@@ -80,8 +81,14 @@ func (k *kekFile) loadedKEKs(reload bool) *memoryKEKs {
 	return k.keks
 }
 
-// Fault implements [FaultReporter]. An error means that the file is missing, invalid or rejected by
-// the guard, so the loaded keys may be unavailable after a restart.
+// hasSameAccess reports whether a and b have the same mode, owner and group.
+func hasSameAccess(a, b fs.FileInfo) bool {
+	x, y := a.Sys().(*syscall.Stat_t), b.Sys().(*syscall.Stat_t)
+	return x.Mode == y.Mode && x.Uid == y.Uid && x.Gid == y.Gid
+}
+
+// Fault implements [FaultReporter]. An error means that the file is unreadable, invalid or rejected
+// by the guard, so the loaded keys may be unavailable after a restart.
 func (k *kekFile) Fault() error {
 	k.loadedKEKs(true)
 	k.mu.Lock()

@@ -189,7 +189,8 @@ func TestOpenKEKFileRejectsInvalidFiles(t *testing.T) {
 func TestOnlyRootOwnedKEKFileMayBeGroupReadable(t *testing.T) {
 	path := writeKEKFile(t, kekLine("1", 'a'), 0o440)
 	isRoot := os.Getuid() == 0
-	if _, err := OpenKEKFile(path); (err == nil) != isRoot {
+	store, err := OpenKEKFile(path)
+	if (err == nil) != isRoot {
 		t.Errorf("running as root = %t: OpenKEKFile(mode 0440) = %v, want success only as root", isRoot, err)
 	}
 	for _, mode := range []fs.FileMode{0o444, 0o460} {
@@ -208,6 +209,9 @@ func TestOnlyRootOwnedKEKFileMayBeGroupReadable(t *testing.T) {
 	}
 	if _, err := OpenKEKFile(path); err == nil {
 		t.Error("OpenKEKFile succeeded for another user's group-readable file, want an error")
+	}
+	if store.(FaultReporter).Fault() == nil {
+		t.Error("Fault() = nil after the file got that owner, want an error")
 	}
 }
 
