@@ -98,7 +98,7 @@ func (c *mailCheckCmd) Run(s *session) (err error) {
 	case err != nil:
 		return err
 	case reply.Sender.Action != api.ActionSend:
-		return fmt.Errorf("mail from %s %s", from.Host(), reply.Sender.Action.Summary())
+		return fmt.Errorf("applications must not send from %s", from.Host())
 	case signatureFailed:
 		return fmt.Errorf("the message has no valid signature by a key of %s", reply.Domain.Name)
 	case len(reply.Issues) > 0:
@@ -110,7 +110,11 @@ func (c *mailCheckCmd) Run(s *session) (err error) {
 }
 
 func printMailCheck(w io.Writer, from string, c *api.MailCheck) {
-	fmt.Fprintf(w, "Mail from %s (tenant %s) %s.\n", from, c.Tenant, c.Sender.Action.Summary())
+	summary := c.Sender.Action.Summary()
+	if c.Sender.Action == api.ActionDefer || c.Sender.Action == api.ActionFallback {
+		summary += " if your application asks first. Otherwise it may leave without a valid signature"
+	}
+	fmt.Fprintf(w, "Mail from %s (tenant %s) %s.\n", from, c.Tenant, summary)
 	if c.Sender.FallbackAddress != nil {
 		fmt.Fprintf(w, "Fallback address: %s\n", *c.Sender.FallbackAddress)
 	}

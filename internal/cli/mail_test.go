@@ -130,7 +130,8 @@ func TestCommandsPresentProblems(t *testing.T) {
 	expect(ExitFailure, "mail check a@shop.example --tenant acme", "authd domain add shop.example --tenant acme")
 	d := e.AddDomain("acme", "shop.example", api.ModeCNAME)
 	expect(ExitOK, "domain show shop.example", "Status: needs_customer", "it will be deleted at")
-	expect(ExitFailure, "mail check a@shop.example", "is deferred", "Action for the customer: Add this record")
+	expect(ExitFailure, "mail check a@shop.example", "is deferred if your application asks first",
+		"Action for the customer: Add this record")
 	e.AddDomain("globex", "shop.example", api.ModeCNAME)
 	expect(ExitFailure, "mail check a@shop.example", "several tenants")
 
