@@ -82,6 +82,11 @@ var faultScenarios = []struct {
 	}},
 	{api.IssueKEKUnavailable, 3, func(w *world) { w.loseKEK("node-3") }},
 	{api.IssueKEKUnavailable, 1, func(w *world) { w.loseKEK("node-1") }},
+	{api.IssueKEKUnavailable, 1, func(w *world) {
+		w.must(os.Chmod(filepath.Join(w.kekDir, "node-1"), 0o644)) // a restart would refuse the file
+		w.expect(warns)
+		w.must(os.Chmod(filepath.Join(w.kekDir, "node-1"), 0o600))
+	}},
 	{api.IssueConfigNotApplied, 1, func(w *world) {
 		w.sim.Stop("node-1")
 		other := w.sim.TakePeerPort("node-1")
@@ -221,8 +226,9 @@ func TestEachFaultGivesOneIssue(t *testing.T) {
 	}
 }
 
-// Two mail servers and three nodes stop and start at random, and nodes are cut off. The test keeps
-// its own record of who has been silent, and who has been up, since when.
+// Two mail servers and three nodes stop and start at random, and nodes are cut off. An operator
+// keeps checking the stopped servers. The test keeps its own record of who has been silent, and who
+// has been up, since when.
 func TestSilentMailServerAlwaysPages(t *testing.T) {
 	if testing.Short() {
 		t.Skip("skipping slow test in short mode")
@@ -293,6 +299,9 @@ func TestSilentMailServerAlwaysPages(t *testing.T) {
 				} else if w.DoAs(s.role, "GET", "/v1/dkim/changes?wait=1", "").Code == http.StatusOK {
 					s.heardAt = time.Now()
 					s.recent = append(s.recent, s.heardAt)
+				}
+				if s.stopped && w.Handler != nil && tick%4 == 0 {
+					w.DoAs(s.role, "GET", "/v1/dkim/changes?wait=0", "") // as "authd agent check" does
 				}
 			}
 

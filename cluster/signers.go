@@ -1,6 +1,7 @@
 package cluster
 
 import (
+	"cmp"
 	"maps"
 	"slices"
 	"sync"
@@ -13,18 +14,27 @@ import (
 type SignerContact struct {
 	TokenID string `cbor:"1,keyasint"`
 	// Address is empty for a token that is limited to a tenant, whose servers all count as one.
-	Address       string `cbor:"2,keyasint,omitempty"`
-	LastRequestAt int64  `cbor:"3,keyasint"`
+	Address string `cbor:"2,keyasint,omitempty"`
+	// LastRequestAt is the time of its last poll or, if it has never polled, of its last request.
+	LastRequestAt int64 `cbor:"3,keyasint"`
 	// Polls is set if the server waits for changes, so that its silence is a fault.
 	Polls bool `cbor:"4,keyasint,omitempty"`
 	// SyncedAt is the time up to which it has received all changes or, if its token is tracked,
 	// acknowledged them.
 	SyncedAt int64 `cbor:"5,keyasint,omitempty"`
+	// FirstPollAt tells a server that has replaced another from one that ran alongside it.
+	FirstPollAt int64 `cbor:"6,keyasint,omitempty"`
 }
 
 // Merge returns c updated with another observation of the same mail server.
 func (c SignerContact) Merge(other SignerContact) SignerContact {
-	c.LastRequestAt = max(c.LastRequestAt, other.LastRequestAt)
+	// Only a poll shows that an agent runs. Other requests may come from an operator's check.
+	if c.Polls == other.Polls {
+		c.LastRequestAt = max(c.LastRequestAt, other.LastRequestAt)
+	} else if other.Polls {
+		c.LastRequestAt = other.LastRequestAt
+	}
+	c.FirstPollAt = cmp.Or(min(c.FirstPollAt, other.FirstPollAt), c.FirstPollAt, other.FirstPollAt)
 	c.Polls = c.Polls || other.Polls
 	c.SyncedAt = max(c.SyncedAt, other.SyncedAt)
 	return c

@@ -15,7 +15,7 @@ func TestStatusListsSignersOfAllNodes(t *testing.T) {
 			n.RecordSigner(SignerContact{TokenID: "gone", LastRequestAt: now - signerContactRetention - 1})
 		}
 		for _, m := range sim.settle().Members.Status(t.Context()) {
-			want := []SignerContact{{TokenID: m.ID, LastRequestAt: now, Polls: true, SyncedAt: 7}}
+			want := []SignerContact{{TokenID: m.ID, LastRequestAt: now - 1, Polls: true, SyncedAt: 7}}
 			if !slices.Equal(m.Signers, want) {
 				t.Errorf("signers of %s = %+v, want %+v", m.ID, m.Signers, want)
 			}

@@ -34,7 +34,8 @@ var remedies = map[api.IssueKind]string{
 	api.IssueNodeFenced:       "Fix the cause, and restart the node: systemctl restart authd-dns",
 	api.IssueConfigNotApplied: "Correct any errors in authd.toml, and restart the node: systemctl restart authd-dns",
 	api.IssueNodeNotServing:   "Unless the node is catching up, check its log: journalctl -u authd-dns",
-	api.IssueNoLeader: "Start a majority of the voters. If they are running at new addresses, run: " +
+	api.IssueNoLeader: "First check the status on each node. If one has a leader, repair the network between them. " +
+		"Otherwise, start a majority of the voters. If they are running at new addresses, run: " +
 		"authd node set NODE --address HOST:PORT. If a majority is permanently lost, see: authd node recover --help",
 	api.IssueClockWrong:      "Compare the clocks with an independent source, and correct them: timedatectl",
 	api.IssueSecondaryBehind: "Repair it, or stop it and run: authd nameserver set SUBJECT --down --reason REASON",
@@ -42,8 +43,8 @@ var remedies = map[api.IssueKind]string{
 	api.IssueDNSChecksFailing: "Give each node DNSSEC-validating resolvers in dns_checks.resolvers, " +
 		"and unfiltered access to UDP and TCP port 53 on the Internet. If checks are delayed, " +
 		"adjust dns_checks.queries_per_second",
-	api.IssueSignerFailing: "Start the milter or the agent, and run on its machine: authd agent check. " +
-		"If the mail server is retired, run: authd token revoke SUBJECT. Give each mail server a token of its own",
+	api.IssueSignerFailing: "If a milter or an agent has stopped, start it, and run on its machine: authd agent check. " +
+		"Give each mail server a token of its own. Revoke a token only when no mail server uses it any more",
 	api.IssueCredentialExpiring: "Replace the token or the certificate, or fix what prevents its renewal",
 	api.IssueFallbackUnusable:   "To find the cause, run authd domain show with the pool's fallback or cosigning domain",
 	api.IssueManyDomainsFailing: "Lift a mistaken suspension with: authd tenant set --no-suspended TENANT; " +
@@ -326,6 +327,10 @@ func (l *issueList) pageForNodes() {
 	if isDNSDown {
 		l.remove(isUnresolvableZone)
 	}
+	dnsDownMessage := " No listed name server is known to work."
+	if l.self.NoLeader {
+		dnsDownMessage = " This node cannot tell whether any listed name server works."
+	}
 	for _, i := range l.found {
 		m := l.node(i.Subject)
 		mayServe := (m.ServingDNS || !hasResponded(m)) && !l.isMarkedDown(i.Subject)
@@ -333,7 +338,7 @@ func (l *issueList) pageForNodes() {
 		case api.IssueNodeDown, api.IssueNodeNotServing, api.IssueSecondaryBehind:
 			if isDNSDown {
 				i.Severity = api.IssueCritical
-				i.Message += " No listed name server is known to work."
+				i.Message += dnsDownMessage
 			}
 		case api.IssueNodeDiverged, api.IssueNodeFenced:
 			pageIf(i, mayServe)
@@ -407,10 +412,10 @@ func (l *issueList) addToken(t *accounts.AccessToken) {
 	warns := lifetime > expiryWarningPeriod && remaining < expiryWarningPeriod
 	isLongExpired := remaining <= -expiryWarningPeriod
 	if (pages || warns) && !isLongExpired {
-		const format = "token %s (%s) %s. Add its successor with: authd token add --role %s. " +
-			"When that is installed, run: authd token revoke %[1]s"
+		const format = "token %s (%s) %s. Add a successor with the same role and options, " +
+			"which this shows: authd token list -o json. When the successor works, run: authd token revoke %[1]s"
 		note := cmp.Or(t.Note, "no note")
-		i := l.add(api.IssueCredentialExpiring, t.ID, format, t.ID, note, describeExpiry(expiry, l.now), t.Role)
+		i := l.add(api.IssueCredentialExpiring, t.ID, format, t.ID, note, describeExpiry(expiry, l.now))
 		pageIf(i, pages)
 	}
 }
@@ -468,9 +473,15 @@ func (l *issueList) addSignersOf(t *accounts.AccessToken, signers []api.Signer) 
 			running = append(running, s.Name)
 		}
 	}
-	if len(running) > 1 {
+	sharers := slices.Clone(running)
+	for _, s := range signers {
+		if s.State == api.SignerSilent && l.ranAlongside(s, running) {
+			sharers = slices.Insert(sharers, 0, s.Name+" is silent")
+		}
+	}
+	if len(sharers) > 1 {
 		const format = "%s share token %s, so the failure of one does not page"
-		l.add(api.IssueSignerFailing, t.ID, format, countWithNames("mail server", running), t.ID)
+		l.add(api.IssueSignerFailing, t.ID, format, countWithNames("mail server", sharers), t.ID)
 	}
 	allSilent := len(running) == 0
 	if node, isMilter := t.MilterNode(); isMilter && allSilent && l.hasAbout(node, api.IssueNodeDown) {
@@ -491,6 +502,9 @@ func (l *issueList) addSignersOf(t *accounts.AccessToken, signers []api.Signer) 
 		return
 	}
 	i := l.add(api.IssueSignerFailing, t.ID, "changes of keys do not reach %s", countWithNames("mail server", names))
+	if l.self.NoLeader {
+		i.Message = "This node has no leader and may be cut off, so check the following on the others. " + i.Message
+	}
 	if allSilent {
 		i.Message += " While a milter or an agent is stopped, its mail server defers all mail."
 	}
@@ -501,6 +515,18 @@ func (l *issueList) addSignersOf(t *accounts.AccessToken, signers []api.Signer) 
 		i.Message += " An emergency has revoked keys that may still sign there."
 	}
 	pageIf(i, allSilent || usesRevokedKeys)
+}
+
+// ranAlongside reports whether a mail server at one of the addresses already used the token of s
+// before s fell silent. If none did, s has probably moved or been replaced.
+func (f *facts) ranAlongside(s api.Signer, addresses []string) bool {
+	isEarlier := func(c cluster.SignerContact) bool {
+		return c.TokenID == s.TokenID && slices.Contains(addresses, c.Address) &&
+			c.Polls && c.FirstPollAt < s.LastRequestAt.Unix()
+	}
+	return s.LastRequestAt != nil && slices.ContainsFunc(f.members, func(m cluster.MemberStatus) bool {
+		return slices.ContainsFunc(m.Signers, isEarlier)
+	})
 }
 
 // hasCustomers reports whether real mail depends on the cluster.

@@ -151,18 +151,43 @@ func TestBackupMustExistAndUseCurrentKEK(t *testing.T) {
 
 func TestMailServersThatShareToken(t *testing.T) {
 	env := newTestEnv(t)
-	env.AddMailServer(env.Now, "shared")
-	poll := func(address string) {
-		now := env.Now.Unix()
-		env.RecordSigner(cluster.SignerContact{TokenID: "shared", Address: address, LastRequestAt: now, Polls: true})
+	id := servertest.Decode[api.Token](env, env.DoAs("signer", "GET", "/v1/tokens/self", "")).ID
+	requestAfter := func(d time.Duration, address, wait string) {
+		env.AdvanceTime(d)
+		r := servertest.NewRequest("GET", "/v1/dkim/changes?wait="+wait, "")
+		r.Header.Set("Authorization", "Bearer "+env.Tokens["signer"])
+		r.RemoteAddr = address + ":1234"
+		env.Send(r)
 	}
-	poll("192.0.2.26")
-	env.AdvanceTime(2 * time.Hour)
-	env.wantIssues("critical signer_failing shared")
-	poll("192.0.2.27")
+	requestAfter(0, "192.0.2.26", "1")
+	requestAfter(2*time.Hour, "192.0.2.26", "0") // only a check
+	env.wantIssues("critical signer_failing " + id)
+	requestAfter(0, "192.0.2.27", "1") // it has moved
 	env.wantIssues()
-	poll("192.0.2.26")
-	env.wantIssues("warning signer_failing shared")
+	requestAfter(time.Minute, "192.0.2.26", "1")
+	env.wantIssues("warning signer_failing " + id)
+	requestAfter(time.Hour, "192.0.2.27", "1")
+	env.wantIssues("warning signer_failing " + id)
+	i := env.findIssue(api.IssueSignerFailing)
+	if !strings.Contains(i.Message, "192.0.2.26 is silent") || strings.Contains(i.Remedy, "token revoke") {
+		t.Errorf("issue = %+v, want the silent server, and no command that revokes the token", i)
+	}
+}
+
+// A node without a leader must page for what it cannot see, but must not present that as a fact.
+func TestNodeThatIsCutOffDoubtsItself(t *testing.T) {
+	env := newTestEnv(t)
+	env.AddMailServer(env.Now, "mx")
+	env.RecordSigner(cluster.SignerContact{TokenID: "mx", Address: "192.0.2.25", LastRequestAt: env.Now.Unix(), Polls: true})
+	env.AdvanceTime(11 * time.Minute)
+	self := reporting("no_leader")
+	self.NoLeader, self.ServingDNS, self.Signers = true, false, env.Members[0].Signers
+	env.setVoters(self, cluster.MemberStatus{}, cluster.MemberStatus{})
+	for kind, want := range map[api.IssueKind]string{api.IssueNoLeader: "cannot tell", api.IssueSignerFailing: "cut off"} {
+		if i := env.findIssue(kind); i.Severity != api.IssueCritical || !strings.Contains(i.Message, want) {
+			t.Errorf("issue = %+v, want a critical one that says %q", i, want)
+		}
+	}
 }
 
 // The nodes have restarted, so they know only which tokens were ever used.
@@ -188,9 +213,6 @@ func TestOnlyPlatformTokensThatHavePolledPage(t *testing.T) {
 		env.wantIssues()
 		env.Members[0].Uptime = 3 * time.Minute
 		env.AddMailServer(env.Now, id) // a request for one key does not show that the agent runs
-		if _, isMilter := tt.token.MilterNode(); isMilter || tt.token.Tracked {
-			env.AdvanceTime(3 * time.Minute) // their addresses are not told apart
-		}
 		if got := slices.Contains(env.ListIssues(), "critical signer_failing "+id); got != tt.pages {
 			t.Errorf("token %+v pages after GET %s = %t, want %t", tt.token, tt.path, got, tt.pages)
 		}
@@ -226,6 +248,7 @@ func TestSilentSignerPagesOnlyForEmergencyThatConcernsIt(t *testing.T) {
 		now := env.Now.Unix()
 		for _, id := range pools {
 			c := cluster.SignerContact{TokenID: id, Address: address, LastRequestAt: now, SyncedAt: now, Polls: true}
+			c.FirstPollAt = now
 			env.RecordSigner(c)
 		}
 	}
@@ -259,6 +282,9 @@ func TestShortLivedTokenPagesUntilRevoked(t *testing.T) {
 		env.AdvanceTime(2 * time.Hour)
 		token := env.findIssue(api.IssueCredentialExpiring).Subject
 		env.wantIssues("critical credential_expiring " + token)
+		if got := env.findIssue(api.IssueCredentialExpiring).Message; !strings.Contains(got, "same role and options") {
+			t.Errorf("message = %q, want advice to keep the token's options", got)
+		}
 		env.AddToken(accounts.AccessToken{Role: role, Note: "mx"}) // perhaps for another server
 		env.AdvanceTime(13 * 24 * time.Hour)
 		env.wantIssues("critical credential_expiring " + token)
