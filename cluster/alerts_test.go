@@ -267,7 +267,7 @@ func TestSilentMailServerAlwaysPages(t *testing.T) {
 		for tick := range 600 {
 			switch n, draw := nodes[random.IntN(3)], random.IntN(100); {
 			case tick < 3: // each server has worked once
-			case tick%300 == 150:
+			case tick == 150, tick == 400: // the second silence is due to page before the power fails
 				servers[random.IntN(2)].stopped = true
 			case tick%300 == 190: // a power failure erases all contacts
 				for _, n := range nodes {
