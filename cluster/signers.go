@@ -1,7 +1,6 @@
 package cluster
 
 import (
-	"cmp"
 	"maps"
 	"slices"
 	"sync"
@@ -22,8 +21,6 @@ type SignerContact struct {
 	// SyncedAt is the time up to which it has received all changes or, if its token is tracked,
 	// acknowledged them.
 	SyncedAt int64 `cbor:"5,keyasint,omitempty"`
-	// FirstPollAt tells a server that has replaced another from one that ran alongside it.
-	FirstPollAt int64 `cbor:"6,keyasint,omitempty"`
 }
 
 // Merge returns c updated with another observation of the same mail server.
@@ -34,7 +31,6 @@ func (c SignerContact) Merge(other SignerContact) SignerContact {
 	} else if other.Polls {
 		c.LastRequestAt = other.LastRequestAt
 	}
-	c.FirstPollAt = cmp.Or(min(c.FirstPollAt, other.FirstPollAt), c.FirstPollAt, other.FirstPollAt)
 	c.Polls = c.Polls || other.Polls
 	c.SyncedAt = max(c.SyncedAt, other.SyncedAt)
 	return c

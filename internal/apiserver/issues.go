@@ -473,15 +473,9 @@ func (l *issueList) addSignersOf(t *accounts.AccessToken, signers []api.Signer) 
 			running = append(running, s.Name)
 		}
 	}
-	sharers := slices.Clone(running)
-	for _, s := range signers {
-		if s.State == api.SignerSilent && l.ranAlongside(s, running) {
-			sharers = slices.Insert(sharers, 0, s.Name+" is silent")
-		}
-	}
-	if len(sharers) > 1 {
+	if len(running) > 1 {
 		const format = "%s share token %s, so the failure of one does not page"
-		l.add(api.IssueSignerFailing, t.ID, format, countWithNames("mail server", sharers), t.ID)
+		l.add(api.IssueSignerFailing, t.ID, format, countWithNames("mail server", running), t.ID)
 	}
 	allSilent := len(running) == 0
 	if node, isMilter := t.MilterNode(); isMilter && allSilent && l.hasAbout(node, api.IssueNodeDown) {
@@ -515,18 +509,6 @@ func (l *issueList) addSignersOf(t *accounts.AccessToken, signers []api.Signer) 
 		i.Message += " An emergency has revoked keys that may still sign there."
 	}
 	pageIf(i, allSilent || usesRevokedKeys)
-}
-
-// ranAlongside reports whether a mail server at one of the addresses already used the token of s
-// before s fell silent. If none did, s has probably moved or been replaced.
-func (f *facts) ranAlongside(s api.Signer, addresses []string) bool {
-	isEarlier := func(c cluster.SignerContact) bool {
-		return c.TokenID == s.TokenID && slices.Contains(addresses, c.Address) &&
-			c.Polls && c.FirstPollAt < s.LastRequestAt.Unix()
-	}
-	return s.LastRequestAt != nil && slices.ContainsFunc(f.members, func(m cluster.MemberStatus) bool {
-		return slices.ContainsFunc(m.Signers, isEarlier)
-	})
 }
 
 // hasCustomers reports whether real mail depends on the cluster.

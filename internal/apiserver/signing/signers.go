@@ -31,9 +31,6 @@ func (a *API) recordContact(ctx context.Context, c cluster.SignerContact) {
 	}
 	c.TokenID = caller.ID
 	c.LastRequestAt = a.Now().Unix()
-	if c.Polls {
-		c.FirstPollAt = c.LastRequestAt
-	}
 	if caller.Token.Tenant == "" {
 		c.Address = caller.ClientAddr
 	}
