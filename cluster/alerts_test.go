@@ -338,6 +338,9 @@ func TestSilentMailServerAlwaysPages(t *testing.T) {
 				}
 			}
 		}
+		if numPagesDue == 0 {
+			t.Error("no page was ever due, so the rule was not tested")
+		}
 		t.Logf("a page was due %d times, and none without a node %d times", numPagesDue, numQuietWithoutNode)
 	})
 }
