@@ -427,7 +427,7 @@ func (r *rehearsal) sendMessage(c *customer) {
 		select {
 		case text := <-arrival:
 			r.judge(c, id, text, sentAt)
-		case <-time.After(labStartTimeout):
+		case <-time.After(maxRehearsalWait):
 			r.fail(messagesLost, "%s was accepted, but did not arrive", id)
 		case <-r.ctx.Done():
 		}

@@ -413,7 +413,7 @@ func (r *rehearsal) listDomains() map[string]*api.Domain {
 // retry calls try each second until it succeeds, and returns its error if that takes minutes. Unlike
 // [lab.eventually], any goroutine can call it.
 func (r *rehearsal) retry(try func() error) error {
-	for deadline := time.Now().Add(labStartTimeout); ; {
+	for deadline := time.Now().Add(maxRehearsalWait); ; {
 		if err := try(); err == nil || time.Now().After(deadline) || !r.sleep(time.Second) {
 			return err
 		}

@@ -48,6 +48,9 @@ const (
 	// nodeStopAllowance is the time after a node stops that does not count toward a wait's goal.
 	nodeStopAllowance = 15 * time.Second
 	maxImportCheck    = 20 * time.Minute
+	// maxRehearsalWait is how long a message may be deferred or in transit before it counts as lost,
+	// and how long a customer tries one step.
+	maxRehearsalWait = 3 * time.Minute
 	// maxFailuresLogged limits the failures of one kind that are described.
 	maxFailuresLogged = 5
 )
