@@ -49,6 +49,7 @@ type disasterLab struct {
 	mu                        sync.Mutex
 	skipped                   time.Duration
 	numDelivered, numDeferred int
+	numVerifiedAtServer       int
 }
 
 // startDisasterLab installs the packages in the directory packageDir of the lab.
@@ -278,6 +279,9 @@ func (d *disasterLab) runWithMail(f func(*disasterLab)) {
 		close(done)
 		wg.Wait()
 		d.Logf("%d messages were delivered, and %d deferred", d.numDelivered, d.numDeferred)
+		if d.numVerifiedAtServer == 0 {
+			d.Error("no message was verified with the key of a single name server")
+		}
 	}()
 	f(d)
 }
@@ -317,7 +321,9 @@ func (d *disasterLab) sendMail(domain string) (r receivedMessage, err error) {
 		for _, result := range results {
 			err = errors.Join(err, result.Err)
 		}
-		if err != nil && !isDown {
+		if err == nil {
+			d.numVerifiedAtServer++
+		} else if !isDown {
 			d.Errorf("%s, signed with %s, fails with the key at %s: %v", id, r.signingKeyNames, server, err)
 		}
 	}

@@ -97,6 +97,7 @@ systemctl restart authd-dns-agent`)
 
 	d.isMailHeld = false
 	d.step(mailMachine, d.openProcedure(runbookPath, "### Postfix defers all mail").next("restart authd-dns-agent"))
+	d.awaitSeries("up == 1", 4)
 	d.awaitSeries(`authd_issue{severity="critical"} > 0`, 0)
 	d.checkPlatform(machine1, machine2, machine3)
 }
