@@ -2,7 +2,8 @@
 # make test         Runs the quick tests, which need only Go. Unchanged packages are skipped,
 #                   unless TESTFLAGS=-count=1 is set.
 # make test-all     Adds the tests with real servers and a browser, which it installs with apt.
-# make test-long    Runs the race detector, long simulations, and the package under systemd, as root.
+# make test-long    Runs the race detector, long simulations, and the package and the runbook under
+#                   systemd, as root.
 #                   It draws a new seed and prints it. AUTHD_SEED=N repeats a run.
 # make lint         Runs gofmt, go vet and staticcheck.
 # make fuzz         Runs every fuzz target for FUZZTIME.

@@ -108,8 +108,8 @@ func (p *FakeProvider) serveApply(w http.ResponseWriter, r *http.Request) {
 	http.Redirect(w, r, redirect.String(), http.StatusSeeOther)
 }
 
-// parseApplyRequest verifies a signed URL and returns its template and the records that it asks
-// for.
+// parseApplyRequest returns the template of a URL and the records that it asks for. It verifies the
+// signature only if CheckSignature is set.
 func (p *FakeProvider) parseApplyRequest(r *http.Request) (api.DomainConnectTemplate, []api.Record, error) {
 	t, ok := p.LookupTemplate(r.Context(), r.URL.Path[:len(r.URL.Path)-len("/apply")])
 	if !ok {
