@@ -132,6 +132,12 @@ while size := sys.stdin.buffer.readline():
     print(said.replace("\n", " "), flush=True)
 `
 
+// isKeyRejection reports whether err, from [dkimpyVerifier.verify], says that the first signature's
+// key is revoked or replaced. Other errors, such as NXDOMAIN or a dead verifier, do not prove that.
+func isKeyRejection(err error) bool {
+	return err != nil && err.Error() == "signature 0 is invalid"
+}
+
 // A dkimpyVerifier is a running [dkimpyVerifyStreamScript]. It is safe for concurrent use.
 type dkimpyVerifier struct {
 	mu  sync.Mutex

@@ -288,7 +288,7 @@ func (r *rehearsal) checkForgeriesFail(forgeries map[*customer]forgery) {
 	r.flushResolver()
 	for c, f := range forgeries {
 		switch err := r.dkimpy.verify(f.message); {
-		case err != nil && err.Error() == "signature 0 is invalid":
+		case isKeyRejection(err):
 			r.add(forgeriesFailed, "")
 		case err != nil:
 			r.Fatalf("dkimpy cannot judge the forgery from %s: %v", c.zone, err)

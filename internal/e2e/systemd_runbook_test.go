@@ -196,8 +196,8 @@ func (d *disasterLab) checkKeysAreRevoked(stolen map[string]receivedMessage) {
 	d.awaitNewKeys(stolen)
 	d.skipUntil(machine1, `status=$(authd status || [ $? = 3 ]); echo "$status"; [[ $status != *compromised_keys* ]]`)
 	for _, r := range stolen {
-		if d.dkimpy.verify(r.text) == nil {
-			d.Errorf("dkimpy still accepts the stolen key %s", r.signingKeyNames)
+		if err := d.dkimpy.verify(r.text); !isKeyRejection(err) {
+			d.Errorf("dkimpy's error for the stolen key %s = %v, want an invalid signature", r.signingKeyNames, err)
 		}
 	}
 }
