@@ -152,6 +152,9 @@ func TestCommandsPresentProblems(t *testing.T) {
 
 	e.MustDo(http.StatusOK, "DELETE", "/v1/domains/"+d.ID, "")
 	expect(ExitOK, "domain show "+d.ID, "can be restored until", "authd domain restore "+d.ID)
+	unverified := e.AddDomain("acme", "new.example", api.ModeCNAME)
+	expect(ExitOK, "domain delete "+unverified.ID)
+	expect(ExitOK, "domain restore --tenant acme", "2 domains restored. Mail waits for a DNS check of 1 domain\n")
 	e.DNS.MX = servertest.MustName("mx.provider.example")
 	expect(ExitOK, "domain add mail.example --mode delegated", "People receive mail at send.mail.example")
 }
