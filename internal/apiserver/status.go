@@ -121,7 +121,7 @@ func (h *statusHandler) getStatus(ctx context.Context, _ *struct{}) (*struct{ Bo
 			ReportedAt:      request.UnixTime(head.RecordedAt),
 		})
 	}
-	return &struct{ Body api.Status }{out}, nil
+	return request.Reply(out), nil
 }
 
 func viewStorageVersion(s cluster.StorageVersionStatus) api.StorageVersion {

@@ -165,7 +165,7 @@ func (h *API) listAudit(ctx context.Context, in *auditQuery) (*struct{ Body api.
 			page.Items = append(page.Items, api.Event(*e))
 		}
 	}
-	return &struct{ Body api.AuditPage }{page}, nil
+	return request.Reply(page), nil
 }
 
 // checkRetained returns a 410 error unless the audit log holds all events after the given one.

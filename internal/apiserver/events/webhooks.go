@@ -125,7 +125,7 @@ func (h *API) listWebhooks(ctx context.Context, _ *struct{}) (*struct{ Body api.
 	for _, w := range request.FromContext(ctx).State.Accounts().Webhooks() {
 		list.Items = append(list.Items, viewWebhook(w))
 	}
-	return &struct{ Body api.WebhookList }{list}, nil
+	return request.Reply(list), nil
 }
 
 func (h *API) getWebhook(ctx context.Context, in *WebhookPath) (*webhookResponse, error) {
@@ -226,5 +226,5 @@ func (h *API) testWebhook(ctx context.Context, in *WebhookPath) (*struct{ Body a
 	m := api.WebhookMessage{Type: api.WebhookTest, Timestamp: h.Webhooks.Now()}
 	id := fmt.Sprintf("%s_test_%d", w.ID, m.Timestamp.UnixNano())
 	result := h.Webhooks.post(ctx, w, id, m)
-	return &struct{ Body api.WebhookAttempt }{result.Attempt(id, m.Type, h.Webhooks.Now())}, nil
+	return request.Reply(result.Attempt(id, m.Type, h.Webhooks.Now())), nil
 }

@@ -234,7 +234,7 @@ func (a *API) getSecondaryConfig(ctx context.Context, in *NameServerPath) (*stru
 			}
 		}
 	}
-	return &struct{ Body api.SecondaryConfig }{out}, nil
+	return request.Reply(out), nil
 }
 
 func (a *API) openTSIGKey(s *platform.Secondary) (api.SecretString, error) {

@@ -184,7 +184,7 @@ func (a *API) checkDelegation(ctx context.Context, in *ZonePath) (*struct{ Body 
 			"Keys whose records point into it can sign again once it has resolved for an hour",
 			request.UnixTime(p.UnresolvableSince).Format(time.RFC3339)))
 	}
-	return &struct{ Body api.ParentDelegationCheck }{out}, nil
+	return request.Reply(out), nil
 }
 
 // expectedDelegation returns the NS and glue records that the parent of z should have.
@@ -223,10 +223,7 @@ func viewParentCheck(c leader.ParentCheck) api.ParentDelegationCheck {
 		Notes:         append([]string{}, c.Notes...),
 	}
 	if c.Parent != "" {
-		out.ParentZone = strings.TrimSuffix(c.Parent.String(), ".")
-		if c.Parent == zone.Root {
-			out.ParentZone = "."
-		}
+		out.ParentZone = cmp.Or(strings.TrimSuffix(c.Parent.String(), "."), ".")
 	}
 	for _, s := range c.Servers {
 		server := api.ParentServerAnswer{

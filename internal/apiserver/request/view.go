@@ -25,6 +25,9 @@ func UnixTimeOrNil(seconds int64) *time.Time {
 // never goes backward, so it decides what is due.
 func ClusterTime(st state.State, now time.Time) int64 { return max(now.Unix(), st.Time()) }
 
+// Reply returns the output of an operation that responds with only a body.
+func Reply[T any](body T) *struct{ Body T } { return &struct{ Body T }{body} }
+
 // Strings returns the string form of each item. The result is never nil.
 func Strings[T fmt.Stringer](items []T) []string {
 	list := []string{}
