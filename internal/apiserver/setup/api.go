@@ -4,16 +4,14 @@
 //
 // It returns only data. Package setuppage renders that data as HTML.
 //
-// Start with [API]. The linkHandler type creates and authenticates setup links, pageTracker limits
+// Start with [API], which also creates and authenticates setup links. The pageTracker type limits
 // the DNS queries that open pages can cause, and oneClickHandler implements Domain Connect.
 package setup
 
 import (
-	"net/http"
 	"net/netip"
 	"time"
 
-	"authd/api"
 	"authd/cluster/fairqueue"
 	"authd/cluster/state"
 	"authd/cluster/state/nodes"
@@ -46,7 +44,8 @@ type API struct {
 	dnsChecker  *domains.DNSChecker
 	oneClick    *oneClickHandler
 	pageTracker pageTracker
-	linkHandler *linkHandler
+	keyring     Keyring
+	catalog     *i18n.Catalog
 	limiter     *request.RateLimiter
 	now         func() time.Time
 }
@@ -68,27 +67,15 @@ func New(c Config) *API {
 		querySlots:     fairqueue.NewSemaphore(maxProviderQueries),
 		offers:         map[offerKey]*offer{},
 	}
-	links := &linkHandler{Writer: w, keyring: c.Keyring, catalog: c.Catalog, now: c.Now}
 	return &API{
-		Writer:      w,
-		dnsChecker:  checker,
-		oneClick:    connect,
-		linkHandler: links,
-		limiter:     c.RateLimiter,
-		now:         c.Now,
+		Writer:     w,
+		dnsChecker: checker,
+		oneClick:   connect,
+		keyring:    c.Keyring,
+		catalog:    c.Catalog,
+		limiter:    c.RateLimiter,
+		now:        c.Now,
 	}
-}
-
-// SignedSetupLink returns a link to d's setup page that is valid until expiresAt, in Unix seconds.
-func (a *API) SignedSetupLink(
-	st state.State, d *state.Domain, expiresAt int64, language string,
-) (api.SetupLink, error) {
-	return a.linkHandler.newLink(st, d, expiresAt, language)
-}
-
-// AuthenticateSetupLink returns the identity of a request that presents the secret of a setup link.
-func (a *API) AuthenticateSetupLink(st state.State, r *http.Request, secret string) (request.Identity, *request.Error) {
-	return a.linkHandler.authenticate(st, r, secret)
 }
 
 // SetupURLForWebhook returns the URL of d's setup page for use in a webhook payload, or "" if no

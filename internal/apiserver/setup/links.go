@@ -14,7 +14,6 @@ import (
 	"authd/cluster/state"
 	"authd/internal/apiserver/platform"
 	"authd/internal/apiserver/request"
-	"authd/internal/text/i18n"
 )
 
 // Setup links are not stored. The secret of a link contains the domain's ID and the expiry time,
@@ -23,14 +22,6 @@ import (
 //
 // The signature also covers the domain's tenant and link generation, so a transfer invalidates
 // all earlier links.
-
-// A linkHandler creates and authenticates setup links.
-type linkHandler struct {
-	*request.Writer
-	keyring Keyring
-	catalog *i18n.Catalog
-	now     func() time.Time
-}
 
 const (
 	linkKeyPurpose    = "set-up links" // argument to Keyring.DerivedKey
@@ -109,15 +100,15 @@ func verifyLinkSecret(
 	return l, d, nil
 }
 
-// authenticate returns the identity of a request that presents the link secret text.
-func (h *linkHandler) authenticate(st state.State, r *http.Request, text string) (request.Identity, *request.Error) {
-	key, err := h.keyring.DerivedKey(linkKeyPurpose)
+// AuthenticateSetupLink returns the identity of a request that presents the link secret text.
+func (a *API) AuthenticateSetupLink(st state.State, r *http.Request, text string) (request.Identity, *request.Error) {
+	key, err := a.keyring.DerivedKey(linkKeyPurpose)
 	if err != nil {
-		h.Logger.Error("cannot derive the key for setup links", "error", err)
+		a.Logger.Error("cannot derive the key for setup links", "error", err)
 		return request.Identity{}, request.NoLeader(time.Second,
 			"this node cannot verify setup links right now: try again")
 	}
-	l, d, p := verifyLinkSecret(key, st, text, h.now())
+	l, d, p := verifyLinkSecret(key, st, text, a.now())
 	if p != nil {
 		return request.Identity{}, p
 	}
@@ -136,16 +127,16 @@ func (h *linkHandler) authenticate(st state.State, r *http.Request, text string)
 	}, nil
 }
 
-func (h *linkHandler) Register(routes *request.Routes) {
+func (a *API) registerLinks(routes *request.Routes) {
 	op := request.Op("add-setup-link", "POST /v1/domains/{domain}/setup-links",
 		"Add a setup link for a domain",
 		"Returns a secret URL of the domain's setup page, to send to the customer. Existing links remain valid.",
 	)
 	op.DefaultStatus = http.StatusCreated
-	request.Register(routes, op, h.addLink)
+	request.Register(routes, op, a.addLink)
 }
 
-func (h *linkHandler) addLink(ctx context.Context, in *struct {
+func (a *API) addLink(ctx context.Context, in *struct {
 	request.DomainPath
 	request.WaitParam
 	request.ReasonParam
@@ -157,7 +148,7 @@ func (h *linkHandler) addLink(ctx context.Context, in *struct {
 	}
 	// The default expiry uses cluster time, because this node's clock may be wrong.
 	command := state.AddSetupLink{Domain: d.ID}
-	expiresAt, now := in.Body.ExpiresAt, h.now()
+	expiresAt, now := in.Body.ExpiresAt, a.now()
 	if expiresAt != nil {
 		latest := now.Add(state.MaxSetupLinkTTL * time.Second)
 		if !expiresAt.After(now) || expiresAt.After(latest) {
@@ -167,26 +158,26 @@ func (h *linkHandler) addLink(ctx context.Context, in *struct {
 		}
 		command.ExpiresAt = expiresAt.Unix()
 	}
-	language, err := request.ParseLanguage(h.catalog, in.Body.Language)
+	language, err := request.ParseLanguage(a.catalog, in.Body.Language)
 	if err != nil {
 		return nil, err
 	}
-	if _, err := h.Write(ctx, in.WaitParam, in.Reason, command); err != nil {
+	if _, err := a.Write(ctx, in.WaitParam, in.Reason, command); err != nil {
 		return nil, err
 	}
-	st := h.Replica.State()
+	st := a.Replica.State()
 	if d, _ = st.Domain(d.ID); d == nil {
 		return nil, request.NotFound("domain", "the domain was deleted by another request")
 	}
-	link, err := h.newLink(st, d, cmp.Or(command.ExpiresAt, st.Time()+state.DefaultSetupLinkTTL), language)
-	return &struct{ Body api.SetupLink }{link}, err
+	link, err := a.SignedSetupLink(st, d, cmp.Or(command.ExpiresAt, st.Time()+state.DefaultSetupLinkTTL), language)
+	return request.Reply(link), err
 }
 
-// newLink returns a link to d's setup page.
-func (h *linkHandler) newLink(
+// SignedSetupLink returns a link to d's setup page that is valid until expiresAt, in Unix seconds.
+func (a *API) SignedSetupLink(
 	st state.State, d *state.Domain, expiresAt int64, language string,
 ) (api.SetupLink, error) {
-	key, err := h.keyring.DerivedKey(linkKeyPurpose)
+	key, err := a.keyring.DerivedKey(linkKeyPurpose)
 	if err != nil {
 		return api.SetupLink{}, err
 	}

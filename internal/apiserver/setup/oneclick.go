@@ -37,7 +37,7 @@ type oneClickHandler struct {
 
 // template returns the template for d, or nil if one-click setup is off or d has custom names.
 func (h *oneClickHandler) template(st state.State, d *state.Domain) *api.DomainConnectTemplate {
-	a, err := h.newTemplateApplyRequest(st, d, d.CustomerZoneApex().Host())
+	a, err := h.newTemplateApplyRequest(st, d)
 	if err != nil {
 		return nil
 	}
@@ -46,9 +46,7 @@ func (h *oneClickHandler) template(st state.State, d *state.Domain) *api.DomainC
 
 // newTemplateApplyRequest returns the Domain Connect template for d together with the values that
 // the DNS provider needs to apply it.
-func (h *oneClickHandler) newTemplateApplyRequest(
-	st state.State, d *state.Domain, zone string,
-) (domainconnect.ApplyRequest, error) {
+func (h *oneClickHandler) newTemplateApplyRequest(st state.State, d *state.Domain) (domainconnect.ApplyRequest, error) {
 	provider := st.Settings().DomainConnect.Provider
 	keyZone, ok := st.PlatformConfig().FirstZone()
 	if !ok || provider == "" {
@@ -60,7 +58,7 @@ func (h *oneClickHandler) newTemplateApplyRequest(
 		p.RedirectHost = u.Hostname()
 	}
 	return domainconnect.NewApplyRequest(p, cmp.Or(tenantDisplayName(st, d.Tenant), "account "+d.Tenant),
-		domains.ViewDomain(st, d), zone)
+		domains.ViewDomain(st, d), d.CustomerZoneApex().Host())
 }
 
 // tenantDisplayName returns the tenant's name as shown to customers. It returns "" if the tenant
@@ -181,7 +179,7 @@ func (h *oneClickHandler) queryProvider(
 // pageURL returns the one-click URL for d's setup page, or "" if the provider does not support the
 // template that d needs.
 func (h *oneClickHandler) pageURL(ctx context.Context, st state.State, d *state.Domain) string {
-	a, err := h.newTemplateApplyRequest(st, d, d.CustomerZoneApex().Host())
+	a, err := h.newTemplateApplyRequest(st, d)
 	if err != nil {
 		return "" // it is off, or no template covers the domain's record names
 	}

@@ -24,24 +24,22 @@ type setupResponse struct{ Body api.Setup }
 
 // Register adds all operations of this package to routes.
 func (a *API) Register(routes *request.Routes) {
-	a.linkHandler.Register(routes)
+	a.registerLinks(routes)
 	request.Register(routes, request.Op("get-domain-details", "GET /v1/domains/{domain}/details",
 		"Get a domain's keys, grants, reports and instructions",
 	), a.showDetails)
 	request.Register(routes, request.Op("get-setup", "GET /v1/setup", "Get the contents of a setup page",
 		"Authenticate with the secret of a setup link. While this operation is being polled, authd checks the",
 		"customer's DNS every minute.",
-	), func(ctx context.Context, _ *struct{}) (*setupResponse, error) { return a.showSetup(ctx) })
+	), a.showSetup)
 	request.Register(routes, request.Op("check-setup", "POST /v1/setup/check", "Check the customer's DNS now",
 		"If the last check was only a few seconds ago, its result is returned instead.",
-	), func(ctx context.Context, _ *struct{}) (*setupResponse, error) { return a.checkDNSNow(ctx) })
+	), a.checkDNSNow)
 	request.Register(routes, request.Op("update-setup-mode", "PUT /v1/setup/mode",
 		"Choose between delegation and CNAME mode",
 		"Allowed until the domain is first verified. The mode determines the required records, so the customer",
 		"should choose it before adding any.",
-	), func(ctx context.Context, in *struct{ Body api.SetSetupModeRequest }) (*setupResponse, error) {
-		return a.changeMode(ctx, in.Body.Mode)
-	})
+	), a.changeMode)
 }
 
 func (a *API) showDetails(ctx context.Context, in *request.DomainPath) (*struct{ Body api.DomainDetails }, error) {
@@ -53,11 +51,11 @@ func (a *API) showDetails(ctx context.Context, in *request.DomainPath) (*struct{
 	out := domains.ViewDetails(req.State, d, req.Language(), a.now())
 	out.Setup = viewSetup(req.State, d, req.Language())
 	out.DomainConnectTemplate = a.oneClick.template(req.State, d)
-	return &struct{ Body api.DomainDetails }{out}, nil
+	return request.Reply(out), nil
 }
 
 // showSetup returns the setup page's data for the domain of the caller's link.
-func (a *API) showSetup(ctx context.Context) (*setupResponse, error) {
+func (a *API) showSetup(ctx context.Context, _ *struct{}) (*setupResponse, error) {
 	req := request.FromContext(ctx)
 	link := req.Caller.SetupLink
 	st, d, err := a.loadCheckedDomain(ctx, link.Domain)
@@ -195,7 +193,7 @@ func isSharedWithOtherTenant(st state.State, d *state.Domain) bool {
 
 // checkDNSNow checks the customer's DNS and returns the setup page's data. It succeeds even if no
 // name server answered, because the page reports that.
-func (a *API) checkDNSNow(ctx context.Context) (*setupResponse, error) {
+func (a *API) checkDNSNow(ctx context.Context, _ *struct{}) (*setupResponse, error) {
 	req := request.FromContext(ctx)
 	d, ok := req.State.Domain(req.Caller.SetupLink.Domain)
 	if ok && a.pageTracker.allow(pageAction{domain: d.ID, kind: actionCheck}, minDNSCheckInterval, a.now()) {
@@ -206,7 +204,7 @@ func (a *API) checkDNSNow(ctx context.Context) (*setupResponse, error) {
 			return nil, err
 		}
 	}
-	return a.showSetup(ctx)
+	return a.showSetup(ctx, nil)
 }
 
 // These are the minimum intervals between requests for one domain on one node.
@@ -215,13 +213,13 @@ const (
 	minModeChangeInterval = 5 * time.Second
 )
 
-func (a *API) changeMode(ctx context.Context, mode api.DomainMode) (*setupResponse, error) {
+func (a *API) changeMode(ctx context.Context, in *struct{ Body api.SetSetupModeRequest }) (*setupResponse, error) {
 	req := request.FromContext(ctx)
 	d, ok := req.State.Domain(req.Caller.SetupLink.Domain)
 	if !ok {
 		return nil, domains.ConcurrentDeletionError(req.Caller.SetupLink.Domain)
 	}
-	if mode != domains.ModeName(d.Mode) {
+	if in.Body.Mode != domains.ModeName(d.Mode) {
 		if !a.pageTracker.allow(pageAction{domain: d.ID, kind: actionChangeMode}, minModeChangeInterval, a.now()) {
 			return nil, request.Errorf(http.StatusTooManyRequests, api.CodeTooManyRequests, "mode",
 				"the setup mode was just changed: try again in %s",
@@ -232,12 +230,12 @@ func (a *API) changeMode(ctx context.Context, mode api.DomainMode) (*setupRespon
 				"too many setup changes by this tenant's customers: try again in %s", wait).
 				WithHeader("Retry-After", fmt.Sprint(int(wait.Seconds())))
 		}
-		command := state.ChangeMode{Domain: d.ID, Mode: domains.ModeNamed(mode)}
+		command := state.ChangeMode{Domain: d.ID, Mode: domains.ModeNamed(in.Body.Mode)}
 		if _, err := a.Write(ctx, request.WaitParam{}, "selected on the setup page", command); err != nil {
 			return nil, err
 		}
 	}
-	return a.showSetup(ctx)
+	return a.showSetup(ctx, nil)
 }
 
 const customerLimitKeyPrefix = "customers of "
@@ -282,10 +280,11 @@ func (t *pageTracker) allow(key pageAction, interval time.Duration, now time.Tim
 	if t.lastActionAt == nil {
 		t.lastActionAt = map[pageAction]time.Time{}
 	}
-	if last, ok := t.lastActionAt[key]; ok && now.Sub(last) < interval && !now.Before(last) {
+	last, ok := t.lastActionAt[key]
+	if ok && now.Sub(last) < interval && !now.Before(last) {
 		return false
 	}
-	if _, ok := t.lastActionAt[key]; !ok {
+	if !ok {
 		evictIfFull(t.lastActionAt, func(t time.Time) bool { return now.Sub(t) >= time.Minute })
 	}
 	t.lastActionAt[key] = now
