@@ -31,8 +31,6 @@ type Snapshots interface {
 	Restore(ctx context.Context, actor cluster.Actor, r io.Reader, o cluster.RestoreOptions) (index uint64, err error)
 }
 
-var _ Snapshots = (*cluster.Backups)(nil)
-
 // A BackupHistory remembers when the last backup was saved, and the oldest version of the
 // key-encryption key that the backup needs. LastBackup returns zero values if no backup is known.
 // A version of 0 means that the version is unknown.
@@ -188,9 +186,9 @@ func (a *API) restoreBackup(w http.ResponseWriter, r *http.Request) {
 	}
 	// Both options can skip the seal, and a forged backup can plant credentials that outlive the
 	// caller's token.
-	if (opts.AllowMissingKeys || opts.AllowUnsealed) && !request.FromContext(r.Context()).Caller.IsLocalRoot() {
+	if (opts.AllowMissingKeys || opts.AllowUnsealed) && !req.Caller.IsLocalRoot() {
 		io.Copy(io.Discard, body)
-		request.Errorf(http.StatusForbidden, api.CodeForbidden, "",
+		request.Forbidden("",
 			"an access token cannot restore a backup without its keys or its integrity check; run the "+
 				"command as root on a node, without AUTHD_ADDR or a token").Write(w)
 		return

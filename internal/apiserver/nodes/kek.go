@@ -68,5 +68,5 @@ func (a *API) rotateKEK(ctx context.Context, in *struct {
 	if _, err := a.Write(ctx, in.WaitParam, in.Body.Reason, state.SetKEK{Version: in.Body.TargetVersion}); err != nil {
 		return nil, err
 	}
-	return &struct{ Body api.KEKStatus }{ViewKEK(a.Replica.State(), a.Members.Status(ctx))}, nil
+	return request.Reply(ViewKEK(a.Replica.State(), a.Members.Status(ctx))), nil
 }

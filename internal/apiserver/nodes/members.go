@@ -52,15 +52,11 @@ type Members interface {
 	TransferLeadership(ctx context.Context, id string) error
 }
 
-var _ Members = (*cluster.Members)(nil)
-
 // Certificates is the subset of [cluster.Certificates] that the API uses. The methods are
 // documented there.
 type Certificates interface {
 	Expiry() time.Time
 }
-
-var _ Certificates = (*cluster.Certificates)(nil)
 
 // Register adds the operations that manage the cluster to routes.
 func (a *API) Register(routes *request.Routes) {
@@ -107,12 +103,10 @@ func (a *API) setNodeAddress(ctx context.Context, in *struct {
 		return nil, request.InvalidField("peer_address",
 			"invalid peer address %q: must be host:port", request.TruncateInput(in.Body.PeerAddress))
 	}
-	members := a.Members.Status(ctx)
-	i := slices.IndexFunc(members, func(s cluster.MemberStatus) bool { return s.ID == in.ID })
-	if i < 0 {
-		return nil, request.NotFound("id", "node %q not found", request.TruncateInput(in.ID))
+	m, err := a.findMember(ctx, in.ID)
+	if err != nil {
+		return nil, err
 	}
-	m := members[i].Member
 	m.Address = in.Body.PeerAddress
 	if err := toMembershipError(a.Members.Add(ctx, m)); err != nil {
 		return nil, err
@@ -124,6 +118,15 @@ func (a *API) setNodeAddress(ctx context.Context, in *struct {
 		Voter:   m.Voter,
 	})
 	return nil, nil
+}
+
+func (a *API) findMember(ctx context.Context, id string) (cluster.Member, error) {
+	for _, s := range a.Members.Status(ctx) {
+		if s.ID == id {
+			return s.Member, nil
+		}
+	}
+	return cluster.Member{}, request.NotFound("id", "node %q not found", request.TruncateInput(id))
 }
 
 func (a *API) actor(ctx context.Context, reason string) cluster.Actor {
@@ -158,12 +161,12 @@ func (a *API) inviteNode(ctx context.Context, in *struct {
 			replaced = old.ID
 		}
 	}
-	return &struct{ Body api.CreatedInvitation }{api.CreatedInvitation{
+	return request.Reply(api.CreatedInvitation{
 		Replaces:    replaced,
 		JoinAddress: members[self].Address,
 		JoinToken:   api.SecretString(token.SecretText()),
 		ExpiresAt:   expiresAt.UTC().Format(time.RFC3339),
-	}}, nil
+	}), nil
 }
 
 // withDefaultPort returns the address of a new node as host:port. If text has no port, it uses the
@@ -197,12 +200,8 @@ func (a *API) removeNode(ctx context.Context, in *struct {
 	ID string `path:"id" maxLength:"63"`
 	request.ReasonParam
 }) (*struct{}, error) {
-	found := false
-	for _, s := range a.Members.Status(ctx) {
-		found = found || s.ID == in.ID
-	}
-	if !found {
-		return nil, request.NotFound("id", "node %q not found", request.TruncateInput(in.ID))
+	if _, err := a.findMember(ctx, in.ID); err != nil {
+		return nil, err
 	}
 	if err := toMembershipError(a.Members.Remove(ctx, in.ID)); err != nil {
 		return nil, err
@@ -270,8 +269,6 @@ func (a *API) setNodeDown(ctx context.Context, in *markDownRequest) (*struct{}, 
 			"%s has applied the Raft log only up to index %d of %d; mark it up once it has caught up",
 			in.ID, node.AppliedIndex, st.Index())
 	}
-	if _, err := a.Write(ctx, in.WaitParam, in.Reason, nodes.MarkDown{Node: in.ID, Down: down}); err != nil {
-		return nil, err
-	}
-	return nil, nil
+	_, err := a.Write(ctx, in.WaitParam, in.Reason, nodes.MarkDown{Node: in.ID, Down: down})
+	return nil, err
 }
