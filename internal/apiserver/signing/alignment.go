@@ -87,7 +87,7 @@ func (h *alignmentHandler) checkAlignment(
 			out.Result = api.AlignmentOwnDomain
 		}
 	}
-	return &struct{ Body api.AlignmentResponse }{out}, nil
+	return request.Reply(out), nil
 }
 
 // unquoteLocalPart removes all quotes, backslashes and white space, which can disguise an address.

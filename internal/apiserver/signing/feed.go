@@ -192,11 +192,11 @@ func (h *keyFeedHandler) followChanges(ctx context.Context, in *struct {
 		out.Lease = lease
 		readAt := time.Now()
 		if len(f.items) > 0 || out.StartsFullList || f.hasMore {
-			return &struct{ Body api.SigningChanges }{out}, nil
+			return request.Reply(out), nil
 		}
 		if !h.waitForChange(ctx, st.Index()+1, readAt.Add(minFeedReadInterval), deadline) {
 			out.Lease.AgeSeconds += int64(time.Since(readAt) / time.Second)
-			return &struct{ Body api.SigningChanges }{out}, nil
+			return request.Reply(out), nil
 		}
 	}
 }

@@ -209,7 +209,7 @@ func highestAffectedName(d *state.Domain, name zone.Name) zone.Name {
 func (f *feedPageBuilder) scanDomains(c feedCursor) feedCursor {
 	// Claims can have a hundred names each, and yield no item. Each name is therefore examined only
 	// once, and counts toward the limit.
-	examined := map[tenantFromDomain]feedItem{}
+	examined := map[tenantFromDomain]bool{}
 	for d := range f.domainsToScan(c) {
 		if max(len(f.items), len(examined)) >= f.limit || f.scanned >= request.MaxScanPerPage {
 			c.nextDomainID, f.hasMore = d.ID, true
@@ -254,16 +254,12 @@ func (f *feedPageBuilder) hasCosigningDomain(tenant string) bool {
 }
 
 // addDomain adds the names for which d signs or will sign. A name for which another domain signs is
-// listed with that domain. It caches the items in examined.
-func (f *feedPageBuilder) addDomain(d *state.Domain, examined map[tenantFromDomain]feedItem) {
+// listed with that domain. It adds every name that it looks at to examined.
+func (f *feedPageBuilder) addDomain(d *state.Domain, examined map[tenantFromDomain]bool) {
 	top := d.ExpectedSigningScope(d.RegisteredDomain)
 	for n := range d.Name.Suffixes() {
-		key := f.key(n, d.Tenant)
-		item, ok := examined[key]
-		if !ok {
-			item = f.itemFor(n, d.Tenant)
-			examined[key] = item
-		}
+		examined[f.key(n, d.Tenant)] = true
+		item := f.itemFor(n, d.Tenant)
 		signs := item.signingDomain != nil && item.signingDomain.ID == d.ID
 		if signs || item.NoKeyAction != "" {
 			f.addItem(n, d.Tenant, item)

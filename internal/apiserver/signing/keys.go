@@ -4,6 +4,7 @@ import (
 	"bytes"
 	"errors"
 	"fmt"
+	"maps"
 	"net/http"
 	"slices"
 	"strconv"
@@ -102,14 +103,6 @@ func (h *keyHandler) writeNoSigningDomain(w http.ResponseWriter, unsigned state.
 		"this From domain")
 }
 
-// setBounceAndTrackingHosts sets the bounce and tracking hosts that currently work for d. SPF is
-// checked against the bounce host, so it aligns if that host is in the customer's domain (RFC 7489,
-// section 3.1.2).
-func setBounceAndTrackingHosts(out *api.SigningDocument, d *state.Domain) {
-	out.ReturnPathDomain, out.SPFAligns = d.WorkingHostFor(state.PurposeBounce)
-	out.TrackingDomain, _ = d.WorkingHostFor(state.PurposeTracking)
-}
-
 // fillSigningDocument fills in out with the signing keys of d, the hosts to use, and their
 // alignment.
 func (h *keyHandler) fillSigningDocument(req *keyRequest, out *api.SigningDocument, d *state.Domain) error {
@@ -127,7 +120,10 @@ func (h *keyHandler) fillSigningDocument(req *keyRequest, out *api.SigningDocume
 		}
 	}
 	h.addCosigningKeys(req, out, d)
-	setBounceAndTrackingHosts(out, d)
+	// SPF is checked against the bounce host, so it aligns if that host is in the customer's domain
+	// (RFC 7489, section 3.1.2).
+	out.ReturnPathDomain, out.SPFAligns = d.WorkingHostFor(state.PurposeBounce)
+	out.TrackingDomain, _ = d.WorkingHostFor(state.PurposeTracking)
 	out.UsesImportedKey = signsWithImportedKey(d)
 	out.Unverifiable = !d.SignaturesVerifiable()
 	return nil
@@ -271,13 +267,14 @@ func (h *keyHandler) authorizeAndDecrypt(req *request.Request, d *state.Domain, 
 		return decryptedKey{}, err
 	}
 	pem := api.SecretString(pair.PKCS8())
+	publicKey, _ := mailauth.DKIMKeyTag(k.Key.Payload)
 	key := api.SigningKey{
 		Selector:    k.Selector,
 		Domain:      d.Name.Host(),
 		PrivateKey:  pem,
 		Algorithm:   k.Key.Algorithm().String(),
 		Bits:        k.Key.Bits(),
-		PublicKey:   publicKeyTag(k.Key.Payload),
+		PublicKey:   publicKey,
 		Fingerprint: k.Key.Fingerprint(),
 	}
 	if k.Key.Algorithm() == keys.Ed25519 {
@@ -289,7 +286,7 @@ func (h *keyHandler) authorizeAndDecrypt(req *request.Request, d *state.Domain, 
 }
 
 // writeKeyError writes the response for a domain that has keys, none of which could be delivered.
-func (h *keyHandler) writeKeyError(w http.ResponseWriter, err error) {
+func writeKeyError(w http.ResponseWriter, err error) {
 	if errors.Is(err, auditlog.ErrKeyReadNotRecorded) {
 		w.Header().Set("Retry-After", "5")
 		vault.WriteErrors(w, http.StatusServiceUnavailable,
@@ -300,12 +297,6 @@ func (h *keyHandler) writeKeyError(w http.ResponseWriter, err error) {
 	vault.WriteErrors(w, http.StatusServiceUnavailable,
 		"this node cannot decrypt the domain's keys; retry on another node, and check this node's "+
 			"key-encryption key with: authd status")
-}
-
-// publicKeyTag returns the value of the p= tag in a DKIM key record, or "" if there is none.
-func publicKeyTag(payload string) string {
-	key, _ := mailauth.DKIMKeyTag(payload)
-	return key
 }
 
 // cosigningDomain returns the platform's domain that adds a second signature to d's mail. It
@@ -349,9 +340,7 @@ func WriteError(w http.ResponseWriter, path string, p *request.Error) {
 	if p.Code == api.CodeTokenRevoked {
 		detail = p.Code + ": " + p.Detail
 	}
-	for name, values := range p.GetHeaders() {
-		w.Header()[name] = values
-	}
+	maps.Copy(w.Header(), p.GetHeaders())
 	vault.WriteErrors(w, status, detail)
 }
 
@@ -410,7 +399,7 @@ func (h *keyHandler) serveKeys(w http.ResponseWriter, r *http.Request) {
 	switch c := req.State.ChooseDomain(n, sender); {
 	case c.Signer != nil:
 		if err := h.fillSigningDocument(req, &doc, c.Signer); err != nil {
-			h.writeKeyError(w, err)
+			writeKeyError(w, err)
 			return
 		}
 	case c.Reason == state.UnsignedAwaitingRecords && c.Awaited.State == state.DomainDeleting:

@@ -85,7 +85,7 @@ func (h *signatureHandler) sign(
 		// The token may have been revoked while the signature was queued.
 		return nil, err
 	}
-	return &struct{ Body api.SignResponse }{api.SignResponse{Signature: signature}}, nil
+	return request.Reply(api.SignResponse{Signature: signature}), nil
 }
 
 // authorize returns the requested key after checking that this node is up to date and that the
