@@ -80,7 +80,7 @@ func (h *Handler) registerResources(c *Config) {
 		},
 		&tokens.API{
 			Writer: w, Now: c.Now, NodeID: c.NodeID,
-			DerivedKey:          func(purpose string) ([32]byte, error) { return c.Keyring.DerivedKey(purpose) },
+			DerivedKey:          c.Keyring.DerivedKey,
 			OnAdminTokenCreated: h.tokenMetrics.adminTokensCreated.Inc,
 		},
 		h.status, h.metrics,

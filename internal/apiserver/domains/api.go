@@ -85,7 +85,7 @@ type API struct {
 // New returns an API that uses the dependencies in c.
 func New(c Config) *API {
 	w := c.Writer
-	checker := newDNSChecker(c)
+	checker := &DNSChecker{Writer: w, leader: c.Leader, prober: c.Prober, limiter: c.RateLimiter, now: c.Now}
 	return &API{
 		Writer:         w,
 		ScanLimiter:    c.ScanLimiter,

@@ -26,11 +26,6 @@ type DNSChecker struct {
 	now     func() time.Time
 }
 
-// newDNSChecker returns a DNSChecker that uses the dependencies in c.
-func newDNSChecker(c Config) *DNSChecker {
-	return &DNSChecker{Writer: c.Writer, leader: c.Leader, prober: c.Prober, limiter: c.RateLimiter, now: c.Now}
-}
-
 // Verify has the leader check d, and returns once this node's state has the result. Whatever is wrong
 // with the customer's DNS is a problem of the domain, not an error. If ctx ends first, the leader
 // still finishes the check.

@@ -64,7 +64,7 @@ func (a *API) listDomains(ctx context.Context, in *listDomainsInput) (_ *struct{
 	}
 	out, err := list(ctx, in)
 	out.Version = request.FromContext(ctx).State.Version()
-	return &struct{ Body api.DomainList }{out}, err
+	return request.Reply(out), err
 }
 
 // collectPage returns one page of the domains that match the filters. The cursor holds the ID and

@@ -87,7 +87,7 @@ func (h *rotationHandler) transfer(ctx context.Context, in *struct {
 		set := api.RRset{Name: s.Owner.String(), Type: s.Type.String(), TTL: s.TTL, Values: s.Values()}
 		out.DeletedRecords = append(out.DeletedRecords, set)
 	}
-	return &struct{ Body api.TransferResult }{out}, nil
+	return request.Reply(out), nil
 }
 
 type compromisedTokenResponse struct {

@@ -40,7 +40,7 @@ func (im *importer) recoverDomainIDs(
 	if err := group.Wait(); err != nil {
 		return nil, err
 	}
-	return &struct{ Body api.RecoveredDomainIDList }{out}, nil
+	return request.Reply(out), nil
 }
 
 // recoverDomainID searches the customer's DNS for the ID of one import item.

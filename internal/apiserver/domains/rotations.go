@@ -232,7 +232,7 @@ func (h *rotationHandler) listRotations(ctx context.Context, _ *struct{}) (*stru
 	for _, r := range slices.Backward(st.Rotations()) {
 		list.Items = append(list.Items, viewRotation(st, r))
 	}
-	return &struct{ Body api.RotationList }{list}, nil
+	return request.Reply(list), nil
 }
 
 func (h *rotationHandler) getRotation(ctx context.Context, in *RotationPath) (*rotationResponse, error) {

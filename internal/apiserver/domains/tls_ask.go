@@ -30,12 +30,12 @@ func (h *certPermissionHandler) Register(routes *request.Routes) {
 	}) (*struct{}, error) {
 		n, err := zone.ParseHost(in.Domain)
 		if err != nil {
-			return nil, request.Errorf(http.StatusForbidden, api.CodeForbidden, "domain", "%s", err)
+			return nil, request.Forbidden("domain", "%s", err)
 		}
 		st := request.FromContext(ctx).State
 		d, ok := st.DomainOfTrackingHost(n)
 		if !ok {
-			return nil, request.Errorf(http.StatusForbidden, api.CodeForbidden, "domain",
+			return nil, request.Forbidden("domain",
 				"%s is not the tracking host of a verified domain, or its record was not found in the customer's DNS",
 				n.Host())
 		}

@@ -136,7 +136,7 @@ func (a *API) submitReport(
 	if err != nil {
 		return nil, err
 	}
-	return &struct{ Body api.SubmitDMARCReportResponse }{out}, nil
+	return request.Reply(out), nil
 }
 
 // processMessage authenticates a message, and counts each report in it or logs why it does not.
@@ -236,7 +236,12 @@ func (a *API) parseMessage(
 	lookupCtx, budget := dnsprobe.WithQueryBudget(lookupCtx, dnsprobe.PriorityLow) // DNS checks take precedence
 	defer budget.Release()
 	keys := dmarc.PrefetchKeys(lookupCtx, message, func(ctx context.Context, name string) ([]string, error) {
-		return a.lookupKeyRecord(ctx, bucket, name)
+		texts, err := a.lookupTXT(ctx, dnsprobe.Requester{Tenant: bucket}, name)
+		if err != nil {
+			// Every error is temporary, because the sender may be authenticated on a retry.
+			return nil, &net.DNSError{Err: err.Error(), Name: name, IsTemporary: true}
+		}
+		return texts, nil
 	})
 	queueCtx, cancel := context.WithTimeout(ctx, queueTimeout)
 	defer cancel()
@@ -290,16 +295,6 @@ func runThrottled(ctx context.Context, queue *fairqueue.Queue, bucket string, ur
 	defer func() { time.AfterFunc(min(queueIdleToWorkRatio*time.Since(start), maxQueueCooldown), queue.Release) }()
 	work()
 	return nil
-}
-
-// lookupKeyRecord returns the TXT records of a DKIM key. It marks all errors as temporary, because
-// the sender may be authenticated on a retry.
-func (a *API) lookupKeyRecord(ctx context.Context, bucket string, name string) ([]string, error) {
-	texts, err := a.lookupTXT(ctx, dnsprobe.Requester{Tenant: bucket}, name)
-	if err != nil {
-		return nil, &net.DNSError{Err: err.Error(), Name: name, IsTemporary: true}
-	}
-	return texts, nil
 }
 
 // saveMessage passes the message to a.storeMessage, if set, and reports whether that succeeded. An attacker

@@ -25,7 +25,10 @@ func ViewDMARCResults(st state.State, d *state.Domain) *api.DMARCResults {
 	if len(d.DMARCTotals.TopFailureSources) == 0 {
 		return out
 	}
-	classifier := poolSourceClassifier(st, d.Pool)
+	var classifier dmarc.SourceClassifier
+	if p, ok := st.PlatformConfig().Pool(d.Pool); ok {
+		classifier.AddSPF(p.SPF)
+	}
 	for _, s := range d.DMARCTotals.TopFailureSources {
 		out.TopFailedSources = append(out.TopFailedSources, api.DMARCFailureSource{
 			Address:        s.Address.String(),
@@ -34,16 +37,6 @@ func ViewDMARCResults(st state.State, d *state.Domain) *api.DMARCResults {
 		})
 	}
 	return out
-}
-
-// poolSourceClassifier returns a classifier that recognizes the mail servers in a pool's SPF
-// record.
-func poolSourceClassifier(st state.State, pool string) *dmarc.SourceClassifier {
-	classifier := new(dmarc.SourceClassifier)
-	if p, ok := st.PlatformConfig().Pool(pool); ok {
-		classifier.AddSPF(p.SPF)
-	}
-	return classifier
 }
 
 func viewDKIMFailure(st state.State, d *state.Domain) *api.DKIMFailure {

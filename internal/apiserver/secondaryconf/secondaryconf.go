@@ -321,63 +321,64 @@ func (b *configBuilder) writeRemotes(name, key string, addresses []string) strin
 
 // renderKnot returns a configuration for Knot DNS 3.0 or later. Delegated domains need 3.2.
 func (c Config) renderKnot() string {
-	b := new(configBuilder)
-	b.writeLine("# Knot DNS: add this to /etc/knot/knot.conf, replacing any earlier configuration from authd. "+
+	var b configBuilder
+	line := b.writeLine
+	line("# Knot DNS: add this to /etc/knot/knot.conf, replacing any earlier configuration from authd. "+
 		"Then run: knotc reload%s", c.retransferCommands("; knotc zone-retransfer"))
-	b.writeLine(
+	line(
 		"# The server section needs a listen address, such as listen: 0.0.0.0@53. Restart Knot after changing it.")
-	b.writeLine("key:")
+	line("key:")
 	for _, k := range c.tsigKeys() {
-		b.writeLine("  - id: %s", k.TSIGKeyName)
-		b.writeLine("    algorithm: %s", c.TSIGAlgorithm)
-		b.writeLine("    secret: %s", string(k.TSIGSecret))
+		line("  - id: %s", k.TSIGKeyName)
+		line("    algorithm: %s", c.TSIGAlgorithm)
+		line("    secret: %s", string(k.TSIGSecret))
 	}
-	b.writeLine("remote:")
+	line("remote:")
 	nodes := b.writeRemotes("authd", c.TSIGKeyName, c.Primaries)
 	followers := b.writeRemotes("follower", c.TSIGKeyName, c.DownstreamSecondaries)
 	signer := ""
 	if c.SigningSecondary != nil {
 		signer = b.writeRemotes("signer", c.SigningSecondary.TSIGKeyName, c.SigningSecondary.Addresses)
 	}
-	b.writeLine("acl:")
-	b.writeLine("  - id: authd")
-	b.writeLine("    key: %s", c.TSIGKeyName)
-	b.writeLine("    action: [notify, query, transfer]")
+	line("acl:")
+	line("  - id: authd")
+	line("    key: %s", c.TSIGKeyName)
+	line("    action: [notify, query, transfer]")
 	template := "authd"
 	switch {
 	case c.SigningSecondary != nil:
 		template = "signed"
-		b.writeLine("  - id: signer")
-		b.writeLine("    key: %s", c.SigningSecondary.TSIGKeyName)
-		b.writeLine("    action: notify")
+		line("  - id: signer")
+		line("    key: %s", c.SigningSecondary.TSIGKeyName)
+		line("    action: notify")
 	case c.SignsZones:
 		template = "signed"
-		b.writeLine("policy:")
-		b.writeLine("  - id: authd")
-		b.writeLine("    single-type-signing: on")
-		b.writeLine("    nsec3: on") // NSEC would let anyone enumerate the domain IDs
-		b.writeLine("    nsec3-iterations: 0")
-		b.writeLine("    nsec3-salt-length: 0")
-		b.writeLine("    rrsig-refresh: 7d") // lets the other secondaries answer for a week without this server
+		line("policy:")
+		line("  - id: authd")
+		line("    single-type-signing: on")
+		line("    nsec3: on") // NSEC would let anyone enumerate the domain IDs
+		line("    nsec3-iterations: 0")
+		line("    nsec3-salt-length: 0")
+		line("    rrsig-refresh: 7d") // lets the other secondaries answer for a week without this server
 	}
-	b.writeLine("template:")
-	b.writeLine("  - id: authd")
-	b.writeLine("    master: [%s]", nodes)
-	b.writeLine("    acl: authd")
+	line("template:")
+	line("  - id: authd")
+	line("    master: [%s]", nodes)
+	line("    acl: authd")
 	switch {
 	case c.SigningSecondary != nil:
-		b.writeLine("  - id: signed")
-		b.writeLine("    master: [%s]", signer)
-		b.writeLine("    acl: [authd, signer]")
+		line("  - id: signed")
+		line("    master: [%s]", signer)
+		line("    acl: [authd, signer]")
 	case c.SignsZones:
 		b.writeSigningTemplate(nodes, followers)
 	}
-	b.writeLine("zone:")
+	line("zone:")
 	for _, z := range c.Zones {
-		b.writeLine("  - domain: %s", z)
-		b.writeLine("    template: %s", template)
+		line("  - domain: %s", z)
+		line("    template: %s", template)
 	}
-	c.writeKnotCatalog(b)
+	c.writeKnotCatalog(&b)
 	return b.String()
 }
 

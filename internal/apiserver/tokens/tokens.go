@@ -14,8 +14,6 @@ import (
 	"strings"
 	"time"
 
-	"github.com/danielgtaylor/huma/v2"
-
 	"authd/api"
 	"authd/cluster/state"
 	"authd/cluster/state/accounts"
@@ -46,29 +44,28 @@ type API struct {
 
 // Register adds the operations for access tokens to routes.
 func (a *API) Register(routes *request.Routes) {
-	op := func(id, method, path, summary string) huma.Operation {
-		o := huma.Operation{OperationID: id, Method: method, Path: "/v1/tokens" + path, Summary: summary}
-		if method == http.MethodPost {
-			o.DefaultStatus = http.StatusCreated
-		}
-		return o
-	}
-	request.Register(routes, op("list-tokens", "GET", "", "List access tokens"), a.list)
-	request.Register(routes, op("add-token", "POST", "", "Add an access token, and show its secret once"), a.add)
-	request.Register(routes, op("get-current-token", "GET", "/self", "Get this request's access token"), a.getCurrent)
-	request.Register(routes, op("revoke-token", "DELETE", "/{id}", "Revoke an access token"), a.revoke)
-	request.Register(routes, op("get-milter-token", "GET", "/milter", "Get the local milter's token"), a.getMilter)
-	request.Register(routes, op("add-milter-token", "POST", "/milter", "Give the local milter a token"), a.addMilter)
+	op := request.Op
+	add := op("add-token", "POST /v1/tokens", "Add an access token, and show its secret once")
+	addMilter := op("add-milter-token", "POST /v1/tokens/milter", "Give the local milter a token")
+	add.DefaultStatus, addMilter.DefaultStatus = http.StatusCreated, http.StatusCreated
+	request.Register(routes, op("list-tokens", "GET /v1/tokens", "List access tokens"), a.list)
+	request.Register(routes, add, a.add)
+	request.Register(routes, op("get-current-token", "GET /v1/tokens/self", "Get this request's access token"),
+		a.getCurrent)
+	request.Register(routes, op("revoke-token", "DELETE /v1/tokens/{id}", "Revoke an access token"), a.revoke)
+	request.Register(routes, op("get-milter-token", "GET /v1/tokens/milter", "Get the local milter's token"),
+		a.getMilter)
+	request.Register(routes, addMilter, a.addMilter)
 }
 
 func (a *API) list(ctx context.Context, in *request.PageParams) (*struct{ Body api.TokenList }, error) {
 	all := request.FromContext(ctx).State.Accounts().Tokens()
 	items, next, err := request.Paginate(*in, all, func(t *accounts.AccessToken) string { return t.ID }, viewToken)
-	return &struct{ Body api.TokenList }{api.TokenList{Items: items, NextCursor: next}}, err
+	return request.Reply(api.TokenList{Items: items, NextCursor: next}), err
 }
 
 func (a *API) getCurrent(ctx context.Context, _ *struct{}) (*struct{ Body api.Token }, error) {
-	return &struct{ Body api.Token }{viewToken(request.FromContext(ctx).Caller.Rights())}, nil
+	return request.Reply(viewToken(request.FromContext(ctx).Caller.Rights())), nil
 }
 
 func (a *API) revoke(ctx context.Context, in *struct {
