@@ -116,7 +116,7 @@ type CertificateResult struct {
 
 // A certRenewer obtains and renews the public certificate.
 type certRenewer struct {
-	term *term
+	*term
 
 	mu        sync.Mutex // guards the fields below
 	lastErr   error      // result of the last renewIfDue
@@ -129,7 +129,7 @@ func (c *certRenewer) run() {
 		c.mu.Lock()
 		c.lastErr = err
 		c.mu.Unlock()
-		if !c.term.sleep(certCheckInterval) {
+		if !c.sleep(certCheckInterval) {
 			return
 		}
 	}
@@ -145,16 +145,16 @@ func (c *certRenewer) issues() []cluster.Issue {
 	return []cluster.Issue{{
 		Kind:       api.IssueCredentialExpiring,
 		Message:    c.lastErr.Error(),
-		BreaksMail: !c.expiresAt.IsZero() && c.expiresAt.Sub(c.term.WallClock()) < cluster.ExpiryPagePeriod,
+		BreaksMail: !c.expiresAt.IsZero() && c.expiresAt.Sub(c.WallClock()) < cluster.ExpiryPagePeriod,
 	}}
 }
 
 // renewIfDue obtains a certificate if one is due. It returns an error if the certificate is still
 // missing or overdue.
 func (c *certRenewer) renewIfDue() error {
-	st, now := c.term.Node.State(), c.term.Now()
+	st, now := c.Node.State(), c.Now()
 	ca := st.Settings().ACMEDirectoryURL
-	cert, err := PublicCertificate(c.term.Keyring)
+	cert, err := PublicCertificate(c.Keyring)
 	if err != nil {
 		return err
 	}
@@ -171,7 +171,7 @@ func (c *certRenewer) renewIfDue() error {
 	c.mu.Lock()
 	c.expiresAt = expiresAt
 	c.mu.Unlock()
-	if cert.CA == ca && c.term.WallClock().Before(renewAt) {
+	if cert.CA == ca && c.WallClock().Before(renewAt) {
 		return nil
 	}
 	status := "no public certificate has been issued yet"
@@ -183,7 +183,7 @@ func (c *certRenewer) renewIfDue() error {
 		return fmt.Errorf("%s: %s. The next attempt is at %s", status, cert.LastError,
 			time.Unix(cert.NextAttemptAt, 0).UTC().Format(time.RFC3339))
 	}
-	if err := c.term.parentChecker.checkZoneUp(p.Apex, now); err != nil {
+	if err := c.parentChecker.checkZoneUp(p.Apex, now); err != nil {
 		return fmt.Errorf("%s: the CA cannot resolve %s: %w", status, p.Apex.Host(), err)
 	}
 	if err := c.requestCertificate(cert, ca, p.Apex, names); err != nil {
@@ -195,7 +195,7 @@ func (c *certRenewer) renewIfDue() error {
 // requestCertificate makes one attempt to obtain a certificate. It records the attempt as failed
 // beforehand, so that the next leader does not retry at once if this one dies.
 func (c *certRenewer) requestCertificate(cert Certificate, ca string, apex zone.Name, names []zone.Name) error {
-	now := c.term.Now()
+	now := c.Now()
 	if cert.AttemptedCA != ca {
 		cert.AttemptedCA, cert.NumFailures = ca, 0
 	}
@@ -209,7 +209,7 @@ func (c *certRenewer) requestCertificate(cert Certificate, ca string, apex zone.
 	if err := c.storeCertificate(cert); err != nil {
 		return err
 	}
-	ctx, cancel := context.WithTimeout(c.term.ctx, certAttemptTimeout)
+	ctx, cancel := context.WithTimeout(c.ctx, certAttemptTimeout)
 	defer cancel()
 	var challenges []zone.RRset
 	publish := func(ctx context.Context, texts map[string]string) (err error) {
@@ -218,14 +218,14 @@ func (c *certRenewer) requestCertificate(cert Certificate, ca string, apex zone.
 		}
 		return err
 	}
-	reply, err := c.term.ObtainCertificate(ctx, CertificateRequest{CA: ca, Names: names, PublishChallenges: publish})
+	reply, err := c.ObtainCertificate(ctx, CertificateRequest{CA: ca, Names: names, PublishChallenges: publish})
 	if err != nil {
 		cert.LastError = strings.ToValidUTF8(err.Error()[:min(len(err.Error()), maxCertErrorLen)], "")
-		cert.NextAttemptAt = max(cert.NextAttemptAt, c.term.Now().Add(reply.RetryAfter).Unix())
-		c.term.Logger.Warn("cannot obtain public certificate", "ca", ca, "failed", cert.NumFailures, "error", err)
+		cert.NextAttemptAt = max(cert.NextAttemptAt, c.Now().Add(reply.RetryAfter).Unix())
+		c.Logger.Warn("cannot obtain public certificate", "ca", ca, "failed", cert.NumFailures, "error", err)
 	} else {
 		issued := Certificate{CA: ca, AttemptedCA: ca, Chain: reply.Chain, Key: reply.Key}
-		if renewAt, _ := issued.renewalWindow(names); !c.term.WallClock().Before(renewAt) {
+		if renewAt, _ := issued.renewalWindow(names); !c.WallClock().Before(renewAt) {
 			// Back off as after a failure, or the next orders would exhaust the CA's rate limit.
 			issued.NumFailures = cert.NumFailures
 			issued.NextAttemptAt = cert.NextAttemptAt
@@ -233,7 +233,7 @@ func (c *certRenewer) requestCertificate(cert Certificate, ca string, apex zone.
 				"or was already due for renewal according to the leader's clock"
 		}
 		cert = issued
-		c.term.Logger.Info("obtained new public certificate", "ca", ca)
+		c.Logger.Info("obtained new public certificate", "ca", ca)
 	}
 	for i := range challenges {
 		challenges[i].Data = nil
@@ -267,14 +267,14 @@ func acmeChallengeRRsets(texts map[string]string) (list []zone.RRset, err error)
 // publishChallenges publishes the challenge records and waits until all nodes and secondaries serve
 // them.
 func (c *certRenewer) publishChallenges(ctx context.Context, apex zone.Name, challenges []zone.RRset) error {
-	index, err := c.term.commit(cluster.Actor{ID: certActor}, state.SetRecords{PlatformApex: apex, RRsets: challenges})
+	index, err := c.commit(cluster.Actor{ID: certActor}, state.SetRecords{PlatformApex: apex, RRsets: challenges})
 	if err != nil {
 		return err
 	}
-	if err := c.term.Node.WaitApplied(ctx, index); err != nil {
+	if err := c.Node.WaitApplied(ctx, index); err != nil {
 		return err
 	}
-	st := c.term.Node.State()
+	st := c.Node.State()
 	for {
 		err := c.checkServed(ctx, st, apex)
 		if err == nil {
@@ -291,18 +291,18 @@ func (c *certRenewer) publishChallenges(ctx context.Context, apex zone.Name, cha
 // checkServed returns an error for the first name server that lacks a platform zone as of st.
 func (c *certRenewer) checkServed(ctx context.Context, st state.State, apex zone.Name) error {
 	serial, _ := st.PlatformConfig().SerialOf(apex)
-	for _, s := range c.term.secondaryMonitor.progress(st) {
+	for _, s := range c.secondaryMonitor.progress(st) {
 		if s.IsZonePending(apex) {
 			continue
 		}
 		for _, address := range s.Addresses {
 			server := netip.AddrPortFrom(address, SecondaryPort).String()
-			if err := c.term.Serving.CheckSerial(ctx, server, apex, serial); err != nil {
+			if err := c.Serving.CheckSerial(ctx, server, apex, serial); err != nil {
 				return fmt.Errorf("secondary %s: %w", s.Name, err)
 			}
 		}
 	}
-	return c.term.checkNodes(ctx, st)
+	return c.checkNodes(ctx, st)
 }
 
 // storeCertificate seals and stores cert, and proposes the other commands in the same log entry.
@@ -312,11 +312,11 @@ func (c *certRenewer) storeCertificate(cert Certificate, others ...state.Command
 		return err
 	}
 	defer clear(plain)
-	sealed, err := c.term.Keyring.SealSecret(CertificateSecretName, plain)
+	sealed, err := c.Keyring.SealSecret(CertificateSecretName, plain)
 	if err != nil {
 		return err
 	}
 	commands := append([]state.Command{nodes.PutSecret{Secret: sealed, Replace: true}}, others...)
-	_, err = c.term.commit(cluster.Actor{ID: certActor}, commands...)
+	_, err = c.commit(cluster.Actor{ID: certActor}, commands...)
 	return err
 }

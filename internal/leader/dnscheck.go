@@ -81,7 +81,7 @@ func (l *Leader) DNSCheckStats() DNSCheckStats {
 // A dnsChecker checks the DNS of all customers during one term. It commits a result only if that
 // changes the domain, and never runs two checks of one domain at a time.
 type dnsChecker struct {
-	term     *term
+	*term
 	requests *fairqueue.Semaphore
 	// resolverErr holds the result of the last check of this node's resolvers. It is nil until they
 	// have been checked.
@@ -110,7 +110,7 @@ func newDNSChecker(t *term) *dnsChecker {
 func (c *dnsChecker) run() {
 	seen := state.Empty()
 	for {
-		st, now := c.term.Node.State(), c.term.Now().Unix()
+		st, now := c.Node.State(), c.Now().Unix()
 		if st.Settings().VerificationDisabled != seen.Settings().VerificationDisabled {
 			seen = state.Empty()
 		}
@@ -124,7 +124,7 @@ func (c *dnsChecker) run() {
 		seen = st
 		c.startDueChecks(now)
 		c.summarize(now)
-		if !c.term.sleep(max(time.Second, c.term.minRoundInterval)) {
+		if !c.sleep(max(time.Second, c.minRoundInterval)) {
 			return
 		}
 	}
@@ -132,13 +132,13 @@ func (c *dnsChecker) run() {
 
 // isScheduled reports whether d gets scheduled checks.
 func (c *dnsChecker) isScheduled(st state.State, d *state.Domain) bool {
-	return c.term.Prober != nil && d.State != state.DomainDeleting && st.Settings().RequiresVerification(d)
+	return c.Prober != nil && d.State != state.DomainDeleting && st.Settings().RequiresVerification(d)
 }
 
 func (c *dnsChecker) startDueChecks(now int64) {
 	c.mu.Lock()
 	defer c.mu.Unlock()
-	st := c.term.Node.State()
+	st := c.Node.State()
 	c.numExpedited = 0
 	for l := range numLanes {
 		for range min(maxChecksPerSecond, maxChecksPerLane-c.numRunning[l]) {
@@ -158,10 +158,10 @@ func (c *dnsChecker) startDueChecks(now int64) {
 				priority = dnsprobe.PriorityUnproven
 			}
 			job := checkJob{entry: e, st: st, domain: d, isQuick: e.mayBeQuick(d, now)}
-			ctx, budget := dnsprobe.WithQueryBudget(c.term.ctx, priority)
+			ctx, budget := dnsprobe.WithQueryBudget(c.ctx, priority)
 			e.running = &runningCheck{preempt: budget.Release, done: make(chan struct{})}
 			c.numRunning[l]++
-			c.term.wg.Go(func() {
+			c.wg.Go(func() {
 				defer budget.Release()
 				result, _ := c.check(ctx, budget, &job) // a postponed check is repeated
 				c.mu.Lock()
@@ -185,11 +185,11 @@ type checkJob struct {
 
 // check observes the customer's DNS and commits any change. The error says why it was postponed.
 func (c *dnsChecker) check(ctx context.Context, budget *dnsprobe.QueryBudget, job *checkJob) (checkResult, error) {
-	if job.isQuick && dnscheck.CheckQuick(ctx, c.term.Prober, job.st, job.domain) && !budget.ServerBusy() {
+	if job.isQuick && dnscheck.CheckQuick(ctx, c.Prober, job.st, job.domain) && !budget.ServerBusy() {
 		return checkUnchanged, nil
 	}
 	job.isQuick = false
-	seen, err := dnscheck.Check(ctx, c.term.Prober, job.st, job.domain)
+	seen, err := dnscheck.Check(ctx, c.Prober, job.st, job.domain)
 	switch {
 	case budget.ServerBusy():
 		return checkPostponed, errors.New("too many queries are waiting for the domain's name servers")
@@ -202,9 +202,9 @@ func (c *dnsChecker) check(ctx context.Context, budget *dnsprobe.QueryBudget, jo
 	command, result := c.admit(job, seen)
 	if result == checkChanged {
 		// A preempted check still waits for its entry, so that the next one cannot overtake it.
-		ctx, cancel := context.WithTimeout(c.term.ctx, proposeTimeout)
+		ctx, cancel := context.WithTimeout(c.ctx, proposeTimeout)
 		defer cancel()
-		results, _, err := c.term.Node.Propose(ctx, cluster.Actor{ID: ActorDNSChecks}, command)
+		results, _, err := c.Node.Propose(ctx, cluster.Actor{ID: ActorDNSChecks}, command)
 		if err != nil {
 			c.mu.Lock()
 			job.entry.writesPaidAt -= writeInterval // the cluster's fault costs the domain nothing
@@ -225,7 +225,7 @@ func (c *dnsChecker) check(ctx context.Context, budget *dnsprobe.QueryBudget, jo
 // command if the result is checkChanged. Requested checks are exempt, because the API limits their
 // rate for each tenant.
 func (c *dnsChecker) admit(job *checkJob, seen health.Check) (state.RecordDNSCheck, checkResult) {
-	st, now := c.term.Node.State(), c.term.Now().Unix()
+	st, now := c.Node.State(), c.Now().Unix()
 	d := job.domain
 	seen.MayConfirm = true
 	command := state.NewDNSCheck(d, seen)
@@ -259,8 +259,8 @@ func changesProblems(d *state.Domain, seen health.Check) bool {
 
 // finish ends a check, and schedules the domain's next one. The caller must hold c.mu.
 func (c *dnsChecker) finish(job *checkJob, result checkResult) {
-	st, now := c.term.Node.State(), c.term.Now().Unix()
-	c.term.leader.checkCounts[result].Add(1)
+	st, now := c.Node.State(), c.Now().Unix()
+	c.leader.checkCounts[result].Add(1)
 	e := job.entry
 	close(e.running.done)
 	e.running = nil
@@ -311,7 +311,7 @@ func (l *Leader) CheckDNSSoon(ctx context.Context, id state.ID) {
 }
 
 func (c *dnsChecker) checkSoon(id state.ID) {
-	st, now := c.term.Node.State(), c.term.Now().Unix()
+	st, now := c.Node.State(), c.Now().Unix()
 	c.mu.Lock()
 	defer c.mu.Unlock()
 	if d, ok := st.Domain(id); ok && c.isScheduled(st, d) {
@@ -335,10 +335,10 @@ func (c *dnsChecker) expedite(e *checkEntry) {
 // planned switch and the expiry of a claim need. If not, it schedules one. It also returns true if d
 // gets no checks, or if they have been postponed or blind for a day.
 func (c *dnsChecker) checkedRecently(d *state.Domain) bool {
-	if !c.isScheduled(c.term.Node.State(), d) {
+	if !c.isScheduled(c.Node.State(), d) {
 		return true
 	}
-	now := c.term.Now().Unix()
+	now := c.Now().Unix()
 	c.mu.Lock()
 	defer c.mu.Unlock()
 	e := c.update(d, now)
@@ -382,9 +382,9 @@ func (l *Leader) VerifyDomain(ctx context.Context, id state.ID) (queries int, er
 
 // verify runs a requested check, and waits for it until ctx ends.
 func (c *dnsChecker) verify(ctx context.Context, id state.ID) verifyReply {
-	st := c.term.Node.State()
+	st := c.Node.State()
 	d, ok := st.Domain(id)
-	if !ok || c.term.Prober == nil {
+	if !ok || c.Prober == nil {
 		return verifyReply{Error: "the leader cannot check this domain"}
 	}
 	// Claims are free, so they leave part of the capacity to verified domains. Those that are unlikely
@@ -407,12 +407,12 @@ func (c *dnsChecker) verify(ctx context.Context, id state.ID) verifyReply {
 	done := make(chan verifyReply, 1)
 	go func() {
 		defer c.requests.Release(checkBucket(d), 1)
-		ctx, cancel := context.WithTimeout(c.term.ctx, verifyTimeout)
+		ctx, cancel := context.WithTimeout(c.ctx, verifyTimeout)
 		defer cancel()
 		ctx, budget := dnsprobe.WithQueryBudget(ctx, priority)
 		defer budget.Release()
 		err := c.runRequestedCheck(ctx, budget, id)
-		reply := verifyReply{Index: c.term.Node.State().Index(), Queries: budget.QueriesUsed()}
+		reply := verifyReply{Index: c.Node.State().Index(), Queries: budget.QueriesUsed()}
 		if err != nil {
 			reply.Error = err.Error()
 		}
@@ -431,13 +431,13 @@ func (c *dnsChecker) verify(ctx context.Context, id state.ID) verifyReply {
 func (c *dnsChecker) runRequestedCheck(ctx context.Context, budget *dnsprobe.QueryBudget, id state.ID) error {
 	for ctx.Err() == nil {
 		c.mu.Lock()
-		st := c.term.Node.State()
+		st := c.Node.State()
 		d, ok := st.Domain(id)
 		if !ok {
 			c.mu.Unlock()
 			return errors.New("the domain was deleted")
 		}
-		e := c.update(d, c.term.Now().Unix())
+		e := c.update(d, c.Now().Unix())
 		if current := e.running; current != nil {
 			c.mu.Unlock()
 			if current.preempt != nil {
@@ -497,7 +497,7 @@ func (c *dnsChecker) issues() (list []cluster.Issue) {
 		message := fmt.Sprintf("DNS checks are delayed by up to %s", c.lag.Round(time.Minute))
 		list = append(list, cluster.Issue{Kind: api.IssueDNSChecksFailing, Message: message})
 	}
-	isDevelopment := c.term.Node.State().Settings().VerificationDisabled
+	isDevelopment := c.Node.State().Settings().VerificationDisabled
 	if err := c.resolverErr.Load(); err != nil && *err != nil && !isDevelopment {
 		list = append(list, cluster.Issue{Kind: api.IssueDNSChecksFailing, Message: (*err).Error()})
 	}
@@ -515,8 +515,8 @@ const (
 // monitorResolvers periodically checks that at least one resolver validates DNSSEC signatures.
 func (c *dnsChecker) monitorResolvers() {
 	for {
-		ctx, cancel := context.WithTimeout(c.term.ctx, resolverCheckTimeout)
-		validates, err := c.term.ResolverValidatesDNSSEC(ctx)
+		ctx, cancel := context.WithTimeout(c.ctx, resolverCheckTimeout)
+		validates, err := c.ResolverValidatesDNSSEC(ctx)
 		cancel()
 		delay := resolverRetryInterval
 		switch {
@@ -530,7 +530,7 @@ func (c *dnsChecker) monitorResolvers() {
 			delay = resolverCheckInterval
 		}
 		c.resolverErr.Store(&err)
-		if !c.term.sleep(delay) {
+		if !c.sleep(delay) {
 			return
 		}
 	}

@@ -45,7 +45,7 @@ const (
 // Tasks that need fresh keys have a goroutine of their own, so that no switch waits for the key
 // generator.
 type keyJob struct {
-	term *term
+	*term
 	// cursors holds the task after which each queue continues. Only one goroutine uses each queue.
 	cursors [state.NumQueues]state.Task
 	// signersBusyUntil is when a signer has all switches so far. Only takeSteps uses it.
@@ -81,7 +81,7 @@ func (j *keyJob) takeSteps(st state.State) time.Duration {
 	if st.IsRescheduling() {
 		sweeps = append(sweeps, state.Reschedule{})
 	}
-	swept := len(j.term.propose(keyActor, sweeps...)) > 0
+	swept := len(j.propose(keyActor, sweeps...)) > 0
 	advanced, hasBacklog := 0, false
 	if time.Until(j.signersBusyUntil) < maxSwitchBurst*switchInterval {
 		advanced = j.advance(state.QueueUrgent)
@@ -117,9 +117,9 @@ func (j *keyJob) publishKeys(st state.State) time.Duration {
 func (j *keyJob) untilNextTask(st state.State) time.Duration {
 	at := st.NextTaskAt()
 	if at == 0 {
-		return j.term.MaxRoundInterval
+		return j.MaxRoundInterval
 	}
-	now := j.term.Now()
+	now := j.Now()
 	return time.Unix(max(at, now.Unix()+1), 0).Sub(now)
 }
 
@@ -141,7 +141,7 @@ func (j *keyJob) advance(q state.Queue) (changed int) {
 		proposed = append(proposed, task)
 		commands = append(commands, command)
 	}
-	for i, result := range j.term.propose(keyActor, commands...) {
+	for i, result := range j.propose(keyActor, commands...) {
 		d := proposed[i].Domain
 		if result.Rejection != nil {
 			j.postpone(q, d, result.Rejection.Message)
@@ -160,7 +160,7 @@ func (j *keyJob) advance(q state.Queue) (changed int) {
 			j.signersBusyUntil = start.Add(backlog + switchInterval)
 		}
 		if isEmergency {
-			j.term.dnsChecker.checkSoon(d.ID) // the switch has relied on the last check
+			j.dnsChecker.checkSoon(d.ID) // the switch has relied on the last check
 		}
 	}
 	return changed
@@ -178,8 +178,8 @@ func isReplacingLeakedKey(r state.Ring) bool {
 // readyTasks returns the first tasks in q that need not wait. If all that it examines must wait,
 // the next call continues after them.
 func (j *keyJob) readyTasks(q state.Queue) (ready []state.Task) {
-	st := j.term.Node.State()
-	now := j.term.Now().Unix()
+	st := j.Node.State()
+	now := j.Now().Unix()
 	after := j.cursors[q]
 	j.cursors[q] = state.Task{}
 	keysByBucket := make(map[string]int)
@@ -192,7 +192,7 @@ func (j *keyJob) readyTasks(q state.Queue) (ready []state.Task) {
 		needsCheck := task.Rotate || isExpiring
 		switch {
 		case j.isPostponed(q, d):
-		case needsCheck && !j.term.dnsChecker.checkedRecently(d):
+		case needsCheck && !j.dnsChecker.checkedRecently(d):
 		case len(task.Algorithms) == 0:
 			ready = append(ready, task)
 		default:
@@ -227,15 +227,15 @@ func (j *keyJob) newCommand(q state.Queue, task state.Task) (c state.AdvanceDoma
 	if len(task.Algorithms) == 0 {
 		return c, nil
 	}
-	ctx, cancel := context.WithTimeout(j.term.ctx, keyGenTimeout)
+	ctx, cancel := context.WithTimeout(j.ctx, keyGenTimeout)
 	defer cancel()
-	c.Keys, err = j.term.Keyring.GenerateKeys(ctx, d.ID, task.Algorithms, q != state.QueueKey)
+	c.Keys, err = j.Keyring.GenerateKeys(ctx, d.ID, task.Algorithms, q != state.QueueKey)
 	return c, err
 }
 
 // postpone keeps a task that has failed from blocking its queue.
 func (j *keyJob) postpone(q state.Queue, d *state.Domain, reason string) {
-	if j.term.ctx.Err() != nil {
+	if j.ctx.Err() != nil {
 		return
 	}
 	j.mu.Lock()
@@ -245,7 +245,7 @@ func (j *keyJob) postpone(q state.Queue, d *state.Domain, reason string) {
 	f := j.failures[key]
 	if f.hasEnded(now) {
 		f.since = now
-		j.term.Logger.Warn("cannot advance keys", "domain", d.Name.Host(), "error", reason)
+		j.Logger.Warn("cannot advance keys", "domain", d.Name.Host(), "error", reason)
 	}
 	f.retryAt = now.Add(min(time.Second+now.Sub(f.since)/10, maxTaskBackoff))
 	f.message = fmt.Sprintf("the keys of %s cannot advance: %s", d.Name.Host(), reason)

@@ -92,7 +92,7 @@ func (l *Leader) runParentCheck(apex zone.Name) ParentCheck {
 // A parentChecker periodically checks the delegations of all platform zones during one term. A new
 // leader starts over within maxFirstParentCheckDelay.
 type parentChecker struct {
-	term *term
+	*term
 	// resolvedZones holds the zones that any check has found resolvable, including checks on
 	// request, such as those of "authd init".
 	resolvedZones sync.Map
@@ -115,19 +115,19 @@ type parentCheckHistory struct {
 
 func (pc *parentChecker) run() {
 	for {
-		if pc.term.Node.State().Settings().VerificationDisabled {
+		if pc.Node.State().Settings().VerificationDisabled {
 			pc.mu.Lock()
 			pc.historyByZone = nil
 			pc.mu.Unlock()
 		} else {
-			for _, apex := range pc.dueZones(pc.term.Now()) {
-				c := pc.term.leader.CheckParent(pc.term.ctx, apex)
+			for _, apex := range pc.dueZones(pc.Now()) {
+				c := pc.leader.CheckParent(pc.ctx, apex)
 				c.resolvableFromOtherNode = c.downReason != "" && pc.resolvesOnOtherNode(apex)
-				pc.recordCheck(c, pc.term.Now())
+				pc.recordCheck(c, pc.Now())
 			}
-			pc.commitZoneStatus(pc.term.Now())
+			pc.commitZoneStatus(pc.Now())
 		}
-		if !pc.term.sleep(dueParentChecksPollInterval) {
+		if !pc.sleep(dueParentChecksPollInterval) {
 			return
 		}
 	}
@@ -140,7 +140,7 @@ func (pc *parentChecker) dueZones(now time.Time) (list []zone.Name) {
 	defer pc.mu.Unlock()
 	old := pc.historyByZone
 	pc.historyByZone = make(map[zone.Name]*parentCheckHistory)
-	for p := range pc.term.Node.State().PlatformConfig().AllZones() {
+	for p := range pc.Node.State().PlatformConfig().AllZones() {
 		z := old[p.Apex]
 		if z == nil {
 			z = &parentCheckHistory{nextCheckAt: now.Add(pc.randomDurationBelow(maxFirstParentCheckDelay))}
@@ -157,7 +157,7 @@ func (pc *parentChecker) dueZones(now time.Time) (list []zone.Name) {
 // at the same moment.
 func (pc *parentChecker) randomDurationBelow(d time.Duration) time.Duration {
 	var b [1]byte
-	_, _ = pc.term.Random.Read(b[:]) // on failure, there is merely no jitter
+	_, _ = pc.Random.Read(b[:]) // on failure, there is merely no jitter
 	return d * time.Duration(b[0]) / 256
 }
 
@@ -190,16 +190,16 @@ func (pc *parentChecker) recordCheck(c ParentCheck, now time.Time) {
 
 // resolvesOnOtherNode reports whether another node can resolve the zone.
 func (pc *parentChecker) resolvesOnOtherNode(apex zone.Name) bool {
-	ctx, cancel := context.WithTimeout(pc.term.ctx, parentCheckTimeout)
+	ctx, cancel := context.WithTimeout(pc.ctx, parentCheckTimeout)
 	defer cancel()
 	var resolves bool
-	return pc.term.Node.CallHelperNode(ctx, apex.String(), &resolves) && resolves
+	return pc.Node.CallHelperNode(ctx, apex.String(), &resolves) && resolves
 }
 
 // checkNotListed returns an error if the parent zone of apex still lists server. Until the parent
 // has answered, the server is assumed to be listed.
 func (pc *parentChecker) checkNotListed(apex, server zone.Name) error {
-	if pc.term.QueryParentZone == nil || pc.term.Node.State().Settings().VerificationDisabled {
+	if pc.QueryParentZone == nil || pc.Node.State().Settings().VerificationDisabled {
 		return nil
 	}
 	pc.mu.Lock()
@@ -221,7 +221,7 @@ func (pc *parentChecker) checkNotListed(apex, server zone.Name) error {
 func (pc *parentChecker) issues(now time.Time) (list []cluster.Issue) {
 	pc.mu.Lock()
 	defer pc.mu.Unlock()
-	st := pc.term.Node.State()
+	st := pc.Node.State()
 	for p := range st.PlatformConfig().AllZones() {
 		z := pc.historyByZone[p.Apex]
 		if z == nil {
@@ -262,7 +262,7 @@ func (pc *parentChecker) deadAddressIssues(
 	st state.State, apex zone.Name, unreachable []unreachableServer,
 ) (list []cluster.Issue) {
 	isNodeAddr := map[netip.Addr]bool{}
-	for _, n := range pc.term.Serving.List() {
+	for _, n := range pc.Serving.List() {
 		if addrPort, err := netip.ParseAddrPort(n.Address); err == nil {
 			isNodeAddr[addrPort.Addr()] = true
 		}
@@ -311,11 +311,8 @@ const (
 func (c *ParentCheck) checkResolvable(
 	st state.State, servers []zone.ParentServer, view *zone.ParentView, now time.Time,
 ) {
-	bogus := true
-	undelegated := true
-	validated := true
-	answered := false
-	signaturesExpired := false
+	bogus, undelegated, validated := true, true, true
+	var answered, signaturesExpired bool
 	for _, s := range servers {
 		bogus = bogus && hasOnlyStaleDS(st, s, view)
 		undelegated = undelegated && len(s.NS) == 0
@@ -384,7 +381,7 @@ func (h *parentCheckHistory) isDown(p *platform.Zone, now time.Time) bool {
 
 // checkZoneUp returns an error if outside resolvers may be unable to resolve a platform zone.
 func (pc *parentChecker) checkZoneUp(apex zone.Name, now time.Time) error {
-	if pc.term.QueryParentZone == nil {
+	if pc.QueryParentZone == nil {
 		return nil
 	}
 	pc.mu.Lock()
@@ -439,14 +436,14 @@ func (pc *parentChecker) zoneStatusChanges(st state.State, now time.Time) (list 
 // commitZoneStatus proposes the changes in the resolvability and parent status of the platform
 // zones.
 func (pc *parentChecker) commitZoneStatus(now time.Time) {
-	st := pc.term.Node.State()
+	st := pc.Node.State()
 	for _, c := range pc.zoneStatusChanges(st, now) {
 		if c.Unresolvable {
-			pc.term.Logger.Error("platform zone is unresolvable; the keys in it cannot sign", "zone", c.Apex.Host())
+			pc.Logger.Error("platform zone is unresolvable; the keys in it cannot sign", "zone", c.Apex.Host())
 		}
-		pc.term.propose(ActorDNSChecks, c)
+		pc.propose(ActorDNSChecks, c)
 	}
 	for _, c := range pc.parentStatusChanges(st) {
-		pc.term.propose(ActorDNSChecks, c)
+		pc.propose(ActorDNSChecks, c)
 	}
 }

@@ -350,9 +350,8 @@ func (l *Leader) CheckServerAddresses(ctx context.Context, addresses []netip.Add
 		return nil
 	}
 	apex := zone.Root
-	for p := range st.PlatformConfig().AllZones() {
+	if p, ok := st.PlatformConfig().FirstZone(); ok {
 		apex = p.Apex
-		break
 	}
 	for _, h := range l.querySOAAtAddresses(ctx, apex, addresses) {
 		if h.QueryProblem != "" {

@@ -87,9 +87,7 @@ func (c *ParentCheck) compareDS(
 	addDifference func(kind DifferenceKind, name zone.Name, n int, text, remedy string),
 ) {
 	signer, isSigned := st.PlatformConfig().DNSSECSigningSecondary()
-	numWithDS := 0
-	numAllStale := 0
-	numSomeStale := 0
+	var numWithDS, numAllStale, numSomeStale int
 	var old []string
 	for _, s := range servers {
 		unmatched := staleDS(st, s, view)
@@ -222,14 +220,14 @@ func checkHostSigned(s *platform.Secondary, h zone.ParentHost, now time.Time) er
 // apex. It returns nil if the answers are signed or if resolvers cannot have a DS record for the
 // zone.
 func (w *secondaryWatcher) checkSignatures(st state.State, sec *platform.Secondary, apex zone.Name) error {
-	now := w.term.Now()
+	now := w.Now()
 	_, isSigned := st.PlatformConfig().DNSSECSigningSecondary()
-	if !isSigned || w.term.QueryZoneHost == nil || dsCachedUntil(st, apex, now).IsZero() {
+	if !isSigned || w.QueryZoneHost == nil || dsCachedUntil(st, apex, now).IsZero() {
 		return nil
 	}
 	for _, a := range sec.Addresses {
-		ctx, cancel := context.WithTimeout(w.term.ctx, secondaryQueryTimeout)
-		h := w.term.QueryZoneHost(ctx, a, apex)
+		ctx, cancel := context.WithTimeout(w.ctx, secondaryQueryTimeout)
+		h := w.QueryZoneHost(ctx, a, apex)
 		cancel()
 		if err := checkHostSigned(sec, h, now); err != nil {
 			return fmt.Errorf("it %w", err)

@@ -104,7 +104,7 @@ func (s SecondaryState) hasChange(at int64, serial uint32) bool {
 
 // A secondaryMonitor runs a secondaryWatcher for each secondary during one term.
 type secondaryMonitor struct {
-	term *term
+	*term
 
 	mu       sync.Mutex // guards watchers and their contents
 	watchers map[secondarySite]*secondaryWatcher
@@ -181,8 +181,8 @@ func newSecondaryMonitor(t *term) *secondaryMonitor {
 // run starts a watcher for each new secondary site, until the term ends.
 func (s *secondaryMonitor) run() {
 	for {
-		changed := s.term.Node.StateChanged()
-		for site := range secondariesBySite(s.term.Node.State()) {
+		changed := s.Node.StateChanged()
+		for site := range secondariesBySite(s.Node.State()) {
 			s.mu.Lock()
 			if s.watchers[site] == nil {
 				w := &secondaryWatcher{
@@ -191,16 +191,16 @@ func (s *secondaryMonitor) run() {
 					zones:            make(map[zone.Name]*secondaryZone),
 				}
 				s.watchers[site] = w
-				s.term.wg.Go(w.run)
+				s.wg.Go(w.run)
 			}
 			s.mu.Unlock()
 		}
 		select {
 		case <-changed:
-		case <-s.term.ctx.Done():
+		case <-s.ctx.Done():
 			return
 		}
-		if !s.term.sleep(notifyBatchDelay) {
+		if !s.sleep(notifyBatchDelay) {
 			return
 		}
 	}
@@ -209,8 +209,8 @@ func (s *secondaryMonitor) run() {
 // run watches one secondary until it is removed or has moved to other addresses.
 func (w *secondaryWatcher) run() {
 	for {
-		changed := w.term.Node.StateChanged()
-		st := w.term.Node.State()
+		changed := w.Node.StateChanged()
+		st := w.Node.State()
 		sec, ok := secondariesBySite(st)[w.secondarySite]
 		if !ok {
 			if w.unregisterIfRemoved() {
@@ -221,11 +221,11 @@ func (w *secondaryWatcher) run() {
 		w.runRound(st, sec)
 		select {
 		case <-changed:
-		case <-time.After(max(w.nextPollTime().Sub(w.term.Now()), notifyBatchDelay)):
-		case <-w.term.ctx.Done():
+		case <-time.After(max(w.nextPollTime().Sub(w.Now()), notifyBatchDelay)):
+		case <-w.ctx.Done():
 			return
 		}
-		if !w.term.sleep(notifyBatchDelay) {
+		if !w.sleep(notifyBatchDelay) {
 			return
 		}
 	}
@@ -237,7 +237,7 @@ func (w *secondaryWatcher) run() {
 func (w *secondaryWatcher) unregisterIfRemoved() bool {
 	w.mu.Lock()
 	defer w.mu.Unlock()
-	if _, ok := secondariesBySite(w.term.Node.State())[w.secondarySite]; ok {
+	if _, ok := secondariesBySite(w.Node.State())[w.secondarySite]; ok {
 		return false
 	}
 	delete(w.watchers, w.secondarySite)
@@ -248,16 +248,16 @@ func (w *secondaryWatcher) unregisterIfRemoved() bool {
 func isLaterSerial(a, b uint32) bool { return int32(a-b) > 0 }
 
 func (w *secondaryWatcher) maxPollInterval() time.Duration {
-	return max(maxSerialPollInterval, w.term.minRoundInterval)
+	return max(maxSerialPollInterval, w.minRoundInterval)
 }
 
 // nextPollTime returns the time at which the next zone is due to be polled.
 func (w *secondaryWatcher) nextPollTime() time.Time {
-	earliest := w.term.Now().Add(w.maxPollInterval())
+	earliest := w.Now().Add(w.maxPollInterval())
 	switch {
 	case w.catalogUnreachable || len(w.staleZones) == 0:
 	case len(w.zonesLeftInPass) > 0:
-		return w.term.Now()
+		return w.Now()
 	case w.nextPassAt.Before(earliest):
 		earliest = w.nextPassAt
 	}
@@ -290,7 +290,7 @@ func (w *secondaryWatcher) runRound(st state.State, sec *platform.Secondary) {
 // dueZones returns the zones to poll now. It also starts to track new zones and forgets removed
 // ones.
 func (w *secondaryWatcher) dueZones(st state.State, sec *platform.Secondary) (list []platform.ZoneSerial) {
-	now, old := w.term.Now(), w.zones
+	now, old := w.Now(), w.zones
 	w.zones = make(map[zone.Name]*secondaryZone)
 	for p := range st.PlatformConfig().ZonesTransferredBy(sec) {
 		z := old[p.Apex]
@@ -342,12 +342,12 @@ func (z *secondaryZone) isBehind() bool {
 // waitForAllNodes waits until all serving nodes have applied index, and reports whether they did so
 // in time. A secondary that queried a lagging node would conclude that it is up to date.
 func (w *secondaryWatcher) waitForAllNodes(index uint64) bool {
-	ctx, cancel := context.WithTimeout(w.term.ctx, secondaryQueryTimeout)
+	ctx, cancel := context.WithTimeout(w.ctx, secondaryQueryTimeout)
 	defer cancel()
 	var group errgroup.Group
-	for _, member := range w.term.Serving.List() {
+	for _, member := range w.Serving.List() {
 		group.Go(func() error {
-			_, err := w.term.Serving.ConfirmApplied(ctx, member, index)
+			_, err := w.Serving.ConfirmApplied(ctx, member, index)
 			return err
 		})
 	}
@@ -360,12 +360,12 @@ func (w *secondaryWatcher) checkZone(st state.State, sec *platform.Secondary, p 
 	var problem string
 	unsigned := false
 	if z.isBehind() {
-		ctx, cancel := context.WithTimeout(w.term.ctx, secondaryQueryTimeout)
+		ctx, cancel := context.WithTimeout(w.ctx, secondaryQueryTimeout)
 		// If another secondary signs the zone, this one transfers it from there and may refuse
 		// NOTIFY from the nodes.
 		signer, signed := st.PlatformConfig().DNSSECSigningSecondary()
 		viaSigner := signed && signer.Name != w.name && p.Apex != zone.CatalogName
-		if err := w.term.SendNotify(ctx, w.effectiveSecondary(sec), p.Apex); err != nil && !viaSigner {
+		if err := w.SendNotify(ctx, w.effectiveSecondary(sec), p.Apex); err != nil && !viaSigner {
 			problem = oneLine(err.Error())
 			unsigned = errors.Is(err, ErrUnsignedReply)
 		}
@@ -378,7 +378,7 @@ func (w *secondaryWatcher) checkZone(st state.State, sec *platform.Secondary, p 
 		problem, unsigned = err.Error(), false
 	}
 	w.mu.Lock()
-	now := w.term.Now()
+	now := w.Now()
 	z.Problem = problem
 	z.replyLacksTSIG = unsigned
 	z.IgnoredAddresses = ignored
@@ -417,17 +417,17 @@ func (w *secondaryWatcher) checkZone(st state.State, sec *platform.Secondary, p 
 // raiseSerialIfAhead raises a zone's serial if two consecutive polls have found a later one on the
 // secondary, which would otherwise never transfer the zone again.
 func (w *secondaryWatcher) raiseSerialIfAhead(z *secondaryZone, apex zone.Name, serial uint32) {
-	ours, ok := w.term.Node.State().PlatformConfig().SerialOf(apex)
+	ours, ok := w.Node.State().PlatformConfig().SerialOf(apex)
 	if !ok || !isLaterSerial(serial, ours) {
 		z.serialAheadOfPrimary = 0
 		return
 	}
 	if z.serialAheadOfPrimary != serial {
 		z.serialAheadOfPrimary = serial
-		z.nextPollAt = w.term.Now().Add(minSerialPollInterval)
+		z.nextPollAt = w.Now().Add(minSerialPollInterval)
 		return
 	}
-	w.term.Logger.Warn("secondary has a later serial than the nodes; raising theirs past it", "secondary", w.name,
+	w.Logger.Warn("secondary has a later serial than the nodes; raising theirs past it", "secondary", w.name,
 		"zone", apex.Host(), "serial", serial, "primary_serial", ours)
 	w.propose(state.RaiseSerial{Apex: apex, ReportedSerial: serial})
 }
@@ -435,9 +435,9 @@ func (w *secondaryWatcher) raiseSerialIfAhead(z *secondaryZone, apex zone.Name, 
 func (w *secondaryWatcher) propose(c state.Command) { w.proposeIf(state.Precondition{}, c) }
 
 func (w *secondaryWatcher) proposeIf(condition state.Precondition, c state.Command) {
-	_, err := w.term.commit(cluster.Actor{ID: "secondary-monitor", Precondition: condition}, c)
-	if err != nil && w.term.ctx.Err() == nil {
-		w.term.Logger.Warn("change to a secondary not confirmed; the leader will retry",
+	_, err := w.commit(cluster.Actor{ID: "secondary-monitor", Precondition: condition}, c)
+	if err != nil && w.ctx.Err() == nil {
+		w.Logger.Warn("change to a secondary not confirmed; the leader will retry",
 			"secondary", w.name, "error", err)
 	}
 }
@@ -493,9 +493,9 @@ func (w *secondaryWatcher) querySerials(sec *platform.Secondary, apex zone.Name)
 	var wg sync.WaitGroup
 	for i, address := range sec.Addresses {
 		wg.Go(func() {
-			ctx, cancel := context.WithTimeout(w.term.ctx, secondaryQueryTimeout)
+			ctx, cancel := context.WithTimeout(w.ctx, secondaryQueryTimeout)
 			defer cancel()
-			results[i].serial, results[i].err = w.term.QuerySerial(ctx, address, sec, apex)
+			results[i].serial, results[i].err = w.QuerySerial(ctx, address, sec, apex)
 		})
 	}
 	wg.Wait()
@@ -566,7 +566,7 @@ func (w *secondaryWatcher) addToNSIfReady(sec *platform.Secondary) {
 	if !w.aboutToJoinNS {
 		w.aboutToJoinNS = true
 		w.serialsRequiredToJoin = make(map[zone.Name]uint32)
-		st := w.term.Node.State()
+		st := w.Node.State()
 		for p := range st.PlatformConfig().ZonesTransferredBy(sec) {
 			w.serialsRequiredToJoin[p.Apex] = p.Serial
 		}
@@ -581,7 +581,7 @@ func (w *secondaryWatcher) addToNSIfReady(sec *platform.Secondary) {
 	if !ready {
 		return
 	}
-	if current, ok := w.term.Node.State().PlatformConfig().Secondary(w.name); ok && current.ListedInNSAt != 0 {
+	if current, ok := w.Node.State().PlatformConfig().Secondary(w.name); ok && current.ListedInNSAt != 0 {
 		w.propose(platform.RecordSecondaryStatus{
 			Name:              w.name,
 			VerifiedAddresses: sec.Addresses,
@@ -607,7 +607,7 @@ func (w *secondaryWatcher) addToPendingZonesNS(sec *platform.Secondary) {
 		}
 		if !z.aboutToJoinNS {
 			z.aboutToJoinNS = true
-			z.serialRequiredToJoin, _ = w.term.Node.State().PlatformConfig().SerialOf(apex)
+			z.serialRequiredToJoin, _ = w.Node.State().PlatformConfig().SerialOf(apex)
 		}
 		ready := !isLaterSerial(z.serialRequiredToJoin, z.Serial)
 		w.mu.Unlock()
@@ -637,7 +637,7 @@ func (w *secondaryWatcher) rejectedZones() (list []zone.Name, healthy bool) {
 
 // isOverdue reports whether a transfer that has been due since the given Unix time has failed.
 func (w *secondaryWatcher) isOverdue(since int64) bool {
-	return w.term.Now().Sub(time.Unix(since, 0)) >= maxSecondaryLag
+	return w.Now().Sub(time.Unix(since, 0)) >= maxSecondaryLag
 }
 
 func (z *secondaryZone) isServed() bool {
@@ -656,7 +656,7 @@ func (w *secondaryWatcher) removeIfCachesExpired(st state.State, sec *platform.S
 		w.proposeRemoval(sec)
 		return
 	}
-	now := w.term.Now()
+	now := w.Now()
 	refs := w.findRemainingReferrals(st, sec)
 	w.mu.Lock()
 	for apex, z := range w.zones {
@@ -692,7 +692,7 @@ func (w *secondaryWatcher) findRemainingReferrals(st state.State, sec *platform.
 		if err != nil {
 			continue
 		}
-		if err := w.term.parentChecker.checkNotListed(p.Apex, host); err != nil {
+		if err := w.parentChecker.checkNotListed(p.Apex, host); err != nil {
 			refs[p.Apex] = err.Error()
 		}
 	}
@@ -709,7 +709,7 @@ func (w *secondaryWatcher) findRemainingReferrals(st state.State, sec *platform.
 
 // listStates returns the state of every zone on every secondary, sorted by secondary and zone.
 func (s *secondaryMonitor) listStates() (list []SecondaryState) {
-	st := s.term.Node.State()
+	st := s.Node.State()
 	s.mu.Lock()
 	defer s.mu.Unlock()
 	for sec := range st.PlatformConfig().Secondaries() {
@@ -753,7 +753,7 @@ func (s *secondaryMonitor) zoneStatesAtAddresses(sec *platform.Secondary) (list 
 
 // issues returns an issue for each zone in which a listed secondary has been behind for too long.
 func (s *secondaryMonitor) issues() (list []cluster.Issue) {
-	st, now := s.term.Node.State(), s.term.Now()
+	st, now := s.Node.State(), s.Now()
 	add := func(name string, since int64, format string, args ...any) {
 		message := fmt.Sprintf(format, args...)
 		list = append(list, cluster.Issue{

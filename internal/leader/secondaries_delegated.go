@@ -86,10 +86,10 @@ func (w *secondaryWatcher) addChangedZones(st state.State, sec *platform.Seconda
 		}
 		stale.primarySerial = z.Serial
 		if !first && stale.staleSince == 0 {
-			stale.staleSince = w.term.Now().Unix()
+			stale.staleSince = w.Now().Unix()
 		}
 		if !known {
-			soon := w.term.Now().Add(minSerialPollInterval)
+			soon := w.Now().Add(minSerialPollInterval)
 			if len(w.staleZones) == 0 || soon.Before(w.nextPassAt) {
 				w.nextPassAt = soon // never postpone, or steady changes would starve the retries
 			}
@@ -154,7 +154,7 @@ func (w *secondaryWatcher) recordCatalogReply(st state.State, sec *platform.Seco
 // checkDelegatedZones polls and notifies the secondary for a limited number of stale zones.
 func (w *secondaryWatcher) checkDelegatedZones(sec *platform.Secondary) {
 	for range maxDelegatedZonePollBatches {
-		now := w.term.Now()
+		now := w.Now()
 		if len(w.zonesLeftInPass) == 0 && !now.Before(w.nextPassAt) {
 			w.zonesLeftInPass = slices.Collect(maps.Keys(w.staleZones))
 			w.nextPassAt = now.Add(w.passBackoff)
@@ -173,7 +173,7 @@ func (w *secondaryWatcher) checkDelegatedZones(sec *platform.Secondary) {
 		w.mu.Lock()
 		for i, apex := range batch {
 			if results[i].upToDate {
-				w.lastTransferAt = w.term.Now().Unix()
+				w.lastTransferAt = w.Now().Unix()
 			}
 			if results[i].upToDate || results[i] == (staleZone{}) {
 				delete(w.staleZones, apex)
@@ -185,7 +185,7 @@ func (w *secondaryWatcher) checkDelegatedZones(sec *platform.Secondary) {
 		w.updateSyncPoint()
 		w.mu.Unlock()
 		w.zonesLeftInPass = w.zonesLeftInPass[len(batch):]
-		if len(w.zonesLeftInPass) == 0 || !w.term.sleep(delegatedZonePollPause) {
+		if len(w.zonesLeftInPass) == 0 || !w.sleep(delegatedZonePollPause) {
 			return
 		}
 	}
@@ -213,11 +213,11 @@ func (w *secondaryWatcher) checkDelegatedZone(sec *platform.Secondary, apex zone
 		}
 	}
 	if z.staleSince == 0 {
-		z.staleSince = w.term.Now().Unix()
+		z.staleSince = w.Now().Unix()
 	}
-	ctx, cancel := context.WithTimeout(w.term.ctx, secondaryQueryTimeout)
+	ctx, cancel := context.WithTimeout(w.ctx, secondaryQueryTimeout)
 	defer cancel()
-	if err := w.term.SendNotify(ctx, sec, apex); err != nil {
+	if err := w.SendNotify(ctx, sec, apex); err != nil {
 		z.problem = oneLine(err.Error())
 	} else if z.problem == "" {
 		z.problem = "it was notified of a change, but has not transferred it yet"
@@ -250,10 +250,9 @@ func (d *delegatedZoneSync) mergeIntoCatalogState(s *SecondaryState) {
 		return
 	}
 	s.SyncedUntil = min(s.SyncedUntil+1, d.syncedUntil)
-	numUnchecked := 0
-	numStale := 0
-	oldest := staleZone{}
-	oldestApex := zone.Name("")
+	var numUnchecked, numStale int
+	var oldest staleZone
+	var oldestApex zone.Name
 	for apex, z := range d.staleZones {
 		if d.isIndividuallyStale(z) {
 			continue

@@ -25,7 +25,7 @@ const (
 // A watermarkJob records how far the name servers and the tracked signers have followed the log.
 // It does nothing unless a key is waiting for them.
 type watermarkJob struct {
-	term *term
+	*term
 
 	mu           sync.Mutex // guards the fields below
 	blocker      error      // why the servers' watermark does not move, or nil
@@ -34,12 +34,11 @@ type watermarkJob struct {
 
 // record proposes the marks that st lacks, and returns the time until the next round.
 func (j *watermarkJob) record(st state.State) time.Duration {
-	t := j.term
 	marks := st.Watermarks()
 	var c state.RecordWatermarks
 	var blocker error
 	if marks.ServersBehind() && st.KeyTime() > marks.Servers.UpTo() {
-		c.Servers, c.FastestServer, blocker = t.serversUpTo(st)
+		c.Servers, c.FastestServer, blocker = j.serversUpTo(st)
 	}
 	if marks.SignersBehind() {
 		c.Signers = st.SignersUpTo()
@@ -54,13 +53,13 @@ func (j *watermarkJob) record(st state.State) time.Duration {
 	lastChange := max(marks.LastPublished, marks.LastRetired)
 	isBehind := marks.ServersBehind() || marks.SignersBehind()
 	needsTick := isBehind && st.KeyTime() <= lastChange
-	now := t.Now()
+	now := j.Now()
 	canTick := st.KeyTimeAt(now.Unix()) > st.KeyTime()
 	fastestMoved := c.FastestServer > marks.FastestServer.UpTo() && marks.FastestServer.UpTo() <= marks.LastPublished
 	if serversMoved || fastestMoved || c.Signers > marks.Signers.UpTo() || needsTick && canTick {
-		t.propose(keyActor, c)
+		j.propose(keyActor, c)
 	} else if !marks.ServersBehind() && !needsTick {
-		return t.MaxRoundInterval // signers acknowledge through the log
+		return j.MaxRoundInterval // signers acknowledge through the log
 	}
 	// A server can be down for weeks, so ask less and less often.
 	waited, _ := j.wait()
@@ -192,7 +191,7 @@ func (j *watermarkJob) issues() []cluster.Issue {
 	}
 	return []cluster.Issue{{
 		Kind:    api.IssueRotationStalled,
-		Since:   j.term.Now().Add(-waited).Unix(),
+		Since:   j.Now().Add(-waited).Unix(),
 		Message: "planned rotations wait until all name servers have the new keys: " + blocker.Error(),
 	}}
 }

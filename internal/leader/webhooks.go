@@ -53,7 +53,7 @@ type WebhookDelivery struct {
 // A webhookDispatcher runs a [webhookSender] for each webhook, so that no receiver waits for
 // another.
 type webhookDispatcher struct {
-	term *term
+	*term
 
 	mu      sync.Mutex
 	senders map[string]*webhookSender // by webhook ID; guarded by mu
@@ -64,10 +64,10 @@ func newWebhookDispatcher(t *term) *webhookDispatcher {
 }
 
 func (w *webhookDispatcher) run() {
-	for w.term.ctx.Err() == nil {
-		changed := w.term.Node.StateChanged()
-		w.updateSenders(w.term.Node.State().Accounts())
-		waitForChange(w.term.ctx, changed, nil)
+	for w.ctx.Err() == nil {
+		changed := w.Node.StateChanged()
+		w.updateSenders(w.Node.State().Accounts())
+		waitForChange(w.ctx, changed, nil)
 	}
 }
 
@@ -85,7 +85,7 @@ func (w *webhookDispatcher) updateSenders(a *accounts.Accounts) {
 		if w.senders[h.ID] == nil && h.DisabledReason == "" {
 			s := newWebhookSender(w.term, h)
 			w.senders[h.ID] = s
-			w.term.wg.Go(s.run)
+			w.wg.Go(s.run)
 		}
 	}
 }
@@ -113,7 +113,7 @@ func (l *Leader) RecentWebhookAttempts(ctx context.Context, id string) ([]api.We
 //
 // Only the goroutine of run uses its fields, unless they say otherwise.
 type webhookSender struct {
-	term  *term
+	*term
 	hook  accounts.Webhook // as it was when the sender started
 	ctx   context.Context
 	stop  context.CancelFunc
@@ -169,11 +169,11 @@ func newWebhookSender(t *term, h accounts.Webhook) *webhookSender {
 
 func (s *webhookSender) run() {
 	defer s.stop()
-	s.resume(s.term.Node.State())
+	s.resume(s.Node.State())
 	var commitDue <-chan time.Time
 	for {
-		changed := s.term.Node.StateChanged()
-		st := s.term.Node.State()
+		changed := s.Node.StateChanged()
+		st := s.Node.State()
 		h, ok := st.Accounts().Webhook(s.hook.ID)
 		if !ok || h.CursorRevision != s.hook.CursorRevision || h.DisabledReason != "" {
 			return
@@ -254,7 +254,7 @@ func (s *webhookSender) expire(st state.State) {
 		return
 	}
 	oldest := s.pending[0]
-	cutoff := s.term.Now().Add(-webhookGiveUpTimeout)
+	cutoff := s.Now().Add(-webhookGiveUpTimeout)
 	missed := api.MissedEvents{FirstSeq: oldest.seq}
 	switch evicted, _ := st.AuditLog().LastEvicted(); {
 	case oldest.seq <= evicted:
@@ -267,7 +267,7 @@ func (s *webhookSender) expire(st state.State) {
 	for _, m := range s.pending {
 		m.isDone = m.isDone || m.seq <= missed.LastSeq
 	}
-	s.term.Logger.Warn("giving up on webhook events", "webhook", s.hook.ID, "first", oldest.seq, "last", missed.LastSeq)
+	s.Logger.Warn("giving up on webhook events", "webhook", s.hook.ID, "first", oldest.seq, "last", missed.LastSeq)
 	s.announce(st, missed)
 }
 
@@ -298,8 +298,8 @@ func (s *webhookSender) send(st state.State, lane *webhookLane, timeout time.Dur
 		lane.numBusy++
 		release := sync.OnceFunc(func() { s.call(func() { lane.numBusy-- }) })
 		time.AfterFunc(timeout, release)
-		s.term.wg.Go(func() {
-			r := s.term.DeliverWebhook(s.ctx, d)
+		s.wg.Go(func() {
+			r := s.DeliverWebhook(s.ctx, d)
 			s.remember(d, r)
 			s.call(func() { s.finish(m, r) })
 			if r.OK() || lane == &s.first {
@@ -321,7 +321,7 @@ func (s *webhookSender) finish(m *webhookMessage, r webhook.Result) {
 		return
 	}
 	s.progress.Gone = s.progress.Gone || r.Status == http.StatusGone
-	m.failingSince = cmp.Or(m.failingSince, s.term.Now().Unix())
+	m.failingSince = cmp.Or(m.failingSince, s.Now().Unix())
 	m.backoff = min(max(2*m.backoff, r.RetryAfter, minWebhookBackoff), maxWebhookBackoff)
 	// An early retry goes first: it probably met a restart of the receiver, whereas each turn of an
 	// event that always fails takes seconds.
@@ -334,7 +334,7 @@ func (s *webhookSender) finish(m *webhookMessage, r webhook.Result) {
 
 // remember keeps an attempt, to help operators debug the receiver.
 func (s *webhookSender) remember(d WebhookDelivery, r webhook.Result) {
-	a := r.Attempt(d.ID, api.EventsMissed, s.term.Now())
+	a := r.Attempt(d.ID, api.EventsMissed, s.Now())
 	if d.Event != nil {
 		a.MessageType = d.Event.Type
 		a.EventSeq = d.Event.Seq
@@ -365,7 +365,7 @@ func (s *webhookSender) commit() {
 	s.progress.LastDeliveredSeq = s.lastRead
 	s.progress.Pending = mergeRanges(ranges)
 	s.progress.FailingSince = failingSince
-	if reflect.DeepEqual(s.progress, s.committed) || len(s.term.propose("webhooks", s.progress)) > 0 {
+	if reflect.DeepEqual(s.progress, s.committed) || len(s.propose("webhooks", s.progress)) > 0 {
 		s.committed = s.progress
 		s.needsCommit = false
 	}
