@@ -90,7 +90,7 @@ func (c *diskCache) load() (sets []*keySet, err error) {
 	}
 	var feedConfirmedAt time.Time
 	err = c.readSealed(lastFeedReadFile, &feedConfirmedAt)
-	if err != nil && !errors.Is(err, fs.ErrNotExist) {
+	if ignoreNotExist(err) != nil {
 		c.logger.Info("ignoring a cache file that is damaged or encrypted with another key", "file", lastFeedReadFile)
 	}
 	unreadable := 0
@@ -143,7 +143,7 @@ func (c *diskCache) remove(q keyQuery) {
 	if c == nil {
 		return
 	}
-	if err := c.dir.Remove(c.fileName(q)); err != nil && !errors.Is(err, fs.ErrNotExist) {
+	if err := c.dir.Remove(c.fileName(q)); ignoreNotExist(err) != nil {
 		c.logWriteResult(err)
 	}
 }

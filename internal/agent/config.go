@@ -218,7 +218,7 @@ func rejectPlaintextURL(address string) error {
 	if err != nil || !strings.HasPrefix(address, "http://") {
 		return nil // api.NewClient reports all other errors
 	}
-	if ip, err := netip.ParseAddr(u.Hostname()); u.Hostname() != "localhost" && (err != nil || !ip.IsLoopback()) {
+	if !isLoopbackURL(u) {
 		return fmt.Errorf("%s: anyone on the network path could read the keys: use https://", address)
 	}
 	return nil
@@ -335,4 +335,10 @@ func (o *outputConfig) newDir() (*atomicDir, error) {
 		}
 	}
 	return d, nil
+}
+
+// isLoopbackURL reports whether the host of u is localhost or a loopback address.
+func isLoopbackURL(u *url.URL) bool {
+	ip, err := netip.ParseAddr(u.Hostname())
+	return u.Hostname() == "localhost" || err == nil && ip.IsLoopback()
 }

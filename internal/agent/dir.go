@@ -64,11 +64,8 @@ func (d *atomicDir) Open() (*os.Root, error) {
 // resolved. The caller must not follow links in the rest that lead out of the prefix.
 func resolveTrustedPrefix(path string) (trusted, rest string, err error) {
 	const maxLinks = 40 // the limit in Linux
-	split := func(path string) []string {
-		return slices.DeleteFunc(strings.Split(path, "/"), func(part string) bool { return part == "" })
-	}
 	trusted = "/"
-	remaining := split(path)
+	remaining := splitPath(path)
 	for links := 0; len(remaining) > 0; {
 		parent, err := os.Lstat(trusted)
 		if err != nil {
@@ -98,7 +95,7 @@ func resolveTrustedPrefix(path string) (trusted, rest string, err error) {
 		if filepath.IsAbs(target) {
 			trusted = "/"
 		}
-		remaining = append(split(target), remaining[1:]...)
+		remaining = append(splitPath(target), remaining[1:]...)
 	}
 	return trusted, ".", nil
 }
@@ -281,4 +278,9 @@ func isSafeFileName(s string) bool {
 // privateDir returns a directory whose files only the process's user can read. It is not durable.
 func privateDir(dir string) *atomicDir {
 	return &atomicDir{Path: dir, FileMode: 0o600, UID: -1, GID: -1}
+}
+
+// splitPath returns the non-empty elements of a slash-separated path.
+func splitPath(path string) []string {
+	return strings.FieldsFunc(path, func(r rune) bool { return r == '/' })
 }

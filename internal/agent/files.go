@@ -143,7 +143,7 @@ func (f *fileWriter) loadState() error {
 	if err == nil {
 		err = json.Unmarshal(text, &f.state)
 	}
-	if err != nil && !errors.Is(err, fs.ErrNotExist) {
+	if ignoreNotExist(err) != nil {
 		f.logger.Warn("cannot read the saved state: regenerating all files", "directory", f.Dir, "error", err)
 		f.state = outputDirState{}
 	}
@@ -619,7 +619,7 @@ func (f *fileWriter) deleteObsoleteFiles(next *outputDirState) error {
 		delete(next.ChecksumByKeyFile, name)
 		return f.outputDir.Remove(name)
 	})
-	if err != nil && !errors.Is(err, fs.ErrNotExist) {
+	if ignoreNotExist(err) != nil {
 		return fmt.Errorf("deleting old keys: %w", err)
 	}
 	next.UnusedSinceByKeyFile = unused

@@ -24,7 +24,7 @@ func (a *agent) serveMetrics(w http.ResponseWriter, r *http.Request) {
 	var unavailable uint64
 	if a.handler != nil {
 		writeMetric("authd_agent_last_reply_timestamp_seconds", "gauge",
-			"Time of the last response from a node, or 0 if there has been none.", a.store.nodes.LastReplyUnix())
+			"Time of the last response from a node, or 0 if there has been none.", a.store.nodes.lastReplyAt.Load())
 		unavailable = a.handler.numUnavailableReplies.Load()
 	}
 	if a.filter != nil {

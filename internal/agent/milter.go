@@ -117,7 +117,7 @@ func (f *mailFilter) wrapListener(l net.Listener) net.Listener {
 // tenant. The milter protocol cannot carry that information.
 func (f *mailFilter) checkTokenNeedsNoTenant(ctx context.Context) error {
 	_, err := f.store.nodes.SigningKeys(ctx, "", "authd.invalid") // a reserved name (RFC 2606)
-	if p, ok := errors.AsType[*api.Problem](err); ok && p.Code == api.CodeSendingTenantRequired {
+	if api.HasCode(err, api.CodeSendingTenantRequired) {
 		return fmt.Errorf("milter: %w", errTokenRequiresTenant)
 	}
 	return nil // if no node answers now, the problem shows up with each message

@@ -85,7 +85,7 @@ func (fc *failoverClient) try(ctx context.Context, timeout time.Duration, call n
 		reqCtx, cancel := context.WithTimeout(ctx, timeout)
 		err := call(reqCtx, fc.nodes[index].api)
 		cancel()
-		if p, ok := errors.AsType[*api.Problem](err); ok && p.Code == api.CodeTokenRevoked {
+		if api.HasCode(err, api.CodeTokenRevoked) {
 			fc.tokenRevoked.Store(true)
 			return errTokenRevoked
 		}
@@ -145,9 +145,6 @@ func (fc *failoverClient) CheckAlignment(
 	return out, err
 }
 
-// LastReplyUnix returns the Unix time at which a node last answered, or 0 if none has.
-func (fc *failoverClient) LastReplyUnix() int64 { return fc.lastReplyAt.Load() }
-
 // Acknowledge calls [api.Client.AcknowledgeChanges].
 func (fc *failoverClient) Acknowledge(ctx context.Context, in api.Acknowledgment) error {
 	return fc.try(ctx, fc.timeout, func(ctx context.Context, c *api.Client) error {
@@ -197,7 +194,7 @@ func (fc *failoverClient) NextChanges(ctx context.Context, after string, wait in
 		page, err = c.ListSigningChanges(ctx, after, wait)
 		return err
 	})
-	if p, ok := errors.AsType[*api.Problem](err); ok && p.Code == api.CodeGone && after != "" {
+	if api.HasCode(err, api.CodeGone) && after != "" {
 		return fc.NextChanges(ctx, "", wait)
 	}
 	if isStale(page.Lease) {

@@ -82,13 +82,14 @@ func (o *outputConfig) checkOpenDKIMTablePaths(config map[string]string) (errs [
 		return nil // the included file may configure the tables
 	}
 	for _, t := range [...]struct{ name, kind string }{{"KeyTable", "file:"}, {"SigningTable", "refile:"}} {
-		want := t.kind + filepath.Join(o.Dir, t.name)
+		ours := filepath.Join(o.Dir, t.name)
+		want := t.kind + ours
 		got := config[strings.ToLower(t.name)]
 		path, ok := strings.CutPrefix(got, t.kind)
 		if !ok && t.kind == "file:" {
 			path, ok = got, strings.HasPrefix(got, "/")
 		}
-		if !ok || !sameFile(path, filepath.Join(o.Dir, t.name)) {
+		if !ok || !sameFile(path, ours) {
 			errs = append(errs,
 				fmt.Errorf("%s has %q as %s: change it to %s %s", openDKIMConfigPath, got, t.name, t.name, want))
 		}

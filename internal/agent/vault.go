@@ -12,9 +12,7 @@ import (
 	"fmt"
 	"net"
 	"net/http"
-	"net/netip"
 	"net/url"
-	"slices"
 	"strconv"
 	"strings"
 	"sync/atomic"
@@ -47,7 +45,7 @@ type vaultRequest struct {
 // parseVaultPath parses the path of a request for keys. It ignores empty segments, because
 // KumoMTA's own example contains a double slash.
 func parseVaultPath(path string) (req vaultRequest, ok bool) {
-	parts := slices.DeleteFunc(strings.Split(path, "/"), func(part string) bool { return part == "" })
+	parts := splitPath(path)
 	switch {
 	case len(parts) >= 3 && parts[1] == "dkim":
 		parts = parts[2:]
@@ -144,8 +142,7 @@ func checkLocalOrigin(r *http.Request) error {
 		// Clients send arbitrary host names over a Unix socket, and its file mode controls access.
 		return nil
 	}
-	host := (&url.URL{Host: r.Host}).Hostname()
-	if ip, err := netip.ParseAddr(host); host != "localhost" && (err != nil || !ip.IsLoopback()) {
+	if !isLoopbackURL(&url.URL{Host: r.Host}) {
 		return errors.New("the Host header must be localhost or a loopback address, as in http://127.0.0.1:8200")
 	}
 	return nil
