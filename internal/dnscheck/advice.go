@@ -95,19 +95,14 @@ var conflictingRRTypes = [...]zone.Type{zone.TypeMX, zone.TypeA, zone.TypeAAAA, 
 // queryConflictingRecords queries the conflicting types at each name that exists but lacks its
 // required record.
 func (c *checker) queryConflictingRecords(ctx context.Context) {
-	var questions []zone.Question
+	var names []zone.Name
 	for _, r := range c.records {
 		exists := c.hasOutcome(r.question(), dnsprobe.OutcomeNoData)
-		if r.status != statusMissing || !exists {
-			continue
-		}
-		for _, t := range conflictingRRTypes {
-			if q := (zone.Question{Name: r.Owner, Type: t}); !slices.Contains(questions, q) {
-				questions = append(questions, q)
-			}
+		if r.status == statusMissing && exists && !slices.Contains(names, r.Owner) {
+			names = append(names, r.Owner)
 		}
 	}
-	c.queryAdvice(ctx, true, questions)
+	c.queryAdvice(ctx, true, conflictQuestions(names...))
 }
 
 // describeExistingRecords describes the records of conflicting types at n, and reports whether they
@@ -162,7 +157,7 @@ func (c *checker) chooseAdvice(r *record) health.Advice {
 		return newAdvice("nameservers-unreachable")
 	case strings.HasSuffix(r.answer, "CNAME "+strings.TrimSuffix(r.Value, ".")+"."+c.zone.String()):
 		return c.messageAboutRecord(r, "value-without-trailing-dot", "zone", zone)
-	case c.isEnteredAsTXT(r) && !r.answerHasValueAsTXT():
+	case c.isEnteredAsTXT(r) && !strings.Contains(r.answer, r.valueAsTXT()):
 		// The advice for the other record at this name fixes the TXT record.
 		return c.messageAboutRecord(r, "record-missing")
 	case c.isEnteredAsTXT(r):
@@ -557,8 +552,6 @@ func (c *checker) isEnteredAsTXT(r *record) bool {
 
 func (r *record) valueAsTXT() string { return `TXT "` + strings.TrimSuffix(r.Value, ".") }
 
-func (r *record) answerHasValueAsTXT() bool { return strings.Contains(r.answer, r.valueAsTXT()) }
-
 // mayBeProxied reports whether the customer's DNS provider may be answering with proxy addresses
 // instead of the required aliases.
 func (c *checker) mayBeProxied() bool {
@@ -573,10 +566,14 @@ func (c *checker) keyHasProxyAddresses() bool {
 	var key, exactKey, bounce bool
 	for _, r := range c.records {
 		for _, v := range c.views(r.Owner, zone.TypeA) {
-			hasAddresses := v.Outcome == dnsprobe.OutcomeRecords
-			key = key || hasAddresses && r.Purpose == state.PurposeDKIM
-			exactKey = exactKey || hasAddresses && r.Purpose == state.PurposeDKIM && !v.FromWildcardOrDNAME
-			bounce = bounce || hasAddresses && r.Purpose == state.PurposeBounce && !v.FromWildcardOrDNAME
+			switch {
+			case v.Outcome != dnsprobe.OutcomeRecords:
+			case r.Purpose == state.PurposeDKIM:
+				key = true
+				exactKey = exactKey || !v.FromWildcardOrDNAME
+			case r.Purpose == state.PurposeBounce && !v.FromWildcardOrDNAME:
+				bounce = true
+			}
 		}
 	}
 	return exactKey || key && bounce

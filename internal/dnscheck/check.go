@@ -259,7 +259,7 @@ func (c *checker) hasSPF(n zone.Name) bool {
 // queryTrackingHost queries the addresses of the pool's external tracking host, such as a CDN, if
 // the customer published addresses instead of an alias.
 func (c *checker) queryTrackingHost(ctx context.Context, required []state.CustomerRecord) error {
-	pool, ok := c.st.PlatformConfig().Pool(c.domain.Pool)
+	pool, ok := c.pool()
 	if !ok || pool.TrackingCNAME == "" {
 		return nil
 	}

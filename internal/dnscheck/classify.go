@@ -406,7 +406,7 @@ func publicKeyTag(record string) (p string) {
 // DNS providers flatten aliases, and at others that lack aliases, customers copy the target's
 // records.
 func (c *checker) matchesAliasTarget(r state.CustomerRecord, records []dnsprobe.RR) bool {
-	pool, ok := c.st.PlatformConfig().Pool(c.domain.Pool)
+	pool, ok := c.pool()
 	if !ok {
 		return false
 	}

@@ -37,7 +37,7 @@ func (c *checker) dmarcTexts(ctx context.Context, n zone.Name) ([]string, error)
 		if text, ok := d.Answers.LookupTXT(q.Name); ok {
 			return []string{text}, nil
 		}
-		if pool, ok := c.st.PlatformConfig().Pool(d.Pool); ok && n == d.Name && pool.DMARC != "" {
+		if pool, ok := c.pool(); ok && n == d.Name && pool.DMARC != "" {
 			return []string{pool.DMARC}, nil
 		}
 		return nil, nil

@@ -108,8 +108,8 @@ func (c *checker) noteLostWildcard(ctx context.Context) {
 func (c *checker) siblingWildcardRecords(ctx context.Context, n zone.Name) []string {
 	// Some providers never answer NXDOMAIN, so try two types before querying all of them.
 	wildcard := childName(n.Parent(), "*")
-	if c.trace(ctx, 1, mxQuestion(wildcard), zone.Question{Name: wildcard, Type: zone.TypeA}) != nil ||
-		!c.hasRecords(wildcard) {
+	questions := []zone.Question{{Name: wildcard, Type: zone.TypeMX}, {Name: wildcard, Type: zone.TypeA}}
+	if c.trace(ctx, 1, questions...) != nil || !c.hasRecords(wildcard) {
 		return nil
 	}
 	records, _ := c.wildcardRecords(ctx, wildcard) // there is nothing to note without an answer

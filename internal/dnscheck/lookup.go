@@ -60,7 +60,7 @@ func (c *checker) platformTXTRecords(n zone.Name) []dnsprobe.RR {
 	case n == c.domain.Targets.Bounce.Name:
 		n, _ = cfg.SPFIncludeName(c.domain.Pool)
 	}
-	if pool, ok := cfg.Pool(c.domain.Pool); ok {
+	if pool, ok := c.pool(); ok {
 		return txtRecordsAt(pool.Answers().Includes(), n)
 	}
 	return nil
@@ -96,3 +96,6 @@ func atOwner(v dnsprobe.ServerView) dnsprobe.ServerView {
 	}
 	return v
 }
+
+// pool returns the pool of the domain.
+func (c *checker) pool() (*platform.Pool, bool) { return c.st.PlatformConfig().Pool(c.domain.Pool) }

@@ -78,9 +78,6 @@ func (c *checker) resolvesThrough(q zone.Question, name zone.Name) bool {
 	})
 }
 
-// mxQuestion returns the question for the MX records of from.
-func mxQuestion(from zone.Name) zone.Question { return zone.Question{Name: from, Type: zone.TypeMX} }
-
 // noteDNSProviderIfAllMissing adds a tip that names the zone's DNS provider if no required record
 // exists. Customers often edit the records at a provider that no longer serves the zone.
 func (c *checker) noteDNSProviderIfAllMissing() {

@@ -232,10 +232,7 @@ func (c *checker) hasReplacedNameServers(ctx context.Context) bool {
 		Requester:      c.requester(),
 		ServersPerZone: 1,
 	})
-	if err != nil {
-		return false
-	}
-	return slices.ContainsFunc(traces[0].Views, func(v dnsprobe.ServerView) bool {
+	return err == nil && slices.ContainsFunc(traces[0].Views, func(v dnsprobe.ServerView) bool {
 		return slices.ContainsFunc(v.Records, c.isOwnNS)
 	})
 }

@@ -29,7 +29,7 @@ func (c *checker) preflight(ctx context.Context, fromFindings []health.Finding) 
 	if slices.ContainsFunc(fromFindings, isStrict) {
 		c.addTip("preflight-strict-alignment", "name", name)
 	}
-	if pool, ok := c.st.PlatformConfig().Pool(c.domain.Pool); ok && len(pool.CAA) == 0 {
+	if pool, ok := c.pool(); ok && len(pool.CAA) == 0 {
 		c.noteCAA(ctx) // the pool's CAA records would take precedence
 	}
 	if p := dnsprovider.Detect(c.zoneServers()); p != nil {

@@ -196,7 +196,7 @@ func (c *checker) spfAddresses(ctx context.Context, n zone.Name) (addresses []ne
 // evaluatePoolSPF returns Pass if the SPF record at n authorizes the servers of the domain's pool,
 // and otherwise the first other result. It tests both ends of each address range.
 func (c *checker) evaluatePoolSPF(ctx context.Context, n zone.Name) spf.Result {
-	pool, ok := c.st.PlatformConfig().Pool(c.domain.Pool)
+	pool, ok := c.pool()
 	if !ok {
 		return spf.None
 	}
@@ -245,10 +245,10 @@ func (r spfResolver) records(ctx context.Context, name string, t zone.Type) ([]d
 	if err != nil || n == zone.Root {
 		return nil, nil // such a name does not exist (RFC 7208, section 4.3)
 	}
-	if err := ctx.Err(); err != nil { // neither the library nor a cached lookup checks it
-		return nil, &net.DNSError{Err: err.Error(), Name: n.Host(), IsTemporary: true}
+	var records []dnsprobe.RR
+	if err = ctx.Err(); err == nil { // neither the library nor a cached lookup checks it
+		records, err = r.lookup(ctx, zone.Question{Name: n, Type: t})
 	}
-	records, err := r.lookup(ctx, zone.Question{Name: n, Type: t})
 	if err != nil {
 		return nil, &net.DNSError{Err: err.Error(), Name: n.Host(), IsTemporary: true}
 	}

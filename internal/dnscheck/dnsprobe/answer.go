@@ -153,6 +153,10 @@ func (a *answer) setNameTTL(ttl uint32) {
 
 // parseNegative completes a for a response that has no records at name, the end of its alias chain.
 func (p responseParser) parseNegative(m *dns.Msg, name zone.Name, a answer) answer {
+	outcome := OutcomeNoData
+	if m.Rcode == dns.RcodeNameError {
+		outcome = OutcomeNXDomain
+	}
 	for _, rr := range m.Ns {
 		soa, ok := rr.(*dns.SOA)
 		if !ok {
@@ -162,10 +166,7 @@ func (p responseParser) parseNegative(m *dns.Msg, name zone.Name, a answer) answ
 			if !apex.In(p.apex) {
 				return answer{err: fmt.Errorf("answers for %s instead of %s", apex, p.apex)}
 			}
-			a.view.Outcome = OutcomeNoData
-			if m.Rcode == dns.RcodeNameError {
-				a.view.Outcome = OutcomeNXDomain
-			}
+			a.view.Outcome = outcome
 			a.setNameTTL(min(soa.Hdr.Ttl, soa.Minttl))
 			if name == p.Name && !isParentSideType(p.Type) {
 				a.enclosingZone = apex
@@ -181,10 +182,7 @@ func (p responseParser) parseNegative(m *dns.Msg, name zone.Name, a answer) answ
 		a.nextHop = h
 		return a
 	}
-	a.view.Outcome = OutcomeNoData // not cached without an SOA record (RFC 2308, section 5)
-	if m.Rcode == dns.RcodeNameError {
-		a.view.Outcome = OutcomeNXDomain
-	}
+	a.view.Outcome = outcome // not cached without an SOA record (RFC 2308, section 5)
 	return a
 }
 

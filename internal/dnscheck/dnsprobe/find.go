@@ -63,7 +63,7 @@ func (p *Prober) enclosingZone(ctx context.Context, name zone.Name) (*zoneServer
 		if err != nil {
 			return nil, fmt.Errorf("find zone of %s: %w", name, err)
 		}
-		if names := nsTargets(m.Answer, at); len(names) > 0 {
+		if len(nsTargets(m.Answer, at)) > 0 {
 			return p.cacheZone(ctx, at, m.Answer)
 		}
 		// The SOA record in a negative answer names the zone (RFC 2308, section 3), unless the

@@ -55,13 +55,8 @@ func isPrivateName(n zone.Name) bool {
 	if n.NumLabels() < 2 {
 		return n != zone.Root
 	}
-	text := n.String()
-	for _, suffix := range privateZones {
-		if text == suffix || strings.HasSuffix(text, "."+suffix) {
-			return true
-		}
-	}
-	return false
+	text := "." + n.String()
+	return slices.ContainsFunc(privateZones[:], func(apex string) bool { return strings.HasSuffix(text, "."+apex) })
 }
 
 // isForbiddenAddr reports whether a is neither public nor in [Config.AllowedNetworks].

@@ -197,11 +197,9 @@ type questionTracer struct {
 }
 
 func (tr *questionTracer) trace(ctx context.Context, q zone.Question) Trace {
-	t := Trace{Question: q}
 	z, err := tr.zoneToQuery(ctx, q)
 	if err != nil {
-		t.ServerFailures = []string{redactLookupError(err)}
-		return t
+		return Trace{Question: q, ServerFailures: []string{redactLookupError(err)}}
 	}
 	return tr.traceAt(ctx, z, q, nil, 0)
 }
