@@ -96,9 +96,7 @@ const maxSanitizedLen = 255
 // Sanitize makes untrusted text safe to display. It collapses white space, removes non-printable
 // characters and truncates the result to 255 characters.
 func Sanitize(text string) string {
-	if len(text) > 4*maxSanitizedLen {
-		text = text[:4*maxSanitizedLen]
-	}
+	text = text[:min(len(text), 4*maxSanitizedLen)]
 	kept, length := strings.Builder{}, 0
 	for _, c := range strings.Join(strings.Fields(text), " ") {
 		if c != utf8.RuneError && unicode.IsPrint(c) && length < maxSanitizedLen {

@@ -203,7 +203,7 @@ func (s *session) Data(r io.Reader) error {
 	in := &meteredReader{r: r, memory: s.server.messageMemory, clientNetwork: s.clientNetwork}
 	defer func() { in.memory.Release(s.clientNetwork, in.bytesCharged) }()
 	message, err := io.ReadAll(in)
-	if smtpErr := (*smtp.SMTPError)(nil); errors.As(err, &smtpErr) {
+	if smtpErr, ok := errors.AsType[*smtp.SMTPError](err); ok {
 		return smtpErr
 	} else if err != nil {
 		return errTempFail // for example, a read timeout
