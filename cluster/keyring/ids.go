@@ -50,7 +50,7 @@ func (kr *Keyring) NewDomainID(n zone.Name, tenant string) (state.ID, error) {
 	if _, err := io.ReadFull(kr.config.Random, id[:idRandomSize]); err != nil {
 		return id, fmt.Errorf("generating ID: %w", err)
 	}
-	version, err := kr.sealer.sealingKEKVersion()
+	version, err := kr.SealingKEKVersion()
 	if err != nil {
 		return id, err
 	}

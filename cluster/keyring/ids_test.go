@@ -23,7 +23,7 @@ func TestDomainIDAuthenticatesNameAndTenant(t *testing.T) {
 		t.Helper()
 		keks, err := keys.OpenKEKFile(path)
 		must(t, err)
-		n.config.KEKs, n.sealer.config.KEKs = keks, keks
+		n.config.KEKs = keks
 	}
 	checkProof := func(when string, id state.ID, name, tenant string, want DomainIDProof) {
 		t.Helper()

@@ -4,6 +4,7 @@ import (
 	"context"
 	"fmt"
 	"io"
+	"sync"
 	"time"
 
 	"authd/cluster/state"
@@ -25,12 +26,17 @@ type Config struct {
 // for concurrent use.
 type Keyring struct {
 	config Config
-	sealer *sealer
+
+	mu                 sync.Mutex // guards the fields below, which belong to CheckSealing
+	lastCheckAt        time.Time
+	checkedKEKVersions []uint16 // the node's KEK versions at lastCheckAt
+	nextDomainToCheck  state.ID
+	lastErr            error
 }
 
 // New returns a Keyring with the given configuration.
 func New(config Config) *Keyring {
-	return &Keyring{config: config, sealer: &sealer{config: config}}
+	return &Keyring{config: config}
 }
 
 // NewID generates a random ID for an object other than a domain. For domains, use
@@ -84,7 +90,7 @@ func (kr *Keyring) sealPair(id state.ID, p *keys.Pair) (keys.Key, error) {
 	k := keys.Key{Payload: p.Payload()}
 	compact := p.CompactPrivateKey()
 	defer clear(compact)
-	sealed, err := kr.sealer.seal(k.Binding(id.String()), compact)
+	sealed, err := kr.seal(k.Binding(id.String()), compact)
 	if err != nil {
 		return keys.Key{}, fmt.Errorf("sealing key: %w", err)
 	}

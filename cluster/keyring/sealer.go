@@ -7,7 +7,6 @@ import (
 	"io"
 	"maps"
 	"slices"
-	"sync"
 	"time"
 
 	"authd/cluster/state"
@@ -21,19 +20,6 @@ const (
 	// maxDomainsPerKEKCheck limits the domains that one check scans for a sealed key to open.
 	maxDomainsPerKEKCheck = 256
 )
-
-// A sealer encrypts with this node's KEK. It also checks that the node can open private keys,
-// because its KEK file may belong to another cluster or lack the newest version. Each check opens a
-// key of a different domain, so a damaged key is eventually found too.
-type sealer struct {
-	config Config
-
-	mu                 sync.Mutex // guards the fields below
-	lastCheckAt        time.Time
-	checkedKEKVersions []uint16 // the node's KEK versions at lastCheckAt
-	nextDomainToCheck  state.ID
-	lastErr            error
-}
 
 // ErrWrongKEK indicates that a node lacks the cluster's key-encryption key.
 var ErrWrongKEK = errors.New("the KEK is wrong or missing")
@@ -101,28 +87,29 @@ func CanOpenKEKVersion(st state.State, k keys.KEKStore, version uint16) bool {
 	return false
 }
 
-func (s *sealer) seal(b keys.SealBinding, plain []byte) ([]byte, error) {
-	version, err := s.sealingKEKVersion()
+func (kr *Keyring) seal(b keys.SealBinding, plain []byte) ([]byte, error) {
+	version, err := kr.SealingKEKVersion()
 	if err != nil {
 		return nil, err
 	}
-	return s.config.KEKs.SealWithVersion(s.config.Random, version, b, plain)
+	return kr.config.KEKs.SealWithVersion(kr.config.Random, version, b, plain)
 }
 
-// sealingKEKVersion returns the KEK version to seal with. That is the root secret's version, the
-// only one that the node can check. A KEK rotation reseals the root secret first.
-func (s *sealer) sealingKEKVersion() (uint16, error) {
-	st := s.config.State()
-	if v, err := CheckKEK(st, s.config.KEKs); v != 0 || err != nil {
+// SealingKEKVersion returns the version of the key-encryption key to seal with, or an error that
+// wraps [ErrWrongKEK] if this node must not seal. It is the root secret's version, the only one
+// that the node can check. A KEK rotation reseals the root secret first.
+func (kr *Keyring) SealingKEKVersion() (uint16, error) {
+	st := kr.config.State()
+	if v, err := CheckKEK(st, kr.config.KEKs); v != 0 || err != nil {
 		return v, err
 	}
-	return s.bootstrapKEKVersion(st), nil
+	return kr.bootstrapKEKVersion(st), nil
 }
 
 // bootstrapKEKVersion returns the KEK version to seal with while st has no root secret and no CA:
 // the one that the operator selected, or else the most used one. Other nodes may lack a version
 // that was only added to this node's file.
-func (s *sealer) bootstrapKEKVersion(st state.State) uint16 {
+func (kr *Keyring) bootstrapKEKVersion(st state.State) uint16 {
 	if v := st.KEKVersion(); v != 0 {
 		return v
 	}
@@ -132,44 +119,46 @@ func (s *sealer) bootstrapKEKVersion(st state.State) uint16 {
 			mostUsed, maxCount = v, count
 		}
 	}
-	versions := s.config.KEKs.Versions()
+	versions := kr.config.KEKs.Versions()
 	if len(versions) > 0 && !slices.Contains(versions, mostUsed) {
 		return versions[len(versions)-1]
 	}
 	return mostUsed
 }
 
-// cachedCheck returns an error if this node cannot open private keys. It repeats the check after
-// kekCheckInterval, or when the KEK versions change.
-func (s *sealer) cachedCheck() error {
-	s.mu.Lock()
-	defer s.mu.Unlock()
-	now := s.config.Now()
-	versions := s.config.KEKs.Versions()
-	if s.lastCheckAt.IsZero() || now.Sub(s.lastCheckAt).Abs() >= kekCheckInterval ||
-		!slices.Equal(versions, s.checkedKEKVersions) {
-		s.lastCheckAt = now
-		s.checkedKEKVersions = versions
-		s.lastErr = s.check()
+// CheckSealing returns an error if this node cannot seal or open private keys, because its KEK file
+// may belong to another cluster or lack the newest version. It repeats the check after
+// kekCheckInterval, or when the KEK versions change. Each check opens a key of a different domain,
+// so a damaged key is eventually found too.
+func (kr *Keyring) CheckSealing() error {
+	kr.mu.Lock()
+	defer kr.mu.Unlock()
+	now := kr.config.Now()
+	versions := kr.config.KEKs.Versions()
+	if kr.lastCheckAt.IsZero() || now.Sub(kr.lastCheckAt).Abs() >= kekCheckInterval ||
+		!slices.Equal(versions, kr.checkedKEKVersions) {
+		kr.lastCheckAt = now
+		kr.checkedKEKVersions = versions
+		kr.lastErr = kr.checkSealingNow()
 	}
-	return s.lastErr
+	return kr.lastErr
 }
 
-func (s *sealer) check() error {
-	if err := CheckKEKVersions(s.config.State(), s.config.KEKs.Versions(), "this node"); err != nil {
+func (kr *Keyring) checkSealingNow() error {
+	if err := CheckKEKVersions(kr.config.State(), kr.config.KEKs.Versions(), "this node"); err != nil {
 		return fmt.Errorf("%w; this node cannot deliver keys to signers", err)
 	}
-	if _, err := s.sealingKEKVersion(); err != nil {
+	if _, err := kr.SealingKEKVersion(); err != nil {
 		return fmt.Errorf("%w; this node cannot generate keys or deliver them to signers", err)
 	}
-	next, found, err := tryOpenNextKey(s.config.State(), s.config.KEKs, s.nextDomainToCheck, maxDomainsPerKEKCheck)
-	s.nextDomainToCheck = next
+	next, found, err := tryOpenNextKey(kr.config.State(), kr.config.KEKs, kr.nextDomainToCheck, maxDomainsPerKEKCheck)
+	kr.nextDomainToCheck = next
 	switch {
 	case err != nil:
 		return fmt.Errorf(
 			"%w; check that this node has this cluster's KEK. Until then, it cannot deliver keys to signers", err)
 	case !found && next != (state.ID{}):
-		return s.lastErr // this scan found no key to open, so keep the last result
+		return kr.lastErr // this scan found no key to open, so keep the last result
 	}
 	return nil
 }
@@ -237,13 +226,6 @@ func TryOpenKey(st state.State, k keys.KEKStore) (found bool, err error) {
 	_, found, err = tryOpenNextKey(st, k, state.ID{}, st.DomainCount())
 	return found, err
 }
-
-// SealingKEKVersion returns the version of the key-encryption key to seal with, or an error that
-// wraps [ErrWrongKEK] if this node must not seal.
-func (kr *Keyring) SealingKEKVersion() (uint16, error) { return kr.sealer.sealingKEKVersion() }
-
-// CheckSealing returns an error if this node cannot seal or open private keys.
-func (kr *Keyring) CheckSealing() error { return kr.sealer.cachedCheck() }
 
 // CheckGenerator returns an error if the key generator has failed. It returns nil if the source
 // does not report failures.

@@ -21,7 +21,7 @@ func TestCheckSealingFindsUndecryptableKey(t *testing.T) {
 	n.addDomain("a.customer.test.")
 	n.addDomain("b.customer.test.")
 	check := func() error {
-		n.sealer.lastCheckAt = time.Time{}
+		n.lastCheckAt = time.Time{}
 		return n.CheckSealing()
 	}
 	for range 5 {

@@ -71,7 +71,7 @@ func (kr *Keyring) NewRootSecret(random io.Reader) (nodes.PutSecret, error) {
 
 // SealSecret encrypts a named secret for use in [nodes.PutSecret].
 func (kr *Keyring) SealSecret(name string, plain []byte) (nodes.Secret, error) {
-	sealed, err := kr.sealer.seal(SecretSealBinding(name), plain)
+	sealed, err := kr.seal(SecretSealBinding(name), plain)
 	if err != nil {
 		return nodes.Secret{}, fmt.Errorf("sealing the secret %q: %w", name, err)
 	}
