@@ -72,13 +72,15 @@ func (cfg *Config) Fork(o *cow.ForkID) Config {
 
 // Checksum computes the checksum of the platform zones, name servers and pools.
 func (cfg *Config) Checksum() (sum apply.Checksum) {
-	add := func(v any) bool {
-		sum += apply.HashObject(apply.SeedHeader, v)
-		return true
+	for p := range cfg.AllZones() {
+		sum += apply.HashObject(apply.SeedHeader, p)
 	}
-	cfg.zones.Scan(func(_ uint32, p *Zone) bool { return add(p) })
-	cfg.nameServersByLabel.Scan(func(_ string, s *NameServer) bool { return add(s) })
-	cfg.pools.Scan(func(_ string, p *Pool) bool { return add(p) })
+	for s := range cfg.NameServers() {
+		sum += apply.HashObject(apply.SeedHeader, s)
+	}
+	for p := range cfg.Pools() {
+		sum += apply.HashObject(apply.SeedHeader, p)
+	}
 	return sum
 }
 

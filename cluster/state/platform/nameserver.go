@@ -88,7 +88,7 @@ func (cfg *Config) RemoveNameServer(w Writer, c RemoveNameServer) (changed bool,
 	if s.domains > 0 {
 		return false, apply.Conflict("nameserver",
 			"%s cannot be deleted, because it is in the NS records of %s: change its addresses instead",
-			s.Label, english.Count(int(s.domains), "domain"))
+			s.Label, english.Count(s.domains, "domain"))
 	}
 	if cfg.nameServersByLabel.Len() == 1 && cfg.zones.Len() > 0 {
 		return false, apply.Conflict("nameserver",

@@ -227,14 +227,13 @@ func (cfg *Config) Pools() iter.Seq[*Pool] {
 func (cfg *Config) Pool(id string) (*Pool, bool) { return cfg.pools.Get(id) }
 
 // PoolByNumber returns the pool with the given number.
-func (cfg *Config) PoolByNumber(number uint32) (found *Pool, ok bool) {
-	cfg.pools.Scan(func(_ string, p *Pool) bool {
+func (cfg *Config) PoolByNumber(number uint32) (*Pool, bool) {
+	for p := range cfg.Pools() {
 		if p.Number == number {
-			found, ok = p, true
+			return p, true
 		}
-		return !ok
-	})
-	return found, ok
+	}
+	return nil, false
 }
 
 // SPFIncludeName returns the name at which a pool's SPF record is published, for customers to
@@ -271,10 +270,8 @@ func (cfg *Config) PutPool(w Writer, c PutPool) (changed bool, r *apply.Rejectio
 		if bytes.Equal(old.marshal(), spec.marshal()) {
 			return false, nil
 		}
-		next.Number = old.Number
-		next.Serial = old.Serial
-		next.numDomains = old.numDomains
-		next.numCNAMEDomains = old.numCNAMEDomains
+		*next = *old
+		next.PoolSpec = spec
 	} else if cfg.pools.Len() >= MaxPools {
 		return false, apply.Invalid("pool", "the cluster already has %d pools, and at most %d are allowed",
 			cfg.pools.Len(), MaxPools)
@@ -368,7 +365,7 @@ func (cfg *Config) RemovePool(w Writer, c RemovePool) (changed bool, r *apply.Re
 	if p.numDomains > 0 {
 		return false, apply.Conflict("pool",
 			"pool %s cannot be deleted while it has %s: move its domains to another pool first",
-			p.ID, english.Count(int(p.numDomains), "domain"))
+			p.ID, english.Count(p.numDomains, "domain"))
 	}
 	cow.Delete(&cfg.pools, p.ID)
 	if r := cfg.rerenderZonesIfAffected(w, p, nil, "pool"); r != nil {

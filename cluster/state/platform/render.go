@@ -69,16 +69,15 @@ func (cfg *Config) zonePlan(p *Zone, version uint16) zone.PlatformPlan {
 		}
 		plan.Secondaries = append(plan.Secondaries, zone.NameServer{Label: s.Name, Addresses: s.Addresses})
 	}
-	if first, ok := cfg.FirstZone(); ok && first.Number != p.Number {
-		return plan
+	if first, ok := cfg.FirstZone(); !ok || first.Number == p.Number {
+		for pool := range cfg.Pools() {
+			plan.Includes = append(plan.Includes, pool.answers.Includes()...)
+		}
+		if d := cfg.settings.DomainConnect; d.PublicKey != "" {
+			plan.Records = append(plan.Records, d.keyRecord(p.Apex))
+		}
 	}
-	for pool := range cfg.Pools() {
-		plan.Includes = append(plan.Includes, pool.answers.Includes()...)
-	}
-	if d := cfg.settings.DomainConnect; d.PublicKey != "" {
-		plan.Records = append(plan.Records, d.keyRecord(p.Apex))
-		slices.SortFunc(plan.Records, apply.CompareRRsets)
-	}
+	slices.SortFunc(plan.Records, apply.CompareRRsets)
 	return plan
 }
 
@@ -124,8 +123,7 @@ func SetupAndAPIHosts(apex zone.Name) (names []zone.Name) {
 	return names
 }
 
-// withSetupAndAPIRecords adds the address records of the [SetupAndAPIHosts] of p to sets, and
-// returns the sorted result.
+// withSetupAndAPIRecords adds the address records of the [SetupAndAPIHosts] of p to sets.
 func (cfg *Config) withSetupAndAPIRecords(p *Zone, sets []zone.RRset) []zone.RRset {
 	if cfg.settings.ACMEDirectoryURL == "" || cfg.NodesHidden() {
 		return sets
@@ -147,7 +145,6 @@ func (cfg *Config) withSetupAndAPIRecords(p *Zone, sets []zone.RRset) []zone.RRs
 			}
 		}
 	}
-	slices.SortFunc(sets, apply.CompareRRsets)
 	return sets
 }
 
@@ -235,7 +232,6 @@ func (cfg *Config) withDMARCReportRecords(p *Zone) []zone.RRset {
 			})
 		}
 	}
-	slices.SortFunc(sets, apply.CompareRRsets)
 	host := cfg.settings.DMARCReportHost
 	if host == "" || !host.In(p.Apex) {
 		return sets
@@ -246,7 +242,6 @@ func (cfg *Config) withDMARCReportRecords(p *Zone) []zone.RRset {
 	if servers := cfg.reportHostMXData(p); len(servers) > 0 && !hasOperatorMailRecord(p, host) {
 		sets = append(sets, zone.RRset{Owner: host, Type: zone.TypeMX, TTL: dmarcReportRecordTTL, Data: servers})
 	}
-	slices.SortFunc(sets, apply.CompareRRsets)
 	return sets
 }
 
@@ -264,12 +259,11 @@ func (cfg *Config) authorizedReportHosts(p *Zone) (hosts []zone.Name) {
 			add(s.Owner)
 		}
 	}
-	cfg.pools.Scan(func(_ string, pool *Pool) bool {
+	for pool := range cfg.Pools() {
 		for _, host := range parseReportHosts(pool.DMARC) {
 			add(host)
 		}
-		return true
-	})
+	}
 	return hosts
 }
 

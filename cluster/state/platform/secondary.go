@@ -164,9 +164,9 @@ func (cfg *Config) IsInNSRRset(s *Secondary, apex zone.Name) bool {
 // DNSSECSigningSecondary returns the secondary that signs the platform zones with DNSSEC, if there
 // is one.
 func (cfg *Config) DNSSECSigningSecondary() (*Secondary, bool) {
-	for i := range cfg.secondaries {
-		if cfg.secondaries[i].SignsZones {
-			return &cfg.secondaries[i], true
+	for s := range cfg.Secondaries() {
+		if s.SignsZones {
+			return s, true
 		}
 	}
 	return nil, false
@@ -185,10 +185,8 @@ func (cfg *Config) SecondaryOwningName(n, apex zone.Name) *Secondary {
 		return nil
 	}
 	child := n.Suffix(apex.NumLabels() + 1)
-	if i, ok := cfg.findSecondary(child.FirstLabel()); ok {
-		return &cfg.secondaries[i]
-	}
-	return nil
+	s, _ := cfg.Secondary(child.FirstLabel())
+	return s
 }
 
 func (s *Secondary) fields() apply.Fields {
@@ -219,7 +217,7 @@ func (cfg *Config) PutSecondary(w Writer, c PutSecondary) (changed bool, r *appl
 	if r := cfg.checkSecondaryName(w, c.Name); r != nil {
 		return false, r
 	}
-	pos, found := cfg.findSecondary(c.Name)
+	old, found := cfg.Secondary(c.Name)
 	addresses, r := cfg.checkSecondaryAddresses(c)
 	if r != nil {
 		return false, r
@@ -240,7 +238,7 @@ func (cfg *Config) PutSecondary(w Writer, c PutSecondary) (changed bool, r *appl
 	}
 	next := Secondary{Name: c.Name, Addresses: addresses, AddedAt: w.Time()}
 	if found {
-		next = cfg.secondaries[pos]
+		next = *old
 		if c.ServesDelegatedZones != next.ServesDelegatedZones && next.ListedInNSAt != 0 {
 			return false, apply.Conflict("serves_delegated_zones", "this setting cannot be changed while %s is in "+
 				"the NS records: add another secondary, and delete this one once the new one is serving",
@@ -268,14 +266,12 @@ func (cfg *Config) PutSecondary(w Writer, c PutSecondary) (changed bool, r *appl
 			return false, r
 		}
 	}
-	if found && !keyChanged && next.equal(&cfg.secondaries[pos]) {
+	if found && !keyChanged && next.equal(old) {
 		return false, nil
 	}
-	startsSigning := next.SignsZones && (!found || !cfg.secondaries[pos].SignsZones)
+	startsSigning := next.SignsZones && (!found || !old.SignsZones)
 	list := slices.Clone(cfg.secondaries)
-	var old *Secondary
-	if found {
-		old = &cfg.secondaries[pos]
+	if pos, _ := cfg.findSecondary(c.Name); found {
 		list[pos] = next
 	} else {
 		list = slices.Insert(list, pos, next)
@@ -391,10 +387,10 @@ func (cfg *Config) serverWithAddress(addresses []netip.Addr) (*NameServer, netip
 // secondaryWithAddress returns a secondary that has, or is moving to, one of the addresses, and
 // that address. It returns nil if there is none.
 func (cfg *Config) secondaryWithAddress(addresses []netip.Addr) (*Secondary, netip.Addr) {
-	for i := range cfg.secondaries {
+	for s := range cfg.Secondaries() {
 		for _, a := range addresses {
-			if s := &cfg.secondaries[i]; slices.Contains(s.Addresses, a) || slices.Contains(s.PendingAddresses, a) {
-				return &cfg.secondaries[i], a
+			if slices.Contains(s.Addresses, a) || slices.Contains(s.PendingAddresses, a) {
+				return s, a
 			}
 		}
 	}
@@ -439,9 +435,7 @@ func (cfg *Config) RecordSecondaryStatus(w Writer, c RecordSecondaryStatus) (cha
 		return false, apply.NotFound("name", "no secondary %s", apply.Quote(c.Name))
 	}
 	next := cfg.secondaries[pos]
-	if c.MarkedDown != nil {
-		next.MarkedDown = *c.MarkedDown
-	}
+	apply.SetIfPresent(&next.MarkedDown, c.MarkedDown)
 	if c.ListedInNS != nil && *c.ListedInNS != (next.ListedInNSAt != 0) {
 		next.ListedInNSAt = 0
 		next.ZonesNotYetLoaded = c.PendingZones

@@ -110,14 +110,13 @@ func (cfg *Config) EnclosingZone(n zone.Name) *Zone {
 }
 
 // OverlappingZone returns a platform zone whose apex is at, above or below n, or nil.
-func (cfg *Config) OverlappingZone(n zone.Name) (found *Zone) {
-	cfg.zones.Scan(func(_ uint32, p *Zone) bool {
+func (cfg *Config) OverlappingZone(n zone.Name) *Zone {
+	for p := range cfg.AllZones() {
 		if n.In(p.Apex) || p.Apex.In(n) {
-			found = p
+			return p
 		}
-		return found == nil
-	})
-	return found
+	}
+	return nil
 }
 
 // ZonesForCustomers returns the platform zones in which new domains get their names.
@@ -220,18 +219,19 @@ func (cfg *Config) RemoveZone(w Writer, c RemoveZone) (changed bool, r *apply.Re
 	}
 	if p.numDomains > 0 {
 		return false, apply.Conflict("zone", "%s cannot be deleted, because the DNS records of %s point to it",
-			c.Apex.Host(), english.Count(int(p.numDomains), "domain"))
+			c.Apex.Host(), english.Count(p.numDomains, "domain"))
 	}
 	if cfg.settings.DMARCReportHost.In(p.Apex) && cfg.settings.DMARCReportHost != "" {
 		return false, apply.Conflict("zone", "%s cannot be deleted, because it contains the DMARC report host. "+
 			"To clear that, run: authd settings set --dmarc-report-host \"\"", c.Apex.Host())
 	}
-	if first, _ := cfg.FirstZone(); first.Number == p.Number && cfg.pools.Len() > 0 {
+	first, _ := cfg.FirstZone()
+	if first == p && cfg.pools.Len() > 0 {
 		return false, apply.Conflict("zone",
 			"%s cannot be deleted, because it serves the SPF includes of %s: delete all pools first",
 			c.Apex.Host(), english.Count(cfg.pools.Len(), "pool"))
 	}
-	if first, _ := cfg.FirstZone(); first == p && cfg.settings.DomainConnect.PublicKey != "" {
+	if first == p && cfg.settings.DomainConnect.PublicKey != "" {
 		return false, apply.Conflict("zone",
 			"%s publishes the Domain Connect key: clear domain_connect_provider first", c.Apex.Host())
 	}
@@ -307,9 +307,6 @@ func (cfg *Config) resetAllServersSignSince() {
 
 // fields includes the records, because deleting a zone deletes them.
 func (z *Zone) fields() apply.Fields {
-	if z == nil {
-		return nil
-	}
 	f := apply.RecordFields(z.Records, nil)
 	f["contact"] = z.Contact()
 	f["used_for_new_domains"] = strconv.FormatBool(!z.Internal)
