@@ -199,7 +199,7 @@ func (m *DMARCTotals) addCounts(c *RecordDMARCReport, reported *DMARCReportDomai
 		}
 		for _, reportedItem := range reported.Keys {
 			if reportedItem.KeyID == id {
-				total.add(reportedItem, startOfDay(min(max(c.Begin, st.unixTime(k.FirstSigned)), c.End)))
+				total.add(reportedItem, startOfDay(min(max(c.Begin, st.UnixTime(k.FirstSigned)), c.End)))
 			}
 		}
 		if total.Since != 0 {
@@ -438,7 +438,7 @@ func (m *DMARCTotals) applyVerdicts(reported *receiverReport, d *Domain, st Stat
 		}
 		return keys.Slot{}
 	}
-	activatedAt := st.unixTime(failing.FirstSigned)
+	activatedAt := st.UnixTime(failing.FirstSigned)
 	isOtherReceiver := m.FailingReceiverBits&reported.receiverBit == 0
 	if m.FailingReceiverBits == 0 || isOtherReceiver && m.KeyFailingSince < startOfDay(activatedAt) {
 		// If the failure predates this key, it was another key's.

@@ -79,7 +79,7 @@ func (st State) NextTaskAt() int64 {
 			return false
 		})
 	}
-	return st.unixTime(first)
+	return st.UnixTime(first)
 }
 
 // queueSpan is the distance between two queues in indexByDueTime. It exceeds any real time.

@@ -71,7 +71,7 @@ func (st State) healthEnv(d *Domain, now int64) *health.Env {
 		env.KeyDueAt = max(env.KeyDueAt, int64(due)+env.Jumps)
 	}
 	if len(d.leakedKeys().Selectors) > 0 {
-		env.LeakDeadline = st.unixTime(d.exposedSince + timing.MaxExposure())
+		env.LeakDeadline = st.UnixTime(d.exposedSince + timing.MaxExposure())
 	}
 	addTip := func(code string, until int64) {
 		tip := health.OperatorProblem(code, health.Tip)

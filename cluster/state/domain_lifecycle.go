@@ -306,7 +306,7 @@ func (w *writer) patchDomain(c PatchDomain) Result {
 // leavePool records that d has left a pool, and replaces the keys that its signers may have.
 func (w *writer) leavePool(d *Domain, pool string) {
 	d.PoolChangedAt = w.time
-	d.addFormerPool(FormerPool{pool, w.time, w.keyTime()})
+	d.addFormerPool(FormerPool{pool, w.time, w.KeyTime()})
 	d.requestRotation(ID{}, keys.Never)
 }
 

@@ -42,14 +42,19 @@ func (w *writer) advanceTime(c AdvanceTime) Result {
 }
 
 // KeyTime returns the key clock's reading at the last entry.
-func (st State) KeyTime() keys.Time { return st.keyTime() }
+func (st State) KeyTime() keys.Time { return st.KeyTimeAt(st.time) }
 
 // KeyTimeAt returns the key clock's reading at a cluster time after the last jump.
-func (st State) KeyTimeAt(unix int64) keys.Time { return st.keyTimeAt(unix) }
+func (st State) KeyTimeAt(unix int64) keys.Time { return keys.Time(unix - st.timeJumps.Total) }
 
 // UnixTime is the inverse of [State.KeyTimeAt]. It returns 0 for 0 and for [keys.Never]. A reading
 // from before a jump appears later by the length of the jump.
-func (st State) UnixTime(at keys.Time) int64 { return st.unixTime(at) }
+func (st State) UnixTime(at keys.Time) int64 {
+	if at == 0 || at == keys.Never {
+		return 0
+	}
+	return int64(at) + st.timeJumps.Total
+}
 
 // KeyTiming returns the waits of the key life cycle.
 func (st State) KeyTiming() keys.Timing {
@@ -59,32 +64,21 @@ func (st State) KeyTiming() keys.Timing {
 	return keys.DefaultTiming()
 }
 
-// A clock holds cluster time, and converts between it and the key clock.
+// A clock holds cluster time, and the jumps by which the key clock is behind it.
 type clock struct {
 	time      int64 // in Unix seconds
 	timeJumps TimeJumps
 }
 
-func (c *clock) keyTime() keys.Time { return c.keyTimeAt(c.time) }
+// keyTimeFor is like KeyTimeAt, for the present time of a reader whose clock may be behind the log.
+func (st State) keyTimeFor(now int64) keys.Time { return st.KeyTimeAt(max(now, st.time)) }
 
-func (c *clock) keyTimeAt(unix int64) keys.Time { return keys.Time(unix - c.timeJumps.Total) }
-
-// keyTimeFor is like keyTimeAt, for the present time of a reader whose clock may be behind the log.
-func (c *clock) keyTimeFor(now int64) keys.Time { return c.keyTimeAt(max(now, c.time)) }
-
-// keyDeadline is like keyTimeAt, but returns [keys.Never] for 0.
-func (c *clock) keyDeadline(unix int64) keys.Time {
+// keyDeadline is like KeyTimeAt, but returns [keys.Never] for 0.
+func (st State) keyDeadline(unix int64) keys.Time {
 	if unix == 0 {
 		return keys.Never
 	}
-	return c.keyTimeAt(unix)
-}
-
-func (c *clock) unixTime(at keys.Time) int64 {
-	if at == 0 || at == keys.Never {
-		return 0
-	}
-	return int64(at) + c.timeJumps.Total
+	return st.KeyTimeAt(unix)
 }
 
 // Watermarks records how far name servers and tracked signers have followed the log, and how far
@@ -147,7 +141,7 @@ type RecordWatermarks struct {
 func (RecordWatermarks) Code() apply.Code { return 49 }
 
 func (w *writer) recordWatermarks(c RecordWatermarks) (result Result) {
-	now, timing := w.keyTime(), w.KeyTiming()
+	now, timing := w.KeyTime(), w.KeyTiming()
 	add := func(to *keys.Watermark, upTo, keep keys.Time) {
 		mark := keys.Mark{At: now, UpTo: min(upTo, now)}
 		result.Changed = result.Changed || mark.UpTo > to.UpTo()

@@ -24,7 +24,7 @@ func (st State) markLeaked(r *Rotation, d *Domain) (imports []leakedImport) {
 			if isGone || !st.hasLeaked(r, d, s) {
 				continue
 			}
-			r.markSlot(d, s, st.keyTime())
+			r.markSlot(d, s, st.KeyTime())
 			if s.Key.Imported {
 				imports = append(imports, leakedImport{r.ID, s.Key.Payload})
 			}
@@ -98,7 +98,7 @@ func (w *writer) markOtherHolders() {
 				if s.Leaked && !mustStop {
 					return resultUnchanged
 				}
-				r.markSlot(d, s, w.keyTime())
+				r.markSlot(d, s, w.KeyTime())
 				if !r.Awaits(d) {
 					w.rotations.edit(r.ID).Counts.Total++
 					d.requestRotation(r.ID, 0)
@@ -117,7 +117,7 @@ func (st State) leak(d *Domain, all bool) {
 	for i := range d.Rings {
 		d.Rings[i].Leak(all)
 	}
-	d.exposedSince = st.keyTime()
+	d.exposedSince = st.KeyTime()
 }
 
 // isInEmergency reports whether d signs with a leaked key, is waiting for the successor of one, or
@@ -203,7 +203,7 @@ func (w *writer) updateExposure(old, d *Domain) {
 	if !d.leakedKeys().Exposed() {
 		d.exposedSince = 0
 	} else if d.exposedSince == 0 {
-		d.exposedSince = w.keyTime()
+		d.exposedSince = w.KeyTime()
 	}
 	w.leaksCachedUntil = max(w.leaksCachedUntil, d.LeakCachedUntil)
 }

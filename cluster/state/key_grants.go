@@ -166,7 +166,7 @@ func (w *writer) recordFormerCosigner(prev, next *platform.Pool) {
 	}
 	for _, cosigner := range w.TenantDomainsNamed(prev.CosigningTenant, prev.CosigningDomain) {
 		w.editDomain(cosigner.ID, func(_, d *Domain) Result {
-			d.addFormerPool(FormerPool{prev.ID, w.time, w.keyTime()})
+			d.addFormerPool(FormerPool{prev.ID, w.time, w.KeyTime()})
 			return resultChanged
 		})
 	}

@@ -43,10 +43,9 @@ const (
 type publicKeyHash [keyHashSize]byte
 
 // hashPublicKey hashes the TXT payload of a key, which must be in authd's canonical form.
-func hashPublicKey(payload string) (h publicKeyHash) {
+func hashPublicKey(payload string) publicKeyHash {
 	sum := sha256.Sum256([]byte(payload))
-	copy(h[:], sum[:])
-	return h
+	return publicKeyHash(sum[:])
 }
 
 func (h publicKeyHash) shard() uint32 {
@@ -99,25 +98,12 @@ func (x *publicKeyIndex) remove(h publicKeyHash, id ID) {
 		panic("public key index has no entry for a key of domain " + id.String() + ": this is a bug: " +
 			"stop this node and report it")
 	}
-	entry, next := "", x.secondDomainWithKey(h)
-	if next != "" {
-		cow.Delete(&x.sharedKeyEntries, string(h[:])+next)
-		entry = h.suffix() + next
+	entry := ""
+	if next := firstKey(&x.sharedKeyEntries, string(h[:]), string(h[:])); next != "" {
+		cow.Delete(&x.sharedKeyEntries, next)
+		entry = h.suffix() + next[keyHashSize:]
 	}
 	x.shards.Set(h.shard(), shard[:offset]+entry+shard[offset+keyIndexEntrySize:])
-}
-
-// secondDomainWithKey returns the ID prefix of the second domain that has the key with hash h, or
-// "" if the key is not shared.
-func (x *publicKeyIndex) secondDomainWithKey(h publicKeyHash) (idPrefix string) {
-	x.sharedKeyEntries.Ascend(string(h[:]), func(key string, _ struct{}) bool {
-		idPrefix, _ = strings.CutPrefix(key, string(h[:]))
-		if len(idPrefix) != idPrefixSize {
-			idPrefix = "" // the entry is for another hash
-		}
-		return false
-	})
-	return idPrefix
 }
 
 // domainIDsWithKey returns the IDs of up to maxDomainsScannedPerKey domains that have a key with
@@ -144,14 +130,8 @@ func (st State) scanDomainsWithKey(h publicKeyHash, yield func(ID) bool) {
 
 // idWithPrefix returns the ID of the domain whose ID begins with idPrefix, or the zero ID if there
 // is none.
-func (t *domainTable) idWithPrefix(idPrefix string) (id ID) {
-	t.Ascend(idPrefix, func(key string, _ storedDomain) bool {
-		if strings.HasPrefix(key, idPrefix) {
-			id = idFromTableKey(key)
-		}
-		return false
-	})
-	return id
+func (t *domainTable) idWithPrefix(idPrefix string) ID {
+	return idFromTableKey(firstKey(&t.Table, idPrefix, idPrefix))
 }
 
 // checkFreshKeys validates generated keys that are offered to d.

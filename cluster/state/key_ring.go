@@ -158,7 +158,7 @@ func (st State) rotationPolicy(d *Domain) keys.Policy {
 // keyFacts returns the facts of r, a ring of d, at now, and the time at which a link next changes
 // by itself. It leaves RotateBefore 0, so the facts allow no planned switch.
 func (st State) keyFacts(d *Domain, r *Ring, m *Watermarks, now keys.Time) (keys.Facts, keys.Time) {
-	links, next := st.links(d, r, st.unixTime(now))
+	links, next := st.links(d, r, st.UnixTime(now))
 	return keys.Facts{
 		Now:           now,
 		Servers:       m.Servers,
@@ -248,7 +248,7 @@ func (st State) forecast(d *Domain, ring *Ring, start, lag keys.Time) iter.Seq[P
 			if step.To == keys.Active {
 				rotateAt = keys.Never
 			}
-			if !yield(PlannedStep{step, st.unixTime(now)}) {
+			if !yield(PlannedStep{step, st.UnixTime(now)}) {
 				return
 			}
 		}
@@ -279,18 +279,18 @@ func (st State) NextSwitch(d *Domain, r *Ring, now int64) (int64, Wait) {
 		if step.To != keys.Active {
 			continue
 		}
-		at, s := st.keyTimeAt(step.At), &r.Slots[step.Slot]
+		at, s := st.KeyTimeAt(step.At), &r.Slots[step.Slot]
 		switch {
 		case at <= keyNow:
-			return st.unixTime(at), WaitNone
+			return st.UnixTime(at), WaitNone
 		case at == st.rotationDueAt(d, r):
-			return st.unixTime(at), WaitSchedule
+			return st.UnixTime(at), WaitSchedule
 		case s.Stage >= keys.Active:
-			return st.unixTime(at), WaitSlot
+			return st.UnixTime(at), WaitSlot
 		case s.Stage == keys.Standby && s.Since >= st.watermarks.Servers.UpTo():
-			return st.unixTime(at), WaitServers
+			return st.UnixTime(at), WaitServers
 		}
-		return st.unixTime(at), WaitCaches
+		return st.UnixTime(at), WaitCaches
 	}
 	return 0, WaitCustomer
 }

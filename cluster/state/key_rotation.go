@@ -363,7 +363,7 @@ func (w *writer) startRotation(c StartRotation) Result {
 		Actor:        sanitizeText(w.entry.Actor, maxActorLen),
 		Reason:       w.Reason(),
 		StartedAt:    w.time,
-		Before:       w.keyTime() + 1,
+		Before:       w.KeyTime() + 1,
 		Marking:      len(c.Scope.Domains) != 1,
 	}
 	w.rotations = append(slices.Clip(w.rotations), r)

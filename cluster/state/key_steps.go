@@ -48,7 +48,7 @@ func (w *writer) advanceDomain(c AdvanceDomain) Result {
 // its last retired key, or 0 if it has none.
 func (st State) lastRevocation(d *Domain) (at int64) {
 	for i := range d.Rings {
-		for step := range st.forecast(d, &d.Rings[i], st.keyTime(), 0) {
+		for step := range st.forecast(d, &d.Rings[i], st.KeyTime(), 0) {
 			at = max(at, step.At)
 		}
 	}
@@ -58,7 +58,7 @@ func (st State) lastRevocation(d *Domain) (at int64) {
 // stepKeys takes the steps that are due in the rings of d. It publishes only the keys in fresh, and
 // makes a planned switch only if rotate is set.
 func (w *writer) stepKeys(d *Domain, fresh []keys.Key, rotate bool) {
-	now, timing := w.keyTime(), w.KeyTiming()
+	now, timing := w.KeyTime(), w.KeyTiming()
 	for i := range d.Rings {
 		r := &d.Rings[i]
 		key := keyOf(fresh, r.Algorithm)
@@ -101,7 +101,7 @@ func (w *writer) restartStandbys(d *Domain) {
 	}
 	for s := range d.allSlots() {
 		if s.Stage == keys.Standby {
-			s.Since = w.keyTime()
+			s.Since = w.KeyTime()
 		}
 	}
 }
@@ -178,10 +178,10 @@ func (w *writer) initRings(d *Domain, c AddDomain) *apply.Rejection {
 			return apply.Invalid("keys", "the pool does not use the key algorithm %s", k.Algorithm())
 		}
 		slot := slices.IndexFunc(r.Slots, func(s keys.Slot) bool { return s.Stage == keys.Empty })
-		r.Apply(keys.Step{Slot: slot, To: keys.Standby}, k, w.keyTime())
+		r.Apply(keys.Step{Slot: slot, To: keys.Standby}, k, w.KeyTime())
 		if !r.Used && !w.Settings().RequiresVerification(d) {
 			// The customer's DNS does not exist, so there is no receiver to wait for.
-			r.Apply(keys.Step{Slot: slot, To: keys.Active}, keys.Key{}, w.keyTime())
+			r.Apply(keys.Step{Slot: slot, To: keys.Active}, keys.Key{}, w.KeyTime())
 		}
 	}
 	return nil
@@ -219,7 +219,7 @@ func (w *writer) importKey(d *Domain, k ImportedKey) *apply.Rejection {
 		r.Slots = append(r.Slots, keys.Slot{})
 	}
 	r.Slots[slot] = keys.Slot{Selector: k.Selector, Key: k.Key}
-	r.Apply(keys.Step{Slot: slot, To: keys.Active}, keys.Key{}, w.keyTime())
+	r.Apply(keys.Step{Slot: slot, To: keys.Active}, keys.Key{}, w.KeyTime())
 	return nil
 }
 
@@ -278,7 +278,7 @@ func (w *writer) acknowledgeChanges(c AcknowledgeChanges) Result {
 		return rejected(apply.Conflict("signer", "the token belongs to %s", apply.Quote(t.Signer)))
 	}
 	// Subtracting even the jumps since the event can only make the cursor earlier.
-	cursor := max(t.Cursor, w.keyTimeAt(w.SyncedAt(c.Seq, w.time)))
+	cursor := max(t.Cursor, w.KeyTimeAt(w.SyncedAt(c.Seq, w.time)))
 	if cursor == t.Cursor && c.Signer == t.Signer {
 		return resultUnchanged
 	}

@@ -238,17 +238,17 @@ func (d *Domain) orgDomainVerificationRank() string {
 // than the one with the index key ownKey has a domain. Claims count only if no domain there is
 // active.
 func (st State) orgDomainHasOtherTenant(n zone.Name, ownKey string) bool {
-	index := &st.indexes[indexByOrgDomain]
+	index := &st.indexes[indexByOrgDomain].Table
 	for n := range n.Suffixes() {
 		for _, rank := range [...]string{orgClassFormerlyVerified, orgClassVerified, orgClassBounceOnly} {
 			prefix := n.SortKey() + exactNameSep + rank
-			first := index.firstKey(prefix, prefix)
+			first := firstKey(index, prefix, prefix)
 			if first == "" {
 				continue
 			}
 			// Each tenant's keys are one range, so any other tenant's are before or after it.
 			isFirstOwn := strings.HasPrefix(first, prefix+ownKey)
-			if !isFirstOwn || index.firstKey(prefix+ownKey+keySuffixAfterAllIDs, prefix) != "" {
+			if !isFirstOwn || firstKey(index, prefix+ownKey+keySuffixAfterAllIDs, prefix) != "" {
 				return true
 			}
 			if rank == orgClassVerified {

@@ -176,7 +176,7 @@ func (st State) searchPrefixes(text string) iter.Seq[string] {
 		partial := strings.Join(labels, "\x00") // the format of zone.Name.SortKey
 		from := ""
 		for range maxSearchTLDs {
-			key := st.indexes[indexByName].firstKey(from, "")
+			key := firstKey(&st.indexes[indexByName].Table, from, "")
 			if key == "" {
 				return
 			}

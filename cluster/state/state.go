@@ -147,7 +147,7 @@ func (st State) PlatformConfig() *platform.Config { return &st.platformConfig }
 // unseal them. The leader then generates new ones.
 func (st State) WithoutSecrets() State {
 	w := st.fork()
-	w.nodes = w.nodes.WithoutSecrets()
+	w.nodes.RemoveSecretsWithPrefix("")
 	return w.State
 }
 
@@ -250,10 +250,9 @@ func (st State) fork() *writer {
 }
 
 // truncatedSHA256 returns the first 16 bytes of the SHA-256 hash of text.
-func truncatedSHA256(text string) (h [16]byte) {
+func truncatedSHA256(text string) [16]byte {
 	sum := sha256.Sum256([]byte(text))
-	copy(h[:], sum[:])
-	return h
+	return [16]byte(sum[:])
 }
 
 // timeIndexKey returns an index key that orders domains by time and then by ID.

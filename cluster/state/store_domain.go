@@ -523,20 +523,13 @@ func (c *domainCodec) uvarint() uint64 {
 
 // longUvarint decodes an unsigned varint of any length. It accepts only the shortest encoding.
 func (c *domainCodec) longUvarint() uint64 {
-	var v uint64
-	for i := 0; i < len(c.in) && i < binary.MaxVarintLen64; i++ {
-		b := c.in[i]
-		if b < 0x80 {
-			if i == binary.MaxVarintLen64-1 && b > 1 || i > 0 && b == 0 {
-				break
-			}
-			c.in = c.in[i+1:]
-			return v | uint64(b)<<(7*i)
-		}
-		v |= uint64(b&0x7f) << (7 * i)
+	v, size := binary.Uvarint([]byte(c.in[:min(len(c.in), binary.MaxVarintLen64)]))
+	if size <= 0 || size > 1 && c.in[size-1] == 0 {
+		c.fail()
+		return 0
 	}
-	c.fail()
-	return 0
+	c.in = c.in[size:]
+	return v
 }
 
 // readString decodes a length-prefixed string. The result aliases the input.

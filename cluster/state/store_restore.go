@@ -219,7 +219,7 @@ func (w *reconciler) keepLiveKeyData() {
 		w.clock = w.live.clock
 		w.advanceTime(AdvanceTime{To: backupTime})
 	}
-	w.watermarks = Watermarks{LastPublished: w.keyTime(), LastRetired: w.keyTime()}
+	w.watermarks = Watermarks{LastPublished: w.KeyTime(), LastRetired: w.KeyTime()}
 	w.leaksCachedUntil = max(w.leaksCachedUntil, w.live.leaksCachedUntil)
 	unfinished := slices.DeleteFunc(slices.Clone(w.rotations), func(r *Rotation) bool {
 		return r.FinishedAt != 0 || w.live.rotations.find(r.ID) != nil
@@ -256,7 +256,7 @@ func (w *reconciler) reconcileRestoredKeys(list []ID, backupRotations []*Rotatio
 				w.keepLiveDomainData(d, current)
 				return resultChanged
 			}
-			recoverRings(d, w.keyTime())
+			recoverRings(d, w.KeyTime())
 			d.isUnused = false // It may have been verified since the backup.
 			// Any of its keys may have signed by the time of such an emergency.
 			hasLeak := slices.ContainsFunc(laterEmergencies, func(r *Rotation) bool { return r.selects(d) })
@@ -302,7 +302,7 @@ func (w *reconciler) keepLiveDomainData(d, live *Domain) {
 		*d = kept
 	} else {
 		// The domain was set up again, and these keys may have signed under other names.
-		recoverRings(d, w.keyTime())
+		recoverRings(d, w.KeyTime())
 		w.leak(d, true)
 	}
 	d.adoptHealth(live)

@@ -618,8 +618,8 @@ func (r *snapshotReader) readSectionsAfterDomains(w *writer, f snapshotFrame) er
 			return err
 		}
 	}
-	if err := r.checkKeyCount(); err != nil {
-		return err
+	if !r.rerender && r.keysNotYetIndexed != 0 { // The index needs one entry for each key of the domains.
+		return fmt.Errorf("public key index does not match the domains: %w", apply.ErrCorrupt)
 	}
 	log, err := audit.Load(chain, events)
 	w.audit = log
@@ -703,12 +703,4 @@ func (r *snapshotReader) readSharedKeyEntry(w *writer, item string) error {
 	}
 	_, duplicate := cow.Put(&w.publicKeys.sharedKeyEntries, strings.Clone(item), struct{}{})
 	return corruptIf(duplicate)
-}
-
-// checkKeyCount verifies that the public key index has one entry for each key of the domains.
-func (r *snapshotReader) checkKeyCount() error {
-	if !r.rerender && r.keysNotYetIndexed != 0 {
-		return fmt.Errorf("public key index does not match the domains: %w", apply.ErrCorrupt)
-	}
-	return nil
 }

@@ -1,6 +1,7 @@
 package state
 
 import (
+	"cmp"
 	"fmt"
 	"runtime"
 	"slices"
@@ -71,7 +72,13 @@ func (r *snapshotReader) readDomains(w *writer, f snapshotFrame) (*indexBuilder,
 	wg.Go(func() {
 		defer close(order)
 		defer close(jobs)
-		f, readErr = r.dispatchFrames(f, order, jobs)
+		// Each frame also goes to order, so that the results are collected in sequence.
+		for readErr == nil && f.section == sectionDomains {
+			j := frameDecodeJob{f, make(chan decodedDomainFrame, 1)}
+			order <- j
+			jobs <- j
+			f, readErr = r.nextFrame()
+		}
 	})
 	var err error
 	var list [][]storedDomain
@@ -98,10 +105,7 @@ func (r *snapshotReader) readDomains(w *writer, f snapshotFrame) (*indexBuilder,
 		}
 	}
 	wg.Wait()
-	if readErr != nil {
-		err = readErr
-	}
-	if err != nil {
+	if err := cmp.Or(readErr, err); err != nil {
 		return nil, f, err
 	}
 	total := &decoders[0].indexBuilder
@@ -111,22 +115,6 @@ func (r *snapshotReader) readDomains(w *writer, f snapshotFrame) (*indexBuilder,
 	w.domains.load(list, total.checksum)
 	r.keysNotYetIndexed = total.numKeys
 	return total, f, nil
-}
-
-// dispatchFrames sends each frame of domains to the decoders through jobs, and to order, so that
-// the results are collected in sequence. It returns the first frame of the next section.
-func (r *snapshotReader) dispatchFrames(
-	f snapshotFrame, order, jobs chan<- frameDecodeJob,
-) (next snapshotFrame, err error) {
-	for f.section == sectionDomains {
-		j := frameDecodeJob{f, make(chan decodedDomainFrame, 1)}
-		order <- j
-		jobs <- j
-		if f, err = r.nextFrame(); err != nil {
-			return f, err
-		}
-	}
-	return f, nil
 }
 
 // A domainDecoder decodes and validates domains on one goroutine.

@@ -257,7 +257,7 @@ func (w *writer) storeDomain(old, d *Domain) (changed bool) {
 		}
 	}
 	w.assess(old, d)
-	d.due, _ = w.dueTimes(d, w.keyTime())
+	d.due, _ = w.dueTimes(d, w.KeyTime())
 
 	if !w.replace(old, d) {
 		return false

@@ -74,20 +74,21 @@ func (st State) appendIndexKeys(k *indexKeys, d *Domain) {
 		k.add(indexByStatus, string(s), d.ID)
 	}
 	if tenant, ok := st.accounts.Tenant(d.Tenant); ok {
+		tenantPrefix := tenantIndexPrefix(tenant.Number)
 		// The tenant can be missing only in a corrupt snapshot, which is rejected elsewhere.
-		k.add(indexByTenant, tenantIndexPrefix(tenant.Number), d.ID)
+		k.add(indexByTenant, tenantPrefix, d.ID)
 		if slices.ContainsFunc(d.FromNames, func(n zone.Name) bool { return !d.covers(n) }) {
-			k.buf = append(k.buf, tenantIndexPrefix(tenant.Number)...)
+			k.buf = append(k.buf, tenantPrefix...)
 			k.addName(indexIncompleteByTenant, d.Name, d.ID)
 		}
 		if d.mayYieldToParent() {
 			k.finishKey(indexYieldingByID, d.ID)
-			k.buf = append(k.buf, tenantIndexPrefix(tenant.Number)...)
+			k.buf = append(k.buf, tenantPrefix...)
 			k.addName(indexYieldingByTenant, d.Name, d.ID)
 		}
 		if rank := d.orgDomainVerificationRank(); rank != "" {
 			k.buf = append(cmp.Or(d.RegisteredDomain, d.Name).AppendSortKey(k.buf), exactNameSep...)
-			k.add(indexByOrgDomain, rank+tenantIndexPrefix(tenant.Number), d.ID)
+			k.add(indexByOrgDomain, rank+tenantPrefix, d.ID)
 		}
 	}
 }
@@ -223,9 +224,9 @@ func (x *domainIndex) scan(prefix, from string) iter.Seq[ID] {
 	}
 }
 
-// firstKey returns the first key at or after from, or "" unless it begins with prefix.
-func (x *domainIndex) firstKey(from, prefix string) (first string) {
-	x.Ascend(from, func(key string, _ struct{}) bool {
+// firstKey returns the first key of t at or after from, or "" unless it begins with prefix.
+func firstKey[V any](t *cow.Table[string, V], from, prefix string) (first string) {
+	t.Ascend(from, func(key string, _ V) bool {
 		if strings.HasPrefix(key, prefix) {
 			first = key
 		}
@@ -238,13 +239,13 @@ func (x *domainIndex) firstKey(from, prefix string) (first string) {
 // subtree of each, in which all zones have the same tenant.
 func (st State) topZonesBelow(n zone.Name) iter.Seq[*Domain] {
 	return func(yield func(*Domain) bool) {
-		index, prefix := &st.indexes[indexByOwnedZone], n.SortKey()
-		for key := index.firstKey(prefix+subtreeSep, prefix); key != ""; {
+		index, prefix := &st.indexes[indexByOwnedZone].Table, n.SortKey()
+		for key := firstKey(index, prefix+subtreeSep, prefix); key != ""; {
 			d, _ := st.domains.basicFields(idAtEndOfKey(key))
 			if !yield(&d) {
 				return
 			}
-			key = index.firstKey(afterSubtree(d.Name.SortKey()), prefix)
+			key = firstKey(index, afterSubtree(d.Name.SortKey()), prefix)
 		}
 	}
 }

@@ -98,13 +98,6 @@ func (n *Nodes) KeepLiveDataOnRestore(live *Nodes, sameCluster bool) {
 	}
 }
 
-// WithoutSecrets returns a copy of n without its secrets, for a cluster that cannot unseal them.
-// The leader then generates new ones.
-func (n Nodes) WithoutSecrets() Nodes {
-	n.secrets = nil
-	return n
-}
-
 // An item is an element of a list that is sorted by key and never modified in place.
 type item interface {
 	key() string
