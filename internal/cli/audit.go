@@ -71,7 +71,12 @@ func (c *auditListCmd) Run(s *session) error {
 	if err != nil {
 		return err
 	}
-	return s.printTableOrJSON(items, func(w io.Writer) { printAuditEvents(w, items) })
+	return s.printTableOrJSON(items, func(w io.Writer) {
+		writeRow(w, "CHANGE", "TIME", "ACTOR", "DESCRIPTION", "REASON")
+		for _, e := range items {
+			writeRow(w, e.Seq, formatTime(&e.Time), e.Actor, e.Describe(), e.Reason)
+		}
+	})
 }
 
 func (c *auditListCmd) auditFilter() api.AuditFilter {
@@ -127,13 +132,6 @@ func (d *dateFlag) UnmarshalText(text []byte) (err error) {
 	return nil
 }
 
-func printAuditEvents(w io.Writer, items []api.Event) {
-	writeRow(w, "CHANGE", "TIME", "ACTOR", "DESCRIPTION", "REASON")
-	for _, e := range items {
-		writeRow(w, fmt.Sprint(e.Seq), formatTime(&e.Time), e.Actor, e.Describe(), e.Reason)
-	}
-}
-
 // followEvents prints audit events as they occur, one per line, until the command is interrupted.
 func (c *auditListCmd) followEvents(s *session) error {
 	for e, err := range s.api.Events(s.Ctx, c.After) {
@@ -143,22 +141,22 @@ func (c *auditListCmd) followEvents(s *session) error {
 		if err != nil {
 			return err
 		}
-		if err := s.printEvent(s.Stdout, e); err != nil {
+		if err := s.printEvent(e); err != nil {
 			return err
 		}
 	}
 	return nil
 }
 
-func (s *session) printEvent(w io.Writer, e api.Event) error {
+func (s *session) printEvent(e api.Event) error {
 	if s.outputJSON {
-		return json.NewEncoder(w).Encode(e)
+		return json.NewEncoder(s.Stdout).Encode(e)
 	}
 	line := fmt.Sprintf("%d %s %s: %s", e.Seq, formatTime(&e.Time), e.Actor, e.Describe())
 	if e.Reason != "" {
 		line += " (" + e.Reason + ")"
 	}
-	_, err := fmt.Fprintln(w, line)
+	_, err := fmt.Fprintln(s.Stdout, line)
 	return err
 }
 
@@ -218,6 +216,10 @@ func (c *auditVerifyCmd) Run(s *session) (err error) {
 	if chain.HasKeyReads {
 		noun = "key read"
 	}
+	unchecked := ""
+	if chain.FirstSeq > 1 {
+		unchecked = fmt.Sprintf(" from %s %d onward (earlier entries were not checked)", noun, chain.FirstSeq)
+	}
 	seq, hash := chain.Head()
 	result := map[string]any{
 		"entries": chain.NumEntries,
@@ -227,8 +229,7 @@ func (c *auditVerifyCmd) Run(s *session) (err error) {
 		"gaps":    len(chain.Gaps),
 	}
 	err = s.printLineOrJSON(result, "verified %s (%d to %d): the hash chain is intact%s; last hash %s",
-		english.Count(chain.NumEntries, noun), chain.FirstSeq, seq,
-		describeUnverifiedPrefix(noun, chain.FirstSeq), hash)
+		english.Count(chain.NumEntries, noun), chain.FirstSeq, seq, unchecked, hash)
 	if err != nil {
 		return err
 	}
@@ -237,15 +238,6 @@ func (c *auditVerifyCmd) Run(s *session) (err error) {
 			english.Count(len(chain.Gaps), "gap"))
 	}
 	return nil
-}
-
-// describeUnverifiedPrefix returns a clause stating that entries before first were not verified, or
-// "" if verification began at the first entry.
-func describeUnverifiedPrefix(noun string, first uint64) string {
-	if first <= 1 {
-		return ""
-	}
-	return fmt.Sprintf(" from %s %d onward (earlier entries were not checked)", noun, first)
 }
 
 // verifyClusterAuditLog verifies the hash chain of the recent audit events that the cluster
@@ -313,9 +305,9 @@ func fetchKeyAccessLog(s *session, node string) (*api.KeyAccessLogHead, error) {
 	if err != nil {
 		return nil, err
 	}
-	for i := range cluster.KeyAccessLogs {
-		if cluster.KeyAccessLogs[i].Node == node {
-			return &cluster.KeyAccessLogs[i], nil
+	for _, head := range cluster.KeyAccessLogs {
+		if head.Node == node {
+			return &head, nil
 		}
 	}
 	return nil, fmt.Errorf("the cluster has no record of a key access log for node %q", node)

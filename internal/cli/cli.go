@@ -6,8 +6,10 @@ import (
 	"errors"
 	"fmt"
 	"io"
+	"os"
 
 	"github.com/alecthomas/kong"
+	kongcompletion "github.com/jotaen/kong-completion"
 
 	"authd/internal/cmdenv"
 	"authd/internal/dev"
@@ -88,7 +90,8 @@ func execute(env *cmdenv.Env, args []string) int {
 	}
 	printedHelp := false
 	parser := newParser(env, root, func(int) { printedHelp = true })
-	if printCompletions(parser) {
+	if os.Getenv("COMP_LINE") != "" { // a shell asks how to complete this command line
+		kongcompletion.Register(parser) // prints the choices, one per line
 		return ExitOK
 	}
 	parsed, err := parser.Parse(escapeDashPrefixedValues(parser.Model.Node, args))

@@ -69,12 +69,18 @@ func newSession(env *cmdenv.Env, f *clientFlags) (*session, error) {
 		}
 	}
 	s := &session{Env: env, addr: f.Addr, outputJSON: f.Output == "json"}
-	config.ConfirmOptions = s.newConfirmOptions(f.Yes)
-	client, err := api.NewClient(config)
-	if err != nil {
+	config.ConfirmOptions = &api.ConfirmOptions{
+		DomainThreshold: minDomainsToConfirm,
+		Confirm:         s.confirmChange,
+		Warn:            func(text string) { fmt.Fprintln(s.Stderr, "warning:", text) },
+	}
+	if f.Yes {
+		config.ConfirmOptions.DomainThreshold = api.NeverConfirm
+	}
+	if s.api, err = api.NewClient(config); err != nil {
 		return nil, cmdenv.Usagef("--addr: %w", err)
 	}
-	s.api, s.config = client, config
+	s.config = config
 	return s, nil
 }
 
@@ -167,20 +173,6 @@ func errorHint(err error) string {
 
 // minDomainsToConfirm is the number of affected domains from which a change needs confirmation.
 const minDomainsToConfirm = 10
-
-// newConfirmOptions returns client options that make every command prompt before a change that
-// affects many domains, unless skipPrompt is set.
-func (s *session) newConfirmOptions(skipPrompt bool) *api.ConfirmOptions {
-	opts := &api.ConfirmOptions{
-		DomainThreshold: minDomainsToConfirm,
-		Confirm:         s.confirmChange,
-		Warn:            func(text string) { fmt.Fprintln(s.Stderr, "warning:", text) },
-	}
-	if skipPrompt {
-		opts.DomainThreshold = api.NeverConfirm
-	}
-	return opts
-}
 
 // confirmChange asks the user to confirm the described change. It returns an error if the user
 // declines or standard input is not a terminal.

@@ -1,8 +1,6 @@
 package cli
 
 import (
-	"os"
-
 	"github.com/alecthomas/kong"
 	kongcompletion "github.com/jotaen/kong-completion"
 )
@@ -26,14 +24,4 @@ session, add the line for your shell to ~/.bashrc, ~/.zshrc (after compinit) or
 func (c *completionCmd) Run(parsed *kong.Context) error {
 	script := kongcompletion.Completion{Shell: c.Shell, Code: true}
 	return script.Run(parsed)
-}
-
-// printCompletions prints the possible completions, one per line, if a shell has started authd to
-// request them. It reports whether that was the case.
-func printCompletions(parser *kong.Kong) bool {
-	if os.Getenv("COMP_LINE") == "" { // the command line up to the cursor
-		return false
-	}
-	kongcompletion.Register(parser)
-	return true
 }

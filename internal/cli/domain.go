@@ -223,7 +223,7 @@ func (c *domainShowCmd) Run(s *session) error {
 			printKeys(w, d.Keys)
 		}
 		printDMARCResults(w, &d)
-		printGrants(w, "Grants that allow sending as this domain:", d.Grants)
+		printGrants(w, d.Grants)
 	})
 }
 
@@ -809,11 +809,11 @@ var dmarcSourceOwnerLabels = map[string]string{
 func formatDate(t time.Time) string { return t.UTC().Format(time.DateOnly) }
 
 // printGrants prints a table of grants under a heading, or nothing if there are none.
-func printGrants(w io.Writer, heading string, grants []api.SendAsGrant) {
+func printGrants(w io.Writer, grants []api.SendAsGrant) {
 	if len(grants) == 0 {
 		return
 	}
-	fmt.Fprintf(w, "\n%s\n\n", heading)
+	fmt.Fprint(w, "\nGrants that allow sending as this domain:\n\n")
 	writeRow(w, "GRANT", "NAME", "TYPE", "USABLE BY")
 	for _, g := range grants {
 		writeRow(w, g.Kind, g.RecordName, g.RecordType, g.DescribeHolder())

@@ -76,7 +76,7 @@ func (c *exportZonesAndKeysCmd) Run(s *session) error {
 // name.
 func (s *session) buildZoneFiles() (map[string][]byte, error) {
 	texts := map[string][]byte{}
-	add := func(zone string, records []api.RRset) {
+	add := func(zone string, records ...api.RRset) {
 		for _, r := range records {
 			for _, value := range r.Values {
 				texts[zone] = fmt.Appendf(texts[zone], "%s\t%d\tIN\t%s\t%s\n", r.Name, r.TTL, r.Type, value)
@@ -92,7 +92,7 @@ func (s *session) buildZoneFiles() (map[string][]byte, error) {
 		if err != nil {
 			return nil, err
 		}
-		add(z.Zone, served.Items)
+		add(z.Zone, served.Items...)
 	}
 	platformZones := slices.Sorted(maps.Keys(texts))
 	for d, err := range s.api.ListDomains(s.Ctx, api.DomainFilter{}) {
@@ -111,7 +111,7 @@ func (s *session) buildZoneFiles() (map[string][]byte, error) {
 					zone = apex
 				}
 			}
-			add(zone, []api.RRset{r})
+			add(zone, r)
 		}
 	}
 	return texts, nil

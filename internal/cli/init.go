@@ -335,7 +335,7 @@ func formatDelegationProblems(c api.ParentDelegationCheck) (text string) {
 	}
 	for _, d := range c.Differences {
 		if d.Kind != "not_delegated" {
-			text += fmt.Sprintf("  %s: %s: %s\n", strings.TrimSuffix(d.Name, "."), d.Message, d.Remedy)
+			text += "  " + describeDifference(d) + "\n"
 		}
 	}
 	return text

@@ -105,14 +105,12 @@ func (c *joinClusterCmd) finishJoin(s *session) error {
 		// A node is down or is a permanent non-voter. "authd status" has the details.
 		return nil
 	}
-	tolerance := fmt.Sprintf("the cluster tolerates the failure of any %s of its %s nodes",
-		spellNumber(countVoters(&cluster)/2), spellNumber(len(cluster.Nodes)))
-	if !printParentZoneDifferences(s) {
-		_, err = fmt.Fprintf(s.Stdout, "Now %s.\n", tolerance)
-		return err
+	when := "Now"
+	if printParentZoneDifferences(s) {
+		when = "Once you have made this change and the old record's TTL has expired,"
 	}
-	_, err = fmt.Fprintf(s.Stdout, "Once you have made this change and the old record's TTL has expired, %s.\n",
-		tolerance)
+	_, err = fmt.Fprintf(s.Stdout, "%s the cluster tolerates the failure of any %s of its %s nodes.\n",
+		when, spellNumber(countVoters(&cluster)/2), spellNumber(len(cluster.Nodes)))
 	return err
 }
 
@@ -130,8 +128,8 @@ func printParentZoneDifferences(s *session) (hasDifferences bool) {
 		c, _ := s.api.CheckZoneDelegation(ctx, z.Zone)
 		cancel()
 		for _, d := range c.Differences {
-			fmt.Fprintf(s.Stdout, "The parent zone %s has incorrect records for %s: %s: %s\n",
-				c.ParentZone, strings.TrimSuffix(d.Name, "."), d.Message, d.Remedy)
+			fmt.Fprintf(s.Stdout, "The parent zone %s has incorrect records for %s\n",
+				c.ParentZone, describeDifference(d))
 			hasDifferences = true
 		}
 	}
@@ -209,12 +207,12 @@ func moveNameServer(s *session, ip netip.Addr) error {
 // findNameServerToMove returns the last name server that has the same addresses as another. It
 // returns nil if there is none, or if a name server already uses address.
 func findNameServerToMove(servers []api.NameServer, address string) (last *api.NameServer) {
-	for i := range servers {
-		if slices.Contains(servers[i].Addresses, address) {
+	for i, server := range servers {
+		if slices.Contains(server.Addresses, address) {
 			return nil
 		}
 		hasSameAddrs := func(other api.NameServer) bool {
-			return other.Name != servers[i].Name && slices.Equal(other.Addresses, servers[i].Addresses)
+			return other.Name != server.Name && slices.Equal(other.Addresses, server.Addresses)
 		}
 		if slices.ContainsFunc(servers, hasSameAddrs) {
 			last = &servers[i]

@@ -295,10 +295,11 @@ func (c *nameServerListCmd) Run(s *session) error {
 func printNameServers(w io.Writer, items ...api.NameServer) {
 	writeRow(w, "NAME", "ADDRESSES", "STATE", "ZONE", "SERIAL", "OUT OF DATE", "LAST RESPONSE")
 	for _, s := range items {
+		addresses := strings.Join(s.Addresses, " ")
 		if !s.IsSecondary {
-			writeRow(w, s.Name, strings.Join(s.Addresses, " "), s.State, "", "", "", "")
+			writeRow(w, s.Name, addresses, s.State, "", "", "", "")
 		} else if len(s.Zones) == 0 {
-			writeRow(w, s.Name, strings.Join(s.Addresses, " "), s.State, "", "", "unknown", "")
+			writeRow(w, s.Name, addresses, s.State, "", "", "unknown", "")
 		}
 		for _, z := range s.Zones {
 			lag := "no"
@@ -309,8 +310,7 @@ func printNameServers(w io.Writer, items ...api.NameServer) {
 			if z.AwaitsFirstTransfer {
 				state = api.SecondaryPending
 			}
-			writeRow(w, s.Name, strings.Join(s.Addresses, " "), state, z.Zone, z.Serial, lag,
-				formatTime(z.LastResponseAt))
+			writeRow(w, s.Name, addresses, state, z.Zone, z.Serial, lag, formatTime(z.LastResponseAt))
 		}
 	}
 	for _, s := range items {

@@ -145,14 +145,14 @@ func (c *nodeSetCmd) Run(s *session) (err error) {
 		result = "address of " + c.ID + " set to " + c.Address
 	case c.Down == nil:
 		return cmdenv.Usagef("nothing to change: specify --down, --no-down or --address")
-	case !*c.Down:
-		err = s.api.SetNodeDown(s.Ctx, c.ID, false, api.WithReason(c.Reason))
-		result = c.ID + " marked up. Changes wait for it again."
-	case c.Reason == "":
+	case *c.Down && c.Reason == "":
 		return cmdenv.Usagef("--down requires --reason")
 	default:
-		err = s.api.SetNodeDown(s.Ctx, c.ID, true, api.WithReason(c.Reason))
-		result = c.ID + " marked down. Changes no longer wait for it."
+		err = s.api.SetNodeDown(s.Ctx, c.ID, *c.Down, api.WithReason(c.Reason))
+		result = c.ID + " marked up. Changes wait for it again."
+		if *c.Down {
+			result = c.ID + " marked down. Changes no longer wait for it."
+		}
 	}
 	if api.HasCode(err, api.CodeNotFound) {
 		return hintError{err, "To see the members, run: authd status"}

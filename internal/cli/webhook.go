@@ -87,8 +87,7 @@ func (c *webhookListCmd) Run(s *session) error {
 		writeRow(w, "ID", "URL", "TYPES", "STATE", "LAST EVENT", "FAILING SINCE", "NOTE")
 		for _, h := range hooks {
 			types := strings.Join(h.EventTypes, ",")
-			writeRow(w, h.ID, h.URL, types, h.State, fmt.Sprint(h.DeliveredThroughSeq),
-				formatTime(h.FailingSince), h.Note)
+			writeRow(w, h.ID, h.URL, types, h.State, h.DeliveredThroughSeq, formatTime(h.FailingSince), h.Note)
 		}
 		for _, h := range hooks {
 			if h.State != "ok" {
@@ -96,7 +95,7 @@ func (c *webhookListCmd) Run(s *session) error {
 			}
 			for _, a := range h.RecentAttempts {
 				response := formatWebhookResponse(a)
-				writeRow(w, formatTime(&a.FinishedAt), fmt.Sprint(a.EventSeq), a.MessageType, a.Domain, response)
+				writeRow(w, formatTime(&a.FinishedAt), a.EventSeq, a.MessageType, a.Domain, response)
 			}
 		}
 	})

@@ -152,7 +152,8 @@ func (c *zoneCheckCmd) Run(s *session) error {
 func printParentZoneCheck(w io.Writer, c api.ParentDelegationCheck) {
 	printRecords(w, c.Expected.Records...)
 	fmt.Fprintln(w)
-	if c.Status == "match" || c.Status == "mismatch" {
+	compared := c.Status == "match" || c.Status == "mismatch"
+	if compared {
 		writeRow(w, "NAME SERVER", "EXPECTED", "IN PARENT ZONE")
 		for _, name := range nameServerNames(c) {
 			found := distinctParentAnswers(c, func(s api.ParentServerAnswer) string {
@@ -179,9 +180,9 @@ func printParentZoneCheck(w io.Writer, c api.ParentDelegationCheck) {
 		fmt.Fprintf(w, "%s: delegation not checked: %s\n", c.Zone, c.Detail)
 	}
 	for _, d := range c.Differences {
-		fmt.Fprintf(w, "  %s: %s: %s\n", strings.TrimSuffix(d.Name, "."), d.Message, d.Remedy)
+		fmt.Fprintf(w, "  %s\n", describeDifference(d))
 	}
-	if c.Detail != "" && (c.Status == "match" || c.Status == "mismatch") {
+	if c.Detail != "" && compared {
 		fmt.Fprintf(w, "DNSSEC: %s\n", c.Detail)
 	}
 	for _, n := range c.Notes {
@@ -192,11 +193,11 @@ func printParentZoneCheck(w io.Writer, c api.ParentDelegationCheck) {
 // nameServerNames returns the names of the zone's name servers without duplicates: first those that
 // authd lists, then any others that the parent lists.
 func nameServerNames(c api.ParentDelegationCheck) (names []string) {
-	lists := [][]api.NameServerWithGlue{c.Expected.NS}
+	servers := slices.Clone(c.Expected.NS)
 	for _, s := range c.ParentServers {
-		lists = append(lists, s.NS)
+		servers = append(servers, s.NS...)
 	}
-	for _, ns := range slices.Concat(lists...) {
+	for _, ns := range servers {
 		if !slices.Contains(names, ns.Name) {
 			names = append(names, ns.Name)
 		}
@@ -226,4 +227,9 @@ func formatServerAddresses(list []api.NameServerWithGlue, name string) string {
 		return "no address"
 	}
 	return strings.Join(slices.Sorted(slices.Values(list[i].Addresses)), " ")
+}
+
+// describeDifference says which record of a delegation is wrong, and how to correct it.
+func describeDifference(d api.DelegationMismatch) string {
+	return fmt.Sprintf("%s: %s: %s", strings.TrimSuffix(d.Name, "."), d.Message, d.Remedy)
 }
