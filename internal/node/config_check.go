@@ -45,11 +45,6 @@ func (p *process) reportConfigProblem(component string, err error) {
 	p.problems.Store(component, err)
 }
 
-func invalidConfigError(err error) error {
-	return fmt.Errorf("the configuration file cannot be applied, so this node uses its previous configuration: %w. "+
-		"Fix the file, and restart the node", err)
-}
-
 // checkResolvers returns an error if the node has no resolvers with which to find customers' name
 // servers.
 func (p *process) checkResolvers() error {

@@ -49,7 +49,7 @@ func (p *process) startAPI(ctx context.Context) error {
 		NodeID:          p.config.ID,
 		Version:         buildinfo.String(),
 		Now:             p.node.Now,
-		BackupHistory:   &lastBackupMarker{p.config.DataDir},
+		BackupHistory:   lastBackupMarker{p.config.DataDir},
 		DNSStats:        p.dnsStats,
 		NotReadyReasons: p.notReadyReasons,
 		SaveDMARCReport: p.dmarcReportSaver(),
@@ -260,28 +260,22 @@ func (c *oidcConfig) validate() error {
 	if c.Issuer == "" {
 		return nil
 	}
-	config, err := c.ssoConfig()
-	if err == nil {
-		if err = config.Check(); err != nil {
-			err = fmt.Errorf("web.oidc: %w", err)
-		}
-	}
-	if err != nil {
+	if _, err := c.newProvider(nil); err != nil {
 		return fmt.Errorf("%w; until this is fixed, console login requires an access token", err)
 	}
 	return nil
 }
 
-// ssoConfig builds the single sign-on configuration from c and its client secret file.
-func (c *oidcConfig) ssoConfig() (sso.Config, error) {
+// newProvider returns the single sign-on provider that c and its client secret file describe.
+func (c *oidcConfig) newProvider(issueToken sso.TokenIssuer) (*sso.Provider, error) {
 	if err := checkSecretFile("web.oidc.client_secret_file", c.ClientSecretFile); err != nil {
-		return sso.Config{}, err
+		return nil, err
 	}
 	secret, err := os.ReadFile(c.ClientSecretFile)
 	if err != nil {
-		return sso.Config{}, fmt.Errorf("web.oidc.client_secret_file: %w", err)
+		return nil, fmt.Errorf("web.oidc.client_secret_file: %w", err)
 	}
-	return sso.Config{
+	provider, err := sso.New(sso.Config{
 		Issuer:           c.Issuer,
 		ClientID:         c.ClientID,
 		ClientSecret:     strings.TrimSpace(string(secret)),
@@ -289,16 +283,10 @@ func (c *oidcConfig) ssoConfig() (sso.Config, error) {
 		GroupsClaim:      c.GroupsClaim,
 		ExtraOAuthScopes: c.Scopes,
 		RoleByGroup:      c.Groups,
-	}, nil
-}
-
-// newProvider returns the single sign-on provider that c describes. [oidcConfig.validate]
-// reports the same errors at startup.
-func (c *oidcConfig) newProvider(issueToken sso.TokenIssuer) (*sso.Provider, error) {
-	config, err := c.ssoConfig()
+		IssueToken:       issueToken,
+	})
 	if err != nil {
-		return nil, err
+		return nil, fmt.Errorf("web.oidc: %w", err)
 	}
-	config.IssueToken = issueToken
-	return sso.New(config)
+	return provider, nil
 }

@@ -158,9 +158,6 @@ func (in *Installer) PublicAddress() netip.Addr {
 	return cmp.Or(in.PublicIP, hostIP(in.PeerAddress()))
 }
 
-// path returns the path of a file beside the configuration.
-func (in *Installer) path(name string) string { return filepath.Join(filepath.Dir(in.Config), name) }
-
 // lock creates the directories, locks the data directory, and chooses the DNS addresses. It fails
 // if the directory has data, unless the caller will replace that.
 func (in *Installer) lock(replace bool) (lock *os.File, err error) {

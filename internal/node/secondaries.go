@@ -41,15 +41,6 @@ type cachedTSIGKey struct {
 	key    transfer.Key
 }
 
-func newZoneTransferSource(n *cluster.Node, logger *slog.Logger) *zoneTransferSource {
-	return &zoneTransferSource{
-		node:     n,
-		logger:   logger,
-		keys:     make(map[string]cachedTSIGKey),
-		unsigned: make(map[string]bool),
-	}
-}
-
 // Key returns the TSIG key with the given name. It implements [transfer.Source].
 func (s *zoneTransferSource) Key(name zone.Name) (transfer.Key, bool) {
 	if secondary, ok := secondaryByKeyName(s.node.State(), name); ok {

@@ -223,7 +223,12 @@ func (p *process) start(ctx context.Context) error {
 	protectKEKsInUse(keks, p.node.State)
 	sender := webhook.New(p.config.withDemoNetworks(p.config.Webhooks.AllowedPrivateNetworks), p.now)
 	p.webhooks = apiserver.NewWebhooks(sender, p.node.Keyring.DerivedKey, p.now)
-	p.zoneTransferSource = newZoneTransferSource(p.node, p.logger)
+	p.zoneTransferSource = &zoneTransferSource{
+		node:     p.node,
+		logger:   p.logger,
+		keys:     map[string]cachedTSIGKey{},
+		unsigned: map[string]bool{},
+	}
 	p.publicCert = &publicCertCache{node: p.node, logger: p.logger}
 	p.leader = leader.New(leader.Config{
 		Node:                    p.node,
@@ -336,7 +341,7 @@ func (p *process) openNode(keks keys.KEKStore, source keys.PairSource) (*cluster
 		TrustWallClock: labSkipsTime() || p.config.Demo.DNS.IsValid(),
 		Random:         rand.Reader,
 		Release:        buildinfo.Release(),
-		LastBackup:     (&lastBackupMarker{p.config.DataDir}).LastBackup,
+		LastBackup:     lastBackupMarker{p.config.DataDir}.LastBackup,
 	})
 }
 
@@ -445,7 +450,8 @@ func (p *process) prepare() (keks keys.KEKStore, source keys.PairSource, err err
 		return nil, nil, err
 	}
 	if err := p.config.loadErr; err != nil {
-		p.nonFatalFileErrs = append(p.nonFatalFileErrs, invalidConfigError(err))
+		p.nonFatalFileErrs = append(p.nonFatalFileErrs, fmt.Errorf("the configuration file cannot be applied, "+
+			"so this node uses its previous configuration: %w. Fix the file, and restart the node", err))
 	}
 	if p.kekFileErr != nil {
 		// This needs no restart, and the keyring reports it for as long as it lasts.
@@ -551,17 +557,17 @@ const dnsCookieSecretPollInterval = time.Second
 // syncDNSCookieSecrets passes the cluster's DNS cookie secrets to dns, and keeps them up to date in
 // the background until ctx is done.
 func (p *process) syncDNSCookieSecrets(ctx context.Context, dns *zone.Server) {
-	update := func(last zone.CookieSecrets) zone.CookieSecrets {
-		current := p.node.State().Nodes().CookieSecrets().ForServer()
-		if current != last {
+	var last zone.CookieSecrets
+	update := func() {
+		if current := p.node.State().Nodes().CookieSecrets().ForServer(); current != last {
 			dns.SetCookieSecrets(current)
+			last = current
 		}
-		return current
 	}
-	last := update(zone.CookieSecrets{})
+	update()
 	p.tasks.Go(func() {
 		for sleep(ctx, dnsCookieSecretPollInterval) {
-			last = update(last)
+			update()
 		}
 	})
 }

@@ -16,14 +16,14 @@ const maxGroupNamesInError = 10
 func (p *Provider) roleForClaims(claims map[string]any) (role string, err error) {
 	const advice = " Ask the administrator of this console to check the node's log."
 	claim := p.config.GroupsClaim
-	if hasGroupOverage(claims, claim) {
+	value, present := claims[claim]
+	if !present && hasGroupOverage(claims, claim) {
 		return "", fmt.Errorf("%w: the identity provider omitted claim %q, because the user is in too many groups. "+
 			"In Microsoft Entra, choose \"Groups assigned to the application\" under Token configuration, "+
 			"or use app roles and groups_claim = \"roles\"",
 			forbiddenError("Your identity provider did not send your groups, "+
 				"because you are in too many."+advice), claim)
 	}
-	value, present := claims[claim]
 	if !present {
 		return "", fmt.Errorf("%w: the identity provider did not send claim %q, only %s. "+
 			"Configure it to send the user's groups, or change groups_claim or scopes",
@@ -61,13 +61,10 @@ func sameGroup(claimed, configured string) bool {
 	return strings.TrimPrefix(claimed, "/") == strings.TrimPrefix(configured, "/")
 }
 
-// hasGroupOverage reports whether the provider omitted the claim because the user has too many
-// groups, as Microsoft Entra does above 200. It then either lists the claim in _claim_names (OpenID
-// Connect Core, section 5.6.2) or sets hasgroups.
+// hasGroupOverage reports whether a claim that is absent was omitted because the user has too many
+// groups, as Microsoft Entra does above 200. The provider then either lists the claim in _claim_names
+// (OpenID Connect Core, section 5.6.2) or sets hasgroups.
 func hasGroupOverage(claims map[string]any, claim string) bool {
-	if _, present := claims[claim]; present {
-		return false
-	}
 	distributed, _ := claims["_claim_names"].(map[string]any)
 	_, isDistributed := distributed[claim]
 	hasGroups, _ := claims["hasgroups"].(bool)
