@@ -38,7 +38,7 @@ func lazyDKIMKeys(body []byte) func() ([]dkimKey, error) {
 				keys = append(keys, dkimKey{domain: k.Domain, selector: k.Selector, remoteKey: k})
 				continue
 			}
-			private, err := parsePrivateKey(k)
+			private, err := ParsePrivateKey(k)
 			if err != nil {
 				return nil, fmt.Errorf("parsing key %s of %s: %w", k.Selector, k.Domain, err)
 			}
@@ -48,7 +48,8 @@ func lazyDKIMKeys(body []byte) func() ([]dkimKey, error) {
 	})
 }
 
-func parsePrivateKey(k api.SigningKey) (crypto.Signer, error) {
+// ParsePrivateKey returns the private key that a node delivered in k.
+func ParsePrivateKey(k api.SigningKey) (crypto.Signer, error) {
 	text, err := privateKeyPEM(k)
 	if err != nil {
 		return nil, err

@@ -171,8 +171,8 @@ func (lc *localCluster) waitForVoters(ctx context.Context, root *api.Client, wan
 // startCluster starts the nodes and waits until all are ready. It then seeds a new cluster, prints
 // the guide and starts the mail server.
 func (lc *localCluster) startCluster() error {
-	for i := 1; i <= lc.numNodes; i++ {
-		if err := lc.supervisor.startNode(nodeID(i)); err != nil {
+	for _, id := range lc.allNodes(nodeID) {
+		if err := lc.supervisor.startNode(id); err != nil {
 			return err
 		}
 	}
@@ -237,13 +237,12 @@ func (lc *localCluster) waitForNode(ctx context.Context, i int) error {
 
 // monitorNodes reports node exits and leader changes until the command is interrupted.
 func (lc *localCluster) monitorNodes() {
-	tick := time.NewTicker(leaderPollInterval)
-	defer tick.Stop()
+	tick := time.Tick(leaderPollInterval)
 	for {
 		select {
 		case <-lc.Ctx.Done():
 			return
-		case <-tick.C:
+		case <-tick:
 			// An error means that no node answers. The node exits are reported separately.
 			ctx, cancel := context.WithTimeout(lc.Ctx, startupTimeout)
 			_ = lc.updateLeaderSymlink(ctx)
@@ -258,8 +257,8 @@ func (lc *localCluster) monitorNodes() {
 // restart the node.
 func (lc *localCluster) reportNodeExit(e *nodeProcess) {
 	running, consequence := 0, ""
-	for i := range lc.numNodes {
-		if _, ok := lc.supervisor.runningPID(nodeID(i + 1)); ok {
+	for _, id := range lc.allNodes(nodeID) {
+		if _, ok := lc.supervisor.runningPID(id); ok {
 			running++
 		}
 	}

@@ -2,6 +2,7 @@ package dev
 
 import (
 	"bytes"
+	"cmp"
 	"context"
 	"encoding/json"
 	"errors"
@@ -179,12 +180,8 @@ func renderDemoZone(name string, records []demoRecord) (*zone.Platform, error) {
 		NS:      []zone.Name{mustParseName(node.DemoNameServer)},
 		Serial:  uint32(time.Now().Unix()),
 	}
-	type rrsetKey struct {
-		owner  zone.Name
-		rrType zone.Type
-	}
-	values := map[rrsetKey][]string{}
-	var order []rrsetKey
+	values := map[zone.Question][]string{}
+	var order []zone.Question
 	for _, r := range records {
 		owner := apex
 		if r.Name != "@" {
@@ -196,14 +193,14 @@ func renderDemoZone(name string, records []demoRecord) (*zone.Platform, error) {
 		if err != nil {
 			return nil, err
 		}
-		key := rrsetKey{owner, rrType}
+		key := zone.Question{Name: owner, Type: rrType}
 		if values[key] == nil {
 			order = append(order, key)
 		}
 		values[key] = append(values[key], r.Value)
 	}
 	for _, key := range order {
-		set, err := buildDemoRRset(key.owner, key.rrType, values[key])
+		set, err := buildDemoRRset(key.Name, key.Type, values[key])
 		if err != nil {
 			return nil, err
 		}
@@ -271,10 +268,7 @@ func (p *fakeDNSProvider) editZone(zoneName string, edit func([]demoRecord) []de
 // addRecord adds a record. Like most control panels, it treats every name as relative to the zone,
 // even a fully qualified one.
 func (p *fakeDNSProvider) addRecord(r demoRecord) error {
-	r.Name = strings.TrimSuffix(strings.ToLower(r.Name), ".")
-	if r.Name == "" {
-		r.Name = "@"
-	}
+	r.Name = cmp.Or(strings.TrimSuffix(strings.ToLower(r.Name), "."), "@")
 	if slices.Contains(recordsInZone(r.Zone, p.listRecords()), r) {
 		return fmt.Errorf("%s %s %s already exists", r.Type, r.Name, r.Value)
 	}

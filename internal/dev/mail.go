@@ -3,10 +3,7 @@ package dev
 import (
 	"bytes"
 	"context"
-	"crypto"
 	"crypto/rand"
-	"crypto/x509"
-	"encoding/pem"
 	"errors"
 	"fmt"
 	"maps"
@@ -19,6 +16,7 @@ import (
 	"github.com/emersion/go-msgauth/dkim"
 
 	"authd/api"
+	"authd/internal/agent"
 	"authd/zone"
 )
 
@@ -133,13 +131,12 @@ func (s *mailServer) updateSender(item api.FromDomainKeys) {
 // sendLoop sends one message per mailSendInterval, plus a forged one if a key was stolen, until ctx
 // is canceled.
 func (s *mailServer) sendLoop(ctx context.Context) {
-	tick := time.NewTicker(mailSendInterval)
-	defer tick.Stop()
+	tick := time.Tick(mailSendInterval)
 	for n := 0; ; n++ {
 		select {
 		case <-ctx.Done():
 			return
-		case <-tick.C:
+		case <-tick:
 		}
 		s.mu.Lock()
 		names := slices.Sorted(maps.Keys(s.senders))
@@ -173,11 +170,11 @@ func (s *mailServer) sendMessage(ctx context.Context, snd *sendingCustomer) {
 	if ctx.Err() != nil {
 		return
 	}
-	if err != nil {
-		s.display.addCounts(mailCounts{sent: 1})
-	} else {
-		s.display.addCounts(mailCounts{sent: 1, verified: 1})
+	counts := mailCounts{sent: 1}
+	if err == nil {
+		counts.verified = 1
 	}
+	s.display.addCounts(counts)
 	s.printVerificationChange(snd, key.Selector, err)
 }
 
@@ -233,7 +230,7 @@ func (s *mailServer) signingKey(ctx context.Context, snd *sendingCustomer) (api.
 func (s *mailServer) buildSignedMessage(from string, key api.SigningKey) ([]byte, error) {
 	private, err := key.RemoteSigner(from, s.signerClient.SignDigest)
 	if key.PrivateKey != "" {
-		private, err = parsePrivateKey(key)
+		private, err = agent.ParsePrivateKey(key)
 	}
 	if err != nil {
 		return nil, err
@@ -250,16 +247,4 @@ func (s *mailServer) buildSignedMessage(from string, key api.SigningKey) ([]byte
 		BodyCanonicalization:   dkim.CanonicalizationRelaxed,
 	})
 	return signed.Bytes(), err
-}
-
-func parsePrivateKey(key api.SigningKey) (crypto.Signer, error) {
-	block, _ := pem.Decode([]byte(key.PrivateKey))
-	if block == nil {
-		return nil, fmt.Errorf("parse key %s: no PEM data", key.Selector)
-	}
-	private, err := x509.ParsePKCS8PrivateKey(block.Bytes)
-	if err != nil {
-		return nil, fmt.Errorf("parse key %s: %w", key.Selector, err)
-	}
-	return private.(crypto.Signer), nil // true for all key types that authd generates
 }

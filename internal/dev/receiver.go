@@ -52,10 +52,9 @@ func (r *mailReceiver) verify(ctx context.Context, message []byte) (err error) {
 func (r *mailReceiver) verifyOnce(ctx context.Context, message []byte) error {
 	var lookupErr error
 	verifications, err := dkim.VerifyWithOptions(bytes.NewReader(message), &dkim.VerifyOptions{
-		LookupTXT: func(name string) (texts []string, err error) {
-			texts, err = r.resolveTXT(ctx, name)
-			lookupErr = err
-			return texts, err
+		LookupTXT: func(name string) (texts []string, _ error) {
+			texts, lookupErr = r.resolveTXT(ctx, name)
+			return texts, lookupErr
 		},
 	})
 	if lookupErr != nil {
@@ -97,7 +96,8 @@ func (r *mailReceiver) resolveTXT(ctx context.Context, name string) ([]string, e
 			name = strings.TrimSuffix(next, ".")
 		}
 		r.nextNode++
-		servers = append(r.nodeAddrs[r.nextNode%len(r.nodeAddrs):], r.nodeAddrs[:r.nextNode%len(r.nodeAddrs)]...)
+		first := r.nextNode % len(r.nodeAddrs)
+		servers = append(r.nodeAddrs[first:], r.nodeAddrs[:first]...)
 	}
 	return nil, fmt.Errorf("too many CNAMEs in the chain from %s", name)
 }

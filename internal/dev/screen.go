@@ -108,8 +108,8 @@ func (s *statusDisplay) drawStatusLine() {
 	s.statusLineVisible = true
 }
 
-// rotateCommand and emergencyRotateCommand return command lines to suggest to the user.
-func rotateCommand(domain string) string { return "authd domain rotate " + domain }
+// rotateCommand is the rotation that the demo suggests.
+var rotateCommand = "authd domain rotate " + defaultCustomers[0].domain
 
 func emergencyRotateCommand(domain string) string {
 	return fmt.Sprintf("authd rotation start-emergency %s --reason stolen", domain)
@@ -141,9 +141,10 @@ const applicationHint = "To test your application, use the token in %s and the t
 func (lc *localCluster) printGuide(ctx context.Context) error {
 	// Setup links begin with this address. Update it, because the ports may have changed since the
 	// last start.
+	address := lc.scheme() + lc.pagesProxyAddr()
 	if appearance, err := lc.admin.GetSettings(ctx); err != nil {
 		return err
-	} else if address := lc.scheme() + lc.pagesProxyAddr(); appearance.SetupBaseURL != address {
+	} else if appearance.SetupBaseURL != address {
 		if _, err := lc.admin.UpdateSettings(ctx, api.SettingsChange{SetupBaseURL: &address}); err != nil {
 			return err
 		}
@@ -152,10 +153,10 @@ func (lc *localCluster) printGuide(ctx context.Context) error {
 	if err != nil {
 		return err
 	}
-	consoleURL := lc.scheme() + lc.pagesProxyAddr() + "/login/" + code
+	consoleURL := address + "/login/" + code
 	if lc.simulateDNS && !lc.onlyDemoTenantDNS {
 		_, err := fmt.Fprintf(lc.Stdout, demoGuideText, lc.displayPath("env"),
-			rotateCommand(defaultCustomers[0].domain), lc.controlPanelAddr(),
+			rotateCommand, lc.controlPanelAddr(),
 			lc.displayPath("leader", "pid"), lc.controlPanelAddr(), defaultCustomers[1].domain, lc.controlPanelAddr(),
 			consoleURL, lc.displayPath(appTokenFile))
 		return err
@@ -186,6 +187,6 @@ func (lc *localCluster) rotateKeyAfterDelay() {
 	// An error means that the user has removed the domain or stopped the nodes.
 	if r, err := lc.admin.RotateKey(lc.Ctx, autoRotatedCustomer.domain); err == nil && r.Rotated {
 		lc.display.printEvent("%s: the demo rotated this customer's key automatically. To rotate another:  %s",
-			autoRotatedCustomer.fromDomain(), rotateCommand(defaultCustomers[0].domain))
+			autoRotatedCustomer.fromDomain(), rotateCommand)
 	}
 }

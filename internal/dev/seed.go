@@ -31,9 +31,9 @@ var (
 		{"ns1", []string{"192.0.2.53", "2001:db8::53"}},
 		{"ns2", []string{"198.51.100.53", "2001:db8:1::53"}},
 	}
-	seedRecords = []struct{ name, rrType, value string }{
-		{"mx1", "A", "192.0.2.25"},
-		{"mx1", "AAAA", "2001:db8::25"},
+	seedRecords = []api.RecordChange{
+		{Name: "mx1", Type: "A", TTL: 3600, Values: []string{"192.0.2.25"}},
+		{Name: "mx1", Type: "AAAA", TTL: 3600, Values: []string{"2001:db8::25"}},
 	}
 	seedPoolSpec = api.PoolSettings{
 		SPF:      []string{"ip4:192.0.2.0/24", "ip6:2001:db8:25::/48"},
@@ -81,8 +81,7 @@ func (lc *localCluster) seedCluster(ctx context.Context) error {
 	if _, err := c.SetZone(ctx, seedPlatformZone, api.ZoneSettings{}); err != nil {
 		return err
 	}
-	for _, r := range seedRecords {
-		change := api.RecordChange{Name: r.name, Type: r.rrType, TTL: 3600, Values: []string{r.value}}
+	for _, change := range seedRecords {
 		if _, err := c.UpdateRecord(ctx, seedPlatformZone, change); err != nil {
 			return err
 		}

@@ -40,9 +40,9 @@ func newSupervisor(d *localCluster) (*supervisor, error) {
 		exits:      make(chan *nodeProcess, maxNodes),
 		children:   map[string]*nodeProcess{},
 	}
-	for i := 1; i <= d.numNodes; i++ {
-		if pid, ok := s.runningPID(nodeID(i)); ok {
-			return nil, fmt.Errorf("%s is still running as process %d; stop it first: kill %d", nodeID(i), pid, pid)
+	for _, id := range d.allNodes(nodeID) {
+		if pid, ok := s.runningPID(id); ok {
+			return nil, fmt.Errorf("%s is still running as process %d; stop it first: kill %d", id, pid, pid)
 		}
 	}
 	return s, nil
