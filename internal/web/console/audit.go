@@ -1,6 +1,7 @@
 package console
 
 import (
+	"cmp"
 	"net/url"
 	"strconv"
 	"time"
@@ -130,10 +131,7 @@ func (req *request) serveAudit() error {
 
 // parseSeq parses the sequence number of an event. It returns 0 for an empty string.
 func parseSeq(text string) (uint64, error) {
-	if text == "" {
-		return 0, nil
-	}
-	n, err := strconv.ParseUint(text, 10, 62)
+	n, err := strconv.ParseUint(cmp.Or(text, "0"), 10, 62)
 	if err != nil {
 		return 0, badParamError("sequence number", text)
 	}

@@ -106,10 +106,6 @@ func localizeTimes(now time.Time, text string) string {
 	})
 }
 
-func (req *request) formatSentence(text string) string {
-	return localizeTimes(req.now, i18n.ToSentence(text))
-}
-
 // tokenNotesByID maps token IDs to their notes, so that pages can show people's names instead of
 // IDs.
 type tokenNotesByID map[string]string

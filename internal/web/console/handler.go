@@ -267,7 +267,7 @@ func (req *request) renderError(err error) {
 		})
 		return
 	}
-	out := errorPage{Title: "The request failed", Text: req.formatSentence(p.Detail)}
+	out := errorPage{Title: "The request failed", Text: localizeTimes(req.now, i18n.ToSentence(p.Detail))}
 	switch p.Code {
 	case api.CodeForbidden:
 		out.Title = "Permission denied"

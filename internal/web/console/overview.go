@@ -143,7 +143,7 @@ func (req *request) domainAttentionItem(d api.Domain) attentionItem {
 	}
 	if d.Status == api.StatusNeedsCustomer {
 		t.ActionLabel = "Add a setup link"
-		t.ActionURL = t.ActionURL + "/setup-link"
+		t.ActionURL += "/setup-link"
 		t.IsPost = true
 	}
 	t.Text = d.WorstProblem()

@@ -2,6 +2,7 @@ package setuppage
 
 import (
 	"cmp"
+	"context"
 	"embed"
 	"errors"
 	"fmt"
@@ -58,10 +59,11 @@ type page struct {
 // Register adds the pages that a customer opens from a setup link. The link's secret is the only
 // credential. GET requests change nothing, because mail scanners open links too.
 func (h *Handler) Register(mux *http.ServeMux) {
-	mux.HandleFunc("GET /s/{link}", h.serveSetup)
+	mux.HandleFunc("GET /s/{link}", h.setupHandler((*api.Client).GetSetup))
 	mux.HandleFunc("GET /s/{link}/back", h.serveOneClickReturn)
 	mux.HandleFunc("GET /s/{link}/steps.txt", h.serveSnippet)
-	mux.HandleFunc("POST /s/{link}/check", h.serveDNSCheck)
+	// The result is rendered directly. After a redirect, the page might come from a node that does not have it yet.
+	mux.HandleFunc("POST /s/{link}/check", h.setupHandler((*api.Client).CheckSetup))
 	mux.HandleFunc("GET /s/{link}/check", func(w http.ResponseWriter, r *http.Request) {
 		redirectToSetup(w, r, parsePageParams(r.URL.Query()))
 	})
@@ -97,26 +99,25 @@ func (p pageParams) Query() string {
 	return "?" + strings.Join(parts, "&")
 }
 
-func (h *Handler) serveSetup(w http.ResponseWriter, r *http.Request) {
-	s, err := h.apiClient(r).GetSetup(r.Context())
-	if err != nil {
-		h.renderError(w, r, err)
-		return
+// setupHandler returns a handler that renders the setup that fetch returns.
+func (h *Handler) setupHandler(fetch func(*api.Client, context.Context) (api.Setup, error)) http.HandlerFunc {
+	return func(w http.ResponseWriter, r *http.Request) {
+		s, err := fetch(h.apiClient(r), r.Context())
+		if err != nil {
+			h.renderError(w, r, err)
+			return
+		}
+		v := newSetupView(&s, r.PathValue("link"), parsePageParams(r.URL.Query()), h.config.Language(r))
+		v.FrameAncestorList = frameAncestorList(s.FrameAncestors)
+		if v.FrameAncestorList != "" {
+			w.Header().Set("Content-Security-Policy", webui.ContentSecurityPolicy(v.FrameAncestorList))
+			// Only the browser sets this header, and it shows the response only if the policy allows
+			// the parent page. A link therefore cannot make the page count as embedded.
+			v.IsEmbedded = r.Header.Get("Sec-Fetch-Dest") == "iframe"
+		}
+		v.ShareURL = shareablePageURL(r, s.Appearance)
+		h.templates.Render(w, http.StatusOK, v.templateName(), h.newPage(r, s.Appearance, v))
 	}
-	h.renderSetup(w, r, &s)
-}
-
-func (h *Handler) renderSetup(w http.ResponseWriter, r *http.Request, s *api.Setup) {
-	v := newSetupView(s, r.PathValue("link"), parsePageParams(r.URL.Query()), h.config.Language(r))
-	v.FrameAncestorList = frameAncestorList(s.FrameAncestors)
-	if v.FrameAncestorList != "" {
-		w.Header().Set("Content-Security-Policy", webui.ContentSecurityPolicy(v.FrameAncestorList))
-		// Only the browser sets this header, and it shows the response only if the policy allows
-		// the parent page. A link therefore cannot make the page count as embedded.
-		v.IsEmbedded = r.Header.Get("Sec-Fetch-Dest") == "iframe"
-	}
-	v.ShareURL = shareablePageURL(r, s.Appearance)
-	h.templates.Render(w, http.StatusOK, v.templateName(), h.newPage(r, s.Appearance, v))
 }
 
 // frameAncestorList joins origins into a source list for the frame-ancestors directive. The API has
@@ -175,17 +176,6 @@ func redirectToSetup(w http.ResponseWriter, r *http.Request, params pageParams) 
 // setupPath returns the URL path and query of the setup page.
 func setupPath(r *http.Request, params pageParams) string {
 	return "/s/" + url.PathEscape(r.PathValue("link")) + params.Query()
-}
-
-// serveDNSCheck checks the customer's DNS and renders the result directly. After a redirect, the
-// page might come from a node that does not have it yet.
-func (h *Handler) serveDNSCheck(w http.ResponseWriter, r *http.Request) {
-	s, err := h.apiClient(r).CheckSetup(r.Context())
-	if err != nil {
-		h.renderError(w, r, err)
-		return
-	}
-	h.renderSetup(w, r, &s)
 }
 
 // maxModeChangeRetryDelay is the longest that a rate-limited mode change waits before its one

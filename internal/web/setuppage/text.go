@@ -143,12 +143,11 @@ func (h *Handler) newPage(r *http.Request, brand api.Appearance, data any) page 
 func (p page) RichText(code string, pairs ...string) template.HTML {
 	values := map[string]string{}
 	for i := 0; i+1 < len(pairs); i += 2 {
-		switch name, text := pairs[i], pairs[i+1]; name {
-		case "domain", "zone":
-			values[name] = `<span class="name">` + string(webui.BreakAtDots(text)) + `</span>`
-		default:
-			values[name] = string(webui.BreakAtDots(text))
+		name, text := pairs[i], string(webui.BreakAtDots(pairs[i+1]))
+		if name == "domain" || name == "zone" {
+			text = `<span class="name">` + text + `</span>`
 		}
+		values[name] = text
 	}
 	return template.HTML(i18n.Expand(template.HTMLEscapeString(p.Language.Template(code)), values))
 }

@@ -19,7 +19,7 @@ func (rd renderer) renderInstructions(records []record, o Options) string {
 	write := func(code string, pairs ...string) { b.WriteString(l.Text(code, pairs...) + "\n") }
 	write("title", "platform", rd.platformName(), "domain", rd.FromDomain)
 	if rd.IsUnproven() {
-		write(rd.UnprovenMessageCode(), rd.unprovenNoteArgs()...)
+		fmt.Fprintln(&b, rd.unprovenNote(l))
 	}
 	b.WriteString("\n")
 	missing := slices.DeleteFunc(slices.Clone(records), func(r record) bool { return r.found })

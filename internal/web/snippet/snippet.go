@@ -87,10 +87,10 @@ func (rd renderer) buildRecords() ([]record, error) {
 	return records, nil
 }
 
-// unprovenNoteArgs returns the arguments of the message that names the account requesting an
-// unverified domain.
-func (rd renderer) unprovenNoteArgs() []string {
-	return []string{"platform", rd.platformName(), "account", singleLine(rd.TenantName), "domain", rd.FromDomain}
+// unprovenNote returns the message that names the account requesting an unverified domain.
+func (rd renderer) unprovenNote(l *i18n.Language) string {
+	return l.Text(rd.UnprovenMessageCode(),
+		"platform", rd.platformName(), "account", singleLine(rd.TenantName), "domain", rd.FromDomain)
 }
 
 func (rd renderer) platformName() string {
@@ -138,9 +138,8 @@ func (rd renderer) headerComments(prefix string, lines []record) string {
 	comment := func(text string) { b.WriteString(prefix + " " + singleLine(text) + "\n") }
 	comment("These DNS records let " + rd.platformName() + " send mail as " + rd.FromDomain + ".")
 	comment("Add them to the DNS zone " + rd.Zone + ", and leave them there.")
-	l := i18n.English()
 	if rd.IsUnproven() {
-		comment(l.Text(rd.UnprovenMessageCode(), rd.unprovenNoteArgs()...))
+		comment(rd.unprovenNote(i18n.English()))
 	}
 	for _, text := range rd.warnings() {
 		comment(text)

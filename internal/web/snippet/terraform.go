@@ -15,10 +15,9 @@ func (rd renderer) renderCloudflare(records []record) string {
 	zone := resourceName(rd.Domain.Name)
 	var b strings.Builder
 	b.WriteString(rd.headerComments("#", records))
-	records = recordsSafeToAdd(records)
 	fmt.Fprintf(&b, "\ndata \"cloudflare_zone\" %q {\n  filter = {\n    name = %s\n  }\n}\n", zone, quoteHCL(rd.Zone))
 	names := resourceNamer{}
-	for _, l := range records {
+	for _, l := range recordsSafeToAdd(records) {
 		attributes := [][2]string{
 			{"zone_id", "data.cloudflare_zone." + zone + ".zone_id"},
 			{"name", quoteHCL(l.name)},
