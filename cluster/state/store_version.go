@@ -11,12 +11,11 @@ import (
 	"authd/cluster/state/apply"
 )
 
-// No release has pinned MinStorageVersion yet. Until one does, change formats and rules in place,
-// keep no old rule, and run "make record". Backups of v0.9.0 must still restore; see "Change stored
-// data" in CONTRIBUTING.md.
+// The formats and rules of storage version 2 are pinned, and backups of v0.9.0 must still restore.
+// See "Change stored data" in CONTRIBUTING.md.
 //
-// After that release, any change to the replicated data or to how commands are applied needs the
-// next storage version. To introduce one, increment MaxStorageVersion, and then:
+// Any change to the replicated data or to how commands are applied therefore needs the next storage
+// version. To introduce one, increment MaxStorageVersion, and then:
 //
 //   - Give a new command a MinStorageVersion method. Codes are never changed or reused.
 //   - Give a new field the struct tag since:"3" and omitzero. The leader refuses a command that
