@@ -70,7 +70,6 @@ func Run(ctx context.Context, opts Options) error {
 	for _, f := range a.writers {
 		wg.Go(func() {
 			logger := a.logger.With("directory", f.Dir)
-			f.poll = func(ctx context.Context) { _, _ = f.nodes.NextChanges(ctx, f.state.FeedCursor, 1) }
 			f.nodes.FollowChanges(ctx, f.state.FeedCursor, logger, f.applyChangesThrottled, f.handleFeedError)
 		})
 	}

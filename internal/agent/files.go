@@ -54,8 +54,6 @@ type fileWriter struct {
 	initialListing  map[string]api.FromDomainKeys
 	stateSavedAt    time.Time // when the state was last written
 	filesVerifiedAt time.Time // when the files were last compared with the state
-	// poll asks a node for changes, and ignores them. It is nil unless the writer follows the feed.
-	poll func(context.Context)
 	// lastPageCausedReload is set if the latest page of changes caused a reload.
 	lastPageCausedReload bool
 	// lastSyncedUnix is when the files last contained all keys that the feed lists, in Unix
@@ -305,13 +303,7 @@ func (f *fileWriter) writeKeys(ctx context.Context, changed map[string]api.FromD
 	checksums map[string]string) (missing map[string]error, err error) {
 	missing = map[string]error{}
 	domains := slices.Sorted(maps.Keys(changed))
-	polledAt := f.now()
 	for batch := range slices.Chunk(domains, maxConcurrentFetches) {
-		// Many keys take minutes, and the nodes report an agent that stops polling as dead.
-		if f.poll != nil && f.now().Sub(polledAt) >= feedWaitSeconds*time.Second {
-			f.poll(ctx)
-			polledAt = f.now()
-		}
 		fetched := make([]api.SigningDocument, len(batch))
 		errs := make([]error, len(batch))
 		var wg sync.WaitGroup

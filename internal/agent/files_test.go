@@ -291,32 +291,6 @@ func TestUnusedKeyFilesDeletedAfterGracePeriod(t *testing.T) {
 	}
 }
 
-// The nodes page after two minutes without a poll, so a long listing must not prevent them.
-func TestWriterPollsDuringLongSync(t *testing.T) {
-	clock := &fakeClock{now: testStartTime}
-	f := newTestWriter(t, "opendkim", t.TempDir(), clock)
-	items := map[string]api.FromDomainKeys{}
-	for i := range 300 {
-		from := fmt.Sprintf("d%d.example", i)
-		items[from] = feedItemWithSelectors(from, "s1")
-	}
-	f.fetchKeys = func(ctx context.Context, from string) (api.SigningDocument, error) {
-		clock.advance(time.Second)
-		return fakeFetchForFeedItems(items)(ctx, from)
-	}
-	polledAt := clock.read()
-	f.poll = func(context.Context) {
-		if gap := clock.read().Sub(polledAt); gap > time.Minute {
-			t.Errorf("no poll for %s, want one each minute", gap)
-		}
-		polledAt = clock.read()
-	}
-	if err := f.applyChanges(t.Context(), feedPage("", 1, slices.Collect(maps.Values(items))...)); err != nil {
-		t.Fatal(err)
-	}
-	f.poll(t.Context()) // the next page
-}
-
 // A domain whose new key cannot be fetched keeps its old key, and must not block other domains.
 func TestFetchFailureAffectsOnlyOneDomain(t *testing.T) {
 	dir := t.TempDir()

@@ -213,7 +213,11 @@ func (fc *failoverClient) FollowChanges(ctx context.Context, after string, logge
 		if err != nil {
 			delay = minApplyRetryDelay
 			err = errors.Join(err, onError(ctx, err))
-		} else if err = apply(ctx, page); err != nil {
+		} else {
+			applying, stopPolling := context.WithCancel(ctx)
+			go fc.keepPolling(applying, after)
+			err = apply(ctx, page)
+			stopPolling()
 			delay = min(2*delay, maxApplyRetryDelay)
 		}
 		if err == nil {
@@ -235,6 +239,20 @@ func (fc *failoverClient) FollowChanges(ctx context.Context, after string, logge
 		select {
 		case <-time.After(delay):
 		case <-ctx.Done():
+		}
+	}
+}
+
+// keepPolling asks for the changes that follow the cursor after, and ignores them, until ctx is
+// done. A page that changes many keys takes minutes to apply, and the nodes report an agent that
+// stops polling as dead. They report one that keeps polling with the same cursor as behind.
+func (fc *failoverClient) keepPolling(ctx context.Context, after string) {
+	for {
+		select {
+		case <-time.After(feedWaitSeconds * time.Second):
+			_, _ = fc.NextChanges(ctx, after, 1)
+		case <-ctx.Done():
+			return
 		}
 	}
 }
