@@ -416,8 +416,10 @@ func (f *fileWriter) reloadMailServer(ctx context.Context) error {
 	return f.outputDir.RunStep("reload", func() error {
 		ctx, cancel := context.WithTimeout(ctx, mailServerReloadTimeout)
 		defer cancel()
-		output, err := exec.CommandContext(ctx, f.ReloadCommand[0], f.ReloadCommand[1:]...).CombinedOutput()
-		if err != nil {
+		cmd := exec.CommandContext(ctx, f.ReloadCommand[0], f.ReloadCommand[1:]...)
+		cmd.WaitDelay = time.Second // a script's children may keep its output open for ever
+		output, err := cmd.CombinedOutput()
+		if err != nil && !errors.Is(err, exec.ErrWaitDelay) {
 			command := strings.Join(f.ReloadCommand, " ")
 			return fmt.Errorf("reload_command: %s: %w: %.300s", command, err, bytes.TrimSpace(output))
 		}

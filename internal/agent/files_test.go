@@ -19,6 +19,7 @@ import (
 	"slices"
 	"strings"
 	"sync"
+	"syscall"
 	"testing"
 	"time"
 
@@ -343,6 +344,25 @@ func TestFetchFailureAffectsOnlyOneDomain(t *testing.T) {
 	if want := fmt.Sprintf("{signer=\"mx-1\"} %d\n",
 		testStartTime.Add(time.Hour).Unix()); !strings.Contains(metrics(), want) {
 		t.Errorf("after all keys arrived, the metrics do not contain %q:\n%s", want, metrics())
+	}
+}
+
+// A script that restarts the mail server leaves a process that has the script's output open.
+func TestReloadDoesNotWaitForChildren(t *testing.T) {
+	for script, wantErr := range map[string]bool{"exit 0": false, "exit 1": true} {
+		f := newTestWriter(t, "opendkim", t.TempDir(), &fakeClock{now: testStartTime})
+		fifo := filepath.Join(t.TempDir(), "fifo")
+		if err := syscall.Mkfifo(fifo, 0o600); err != nil {
+			t.Fatal(err)
+		}
+		// The child ends only when the test writes to the pipe, so a reload that waits for it hangs.
+		f.ReloadCommand = []string{"/bin/sh", "-c", `cat "$0" & ` + script, fifo}
+		if err := f.reloadMailServer(t.Context()); (err != nil) != wantErr {
+			t.Errorf("reload with %q = %v, want an error: %t", script, err, wantErr)
+		}
+		if err := os.WriteFile(fifo, nil, 0); err != nil {
+			t.Fatal(err)
+		}
 	}
 }
 
