@@ -31,6 +31,7 @@ func measureGrowth() {
 		node := start(nodes[0].name, "", bothCPUs, *binDir+"/authd", "serve", "--config", nodes[0].name+".toml")
 		waitForAnswer(nodeDNSPort, "restart."+platformZone, "written")
 		startup := time.Since(began)
+		set.write("restart."+platformZone, "elected") // a restore does not wait for a leader
 		node.waitUntilIdle()
 
 		ctx := context.Background()
