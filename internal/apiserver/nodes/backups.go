@@ -214,8 +214,8 @@ func (a *API) acquireLeadership(ctx context.Context) error {
 		return nil
 	}
 	if err := a.Members.TransferLeadership(ctx, id); err != nil {
-		return fmt.Errorf("this node is not the leader and could not become the leader; send the request to "+
-			"node %s: %w", a.Node.Leader(), err)
+		return fmt.Errorf("this node is not the leader and could not become the leader; "+
+			"try again, or send the request to the leader: %w", err)
 	}
 	ctx, cancel := context.WithTimeout(ctx, acquireLeadershipTimeout)
 	defer cancel()
