@@ -73,9 +73,9 @@ func (st State) appendIndexKeys(k *indexKeys, d *Domain) {
 	if s := d.Status(); s != health.Ready {
 		k.add(indexByStatus, string(s), d.ID)
 	}
+	// The tenant can be missing only in a corrupt snapshot, which is rejected elsewhere.
 	if tenant, ok := st.accounts.Tenant(d.Tenant); ok {
 		tenantPrefix := tenantIndexPrefix(tenant.Number)
-		// The tenant can be missing only in a corrupt snapshot, which is rejected elsewhere.
 		k.add(indexByTenant, tenantPrefix, d.ID)
 		if slices.ContainsFunc(d.FromNames, func(n zone.Name) bool { return !d.covers(n) }) {
 			k.buf = append(k.buf, tenantPrefix...)
