@@ -18,6 +18,7 @@ import (
 	"strings"
 	"sync"
 	"sync/atomic"
+	"syscall"
 	"time"
 
 	"authd/api"
@@ -417,11 +418,12 @@ func (f *fileWriter) reloadMailServer(ctx context.Context) error {
 		ctx, cancel := context.WithTimeout(ctx, mailServerReloadTimeout)
 		defer cancel()
 		cmd := exec.CommandContext(ctx, f.ReloadCommand[0], f.ReloadCommand[1:]...)
-		cmd.WaitDelay = time.Second // a script's children may keep its output open for ever
-		output, err := cmd.CombinedOutput()
-		if err != nil && !errors.Is(err, exec.ErrWaitDelay) {
-			command := strings.Join(f.ReloadCommand, " ")
-			return fmt.Errorf("reload_command: %s: %w: %.300s", command, err, bytes.TrimSpace(output))
+		// With a pipe instead of a file, Run would also wait for a server that the command starts.
+		cmd.Stdout, cmd.Stderr = os.Stderr, os.Stderr
+		cmd.SysProcAttr = &syscall.SysProcAttr{Setpgid: true} // so that Cancel reaches a script's children
+		cmd.Cancel = func() error { return syscall.Kill(-cmd.Process.Pid, syscall.SIGKILL) }
+		if err := cmd.Run(); err != nil {
+			return fmt.Errorf("reload_command: %s: %w", strings.Join(f.ReloadCommand, " "), err)
 		}
 		return nil
 	})

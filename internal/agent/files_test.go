@@ -10,6 +10,7 @@ import (
 	"errors"
 	"fmt"
 	"hash/fnv"
+	"io"
 	"log/slog"
 	"maps"
 	"net/http"
@@ -347,21 +348,45 @@ func TestFetchFailureAffectsOnlyOneDomain(t *testing.T) {
 	}
 }
 
-// A script that restarts the mail server leaves a process that has the script's output open.
-func TestReloadDoesNotWaitForChildren(t *testing.T) {
-	for script, wantErr := range map[string]bool{"exit 0": false, "exit 1": true} {
+// A script may start a server that outlives it. But if the script is cut off, so are its children.
+func TestReloadCommandWithChild(t *testing.T) {
+	for _, tt := range []struct {
+		end        string // of the script
+		wantErr    bool
+		wantOutput string
+	}{
+		{"exit 0", false, "alive\n"},
+		{"exit 1", true, "alive\n"},
+		{"wait", true, ""},
+	} {
 		f := newTestWriter(t, "opendkim", t.TempDir(), &fakeClock{now: testStartTime})
-		fifo := filepath.Join(t.TempDir(), "fifo")
-		if err := syscall.Mkfifo(fifo, 0o600); err != nil {
+		dir := t.TempDir()
+		for _, name := range []string{"in", "out"} {
+			if err := syscall.Mkfifo(filepath.Join(dir, name), 0o600); err != nil {
+				t.Fatal(err)
+			}
+		}
+		// The child goes on only when the test closes its input, so a reload that waits for it hangs.
+		const child = `cd "$0"; (read line; echo >&2; echo alive) <in >out & `
+		f.ReloadCommand = []string{"/bin/sh", "-c", child + tt.end, dir}
+		ctx, cancel := context.WithCancel(t.Context())
+		defer cancel()
+		reloaded := make(chan error)
+		go func() { reloaded <- f.reloadMailServer(ctx) }()
+		in, inErr := os.OpenFile(filepath.Join(dir, "in"), os.O_WRONLY, 0)
+		out, outErr := os.Open(filepath.Join(dir, "out"))
+		if err := errors.Join(inErr, outErr); err != nil {
 			t.Fatal(err)
 		}
-		// The child ends only when the test writes to the pipe, so a reload that waits for it hangs.
-		f.ReloadCommand = []string{"/bin/sh", "-c", `cat "$0" & ` + script, fifo}
-		if err := f.reloadMailServer(t.Context()); (err != nil) != wantErr {
-			t.Errorf("reload with %q = %v, want an error: %t", script, err, wantErr)
+		defer out.Close()
+		if tt.end == "wait" {
+			cancel()
 		}
-		if err := os.WriteFile(fifo, nil, 0); err != nil {
-			t.Fatal(err)
+		err := <-reloaded
+		in.Close()
+		if output, _ := io.ReadAll(out); (err != nil) != tt.wantErr || string(output) != tt.wantOutput {
+			t.Errorf("%s: reload = %v, and the child wrote %q; want an error: %t, and %q",
+				tt.end, err, output, tt.wantErr, tt.wantOutput)
 		}
 	}
 }
