@@ -55,6 +55,8 @@ type fileWriter struct {
 	initialListing  map[string]api.FromDomainKeys
 	stateSavedAt    time.Time // when the state was last written
 	filesVerifiedAt time.Time // when the files were last compared with the state
+	// keysDeleted is set once the files of a revoked token are gone, and the mail server has reloaded.
+	keysDeleted bool
 	// lastPageCausedReload is set if the latest page of changes caused a reload.
 	lastPageCausedReload bool
 	// lastSyncedUnix is when the files last contained all keys that the feed lists, in Unix
@@ -280,8 +282,7 @@ func (f *fileWriter) updateFiles(
 	forceReload := false
 	for from := range changed {
 		_, wasMissing := f.state.DomainsMissingKeys[from]
-		lostKeys := len(next.TableDomains[from].Selectors) < len(f.state.TableDomains[from].Selectors)
-		if missing[from] == nil || !wasMissing || lostKeys {
+		if missing[from] == nil || !wasMissing {
 			forceReload = true
 		}
 	}
@@ -289,9 +290,13 @@ func (f *fileWriter) updateFiles(
 }
 
 // updateTables writes the tables for next. It makes the mail server reload if a table changed or
-// forceReload is set.
+// forceReload is set. It also does if a domain has lost keys since the last saved state, because an
+// earlier attempt may have written the tables and then failed.
 func (f *fileWriter) updateTables(ctx context.Context, next *outputDirState, forceReload bool) error {
 	wrote, err := f.writeTables(next)
+	for from, old := range f.state.TableDomains {
+		forceReload = forceReload || len(next.TableDomains[from].Selectors) < len(old.Selectors)
+	}
 	if err != nil || !wrote && !forceReload {
 		return err
 	}
@@ -473,9 +478,10 @@ func (f *fileWriter) handleFeedError(ctx context.Context, err error) error {
 	if !errors.Is(err, errTokenRevoked) {
 		return f.handleOffline(ctx)
 	}
-	if f.state.FeedCursor == "" {
-		return nil // there are no files, or they are gone already
+	if f.keysDeleted {
+		return nil
 	}
+	// There may be files even without a state, if it was damaged or no reload has succeeded yet.
 	var next outputDirState
 	err = f.updateTables(ctx, &next, true)
 	root, openErr := f.outputDir.Open()
@@ -487,6 +493,7 @@ func (f *fileWriter) handleFeedError(ctx context.Context, err error) error {
 	if err := errors.Join(err, root.RemoveAll(keysDir)); err != nil {
 		return err
 	}
+	f.keysDeleted = true
 	return f.saveState(next)
 }
 

@@ -7,6 +7,7 @@ import (
 	"os"
 	"path/filepath"
 	"slices"
+	"strings"
 	"testing"
 	"time"
 
@@ -131,6 +132,50 @@ func TestRevokedTokenDropsKeys(t *testing.T) {
 	}
 	c.rejectToken = false // a lagging node has not seen the revocation
 	s.get(t, sampleKeysPath, http.StatusServiceUnavailable)
+}
+
+// However keys lose their right to sign, and however often the reload fails, the mail server must
+// end up without them.
+func TestKeysAreWithdrawnDespiteFailedReloads(t *testing.T) {
+	item := feedItemWithSelectors("acme.example", "a1")
+	stalePage := feedPage("1", 1)
+	stalePage.Lease.AgeSeconds = 25 * 3600
+	withdrawals := map[string]func(*fileWriter) error{
+		"revoked": func(f *fileWriter) error { return f.handleFeedError(t.Context(), errTokenRevoked) },
+		"offline": func(f *fileWriter) error { return f.handleFeedError(t.Context(), os.ErrDeadlineExceeded) },
+		"stale":   func(f *fileWriter) error { return f.applyChanges(t.Context(), stalePage) },
+	}
+	for _, tt := range []struct{ withdrawal, firstReload string }{
+		{"revoked", "/bin/true"}, {"revoked", "/bin/false"}, {"offline", "/bin/true"}, {"stale", "/bin/true"},
+	} {
+		for failures := range 3 {
+			clock := &fakeClock{now: testStartTime}
+			f := newTestWriter(t, "opendkim", t.TempDir(), clock)
+			f.fetchKeys = fakeFetchForFeedItems(map[string]api.FromDomainKeys{item.From: item})
+			f.ReloadCommand = []string{tt.firstReload}
+			_ = f.applyChanges(t.Context(), feedPage("", 1, item))
+			if got := selectorsInTables(t, "opendkim", f.Dir); len(got) != 1 {
+				t.Fatalf("selectors at the start = %v, want one", got)
+			}
+			clock.advance(25 * time.Hour)
+			loaded := filepath.Join(t.TempDir(), "KeyTable") // as the mail server has it
+			for attempt := range failures + 2 {
+				f.ReloadCommand = []string{"/bin/cp", filepath.Join(f.Dir, "KeyTable"), loaded}
+				if attempt < failures {
+					f.ReloadCommand = []string{"/bin/false"}
+				}
+				_ = withdrawals[tt.withdrawal](f)
+				clock.advance(fileVerifyInterval)
+			}
+			if table, err := os.ReadFile(loaded); err != nil || strings.Contains(string(table), "a1.pem") {
+				t.Errorf("%v, %d failures: the mail server has %q, %v; want no key", tt, failures, table, err)
+			}
+			files, _ := filepath.Glob(filepath.Join(f.Dir, keysDir, "*", "*"))
+			if tt.withdrawal == "revoked" && len(files) > 0 {
+				t.Errorf("%v, %d failures: %q remain", tt, failures, files)
+			}
+		}
+	}
 }
 
 func TestNoKeyFilesWithoutTrackedToken(t *testing.T) {
