@@ -55,8 +55,6 @@ type fileWriter struct {
 	initialListing  map[string]api.FromDomainKeys
 	stateSavedAt    time.Time // when the state was last written
 	filesVerifiedAt time.Time // when the files were last compared with the state
-	// keysDeleted is set once the files of a revoked token are gone, and the mail server has reloaded.
-	keysDeleted bool
 	// lastPageCausedReload is set if the latest page of changes caused a reload.
 	lastPageCausedReload bool
 	// lastSyncedUnix is when the files last contained all keys that the feed lists, in Unix
@@ -173,6 +171,12 @@ func (f *fileWriter) applyChanges(ctx context.Context, page api.SigningChanges) 
 		// Files outlast the agent and its lease, so write none unless the cluster will wait for them.
 		if err := f.acknowledge(ctx, api.Acknowledgment{Signer: f.SignerName}); err != nil {
 			return fmt.Errorf("cannot write key files with this token: %w", errors.Join(err, f.handleOffline(ctx)))
+		}
+		// The state file marks the directory as the agent's, so it must exist before any key does.
+		if f.state.FeedCursor == "" {
+			if _, err := f.writeIfChanged(stateFile, []byte("{}")); err != nil {
+				return fmt.Errorf("writing %s: %w", stateFile, err)
+			}
 		}
 		f.tokenClaimed = true
 	}
@@ -425,7 +429,7 @@ func (f *fileWriter) reloadMailServer(ctx context.Context) error {
 		cmd := exec.CommandContext(ctx, f.ReloadCommand[0], f.ReloadCommand[1:]...)
 		// With a pipe instead of a file, Run would also wait for a server that the command starts.
 		cmd.Stdout, cmd.Stderr = os.Stderr, os.Stderr
-		cmd.SysProcAttr = &syscall.SysProcAttr{Setpgid: true} // so that Cancel reaches a script's children
+		cmd.SysProcAttr = &syscall.SysProcAttr{Setsid: true} // so that Cancel reaches a script's children
 		cmd.Cancel = func() error { return syscall.Kill(-cmd.Process.Pid, syscall.SIGKILL) }
 		if err := cmd.Run(); err != nil {
 			return fmt.Errorf("reload_command: %s: %w", strings.Join(f.ReloadCommand, " "), err)
@@ -478,23 +482,20 @@ func (f *fileWriter) handleFeedError(ctx context.Context, err error) error {
 	if !errors.Is(err, errTokenRevoked) {
 		return f.handleOffline(ctx)
 	}
-	if f.keysDeleted {
-		return nil
-	}
-	// There may be files even without a state, if it was damaged or no reload has succeeded yet.
-	var next outputDirState
-	err = f.updateTables(ctx, &next, true)
-	root, openErr := f.outputDir.Open()
-	if openErr != nil {
-		return openErr
-	}
-	defer root.Close()
-	// The keys go even if the reload has failed.
-	if err := errors.Join(err, root.RemoveAll(keysDir)); err != nil {
+	root, err := f.outputDir.Open()
+	if err != nil {
 		return err
 	}
-	f.keysDeleted = true
-	return f.saveState(next)
+	defer root.Close()
+	if _, err := root.Stat(stateFile); err != nil {
+		return ignoreNotExist(err) // no file is the agent's, or the keys are gone already
+	}
+	f.state = outputDirState{}
+	// The keys go even if the reload fails.
+	if err := errors.Join(f.updateTables(ctx, &f.state, true), root.RemoveAll(keysDir)); err != nil {
+		return err
+	}
+	return root.Remove(stateFile)
 }
 
 // handleOffline updates the tables while no node answers. Expired and damaged keys are removed from

@@ -9,6 +9,7 @@ import (
 	"slices"
 	"strings"
 	"testing"
+	"testing/fstest"
 	"time"
 
 	"authd/api"
@@ -157,6 +158,7 @@ func TestKeysAreWithdrawnDespiteFailedReloads(t *testing.T) {
 			if got := selectorsInTables(t, "opendkim", f.Dir); len(got) != 1 {
 				t.Fatalf("selectors at the start = %v, want one", got)
 			}
+			f = newTestWriter(t, "opendkim", f.Dir, clock) // the agent restarts
 			clock.advance(25 * time.Hour)
 			loaded := filepath.Join(t.TempDir(), "KeyTable") // as the mail server has it
 			for attempt := range failures + 2 {
@@ -174,6 +176,23 @@ func TestKeysAreWithdrawnDespiteFailedReloads(t *testing.T) {
 			if tt.withdrawal == "revoked" && len(files) > 0 {
 				t.Errorf("%v, %d failures: %q remain", tt, failures, files)
 			}
+		}
+	}
+}
+
+func TestRevokedTokenLeavesOthersFilesAlone(t *testing.T) {
+	dir := t.TempDir()
+	theirs := fstest.MapFS{"KeyTable": {Data: []byte("theirs")}, "keys/default.private": {Data: []byte("theirs")}}
+	if err := os.CopyFS(dir, theirs); err != nil {
+		t.Fatal(err)
+	}
+	f := newTestWriter(t, "opendkim", dir, &fakeClock{now: testStartTime})
+	if err := f.handleFeedError(t.Context(), errTokenRevoked); err != nil {
+		t.Fatal(err)
+	}
+	for name := range theirs {
+		if text, err := os.ReadFile(filepath.Join(dir, name)); string(text) != "theirs" {
+			t.Errorf("%s = %q, %v; want it unchanged", name, text, err)
 		}
 	}
 }

@@ -210,15 +210,17 @@ func (fc *failoverClient) FollowChanges(ctx context.Context, after string, logge
 	lastError, delay := "", minApplyRetryDelay
 	for ctx.Err() == nil {
 		page, err := fc.NextChanges(ctx, after, feedWaitSeconds)
+		delay = min(2*delay, maxApplyRetryDelay)
 		if err != nil {
-			delay = minApplyRetryDelay
+			if !errors.Is(err, errTokenRevoked) {
+				delay = minApplyRetryDelay // a node may be back at any moment
+			}
 			err = errors.Join(err, onError(ctx, err))
 		} else {
 			applying, stopPolling := context.WithCancel(ctx)
 			go fc.keepPolling(applying, after)
 			err = apply(ctx, page)
 			stopPolling()
-			delay = min(2*delay, maxApplyRetryDelay)
 		}
 		if err == nil {
 			after = page.NextCursor
