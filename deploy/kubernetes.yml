@@ -49,7 +49,7 @@ spec:
               labelSelector: {matchLabels: {app: authd}}
       containers:
         - name: authd
-          image: authd:0.9.0
+          image: authd:0.10.0
           args: [serve, --config, /etc/authd-dns/authd.toml]
           ports:
             - {name: dns, containerPort: 53, protocol: UDP}
