@@ -10,6 +10,7 @@ import (
 	"math/rand/v2"
 	"os"
 	"path/filepath"
+	"slices"
 	"strings"
 	"sync"
 	"time"
@@ -79,8 +80,7 @@ type campaign struct {
 	problems []string
 }
 
-// maxTrialsPerCluster is the number of trials after which the cluster is replaced. Thirty trials
-// have been seen to fill the disks.
+// maxTrialsPerCluster is the number of trials after which the cluster is replaced at the latest.
 const maxTrialsPerCluster = 20
 
 // faultSchedule returns the sequence of faults to inject, which is the same for the same seed. It
@@ -293,6 +293,10 @@ func (c *campaign) runTrial(f fault, seed uint64) (r trialResult) {
 	defer c.workload.pauseMu.Unlock()
 	c.summarizeTrial(&r, t, v)
 	c.workload.startNextHistory()
+	isHalfFull := func(n *node) bool { return n.disk.isHalfFull() }
+	if !r.passed() || t.timeMayBeAhead || slices.ContainsFunc(t.nodes, isHalfFull) {
+		c.trialsOnCurrentCluster = maxTrialsPerCluster // start the next trial on a fresh cluster
+	}
 	if !r.passed() {
 		dir := c.saveLogs(f.name)
 		c.reportProblem("logs: %s", dir)
@@ -300,7 +304,6 @@ func (c *campaign) runTrial(f fault, seed uint64) (r trialResult) {
 		if err := os.WriteFile(filepath.Join(dir, "complaints"), []byte(text), 0o644); err != nil {
 			c.reportProblem("%v", err)
 		}
-		c.trialsOnCurrentCluster = maxTrialsPerCluster // start the next trial on a fresh cluster
 	}
 	return r
 }

@@ -20,8 +20,9 @@ type disk struct {
 	frozen         bool
 }
 
-// diskSize is small so that a disk fills quickly. The image file is sparse.
-const diskSize = 192 << 20
+// Half of diskSize must hold all that one trial writes, which has been seen to reach 80 MiB. The
+// image file is sparse.
+const diskSize = 512 << 20
 
 // newDisk creates a file system in dir+".img" and mounts it at dir. If plainDir is set, it only
 // creates the directory.
@@ -141,6 +142,12 @@ func (d *disk) remove() error {
 		return os.RemoveAll(d.dir)
 	}
 	return errors.Join(d.unmount(), os.Remove(d.imagePath))
+}
+
+// isHalfFull reports whether the disk may lack the space for another trial.
+func (d *disk) isHalfFull() bool {
+	var fs unix.Statfs_t
+	return d.imagePath != "" && unix.Statfs(d.dir, &fs) == nil && fs.Bavail < fs.Blocks/2
 }
 
 func (d *disk) fillerPath() string { return filepath.Join(d.dir, "filler") }

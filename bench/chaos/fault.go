@@ -46,6 +46,7 @@ type trial struct {
 	undo             []func() error  // ends the wrong clocks and the ordinary faults
 	destroyed        map[string]bool // unique domains of which no copy is left
 	mayNeedRecovery  bool            // the fault may have hit the only voter
+	timeMayBeAhead   bool            // nodes have restarted while their clocks were ahead
 	damagedPath      string          // a damaged file outside the data directory, or ""
 	undamagedContent []byte
 	journal          io.Writer

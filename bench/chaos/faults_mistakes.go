@@ -130,6 +130,7 @@ func (t *trial) stepClocks(ctx context.Context) error {
 	}
 	if t.random.IntN(2) == 0 {
 		t.notef("%v restart", nodes)
+		t.timeMayBeAhead = step > 0
 		if err := errors.Join(forEach(nodes, (*node).kill), forEach(nodes, (*node).start)); err != nil {
 			return err
 		}

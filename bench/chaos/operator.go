@@ -94,6 +94,11 @@ func (t *trial) inspect(ctx context.Context) inspection {
 		in.hasLeader = in.hasLeader || cluster.LeaderID == n.id()
 		in.members[n] = cluster.Nodes
 		for _, issue := range issues {
+			// A restarted cluster cannot tell clocks that are hours ahead from hours of downtime. The
+			// remedy is to wait twice that long, so the trial only checks the size of the lead.
+			if t.timeMayBeAhead && strings.Contains(issue.Message, "Cluster time runs at half speed") {
+				continue
+			}
 			in.advice[n] += fmt.Sprintf("%s (%s): %s %s\n", issue.Kind, issue.Subject, issue.Message, issue.Remedy)
 		}
 	}
