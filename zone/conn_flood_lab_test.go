@@ -4,12 +4,14 @@ package zone
 
 import (
 	"runtime"
+	"runtime/debug"
 	"testing"
 	"time"
 )
 
 // This runs 10,000 idle and slow connections against the production limits.
 func TestTCPAvailableWithTenThousandConnections(t *testing.T) {
+	defer debug.SetGCPercent(debug.SetGCPercent(100)) // the memory includes garbage, so override GOGC
 	var before, after runtime.MemStats
 	runtime.ReadMemStats(&before)
 	checkAvailableDuringConnFlood(t, defaultLimits(), connFloodConfig{
