@@ -198,9 +198,6 @@ func TestLostNodesLoseMilterTokens(t *testing.T) {
 	}
 	r := Recovery{Survivor: Member{ID: "node-1"}, LostMembers: []Member{{ID: "node-2"}}, LastIndex: 2, state: st}
 	check("a recovery", r.recoveredState("lost", time.Now()).Accounts(), "milter on node-1", "outbound")
-	restored := *st.Accounts()
-	restored.KeepLiveTokens(state.Empty().Accounts(), false, nil, 0)
-	check("a restore into a new cluster", &restored, "outbound")
 }
 
 // A recovery identifies the process at a lost member's address by its certificate.

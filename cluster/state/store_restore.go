@@ -96,6 +96,7 @@ func (w *reconciler) keepLiveData() {
 	sameCluster := backupID == liveID
 	if liveID != "" {
 		reusedPools := w.platformConfig.KeepLivePoolNumbers(&live.platformConfig)
+		w.dropNodeMilterTokens()
 		w.accounts.KeepLiveTokens(&live.accounts, sameCluster, reusedPools, live.time)
 	}
 	w.accounts.ReplaceOrDisableWebhooks(&live.accounts, sameCluster && liveID != "", w.LastEventSeq(), w.time)

@@ -22,7 +22,7 @@ import (
 //     sets it too early. A field that the state machine sets or audits by itself is changed
 //     behavior.
 //   - Make changed behavior conditional on the version, which [State.StorageVersion] and zone.Plan
-//     provide.
+//     provide. Keep the old rule in version2.go, so that one commit can delete all of them.
 //   - Do the same for new formats that a client may take to another node: setup links, cookies,
 //     cursors of lists and feeds, and the hashes of idempotent requests. Keep reading the old
 //     format for as long as clients may have it.
@@ -32,7 +32,7 @@ import (
 // Tests open the files of each version, which testdata/history holds.
 
 // MaxStorageVersion is the highest storage version that this program can read and write.
-const MaxStorageVersion = 2
+const MaxStorageVersion = 3
 
 // firstReleaseStorageVersion is the storage version of v0.9.0. This program lacks the rules by which that
 // release applied its log, so it reads only its backups.

@@ -61,7 +61,7 @@ func (n *Node) Compare(ctx context.Context) (string, error) {
 `
 
 // nextStorageVersion is the storage version of the release that [nextReleaseSourceEdits] simulates.
-const nextStorageVersion = 3
+const nextStorageVersion = 4
 
 // nextReleaseSourceEdits turn the current source into a simulated next release, as a maintainer
 // would. They add a command with a new event, add a field to an existing command and to the stored
@@ -69,7 +69,7 @@ const nextStorageVersion = 3
 //
 // Unlike a build tag, edits leave no test-only code in the program.
 var nextReleaseSourceEdits = []sourceEdit{
-	{"cluster/state/store_version.go", "const MaxStorageVersion = 2", "const MaxStorageVersion = 3"},
+	{"cluster/state/store_version.go", "const MaxStorageVersion = 3", "const MaxStorageVersion = 4"},
 	// Add a command.
 	{"cluster/state/write_commands.go", "var commandsByCode = newCommandTable(\n",
 		"var commandsByCode = newCommandTable(\n\tdefine(onAccounts((*accounts.Accounts).GreetTenant), noTenant),\n"},
@@ -80,7 +80,7 @@ type GreetTenant struct {
 
 func (GreetTenant) Code() apply.Code { return 900 }
 
-func (GreetTenant) MinStorageVersion() uint16 { return 3 }
+func (GreetTenant) MinStorageVersion() uint16 { return 4 }
 
 func (a *Accounts) GreetTenant(w apply.Writer, c GreetTenant) (changed bool, r *apply.Rejection) {
 	w.Audit("greeting", c.ID, nil, apply.Fields{"text": "welcome"})
@@ -96,7 +96,7 @@ func (a *Accounts) GreetTenant(w apply.Writer, c GreetTenant) (changed bool, r *
 	command := accounts.AddTenant{`},
 	// Add a field to PatchDomain and to Domain.
 	{"cluster/state/domain_lifecycle.go", "}\n\nfunc (PatchDomain)",
-		"\tColour string `cbor:\"90,keyasint,omitzero\" since:\"3\"`\n}\n\nfunc (PatchDomain)"},
+		"\tColour string `cbor:\"90,keyasint,omitzero\" since:\"4\"`\n}\n\nfunc (PatchDomain)"},
 	{"internal/apiserver/domains/domains.go", "	if command.DMARC != nil {\n",
 		`	if in.ReasonParam.Reason == "blue" {
 		command.Colour = "blue"
@@ -110,13 +110,13 @@ func (a *Accounts) GreetTenant(w apply.Writer, c GreetTenant) (changed bool, r *
 		"func (d *Domain) formatVersion() byte {\n\tif d.Colour != \"\" {\n\t\treturn 3\n\t}\n"},
 	{"cluster/state/store_domain.go", "func (c *domainCodec) lifecycle(d *Domain) {\n",
 		"func (c *domainCodec) lifecycle(d *Domain) {\n\tif c.formatVersion >= 3 {\n\t\tc.string(&d.Colour)\n\t}\n"},
-	// Change behavior at storage version 3.
+	// Change behavior at storage version 4.
 	{"cluster/state/accounts/tenant.go", "\ta.storeTenant(added)\n",
-		"\tif w.StorageVersion() >= 3 {\n\t\tadded.CreatedAt++\n\t}\n\ta.storeTenant(added)\n"},
+		"\tif w.StorageVersion() >= 4 {\n\t\tadded.CreatedAt++\n\t}\n\ta.storeTenant(added)\n"},
 	// Change the signature of setup links, which every node must be able to verify.
 	{"internal/apiserver/setup/links.go", "func linkMAC(",
 		`func linkOwner(st state.State, d *state.Domain) *state.Domain {
-	if st.StorageVersion().Number < 3 {
+	if st.StorageVersion().Number < 4 {
 		return d
 	}
 	return &state.Domain{Tenant: d.Tenant + "+", SetupLinkGeneration: d.SetupLinkGeneration, ID: d.ID}
@@ -130,7 +130,7 @@ func linkMAC(`},
 	{"cluster/state/key_clock.go", "func (st State) KeyTiming() keys.Timing {\n",
 		`func (st State) KeyTiming() keys.Timing {
 	timing := st.oldKeyTiming()
-	if st.storageVersion() >= 3 {
+	if st.storageVersion() >= 4 {
 		timing.Lease += 3600
 	}
 	return timing
@@ -139,7 +139,7 @@ func linkMAC(`},
 func (st State) oldKeyTiming() keys.Timing {
 `},
 	{"zone/pool.go", "	out := &Pool{number: p.Number, serial: p.Serial}\n",
-		"	if p.StorageVersion >= 3 && p.SPFAll == \"~all\" {\n		p.SPFAll = \"-all\"\n	}\n	out := &Pool{number: p.Number, serial: p.Serial}\n"},
+		"	if p.StorageVersion >= 4 && p.SPFAll == \"~all\" {\n		p.SPFAll = \"-all\"\n	}\n	out := &Pool{number: p.Number, serial: p.Serial}\n"},
 }
 
 // writeGoBuildOverlay writes edited copies of source files to dir, and returns the path of a file

@@ -11,7 +11,6 @@ package accounts
 
 import (
 	"slices"
-	"strings"
 
 	"authd/cluster/state/apply"
 	"authd/cluster/state/cow"
@@ -113,22 +112,28 @@ func (a *Accounts) LoadToken(t *AccessToken) bool {
 	return t.Role.isKnown() && isLimitEnforced && a.storeToken(t)
 }
 
+// DropTokens removes the access tokens for which drop returns true from a, which was read from a
+// backup. Unlike revoked tokens, they are not remembered.
+func (a *Accounts) DropTokens(drop func(*AccessToken) bool) {
+	for _, t := range slices.Collect(a.Tokens()) {
+		if drop(t) {
+			a.dropToken(t)
+		}
+	}
+}
+
 // KeepLiveTokens copies the access tokens and ended sessions of the live cluster into a, which was
 // read from a backup.
 //
 // If the backup is of the same cluster, its tokens are discarded, because restoring them would
 // revive revoked ones. A new cluster keeps the backup's tokens, which the platform's programs
 // still hold. It drops the backup's admin tokens, however, because they may have been revoked since
-// and it has its own. It also drops those of the lost nodes' milters.
+// and it has its own.
 //
 // A live token is revoked if it could get the keys of another owner of an ID: if the backup lacks
 // its tenant or has another with that ID, or if it names one of reusedPools.
 func (a *Accounts) KeepLiveTokens(live *Accounts, sameCluster bool, reusedPools []string, now int64) {
-	for _, t := range slices.Collect(a.Tokens()) {
-		if sameCluster || t.Role == RoleAdmin || strings.HasPrefix(t.Note, MilterNotePrefix) {
-			a.dropToken(t)
-		}
-	}
+	a.DropTokens(func(t *AccessToken) bool { return sameCluster || t.Role == RoleAdmin })
 	for t := range live.Tokens() {
 		a.storeToken(t)
 	}
