@@ -90,10 +90,10 @@ func TestACMEIssuesAndRenewsNodeCertificate(t *testing.T) {
 }
 
 // fetchServedCertificate requests https://host/path from addr and returns the server's certificate.
-// The response must have status 200 and the given content type.
+// The response must have status 200 and the given content type. Port 443 must decline HTTP/2.
 func fetchServedCertificate(roots *x509.CertPool, addr, host, path, contentType string) (*x509.Certificate, error) {
 	transport := &http.Transport{
-		TLSClientConfig: &tls.Config{RootCAs: roots}, DisableKeepAlives: true,
+		TLSClientConfig: &tls.Config{RootCAs: roots}, DisableKeepAlives: true, ForceAttemptHTTP2: true,
 		DialContext: func(ctx context.Context, network, _ string) (net.Conn, error) {
 			return new(net.Dialer).DialContext(ctx, network, addr)
 		},
@@ -103,6 +103,9 @@ func fetchServedCertificate(roots *x509.CertPool, addr, host, path, contentType 
 		return nil, err
 	}
 	defer resp.Body.Close()
+	if strings.HasSuffix(addr, ":443") && resp.Proto != "HTTP/1.1" {
+		return nil, fmt.Errorf("%s speaks %s, want HTTP/1.1", addr, resp.Proto)
+	}
 	got := resp.Header.Get("Content-Type")
 	if resp.StatusCode != http.StatusOK || !strings.HasPrefix(got, contentType) {
 		return nil, fmt.Errorf("GET %s%s at %s = %s with content type %q, want 200 with %q",

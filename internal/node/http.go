@@ -59,11 +59,12 @@ func (p *process) startAPI(ctx context.Context) error {
 	})
 	p.node.SetExtraIssues(handler.LocalIssues)
 	listenConfig := listen.Config{
-		Addrs:      p.config.API.Listen.addrPorts(),
-		CertFile:   p.config.API.CertFile,
-		KeyFile:    p.config.API.KeyFile,
-		Handler:    handler,
-		SocketPath: p.config.socketPath(),
+		Addrs:       p.config.API.Listen.addrPorts(),
+		CertFile:    p.config.API.CertFile,
+		KeyFile:     p.config.API.KeyFile,
+		Handler:     handler,
+		SocketPath:  p.config.socketPath(),
+		EnableHTTP2: true,
 	}
 	if cwd, err := os.Getwd(); err == nil && p.config.Demo.Enabled {
 		// The directory of authd dev may be too deep for a socket's address.

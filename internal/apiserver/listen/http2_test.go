@@ -4,8 +4,10 @@ import (
 	"context"
 	"crypto/tls"
 	"io"
+	"log/slog"
 	"net/http"
 	"net/http/httptrace"
+	"net/netip"
 	"path/filepath"
 	"strings"
 	"testing"
@@ -55,6 +57,38 @@ func TestRepeatedStartsAlwaysServeHTTP1AndHTTP2(t *testing.T) {
 				t.Fatalf("start %d of %d, HTTP/%d: GET /x = %s %s %q, %v; want that protocol and body /x",
 					start+1, starts, major, resp.Proto, resp.Status, text, err)
 			}
+		}
+	}
+}
+
+// A client can ask for HTTP/2 in the TLS handshake, or just begin to speak it (RFC 9113, section 3).
+func TestHTTP2IsOffByDefault(t *testing.T) {
+	dir := t.TempDir()
+	c := listen.Config{
+		Addrs:    []netip.AddrPort{servertest.AnyPort},
+		CertFile: filepath.Join(dir, "cert.pem"),
+		KeyFile:  filepath.Join(dir, "key.pem"),
+		Handler:  http.NotFoundHandler(),
+		Logger:   slog.New(slog.DiscardHandler),
+		Limits:   servertest.Limits(),
+	}
+	servertest.WriteCertificate(t, c.CertFile, c.KeyFile, "node-1")
+	s, err := listen.Open(c)
+	if err != nil {
+		t.Fatal(err)
+	}
+	defer s.Close(context.Background())
+	for _, offer := range [][]string{nil, {"h2", "http/1.1"}} {
+		conn, err := tls.Dial("tcp", s.Addresses()[0].String(), &tls.Config{InsecureSkipVerify: true, NextProtos: offer})
+		if err != nil {
+			t.Fatal(err)
+		}
+		defer conn.Close()
+		io.WriteString(conn, "PRI * HTTP/2.0\r\n\r\nSM\r\n\r\n")
+		const want = "HTTP/1.1"
+		got := make([]byte, len(want))
+		if _, err := io.ReadFull(conn, got); err != nil || string(got) != want {
+			t.Errorf("after offering %q, the reply to HTTP/2's preface begins with %q, %v; want %s", offer, got, err, want)
 		}
 	}
 }

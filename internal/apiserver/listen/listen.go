@@ -93,6 +93,10 @@ type Config struct {
 	// LoopbackHostOnly applies [RequireLoopbackHost] to all requests. It is for nodes that are
 	// never behind a proxy, which would forward its own host name.
 	LoopbackHostOnly bool
+	// EnableHTTP2 offers HTTP/2 to TLS clients, besides HTTP/1.1. Leave it off where strangers can
+	// connect: they reach far more of net/http through HTTP/2, and a crash there also ends DNS, as
+	// CVE-2026-97032 did.
+	EnableHTTP2 bool
 	// Name identifies the server in errors and logs. The default is "the API".
 	Name string
 	// Handler serves the requests. It is required. If it has the methods RecordRejection,
@@ -207,8 +211,12 @@ func (s *Server) configureHTTP(c Config, conns *connTracker) {
 	if c.LoopbackHostOnly {
 		handler = RequireLoopbackHost(handler)
 	}
+	var protocols http.Protocols
+	protocols.SetHTTP1(true)
+	protocols.SetHTTP2(c.EnableHTTP2)
 	s.http = http.Server{
 		Handler:           handler,
+		Protocols:         &protocols,
 		ReadHeaderTimeout: l.ReadHeaderTimeout,
 		ReadTimeout:       l.ReadTimeout,
 		WriteTimeout:      l.WriteTimeout,
@@ -257,9 +265,12 @@ func (s *Server) configureTLS(c Config) error {
 		}
 		getOwnCert = cert.getCertificate
 	}
-	// Without "h2" here, net/http configures HTTP/2 only if it starts to serve TLS before it serves
-	// the local socket. It would still advertise HTTP/2, and every client that chose it would fail.
-	s.http.TLSConfig = &tls.Config{MinVersion: tls.VersionTLS12, NextProtos: []string{"h2", "http/1.1"}}
+	s.http.TLSConfig = &tls.Config{MinVersion: tls.VersionTLS12}
+	if c.EnableHTTP2 {
+		// Without "h2" here, net/http configures HTTP/2 only if it starts to serve TLS before it serves
+		// the local socket. It would still advertise HTTP/2, and every client that chose it would fail.
+		s.http.TLSConfig.NextProtos = []string{"h2", "http/1.1"}
+	}
 	s.http.TLSConfig.GetCertificate = func(hello *tls.ClientHelloInfo) (*tls.Certificate, error) {
 		if c.GetPublicCertificate != nil {
 			if public := c.GetPublicCertificate(hello.ServerName); public != nil {

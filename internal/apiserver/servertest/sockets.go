@@ -47,6 +47,7 @@ func StartServer(t *testing.T, c listen.Config) (*listen.Server, string) {
 		c.Handler = http.HandlerFunc(func(w http.ResponseWriter, r *http.Request) { io.WriteString(w, r.URL.Path) })
 	}
 	c.Addrs = []netip.AddrPort{AnyPort, AnyPort}
+	c.EnableHTTP2 = true // as for the API
 	c.Logger = slog.New(slog.DiscardHandler)
 	s, err := listen.Open(c)
 	if err != nil {
