@@ -6,6 +6,8 @@
 #                   systemd, as root.
 #                   It draws a new seed and prints it. AUTHD_SEED=N repeats a run.
 # make lint         Runs gofmt, go vet and staticcheck.
+# make vuln         Looks for known vulnerabilities in the dependencies, and in the Go that builds
+#                   releases. It needs access to Go's vulnerability database.
 # make fuzz         Runs every fuzz target for FUZZTIME.
 # make bench        Prints the tables of bench/RESULTS.md, and draws the README's chart. It needs two idle
 #                   processors, and 10 GB of memory for a million domains. BENCH=-h lists its flags.
@@ -27,7 +29,7 @@ TOOLS := $(CURDIR)/.tools
 
 TESTING := lint test test-all test-rest test-race test-long test-long-race test-long-samples \
            test-long-systemd seed programs fuzz-short
-.PHONY: $(TESTING) build release release-twice module-path licence notices packages record screenshots fuzz bench chaos rehearsal clean
+.PHONY: $(TESTING) build vuln release release-twice module-path licence notices packages record screenshots fuzz bench chaos rehearsal clean
 
 # The values that "authd version" prints. The date is that of the commit, so that builds are
 # reproducible. All three are empty outside a git repository.
@@ -38,6 +40,10 @@ DAY     = $(shell TZ=UTC git log -1 --date=format-local:%F --format=%cd 2>/dev/n
 # The tag timetzdata embeds the time zone database, which the console needs and containers lack.
 BUILD = CGO_ENABLED=0 $(GO) build -trimpath -buildvcs=false -tags timetzdata \
   -ldflags "$(STRIP) -X $$info.release=$(RELEASE) -X $$info.commit=$(COMMIT) -X $$info.date=$(DAY)"
+
+# Releases are built, measured and checked with the toolchain that go.mod names, whichever Go is
+# installed. The go command downloads it.
+release bench rehearsal vuln: export GOTOOLCHAIN := $(shell sed -n 's/^toolchain //p' go.mod)
 
 build:
 	info=$$($(GO) list ./internal/node/buildinfo); $(BUILD) -o ./ ./cmd/authd
@@ -83,6 +89,14 @@ lint: $(TOOLS)/staticcheck-v0.8.2
 	cd examples && $(TOOLS)/staticcheck-v0.8.2 ./...
 	$(TOOLS)/staticcheck-v0.8.2 ./...
 	$(TOOLS)/staticcheck-v0.8.2 -tags lab $(LABS)
+
+# govulncheck exits with status 3 if it finds a vulnerability. It asks the go command for its version in
+# a way that ignores GOTOOLCHAIN, so the toolchain must come first in PATH.
+vuln: $(TOOLS)/govulncheck-v1.10.0
+	@PATH="$$($(GO) env GOROOT)/bin:$$PATH" CGO_ENABLED=0 GOOS=linux $< $(VULNFLAGS) ./cmd/authd; status=$$?; \
+	case $$status in 0 | 3) ;; *) \
+	  echo "Nothing was checked. If the database is out of reach, name a copy: make vuln VULNFLAGS='-db URL'" >&2 ;; \
+	esac; exit $$status
 
 # This quick test only starts the built program.
 BUILT := '^TestScripts$$'

@@ -2,6 +2,8 @@ module authd
 
 go 1.26.0
 
+toolchain go1.27.3
+
 require (
 	blitiri.com.ar/go/spf v1.6.0
 	filippo.io/age v1.3.2

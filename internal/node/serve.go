@@ -12,6 +12,7 @@ import (
 	"os"
 	"os/signal"
 	"path/filepath"
+	"runtime"
 	"runtime/debug"
 	"sync"
 	"sync/atomic"
@@ -103,6 +104,10 @@ func (c *ServeCmd) Run(env *cmdenv.Env) error {
 		return err
 	}
 	logger = logger.With("node", config.ID)
+	if buildinfo.IsOlderThanToolchain(runtime.Version()) {
+		logger.Warn("an old Go built this program, so a client of the API may be able to crash the node; "+
+			"install a release, or build one with: make release", "go", runtime.Version(), "want", buildinfo.Toolchain)
+	}
 	if err := HardenProcess(); err != nil {
 		return err
 	}

@@ -3,6 +3,7 @@ package buildinfo
 
 import (
 	"cmp"
+	"go/version"
 	"runtime/debug"
 	"strings"
 )
@@ -10,6 +11,17 @@ import (
 // The Makefile sets these with the linker's -X flag. Other builds leave them empty and report what
 // the go command recorded.
 var release, commit, date string
+
+// Toolchain is the version of Go that builds releases. It repeats the toolchain line of go.mod,
+// which the go command does not record in a program.
+const Toolchain = "go1.27.3"
+
+// IsOlderThanToolchain reports whether goVersion, a result of [runtime.Version], precedes
+// [Toolchain]. It returns false for a version that it cannot parse.
+func IsOlderThanToolchain(goVersion string) bool {
+	v, _, _ := strings.Cut(goVersion, " ") // a vendor or a date may follow
+	return version.IsValid(v) && version.Compare(v, Toolchain) < 0
+}
 
 // String returns the release, the commit and its date, and the version of Go.
 func String() string {
@@ -26,8 +38,8 @@ func Release() string {
 		return release
 	}
 	name, _, _ := strings.Cut(String(), " of ")
-	if version, _, _ := strings.Cut(name, " "); strings.HasPrefix(version, "v") {
-		return version // a pseudo-version already contains the commit
+	if v, _, _ := strings.Cut(name, " "); strings.HasPrefix(v, "v") {
+		return v // a pseudo-version already contains the commit
 	}
 	return name
 }

@@ -1,7 +1,9 @@
 package buildinfo
 
 import (
+	"os"
 	"runtime/debug"
+	"strings"
 	"testing"
 )
 
@@ -32,6 +34,34 @@ func TestVersionIncludesReleaseCommitAndDate(t *testing.T) {
 	} {
 		if got := describeBuild(tt.info, tt.release, tt.commit, tt.date); got != tt.want {
 			t.Errorf("%s: describeBuild() = %q, want %q", name, got, tt.want)
+		}
+	}
+}
+
+func TestToolchainMatchesGoMod(t *testing.T) {
+	text, err := os.ReadFile("../../../go.mod")
+	if err != nil {
+		t.Fatal(err)
+	}
+	if !strings.Contains(string(text), "\ntoolchain "+Toolchain+"\n") {
+		t.Errorf("Toolchain = %s, but go.mod names another", Toolchain)
+	}
+}
+
+func TestIsOlderThanToolchain(t *testing.T) {
+	for v, want := range map[string]bool{
+		"go1.26.8":                    true,
+		"go1.26.8-X:jsonv2":           true,
+		"go1.26.8 (Example 1.26.8-1)": true,
+		"go1.27rc1":                   true,
+		"go1.27.2":                    true,
+		Toolchain:                     false,
+		Toolchain + " X:boringcrypto": false,
+		"go1.100.0":                   false,
+		"devel +4c88482f":             false,
+	} {
+		if got := IsOlderThanToolchain(v); got != want {
+			t.Errorf("IsOlderThanToolchain(%q) = %t, want %t", v, got, want)
 		}
 	}
 }
