@@ -128,18 +128,6 @@ const (
 	ResponsibleNone     ResponsibleParty = "none"     // the problem resolves itself
 )
 
-// GetMilterToken returns the token of the milter on the node's machine, with its secret. It works
-// only on the node's local socket.
-func (c *Client) GetMilterToken(ctx context.Context) (CreatedToken, error) {
-	return doGet[CreatedToken](ctx, c, v1Path("tokens", "milter"))
-}
-
-// AddMilterToken is like [Client.GetMilterToken], but adds the token if there is none. Deleting the
-// node revokes it.
-func (c *Client) AddMilterToken(ctx context.Context, t MilterTokenRequest) (CreatedToken, error) {
-	return doWrite[CreatedToken](ctx, c, http.MethodPost, v1Path("tokens", "milter"), t, nil)
-}
-
 // GetCurrentToken returns the description of the access token that c uses.
 func (c *Client) GetCurrentToken(ctx context.Context) (Token, error) {
 	return doGet[Token](ctx, c, v1Path("tokens", "self"))

@@ -48,11 +48,6 @@ type AddTokenRequest struct {
 	MaxSignaturesPerMinute uint32   `json:"max_signatures_per_minute,omitempty" example:"1000" doc:"With key_location=nodes, the maximum number of signatures per minute that each node creates for the token. A message needs one signature per algorithm. Unlimited by default."`
 }
 
-// MilterTokenRequest is the body of POST /v1/tokens/milter.
-type MilterTokenRequest struct {
-	AllowedSubnets []string `json:"allowed_subnets,omitempty" maxItems:"32" nullable:"false"`
-}
-
 // A CreatedToken is a new access token with its secret.
 type CreatedToken struct {
 	Secret  SecretString `json:"secret" example:"authd_…" doc:"Secret access token. Only its hash is stored, so it cannot be retrieved later."`

@@ -12,7 +12,6 @@ import (
 
 	"authd/cluster/peer"
 	"authd/cluster/state"
-	"authd/cluster/state/accounts"
 	"authd/cluster/state/nodes"
 )
 
@@ -252,10 +251,9 @@ func (ms *Members) ensureOddVotersAfterRemoval(ctx context.Context) {
 }
 
 // clearNodeRecords removes a former member's join and its marks as down or as a permanent
-// nonvoter from the state, and revokes its milter's token.
+// nonvoter from the state.
 func (ms *Members) clearNodeRecords(id string) {
 	commands := []state.Command{nodes.EndJoin{ID: id, NodeRemoved: true}}
-	commands = append(commands, milterTokenRevocations(ms.node.State(), id)...)
 	if _, ok := ms.node.State().Nodes().MarkedDown(id); ok {
 		commands = append(commands, nodes.MarkDown{Node: id})
 	}
@@ -264,25 +262,6 @@ func (ms *Members) clearNodeRecords(id string) {
 	if _, _, err := ms.node.Propose(ctx, Actor{ID: "membership"}, commands...); err != nil {
 		ms.node.logger.Warn("clearing the records of a removed node", "peer", id, "error", err)
 	}
-}
-
-// clearFormerMilters finishes the removals whose leader failed before it revoked the milter's token.
-func (ms *Members) clearFormerMilters() {
-	st := ms.node.State()
-	for t := range st.Accounts().Tokens() {
-		if id, ok := t.MilterNode(); ok && st.History().WasEverMember(id) && ms.isKnownNonMember(id) {
-			ms.clearNodeRecords(id)
-		}
-	}
-}
-
-func milterTokenRevocations(st state.State, nodeID string) (commands []state.Command) {
-	for t := range st.Accounts().Tokens() {
-		if t.Note == accounts.MilterNotePrefix+nodeID {
-			commands = append(commands, accounts.RevokeAccessToken{ID: t.ID})
-		}
-	}
-	return commands
 }
 
 // transferOwnLeadership transfers leadership from this node to the voter to. If to is empty, it

@@ -465,9 +465,6 @@ func (r *Recovery) recoveredState(statement string, at time.Time) state.State {
 		entries = append(entries,
 			newEntry(nodes.EndJoin{ID: m.ID, NodeRemoved: true}),
 			newEntry(nodes.MarkDown{Node: m.ID}))
-		for _, c := range milterTokenRevocations(r.state, m.ID) {
-			entries = append(entries, newEntry(c))
-		}
 	}
 	// Raft's own entries do not advance the state's index, but the snapshot covers them too.
 	st, _, _ := r.state.Apply(r.LastIndex, entries)

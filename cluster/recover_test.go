@@ -20,7 +20,6 @@ import (
 
 	"authd/cluster/disk"
 	"authd/cluster/state"
-	"authd/cluster/state/accounts"
 	"authd/cluster/state/nodes"
 	"authd/keys"
 	"authd/keys/keystest"
@@ -176,28 +175,6 @@ func TestInterruptedRecoveryNamesRemedy(t *testing.T) {
 		c.settle()
 		wantTenants(t, c.leader(), "acme")
 	})
-}
-
-func TestLostNodesLoseMilterTokens(t *testing.T) {
-	var entries []state.Entry
-	for i, note := range []string{"milter on node-1", "milter on node-2", "outbound"} {
-		token := accounts.AccessToken{ID: fmt.Sprint("token-", i), Role: accounts.RoleSigner, Note: note}
-		token.Hash[0] = byte(i + 1)
-		entries = append(entries, state.Entry{Actor: "local", Command: accounts.AddAccessToken{Token: token}})
-	}
-	st, _, _ := state.Empty().Apply(1, entries)
-	check := func(operation string, a *accounts.Accounts, want ...string) {
-		var got []string
-		for token := range a.Tokens() {
-			got = append(got, token.Note)
-		}
-		slices.Sort(got)
-		if !slices.Equal(got, want) {
-			t.Errorf("tokens after %s = %q, want %q", operation, got, want)
-		}
-	}
-	r := Recovery{Survivor: Member{ID: "node-1"}, LostMembers: []Member{{ID: "node-2"}}, LastIndex: 2, state: st}
-	check("a recovery", r.recoveredState("lost", time.Now()).Accounts(), "milter on node-1", "outbound")
 }
 
 // A recovery identifies the process at a lost member's address by its certificate.

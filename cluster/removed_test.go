@@ -208,24 +208,3 @@ func TestRemovalKeepsQuorum(t *testing.T) {
 		})
 	}
 }
-
-func TestInterruptedRemovalRevokesMilterToken(t *testing.T) {
-	runCluster(t, 3, func(t *testing.T, c *simCluster) {
-		c.startAll()
-		leader := c.settle()
-		others := c.memberIDsExcept(leader.config.ID)
-		for _, id := range others {
-			token := accounts.AccessToken{ID: id, Role: accounts.RoleSigner, Note: accounts.MilterNotePrefix + id}
-			copy(token.Hash[:], id)
-			c.mustPropose(leader, accounts.AddAccessToken{Token: token})
-		}
-		removal := membershipRequest{Op: opRemoveMember, Member: Member{ID: others[0]}}
-		must(t, leader.Members.changeConfiguration(t.Context(), removal, nil))
-		c.settle(c.nodes[others[0]])
-		for id, want := range map[string]bool{others[0]: false, others[1]: true} {
-			if _, ok := leader.State().Accounts().Token(id); ok != want {
-				t.Errorf("the token of %s exists: %t, want %t", id, ok, want)
-			}
-		}
-	})
-}

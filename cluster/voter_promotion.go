@@ -76,7 +76,6 @@ func (ms *Members) runVoterPromotion() {
 		if err := ms.endJoins(n.ctx, caughtUp); err != nil {
 			n.logger.Warn("ending the join of a node that has caught up", "error", err)
 		}
-		ms.clearFormerMilters()
 		ready := caughtUpSince.update(caughtUp, n.tuning.voterPromotionDelay)
 		unresponsive := unresponsiveSince.update(ms.replaceableVoters(n.ctx, caughtUp), n.tuning.voterPromotionDelay)
 		if err := ms.balanceToOddVoters(n.ctx, ready, unresponsive); err != nil &&

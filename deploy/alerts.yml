@@ -61,7 +61,7 @@ groups:
           summary: "the probe {{ $labels.module }} of {{ $labels.instance }} is failing"
           runbook: "DNS does not answer"
       # These alerts need the agents' own metrics, which are optional: the nodes report a silent agent
-      # or milter themselves. The first fires before an emergency has revoked the agent's keys.
+      # themselves. The first fires before an emergency has revoked the agent's keys.
       - alert: AuthdAgentOutOfSync
         expr: >-
           time() - authd_agent_last_reply_timestamp_seconds > 180

@@ -32,7 +32,6 @@ overrides:
 contents:
   - {src: "${PROGRAMS}/authd", dst: /usr/bin/authd, expand: true, file_info: {mode: 0755}}
   - {src: deploy/authd-dns.service, dst: /usr/lib/systemd/system/, file_info: {mode: 0644}}
-  - {src: deploy/authd-dns-milter.service, dst: /usr/lib/systemd/system/, file_info: {mode: 0644}}
   - {src: deploy/authd-dns-backup.service, dst: /usr/lib/systemd/system/, file_info: {mode: 0644}}
   - {src: deploy/authd-dns-backup.timer, dst: /usr/lib/systemd/system/, file_info: {mode: 0644}}
   - {src: deploy/package/needrestart.conf, dst: /etc/needrestart/conf.d/authd-dns.conf, type: config, packager: deb, file_info: {mode: 0644}}

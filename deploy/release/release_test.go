@@ -218,7 +218,7 @@ func TestPackagingToolsAcceptRelease(t *testing.T) {
 		run(t, r.out, "dpkg-deb", "--info", "authd-dns_1.2.0_arm64.deb", "preinst"),
 		run(t, r.out, "rpm", "-qp", "--nosignature", "--queryformat", "%{PREIN}", "authd-dns-1.2.0-1.aarch64.rpm"),
 	} {
-		checkWarnsOfFirstRelease(t, script)
+		checkRefusesNodeMilter(t, script)
 	}
 	for _, kind := range []string{"oci-archive", "docker-archive"} {
 		var image struct {
@@ -235,24 +235,29 @@ func TestPackagingToolsAcceptRelease(t *testing.T) {
 	}
 }
 
-// checkWarnsOfFirstRelease runs a package's preinstall script on machines with different data.
-func checkWarnsOfFirstRelease(t *testing.T, script string) {
+// checkRefusesNodeMilter runs a package's preinstall script on machines with and without the milter
+// of v0.10.0. A refusal must print the runbook's commands, which the tests under systemd run.
+func checkRefusesNodeMilter(t *testing.T, script string) {
 	t.Helper()
-	for _, tc := range []struct {
-		setup string
-		warns bool
-	}{
-		{`rmdir "$PWD"`, false},
-		{`echo 'data_dir = "/nonexistent"' >authd.toml`, false},
-		{`mkdir d; echo 'storage version 1' >d/storage-version; echo "data_dir = \"$PWD/d\"" >authd.toml`, true},
-		{`mkdir d; echo 'storage version 1' >d/storage-version; echo "data_dir='d' # relative" >authd.toml`, true},
-		{`mkdir d; echo 'storage version 2' >d/storage-version; echo 'data_dir = "d"' >authd.toml`, false},
+	const milterDir = "/etc/authd-dns-milter"
+	runbook := string(mustRead(t, "docs/how-to/runbook.md"))
+	for setup, want := range map[string]bool{
+		"systemctl() { false; }":                    false,
+		"systemctl() { true; }":                     true,
+		"systemctl() { false; }; touch milter.toml": true,
 	} {
 		dir := t.TempDir()
-		run(t, dir, "sh", "-ec", tc.setup)
-		out := run(t, ".", "sh", "-c", strings.ReplaceAll(script, "/etc/authd-dns", dir), "preinst", "upgrade")
-		if got := strings.Contains(out, "Upgrade from v0.9.0"); got != tc.warns {
-			t.Errorf("after %s, the preinstall script prints %q; want a warning: %t", tc.setup, out, tc.warns)
+		c := exec.Command("sh", "-c", setup+"\n"+strings.Replace(script, milterDir, dir, 1), "preinst", "upgrade")
+		c.Dir = dir
+		out, err := c.CombinedOutput()
+		blocks := regexp.MustCompile(`(?m)(^    \S.*\n)+`).FindAllString(string(out), -1)
+		if (err != nil) != want || (len(blocks) > 0) != want {
+			t.Errorf("after %s, the preinstall script prints %q, %v; want a refusal: %t", setup, out, err, want)
+		}
+		for _, block := range blocks {
+			if !strings.Contains(runbook, "\n\n"+block+"\n") {
+				t.Errorf("the runbook lacks these commands of the preinstall script:\n%s", block)
+			}
 		}
 	}
 }

@@ -103,10 +103,10 @@ func TestConfirmationWarnsIfSPFDropsMailServer(t *testing.T) {
 	env.AddDelegatedDomain("acme", "send.a.example")
 	env.AddMailServer(env.Now, "mx") // at 192.0.2.25
 	env.MustApply(accounts.AddAccessToken{Token: accounts.AccessToken{
-		ID: "milter", Hash: [32]byte{1}, Role: accounts.RoleSigner, Note: "milter on node-1",
+		ID: "local", Hash: [32]byte{1}, Role: accounts.RoleSigner,
 		AllowedSubnets: []netip.Prefix{netip.MustParsePrefix("192.0.2.200/32")},
 	}})
-	env.RecordSigner(cluster.SignerContact{TokenID: "milter", Address: "127.0.0.1", Polls: true})
+	env.RecordSigner(cluster.SignerContact{TokenID: "local", Address: "127.0.0.1", Polls: true})
 	for mechanism, want := range map[string][]string{
 		"ip4:192.0.0.0/16":   nil,
 		"ip4:192.0.2.25":     {"192.0.2.200"},

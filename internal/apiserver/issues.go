@@ -478,10 +478,6 @@ func (l *issueList) addSignersOf(t *accounts.AccessToken, signers []api.Signer) 
 		l.add(api.IssueSignerFailing, t.ID, format, countWithNames("mail server", running), t.ID)
 	}
 	allSilent := len(running) == 0
-	if node, isMilter := t.MilterNode(); isMilter && allSilent && l.hasAbout(node, api.IssueNodeDown) {
-		l.add(api.IssueNodeDown, node, "the milter on %s is silent", node).Severity = api.IssueCritical
-		return
-	}
 	usesRevokedKeys := false
 	for _, s := range signers {
 		missed := l.hasMissedEmergency(t, s)
@@ -500,7 +496,7 @@ func (l *issueList) addSignersOf(t *accounts.AccessToken, signers []api.Signer) 
 		i.Message = "This node has no leader and may be cut off, so check the following on the others. " + i.Message
 	}
 	if allSilent {
-		i.Message += " While a milter or an agent is stopped, its mail server defers all mail."
+		i.Message += " While an agent is stopped, its mail server defers all mail."
 	}
 	if t.Tracked {
 		i.Message += " Planned revocations wait for it."

@@ -3,6 +3,7 @@ package apiserver_test
 import (
 	"fmt"
 	"net/http"
+	"net/netip"
 	"slices"
 	"strings"
 	"testing"
@@ -197,7 +198,6 @@ func TestOnlyPlatformTokensThatHavePolledPage(t *testing.T) {
 	}{
 		{accounts.AccessToken{}, "/v1/dkim/changes?wait=1", true},
 		{accounts.AccessToken{Tracked: true}, "/v1/dkim/changes?wait=1", true},
-		{accounts.AccessToken{Note: "milter on node-1"}, "/v1/dkim/changes?wait=1", true},
 		{accounts.AccessToken{Tenant: "acme"}, "/v1/dkim/changes?wait=1", false},
 		{accounts.AccessToken{}, "/v1/dkim/changes?wait=0", false},
 		{accounts.AccessToken{}, "/v1/tokens/self", false},
@@ -258,15 +258,27 @@ func TestSilentSignerPagesOnlyForEmergencyThatConcernsIt(t *testing.T) {
 	}
 }
 
-func TestDeadNodePagesOnlyIfItsMilterWasUsed(t *testing.T) {
+func TestDeadNodePagesOnlyIfItsAgentWasUsed(t *testing.T) {
 	env := newTestEnv(t)
-	token := accounts.AccessToken{ID: "milter", Hash: [32]byte{1}, Role: accounts.RoleSigner, Note: "milter on node-3"}
+	token := accounts.AccessToken{ID: "mx", Hash: [32]byte{1}, Role: accounts.RoleSigner}
 	env.MustApply(accounts.AddAccessToken{Token: token})
 	env.setVoters(reporting(), reporting(), cluster.MemberStatus{})
 	env.Members[0].Uptime = time.Hour
 	env.wantIssues("warning node_down node-3")
 	env.MustApply(accounts.MarkTokenPolling{ID: token.ID})
-	env.wantIssues("critical node_down node-3")
+	env.wantIssues("critical signer_failing mx", "warning node_down node-3")
+}
+
+func TestAgentThatFailsOverFromLoopbackIsOneServer(t *testing.T) {
+	env := newTestEnv(t)
+	subnets := []netip.Prefix{netip.MustParsePrefix("127.0.0.1/32"), netip.MustParsePrefix("192.0.2.11/32")}
+	token := accounts.AccessToken{ID: "mx", Hash: [32]byte{1}, Role: accounts.RoleSigner, AllowedSubnets: subnets}
+	env.MustApply(accounts.AddAccessToken{Token: token})
+	for _, subnet := range subnets {
+		address := subnet.Addr().String()
+		env.RecordSigner(cluster.SignerContact{TokenID: "mx", Address: address, LastRequestAt: env.Now.Unix(), Polls: true})
+	}
+	env.wantIssues()
 }
 
 func TestShortLivedTokenPagesUntilRevoked(t *testing.T) {

@@ -79,8 +79,7 @@ func (h *Handler) registerResources(c *Config) {
 			RecentDeliveryAttempts: c.Leader.RecentWebhookAttempts,
 		},
 		&tokens.API{
-			Writer: w, Now: c.Now, NodeID: c.NodeID,
-			DerivedKey:          c.Keyring.DerivedKey,
+			Writer: w, Now: c.Now,
 			OnAdminTokenCreated: h.tokenMetrics.adminTokensCreated.Inc,
 		},
 		h.status, h.metrics,

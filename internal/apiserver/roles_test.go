@@ -17,7 +17,7 @@ import (
 // wantOperations lists the operations that each set of callers may use. It is written by hand, and
 // must not be derived from the route table. A new operation needs an entry.
 var wantOperations = map[string]string{
-	"root": `invite-node get-milter-token add-milter-token`,
+	"root": `invite-node`,
 	"root admin": `update-domain transfer-domain purge-domain import-domains recover-domain-ids
 		start-rotation start-emergency cancel-rotation set-pool delete-pool set-zone delete-zone
 		set-nameserver delete-nameserver get-secondary-config update-records update-settings

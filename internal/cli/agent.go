@@ -1,11 +1,8 @@
 package cli
 
 import (
-	"errors"
 	"fmt"
-	"io/fs"
 	"log/slog"
-	"os"
 
 	"authd/internal/agent"
 	"authd/internal/cmdenv"
@@ -62,9 +59,6 @@ type agentCheckCmd struct{}
 func (agentCheckCmd) Help() string { return "    authd agent check --config agent.toml\n" }
 
 func (agentCheckCmd) Run(env *cmdenv.Env, parent *agentCmd) error {
-	if _, err := os.Stat(parent.Config); errors.Is(err, fs.ErrNotExist) {
-		return hintError{err, "To check the milter on a node, add: --config " + node.MilterConfigPath}
-	}
 	issues, err := agent.Check(env.Ctx, parent.options(env), env.Stdout)
 	if err != nil {
 		return err

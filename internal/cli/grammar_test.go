@@ -31,7 +31,7 @@ settings show set
 audit list verify
 mail check
 agent run check
-node add set delete recover recover-compromised write-milter-token enable-milter
+node add set delete recover recover-compromised
 cluster confirm-time
 kek add rotate
 backup save restore verify

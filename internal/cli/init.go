@@ -31,8 +31,8 @@ type initClusterCmd struct {
 }
 
 func (initClusterCmd) Help() string {
-	return `The node serves DNS, and saves a backup every night. Unless another machine sends the mail, it
-also signs mail at ` + node.MilterAddress + `.
+	return `The node serves DNS, and saves a backup every night. Unless another machine sends the mail, the
+command also starts the agent from the package authd-dns-agent, as a milter at 127.0.0.1:8891.
 
 The command prints the records that delegate the zone, and waits until they are published. You can
 interrupt it and run it again. Once it has finished, repeating it changes nothing.
@@ -133,15 +133,15 @@ func isRegistrableDomain(z zone.Name) bool {
 
 const delegationPollInterval = 2 * time.Second
 
-// setUpPlatform creates or restores the platform zone, starts any milter and the backups, and waits
+// setUpPlatform creates or restores the platform zone, starts any agent and the backups, and waits
 // until the zone is delegated. Each step can be repeated.
 func (c *initClusterCmd) setUpPlatform(s *session) error {
-	ps := platformSetup{session: s, zoneName: c.Zone, publicAddr: c.PublicAddress(), mailAddrs: c.MailServerIP}
+	ps := platformSetup{session: s, zoneName: c.Zone, publicAddr: c.PublicAddress()}
 	if !ps.publicAddr.IsValid() {
 		return cmdenv.Usagef("this node has a host name, so its name servers need an address: add --public-ip")
 	}
 	if c.Restore != "" {
-		if err := ps.restoreBackup(&c.Installer, c.Restore, c.RecoveryFile); err != nil {
+		if err := ps.restoreBackup(c.Restore, c.RecoveryFile); err != nil {
 			return err
 		}
 		if err := c.MarkRestored(); err != nil {
@@ -151,10 +151,10 @@ func (c *initClusterCmd) setUpPlatform(s *session) error {
 	if err := ps.ensureZone(); err != nil {
 		return err
 	}
-	fmt.Fprintf(s.Stdout, "This node is serving DNS at %s.\n", ps.publicAddr)
-	if err := c.SetUpMilter(s.Env, s.api); err != nil {
-		return fmt.Errorf("set up the milter: %w", err)
+	if err := c.ensureDefaultPool(&ps); err != nil {
+		return err
 	}
+	fmt.Fprintf(s.Stdout, "This node is serving DNS at %s.\n", ps.publicAddr)
 	if c.UsesSystemd() {
 		if err := c.EnableBackups(s.Ctx, s.api); err != nil {
 			return err
@@ -183,17 +183,35 @@ func (c *initClusterCmd) setUpPlatform(s *session) error {
 	return errors.Join(c.Finish(), c.printNextSteps(&ps))
 }
 
+// ensureDefaultPool creates the default pool if there is none. If this machine will send the pool's
+// mail, it first sets up the agent. A later run finds the pool, so it needs no flag to know who sends,
+// and never replaces a token that was revoked.
+func (c *initClusterCmd) ensureDefaultPool(ps *platformSetup) error {
+	if _, err := ps.api.GetPool(ps.Ctx, "default"); !api.HasCode(err, api.CodeNotFound) {
+		return err
+	}
+	mailAddrs := c.MailServerIP
+	if len(mailAddrs) == 0 {
+		mailAddrs = []netip.Addr{ps.publicAddr}
+	}
+	if c.Restore == "" && slices.Contains(mailAddrs, ps.publicAddr) {
+		if err := c.EnableAgent(ps.Env, ps.api); err != nil {
+			return fmt.Errorf("set up the agent: %w", err)
+		}
+	}
+	return ps.createDefaultPool(mailAddrs)
+}
+
 // A platformSetup holds the state of "authd init" while it configures the first platform zone of a
 // cluster.
 type platformSetup struct {
 	*session
 	zoneName   string // if empty, the existing zone is used
 	publicAddr netip.Addr
-	mailAddrs  []netip.Addr // if empty, publicAddr is used
 }
 
-// ensureZone creates the platform zone, its name servers and the default pool. It leaves those that
-// already exist unchanged.
+// ensureZone creates the platform zone and its name servers. It leaves those that already exist
+// unchanged.
 func (ps *platformSetup) ensureZone() error {
 	zones, err := ps.api.ListZones(ps.Ctx)
 	if err != nil {
@@ -220,14 +238,9 @@ func (ps *platformSetup) ensureZone() error {
 		}
 	}
 	if len(zones) == 0 {
-		if _, err := ps.api.SetZone(ps.Ctx, ps.zoneName, api.ZoneSettings{}); err != nil {
-			return err
-		}
+		_, err = ps.api.SetZone(ps.Ctx, ps.zoneName, api.ZoneSettings{})
 	}
-	if _, err := ps.api.GetPool(ps.Ctx, "default"); !api.HasCode(err, api.CodeNotFound) {
-		return err
-	}
-	return ps.createDefaultPool()
+	return err
 }
 
 func (s *session) setNameServerAddress(name string, ip netip.Addr, options ...api.RequestOption) error {
@@ -254,11 +267,7 @@ func (ps *platformSetup) enableSetupPage() error {
 
 // createDefaultPool creates the default pool, with the mail server's addresses in SPF and mx1 as
 // the MX host for bounces.
-func (ps *platformSetup) createDefaultPool() error {
-	mailAddrs := ps.mailAddrs
-	if len(mailAddrs) == 0 {
-		mailAddrs = []netip.Addr{ps.publicAddr}
-	}
+func (ps *platformSetup) createDefaultPool(mailAddrs []netip.Addr) error {
 	var spf []string
 	values := map[string][]string{}
 	for _, addr := range mailAddrs {
@@ -370,7 +379,7 @@ const restoreInPlaceAdvice = "To replace the cluster's data, run: authd backup r
 // restoreBackup loads the backup of a lost cluster into a new node. It must run before the zone is
 // created: an empty zone would deny that the customers' keys exist, and receivers would reject mail
 // that they would otherwise retry.
-func (ps *platformSetup) restoreBackup(in *node.Installer, backup, recoveryFile string) error {
+func (ps *platformSetup) restoreBackup(backup, recoveryFile string) error {
 	cluster, err := ps.api.GetStatus(ps.Ctx)
 	if err != nil {
 		return err
@@ -391,9 +400,6 @@ func (ps *platformSetup) restoreBackup(in *node.Installer, backup, recoveryFile 
 		fmt.Fprintln(ps.Stdout, "The backup was not restored, because this cluster already has domains.")
 		fmt.Fprintf(ps.Stdout, restoreInPlaceAdvice, backup, recoveryFile)
 	} else {
-		if err := in.ForgetMilterToken(); err != nil {
-			return err
-		}
 		c := backupRestoreCmd{
 			clientFlags:     clientFlags{Yes: true},
 			AgeIdentityFlag: node.AgeIdentityFlag{Identity: recoveryFile},

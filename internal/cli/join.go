@@ -29,8 +29,7 @@ command to run here.
 
 The command obtains the key-encryption key and all data from the cluster, and starts the node.
 Without systemd, as in a container, run "authd serve" beside it. If two name servers still share an
-address, one of them moves to this machine. If a pool's SPF record lists its address, or it had a
-milter before, it also gets a milter.
+address, one of them moves to this machine.
 
 The join token admits only one node. You can interrupt the command and run it again. Once it has
 finished, repeating it changes nothing.
@@ -80,8 +79,8 @@ func (c *joinClusterCmd) Run(env *cmdenv.Env) (err error) {
 	return err
 }
 
-// finishJoin moves a name server to the new node, and starts any milter. It then prints how many
-// node failures the cluster tolerates.
+// finishJoin moves a name server to the new node. It then prints how many node failures the cluster
+// tolerates.
 func (c *joinClusterCmd) finishJoin(s *session) error {
 	cluster, err := s.api.GetStatus(s.Ctx)
 	if err != nil {
@@ -91,9 +90,6 @@ func (c *joinClusterCmd) finishJoin(s *session) error {
 		c.ID(), describeWhenNodeVotes(&cluster))
 	if err := moveNameServer(s, c.PublicAddress()); err != nil {
 		return err
-	}
-	if err := c.SetUpMilter(s.Env, s.api); err != nil {
-		return fmt.Errorf("%s has joined, but cannot sign mail until you repeat this command: %w", c.ID(), err)
 	}
 	if err := c.Finish(); err != nil || len(cluster.Nodes)%2 == 0 {
 		return err

@@ -15,9 +15,6 @@ type nodeCmd struct {
 	Delete nodeDeleteCmd `cmd:"" help:"Delete a node permanently."`
 	Set    nodeSetCmd    `cmd:"" help:"Mark a node as down or up, or set its address."`
 
-	WriteMilterToken node.WriteMilterTokenCmd `cmd:"" help:"Give this machine's milter its token."`
-	EnableMilter     node.EnableMilterCmd     `cmd:"" help:"Sign this machine's mail, or replace its milter's revoked token."`
-
 	Recover            node.RecoverCmd            `cmd:"" help:"Rebuild the cluster from the only surviving node."`
 	RecoverCompromised node.RecoverCompromisedCmd `cmd:"" help:"Rebuild the cluster from a trusted node, with new credentials."`
 }
@@ -46,7 +43,8 @@ afterwards.
 Then erase its disk. A default installation keeps the key-encryption key there, with which a thief
 can read all private keys and act as any node. Deleting the node does not change that.
 
-If it runs a milter, that token is revoked, so first move its mail to another machine.
+Agents do not learn of the change. Remove the node from each agent's list of nodes. If its machine
+runs an agent too, that agent keeps receiving keys until you revoke its token.
 
     authd node delete node-4
 `
@@ -57,9 +55,10 @@ func (c *nodeDeleteCmd) Run(s *session) error {
 	if err != nil {
 		return err
 	}
-	s.updateLocalMilter()
-	return s.printLineOrJSON(nil, "%s deleted. Erase its disk: by default, it holds the key-encryption key. "+
-		"Its milter no longer receives keys.", c.ID)
+	return s.printLineOrJSON(nil, "%s deleted. Erase its disk: by default, it holds the key-encryption key.\n"+
+		"Remove it from nodes in %s on each mail server, and restart the agent there.\n"+
+		"If its machine ran an agent, that token still reads keys. Find and revoke it: authd token list",
+		c.ID, node.AgentConfigPath)
 }
 
 type nodeAddCmd struct {
@@ -82,6 +81,9 @@ become voters.
 
     authd node add 192.0.2.12
 
+Agents do not learn of a new node, not even an agent on this machine. Add the node to each agent's
+list of nodes. If the new machine will send mail, set up an agent there as on any mail server.
+
 To replace a lost node, add a new one, and delete the old one.
 `
 }
@@ -101,11 +103,12 @@ func (c *nodeAddCmd) Run(s *session) error {
 		secret = "- <" + c.Save
 		invitation.JoinToken = "" // keep it out of JSON output
 	}
-	s.updateLocalMilter(c.Address)
 	return s.printTableOrJSON(invitation, func(w io.Writer) {
 		if id := invitation.Replaces; id != "" {
 			fmt.Fprintf(w, "WARNING: This replaces %s, which has that address. Joining deletes it.\n", id)
 		}
+		fmt.Fprintf(w, "Once the node has joined, add it to nodes in %s on each machine\n"+
+			"that sends mail, even if that is a node, and restart the agent there.\n", node.AgentConfigPath)
 		fmt.Fprintln(w, "Run this on the new machine within 1 hour. "+
 			"Keep it secret: it gives access to all private keys.")
 		fmt.Fprintf(w, "  authd join %s %s\n", node.TrimDefaultPeerPort(invitation.JoinAddress), secret)
@@ -161,16 +164,4 @@ func (c *nodeSetCmd) Run(s *session) (err error) {
 		return err
 	}
 	return s.printLineOrJSON(nil, "%s", result)
-}
-
-// updateLocalMilter calls [node.UpdateMilterNodes] if the session uses this machine's node. A failure
-// is only a warning, because the cluster has already changed.
-func (s *session) updateLocalMilter(joining ...string) {
-	if s.addr != node.LocalAPISocket {
-		return
-	}
-	if err := node.UpdateMilterNodes(s.Ctx, s.api, joining...); err != nil {
-		fmt.Fprintf(s.Stderr, "authd: warning: %v. Correct nodes in %s, and restart the milter\n",
-			err, node.MilterConfigPath)
-	}
 }

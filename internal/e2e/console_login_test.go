@@ -43,7 +43,7 @@ func (o *singleNode) newConsoleUser() *consoleUser {
 	return &consoleUser{o, &http.Client{
 		Jar:           jar,
 		Timeout:       scriptTimeout,
-		Transport:     &http.Transport{TLSClientConfig: &tls.Config{RootCAs: roots}},
+		Transport:     &http.Transport{TLSClientConfig: &tls.Config{RootCAs: roots}, ForceAttemptHTTP2: true},
 		CheckRedirect: func(*http.Request, []*http.Request) error { return http.ErrUseLastResponse },
 	}}
 }

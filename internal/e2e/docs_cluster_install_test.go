@@ -94,16 +94,10 @@ func (env *installGuideEnv) runInstallSteps() {
 	env.registerDelegations(zoneShowOutput)
 	env.runNextCodeBlock("dig +short ns1", "the delegation in parent zone test is correct",
 		"the delegation in parent zone example is correct", "192.0.2.11", "192.0.2.12", "192.0.2.13")
-	// Another machine sends the mail, so no node has a milter until the operator asks for one.
-	for _, address := range []string{"192.0.2.11", "192.0.2.12", "192.0.2.13"} {
-		env.runOnNode(address, hasNoMilterScript)
+	// Another machine sends the mail, although the repeated command does not say so.
+	if out := env.runNextCodeBlock("authd init", "Delegation of p-dns.test confirmed"); strings.Contains(out, "agent") {
+		env.Errorf("authd init has tried to set up an agent:\n%s", out)
 	}
-	// Resuming the installation must not replace a revoked token.
-	env.runOnNode("192.0.2.11",
-		`authd node enable-milter && set -- $(authd token list | grep "milter on node-1") && authd token revoke $1`)
-	env.runNextCodeBlock("authd init", "Delegation of p-dns.test confirmed")
-	env.runOnNode("192.0.2.11", "authd node write-milter-token; authd node enable-milter && authd node write-milter-token",
-		"the milter has no token")
 	env.runNextCodeBlock("authd domain add", "ask the customer to add these DNS records")
 	second, err := env.runOperatorShell("authd domain add --mode cname --tenant acme " + extraCNAMEDomain)
 	if err != nil {
@@ -270,14 +264,16 @@ exec chroot . sleep infinity`
 	env.startProcess("authd-"+address, host.machineCommand("bash", "-c", runWithoutSystemdScript))
 }
 
-// runWithoutSystemdScript runs a machine's node and milter as "Without systemd" in
+// runWithoutSystemdScript runs a machine's node and agent as "Without systemd" in
 // docs/how-to/install.md says, once they are installed and again whenever they exit. It also allows
 // the node to query the customers' name servers in the lab's network.
 const runWithoutSystemdScript = `
 as() { setpriv --reuid $1 --regid $1 --clear-groups "${@:2}"; }
-milter=/etc/authd-dns-milter config=/etc/authd-dns/authd.toml
+agent=/etc/authd-dns-agent config=/etc/authd-dns/authd.toml
 while sleep 0.2; do
-    [ ! -e $milter/ca.pem ] || { authd node write-milter-token; as authd-dns-milter authd agent run --config $milter/milter.toml; }
+    [ -e $agent/token ] || continue
+    install -d -m 700 -o authd-dns-agent /var/lib/authd-dns-agent /run/authd-dns-agent
+    as authd-dns-agent authd agent run --config $agent/agent.toml
 done &
 while sleep 0.2; do
     [ -e $config -a ! -e /run/stopped ] || continue

@@ -44,15 +44,14 @@ func TestGrowGuideAndRestoreOnNewMachine(t *testing.T) {
 			t.Errorf("restore does not warn that revoked tokens are valid again: %s", out)
 		}
 		env.waitOnMachine(canSendScript)
-		// The restore has added a token. Without systemd, it asks the operator to install that.
-		env.runOnMachine("authd node write-milter-token")
-		env.runOnMachine(checkMilterIsolationScript)
 	}
 	restore()
 
 	// The operator sets up a new cluster and only then remembers the backup.
 	env.runOnMachine(stopNodeScript + "rm -r /var/lib/authd-dns/* /etc/authd-dns/authd.toml /run/stopped")
-	env.runOnMachine("authd init other.acme.example --yes --no-wait")
+	env.runOnMachine(`cp -a /etc/authd-dns-agent /root/agent
+authd init other.acme.example --yes --no-wait 2>&1 | grep "already has an agent's files"
+diff -r /root/agent /etc/authd-dns-agent`)
 	restore()
 	out := env.runOnMachine("authd init --restore /root/last.snapshot")
 	if !strings.Contains(out, "authd backup restore") {
@@ -80,17 +79,19 @@ func (env *freshHostEnv) followGrowGuide() {
 		} else {
 			env.address, line.command = added, join
 			env.runTranscriptCommand(line)
-			env.runOnMachine(hasNoMilterScript)
+			env.runOnMachine(hasNoAgentScript)
 		}
 	}
 
 	// The second machine begins to send mail too.
 	env.address = "192.0.2.12"
-	env.runOnMachine(commandsInSection(env.lab, installDocPath, "## The milter")[0])
-	env.runOnMachine(checkMilterIsolationScript)
+	env.startAgentOnNode()
 
 	env.address = first
-	env.runOnMachine("grep '^nodes.*127.0.0.1:8301.*2.12:8301.*2.13:8301' /etc/authd-dns-milter/milter.toml")
+	tell := commandsInSection(env.lab, installDocPath, "### Tell the agent about the new nodes")
+	if out := env.runOnMachine(env.adaptCommands(strings.Join(tell, "\n"))); strings.Count(out, "responded") != 3 {
+		env.Errorf("the agent does not reach three nodes:\n%s", out)
+	}
 	backup := commandsInSection(env.lab, installDocPath, "### Backups on a second machine")
 	key := regexp.MustCompile("age1.*").FindString(env.runOnMachine(backup[0]))
 	env.address = "192.0.2.12"
@@ -108,7 +109,7 @@ func (env *freshHostEnv) restoreOnNewMachine(backupHost string, nodes ...string)
 		env.runOnMachine(stopNodeScript)
 	}
 	env.address = "192.0.2.14"
-	env.runOnMachine("apt-get install -y /root/authd-dns_*_amd64.deb")
+	env.runOnMachine("apt-get install -y /root/*_amd64.deb")
 	run := func(heading string) (printed string) {
 		for _, line := range commandsInSection(env.lab, runbookPath, heading) {
 			printed, _ = env.runTranscriptCommand(transcriptCommand{"AUTHD_YES=true " + line, "…"})
@@ -120,8 +121,9 @@ func (env *freshHostEnv) restoreOnNewMachine(backupHost string, nodes ...string)
 	}
 	// The mail server may have survived its node, so only the operator may replace it.
 	env.runOnMachine("authd pool show default | grep ip4:192.0.2.11; " +
-		"authd record list p.acme.example | grep 'mx1.*192.0.2.11'; " + hasNoMilterScript)
+		"authd record list p.acme.example | grep 'mx1.*192.0.2.11'; " + hasNoAgentScript)
 	run("#### 4. Only if a lost machine sent mail")
+	env.startAgentOnNode()
 	// The backup has the last error from the unreachable CA, which may name the old address.
 	out := env.runOnMachine("authd record list p.acme.example; authd pool show default; " +
 		"authd status | grep -v 'No public certificate'")

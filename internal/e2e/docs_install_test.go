@@ -67,8 +67,15 @@ func TestInstallGuideLeadsToSignedMail(t *testing.T) {
 	if err := l.verifyDKIM("the first mail", message); err != nil {
 		t.Errorf("verify the first message: %v\n%s", err, message)
 	}
-	env.runOnMachine(checkMilterIsolationScript)
+	env.runOnMachine(checkAgentIsolationScript)
+	env.runOnMachine(agentCannotEditScript)
 	env.checkStartIsIdempotent()
+
+	// Resuming an installation must not bring back an agent that was retired.
+	env.runOnMachine(`set -- $(authd token list | grep "agent on node-1"); authd token revoke $1
+rm /etc/authd-dns-agent/*; touch /var/lib/authd-dns/installing
+authd init --no-wait | grep 'is serving DNS'
+` + hasNoAgentScript)
 }
 
 // A transcriptCommand is a command in a documented terminal session, with its expected output.
@@ -145,16 +152,12 @@ func (env *freshHostEnv) startResolver() {
 	env.resolver = env.startUnbound(rootHints, "do-ip6: no", "cache-max-negative-ttl: 0")
 }
 
-// startFreshMachine starts a machine and copies authd's Debian package to it, without installing
-// it.
+// startFreshMachine starts a machine and copies authd's Debian packages to it, without installing
+// them.
 func (env *freshHostEnv) startFreshMachine(address string) {
 	env.Helper()
 	env.startMachine(address)
-	packages, err := filepath.Glob(filepath.Join(env.dir, "dist", "authd-dns_*_amd64.deb"))
-	if err != nil || len(packages) != 1 {
-		env.Fatalf("built packages = %q, %v; want exactly one", packages, err)
-	}
-	env.runProgram("cp", packages[0], env.rootHomeDir(address))
+	env.runProgram("sh", "-c", "cp $0/dist/*_amd64.deb $1", env.dir, env.rootHomeDir(address))
 }
 
 // rootHomeDir returns the path through which the test can access /root on the machine with the

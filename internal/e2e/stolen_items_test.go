@@ -56,7 +56,6 @@ func TestStolenItems(t *testing.T) {
 	}{
 		{"disk", func(e *theftEnv) { e.stealDisk(e.kekCommand()) }, theftResults{}, nil},
 		{"backup", (*theftEnv).stealBackup, theftResults{}, nil},
-		{"milter", (*theftEnv).stealMilterToken, theftResults{readKey: true}, (*theftEnv).deleteSecondNode},
 		{"forgery", (*theftEnv).forgeBackup, theftResults{write: true}, (*theftEnv).recoverCluster},
 		{"admin", (*theftEnv).stealAdminToken, theftResults{true, true, false, true}, (*theftEnv).revokeAdminToken},
 		{"join", (*theftEnv).stealJoinToken, everything, (*theftEnv).recoverCluster},
@@ -269,37 +268,9 @@ func (e *theftEnv) stealBackup() {
 func (e *theftEnv) stealDisk(kekSetting string) {
 	e.install(2, kekSetting, "join", e.peerAddr(1), e.newJoinToken())
 	stop := e.serve(2)
-	local, err := api.NewClient(api.ClientConfig{NodeAddresses: []string{"unix:" + e.path("node-2/data/api.sock")}})
-	e.must(err)
-	defer local.Close()
-	_, err = local.AddMilterToken(e.Context(), api.MilterTokenRequest{AllowedSubnets: []string{"127.0.0.1/32"}})
-	e.must(err)
 	e.loot.state = e.saveBackup() // the same as in the node's log
-	token := e.milterToken()
-	if e.milterToken() != token {
-		e.Error("a restart of the milter has changed its token")
-	}
 	stop()
-	if kekSetting == kekOnDisk && e.milterToken() != token {
-		e.Error("the milter gets another token while its node is down")
-	}
 	e.stealFiles("node-2")
-}
-
-// milterToken returns the token that the milter of node-2 gets after a reboot.
-func (e *theftEnv) milterToken() string {
-	run := e.path("run")
-	e.must(os.RemoveAll(run))
-	e.run("node", "write-milter-token", "--config", e.path("node-2/authd.toml"),
-		"--milter-dir", e.path("node-2"), "--run-dir", run)
-	token, err := os.ReadFile(filepath.Join(run, "token"))
-	e.must(err)
-	return string(token)
-}
-
-func (e *theftEnv) stealMilterToken() {
-	e.stealDisk(e.kekCommand())
-	e.stealFiles("run")
 }
 
 func (e *theftEnv) deleteSecondNode() { e.run("node", "delete", "node-2") }
@@ -414,9 +385,6 @@ func (e *theftEnv) attack(domain string) (got theftResults) {
 		c := e.client(token)
 		_, err := c.AddToken(ctx, api.AddTokenRequest{Role: "staff"})
 		got.write = got.write || err == nil
-		if _, err := c.AddMilterToken(ctx, api.MilterTokenRequest{}); err == nil {
-			e.Error("an access token has read the milter's token")
-		}
 		doc, _ := c.GetSigningKeys(ctx, "", domain)
 		got.readKey = got.readKey || doc.PrivateKey != ""
 		if invitation, err := c.InviteNode(ctx, api.InviteNodeRequest{NodeAddress: e.peerAddr(3)}); err == nil {

@@ -398,7 +398,7 @@ func (d *disasterLab) restoreAfterLosingNodes() {
 	d.checkOutput(d.step(machine4, p.next("authd init --restore")), " is correct")
 	d.isMailHeld = false
 	d.step(mailMachine, p.next("agent.toml"))
-	p.next("authd node enable-milter") // only for a node that sent mail, as in TestPackageUnderSystemd
+	p.next("authd pool set") // only for a node that sent mail, as in TestPackageUnderSystemd
 	d.checkMessage(machine4, p.next("authd mail check"))
 	d.growAndCheck(machine4)
 }

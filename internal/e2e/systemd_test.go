@@ -27,11 +27,11 @@ func TestPackageUnderSystemd(t *testing.T) {
 	l.makeReleaseWithTags("packages", "")
 	env := newSystemdEnv(l)
 	env.startFreshMachine(env.address)
-	env.runOnMachine("postconf -e myhostname=mail.acme.example inet_protocols=ipv4 defer_transports=smtp; systemctl restart postfix postfix@-")
+	env.runOnMachine(holdOutgoingMailScript)
 	for _, line := range readInstallTranscript(l, installHeading) {
 		env.runTranscriptCommand(line)
 	}
-	env.runOnMachine(checkMilterIsolationScript)
+	env.runOnMachine(checkAgentIsolationScript)
 	env.checkMailIsSigned()
 	env.followGrowGuide()
 	env.address = "192.0.2.11"
@@ -53,7 +53,8 @@ func TestPackageUnderSystemd(t *testing.T) {
 	env.joinNewMachine("192.0.2.16", "authd node add 192.0.2.16")
 	env.runTranscriptCommand(transcriptCommand{"authd node delete node-3", "…node-3 deleted…"})
 	env.waitForThreeHealthyVoters()
-	env.runOnMachine(`grep -F '["https://127.0.0.1:8301", "https://192.0.2.15:8301", "https://192.0.2.16:8301"]' /etc/authd-dns-milter/milter.toml`)
+	tell := commandsInSection(l, runbookPath, "### Tell the clients about new nodes")
+	env.runOnMachine(strings.ReplaceAll(strings.Join(tell, "\n"), "192.0.2.13", "192.0.2.16"))
 	env.checkMailIsSigned()
 
 	rotate := env.recoverFromCompromise("192.0.2.15", "192.0.2.16")
@@ -74,10 +75,11 @@ func (env *freshHostEnv) recoverFromCompromise(others ...string) (rotate string)
 	for _, address := range others {
 		join := regexp.MustCompile("authd join .*").FindString(env.runOnMachine("authd node add " + address))
 		env.on(address).runOnMachine(join + " --replace")
-		env.on(address).runOnMachine(hasNoMilterScript)
+		env.on(address).runOnMachine(hasNoAgentScript)
 	}
 	env.waitForThreeHealthyVoters()
-	env.runOnMachine(commandsInSection(env.lab, installDocPath, "## The milter")[0])
+	replace := strings.Join(commandsInSection(env.lab, runbookPath, "### Replace a mail server's token"), "\n")
+	env.runOnMachine("cd /root; cp /etc/authd-dns/ca.pem .\n" + strings.ReplaceAll(replace, "192.0.2.25", env.address))
 	env.runOnMachine(strings.Join(commandsInSection(env.lab, runbookPath, "### 4. Replace the other credentials"), "\n"))
 	env.checkMailIsSigned()
 	return commandsInSection(env.lab, runbookPath, "### 5. Rotate all keys")[0]
@@ -105,6 +107,10 @@ func (env *freshHostEnv) waitForThreeHealthyVoters() {
 	env.Helper()
 	env.waitOnMachine(`authd status || true; [ $(authd status -o json | grep -cE '"(voter|healthy|serves_dns)": true') = 9 ]`)
 }
+
+// holdOutgoingMailScript makes Postfix keep signed messages in its queue.
+const holdOutgoingMailScript = "postconf -e myhostname=mail.acme.example inet_protocols=ipv4 defer_transports=smtp; " +
+	"systemctl restart postfix postfix@-"
 
 const submitMailScript = `printf 'From: hello@news.acme.example\nSubject: Test\n\nHello\n' | sendmail -f hello@news.acme.example ` + recipientAddress
 
@@ -190,19 +196,21 @@ func (env *freshHostEnv) checkUpgrade(nodes ...string) {
 		if out := m.runOnMachine(install); !strings.Contains(out, "this node still runs the old one") {
 			env.Errorf("%s does not ask for a restart:\n%s", install, out)
 		}
-		m.waitOnMachine(hasNoMilterScript + " || " + fmt.Sprintf(runsInstalledProgramScript, "authd-dns-milter"))
 		m.runOnMachine(fmt.Sprintf("systemctl is-active authd-dns; ! "+runsInstalledProgramScript, "authd-dns"))
 		m.runOnMachine(restart)
 		m.runOnMachine(fmt.Sprintf(runsInstalledProgramScript, "authd-dns"))
 		m.waitForThreeHealthyVoters()
 	}
+	env.runProgram("cp", env.dir+"/newer/authd-dns-agent_amd64.deb", env.rootHomeDir(env.address)+"/authd-dns-agent.deb")
+	env.runOnMachine(strings.Join(commands[4:], "\n"))
+	env.waitOnMachine(fmt.Sprintf(runsInstalledProgramScript, "authd-dns-agent"))
 	stop()
 	env.Logf("%d queries and %d messages during the upgrade", queries, messages)
 	env.verifyAndEmptyMailQueue(messages)
 }
 
 // checkBootWithoutReadyNode reboots the current machine with a node that hangs. The boot must
-// finish, and the milter must get its keys from the other nodes.
+// finish, and the agent must get its keys from the other nodes.
 func (env *freshHostEnv) checkBootWithoutReadyNode() {
 	const dropIn = "/etc/systemd/system/authd-dns.service.d/hang.conf"
 	env.runOnMachine(`printf '[Service]\nExecStart=\nExecStart=/bin/sleep infinity\n' >` + dropIn)
@@ -216,9 +224,9 @@ func (env *freshHostEnv) checkBootWithoutReadyNode() {
 
 // checkReinstallation removes the package from the current machine, and installs it again.
 func (env *freshHostEnv) checkReinstallation() {
-	const units = "authd-dns authd-dns-milter authd-dns-backup.timer"
+	const units = "authd-dns authd-dns-agent authd-dns-backup.timer"
 	env.runOnMachine("apt-get remove -y authd-dns; ! systemctl is-active " + units)
-	env.runOnMachine("apt-get install -y /root/authd-dns.deb")
+	env.runOnMachine("apt-get install -y /root/authd-dns.deb /root/authd-dns-agent.deb")
 	// This machine has never saved backups.
 	env.on("192.0.2.13").runOnMachine("apt-get remove -y authd-dns; apt-get install -y /root/authd-dns.deb; ! systemctl is-enabled authd-dns-backup.timer")
 	env.runProgram("sh", "-c", "cp $0/dist/authd-dns-agent_*_amd64.deb $1/agent.deb",

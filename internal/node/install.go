@@ -41,8 +41,6 @@ const (
 	restoreFile = "restoring"
 	// unfinishedFile exists until [Installer.Finish].
 	unfinishedFile = "installing"
-	// milterTokenAddedFile exists once the installation has added the milter's token.
-	milterTokenAddedFile = "milter-token-added"
 )
 
 // An Installer makes this machine a node. Its fields are the flags that "authd init" and "authd
@@ -275,7 +273,7 @@ func (in *Installer) writeFiles(env *cmdenv.Env, ca nodes.CA, kek []byte) error 
 	if err := replaceFile(in.Config, in.text, 0o644); err != nil {
 		return err
 	}
-	if err := errors.Join(in.setMarker(unfinishedFile, true), in.ForgetMilterToken()); err != nil {
+	if err := in.setMarker(unfinishedFile, true); err != nil {
 		return err
 	}
 	return in.config.writeCA(in.Config, ca)

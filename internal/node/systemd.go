@@ -5,6 +5,7 @@ import (
 	"errors"
 	"fmt"
 	"net"
+	"net/http"
 	"os"
 	"os/exec"
 	"path/filepath"
@@ -31,14 +32,12 @@ func withBackupEnv(configPath string, f func(path string) error) error {
 	return asNodeUser(configPath, func() error { return f(filepath.Join(filepath.Dir(configPath), "backup.env")) })
 }
 
-// hasSystemdUnits reports whether this machine runs systemd and has the package's units.
-func hasSystemdUnits() bool {
-	return fileExists("/run/systemd/system") && fileExists("/usr/lib/systemd/system/authd-dns.service")
-}
-
 // UsesSystemd reports whether the package's units run the node. If not, the operator runs "authd
 // serve".
-func (in *Installer) UsesSystemd() bool { return in.Config == defaultConfigPath && hasSystemdUnits() }
+func (in *Installer) UsesSystemd() bool {
+	return in.Config == defaultConfigPath && fileExists("/run/systemd/system") &&
+		fileExists("/usr/lib/systemd/system/authd-dns.service")
+}
 
 // systemctl applies the commands, such as "enable --now", to a unit in order.
 func systemctl(ctx context.Context, unit string, commands ...string) error {
@@ -90,4 +89,25 @@ func (p *process) notifySystemd(state string) {
 	if err != nil {
 		p.logger.Warn("cannot notify the service manager", "error", err)
 	}
+}
+
+// ensureToken creates a token and saves it at path, unless the node accepts the one that is there.
+func (in *Installer) ensureToken(ctx context.Context, admin *api.Client, path string, r api.AddTokenRequest) error {
+	saved, _ := os.ReadFile(path) // a new machine has none
+	if token := strings.TrimSpace(string(saved)); token != "" {
+		client, err := api.NewClient(api.ClientConfig{NodeAddresses: []string{in.Socket()}, Token: token})
+		if err != nil {
+			return err
+		}
+		defer client.Close()
+		// A backup token may not read itself, but only a valid token gets that answer.
+		if _, err := client.GetCurrentToken(ctx); err == nil || api.HasStatus(err, http.StatusForbidden) {
+			return nil
+		}
+	}
+	created, err := admin.AddToken(ctx, r)
+	if err != nil {
+		return err
+	}
+	return replaceFile(path, []byte(string(created.Secret)+"\n"), 0o600)
 }

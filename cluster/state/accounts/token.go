@@ -307,13 +307,3 @@ func (t *AccessToken) fields() apply.Fields {
 	}
 	return fields
 }
-
-// MilterNode returns the ID of the node whose milter uses t, if any.
-func (t *AccessToken) MilterNode() (id string, ok bool) {
-	id, ok = strings.CutPrefix(t.Note, MilterNotePrefix)
-	return id, ok && t.Role == RoleSigner
-}
-
-// MilterNotePrefix and a node's ID form the note of the token that the milter on that node uses.
-// Every token with that note ends with the node's membership.
-const MilterNotePrefix = "milter on "

@@ -169,8 +169,8 @@ func DroppedMailServers(before, after state.State, servers []cluster.SignerConta
 		}
 		address, _ := netip.ParseAddr(s.Address)
 		addresses := []netip.Addr{address}
-		if _, isMilter := t.MilterNode(); isMilter { // it connects through loopback
-			for _, subnet := range t.AllowedSubnets {
+		for _, subnet := range t.AllowedSubnets {
+			if subnet.IsSingleIP() { // a server may reach the nodes and send mail from different addresses
 				addresses = append(addresses, subnet.Addr())
 			}
 		}

@@ -84,8 +84,6 @@ var routeTable = map[string]access{
 	"add-token":                admin,
 	"list-tokens":              admin | staff,
 	"get-current-token":        admin | app | staff | signer,
-	"get-milter-token":         root,
-	"add-milter-token":         root,
 	"revoke-token":             admin,
 	"revoke-compromised-token": admin,
 

@@ -3,6 +3,7 @@ package signing
 import (
 	"cmp"
 	"context"
+	"net/netip"
 	"slices"
 	"time"
 
@@ -59,9 +60,10 @@ func ListSigners(st state.State, members []cluster.MemberStatus, now int64) []ap
 				continue
 			}
 			key := signerKey{token: t}
-			if _, isMilter := t.MilterNode(); isMilter {
-				c.Address = t.Note // each node sees another of its addresses
-			} else if !t.Tracked {
+			if slices.ContainsFunc(t.AllowedSubnets, isLoopback) {
+				c.Address = "" // the server's own node sees another address than the others
+			}
+			if !t.Tracked {
 				key.address = c.Address
 			}
 			contacts[key] = c.Merge(contacts[key])
@@ -106,6 +108,8 @@ func ListSigners(st state.State, members []cluster.MemberStatus, now int64) []ap
 	})
 	return list
 }
+
+func isLoopback(p netip.Prefix) bool { return p.Addr().IsLoopback() }
 
 func signerState(st state.State, t *accounts.AccessToken, c cluster.SignerContact, now int64) api.SignerState {
 	follows := c.Polls && c.SyncedAt != 0

@@ -33,10 +33,7 @@ const secretPrefix = "authd_"
 // An API serves the operations for access tokens. Its fields are its dependencies.
 type API struct {
 	*request.Writer
-	Now    func() time.Time
-	NodeID string // the ID of the local node
-	// DerivedKey derives a key from the cluster's root secret.
-	DerivedKey func(purpose string) ([32]byte, error)
+	Now func() time.Time
 	// OnAdminTokenCreated is called for each new admin token, except for those issued for a console
 	// login.
 	OnAdminTokenCreated func()
@@ -46,16 +43,12 @@ type API struct {
 func (a *API) Register(routes *request.Routes) {
 	op := request.Op
 	add := op("add-token", "POST /v1/tokens", "Add an access token, and show its secret once")
-	addMilter := op("add-milter-token", "POST /v1/tokens/milter", "Give the local milter a token")
-	add.DefaultStatus, addMilter.DefaultStatus = http.StatusCreated, http.StatusCreated
+	add.DefaultStatus = http.StatusCreated
 	request.Register(routes, op("list-tokens", "GET /v1/tokens", "List access tokens"), a.list)
 	request.Register(routes, add, a.add)
 	request.Register(routes, op("get-current-token", "GET /v1/tokens/self", "Get this request's access token"),
 		a.getCurrent)
 	request.Register(routes, op("revoke-token", "DELETE /v1/tokens/{id}", "Revoke an access token"), a.revoke)
-	request.Register(routes, op("get-milter-token", "GET /v1/tokens/milter", "Get the local milter's token"),
-		a.getMilter)
-	request.Register(routes, addMilter, a.addMilter)
 }
 
 func (a *API) list(ctx context.Context, in *request.PageParams) (*struct{ Body api.TokenList }, error) {
@@ -134,52 +127,6 @@ func GenerateSecret(access *accounts.AccessToken) string {
 	access.Hash = sha256.Sum256([]byte(secret))
 	access.ID = hex.EncodeToString(b[32:])
 	return secret
-}
-
-func (a *API) getMilter(ctx context.Context, _ *struct{}) (*secretOutput, error) {
-	for t := range request.FromContext(ctx).State.Accounts().Tokens() {
-		if t.Note != accounts.MilterNotePrefix+a.NodeID {
-			continue
-		}
-		if secret, err := a.milterSecret(t.ID); err == nil && sha256.Sum256([]byte(secret)) == t.Hash {
-			return withSecret(t, secret), nil
-		}
-	}
-	return nil, request.NotFound("", "the milter has no token. Once it is safe, run: authd node enable-milter")
-}
-
-func (a *API) addMilter(ctx context.Context, in *struct{ Body api.MilterTokenRequest }) (*secretOutput, error) {
-	if existing, err := a.getMilter(ctx, nil); err == nil {
-		return existing, nil
-	}
-	req := request.FromContext(ctx)
-	t, err := parseToken(req.State, api.AddTokenRequest{
-		Role:           string(accounts.RoleSigner),
-		EnforcesFrom:   true,
-		AllowedSubnets: in.Body.AllowedSubnets,
-		Note:           accounts.MilterNotePrefix + a.NodeID,
-	}, a.Now())
-	if err != nil {
-		return nil, err
-	}
-	t.ID = req.NewObjectID()
-	secret, err := a.milterSecret(t.ID)
-	if err != nil {
-		return nil, err
-	}
-	t.Hash = sha256.Sum256([]byte(secret))
-	_, err = a.Write(ctx, request.WaitParam{}, "", accounts.AddAccessToken{Token: *t})
-	return withSecret(t, secret), err
-}
-
-// milterSecret derives the secret of a milter's token from the root secret, so that no disk has to
-// store it, and a node with the KEK can repeat it without a leader.
-func (a *API) milterSecret(tokenID string) (string, error) {
-	key, err := a.DerivedKey("milter token " + tokenID)
-	if err != nil {
-		return "", request.NoLeader(time.Second, "this node cannot derive the milter's token: %v", err)
-	}
-	return secretPrefix + base64.RawURLEncoding.EncodeToString(key[:]), nil
 }
 
 func parseToken(st state.State, in api.AddTokenRequest, now time.Time) (*accounts.AccessToken, error) {

@@ -88,29 +88,3 @@ func TestSignerTokenRequiresOneExistingTenant(t *testing.T) {
 		}
 	}
 }
-
-func TestGetDoesNotReplaceRevokedMilterToken(t *testing.T) {
-	env := servertest.New(t)
-	send := func(method string, want int) (created api.CreatedToken) {
-		t.Helper()
-		r := servertest.NewRequest(method, "/v1/tokens/milter", "{}")
-		r.Header.Set("Content-Type", "application/json")
-		resp := env.Send(servertest.OnLocalSocket(r))
-		if resp.Code != want {
-			t.Fatalf("%s the milter's token = %d %s, want %d", method, resp.Code, resp.Body, want)
-		}
-		if want != http.StatusNotFound {
-			created = servertest.Decode[api.CreatedToken](env, resp)
-		}
-		return created
-	}
-	first := send("POST", http.StatusCreated)
-	if send("GET", http.StatusOK).Secret != first.Secret {
-		t.Error("get returned another secret than add")
-	}
-	env.Do("DELETE", "/v1/tokens/"+first.Details.ID, "")
-	send("GET", http.StatusNotFound)
-	if send("POST", http.StatusCreated).Secret == first.Secret {
-		t.Error("add returned the revoked secret")
-	}
-}

@@ -1,0 +1,123 @@
+package node
+
+import (
+	"errors"
+	"fmt"
+	"io/fs"
+	"net/netip"
+	"os"
+	"os/user"
+	"slices"
+	"strconv"
+
+	"authd/api"
+	"authd/cluster"
+	"authd/internal/cmdenv"
+)
+
+const (
+	agentName = "authd-dns-agent" // of its package, user, group and unit
+	agentDir  = "/etc/" + agentName
+
+	// AgentConfigPath is the configuration file of an agent that is installed from the package.
+	AgentConfigPath = agentDir + "/agent.toml"
+)
+
+// agentConfigTemplate is the format of the configuration that [Installer.EnableAgent] writes. Its
+// argument is the address of the node's API.
+const agentConfigTemplate = `# The agent signs mail for the mail server on this machine. All keys are described in
+# /usr/share/doc/authd-dns/deploy/agent.toml.
+
+# List the APIs of all your nodes. If one is down, the agent asks the next.
+nodes = ["https://%s"]
+ca_file = "ca.pem"
+token_file = "token"
+# To let Prometheus scrape the agent, name an address of this machine:
+# metrics_listen = ["192.0.2.11:9301"]
+cache_dir = "/var/lib/authd-dns-agent"
+cache_key_file = "/run/authd-dns-agent/cache.key"
+
+[milter]
+listen = ["127.0.0.1:8891"]
+# If your applications send from other machines, through this mail server, list their networks here:
+# trusted_networks = ["192.0.2.0/24"]
+# An SMTP login is treated as a tenant ID and can send only for that tenant. These logins can send for any tenant:
+# trusted_logins = ["billing"]
+`
+
+// EnableAgent gives the agent on this machine a token and a configuration, and starts it as a milter.
+// From then on, it is an agent like any other, and the node takes no care of it.
+//
+// EnableAgent only prints a warning if the agent's package is missing, or the agent is already set
+// up. It does nothing unless the node is installed from the package.
+func (in *Installer) EnableAgent(env *cmdenv.Env, admin *api.Client) error {
+	if in.Config != defaultConfigPath {
+		return nil
+	}
+	warn := func(reason string) {
+		fmt.Fprintf(env.Stderr, "authd: warning: no agent was set up to sign this machine's mail, because %s. "+
+			"See docs/how-to/mail-servers.md\n", reason)
+	}
+	group, groupErr := user.LookupGroup(agentName)
+	files, err := os.ReadDir(agentDir)
+	switch {
+	case groupErr != nil || errors.Is(err, fs.ErrNotExist):
+		warn("the package " + agentName + " is not installed")
+		return nil
+	case err != nil:
+		return err
+	case slices.ContainsFunc(files, func(f fs.DirEntry) bool { return f.Name() != "agent.toml" }):
+		warn(agentDir + " already has an agent's files")
+		return nil
+	}
+	ca, err := cluster.ReadCA(in.config.Peer.EncryptedCAFile)
+	if err != nil {
+		return err
+	}
+	// Avoid loopback, so that all nodes see the agent at the same address.
+	apiAddr := in.config.API.Listen[0].AddrPort
+	if apiAddr.Addr().IsUnspecified() {
+		apiAddr = in.config.localAPIAddr()
+	}
+	token, err := admin.AddToken(env.Ctx, in.agentTokenRequest(apiAddr.Addr()))
+	if err != nil {
+		return err
+	}
+	// The operator may have edited the package's example.
+	if err := os.Rename(AgentConfigPath, AgentConfigPath+".orig"); err != nil && !errors.Is(err, fs.ErrNotExist) {
+		return err
+	}
+	gid, _ := strconv.Atoi(group.Gid) // always a number on Linux
+	err = errors.Join(
+		createFile(AgentConfigPath, fmt.Appendf(nil, agentConfigTemplate, apiAddr), 0o644),
+		createFile(agentDir+"/ca.pem", certificatePEM(ca), 0o644),
+		createFile(agentDir+"/token", []byte(string(token.Secret)+"\n"), 0o640),
+		os.Lchown(agentDir+"/token", 0, gid),
+	)
+	if err != nil {
+		return err
+	}
+	if in.config.API.CertFile != "" {
+		fmt.Fprintf(env.Stderr, "authd: warning: the agent defers mail unless nodes and ca_file in %s "+
+			"match the certificate in api.cert_file\n", AgentConfigPath)
+	}
+	if in.UsesSystemd() {
+		return systemctl(env.Ctx, agentName, "enable", "restart")
+	}
+	fmt.Fprintf(env.Stdout, "Without systemd, run this as %s: authd agent run --config %s\n", agentName, AgentConfigPath)
+	return nil
+}
+
+// agentTokenRequest asks for a token that works only from this machine. The local node sees the agent
+// at apiIP, and behind NAT, the others may see another address.
+func (in *Installer) agentTokenRequest(apiIP netip.Addr) api.AddTokenRequest {
+	r := api.AddTokenRequest{Role: "signer", EnforcesFrom: true, Note: "agent on " + in.ID()}
+	peer := hostIP(in.PeerAddress())
+	for _, ip := range []netip.Addr{apiIP, interfaceAddress(peer), peer, in.PublicIP} {
+		subnet := netip.PrefixFrom(ip, ip.BitLen()).String()
+		if ip.IsValid() && !slices.Contains(r.AllowedSubnets, subnet) {
+			r.AllowedSubnets = append(r.AllowedSubnets, subnet)
+		}
+	}
+	return r
+}
