@@ -49,7 +49,7 @@ func Join(
 	})
 	if err := c.HandshakeContext(ctx); err != nil {
 		if strings.HasSuffix(err.Error(), "no application protocol") { // crypto/tls exports no such error
-			return fmt.Errorf(`%w: if that node runs v0.9.0, follow "Upgrade from v0.9.0" in docs/how-to/runbook.md`, err)
+			return fmt.Errorf("%w: if that node runs v0.9.0, restore its backup into a new cluster instead", err)
 		}
 		return err
 	}

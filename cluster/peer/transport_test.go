@@ -291,8 +291,8 @@ func TestNoHandshakeWithFirstRelease(t *testing.T) {
 		}
 	}
 	err = Join(ctx, nil, address, func([]*x509.Certificate) error { return nil }, nil, nil)
-	if !strings.Contains(fmt.Sprint(err), "Upgrade from v0.9.0") {
-		t.Errorf("Join() = %v, want an error that names the procedure", err)
+	if !strings.Contains(fmt.Sprint(err), "restore its backup") {
+		t.Errorf("Join() = %v, want an error that names the remedy", err)
 	}
 }
 

@@ -65,8 +65,8 @@ var ErrReleaseTooOld = fmt.Errorf("%w", ErrIncompatibleRelease)
 func (v StorageVersion) Check() error {
 	if v.Number == firstReleaseStorageVersion {
 		return fmt.Errorf("%w: this program can restore a backup of v0.9.0, but cannot run on its data. "+
-			"To keep DNS answering, install v0.9.0 again and start it. "+
-			`Then follow "Upgrade from v0.9.0" in docs/how-to/runbook.md of this release`, ErrIncompatibleRelease)
+			"Install v0.9.0 again, start it, and save a backup. Then restore that backup "+
+			`with this release: see "Restore on a new machine" in docs/how-to/runbook.md`, ErrIncompatibleRelease)
 	}
 	if v.Number <= MaxStorageVersion {
 		return nil

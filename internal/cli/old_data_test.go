@@ -20,7 +20,7 @@ import (
 // TestDataOfFirstReleaseIsRefused runs the commands that open a data directory on one that v0.9.0
 // wrote.
 func TestDataOfFirstReleaseIsRefused(t *testing.T) {
-	const procedure = "Upgrade from v0.9.0"
+	const procedure = "Restore on a new machine"
 	check := func(err error) {
 		t.Helper()
 		if err != nil {
@@ -29,7 +29,7 @@ func TestDataOfFirstReleaseIsRefused(t *testing.T) {
 	}
 	runbook, err := os.ReadFile("../../docs/how-to/runbook.md")
 	check(err)
-	if !bytes.Contains(runbook, []byte("\n## "+procedure+"\n")) {
+	if !bytes.Contains(runbook, []byte("\n### "+procedure+"\n")) {
 		t.Errorf("the runbook has no section %q", procedure)
 	}
 	archive, err := zip.OpenReader("../../testdata/history/node-1.zip")

@@ -38,7 +38,6 @@ func TestRunbookUnderSystemd(t *testing.T) {
 		{"QuorumLost", (*disasterLab).loseQuorum},
 		{"NodeMoves", (*disasterLab).moveNode},
 		{"Upgrade", (*disasterLab).upgrade},
-		{"FromFirstRelease", (*disasterLab).upgradeFromFirstRelease},
 		{"Restore", (*disasterLab).restore},
 		{"NewMachine", (*disasterLab).restoreAfterLosingNodes},
 		{"EverythingLost", (*disasterLab).loseEverything},
@@ -50,24 +49,9 @@ func TestRunbookUnderSystemd(t *testing.T) {
 				return
 			}
 			l.makeRelease("packages")
-			packageDir := "dist"
-			if test.name == "FromFirstRelease" {
-				packageDir = l.makeFirstRelease()
-			}
-			startDisasterLab(l, packageDir).runWithMail(test.run)
+			startDisasterLab(l, "dist").runWithMail(test.run)
 		})
 	}
-}
-
-// makeFirstRelease builds the packages of v0.9.0 from the repository's history, with a lower version
-// than those of [lab.makeRelease], which must have run. It returns their directory in the lab.
-func (l *lab) makeFirstRelease() (dir string) {
-	l.Helper()
-	l.runProgram("sh", "-ec", `git -C ../.. archive --prefix=old/ -o $0/old.tar 'HEAD^{/^all: release v0.9.0}'
-cd $0; tar xf old.tar; cd old
-go build -buildvcs=false -ldflags=-w -o ../programs/amd64/authd ./cmd/authd
-../release -version v0.0.0+0.g0 -time 1 -programs ../programs -out dist -only packages`, l.dir)
-	return "old/dist"
 }
 
 // silenceMailServer stops the agent, and restarts all nodes. Prometheus, with the shipped
@@ -309,39 +293,6 @@ func (d *disasterLab) upgradeMailServer(packageDir, commands string) {
 	d.copyPackages(packageDir, mailMachine)
 	d.step(mailMachine, commands)
 	d.waitOnMachine(fmt.Sprintf(runsInstalledProgramScript, "authd-dns-agent"))
-}
-
-func (d *disasterLab) upgradeFromFirstRelease() {
-	nodes := []string{machine1, machine2, machine3}
-	for i, address := range nodes {
-		d.copyPackages("dist", address)
-		id := d.tokenID(address, "milter on node-"+fmt.Sprint(i+1))
-		d.step(address, d.openProcedure(installDocPath, "### Retire a milter", exampleTokenID, id).next("authd-dns-milter"))
-	}
-	p := d.openProcedure(runbookPath, "## Upgrade from v0.9.0")
-	stop := p.next("systemctl disable")
-	d.step(machine3, stop)
-	d.step(machine1, stop)
-	// The command fails once the node has noticed that it is alone, but it has saved the file.
-	d.step(machine2, strings.TrimSpace(p.next("authd backup save"))+" || test -s v0.9.0.snapshot")
-	d.copyFiles(machine2, machine1, "v0.9.0.snapshot")
-	replace := p.next("apt-get install")
-	d.step(machine1, replace)
-	d.step(machine1, p.next("authd backup restore"))
-	p.next("dig +short") // the machines have no dig
-	for domain := range d.mailFrom {
-		if err := d.compareKeys(domain, nodes[:2]); err != nil {
-			d.Error(err)
-		}
-	}
-	add := p.next("authd node add " + machine3)
-	d.step(machine3, replace)
-	d.join(machine3, d.step(machine1, add))
-	d.step(machine2, stop+replace)
-	d.join(machine2, d.step(machine1, strings.ReplaceAll(add, machine3, machine2)))
-	d.step(machine1, "authd init")
-	d.upgradeMailServer("dist", strings.Join(commandsInSection(d.lab, runbookPath, "## Upgrade")[4:], "\n"))
-	d.checkPlatform(nodes...)
 }
 
 // saveBackupAndRotate copies a nightly backup to /root/last.snapshot on the first machine. It then
