@@ -174,7 +174,7 @@ test-long-samples: seed programs
 	$(LONG) -tags lab ./zone -run 'TenThousandConnections|TenMillion'
 
 # PROCEDURE selects subtests of TestRunbookUnderSystemd.
-test-long-systemd: programs $(TOOLS)/debian-systemd
+test-long-systemd: programs $(TOOLS)/debian-systemd $(TOOLS)/v0.10.0 $(TOOLS)/v0.10.0-lab
 	$(LONG) ./internal/e2e -run '$(if $(PROCEDURE),RunbookUnderSystemd/$(PROCEDURE),UnderSystemd)' -systemd
 
 test-all: WHICH = echo ./...

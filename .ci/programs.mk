@@ -59,6 +59,19 @@ $(TOOLS)/debian $(TOOLS)/debian-systemd:
 	sudo=; [ "$$(id -u)" = 0 ] || sudo=sudo; \
 	$$sudo rm -rf $@.new && $$sudo debootstrap --variant=minbase --include=curl,iproute2,nftables$(EXTRA) bookworm $@.new >$@.log && $$sudo mv $@.new $@
 
+# The packages of v0.10.0, from which tests upgrade. They are built from its unedited source in the
+# git history. The build tag lab adds a clock that tests can advance.
+$(TOOLS)/v0.10.0-lab: TAGS := ,lab
+$(TOOLS)/v0.10.0 $(TOOLS)/v0.10.0-lab:
+	@rm -rf $@.new && mkdir -p $@.new/programs/arm64
+	git archive -o $@.new/source.tar c7a30543a && tar -xf $@.new/source.tar -C $@.new
+	CGO_ENABLED=0 $(GO) -C $@.new build -buildvcs=false -tags timetzdata$(TAGS) -o programs/amd64/ \
+	  -ldflags "-s -w -X $$($(GO) -C $@.new list ./internal/node/buildinfo).release=v0.10.0" ./cmd/authd
+	echo 'no test runs this' >$@.new/programs/arm64/authd
+	$(GO) -C $@.new/deploy/release build -buildvcs=false -o $@.new/release .
+	cd $@.new && ./release -version v0.10.0 -time 1 -programs programs -out dist -only packages
+	mv $@.new/dist $@ && rm -rf $@.new
+
 # Client generators and a linter for api/openapi.json, and nodemailer. Only tests use them. They
 # must run on Debian's Node.js 18.
 $(TOOLS)/clients/installed: testdata/clients/package.json

@@ -88,7 +88,7 @@ func (l *lab) makeReleaseWithTags(part, tags string) (binary string) {
 	}
 	l.runProgram("go", "-C", "../../deploy/release", "build",
 		"-buildvcs=false", "-o", filepath.Join(l.dir, "release"), ".")
-	cmd := exec.Command(filepath.Join(l.dir, "release"), "-version", "v0.0.0+1.g0", "-time",
+	cmd := exec.Command(filepath.Join(l.dir, "release"), "-version", oldRelease+"+1.g0", "-time",
 		"1", "-programs", programs, "-out", filepath.Join(l.dir, "dist"), "-only", part)
 	cmd.Dir = "../.."
 	if out, err := cmd.CombinedOutput(); err != nil {

@@ -141,7 +141,7 @@ func (l *lab) makeNewerPackages() {
 	l.runProgram("sh", "-ec", `mkdir $0/newer; cd $0/newer
 for name in authd-dns authd-dns-agent; do
     dpkg-deb --raw-extract ../dist/${name}_*_amd64.deb $name
-    sed -i "s/^Version: .*/Version: 0.0.0+2.g0/" $name/DEBIAN/control
+    sed -i "s/^Version: .*/&.1/" $name/DEBIAN/control
     dpkg-deb --build -Znone $name ${name}_amd64.deb
 done`, l.dir)
 }
