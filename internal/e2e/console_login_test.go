@@ -65,6 +65,9 @@ func (user *consoleUser) fetchPage(target string, form url.Values) (status int, 
 		user.Fatal(err)
 	}
 	defer resp.Body.Close()
+	if strings.HasPrefix(target, user.consoleURL()) && resp.Proto != "HTTP/1.1" {
+		user.Errorf("the console speaks %s, want HTTP/1.1", resp.Proto)
+	}
 	body, err := io.ReadAll(resp.Body)
 	if err != nil {
 		user.Fatal(err)
