@@ -140,13 +140,16 @@ RACE = CGO_ENABLED=1 $(GO) test -race -count=1 -cpu 1 -vet=off -parallel 4 -time
 test-race:
 	$(RACE) -short -skip '$(RAFT_RACE)' ./cluster
 
-# The variables select larger sizes than CI uses. testdata/README.md lists even longer runs.
 # Go's test cache does not notice a change of RAPID_SEED, so LONG and RACE bypass it.
-LONG = $(GO) test -count=1 -vet=off -timeout 60m $(TESTFLAGS)
+LONG = $(GO) test -count=1 -vet=off -timeout 3h $(TESTFLAGS)
 
-# The packages that have property tests or simulations. In internal/e2e, only one test has a seed.
+# The packages that have property tests, simulations or long sizes. Of internal/e2e, which is slow,
+# only the tests that use testseed run.
 SEEDED = $(filter-out ./internal/e2e/, \
-  $(sort $(dir $(shell git grep -lE 'rapid\.(Make)?Check|testseed\.Get' -- '*_test.go' | sed 's,^,./,'))))
+  $(sort $(dir $(shell git grep -lE 'rapid\.(Make)?Check|testseed\.' -- '*_test.go' | sed 's,^,./,'))))
+
+# The test files that need the build tag lab.
+LAB_TESTS = $(shell git grep -l '^//go:build lab' -- '*_test.go')
 
 test-long: test-long-race test-long-samples test-long-systemd
 
@@ -156,22 +159,9 @@ test-long-race: seed packages
 	cd examples && $(RACE) ./...
 
 test-long-samples: seed programs
-	$(LONG) $(SEEDED)
-	AUTHD_IMPORT=5000 AUTHD_CHECKED=100000 $(LONG) ./internal/leader -run 'ImportAtOneProvider|InACrowd|HealthyDomains|OutageOfAll'
-	AUTHD_VIRTUAL_DAYS=120 AUTHD_VIRTUAL_KILLS=500 $(LONG) ./cluster -run 'RotationsThroughFaults|KilledLeaders'
-	AUTHD_MISTAKE_SEEDS=10 $(LONG) ./cluster -run WrongClocksAndDisks
-	$(LONG) ./keys/checker -long
-	RAPID_CHECKS=500 $(LONG) ./cluster/state -run EverySignatureVerifies
-	AUTHD_ZONES=2000 $(LONG) ./internal/dnscheck -run Differential
-	AUTHD_ADVERSARY_RUNS=1000 $(LONG) ./internal/apiserver -run Adversary
-	AUTHD_ISOLATION_RUNS=600 $(LONG) ./internal/apiserver/signing -run TestIsolation
-	AUTHD_SENDING_RUNS=10 $(LONG) ./internal/e2e/mailsim
-	AUTHD_ARRANGEMENTS=100 $(LONG) ./internal/e2e -run ApprovedMailIsSigned
-	AUTHD_SIGNER=knot $(LONG) ./internal/e2e -run ResolversValidate
-	AUTHD_SIGNER=bind $(LONG) ./internal/e2e -run 'ResolversValidate|RecoversFromLostSigningKeys'
-	$(LONG) -tags lab ./keys -run FakePairs
-	$(LONG) -tags lab ./internal/lab -run PrimeCombining
-	$(LONG) -tags lab ./zone -run 'TenThousandConnections|TenMillion'
+	AUTHD_LONG=1 $(LONG) $(SEEDED)
+	which=$$($(GO) run .ci/long.go -uses testseed -- internal/e2e/*_test.go) && AUTHD_LONG=1 $(LONG) $$which
+	which=$$($(GO) run .ci/long.go -uses testing -- $(LAB_TESTS)) && $(LONG) -tags lab $$which
 
 # PROCEDURE selects subtests of TestRunbookUnderSystemd.
 test-long-systemd: programs $(TOOLS)/debian-systemd $(TOOLS)/v0.10.0 $(TOOLS)/v0.10.0-lab

@@ -1,10 +1,11 @@
 // Long prints the arguments for "go test" that select the long tests in the given files. All other
 // tests behave the same with and without -short, so "make test" has already covered them.
 //
-//	go run .ci/long.go -- FILE...
+//	go run .ci/long.go [-uses NAME] -- FILE...
 //
 // A test is long if it calls testing.Short or uses a package that does, either directly or through
 // other functions in its directory. Only names are compared, so a few quick tests count as long.
+// With -uses, it selects the tests that use the named package or function instead.
 package main
 
 import (
@@ -28,7 +29,12 @@ var shortCallers = []string{"testing.Short", "zonetest", "rapid.Check", "rapid.M
 type symbol struct{ dir, name string }
 
 func main() {
+	uses := flag.String("uses", "", "select the tests that use this package or function")
 	flag.Parse()
+	roots := shortCallers
+	if *uses != "" {
+		roots = []string{*uses}
+	}
 	users := map[symbol][]string{} // the functions and variables that use each symbol
 	var long []symbol
 	for _, path := range flag.Args() {
@@ -46,7 +52,7 @@ func main() {
 				}
 			}
 		}
-		for _, a := range shortCallers {
+		for _, a := range roots {
 			long = append(long, symbol{dir, a})
 		}
 	}

@@ -13,15 +13,13 @@ import (
 )
 
 // The test measures how long the protocol blocks writes after the leader's process exits. Simulated
-// time excludes CPU load. For a longer run:
-//
-//	AUTHD_VIRTUAL_KILLS=500 go test ./cluster -run KilledLeaders -v -timeout 1h
+// time excludes CPU load.
 func TestKilledLeadersAreReplacedWithinSeconds(t *testing.T) {
-	kills := uint64(20)
+	kills := 20
 	if testing.Short() {
 		kills = 5
 	}
-	count := int(envUint(t, "AUTHD_VIRTUAL_KILLS", kills))
+	count := testseed.Size(kills, 500)
 	rngSeed := testseed.Get(t, defaultSimSeed)
 	for _, size := range []int{3, 5} {
 		t.Run(fmt.Sprintf("%d nodes", size), func(t *testing.T) {

@@ -22,12 +22,9 @@ import (
 // through all scenarios always runs, and takes about a month.
 const defaultMembershipSimDays = 1
 
-// The test adds and removes the members of a cluster of five voters while faults occur. For a
-// longer run:
-//
-//	AUTHD_VIRTUAL_DAYS=365 AUTHD_SEED=7 go test ./cluster -run MembersComeAndGo -v -timeout 1h
+// The test adds and removes the members of a cluster of five voters while faults occur.
 func TestMembersComeAndGoThroughFaultsForAMonth(t *testing.T) {
-	duration := time.Duration(envUint(t, "AUTHD_VIRTUAL_DAYS", defaultMembershipSimDays)) * day
+	duration := testseed.Size(defaultMembershipSimDays*day, 10*day)
 	rngSeed := testseed.Get(t, defaultSimSeed)
 	const size = 5
 	foreign := otherClusterBackup(t)

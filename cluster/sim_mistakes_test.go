@@ -23,16 +23,12 @@ import (
 // combined with a crash, a partition or a compaction. A simulated operator then does only what the
 // nodes' issues and errors advise. Afterward the cluster must be healthy, every acknowledged write
 // that survived on some disk must be in the state or set aside, and no key may have been revoked.
-//
-// For a longer run:
-//
-//	AUTHD_MISTAKE_SEEDS=50 go test ./cluster -run WrongClocksAndDisks
 func TestClusterSurvivesWrongClocksAndDisks(t *testing.T) {
 	if testing.Short() {
 		t.Skip("skipping long simulation in short mode")
 	}
 	first := testseed.Get(t, 0)
-	for i := range envUint(t, "AUTHD_MISTAKE_SEEDS", 1) {
+	for i := range testseed.Size[uint64](1, 10) {
 		seed := first + i
 		for _, size := range []int{1, 2, 3, 5} {
 			t.Run(fmt.Sprintf("seed=%d/size=%d", seed, size), func(t *testing.T) {

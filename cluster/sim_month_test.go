@@ -4,9 +4,7 @@ import (
 	"context"
 	"fmt"
 	"math/rand/v2"
-	"os"
 	"slices"
-	"strconv"
 	"testing"
 	"time"
 
@@ -14,9 +12,7 @@ import (
 )
 
 // These are the defaults for the fault simulation. A seed always yields the same schedule of
-// faults, regardless of how the cluster behaves. For a longer run:
-//
-//	AUTHD_VIRTUAL_DAYS=3650 AUTHD_SEED=7 go test ./cluster -run FaultsForAMonth -v -timeout 2h
+// faults, regardless of how the cluster behaves.
 const (
 	defaultSimDays = 30
 	defaultSimSeed = 1
@@ -84,20 +80,8 @@ func TestFaultScheduleIsDeterministic(t *testing.T) {
 	}
 }
 
-func envUint(t *testing.T, name string, fallback uint64) uint64 {
-	text := os.Getenv(name)
-	if text == "" {
-		return fallback
-	}
-	value, err := strconv.ParseUint(text, 10, 32)
-	if err != nil {
-		t.Fatalf("parsing $%s: %v", name, err)
-	}
-	return value
-}
-
 func TestRotationsThroughFaultsForAMonth(t *testing.T) {
-	duration := time.Duration(envUint(t, "AUTHD_VIRTUAL_DAYS", defaultSimDays)) * day
+	duration := testseed.Size(defaultSimDays*day, 120*day)
 	seed := testseed.Get(t, defaultSimSeed)
 	schedule := randomFaults(duration, seed, 3)
 	t.Logf("seed %d, %d faults", seed, len(schedule))

@@ -56,11 +56,8 @@ type restoreAttempt struct {
 	err               error
 }
 
-// For a longer run:
-//
-//	AUTHD_VIRTUAL_DAYS=365 AUTHD_SEED=7 go test ./cluster -run RestoresAmidFaults -v -timeout 1h
 func TestRestoresAmidFaultsForAWeek(t *testing.T) {
-	duration := time.Duration(envUint(t, "AUTHD_VIRTUAL_DAYS", defaultRestoreSimDays)) * day
+	duration := testseed.Size(defaultRestoreSimDays*day, 40*day)
 	rngSeed := testseed.Get(t, defaultSimSeed)
 	foreign := otherClusterBackup(t)
 	runLongSim(t, func(t *testing.T, sim *simCluster) {

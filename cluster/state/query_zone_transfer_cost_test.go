@@ -2,24 +2,20 @@ package state
 
 import (
 	"fmt"
-	"os"
 	"runtime"
-	"strconv"
 	"testing"
 	"time"
 
 	"authd/cluster/state/platform"
+	"authd/internal/testseed"
 	"authd/keys"
 	"authd/zone"
 )
 
 // TestZoneTransferCostWithManyDomains measures the cost of scanning a platform zone.
-// AUTHD_ZONE_DOMAINS sets the number of CNAME domains; 100,000 make 600,000 RRsets in two zones.
+// 100,000 CNAME domains make 600,000 RRsets in two zones.
 func TestZoneTransferCostWithManyDomains(t *testing.T) {
-	domains, _ := strconv.Atoi(os.Getenv("AUTHD_ZONE_DOMAINS"))
-	if domains == 0 {
-		domains = 1000
-	}
+	domains := testseed.Size(1000, 100_000)
 	f := newFixture(t)
 	st := f.st
 	payload := make([]byte, 392) // the length of a 2048-bit RSA key in base64

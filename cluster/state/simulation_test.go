@@ -1,12 +1,14 @@
 package state
 
 import (
+	"flag"
 	"fmt"
 	"slices"
 	"testing"
 
 	"pgregory.net/rapid"
 
+	"authd/internal/testseed"
 	"authd/keys"
 	"authd/zone"
 )
@@ -38,6 +40,11 @@ const (
 // jumps, membership changes, rotations and emergencies. RAPID_CHECKS sets the number of histories,
 // which is 100 by default.
 func TestEverySignatureVerifiesThroughEveryCache(t *testing.T) {
+	if testseed.IsLong() {
+		checks := flag.Lookup("rapid.checks").Value // rapid has no setting for one test
+		defer checks.Set(checks.String())
+		checks.Set("500")
+	}
 	initial := newInitialSimState(t)
 	total := map[string]int{}
 	rapid.Check(t, func(t *rapid.T) {

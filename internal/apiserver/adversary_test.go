@@ -13,9 +13,7 @@ import (
 	"crypto/sha256"
 	"fmt"
 	"math/rand/v2"
-	"os"
 	"slices"
-	"strconv"
 	"strings"
 	"testing"
 	"testing/cryptotest"
@@ -75,12 +73,12 @@ func attackScenarios() []attackScenario {
 	}
 }
 
-// TestAdversaryCannotSendAsOthers runs each scenario once. AUTHD_ADVERSARY_RUNS sets the number of
-// runs, and AUTHD_SEED the first seed.
+// TestAdversaryCannotSendAsOthers runs each scenario at least once. Seeds count up from
+// AUTHD_SEED.
 func TestAdversaryCannotSendAsOthers(t *testing.T) {
 	all := attackScenarios()
 	first := testseed.Get(t, 0)
-	runs := uintFromEnv(t, "AUTHD_ADVERSARY_RUNS", uint64(len(all)))
+	runs := testseed.Size(uint64(len(all)), 1000)
 	cryptotest.SetGlobalRandom(t, 0)
 	f := newAdversaryFixture(t)
 	var calls, accepted int
@@ -93,7 +91,7 @@ func TestAdversaryCannotSendAsOthers(t *testing.T) {
 				calls += a.numCalls
 				accepted += a.numAcceptedCalls
 				if t.Failed() {
-					t.Logf("to repeat, set AUTHD_SEED=%d AUTHD_ADVERSARY_RUNS=1. These calls had an effect:\n%s",
+					t.Logf("to repeat, set AUTHD_SEED=%d. These calls had an effect:\n%s",
 						seed, strings.Join(a.history, "\n"))
 				}
 			}()
@@ -102,18 +100,6 @@ func TestAdversaryCannotSendAsOthers(t *testing.T) {
 	}
 	t.Logf("%d runs made %d calls to %d operations, of which %d were accepted",
 		runs, calls, len(f.operations), accepted)
-}
-
-func uintFromEnv(t *testing.T, name string, fallback uint64) uint64 {
-	text := os.Getenv(name)
-	if text == "" {
-		return fallback
-	}
-	n, err := strconv.ParseUint(text, 10, 64)
-	if err != nil {
-		t.Fatalf("%s: %v", name, err)
-	}
-	return n
 }
 
 // An attack is one run of a scenario.

@@ -131,7 +131,7 @@ func TestDocGoTestCommandsMatchTests(t *testing.T) {
 			}
 		}
 	}
-	if found < 30 {
-		t.Errorf("found %d test patterns in go test commands, want at least 30", found)
+	if found < 10 {
+		t.Errorf("found %d test patterns in go test commands, want at least 10", found)
 	}
 }

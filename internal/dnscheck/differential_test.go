@@ -1,14 +1,12 @@
 package dnscheck_test
 
 import (
-	"cmp"
 	"encoding/json"
 	"fmt"
 	"maps"
 	"net/netip"
 	"os"
 	"slices"
-	"strconv"
 	"strings"
 	"syscall"
 	"testing"
@@ -36,8 +34,7 @@ import (
 //  2. If mail passes, authd does not say that it fails, or that a record is malformed.
 //  3. Adding authd's records changes no existing answer, unless authd warned about the name.
 //
-// AUTHD_ZONES sets the number of zones. A zone depends only on the number in its name, which counts
-// up from AUTHD_SEED.
+// A zone depends only on the number in its name, which counts up from AUTHD_SEED.
 func TestDifferential(t *testing.T) {
 	zonetest.RequirePrograms(t, "/usr/lib/python3/dist-packages/dkim/__init__.py",
 		"/usr/lib/python3/dist-packages/spf.py", "/usr/share/perl5/Mail/DMARC.pm")
@@ -45,10 +42,7 @@ func TestDifferential(t *testing.T) {
 	if l == nil {
 		return
 	}
-	numZones, err := strconv.Atoi(cmp.Or(os.Getenv("AUTHD_ZONES"), "100"))
-	if err != nil {
-		t.Fatal(err)
-	}
+	numZones := testseed.Size(100, 2000)
 	w := &differential{Lab: l, counts: map[string]int{}}
 	servers := &labServers{lab: l}
 	servers.startAuthd()

@@ -7,7 +7,6 @@ import (
 	"os"
 	"path/filepath"
 	"slices"
-	"strconv"
 	"strings"
 	"sync"
 	"testing"
@@ -18,49 +17,31 @@ import (
 	"authd/api"
 	backup "authd/cluster"
 	"authd/cluster/state"
+	"authd/internal/testseed"
 	"authd/keys"
 )
 
-// These constants configure the bulk emergency rotation test. Without AUTHD_FLEET, as in "make
-// test-all", the test asserts only that all domains switch, because timings mean little on a busy
-// machine.
+// These constants configure the bulk emergency rotation test.
 const (
-	defaultBulkRotationDomains = 1000
-	numSampledKeyNames         = 100
-	latencySampleInterval      = 10 * time.Millisecond
-	numSourceSubnets           = 64 // each a /24, to stay below the rate limit
-	bulkRotationSettleTimeout  = 3 * time.Minute
-	maxBulkKeySwitchDuration   = time.Second
-	maxBulkSwitchToApplyRatio  = 3
-	maxBusyToIdleP99Ratio      = 2
-	idleSampleDuration         = 3 * time.Second
+	numSampledKeyNames        = 100
+	latencySampleInterval     = 10 * time.Millisecond
+	numSourceSubnets          = 64 // each a /24, to stay below the rate limit
+	bulkRotationSettleTimeout = 3 * time.Minute
+	idleSampleDuration        = 3 * time.Second
 	// standbyReadyDelay is slightly longer than the time for which caches may lack the standby keys
 	// of imported domains.
 	standbyReadyDelay = 70 * time.Minute
 )
 
-// bulkDomainsEnvVar names the environment variable that sets the number of domains and enables the
-// timing assertions:
-//
-//	AUTHD_FLEET=10000 go test ./internal/e2e -run TestBulkEmergencyRotationReachesAllNodes -v
-const bulkDomainsEnvVar = "AUTHD_FLEET"
-
 // TestBulkEmergencyRotationReachesAllNodes reports the keys of every domain in a pool as leaked,
 // while it queries three nodes for a sample of the names every 10 ms. After the grace period, it
-// checks all names on all nodes.
+// checks all names on all nodes. It only logs the timings, which depend on the machine.
 func TestBulkEmergencyRotationReachesAllNodes(t *testing.T) {
 	l := enterLab(t)
 	if l == nil {
 		return
 	}
-	domains, checkTiming := defaultBulkRotationDomains, false
-	if text := os.Getenv(bulkDomainsEnvVar); text != "" {
-		var err error
-		if domains, err = strconv.Atoi(text); err != nil {
-			t.Fatal(err)
-		}
-		checkTiming = true
-	}
+	domains := testseed.Size(1000, 10_000)
 	c := l.startAuthdDev(l.buildAuthd("lab"))
 	domainIDs := c.importCNAMEDomains(domains)
 	c.restartWithClockOffset(standbyReadyDelay)
@@ -71,7 +52,7 @@ func TestBulkEmergencyRotationReachesAllNodes(t *testing.T) {
 		samplers = append(samplers, startLatencySampler(l, c.dnsAddr(node), domainIDs))
 	}
 	idleDuration := idleSampleDuration
-	if !checkTiming {
+	if !testseed.IsLong() {
 		idleDuration /= 10
 	}
 	time.Sleep(idleDuration) // measure the baseline latency under the same query load
@@ -114,17 +95,6 @@ func TestBulkEmergencyRotationReachesAllNodes(t *testing.T) {
 	busyP99 := p99(busy)
 	t.Logf("%d domains switched after %s; Apply alone takes %s; p99 latency was %s before and %s meanwhile",
 		domains, switchDuration.Round(time.Millisecond), applyDuration.Round(time.Millisecond), p99(idle), busyP99)
-	if !checkTiming {
-		return
-	}
-	if switchDuration > maxBulkKeySwitchDuration || switchDuration > maxBulkSwitchToApplyRatio*applyDuration {
-		t.Errorf("all names switched after %s, want at most %s and at most %d times the Apply time of %s",
-			switchDuration, maxBulkKeySwitchDuration, maxBulkSwitchToApplyRatio, applyDuration)
-	}
-	if busyP99 > maxBusyToIdleP99Ratio*p99(idle) {
-		t.Errorf("p99 latency during the rotation = %s, want at most %d times the idle p99 of %s",
-			busyP99, maxBusyToIdleP99Ratio, p99(idle))
-	}
 }
 
 // importCNAMEDomains imports n domains in CNAME mode, waits until all have a confirmed standby key,

@@ -18,17 +18,11 @@ import (
 	"time"
 
 	"authd/api"
+	"authd/internal/testseed"
 )
 
-// The environment variable AUTHD_WRITERS sets how long the writers run. The default, used by "make
-// test-all", is a few seconds. In a run of 30 seconds or more, the leader is killed halfway:
-//
-//	AUTHD_WRITERS=60s go test ./internal/e2e -run TestConcurrentWritesLoseNoUpdates -v
 const (
-	writeDurationEnvVar      = "AUTHD_WRITERS"
-	defaultWriteDuration     = 3 * time.Second
-	minDurationForLeaderKill = 30 * time.Second
-	numWriters               = 64
+	numWriters = 64
 
 	contendedPool = "race"
 	contendedZone = "p-dns.test"
@@ -41,13 +35,7 @@ const (
 // based.
 func TestConcurrentWritesLoseNoUpdates(t *testing.T) {
 	markLongParallel(t)
-	duration := defaultWriteDuration
-	if text := os.Getenv(writeDurationEnvVar); text != "" {
-		var err error
-		if duration, err = time.ParseDuration(text); err != nil {
-			t.Fatalf("%s: %v", writeDurationEnvVar, err)
-		}
-	}
+	duration := testseed.Size(3*time.Second, time.Minute)
 	// An empty cluster starts without waiting for keys.
 	c := startDevClusterIn(t, filepath.Join(t.TempDir(), "live"), "--empty")
 	for _, r := range [][3]string{
@@ -76,7 +64,7 @@ func TestConcurrentWritesLoseNoUpdates(t *testing.T) {
 			wg.Go(func() { o.runWriter(ctx, w) })
 		}
 	}
-	if duration >= minDurationForLeaderKill {
+	if testseed.IsLong() {
 		time.Sleep(duration / 2)
 		env.killLeader()
 	}

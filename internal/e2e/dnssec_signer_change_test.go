@@ -2,19 +2,26 @@ package e2e_test
 
 import (
 	"errors"
-	"os"
 	"testing"
+
+	"authd/internal/testseed"
 )
 
 // TestDNSSECRecoversFromLostSigningKeys follows docs/how-to/secondaries.md after the signing secondary
 // is lost together with its keys. It turns DNSSEC off, and then on again with different software.
-// Names must resolve throughout. By default BIND replaces Knot; with AUTHD_SIGNER=bind, Knot
-// replaces BIND.
+// Names must resolve throughout.
 func TestDNSSECRecoversFromLostSigningKeys(t *testing.T) {
-	first, next := "knot", "bind"
-	if os.Getenv("AUTHD_SIGNER") == "bind" {
-		first, next = next, first
+	testRecoveryFromLostSigningKeys(t, "knot", "bind")
+}
+
+func TestDNSSECRecoversFromLostSigningKeysOfBIND(t *testing.T) {
+	if !testseed.IsLong() {
+		t.Skip("make test-long runs it")
 	}
+	testRecoveryFromLostSigningKeys(t, "bind", "knot")
+}
+
+func testRecoveryFromLostSigningKeys(t *testing.T, first, next string) {
 	env := startDNSSECEnv(t, first, "bind")
 	if env == nil {
 		return

@@ -3,7 +3,6 @@ package e2e_test
 import (
 	"errors"
 	"fmt"
-	"os"
 	"path/filepath"
 	"regexp"
 	"slices"
@@ -14,6 +13,7 @@ import (
 	"github.com/miekg/dns"
 
 	"authd/api"
+	"authd/internal/testseed"
 	"authd/zone/zonetest"
 )
 
@@ -30,16 +30,20 @@ type dnssecEnv struct {
 // transfers it from Knot, and a resolver with a trust anchor validates all answers while a
 // customer's keys rotate. Finally the test turns DNSSEC off.
 //
-// If AUTHD_SIGNER is set to knot or bind, that software signs. The test then also rolls the zone's
-// key, stops the signing secondary for a simulated day, and moves it to another address:
-//
-//	AUTHD_SIGNER=bind go test ./internal/e2e -run ResolversValidate -v
+// A long run also rolls the zone's key, stops the signing secondary for a simulated day, and moves
+// it to another address.
 func TestResolversValidateSignedZones(t *testing.T) {
-	signerSoftware, replicaSoftware := "knot", "bind"
-	longMode := os.Getenv("AUTHD_SIGNER")
-	if longMode == "bind" {
-		signerSoftware, replicaSoftware = replicaSoftware, signerSoftware
+	testResolversValidate(t, "knot", "bind")
+}
+
+func TestResolversValidateZonesSignedByBIND(t *testing.T) {
+	if !testseed.IsLong() {
+		t.Skip("make test-long runs it")
 	}
+	testResolversValidate(t, "bind", "knot")
+}
+
+func testResolversValidate(t *testing.T, signerSoftware, replicaSoftware string) {
 	env := startDNSSECEnv(t, signerSoftware, replicaSoftware)
 	if env == nil {
 		return
@@ -49,7 +53,7 @@ func TestResolversValidateSignedZones(t *testing.T) {
 	if findings := env.runDNSSECCheckers(); findings != "" {
 		env.Errorf("DNSSEC checkers found errors:\n%s", findings)
 	}
-	if longMode != "" {
+	if testseed.IsLong() {
 		ds = env.rollOverKSK(ds)
 		env.checkDayWithoutSigningSecondary()
 		env.moveSigningSecondary(ds)

@@ -3,8 +3,6 @@ package e2e_test
 import (
 	"errors"
 	"fmt"
-	"os"
-	"strconv"
 	"strings"
 	"testing"
 	"time"
@@ -12,24 +10,17 @@ import (
 	"github.com/miekg/dns"
 
 	"authd/api"
+	"authd/internal/testseed"
 )
-
-// defaultImportCustomers is the number of customers to import unless AUTHD_LAB_IMPORT is set.
-const defaultImportCustomers = 2000
 
 // TestImportDoesNotWaitForKeys imports many customers, whose keys are generated once they are
 // verified. All other records must be served at once.
-//
-//	AUTHD_LAB_IMPORT=50000 go test ./internal/e2e -run ImportDoesNotWait -v
 func TestImportDoesNotWaitForKeys(t *testing.T) {
 	l := enterLab(t)
 	if l == nil {
 		return
 	}
-	count := defaultImportCustomers
-	if n, err := strconv.Atoi(os.Getenv("AUTHD_LAB_IMPORT")); err == nil {
-		count = n
-	}
+	count := testseed.Size(2000, 20_000)
 	w := startInternetEnv(l.startAuthdDev(l.buildAuthd("")))
 	w.restartWithLabResolver()
 	w.mustRequest(1, "PATCH", "/v1/settings", map[string]any{"verification_disabled": false}, nil)

@@ -1,18 +1,17 @@
 package e2e_test
 
 import (
-	"cmp"
 	"fmt"
 	"math/rand/v2"
-	"os"
-	"strconv"
 	"strings"
 	"testing"
+
+	"authd/internal/testseed"
 )
 
 // TestAwkwardMailVerifiesOrIsRefused sends random malformed messages through Postfix and the
 // agent's milter. Each must verify with dkimpy, or be refused with the reason if it is beyond
-// repair. AUTHD_AWKWARD sets their number.
+// repair.
 func TestAwkwardMailVerifiesOrIsRefused(t *testing.T) {
 	requireDKIMPy(t)
 	requireMailServers(t)
@@ -20,10 +19,7 @@ func TestAwkwardMailVerifiesOrIsRefused(t *testing.T) {
 	if l == nil {
 		return
 	}
-	count, err := strconv.Atoi(cmp.Or(os.Getenv("AUTHD_AWKWARD"), "300"))
-	if err != nil {
-		t.Fatal(err)
-	}
+	count := testseed.Size(300, 1000)
 	m := startMailLab(l, newMailCustomers(1)[:2], (*mailLab).startPostfixWithAgent)
 	c := m.customers[1]
 	m.verifyAndSend(c)

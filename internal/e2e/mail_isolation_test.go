@@ -1,17 +1,14 @@
 package e2e_test
 
 import (
-	"cmp"
 	"encoding/json"
 	"errors"
 	"fmt"
 	"maps"
 	"math/rand/v2"
 	"net/http"
-	"os"
 	"os/exec"
 	"slices"
-	"strconv"
 	"strings"
 	"sync"
 	"syscall"
@@ -43,9 +40,9 @@ const (
 // attempt, and arrive with an aligned signature that dkimpy verifies. Each is sent in three ways: to
 // the milter with and without the tenant's login, and to OpenDKIM, which reads key files.
 //
-// The arrangement with seed N is the zone corpN.test. To repeat only that one:
+// The arrangement with seed N is the zone corpN.test. To begin with that one:
 //
-//	AUTHD_SEED=N AUTHD_ARRANGEMENTS=1 go test ./internal/e2e -run ApprovedMailIsSigned -v
+//	AUTHD_SEED=N go test ./internal/e2e -run ApprovedMailIsSigned -v
 func TestApprovedMailIsSigned(t *testing.T) {
 	requireDKIMPy(t)
 	requireMailServers(t)
@@ -53,8 +50,7 @@ func TestApprovedMailIsSigned(t *testing.T) {
 	if l == nil {
 		return
 	}
-	count, _ := strconv.Atoi(os.Getenv("AUTHD_ARRANGEMENTS"))
-	count = cmp.Or(count, defaultArrangements)
+	count := testseed.Size(defaultArrangements, 100)
 	firstSeed := testseed.Get(t, 1)
 	m := &isolationLab{mailLab: startEmptyMailLab(l, nil, func(m *mailLab) []*mailHost {
 		opendkim := m.newMailHost("opendkim", "127.0.0.52", "opendkim", "postfix", "postdrop")
@@ -94,7 +90,7 @@ func TestApprovedMailIsSigned(t *testing.T) {
 	}
 	t.Logf("approved senders by situation: %v", situations)
 	for _, s := range requiredSituations {
-		if count >= defaultArrangements && situations[s] == 0 {
+		if situations[s] == 0 {
 			t.Errorf("no mail was approved in the situation %q, want some", s)
 		}
 	}

@@ -3,16 +3,15 @@ package e2e_test
 import (
 	"errors"
 	"fmt"
-	"os"
 	"path/filepath"
 	"slices"
-	"strconv"
 	"strings"
 	"sync"
 	"testing"
 	"time"
 
 	"authd/api"
+	"authd/internal/testseed"
 )
 
 // A mailCustomer sends mail from fromDomain, which is signed with the keys of the authd domain
@@ -50,8 +49,6 @@ type mailLab struct {
 // TestMailIsAlwaysSigned sends mail through the agent's milter and Debian's rspamd, OpenDKIM and
 // Exim while customers are added, keys rotate and nodes are down. Every delivered message must have
 // a signature that an independent implementation verifies.
-//
-//	AUTHD_LAB_MAIL=5000 go test ./internal/e2e -run MailIsAlwaysSigned -v -timeout 1h
 func TestMailIsAlwaysSigned(t *testing.T) {
 	requireDKIMPy(t)
 	requireMailServers(t)
@@ -59,7 +56,7 @@ func TestMailIsAlwaysSigned(t *testing.T) {
 	if l == nil {
 		return
 	}
-	messages, _ := strconv.Atoi(os.Getenv("AUTHD_LAB_MAIL")) // if unset, send only what the scenarios need
+	messages := testseed.Size(0, 500) // with 0, send only what the scenarios need
 	m := startMailLab(l, newMailCustomers(1+messages/500), (*mailLab).startAllMailServers)
 	m.checkDeletedMailDeferred()
 	m.checkUnknownSenders()

@@ -11,6 +11,7 @@ import (
 
 	"github.com/miekg/dns"
 
+	"authd/internal/testseed"
 	"authd/zone/zonetest"
 )
 
@@ -19,16 +20,14 @@ const catalogZone = "catalog.authd.invalid"
 
 // TestSecondariesServeDelegatedZones has Knot, BIND and PowerDNS transfer customers' delegated
 // zones while those are added, changed and deleted. Each must answer as the nodes do, and keep
-// answering when all nodes are down. To run it with 300 delegated zones:
-//
-//	AUTHD_SECONDARY_STEPS=200 go test ./internal/e2e -run SecondariesServeDelegatedZones -v
+// answering when all nodes are down.
 func TestSecondariesServeDelegatedZones(t *testing.T) {
 	zonetest.RequirePrograms(t, zonetest.SecondaryPrograms...)
 	l := enterLab(t)
 	if l == nil {
 		return
 	}
-	steps := numRandomZoneChanges(t, 60)
+	steps := testseed.Size(60, 200)
 	f := startSecondaryLab(l)
 	f.addDelegatedAndCNAMECustomers("early", steps) // these zones exist before the secondaries do
 	for i, software := range []string{"knot", "bind", "powerdns"} {

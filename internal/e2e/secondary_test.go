@@ -10,7 +10,6 @@ import (
 	"path/filepath"
 	"regexp"
 	"slices"
-	"strconv"
 	"strings"
 	"testing"
 	"time"
@@ -19,6 +18,7 @@ import (
 
 	"authd/api"
 	"authd/internal/apiserver/secondaryconf"
+	"authd/internal/testseed"
 	"authd/zone/zonetest"
 )
 
@@ -44,31 +44,16 @@ type labSecondary struct {
 	name, software, tsigKeyName, tsigSecret string
 }
 
-// numRandomZoneChanges returns the number of random changes to make: AUTHD_SECONDARY_STEPS if it is
-// set, and otherwise steps.
-func numRandomZoneChanges(t *testing.T, steps int) int {
-	t.Helper()
-	if text := os.Getenv("AUTHD_SECONDARY_STEPS"); text != "" {
-		var err error
-		if steps, err = strconv.Atoi(text); err != nil {
-			t.Fatal(err)
-		}
-	}
-	return steps
-}
-
 // TestSecondariesMatchPrimary has Knot, BIND, NSD and PowerDNS transfer the platform zones, each
 // with the configuration that authd prints. After each kind of change and failure, every secondary
 // must have the same records as the nodes, and agree on which names do not exist.
-//
-//	AUTHD_SECONDARY_STEPS=5000 go test ./internal/e2e -run SecondariesMatchPrimary -v -timeout 60m
 func TestSecondariesMatchPrimary(t *testing.T) {
 	zonetest.RequirePrograms(t, zonetest.SecondaryPrograms...)
 	l := enterLab(t)
 	if l == nil {
 		return
 	}
-	steps := numRandomZoneChanges(t, 200)
+	steps := testseed.Size(200, 500)
 	f := startWithSecondaries(l)
 	f.waitPlatformZonesInSync("the initial transfer")
 	f.waitSecondariesServing()

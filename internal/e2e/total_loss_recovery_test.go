@@ -6,28 +6,23 @@ import (
 	"fmt"
 	"os"
 	"path/filepath"
-	"strconv"
 	"strings"
 	"testing"
 	"time"
 
 	"authd/api"
 	"authd/api/english"
+	"authd/internal/testseed"
 )
 
 // TestDomainRecoveryAfterTotalLoss deletes all nodes without a backup. Only the KEK file, the
 // platform's customer list and the customers' DNS remain. All domains must be verified again and
 // get new keys, without any DNS change. Impostors on the list who copied a customer's records must
 // get nothing.
-//
-//	AUTHD_LAB_RECOVER=5000 go test ./internal/e2e -run RecoveryAfterTotalLoss -v -timeout 3h
 func TestDomainRecoveryAfterTotalLoss(t *testing.T) {
-	count := 30
-	impostors := 4
-	fakeKeys := false
-	if n, err := strconv.Atoi(os.Getenv("AUTHD_LAB_RECOVER")); err == nil {
-		count, impostors, fakeKeys = n, 20, true // they are cheap, but cannot sign
-	}
+	count := testseed.Size(30, 200)
+	impostors := testseed.Size(4, 20)
+	fakeKeys := testseed.IsLong() // they are cheap, but cannot sign
 	requireDKIMPy(t)
 	l := enterLab(t)
 	if l == nil {

@@ -1,7 +1,6 @@
 package leader
 
 import (
-	"cmp"
 	"context"
 	"fmt"
 	"net/netip"
@@ -20,6 +19,7 @@ import (
 	"authd/cluster/state/accounts"
 	"authd/cluster/state/health"
 	"authd/internal/dnscheck/dnsprobe"
+	"authd/internal/testseed"
 	"authd/keys"
 	"authd/zone"
 )
@@ -136,14 +136,13 @@ func (tc *testCluster) importCustomers(count int) (ids []state.ID) {
 	return ids
 }
 
-// importSize returns the number of domains that AUTHD_IMPORT asks for, and the time in which they
-// must be checked: 20 minutes for 5,000.
+// importSize returns the number of domains to import, and the time in which they must be checked:
+// 20 minutes for 5,000.
 func importSize(t *testing.T) (domains int, goal time.Duration) {
 	if testing.Short() {
 		t.Skip("skipping slow test in short mode")
 	}
-	domains, err := strconv.Atoi(cmp.Or(os.Getenv("AUTHD_IMPORT"), "400"))
-	must(t, err)
+	domains = testseed.Size(400, 5000)
 	return domains, 3*time.Minute + 17*time.Minute*time.Duration(domains)/5000
 }
 

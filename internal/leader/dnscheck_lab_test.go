@@ -4,10 +4,8 @@ import (
 	"fmt"
 	"maps"
 	"net/netip"
-	"os"
 	"runtime"
 	"slices"
-	"strconv"
 	"strings"
 	"syscall"
 	"testing"
@@ -18,14 +16,9 @@ import (
 	"authd/cluster/state"
 	"authd/internal/dnscheck"
 	"authd/internal/dnscheck/dnsprobe"
+	"authd/internal/testseed"
 	"authd/zone/zonetest"
 )
-
-// scanSizeEnvVar names the environment variable that sets the number of domains and makes the test
-// report the cost of a check:
-//
-//	AUTHD_DNS_CHECKS=20000 go test ./internal/leader -run TestRoutineChecksAgainstRealNameServers -v
-const scanSizeEnvVar = "AUTHD_DNS_CHECKS"
 
 // These constants configure the lab.
 const (
@@ -37,13 +30,7 @@ const (
 // queries to real name servers. No customer's zone is cached beforehand. All records match the
 // state, so no full check may be needed.
 func TestRoutineChecksAgainstRealNameServers(t *testing.T) {
-	domains, measure := 300, false
-	if text := os.Getenv(scanSizeEnvVar); text != "" {
-		var err error
-		domains, err = strconv.Atoi(text)
-		must(t, err)
-		measure = true
-	}
+	domains := testseed.Size(300, 3000)
 	lab := zonetest.EnterLab(t)
 	if lab == nil {
 		return
@@ -73,7 +60,7 @@ func TestRoutineChecksAgainstRealNameServers(t *testing.T) {
 	took := time.Since(start)
 	runtime.GC()
 	runtime.ReadMemStats(&memAfter)
-	if measure {
+	if testseed.IsLong() {
 		perCheck := used / time.Duration(domains)
 		t.Logf("%d checks in %s: %s of CPU time each; 100,000 an hour use %.1f %% of a core; %d bytes of extra memory per domain",
 			domains, took.Round(time.Millisecond), perCheck.Round(time.Microsecond), 100*perCheck.Seconds()*1e5/3600,

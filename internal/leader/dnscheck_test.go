@@ -4,9 +4,7 @@ import (
 	"cmp"
 	"context"
 	"fmt"
-	"os"
 	"slices"
-	"strconv"
 	"sync"
 	"testing"
 	"testing/synctest"
@@ -16,6 +14,7 @@ import (
 
 	"authd/cluster/state"
 	"authd/cluster/state/health"
+	"authd/internal/testseed"
 )
 
 // withTestCluster runs test in virtual time.
@@ -32,15 +31,13 @@ func withTestCluster(t *testing.T, test func(t *testing.T, tc *testCluster)) {
 	})
 }
 
-// numScaledDomains returns the size of the tests that AUTHD_CHECKED scales up.
-func numScaledDomains(t *testing.T) int {
-	size := "3000"
+// numScaledDomains returns the size of the tests with many domains.
+func numScaledDomains() int {
+	quick := 3000
 	if testing.Short() {
-		size = "1000"
+		quick = 1000
 	}
-	n, err := strconv.Atoi(cmp.Or(os.Getenv("AUTHD_CHECKED"), size))
-	must(t, err)
-	return n
+	return testseed.Size(quick, 100_000)
 }
 
 func (tc *testCluster) checker() *dnsChecker { return tc.leader.term.Load().dnsChecker }
@@ -78,7 +75,7 @@ func (tc *testCluster) waitFor(limit time.Duration, what string, done func() boo
 // Each domain is checked hourly, although no leader stays for an hour.
 func TestHealthyDomainsCauseNoLogEntries(t *testing.T) {
 	withTestCluster(t, func(t *testing.T, tc *testCluster) {
-		n := len(tc.addDomains("acme", numScaledDomains(t), true))
+		n := len(tc.addDomains("acme", numScaledDomains(), true))
 		time.Sleep(day)
 		for range 4 {
 			tc.startTerm()

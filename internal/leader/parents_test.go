@@ -476,7 +476,7 @@ func (l *slowLog) Propose(ctx context.Context, a cluster.Actor, c ...state.Comma
 
 func TestOutageOfAllPlatformZones(t *testing.T) {
 	withTestCluster(t, func(t *testing.T, tc *testCluster) {
-		n := len(tc.addDomains("acme", numScaledDomains(t), true))
+		n := len(tc.addDomains("acme", numScaledDomains(), true))
 		time.Sleep(hour)
 		f := &fakeParentZones{downZones: map[zone.Name]bool{}}
 		log := &slowLog{fakeNode: tc.fakeNode, turn: make(chan struct{}, 1)}

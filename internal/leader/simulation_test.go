@@ -4,10 +4,8 @@ import (
 	"bytes"
 	"fmt"
 	"net/netip"
-	"os"
 	"runtime/debug"
 	"slices"
-	"strconv"
 	"strings"
 	"testing"
 	"testing/synctest"
@@ -31,15 +29,14 @@ const (
 
 // The simulation alternates periods of random faults with healthy months, without an operator.
 // After each healthy month nothing may be waiting, and each domain's state must match its
-// customer's DNS. Any anomaly that lasts long must have been reported. AUTHD_YEARS=10 runs five
-// seeds for ten years each.
+// customer's DNS. Any anomaly that lasts long must have been reported.
 func TestLongSimulationWithoutOperator(t *testing.T) {
 	days, seeds := 180, uint64(1)
 	if testing.Short() {
 		days = 45
 	}
-	if years, err := strconv.Atoi(os.Getenv("AUTHD_YEARS")); err == nil {
-		days, seeds = 365*years, 5
+	if testseed.IsLong() {
+		days, seeds = 365, 2
 	}
 	defer debug.SetGCPercent(debug.SetGCPercent(800)) // the heap is tiny, so the collector would otherwise run constantly
 	first := testseed.Get(t, 1)

@@ -1,7 +1,6 @@
 package checker
 
 import (
-	"flag"
 	"fmt"
 	"math/rand/v2"
 	"slices"
@@ -11,8 +10,6 @@ import (
 	"authd/internal/testseed"
 	. "authd/keys"
 )
-
-var long = flag.Bool("long", false, "also explore the large scenarios, and run the mutations")
 
 // A violation is a broken guarantee.
 type violation uint8
@@ -225,7 +222,7 @@ func explore(sc *scenario) (int, error) {
 
 func TestExplore(t *testing.T) {
 	list := scenarios
-	if *long {
+	if testseed.IsLong() {
 		list = slices.Concat(scenarios, longScenarios)
 	}
 	for _, sc := range list {
@@ -242,10 +239,7 @@ func TestExplore(t *testing.T) {
 // TestRandomWalks combines more faults than TestExplore can afford. It runs each
 // walk twice, to check that normalization changes no decision.
 func TestRandomWalks(t *testing.T) {
-	walks := uint64(1000)
-	if *long {
-		walks = 50_000
-	}
+	walks := testseed.Size[uint64](1000, 50_000)
 	first := testseed.Get(t, 0)
 	for seed := first; seed < first+walks; seed++ {
 		rng := rand.New(rand.NewPCG(seed, 0))

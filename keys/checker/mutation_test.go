@@ -8,6 +8,8 @@ import (
 	"regexp"
 	"strings"
 	"testing"
+
+	"authd/internal/testseed"
 )
 
 const (
@@ -62,8 +64,8 @@ var mutations = []struct{ name, file, old, new string }{
 	{"tighter bound on forgery", truth, "< 2*grace+2*spread", "< 2*grace+2*spread-1"},
 }
 
-// TestMutations checks that TestExplore finds a violation after each mutation. Without -long, it
-// checks only that each still applies.
+// TestMutations checks that TestExplore finds a violation after each mutation. Without AUTHD_LONG,
+// it checks only that each still applies.
 func TestMutations(t *testing.T) {
 	for _, m := range mutations {
 		t.Run(m.name, func(t *testing.T) {
@@ -74,12 +76,13 @@ func TestMutations(t *testing.T) {
 			if n := strings.Count(string(src), m.old); n != 1 {
 				t.Fatalf("%s contains %q %d times, want 1", m.file, m.old, n)
 			}
-			if !*long {
+			if !testseed.IsLong() {
 				return
 			}
 			mutant := writeTemp(t, strings.Replace(string(src), m.old, m.new, 1))
 			overlay := writeTemp(t, fmt.Sprintf(`{"Replace": {%q: %q}}`, m.file, mutant))
 			search := exec.Command("go", "test", "-vet=off", "-failfast", "-run=TestExplore", "-overlay", overlay)
+			search.Env = append(os.Environ(), "AUTHD_LONG=") // the quick scenarios must find it
 			out, err := search.CombinedOutput()
 			found := regexp.MustCompile("violation: .*").Find(out)
 			if found == nil {

@@ -1,15 +1,15 @@
 package reports_test
 
 import (
-	"cmp"
 	"net"
 	"net/smtp"
-	"os"
 	"runtime"
 	"runtime/debug"
 	"strings"
 	"testing"
 	"time"
+
+	"authd/internal/testseed"
 )
 
 // Attackers send arbitrary messages as fast as the server accepts them. None may affect the totals,
@@ -35,11 +35,7 @@ func TestHostileReportsChangeNoTotals(t *testing.T) {
 	peakMemory := watchMemory(t)
 	attack := startAttack(t, config)
 
-	duration, err := time.ParseDuration(cmp.Or(os.Getenv("AUTHD_HOSTILE"), "5s"))
-	if err != nil {
-		t.Fatal(err)
-	}
-	time.Sleep(duration)
+	time.Sleep(testseed.Size(5*time.Second, time.Minute))
 	sendDuringAttack(t, m.inboxAddr, report)
 	stats, memory := attack.stop(), peakMemory()
 	t.Logf("attack sent %d messages and abandoned %d connections; peak heap %d MiB",

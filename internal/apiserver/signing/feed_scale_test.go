@@ -4,9 +4,7 @@ import (
 	"encoding/json"
 	"fmt"
 	"net/http"
-	"os"
 	"runtime"
-	"strconv"
 	"testing"
 	"time"
 
@@ -14,20 +12,15 @@ import (
 	"authd/cluster"
 	"authd/cluster/state"
 	"authd/internal/apiserver/servertest"
+	"authd/internal/testseed"
 	"authd/keys"
 	"authd/zone"
 )
 
 // TestFeedWithManyDomains reads the whole initial list, which has two From: domains per domain, and
-// then follows one change. Set AUTHD_FEED=1000000 to list two million.
+// then follows one change.
 func TestFeedWithManyDomains(t *testing.T) {
-	domains := 1000
-	if text := os.Getenv("AUTHD_FEED"); text != "" {
-		var err error
-		if domains, err = strconv.Atoi(text); err != nil {
-			t.Fatal(err)
-		}
-	}
+	domains := testseed.Size(1000, 100_000)
 	env := newTestEnv(t)
 	addManyDomains(env, domains)
 	readPage := func(after string) (page api.SigningChanges, size int) {

@@ -13,7 +13,6 @@ import (
 	"regexp"
 	"runtime"
 	"slices"
-	"strconv"
 	"strings"
 	"testing"
 
@@ -39,12 +38,9 @@ var noiseKinds = [...]string{"claims", "many accounts", "many names", "own zones
 //   - the suspensions of a relative, who verifies the same names as the honest tenants.
 //
 // After each step, it also checks the rules in checkMail, and that the feed's followers know what a
-// new client is told. AUTHD_ISOLATION_RUNS sets the number of histories, and AUTHD_SEED the first.
+// new client is told. Seeds count up from AUTHD_SEED.
 func TestIsolation(t *testing.T) {
-	runs, err := strconv.ParseUint(cmp.Or(os.Getenv("AUTHD_ISOLATION_RUNS"), "5"), 10, 32)
-	if err != nil {
-		t.Fatal(err)
-	}
+	runs := testseed.Size[uint64](5, 600)
 	first, approved := testseed.Get(t, 0), 0
 	for seed := first; seed < first+runs; seed++ {
 		seen := map[string]bool{}

@@ -5,10 +5,8 @@ import (
 	"fmt"
 	"math/rand/v2"
 	"net/http"
-	"os"
 	"reflect"
 	"slices"
-	"strconv"
 	"strings"
 	"testing"
 	"testing/synctest"
@@ -52,14 +50,10 @@ func TestSendingAfterEachStep(t *testing.T) {
 	})
 }
 
-// forEachSeed runs one history. AUTHD_SENDING_RUNS sets the number of histories, and
-// AUTHD_SEED the first seed.
+// forEachSeed runs one history for each seed, counting up from AUTHD_SEED.
 func forEachSeed(t *testing.T, run func(t *testing.T, seed uint64)) {
 	first := testseed.Get(t, 0)
-	runs, err := strconv.ParseUint(cmp.Or(os.Getenv("AUTHD_SENDING_RUNS"), "1"), 10, 64)
-	if err != nil {
-		t.Fatal(err)
-	}
+	runs := testseed.Size[uint64](1, 10)
 	for seed := first; seed < first+runs; seed++ {
 		t.Run(fmt.Sprint("seed=", seed), func(t *testing.T) { run(t, seed) })
 	}
