@@ -32,6 +32,7 @@ const (
 // floodStats counts the queries and replies of a flood.
 type floodStats struct {
 	queries, replies, untruncatedReplies   atomic.Int64
+	truncatedReplies                       atomic.Int64
 	queryBytes, replyBytes, truncatedBytes atomic.Int64 // truncatedBytes covers the replies without an answer
 }
 
@@ -65,18 +66,28 @@ func dialFlooder(t testing.TB, s *Server, i int) *net.UDPConn {
 // spare.
 const maxUnansweredQueries = 128
 
-// run sends message repeatedly until f.duration has passed. It pauses while the server is behind,
-// because the kernel would otherwise drop queries whenever the machine stalls.
+// minTruncatedReplies is the number of replies over the rate limit that a flood must provoke.
+const minTruncatedReplies = 1000
+
+// run sends message repeatedly until f.duration has passed and minTruncatedReplies have arrived, so
+// a slow machine floods for longer. It pauses while the server is behind, because the kernel would
+// otherwise drop queries whenever the machine stalls.
 func (f floodConfig) run(t testing.TB, s *Server, message []byte, stats *floodStats) {
 	t.Helper()
 	var workers sync.WaitGroup
-	deadline := time.Now().Add(f.duration)
+	start := time.Now()
+	isOver := func() bool {
+		if stats.truncatedReplies.Load() < minTruncatedReplies {
+			return time.Since(start) > testTimeout
+		}
+		return time.Since(start) > f.duration
+	}
 	for i := range f.numSockets {
 		conn := dialFlooder(t, s, i)
 		conn.SetReadBuffer(4 << 20)
 		workers.Go(func() { stats.countReplies(conn) })
 		workers.Go(func() {
-			for start, done := time.Now(), 0; time.Now().Before(deadline); time.Sleep(time.Millisecond) {
+			for done := 0; !isOver(); time.Sleep(time.Millisecond) {
 				due := int(time.Since(start).Seconds() * float64(f.queriesPerSecond) / float64(f.numSockets))
 				for ; done < due && stats.queries.Load()-stats.replies.Load() < maxUnansweredQueries; done++ {
 					if _, err := conn.Write(message); err == nil {
@@ -112,6 +123,7 @@ func (stats *floodStats) countReplies(conn *net.UDPConn) {
 		if isCompleteAnswer(buffer[:n]) {
 			stats.untruncatedReplies.Add(1)
 		} else {
+			stats.truncatedReplies.Add(1)
 			stats.truncatedBytes.Add(int64(n))
 		}
 	}
@@ -189,6 +201,11 @@ func checkClientResolvesDuringFlood(t *testing.T, f floodConfig) *floodStats {
 		stats.replyBytes.Load(), resolved, f.numLegitimateQueries)
 	if resolved < f.numLegitimateQueries*99/100 {
 		t.Errorf("the client resolved %d of %d queries, want at least 99 percent", resolved, f.numLegitimateQueries)
+	}
+	truncated, limited := stats.truncatedReplies.Load(), s.Stats().RateLimited["answer"]
+	if truncated < minTruncatedReplies || limited < minTruncatedReplies {
+		t.Fatalf("the flood did not reach the rate limit: %d replies truncated and %d limited, want at least %d",
+			truncated, limited, minTruncatedReplies)
 	}
 	// Allow the initial burst, plus the sustained rate in case a busy machine pauses the flood.
 	limit := int64(defaultAnswerRate*(elapsed.Seconds()+1)) + int64(s.shared.limiter.initialAllowance())
