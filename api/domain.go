@@ -6,7 +6,6 @@ import (
 	"iter"
 	"net/http"
 	"net/url"
-	"regexp"
 	"slices"
 	"strconv"
 	"strings"
@@ -139,6 +138,7 @@ type DomainProblem struct {
 	Responsible ResponsibleParty `json:"responsible" enum:"customer,operator,none" doc:"Who must act: the owner of the domain's DNS, the platform, or nobody."`
 	Message     string           `json:"message" doc:"What is wrong. It follows Accept-Language, except that the operator's problems are in English."`
 	Remedy      string           `json:"remedy" doc:"What to do. If the operator is responsible, it names a request that an app token can make, or says that the operator must act. No punctuation follows a final name or value. A tip may have none."`
+	Command     string           `json:"command,omitempty" doc:"Shell command with which an operator makes the request or the check that the remedy names. Absent if there is none."`
 	Record      string           `json:"record" doc:"Name of the affected record in the customer's DNS, or empty."`
 	Until       *time.Time       `json:"until" doc:"Time at which the problem ends or gets worse. Always set if nobody is responsible."`
 }
@@ -153,32 +153,6 @@ func (p DomainProblem) Summary() string {
 
 // Text returns the message and the remedy on one line.
 func (p DomainProblem) Text() string { return strings.TrimSpace(p.Message + " " + p.Remedy) }
-
-// ShellRemedy returns the remedy for a person who has the command line, with a command in place of
-// a request.
-func (p DomainProblem) ShellRemedy() string {
-	mayBeOfDeletedDomain := p.Code == "domain_deleting" || p.Code == CodeTenantSuspended
-	if p.Responsible != ResponsibleOperator && !mayBeOfDeletedDomain { // other remedies may quote the customer's DNS
-		return p.Remedy
-	}
-	text := strings.ReplaceAll(p.Remedy, `"`, "")
-	for pattern, command := range commandsByRemedy {
-		text = pattern.ReplaceAllString(text, "run: "+command)
-	}
-	return text
-}
-
-// commandsByRemedy maps the end of a remedy to the command that does the same. At most one matches.
-var commandsByRemedy = map[*regexp.Regexp]string{
-	regexp.MustCompile(`send: PATCH /v1/tenants/(\S+) .*`):               "authd tenant set $1 --no-suspended",
-	regexp.MustCompile(`send: POST /v1/tenants {id:(.*)}`):               "authd tenant add $1",
-	regexp.MustCompile(`send: POST /v1/domains {tenant:(.*),from:(.*)}`): "authd domain add $2 --tenant $1",
-	regexp.MustCompile(`send: POST /v1/domains/(\w+)/setup-links {}`):    "authd domain add-link $1",
-	regexp.MustCompile(`send: POST /v1/domains/(\w+)/(\w+)$`):            "authd domain $2 $1",
-	regexp.MustCompile(`send: PUT /v1/domains/(\w+)/.*\[(.*)]}`):         "authd domain set $1 --from-domains $2",
-	regexp.MustCompile(`see the cluster's status.`):                      "authd status",
-	regexp.MustCompile(`check a recent message.`):                        "authd mail check - <message.eml",
-}
 
 // IsAboutExistingRecords reports whether p warns that adding the domain's records may break others
 // that the customer already has.

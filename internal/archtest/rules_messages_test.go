@@ -110,6 +110,9 @@ var operatorMessages = []string{
 	"AddAccessToken", "CheckCNAMEExclusive", "checkCanHideNodes", "checkReportHost", "RemoveZone", "setStorageVersion",
 	"removePool", "checkDMARCPolicy", "revokeCompromisedToken", "describeOtherAccess", "viewExposure",
 	"addExposedDomain", "addImportedKey", "findRotation",
+
+	// Its table has a column of commands. TestAppCanFollowEveryRemedy checks the other columns.
+	"internal/apiserver/domains/problems.go",
 }
 
 // An application has no shell, so the code that serves it must not suggest a command.

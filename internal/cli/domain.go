@@ -734,7 +734,10 @@ func printProblems(w io.Writer, problems []api.DomainProblem) {
 			label += " before " + formatTime(p.Until)
 		}
 		if p.Remedy != "" {
-			fmt.Fprintf(w, "  %s: %s\n", label, p.ShellRemedy())
+			fmt.Fprintf(w, "  %s: %s\n", label, p.Remedy)
+		}
+		if p.Command != "" {
+			fmt.Fprintf(w, "  Command: %s\n", p.Command)
 		}
 	}
 }

@@ -13,92 +13,111 @@ import (
 	"authd/zone"
 )
 
-// operatorTemplates holds the message and the remedy of each problem for which the operator is
-// responsible. They are for the platform, so they are not translated. Package i18n has all others.
+// operatorTemplates holds the texts of each problem for which the operator is responsible. They are
+// for the platform, so they are not translated. Package i18n has all others.
 //
 // Applications read them, so a remedy names a request that an app token can make, or says that the
-// operator must act. [api.DomainProblem.ShellRemedy] turns the requests into commands.
-var operatorTemplates = map[string][2]string{
+// operator must act. The command does the same from a shell.
+var operatorTemplates = map[string]struct{ message, remedy, command string }{
 	health.CodeTenantSuspended: {
 		"Tenant {tenant} is suspended.",
 		`To lift the suspension, send: PATCH /v1/tenants/{tenant} {"suspended":false}`,
+		"authd tenant set {tenant} --no-suspended",
 	},
 	health.CodeTenantDeleted: {
 		"Tenant {tenant} was deleted.",
 		`Its ID cannot be used again. If the customer returns, send: POST /v1/tenants {"id":"NEW-ID"}`,
+		"authd tenant add NEW-ID",
 	},
 	health.CodeTenantNotFound: {
 		"Tenant {tenant} does not exist.",
 		`To add it, send: POST /v1/tenants {"id":"{tenant}"}`,
+		"authd tenant add {tenant}",
 	},
 	health.CodeDomainNotFound: {
 		"Tenant {tenant} has no domain for {name}.",
 		`If the customer controls it, send: POST /v1/domains {"tenant":"{tenant}","from":"{name}"}`,
+		"authd domain add {name} --tenant {tenant}",
 	},
 	health.CodeDomainDeleting: {
 		"{domain} is scheduled for deletion.",
 		"To restore it, send: POST /v1/domains/{id}/restore",
+		"authd domain restore {id}",
 	},
 	health.CodeNameTaken: {
 		"The records of {domain} exist, but another tenant's domain overlaps it.",
 		"Ask the customer which account should have the name, and delete the other's domain, or have the operator " +
 			"transfer it. Then send: POST /v1/domains/{id}/verify",
+		"authd domain verify {id}",
 	},
 	health.CodeFromNotListed: {
 		"{name} is not one of the From domains of {domain}.",
 		`To list it, send: PUT /v1/domains/{id}/from-domains {"from_domains":["{listed}","{name}"]}`,
+		"authd domain set {id} --from-domains {listed_csv},{name}",
 	},
 	health.CodeFromOfAnotherTenant: {
 		"Mail from {name} belongs to another tenant.",
 		"If the customer has left that tenant, delete its domain, which otherwise keeps the name for three days " +
 			"after its records are gone. To use only the other names, " +
 			`send: PUT /v1/domains/{id}/from-domains {"from_domains":["{listed}"]}`,
+		"authd domain set {id} --from-domains {listed_csv}",
 	},
 	health.CodeFromOutsideScope: {
 		"{name} is outside the signing scope of {domain}.",
 		`Add it as a separate domain, and send: PUT /v1/domains/{id}/from-domains {"from_domains":["{listed}"]}`,
+		"authd domain set {id} --from-domains {listed_csv}",
 	},
 	health.CodePlatformZoneDown: {
 		"The key of {domain} is in a platform zone that receivers cannot resolve.",
 		"The operator must repair the zone's delegation. For details, see the cluster's status.",
+		"authd status",
 	},
 	health.CodeImportUnfinished: {
 		"A key record of {domain} does not lead to authd yet, so the imported key cannot be replaced.",
 		"If it is a CNAME to a name of the platform, the operator must point that name to the record's value. " +
 			"Otherwise, to get a link for the customer, send: POST /v1/domains/{id}/setup-links {}",
+		"authd domain add-link {id}",
 	},
 	health.CodeKeyDelayed: {
 		"{domain} should have an active key by now.",
 		"The operator must find the node or name server that delays it. For details, see the cluster's status.",
+		"authd status",
 	},
 	health.CodeKeyCompromised: {
 		"A leaked key of {domain} should have been revoked by now. Forged mail passes DKIM.",
 		"Solve the domain's other problems. If there are none, the operator must see the cluster's status.",
+		"authd status",
 	},
 	"transferred-" + health.CodeKeyCompromised: {
 		"{domain} was transferred, and its former tenant's key should have been revoked by now.",
 		"Solve the domain's other problems. If there are none, the operator must see the cluster's status.",
+		"authd status",
 	},
 	health.CodeCheckDelayed: {
 		"The DNS check of {domain} is overdue.",
 		"To check now, send: POST /v1/domains/{id}/verify",
+		"authd domain verify {id}",
 	},
 	health.CodeOutboundDNSBlocked: {
 		"authd cannot check {domain}, because its queries do not even reach the top-level domain.",
 		"The operator must let all nodes reach any address on UDP and TCP port 53. " +
 			"Then send: POST /v1/domains/{id}/verify",
+		"authd domain verify {id}",
 	},
 	health.CodeDKIMFailing: {
 		"According to DMARC reports, mail from {domain} fails DKIM at receivers where it used to pass.",
 		"The operator must check a recent message.",
+		"authd mail check - <message.eml",
 	},
 	health.CodeKeyShort: {
 		"The RSA key of {domain} has fewer than 2,048 bits.",
 		"To replace it, send: POST /v1/domains/{id}/rotate",
+		"authd domain rotate {id}",
 	},
 	health.CodeVerificationDisabled: {
 		"DNS checks are disabled, so it is unknown whether receivers can verify the mail.",
 		"The operator must use this cluster only for tests.",
+		"",
 	},
 }
 
@@ -141,13 +160,14 @@ func domainValues(d *state.Domain, name zone.Name) map[string]string {
 		listed = []string{d.Name.Host()}
 	}
 	return map[string]string{
-		"id":     d.ID.String(),
-		"domain": d.Name.Host(),
-		"tenant": d.Tenant,
-		"pool":   d.Pool,
-		"zone":   d.CustomerZoneApex().Host(),
-		"name":   name.Host(),
-		"listed": strings.Join(listed, `","`),
+		"id":         d.ID.String(),
+		"domain":     d.Name.Host(),
+		"tenant":     d.Tenant,
+		"pool":       d.Pool,
+		"zone":       d.CustomerZoneApex().Host(),
+		"name":       name.Host(),
+		"listed":     strings.Join(listed, `","`),
+		"listed_csv": strings.Join(listed, ","),
 
 		// The state drops a check's arguments if they are too large.
 		"wrong": "…", "others": "…", "provider": "…", "count": "…", "value": "…",
@@ -167,8 +187,9 @@ func describeProblem(p health.Problem, values map[string]string, l *i18n.Languag
 	message := i18n.Message{Code: p.Code, Values: values, Text: out.Code}
 	switch template, ok := operatorTemplates[p.Code]; {
 	case ok && (p.Responsible == health.Operator || i18n.English().Template(p.Code) == ""):
-		out.Message = i18n.Expand(template[0], values)
-		out.Remedy = i18n.Expand(template[1], values)
+		out.Message = i18n.Expand(template.message, values)
+		out.Remedy = i18n.Expand(template.remedy, values)
+		out.Command = i18n.Expand(template.command, values)
 	case p.Code == health.CodeRecordMissing:
 		out.Message = l.Text("record-not-found")
 		out.Remedy = l.Format(message)

@@ -9,6 +9,8 @@ import (
 	"authd/api"
 	"authd/internal/apiserver/domains"
 	"authd/internal/apiserver/servertest"
+	"authd/internal/cli"
+	"authd/zone"
 )
 
 // TestAppCanFollowEveryRemedy covers the problems of domains and senders, which webhooks have too.
@@ -21,8 +23,27 @@ func TestAppCanFollowEveryRemedy(t *testing.T) {
 		if !namesRequest && !strings.Contains(p.Remedy, "operator must") || hasPlaceholder(p.Text()) {
 			t.Errorf("%s = %q, want a request or the operator, and no placeholder", p.Code, p.Text())
 		}
-		if text := p.ShellRemedy(); strings.Contains(text, "/v1/") || namesRequest && !strings.Contains(text, "run: ") {
-			t.Errorf("ShellRemedy() for %s = %q, want a command in place of the request", p.Code, text)
+		if namesRequest && p.Command == "" || hasPlaceholder(p.Command) {
+			t.Errorf("command for %s = %q, want one for each request, and no placeholder", p.Code, p.Command)
+		}
+	}
+}
+
+func TestEveryRemedyCommandParses(t *testing.T) {
+	env := servertest.New(t)
+	d := *env.StoredDomain(env.AddDelegatedDomain("acme", "send.customer.example").ID)
+	d.FromNames = []zone.Name{d.Name, servertest.MustName("b.send.customer.example")}
+	for _, p := range domains.OperatorProblems(&d, servertest.MustName("a.send.customer.example")) {
+		if p.Command == "" {
+			continue
+		}
+		line, _, _ := strings.Cut(p.Command, " <") // the shell handles a redirection
+		args, ok := strings.CutPrefix(line, "authd ")
+		if !ok || strings.ContainsAny(args, `"'[]`) {
+			t.Errorf("command for %s = %q, want authd with plain arguments", p.Code, p.Command)
+		}
+		if _, err := cli.NewCommandParser(t.Context()).Parse(strings.Fields(args)); err != nil {
+			t.Errorf("command for %s = %q, which does not parse: %v", p.Code, p.Command, err)
 		}
 	}
 }

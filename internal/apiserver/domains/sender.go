@@ -108,12 +108,13 @@ func viewRefusal(st state.State, q state.SendQuery, decision *state.SendDecision
 	case d != nil:
 		return describeProblem(p, domainValues(d, q.From), l)
 	}
-	// Staff paste remedies into a shell, and the ID of an unknown tenant can be any text.
+	// Staff paste commands into a shell, and the ID of an unknown tenant can be any text.
 	values := map[string]string{"tenant": url.QueryEscape(q.Tenant), "name": q.From.Host()}
 	isMailboxProvider := slices.Contains(mailboxProviderDomains, request.RegisteredDomain(q.From).Host())
 	out := describeProblem(p, values, l)
 	if p.Code == health.CodeDomainNotFound && isMailboxProvider {
 		out.Responsible = api.ResponsibleCustomer
+		out.Command = ""
 		out.Message, out.Remedy = l.FormatProblemAndRemedy(i18n.Message{Code: "mailbox-provider", Values: values})
 	}
 	return out

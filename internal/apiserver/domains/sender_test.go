@@ -81,8 +81,9 @@ func TestSenderFallsBack(t *testing.T) {
 		}
 	}
 
-	if p := h.wantSending("gmail.com", "fallback domain_not_found").Problem; strings.Contains(p.Remedy, "POST") {
-		t.Errorf("remedy for gmail.com = %q, want no advice to add it", p.Remedy)
+	gmail := h.wantSending("gmail.com", "fallback domain_not_found").Problem
+	if strings.Contains(gmail.Remedy, "POST") || gmail.Command != "" {
+		t.Errorf("problem for gmail.com = %+v, want no advice to add it", gmail)
 	}
 
 	// The longest tenant ID fits into the longest pattern.

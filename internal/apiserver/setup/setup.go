@@ -160,7 +160,9 @@ func hideInternals(d *api.Domain, l *i18n.Language) {
 		return p.Responsible == api.ResponsibleOperator && p.Severity == api.SeverityTip
 	})
 	for i := range d.Problems {
-		if p := &d.Problems[i]; p.Responsible == api.ResponsibleOperator {
+		p := &d.Problems[i]
+		p.Command = ""
+		if p.Responsible == api.ResponsibleOperator {
 			p.Code = "platform_problem"
 			p.Message, p.Remedy = l.FormatProblemAndRemedy(i18n.NewMessage("platform-problem"))
 		}

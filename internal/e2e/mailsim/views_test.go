@@ -262,7 +262,7 @@ func (s *viewSim) follow(p api.DomainProblem) {
 	record := recordRemedyPattern.FindStringSubmatch(p.Remedy)
 	isDeleted := p.Code == "domain_deleting" || p.Code == "tenant_suspended" && p.Responsible == api.ResponsibleNone
 	deletion := deleteRemedyPattern.FindStringSubmatch(p.Remedy)
-	_, command, _ := strings.Cut(p.ShellRemedy(), "run: authd ")
+	command := strings.TrimPrefix(p.Command, "authd ")
 	request := servertest.RequestPattern.FindStringSubmatch(p.Remedy)
 	switch {
 	case p.Responsible == api.ResponsibleNone && !isDeleted:

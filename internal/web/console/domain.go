@@ -37,6 +37,7 @@ type recordRow struct {
 type problemRow struct {
 	Badge                  badge
 	Message, Party, Remedy string
+	Command                string
 	Until                  string // the deadline of a problem that ends by itself
 }
 
@@ -56,7 +57,7 @@ var (
 // problemRows returns a row for each distinct problem.
 func (req *request) problemRows(problems []api.DomainProblem) (rows []problemRow) {
 	for _, p := range problems {
-		row := problemRow{severityBadges[p.Severity], p.Summary(), partyLabels[p.Responsible], p.ShellRemedy(), ""}
+		row := problemRow{severityBadges[p.Severity], p.Summary(), partyLabels[p.Responsible], p.Remedy, p.Command, ""}
 		if p.Responsible == api.ResponsibleNone && p.Until != nil {
 			row.Until = formatDayWithTimeIfToday(req.now, *p.Until)
 		}
