@@ -180,6 +180,13 @@ func writeGoBuildOverlay(t *testing.T, dir string, edits []sourceEdit) string {
 	return path
 }
 
+// WriteFastUpgradeOverlay returns a file for "go build -overlay" that applies
+// [fastUpgradeSourceEdits]. It is exported for the tests in package e2e_test.
+func WriteFastUpgradeOverlay(t *testing.T) string {
+	t.Helper()
+	return writeGoBuildOverlay(t, t.TempDir(), fastUpgradeSourceEdits)
+}
+
 func TestSimulatedReleaseEditsMatchSource(t *testing.T) {
 	writeGoBuildOverlay(t, t.TempDir(), slices.Concat(fastUpgradeSourceEdits, nextReleaseSourceEdits))
 }

@@ -81,6 +81,16 @@ func (l *lab) makeReleaseWithTags(part, tags string) (binary string) {
 	l.Helper()
 	l.Setenv("CGO_ENABLED", "0") // releases are statically linked
 	binary = l.buildAuthd(tags)
+	l.packageProgram(part, binary)
+	return binary
+}
+
+// labRelease is the version of the packages that tests build from the current source.
+const labRelease = oldRelease + "+1.g0"
+
+// packageProgram builds one part of a release of binary in the lab's dist directory.
+func (l *lab) packageProgram(part, binary string) {
+	l.Helper()
 	programs := filepath.Join(l.dir, "programs")
 	l.runProgram("install", "-D", binary, filepath.Join(programs, "amd64/authd"))
 	for _, platform := range []string{"arm64", "darwin-arm64"} {
@@ -88,13 +98,12 @@ func (l *lab) makeReleaseWithTags(part, tags string) (binary string) {
 	}
 	l.runProgram("go", "-C", "../../deploy/release", "build",
 		"-buildvcs=false", "-o", filepath.Join(l.dir, "release"), ".")
-	cmd := exec.Command(filepath.Join(l.dir, "release"), "-version", oldRelease+"+1.g0", "-time",
+	cmd := exec.Command(filepath.Join(l.dir, "release"), "-version", labRelease, "-time",
 		"1", "-programs", programs, "-out", filepath.Join(l.dir, "dist"), "-only", part)
 	cmd.Dir = "../.."
 	if out, err := cmd.CombinedOutput(); err != nil {
 		l.Fatalf("run release tool: %v\n%s", err, out)
 	}
-	return binary
 }
 
 // startAuthdDev starts an empty cluster with "authd dev" and waits until it prints "ready". The API

@@ -80,14 +80,17 @@ mv signer.token /etc/authd-dns-agent/token; mv ca.pem /etc/authd-dns-agent
 printf '[milter]\nlisten = ["127.0.0.1:8891"]\ntrusted_networks = ["192.0.2.0/24"]\n' >>/etc/authd-dns-agent/agent.toml
 chown -R authd-dns-agent: /etc/authd-dns-agent
 systemctl enable --now authd-dns-agent
-postconf -e smtpd_milters=inet:127.0.0.1:8891 milter_default_action=tempfail myhostname=mail.acme.example \
-    inet_protocols=ipv4 inet_interfaces=all mynetworks=192.0.2.0/24 relayhost=[192.0.2.1] smtpd_peername_lookup=no \
-    default_transport=smtp relay_transport=relay in_flow_delay=0
-systemctl restart postfix postfix@-`)
+`+startRelayScript)
 	d.startReceiver()
 	d.checkMail()
 	return d
 }
+
+// startRelayScript makes Postfix pass all mail through a milter, and then to the lab's receiver.
+const startRelayScript = `postconf -e smtpd_milters=inet:127.0.0.1:8891 milter_default_action=tempfail myhostname=mail.acme.example \
+    inet_protocols=ipv4 inet_interfaces=all mynetworks=192.0.2.0/24 relayhost=[192.0.2.1] smtpd_peername_lookup=no \
+    default_transport=smtp relay_transport=relay in_flow_delay=0
+systemctl restart postfix postfix@-`
 
 // addMachine boots a machine, and installs the package authd-dns there.
 func (d *disasterLab) addMachine(address string) {
@@ -288,12 +291,17 @@ func (d *disasterLab) runWithMail(f func(*disasterLab)) {
 
 // sendMail submits a message, and returns it as it has arrived. The test fails unless dkimpy accepts
 // it, with the resolver's cache, and go-msgauth does with the key of each name server that is up.
-func (d *disasterLab) sendMail(domain string) (r receivedMessage, err error) {
+func (d *disasterLab) sendMail(domain string) (receivedMessage, error) {
+	return d.sendMailThrough(mailMachine, domain, d.mailFrom[domain])
+}
+
+// sendMailThrough is like sendMail, for any mail server and bounce address.
+func (d *disasterLab) sendMailThrough(mailServer, domain, mailFrom string) (r receivedMessage, err error) {
 	d.mu.Lock()
 	defer d.mu.Unlock()
 	id := fmt.Sprintf("<%d@%s>", d.numDelivered, domain)
 	text := "From: hello@" + domain + "\r\nTo: " + recipientAddress + "\r\nSubject: Test\r\nMessage-ID: " + id + "\r\n\r\nHello\r\n"
-	if err := submitSMTP("192.0.2.1", mailMachine+":25", "", d.mailFrom[domain], []byte(text)); err != nil {
+	if err := submitSMTP("192.0.2.1", mailServer+":25", "", mailFrom, []byte(text)); err != nil {
 		d.numDeferred++
 		return r, err
 	}

@@ -48,8 +48,13 @@ func TestRunbookUnderSystemd(t *testing.T) {
 			if l == nil {
 				return
 			}
-			l.makeRelease("packages")
-			startDisasterLab(l, "dist").runWithMail(test.run)
+			packageDir := "dist"
+			if test.name == "Upgrade" {
+				packageDir = l.makeUpgradePackages()
+			} else {
+				l.makeRelease("packages")
+			}
+			startDisasterLab(l, packageDir).runWithMail(test.run)
 		})
 	}
 }
@@ -158,11 +163,13 @@ func (d *disasterLab) replaceSignerToken(node string) {
 	d.step(mailMachine, p.next("authd agent check"))
 }
 
+const noRotationRunsScript = `list=$(authd rotation list); echo "$list"; [[ $list != *running* ]]`
+
 // awaitNewKeys skips time until all rotations have finished, and waits until the mail server has
 // stopped using the keys of the old messages.
 func (d *disasterLab) awaitNewKeys(old map[string]receivedMessage) {
 	d.Helper()
-	d.skipUntil(machine1, `list=$(authd rotation list); echo "$list"; [[ $list != *running* ]]`)
+	d.skipUntil(machine1, noRotationRunsScript)
 	d.eventually(labSettleTimeout, "mail with new keys", func() error {
 		for domain, r := range d.checkMail() {
 			if slices.Equal(r.signingKeyNames, old[domain].signingKeyNames) {
@@ -271,28 +278,6 @@ func (d *disasterLab) moveNode() {
 	d.step(machine1, p.next("authd node delete"))
 	d.step(machine2, p.next("systemctl disable"))
 	d.checkPlatform(machine1, machine3, machine5)
-}
-
-func (d *disasterLab) upgrade() {
-	d.makeNewerPackages()
-	p := d.openProcedure(runbookPath, "## Upgrade")
-	d.step(machine1, p.next("authd backup save"))
-	install, status := p.next("apt-get install"), p.next("authd status")
-	for _, address := range []string{machine1, machine2, machine3} {
-		d.copyPackages("newer", address)
-		d.step(address, install+fmt.Sprintf(runsInstalledProgramScript, "authd-dns"))
-		d.waitForThreeHealthyVoters()
-		d.shell(address, strings.TrimSpace(status)+" || [ $? = 3 ]") // the lab causes warnings
-	}
-	d.upgradeMailServer("newer", p.next("authd-dns-agent.deb"))
-	d.checkPlatform(machine1, machine2, machine3)
-}
-
-func (d *disasterLab) upgradeMailServer(packageDir, commands string) {
-	d.Helper()
-	d.copyPackages(packageDir, mailMachine)
-	d.step(mailMachine, commands)
-	d.waitOnMachine(fmt.Sprintf(runsInstalledProgramScript, "authd-dns-agent"))
 }
 
 // saveBackupAndRotate copies a nightly backup to /root/last.snapshot on the first machine. It then
