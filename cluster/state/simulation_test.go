@@ -37,8 +37,8 @@ const (
 )
 
 // TestEverySignatureVerifiesThroughEveryCache runs the simulation with crashes, partitions, clock
-// jumps, membership changes, rotations and emergencies. RAPID_CHECKS sets the number of histories,
-// which is 100 by default.
+// jumps, membership changes, rotations and emergencies. It draws 100 histories, or 500 at its long
+// size.
 func TestEverySignatureVerifiesThroughEveryCache(t *testing.T) {
 	if testseed.IsLong() {
 		checks := flag.Lookup("rapid.checks").Value // rapid has no setting for one test

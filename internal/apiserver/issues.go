@@ -43,7 +43,7 @@ var remedies = map[api.IssueKind]string{
 	api.IssueDNSChecksFailing: "Give each node DNSSEC-validating resolvers in dns_checks.resolvers, " +
 		"and unfiltered access to UDP and TCP port 53 on the Internet. If checks are delayed, " +
 		"adjust dns_checks.queries_per_second",
-	api.IssueSignerFailing: "If a milter or an agent has stopped, start it, and run on its machine: authd agent check. " +
+	api.IssueSignerFailing: "If an agent has stopped, start it, and run on its machine: authd agent check. " +
 		"Give each mail server a token of its own. Revoke a token only when no mail server uses it any more",
 	api.IssueCredentialExpiring: "Replace the token or the certificate, or fix what prevents its renewal",
 	api.IssueFallbackUnusable:   "To find the cause, run authd domain show with the pool's fallback or cosigning domain",

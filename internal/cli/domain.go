@@ -737,7 +737,7 @@ func printProblems(w io.Writer, problems []api.DomainProblem) {
 			fmt.Fprintf(w, "  %s: %s\n", label, p.Remedy)
 		}
 		if p.Command != "" {
-			fmt.Fprintf(w, "  Command: %s\n", p.Command)
+			fmt.Fprintf(w, "  From a shell: %s\n", p.Command)
 		}
 	}
 }

@@ -56,8 +56,9 @@ func (c *nodeDeleteCmd) Run(s *session) error {
 		return err
 	}
 	return s.printLineOrJSON(nil, "%s deleted. Erase its disk: by default, it holds the key-encryption key.\n"+
-		"Remove it from nodes in %s on each mail server, and restart the agent there.\n"+
-		"If its machine ran an agent, that token still reads keys. Find and revoke it: authd token list",
+		"Remove it from the list \"nodes\" in %s on each mail server, and restart the agent there.\n"+
+		"If its machine ran an agent, that token still reads keys. "+
+		"Find it with \"authd token list\", and run: authd token revoke ID",
 		c.ID, node.AgentConfigPath)
 }
 
@@ -107,8 +108,8 @@ func (c *nodeAddCmd) Run(s *session) error {
 		if id := invitation.Replaces; id != "" {
 			fmt.Fprintf(w, "WARNING: This replaces %s, which has that address. Joining deletes it.\n", id)
 		}
-		fmt.Fprintf(w, "Once the node has joined, add it to nodes in %s on each machine\n"+
-			"that sends mail, even if that is a node, and restart the agent there.\n", node.AgentConfigPath)
+		fmt.Fprintf(w, "Once the node has joined, add it to the list \"nodes\" in %s on each\n"+
+			"machine that sends mail, even if that is a node, and restart the agent there.\n", node.AgentConfigPath)
 		fmt.Fprintln(w, "Run this on the new machine within 1 hour. "+
 			"Keep it secret: it gives access to all private keys.")
 		fmt.Fprintf(w, "  authd join %s %s\n", node.TrimDefaultPeerPort(invitation.JoinAddress), secret)

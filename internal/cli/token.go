@@ -201,7 +201,7 @@ func (c *tokenRevokeCompromisedCmd) Run(s *session) error {
 			fmt.Fprintln(w, "Its role cannot use keys, so DNS is unchanged.")
 			return
 		}
-		fmt.Fprint(w, "If a mail server used this token, give it a new one and restart its agent or milter.\n\n")
+		fmt.Fprint(w, "If a mail server used this token, give it a new one and restart its agent.\n\n")
 		printRotation(w, reply.Rotation)
 	})
 }

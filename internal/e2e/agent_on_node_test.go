@@ -97,7 +97,10 @@ apt-get install -y ./authd-dns-old.deb`)
 	}
 	checkMailAcrossReboot(oldRelease, "authd-dns-milter")
 
-	env.runOnMachine(strings.Join(commandsInSection(l, runbookPath, "## Upgrade a node that has a milter"), "\n"))
+	steps := commandsInSection(l, runbookPath, "## Upgrade a node that has a milter")
+	env.runOnMachine(strings.Join(steps[:len(steps)-1], "\n"))
+	env.waitOnMachine("authd agent check | grep 'signed a test message'")
+	env.runOnMachine(steps[len(steps)-1])
 	env.runOnMachine("grep -xF '" + setting + "' /etc/authd-dns-agent/agent.toml; " + agentCannotEditScript)
 	env.runOnMachine(checkAgentIsolationScript)
 	env.checkMailIsSigned()
@@ -105,9 +108,29 @@ apt-get install -y ./authd-dns-old.deb`)
 	env.runOnMachine(strings.Join(upgrade[:3], "\n"))
 	env.checkMailIsSigned()
 	env.runOnMachine(strings.Join(upgrade[4:6], "\n"))
-	checkMailAcrossReboot(oldRelease+"+1.g0", "authd-dns-agent")
+	checkMailAcrossReboot(labRelease, "authd-dns-agent")
 
 	env.runOnMachine(strings.Join(commandsInSection(l, runbookPath, "### Go back to the old release"), "\n"))
 	checkMailAcrossReboot(oldRelease, "authd-dns-agent")
 	env.runOnMachine("! systemctl is-enabled authd-dns-milter")
+}
+
+func TestInitWaitsForAgentPackageUnderSystemd(t *testing.T) {
+	requireSystemd(t)
+	l := enterLab(t)
+	if l == nil {
+		return
+	}
+	l.makeReleaseWithTags("packages", "")
+	env := newSystemdEnv(l)
+	env.startFreshMachine(env.address)
+	const create = "authd init p.acme.example --yes --no-wait"
+	out := env.runOnMachine("dpkg -i /root/authd-dns_*.deb; ! " + create)
+	if !strings.Contains(out, "the package authd-dns-agent is missing") {
+		t.Errorf("%s does not name the missing package:\n%s", create, out)
+	}
+	env.runOnMachine("dpkg -i /root/authd-dns-agent_*.deb; umask 077; " + create)
+	env.runOnMachine(checkAgentIsolationScript)
+	// The unit hides the node's files, whichever user a drop-in chooses.
+	env.runOnMachine("test ! -e /proc/$(systemctl show --value -p MainPID authd-dns-agent)/root/etc/authd-dns/kek")
 }

@@ -55,6 +55,7 @@ func TestStolenItems(t *testing.T) {
 		cleanUp func(*theftEnv)
 	}{
 		{"disk", func(e *theftEnv) { e.stealDisk(e.kekCommand()) }, theftResults{}, nil},
+		{"agent", (*theftEnv).stealDiskWithAgent, theftResults{readKey: true}, (*theftEnv).revokeToken},
 		{"backup", (*theftEnv).stealBackup, theftResults{}, nil},
 		{"forgery", (*theftEnv).forgeBackup, theftResults{write: true}, (*theftEnv).recoverCluster},
 		{"admin", (*theftEnv).stealAdminToken, theftResults{true, true, false, true}, (*theftEnv).revokeAdminToken},
@@ -273,6 +274,12 @@ func (e *theftEnv) stealDisk(kekSetting string) {
 	e.stealFiles("node-2")
 }
 
+func (e *theftEnv) stealDiskWithAgent() {
+	e.run("token", "add", "--role", "signer", "--enforces-from", "--save", e.path("agent.token"))
+	e.stealFiles("agent.token")
+	e.stealDisk(e.kekCommand())
+}
+
 func (e *theftEnv) deleteSecondNode() { e.run("node", "delete", "node-2") }
 
 // forgeBackup saves a backup under the current KEK, as the thief of that KEK can for any data.
@@ -330,10 +337,14 @@ func (e *theftEnv) stealFiles(name string) {
 	}))
 }
 
-func (e *theftEnv) revokeAdminToken() {
+func (e *theftEnv) revokeToken() {
 	token, err := e.client(e.loot.tokens[0]).GetCurrentToken(e.Context())
 	e.must(err)
 	e.run("token", "revoke-compromised", token.ID, "--reason", "stolen")
+}
+
+func (e *theftEnv) revokeAdminToken() {
+	e.revokeToken()
 	e.run("webhook", "delete", e.webhookID)
 	e.addWebhook()
 }

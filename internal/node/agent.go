@@ -1,6 +1,7 @@
 package node
 
 import (
+	"context"
 	"errors"
 	"fmt"
 	"io/fs"
@@ -48,28 +49,44 @@ listen = ["127.0.0.1:8891"]
 // EnableAgent gives the agent on this machine a token and a configuration, and starts it as a milter.
 // From then on, it is an agent like any other, and the node takes no care of it.
 //
-// EnableAgent only prints a warning if the agent's package is missing, or the agent is already set
-// up. It does nothing unless the node is installed from the package.
+// EnableAgent keeps the files of an agent that is already set up. It does nothing unless the node has
+// the package's paths.
 func (in *Installer) EnableAgent(env *cmdenv.Env, admin *api.Client) error {
 	if in.Config != defaultConfigPath {
 		return nil
 	}
-	warn := func(reason string) {
-		fmt.Fprintf(env.Stderr, "authd: warning: no agent was set up to sign this machine's mail, because %s. "+
-			"See docs/how-to/mail-servers.md\n", reason)
-	}
-	group, groupErr := user.LookupGroup(agentName)
-	files, err := os.ReadDir(agentDir)
+	group, err := user.LookupGroup(agentName)
+	isInstalled := err == nil && fileExists(agentDir)
 	switch {
-	case groupErr != nil || errors.Is(err, fs.ErrNotExist):
-		warn("the package " + agentName + " is not installed")
+	case !isInstalled && in.UsesSystemd():
+		return errors.New("the package " + agentName + " is missing. Install it, and repeat this command. " +
+			"If another machine sends the mail, add --mail-server-ip instead")
+	case !isInstalled: // as in a container
+		fmt.Fprintln(env.Stdout, "No agent is installed here. To sign mail, follow docs/how-to/mail-servers.md.")
 		return nil
-	case err != nil:
-		return err
-	case slices.ContainsFunc(files, func(f fs.DirEntry) bool { return f.Name() != "agent.toml" }):
-		warn(agentDir + " already has an agent's files")
-		return nil
+	case fileExists(agentDir+"/token") || fileExists(agentDir+"/ca.pem"):
+		fmt.Fprintf(env.Stderr, "authd: warning: %s already has an agent's files, which were not changed. "+
+			"To see whether they work with this cluster, run: authd agent check\n", agentDir)
+	default:
+		gid, _ := strconv.Atoi(group.Gid) // always a number on Linux
+		if err := in.writeAgentFiles(env.Ctx, admin, gid); err != nil {
+			return err
+		}
 	}
+	if in.config.API.CertFile != "" {
+		fmt.Fprintf(env.Stderr, "authd: warning: the agent defers mail unless nodes and ca_file in %s "+
+			"match the certificate in api.cert_file\n", AgentConfigPath)
+	}
+	if in.UsesSystemd() {
+		return systemctl(env.Ctx, agentName, "enable --now")
+	}
+	fmt.Fprintf(env.Stdout, "Without systemd, run this as %s: authd agent run --config %s\n", agentName, AgentConfigPath)
+	return nil
+}
+
+// writeAgentFiles adds a token, and writes the agent's files. Only root can change them, and besides
+// root, only the group gid can read the token.
+func (in *Installer) writeAgentFiles(ctx context.Context, admin *api.Client, gid int) error {
 	ca, err := cluster.ReadCA(in.config.Peer.EncryptedCAFile)
 	if err != nil {
 		return err
@@ -79,7 +96,7 @@ func (in *Installer) EnableAgent(env *cmdenv.Env, admin *api.Client) error {
 	if apiAddr.Addr().IsUnspecified() {
 		apiAddr = in.config.localAPIAddr()
 	}
-	token, err := admin.AddToken(env.Ctx, in.agentTokenRequest(apiAddr.Addr()))
+	token, err := admin.AddToken(ctx, in.agentTokenRequest(apiAddr.Addr()))
 	if err != nil {
 		return err
 	}
@@ -87,25 +104,12 @@ func (in *Installer) EnableAgent(env *cmdenv.Env, admin *api.Client) error {
 	if err := os.Rename(AgentConfigPath, AgentConfigPath+".orig"); err != nil && !errors.Is(err, fs.ErrNotExist) {
 		return err
 	}
-	gid, _ := strconv.Atoi(group.Gid) // always a number on Linux
-	err = errors.Join(
+	return errors.Join(
 		createFile(AgentConfigPath, fmt.Appendf(nil, agentConfigTemplate, apiAddr), 0o644),
 		createFile(agentDir+"/ca.pem", certificatePEM(ca), 0o644),
 		createFile(agentDir+"/token", []byte(string(token.Secret)+"\n"), 0o640),
 		os.Lchown(agentDir+"/token", 0, gid),
 	)
-	if err != nil {
-		return err
-	}
-	if in.config.API.CertFile != "" {
-		fmt.Fprintf(env.Stderr, "authd: warning: the agent defers mail unless nodes and ca_file in %s "+
-			"match the certificate in api.cert_file\n", AgentConfigPath)
-	}
-	if in.UsesSystemd() {
-		return systemctl(env.Ctx, agentName, "enable", "restart")
-	}
-	fmt.Fprintf(env.Stdout, "Without systemd, run this as %s: authd agent run --config %s\n", agentName, AgentConfigPath)
-	return nil
 }
 
 // agentTokenRequest asks for a token that works only from this machine. The local node sees the agent

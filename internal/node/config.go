@@ -373,8 +373,8 @@ func (c *nodeConfig) firstNonLoopbackAddr() (addr netip.AddrPort, ok bool) {
 	return addr, false
 }
 
-// checkFilePermissions returns an error if other users can write the node's CA file, which its
-// milter trusts, or its data directory.
+// checkFilePermissions returns an error if other users can write the node's CA file or its data
+// directory.
 func (c *nodeConfig) checkFilePermissions() error {
 	for _, f := range []struct{ key, path string }{
 		{"peer.encrypted_ca_file", c.Peer.EncryptedCAFile},

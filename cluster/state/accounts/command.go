@@ -46,7 +46,7 @@ type RevokeAccessToken struct {
 
 func (RevokeAccessToken) Code() apply.Code { return 31 }
 
-// MarkTokenPolling is the command that records the first use of a token by an agent or a milter.
+// MarkTokenPolling is the command that records the first use of a token by an agent.
 type MarkTokenPolling struct {
 	ID string `cbor:"1,keyasint"`
 }

@@ -64,7 +64,7 @@ type AccessToken struct {
 	Ancestors []string `cbor:"16,keyasint,omitempty"`
 
 	// Polls is set once a mail server of the platform has used the token to wait for changes, as an
-	// agent or a milter does. From then on, its silence means that mail has stopped.
+	// agent does. From then on, its silence means that mail has stopped.
 	Polls bool `cbor:"17,keyasint,omitempty"`
 }
 
