@@ -181,10 +181,14 @@ func (s *viewSim) findContradictionInConsole(d api.Domain) string {
 		}
 	}
 	for _, from := range []string{s.c.from, "unlisted." + s.c.domain} {
-		action := s.GetSender("app", d.Tenant, from).Action
+		answer := s.GetSender("app", d.Tenant, from)
+		action := answer.Action
 		text := s.consoleText("/mail-check?tenant="+d.Tenant+"&from="+from, "id", "main")
 		if !strings.Contains(text, action.Summary()) || action != api.ActionSend && strings.Contains(text, "Ready") {
 			return fmt.Sprintf("the answer for %s is %s, but the console says: %s", from, action, text)
+		}
+		if p := answer.Problem; p != nil && !strings.Contains(text, p.Command) {
+			return fmt.Sprintf("the answer for %s suggests %q, but the console says: %s", from, p.Command, text)
 		}
 	}
 	return ""
@@ -198,6 +202,11 @@ func (s *viewSim) verify() api.Domain {
 	s.addHistory(s.c, fmt.Sprint("verify exits with ", code))
 	if d := s.host.domainAfterCommand; (code == 0) != (d.Status == api.StatusReady) {
 		s.fatalf("the API answered %q, but the command printed:\n%s", summarize(&d), output)
+	}
+	for _, p := range s.host.domainAfterCommand.Problems {
+		if p.Severity != api.SeverityTip && !strings.Contains(output, p.Command) {
+			s.fatalf("the API suggests %q, but the command printed:\n%s", p.Command, output)
+		}
 	}
 	d := s.compareViews()
 	if s.zones.isBlocked.Load() || s.zones.silentZone.Load() == s.c.from {
