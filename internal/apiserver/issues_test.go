@@ -3,7 +3,6 @@ package apiserver_test
 import (
 	"fmt"
 	"net/http"
-	"net/netip"
 	"slices"
 	"strings"
 	"testing"
@@ -267,18 +266,6 @@ func TestDeadNodePagesOnlyIfItsAgentWasUsed(t *testing.T) {
 	env.wantIssues("warning node_down node-3")
 	env.MustApply(accounts.MarkTokenPolling{ID: token.ID})
 	env.wantIssues("critical signer_failing mx", "warning node_down node-3")
-}
-
-func TestAgentThatFailsOverFromLoopbackIsOneServer(t *testing.T) {
-	env := newTestEnv(t)
-	subnets := []netip.Prefix{netip.MustParsePrefix("127.0.0.1/32"), netip.MustParsePrefix("192.0.2.11/32")}
-	token := accounts.AccessToken{ID: "mx", Hash: [32]byte{1}, Role: accounts.RoleSigner, AllowedSubnets: subnets}
-	env.MustApply(accounts.AddAccessToken{Token: token})
-	for _, subnet := range subnets {
-		address := subnet.Addr().String()
-		env.RecordSigner(cluster.SignerContact{TokenID: "mx", Address: address, LastRequestAt: env.Now.Unix(), Polls: true})
-	}
-	env.wantIssues()
 }
 
 func TestShortLivedTokenPagesUntilRevoked(t *testing.T) {

@@ -97,10 +97,13 @@ apt-get install -y ./authd-dns-old.deb`)
 	}
 	checkMailAcrossReboot(oldRelease, "authd-dns-milter")
 
-	steps := commandsInSection(l, runbookPath, "## Upgrade a node that has a milter")
-	env.runOnMachine(strings.Join(steps[:len(steps)-1], "\n"))
+	milterToken := strings.Fields(env.runOnMachine("authd token list | grep 'milter on node-1'"))[0]
+	steps := l.openProcedure(runbookPath, "## Upgrade a node that has a milter", exampleTokenID, milterToken)
+	env.runOnMachine(steps.next("apt-get install"))
+	env.runOnMachine(steps.next("authd token add"))
+	env.runOnMachine(steps.next("systemctl enable"))
 	env.waitOnMachine("authd agent check | grep 'signed a test message'")
-	env.runOnMachine(steps[len(steps)-1])
+	env.runOnMachine(steps.next("authd token revoke"))
 	env.runOnMachine("grep -xF '" + setting + "' /etc/authd-dns-agent/agent.toml; " + agentCannotEditScript)
 	env.runOnMachine(checkAgentIsolationScript)
 	env.checkMailIsSigned()

@@ -165,22 +165,22 @@ type procedure struct {
 
 // openProcedure reads the section below heading, with its numbered steps. The test fails unless it
 // takes all the code blocks. Each pair in oldNew replaces an example value.
-func (d *disasterLab) openProcedure(path, heading string, oldNew ...string) *procedure {
-	d.Helper()
+func (l *lab) openProcedure(path, heading string, oldNew ...string) *procedure {
+	l.Helper()
 	text, err := os.ReadFile(path)
 	if err != nil {
-		d.Fatal(err)
+		l.Fatal(err)
 	}
 	_, section, _ := strings.Cut(string(text), "\n"+heading+"\n")
 	section = regexp.MustCompile(`\n#+ \D`).Split(section, 2)[0]
 	oldNew = append(oldNew, "send.customer.example", delegatedCustomer, "customer.example", cnameCustomer, "\n    ", "\n")
-	p := &procedure{lab: d.lab}
+	p := &procedure{lab: l}
 	for _, block := range regexp.MustCompile(`\n(\n    .*)+`).FindAllString(section, -1) {
 		p.blocks = append(p.blocks, strings.TrimSpace(strings.NewReplacer(oldNew...).Replace(block))+"\n")
 	}
-	d.Cleanup(func() {
-		if len(p.blocks) > 0 && !d.Failed() {
-			d.Errorf("the test did not run these blocks of %q: %q", heading, p.blocks)
+	l.Cleanup(func() {
+		if len(p.blocks) > 0 && !l.Failed() {
+			l.Errorf("the test did not run these blocks of %q: %q", heading, p.blocks)
 		}
 	})
 	return p

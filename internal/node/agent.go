@@ -94,6 +94,9 @@ func (in *Installer) writeAgentFiles(ctx context.Context, admin *api.Client, gid
 	// Avoid loopback, so that all nodes see the agent at the same address.
 	apiAddr := in.config.API.Listen[0].AddrPort
 	if apiAddr.Addr().IsUnspecified() {
+		apiAddr = netip.AddrPortFrom(hostIP(in.PeerAddress()), apiAddr.Port())
+	}
+	if interfaceAddress(apiAddr.Addr()) != apiAddr.Addr() { // the node has a host name, or is behind NAT
 		apiAddr = in.config.localAPIAddr()
 	}
 	token, err := admin.AddToken(ctx, in.agentTokenRequest(apiAddr.Addr()))

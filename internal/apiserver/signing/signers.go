@@ -3,7 +3,6 @@ package signing
 import (
 	"cmp"
 	"context"
-	"net/netip"
 	"slices"
 	"time"
 
@@ -60,9 +59,6 @@ func ListSigners(st state.State, members []cluster.MemberStatus, now int64) []ap
 				continue
 			}
 			key := signerKey{token: t}
-			if slices.ContainsFunc(t.AllowedSubnets, isLoopback) {
-				c.Address = "" // the server's own node sees another address than the others
-			}
 			if !t.Tracked {
 				key.address = c.Address
 			}
@@ -108,8 +104,6 @@ func ListSigners(st state.State, members []cluster.MemberStatus, now int64) []ap
 	})
 	return list
 }
-
-func isLoopback(p netip.Prefix) bool { return p.Addr().IsLoopback() }
 
 func signerState(st state.State, t *accounts.AccessToken, c cluster.SignerContact, now int64) api.SignerState {
 	follows := c.Polls && c.SyncedAt != 0
