@@ -12,7 +12,7 @@ import (
 // DomainDetails is a domain together with what only operators need.
 type DomainDetails struct {
 	Domain           Domain        `json:"domain"`
-	SigningScope     string        `json:"signing_scope" example:"customer.example" doc:"Highest From domain that mail servers may sign for with this domain's keys."`
+	SigningScope     string        `json:"signing_scope" example:"customer.example" doc:"Highest name that the domain can sign for, if from_domains lists it."`
 	Keys             []KeyDetails  `json:"keys" nullable:"false"`
 	Grants           []SendAsGrant `json:"grants" nullable:"false" doc:"Everything that lets a sender pass DMARC as the domain."`
 	DMARCResults     *DMARCResults `json:"dmarc_results,omitempty" doc:"Summary of DMARC reports. Omitted until a report has been received."`

@@ -60,7 +60,7 @@ type Domain struct {
 	Status         DomainStatus    `json:"status" enum:"ready,waiting,needs_operator,needs_customer" doc:"Who must act, according to the problems that are not tips. The customer comes before the operator. waiting: the problems end by themselves. ready: there are none."`
 	CanSend        bool            `json:"can_send" doc:"Whether mail is sent from all of the From domains."`
 	NeedsRepair    bool            `json:"needs_repair" doc:"Whether the customer must repair something that broke after verification, or delete a leaked key. An unfinished setup or import does not count."`
-	FromDomains    []string        `json:"from_domains" nullable:"false" example:"[\"customer.example\"]" doc:"Domains of the From addresses that the tenant uses. The sender request approves only these and the domain's name."`
+	FromDomains    []string        `json:"from_domains" nullable:"false" example:"[\"customer.example\"]" doc:"Domains of the From addresses that the tenant uses. The domain signs only for these and its own name."`
 	DMARCPolicy    string          `json:"dmarc_policy"`
 	CreatedAt      time.Time       `json:"created_at"`
 	VerifiedAt     *time.Time      `json:"verified_at" doc:"Time at which the customer's DNS first pointed to authd."`

@@ -20,6 +20,7 @@ type ImportItem struct {
 	Mode        DomainMode `json:"mode,omitempty" enum:"delegated,cname"`
 	Pool        string     `json:"pool,omitempty" doc:"Defaults to the tenant's pool."`
 	DMARCPolicy string     `json:"dmarc_policy,omitempty"`
+	FromDomains []string   `json:"from_domains,omitempty" maxItems:"10" nullable:"false" doc:"Domains of the From addresses that the customer uses, which may be above the domain. Defaults to the domain and its signing_scope."`
 
 	AllowApexDelegation bool          `json:"allow_apex_delegation,omitempty" doc:"Whether to allow a public suffix, or the delegation of a registered domain itself."`
 	DKIMSelectors       []string      `json:"dkim_selectors,omitempty" maxItems:"6" nullable:"false" example:"[\"s1\",\"s2\"]" doc:"Selectors of the customer's CNAMEs, two or three per algorithm. They are generated if omitted."`
@@ -27,7 +28,7 @@ type ImportItem struct {
 	ChosenHosts
 
 	ExistingKeys []ExistingPrivateKey `json:"existing_keys,omitempty" maxItems:"2" doc:"One private key per algorithm. They are assumed to be in use, so the domain is verified until a DNS check shows otherwise."`
-	SigningScope string               `json:"signing_scope,omitempty" doc:"Highest From domain that existing_keys sign for. Defaults to the domain itself."`
+	SigningScope string               `json:"signing_scope,omitempty" doc:"Highest From domain that existing_keys may sign for. Defaults to the highest of from_domains and the domain itself."`
 
 	RecoveredID         string   `json:"recovered_id,omitempty" doc:"After a total data loss, the ID found in the customer's DNS. Reusing it keeps the customer's records valid."`
 	ExistingTargetNames []string `json:"existing_target_names,omitempty" doc:"With recovered_id, the names to which the customer's records point."`

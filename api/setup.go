@@ -29,7 +29,7 @@ type Setup struct {
 	// UsedByOtherTenant warns the person who edits the DNS that another tenant also sends from these
 	// addresses.
 	UsedByOtherTenant bool              `json:"used_by_other_tenant,omitempty" doc:"Whether another account on the platform sends from the same addresses. Reported only after the domain is verified, so that third parties cannot identify customers."`
-	FromDomain        string            `json:"from_domain" example:"initech.example" doc:"Domain from which the account will send, including its subdomains."`
+	FromDomain        string            `json:"from_domain" example:"initech.example" doc:"Highest name from which the account can send. The domain's from_domains lists those that it uses."`
 	Zone              string            `json:"zone" example:"initech.example" doc:"DNS zone to which the customer adds the records."`
 	DNSProvider       string            `json:"dns_provider,omitempty" example:"GoDaddy" doc:"Name of the zone's DNS provider, if recognized."`
 	NeedsTrailingDot  bool              `json:"needs_trailing_dot,omitempty" doc:"Whether the DNS provider's control panel requires a trailing dot in values that are domain names."`

@@ -162,7 +162,7 @@ const (
 
 // AlignmentResponse is the reply to GET /v1/alignment.
 type AlignmentResponse struct {
-	Result AlignmentResult `json:"result" enum:"own_domain,fallback_address,unknown_domain,foreign_from,foreign_mail_from,foreign_fallback_address,tenant_suspended" doc:"own_domain: the tenant has added the From domain; send the message only with a signature. fallback_address: From is the tenant's fallback address; sign the message with the key from GET /v1/dkim/{domain}, or defer it. unknown_domain: no domain in authd signs for it; send the message unsigned. foreign_from, foreign_mail_from: the From or MAIL FROM domain aligns with a domain that the tenant may not use; reject the message. foreign_fallback_address: MAIL FROM may be another tenant's fallback address; reject the message. tenant_suspended: the tenant may send nothing; reject the message."`
+	Result AlignmentResult `json:"result" enum:"own_domain,fallback_address,unknown_domain,foreign_from,foreign_mail_from,foreign_fallback_address,tenant_suspended" doc:"own_domain: a domain of the tenant lists the From domain, or could; send the message only with a signature. fallback_address: From is the tenant's fallback address; sign the message with the key from GET /v1/dkim/{domain}, or defer it. unknown_domain: no domain in authd signs for it; send the message unsigned. foreign_from, foreign_mail_from: the From or MAIL FROM domain aligns with a domain that the tenant may not use; reject the message. foreign_fallback_address: MAIL FROM may be another tenant's fallback address; reject the message. tenant_suspended: the tenant may send nothing; reject the message."`
 }
 
 // CheckAlignment asks whether tenant may send a message with the given address or domain in From:,
@@ -192,14 +192,13 @@ const (
 type FromDomainKeys struct {
 	From             string            `json:"from" example:"customer.example" doc:"Domain of the From address."`
 	Tenant           string            `json:"tenant,omitempty" example:"acme" doc:"Tenant to whose mail the item applies. Omitted if your token does not need to name the tenant when requesting keys."`
-	SigningDomain    string            `json:"signing_domain,omitempty" example:"send.customer.example" doc:"Customer domain that signs the mail, or will. If it is omitted, a deferral yields to the keys of a parent domain."`
+	SigningDomain    string            `json:"signing_domain,omitempty" example:"send.customer.example" doc:"Customer domain that signs the mail, or will."`
 	RegisteredDomain string            `json:"registered_domain,omitempty" doc:"Registered domain that contains from. Omitted if it equals from. Use it to divide limited capacity fairly, because accounts are free but registered domains are not."`
 	Selectors        []SigningSelector `json:"selectors" nullable:"false" doc:"Active keys, without their private parts. If empty, stop signing and delete earlier keys."`
 	UsesImportedKey  bool              `json:"uses_imported_key,omitempty" doc:"Whether signing_domain signs with an imported key. Tokens limited to a tenant or to pools receive no selectors, and no_key_action is defer."`
 	Emergency        bool              `json:"emergency,omitempty" doc:"Whether signing_domain has a leaked key that is about to be revoked. Load these keys before others. No item announces the end of the emergency."`
-	NoKeyAction      string            `json:"no_key_action,omitempty" enum:"defer,reject" doc:"Action to take if selectors is empty. defer: the domain lacks its records or a key, was deleted, or uses an imported key that this token may not use. reject: the tenant is suspended. If it is omitted too, use the item of signing_domain, or without one, discard the item."`
-	ThisNameOnly     bool              `json:"this_name_only,omitempty" doc:"Whether the keys, or else the action, apply only to from itself. Otherwise they also apply to subdomains that have no closer item."`
-	DeferSubdomains  bool              `json:"defer_subdomains,omitempty" doc:"Set only with this_name_only. Whether to defer mail from subdomains that no other item signs."`
+	NoKeyAction      string            `json:"no_key_action,omitempty" enum:"defer,reject" doc:"Action to take if selectors is empty. defer: the domain lacks a key, or uses an imported key that this token may not use. reject: the tenant is suspended. If it is omitted too, discard the item."`
+	ThisNameOnly     bool              `json:"this_name_only,omitempty" doc:"Always true: no item applies to subdomains. Signers written for v0.10.0 need it."`
 }
 
 // A SigningSelector identifies a signing key without its private part.

@@ -59,6 +59,7 @@ const (
 	nodeFlagAtOrBelowCut             // lies at or below a zone cut
 	nodeFlagDKIMKey                  // holds one of the domain's managed DKIM keys
 	nodeFlagSerialTXT                // serves the zone's serial as a TXT record; see SerialName
+	nodeFlagNoPoolSPF                // limits nodeFlagPoolMail to MX records
 )
 
 func readUint16(s string, off int) int {

@@ -282,7 +282,7 @@ func (v *zoneView) sharedRRset(n node, t Type) wireRRset {
 		return pool.replyMX
 	case n.hasFlag(nodeFlagPoolMail) && t == TypeMX:
 		return pool.bounceMX
-	case n.hasFlag(nodeFlagPoolMail) && t == TypeTXT:
+	case n.hasFlag(nodeFlagPoolMail) && t == TypeTXT && !n.hasFlag(nodeFlagNoPoolSPF):
 		return pool.spf
 	case n.hasFlag(nodeFlagPoolTracking) && t == TypeA:
 		return pool.trackingA

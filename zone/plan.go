@@ -59,6 +59,7 @@ type Plan struct {
 	Proven  bool         // if false, only the names in platform zones are served (delegated mode only)
 
 	Targets Targets
+	NoSPF   bool // the bounce target authorizes no address (CNAME mode only)
 
 	Keys    []KeyRecord
 	DMARC   string  // the domain's own policy; if empty, a delegated zone serves the pool's

@@ -203,6 +203,13 @@ func (b *blockBuilder) addCNAMEDomain(p *Plan) error {
 			return err
 		}
 		bn.flags |= c.flags
+		if p.NoSPF && c.flags == nodeFlagPoolMail {
+			// Resolvers would cache the lack of a record, and fail the first message.
+			bn.flags |= nodeFlagNoPoolSPF
+			if err := bn.add(TextRRset(bn.name, 0, "v=spf1 ?all")); err != nil {
+				return err
+			}
+		}
 	}
 	if p.DMARC == "" {
 		return nil

@@ -101,10 +101,10 @@
 //   - Existing CNAMEs can stay. A platform may have 100,000 customers whose CNAMEs point to its old
 //     names. An admin can bind each such name to one domain, and authd serves it. No other domain
 //     ever gets the name.
-//   - The customer's DNS determines a domain's signing scope. A domain signs for its own name and
-//     all names below it. It also signs for the names above it, up to the apex of the DNS zone that
-//     holds its records, but never for sibling names. A mail server states which tenant is sending,
-//     so that an attacker's mail cannot get a customer's signature. See [State.ChooseDomain].
+//   - The customer's DNS determines a domain's signing scope. It has the names below the domain, and
+//     those above it up to the apex of the DNS zone that holds its records. The domain signs for its
+//     own name, and for the names in that scope that it lists. A mail server states which tenant is
+//     sending, so that an attacker's mail cannot get a customer's signature. See [State.ChooseDomain].
 //   - Ownership of names is decided when a command is applied, because concurrent requests are
 //     ordered only there.
 //   - A snapshot contains the rendered answers. Rendering a million domains takes over 30 seconds,

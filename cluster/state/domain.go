@@ -60,7 +60,7 @@ type Domain struct {
 	CustomerNames CustomerNames
 	Servers       []zone.ServerName
 	Targets       zone.Targets
-	// FromNames lists the From: domains that the tenant wants to use. See [SetFromNames].
+	// FromNames lists the From: domains for which the domain signs, beside Name. See [SetFromNames].
 	FromNames []zone.Name
 	// strictPolicies is the result of hashStrictPolicies for which the From names are checked.
 	strictPolicies uint32

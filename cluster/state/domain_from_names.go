@@ -8,13 +8,15 @@ import (
 	"github.com/cespare/xxhash/v2"
 
 	"authd/api/english"
+	"authd/cluster/state/accounts"
 	"authd/cluster/state/apply"
 	"authd/cluster/state/health"
+	"authd/cluster/state/platform"
 	"authd/zone"
 )
 
-// SetFromNames is the command that replaces [Domain.FromNames]. Listing a name grants nothing: it
-// makes checks look up the name's DMARC policy, so that the sender request can approve it.
+// SetFromNames is the command that replaces [Domain.FromNames]. The domain signs for a listed name
+// if that is within its signing scope.
 type SetFromNames struct {
 	ID    ID          `cbor:"1,keyasint"`
 	Names []zone.Name `cbor:"2,keyasint"`
@@ -28,6 +30,9 @@ func (w *writer) setFromNames(c SetFromNames) Result {
 			return resultUnchanged
 		}
 		if r := d.checkFromNames(c.Names); r != nil {
+			return rejected(r)
+		}
+		if r := d.AuthorizeFromNames(c.Names, w.actorRole()); r != nil && !w.isVersion2() {
 			return rejected(r)
 		}
 		d.replaceFromNames(slices.Clone(c.Names))
@@ -73,22 +78,34 @@ func mayListFromName(domain, registered, from zone.Name) bool {
 	return from.In(domain) || registered != "" && domain.In(from) && from.In(registered)
 }
 
+// NeedsAdminToList reports whether only an admin may add a name to the From names of d. The customer
+// who set up promo.corp.example has not agreed to mail from corp.example, but the one who delegated
+// send.corp.example has. A [ChangeMode] keeps this true, because it turns send.X into X.
+func (d *Domain) NeedsAdminToList(from zone.Name) bool {
+	wasSetUp := d.Mode == zone.ModeDelegated && from == platform.FromDomainOfDelegation(d.Name)
+	return d.Name.In(from) && !d.lists(from) && !wasSetUp
+}
+
+// AuthorizeFromNames rejects names unless a token with the given role may list them in d.
+func (d *Domain) AuthorizeFromNames(names []zone.Name, role accounts.Role) *apply.Rejection {
+	if i := slices.IndexFunc(names, d.NeedsAdminToList); i >= 0 && role != accounts.RoleAdmin {
+		return apply.Forbidden("from_domains",
+			"only an admin can list %s, which is above %s: ask the operator, or add it as a domain of its own",
+			apply.QuoteName(names[i]), apply.QuoteName(d.Name))
+	}
+	return nil
+}
+
 // fromNameRefusal returns the code of the reason why mail servers do not let d sign for a From name
 // other than its own, or "". It agrees with [State.CheckAlignment] while d has its records.
 func (st State) fromNameRefusal(d *Domain, from zone.Name) string {
-	var owners []string
 	switch {
 	case d.State != DomainVerified:
 	case !from.In(d.Name) && d.SigningScopeLabelCount == 0:
 		return health.CodeNotCheckedYet
 	case !from.In(d.SigningScope()):
 		return health.CodeFromOutsideScope
-	case d.Name.In(from): // only a domain of that very name is closer than d
-		owners = st.tenantsOf(st.indexes[indexOnceVerifiedByName].lookup(from))
-	default:
-		owners = st.tenantsOfClosestDomains(from)
-	}
-	if len(owners) > 0 && !slices.Contains(owners, d.Tenant) {
+	case st.isOwnedByCloserDomain(d, from):
 		return health.CodeFromOfAnotherTenant
 	}
 	return ""

@@ -274,18 +274,9 @@ func (c healthChange) changesOwnership() bool {
 		old.health.HasProof() != d.health.HasProof() || old.SigningScope() != d.SigningScope()
 }
 
-// finishHealth ends a command. It reassesses the domains that a change of ownership affects, and
-// emits the events for each domain's net change.
+// finishHealth ends a command. It emits the events for each domain's net change.
 func (w *writer) finishHealth() {
-	for i := 0; i < len(w.healthChanges); i++ { // the list may grow
-		c := w.healthChanges[i]
-		for _, d := range [...]*Domain{c.old, c.next} {
-			if d != nil && d.State == DomainVerified && c.changesOwnership() {
-				w.reassessOverlapping(d.Name)
-				break
-			}
-		}
-	}
+	w.reassessAfterOwnershipChanges()
 	last := map[ID]*Domain{}
 	for _, c := range w.healthChanges {
 		if c.next != nil {
@@ -303,15 +294,6 @@ func (w *writer) finishHealth() {
 			}
 		}
 	})
-}
-
-// reassessOverlapping reassesses the domains that may list a From name which a domain named n owns.
-func (w *writer) reassessOverlapping(n zone.Name) {
-	ids := w.indexes[indexBySigningScope].lookupN(n, maxReassessedAtOnce+1)
-	for ancestor := range n.Suffixes() {
-		ids = append(ids, w.indexes[indexOnceVerifiedByName].lookup(ancestor)...)
-	}
-	w.reassess(ids)
 }
 
 // maxReassessedAtOnce limits the domains that one change reassesses without a sweep.

@@ -189,13 +189,13 @@ func TestFromNames(t *testing.T) {
 	f.checkSending("acme", "x.send.bank.test", "send")
 	f.verifyDomain(id)
 
-	// Another tenant's closer domain takes a name for as long as it is verified.
+	// At storage version 2, another tenant's closer domain takes a name for as long as it is verified.
 	f.entryTemplate.Reason = "test"
 	for n, name := range []string{"bank.test", "x.send.bank.test"} {
 		other := f.addVerifiedDomain(uint64(2+n), name, "zeta", "bank.test")
 		f.checkHealth(id, "needs_operator from-of-another-tenant")
 		f.checkSending("acme", name, "defer from-of-another-tenant")
-		f.checkSending("zeta", "send.bank.test", "defer from-of-another-tenant")
+		f.checkSending("zeta", "send.bank.test", "defer from-not-listed")
 		f.mustApply(DeleteDomain{ID: other, Immediate: true})
 		f.checkHealth(id, "ready")
 	}

@@ -198,7 +198,6 @@ func (w *writer) unverifyDomain(_, d *Domain) Result {
 
 // A claim is a domain whose records have never been found in the customer's DNS. Anyone can claim
 // any name from any number of accounts, so a claim never affects or blocks other tenants' domains.
-// It affects their logins only if its bounce record makes SPF pass; see [State.CheckAlignment].
 
 // IsClaim reports whether d has never been verified. v0.9.0 did not store wasVerified, so it also
 // accepts a key that has signed as evidence. A deleted domain keeps that key until it is purged.

@@ -63,6 +63,9 @@ func checkSigningDomains(t fataler, st State) {
 		if below, err := d.Name.Child("below"); err == nil {
 			from[below] = true
 		}
+		for _, n := range d.FromNames {
+			from[n] = true
+		}
 		for n := d.Name; n != zone.Root; n = n.Parent() {
 			from[n] = true
 		}
@@ -72,6 +75,9 @@ func checkSigningDomains(t fataler, st State) {
 			want, wantReason := signingDomainByScan(st, all, n, sender)
 			c := st.ChooseDomain(n, sender)
 			got, gotReason := c.Signer, c.Reason
+			if gotReason == UnsignedNotListed {
+				gotReason = UnsignedAwaitingRecords // both defer
+			}
 			if wantReason != gotReason || (want == nil) != (got == nil) || want != nil && want.ID != got.ID {
 				t.Fatalf("ChooseDomain(%s, %q) = %s, %d; want %s, %d",
 					n, desc, idOrNone(got), gotReason, idOrNone(want), wantReason)
@@ -90,72 +96,62 @@ func idOrNone(d *Domain) string {
 // signingDomainByScan is the oracle for [State.ChooseDomain]. It uses no index.
 func signingDomainByScan(st State, all []*Domain, from zone.Name,
 	s DomainFilter) (best *Domain, reason UnsignedReason) {
-	// nearness orders domains as ownership does. It is positive.
-	nearness := func(d *Domain) int {
-		if from.In(d.Name) {
-			return 2 * d.Name.NumLabels()
-		}
-		return 2*from.NumLabels() - 1
-	}
-	var above []*Domain // the sender's domains that can sign for from
-	covers := func(d *Domain) bool {
-		inScope := d.Name.In(from) && d.SigningScopeLabelCount != 0 &&
-			from.NumLabels() >= int(d.SigningScopeLabelCount) && from.NumLabels() >= int(d.ScopeLimitLabelCount)
-		return d.State == DomainVerified && (from.In(d.Name) || inScope)
-	}
-	// The nearest domains own the name. Among them, those that still have their records win.
-	ownersByRank, topRank := map[int][]string{}, 0
+	var signers []*Domain
+	owners := ownersByScan(all, func(d *Domain) bool { return d.lists(from) && d.SignsFor(from) })
+	isListed, nearest := false, 0
 	for _, d := range all {
-		if !covers(d) {
-			continue
+		tenant, _ := st.Accounts().Tenant(d.Tenant)
+		isInZone := from.In(d.Name) || d.Name.In(from) && from.In(d.ExpectedSigningScope(d.CustomerZoneApex()))
+		hasListed := !d.IsClaim() && d.lists(from) && isInZone
+		isListed = isListed || hasListed
+		if !d.IsClaim() && from.In(d.Name) {
+			nearest = max(nearest, d.Name.NumLabels())
 		}
-		rank := 2 * nearness(d)
-		if d.health.HasProof() {
-			rank++
+		waits := hasListed || !d.IsClaim() && d.SignsFor(from)
+		if !s.AnyTenant && (!d.IsClaim() || d.State == DomainPending && !tenant.Suspended) {
+			waits = waits || d.lists(from) || isInZone
 		}
-		ownersByRank[rank] = append(ownersByRank[rank], d.Tenant)
-		topRank = max(topRank, rank)
+		if waits && s.Allows(d) {
+			reason = max(reason, UnsignedAwaitingRecords)
+		}
+		switch {
+		case d.State != DomainVerified, !hasListed:
+		case !s.AllowsTenant(d.Tenant), s.AnyTenant && !slices.Contains(owners, d.Tenant):
+		case tenant.Suspended:
+			reason = UnsignedSuspended
+		case s.Allows(d) && !(s.AnyTenant && d.yieldsToCloserDomain(from)):
+			signers = append(signers, d)
+		}
 	}
-	owners, suspended, awaited := ownersByRank[topRank], 0, 0
 	for _, d := range all {
-		if !s.AnyTenant && s.Tenant != d.Tenant {
-			continue
-		}
-		isSender := !s.AnyTenant || slices.Contains(owners, d.Tenant)
-		switch tenant, _ := st.Accounts().Tenant(d.Tenant); {
-		case covers(d) && tenant.Suspended:
-			if isSender {
-				suspended = max(suspended, nearness(d))
-			}
-		case !s.AnyPool && !slices.Contains(s.Pools, d.Pool):
-		case covers(d):
-			if isSender || d.Name.In(from) {
-				above = append(above, d)
-			}
-		case d.State != DomainVerified && !d.IsClaim() && from.In(d.Name):
-			awaited = max(awaited, nearness(d))
-		case !s.AnyTenant && !tenant.Suspended && (d.State == DomainPending || d.State == DomainLost):
-			if from.In(d.Name) || d.Name.In(from) && from.In(d.ExpectedSigningScope(d.RegisteredDomain)) {
-				awaited = max(awaited, nearness(d))
-			}
+		isNearest := from.In(d.Name) && d.Name.NumLabels() == nearest
+		if !isListed && isNearest && st.isPlatformTenant(d.Tenant) && st.CanSign(d) && s.Allows(d) {
+			signers = append(signers, d)
 		}
 	}
-	if suspended > 0 && s.AnyTenant {
-		above = slices.DeleteFunc(above, func(d *Domain) bool { return !slices.Contains(owners, d.Tenant) })
+	if len(signers) == 0 {
+		return nil, reason
 	}
-	if suspended > awaited {
-		reason = UnsignedSuspended
-	} else if awaited > 0 {
-		reason = UnsignedAwaitingRecords
-	}
-	slices.SortStableFunc(above, func(a, b *Domain) int {
+	return slices.MinFunc(signers, func(a, b *Domain) int {
 		return cmp.Or(slices.Compare(signingRank(a, from), signingRank(b, from)),
 			cmp.Compare(a.ID.tableKey(), b.ID.tableKey()))
-	})
-	if len(above) > 0 {
-		return above[0], UnsignedNoDomain
+	}), UnsignedNoDomain
+}
+
+// ownersByScan returns the tenants of the verified domains that match. Those that have their records
+// displace the others.
+func ownersByScan(all []*Domain, matches func(*Domain) bool) (owners []string) {
+	for _, hasProof := range []bool{true, false} {
+		for _, d := range all {
+			if d.State == DomainVerified && d.health.HasProof() == hasProof && matches(d) {
+				owners = append(owners, d.Tenant)
+			}
+		}
+		if owners != nil {
+			break
+		}
 	}
-	return nil, reason
+	return owners
 }
 
 // signingRank returns a sort key for choosing among signing domains. It prefers one that may send

@@ -139,7 +139,9 @@ func (r *randomLogRun) applyRandomBatch() {
 	r.apply(entries)
 	for i := 1; i < len(r.replicas); i++ {
 		if rapid.IntRange(0, 9).Draw(r.t, "restore") == 0 {
-			st, err := ReadUntrustedSnapshot(bytes.NewReader(mustSnapshot(r.t, r.replicas[i])))
+			// Until the sweep after a new storage version ends, domains keep their old answers.
+			reader := &snapshotReader{rerender: !r.replicas[i].IsRescheduling(), shareMemoryWith: Empty()}
+			st, err := readState(reader, bytes.NewReader(mustSnapshot(r.t, r.replicas[i])))
 			if err != nil {
 				r.t.Fatalf("replica %d: ReadUntrustedSnapshot: %v", i, err)
 			}

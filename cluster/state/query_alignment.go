@@ -25,11 +25,13 @@ const (
 	// AlignmentForeignMailFrom means that the MAIL FROM domain aligns with a domain that the tenant
 	// may not use.
 	AlignmentForeignMailFrom
-	// AlignmentOwnFrom means that neither domain is foreign, and that the tenant has verified the
-	// From: domain.
+	// AlignmentOwnFrom means that neither domain is foreign, and that the tenant owns the From: domain.
 	AlignmentOwnFrom
-	// AlignmentUnknownFrom means that neither domain is foreign, and that no active domain covers
-	// the From: domain.
+	// AlignmentAwaitedFrom means that neither domain is foreign, and that the message must wait until a
+	// domain of the tenant signs for the From: domain.
+	AlignmentAwaitedFrom
+	// AlignmentUnknownFrom means that neither domain is foreign, and that no SPF record of a domain
+	// aligns with the From: domain.
 	AlignmentUnknownFrom
 	// AlignmentFallbackFrom means that the From: address is a fallback address of the tenant, and
 	// that the MAIL FROM domain is not foreign.
@@ -54,15 +56,11 @@ type DMARCIdentifiers struct {
 // CheckAlignment decides whether tenant may send a message with the given domains. A tenant that
 // does not exist owns nothing, and a suspended one may send nothing.
 //
-// A name belongs to the tenants whose active domains are closest to it, so several tenants can
-// share an organizational domain. Any other name is foreign if another tenant has verified a domain
-// in its organizational domain, whatever that domain's state is now, because authd serves the SPF
-// record until the domain is deleted. A claim never owns a name, and never blocks an active
-// domain's tenant.
+// In an organizational domain in which authd serves an SPF record, From must be a name that the
+// tenant lists, and MAIL FROM must be that, or be within one of its domains.
 //
 // The cost does not depend on the total number of domains.
 func (st State) CheckAlignment(tenant string, mail DMARCIdentifiers) AlignmentResult {
-	ownKey := st.prefixOfTenant(tenant)
 	switch account, ok := st.accounts.Tenant(tenant); {
 	case !ok:
 		tenant = ""
@@ -72,8 +70,9 @@ func (st State) CheckAlignment(tenant string, mail DMARCIdentifiers) AlignmentRe
 
 	result := AlignmentOwnFrom
 	fallback := st.signerOfFallbackAddress(tenant, mail)
-	switch owners := st.tenantsOfClosestDomains(mail.From); {
-	case slices.Contains(owners, tenant):
+	c := st.ChooseDomain(mail.From, TenantDomainFilter(tenant))
+	switch {
+	case slices.Contains(c.Owners, tenant):
 	case fallback != nil:
 		result = AlignmentFallbackFrom
 		host, _ := fallback.WorkingHostFor(PurposeBounce)
@@ -84,8 +83,14 @@ func (st State) CheckAlignment(tenant string, mail DMARCIdentifiers) AlignmentRe
 			}
 			return result
 		}
-	case len(owners) > 0, st.orgDomainHasOtherTenant(mail.From, ownKey), st.hasPlatformZoneIn(mail.FromOrgDomain):
+	case c.Signer == nil && len(c.Owners) == 0 && slices.Contains(st.tenantsOfEnclosingDomains(mail.From), tenant):
+		result = AlignmentAwaitedFrom // the tenant can list the name, whoever its neighbors are
+	case st.orgDomainHasOtherTenant(mail.From, tenant), st.hasPlatformZoneIn(mail.FromOrgDomain):
 		return AlignmentForeignFrom
+	case c.Awaited != nil:
+		result = AlignmentAwaitedFrom
+	case st.orgDomainHasSPF(mail.From):
+		return AlignmentForeignFrom // even the tenant's own SPF record must not vouch for an unlisted name
 	default:
 		result = AlignmentUnknownFrom
 	}
@@ -93,20 +98,38 @@ func (st State) CheckAlignment(tenant string, mail DMARCIdentifiers) AlignmentRe
 	if mail.MailFrom == "" {
 		return result
 	}
-	owners := st.tenantsOfBounceHost(mail.MailFrom)
-	if len(owners) == 0 {
-		owners = st.tenantsOfClosestDomains(mail.MailFrom)
-	}
-	if d := st.domainOfBounceTarget(mail.MailFrom); d != nil {
-		owners = []string{d.Tenant}
-	}
-	if !slices.Contains(owners, tenant) && (len(owners) > 0 || st.orgDomainHasOtherTenant(mail.MailFrom, ownKey)) {
+	if st.isForeignMailFrom(tenant, mail) {
 		return AlignmentForeignMailFrom
 	}
 	if st.isForeignFallbackAddress(tenant, mail.MailFromLocalPart, mail.MailFrom) {
 		return AlignmentForeignFallback
 	}
 	return result
+}
+
+// isForeignMailFrom reports whether tenant, which may use the From: domain of mail, may not use its
+// MAIL FROM domain.
+func (st State) isForeignMailFrom(tenant string, mail DMARCIdentifiers) bool {
+	n := mail.MailFrom
+	if d := st.domainOfBounceTarget(n); d != nil {
+		return d.Tenant != tenant
+	}
+	owners := st.tenantsOfBounceHost(n)
+	if len(owners) == 0 {
+		owners = append(st.tenantsOfEnclosingDomains(n), st.tenantsOf(st.listings(n))...)
+	}
+	switch {
+	case len(owners) > 0:
+		return !slices.Contains(owners, tenant)
+	case n == mail.From, !st.orgDomainHasSPF(n):
+		return false
+	}
+	// Mail that waits for a domain must not bounce because it uses that domain's hosts.
+	isHostOfOwn := func(d *Domain) bool {
+		return n.In(d.Name) && (d.hasSPF() || mail.From.In(d.Name) || d.lists(mail.From))
+	}
+	return st.orgDomainHasOtherTenant(n, tenant) ||
+		!slices.ContainsFunc(st.domainsThatMayList(n, TenantDomainFilter(tenant)), isHostOfOwn)
 }
 
 // isForeignFallbackAddress reports whether a bounce to localPart at domain may count as one to the
@@ -142,21 +165,14 @@ func (st State) isForeignFallbackAddress(tenant, localPart string, domain zone.N
 	return false
 }
 
-// tenantsOfClosestDomains returns the tenants of the verified domains that are closest to n. Those
-// are the domains named n, or else those below n that sign for it, or else the nearest ones above
-// it.
-func (st State) tenantsOfClosestDomains(n zone.Name) []string {
-	owners := st.tenantsOf(st.indexes[indexOnceVerifiedByName].lookup(n))
-	if len(owners) == 0 {
-		owners = st.tenantsOf(st.indexes[indexBySigningScope].lookupN(n, maxSubdomainsScannedPerMessage))
-	}
-	for ancestor := range n.Parent().Suffixes() {
-		if len(owners) > 0 {
-			break
+// tenantsOfEnclosingDomains returns the tenants of the nearest verified domains at or above n.
+func (st State) tenantsOfEnclosingDomains(n zone.Name) []string {
+	for n := range n.Suffixes() {
+		if owners := st.tenantsOf(st.indexes[indexOnceVerifiedByName].lookup(n)); len(owners) > 0 {
+			return owners
 		}
-		owners = st.tenantsOf(st.indexes[indexOnceVerifiedByName].lookup(ancestor))
 	}
-	return owners
+	return nil
 }
 
 // tenantsOf returns the tenants of the verified domains among ids. A domain that has its records
@@ -190,12 +206,12 @@ func (st State) hasProof(id ID) bool {
 	return true
 }
 
-// tenantsOfBounceHost returns the tenants of the active CNAME domains whose bounce record was found
+// tenantsOfBounceHost returns the tenants of the verified domains whose bounce record was found
 // at n. Other tenants with a domain of the same name must not use its SPF record.
 func (st State) tenantsOfBounceHost(n zone.Name) []string {
 	var owners []string
 	for _, id := range st.indexes[indexOnceVerifiedByName].lookup(n.Parent()) {
-		if head, _ := st.domains.basicFields(id); head.Mode != zone.ModeCNAME || head.State != DomainVerified {
+		if head, _ := st.domains.basicFields(id); head.State != DomainVerified {
 			continue
 		}
 		d, _ := st.Domain(id)
@@ -206,54 +222,26 @@ func (st State) tenantsOfBounceHost(n zone.Name) []string {
 	return owners
 }
 
-// A key in the index indexByOrgDomain consists of an organizational domain, one of these ranks, a
-// tenant and a domain ID.
-const (
-	// orgClassVerified is for verified domains.
-	orgClassVerified = "a"
-	// orgClassFormerlyVerified is for domains that were verified, and are now lost or scheduled for
-	// deletion.
-	orgClassFormerlyVerified = "f"
-	// orgClassBounceOnly is for claims whose bounce record was found. That makes SPF pass, but it
-	// proves nothing: an attacker can claim a name below which the owner has such a record.
-	orgClassBounceOnly = "b"
-)
+// hasSPF reports whether authd serves the pool's SPF record for d. A claim has none, unless an admin
+// imported it: the customer's mail may already depend on its target.
+func (d *Domain) hasSPF() bool { return !d.IsClaim() || d.Imported }
 
-// orgDomainVerificationRank returns d's rank in the index indexByOrgDomain, or "" if the customer's
-// DNS never pointed to d's SPF record.
-func (d *Domain) orgDomainVerificationRank() string {
-	_, hasBounceRecord := d.health.Present(health.Bounce)
-	switch {
-	case d.State == DomainVerified:
-		return orgClassVerified
-	case !d.IsClaim():
-		return orgClassFormerlyVerified
-	case hasBounceRecord:
-		return orgClassBounceOnly
-	}
-	return ""
-}
+// orgDomainHasSPF reports whether n is in an organizational domain in which any tenant has an SPF
+// record.
+func (st State) orgDomainHasSPF(n zone.Name) bool { return st.orgDomainHasOtherTenant(n, "") }
 
 // orgDomainHasOtherTenant reports whether n is in an organizational domain in which a tenant other
-// than the one with the index key ownKey has a domain. Claims count only if no domain there is
-// active.
-func (st State) orgDomainHasOtherTenant(n zone.Name, ownKey string) bool {
-	index := &st.indexes[indexByOrgDomain].Table
+// than the given one has an SPF record.
+func (st State) orgDomainHasOtherTenant(n zone.Name, tenant string) bool {
+	ownKey := st.prefixOfTenant(tenant)
 	for n := range n.Suffixes() {
-		for _, rank := range [...]string{orgClassFormerlyVerified, orgClassVerified, orgClassBounceOnly} {
-			prefix := n.SortKey() + exactNameSep + rank
-			first := firstKey(index, prefix, prefix)
-			if first == "" {
-				continue
-			}
-			// Each tenant's keys are one range, so any other tenant's are before or after it.
-			isFirstOwn := strings.HasPrefix(first, prefix+ownKey)
-			if !isFirstOwn || firstKey(index, prefix+ownKey+keySuffixAfterAllIDs, prefix) != "" {
-				return true
-			}
-			if rank == orgClassVerified {
-				break
-			}
+		// Each tenant's keys are one range, so any other tenant's are before or after it.
+		prefix := n.SortKey() + exactNameSep
+		index := &st.indexes[st.indexOfSPFRecords(prefix)].Table
+		first := firstKey(index, prefix, prefix)
+		isFirstOther := first != "" && !strings.HasPrefix(first, prefix+ownKey)
+		if isFirstOther || firstKey(index, prefix+ownKey+keySuffixAfterAllIDs, prefix) != "" {
+			return true
 		}
 	}
 	return false

@@ -31,12 +31,15 @@ func TestCheckAlignment(t *testing.T) {
 	}
 	bank := testID(1)
 	f.mustApply(newAddDomain(bank, "send.bank.test", zone.ModeDelegated, "acme"))
+	f.mustApply(SetFromNames{bank, []zone.Name{mustName("bank.test")}})
 	f.verifyDomain(bank)
 	shop := f.addVerifiedDomain(2, "shop.test", "zeta", "shop.test")
 
 	// A delegated subdomain aligns with its parent and its siblings.
 	check("acme", "bank.test", "bounce.send.bank.test", AlignmentOwnFrom)
-	check("acme", "news.bank.test", "bounce.send.bank.test", AlignmentUnknownFrom)
+	check("acme", "news.bank.test", "bounce.send.bank.test", AlignmentForeignFrom)
+	check("acme", "bank.test", "news.bank.test", AlignmentForeignMailFrom)
+	check("acme", "bank.test", "old.send.bank.test", AlignmentOwnFrom)
 	for _, tenant := range []string{"zeta", "nobody", ""} {
 		for _, domain := range []string{"bank.test", "send.bank.test", "news.bank.test", "a.send.bank.test"} {
 			check(tenant, domain, "", AlignmentForeignFrom)
@@ -55,7 +58,7 @@ func TestCheckAlignment(t *testing.T) {
 	// A claim neither blocks the owner nor helps the claimant.
 	f.mustApply(newAddDomain(testID(3), "news.bank.test", zone.ModeCNAME, "zeta"))
 	f.mustApply(newAddDomain(testID(4), "unknown.test", zone.ModeCNAME, "zeta"))
-	check("acme", "news.bank.test", "", AlignmentUnknownFrom)
+	check("acme", "bank.test", "bounce.send.bank.test", AlignmentOwnFrom)
 	check("zeta", "news.bank.test", "", AlignmentForeignFrom)
 	check("acme", "unknown.test", "", AlignmentUnknownFrom)
 
@@ -66,20 +69,22 @@ func TestCheckAlignment(t *testing.T) {
 	}
 	claimWithBounce(testID(5), "half.test", "acme")
 	claimWithBounce(testID(7), "send.bank.test", "zeta")
-	check("acme", "news.bank.test", "", AlignmentUnknownFrom)
+	check("acme", "bank.test", "bounce.send.bank.test", AlignmentOwnFrom)
 	check("zeta", "half.test", "", AlignmentForeignFrom)
-	check("acme", "half.test", "", AlignmentUnknownFrom)
+	check("acme", "half.test", "", AlignmentAwaitedFrom)
 
-	// A former tenant's removed domain does not lift that protection.
+	// A former tenant's removed domain does not lift that protection: its mail waits for a signature.
 	f.mustApply(DeleteDomain{ID: f.addVerifiedDomain(8, "old.half.test", "zeta", "half.test")})
-	check("zeta", "half.test", "", AlignmentForeignFrom)
+	check("zeta", "half.test", "", AlignmentAwaitedFrom)
+	f.checkUnsigned("half.test", TenantDomainFilter("zeta"), UnsignedAwaitingRecords)
+	check("zeta", "news.half.test", "", AlignmentForeignFrom)
 
-	// In a shared organizational domain, the closest domain decides.
+	// In a shared organizational domain, each tenant has its own names.
 	f.addVerifiedDomain(6, "team.shop.test", "acme", "shop.test")
 	check("acme", "team.shop.test", "b.team.shop.test", AlignmentOwnFrom)
 	check("acme", "shop.test", "b.team.shop.test", AlignmentForeignFrom)
 	check("zeta", "team.shop.test", "", AlignmentForeignFrom)
-	check("zeta", "news.shop.test", "shop.test", AlignmentOwnFrom)
+	check("zeta", "news.shop.test", "shop.test", AlignmentAwaitedFrom)
 
 	// The SPF record outlasts a suspension and a removal.
 	f.mustApply(accounts.PatchTenant{ID: "acme", Suspended: new(true)})
@@ -90,7 +95,9 @@ func TestCheckAlignment(t *testing.T) {
 	check("zeta", "bank.test", "", AlignmentForeignFrom)
 	f.entryTemplate.Reason = "test"
 	f.mustApply(DeleteDomain{ID: bank, Immediate: true})
-	check("zeta", "bank.test", "", AlignmentUnknownFrom)
+	check("zeta", "other.bank.test", "", AlignmentForeignFrom) // its bounce-only claim remains
+	f.raiseStorageVersion()
+	check("zeta", "other.bank.test", "", AlignmentUnknownFrom)
 }
 
 // A customer who changes tenants withdraws the former tenant's right to send.
@@ -121,70 +128,83 @@ func alignmentByScan(st State, all []*Domain, tenant string, mail DMARCIdentifie
 		return AlignmentSuspended
 	}
 	org := func(d *Domain) zone.Name { return cmp.Or(d.RegisteredDomain, d.Name) }
-	classify := func(n zone.Name) (own, foreign bool) {
-		const far = 1000
-		best := far
+	spfAround := func(n zone.Name) (exists, isForeign bool) {
 		for _, d := range all {
 			_, hasBounce := d.WorkingHostFor(PurposeBounce)
-			isActiveBeside := func(o *Domain) bool {
-				return o.State == DomainVerified && org(o) == org(d)
-			}
-			protects := !d.IsClaim() ||
-				d.Mode == zone.ModeCNAME && hasBounce && !slices.ContainsFunc(all, isActiveBeside)
-			if protects && d.Tenant != tenant && n.In(org(d)) {
-				foreign = true
-			}
-			distance := far
-			switch {
-			case d.State != DomainVerified:
-			case n.In(d.Name):
-				distance = 2 * (n.NumLabels() - d.Name.NumLabels())
-			case d.Name.In(n) && n.In(d.SigningScope()):
-				distance = 1
-			}
-			if distance < far {
-				distance *= 2
-				if !d.health.HasProof() {
-					distance++
-				}
-			}
-			isOwn := d.Tenant == tenant
-			if distance < best {
-				best, own = distance, isOwn
-			} else if distance == best && best < far {
-				own = own || isOwn
+			isBeside := func(o *Domain) bool { return (!o.IsClaim() || o.Imported) && org(o) == org(d) }
+			protects := isBeside(d) ||
+				st.isVersion2() && d.Mode == zone.ModeCNAME && hasBounce && !slices.ContainsFunc(all, isBeside)
+			if protects && n.In(org(d)) {
+				exists = true
+				isForeign = isForeign || d.Tenant != tenant
 			}
 		}
-		return own, !own && (foreign || best < far)
+		return exists, isForeign
 	}
-	own, foreign := classify(mail.From)
+	listing := func(n zone.Name) []string {
+		return ownersByScan(all, func(d *Domain) bool { return d.lists(n) && d.SignsFor(n) })
+	}
+	enclosing := func(n zone.Name) (owners []string) {
+		for ; owners == nil && n != zone.Root; n = n.Parent() {
+			owners = ownersByScan(all, func(d *Domain) bool { return d.Name == n })
+		}
+		return owners
+	}
+
+	owners := listing(mail.From)
+	if st.isVersion2() {
+		closest := ownersByScan(all, func(d *Domain) bool { return d.Name == mail.From })
+		if closest == nil {
+			closest = ownersByScan(all, func(d *Domain) bool { return d.Name.In(mail.From) && d.SignsFor(mail.From) })
+		}
+		if closest == nil {
+			closest = enclosing(mail.From)
+		}
+		owners = slices.DeleteFunc(owners, func(o string) bool { return !slices.Contains(closest, o) })
+	}
+	signer, reason := signingDomainByScan(st, all, mail.From, TenantDomainFilter(tenant))
+	if signer != nil && !signer.lists(mail.From) {
+		owners = []string{tenant}
+	}
+	isOwner := slices.Contains(owners, tenant)
+	if len(owners) == 0 && signer == nil {
+		owners = enclosing(mail.From)
+	}
+	hasSPF, foreign := spfAround(mail.From)
 	for p := range st.PlatformConfig().AllZones() {
-		foreign = foreign || !own && lastTwoLabels(p.Apex) == mail.FromOrgDomain
+		foreign = foreign || lastTwoLabels(p.Apex) == mail.FromOrgDomain
 	}
-	if foreign {
+	own := slices.Contains(owners, tenant) || !foreign && reason != UnsignedNoDomain
+	if !own && (hasSPF || foreign) {
 		return AlignmentForeignFrom
 	}
-	if mail.MailFrom != "" {
-		_, foreign = classify(mail.MailFrom)
+
+	if n := mail.MailFrom; n != "" {
 		var users []string
+		isWithinOwn := false
 		for _, d := range all {
-			host, isFound := d.WorkingHostFor(PurposeBounce)
-			if d.Mode == zone.ModeCNAME && d.State == DomainVerified && isFound && host == mail.MailFrom.Host() {
+			if host, isFound := d.WorkingHostFor(PurposeBounce); d.State == DomainVerified && isFound && host == n.Host() {
 				users = append(users, d.Tenant)
 			}
+			if d.Targets.Bounce.Name == n {
+				users = append(users, d.Tenant)
+			}
+			isWithinOwn = isWithinOwn || d.Tenant == tenant && n.In(d.Name) && (!d.IsClaim() || d.Imported)
 		}
-		if len(users) > 0 {
-			foreign = !slices.Contains(users, tenant)
+		if users == nil {
+			users = append(enclosing(n), listing(n)...)
 		}
-		if i := slices.IndexFunc(all, func(d *Domain) bool { return d.Targets.Bounce.Name == mail.MailFrom }); i >= 0 {
-			foreign = all[i].Tenant != tenant
+		hasSPF, foreign = spfAround(n)
+		isFree := len(users) == 0 && (n == mail.From || !hasSPF || isWithinOwn && !foreign)
+		if !isFree && !slices.Contains(users, tenant) {
+			return AlignmentForeignMailFrom
 		}
 	}
 	switch {
-	case foreign:
-		return AlignmentForeignMailFrom
-	case own:
+	case isOwner:
 		return AlignmentOwnFrom
+	case own:
+		return AlignmentAwaitedFrom
 	}
 	return AlignmentUnknownFrom
 }
@@ -236,8 +256,8 @@ func TestCheckAlignmentMatchesScan(t *testing.T) {
 			}
 		}
 	})
-	if len(results) != 5 {
-		t.Errorf("results = %v, want all five kinds that involve no fallback address", results)
+	if len(results) != 6 {
+		t.Errorf("results = %v, want all six kinds that involve no fallback address", results)
 	}
 }
 
@@ -246,11 +266,11 @@ func TestAlignmentFindsForeignDomainAmongManyOwn(t *testing.T) {
 	f := newFixtureRequiringVerification(t)
 	for i := range uint64(5) {
 		domain := fmt.Sprintf("d%d.uni.test", i)
-		f.addVerifiedDomain(i+1, domain, "acme", domain)
+		f.addVerifiedDomain(i+1, domain, "acme", "uni.test")
 	}
 	mail := newDMARCIdentifiers(mustName("uni.test"), "")
-	if got := f.st.CheckAlignment("acme", mail); got != AlignmentUnknownFrom {
-		t.Errorf("CheckAlignment as the only tenant = %d, want %d", got, AlignmentUnknownFrom)
+	if got := f.st.CheckAlignment("acme", mail); got != AlignmentAwaitedFrom {
+		t.Errorf("CheckAlignment as the only tenant = %d, want %d", got, AlignmentAwaitedFrom)
 	}
 	f.addVerifiedDomain(9, "law.uni.test", "zeta", "law.uni.test")
 	for _, tenant := range []string{"acme", "zeta"} {

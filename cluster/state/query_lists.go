@@ -82,18 +82,6 @@ func (st State) incompleteDomainIDs(tenant, prefix string) []ID {
 	return st.indexes[indexIncompleteByTenant].withPrefix(st.prefixOfTenant(tenant)+prefix, maxIncompleteDomainsScanned)
 }
 
-// YieldingDomains iterates, in order of ID and starting at from, over the verified domains to which
-// [State.ChooseDomain] may prefer a parent domain. That parent always has the same tenant.
-func (st State) YieldingDomains(from ID) iter.Seq[*Domain] {
-	return st.indexedDomains(indexYieldingByID, "", from.tableKey())
-}
-
-// YieldingDomainsBelow iterates over those of [State.YieldingDomains] that belong to tenant and are
-// below n.
-func (st State) YieldingDomainsBelow(tenant string, n zone.Name) iter.Seq[*Domain] {
-	return st.indexedDomains(indexYieldingByTenant, st.prefixOfTenant(tenant)+n.SortKey(), subtreeSep)
-}
-
 // domainIDsOfTenant returns the IDs of up to limit domains of a tenant.
 func (st State) domainIDsOfTenant(tenant string, limit int) (list []ID) {
 	return st.indexes[indexByTenant].withPrefix(st.prefixOfTenant(tenant), limit)

@@ -125,10 +125,10 @@ func (d *Domain) blocker(from zone.Name, isOwner bool) (health.Problem, bool) {
 	switch p, isBlocked := d.Problems().Blocker(subject); {
 	case isBlocked:
 		return p, true
-	case !isOwner:
-		return health.OperatorProblem(health.CodeFromOfAnotherTenant, health.Blocking), true
 	case !d.lists(from):
 		return health.OperatorProblem(health.CodeFromNotListed, health.Blocking), true
+	case !isOwner:
+		return health.OperatorProblem(health.CodeFromOfAnotherTenant, health.Blocking), true
 	}
 	return health.Problem{}, false
 }

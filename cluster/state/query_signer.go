@@ -11,10 +11,9 @@ import (
 	"authd/zone"
 )
 
-// A domain signs for its own name, for all names below it, and for the names above it that the
-// customer's DNS allows; see [Domain.SigningScope]. A signing request states whose domains may be
-// used. Otherwise an attacker's mail with a customer's From: address would get that customer's
-// signature.
+// A domain signs for exactly the names that it lists, if the customer's DNS allows them; see
+// [Domain.SigningScope]. A signing request states whose domains may be used. Otherwise an attacker's
+// mail with a customer's From: address would get that customer's signature.
 
 // A DomainFilter is a set of domains: those that may sign a message, or those for which a token
 // acts. A domain is in the set if both its tenant and its pool match. The zero DomainFilter allows
@@ -150,7 +149,8 @@ type UnsignedReason uint8
 const (
 	UnsignedNoDomain        UnsignedReason = iota // none of the sender's domains covers the name
 	UnsignedAwaitingRecords                       // a domain lacks its records or was deleted; see [Choice.Awaited]
-	UnsignedSuspended                             // see [Choice.Suspended]
+	UnsignedSuspended                             // only suspended tenants could sign
+	UnsignedNotListed                             // [Choice.Awaited] could list the name, but does not
 )
 
 // A Choice is the result of [State.ChooseDomain].
@@ -158,112 +158,138 @@ type Choice struct {
 	// Signer is the domain whose key signs the mail. If it is nil, Reason says why.
 	Signer *Domain
 	Reason UnsignedReason
-	// Suspended is the nearest verified domain of a suspended tenant whose mail this may be, or nil.
-	Suspended *Domain
-	// Awaited is the nearest domain that may sign once it has its records or is restored, or nil.
+	// Awaited is a domain that may sign once it has its records, is restored or lists the name.
 	Awaited *Domain
-	// Nearest is the nearest domain that could sign, even if Signer is a better one, or nil.
-	Nearest *Domain
 	// Intended is the named tenant's domain, in any state, that is closest to sending from the name.
-	// It is Signer if that can send.
+	// It is Signer if there is one.
 	Intended *Domain
 	// Owners lists the tenants to which the name belongs, including suspended ones. It may have
 	// duplicates.
 	Owners []string
 }
 
-// ChooseDomain chooses among the domains in s for mail with the From: domain from. Every answer
-// about which key signs derives from it. It prefers a domain that the sender request approves for
-// the name, then one whose key receivers can find, the closest name, and the earliest verified.
-//
-// A claim counts only if s names its tenant. A domain that has been verified, but no longer is,
-// makes mail from its name and the names below it wait, so that a queue does not leave unsigned.
-//
-// If s names no tenant, a parent domain never signs for a name that only other tenants own. A
-// suspension does not change who owns a name. The mail may be the suspended owner's, so only
-// another owner may sign it.
-func (st State) ChooseDomain(from zone.Name, s DomainFilter) (c Choice) {
-	c.Owners = st.tenantsOfClosestDomains(from)
-	isSender := func(d *Domain) bool { return !s.AnyTenant || slices.Contains(c.Owners, d.Tenant) }
-	candidates := st.candidatesFor(from, s)
-	for _, d := range candidates {
-		// The pool is ignored, because the tenant may send through any mail server.
-		if d.covers(from) && st.isDomainTenantSuspended(d) && isSender(d) && d.precedesAsOwner(c.Suspended, from) {
-			c.Suspended = d
+// ListedNames returns the domain's own name and its From names.
+func (d *Domain) ListedNames() []zone.Name {
+	if slices.Contains(d.FromNames, d.Name) {
+		return d.FromNames
+	}
+	return append([]zone.Name{d.Name}, d.FromNames...)
+}
+
+// hasProven reports whether the customer's DNS allows d to sign for from, a name at, above or below
+// it, or did so.
+func (d *Domain) hasProven(from zone.Name) bool { return !d.IsClaim() && d.mayProve(from) }
+
+// mayProve reports whether the records of d would let it sign for from, a name at, above or below
+// it. A lost domain has forgotten its scope, so the zone of its records stands in for that.
+func (d *Domain) mayProve(from zone.Name) bool {
+	return from.In(d.ExpectedSigningScope(d.CustomerZoneApex()))
+}
+
+// listings returns the domains that list a name and have proven it.
+func (st State) listings(from zone.Name) []ID {
+	return append(st.indexes[indexOnceVerifiedByName].lookup(from),
+		st.indexes[indexByFromName].lookupN(from, maxSubdomainsScannedPerMessage)...)
+}
+
+// candidates returns the first of the given domains that belong to the tenants in s. It modifies ids.
+func (st State) candidates(ids []ID, s DomainFilter) []*Domain {
+	ids = st.idsOfTenants(ids, s)
+	return st.findDomains(ids[:min(len(ids), maxSigningCandidates)])
+}
+
+// ChooseListed chooses among the verified domains in s that list the From: domain from. It prefers
+// one that can send, then one whose key receivers can find, the closest name, and the earliest
+// verified. No other domain affects the result, so the change feed can follow it name by name.
+func (st State) ChooseListed(from zone.Name, s DomainFilter) (c Choice) {
+	ids := st.listings(from)
+	c.Owners = st.tenantsOf(ids)
+	isSuspended := false
+	for _, d := range st.candidates(ids, s) {
+		switch {
+		case d.State != DomainVerified, s.AnyTenant && !slices.Contains(c.Owners, d.Tenant):
+		case st.isDomainTenantSuspended(d):
+			isSuspended = true // in any pool, because the tenant may send through any mail server
+		case !s.AllowsPool(d.Pool), s.AnyTenant && d.yieldsToCloserDomain(from):
+		case c.Signer == nil || d.isBetterSigner(c.Signer, from):
+			c.Signer = d
 		}
 	}
-	for _, d := range candidates {
-		isIntended := d.lists(from) || from.In(d.ExpectedSigningScope(d.CustomerZoneApex()))
-		if !s.AnyTenant && isIntended && (c.Intended == nil || d.needsFewerSteps(c.Intended, from)) {
+	c.Intended = c.Signer
+	if c.Signer == nil && isSuspended {
+		c.Reason = UnsignedSuspended
+	}
+	return c
+}
+
+// ChooseDomain chooses among the domains in s for mail with the From: domain from. Every answer
+// about which key signs derives from it. It agrees with [State.ChooseListed] if that finds a domain.
+// Otherwise the mail waits if a domain lists the name or could, so that it does not leave unsigned.
+// Only the platform's own domains sign for unlisted names below them.
+func (st State) ChooseDomain(from zone.Name, s DomainFilter) Choice {
+	c := st.ChooseListed(from, s)
+	c.Owners = st.keepClosestOwners(c.Owners, from)
+	if c.Intended != nil {
+		return c
+	}
+	if d := st.platformSigner(from, s); d != nil {
+		return Choice{Signer: d, Intended: d, Owners: []string{d.Tenant}}
+	}
+	for _, d := range st.domainsThatMayList(from, s) {
+		if c.Intended == nil || d.needsFewerSteps(c.Intended, from) {
 			c.Intended = d
 		}
-		switch {
-		case !s.AllowsPool(d.Pool):
-		case st.isAwaited(d, from, s) && d.precedesAsOwner(c.Awaited, from):
+		isAbandoned := d.IsClaim() && (d.State == DomainDeleting || st.isDomainTenantSuspended(d))
+		if !isAbandoned && s.AllowsPool(d.Pool) && (c.Awaited == nil || d.needsFewerSteps(c.Awaited, from)) {
 			c.Awaited = d
-		case !d.covers(from), st.isDomainTenantSuspended(d):
-		case !isSender(d) && (c.Suspended != nil || !d.Name.In(from)):
-		default:
-			if d.precedesAsOwner(c.Nearest, from) {
-				c.Nearest = d
-			}
-			if c.Signer == nil || d.isBetterSigner(c.Signer, from) {
-				c.Signer = d
-			}
 		}
 	}
-	switch {
-	case c.Signer != nil:
-		if !s.AnyTenant && c.Signer.canSendFrom(from) {
-			c.Intended = c.Signer
-		}
-	case c.Suspended != nil && c.Suspended.precedesAsOwner(c.Awaited, from):
-		c.Reason = UnsignedSuspended
-	case c.Awaited != nil:
+	switch d := c.Awaited; {
+	case d == nil, c.Reason == UnsignedSuspended:
+	case d.State == DomainVerified && !d.lists(from):
+		c.Reason = UnsignedNotListed
+	default:
 		c.Reason = UnsignedAwaitingRecords
 	}
 	return c
 }
 
-// candidatesFor returns the domains of the tenants in s that may matter for mail from the given
-// name. All are at, above or below it. It reads only the claims of the tenant that s names.
-func (st State) candidatesFor(from zone.Name, s DomainFilter) (list []*Domain) {
-	var onceVerified, incomplete []ID
-	for n := range from.Suffixes() {
-		onceVerified = append(onceVerified, st.indexes[indexOnceVerifiedByName].lookup(n)...)
-		incomplete = append(incomplete, st.incompleteDomainIDs(s.Tenant, n.SortKey()+exactNameSep)...)
+// platformSigner returns the platform's domain in s that signs for an unlisted name, or nil. It must
+// be the nearest domain above the name, so that it never stands in for a customer's.
+func (st State) platformSigner(from zone.Name, s DomainFilter) (best *Domain) {
+	if len(st.listings(from)) > 0 {
+		return nil
 	}
-	onceVerified = append(onceVerified, st.indexes[indexBySigningScope].lookupN(from, maxSubdomainsScannedPerMessage)...)
-	incomplete = append(incomplete, st.incompleteDomainIDs(s.Tenant, from.SortKey())...)
-	onceVerified = st.idsOfTenants(onceVerified, s)
-	return st.findDomains(append(incomplete, onceVerified[:min(len(onceVerified), maxSigningCandidates)]...))
+	var nearest []ID
+	for n := range from.Suffixes() {
+		if nearest = st.indexes[indexOnceVerifiedByName].lookup(n); len(nearest) > 0 {
+			break
+		}
+	}
+	for _, d := range st.candidates(nearest, s) {
+		isUsable := s.Allows(d) && st.CanSign(d) && st.isPlatformTenant(d.Tenant)
+		if isUsable && (best == nil || d.isBetterSigner(best, from)) {
+			best = d
+		}
+	}
+	return best
+}
+
+// domainsThatMayList returns the domains of the tenants in s that list a name, or could. It reads
+// only the claims of the tenant that s names.
+func (st State) domainsThatMayList(from zone.Name, s DomainFilter) []*Domain {
+	ids := append(st.incompleteDomainIDs(s.Tenant, from.SortKey()), st.listings(from)...)
+	for n := range from.Parent().Suffixes() {
+		ids = append(ids, st.indexes[indexOnceVerifiedByName].lookup(n)...)
+		ids = append(ids, st.incompleteDomainIDs(s.Tenant, n.SortKey()+exactNameSep)...)
+	}
+	ids = append(ids, st.indexes[indexBySigningScope].lookupN(from, maxSubdomainsScannedPerMessage)...)
+	return slices.DeleteFunc(st.candidates(ids, s), func(d *Domain) bool { return !d.lists(from) && !d.mayProve(from) })
 }
 
 // covers reports whether d, which is at, above or below from, is verified for that name.
 func (d *Domain) covers(from zone.Name) bool {
 	return d.State == DomainVerified && from.In(d.SigningScope())
-}
-
-// isAwaited reports whether mail from the given name waits for d if no other domain in s signs it.
-func (st State) isAwaited(d *Domain, from zone.Name, s DomainFilter) bool {
-	switch {
-	case d.State == DomainVerified:
-		return false
-	case !d.IsClaim() && from.In(d.Name):
-		return true
-	case s.AnyTenant, d.State == DomainDeleting, st.isDomainTenantSuspended(d):
-		return false
-	}
-	return from.In(d.ExpectedSigningScope(d.RegisteredDomain))
-}
-
-// precedesAsOwner reports whether d precedes other, which may be nil, in the order of ownership: the
-// domains named from, then those below it, and then those above it, upward.
-func (d *Domain) precedesAsOwner(other *Domain, from zone.Name) bool {
-	return other == nil || cmp.Or(
-		compareBools(d.Name == from, other.Name == from),
-		cmp.Compare(min(d.Name.NumLabels(), from.NumLabels()), min(other.Name.NumLabels(), from.NumLabels())),
-	) > 0
 }
 
 // needsFewerSteps reports whether d needs fewer steps than other to send mail from the given name.
@@ -274,13 +300,6 @@ func (d *Domain) needsFewerSteps(other *Domain, from zone.Name) bool {
 		compareBools(d.State == DomainVerified, other.State == DomainVerified),
 	)
 	return order > 0 || order == 0 && d.isBetterSigner(other, from)
-}
-
-// mayYieldToParent reports whether [State.ChooseDomain] may prefer a parent domain of the same
-// tenant to d: for the name of d while it cannot send, or for a name between the two.
-func (d *Domain) mayYieldToParent() bool {
-	hasNameBetween := d.SigningScope() != d.Name && d.Name.Parent() != cmp.Or(d.PurchasedDomain, d.RegisteredDomain)
-	return d.State == DomainVerified && (hasNameBetween || !d.canSendFrom(d.Name))
 }
 
 // basicFields returns the domain id with only its basic fields decoded: the mode, state,

@@ -2,6 +2,7 @@ package state
 
 import (
 	"fmt"
+	"slices"
 	"strings"
 	"testing"
 
@@ -13,17 +14,30 @@ import (
 )
 
 // addVerifiedDomain adds and verifies a CNAME domain whose signing scope extends up to the name
-// scope.
-func (f *fixture) addVerifiedDomain(n uint64, domain, tenant, scope string) ID {
+// scope, and which lists the given From names.
+func (f *fixture) addVerifiedDomain(n uint64, domain, tenant, scope string, fromNames ...string) ID {
 	f.t.Helper()
 	id := testID(n)
-	f.mustApply(newAddDomain(id, domain, zone.ModeCNAME, tenant))
+	add := newAddDomain(id, domain, zone.ModeCNAME, tenant)
+	for _, from := range fromNames {
+		add.FromNames = append(add.FromNames, mustName(from))
+	}
+	f.mustApply(add)
 	dnsCheck := f.newDNSCheck(id)
 	dnsCheck.Check.SigningScopeLabelCount = uint8(mustName(scope).NumLabels())
 	f.mustApply(dnsCheck)
 	f.recordWatermarks()
 	f.mustApply(AdvanceDomain{ID: id})
 	return id
+}
+
+// raiseStorageVersion raises the storage version to the newest.
+func (f *fixture) raiseStorageVersion() {
+	f.t.Helper()
+	f.mustApply(SetStorageVersion{StorageVersion{Number: MaxStorageVersion}})
+	for f.st.IsRescheduling() {
+		f.mustApply(Reschedule{})
+	}
 }
 
 // checkSigningDomain checks which domain signs a message with the given From domain. A zero want
@@ -45,13 +59,15 @@ func (f *fixture) checkUnsigned(from string, s DomainFilter, want UnsignedReason
 	}
 }
 
-func TestDomainSignsSubdomainsAndParentsInScope(t *testing.T) {
+func TestDomainSignsListedNamesInScope(t *testing.T) {
 	f := newFixtureRequiringVerification(t)
-	id := f.addVerifiedDomain(1, "mail.physics.uni.test", "acme", "physics.uni.test")
+	id := f.addVerifiedDomain(1, "mail.physics.uni.test", "acme", "physics.uni.test",
+		"x.y.mail.physics.uni.test", "physics.uni.test", "uni.test")
 	for from, signs := range map[string]bool{
 		"mail.physics.uni.test":     true,
 		"x.y.mail.physics.uni.test": true,
 		"physics.uni.test":          true,
+		"y.mail.physics.uni.test":   false,
 		"uni.test":                  false,
 		"test":                      false,
 		"other.physics.uni.test":    false,
@@ -73,7 +89,7 @@ func TestDomainSignsSubdomainsAndParentsInScope(t *testing.T) {
 // DNS allows.
 func TestTenantCanOnlyNarrowSigningScope(t *testing.T) {
 	f := newFixtureRequiringVerification(t)
-	id := f.addVerifiedDomain(1, "a.b.c.customer.test", "acme", "c.customer.test")
+	id := f.addVerifiedDomain(1, "a.b.c.customer.test", "acme", "c.customer.test", "c.customer.test")
 	setScope := func(scope zone.Name) { f.mustApply(PatchDomain{ID: id, SigningScope: &scope}) }
 	for _, c := range []struct{ limit, want string }{
 		{"b.c.customer.test", "b.c.customer.test"}, {"a.b.c.customer.test", "a.b.c.customer.test"},
@@ -199,10 +215,11 @@ func TestManyClaimsDoNotCausePermanentFailure(t *testing.T) {
 // (VU#244112).
 func TestSigningRestrictedToSendersTenantAndPools(t *testing.T) {
 	f := newFixtureRequiringVerification(t)
+	f.raiseStorageVersion()
 	f.mustApply(platform.PutPool{ID: "bulk", Spec: testPoolSpec()})
 	acme := f.addVerifiedDomain(1, "customer.test", "acme", "customer.test")
 	f.checkSigningDomain("customer.test", TenantDomainFilter("zeta"), ID{})
-	zeta := f.addVerifiedDomain(2, "send.customer.test", "zeta", "customer.test")
+	zeta := f.addVerifiedDomain(2, "send.customer.test", "zeta", "customer.test", "customer.test")
 	f.checkSigningDomain("customer.test", TenantDomainFilter("zeta"), zeta)
 	f.checkSigningDomain("customer.test", TenantDomainFilter("acme"), acme)
 	f.checkSigningDomain("customer.test", TenantDomainFilter("nobody"), ID{})
@@ -218,11 +235,12 @@ func TestSigningRestrictedToSendersTenantAndPools(t *testing.T) {
 }
 
 // If a request does not name the sending tenant, the message may come from a suspended tenant.
-// Another tenant's domain must not sign it.
+// Another tenant's domain must not sign it, unless it shares the name, which at storage version 2 a
+// parent cannot.
 func TestSuspendedTenantsMailNotSignedByParent(t *testing.T) {
 	f := newFixtureRequiringVerification(t)
-	parent := f.addVerifiedDomain(1, "parent.test", "zeta", "parent.test")
-	team := f.addVerifiedDomain(2, "team.parent.test", "acme", "parent.test")
+	parent := f.addVerifiedDomain(1, "parent.test", "zeta", "parent.test", "z.parent.test", "team.parent.test")
+	team := f.addVerifiedDomain(2, "team.parent.test", "acme", "parent.test", "y.team.parent.test")
 	below := f.addVerifiedDomain(3, "x.team.parent.test", "zeta", "x.team.parent.test")
 	f.checkSigningDomain("team.parent.test", AllDomainsFilter(), team)
 	f.mustApply(accounts.PatchTenant{ID: "acme", Suspended: new(true)})
@@ -231,6 +249,7 @@ func TestSuspendedTenantsMailNotSignedByParent(t *testing.T) {
 		f.checkUnsigned(from, DomainFilter{AnyTenant: true, Pools: []string{"default"}}, UnsignedSuspended)
 	}
 	f.checkUnsigned("team.parent.test", DomainFilter{AnyTenant: true, Pools: []string{"other"}}, UnsignedSuspended) // the tenant may send through any pool's mail server
+	f.checkUnsigned("unlisted.team.parent.test", AllDomainsFilter(), UnsignedNotListed)
 	f.checkSigningDomain("x.team.parent.test", AllDomainsFilter(), below)
 	f.checkSigningDomain("parent.test", AllDomainsFilter(), parent)
 	f.checkSigningDomain("z.parent.test", AllDomainsFilter(), parent)
@@ -249,8 +268,8 @@ func TestSuspendedTenantsMailNotSignedByParent(t *testing.T) {
 // Two tenants have sibling domains, and both send from the parent name.
 func TestSuspensionLeavesSharedNameToSibling(t *testing.T) {
 	f := newFixtureRequiringVerification(t)
-	acme := f.addVerifiedDomain(1, "a.customer.test", "acme", "customer.test")
-	zeta := f.addVerifiedDomain(2, "z.customer.test", "zeta", "customer.test")
+	acme := f.addVerifiedDomain(1, "a.customer.test", "acme", "customer.test", "customer.test")
+	zeta := f.addVerifiedDomain(2, "z.customer.test", "zeta", "customer.test", "customer.test")
 	f.checkSigningDomain("customer.test", AllDomainsFilter(), acme)
 	f.mustApply(accounts.PatchTenant{ID: "acme", Suspended: new(true)})
 	f.checkSigningDomain("customer.test", AllDomainsFilter(), zeta)
@@ -281,7 +300,7 @@ func TestSuspendedClaimDoesNotBlockSigning(t *testing.T) {
 	f := newFixtureRequiringVerification(t)
 	f.mustApply(newAddDomain(testID(1), "customer.test", zone.ModeCNAME, "acme"))
 	f.mustApply(newAddDomain(testID(2), "d.customer.test", zone.ModeCNAME, "acme"))
-	proven := f.addVerifiedDomain(3, "customer.test", "zeta", "customer.test")
+	proven := f.addVerifiedDomain(3, "customer.test", "zeta", "customer.test", "d.customer.test")
 	for _, suspended := range []bool{false, true} {
 		f.mustApply(accounts.PatchTenant{ID: "acme", Suspended: new(suspended)})
 		f.checkSigningDomain("customer.test", AllDomainsFilter(), proven)
@@ -292,8 +311,9 @@ func TestSuspendedClaimDoesNotBlockSigning(t *testing.T) {
 // The former agency's records are gone, and the new agency's are present.
 func TestSigningPrefersVerifiableDomain(t *testing.T) {
 	f := newFixtureRequiringVerification(t)
+	f.raiseStorageVersion()
 	former := f.addVerifiedDomain(1, "customer.test", "acme", "customer.test")
-	live := f.addVerifiedDomain(2, "send.customer.test", "zeta", "customer.test")
+	live := f.addVerifiedDomain(2, "send.customer.test", "zeta", "customer.test", "customer.test")
 	f.checkSigningDomain("customer.test", AllDomainsFilter(), former)
 	f.mustApply(f.newDNSCheck(former, health.Bad, health.Bad, health.Good, health.Bad)) // lacks the active key
 	f.checkSigningDomain("customer.test", AllDomainsFilter(), live)
@@ -310,9 +330,12 @@ func TestSigningPrefersVerifiableDomain(t *testing.T) {
 
 func TestSigningPrefersClosestThenOldestDomain(t *testing.T) {
 	f := newFixtureRequiringVerification(t)
-	apex := f.addVerifiedDomain(1, "customer.test", "acme", "customer.test")
-	near := f.addVerifiedDomain(2, "a.b.customer.test", "zeta", "customer.test")
-	below := f.addVerifiedDomain(3, "x.a.b.customer.test", "acme", "customer.test")
+	f.raiseStorageVersion()
+	shared := []string{"customer.test", "b.customer.test", "a.b.customer.test", "x.a.b.customer.test"}
+	apex := f.addVerifiedDomain(1, "customer.test", "acme", "customer.test",
+		append(shared, "y.customer.test", "c.a.b.customer.test")...)
+	near := f.addVerifiedDomain(2, "a.b.customer.test", "zeta", "customer.test", append(shared, "c.a.b.customer.test")...)
+	below := f.addVerifiedDomain(3, "x.a.b.customer.test", "acme", "customer.test", shared...)
 	for from, want := range map[string]ID{
 		"customer.test": apex, "y.customer.test": apex, "a.b.customer.test": near, "c.a.b.customer.test": near,
 		"x.a.b.customer.test": below, "b.customer.test": apex, // both are one label away
@@ -327,7 +350,7 @@ func TestSigningPrefersClosestThenOldestDomain(t *testing.T) {
 func TestLostDomainStopsSigning(t *testing.T) {
 	f := newFixtureRequiringVerification(t)
 	old := f.addVerifiedDomain(1, "customer.test", "acme", "customer.test")
-	other := f.addVerifiedDomain(2, "send.customer.test", "acme", "customer.test")
+	other := f.addVerifiedDomain(2, "send.customer.test", "acme", "customer.test", "customer.test")
 	dnsCheck := f.newDNSCheck(old, health.Bad)
 	dnsCheck.Check.PointsToOtherTenant = true
 	f.mustApply(dnsCheck)
@@ -337,6 +360,101 @@ func TestLostDomainStopsSigning(t *testing.T) {
 	f.advanceClock(health.LostAfter)
 	f.mustApply(f.newDNSCheck(other, health.Bad))
 	f.checkSigningDomain("customer.test", TenantDomainFilter("acme"), ID{})
+}
+
+func TestOnlyPlatformSignsUnlistedNames(t *testing.T) {
+	f := newFixtureRequiringVerification(t)
+	own := f.addVerifiedDomain(1, "mail.platform.test", "zeta", "platform.test")
+	customer := f.addVerifiedDomain(2, "send.a.mail.platform.test", "acme", "platform.test", "a.mail.platform.test")
+	f.checkUnsigned("b.mail.platform.test", AllDomainsFilter(), UnsignedNotListed)
+	spec := testPoolSpec()
+	spec.Fallback = platform.Fallback{LocalPart: "via-{tenant}", Domain: mustName("mail.platform.test"), Owner: "zeta"}
+	f.mustApply(platform.PutPool{ID: "default", Spec: spec})
+	f.mustApply(newAddDomain(testID(3), "b.mail.platform.test", zone.ModeCNAME, "acme"))
+	f.checkSigningDomain("b.mail.platform.test", AllDomainsFilter(), own)
+	f.checkSigningDomain("b.mail.platform.test", TenantDomainFilter("zeta"), own)
+	f.checkSigningDomain("b.mail.platform.test", TenantDomainFilter("acme"), ID{})
+	f.checkUnsigned("platform.test", AllDomainsFilter(), UnsignedNotListed)
+	for _, c := range []Command{accounts.PatchTenant{ID: "acme", Suspended: new(true)}, DeleteDomain{ID: customer}} {
+		f.mustApply(c)
+		for _, from := range []string{"a", "send.a", "x.send.a"} {
+			f.checkSigningDomain(from+".mail.platform.test", AllDomainsFilter(), ID{})
+		}
+	}
+}
+
+// No sequence of listings and changes of mode gives an application a name above its domain, other than
+// X for a delegated send.X.
+func TestOnlyAdminListsNamesAbove(t *testing.T) {
+	f := newFixtureRequiringVerification(t)
+	f.raiseStorageVersion()
+	app, id := f.addToken("app", accounts.AccessToken{Role: accounts.RoleApp}), testID(1)
+	names := []string{"corp.test", "send.corp.test", "send.send.corp.test", "promo.corp.test", "send.promo.corp.test"}
+	seen, numAbove := map[string]bool{}, 0
+	var visit func(State, Command)
+	visit = func(st State, c Command) {
+		st, _, _ = st.Apply(st.Index()+1, []Entry{{At: f.now, Actor: app, ActorKind: ActorToken, Command: c}})
+		d, _ := st.Domain(id)
+		key := fmt.Sprint(d.Name, " ", d.Mode, slices.Sorted(slices.Values(d.FromNames)))
+		if seen[key] {
+			return
+		}
+		seen[key] = true
+		for _, from := range d.FromNames {
+			if from.In(d.Name) {
+				continue
+			}
+			numAbove++
+			if d.Mode != zone.ModeDelegated || d.Name.Host() != "send."+from.Host() {
+				t.Errorf("after %T, the application has the domain %s", c, key)
+			}
+		}
+		visit(st, ChangeMode{id, zone.ModeCNAME})
+		visit(st, ChangeMode{id, zone.ModeDelegated})
+		for _, from := range names {
+			visit(st, SetFromNames{id, append(slices.Clone(d.FromNames), mustName(from))})
+		}
+	}
+	for _, n := range names {
+		add := newAddDomain(id, n, zone.ModeCNAME, "acme")
+		add.Keys = nil
+		visit(f.st, add)
+	}
+	if numAbove == 0 {
+		t.Error("the application could never list X for a delegated send.X")
+	}
+}
+
+func TestClaimHasNoSPFUnlessImported(t *testing.T) {
+	f := newFixtureRequiringVerification(t)
+	claim, imported := testID(1), newAddDomain(testID(2), "old.test", zone.ModeCNAME, "acme")
+	imported.Imported = true
+	f.mustApply(newAddDomain(claim, "new.test", zone.ModeCNAME, "acme"))
+	f.mustApply(f.newDNSCheck(claim, health.Bad, health.Bad, health.Bad, health.Good, health.Bad)) // only bounces
+	f.mustApply(imported)
+	check := func(when string, id ID, hasSPF bool) {
+		t.Helper()
+		d := f.domain(id)
+		set, _ := f.servedRRset(id, d.Targets.Bounce.Name.Host(), zone.TypeTXT)
+		if len(set.Data) != 1 || (set.TTL == 0) == hasSPF || (string(set.Data[0][1:]) == "v=spf1 ?all") == hasSPF {
+			t.Errorf("%s: %s has %q with TTL %d, want the pool's record: %t", when, d.Name, set.Data, set.TTL, hasSPF)
+		}
+		if got := f.st.CheckAlignment("zeta", newDMARCIdentifiers(d.Name, "")); (got == AlignmentForeignFrom) != hasSPF {
+			t.Errorf("%s: another login gets %d for %s, want a refusal: %t", when, got, d.Name, hasSPF)
+		}
+		f.checkInvariants()
+	}
+	check("version 2", claim, true)
+	f.raiseStorageVersion()
+	check("raised", claim, false)
+	check("raised", imported.ID, true)
+	f.mustApply(DeleteDomain{ID: claim})
+	check("deleted", claim, false)
+	f.mustApply(RestoreDomain{ID: claim})
+	f.mustApply(f.newDNSCheck(claim))
+	check("verified", claim, true)
+	f.mustApply(DeleteDomain{ID: claim})
+	check("verified and deleted", claim, true)
 }
 
 func TestDomainAndTombstoneLimits(t *testing.T) {

@@ -81,9 +81,15 @@ func readRecordedSnapshot(t *testing.T, name string) (State, error) {
 	if err != nil {
 		return State{}, err
 	}
-	if d := loaded.ChooseDomain(mustName("brought.test"), AllDomainsFilter()).Signer; d == nil ||
-		d.ID != testID(5) {
-		t.Errorf("ChooseDomain(brought.test) = %s, want testID(5)", idOrNone(d))
+	// This import signs for its own name. Its scope includes the parent, which it has not listed.
+	c := loaded.ChooseDomain(mustName("brought.test"), AllDomainsFilter())
+	if c.Reason != UnsignedNotListed || c.Awaited.ID != testID(5) {
+		t.Fatalf("ChooseDomain(brought.test) = %d, %s; want to wait for testID(5)", c.Reason, idOrNone(c.Awaited))
+	}
+	list := SetFromNames{testID(5), []zone.Name{mustName("brought.test")}}
+	listed, _, _ := loaded.Apply(loaded.Index()+1, []Entry{{Command: list}})
+	if d := listed.ChooseDomain(list.Names[0], AllDomainsFilter()).Signer; d == nil || d.ID != testID(5) {
+		t.Errorf("once it is listed, ChooseDomain(brought.test) = %s, want testID(5)", idOrNone(d))
 	}
 	d, ok := loaded.Domain(testID(1))
 	if !ok || len(loaded.ServedRRsets(d)) == 0 || !loaded.IsTombstoned(testID(4)) {

@@ -1,9 +1,12 @@
 package state
 
 import (
+	"slices"
 	"strings"
 
 	"authd/cluster/state/accounts"
+	"authd/cluster/state/health"
+	"authd/zone"
 )
 
 // This file holds the rules that only storage version 2 needs. A cluster follows them until its
@@ -19,4 +22,95 @@ func (w *reconciler) dropNodeMilterTokens() {
 	if w.isVersion2() {
 		w.accounts.DropTokens(func(t *accounts.AccessToken) bool { return strings.HasPrefix(t.Note, "milter on ") })
 	}
+}
+
+// At version 2, a name belongs only to the tenants of the closest domains, whatever they list. Another
+// tenant's domain that lists it has a stored problem.
+
+// tenantsOfClosestDomains returns the tenants of the verified domains that are closest to n. Those
+// are the domains named n, or else those below n whose scope includes it, or else the nearest ones
+// above it.
+func (st State) tenantsOfClosestDomains(n zone.Name) []string {
+	owners := st.tenantsOf(st.indexes[indexOnceVerifiedByName].lookup(n))
+	if len(owners) == 0 {
+		owners = st.tenantsOf(st.indexes[indexBySigningScope].lookupN(n, maxSubdomainsScannedPerMessage))
+	}
+	if len(owners) == 0 {
+		owners = st.tenantsOfEnclosingDomains(n.Parent())
+	}
+	return owners
+}
+
+// keepClosestOwners deletes from owners the tenants that list from, but may not use it yet.
+func (st State) keepClosestOwners(owners []string, from zone.Name) []string {
+	if !st.isVersion2() || len(owners) == 0 {
+		return owners
+	}
+	closest := st.tenantsOfClosestDomains(from)
+	return slices.DeleteFunc(owners, func(tenant string) bool { return !slices.Contains(closest, tenant) })
+}
+
+// isOwnedByCloserDomain reports whether from, a name in the scope of d, belongs only to other tenants.
+func (st State) isOwnedByCloserDomain(d *Domain, from zone.Name) bool {
+	var owners []string
+	switch {
+	case !st.isVersion2():
+	case d.Name.In(from): // only a domain of that very name is closer than d
+		owners = st.tenantsOf(st.indexes[indexOnceVerifiedByName].lookup(from))
+	default:
+		owners = st.tenantsOfClosestDomains(from)
+	}
+	return len(owners) > 0 && !slices.Contains(owners, d.Tenant)
+}
+
+// yieldsToCloserDomain returns the stored result of isOwnedByCloserDomain. The change feed can follow
+// that, because a change of problems has an event.
+func (d *Domain) yieldsToCloserDomain(from zone.Name) bool {
+	return slices.ContainsFunc(d.Problems(), func(p health.Problem) bool {
+		i, isFromName := p.Subject.FromIndex()
+		return isFromName && p.Code == health.CodeFromOfAnotherTenant && i == slices.Index(d.FromNames, from)
+	})
+}
+
+// reassessAfterOwnershipChanges reassesses the domains for which the current command may have changed
+// the result of isOwnedByCloserDomain.
+func (w *writer) reassessAfterOwnershipChanges() {
+	if !w.isVersion2() {
+		return
+	}
+	for i := 0; i < len(w.healthChanges); i++ { // the list may grow
+		c := w.healthChanges[i]
+		for _, d := range [...]*Domain{c.old, c.next} {
+			if d != nil && d.State == DomainVerified && c.changesOwnership() {
+				w.reassessOverlapping(d.Name)
+				break
+			}
+		}
+	}
+}
+
+// reassessOverlapping reassesses the domains that may list a From name which a domain named n owns.
+func (w *writer) reassessOverlapping(n zone.Name) {
+	ids := w.indexes[indexBySigningScope].lookupN(n, maxReassessedAtOnce+1)
+	for ancestor := range n.Suffixes() {
+		ids = append(ids, w.indexes[indexOnceVerifiedByName].lookup(ancestor)...)
+	}
+	w.reassess(ids)
+}
+
+// isBounceOnlyClaim reports whether d is a claim whose bounce record was found. At version 2, that
+// makes SPF pass. It proves nothing: an attacker can claim a name below which the owner has such a
+// record.
+func (d *Domain) isBounceOnlyClaim() bool {
+	_, hasBounceRecord := d.health.Present(health.Bounce)
+	return hasBounceRecord && d.IsClaim()
+}
+
+// indexOfSPFRecords returns the index of the domains that protect the organizational domain with the
+// given key prefix. At version 2, bounce-only claims do so if no other domain does.
+func (st State) indexOfSPFRecords(prefix string) int {
+	if st.isVersion2() && firstKey(&st.indexes[indexByOrgDomain].Table, prefix, prefix) == "" {
+		return indexBounceOnlyClaims
+	}
+	return indexByOrgDomain
 }

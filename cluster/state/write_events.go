@@ -69,7 +69,18 @@ func (w *writer) auditDomain(object api.Object, d *Domain, before, after apply.F
 }
 
 func (w *writer) emitDomain(webhookType string, d *Domain, before, after apply.Fields) {
-	w.emit(webhookType, d.event(), api.EventData{Change: apply.NewChange(api.ObjectDomain, "", before, after)})
+	change := apply.NewChange(api.ObjectDomain, "", before, after)
+	// Signers learn of removed From names only from this field, so it is kept whatever its size.
+	const field = "from_domains"
+	isOmitted := before[field] != after[field] && change.Before[field] != before[field]
+	if isOmitted && !w.isVersion2() {
+		change.OmittedFields--
+		change.Before[field] = before[field]
+		if after != nil {
+			change.After[field] = after[field]
+		}
+	}
+	w.emit(webhookType, d.event(), api.EventData{Change: change})
 }
 
 func (w *writer) emitDomainUpdated(old, d *Domain) {

@@ -19,8 +19,7 @@ const (
 	indexByName             = iota // all domains, by name; anyone can fill it, so read it only with a limit
 	indexOnceVerifiedByName        // all domains but claims, by name
 	indexIncompleteByTenant        // domains that do not sign for all their From names, by tenant and name
-	indexYieldingByTenant          // domains that may yield to a parent, by tenant and name
-	indexYieldingByID              // the same, by ID
+	indexByFromName                // by each proven From name other than its own
 	indexBySigningScope            // by each name above its own for which a domain signs
 	indexByOwnedZone               // verified delegated domains, by name
 	indexByBoundTarget             // by the targets that an admin bound
@@ -32,6 +31,7 @@ const (
 	indexByKeyExposure             // domains with published leaked keys, by the time of the leak
 	indexByRotation                // by the rotations that have left a request
 	indexByOrgDomain               // domains that may pass SPF, by organizational domain and tenant
+	indexBounceOnlyClaims          // likewise; see [Domain.isBounceOnlyClaim]
 	numIndexes
 )
 
@@ -40,6 +40,11 @@ func (st State) appendIndexKeys(k *indexKeys, d *Domain) {
 	k.addName(indexByName, d.Name, d.ID)
 	if !d.IsClaim() {
 		k.addName(indexOnceVerifiedByName, d.Name, d.ID)
+	}
+	for _, n := range d.FromNames {
+		if n != d.Name && d.hasProven(n) {
+			k.addName(indexByFromName, n, d.ID)
+		}
 	}
 	for n := range d.Name.SuffixesBelow(d.SigningScope()) {
 		k.addName(indexBySigningScope, n.Parent(), d.ID)
@@ -81,14 +86,14 @@ func (st State) appendIndexKeys(k *indexKeys, d *Domain) {
 			k.buf = append(k.buf, tenantPrefix...)
 			k.addName(indexIncompleteByTenant, d.Name, d.ID)
 		}
-		if d.mayYieldToParent() {
-			k.finishKey(indexYieldingByID, d.ID)
-			k.buf = append(k.buf, tenantPrefix...)
-			k.addName(indexYieldingByTenant, d.Name, d.ID)
-		}
-		if rank := d.orgDomainVerificationRank(); rank != "" {
+		addByOrgDomain := func(index int) {
 			k.buf = append(cmp.Or(d.RegisteredDomain, d.Name).AppendSortKey(k.buf), exactNameSep...)
-			k.add(indexByOrgDomain, rank+tenantPrefix, d.ID)
+			k.add(index, tenantPrefix, d.ID)
+		}
+		if d.hasSPF() {
+			addByOrgDomain(indexByOrgDomain)
+		} else if d.isBounceOnlyClaim() {
+			addByOrgDomain(indexBounceOnlyClaims)
 		}
 	}
 }

@@ -29,6 +29,7 @@ func (st State) renderAnswers(d *Domain) (zone.Answers, error) {
 		Serial:         d.Serial,
 		DMARC:          d.DMARC,
 		Targets:        d.Targets,
+		NoSPF:          !st.isVersion2() && !d.hasSPF(),
 	}
 	if d.Mode == zone.ModeDelegated {
 		p.Zone = d.Name
@@ -98,6 +99,16 @@ func (d *Domain) rendersLike(old *Domain) bool {
 	sameProof := d.Mode == zone.ModeCNAME || (d.VerifiedAt == 0) == (old.VerifiedAt == 0)
 	return sameProof && d.Serial == old.Serial && d.hasSameSettings(old) &&
 		slices.EqualFunc(d.Rings, old.Rings, sameKeys)
+}
+
+// changesSPF reports whether d, which otherwise renders like old, gets or loses its SPF record. A
+// claim of storage version 2 loses it in the sweep that follows an upgrade or a restore.
+func (st State) changesSPF(old, d *Domain) bool {
+	if st.isVersion2() || d.Mode != zone.ModeCNAME || old.hasSPF() {
+		return false
+	}
+	answers, _ := st.renderAnswers(d)
+	return answers != old.Answers
 }
 
 // An AnswersDelta identifies the domains, pools and platform zones whose answers changed in one or

@@ -193,8 +193,8 @@ func (s *signer) readFeed(ctx context.Context) error {
 				return errors.New("SES does not know tenants, so the token needs --enforces-from")
 			}
 			wanted[item.From] = wantedKey{}
-			// An identity has one RSA key, and signs only with its own name. An item with
-			// ThisNameOnly has the keys of another name, so it gets no identity.
+			// An identity has one RSA key, and signs only with its own name. An item with the keys
+			// of another name gets no identity.
 			for _, key := range item.Selectors {
 				if key.Algorithm == "rsa" && key.Domain == item.From {
 					wanted[item.From] = wantedKey{key.Fingerprint, item.Emergency}

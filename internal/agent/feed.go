@@ -88,8 +88,9 @@ func (s *keyStore) markStale(matches func(q keyQuery, domain string) bool) (mark
 	return marked
 }
 
-// refetchChanged fetches the key sets that items affect, including those of subdomains, for which a
-// domain also signs. An item that names a tenant affects no other, because anyone can claim a name.
+// refetchChanged fetches the key sets that items affect. That includes those of subdomains, because
+// the platform's own domains sign names that the feed omits. An item that names a tenant affects no
+// other.
 func (s *keyStore) refetchChanged(items []api.FromDomainKeys) {
 	changed := map[keyQuery]string{} // the new fingerprints
 	for _, item := range items {

@@ -155,7 +155,8 @@ func (f *fileWriter) loadState() error {
 func (f *fileWriter) applyChangesThrottled(ctx context.Context, page api.SigningChanges) error {
 	f.lastPageCausedReload = false
 	err := f.applyChanges(ctx, page)
-	if f.lastPageCausedReload {
+	const fullPage = 1000 // More changes are waiting, and a pause would let one tenant delay them.
+	if f.lastPageCausedReload && len(page.Items) < fullPage {
 		select {
 		case <-time.After(mailServerReloadCooldown):
 		case <-ctx.Done():
@@ -275,7 +276,7 @@ func (f *fileWriter) updateFiles(
 			}
 			next.TableDomains[from] = old
 			f.logger.Warn("cannot fetch the keys of a domain", "from", from, "error", missing[from])
-		case len(item.Selectors) == 0 && item.NoKeyAction == "" && !namesParent(item):
+		case len(item.Selectors) == 0 && item.NoKeyAction == "" && item.SigningDomain == "":
 			delete(next.TableDomains, from)
 		default:
 			next.TableDomains[from] = lookupTableDomain{FromDomainKeys: item}
@@ -466,14 +467,11 @@ func (s outputDirState) clone() outputDirState {
 	return s
 }
 
-// missingKeyEntry returns the table entry for a domain whose keys are not in the files.
+// missingKeyEntry returns the table entry for a domain whose keys are not in the files. It keeps
+// the other fields, without which an agent of v0.10.0 would let a parent domain sign.
 func missingKeyEntry(item api.FromDomainKeys) lookupTableDomain {
-	return lookupTableDomain{FromDomainKeys: api.FromDomainKeys{
-		From:            item.From,
-		NoKeyAction:     reasonKeyNotInFiles,
-		ThisNameOnly:    item.ThisNameOnly,
-		DeferSubdomains: item.DeferSubdomains,
-	}}
+	item.Selectors, item.NoKeyAction = nil, api.NoKeyDeferMail
+	return lookupTableDomain{FromDomainKeys: item}
 }
 
 // handleFeedError keeps the files safe while the feed cannot be followed. If the token was revoked,

@@ -141,7 +141,7 @@ func selectorsInTables(t *testing.T, format, dir string) map[string]string {
 			}
 			s := strings.SplitN(value, ":", 3)
 			checkKeyFile(name, s[0], s[1], s[2])
-			if from, ok := strings.CutPrefix(pattern, "*@"); ok && !strings.HasPrefix(from, "*.") {
+			if from, ok := strings.CutPrefix(pattern, "*@"); ok {
 				out[from] = s[1]
 			}
 		}
@@ -157,9 +157,7 @@ func selectorsInTables(t *testing.T, format, dir string) map[string]string {
 				t.Fatalf("the domains table refers to %s, which is not in the selectors table", domain)
 			}
 			checkKeyFile(word, domain, selector, filepath.Join(dir, "keys", domain, selector+".pem"))
-			if !strings.HasPrefix(word, "*.") {
-				out[strings.TrimSuffix(word, ":")] = selector
-			}
+			out[strings.TrimSuffix(word, ":")] = selector
 		}
 	case "pem":
 		for _, line := range readTable("keys.txt") {
@@ -168,9 +166,7 @@ func selectorsInTables(t *testing.T, format, dir string) map[string]string {
 				continue // delay or refuse
 			}
 			checkKeyFile(s[0], s[1], s[2], s[4])
-			if !strings.HasPrefix(s[0], "*.") {
-				out[s[0]] = s[2]
-			}
+			out[s[0]] = s[2]
 		}
 	}
 	return out

@@ -26,7 +26,7 @@ const (
 	// to cached keys.
 	fetchWaitTimeout = 3 * time.Second
 	// maxKeySets limits memory use. A key set takes about 5 KB, or twice that if the agent signs
-	// with it. Each subdomain of a customer's domain has its own set, so their number is otherwise
+	// with it. Each subdomain of a platform's domain has its own set, so their number is otherwise
 	// unbounded. The least recently used set is evicted.
 	maxKeySets = 100_000
 	// defaultMaxAge is the default of cache_ttl, which can only shorten a lease.

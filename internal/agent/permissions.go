@@ -37,7 +37,7 @@ func (o *outputConfig) checkMailServerAccess() (errs []error) {
 	if requiresSafeKeys {
 		config, err := readOpenDKIMConfig(openDKIMConfigPath)
 		if err == nil {
-			errs = o.checkOpenDKIMTablePaths(config)
+			errs = o.checkOpenDKIMConfig(config)
 		} else if !errors.Is(err, fs.ErrNotExist) { // OpenDKIM may run in another container
 			return []error{err}
 		}
@@ -75,9 +75,13 @@ func readOpenDKIMConfig(path string) (map[string]string, error) {
 	return settings, nil
 }
 
-// checkOpenDKIMTablePaths returns an error for each table that OpenDKIM's configuration expects at
-// another path or with another table type.
-func (o *outputConfig) checkOpenDKIMTablePaths(config map[string]string) (errs []error) {
+// checkOpenDKIMConfig returns an error for each setting with which OpenDKIM cannot use the tables.
+func (o *outputConfig) checkOpenDKIMConfig(config map[string]string) (errs []error) {
+	// Only the first byte of a Boolean value counts (opendkim.conf(5)).
+	if strings.IndexAny(config["multiplesignatures"], "TtYy1") == 0 {
+		errs = append(errs, fmt.Errorf("%s sets MultipleSignatures, which defers all mail: remove that line",
+			openDKIMConfigPath))
+	}
 	if config["include"] != "" {
 		return nil // the included file may configure the tables
 	}

@@ -22,6 +22,8 @@ func TestMisconfiguredOpenDKIMTablesReported(t *testing.T) {
 		"good":          {valid, nil},
 		"without file:": {strings.Replace(valid, "file:"+dir+"/KeyTable", dir+"/KeyTable", 1), nil},
 		"included":      {"Include /etc/opendkim/authd.conf\n", nil},
+		"one signature": {valid + "MultipleSignatures no\n", nil},
+		"cosigning":     {valid + "MultipleSignatures Yes\n", []string{"sets MultipleSignatures"}},
 		"nothing": {"UserID opendkim\n", []string{`"" as KeyTable: change it to KeyTable file:` + dir,
 			`"" as SigningTable: change it to SigningTable refile:` + dir}},
 		"another directory": {strings.ReplaceAll(valid, dir, "/etc/opendkim"),
@@ -37,9 +39,9 @@ func TestMisconfiguredOpenDKIMTablesReported(t *testing.T) {
 		if err != nil {
 			t.Fatal(err)
 		}
-		got := o.checkOpenDKIMTablePaths(config)
+		got := o.checkOpenDKIMConfig(config)
 		if len(got) != len(tt.want) {
-			t.Errorf("%s: checkOpenDKIMTablePaths() = %v, want %d errors", name, got, len(tt.want))
+			t.Errorf("%s: checkOpenDKIMConfig() = %v, want %d errors", name, got, len(tt.want))
 			continue
 		}
 		for i, err := range got {

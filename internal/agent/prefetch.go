@@ -5,7 +5,6 @@ import (
 	"context"
 	"log/slog"
 	"net/http"
-	"strings"
 	"sync"
 	"sync/atomic"
 	"time"
@@ -32,9 +31,6 @@ type keyPrefetcher struct {
 	// pendingFingerprints maps each query that must be fetched to the fingerprint of its keys in
 	// the feed.
 	pendingFingerprints map[keyQuery]string
-	// keylessDomains contains the From: domains that have no keys, and for which a parent domain's key
-	// must not sign.
-	keylessDomains map[keyQuery]keylessDomain
 	// capacity limits the entries in sets and pendingFingerprints, and divides them among
 	// registered domains.
 	capacity *fairqueue.Semaphore
@@ -43,11 +39,6 @@ type keyPrefetcher struct {
 	seenInInitialListing map[keyQuery]bool
 	initialListingDone   bool          // the initial listing has been read to the end
 	wake                 chan struct{} // signals run that there are pending queries
-}
-
-type keylessDomain struct {
-	coversSubdomains bool
-	parent           string // the domain above that signs instead, if the feed names one
 }
 
 const (
@@ -65,7 +56,6 @@ func newKeyPrefetcher(n *failoverClient, c *diskCache, logger *slog.Logger) (*ke
 		now:                 time.Now,
 		sets:                map[keyQuery]*keySet{},
 		pendingFingerprints: map[keyQuery]string{},
-		keylessDomains:      map[keyQuery]keylessDomain{},
 		capacity:            fairqueue.NewSemaphore(maxKeySets),
 		wake:                make(chan struct{}, 1),
 	}
@@ -84,7 +74,6 @@ func (p *keyPrefetcher) applyChanges(page api.SigningChanges) {
 	if page.StartsFullList {
 		p.seenInInitialListing = map[keyQuery]bool{}
 		p.initialListingDone = false
-		clear(p.keylessDomains)
 		clear(p.pendingFingerprints)
 		p.capacity = fairqueue.NewSemaphore(maxKeySets)
 	}
@@ -93,7 +82,6 @@ func (p *keyPrefetcher) applyChanges(page api.SigningChanges) {
 		if !p.initialListingDone {
 			p.seenInInitialListing[q] = true
 		}
-		delete(p.keylessDomains, q)
 		current := p.sets[q]
 		_, wasPending := p.pendingFingerprints[q]
 		delete(p.pendingFingerprints, q)
@@ -109,11 +97,6 @@ func (p *keyPrefetcher) applyChanges(page api.SigningChanges) {
 				p.capacity.Release(bucket, 1)
 			}
 			p.remove(q)
-			if namesParent(item) {
-				p.keylessDomains[q] = keylessDomain{coversSubdomains: !item.ThisNameOnly, parent: item.SigningDomain}
-			} else if item.NoKeyAction != "" && !defersUnlessParentSigns(item) {
-				p.keylessDomains[q] = keylessDomain{coversSubdomains: !item.ThisNameOnly}
-			}
 		case !known && !p.capacity.TryAcquire(bucket, 1):
 		case current == nil || !current.renewedByFeed:
 			p.pendingFingerprints[q] = feedFingerprint(item)
@@ -147,30 +130,14 @@ func (p *keyPrefetcher) remove(q keyQuery) {
 	}
 }
 
-// lookup returns the prefetched keys for q.FromDomain or its closest parent domain, or nil if there are
-// none. A nil prefetcher has no keys.
+// lookup returns the prefetched keys for q, or nil. A nil prefetcher has no keys.
 func (p *keyPrefetcher) lookup(q keyQuery) *keySet {
 	if p == nil {
 		return nil
 	}
 	p.mu.Lock()
 	defer p.mu.Unlock()
-	from := q.FromDomain
-	for ok := true; ok; _, q.FromDomain, ok = strings.Cut(q.FromDomain, ".") {
-		// The keys of a domain below q.FromDomain are for that name only.
-		if set := p.sets[q]; set != nil && (q.FromDomain == from || q.FromDomain == set.signingDomain) {
-			return set
-		}
-		// Until the listing is complete, a name in between may belong to another domain.
-		keyless, isKeyless := p.keylessDomains[q]
-		if keyless.coversSubdomains || isKeyless && q.FromDomain == from || !p.initialListingDone {
-			if keyless.parent == "" || !p.initialListingDone {
-				break
-			}
-			q.FromDomain = "." + keyless.parent // skip the names in between
-		}
-	}
-	return nil
+	return p.sets[q]
 }
 
 // prefetchRetryDelay is the delay after a batch that did not succeed completely.

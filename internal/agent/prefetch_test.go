@@ -47,49 +47,19 @@ func TestPrefetchedKeysServedWhileNodesDown(t *testing.T) {
 		api.FromDomainKeys{From: "suspended." + sampleFromDomain, NoKeyAction: api.NoKeyRejectMail})
 	s.cluster.setDown(true, "one", "two")
 	for from, want := range map[string]string{
-		sampleFromDomain:           "one",
-		"news." + sampleFromDomain: "one",
-		"zeta.example":             "two",
+		sampleFromDomain: "one",
+		"zeta.example":   "two",
 	} {
 		if got := s.activeSelector(t, from); got != want {
 			t.Errorf("selector for %s = %q, want %q", from, got, want)
 		}
 	}
 	for _, from := range []string{"suspended." + sampleFromDomain,
-		"any.suspended." + sampleFromDomain, "unknown.example"} {
+		"unlisted." + sampleFromDomain, "unknown.example"} {
 		s.get(t, "/v1/dkim/"+from, http.StatusServiceUnavailable)
 	}
 	s.clock.advance(25 * time.Hour)
 	s.get(t, "/v1/dkim/"+sampleFromDomain, http.StatusServiceUnavailable)
-}
-
-func TestPrefetchedKeysFollowClosestItem(t *testing.T) {
-	c := newFakeCluster()
-	c.setKey("parent.example", "one")
-	c.setKey("other.suspended.parent.example", "two")
-	c.setKey("send.top.example", "three")
-	c.signingDocsByDomain["top.example"] = c.signingDocsByDomain["send.top.example"]
-	top := thisNameOnly(feedItem("send.top.example", "three"), false)
-	top.From = "top.example"
-	s := newPrefetchingAgent(t, c, nil, feedItem("parent.example", "one"), top,
-		feedItem("other.suspended.parent.example", "two"),
-		api.FromDomainKeys{From: "suspended.parent.example", NoKeyAction: api.NoKeyRejectMail},
-		api.FromDomainKeys{From: "lost.parent.example", NoKeyAction: api.NoKeyDeferMail},
-		thisNameOnly(api.FromDomainKeys{From: "above.parent.example", NoKeyAction: api.NoKeyRejectMail}, false))
-	s.cluster.setDown(true, "one", "two")
-	for from, want := range map[string]string{
-		"other.suspended.parent.example": "two",
-		"lost.parent.example":            "one",
-		"any.above.parent.example":       "one",
-		"top.example":                    "three",
-	} {
-		if got := s.activeSelector(t, from); got != want {
-			t.Errorf("selector for %s = %q, want %q", from, got, want)
-		}
-	}
-	for _, from := range []string{"above.parent.example", "any.top.example"} {
-		s.get(t, "/v1/dkim/"+from, http.StatusServiceUnavailable)
-	}
 }
 
 func TestPrefetchedKeysFollowChangeFeed(t *testing.T) {
@@ -169,25 +139,5 @@ func TestOneDomainCannotExhaustPrefetchCapacity(t *testing.T) {
 	prefetcher.applyChanges(feedPage("1", 2, items[0]))
 	if prefetcher.pendingFingerprints[keyQuery{FromDomain: items[0].From}] == "" {
 		t.Error("a pending query was dropped when its feed item was repeated, want it to stay pending")
-	}
-}
-
-func TestPrefetcherSkipsToNamedParent(t *testing.T) {
-	parent := &keySet{signingDomain: "corp.example"}
-	p := &keyPrefetcher{
-		sets: map[keyQuery]*keySet{
-			{"", "corp.example"}:     parent,
-			{"", "lab.corp.example"}: {signingDomain: "lab.corp.example"},
-		},
-		keylessDomains:     map[keyQuery]keylessDomain{},
-		initialListingDone: true,
-	}
-	p.applyChanges(api.SigningChanges{Items: []api.FromDomainKeys{
-		{From: "x.lab.corp.example", SigningDomain: "corp.example"},
-	}})
-	for _, from := range []string{"x.lab.corp.example", "y.x.lab.corp.example"} {
-		if got := p.lookup(keyQuery{"", from}); got != parent {
-			t.Errorf("lookup(%s) = %+v, want the keys of corp.example", from, got)
-		}
 	}
 }

@@ -1,7 +1,6 @@
 package agent
 
 import (
-	"cmp"
 	"fmt"
 	"maps"
 	"slices"
@@ -67,130 +66,46 @@ var tableFormats = map[string]func(items []api.FromDomainKeys, keyPath keyPathFu
 	"pem":      pemTables,
 }
 
-// reasonKeyNotInFiles is the NoKeyAction of a domain that has keys which are not in the files. Its
-// mail is deferred, even if a parent domain's key could sign it.
-const reasonKeyNotInFiles = "owed"
-
-// wildcard begins a name in the tables that stands for all names below the rest.
-const wildcard = "*."
-
-// feedItemsForTables returns the items to write to the tables: one for each name, and one with a
-// wildcard for its subdomains. A mail server uses the closest match. An internationalized name
-// appears in both its ASCII and Unicode forms, because From: may use either.
+// feedItemsForTables returns the items to write to the tables. An internationalized name appears in
+// both its ASCII and Unicode forms, because From: may use either.
 func feedItemsForTables(from map[string]lookupTableDomain) (items []api.FromDomainKeys) {
-	add := func(prefix string, item api.FromDomainKeys) {
-		name := item.From
-		if defersUnlessParentSigns(item) && len(inheritedItem(from, name).Selectors) > 0 {
-			return
+	for _, name := range slices.Sorted(maps.Keys(from)) {
+		item := from[name].FromDomainKeys
+		if len(item.Selectors) == 0 && item.NoKeyAction != api.NoKeyRejectMail {
+			item.NoKeyAction = api.NoKeyDeferMail // the nodes and agents of v0.10.0 have other values too
 		}
-		if namesParent(item) {
-			item = inheritedItem(from, "."+item.SigningDomain)
-		}
-		if item.NoKeyAction == reasonKeyNotInFiles {
-			item.NoKeyAction = api.NoKeyDeferMail
-		}
-		item.From = prefix + name
 		items = append(items, item)
-		if unicode, _ := idna.Lookup.ToUnicode(name); unicode != name {
-			item.From = prefix + unicode
+		if item.From, _ = idna.Lookup.ToUnicode(name); item.From != name {
 			items = append(items, item)
 		}
 	}
-	for _, name := range slices.Sorted(maps.Keys(from)) {
-		add("", from[name].FromDomainKeys)
-		if item, ok := forSubdomains(from[name].FromDomainKeys); ok {
-			add(wildcard, item)
-		}
-	}
 	return items
-}
-
-// forSubdomains returns the part of item that applies to the names below it, if there is one.
-func forSubdomains(item api.FromDomainKeys) (_ api.FromDomainKeys, ok bool) {
-	if !item.ThisNameOnly {
-		return item, item.From != ""
-	}
-	return api.FromDomainKeys{From: item.From, NoKeyAction: api.NoKeyDeferMail}, item.DeferSubdomains
-}
-
-// defersUnlessParentSigns reports whether item defers mail only if no parent domain signs it.
-func defersUnlessParentSigns(item api.FromDomainKeys) bool {
-	return item.NoKeyAction == api.NoKeyDeferMail && item.SigningDomain == ""
-}
-
-// namesParent reports whether item stands for the item of its SigningDomain, which is above it.
-func namesParent(item api.FromDomainKeys) bool {
-	return len(item.Selectors) == 0 && item.NoKeyAction == "" && strings.HasSuffix(item.From, "."+item.SigningDomain)
-}
-
-// inheritedItem returns the closest item above name, or else a deferral. It skips those that defer
-// mail only if no parent signs.
-func inheritedItem(from map[string]lookupTableDomain, name string) api.FromDomainKeys {
-	for _, n, ok := strings.Cut(name, "."); ok; _, n, ok = strings.Cut(n, ".") {
-		switch item, ok := forSubdomains(from[n].FromDomainKeys); {
-		case namesParent(item):
-			return inheritedItem(from, "."+item.SigningDomain)
-		case ok && !defersUnlessParentSigns(item):
-			return item
-		}
-	}
-	return api.FromDomainKeys{NoKeyAction: api.NoKeyDeferMail}
 }
 
 // openDKIMTables returns a KeyTable and a SigningTable (of type refile). A key is named after its
 // From: domain, so a rotation changes only the KeyTable. OpenDKIM signs all mail with one
 // algorithm, so only RSA keys are listed.
 //
-// OpenDKIM defers mail whose key it cannot read, so all mail that must wait is mapped to a key
-// without a file. OpenDKIM cannot reject mail from a subdomain while signing mail from its parent,
-// so that mail is deferred too.
+// The last line maps all other mail to a key without a file, which defers it. On-NoSignature cannot
+// replace that, because any DKIM-Signature field satisfies it. With MultipleSignatures, that line
+// would match every message, so the tables have no cosigning keys.
 func openDKIMTables(items []api.FromDomainKeys, keyPath keyPathFunc) []lookupTable {
 	const noKeyName = "no-key"
 	keyTable := lookupTable{name: "KeyTable", linesByFirstWord: map[string]string{}, referencedByLaterTable: true}
 	signingTable := lookupTable{name: "SigningTable", linesByFirstWord: map[string]string{}}
-	noKey := api.SigningSelector{Domain: noKeyName, Selector: noKeyName}
-	keyTable.linesByFirstWord[noKeyName] = fmt.Sprintf("%s %s:%s:%s", noKeyName, noKeyName, noKeyName, keyPath(noKey))
-	addSigningLine := func(pattern, name string) {
-		line := pattern + " " + name
-		signingTable.linesByFirstWord[line] = line
-		signingTable.lineOrder = append(signingTable.lineOrder, line)
+	add := func(pattern, name string, s api.SigningSelector) {
+		keyTable.linesByFirstWord[name] = fmt.Sprintf("%s %s:%s:%s", name, s.Domain, s.Selector, keyPath(s))
+		signingTable.linesByFirstWord[pattern] = pattern + " " + name
+		signingTable.lineOrder = append(signingTable.lineOrder, pattern)
 	}
-	// OpenDKIM uses the first matching line, so exact names precede wildcards, and longer names
-	// precede shorter ones.
-	items = slices.Clone(items)
-	slices.SortStableFunc(items, func(a, b api.FromDomainKeys) int {
-		return cmp.Or(strings.Count(a.From, wildcard)-strings.Count(b.From, wildcard),
-			strings.Count(b.From, ".")-strings.Count(a.From, "."))
-	})
-	// With MultipleSignatures, OpenDKIM uses all matching lines instead of the first. See
-	// docs/how-to/mail-servers.md. A wildcard without a key would then stop the domains below it.
-	multipleSignatures := false
-	hasKeyBelow := map[string]bool{}
 	for _, from := range items {
-		hasKey := false
 		for _, s := range from.Selectors {
-			if s.Algorithm != "rsa" {
-				continue
+			if s.Algorithm == "rsa" && s.Domain == from.SigningDomain {
+				add("*@"+from.From, from.From, s)
 			}
-			name := strings.TrimPrefix(from.From, wildcard)
-			for _, n, ok := strings.Cut(name, "."); ok; _, n, ok = strings.Cut(n, ".") {
-				hasKeyBelow[wildcard+n] = true
-			}
-			if s.Domain != from.SigningDomain {
-				name += "/" + s.Domain // the platform's own signature
-				multipleSignatures = true
-			}
-			keyTable.linesByFirstWord[name] = fmt.Sprintf("%s %s:%s:%s", name, s.Domain, s.Selector, keyPath(s))
-			addSigningLine("*@"+from.From, name)
-			hasKey = true
-		}
-		if !hasKey && !(multipleSignatures && hasKeyBelow[from.From]) {
-			addSigningLine("*@"+from.From, noKeyName)
 		}
 	}
-	if !multipleSignatures {
-		addSigningLine("*", noKeyName)
-	}
+	add("*", noKeyName, api.SigningSelector{Domain: noKeyName, Selector: noKeyName})
 	return []lookupTable{keyTable, signingTable}
 }
 
@@ -222,7 +137,7 @@ func eximTables(items []api.FromDomainKeys, _ keyPathFunc) []lookupTable {
 	return []lookupTable{selectors, domains}
 }
 
-// pemTables returns one table for custom programs. Each line has a From: domain or a wildcard,
+// pemTables returns one table for custom programs. Each line has a From: domain or "*",
 // followed either by the d= domain, selector, algorithm and key path, or by "reject" or "defer".
 func pemTables(items []api.FromDomainKeys, keyPath keyPathFunc) []lookupTable {
 	t := lookupTable{name: "keys.txt", linesByFirstWord: map[string]string{}}

@@ -6,7 +6,7 @@ import (
 	"os"
 	"os/exec"
 	"path/filepath"
-	"slices"
+	"reflect"
 	"strings"
 	"testing"
 
@@ -25,19 +25,12 @@ func newWriterWithMixedDomains(t *testing.T, format string) (*fileWriter, *fakeC
 		feedItemWithSelectors("parent.example", "p1"),
 		{From: "suspended.parent.example", NoKeyAction: api.NoKeyRejectMail},
 		feedItemWithSelectors("other.suspended.parent.example", "o1"),
-		{From: "new.parent.example", NoKeyAction: api.NoKeyDeferMail}, // its parent signs in the meantime
+		{From: "new.parent.example", NoKeyAction: api.NoKeyDeferMail},
 		{From: "new.example", NoKeyAction: api.NoKeyDeferMail},
 		feedItemWithSelectors("xn--bcher-kva.example", "b1"),
-		{From: "lost.suspended.parent.example", NoKeyAction: api.NoKeyDeferMail},
-		{From: "broken.suspended.parent.example", SigningDomain: "parent.example"},
-		{From: "lost.broken.suspended.parent.example", NoKeyAction: api.NoKeyDeferMail},
-		{From: "mid.suspended.parent.example", SigningDomain: "parent.example", ThisNameOnly: true},
-		{From: "keyless.parent.example", SigningDomain: "keyless.parent.example", NoKeyAction: api.NoKeyDeferMail},
-		thisNameOnly(feedItemWithSelectors("top.example", "t1"), false),
-		{From: "new.top.example", NoKeyAction: api.NoKeyDeferMail},
-		thisNameOnly(feedItemWithSelectors("lost.example", "l1"), true),
-		thisNameOnly(feedItemWithSelectors("lost.parent.example", "l2"), true),
-		thisNameOnly(api.FromDomainKeys{From: "above.parent.example", NoKeyAction: api.NoKeyRejectMail}, false),
+		// A node of v0.10.0 sends the first kind of item, and its agent saves the second.
+		{From: "broken.parent.example", SigningDomain: "parent.example"},
+		{From: "owed.parent.example", NoKeyAction: "owed"},
 	} {
 		items[item.From] = item
 	}
@@ -51,46 +44,23 @@ func newWriterWithMixedDomains(t *testing.T, format string) (*fileWriter, *fakeC
 	}
 	return f, clock, map[string]string{
 		"parent.example":                 "p1",
-		"any.parent.example":             "p1",
-		"new.parent.example":             "p1",
-		"any.new.parent.example":         "p1",
+		"any.parent.example":             "defer",
+		"new.parent.example":             "defer",
 		"suspended.parent.example":       "reject",
-		"any.suspended.parent.example":   "reject",
 		"other.suspended.parent.example": "o1",
-		"lost.suspended.parent.example":  "defer",
-
-		"broken.suspended.parent.example":      "p1",
-		"any.broken.suspended.parent.example":  "p1",
-		"lost.broken.suspended.parent.example": "p1",
-		"mid.suspended.parent.example":         "p1",
-		"any.mid.suspended.parent.example":     "reject",
-
-		"keyless.parent.example":   "defer",
-		"top.example":              "t1",
-		"any.top.example":          "defer",
-		"new.top.example":          "defer",
-		"lost.example":             "l1",
-		"any.lost.example":         "defer",
-		"lost.parent.example":      "l2",
-		"any.lost.parent.example":  "p1",
-		"above.parent.example":     "reject",
-		"any.above.parent.example": "p1",
-		"new.example":              "defer",
-		"any.new.example":          "defer",
-		"unknown.example":          "defer",
-		"example":                  "defer",
-		"xn--bcher-kva.example":    "b1",
-		"bücher.example":           "b1",
-		"shop.bücher.example":      "b1",
+		"any.suspended.parent.example":   "defer",
+		"broken.parent.example":          "defer",
+		"owed.parent.example":            "defer",
+		"new.example":                    "defer",
+		"example":                        "defer",
+		"shop.bücher.example":            "defer",
+		"unknown.example":                "defer",
+		"xn--bcher-kva.example":          "b1",
+		"bücher.example":                 "b1",
 	}
 }
 
-func thisNameOnly(item api.FromDomainKeys, deferSubdomains bool) api.FromDomainKeys {
-	item.ThisNameOnly, item.DeferSubdomains = true, deferSubdomains
-	return item
-}
-
-func TestPEMTableHasWildcardsForSubdomains(t *testing.T) {
+func TestPEMTableHasExactNames(t *testing.T) {
 	f, _, want := newWriterWithMixedDomains(t, "pem")
 	text, err := os.ReadFile(filepath.Join(f.Dir, "keys.txt"))
 	if err != nil {
@@ -109,23 +79,14 @@ func TestPEMTableHasWildcardsForSubdomains(t *testing.T) {
 	}
 }
 
-// With MultipleSignatures, OpenDKIM defers mail if any matching line has no key.
-func TestSuspendedParentDoesNotStopCosignedMailInOpenDKIM(t *testing.T) {
-	child := feedItemWithSelectors("child.parent.example", "c1")
-	child.Selectors = append(child.Selectors, feedItemWithSelectors("platform.example", "p1").Selectors...)
-	items := feedItemsForTables(map[string]lookupTableDomain{
-		"parent.example": {FromDomainKeys: api.FromDomainKeys{From: "parent.example", NoKeyAction: api.NoKeyRejectMail}},
-		child.From:       {FromDomainKeys: child},
-	})
-	var got []string
-	for _, line := range openDKIMTables(items, func(api.SigningSelector) string { return "" })[1].lineOrder {
-		pattern, key, _ := strings.Cut(line, " ")
-		if isMatch, _ := filepath.Match(pattern, "a@"+child.From); isMatch {
-			got = append(got, key)
-		}
-	}
-	if want := []string{child.From, child.From + "/send.platform.example"}; !slices.Equal(got, want) {
-		t.Errorf("keys for %s = %q, want %q", child.From, got, want)
+// Whether a pool cosigns must make no difference to OpenDKIM, whose settings the agent cannot change.
+func TestOpenDKIMTablesIgnoreCosigningKeys(t *testing.T) {
+	item := feedItemWithSelectors("acme.example", "a1")
+	keyPath := func(s api.SigningSelector) string { return s.Selector }
+	want := openDKIMTables([]api.FromDomainKeys{item}, keyPath)
+	item.Selectors = append(item.Selectors, feedItemWithSelectors("platform.example", "p1").Selectors...)
+	if got := openDKIMTables([]api.FromDomainKeys{item}, keyPath); !reflect.DeepEqual(got, want) {
+		t.Errorf("tables with a cosigning key = %v, want %v", got, want)
 	}
 }
 
@@ -169,7 +130,7 @@ func TestInaccessibleImportedKeyDefersMail(t *testing.T) {
 		"parent.example": {FromDomainKeys: feedItemWithSelectors("parent.example", "p1")},
 		imported.From:    {FromDomainKeys: imported},
 	})
-	if len(got) != 4 || got[0].From != imported.From || got[0].NoKeyAction != api.NoKeyDeferMail {
+	if len(got) != 2 || got[0].From != imported.From || got[0].NoKeyAction != api.NoKeyDeferMail {
 		t.Errorf("feedItemsForTables() = %+v, want a delay for %s", got, imported.From)
 	}
 }
@@ -190,8 +151,7 @@ func TestEximTablesDistinguishRejectFromDefer(t *testing.T) {
 	}
 }
 
-// OpenDKIM cannot reject mail from a subdomain while signing mail from its parent, so it defers
-// that mail.
+// OpenDKIM cannot reject the mail of a single domain, so it defers that mail.
 func TestOpenDKIMTablesSignOrDefer(t *testing.T) {
 	opendkim := zonetest.RequirePrograms(t, "opendkim")[0]
 	f, _, want := newWriterWithMixedDomains(t, "opendkim")

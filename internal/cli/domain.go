@@ -219,7 +219,7 @@ func (c *domainShowCmd) Run(s *session) error {
 				"To set one, run: authd pool set %s --reply-host HOST\n", d.Domain.Name, d.Domain.Pool)
 		}
 		if len(d.Keys) > 0 {
-			fmt.Fprintf(w, "\nKeys, which sign for %s and its subdomains:\n\n", d.SigningScope)
+			fmt.Fprintf(w, "\nKeys, which sign for the listed names up to %s:\n\n", d.SigningScope)
 			printKeys(w, d.Keys)
 		}
 		printDMARCResults(w, &d)
@@ -336,12 +336,14 @@ type domainSetCmd struct {
 	FromDomains  []string `placeholder:"NAME" help:"All domains of the tenant's From addresses, at most ten."`
 	Pool         *string  `help:"New pool. A planned rotation replaces the key that the old pool's signers hold."`
 	DMARCPolicy  *string  `placeholder:"POLICY" help:"DMARC policy of the domain. An empty value removes it."`
-	SigningScope *string  `placeholder:"NAME" help:"Highest parent domain in From: addresses for which it signs."`
+	SigningScope *string  `placeholder:"NAME" help:"Highest of its From domains for which it may sign."`
 	Reason       string   `help:"Reason to record in the audit log."`
 }
 
 func (domainSetCmd) Help() string {
-	return `An empty signing scope permits the highest that the customer's DNS allows.
+	return `A domain signs only for its own name and its From domains. Only an admin can list a name above it,
+except X for a delegated send.X. An empty signing scope permits the highest name that the customer's
+DNS allows.
 
     authd domain set send.customer.example --pool bulk
     authd domain set customer.example --dmarc-policy "v=DMARC1; p=none; rua=mailto:dmarc@customer.example"

@@ -42,8 +42,10 @@ rejected. To ignore a column, prefix its name with #.
     tenant, domain    required
     mode              cname or delegated (default: the same as for "authd domain add")
     pool              pool ID (default: the tenant's)
-    signing_scope     with key_file, the highest From: domain that the key signs for
-                      (default: the domain itself)
+    from_domains      up to ten domains of From: addresses, separated by spaces
+                      (default: the domain itself, and its signing_scope)
+    signing_scope     with key_file, the highest From: domain that the key may sign for
+                      (default: the highest of from_domains and the domain itself)
     cname_targets     in CNAME mode, the customer's existing CNAMEs and their targets;
                       empty if the key is published as a TXT record
     return_path_domain, tracking_domain

@@ -105,7 +105,9 @@ func (s *mailServer) followKeyChanges(ctx context.Context) {
 		}
 		s.mu.Lock()
 		for _, item := range page.Items {
-			if item.RegisteredDomain == "" { // skip subdomains of a domain that is also in the feed
+			// A customer with send.acme.example sends from acme.example, if the domain lists that.
+			isParent := func(other api.FromDomainKeys) bool { return other.From == item.RegisteredDomain }
+			if s.senders[item.From] != nil || !slices.ContainsFunc(page.Items, isParent) {
 				s.updateSender(item)
 			}
 		}

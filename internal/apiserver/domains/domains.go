@@ -3,6 +3,7 @@ package domains
 import (
 	"context"
 	"net/http"
+	"slices"
 	"sync"
 	"time"
 
@@ -51,7 +52,8 @@ func (a *API) registerDomains(routes *request.Routes) {
 		"must see it twice. Silent name servers are a problem of the domain, not an error.",
 	), a.verifyDomain)
 	request.Register(routes, request.Op("set-from-domains", "PUT"+path+"/from-domains", "Set the From domains",
-		"Each is the domain's name, a name below it, or one above it up to the registered domain.",
+		"The domain signs only for its own name and these. Each is at or below its name, or above it up to the",
+		"registered domain. Only an admin can add a name above, except `X` for a delegated `send.X`.",
 		"authd checks the DMARC policy of a new name before it approves mail from there.",
 	), a.setFromDomains)
 }
@@ -97,8 +99,32 @@ func (a *API) setFromDomains(ctx context.Context, in *struct {
 		}
 		command.Names = append(command.Names, name)
 	}
+	// The state machine repeats this check.
+	if r := d.AuthorizeFromNames(command.Names, request.FromContext(ctx).Caller.Role); r != nil {
+		return nil, request.FromRejection(r)
+	}
+	if err := checkFromNamesLen(command.Names, d.FromNames); err != nil {
+		return nil, err
+	}
 	_, err = a.Write(ctx, in.WaitParam, in.Reason, command)
 	return domainResponseAfterWrite(ctx, a.Writer, d.ID, err)
+}
+
+// maxFromNamesLen limits a list of From names with its separators, so that an old and a new list fit
+// in an event of ordinary size.
+const maxFromNamesLen = 490
+
+// checkFromNamesLen returns an error if names is too long to replace current. A longer list from an
+// earlier release may stay as it is, or lose names.
+func checkFromNamesLen(names, current []zone.Name) error {
+	isNew := func(n zone.Name) bool { return !slices.Contains(current, n) }
+	onlyRemoves := len(names) < len(current) && !slices.ContainsFunc(names, isNew)
+	size := len(apply.FormatList(names, zone.Name.Host))
+	if size <= maxFromNamesLen || onlyRemoves || slices.Equal(names, current) {
+		return nil
+	}
+	return request.InvalidField("from_domains", "the list has %d characters, and at most %d are allowed: "+
+		"add some of the names as domains of their own", size, maxFromNamesLen)
 }
 
 func (a *API) patchDomain(ctx context.Context, in *struct {

@@ -255,6 +255,12 @@ func (row *importRow) differingFields(d *state.Domain) map[string]string {
 	if row.SigningScope != "" {
 		compare("signing_scope", row.command.SigningScope.Host(), d.SigningScope().Host())
 	}
+	if len(row.FromDomains) > 0 {
+		join := func(names []zone.Name) string {
+			return strings.Join(slices.Sorted(slices.Values(hostNames(names))), " ")
+		}
+		compare("from_domains", join(row.command.FromNames), join(d.FromNames))
+	}
 	names := row.command.CustomerNames
 	compare("dkim_selectors", strings.Join(names.DKIMSelectors, " "), strings.Join(d.CustomerNames.DKIMSelectors, " "))
 	if differs(names.Bounce, d.CustomerNames.Bounce) {
@@ -323,6 +329,9 @@ func (row *importRow) parse(st state.State) (err error) {
 			return err
 		}
 	}
+	if err := row.parseFromNames(); err != nil {
+		return err
+	}
 	if row.RecoveredID != "" {
 		if c.ID, err = state.ParseID(row.RecoveredID); err != nil {
 			return request.InvalidField("recovered_id", "%s", err)
@@ -332,6 +341,37 @@ func (row *importRow) parse(st state.State) (err error) {
 		}
 	}
 	return row.parseKeys(pool.RotationPolicy.Algorithms)
+}
+
+// parseFromNames sets the From names of the command. With existing keys, they and the signing scope
+// are each other's defaults, so that mail which those keys sign today does not wait for a DNS check.
+func (row *importRow) parseFromNames() error {
+	c := &row.command
+	if len(row.FromDomains) == 0 {
+		if top := c.SigningScope; top != "" && top != c.Name && c.Name.In(top) && top.In(c.RegisteredDomain) {
+			c.FromNames = []zone.Name{c.Name, top}
+		}
+		return nil
+	}
+	if n := len(row.FromDomains); n > health.MaxFromNames {
+		return request.InvalidField("from_domains", "got %d names, want at most %d", n, health.MaxFromNames)
+	}
+	c.FromNames = nil
+	top := c.Name
+	for i, text := range row.FromDomains {
+		name, err := request.ParseMailDomain(apply.IndexedField("from_domains", i), text)
+		if err != nil {
+			return err
+		}
+		c.FromNames = append(c.FromNames, name)
+		if top.In(name) {
+			top = name
+		}
+	}
+	if len(row.ExistingKeys) > 0 {
+		c.SigningScope = cmp.Or(c.SigningScope, top)
+	}
+	return checkFromNamesLen(c.FromNames, nil)
 }
 
 // parseKeys parses the private keys, which must cover all algorithms or none. It accepts short

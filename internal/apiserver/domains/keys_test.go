@@ -82,6 +82,7 @@ func TestSigningDocumentMatchesVaultFormat(t *testing.T) {
 	h := newFixture(t)
 	a := h.AddDomainWithSelectors(api.NewDomain{Tenant: "acme", FromAddress: "customer.example", Pool: "both"},
 		"k1", "k2", "k3", "k-ed1", "k-ed2", "k-ed3")
+	h.MustDo(http.StatusOK, "PUT", "/v1/domains/"+a.ID+"/from-domains", `{"from_domains":["news.customer.example"]}`)
 	d := h.GetDetails(a.ID)
 	for _, name := range []string{"customer.example", "CUSTOMER.example.", "news.customer.example"} {
 		reply := h.MustDo(http.StatusOK, "GET", "/v1/dkim/"+name, "")

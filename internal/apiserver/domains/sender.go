@@ -106,7 +106,11 @@ func viewRefusal(st state.State, q state.SendQuery, decision *state.SendDecision
 	case d != nil && p.Subject != 0:
 		return viewProblem(st, d, p, l)
 	case d != nil:
-		return describeProblem(p, domainValues(d, q.From), l)
+		out := describeProblem(p, domainValues(d, q.From), l)
+		if p.Code == health.CodeFromNotListed && d.NeedsAdminToList(q.From) {
+			out.Message += " It is above that domain, so the operator must list it with an admin token."
+		}
+		return out
 	}
 	// Staff paste commands into a shell, and the ID of an unknown tenant can be any text.
 	values := map[string]string{"tenant": url.QueryEscape(q.Tenant), "name": q.From.Host()}

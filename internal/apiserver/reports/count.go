@@ -256,7 +256,10 @@ func (t *reportTotals) addRow(row *api.DMARCReportRow) {
 	d, cached := t.signingDomainsByFrom[row.FromDomain]
 	if !cached {
 		if n, err := zone.ParseHost(row.FromDomain); err == nil && n.In(t.policyDomain) {
-			d = t.st.ChooseDomain(n, state.AllDomainsFilter()).Signer
+			c := t.st.ChooseDomain(n, state.AllDomainsFilter())
+			if d = c.Signer; c.Reason == state.UnsignedNotListed && t.st.CanSign(c.Awaited) {
+				d = c.Awaited
+			}
 		}
 		t.signingDomainsByFrom[row.FromDomain] = d
 	}

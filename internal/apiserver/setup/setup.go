@@ -105,6 +105,18 @@ func (a *API) loadCheckedDomain(ctx context.Context, id state.ID) (state.State, 
 	return st, d, nil
 }
 
+// highestFromName returns the highest name that the customer lets the tenant use by adding the
+// records of d.
+func highestFromName(d *state.Domain) zone.Name {
+	top := d.Name
+	for n := range d.Name.SuffixesBelow(d.ExpectedSigningScope(d.CustomerZoneApex())) {
+		if !d.NeedsAdminToList(n.Parent()) {
+			top = n.Parent()
+		}
+	}
+	return top
+}
+
 // viewSetup returns the part of the page's data that does not depend on a link.
 func viewSetup(st state.State, d *state.Domain, l *i18n.Language) api.Setup {
 	apex := d.CustomerZoneApex()
@@ -112,7 +124,7 @@ func viewSetup(st state.State, d *state.Domain, l *i18n.Language) api.Setup {
 		Appearance:     platform.Appearance(st),
 		Domain:         domains.ViewDomainIn(st, d, l),
 		TenantName:     tenantDisplayName(st, d.Tenant),
-		FromDomain:     d.ExpectedSigningScope(apex).Host(),
+		FromDomain:     highestFromName(d).Host(),
 		Zone:           apex.Host(),
 		AvailableModes: []api.DomainMode{},
 		Conflicts:      viewConflicts(d),

@@ -254,6 +254,10 @@ func TestSnippetMatchesSetupPage(t *testing.T) {
 		h := newFixture(t)
 		h.DNS.RespondingServer = "ns1.gandi.net"
 		d := h.AddDomainWithSetupLink("acme", "send.customer.example", mode)
+		if got := h.GetSetup().FromDomain; mode == api.ModeCNAME && got != d.Name {
+			t.Errorf("From domain before an admin lists the parent = %s, want %s", got, d.Name)
+		}
+		h.MustDo(http.StatusOK, "PUT", "/v1/domains/"+d.ID+"/from-domains", `{"from_domains":["customer.example"]}`)
 		want, err := snippet.Render(h.GetSetup(), "text", snippet.Options{})
 		if err != nil {
 			t.Fatal(err)

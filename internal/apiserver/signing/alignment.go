@@ -60,8 +60,7 @@ func (h *alignmentHandler) checkAlignment(
 	}
 
 	tenant := in.Tenant
-	sender, ok := req.Caller.SenderFor(tenant)
-	if !ok {
+	if _, ok := req.Caller.SenderFor(tenant); !ok {
 		tenant = ""
 	}
 	out := api.AlignmentResponse{Result: api.AlignmentForeignFrom}
@@ -73,19 +72,12 @@ func (h *alignmentHandler) checkAlignment(
 		out.Result = api.AlignmentForeignFallback
 	case state.AlignmentSuspended:
 		out.Result = api.AlignmentTenantSuspended
-	case state.AlignmentOwnFrom:
+	case state.AlignmentOwnFrom, state.AlignmentAwaitedFrom:
 		out.Result = api.AlignmentOwnDomain
 	case state.AlignmentFallbackFrom:
 		out.Result = api.AlignmentFallbackAddress
 	case state.AlignmentUnknownFrom:
 		out.Result = api.AlignmentUnknownDomain
-		if tenant == "" {
-			break
-		}
-		// Mail from the tenant's own pending domain waits for its signature.
-		if req.State.ChooseDomain(mail.From, sender).Reason != state.UnsignedNoDomain {
-			out.Result = api.AlignmentOwnDomain
-		}
 	}
 	return request.Reply(out), nil
 }

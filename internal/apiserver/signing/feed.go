@@ -20,11 +20,6 @@ import (
 // during the scan are delivered afterwards, from the events since the scan began, so none is
 // missed. A few events, such as the suspension of a tenant, affect many domains and start another
 // scan.
-//
-// A change to a domain may also change the items below it, but only those of a few domains of the
-// same tenant; see [state.State.YieldingDomains]. They are listed with the event. If a tenant has
-// too many, a sweep lists all such domains instead. It takes a small part of each page, so that
-// later events do not wait for it.
 
 const (
 	// minFeedReadInterval is the minimum time between two reads of the audit log for a waiting
@@ -33,9 +28,6 @@ const (
 	// maxEventsPerFeedPage limits the events examined for one reply. Most events do not affect
 	// signing keys.
 	maxEventsPerFeedPage = 20_000
-	// maxRefreshedNames limits the names below its domain that an event refreshes, and the names that
-	// a sweep adds to a page.
-	maxRefreshedNames = 100
 	// These paths are below /v1/dkim, but are not part of the Vault-compatible API.
 	feedPath = "/v1/dkim/changes"
 	ackPath  = feedPath + "/ack"
@@ -73,13 +65,6 @@ type feedCursor struct {
 	// event lastSeenSeq.
 	scanKind     string
 	nextDomainID state.ID // first domain that the scan has not listed yet
-	sweep        feedSweep
-}
-
-// A feedSweep is a client's position in a sweep.
-type feedSweep struct {
-	passes int // that remain, including the current one
-	next   state.ID
 }
 
 // Values of feedCursor.scanKind.
@@ -92,15 +77,16 @@ const (
 // cursorHashLen is the number of hex digits of an event's hash in a cursor.
 const cursorHashLen = 12
 
+// cursorSuffix makes a client start over when it moves to or from a node of v0.10.0, whose items
+// also applied to subdomains.
+const cursorSuffix = "-n"
+
 func (c feedCursor) String() string {
 	text := strconv.FormatUint(c.lastSeenSeq, 10) + "." + c.eventHashPrefix
 	if c.scanKind != scanKindNone {
 		text += "." + c.scanKind + "." + c.nextDomainID.String()
 	}
-	if c.sweep.passes > 0 {
-		text += "-" + strconv.Itoa(c.sweep.passes) + "-" + c.sweep.next.String()
-	}
-	return text
+	return text + cursorSuffix
 }
 
 // lastCompleteSeq returns the last event of which a client at c has seen all effects, or 0 if it
@@ -122,12 +108,7 @@ func (c feedCursor) isIn(st state.State) bool {
 }
 
 func parseFeedCursor(text string) (c feedCursor, ok bool) {
-	position, sweep, _ := strings.Cut(text, "-")
-	if passes, next, ok := strings.Cut(sweep, "-"); ok && (passes == "1" || passes == "2") {
-		c.sweep.passes, _ = strconv.Atoi(passes)
-		c.sweep.next, _ = state.ParseID(next) // the final comparison detects an error
-	}
-	parts := strings.Split(position, ".")
+	parts := strings.Split(strings.TrimSuffix(text, cursorSuffix), ".")
 	if len(parts) != 2 && len(parts) != 4 || len(parts[1]) != cursorHashLen {
 		return c, false
 	}

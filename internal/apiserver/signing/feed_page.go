@@ -3,6 +3,8 @@ package signing
 import (
 	"iter"
 	"net/http"
+	"slices"
+	"strings"
 
 	"authd/api"
 	"authd/cluster/state"
@@ -22,13 +24,11 @@ type feedPageBuilder struct {
 	// usableCosigningDomains holds the pools' cosigning domains whose keys the client may use.
 	usableCosigningDomains map[tenantFromDomain]bool
 
-	// builtItems caches itemFor, because a name with many domains below it is costly and asked for often.
-	builtItems  map[tenantFromDomain]feedItem
-	listedNames map[tenantFromDomain]bool // the names already in items
+	listedNames map[tenantFromDomain]bool // the names already examined
+	laterEvents map[string][]audit.Event  // by domain ID; see namesAt
 	items       []api.FromDomainKeys
 	hasMore     bool // the next page can be read without waiting
-	scanned     int  // events, domains, and names that were refreshed
-	sweep       feedSweep
+	scanned     int  // events and domains
 }
 
 // A tenantFromDomain is a From: domain in the mail of one tenant, or of all tenants if tenant is
@@ -45,7 +45,6 @@ func newFeedPageBuilder(st state.State, caller request.Identity, limit int) *fee
 		sender:                 caller.ActsFor,
 		clientNamesTenant:      !caller.ImpliesSendingTenant(),
 		limit:                  limit,
-		builtItems:             map[tenantFromDomain]feedItem{},
 		listedNames:            map[tenantFromDomain]bool{},
 		items:                  []api.FromDomainKeys{},
 		usableCosigningDomains: map[tenantFromDomain]bool{},
@@ -62,20 +61,6 @@ func newFeedPageBuilder(st state.State, caller request.Identity, limit int) *fee
 
 // fillFromCursor fills the page starting at cursor c and returns the cursor of the next page.
 func (f *feedPageBuilder) fillFromCursor(c feedCursor) (feedCursor, error) {
-	f.sweep = c.sweep
-	c, err := f.addEventsOrScan(c)
-	if f.sweep.passes > 0 {
-		if f.sweep.next = f.refresh(f.st.YieldingDomains(f.sweep.next)); f.sweep.next == (state.ID{}) {
-			f.sweep.passes--
-		}
-		f.hasMore = f.hasMore || f.sweep.passes > 0
-	}
-	c.sweep = f.sweep
-	return c, err
-}
-
-// addEventsOrScan is like fillFromCursor, but does not advance the sweep.
-func (f *feedPageBuilder) addEventsOrScan(c feedCursor) (feedCursor, error) {
 	if !c.isIn(f.st) {
 		return c, cursorExpiredError()
 	}
@@ -87,7 +72,9 @@ func (f *feedPageBuilder) addEventsOrScan(c feedCursor) (feedCursor, error) {
 		if updates(e, api.ObjectCluster, "restored_from") {
 			return c, cursorExpiredError()
 		}
-		f.addEvent(e) // A scan would miss the names that e's own domain has lost.
+		if !f.addEvent(e) { // A scan would miss the names that e's own domain has lost.
+			return c, cursorExpiredError()
+		}
 		if f.affectsManyDomains(e) {
 			c, _ = cursorAfterEvent(f.st, e.Seq)
 			c.scanKind = scanKindEventDomains
@@ -146,85 +133,95 @@ func mayChangeSigning(e *audit.Event) bool {
 	return true
 }
 
-// addEvent adds the current signing keys of the names that e affects.
-func (f *feedPageBuilder) addEvent(e *audit.Event) {
-	if e.DomainID == "" || !mayChangeSigning(e) || !f.caller.CanAccessTenant(e.Tenant) {
-		return
+// addEvent adds the names that the domain of e lists, or did until e. It returns false if it cannot
+// tell which those are.
+func (f *feedPageBuilder) addEvent(e *audit.Event) bool {
+	id, err := state.ParseID(e.DomainID)
+	if err != nil || !mayChangeSigning(e) || !f.caller.CanAccessTenant(e.Tenant) {
+		return true
 	}
-	name, nameErr := zone.ParseHost(e.Domain)
-	id, idErr := state.ParseID(e.DomainID)
-	if nameErr != nil || idErr != nil {
-		return // unreachable: the state machine writes only valid names and IDs
+	d, exists := f.st.Domain(id)
+	if exists && d.IsClaim() || !exists && !f.st.IsTombstoned(id) {
+		return true // a claim has no items
 	}
-	d, ok := f.st.Domain(id)
-	isClaim := ok && d.IsClaim() || !ok && !f.st.IsTombstoned(id)
-	if isClaim && f.ignoresClaims() {
-		return
+	var names []zone.Name
+	if exists {
+		names = d.ListedNames()
 	}
-	f.addNamesUpTo(name, highestAffectedName(d, name), e.Tenant)
-	if f.refresh(f.st.YieldingDomainsBelow(e.Tenant, name)) != (state.ID{}) {
-		f.sweep.passes = 1
-		if f.sweep.next != (state.ID{}) {
-			f.sweep.passes = 2 // the current pass may be beyond some of the domains
-		}
+	former, ok := formerNames(e)
+	switch {
+	case f.sender.AnyTenant && !f.clientNamesTenant:
+	case leavesTenant(e):
+		names, ok = f.namesAt(e, names)
+	case exists && d.Tenant != e.Tenant:
+		names = nil // They are the new tenant's. The event of the transfer follows.
 	}
+	f.addNames(slices.Concat(names, former), e.Tenant, false)
+	return ok
 }
 
-// ignoresClaims reports whether no claim can affect the client's items. Repeating them would let
-// anyone make the client fetch keys and reload, and delay later changes.
-func (f *feedPageBuilder) ignoresClaims() bool { return f.sender.AnyTenant && !f.clientNamesTenant }
-
-// refresh adds the names for which the domains sign, up to about maxRefreshedNames. It returns the
-// first domain that it has left out, or the zero ID.
-func (f *feedPageBuilder) refresh(domains iter.Seq[*state.Domain]) (next state.ID) {
-	limit := f.scanned + maxRefreshedNames
-	for d := range domains {
-		if f.scanned >= limit {
-			return d.ID
-		}
-		f.scanned += 1 + d.Name.NumLabels() - d.SigningScope().NumLabels()
-		if f.caller.CanAccessTenant(d.Tenant) {
-			f.addNamesUpTo(d.Name, d.SigningScope(), d.Tenant)
+// formerNames returns the names that a domain listed until e, or nil if e did not change them. It
+// returns false if e may have had no room for them.
+func formerNames(e *audit.Event) (names []zone.Name, ok bool) {
+	if e.Type != api.EventDomainUpdated && e.Type != api.EventDomainPurged {
+		return nil, true
+	}
+	change := api.Event(*e).Decode()
+	list, ok := change.Before["from_domains"]
+	if !ok {
+		return nil, change.OmittedFields == 0 || change.Updates("mode") // only a claim changes its mode
+	}
+	for host := range strings.SplitSeq(e.Domain+", "+list, ", ") {
+		if n, err := zone.ParseHost(host); err == nil {
+			names = append(names, n)
 		}
 	}
-	return state.ID{}
+	return names, true
 }
 
-// highestAffectedName returns the highest ancestor of name whose signing keys an event of d may
-// have changed. The previous signing scope is unknown, but it was no higher than the registrable
-// domain. If the domain has been purged, d is nil.
-func highestAffectedName(d *state.Domain, name zone.Name) zone.Name {
-	if d != nil && name.In(d.RegisteredDomain) {
-		return d.RegisteredDomain
+// leavesTenant reports whether e tells a tenant that its domain was transferred to another.
+func leavesTenant(e *audit.Event) bool {
+	return e.Type == api.EventDomainUpdated && api.Event(*e).Decode().Before["tenant"] == e.Tenant
+}
+
+// namesAt returns the names that a domain listed at its transfer e, given those that it lists now.
+// Later events belong to the new tenant, so they would not remove the former tenant's items. It
+// returns false if there are too many of them to tell.
+func (f *feedPageBuilder) namesAt(e *audit.Event, current []zone.Name) (names []zone.Name, ok bool) {
+	if head, _ := f.st.AuditLog().Head(); head-e.Seq > maxEventsPerFeedPage {
+		return nil, false
 	}
-	// The domain is gone, so assume the highest name that can be registered.
-	for name.NumLabels() > 2 {
-		name = name.Parent()
+	if f.laterEvents == nil {
+		f.laterEvents = map[string][]audit.Event{}
+		for later := range f.st.AuditLog().EventsAfter(e.Seq) {
+			if later.Type == api.EventDomainUpdated || later.Type == api.EventDomainPurged {
+				f.laterEvents[later.DomainID] = append(f.laterEvents[later.DomainID], *later)
+			}
+		}
 	}
-	return name
+	for _, later := range f.laterEvents[e.DomainID] {
+		if later.Seq <= e.Seq {
+			continue
+		}
+		if names, ok := formerNames(&later); names != nil || !ok {
+			return names, ok
+		}
+	}
+	return current, true
 }
 
 // scanDomains continues the scan at cursor c until the page is full or the scan ends. It returns
 // the next cursor.
 func (f *feedPageBuilder) scanDomains(c feedCursor) feedCursor {
-	// Claims can have a hundred names each, and yield no item. Each name is therefore examined only
-	// once, and counts toward the limit.
-	examined := map[tenantFromDomain]bool{}
 	for d := range f.domainsToScan(c) {
-		if max(len(f.items), len(examined)) >= f.limit || f.scanned >= request.MaxScanPerPage {
+		if len(f.listedNames) >= f.limit || f.scanned >= request.MaxScanPerPage {
 			c.nextDomainID, f.hasMore = d.ID, true
 			return c
 		}
 		f.scanned++
-		switch {
-		case !f.caller.CanAccessTenant(d.Tenant):
-			// Check only the tenant, because a suspended owner's mail is refused in every pool. See
-			// [state.State.ChooseDomain].
-		case d.IsClaim() && f.ignoresClaims():
-		case c.scanKind == scanKindEventDomains:
-			f.addNamesUpTo(d.Name, d.ExpectedSigningScope(d.RegisteredDomain), d.Tenant)
-		default:
-			f.addDomain(d, examined)
+		// Check only the tenant, because a suspended owner's mail is refused in every pool.
+		if f.caller.CanAccessTenant(d.Tenant) && d.State == state.DomainVerified {
+			f.addNames(d.ListedNames(), d.Tenant, c.scanKind == scanKindAllSigningDomains)
 		}
 	}
 	c.scanKind, c.nextDomainID = scanKindNone, state.ID{}
@@ -253,130 +250,50 @@ func (f *feedPageBuilder) hasCosigningDomain(tenant string) bool {
 	return false
 }
 
-// addDomain adds the names for which d signs or will sign. A name for which another domain signs is
-// listed with that domain. It adds every name that it looks at to examined.
-func (f *feedPageBuilder) addDomain(d *state.Domain, examined map[tenantFromDomain]bool) {
-	top := d.ExpectedSigningScope(d.RegisteredDomain)
-	for n := range d.Name.Suffixes() {
-		examined[f.key(n, d.Tenant)] = true
-		item := f.itemFor(n, d.Tenant)
-		signs := item.signingDomain != nil && item.signingDomain.ID == d.ID
-		if signs || item.NoKeyAction != "" {
-			f.addItem(n, d.Tenant, item)
-		}
-		if n == top {
-			return
-		}
-	}
-}
-
-// addNamesUpTo adds items for n and its ancestors, up to and including top.
-func (f *feedPageBuilder) addNamesUpTo(n, top zone.Name, tenant string) {
-	for n := range n.Suffixes() {
-		f.addItem(n, tenant, f.itemFor(n, tenant))
-		if n == top {
-			return
-		}
-	}
-}
-
-// A feedItem is an item of the feed together with the domain that signs for it, or for which a
-// named parent does. That is nil if there is none.
-type feedItem struct {
-	api.FromDomainKeys
-	signingDomain *state.Domain
-}
-
-// itemFor returns the item for mail whose From: domain is n. It omits the keys of a parent domain
-// that also signs for n. Clients derive those from the parent's item, and a copy would become stale
-// at the parent's next rotation, which is announced only under the parent's name.
-//
-// The item does not depend on other tenants' parent domains, whose events do not refresh it.
-func (f *feedPageBuilder) itemFor(n zone.Name, tenant string) feedItem {
-	key := f.key(n, tenant)
-	item, ok := f.builtItems[key]
-	if !ok {
-		item = f.buildItem(n, tenant)
-		f.builtItems[key] = item
-	}
-	return item
-}
-
-func (f *feedPageBuilder) buildItem(n zone.Name, tenant string) (item feedItem) {
+// addNames adds an item for each name that the page lacks. A full list omits the empty ones.
+func (f *feedPageBuilder) addNames(names []zone.Name, tenant string, isFullList bool) {
 	sender := f.sender
 	if f.clientNamesTenant {
 		sender = sender.NarrowToTenant(tenant)
-		item.Tenant = tenant
+	} else {
+		tenant = ""
 	}
-	item.From = n.Host()
-	item.Selectors = []api.SigningSelector{}
-	isAtOrBelow := func(d *state.Domain) bool { return d != nil && d.Name.In(n) }
-	item.NoKeyAction = api.NoKeyDeferMail
-	var d *state.Domain // the domain that the item stands for
-	switch c := f.st.ChooseDomain(n, sender); {
-	case isAtOrBelow(c.Signer):
-		d = c.Signer
-		f.setSigningDomain(&item, n, d)
-	case isAtOrBelow(c.Suspended) && c.Reason == state.UnsignedSuspended:
-		d = c.Suspended
-		item.NoKeyAction = api.NoKeyRejectMail
-	case isAtOrBelow(c.Suspended) && c.Signer == nil:
-		d = c.Suspended
-		item.SigningDomain = c.Awaited.Name.Host() // so that no parent signs instead
-	case isAtOrBelow(c.Nearest) && c.Signer.Name != n.Parent():
-		// Name the parent, because a name in between may be another tenant's.
-		d = c.Nearest
-		item.signingDomain = d
-		item.SigningDomain = c.Signer.Name.Host()
-		item.NoKeyAction = ""
-	case isAtOrBelow(c.Awaited):
-		d = c.Awaited
-	default:
-		item.NoKeyAction = ""
-		return item
+	for _, n := range names {
+		key := tenantFromDomain{n, tenant}
+		if f.listedNames[key] {
+			continue
+		}
+		f.listedNames[key] = true
+		item := api.FromDomainKeys{From: n.Host(), Tenant: tenant, ThisNameOnly: true}
+		item.Selectors = []api.SigningSelector{}
+		switch c := f.st.ChooseListed(n, sender); {
+		case c.Signer != nil:
+			f.setSigningDomain(&item, n, c.Signer)
+		case c.Reason == state.UnsignedSuspended:
+			item.NoKeyAction = api.NoKeyRejectMail
+		case isFullList:
+			continue
+		}
+		f.items = append(f.items, item)
 	}
-	// A domain does not sign for its siblings, but their mail may wait for a domain named n.
-	item.ThisNameOnly = d.Name != n
-	if subdomain, err := n.Child("*"); err == nil && item.ThisNameOnly {
-		c := f.st.ChooseDomain(subdomain, sender)
-		item.DeferSubdomains = isAtOrBelow(c.Signer) || isAtOrBelow(c.Awaited)
-	}
-	return item
 }
 
 // setSigningDomain makes d sign in the item for n.
-func (f *feedPageBuilder) setSigningDomain(item *feedItem, n zone.Name, d *state.Domain) {
-	item.signingDomain = d
+func (f *feedPageBuilder) setSigningDomain(item *api.FromDomainKeys, n zone.Name, d *state.Domain) {
 	item.SigningDomain = d.Name.Host()
 	if d.PurchasedDomain != "" && d.PurchasedDomain != n {
 		item.RegisteredDomain = d.PurchasedDomain.Host()
 	}
 	item.UsesImportedKey = signsWithImportedKey(d)
 	if item.Selectors = f.appendSelectors(item.Selectors, d); len(item.Selectors) == 0 {
+		item.NoKeyAction = api.NoKeyDeferMail
 		return
 	}
-	item.NoKeyAction = ""
 	for s := range d.Slots() {
 		item.Emergency = item.Emergency || s.Leaked && s.Stage != keys.Empty
 	}
 	if cosigner := cosigningDomain(f.st, f.caller, d); cosigner != nil {
 		item.Selectors = f.appendSelectors(item.Selectors, cosigner)
-	}
-}
-
-// key identifies the item for n and tenant.
-func (f *feedPageBuilder) key(n zone.Name, tenant string) tenantFromDomain {
-	if !f.clientNamesTenant {
-		tenant = ""
-	}
-	return tenantFromDomain{n, tenant}
-}
-
-// addItem adds item to the page, unless the page already has an item for n and tenant.
-func (f *feedPageBuilder) addItem(n zone.Name, tenant string, item feedItem) {
-	if key := f.key(n, tenant); !f.listedNames[key] {
-		f.listedNames[key] = true
-		f.items = append(f.items, item.FromDomainKeys)
 	}
 }
 

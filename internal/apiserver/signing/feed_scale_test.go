@@ -61,7 +61,7 @@ func TestFeedWithManyDomains(t *testing.T) {
 		t.Fatalf("initial list has %d From: domains, want %d", items, 2*domains)
 	}
 	env.MustDo(http.StatusCreated, "POST", "/v1/domains",
-		`{"tenant":"acme","from":"send.last.example","mode":"delegated"}`)
+		`{"tenant":"acme","from":"last.example","mode":"delegated"}`)
 	requestStart := time.Now()
 	page, _ := readPage(after)
 	t.Logf("read one further change in %s", time.Since(requestStart).Round(10*time.Microsecond))
@@ -88,6 +88,7 @@ func addManyDomains(env *testEnv, domains int) {
 				ID:               id,
 				Name:             servertest.MustName("send." + registered),
 				RegisteredDomain: servertest.MustName(registered),
+				FromNames:        []zone.Name{servertest.MustName(registered)},
 				Mode:             zone.ModeDelegated,
 				Tenant:           "acme",
 				Pool:             "default",

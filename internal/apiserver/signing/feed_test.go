@@ -111,7 +111,7 @@ func (f *feedClient) wantSignedNames(step string, want ...string) {
 // After every kind of change, a client of the feed agrees with the key documents.
 func TestFeedTracksSigningKeys(t *testing.T) {
 	env := newTestEnv(t)
-	acme := env.AddDelegatedDomain("acme", "send.customer.example")
+	acme := env.AddDelegatedDomain("acme", "customer.example")
 	env.AddDelegatedDomain("globex", "mail.other.example")
 	f := env.newFeedClient(accounts.AccessToken{Role: accounts.RoleSigner, SignerEnforcesFromDomains: true})
 	f.wantSignedNames("initial list", otherDomainFeedEntry, customerDomainFeedEntry)
@@ -145,7 +145,7 @@ func TestFeedTracksSigningKeys(t *testing.T) {
 
 func TestFeedMarksOnlyEmergencies(t *testing.T) {
 	env := newTestEnv(t)
-	d := env.AddDelegatedDomain("acme", "send.customer.example")
+	d := env.AddDelegatedDomain("acme", "customer.example")
 	f := env.newFeedClient(accounts.AccessToken{Role: accounts.RoleSigner, SignerEnforcesFromDomains: true})
 	previous := ""
 	check := func(step string, want bool) {
@@ -172,7 +172,7 @@ func TestFeedMarksOnlyEmergencies(t *testing.T) {
 // all domains again.
 func TestClaimOfCosigningNameStartsNoScan(t *testing.T) {
 	env := newTestEnv(t)
-	env.AddDelegatedDomain("acme", "send.customer.example")
+	env.AddDelegatedDomain("acme", "customer.example")
 	env.AddDelegatedDomain("globex", "mail.other.example")
 	env.MustDo(http.StatusOK, "PATCH", "/v1/pools/default",
 		`{"spf":["ip4:192.0.2.0/24"],"cosigning_domain":"mail.other.example"}`)
@@ -190,7 +190,7 @@ func TestClaimOfCosigningNameStartsNoScan(t *testing.T) {
 // Each page with items makes a mail server fetch keys and reload, and later changes wait for that.
 func TestClaimsAddNoItemsUnlessFeedNamesTenants(t *testing.T) {
 	env := newTestEnv(t)
-	env.AddDelegatedDomain("acme", "send.customer.example")
+	env.AddDelegatedDomain("acme", "customer.example")
 	f := env.newFeedClient(accounts.AccessToken{Role: accounts.RoleSigner, SignerEnforcesFromDomains: true})
 	f.catchUp()
 	wantNoItems := func(step string) {
@@ -228,19 +228,46 @@ func TestSuspensionsShareFeedPage(t *testing.T) {
 	}
 }
 
-// Deleted claims yield no items, but choosing a domain for each of their names takes time.
+// Another pool's domains yield no items, but choosing a domain for each of their names takes time.
 func TestNamesWithoutItemsCountTowardFeedLimit(t *testing.T) {
 	env := newTestEnv(t)
-	env.SetDNSVerification(true)
-	for i := range 3 {
-		claim := env.AddDomain("globex", fmt.Sprintf("a.b.c.d%d.example", i), api.ModeCNAME)
-		env.MustDo(http.StatusOK, "DELETE", "/v1/domains/"+claim.ID, "")
+	for i := range 4 {
+		env.AddDelegatedDomain("globex", fmt.Sprintf("d%d.example", i))
 	}
-	f := env.newFeedClient(accounts.AccessToken{Role: accounts.RoleSigner})
+	f := env.newFeedClient(accounts.AccessToken{Role: accounts.RoleSigner, Pools: []string{"both"}})
 	if page := f.read(5); page.FullListComplete {
-		t.Errorf("first page with limit 5 = %+v, want it to end before the last of 12 names", page)
+		t.Errorf("first page with limit 5 = %+v, want it to end before the last of 8 names", page)
 	}
-	f.wantSignedNames("only claims")
+	f.wantSignedNames("only another pool's domains")
+}
+
+func TestEditOfParentTouchesOnlyItsOwnItems(t *testing.T) {
+	env := newTestEnv(t)
+	parent := env.AddDomain("acme", "corp.example", api.ModeCNAME)
+	for i := range 3 {
+		env.AddDomain("acme", fmt.Sprintf("a.b.d%d.corp.example", i), api.ModeCNAME)
+	}
+	f := env.newFeedClient(accounts.AccessToken{Role: accounts.RoleSigner, SignerEnforcesFromDomains: true})
+	f.catchUp()
+	env.MustDo(http.StatusOK, "PUT", "/v1/domains/"+parent.ID+"/from-domains", `{"from_domains":["a.b.corp.example"]}`)
+	if page := f.read(1000); len(page.Items) != 2 {
+		t.Errorf("page after the edit has the items %+v, want only the two listed names", page.Items)
+	}
+}
+
+// A tenant must not be able to make all mail servers start over with names that fill an event.
+func TestFeedFollowsPurgeOfLongNames(t *testing.T) {
+	env := newTestEnv(t)
+	env.MustApply(state.SetStorageVersion{StorageVersion: state.StorageVersion{Number: state.MaxStorageVersion}})
+	d := env.AddDomain("acme", strings.Repeat(strings.Repeat("a", 60)+".", 3)+"example", api.ModeCNAME)
+	path := "/v1/domains/" + d.ID
+	env.MustDo(http.StatusOK, "PUT", path+"/from-domains", fmt.Sprintf(`{"from_domains":["a.%s","b.%[1]s"]}`, d.Name))
+	f := env.newFeedClient(accounts.AccessToken{Role: accounts.RoleSigner})
+	if got := f.catchUp(); len(got) != 3 {
+		t.Fatalf("signed names = %q, want 3", got)
+	}
+	env.MustDo(http.StatusNoContent, "POST", path+"/purge?reason=test", "")
+	f.wantSignedNames("purged")
 }
 
 // A domain that also signs for its parent appears in the feed under both names, and both are
@@ -248,7 +275,7 @@ func TestNamesWithoutItemsCountTowardFeedLimit(t *testing.T) {
 func TestFeedListsDomainUnderParentNameItSignsFor(t *testing.T) {
 	env := newTestEnv(t)
 	env.SetDNSVerification(true)
-	d := env.AddDomain("acme", "send.customer.example", api.ModeDelegated)
+	d := env.AddDomain("acme", "customer.example", api.ModeDelegated)
 	f := env.newFeedClient(accounts.AccessToken{Role: accounts.RoleSigner, Tenant: "acme"})
 	f.wantSignedNames("unverified")
 	env.ObserveAllRecords(d.Name, "acme")
@@ -262,7 +289,9 @@ func TestFeedListsDomainUnderParentNameItSignsFor(t *testing.T) {
 	env.ObserveRecords(d, health.Bad, health.Bad)
 	env.RunKeyJobs()
 	f.wantSignedNames("lost")
-	f.checkKeylessActions("lost", map[string]string{"send.customer.example": "defer", "customer.example": "defer"})
+	if len(f.keysByTenantAndFrom) > 0 {
+		t.Errorf("lost: known names = %+v, want none", f.keysByTenantAndFrom)
+	}
 }
 
 // checkKeylessActions catches up and checks the action, by From: domain, of the items that have no
@@ -291,8 +320,8 @@ func TestFeedReportsDelayOrRejectWithoutKey(t *testing.T) {
 	env.AddDomain("globex", "send.new.example", api.ModeDelegated)
 	early := env.newFeedClient(accounts.AccessToken{Role: accounts.RoleSigner, SignerEnforcesFromDomains: true})
 	own := env.newFeedClient(accounts.AccessToken{Role: accounts.RoleSigner, Tenant: "globex"})
-	own.checkKeylessActions("own claim", map[string]string{"send.new.example": "defer", "new.example": "defer"})
-	waiting := map[string]string{} // a claim counts only if the request names its tenant
+	own.checkKeylessActions("own claim", nil)
+	waiting := map[string]string{} // a claim has no item
 	early.checkKeylessActions("initial list", waiting)
 	env.MustDo(http.StatusOK, "PATCH", "/v1/tenants/acme", `{"suspended":true}`)
 	late := env.newFeedClient(accounts.AccessToken{Role: accounts.RoleSigner, SignerEnforcesFromDomains: true})
@@ -306,7 +335,7 @@ func TestFeedReportsDelayOrRejectWithoutKey(t *testing.T) {
 	early.checkKeylessActions("suspended", suspended)
 	late.checkKeylessActions("initial list after suspension", suspended)
 	bulk.checkKeylessActions("token for another pool",
-		map[string]string{"team.parent.example.test": "reject", "example.test": "reject"})
+		map[string]string{"team.parent.example.test": "reject"})
 	env.MustDo(http.StatusOK, "PATCH", "/v1/tenants/acme", `{"suspended":false}`)
 	for _, f := range []*feedClient{early, late} {
 		f.checkKeylessActions("resumed", waiting)
@@ -323,7 +352,7 @@ func TestFeedReportsDelayOrRejectWithoutKey(t *testing.T) {
 // sees domains outside its token's limits.
 func TestFeedRespectsTokenLimits(t *testing.T) {
 	env := newTestEnv(t)
-	d := env.AddDelegatedDomain("acme", "send.customer.example")
+	d := env.AddDelegatedDomain("acme", "customer.example")
 	env.AddDelegatedDomain("globex", "mail.other.example")
 	all := env.newFeedClient(accounts.AccessToken{Role: accounts.RoleSigner})
 	acme := env.newFeedClient(accounts.AccessToken{Role: accounts.RoleSigner, Tenant: "acme"})
@@ -357,7 +386,7 @@ func TestFeedLongPollWaitsForChange(t *testing.T) {
 	f.wantSignedNames("no domains")
 	env.OnWaitApplied = func() {
 		env.OnWaitApplied = nil
-		env.AddDelegatedDomain("acme", "send.customer.example")
+		env.AddDelegatedDomain("acme", "customer.example")
 	}
 	page := servertest.Decode[api.SigningChanges](env, f.get(f.cursor, "wait=20"))
 	if len(page.Items) != 2 || page.Items[0].From != "send.customer.example" {
@@ -372,7 +401,7 @@ func TestFeedLongPollWaitsForChange(t *testing.T) {
 // A cursor from another history must never be mistaken for a valid one.
 func TestFeedRejectsUnknownCursor(t *testing.T) {
 	env := newTestEnv(t)
-	env.AddDelegatedDomain("acme", "send.customer.example")
+	env.AddDelegatedDomain("acme", "customer.example")
 	f := env.newFeedClient(accounts.AccessToken{Role: accounts.RoleSigner, SignerEnforcesFromDomains: true})
 	f.catchUp()
 	number, hash, _ := strings.Cut(f.cursor, ".")
@@ -447,6 +476,7 @@ func TestFeedFollowerAgreesWithFreshList(t *testing.T) {
 			change{"DELETE", path, ""},
 			change{"POST", path + "/restore", ""},
 			change{"POST", path + "/transfer", `{"tenant":"globex"}`},
+			change{"PUT", path + "/from-domains", `{"from_domains":["new.` + d.name + `"]}`},
 			change{"POST", path + "/purge?reason=test", ""},
 		)
 	}
@@ -456,6 +486,8 @@ func TestFeedFollowerAgreesWithFreshList(t *testing.T) {
 		env.AddTenants("acme", "house", "globex")
 		for _, d := range domains {
 			env.AddDelegatedDomain(d.tenant, d.name)
+			env.MustDo(http.StatusOK, "PUT", "/v1/domains/"+d.name+"/from-domains",
+				`{"from_domains":["old.`+d.name+`","`+d.name[len("send."):]+`"]}`)
 		}
 		env.MustDo(http.StatusOK, "PATCH", "/v1/pools/bulk", `{"spf":["ip4:192.0.2.0/24"]}`)
 		env.MustDo(http.StatusOK, "PATCH", "/v1/pools/default", `{"cosigning_domain":"sign.platform.example"}`)
@@ -468,13 +500,18 @@ func TestFeedFollowerAgreesWithFreshList(t *testing.T) {
 			if len(f.catchUp()) == 0 {
 				t.Fatalf("token %+v has no keys to begin with", token)
 			}
-			followers = append(followers, f)
+			late := *f
+			late.keysByTenantAndFrom = maps.Clone(f.keysByTenantAndFrom)
+			followers = append(followers, f, &late)
 		}
 		for n, c := range history {
 			if env.Do(c.method, c.path, c.body).Code < 300 {
 				accepted[c] = true
 			}
 			for i, f := range followers {
+				if isLate := i%2 == 1; isLate && n < len(history)-1 {
+					continue
+				}
 				fresh := &feedClient{testEnv: env, token: f.token}
 				fresh.catchUp()
 				f.catchUp()

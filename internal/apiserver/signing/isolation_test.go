@@ -32,9 +32,9 @@ var noiseKinds = [...]string{"claims", "many accounts", "many names", "own zones
 // TestIsolation runs each random history twice: with and without the noise of other tenants. The
 // honest tenants must observe the same in both. The noise is:
 //
-//   - everything that strangers do. They claim the honest tenants' names, but never get a record
-//     there, and choose the same names for their hosts. They do verify and lose names of their
-//     own, one of which is a zone below corp.test.
+//   - everything that strangers do. They claim the honest tenants' names, but never get a key record
+//     there. They choose the same names for their hosts, at which checks find the pool's records.
+//     They do verify and lose names of their own, one of which is a zone below corp.test.
 //   - the suspensions of a relative, who verifies the same names as the honest tenants.
 //
 // After each step, it also checks the rules in checkMail, and that the feed's followers know what a
@@ -43,13 +43,15 @@ func TestIsolation(t *testing.T) {
 	runs := testseed.Size[uint64](5, 600)
 	first, approved := testseed.Get(t, 0), 0
 	for seed := first; seed < first+runs; seed++ {
-		seen := map[string]bool{}
-		approved += runHistory(t, seed, func(class, format string, args ...any) {
-			if !seen[class] {
-				seen[class] = true
-				t.Errorf("AUTHD_SEED=%d: %s: %.600s", seed, class, fmt.Sprintf(format, args...))
-			}
-		})
+		for version := state.MinStorageVersion.Number; version <= state.MaxStorageVersion; version++ {
+			seen := map[string]bool{}
+			approved += runHistory(t, seed, version, func(class, format string, args ...any) {
+				if !seen[class] {
+					seen[class] = true
+					t.Errorf("AUTHD_SEED=%d, version %d: %s: %.600s", seed, version, class, fmt.Sprintf(format, args...))
+				}
+			})
+		}
 	}
 	if approved == 0 {
 		t.Error("no mail was approved, so the histories show nothing")
@@ -146,6 +148,25 @@ func check(id state.ID, apex zone.Name, result health.Result, isTakenOver bool) 
 	}
 }
 
+// findHosts returns a check that finds only the bounce and tracking records of a claim, as if it had
+// chosen hosts at which the name's owner has copies of the pool's records. It does nothing at storage
+// version 2, where such a claim has an SPF record, and must therefore stop other logins.
+func findHosts(id state.ID, apex zone.Name) func(*world) []state.Command {
+	return func(w *world) []state.Command {
+		list := check(id, apex, health.Bad, false)(w)
+		if list == nil || w.st.StorageVersion().Number == 2 {
+			return nil
+		}
+		findings := list[0].(state.RecordDNSCheck).Check.Findings
+		for i, f := range findings {
+			if f.Subject == health.Bounce || f.Subject == health.Tracking {
+				findings[i] = health.Finding{Subject: f.Subject, Result: health.Good}
+			}
+		}
+		return list
+	}
+}
+
 // newHistory returns random steps. It has one kind of noise, so that a failure names its cause.
 func newHistory(r *rand.Rand, noise string) (steps []step) {
 	add := func(kind string, do func(*world) []state.Command) { steps = append(steps, step{kind: kind, do: do}) }
@@ -170,6 +191,7 @@ func newHistory(r *rand.Rand, noise string) (steps []step) {
 			claims = append(claims, newClaim(r, tenant, pick(r, n, pick(r, honest...).Name)))
 			old := pick(r, claims...)
 			addNoise(fixed(claims[len(claims)-1]))
+			addNoise(findHosts(old.ID, old.RegisteredDomain))
 			addNoise(pick(r, check(old.ID, old.RegisteredDomain, health.Bad, false),
 				fixed(state.DeleteDomain{ID: old.ID, Immediate: r.IntN(2) == 0}), fixed(state.RestoreDomain{ID: old.ID}),
 				fixed(state.SetFromNames{ID: old.ID, Names: []zone.Name{old.RegisteredDomain}}),
@@ -194,6 +216,7 @@ func newHistory(r *rand.Rand, noise string) (steps []step) {
 			addNoise(fixed(flood...))
 		case "own zones":
 			c := newClaim(r, tenant, pick(r, strangerZones...))
+			c.FromNames = []zone.Name{c.RegisteredDomain} // outside its scope
 			c.Mode = zone.ModeCNAME
 			addNoise(fixed(c))
 			addNoise(check(c.ID, c.Name, health.Good, false))
@@ -250,7 +273,9 @@ func newHistory(r *rand.Rand, noise string) (steps []step) {
 			add("delete", fixed(state.DeleteDomain{ID: c.ID, Immediate: r.IntN(4) == 0}))
 		case choice < 9 && c.Tenant != relative:
 			add("change", pick(r, fixed(state.RestoreDomain{ID: c.ID}), fixed(state.RequestRotation{Domain: c.ID}),
-				fixed(state.SetFromNames{ID: c.ID, Names: []zone.Name{apexOf(c)}})))
+				fixed(state.SetFromNames{ID: c.ID, Names: []zone.Name{apexOf(c)}}),
+				fixed(state.TransferDomain{ID: c.ID, Tenant: pick(r, "acme", "zeta")},
+					state.SetFromNames{ID: c.ID, Names: []zone.Name{c.Name}})))
 		case choice < 11:
 			steps = append(steps, step{kind: "wait", wait: pick[int64](r, 60, 4000, 4000, 4*24*3600), do: fixed()})
 		case !strings.HasPrefix(noise, "many"):
@@ -265,9 +290,9 @@ func newHistory(r *rand.Rand, noise string) (steps []step) {
 
 type reportFunc func(class, format string, args ...any)
 
-func runHistory(t *testing.T, seed uint64, reportAny reportFunc) (approved int) {
+func runHistory(t *testing.T, seed uint64, version uint16, reportAny reportFunc) (approved int) {
 	noise := noiseKinds[seed%uint64(len(noiseKinds))]
-	quiet, noisy := newWorld(t), newWorld(t)
+	quiet, noisy := newWorldAt(t, version), newWorldAt(t, version)
 	steps := newHistory(rand.New(rand.NewPCG(seed, 1)), noise)
 	for i, s := range steps {
 		report := func(class, format string, args ...any) {
@@ -324,22 +349,38 @@ func checkMail(quiet, w *world, n zone.Name, report reportFunc) (approved int) {
 	if d := w.feedSigner("", n); d != nil && !n.In(d.Name) && !d.Name.In(n) {
 		report("a sibling signs in the feed", "from %s, by %s", n, d.Name)
 	}
-	if c.Signer == nil && len(item.Selectors) > 0 {
-		report("only the feed signs", "from %s, by %s", n, item.SigningDomain)
-	}
-	isAtName := func(d *state.Domain) bool { return d.State == state.DomainVerified && d.Name == n }
-	if c.Signer != nil && !c.Signer.Name.In(n) && w.anyProven(isAtName) &&
-		!w.anyProven(func(d *state.Domain) bool { return isAtName(d) && d.Tenant == c.Signer.Tenant }) {
-		report("a parent signs for another tenant's name", "from %s, by %s", n, describe(c.Signer))
-	}
-
-	// Only a lost or deleted domain makes mail wait, and never mail from above its name.
-	mustWait := w.anyProven(func(d *state.Domain) bool { return d.State != state.DomainVerified && n.In(d.Name) })
-	mayReject := w.anyProven(func(d *state.Domain) bool { return covers(d, n) && w.isSuspended(d.Tenant) })
-	if c.Signer == nil && !(c.Reason == state.UnsignedSuspended && mayReject) {
-		if (c.Reason == state.UnsignedAwaitingRecords) != mustWait || (item.NoKeyAction == api.NoKeyDeferMail) != mustWait {
-			report("the wrong mail waits", "from %s: reason %d and item %+v, want waiting = %t", n, c.Reason, item, mustWait)
+	for _, tenant := range []string{"", "acme", "zeta"} {
+		c := w.st.ChooseDomain(n, filterFor(tenant))
+		if c.Signer != nil && !covers(c.Signer, n) {
+			report("an unlisted name is signed", "from %s, by %s", n, describe(c.Signer))
 		}
+		if c.Signer != nil && len(c.Signer.SigningKeys()) == 0 {
+			c.Signer = nil
+		}
+		rejects := w.feedItem(tenant, n).NoKeyAction == api.NoKeyRejectMail
+		d := w.feedSigner(tenant, n)
+		if describe(d) != describe(c.Signer) || rejects != (c.Reason == state.UnsignedSuspended) {
+			report("the feed and the key request disagree",
+				"%q from %s: %s, %s", tenant, n, describe(d), describe(c.Signer))
+		}
+		result := w.st.CheckAlignment(tenant, state.DMARCIdentifiers{From: n, FromOrgDomain: n.Suffix(2)})
+		if result == state.AlignmentUnknownFrom &&
+			w.anyProven(func(d *state.Domain) bool { return n.In(d.RegisteredDomain) }) {
+			report("a login may rely on SPF alone", "%q from %s", tenant, n)
+		}
+		if d := w.st.DecideSending(state.SendQuery{Tenant: tenant, From: n}, w.now); d.Action == state.ActionSend {
+			mail := state.DMARCIdentifiers{From: n, FromOrgDomain: n.Suffix(2)}
+			if d.Route.ReturnPathDomain != "" {
+				mail.MailFrom = name(d.Route.ReturnPathDomain)
+			}
+			if got := w.st.CheckAlignment(tenant, mail); got != state.AlignmentOwnFrom {
+				report("a login's approved mail is refused", "%s %+v: %d", tenant, mail, got)
+			}
+		}
+	}
+	isKnown := w.anyProven(func(d *state.Domain) bool { return reaches(d, n) })
+	if isUnsigned := c.Signer == nil && c.Reason == state.UnsignedNoDomain; isUnsigned == isKnown {
+		report("the wrong mail leaves unsigned", "from %s: reason %d", n, c.Reason)
 	}
 	if w.anyProven(func(d *state.Domain) bool { return n.In(d.RegisteredDomain) }) {
 		mail := state.DMARCIdentifiers{From: n, FromOrgDomain: n.Suffix(2)}
@@ -352,7 +393,13 @@ func checkMail(quiet, w *world, n zone.Name, report reportFunc) (approved int) {
 
 // covers reports whether d is verified for the name n.
 func covers(d *state.Domain, n zone.Name) bool {
-	return d.State == state.DomainVerified && (n.In(d.Name) || d.Name.In(n) && n.In(d.SigningScope()))
+	return d.State == state.DomainVerified && (n == d.Name || slices.Contains(d.FromNames, n)) && n.In(d.SigningScope())
+}
+
+// reaches reports whether d, which has been verified, signs for n, did so, or could.
+func reaches(d *state.Domain, n zone.Name) bool {
+	return n.In(d.Name) || d.Name.In(n) && n.In(d.SigningScope()) ||
+		d.State != state.DomainVerified && slices.Contains(d.FromNames, n) && n.In(d.CustomerZoneApex())
 }
 
 // An interference is a way in which one tenant may affect another.
@@ -365,27 +412,20 @@ type interference struct {
 
 var legitimateInterference = []interference{
 	{"Shared names", func(o observation, _ string, w *world) bool {
-		signsForBrokenParent := func(d *state.Domain) bool {
-			return o.kind == "feed" && w.anyProven(func(p *state.Domain) bool {
-				return o.name.In(p.Name) && !p.SignaturesVerifiable() && !p.Name.In(d.Name) && covers(d, p.Name)
-			})
-		}
 		return o.namesNoTenant() &&
-			w.anyOfNoise(func(d *state.Domain) bool { return covers(d, o.name) || signsForBrokenParent(d) })
+			w.anyOfNoise(func(d *state.Domain) bool { return covers(d, o.name) })
 	}},
 	{"Suspended co-owners", nil}, // see checkMail
-	{"Lost and deleted domains", func(o observation, got string, w *world) bool {
-		return o.namesNoTenant() && strings.HasPrefix(got, api.NoKeyDeferMail) &&
-			w.anyOfNoise(func(d *state.Domain) bool { return d.State != state.DomainVerified && o.name.In(d.Name) })
+	{"Mail that would leave unsigned", func(o observation, got string, w *world) bool {
+		return o.namesNoTenant() && o.kind == "key" && strings.HasPrefix(got, api.NoKeyDeferMail) &&
+			w.anyOfNoise(func(d *state.Domain) bool { return reaches(d, o.name) })
 	}},
 	{"Neighbors' SPF records", func(o observation, _ string, w *world) bool {
 		q := state.SendQuery{Tenant: o.tenant, From: o.name}
 		return o.kind == "alignment" && !w.st.DecideSending(q, w.now).OwnsDomain &&
 			w.anyProven(func(d *state.Domain) bool { return isStranger(d.Tenant) && o.name.In(d.RegisteredDomain) })
 	}},
-	{"Claims with a bounce record", nil},
 	{"Similar tenant IDs", nil},
-	{"OpenDKIM with cosigning", nil},
 	{"Chosen host names", nil}, // no stranger verifies one of hostLabels
 	{"Certificate quotas", nil},
 	{"Names in the application's requests", func(o observation, got string, _ *world) bool {
@@ -463,52 +503,6 @@ func TestFeedFollowsRecordsOfSuspendedTenant(t *testing.T) {
 			t.Errorf("action after %d domains lost their records = %q, want %q", i+1, got, want)
 		}
 	}
-}
-
-// A change to the parent of many broken domains refreshes them all, but only a few in each page, and
-// another tenant's later change does not wait for that.
-func TestParentOfManyDomainsDoesNotDelayFeed(t *testing.T) {
-	w, r := newWorld(t), rand.New(rand.NewPCG(1, 1))
-	add := func(tenant, text string) state.ID {
-		c := newClaim(r, tenant, name(text))
-		c.Mode = zone.ModeCNAME
-		w.apply(c)
-		w.apply(check(c.ID, c.RegisteredDomain, health.Good, false)(w)...)
-		return c.ID
-	}
-	parent, bystander := add("acme", "corp.test"), add("zeta", "shop.test")
-	for i := range 2 * maxRefreshedNames {
-		child := add("acme", fmt.Sprintf("d%d.corp.test", i))
-		w.apply(check(child, name("corp.test"), health.Bad, false)(w)...)
-	}
-	w.settle()
-	f := w.followers[0]
-	for _, c := range []state.Command{state.DeleteDomain{ID: parent}, state.RestoreDomain{ID: parent}} {
-		w.apply(c, state.DeleteDomain{ID: bystander}, state.RestoreDomain{ID: bystander})
-		items, _ := f.read(w)
-		hasBystander := slices.ContainsFunc(items, func(i api.FromDomainKeys) bool { return i.From == "shop.test" })
-		if !hasBystander || len(items) > 2*maxRefreshedNames {
-			t.Errorf("page after %T has %d items (shop.test: %t), want at most %d with shop.test",
-				c, len(items), hasBystander, 2*maxRefreshedNames)
-		}
-	}
-	report := func(class, format string, args ...any) { t.Fatalf(class+": "+format, args...) }
-	w.settle()
-	w.checkFollowers(report)
-	w.apply(check(parent, name("corp.test"), health.Good, false)(w)...)
-	w.settle()
-	w.now += 24 * 3600
-	w.settle()
-	w.checkFollowers(report)
-	if d := w.feedSigner("", name("d0.corp.test")); d == nil || d.ID != parent {
-		t.Errorf("%s signs for the broken domain, want its parent", describe(d))
-	}
-	// The next change comes in the middle of the sweep for this one.
-	w.apply(state.SetFromNames{ID: parent, Names: names("d1.corp.test")})
-	f.read(w)
-	w.apply(state.DeleteDomain{ID: parent})
-	w.settle()
-	w.checkFollowers(report)
 }
 
 // Anyone can claim a name any number of times, so no request, command or check may read all claims.
@@ -663,7 +657,9 @@ func (w *world) checkFollowers(report reportFunc) {
 	}
 }
 
-func newWorld(t *testing.T) *world {
+func newWorld(t *testing.T) *world { return newWorldAt(t, state.MaxStorageVersion) }
+
+func newWorldAt(t *testing.T, storageVersion uint16) *world {
 	w := &world{t: t, st: state.Empty(), now: 1767225600, proven: map[state.ID]bool{}}
 	spec := platform.PoolSpec{SPF: []string{"ip4:192.0.2.0/24"}, SPFAll: "~all", RotationPolicy: keys.DefaultPolicy(),
 		MX:                []zone.MX{{Preference: 10, Host: name("mx.p-dns.test")}},
@@ -680,6 +676,7 @@ func newWorld(t *testing.T) *world {
 		platform.PutNameServer{Label: "ns2", Addresses: []netip.Addr{netip.MustParseAddr("198.51.100.53")}},
 		platform.PutPool{ID: "default", Spec: spec}, accounts.AddTenant{ID: "acme"}, accounts.AddTenant{ID: "zeta"},
 		accounts.AddTenant{ID: "platform"}, accounts.AddTenant{ID: relative}, accounts.AddTenant{ID: outsider}, own)
+	must(state.SetStorageVersion{StorageVersion: state.StorageVersion{Number: storageVersion}})
 	must(check(own.ID, own.RegisteredDomain, health.Good, false)(w)...)
 	spec.Fallback = platform.Fallback{LocalPart: "via-{tenant}", Domain: fallbackName, Owner: "platform"}
 	must(platform.PutPool{ID: "default", Spec: spec})
@@ -743,30 +740,8 @@ func filterFor(tenant string) state.DomainFilter {
 }
 
 // feedItem returns the item that applies to n, as docs/reference/signer-protocol.md describes.
-func (w *world) feedItem(tenant string, n zone.Name) (yielding api.FromDomainKeys) {
-	f := w.followers[min(len(tenant), 1)]
-	next := n // the names below it are skipped
-	for parent := range n.Suffixes() {
-		item, ok := f.items[[2]string{tenant, parent.Host()}]
-		if parent != n && item.ThisNameOnly {
-			ok = item.DeferSubdomains
-			item = api.FromDomainKeys{NoKeyAction: api.NoKeyDeferMail}
-		}
-		switch {
-		case !ok, !next.In(parent):
-		case len(item.Selectors) > 0:
-			return item
-		case item.NoKeyAction == "":
-			next = name(item.SigningDomain)
-		case item.NoKeyAction == api.NoKeyDeferMail && item.SigningDomain == "":
-			yielding = item
-		case yielding.NoKeyAction != "":
-			return yielding
-		default:
-			return item
-		}
-	}
-	return yielding
+func (w *world) feedItem(tenant string, n zone.Name) api.FromDomainKeys {
+	return w.followers[min(len(tenant), 1)].items[[2]string{tenant, n.Host()}]
 }
 
 // feedSigner returns the domain whose key the feed lists for n, or nil.
@@ -863,6 +838,7 @@ func (w *world) run(s step, isActive bool) map[observation]string {
 	}
 	actions := map[state.UnsignedReason]string{
 		state.UnsignedAwaitingRecords: api.NoKeyDeferMail,
+		state.UnsignedNotListed:       api.NoKeyDeferMail,
 		state.UnsignedSuspended:       api.NoKeyRejectMail,
 	}
 	noteKeys := func(tenant string, n zone.Name) {
@@ -886,4 +862,35 @@ func (w *world) run(s step, isActive bool) map[observation]string {
 		}
 	}
 	return seen
+}
+
+// Raising the storage version shares listed names, and takes the SPF record from old claims.
+func TestRaisingStorageVersionSharesNames(t *testing.T) {
+	w, r, corp := newWorldAt(t, 2), rand.New(rand.NewPCG(1, 1)), name("corp.test")
+	add := func(tenant string, n zone.Name) state.ID {
+		c := newClaim(r, tenant, n)
+		c.Mode, c.FromNames, c.CustomerNames = zone.ModeCNAME, []zone.Name{corp}, state.CustomerNames{}
+		w.apply(c)
+		return c.ID
+	}
+	w.apply(check(add("acme", name("send.corp.test")), corp, health.Good, false)(w)...)
+	w.apply(check(add("zeta", corp), corp, health.Good, false)(w)...)
+	claim := add(relative, corp)
+	expect := func(action state.SendAction, login state.AlignmentResult, hasSPF bool) {
+		t.Helper()
+		w.settle()
+		w.checkFollowers(func(class, format string, args ...any) { t.Errorf(class+": "+format, args...) })
+		d, _ := w.st.Domain(claim)
+		got := fmt.Sprintln(w.st.DecideSending(state.SendQuery{Tenant: "acme", From: corp}, w.now).Action,
+			w.st.CheckAlignment("acme", state.DMARCIdentifiers{From: corp, FromOrgDomain: corp}),
+			!strings.Contains(string(d.Answers), "v=spf1 ?all"))
+		if want := fmt.Sprintln(action, login, hasSPF); got != want {
+			t.Errorf("got %s, want %s", got, want)
+		}
+	}
+	expect(state.ActionFallback, state.AlignmentForeignFrom, true)
+	w.apply(state.SetStorageVersion{StorageVersion: state.StorageVersion{Number: 3}})
+	expect(state.ActionSend, state.AlignmentOwnFrom, false)
+	w.apply(check(claim, corp, health.Good, false)(w)...)
+	expect(state.ActionSend, state.AlignmentOwnFrom, true)
 }

@@ -40,8 +40,8 @@ func (h *keyHandler) Register(routes *request.Routes) {
 	errorBody := request.JSONContent(routes.Schema(api.VaultErrors{}))
 	op := request.Op("get-signing-keys", "GET /v1/dkim/{domain}",
 		"Get the current signing keys for a From domain (HashiCorp Vault KV version 1)",
-		"Any node responds from its local state, even without a quorum. The customer's DNS determines the signing",
-		"domain. The token must identify the sender (see `tenant` and `enforces_from` in `POST /v1/tokens`);",
+		"Any node responds from its local state, even without a quorum. A domain signs for the names that it",
+		"lists. The token must identify the sender (see `tenant` and `enforces_from` in `POST /v1/tokens`);",
 		"otherwise, set `tenant`. Reject a message only if the status is 404 and the error begins with",
 		"`no_signing_domain`, which means that signing for this name is not permitted. Defer the message after",
 		"any other response without keys, or if there is no response: the customer's records may not be published",
@@ -76,8 +76,23 @@ const noSenderDetail = api.CodeSendingTenantRequired + ": the request does not i
 	"servers restrict each tenant to its own From domains, add the token with " +
 	"authd token add --enforces-from"
 
-// reasonAwaitingRecords explains why the signing document of an unverified domain has no keys.
-const reasonAwaitingRecords = "the domain's records are missing from the customer's DNS"
+// deferralReason explains why mail from the given name waits for c.Awaited. The milter puts it into an
+// SMTP reply, so it must be short.
+func deferralReason(c state.Choice, from zone.Name) string {
+	d := c.Awaited
+	path := "/v1/domains/" + d.ID.String()
+	switch {
+	case c.Reason == state.UnsignedNotListed && d.NeedsAdminToList(from):
+		return "the name is not in from_domains; an admin can list it with PUT " + path + "/from-domains"
+	case c.Reason == state.UnsignedNotListed:
+		return "the name is not in from_domains; list it with PUT " + path + "/from-domains"
+	case d.State == state.DomainDeleting:
+		return "the domain has been deleted, but can still be restored"
+	case d.State == state.DomainVerified:
+		return "the domain may not sign for this name; see its problems with GET " + path
+	}
+	return "the domain's records are missing from the customer's DNS"
+}
 
 // writeNoSigningDomain replies that no domain signs for the requested name, which allows the mail
 // server to reject the message. A node that may be missing recent domains replies 503 instead.
@@ -402,10 +417,8 @@ func (h *keyHandler) serveKeys(w http.ResponseWriter, r *http.Request) {
 			writeKeyError(w, err)
 			return
 		}
-	case c.Reason == state.UnsignedAwaitingRecords && c.Awaited.State == state.DomainDeleting:
-		doc.NoKeyReason = "the domain has been deleted, but can still be restored"
-	case c.Reason == state.UnsignedAwaitingRecords:
-		doc.NoKeyReason = reasonAwaitingRecords
+	case c.Reason == state.UnsignedNotListed, c.Reason == state.UnsignedAwaitingRecords:
+		doc.NoKeyReason = deferralReason(c, n)
 	default:
 		h.writeNoSigningDomain(w, c.Reason)
 		return

@@ -22,7 +22,7 @@ import (
 // key by any route.
 func TestNodesSignForMailServersWithoutKeys(t *testing.T) {
 	env := newTestEnv(t)
-	d := env.AddDelegatedDomain("acme", "send.customer.example")
+	d := env.AddDelegatedDomain("acme", "customer.example")
 	other := env.AddDelegatedDomain("globex", "send.other.example")
 	signerToken := env.Tokens["signer"]
 	env.Tokens["keyless"] = env.AddToken(accounts.AccessToken{

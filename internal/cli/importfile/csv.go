@@ -52,7 +52,7 @@ const headerAdvice = "the first line must name the columns, such as tenant,domai
 
 var knownColumns = []string{
 	"tenant", "domain", "mode", "pool", "signing_scope", "cname_targets", "key_file", "selector",
-	"allow_apex_delegation", "return_path_domain", "tracking_domain",
+	"allow_apex_delegation", "return_path_domain", "tracking_domain", "from_domains",
 }
 
 // columnAliases maps alternative header names to the canonical ones.

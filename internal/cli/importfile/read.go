@@ -117,6 +117,8 @@ func (p *parser) parseRow(n int, text string) (*api.ImportItem, error) {
 	item.Domain = row["domain"]
 	item.Mode = api.DomainMode(strings.ToLower(row["mode"]))
 	item.Pool = row["pool"]
+	isSeparator := func(r rune) bool { return strings.ContainsRune(" ,;", r) }
+	item.FromDomains = slices.Collect(strings.FieldsFuncSeq(row["from_domains"], isSeparator))
 	item.SigningScope = row["signing_scope"]
 	if item.AllowApexDelegation, err = strconv.ParseBool(cmp.Or(row["allow_apex_delegation"], "false")); err != nil {
 		return nil, errors.New("allow_apex_delegation: must be true or false")

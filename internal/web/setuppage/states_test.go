@@ -232,6 +232,7 @@ func goldenPageStates() map[string]*api.Setup {
 		}),
 		"international": ns(func(s *api.Setup) {
 			s.Zone, s.FromDomain = "xn--bcher-kva.example", "xn--bcher-kva.example"
+			s.Domain.FromDomains = []string{s.FromDomain}
 			s.Domain.Name = "xn--caf-dma.xn--bcher-kva.example"
 			for i := range s.Domain.Records {
 				s.Domain.Records[i].Name, s.Domain.Records[i].RelativeName = s.Domain.Name, "xn--caf-dma"

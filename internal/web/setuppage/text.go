@@ -110,8 +110,7 @@ func (v *setupView) Summary() checkSummary {
 	return s
 }
 
-// FromNamesText lists the names from which mail is approved. The records may allow more, but authd
-// has not checked those.
+// FromNamesText returns the names that the domain lists.
 func (v *setupView) FromNamesText() string {
 	var names []string
 	for _, name := range v.Domain.FromDomains {
