@@ -111,7 +111,7 @@ func signingDomainByScan(st State, all []*Domain, from zone.Name,
 		if !s.AnyTenant && (!d.IsClaim() || d.State == DomainPending && !tenant.Suspended) {
 			waits = waits || d.lists(from) || isInZone
 		}
-		if waits && s.Allows(d) {
+		if waits && (s.Allows(d) || tenant.Suspended && s.AllowsTenant(d.Tenant)) {
 			reason = max(reason, UnsignedAwaitingRecords)
 		}
 		switch {

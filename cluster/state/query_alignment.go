@@ -39,7 +39,7 @@ const (
 	// AlignmentForeignFallback means that neither domain is foreign, but that MAIL FROM may be
 	// another tenant's fallback address.
 	AlignmentForeignFallback
-	// AlignmentSuspended means that the tenant is suspended.
+	// AlignmentSuspended means that the tenant is suspended or deleted.
 	AlignmentSuspended
 )
 
@@ -54,7 +54,7 @@ type DMARCIdentifiers struct {
 }
 
 // CheckAlignment decides whether tenant may send a message with the given domains. A tenant that
-// does not exist owns nothing, and a suspended one may send nothing.
+// never existed owns nothing, and a suspended or deleted one may send nothing.
 //
 // In an organizational domain in which authd serves an SPF record, From must be a name that the
 // tenant lists, and MAIL FROM must be that, or be within one of its domains.
@@ -62,6 +62,8 @@ type DMARCIdentifiers struct {
 // The cost does not depend on the total number of domains.
 func (st State) CheckAlignment(tenant string, mail DMARCIdentifiers) AlignmentResult {
 	switch account, ok := st.accounts.Tenant(tenant); {
+	case !ok && st.accounts.IsDeletedTenant(tenant):
+		return AlignmentSuspended
 	case !ok:
 		tenant = ""
 	case account.Suspended:

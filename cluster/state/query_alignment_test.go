@@ -122,6 +122,9 @@ func TestCheckAlignmentAfterChangeOfTenant(t *testing.T) {
 
 // alignmentByScan is the oracle for CheckAlignment. It looks at every domain and uses no index.
 func alignmentByScan(st State, all []*Domain, tenant string, mail DMARCIdentifiers) AlignmentResult {
+	if st.Accounts().IsDeletedTenant(tenant) {
+		return AlignmentSuspended
+	}
 	if account, ok := st.Accounts().Tenant(tenant); !ok {
 		tenant = "no tenant"
 	} else if account.Suspended {

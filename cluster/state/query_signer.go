@@ -239,8 +239,10 @@ func (st State) ChooseDomain(from zone.Name, s DomainFilter) Choice {
 		if c.Intended == nil || d.needsFewerSteps(c.Intended, from) {
 			c.Intended = d
 		}
-		isAbandoned := d.IsClaim() && (d.State == DomainDeleting || st.isDomainTenantSuspended(d))
-		if !isAbandoned && s.AllowsPool(d.Pool) && (c.Awaited == nil || d.needsFewerSteps(c.Awaited, from)) {
+		switch isSuspended := st.isDomainTenantSuspended(d); {
+		case d.IsClaim() && (isSuspended || d.State == DomainDeleting):
+		case !isSuspended && !s.AllowsPool(d.Pool):
+		case c.Awaited == nil || d.needsFewerSteps(c.Awaited, from):
 			c.Awaited = d
 		}
 	}

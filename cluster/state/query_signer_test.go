@@ -362,6 +362,29 @@ func TestLostDomainStopsSigning(t *testing.T) {
 	f.checkSigningDomain("customer.test", TenantDomainFilter("acme"), ID{})
 }
 
+// Cleaning up after an abuser must not let its mail out, through any pool's mail server.
+func TestSuspendedTenantStaysStoppedWhenDeleted(t *testing.T) {
+	f := newFixtureRequiringVerification(t)
+	id := f.addVerifiedDomain(1, "send.shop.test", "acme", "shop.test", "shop.test")
+	f.mustApply(accounts.PatchTenant{ID: "acme", Suspended: new(true)})
+	f.mustApply(DeleteDomain{ID: id})
+	otherPool := DomainFilter{AnyTenant: true, Pools: []string{"bulk"}}
+	for _, s := range []DomainFilter{AllDomainsFilter(), TenantDomainFilter("acme"), otherPool} {
+		for _, from := range []string{"shop.test", "send.shop.test", "x.send.shop.test"} {
+			f.checkUnsigned(from, s, UnsignedAwaitingRecords)
+		}
+	}
+	other := f.addVerifiedDomain(2, "shop.test", "zeta", "shop.test")
+	f.checkSigningDomain("shop.test", AllDomainsFilter(), other)
+
+	f.entryTemplate.Reason = "abuse"
+	f.mustApply(DeleteDomain{ID: id, Immediate: true})
+	f.mustApply(accounts.DeleteTenant{ID: "acme"})
+	if got := f.st.CheckAlignment("acme", newDMARCIdentifiers(mustName("unknown.test"), "")); got != AlignmentSuspended {
+		t.Errorf("CheckAlignment for a deleted tenant = %d, want AlignmentSuspended", got)
+	}
+}
+
 func TestOnlyPlatformSignsUnlistedNames(t *testing.T) {
 	f := newFixtureRequiringVerification(t)
 	own := f.addVerifiedDomain(1, "mail.platform.test", "zeta", "platform.test")
