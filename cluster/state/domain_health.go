@@ -34,6 +34,42 @@ func (d *Domain) SignaturesVerifiable() bool {
 	return !isBlocked
 }
 
+// FailsDMARC reports whether checks have confirmed that receivers find neither an active key of d
+// nor its bounce host. That includes the time for which their caches still deny restored records.
+// Silent name servers confirm nothing, because they may answer receivers.
+func (d *Domain) FailsDMARC() bool {
+	if d.State != DomainVerified || d.SignaturesVerifiable() {
+		return false
+	}
+	isCached := slices.ContainsFunc(d.Problems(), func(p health.Problem) bool {
+		return p.Code == health.CodeOldAnswerCached
+	})
+	bounceVisibleAt, hasBounce := d.health.Present(health.Bounce)
+	subjects := d.activeKeySubjects()
+	for _, s := range subjects {
+		visibleAt, _ := d.health.Present(s)
+		isKeyHidden := d.health.IsBroken(s) || isCached && visibleAt != 0
+		isBounceHidden := !hasBounce || isCached && bounceVisibleAt >= visibleAt
+		if !isKeyHidden || !isBounceHidden {
+			return false
+		}
+	}
+	return len(subjects) > 0
+}
+
+// activeKeySubjects returns the customer's records through which receivers find the active keys.
+func (d *Domain) activeKeySubjects() (subjects []health.Subject) {
+	for i := range d.Servers {
+		subjects = append(subjects, health.Delegation(i))
+	}
+	for i := range d.Rings {
+		if r := &d.Rings[i]; d.Mode == zone.ModeCNAME && r.Active() >= 0 {
+			subjects = append(subjects, d.keySubject(r, r.Active()))
+		}
+	}
+	return subjects
+}
+
 // maxResolverCacheTTL is the longest that resolvers are assumed to cache an answer, in seconds. It
 // matches BIND's default of a week.
 const maxResolverCacheTTL = 7 * 24 * 3600
@@ -263,9 +299,15 @@ func (w *writer) assess(old, d *Domain) {
 		_, isPresent := d.health.Present(item.Subject)
 		return !isFromName && isPresent || d.health.CopyAt(item.Subject) != 0
 	})
-	if c := (healthChange{old, d}); c.changesOwnership() || old.Problems().Differs(d.Problems()) {
+	c := healthChange{old, d}
+	if c.changesOwnership() || old.Problems().Differs(d.Problems()) || w.changesDeferral(old, d) {
 		w.healthChanges = append(w.healthChanges, c)
 	}
+}
+
+// changesDeferral reports whether signers need an event because d begins or ceases to fail DMARC.
+func (st State) changesDeferral(old, d *Domain) bool {
+	return !st.isVersion2() && old.FailsDMARC() != d.FailsDMARC()
 }
 
 func (c healthChange) changesOwnership() bool {

@@ -129,7 +129,10 @@ func signingDomainByScan(st State, all []*Domain, from zone.Name,
 			signers = append(signers, d)
 		}
 	}
-	if len(signers) == 0 {
+	if len(signers) > 0 {
+		reason = UnsignedAwaitingRecords
+	}
+	if signers = slices.DeleteFunc(signers, (*Domain).FailsDMARC); len(signers) == 0 {
 		return nil, reason
 	}
 	return slices.MinFunc(signers, func(a, b *Domain) int {

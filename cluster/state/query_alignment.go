@@ -78,7 +78,8 @@ func (st State) CheckAlignment(tenant string, mail DMARCIdentifiers) AlignmentRe
 	case fallback != nil:
 		result = AlignmentFallbackFrom
 		host, _ := fallback.WorkingHostFor(PurposeBounce)
-		if mail.MailFrom == mail.From || mail.MailFrom.Host() == host {
+		isWaiting := fallback.FailsDMARC() && mail.MailFrom == fallback.ReturnPathDomain()
+		if mail.MailFrom == mail.From || mail.MailFrom.Host() == host || isWaiting {
 			// The bounce host receives mail for the same tenants as the fallback domain.
 			if st.isForeignFallbackAddress(tenant, mail.MailFromLocalPart, mail.From) {
 				return AlignmentForeignFallback

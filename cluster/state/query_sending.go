@@ -168,12 +168,17 @@ func (st State) FallbackRoute(p *platform.Pool, now int64) Route {
 	return st.route(d, now)
 }
 
-// fallbackSigner returns the domain that signs the fallback mail of p, or nil.
+// fallbackSigner returns the domain that signs the fallback mail of p, or nil. It may lack its
+// records, in which case that mail must wait, and not bounce.
 func (st State) fallbackSigner(p *platform.Pool) *Domain {
 	if !p.Fallback.IsSet() {
 		return nil
 	}
-	return st.ChooseDomain(p.Fallback.Domain, TenantDomainFilter(p.Fallback.Owner)).Signer
+	c := st.ChooseDomain(p.Fallback.Domain, TenantDomainFilter(p.Fallback.Owner))
+	if c.Signer == nil && c.Awaited != nil && st.CanSign(c.Awaited) && c.Awaited.FailsDMARC() {
+		return c.Awaited
+	}
+	return c.Signer
 }
 
 // signerOfFallbackAddress returns the domain that signs mail if its From address is a fallback

@@ -315,12 +315,12 @@ func TestSigningPrefersVerifiableDomain(t *testing.T) {
 	former := f.addVerifiedDomain(1, "customer.test", "acme", "customer.test")
 	live := f.addVerifiedDomain(2, "send.customer.test", "zeta", "customer.test", "customer.test")
 	f.checkSigningDomain("customer.test", AllDomainsFilter(), former)
-	f.mustApply(f.newDNSCheck(former, health.Bad, health.Bad, health.Good, health.Bad)) // lacks the active key
+	f.mustApply(f.newDNSCheck(former, health.Bad, health.Bad, health.Good)) // lacks the active key
 	f.checkSigningDomain("customer.test", AllDomainsFilter(), live)
 	if d := f.domain(former); d.State != DomainVerified || d.SignaturesVerifiable() {
 		t.Errorf("state = %s, SignaturesVerifiable() = %t; want verified, false", d.State, d.SignaturesVerifiable())
 	}
-	// If no domain is verifiable, the best of them still signs.
+	// If no domain is verifiable, one that can pass SPF still signs.
 	f.mustApply(f.newDNSCheck(live, health.Bad))
 	f.checkSigningDomain("customer.test", AllDomainsFilter(), former)
 	f.verifyDomain(live)
@@ -356,7 +356,7 @@ func TestLostDomainStopsSigning(t *testing.T) {
 	f.mustApply(dnsCheck)
 	f.checkSigningDomain("customer.test", TenantDomainFilter("acme"), other)
 	f.mustApply(f.newDNSCheck(other, health.Bad))
-	f.checkSigningDomain("customer.test", TenantDomainFilter("acme"), other) // it signs until it is lost
+	f.checkUnsigned("customer.test", TenantDomainFilter("acme"), UnsignedAwaitingRecords)
 	f.advanceClock(health.LostAfter)
 	f.mustApply(f.newDNSCheck(other, health.Bad))
 	f.checkSigningDomain("customer.test", TenantDomainFilter("acme"), ID{})

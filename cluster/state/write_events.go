@@ -140,6 +140,10 @@ func (w *writer) emitHealthEvents(old, d *Domain) {
 	} else if has := d.health.HasProof(); !isNewState && has != old.health.HasProof() {
 		// A suspension hides this from the problems, but it decides who owns a shared name.
 		w.auditDomain(api.ObjectDomain, d, apply.Fields{}, apply.Fields{"has_records": strconv.FormatBool(has)})
+	} else if !isNewState && w.changesDeferral(old, d) {
+		// A bounce record can have the same problem whether some name servers lack it, or most.
+		fails := strconv.FormatBool(d.FailsDMARC())
+		w.auditDomain(api.ObjectDomain, d, apply.Fields{}, apply.Fields{"fails_dmarc": fails})
 	}
 	isKnown := old != nil && old.NeedsRepair() && old.Tenant == d.Tenant && !d.health.AsksMoreThan(old.Problems())
 	if d.NeedsRepair() && !isKnown {

@@ -427,6 +427,12 @@ func (h *Health) Present(s Subject) (from int64, ok bool) {
 	return f.visibleAt, f.isPresent()
 }
 
+// IsBroken reports whether name servers have answered without the record s, and that is confirmed.
+func (h *Health) IsBroken(s Subject) bool {
+	f := h.get(s)
+	return f.isBroken()
+}
+
 // CopyAt returns the key of which the record s is a TXT copy, or 0.
 func (h *Health) CopyAt(s Subject) KeyHash { return h.get(s).CopyOf }
 

@@ -257,8 +257,8 @@ func (t *reportTotals) addRow(row *api.DMARCReportRow) {
 	if !cached {
 		if n, err := zone.ParseHost(row.FromDomain); err == nil && n.In(t.policyDomain) {
 			c := t.st.ChooseDomain(n, state.AllDomainsFilter())
-			if d = c.Signer; c.Reason == state.UnsignedNotListed && t.st.CanSign(c.Awaited) {
-				d = c.Awaited
+			if d = c.Signer; d == nil && c.Awaited != nil && t.st.CanSign(c.Awaited) {
+				d = c.Awaited // it does not list the name, or lacks its records
 			}
 		}
 		t.signingDomainsByFrom[row.FromDomain] = d

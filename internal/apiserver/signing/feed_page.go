@@ -269,6 +269,9 @@ func (f *feedPageBuilder) addNames(names []zone.Name, tenant string, isFullList 
 		switch c := f.st.ChooseListed(n, sender); {
 		case c.Signer != nil:
 			f.setSigningDomain(&item, n, c.Signer)
+		case c.Awaited != nil:
+			item.SigningDomain = c.Awaited.Name.Host()
+			item.NoKeyAction = api.NoKeyDeferMail
 		case c.Reason == state.UnsignedSuspended:
 			item.NoKeyAction = api.NoKeyRejectMail
 		case isFullList:

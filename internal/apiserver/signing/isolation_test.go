@@ -496,7 +496,7 @@ func TestFeedFollowsRecordsOfSuspendedTenant(t *testing.T) {
 	}
 	w.settle()
 	w.apply(accounts.PatchTenant{ID: relative, Suspended: new(true)})
-	for i, want := range []string{api.NoKeyRejectMail, ""} {
+	for i, want := range []string{api.NoKeyRejectMail, api.NoKeyDeferMail} {
 		w.apply(check(ids[i], n, health.Bad, false)(w)...)
 		w.settle()
 		if got := w.feedItem("", n).NoKeyAction; got != want {

@@ -1,0 +1,98 @@
+package signing_test
+
+import (
+	"net/http"
+	"slices"
+	"testing"
+	"time"
+
+	"authd/api"
+	"authd/cluster/state"
+	"authd/cluster/state/accounts"
+	"authd/cluster/state/health"
+	"authd/internal/apiserver/servertest"
+)
+
+// wantSigned checks that the feed and a key request both sign mail from a name, or both defer it.
+func (f *feedClient) wantSigned(step, from string, want bool) {
+	f.Helper()
+	f.catchUp()
+	item := f.keysByTenantAndFrom[" "+from]
+	doc := servertest.Decode[api.VaultSigningReply](f, f.MustDo(http.StatusOK, "GET", "/v1/dkim/"+from, "")).Data
+	if (len(doc.Selectors) > 0) != want || len(item.Selectors) != len(doc.Selectors) ||
+		(item.NoKeyAction == api.NoKeyDeferMail) == want {
+		f.Errorf("%s: %s has %d keys and the item %+v, want signed = %t", step, from, len(doc.Selectors), item, want)
+	}
+}
+
+func TestMailWaitsWhileRecordsAreMissing(t *testing.T) {
+	for _, mode := range []api.DomainMode{api.ModeCNAME, api.ModeDelegated} {
+		t.Run(string(mode), func(t *testing.T) {
+			const from = "shop.example"
+			env := newTestEnv(t)
+			env.MustApply(state.SetStorageVersion{StorageVersion: state.StorageVersion{Number: state.MaxStorageVersion}})
+			id := env.AddDomain("acme", from, mode).ID
+			env.AddDomain("globex", "neighbor."+from, api.ModeCNAME)
+			env.SetDNSVerification(true)
+			f := env.newFeedClient(accounts.AccessToken{Role: accounts.RoleSigner, SignerEnforcesFromDomains: true})
+			const good, partial, bad = health.Good, health.Partial, health.Bad
+			steps := []struct {
+				name                  string
+				after                 time.Duration
+				servers, keys, bounce health.Result
+				isSigned              bool
+			}{
+				{"silence", 0, bad, bad, bad, true},
+				{"confirmed silence", time.Hour, bad, bad, bad, true},
+				{"long silence", 4 * day, bad, bad, bad, true},
+				{"answers", 0, good, good, good, true},
+				{"unconfirmed loss", time.Hour, good, bad, bad, true},
+				{"confirmed loss", time.Hour, good, bad, bad, false},
+				{"records are back", time.Hour, good, good, good, false},
+				{"caches have expired", time.Hour, good, good, good, true},
+				{"keys are gone", time.Hour, good, bad, partial, true},
+				{"only SPF is left", time.Hour, good, bad, partial, mode == api.ModeCNAME},
+				{"unconfirmed loss of SPF", time.Hour, good, bad, bad, mode == api.ModeCNAME},
+				{"confirmed loss of SPF", time.Hour, good, bad, bad, false},
+				{"SPF is back, with the same problem", time.Hour, good, bad, partial, mode == api.ModeCNAME},
+			}
+			for _, s := range steps {
+				env.AdvanceTime(s.after)
+				d := env.StoredDomain(id)
+				check := health.Check{MayConfirm: true}
+				for _, r := range slices.Concat(d.CustomerRecords(), []state.CustomerRecord{{Subject: health.Servers}}) {
+					found := health.Finding{Subject: r.Subject, Result: s.keys, TTL: 300}
+					found.Advice.Code = health.CodeRecordMissing
+					switch r.Subject {
+					case health.Servers:
+						found.Result = s.servers
+					case health.Bounce:
+						found.Result = s.bounce
+					}
+					check.Findings = append(check.Findings, found)
+				}
+				env.MustApply(state.NewDNSCheck(d, check))
+				env.RunKeyJobs()
+				f.wantSigned(s.name, from, s.isSigned)
+				checkAlignment(t, env, "acme", from, d.ReturnPathDomain().Host(), api.AlignmentOwnDomain)
+			}
+		})
+	}
+}
+
+func TestPlatformsMissingRecordsDeferOnlyItsOwnMail(t *testing.T) {
+	const own = "notify.platform.example"
+	env := newTestEnv(t)
+	env.AddDelegatedDomain("acme", "customer.example")
+	env.AddFallbackAddress("default", own)
+	env.MustDo(http.StatusOK, "PATCH", "/v1/pools/default", `{"cosigning_domain":"`+own+`"}`)
+	env.SetDNSVerification(true)
+	f := env.newFeedClient(accounts.AccessToken{Role: accounts.RoleSigner, SignerEnforcesFromDomains: true})
+	f.wantSigned("before", own, true)
+	env.ObserveRecords(env.GetDomainAs("admin", own), health.Bad)
+	f.wantSigned("after", own, false)
+	f.wantSigned("after", "customer.example", true)
+	for _, mailFrom := range []string{"", "via-acme@" + own, "via-acme@bounce." + own} {
+		checkAlignment(t, env, "acme", "via-acme@"+own, mailFrom, api.AlignmentFallbackAddress)
+	}
+}
