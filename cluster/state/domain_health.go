@@ -57,6 +57,14 @@ func (d *Domain) FailsDMARC() bool {
 	return len(subjects) > 0
 }
 
+// isKeyInDoubt reports whether the record of an active key has a problem that only another check can
+// settle. It reads only the problems, whose changes the feed can follow.
+func (d *Domain) isKeyInDoubt() bool {
+	return slices.ContainsFunc(d.Problems(), func(p health.Problem) bool {
+		return p.Responsible != health.Customer && slices.Contains(d.activeKeySubjects(), p.Subject)
+	})
+}
+
 // activeKeySubjects returns the customer's records through which receivers find the active keys.
 func (d *Domain) activeKeySubjects() (subjects []health.Subject) {
 	for i := range d.Servers {

@@ -169,7 +169,11 @@ func signingRank(d *Domain, from zone.Name) []int64 {
 	if d.canSendFrom(from) {
 		unapproved = 0
 	}
-	return []int64{unapproved, unverifiable, max(distance, -distance), d.VerifiedAt}
+	inDoubt := int64(0)
+	if d.isKeyInDoubt() {
+		inDoubt = 1
+	}
+	return []int64{unapproved, unverifiable, inDoubt, max(distance, -distance), d.VerifiedAt}
 }
 
 // checkDomainStates checks each domain's timestamps against its state, and recomputes the counts

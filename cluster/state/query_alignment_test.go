@@ -186,7 +186,8 @@ func alignmentByScan(st State, all []*Domain, tenant string, mail DMARCIdentifie
 		var users []string
 		isWithinOwn := false
 		for _, d := range all {
-			if host, isFound := d.WorkingHostFor(PurposeBounce); d.State == DomainVerified && isFound && host == n.Host() {
+			host, isFound := d.WorkingHostFor(PurposeBounce)
+			if d.State == DomainVerified && isFound && host == n.Host() {
 				users = append(users, d.Tenant)
 			}
 			if d.Targets.Bounce.Name == n {

@@ -192,6 +192,16 @@ func (st State) listings(from zone.Name) []ID {
 		st.indexes[indexByFromName].lookupN(from, maxSubdomainsScannedPerMessage)...)
 }
 
+// ProvenNames returns the names that d lists, and for which the customer's DNS lets it sign, or did.
+func (d *Domain) ProvenNames() []zone.Name {
+	return slices.DeleteFunc(slices.Clone(d.ListedNames()), func(n zone.Name) bool { return !d.hasProven(n) })
+}
+
+// DomainsListing returns the domains that have n among their [Domain.ProvenNames].
+func (st State) DomainsListing(n zone.Name) []*Domain {
+	return st.candidates(st.listings(n), AllDomainsFilter())
+}
+
 // candidates returns the first of the given domains that belong to the tenants in s. It modifies ids.
 func (st State) candidates(ids []ID, s DomainFilter) []*Domain {
 	ids = st.idsOfTenants(ids, s)
@@ -359,6 +369,7 @@ func (d *Domain) isBetterSigner(other *Domain, from zone.Name) bool {
 	return cmp.Or(
 		compareBools(other.canSendFrom(from), d.canSendFrom(from)),
 		compareBools(other.SignaturesVerifiable(), d.SignaturesVerifiable()),
+		compareBools(d.isKeyInDoubt(), other.isKeyInDoubt()),
 		cmp.Compare(labelCountDifference(d.Name, from), labelCountDifference(other.Name, from)),
 		cmp.Compare(d.VerifiedAt, other.VerifiedAt),
 		compareIDs(d.ID, other.ID),

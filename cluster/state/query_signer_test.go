@@ -334,7 +334,8 @@ func TestSigningPrefersClosestThenOldestDomain(t *testing.T) {
 	shared := []string{"customer.test", "b.customer.test", "a.b.customer.test", "x.a.b.customer.test"}
 	apex := f.addVerifiedDomain(1, "customer.test", "acme", "customer.test",
 		append(shared, "y.customer.test", "c.a.b.customer.test")...)
-	near := f.addVerifiedDomain(2, "a.b.customer.test", "zeta", "customer.test", append(shared, "c.a.b.customer.test")...)
+	near := f.addVerifiedDomain(2, "a.b.customer.test", "zeta", "customer.test",
+		append(shared, "c.a.b.customer.test")...)
 	below := f.addVerifiedDomain(3, "x.a.b.customer.test", "acme", "customer.test", shared...)
 	for from, want := range map[string]ID{
 		"customer.test": apex, "y.customer.test": apex, "a.b.customer.test": near, "c.a.b.customer.test": near,

@@ -279,7 +279,7 @@ func (w *adversaryWorld) runCustomerDNSChecks() {
 		if d.State == state.DomainDeleting {
 			continue
 		}
-		seen, err := dnscheck.Check(w.Context(), w.Config.CustomerDNS, st, d)
+		seen, err := dnscheck.Check(w.Context(), w.Config.CustomerDNS, st, d, state.ID{})
 		if err != nil {
 			w.Fatalf("check DNS of %s: %v", d.Name, err)
 		}

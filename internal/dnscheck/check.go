@@ -74,7 +74,12 @@ var errNoResponse = errors.New("none of the customer's name servers answered")
 
 // Check queries all of the customer's name servers, and returns what it saw. Silent servers and
 // this node's own firewall are results. An error means that a query could not be sent.
-func Check(ctx context.Context, prober Prober, st state.State, d *state.Domain) (health.Check, error) {
+//
+// If the key records of d now point to the domain successor, which may be zero, the result counts at
+// once, like that of a requested check. No fault could produce such records.
+func Check(
+	ctx context.Context, prober Prober, st state.State, d *state.Domain, successor state.ID,
+) (health.Check, error) {
 	c := newChecker(prober, st, d)
 	ctx, tldErr := prober.StartAtTLD(ctx, c.requester(), d.RegisteredDomain)
 	if err := c.findZone(ctx); err != nil {
@@ -119,7 +124,8 @@ func Check(ctx context.Context, prober Prober, st state.State, d *state.Domain) 
 	check := health.Check{
 		Findings:               append(c.recordFindings(), fromFindings...),
 		Tips:                   c.tips,
-		PointsToOtherTenant:    c.pointsToOtherTenant(),
+		Requested:              c.pointsTo(func(other *state.Domain) bool { return other.ID == successor }),
+		PointsToOtherTenant:    c.pointsTo(func(other *state.Domain) bool { return other.Tenant != d.Tenant }),
 		NSECTTL:                uint32(nsecTTL / time.Second),
 		SigningScopeLabelCount: uint8(c.signingScope.NumLabels()),
 		ZoneApexLabelCount:     uint8(c.zone.NumLabels()),

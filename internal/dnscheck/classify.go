@@ -424,16 +424,15 @@ func (c *checker) matchesAliasTarget(r state.CustomerRecord, records []dnsprobe.
 	})
 }
 
-// pointsToOtherTenant reports whether all records that could prove ownership point to a domain of
-// another tenant.
-func (c *checker) pointsToOtherTenant() bool {
+// pointsTo reports whether all records that could prove ownership point to other domains that match.
+func (c *checker) pointsTo(matches func(*state.Domain) bool) bool {
 	found := false
 	for _, r := range c.records {
 		if !r.Subject.LeadsToKey() || r.Target == "" {
 			continue
 		}
 		other, ok := c.st.Domain(r.pointsToDomainID)
-		if !ok || other.Tenant == c.domain.Tenant || r.fromWildcard {
+		if !ok || !matches(other) || r.fromWildcard {
 			return false
 		}
 		found = true

@@ -89,7 +89,7 @@ func TestCheckChargesQueriesToTenant(t *testing.T) {
 		fixedViewsProber{{Server: "a/192.0.2.1", Outcome: dnsprobe.OutcomeNXDomain}},
 		map[string]bool{},
 	}
-	if _, err := Check(t.Context(), prober, st, d); err != nil {
+	if _, err := Check(t.Context(), prober, st, d, state.ID{}); err != nil {
 		t.Fatal(err)
 	}
 	if len(prober.tenants) != 1 || !prober.tenants["acme"] {
@@ -129,7 +129,7 @@ func TestEachServerGetsOneVote(t *testing.T) {
 		"two others lack the record":   {[]dnsprobe.ServerView{nxdomain("a/1"), nxdomain("b/2")}, health.Bad},
 		"others have dangling aliases": {[]dnsprobe.ServerView{unknown("a/1"), unknown("b/2")}, health.Partial},
 	} {
-		check, err := Check(t.Context(), append(hijacked, tt.others...), st, d)
+		check, err := Check(t.Context(), append(hijacked, tt.others...), st, d, state.ID{})
 		if err != nil || !check.Valid() || check.Findings[1].Result != tt.want {
 			t.Errorf("%s: Check() = %+v, %v; want result %d for the first key", name, check, err, tt.want)
 		}
@@ -180,7 +180,7 @@ func TestOneKeyProvesAllDomainsOfItsTenant(t *testing.T) {
 	for i, name := range names {
 		id := state.ID{byte(i + 2)}
 		d, _ := st.Domain(id)
-		check, err := Check(t.Context(), prober, st, d)
+		check, err := Check(t.Context(), prober, st, d, state.ID{})
 		if err != nil {
 			t.Fatal(err)
 		}

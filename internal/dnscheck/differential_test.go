@@ -201,7 +201,7 @@ func (w *differential) existingAnswers(c *customer) map[dns.Question]string {
 // storeCheck runs a DNS check and applies its result.
 func (w *differential) storeCheck(c *customer) {
 	var err error
-	c.check, err = dnscheck.Check(w.Context(), w.prober, c.st, c.domain(0))
+	c.check, err = dnscheck.Check(w.Context(), w.prober, c.st, c.domain(0), state.ID{})
 	w.must(err)
 	c.check.Requested = true
 	c.mustApply(state.NewDNSCheck(c.domain(0), c.check))
@@ -232,7 +232,7 @@ func (w *differential) followInstructions(c *customer) {
 		c.domains = nil
 		w.must(c.addDomain([]string{c.host, "cname", d.Tenant, "pool", d.Pool, "from", c.from, "imports", "key"}))
 		var err error
-		c.check, err = dnscheck.Check(w.Context(), w.prober, c.st, c.domain(0))
+		c.check, err = dnscheck.Check(w.Context(), w.prober, c.st, c.domain(0), state.ID{})
 		w.must(err)
 	}
 	for _, r := range c.recordFindings(c.domain(0), c.check) {

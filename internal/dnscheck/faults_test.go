@@ -66,7 +66,7 @@ func (f *faultyDNS) publish(records []state.CustomerRecord) {
 }
 
 func (f *faultyDNS) verify() *state.Domain {
-	check, err := dnscheck.Check(f.t.Context(), f, f.st, f.domain(0))
+	check, err := dnscheck.Check(f.t.Context(), f, f.st, f.domain(0), state.ID{})
 	if err != nil {
 		f.t.Fatal(err)
 	}

@@ -48,7 +48,7 @@ func (s *scenario) followAdvice(n int) (err error) {
 	s.simulation.deltaFromBase = state.AnswersDelta{}
 	const maxRounds = 4 // stops advice that goes in circles
 	for round := 0; ; round++ {
-		r, err := dnscheck.Check(context.Background(), newProber(), s.st, s.domain(n))
+		r, err := dnscheck.Check(context.Background(), newProber(), s.st, s.domain(n), state.ID{})
 		if err != nil {
 			return err
 		}

@@ -43,7 +43,7 @@ func (s *scenario) checkDomain(n int) (check health.Check, err error) {
 	isGood := dnscheck.CheckQuick(context.Background(), newProber(), s.st, s.domain(n))
 	for range 2 {
 		s.numChecksRun++
-		if check, err = dnscheck.Check(context.Background(), newProber(), s.st, s.domain(n)); err != nil {
+		if check, err = dnscheck.Check(context.Background(), newProber(), s.st, s.domain(n), state.ID{}); err != nil {
 			return check, err
 		}
 		check.MayConfirm = true
@@ -129,7 +129,7 @@ func (s *scenario) renderReport() (string, error) {
 
 // renderPreflight returns what the first domain's records would break, as the state stores it.
 func (s *scenario) renderPreflight() (string, error) {
-	check, err := dnscheck.Check(context.Background(), newProber(), s.st, s.domain(0))
+	check, err := dnscheck.Check(context.Background(), newProber(), s.st, s.domain(0), state.ID{})
 	if err != nil {
 		return "", err
 	}

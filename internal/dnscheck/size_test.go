@@ -72,7 +72,7 @@ func TestResultSizeIsBounded(t *testing.T) {
 	}
 	other, _ := st.Domain(state.ID{2, 2, 2, 2, 2, 2, 2, 2, 2})
 	for _, d := range []*state.Domain{d, other} {
-		check, err := Check(t.Context(), maxSizeAnswerProber{}, st, d)
+		check, err := Check(t.Context(), maxSizeAnswerProber{}, st, d, state.ID{})
 		if err != nil || !check.Valid() {
 			t.Errorf("Check(%s) = %v, want a valid result", d.Name, err)
 		}

@@ -10,6 +10,7 @@ import (
 
 	"github.com/miekg/dns"
 
+	"authd/cluster/state"
 	"authd/internal/dnscheck/dnsprobe"
 	"authd/zone/zonetest"
 )
@@ -62,7 +63,7 @@ func TestCheckStartsAtTLD(t *testing.T) {
 			if err != nil {
 				t.Fatal(err)
 			}
-			check, err := Check(t.Context(), prober, st, d)
+			check, err := Check(t.Context(), prober, st, d, state.ID{})
 			if err != nil {
 				t.Fatal(err)
 			}

@@ -18,6 +18,7 @@ import (
 	"authd/cluster/state/health"
 	"authd/internal/dnscheck"
 	"authd/internal/dnscheck/dnsprobe"
+	"authd/zone"
 )
 
 // ActorDNSChecks is the actor in the audit log for changes that result from a DNS check, regardless
@@ -114,13 +115,24 @@ func (c *dnsChecker) run() {
 		if st.Settings().VerificationDisabled != seen.Settings().VerificationDisabled {
 			seen = state.Empty()
 		}
+		successors := map[zone.Name]state.ID{}
 		st.ScanChangedDomains(seen, func(d *state.Domain) {
+			if isNewlyVerified(seen, d, now) {
+				for _, n := range d.ProvenNames() {
+					if other, ok := st.Domain(successors[n]); !ok || other.VerifiedAt < d.VerifiedAt {
+						successors[n] = d.ID
+					}
+				}
+			}
 			c.mu.Lock()
 			defer c.mu.Unlock()
 			if c.isScheduled(st, d) {
 				c.update(d, now)
 			}
 		})
+		for n, id := range successors {
+			c.checkPredecessors(st, n, id, now)
+		}
 		seen = st
 		c.startDueChecks(now)
 		c.summarize(now)
@@ -133,6 +145,33 @@ func (c *dnsChecker) run() {
 // isScheduled reports whether d gets scheduled checks.
 func (c *dnsChecker) isScheduled(st state.State, d *state.Domain) bool {
 	return c.Prober != nil && d.State != state.DomainDeleting && st.Settings().RequiresVerification(d)
+}
+
+// isNewlyVerified reports whether d has become verified since the state seen. A new leader has seen
+// nothing, so it repeats the work for recent domains.
+func isNewlyVerified(seen state.State, d *state.Domain, now int64) bool {
+	if d.State != state.DomainVerified {
+		return false
+	}
+	if old, ok := seen.Domain(d.ID); ok {
+		return old.State != state.DomainVerified
+	}
+	return now-d.VerifiedAt < recentCheckSeconds
+}
+
+// checkPredecessors has the other domains that sign for n checked at once. The customer may have
+// replaced their records with those of the domain successor, and their keys must then stop signing.
+func (c *dnsChecker) checkPredecessors(st state.State, n zone.Name, successor state.ID, now int64) {
+	listing := st.DomainsListing(n)
+	c.mu.Lock()
+	defer c.mu.Unlock()
+	for _, d := range listing {
+		if d.ID != successor && d.State == state.DomainVerified && c.isScheduled(st, d) {
+			e := c.update(d, now)
+			e.successor = successor
+			c.schedule(e, laneRecheck, now)
+		}
+	}
 }
 
 func (c *dnsChecker) startDueChecks(now int64) {
@@ -157,7 +196,7 @@ func (c *dnsChecker) startDueChecks(now int64) {
 			} else if e.checkedAt == 0 || e.wantsFull {
 				priority = dnsprobe.PriorityUnproven
 			}
-			job := checkJob{entry: e, st: st, domain: d, isQuick: e.mayBeQuick(d, now)}
+			job := checkJob{entry: e, st: st, domain: d, successor: e.successor, isQuick: e.mayBeQuick(d, now)}
 			ctx, budget := dnsprobe.WithQueryBudget(c.ctx, priority)
 			e.running = &runningCheck{preempt: budget.Release, done: make(chan struct{})}
 			c.numRunning[l]++
@@ -178,7 +217,8 @@ type checkJob struct {
 	entry       *checkEntry
 	st          state.State
 	domain      *state.Domain
-	isQuick     bool // cleared when the check becomes a full one
+	successor   state.ID // see [checkEntry]
+	isQuick     bool     // cleared when the check becomes a full one
 	isRequested bool
 	heldSince   int64 // set by the check; see [checkEntry]
 }
@@ -189,7 +229,7 @@ func (c *dnsChecker) check(ctx context.Context, budget *dnsprobe.QueryBudget, jo
 		return checkUnchanged, nil
 	}
 	job.isQuick = false
-	seen, err := dnscheck.Check(ctx, c.Prober, job.st, job.domain)
+	seen, err := dnscheck.Check(ctx, c.Prober, job.st, job.domain, job.successor)
 	switch {
 	case budget.ServerBusy():
 		return checkPostponed, errors.New("too many queries are waiting for the domain's name servers")
@@ -198,7 +238,7 @@ func (c *dnsChecker) check(ctx context.Context, budget *dnsprobe.QueryBudget, jo
 	case err != nil:
 		return checkPostponed, err
 	}
-	seen.Requested = job.isRequested
+	seen.Requested = seen.Requested || job.isRequested
 	command, result := c.admit(job, seen)
 	if result == checkChanged {
 		// A preempted check still waits for its entry, so that the next one cannot overtake it.
@@ -287,11 +327,17 @@ func (c *dnsChecker) finish(job *checkJob, result checkResult) {
 	if result == checkPostponed {
 		// The ID spreads the retries. If they came in waves, the server would be idle between them.
 		delay := minCheckInterval - int64(e.id[0])%(minCheckInterval*3/4)
-		if e.lane == laneRoutine && !e.wantsFull { // otherwise a key step may be waiting
+		isAwaited := e.wantsFull || e.successor != state.ID{} // by a key step, or by mail
+		if e.lane == laneRoutine && !isAwaited {
 			delay = routineRetrySeconds
 		}
 		c.schedule(e, e.lane, now+delay)
 		return
+	}
+	if e.successor == job.successor {
+		e.successor = state.ID{}
+	} else {
+		c.schedule(e, laneRecheck, now) // this check may have seen older answers
 	}
 	if !job.isQuick {
 		e.wantsFull = result == checkThrottled || result == checkBlind

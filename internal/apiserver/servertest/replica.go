@@ -113,7 +113,7 @@ func (r *Replica) VerifyDomain(ctx context.Context, id state.ID) (queries int, e
 	}
 	ctx, budget := dnsprobe.WithQueryBudget(ctx, dnsprobe.PriorityProvenInteractive)
 	defer budget.Release()
-	seen, err := dnscheck.Check(ctx, r.prober, st, d)
+	seen, err := dnscheck.Check(ctx, r.prober, st, d, state.ID{})
 	if budget.ServerBusy() {
 		err = errors.New("too many queries are waiting for the domain's name servers")
 	}
