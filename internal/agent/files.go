@@ -410,6 +410,9 @@ func (f *fileWriter) writeTables(next *outputDirState) (wrote bool, err error) {
 		}
 	}
 	for _, t := range tables {
+		if !t.referencedByLaterTable {
+			continue
+		}
 		// No table refers to the kept lines any more, so drop them.
 		if err := writeTable(t, nil); err != nil {
 			return wrote, err

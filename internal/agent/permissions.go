@@ -79,24 +79,23 @@ func readOpenDKIMConfig(path string) (map[string]string, error) {
 func (o *outputConfig) checkOpenDKIMConfig(config map[string]string) (errs []error) {
 	// Only the first byte of a Boolean value counts (opendkim.conf(5)).
 	if strings.IndexAny(config["multiplesignatures"], "TtYy1") == 0 {
-		errs = append(errs, fmt.Errorf("%s sets MultipleSignatures, which defers all mail: remove that line",
+		errs = append(errs, fmt.Errorf("%s sets MultipleSignatures, which can defer all mail: remove that line",
 			openDKIMConfigPath))
 	}
 	if config["include"] != "" {
 		return nil // the included file may configure the tables
 	}
-	for _, t := range [...]struct{ name, kind string }{{"KeyTable", "file:"}, {"SigningTable", "refile:"}} {
-		ours := filepath.Join(o.Dir, t.name)
-		want := t.kind + ours
-		got := config[strings.ToLower(t.name)]
-		path, ok := strings.CutPrefix(got, t.kind)
-		if !ok && t.kind == "file:" {
-			path, ok = got, strings.HasPrefix(got, "/")
-		}
-		if !ok || !sameFile(path, ours) {
+	checkTable := func(setting, name string) {
+		got, want := config[strings.ToLower(setting)], filepath.Join(o.Dir, name)
+		if !sameFile(strings.TrimPrefix(got, "file:"), want) {
 			errs = append(errs,
-				fmt.Errorf("%s has %q as %s: change it to %s %s", openDKIMConfigPath, got, t.name, t.name, want))
+				fmt.Errorf("%s has %q as %s: change it to %s file:%s", openDKIMConfigPath, got, setting, setting, want))
 		}
+	}
+	checkTable("KeyTable", "KeyTable")
+	path, hasPatterns := strings.CutPrefix(config["signingtable"], "refile:")
+	if !hasPatterns || !sameFile(path, filepath.Join(o.Dir, patternSigningTable)) {
+		checkTable("SigningTable", plainSigningTable)
 	}
 	return errs
 }

@@ -25,11 +25,14 @@ func TestMisconfiguredOpenDKIMTablesReported(t *testing.T) {
 		"one signature": {valid + "MultipleSignatures no\n", nil},
 		"cosigning":     {valid + "MultipleSignatures Yes\n", []string{"sets MultipleSignatures"}},
 		"nothing": {"UserID opendkim\n", []string{`"" as KeyTable: change it to KeyTable file:` + dir,
-			`"" as SigningTable: change it to SigningTable refile:` + dir}},
+			`"" as SigningTable: change it to SigningTable file:` + dir + "/SigningTable.plain"}},
 		"another directory": {strings.ReplaceAll(valid, dir, "/etc/opendkim"),
 			[]string{`"file:/etc/opendkim/KeyTable" as KeyTable`, `"refile:/etc/opendkim/SigningTable" as`}},
 		"no patterns": {strings.Replace(valid, "refile:", "file:", 1),
-			[]string{`as SigningTable: change it to SigningTable refile:`}},
+			[]string{`as SigningTable: change it to SigningTable file:`}},
+		"plain": {valid + "SigningTable file:" + dir + "/SigningTable.plain\n", nil},
+		"plain as patterns": {valid + "SigningTable refile:" + dir + "/SigningTable.plain\n",
+			[]string{`as SigningTable: change it to SigningTable file:`}},
 	} {
 		path := filepath.Join(t.TempDir(), "opendkim.conf")
 		if err := os.WriteFile(path, []byte(tt.text), 0o600); err != nil {

@@ -82,21 +82,32 @@ func feedItemsForTables(from map[string]lookupTableDomain) (items []api.FromDoma
 	return items
 }
 
-// openDKIMTables returns a KeyTable and a SigningTable (of type refile). A key is named after its
-// From: domain, so a rotation changes only the KeyTable. OpenDKIM signs all mail with one
-// algorithm, so only RSA keys are listed.
+// OpenDKIM reads one of two signing tables with the same meaning.
+const (
+	plainSigningTable = "SigningTable.plain" // of type file
+	// patternSigningTable is of type refile, which is far slower. Servers that were set up for
+	// v0.10.0 read it.
+	patternSigningTable = "SigningTable"
+)
+
+// openDKIMTables returns a KeyTable and both signing tables. A key is named after its From: domain,
+// so a rotation changes only the KeyTable. OpenDKIM signs all mail with one algorithm, so only RSA
+// keys are listed.
 //
-// The last line maps all other mail to a key without a file, which defers it. On-NoSignature cannot
-// replace that, because any DKIM-Signature field satisfies it. With MultipleSignatures, that line
-// would match every message, so the tables have no cosigning keys.
+// The last line of each signing table leads all other mail to a key that does not exist, which defers
+// it. On-NoSignature cannot replace that, because any DKIM-Signature field satisfies it. With
+// MultipleSignatures, that line would match every message, so the tables have no cosigning keys.
 func openDKIMTables(items []api.FromDomainKeys, keyPath keyPathFunc) []lookupTable {
 	const noKeyName = "no-key"
 	keyTable := lookupTable{name: "KeyTable", linesByFirstWord: map[string]string{}, referencedByLaterTable: true}
-	signingTable := lookupTable{name: "SigningTable", linesByFirstWord: map[string]string{}}
+	// OpenDKIM replaces % with the From: domain. A line for each name would not do, because it looks
+	// up only ASCII names in a plain signing table.
+	plain := lookupTable{name: plainSigningTable, linesByFirstWord: map[string]string{"*": "* %"}}
+	patterns := lookupTable{name: patternSigningTable, linesByFirstWord: map[string]string{}}
 	add := func(pattern, name string, s api.SigningSelector) {
 		keyTable.linesByFirstWord[name] = fmt.Sprintf("%s %s:%s:%s", name, s.Domain, s.Selector, keyPath(s))
-		signingTable.linesByFirstWord[pattern] = pattern + " " + name
-		signingTable.lineOrder = append(signingTable.lineOrder, pattern)
+		patterns.linesByFirstWord[pattern] = pattern + " " + name
+		patterns.lineOrder = append(patterns.lineOrder, pattern)
 	}
 	for _, from := range items {
 		for _, s := range from.Selectors {
@@ -106,7 +117,7 @@ func openDKIMTables(items []api.FromDomainKeys, keyPath keyPathFunc) []lookupTab
 		}
 	}
 	add("*", noKeyName, api.SigningSelector{Domain: noKeyName, Selector: noKeyName})
-	return []lookupTable{keyTable, signingTable}
+	return []lookupTable{keyTable, plain, patterns}
 }
 
 // eximTables returns two files for Exim's lsearch. One maps a signing domain to its selectors. The

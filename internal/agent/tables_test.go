@@ -155,35 +155,43 @@ func TestEximTablesDistinguishRejectFromDefer(t *testing.T) {
 func TestOpenDKIMTablesSignOrDefer(t *testing.T) {
 	opendkim := zonetest.RequirePrograms(t, "opendkim")[0]
 	f, _, want := newWriterWithMixedDomains(t, "opendkim")
-	openDKIMOutcome := func(from string) string {
+	want["no-key"] = "defer"
+	want["Parent.EXAMPLE"] = "p1"
+	message := filepath.Join(t.TempDir(), "message")
+	config := filepath.Join(t.TempDir(), "opendkim.conf")
+	openDKIMOutcome := func(table, header string) string {
 		t.Helper()
-		message := filepath.Join(t.TempDir(), "message")
-		config := filepath.Join(t.TempDir(), "opendkim.conf")
 		for path, text := range map[string]string{
-			message: "From: a@" + from +
-				"\r\nTo: b@example.net\r\nDate: Tue, 1 Dec 2026 12:00:00 +0000\r\n\r\nHello\r\n",
-			config: fmt.Sprintf("Mode sv\nKeyTable file:%s/KeyTable\nSigningTable refile:%s/SigningTable\nRequireSafeKeys no\n", f.Dir, f.Dir),
+			message: header + "\r\nTo: b@example.net\r\nDate: Tue, 1 Dec 2026 12:00:00 +0000\r\n\r\nHello\r\n",
+			config: fmt.Sprintf("Mode sv\nKeyTable file:%s/KeyTable\nSigningTable %s\nRequireSafeKeys no\n"+
+				"On-SignatureError tempfail\nOn-NoSignature reject\nTestPublicKeys /dev/null\n", f.Dir, table),
 		} {
 			if err := os.WriteFile(path, []byte(text), 0o600); err != nil {
 				t.Fatal(err)
 			}
 		}
-		out, _ := exec.Command(opendkim, "-x", config, "-t", message).CombinedOutput() // opendkim fails if it cannot read the key
-		flat := strings.Join(strings.Fields(string(out)), " ")                         // long headers are folded
+		// OpenDKIM fails if it cannot read the key, and folds long header fields.
+		out, _ := exec.Command(opendkim, "-vv", "-x", config, "-t", message).CombinedOutput()
+		flat := strings.Join(strings.Fields(string(out)), " ")
 		switch _, selector, signed := strings.Cut(flat, "; s="); {
 		case signed:
 			return selector[:2]
-		case strings.Contains(flat, "message not signed"):
-			return "reject" // rejected by the On-NoSignature setting
+		case strings.Contains(flat, "mlfi_eoh() returned SMFIS_TEMPFAIL"):
+			return "defer"
 		}
-		return "defer"
+		return flat
 	}
-	for from, outcome := range want {
-		if outcome == "reject" {
-			outcome = "defer"
-		}
-		if got := openDKIMOutcome(from); got != outcome {
-			t.Errorf("outcome for %s = %s, want %s", from, got, outcome)
+	const madeUp = "DKIM-Signature: v=1; a=rsa-sha256; d=r.test; s=xx; h=from; bh=AAAA; b=AAAA\r\n"
+	for _, table := range []string{"file:" + f.Dir + "/SigningTable.plain", "refile:" + f.Dir + "/SigningTable"} {
+		for from, outcome := range want {
+			if outcome == "reject" {
+				outcome = "defer"
+			}
+			for _, header := range []string{"From: a@" + from, madeUp + "From: parent.example@" + from} {
+				if got := openDKIMOutcome(table, header); got != outcome {
+					t.Errorf("%s: outcome for %q = %s, want %s", table, header, got, outcome)
+				}
+			}
 		}
 	}
 }

@@ -144,7 +144,7 @@ THIS DIRECTORY CONTAINS PRIVATE KEYS. Anyone who can read them can sign mail as 
 Delete them when you are done.
 
 zones/      One zone file for each zone that authd served, named after the zone.
-opendkim/   The private keys that were active at that time, and OpenDKIM's KeyTable and SigningTable.
+opendkim/   The private keys that were active at that time, and OpenDKIM's tables.
 
 To serve the zones, load them into any name server. For BIND, this command prints the configuration:
 
@@ -156,7 +156,7 @@ Run the server at the addresses of your name servers (ns1, ns2, …). Your custo
 To sign with OpenDKIM, add these lines to /etc/opendkim.conf, and run: chown -R opendkim: %[2]s/opendkim
 
     KeyTable      %[2]s/opendkim/KeyTable
-    SigningTable  refile:%[2]s/opendkim/SigningTable
+    SigningTable  %[2]s/opendkim/SigningTable.plain
 
 If you move the files, update the paths in KeyTable too.
 Other DKIM signers can read the keys directly from the PEM files opendkim/keys/DOMAIN/SELECTOR.pem.
