@@ -64,14 +64,11 @@ func Run(ctx context.Context, opts Options) error {
 	}
 	if a.store != nil {
 		wg.Go(func() {
-			a.nodes.FollowChanges(ctx, "", a.logger, a.store.applyChanges, a.store.handleFeedError)
+			a.nodes.FollowChanges(ctx, "", a.logger, a.nodes.NextChanges, a.store.applyChanges, a.store.handleFeedError)
 		})
 	}
 	for _, f := range a.writers {
-		wg.Go(func() {
-			logger := a.logger.With("directory", f.Dir)
-			f.nodes.FollowChanges(ctx, f.state.FeedCursor, logger, f.applyChangesThrottled, f.handleFeedError)
-		})
+		wg.Go(func() { f.run(ctx) })
 	}
 	ballast := make([]byte, minHeapHeadroom) // never touched, so it occupies no memory itself
 	defer runtime.KeepAlive(ballast)

@@ -2,6 +2,7 @@ package agent
 
 import (
 	"bytes"
+	"crypto/rand"
 	"log/slog"
 	"net/http"
 	"os"
@@ -102,7 +103,7 @@ func TestDamagedCacheKeyErrorNamesFile(t *testing.T) {
 
 func TestCacheRemovesTempFiles(t *testing.T) {
 	dir, key := newPopulatedCacheDir(t)
-	leftover := filepath.Join(dir, tempPrefix+"killed")
+	leftover := filepath.Join(dir, tempPrefix+rand.Text())
 	if err := os.WriteFile(leftover, nil, 0o600); err != nil {
 		t.Fatal(err)
 	}

@@ -199,15 +199,22 @@ func (d *atomicDir) Remove(name string) error {
 	return d.RunStep("remove", func() error { return root.Remove(name) })
 }
 
-// RemoveTempFiles deletes the temporary files that a killed process left in d, but not those in its
-// subdirectories. No write may be in progress. Errors are ignored, because nothing reads the files.
+// RemoveTempFiles deletes the temporary files that a killed process left in d and below it. No
+// write may be in progress. Errors are ignored, because nothing reads the files.
 func (d *atomicDir) RemoveTempFiles() {
-	entries, _ := os.ReadDir(d.Path)
-	for _, e := range entries {
-		if strings.HasPrefix(e.Name(), tempPrefix) {
-			_ = d.Remove(e.Name())
+	_ = fs.WalkDir(os.DirFS(d.Path), ".", func(name string, e fs.DirEntry, err error) error {
+		if err == nil && isTempFile(e.Name()) {
+			_ = d.Remove(name)
 		}
-	}
+		return nil
+	})
+}
+
+// isTempFile reports whether [atomicDir.WriteFile] could have chosen name for a temporary file.
+func isTempFile(name string) bool {
+	const alphabet, minLength = "ABCDEFGHIJKLMNOPQRSTUVWXYZ234567", 26 // of rand.Text
+	random, ok := strings.CutPrefix(name, tempPrefix)
+	return ok && len(random) >= minLength && strings.Trim(random, alphabet) == ""
 }
 
 // isOwnedBy reports whether the file belongs to one of the given user IDs.

@@ -132,11 +132,9 @@ func (s *keyStore) refetchUntilMatch(q keyQuery, want string) {
 	for range maxAttempts {
 		f := s.startFetch(q)
 		<-f.done
-		if f.err != nil || want == "" || f.result.fingerprint == want {
+		// A current node may have newer keys than the item, or those of another tenant with that name.
+		if f.err != nil || want == "" || f.result.fingerprint == want || f.isNodeCurrent {
 			return
-		}
-		if q.Tenant != "" && f.result.renewedByFeed {
-			return // the node is current, and the item has the keys of another tenant with that name
 		}
 		time.Sleep(retryDelay)
 	}
@@ -144,10 +142,17 @@ func (s *keyStore) refetchUntilMatch(q keyQuery, want string) {
 	s.markStale(func(other keyQuery, _ string) bool { return other == q })
 }
 
+// run applies the change feed to the files until ctx is done. Each update costs time in proportion
+// to all domains, so it includes all pending changes.
+func (f *fileWriter) run(ctx context.Context) {
+	f.nodes.FollowChanges(ctx, f.state.FeedCursor, f.logger.With("directory", f.Dir),
+		f.nodes.PendingChanges, f.applyChangesThrottled, f.handleFeedError)
+}
+
 // syncOnce applies the change feed to the files until it has caught up.
 func (f *fileWriter) syncOnce(ctx context.Context) error {
 	for after := f.state.FeedCursor; ; {
-		page, err := f.nodes.NextChanges(ctx, after, 0)
+		page, err := f.nodes.PendingChanges(ctx, after, 0)
 		if err == nil {
 			err = f.applyChanges(ctx, page)
 		} else {
@@ -182,22 +187,4 @@ func feedFingerprint(s api.FromDomainKeys) string {
 	}
 	slices.Sort(parts)
 	return strings.Join(parts, " ")
-}
-
-// fetchListedKeys fetches keys until they are those that item lists, because a lagging node may
-// return older ones. It gives up after a few attempts.
-func (f *fileWriter) fetchListedKeys(ctx context.Context, item api.FromDomainKeys) (s api.SigningDocument, err error) {
-	want := feedFingerprint(item)
-	const maxAttempts, retryDelay = 5, 100 * time.Millisecond
-	for range maxAttempts {
-		if s, err = f.fetchKeys(ctx, item.From); err != nil || keysFingerprint(s) == want {
-			return s, err
-		}
-		select {
-		case <-time.After(retryDelay):
-		case <-ctx.Done():
-			return s, ctx.Err()
-		}
-	}
-	return s, fmt.Errorf("nodes returned the keys %s, but the change feed lists %s", keysFingerprint(s), want)
 }

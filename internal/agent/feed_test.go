@@ -3,6 +3,7 @@ package agent
 import (
 	"path/filepath"
 	"testing"
+	"testing/synctest"
 	"time"
 
 	"authd/api"
@@ -144,5 +145,23 @@ func TestFeedConfirmsKeysOfTenantThatSharesName(t *testing.T) {
 	s.applyFeedPage(t, feedPage("3", 4))
 	if _, header := s.get(t, path, 200); header.Get("Age") != "0" {
 		t.Errorf("Age = %q, want 0", header.Get("Age"))
+	}
+}
+
+// In an emergency, keys change again before the agent has fetched those that the feed lists.
+func TestStoreWaitsOnlyForLaggingNode(t *testing.T) {
+	for nodeIndex, wantWait := range map[uint64]bool{4: true, 6: false} {
+		synctest.Test(t, func(t *testing.T) {
+			s := newAgentFollowingFeed(t)
+			s.cluster.setKey(sampleFromDomain, "other")
+			s.cluster.lease = api.Lease{MaxAgeSeconds: 86400, LogIndex: nodeIndex}
+			page := feedPage("2", 3, acmeFeedItem("two"))
+			page.Lease.LogIndex = 5
+			start := time.Now()
+			s.applyFeedPage(t, page)
+			if waited := time.Since(start); (waited > 0) != wantWait {
+				t.Errorf("page at index 5, node at %d: waited %s, want a wait: %t", nodeIndex, waited, wantWait)
+			}
+		})
 	}
 }

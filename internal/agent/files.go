@@ -2,6 +2,7 @@ package agent
 
 import (
 	"bytes"
+	"cmp"
 	"context"
 	"crypto/sha256"
 	"encoding/hex"
@@ -21,6 +22,8 @@ import (
 	"syscall"
 	"time"
 
+	"golang.org/x/sync/errgroup"
+
 	"authd/api"
 	"authd/api/english"
 )
@@ -28,7 +31,7 @@ import (
 // A fileWriter maintains the key files and lookup tables of a mail server that reads files. It
 // applies a change in an order that leaves the files usable at every moment:
 //
-//   - It writes the new keys, each to its own file.
+//   - It saves the names of the key files that it lacks, and then fetches and writes those keys.
 //   - It replaces the tables one by one. A table keeps the lines that the next table still refers
 //     to.
 //   - It makes the mail server reload.
@@ -49,7 +52,10 @@ type fileWriter struct {
 	// acknowledge sends an acknowledgment, and tokenClaimed is set once the cluster has accepted one.
 	acknowledge  func(context.Context, api.Acknowledgment) error
 	tokenClaimed bool
-	state        outputDirState
+	// keysWithdrawn is set once all keys are gone after the token was revoked.
+	keysWithdrawn bool
+	state         outputDirState
+	keyFilesMu    sync.Mutex // guards the checksums and fingerprints in state while keys are being written
 	// initialListing collects the domains of the feed's initial listing. It is nil if no listing is
 	// in progress.
 	initialListing  map[string]api.FromDomainKeys
@@ -75,8 +81,11 @@ type outputDirState struct {
 	// DomainsMissingKeys holds the domains whose current keys are not in the files. If such a
 	// domain has keys in TableDomains, those keep signing until a node delivers the new ones.
 	DomainsMissingKeys map[string]api.FromDomainKeys `json:"owed,omitempty"`
-	// ChecksumByKeyFile holds the checksum of each key file, by file name.
+	// ChecksumByKeyFile holds the checksum of each key file, by file name, or "" if the agent is about
+	// to create the file. The agent deletes no other key file.
 	ChecksumByKeyFile map[string]string `json:"sums"`
+	// FingerprintByKeyFile says which key each checksum belongs to, because selectors are reused.
+	FingerprintByKeyFile map[string]string `json:"fingerprints"`
 	// UnusedSinceByKeyFile records, by file name, when a key file was first found to be in no
 	// table.
 	UnusedSinceByKeyFile map[string]time.Time `json:"unused,omitempty"`
@@ -146,7 +155,43 @@ func (f *fileWriter) loadState() error {
 		f.logger.Warn("cannot read the saved state: regenerating all files", "directory", f.Dir, "error", err)
 		f.state = outputDirState{}
 	}
+	if f.state.ChecksumByKeyFile == nil {
+		f.state.ChecksumByKeyFile = map[string]string{}
+	}
+	if f.state.FingerprintByKeyFile == nil {
+		f.state.FingerprintByKeyFile = map[string]string{}
+	}
 	return nil
+}
+
+// claimDirectory creates the state file, which marks the directory as the agent's. It refuses a new
+// directory that has other files, because keys and tables could replace them.
+func (f *fileWriter) claimDirectory() error {
+	root, err := f.outputDir.Open()
+	if err != nil {
+		return err
+	}
+	defer root.Close()
+	if _, err := root.Lstat(stateFile); !errors.Is(err, fs.ErrNotExist) {
+		return err
+	}
+	err = fs.WalkDir(root.FS(), ".", func(name string, e fs.DirEntry, err error) error {
+		if err != nil || e.IsDir() || isTempFile(e.Name()) {
+			return nil // an unreadable directory, such as lost+found, is in no danger
+		}
+		if e.Type().IsRegular() {
+			// After a revocation, an agent of v0.10.0 left its tables without a state file.
+			if text, _ := root.ReadFile(name); bytes.HasPrefix(text, []byte(tableHeader)) {
+				return nil
+			}
+		}
+		return fmt.Errorf("%s contains %s, but no %s from an agent: empty the directory, or set dir to another",
+			f.Dir, name, stateFile)
+	})
+	if err != nil {
+		return err
+	}
+	return f.writeState(f.state)
 }
 
 // applyChangesThrottled calls applyChanges and, if that caused a reload, waits for
@@ -155,8 +200,7 @@ func (f *fileWriter) loadState() error {
 func (f *fileWriter) applyChangesThrottled(ctx context.Context, page api.SigningChanges) error {
 	f.lastPageCausedReload = false
 	err := f.applyChanges(ctx, page)
-	const fullPage = 1000 // More changes are waiting, and a pause would let one tenant delay them.
-	if f.lastPageCausedReload && len(page.Items) < fullPage {
+	if f.lastPageCausedReload {
 		select {
 		case <-time.After(mailServerReloadCooldown):
 		case <-ctx.Done():
@@ -173,11 +217,8 @@ func (f *fileWriter) applyChanges(ctx context.Context, page api.SigningChanges) 
 		if err := f.acknowledge(ctx, api.Acknowledgment{Signer: f.SignerName}); err != nil {
 			return fmt.Errorf("cannot write key files with this token: %w", errors.Join(err, f.handleOffline(ctx)))
 		}
-		// The state file marks the directory as the agent's, so it must exist before any key does.
-		if f.state.FeedCursor == "" {
-			if _, err := f.writeIfChanged(stateFile, []byte("{}")); err != nil {
-				return fmt.Errorf("writing %s: %w", stateFile, err)
-			}
+		if err := f.claimDirectory(); err != nil {
+			return err
 		}
 		f.tokenClaimed = true
 	}
@@ -260,7 +301,7 @@ func (f *fileWriter) applyChanges(ctx context.Context, page api.SigningChanges) 
 func (f *fileWriter) updateFiles(
 	ctx context.Context, next *outputDirState, changed map[string]api.FromDomainKeys,
 ) error {
-	missing, err := f.writeKeys(ctx, changed, next.ChecksumByKeyFile)
+	missing, err := f.writeKeys(ctx, changed)
 	if err != nil {
 		return err
 	}
@@ -275,12 +316,16 @@ func (f *fileWriter) updateFiles(
 				old.SupersededAt = f.state.LastConfirmedAt
 			}
 			next.TableDomains[from] = old
-			f.logger.Warn("cannot fetch the keys of a domain", "from", from, "error", missing[from])
 		case len(item.Selectors) == 0 && item.NoKeyAction == "" && item.SigningDomain == "":
 			delete(next.TableDomains, from)
 		default:
 			next.TableDomains[from] = lookupTableDomain{FromDomainKeys: item}
 		}
+	}
+	if len(missing) > 0 {
+		first := slices.Min(slices.Collect(maps.Keys(missing)))
+		f.logger.Warn("cannot fetch the keys of a domain",
+			"from", first, "error", missing[first], "other_domains", len(missing)-1)
 	}
 	// A change needs a reload even if the files are already right, because an earlier attempt may
 	// have written them and then failed. Only another failed fetch changes nothing.
@@ -308,35 +353,121 @@ func (f *fileWriter) updateTables(ctx context.Context, next *outputDirState, for
 	return f.reloadMailServer(ctx)
 }
 
-// writeKeys fetches and writes the private keys of the changed domains, and records the files in
-// checksums. It returns the error for each domain that could not be fetched.
-func (f *fileWriter) writeKeys(ctx context.Context, changed map[string]api.FromDomainKeys,
-	checksums map[string]string) (missing map[string]error, err error) {
+// writeKeys fetches and writes those keys of the changed domains that are not in the files. It
+// returns the error for each domain whose keys it could not fetch.
+func (f *fileWriter) writeKeys(
+	ctx context.Context, changed map[string]api.FromDomainKeys,
+) (missing map[string]error, err error) {
+	root, err := f.outputDir.Open()
+	if err != nil {
+		return nil, err
+	}
+	defer root.Close()
+	if err := f.reserveKeyFiles(root, changed); err != nil {
+		return nil, err
+	}
+	// The names of one domain take turns, so that only the first fetches its keys.
+	itemsByDomain := map[string][]api.FromDomainKeys{}
+	for _, item := range changed {
+		itemsByDomain[item.SigningDomain] = append(itemsByDomain[item.SigningDomain], item)
+	}
+	var mu sync.Mutex // guards missing
 	missing = map[string]error{}
-	domains := slices.Sorted(maps.Keys(changed))
-	for batch := range slices.Chunk(domains, maxConcurrentFetches) {
-		fetched := make([]api.SigningDocument, len(batch))
-		errs := make([]error, len(batch))
-		var wg sync.WaitGroup
-		for i, from := range batch {
-			if len(changed[from].Selectors) > 0 {
-				wg.Go(func() { fetched[i], errs[i] = f.fetchListedKeys(ctx, changed[from]) })
+	g, ctx := errgroup.WithContext(ctx)
+	g.SetLimit(maxConcurrentFetches)
+	for _, items := range itemsByDomain {
+		g.Go(func() error {
+			for _, item := range items {
+				if err := ctx.Err(); err != nil {
+					return err
+				}
+				keys, err := f.fetchMissingKeys(ctx, root, item)
+				if err != nil {
+					mu.Lock()
+					missing[item.From] = err
+					mu.Unlock()
+				}
+				for _, k := range keys {
+					if err := f.writeKey(k); err != nil {
+						return fmt.Errorf("writing the key of %s: %w", item.From, err)
+					}
+				}
 			}
-		}
-		wg.Wait()
-		for i, from := range batch {
-			if errs[i] != nil {
-				missing[from] = errs[i]
+			return ctx.Err()
+		})
+	}
+	return missing, g.Wait()
+}
+
+// reserveKeyFiles saves the names of new key files before they exist. If the agent is killed, the
+// next one then knows that it may delete them.
+func (f *fileWriter) reserveKeyFiles(root *os.Root, changed map[string]api.FromDomainKeys) error {
+	var added []string
+	for _, item := range changed {
+		for _, k := range item.Selectors {
+			name := f.keyFileName(k.Domain, k.Selector, k.Fingerprint)
+			if _, ok := f.state.ChecksumByKeyFile[name]; ok {
 				continue
 			}
-			for _, k := range fetched[i].Selectors {
-				if checksums[f.keyFileName(k.Domain, k.Selector, k.Fingerprint)], err = f.writeKey(k); err != nil {
-					return nil, fmt.Errorf("writing the key of %s: %w", from, err)
-				}
+			if _, err := root.Lstat(name); errors.Is(err, fs.ErrNotExist) {
+				f.state.ChecksumByKeyFile[name] = ""
+				added = append(added, name)
 			}
 		}
 	}
-	return missing, ctx.Err()
+	if len(added) == 0 {
+		return nil
+	}
+	err := f.writeState(f.state)
+	if err != nil {
+		for _, name := range added {
+			delete(f.state.ChecksumByKeyFile, name)
+		}
+	}
+	return err
+}
+
+// fetchMissingKeys returns the keys that item lists and that are not in the files.
+//
+// It does not wait if the node has other keys. The next page of the feed brings another attempt,
+// and also a newer item if the node was ahead.
+func (f *fileWriter) fetchMissingKeys(
+	ctx context.Context, root *os.Root, item api.FromDomainKeys,
+) (keys []api.SigningKey, err error) {
+	wanted := slices.DeleteFunc(slices.Clone(item.Selectors), func(s api.SigningSelector) bool {
+		return f.hasKey(root, s)
+	})
+	if len(wanted) == 0 {
+		return nil, nil
+	}
+	fetched, err := f.fetchKeys(ctx, item.From)
+	if err != nil {
+		return nil, err
+	}
+	for _, s := range wanted {
+		i := slices.IndexFunc(fetched.Selectors, func(k api.SigningKey) bool {
+			return k.Domain == s.Domain && k.Selector == s.Selector && k.Fingerprint == s.Fingerprint
+		})
+		if i < 0 {
+			return nil, fmt.Errorf("a node returned the keys %q, but the change feed lists %q",
+				keysFingerprint(fetched), feedFingerprint(item))
+		}
+		keys = append(keys, fetched.Selectors[i])
+	}
+	return keys, nil
+}
+
+// hasKey reports whether the key of s is in its file, undamaged.
+func (f *fileWriter) hasKey(root *os.Root, s api.SigningSelector) bool {
+	name := f.keyFileName(s.Domain, s.Selector, s.Fingerprint)
+	f.keyFilesMu.Lock()
+	checksum, fingerprint := f.state.ChecksumByKeyFile[name], f.state.FingerprintByKeyFile[name]
+	f.keyFilesMu.Unlock()
+	if fingerprint != s.Fingerprint {
+		return false
+	}
+	text, err := f.outputDir.ReadFile(root, name)
+	return err == nil && fileChecksum(text) == checksum
 }
 
 // keyFileName returns the name of a private key's file, relative to the output directory.
@@ -351,20 +482,27 @@ func (o *outputConfig) keyFileName(domain, selector, fingerprint string) string 
 	return filepath.Join(keysDir, domain, selector+".pem")
 }
 
-// writeKey writes a private key to its file and returns the file's checksum.
-func (f *fileWriter) writeKey(k api.SigningKey) (checksum string, err error) {
+// writeKey writes a private key to its file, and records that in the state.
+func (f *fileWriter) writeKey(k api.SigningKey) error {
 	if !isSafeFileName(k.Domain) || !isSafeFileName(k.Selector) {
-		return "", fmt.Errorf("domain %q or selector %q is not a safe file name", k.Domain, k.Selector)
+		return fmt.Errorf("domain %q or selector %q is not a safe file name", k.Domain, k.Selector)
 	}
 	if !isSafeFileName(k.Fingerprint) {
-		return "", fmt.Errorf("fingerprint %q is not a safe file name", k.Fingerprint)
+		return fmt.Errorf("fingerprint %q is not a safe file name", k.Fingerprint)
 	}
 	text, err := privateKeyPEM(k)
 	if err != nil {
-		return "", err
+		return err
 	}
-	_, err = f.writeIfChanged(f.keyFileName(k.Domain, k.Selector, k.Fingerprint), []byte(text))
-	return fileChecksum([]byte(text)), err
+	name := f.keyFileName(k.Domain, k.Selector, k.Fingerprint)
+	if _, err := f.writeIfChanged(name, []byte(text)); err != nil {
+		return err
+	}
+	f.keyFilesMu.Lock()
+	defer f.keyFilesMu.Unlock()
+	f.state.ChecksumByKeyFile[name] = fileChecksum([]byte(text))
+	f.state.FingerprintByKeyFile[name] = k.Fingerprint
+	return nil
 }
 
 // writeIfChanged replaces a file unless it already has the right contents, mode and owner.
@@ -444,17 +582,24 @@ func (f *fileWriter) reloadMailServer(ctx context.Context) error {
 
 // saveState deletes obsolete files, writes next to the state file, and makes it the current state.
 func (f *fileWriter) saveState(next outputDirState) error {
-	if err := f.deleteObsoleteFiles(&next); err != nil {
+	if err := f.deleteObsoleteFiles(&next, unusedKeyGracePeriod); err != nil {
 		return err
 	}
-	text, err := json.Marshal(next)
+	if err := f.writeState(next); err != nil {
+		return err
+	}
+	f.state, f.stateSavedAt = next, f.now()
+	return nil
+}
+
+func (f *fileWriter) writeState(s outputDirState) error {
+	text, err := json.Marshal(s)
 	if err != nil {
 		return fmt.Errorf("encoding the state of %s: %w", f.Dir, err)
 	}
 	if _, err := f.writeIfChanged(stateFile, text); err != nil {
 		return fmt.Errorf("writing %s: %w", stateFile, err)
 	}
-	f.state, f.stateSavedAt = next, f.now()
 	return nil
 }
 
@@ -462,11 +607,11 @@ func (f *fileWriter) saveState(next outputDirState) error {
 // is short, it checks ten times per lease instead.
 const fileVerifyInterval = time.Minute
 
-// clone returns a copy of s whose domains and checksums may be modified.
+// clone returns a copy of s whose domains may be modified. It shares the checksums and
+// fingerprints, because a key stays in its file even if the rest of an update fails.
 func (s outputDirState) clone() outputDirState {
 	s.TableDomains = maps.Collect(maps.All(s.TableDomains))
 	s.DomainsMissingKeys = maps.Collect(maps.All(s.DomainsMissingKeys))
-	s.ChecksumByKeyFile = maps.Collect(maps.All(s.ChecksumByKeyFile))
 	return s
 }
 
@@ -488,15 +633,14 @@ func (f *fileWriter) handleFeedError(ctx context.Context, err error) error {
 		return err
 	}
 	defer root.Close()
-	if _, err := root.Stat(stateFile); err != nil {
+	if _, err := root.Stat(stateFile); err != nil || f.keysWithdrawn {
 		return ignoreNotExist(err) // no file is the agent's, or the keys are gone already
 	}
-	f.state = outputDirState{}
+	f.state = outputDirState{ChecksumByKeyFile: f.state.ChecksumByKeyFile, FingerprintByKeyFile: map[string]string{}}
 	// The keys go even if the reload fails.
-	if err := errors.Join(f.updateTables(ctx, &f.state, true), root.RemoveAll(keysDir)); err != nil {
-		return err
-	}
-	return root.Remove(stateFile)
+	err = errors.Join(f.updateTables(ctx, &f.state, true), f.deleteObsoleteFiles(&f.state, 0), f.writeState(f.state))
+	f.keysWithdrawn = err == nil
+	return err
 }
 
 // handleOffline updates the tables while no node answers. Expired and damaged keys are removed from
@@ -588,47 +732,36 @@ func fileChecksum(text []byte) string {
 	return hex.EncodeToString(sum[:checksumSize])
 }
 
-// deleteObsoleteFiles deletes key files that have been unused for [unusedKeyGracePeriod], and
+// deleteObsoleteFiles deletes the agent's key files that have been unused for gracePeriod, and
 // temporary files that a killed agent left behind.
-func (f *fileWriter) deleteObsoleteFiles(next *outputDirState) error {
+func (f *fileWriter) deleteObsoleteFiles(next *outputDirState, gracePeriod time.Duration) error {
 	used := map[string]bool{}
 	for _, from := range next.TableDomains {
 		for _, s := range from.Selectors {
 			used[f.keyFileName(s.Domain, s.Selector, s.Fingerprint)] = true
 		}
 	}
-	root, err := f.outputDir.Open()
-	if err != nil {
-		return err
-	}
-	defer root.Close()
+	var firstErr error // must not keep the other keys on the disk
 	unused, now := map[string]time.Time{}, f.now()
-	err = fs.WalkDir(root.FS(), ".", func(name string, e fs.DirEntry, err error) error {
-		if err != nil || e.IsDir() || used[name] {
-			return err
+	for name := range next.ChecksumByKeyFile {
+		if used[name] {
+			continue
 		}
-		if strings.HasPrefix(e.Name(), tempPrefix) {
-			return f.outputDir.Remove(name)
-		}
-		if filepath.Ext(name) != ".pem" {
-			return nil
-		}
-		since, ok := next.UnusedSinceByKeyFile[name]
-		if !ok {
-			since = now
-		}
-		if now.Sub(since).Abs() < unusedKeyGracePeriod {
+		since := cmp.Or(next.UnusedSinceByKeyFile[name], now)
+		if now.Sub(since).Abs() < gracePeriod {
 			unused[name] = since
-			return nil
+		} else if err := f.outputDir.Remove(name); ignoreNotExist(err) != nil {
+			firstErr = cmp.Or(firstErr, fmt.Errorf("deleting old keys: %w", err))
+		} else {
+			delete(next.ChecksumByKeyFile, name)
+			delete(next.FingerprintByKeyFile, name)
 		}
-		delete(next.ChecksumByKeyFile, name)
-		return f.outputDir.Remove(name)
-	})
-	if ignoreNotExist(err) != nil {
-		return fmt.Errorf("deleting old keys: %w", err)
 	}
 	next.UnusedSinceByKeyFile = unused
-	return nil
+	if f.stateSavedAt.IsZero() { // a running agent removes its own
+		f.outputDir.RemoveTempFiles()
+	}
+	return firstErr
 }
 
 // Export writes the active private keys and OpenDKIM's tables to the empty directory dir, and

@@ -207,7 +207,10 @@ func TestFilesUsableAfterCrashAtEachStep(t *testing.T) {
 			clock.advance(time.Hour)
 			steps, crashStep := 0, ""
 			f.fetchKeys = fakeFetchForFeedItems(after)
+			var mu sync.Mutex // keys are written concurrently
 			f.outputDir.BeforeStep = func(step string) error {
+				mu.Lock()
+				defer mu.Unlock()
 				steps++
 				if steps > last {
 					if crashStep == "" {
@@ -442,6 +445,14 @@ func TestWriterRetriesUntilKeyMatchesFeed(t *testing.T) {
 	if err := f.applyChanges(t.Context(), feedPage("", 1, acme)); err != nil {
 		t.Fatal(err)
 	}
+	for range 2 {
+		if got := selectorsInTables(t, "pem", dir); len(got) > 0 {
+			t.Errorf("selectors while the node lags = %v, want none", got)
+		}
+		if err := f.applyChanges(t.Context(), feedPage("1", 1)); err != nil {
+			t.Fatal(err)
+		}
+	}
 	if got := selectorsInTables(t, "pem", dir); got["acme.example"] != "a1" || fetchCount != 3 {
 		t.Errorf("selectors = %v after %d fetches, want a1 after 3", got, fetchCount)
 	}
@@ -457,7 +468,7 @@ func TestWriteKeyRejectsUnsafeNames(t *testing.T) {
 	} {
 		k.Algorithm = "rsa"
 		k.PrivateKey = api.SecretString(testKey(k.Domain, k.Selector))
-		if _, err := f.writeKey(k); err == nil || !strings.Contains(err.Error(), "not a safe file name") {
+		if err := f.writeKey(k); err == nil || !strings.Contains(err.Error(), "not a safe file name") {
 			t.Errorf("writeKey(selector %q, domain %q) = %v, want an error about the name", k.Selector, k.Domain, err)
 		}
 	}

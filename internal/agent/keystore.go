@@ -149,8 +149,9 @@ type keyFetch struct {
 	// keyStore.mu.
 	keysChangedMidFetch bool
 	// These fields are set before done is closed.
-	result *keySet
-	err    error
+	result        *keySet
+	err           error
+	isNodeCurrent bool // the node had all changes that the feed has announced
 }
 
 // errNoUsableKey means that no node answers and the key set is missing or past its lease.
@@ -281,6 +282,7 @@ func (s *keyStore) finishFetch(q keyQuery, f *keyFetch, fetched *keySet, lease a
 	}
 	delete(s.inFlight, q)
 	f.result, f.err = fetched, err
+	f.isNodeCurrent = lease.LogIndex >= s.feedLogIndex
 	cached := s.sets[q]
 	switch {
 	// After any other error, the cached set stays.
@@ -288,7 +290,7 @@ func (s *keyStore) finishFetch(q keyQuery, f *keyFetch, fetched *keySet, lease a
 		f.result = cached // the node knows less than the agent
 	case err == nil && fetched.hasKeys:
 		// The feed will not repeat a change that it has announced, and that this node lacked.
-		fetched.renewedByFeed = !s.feedConfirmedAt.IsZero() && lease.LogIndex >= s.feedLogIndex
+		fetched.renewedByFeed = !s.feedConfirmedAt.IsZero() && f.isNodeCurrent
 		changed = append(changed, q)
 		if cached == nil && len(s.sets) >= maxKeySets {
 			changed = append(changed, s.evictOne())

@@ -30,7 +30,7 @@ type fakeRotatingNode struct {
 	stopped                  bool // no more changes
 	feedItemsByDomain        map[string]api.FromDomainKeys
 	changeGenerationByDomain map[string]int // the generation of each domain's last change
-	requestedCursors         chan string    // receives the cursor of each feed request
+	requestedCursors         chan string    // receives the cursor of each feed request that waits
 }
 
 const (
@@ -102,11 +102,14 @@ func (n *fakeRotatingNode) ServeHTTP(w http.ResponseWriter, r *http.Request) {
 		reply = struct{}{}
 	case from == "changes":
 		after := r.URL.Query().Get("after")
-		select {
-		case n.requestedCursors <- after:
-		default:
+		isPoll := r.URL.Query().Get("wait") != "0" // the agent has applied all earlier pages
+		if isPoll {
+			select {
+			case n.requestedCursors <- after:
+			default:
+			}
 		}
-		if after == strconv.Itoa(n.generation) && !n.stopped {
+		if isPoll && after == strconv.Itoa(n.generation) && !n.stopped {
 			n.advance()
 		}
 		page := api.SigningChanges{

@@ -203,13 +203,43 @@ func (fc *failoverClient) NextChanges(ctx context.Context, after string, wait in
 	return page, err
 }
 
-// FollowChanges passes each page of the change feed to apply until ctx is done. If apply fails, it
-// reads the same page again. Each time the feed cannot be read, it calls onError instead.
+// catchUpTimeout limits how long [failoverClient.PendingChanges] reads further pages, so that an
+// endless stream of changes cannot hold back those that it has.
+const catchUpTimeout = 10 * time.Second
+
+// PendingChanges is like [failoverClient.NextChanges], but appends the following pages up to the
+// end of the feed. A later item replaces an earlier one for the same name.
+func (fc *failoverClient) PendingChanges(ctx context.Context, after string, wait int) (api.SigningChanges, error) {
+	all, err := fc.NextChanges(ctx, after, wait)
+	if err != nil || len(all.Items) == 0 {
+		return all, err
+	}
+	ctx, cancel := context.WithTimeout(ctx, catchUpTimeout)
+	defer cancel()
+	for all.NextCursor != after && ctx.Err() == nil {
+		after = all.NextCursor
+		requestedAt := time.Now()
+		page, err := fc.NextChanges(ctx, after, 0)
+		if err != nil || page.StartsFullList {
+			// The next call deals with that. The pages so far must not wait for it.
+			all.Lease.AgeSeconds += int64(time.Since(requestedAt) / time.Second)
+			break
+		}
+		page.Items = append(all.Items, page.Items...)
+		page.StartsFullList = all.StartsFullList
+		all = page
+	}
+	return all, nil
+}
+
+// FollowChanges passes each page that read returns to apply until ctx is done. If apply fails, it
+// reads from the same cursor again. Each time the feed cannot be read, it calls onError instead.
 func (fc *failoverClient) FollowChanges(ctx context.Context, after string, logger *slog.Logger,
+	read func(ctx context.Context, after string, wait int) (api.SigningChanges, error),
 	apply func(context.Context, api.SigningChanges) error, onError func(context.Context, error) error) {
 	lastError, delay := "", minApplyRetryDelay
 	for ctx.Err() == nil {
-		page, err := fc.NextChanges(ctx, after, feedWaitSeconds)
+		page, err := read(ctx, after, feedWaitSeconds)
 		delay = min(2*delay, maxApplyRetryDelay)
 		if err != nil {
 			if !errors.Is(err, errTokenRevoked) {

@@ -66,7 +66,7 @@ func TestAgentPollsWhileItAppliesChanges(t *testing.T) {
 			}
 			return nil
 		}
-		nodes.FollowChanges(ctx, "1", logger, apply, func(_ context.Context, err error) error {
+		nodes.FollowChanges(ctx, "1", logger, nodes.NextChanges, apply, func(_ context.Context, err error) error {
 			t.Fatal(err)
 			return nil
 		})
