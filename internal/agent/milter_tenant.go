@@ -73,9 +73,9 @@ func (f *mailFilter) keysForTenantMessage(
 		}
 		return keys, rejection
 	case api.AlignmentTenantSuspended:
-		f.logger.Warn("mail is rejected: the tenant is suspended", "login", m.tenant)
-		return nil, &smtpRejection{"5.7.1 The account " + m.tenant + " is suspended, and may not send mail. " +
-			"Ask your provider to resume it."}
+		f.logger.Warn("mail is rejected: the tenant is suspended or deleted", "login", m.tenant)
+		return nil, &smtpRejection{"5.7.1 The account " + m.tenant + " is suspended or deleted, " +
+			"and may not send mail. Ask your provider about it."}
 	case api.AlignmentForeignFallback:
 		f.logger.Warn("mail is rejected: MAIL FROM may be another tenant's fallback address",
 			"login", m.tenant, "mail_from", envelopeAddress)
