@@ -9,7 +9,6 @@ import (
 	"math/rand/v2"
 	"slices"
 	"strings"
-	"time"
 
 	"github.com/miekg/dns"
 
@@ -92,49 +91,4 @@ func measureSender() {
 	printHeader("The sender request", "One node on one core", "authd")
 	fmt.Printf("| CPU time per request | %.0f µs |\n", cpu[0].mean())
 	fmt.Printf("| Memory under full load | %.0f MiB |\n", node.memory().values[0])
-}
-
-// measureEmergency reports how soon three nodes with fake keys switch all domains to their standbys.
-func measureEmergency() {
-	delegated := *numDomains / 10
-	generateCluster("emergency", 3, *numDomains-delegated, delegated)
-	nodes, client := startCluster("emergency", "lab/authd", "http", bothCPUs)
-	defer stop(nodes...)
-	began := time.Now()
-	runEmergency(client)
-	printHeader("An emergency", fmt.Sprintf("The active keys of %d domains are stolen", *numDomains), "authd")
-	fmt.Printf("| Until all sign with their standby keys | %.0f s |\n", time.Since(began).Seconds())
-}
-
-// measureStandbyKeys reports how soon real keys replace the standbys that an emergency has used. It
-// extrapolates from a hundredth of the domains.
-func measureStandbyKeys() {
-	const scale = 100
-	ctx := context.Background()
-	n := *numDomains / scale
-	generateCluster("standby", 3, n-1, 1)
-	nodes, client := startCluster("standby", "authd", "http", bothCPUs)
-	defer stop(nodes...)
-	began := time.Now()
-	runEmergency(client)
-	for d, err := range client.ListDomains(ctx, api.DomainFilter{}) {
-		check(err)
-		waitFor("a standby key of "+d.Name, func() bool {
-			keys := must(client.GetDomain(ctx, d.ID)).Keys
-			return slices.ContainsFunc(keys, func(k api.Key) bool { return k.Stage == "standby" })
-		})
-	}
-	fmt.Printf("| Until all have new standby keys, extrapolated from %d domains | %.0f min |\n",
-		n, scale*time.Since(began).Minutes())
-}
-
-// runEmergency reports all active keys as leaked, and waits until other keys sign.
-func runEmergency(client *api.Client) {
-	ctx := context.Background()
-	request := api.StartEmergencyRequest{Selection: api.Selection{All: true}, Reason: "benchmark"}
-	must(client.StartEmergency(ctx, request))
-	waitFor("the emergency", func() bool {
-		r := must(client.ListRotations(ctx))[0]
-		return r.TotalDomains > 0 && r.DoneDomains == r.TotalDomains
-	})
 }

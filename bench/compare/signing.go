@@ -78,11 +78,11 @@ func measureSigning() panel {
 	compare := func(title string, size, perRound int, signers ...server) []series {
 		body := newBody(size)
 		for _, s := range signers {
-			verify(s, key, signWithMilter(s, body)+header+"\r\n"+string(body))
+			verify(s, key, signWithMilter(s, header, body)+header+"\r\n"+string(body))
 		}
 		cpu := interleave(signers, func(s server) float64 {
 			for range perRound {
-				signWithMilter(s, body)
+				signWithMilter(s, header, body)
 			}
 			return float64(perRound)
 		})
@@ -132,7 +132,7 @@ func verify(s server, key *rsa.PrivateKey, message string) {
 
 // signWithMilter passes a message to s over a new connection, and returns the signatures that it
 // adds. Like Postfix, and unlike go-milter's client, it buffers commands until it needs a reply.
-func signWithMilter(s server, body []byte) (fields string) {
+func signWithMilter(s server, header string, body []byte) (fields string) {
 	conn := must(net.Dial("unix", s.address))
 	defer conn.Close()
 	in, out := bufio.NewReader(conn), bufio.NewWriterSize(conn, 128<<10)

@@ -6,7 +6,8 @@
 // for the other name servers, and a file of queries.
 //
 // The DKIM keys are fakes: they have production size and are sealed like real keys, but cannot
-// sign. Generating them requires the lab build tag.
+// sign. Generating them requires the lab build tag. If AUTHD_LAB_SIGNING is set, they are the
+// insecure but working keys of a lab node instead.
 //
 // The command starts no servers and sends no queries; bench/compare does that.
 package main

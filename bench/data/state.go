@@ -9,6 +9,7 @@ import (
 	"encoding/binary"
 	"fmt"
 	"io"
+	"log/slog"
 	"math/rand/v2"
 	"net/netip"
 	"os"
@@ -18,6 +19,7 @@ import (
 	"authd/cluster/state"
 	"authd/cluster/state/accounts"
 	"authd/cluster/state/platform"
+	"authd/internal/lab"
 	"authd/keys"
 	"authd/zone"
 )
@@ -61,6 +63,9 @@ func newGenerator(o options) (*generator, error) {
 		return nil, err
 	}
 	g.keyPairSource = keys.NewFakePairSource(o.seed)
+	if os.Getenv("AUTHD_LAB_SIGNING") != "" {
+		g.keyPairSource = lab.NewKeySource(slog.Default())
+	}
 	token, err := os.ReadFile(filepath.Join(o.clusterDir, "admin.token"))
 	if err != nil {
 		return nil, err
@@ -236,7 +241,7 @@ func (g *generator) newDomainCommand(i int) (state.Command, error) {
 
 func delegatedZoneName(i int) string { return fmt.Sprintf("em.c%07d.test", i) }
 
-// newSealedKey takes a fake key pair from the lab source and seals it for a domain, as a node would.
+// newSealedKey takes a key pair from the lab source and seals it for a domain, as a node would.
 func (g *generator) newSealedKey(domainID state.ID) (key keys.Key, err error) {
 	p, err := g.keyPairSource.TakePair(context.Background(), keys.RSA)
 	if err != nil {
