@@ -28,6 +28,9 @@ const (
 	// in their caches and files.
 	arrangementRounds = 3
 	changesPerRound   = 6
+	// Two more rounds follow. Customers remove their records in the first, and three days pass before
+	// the second.
+	removalRound, lossRound = arrangementRounds, arrangementRounds + 1
 
 	maxConcurrentChecks = 10
 	// authd limits its queries to each address, so each zone's name server has its own.
@@ -38,7 +41,8 @@ const (
 // TestApprovedMailIsSigned builds random arrangements of related tenants, with claims, deletions and
 // suspensions. Every message that the sender request approves must pass through Postfix at the first
 // attempt, and arrive with an aligned signature that dkimpy verifies. Each is sent in three ways: to
-// the milter with and without the tenant's login, and to OpenDKIM, which reads key files.
+// the milter with and without the tenant's login, and to OpenDKIM, which reads key files. Mail
+// from a name that only deleted domains list, or those without records, must leave in none of them.
 //
 // The arrangement with seed N is the zone corpN.test. To begin with that one:
 //
@@ -68,12 +72,22 @@ func TestApprovedMailIsSigned(t *testing.T) {
 	// The arrangements advance together, because a wait for the signers takes as long for all of them
 	// as for one.
 	situations := map[string]int{}
-	for round := range arrangementRounds {
+	for round := range lossRound + 1 {
 		for _, a := range m.arrangements {
-			a.change(round)
+			switch round {
+			case removalRound:
+				a.stopDomains()
+			case lossRound:
+				a.restoreRecords(a.returning)
+			default:
+				a.change(round)
+			}
 		}
 		m.publishZones()
 		m.checkDNS()
+		if round == lossRound {
+			m.loseDomains()
+		}
 		var approved []approvedMail
 		for _, a := range m.arrangements {
 			a.waitUntilSettled()
@@ -84,14 +98,17 @@ func TestApprovedMailIsSigned(t *testing.T) {
 		}
 		m.waitForSignersToReachFeed()
 		m.checkMailIsSigned(round, approved)
+		for _, a := range m.arrangements {
+			a.checkStoppedMailWaits(round, situations)
+		}
 		if t.Failed() {
 			return
 		}
 	}
-	t.Logf("approved senders by situation: %v", situations)
+	t.Logf("senders by situation: %v", situations)
 	for _, s := range requiredSituations {
 		if situations[s] == 0 {
-			t.Errorf("no mail was approved in the situation %q, want some", s)
+			t.Errorf("no mail was sent in the situation %q, want some", s)
 		}
 	}
 }
@@ -104,6 +121,10 @@ var requiredSituations = []string{
 	"send, another tenant has the same name", "send, another tenant has a parent", "send, another tenant has a child",
 	"send, another tenant has a sibling",
 	"send beside a claim", "send beside a deleted domain", "send beside a suspended tenant",
+	"send after the records returned, cname", "send after the records returned, delegated",
+	"deleted, cname", "deleted, delegated",
+	"no records, cname", "no records, delegated",
+	"lost, cname", "lost, delegated",
 }
 
 // An isolationLab is a mailLab whose first sender uses the milter, and whose second uses OpenDKIM.
@@ -111,6 +132,7 @@ type isolationLab struct {
 	*mailLab
 	arrangements []*arrangement
 	nameServer   *zonetest.Process // serves the customers' zones
+	skipped      time.Duration     // by which the nodes' clocks are ahead
 }
 
 // An arrangement is a customer's zone, and the tenants that have domains in it. The tenants share a
@@ -127,13 +149,18 @@ type arrangement struct {
 	history   []string     // for failure messages
 
 	delegation string // the zone's NS record and its glue
+
+	// These domains stop in the removal round, whatever the random changes were.
+	deleted, lost, returning *arrangedDomain
+	stoppingMode             api.DomainMode // their mode
 }
 
 // An arrangedDomain is what the test has done with a domain.
 type arrangedDomain struct {
 	api.Domain
-	isPublished, isDeleted bool // a domain without published records is a claim
-	needsCheck             bool
+	isPublished, isDeleted            bool // a domain without published records is a claim
+	needsCheck                        bool
+	wasVerified, lacksRecords, isLost bool
 }
 
 // These names are relative to an arrangement's apex. Domains have the first ones, and mail uses all.
@@ -154,10 +181,12 @@ func (m *isolationLab) newArrangement(seed uint64) *arrangement {
 		apex:      label + ".test",
 		tenants:   []string{label + "-a", label + "-a-b", label + "-c"},
 		suspended: map[string]bool{},
+
+		stoppingMode: []api.DomainMode{api.ModeCNAME, api.ModeDelegated}[seed%2],
 	}
 	m.mustRequest(1, "PATCH", "/v1/pools/"+label,
 		map[string]any{"spf": []string{"ip4:" + poolSPFAddress}, "mx": []string{"10 mx1.p-dns.test."}}, nil)
-	for _, id := range append([]string{label + "-platform"}, a.tenants...) {
+	for _, id := range append([]string{label + "-platform", label + "-d"}, a.tenants...) {
 		m.mustRequest(1, "POST", "/v1/tenants", api.AddTenantRequest{ID: id, Pool: label}, nil)
 	}
 	return a
@@ -184,9 +213,7 @@ func (a *arrangement) change(round int) {
 			a.record("set %s suspended=%t", tenant, a.suspended[tenant])
 			a.mustRequest(1, "PATCH", "/v1/tenants/"+tenant, map[string]any{"suspended": a.suspended[tenant]}, nil)
 		case round > 0 && n == 3 && canChange:
-			d.isDeleted, d.needsCheck = true, false
-			a.record("delete %s of %s", d.Name, d.Tenant)
-			a.mustRequest(1, "DELETE", "/v1/domains/"+d.ID, nil, nil)
+			a.deleteDomain(d)
 		case round > 0 && n == 4 && canChange:
 			a.setFromDomains(d)
 		case a.suspended[tenant]: // it cannot add a domain
@@ -194,6 +221,116 @@ func (a *arrangement) change(round int) {
 			a.addDomain(tenant, randomElement(a.rand, arrangedDomainNames), true)
 		default:
 			a.addDomain(tenant, randomElement(a.rand, append([]string{arrangedFallbackName}, arrangedFromNames...)), false)
+		}
+	}
+	if round == removalRound-1 {
+		a.deleted = a.addStoppingDomain("deleted.")
+		a.lost = a.addStoppingDomain("lost.")
+		a.returning = a.addStoppingDomain("returning.")
+	}
+}
+
+func (a *arrangement) deleteDomain(d *arrangedDomain) {
+	a.Helper()
+	d.isDeleted, d.needsCheck = true, false
+	a.record("delete %s of %s", d.Name, d.Tenant)
+	a.mustRequest(1, "DELETE", "/v1/domains/"+d.ID, nil, nil)
+}
+
+// addStoppingDomain adds and publishes the domain send.NAME, which also lists NAME.
+func (a *arrangement) addStoppingDomain(relativeName string) *arrangedDomain {
+	a.Helper()
+	name := relativeName + a.apex
+	d := &arrangedDomain{isPublished: true, needsCheck: true}
+	a.mustRequest(1, "POST", "/v1/domains",
+		api.NewDomain{Tenant: a.label + "-d", FromAddress: "send." + name, Mode: a.stoppingMode}, &d.Domain)
+	d.FromDomains = []string{d.Name, name}
+	a.mustRequest(1, "PUT", "/v1/domains/"+d.ID+"/from-domains", api.FromDomains{FromDomains: d.FromDomains}, nil)
+	a.record("add %s to %s, %s, for %v", d.Name, d.Tenant, d.Mode, d.FromDomains)
+	a.records = append(a.records, d.Records...)
+	a.domains = append(a.domains, d)
+	return d
+}
+
+// stopDomains deletes a domain, and removes the records of others. Their DMARC records stay,
+// because domains share them.
+func (a *arrangement) stopDomains() {
+	a.Helper()
+	a.deleteDomain(a.deleted)
+	for _, d := range a.domains {
+		canStop := d.works() && slices.Contains(a.tenants, d.Tenant)
+		if d != a.lost && d != a.returning && !(canStop && a.rand.IntN(3) == 0) {
+			continue
+		}
+		d.lacksRecords, d.needsCheck = true, true
+		a.record("remove the records of %s of %s", d.Name, d.Tenant)
+		a.records = slices.DeleteFunc(a.records, func(r api.Record) bool {
+			return r.Purpose != "dmarc" && slices.Contains(d.Records, r)
+		})
+	}
+}
+
+func (a *arrangement) restoreRecords(d *arrangedDomain) {
+	d.lacksRecords, d.needsCheck = false, true
+	a.record("restore the records of %s of %s", d.Name, d.Tenant)
+	a.records = append(a.records, d.Records...)
+}
+
+// loseDomains skips the time after which the domains without records are lost.
+func (m *isolationLab) loseDomains() {
+	m.Helper()
+	m.skipped = 73 * time.Hour
+	m.skipTimeAndWait(m.skipped)
+	for _, a := range m.arrangements {
+		for _, d := range a.domains {
+			if d.lacksRecords {
+				m.verifyDomain(d.ID, api.DomainLost)
+				d.isLost = true
+			}
+		}
+	}
+}
+
+// works reports whether the customer's DNS leads to the keys of d.
+func (d *arrangedDomain) works() bool { return d.isPublished && !d.isDeleted && !d.lacksRecords }
+
+// checkStoppedMailWaits sends mail from each name that was verified, and that no working domain
+// lists. It counts those names in situations.
+func (a *arrangement) checkStoppedMailWaits(round int, situations map[string]int) {
+	a.Helper()
+	for _, d := range a.domains {
+		for _, name := range d.FromDomains {
+			hasSigner, isSuspended := false, false
+			for _, other := range a.domains {
+				if other.wasVerified && slices.Contains(other.FromDomains, name) {
+					hasSigner = hasSigner || other.works()
+					isSuspended = isSuspended || a.suspended[other.Tenant]
+				}
+			}
+			if !d.wasVerified || hasSigner {
+				continue
+			}
+			situation := "no records"
+			if d.isDeleted {
+				situation = "deleted"
+			} else if d.isLost {
+				situation = "lost"
+			}
+			situations[situation+", "+string(d.Mode)]++
+			text := "From: news@" + name + "\r\nTo: " + recipientAddress + "\r\n" +
+				"DKIM-Signature: v=1; a=rsa-sha256; d=" + name + "; s=x; h=from; bh=AAAA; b=AAAA\r\n\r\nHello\r\n"
+			send := func(s *mailSender, login string) {
+				err := submitSMTP(remoteClientAddress, s.address+":25", login, "", []byte(text))
+				// Beside other tenants, a login is rejected once the name is no longer its own.
+				mayReject := isSuspended || login != ""
+				if !isTemporarySMTPError(err) && !(mayReject && isPermanentSMTPError(err)) {
+					a.Errorf("round %d: %s, login %q, From %s (%s) = %v, want a deferral\nhistory:\n%s",
+						round, s.name, login, name, situation, err, strings.Join(a.history, "\n"))
+				}
+			}
+			send(a.senders[0], "")
+			send(a.senders[0], d.Tenant)
+			send(a.senders[1], "")
 		}
 	}
 }
@@ -319,6 +456,7 @@ func (m *isolationLab) checkDNS() {
 				m.verifyDomain(d.ID, api.DomainVerified)
 				d.needsCheck = false
 			}
+			d.wasVerified = d.wasVerified || d.works()
 		}
 	}
 }
@@ -327,7 +465,7 @@ func (m *isolationLab) checkDNS() {
 func (a *arrangement) waitUntilSettled() {
 	a.Helper()
 	for _, d := range a.domains {
-		if !d.isPublished || d.isDeleted {
+		if !d.works() {
 			continue
 		}
 		a.eventually(labSettleTimeout, d.Name+" to stop waiting", func() error {
@@ -359,8 +497,12 @@ type approvedMail struct {
 // counts them in situations.
 func (a *arrangement) askSenderRequests(situations map[string]int) (approved []approvedMail) {
 	a.Helper()
-	for _, tenant := range a.tenants {
-		for _, relative := range arrangedFromNames {
+	for _, tenant := range append(slices.Clone(a.tenants), a.label+"-d") {
+		names := arrangedFromNames
+		if tenant == a.label+"-d" {
+			names = []string{"deleted.", "lost.", "returning."}
+		}
+		for _, relative := range names {
 			name := relative + a.apex
 			var sender api.Sender
 			a.mustRequest(1, "GET", "/v1/tenants/"+tenant+"/senders/"+name, nil, &sender)
@@ -371,6 +513,12 @@ func (a *arrangement) askSenderRequests(situations map[string]int) (approved []a
 			switch sender.Action {
 			case api.ActionSend:
 				approved = append(approved, mail)
+				if relative == "returning." && a.lost.isLost {
+					situations["send after the records returned, "+string(a.stoppingMode)]++
+				}
+				if !slices.Contains(a.tenants, tenant) {
+					continue // only random domains count toward the other situations
+				}
 				for s := range a.situationsOf(tenant, name) {
 					situations[s]++
 				}
@@ -394,7 +542,7 @@ func (a *arrangement) situationsOf(tenant, name string) map[string]bool {
 		isRelated := isParent || isChild
 		switch {
 		case d.Tenant == tenant:
-			if d.isPublished && !d.isDeleted && slices.Contains(d.FromDomains, name) {
+			if d.works() && slices.Contains(d.FromDomains, name) {
 				set["send, "+string(d.Mode)] = true
 				set["send from above the domain"] = set["send from above the domain"] || !isParent
 				set["send from below the domain"] = set["send from below the domain"] || !isChild
@@ -429,7 +577,7 @@ func (m *isolationLab) waitForSignersToReachFeed() {
 	m.mustRequest(1, "GET", "/v1/audit?newest_first=true&limit=1", nil, &page)
 	// Nodes report a signer's position as a time, in whole seconds. One that lacks an event has a
 	// time up to that of the event, or of its last request.
-	end := max(page.Items[0].Time.Unix(), time.Now().Unix())
+	end := max(page.Items[0].Time.Unix(), time.Now().Add(m.skipped).Unix())
 	timeout := labSettleTimeout + time.Duration(len(m.arrangements))*10*time.Second
 	m.eventually(timeout, fmt.Sprint("the signers to reach event ", page.NewestSeq), func() error {
 		var status api.Status

@@ -92,6 +92,8 @@ func startMailLab(l *lab, customers []*mailCustomer, startServers func(*mailLab)
 	records := map[string]string{}
 	for _, c := range customers {
 		d := m.addDomain(c.signingDomain, c.mode)
+		m.mustRequest(1, "PUT", "/v1/domains/"+d.ID+"/from-domains",
+			api.FromDomains{FromDomains: slices.Compact([]string{c.signingDomain, c.fromDomain})}, nil)
 		c.domainID, records[c.fromDomain+"."] = d.ID, d.customerRecords()
 	}
 	records[customers[1].fromDomain+"."] += m.addOtherTenantSubdomain(customers[1].fromDomain)
@@ -285,12 +287,17 @@ func (m *mailLab) rotateWhileSending(c *mailCustomer, command []string) {
 }
 
 // checkSigningWithNodesDown kills the remaining nodes and checks that the agents sign with their
-// cached keys, even for a new subdomain. It then restarts all nodes.
+// cached keys, but not for an unlisted subdomain. It then restarts all nodes.
 func (m *mailLab) checkSigningWithNodesDown() {
 	m.Helper()
 	m.killAll(2, 3)
 	m.sendFromAllCustomers()
-	m.forEachSender(func(s *mailSender) error { return s.sendOnceViaSMTP("new." + m.customers[1].fromDomain) })
+	m.forEachSender(func(s *mailSender) error {
+		if err := s.sendOnceViaSMTP("new." + m.customers[1].fromDomain); !isTemporarySMTPError(err) {
+			return fmt.Errorf("sending from an unlisted name = %v, want a temporary failure", err)
+		}
+		return nil
+	})
 	m.forEachSender(func(s *mailSender) error { return s.sendUntilReplyMatches("stranger.test", isTemporarySMTPError) }) // an unknown domain may be a new customer
 	for i := 1; i <= numLabNodes; i++ {
 		m.startNodeAndWait(i)

@@ -102,7 +102,7 @@ func TestMilterRejectsForgedSenders(t *testing.T) {
 		{"billing", "ceo@shop1.test", nested, both},
 
 		{"acme", "ceo@shop0.test", delegated, both},
-		{"acme", "ceo@news.shop0.test", delegated, onlySPF},
+		{"acme", "ceo@news.shop0.test", delegated, "rejected"},
 		{"acme", "ceo@shop1.test", cname, both},
 		{"acme", "ceo@shop1.test", "", "spf=false dkim=true"},
 		{"other", "ceo@stranger.test", nested, neither},
@@ -157,7 +157,13 @@ func TestMilterRejectsForgedSenders(t *testing.T) {
 	checkAttempts([]attempt{
 		{"billing", "ceo@news.shop0.test", delegated, onlySPF},
 		{"other", "ceo@news.shop0.test", delegated, "rejected"},
+		{"billing", "ceo@shop0.test", delegated, "deferred"},
+		{"acme", "ceo@shop0.test", delegated, "deferred"},
 	})
+
+	// A deleted tenant's login stays rejected.
+	m.mustRequest(1, "DELETE", "/v1/tenants/new?wait=propagated", nil, nil)
+	checkAttempts([]attempt{{"new", "ceo@stranger.test", "", "rejected"}})
 
 	m.killAll(1, 2, 3)
 	checkAttempts([]attempt{
