@@ -164,7 +164,7 @@ type removeDomainInput struct {
 	request.DomainPath
 	request.WaitParam
 	request.ReasonParam
-	ConfirmCount int `query:"confirm_count" minimum:"0" maximum:"50000000" doc:"Number of domains that you intend to delete. Beyond 100 in an hour, requests without it fail with confirmation_required."`
+	ConfirmCount int `query:"confirm_count" minimum:"0" maximum:"50000000" doc:"Number of domains that you intend to delete. Beyond 100 in an hour, requests without it fail with confirmation_required. Only domains that were imported or ever verified count."`
 }
 
 func (a *API) deleteDomain(ctx context.Context, in *removeDomainInput) (*deleteDomainResponse, error) {
@@ -201,14 +201,17 @@ func (a *API) removeDomain(ctx context.Context, in *removeDomainInput, command s
 	if err != nil {
 		return state.ID{}, err
 	}
-	if d.State != state.DomainDeleting || command.Immediate {
+	// Claims are free, so counting them would let any tenant block all deletions. Only an admin can
+	// import one, and live mail may depend on it.
+	isCounted := !d.IsClaim() || d.Imported
+	if isCounted && (d.State != state.DomainDeleting || command.Immediate) {
 		if p := a.removalLimiter.allow(req.Caller.ID, d.Tenant, in.ConfirmCount, a.now()); p != nil {
 			return d.ID, p
 		}
 	}
 	command.ID = d.ID
 	result, err := a.Write(ctx, in.WaitParam, in.Reason, command)
-	if result.Changed {
+	if isCounted && result.Changed {
 		a.removalLimiter.deletionCounter.Inc()
 	}
 	return d.ID, err
@@ -273,7 +276,7 @@ func newRemovalLimiter() *removalLimiter {
 	return &removalLimiter{windowsByToken: map[string]*removalWindow{},
 		deletionCounter: prometheus.NewCounter(prometheus.CounterOpts{
 			Name: "authd_api_domains_deleted_total",
-			Help: "Domains deleted or scheduled for deletion through this node.",
+			Help: "Domains deleted or scheduled for deletion through this node, if imported or ever verified.",
 		})}
 }
 

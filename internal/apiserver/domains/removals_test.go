@@ -7,6 +7,7 @@ import (
 	"testing"
 
 	"authd/api"
+	"authd/cluster/state/health"
 	"authd/internal/apiserver/domains"
 	"authd/internal/apiserver/servertest"
 )
@@ -51,5 +52,42 @@ func TestMassDeletionRequiresConfirmation(t *testing.T) {
 	}
 	if p := h.Handler.Domains().AllowRemoval("t1", "a", 0, now.Add(domains.RemovalLimitPeriod)); p != nil {
 		t.Errorf("deletion an hour later = %v, want it allowed", p)
+	}
+}
+
+// Deletions that can stop mail count toward the limit and the alert. Others neither count nor wait.
+func TestOnlyDeletionsThatCanStopMailCount(t *testing.T) {
+	addClaim := func(h *fixture, name string) api.Domain { return h.AddDomain("acme", name, api.ModeCNAME) }
+	addVerified := func(h *fixture, name string) api.Domain {
+		d := addClaim(h, name)
+		h.ObserveRecords(d, health.Good)
+		return d
+	}
+	addImport := func(h *fixture, name string) api.Domain {
+		return h.MustImport(api.ImportItem{Tenant: "acme", Domain: name})
+	}
+	for _, tt := range []struct {
+		kind                  string
+		add                   func(*fixture, string) api.Domain
+		wantCount, wantStatus int
+	}{
+		{"claim", addClaim, 0, http.StatusOK},
+		{"imported claim", addImport, 100, http.StatusConflict},
+		{"verified", addVerified, 100, http.StatusConflict},
+	} {
+		t.Run(tt.kind, func(t *testing.T) {
+			h := newFixture(t)
+			h.SetDNSVerification(true)
+			for i := range 50 {
+				path := "/v1/domains/" + tt.add(h, fmt.Sprintf("n%d.example", i)).ID
+				h.MustDo(http.StatusOK, "DELETE", path, "")
+				h.MustDo(http.StatusNoContent, "POST", path+"/purge?reason=test", "")
+			}
+			if want := fmt.Sprint("authd_api_domains_deleted_total ", tt.wantCount); !h.HasMetric(want) {
+				t.Errorf("the metrics lack %q", want)
+			}
+			h.MustDo(tt.wantStatus, "DELETE", "/v1/domains/"+addVerified(h, "bank.example").ID, "")
+			h.MustDo(http.StatusOK, "DELETE", "/v1/domains/"+addClaim(h, "typo.example").ID, "")
+		})
 	}
 }
