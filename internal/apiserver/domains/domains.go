@@ -94,6 +94,9 @@ func (a *API) setFromDomains(ctx context.Context, in *struct {
 	command := state.SetFromNames{ID: d.ID}
 	for i, text := range in.Body.FromDomains {
 		name, err := request.ParseMailDomain(apply.IndexedField("from_domains", i), text)
+		if err == nil {
+			err = checkNameDepth(apply.IndexedField("from_domains", i), name, d)
+		}
 		if err != nil {
 			return nil, err
 		}

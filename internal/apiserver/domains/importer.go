@@ -118,6 +118,11 @@ func (im *importer) plan(st state.State, items []api.ImportItem, dryRun bool) (b
 			continue
 		}
 		row.existing = row.find(st)
+		if row.existing == nil && row.RecoveredID == "" { // a recovered domain is not new
+			if row.err = checkNewDomainDepth(st, row.command); row.err != nil {
+				continue
+			}
+		}
 		key := item.Tenant + " " + row.command.Name.Host()
 		isInEarlierBatch := dryRun && row.existing != nil && row.find(im.Replica.State()) == nil
 		switch {
