@@ -144,7 +144,20 @@ func (c *dnsChecker) run() {
 
 // isScheduled reports whether d gets scheduled checks.
 func (c *dnsChecker) isScheduled(st state.State, d *state.Domain) bool {
-	return c.Prober != nil && d.State != state.DomainDeleting && st.Settings().RequiresVerification(d)
+	return c.Prober != nil && d.State != state.DomainDeleting && st.Settings().RequiresVerification(d) &&
+		!c.isPaused(st, d)
+}
+
+// isPaused reports whether d gets no checks at all, because it is a suspended tenant's claim. Claims
+// direct queries at any name server, and the operator must be able to stop that. The last check
+// before a claim expires still runs, because the customer may have added the records.
+func (c *dnsChecker) isPaused(st state.State, d *state.Domain) bool {
+	// The stored problem may lag behind the tenant. But its end changes the domain, which is what makes
+	// run schedule it again.
+	isSuspension := func(p health.Problem) bool { return p.Code == health.CodeTenantSuspended }
+	isExpiring := d.DeleteAt != 0 && d.DeleteAt <= c.Now().Unix()
+	return st.StorageVersion().Number >= 3 && d.IsClaim() && !isExpiring &&
+		slices.ContainsFunc(d.Problems(), isSuspension)
 }
 
 // isNewlyVerified reports whether d has become verified since the state seen. A new leader has seen
@@ -411,6 +424,7 @@ type verifyReply struct {
 // VerifyDomain has the leader check a domain and commit the result, which counts at once. It returns
 // when this node has applied it, with the number of queries that the check is known to have sent. If
 // ctx ends first, the check continues. The error is [cluster.ErrNoLeader] if no leader answers.
+// For a suspended tenant's claim, it succeeds without a check.
 func (l *Leader) VerifyDomain(ctx context.Context, id state.ID) (queries int, err error) {
 	ctx, cancel := context.WithTimeout(ctx, verifyTimeout+leaderCallTimeout)
 	defer cancel()
@@ -432,6 +446,9 @@ func (c *dnsChecker) verify(ctx context.Context, id state.ID) verifyReply {
 	d, ok := st.Domain(id)
 	if !ok || c.Prober == nil {
 		return verifyReply{Error: "the leader cannot check this domain"}
+	}
+	if c.isPaused(st, d) {
+		return verifyReply{Index: st.Index()} // the domain's problem says that its tenant is suspended
 	}
 	// Claims are free, so they leave part of the capacity to verified domains. Those that are unlikely
 	// to succeed leave most of it to other claims.
