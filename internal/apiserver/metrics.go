@@ -26,6 +26,7 @@ var rejectionReasons = []string{
 	"concurrent_requests",         // too many requests in flight
 	"request_body_bytes",          // too many body bytes in flight
 	"dns_queries",                 // DNS checks exceeded a tenant's query limit
+	"tenant_changes",              // the application exceeded a tenant's allowance of changes
 	"concurrent_lists",            // too many concurrent scans of all domains or events
 	"write_queue",                 // the leader's write queue is full
 	"concurrent_backups",          // too many snapshots are being saved

@@ -24,6 +24,8 @@ func (h *Handler) registerResources(c *Config) {
 		WaitPropagated: c.Propagation.WaitPropagated,
 		Logger:         c.Logger,
 		OnReject:       h.RecordRejection,
+		ChangeLimiter:  h.rateLimiter,
+		Clock:          c.Now,
 		DescribeBreakage: func(before, after state.State, commands []state.Command) []string {
 			return append(platform.IntroducedPoolWarnings(before, after, commands),
 				platform.DroppedMailServers(before, after, c.Replica.PollingSigners())...)

@@ -55,7 +55,7 @@ func (a *API) registerDomains(routes *request.Routes) {
 		"The domain signs only for its own name and these. Each is at or below its name, or above it up to the",
 		"registered domain. Only an admin can add a name above, except `X` for a delegated `send.X`.",
 		"authd checks the DMARC policy of a new name before it approves mail from there.",
-	), a.setFromDomains)
+	), request.Edit(a.Writer, a.setFromDomains)) // the limits depend on the list that is replaced
 }
 
 func (a *API) showDomain(ctx context.Context, in *request.DomainPath) (*domainResponse, error) {

@@ -21,8 +21,8 @@ const (
 	minBucketsToPrune = 1024
 )
 
-// A RateLimiter limits the work that outsiders can cause on one node: changes with setup links,
-// queries to customers' DNS, and DMARC reports. It is safe for concurrent use.
+// A RateLimiter limits the work that outsiders can cause on one node: changes by the application
+// and with setup links, queries to customers' DNS, and DMARC reports. It is safe for concurrent use.
 type RateLimiter struct {
 	mu             sync.Mutex // guards the fields below
 	buckets        map[string]*tokenBucket

@@ -52,6 +52,9 @@ type Writer struct {
 	DescribeBreakage func(before, after state.State, commands []state.Command) []string
 	OnReject         func(reason string) // called for each rejected request, for metrics
 	Logger           *slog.Logger
+	// ChangeLimiter limits the application's changes for each tenant, by the time that Clock returns.
+	ChangeLimiter *RateLimiter
+	Clock         func() time.Time
 }
 
 // Actor returns the identity as the log records it. The state machine authorizes it again.
@@ -76,6 +79,10 @@ func (wr *Writer) Propose(
 	if confirmErr != nil {
 		return nil, 0, confirmErr
 	}
+	refund, limitErr := wr.chargeTenant(req, commands)
+	if limitErr != nil {
+		return nil, 0, limitErr
+	}
 	proposeCtx, cancel := context.WithTimeout(ctx, ProposeTimeout)
 	defer cancel()
 	actor := req.Caller.Actor(reason)
@@ -87,6 +94,9 @@ func (wr *Writer) Propose(
 	results, index, err := wr.Replica.Propose(proposeCtx, actor, commands...)
 	if err != nil {
 		p := FromProposeError(err)
+		if p.Code != api.CodeOutcomeUnknown {
+			refund() // retries during an outage are not the tenant's fault
+		}
 		if p.Code == api.CodeTooManyRequests {
 			wr.OnReject("write_queue")
 		}

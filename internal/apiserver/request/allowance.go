@@ -1,0 +1,81 @@
+package request
+
+import (
+	"slices"
+
+	"authd/cluster/state"
+	"authd/cluster/state/accounts"
+	"authd/zone"
+)
+
+const applicationLimitKeyPrefix = "application for "
+
+// chargeTenant deducts the application's change from the allowance of the tenant that it is for, or
+// returns a 429 error. A batch of commands is one change. The caller calls refund if the change
+// has certainly not reached the log.
+//
+// It does not use [RateLimiter.SpendTenant], because free accounts could then use up the shared
+// allowance, and keep a new customer from adding domains.
+func (wr *Writer) chargeTenant(req *Request, commands []state.Command) (refund func(), _ *Error) {
+	if req.Caller.Role != accounts.RoleApp || req.PreviousResult != nil {
+		return func() {}, nil
+	}
+	t, ok := req.State.Accounts().Tenant(tenantToCharge(req.State, commands[0]))
+	if !ok {
+		return func() {}, nil // made-up IDs must not fill the limiter
+	}
+	key, limit := applicationLimitKeyPrefix+t.ID, t.HourlyChangeLimit()
+	if wait := wr.ChangeLimiter.Spend(key, limit, wr.Clock()); wait > 0 {
+		wr.OnReject("tenant_changes")
+		const format = "tenant %q has made too many changes, so this attempt changed nothing; try again in %s"
+		return nil, TooManyRequests(wait, format, t.ID, wait)
+	}
+	return func() { wr.ChangeLimiter.chargeUnconditionally(key, limit, -1) }, nil
+}
+
+// tenantToCharge returns the ID of the tenant that pays for the application's command c, or "" if it
+// is free. Stopping mail is free, because it must always work. That is still bounded, because
+// undoing it is not free.
+func tenantToCharge(st state.State, c state.Command) string {
+	var domain state.ID
+	switch c := c.(type) {
+	case accounts.PatchTenant:
+		if t, ok := st.Accounts().Tenant(c.ID); ok && isSuspension(t, c) {
+			return ""
+		}
+		return c.ID
+	case state.AddDomain:
+		return c.Tenant
+	case state.SetFromNames:
+		if d, ok := st.Domain(c.ID); ok && isRemoval(d, c.Names) {
+			return ""
+		}
+		domain = c.ID
+	case state.RestoreDomain:
+		domain = c.ID
+	case state.AddSetupLink:
+		domain = c.Domain
+	case state.RequestRotation:
+		domain = c.Domain
+	}
+	if d, ok := st.Domain(domain); ok {
+		return d.Tenant
+	}
+	return ""
+}
+
+// isSuspension reports whether c suspends t, or repeats a request that did.
+func isSuspension(t *accounts.Tenant, c accounts.PatchTenant) bool {
+	changesMore := c.Name != nil && *c.Name != t.Name || c.Pool != nil && *c.Pool != t.Pool
+	return c.Suspended != nil && *c.Suspended && (!t.Suspended || !changesMore)
+}
+
+// isRemoval reports whether setting names only removes From names of d, or repeats a request that
+// did. The list cannot be empty, so the way to remove the last name is to list that of d instead.
+func isRemoval(d *state.Domain, names []zone.Name) bool {
+	if slices.Equal(names, d.FromNames) || slices.Equal(names, []zone.Name{d.Name}) {
+		return true
+	}
+	isNew := func(n zone.Name) bool { return !slices.Contains(d.FromNames, n) }
+	return len(names) < len(d.FromNames) && !slices.ContainsFunc(names, isNew)
+}
