@@ -83,7 +83,7 @@ func (o *outputConfig) checkOpenDKIMConfig(config map[string]string) (errs []err
 			openDKIMConfigPath))
 	}
 	if config["include"] != "" {
-		return nil // the included file may configure the tables
+		return errs // the included file may configure the tables
 	}
 	checkTable := func(setting, name string) {
 		got, want := config[strings.ToLower(setting)], filepath.Join(o.Dir, name)

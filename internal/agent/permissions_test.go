@@ -24,6 +24,8 @@ func TestMisconfiguredOpenDKIMTablesReported(t *testing.T) {
 		"included":      {"Include /etc/opendkim/authd.conf\n", nil},
 		"one signature": {valid + "MultipleSignatures no\n", nil},
 		"cosigning":     {valid + "MultipleSignatures Yes\n", []string{"sets MultipleSignatures"}},
+		"included, and cosigning": {"Include /etc/opendkim/authd.conf\nMultipleSignatures yes\n",
+			[]string{"sets MultipleSignatures"}},
 		"nothing": {"UserID opendkim\n", []string{`"" as KeyTable: change it to KeyTable file:` + dir,
 			`"" as SigningTable: change it to SigningTable file:` + dir + "/SigningTable.plain"}},
 		"another directory": {strings.ReplaceAll(valid, dir, "/etc/opendkim"),
