@@ -238,7 +238,7 @@ func (f *fileWriter) applyChanges(ctx context.Context, page api.SigningChanges) 
 	}
 	if f.initialListing != nil {
 		if !page.FullListComplete {
-			return nil
+			return f.handleOffline(ctx) // the listing may start over any number of times
 		}
 		changed = maps.Clone(f.initialListing)
 		for from := range f.state.TableDomains {
@@ -643,8 +643,8 @@ func (f *fileWriter) handleFeedError(ctx context.Context, err error) error {
 	return err
 }
 
-// handleOffline updates the tables while no node answers. Expired and damaged keys are removed from
-// them, so their mail is deferred.
+// handleOffline updates the tables while no node confirms them. Expired and damaged keys are removed
+// from them, so their mail is deferred.
 func (f *fileWriter) handleOffline(ctx context.Context) error {
 	next := f.state.clone()
 	if next.LastConfirmedAt.IsZero() || !f.verifyIfDue(&next) {

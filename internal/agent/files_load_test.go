@@ -254,3 +254,18 @@ func TestWriterRefusesDirectoryInUse(t *testing.T) {
 		}
 	}
 }
+
+// A flood of changes can expire the cursor of each listing before its last page.
+func TestKeysExpireWhileListingStartsOver(t *testing.T) {
+	f, clock, want := newPopulatedWriter(t, "opendkim")
+	page := feedPage("", 2, feedItemWithSelectors("acme.example", "a2"))
+	page.FullListComplete = false
+	for _, elapsed := range []time.Duration{time.Minute, 25 * time.Hour} {
+		clock.advance(elapsed)
+		err := f.applyChanges(t.Context(), page)
+		if got := selectorsInTables(t, "opendkim", f.Dir); err != nil || !maps.Equal(got, want) {
+			t.Errorf("selectors after %s = %v, %v; want %v", elapsed, got, err, want)
+		}
+		want = nil
+	}
+}
