@@ -647,7 +647,8 @@ func (f *fileWriter) handleFeedError(ctx context.Context, err error) error {
 // from them, so their mail is deferred.
 func (f *fileWriter) handleOffline(ctx context.Context) error {
 	next := f.state.clone()
-	if next.LastConfirmedAt.IsZero() || !f.verifyIfDue(&next) {
+	hasNoFiles := next.LastConfirmedAt.IsZero() && len(next.ChecksumByKeyFile) == 0
+	if hasNoFiles || !f.verifyIfDue(&next) {
 		return nil
 	}
 	if err := f.updateTables(ctx, &next, false); err != nil {

@@ -269,3 +269,33 @@ func TestKeysExpireWhileListingStartsOver(t *testing.T) {
 		want = nil
 	}
 }
+
+// The tables may have keys although no lease was ever saved.
+func TestKeysOfUnfinishedFirstUpdateExpire(t *testing.T) {
+	clock := &fakeClock{now: testStartTime}
+	f := newTestWriter(t, "opendkim", t.TempDir(), clock)
+	item := feedItemWithSelectors("acme.example", "a1")
+	f.fetchKeys = fakeFetchForFeedItems(map[string]api.FromDomainKeys{item.From: item})
+	f.ReloadCommand = []string{"/bin/false"}
+	if err := f.applyChanges(t.Context(), feedPage("", 1, item)); err == nil {
+		t.Fatal("applyChanges() = nil, want the error of the reload")
+	}
+	checkNextAgentWithdrawsKeys(t, f, clock, errDown)
+}
+
+// checkNextAgentWithdrawsKeys restarts f, lets the feed fail for two days, and checks that no key is
+// left.
+func checkNextAgentWithdrawsKeys(t *testing.T, f *fileWriter, clock *fakeClock, feedErr error) {
+	t.Helper()
+	f = newTestWriter(t, f.Format, f.Dir, clock)
+	for range 2 {
+		clock.advance(25 * time.Hour)
+		if err := f.handleFeedError(t.Context(), feedErr); err != nil {
+			t.Fatal(err)
+		}
+	}
+	selectors, keys := selectorsInTables(t, f.Format, f.Dir), filesContaining(t, f.Dir, "PRIVATE KEY")
+	if len(selectors) > 0 || len(keys) > 0 {
+		t.Errorf("%s, after %q: the selectors %v and the keys %q remain, want none", f.Format, feedErr, selectors, keys)
+	}
+}
