@@ -81,8 +81,8 @@ type outputDirState struct {
 	// DomainsMissingKeys holds the domains whose current keys are not in the files. If such a
 	// domain has keys in TableDomains, those keep signing until a node delivers the new ones.
 	DomainsMissingKeys map[string]api.FromDomainKeys `json:"owed,omitempty"`
-	// ChecksumByKeyFile holds the checksum of each key file, by file name, or "" if the agent is about
-	// to create the file. The agent deletes no other key file.
+	// ChecksumByKeyFile holds the checksum of each key file, by file name, or "" if that is not known
+	// yet. The agent deletes no other key file.
 	ChecksumByKeyFile map[string]string `json:"sums"`
 	// FingerprintByKeyFile says which key each checksum belongs to, because selectors are reused.
 	FingerprintByKeyFile map[string]string `json:"fingerprints"`
@@ -153,7 +153,7 @@ func (f *fileWriter) loadState() error {
 	}
 	if ignoreNotExist(err) != nil {
 		f.logger.Warn("cannot read the saved state: regenerating all files", "directory", f.Dir, "error", err)
-		f.state = outputDirState{}
+		f.state = outputDirState{ChecksumByKeyFile: f.keyFilesInTables(root)}
 	}
 	if f.state.ChecksumByKeyFile == nil {
 		f.state.ChecksumByKeyFile = map[string]string{}
@@ -162,6 +162,27 @@ func (f *fileWriter) loadState() error {
 		f.state.FingerprintByKeyFile = map[string]string{}
 	}
 	return nil
+}
+
+// keyFilesInTables returns the key files to which the agent's tables refer, with empty checksums.
+func (f *fileWriter) keyFilesInTables(root *os.Root) map[string]string {
+	keyTable := tableFormats[f.Format](nil, func(api.SigningSelector) string { return "" })[0]
+	text, _ := root.ReadFile(keyTable.name)
+	lines, ok := strings.CutPrefix(string(text), tableHeader)
+	if !ok {
+		return nil
+	}
+	files := map[string]string{}
+	for line := range strings.SplitSeq(lines, "\n") {
+		if _, name, ok := strings.Cut(line, filepath.Join(f.Dir, keysDir)+"/"); ok {
+			files[filepath.Join(keysDir, name)] = ""
+		} else if domain, selectors, ok := strings.Cut(line, ": "); ok { // Exim's table has no paths
+			for selector := range strings.SplitSeq(selectors, " : ") {
+				files[f.keyFileName(domain, selector, "")] = ""
+			}
+		}
+	}
+	return files
 }
 
 // claimDirectory creates the state file, which marks the directory as the agent's. It refuses a new

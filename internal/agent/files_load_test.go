@@ -299,3 +299,21 @@ func checkNextAgentWithdrawsKeys(t *testing.T, f *fileWriter, clock *fakeClock, 
 		t.Errorf("%s, after %q: the selectors %v and the keys %q remain, want none", f.Format, feedErr, selectors, keys)
 	}
 }
+
+func TestKeysAreWithdrawnAfterStateWasDamaged(t *testing.T) {
+	for format := range tableFormats {
+		for _, feedErr := range []error{errTokenRevoked, errDown} {
+			f, clock, _ := newPopulatedWriter(t, format)
+			for _, file := range operatorFiles {
+				writeOperatorFile(t, f.Dir, file)
+			}
+			if err := os.Truncate(filepath.Join(f.Dir, stateFile), 1); err != nil {
+				t.Fatal(err)
+			}
+			checkNextAgentWithdrawsKeys(t, f, clock, feedErr)
+			if theirs := filesContaining(t, f.Dir, "theirs"); len(theirs) != len(operatorFiles) {
+				t.Errorf("%s, after %q: %q remain, want %q", format, feedErr, theirs, operatorFiles)
+			}
+		}
+	}
+}
