@@ -8,6 +8,7 @@ import (
 	"fmt"
 	"maps"
 	"path/filepath"
+	"regexp"
 	"slices"
 	"strings"
 	"sync"
@@ -25,6 +26,12 @@ const (
 	oldStorageVersion = 2
 	// keyFileMachine is the mail server on which OpenDKIM signs.
 	keyFileMachine = "192.0.2.26"
+	// parentName is the name above delegatedCustomer, for which [oldRelease] signs without a listing.
+	parentName = "acme.example"
+	// agencyDomain belongs to the tenant agency, and lists cnameCustomer too.
+	agencyDomain = "promo." + cnameCustomer
+
+	changelogPath = "../../CHANGELOG.md"
 )
 
 // upgrade follows the runbook from [oldRelease] to the current source, while mail, queries and writes
@@ -35,6 +42,7 @@ const (
 // data, create that data before the first stage, and check it after the raise.
 func (d *disasterLab) upgrade() {
 	u := newUpgradeLab(d)
+	u.listParents()
 	defer u.startTraffic()()
 	steps := d.openProcedure(runbookPath, "## Upgrade")
 	pinning := d.openProcedure(runbookPath, "### Keep the way back open")
@@ -77,6 +85,13 @@ func (d *disasterLab) upgrade() {
 	}
 	d.checkOutput(d.shell(mailMachine, commands[last]), "signed a test message")
 	u.checkStage("the agents are new")
+
+	config := docExample(d.lab, signingDocPath, "InternalHosts")
+	setting := regexp.MustCompile(`SigningTable +file:.*`).FindString(config)
+	d.checkOutput(d.shell(keyFileMachine, "sed -i 's|^SigningTable *refile:.*|"+setting+`|' /etc/opendkim.conf
+systemctl restart opendkim; grep ^SigningTable /etc/opendkim.conf`), "SigningTable.plain")
+	d.waitOnMachine(commands[last])
+	u.checkStage("OpenDKIM reads the plain table")
 	d.checkPlatform(machine1, machine2, machine3)
 }
 
@@ -104,10 +119,11 @@ type upgradeLab struct {
 	mailServers    []string
 	app            *api.Client // asks any node
 	storageVersion uint16      // the version that the cluster must have
+	claims         []string    // domains whose records are never published
 
 	// trafficMu guards the fields below. Only the test's goroutine changes customers.
 	trafficMu  sync.Mutex
-	customers  []string       // their domains, oldest first
+	customers  []string       // their From domains, oldest first
 	tenants    []string       // those whose creation a node has confirmed
 	numSuccess map[string]int // by kind of traffic
 }
@@ -152,27 +168,29 @@ func newUpgradeLab(d *disasterLab) *upgradeLab {
 	return u
 }
 
-// copyOpenDKIMScript copies the host's OpenDKIM, and all that it and its reload command need, to the
-// root directory $0.
-const copyOpenDKIMScript = `programs="/usr/sbin/opendkim /usr/bin/pkill"
-for file in $programs $(ldd $programs | awk '/=>/ {print $3}') /usr/share/dns/root.key \
-    /lib/systemd/system/opendkim.service /usr/lib/tmpfiles.d/opendkim.conf; do
+// copyFromHost copies programs and other files from the host to a machine, with the libraries that
+// they need.
+func (u *upgradeLab) copyFromHost(address string, paths ...string) {
+	u.Helper()
+	u.runProgram("sh", "-ec", `for file in $1 $(ldd $1 | awk '/=>/ {print $3}'); do
     [ -e $0$file ] || { mkdir -p $0${file%/*}; cp $file $0$file; }
-done
-cp ../../.tools/mailservers/etc/opendkim.conf $0/etc`
+done`, u.diskPath(address, "/"), strings.Join(paths, " "))
+}
 
 // startKeyFileServer sets up Postfix and OpenDKIM as the guide in the old package says. Operators
 // keep that configuration, whatever the current guide recommends.
 func (u *upgradeLab) startKeyFileServer() {
 	u.addMachine(keyFileMachine)
-	u.runProgram("sh", "-ec", copyOpenDKIMScript, u.diskPath(keyFileMachine, "/"))
+	u.copyFromHost(keyFileMachine, "/usr/sbin/opendkim", "/usr/bin/pkill", "/usr/share/dns/root.key",
+		"/lib/systemd/system/opendkim.service", "/usr/lib/tmpfiles.d/opendkim.conf")
+	u.runProgram("cp", "../../.tools/mailservers/etc/opendkim.conf", u.diskPath(keyFileMachine, "/etc"))
 	guide := u.diskPath(keyFileMachine, "/usr/share/doc/authd-dns/docs/how-to/mail-servers.md")
 	u.shell(machine2, "authd pool set default --spf ip4:"+mailMachine+" --spf ip4:"+keyFileMachine)
 	u.shell(machine2, strings.ReplaceAll(docExample(u.lab, guide, "--tracked"), "mx-1", "mx-2"))
 	u.copyFiles(machine2, keyFileMachine, "signer.token", "/etc/authd-dns/ca.pem")
 	u.shell(keyFileMachine, "dpkg -i authd-dns-agent.deb")
 	// The unit of v0.10.0 hides OpenDKIM from the reload command, so no new key would ever sign. The
-	// upgrade overwrites this repair, so the last stage tests the current unit as it is shipped.
+	// upgrade overwrites this repair, so the last stages test the current unit as it is shipped.
 	u.shell(keyFileMachine, "sed -i /^ProtectProc=/d /usr/lib/systemd/system/authd-dns-agent.service")
 	for path, substr := range map[string]string{
 		"/etc/authd-dns-agent/agent.toml":                             `format = "opendkim"`,
@@ -188,6 +206,31 @@ mv signer.token /etc/authd-dns-agent/token; mv ca.pem /etc/authd-dns-agent
 chown -R opendkim: /etc/authd-dns-agent
 systemctl daemon-reload; systemctl enable --now --no-block authd-dns-agent opendkim
 `+startRelayScript)
+}
+
+// listParents follows the changelog's steps for the From names that [oldRelease] signs without a
+// listing. From then on, the application also sends as parentName.
+func (u *upgradeLab) listParents() {
+	if _, err := u.sendMailThrough(mailMachine, parentName, u.mailFrom[delegatedCustomer]); err != nil {
+		u.Fatalf("mail from the unlisted %s: %v", parentName, err)
+	}
+	u.copyFromHost(machine1, "/usr/bin/jq")
+	find := docExample(u.lab, changelogPath, ">list-parents.sh")
+	unwanted := u.shell(machine1, find+"grep -F '# "+cnameCustomer+" of acme' list-parents.sh")
+	u.runOnMachine("cd /root; sed -i '/# " + cnameCustomer + "/d' list-parents.sh; sh -e list-parents.sh")
+	if got := u.shell(machine1, find+"cat list-parents.sh"); got != unwanted {
+		u.Errorf("the second list-parents.sh = %q, want only the deleted line %q", got, unwanted)
+	}
+	u.customers = slices.Insert(u.customers, 0, parentName)
+
+	u.shell(machine1, "authd tenant add agency")
+	u.addDomain(machine1, "agency", "cname", agencyDomain)
+	u.awaitVerified(agencyDomain)
+	u.runOnMachine("authd domain set " + agencyDomain + " --from-domains " + cnameCustomer)
+	_, got, _ := strings.Cut(u.shell(machine1, docExample(u.lab, changelogPath, `lists \($from)`)), " ")
+	if want := agencyDomain + " of agency lists " + cnameCustomer + "\n"; got != want {
+		u.Errorf("the parents to review = %q, want %q", got, want)
+	}
 }
 
 // replaceProgram runs the commands that give a node the other release, and waits until the command
@@ -282,6 +325,12 @@ func (u *upgradeLab) checkStage(name string) {
 	before := maps.Clone(u.numSuccess)
 	u.trafficMu.Unlock()
 
+	u.checkSharedName() // as the previous stage left it
+	u.listSharedNameAgain()
+	u.checkSharedName()
+	u.checkClaims()
+	u.checkUnknownNameWaits()
+
 	// Keys that the previous stage created are rotated in this one.
 	previous := u.customers[len(u.customers)-2:]
 	u.addCustomer(machine1, "delegated")
@@ -308,19 +357,107 @@ func (u *upgradeLab) checkStage(name string) {
 	u.Logf("%s leads, at storage version %d", u.awaitVersions(), u.storageVersion)
 }
 
+// listSharedNameAgain removes cnameCustomer from the agency's list, and puts it back. Only an old node
+// lets the application do that, and the new nodes must then apply its command.
+func (u *upgradeLab) listSharedNameAgain() {
+	u.Helper()
+	set := "authd domain set --wait " + agencyDomain + " --from-domains "
+	for _, n := range u.nodes {
+		u.on(n.address).runOnMachine(set + agencyDomain)
+		_, err := n.app.SetFromDomains(u.Context(), agencyDomain, []string{cnameCustomer})
+		if !n.isNew && err == nil {
+			return
+		}
+		if !n.isNew || err == nil || !strings.Contains(err.Error(), "only an admin") {
+			u.Errorf("listing a parent through %s (new: %t) = %v, want only new nodes to refuse", n.id, n.isNew, err)
+		}
+	}
+	u.on(machine1).runOnMachine(set + cnameCustomer)
+}
+
+// checkSharedName checks that the agency may send as cnameCustomer only once the storage version is
+// raised.
+func (u *upgradeLab) checkSharedName() {
+	u.Helper()
+	isShared := u.storageVersion > oldStorageVersion
+	for _, n := range u.nodes {
+		u.eventually(labSettleTimeout, "the agency's sender on "+n.id, func() error {
+			s, err := n.app.GetSender(u.Context(), "agency", cnameCustomer)
+			isRefused := s.Problem != nil && s.Problem.Code == "from_of_another_tenant"
+			if err != nil || (s.Action == api.ActionSend) != isShared || isRefused == isShared {
+				return fmt.Errorf("action %q, problem %+v, error %v; want shared = %t",
+					s.Action, s.Problem, err, isShared)
+			}
+			return nil
+		})
+	}
+}
+
+// checkClaims adds a claim. The claims of all stages must have the pool's SPF record until the
+// storage version is raised, and a verified domain must keep it.
+func (u *upgradeLab) checkClaims() {
+	u.Helper()
+	claim := fmt.Sprintf("claim%d.acme.example", len(u.claims))
+	if _, err := u.app.AddDomain(u.Context(), api.NewDomain{Tenant: "agency", FromAddress: claim}); err != nil {
+		u.Fatal(err)
+	}
+	u.claims = append(u.claims, claim)
+	for _, name := range append([]string{cnameCustomer}, u.claims...) {
+		want := "ip4:" + mailMachine
+		if name != cnameCustomer && u.storageVersion > oldStorageVersion {
+			want = "v=spf1 ?all"
+		}
+		for _, n := range u.nodes {
+			u.eventually(labSettleTimeout, "the SPF record of "+name+" on "+n.id, func() error {
+				d, err := n.app.GetDomain(u.Context(), name)
+				i := slices.IndexFunc(d.Records, func(r api.Record) bool { return r.Purpose == "bounce" })
+				if i < 0 {
+					return fmt.Errorf("records = %v, %v; want a bounce record", d.Records, err)
+				}
+				got, err := lookupTXTAt(n.address+":53", dns.Fqdn(d.Records[i].Value))
+				if len(got) != 1 || !strings.Contains(got[0], want) {
+					return fmt.Errorf("TXT = %q, %v; want one with %q", got, err, want)
+				}
+				return nil
+			})
+		}
+	}
+}
+
+// checkUnknownNameWaits checks that OpenDKIM defers mail for which it has no key, even if that has a
+// made-up signature.
+func (u *upgradeLab) checkUnknownNameWaits() {
+	u.Helper()
+	u.awaitMail(keyFileMachine, cnameCustomer, "") // a stopped OpenDKIM would defer it too
+	const text = "DKIM-Signature: v=1; a=rsa-sha256; d=unknown.example; s=x; h=from; bh=AAAA; b=AAAA\r\n" +
+		"From: hello@unknown.example\r\n\r\nHello\r\n"
+	err := submitSMTP("192.0.2.1", keyFileMachine+":25", "", "hello@unknown.example", []byte(text))
+	if !isTemporarySMTPError(err) {
+		u.Errorf("mail from an unknown name = %v, want a deferral", err)
+	}
+}
+
 // addCustomer adds a domain through a node, and publishes its records. The application sends its mail
 // as soon as a node approves.
 func (u *upgradeLab) addCustomer(node, mode string) {
 	u.Helper()
 	domain := fmt.Sprintf("%s%d.acme.example", mode, len(u.customers))
-	func() {
-		u.mu.Lock() // no mail can be verified while the DNS provider restarts
-		defer u.mu.Unlock()
-		u.shell(node, "authd domain add --tenant acme --mode "+mode+" "+domain)
-	}()
+	u.addDomain(node, "acme", mode, domain)
 	u.trafficMu.Lock()
 	u.customers = append(u.customers, domain)
 	u.trafficMu.Unlock()
+	u.awaitVerified(domain)
+}
+
+func (u *upgradeLab) addDomain(node, tenant, mode, domain string) {
+	u.Helper()
+	u.mu.Lock() // no mail can be verified while the DNS provider restarts
+	defer u.mu.Unlock()
+	u.shell(node, "authd domain add --tenant "+tenant+" --mode "+mode+" "+domain)
+}
+
+func (u *upgradeLab) awaitVerified(domain string) {
+	u.Helper()
 	u.waitOnMachine(fmt.Sprintf("authd domain verify %s; authd domain show %[1]s | grep -w standby", domain))
 }
 
@@ -370,17 +507,21 @@ func (u *upgradeLab) sendIfApproved(server, domain string) (key string, err erro
 		return "", fmt.Errorf("%w: %+v", errNotApproved, sender.Problem)
 	}
 	mailFrom := "bounces@" + *cmp.Or(sender.ReturnPathDomain, new("mail.acme.example"))
+	want := domain
+	if domain == parentName {
+		want = delegatedCustomer
+	}
 	for deadline := time.Now().Add(labSettleTimeout); ; time.Sleep(200 * time.Millisecond) {
 		r, err := u.sendMailThrough(server, domain, mailFrom)
 		if isTemporarySMTPError(err) && time.Now().Before(deadline) {
 			continue
 		}
 		selector, signer, _ := strings.Cut(strings.Join(r.signingKeyNames, " "), ".")
-		if err != nil || signer != domain {
-			return "", fmt.Errorf("approved mail from %s through %s: signatures %s, error %v; want one by that domain",
-				domain, server, r.signingKeyNames, err)
+		if err != nil || signer != want {
+			return "", fmt.Errorf("approved mail from %s through %s: signatures %s, error %v; want one by %s",
+				domain, server, r.signingKeyNames, err, want)
 		}
-		return selector + "._domainkey." + domain, nil
+		return selector + "._domainkey." + signer, nil
 	}
 }
 
