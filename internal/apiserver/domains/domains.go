@@ -204,18 +204,18 @@ func (a *API) removeDomain(ctx context.Context, in *removeDomainInput, command s
 	if err != nil {
 		return state.ID{}, err
 	}
+	command.ID = d.ID
 	// Claims are free, so counting them would let any tenant block all deletions. Only an admin can
 	// import one, and live mail may depend on it.
 	isCounted := !d.IsClaim() || d.Imported
 	if isCounted && (d.State != state.DomainDeleting || command.Immediate) {
-		if p := a.removalLimiter.allow(req.Caller.ID, d.Tenant, in.ConfirmCount, a.now()); p != nil {
+		if p := a.removalLimiter.allow(req.Caller.ID, d.Tenant, command, in.ConfirmCount, a.now()); p != nil {
 			return d.ID, p
 		}
 	}
-	command.ID = d.ID
 	result, err := a.Write(ctx, in.WaitParam, in.Reason, command)
 	if isCounted && result.Changed {
-		a.removalLimiter.deletionCounter.Inc()
+		a.removalLimiter.record(req.Caller.ID, command)
 	}
 	return d.ID, err
 }
@@ -273,6 +273,9 @@ type removalWindow struct {
 	affectedTenants map[string]bool
 	confirmedCount  int // the latest one
 	confirmedLimit  int // the value of numDomains at which it is used up
+	// applied holds the deletions that took effect. They do not count again, or a tenant could block
+	// all deletions by restoring one domain over and over.
+	applied map[state.DeleteDomain]bool
 }
 
 func newRemovalLimiter() *removalLimiter {
@@ -286,13 +289,19 @@ func newRemovalLimiter() *removalLimiter {
 // allow counts one deletion by token, or returns an error that asks for confirmation if the token
 // has reached its limit. The confirmedCount argument is the number of deletions that the caller
 // announced, or 0. It is added to the limit.
-func (l *removalLimiter) allow(token, tenant string, confirmedCount int, now time.Time) *request.Error {
+func (l *removalLimiter) allow(
+	token, tenant string, c state.DeleteDomain, confirmedCount int, now time.Time,
+) *request.Error {
 	l.mu.Lock()
 	defer l.mu.Unlock()
 	window := l.windowsByToken[token]
 	if window == nil || now.Sub(window.startedAt) >= removalLimitPeriod {
 		l.prune(now)
-		window = &removalWindow{startedAt: now, affectedTenants: map[string]bool{}}
+		window = &removalWindow{
+			startedAt:       now,
+			affectedTenants: map[string]bool{},
+			applied:         map[state.DeleteDomain]bool{},
+		}
 		l.windowsByToken[token] = window
 	}
 	limit := maxUnconfirmedRemovals
@@ -310,9 +319,24 @@ func (l *removalLimiter) allow(token, tenant string, confirmedCount int, now tim
 				"to continue, set confirm_count to a new number of further domains to delete",
 			english.Count(window.numDomains, "domain"), english.Count(len(window.affectedTenants), "tenant"))
 	}
-	window.numDomains++
+	if !window.applied[c] {
+		window.numDomains++
+	}
 	window.affectedTenants[tenant] = true
 	return nil
+}
+
+// record notes that the deletion c by token has taken effect.
+func (l *removalLimiter) record(token string, c state.DeleteDomain) {
+	l.mu.Lock()
+	defer l.mu.Unlock()
+	if window := l.windowsByToken[token]; window != nil {
+		if window.applied[c] {
+			return
+		}
+		window.applied[c] = true
+	}
+	l.deletionCounter.Inc()
 }
 
 // prune deletes expired windows once there are many.

@@ -23,7 +23,7 @@ const (
 
 // AllowRemoval counts one deletion by token, or returns the error that asks for confirmation.
 func (a *API) AllowRemoval(token, tenant string, confirmedCount int, now time.Time) *request.Error {
-	return a.removalLimiter.allow(token, tenant, confirmedCount, now)
+	return a.removalLimiter.allow(token, tenant, state.DeleteDomain{}, confirmedCount, now)
 }
 
 // ShareRemovalCount makes token share the deletion count of the token other.

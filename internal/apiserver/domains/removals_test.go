@@ -55,6 +55,19 @@ func TestMassDeletionRequiresConfirmation(t *testing.T) {
 	}
 }
 
+func TestRestoredDomainCountsOnce(t *testing.T) {
+	h := newFixture(t)
+	path := "/v1/domains/" + h.AddDomain("acme", "shop.example", api.ModeCNAME).ID
+	for range domains.MaxUnconfirmedRemovals {
+		h.MustDo(http.StatusOK, "DELETE", path, "")
+		h.MustDo(http.StatusOK, "POST", path+"/restore", "")
+	}
+	h.MustDo(http.StatusOK, "DELETE", "/v1/domains/"+h.AddDomain("globex", "bank.example", api.ModeCNAME).ID, "")
+	if want := "authd_api_domains_deleted_total 2"; !h.HasMetric(want) {
+		t.Errorf("the metrics lack %q", want)
+	}
+}
+
 // Deletions that can stop mail count toward the limit and the alert. Others neither count nor wait.
 func TestOnlyDeletionsThatCanStopMailCount(t *testing.T) {
 	addClaim := func(h *fixture, name string) api.Domain { return h.AddDomain("acme", name, api.ModeCNAME) }
