@@ -24,6 +24,9 @@ func (w *reconciler) dropNodeMilterTokens() {
 	}
 }
 
+// ChecksSuspendedClaims reports whether the leader checks a suspended tenant's claims like any others.
+func (st State) ChecksSuspendedClaims() bool { return st.isVersion2() }
+
 // At version 2, a name belongs only to the tenants of the closest domains, whatever they list. Another
 // tenant's domain that lists it has a stored problem.
 

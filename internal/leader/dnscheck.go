@@ -156,7 +156,7 @@ func (c *dnsChecker) isPaused(st state.State, d *state.Domain) bool {
 	// run schedule it again.
 	isSuspension := func(p health.Problem) bool { return p.Code == health.CodeTenantSuspended }
 	isExpiring := d.DeleteAt != 0 && d.DeleteAt <= c.Now().Unix()
-	return st.StorageVersion().Number >= 3 && d.IsClaim() && !isExpiring &&
+	return !st.ChecksSuspendedClaims() && d.IsClaim() && !isExpiring &&
 		slices.ContainsFunc(d.Problems(), isSuspension)
 }
 
