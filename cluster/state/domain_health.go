@@ -48,7 +48,7 @@ func (d *Domain) FailsDMARC() bool {
 	subjects := d.activeKeySubjects()
 	for _, s := range subjects {
 		visibleAt, _ := d.health.Present(s)
-		isKeyHidden := d.health.IsBroken(s) || isCached && visibleAt != 0
+		isKeyHidden := d.health.IsMissing(s) || isCached && visibleAt != 0
 		isBounceHidden := !hasBounce || isCached && bounceVisibleAt >= visibleAt
 		if !isKeyHidden || !isBounceHidden {
 			return false

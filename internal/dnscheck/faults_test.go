@@ -174,6 +174,47 @@ func TestLameDomainKeyZoneStopsMail(t *testing.T) {
 	}
 }
 
+// All these faults stop the sender request's approval. Signers defer only if no receiver finds the key.
+func TestOnlyMissingRecordsStopSigners(t *testing.T) {
+	for _, tt := range []struct {
+		name, mode string
+		isSigned   bool
+		sabotage   func(*faultyDNS)
+	}{
+		{"no aliases", "cname", false, func(f *faultyDNS) { clear(f.views) }},
+		{"no delegation", "delegated", false, func(f *faultyDNS) { clear(f.views) }},
+		{"aliases through a silent zone", "cname", true, func(f *faultyDNS) {
+			via := []zone.Name{mustName("bank.former.test")}
+			for name := range f.views {
+				f.views[name] = onBothServers(dnsprobe.ServerView{Outcome: dnsprobe.OutcomeUnknown, Aliases: via})
+			}
+		}},
+		{"silent key zone, and no bounce record", "cname", true, func(f *faultyDNS) {
+			f.apex = mustName("_domainkey.news.bank.test")
+			for name := range f.views {
+				if f.views[name] = nil; !name.In(f.apex) {
+					delete(f.views, name)
+				}
+			}
+		}},
+		{"extra name server", "delegated", true, func(f *faultyDNS) {
+			extra := state.CustomerRecord{Owner: f.domain(0).Name, Type: "NS", Target: mustName("ns.other.test")}
+			f.publish(append(f.domain(0).CustomerRecords(), extra))
+		}},
+		{"only another name server", "delegated", false, func(f *faultyDNS) {
+			f.publish([]state.CustomerRecord{{Owner: f.domain(0).Name, Type: "NS", Target: mustName("ns.other.test")}})
+		}},
+	} {
+		f := newFaultyDNS(t, tt.mode)
+		tt.sabotage(f)
+		d := f.verify()
+		isSigned := f.st.ChooseDomain(d.Name, state.AllDomainsFilter()).Signer != nil
+		if isSigned != tt.isSigned || d.Problems().CanSend() {
+			t.Errorf("%s: signed = %t with %v, want %t with a blocker", tt.name, isSigned, d.Problems(), tt.isSigned)
+		}
+	}
+}
+
 func TestSilenceDoesNotHideStolenCopy(t *testing.T) {
 	f := newFaultyDNS(t, "cname", "imports", "key")
 	spec := state.RotationSpec{Scope: state.RotationScope{Domains: f.domains}, Leak: state.LeakSigned}

@@ -427,9 +427,15 @@ func (h *Health) Present(s Subject) (from int64, ok bool) {
 	return f.visibleAt, f.isPresent()
 }
 
-// IsBroken reports whether name servers have answered without the record s, and that is confirmed.
-func (h *Health) IsBroken(s Subject) bool {
+// IsMissing reports whether name servers have answered without the record s, and that is confirmed.
+func (h *Health) IsMissing(s Subject) bool {
 	f := h.get(s)
+	switch f.Advice.Code {
+	case "nameservers-unreachable", "value-unresolvable": // a referral or an alias leads to silent servers
+		return false
+	case "ns-extra-nameservers": // the delegation also leads to authd
+		return false
+	}
 	return f.isBroken()
 }
 
