@@ -107,7 +107,7 @@ func signingDomainByScan(st State, all []*Domain, from zone.Name,
 		if !d.IsClaim() && from.In(d.Name) {
 			nearest = max(nearest, d.Name.NumLabels())
 		}
-		waits := hasListed || !d.IsClaim() && d.SignsFor(from)
+		waits := hasListed || !d.IsClaim() && d.SignsFor(from) || d.lists(from) && d.awaitsScopeFor(from)
 		if !s.AnyTenant && (!d.IsClaim() || d.State == DomainPending && !tenant.Suspended) {
 			waits = waits || d.lists(from) || isInZone
 		}

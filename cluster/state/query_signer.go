@@ -186,6 +186,13 @@ func (d *Domain) mayProve(from zone.Name) bool {
 	return from.In(d.ExpectedSigningScope(d.CustomerZoneApex()))
 }
 
+// awaitsScopeFor reports whether d was verified by a check that could not find its signing scope, and
+// the next check will probably let it sign for from, a name above it.
+func (d *Domain) awaitsScopeFor(from zone.Name) bool {
+	return d.VerifiedAt != 0 && d.SigningScopeLabelCount == 0 && !from.In(d.Name) &&
+		from.In(d.CustomerZoneApex()) && from.NumLabels() >= int(d.ScopeLimitLabelCount)
+}
+
 // listings returns the domains that list a name and have proven it.
 func (st State) listings(from zone.Name) []ID {
 	return append(st.indexes[indexOnceVerifiedByName].lookup(from),
@@ -305,6 +312,7 @@ func (st State) domainsThatMayList(from zone.Name, s DomainFilter) []*Domain {
 		ids = append(ids, st.incompleteDomainIDs(s.Tenant, n.SortKey()+exactNameSep)...)
 	}
 	ids = append(ids, st.indexes[indexBySigningScope].lookupN(from, maxSubdomainsScannedPerMessage)...)
+	ids = append(ids, st.indexes[indexByAwaitedName].lookupN(from, maxSigningCandidates)...)
 	return slices.DeleteFunc(st.candidates(ids, s), func(d *Domain) bool { return !d.lists(from) && !d.mayProve(from) })
 }
 

@@ -363,6 +363,24 @@ func TestLostDomainStopsSigning(t *testing.T) {
 	f.checkSigningDomain("customer.test", TenantDomainFilter("acme"), ID{})
 }
 
+// One unanswered query in the check that finds a lost domain must not release its queue unsigned.
+func TestMailWaitsWhileScopeIsUnknown(t *testing.T) {
+	f := newFixtureRequiringVerification(t)
+	id := f.addVerifiedDomain(1, "send.shop.test", "acme", "shop.test", "shop.test")
+	f.mustApply(f.newDNSCheck(id, health.Bad))
+	f.advanceClock(health.LostAfter)
+	f.mustApply(f.newDNSCheck(id, health.Bad))
+	f.checkUnsigned("shop.test", AllDomainsFilter(), UnsignedAwaitingRecords)
+	found := f.newDNSCheck(id)
+	found.Check.SigningScopeLabelCount = 0
+	f.mustApply(found)
+	f.checkUnsigned("shop.test", AllDomainsFilter(), UnsignedAwaitingRecords)
+	f.checkInvariants()
+	found.Check.SigningScopeLabelCount = 3 // the records are in a zone of their own
+	f.mustApply(found)
+	f.checkUnsigned("shop.test", AllDomainsFilter(), UnsignedNoDomain)
+}
+
 // Cleaning up after an abuser must not let its mail out, through any pool's mail server.
 func TestSuspendedTenantStaysStoppedWhenDeleted(t *testing.T) {
 	f := newFixtureRequiringVerification(t)

@@ -20,6 +20,7 @@ const (
 	indexOnceVerifiedByName        // all domains but claims, by name
 	indexIncompleteByTenant        // domains that do not sign for all their From names, by tenant and name
 	indexByFromName                // by each proven From name other than its own
+	indexByAwaitedName             // by each From name that awaits its signing scope
 	indexBySigningScope            // by each name above its own for which a domain signs
 	indexByOwnedZone               // verified delegated domains, by name
 	indexByBoundTarget             // by the targets that an admin bound
@@ -44,6 +45,8 @@ func (st State) appendIndexKeys(k *indexKeys, d *Domain) {
 	for _, n := range d.FromNames {
 		if n != d.Name && d.hasProven(n) {
 			k.addName(indexByFromName, n, d.ID)
+		} else if d.awaitsScopeFor(n) {
+			k.addName(indexByAwaitedName, n, d.ID)
 		}
 	}
 	for n := range d.Name.SuffixesBelow(d.SigningScope()) {
