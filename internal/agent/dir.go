@@ -199,6 +199,21 @@ func (d *atomicDir) Remove(name string) error {
 	return d.RunStep("remove", func() error { return root.Remove(name) })
 }
 
+// RemoveEmptyParents deletes the empty directories between d and the deleted file name. No write may
+// be in progress. Errors are ignored, because an empty directory does no harm.
+func (d *atomicDir) RemoveEmptyParents(name string) {
+	root, err := d.Open()
+	if err != nil {
+		return
+	}
+	defer root.Close()
+	for dir := filepath.Dir(name); dir != filepath.Dir(dir); dir = filepath.Dir(dir) {
+		if info, err := root.Lstat(dir); err == nil && info.IsDir() { // a symbolic link must stay
+			_ = root.Remove(dir)
+		}
+	}
+}
+
 // RemoveTempFiles deletes the temporary files that a killed process left in d and below it. No
 // write may be in progress. Errors are ignored, because nothing reads the files.
 func (d *atomicDir) RemoveTempFiles() {

@@ -763,6 +763,9 @@ func (f *fileWriter) deleteObsoleteFiles(next *outputDirState, gracePeriod time.
 			used[f.keyFileName(s.Domain, s.Selector, s.Fingerprint)] = true
 		}
 	}
+	if f.stateSavedAt.IsZero() { // a running agent removes its own
+		f.outputDir.RemoveTempFiles()
+	}
 	var firstErr error // must not keep the other keys on the disk
 	unused, now := map[string]time.Time{}, f.now()
 	for name := range next.ChecksumByKeyFile {
@@ -777,12 +780,10 @@ func (f *fileWriter) deleteObsoleteFiles(next *outputDirState, gracePeriod time.
 		} else {
 			delete(next.ChecksumByKeyFile, name)
 			delete(next.FingerprintByKeyFile, name)
+			f.outputDir.RemoveEmptyParents(name)
 		}
 	}
 	next.UnusedSinceByKeyFile = unused
-	if f.stateSavedAt.IsZero() { // a running agent removes its own
-		f.outputDir.RemoveTempFiles()
-	}
 	return firstErr
 }
 
