@@ -73,6 +73,10 @@ func (st State) CheckAlignment(tenant string, mail DMARCIdentifiers) AlignmentRe
 	result := AlignmentOwnFrom
 	fallback := st.signerOfFallbackAddress(tenant, mail)
 	c := st.ChooseDomain(mail.From, TenantDomainFilter(tenant))
+	var stopped []*Domain
+	if c.Signer == nil && len(c.Owners) == 0 {
+		stopped = st.stoppedDomainsListing(tenant, mail.From)
+	}
 	switch {
 	case slices.Contains(c.Owners, tenant):
 	case fallback != nil:
@@ -84,6 +88,15 @@ func (st State) CheckAlignment(tenant string, mail DMARCIdentifiers) AlignmentRe
 			if st.isForeignFallbackAddress(tenant, mail.MailFromLocalPart, mail.From) {
 				return AlignmentForeignFallback
 			}
+			return result
+		}
+	case len(stopped) > 0:
+		// The tenant gets no key, so the mail cannot leave and use a neighbor's SPF record.
+		result = AlignmentAwaitedFrom
+		usesHostOf := func(d *Domain) bool { return mail.MailFrom == d.ReturnPathDomain() }
+		isUsual := mail.MailFrom == mail.From || slices.ContainsFunc(stopped, usesHostOf)
+		if isUsual && len(st.tenantsOfBounceHost(mail.MailFrom)) == 0 &&
+			!st.isForeignFallbackAddress(tenant, mail.MailFromLocalPart, mail.MailFrom) {
 			return result
 		}
 	case c.Signer == nil && len(c.Owners) == 0 && slices.Contains(st.tenantsOfEnclosingDomains(mail.From), tenant):
@@ -108,6 +121,13 @@ func (st State) CheckAlignment(tenant string, mail DMARCIdentifiers) AlignmentRe
 		return AlignmentForeignFallback
 	}
 	return result
+}
+
+// stoppedDomainsListing returns the lost and deleted domains of tenant that list from, without claims.
+func (st State) stoppedDomainsListing(tenant string, from zone.Name) []*Domain {
+	return slices.DeleteFunc(st.domainsThatMayList(from, TenantDomainFilter(tenant)), func(d *Domain) bool {
+		return d.IsClaim() || d.State == DomainVerified || !d.lists(from)
+	})
 }
 
 // isForeignMailFrom reports whether tenant, which may use the From: domain of mail, may not use its

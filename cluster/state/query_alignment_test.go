@@ -120,6 +120,44 @@ func TestCheckAlignmentAfterChangeOfTenant(t *testing.T) {
 	check("removed and restored", "zeta", AlignmentOwnFrom)
 }
 
+// A stopped domain's mail waits even among other tenants' domains, until one of those lists its name.
+func TestCheckAlignmentDefersStoppedNames(t *testing.T) {
+	for _, neighbor := range []string{"corp.test", "hr.corp.test"} {
+		for _, stop := range []DomainState{DomainLost, DomainDeleting} {
+			f := newFixtureRequiringVerification(t)
+			f.raiseStorageVersion()
+			from := mustName("news.corp.test")
+			id := f.addVerifiedDomain(1, "send.news.corp.test", "acme", "corp.test", from.Host())
+			other := f.domain(f.addVerifiedDomain(2, neighbor, "zeta", "corp.test"))
+			if stop == DomainDeleting {
+				f.mustApply(DeleteDomain{ID: id})
+			} else {
+				f.mustApply(f.newDNSCheck(id, health.Bad))
+				f.advanceClock(4 * 24 * 3600)
+				f.mustApply(f.newDNSCheck(id, health.Bad))
+			}
+			if got := f.domain(id).State; got != stop {
+				t.Fatalf("state = %s, want %s", got, stop)
+			}
+			check := func(from, mailFrom zone.Name, want AlignmentResult) {
+				t.Helper()
+				if got := f.st.CheckAlignment("acme", newDMARCIdentifiers(from, mailFrom)); got != want {
+					t.Errorf("%s beside %s: From %s, MAIL FROM %s = %d, want %d",
+						stop, neighbor, from, mailFrom, got, want)
+				}
+			}
+			for _, mailFrom := range []zone.Name{"", from, f.domain(id).ReturnPathDomain()} {
+				check(from, mailFrom, AlignmentAwaitedFrom)
+			}
+			f.checkUnsigned(from.Host(), TenantDomainFilter("acme"), UnsignedAwaitingRecords)
+			check(from, other.ReturnPathDomain(), AlignmentForeignMailFrom)
+			check(mustName("corp.test"), "", AlignmentForeignFrom)
+			f.addVerifiedDomain(3, from.Host(), "zeta", "corp.test")
+			check(from, "", AlignmentForeignFrom)
+		}
+	}
+}
+
 // alignmentByScan is the oracle for CheckAlignment. It looks at every domain and uses no index.
 func alignmentByScan(st State, all []*Domain, tenant string, mail DMARCIdentifiers) AlignmentResult {
 	if st.Accounts().IsDeletedTenant(tenant) {
@@ -170,14 +208,18 @@ func alignmentByScan(st State, all []*Domain, tenant string, mail DMARCIdentifie
 		owners = []string{tenant}
 	}
 	isOwner := slices.Contains(owners, tenant)
+	isStopped := false
 	if len(owners) == 0 && signer == nil {
 		owners = enclosing(mail.From)
+		isStopped = slices.ContainsFunc(all, func(d *Domain) bool {
+			return d.Tenant == tenant && !d.IsClaim() && d.State != DomainVerified && d.lists(mail.From)
+		})
 	}
 	hasSPF, foreign := spfAround(mail.From)
 	for p := range st.PlatformConfig().AllZones() {
 		foreign = foreign || lastTwoLabels(p.Apex) == mail.FromOrgDomain
 	}
-	own := slices.Contains(owners, tenant) || !foreign && reason != UnsignedNoDomain
+	own := isStopped || slices.Contains(owners, tenant) || !foreign && reason != UnsignedNoDomain
 	if !own && (hasSPF || foreign) {
 		return AlignmentForeignFrom
 	}
@@ -195,7 +237,7 @@ func alignmentByScan(st State, all []*Domain, tenant string, mail DMARCIdentifie
 			}
 			isWithinOwn = isWithinOwn || d.Tenant == tenant && n.In(d.Name) && (!d.IsClaim() || d.Imported)
 		}
-		if users == nil {
+		if users == nil && !(isStopped && n == mail.From) {
 			users = append(enclosing(n), listing(n)...)
 		}
 		hasSPF, foreign = spfAround(n)

@@ -301,10 +301,14 @@ func (a *arrangement) checkStoppedMailWaits(round int, situations map[string]int
 	for _, d := range a.domains {
 		for _, name := range d.FromDomains {
 			hasSigner, isSuspended := false, false
+			owners := map[string]bool{}
 			for _, other := range a.domains {
 				if other.wasVerified && slices.Contains(other.FromDomains, name) {
 					hasSigner = hasSigner || other.works()
 					isSuspended = isSuspended || a.suspended[other.Tenant]
+					if !other.isDeleted && !other.isLost {
+						owners[other.Tenant] = true
+					}
 				}
 			}
 			if !d.wasVerified || hasSigner {
@@ -321,8 +325,8 @@ func (a *arrangement) checkStoppedMailWaits(round int, situations map[string]int
 				"DKIM-Signature: v=1; a=rsa-sha256; d=" + name + "; s=x; h=from; bh=AAAA; b=AAAA\r\n\r\nHello\r\n"
 			send := func(s *mailSender, login string) {
 				err := submitSMTP(remoteClientAddress, s.address+":25", login, "", []byte(text))
-				// Beside other tenants, a login is rejected once the name is no longer its own.
-				mayReject := isSuspended || login != ""
+				// A login is rejected if only other tenants' verified domains list the name.
+				mayReject := isSuspended || login != "" && len(owners) > 0 && !owners[login]
 				if !isTemporarySMTPError(err) && !(mayReject && isPermanentSMTPError(err)) {
 					a.Errorf("round %d: %s, login %q, From %s (%s) = %v, want a deferral\nhistory:\n%s",
 						round, s.name, login, name, situation, err, strings.Join(a.history, "\n"))
