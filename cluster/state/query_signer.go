@@ -101,7 +101,7 @@ func (st State) isDomainTenantSuspended(d *Domain) bool {
 	return ok && tenant.Suspended
 }
 
-// SigningScope returns the highest name for which d signs, which is its own name or an ancestor.
+// SigningScope returns the highest name for which d may sign, which is its own name or an ancestor.
 func (d *Domain) SigningScope() zone.Name {
 	top := max(d.SigningScopeLabelCount, d.ScopeLimitLabelCount)
 	if d.SigningScopeLabelCount == 0 || d.VerifiedAt == 0 {
@@ -341,34 +341,16 @@ func (t *domainTable) basicFields(id ID) (d Domain, ok bool) {
 	return r.decodeBasicFields(), true
 }
 
-// SigningScopeOverlapsOtherTenant reports whether a domain of another tenant signs for any address
-// in the signing scope of d.
-func (st State) SigningScopeOverlapsOtherTenant(d *Domain) bool {
-	top := d.SigningScope()
-	anyOtherTenant := func(ids []ID) bool {
-		return slices.ContainsFunc(ids, func(id ID) bool {
-			other, _ := st.domains.basicFields(id)
-			return other.Tenant != d.Tenant && st.CanSign(&other)
-		})
+// SharesNameWithOtherTenant reports whether a domain of another tenant signs for a name that d lists.
+// It ignores names outside the signing scope of d, about which its tenant must learn nothing.
+func (st State) SharesNameWithOtherTenant(d *Domain) bool {
+	isOtherSigner := func(id ID) bool {
+		other, _ := st.domains.basicFields(id)
+		return other.Tenant != d.Tenant && st.CanSign(&other)
 	}
-	for n := range top.Suffixes() {
-		if anyOtherTenant(st.indexes[indexOnceVerifiedByName].lookupN(n, maxSigningCandidates)) {
-			return true
-		}
-	}
-	if anyOtherTenant(st.indexes[indexBySigningScope].lookupN(top, maxSigningCandidates)) {
-		return true
-	}
-	examined := 0
-	for below := range st.topZonesBelow(top) {
-		if below.Tenant != d.Tenant && st.CanSign(below) {
-			return true
-		}
-		if examined++; examined == maxSigningCandidates {
-			break
-		}
-	}
-	return false
+	return slices.ContainsFunc(d.ListedNames(), func(n zone.Name) bool {
+		return n.In(d.SigningScope()) && slices.ContainsFunc(st.listings(n), isOtherSigner)
+	})
 }
 
 // isBetterSigner reports whether d is preferred over other for signing a message with the From:

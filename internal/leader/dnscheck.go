@@ -458,7 +458,7 @@ func (c *dnsChecker) verify(ctx context.Context, id state.ID) verifyReply {
 	switch {
 	case d.State == state.DomainVerified:
 		priority = dnsprobe.PriorityProvenInteractive
-	case isSilent || st.SigningScopeOverlapsOtherTenant(d):
+	case isSilent || st.SharesNameWithOtherTenant(d):
 		priority, reserve = dnsprobe.PriorityLow, maxRequestedChecks*3/4
 	default:
 		priority, reserve = dnsprobe.PriorityUnprovenInteractive, maxRequestedChecks/4

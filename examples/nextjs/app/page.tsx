@@ -31,10 +31,11 @@ export default function MailDomain() {
   if (!setup) return <p>{trouble || "One moment …"}</p>;
   const otherTenant = setup.used_by_other_tenant && <p>Another account sends from {setup.from_domain} too. If you do not know why, ask us.</p>;
   if (isReady) return <><p>All set. You can send as {setup.domain.from_domains.join(", ")}.</p>{otherTenant}</>;
+  const listedNames = Array.from(new Set([...setup.domain.from_domains, setup.domain.name]));
   // Warnings come before the records, because adding those may disable the customer's mail or website.
   return <>
     {trouble && <p role="alert">{trouble}</p>}
-    <p>{setup.appearance.name} will send mail for {setup.tenant_name} from addresses at {setup.from_domain}.</p>
+    <p>{setup.appearance.name} will send mail for {setup.tenant_name} from addresses at {listedNames.join(", ")}.</p>
     {otherTenant}
     {setup.conflicts?.map((conflict) => <p role="alert" key={conflict.name}>
       {conflict.name} is in use. The records below would disable these: {conflict.records.join(", ")}

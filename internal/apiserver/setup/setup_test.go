@@ -88,19 +88,31 @@ func TestSetupShowsAccountZoneAndProvider(t *testing.T) {
 func TestSetupHidesOtherTenantsFromClaims(t *testing.T) {
 	for _, c := range []struct {
 		name, other string
+		listed      string // by both
 		overlaps    bool
 	}{
-		{"send.customer.example", "send.customer.example", true},
-		{"news.customer.example", "customer.example", true},
-		{"customer.example", "news.customer.example", true},
-		{"news.customer.example", "send.customer.example", true}, // both sign for customer.example
-		{"send.customer.example", "send.globex.example", false},
+		{"send.customer.example", "send.customer.example", "", true},
+		{"news.customer.example", "customer.example", "", false},
+		{"news.customer.example", "customer.example", "news.customer.example", true},
+		{"customer.example", "news.customer.example", "", false},
+		{"customer.example", "news.customer.example", "customer.example", true},
+		{"news.customer.example", "send.customer.example", "", false},
+		{"news.customer.example", "send.customer.example", "customer.example", true},
+		{"send.customer.example", "send.globex.example", "", false},
 	} {
 		t.Run(c.name+" beside "+c.other, func(t *testing.T) {
 			h := newFixture(t)
+			list := func(domain string) {
+				if c.listed != "" {
+					body := `{"from_domains":["` + c.listed + `"]}`
+					h.MustDo(http.StatusOK, "PUT", "/v1/domains/"+domain+"/from-domains", body)
+				}
+			}
 			h.AddDomainWithSetupLink("acme", c.name, api.ModeCNAME)
+			list(c.name)
 			before := h.GetSetup()
 			h.AddDomain("globex", c.other, api.ModeCNAME)
+			list(c.other)
 			h.ObserveAllRecords(c.other, "globex")
 			s := h.GetSetup()
 			if s.UsedByOtherTenant || !slices.EqualFunc(s.Domain.Records, before.Domain.Records, func(a, b api.Record) bool { return a.Name == b.Name && a.Value == b.Value }) && c.name != c.other {

@@ -3,6 +3,7 @@ package setuppage
 import (
 	"html/template"
 	"net/http"
+	"slices"
 	"strconv"
 	"strings"
 	"time"
@@ -110,7 +111,15 @@ func (v *setupView) Summary() checkSummary {
 	return s
 }
 
-// FromNamesText returns the names that the domain lists.
+// ListedNamesText returns all names for which the domain signs: its From names and its own.
+func (v *setupView) ListedNamesText() string {
+	if slices.Contains(v.Domain.FromDomains, v.Domain.Name) {
+		return v.FromNamesText()
+	}
+	return v.FromNamesText() + ", " + unicodeName(v.Domain.Name)
+}
+
+// FromNamesText returns the names from which the customer wants to send.
 func (v *setupView) FromNamesText() string {
 	var names []string
 	for _, name := range v.Domain.FromDomains {
