@@ -3,7 +3,6 @@ package domains
 import (
 	"context"
 	"net/http"
-	"slices"
 	"sync"
 	"time"
 
@@ -120,10 +119,8 @@ const maxFromNamesLen = 490
 // checkFromNamesLen returns an error if names is too long to replace current. A longer list from an
 // earlier release may stay as it is, or lose names.
 func checkFromNamesLen(names, current []zone.Name) error {
-	isNew := func(n zone.Name) bool { return !slices.Contains(current, n) }
-	onlyRemoves := len(names) < len(current) && !slices.ContainsFunc(names, isNew)
 	size := len(apply.FormatList(names, zone.Name.Host))
-	if size <= maxFromNamesLen || onlyRemoves || slices.Equal(names, current) {
+	if size <= maxFromNamesLen || request.KeepsOrRemovesNames(names, current) {
 		return nil
 	}
 	return request.InvalidField("from_domains", "the list has %d characters, and at most %d are allowed: "+

@@ -73,9 +73,11 @@ func isSuspension(t *accounts.Tenant, c accounts.PatchTenant) bool {
 // isRemoval reports whether setting names only removes From names of d, or repeats a request that
 // did. The list cannot be empty, so the way to remove the last name is to list that of d instead.
 func isRemoval(d *state.Domain, names []zone.Name) bool {
-	if slices.Equal(names, d.FromNames) || slices.Equal(names, []zone.Name{d.Name}) {
-		return true
-	}
-	isNew := func(n zone.Name) bool { return !slices.Contains(d.FromNames, n) }
-	return len(names) < len(d.FromNames) && !slices.ContainsFunc(names, isNew)
+	return KeepsOrRemovesNames(names, d.FromNames) || slices.Equal(names, []zone.Name{d.Name})
+}
+
+// KeepsOrRemovesNames reports whether names equals current, or has only some of its names.
+func KeepsOrRemovesNames(names, current []zone.Name) bool {
+	isNew := func(n zone.Name) bool { return !slices.Contains(current, n) }
+	return slices.Equal(names, current) || len(names) < len(current) && !slices.ContainsFunc(names, isNew)
 }
