@@ -101,6 +101,7 @@ type randomLogRun struct {
 	tombstonedNames    map[zone.Name]bool // targets that were bound to removed domains
 	recordsByApex      map[zone.Name]recordSet
 	logWithStateHashes []byte // the log, with a state hash after each entry
+	isConverting       bool   // the sweep after a new storage version has not ended
 }
 
 func newRandomLogRun(t *rapid.T) *randomLogRun {
@@ -140,10 +141,10 @@ func (r *randomLogRun) applyRandomBatch() {
 	for i := 1; i < len(r.replicas); i++ {
 		if rapid.IntRange(0, 9).Draw(r.t, "restore") == 0 {
 			// Until the sweep after a new storage version ends, domains keep their old answers.
-			reader := &snapshotReader{rerender: !r.replicas[i].IsRescheduling(), shareMemoryWith: Empty()}
+			reader := &snapshotReader{rerender: !r.isConverting, shareMemoryWith: Empty()}
 			st, err := readState(reader, bytes.NewReader(mustSnapshot(r.t, r.replicas[i])))
 			if err != nil {
-				r.t.Fatalf("replica %d: ReadUntrustedSnapshot: %v", i, err)
+				r.t.Fatalf("replica %d: readState with rerender = %t: %v", i, reader.rerender, err)
 			}
 			r.replicas[i] = st
 		}
@@ -189,6 +190,8 @@ func (r *randomLogRun) apply(entries []Entry) {
 	if results := r.applier.Apply(r.raftIndex, entries); fmt.Sprint(results) != fmt.Sprint(first) {
 		r.t.Fatalf("results of entry %d with a shared NewApplier = %v, want %v", r.raftIndex, results, first)
 	}
+	wasRaised := r.replicas[0].storageVersion() > before.storageVersion()
+	r.isConverting = (r.isConverting || wasRaised) && r.replicas[0].IsRescheduling()
 	r.checkChecksums()
 	r.logWithStateHashes = appendEntryWithStateHash(r.logWithStateHashes, data, r.replicas[0])
 	r.numCommands += len(entries)

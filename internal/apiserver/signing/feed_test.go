@@ -188,7 +188,7 @@ func TestClaimOfCosigningNameStartsNoScan(t *testing.T) {
 }
 
 // Each page with items makes a mail server fetch keys and reload, and later changes wait for that.
-func TestClaimsAddNoItemsUnlessFeedNamesTenants(t *testing.T) {
+func TestClaimsAddNoItems(t *testing.T) {
 	env := newTestEnv(t)
 	env.AddDelegatedDomain("acme", "customer.example")
 	f := env.newFeedClient(accounts.AccessToken{Role: accounts.RoleSigner, SignerEnforcesFromDomains: true})
@@ -239,20 +239,6 @@ func TestNamesWithoutItemsCountTowardFeedLimit(t *testing.T) {
 		t.Errorf("first page with limit 5 = %+v, want it to end before the last of 8 names", page)
 	}
 	f.wantSignedNames("only another pool's domains")
-}
-
-func TestEditOfParentTouchesOnlyItsOwnItems(t *testing.T) {
-	env := newTestEnv(t)
-	parent := env.AddDomain("acme", "corp.example", api.ModeCNAME)
-	for i := range 3 {
-		env.AddDomain("acme", fmt.Sprintf("a.b.d%d.corp.example", i), api.ModeCNAME)
-	}
-	f := env.newFeedClient(accounts.AccessToken{Role: accounts.RoleSigner, SignerEnforcesFromDomains: true})
-	f.catchUp()
-	env.MustDo(http.StatusOK, "PUT", "/v1/domains/"+parent.ID+"/from-domains", `{"from_domains":["a.b.corp.example"]}`)
-	if page := f.read(1000); len(page.Items) != 2 {
-		t.Errorf("page after the edit has the items %+v, want only the two listed names", page.Items)
-	}
 }
 
 // A tenant must not be able to make all mail servers start over with names that fill an event.

@@ -149,12 +149,11 @@ func check(id state.ID, apex zone.Name, result health.Result, isTakenOver bool) 
 }
 
 // findHosts returns a check that finds only the bounce and tracking records of a claim, as if it had
-// chosen hosts at which the name's owner has copies of the pool's records. It does nothing at storage
-// version 2, where such a claim has an SPF record, and must therefore stop other logins.
+// chosen hosts at which the name's owner has copies of the pool's records.
 func findHosts(id state.ID, apex zone.Name) func(*world) []state.Command {
 	return func(w *world) []state.Command {
 		list := check(id, apex, health.Bad, false)(w)
-		if list == nil || w.st.StorageVersion().Number == 2 {
+		if list == nil {
 			return nil
 		}
 		findings := list[0].(state.RecordDNSCheck).Check.Findings
@@ -422,8 +421,9 @@ var legitimateInterference = []interference{
 	}},
 	{"Neighbors' SPF records", func(o observation, _ string, w *world) bool {
 		q := state.SendQuery{Tenant: o.tenant, From: o.name}
+		isNeighbor := func(d *state.Domain) bool { return isStranger(d.Tenant) && o.name.In(d.RegisteredDomain) }
 		return o.kind == "alignment" && !w.st.DecideSending(q, w.now).OwnsDomain &&
-			w.anyProven(func(d *state.Domain) bool { return isStranger(d.Tenant) && o.name.In(d.RegisteredDomain) })
+			(w.anyProven(isNeighbor) || w.st.StorageVersion().Number == 2 && w.anyBounceOnlyClaim(isNeighbor))
 	}},
 	{"Similar tenant IDs", nil},
 	{"Chosen host names", nil}, // no stranger verifies one of hostLabels
@@ -505,6 +505,43 @@ func TestFeedFollowsRecordsOfSuspendedTenant(t *testing.T) {
 	}
 }
 
+// A change to the parent of many broken domains yields only the parent's items, so another tenant's
+// later change is in the same page.
+func TestParentOfManyDomainsDoesNotDelayFeed(t *testing.T) {
+	w, r := newWorld(t), rand.New(rand.NewPCG(1, 1))
+	add := func(tenant, text string) state.ID {
+		c := newClaim(r, tenant, name(text))
+		c.Mode, c.CustomerNames = zone.ModeCNAME, state.CustomerNames{}
+		w.apply(c)
+		w.apply(check(c.ID, c.RegisteredDomain, health.Good, false)(w)...)
+		return c.ID
+	}
+	parent, bystander := add("acme", "corp.test"), add("zeta", "shop.test")
+	for i := range 200 {
+		child := add("acme", fmt.Sprintf("d%d.corp.test", i))
+		w.apply(check(child, name("corp.test"), health.Bad, false)(w)...)
+	}
+	w.settle()
+	for _, c := range []state.Command{
+		state.SetFromNames{ID: parent, Names: names("d1.corp.test")},
+		state.DeleteDomain{ID: parent},
+		state.RestoreDomain{ID: parent},
+	} {
+		w.apply(c, state.DeleteDomain{ID: bystander}, state.RestoreDomain{ID: bystander})
+		items, _ := w.followers[0].read(w)
+		var got []string
+		for _, item := range items {
+			got = append(got, item.From)
+		}
+		slices.Sort(got)
+		if want := []string{"corp.test", "d1.corp.test", "shop.test"}; !slices.Equal(got, want) {
+			t.Errorf("page after %T has items for %q, want %q", c, got, want)
+		}
+		w.settle()
+		w.checkFollowers(func(class, format string, args ...any) { t.Fatalf(class+": "+format, args...) })
+	}
+}
+
 // Anyone can claim a name any number of times, so no request, command or check may read all claims.
 func TestCostIndependentOfClaims(t *testing.T) {
 	many := 100_000
@@ -583,6 +620,19 @@ type world struct {
 func (w *world) anyProven(matches func(*state.Domain) bool) bool {
 	for id := range w.proven {
 		if d, ok := w.st.Domain(id); ok && matches(d) {
+			return true
+		}
+	}
+	return false
+}
+
+// anyBounceOnlyClaim reports whether a claim whose bounce record was found matches. It ignores those
+// in a registered domain in which any domain has been verified.
+func (w *world) anyBounceOnlyClaim(matches func(*state.Domain) bool) bool {
+	for d := range w.st.Domains(state.ID{}) {
+		_, isFound := d.WorkingHostFor(state.PurposeBounce)
+		isBeside := func(other *state.Domain) bool { return other.RegisteredDomain == d.RegisteredDomain }
+		if isFound && d.Mode == zone.ModeCNAME && matches(d) && !w.anyProven(isBeside) {
 			return true
 		}
 	}
