@@ -162,7 +162,7 @@ const (
 
 // AlignmentResponse is the reply to GET /v1/alignment.
 type AlignmentResponse struct {
-	Result AlignmentResult `json:"result" enum:"own_domain,fallback_address,unknown_domain,foreign_from,foreign_mail_from,foreign_fallback_address,tenant_suspended" doc:"own_domain: a domain of the tenant lists the From domain, or could; send the message only with a signature. fallback_address: From is the tenant's fallback address; sign the message with the key from GET /v1/dkim/{domain}, or defer it. unknown_domain: no domain in authd signs for it; send the message unsigned. foreign_from, foreign_mail_from: the From or MAIL FROM domain aligns with a domain that the tenant may not use; reject the message. foreign_fallback_address: MAIL FROM may be another tenant's fallback address; reject the message. tenant_suspended: the tenant may send nothing; reject the message."`
+	Result AlignmentResult `json:"result" enum:"own_domain,fallback_address,unknown_domain,foreign_from,foreign_mail_from,foreign_fallback_address,tenant_suspended" doc:"own_domain: a domain of the tenant lists the From domain, or could list it; send the message only with a signature. fallback_address: From is the tenant's fallback address; sign the message with the key from GET /v1/dkim/{domain}, or defer it. unknown_domain: no domain in authd signs for it; send the message unsigned. foreign_from, foreign_mail_from: the From or MAIL FROM domain aligns with a domain that the tenant may not use; reject the message. foreign_fallback_address: MAIL FROM may be another tenant's fallback address; reject the message. tenant_suspended: the tenant may send nothing; reject the message."`
 }
 
 // CheckAlignment asks whether tenant may send a message with the given address or domain in From:,
@@ -197,7 +197,7 @@ type FromDomainKeys struct {
 	Selectors        []SigningSelector `json:"selectors" nullable:"false" doc:"Active keys, without their private parts. If empty, stop signing and delete earlier keys."`
 	UsesImportedKey  bool              `json:"uses_imported_key,omitempty" doc:"Whether signing_domain signs with an imported key. Tokens limited to a tenant or to pools receive no selectors, and no_key_action is defer."`
 	Emergency        bool              `json:"emergency,omitempty" doc:"Whether signing_domain has a leaked key that is about to be revoked. Load these keys before others. No item announces the end of the emergency."`
-	NoKeyAction      string            `json:"no_key_action,omitempty" enum:"defer,reject" doc:"Action to take if selectors is empty. defer: the domain lacks its records or a key, or uses an imported key that this token may not use. reject: the tenant is suspended. If it is omitted too, discard the item."`
+	NoKeyAction      string            `json:"no_key_action,omitempty" enum:"defer,reject" doc:"Action to take if selectors is empty. defer: the domain lacks its records or a key, or uses an imported key that this token may not use. reject: the tenant is suspended. If it is omitted too, no domain signs for the From domain: delete what you have stored for it."`
 	ThisNameOnly     bool              `json:"this_name_only,omitempty" doc:"Always true: no item applies to subdomains. Signers written for v0.10.0 need it."`
 }
 

@@ -38,7 +38,7 @@ type AddDomain struct {
 	CustomerNames CustomerNames `cbor:"15,keyasint,omitempty"`
 	// ImportedKeys has at most one key per algorithm. With them, an admin asserts that the customer's
 	// DNS already has their records. They are active, and the domain is verified until a DNS check
-	// shows otherwise. It signs for names up to SigningScope.
+	// shows otherwise. It may sign for names up to SigningScope.
 	ImportedKeys []ImportedKey `cbor:"16,keyasint,omitempty"`
 	SigningScope zone.Name     `cbor:"17,keyasint,omitempty"`
 	// PurchasedDomain sets [Domain.PurchasedDomain]. It comes from the same list as
@@ -282,7 +282,7 @@ type PatchDomain struct {
 	ID    ID      `cbor:"1,keyasint"`
 	Pool  *string `cbor:"2,keyasint"`
 	DMARC *string `cbor:"4,keyasint"`
-	// SigningScope limits the highest name for which the domain signs. An empty name removes the
+	// SigningScope limits the highest name for which the domain may sign. An empty name removes the
 	// limit, so that only the customer's DNS decides.
 	SigningScope *zone.Name `cbor:"6,keyasint"`
 }

@@ -66,7 +66,8 @@ func (st State) zonesDisplacedBy(d *Domain) (list []*Domain, ok bool) {
 //
 // It is called when a tenant gets the zone, or when the zone's records are removed. Such domains
 // were verified by records that no longer exist, but authd would keep serving a lost zone, and
-// would let a domain in CNAME mode sign for three more days. A DNS check can verify them again.
+// would let a domain in CNAME mode keep its names for three more days. A DNS check can verify them
+// again.
 func (w *writer) unverifyOtherTenantsInZone(d *Domain) {
 	var list []*Domain
 	for id := range w.indexes[indexOnceVerifiedByName].scan(d.Name.SortKey(), "") {

@@ -21,7 +21,7 @@ const (
 	indexIncompleteByTenant        // domains that do not sign for all their From names, by tenant and name
 	indexByFromName                // by each proven From name other than its own
 	indexByAwaitedName             // by each From name that awaits its signing scope
-	indexBySigningScope            // by each name above its own for which a domain signs
+	indexBySigningScope            // by each name above its own for which a domain may sign
 	indexByOwnedZone               // verified delegated domains, by name
 	indexByBoundTarget             // by the targets that an admin bound
 	indexByDueTime                 // by Queue and due time

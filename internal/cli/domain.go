@@ -136,7 +136,7 @@ The state says whether the tenant may use the name:
 
     pending     the records have never been found
     verified    the records were found
-    lost        the records have been missing for three days; mail is no longer signed
+    lost        the records have been missing for three days; mail is deferred
     deleting    scheduled for deletion; "authd domain restore" restores the domain
 
 Examples:
