@@ -340,7 +340,8 @@ func (d *disasterLab) restoreAfterLosingNodes() {
 }
 
 func (d *disasterLab) loseEverything() {
-	p := d.openProcedure(runbookPath, "### Everything is lost")
+	p := d.openProcedure(runbookPath, "### Everything is lost",
+		"default,customer.example", "default,"+delegatedCustomer)
 	d.loseAllNodes(p.next("systemctl stop"))
 	d.step(machine4, p.next("authd init"))
 	d.shell(machine4, "cat >customers.csv <<END\n"+p.next("tenant,domain")+"END")

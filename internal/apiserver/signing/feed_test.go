@@ -244,7 +244,6 @@ func TestNamesWithoutItemsCountTowardFeedLimit(t *testing.T) {
 // A tenant must not be able to make all mail servers start over with names that fill an event.
 func TestFeedFollowsPurgeOfLongNames(t *testing.T) {
 	env := newTestEnv(t)
-	env.MustApply(state.SetStorageVersion{StorageVersion: state.StorageVersion{Number: state.MaxStorageVersion}})
 	d := env.AddDomain("acme", strings.Repeat(strings.Repeat("a", 60)+".", 3)+"example", api.ModeCNAME)
 	path := "/v1/domains/" + d.ID
 	env.MustDo(http.StatusOK, "PUT", path+"/from-domains", fmt.Sprintf(`{"from_domains":["a.%s","b.%[1]s"]}`, d.Name))

@@ -30,7 +30,6 @@ func TestMailWaitsWhileRecordsAreMissing(t *testing.T) {
 		t.Run(string(mode), func(t *testing.T) {
 			const from = "shop.example"
 			env := newTestEnv(t)
-			env.MustApply(state.SetStorageVersion{StorageVersion: state.StorageVersion{Number: state.MaxStorageVersion}})
 			id := env.AddDomain("acme", from, mode).ID
 			env.AddDomain("globex", "neighbor."+from, api.ModeCNAME)
 			env.SetDNSVerification(true)

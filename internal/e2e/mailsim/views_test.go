@@ -236,6 +236,8 @@ func (s *viewSim) judgeMail(from string) error {
 	}
 	policy := strings.Join(receiver.resolve("_dmarc."+organizationalDomain(from), "TXT"), "")
 	switch {
+	case from == s.foreignName && strings.Contains(string(message), "d="+from+";"):
+		// The tenants share this name, and the mail server names neither.
 	case !strings.Contains(string(message), "d="+s.c.domain+";"):
 		return errors.New("another tenant's domain signs it")
 	case strings.Contains(policy, "adkim=s") && from != s.c.domain:
