@@ -71,7 +71,7 @@ var (
 	honestNames   = names("corp.test", "send.corp.test", "news.corp.test", "lab.corp.test", "send.lab.corp.test",
 		"x.lab.corp.test", "a.b.x.lab.corp.test", "shop.test", "send.shop.test")
 	fallbackName  = name("notify.platform.test")
-	observedNames = append(names("notify.platform.test", "platform.test", "other.corp.test"), honestNames...)
+	observedNames = append(names("notify.platform.test", "platform.test", "other.corp.test", "old.test"), honestNames...)
 	unnamedNames  = append(names("student.corp.test", "x.student.corp.test"), observedNames...) // asked without a tenant
 	strangerZones = names("student.corp.test", "stranger.test")
 	// hostLabels are chosen for hosts. Some are those of other domains, and of a delegated zone's hosts.
@@ -181,6 +181,13 @@ func newHistory(r *rand.Rand, noise string) (steps []step) {
 	addNoise(fixed(accountsOfStrangers...))
 
 	var honest, claims []state.AddDomain
+	if noise == "claims" { // The owner of old.test has a bounce host from before authd, and no domain.
+		c := newClaim(r, stranger(0), name("old.test"))
+		c.CustomerNames = state.CustomerNames{Bounce: "bounce"}
+		claims = append(claims, c)
+		addNoise(fixed(c))
+		addNoise(findHosts(c.ID, c.Name))
+	}
 	floods := 0
 	makeNoise := func() {
 		tenant, n := stranger(r.IntN(3)), pick(r, observedNames...)
