@@ -270,8 +270,8 @@ type removalWindow struct {
 	affectedTenants map[string]bool
 	confirmedCount  int // the latest one
 	confirmedLimit  int // the value of numDomains at which it is used up
-	// applied holds the deletions that took effect. They do not count again, or a tenant could block
-	// all deletions by restoring one domain over and over.
+	// applied holds the deletions that were counted, and whether they took effect. They do not count
+	// again, or a tenant could block all deletions by deleting one domain over and over.
 	applied map[state.DeleteDomain]bool
 }
 
@@ -316,7 +316,8 @@ func (l *removalLimiter) allow(
 				"to continue, set confirm_count to a new number of further domains to delete",
 			english.Count(window.numDomains, "domain"), english.Count(len(window.affectedTenants), "tenant"))
 	}
-	if !window.applied[c] {
+	if _, isCounted := window.applied[c]; !isCounted {
+		window.applied[c] = false
 		window.numDomains++
 	}
 	window.affectedTenants[tenant] = true

@@ -1,6 +1,7 @@
 package domains
 
 import (
+	"crypto/rand"
 	"time"
 
 	"authd/api"
@@ -21,9 +22,11 @@ const (
 	QueriesPerAllowedChange = queriesPerAllowedChange
 )
 
-// AllowRemoval counts one deletion by token, or returns the error that asks for confirmation.
+// AllowRemoval counts token's deletion of a new domain, or returns an error that asks to confirm it.
 func (a *API) AllowRemoval(token, tenant string, confirmedCount int, now time.Time) *request.Error {
-	return a.removalLimiter.allow(token, tenant, state.DeleteDomain{}, confirmedCount, now)
+	var c state.DeleteDomain
+	rand.Read(c.ID[:])
+	return a.removalLimiter.allow(token, tenant, c, confirmedCount, now)
 }
 
 // ShareRemovalCount makes token share the deletion count of the token other.

@@ -7,6 +7,7 @@ import (
 	"testing"
 
 	"authd/api"
+	"authd/cluster"
 	"authd/cluster/state/health"
 	"authd/internal/apiserver/domains"
 	"authd/internal/apiserver/servertest"
@@ -103,4 +104,16 @@ func TestOnlyDeletionsThatCanStopMailCount(t *testing.T) {
 			h.MustDo(http.StatusOK, "DELETE", "/v1/domains/"+addClaim(h, "typo.example").ID, "")
 		})
 	}
+}
+
+// Requests that fail reach the limiter like concurrent ones: before any of them has taken effect.
+func TestRepeatedDeletionCountsOnce(t *testing.T) {
+	h := newFixture(t)
+	path := "/v1/domains/" + h.AddDomain("acme", "shop.example", api.ModeCNAME).ID
+	h.ProposeErr = cluster.ErrNoLeader
+	for range domains.MaxUnconfirmedRemovals {
+		h.MustDo(http.StatusServiceUnavailable, "DELETE", path, "")
+	}
+	h.ProposeErr = nil
+	h.MustDo(http.StatusOK, "DELETE", "/v1/domains/"+h.AddDomain("globex", "bank.example", api.ModeCNAME).ID, "")
 }
