@@ -139,8 +139,8 @@ func newFileWriter(
 	return f, f.loadState()
 }
 
-// loadState reads the state that the previous agent saved. If the state is damaged, all files are
-// regenerated.
+// loadState reads the state that the previous agent saved. If the state is damaged or lost, all
+// files are regenerated.
 func (f *fileWriter) loadState() error {
 	root, err := f.outputDir.Open()
 	if err != nil {
@@ -153,6 +153,8 @@ func (f *fileWriter) loadState() error {
 	}
 	if ignoreNotExist(err) != nil {
 		f.logger.Warn("cannot read the saved state: regenerating all files", "directory", f.Dir, "error", err)
+	}
+	if err != nil {
 		f.state = outputDirState{ChecksumByKeyFile: f.keyFilesInTables(root)}
 	}
 	if f.state.ChecksumByKeyFile == nil {
@@ -195,6 +197,9 @@ func (f *fileWriter) claimDirectory() error {
 	defer root.Close()
 	if _, err := root.Lstat(stateFile); !errors.Is(err, fs.ErrNotExist) {
 		return err
+	}
+	if len(f.state.ChecksumByKeyFile) > 0 { // the state was lost, but the tables are an agent's
+		return f.writeState(f.state)
 	}
 	err = fs.WalkDir(root.FS(), ".", func(name string, e fs.DirEntry, err error) error {
 		if err != nil || e.IsDir() || isTempFile(e.Name()) {
@@ -654,7 +659,7 @@ func (f *fileWriter) handleFeedError(ctx context.Context, err error) error {
 		return err
 	}
 	defer root.Close()
-	if _, err := root.Stat(stateFile); err != nil || f.keysWithdrawn {
+	if _, err := root.Stat(stateFile); err != nil && len(f.state.ChecksumByKeyFile) == 0 || f.keysWithdrawn {
 		return ignoreNotExist(err) // no file is the agent's, or the keys are gone already
 	}
 	f.state = outputDirState{ChecksumByKeyFile: f.state.ChecksumByKeyFile, FingerprintByKeyFile: map[string]string{}}
@@ -814,5 +819,10 @@ func Export(ctx context.Context, cfg api.ClientConfig, dir string) (domains int,
 			written[k.Domain] = true
 		}
 	}
-	return len(written), os.Remove(filepath.Join(dir, stateFile))
+	// With its header or its state, an agent would take the export for its own, and delete the keys.
+	table, err := os.ReadFile(filepath.Join(dir, "KeyTable"))
+	if err == nil {
+		err = f.outputDir.WriteFile("KeyTable", bytes.TrimPrefix(table, []byte(tableHeader)))
+	}
+	return len(written), errors.Join(err, os.Remove(filepath.Join(dir, stateFile)))
 }

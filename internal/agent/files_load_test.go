@@ -317,3 +317,30 @@ func TestKeysAreWithdrawnAfterStateWasDamaged(t *testing.T) {
 		}
 	}
 }
+
+func TestWriterRecoversFromDeletedState(t *testing.T) {
+	for format := range tableFormats {
+		for _, feedErr := range []error{nil, errTokenRevoked, errDown} {
+			f, clock, _ := newPopulatedWriter(t, format)
+			for _, file := range operatorFiles {
+				writeOperatorFile(t, f.Dir, file)
+			}
+			if err := os.Remove(filepath.Join(f.Dir, stateFile)); err != nil {
+				t.Fatal(err)
+			}
+			if feedErr == nil {
+				f = newTestWriter(t, format, f.Dir, clock)
+				item := feedItemWithSelectors("acme.example", "a2")
+				f.fetchKeys = fakeFetchForFeedItems(map[string]api.FromDomainKeys{item.From: item})
+				if err := f.applyChanges(t.Context(), feedPage("", 2, item)); err != nil {
+					t.Errorf("%s: applyChanges() = %v, want nil", format, err)
+				}
+				feedErr = errDown
+			}
+			checkNextAgentWithdrawsKeys(t, f, clock, feedErr)
+			if theirs := filesContaining(t, f.Dir, "theirs"); len(theirs) != len(operatorFiles) {
+				t.Errorf("%s, after %q: %q remain, want %q", format, feedErr, theirs, operatorFiles)
+			}
+		}
+	}
+}

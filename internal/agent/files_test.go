@@ -738,12 +738,18 @@ func TestExportOnlyFetchesEachKeyOnce(t *testing.T) {
 	}
 	nodes := fakeClusterWithFeed{c, []api.FromDomainKeys{item,
 		{From: "b.example", SigningDomain: "b.example", Selectors: []api.SigningSelector{}, NoKeyAction: "defer"}}}
-	domains, err := Export(t.Context(), api.ClientConfig{NodeAddresses: []string{"http://one"}, Transport: nodes},
-		filepath.Join(t.TempDir(), "opendkim"))
+	dir := filepath.Join(t.TempDir(), "opendkim")
+	domains, err := Export(t.Context(), api.ClientConfig{NodeAddresses: []string{"http://one"}, Transport: nodes}, dir)
 	if err != nil || domains != 1 {
 		t.Fatalf("Export() = %d, %v; want 1, nil", domains, err)
 	}
 	if n := c.requestCountByNode["one"]; n != 1 {
 		t.Errorf("Export sent %d requests besides those for the feed, want 1", n)
+	}
+	// The export may be the last copy of the keys.
+	f := newTestWriter(t, "opendkim", dir, &fakeClock{now: testStartTime})
+	err = f.handleFeedError(t.Context(), errTokenRevoked)
+	if keys := filesContaining(t, dir, "PEM of s1"); err != nil || len(keys) == 0 {
+		t.Errorf("a revoked agent in the export's directory = %v, and leaves %q; want nil, and the keys", err, keys)
 	}
 }
