@@ -211,7 +211,8 @@ func (a *API) removeDomain(ctx context.Context, in *removeDomainInput, command s
 		}
 	}
 	result, err := a.Write(ctx, in.WaitParam, in.Reason, command)
-	if isCounted && result.Changed {
+	// A failed request may have taken effect. A caller must not escape the alert by hanging up.
+	if isCounted && (result.Changed || err != nil) {
 		a.removalLimiter.record(req.Caller.ID, command)
 	}
 	return d.ID, err
@@ -270,8 +271,8 @@ type removalWindow struct {
 	affectedTenants map[string]bool
 	confirmedCount  int // the latest one
 	confirmedLimit  int // the value of numDomains at which it is used up
-	// applied holds the deletions that were counted, and whether they took effect. They do not count
-	// again, or a tenant could block all deletions by deleting one domain over and over.
+	// applied holds the deletions that were counted, and whether the metric has them. They do not
+	// count again, or a tenant could block all deletions by deleting one domain over and over.
 	applied map[state.DeleteDomain]bool
 }
 
@@ -324,7 +325,7 @@ func (l *removalLimiter) allow(
 	return nil
 }
 
-// record notes that the deletion c by token has taken effect.
+// record notes that the deletion c by token may have taken effect.
 func (l *removalLimiter) record(token string, c state.DeleteDomain) {
 	l.mu.Lock()
 	defer l.mu.Unlock()

@@ -1,6 +1,7 @@
 package domains_test
 
 import (
+	"context"
 	"fmt"
 	"net/http"
 	"strings"
@@ -116,4 +117,17 @@ func TestRepeatedDeletionCountsOnce(t *testing.T) {
 	}
 	h.ProposeErr = nil
 	h.MustDo(http.StatusOK, "DELETE", "/v1/domains/"+h.AddDomain("globex", "bank.example", api.ModeCNAME).ID, "")
+}
+
+func TestAbandonedDeletionCountsTowardAlert(t *testing.T) {
+	h := newFixture(t)
+	d := h.AddDomain("acme", "shop.example", api.ModeCNAME)
+	h.PropagationErr = context.Canceled
+	h.MustDo(http.StatusGatewayTimeout, "DELETE", "/v1/domains/"+d.ID+"?wait=propagated", "")
+	if h.GetDetails(d.ID).DeletedBy == "" {
+		t.Fatal("the domain was not deleted")
+	}
+	if want := "authd_api_domains_deleted_total 1"; !h.HasMetric(want) {
+		t.Errorf("the metrics lack %q", want)
+	}
 }
