@@ -10,6 +10,7 @@ import (
 	"os/user"
 	"slices"
 	"strconv"
+	"strings"
 
 	"authd/api"
 	"authd/cluster"
@@ -55,8 +56,11 @@ func (in *Installer) EnableAgent(env *cmdenv.Env, admin *api.Client) error {
 	if in.Config != defaultConfigPath {
 		return nil
 	}
-	group, err := user.LookupGroup(agentName)
-	isInstalled := err == nil && fileExists(agentDir)
+	group, groupErr := user.LookupGroup(agentName)
+	files, dirErr := os.ReadDir(agentDir)
+	isInstalled := groupErr == nil && dirErr == nil
+	// The package brings only agent.toml, of which editors leave copies.
+	isCredential := func(f fs.DirEntry) bool { return !strings.Contains(f.Name(), "agent.toml") }
 	switch {
 	case !isInstalled && in.UsesSystemd():
 		return errors.New("the package " + agentName + " is missing. Install it, and repeat this command. " +
@@ -64,7 +68,7 @@ func (in *Installer) EnableAgent(env *cmdenv.Env, admin *api.Client) error {
 	case !isInstalled: // as in a container
 		fmt.Fprintln(env.Stdout, "No agent is installed here. To sign mail, follow docs/how-to/mail-servers.md.")
 		return nil
-	case fileExists(agentDir+"/token") || fileExists(agentDir+"/ca.pem"):
+	case slices.ContainsFunc(files, isCredential):
 		fmt.Fprintf(env.Stderr, "authd: warning: %s already has an agent's files, which were not changed. "+
 			"To see whether they work with this cluster, run: authd agent check\n", agentDir)
 	default:
