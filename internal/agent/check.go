@@ -94,6 +94,9 @@ func printDomains(w io.Writer, c *config, domains []api.FromDomainKeys) error {
 	for _, o := range c.Outputs {
 		fmt.Fprintf(&b, "the mail server reads these keys from %s (%s)\n", o.Dir, o.Format)
 	}
+	if err := checkKeyFileSize(slices.Values(domains)); err != nil && len(c.Outputs) > 0 {
+		fmt.Fprintf(&b, "warning: %v\n", err)
+	}
 	_, err := io.WriteString(w, b.String())
 	return err
 }

@@ -10,6 +10,7 @@ import (
 	"errors"
 	"fmt"
 	"io/fs"
+	"iter"
 	"log/slog"
 	"maps"
 	"os"
@@ -63,6 +64,7 @@ type fileWriter struct {
 	filesVerifiedAt time.Time // when the files were last compared with the state
 	// lastPageCausedReload is set if the latest page of changes caused a reload.
 	lastPageCausedReload bool
+	warnedOfSize         bool // the log says that there are more than maxKeyFileDomains
 	// lastSyncedUnix is when the files last contained all keys that the feed lists, in Unix
 	// seconds.
 	lastSyncedUnix atomic.Int64
@@ -353,6 +355,7 @@ func (f *fileWriter) updateFiles(
 		f.logger.Warn("cannot fetch the keys of a domain",
 			"from", first, "error", missing[first], "other_domains", len(missing)-1)
 	}
+	f.warnOfSize(next)
 	// A change needs a reload even if the files are already right, because an earlier attempt may
 	// have written them and then failed. Only another failed fetch changes nothing.
 	forceReload := false
@@ -363,6 +366,43 @@ func (f *fileWriter) updateFiles(
 		}
 	}
 	return f.updateTables(ctx, next, forceReload)
+}
+
+// maxKeyFileDomains is the largest number of domains with which key files were measured to keep up
+// with an emergency for all of them. See "Key files" in docs/reference/limits.md.
+const maxKeyFileDomains = 30_000
+
+// checkKeyFileSize returns an error if more than maxKeyFileDomains domains sign for items.
+func checkKeyFileSize(items iter.Seq[api.FromDomainKeys]) error {
+	domains := map[string]bool{}
+	for item := range items {
+		if len(item.Selectors) > 0 {
+			domains[item.SigningDomain] = true
+		}
+	}
+	if len(domains) <= maxKeyFileDomains {
+		return nil
+	}
+	return fmt.Errorf("key files are tested with %d domains, but there are %d. If all keys are replaced in an "+
+		"emergency, the mail server may sign with revoked ones: use the milter instead", maxKeyFileDomains, len(domains))
+}
+
+// warnOfSize logs a warning the first time that s has too many domains.
+func (f *fileWriter) warnOfSize(s *outputDirState) {
+	if f.warnedOfSize {
+		return
+	}
+	err := checkKeyFileSize(func(yield func(api.FromDomainKeys) bool) {
+		for _, d := range s.TableDomains {
+			if !yield(d.FromDomainKeys) {
+				return
+			}
+		}
+	})
+	if err != nil {
+		f.logger.Warn("too many domains for key files", "directory", f.Dir, "error", err)
+		f.warnedOfSize = true
+	}
 }
 
 // updateTables writes the tables for next. It makes the mail server reload if a table changed or

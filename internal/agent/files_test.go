@@ -753,3 +753,44 @@ func TestExportOnlyFetchesEachKeyOnce(t *testing.T) {
 		t.Errorf("a revoked agent in the export's directory = %v, and leaves %q; want nil, and the keys", err, keys)
 	}
 }
+
+func TestTooManyDomainsForKeyFilesCauseWarning(t *testing.T) {
+	var log strings.Builder
+	f := newTestWriter(t, "pem", t.TempDir(), &fakeClock{now: testStartTime})
+	f.logger = slog.New(slog.NewTextHandler(&log, nil))
+	state := f.state.clone()
+	var items []api.FromDomainKeys
+	add := func(from, domain string) {
+		item := api.FromDomainKeys{From: from, SigningDomain: domain, Selectors: []api.SigningSelector{{Domain: domain}}}
+		items = append(items, item)
+		state.TableDomains[from] = lookupTableDomain{FromDomainKeys: item}
+	}
+	for i := range maxKeyFileDomains {
+		name := fmt.Sprintf("c%d.example", i)
+		add(name, name)
+	}
+	for _, step := range []struct {
+		from, domain string
+		want         int
+	}{
+		{"news.c0.example", "c0.example", 0},
+		{"a.example", "a.example", 1},
+		{"b.example", "b.example", 1},
+	} {
+		add(step.from, step.domain)
+		var check strings.Builder
+		err := errors.Join(
+			f.updateFiles(t.Context(), &state, nil),
+			printDomains(&check, &config{Outputs: []outputConfig{f.outputConfig}}, items),
+			printDomains(&check, &config{}, items), // a milter has no such limit
+		)
+		if err != nil {
+			t.Fatal(err)
+		}
+		for name, text := range map[string]string{"log": log.String(), "check": check.String()} {
+			if got := strings.Count(text, "use the milter instead"); got != step.want {
+				t.Errorf("after adding %s, the %s has %d warnings, want %d", step.from, name, got, step.want)
+			}
+		}
+	}
+}
