@@ -25,11 +25,14 @@ const (
 	sampleInterval    = 10 * time.Second
 	secondaryAddress  = "203.0.113.53"
 	keyTableFile      = "files/KeyTable"
+	// maxKeyFileDomains is the size up to which docs/reference/limits.md says that key files keep up.
+	maxKeyFileDomains = 30_000
 )
 
 // measureEmergency reports how soon three nodes switch all domains to their standbys, and how soon
 // a milter and OpenDKIM follow. Until the stolen keys are revoked, it has both sign mail of a sample
 // of the domains. A signature that does not verify against a node and a Knot secondary is fatal.
+// Above maxKeyFileDomains, OpenDKIM's failures are a figure in the report instead.
 func measureEmergency() {
 	check(os.Setenv("AUTHD_LAB_SIGNING", "1"))
 	defer os.Unsetenv("AUTHD_LAB_SIGNING")
@@ -44,7 +47,7 @@ func measureEmergency() {
 
 	sample := sampleDomains(client)
 	for _, d := range sample {
-		d.stolenName, d.stolenRecord = d.signAndVerify(milter)
+		d.stolen = must(d.signAndVerify(milter))
 	}
 	stolenLines := map[string]bool{}
 	for line := range strings.Lines(readFile(keyTableFile)) {
@@ -59,18 +62,23 @@ func measureEmergency() {
 		switched <- time.Since(began)
 	}()
 	var milterTime, filesTime time.Duration
-	numMessages := 0
+	var numMessages, numFailed int
 	waitFor("the revocations", func() bool {
 		time.Sleep(sampleInterval)
 		var inDNS, inMilter, inFiles int // stolen keys
 		for _, d := range sample {
-			if d.lookUpKey(d.stolenName, d.nameServers[0]) == d.stolenRecord {
+			if d.lookUpKey(d.stolen.name, d.nameServers[0]) == d.stolen.record {
 				inDNS++
 			}
-			if _, record := d.signAndVerify(milter); record == d.stolenRecord {
+			if must(d.signAndVerify(milter)) == d.stolen {
 				inMilter++
 			}
-			d.signAndVerify(openDKIM)
+			if _, err := d.signAndVerify(openDKIM); err != nil {
+				if *numDomains <= maxKeyFileDomains {
+					log.Fatal(err)
+				}
+				numFailed++
+			}
 			numMessages += 2
 		}
 		for line := range strings.Lines(readFile(keyTableFile)) {
@@ -93,7 +101,8 @@ func measureEmergency() {
 	fmt.Printf("| Until all sign with their standby keys | %.0f s |\n", (<-switched).Seconds())
 	fmt.Printf("| Until the milter uses them for %d sampled domains | %.0f s |\n", len(sample), milterTime.Seconds())
 	fmt.Printf("| Until OpenDKIM's table has them all | %.0f s |\n", filesTime.Seconds())
-	fmt.Printf("| Sampled messages until the revocations, all of which verified | %d |\n", numMessages)
+	fmt.Printf("| Sampled messages until the revocations | %d |\n", numMessages)
+	fmt.Printf("| Of those, signed by OpenDKIM with a key that is not in DNS | %d |\n", numFailed)
 }
 
 func logCPUTimes(when string, servers []server) {
@@ -169,9 +178,12 @@ func startSigners(client *api.Client) (milter, files, openDKIM server) {
 // A sampledDomain is a domain whose mail is checked during an emergency.
 type sampledDomain struct {
 	api.Domain
-	nameServers              []string // that serve its keys; the last is a node
-	stolenName, stolenRecord string   // of its key before the emergency
+	nameServers []string     // that serve its keys; the last is a node
+	stolen      publishedKey // its key before the emergency
 }
+
+// A publishedKey is the name and the text of a DKIM key record.
+type publishedKey struct{ name, record string }
 
 func sampleDomains(client *api.Client) (sample []*sampledDomain) {
 	ctx := context.Background()
@@ -210,21 +222,22 @@ func (d *sampledDomain) lookUpKey(name, nameServer string) (record string) {
 }
 
 // signAndVerify has s sign a message of d, and verifies it against each name server. It returns the
-// name and the record of the key.
-func (d *sampledDomain) signAndVerify(s server) (name, record string) {
+// key that signed.
+func (d *sampledDomain) signAndVerify(s server) (key publishedKey, err error) {
 	const body = "Hello\r\n"
 	fields := strings.ReplaceAll(header, fromDomain, d.Name)
 	message := signWithMilter(s, fields, []byte(body)) + fields + "\r\n" + body
 	for _, nameServer := range d.nameServers {
 		options := &dkim.VerifyOptions{LookupTXT: func(keyName string) ([]string, error) {
-			name, record = keyName, d.lookUpKey(keyName, nameServer)
-			return []string{record}, nil
+			key = publishedKey{keyName, d.lookUpKey(keyName, nameServer)}
+			return []string{key.record}, nil
 		}}
 		if err := must(dkim.VerifyWithOptions(strings.NewReader(message), options))[0].Err; err != nil {
-			log.Fatalf("%s signed with %s, for which %s has %q: %v", s.name, name, nameServer, record, err)
+			return key, fmt.Errorf("%s signed with %s, for which %s has %q: %w",
+				s.name, key.name, nameServer, key.record, err)
 		}
 	}
-	return name, record
+	return key, nil
 }
 
 // measureStandbyKeys reports how soon real keys replace the standbys that an emergency has used. It
