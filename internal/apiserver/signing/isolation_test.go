@@ -706,7 +706,10 @@ func (w *world) checkFollowers(report reportFunc) {
 		fresh := newFollower(w, f.token)
 		for _, items := range []map[[2]string]api.FromDomainKeys{f.items, fresh.items} {
 			for key := range items {
-				if got, want := f.items[key], fresh.items[key]; !reflect.DeepEqual(got, want) {
+				got, want := f.items[key], fresh.items[key]
+				// The protocol announces the start of an emergency, but not its end.
+				got.Emergency = got.Emergency && want.Emergency
+				if !reflect.DeepEqual(got, want) {
 					report("a follower differs from a fresh listing", "follower %d has %+v, want %+v", i, got, want)
 				}
 			}
