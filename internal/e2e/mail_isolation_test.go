@@ -436,6 +436,17 @@ func (m *isolationLab) publishZones() {
 // limit on queries to one server, so the arrangements are first tried concurrently.
 func (m *isolationLab) checkDNS() {
 	m.Helper()
+	// authd does not check a suspended tenant's claims, so a suspension in the round in which a domain
+	// was added begins after this check.
+	for _, a := range m.arrangements {
+		for _, d := range a.domains {
+			if d.needsCheck && !d.wasVerified && a.suspended[d.Tenant] {
+				path := "/v1/tenants/" + d.Tenant
+				m.mustRequest(1, "PATCH", path, map[string]any{"suspended": false}, nil)
+				defer m.mustRequest(1, "PATCH", path, map[string]any{"suspended": true}, nil)
+			}
+		}
+	}
 	var g errgroup.Group
 	g.SetLimit(maxConcurrentChecks)
 	for _, a := range m.arrangements {

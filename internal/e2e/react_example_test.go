@@ -163,7 +163,8 @@ func TestReactExampleShowsEachState(t *testing.T) {
 	}
 	const replies = `[null,
 		{"appearance": {}, "conflicts": [{"name": "send.a.example", "records": ["MX 10 mail.a.example"]}],
-		 "domain": {"problems": [], "records": [{"value": "new.example", "status": "incorrect", "observed": "old.example"}]}},
+		 "domain": {"name": "send.a.example", "from_domains": ["a.example"], "problems": [],
+		  "records": [{"value": "new.example", "status": "incorrect", "observed": "old.example"}]}},
 		{"domain": {"status": "ready", "from_domains": ["a.example"]}}]`
 	const want = `does not answer.*\[polls]\n` +
 		`.*MX 10 mail.a.example.*new.example.*Wrong.*old.example.*\[polls]\n` +
