@@ -1,0 +1,208 @@
+package e2e_test
+
+import (
+	"cmp"
+	"errors"
+	"fmt"
+	"net"
+	"net/smtp"
+	"os"
+	"path/filepath"
+	"slices"
+	"strings"
+	"testing"
+
+	"authd/api"
+)
+
+// strangerAddress is a host on the Internet, which neither Postfix nor the milter trusts.
+const strangerAddress = "203.0.113.99"
+
+// TestPostfixReceivesBounces runs "Receive bounces" of docs/how-to/mail-servers.md on a Postfix
+// that has the milter and logins. Whatever that Postfix passes on reaches the lab's inbox.
+func TestPostfixReceivesBounces(t *testing.T) {
+	requireMailServers(t)
+	l := enterLab(t)
+	if l == nil {
+		return
+	}
+	m := startMailLab(l, newMailCustomers(1)[:2], (*mailLab).startPostfixWithAgent)
+	m.runProgram("ip", "addr", "add", strangerAddress+"/32", "dev", "lo")
+	m.verifyDomain(m.customers[0].domainID, api.DomainVerified)
+	s := m.senders[0]
+	// As in Debian's main.cf, the server has local names, at which Postfix resolves % and ! routes.
+	s.runShell("postconf myhostname=mx.platform.example mydestination=mx.platform.example,localhost " +
+		"recipient_delimiter=+ alias_maps= smtpd_error_sleep_time=0 smtpd_soft_error_limit=99 " +
+		"smtpd_hard_error_limit=99")
+	m.enableLogins(s)
+	if err := s.sendUntilReplyMatches("shop0.test", func(err error) bool { return err == nil }); err != nil {
+		t.Fatal(err)
+	}
+
+	const host = "bounce.send.shop0.test"
+	const bounce = "mailer-b+1@" + host
+	if got := s.submit(envelope{client: strangerAddress, to: []string{bounce}}, "<early>"); got != 0 {
+		t.Fatalf("Postfix accepted %s before the guide's commands", bounce)
+	}
+	s.receiveBounces()
+
+	type attempt struct {
+		envelope
+		wantStored  []string // the recipients of the copies in the mailbox
+		wantRelayed bool
+	}
+	var attempts []attempt
+	for _, to := range []string{
+		bounce, "mailer-b@" + host, "MAILER-B+a=B_c-9@Mailer-Bounce-x.shop1.test", "mailer-b+1@mx.platform.example",
+	} {
+		for _, client := range []string{strangerAddress, remoteClientAddress} {
+			attempts = append(attempts, attempt{envelope{client: client, to: []string{to}}, []string{to}, false})
+		}
+	}
+	for _, login := range []envelope{{client: remoteClientAddress}, {client: strangerAddress, login: "acme"}} {
+		e := login
+		e.from, e.mailFrom = "news@shop0.test", bounce
+		// A bounce address among the recipients must not divert outgoing mail.
+		e.to = []string{bounce, recipientAddress}
+		attempts = append(attempts, attempt{e, []string{bounce}, true})
+		// Postfix writes this bounce itself, so it passes no SMTP restriction.
+		e.to = []string{"gone@receiver.example"}
+		attempts = append(attempts, attempt{e, []string{bounce}, false})
+	}
+	for i, a := range attempts {
+		id := fmt.Sprintf("<%d@good.test>", i)
+		s.submit(a.envelope, id)
+		s.waitForEmptyQueue()
+		m.inbox.pendingVerifications.Wait()
+		r, relayed := m.inbox.lookupMessage(id)
+		stored := s.storedBounces(id)
+		if !slices.EqualFunc(stored, a.wantStored, strings.EqualFold) || relayed != a.wantRelayed || r.verifyErr != nil {
+			t.Errorf("%+v: stored for %q, relayed = %t, DKIM error = %v", a, stored, relayed, r.verifyErr)
+		}
+	}
+
+	hostile := []string{
+		recipientAddress, "someone@" + host, "x-mailer-b+1@r.test", "mailer-bx@r.test", "mailer-b+1",
+		"mailer-b+1@r.test", "mailer-b+1@r.test.", "mailer-b+1@[" + inboxAddress + "]",
+		"mailer-b+1@" + inboxAddress, `"mailer-b+1@r.test"`, `"mailer-b+1"@r.test`, "mailer-b+1(x)@r.test",
+		"mailer-b+1@r.test,someone@r.test", "mailer-b+1@r。test", "mailer-b+1%r.test", "r.test!mailer-b+1",
+	}
+	for _, via := range []string{host, "mx.platform.example", "localhost", "[" + s.address + "]"} {
+		for _, route := range []string{
+			"mailer-b+1%r.test@VIA", "r.test!mailer-b+1@VIA", "mailer-b+1@r.test@VIA", `"mailer-b+1@r.test"@VIA`,
+			"@VIA:mailer-b+1@r.test", "@r.test:mailer-b+1@VIA", "mailer-b+1!someone@VIA", "mailer-b+1/../x@VIA",
+		} {
+			hostile = append(hostile, strings.Replace(route, "VIA", via, 1))
+		}
+	}
+	lists := [][]string{append([]string{bounce}, hostile...)}
+	for _, to := range hostile {
+		lists = append(lists, []string{to}, []string{bounce, to}, []string{to, bounce})
+	}
+	numRelayed := func() int {
+		m.inbox.mu.Lock()
+		defer m.inbox.mu.Unlock()
+		return len(m.inbox.messagesByID)
+	}
+	before := numRelayed()
+	for i, to := range lists {
+		// With a sender, Postfix could also be made to write a bounce to a victim.
+		e := envelope{client: strangerAddress, mailFrom: recipientAddress, from: "news@shop0.test", to: to}
+		s.submit(e, fmt.Sprintf("<%d@hostile.test>", i))
+	}
+	s.waitForEmptyQueue()
+	for i, to := range lists {
+		id := fmt.Sprintf("<%d@hostile.test>", i)
+		if _, relayed := m.inbox.lookupMessage(id); relayed {
+			t.Errorf("a stranger's message to %q was relayed", to)
+		}
+		if slices.Contains(to, bounce) && !slices.Contains(s.storedBounces(id), bounce) {
+			t.Errorf("a stranger's message to %q was not stored for %s", to, bounce)
+		}
+	}
+	if got := numRelayed() - before; got != 0 {
+		t.Errorf("a stranger made Postfix send %d messages, want none", got)
+	}
+}
+
+// receiveBounces runs the guide's commands that give Postfix a mailbox for bounces.
+func (h *mailHost) receiveBounces() {
+	h.Helper()
+	// A restart, unlike a reload, shows when the last process with the old settings is gone.
+	h.runShell(replaceOnce(h.lab, signingDocExample(h.lab, "take_bounce' >"), "postfix reload\n", ""))
+	h.restartPostfix()
+}
+
+// storedBounces returns the recipient of each file in the mailbox for bounces that contains id.
+func (h *mailHost) storedBounces(id string) (recipients []string) {
+	h.Helper()
+	files, _ := filepath.Glob(h.pathFromOutside("/var/mail/bounces/new/*")) // the pattern is valid
+	for _, file := range files {
+		text, err := os.ReadFile(file)
+		if err != nil {
+			h.Fatal(err)
+		}
+		if strings.Contains(string(text), id) {
+			recipients = append(recipients, headerValues(text, "Delivered-To")[0])
+		}
+	}
+	return recipients
+}
+
+// waitForEmptyQueue waits until Postfix has delivered all mail, and any bounces of it.
+func (h *mailHost) waitForEmptyQueue() {
+	h.Helper()
+	h.eventually(labSettleTimeout, "an empty queue on "+h.name, func() error {
+		// A listing can miss a message that moves between two directories, so there are two.
+		out, err := h.hostCommand("sh", "-ec", "postqueue -j; postqueue -j").CombinedOutput()
+		if len(out) > 0 {
+			return errors.New(string(out))
+		}
+		return err
+	})
+}
+
+// An envelope describes one SMTP transaction.
+type envelope struct {
+	client, login string // the source address, and the user if the client logs in
+	from          string // the From field; if empty, the message looks like a bounce
+	mailFrom      string
+	to            []string
+}
+
+// submit sends a message with the given Message-ID to those recipients that the mail server
+// accepts, and returns their number.
+func (h *mailHost) submit(e envelope, id string) (accepted int) {
+	h.Helper()
+	must := func(err error) {
+		h.Helper()
+		if err != nil {
+			h.Fatalf("submit %+v to %s: %v", e, h.name, err)
+		}
+	}
+	dialer := net.Dialer{LocalAddr: &net.TCPAddr{IP: net.ParseIP(e.client)}, Timeout: labSettleTimeout}
+	conn, err := dialer.Dial("tcp", h.address+":25")
+	must(err)
+	defer conn.Close()
+	client, err := smtp.NewClient(conn, h.address)
+	must(err)
+	if e.login != "" {
+		must(client.Auth(insecurePlainAuth(e.login)))
+	}
+	must(client.Mail(e.mailFrom))
+	for _, to := range e.to {
+		if err := client.Rcpt(to); !isTemporarySMTPError(err) && !isPermanentSMTPError(err) {
+			must(err)
+			accepted++
+		}
+	}
+	if accepted == 0 {
+		return 0
+	}
+	data, err := client.Data()
+	must(err)
+	_, err = fmt.Fprintf(data, "From: %s\r\nTo: %s\r\nMessage-ID: %s\r\nSubject: Hello\r\n\r\nHello\r\n",
+		cmp.Or(e.from, "MAILER-DAEMON@receiver.example"), recipientAddress, id)
+	must(errors.Join(err, data.Close()))
+	return accepted
+}
