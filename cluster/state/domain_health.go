@@ -99,6 +99,7 @@ func (st State) healthEnv(d *Domain, now int64) *health.Env {
 		Scope:           d.SigningScopeLabelCount,
 		LeakCachedUntil: d.LeakCachedUntil,
 	}
+	env.OffersNewRecords = d.VerifiedAt != 0 && !st.isVersion2()
 	if timing != keys.DefaultTiming() {
 		env.MaxTTL = int64(timing.Cache)
 	}

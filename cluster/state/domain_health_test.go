@@ -304,6 +304,60 @@ func TestOnlyRecordsThatThePoolUsesAreRequired(t *testing.T) {
 	f.checkHealth(id, "needs_operator check-delayed")
 }
 
+// Whichever change requires a further record, and whether the sweep or a check comes first, a customer
+// who has changed nothing is not asked for a repair. v0.10.0 asked them, so version 2 still does.
+func TestNewlyRequiredRecordIsATip(t *testing.T) {
+	const good, bad = health.Good, health.Bad
+	id := testID(1)
+	bare := platform.PoolSpec{SPFAll: "~all", RotationPolicy: keys.DefaultPolicy()}
+	withLinks := bare
+	withLinks.TrackingAddresses = testPoolSpec().TrackingAddresses
+	withBounces := bare
+	withBounces.MX = testPoolSpec().MX
+	run := func(t *testing.T, change Command, version uint16, sweepsFirst bool) {
+		f := newFixtureRequiringVerification(t)
+		f.mustApply(SetStorageVersion{StorageVersion{Number: version}})
+		f.mustApply(platform.PutPool{ID: "default", Spec: bare})
+		f.mustApply(platform.PutPool{ID: "other", Spec: testPoolSpec()})
+		f.mustApply(newAddDomain(id, "customer.test", zone.ModeCNAME, "acme"))
+		f.verifyDomain(id)
+		f.settle()
+		expect := func(when string, isReady, needsRepair bool) {
+			t.Helper()
+			if d := f.domain(id); (d.Status() == health.Ready) != isReady || d.NeedsRepair() != needsRepair {
+				t.Errorf("%s: status %s, NeedsRepair = %t; want ready: %t, and %t",
+					when, d.Status(), d.NeedsRepair(), isReady, needsRepair)
+			}
+		}
+		f.mustApply(change)
+		if sweepsFirst {
+			f.runFor(2 * hour)
+			expect("before a check", version > 2, false)
+		}
+		f.mustApply(f.newDNSCheck(id, good, good, good, bad))
+		f.settle()
+		expect("while the record is missing", version > 2, version == 2)
+		if p := f.domain(id).Problems(); len(p) == 0 || p[0].Code != health.CodeRecordMissing {
+			t.Errorf("problems = %v, want the record to be offered", p)
+		}
+		f.mustApply(f.newDNSCheck(id))
+		expect("once it is found", true, false)
+		f.mustApply(f.newDNSCheck(id, good, good, good, bad))
+		expect("once it is removed", false, true)
+	}
+	for name, change := range map[string]Command{
+		"links":   platform.PutPool{ID: "default", Spec: withLinks},
+		"bounces": platform.PutPool{ID: "default", Spec: withBounces},
+		"move":    PatchDomain{ID: id, Pool: new("other")},
+		"policy":  PatchDomain{ID: id, DMARC: new("v=DMARC1; p=none")},
+	} {
+		for _, version := range []uint16{2, 3} {
+			t.Run(fmt.Sprint(name, version, "/sweep"), func(t *testing.T) { run(t, change, version, true) })
+			t.Run(fmt.Sprint(name, version, "/check"), func(t *testing.T) { run(t, change, version, false) })
+		}
+	}
+}
+
 // If the customer's zone is signed with NSEC, a resolver may deny names that it has never queried
 // (RFC 8198).
 func TestFirstKeyWaitsForAggressiveNSECCaches(t *testing.T) {

@@ -14,6 +14,7 @@ type Env struct {
 	Verified, Deleting, Suspended bool
 	NeverChecked                  bool // verification is disabled, so new subjects count as good
 	Keyless                       bool // no slot has a key
+	OffersNewRecords              bool // a record that the platform newly requires is only a tip
 
 	Items []Item
 	Scope uint8 // the number of labels in the signing scope, or 0 if it is unknown
@@ -52,6 +53,7 @@ type Item struct {
 
 // Assess replaces the stored problems. It is the only function that judges a domain.
 func (h *Health) Assess(env *Env) {
+	h.offerNewRecords(env)
 	h.followItems(env)
 	a := assessment{observation: &h.observation, Env: env}
 	switch {
@@ -87,6 +89,21 @@ func (h *Health) Assess(env *Env) {
 			h.set(f)
 		}
 	}
+}
+
+// offerNewRecords calls [Health.MarkImported] for each record that was not required until now. The
+// platform has then changed, and the customer has broken nothing.
+func (h *Health) offerNewRecords(env *Env) {
+	for _, item := range env.Items {
+		if env.offers(item.Subject) && !h.has(item.Subject) {
+			h.MarkImported(item.Subject)
+		}
+	}
+}
+
+// offers reports whether the record s is a tip if a change of settings makes it required.
+func (env *Env) offers(s Subject) bool {
+	return env.OffersNewRecords && (s == Bounce || s == Tracking || s == DMARC)
 }
 
 // followItems starts the wait for a check of each new subject, and drops former subjects.
@@ -259,6 +276,9 @@ func (a *assessment) assessItem(item Item, severity Severity) {
 		p.Code = CodeRecordMissing
 	case f.Result == unchecked, f.assumed:
 		p.Code = CodeNotCheckedYet
+		if f.imported && a.offers(item.Subject) {
+			p.Severity = Tip // nobody waits for a record that the customer was never asked for
+		}
 		a.awaitCheck(p, f.since)
 		return
 	case f.unconfirmed:

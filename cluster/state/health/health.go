@@ -67,7 +67,7 @@ type fact struct {
 	Finding
 	unconfirmed bool
 	assumed     bool  // an admin's import vouches for it
-	imported    bool  // the domain was imported, and this subject has not been right since
+	imported    bool  // see [Health.MarkImported]
 	since       int64 // when Result last changed; 0 if a check found it good
 
 	// visibleAt is when caches have dropped the last confirmed failure, and settledAt when they
@@ -111,6 +111,11 @@ func (o *observation) get(s Subject) fact {
 		}
 	}
 	return fact{Finding: Finding{Subject: s, TTL: assumedTTL}}
+}
+
+// has reports whether anything is stored about s, if only that it awaits a check.
+func (o *observation) has(s Subject) bool {
+	return o.good.has(s) || slices.ContainsFunc(o.facts, func(f fact) bool { return f.Subject == s })
 }
 
 func (o *observation) set(f fact) {
@@ -161,6 +166,7 @@ func (h *Health) Record(c *Check, env *Env) Outcome {
 		return out
 	}
 	h.blind = false
+	h.offerNewRecords(env) // a check may precede the sweep that follows a change of the pool
 	hasMailToLose := env.Verified && !h.isLongSilent(env.Now)
 	record := func(found Finding, item Item) {
 		old := h.get(found.Subject)
