@@ -27,6 +27,10 @@ func (w *reconciler) dropNodeMilterTokens() {
 // ChecksSuspendedClaims reports whether the leader checks a suspended tenant's claims like any others.
 func (st State) ChecksSuspendedClaims() bool { return st.isVersion2() }
 
+// NotesCopiedHosts reports whether checks give tips for copied bounce and link records. v0.10.0 has
+// no text for them.
+func (st State) NotesCopiedHosts() bool { return !st.isVersion2() }
+
 // At version 2, a name belongs only to the tenants of the closest domains, whatever they list. Another
 // tenant's domain that lists it has a stored problem.
 

@@ -33,6 +33,7 @@ const (
 	indexByRotation                // by the rotations that have left a request
 	indexByOrgDomain               // domains that may pass SPF, by organizational domain and tenant
 	indexBounceOnlyClaims          // likewise; see [Domain.isBounceOnlyClaim]
+	indexByCopiedHost              // by host and pool; see [Domain.HasCopiedHost]
 	numIndexes
 )
 
@@ -80,6 +81,11 @@ func (st State) appendIndexKeys(k *indexKeys, d *Domain) {
 	}
 	if s := d.Status(); s != health.Ready {
 		k.add(indexByStatus, string(s), d.ID)
+	}
+	for _, s := range hostSubjects {
+		if d.HasCopiedHost(s) {
+			k.add(indexByCopiedHost, copiedHostPrefix(d.Pool, s), d.ID)
+		}
 	}
 	// The tenant can be missing only in a corrupt snapshot, which is rejected elsewhere.
 	if tenant, ok := st.accounts.Tenant(d.Tenant); ok {

@@ -112,6 +112,7 @@ func Check(
 	// The rest is advice, and comes last in case the queries run out.
 	exists := c.diagnoseRegistration(ctx)
 	if exists {
+		c.noteCopiedHosts() // first, because the state drops the last tips if there are too many
 		c.diagnose(ctx)
 		if d.VerifiedAt == 0 && !c.hasOwnershipProof() {
 			c.preflight(ctx, fromFindings)

@@ -63,6 +63,7 @@ type classification struct {
 	ownServers             []zone.Name    // listed name servers that are the domain's
 	pointsToDomainID       state.ID
 	hasWrongTags           bool // a corrupt key record has the right p= tag
+	isCopiedHost           bool // the pool's mail or web records are there in place of the CNAME
 	isInconclusive         bool // the status is unknown through no fault of the customer
 	// fromWildcard is set if the answer was synthesized instead of coming from the name itself.
 	fromWildcard bool
@@ -137,6 +138,7 @@ func mergeClassifications(all []classification) (merged classification) {
 	for _, v := range all {
 		merged.ttl = max(merged.ttl, v.ttl)
 		merged.copyOf = cmp.Or(merged.copyOf, v.copyOf)
+		merged.isCopiedHost = merged.isCopiedHost || v.isCopiedHost
 		merged.fromWildcard = merged.fromWildcard || v.fromWildcard
 		if v.pointsToDomainID != merged.pointsToDomainID {
 			merged.pointsToDomainID = state.ID{} // one server must not end a tenant's ownership
@@ -203,6 +205,7 @@ func (c *checker) classifyServerView(r state.CustomerRecord, view dnsprobe.Serve
 				v.pointsToDomainID = rival.ID
 			}
 		}
+		v.isCopiedHost = v.status == statusFound
 	}
 	if v.misconfig == misconfigSwappedTarget && v.fromWildcard {
 		// The customer's *._domainkey record answers for a missing selector.
@@ -354,6 +357,21 @@ func (c *checker) classifyPastedKey(v *classification, r state.CustomerRecord, r
 func (c *checker) keyInSlot(r state.CustomerRecord) string {
 	slot, _ := c.domain.SlotOf(r)
 	return slot.Key.Payload
+}
+
+// noteCopiedHosts adds a tip for each host that works only while the pool keeps its records.
+func (c *checker) noteCopiedHosts() {
+	for _, r := range c.records {
+		if r.status != statusFound || !r.isCopiedHost || !c.st.NotesCopiedHosts() {
+			continue
+		}
+		code := health.CodeBounceCopied
+		if r.Purpose == state.PurposeTracking {
+			code = health.CodeTrackingCopied
+		}
+		c.addTip(code, "name", c.relativeToCustomerZone(r.Owner),
+			"value", formatTargetForProvider(r.Value, c.zoneServers()))
+	}
 }
 
 // noteTestingKeys adds a tip for each pasted key with t=y. Such a key counts as found, because its

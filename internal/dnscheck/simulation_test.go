@@ -30,6 +30,7 @@ const startTime = 1767225600
 var baseState = sync.OnceValue(func() state.State {
 	sim := &simulation{now: startTime, st: state.Empty()}
 	sim.mustApply(state.SetSettings{Settings: state.Settings{ClusterID: "lab", Brand: "letters"}})
+	sim.mustApply(state.SetStorageVersion{StorageVersion: state.StorageVersion{Number: state.MaxStorageVersion}})
 	sim.mustApply(platform.PutZone{Apex: mustName("letters.test"), Contact: mustName("hostmaster.letters.test")})
 	sim.mustApply(platform.PutZone{Apex: mustName("letters.example"), Contact: mustName("hostmaster.letters.test")})
 	sim.mustApply(platform.PutNameServer{

@@ -448,6 +448,11 @@ func (h *Health) IsMissing(s Subject) bool {
 // CopyAt returns the key of which the record s is a TXT copy, or 0.
 func (h *Health) CopyAt(s Subject) KeyHash { return h.get(s).CopyOf }
 
+// HasTip reports whether the last check gave a tip with the given code, even if a problem hides it.
+func (h *Health) HasTip(code string) bool {
+	return slices.ContainsFunc(h.tips, func(tip Advice) bool { return tip.Code == code })
+}
+
 // TTL returns how long caches may keep the incorrect answer or the copy at s, in seconds.
 func (h *Health) TTL(s Subject) int64 { return int64(h.get(s).TTL) }
 

@@ -87,6 +87,8 @@ const (
 	CodeKeyCopied          = "key-copied"                          // replace the TXT copy with the CNAME
 	CodeStolenKeyPublished = "stolen-key-published"                // delete the TXT copy of a leaked key
 	CodeKeyCopyObsolete    = "key-copy-obsolete"                   // a tip: delete the TXT record of an old key
+	CodeBounceCopied       = "bounce-copied"                       // a tip: replace the copied records with the CNAME
+	CodeTrackingCopied     = "tracking-copied"                     // likewise
 	CodeWildcardUnchecked  = conflictPrefix + "wildcard-unchecked" // a tip, until a check is answered
 	CodeSubdomainsUnknown  = conflictPrefix + "subdomains-unknown" // likewise
 

@@ -120,6 +120,7 @@ var deletionAdviceCodes = [...]string{
 	"key-duplicated", "ns-delegated-elsewhere", "ns-extra-nameservers", "conflict-bounce-mx",
 	"conflict-other-records", "dmarc-multiple-records", "record-obsolete", "undo-how", "undo-dmarc",
 	"key-testing", "stolen-key-published", "transferred-stolen-key-published", "key-copy-obsolete",
+	"bounce-copied", "tracking-copied",
 }
 
 // AdvisesDeletingRecord reports whether the message with the given code asks a customer to delete
