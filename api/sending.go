@@ -35,9 +35,10 @@ type Sender struct {
 	Action           SendAction     `json:"action" enum:"send,fallback,defer,reject" doc:"send: use the customer's address. fallback: use fallback_address. defer: keep the message, and ask again later. reject: do not send it, because the tenant is suspended or deleted."`
 	FallbackAddress  *string        `json:"fallback_address" example:"via-acme@notify.example" doc:"Address for the From header. Null unless the action is fallback."`
 	SigningTenant    *string        `json:"signing_tenant" example:"acme" doc:"Tenant to name when you request the keys for the From address. For fallback, it is the platform's own tenant. Null for defer and reject."`
+	Pool             *string        `json:"pool" example:"default" doc:"Pool whose mail servers must send the message. For fallback, it is the pool of the fallback domain. Null for defer and reject."`
 	OwnsDomain       bool           `json:"owns_domain" doc:"Whether the tenant has proven that it controls the domain. If not, put the customer's address in Reply-To only if you have confirmed it yourself."`
-	ReturnPathDomain *string        `json:"return_path_domain" example:"mailer-bounce-iegg.customer.example" doc:"Domain for the bounce address (MAIL FROM). If it is null, use your own."`
-	TrackingDomain   *string        `json:"tracking_domain" example:"links-iegg.customer.example" doc:"Host for tracked links. If it is null, use your own."`
+	ReturnPathDomain *string        `json:"return_path_domain" example:"mailer-bounce-iegg.customer.example" doc:"Domain for the bounce address (MAIL FROM). It is null if it might not resolve or pass SPF, as for 61 minutes after a move to another pool. Then use your own."`
+	TrackingDomain   *string        `json:"tracking_domain" example:"links-iegg.customer.example" doc:"Host for tracked links. It is null if it might not resolve or get a certificate, as when the customer lacks its record. Then use your own."`
 	Problem          *DomainProblem `json:"problem" doc:"Reason why mail cannot be sent from the customer's address. Null for send."`
 }
 

@@ -30,8 +30,8 @@ type SigningDocument struct {
 	Lease      Lease        `json:"lease,omitzero"`
 
 	Unverifiable     bool   `json:"unverifiable,omitempty" doc:"Whether receivers currently cannot verify the domain's signatures, because the customer's DNS lacks the record. Sign anyway: a failing signature is no worse than none."`
-	ReturnPathDomain string `json:"return_path_domain,omitempty" example:"bounce.send.customer.example" doc:"Host to use in the bounce address (MAIL FROM): the customer's if its record was found, and otherwise the platform's. Omitted for a delegated domain whose delegation was not found; use your own host in that case."`
-	TrackingDomain   string `json:"tracking_domain,omitempty" example:"click.send.customer.example" doc:"Tracking host to use in links. Omitted under the same condition as return_path_domain."`
+	ReturnPathDomain string `json:"return_path_domain,omitempty" example:"bounce.send.customer.example" doc:"Host to use in the bounce address (MAIL FROM): the customer's if its record was found, and otherwise the platform's. Omitted if it might not resolve or pass SPF, as for about an hour after a move to another pool. Then use your own."`
+	TrackingDomain   string `json:"tracking_domain,omitempty" example:"click.send.customer.example" doc:"Tracking host to use in links. Omitted if it might not resolve or get a certificate. Then use your own."`
 	SPFAligns        bool   `json:"spf_aligns" doc:"Whether SPF passes for the From domain when return_path_domain is used."`
 	NoKeyReason      string `json:"no_key_reason,omitempty" doc:"Reason why no key is available yet. Defer the message."`
 	UsesImportedKey  bool   `json:"uses_imported_key,omitempty" doc:"Whether the domain signs with an imported key, which other domains may share. Tokens limited to a tenant or to pools receive no keys until the domain's first rotation."`
@@ -197,7 +197,7 @@ type FromDomainKeys struct {
 	Selectors        []SigningSelector `json:"selectors" nullable:"false" doc:"Active keys, without their private parts. If empty, stop signing and delete earlier keys."`
 	UsesImportedKey  bool              `json:"uses_imported_key,omitempty" doc:"Whether signing_domain signs with an imported key. Tokens limited to a tenant or to pools receive no selectors, and no_key_action is defer."`
 	Emergency        bool              `json:"emergency,omitempty" doc:"Whether signing_domain has a leaked key that is about to be revoked. Load these keys before others. No item announces the end of the emergency."`
-	NoKeyAction      string            `json:"no_key_action,omitempty" enum:"defer,reject" doc:"Action to take if selectors is empty. defer: the domain lacks its records or a key, or uses an imported key that this token may not use. reject: the tenant is suspended. If it is omitted too, no domain signs for the From domain: delete what you have stored for it."`
+	NoKeyAction      string            `json:"no_key_action,omitempty" enum:"defer,reject" doc:"Action to take if selectors is empty. defer: the domain lacks its records or a key, has left this token's pools, or uses an imported key that this token may not use. reject: the tenant is suspended. If it is omitted too, no domain signs for the From domain: delete what you have stored for it."`
 	ThisNameOnly     bool              `json:"this_name_only,omitempty" doc:"Always true: no item applies to subdomains. Signers written for v0.10.0 need it."`
 }
 

@@ -101,7 +101,8 @@ type Domain struct {
 	DeletedBy     string // the actor that scheduled the deletion
 	DeleteAt      int64  // when a pending or deleting domain expires, or 0
 	PoolChangedAt int64  // when the domain last moved to another pool, or 0
-	// FormerPools lets a stolen token be traced to domains that have left its pools.
+	// FormerPools lets a stolen token be traced to domains that have left its pools. It also tells
+	// which mail servers must defer the domain's mail, and whose SPF record may be cached.
 	FormerPools []FormerPool
 	// LeakCachedUntil is when caches will have dropped the leaked keys that were revoked, and the
 	// extra records that a transfer removed. It is 0 if there were none.

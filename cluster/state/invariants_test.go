@@ -60,6 +60,9 @@ func checkSigningDomains(t fataler, st State) {
 		all = append(all, d)
 		senders[d.Tenant] = TenantDomainFilter(d.Tenant)
 		senders["pool "+d.Pool] = DomainFilter{AnyTenant: true, Pools: []string{d.Pool}}
+		for _, p := range d.FormerPools {
+			senders["pool "+p.ID] = DomainFilter{AnyTenant: true, Pools: []string{p.ID}}
+		}
 		if below, err := d.Name.Child("below"); err == nil {
 			from[below] = true
 		}
@@ -111,7 +114,8 @@ func signingDomainByScan(st State, all []*Domain, from zone.Name,
 		if !s.AnyTenant && (!d.IsClaim() || d.State == DomainPending && !tenant.Suspended) {
 			waits = waits || d.lists(from) || isInZone
 		}
-		if waits && (s.Allows(d) || tenant.Suspended && s.AllowsTenant(d.Tenant)) {
+		hasLeft := slices.ContainsFunc(s.Pools, func(id string) bool { return d.formerPool(id).ID != "" })
+		if waits && (s.Allows(d) || (tenant.Suspended || hasLeft) && s.AllowsTenant(d.Tenant)) {
 			reason = max(reason, UnsignedAwaitingRecords)
 		}
 		switch {
@@ -119,7 +123,7 @@ func signingDomainByScan(st State, all []*Domain, from zone.Name,
 		case !s.AllowsTenant(d.Tenant), s.AnyTenant && !slices.Contains(owners, d.Tenant):
 		case tenant.Suspended:
 			reason = UnsignedSuspended
-		case s.Allows(d) && !(s.AnyTenant && d.yieldsToCloserDomain(from)):
+		case (s.Allows(d) || hasLeft) && !(s.AnyTenant && d.yieldsToCloserDomain(from)):
 			signers = append(signers, d)
 		}
 	}
@@ -132,7 +136,8 @@ func signingDomainByScan(st State, all []*Domain, from zone.Name,
 	if len(signers) > 0 {
 		reason = UnsignedAwaitingRecords
 	}
-	if signers = slices.DeleteFunc(signers, (*Domain).FailsDMARC); len(signers) == 0 {
+	signers = slices.DeleteFunc(signers, func(d *Domain) bool { return d.FailsDMARC() || !s.Allows(d) })
+	if len(signers) == 0 {
 		return nil, reason
 	}
 	return slices.MinFunc(signers, func(a, b *Domain) int {

@@ -8,6 +8,7 @@ import (
 	"authd/cluster/state/accounts"
 	"authd/cluster/state/health"
 	"authd/cluster/state/platform"
+	"authd/keys"
 	"authd/zone"
 )
 
@@ -48,8 +49,9 @@ type SendDecision struct {
 // A Route describes how to send mail so that it has an aligned DKIM signature that verifies.
 type Route struct {
 	Signer           *Domain
-	ReturnPathDomain string // the domain for MAIL FROM, or "" if there is none
-	TrackingDomain   string // the host for links, or "" if there is none
+	ReturnPathDomain string // the domain for MAIL FROM, or "" if none is known to work
+	SPFAligns        bool   // ReturnPathDomain is in the customer's domain (RFC 7489, section 3.1.2)
+	TrackingDomain   string // the host for links, or "" if none is known to work
 }
 
 // DecideSending decides how to send a message at the Unix time now. It follows the domain's stored
@@ -78,7 +80,7 @@ func (st State) DecideSending(q SendQuery, now int64) SendDecision {
 	problem, isBlocked := out.Domain.blocker(q.From, out.OwnsDomain && out.Domain == choice.Signer)
 	if !isBlocked {
 		out.Action = ActionSend
-		out.Route = st.route(out.Domain, now)
+		out.Route = st.Route(out.Domain, now)
 		return out
 	}
 	out.Problem = problem
@@ -133,25 +135,79 @@ func (d *Domain) blocker(from zone.Name, isOwner bool) (health.Problem, bool) {
 	return health.Problem{}, false
 }
 
-// route returns the route for mail that d signs at the Unix time now.
-func (st State) route(d *Domain, now int64) Route {
-	// A host is left out while caches may deny its restored record.
-	host := func(p RecordPurpose, s health.Subject) string {
-		if from, ok := d.health.Present(s); ok && now < from+st.timeJumps.Total {
-			return ""
-		}
-		name, _ := d.WorkingHostFor(p)
-		return name
-	}
+// Route returns the route for mail that d signs at the Unix time now. It is the only source of the
+// hosts that applications and mail servers are told to use. Its return path resolves, and passes SPF
+// for the servers of d's pool. Its link host resolves, and is allowed a certificate.
+//
+// The passing of time can add a host, but never removes one. A route may therefore be cached for as
+// long as the state is the same.
+func (st State) Route(d *Domain, now int64) Route {
 	route := Route{Signer: d}
 	pool, _ := st.platformConfig.Pool(d.Pool)
-	if len(pool.MX) > 0 {
-		route.ReturnPathDomain = host(PurposeBounce, health.Bounce)
+	if st.hostResolves(d, health.Bounce, d.Targets.Bounce, now) && st.mailRecordsResolve(pool) &&
+		!st.mayHaveFormerSPFCached(d, now) {
+		route.ReturnPathDomain, route.SPFAligns = d.WorkingHostFor(PurposeBounce)
 	}
-	if usesTrackingHost(pool) {
-		route.TrackingDomain = host(PurposeTracking, health.Tracking)
+	// Targets in a platform zone get no certificates, because they would share one quota at the CA.
+	host, isCustomers := d.WorkingHostFor(PurposeTracking)
+	hasAddress := usesTrackingHost(pool) && !st.isInZoneDown(pool.TrackingCNAME)
+	if isCustomers && hasAddress && st.hostResolves(d, health.Tracking, d.Targets.Tracking, now) &&
+		st.isTrackingCertAssured(d, now) {
+		route.TrackingDomain = host
 	}
 	return route
+}
+
+// hostResolves reports whether resolvers reach authd's records for the host that
+// [Domain.WorkingHostFor] names. In CNAME mode, s is the customer's record, which points to target.
+func (st State) hostResolves(d *Domain, s health.Subject, target zone.Target, now int64) bool {
+	if d.Mode == zone.ModeDelegated {
+		for i, server := range d.Servers {
+			if _, ok := d.health.Present(health.Delegation(i)); ok && !st.isZoneDown(server.Platform) {
+				return true
+			}
+		}
+		return false
+	}
+	visibleAt, isPresent := d.health.Present(s)
+	isDeniedByCaches := isPresent && now < visibleAt+st.timeJumps.Total
+	link, _ := d.health.Link(s, keys.Active, "") // partial if some of the customer's servers lack the record
+	return !isDeniedByCaches && link != keys.Partial && !st.isZoneDown(target.Platform)
+}
+
+// mailRecordsResolve reports whether p has an MX host and SPF mechanisms, and needs no platform zone
+// for them that is down.
+func (st State) mailRecordsResolve(p *platform.Pool) bool {
+	if parts := p.Answers().Includes(); len(parts) > 1 && st.isInZoneDown(parts[0].Owner) {
+		return false // the record is split
+	}
+	for _, mechanism := range p.SPF {
+		if host, ok := strings.CutPrefix(mechanism, "include:"); ok {
+			if n, err := zone.ParseHost(host); err == nil && st.isInZoneDown(n) {
+				return false
+			}
+		}
+	}
+	return len(p.SPF) > 0 && slices.ContainsFunc(p.MX, func(mx zone.MX) bool { return !st.isInZoneDown(mx.Host) })
+}
+
+// isInZoneDown reports whether n, which may be empty, is in a platform zone that does not resolve.
+func (st State) isInZoneDown(n zone.Name) bool {
+	if n == "" {
+		return false
+	}
+	p := st.platformConfig.EnclosingZone(n)
+	return p != nil && p.UnresolvableSince != 0
+}
+
+// mayHaveFormerSPFCached reports whether receivers may still have the SPF record of a pool that d
+// has left, which need not list the servers of its new pool. It errs on the safe side for a domain
+// that has only stopped cosigning for another pool.
+func (st State) mayHaveFormerSPFCached(d *Domain, now int64) bool {
+	return slices.ContainsFunc(d.FormerPools, func(p FormerPool) bool {
+		hadSPF := d.VerifiedAt <= p.Until || d.Imported
+		return p.ID != d.Pool && hadSPF && now < st.UnixTime(p.KeyTime)+zone.TTLMail+keys.ClockSkewMargin
+	})
 }
 
 // While a customer's address is unusable, its tenant can send from the fallback address of the
@@ -165,7 +221,7 @@ func (st State) FallbackRoute(p *platform.Pool, now int64) Route {
 	if _, isBlocked := d.blocker(p.Fallback.Domain, true); isBlocked {
 		return Route{}
 	}
-	return st.route(d, now)
+	return st.Route(d, now)
 }
 
 // fallbackSigner returns the domain that signs the fallback mail of p, or nil. It may lack its

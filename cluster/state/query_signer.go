@@ -61,6 +61,14 @@ func (f DomainFilter) AllowsPool(pool string) bool {
 	return f.AnyPool || slices.Contains(f.Pools, pool)
 }
 
+// allowsAnyPoolOf reports whether the pool of d or one of its former pools matches f. Mail can still
+// reach the servers of a former pool, which get no key, and must not send it unsigned.
+func (f DomainFilter) allowsAnyPoolOf(d *Domain) bool {
+	return f.AllowsPool(d.Pool) || slices.ContainsFunc(d.FormerPools, func(p FormerPool) bool {
+		return f.AllowsPool(p.ID)
+	})
+}
+
 // CanUseKey reports whether the holder of t may read k, a key of d, or have a node sign with it.
 // It is the whole policy, and denies whatever it does not list, including a nil token. It ignores
 // the key's stage, the domain's state and the token's expiry.
@@ -148,7 +156,7 @@ type UnsignedReason uint8
 // UnsignedNoDomain is permanent, whereas UnsignedAwaitingRecords is temporary.
 const (
 	UnsignedNoDomain        UnsignedReason = iota // none of the sender's domains covers the name
-	UnsignedAwaitingRecords                       // a domain lacks its records or was deleted; see [Choice.Awaited]
+	UnsignedAwaitingRecords                       // [Choice.Awaited] lacks its records, was deleted or has moved
 	UnsignedSuspended                             // only suspended tenants could sign
 	UnsignedNotListed                             // [Choice.Awaited] could list the name, but does not
 )
@@ -158,7 +166,8 @@ type Choice struct {
 	// Signer is the domain whose key signs the mail. If it is nil, Reason says why.
 	Signer *Domain
 	Reason UnsignedReason
-	// Awaited is a domain that may sign once it has its records, is restored or lists the name.
+	// Awaited is a domain that may sign once it has its records, is restored, lists the name or
+	// returns to a former pool.
 	Awaited *Domain
 	// Intended is the named tenant's domain, in any state, that is closest to sending from the name.
 	// It is Signer if there is one.
@@ -217,8 +226,8 @@ func (st State) candidates(ids []ID, s DomainFilter) []*Domain {
 
 // ChooseListed chooses among the verified domains in s that list the From: domain from. It prefers
 // one that can send, then one whose key receivers can find, the closest name, and the earliest
-// verified. Mail waits for a domain that [Domain.FailsDMARC]. No other domain affects the result, so
-// the change feed can follow it name by name.
+// verified. Mail waits for a domain that [Domain.FailsDMARC], or has left the pools in s. No other
+// domain affects the result, so the change feed can follow it name by name.
 func (st State) ChooseListed(from zone.Name, s DomainFilter) (c Choice) {
 	ids := st.listings(from)
 	c.Owners = st.tenantsOf(ids)
@@ -228,8 +237,8 @@ func (st State) ChooseListed(from zone.Name, s DomainFilter) (c Choice) {
 		case d.State != DomainVerified, s.AnyTenant && !slices.Contains(c.Owners, d.Tenant):
 		case st.isDomainTenantSuspended(d):
 			isSuspended = true // in any pool, because the tenant may send through any mail server
-		case !s.AllowsPool(d.Pool), s.AnyTenant && d.yieldsToCloserDomain(from):
-		case d.FailsDMARC():
+		case !s.allowsAnyPoolOf(d), s.AnyTenant && d.yieldsToCloserDomain(from):
+		case !s.AllowsPool(d.Pool), d.FailsDMARC():
 			if c.Awaited == nil || d.isBetterSigner(c.Awaited, from) {
 				c.Awaited = d
 			}
@@ -267,7 +276,7 @@ func (st State) ChooseDomain(from zone.Name, s DomainFilter) Choice {
 		}
 		switch isSuspended := st.isDomainTenantSuspended(d); {
 		case d.IsClaim() && (isSuspended || d.State == DomainDeleting):
-		case !isSuspended && !s.AllowsPool(d.Pool):
+		case !isSuspended && !s.allowsAnyPoolOf(d):
 		case c.Awaited == nil || d.needsFewerSteps(c.Awaited, from):
 			c.Awaited = d
 		}

@@ -23,23 +23,41 @@ const (
 	// maxTrackingHostScan limits the verified domains under one registered domain that are counted,
 	// so that the scan takes a few milliseconds.
 	maxTrackingHostScan = 20_000
+	// maxTrackingHostScanPerMessage is the lower limit for answers that each message needs. The CA
+	// takes 20 weeks to admit that many hosts.
+	maxTrackingHostScanPerMessage = 1000
 )
 
 // DomainOfTrackingHost returns the domain whose tracking host is host. The domain must have been
-// verified and not be scheduled for deletion, and the customer's DNS must still have the host's
-// CNAME or the delegation.
+// verified, and the customer's DNS must still have the host's CNAME or the delegation. A deleted
+// domain counts until it is purged, because the links in its mail still resolve. Of several domains,
+// it returns the first to be allowed a certificate.
 func (st State) DomainOfTrackingHost(host zone.Name) (*Domain, bool) {
+	var first *Domain
 	for _, id := range st.indexes[indexOnceVerifiedByName].lookup(host.Parent()) {
 		// The host is one label below its domain.
 		d, ok := st.Domain(id)
-		if !ok || d.State == DomainDeleting || d.VerifiedAt == 0 || d.Mode == zone.ModeDelegated && !d.ownsZone() {
+		if !ok || d.VerifiedAt == 0 || d.Mode == zone.ModeDelegated && !d.ownsZone() {
 			continue
 		}
-		if used, isCustomers := d.WorkingHostFor(PurposeTracking); isCustomers && used == host.Host() {
-			return d, true
+		used, isCustomers := d.WorkingHostFor(PurposeTracking)
+		if isCustomers && used == host.Host() && (first == nil || d.VerifiedAt < first.VerifiedAt) {
+			first = d
 		}
 	}
-	return nil, false
+	return first, first != nil
+}
+
+// isTrackingCertAssured reports whether the tracking host of d, a verified domain, is allowed a
+// certificate at the Unix time now. It reports false if finding out would take too long.
+func (st State) isTrackingCertAssured(d *Domain, now int64) bool {
+	count := 0
+	for range st.indexes[indexOnceVerifiedByName].scan(cmp.Or(d.RegisteredDomain, d.Name).SortKey(), "") {
+		if count++; count > maxTrackingHostScanPerMessage {
+			return false
+		}
+	}
+	return count <= maxWeeklyCertsPerRegisteredDomain || st.TrackingCertAllowedAt(d) <= now
 }
 
 // TrackingCertAllowedAt returns the time, in Unix seconds, from which web servers may obtain a

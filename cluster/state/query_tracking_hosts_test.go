@@ -50,7 +50,11 @@ func TestTrackingHostRequiresObservedRecord(t *testing.T) {
 	f.mustApply(f.newDNSCheck(cname))
 	f.mustApply(DeleteDomain{ID: cname})
 	f.mustApply(DeleteDomain{ID: delegated})
-	check("domain deleted", false, "links-cxas.customer.test", "click.send.other.test")
+	check("domain deleted", true, "links-cxas.customer.test", "click.send.other.test")
+	for _, id := range []ID{cname, delegated} {
+		f.mustApplyBatch([]Entry{{At: f.now, Reason: "test", Command: DeleteDomain{ID: id, Immediate: true}}})
+	}
+	check("domain purged", false, "links-cxas.customer.test", "click.send.other.test")
 }
 
 // One customer may have many names under a registered domain, while all customers of the platform
@@ -76,6 +80,12 @@ func TestCertificatesRateLimitedPerRegisteredDomain(t *testing.T) {
 		if got := f.st.TrackingCertAllowedAt(d); got != want {
 			t.Errorf("%s: TrackingCertAllowedAt is %d s after verification, want %d",
 				desc, got-d.VerifiedAt, want-d.VerifiedAt)
+		}
+		if f.st.Route(d, want).TrackingDomain == "" {
+			t.Errorf("%s: the route has no link host once its certificate is allowed", desc)
+		}
+		if want > d.VerifiedAt && f.st.Route(d, want-1).TrackingDomain != "" {
+			t.Errorf("%s: the route has a link host before its certificate is allowed", desc)
 		}
 	}
 	var all []*Domain
@@ -104,4 +114,11 @@ func TestCertificatesRateLimitedPerRegisteredDomain(t *testing.T) {
 	late := addVerified(5001, "late.customer.test")
 	checkAllowedAt(late, late.VerifiedAt, "host added a month later")
 	checkAllowedAt(all[0], all[0].VerifiedAt, "first host, a month later")
+
+	for n := range uint64(maxTrackingHostScanPerMessage) {
+		f.mustApplyBatch([]Entry{{At: f.now, Command: f.newDNSCheck(testID(n + 10_000))}})
+	}
+	if host := f.st.Route(all[0], f.now).TrackingDomain; host != "" {
+		t.Errorf("link host among too many neighbors to count for each message = %s, want none", host)
+	}
 }

@@ -82,6 +82,7 @@ func (h *senderHandler) getSender(ctx context.Context, in *senderInput) (*sender
 	if decision.Action == state.ActionSend || decision.Action == state.ActionFallback {
 		out.CacheControl += senderStaleDirectives
 		out.Body.SigningTenant = &decision.Route.Signer.Tenant
+		out.Body.Pool = &decision.Route.Signer.Pool
 	}
 	if decision.Action == state.ActionFallback {
 		out.Body.FallbackAddress = &decision.FallbackAddress

@@ -101,7 +101,7 @@ func (c *keyCache) put(id state.ID, k keys.Key, r decryptedKey) {
 }
 
 // getReply returns the cached reply to q, or nil if there is none or the state has changed since it
-// was built.
+// was built. Until the next sweep, it may omit a host that has become usable with time.
 func (c *keyCache) getReply(st state.State, q replyCacheKey) *cachedReply {
 	c.mu.Lock()
 	defer c.mu.Unlock()

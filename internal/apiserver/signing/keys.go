@@ -78,10 +78,12 @@ const noSenderDetail = api.CodeSendingTenantRequired + ": the request does not i
 
 // deferralReason explains why mail from the given name waits for c.Awaited. The milter puts it into an
 // SMTP reply, so it must be short.
-func deferralReason(c state.Choice, from zone.Name) string {
+func deferralReason(c state.Choice, from zone.Name, sender state.DomainFilter) string {
 	d := c.Awaited
 	path := "/v1/domains/" + d.ID.String()
 	switch {
+	case !sender.AllowsPool(d.Pool):
+		return "the domain is now in a pool for which this token may not sign; use that pool's mail servers"
 	case c.Reason == state.UnsignedNotListed && d.NeedsAdminToList(from):
 		return "the name is not in from_domains; an admin can list it with PUT " + path + "/from-domains"
 	case c.Reason == state.UnsignedNotListed:
@@ -137,10 +139,9 @@ func (h *keyHandler) fillSigningDocument(req *keyRequest, out *api.SigningDocume
 		}
 	}
 	h.addCosigningKeys(req, out, d)
-	// SPF is checked against the bounce host, so it aligns if that host is in the customer's domain
-	// (RFC 7489, section 3.1.2).
-	out.ReturnPathDomain, out.SPFAligns = d.WorkingHostFor(state.PurposeBounce)
-	out.TrackingDomain, _ = d.WorkingHostFor(state.PurposeTracking)
+	route := req.State.Route(d, request.ClusterTime(req.State, h.Now()))
+	out.ReturnPathDomain, out.SPFAligns = route.ReturnPathDomain, route.SPFAligns
+	out.TrackingDomain = route.TrackingDomain
 	out.UsesImportedKey = signsWithImportedKey(d)
 	out.Unverifiable = !d.SignaturesVerifiable()
 	return nil
@@ -420,7 +421,7 @@ func (h *keyHandler) serveKeys(w http.ResponseWriter, r *http.Request) {
 			return
 		}
 	case c.Reason == state.UnsignedNotListed, c.Reason == state.UnsignedAwaitingRecords:
-		doc.NoKeyReason = deferralReason(c, n)
+		doc.NoKeyReason = deferralReason(c, n, sender)
 	default:
 		h.writeNoSigningDomain(w, c.Reason)
 		return
