@@ -219,7 +219,10 @@ func (sink metricSink) addLeaderStats(l Leader) {
 	sink.addCounters(newDesc("dns_checks_total",
 		"DNS checks of customers' records, by result. Leader only.", "result"), c.Results)
 	sink.addGauge(newDesc("dns_check_lag_seconds",
-		"Time by which the oldest DNS check is overdue. Leader only."), c.Lag.Seconds())
+		"Time by which the oldest DNS check is overdue, outside the slow lane. Leader only."), c.Lag.Seconds())
+	sink.addGauge(newDesc("dns_check_slow_lane_lag_seconds",
+		"Time by which the oldest DNS check of an import or an abandoned domain is overdue. Leader only."),
+		c.SlowLag.Seconds())
 }
 
 // addDomainStats adds the progress of rotations and the number of domains in each state. Every

@@ -61,8 +61,10 @@ const (
 type DNSCheckStats struct {
 	// Results counts the checks since the node started, by result.
 	Results map[string]uint64
-	// Lag is how long the oldest check has been overdue.
+	// Lag is how long the oldest check has been overdue, other than those of SlowLag.
 	Lag time.Duration
+	// SlowLag is the same for imports and abandoned domains. It raises no issue.
+	SlowLag time.Duration
 }
 
 // DNSCheckStats returns the statistics of this node.
@@ -75,6 +77,7 @@ func (l *Leader) DNSCheckStats() DNSCheckStats {
 		t.dnsChecker.mu.Lock()
 		defer t.dnsChecker.mu.Unlock()
 		stats.Lag = t.dnsChecker.lag
+		stats.SlowLag = t.dnsChecker.slowLag
 	}
 	return stats
 }
@@ -94,7 +97,7 @@ type dnsChecker struct {
 	numExpedited int // routine checks that have moved to the recheck lane since the last round
 	// These describe the checks for issues and metrics.
 	blindSince   int64 // since when all checks have been blind, or 0
-	lag          time.Duration
+	lag, slowLag time.Duration
 	numHeld      int
 	summarizedAt int64
 }
@@ -115,6 +118,9 @@ func (c *dnsChecker) run() {
 		if st.Settings().VerificationDisabled != seen.Settings().VerificationDisabled {
 			seen = state.Empty()
 		}
+		c.mu.Lock()
+		c.numVerified = st.DomainCountInState(state.DomainVerified) * max(1, c.checkScale)
+		c.mu.Unlock()
 		successors := map[zone.Name]state.ID{}
 		st.ScanChangedDomains(seen, func(d *state.Domain) {
 			if isNewlyVerified(seen, d, now) {
@@ -192,8 +198,9 @@ func (c *dnsChecker) startDueChecks(now int64) {
 	defer c.mu.Unlock()
 	st := c.Node.State()
 	c.numExpedited = 0
+	scale := max(1, c.checkScale)
 	for l := range numLanes {
-		for range min(maxChecksPerSecond, maxChecksPerLane-c.numRunning[l]) {
+		for range min(maxChecksPerSecond/scale, maxChecksPerLane/scale-c.numRunning[l]) {
 			e := c.next(l, now)
 			if e == nil {
 				break
@@ -204,12 +211,13 @@ func (c *dnsChecker) startDueChecks(now int64) {
 				continue
 			}
 			priority := dnsprobe.PriorityLow
-			if l != laneUnproven {
+			if l == laneRecheck || l == laneRoutine {
 				priority = dnsprobe.PriorityProven
-			} else if e.checkedAt == 0 || e.wantsFull {
+			} else if l == laneUnproven && (e.checkedAt == 0 || e.wantsFull) {
 				priority = dnsprobe.PriorityUnproven
 			}
-			job := checkJob{entry: e, st: st, domain: d, successor: e.successor, isQuick: e.mayBeQuick(d, now)}
+			job := checkJob{entry: e, st: st, domain: d, successor: e.successor}
+			job.isQuick = e.mayBeQuick(d, now, c.routineInterval())
 			ctx, budget := dnsprobe.WithQueryBudget(c.ctx, priority)
 			e.running = &runningCheck{preempt: budget.Release, done: make(chan struct{})}
 			c.numRunning[l]++
@@ -341,10 +349,13 @@ func (c *dnsChecker) finish(job *checkJob, result checkResult) {
 		// The ID spreads the retries. If they came in waves, the server would be idle between them.
 		delay := minCheckInterval - int64(e.id[0])%(minCheckInterval*3/4)
 		isAwaited := e.wantsFull || e.successor != state.ID{} // by a key step, or by mail
-		if e.lane == laneRoutine && !isAwaited {
+		l := e.lane
+		if isAwaited {
+			l = e.awaitedLane()
+		} else if l == laneRoutine {
 			delay = routineRetrySeconds
 		}
-		c.schedule(e, e.lane, now+delay)
+		c.schedule(e, l, now+delay)
 		return
 	}
 	if e.successor == job.successor {
@@ -358,7 +369,7 @@ func (c *dnsChecker) finish(job *checkJob, result checkResult) {
 		c.expedite(e) // the request came during the quick check
 	}
 	if !e.wasBlind {
-		e.overdueSince = 0
+		e.overdueSince, e.slowSince = 0, 0
 		e.heldSince = job.heldSince
 	}
 }
@@ -382,7 +393,7 @@ func (c *dnsChecker) checkSoon(id state.ID) {
 // crowd the recheck lane.
 func (c *dnsChecker) expedite(e *checkEntry) {
 	e.wantsFull = true
-	l := e.lane
+	l := e.awaitedLane()
 	if l == laneRoutine && c.numExpedited+c.queues[laneRecheck].NumBuckets() < maxExpeditedBuckets {
 		l = laneRecheck
 		c.numExpedited++
@@ -531,9 +542,13 @@ func (c *dnsChecker) summarize(now int64) {
 		return
 	}
 	c.summarizedAt = now
-	c.lag, c.numHeld = 0, 0
+	c.lag, c.slowLag, c.numHeld = 0, 0, 0
 	for _, e := range c.entries {
-		if e.overdueSince != 0 && !e.wasBlind { // blindness has its own issue
+		switch {
+		case e.wasBlind: // that has its own issue
+		case e.lane == laneSlow && e.slowSince != 0:
+			c.slowLag = max(c.slowLag, time.Duration(now-e.slowSince)*time.Second)
+		case e.lane != laneSlow && e.overdueSince != 0:
 			c.lag = max(c.lag, time.Duration(now-e.overdueSince)*time.Second)
 		}
 		if e.heldSince != 0 {

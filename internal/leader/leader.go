@@ -103,6 +103,9 @@ type Config struct {
 	// minRoundInterval, if nonzero, slows down the jobs that poll more often than that. Tests that
 	// simulate years set it.
 	minRoundInterval time.Duration
+	// checkScale, if nonzero, divides the capacity of DNS checks, so that each domain of a test stands
+	// for that many.
+	checkScale int
 }
 
 // A Leader runs background jobs, such as key rotation, while its node is the Raft leader. Every
