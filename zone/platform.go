@@ -65,7 +65,7 @@ func RenderPlatform(p PlatformPlan) (*Platform, error) {
 	apex.setName(string(p.Apex))
 	out.apexHash = apex.hash()
 
-	b := blockBuilder{serial: p.Serial}
+	b := blockBuilder{serial: p.Serial, nodesByName: make(map[Name]*draftNode, len(p.Records)+len(p.Includes))}
 	b.addAnchor(anchorPlatformZone, p.Number, p.Apex).flags |= nodeFlagApex
 	for _, step := range []func(*blockBuilder, *PlatformPlan) error{
 		renderSerialTXT, out.renderNameServers, renderSPFIncludes, renderDefaultDMARC, renderOperatorRecords,

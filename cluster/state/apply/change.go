@@ -101,7 +101,11 @@ func FormatList[T any](list []T, format func(T) string) string {
 func RecordFields(sets, except []zone.RRset) Fields {
 	f := Fields{}
 	for _, s := range sets {
-		if i, ok := slices.BinarySearchFunc(except, s, CompareRRsets); ok && EqualRRsets(s, except[i]) {
+		for len(except) > 0 && CompareRRsets(except[0], s) < 0 {
+			except = except[1:]
+		}
+		if len(except) > 0 && EqualRRsets(s, except[0]) {
+			except = except[1:]
 			continue
 		}
 		values := FormatList(s.Data, func(data []byte) string { return formatRDATA(s.Type, data) })

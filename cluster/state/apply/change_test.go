@@ -1,10 +1,13 @@
 package apply
 
 import (
+	"maps"
+	"slices"
 	"strings"
 	"testing"
 
 	"authd/api"
+	"authd/zone"
 )
 
 func TestLongFieldDoesNotHideShortOne(t *testing.T) {
@@ -12,6 +15,34 @@ func TestLongFieldDoesNotHideShortOne(t *testing.T) {
 		after := Fields{"pool": "new", "labels": strings.Repeat("x", size)}
 		if c := NewChange(api.ObjectDomain, "", Fields{"pool": "old"}, after); !c.Updates("pool") {
 			t.Fatalf("with %d bytes of labels, the change lacks the old pool", size)
+		}
+	}
+}
+
+// Each of four RRsets is absent or has one of two TTLs, in each of the two lists.
+func TestRecordFieldsAgreesWithLinearSearch(t *testing.T) {
+	long := strings.Repeat("x", 63) + ".test."
+	lists := [][]zone.RRset{nil}
+	for i, host := range []string{"z.a.test.", "z.a.test.", "z.a." + long, "b." + long} { // in canonical order
+		owner, err := zone.ParseName(host)
+		if err != nil {
+			t.Fatal(err)
+		}
+		for _, list := range lists {
+			for _, ttl := range []uint32{60, 300} {
+				set := zone.RRset{Owner: owner, Type: zone.Type(1000 + i), TTL: ttl, Data: [][]byte{{1}}}
+				lists = append(lists, append(slices.Clip(list), set))
+			}
+		}
+	}
+	for _, sets := range lists {
+		for _, except := range lists {
+			rest := slices.DeleteFunc(slices.Clone(sets), func(s zone.RRset) bool {
+				return slices.ContainsFunc(except, func(e zone.RRset) bool { return EqualRRsets(s, e) })
+			})
+			if got := RecordFields(sets, except); len(got) != len(rest) || !maps.Equal(got, RecordFields(rest, nil)) {
+				t.Fatalf("RecordFields(%v, %v) = %v, want the fields of %v", sets, except, got, rest)
+			}
 		}
 	}
 }

@@ -1,6 +1,7 @@
 package apply
 
 import (
+	"bytes"
 	"cmp"
 	"encoding/binary"
 	"errors"
@@ -86,7 +87,8 @@ func CheckCNAMEExclusive(list, sets []zone.RRset) *Rejection {
 // CompareRRsets orders RRsets by owner in canonical order, then by type.
 func CompareRRsets(a, b zone.RRset) int {
 	if a.Owner != b.Owner {
-		return cmp.Compare(a.Owner.SortKey(), b.Owner.SortKey())
+		var x, y [64]byte // keep most keys off the heap
+		return bytes.Compare(a.Owner.AppendSortKey(x[:0]), b.Owner.AppendSortKey(y[:0]))
 	}
 	return cmp.Compare(a.Type, b.Type)
 }
