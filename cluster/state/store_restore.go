@@ -257,7 +257,7 @@ func (w *reconciler) reconcileRestoredKeys(list []ID, backupRotations []*Rotatio
 				w.keepLiveDomainData(d, current)
 				return resultChanged
 			}
-			recoverRings(d, w.KeyTime())
+			w.recoverKeys(d)
 			d.isUnused = false // It may have been verified since the backup.
 			// Any of its keys may have signed by the time of such an emergency.
 			hasLeak := slices.ContainsFunc(laterEmergencies, func(r *Rotation) bool { return r.selects(d) })
@@ -320,6 +320,24 @@ func (w *reconciler) keepLiveDomainData(d, live *Domain) {
 		w.leak(d, false) // The restore undoes a transfer.
 	}
 	w.visitBeforeLeaving(live, d)
+}
+
+// recoverKeys prepares the keys of d, a domain that only the backup has.
+//
+// If d had no key yet, it may have got one after the backup, which resolvers still have. Its first
+// key waits for that answer alone, because an unused ring's empty records cannot be cached. But if
+// receivers query only secondaries, the time of the restore does not say when the answer changed.
+func (w *reconciler) recoverKeys(d *Domain) {
+	hadKeys := d.hasKeys() || slices.ContainsFunc(d.Rings, func(r Ring) bool { return r.Used })
+	if hadKeys || w.platformConfig.NodesHidden() || w.recoversUnusedRings() {
+		recoverRings(d, w.KeyTime())
+		return
+	}
+	for _, item := range w.healthItems(d) {
+		if item.Subject.LeadsToKey() {
+			d.health.DelayLink(item.Subject, w.goneFromCaches(w.time)-w.timeJumps.Total)
+		}
+	}
 }
 
 // recoverRings restarts the waits of d, a domain that only a backup has. The backup's key clock may

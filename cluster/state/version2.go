@@ -24,6 +24,10 @@ func (w *reconciler) dropNodeMilterTokens() {
 	}
 }
 
+// recoversUnusedRings reports whether a restore marks even a pending domain's rings as used, so that
+// its first key waits for caches however late it is published.
+func (st State) recoversUnusedRings() bool { return st.isVersion2() }
+
 // ChecksSuspendedClaims reports whether the leader checks a suspended tenant's claims like any others.
 func (st State) ChecksSuspendedClaims() bool { return st.isVersion2() }
 

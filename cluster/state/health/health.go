@@ -426,6 +426,13 @@ func (h *Health) Link(s Subject, stage keys.Stage, key string) (link keys.Link, 
 	return keys.Missing, 0
 }
 
+// DelayLink lets no new key start at the record s before the given time, which excludes [Env.Jumps].
+func (h *Health) DelayLink(s Subject, until int64) {
+	f := h.get(s)
+	f.settledAt = max(f.settledAt, until)
+	h.set(f)
+}
+
 // Present reports whether the record s counts as published, and from when no cache denies that. The
 // time excludes [Env.Jumps].
 func (h *Health) Present(s Subject) (from int64, ok bool) {
