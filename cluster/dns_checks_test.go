@@ -56,6 +56,9 @@ func (p parentZoneProber) ZoneCuts(context.Context, dnsprobe.Requester, zone.Nam
 
 func (p parentZoneProber) IsBogus(context.Context, zone.Question) (bool, error) { return false, nil }
 
+// ResolveTXT finds nothing.
+func (p parentZoneProber) ResolveTXT(context.Context, zone.Name) []dnsprobe.RR { return nil }
+
 func (parentZoneProber) NSECDenialTTL(context.Context,
 	dnsprobe.Requester, zone.Name, zone.Name) (time.Duration, error) {
 	return 0, nil

@@ -380,7 +380,7 @@ func (d *Domain) WorkingHostFor(p RecordPurpose) (host string, isCustomers bool)
 	if p == PurposeTracking {
 		subject, name, target = health.Tracking, d.TrackingDomain, d.Targets.Tracking
 	}
-	if _, isPresent := d.health.Present(subject); isPresent || d.Mode == zone.ModeDelegated && d.health.HasProof() {
+	if _, isPresent := d.health.Present(subject); isPresent || d.Mode == zone.ModeDelegated && d.isReachable() {
 		return name().Host(), true
 	}
 	if d.Mode == zone.ModeCNAME {

@@ -60,9 +60,16 @@ func (d *Domain) FailsDMARC() bool {
 // isKeyInDoubt reports whether the record of an active key has a problem that only another check can
 // settle. It reads only the problems, whose changes the feed can follow.
 func (d *Domain) isKeyInDoubt() bool {
-	return slices.ContainsFunc(d.Problems(), func(p health.Problem) bool {
+	return d.Problems().ChecksAreBlocked() || slices.ContainsFunc(d.Problems(), func(p health.Problem) bool {
 		return p.Responsible != health.Customer && slices.Contains(d.activeKeySubjects(), p.Subject)
 	})
+}
+
+// isReachable reports whether receivers get from the customer's DNS to d, even if authd cannot see
+// that.
+func (d *Domain) isReachable() bool {
+	_, isSilent := d.Problems().About(health.Servers)
+	return d.health.HasProof() || isSilent && d.SignaturesVerifiable()
 }
 
 // activeKeySubjects returns the customer's records through which receivers find the active keys.

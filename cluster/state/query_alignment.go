@@ -200,16 +200,30 @@ func (st State) tenantsOfEnclosingDomains(n zone.Name) []string {
 
 // tenantsOf returns the tenants of the verified domains among ids. A domain that has its records
 // displaces one that does not, whose customer may have changed tenants.
+// One that only resolvers have seen for a day yields to one that authd sees.
 func (st State) tenantsOf(ids []ID) []string {
-	var proven, others []string
+	var proven, resolved, others []string
+	isAnySeen := false
 	for _, id := range ids {
-		switch d, _ := st.domains.basicFields(id); {
-		case d.State != DomainVerified:
-		case len(ids) == 1 || st.hasProof(id):
-			proven = append(proven, d.Tenant)
-		default:
-			others = append(others, d.Tenant)
+		head, _ := st.domains.basicFields(id)
+		if head.State != DomainVerified {
+			continue
 		}
+		if len(ids) == 1 {
+			return []string{head.Tenant}
+		}
+		switch d := st.domainUnlessReady(id); {
+		case d == nil || d.health.HasProof():
+			proven = append(proven, head.Tenant)
+			isAnySeen = isAnySeen || d == nil || !d.Problems().ChecksAreBlocked()
+		case d.Problems().ChecksAreBlocked() && d.isReachable():
+			resolved = append(resolved, head.Tenant)
+		default:
+			others = append(others, head.Tenant)
+		}
+	}
+	if !isAnySeen {
+		proven = append(proven, resolved...)
 	}
 	if len(proven) == 0 {
 		return others
@@ -217,16 +231,15 @@ func (st State) tenantsOf(ids []ID) []string {
 	return proven
 }
 
-// hasProof reports whether the customer's DNS still leads to the domain id. It decodes only domains
-// that are not ready.
-func (st State) hasProof(id ID) bool {
+// domainUnlessReady returns the domain id, or nil if it is ready, which saves decoding it.
+func (st State) domainUnlessReady(id ID) *Domain {
 	for s := health.Waiting; s < health.NumStatuses; s++ {
 		if _, ok := st.indexes[indexByStatus].Get(string(s) + id.tableKey()); ok {
 			d, _ := st.Domain(id)
-			return d.health.HasProof()
+			return d
 		}
 	}
-	return true
+	return nil
 }
 
 // tenantsOfBounceHost returns the tenants of the verified domains whose bounce record was found

@@ -151,6 +151,7 @@ func commandsOfRemainingTypes(f *fixture) []Command {
 		DeleteDomain{ID: testID(2)},
 		RestoreDomain{ID: testID(2)},
 		dnsCheck,
+		f.newSilentCheck(testID(5), !f.st.isVersion2()),
 		accounts.PatchTenant{ID: "zeta", Suspended: new(false)},
 		TransferDomain{testID(3), "zeta"},
 		SetRecords{

@@ -28,6 +28,9 @@ func (w *reconciler) dropNodeMilterTokens() {
 // its first key waits for caches however late it is published.
 func (st State) recoversUnusedRings() bool { return st.isVersion2() }
 
+// StoresKeyResolves reports whether a check may set [health.Check.KeyResolves].
+func (st State) StoresKeyResolves() bool { return !st.isVersion2() }
+
 // ChecksSuspendedClaims reports whether the leader checks a suspended tenant's claims like any others.
 func (st State) ChecksSuspendedClaims() bool { return st.isVersion2() }
 

@@ -26,6 +26,7 @@ type Prober interface {
 	Trace(ctx context.Context, r dnsprobe.TraceRequest) ([]dnsprobe.Trace, error)
 	ZoneCuts(ctx context.Context, requester dnsprobe.Requester, name, ancestor zone.Name) ([]zone.Name, error)
 	IsBogus(ctx context.Context, q zone.Question) (bool, error)
+	ResolveTXT(ctx context.Context, name zone.Name) []dnsprobe.RR
 	NSECDenialTTL(ctx context.Context, requester dnsprobe.Requester, apex, name zone.Name) (time.Duration, error)
 }
 
@@ -93,6 +94,7 @@ func Check(
 		c.findHighestSignableName(ctx)
 		return health.Check{
 			Findings:               []health.Finding{silent},
+			KeyResolves:            silent.Advice.Code == "nameservers-unreachable" && c.keyResolves(ctx),
 			SigningScopeLabelCount: uint8(c.signingScope.NumLabels()),
 		}, nil
 	case err != nil:
@@ -135,6 +137,28 @@ func Check(
 		check.Provider = p.Name
 	}
 	return check, nil
+}
+
+// keyResolves reports whether a resolver finds the key with which the domain signs. It does not ask
+// once silence has stopped the mail, because the answer could change nothing.
+func (c *checker) keyResolves(ctx context.Context) bool {
+	d := c.domain
+	silence, _ := d.Problems().About(health.Servers)
+	hasMailToLose := d.State == state.DomainVerified && silence.Severity != health.Blocking
+	active := d.SigningKeys()
+	if !c.st.StoresKeyResolves() || !hasMailToLose || len(active) == 0 {
+		return false
+	}
+	name, err := zone.ParseName(active[0].Selector + "._domainkey." + d.Name.String())
+	if err != nil {
+		return false
+	}
+	texts := joinTXTRecords(c.prober.ResolveTXT(ctx, name))
+	if len(texts) != 1 { // the result for several is undefined (RFC 6376, section 3.6.2.2)
+		return false
+	}
+	key := publicKeyTag(texts[0])
+	return key != "" && key == publicKeyTag(active[0].Key.Payload)
 }
 
 // CheckQuick reports whether one of the customer's name servers gives the stored result for every

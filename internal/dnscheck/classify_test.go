@@ -37,6 +37,9 @@ func (fixedViewsProber) ZoneCuts(context.Context, dnsprobe.Requester, zone.Name,
 
 func (fixedViewsProber) IsBogus(context.Context, zone.Question) (bool, error) { return false, nil }
 
+// ResolveTXT finds nothing.
+func (fixedViewsProber) ResolveTXT(context.Context, zone.Name) []dnsprobe.RR { return nil }
+
 func (fixedViewsProber) NSECDenialTTL(context.Context,
 	dnsprobe.Requester, zone.Name, zone.Name) (time.Duration, error) {
 	return 0, nil

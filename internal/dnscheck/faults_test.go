@@ -99,6 +99,9 @@ func (*faultyDNS) StartAtTLD(ctx context.Context, _ dnsprobe.Requester, _ zone.N
 
 func (*faultyDNS) IsBogus(context.Context, zone.Question) (bool, error) { return false, nil }
 
+// ResolveTXT finds nothing.
+func (*faultyDNS) ResolveTXT(context.Context, zone.Name) []dnsprobe.RR { return nil }
+
 func (f *faultyDNS) NSECDenialTTL(context.Context, dnsprobe.Requester, zone.Name, zone.Name) (time.Duration, error) {
 	return 0, f.cutsErr
 }

@@ -55,6 +55,9 @@ func (txtProber) ZoneCuts(context.Context, dnsprobe.Requester, zone.Name, zone.N
 
 func (txtProber) IsBogus(context.Context, zone.Question) (bool, error) { return false, nil }
 
+// ResolveTXT finds nothing.
+func (txtProber) ResolveTXT(context.Context, zone.Name) []dnsprobe.RR { return nil }
+
 func (txtProber) NSECDenialTTL(context.Context, dnsprobe.Requester, zone.Name, zone.Name) (time.Duration, error) {
 	return 0, nil
 }

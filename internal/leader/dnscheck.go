@@ -249,6 +249,13 @@ func (c *dnsChecker) check(ctx context.Context, budget *dnsprobe.QueryBudget, jo
 	if job.isQuick && dnscheck.CheckQuick(ctx, c.Prober, job.st, job.domain) && !budget.ServerBusy() {
 		return checkUnchanged, nil
 	}
+	if errors.Is(context.Cause(ctx), dnsprobe.ErrBudgetExhausted) {
+		// A full check could not even reach the top-level domain now, and would blame a firewall.
+		c.mu.Lock()
+		defer c.mu.Unlock()
+		job.entry.wantsFull = true
+		return checkPostponed, dnsprobe.ErrBudgetExhausted
+	}
 	job.isQuick = false
 	seen, err := dnscheck.Check(ctx, c.Prober, job.st, job.domain, job.successor)
 	switch {
@@ -296,7 +303,7 @@ func (c *dnsChecker) admit(job *checkJob, seen health.Check) (state.RecordDNSChe
 	defer c.mu.Unlock()
 	isExempt := seen.Requested || seen.PointsToOtherTenant
 	if confirmsFailure && !isExempt && !c.allowFailure(job.entry, now) {
-		job.heldSince = d.Health().UnconfirmedSince()
+		job.heldSince = cmp.Or(d.Health().UnconfirmedSince(), job.entry.heldSince, now)
 		command.Check.MayConfirm = false
 		changes, confirmsFailure = st.PreviewDNSCheck(command, now)
 	}

@@ -3,6 +3,7 @@ package leader
 import (
 	"cmp"
 	"context"
+	"encoding/base64"
 	"encoding/binary"
 	"flag"
 	"fmt"
@@ -132,7 +133,8 @@ func (in *oldInternet) add(kind string, count int) (ids []state.ID) {
 		c := state.AddDomain{Name: name, Mode: zone.ModeCNAME, Tenant: tenant, Pool: "default",
 			RegisteredDomain: name, PurchasedDomain: name, Imported: kind == "import"}
 		binary.BigEndian.PutUint64(c.ID[:8], uint64(n)*0x9e3779b97f4a7c15)
-		c.Keys = []keys.Key{{Payload: "v=DKIM1; k=rsa; p=" + c.ID.String(), SealedPrivateKey: []byte("sealed")}}
+		record := "v=DKIM1; k=rsa; p=" + base64.StdEncoding.EncodeToString(c.ID[:])
+		c.Keys = []keys.Key{{Payload: record, SealedPrivateKey: []byte("sealed")}}
 		in.apply(accounts.AddTenant{ID: tenant, Name: tenant}, c)
 		if !isClaim && kind != "left" {
 			in.addCustomerRecords(c.ID)

@@ -150,6 +150,9 @@ func (c *fakeCustomerDNS) ZoneCuts(context.Context, dnsprobe.Requester, zone.Nam
 // IsBogus implements dnscheck.Prober.
 func (c *fakeCustomerDNS) IsBogus(context.Context, zone.Question) (bool, error) { return false, nil }
 
+// ResolveTXT finds nothing.
+func (c *fakeCustomerDNS) ResolveTXT(context.Context, zone.Name) []dnsprobe.RR { return nil }
+
 // NSECDenialTTL implements dnscheck.Prober.
 func (*fakeCustomerDNS) NSECDenialTTL(context.Context,
 	dnsprobe.Requester, zone.Name, zone.Name) (time.Duration, error) {

@@ -163,6 +163,9 @@ func (simulatedProber) ZoneCuts(context.Context, dnsprobe.Requester, zone.Name, 
 	return nil, nil
 }
 func (simulatedProber) IsBogus(context.Context, zone.Question) (bool, error) { return false, nil }
+
+// ResolveTXT finds nothing.
+func (simulatedProber) ResolveTXT(context.Context, zone.Name) []dnsprobe.RR { return nil }
 func (simulatedProber) NSECDenialTTL(context.Context, dnsprobe.Requester, zone.Name, zone.Name) (time.Duration, error) {
 	return 0, nil
 }

@@ -254,11 +254,36 @@ func (a *assessment) assessServers() {
 		a.awaitCheck(Problem{Advice: f.Advice, Subject: Servers, Severity: Warning}, f.since)
 	case f.Result == Partial:
 		a.add(Problem{f.Advice, Servers, Warning, Customer, 0})
-	case f.Result == Bad && (!a.Verified || a.isLongSilent(a.Now)):
+	case a.checksAreBlocked():
+		p := Problem{Advice{Code: CodeProviderBlocksChecks}, Servers, Warning, Operator, 0}
+		if !a.isLongSilent(a.Now) {
+			p.Until = f.since + silenceTimeout // when the proof lapses
+		}
+		if end := a.resolvedUntil + checkTimeout; a.resolvedUntil != stillResolves {
+			p.Until = min(cmp.Or(p.Until, end), end)
+		}
+		a.add(p)
+	case f.Result == Bad && (!a.Verified || a.isStoppedBySilence(a.Now)):
 		a.add(Problem{f.Advice, Servers, Blocking, Customer, 0})
 	case f.Result == Bad:
-		a.add(Problem{f.Advice, Servers, Warning, Customer, f.since + silenceTimeout})
+		a.add(Problem{f.Advice, Servers, Warning, Customer, a.silenceDeadline()})
 	}
+}
+
+// silenceDeadline returns when the current silence next has an effect. It ends the proof of
+// ownership and stops mail, but does the latter later if resolvers found the key for a while.
+func (a *assessment) silenceDeadline() int64 {
+	if a.isLongSilent(a.Now) {
+		return a.resolvedUntil + silenceTimeout
+	}
+	return a.get(Servers).since + silenceTimeout
+}
+
+// checksAreBlocked reports whether the name servers seem to answer everyone but authd. A brief fault
+// of the resolvers does not change that.
+func (a *assessment) checksAreBlocked() bool {
+	f := a.get(Servers)
+	return a.Verified && f.isBroken() && a.resolvedUntil != 0 && a.Now < a.resolvedUntil+checkTimeout
 }
 
 // assessItem adds the problem of item, if it has one.
@@ -325,6 +350,8 @@ func (a *assessment) add(p Problem) {
 	case p.Subject == 0, p.Severity == Tip:
 	case a.blind:
 		p.Advice, p.Responsible = Advice{Code: CodeOutboundDNSBlocked}, Operator
+	case a.checksAreBlocked():
+		p.Advice, p.Responsible = Advice{Code: CodeProviderBlocksChecks}, Operator
 	case servers.isBroken():
 		p.Advice, p.Responsible = servers.Advice, Customer
 	}

@@ -73,6 +73,10 @@ type Check struct {
 	ZoneApexLabelCount uint8 `cbor:"9,keyasint,omitempty"`
 	// Provider names the customer's DNS provider, or is empty if it is unknown.
 	Provider string `cbor:"10,keyasint,omitempty"`
+	// KeyResolves is set if [Servers] is Bad, but a resolver finds the active key. The provider then
+	// probably blocks only authd. A resolver's answer may be old or forged, so it does nothing but
+	// keep the silence from stopping mail.
+	KeyResolves bool `cbor:"11,keyasint,omitzero" since:"3"`
 }
 
 // maxCodeLen limits codes and providers' names, in bytes.

@@ -29,7 +29,11 @@ const maxTime = 1 << 62
 // code encodes or decodes h.
 func (h *Health) code(c *codec) {
 	hasDetails := len(h.facts)+len(h.tips)+len(h.problems)+len(h.provider) > 0
-	c.flags(&h.hasProof, &h.blind, &hasDetails, &h.hasBroken)
+	hasResolved := h.resolvedUntil != 0
+	c.flags(&h.hasProof, &h.blind, &hasDetails, &h.hasBroken, &hasResolved)
+	if hasResolved {
+		codeNumber(c, &h.resolvedUntil, maxTime)
+	}
 	codeNumber(c, &h.good, 1<<numSubjects-1)
 	codeNumber(c, &h.changedAt, maxTime)
 	if !hasDetails {

@@ -55,7 +55,12 @@ type observation struct {
 	provider  string
 	blind     bool
 	changedAt int64
+	// resolvedUntil is when resolvers ceased to find the key during the current silence. It is
+	// stillResolves if they find it now, and 0 if they never did.
+	resolvedUntil int64 `since:"3"`
 }
+
+const stillResolves = maxTime
 
 type subjectSet uint64
 
@@ -141,12 +146,17 @@ func (o *observation) remove(set subjectSet) {
 
 func (o *observation) equal(p *observation) bool {
 	return o.good == p.good && o.provider == p.provider && o.blind == p.blind && o.changedAt == p.changedAt &&
-		slices.Equal(o.facts, p.facts) && slices.Equal(o.tips, p.tips)
+		o.resolvedUntil == p.resolvedUntil && slices.Equal(o.facts, p.facts) && slices.Equal(o.tips, p.tips)
 }
 
 func (o *observation) isLongSilent(now int64) bool {
 	f := o.get(Servers)
 	return f.isBroken() && now >= f.since+silenceTimeout
+}
+
+// isStoppedBySilence reports whether neither authd nor resolvers have had an answer for a long time.
+func (o *observation) isStoppedBySilence(now int64) bool {
+	return o.isLongSilent(now) && now >= o.resolvedUntil+silenceTimeout
 }
 
 // An Outcome is what a check means for the rest of the domain.
@@ -167,7 +177,8 @@ func (h *Health) Record(c *Check, env *Env) Outcome {
 	}
 	h.blind = false
 	h.offerNewRecords(env) // a check may precede the sweep that follows a change of the pool
-	hasMailToLose := env.Verified && !h.isLongSilent(env.Now)
+	hasMailToLose := env.Verified && !h.isStoppedBySilence(env.Now)
+	keyResolves := c.KeyResolves && hasMailToLose
 	record := func(found Finding, item Item) {
 		old := h.get(found.Subject)
 		if found.Result == unchecked {
@@ -182,7 +193,8 @@ func (h *Health) Record(c *Check, env *Env) Outcome {
 		if next.Result != old.Result {
 			h.changedAt = env.Now
 		}
-		out.ConfirmsFailure = out.ConfirmsFailure || old.unconfirmed && next.isBroken()
+		isHarmless := found.Subject == Servers && keyResolves
+		out.ConfirmsFailure = out.ConfirmsFailure || old.unconfirmed && next.isBroken() && !isHarmless
 		h.set(next)
 	}
 
@@ -195,13 +207,24 @@ func (h *Health) Record(c *Check, env *Env) Outcome {
 			}
 			record(Finding{Subject: scope, Result: Bad}, Item{})
 		}
-		if !isNarrower || !h.get(scope).unconfirmed {
+		if isNarrower && !h.get(scope).unconfirmed || !isNarrower && !c.KeyResolves {
 			out.Scope = labels
 			h.remove(1 << scope)
 		}
 	}
 
 	record(c.finding(Servers), Item{})
+	switch {
+	case h.get(Servers).Result != Bad, !hasMailToLose:
+		h.resolvedUntil = 0
+	case c.finding(Servers).Result != Bad:
+	case keyResolves:
+		h.resolvedUntil = stillResolves
+	case h.resolvedUntil == stillResolves && (c.MayConfirm || c.Requested):
+		h.resolvedUntil = env.Now
+		h.changedAt = env.Now
+		out.ConfirmsFailure = true
+	}
 	if c.finding(Servers).Result == Bad {
 		h.trim()
 		return out
@@ -357,7 +380,8 @@ func (h *Health) NoteBreakage(old Problems, verifiedAt int64) {
 	hidesOthers := func(p Problem) bool {
 		return p.Code == CodeTenantSuspended || p.Code == CodeDomainDeleting || p.Code == CodeOutboundDNSBlocked
 	}
-	if slices.ContainsFunc(old, hidesOthers) { // An unfinished setup that reappears is no breakage.
+	if slices.ContainsFunc(old, hidesOthers) || old.ChecksAreBlocked() {
+		// An unfinished setup that reappears is no breakage.
 		for _, f := range h.facts {
 			if f.Result != Good && f.since <= verifiedAt {
 				old = append(slices.Clip(old), Problem{Subject: f.Subject, Severity: Warning, Responsible: Customer})

@@ -106,6 +106,7 @@ const (
 	CodeFromOutsideScope     = "from-outside-scope"     // remove it, and add it as a domain
 	CodePlatformZoneDown     = "platform-zone-down"
 	CodeOutboundDNSBlocked   = "outbound-dns-blocked"
+	CodeProviderBlocksChecks = "provider-blocks-checks"
 	CodeImportUnfinished     = "import-unfinished" // a key record still leads to the former system
 	CodeKeyDelayed           = "key-delayed"
 	CodeCheckDelayed         = "check-delayed"
@@ -199,6 +200,12 @@ func (list Problems) About(s Subject) (Problem, bool) {
 		}
 	}
 	return Problem{}, false
+}
+
+// ChecksAreBlocked reports whether only resolvers get answers from the customer's name servers.
+func (list Problems) ChecksAreBlocked() bool {
+	p, _ := list.About(Servers)
+	return p.Code == CodeProviderBlocksChecks
 }
 
 // Blocker returns the first problem that stops mail from a From name, and reports whether there is

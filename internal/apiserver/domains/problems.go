@@ -104,6 +104,12 @@ var operatorTemplates = map[string]struct{ message, remedy, command string }{
 			"Then send: POST /v1/domains/{id}/verify",
 		"authd domain verify {id}",
 	},
+	health.CodeProviderBlocksChecks: {
+		"authd cannot check {domain}: its name servers do not answer authd, although resolvers find its key.",
+		"If this lasts, the operator must ask the domain's DNS provider to unblock the nodes' addresses. " +
+			"Then send: POST /v1/domains/{id}/verify",
+		"authd domain verify {id}",
+	},
 	health.CodeDKIMFailing: {
 		"According to DMARC reports, mail from {domain} fails DKIM at receivers where it used to pass.",
 		"The operator must check a recent message.",
@@ -216,7 +222,7 @@ func recordStatus(p health.Problem) (api.RecordStatus, api.RecordFix) {
 	case health.CodeNameTaken, health.CodeOldAnswerCached:
 		return api.RecordFound, ""
 	case health.CodeNotCheckedYet, health.CodeCheckDelayed, health.CodeOutboundDNSBlocked,
-		codeServersSilent, codeNotInDNS:
+		health.CodeProviderBlocksChecks, codeServersSilent, codeNotInDNS:
 		return api.RecordUnknown, ""
 	case health.CodeRecordMissing, "record-answered-by-wildcard":
 		return api.RecordMissing, api.FixAdd

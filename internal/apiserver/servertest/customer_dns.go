@@ -109,6 +109,9 @@ func (d *FakeCustomerDNS) ZoneCuts(context.Context, dnsprobe.Requester, zone.Nam
 // IsBogus returns false and d.Err.
 func (d *FakeCustomerDNS) IsBogus(context.Context, zone.Question) (bool, error) { return false, d.Err }
 
+// ResolveTXT finds nothing.
+func (d *FakeCustomerDNS) ResolveTXT(context.Context, zone.Name) []dnsprobe.RR { return nil }
+
 // NSECDenialTTL always returns zero.
 func (*FakeCustomerDNS) NSECDenialTTL(context.Context,
 	dnsprobe.Requester, zone.Name, zone.Name) (time.Duration, error) {

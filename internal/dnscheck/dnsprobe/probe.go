@@ -8,8 +8,9 @@
 //   - [Prober.ZoneCuts] finds the zone cuts between two names.
 //   - [Prober.CheckDelegation] reports the parent side of a delegation.
 //   - [Prober.IsBogus] and [Prober.HasValidatingResolver] query the resolvers about DNSSEC.
+//   - [Prober.ResolveTXT] asks them for a record whose servers do not answer this node.
 //
-// Apart from the last item, resolvers are used only to find name servers and their addresses.
+// Apart from the last two items, resolvers are used only to find name servers and their addresses.
 //
 // The owner of a zone controls which servers the package is directed to. It therefore queries only
 // public addresses, and bounds the work of each check ([QueryBudget]). An address gets ten queries a
@@ -180,6 +181,34 @@ func (p *Prober) resolve(ctx context.Context, name zone.Name, t uint16) (*dns.Ms
 		return nil, fmt.Errorf("%w: resolve %s %s: %w", errResolversFailed, name, dns.TypeToString[t], err)
 	}
 	return m, nil
+}
+
+// resolveTXTTimeout limits [Prober.ResolveTXT].
+const resolveTXTTimeout = 4 * time.Second
+
+// ResolveTXT returns the TXT records that a resolver finds for name, with DNSSEC validation and
+// through any aliases. It returns nil if the lookup fails. The records may come from a private
+// network, so the caller must not disclose them.
+//
+// It has a small budget of its own, because silent servers may have used up that of the check.
+func (p *Prober) ResolveTXT(ctx context.Context, name zone.Name) []RR {
+	isCanceled := ctx.Err() != nil && !errors.Is(context.Cause(ctx), ErrBudgetExhausted)
+	if isCanceled || isPrivateName(name) || p.config.Stub.zoneOf(name) != "" {
+		return nil
+	}
+	ctx, cancel := context.WithTimeout(context.Background(), resolveTXTTimeout)
+	defer cancel()
+	m, err := p.queryResolvers(ctx, query{name: name, qtype: dns.TypeTXT})
+	if err != nil {
+		return nil
+	}
+	for range maxAliases {
+		target, _, _ := aliasTarget(m.Answer, name)
+		name = cmp.Or(target, name)
+	}
+	parser := responseParser{Question: zone.Question{Name: name, Type: zone.TypeTXT}, prober: p}
+	records, _ := parser.matchingRecords(m.Answer, name)
+	return records
 }
 
 // queryResolvers tries each resolver until one answers, starting with the one that answered last.

@@ -1,0 +1,118 @@
+package leader
+
+import (
+	"context"
+	"net/netip"
+	"os"
+	"slices"
+	"testing"
+	"time"
+
+	"github.com/miekg/dns"
+
+	"authd/cluster/state"
+	"authd/cluster/state/health"
+	"authd/internal/dnscheck/dnsprobe"
+)
+
+// blockProviders makes all providers drop or refuse the leader's queries, but not its resolver's.
+// At the end of a key's alias, the resolver finds the texts that resolve returns for the real one.
+func (in *oldInternet) blockProviders(refuses bool, resolve func(key string) []string) {
+	resolver := netip.MustParseAddrPort("10.0.0.1:53")
+	exchange := func(ctx context.Context, proto string, q *dns.Msg, to netip.AddrPort) (*dns.Msg, error) {
+		switch isProvider := to.Addr().As4()[1] > 1; {
+		case ctx.Err() != nil:
+			return nil, ctx.Err()
+		case isProvider && refuses:
+			return new(dns.Msg).SetRcode(q, dns.RcodeRefused), nil
+		case isProvider:
+			time.Sleep(10 * time.Second) // the longest timeout, which uses up the check's budget
+			return nil, os.ErrDeadlineExceeded
+		}
+		m, err := in.exchange(ctx, proto, q, to)
+		if to == resolver && q.Question[0].Qtype == dns.TypeTXT && len(m.Answer) > 0 && !q.CheckingDisabled {
+			target := parseName(in.t, m.Answer[0].(*dns.CNAME).Target)
+			d, _ := in.State().DomainOfTarget(target)
+			key, _ := d.Answers.LookupTXT(target)
+			for _, text := range resolve(key) {
+				header := dns.RR_Header{Name: target.String(), Rrtype: dns.TypeTXT, Class: dns.ClassINET}
+				m.Answer = append(m.Answer, &dns.TXT{Hdr: header, Txt: []string{text}})
+			}
+		}
+		return m, err
+	}
+	prober, err := dnsprobe.New(dnsprobe.Config{
+		Resolvers:       []netip.AddrPort{resolver},
+		Exchange:        exchange,
+		AllowedNetworks: []netip.Prefix{netip.MustParsePrefix("10.0.0.0/8")},
+	})
+	must(in.t, err)
+	in.leader.cfg.Prober = prober
+}
+
+func TestProviderBlocksChecks(t *testing.T) {
+	theKey := func(key string) []string { return []string{key} }
+	for name, tt := range map[string]struct {
+		version        uint16
+		refuses, sends bool
+		resolve        func(key string) []string
+	}{
+		"drops":       {3, false, true, theKey},
+		"refuses":     {3, true, true, theKey},
+		"version 2":   {2, true, false, theKey},
+		"no key":      {3, true, false, func(string) []string { return nil }},
+		"another key": {3, true, false, func(string) []string { return []string{importedKeyRecord} }},
+		"two keys":    {3, true, false, func(key string) []string { return []string{key, importedKeyRecord} }},
+	} {
+		t.Run(name, func(t *testing.T) {
+			withTestCluster(t, func(t *testing.T, tc *testCluster) {
+				tc.apply(state.SetStorageVersion{StorageVersion: state.StorageVersion{Number: tt.version}})
+				in := newOldInternet(tc, 100)
+				counts := map[string]int{"ok": 1, "claim": 1}
+				if name == "drops" {
+					counts["ok"] = minFailuresPerWindow + 5 // a block must not use up the budget of failures
+				}
+				byKind := in.age(counts)
+				ids, claim := byKind["ok"], byKind["claim"][0]
+				tc.addCustomerRecords(claim)
+				in.blockProviders(tt.refuses, tt.resolve)
+				tc.leader.cfg.minRoundInterval = 10 * time.Minute
+				tc.startTerm()
+				run := func(d time.Duration, mayBlame bool) {
+					for range d / (10 * time.Minute) {
+						time.Sleep(10 * time.Minute)
+						if issues := tc.checker().issues(); len(issues) > 0 {
+							t.Fatalf("issues = %v after the checks %v", issues, tc.leader.DNSCheckStats().Results)
+						}
+						for task := range tc.State().Tasks(state.QueueRoutine, state.Task{}, time.Now().Unix()) {
+							tc.apply(state.AdvanceDomain{ID: task.Domain.ID})
+						}
+						isBlamed := func(id state.ID) bool { return tc.domain(id).Status() == health.NeedsCustomer }
+						if i := slices.IndexFunc(ids, isBlamed); i >= 0 && !mayBlame {
+							t.Fatalf("problems = %v, want none for the customer", tc.domain(ids[i]).Problems())
+						}
+					}
+				}
+				run(27*hour, !tt.sends)
+				if sends := len(tc.stopped(ids)) == 0; sends != tt.sends || tc.stateOf(claim) != state.DomainPending {
+					t.Fatalf("sends = %t, and the claim is %s; want %t, pending", sends, tc.stateOf(claim), tt.sends)
+				}
+				if name != "refuses" {
+					return
+				}
+				tc.removeCustomerRecords(ids[0]) // for one check
+				_, err := tc.leader.VerifyDomain(t.Context(), ids[0])
+				must(t, err)
+				tc.addCustomerRecords(ids[0])
+				run(2*hour, false)
+				tc.removeCustomerRecords(ids[0])
+				run(26*hour, true)
+				tc.addCustomerRecords(ids[0])
+				run(2*hour, true)
+				if tc.canSend(ids[0]) {
+					t.Error("mail is sent, want it stopped after a day without the key, and not restored")
+				}
+			})
+		})
+	}
+}
