@@ -6,6 +6,7 @@ import (
 	"log/slog"
 	"net"
 	"net/netip"
+	"runtime"
 	"strings"
 	"sync"
 	"sync/atomic"
@@ -105,6 +106,9 @@ func TestServerAnswersOverBothFamilies(t *testing.T) {
 }
 
 func TestWildcardListenerRepliesFromQueriedAddress(t *testing.T) {
+	if runtime.GOOS != "linux" {
+		t.Skip("only Linux has more than one IPv4 loopback address")
+	}
 	s := startTestServer(t, testLimits(), "0.0.0.0", "::")
 	for _, c := range []struct {
 		queried string

@@ -1,3 +1,5 @@
+//go:build linux
+
 // Command chaos repeatedly injects faults into a real authd cluster, and checks that the cluster's
 // answers stay consistent with the writes that it acknowledged. It creates networks and disks in
 // its own namespaces, which disappear when it exits. It needs root, except with -plain.

@@ -10,14 +10,21 @@ import (
 	"os"
 	"os/exec"
 	"path/filepath"
+	"strings"
 	"testing"
 )
 
-// Releases include a program for macOS, which lacks some Linux system calls. The test only
-// type-checks it, which takes seconds instead of the minutes of a build.
-func TestProgramTypeChecksForMacOS(t *testing.T) {
+// The program and the tests must compile for macOS, which lacks some Linux system calls. The test
+// only type-checks them, which takes seconds instead of the minutes of a build.
+func TestProgramAndTestsTypeCheckForMacOS(t *testing.T) {
 	markLongTest(t)
-	list := exec.Command("go", "list", "-deps", "-json=ImportPath,ImportMap,Dir,GoFiles,Module", "../../cmd/authd")
+	typeCheckForMacOS(t, repoRoot)
+	typeCheckForMacOS(t, filepath.Join(repoRoot, "examples"))
+}
+
+func typeCheckForMacOS(t *testing.T, moduleDir string) {
+	list := exec.Command("go", "list", "-deps", "-test", "-json=ImportPath,ImportMap,Dir,GoFiles,Module", "./...")
+	list.Dir = moduleDir
 	list.Env = append(os.Environ(), "GOOS=darwin", "GOARCH=arm64", "CGO_ENABLED=0")
 	list.Stderr = os.Stderr
 	out, err := list.Output()
@@ -26,7 +33,8 @@ func TestProgramTypeChecksForMacOS(t *testing.T) {
 	}
 	fset := token.NewFileSet()
 	checked := map[string]*types.Package{"unsafe": types.Unsafe}
-	for packages := json.NewDecoder(bytes.NewReader(out)); packages.More(); { // go list prints each package after its dependencies
+	// go list prints each package after its dependencies.
+	for packages := json.NewDecoder(bytes.NewReader(out)); packages.More(); {
 		var p struct {
 			ImportPath, Dir string
 			ImportMap       map[string]string
@@ -36,7 +44,7 @@ func TestProgramTypeChecksForMacOS(t *testing.T) {
 		if err := packages.Decode(&p); err != nil {
 			t.Fatal(err)
 		}
-		if p.ImportPath == "unsafe" {
+		if p.ImportPath == "unsafe" || strings.HasSuffix(p.ImportPath, ".test") { // go test generates the latter
 			continue
 		}
 		files := make([]*ast.File, len(p.GoFiles))
@@ -49,8 +57,8 @@ func TestProgramTypeChecksForMacOS(t *testing.T) {
 		config := types.Config{
 			IgnoreFuncBodies: !p.Module.Main,
 			Importer: importerFunc(func(path string) *types.Package {
-				if vendored, ok := p.ImportMap[path]; ok {
-					return checked[vendored]
+				if variant, ok := p.ImportMap[path]; ok {
+					return checked[variant]
 				}
 				return checked[path]
 			}),

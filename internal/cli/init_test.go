@@ -5,12 +5,16 @@ import (
 	"io"
 	"os"
 	"path/filepath"
+	"runtime"
 	"strings"
 	"testing"
 )
 
 // A machine may have public addresses, so the API must listen on no wildcard by default.
 func TestInitBindsAPIToExplicitAddress(t *testing.T) {
+	if runtime.GOOS != "linux" {
+		t.Skip("authd init needs Linux")
+	}
 	for flags, want := range map[string]string{
 		"--address 127.0.0.11":                       `["127.0.0.11:8301"]`,
 		"--address 192.0.2.11 --api-ip 10.0.0.11":    `["10.0.0.11:8301","127.0.0.1:8301"]`,

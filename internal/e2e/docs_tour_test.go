@@ -16,6 +16,8 @@ import (
 	"syscall"
 	"testing"
 	"time"
+
+	"authd/zone/zonetest"
 )
 
 // A tourSession simulates a new user who starts "authd dev" and tries the suggestions that it
@@ -164,7 +166,7 @@ func startTourSession(t *testing.T, bin string) *tourSession {
 	}
 	defer output.Close()
 	dev := s.shellCommand("exec "+string(command), output)
-	dev.SysProcAttr = &syscall.SysProcAttr{Pdeathsig: syscall.SIGTERM}
+	dev.SysProcAttr = zonetest.EndWithParent(syscall.SIGTERM)
 	if err := dev.Start(); err != nil {
 		t.Fatal(err)
 	}

@@ -21,6 +21,7 @@ import (
 	"time"
 
 	"authd/api"
+	"authd/zone/zonetest"
 )
 
 // A singleNode is a cluster of one node that was set up with "authd init".
@@ -105,7 +106,7 @@ func startSingleNode(t *testing.T, binary string, kekFile string, extraConfig ..
 	serve := exec.Command(binary, "serve", "--config", config)
 	serve.Dir = node.dir
 	serve.Stdout, serve.Stderr = log, log
-	serve.SysProcAttr = &syscall.SysProcAttr{Pdeathsig: syscall.SIGTERM}
+	serve.SysProcAttr = zonetest.EndWithParent(syscall.SIGTERM)
 	if err := serve.Start(); err != nil {
 		t.Fatal(err)
 	}

@@ -28,6 +28,7 @@ import (
 	"github.com/rogpeppe/go-internal/testscript"
 
 	"authd/api"
+	"authd/zone/zonetest"
 )
 
 // The scripts in testdata/scripts run the real binary. They share one cluster that authd dev runs,
@@ -153,7 +154,7 @@ func startAuthdDev(t *testing.T, binary, dir string, flags ...string) (dnsPort, 
 		t.Fatal(err)
 	}
 	// Stop the cluster even if the test process is killed.
-	dev.SysProcAttr = &syscall.SysProcAttr{Pdeathsig: syscall.SIGTERM}
+	dev.SysProcAttr = zonetest.EndWithParent(syscall.SIGTERM)
 	var stderr bytes.Buffer
 	dev.Stderr = &stderr
 	if err := dev.Start(); err != nil {

@@ -17,6 +17,7 @@ import (
 	"os"
 	"path/filepath"
 	"regexp"
+	"runtime"
 	"slices"
 	"strconv"
 	"strings"
@@ -47,6 +48,9 @@ const oldBackupDir = "../../testdata/history/v0.9.0/"
 // TestRestoreBackupOfFirstRelease restores a backup of v0.9.0 into a new cluster, as "authd init
 // --restore" does. It runs in simulated time, on the day of the backup.
 func TestRestoreBackupOfFirstRelease(t *testing.T) {
+	if runtime.GOOS != "linux" {
+		t.Skip("authd init needs Linux")
+	}
 	exchanges := readExchanges(t, "answers.txt")
 	applyChanges(t, exchanges, readExchanges(t, "changes.txt"))
 	synctest.Test(t, func(t *testing.T) {

@@ -5,6 +5,7 @@ import (
 	"net/netip"
 	"os"
 	"path/filepath"
+	"runtime"
 	"slices"
 	"strings"
 	"testing"
@@ -17,6 +18,9 @@ import (
 
 // initNode creates a cluster whose files are in dir.
 func initNode(t *testing.T, dir, recoveryFile, kekCommand string) error {
+	if runtime.GOOS != "linux" {
+		t.Skip("authd init needs Linux")
+	}
 	in := Installer{
 		Config:     filepath.Join(dir, "authd.toml"),
 		DataDir:    filepath.Join(dir, "data"),

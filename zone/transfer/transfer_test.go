@@ -9,6 +9,7 @@ import (
 	"net"
 	"net/netip"
 	"os"
+	"runtime"
 	"slices"
 	"strings"
 	"sync"
@@ -539,6 +540,9 @@ func startFakeSecondary(t *testing.T, secrets map[string]string, handle dns.Hand
 }
 
 func TestNotifyAndQuerySerial(t *testing.T) {
+	if runtime.GOOS != "linux" {
+		t.Skip("only Linux has more than one IPv4 loopback address")
+	}
 	k, _ := (&fakeSource{}).Key(mustName("authd-far."))
 	var got atomic.Pointer[dns.Msg]
 	var from, text atomic.Value

@@ -99,15 +99,7 @@ func runInNamespace(t *testing.T) {
 		}
 	})
 	c.Env = append(os.Environ(), labTestEnvVar+"="+t.Name())
-	c.SysProcAttr = &syscall.SysProcAttr{
-		Cloneflags: syscall.CLONE_NEWNET | syscall.CLONE_NEWPID,
-		Pdeathsig:  syscall.SIGKILL,
-	}
-	if os.Getuid() != 0 {
-		c.SysProcAttr.Cloneflags |= syscall.CLONE_NEWUSER
-		c.SysProcAttr.UidMappings = []syscall.SysProcIDMap{{ContainerID: 0, HostID: os.Getuid(), Size: 1}}
-		c.SysProcAttr.GidMappings = []syscall.SysProcIDMap{{ContainerID: 0, HostID: os.Getgid(), Size: 1}}
-	}
+	c.SysProcAttr = namespaceAttr(t)
 	out, err := c.StdoutPipe()
 	if err != nil {
 		t.Fatal(err)

@@ -8,6 +8,7 @@ import (
 	"net/http"
 	"os"
 	"path/filepath"
+	"runtime"
 	"strings"
 	"testing"
 	"time"
@@ -53,6 +54,9 @@ func createTokenOverSocket(t *testing.T, path, token string) (status int, body s
 }
 
 func TestLocalSocketIsOwnerOnlyAndNeedsNoToken(t *testing.T) {
+	if runtime.GOOS != "linux" {
+		t.Skip("the temporary directory may be too deep for a socket's address")
+	}
 	env := servertest.New(t)
 	path := filepath.Join(t.TempDir(), "api.sock")
 	predecessor, _ := servertest.StartServer(t, listen.Config{Handler: env.Handler, SocketPath: path})
@@ -110,6 +114,9 @@ func TestLocalSocketFailureIsNotFatal(t *testing.T) {
 
 // The missing directory stands in for a disk that is full when the node starts.
 func TestLocalSocketIsRetried(t *testing.T) {
+	if runtime.GOOS != "linux" {
+		t.Skip("the temporary directory may be too deep for a socket's address")
+	}
 	path := filepath.Join(t.TempDir(), "later", "api.sock")
 	servertest.StartServer(t, listen.Config{Handler: servertest.New(t).Handler, SocketPath: path})
 	if err := os.Mkdir(filepath.Dir(path), 0o700); err != nil {

@@ -82,7 +82,7 @@ func (l *lab) startServer(address, conf, program string, arguments []string, nam
 	var log bytes.Buffer
 	c := exec.Command(file, append(arguments, "-c", filepath.Join(dir, "conf"))...)
 	c.Stdout, c.Stderr = &log, &log
-	c.SysProcAttr = &syscall.SysProcAttr{Pdeathsig: syscall.SIGKILL}
+	c.SysProcAttr = zonetest.EndWithParent(syscall.SIGKILL)
 	if err := c.Start(); err != nil {
 		l.Fatal(err)
 	}
