@@ -52,7 +52,7 @@ build:
 release: STRIP := -s -w
 release:
 	info=$$($(GO) list ./internal/node/buildinfo); for architecture in amd64 arm64; do \
-	  GOARCH=$$architecture $(BUILD) -o $(TOOLS)/release/$$architecture/ ./cmd/authd || exit; \
+	  GOOS=linux GOARCH=$$architecture $(BUILD) -o $(TOOLS)/release/$$architecture/ ./cmd/authd || exit; \
 	done; \
 	GOOS=darwin GOARCH=arm64 $(BUILD) -o $(TOOLS)/release/darwin-arm64/ ./cmd/authd
 	$(GO) -C deploy/release build -o $(TOOLS)/release/make .
