@@ -8,6 +8,7 @@ import (
 	"os"
 	"path/filepath"
 	"slices"
+	"syscall"
 	"time"
 
 	"authd/api"
@@ -98,6 +99,9 @@ func (lc *localCluster) writeNodeConfig(i int) error {
 	}
 	text := fmt.Appendf(nil, nodeConfigTemplate,
 		name, lc.dnsAddr(i), lc.apiAddr(i), lc.pagesAddr(i), !lc.useTLS, lc.peerAddr(i), demoDNS, tenant)
+	if lc.containerID != "" {
+		text = append(text, containerConfig...)
+	}
 	return os.WriteFile(lc.path(name+".toml"), text, 0o600)
 }
 
@@ -265,8 +269,18 @@ func (lc *localCluster) reportNodeExit(e *nodeProcess) {
 	if running <= lc.numNodes/2 {
 		consequence = "Quorum is lost: no changes are possible until a majority of the nodes is running. "
 	}
-	lc.display.printEvent("%s exited (%s). %sTo restart it, run:  authd serve --config %s 2>>%s &",
-		e.name, e.cmd.ProcessState, consequence, lc.displayPath(e.name+".toml"), lc.displayPath(e.name, "log"))
+	lc.display.printEvent("%s exited (%s). %sTo restart it, run:  %s",
+		e.name, e.cmd.ProcessState, consequence, lc.restartCommand(e.name))
+}
+
+// killLeader kills the leader's process, and returns the text to show to the user.
+func (lc *localCluster) killLeader() (string, error) {
+	id, err := os.Readlink(lc.path("leader"))
+	pid, isRunning := lc.supervisor.runningPID(id)
+	if err != nil || !isRunning {
+		return "", errors.New("no leader is running: wait for an election, or restart a node")
+	}
+	return "killed " + id + " with SIGKILL", syscall.Kill(pid, syscall.SIGKILL)
 }
 
 // updateLeaderSymlink points DIR/leader at the data directory of the current leader, and prints an

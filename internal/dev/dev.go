@@ -38,6 +38,7 @@ type Command struct {
 	Empty       bool   `xor:"what" help:"Start without customers, and send no mail."`
 	KeyLocation string `placeholder:"nodes" enum:"nodes," default:"" help:"Set to nodes to sign on the nodes, so that the mail server holds no private keys."`
 	TLS         bool   `help:"Serve the API and the web pages over TLS, as in production. The CA certificate is DIR/ca.pem."`
+	Container   bool   `help:"Run in a container: accept connections on its private addresses, and send webhooks to private networks. Publish the ports only on 127.0.0.1, and never use the host's network, because the demo's controls have no password."`
 }
 
 // Help returns the detailed help text of the command.
@@ -110,6 +111,7 @@ type localCluster struct {
 	// onlyDemoTenantDNS is set if Example DNS hosts only the domains of demoTenant. No mail is sent
 	// then, because the receiver would not find the other tenants' keys.
 	onlyDemoTenantDNS bool
+	containerID       string // empty without --container
 	leaderID          string
 	admin             *api.Client // for any node
 	adminToken        string
@@ -145,6 +147,11 @@ func (c *Command) Run(env *cmdenv.Env) (err error) {
 	// Check the ports before writing any configuration, because it fixes the ports for good.
 	if err := d.checkPortsFree(); err != nil {
 		return err
+	}
+	if c.Container {
+		if err := d.enterContainer(env.Ctx); err != nil {
+			return fmt.Errorf("--container: %w", err)
+		}
 	}
 	defer func() {
 		if env.Ctx.Err() != nil {

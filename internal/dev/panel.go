@@ -30,7 +30,7 @@ type dnsControlPanel struct {
 }
 
 // startControlPanel starts the HTTP server for the control panel, Domain Connect, and the demo
-// endpoints /customer and /steal.
+// endpoints /customer, /steal and /kill.
 func (lc *localCluster) startControlPanel() (*http.Server, error) {
 	p := &dnsControlPanel{fakeDNSProvider: lc.dnsProvider, client: lc.admin}
 	addr := lc.controlPanelAddr()
@@ -57,6 +57,10 @@ func (lc *localCluster) startControlPanel() (*http.Server, error) {
 	mux.HandleFunc("GET /customer", p.redirectToSetupPage)
 	mux.HandleFunc("POST /steal", func(w http.ResponseWriter, r *http.Request) {
 		result, err := lc.simulateKeyTheft(r.Context())
+		p.writeResult(w, r, result, err)
+	})
+	mux.HandleFunc("POST /kill", func(w http.ResponseWriter, r *http.Request) {
+		result, err := lc.killLeader()
 		p.writeResult(w, r, result, err)
 	})
 	mux.Handle("/v2/", p.domainConnectProvider(addr))

@@ -6,25 +6,25 @@ import (
 	"net"
 )
 
-// A pagesProxy is a TCP proxy that forwards each browser connection to the web pages of a running
-// node. Links point to the proxy, so they keep working after the user kills the node that created
-// them.
-type pagesProxy struct {
+// A tcpProxy forwards each connection to the first of its backends that is running.
+type tcpProxy struct {
 	net.Listener
-	backends []string // page addresses of all nodes
+	backends []string
 }
 
-func (lc *localCluster) startPagesProxy() (*pagesProxy, error) {
+// startPagesProxy starts the proxy for the nodes' web pages. Links point to the proxy, so they keep
+// working after the user kills the node that created them.
+func (lc *localCluster) startPagesProxy() (*tcpProxy, error) {
 	l, err := net.Listen("tcp", lc.pagesProxyAddr())
 	if err != nil {
 		return nil, fmt.Errorf("start proxy for web pages: %w", err)
 	}
-	p := &pagesProxy{Listener: l, backends: lc.allNodes(lc.pagesAddr)}
+	p := &tcpProxy{Listener: l, backends: lc.allNodes(lc.pagesAddr)}
 	go p.acceptLoop() // returns when the listener is closed
 	return p, nil
 }
 
-func (p *pagesProxy) acceptLoop() {
+func (p *tcpProxy) acceptLoop() {
 	for {
 		c, err := p.Accept()
 		if err != nil {
@@ -34,10 +34,10 @@ func (p *pagesProxy) acceptLoop() {
 	}
 }
 
-// forwardConn connects a browser to the first node that accepts a connection. If none does, it
-// closes the browser's connection.
-func (p *pagesProxy) forwardConn(browser net.Conn) {
-	defer browser.Close()
+// forwardConn connects a client to the first backend that accepts a connection. If none does, it
+// closes the client's connection.
+func (p *tcpProxy) forwardConn(client net.Conn) {
+	defer client.Close()
 	for _, addr := range p.backends {
 		backend, err := net.Dial("tcp", addr)
 		if err != nil {
@@ -45,10 +45,10 @@ func (p *pagesProxy) forwardConn(browser net.Conn) {
 		}
 		defer backend.Close()
 		go func() {
-			_, _ = io.Copy(backend, browser) // an error means that one side has disconnected
+			_, _ = io.Copy(backend, client) // an error means that one side has disconnected
 			backend.Close()
 		}()
-		_, _ = io.Copy(browser, backend)
+		_, _ = io.Copy(client, backend)
 		return
 	}
 }

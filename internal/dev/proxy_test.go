@@ -13,7 +13,7 @@ import (
 // header.
 func TestPagesProxyFailsOverToRunningNode(t *testing.T) {
 	var nodes []*httptest.Server
-	proxy := &pagesProxy{}
+	proxy := &tcpProxy{}
 	for _, name := range []string{"node-1", "node-2"} {
 		s := httptest.NewServer(http.HandlerFunc(func(w http.ResponseWriter, r *http.Request) {
 			_, _ = io.WriteString(w, name+" at "+r.Host)

@@ -4,6 +4,7 @@ import (
 	"context"
 	"fmt"
 	"io"
+	"os"
 	"sync"
 	"time"
 
@@ -122,10 +123,10 @@ A simulated platform sends mail for four customers. authd manages their DKIM key
 verifies each message, and the last line shows the totals. One key rotates automatically soon. Things to try:
 
 In a second terminal, in the same directory
-  First                 . %s
+  First                 %s
   Rotate a key          %s
   Steal a key           curl -X POST http://%s/steal
-  Kill the leader       kill -9 $(cat %s)
+  Kill the leader       curl -X POST http://%s/kill
 In a browser
   Delete a record       http://%s/?domain=%s
   Be a new customer     http://%s/customer
@@ -135,7 +136,7 @@ Keys follow the production rules, but wait seconds instead of an hour, and minut
 ` + applicationHint + "\n"
 
 // applicationHint is the format string for the line that names the app token.
-const applicationHint = "To test your application, use the token in %s and the tenants in docs/how-to/application.md.\n"
+const applicationHint = "To test your application, use the token %s and the tenants in docs/how-to/application.md.\n"
 
 // printGuide prints how to connect to the cluster and what to try.
 func (lc *localCluster) printGuide(ctx context.Context) error {
@@ -154,19 +155,29 @@ func (lc *localCluster) printGuide(ctx context.Context) error {
 		return err
 	}
 	consoleURL := address + "/login/" + code
+	appToken := "in " + lc.displayPath(appTokenFile)
+	if lc.containerID != "" && lc.simulateDNS { // the image has no program that prints a file
+		text, err := os.ReadFile(lc.path(appTokenFile))
+		if err == nil {
+			appToken, err = cmdenv.ParseTokenFile(string(text))
+		}
+		if err != nil {
+			return err
+		}
+	}
 	if lc.simulateDNS && !lc.onlyDemoTenantDNS {
-		_, err := fmt.Fprintf(lc.Stdout, demoGuideText, lc.displayPath("env"),
+		_, err := fmt.Fprintf(lc.Stdout, demoGuideText, lc.connectCommand(),
 			rotateCommand, lc.controlPanelAddr(),
-			lc.displayPath("leader", "pid"), lc.controlPanelAddr(), defaultCustomers[1].domain, lc.controlPanelAddr(),
-			consoleURL, lc.displayPath(appTokenFile))
+			lc.controlPanelAddr(), lc.controlPanelAddr(), defaultCustomers[1].domain, lc.controlPanelAddr(),
+			consoleURL, appToken)
 		return err
 	}
-	fmt.Fprintf(lc.Stdout, "\nIn a second terminal, first run:  . %s\nConsole (single-use link):  %s\n",
-		lc.displayPath("env"), consoleURL)
+	fmt.Fprintf(lc.Stdout, "\nIn a second terminal, first run:  %s\nConsole (single-use link):  %s\n",
+		lc.connectCommand(), consoleURL)
 	if lc.simulateDNS {
 		fmt.Fprintf(lc.Stdout, "Be a customer:  http://%s/customer\nTheir DNS provider:  http://%[1]s\n",
 			lc.controlPanelAddr())
-		fmt.Fprintf(lc.Stdout, applicationHint, lc.displayPath(appTokenFile))
+		fmt.Fprintf(lc.Stdout, applicationHint, appToken)
 	}
 	for i := 1; i <= lc.numNodes; i++ {
 		fmt.Fprintf(lc.Stdout, "%s  DNS %s  API %s\n", nodeID(i), lc.dnsAddr(i), lc.apiURL(i))

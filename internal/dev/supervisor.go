@@ -14,7 +14,7 @@ import (
 	"authd/internal/node"
 )
 
-// A supervisor starts and stops the node processes of a local cluster. It is not safe for
+// A supervisor starts and stops the node processes of a local cluster. Only runningPID is safe for
 // concurrent use.
 type supervisor struct {
 	executable string
