@@ -2,8 +2,8 @@
 # make test         Runs the quick tests, which need only Go. Unchanged packages are skipped,
 #                   unless TESTFLAGS=-count=1 is set.
 # make test-all     Adds the tests with real servers and a browser, which it installs with apt.
-# make test-long    Runs the race detector, long simulations, and the package and the runbook under
-#                   systemd, as root.
+# make test-long    Runs the race detector, long simulations, the package and the runbook under
+#                   systemd, and the container guide with podman, as root.
 #                   It draws a new seed and prints it. AUTHD_SEED=N repeats a run.
 # make lint         Runs gofmt, go vet and staticcheck.
 # make vuln         Looks for known vulnerabilities in the dependencies, and in the Go that builds
@@ -18,7 +18,7 @@
 # make record       Records the logs, snapshots and stored fields again, after a change to stored data.
 # make screenshots  Regenerates the screenshots in docs/pictures.
 # make notices      Regenerates THIRD_PARTY_NOTICES.
-# make release      Writes packages, archives and container images to dist/. SIGNING_KEY=FILE signs
+# make release      Writes packages and archives to dist/. SIGNING_KEY=FILE signs
 #                   their checksums with an SSH key. release-twice checks that they are reproducible.
 # make module-path PATH=example.com/authd  Changes the module path everywhere.
 # make licence NAME=Apache-2.0 TEXT=FILE   Records the project's licence.
@@ -28,7 +28,7 @@ GO    ?= go
 TOOLS := $(CURDIR)/.tools
 
 TESTING := lint test test-all test-rest test-race test-long test-long-race test-long-samples \
-           test-long-systemd seed programs fuzz-short
+           test-long-systemd test-long-containers seed programs fuzz-short
 .PHONY: $(TESTING) build vuln release release-twice module-path licence notices packages record screenshots fuzz bench chaos rehearsal clean
 
 # The values that "authd version" prints. The date is that of the commit, so that builds are
@@ -43,7 +43,8 @@ BUILD = CGO_ENABLED=0 $(GO) build -trimpath -buildvcs=false -tags timetzdata \
 
 # Releases are built, measured and checked with the toolchain that go.mod names, whichever Go is
 # installed. The go command downloads it.
-release bench rehearsal vuln: export GOTOOLCHAIN := $(shell sed -n 's/^toolchain //p' go.mod)
+TOOLCHAIN := $(shell sed -n 's/^toolchain //p' go.mod)
+release bench rehearsal vuln: export GOTOOLCHAIN := $(TOOLCHAIN)
 
 build:
 	info=$$($(GO) list ./internal/node/buildinfo); $(BUILD) -o ./ ./cmd/authd
@@ -151,7 +152,7 @@ SEEDED = $(filter-out ./internal/e2e/, \
 # The test files that need the build tag lab.
 LAB_TESTS = $(shell git grep -l '^//go:build lab' -- '*_test.go')
 
-test-long: test-long-race test-long-samples test-long-systemd
+test-long: test-long-race test-long-samples test-long-systemd test-long-containers
 
 test-long-race: seed packages
 	$(RACE) -short -skip $(BUILT)'|$(RAFT_RACE)' $$($(GO) list ./... | grep -v '/internal/leader$$')
@@ -166,6 +167,12 @@ test-long-samples: seed programs
 # PROCEDURE selects subtests of TestRunbookUnderSystemd.
 test-long-systemd: programs $(TOOLS)/debian-systemd $(TOOLS)/v0.10.0 $(TOOLS)/v0.10.0-lab
 	$(LONG) ./internal/e2e -run '$(if $(PROCEDURE),RunbookUnderSystemd/$(PROCEDURE),UnderSystemd)' -systemd
+
+# The tests have no network, so the first command downloads what the Dockerfile's build needs.
+test-long-containers: $(TOOLS)/compose-5.5.1
+	GOTOOLCHAIN=$(TOOLCHAIN) $(GO) list -deps ./cmd/authd >/dev/null
+	@$(MAKE) --no-print-directory packages PROGRAMS='$(CONTAINER_PROGRAMS)'
+	$(LONG) ./internal/e2e -run WithPodman -compose $<
 
 test-all: WHICH = echo ./...
 test-rest: WHICH = $(GO) run .ci/long.go -- $$(git ls-files '*_test.go' ':!deploy' ':!examples') && echo -skip $(BUILT)

@@ -11,8 +11,12 @@ PROGRAMS := dig:bind9-dnsutils named-checkzone:bind9-utils kzonecheck:knot-dnsse
             /usr/lib/python3/dist-packages/dkim/__init__.py:python3-dkim \
             /usr/lib/python3/dist-packages/httpx/__init__.py:python3-httpx /usr/lib/python3/dist-packages/spf.py:python3-spf chromium:chromium npm:npm caddy:caddy opendkim:opendkim \
             named:bind9 dnsviz:dnsviz zonemaster-cli:zonemaster-cli pdns_server:pdns-server /usr/share/doc/pdns-backend-sqlite3/schema.sqlite3.sql:pdns-backend-sqlite3 sqlite3:sqlite3 \
-            rpm:rpm skopeo:skopeo lintian:lintian debootstrap:debootstrap /usr/share/perl5/Mail/DMARC.pm:libmail-dmarc-perl \
+            rpm:rpm lintian:lintian debootstrap:debootstrap /usr/share/perl5/Mail/DMARC.pm:libmail-dmarc-perl \
             /usr/share/keyrings/debian-archive-keyring.gpg:debian-archive-keyring age:age rclone:rclone glewlwyd:glewlwyd jq:jq
+
+# What "make test-long-containers" needs.
+CONTAINER_PROGRAMS := podman:podman runc:runc /usr/lib/podman/netavark:netavark iptables:iptables sysctl:procps ip:iproute2 \
+                      dig:bind9-dnsutils knotd:knot unbound:unbound curl:curl openssl:openssl
 
 # Debian's mail servers. They are unpacked instead of installed, because the machine may run its own
 # mail server, and because the Postfix and Exim packages conflict.
@@ -71,6 +75,12 @@ $(TOOLS)/v0.10.0 $(TOOLS)/v0.10.0-lab:
 	$(GO) -C $@.new/deploy/release build -buildvcs=false -o $@.new/release .
 	cd $@.new && ./release -version v0.10.0 -time 1 -programs programs -out dist -only packages
 	mv $@.new/dist $@ && rm -rf $@.new
+
+# Debian 12 has only the first version of Docker Compose, which is no longer maintained.
+$(TOOLS)/compose-5.5.1:
+	@command -v micromamba >/dev/null || { echo "Install micromamba, or copy Docker Compose to $@" >&2; exit 1; }
+	rm -rf $@.new && micromamba create --quiet --yes --prefix $@.new --channel conda-forge docker-compose=5.5.1
+	cp $@.new/bin/docker-compose $@ && rm -rf $@.new
 
 # Client generators and a linter for api/openapi.json, and nodemailer. Only tests use them. They
 # must run on Debian's Node.js 18.

@@ -14,12 +14,13 @@ services:
     # Before it stops, the node hands over leadership and finishes running requests.
     stop_grace_period: 40s
     ulimits: {core: 0, nofile: 65536}
-    volumes: ["config:/etc/authd-dns", "data:/var/lib/authd-dns"]
+    # Edit config/authd.toml on the machine. Commands read and write their files in ./files.
+    volumes: ["./config:/etc/authd-dns", "./files:/files", "data:/var/lib/authd-dns"]
+    working_dir: /files
     secrets: [kek]
 
 secrets:
   kek: {file: ./kek}
 
 volumes:
-  config:
   data:

@@ -7,7 +7,6 @@ import (
 	"io"
 	"os"
 	"path/filepath"
-	"strings"
 	"time"
 )
 
@@ -15,13 +14,11 @@ import (
 var documents = []string{"README.md", "CHANGELOG.md", "LICENSE", "SECURITY.md",
 	"THIRD_PARTY_NOTICES", "docs", "deploy/Caddyfile", "deploy/*.*"}
 
-// An entry is a file in an archive, or a directory if its name ends with a slash.
+// An entry is a file in an archive.
 type entry struct {
-	name    string
-	mode    int64
-	owner   int    // user and group ID
-	from    string // path of the source file, or "" to use content
-	content []byte
+	name string
+	mode int64
+	from string // path of the source file
 }
 
 // systems lists the platforms that get an archive, with the directory of their program. The macOS
@@ -83,28 +80,21 @@ func writeTar(w io.Writer, entries []entry, at time.Time) error {
 }
 
 func writeEntry(t *tar.Writer, e entry, at time.Time) error {
+	content, err := os.ReadFile(e.from)
+	if err != nil {
+		return err
+	}
 	header := &tar.Header{
 		Typeflag: tar.TypeReg,
 		Name:     e.name,
 		Mode:     e.mode,
-		Uid:      e.owner,
-		Gid:      e.owner,
+		Size:     int64(len(content)),
 		ModTime:  at,
 		Format:   tar.FormatPAX,
 	}
-	content := e.content
-	if strings.HasSuffix(e.name, "/") {
-		header.Typeflag = tar.TypeDir
-	} else if e.from != "" {
-		var err error
-		if content, err = os.ReadFile(e.from); err != nil {
-			return err
-		}
-	}
-	header.Size = int64(len(content))
 	if err := t.WriteHeader(header); err != nil {
 		return err
 	}
-	_, err := t.Write(content)
+	_, err = t.Write(content)
 	return err
 }

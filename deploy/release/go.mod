@@ -2,10 +2,7 @@ module release
 
 go 1.26.4
 
-require (
-	github.com/goreleaser/nfpm/v2 v2.48.0
-	golang.org/x/crypto/x509roots/fallback v0.0.0-20261202032733-168022f7de66
-)
+require github.com/goreleaser/nfpm/v2 v2.48.0
 
 require (
 	dario.cat/mergo v1.0.2 // indirect

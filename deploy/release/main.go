@@ -1,5 +1,5 @@
-// Release builds the packages, archives, container images, SBOM, release notes and signed checksums
-// of a release from compiled programs. "make release" runs it in the root of the repository.
+// Release builds the packages, archives, SBOM, release notes and signed checksums of a release from
+// compiled programs. "make release" runs it in the root of the repository.
 //
 // The output is reproducible: all times are the commit time, and files have a fixed order, owner
 // and mode. It needs no network.
@@ -47,7 +47,7 @@ func main() {
 	seconds := flag.Int64("time", 0, "the commit time, in Unix seconds")
 	programs := flag.String("programs", "", "directory with authd in amd64, arm64 and darwin-arm64")
 	out := flag.String("out", "dist", "output directory, which is emptied first")
-	only := flag.String("only", "", "build only this part: notes, contents, archives, images or packages")
+	only := flag.String("only", "", "build only this part: notes, contents, archives or packages")
 	key := flag.String("key", "", "file of the SSH key that signs SHA256SUMS")
 	flag.Parse()
 	r := release{
@@ -81,7 +81,6 @@ func (r release) build() error {
 		{"notes", r.writeNotes},
 		{"contents", r.writeSBOM},
 		{"archives", r.writeArchives},
-		{"images", r.writeImages},
 		{"packages", r.writePackages},
 	} {
 		if r.only != "" && r.only != part.name {

@@ -2,7 +2,6 @@ package main
 
 import (
 	"bytes"
-	"encoding/json"
 	"errors"
 	"fmt"
 	"os"
@@ -74,7 +73,7 @@ func TestReleaseIsReproducible(t *testing.T) {
 	if sums[0] != sums[1] {
 		t.Errorf("two releases of one commit differ:\n%s\n%s", sums[0], sums[1])
 	}
-	if want := 3 + 2*(2+2) + 2 + 2; strings.Count(sums[0], "\n") != want {
+	if want := 3 + 2*(2+2) + 2; strings.Count(sums[0], "\n") != want {
 		t.Errorf("want %d files:\n%s", want, sums[0])
 	}
 }
@@ -146,8 +145,7 @@ func TestDocumentedFileNamesExist(t *testing.T) {
 		t.Fatal(err)
 	}
 	numNames := 0
-	for _, path := range append(documents, "docs/README.md", "README.md",
-		"CONTRIBUTING.md", "deploy/compose.yml", "deploy/kubernetes.yml") {
+	for _, path := range append(documents, "docs/README.md", "README.md", "CONTRIBUTING.md") {
 		for _, name := range regexp.MustCompile(`authd[a-z-]*[-_][\d*][\w.*+-]*\.(deb|rpm|tar\.gz|tar)\b`).FindAllString(string(mustRead(t, path)), -1) {
 			numNames++
 			if files, err := filepath.Glob(filepath.Join(r.out, name)); err != nil || len(files) != 1 {
@@ -160,9 +158,9 @@ func TestDocumentedFileNamesExist(t *testing.T) {
 	}
 }
 
-// dpkg, rpm and skopeo must be able to read the release, and lintian must find no errors.
+// dpkg and rpm must be able to read the release, and lintian must find no errors.
 func TestPackagingToolsAcceptRelease(t *testing.T) {
-	for _, program := range []string{"dpkg-deb", "lintian", "rpm", "skopeo"} {
+	for _, program := range []string{"dpkg-deb", "lintian", "rpm"} {
 		if _, err := exec.LookPath(program); err != nil {
 			if testing.Short() {
 				t.Skip("make test-all installs it: ", err)
@@ -180,7 +178,7 @@ func TestPackagingToolsAcceptRelease(t *testing.T) {
 	if err := os.Mkdir(r.out, 0o755); err != nil {
 		t.Fatal(err)
 	}
-	for _, step := range []func() error{r.writeSBOM, r.writeArchives, r.writeImages, r.writePackages} {
+	for _, step := range []func() error{r.writeSBOM, r.writeArchives, r.writePackages} {
 		if err := step(); err != nil {
 			t.Fatal(err)
 		}
@@ -202,13 +200,8 @@ func TestPackagingToolsAcceptRelease(t *testing.T) {
 			}
 		}
 	}
-	for _, list := range []string{
-		run(t, r.out, "tar", "-tf", "authd_1.2.0_linux_arm64.tar.gz"),
-		run(t, r.out, "sh", "-c", `tar -xOf $0 $(tar -xOf $0 manifest.json | sed 's/.*"Layers":\["//; s/".*//') | tar -tz`, "authd_1.2.0_image_arm64.tar"),
-	} {
-		if !strings.Contains(list, "/authd\n") {
-			t.Errorf("an archive or image lacks the program; it contains:\n%s", list)
-		}
+	if list := run(t, r.out, "tar", "-tf", "authd_1.2.0_linux_arm64.tar.gz"); !strings.Contains(list, "/authd\n") {
+		t.Errorf("the archive lacks the program; it contains:\n%s", list)
 	}
 	if got := run(t, r.out, "rpm", "-qp", "--nosignature",
 		"authd-dns-1.2.0-1.aarch64.rpm"); got != "authd-dns-1.2.0-1.aarch64" {
@@ -219,19 +212,6 @@ func TestPackagingToolsAcceptRelease(t *testing.T) {
 		run(t, r.out, "rpm", "-qp", "--nosignature", "--queryformat", "%{PREIN}", "authd-dns-1.2.0-1.aarch64.rpm"),
 	} {
 		checkRefusesNodeMilter(t, script)
-	}
-	for _, kind := range []string{"oci-archive", "docker-archive"} {
-		var image struct {
-			Architecture string
-			Config       struct{ Entrypoint []string }
-		}
-		text := run(t, r.out, "skopeo", "inspect", "--config", kind+":authd_1.2.0_image_arm64.tar")
-		if err := json.Unmarshal([]byte(text), &image); err != nil {
-			t.Fatalf("%v: %s", err, text)
-		}
-		if image.Architecture != "arm64" || len(image.Config.Entrypoint) != 1 {
-			t.Errorf("%s: skopeo inspect = %+v, want arm64 and one entry point", kind, image)
-		}
 	}
 }
 

@@ -38,13 +38,18 @@ func TestVersionIncludesReleaseCommitAndDate(t *testing.T) {
 	}
 }
 
-func TestToolchainMatchesGoMod(t *testing.T) {
-	text, err := os.ReadFile("../../../go.mod")
-	if err != nil {
-		t.Fatal(err)
-	}
-	if !strings.Contains(string(text), "\ntoolchain "+Toolchain+"\n") {
-		t.Errorf("Toolchain = %s, but go.mod names another", Toolchain)
+func TestToolchainMatchesGoModAndDockerfile(t *testing.T) {
+	for name, want := range map[string]string{
+		"go.mod":     "\ntoolchain " + Toolchain + "\n",
+		"Dockerfile": "/golang:" + strings.TrimPrefix(Toolchain, "go") + " ",
+	} {
+		text, err := os.ReadFile("../../../" + name)
+		if err != nil {
+			t.Fatal(err)
+		}
+		if !strings.Contains(string(text), want) {
+			t.Errorf("Toolchain = %s, but %s names another", Toolchain, name)
+		}
 	}
 }
 
