@@ -5,7 +5,7 @@
 # make test-long    Runs the race detector, long simulations, the package and the runbook under
 #                   systemd, and the container guide with podman, as root.
 #                   It draws a new seed and prints it. AUTHD_SEED=N repeats a run.
-# make lint         Runs gofmt, go vet and staticcheck.
+# make lint         Runs gofmt, go vet, staticcheck and actionlint.
 # make vuln         Looks for known vulnerabilities in the dependencies, and in the Go that builds
 #                   releases. It needs access to Go's vulnerability database.
 # make fuzz         Runs every fuzz target for FUZZTIME.
@@ -80,9 +80,10 @@ notices:
 # The packages whose files depend on the build tag lab.
 LABS = $(sort $(dir $(shell git grep -l '^//go:build.*lab' -- '*.go' | sed 's,^,./,')))
 
-lint: $(TOOLS)/staticcheck-v0.8.2
+lint: $(TOOLS)/staticcheck-v0.8.2 $(TOOLS)/actionlint-v1.7.12
 	@unformatted=$$(git ls-files '*.go' | xargs gofmt -l); \
 	  if [ -n "$$unformatted" ]; then echo "gofmt would change:"; echo "$$unformatted"; exit 1; fi
+	$(TOOLS)/actionlint-v1.7.12 -shellcheck= -pyflakes= .github/workflows/*.yml
 	$(GO) vet ./...
 	$(GO) vet -tags lab $(LABS)
 	$(GO) -C deploy/release vet ./...

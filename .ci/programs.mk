@@ -96,14 +96,15 @@ $(TOOLS)/axe-core.js: .ci/programs.mk
 	echo '$(AXE_SUM)  $(TOOLS)/axe-core.new' | sha256sum --check --quiet
 	mv $(TOOLS)/axe-core.new $@
 
-# Two checkers, an ACME server (MPL 2.0), a client generator and an S3 server (both Apache 2.0). The
+# Three checkers, an ACME server (MPL 2.0), a client generator and an S3 server (both Apache 2.0). The
 # last is large and does little work in tests, so it is built without optimization.
 $(TOOLS)/govulncheck-v1.10.0: PACKAGE := golang.org/x/vuln/cmd/govulncheck
 $(TOOLS)/staticcheck-v0.8.2:  PACKAGE := honnef.co/go/tools/cmd/staticcheck
+$(TOOLS)/actionlint-v1.7.12:  PACKAGE := github.com/rhysd/actionlint/cmd/actionlint
 $(TOOLS)/pebble-v2.10.1:      PACKAGE := github.com/letsencrypt/pebble/v2/cmd/pebble
 $(TOOLS)/oapi-codegen-v2.9.0: PACKAGE := github.com/oapi-codegen/oapi-codegen/v2/cmd/oapi-codegen
 $(TOOLS)/versitygw-v1.8.0:    PACKAGE := github.com/versity/versitygw/cmd/versitygw
 $(TOOLS)/versitygw-v1.8.0:    INSTALLFLAGS := -gcflags='github.com/...=-N -l -dwarf=false'
-$(addprefix $(TOOLS)/,govulncheck-v1.10.0 staticcheck-v0.8.2 pebble-v2.10.1 oapi-codegen-v2.9.0 versitygw-v1.8.0):
+$(addprefix $(TOOLS)/,govulncheck-v1.10.0 staticcheck-v0.8.2 actionlint-v1.7.12 pebble-v2.10.1 oapi-codegen-v2.9.0 versitygw-v1.8.0):
 	GOBIN=$(TOOLS) $(GO) install $(INSTALLFLAGS) $(PACKAGE)@$(lastword $(subst -, ,$@))
 	mv $(TOOLS)/$(notdir $(PACKAGE)) $@

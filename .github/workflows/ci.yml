@@ -1,0 +1,55 @@
+# "make lint" checks this file with actionlint, but it has never run on GitHub.
+name: CI
+
+on:
+  push:
+    branches: [main]
+  pull_request:
+  schedule:
+    - cron: "17 5 * * 1"
+
+permissions:
+  contents: read
+
+jobs:
+  test:
+    name: Tests and linters
+    if: github.event_name != 'schedule'
+    runs-on: ubuntu-latest
+    timeout-minutes: 120
+    steps:
+      - uses: actions/checkout@v5
+        with:
+          fetch-depth: 0 # .ci/version reads the history
+          persist-credentials: false
+      # The tests need Debian's packages, root and namespaces. They mount overlays, so their files
+      # are in volumes instead of the container's own overlay.
+      - run: >-
+          docker run --rm --init --privileged -v "$PWD:/checkout:ro" -v /src -v /tmp golang:1.26-bookworm
+          sh -c 'cp -r /checkout/. /src && /src/.ci/run'
+
+  image:
+    name: Container image
+    if: github.event_name != 'schedule'
+    runs-on: ubuntu-latest
+    timeout-minutes: 20
+    steps:
+      - uses: actions/checkout@v5
+        with:
+          persist-credentials: false
+      - run: docker build -t authd .
+      - run: docker run --rm authd version
+
+  vuln:
+    name: Known vulnerabilities
+    if: github.event_name == 'schedule'
+    runs-on: ubuntu-latest
+    timeout-minutes: 20
+    steps:
+      - uses: actions/checkout@v5
+        with:
+          persist-credentials: false
+      - uses: actions/setup-go@v6
+        with:
+          go-version-file: go.mod
+      - run: make vuln
