@@ -323,8 +323,9 @@ func (b *configBuilder) writeRemotes(name, key string, addresses []string) strin
 func (c Config) renderKnot() string {
 	var b configBuilder
 	line := b.writeLine
+	// zone-reload copies zones that were kept in files to the journal. A restart would lose them.
 	line("# Knot DNS: add this to /etc/knot/knot.conf, replacing any earlier configuration from authd. "+
-		"Then run: knotc reload%s", c.retransferCommands("; knotc zone-retransfer"))
+		"Then run: knotc reload; knotc zone-reload%s", c.retransferCommands("; knotc zone-retransfer"))
 	line(
 		"# The server section needs a listen address, such as listen: 0.0.0.0@53. Restart Knot after changing it.")
 	line("key:")
@@ -365,11 +366,13 @@ func (c Config) renderKnot() string {
 	line("  - id: authd")
 	line("    master: [%s]", nodes)
 	line("    acl: authd")
+	line(knotStorage)
 	switch {
 	case c.SigningSecondary != nil:
 		line("  - id: signed")
 		line("    master: [%s]", signer)
 		line("    acl: [authd, signer]")
+		line(knotStorage)
 	case c.SignsZones:
 		b.writeSigningTemplate(nodes, followers)
 	}
@@ -382,11 +385,20 @@ func (c Config) renderKnot() string {
 	return b.String()
 }
 
+// knotStorage keeps a template's zones in the journal. By default, Knot rewrites a zone's whole file
+// after each change. It rewrites the journal's copy too, but only on reaching one of these limits.
+const knotStorage = `    zonefile-sync: -1
+    zonefile-load: none
+    journal-content: all
+    journal-max-usage: 8G
+    journal-max-depth: 1000`
+
 // writeSigningTemplate writes the template for the zones that this server signs.
 func (b *configBuilder) writeSigningTemplate(nodes, followers string) {
 	b.writeLine("  - id: signed")
 	b.writeLine("    master: [%s]", nodes)
 	b.writeLine("    acl: authd")
+	b.writeLine(knotStorage)
 	if followers != "" {
 		b.writeLine("    notify: [%s]", followers)
 	}
