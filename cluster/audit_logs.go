@@ -79,6 +79,12 @@ func (a *auditLogs) runPruner() {
 		return
 	}
 	for {
+		if a.node.config.AuditRetention.MaxAge > 0 {
+			now := a.node.Now()
+			if err := errors.Join(a.eventWriter.RotateIfOld(now), a.node.KeyAccessLog.RotateIfOld(now)); err != nil {
+				a.node.logger.Error("starting new audit files, trying again", "error", err)
+			}
+		}
 		for _, dir := range []string{auditlog.EventLogName, auditlog.KeyAccessLogName} {
 			removed, err := a.node.config.AuditRetention.Prune(a.node.config.DataDir, dir, a.node.Now())
 			if len(removed) > 0 {

@@ -10,6 +10,7 @@ import (
 	"os"
 	"sync"
 	"sync/atomic"
+	"time"
 
 	"authd/cluster/state"
 	"authd/cluster/state/audit"
@@ -29,8 +30,9 @@ const (
 )
 
 // An EventWriter writes the audit events of the replicated state to files, in order and exactly
-// once. Except for [EventWriter.StateReplaced], its methods must be called from a single goroutine.
+// once. It is safe for concurrent use.
 type EventWriter struct {
+	filesMu sync.Mutex // guards fileSeries, lastSeq and lastHash
 	fileSeries
 	// stateWasReplaced is set once the state has been replaced by another, which may have fewer
 	// events.
@@ -72,6 +74,8 @@ func (w *EventWriter) StateReplaced(events audit.Log) {
 // WriteNewEvents writes the events that are not yet in the files: first those of replaced states,
 // then those of st.
 func (w *EventWriter) WriteNewEvents(st state.State) error {
+	w.filesMu.Lock()
+	defer w.filesMu.Unlock()
 	for {
 		w.mu.Lock()
 		replaced := w.replacedStateLogs
@@ -238,5 +242,17 @@ func (w *EventWriter) resumeFromLine(line []byte) error {
 	return nil
 }
 
+// RotateIfOld starts a new file if the current one has an entry that is over a day old. Without
+// that, the entries of a small log would never expire.
+func (w *EventWriter) RotateIfOld(now time.Time) error {
+	w.filesMu.Lock()
+	defer w.filesMu.Unlock()
+	return w.rotateIfOld(now, w.lastSeq, w.lastHash)
+}
+
 // Close closes the current file. [EventWriter.WriteNewEvents] reopens it.
-func (w *EventWriter) Close() error { return w.close() }
+func (w *EventWriter) Close() error {
+	w.filesMu.Lock()
+	defer w.filesMu.Unlock()
+	return w.close()
+}

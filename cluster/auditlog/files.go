@@ -1,8 +1,10 @@
 package auditlog
 
 import (
+	"encoding/json"
 	"errors"
 	"fmt"
+	"io"
 	"io/fs"
 	"os"
 	"path/filepath"
@@ -115,6 +117,47 @@ func (f *fileSeries) rotate() error {
 	return nil
 }
 
+// maxFileSpan is the age of its first entry at which [fileSeries.rotateIfOld] ends a file.
+const maxFileSpan = 24 * time.Hour
+
+// rotateIfOld starts a new file if the current one has an entry that is older than maxFileSpan. It
+// writes the header at once, so that the log can continue without the earlier files.
+func (f *fileSeries) rotateIfOld(now time.Time, lastSeq uint64, lastHash audit.Hash) error {
+	if f.file == nil || lastSeq == 0 {
+		return nil
+	}
+	if f.syncedSize > 0 { // otherwise an earlier attempt failed to write the header
+		first, err := f.firstEntryTime()
+		if err == io.EOF || err == nil && now.Sub(first) < maxFileSpan {
+			return nil
+		}
+		// A file that cannot be parsed must expire too.
+		if err := f.truncateFailedWrite(); err != nil {
+			return err
+		}
+		if err := f.rotate(); err != nil {
+			return err
+		}
+	}
+	return f.appendLines(nil, lastSeq, lastHash)
+}
+
+// firstEntryTime returns the time of the current file's first entry, or [io.EOF] if it has none.
+func (f *fileSeries) firstEntryTime() (time.Time, error) {
+	lines := json.NewDecoder(io.NewSectionReader(f.file, 0, f.syncedSize))
+	for {
+		var l Line
+		switch err := lines.Decode(&l); {
+		case err != nil:
+			return time.Time{}, err
+		case l.Event != nil:
+			return l.Event.Time, nil
+		case l.KeyRead != nil:
+			return l.KeyRead.At, nil
+		}
+	}
+}
+
 func (f *fileSeries) close() error {
 	if f.file == nil {
 		return nil
@@ -139,8 +182,8 @@ func syncDir(dir string) error {
 // verified. The files cannot show who removed the older ones; to find out, compare them with
 // another node's.
 
-// minRetainedFiles is the number of newest files that are never removed. The newest may still be
-// empty, and the key access log loads the earlier reads from the last two.
+// minRetainedFiles is the number of newest files that are never removed for their size, because the
+// key access log loads the earlier reads from them.
 const minRetainedFiles = 2
 
 // A Retention determines how long a node keeps the files of its audit log and key access log. The
@@ -165,9 +208,14 @@ func (r Retention) Prune(dataDir, name string, now time.Time) (removed []string,
 	for _, f := range files {
 		total += f.info.Size()
 	}
-	for _, f := range files[:max(0, len(files)-minRetainedFiles)] {
+	last := len(files) - 1 // the file from which the log continues after a restart
+	if last > 0 && files[last].info.Size() == 0 {
+		last--
+	}
+	for i, f := range files[:max(0, last)] {
 		expired := r.MaxAge > 0 && now.Sub(f.info.ModTime()) > r.MaxAge
-		if !expired && (r.MaxBytes == 0 || total <= r.MaxBytes) {
+		isExcess := r.MaxBytes > 0 && total > r.MaxBytes && i < len(files)-minRetainedFiles
+		if !expired && !isExcess {
 			break
 		}
 		if err := os.Remove(filepath.Join(dir, f.info.Name())); err != nil {

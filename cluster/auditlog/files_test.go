@@ -10,6 +10,7 @@ import (
 	"time"
 
 	"authd/cluster/state"
+	"authd/cluster/state/accounts"
 )
 
 // writeAgedFiles creates files of 100 bytes with modification times one day apart. The last one is
@@ -42,7 +43,7 @@ func TestPruneByAgeAndSize(t *testing.T) {
 		"more than 450 bytes":               {Retention{MaxBytes: 450}, 4},
 		"exactly 400 bytes":                 {Retention{MaxBytes: 400}, 4},
 		"both limits":                       {Retention{MaxAge: 7*24*time.Hour + time.Hour, MaxBytes: 650}, 2},
-		"two newest survive any age limit":  {Retention{MaxAge: time.Second}, 6},
+		"the newest survives any age limit": {Retention{MaxAge: time.Second}, 7},
 		"two newest survive any size limit": {Retention{MaxBytes: 1}, 6},
 	} {
 		t.Run(name, func(t *testing.T) {
@@ -125,5 +126,63 @@ func TestKeyAccessLogVerifiesAfterPrune(t *testing.T) {
 	must(t, os.Remove(log.path(files[1].number)))
 	if _, _, err := log.verify(); err == nil || !strings.Contains(err.Error(), "between them is missing") {
 		t.Errorf("verify() with a file missing in the middle = %v, want an error that reports it", err)
+	}
+}
+
+// A small platform writes one entry a day to each log, then none for a while, and then resumes. Its
+// node restarts daily.
+func TestSmallLogsExpire(t *testing.T) {
+	const day, keptDays = 24 * time.Hour, 4
+	reads := newTestAccessLog(t)
+	dir := filepath.Dir(reads.dir)
+	st := state.Empty()
+	var busyDays []int
+	name := func(n int) string { return fmt.Sprintf("day-%02d", n) }
+	for today := range 18 {
+		now := time.Unix(1_000_000_000, 0).Add(time.Duration(today) * day)
+		reads.restart()
+		reads.now = func() time.Time { return now }
+		must(t, reads.CheckAgainstCommittedHead())
+		if today < 7 || today > 15 {
+			busyDays = append(busyDays, today)
+			add := accounts.AddTenant{ID: name(today), Name: "T"}
+			st, _, _ = st.Apply(st.Index()+1, []state.Entry{{At: now.Unix(), Actor: "a1", Command: add}})
+			reads.mustRecord(name(today), 1)
+		}
+		if today == 4 {
+			reads.mustRecord(name(0), 1) // a repeat, although it is not in the last two files
+			reads.commitHead()
+		}
+		events := writeEventFiles(t, dir, maxEventFileSize, st)
+		must(t, events.RotateIfOld(now))
+		must(t, reads.RotateIfOld(now))
+		must(t, events.Close())
+
+		for _, log := range []string{EventLogName, KeyAccessLogName} {
+			files, _ := filepath.Glob(filepath.Join(dir, log, "*"))
+			for _, file := range files {
+				// Opening a file touches it, so even an idle one gets today's date.
+				if info, err := os.Stat(file); err == nil && info.ModTime().After(now) {
+					must(t, os.Chtimes(file, now, now))
+				}
+			}
+			_, err := Retention{MaxAge: keptDays * day}.Prune(dir, log, now)
+			must(t, err)
+			var all strings.Builder
+			for _, file := range files {
+				text, _ := os.ReadFile(file) // it may have been removed
+				all.Write(text)
+			}
+			for _, written := range busyDays {
+				age, isKept := today-written, strings.Contains(all.String(), name(written))
+				if age <= keptDays && !isKept || age > keptDays+1 && isKept {
+					t.Errorf("day %d: %s has the entry of day %d = %t", today, log, written, isKept)
+				}
+			}
+		}
+	}
+	reads.checkCounts(2, 0)
+	if events, gaps := verifyEventFiles(t, dir); events != 2 || len(gaps) > 0 {
+		t.Errorf("files have %d events and the gaps %v, want 2 and none", events, gaps)
 	}
 }

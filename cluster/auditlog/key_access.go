@@ -268,7 +268,17 @@ func (log *KeyAccessLog) openFiles() (err error) {
 	return nil
 }
 
-// scanLastFiles reads the last two files. It returns the number and valid size of the newest,
+// lastFiles returns the last two files, or as many more as it takes to make up one of full size.
+func (log *KeyAccessLog) lastFiles(files []numberedFile) []numberedFile {
+	first, size := len(files), int64(0)
+	for first > 0 && (len(files)-first < minRetainedFiles || size < log.maxFileSize) {
+		first--
+		size += files[first].info.Size()
+	}
+	return files[first:]
+}
+
+// scanLastFiles reads the last files. It returns the number and valid size of the newest,
 // whether that file is corrupt, and whether the files are consistent with the committed head. Reads
 // in older files are not remembered, so they are logged again if they recur.
 func (log *KeyAccessLog) scanLastFiles(
@@ -277,12 +287,13 @@ func (log *KeyAccessLog) scanLastFiles(
 	last = 1
 	matchesCommitted = committed.Seq == 0
 	verifier := Verifier{}
-	for i, f := range existing[max(0, len(existing)-2):] {
+	for i, f := range log.lastFiles(existing) {
 		var err error
 		last = f.number
 		size, err = log.scanFile(last, &verifier, func(l *Line) {
 			earlier := l.KeyRead != nil && verifier.NumEntries == 1 && i == 0 && committed.Seq < l.KeyRead.Seq
-			matchesCommitted = matchesCommitted || earlier ||
+			expired := i == 0 && committed.Seq < l.PreviousSeq
+			matchesCommitted = matchesCommitted || earlier || expired ||
 				verifier.lastSeq == committed.Seq && verifier.lastHash == committed.LastEntryHash
 		})
 		corrupt = err != nil
@@ -333,6 +344,16 @@ func (log *KeyAccessLog) CheckAgainstCommittedHead() error {
 			committed.Seq, committed.LastEntryHash, log.lastSeq))
 	}
 	return log.lastErr
+}
+
+// RotateIfOld is like [EventWriter.RotateIfOld]. It does nothing while a write is in progress.
+func (log *KeyAccessLog) RotateIfOld(now time.Time) error {
+	log.mu.Lock()
+	defer log.mu.Unlock()
+	if log.writing {
+		return nil
+	}
+	return log.rotateIfOld(now, log.lastSeq, log.lastHash)
 }
 
 // Close closes the current file, unless a write is in progress. The next key read reopens it.
