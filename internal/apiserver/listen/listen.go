@@ -78,7 +78,8 @@ type Config struct {
 	CertFile, KeyFile string
 	// SocketPath, if not empty, is the path of a Unix socket on which the server also listens. Only
 	// the node's own user can connect to it, and needs neither TLS nor a token. A failure to open
-	// the socket is logged and retried, because the disk may be full.
+	// the socket is logged and retried, because the disk may be full. The socket also serves Go's
+	// profiles, below /debug/pprof/.
 	SocketPath string
 	// GetCertificate, if not nil, supplies the certificate if there are no files, or until they
 	// can be loaded. If it is nil, Open fails if they cannot be loaded.
@@ -207,7 +208,7 @@ func (s *Server) retryListen(c Config, pending []netip.AddrPort, useTLS bool, se
 // configureHTTP sets up the HTTP server with the limits in c.
 func (s *Server) configureHTTP(c Config, conns *connTracker) {
 	l := c.Limits
-	handler := conns.limitAnonymous(c.Handler)
+	handler := withProfiles(conns.limitAnonymous(c.Handler))
 	if c.LoopbackHostOnly {
 		handler = RequireLoopbackHost(handler)
 	}
