@@ -74,6 +74,7 @@ type Node struct {
 	leaderObserver  leaderObserver
 	raftTransport   *raftTransport
 	proposalBatcher *proposalBatcher
+	commitDurations durationHistogram
 	ctx             context.Context
 	cancel          context.CancelFunc
 	wg              sync.WaitGroup
@@ -362,6 +363,10 @@ type Stats struct {
 	ClockOffset                  time.Duration // this node's wall clock minus cluster time
 	PeerRejections               uint64        // rejected connections and messages from other nodes
 	PregeneratedKeys             int
+	// LeaderChanges counts how often this node has seen one leader replace another.
+	LeaderChanges uint64
+	// CommitDurations holds how long this node, as the leader, took to commit and apply log entries.
+	CommitDurations zone.DurationHistogram
 }
 
 // Stats returns the node's current measurements.
@@ -375,5 +380,7 @@ func (n *Node) Stats() Stats {
 		ClockOffset:      wall.Sub(n.Now()).Round(time.Second),
 		PeerRejections:   n.peerRejections.Load(),
 		PregeneratedKeys: n.config.KeySource.NumReady(),
+		LeaderChanges:    n.leaderObserver.numChanges.Load(),
+		CommitDurations:  n.commitDurations.snapshot(),
 	}
 }

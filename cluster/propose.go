@@ -224,8 +224,9 @@ type leaderTenure struct {
 
 // A leaderObserver tracks the tenure of the most recently known leader.
 type leaderObserver struct {
-	node   *Node
-	tenure atomic.Pointer[leaderTenure]
+	node       *Node
+	tenure     atomic.Pointer[leaderTenure]
+	numChanges atomic.Uint64
 }
 
 // run keeps l.tenure up to date, and cancels the old tenure when a different leader becomes known.
@@ -246,6 +247,7 @@ func (l *leaderObserver) run() {
 			l.tenure.Store(&leaderTenure{leader, ctx, cancel})
 			if old != nil {
 				old.cancel()
+				l.numChanges.Add(1)
 			}
 		}
 		select {
@@ -466,8 +468,15 @@ func (b *proposalBatcher) proposeGroup(group []*proposal) {
 		deliver(failedOutcome(ErrNotCommitted, err))
 		return
 	}
+	start := time.Now()
 	future := b.node.raft().Apply(data, raftEnqueueTimeout)
-	b.node.wg.Go(func() { deliver(b.waitForEntry(future, len(entries))) })
+	b.node.wg.Go(func() {
+		o := b.waitForEntry(future, len(entries))
+		if o.err == nil {
+			b.node.commitDurations.observe(time.Since(start))
+		}
+		deliver(o)
+	})
 }
 
 // waitForEntry waits until the entry of f has been applied, and returns the results of its

@@ -124,11 +124,12 @@ func (h *Handler) ServeHTTP(w http.ResponseWriter, r *http.Request) {
 		header.Set("Connection", "close")
 	}
 	pattern := "none"
+	start := time.Now()
 	defer func() {
 		if v := recover(); v != nil {
 			h.handlePanic(out, r, v)
 		}
-		h.metrics.recordRequest(pattern, out.Status)
+		h.metrics.recordRequest(pattern, out.Status, time.Since(start))
 	}()
 	if p := validateRequest(r); p != nil {
 		p.Write(out)

@@ -1,10 +1,13 @@
 package apiserver
 
 import (
+	"cmp"
 	"context"
 	"net/http"
 	"strconv"
 	"strings"
+	"sync"
+	"time"
 
 	"github.com/danielgtaylor/huma/v2"
 	"github.com/prometheus/client_golang/prometheus"
@@ -15,6 +18,7 @@ import (
 	"authd/cluster"
 	"authd/cluster/state"
 	"authd/internal/apiserver/request"
+	"authd/keys"
 	"authd/zone"
 )
 
@@ -37,6 +41,7 @@ var rejectionReasons = []string{
 // customer's name, because a million domains would create a million series.
 type metrics struct {
 	requests           *prometheus.CounterVec
+	requestDurations   *prometheus.HistogramVec
 	rejectionsByReason *prometheus.CounterVec
 	registry           *prometheus.Registry
 	handler            http.HandlerFunc
@@ -48,6 +53,11 @@ func newMetrics(status *statusHandler, extra ...prometheus.Collector) *metrics {
 		requests: prometheus.NewCounterVec(prometheus.CounterOpts{
 			Name: "authd_api_requests_total", Help: "API requests, by route and HTTP status code.",
 		}, []string{"route", "code"}),
+		requestDurations: prometheus.NewHistogramVec(prometheus.HistogramOpts{
+			Name:    "authd_api_request_duration_seconds",
+			Help:    "Time to answer an API request, by route. It includes any wait that the client asked for.",
+			Buckets: prometheus.ExponentialBuckets(0.001, 4, 8),
+		}, []string{"route"}),
 	}
 	m.rejectionsByReason = prometheus.NewCounterVec(prometheus.CounterOpts{
 		Name: "authd_api_limit_rejections_total",
@@ -58,7 +68,7 @@ func newMetrics(status *statusHandler, extra ...prometheus.Collector) *metrics {
 		m.rejectionsByReason.WithLabelValues(reason)
 	}
 	r := prometheus.NewRegistry()
-	r.MustRegister(m.requests, m.rejectionsByReason, &nodeCollector{status},
+	r.MustRegister(m.requests, m.requestDurations, m.rejectionsByReason, &nodeCollector{status: status},
 		collectors.NewGoCollector(), collectors.NewProcessCollector(collectors.ProcessCollectorOpts{}))
 	r.MustRegister(extra...)
 	m.registry = r
@@ -77,13 +87,63 @@ func (m *metrics) Register(routes *request.Routes) {
 	routes.RegisterRaw(op, m.handler)
 }
 
-func (m *metrics) recordRequest(route string, status int) {
+func (m *metrics) recordRequest(route string, status int, elapsed time.Duration) {
+	m.requestDurations.WithLabelValues(route).Observe(elapsed.Seconds())
 	m.requests.WithLabelValues(route, strconv.Itoa(status)).Inc()
 }
 
 // A nodeCollector reads the node's counters and gauges on each scrape.
 type nodeCollector struct {
-	status *statusHandler
+	status    *statusHandler
+	oldestKey oldestKeyScan
+}
+
+// maxDomainsPerScrape limits the domains that one scrape decodes.
+const maxDomainsPerScrape = 2000
+
+// An oldestKeyScan finds the oldest active key, in passes that may span many scrapes. It skips
+// domains that cannot send, because the keys of customers who have left are never replaced.
+type oldestKeyScan struct {
+	mu   sync.Mutex // guards the fields below
+	next state.ID   // where the current pass continues
+	// partial and result are the earliest activation in the current and in the last complete pass, in
+	// Unix seconds, or 0 if there is none.
+	partial, result int64
+	hasResult       bool
+}
+
+// advance continues the scan, and returns the key's age according to the last complete pass. It
+// reports false if there has been none.
+func (s *oldestKeyScan) advance(st state.State, now time.Time) (age time.Duration, ok bool) {
+	s.mu.Lock()
+	defer s.mu.Unlock()
+	if s.scan(st) {
+		s.result, s.hasResult = s.partial, true
+		s.next, s.partial = state.ID{}, 0
+	}
+	if s.result != 0 {
+		age = max(0, now.Sub(time.Unix(s.result, 0)))
+	}
+	return age, s.hasResult
+}
+
+// scan visits the next domains, and reports whether they were the last.
+func (s *oldestKeyScan) scan(st state.State) bool {
+	visited := 0
+	for d := range st.Domains(s.next) {
+		if visited == maxDomainsPerScrape {
+			s.next = d.ID
+			return false
+		}
+		visited++
+		for slot := range d.Slots() {
+			if slot.Stage == keys.Active && d.Problems().CanSend() {
+				since := st.UnixTime(cmp.Or(slot.Since, slot.FirstSigned))
+				s.partial = min(cmp.Or(s.partial, since), since)
+			}
+		}
+	}
+	return true
 }
 
 // Describe implements [prometheus.Collector]. It describes no metrics, so the registry checks each
@@ -123,6 +183,11 @@ func (c *nodeCollector) Collect(ch chan<- prometheus.Metric) {
 	sink.addNodeStats(cfg.Replica.Stats())
 	sink.addLeaderStats(cfg.Leader)
 	sink.addDomainStats(st)
+	if age, ok := c.oldestKey.advance(st, cfg.Now()); ok {
+		sink.addGauge(newDesc("oldest_active_key_age_seconds",
+			"Longest time for which a key has been active, among the domains that can send. "+
+				"A scrape reads 2,000 domains, so with more, the value appears and falls late."), age.Seconds())
+	}
 	if cfg.DNSStats != nil {
 		sink.addDNSStats(cfg.DNSStats())
 	}
@@ -195,6 +260,10 @@ func newCumulativeHistogram(desc *prometheus.Desc, d zone.DurationHistogram, lab
 // addNodeStats adds the statistics of the node's log, disk, key generator, peer connections and
 // clock.
 func (sink metricSink) addNodeStats(s cluster.Stats) {
+	sink.addCounter(newDesc("raft_leader_changes_total",
+		"Times that this node has seen one leader replace another."), s.LeaderChanges)
+	sink <- newCumulativeHistogram(newDesc("raft_commit_duration_seconds",
+		"Time to replicate a log entry to a majority and apply it. Leader only."), s.CommitDurations)
 	sink.addGauge(newDesc("raft_log_entries_since_snapshot",
 		"Raft log entries since the last snapshot, which a restart would replay."), float64(s.LogTailEntries))
 	sink.addGauge(newDesc("raft_log_since_snapshot_bytes",

@@ -261,7 +261,7 @@ func writeConfigReference(t *testing.T, page *markdown) {
 // that have no samples yet.
 func writeMetricReference(t *testing.T, page *markdown) {
 	page.paragraph("# Metrics")
-	page.paragraph("Names that end in `_total` are counters, `authd_dns_request_duration_seconds` is a histogram, and the others are gauges.")
+	page.paragraph("Names that end in `_total` are counters, those that end in `_duration_seconds` are histograms, and the others are gauges.")
 	namePattern := regexp.MustCompile(`[( \t]"(authd_[a-z_]+)"`) // excludes struct tags
 	for _, exporter := range []struct{ pkg, title, intro string }{
 		{"internal/apiserver", "Node", "The API serves these at `/metrics`, with the standard `go_` and `process_` metrics. Use a token with the role `metrics`."},
@@ -307,7 +307,7 @@ func metricRow(n ast.Node) []string {
 	switch types.ExprString(call.Fun) {
 	case "newDesc":
 		return []string{codeSpans("authd_" + args[0]), codeSpans(args[2:]...), args[1]}
-	case "prometheus.NewCounter", "prometheus.NewCounterVec":
+	case "prometheus.NewCounter", "prometheus.NewCounterVec", "prometheus.NewHistogramVec":
 		return []string{codeSpans(args[0]), codeSpans(args[2:]...), args[1]}
 	case "writeMetric", "writeMetricHeader":
 		return []string{codeSpans(args[0]), "", args[2]}

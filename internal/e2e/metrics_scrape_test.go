@@ -55,6 +55,20 @@ func TestScrapeAndHTTP2AfterEveryRestart(t *testing.T) {
 	since := time.Now()
 	l.eventually(labSettleTimeout, "no alert with all nodes up", func() error { return p.checkNoAlertsSince(since) })
 	l.eventually(labSettleTimeout, "data for each panel of the Grafana dashboard", p.checkDashboardHasData)
+
+	c.mustRequest(1, "POST", "/v1/tenants", map[string]string{"id": "committed"}, nil)
+	waitForData := func(query string) {
+		l.eventually(labSettleTimeout, query, func() error {
+			var found struct{ Result []json.RawMessage }
+			if err := p.getData("query?query="+url.QueryEscape(query), &found); err != nil || len(found.Result) > 0 {
+				return err
+			}
+			return errors.New("no data")
+		})
+	}
+	waitForData("authd_raft_commit_duration_seconds_sum > 0 and authd_raft_commit_duration_seconds_count > 0")
+	c.killNode(c.waitForLeader(1, 2, 3))
+	waitForData("count(authd_raft_leader_changes_total > 0) == 2")
 }
 
 // checkDashboardHasData returns an error unless every query in deploy/grafana.json yields data.
