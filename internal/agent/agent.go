@@ -69,6 +69,7 @@ func Run(ctx context.Context, opts Options) error {
 	}
 	for _, f := range a.writers {
 		wg.Go(func() { f.run(ctx) })
+		wg.Go(func() { holdDirectory(ctx, f.Dir) })
 	}
 	ballast := make([]byte, minHeapHeadroom) // never touched, so it occupies no memory itself
 	defer runtime.KeepAlive(ballast)

@@ -6,7 +6,6 @@ import (
 	"errors"
 	"fmt"
 	"io"
-	"io/fs"
 	"log/slog"
 	"net/http"
 	"os"
@@ -23,7 +22,7 @@ import (
 )
 
 // Check queries each node, writes to w which keys the agent would serve, and returns the problems
-// that it found. It changes nothing.
+// that it found, such as an agent that is not running. It changes nothing.
 func Check(ctx context.Context, opts Options, w io.Writer) ([]Problem, error) {
 	c, err := loadConfig(opts.ConfigPath)
 	if err != nil {
@@ -57,7 +56,9 @@ func Check(ctx context.Context, opts Options, w io.Writer) ([]Problem, error) {
 	if err := printDomains(w, c, domains); err != nil {
 		return problems, err
 	}
-	found, err = c.Milter.checkSigning(w, domains)
+	if found = c.checkRunning(ctx); len(found) == 0 {
+		found, err = c.Milter.checkSigning(w, domains)
+	}
 	problems = append(problems, found...)
 	if err != nil {
 		return problems, err
@@ -205,6 +206,8 @@ func (p Problem) Hint() string {
 		return "check that ca_file contains the cluster's CA certificate"
 	}
 	switch {
+	case errors.Is(p.Err, errNotRunning):
+		return "run: systemctl restart authd-dns-agent. If that does not help, read: journalctl -u authd-dns-agent"
 	case api.HasStatus(p.Err, http.StatusUnauthorized):
 		return "check that token_file contains a valid token with the signer role"
 	case api.HasStatus(p.Err, http.StatusForbidden):
@@ -226,10 +229,7 @@ func (c *milterConfig) checkSigning(w io.Writer, domains []api.FromDomainKeys) (
 		keys, signErr := signTestMessage(address, domains[i].From)
 		result := fmt.Sprintf("%s signed a test message from %s with %s",
 			address, domains[i].From, strings.Join(keys, " "))
-		switch {
-		case errors.Is(signErr, syscall.ECONNREFUSED) || errors.Is(signErr, fs.ErrNotExist):
-			result = address + " will sign mail once the agent is running"
-		case signErr != nil:
+		if signErr != nil {
 			problems = append(problems, Problem{Subject: "milter " + address, Err: signErr})
 			continue
 		}
@@ -243,10 +243,7 @@ func (c *milterConfig) checkSigning(w io.Writer, domains []api.FromDomainKeys) (
 // signTestMessage submits a message to the milter at address as a mail server would, and returns
 // the DNS names of the keys that signed it.
 func signTestMessage(address, from string) (keys []string, err error) {
-	network := "tcp"
-	if path, ok := strings.CutPrefix(address, "unix:"); ok {
-		network, address = "unix", path
-	}
+	network, address := splitNetwork(address)
 	s, err := milter.NewClient(network, address).Session(nil)
 	if err != nil {
 		return nil, err

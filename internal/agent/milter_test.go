@@ -589,13 +589,13 @@ func TestMilterLimitsConnections(t *testing.T) {
 func TestCheckSignsTestMessage(t *testing.T) {
 	env := startMilter(t, nil)
 	var out bytes.Buffer
-	c := milterConfig{Listen: []string{env.address, "127.0.0.1:1"}}
+	c := milterConfig{Listen: []string{env.address}}
 	problems, err := c.checkSigning(&out, []api.FromDomainKeys{
 		{From: "new.example"},
 		{From: sampleFromDomain, Selectors: []api.SigningSelector{{Selector: "s0", Domain: sampleFromDomain}}},
 	})
 	want := env.address + " signed a test message from " + sampleFromDomain + " with s0._domainkey." +
-		sampleFromDomain + "\n127.0.0.1:1 will sign mail once the agent is running\n"
+		sampleFromDomain + "\n"
 	if len(problems) > 0 || err != nil {
 		t.Errorf("checkSigning() = %v, %v, want no problems", problems, err)
 	}

@@ -14,7 +14,7 @@ type agentCmd struct {
 	Config string `type:"path" default:"/etc/authd-dns-agent/agent.toml" help:"The agent's configuration file."`
 
 	Run   agentRunCmd   `cmd:"" help:"Run the agent."`
-	Check agentCheckCmd `cmd:"" help:"Query the nodes and show what the agent would do, without making changes."`
+	Check agentCheckCmd `cmd:"" help:"Check that the agent runs, and that the nodes give it keys."`
 }
 
 func (agentCmd) Help() string {
@@ -56,7 +56,13 @@ func (c *agentRunCmd) Run(env *cmdenv.Env, parent *agentCmd) error {
 
 type agentCheckCmd struct{}
 
-func (agentCheckCmd) Help() string { return "    authd agent check --config agent.toml\n" }
+func (agentCheckCmd) Help() string {
+	return `The command changes nothing. It waits five seconds for an agent that is starting, and then fails.
+It therefore also fails if only a cron job writes the key files, but still reports all other problems.
+
+    authd agent check --config agent.toml
+`
+}
 
 func (agentCheckCmd) Run(env *cmdenv.Env, parent *agentCmd) error {
 	issues, err := agent.Check(env.Ctx, parent.options(env), env.Stdout)
