@@ -99,11 +99,28 @@ func (a *docApplication) sendMail(tenant, address string) (string, relayedMessag
 	a.t.Helper()
 	// Each part of this text must be encoded or escaped, which a signature has to survive.
 	text := "Grüße  \n.\n" + strings.Repeat("Good news! ", 100) + "\n\n"
-	result := a.call("sendMail", tenant, "Zoë, Sales", address, "somebody@receiver.example", "News – today", text)
+	headers := map[string]string{
+		"List-Unsubscribe":      "<https://links.shop.example/" + strings.Repeat("u", 100) + ">",
+		"List-Unsubscribe-Post": "List-Unsubscribe=One-Click",
+		"Feedback-ID":           "news:shop:mailer",
+	}
+	result := a.call("sendMail", tenant, "Zoë, Sales", address, "somebody@receiver.example", "News – today",
+		text, headers)
 	select {
 	case m := <-a.relay.messages:
 		if result != "sent" {
 			a.t.Errorf("%s: sendMail = %q, but the relay got:\n%s", a.language, result, m.text)
+		}
+		for name, want := range headers {
+			if got := strings.TrimSpace(m.header.Get(name)); got != want {
+				a.t.Errorf("%s: %s = %q, want %q", a.language, name, got, want)
+			}
+			for _, list := range m.signatureTags("h") {
+				fields := strings.Fields(strings.ReplaceAll(strings.ToLower(list), ":", " "))
+				if !slices.Contains(fields, strings.ToLower(name)) {
+					a.t.Errorf("%s: the signature covers %s, want %s too", a.language, fields, name)
+				}
+			}
 		}
 		return result, m
 	default:
@@ -114,7 +131,7 @@ func (a *docApplication) sendMail(tenant, address string) (string, relayedMessag
 	}
 }
 
-func (a *docApplication) call(function string, args ...string) (result string) {
+func (a *docApplication) call(function string, args ...any) (result string) {
 	a.t.Helper()
 	err := a.in.Encode(map[string]any{"Function": function, "Args": args, "HungNode": a.hungNode})
 	if err == nil {

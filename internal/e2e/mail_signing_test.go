@@ -1,6 +1,7 @@
 package e2e_test
 
 import (
+	"bytes"
 	"errors"
 	"fmt"
 	"path/filepath"
@@ -9,6 +10,8 @@ import (
 	"sync"
 	"testing"
 	"time"
+
+	"github.com/emersion/go-msgauth/dkim"
 
 	"authd/api"
 	"authd/internal/testseed"
@@ -63,6 +66,7 @@ func TestMailIsAlwaysSigned(t *testing.T) {
 	for _, c := range m.customers {
 		m.verifyAndSend(c)
 	}
+	m.checkBulkFieldsSigned()
 	m.runAgentChecks()
 	m.checkTenantSuspension()
 	m.replaceAgentTokens() // the old tokens must not delay a revocation
@@ -199,6 +203,36 @@ func (m *mailLab) verifyAndSend(c *mailCustomer) {
 		})
 		return errors.Join(err, reply)
 	})
+}
+
+// checkBulkFieldsSigned sends a newsletter through each mail server. Its signatures must be valid,
+// and a change to any of its fields must break all of them.
+func (m *mailLab) checkBulkFieldsSigned() {
+	m.Helper()
+	const fields = "List-Unsubscribe: <https://shop.test/u>\r\n" +
+		"List-Unsubscribe-Post: List-Unsubscribe=One-Click\r\nFeedback-ID: news:shop:mailer\r\n"
+	from := m.customers[0].fromDomain
+	for _, s := range m.senders {
+		m.eventually(labSettleTimeout, s.name+" to accept a newsletter", func() error {
+			return s.composeAndSend(from, func(mailFrom string, text []byte) error {
+				return submitSMTP("127.0.0.1", s.address+":25", "", mailFrom, append([]byte(fields), text...))
+			})
+		})
+	}
+	m.waitForAllMail()
+	for _, s := range m.senders {
+		r, _ := m.inbox.lookupMessage(s.acceptedMessageIDs[len(s.acceptedMessageIDs)-1])
+		if r.verifyErr != nil {
+			m.Errorf("%s: verifying a newsletter: %v", s.name, r.verifyErr)
+		}
+		for _, name := range []string{"Subject", "To", "List-Unsubscribe", "List-Unsubscribe-Post", "Feedback-ID"} {
+			forged := bytes.Replace(r.text, []byte("\n"+name+":"), []byte("\n"+name+": forged"), 1)
+			results, err := dkim.VerifyWithOptions(bytes.NewReader(forged), &dkim.VerifyOptions{LookupTXT: lookupTXT})
+			if err != nil || slices.ContainsFunc(results, func(v *dkim.Verification) bool { return v.Err == nil }) {
+				m.Errorf("%s does not sign %s (error: %v):\n%s", s.name, name, err, r.text)
+			}
+		}
+	}
 }
 
 // checkDeletedMailDeferred checks that every mail server defers mail from a domain that was
