@@ -2,9 +2,13 @@ package cli
 
 import (
 	"bytes"
+	"crypto"
 	"crypto/ed25519"
+	"crypto/x509"
 	"encoding/base64"
 	"encoding/json"
+	"encoding/pem"
+	"errors"
 	"net/http"
 	"net/http/httptest"
 	"strings"
@@ -28,11 +32,13 @@ func TestCheckDiagnosesBrokenSignature(t *testing.T) {
 	key := ed25519.NewKeyFromSeed(bytes.Repeat([]byte{7}, ed25519.SeedSize))
 	record := "v=DKIM1; k=ed25519; p=" + base64.StdEncoding.EncodeToString(key.Public().(ed25519.PublicKey))
 	details := api.DomainDetails{Domain: api.Domain{ID: "x", Name: "customer.example", Tenant: "t", Status: "ready"}}
+	details.Domain.Records = []api.Record{{Purpose: api.PurposeDelegation, Status: api.RecordFound}}
 	server := httptest.NewServer(http.HandlerFunc(func(w http.ResponseWriter, r *http.Request) {
 		w.Header().Set("Content-Type", "application/json")
 		_ = json.NewEncoder(w).Encode(map[string]any{
 			"/v1/domains":                            api.DomainList{Items: []api.Domain{details.Domain}},
 			"/v1/domains/x/details":                  details,
+			"/v1/domains/x/verify":                   details.Domain,
 			"/v1/status":                             api.Status{},
 			"/v1/tenants/t/senders/customer.example": api.Sender{Action: api.ActionSend},
 		}[r.URL.Path])
@@ -108,6 +114,81 @@ func TestCheckDiagnosesBrokenSignature(t *testing.T) {
 			if wantOK := wantValid || tt.want == wantUnknown; (code == ExitOK) != wantOK {
 				t.Errorf("%s (%s): exit status = %d, want success = %t", name, canon, code, wantOK)
 			}
+		}
+	}
+}
+
+// The customer's DNS changes after authd last looked, or the signer omits a field.
+func TestMailCheckJudgesAsReceiver(t *testing.T) {
+	const (
+		sent = "From: a@send.shop.example\r\nList-Unsubscribe: <https://shop.example/u>\r\n" +
+			"list-unsubscribe-post: List-Unsubscribe=One-Click\r\nFeedback-ID: a:b\r\n\r\nHello\r\n"
+		all             = "From List-Unsubscribe List-Unsubscribe-Post Feedback-ID"
+		valid, notFound = " is valid: ", "did not find that key"
+	)
+	for _, tt := range []struct {
+		mode              api.DomainMode
+		dns, fields, want string
+		status            int
+	}{
+		{api.ModeCNAME, "intact", all, valid, ExitOK},
+		{api.ModeCNAME, "removed", all, notFound, ExitFailure},
+		{api.ModeCNAME, "silent", all, notFound, ExitFailure},
+		{api.ModeCNAME, "pasted", all, valid, ExitFailure},
+		{api.ModeCNAME, "truncated", all, notFound, ExitFailure},
+		{api.ModeDelegated, "intact", all, valid, ExitOK},
+		{api.ModeDelegated, "removed", all, notFound, ExitFailure},
+		{api.ModeDelegated, "silent", all, notFound, ExitFailure},
+		{api.ModeCNAME, "intact", "From List-Unsubscribe", "cover List-Unsubscribe-Post, Feedback-ID.", ExitFailure},
+		{api.ModeCNAME, "intact", "From List-Unsubscribe-Post Feedback-ID", "cover List-Unsubscribe.", ExitFailure},
+		{api.ModeCNAME, "intact", "From List-Unsubscribe List-Unsubscribe-Post", "cover Feedback-ID.", ExitOK},
+	} {
+		e := servertest.New(t)
+		e.SetDNSVerification(true)
+		e.AddMailServers()
+		d := e.AddDomain("acme", "send.shop.example", tt.mode)
+		e.SetCustomerRecords(d, "")
+		e.MustDo(http.StatusOK, "POST", "/v1/domains/"+d.ID+"/verify", "")
+		e.RunKeyJobs()
+		key := servertest.Decode[struct{ Data api.SigningDocument }](e,
+			e.MustDo(http.StatusOK, "GET", "/v1/dkim/"+d.Name+"?tenant=acme", "")).Data.Selectors[0]
+		block, _ := pem.Decode([]byte(key.PrivateKey))
+		private, err := x509.ParsePKCS8PrivateKey(block.Bytes)
+		if err != nil {
+			t.Fatal(err)
+		}
+		signer := private.(crypto.Signer)
+		var signed, out bytes.Buffer
+		if err := dkim.Sign(&signed, strings.NewReader(sent), &dkim.SignOptions{
+			Domain: d.Name, Selector: key.Selector, Signer: signer, HeaderKeys: strings.Fields(tt.fields),
+		}); err != nil {
+			t.Fatal(err)
+		}
+
+		public, _ := x509.MarshalPKIXPublicKey(signer.Public())
+		record := "v=DKIM1; k=rsa; p=" + base64.StdEncoding.EncodeToString(public)
+		keyName := key.Selector + "._domainkey." + d.Name
+		switch tt.dns {
+		case "intact":
+		case "silent":
+			e.DNS.Err = errors.New("timeout")
+		default:
+			e.DNS.NS = nil
+			delete(e.DNS.CNAMEs, keyName)
+			e.DNS.TXT = func(name string) []string {
+				if strings.TrimSuffix(name, ".") != keyName {
+					return nil
+				}
+				return map[string][]string{"pasted": {record}, "truncated": {record[:100]}}[tt.dns]
+			}
+		}
+		server := httptest.NewServer(e.Handler)
+		t.Setenv("AUTHD_TOKEN", e.Tokens["admin"])
+		status := execute(&cmdenv.Env{Ctx: t.Context(), Stdin: &signed, Stdout: &out, Stderr: &out},
+			[]string{"mail", "check", "-", "--addr", server.URL})
+		server.Close()
+		if status != tt.status || !strings.Contains(out.String(), tt.want) {
+			t.Errorf("%+v: mail check = %d:\n%s", tt, status, &out)
 		}
 	}
 }

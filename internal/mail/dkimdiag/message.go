@@ -35,9 +35,10 @@ type Message struct {
 
 // A signature is a parsed DKIM-Signature field.
 type signature struct {
-	headerIndex int    // in Message.headers
-	keyDNSName  string // DNS name of the key record
-	selector    string
+	headerIndex  int    // in Message.headers
+	keyDNSName   string // DNS name of the key record
+	selector     string
+	signedFields string // the h= tag, in lower case
 }
 
 const (
@@ -154,6 +155,7 @@ func parseSignature(value string) (s signature, ok bool) {
 		return s, false
 	}
 	s.selector = tags["s"]
+	s.signedFields = strings.ToLower(tags["h"])
 	s.keyDNSName = strings.ToLower(key)
 	return s, true
 }
@@ -187,6 +189,24 @@ func (m *Message) Check(records map[string]string) (valid bool, explanation stri
 		}
 	}
 	return false, explanation, failed
+}
+
+// HasField reports whether the message has a header field with the given name. It reports false for
+// a message that is too costly to verify.
+func (m *Message) HasField(name string) bool {
+	return slices.ContainsFunc(m.headers, func(header string) bool {
+		found, _ := cutField(header)
+		return strings.EqualFold(found, name)
+	})
+}
+
+// OmitsField reports whether the message has the named field, and a signature by a key in records
+// does not cover it.
+func (m *Message) OmitsField(records map[string]string, name string) bool {
+	return m.HasField(name) && slices.ContainsFunc(m.signatures, func(s signature) bool {
+		_, ok := records[s.keyDNSName]
+		return ok && !strings.Contains(":"+s.signedFields+":", ":"+strings.ToLower(name)+":")
+	})
 }
 
 // verify checks one signature as receivers do. It copies the signature to the top, so that the
