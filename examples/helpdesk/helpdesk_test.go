@@ -483,6 +483,16 @@ func TestFalseSignUpsDoNotSuspendPlatform(t *testing.T) {
 	})
 }
 
+func TestTaggedAddressDoesNotBlockSignUp(t *testing.T) {
+	runFixture(t, func(f *fixture) {
+		f.post("/", 200, "name", "Mallory", "address", "help+x@a.example")
+		f.post("/", 422, "name", "Mallory", "address", "help+y@a.example")
+		f.post("/", 200, "name", "Owner", "address", "Help@a.example")
+		f.post("/", 422, "name", "Mallory", "address", "help@A.example")
+		f.takeMail(2)
+	})
+}
+
 func TestFalseSignUpDoesNotSilenceNotices(t *testing.T) {
 	runFixture(t, func(f *fixture) {
 		time.Sleep(time.Hour)

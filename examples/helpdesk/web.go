@@ -141,7 +141,11 @@ func (h *helpdesk) signUp(w http.ResponseWriter, r *http.Request) error {
 	}
 	err := h.db.update(func(tx *txn) error {
 		// The owner of the address may not have asked for mail, so send little, and no text from the form.
-		if !isFirst(tx, "signup "+mailboxOf(s.Address), time.Hour) {
+		// Mail to a made-up "+tag" may reach nobody, so it must not use up the plain address's turn.
+		mailbox := mailboxOf(s.Address)
+		isFirstForMailbox := isFirst(tx, "signup "+mailbox, time.Hour)
+		isFirstWithoutTag := strings.EqualFold(s.Address, mailbox) && isFirst(tx, "plain signup "+mailbox, time.Hour)
+		if !isFirstForMailbox && !isFirstWithoutTag {
 			return refusal("this address was just used; try again in an hour")
 		}
 		signUps.put(tx, s.ID, s)
