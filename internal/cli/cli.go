@@ -7,6 +7,7 @@ import (
 	"fmt"
 	"io"
 	"os"
+	"strings"
 
 	"github.com/alecthomas/kong"
 	kongcompletion "github.com/jotaen/kong-completion"
@@ -107,6 +108,11 @@ func execute(env *cmdenv.Env, args []string) int {
 	} else if parseErr, ok := errors.AsType[*kong.ParseError](err); ok {
 		if c := parseErr.Context; c != nil && c.Selected() != nil {
 			command = c.Selected().FullPath()
+		}
+		if meant := suggestCommand(parseErr); meant != "" {
+			problem, _, _ := strings.Cut(err.Error(), ",") // the rest is a guess by spelling
+			command = "authd " + meant
+			err = fmt.Errorf("%s (did you mean %q?)", problem, command)
 		}
 		err = cmdenv.UsageError{Err: err}
 	}

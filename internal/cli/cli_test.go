@@ -104,11 +104,21 @@ func TestSynonymsSuggestExistingCommands(t *testing.T) {
 			t.Errorf("synonym %q maps to %q, want a word that is not a command to map to one that is", word, command)
 		}
 	}
-	var out strings.Builder
-	code := execute(&cmdenv.Env{Ctx: t.Context(), Stdout: &out, Stderr: &out},
-		[]string{"explain", "news@customer.example"})
-	if code != ExitUsage || !strings.Contains(out.String(), `did you mean "authd mail check"?`) {
-		t.Errorf("authd explain = %d, %q, want %d and a suggestion of authd mail check", code, &out, ExitUsage)
+	for typed, want := range map[string]string{
+		"explain news@customer.example": "mail check",
+		"key rotate":                    "domain rotate",
+		"tenant create acme":            "tenant add",
+		"tenant remove acme":            "tenant delete",
+		"token delete x":                "token revoke",
+		"backup create":                 "backup save",
+		"domain link":                   "domain add-link",
+	} {
+		var out strings.Builder
+		code := execute(&cmdenv.Env{Ctx: t.Context(), Stdout: &out, Stderr: &out}, strings.Fields(typed))
+		_, suggestion, _ := strings.Cut(out.String(), "did you mean ")
+		if code != ExitUsage || !strings.HasPrefix(suggestion, `"authd `+want+`"?`) {
+			t.Errorf("authd %s = %d, %q, want %d and only a suggestion of authd %s", typed, code, &out, ExitUsage, want)
+		}
 	}
 }
 

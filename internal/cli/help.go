@@ -58,6 +58,9 @@ var commandSynonyms = map[string]string{
 	"list":           "domain list",
 	"show":           "domain show",
 	"rotate":         "domain rotate",
+	"key":            "domain rotate",
+	"keys":           "domain rotate",
+	"dkim":           "domain rotate",
 	"report":         "domain show",
 	"link":           "domain add-link",
 	"config":         "settings",
@@ -67,12 +70,44 @@ var commandSynonyms = map[string]string{
 	"milter":         "agent",
 }
 
+// verbSynonyms maps verbs that users know from other programs to those of authd, in order of
+// preference.
+var verbSynonyms = map[string][]string{
+	"create": {"add", "save", "start"},
+	"new":    {"add"},
+	"ls":     {"list"},
+	"get":    {"show", "list"},
+	"update": {"set"},
+	"edit":   {"set"},
+	"remove": {"delete", "revoke"},
+	"rm":     {"delete", "revoke"},
+	"delete": {"revoke"},
+	"check":  {"verify"},
+	"verify": {"check"},
+}
+
+// suggestCommand returns the command that the user probably wants, or "" if err is not about a
+// known synonym.
+func suggestCommand(err *kong.ParseError) string {
+	word, _, _ := strings.Cut(strings.TrimPrefix(err.Error(), "unexpected argument "), ",")
+	if err.Context == nil || err.Context.Selected() == nil {
+		return commandSynonyms[word]
+	}
+	noun := err.Context.Selected()
+	for _, verb := range verbSynonyms[word] {
+		if findSubcommand(noun, verb) != nil {
+			return noun.Name + " " + verb
+		}
+	}
+	if command := commandSynonyms[word]; strings.HasPrefix(command, noun.Name+" ") {
+		return command
+	}
+	return ""
+}
+
 // parseErrorHint returns advice for an error message of the parser, or "" if there is none.
 func parseErrorHint(message string) string {
-	word, _, _ := strings.Cut(strings.TrimPrefix(message, "unexpected argument "), ",")
 	switch {
-	case commandSynonyms[word] != "":
-		return `did you mean "authd ` + commandSynonyms[word] + `"?`
 	case strings.Contains(message, "unknown flag --token,"):
 		return "Other users on this machine can read command-line arguments. " +
 			"Use --token-file with a private file, or set AUTHD_TOKEN."
