@@ -71,12 +71,29 @@ func (c *auditListCmd) Run(s *session) error {
 	if err != nil {
 		return err
 	}
-	return s.printTableOrJSON(items, func(w io.Writer) {
-		writeRow(w, "CHANGE", "TIME", "ACTOR", "DESCRIPTION", "REASON")
-		for _, e := range items {
-			writeRow(w, e.Seq, formatTime(&e.Time), e.Actor, e.Describe(), e.Reason)
+	if s.outputJSON {
+		return printJSON(s.Stdout, items)
+	}
+	_, err = io.WriteString(s.Stdout, formatEvents(items, terminalWidth(s.Stdout)))
+	return err
+}
+
+// formatEvents returns a table of events that is at most width columns wide. If width is 0, each
+// event has one line, as grep needs.
+func formatEvents(events []api.Event, width int) string {
+	return wrapLines(formatTable(func(w io.Writer) {
+		writeRow(w, "CHANGE", "TIME", "ACTOR", "DESCRIPTION (REASON)")
+		for _, e := range events {
+			writeRow(w, e.Seq, formatTime(&e.Time), e.Actor, describeWithReason(e))
 		}
-	})
+	}), width)
+}
+
+func describeWithReason(e api.Event) string {
+	if e.Reason == "" {
+		return e.Describe()
+	}
+	return e.Describe() + " (" + e.Reason + ")"
 }
 
 func (c *auditListCmd) auditFilter() api.AuditFilter {
@@ -152,11 +169,7 @@ func (s *session) printEvent(e api.Event) error {
 	if s.outputJSON {
 		return json.NewEncoder(s.Stdout).Encode(e)
 	}
-	line := fmt.Sprintf("%d %s %s: %s", e.Seq, formatTime(&e.Time), e.Actor, e.Describe())
-	if e.Reason != "" {
-		line += " (" + e.Reason + ")"
-	}
-	_, err := fmt.Fprintln(s.Stdout, line)
+	_, err := fmt.Fprintf(s.Stdout, "%d %s %s: %s\n", e.Seq, formatTime(&e.Time), e.Actor, describeWithReason(e))
 	return err
 }
 

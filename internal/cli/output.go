@@ -1,7 +1,6 @@
 package cli
 
 import (
-	"bytes"
 	"cmp"
 	"encoding/json"
 	"fmt"
@@ -11,6 +10,10 @@ import (
 	"strings"
 	"text/tabwriter"
 	"time"
+
+	"golang.org/x/term"
+
+	"authd/internal/cmdenv"
 )
 
 // trailingSpaces matches the padding that tabwriter leaves at the end of a line.
@@ -22,14 +25,52 @@ func (s *session) printTableOrJSON(reply any, writeTable func(w io.Writer)) erro
 	if s.outputJSON {
 		return printJSON(s.Stdout, reply)
 	}
-	var b bytes.Buffer
+	_, err := io.WriteString(s.Stdout, formatTable(writeTable))
+	return err
+}
+
+// formatTable returns what writeTable writes, with its tab-separated columns aligned.
+func formatTable(writeTable func(w io.Writer)) string {
+	var b strings.Builder
 	w := tabwriter.NewWriter(&b, 0, 0, 2, ' ', 0)
 	writeTable(w)
-	if err := w.Flush(); err != nil {
-		return err
+	w.Flush() // writing to memory cannot fail
+	return trailingSpaces.ReplaceAllString(b.String(), "")
+}
+
+// terminalWidth returns the number of columns of w, or 0 if w is not a terminal.
+func terminalWidth(w io.Writer) (width int) {
+	if f, ok := cmdenv.UnderlyingFile(w); ok {
+		width, _, _ = term.GetSize(int(f.Fd()))
 	}
-	_, err := s.Stdout.Write(trailingSpaces.ReplaceAll(b.Bytes(), nil))
-	return err
+	return width
+}
+
+// wrapLines breaks the lines of text that have more than width characters, at a space if possible,
+// and indents their remainders. It changes nothing if width leaves no room beside the indentation.
+func wrapLines(text string, width int) string {
+	const indent = "        "
+	if width <= len(indent) {
+		return text
+	}
+	var b strings.Builder
+	for line := range strings.Lines(text) {
+		rest := []rune(strings.TrimSuffix(line, "\n"))
+		for room := width; len(rest) > room; room = width - len(indent) {
+			end := room
+			for end > 0 && rest[end] != ' ' {
+				end--
+			}
+			next := end + 1
+			if end == 0 {
+				end, next = room, room
+			}
+			b.WriteString(string(rest[:end]) + "\n" + indent)
+			rest = rest[next:]
+		}
+		b.WriteString(string(rest) + "\n")
+	}
+	return b.String()
 }
 
 // printLineOrJSON prints reply as JSON if the user requested that, and a formatted line otherwise.

@@ -6,8 +6,6 @@ import (
 	"strings"
 	"time"
 
-	"golang.org/x/term"
-
 	"authd/internal/cmdenv"
 )
 
@@ -23,11 +21,13 @@ type progressBar struct {
 }
 
 func newProgressBar(w io.Writer, label string, total int) *progressBar {
-	p := &progressBar{w: cmdenv.RawWriter(w), label: label, total: total, startedAt: time.Now()}
-	if f, ok := cmdenv.UnderlyingFile(w); ok {
-		p.width, _, _ = term.GetSize(int(f.Fd()))
+	return &progressBar{
+		w:         cmdenv.RawWriter(w),
+		width:     terminalWidth(w),
+		label:     label,
+		total:     total,
+		startedAt: time.Now(),
 	}
-	return p
 }
 
 // update shows that done items are complete. It limits the rate of output, but always shows the
