@@ -100,6 +100,18 @@ func abbreviateRecordValue(value string) string {
 	return english.Truncate(value, maxLen)
 }
 
+// DMARCTotals holds what receivers have reported about a domain's mail, for showing to its customer.
+// Anyone can send a report, so the numbers prove nothing.
+type DMARCTotals struct {
+	Domain *DMARCResults              `json:"domain" doc:"Mail that failed DMARC. Null until a report has been received."`
+	Keys   map[string]KeyDMARCResults `json:"keys" doc:"Signatures by selector, for each published key that a report has mentioned. The counts end when the key is revoked."`
+}
+
+// GetDMARCTotals returns the DMARC results of a domain and its keys, without its other details.
+func (c *Client) GetDMARCTotals(ctx context.Context, domain string, options ...RequestOption) (DMARCTotals, error) {
+	return doGet[DMARCTotals](ctx, c, v1Path("domains", domain, "dmarc-totals"), options...)
+}
+
 // DMARCResults summarizes the DMARC aggregate reports that authd has counted for a domain.
 type DMARCResults struct {
 	LastReportedDay time.Time `json:"last_reported_day" doc:"Last day covered by a report."`

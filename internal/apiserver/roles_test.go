@@ -25,7 +25,8 @@ var wantOperations = map[string]string{
 		update-node set-node-address delete-node rotate-kek confirm-time restore-backup`,
 	"root admin app": `add-tenant update-tenant delete-tenant
 		add-domain delete-domain restore-domain rotate-key set-from-domains`,
-	"root admin app staff": `list-tenants get-tenant get-sender list-domains get-domain verify-domain add-setup-link`,
+	"root admin app staff": `list-tenants get-tenant get-sender list-domains get-domain verify-domain add-setup-link
+		get-dmarc-totals`,
 	"root admin staff": `get-domain-details list-rotations get-rotation list-pools get-pool list-zones get-zone
 		check-zone-delegation list-nameservers get-nameserver list-records get-settings list-tokens
 		list-webhooks get-webhook get-status list-audit-events`,

@@ -111,7 +111,7 @@ func isTemporary(err error) bool {
 
 const messageContentType = "message/rfc822"
 
-// Register adds the operation that submits a report to routes.
+// Register adds all operations of this package to routes.
 func (a *API) Register(routes *request.Routes) {
 	op := request.Op("submit-dmarc-report", "POST /v1/dmarc-reports",
 		"Submit a DMARC aggregate report",
@@ -125,6 +125,9 @@ func (a *API) Register(routes *request.Routes) {
 		messageContentType: {Schema: &huma.Schema{Type: huma.TypeString}},
 	}}
 	request.Register(routes, op, a.submitReport)
+	request.Register(routes, request.Op("get-dmarc-totals", "GET /v1/domains/{domain}/dmarc-totals",
+		"Get the totals of a domain's DMARC reports",
+	), showTotals)
 }
 
 // submitReport accepts a report from one of the platform's mail servers. It takes priority over

@@ -1,6 +1,7 @@
 package reports
 
 import (
+	"context"
 	"slices"
 
 	"authd/api"
@@ -8,6 +9,21 @@ import (
 	"authd/internal/apiserver/request"
 	"authd/internal/mail/dmarc"
 )
+
+func showTotals(ctx context.Context, in *request.DomainPath) (*struct{ Body api.DMARCTotals }, error) {
+	req := request.FromContext(ctx)
+	d, err := req.FindDomain(in.Domain)
+	if err != nil {
+		return nil, err
+	}
+	totals := api.DMARCTotals{Domain: ViewDMARCResults(req.State, d), Keys: map[string]api.KeyDMARCResults{}}
+	for s := range d.Slots() {
+		if r := ViewKeyDMARCResults(d, state.DMARCKeyID(s)); r != nil {
+			totals.Keys[s.Selector] = *r
+		}
+	}
+	return &struct{ Body api.DMARCTotals }{totals}, nil
+}
 
 // ViewDMARCResults returns what receivers have reported about d's mail, or nil if no report has
 // been counted.

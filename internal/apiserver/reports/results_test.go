@@ -7,6 +7,7 @@ import (
 	"errors"
 	"fmt"
 	"net/http"
+	"reflect"
 	"slices"
 	"strings"
 	"testing"
@@ -103,6 +104,34 @@ func TestReportTotalsPerKey(t *testing.T) {
 	}
 	if other := h.GetDetails("send.other.test"); other.DMARCResults != nil {
 		t.Errorf("results of an unrelated domain = %+v, want nil", other.DMARCResults)
+	}
+
+	resp := h.DoAs("app", "GET", "/v1/domains/send.customer.test/dmarc-totals", "")
+	totals := servertest.Decode[api.DMARCTotals](h, resp)
+	if !reflect.DeepEqual(totals.Domain, details.DMARCResults) ||
+		len(totals.Keys) != 1 || totals.Keys[selector].PassedMessages != 100_000 {
+		t.Errorf("the application gets %s, want the totals of the details", resp.Body)
+	}
+}
+
+// A company that delegates a subdomain to an agency does not tell it who sends the company's mail.
+func TestFailuresOfUnlistedParentAreNotCounted(t *testing.T) {
+	h := newFixture(t)
+	d := h.AddDelegatedDomain("acme", "send.customer.test")
+	for _, tt := range []struct {
+		listed, from string
+		want         int
+	}{
+		{"customer.test", "customer.test", 1},
+		{"send.customer.test", "forged.send.customer.test", 1},
+		{"send.customer.test", "customer.test", 0},
+		{"send.customer.test", "other.customer.test", 0},
+	} {
+		h.MustDo(http.StatusOK, "PUT", "/v1/domains/"+d.ID+"/from-domains", `{"from_domains":["`+tt.listed+`"]}`)
+		got := h.reportedDomains(nil, api.DMARCReportRow{SourceIP: "203.0.113.9", MessageCount: 1, FromDomain: tt.from})
+		if len(got) != tt.want {
+			t.Errorf("with %s listed, a failure of %s counts for %d domains, want %d", tt.listed, tt.from, len(got), tt.want)
+		}
 	}
 }
 

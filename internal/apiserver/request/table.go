@@ -32,6 +32,7 @@ var routeTable = map[string]access{
 	"add-domain":       admin | app,
 	"list-domains":     admin | app | staff,
 	"get-domain":       admin | app | staff,
+	"get-dmarc-totals": admin | app | staff,
 	"delete-domain":    admin | app | conditional,
 	"restore-domain":   admin | app,
 	"verify-domain":    admin | app | staff,
