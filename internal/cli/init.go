@@ -10,11 +10,14 @@ import (
 	"slices"
 	"strings"
 	"time"
+	"unicode"
+	"unicode/utf8"
 
 	"golang.org/x/net/publicsuffix"
 
 	"authd/api"
 	"authd/internal/cmdenv"
+	"authd/internal/mail/dmarc"
 	"authd/internal/node"
 	"authd/zone"
 )
@@ -35,12 +38,13 @@ func (initClusterCmd) Help() string {
 command also starts the agent from the package authd-dns-agent, as a milter at 127.0.0.1:8891.
 
 The command prints the records that delegate the zone, and waits until they are published. You can
-interrupt it and run it again. Once it has finished, repeating it changes nothing.
+interrupt it and run it again, which keeps whatever you have chosen or changed so far. Once it has
+finished, repeating it changes nothing.
 
 Without systemd, as in a container, run "authd serve" beside this command.
 
     authd init p.acme.example
-    authd init p.acme.example --mail-server-ip 192.0.2.25 --yes --no-wait
+    authd init p.acme.example --name Acme --mail-server-ip 192.0.2.25 --yes --no-wait
     authd init --restore last.snapshot
 `
 }
@@ -63,6 +67,9 @@ func (c *initClusterCmd) Run(env *cmdenv.Env) error {
 		}
 	case c.Restore == "" && !c.NoStart && !c.IsNode():
 		return cmdenv.Usagef(missingZone)
+	}
+	if err := c.chooseName(env); err != nil {
+		return err
 	}
 	if err := c.Init(env, c.InitFlags); err != nil {
 		return addInstallHint(err)
@@ -124,6 +131,30 @@ func (c *initClusterCmd) confirmZone(env *cmdenv.Env) error {
 	return nil
 }
 
+// maxPlatformNameLen is the API's limit for the name, in characters.
+const maxPlatformNameLen = 60
+
+// chooseName asks for the name of a new platform, unless a flag gives it, and validates it.
+func (c *initClusterCmd) chooseName(env *cmdenv.Env) (err error) {
+	if c.Name == "" && c.Zone != "" && !c.IsNode() {
+		registered, _ := publicsuffix.EffectiveTLDPlusOne(c.Zone)
+		word, _, _ := strings.Cut(cmp.Or(c.BrandLabel, registered, c.Zone), ".")
+		initial := min(1, len(word))
+		suggestion := strings.ToUpper(word[:initial]) + word[initial:]
+		if !c.Yes {
+			c.Name, err = env.Prompt("Name of your platform, as customers will see it [" + suggestion + "]: ")
+		}
+		c.Name = cmp.Or(c.Name, suggestion)
+	}
+	c.Name = strings.TrimSpace(c.Name)
+	isText := utf8.ValidString(c.Name) && !strings.ContainsFunc(c.Name, unicode.IsControl)
+	if !isText || utf8.RuneCountInString(c.Name) > maxPlatformNameLen {
+		return cmdenv.Usagef("invalid platform name %q: use --name with one line of at most %d characters",
+			c.Name, maxPlatformNameLen)
+	}
+	return err
+}
+
 // isRegistrableDomain reports whether z is a registrable domain or a public suffix, as opposed to a
 // subdomain.
 func isRegistrableDomain(z zone.Name) bool {
@@ -150,6 +181,11 @@ func (c *initClusterCmd) setUpPlatform(s *session) error {
 	}
 	if err := ps.ensureZone(); err != nil {
 		return err
+	}
+	if c.Name != "" { // an earlier run may have created the cluster
+		if _, err := s.api.UpdateSettings(s.Ctx, api.SettingsChange{Name: &c.Name}); err != nil {
+			return err
+		}
 	}
 	if err := c.ensureDefaultPool(&ps); err != nil {
 		return err
@@ -183,11 +219,11 @@ func (c *initClusterCmd) setUpPlatform(s *session) error {
 	return errors.Join(c.Finish(), c.printNextSteps(&ps))
 }
 
-// ensureDefaultPool creates the default pool if there is none. If this machine will send the pool's
+// ensureDefaultPool creates the default pool if there is no pool. If this machine will send its
 // mail, it first sets up the agent. A later run finds the pool, so it needs no flag to know who sends,
 // and never replaces a token that was revoked.
 func (c *initClusterCmd) ensureDefaultPool(ps *platformSetup) error {
-	if _, err := ps.api.GetPool(ps.Ctx, "default"); !api.HasCode(err, api.CodeNotFound) {
+	if pools, err := ps.api.ListPools(ps.Ctx); err != nil || len(pools) > 0 {
 		return err
 	}
 	mailAddrs := c.MailServerIP
@@ -210,8 +246,7 @@ type platformSetup struct {
 	publicAddr netip.Addr
 }
 
-// ensureZone creates the platform zone and its name servers. It leaves those that already exist
-// unchanged.
+// ensureZone creates the platform zone and its name servers, unless the cluster has a zone.
 func (ps *platformSetup) ensureZone() error {
 	zones, err := ps.api.ListZones(ps.Ctx)
 	if err != nil {
@@ -220,11 +255,12 @@ func (ps *platformSetup) ensureZone() error {
 	if err := checkInitialZone(zones, ps.zoneName); err != nil {
 		return err
 	}
+	if len(zones) > 0 {
+		ps.zoneName = cmp.Or(ps.zoneName, zones[0].Zone)
+		return nil
+	}
 	if ps.zoneName == "" {
-		if len(zones) == 0 {
-			return cmdenv.Usagef(missingZone)
-		}
-		ps.zoneName = zones[0].Zone
+		return cmdenv.Usagef(missingZone)
 	}
 	for _, label := range []string{"ns1", "ns2"} {
 		// Create both name servers now, because customers copy their names. The second can move to
@@ -237,9 +273,7 @@ func (ps *platformSetup) ensureZone() error {
 			return err
 		}
 	}
-	if len(zones) == 0 {
-		_, err = ps.api.SetZone(ps.Ctx, ps.zoneName, api.ZoneSettings{})
-	}
+	_, err = ps.api.SetZone(ps.Ctx, ps.zoneName, api.ZoneSettings{})
 	return err
 }
 
@@ -254,12 +288,12 @@ const letsEncryptDirectoryURL = "https://acme-v02.api.letsencrypt.org/directory"
 // enableSetupPage sets the public address of the setup page and enables its certificate, unless an
 // address is already set. The zone must be delegated first, so that the CA can resolve it.
 func (ps *platformSetup) enableSetupPage() error {
-	appearance, err := ps.api.GetSettings(ps.Ctx)
-	if err != nil || appearance.SetupBaseURL != "" {
+	settings, err := ps.api.GetSettings(ps.Ctx)
+	if err != nil || settings.SetupBaseURL != "" {
 		return err
 	}
 	_, err = ps.api.UpdateSettings(ps.Ctx, api.SettingsChange{
-		ACMEDirectory: new(letsEncryptDirectoryURL),
+		ACMEDirectory: new(cmp.Or(settings.ACMEDirectory, letsEncryptDirectoryURL)),
 		SetupBaseURL:  new("https://setup." + ps.zoneName),
 	})
 	return err
@@ -365,6 +399,9 @@ func (c *initClusterCmd) printNextSteps(ps *platformSetup) error {
 	} else {
 		text += "Without systemd, no backups are scheduled. See: authd backup save --help\n"
 	}
+	if pool, err := ps.api.GetPool(ps.Ctx, "default"); err == nil {
+		text += ipv6Advice(pool.SPF, ps.publicAddr, node.SourceIPv6())
+	}
 	if c.Restore == "" {
 		// The operator's own domain is the easiest one to try.
 		text += "\nAdd your first customer:  authd domain add news." +
@@ -372,6 +409,22 @@ func (c *initClusterCmd) printNextSteps(ps *platformSetup) error {
 	}
 	_, err := fmt.Fprint(ps.Stdout, text)
 	return err
+}
+
+// ipv6Advice says what to do if the SPF terms of the default pool allow this machine's public
+// address, but not its IPv6 address. Otherwise it returns "". The address is not simply added,
+// because large receivers refuse mail from one that lacks reverse DNS.
+func ipv6Advice(spf []string, public, ipv6 netip.Addr) string {
+	var allowed dmarc.SourceClassifier
+	allowed.AddSPF(spf)
+	isAllowed := func(ip netip.Addr) bool { return allowed.Classify(ip) == "platform" }
+	if !ipv6.IsValid() || ipv6.IsPrivate() || !isAllowed(public) || isAllowed(ipv6) {
+		return ""
+	}
+	return fmt.Sprintf("\nThis machine can also send over IPv6, and that mail fails SPF. Make Postfix use IPv4:\n"+
+		"  postconf -e inet_protocols=ipv4 && systemctl restart postfix\n"+
+		"Or, if %s is permanent and has reverse DNS, allow it:\n"+
+		"  authd pool set default --spf %s,ip6:%[1]s\n", ipv6, strings.Join(spf, ","))
 }
 
 const restoreInPlaceAdvice = "To replace the cluster's data, run: authd backup restore %s --identity %s\n"

@@ -3,11 +3,14 @@ package cli
 import (
 	"bytes"
 	"io"
+	"net/netip"
 	"os"
 	"path/filepath"
 	"runtime"
 	"strings"
 	"testing"
+
+	"authd/internal/cmdenv"
 )
 
 // A machine may have public addresses, so the API must listen on no wildcard by default.
@@ -32,6 +35,41 @@ func TestInitBindsAPIToExplicitAddress(t *testing.T) {
 		}
 		if text, err := os.ReadFile(config); !strings.Contains(string(text), "[api]\nlisten = "+want) {
 			t.Errorf("init %s: want the API to listen on %s, got (error %v):\n%s", flags, want, err, text)
+		}
+	}
+}
+
+func TestInitChoosesName(t *testing.T) {
+	for _, tt := range []struct{ zone, brand, answer, want string }{
+		{"p.acme.example", "", "", "Acme"},
+		{"p.acme.example", "mailer", "\n", "Mailer"},
+		{"p.acme.example", "", " Äcme Mail \n", "Äcme Mail"},
+		{"test", "", "", "Test"},
+		{"p.acme.example", "", "a\x1b[Db\n", ""},
+		{"p.acme.example", "", "\xc4cme\n", ""},
+		{"p.acme.example", "", strings.Repeat("a", 61), ""},
+	} {
+		c := initClusterCmd{Zone: tt.zone}
+		c.BrandLabel = tt.brand
+		err := c.chooseName(&cmdenv.Env{Stdin: strings.NewReader(tt.answer), Stdout: io.Discard})
+		if (err != nil) != (tt.want == "") || err == nil && c.Name != tt.want {
+			t.Errorf("chooseName(%+v) = %q, %v", tt, c.Name, err)
+		}
+	}
+}
+
+func TestIPv6Advice(t *testing.T) {
+	for _, tt := range []struct{ spf, ipv6, want string }{
+		{"ip4:192.0.2.0/24", "2001:db8::11", "--spf ip4:192.0.2.0/24,ip6:2001:db8::11\n"},
+		{"ip4:192.0.2.11", "", ""},
+		{"ip4:192.0.2.11", "fd00::11", ""},
+		{"ip4:192.0.2.11 ip6:2001:db8::/64", "2001:db8::11", ""},
+		{"ip4:192.0.2.25", "2001:db8::11", ""}, // another machine sends
+	} {
+		ipv6, _ := netip.ParseAddr(tt.ipv6)
+		got := ipv6Advice(strings.Fields(tt.spf), netip.MustParseAddr("192.0.2.11"), ipv6)
+		if (got == "") != (tt.want == "") || !strings.HasSuffix(got, tt.want) {
+			t.Errorf("ipv6Advice(%s, %s) = %q, want it to end in %q", tt.spf, tt.ipv6, got, tt.want)
 		}
 	}
 }

@@ -2,6 +2,7 @@ package e2e_test
 
 import (
 	"bytes"
+	"cmp"
 	"os"
 	"os/exec"
 	"path/filepath"
@@ -69,7 +70,9 @@ func TestInstallGuideLeadsToSignedMail(t *testing.T) {
 	}
 	env.runOnMachine(checkAgentIsolationScript)
 	env.runOnMachine(agentCannotEditScript)
+	env.runOnMachine("authd settings show | grep 'Acme Mail'")
 	env.checkStartIsIdempotent()
+	env.checkResumeKeepsChoices()
 
 	// Resuming an installation must not bring back an agent that was retired.
 	env.runOnMachine(`set -- $(authd token list | grep "agent on node-1"); authd token revoke $1
@@ -110,10 +113,21 @@ func readInstallTranscript(l *lab, heading string) (lines []transcriptCommand) {
 // optionally preceded by the start of a random value.
 var ellipsisPattern = regexp.MustCompile(`[A-Z0-9]*…`)
 
+// answerPattern matches the end of a prompt in a transcript, and what the operator types there.
+var answerPattern = regexp.MustCompile(`(\(y/n\)|\]:) (.*)`)
+
+// answers returns what the operator types. If the transcript does not show that, it is yes.
+func (t transcriptCommand) answers() (text string) {
+	for _, match := range answerPattern.FindAllStringSubmatch(t.wantOutput, -1) {
+		text += match[2] + "\n"
+	}
+	return cmp.Or(text, "y\n")
+}
+
 // outputPattern returns a pattern that matches the command's whole output, after white space has
 // been collapsed.
 func (t transcriptCommand) outputPattern() *regexp.Regexp {
-	words := strings.Join(strings.Fields(strings.ReplaceAll(t.wantOutput, "(y/n) y", "(y/n)")), " ")
+	words := strings.Join(strings.Fields(answerPattern.ReplaceAllString(t.wantOutput, "$1")), " ")
 	return regexp.MustCompile("(?s)^" + ellipsisPattern.ReplaceAllString(regexp.QuoteMeta(words), ".*") + "$")
 }
 
@@ -233,7 +247,7 @@ func (b *syncBuffer) String() string {
 	return b.text.String()
 }
 
-// runTranscriptCommand runs a documented command, answers yes to its prompt, and compares its
+// runTranscriptCommand runs a documented command, answers its prompts, and compares its
 // output with the transcript. If the command prints records, they are published at the DNS
 // provider. It returns the output and the elapsed time, excluding the time spent on the provider.
 func (env *freshHostEnv) runTranscriptCommand(line transcriptCommand) (string, time.Duration) {
@@ -243,7 +257,7 @@ func (env *freshHostEnv) runTranscriptCommand(line transcriptCommand) (string, t
 	}
 	out, published := &syncBuffer{}, false
 	cmd := env.machineCommand("bash", "-c", "cd /root; export PATH=$PATH:/usr/sbin:/sbin; "+line.command)
-	cmd.Stdin = strings.NewReader("y\n")
+	cmd.Stdin = strings.NewReader(line.answers())
 	cmd.Stdout = out
 	cmd.Stderr = out
 	start := time.Now()
@@ -353,5 +367,21 @@ func (env *freshHostEnv) checkStartIsIdempotent() {
 	out = env.runOnMachine("! authd init other.example --yes")
 	if !strings.Contains(out, "already initialized with zone p.acme.example") {
 		env.Errorf("authd init with another zone printed %q, want a rejection", out)
+	}
+}
+
+// checkResumeKeepsChoices checks that the second run of an unfinished "authd init" undoes nothing
+// that the operator has changed since the first.
+func (env *freshHostEnv) checkResumeKeepsChoices() {
+	env.Helper()
+	const printState = "authd settings show -o json; authd pool list; authd nameserver list | cut -d' ' -f1"
+	env.runOnMachine("authd settings set --name Renamed --acme-directory https://ca.acme.example/ --yes")
+	want := env.runOnMachine(printState)
+	env.runOnMachine("authd settings set --setup-base-url '' --yes; touch /var/lib/authd-dns/installing")
+	env.providerRecords = regexp.MustCompile(`.*ns2.*\n`).ReplaceAllString(env.providerRecords, "") // it was deleted
+	env.publishAtDNSProvider("")
+	env.runTranscriptCommand(transcriptCommand{"authd init p.acme.example", "…confirmed in public DNS…"})
+	if got := env.runOnMachine(printState); got != want {
+		env.Errorf("after a second authd init, the cluster has\n%s\nwant\n%s", got, want)
 	}
 }

@@ -144,17 +144,33 @@ func interfaceAddress(public netip.Addr) netip.Addr {
 	return primaryAddress()
 }
 
+// The addresses of a.root-servers.net stand for the Internet.
+const (
+	rootServerIPv4 = "198.41.0.4:53"
+	rootServerIPv6 = "[2001:503:ba3e::2:30]:53"
+)
+
+// SourceIPv6 returns the address from which this machine reaches the Internet over IPv6, or the zero
+// Addr if it has no such route.
+func SourceIPv6() netip.Addr { return sourceAddress(rootServerIPv6) }
+
+func sourceAddress(destination string) netip.Addr {
+	c, err := net.Dial("udp", destination) // this only selects a route, and sends nothing
+	if err != nil {
+		return netip.Addr{}
+	}
+	defer c.Close()
+	if ip := hostIP(c.LocalAddr().String()); ip.IsGlobalUnicast() {
+		return ip
+	}
+	return netip.Addr{}
+}
+
 // primaryAddress returns the source address of this machine's route to the Internet, or else its
 // first interface address, or else the zero Addr.
 func primaryAddress() netip.Addr {
-	// These are a.root-servers.net. Dialing UDP only selects a route and sends nothing.
-	for _, root := range []string{"198.41.0.4:53", "[2001:503:ba3e::2:30]:53"} {
-		if c, err := net.Dial("udp", root); err == nil {
-			c.Close()
-			if ip := hostIP(c.LocalAddr().String()); ip.IsGlobalUnicast() {
-				return ip
-			}
-		}
+	if ip := cmp.Or(sourceAddress(rootServerIPv4), SourceIPv6()); ip.IsValid() {
+		return ip
 	}
 	addrs, _ := net.InterfaceAddrs() // on error, the address stays unknown
 	for _, a := range addrs {

@@ -25,6 +25,7 @@ import (
 // InitFlags holds the flags of "authd init" that describe the new cluster.
 type InitFlags struct {
 	Address      string `group:"node" placeholder:"HOST" help:"IP address or host name, with an optional port, at which other nodes will reach this one (default: its public address)."`
+	Name         string `placeholder:"NAME" help:"Name of your platform, as customers see it on the setup page (default: asked for, or made from the brand label or the zone)."`
 	BrandLabel   string `placeholder:"WORD" help:"Prefix of the record names that customers add to their DNS, such as mailer (default: the first label of the first platform zone)."`
 	RecoveryFile string `default:"/root/authd-recovery.key" placeholder:"FILE" help:"File for the keys that a restore needs, or - for standard output (default: ${default}). If it exists, the new cluster uses its keys."`
 	Restore      string `type:"existingfile" placeholder:"BACKUP" help:"Create the cluster from this backup after all nodes are lost. The recovery file decrypts it. Omit the zone."`
@@ -63,6 +64,7 @@ func (in *Installer) Init(env *cmdenv.Env, flags InitFlags) error {
 	settings := state.Settings{
 		ClusterID:            hex.EncodeToString(id[:]),
 		Brand:                flags.BrandLabel,
+		Appearance:           state.Appearance{Name: flags.Name},
 		VerificationDisabled: in.config.Demo.Enabled,
 		AlwaysVerifyTenant:   in.config.Demo.Tenant,
 	}
