@@ -8,6 +8,7 @@ import (
 	"os"
 	"path/filepath"
 	"regexp"
+	"slices"
 	"strings"
 	"testing"
 	"time"
@@ -59,6 +60,7 @@ func TestSetupPageAndConsoleInBrowser(t *testing.T) {
 			},
 			"staff": {
 				{"all console pages in every role", (*browserEnv).testAllConsolePages},
+				{"records on one line", (*browserEnv).testRecordsAreNotWrapped},
 				{"tenant search", (*browserEnv).testTenantSearch},
 				{"CSRF protection", (*browserEnv).testCSRFProtection},
 			},
@@ -385,6 +387,19 @@ func (env *browserEnv) testAllConsolePages(t *testing.T) {
 var variablePathPart = regexp.MustCompile(`[^/?&=]*[.0-9][^/?&=]*|=[^&]*`)
 
 func consolePageKind(path string) string { return variablePathPart.ReplaceAllString(path, "*") }
+
+// testRecordsAreNotWrapped checks that a laptop's screen shows each name and value of a domain with
+// CNAMEs on one line.
+func (env *browserEnv) testRecordsAreNotWrapped(t *testing.T) {
+	p := env.signIn(t, 2, env.adminToken())
+	p.setViewport(1280, false)
+	p.navigate("/domains/globex.example")
+	lines := evalJS[[]int](p, `[...document.querySelectorAll("#records code")].map(
+		code => new Set([...code.getClientRects()].map(r => r.top)).size)`)
+	if len(lines) == 0 || slices.Max(lines) != 1 {
+		t.Errorf("the names and values take %v lines, want 1 each", lines)
+	}
+}
 
 // testTenantSearch finds a tenant by part of its name, and checks that the console shows times in
 // the browser's time zone.

@@ -135,3 +135,19 @@ func TestPagesNameCommands(t *testing.T) {
 		}
 	}
 }
+
+func TestGrantsNameTokensByNotes(t *testing.T) {
+	responses := map[string]any{
+		"GET /v1/tenants/acme": api.Tenant{ID: "acme"},
+		"GET /v1/audit":        api.AuditPage{},
+		"GET /v1/tokens":       api.TokenList{Items: []api.Token{{ID: "a1", Note: "outbound"}, {ID: "c3", Note: "old"}}},
+		"GET /v1/domains/x/details": api.DomainDetails{
+			Domain: api.Domain{ID: "x", Tenant: "acme", FromDomains: []string{"acme.example"}},
+			Grants: []api.SendAsGrant{{HolderTokenIDs: []string{"a1", "b2"}, FormerHolderTokenIDs: []string{"c3"}}},
+		},
+	}
+	const want = "tokens “outbound” (a1), b2; formerly token “old” (c3)"
+	if text := webuitest.Text(pageAsAdmin(t, responses, "/domains/x", "")); !strings.Contains(text, want) {
+		t.Errorf("the domain's page does not contain %q:\n%s", want, text)
+	}
+}

@@ -118,7 +118,13 @@ func (req *request) renderDomain(wasChecked bool) error {
 	for _, r := range d.Records {
 		p.Rows = append(p.Rows, recordRow{r, recordBadge(&r)})
 	}
-	if p.History, _, err = req.domainHistory(d.ID, maxRecentEvents); err != nil {
+	notes := req.loadTokenNotes()
+	for i := range p.Details.Grants {
+		g := &p.Details.Grants[i]
+		g.HolderTokenIDs = notes.describeAll(g.HolderTokenIDs)
+		g.FormerHolderTokenIDs = notes.describeAll(g.FormerHolderTokenIDs)
+	}
+	if p.History, _, err = req.domainHistory(d.ID, maxRecentEvents, notes); err != nil {
 		return err
 	}
 	return req.render("/domains", "domain", p)
@@ -148,7 +154,7 @@ func (req *request) serveDomainHistory() error {
 		return err
 	}
 	p := historyPage{Name: d.Name, Path: "/domains/" + d.ID}
-	if p.Events, p.Complete, err = req.domainHistory(d.ID, maxHistoryEvents); err != nil {
+	if p.Events, p.Complete, err = req.domainHistory(d.ID, maxHistoryEvents, req.loadTokenNotes()); err != nil {
 		return err
 	}
 	return req.render("/domains", "history", p)
@@ -156,12 +162,13 @@ func (req *request) serveDomainHistory() error {
 
 // domainHistory returns the latest events of a domain, newest first, and reports whether they reach
 // back to its creation.
-func (req *request) domainHistory(id string, limit int) (rows []eventRow, isComplete bool, err error) {
+func (req *request) domainHistory(
+	id string, limit int, names tokenNotesByID,
+) (rows []eventRow, isComplete bool, err error) {
 	page, err := req.ListLatestAuditEvents(req.ctx, api.AuditFilter{Domain: id}, 0, limit)
 	if err != nil {
 		return nil, false, err
 	}
-	names := req.loadTokenNotes()
 	for _, e := range page.Items {
 		rows = append(rows, newEventRow(req.now, e, names))
 		isComplete = isComplete || e.Type == api.EventDomainAdded
