@@ -75,7 +75,7 @@ func TestNodeWithMilterUpgradesUnderSystemd(t *testing.T) {
 	env.runOnMachine(holdOutgoingMailScript + `
 cd /root; for name in authd-dns authd-dns-agent; do mv ${name}_*.deb $name.deb; done
 apt-get install -y ./authd-dns-old.deb`)
-	for _, line := range readInstallTranscript(l, installHeading)[1:] {
+	for _, line := range readInstallTranscript(l, installSteps...)[1:] {
 		env.runTranscriptCommand(transcriptCommand{line.command, "…"})
 	}
 	const setting = `trusted_logins = ["shop"]`

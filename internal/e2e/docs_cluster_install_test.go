@@ -265,7 +265,7 @@ exec chroot . sleep infinity`
 }
 
 // runWithoutSystemdScript runs a machine's node and agent as "Without systemd" in
-// docs/how-to/install.md says, once they are installed and again whenever they exit. It also allows
+// docs/reference/machines.md says, once they are installed and again whenever they exit. It also allows
 // the node to query the customers' name servers in the lab's network.
 const runWithoutSystemdScript = `
 as() { setpriv --reuid $1 --regid $1 --clear-groups "${@:2}"; }

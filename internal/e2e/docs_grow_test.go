@@ -20,7 +20,7 @@ func TestGrowGuideAndRestoreOnNewMachine(t *testing.T) {
 	}
 	requireInstallPrograms(t)
 	env := newFreshHostEnv(l)
-	for _, line := range readInstallTranscript(l, installHeading)[:4] {
+	for _, line := range readInstallTranscript(l, installSteps[:3]...) {
 		// Run the guide up to the first customer's records.
 		env.runTranscriptCommand(line)
 	}

@@ -7,6 +7,7 @@ import (
 	"os/exec"
 	"path/filepath"
 	"regexp"
+	"slices"
 	"strings"
 	"sync"
 	"syscall"
@@ -19,8 +20,10 @@ import (
 // installDocPath is the guide to installing authd on one machine after another.
 const installDocPath = "../../docs/how-to/install.md"
 
-// installHeading begins the part of that guide that installs the first machine.
-const installHeading = "# Install a node"
+// installSteps are the sections of that guide that lead to signed mail. The last one needs Postfix.
+var installSteps = []string{
+	"## 1. Start the node", "## 2. Name the host for links", "## 3. Add the first customer", "## 4. Have Postfix sign",
+}
 
 // maxInstallCommands limits the number of commands that the guide may need until a customer's first
 // message is signed.
@@ -48,7 +51,7 @@ func TestInstallGuideLeadsToSignedMail(t *testing.T) {
 	}
 	requireInstallPrograms(t)
 	env := newFreshHostEnv(l)
-	lines := readInstallTranscript(l, installHeading)
+	lines := readInstallTranscript(l, installSteps...)
 	if len(lines) > maxInstallCommands {
 		t.Errorf("%s has %d commands, want at most %d", installDocPath, len(lines), maxInstallCommands)
 	}
@@ -68,6 +71,7 @@ func TestInstallGuideLeadsToSignedMail(t *testing.T) {
 	if err := l.verifyDKIM("the first mail", message); err != nil {
 		t.Errorf("verify the first message: %v\n%s", err, message)
 	}
+	env.sendFromApplication()
 	env.runOnMachine(checkAgentIsolationScript)
 	env.runOnMachine(agentCannotEditScript)
 	env.runOnMachine("authd settings show | grep 'Acme Mail'")
@@ -81,12 +85,67 @@ authd init --no-wait | grep 'is serving DNS'
 ` + hasNoAgentScript)
 }
 
+// sendFromApplication follows the guide's last two steps. The message must pass DKIM and SPF for
+// the customer's domain, its link must resolve, and the bounce must arrive.
+func (env *freshHostEnv) sendFromApplication() {
+	const bouncesHeading, heading = "## 5. Have Postfix accept bounces", "## 6. Send from an application"
+	recipe := commandsInSection(env.lab, installDocPath, bouncesHeading)
+	if !slices.Equal(recipe, commandsInSection(env.lab, "../../docs/how-to/mail-servers.md", "### Receive bounces")) {
+		env.Error("the recipe for bounces differs from the one that is tested against relaying")
+	}
+	env.runOnMachine("postsuper -d ALL\n" + strings.Join(recipe, "\n"))
+	for _, line := range readInstallTranscript(env.lab, bouncesHeading) {
+		env.runTranscriptCommand(line)
+	}
+	env.runProgram("sh", "-c", "cp -a --parents /usr/bin/python3* /usr/lib/python3.* $0/..", env.rootHomeDir(env.address))
+	env.runOnMachine("cat >/root/send.py <<'END'\n" + readInstallBlocks(env.lab, heading, "python") + "END")
+	lines := readInstallTranscript(env.lab, heading)
+	addToken, send, sendToNobody, findBounce := lines[0], lines[1], lines[2], lines[3]
+	returnPathIn := regexp.MustCompile(`\S+@\S+`).FindString
+
+	env.runTranscriptCommand(addToken)
+	printed, _ := env.runTranscriptCommand(send)
+	message := env.captureMail()
+	if err := env.verifyDKIM("the application's mail", message); err != nil {
+		env.Errorf("%v\n%s", err, message)
+	}
+	resolver, _, _ := strings.Cut(resolverAddress, ":")
+	for _, returnPath := range []string{returnPathIn(printed), "mailer-b@bounces.p.acme.example"} {
+		spf, err := exec.Command(debianPython, "-c", pyspfScript, resolver, env.address, returnPath).Output()
+		if string(spf) != "pass\n" {
+			env.Errorf("SPF of %s = %q, %v, want pass", returnPath, spf, err)
+		}
+	}
+	link := regexp.MustCompile(`links-[^/]*`).Find(message)
+	env.runOnMachine("getent ahostsv4 " + string(link) + " | grep -w 192.0.2.80")
+
+	env.runOnMachine("postsuper -d ALL; postconf defer_transports=; postfix reload")
+	printed, _ = env.runTranscriptCommand(sendToNobody)
+	env.waitOnMachine("postqueue -f; grep -rF " + returnPathIn(printed) + " /var/mail/bounces/new")
+	env.runTranscriptCommand(findBounce)
+}
+
 // A transcriptCommand is a command in a documented terminal session, with its expected output.
 type transcriptCommand struct{ command, wantOutput string }
 
 // readInstallTranscript returns the commands after a root prompt ("# ") in the console blocks of
-// the installation guide, from heading to the next second-level heading.
-func readInstallTranscript(l *lab, heading string) (lines []transcriptCommand) {
+// the given second-level sections of the installation guide.
+func readInstallTranscript(l *lab, headings ...string) (lines []transcriptCommand) {
+	l.Helper()
+	for _, heading := range headings {
+		for line := range strings.Lines(readInstallBlocks(l, heading, "console")) {
+			if command, isCommand := strings.CutPrefix(line, "# "); isCommand {
+				lines = append(lines, transcriptCommand{command: strings.TrimSpace(command)})
+			} else {
+				lines[len(lines)-1].wantOutput += line
+			}
+		}
+	}
+	return lines
+}
+
+// readInstallBlocks returns the text of a section's code blocks in the given language.
+func readInstallBlocks(l *lab, heading, language string) (code string) {
 	l.Helper()
 	text, err := os.ReadFile(installDocPath)
 	if err != nil {
@@ -94,19 +153,13 @@ func readInstallTranscript(l *lab, heading string) (lines []transcriptCommand) {
 	}
 	_, section, _ := strings.Cut(string(text), heading+"\n")
 	section, _, _ = strings.Cut(section, "\n## ")
-	for _, block := range regexp.MustCompile("(?s)```console\n(.*?)```").FindAllStringSubmatch(section, -1) {
-		for line := range strings.Lines(block[1]) {
-			if command, isCommand := strings.CutPrefix(line, "# "); isCommand {
-				lines = append(lines, transcriptCommand{command: strings.TrimSpace(command)})
-			} else if len(lines) > 0 {
-				lines[len(lines)-1].wantOutput += line
-			}
-		}
+	for _, block := range regexp.MustCompile("(?s)```"+language+"\n(.*?)```").FindAllStringSubmatch(section, -1) {
+		code += block[1]
 	}
-	if len(lines) == 0 {
-		l.Fatalf("%s has no transcript below %q", installDocPath, heading)
+	if code == "" {
+		l.Fatalf("%s has no %s block below %q", installDocPath, language, heading)
 	}
-	return lines
+	return code
 }
 
 // ellipsisPattern matches a placeholder for variable output in a transcript: an ellipsis,
@@ -345,6 +398,12 @@ func (env *freshHostEnv) sendAndCaptureMail(from string) (message []byte) {
 	env.Helper()
 	env.runOnMachine("printf 'From: " + from + "\\nTo: " + recipientAddress +
 		"\\nSubject: First\\n\\nHello\\n' | /usr/sbin/sendmail -f " + from + " " + recipientAddress)
+	return env.captureMail()
+}
+
+// captureMail waits for the only message in Postfix's queue, and returns it.
+func (env *freshHostEnv) captureMail() (message []byte) {
+	env.Helper()
 	env.eventually(labSettleTimeout, "the message in Postfix's queue", func() error {
 		out, err := env.machineCommand("bash", "-ec", `id=$(/usr/sbin/postqueue -j | sed -n 's/.*"queue_name": "deferred", "queue_id": "\([^"]*\)".*/\1/p'); [ -n "$id" ]; /usr/sbin/postcat -hb -q $id`).Output()
 		message = bytes.ReplaceAll(out, []byte("\n"), []byte("\r\n"))
@@ -360,7 +419,7 @@ func (env *freshHostEnv) checkStartIsIdempotent() {
 	const printState = "ls -lR --full-time /etc/authd-dns* /root; authd audit list --manual -o json"
 	env.runOnMachine("authd nameserver delete ns2 --yes")
 	before := env.runOnMachine(printState)
-	out := env.runOnMachine("authd init p.acme.example")
+	out := env.runOnMachine(strings.Join(commandsInSection(env.lab, installDocPath, "## Repeat it from a script"), "\n"))
 	if after := env.runOnMachine(printState); after != before || !strings.Contains(out, "Nothing was changed") {
 		env.Errorf("repeated authd init printed %q, and changed\n%s\nto\n%s", out, before, after)
 	}

@@ -28,7 +28,7 @@ func TestPackageUnderSystemd(t *testing.T) {
 	env := newSystemdEnv(l)
 	env.startFreshMachine(env.address)
 	env.runOnMachine(holdOutgoingMailScript)
-	for _, line := range readInstallTranscript(l, installHeading) {
+	for _, line := range readInstallTranscript(l, installSteps...) {
 		env.runTranscriptCommand(line)
 	}
 	env.runOnMachine(checkAgentIsolationScript)
