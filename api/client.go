@@ -46,7 +46,7 @@ type ClientConfig struct {
 	UserAgent string
 	// Language is the language tag, such as "de", of advice for customers. It defaults to English.
 	Language string
-	// ConfirmOptions, if not nil, makes changes that affect many domains require confirmation.
+	// ConfirmOptions, if not nil, makes harmful or large changes require confirmation.
 	ConfirmOptions *ConfirmOptions
 }
 
@@ -621,11 +621,11 @@ func failedPrecondition(err error, header string) bool {
 	return ok && p.Code == CodePreconditionFailed && p.Field == header
 }
 
-// ConfirmOptions lets the caller review a change that affects many domains before the cluster makes
-// it.
+// ConfirmOptions lets the caller review a change that harms mail or affects many domains before the
+// cluster makes it.
 type ConfirmOptions struct {
 	// DomainThreshold is the number of domains that a change may affect, at or above which it needs
-	// confirmation.
+	// confirmation even if it is harmless. It may also be [NeverConfirm] or [AlwaysConfirm].
 	DomainThreshold int
 	// Confirm is called with a description of the change. If it returns an error, the change is not
 	// made. If Confirm is nil, such a change fails with [CodeConfirmationRequired].
@@ -634,10 +634,10 @@ type ConfirmOptions struct {
 	Warn func(text string)
 }
 
-// HTTP headers for confirming changes that affect many domains.
+// HTTP headers for confirming changes.
 const (
 	// ConfirmThresholdHeader is a request header that holds a number of domains. The server rejects
-	// a change that may affect at least that many with [CodeConfirmationRequired].
+	// a change that harms mail, or may affect at least that many, with [CodeConfirmationRequired].
 	ConfirmThresholdHeader = "Authd-Confirm-Threshold"
 	// WarningHeader is a response header that describes something that a change broke. It may be
 	// repeated.
@@ -646,6 +646,11 @@ const (
 
 // NeverConfirm is the value of [ConfirmThresholdHeader] that asks only for warnings.
 const NeverConfirm = 1<<31 - 1
+
+// AlwaysConfirm is the value of [ConfirmThresholdHeader] for a dry run: the server describes the
+// change, and never makes it. Operations that take no [IfUnchanged] refuse this value, as do nodes
+// of v0.10.0.
+const AlwaysConfirm = -1
 
 // ReachedConfirmThreshold reports whether the change was rejected because of
 // [ConfirmThresholdHeader], so that repeating it without the header confirms it.

@@ -115,7 +115,7 @@ func (st State) fromNameRefusal(d *Domain, from zone.Name) string {
 // for d, or 0 if there are none. It also returns the From names that they concern.
 func (st State) hashStrictPolicies(d *Domain) (sum uint32, affected []zone.Name) {
 	add := func(at zone.Name, policy string) {
-		for _, tag := range alignmentTags(policy) {
+		for _, tag := range AlignmentTags(policy) {
 			sum += uint32(xxhash.Sum64String(string(at) + tag))
 			for _, from := range d.FromNames {
 				if from.In(at) || tag != "adkim=s" && at == d.Name {
@@ -139,8 +139,8 @@ func (st State) hashStrictPolicies(d *Domain) (sum uint32, affected []zone.Name)
 	return sum, affected
 }
 
-// alignmentTags returns the tags of a DMARC policy that can prevent relaxed alignment.
-func alignmentTags(policy string) (tags []string) {
+// AlignmentTags returns the tags of a DMARC policy that can prevent relaxed alignment.
+func AlignmentTags(policy string) (tags []string) {
 	policy = strings.ToLower(strings.Join(strings.Fields(policy), ""))
 	for _, tag := range [...]string{"adkim=s", "psd=y", "psd=n"} {
 		if strings.Contains(policy, tag) {

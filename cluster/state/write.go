@@ -392,7 +392,7 @@ func (w *writer) PoolChanged(old, next *platform.Pool) {
 	isSamePolicy := old.RotationPolicy.Period == next.RotationPolicy.Period &&
 		slices.Equal(old.RotationPolicy.Algorithms, next.RotationPolicy.Algorithms)
 	hasSameHosts := usesBounceHost(old) == usesBounceHost(next) && usesTrackingHost(old) == usesTrackingHost(next)
-	isSameAlignment := slices.Equal(alignmentTags(old.DMARC), alignmentTags(next.DMARC))
+	isSameAlignment := slices.Equal(AlignmentTags(old.DMARC), AlignmentTags(next.DMARC))
 	if next.DomainCount() > 0 && !(isSamePolicy && hasSameHosts && isSameAlignment) {
 		w.queueReschedule(next.Number)
 	}

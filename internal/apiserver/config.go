@@ -34,7 +34,6 @@ type Replica interface {
 	LastCaughtUp(ctx context.Context) time.Time
 	CatchUp(ctx context.Context) error
 	RecordSigner(c cluster.SignerContact)
-	PollingSigners() []cluster.SignerContact
 	Issues() []cluster.Issue
 	Stats() cluster.Stats
 }

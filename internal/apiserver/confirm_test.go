@@ -3,15 +3,11 @@ package apiserver_test
 import (
 	"fmt"
 	"net/http"
-	"net/netip"
 	"regexp"
-	"slices"
 	"strings"
 	"testing"
 
 	"authd/api"
-	"authd/cluster"
-	"authd/cluster/state/accounts"
 	"authd/cluster/state/platform"
 	"authd/internal/apiserver/servertest"
 )
@@ -47,9 +43,10 @@ func TestBulkChangesRequireConfirmation(t *testing.T) {
 		{"PATCH", records, servertest.RecordPatch("mx1/A", `{"ttl":300,"values":["192.0.2.26"]}`),
 			4, "mx1.p-dns.test A: 192.0.2.25 (TTL 300) -> 192.0.2.26 (TTL 300)"},
 		{"PATCH", records, servertest.RecordDeletion("mx1/A"), 4,
-			"warning: pool default: mx[0]: mx1.p-dns.test has no address"},
+			"warning: bounces: pool default: bounces no longer reach 192.0.2.25"},
 		{"PATCH", records, servertest.RecordPatch("*.edge/A", `{"ttl":300,"values":["192.0.2.82"]}`),
 			4, "192.0.2.82"},
+		{"PATCH", records, servertest.RecordPatch("mx1/AAAA", `{"values":["2001:db8::25"]}`), 4, "2001:db8::25"},
 		{"PATCH", records, servertest.RecordDeletion("_spf/TXT"), 4, "192.0.2.1 ~all"},
 		{"PATCH", "/v1/nameservers/ns1?force=true", `{"addresses":["192.0.2.99"]}`,
 			4, "addresses: 192.0.2.53, 2001:db8::53 -> 192.0.2.99"},
@@ -62,6 +59,11 @@ func TestBulkChangesRequireConfirmation(t *testing.T) {
 		{"POST", "/v1/rotations/emergency", `{"all":true,"reason":"leak"}`, 4, "4 domains:"},
 
 		{"PATCH", "/v1/nameservers/copy", `{"addresses":["203.0.113.53"],"notify_addresses":["203.0.113.97"]}`, 0, ""},
+		{"PATCH", records, servertest.RecordPatch("_acme-challenge/TXT", `{"values":["proof"]}`), 0, ""},
+		{"PATCH", records, servertest.RecordDeletion("_acme-challenge/TXT"), 0, ""},
+		{"PATCH", records, servertest.RecordPatch("mx1/TXT", `{"values":["rack 4"]}`), 0, ""},
+		{"PATCH", records, servertest.RecordPatch("www/A", `{"values":["192.0.2.8"]}`), 0, ""},
+		{"PATCH", records, servertest.RecordDeletion("www/A"), 0, ""},
 		{"PATCH", "/v1/pools/both", `{"open":false}`, 0, ""},
 		{"PATCH", "/v1/pools/default", `{"algorithms":["rsa","ed25519"]}`, 0, ""},
 		{"PATCH", "/v1/pools/new", `{"spf":["ip4:198.51.100.0/24"]}`, 0, ""},
@@ -88,38 +90,101 @@ func TestBulkChangesRequireConfirmation(t *testing.T) {
 			t.Errorf("%s was rejected, but changed the state", desc)
 		}
 	}
-	resp := env.doWithHeader(api.ConfirmThresholdHeader, "6", "PATCH", records, servertest.RecordDeletion("mx1/A"))
+	resp := env.doWithHeader(api.ConfirmThresholdHeader, fmt.Sprint(api.NeverConfirm),
+		"PATCH", records, servertest.RecordDeletion("mx1/A"))
 	if resp.Code != http.StatusOK {
-		t.Errorf("deletion below the threshold = %d, want 200", resp.Code)
+		t.Errorf("deletion that is confirmed in advance = %d, want 200", resp.Code)
 	}
 	if warnings := resp.Header().Values(api.WarningHeader); len(warnings) != 1 ||
-		!strings.Contains(warnings[0], "so mail to it bounces") {
+		!strings.HasPrefix(warnings[0], "bounces: ") {
 		t.Errorf("warnings = %q, want one about bounces", warnings)
 	}
 }
 
-func TestConfirmationWarnsIfSPFDropsMailServer(t *testing.T) {
+// TestOrdinaryChanges in internal/e2e/mailsim judges the codes. This test covers the advice, and
+// records that the simulated customers lack.
+func TestOnlyConsequencesPromptBelowThreshold(t *testing.T) {
 	env := newTestEnv(t)
 	env.AddDelegatedDomain("acme", "send.a.example")
-	env.AddMailServer(env.Now, "mx") // at 192.0.2.25
-	env.MustApply(accounts.AddAccessToken{Token: accounts.AccessToken{
-		ID: "local", Hash: [32]byte{1}, Role: accounts.RoleSigner,
-		AllowedSubnets: []netip.Prefix{netip.MustParsePrefix("192.0.2.200/32")},
-	}})
-	env.RecordSigner(cluster.SignerContact{TokenID: "local", Address: "127.0.0.1", Polls: true})
-	for mechanism, want := range map[string][]string{
-		"ip4:192.0.0.0/16":   nil,
-		"ip4:192.0.2.25":     {"192.0.2.200"},
-		"ip4:192.0.2.128/25": {"192.0.2.25"},
-		"ip6:2001:db8::/32":  {"192.0.2.200", "192.0.2.25"},
+	env.AddFallbackAddress("default", "send.notify.example")
+	const records, pool = "/v1/records/send.a.example", "/v1/pools/default"
+	set := func(rrset, value string) string { return servertest.RecordPatch(rrset, `{"values":["`+value+`"]}`) }
+	for _, c := range []struct{ method, path, body, want string }{
+		{"PATCH", pool, `{"spf":["ip4:192.0.0.0/16"]}`, "wait 1 hour, and only then send"},
+		{"PATCH", pool, `{"spf":["ip6:2001:db8::/32"]}`, "mail from ip4:192.0.2.0/24 fails SPF"},
+		{"PATCH", pool, `{"tracking":["192.0.2.80"]}`, "keep 2001:db8::80 running for 5 minutes"},
+		{"PATCH", pool, `{"spf":["ip4:192.0.2.0/24","ip4:192.0.2.25"]}`, ""},
+		{"PATCH", "/v1/pools/both", `{"spf":["ip4:192.0.2.1"]}`, ""},
+		{"DELETE", "/v1/domains/send.notify.example", "", "fallback address is deferred"},
+		{"PATCH", records, set("www/CNAME", "web.example."), ""},
+		{"PATCH", records, servertest.RecordDeletion("www/CNAME"), ""},
+		{"PATCH", records, set("v._domainkey/CNAME", "key.vendor.example."), ""},
+		{"PATCH", records, set("v-bounces/CNAME", "mx.vendor.example."), ""},
+		{"PATCH", records, servertest.RecordDeletion("v._domainkey/CNAME"), "warning: dkim: "},
+		{"PATCH", records, servertest.RecordDeletion("v-bounces/CNAME"), "warning: dns: "},
+		{"POST", "/v1/rotations/emergency", `{"all":true,"stop_signing":true,"reason":"leak"}`, ""},
+		{"PATCH", "/v1/tenants/acme", `{"suspended":true}`, ""},
 	} {
-		resp := env.doWithHeader(api.ConfirmThresholdHeader, "1", "PATCH", "/v1/pools/default", `{"spf":["`+mechanism+`"]}`)
-		var got []string
-		for _, m := range regexp.MustCompile(`no longer lists (\S+),`).FindAllStringSubmatch(resp.Problem.Detail, -1) {
-			got = append(got, m[1])
+		resp := env.doWithHeader(api.ConfirmThresholdHeader, "10", c.method, c.path, c.body)
+		asks := resp.Problem.ReachedConfirmThreshold() && strings.Contains(resp.Problem.Detail, c.want)
+		if c.want == "" && resp.Code >= 300 || c.want != "" && !asks {
+			t.Errorf("%s %s %s = %d %s, want the prompt %q", c.method, c.path, c.body, resp.Code, resp.Body, c.want)
 		}
-		if resp.Code != http.StatusConflict || !slices.Equal(got, want) {
-			t.Errorf("setting %s = %d %s, want a confirmation that warns about %q", mechanism, resp.Code, resp.Body, want)
+	}
+}
+
+func TestClaimsCauseNoPrompt(t *testing.T) {
+	env := newTestEnv(t)
+	env.SetDNSVerification(true)
+	env.AddDomain("acme", "a.example", api.ModeCNAME)
+	for _, c := range [][3]string{
+		{"PATCH", "/v1/pools/default", `{"spf":["ip4:198.51.100.1"],"tracking":[]}`},
+		{"DELETE", "/v1/domains/a.example", ""},
+	} {
+		if resp := env.doWithHeader(api.ConfirmThresholdHeader, "10", c[0], c[1], c[2]); resp.Code >= 300 {
+			t.Errorf("%s = %d %s, want success", c, resp.Code, resp.Body)
+		}
+	}
+}
+
+func TestConsequencesOfDeletionIgnoreOtherTenants(t *testing.T) {
+	env := newTestEnv(t)
+	d := env.AddDomain("acme", "a.example", api.ModeCNAME)
+	ask := func() string {
+		r := servertest.NewRequest("DELETE", "/v1/domains/"+d.ID, "")
+		r.Header.Set("Authorization", "Bearer "+env.Tokens["app"])
+		r.Header.Set(api.ConfirmThresholdHeader, "10")
+		_, warnings, _ := strings.Cut(env.Send(r).Problem.Detail, "warning: ")
+		return warnings
+	}
+	alone := ask()
+	if !strings.Contains(alone, "links: ") || regexp.MustCompile(`192\.0\.2|p-dns|pool`).MatchString(alone) {
+		t.Errorf("warnings = %q, want the end of the links, and nothing about the platform", alone)
+	}
+	env.AddDomain("globex", "a.example", api.ModeCNAME)
+	if got := ask(); got != alone {
+		t.Errorf("warnings beside another tenant = %q, want %q", got, alone)
+	}
+	if !env.HasMetric("authd_api_domains_deleted_total 0") {
+		t.Error("an unconfirmed deletion was counted")
+	}
+}
+
+func TestDryRunChangesNothing(t *testing.T) {
+	env := newTestEnv(t)
+	before := string(env.EncodedState())
+	for _, c := range []struct {
+		method, path, body string
+		want               int
+	}{
+		{"PATCH", "/v1/pools/default", `{"rotation_days":30}`, http.StatusConflict},
+		{"PATCH", "/v1/pools/default", `{}`, http.StatusConflict},
+		{"PATCH", "/v1/pools/default", `{"spf":["mx"]}`, http.StatusUnprocessableEntity},
+		{"POST", "/v1/tenants", `{"id":"initech"}`, http.StatusBadRequest},
+	} {
+		resp := env.doWithHeader(api.ConfirmThresholdHeader, fmt.Sprint(api.AlwaysConfirm), c.method, c.path, c.body)
+		if resp.Code != c.want || string(env.EncodedState()) != before {
+			t.Errorf("dry run of %v = %d %s, want that status and no change", c, resp.Code, resp.Body)
 		}
 	}
 }
@@ -128,7 +193,7 @@ func TestMalformedHeadersAreRejected(t *testing.T) {
 	env := newTestEnv(t)
 	before := string(env.EncodedState())
 	for header, tests := range map[string][][]string{
-		api.ConfirmThresholdHeader: {{"ten"}, {""}, {"-1"}, {"+1"},
+		api.ConfirmThresholdHeader: {{"ten"}, {""}, {"-2"}, {"+1"},
 			{"1.5"}, {"1, 2"}, {"99999999999999999999"}, {"1000", "1"}},
 	} {
 		for _, values := range tests {

@@ -26,10 +26,7 @@ func (h *Handler) registerResources(c *Config) {
 		OnReject:       h.RecordRejection,
 		ChangeLimiter:  h.rateLimiter,
 		Clock:          c.Now,
-		DescribeBreakage: func(before, after state.State, commands []state.Command) []string {
-			return append(platform.IntroducedPoolWarnings(before, after, commands),
-				platform.DroppedMailServers(before, after, c.Replica.PollingSigners())...)
-		},
+		PredictEffects: platform.PredictEffects,
 	}
 	signing := &signing.API{
 		Writer: w, ScanLimiter: h.scanLimiter, Replica: c.Replica, Now: c.Now, Shutdown: h.shutdown,

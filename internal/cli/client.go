@@ -25,7 +25,7 @@ type clientFlags struct {
 	TokenFile string `group:"api" placeholder:"FILE" help:"File that contains the API token, or - for standard input (default: the token in $$AUTHD_TOKEN, or the file in $$AUTHD_TOKEN_FILE)."`
 	CAFile    string `env:"AUTHD_CA_FILE" type:"existingfile" group:"api" placeholder:"FILE" help:"PEM file with the cluster's CA certificates (default: the system's trust store)."`
 	Wait      bool   `group:"api" help:"After a change, wait until all nodes serve it."`
-	Yes       bool   `env:"AUTHD_YES" group:"api" help:"Skip the confirmation prompt for changes that affect many customers."`
+	Yes       bool   `env:"AUTHD_YES" group:"api" help:"Skip the confirmation prompt for changes that harm mail or affect many customers."`
 	Output    string `short:"o" enum:"table,json" default:"table" group:"api" help:"Output format: table or json."`
 }
 
@@ -171,7 +171,8 @@ func errorHint(err error) string {
 	return ""
 }
 
-// minDomainsToConfirm is the number of affected domains from which a change needs confirmation.
+// minDomainsToConfirm is the number of affected domains from which even a harmless change needs
+// confirmation.
 const minDomainsToConfirm = 10
 
 // confirmChange asks the user to confirm the described change. It returns an error if the user
@@ -181,6 +182,34 @@ func (s *session) confirmChange(description string) error {
 		return fmt.Errorf("nothing was changed: %s\nTo confirm, repeat the command with --yes", description)
 	}
 	return s.requireYes(description)
+}
+
+// stopPrompting makes the session send the given threshold, and return a request for confirmation as
+// an error.
+func (s *session) stopPrompting(threshold int) {
+	s.config.ConfirmOptions.DomainThreshold = threshold // s.api shares the options
+	s.config.ConfirmOptions.Confirm = nil
+}
+
+// dryRunFlag adds --dry-run to a command that makes one change.
+type dryRunFlag struct {
+	DryRun bool `help:"Show what the change would do and break, without making it."`
+}
+
+// run calls change. In a dry run, the server refuses the change, and run prints its description.
+func (f dryRunFlag) run(s *session, change func(*session) error) error {
+	if !f.DryRun {
+		return change(s)
+	}
+	s.stopPrompting(api.AlwaysConfirm)
+	err := change(s)
+	switch p, ok := errors.AsType[*api.Problem](err); {
+	case ok && p.ReachedConfirmThreshold():
+		return s.printLineOrJSON(map[string]string{"detail": p.Detail}, "dry run: %s", p.Detail)
+	case ok && p.Field == api.ConfirmThresholdHeader:
+		return errors.New("nothing was changed: this node does not support --dry-run; upgrade it, or use another")
+	}
+	return err
 }
 
 func (s *session) requireYes(description string) error {

@@ -338,12 +338,13 @@ type domainSetCmd struct {
 	DMARCPolicy  *string  `placeholder:"POLICY" help:"DMARC policy of the domain. An empty value removes it."`
 	SigningScope *string  `placeholder:"NAME" help:"Highest of its From domains for which it may sign."`
 	Reason       string   `help:"Reason to record in the audit log."`
+	dryRunFlag
 }
 
 func (domainSetCmd) Help() string {
 	return `A domain signs only for its own name and its From domains. Only an admin can list a name above it,
 except X for a delegated send.X. An empty signing scope permits the highest name that the customer's
-DNS allows.
+DNS allows. If the change can harm mail, the command says how, and asks for confirmation.
 
     authd domain set send.customer.example --pool bulk
     authd domain set customer.example --dmarc-policy "v=DMARC1; p=none; rua=mailto:dmarc@customer.example"
@@ -352,7 +353,9 @@ DNS allows.
 `
 }
 
-func (c *domainSetCmd) Run(s *session) (err error) {
+func (c *domainSetCmd) Run(s *session) error { return c.run(s, c.set) }
+
+func (c *domainSetCmd) set(s *session) (err error) {
 	reason := api.WithReason(c.Reason)
 	body := api.DomainPatch{Pool: c.Pool, DMARCPolicy: c.DMARCPolicy, SigningScope: c.SigningScope}
 	var d api.Domain
@@ -493,7 +496,8 @@ func (a *deletionArgs) deleteAll(s *session, list []api.Domain, del func(id stri
 		for _, d := range list {
 			tenants[d.Tenant] = true
 		}
-		const prompt = "This deletes %s of %s. Signing stops immediately.\nType %d to continue: "
+		const prompt = "This deletes %s of %s. Signing stops immediately.\n" +
+			"Links in delivered mail stop working when a domain is purged.\nType %d to continue: "
 		answer, err := s.Prompt(fmt.Sprintf(prompt, count, english.Count(len(tenants), "tenant"), n))
 		if answer != strconv.Itoa(n) {
 			const format = "nothing was changed: to confirm, type %d or pass --confirm-count %[1]d"
@@ -501,6 +505,7 @@ func (a *deletionArgs) deleteAll(s *session, list []api.Domain, del func(id stri
 		}
 		a.ConfirmCount = n
 	}
+	s.stopPrompting(api.NeverConfirm) // the number confirms them all
 	bar := newProgressBar(s.Stderr, "deleted", n)
 	defer bar.finish()
 	for i, d := range list {
@@ -520,9 +525,10 @@ type domainDeleteCmd struct {
 func (domainDeleteCmd) Help() string {
 	return `Signing stops immediately. The domain's keys, SPF record and mail hosts remain in DNS until mail in
 transit has been delivered. You can restore the domain for at least 16 days with
-"authd domain restore". After that, its names are never reused.
+"authd domain restore". After that, links in its mail stop working, and its names are never reused.
 
-Deleting several domains needs confirmation, as does deleting more than 100 within an hour.
+Deleting a verified domain needs confirmation. To delete several domains, or more than 100 within an
+hour, you confirm their number.
 
     authd domain delete send.customer.example
     authd domain delete --tenant acme --reason "the contract ended"

@@ -53,22 +53,28 @@ Examples:
 
 func (c *poolAddCmd) Run(s *session) error { return c.save(s, addNew) }
 
-type poolSetCmd struct{ poolArgs }
+type poolSetCmd struct {
+	poolArgs
+	dryRunFlag
+}
 
 func (poolSetCmd) Help() string {
-	return `Changes only the specified settings, for all domains in the pool at once. If the pool has ten or
-more domains, the command asks for confirmation. "authd audit list" shows the previous values.
+	return `Changes only the specified settings, for all domains in the pool at once. The command asks for
+confirmation if the change can harm mail, or if the pool has ten or more domains. A warning gives
+the safe order. "authd audit list" shows the previous values.
 A list replaces the old one, and an empty value clears a setting.
 
 Examples:
 
     authd pool set default --spf ip4:192.0.2.0/24 --spf ip6:2001:db8:25::/48 --mx mx1.p-dns.test
-    authd pool set default --tracking edge.p-dns.test.
+    authd pool set default --tracking edge.p-dns.test. --dry-run
     authd pool set default --caa "letsencrypt.org; accounturi=https://acme-v02.api.letsencrypt.org/acme/acct/1"
 `
 }
 
-func (c *poolSetCmd) Run(s *session) error { return c.save(s, setExisting) }
+func (c *poolSetCmd) Run(s *session) error {
+	return c.run(s, func(s *session) error { return c.save(s, setExisting) })
+}
 
 // save adds or updates the pool, and prints the result.
 func (c *poolArgs) save(s *session, mode writeMode) error {

@@ -182,11 +182,11 @@ type recordAddCmd struct {
 
 func (recordAddCmd) Help() string {
 	return `Use this command for ACME challenges, where several clients may each add and later remove their own
-value at the same name. Adding an existing value has no effect. An ACME hook needs --yes, because
-any change to a platform zone asks for confirmation once you have ten domains.
+value at the same name. Adding an existing value has no effect. A record on which no mail, link, report
+or name server depends needs no confirmation, so an ACME hook needs no --yes.
 
-    authd record add _acme-challenge.send.customer.example TXT kQd0vnv4sHDqVbHGTKPZ9uCk --yes
-    authd record delete _acme-challenge.send.customer.example TXT kQd0vnv4sHDqVbHGTKPZ9uCk --yes
+    authd record add _acme-challenge.send.customer.example TXT kQd0vnv4sHDqVbHGTKPZ9uCk
+    authd record delete _acme-challenge.send.customer.example TXT kQd0vnv4sHDqVbHGTKPZ9uCk
 `
 }
 

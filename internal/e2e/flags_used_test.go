@@ -20,6 +20,7 @@ import (
 
 	"github.com/alecthomas/kong"
 
+	"authd/api"
 	"authd/internal/cli"
 )
 
@@ -38,7 +39,8 @@ func (rec *cliRequestRecorder) recordRequest(r *http.Request) (body []byte) {
 	r.Body = io.NopCloser(bytes.NewReader(body))
 	rec.mu.Lock()
 	defer rec.mu.Unlock()
-	rec.requests = append(rec.requests, fmt.Sprintf("%s %s %s", r.Method, r.URL.RequestURI(), body))
+	threshold := r.Header.Get(api.ConfirmThresholdHeader)
+	rec.requests = append(rec.requests, fmt.Sprintf("%s %s %s %s", r.Method, r.URL.RequestURI(), threshold, body))
 	return body
 }
 
@@ -117,7 +119,7 @@ func TestNoFlagIsIgnored(t *testing.T) {
 	t.Setenv("AUTHD_TOKEN", strings.TrimSpace(string(token)))
 	for _, command := range []string{
 		"tenant add default",
-		"domain add gone.example --tenant acme", "domain delete gone.example",
+		"domain add gone.example --tenant acme", "domain delete gone.example --yes",
 		"nameserver add backup1 203.0.113.53 --yes",
 	} {
 		// Provide a deleted domain for the examples that restore one, and a secondary to change.
@@ -140,6 +142,7 @@ func TestNoFlagIsIgnored(t *testing.T) {
 			r.Body = http.NoBody
 			r.ContentLength = 0
 			r.Header.Del("If-Match")
+			r.Header.Del(api.ConfirmThresholdHeader)
 			apiProxy.ServeHTTP(rw, r)
 			return
 		}

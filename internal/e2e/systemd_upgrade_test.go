@@ -361,7 +361,7 @@ func (u *upgradeLab) checkStage(name string) {
 // lets the application do that, and the new nodes must then apply its command.
 func (u *upgradeLab) listSharedNameAgain() {
 	u.Helper()
-	set := "authd domain set --wait " + agencyDomain + " --from-domains "
+	set := "authd domain set --wait --yes " + agencyDomain + " --from-domains "
 	for _, n := range u.nodes {
 		u.on(n.address).runOnMachine(set + agencyDomain)
 		_, err := n.app.SetFromDomains(u.Context(), agencyDomain, []string{cnameCustomer})

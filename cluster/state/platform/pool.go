@@ -190,6 +190,9 @@ func (p *Pool) Answers() *zone.Pool { return p.answers }
 // DomainCount returns the number of domains in the pool.
 func (p *Pool) DomainCount() int { return p.numDomains }
 
+// DelegatedDomainCount returns the number of the pool's domains that are delegated.
+func (p *Pool) DelegatedDomainCount() int { return p.numDomains - p.numCNAMEDomains }
+
 // SamePlatformZoneRecords reports whether the pool's domains have the same records in the platform
 // zones under p and other, two versions of one pool.
 func (p *Pool) SamePlatformZoneRecords(other *Pool) bool {
@@ -206,7 +209,7 @@ func (p *Pool) MaxDomainsAffectedBy(spec PoolSpec) int {
 	case !bytes.Equal(spec.marshal(), p.marshal()):
 		return p.numDomains
 	case !sameAlgorithms:
-		return p.numDomains - p.numCNAMEDomains // domains in CNAME mode keep their algorithms
+		return p.DelegatedDomainCount() // domains in CNAME mode keep their algorithms
 	}
 	return 0
 }

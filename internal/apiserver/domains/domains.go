@@ -2,6 +2,7 @@ package domains
 
 import (
 	"context"
+	"errors"
 	"net/http"
 	"sync"
 	"time"
@@ -211,6 +212,10 @@ func (a *API) removeDomain(ctx context.Context, in *removeDomainInput, command s
 		}
 	}
 	result, err := a.Write(ctx, in.WaitParam, in.Reason, command)
+	if p, ok := errors.AsType[*request.Error](err); ok && p.ReachedConfirmThreshold() {
+		a.removalLimiter.release(req.Caller.ID, command)
+		return d.ID, err
+	}
 	// A failed request may have taken effect. A caller must not escape the alert by hanging up.
 	if isCounted && (result.Changed || err != nil) {
 		a.removalLimiter.record(req.Caller.ID, command)
@@ -325,13 +330,29 @@ func (l *removalLimiter) allow(
 	return nil
 }
 
+// release undoes allow for a deletion that was not proposed, because it needs confirmation.
+func (l *removalLimiter) release(token string, c state.DeleteDomain) {
+	l.mu.Lock()
+	defer l.mu.Unlock()
+	if window := l.windowsByToken[token]; window != nil {
+		if isApplied, isCounted := window.applied[c]; isCounted && !isApplied {
+			delete(window.applied, c)
+			window.numDomains--
+		}
+	}
+}
+
 // record notes that the deletion c by token may have taken effect.
 func (l *removalLimiter) record(token string, c state.DeleteDomain) {
 	l.mu.Lock()
 	defer l.mu.Unlock()
 	if window := l.windowsByToken[token]; window != nil {
-		if window.applied[c] {
+		isApplied, isCounted := window.applied[c]
+		if isApplied {
 			return
+		}
+		if !isCounted {
+			window.numDomains++ // a concurrent request has released it
 		}
 		window.applied[c] = true
 	}

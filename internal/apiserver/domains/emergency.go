@@ -333,7 +333,7 @@ func (e *exposureScan) addExposedDomain(d *state.Domain) {
 		leadsToText := set.Type == zone.TypeTXT || set.Type == zone.TypeCNAME || set.Type == zone.TypeNS
 		if leadsToText && strings.Contains(set.Owner.Host(), "_domainkey.") {
 			e.add(set.Owner.Host(), api.ResponsibleOperator,
-				"This is an extra record. If its key has leaked too, remove it with authd record delete.")
+				"This is an extra record. If its key has leaked too, remove it with authd record delete --yes.")
 		}
 	}
 }

@@ -3,12 +3,10 @@ package platform
 import (
 	"context"
 	"fmt"
-	"net/netip"
 	"slices"
 	"strings"
 	"time"
 
-	"authd/cluster"
 	"authd/cluster/state"
 	"authd/cluster/state/accounts"
 	"authd/cluster/state/apply"
@@ -16,7 +14,6 @@ import (
 	"authd/internal/apiserver/request"
 	"authd/internal/dnscheck"
 	"authd/internal/dnscheck/dnsprobe"
-	"authd/internal/mail/dmarc"
 	"authd/zone"
 )
 
@@ -136,10 +133,10 @@ func lookupHostInZone(p *platform.Zone, host zone.Name) hostRecordStatus {
 	return status
 }
 
-// IntroducedPoolWarnings returns the pool warnings that commands introduced between the states
+// introducedPoolWarnings returns the pool warnings that commands introduced between the states
 // before and after. It skips pools that the commands changed directly, because the reply already
 // has their warnings.
-func IntroducedPoolWarnings(before, after state.State, commands []state.Command) (list []string) {
+func introducedPoolWarnings(before, after state.State, commands []state.Command) (list []string) {
 	for p := range after.PlatformConfig().Pools() {
 		oldPool, ok := before.PlatformConfig().Pool(p.ID)
 		setsPool := func(c state.Command) bool {
@@ -157,44 +154,6 @@ func IntroducedPoolWarnings(before, after state.State, commands []state.Command)
 		}
 	}
 	return list
-}
-
-// DroppedMailServers returns a warning for each of servers whose address a pool's SPF record lists
-// before a change, but not after it.
-func DroppedMailServers(before, after state.State, servers []cluster.SignerContact) (list []string) {
-	for _, s := range servers {
-		t, ok := after.Accounts().Token(s.TokenID)
-		if !ok {
-			continue
-		}
-		address, _ := netip.ParseAddr(s.Address)
-		addresses := []netip.Addr{address}
-		for _, subnet := range t.AllowedSubnets {
-			if subnet.IsSingleIP() { // a server may reach the nodes and send mail from different addresses
-				addresses = append(addresses, subnet.Addr())
-			}
-		}
-		for p := range after.PlatformConfig().Pools() {
-			old, ok := before.PlatformConfig().Pool(p.ID)
-			if !ok || slices.Equal(old.SPF, p.SPF) || !state.TokenDomainFilter(t).AllowsPool(p.ID) {
-				continue
-			}
-			for _, a := range addresses {
-				if listsAddress(old, a) && !listsAddress(p, a) {
-					list = append(list, fmt.Sprintf("pool %s: spf no longer lists %s, where a mail server uses "+
-						"token %s, so its mail may fail SPF. A new list replaces the whole old one", p.ID, a, t.ID))
-				}
-			}
-		}
-	}
-	slices.Sort(list)
-	return slices.Compact(list)
-}
-
-func listsAddress(p *platform.Pool, a netip.Addr) bool {
-	var c dmarc.SourceClassifier
-	c.AddSPF(p.SPF)
-	return c.Classify(a) == "platform"
 }
 
 // spfCheckTimeout limits the DNS queries for included SPF records during a pool change.

@@ -85,7 +85,7 @@ func (rt route) checkRequest(w http.ResponseWriter, r *http.Request, req *Reques
 	if p != nil {
 		return p
 	}
-	req.confirmThreshold, p = parseConfirmThreshold(r.Header)
+	req.confirmThreshold, p = parseConfirmThreshold(r.Header, rt.supportsPreconditions)
 	if p != nil {
 		return p
 	}

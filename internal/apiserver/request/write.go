@@ -47,11 +47,10 @@ type Writer struct {
 	}
 	// WaitPropagated blocks until all serving nodes serve the change at index.
 	WaitPropagated func(ctx context.Context, index uint64) error
-	// DescribeBreakage describes anything that commands break and that the response does not
-	// already show.
-	DescribeBreakage func(before, after state.State, commands []state.Command) []string
-	OnReject         func(reason string) // called for each rejected request, for metrics
-	Logger           *slog.Logger
+	// PredictEffects describes what commands, which turn before into after, do to customers.
+	PredictEffects func(before, after state.State, commands []state.Command) Effects
+	OnReject       func(reason string) // called for each rejected request, for metrics
+	Logger         *slog.Logger
 	// ChangeLimiter limits the application's changes for each tenant, by the time that Clock returns.
 	ChangeLimiter *RateLimiter
 	Clock         func() time.Time
@@ -126,14 +125,15 @@ func (wr *Writer) Propose(
 	return results, index, nil
 }
 
-// stateAfter returns the state that would result if actor applied commands to st.
-func stateAfter(st state.State, actor cluster.Actor, commands []state.Command) state.State {
+// stateAfter returns the state that would result if actor applied commands to st, and the
+// results of the commands.
+func stateAfter(st state.State, actor cluster.Actor, commands []state.Command) (state.State, []state.Result) {
 	entries := make([]state.Entry, len(commands))
 	for i, c := range commands {
 		entries[i] = state.Entry{At: st.Time(), Actor: actor.ID, ActorKind: actor.Kind, Reason: "tried", Command: c}
 	}
-	after, _, _ := st.Apply(st.Index()+1, entries) // a rejected command changes nothing
-	return after
+	after, results, _ := st.Apply(st.Index()+1, entries) // a rejected command changes nothing
+	return after, results
 }
 
 // Write replicates one command, and waits for propagation if the caller requested that. It returns

@@ -27,13 +27,6 @@ func (r *Replica) RecordSigner(c cluster.SignerContact) {
 	r.Members[0].Signers = list
 }
 
-// PollingSigners returns all contacts of the first member.
-func (r *Replica) PollingSigners() []cluster.SignerContact {
-	r.Mutex.Lock()
-	defer r.Mutex.Unlock()
-	return r.Members[0].Signers
-}
-
 // CatchUp fails if r.Lag is set.
 func (r *Replica) CatchUp(context.Context) error {
 	if r.Lag > 0 {

@@ -44,7 +44,7 @@ func TestViewsAgreeInRandomHistories(t *testing.T) {
 					s.followRemedies()
 				}
 				// The signing scope of a delegated domain now has a name that is not listed.
-				s.runCommand("domain set " + s.c.domain + " --from-domains " + s.c.domain)
+				s.runCommand("domain set --yes " + s.c.domain + " --from-domains " + s.c.domain)
 				s.followRemedies()
 			})
 		}

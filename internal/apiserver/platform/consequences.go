@@ -1,0 +1,401 @@
+package platform
+
+import (
+	"fmt"
+	"slices"
+	"strings"
+	"time"
+
+	"authd/api/english"
+	"authd/cluster/state"
+	"authd/cluster/state/accounts"
+	"authd/cluster/state/health"
+	"authd/cluster/state/platform"
+	"authd/internal/apiserver/request"
+	"authd/keys"
+	"authd/zone"
+)
+
+// A change either harms no mail and bothers no customer, or has a consequence that says so.
+// TestOrdinaryChanges in internal/e2e/mailsim compares these predictions with what receivers see.
+
+// A harm is the code with which a consequence begins. docs/reference/rules.md explains each.
+type harm string
+
+const (
+	harmSPFAdded   harm = "spf_added"
+	harmSPFRemoved harm = "spf_removed"
+	harmSPFParts   harm = "spf_parts"
+	harmBounces    harm = "bounces"
+	harmReplies    harm = "replies"
+	harmLinks      harm = "links"
+	harmReports    harm = "reports"
+	harmDKIM       harm = "dkim"
+	harmDeferred   harm = "deferred"
+	harmStopped    harm = "stopped"
+	harmCopied     harm = "copied"
+	harmDNS        harm = "dns"
+)
+
+const (
+	// maxDomainsSurveyed limits the domains that are read to learn how pools are used. In a larger
+	// cluster, every domain is assumed to send, and to use all that its mode allows.
+	maxDomainsSurveyed = 5000
+	// These keep the consequences short enough for response headers.
+	maxConsequencesPerHarm = 3
+	maxItemsPerList        = 5
+)
+
+// PredictEffects describes what commands, which turn before into after, do to customers. Rotations,
+// suspensions and revocations have no consequences, so that nothing delays an emergency.
+//
+// An application may delete a domain or change its From names. The consequences of those commands
+// depend only on that tenant's domains, and name no host or token of the platform.
+func PredictEffects(before, after state.State, commands []state.Command) request.Effects {
+	p := prediction{before: &dnsView{State: before}, after: &dnsView{State: after}, counts: map[harm]int{}}
+	onlySetsRecords := true
+	for _, command := range commands {
+		_, setsRecords := command.(state.SetRecords)
+		onlySetsRecords = onlySetsRecords && setsRecords
+		switch c := command.(type) {
+		case state.PatchDomain:
+			p.compareDomain(c.ID)
+		case state.SetFromNames:
+			p.compareDomain(c.ID)
+		case state.TransferDomain:
+			p.compareDomain(c.ID)
+		case state.DeleteDomain:
+			p.compareDomain(c.ID)
+		case state.SetRecords:
+			if c.PlatformApex == "" {
+				p.compareDelegatedZone(c.Domain)
+			} else {
+				p.comparePlatform()
+			}
+		case platform.PutPool, platform.RemovePool, platform.RemoveZone, platform.PutNameServer,
+			platform.RemoveNameServer, platform.PutSecondary, platform.RemoveSecondary, state.SetSettings:
+			p.comparePlatform()
+		}
+	}
+	effects := request.Effects{Consequences: p.lines}
+	if !onlySetsRecords {
+		effects.Warnings = introducedPoolWarnings(before, after, commands)
+	}
+	if !onlySetsRecords || p.changesUsedRecord {
+		effects.MaxDomains = before.MaxDomainsAffectedBy(after)
+	}
+	return effects
+}
+
+// A prediction collects the consequences of a change.
+type prediction struct {
+	before, after *dnsView
+	lines         []string
+	counts        map[harm]int
+	// changesUsedRecord is set if an answer changes on which something depends, even without harm.
+	changesUsedRecord bool
+}
+
+func (p *prediction) add(h harm, format string, args ...any) {
+	line := string(h) + ": " + fmt.Sprintf(format, args...)
+	if slices.Contains(p.lines, line) {
+		return
+	}
+	p.changesUsedRecord = true
+	switch p.counts[h]++; {
+	case p.counts[h] <= maxConsequencesPerHarm:
+		p.lines = append(p.lines, line)
+	case p.counts[h] == maxConsequencesPerHarm+1:
+		p.lines = append(p.lines, string(h)+": further consequences of this kind are not shown")
+	}
+}
+
+// lost returns the values of old that next lacks, and notes whether the two differ at all.
+func (p *prediction) lost(old, next []string) []string {
+	if slices.Equal(old, next) {
+		return nil
+	}
+	p.changesUsedRecord = true
+	return uncovered(old, next)
+}
+
+// mayHaveMail reports whether mail may depend on what authd serves for d.
+func mayHaveMail(d *state.Domain) bool {
+	return d.VerifiedAt != 0 && d.State != state.DomainLost || d.IsClaim() && d.Imported
+}
+
+// A poolUse says on which settings of their pool some domains depend.
+type poolUse struct {
+	hasMail     bool
+	isDelegated bool
+	// needsRelaxedPolicy is set if the pool's DMARC policy applies to a From name below a domain.
+	needsRelaxedPolicy bool
+	// These count the domains whose customers copied a host's records instead of adding its CNAME.
+	copiedBounceHosts, copiedLinkHosts int
+}
+
+func (u *poolUse) include(d *state.Domain) {
+	u.hasMail = true
+	if d.Mode == zone.ModeDelegated {
+		isBelow := func(from zone.Name) bool { return !d.Name.In(from) }
+		u.isDelegated = true
+		u.needsRelaxedPolicy = u.needsRelaxedPolicy || d.DMARC == "" && slices.ContainsFunc(d.FromNames, isBelow)
+	}
+	if d.HasCopiedHost(health.Bounce) {
+		u.copiedBounceHosts++
+	}
+	if d.HasCopiedHost(health.Tracking) {
+		u.copiedLinkHosts++
+	}
+}
+
+// surveyPools returns the use of each pool by its ID. It is empty if no domain has mail.
+func surveyPools(st state.State) map[string]poolUse {
+	uses := map[string]poolUse{}
+	if st.DomainCount() > maxDomainsSurveyed {
+		for pool := range st.PlatformConfig().Pools() {
+			uses[pool.ID] = poolUse{
+				hasMail:            pool.DomainCount() > 0,
+				isDelegated:        pool.DelegatedDomainCount() > 0,
+				needsRelaxedPolicy: pool.DelegatedDomainCount() > 0,
+				copiedBounceHosts:  st.CopiedHostCount(pool.ID, health.Bounce),
+				copiedLinkHosts:    st.CopiedHostCount(pool.ID, health.Tracking),
+			}
+		}
+		return uses
+	}
+	for d := range st.Domains(state.ID{}) {
+		if use := uses[d.Pool]; mayHaveMail(d) {
+			use.include(d)
+			uses[d.Pool] = use
+		}
+	}
+	return uses
+}
+
+// comparePlatform compares all that domains share. It does not matter which command changed it: an
+// MX host is lost in the same way by editing the pool and by deleting the host's address.
+func (p *prediction) comparePlatform() {
+	uses := surveyPools(p.before.State)
+	if len(uses) == 0 {
+		return
+	}
+	for old := range p.before.PlatformConfig().Pools() {
+		next, exists := p.after.PlatformConfig().Pool(old.ID)
+		if exists {
+			p.comparePools("pool "+old.ID, old, next, uses[old.ID])
+		} else if len(old.SPF) > 0 {
+			include, _ := p.before.PlatformConfig().SPFIncludeName(old.ID)
+			p.add(harmSPFRemoved, "if a customer's own SPF record includes %s, it becomes invalid. "+
+				"Have such includes removed first, or keep the pool", include.Host())
+		}
+	}
+	if lost := p.lost(p.before.nameServerAddresses(), p.after.nameServerAddresses()); len(lost) > 0 {
+		p.add(harmDNS, "resolvers still query %s. Update the registrar, "+
+			"and keep answering there for two days after that", joinFew(lost))
+	}
+	p.comparePlatformZones()
+}
+
+// comparePools describes what domains lose if their settings change from old to next, whether by an
+// edit of their pool or by a move. The subject names those domains.
+func (p *prediction) comparePools(subject string, old, next *platform.Pool, use poolUse) {
+	// A pool needs its fallback address even if none of its domains is verified.
+	switch {
+	case !old.Fallback.IsSet(), old.Fallback == next.Fallback:
+	case next.Fallback.IsSet():
+		p.add(harmStopped, "%s: tenants can no longer submit mail from %s. Send the mail that has this address "+
+			"first, and keep accepting replies to it", subject, old.Fallback)
+	default:
+		p.add(harmStopped, "%s: mail that would use the fallback address is deferred", subject)
+	}
+	if !use.hasMail {
+		return
+	}
+	addsSenders := p.compareSPF(subject, old, next)
+	p.compareHosts(harmBounces, subject, p.before.mailHosts(old.MX), p.after.mailHosts(next.MX))
+	p.compareHosts(harmLinks, subject, p.before.linkHosts(old), p.after.linkHosts(next))
+	keepsLinks := len(old.Tracking()) > 0 && len(next.Tracking()) > 0
+	switch {
+	case !keepsLinks, slices.Equal(old.CAA, next.CAA):
+	case len(next.CAA) == 0:
+		p.add(harmLinks, "%s: authd no longer allows %s for link hosts, so other CAA records, such as a customer's, "+
+			"can stop the renewal of certificates", subject, joinFew(old.CAA))
+	case len(old.CAA) == 0, len(uncovered(old.CAA, next.CAA)) > 0:
+		p.add(harmLinks, "%s: only %s can renew the certificates of link hosts. To change the CA, list both, wait %s, "+
+			"switch your web servers, and then remove the old one",
+			subject, joinFew(next.CAA), formatTTL(zone.TTLTracking))
+	}
+
+	const copied = "%s: %s copied the records of the %s host, and may be asked for a repair. " +
+		"Have the copies replaced with the CNAME record first"
+	if n := use.copiedBounceHosts; n > 0 && (addsSenders || len(uncovered(mxNames(old.MX), mxNames(next.MX))) > 0) {
+		p.add(harmCopied, copied, subject, english.Count(n, "customer"), "bounce")
+	}
+	if n := use.copiedLinkHosts; n > 0 && keepsLinks &&
+		len(uncovered(p.before.linkHosts(old).values, p.after.linkHosts(next).values)) > 0 {
+		p.add(harmCopied, copied, subject, english.Count(n, "customer"), "link")
+	}
+
+	if !use.isDelegated {
+		return
+	}
+	p.compareHosts(harmReplies, subject, p.before.mailHosts(old.ReplyMX()), p.after.mailHosts(next.ReplyMX()))
+	hasRSA := func(pool *platform.Pool) bool { return slices.Contains(pool.RotationPolicy.Algorithms, keys.RSA) }
+	if hasRSA(old) && !hasRSA(next) {
+		p.add(harmDKIM, "%s: delegated domains stop signing with RSA, and most receivers cannot verify Ed25519. "+
+			"To avoid that, list both algorithms", subject)
+	}
+	tags := uncovered(state.AlignmentTags(next.DMARC), state.AlignmentTags(old.DMARC))
+	if len(tags) > 0 && use.needsRelaxedPolicy {
+		p.add(harmStopped, "%s: with %s, mail from names below a delegated domain can fail DMARC. It then stops, "+
+			"and the customer is asked for a repair. Give such domains their own policy first", subject, joinFew(tags))
+	}
+}
+
+// compareSPF compares the senders that two pools authorize, and reports whether next has new ones.
+func (p *prediction) compareSPF(subject string, old, next *platform.Pool) (addsSenders bool) {
+	was, is := p.before.senders(old.SPF), p.after.senders(next.SPF)
+	if lost := p.lost(was.values, is.values); len(lost) > 0 {
+		p.add(harmSPFRemoved, "%s: mail from %s fails SPF from now on, even if it is already queued. "+
+			"If you trust those servers with every domain of pool %s, list them there until their queues are empty",
+			subject, joinFew(lost), next.ID)
+	}
+	added := p.lost(is.values, was.values)
+	if old.ID != next.ID {
+		return len(added) > 0 // while receivers may have the old record, a moved domain has no return path
+	}
+	if len(added) > 0 {
+		p.add(harmSPFAdded, "%s: mail from %s can fail SPF while receivers cache the old record. "+
+			"Make this change, wait %s, and only then send from there", subject, joinFew(added), formatTTL(was.ttl))
+	}
+	if moved := movedBetweenSPFParts(old, next); len(moved) > 0 {
+		p.add(harmSPFParts, "%s: the long SPF record is divided differently, so mail from %s can fail SPF for %s. "+
+			"To avoid that, add addresses only at the end, or move the domains to a new pool with the new list",
+			subject, joinFew(moved), formatTTL(zone.TTLMail))
+	}
+	return len(added) > 0
+}
+
+// compareHosts compares the hosts that receive bounces, replies, reports or clicks on links.
+func (p *prediction) compareHosts(h harm, subject string, old, next answer) {
+	switch lost := p.lost(old.values, next.values); {
+	case len(lost) == 0:
+	case len(next.values) == 0:
+		p.add(h, "%s: %s no longer reach %s or any other host, even for mail that was already sent",
+			subject, h, joinFew(lost))
+	default:
+		p.add(h, "%s: %s go to %s, even for mail that was already sent. Prepare for that first, "+
+			"and keep %s running for %s afterwards", subject, h, joinFew(next.values), joinFew(lost), formatTTL(old.ttl))
+	}
+}
+
+func (p *prediction) compareDomain(id state.ID) {
+	old, ok := p.before.Domain(id)
+	if !ok || !mayHaveMail(old) {
+		return
+	}
+	name := old.Name.Host()
+	d, exists := p.after.Domain(id)
+	p.compareSending(old)
+	switch {
+	case !exists:
+		const advice = "To let it arrive, delete the domain instead of purging it"
+		p.add(harmDKIM, "%s: mail that is still in transit fails DKIM. %s", name, advice)
+		p.add(harmSPFRemoved, "%s: mail that is still in transit fails SPF. %s", name, advice)
+		p.addEndOfHosts(old, "now")
+		return
+	case d.State == state.DomainDeleting && old.State != state.DomainDeleting:
+		p.addEndOfHosts(old, "on "+time.Unix(d.DeleteAt, 0).UTC().Format(time.DateOnly))
+	case d.Tenant != old.Tenant:
+		p.add(harmDKIM, "%s: the keys are revoked, so mail that is still in transit fails DKIM. "+
+			"If you can, stop sending and let the queues empty first", name)
+		p.compareDelegatedZone(id)
+	case d.Pool != old.Pool:
+		p.compareMove(old, d)
+	}
+	for _, from := range old.ProvenNames() {
+		if from.In(d.SigningScope()) || !from.In(old.SigningScope()) {
+			continue
+		}
+		if c := p.after.ChooseDomain(from, state.AllDomainsFilter()); c.Signer == nil && c.Awaited == nil {
+			p.add(harmDKIM, "%s: mail from %s that still reaches a mail server leaves unsigned. "+
+				"Stop sending from there first", name, from.Host())
+		}
+	}
+}
+
+// compareSending finds the names of d from which its tenant can no longer send.
+func (p *prediction) compareSending(d *state.Domain) {
+	var stopped []string
+	for _, from := range d.ListedNames() {
+		sends := func(v *dnsView) bool {
+			return v.DecideSending(state.SendQuery{Tenant: d.Tenant, From: from}, v.Time()).Action == state.ActionSend
+		}
+		// Mail that now waits for a repair would have resumed.
+		isListed := func(v *dnsView) bool {
+			return v.ChooseListed(from, state.TenantDomainFilter(d.Tenant)).Intended != nil
+		}
+		if sends(p.before) && !sends(p.after) || isListed(p.before) && !isListed(p.after) {
+			stopped = append(stopped, from.Host())
+		}
+	}
+	if len(stopped) > 0 {
+		p.add(harmStopped, "tenant %s can no longer send from %s", d.Tenant, joinFew(stopped))
+	}
+	for pool := range p.before.PlatformConfig().Pools() {
+		if pool.Fallback.Owner == d.Tenant && slices.Contains(stopped, pool.Fallback.Domain.Host()) {
+			p.add(harmStopped, "pool %s: mail that would use the fallback address is deferred", pool.ID)
+		}
+	}
+}
+
+// addEndOfHosts announces that the hosts of d will no longer resolve.
+func (p *prediction) addEndOfHosts(d *state.Domain, when string) {
+	pool, _ := p.before.PlatformConfig().Pool(d.Pool)
+	if host, isCustomers := d.WorkingHostFor(state.PurposeTracking); isCustomers && len(pool.Tracking()) > 0 {
+		p.add(harmLinks, "links to %s stop working %s, even in mail that was already delivered. "+
+			"Keep the domain for as long as they must work", host, when)
+	}
+	if len(pool.MX) > 0 {
+		p.add(harmBounces, "bounces of mail from %s stop arriving %s", d.Name.Host(), when)
+	}
+	if d.Mode == zone.ModeDelegated && len(pool.ReplyMX()) > 0 {
+		p.add(harmReplies, "replies to addresses at %s stop arriving %s", d.Name.Host(), when)
+	}
+}
+
+func (p *prediction) compareMove(old, d *state.Domain) {
+	from, _ := p.before.PlatformConfig().Pool(old.Pool)
+	to, _ := p.after.PlatformConfig().Pool(d.Pool)
+	var use poolUse
+	use.include(old)
+	p.comparePools(d.Name.Host(), from, to, use)
+
+	var tokens []string
+	for t := range p.after.Accounts().Tokens() {
+		isSigner := t.Role == accounts.RoleSigner && !t.IsExpired(p.after.Time())
+		if f := state.TokenDomainFilter(t); isSigner && f.Allows(old) && !f.Allows(d) {
+			tokens = append(tokens, t.ID)
+		}
+	}
+	if len(tokens) > 0 {
+		p.add(harmDeferred, "%s: mail servers with token %s may not sign for pool %s, and will defer this mail. "+
+			"Give them a token for both pools first", d.Name.Host(), joinFew(tokens), d.Pool)
+	}
+}
+
+func joinFew(list []string) string {
+	if len(list) > maxItemsPerList {
+		return fmt.Sprintf("%s and %d more", strings.Join(list[:maxItemsPerList], ", "), len(list)-maxItemsPerList)
+	}
+	return strings.Join(list, ", ")
+}
+
+// formatTTL returns a time to wait in whole hours or minutes.
+func formatTTL(seconds uint32) string {
+	if seconds%3600 == 0 {
+		return english.Count(int(seconds/3600), "hour")
+	}
+	return english.Count(int(seconds+59)/60, "minute")
+}
