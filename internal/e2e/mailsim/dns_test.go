@@ -7,6 +7,7 @@ import (
 	"errors"
 	"fmt"
 	"net"
+	"net/netip"
 	"slices"
 	"strings"
 	"sync"
@@ -43,6 +44,7 @@ type simDNS struct {
 	isBlocked  atomic.Bool  // the node's firewall drops all queries
 	silentZone atomic.Value // the apex of a zone whose servers do not answer
 	staleZone  atomic.Value // the apex of a zone whose second server has no CNAME or NS records
+	platform   atomic.Value // the nameServer for the platform zone; without it, that zone seems empty
 
 	mu      sync.Mutex
 	records map[simQuestion][]string
@@ -117,7 +119,11 @@ func (z *simDNS) StartAtTLD(ctx context.Context, _ dnsprobe.Requester, _ zone.Na
 func (z *simDNS) Trace(_ context.Context, r dnsprobe.TraceRequest) (traces []dnsprobe.Trace, err error) {
 	for _, q := range r.Questions {
 		name := q.Name.Host()
-		answer := z.query(simQuestion{name, dns.TypeToString[uint16(q.Type)]})
+		question := simQuestion{name, dns.TypeToString[uint16(q.Type)]}
+		answer := z.query(question)
+		if authd, ok := z.platform.Load().(nameServer); ok && strings.HasSuffix(name, "."+simPlatformZone) {
+			answer = authd.query(question)
+		}
 		view := dnsprobe.ServerView{
 			Server:  "ns.provider.example/192.0.2.1",
 			Outcome: dnsprobe.OutcomeNXDomain,
@@ -131,7 +137,8 @@ func (z *simDNS) Trace(_ context.Context, r dnsprobe.TraceRequest) (traces []dns
 		}
 		for _, value := range answer.values {
 			rr := dnsprobe.RR{Type: q.Type, Value: value, TXTStrings: []string{value}}
-			if q.Type == zone.TypeNS {
+			rr.Address, _ = netip.ParseAddr(value)
+			if q.Type == zone.TypeNS || q.Type == zone.TypeMX {
 				rr = dnsprobe.RR{Type: q.Type, Value: value + ".", TargetName: servertest.MustName(value)}
 			}
 			view.Outcome = dnsprobe.OutcomeRecords
@@ -188,6 +195,10 @@ func (serve nameServer) query(q simQuestion) (answer simAnswer) {
 			answer.values = append(answer.values, rr.A.String())
 		case *dns.MX:
 			answer.values = append(answer.values, rr.Mx)
+		case *dns.NS:
+			answer.values = append(answer.values, rr.Ns)
+		case *dns.CAA:
+			answer.values = append(answer.values, rr.Value)
 		case *dns.SOA:
 			answer.ttl = min(answer.ttl, rr.Minttl)
 			answer.serial = rr.Serial

@@ -14,6 +14,8 @@
 // Agreement: the API, the sender request, the pages, the exit code and the webhooks tell the same,
 // and following the first remedy again and again makes a domain ready.
 //
+// Changes: an operator's change does exactly the harm that authd announced before it.
+//
 // Webhooks: a receiver that follows the guide ends with the state that the API has.
 //
 // A seed fixes the steps but not the order of goroutines, so all must hold for any order.

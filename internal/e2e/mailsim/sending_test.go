@@ -97,7 +97,9 @@ const (
 type simCustomer struct {
 	tenant, domain, from string
 	records              []api.Record
-	requestsChecks       bool // asks for a DNS check after restoring a record
+	requestsChecks       bool   // asks for a DNS check after restoring a record
+	copiesHosts          bool   // has the values of the bounce and link hosts in place of their CNAMEs
+	ownReturnPath        string // a name whose SPF record the customer wrote
 
 	disturbedAt       time.Time
 	detectionDeadline time.Time
