@@ -289,6 +289,8 @@ func (s *signer) checkDueDomains(ctx context.Context) error {
 		case d.Hold != nil:
 			s.log.Info("waiting for SES", "domain", d.Name, "reason", err)
 			delay = min(delay, maxHold-time.Since(d.Hold.Since))
+		case errors.Is(err, errNoReturnPath):
+			s.log.Info("waiting for authd", "domain", d.Name, "reason", err)
 		case err != nil:
 			s.log.Error("domain is not set up at SES; retrying", "domain", d.Name, "err", err)
 		default:

@@ -26,6 +26,10 @@ const (
 	reconcileTimeout = time.Minute
 )
 
+// errNoReturnPath means that authd names no MAIL FROM domain, as for an hour after a move to another
+// pool. The feed does not announce the end of that.
+var errNoReturnPath = errors.New("authd has no return path for the domain at present")
+
 type identity = sesv2.GetEmailIdentityOutput
 
 // reconcile brings d's identity closer to what authd wants, and returns what is still missing. It
@@ -68,6 +72,11 @@ func (s *signer) reconcile(ctx context.Context, d *domain) error {
 		return err
 	}
 	d.Hold = nil
+	if bounceHost == "" {
+		// A host that is already set stays. Its cached SPF record lists SES, and mail may depend on it
+		// while the key changes. If it stops resolving, SES uses its own.
+		return errNoReturnPath
+	}
 	return s.ses.setMailFrom(ctx, d.Name, id, bounceHost)
 }
 

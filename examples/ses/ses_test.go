@@ -41,6 +41,7 @@ type world struct {
 	feedError  string // the code with which authd refuses cursors
 	emergency  string // the domain whose items report an emergency
 	lags       bool   // authd delivers an old key
+	omitsHosts bool   // authd names no return path
 	identities map[string]*fakeIdentity
 	sesFault   string // "down", "loses replies", "refuses keys" or "refuses hosts"
 	brokenDNS  string // SES finds no new record of this domain
@@ -175,7 +176,11 @@ func (w *world) RoundTrip(r *http.Request) (*http.Response, error) {
 		}
 		private := pem.EncodeToMemory(&pem.Block{Type: "PRIVATE KEY", Bytes: []byte(keys[name])})
 		key := object{"domain": name, "selector": "s1", "fingerprint": keys[name], "key": string(private)}
-		return reply(200, object{"data": object{"selectors": []object{key}, "return_path_domain": "bounce." + name}})
+		doc := object{"selectors": []object{key}}
+		if !w.omitsHosts {
+			doc["return_path_domain"] = "bounce." + name
+		}
+		return reply(200, object{"data": doc})
 	}
 }
 
@@ -299,6 +304,27 @@ func TestAcknowledgesOnlyKeysThatSign(t *testing.T) {
 		if got := w.identities["a.example"].uploads; got != 2 {
 			w.Errorf("%d uploads, want one for each of 2 keys", got)
 		}
+	})
+}
+
+func TestReturnPathAfterPoolMove(t *testing.T) {
+	runWorld(t, func(w *world) {
+		wantMailFrom := func(domain, want string) {
+			w.Helper()
+			if got := w.identities[domain].mailFrom; got != want {
+				w.Errorf("MAIL FROM domain of %s = %q, want %q", domain, got, want)
+			}
+		}
+		w.omitsHosts = true
+		w.setKey("a.example", "2") // from another pool that SES serves
+		w.setKey("b.example", "1") // from other mail servers
+		w.wait(time.Hour)
+		w.want("b.example", "1", 3)
+		wantMailFrom("a.example", "bounce.a.example")
+		wantMailFrom("b.example", "")
+		w.omitsHosts = false
+		w.wait(maxBackoff)
+		wantMailFrom("b.example", "bounce.b.example")
 	})
 }
 
