@@ -76,9 +76,11 @@ func TestCaddyGetsTrackingHostCertificates(t *testing.T) {
 	w.checkOnDemandTLSDuringNodeKill(trackingHost)
 
 	w.mustRequest(1, "DELETE", "/v1/domains/"+d.ID+"?reason=lab", nil, nil)
+	w.mustRequest(1, "GET", "/v1/tls/certificate-allowed?domain="+trackingHost, nil, nil)
+	w.mustRequest(1, "POST", "/v1/domains/"+d.ID+"/purge?reason=lab", nil, nil)
 	if r, err := w.tryRequest(1, "GET", "/v1/tls/certificate-allowed?domain="+trackingHost, nil); err != nil ||
 		r.status != http.StatusForbidden {
-		t.Errorf("TLS ask for a deleted domain's host = %v, %v, want status 403", r, err)
+		t.Errorf("TLS ask for a purged domain's host = %v, %v, want status 403", r, err)
 	}
 }
 
