@@ -29,8 +29,8 @@ func TestSenderReply(t *testing.T) {
 	h.AddSigningDomain("send.customer.example", api.ModeDelegated)
 	h.AdvanceTime(time.Hour)
 	resp := h.DoAs("app", "GET", "/v1/tenants/acme/senders/Send.Customer.example", "")
-	const want = `{"action":"send","fallback_address":null,"signing_tenant":"acme","pool":"default","owns_domain":true,` +
-		`"return_path_domain":"bounce.send.customer.example",` +
+	const want = `{"action":"send","fallback_address":null,"signing_tenant":"acme","pool":"default",` +
+		`"owns_domain":true,"return_path_domain":"bounce.send.customer.example",` +
 		`"tracking_domain":"click.send.customer.example","problem":null}`
 	if got := strings.TrimSpace(resp.Body.String()); got != want {
 		t.Errorf("body = %s, want %s", got, want)

@@ -117,7 +117,8 @@ func (r *hostResolver) checkLinkHost(host string) error {
 	if len(r.resolve(host, dns.TypeA)) == 0 {
 		return fmt.Errorf("%s has no address", host)
 	}
-	if resp := r.env.DoAs("tls_proxy", "GET", "/v1/tls/certificate-allowed?domain="+host, ""); resp.Code != http.StatusOK {
+	resp := r.env.DoAs("tls_proxy", "GET", "/v1/tls/certificate-allowed?domain="+host, "")
+	if resp.Code != http.StatusOK {
 		return fmt.Errorf("%s gets no certificate: %s", host, resp.Body)
 	}
 	return nil
@@ -288,7 +289,8 @@ func TestLoginsMailFromDuringMove(t *testing.T) {
 		t.Run(string(mode), func(t *testing.T) {
 			env := newTestEnv(t)
 			r := newHostResolver(env)
-			env.MustDo(http.StatusOK, "PATCH", "/v1/pools/bulk", `{"spf":["ip4:`+newAddress+`"],"mx":["10 mx1.p-dns.test."]}`)
+			env.MustDo(http.StatusOK, "PATCH", "/v1/pools/bulk",
+				`{"spf":["ip4:`+newAddress+`"],"mx":["10 mx1.p-dns.test."]}`)
 			env.putZoneRecord("p-dns.test", "bounces/MX", "10 mx1.p-dns.test.")
 			env.putZoneRecord("p-dns.test", "bounces/TXT",
 				`"v=spf1 include:default.spf.p-dns.test include:bulk.spf.p-dns.test ~all"`)
@@ -318,7 +320,8 @@ func TestLoginsMailFromDuringMove(t *testing.T) {
 				checkAlignment(t, env, "acme", from, "b@"+host, api.AlignmentOwnDomain)
 				checkAlignment(t, env, "globex", from, "b@"+host, api.AlignmentForeignFrom)
 			}
-			for _, host := range []string{"bounce.send.globex.example", "bounce.notify.platform.example", "platform.example"} {
+			foreign := []string{"bounce.send.globex.example", "bounce.notify.platform.example", "platform.example"}
+			for _, host := range foreign {
 				checkAlignment(t, env, "acme", from, "b@"+host, api.AlignmentForeignMailFrom)
 			}
 			checkAlignment(t, env, "globex", "globex.example", "b@"+usual, api.AlignmentForeignMailFrom)
