@@ -458,7 +458,8 @@ func (m *isolationLab) checkDNS() {
 				var got api.Domain
 				r, err := m.tryRequest(1, "POST", "/v1/domains/"+d.ID+"/verify", nil)
 				if err == nil && r.status == http.StatusOK && json.Unmarshal(r.body, &got) == nil {
-					d.needsCheck = got.State != api.DomainVerified || got.HasProblem("nameservers_unreachable")
+					d.needsCheck = got.State != api.DomainVerified || got.HasProblem("nameservers_unreachable") ||
+						got.HasProblem("provider_blocks_checks")
 				}
 			}
 			return nil
