@@ -3,6 +3,7 @@ package api
 import (
 	"context"
 	"net/http"
+	"strings"
 	"time"
 
 	"authd/api/english"
@@ -44,15 +45,16 @@ type StartEmergencyRequest struct {
 type Rotation struct {
 	ID string `json:"id" example:"k4vq2m5zr3w7ndax6ehtbc2yfi"`
 	Selection
-	Token      string     `json:"token,omitempty" doc:"ID of the stolen token whose keys are replaced."`
-	Selector   string     `json:"selector,omitempty" doc:"The only key that has leaked, of one domain."`
-	AllHolders bool       `json:"all_holders,omitempty" doc:"Whether all holders of one key are selected."`
-	Emergency  bool       `json:"emergency" doc:"Whether the old keys have leaked."`
-	Reason     string     `json:"reason"`
-	Actor      string     `json:"actor" doc:"Token that started the rotation, or local for root on a node."`
-	StartedAt  time.Time  `json:"started_at"`
-	FinishedAt *time.Time `json:"finished_at" doc:"Null while the rotation runs."`
-	Canceled   bool       `json:"canceled"`
+	Token       string     `json:"token,omitempty" doc:"ID of the stolen token whose keys are replaced."`
+	OtherTokens []string   `json:"other_tokens,omitempty" doc:"IDs of the tokens that were stolen with it."`
+	Selector    string     `json:"selector,omitempty" doc:"The only key that has leaked, of one domain."`
+	AllHolders  bool       `json:"all_holders,omitempty" doc:"Whether all holders of one key are selected."`
+	Emergency   bool       `json:"emergency" doc:"Whether the old keys have leaked."`
+	Reason      string     `json:"reason"`
+	Actor       string     `json:"actor" doc:"Token that started the rotation, or local for root on a node."`
+	StartedAt   time.Time  `json:"started_at"`
+	FinishedAt  *time.Time `json:"finished_at" doc:"Null while the rotation runs."`
+	Canceled    bool       `json:"canceled"`
 
 	TotalDomains     int `json:"total_domains"`
 	DoneDomains      int `json:"done_domains" doc:"Number of domains that have switched. In an emergency, a good key signs there."`
@@ -64,6 +66,8 @@ type Rotation struct {
 // DescribeSelection returns a phrase that names the domains of r, such as "pool default".
 func (r *Rotation) DescribeSelection() string {
 	switch {
+	case len(r.OtherTokens) > 0:
+		return "the domains of tokens " + r.Token + ", " + strings.Join(r.OtherTokens, ", ")
 	case r.Token != "":
 		return "the domains of token " + r.Token
 	case r.AllHolders:
@@ -111,10 +115,10 @@ type RemainingAccess struct {
 
 // A RevokeCompromisedTokenResult is the response to POST /v1/tokens/{id}/revoke-compromised.
 type RevokeCompromisedTokenResult struct {
-	Rotation *Rotation `json:"rotation" doc:"Emergency for the keys that the token could use. Null if none."`
+	Rotation *Rotation `json:"rotation" doc:"Emergency for the keys that the tokens could use. Null if none, and in a dry run."`
 	Review   string    `json:"review,omitempty" doc:"What else the thief could do, and how to review it."`
 
-	Descendants []DescendantToken `json:"descendants,omitempty" doc:"Tokens that it created, directly or not. Those that remain come first."`
+	Descendants []DescendantToken `json:"descendants,omitempty" doc:"Tokens that they created, directly or not. Those that remain come first."`
 	Omitted     int               `json:"omitted,omitempty" doc:"Number of further tokens that descendants lacks."`
 }
 
@@ -124,7 +128,7 @@ type DescendantToken struct {
 	Role      string    `json:"role" example:"signer"`
 	Note      string    `json:"note"`
 	CreatedAt time.Time `json:"created_at"`
-	Revoked   bool      `json:"revoked" doc:"Whether this request revoked it."`
+	Revoked   bool      `json:"revoked" doc:"Whether this request revoked it or, in a dry run, would."`
 }
 
 // A TransferRequest is the body of POST /v1/domains/{domain}/transfer.
@@ -178,15 +182,30 @@ func (c *Client) TransferDomain(
 	return doWrite[TransferResult](ctx, c, http.MethodPost, path, TransferRequest{tenant}, options)
 }
 
-// RevokeCompromisedToken revokes a token, unless it is revoked already, and starts an emergency for
-// every key that the token could use. Unless createdSince is zero, it also revokes the tokens that
-// this one created from then on, directly or not.
+// CompromisedTokenOptions holds the options of [Client.RevokeCompromisedToken].
+type CompromisedTokenOptions struct {
+	// OtherTokens holds the IDs of the other tokens that the thief has.
+	OtherTokens []string
+	// CreatedSince, unless it is zero, also revokes the tokens that the stolen ones created from then
+	// on, directly or not.
+	CreatedSince time.Time
+	// DryRun only lists the tokens that they created.
+	DryRun bool
+}
+
+// RevokeCompromisedToken revokes stolen tokens, unless they are revoked already, and starts one
+// emergency for every key that they could use. Name all tokens of a theft in one call, because a second
+// emergency would treat the new keys as stolen too.
 func (c *Client) RevokeCompromisedToken(
-	ctx context.Context, id string, createdSince time.Time, options ...RequestOption,
+	ctx context.Context, id string, o CompromisedTokenOptions, options ...RequestOption,
 ) (RevokeCompromisedTokenResult, error) {
-	if !createdSince.IsZero() {
-		options = append([]RequestOption{withQuery("created_since", createdSince.Format(time.RFC3339))}, options...)
+	query := []RequestOption{withQuery("other_tokens", strings.Join(o.OtherTokens, ","))}
+	if !o.CreatedSince.IsZero() {
+		query = append(query, withQuery("created_since", o.CreatedSince.Format(time.RFC3339)))
+	}
+	if o.DryRun {
+		query = append(query, withQuery("dry_run", "true"))
 	}
 	path := v1Path("tokens", id, "revoke-compromised")
-	return doWrite[RevokeCompromisedTokenResult](ctx, c, http.MethodPost, path, nil, options)
+	return doWrite[RevokeCompromisedTokenResult](ctx, c, http.MethodPost, path, nil, append(query, options...))
 }

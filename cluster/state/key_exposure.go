@@ -61,7 +61,7 @@ func (st State) hasLeaked(r *Rotation, d *Domain, s *keys.Slot) bool {
 		return true // A standby may be older than it looks, because its wait can restart.
 	}
 	hadSigned := s.FirstSigned != 0 && s.FirstSigned < r.Before
-	return hadSigned && (r.Token == nil || st.CouldEverUseKey(&r.Token.Token, d, *s))
+	return hadSigned && r.anyToken(func(t *CompromisedToken) bool { return st.CouldEverUseKey(&t.Token, d, *s) })
 }
 
 // selectorOfKey returns the selector at which d or its customer publishes the key with the given

@@ -84,22 +84,35 @@ type FormerPool struct {
 	KeyTime keys.Time // Until by the key clock
 }
 
-// CompromisedTokenRotation returns the rotation that ends the grants of t. It reports false if the
-// role of t cannot use keys.
-func (st State) CompromisedTokenRotation(t *accounts.AccessToken) (RotationSpec, bool) {
-	stolen := &CompromisedToken{Token: t.IdentityAndRights()}
-	spec := RotationSpec{Scope: RotationScope{All: true}, Leak: LeakSigned, Token: stolen}
-	switch {
-	case t.Role == accounts.RoleSigner:
+// CompromisedTokenRotations returns the emergency that ends the grants of tokens, or none if their
+// roles cannot use keys. Only at storage version 2 can it take more than one.
+func (st State) CompromisedTokenRotations(tokens ...*accounts.AccessToken) []RotationSpec {
+	var stolen []CompromisedToken
+	for _, t := range tokens {
+		if t.Role != accounts.RoleSigner && t.Role != accounts.RoleAdmin {
+			continue
+		}
+		c := CompromisedToken{Token: t.IdentityAndRights()}
 		for _, id := range t.Pools {
 			if p, ok := st.PlatformConfig().Pool(id); ok && p.CosigningDomain != "" {
-				stolen.CosigningDomains = append(stolen.CosigningDomains, p.CosigningDomain)
+				c.CosigningDomains = append(c.CosigningDomains, p.CosigningDomain)
 			}
 		}
-	case t.Role != accounts.RoleAdmin:
-		return RotationSpec{}, false
+		stolen = append(stolen, c)
 	}
-	return spec, true
+	switch {
+	case len(stolen) == 0:
+		return nil
+	case st.isVersion2():
+		return emergenciesForSingleTokens(stolen)
+	}
+	return []RotationSpec{emergencyForTokens(stolen...)}
+}
+
+func emergencyForTokens(stolen ...CompromisedToken) RotationSpec {
+	spec := RotationSpec{Scope: RotationScope{All: true}, Leak: LeakSigned, Token: &stolen[0]}
+	spec.OtherTokens = append(spec.OtherTokens, stolen[1:]...)
+	return spec
 }
 
 // mayHaveGrantsIn reports whether d may have grants that t selects.

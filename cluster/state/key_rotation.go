@@ -41,6 +41,18 @@ type RotationSpec struct {
 	StopSigning bool `cbor:"4,keyasint,omitempty"`
 	// Token limits LeakSigned to the keys that a stolen token could use.
 	Token *CompromisedToken `cbor:"5,keyasint,omitempty"`
+	// OtherTokens adds the keys of the tokens that were stolen together with Token.
+	OtherTokens []CompromisedToken `cbor:"6,keyasint,omitzero" since:"3"`
+}
+
+// anyToken reports whether f is true for one of the stolen tokens, or s is not limited to any.
+func (s *RotationSpec) anyToken(f func(*CompromisedToken) bool) bool {
+	for i := range s.OtherTokens {
+		if f(&s.OtherTokens[i]) {
+			return true
+		}
+	}
+	return s.Token == nil || f(s.Token)
 }
 
 // IsEmergency reports whether keys have leaked.
@@ -120,7 +132,7 @@ func (s *RotationSpec) selects(d *Domain) bool {
 		return d.selectorOfKey(s.Scope.Key) != ""
 	}
 	if s.Scope.contains(d) {
-		return s.Token == nil || s.Token.mayHaveGrantsIn(d)
+		return s.anyToken(func(t *CompromisedToken) bool { return t.mayHaveGrantsIn(d) })
 	}
 	return s.coversFormerDomains() && slices.ContainsFunc(d.Grants(), func(g SendAsGrant) bool {
 		return g.DKIMKey != nil && g.DKIMKey.FirstSigned <= d.formerPool(s.Scope.Pool).KeyTime

@@ -261,7 +261,7 @@ func TestTenantTokenLeaksNoSharedKey(t *testing.T) {
 	f.mustApply(TransferDomain{ID: testID(1), Tenant: "buyer"})
 	id := f.addToken("t", accounts.AccessToken{Role: accounts.RoleSigner, Tenant: "buyer"})
 	token, _ := f.st.Accounts().Token(id)
-	spec, _ := f.st.CompromisedTokenRotation(token)
+	spec := f.st.CompromisedTokenRotations(token)[0]
 	f.startRotation(spec)
 	f.mustApply(AdvanceRotations{})
 	if f.domain(testID(2)).leakedKeys().Exposed() {
@@ -339,7 +339,7 @@ func TestStolenTokenLeaksKeysFromAfterItsRevocation(t *testing.T) {
 	f.runFor(day)
 	f.wantSwitched(1)
 	token, _ := f.st.Accounts().RevokedToken(id)
-	spec, _ := f.st.CompromisedTokenRotation(token)
+	spec := f.st.CompromisedTokenRotations(token)[0]
 	f.startRotation(spec)
 	f.mustApply(AdvanceRotations{})
 	if !f.signingKey(testID(1)).Leaked {

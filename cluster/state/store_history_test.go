@@ -208,6 +208,11 @@ func commandsOfRemainingTypes(f *fixture) []Command {
 		AdvanceRotations{},
 		AdvanceRotations{},
 		CancelRotation{testID(90)},
+		StartRotation{testID(88), emergencyForTokens(
+			CompromisedToken{Token: accounts.AccessToken{ID: "s1", Role: accounts.RoleSigner, Tenant: "gone"}},
+			CompromisedToken{Token: accounts.AccessToken{ID: "s2", Role: accounts.RoleSigner, Tenant: "zeta"}},
+		)},
+		AdvanceRotations{},
 		nodes.SetCA{CA: nodes.CA{Certificate: []byte("certificate"), SealedKey: []byte("sealed")}},
 		RecordClusterEvent{Action: NodeInvited, Address: "192.0.2.15:7301"},
 		nodes.AdmitNode{ID: "node-5", Address: "192.0.2.15:7301"},

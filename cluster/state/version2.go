@@ -31,6 +31,23 @@ func (st State) recoversUnusedRings() bool { return st.isVersion2() }
 // StoresKeyResolves reports whether a check may set [health.Check.KeyResolves].
 func (st State) StoresKeyResolves() bool { return !st.isVersion2() }
 
+// emergenciesForSingleTokens returns an emergency for each token whose rights no other one includes,
+// because v0.10.0 knows only one token for each. If they start in one log entry, they concern the same
+// generation of keys.
+func emergenciesForSingleTokens(stolen []CompromisedToken) (list []RotationSpec) {
+	includes := func(a, b *accounts.AccessToken) bool {
+		isUnlimited := a.Tenant == "" && len(a.Pools) == 0
+		return isUnlimited || a.Tenant == b.Tenant && slices.Equal(a.Pools, b.Pools) && a.CreatedAt <= b.CreatedAt
+	}
+	for _, t := range stolen {
+		if !slices.ContainsFunc(list, func(s RotationSpec) bool { return includes(&s.Token.Token, &t.Token) }) {
+			list = slices.DeleteFunc(list, func(s RotationSpec) bool { return includes(&t.Token, &s.Token.Token) })
+			list = append(list, emergencyForTokens(t))
+		}
+	}
+	return list
+}
+
 // ChecksSuspendedClaims reports whether the leader checks a suspended tenant's claims like any others.
 func (st State) ChecksSuspendedClaims() bool { return st.isVersion2() }
 

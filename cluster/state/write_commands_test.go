@@ -142,6 +142,7 @@ func exampleCommands() []Command {
 		StartRotation{testID(1), RotationSpec{
 			RotationScope{"acme", "default", []ID{testID(1)}, true, "p=key"}, LeakOne, "old", true,
 			&CompromisedToken{accounts.AccessToken{ID: "a1", Pools: []string{"default"}}, names},
+			[]CompromisedToken{{accounts.AccessToken{ID: "a2", Tenant: "acme"}, names}},
 		}},
 		AdvanceRotations{},
 		CancelRotation{testID(1)},

@@ -84,6 +84,7 @@ func TestRevokeCompromisedListsDescendants(t *testing.T) {
 	child := add("stolen", `{"role":"staff"}`).Details.ID
 	run := startAPI(t, fixture)
 	command := []string{"token", "revoke-compromised", stolen.Details.ID}
+	wantOutput(t, run(ExitOK, append(command, child, "--dry-run")...), child+` +staff +\S+ +yes`, "Nothing was changed")
 	wantOutput(t, run(ExitOK, command...), child+` +staff +\S+ +no`)
 	command = append(command, "--created-since", "2020-01-01T00:00:00+02:00")
 	wantOutput(t, run(ExitOK, command...), child+` +staff +\S+ +yes`)

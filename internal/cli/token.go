@@ -21,7 +21,7 @@ type tokenCmd struct {
 	List   tokenListCmd   `cmd:"" help:"List API tokens."`
 	Revoke tokenRevokeCmd `cmd:"" help:"Revoke an API token."`
 
-	RevokeCompromised tokenRevokeCompromisedCmd `cmd:"" help:"Revoke a stolen token, and the keys that it could use."`
+	RevokeCompromised tokenRevokeCompromisedCmd `cmd:"" help:"Revoke stolen tokens, and the keys that they could use."`
 }
 
 func (tokenCmd) Help() string {
@@ -159,36 +159,50 @@ func (c *tokenRevokeCmd) Run(s *session) error {
 }
 
 type tokenRevokeCompromisedCmd struct {
-	ID           string    `arg:"" help:"Token ID, as shown by \"authd token list\"."`
-	CreatedSince time.Time `placeholder:"TIME" help:"Also revoke the tokens that it created from then on, such as 2027-01-31T08:00:00Z."`
+	IDs          []string  `arg:"" name:"id" help:"IDs of all stolen tokens (at most 80), as shown by \"authd token list\"."`
+	CreatedSince time.Time `placeholder:"TIME" help:"Also revoke the tokens that they created from then on, such as 2027-01-31T08:00:00Z."`
+	DryRun       bool      `help:"Only list the tokens that they created."`
 	Reason       string    `help:"Reason to record in the audit log."`
 }
 
 func (tokenRevokeCompromisedCmd) Help() string {
-	return `Starts an emergency for every key that the token could use. The output says until when forged mail
-can verify, and what only you or a customer can end. The token may already be revoked.
+	return `Starts one emergency for every key that the tokens could use. The output says until when forged mail
+can verify, and what only you or a customer can end. The tokens may already be revoked.
 
-It lists the tokens that this one created, directly or not. They stay valid, because your mail servers
-may use them. To revoke those that the thief may have created, add --created-since.
+Name all of the thief's tokens at once, because a second emergency treats the new keys as stolen too.
+Begin with --dry-run, which lists the tokens that they created, directly or not. Those stay valid,
+because your mail servers may use them, unless you name them too or add --created-since.
 
-    authd token revoke-compromised 3f9a0c12 --reason "break-in on mx1"
+    authd token revoke-compromised 3f9a0c12 7d41e6b0 --dry-run
+    authd token revoke-compromised 3f9a0c12 7d41e6b0 --reason "break-in on mx1"
     authd token revoke-compromised 3f9a0c12 --created-since 2027-01-31T08:00:00Z
 `
 }
 
 func (c *tokenRevokeCompromisedCmd) Run(s *session) error {
-	reply, err := s.api.RevokeCompromisedToken(s.Ctx, c.ID, c.CreatedSince, api.WithReason(c.Reason))
+	options := api.CompromisedTokenOptions{OtherTokens: c.IDs[1:], CreatedSince: c.CreatedSince, DryRun: c.DryRun}
+	reply, err := s.api.RevokeCompromisedToken(s.Ctx, c.IDs[0], options, api.WithReason(c.Reason))
 	if err != nil {
 		return err
 	}
+	revoked, subject := "revoked", "It"
+	if c.DryRun {
+		revoked = "would be revoked"
+	}
+	if len(c.IDs) > 1 {
+		subject = "They"
+	}
 	return s.printTableOrJSON(reply, func(w io.Writer) {
-		fmt.Fprintf(w, "token %s revoked\n", c.ID)
+		for _, id := range c.IDs {
+			fmt.Fprintln(w, "token", id, revoked)
+		}
 		if reply.Review != "" {
 			fmt.Fprintln(w, reply.Review)
 		}
 		if len(reply.Descendants) > 0 {
-			fmt.Fprint(w, "\nIt created these tokens, directly or not. To revoke more, use --created-since.\n")
-			writeRow(w, "ID", "ROLE", "CREATED", "REVOKED", "NOTE")
+			fmt.Fprintf(w, "\n%s created these tokens, directly or not. "+
+				"To revoke more, name them too, or use --created-since.\n", subject)
+			writeRow(w, "ID", "ROLE", "CREATED", strings.ToUpper(revoked), "NOTE")
 			for _, t := range reply.Descendants {
 				writeRow(w, t.ID, t.Role, formatTime(&t.CreatedAt), yesNo(t.Revoked), t.Note)
 			}
@@ -196,12 +210,17 @@ func (c *tokenRevokeCompromisedCmd) Run(s *session) error {
 				fmt.Fprintf(w, "and %d more\n", reply.Omitted)
 			}
 			fmt.Fprintln(w)
+		} else if c.DryRun {
+			fmt.Fprintln(w, subject, "created no token that still exists.")
 		}
-		if reply.Rotation == nil {
-			fmt.Fprintln(w, "Its role cannot use keys, so DNS is unchanged.")
-			return
+		switch {
+		case c.DryRun:
+			fmt.Fprintln(w, "Nothing was changed. To revoke, repeat the command without --dry-run.")
+		case reply.Rotation == nil:
+			fmt.Fprintln(w, subject, "could not use keys, so DNS is unchanged.")
+		default:
+			fmt.Fprint(w, "If a mail server used a revoked token, give it a new one and restart its agent.\n\n")
+			printRotation(w, reply.Rotation)
 		}
-		fmt.Fprint(w, "If a mail server used this token, give it a new one and restart its agent.\n\n")
-		printRotation(w, reply.Rotation)
 	})
 }

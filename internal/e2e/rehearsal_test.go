@@ -246,7 +246,8 @@ func (r *rehearsal) revokeStolenToken() {
 	r.isTheftReported.Store(true)
 	deferred := r.count(messagesDeferred)
 	if !r.request("revoke the token", func(ctx context.Context) error {
-		_, err := r.admin.RevokeCompromisedToken(ctx, r.mailServer.agentTokenID, time.Time{}, api.WithReason("break-in"))
+		_, err := r.admin.RevokeCompromisedToken(ctx, r.mailServer.agentTokenID, api.CompromisedTokenOptions{},
+			api.WithReason("break-in"))
 		return err
 	}) {
 		r.FailNow()

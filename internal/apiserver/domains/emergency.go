@@ -10,6 +10,7 @@ import (
 	"time"
 
 	"authd/api"
+	"authd/api/english"
 	"authd/cluster/state"
 	"authd/cluster/state/accounts"
 	"authd/cluster/state/apply"
@@ -94,78 +95,150 @@ type compromisedTokenResponse struct {
 	Body api.RevokeCompromisedTokenResult
 }
 
-// revokeCompromisedToken revokes a token and starts the emergency for its keys. Both commands are
+// revokeCompromisedToken revokes tokens and starts the emergency for their keys. All commands are
 // in one log entry, so the attacker cannot act between them. Only an admin token has descendants,
 // and its emergency covers every key that they could use.
 func (h *rotationHandler) revokeCompromisedToken(ctx context.Context, in *struct {
 	ID           string    `path:"id" maxLength:"64"`
-	CreatedSince time.Time `query:"created_since" doc:"Also revoke the tokens that it created from this time on, directly or not."`
+	OtherTokens  []string  `query:"other_tokens" maxItems:"79" doc:"IDs of the other stolen tokens, separated by commas."`
+	CreatedSince time.Time `query:"created_since" doc:"Also revoke the tokens that they created from this time on, directly or not."`
+	DryRun       bool      `query:"dry_run" doc:"Only list the tokens that they created, and change nothing."`
 	request.WaitParam
 	request.ReasonParam
 }) (*compromisedTokenResponse, error) {
 	st := h.Replica.State()
-	descendants := st.Accounts().Descendants(in.ID)
-	t, isValid := st.Accounts().Token(in.ID)
-	if !isValid {
-		t, _ = st.Accounts().RevokedToken(in.ID)
+	theft := tokenTheft{ids: slices.Compact(slices.Sorted(slices.Values(append(in.OtherTokens, in.ID))))}
+	if !in.CreatedSince.IsZero() {
+		theft.since = max(in.CreatedSince.Unix(), 1)
 	}
-	if t == nil && len(descendants) > 0 {
-		// The thief may have revoked enough tokens to make authd forget this one.
-		t = &accounts.AccessToken{ID: in.ID, Role: accounts.RoleAdmin}
+	var tokens []*accounts.AccessToken
+	var review []string
+	for _, id := range theft.ids {
+		t := findStolenToken(st, id)
+		if t == nil {
+			const format = "token %q not found among the valid tokens or the last %d revoked ones, so nothing was " +
+				"revoked. Check the ID. If the token was revoked earlier, revoke any others, and run: " +
+				"authd rotation start-emergency --all --reason REASON"
+			return nil, request.NotFound("id", format, request.TruncateInput(id), accounts.MaxRememberedRevokedTokens)
+		}
+		tokens = append(tokens, t)
+		if text := describeOtherAccess(t); text != "" {
+			review = append(review, text)
+		}
 	}
-	if t == nil {
-		const format = "token %q not found among the valid tokens or the last %d revoked ones. Check the ID. " +
-			"If the token was revoked earlier, run: authd rotation start-emergency --all --reason REASON"
-		return nil, request.NotFound("id", format, request.TruncateInput(in.ID), accounts.MaxRememberedRevokedTokens)
+	var out api.RevokeCompromisedTokenResult
+	if in.DryRun {
+		out.Descendants, out.Omitted = theft.viewDescendants(st, st)
+		return &compromisedTokenResponse{out}, nil
 	}
-	out := api.RevokeCompromisedTokenResult{Review: describeOtherAccess(t)}
+
+	// The emergency comes first, in case the caller is revoking its own token.
 	var commands []state.Command
-	spec, hasKeys := st.CompromisedTokenRotation(t)
-	if hasKeys {
+	for _, spec := range st.CompromisedTokenRotations(tokens...) {
 		id, err := h.Keyring.NewID()
 		if err != nil {
 			return nil, err
 		}
-		// The emergency comes first, in case the caller is revoking its own token.
 		commands = append(commands, state.StartRotation{ID: id, RotationSpec: spec})
 	}
-	revoke := accounts.RevokeAccessToken{ID: t.ID}
-	if !in.CreatedSince.IsZero() {
-		revoke.DescendantsSince = max(in.CreatedSince.Unix(), 1)
+	numEmergencies := len(commands)
+	commands = append(commands, theft.revocations(request.FromContext(ctx).Caller.Rights())...)
+	reason := "token " + in.ID + " was compromised"
+	if n := len(theft.ids) - 1; n > 0 {
+		reason += ", with " + english.Count(n, "other")
 	}
-	commands = append(commands, revoke)
-	results, index, err := h.Writer.Propose(ctx, cmp.Or(in.Reason, "token "+t.ID+" was compromised"), commands...)
+	results, index, err := h.Writer.Propose(ctx, cmp.Or(in.Reason, reason), commands...)
 	if err != nil {
 		return nil, err
 	}
-	// The token may have been revoked before.
-	if r := results[len(results)-1].Rejection; r != nil && r.Kind != apply.KindNotFound {
+	// The token may have been revoked before. If the caller could make the first revocation, then any
+	// later one that is rejected had nothing left to do.
+	if r := results[numEmergencies].Rejection; r != nil && r.Kind != apply.KindNotFound {
 		return nil, request.FromRejection(r)
 	}
-	if hasKeys {
-		if r := results[0].Rejection; r != nil {
+	for i, result := range results[:numEmergencies] {
+		if r := result.Rejection; r != nil {
 			p := request.FromRejection(r)
-			p.Detail = "the token was revoked, but its keys were not; fix this and repeat the request: " + p.Detail
+			p.Detail = "each token was revoked, but its keys were not; fix this and repeat the request: " + p.Detail
 			return nil, p
 		}
+		if i > 0 {
+			review = append(review, "Until the storage version is raised, tokens with different limits need "+
+				"separate emergencies. See also: authd rotation show "+result.ID.String())
+		}
+	}
+	if numEmergencies > 0 {
 		resp, err := h.respond(ctx, results[0].ID.String())
 		if err != nil {
 			return nil, err
 		}
 		out.Rotation = &resp.Body
 	}
-	out.Descendants, out.Omitted = viewDescendants(h.Replica.State(), t.ID, descendants)
+	out.Review = strings.Join(review, "\n")
+	out.Descendants, out.Omitted = theft.viewDescendants(st, h.Replica.State())
 	return &compromisedTokenResponse{out}, h.Writer.AwaitPropagationIfRequested(ctx, in.WaitParam, index)
 }
 
-// viewDescendants lists the descendants of the token id that remain in st, and then those in before
-// that do not. It also returns how many it omits.
-func viewDescendants(st state.State, id string, before []*accounts.AccessToken) ([]api.DescendantToken, int) {
-	remains := func(t *accounts.AccessToken) bool {
-		_, ok := st.Accounts().Token(t.ID)
-		return ok
+// findStolenToken returns the rights that the token id has or had, or nil if they are unknown.
+func findStolenToken(st state.State, id string) *accounts.AccessToken {
+	if t, ok := st.Accounts().Token(id); ok {
+		return t
 	}
-	all := append(st.Accounts().Descendants(id), slices.DeleteFunc(before, remains)...)
+	if t, ok := st.Accounts().RevokedToken(id); ok {
+		return t
+	}
+	if len(st.Accounts().Descendants(id)) > 0 {
+		// The thief may have revoked enough tokens to make authd forget this one.
+		return &accounts.AccessToken{ID: id, Role: accounts.RoleAdmin}
+	}
+	return nil
+}
+
+// A tokenTheft says which tokens a thief has.
+type tokenTheft struct {
+	ids   []string // each takes up to three of [state.MaxBatchCommands]
+	since int64    // the Unix time from which their descendants are the thief's too, or 0 for never
+}
+
+func (th tokenTheft) names(id string) bool { return slices.Contains(th.ids, id) }
+
+// revocations returns the commands that revoke the thief's tokens. The caller's token may be among
+// them, and can do nothing once it is revoked. So its ancestors' descendants come last, and those of
+// the oldest ancestor, which include all the others, first among them.
+func (th tokenTheft) revocations(caller *accounts.AccessToken) (commands []state.Command) {
+	lineage := append(slices.Clip(caller.Ancestors), caller.ID)
+	for _, id := range th.ids {
+		if !slices.Contains(lineage, id) {
+			commands = append(commands, accounts.RevokeAccessToken{ID: id, DescendantsSince: th.since})
+		} else if id != caller.ID {
+			commands = append(commands, accounts.RevokeAccessToken{ID: id})
+		}
+	}
+	for _, id := range lineage {
+		if th.names(id) {
+			commands = append(commands, accounts.RevokeAccessToken{ID: id, DescendantsSince: th.since})
+		}
+	}
+	return commands
+}
+
+// viewDescendants lists the stolen tokens' descendants that remain after the revocations, and then
+// those in before that do not. It also returns how many it omits.
+func (th tokenTheft) viewDescendants(before, after state.State) ([]api.DescendantToken, int) {
+	remains := func(t *accounts.AccessToken) bool {
+		return !th.names(t.ID) && (th.since == 0 || t.CreatedAt < th.since)
+	}
+	var all []*accounts.AccessToken
+	for t := range after.Accounts().Tokens() {
+		if remains(t) && slices.ContainsFunc(t.Ancestors, th.names) {
+			all = append(all, t)
+		}
+	}
+	for t := range before.Accounts().Tokens() {
+		if !remains(t) && slices.ContainsFunc(t.Ancestors, th.names) {
+			all = append(all, t)
+		}
+	}
 	var list []api.DescendantToken
 	for _, t := range all[:min(len(all), maxListed)] {
 		list = append(list, api.DescendantToken{
@@ -184,14 +257,15 @@ func describeOtherAccess(t *accounts.AccessToken) string {
 	review := " Such changes are not reverted. Review them with: authd audit list --actor " + t.ID
 	switch t.Role {
 	case accounts.RoleAdmin:
-		return "The token could publish records, change pools, and add tokens and webhooks. " +
+		return "Token " + t.ID + " could publish records, change pools, and add tokens and webhooks. " +
 			"Tokens that it added under v0.9.0 are neither listed nor revoked." + review
 	case accounts.RoleApp:
-		return "The token could add and delete tenants and domains, suspend tenants, and add setup links." + review
+		return "Token " + t.ID + " could add and delete tenants and domains, suspend tenants, " +
+			"and add setup links." + review
 	case accounts.RoleStaff:
-		return "The token could add setup links." + review
+		return "Token " + t.ID + " could add setup links." + review
 	case accounts.RoleBackup:
-		return "The token could download backups. If the key-encryption key was stolen too, see " +
+		return "Token " + t.ID + " could download backups. If the key-encryption key was stolen too, see " +
 			`"A node was compromised" in docs/how-to/runbook.md.`
 	}
 	return ""

@@ -320,3 +320,57 @@ func TestFinishedEmergencyListsStoppedDomainThatLeft(t *testing.T) {
 		t.Errorf("stopped = %+v, want %+v", r.Exposure.Stopped, want)
 	}
 }
+
+// Any set of tokens may be stolen, including the caller's own and its ancestors. The test keeps its
+// own family tree, and tries each token afterwards.
+func TestOneTheftIsOneWrite(t *testing.T) {
+	h := newFixture(t)
+	parents := []int{-1, 0, 1, 1, -1} // by the order of creation
+	const caller = 2
+	for set := 1; set < 1<<len(parents); set++ {
+		for since := 1; since <= len(parents); since++ {
+			var ids, stolen []string
+			var isDescendant, isRevoked []bool
+			query := ""
+			want := map[string]bool{}
+			for i, parent := range parents {
+				h.AdvanceTime(time.Second)
+				h.Tokens["-1"] = h.Tokens["admin"]
+				resp := h.DoAs(fmt.Sprint(parent), "POST", "/v1/tokens", `{"role":"admin"}`)
+				created := servertest.Decode[api.CreatedToken](t, resp)
+				h.Tokens[fmt.Sprint(i)] = string(created.Secret)
+				ids = append(ids, created.Details.ID)
+				isDescendant = append(isDescendant, parent >= 0 && (set>>parent&1 == 1 || isDescendant[parent]))
+				isRevoked = append(isRevoked, set>>i&1 == 1 || isDescendant[i] && i >= since)
+				if set>>i&1 == 1 {
+					stolen = append(stolen, ids[i])
+				}
+				if isDescendant[i] {
+					want[ids[i]] = isRevoked[i]
+				}
+				if i == since {
+					query = "&created_since=" + h.Now.UTC().Format(time.RFC3339)
+				}
+			}
+			path := "/v1/tokens/" + stolen[0] + "/revoke-compromised?other_tokens=" + strings.Join(stolen, ",") + query
+			for numWrites, path := range []string{path + "&dry_run=true", path} {
+				before := h.State().Index()
+				resp := h.DoAs(fmt.Sprint(caller), "POST", path, "")
+				got := map[string]bool{}
+				for _, token := range servertest.Decode[api.RevokeCompromisedTokenResult](t, resp).Descendants {
+					got[token.ID] = token.Revoked
+				}
+				n := int(h.State().Index() - before)
+				if resp.Code != http.StatusAccepted || n != numWrites || !maps.Equal(got, want) {
+					t.Fatalf("POST %s = %s in %d writes, want the descendants %v in %d", path, resp.Body, n, want, numWrites)
+				}
+			}
+			for i, want := range isRevoked {
+				if got := h.DoAs(fmt.Sprint(i), "GET", "/v1/tokens/self", "").Code != http.StatusOK; got != want {
+					t.Errorf("stolen %05b, since %d: token %d is revoked = %t, want %t", set, since, i, got, want)
+				}
+			}
+			h.FinishSweeps()
+		}
+	}
+}

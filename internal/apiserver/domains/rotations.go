@@ -80,9 +80,9 @@ func (h *rotationHandler) Register(routes *request.Routes) {
 	request.Register(routes, transfer, h.transfer)
 
 	revoke := request.Op("revoke-compromised-token", "POST /v1/tokens/{id}/revoke-compromised",
-		"Revoke a stolen token, and the keys that it could use",
-		"Starts an emergency, and lists the tokens that this one created. The token may already be expired or",
-		"recently revoked.",
+		"Revoke stolen tokens, and the keys that they could use",
+		"Starts one emergency, and lists the tokens that they created. They may already be expired or recently",
+		"revoked. Name all tokens of a theft at once, because a second emergency treats the new keys as stolen too.",
 	)
 	revoke.DefaultStatus = http.StatusAccepted
 	request.Register(routes, revoke, h.revokeCompromisedToken)
@@ -309,6 +309,9 @@ func viewRotation(st state.State, r *state.Rotation) api.Rotation {
 	}
 	if r.Token != nil {
 		out.Token = r.Token.Token.ID
+	}
+	for _, t := range r.OtherTokens {
+		out.OtherTokens = append(out.OtherTokens, t.Token.ID)
 	}
 	return out
 }
