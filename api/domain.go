@@ -328,6 +328,10 @@ type DomainFilter struct {
 	NeedsRepair  bool
 	Problem      string // the code of a problem that the domain has
 	Rotation     string // the ID of a rotation for which the domain still waits
+
+	// NeedsAttention selects the domains for which the operator must act, or whose records broke within
+	// the last week, unless they are suspended or deleted.
+	NeedsAttention bool
 }
 
 func (f DomainFilter) query() url.Values {
@@ -340,6 +344,9 @@ func (f DomainFilter) query() url.Values {
 		"status":   {string(f.Status)},
 		"problem":  {f.Problem},
 		"rotation": {f.Rotation},
+	}
+	if f.NeedsAttention {
+		query.Set("needs_attention", "true")
 	}
 	if f.NeedsRepair {
 		query.Set("needs_repair", "true")

@@ -112,6 +112,7 @@ const (
 	IssueFallbackUnusable   IssueKind = "fallback_unusable"
 	IssueManyDomainsFailing IssueKind = "many_domains_failing"
 	IssueCompromisedKeys    IssueKind = "compromised_keys"
+	IssueStolenKeyCopies    IssueKind = "stolen_key_copies"
 	IssueRotationStalled    IssueKind = "rotation_stalled"
 	IssueBackupOverdue      IssueKind = "backup_overdue"
 	IssueWebhookFailing     IssueKind = "webhook_failing"

@@ -185,13 +185,18 @@ var faultScenarios = []struct {
 		w.do("PATCH /v1/tenants/acme", `{"suspended":false}`)
 	}},
 	{api.IssueCompromisedKeys, 1, func(w *world) {
+		w.AddDomain("acme", "a.example", api.ModeCNAME)
+		w.expect()
+		w.do("POST /v1/rotations/emergency", `{"tenant":"acme","reason":"stolen"}`)
+		w.expect(warns)
+	}},
+	{api.IssueStolenKeyCopies, 1, func(w *world) {
 		d := w.AddDomain("acme", "a.example", api.ModeCNAME)
 		w.expect()
 		w.pasteKey(d)
 		w.do("POST /v1/rotations/emergency", `{"tenant":"acme","reason":"stolen"}`)
-		w.expect(warns)
 		time.Sleep(150 * time.Minute)
-		w.expect(pages)
+		w.expect(warns)
 		w.ObserveRecords(d, health.Good) // the customer has deleted the copy
 	}},
 	{api.IssueRotationStalled, 1, func(w *world) {

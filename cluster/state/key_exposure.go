@@ -173,6 +173,11 @@ type Exposure struct {
 // Exposed reports whether any leaked key may verify.
 func (e Exposure) Exposed() bool { return len(e.Selectors) > 0 || len(e.Pasted) > 0 || e.Until != 0 }
 
+// isRevocable reports whether authd can end a part of e. Revoking a key does not affect its copy.
+func (e Exposure) isRevocable() bool {
+	return slices.ContainsFunc(e.Selectors, func(s string) bool { return !slices.Contains(e.Pasted, s) })
+}
+
 // leakedKeys returns the exposure of d without a time.
 func (d *Domain) leakedKeys() (e Exposure) {
 	for i := range d.Rings {
@@ -200,10 +205,13 @@ func (w *writer) updateExposure(old, d *Domain) {
 			}
 		}
 	}
-	if !d.leakedKeys().Exposed() {
+	switch e := d.leakedKeys(); {
+	case !e.Exposed():
 		d.exposedSince = 0
-	} else if d.exposedSince == 0 {
+	case d.exposedSince == 0:
 		d.exposedSince = w.KeyTime()
+	case e.isRevocable() && old != nil && !old.leakedKeys().isRevocable() && !w.isVersion2():
+		d.exposedSince = w.KeyTime() // authd is not late for the time that the customer took
 	}
 	w.leaksCachedUntil = max(w.leaksCachedUntil, d.LeakCachedUntil)
 }
@@ -282,23 +290,38 @@ func (st State) expectsRevocation(now int64) bool {
 	})
 }
 
-// An ExposureSummary describes the leaked keys of all domains.
-type ExposureSummary struct {
-	Domains   []*Domain // those whose leaked keys are published, oldest leak first
-	HasMore   bool      // the limit cut Domains short
-	Marking   bool      // an emergency has yet to visit some domains
-	HasPasted bool      // only the customer can end the exposure of one of Domains
-	Overdue   bool      // one of Domains is exposed beyond [keys.Timing.MaxExposure]
-	Until     int64     // the Unix time at which all but pasted keys stop verifying, or 0 if unknown or past
+// LeaksEndedBy reports whether all leaked keys but pasted copies had stopped verifying at the Unix
+// time at.
+func (st State) LeaksEndedBy(at int64) bool {
+	return st.indexes[indexByKeyExposure].Len() == 0 && st.leaksCachedUntil <= at && !st.isMarkingLeaks()
 }
 
-// Exposed reports whether any leaked key may verify.
+func (st State) isMarkingLeaks() bool {
+	return slices.ContainsFunc(st.rotations, func(r *Rotation) bool { return r.Marking && r.IsEmergency() })
+}
+
+// DomainsWithLeakedCopies returns up to limit of the domains whose customers publish a copy of a
+// leaked key, which only they can delete.
+func (st State) DomainsWithLeakedCopies(limit int) []*Domain {
+	return st.findDomains(st.indexes[indexLeakedCopies].withPrefix("", limit))
+}
+
+// An ExposureSummary describes the leaked keys of all domains, apart from pasted copies.
+type ExposureSummary struct {
+	Domains []*Domain // those with a leaked key that authd has yet to revoke, oldest leak first
+	HasMore bool      // the limit cut Domains short
+	Marking bool      // an emergency has yet to visit some domains
+	Overdue bool      // one of Domains is exposed beyond [keys.Timing.MaxExposure]
+	Until   int64     // the Unix time at which the keys stop verifying, or 0 if unknown or past
+}
+
+// Exposed reports whether any of the keys may verify.
 func (s ExposureSummary) Exposed() bool { return len(s.Domains) > 0 || s.Marking || s.Until != 0 }
 
 // SummarizeExposures summarizes [State.Exposure] over all domains, including purged ones. It
 // examines at most limit of them.
 func (st State) SummarizeExposures(now int64, limit int) (s ExposureSummary) {
-	s.Marking = slices.ContainsFunc(st.rotations, func(r *Rotation) bool { return r.Marking && r.IsEmergency() })
+	s.Marking = st.isMarkingLeaks()
 	until, isOpenEnded := st.leaksCachedUntil, s.Marking
 	// With hidden nodes, the wait for the first secondary has no timeout.
 	marks := st.watermarks
@@ -311,10 +334,9 @@ func (st State) SummarizeExposures(now int64, limit int) (s ExposureSummary) {
 		d, _ := st.Domain(idAtEndOfKey(key))
 		e := st.Exposure(d, now)
 		s.Domains = append(s.Domains, d)
-		s.HasPasted = s.HasPasted || len(e.Pasted) > 0
 		s.Overdue = s.Overdue || st.keyTimeFor(now) > d.exposedSince+st.KeyTiming().MaxExposure()
 		isStalled := newKeysWait && st.isInEmergency(d)
-		isOpenEnded = isOpenEnded || e.Until == 0 && len(e.Pasted) == 0 || isStalled
+		isOpenEnded = isOpenEnded || e.Until == 0 || isStalled
 		until = max(until, e.Until)
 		return true
 	})

@@ -174,8 +174,8 @@ func TestOnlyEmergenciesWaitForCustomers(t *testing.T) {
 	id := f.startRotation(rotationOfAll(LeakSigned))
 	f.runFor(day)
 	f.wantProgress(id, Progress{Total: 1, Waiting: 1}, false)
-	if s := f.st.SummarizeExposures(f.now, 10); !s.HasPasted || !s.Overdue || s.Until != 0 {
-		t.Errorf("SummarizeExposures() = %+v, want an overdue copy without an end", s)
+	if s, n := f.st.SummarizeExposures(f.now, 10), len(f.st.DomainsWithLeakedCopies(10)); s.Exposed() || n != 1 {
+		t.Errorf("SummarizeExposures() = %+v, with %d copies, want only one copy", s, n)
 	}
 }
 
@@ -186,7 +186,7 @@ func TestSummaryHasEndDespitePastedKey(t *testing.T) {
 	f.startRotation(rotationOfAll(LeakSigned))
 	f.mustApply(AdvanceRotations{})
 	want := f.st.Exposure(f.domain(testID(2)), f.now).Until
-	if s := f.st.SummarizeExposures(f.now, 10); !s.HasPasted || s.Until != want || want == 0 {
+	if s := f.st.SummarizeExposures(f.now, 10); len(f.st.DomainsWithLeakedCopies(10)) == 0 || s.Until != want || want == 0 {
 		t.Errorf("SummarizeExposures() = %+v, want a copy, and the other domain's end %d", s, want)
 	}
 }

@@ -50,6 +50,55 @@ func (st State) DomainsWithStatus(s health.Status, from ID) iter.Seq[*Domain] {
 	return st.indexedDomains(indexByStatus, string(s), from.tableKey())
 }
 
+// attentionPeriod is how long the platform's staff are reminded of a customer's broken records, in
+// seconds. After that, the customer has probably left.
+const attentionPeriod = 7 * secondsPerDay
+
+// NeedsAttention reports whether the platform's staff should look at d at the Unix time now: either
+// the operator must act, or its records have broken recently. A suspension is deliberate, and so is a
+// deletion.
+func (d *Domain) NeedsAttention(now int64) bool { return now < d.needsAttentionUntil() }
+
+// needsAttentionUntil returns the Unix time at which [Domain.NeedsAttention] ends, or 0.
+func (d *Domain) needsAttentionUntil() int64 {
+	isSuspension := func(p health.Problem) bool { return p.Code == health.CodeTenantSuspended }
+	switch {
+	case d.State == DomainDeleting || slices.ContainsFunc(d.Problems(), isSuspension):
+	case d.State == DomainLost, d.State == DomainVerified && d.Status() == health.NeedsCustomer:
+		return d.health.ChangedAt() + attentionPeriod
+	case d.Status() == health.NeedsOperator:
+		return math.MaxInt64
+	}
+	return 0
+}
+
+// DomainsNeedingAttention iterates over the domains that need attention at the Unix time now, and
+// whose state and status match. It does so in order of ID, starting at from. Its cost does not depend
+// on the number of other domains.
+func (st State) DomainsNeedingAttention(
+	now int64, match func(DomainState, health.Status) bool, from ID,
+) iter.Seq[*Domain] {
+	return func(yield func(*Domain) bool) {
+		var ids []ID
+		later := string(binary.BigEndian.AppendUint64(nil, uint64(now+1)))
+		for state := range DomainLost + 1 {
+			for status := range health.NumStatuses {
+				if match(state, status) {
+					prefix := string([]byte{byte(state), byte(status)})
+					ids = slices.AppendSeq(ids, st.indexes[indexByAttention].scan(prefix, later))
+				}
+			}
+		}
+		slices.SortFunc(ids, compareIDs)
+		start, _ := slices.BinarySearchFunc(ids, from, compareIDs)
+		for _, id := range ids[start:] {
+			if d, _ := st.Domain(id); !yield(d) {
+				return
+			}
+		}
+	}
+}
+
 func filterDomains(all iter.Seq[*Domain], matches func(*Domain) bool) iter.Seq[*Domain] {
 	return func(yield func(*Domain) bool) {
 		for d := range all {

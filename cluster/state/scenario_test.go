@@ -163,7 +163,8 @@ func (s *scenario) check(verb string, want []string) string {
 	case verb == "exposed":
 		e := s.st.Exposure(d, s.now)
 		got = append([]string{remaining(e.Until, "no")}, e.Pasted...)
-		if all := s.st.SummarizeExposures(s.now, 1); all.Exposed() != e.Exposed() || all.Until != e.Until {
+		all, hasCopy := s.st.SummarizeExposures(s.now, 1), len(s.st.DomainsWithLeakedCopies(1)) > 0
+		if hasCopy != (len(e.Pasted) > 0) || (all.Exposed() || hasCopy) != e.Exposed() || all.Until != e.Until {
 			return fmt.Sprintf("the summary %+v for %+v", all, e)
 		}
 	default:

@@ -31,6 +31,9 @@ func (st State) recoversUnusedRings() bool { return st.isVersion2() }
 // StoresKeyResolves reports whether a check may set [health.Check.KeyResolves].
 func (st State) StoresKeyResolves() bool { return !st.isVersion2() }
 
+// DatesSuspensions reports whether a suspension sets [accounts.Tenant.SuspendedAt].
+func (st State) DatesSuspensions() bool { return !st.isVersion2() }
+
 // emergenciesForSingleTokens returns an emergency for each token whose rights no other one includes,
 // because v0.10.0 knows only one token for each. If they start in one log entry, they concern the same
 // generation of keys.

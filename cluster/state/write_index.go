@@ -29,7 +29,9 @@ const (
 	indexByFailingMail             // domains whose mail fails DKIM; see failingMailPrefixByID
 	indexByStatus                  // domains that are not ready
 	indexByTenant                  // all domains, by tenant
-	indexByKeyExposure             // domains with published leaked keys, by the time of the leak
+	indexByKeyExposure             // domains with leaked keys that authd can revoke, by the time of the leak
+	indexLeakedCopies              // domains whose customer publishes a leaked key
+	indexByAttention               // by state, status and [Domain.needsAttentionUntil]
 	indexByRotation                // by the rotations that have left a request
 	indexByOrgDomain               // domains that may pass SPF, by organizational domain and tenant
 	indexBounceOnlyClaims          // likewise; see [Domain.isBounceOnlyClaim]
@@ -67,7 +69,19 @@ func (st State) appendIndexKeys(k *indexKeys, d *Domain) {
 	for _, q := range d.requests {
 		k.add(indexByRotation, q.rotation.tableKey(), d.ID)
 	}
-	k.addTime(indexByKeyExposure, int64(d.exposedSince), d.ID)
+	if d.exposedSince != 0 {
+		e := d.leakedKeys()
+		if e.isRevocable() {
+			k.addTime(indexByKeyExposure, int64(d.exposedSince), d.ID)
+		}
+		if len(e.Pasted) > 0 {
+			k.add(indexLeakedCopies, "", d.ID)
+		}
+	}
+	if until := d.needsAttentionUntil(); until != 0 {
+		k.buf = append(k.buf, byte(d.State), byte(d.Status()))
+		k.addTime(indexByAttention, until, d.ID)
+	}
 	if _, ok := d.keyWithFailingMail(); ok {
 		kind := failingMailPrefixOldKey
 		if d.DMARCTotals.FailingKeyIsNew {

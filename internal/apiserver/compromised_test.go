@@ -48,8 +48,9 @@ func TestCompromisedKeyIsReported(t *testing.T) {
 				w.editDNS(v, "aliases")
 			}
 			w.passTime(24 * 24 * time.Hour) // also purges deleted domains, whose DNS is not checked
-			if issues := fmt.Sprint(w.ListIssues()); strings.Contains(issues, "compromised_keys") {
-				t.Errorf("issue after all copies were removed = %+v, want none", w.findIssue("compromised_keys"))
+			issues := fmt.Sprint(w.ListIssues())
+			if strings.Contains(issues, "compromised_keys") || strings.Contains(issues, "stolen_key_copies") {
+				t.Errorf("issues after all copies were removed = %s, want none about keys", issues)
 			}
 		})
 	}
@@ -311,8 +312,13 @@ func (w *keyTheftSimulation) checkWarnings() {
 
 // readWarnings checks that authd warns of f, which verifies, and notes the ends that it states.
 func (w *keyTheftSimulation) readWarnings(v *theftVictim, f *forgedMail) {
-	f.noteEnd(w.findIssue("compromised_keys").Until)
 	d, exists := w.State().Domain(v.id)
+	issue := api.IssueCompromisedKeys
+	isMarking := func(r *state.Rotation) bool { return r.Marking && r.IsEmergency() }
+	if exists && v.pasted == f.key && !slices.ContainsFunc(w.State().Rotations(), isMarking) {
+		issue = api.IssueStolenKeyCopies
+	}
+	f.noteEnd(w.findIssue(issue).Until)
 	if !exists {
 		w.exposures["deleted"]++
 		return

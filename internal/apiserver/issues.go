@@ -48,10 +48,11 @@ var remedies = map[api.IssueKind]string{
 	api.IssueCredentialExpiring: "Replace the token or the certificate, or fix what prevents its renewal",
 	api.IssueFallbackUnusable:   "To find the cause, run authd domain show with the pool's fallback or cosigning domain",
 	api.IssueManyDomainsFailing: "Lift a mistaken suspension with: authd tenant set --no-suspended TENANT; " +
-		"after a deliberate one, delete the tenant's domains; " +
+		"after a deliberate one, wait a day, or delete the tenant's domains; " +
 		"list failing keys with: authd domain list --problem dkim_failing",
-	api.IssueCompromisedKeys: "List the domains with authd domain list --problem key_compromised, " +
-		"and with --problem stolen_key_published",
+	api.IssueCompromisedKeys: "List the domains with: authd domain list --problem key_compromised",
+	api.IssueStolenKeyCopies: "Ask the customers to delete their copies. " +
+		"List them with: authd domain list --problem stolen_key_published",
 	api.IssueRotationStalled: "Repair any name server that is named, or check the log: journalctl -u authd-dns",
 	api.IssueBackupOverdue: "Save a backup: authd backup save FILE. " +
 		"If the nightly backup is failing, check: systemctl status authd-dns-backup",
@@ -77,6 +78,8 @@ const (
 	// minManyDomains is the smallest number of failing domains that is an issue. They must also be
 	// a tenth of the verified ones, because platforms suspend spammers every day.
 	minManyDomains = 10
+	// maxSuspensionAge is how long a suspension may be a mistake. Older ones accumulate for ever.
+	maxSuspensionAge = 24 * time.Hour
 	// maxCountedDomains limits a scan, because every scrape of the metrics lists the issues.
 	maxCountedDomains = 1000
 	// maxDetails limits the names in a message, and the messages in an issue.
@@ -106,6 +109,7 @@ func listIssues(f facts) []api.Issue {
 	// A node with outdated data would report what the operator has already fixed.
 	if len(f.members) > 0 && (!f.self.IsDetached() || len(f.members) == 1) {
 		l.addMarkedDownNodes()
+		l.addStolenKeyCopies()
 		l.addCompromisedKeys()
 		l.addTokens()
 		l.addSigners()
@@ -518,10 +522,11 @@ func (f *facts) hasLease(s api.Signer) bool {
 }
 
 // hasMissedEmergency reports whether s may lack changes of an emergency whose grace period is over.
-// An emergency replaces keys until it has finished.
+// An emergency replaces keys until it has finished, or waits only for customers to delete copies.
 func (f *facts) hasMissedEmergency(t *accounts.AccessToken, s api.Signer) bool {
 	return s.SyncedAt != nil && slices.ContainsFunc(f.st.Rotations(), func(r *state.Rotation) bool {
-		missed := r.FinishedAt == 0 || s.SyncedAt.Unix() <= r.FinishedAt
+		synced := s.SyncedAt.Unix()
+		missed := synced <= max(r.StartedAt, r.FinishedAt) || r.FinishedAt == 0 && !f.st.LeaksEndedBy(synced)
 		isPastGrace := f.now.Unix()-r.StartedAt > int64(f.st.KeyTiming().Grace)
 		return r.IsEmergency() && missed && isPastGrace && f.mayHoldKeys(t, r.Scope)
 	})
@@ -563,12 +568,13 @@ func (l *issueList) addFailingDomains() {
 	}
 }
 
-// addSuspensions adds the suspended tenants if together they have at least many verified domains.
+// addSuspensions adds the recently suspended tenants if they have at least many verified domains.
 func (l *issueList) addSuspensions(many int) {
 	var tenants []*accounts.Tenant
 	proven := 0 // includes deleted domains, but usually saves the scan
+	oldest := request.ClusterTime(l.st, l.now) - int64(maxSuspensionAge/time.Second)
 	for t := range l.st.Accounts().Tenants("") {
-		if t.Suspended {
+		if t.Suspended && (t.SuspendedAt > oldest || !l.st.DatesSuspensions()) {
 			tenants = append(tenants, t)
 			proven += t.DomainCount - t.ClaimCount
 		}
@@ -594,6 +600,25 @@ func (l *issueList) addSuspensions(many int) {
 	}
 }
 
+// addStolenKeyCopies adds the leaked keys that only customers can remove. Some never will, so this
+// neither pages nor shares an issue with the next theft.
+func (l *issueList) addStolenKeyCopies() {
+	var names []string
+	for _, d := range l.st.DomainsWithLeakedCopies(maxCountedDomains) {
+		names = append(names, d.Name.Host())
+	}
+	if len(names) == 0 {
+		return
+	}
+	owners := countWithNames("domain", names)
+	if len(names) == maxCountedDomains {
+		owners = "at least " + owners
+	}
+	const format = "the DNS of %s has a copy of a key that a thief or a former tenant may have. %s"
+	l.add(api.IssueStolenKeyCopies, "", format, owners, domains.DescribeExposureEnd("Forged mail", 0, true))
+}
+
+// addCompromisedKeys adds the leaked keys that authd revokes.
 func (l *issueList) addCompromisedKeys() {
 	s := l.st.SummarizeExposures(request.ClusterTime(l.st, l.now), maxCountedDomains)
 	if !s.Exposed() {
@@ -622,10 +647,8 @@ func (l *issueList) addCompromisedKeys() {
 	}
 	i := l.add(api.IssueCompromisedKeys, "", format,
 		cmp.Or(strings.Join(owners, " and of "), "domains whose old records are still cached"),
-		domains.DescribeExposureEnd(mail, s.Until, s.HasPasted))
-	if !s.HasPasted {
-		i.Until = request.UnixTimeOrNil(s.Until)
-	}
+		domains.DescribeExposureEnd(mail, s.Until, s.Until != 0 && l.has(api.IssueStolenKeyCopies)))
+	i.Until = request.UnixTimeOrNil(s.Until)
 	pageIf(i, s.Overdue)
 }
 

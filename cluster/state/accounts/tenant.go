@@ -24,6 +24,9 @@ type Tenant struct {
 	Name      string `cbor:"3,keyasint"`
 	Suspended bool   `cbor:"4,keyasint"` // DNS is unaffected, but signers get no keys
 	CreatedAt int64  `cbor:"5,keyasint"`
+	// SuspendedAt is when the suspension began. It is 0 if there is none, or if it began before storage
+	// version 3.
+	SuspendedAt int64 `cbor:"21,keyasint,omitzero" since:"3"`
 	// Pool is the pool of the tenant's new domains. If it is empty, the default pool applies.
 	Pool string `cbor:"20,keyasint,omitempty"`
 	// Deleted marks a tombstone. A later tenant with this ID would inherit the fallback address.
@@ -192,6 +195,11 @@ func (a *Accounts) PatchTenant(w apply.Writer, c PatchTenant) (changed bool, r *
 	apply.SetIfPresent(&t.Name, c.Name)
 	apply.SetIfPresent(&t.Pool, c.Pool)
 	apply.SetIfPresent(&t.Suspended, c.Suspended)
+	if !t.Suspended {
+		t.SuspendedAt = 0
+	} else if !old.Suspended && w.StorageVersion() >= 3 {
+		t.SuspendedAt = w.Time()
+	}
 	if r := apply.CheckDisplayText("name", t.Name); r != nil || t == *old {
 		return false, r
 	}
@@ -233,12 +241,12 @@ func (a *Accounts) KeepBlockedTenants(since, live *Accounts) {
 			return
 		}
 		if _, ok := a.Tenant(id); ok {
-			a.updateTenant(id, func(t *Tenant) { t.Suspended = true })
+			a.updateTenant(id, func(kept *Tenant) { kept.Suspended, kept.SuspendedAt = true, t.SuspendedAt })
 		} else if a.checkNewTenantID(id) == nil {
 			a.lastTenantNumber++
 			a.storeTenant(&Tenant{
 				Number: a.lastTenantNumber, ID: id, Name: t.Name, CreatedAt: t.CreatedAt,
-				Suspended: t.Suspended, Deleted: t.Deleted,
+				Suspended: t.Suspended, SuspendedAt: t.SuspendedAt, Deleted: t.Deleted,
 			})
 		}
 	})
@@ -305,6 +313,9 @@ func (t *Tenant) checksum() apply.Checksum {
 	}
 	if t.Deleted {
 		b = append(b, 2)
+	}
+	if t.SuspendedAt != 0 {
+		b = binary.AppendVarint(append(b, 3), t.SuspendedAt)
 	}
 	b = append(append(b, 0), t.Pool...)
 	return apply.HashStrings(apply.SeedTenant, string(b))

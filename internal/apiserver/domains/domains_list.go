@@ -25,12 +25,19 @@ type listDomainsInput struct {
 	Problem  string           `query:"problem" maxLength:"63" example:"key_copied" doc:"Return only domains that have a problem with this code."`
 	Rotation string           `query:"rotation" maxLength:"63" doc:"Return only domains for which the rotation with this ID still waits."`
 
-	NeedsRepair bool `query:"needs_repair" doc:"If true, return only domains whose needs_repair is true."`
+	NeedsRepair    bool `query:"needs_repair" doc:"If true, return only domains whose needs_repair is true."`
+	NeedsAttention bool `query:"needs_attention" doc:"If true, return only domains for which the operator must act, or whose records broke within the last week. Suspended and deleted ones are left out."`
 
 	Query string `query:"q" maxLength:"1024" example:"initech" doc:"Search by name prefix (initech, send.initech), parent domain or ID. For an email address or a URL, its domain name is used. If no domain has that name, domains at its parent names match. Returns at most the 20 best matches, without a cursor."`
 	From  string `query:"from" maxLength:"1024" example:"customer.example" doc:"Instead of searching, return the domain that the sender request uses for mail from this name. Without tenant, there is one for each tenant that owns the name or, if none does, that waits for it."`
 
 	order *state.Rotation // the rotation that Rotation names, or nil
+	now   int64           // the cluster's time
+}
+
+func (in *listDomainsInput) matchesState(s state.DomainState, status health.Status) bool {
+	return (in.State == "" || string(in.State) == s.String()) &&
+		(in.Status == "" || string(in.Status) == status.String())
 }
 
 // matches reports whether d passes the filters.
@@ -38,8 +45,8 @@ func (in *listDomainsInput) matches(d *state.Domain) bool {
 	switch {
 	case in.Tenant != "" && in.Tenant != d.Tenant,
 		in.Pool != "" && in.Pool != d.Pool,
-		in.State != "" && string(in.State) != d.State.String(),
-		in.Status != "" && string(in.Status) != d.Status().String(),
+		!in.matchesState(d.State, d.Status()),
+		in.NeedsAttention && !d.NeedsAttention(in.now),
 		in.NeedsRepair && !d.NeedsRepair(),
 		in.Problem != "" && !hasProblem(d, i18n.MessageCode(in.Problem)),
 		in.order != nil && !in.order.Awaits(d):
@@ -58,6 +65,7 @@ func (a *API) listDomains(ctx context.Context, in *listDomainsInput) (_ *struct{
 			return nil, err
 		}
 	}
+	in.now = request.ClusterTime(request.FromContext(ctx).State, a.now())
 	list := a.collectPage
 	if in.Query != "" || in.From != "" {
 		list = a.searchDomains
@@ -120,6 +128,8 @@ func (in *listDomainsInput) candidates(st state.State, id state.ID, name zone.Na
 		return st.DomainsOfTenant(in.Tenant, id)
 	case in.order != nil:
 		return st.DomainsAwaiting(in.order, id)
+	case in.NeedsAttention:
+		return st.DomainsNeedingAttention(in.now, in.matchesState, id)
 	case in.Problem == i18n.ProblemCode(health.CodeDKIMFailing):
 		return st.DomainsWithFailingMail(id)
 	case in.Status == api.StatusWaiting:

@@ -60,6 +60,7 @@ func (req *request) serveOverview() error {
 		Counts:     domainFilterLinks(api.DomainFilter{}, &status.Domains)[1:],
 	}
 	for _, f := range brokenDomainFilters {
+		f.NeedsAttention = true // or the customers who have left would fill the page
 		list, err := req.ListDomainsPage(req.ctx, f, "", maxOverviewDomains)
 		if err != nil {
 			return err
@@ -162,7 +163,7 @@ func (req *request) issueItems(status *api.Status) (list []attentionItem) {
 		switch issue.Kind {
 		case api.IssueCompromisedKeys, api.IssueRotationStalled:
 			path = "/rotations"
-		case api.IssueManyDomainsFailing, api.IssueFallbackUnusable:
+		case api.IssueManyDomainsFailing, api.IssueStolenKeyCopies, api.IssueFallbackUnusable:
 			path = "/domains"
 		case api.IssueWebhookFailing:
 			path = "/webhooks#" + issue.Subject
