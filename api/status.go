@@ -90,6 +90,10 @@ const (
 	IssueInfo     IssueSeverity = "info"     // a step of the installation remains
 )
 
+// SubjectNameServers is the subject of the [IssueInstallIncomplete] which says that a cluster of
+// several nodes has all its name servers on one.
+const SubjectNameServers = "name servers"
+
 // An IssueKind names the cause of an [Issue]. Later releases may add kinds.
 type IssueKind string
 

@@ -661,7 +661,27 @@ func (l *issueList) addWebhooks() {
 	}
 }
 
-// addRedundancy adds missing nodes and backups.
+// onlyNameServerAddresses returns the addresses in the NS records if resolvers have no choice: there is
+// no secondary, and at most one address of each family. Otherwise, and in a demo, it returns nil. The
+// nodes' own addresses do not help, because they may be behind NAT.
+func (f *facts) onlyNameServerAddresses() []string {
+	config := f.st.PlatformConfig()
+	if len(config.PublicSecondaries()) > 0 || f.st.Settings().VerificationDisabled {
+		return nil
+	}
+	var list []netip.Addr
+	for s := range config.PublicServers() {
+		list = append(list, s.Addresses...)
+	}
+	slices.SortFunc(list, netip.Addr.Compare)
+	list = slices.Compact(list)
+	if len(list) > 2 || len(list) == 2 && list[0].Is4() == list[1].Is4() {
+		return nil
+	}
+	return request.Strings(list)
+}
+
+// addRedundancy adds missing nodes, name servers and backups.
 func (l *issueList) addRedundancy() {
 	const addNodes = "Add nodes until there are three: authd node add ADDRESS"
 	switch len(l.members) {
@@ -671,6 +691,11 @@ func (l *issueList) addRedundancy() {
 	case 2:
 		l.add(api.IssueInstallIncomplete, "nodes", "the cluster has only two nodes. "+
 			"If the voter goes down, DNS keeps working, but no changes can be made. "+addNodes)
+	}
+	if addresses := l.onlyNameServerAddresses(); len(l.members) > 1 && len(addresses) > 0 {
+		const format = "all name servers are at %s. If the node there goes down, receivers cannot verify your " +
+			"customers' mail. Give one the public address of another node: authd nameserver set NAME ADDRESS"
+		l.add(api.IssueInstallIncomplete, api.SubjectNameServers, format, strings.Join(addresses, " and "))
 	}
 
 	last := slices.MaxFunc(l.members, func(a, b cluster.MemberStatus) int {

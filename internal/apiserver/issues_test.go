@@ -135,6 +135,29 @@ func TestOnlyLargeSuspensionIsAnIssue(t *testing.T) {
 	env.wantIssues()
 }
 
+func TestNameServersOnOneNode(t *testing.T) {
+	env := newTestEnv(t) // ns1 is at 192.0.2.53 and 2001:db8::53
+	env.SetDNSVerification(true)
+	for _, tt := range []struct {
+		numNodes int
+		ns2      string
+		want     bool
+	}{
+		{3, "198.51.100.53", false},
+		{3, "2001:db8::54", false},
+		{3, "2001:db8::53", true},
+		{2, "192.0.2.53", true},
+		{1, "192.0.2.53", false}, // it is told to add nodes
+	} {
+		env.setVoters(slices.Repeat([]cluster.MemberStatus{reporting()}, tt.numNodes)...)
+		env.MustDo(http.StatusOK, "PATCH", "/v1/nameservers/ns2", `{"addresses":["`+tt.ns2+`"]}`)
+		status := env.MustDo(http.StatusOK, "GET", "/v1/status", "").Body.String()
+		if got := strings.Contains(status, "All name servers are at"); got != tt.want {
+			t.Errorf("%d nodes, ns2 at %s: the status reports it = %t, want %t", tt.numNodes, tt.ns2, got, tt.want)
+		}
+	}
+}
+
 func TestBackupMustExistAndUseCurrentKEK(t *testing.T) {
 	env := newTestEnv(t)
 	env.OmitDefaultBackupStatus = true

@@ -91,8 +91,18 @@ func (c *joinClusterCmd) finishJoin(s *session) error {
 	if err := moveNameServer(s, c.PublicAddress()); err != nil {
 		return err
 	}
-	if err := c.Finish(); err != nil || len(cluster.Nodes)%2 == 0 {
+	if err := c.Finish(); err != nil {
 		return err
+	}
+	if cluster, err = s.api.GetStatus(s.Ctx); err != nil {
+		return err
+	}
+	shared := slices.IndexFunc(cluster.Issues, func(i api.Issue) bool { return i.Subject == api.SubjectNameServers })
+	if shared >= 0 {
+		fmt.Fprintln(s.Stdout, cluster.Issues[shared].Message)
+	}
+	if len(cluster.Nodes)%2 == 0 {
+		return nil
 	}
 	cluster, err = waitForCluster(s, voterPromotionTimeout, func(cluster *api.Status) bool {
 		return countVoters(cluster) == len(cluster.Nodes)
@@ -104,6 +114,9 @@ func (c *joinClusterCmd) finishJoin(s *session) error {
 	when := "Now"
 	if printParentZoneDifferences(s) {
 		when = "Once you have made this change and the old record's TTL has expired,"
+	}
+	if shared >= 0 {
+		when = "Once you have moved a name server and the old record's TTL has expired,"
 	}
 	_, err = fmt.Fprintf(s.Stdout, "%s the cluster tolerates the failure of any %s of its %s nodes.\n",
 		when, spellNumber(countVoters(&cluster)/2), spellNumber(len(cluster.Nodes)))
