@@ -60,8 +60,8 @@ groups:
         annotations:
           summary: "the probe {{ $labels.module }} of {{ $labels.instance }} is failing"
           runbook: "DNS does not answer"
-      # These alerts need the agents' own metrics, which are optional: the nodes report a silent agent
-      # themselves. The first fires before an emergency has revoked the agent's keys.
+      # These alerts need the agents' own metrics. The nodes report a silent agent themselves, but not
+      # one whose token was revoked. The first fires before an emergency has revoked the agent's keys.
       - alert: AuthdAgentOutOfSync
         expr: >-
           time() - authd_agent_last_reply_timestamp_seconds > 180
@@ -76,6 +76,13 @@ groups:
         labels: {severity: critical}
         annotations:
           summary: "the agent on {{ $labels.instance }} has no valid keys: mail is deferred or sent unsigned"
+          runbook: "signer_failing"
+      - alert: AuthdAgentTokenRefused
+        expr: authd_agent_token_refused > 0
+        for: 2m
+        labels: {severity: critical}
+        annotations:
+          summary: "the nodes refuse the token of the agent on {{ $labels.instance }}: its mail server defers all mail, or gets no new keys"
           runbook: "signer_failing"
       # Actions by people and programs. The API stops a token at 100 deletions, so the first
       # threshold must be below that.

@@ -4,6 +4,7 @@ import (
 	"context"
 	"errors"
 	"net/http"
+	"net/http/httptest"
 	"os"
 	"path/filepath"
 	"slices"
@@ -96,6 +97,36 @@ func TestFeedRenewsNoReplacedKey(t *testing.T) {
 			restarted.clock.advance(25 * time.Hour)
 			restarted.get(t, sampleKeysPath, http.StatusServiceUnavailable)
 		})
+	}
+}
+
+// The nodes forget a mail server with its token, so only the agent can report that it is locked out.
+func TestRefusedTokenIsInMetrics(t *testing.T) {
+	c := newFakeCluster()
+	store := newTestAgent(t, c, nil).store
+	agents := map[string]*agent{"a milter": {store: store}, "key files": {writers: []*fileWriter{{nodes: store.nodes}}}}
+	for i, step := range []struct {
+		rejection string
+		isDown    bool
+		want      string
+	}{
+		{"", true, "0"},
+		{"permission denied", false, "1"},
+		{"", true, "1"},
+		{"", false, "0"},
+		{api.CodeTokenRevoked + ": gone", false, "1"},
+		{"", false, "1"}, // a lagging node has not seen the revocation
+	} {
+		c.rejectToken, c.tokenRejectionText = step.rejection != "", step.rejection
+		c.setDown(step.isDown, "one", "two")
+		_, err := store.nodes.NextChanges(t.Context(), "1", 0)
+		for name, a := range agents {
+			w := httptest.NewRecorder()
+			a.serveMetrics(w, httptest.NewRequest("GET", "/metrics", nil))
+			if want := "\nauthd_agent_token_refused " + step.want; !strings.Contains(w.Body.String(), want) {
+				t.Errorf("step %d (%v): metrics with %s = %s, want %q", i, err, name, w.Body, want)
+			}
+		}
 	}
 }
 

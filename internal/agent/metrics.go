@@ -3,6 +3,7 @@ package agent
 import (
 	"fmt"
 	"net/http"
+	"slices"
 	"strings"
 )
 
@@ -39,6 +40,13 @@ func (a *agent) serveMetrics(w http.ResponseWriter, r *http.Request) {
 	}
 	writeMetric("authd_agent_key_unavailable_total", "counter",
 		"Key requests that failed and messages that were deferred because no node was reachable.", unavailable)
+	refused := 0
+	isRefused := func(f *fileWriter) bool { return f.nodes.isTokenRefused() }
+	if a.store != nil && a.store.nodes.isTokenRefused() || slices.ContainsFunc(a.writers, isRefused) {
+		refused = 1
+	}
+	writeMetric("authd_agent_token_refused", "gauge",
+		"1 if the nodes refuse the token of the agent or of an [[output]], and otherwise 0.", refused)
 	if len(a.writers) > 0 {
 		writeMetricHeader("authd_agent_files_last_sync_timestamp_seconds", "gauge",
 			"Time when the key files of an [[output]] were last in sync, by signer, or 0 if not since the start.")

@@ -24,8 +24,11 @@ type failoverClient struct {
 	// tokenRevoked is set once a node has said so. It is final, because a lagging node would still
 	// accept the token.
 	tokenRevoked atomic.Bool
-	logger       *slog.Logger
-	timeout      time.Duration // requestTimeout, except in tests
+	// feedDenied is set from when the nodes refuse the token for the feed until one accepts it. They
+	// do not call a token revoked if they have forgotten it, or if it comes from the wrong address.
+	feedDenied atomic.Bool
+	logger     *slog.Logger
+	timeout    time.Duration // requestTimeout, except in tests
 }
 
 type node struct {
@@ -67,6 +70,11 @@ func (fc *failoverClient) Close() {
 // AllNodesUnreachable reports whether a request failed on all nodes within the last second.
 func (fc *failoverClient) AllNodesUnreachable() bool {
 	return time.Now().UnixNano() < fc.unreachableUntil.Load()
+}
+
+// isTokenRefused reports whether the nodes refuse the token, for whatever reason.
+func (fc *failoverClient) isTokenRefused() bool {
+	return fc.tokenRevoked.Load() || fc.feedDenied.Load()
 }
 
 // A nodeCall sends a request to one node.
@@ -194,6 +202,9 @@ func (fc *failoverClient) NextChanges(ctx context.Context, after string, wait in
 		page, err = c.ListSigningChanges(ctx, after, wait)
 		return err
 	})
+	if err == nil || isAuthError(err) {
+		fc.feedDenied.Store(err != nil)
+	}
 	if api.HasCode(err, api.CodeGone) && after != "" {
 		return fc.NextChanges(ctx, "", wait)
 	}

@@ -75,6 +75,21 @@ tests:
               summary: "the agent on mx-2 has no valid keys: mail is deferred or sent unsigned"
               runbook: signer_failing
 
+  - name: a refused token pages, unless a lagging node only takes a moment to learn of it
+    interval: 1m
+    input_series:
+      - {series: 'authd_agent_token_refused{instance="mx-1"}', values: '0x12 1 0x10'}
+      - {series: 'authd_agent_token_refused{instance="mx-2"}', values: '0x10 1x5 0x10'}
+    alert_rule_test:
+      - eval_time: 13m
+        alertname: AuthdAgentTokenRefused
+        exp_alerts:
+          - exp_labels: {severity: critical, instance: mx-2}
+            exp_annotations:
+              summary: "the nodes refuse the token of the agent on mx-2: its mail server defers all mail, or gets no new keys"
+              runbook: signer_failing
+      - {eval_time: 18m, alertname: AuthdAgentTokenRefused, exp_alerts: []}
+
   - name: deleting ten domains does not fire, and deleting the 100 that the API allows does
     interval: 1m
     input_series:
