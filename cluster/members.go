@@ -155,6 +155,8 @@ type MemberStatus struct {
 	// Signers lists the mail servers of which the member has learned during its Uptime.
 	Signers []SignerContact
 	Uptime  time.Duration
+	// TokenUses has the Unix time of the last request to the member with each recently used token, by ID.
+	TokenUses map[string]int64
 }
 
 // Status returns the status of every member. It waits at most a second for their responses.
@@ -188,6 +190,7 @@ func (ms *Members) Status(ctx context.Context) []MemberStatus {
 			Release:      r.Release,
 			Signers:      r.Signers,
 			Uptime:       r.Uptime,
+			TokenUses:    r.TokenUses,
 		}
 		if r.LastBackupAt > 0 {
 			statuses[i].LastBackupAt = time.Unix(r.LastBackupAt, 0)

@@ -98,6 +98,7 @@ type Node struct {
 	reachability       leaderReachability
 	freshness          freshnessTracker
 	signers            signerContacts
+	tokenUses          tokenUses
 
 	openedAt    time.Time
 	extraIssues atomic.Pointer[func() []Issue]

@@ -113,6 +113,8 @@ type statusResponse struct {
 	// Signers lists the mail servers that have contacted the node.
 	Signers []SignerContact `cbor:"90,keyasint,omitempty"`
 	Uptime  time.Duration   `cbor:"91,keyasint,omitempty"`
+	// TokenUses is described at [MemberStatus].
+	TokenUses map[string]int64 `cbor:"92,keyasint,omitempty"`
 }
 
 func (n *Node) localStatus(peerID string) statusResponse {
@@ -129,6 +131,7 @@ func (n *Node) localStatus(peerID string) statusResponse {
 		Issues:                n.issuesForPeers(),
 		Members:               n.Members.list(),
 		Signers:               n.signers.list(n.Now().Unix()),
+		TokenUses:             n.tokenUses.list(n.Now()),
 		CallerNotMember:       n.Members.isKnownNonMember(peerID),
 		MaxStorageVersion:     state.MaxStorageVersion,
 		Release:               n.config.Release,

@@ -12,10 +12,15 @@ func TestStatusListsSignersOfAllNodes(t *testing.T) {
 		for id, n := range sim.nodes {
 			n.RecordSigner(SignerContact{TokenID: id, LastRequestAt: now - 1, Polls: true, SyncedAt: 7})
 			n.RecordSigner(SignerContact{TokenID: id, LastRequestAt: now})
+			n.RecordTokenUse(id, now)
+			n.RecordTokenUse("gone", now-int64(TokenUseRetention.Seconds())-1)
 			n.RecordSigner(SignerContact{TokenID: "gone", LastRequestAt: now - signerContactRetention - 1})
 		}
 		for _, m := range sim.settle().Members.Status(t.Context()) {
 			want := []SignerContact{{TokenID: m.ID, LastRequestAt: now - 1, Polls: true, SyncedAt: 7}}
+			if len(m.TokenUses) != 1 || m.TokenUses[m.ID] != now {
+				t.Errorf("token uses of %s = %v, want only its own at %d", m.ID, m.TokenUses, now)
+			}
 			if !slices.Equal(m.Signers, want) {
 				t.Errorf("signers of %s = %+v, want %+v", m.ID, m.Signers, want)
 			}

@@ -34,6 +34,7 @@ type Replica interface {
 	LastCaughtUp(ctx context.Context) time.Time
 	CatchUp(ctx context.Context) error
 	RecordSigner(c cluster.SignerContact)
+	RecordTokenUse(id string, at int64)
 	Issues() []cluster.Issue
 	Stats() cluster.Stats
 }

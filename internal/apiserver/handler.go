@@ -157,6 +157,9 @@ func (h *Handler) ServeHTTP(w http.ResponseWriter, r *http.Request) {
 			signing.WriteError(out, r.URL.Path, p)
 			return
 		}
+		if caller.Token != nil && caller.Token.Tenant == "" { // tenants must not crowd out the platform
+			h.replica.RecordTokenUse(caller.ID, h.now().Unix())
+		}
 		header.Del("Connection")
 		defer listen.MarkAuthenticated(r, caller.FairQueueBucket(), caller.SetupLink != nil)()
 	}

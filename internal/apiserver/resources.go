@@ -79,6 +79,7 @@ func (h *Handler) registerResources(c *Config) {
 		},
 		&tokens.API{
 			Writer: w, Now: c.Now,
+			MemberStatus:        c.Members.Status,
 			OnAdminTokenCreated: h.tokenMetrics.adminTokensCreated.Inc,
 		},
 		h.status, h.metrics,

@@ -121,7 +121,14 @@ func (s *session) buildZoneFiles() (map[string][]byte, error) {
 // them with a temporary signer token, so that the nodes log the access as they do for a mail
 // server.
 func (s *session) exportKeys(dir string) (domains int, err error) {
-	created, err := s.api.AddToken(s.Ctx, api.AddTokenRequest{
+	config := s.config
+	config.ConfirmOptions = nil // the token will just have been used, but must be revoked without a question
+	client, err := api.NewClient(config)
+	if err != nil {
+		return 0, err
+	}
+	defer client.Close()
+	created, err := client.AddToken(s.Ctx, api.AddTokenRequest{
 		Role:         "signer",
 		EnforcesFrom: true,
 		Note:         "authd export",
@@ -130,8 +137,7 @@ func (s *session) exportKeys(dir string) (domains int, err error) {
 	if err != nil {
 		return 0, err
 	}
-	defer func() { err = errors.Join(err, s.api.RevokeToken(context.WithoutCancel(s.Ctx), created.Details.ID)) }()
-	config := s.config
+	defer func() { err = errors.Join(err, client.RevokeToken(context.WithoutCancel(s.Ctx), created.Details.ID)) }()
 	config.Token = string(created.Secret)
 	return agent.Export(s.Ctx, config, dir)
 }

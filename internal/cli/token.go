@@ -147,6 +147,9 @@ func (tokenRevokeCmd) Help() string {
 	return `Keys that were fetched with the token remain valid. If it was stolen, use
 "authd token revoke-compromised".
 
+The command asks first if the token is in use: if a node has seen it within 26 hours or, for an agent's
+token, within two minutes. A node forgets that when it restarts.
+
     authd token revoke 3f9a0c12
 `
 }

@@ -79,7 +79,7 @@ func TestInstallGuideLeadsToSignedMail(t *testing.T) {
 	env.checkResumeKeepsChoices()
 
 	// Resuming an installation must not bring back an agent that was retired.
-	env.runOnMachine(`set -- $(authd token list | grep "agent on node-1"); authd token revoke $1
+	env.runOnMachine(`set -- $(authd token list | grep "agent on node-1"); authd token revoke $1 --yes
 rm /etc/authd-dns-agent/*; touch /var/lib/authd-dns/installing
 authd init --no-wait | grep 'is serving DNS'
 ` + hasNoAgentScript)

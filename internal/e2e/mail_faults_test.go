@@ -131,7 +131,7 @@ func (m *mailLab) replaceAgentTokens() {
 	for _, s := range m.senders {
 		old := s.agentTokenID
 		s.replaceAgentToken()
-		m.mustRunCLI("token", "revoke", old)
+		m.mustRunCLI("token", "revoke", "--yes", old)
 	}
 	m.sendFromAllCustomers()
 }
@@ -176,7 +176,7 @@ func (m *mailLab) checkRevokedTokensDeferMail() {
 	m.Helper()
 	m.waitForAllMail()
 	for _, s := range m.senders {
-		m.mustRunCLI("token", "revoke", s.agentTokenID)
+		m.mustRunCLI("token", "revoke", "--yes", s.agentTokenID)
 	}
 	const noKeys = "! find /var/lib/authd-dns-agent* -name '*.pem' -o -name '*.sealed' ! -name 'news.*' | grep ."
 	for _, s := range m.senders {

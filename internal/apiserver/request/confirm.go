@@ -69,6 +69,9 @@ func (wr *Writer) requireConfirmation(req *Request, commands []state.Command) (w
 	st := wr.Replica.State()
 	after, results := stateAfter(st, req.Caller.Actor(""), commands)
 	effects := wr.PredictEffects(st, after, commands)
+	if req.Consequences != nil {
+		effects.Consequences = append(effects.Consequences, req.Consequences()...)
+	}
 	warnings = slices.Concat(effects.Consequences, effects.Warnings)
 	switch threshold := *req.confirmThreshold; {
 	case threshold == api.AlwaysConfirm:

@@ -15,6 +15,10 @@ import (
 // A Request holds the data that handlers need about an API request. It is stored in the request's
 // context.
 type Request struct {
+	// Consequences, if a handler sets it, adds those of [Effects] that the state cannot show. It is called
+	// only if the caller wants to confirm them.
+	Consequences func() []string
+
 	Caller         Identity
 	State          state.State // the state when the request arrived, or when Edit retried it
 	writer         http.ResponseWriter

@@ -3,6 +3,7 @@ package servertest
 import (
 	"context"
 	"crypto/sha256"
+	"maps"
 	"slices"
 	"time"
 
@@ -25,6 +26,20 @@ func (r *Replica) RecordSigner(c cluster.SignerContact) {
 		list = append(list, c)
 	}
 	r.Members[0].Signers = list
+}
+
+// RecordTokenUse adds the use to the status of the first member, if there is one.
+func (r *Replica) RecordTokenUse(id string, at int64) {
+	r.Mutex.Lock()
+	defer r.Mutex.Unlock()
+	if len(r.Members) == 0 || r.Members[0].TokenUses[id] == at {
+		return
+	}
+	uses := make(map[string]int64)
+	maps.Copy(uses, r.Members[0].TokenUses)
+	uses[id] = at
+	r.Members = slices.Clone(r.Members)
+	r.Members[0].TokenUses = uses
 }
 
 // CatchUp fails if r.Lag is set.

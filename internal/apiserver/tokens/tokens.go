@@ -9,12 +9,14 @@ import (
 	"crypto/sha256"
 	"encoding/base64"
 	"encoding/hex"
+	"fmt"
 	"net/http"
 	"net/netip"
 	"strings"
 	"time"
 
 	"authd/api"
+	"authd/cluster"
 	"authd/cluster/state"
 	"authd/cluster/state/accounts"
 	"authd/cluster/state/apply"
@@ -33,7 +35,8 @@ const secretPrefix = "authd_"
 // An API serves the operations for access tokens. Its fields are its dependencies.
 type API struct {
 	*request.Writer
-	Now func() time.Time
+	Now          func() time.Time
+	MemberStatus func(context.Context) []cluster.MemberStatus
 	// OnAdminTokenCreated is called for each new admin token, except for those issued for a console
 	// login.
 	OnAdminTokenCreated func()
@@ -66,8 +69,42 @@ func (a *API) revoke(ctx context.Context, in *struct {
 	request.WaitParam
 	request.ReasonParam
 }) (*struct{}, error) {
+	request.FromContext(ctx).Consequences = func() []string { return a.describeUse(ctx, in.ID) }
 	_, err := a.Write(ctx, in.WaitParam, in.Reason, accounts.RevokeAccessToken{ID: in.ID})
 	return nil, err
+}
+
+// maxAgentSilence is how long after its last request an agent's token counts as in use. A running
+// agent asks several times a minute.
+const maxAgentSilence = 2 * time.Minute
+
+// describeUse returns the consequence of revoking the token id if any node has seen it in use. The
+// caller knows that its own token is.
+func (a *API) describeUse(ctx context.Context, id string) []string {
+	req := request.FromContext(ctx)
+	t, ok := req.State.Accounts().Token(id)
+	if !ok || id == req.Caller.ID || t.IsExpired(a.Now().Unix()) {
+		return nil
+	}
+	var usedAt int64
+	for _, m := range a.MemberStatus(ctx) {
+		usedAt = max(usedAt, m.TokenUses[id])
+		for _, c := range m.Signers { // which also cover tenants' tokens, and agents whose node has died
+			if c.TokenID == id {
+				usedAt = max(usedAt, c.LastRequestAt)
+			}
+		}
+	}
+	idle := max(0, a.Now().Sub(time.Unix(usedAt, 0)).Truncate(time.Second))
+	if idle > cluster.TokenUseRetention || t.Polls && idle > maxAgentSilence {
+		return nil
+	}
+	effect := "Requests with it will fail"
+	if t.Role == accounts.RoleSigner {
+		effect = "A mail server that still has it will defer all mail"
+	}
+	const format = "token_in_use: %s token %s (%s) was last used %v ago. %s, and a token cannot be restored"
+	return []string{fmt.Sprintf(format, t.Role, id, cmp.Or(t.Note, "no note"), idle, effect)}
 }
 
 type secretOutput struct{ Body api.CreatedToken }
