@@ -80,6 +80,8 @@ const (
 	minManyDomains = 10
 	// maxSuspensionAge is how long a suspension may be a mistake. Older ones accumulate for ever.
 	maxSuspensionAge = 24 * time.Hour
+	// maxZoneOutage is how long the loss of an additional platform zone pages.
+	maxZoneOutage = 7 * 24 * time.Hour
 	// maxCountedDomains limits a scan, because every scrape of the metrics lists the issues.
 	maxCountedDomains = 1000
 	// maxDetails limits the names in a message, and the messages in an issue.
@@ -247,9 +249,22 @@ func (l *issueList) addNodeReports() {
 			}
 			i := l.add(r.Kind, r.Subject, "%s", r.Message)
 			i.Since = request.UnixTimeOrNil(r.Since)
-			pageIf(i, r.BreaksMail)
+			pageIf(i, r.BreaksMail && !(r.Kind == api.IssueDelegationWrong && l.isLostZone(r.Subject)))
 		}
 	}
+}
+
+// isLostZone reports whether the platform has done without the zone apex for so long that it will
+// probably not return. It cannot be deleted while any customer's record points to it. No platform can
+// do without its first zone, which serves the SPF includes.
+func (f *facts) isLostZone(apex string) bool {
+	first, _ := f.st.PlatformConfig().FirstZone()
+	for z := range f.st.PlatformConfig().AllZones() {
+		if z.Apex.Host() == apex && z != first && z.UnresolvableSince != 0 {
+			return f.now.Sub(time.Unix(z.UnresolvableSince, 0)) > maxZoneOutage
+		}
+	}
+	return false
 }
 
 // describeIsolation returns what a node without a leader can tell about the others, or "".

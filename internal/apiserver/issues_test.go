@@ -12,6 +12,7 @@ import (
 	"authd/cluster"
 	"authd/cluster/state"
 	"authd/cluster/state/accounts"
+	"authd/cluster/state/platform"
 	"authd/internal/apiserver"
 	"authd/internal/apiserver/servertest"
 )
@@ -170,6 +171,20 @@ func TestBackupMustExistAndUseCurrentKEK(t *testing.T) {
 	env.wantIssues()
 	env.MustApply(state.SetKEK{Version: 2})
 	env.wantIssues("warning backup_overdue")
+}
+
+func TestOnlyFirstZonePagesForEver(t *testing.T) {
+	env := newTestEnv(t)
+	env.MustApply(platform.PutZone{Apex: servertest.MustName("second.test"), Contact: servertest.MustName("dns.p-dns.test")})
+	for _, apex := range []string{"p-dns.test", "second.test"} {
+		env.MustApply(platform.RecordZoneStatus{Apex: servertest.MustName(apex), Unresolvable: true})
+		issue := cluster.Issue{Kind: api.IssueDelegationWrong, Subject: apex, Message: "it has expired", BreaksMail: true}
+		env.Members[0].Issues = append(env.Members[0].Issues, issue)
+	}
+	env.AdvanceTime(6 * 24 * time.Hour)
+	env.wantIssues("critical delegation_wrong p-dns.test", "critical delegation_wrong second.test")
+	env.AdvanceTime(2 * 24 * time.Hour)
+	env.wantIssues("critical delegation_wrong p-dns.test", "warning delegation_wrong second.test")
 }
 
 func TestMailServersThatShareToken(t *testing.T) {
