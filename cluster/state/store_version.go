@@ -66,7 +66,7 @@ func (v StorageVersion) Check() error {
 	if v.Number == firstReleaseStorageVersion {
 		return fmt.Errorf("%w: this program can restore a backup of v0.9.0, but cannot run on its data. "+
 			"Install v0.9.0 again, start it, and save a backup. Then restore that backup "+
-			`with this release: see "Restore on a new machine" in docs/how-to/runbook.md`, ErrIncompatibleRelease)
+			`with this release: see "Restore on a new machine" in docs/how-to/recovery.md`, ErrIncompatibleRelease)
 	}
 	if v.Number <= MaxStorageVersion {
 		return nil

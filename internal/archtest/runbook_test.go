@@ -1,6 +1,7 @@
 package archtest
 
 import (
+	"bytes"
 	"errors"
 	"os"
 	"path/filepath"
@@ -11,15 +12,54 @@ import (
 	"authd/internal/cli"
 )
 
+// readRunbook returns all parts of the runbook.
+func readRunbook(t *testing.T) (text []byte) {
+	t.Helper()
+	for _, name := range []string{"runbook", "theft", "recovery"} {
+		page, err := os.ReadFile("../../docs/how-to/" + name + ".md")
+		if err != nil {
+			t.Fatal(err)
+		}
+		text = append(append(text, page...), '\n')
+	}
+	return text
+}
+
+// A message, comment or test that names a section of the runbook must name the part that has it.
+// Some of those tests run only under systemd.
+func TestSourceNamesRightPartOfRunbook(t *testing.T) {
+	const part = `(?P<part>runbook|theft|recovery)`
+	for _, pattern := range []*regexp.Regexp{
+		regexp.MustCompile(`"(?P<title>[A-Z][\w\s]+)\\?" in docs/how-to/` + part),
+		regexp.MustCompile(part + `Path, "[#]+ (?P<title>[^"]+)"`),
+	} {
+		found := 0
+		for _, s := range parsedSources(t) {
+			if !bytes.Contains(s.text, []byte(" in docs/how-to/")) && !bytes.Contains(s.text, []byte(`Path, "##`)) {
+				continue
+			}
+			for _, m := range pattern.FindAllStringSubmatch(string(s.text), -1) {
+				found++
+				name := m[pattern.SubexpIndex("part")] + ".md"
+				title := strings.Join(strings.Fields(m[pattern.SubexpIndex("title")]), " ")
+				page, err := os.ReadFile("../../docs/how-to/" + name)
+				if !bytes.Contains(page, []byte("# "+title+"\n")) {
+					t.Errorf("%s: %s has no section %q (error: %v)", s.name, name, title, err)
+				}
+			}
+		}
+		if found == 0 {
+			t.Errorf("no source matches %s", pattern)
+		}
+	}
+}
+
 // Every authd command line in the runbook, whether in a code block or in backquotes, must parse.
 func TestRunbookCommandsParse(t *testing.T) {
 	if testing.Short() {
 		t.Skip("skipping slow test in short mode")
 	}
-	text, err := os.ReadFile("../../docs/how-to/runbook.md")
-	if err != nil {
-		t.Fatal(err)
-	}
+	text := readRunbook(t)
 	file := t.TempDir() + "/x.snapshot"
 	if err := os.WriteFile(file, nil, 0o600); err != nil {
 		t.Fatal(err)
@@ -58,10 +98,7 @@ func TestRunbookCommandsParse(t *testing.T) {
 
 // Every metric that the runbook mentions must exist.
 func TestRunbookMetricsExist(t *testing.T) {
-	text, err := os.ReadFile("../../docs/how-to/runbook.md")
-	if err != nil {
-		t.Fatal(err)
-	}
+	text := readRunbook(t)
 	source := readMetricsSource(t)
 	names := regexp.MustCompile(`authd_([a-z_]+)`).FindAllStringSubmatch(string(text), -1)
 	if len(names) == 0 {
@@ -76,10 +113,7 @@ func TestRunbookMetricsExist(t *testing.T) {
 
 // Every message that the runbook quotes must appear in the program's source.
 func TestRunbookQuotesAppearInSource(t *testing.T) {
-	text, err := os.ReadFile("../../docs/how-to/runbook.md")
-	if err != nil {
-		t.Fatal(err)
-	}
+	text := readRunbook(t)
 	var program strings.Builder
 	for _, s := range parsedSources(t) {
 		if !s.isTest {

@@ -452,7 +452,7 @@ Create the new cluster with the old key-encryption key (the file kek). That key 
 owner of each ID, so a tenant cannot gain a domain by copying another tenant's records. If the key
 is also lost, add --skip-ownership-check. The command then skips and lists all domains that share an ID.
 
-First restore your brand, name servers, zones and pools, as described in docs/how-to/runbook.md. If a
+First restore your brand, name servers, zones and pools, as described in docs/how-to/recovery.md. If a
 customer's records depend on a missing zone or name server, the command reports it and makes no
 changes.
 

@@ -483,6 +483,6 @@ func (ps *platformSetup) moveLostNameServers() error {
 		}
 	}
 	_, err = fmt.Fprintf(ps.Stdout, "The name servers now use %s. SPF and MX records are unchanged.\n"+
-		"To resume mail, continue with \"Restore on a new machine\" in docs/how-to/runbook.md.\n", ps.publicAddr)
+		"To resume mail, continue with \"Restore on a new machine\" in docs/how-to/recovery.md.\n", ps.publicAddr)
 	return err
 }

@@ -27,7 +27,7 @@ func TestDataOfFirstReleaseIsRefused(t *testing.T) {
 			t.Fatal(err)
 		}
 	}
-	runbook, err := os.ReadFile("../../docs/how-to/runbook.md")
+	runbook, err := os.ReadFile("../../docs/how-to/recovery.md")
 	check(err)
 	if !bytes.Contains(runbook, []byte("\n### "+procedure+"\n")) {
 		t.Errorf("the runbook has no section %q", procedure)

@@ -7,11 +7,16 @@ import (
 	"testing"
 )
 
-const runbookPath = "../../docs/how-to/runbook.md"
+// The parts of the runbook.
+const (
+	runbookPath  = "../../docs/how-to/runbook.md"
+	theftPath    = "../../docs/how-to/theft.md"
+	recoveryPath = "../../docs/how-to/recovery.md"
+)
 
 // TestGrowGuideAndRestoreOnNewMachine follows docs/how-to/install.md: it extends one machine to
 // three, with the packaged firewall rules, and saves backups on the second. Then it stops all three
-// and restores the backup on a fourth machine, following docs/how-to/runbook.md.
+// and restores the backup on a fourth machine, following docs/how-to/recovery.md.
 func TestGrowGuideAndRestoreOnNewMachine(t *testing.T) {
 	requireMailServers(t)
 	l := enterLab(t)
@@ -111,7 +116,7 @@ func (env *freshHostEnv) restoreOnNewMachine(backupHost string, nodes ...string)
 	env.address = "192.0.2.14"
 	env.runOnMachine("apt-get install -y /root/*_amd64.deb")
 	run := func(heading string) (printed string) {
-		for _, line := range commandsInSection(env.lab, runbookPath, heading) {
+		for _, line := range commandsInSection(env.lab, recoveryPath, heading) {
 			printed, _ = env.runTranscriptCommand(transcriptCommand{"AUTHD_YES=true " + line, "…"})
 		}
 		return printed

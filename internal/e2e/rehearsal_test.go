@@ -238,7 +238,7 @@ func (r *rehearsal) stealKeys() map[*customer]forgery {
 	return forgeries
 }
 
-// revokeStolenToken follows "A key was stolen" in docs/how-to/runbook.md. Mail must be deferred until
+// revokeStolenToken follows "A key was stolen" in docs/how-to/theft.md. Mail must be deferred until
 // the mail server has a new token.
 func (r *rehearsal) revokeStolenToken() {
 	r.Helper()

@@ -66,10 +66,10 @@ curl -sSf --aws-sigv4 aws:amz:us-east-1:s3 --user "owner:of the store" --upload-
 }
 
 // runbookCommandBlocks returns the indented code blocks between title and the next heading in
-// docs/how-to/runbook.md.
+// docs/how-to/recovery.md.
 func runbookCommandBlocks(t *testing.T, title string) (blocks []string) {
 	t.Helper()
-	page, err := os.ReadFile("../../docs/how-to/runbook.md")
+	page, err := os.ReadFile(recoveryPath)
 	if err != nil {
 		t.Fatal(err)
 	}
@@ -155,7 +155,7 @@ dig +short @` + address + ` send.customer.test MX; dig +short @` + address + ` s
 		t.Fatalf("%s: %v\n%s", upload, err, out)
 	}
 	i.runOnNode("192.0.2.14", "apt-get install -y /root/authd-dns.deb")
-	restore := commandsInSection(l, runbookPath, "#### 2. Restore the backup")[0]
+	restore := commandsInSection(l, recoveryPath, "#### 2. Restore the backup")[0]
 	i.runOnNode("192.0.2.14", restore+" --no-wait", "2 domains, 1 tenant", "are active again", "ns1.p-dns.test.")
 
 	if after := answers("192.0.2.14"); after != before {

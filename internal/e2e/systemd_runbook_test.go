@@ -118,7 +118,7 @@ func (d *disasterLab) awaitSeries(query string, n int) {
 // stealKeys runs each case of "A key was stolen".
 func (d *disasterLab) stealKeys() {
 	stolen := d.checkMail()
-	p := d.openProcedure(runbookPath, "### The key of one domain")
+	p := d.openProcedure(theftPath, "### The key of one domain")
 	rotate, rotateShared := p.next("start-emergency "+delegatedCustomer), p.next("--all-holders")
 	d.step(machine1, rotate)
 	d.step(machine2, strings.ReplaceAll(rotate, delegatedCustomer, cnameCustomer))
@@ -126,7 +126,7 @@ func (d *disasterLab) stealKeys() {
 
 	stolen = d.checkMail()
 	d.shell(machine1, "authd token add --role signer --enforces-from --note mx-2 --save second.token")
-	p = d.openProcedure(runbookPath, "### A mail server or its token",
+	p = d.openProcedure(theftPath, "### A mail server or its token",
 		exampleTokenID, d.tokenID(machine1, "mx-1"), "7d41e6b09c2a35f8", d.tokenID(machine1, "mx-2"))
 	d.step(machine1, p.next("--dry-run"))
 	d.isMailHeld = true
@@ -139,7 +139,7 @@ func (d *disasterLab) stealKeys() {
 	d.shell(machine1, `authd token add --role admin --note stolen --save admin.token
 AUTHD_ADDR=https://127.0.0.1:8301 AUTHD_CA_FILE=/etc/authd-dns/ca.pem AUTHD_TOKEN_FILE=admin.token \
     authd token add --role signer --enforces-from --note thief --save thief.token`)
-	p = d.openProcedure(runbookPath, "### An admin token",
+	p = d.openProcedure(theftPath, "### An admin token",
 		exampleTokenID, d.tokenID(machine1, "stolen"), "2027-01-31T08:00:00Z", time.Now().UTC().Format(time.RFC3339))
 	d.checkOutput(d.step(machine1, p.next("--dry-run")), "thief")
 	d.step(machine1, p.next("--created-since")+"authd token list >tokens; ! grep -E 'stolen|thief' tokens")
@@ -161,7 +161,7 @@ func (d *disasterLab) tokenID(node, note string) string {
 
 func (d *disasterLab) replaceSignerToken(node string) {
 	d.Helper()
-	p := d.openProcedure(runbookPath, "### Replace a mail server's token")
+	p := d.openProcedure(theftPath, "### Replace a mail server's token")
 	d.shell(node, p.next("authd token add"))
 	d.copyFiles(node, mailMachine, "signer.token", "/etc/authd-dns/ca.pem")
 	d.step(mailMachine, p.next("authd agent check"))
@@ -199,7 +199,7 @@ func (d *disasterLab) checkKeysAreRevoked(stolen map[string]receivedMessage) {
 
 func (d *disasterLab) compromiseNode() {
 	stolen := d.checkMail()
-	p := d.openProcedure(runbookPath, "## A node was compromised")
+	p := d.openProcedure(theftPath, "## A node was compromised")
 	stop := p.next("systemctl stop")
 	for _, address := range []string{machine3, machine2, machine1} {
 		d.step(address, stop)
@@ -229,7 +229,7 @@ func (d *disasterLab) checkOutput(out, want string) {
 // tellClients gives the mail server the addresses of three nodes.
 func (d *disasterLab) tellClients(first, second, third string) {
 	d.Helper()
-	p := d.openProcedure(runbookPath, "### Tell the clients about new nodes", machine1, first, machine3, second, machine5, third)
+	p := d.openProcedure(recoveryPath, "### Tell the clients about new nodes", machine1, first, machine3, second, machine5, third)
 	d.step(mailMachine, p.next("agent.toml"))
 }
 
@@ -246,7 +246,7 @@ func (d *disasterLab) growFrom(node string) (nodes []string) {
 
 func (d *disasterLab) loseNode() {
 	d.cutPower(machine2)
-	p := d.openProcedure(runbookPath, "## A node is lost")
+	p := d.openProcedure(recoveryPath, "## A node is lost")
 	d.updateRegistrar(d.step(machine1, p.next("authd nameserver set")))
 	d.addMachine(machine5)
 	d.join(machine5, d.step(machine1, p.next("authd node add")))
@@ -258,7 +258,7 @@ func (d *disasterLab) loseNode() {
 func (d *disasterLab) loseQuorum() {
 	d.cutPower(machine2)
 	d.cutPower(machine3)
-	p := d.openProcedure(runbookPath, "## Quorum is lost")
+	p := d.openProcedure(recoveryPath, "## Quorum is lost")
 	d.step(machine1, "exec <<<node-1\n"+p.next("authd node recover"))
 	d.updateRegistrar(d.step(machine1, p.next("authd nameserver set")))
 	d.growAndCheck(machine1)
@@ -273,7 +273,7 @@ func (d *disasterLab) growAndCheck(node string) {
 }
 
 func (d *disasterLab) moveNode() {
-	p := d.openProcedure(runbookPath, "## A node moves to another address")
+	p := d.openProcedure(recoveryPath, "## A node moves to another address")
 	d.addMachine(machine5)
 	d.join(machine5, d.step(machine1, p.next("authd node add")))
 	d.updateRegistrar(d.step(machine1, p.next("authd nameserver set")+"authd zone check"))
@@ -300,7 +300,7 @@ func (d *disasterLab) restore() {
 	d.saveBackupAndRotate()
 	d.step(machine1, "authd record set mistake.p.acme.example TXT oops")
 	d.copyFiles(machine1, machine2, "last.snapshot", "authd-recovery.key")
-	d.checkOutput(d.step(machine2, d.openProcedure(runbookPath, "### Restore").next("authd backup restore")), "restored")
+	d.checkOutput(d.step(machine2, d.openProcedure(recoveryPath, "### Restore").next("authd backup restore")), "restored")
 	d.shell(machine2, "authd record list p.acme.example >records; ! grep mistake records")
 	d.checkPlatform(machine1, machine2, machine3)
 }
@@ -332,7 +332,7 @@ func (d *disasterLab) checkMessage(node, command string) {
 
 func (d *disasterLab) restoreAfterLosingNodes() {
 	d.saveBackupAndRotate()
-	p := d.openProcedure(runbookPath, "### Restore on a new machine")
+	p := d.openProcedure(recoveryPath, "### Restore on a new machine")
 	d.loseAllNodes(p.next("systemctl stop"))
 	d.copyFiles(machine1, machine4, "last.snapshot")
 	d.checkOutput(d.step(machine4, p.next("authd init --restore")), " is correct")
@@ -344,7 +344,7 @@ func (d *disasterLab) restoreAfterLosingNodes() {
 }
 
 func (d *disasterLab) loseEverything() {
-	p := d.openProcedure(runbookPath, "### Everything is lost",
+	p := d.openProcedure(recoveryPath, "### Everything is lost",
 		"default,customer.example", "default,"+delegatedCustomer)
 	d.loseAllNodes(p.next("systemctl stop"))
 	d.step(machine4, p.next("authd init"))

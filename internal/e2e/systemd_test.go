@@ -41,7 +41,7 @@ func TestPackageUnderSystemd(t *testing.T) {
 	env.checkReinstallation()
 
 	// The second node moves, and the third machine dies and is replaced.
-	move := commandsInSection(l, runbookPath, "## A node moves to another address")
+	move := commandsInSection(l, recoveryPath, "## A node moves to another address")
 	env.joinNewMachine("192.0.2.15", move[0])
 	env.runOnMachine(move[1])
 	env.publishAtDNSProvider("ns2.p.acme.example. A 192.0.2.15\n")
@@ -53,7 +53,7 @@ func TestPackageUnderSystemd(t *testing.T) {
 	env.joinNewMachine("192.0.2.16", "authd node add 192.0.2.16")
 	env.runTranscriptCommand(transcriptCommand{"authd node delete node-3", "…node-3 deleted…"})
 	env.waitForThreeHealthyVoters()
-	tell := commandsInSection(l, runbookPath, "### Tell the clients about new nodes")
+	tell := commandsInSection(l, recoveryPath, "### Tell the clients about new nodes")
 	env.runOnMachine(strings.ReplaceAll(strings.Join(tell, "\n"), "192.0.2.13", "192.0.2.16"))
 	env.checkMailIsSigned()
 
@@ -66,7 +66,7 @@ func TestPackageUnderSystemd(t *testing.T) {
 // recoverFromCompromise follows the runbook on the current machine, and joins the others again. It
 // returns the last command instead of running it, because new DKIM keys wait for caches to expire.
 func (env *freshHostEnv) recoverFromCompromise(others ...string) (rotate string) {
-	commands := commandsInSection(env.lab, runbookPath, "### 1. Recover one node")
+	commands := commandsInSection(env.lab, theftPath, "### 1. Recover one node")
 	stop, rebuild, start := commands[0], commands[1], commands[2]
 	for _, address := range others {
 		env.on(address).runOnMachine(stop)
@@ -78,11 +78,11 @@ func (env *freshHostEnv) recoverFromCompromise(others ...string) (rotate string)
 		env.on(address).runOnMachine(hasNoAgentScript)
 	}
 	env.waitForThreeHealthyVoters()
-	replace := strings.Join(commandsInSection(env.lab, runbookPath, "### Replace a mail server's token"), "\n")
+	replace := strings.Join(commandsInSection(env.lab, theftPath, "### Replace a mail server's token"), "\n")
 	env.runOnMachine("cd /root; cp /etc/authd-dns/ca.pem .\n" + strings.ReplaceAll(replace, "192.0.2.25", env.address))
-	env.runOnMachine(strings.Join(commandsInSection(env.lab, runbookPath, "### 4. Replace the other credentials"), "\n"))
+	env.runOnMachine(strings.Join(commandsInSection(env.lab, theftPath, "### 4. Replace the other credentials"), "\n"))
 	env.checkMailIsSigned()
-	return commandsInSection(env.lab, runbookPath, "### 5. Rotate all keys")[0]
+	return commandsInSection(env.lab, theftPath, "### 5. Rotate all keys")[0]
 }
 
 // on returns a copy of env whose current machine has the given address.

@@ -191,7 +191,7 @@ It ends all access tokens, sessions and setup links, and deletes the public cert
 Domain Connect key. If it is interrupted, run it again.
 
 The intruder can sign mail until you have also rotated the DKIM keys. For all steps, see "A node was
-compromised" in docs/how-to/runbook.md.
+compromised" in docs/how-to/theft.md.
 
     systemctl stop authd-dns
     authd node recover-compromised
@@ -234,7 +234,7 @@ func (c *RecoverCompromisedCmd) Run(env *cmdenv.Env) error {
 		}
 		_, err = fmt.Fprintf(env.Stdout, `Copy %s to a safe place. Keep all previous recovery files permanently: only
 they may have the keys that decrypt older backups and prove who owns each domain.
-The stolen DKIM keys still work. Start %s, and continue with "A node was compromised" in docs/how-to/runbook.md.
+The stolen DKIM keys still work. Start %s, and continue with "A node was compromised" in docs/how-to/theft.md.
 `, c.RecoveryFile, config.ID)
 		return err
 	})

@@ -266,7 +266,7 @@ func describeOtherAccess(t *accounts.AccessToken) string {
 		return "Token " + t.ID + " could add setup links." + review
 	case accounts.RoleBackup:
 		return "Token " + t.ID + " could download backups. If the key-encryption key was stolen too, see " +
-			`"A node was compromised" in docs/how-to/runbook.md.`
+			`"A node was compromised" in docs/how-to/theft.md.`
 	}
 	return ""
 }
