@@ -244,7 +244,7 @@ type NewDomain struct {
 
 // ChosenHosts holds the names that a customer in CNAME mode wants instead of generated ones.
 type ChosenHosts struct {
-	ReturnPathDomain string `json:"return_path_domain,omitempty" maxLength:"1024" example:"bounces.customer.example" doc:"Name of the bounce host, exactly one label below the domain. Only for CNAME mode. It is generated if omitted, and never changes."`
+	ReturnPathDomain string `json:"return_path_domain,omitempty" maxLength:"1024" example:"bounces.customer.example" doc:"Name of the bounce host, exactly one label below the domain. Only for CNAME mode. A new domain gets a generated one if it is omitted. It cannot change once it was found or imported."`
 	TrackingDomain   string `json:"tracking_domain,omitempty" maxLength:"1024" example:"links.customer.example" doc:"Name of the host for tracked links, with the same rules as return_path_domain."`
 }
 
@@ -313,6 +313,13 @@ func (c *Client) SetFromDomains(
 ) (Domain, error) {
 	path := v1Path("domains", domain, "from-domains")
 	return doWrite[Domain](ctx, c, http.MethodPut, path, FromDomains{names}, options)
+}
+
+// ChooseHosts renames a domain's bounce or link host, unless that was ever found, or was imported.
+func (c *Client) ChooseHosts(
+	ctx context.Context, domain string, hosts ChosenHosts, options ...RequestOption,
+) (Domain, error) {
+	return doWrite[Domain](ctx, c, http.MethodPatch, v1Path("domains", domain, "hosts"), hosts, options)
 }
 
 // A DomainFilter selects domains for a list. Fields with zero values are ignored.

@@ -124,6 +124,7 @@ type Domain struct {
 	// isUnused is set while the domain is a claim that was not imported, and none of its records was
 	// ever found. v0.9.0 did not store that, so its domains count as used.
 	isUnused bool
+	hosts    [len(hostSubjects)]hostState `since:"3"`
 }
 
 // clone returns a copy of d whose fields, rings and requests may be modified. Its other slices must

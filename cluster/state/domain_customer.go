@@ -131,7 +131,7 @@ func (st State) checkChosenHost(d *Domain, field, label, sibling string) *apply.
 		isAtHost := func(s zone.RRset) bool { return s.Owner == host }
 		isTaken := other.Name == host || other.ReturnPathDomain() == host || other.TrackingDomain() == host ||
 			slices.ContainsFunc(other.Records, isAtHost)
-		if isTaken && other.State == DomainVerified {
+		if isTaken && other.ID != d.ID && other.State == DomainVerified {
 			return domainConflict(other.ID, field,
 				"domain %s already uses %s: choose another name", other.ID, apply.QuoteName(host))
 		}

@@ -315,6 +315,7 @@ func (w *writer) assess(old, d *Domain) {
 		_, isPresent := d.health.Present(item.Subject)
 		return !isFromName && isPresent || d.health.CopyAt(item.Subject) != 0
 	})
+	w.trackHosts(old, d)
 	c := healthChange{old, d}
 	if c.changesOwnership() || old.Problems().Differs(d.Problems()) || w.changesDeferral(old, d) {
 		w.healthChanges = append(w.healthChanges, c)
@@ -464,6 +465,9 @@ func (d *Domain) checkBasis() uint64 {
 	var names []byte
 	for _, r := range d.CustomerRecords() {
 		names = append(append(names, r.Owner...), r.Target...)
+		if d.RequiresCNAME(r.Subject) { // The host may have been renamed, and renamed back.
+			names = append(names, r.Type...)
+		}
 	}
 	for _, from := range d.FromNames {
 		names = append(names, from...)

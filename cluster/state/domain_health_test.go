@@ -109,6 +109,9 @@ func TestHealthAfterRandomCommands(t *testing.T) {
 		if g.oneIn("verification", 2) {
 			apply(Entry{At: startTime, Command: SetSettings{Settings: Settings{ClusterID: "test", Brand: "acme"}}})
 		}
+		if g.oneIn("newest version", 2) {
+			apply(Entry{At: startTime, Command: SetStorageVersion{StorageVersion{Number: MaxStorageVersion}}})
+		}
 		for range 150 {
 			apply(g.entry(st))
 			for st.IsRescheduling() {

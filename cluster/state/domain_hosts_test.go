@@ -1,10 +1,17 @@
 package state
 
 import (
+	"bytes"
+	"fmt"
+	"math/rand/v2"
 	"testing"
 
+	"authd/cluster/state/accounts"
+	"authd/cluster/state/apply"
 	"authd/cluster/state/health"
 	"authd/cluster/state/platform"
+	"authd/internal/testseed"
+	"authd/zone"
 )
 
 func TestCopiedHostCount(t *testing.T) {
@@ -34,5 +41,188 @@ func TestCopiedHostCount(t *testing.T) {
 		if got != step.want {
 			t.Errorf("counts after step %d (%T) = %v, want %v", i, step.command, got, step.want)
 		}
+	}
+}
+
+func newFixtureForChoosingHosts(t *testing.T) *fixture {
+	f := newFixtureRequiringVerification(t)
+	f.mustApply(SetStorageVersion{StorageVersion{Number: 3}})
+	return f
+}
+
+func putPoolWithLinks(hasLinks bool) Command {
+	spec := testPoolSpec()
+	if !hasLinks {
+		spec.TrackingAddresses = nil
+	}
+	return platform.PutPool{ID: "default", Spec: spec}
+}
+
+// restoreAndSweep restores a backup that may have an older storage version. The invariants hold only
+// after the sweep, which converts the answers of its claims.
+func (f *fixture) restoreAndSweep(backup State) {
+	f.t.Helper()
+	restore, err := PrepareRestore(bytes.NewReader(mustSnapshot(f.t, backup)), f.st, f.now, true)
+	if err != nil {
+		f.t.Fatal(err)
+	}
+	for f.st, _ = restore.Finish(f.st); f.st.IsRescheduling(); {
+		f.mustApply(Reschedule{})
+	}
+	f.checkInvariants()
+}
+
+// Whatever else happens to a domain, a host can be renamed exactly until a check has found it, and
+// nothing else changes its name. The model knows only what the checks have reported.
+func TestHostsCanBeRenamedUntilFound(t *testing.T) {
+	const good, bad = health.Good, health.Bad
+	id := testID(1)
+	outcomes := map[bool]int{}
+	first := testseed.Get(t, 0)
+	for seed := first; seed < first+testseed.Size[uint64](60, 1000); seed++ {
+		r := rand.New(rand.NewPCG(seed, 0))
+		f := newFixtureRequiringVerification(t)
+		add := newAddDomain(id, "customer.test", zone.ModeCNAME, "acme")
+		add.Keys = nil
+		labels := [2]string{"rp", "go"}
+		add.CustomerNames = CustomerNames{Bounce: labels[0], Tracking: labels[1]}
+		isRaised := r.IntN(2) == 0
+		if isRaised {
+			f.mustApply(SetStorageVersion{StorageVersion{Number: 3}})
+		}
+		f.mustApply(add)
+		backup := f.st
+		var wasFound, wasRenamed [2]bool
+		for step := range 30 {
+			d := f.domain(id)
+			switch n := r.IntN(16); n {
+			case 0, 1, 2:
+				key := []health.Result{good, bad}[r.IntN(2)]
+				hosts := [2]health.Result{bad, bad}
+				if i := r.IntN(4); i < 2 && isRaised {
+					hosts[i] = []health.Result{good, health.Partial}[r.IntN(2)]
+					wasFound[i] = wasFound[i] || len(f.st.RequiredRecords(d)) > 3+i
+				}
+				f.mustApply(f.newDNSCheck(id, key, key, key, hosts[0], hosts[1]))
+				if !isRaised && f.domain(id).State == DomainVerified {
+					wasFound = [2]bool{true, true}
+				}
+			case 3:
+				f.mustApply(putPoolWithLinks(r.IntN(2) == 0))
+				f.mustApply(Reschedule{})
+			case 4:
+				f.mustApply(DeleteDomain{ID: id})
+				if f.apply(ChooseHosts{id, "x", ""}).Rejection == nil {
+					t.Fatalf("AUTHD_SEED=%d: a deleted domain chose a host", seed)
+				}
+				f.mustApply(RestoreDomain{id})
+			case 5:
+				f.mustApply(TransferDomain{id, []string{"acme", "zeta"}[r.IntN(2)]})
+			case 6:
+				f.apply(ChangeMode{id, zone.ModeDelegated})
+				f.mustApply(ChangeMode{id, zone.ModeCNAME})
+			case 7:
+				backup = f.st
+			case 8:
+				if isRaised { // Version 2 cannot remember that the restore has undone a verification.
+					f.restoreAndSweep(backup)
+				}
+			case 9, 10:
+				f.mustApply(SetStorageVersion{StorageVersion{Number: 3}})
+				isRaised = true
+			default:
+				i := n % 2
+				var chosen [2]string
+				chosen[i] = fmt.Sprint("host", step)
+				result := f.apply(ChooseHosts{id, chosen[0], chosen[1]})
+				want := isRaised && !wasFound[i]
+				if result.Changed != want || f.st.IsFixedHost(d, hostSubjects[i]) == want {
+					t.Fatalf("AUTHD_SEED=%d, step %d: %s; want changed %t", seed, step, result.describe(), want)
+				}
+				if hasNewETag := f.domain(id).ETag() != d.ETag(); hasNewETag != want {
+					t.Errorf("AUTHD_SEED=%d, step %d: the ETag changed: %t, want %t", seed, step, hasNewETag, want)
+				}
+				if want {
+					labels[i], wasRenamed[i] = chosen[i], true
+				}
+				outcomes[want]++
+			}
+			d = f.domain(id)
+			got := [2]string{d.CustomerNames.Bounce, d.CustomerNames.Tracking}
+			needCNAME := [2]bool{d.RequiresCNAME(health.Bounce), d.RequiresCNAME(health.Tracking)}
+			if got != labels || needCNAME != wasRenamed {
+				t.Fatalf("AUTHD_SEED=%d, step %d: hosts %v need CNAMEs: %v; want %v and %v",
+					seed, step, got, needCNAME, labels, wasRenamed)
+			}
+		}
+	}
+	if min(outcomes[true], outcomes[false]) < 40 {
+		t.Errorf("outcomes = %v, want at least 40 of each", outcomes)
+	}
+}
+
+func TestImportedHostsCannotBeRenamed(t *testing.T) {
+	for name, c := range map[string]struct {
+		edit           func(*AddDomain)
+		hadLinks, want bool
+	}{
+		"sign-up":            {func(*AddDomain) {}, true, true},
+		"import":             {func(c *AddDomain) { c.Imported = true }, true, false},
+		"imported key":       {func(c *AddDomain) { *c = withImportedKey(*c) }, true, false},
+		"links after import": {func(c *AddDomain) { *c = withImportedKey(*c) }, false, true},
+		"imported name":      {func(c *AddDomain) { c.Imported, c.CustomerNames.Tracking = true, "url" }, false, false},
+		"target without ID":  {func(c *AddDomain) { c.BoundTargets.Tracking = mustName("u.p-dns.test") }, false, false},
+	} {
+		f := newFixtureForChoosingHosts(t)
+		f.mustApply(putPoolWithLinks(c.hadLinks))
+		add := newAddDomain(testID(1), "customer.test", zone.ModeCNAME, "acme")
+		c.edit(&add)
+		f.mustApply(add)
+		f.mustApply(putPoolWithLinks(true))
+		f.settle()
+		if got := f.apply(ChooseHosts{ID: add.ID, Tracking: "go"}); got.Changed != c.want {
+			t.Errorf("%s: %s; want changed %t", name, got.describe(), c.want)
+		}
+	}
+}
+
+// A check that began earlier saw another name, or accepted a copy of the pool's records.
+func TestRenamingHostDiscardsRunningCheck(t *testing.T) {
+	f := newFixtureForChoosingHosts(t)
+	id := f.mustApply(newAddDomain(testID(1), "customer.test", zone.ModeCNAME, "acme")).ID
+	running := f.newDNSCheck(id)
+	for _, label := range []string{"go", f.domain(id).CustomerNames.Tracking} {
+		f.mustApply(ChooseHosts{ID: id, Tracking: label})
+		f.mustReject(running, apply.KindStale, "domain")
+	}
+}
+
+// A record that was a task stays one, and so does a tip. Neither becomes a breakage.
+func TestRenamingHostKeepsStatus(t *testing.T) {
+	const good, bad = health.Good, health.Bad
+	for hadLinks, want := range map[bool]health.Status{true: health.NeedsCustomer, false: health.Ready} {
+		f := newFixtureForChoosingHosts(t)
+		f.mustApply(putPoolWithLinks(hadLinks))
+		id := f.mustApply(newAddDomain(testID(1), "customer.test", zone.ModeCNAME, "acme")).ID
+		check := func() Command { return f.newDNSCheck(id, good, good, good, good, bad) }
+		expectAfter := func(c Command) {
+			t.Helper()
+			f.mustApply(c)
+			f.runFor(2 * hour)
+			if d := f.domain(id); d.Status() != want || d.NeedsRepair() {
+				t.Errorf("after %T: status %s, NeedsRepair = %t; want %s and false", c, d.Status(), d.NeedsRepair(), want)
+			}
+		}
+		expectAfter(check())
+		expectAfter(putPoolWithLinks(true))
+		expectAfter(check())
+		expectAfter(ChooseHosts{ID: id, Tracking: "go"})
+		if !f.domain(id).Health().AwaitsCheck() {
+			t.Error("AwaitsCheck() = false for the new name")
+		}
+		expectAfter(check())
+		f.mustApply(accounts.PatchTenant{ID: "acme", Suspended: new(true)})
+		f.settle()
+		expectAfter(accounts.PatchTenant{ID: "acme", Suspended: new(false)})
 	}
 }

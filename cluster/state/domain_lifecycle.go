@@ -153,6 +153,7 @@ func (w *writer) newDomain(c AddDomain) (*Domain, *apply.Rejection) {
 	if r := w.initRings(d, c); r != nil {
 		return nil, r
 	}
+	w.initHosts(d, c)
 	return d, w.initHealth(d, c)
 }
 

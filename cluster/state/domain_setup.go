@@ -117,6 +117,7 @@ func (w *writer) changeMode(c ChangeMode) Result {
 			d.CustomerNames = hosts
 		}
 		d.isUnused = old.isUnused
+		d.hosts = cmp.Or(old.hosts, d.hosts)
 		d.CreatedAt = old.CreatedAt
 		d.linksExpireAt = old.linksExpireAt
 		if d.State == DomainPending {

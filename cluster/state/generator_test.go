@@ -68,7 +68,9 @@ func (g *commandGenerator) command(st State) Command {
 	if st.IsRescheduling() && g.oneIn("reschedule", 3) {
 		return Reschedule{}
 	}
-	switch n := rapid.IntRange(0, 104).Draw(g.t, "command"); {
+	switch n := rapid.IntRange(0, 108).Draw(g.t, "command"); {
+	case n >= 105:
+		return ChooseHosts{g.domainID(st), g.pick("bounce", "", "rp", "go", "send"), g.pick("links", "go", "", "rp", "a.b")}
 	case n >= 100: // This covers new types of commands too.
 		return rapid.SampledFrom(exampleCommands()).Draw(g.t, "example")
 	case n < 22:

@@ -127,6 +127,10 @@ func newRandomLogRun(t *rapid.T) *randomLogRun {
 			Command: SetSettings{Settings: Settings{ClusterID: "test", Brand: "acme"}},
 		})
 	}
+	if r.generator.oneIn("newest version", 2) {
+		raise := SetStorageVersion{StorageVersion{Number: MaxStorageVersion}}
+		entries = append(entries, Entry{At: startTime, Actor: "admin-1", Command: raise})
+	}
 	r.apply(entries)
 	return r
 }

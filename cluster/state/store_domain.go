@@ -30,11 +30,14 @@ func encodeDomain(d *Domain) storedDomain {
 // domainFormatVersion is the newest version of the encoding in storedDomain.encodedFields. A change
 // to the format needs a new version, because backups have domains in the older ones. It is also a
 // change to stored data; see [StorageVersion].
-const domainFormatVersion = 2
+const domainFormatVersion = 3
 
 // formatVersion returns the oldest format version that can represent d, so that domains written by
 // an older release re-encode to the same bytes.
 func (d *Domain) formatVersion() byte {
+	if d.hosts != [len(hostSubjects)]hostState{} {
+		return 3
+	}
 	keepsHosts := d.Mode == zone.ModeDelegated && cmp.Or(d.CustomerNames.Bounce, d.CustomerNames.Tracking) != ""
 	hasNewFlag := d.wasVerified || d.Imported || d.LeakedByTransfer || d.isUnused
 	if hasNewFlag || d.linksExpireAt != 0 || d.due[QueueFirstKey] != 0 || keepsHosts {
@@ -265,6 +268,14 @@ func (c *domainCodec) dnsNames(d *Domain) {
 	if d.Mode == zone.ModeCNAME || c.formatVersion >= 2 {
 		c.string(&d.CustomerNames.Bounce)
 		c.string(&d.CustomerNames.Tracking)
+	}
+	for i := 0; i < len(d.hosts) && c.formatVersion >= 3; i++ {
+		h := &d.hosts[i]
+		c.byte((*byte)(&h.use))
+		c.flags(&h.isRenamed)
+		if h.use > hostUsed {
+			c.fail()
+		}
 	}
 	c.target(&d.Targets.Bounce, platform.BounceSubtreeLabel)
 	c.target(&d.Targets.Tracking, platform.TrackingSubtreeLabel)

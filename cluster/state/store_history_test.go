@@ -327,6 +327,13 @@ func writeHistory(t *testing.T, path string) {
 	for _, c := range commandsForRemainingEventTypes(f) {
 		f.mustApply(c)
 	}
+	// A verified domain gains a record, and a claim renames its hosts.
+	f.mustApply(SetSettings{Settings: Settings{ClusterID: "test", Brand: "acme"}})
+	f.mustApply(PatchDomain{ID: f.verifyDomain(testID(92)).ID, DMARC: new("v=DMARC1; p=none")})
+	f.mustApply(newAddDomain(testID(70), "chooses.test", zone.ModeCNAME, "zeta"))
+	f.mustApply(f.newDNSCheck(testID(70), health.Bad))
+	f.mustApply(ChooseHosts{testID(70), "rp", "go"})
+	f.mustApply(SetSettings{Settings: Settings{ClusterID: "test", Brand: "acme", VerificationDisabled: true}})
 	f.mustApply(f.newReceiverReport(testID(5), "large.test", 1, 90, 0))
 	f.advanceClock(21 * day)
 	f.mustApply(f.newReceiverReport(testID(5), "large.test", 1, 0, 90))

@@ -306,6 +306,7 @@ func (w *reconciler) keepLiveDomainData(d, live *Domain) {
 		recoverRings(d, w.KeyTime())
 		w.leak(d, true)
 	}
+	w.keepLiveHosts(d, live)
 	d.adoptHealth(live)
 	d.isUnused = d.isUnused && live.isUnused
 	d.LeakCachedUntil = max(d.LeakCachedUntil, live.LeakCachedUntil)

@@ -5,6 +5,7 @@ import (
 	"strings"
 
 	"authd/cluster/state/accounts"
+	"authd/cluster/state/apply"
 	"authd/cluster/state/health"
 	"authd/zone"
 )
@@ -57,6 +58,15 @@ func (st State) ChecksSuspendedClaims() bool { return st.isVersion2() }
 // NotesCopiedHosts reports whether checks give tips for copied bounce and link records. v0.10.0 has
 // no text for them.
 func (st State) NotesCopiedHosts() bool { return !st.isVersion2() }
+
+// CheckCanChooseHosts rejects [ChooseHosts] while the leader may run v0.10.0, which cannot decode it.
+func (st State) CheckCanChooseHosts() *apply.Rejection {
+	if st.isVersion2() {
+		return apply.Conflict("storage_version",
+			"hosts can be renamed only from storage version 3: the operator must first finish the upgrade")
+	}
+	return nil
+}
 
 // At version 2, a name belongs only to the tenants of the closest domains, whatever they list. Another
 // tenant's domain that lists it has a stored problem.

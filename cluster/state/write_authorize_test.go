@@ -129,6 +129,7 @@ func enablingCommands(id ID) []Command {
 		TransferDomain{testID(2), "acme"},
 		RestoreDomain{id},
 		SetFromNames{ID: id},
+		ChooseHosts{ID: id, Bounce: "rp"},
 		AddSetupLink{Domain: id},
 		ChangeMode{id, zone.ModeCNAME},
 		RequestRotation{id},

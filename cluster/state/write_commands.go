@@ -114,6 +114,7 @@ var commandsByCode = newCommandTable(
 		// An admin must be able to take an abuser out of a pool.
 		return target{domain: c.ID, effect: administers, etag: domainETag(c.ID)}
 	}),
+	define((*writer).chooseHosts, func(c ChooseHosts) target { return target{domain: c.ID, etag: domainETag(c.ID)} }),
 	define((*writer).setFromNames, func(c SetFromNames) target { return target{domain: c.ID, etag: domainETag(c.ID)} }),
 	define((*writer).recordDNSCheck, func(c RecordDNSCheck) target { return target{domain: c.ID, effect: maintains} }),
 	define((*writer).transferDomain, func(c TransferDomain) target {

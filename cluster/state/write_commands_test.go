@@ -35,6 +35,7 @@ var pinnedCommandNames = map[apply.Code]string{
 	52: "StartRotation", 53: "AdvanceRotations", 54: "CancelRotation",
 	57: "RecordDMARCReport", 58: "RecordParentStatus",
 	61: "EndSession", 62: "AdvanceTime", 70: "SetFromNames", 90: "AcknowledgeChanges", 91: "MarkTokenPolling",
+	92: "ChooseHosts",
 }
 
 // exampleCommands returns one command of each type, with every field set.
@@ -128,6 +129,7 @@ func exampleCommands() []Command {
 		DeleteDomain{testID(1), true},
 		RestoreDomain{testID(1)},
 		SetFromNames{testID(1), names},
+		ChooseHosts{testID(1), "rp", "go"},
 		AcknowledgeChanges{"a1", "mx1", 1},
 		accounts.MarkTokenPolling{ID: "a1"},
 		RecordDMARCReport{1, startTime, startTime + 1, []DMARCReportDomain{

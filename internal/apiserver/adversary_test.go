@@ -207,6 +207,7 @@ func (a *attack) tryKnownAttacks(key int) {
 		a.callAsAdversary("POST", "/v1/domains/"+d.ID+"/transfer", jsonObject{"tenant": "evil"})
 		a.callAsAdversary("PATCH", "/v1/tenants/"+d.Tenant, jsonObject{"pool": "dedicated"})
 		a.callAsAdversary("PATCH", "/v1/domains/"+d.ID, jsonObject{"pool": "dedicated"})
+		a.callAsAdversary("PATCH", "/v1/domains/"+d.ID+"/hosts", jsonObject{"return_path_domain": "send." + d.Name})
 		if a.scenario.token.RemoteSigningOnly {
 			for _, fingerprint := range a.fingerprintsOf(d.Name) {
 				body := jsonObject{"from": d.Name, "domain": d.Name, "fingerprint": fingerprint, "digest": sampleDigest}
@@ -232,6 +233,7 @@ func (a *attack) attackProtectedTenants() {
 		path := "/v1/domains/" + d.ID
 		a.callAsAdversary("POST", "/v1/domains", jsonObject{"tenant": d.Tenant, "from": "x." + d.Name})
 		a.callAsAdversary("PUT", path+"/from-domains", jsonObject{"from_domains": []string{"x." + d.Name}})
+		a.callAsAdversary("PATCH", path+"/hosts", jsonObject{"tracking_domain": "x." + d.Name})
 		a.callAsAdversary("POST", path+"/setup-links", jsonObject{})
 		a.callAsAdversary("POST", path+"/rotate", nil)
 		a.callAsAdversary("DELETE", path, nil)
@@ -274,7 +276,8 @@ func waysToSend(st state.State, tenant string) (ways []string) {
 			continue
 		}
 		for _, from := range d.FromNames {
-			ways = append(ways, fmt.Sprintln(from.Host(), "with", d.ID, d.Mode, d.Pool, d.DMARC, d.Records))
+			ways = append(ways,
+				fmt.Sprintln(from.Host(), "with", d.ID, d.Mode, d.Pool, d.DMARC, d.Records, d.CustomerNames))
 		}
 	}
 	return ways

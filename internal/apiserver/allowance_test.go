@@ -59,6 +59,7 @@ func TestApplicationChangesAreLimitedByTenant(t *testing.T) {
 		{"add-domain", `{"tenant":"globex","from":"other.example"}`, free},
 		{"add-setup-link", `{}`, limited},
 		{"rotate-key", "", limited},
+		{"choose-hosts", `{}`, limited},
 		{"set-from-domains", list("a b c d"), limited},
 		{"set-from-domains", list("d c b a"), limited},
 		{"set-from-domains", list("a b c"), free},

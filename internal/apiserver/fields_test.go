@@ -27,6 +27,7 @@ var patchableResources = []struct {
 	{"PATCH", "/v1/pools/default", api.PoolSettings{}},
 	{"PATCH", "/v1/domains/DOMAIN", api.DomainPatch{}},
 	{"PATCH", "/v1/domains/PENDING", api.DomainPatch{}},
+	{"PATCH", "/v1/domains/CLAIM/hosts", api.ChosenHosts{}},
 	{"PATCH", "/v1/nameservers/copy", api.NameServerSettings{}},
 	{"PATCH", "/v1/zones/second.test", api.ZoneSettings{}},
 }
@@ -79,7 +80,9 @@ func newPatchableResourcesEnv(t *testing.T) (env *testEnv, expandPath func(strin
 	d := env.AddDelegatedDomain("acme", "send.customer.example")
 	env.SetDNSVerification(true) // some settings require verification
 	p := env.AddDomain("acme", "mail.pending.example", api.ModeCNAME)
-	return env, strings.NewReplacer("DOMAIN", d.ID, "PENDING", p.ID).Replace
+	claim := env.AddDomain("globex", "customer.example", api.ModeCNAME) // the fields' examples are below it
+	env.MustDo(http.StatusOK, "PATCH", "/v1/domains/"+claim.ID+"/hosts", `{"tracking_domain":"go.customer.example"}`)
+	return env, strings.NewReplacer("DOMAIN", d.ID, "PENDING", p.ID, "CLAIM", claim.ID).Replace
 }
 
 // A patchFieldCase is one field of a resource, with candidate request bodies that set only that
@@ -146,6 +149,7 @@ var zoneSerialPattern = regexp.MustCompile(`"serial":[0-9]+`)
 // every write.
 func (env *testEnv) getWithoutSerials(path string) string {
 	env.Helper()
+	path = strings.TrimSuffix(path, "/hosts") // the domain shows them
 	return zoneSerialPattern.ReplaceAllString(env.Do("GET", path, "").Body.String(), "")
 }
 

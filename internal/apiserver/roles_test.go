@@ -24,7 +24,7 @@ var wantOperations = map[string]string{
 		add-token revoke-token revoke-compromised-token add-webhook delete-webhook test-webhook replay-webhook
 		update-node set-node-address delete-node rotate-kek confirm-time restore-backup`,
 	"root admin app": `add-tenant update-tenant delete-tenant
-		add-domain delete-domain restore-domain rotate-key set-from-domains`,
+		add-domain delete-domain restore-domain rotate-key set-from-domains choose-hosts`,
 	"root admin app staff": `list-tenants get-tenant get-sender list-domains get-domain verify-domain add-setup-link
 		get-dmarc-totals`,
 	"root admin staff": `get-domain-details list-rotations get-rotation list-pools get-pool list-zones get-zone
@@ -53,6 +53,7 @@ func (env *testEnv) routeCases() map[string]routeCase {
 	bodies := map[string]string{
 		"add-domain":        `{"tenant":"acme","from":"customer9.example"}`,
 		"update-domain":     `{"dmarc_policy":""}`,
+		"choose-hosts":      `{}`,
 		"add-setup-link":    `{}`,
 		"set-from-domains":  `{"from_domains":["a.test"]}`,
 		"update-setup-mode": `{"mode":"cname"}`,

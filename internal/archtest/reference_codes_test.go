@@ -41,7 +41,7 @@ func writeCodeReference(t *testing.T, page *markdown) {
 		page.table(rows[heading], "Code", "Meaning", "Remedy")
 	}
 	// This finds a code that the source spells in a way that problemHeadings overlooks.
-	isVariant := regexp.MustCompile(`^(many-|transferred-|mailbox-provider$|mail-body$)`).MatchString
+	isVariant := regexp.MustCompile(`^(many-|fixed-|transferred-|mailbox-provider$|mail-body$)`).MatchString
 	for code, text := range messages {
 		if strings.Contains(text, "\n") && headings[code] == "" && !isVariant(code) {
 			t.Errorf("message %s has a remedy, but is not listed as a problem", code)

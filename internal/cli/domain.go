@@ -339,6 +339,9 @@ type domainSetCmd struct {
 	SigningScope *string  `placeholder:"NAME" help:"Highest of its From domains for which it may sign."`
 	Reason       string   `help:"Reason to record in the audit log."`
 	dryRunFlag
+
+	ReturnPathDomain string `placeholder:"NAME" help:"New bounce host, if the current one was never found or imported."`
+	TrackingDomain   string `placeholder:"NAME" help:"New host for links, on the same condition."`
 }
 
 func (domainSetCmd) Help() string {
@@ -350,6 +353,7 @@ DNS allows. If the change can harm mail, the command says how, and asks for conf
     authd domain set customer.example --dmarc-policy "v=DMARC1; p=none; rua=mailto:dmarc@customer.example"
     authd domain set customer.example --dmarc-policy ""
     authd domain set customer.example --from-domains customer.example,news.customer.example
+    authd domain set customer.example --tracking-domain go.customer.example
 `
 }
 
@@ -358,8 +362,14 @@ func (c *domainSetCmd) Run(s *session) error { return c.run(s, c.set) }
 func (c *domainSetCmd) set(s *session) (err error) {
 	reason := api.WithReason(c.Reason)
 	body := api.DomainPatch{Pool: c.Pool, DMARCPolicy: c.DMARCPolicy, SigningScope: c.SigningScope}
+	hosts := api.ChosenHosts{ReturnPathDomain: c.ReturnPathDomain, TrackingDomain: c.TrackingDomain}
+	renamesHost := hosts != api.ChosenHosts{}
 	var d api.Domain
 	switch {
+	case renamesHost && (len(c.FromDomains) > 0 || body != api.DomainPatch{}):
+		return cmdenv.Usagef("--return-path-domain and --tracking-domain cannot be combined with other changes")
+	case renamesHost:
+		d, err = s.api.ChooseHosts(s.Ctx, c.Domain, hosts, reason)
 	case len(c.FromDomains) > 0 && body != api.DomainPatch{}:
 		return cmdenv.Usagef("--from-domains cannot be combined with other changes")
 	case len(c.FromDomains) > 0:
@@ -367,14 +377,15 @@ func (c *domainSetCmd) set(s *session) (err error) {
 	case body != api.DomainPatch{}:
 		d, err = s.api.UpdateDomain(s.Ctx, c.Domain, body, reason)
 	default:
-		return cmdenv.Usagef("nothing to change: specify --from-domains, --pool, --dmarc-policy or --signing-scope")
+		return cmdenv.Usagef("nothing to change: specify --from-domains, --pool, --dmarc-policy, --signing-scope, " +
+			"--return-path-domain or --tracking-domain")
 	}
 	if err != nil {
 		return err
 	}
 	return s.printTableOrJSON(d, func(w io.Writer) {
 		fmt.Fprintf(w, "%s updated\n", d.Name)
-		if len(c.FromDomains) > 0 {
+		if len(c.FromDomains) > 0 || renamesHost {
 			printProblems(w, d.Problems)
 		}
 		setsPolicy := c.DMARCPolicy != nil && *c.DMARCPolicy != ""

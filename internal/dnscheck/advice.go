@@ -170,6 +170,9 @@ func (c *checker) chooseAdvice(r *record) health.Advice {
 	if r.fromWildcard && !(strings.HasPrefix(r.answer, "A") && c.keyHasProxyAddresses()) {
 		return c.messageAboutRecord(r, "record-answered-by-wildcard")
 	}
+	if r.misconfig == misconfigCopiedHost {
+		return newAdvice("cname-required", "name", r.Owner.Host())
+	}
 	if c.isForeignRecord(r) {
 		return c.adviseKeepRecord(r)
 	}

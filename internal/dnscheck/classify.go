@@ -38,6 +38,7 @@ const (
 	misconfigAliasLoop                            // the aliases form a loop
 	misconfigInconsistentServers                  // only some name servers have the record
 	misconfigMissingSPF                           // the pool's MX records without its SPF include
+	misconfigCopiedHost                           // the pool's records at a host that counts only with its CNAME
 )
 
 // A recordStatus says what a record's name resolves to.
@@ -186,6 +187,8 @@ func (c *checker) classifyServerView(r state.CustomerRecord, view dnsprobe.Serve
 		c.classifyDelegation(&v, r, view.Records)
 	case r.Purpose == state.PurposeDKIM:
 		c.classifyPastedKey(&v, r, view.Records)
+	case c.matchesAliasTarget(r, view.Records) && c.domain.RequiresCNAME(r.Subject):
+		v.misconfig = misconfigCopiedHost
 	case c.matchesAliasTarget(r, view.Records) && r.Purpose == state.PurposeBounce && c.bounceSPF != spf.Pass:
 		v.misconfig = misconfigMissingSPF
 		if c.bounceSPF == spf.TempError { // perhaps at a third party

@@ -17,7 +17,7 @@ import (
 
 // unactionableAdvice lists the advice codes that a customer cannot act on by editing the zone.
 var unactionableAdvice = []string{"nameservers-unreachable",
-	"record-not-on-all-nameservers", "dnssec-broken", "name-in-use", "dmarc-exists"}
+	"record-not-on-all-nameservers", "dnssec-broken", "name-in-use", "cname-required", "dmarc-exists"}
 
 // additionAdvice lists the advice codes that only ask the customer to add the record.
 var additionAdvice = []string{"record-missing", "record-answered-by-wildcard", "record-at-wrong-provider"}

@@ -129,6 +129,7 @@ func (sim *simulation) addDomain(words []string) error {
 	if words[1] == "cname" {
 		c.Mode = zone.ModeCNAME
 	}
+	later := state.ChooseHosts{ID: c.ID}
 	for options := words[3:]; len(options) > 1; options = options[2:] {
 		switch options[0] {
 		case "registered":
@@ -147,6 +148,8 @@ func (sim *simulation) addDomain(words []string) error {
 			c.CustomerNames.Bounce = options[1]
 		case "tracking":
 			c.CustomerNames.Tracking = options[1]
+		case "later":
+			later.Bounce, later.Tracking, _ = strings.Cut(options[1], ",")
 		case "dmarc":
 			c.DMARC = "v=DMARC1; p=" + options[1]
 		case "pool":
@@ -182,6 +185,9 @@ func (sim *simulation) addDomain(words []string) error {
 	}
 	if r := sim.apply(c); r != nil {
 		return errors.New(r.Message)
+	}
+	if later.Bounce != "" {
+		sim.mustApply(later)
 	}
 	sim.domains = append(sim.domains, c.ID)
 	return nil

@@ -329,6 +329,8 @@ func (u *upgradeLab) checkStage(name string) {
 	u.listSharedNameAgain()
 	u.checkSharedName()
 	u.checkClaims()
+	u.checkNewlyRequiredRecord()
+	u.checkRenamingHosts()
 	u.checkUnknownNameWaits()
 
 	// Keys that the previous stage created are rotated in this one.
@@ -420,6 +422,39 @@ func (u *upgradeLab) checkClaims() {
 				}
 				return nil
 			})
+		}
+	}
+}
+
+// checkNewlyRequiredRecord gives the agency a DMARC policy for a moment. Its missing record asks for a
+// repair until the storage version is raised.
+func (u *upgradeLab) checkNewlyRequiredRecord() {
+	u.Helper()
+	set := "authd domain set --yes --wait " + agencyDomain + " --dmarc-policy "
+	u.on(machine1).runOnMachine(set + "'v=DMARC1; p=none'")
+	want := u.storageVersion == oldStorageVersion
+	u.eventually(labSettleTimeout, "a check of the new record", func() error {
+		d, err := u.app.VerifyDomain(u.Context(), agencyDomain)
+		if err != nil || !d.HasProblem("record_missing") || d.NeedsRepair != want {
+			return fmt.Errorf("needs_repair = %t, want %t; problems %+v, error %v", d.NeedsRepair, want, d.Problems, err)
+		}
+		return nil
+	})
+	u.compareChecksums() // before the difference is gone again
+	u.on(machine1).runOnMachine(set + "''")
+}
+
+// checkRenamingHosts checks that the oldest claim can rename a host once the storage version is raised,
+// and that a domain which was verified earlier never can.
+func (u *upgradeLab) checkRenamingHosts() {
+	u.Helper()
+	u.awaitVersions()
+	for _, n := range u.nodes {
+		for name, want := range map[string]bool{u.claims[0]: u.storageVersion > oldStorageVersion, agencyDomain: false} {
+			hosts := api.ChosenHosts{TrackingDomain: n.id + "." + name}
+			if _, err := n.app.ChooseHosts(u.Context(), name, hosts); (err == nil) != want {
+				u.Errorf("renaming a host of %s through %s = %v, want success: %t", name, n.id, err, want)
+			}
 		}
 	}
 }

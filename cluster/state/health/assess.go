@@ -297,7 +297,7 @@ func (a *assessment) assessItem(item Item, severity Severity) {
 		p.Advice, p.Severity = Advice{Code: CodeKeyCopyObsolete}, Tip
 	case item.Pasted && (!item.Active || !a.Verified):
 		return
-	case f.Result == unchecked && !a.Verified:
+	case f.Result == unchecked && !a.Verified, f.isRenamed():
 		p.Code = CodeRecordMissing
 	case f.Result == unchecked, f.assumed:
 		p.Code = CodeNotCheckedYet

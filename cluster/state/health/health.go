@@ -84,6 +84,9 @@ func goodFact(s Subject) fact { return fact{Finding: Finding{Subject: s, Result:
 
 func (f *fact) isBroken() bool { return f.Result == Bad && !f.unconfirmed }
 
+// isRenamed reports whether the record was missing before [Health.Rename], and awaits a check.
+func (f *fact) isRenamed() bool { return f.Result == unchecked && f.Advice.Code != "" }
+
 // isPresent reports whether the record counts as published.
 func (f *fact) isPresent() bool { return f.Result != unchecked && !f.isBroken() }
 
@@ -256,7 +259,7 @@ func (f *fact) after(found Finding, c *Check, hasMailToLose bool, now int64) fac
 	case next.isProof():
 		next.Finding = goodFact(f.Subject).Finding
 	case found.Result == Good:
-	case found.Result == f.Result:
+	case found.Result == f.Result, f.isRenamed():
 		mayConfirm := c.MayConfirm || c.PointsToOtherTenant
 		next.since = f.since
 		next.unconfirmed = f.unconfirmed && !(mayConfirm && now >= f.since+ConfirmAfter)
@@ -410,6 +413,19 @@ func (h *Health) Forget() {
 		}
 	}
 	h.remove(1 << scope)
+}
+
+// Rename makes s, a record that is not present, count as unchecked under a new name. If it was
+// missing, the customer's task goes on, so that the next check does not see a new breakage.
+func (h *Health) Rename(s Subject, now int64) {
+	if f := h.get(s); f.Result == Bad {
+		h.set(fact{
+			Finding:  Finding{Subject: s, Advice: Advice{Code: CodeRecordMissing}, TTL: assumedTTL},
+			imported: f.imported,
+			since:    f.since,
+		})
+	}
+	h.changedAt = now
 }
 
 // MoveFromNames keeps the findings about From names when their list changes. former holds the old

@@ -96,7 +96,8 @@ func (a *API) ensureDomain(ctx context.Context, in *addDomainInput) (id state.ID
 		p.ConflictingDomainIDs = []string{d.ID.String()}
 		return p
 	}
-	const otherHost = "%s already exists with another name for that host, which cannot change: omit the name"
+	const otherHost = "%s already exists with another name for that host: omit the name. " +
+		"A host that was never found can be renamed with PATCH /v1/domains/%s/hosts"
 	switch hosts := command.CustomerNames; {
 	case d == nil && command.IsPublicSuffix:
 		return id, http.StatusCreated, explainNameError(err, api.ReasonPublicSuffix)
@@ -106,9 +107,9 @@ func (a *API) ensureDomain(ctx context.Context, in *addDomainInput) (id state.ID
 		return id, 0, conflict("pool", "%s already exists with pool %q: to change that, the operator must move it",
 			d.Name.Host(), d.Pool)
 	case differs(hosts.Bounce, d.CustomerNames.Bounce):
-		return id, 0, conflict("return_path_domain", otherHost, d.Name.Host())
+		return id, 0, conflict("return_path_domain", otherHost, d.Name.Host(), d.ID)
 	case differs(hosts.Tracking, d.CustomerNames.Tracking):
-		return id, 0, conflict("tracking_domain", otherHost, d.Name.Host())
+		return id, 0, conflict("tracking_domain", otherHost, d.Name.Host(), d.ID)
 	}
 	_, err = a.Write(ctx, in.WaitParam, in.Reason, state.AddSetupLink{Domain: d.ID})
 	return d.ID, http.StatusOK, err

@@ -56,6 +56,10 @@ func (a *API) registerDomains(routes *request.Routes) {
 		"registered domain. Only an admin can add a name above, except `X` for a delegated `send.X`.",
 		"authd checks the DMARC policy of a new name before it approves mail from there.",
 	), request.Edit(a.Writer, a.setFromDomains)) // the limits depend on the list that is replaced
+	request.Register(routes, request.Op("choose-hosts", "PATCH"+path+"/hosts", "Rename the bounce or link host",
+		"This works only if authd has never found the current host, and it was not imported. An omitted host",
+		"keeps its name. The new one counts only through its CNAME record. authd checks it before it responds.",
+	), a.chooseHosts)
 }
 
 func (a *API) showDomain(ctx context.Context, in *request.DomainPath) (*domainResponse, error) {

@@ -154,6 +154,9 @@ func viewProblem(st state.State, d *state.Domain, p health.Problem, l *i18n.Lang
 	if variant := "transferred-" + p.Code; d.LeakedByTransfer && isProblemCode(variant) {
 		p.Code = variant
 	}
+	if variant := "fixed-" + p.Code; st.IsFixedHost(d, p.Subject) && isProblemCode(variant) {
+		p.Code = variant // which does not offer another name
+	}
 	out := describeProblem(p, values, l)
 	out.Code, out.Record = code, recordName
 	return out

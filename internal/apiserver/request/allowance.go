@@ -51,6 +51,8 @@ func tenantToCharge(st state.State, c state.Command) string {
 			return ""
 		}
 		domain = c.ID
+	case state.ChooseHosts:
+		domain = c.ID
 	case state.RestoreDomain:
 		domain = c.ID
 	case state.AddSetupLink:

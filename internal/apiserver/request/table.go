@@ -38,6 +38,7 @@ var routeTable = map[string]access{
 	"verify-domain":    admin | app | staff,
 	"rotate-key":       admin | app,
 	"add-setup-link":   admin | app | staff,
+	"choose-hosts":     admin | app | conditional,
 	"set-from-domains": admin | app | conditional,
 
 	"get-setup":         link,

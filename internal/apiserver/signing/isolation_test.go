@@ -33,8 +33,9 @@ var noiseKinds = [...]string{"claims", "many accounts", "many names", "own zones
 // honest tenants must observe the same in both. The noise is:
 //
 //   - everything that strangers do. They claim the honest tenants' names, but never get a key record
-//     there. They choose the same names for their hosts, at which checks find the pool's records.
-//     They do verify and lose names of their own, one of which is a zone below corp.test.
+//     there. They choose the same names for their hosts, at once or later, and checks find the
+//     pool's records there. They do verify and lose names of their own, one of which is a zone
+//     below corp.test.
 //   - the suspensions of a relative, who verifies the same names as the honest tenants.
 //
 // After each step, it also checks the rules in checkMail, and that the feed's followers know what a
@@ -63,7 +64,7 @@ const (
 	relative      = "relative"
 	outsider      = "outsider" // has no domain
 	strangerCount = 510        // claims of two names exceed what one command reassesses
-	historyLength = 60
+	historyLength = 68
 )
 
 var (
@@ -166,6 +167,26 @@ func findHosts(id state.ID, apex zone.Name) func(*world) []state.Command {
 	}
 }
 
+// chooseHosts returns a check that finds all records of a domain but its hosts, and then renames those.
+// If apex is empty, there is no check.
+func chooseHosts(r *rand.Rand, id state.ID, apex zone.Name) func(*world) []state.Command {
+	rename := state.ChooseHosts{ID: id, Bounce: pick(r, hostLabels...), Tracking: pick(r, hostLabels...)}
+	return func(w *world) []state.Command {
+		list := check(id, apex, health.Good, false)(w)
+		if list == nil || apex == "" {
+			return []state.Command{rename}
+		}
+		findings := list[0].(state.RecordDNSCheck).Check.Findings
+		for i, f := range findings {
+			if f.Subject == health.Bounce || f.Subject == health.Tracking {
+				findings[i].Result = health.Bad
+				findings[i].Advice.Code = health.CodeRecordMissing
+			}
+		}
+		return append(list, rename)
+	}
+}
+
 // newHistory returns random steps. It has one kind of noise, so that a failure names its cause.
 func newHistory(r *rand.Rand, noise string) (steps []step) {
 	add := func(kind string, do func(*world) []state.Command) { steps = append(steps, step{kind: kind, do: do}) }
@@ -197,6 +218,7 @@ func newHistory(r *rand.Rand, noise string) (steps []step) {
 			claims = append(claims, newClaim(r, tenant, pick(r, n, pick(r, honest...).Name)))
 			old := pick(r, claims...)
 			addNoise(fixed(claims[len(claims)-1]))
+			addNoise(chooseHosts(r, old.ID, ""))
 			addNoise(findHosts(old.ID, old.RegisteredDomain))
 			addNoise(pick(r, check(old.ID, old.RegisteredDomain, health.Bad, false),
 				fixed(state.DeleteDomain{ID: old.ID, Immediate: r.IntN(2) == 0}), fixed(state.RestoreDomain{ID: old.ID}),
@@ -225,6 +247,7 @@ func newHistory(r *rand.Rand, noise string) (steps []step) {
 			c.FromNames = []zone.Name{c.RegisteredDomain} // outside its scope
 			c.Mode = zone.ModeCNAME
 			addNoise(fixed(c))
+			addNoise(chooseHosts(r, c.ID, c.Name))
 			addNoise(check(c.ID, c.Name, health.Good, false))
 			for range 2 {
 				addNoise(pick(r, check(c.ID, c.Name, health.Bad, true), fixed(state.DeleteDomain{ID: c.ID}),
@@ -262,6 +285,9 @@ func newHistory(r *rand.Rand, noise string) (steps []step) {
 				c.FromNames = append(c.FromNames, below)
 			}
 			add("add", fixed(c))
+			if tenant != relative && r.IntN(3) == 0 {
+				add("choose hosts", chooseHosts(r, c.ID, apexOf(c)))
+			}
 			if honest = append(honest, c); r.IntN(3) > 0 {
 				add("verify", check(c.ID, apexOf(c), health.Good, false))
 			}
@@ -279,7 +305,7 @@ func newHistory(r *rand.Rand, noise string) (steps []step) {
 			add("delete", fixed(state.DeleteDomain{ID: c.ID, Immediate: r.IntN(4) == 0}))
 		case choice < 9 && c.Tenant != relative:
 			add("change", pick(r, fixed(state.RestoreDomain{ID: c.ID}), fixed(state.RequestRotation{Domain: c.ID}),
-				fixed(state.SetFromNames{ID: c.ID, Names: []zone.Name{apexOf(c)}}),
+				fixed(state.SetFromNames{ID: c.ID, Names: []zone.Name{apexOf(c)}}), chooseHosts(r, c.ID, ""),
 				fixed(state.TransferDomain{ID: c.ID, Tenant: pick(r, "acme", "zeta")},
 					state.SetFromNames{ID: c.ID, Names: []zone.Name{c.Name}})))
 		case choice < 11:

@@ -120,7 +120,7 @@ var deletionAdviceCodes = [...]string{
 	"key-duplicated", "ns-delegated-elsewhere", "ns-extra-nameservers", "conflict-bounce-mx",
 	"conflict-other-records", "dmarc-multiple-records", "record-obsolete", "undo-how", "undo-dmarc",
 	"key-testing", "stolen-key-published", "transferred-stolen-key-published", "key-copy-obsolete",
-	"bounce-copied", "tracking-copied",
+	"bounce-copied", "tracking-copied", "fixed-conflict-bounce-mx", "fixed-conflict-other-records",
 }
 
 // AdvisesDeletingRecord reports whether the message with the given code asks a customer to delete
@@ -133,7 +133,7 @@ func AdvisesDeletingRecord(code string) bool { return slices.Contains(deletionAd
 func ReportsNameInUse(code string) bool {
 	switch code {
 	case "name-in-use", "dmarc-exists", "conflict-bounce-mx", "conflict-other-records",
-		"key-copied", "stolen-key-published":
+		"cname-required", "key-copied", "stolen-key-published":
 		return true
 	}
 	return false
