@@ -49,8 +49,8 @@ const (
 // PredictEffects describes what commands, which turn before into after, do to customers. Rotations,
 // suspensions and revocations have no consequences, so that nothing delays an emergency.
 //
-// An application may delete a domain or change its From names. The consequences of those commands
-// depend only on that tenant's domains, and name no host or token of the platform.
+// An application may delete a domain, or change its From names or a tenant. The consequences of
+// those commands depend on no other tenant, and name no host or token of the platform.
 func PredictEffects(before, after state.State, commands []state.Command) request.Effects {
 	p := prediction{before: &dnsView{State: before}, after: &dnsView{State: after}, counts: map[harm]int{}}
 	onlySetsRecords := true
@@ -66,6 +66,8 @@ func PredictEffects(before, after state.State, commands []state.Command) request
 			p.compareDomain(c.ID)
 		case state.DeleteDomain:
 			p.compareDomain(c.ID)
+		case accounts.PatchTenant:
+			p.compareTenant(c.ID)
 		case state.SetRecords:
 			if c.PlatformApex == "" {
 				p.compareDelegatedZone(c.Domain)
@@ -286,7 +288,20 @@ func (p *prediction) compareHosts(h harm, subject string, old, next answer) {
 			subject, h, joinFew(lost))
 	default:
 		p.add(h, "%s: %s go to %s, even for mail that was already sent. Prepare for that first, "+
-			"and keep %s running for %s afterwards", subject, h, joinFew(next.values), joinFew(lost), formatTTL(old.ttl))
+			"and keep %s running for %s afterwards",
+			subject, h, joinFew(next.values), joinFew(lost), formatTTL(old.ttl))
+	}
+}
+
+// compareTenant compares the pools that apply to addresses for which a tenant has no domain.
+func (p *prediction) compareTenant(id string) {
+	hasFallback := func(v *dnsView) bool {
+		pool, ok := v.PlatformConfig().Pool(v.TenantPool(id))
+		return ok && pool.Fallback.IsSet()
+	}
+	if hasFallback(p.before) && !hasFallback(p.after) {
+		p.add(harmStopped, "tenant %s: mail from addresses without a domain is deferred. "+
+			"Give the new pool a fallback address first", id)
 	}
 }
 

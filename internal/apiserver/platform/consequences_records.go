@@ -31,7 +31,8 @@ func (p *prediction) comparePlatformZones() {
 			p.lost(p.before.addresses(0, host).values, p.after.addresses(0, host).values)
 		}
 		next, ok := p.after.PlatformConfig().ZoneByApex(z.Apex)
-		if ok && !slices.EqualFunc(ofType(z.Records, zone.TypeCAA), ofType(next.Records, zone.TypeCAA), apply.EqualRRsets) {
+		caa := ofType(z.Records, zone.TypeCAA)
+		if ok && !slices.EqualFunc(caa, ofType(next.Records, zone.TypeCAA), apply.EqualRRsets) {
 			p.changesUsedRecord = true
 		}
 	}
@@ -82,7 +83,8 @@ func (p *prediction) compareMailRecord(old zone.RRset, next []zone.RRset) {
 	case strings.HasPrefix(name, "*._report._dmarc."):
 		if isLost() {
 			p.add(harmReports, "receivers stop sending DMARC reports to %s, which policies may still name. "+
-				"To keep them, first give it an MX record with authd record set", old.Owner.Parent().Parent().Parent().Host())
+				"To keep them, first give it an MX record that leads to a mail server of yours",
+				old.Owner.Parent().Parent().Parent().Host())
 		}
 	case findText(was, "v=dmarc1") != "":
 		policy := findText(next, "v=dmarc1")

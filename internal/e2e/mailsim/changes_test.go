@@ -81,7 +81,8 @@ func poolChanges() []ordinaryChange {
 		{name: "drop RSA", body: `{"algorithms":["ed25519"]}`},
 		{name: "strict DMARC", body: `{"dmarc_policy":"v=DMARC1; p=reject; adkim=s"}`},
 		{name: "clear fallback", body: `{"fallback_address":""}`},
-		{name: "replace fallback", body: `{"fallback_address":"via-{tenant}@mail.c2.example"}`},
+		{name: "replace fallback", prepare: (*changeSim).addPlatformDomain,
+			body: `{"fallback_address":"via-{tenant}@notify.example"}`},
 		{name: "others", body: `{"spf_all":"-all","open":true,"rotation_days":30,` +
 			`"dmarc_policy":"v=DMARC1; p=reject","cosigning_domain":"mail.c0.example"}`},
 		{name: "copied, add address", prepare: copier, body: `{"spf":["ip4:192.0.2.25","ip4:192.0.2.26"]}`},
@@ -111,7 +112,8 @@ func sharedChanges() []ordinaryChange {
 		{name: "no report host", request: editSettings, body: `{"dmarc_report_host":""}`},
 		{name: "other settings", request: editSettings, body: `{"brand_label":"new","storage_version_pinned":true,` +
 			`"acme_directory":"https://ca.example/","domain_connect_provider":"acme.example",` +
-			`"verification_disabled":false,"name":"New","color":"#000000","logo":"","home_url":"https://acme.example",` +
+			`"verification_disabled":false,"name":"New","color":"#000000","logo":"",` +
+			`"home_url":"https://acme.example",` +
 			`"return_url":"https://acme.example","help_contact":"help@acme.example","tagline":"Hello",` +
 			`"tagline_language":"en","setup_base_url":"https://setup.acme.example"}`},
 		{name: "add name server", request: "PATCH /v1/nameservers/ns3", body: `{"addresses":["192.0.2.55"]}`},
@@ -144,12 +146,15 @@ func ordinaryChanges() (list []ordinaryChange) {
 	}
 	return slices.Concat(list, sharedChanges(), domainChanges(), []ordinaryChange{
 		{name: "move/limited tokens", prepare: (*changeSim).limitTokens, request: editDomains, body: move},
+		{name: "tenant loses fallback", other: `{"fallback_address":""}`, request: "PATCH /v1/tenants/c1", body: move,
+			prepare: func(s *changeSim) { s.MustDo(http.StatusOK, "PATCH", "/v1/tenants/c1", `{"pool":"main"}`) }},
 		{name: "transfer", start: `{"open":true}`, request: "POST /v1/domains/c1.example/transfer",
 			body: `{"tenant":"acme"}`},
 		{name: "delete", request: "DELETE /v1/domains/DOMAIN", lasts: 24 * 24 * time.Hour},
 		{name: "purge", request: "POST /v1/domains/DOMAIN/purge?reason=test"},
 		{name: "delete pool", prepare: (*changeSim).includeOtherPool, request: "DELETE /v1/pools/other"},
-		{name: "hide nodes", prepare: (*changeSim).addSecondaries, request: editSettings, body: `{"hidden_primaries":true}`},
+		{name: "hide nodes", prepare: (*changeSim).addSecondaries, request: editSettings,
+			body: `{"hidden_primaries":true}`},
 		{name: "delete secondary", prepare: (*changeSim).addSecondaries, request: "DELETE /v1/nameservers/backup1"},
 	})
 }
@@ -220,6 +225,7 @@ func TestChangesInRandomHistories(t *testing.T) {
 	forEachSeed(t, func(t *testing.T, seed uint64) {
 		synctest.Test(t, func(t *testing.T) {
 			s := newChangeSim(t, ordinaryChange{prepare: (*changeSim).limitTokens}, seed)
+			s.addPlatformDomain()
 			advanceTime(recoveryBound)
 			announcedAt := map[string]time.Time{}
 			s.isExcused = func(code string, c *simCustomer) bool {
@@ -297,8 +303,8 @@ func newChangeSim(t *testing.T, change ordinaryChange, seed uint64) *changeSim {
 		s.MustDo(http.StatusOK, "PATCH", "/v1/records/"+simPlatformZone, recordWith(rrset, value))
 	}
 	s.MustDo(http.StatusOK, "PATCH", "/v1/settings", `{"dmarc_report_host":"reports.p-dns.test"}`)
-	main := servertest.Decode[api.Pool](s, s.MustDo(http.StatusOK, "PATCH", "/v1/pools/main", cmp.Or(change.start, "{}")))
-	s.firstSettings = servertest.MustJSON(t, main.PoolSettings)
+	main := s.MustDo(http.StatusOK, "PATCH", "/v1/pools/main", cmp.Or(change.start, "{}"))
+	s.firstSettings = servertest.MustJSON(t, servertest.Decode[api.Pool](s, main).PoolSettings)
 	s.MustDo(http.StatusOK, "PATCH", "/v1/pools/other", s.firstSettings)
 	s.addCustomer(withCNAMEs)
 	s.addCustomer(delegatedForParent)
@@ -306,11 +312,17 @@ func newChangeSim(t *testing.T, change ordinaryChange, seed uint64) *changeSim {
 	c.from = "news." + c.domain
 	s.MustDo(http.StatusOK, "PUT", "/v1/domains/"+c.domain+"/from-domains", `{"from_domains":["`+c.from+`"]}`)
 	advanceTime(2 * time.Hour)
-	s.MustDo(http.StatusOK, "PATCH", "/v1/pools/other", cmp.Or(change.other, "{}"))
 	if change.prepare != nil {
 		change.prepare(s)
 	}
+	s.MustDo(http.StatusOK, "PATCH", "/v1/pools/other", cmp.Or(change.other, "{}"))
 	return s
+}
+
+// addPlatformDomain adds a second domain that can have the fallback address.
+func (s *changeSim) addPlatformDomain() {
+	s.zones.add(s.AddDomain(s.customers[0].tenant, "notify.example", api.ModeCNAME).Records...)
+	advanceTime(time.Hour)
 }
 
 // limitTokens gives each pool's mail server a token for that pool alone.

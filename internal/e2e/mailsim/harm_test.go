@@ -57,6 +57,7 @@ type sentMail struct {
 	domain    state.ID  // of the last answer that said send
 	pool      string    // likewise
 	fallback  string    // of the last answer for an unusable address
+	fallsBack bool      // the last answer for an address without a domain had a fallback
 	askedAt   time.Time // the last answer that said send
 	workedAt  time.Time // the last answer that had a return path, or needed none
 }
@@ -175,6 +176,12 @@ func (o *harmObserver) sendFallbackMail(c *simCustomer, m *sentMail) {
 		}
 	}
 	m.fallback = *cmp.Or(o.s.GetSender("app", c.tenant, "unlisted."+c.domain).FallbackAddress, new(""))
+
+	fallsBack := o.s.GetSender("app", c.tenant, "no-domain.example").FallbackAddress != nil
+	if m.fallsBack && !fallsBack {
+		o.note("stopped", c, "mail without a domain")
+	}
+	m.fallsBack = fallsBack
 }
 
 func (o *harmObserver) send(c *simCustomer, m *sentMail) {
@@ -358,6 +365,10 @@ func (o *harmObserver) relyOn(m *sentMail, code, name, rrType string) {
 // checkHosts requires that each name still leads to its hosts. A cache may lack a recently added one.
 func (o *harmObserver) checkHosts(c *simCustomer, m *sentMail) {
 	for h := range m.hosts {
+		if h.rrType == "CAA" && o.s.receivers[0].resolve(h.name, "A") == nil {
+			delete(m.hosts, h) // the links have ended, which the host's address reports
+			continue
+		}
 		for _, r := range o.allReceivers() {
 			got := o.lookUp(r, h.name, h.rrType)
 			isTakenOver := len(got) > 0 && !slices.ContainsFunc(got, func(v string) bool { return !o.isServing(v) })
