@@ -186,7 +186,8 @@ func TestSummaryHasEndDespitePastedKey(t *testing.T) {
 	f.startRotation(rotationOfAll(LeakSigned))
 	f.mustApply(AdvanceRotations{})
 	want := f.st.Exposure(f.domain(testID(2)), f.now).Until
-	if s := f.st.SummarizeExposures(f.now, 10); len(f.st.DomainsWithLeakedCopies(10)) == 0 || s.Until != want || want == 0 {
+	s := f.st.SummarizeExposures(f.now, 10)
+	if len(f.st.DomainsWithLeakedCopies(10)) == 0 || s.Until != want || want == 0 {
 		t.Errorf("SummarizeExposures() = %+v, want a copy, and the other domain's end %d", s, want)
 	}
 }

@@ -49,7 +49,8 @@ func TestTheftOfSeveralTokens(t *testing.T) {
 					want = 1
 				}
 				if got := f.domain(id).Rings[0].Active(); got != want {
-					t.Errorf("version %d, tokens for %q: slot %d of %s signs, want %d", version, tt.limits, got, tenant, want)
+					t.Errorf("version %d, tokens for %q: slot %d of %s signs, want %d",
+						version, tt.limits, got, tenant, want)
 				}
 			}
 		}

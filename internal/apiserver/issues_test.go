@@ -175,10 +175,11 @@ func TestBackupMustExistAndUseCurrentKEK(t *testing.T) {
 
 func TestOnlyFirstZonePagesForEver(t *testing.T) {
 	env := newTestEnv(t)
-	env.MustApply(platform.PutZone{Apex: servertest.MustName("second.test"), Contact: servertest.MustName("dns.p-dns.test")})
+	second := servertest.MustName("second.test")
+	env.MustApply(platform.PutZone{Apex: second, Contact: servertest.MustName("dns.p-dns.test")})
 	for _, apex := range []string{"p-dns.test", "second.test"} {
 		env.MustApply(platform.RecordZoneStatus{Apex: servertest.MustName(apex), Unresolvable: true})
-		issue := cluster.Issue{Kind: api.IssueDelegationWrong, Subject: apex, Message: "it has expired", BreaksMail: true}
+		issue := cluster.Issue{Kind: api.IssueDelegationWrong, Subject: apex, Message: "expired", BreaksMail: true}
 		env.Members[0].Issues = append(env.Members[0].Issues, issue)
 	}
 	env.AdvanceTime(6 * 24 * time.Hour)

@@ -67,7 +67,8 @@ func TestNothingPagesAfterAYear(t *testing.T) {
 	for i := range testseed.Size(6, 50) * len(fates) {
 		tenant := fmt.Sprint("t", i)
 		env.AddTenants(tenant)
-		c := &yearCustomer{env.AddDomain(tenant, tenant+".example", api.ModeCNAME), fates[i%len(fates)], 1 + random.IntN(350)}
+		d := env.AddDomain(tenant, tenant+".example", api.ModeCNAME)
+		c := &yearCustomer{d, fates[i%len(fates)], 1 + random.IntN(350)}
 		if i < len(fates) {
 			c.day = theftDay - 1 - i // so that the theft meets each fate
 		}

@@ -229,7 +229,8 @@ func (d *disasterLab) checkOutput(out, want string) {
 // tellClients gives the mail server the addresses of three nodes.
 func (d *disasterLab) tellClients(first, second, third string) {
 	d.Helper()
-	p := d.openProcedure(recoveryPath, "### Tell the clients about new nodes", machine1, first, machine3, second, machine5, third)
+	p := d.openProcedure(recoveryPath, "### Tell the clients about new nodes",
+		machine1, first, machine3, second, machine5, third)
 	d.step(mailMachine, p.next("agent.toml"))
 }
 
@@ -300,7 +301,8 @@ func (d *disasterLab) restore() {
 	d.saveBackupAndRotate()
 	d.step(machine1, "authd record set mistake.p.acme.example TXT oops")
 	d.copyFiles(machine1, machine2, "last.snapshot", "authd-recovery.key")
-	d.checkOutput(d.step(machine2, d.openProcedure(recoveryPath, "### Restore").next("authd backup restore")), "restored")
+	restore := d.openProcedure(recoveryPath, "### Restore").next("authd backup restore")
+	d.checkOutput(d.step(machine2, restore), "restored")
 	d.shell(machine2, "authd record list p.acme.example >records; ! grep mistake records")
 	d.checkPlatform(machine1, machine2, machine3)
 }

@@ -362,7 +362,8 @@ func TestOneTheftIsOneWrite(t *testing.T) {
 				}
 				n := int(h.State().Index() - before)
 				if resp.Code != http.StatusAccepted || n != numWrites || !maps.Equal(got, want) {
-					t.Fatalf("POST %s = %s in %d writes, want the descendants %v in %d", path, resp.Body, n, want, numWrites)
+					t.Fatalf("POST %s = %s in %d writes, want the descendants %v in %d",
+						path, resp.Body, n, want, numWrites)
 				}
 			}
 			for i, want := range isRevoked {
