@@ -332,6 +332,7 @@ func (u *upgradeLab) checkStage(name string) {
 	u.checkNewlyRequiredRecord()
 	u.checkRenamingHosts()
 	u.checkUnknownNameWaits()
+	u.reportTheft()
 
 	// Keys that the previous stage created are rotated in this one.
 	previous := u.customers[len(u.customers)-2:]
@@ -455,6 +456,29 @@ func (u *upgradeLab) checkRenamingHosts() {
 			if _, err := n.app.ChooseHosts(u.Context(), name, hosts); (err == nil) != want {
 				u.Errorf("renaming a host of %s through %s = %v, want success: %t", name, n.id, err, want)
 			}
+		}
+	}
+}
+
+// reportTheft suspends two tenants without domains through a new node, if there is one, and revokes
+// their tokens as stolen. Old nodes must apply that with the same result.
+func (u *upgradeLab) reportTheft() {
+	u.Helper()
+	const script = `ids=
+for tenant in robbed%d-{a,b}; do
+    authd tenant add $tenant
+    ids="$ids $(authd token add --role signer --tenant $tenant --save $(mktemp -u) | cut -d' ' -f2)"
+    authd tenant set $tenant --suspended --reason test
+done
+authd token revoke-compromised $ids --yes`
+	want := "separate emergencies"
+	if u.storageVersion > oldStorageVersion {
+		want = "the domains of tokens"
+	}
+	for _, n := range u.nodes {
+		if n.isNew {
+			u.checkOutput(u.on(n.address).runOnMachine(fmt.Sprintf(script, len(u.claims))), want)
+			return
 		}
 	}
 }
