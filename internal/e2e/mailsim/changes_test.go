@@ -148,6 +148,14 @@ func ordinaryChanges() (list []ordinaryChange) {
 		{name: "move/limited tokens", prepare: (*changeSim).limitTokens, request: editDomains, body: move},
 		{name: "tenant loses fallback", other: `{"fallback_address":""}`, request: "PATCH /v1/tenants/c1", body: move,
 			prepare: func(s *changeSim) { s.MustDo(http.StatusOK, "PATCH", "/v1/tenants/c1", `{"pool":"main"}`) }},
+		{name: "choose hosts", start: `{"spf":[],"mx":[],"tracking":[]}`,
+			request: "PATCH /v1/domains/c1.example/hosts",
+			prepare: func(s *changeSim) {
+				s.MustDo(http.StatusOK, "PATCH", "/v1/pools/main",
+					`{"spf":["ip4:192.0.2.25"],"mx":["mx1.p-dns.test"],"tracking":["192.0.2.80"]}`)
+				advanceTime(2 * time.Hour)
+			},
+			body: `{"return_path_domain":"rp.c1.example","tracking_domain":"go.c1.example"}`},
 		{name: "transfer", start: `{"open":true}`, request: "POST /v1/domains/c1.example/transfer",
 			body: `{"tenant":"acme"}`},
 		{name: "delete", request: "DELETE /v1/domains/DOMAIN", lasts: 24 * 24 * time.Hour},
@@ -163,6 +171,7 @@ func TestEveryFieldHasAnOrdinaryChange(t *testing.T) {
 	for typ, request := range map[reflect.Type]string{
 		reflect.TypeFor[api.PoolSettings]():   editPool,
 		reflect.TypeFor[api.DomainPatch]():    "PATCH /v1/domains/",
+		reflect.TypeFor[api.ChosenHosts]():    "PATCH /v1/domains/",
 		reflect.TypeFor[api.FromDomains]():    "PUT /v1/domains/",
 		reflect.TypeFor[api.SettingsChange](): editSettings,
 	} {
