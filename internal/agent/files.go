@@ -74,6 +74,8 @@ type fileWriter struct {
 type outputDirState struct {
 	// FeedCursor is the position in the change feed up to which the files are complete.
 	FeedCursor string `json:"next"`
+	// TokenChecksum identifies the token with which the feed was read.
+	TokenChecksum string `json:"token_sum"`
 	// LastConfirmedAt is the start of the lease on the keys in TableDomains, and MaxAgeSeconds is
 	// its length.
 	LastConfirmedAt time.Time `json:"last_reply"`
@@ -138,7 +140,15 @@ func newFileWriter(
 		fetchKeys:    fetch,
 		acknowledge:  n.Acknowledge,
 	}
-	return f, f.loadState()
+	if err := f.loadState(); err != nil {
+		return nil, err
+	}
+	if f.state.TokenChecksum != n.tokenChecksum {
+		// This token may cover other domains, and only a full listing shows that.
+		f.state.FeedCursor = ""
+		f.state.TokenChecksum = n.tokenChecksum
+	}
+	return f, nil
 }
 
 // loadState reads the state that the previous agent saved. If the state is damaged or lost, all

@@ -5,6 +5,7 @@ import (
 	"encoding/json"
 	"fmt"
 	"io/fs"
+	"log/slog"
 	"maps"
 	"math"
 	"math/rand/v2"
@@ -90,6 +91,49 @@ func TestWriterCatchesUpBeforeItWrites(t *testing.T) {
 					name, got, cursor, backlog)
 			}
 		})
+	}
+}
+
+// A poolFeed is a node at which nothing changes, and each token covers only the domain TOKEN.example.
+type poolFeed struct{ numListings int }
+
+func (f *poolFeed) RoundTrip(r *http.Request) (*http.Response, error) {
+	page := feedPage(r.FormValue("after"), 1)
+	if page.StartsFullList {
+		f.numListings++
+		token := r.Header.Get("Authorization")[len("Bearer "):]
+		page.Items = append(page.Items, feedItemWithSelectors(token+".example", "s1"))
+	}
+	w := httptest.NewRecorder()
+	err := json.NewEncoder(w).Encode(page)
+	return w.Result(), err
+}
+
+func TestKeyFilesFollowReplacedToken(t *testing.T) {
+	output := outputConfig{Format: "pem", Dir: t.TempDir()}
+	logger := slog.New(slog.DiscardHandler)
+	feed := &poolFeed{}
+	for _, token := range []string{"old", "old", "new", "new"} {
+		config := api.ClientConfig{NodeAddresses: []string{"http://127.0.0.1"}, Token: token, Transport: feed}
+		nodes, err := newFailoverClient(config, logger)
+		if err != nil {
+			t.Fatal(err)
+		}
+		f, err := newFileWriter(output, defaultMaxAge, nodes, logger)
+		if err != nil {
+			t.Fatal(err)
+		}
+		item := feedItemWithSelectors(token+".example", "s1")
+		f.fetchKeys = fakeFetchForFeedItems(map[string]api.FromDomainKeys{item.From: item})
+		f.acknowledge = func(context.Context, api.Acknowledgment) error { return nil }
+		err = f.syncOnce(t.Context())
+		got := selectorsInTables(t, "pem", f.Dir)
+		if err != nil || got[item.From] != "s1" || got["old.example"] == got["new.example"] {
+			t.Errorf("with the %s token, selectors = %v, %v, want only that of %s", token, got, err, item.From)
+		}
+	}
+	if feed.numListings != 2 {
+		t.Errorf("the agents read %d listings, want one for each of the two tokens", feed.numListings)
 	}
 }
 

@@ -29,6 +29,8 @@ type failoverClient struct {
 	feedDenied atomic.Bool
 	logger     *slog.Logger
 	timeout    time.Duration // requestTimeout, except in tests
+
+	tokenChecksum string // identifies the token without revealing it
 }
 
 type node struct {
@@ -46,7 +48,7 @@ const (
 
 // newFailoverClient returns a client for the nodes in c. The caller must close it.
 func newFailoverClient(c api.ClientConfig, logger *slog.Logger) (*failoverClient, error) {
-	n := &failoverClient{logger: logger, timeout: requestTimeout}
+	n := &failoverClient{logger: logger, timeout: requestTimeout, tokenChecksum: fileChecksum([]byte(c.Token))}
 	for _, address := range c.NodeAddresses {
 		nodeConfig := c
 		nodeConfig.NodeAddresses = []string{address}
