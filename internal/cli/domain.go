@@ -98,6 +98,15 @@ func (c *domainAddCmd) Run(s *session) error {
 		}
 	}
 	return s.printTableOrJSON(added, func(w io.Writer) {
+		if parent := s.findDelegatedParent(&added.Domain); parent != "" {
+			if added.Mode == api.ModeDelegated {
+				fmt.Fprintf(w, "%s added. The customer adds no records, because authd already serves %s.\n",
+					added.Name, parent)
+				return
+			}
+			fmt.Fprintf(w, "authd serves %s, so the customer cannot add the records below.\n"+
+				"Delete this domain, and add it again with --mode delegated. It then needs no records.\n", parent)
+		}
 		if added.SetupURL == "" {
 			fmt.Fprintln(w, "Ask the customer to add these DNS records:")
 		} else {
@@ -113,6 +122,21 @@ func (c *domainAddCmd) Run(s *session) error {
 		isListedAbove := func(p api.DomainProblem) bool { return p.Code == "record_missing" }
 		printProblems(w, slices.DeleteFunc(added.Problems, isListedAbove))
 	})
+}
+
+// findDelegatedParent returns the name of a verified, delegated domain of the same tenant above d.
+// It returns "" if it finds none, also if a request fails, because d has been added by then.
+func (s *session) findDelegatedParent(d *api.Domain) string {
+	registered := registeredDomain(d.Name)
+	for name := d.Name; strings.HasSuffix(name, "."+registered); {
+		_, name, _ = strings.Cut(name, ".")
+		parent, err := s.api.GetDomain(s.Ctx, name)
+		if err == nil && parent.Name == name && parent.Tenant == d.Tenant &&
+			parent.Mode == api.ModeDelegated && parent.State == api.DomainVerified {
+			return name
+		}
+	}
+	return ""
 }
 
 type domainListCmd struct {
