@@ -69,7 +69,7 @@ var forbiddenImports = []struct {
 
 // testSupportPackages contains the packages that only tests may import. They belong to no layer.
 var testSupportPackages = packageSet{
-	"cluster/state/apply/applytest", "internal/apiserver/servertest", "internal/testseed",
+	"cluster/state/apply/applytest", "internal/apiserver/servertest", "internal/e2e/guidetest", "internal/testseed",
 	"internal/web/domainconnect/domainconnecttest", "internal/web/webui/webuitest", "keys/keystest", "zone/zonetest",
 }
 

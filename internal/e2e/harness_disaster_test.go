@@ -6,7 +6,6 @@ import (
 	"errors"
 	"fmt"
 	"net"
-	"net/textproto"
 	"os"
 	"os/exec"
 	"path/filepath"
@@ -254,7 +253,7 @@ func (d *disasterLab) startReceiver() {
 	d.Cleanup(func() { listener.Close() })
 	go func() {
 		for c, err := listener.Accept(); err == nil; c, err = listener.Accept() {
-			go d.inbox.serveSMTP(textproto.NewConn(c))
+			go d.inbox.serveSMTP(c)
 		}
 	}()
 }

@@ -51,6 +51,7 @@ type receivedMessage struct {
 	signingKeyNames []string // "selector.domain" of each signature
 	verifyErr       error    // result of verifying the signatures
 
+	client   string // the IP address from which it came
 	mailFrom string // the envelope sender
 }
 
@@ -69,7 +70,7 @@ func (l *lab) startInbox() *smtpInbox {
 			if err != nil {
 				return
 			}
-			go in.serveSMTP(textproto.NewConn(c))
+			go in.serveSMTP(c)
 		}
 	}()
 	return in
@@ -77,7 +78,9 @@ func (l *lab) startInbox() *smtpInbox {
 
 // serveSMTP implements the part of SMTP that a mail server needs to deliver mail (RFC 5321, section
 // 4.5.1).
-func (in *smtpInbox) serveSMTP(c *textproto.Conn) {
+func (in *smtpInbox) serveSMTP(conn net.Conn) {
+	client, _, _ := net.SplitHostPort(conn.RemoteAddr().String()) // empty for a Unix socket
+	c := textproto.NewConn(conn)
 	defer c.Close()
 	reply := func(line string) { _ = c.PrintfLine("%s", line) } // if the write fails, so does the next read
 	reply("220 inbox")
@@ -115,7 +118,7 @@ func (in *smtpInbox) serveSMTP(c *textproto.Conn) {
 			if err != nil {
 				return
 			}
-			in.recordMessage(mailFrom, bytes.ReplaceAll(text, []byte("\n"), []byte("\r\n")))
+			in.recordMessage(client, mailFrom, bytes.ReplaceAll(text, []byte("\n"), []byte("\r\n")))
 			fallthrough
 		default:
 			reply("250 ok")
@@ -142,8 +145,8 @@ func headerValues(text []byte, name string) (values []string) {
 
 // recordMessage stores a message and verifies it in the background, so that the SMTP reply is not
 // delayed.
-func (in *smtpInbox) recordMessage(mailFrom string, text []byte) {
-	r := &receivedMessage{arrivedAt: time.Now(), text: text, mailFrom: mailFrom}
+func (in *smtpInbox) recordMessage(client, mailFrom string, text []byte) {
+	r := &receivedMessage{arrivedAt: time.Now(), text: text, client: client, mailFrom: mailFrom}
 	for _, signature := range headerValues(text, "DKIM-Signature") {
 		selector := signatureTagPatterns["s"].FindStringSubmatch(signature)
 		domain := signatureTagPatterns["d"].FindStringSubmatch(signature)

@@ -342,13 +342,14 @@ func (h *mailHost) startOpenDKIMWithPostfix() {
 	if err != nil {
 		h.Fatal(err)
 	}
-	h.writeHostFile("/etc/opendkim.conf", string(config)+signingDocExample(h.lab, "# /etc/opendkim.conf"))
+	h.writeHostFile("/etc/opendkim.conf", string(config)+
+		replaceOnce(h.lab, signingDocExample(h.lab, "# /etc/opendkim.conf"), "@127.0.0.1", "@"+h.address))
 	h.runShell("install -d -o opendkim -g opendkim /run/opendkim")
 	h.externalMilter = h.startProcess("opendkim", h.hostCommand("sh", "-c", "until opendkim -f; do sleep 1; done")) // restart on failure, as systemd does
 	h.startAgent(signingDocExample(h.lab, `format = "opendkim"`))
-	h.startPostfix("inet:127.0.0.1:8891")
+	h.startPostfix("inet:" + h.address + ":8891")
 	h.eventually(labStartTimeout, "OpenDKIM to load its tables", func() error {
-		c, err := net.Dial("tcp", "127.0.0.1:8891")
+		c, err := net.Dial("tcp", h.address+":8891")
 		if err == nil {
 			c.Close()
 		}

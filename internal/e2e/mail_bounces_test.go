@@ -174,35 +174,47 @@ type envelope struct {
 // accepts, and returns their number.
 func (h *mailHost) submit(e envelope, id string) (accepted int) {
 	h.Helper()
-	must := func(err error) {
-		h.Helper()
-		if err != nil {
-			h.Fatalf("submit %+v to %s: %v", e, h.name, err)
-		}
+	accepted, err := h.trySubmit(e, id)
+	if err != nil && !errors.Is(err, errNoRecipient) {
+		h.Fatalf("submit %+v to %s: %v", e, h.name, err)
 	}
+	return accepted
+}
+
+var errNoRecipient = errors.New("no recipient was accepted")
+
+func (h *mailHost) trySubmit(e envelope, id string) (accepted int, err error) {
 	dialer := net.Dialer{LocalAddr: &net.TCPAddr{IP: net.ParseIP(e.client)}, Timeout: labSettleTimeout}
 	conn, err := dialer.Dial("tcp", h.address+":25")
-	must(err)
+	if err != nil {
+		return 0, err
+	}
 	defer conn.Close()
 	client, err := smtp.NewClient(conn, h.address)
-	must(err)
-	if e.login != "" {
-		must(client.Auth(insecurePlainAuth(e.login)))
+	if err == nil && e.login != "" {
+		err = client.Auth(insecurePlainAuth(e.login))
 	}
-	must(client.Mail(e.mailFrom))
+	if err != nil {
+		return 0, err
+	}
+	if err := client.Mail(e.mailFrom); err != nil {
+		return 0, err
+	}
 	for _, to := range e.to {
-		if err := client.Rcpt(to); !isTemporarySMTPError(err) && !isPermanentSMTPError(err) {
-			must(err)
+		if err = client.Rcpt(to); err == nil {
 			accepted++
+		} else if !isTemporarySMTPError(err) && !isPermanentSMTPError(err) {
+			return 0, err
 		}
 	}
 	if accepted == 0 {
-		return 0
+		return 0, errors.Join(errNoRecipient, err)
 	}
 	data, err := client.Data()
-	must(err)
+	if err != nil {
+		return 0, err
+	}
 	_, err = fmt.Fprintf(data, "From: %s\r\nTo: %s\r\nMessage-ID: %s\r\nSubject: Hello\r\n\r\nHello\r\n",
 		cmp.Or(e.from, "MAILER-DAEMON@receiver.example"), recipientAddress, id)
-	must(errors.Join(err, data.Close()))
-	return accepted
+	return accepted, errors.Join(err, data.Close())
 }

@@ -11,6 +11,7 @@ import (
 	"net/url"
 	"strings"
 	"sync"
+	"sync/atomic"
 	"testing"
 	"time"
 
@@ -39,7 +40,8 @@ type realHost struct {
 	mu       sync.Mutex
 	webhooks map[string]api.WebhookData // the newest by domain ID; guarded by mu
 
-	domainAfterCommand api.Domain // from the last response
+	domainAfterCommand api.Domain  // from the last response
+	wasToldOfRepair    atomic.Bool // some webhook had needs_repair
 }
 
 type commandExit struct {
@@ -77,6 +79,7 @@ func (h *realHost) ServeHTTP(w http.ResponseWriter, r *http.Request) {
 	if r.URL.Path == "/webhook" {
 		var m api.WebhookMessage
 		if json.Unmarshal(body, &m) == nil && m.Data.Domain != nil {
+			h.wasToldOfRepair.CompareAndSwap(false, m.Data.Domain.NeedsRepair)
 			h.mu.Lock()
 			defer h.mu.Unlock()
 			if m.Data.Version >= h.webhooks[m.Data.DomainID].Version {
@@ -151,8 +154,10 @@ func newViewSim(sim *sendingSim, host *realHost, kind customerKind) *viewSim {
 }
 
 // runCommand runs authd as an admin with the given arguments, and returns its exit code and output.
-func (s *viewSim) runCommand(args string) (int, string) {
-	s.host.commands <- strings.Fields(args)
+func (s *viewSim) runCommand(args string) (int, string) { return s.runArgs(strings.Fields(args)) }
+
+func (s *viewSim) runArgs(args []string) (int, string) {
+	s.host.commands <- args
 	for {
 		select {
 		case exit := <-s.host.exits:

@@ -121,8 +121,14 @@ func (z *simDNS) Trace(_ context.Context, r dnsprobe.TraceRequest) (traces []dns
 		name := q.Name.Host()
 		question := simQuestion{name, dns.TypeToString[uint16(q.Type)]}
 		answer := z.query(question)
-		if authd, ok := z.platform.Load().(nameServer); ok && strings.HasSuffix(name, "."+simPlatformZone) {
+		authd, ok := z.platform.Load().(nameServer)
+		if ok && strings.HasSuffix(name, "."+simPlatformZone) {
 			answer = authd.query(question)
+		} else if ok && q.Type == zone.TypeNS && z.isServedByAuthd(q.Name.Parent().Host()) {
+			answer = authd.query(question) // a domain below a delegated one
+			for i, host := range answer.values {
+				answer.values[i] = strings.TrimSuffix(host, ".")
+			}
 		}
 		view := dnsprobe.ServerView{
 			Server:  "ns.provider.example/192.0.2.1",

@@ -139,6 +139,7 @@ type simEnv struct {
 	lacksQuorum atomic.Bool // affects only a simNode
 	leader      *leader.Leader
 	stopLeader  func()
+	stopFeed    func() // of the mail server
 	zones       *simDNS
 	receivers   []*simReceiver
 	send        func(domain string, message []byte) ([]byte, error) // signs at the mail server
@@ -226,7 +227,7 @@ func (e *simEnv) startMailServer() {
 		RetryTimeout:  -1,
 	})
 	e.must(err)
-	e.start(func(ctx context.Context) {
+	e.stopFeed = e.start(func(ctx context.Context) {
 		for page := range client.FollowSigningChanges(ctx, "") {
 			if len(page.Items) > 0 || page.StartsFullList {
 				cache.Clear()
