@@ -87,6 +87,7 @@ func newTestWriter(t *testing.T, format, dir string, clock *fakeClock) *fileWrit
 	f := &fileWriter{
 		outputConfig: o,
 		maxAge:       defaultMaxAge,
+		nodes:        &failoverClient{},
 		outputDir:    d,
 		logger:       slog.New(slog.DiscardHandler),
 		now:          clock.read,
