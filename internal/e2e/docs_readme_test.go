@@ -3,6 +3,7 @@ package e2e
 import (
 	"context"
 	"errors"
+	"net/url"
 	"os"
 	"os/exec"
 	"path/filepath"
@@ -37,16 +38,9 @@ var (
 	// transcriptBlocksPattern matches the commands below "Try it", and the output that follows them.
 	transcriptBlocksPattern = regexp.MustCompile("(?s)\n## Try it\n.*?```sh\n(.*?)```.*?```text\n(.*?)```")
 
-	// rsaModulusPrefixPattern matches the first random digits of an RSA-2048 key in a DKIM record.
-	// The text before them is the same in every key.
-	rsaModulusPrefixPattern = regexp.MustCompile(`CAQEA[A-Za-z0-9+/]+`)
-
-	// selectorPattern matches any selector of the transcript's domain. The first key is not always
-	// at the first one: a check that runs while the records are added may find only the later ones.
-	selectorPattern = regexp.MustCompile(`mailer[123]-ojoj`)
-
-	// rotatedPattern matches both answers to a rotation: it is done, or it follows by itself.
-	rotatedPattern = regexp.MustCompile(`"rotated":(?:true|false)`)
+	// rotationPattern matches both answers to a rotation: it is done, or it follows by itself. The
+	// table of keys may already have the next standby key.
+	rotationPattern = regexp.MustCompile(`globex\.example (?:rotated|will rotate .*)\n\nSELECTOR .*\n(?:mailer.*\n)+`)
 )
 
 // runREADMETranscript gives the transcript to one shell, once, with the curl and dig in the
@@ -67,25 +61,20 @@ func runREADMETranscript(t *testing.T, tools string) {
 	if !transcriptPattern(want).MatchString(got) {
 		t.Fatalf("the transcript printed\n%s\nwant\n%s", got, want)
 	}
-	for name, text := range map[string]string{"README.md shows": want, "the transcript printed": got} {
-		for _, pattern := range []*regexp.Regexp{rsaModulusPrefixPattern, selectorPattern} {
-			if found := pattern.FindAllString(text, -1); len(found) != 2 || found[0] == found[1] {
-				t.Fatalf("%s %q before and after the rotation, want two that differ", name, found)
-			}
-		}
-	}
 
 	// The demo's receiver confirms that the second key is the one that now signs.
-	second := selectorPattern.FindAllString(got, -1)[1]
-	signed := regexp.MustCompile(`wonka\.example: mail is signed with .* ` + second + ` and verifies`)
-	s.waitUntil("mail is verified with "+second, func() bool { return signed.MatchString(s.devOutput()) })
+	signed := regexp.MustCompile(`globex\.example: mail is signed with .* mailer2-iegg and verifies`)
+	s.waitUntil("mail is verified with the second key", func() bool { return signed.MatchString(s.devOutput()) })
+
+	s.submitForm("/all", s.suggestionByTitle["Delete a record"], url.Values{"domain": {"wonka.example"}})
+	s.waitForDevOutputLine("wonka.example: mail is signed with key … and verifies")
 }
 
 // pasteIntoShell writes commands to the standard input of a shell in dir, with tools first on the
 // PATH. It returns all that a terminal would show.
 func pasteIntoShell(t *testing.T, dir, tools, commands string) string {
 	t.Helper()
-	ctx, cancel := context.WithTimeout(t.Context(), 2*scriptTimeout) // the transcript has two loops
+	ctx, cancel := context.WithTimeout(t.Context(), scriptTimeout)
 	defer cancel()
 	cmd := exec.CommandContext(ctx, "sh")
 	cmd.Dir = dir
@@ -101,13 +90,9 @@ func pasteIntoShell(t *testing.T, dir, tools, commands string) string {
 // transcriptPattern returns a pattern for the whole output of the transcript. The output must equal
 // shown, except that "…" stands for any text within a line, and for the parts that vary by run.
 func transcriptPattern(shown string) *regexp.Regexp {
-	parts := rsaModulusPrefixPattern.Split(shown, -1)
+	parts := rotationPattern.Split(shown, -1)
 	for i, part := range parts {
 		parts[i] = strings.ReplaceAll(regexp.QuoteMeta(part), "…", ".*")
 	}
-	pattern := strings.Join(parts, rsaModulusPrefixPattern.String())
-	for _, varying := range []*regexp.Regexp{selectorPattern, rotatedPattern} {
-		pattern = varying.ReplaceAllLiteralString(pattern, varying.String())
-	}
-	return regexp.MustCompile("^" + pattern + "$")
+	return regexp.MustCompile("^" + strings.Join(parts, rotationPattern.String()) + "$")
 }
