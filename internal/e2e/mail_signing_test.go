@@ -243,6 +243,9 @@ func (m *mailLab) checkDeletedMailDeferred() {
 	m.addDomain("deleted.test", "cname")
 	m.mustRequest(1, "DELETE", "/v1/domains/deleted.test?wait=propagated", nil, nil)
 	m.mustRequest(1, "PATCH", "/v1/settings", map[string]any{"verification_disabled": false}, nil)
+	var details api.DomainDetails
+	m.mustRequest(1, "GET", "/v1/domains/deleted.test/details", nil, &details)
+	m.waitForSigners(*details.DeletedAt) // until then, they rightly sign for a domain that has no DNS
 	m.eventually(labStartTimeout, "all mail servers to defer mail from a deleted domain", func() error {
 		for _, s := range m.senders {
 			if err := s.sendOnceViaSMTP("deleted.test"); !isTemporarySMTPError(err) {
