@@ -116,7 +116,7 @@ func (p *peerChecker) handle(peerID string, req peerCheckRequest) peerCheckRespo
 	n.signers.record(req.Signers...)
 	wall, measured := n.clock.readings()
 	r := peerCheckResponse{
-		Signers:   n.PollingSigners(),
+		Signers:   n.pollingSigners(),
 		WallClock: wall.UnixMilli(),
 		Position:  n.State().History().Position(),
 		Fenced:    n.raft() == nil || n.fence.err() != nil,
@@ -138,7 +138,7 @@ func (p *peerChecker) newRequest() (req peerCheckRequest) {
 		req.LeaderTime = measured.UnixMilli()
 		req.ClockSettled = n.clock.isSettled()
 		req.Term = n.raft().CurrentTerm()
-		req.Signers = n.PollingSigners()
+		req.Signers = n.pollingSigners()
 	}
 	return req
 }

@@ -52,8 +52,8 @@ type signerContacts struct {
 // RecordSigner notes a request from a mail server, which [Members.Status] then reports.
 func (n *Node) RecordSigner(c SignerContact) { n.signers.record(c) }
 
-// PollingSigners returns the platform's agents that this node knows of.
-func (n *Node) PollingSigners() []SignerContact {
+// pollingSigners returns the platform's agents that this node knows of.
+func (n *Node) pollingSigners() []SignerContact {
 	isOther := func(c SignerContact) bool { return !c.Polls || c.Address == "" }
 	return slices.DeleteFunc(n.signers.list(n.Now().Unix()), isOther)
 }
