@@ -155,7 +155,7 @@ type MemberStatus struct {
 	// Signers lists the mail servers of which the member has learned during its Uptime.
 	Signers []SignerContact
 	Uptime  time.Duration
-	// TokenUses has the Unix time of the last request to the member with each recently used token, by ID.
+	// TokenUses holds when the member last saw each recently used token, in Unix seconds, by ID.
 	TokenUses map[string]int64
 }
 

@@ -129,7 +129,8 @@ func (w *writer) chooseHosts(c ChooseHosts) Result {
 	e := w.editDomain(c.ID, func(old, d *Domain) Result {
 		switch name := apply.QuoteName(d.Name); {
 		case d.Mode != zone.ModeCNAME:
-			return rejected(apply.Invalid("domain", "%s is delegated: only a domain in CNAME mode can choose hosts", name))
+			return rejected(apply.Invalid("domain",
+				"%s is delegated: only a domain in CNAME mode can choose hosts", name))
 		case d.State == DomainDeleting:
 			return rejected(domainConflict(d.ID, "domain", "%s is scheduled for deletion: restore it first", name))
 		}

@@ -199,8 +199,8 @@ func (st State) tenantsOfEnclosingDomains(n zone.Name) []string {
 }
 
 // tenantsOf returns the tenants of the verified domains among ids. A domain that has its records
-// displaces one that does not, whose customer may have changed tenants.
-// One that only resolvers have seen for a day yields to one that authd sees.
+// displaces one that does not, whose customer may have changed tenants. A domain whose provider has
+// blocked authd for a day yields to one whose records authd sees.
 func (st State) tenantsOf(ids []ID) []string {
 	var proven, resolved, others []string
 	isAnySeen := false

@@ -676,9 +676,9 @@ func (l *issueList) addWebhooks() {
 	}
 }
 
-// onlyNameServerAddresses returns the addresses in the NS records if resolvers have no choice: there is
-// no secondary, and at most one address of each family. Otherwise, and in a demo, it returns nil. The
-// nodes' own addresses do not help, because they may be behind NAT.
+// onlyNameServerAddresses returns the addresses in the NS records if resolvers have no choice:
+// there is no secondary, and at most one address of each family. Otherwise, and in a demo, it
+// returns nil. The nodes' own addresses do not help, because they may be behind NAT.
 func (f *facts) onlyNameServerAddresses() []string {
 	config := f.st.PlatformConfig()
 	if len(config.PublicSecondaries()) > 0 || f.st.Settings().VerificationDisabled {

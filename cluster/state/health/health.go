@@ -355,8 +355,9 @@ func (h *Health) Assume(s Subject, copyOf KeyHash, now int64) {
 	h.set(fact{Finding: Finding{Subject: s, Result: Good, CopyOf: copyOf}, assumed: true, since: now})
 }
 
-// MarkImported records that the customer was never asked for s. Until s is right, it is not their
-// problem, unless mail stops or the imported key leaks.
+// MarkImported records that the customer was never asked for s, because the domain was imported or
+// the platform requires s only now. Until s is right, it is not their problem, unless mail stops or
+// the imported key leaks.
 func (h *Health) MarkImported(s Subject) {
 	f := h.get(s)
 	f.imported = true

@@ -112,7 +112,8 @@ func (p *prediction) add(h harm, format string, args ...any) {
 	}
 }
 
-// lost returns the values of old that next lacks, and notes whether the two differ at all.
+// lost returns the values of old that next lacks. If the two differ at all, it also sets
+// p.changesUsedRecord, which is all that some callers want.
 func (p *prediction) lost(old, next []string) []string {
 	if slices.Equal(old, next) {
 		return nil

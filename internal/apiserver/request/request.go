@@ -15,8 +15,8 @@ import (
 // A Request holds the data that handlers need about an API request. It is stored in the request's
 // context.
 type Request struct {
-	// Consequences, if a handler sets it, adds those of [Effects] that the state cannot show. It is called
-	// only if the caller wants to confirm them.
+	// Consequences, if a handler sets it, returns the harm that the state cannot show, in the form
+	// of [Effects.Consequences]. It is called only if the request has a confirmation threshold.
 	Consequences func() []string
 
 	Caller         Identity
