@@ -260,8 +260,8 @@ func (t *reportTotals) addRow(row *api.DMARCReportRow) {
 			if d = c.Signer; d == nil && c.Awaited != nil && t.st.CanSign(c.Awaited) {
 				d = c.Awaited // it does not list the name, or lacks its records
 			}
-			if d != nil && !n.In(d.Name) && !slices.ContainsFunc(d.FromNames, n.In) {
-				d = nil // the tenant may see the totals, and the mail of an unlisted parent is not its own
+			if d != nil && !slices.ContainsFunc(d.ProvenNames(), n.In) {
+				d = nil // the tenant may see the totals, and an unlisted or unproven parent is not its own
 			}
 		}
 		t.signingDomainsByFrom[row.FromDomain] = d

@@ -18,6 +18,7 @@ import (
 	"authd/api"
 	"authd/cluster"
 	"authd/cluster/state"
+	"authd/cluster/state/health"
 	"authd/internal/apiserver"
 	"authd/internal/apiserver/reports"
 	"authd/internal/apiserver/servertest"
@@ -132,6 +133,26 @@ func TestFailuresOfUnlistedParentAreNotCounted(t *testing.T) {
 		if len(got) != tt.want {
 			t.Errorf("with %s listed, a failure of %s counts for %d domains, want %d", tt.listed, tt.from, len(got), tt.want)
 		}
+	}
+}
+
+// The owner of a subdomain can list its parent, and make the check of its signing scope fail.
+func TestFailuresOfUnprovenParentAreNotCounted(t *testing.T) {
+	h := newFixture(t)
+	h.SetDNSVerification(true)
+	id := h.AddDelegatedDomain("acme", "send.customer.test").ID
+	h.MustDo(http.StatusOK, "PUT", "/v1/domains/"+id+"/from-domains", `{"from_domains":["customer.test"]}`)
+	check := health.Check{Requested: true, Findings: []health.Finding{{Subject: health.Servers, Result: health.Good}}}
+	for _, r := range h.State().CheckedRecords(h.StoredDomain(id)) {
+		check.Findings = append(check.Findings, health.Finding{Subject: r.Subject, Result: health.Good})
+	}
+	h.MustApply(state.NewDNSCheck(h.StoredDomain(id), check))
+	if d := h.StoredDomain(id); !h.State().CanSign(d) || d.SigningScope() != d.Name {
+		t.Fatalf("the domain is %v with the scope %v, want it verified for itself", d.State, d.SigningScope())
+	}
+	row := api.DMARCReportRow{SourceIP: "203.0.113.9", MessageCount: 1, FromDomain: "customer.test"}
+	if got := h.reportedDomains(nil, row); len(got) != 0 {
+		t.Errorf("a failure of the parent counts as %+v, want nothing", got)
 	}
 }
 
