@@ -51,7 +51,7 @@ func TestInitChoosesName(t *testing.T) {
 	} {
 		c := initClusterCmd{Zone: tt.zone}
 		c.BrandLabel = tt.brand
-		err := c.chooseName(&cmdenv.Env{Stdin: strings.NewReader(tt.answer), Stdout: io.Discard})
+		err := c.chooseName(&cmdenv.Env{Ctx: t.Context(), Stdin: strings.NewReader(tt.answer), Stdout: io.Discard})
 		if (err != nil) != (tt.want == "") || err == nil && c.Name != tt.want {
 			t.Errorf("chooseName(%+v) = %q, %v", tt, c.Name, err)
 		}

@@ -36,12 +36,29 @@ func (e *Env) RunShell(command string, extraEnv ...string) error {
 }
 
 // Prompt prints a question, and reads one line as the answer, which is empty at the end of input.
+// It returns the context's error if the command is interrupted.
 func (e *Env) Prompt(question string) (string, error) {
+	if err := e.Ctx.Err(); err != nil {
+		return "", err // an earlier prompt may still be reading
+	}
 	if e.answers == nil {
 		e.answers = bufio.NewReader(e.Stdin)
 	}
 	fmt.Fprint(e.Stdout, question)
-	line, err := e.answers.ReadString('\n')
+	var line string
+	done := make(chan error, 1)
+	go func() {
+		var err error
+		line, err = e.answers.ReadString('\n')
+		done <- err
+	}()
+	var err error
+	select {
+	case err = <-done:
+	case <-e.Ctx.Done():
+		fmt.Fprintln(e.Stdout)
+		return "", e.Ctx.Err()
+	}
 	if line = strings.TrimSpace(line); line != "" {
 		return line, nil // the last line may lack a newline
 	}
