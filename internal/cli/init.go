@@ -182,10 +182,8 @@ func (c *initClusterCmd) setUpPlatform(s *session) error {
 	if err := ps.ensureZone(); err != nil {
 		return err
 	}
-	if c.Name != "" { // an earlier run may have created the cluster
-		if _, err := s.api.UpdateSettings(s.Ctx, api.SettingsChange{Name: &c.Name}); err != nil {
-			return err
-		}
+	if err := c.applyNames(s); err != nil {
+		return err
 	}
 	if err := c.ensureDefaultPool(&ps); err != nil {
 		return err
@@ -217,6 +215,22 @@ func (c *initClusterCmd) setUpPlatform(s *session) error {
 		return err
 	}
 	return errors.Join(c.Finish(), c.printNextSteps(&ps))
+}
+
+// applyNames sets the platform's name and brand label if they were given, because an earlier run
+// may have created the cluster with others.
+func (c *initClusterCmd) applyNames(s *session) (err error) {
+	var change api.SettingsChange
+	if c.Name != "" {
+		change.Name = &c.Name
+	}
+	if c.BrandLabel != "" {
+		change.BrandLabel = &c.BrandLabel
+	}
+	if change.Name != nil || change.BrandLabel != nil {
+		_, err = s.api.UpdateSettings(s.Ctx, change)
+	}
+	return err
 }
 
 // ensureDefaultPool creates the default pool if there is no pool. If this machine will send its
@@ -400,6 +414,7 @@ func (c *initClusterCmd) printNextSteps(ps *platformSetup) error {
 		text += "Without systemd, no backups are scheduled. See: authd backup save --help\n"
 	}
 	if pool, err := ps.api.GetPool(ps.Ctx, "default"); err == nil {
+		text += mailServerAdvice(pool.SPF, c.MailServerIP)
 		text += ipv6Advice(pool.SPF, ps.publicAddr, node.SourceIPv6())
 	}
 	if c.Restore == "" {
@@ -409,6 +424,20 @@ func (c *initClusterCmd) printNextSteps(ps *platformSetup) error {
 	}
 	_, err := fmt.Fprint(ps.Stdout, text)
 	return err
+}
+
+// mailServerAdvice says what to do if the SPF terms of the default pool lack one of the addresses
+// in --mail-server-ip, because an earlier run or a backup created it. Otherwise it returns "".
+func mailServerAdvice(spf []string, addrs []netip.Addr) string {
+	var allowed dmarc.SourceClassifier
+	allowed.AddSPF(spf)
+	for _, addr := range addrs {
+		if allowed.Classify(addr) != "platform" {
+			return fmt.Sprintf("\n--mail-server-ip had no effect: the pool default already exists, without %s.\n"+
+				"To change its SPF and MX records, see: authd pool set --help\n", addr)
+		}
+	}
+	return ""
 }
 
 // ipv6Advice says what to do if the SPF terms of the default pool allow this machine's public

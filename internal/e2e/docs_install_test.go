@@ -443,4 +443,11 @@ func (env *freshHostEnv) checkResumeKeepsChoices() {
 	if got := env.runOnMachine(printState); got != want {
 		env.Errorf("after a second authd init, the cluster has\n%s\nwant\n%s", got, want)
 	}
+
+	// A flag that the first run lacked takes effect, or the command says that it does not.
+	env.runOnMachine("touch /var/lib/authd-dns/installing")
+	env.runTranscriptCommand(transcriptCommand{
+		"authd init --brand-label other --mail-server-ip 192.0.2.99 && authd settings show",
+		"…had no effect…without 192.0.2.99…brand_label other…name Renamed…",
+	})
 }
