@@ -109,7 +109,7 @@ func execute(env *cmdenv.Env, args []string) int {
 		if c := parseErr.Context; c != nil && c.Selected() != nil {
 			command = c.Selected().FullPath()
 		}
-		if meant := suggestCommand(parseErr); meant != "" {
+		if meant := suggestCommand(parseErr, args); meant != "" {
 			problem, _, _ := strings.Cut(err.Error(), ",") // the rest is a guess by spelling
 			command = "authd " + meant
 			err = fmt.Errorf("%s (did you mean %q?)", problem, command)

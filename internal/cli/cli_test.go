@@ -107,6 +107,10 @@ func TestSynonymsSuggestExistingCommands(t *testing.T) {
 	for typed, want := range map[string]string{
 		"explain news@customer.example": "mail check",
 		"key rotate":                    "domain rotate",
+		"key revoke k1":                 "rotation start-emergency",
+		"keys list":                     "domain show",
+		"dkim":                          "domain show",
+		"domain key import":             "domain import",
 		"tenant create acme":            "tenant add",
 		"tenant remove acme":            "tenant delete",
 		"token delete x":                "token revoke",

@@ -58,9 +58,6 @@ var commandSynonyms = map[string]string{
 	"list":           "domain list",
 	"show":           "domain show",
 	"rotate":         "domain rotate",
-	"key":            "domain rotate",
-	"keys":           "domain rotate",
-	"dkim":           "domain rotate",
 	"report":         "domain show",
 	"link":           "domain add-link",
 	"config":         "settings",
@@ -86,10 +83,27 @@ var verbSynonyms = map[string][]string{
 	"verify": {"check"},
 }
 
+// keyCommands maps what users may want to do with a key to the command that does it. An ordinary
+// rotation is wrong for revoking a key, because it leaves that key in DNS.
+var keyCommands = map[string]string{
+	"rotate": "domain rotate",
+	"import": "domain import",
+	"revoke": "rotation start-emergency",
+}
+
 // suggestCommand returns the command that the user probably wants, or "" if err is not about a
 // known synonym.
-func suggestCommand(err *kong.ParseError) string {
+func suggestCommand(err *kong.ParseError, args []string) string {
 	word, _, _ := strings.Cut(strings.TrimPrefix(err.Error(), "unexpected argument "), ",")
+	if len(args) > 0 && args[0] == "domain" {
+		args = args[1:] // as in "authd domain key rotate"
+	}
+	if (word == "key" || word == "keys" || word == "dkim") && len(args) > 0 && args[0] == word {
+		if len(args) > 1 && keyCommands[args[1]] != "" {
+			return keyCommands[args[1]]
+		}
+		return "domain show"
+	}
 	if err.Context == nil || err.Context.Selected() == nil {
 		return commandSynonyms[word]
 	}
