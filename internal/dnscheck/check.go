@@ -139,17 +139,23 @@ func Check(
 	return check, nil
 }
 
-// keyResolves reports whether a resolver finds the key with which the domain signs. It does not ask
-// once silence has stopped the mail, because the answer could change nothing.
+// keyResolves reports whether a resolver finds the key with which the domain signs or, while an
+// emergency has stopped that one, the next key. It does not ask once silence has stopped the mail,
+// because the answer could change nothing.
 func (c *checker) keyResolves(ctx context.Context) bool {
 	d := c.domain
 	silence, _ := d.Problems().About(health.Servers)
 	hasMailToLose := d.State == state.DomainVerified && silence.Severity != health.Blocking
-	active := d.SigningKeys()
-	if !c.st.StoresKeyResolves() || !hasMailToLose || len(active) == 0 {
+	slots := d.SigningKeys()
+	for s := range d.Slots() {
+		if s.Stage == keys.Standby {
+			slots = append(slots, s)
+		}
+	}
+	if !c.st.StoresKeyResolves() || !hasMailToLose || len(slots) == 0 {
 		return false
 	}
-	name, err := zone.ParseName(active[0].Selector + "._domainkey." + d.Name.String())
+	name, err := zone.ParseName(slots[0].Selector + "._domainkey." + d.Name.String())
 	if err != nil {
 		return false
 	}
@@ -158,7 +164,7 @@ func (c *checker) keyResolves(ctx context.Context) bool {
 		return false
 	}
 	key := publicKeyTag(texts[0])
-	return key != "" && key == publicKeyTag(active[0].Key.Payload)
+	return key != "" && key == publicKeyTag(slots[0].Key.Payload)
 }
 
 // CheckQuick reports whether one of the customer's name servers gives the stored result for every

@@ -30,6 +30,8 @@ type FakeCustomerDNS struct {
 	MX zone.Name
 	// TXT, if not nil, returns the TXT records of a name.
 	TXT func(name string) []string
+	// ResolvedTXT maps names to the TXT record that a resolver finds despite Err.
+	ResolvedTXT map[string]string
 	// CNAMETargetsUnreachable makes every name a CNAME whose target does not respond.
 	CNAMETargetsUnreachable bool
 }
@@ -109,8 +111,13 @@ func (d *FakeCustomerDNS) ZoneCuts(context.Context, dnsprobe.Requester, zone.Nam
 // IsBogus returns false and d.Err.
 func (d *FakeCustomerDNS) IsBogus(context.Context, zone.Question) (bool, error) { return false, d.Err }
 
-// ResolveTXT finds nothing.
-func (d *FakeCustomerDNS) ResolveTXT(context.Context, zone.Name) []dnsprobe.RR { return nil }
+// ResolveTXT answers from d.ResolvedTXT.
+func (d *FakeCustomerDNS) ResolveTXT(_ context.Context, name zone.Name) []dnsprobe.RR {
+	if text, ok := d.ResolvedTXT[name.Host()]; ok {
+		return []dnsprobe.RR{{Type: zone.TypeTXT, TXTStrings: []string{text}}}
+	}
+	return nil
+}
 
 // NSECDenialTTL always returns zero.
 func (*FakeCustomerDNS) NSECDenialTTL(context.Context,
