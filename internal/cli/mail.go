@@ -178,6 +178,14 @@ func checkSignature(message *dkimdiag.Message, d *api.DomainDetails, dnsErr erro
 	case dnsErr != nil:
 		return matchesKey + "the customer's DNS could not be checked.", dnsErr
 	}
+	// With these problems, the records' status is old or hidden, or they lead nowhere.
+	inconclusive := []string{
+		"provider_blocks_checks", "outbound_dns_blocked", "platform_zone_down", "tenant_suspended", "domain_deleting",
+	}
+	if i := slices.IndexFunc(inconclusive, d.Domain.HasProblem); i >= 0 {
+		return matchesKey + "authd cannot tell whether receivers find that key.",
+			fmt.Errorf("%s has the problem %s: check again when it has ended", d.Domain.Name, inconclusive[i])
+	}
 	names := strings.Join(slices.Sorted(maps.Keys(records)), " and ")
 	maps.DeleteFunc(records, func(name, _ string) bool { return !isKeyInDNS(d, name) })
 	if isValid, text, _ := message.Check(records); isValid {
@@ -204,7 +212,7 @@ func describeUnknownSigner(message *dkimdiag.Message, domain string) string {
 // delegation, a CNAME or a pasted copy.
 func isKeyInDNS(d *api.DomainDetails, name string) bool {
 	// Without an answer, the records keep the status of an earlier check.
-	unanswered := []string{"nameservers_unreachable", "domain_not_in_dns", "outbound_dns_blocked"}
+	unanswered := []string{"nameservers_unreachable", "domain_not_in_dns"}
 	if slices.ContainsFunc(unanswered, d.Domain.HasProblem) {
 		return false
 	}

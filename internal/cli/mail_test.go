@@ -17,6 +17,7 @@ import (
 	"github.com/emersion/go-msgauth/dkim"
 
 	"authd/api"
+	"authd/cluster/state/platform"
 	"authd/internal/apiserver/servertest"
 	"authd/internal/cmdenv"
 )
@@ -125,6 +126,7 @@ func TestMailCheckJudgesAsReceiver(t *testing.T) {
 			"list-unsubscribe-post: List-Unsubscribe=One-Click\r\nFeedback-ID: a:b\r\n\r\nHello\r\n"
 		all             = "From List-Unsubscribe List-Unsubscribe-Post Feedback-ID"
 		valid, notFound = " is valid: ", "did not find that key"
+		unknown         = "cannot tell whether receivers find"
 	)
 	for _, tt := range []struct {
 		mode              api.DomainMode
@@ -134,6 +136,12 @@ func TestMailCheckJudgesAsReceiver(t *testing.T) {
 		{api.ModeCNAME, "intact", all, valid, ExitOK},
 		{api.ModeCNAME, "removed", all, notFound, ExitFailure},
 		{api.ModeCNAME, "silent", all, notFound, ExitFailure},
+		{api.ModeCNAME, "blocked, then removed", all, unknown, ExitFailure},
+		{api.ModeDelegated, "blocked, then removed", all, unknown, ExitFailure},
+		{api.ModeCNAME, "firewall", all, unknown, ExitFailure},
+		{api.ModeCNAME, "suspended", all, unknown, ExitFailure},
+		{api.ModeCNAME, "deleted", all, unknown, ExitFailure},
+		{api.ModeCNAME, "platform down", all, unknown, ExitFailure},
 		{api.ModeCNAME, "pasted", all, valid, ExitFailure},
 		{api.ModeCNAME, "truncated", all, notFound, ExitFailure},
 		{api.ModeDelegated, "intact", all, valid, ExitOK},
@@ -170,6 +178,22 @@ func TestMailCheckJudgesAsReceiver(t *testing.T) {
 		keyName := key.Selector + "._domainkey." + d.Name
 		switch tt.dns {
 		case "intact":
+		case "blocked, then removed":
+			e.DNS.Err = errors.New("timeout")
+			e.DNS.ResolvedTXT = map[string]string{keyName: record}
+			e.MustDo(http.StatusOK, "POST", "/v1/domains/"+d.ID+"/verify", "")
+			e.DNS.ResolvedTXT = nil
+		case "firewall":
+			e.DNS.Blocked = true
+		case "suspended":
+			e.MustDo(http.StatusOK, "PATCH", "/v1/tenants/acme", `{"suspended":true}`)
+		case "deleted":
+			e.Do("DELETE", "/v1/domains/"+d.ID, "")
+		case "platform down":
+			for z := range e.State().PlatformConfig().AllZones() {
+				e.MustApply(platform.RecordZoneStatus{Apex: z.Apex, Unresolvable: true})
+			}
+			e.FinishSweeps()
 		case "silent":
 			e.DNS.Err = errors.New("timeout")
 		default:
