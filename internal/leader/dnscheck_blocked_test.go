@@ -116,3 +116,34 @@ func TestProviderBlocksChecks(t *testing.T) {
 		})
 	}
 }
+
+// The operator repairs a firewall, and restarts the leader. No domain may go on blaming the firewall,
+// although its records are as they were.
+func TestFirewallProblemEndsUnderNewLeader(t *testing.T) {
+	withTestCluster(t, func(t *testing.T, tc *testCluster) {
+		byKind := newOldInternet(tc, 1).age(map[string]int{
+			"ok": 1, "nobounce": 1, "left": 1, "expired": 1, "lame": 1, "silent": 1, "claim": 1, "import": 1,
+		})
+		wantProblem := func(kind string, want bool) {
+			t.Helper()
+			problems := tc.domain(byKind[kind][0]).Problems()
+			isFirewall := func(p health.Problem) bool { return p.Code == health.CodeOutboundDNSBlocked }
+			if slices.ContainsFunc(problems, isFirewall) != want {
+				t.Errorf("%s: problems = %v, want the firewall among them: %t", kind, problems, want)
+			}
+		}
+		for kind, ids := range byKind {
+			tc.apply(state.NewDNSCheck(tc.domain(ids[0]), health.Check{Blind: true, Requested: true}))
+			wantProblem(kind, true)
+		}
+		tc.leader.cfg.minRoundInterval = time.Minute
+		tc.startTerm()
+		time.Sleep(2 * hour)
+		wantProblem("ok", false)
+		wantProblem("nobounce", false)
+		time.Sleep(day)
+		for kind := range byKind {
+			wantProblem(kind, false)
+		}
+	})
+}
