@@ -2,6 +2,7 @@ package apiserver
 
 import (
 	"net/http"
+	"time"
 
 	"authd/cluster/fairqueue"
 	"authd/cluster/state"
@@ -25,4 +26,8 @@ func (h *Handler) SnapshotSlots() *fairqueue.Semaphore { return h.snapshotDownlo
 
 func (h *Handler) Identify(st state.State, r *http.Request) (request.Identity, *request.Error) {
 	return h.identify(st, r)
+}
+
+func NewOldestKeyScan() (advance func(st state.State, now time.Time, limit int) (time.Duration, bool)) {
+	return new(oldestKeyScan).advance
 }

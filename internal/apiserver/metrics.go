@@ -112,12 +112,12 @@ type oldestKeyScan struct {
 	hasResult       bool
 }
 
-// advance continues the scan, and returns the key's age according to the last complete pass. It
-// reports false if there has been none.
-func (s *oldestKeyScan) advance(st state.State, now time.Time) (age time.Duration, ok bool) {
+// advance scans up to limit more domains, and returns the key's age according to the last complete
+// pass. It reports false if there has been none.
+func (s *oldestKeyScan) advance(st state.State, now time.Time, limit int) (age time.Duration, ok bool) {
 	s.mu.Lock()
 	defer s.mu.Unlock()
-	if s.scan(st) {
+	if s.scan(st, limit) {
 		s.result, s.hasResult = s.partial, true
 		s.next, s.partial = state.ID{}, 0
 	}
@@ -128,10 +128,10 @@ func (s *oldestKeyScan) advance(st state.State, now time.Time) (age time.Duratio
 }
 
 // scan visits the next domains, and reports whether they were the last.
-func (s *oldestKeyScan) scan(st state.State) bool {
+func (s *oldestKeyScan) scan(st state.State, limit int) bool {
 	visited := 0
 	for d := range st.Domains(s.next) {
-		if visited == maxDomainsPerScrape {
+		if visited == limit {
 			s.next = d.ID
 			return false
 		}
@@ -183,7 +183,7 @@ func (c *nodeCollector) Collect(ch chan<- prometheus.Metric) {
 	sink.addNodeStats(cfg.Replica.Stats())
 	sink.addLeaderStats(cfg.Leader)
 	sink.addDomainStats(st)
-	if age, ok := c.oldestKey.advance(st, cfg.Now()); ok {
+	if age, ok := c.oldestKey.advance(st, cfg.Now(), maxDomainsPerScrape); ok {
 		sink.addGauge(newDesc("oldest_active_key_age_seconds",
 			"Longest time for which a key has been active, among the domains that can send. "+
 				"A scrape reads 2,000 domains, so with more, the value appears and falls late."), age.Seconds())
