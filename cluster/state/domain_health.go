@@ -461,6 +461,41 @@ func NewDNSCheck(d *Domain, check health.Check) RecordDNSCheck {
 	return RecordDNSCheck{ID: d.ID, Basis: d.checkBasis(), Check: check}
 }
 
+// RebaseDNSCheck is like [NewDNSCheck] for a domain that may have changed since it was checked. It
+// keeps the findings that still apply. If a new host or From name discarded them all, a tenant could
+// hide the removal of its records by making such a change during each check.
+func (st State) RebaseDNSCheck(checked *Domain, check health.Check) RecordDNSCheck {
+	d, ok := st.Domain(checked.ID)
+	if !ok || d.checkBasis() == checked.checkBasis() || d.Mode != checked.Mode || d.Name != checked.Name {
+		return NewDNSCheck(checked, check)
+	}
+	var outdated []health.Subject
+	current := d.CustomerRecords()
+	for _, r := range checked.CustomerRecords() {
+		if !slices.Contains(current, r) || d.RequiresCNAME(r.Subject) != checked.RequiresCNAME(r.Subject) {
+			outdated = append(outdated, r.Subject)
+		}
+	}
+	if slices.ContainsFunc(outdated, health.Subject.LeadsToKey) {
+		return NewDNSCheck(checked, check) // the domain was set up again
+	}
+	var kept []health.Finding
+	for _, f := range check.Findings {
+		if i, isFromName := f.Subject.FromIndex(); isFromName {
+			i = slices.Index(d.FromNames, checked.FromNames[i])
+			if i < 0 || d.strictPolicies != checked.strictPolicies {
+				continue
+			}
+			f.Subject = health.FromName(i)
+		}
+		if !slices.Contains(outdated, f.Subject) {
+			kept = append(kept, f)
+		}
+	}
+	check.Findings = kept
+	return NewDNSCheck(d, check)
+}
+
 func (d *Domain) checkBasis() uint64 {
 	var names []byte
 	for _, r := range d.CustomerRecords() {

@@ -226,3 +226,33 @@ func TestRenamingHostKeepsStatus(t *testing.T) {
 		expectAfter(accounts.PatchTenant{ID: "acme", Suspended: new(false)})
 	}
 }
+
+// A check that an edit has overtaken counts for exactly the names that it has seen.
+func TestRebasedCheckApprovesOnlyWhatItSaw(t *testing.T) {
+	f := newFixtureForChoosingHosts(t)
+	id := f.mustApply(newAddDomain(testID(1), "customer.test", zone.ModeCNAME, "acme")).ID
+	kept, dropped, added := mustName("a.customer.test"), mustName("b.customer.test"), mustName("c.customer.test")
+	f.mustApply(SetFromNames{id, []zone.Name{kept, dropped}})
+	checked := f.domain(id)
+	want := map[health.Subject]bool{
+		health.KeyRecord(0): true,
+		health.Bounce:       true,
+		health.Tracking:     false,
+		health.FromName(0):  false,
+		health.FromName(1):  true,
+	}
+	var check health.Check
+	for s := range want {
+		check.Findings = append(check.Findings, health.Finding{Subject: s, Result: health.Good})
+	}
+	f.mustApply(SetFromNames{id, []zone.Name{added, kept}})
+	for _, label := range []string{"go", checked.CustomerNames.Tracking} {
+		f.mustApply(ChooseHosts{ID: id, Tracking: label})
+		f.mustApply(f.st.RebaseDNSCheck(checked, check))
+		for s, want := range want {
+			if _, got := f.domain(id).Health().Present(s); got != want {
+				t.Errorf("with the link host %s, Present(%d) = %t, want %t", label, s, got, want)
+			}
+		}
+	}
+}

@@ -296,7 +296,7 @@ func (c *dnsChecker) admit(job *checkJob, seen health.Check) (state.RecordDNSChe
 	st, now := c.Node.State(), c.Now().Unix()
 	d := job.domain
 	seen.MayConfirm = true
-	command := state.NewDNSCheck(d, seen)
+	command := st.RebaseDNSCheck(d, seen)
 	changes, confirmsFailure := st.PreviewDNSCheck(command, now)
 
 	c.mu.Lock()
