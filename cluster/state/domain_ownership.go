@@ -225,3 +225,25 @@ func (w *writer) withoutActor(fn func()) {
 
 // clusterActorName is the actor of events whose real actor is withheld.
 const clusterActorName = "cluster"
+
+// CheckHidesNothing rejects c if the new zone would hide a host or an extra record of the tenant's
+// zone above it. Such a domain is verified at once, and authd answers from the closest zone. It is no
+// rule of the state machine, which must accept what older releases have logged.
+func (st State) CheckHidesNothing(c AddDomain) *apply.Rejection {
+	above := st.domainOwningEnclosingZone(c.Name)
+	if c.Mode != zone.ModeDelegated || above == nil || above.Tenant != c.Tenant || above.Name == c.Name {
+		return nil
+	}
+	if c.Name == above.ReturnPathDomain() || c.Name == above.TrackingDomain() {
+		return domainConflict(above.ID, "domain", "%s is the bounce or link host of %s: choose another name",
+			apply.QuoteName(c.Name), apply.QuoteName(above.Name))
+	}
+	for _, set := range above.Records {
+		if set.Owner.In(c.Name) {
+			return domainConflict(above.ID, "domain",
+				"%s would hide the extra record at %s: choose another name, or have the operator delete that record",
+				apply.QuoteName(c.Name), apply.QuoteName(set.Owner))
+		}
+	}
+	return nil
+}

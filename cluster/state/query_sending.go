@@ -150,8 +150,7 @@ func (st State) Route(d *Domain, now int64) Route {
 	}
 	// Targets in a platform zone get no certificates, because they would share one quota at the CA.
 	host, isCustomers := d.WorkingHostFor(PurposeTracking)
-	hasAddress := usesTrackingHost(pool) && !st.isInZoneDown(pool.TrackingCNAME)
-	if isCustomers && hasAddress && st.hostResolves(d, health.Tracking, d.Targets.Tracking, now) &&
+	if isCustomers && st.hasLinkAddress(pool) && st.hostResolves(d, health.Tracking, d.Targets.Tracking, now) &&
 		st.isTrackingCertAssured(d, now) {
 		route.TrackingDomain = host
 	}
@@ -162,6 +161,13 @@ func (st State) Route(d *Domain, now int64) Route {
 // [Domain.WorkingHostFor] names. In CNAME mode, s is the customer's record, which points to target.
 func (st State) hostResolves(d *Domain, s health.Subject, target zone.Target, now int64) bool {
 	if d.Mode == zone.ModeDelegated {
+		host := d.ReturnPathDomain
+		if s == health.Tracking {
+			host = d.TrackingDomain
+		}
+		if st.domainOwningZone(host()) != nil {
+			return false // that zone hides the host
+		}
 		for i, server := range d.Servers {
 			if _, ok := d.health.Present(health.Delegation(i)); ok && !st.isZoneDown(server.Platform) {
 				return true
@@ -171,8 +177,18 @@ func (st State) hostResolves(d *Domain, s health.Subject, target zone.Target, no
 	}
 	visibleAt, isPresent := d.health.Present(s)
 	isDeniedByCaches := isPresent && now < visibleAt+st.timeJumps.Total
-	link, _ := d.health.Link(s, keys.Active, "") // partial if some of the customer's servers lack the record
-	return !isDeniedByCaches && link != keys.Partial && !st.isZoneDown(target.Platform)
+	// Some of the customer's servers lack the record, or its failure awaits confirmation.
+	isInDoubt := isPresent && d.health.Differs(health.Finding{Subject: s, Result: health.Good})
+	return !isDeniedByCaches && !isInDoubt && !st.isZoneDown(target.Platform)
+}
+
+// hasLinkAddress reports whether the link hosts of p lead to an address, as far as authd knows.
+func (st State) hasLinkAddress(p *platform.Pool) bool {
+	if p.TrackingCNAME == "" {
+		return len(p.TrackingAddresses) > 0
+	}
+	status, _ := st.platformConfig.LookupHost(p.TrackingCNAME)
+	return status != platform.HostNoAddress && !st.isInZoneDown(p.TrackingCNAME)
 }
 
 // mailRecordsResolve reports whether p has an MX host and SPF mechanisms, and needs no platform zone

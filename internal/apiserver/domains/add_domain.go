@@ -156,8 +156,12 @@ func setChosenHosts(c *state.AddDomain, hosts api.ChosenHosts) error {
 // createDomain completes c with an ID, and proposes it. The leader generates the first key once the
 // customer's records are found.
 func (a *API) createDomain(ctx context.Context, in *addDomainInput, c state.AddDomain) (id state.ID, err error) {
-	if err := checkNewDomainDepth(request.FromContext(ctx).State, c); err != nil {
+	st := request.FromContext(ctx).State
+	if err := checkNewDomainDepth(st, c); err != nil {
 		return id, err
+	}
+	if r := st.CheckHidesNothing(c); r != nil {
+		return id, request.FromRejection(r)
 	}
 	if c.ID, err = a.keyring.NewDomainID(c.Name, c.Tenant); err != nil {
 		return id, fmt.Errorf("generate domain ID: %w", err)

@@ -21,16 +21,6 @@ import (
 // reason to reject the pool. It causes a warning instead, because operators would otherwise find
 // out only when mail bounces.
 
-// A hostRecordStatus describes the records that the platform zones have for a host name.
-type hostRecordStatus uint8
-
-const (
-	hostOutsidePlatformZones hostRecordStatus = iota // outside the platform zones or below a cut
-	hostHasAddress
-	hostIsAlias
-	hostNoAddress // does not exist or has no address
-)
-
 // poolWarnings describes the settings of p that cannot work in the current state.
 func poolWarnings(st state.State, p *platform.Pool) (list []string) {
 	if len(p.SPF) == 0 {
@@ -47,12 +37,12 @@ func poolWarnings(st state.State, p *platform.Pool) (list []string) {
 				"bounces, so receivers may reject its mail (RFC 7505, section 4.2). Specify a mail host")
 			continue
 		}
-		switch status, apex := lookupHostInPlatformZones(st, mx.Host); status {
-		case hostNoAddress:
+		switch status, apex := st.PlatformConfig().LookupHost(mx.Host); status {
+		case platform.HostNoAddress:
 			list = append(list, fmt.Sprintf(
 				"%s: %s has no address in platform zone %s, so mail to it bounces. Add an A or AAAA record",
 				apply.IndexedField("mx", i), mx.Host.Host(), apex.Host()))
-		case hostIsAlias:
+		case platform.HostIsAlias:
 			list = append(list, fmt.Sprintf("%s: %s is an alias (CNAME), "+
 				"which is not allowed in an MX record (RFC 2181, section 10.3). "+
 				"Replace the CNAME with address records, or use its target",
@@ -60,7 +50,7 @@ func poolWarnings(st state.State, p *platform.Pool) (list []string) {
 		}
 	}
 	if n := p.TrackingCNAME; n != "" {
-		if status, apex := lookupHostInPlatformZones(st, n); status == hostNoAddress {
+		if status, apex := st.PlatformConfig().LookupHost(n); status == platform.HostNoAddress {
 			list = append(list, fmt.Sprintf("tracking: %s has no address in platform zone %s, "+
 				"so tracking links do not work. Add an A or AAAA record", n.Host(), apex.Host()))
 		}
@@ -97,40 +87,6 @@ func tokenLackingFallbackKey(st state.State, p *platform.Pool) (token, pool stri
 		}
 	}
 	return "", ""
-}
-
-// lookupHostInPlatformZones returns the state of host and the apex of the platform zone that
-// contains it.
-func lookupHostInPlatformZones(st state.State, host zone.Name) (status hostRecordStatus, apex zone.Name) {
-	p := st.PlatformConfig().EnclosingZone(host)
-	if p == nil {
-		return hostOutsidePlatformZones, ""
-	}
-	if _, ok := st.PlatformConfig().NameServer(host.FirstLabel()); ok && host.Parent() == p.Apex {
-		return hostHasAddress, p.Apex
-	}
-	return lookupHostInZone(p, host), p.Apex
-}
-
-// lookupHostInZone returns the state of host in zone p, using its own records and wildcards above
-// it. It also counts a wildcard that a closer name blocks (RFC 4592, section 2.2.1), because a
-// missed warning is better than a false one.
-func lookupHostInZone(p *platform.Zone, host zone.Name) hostRecordStatus {
-	status := hostNoAddress
-	for i := range p.Records {
-		r := &p.Records[i]
-		parent := r.Owner.Parent()
-		switch isExact := r.Owner == host; {
-		case r.Type == zone.TypeNS && r.Owner != p.Apex && host.In(r.Owner):
-			return hostOutsidePlatformZones
-		case !isExact && (r.Owner.FirstLabel() != "*" || host == parent || !host.In(parent)):
-		case r.Type == zone.TypeA || r.Type == zone.TypeAAAA:
-			status = hostHasAddress
-		case r.Type == zone.TypeCNAME && status == hostNoAddress:
-			status = hostIsAlias
-		}
-	}
-	return status
 }
 
 // introducedPoolWarnings returns the pool warnings that commands introduced between the states

@@ -179,6 +179,7 @@ func TestEveryHostThatIsHandedOutWorks(t *testing.T) {
 		{"other", "192.0.2.2", `"spf":["ip4:192.0.2.2"],"tracking":["web.p-dns.test"]` + mx},
 		{"split", "192.0.2.3", `"spf":[` + manyAddresses + `"ip4:192.0.2.3"],"tracking":["192.0.2.80"]` + mx},
 		{"including", "192.0.2.4", `"spf":["ip4:192.0.2.4"]` + mx},
+		{"dangling", "192.0.2.7", `"spf":["ip4:192.0.2.7"],"tracking":["gone.p-dns.test"]` + mx},
 		{"no-mx", "192.0.2.5", `"spf":["ip4:192.0.2.5"]`},
 		{"no-spf", "192.0.2.6", `"spf":[]` + mx},
 	}
@@ -278,6 +279,57 @@ func TestEveryHostThatIsHandedOutWorks(t *testing.T) {
 			}
 			repairAll()
 		})
+	}
+}
+
+// authd answers from the closest zone, so a delegated domain hides the names of the one above it.
+func TestNestedDomainBreaksNoHost(t *testing.T) {
+	env := newTestEnv(t)
+	r := newHostResolver(env)
+	env.MustDo(http.StatusOK, "PATCH", "/v1/pools/default", `{"spf":["ip4:192.0.2.1"]}`)
+	d := env.AddDelegatedDomain("acme", "shop.example")
+	env.putZoneRecord(d.Name, "links.vendor/A", "192.0.2.81")
+	for label, want := range map[string]int{
+		"bounce":  http.StatusConflict,
+		"click":   http.StatusConflict,
+		"vendor":  http.StatusConflict,
+		"news":    http.StatusCreated,
+		"a.click": http.StatusCreated,
+	} {
+		add := api.NewDomain{Tenant: "acme", FromAddress: label + "." + d.Name, Mode: api.ModeDelegated}
+		env.MustDo(want, "POST", "/v1/domains", servertest.MustJSON(t, add))
+	}
+	r.publish(d, allGood)
+	r.settle()
+	if err := cmp.Or(r.checkReturnPath("bounce."+d.Name, "192.0.2.1"), r.checkLinkHost("click."+d.Name)); err != nil {
+		t.Error(err)
+	}
+
+	// In the other order, no mail has named the hosts yet.
+	for _, name := range []string{"bounce.send.cafe.example", "click.send.cafe.example", "cafe.example"} {
+		env.AddDelegatedDomain("acme", name)
+	}
+	s := env.GetSender("app", "acme", "cafe.example")
+	if s.Action != "send" || s.ReturnPathDomain != nil || s.TrackingDomain != nil {
+		t.Errorf("sender = %s, want send without hosts", servertest.MustJSON(t, s))
+	}
+}
+
+// Omitting a host stops no mail, so it need not wait until a second check confirms the failure.
+func TestHostIsOmittedAfterOneFailedCheck(t *testing.T) {
+	env := newTestEnv(t)
+	d := env.AddDomain("acme", "shop.example", api.ModeCNAME)
+	env.SetDNSVerification(true)
+	for _, result := range []health.Result{health.Good, health.Bad, health.Good} {
+		advice := health.Advice{Code: health.CodeRecordMissing}
+		env.MustApply(state.NewDNSCheck(env.StoredDomain(d.ID), health.Check{Findings: []health.Finding{
+			{Subject: health.Bounce, Result: result, Advice: advice},
+			{Subject: health.Tracking, Result: result, Advice: advice},
+		}}))
+		s := env.GetSender("app", "acme", d.Name)
+		if want := result == health.Good; (s.ReturnPathDomain != nil) != want || (s.TrackingDomain != nil) != want {
+			t.Errorf("sender = %s, want hosts: %t", servertest.MustJSON(t, s), want)
+		}
 	}
 }
 
