@@ -314,6 +314,10 @@ func (p *prediction) compareDomain(id state.ID) {
 	name := old.Name.Host()
 	d, exists := p.after.Domain(id)
 	p.compareSending(old)
+	if _, isUsed := old.Health().Present(health.DMARC); isUsed && (!exists || p.endsPolicy(old, d)) {
+		p.add(harmReports, "%s: the customer's _dmarc record points to a DMARC policy that ends, and so do its "+
+			"reports. Have the customer replace that record with a policy of their own first", name)
+	}
 	switch {
 	case !exists:
 		const advice = "To let it arrive, delete the domain instead of purging it"
@@ -339,6 +343,14 @@ func (p *prediction) compareDomain(id state.ID) {
 				"Stop sending from there first", name, from.Host())
 		}
 	}
+}
+
+// endsPolicy reports whether the DMARC target of old, a domain in CNAME mode, loses its record, now
+// or at the purge.
+func (p *prediction) endsPolicy(old, d *state.Domain) bool {
+	isPolicy := func(s zone.RRset) bool { return s.Owner == d.Targets.DMARC.Name }
+	isDeleted := d.State == state.DomainDeleting && old.State != state.DomainDeleting
+	return isDeleted || !slices.ContainsFunc(p.after.ServedRRsets(d), isPolicy)
 }
 
 // compareSending finds the names of d from which its tenant can no longer send.

@@ -164,6 +164,11 @@ func ordinaryChanges() (list []ordinaryChange) {
 		{name: "hide nodes", prepare: (*changeSim).addSecondaries, request: editSettings,
 			body: `{"hidden_primaries":true}`},
 		{name: "delete secondary", prepare: (*changeSim).addSecondaries, request: "DELETE /v1/nameservers/backup1"},
+		{name: "hosted policy/clear", prepare: (*changeSim).hostPolicy, request: editDomains,
+			body: `{"dmarc_policy":""}`},
+		{name: "hosted policy/move", prepare: (*changeSim).hostPolicy, request: editDomains, body: move},
+		{name: "hosted policy/purge", prepare: (*changeSim).hostPolicy,
+			request: "POST /v1/domains/DOMAIN/purge?reason=test"},
 	})
 }
 
@@ -332,6 +337,23 @@ func newChangeSim(t *testing.T, change ordinaryChange, seed uint64) *changeSim {
 func (s *changeSim) addPlatformDomain() {
 	s.zones.add(s.AddDomain(s.customers[0].tenant, "notify.example", api.ModeCNAME).Records...)
 	advanceTime(time.Hour)
+}
+
+// hostPolicy makes the customer with CNAMEs point _dmarc to a policy that authd serves.
+func (s *changeSim) hostPolicy() {
+	const name = "_dmarc.c1.example"
+	resp := s.MustDo(http.StatusOK, "PATCH", "/v1/domains/c1.example",
+		`{"dmarc_policy":"v=DMARC1; p=reject; rua=mailto:dmarc@c1.example"}`)
+	for _, value := range s.zones.get(name, "TXT") {
+		s.zones.remove(api.Record{Name: name, Type: "TXT", Value: value})
+	}
+	for _, r := range servertest.Decode[api.Domain](s, resp).Records {
+		if r.Name == name {
+			s.zones.add(r)
+		}
+	}
+	advanceTime(2 * time.Hour)
+	s.relyOn(&s.platform, "reports", name, "TXT")
 }
 
 // limitTokens gives each pool's mail server a token for that pool alone.
