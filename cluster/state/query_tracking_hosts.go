@@ -2,7 +2,8 @@ package state
 
 import (
 	"cmp"
-	"slices"
+	"crypto/sha256"
+	"encoding/binary"
 
 	"authd/zone"
 )
@@ -21,11 +22,8 @@ const (
 	maxWeeklyCertsPerRegisteredDomain = 50
 	certRateLimitPeriod               = 7 * 24 * 3600 // in seconds
 	// maxTrackingHostScan limits the verified domains under one registered domain that are counted,
-	// so that the scan takes a few milliseconds.
+	// because each message may need the scan.
 	maxTrackingHostScan = 20_000
-	// maxTrackingHostScanPerMessage is the lower limit for answers that each message needs. The CA
-	// takes 20 weeks to admit that many hosts.
-	maxTrackingHostScanPerMessage = 1000
 )
 
 // DomainOfTrackingHost returns the domain whose tracking host is host. The domain must have been
@@ -48,41 +46,32 @@ func (st State) DomainOfTrackingHost(host zone.Name) (*Domain, bool) {
 	return first, first != nil
 }
 
-// isTrackingCertAssured reports whether the tracking host of d, a verified domain, is allowed a
-// certificate at the Unix time now. It reports false if finding out would take too long.
-func (st State) isTrackingCertAssured(d *Domain, now int64) bool {
+// TrackingCertAllowedAt returns the time, in Unix seconds, from which web servers may obtain a
+// certificate for the tracking host of d, a verified domain. Domains that were verified later affect
+// neither the result nor its cost.
+func (st State) TrackingCertAllowedAt(d *Domain) int64 {
+	// Hosts take turns at the week's slots. Domains that are scheduled for deletion count too, because
+	// they have had their certificates.
+	var freeAt [maxWeeklyCertsPerRegisteredDomain]int64
 	count := 0
-	for range st.indexes[indexOnceVerifiedByName].scan(cmp.Or(d.RegisteredDomain, d.Name).SortKey(), "") {
-		if count++; count > maxTrackingHostScanPerMessage {
+	prefix := string(d.appendCertQuotaKey(nil))
+	own := string(binary.BigEndian.AppendUint64([]byte(prefix), uint64(d.VerifiedAt))) + string(d.ID[:])
+	st.indexes[indexByVerification].Ascend(prefix, func(key string, _ struct{}) bool {
+		if key >= own {
 			return false
 		}
-	}
-	return count <= maxWeeklyCertsPerRegisteredDomain || st.TrackingCertAllowedAt(d) <= now
+		verifiedAt := int64(binary.BigEndian.Uint64([]byte(key[len(prefix):])))
+		slot := &freeAt[count%len(freeAt)]
+		*slot = max(*slot, verifiedAt) + certRateLimitPeriod
+		count++
+		return count < maxTrackingHostScan
+	})
+	return max(d.VerifiedAt, freeAt[count%len(freeAt)])
 }
 
-// TrackingCertAllowedAt returns the time, in Unix seconds, from which web servers may obtain a
-// certificate for the tracking host of d, a verified domain.
-func (st State) TrackingCertAllowedAt(d *Domain) int64 {
-	// Domains that are scheduled for deletion count too, because they have had their certificates.
-	var times []int64
-	remaining := maxTrackingHostScan
-	for id := range st.indexes[indexOnceVerifiedByName].scan(cmp.Or(d.RegisteredDomain, d.Name).SortKey(), "") {
-		r, _ := st.domains.Get(id.tableKey())
-		at := r.verifiedAt()
-		if at == 0 {
-			continue // it must be verified again
-		}
-		if cmp.Or(cmp.Compare(at, d.VerifiedAt), compareIDs(id, d.ID)) < 0 {
-			times = append(times, at)
-		}
-		if remaining--; remaining == 0 {
-			break
-		}
-	}
-	slices.Sort(times)
-	times = append(times, d.VerifiedAt)
-	for i := maxWeeklyCertsPerRegisteredDomain; i < len(times); i++ {
-		times[i] = max(times[i], times[i-maxWeeklyCertsPerRegisteredDomain]+certRateLimitPeriod)
-	}
-	return times[len(times)-1]
+// appendCertQuotaKey appends a hash of the registered domain of d, which takes less memory than the
+// name. Domains whose hashes collide merely share a quota.
+func (d *Domain) appendCertQuotaKey(b []byte) []byte {
+	sum := sha256.Sum256([]byte(cmp.Or(d.RegisteredDomain, d.Name)))
+	return append(b, sum[:8]...)
 }

@@ -97,6 +97,7 @@ func TestCertificatesRateLimitedPerRegisteredDomain(t *testing.T) {
 	var unproven []Entry
 	for n := range uint64(maxTrackingHostScan) {
 		c := newAddDomain(testID(n+10_000), fmt.Sprintf("a%d.customer.test", n), zone.ModeCNAME, "zeta")
+		c.RegisteredDomain = mustName("customer.test")
 		unproven = append(unproven, Entry{At: f.now, Command: c})
 	}
 	f.mustApplyBatch(unproven)
@@ -115,10 +116,10 @@ func TestCertificatesRateLimitedPerRegisteredDomain(t *testing.T) {
 	checkAllowedAt(late, late.VerifiedAt, "host added a month later")
 	checkAllowedAt(all[0], all[0].VerifiedAt, "first host, a month later")
 
-	for n := range uint64(maxTrackingHostScanPerMessage) {
+	f.now++
+	for n := range uint64(1000) {
 		f.mustApplyBatch([]Entry{{At: f.now, Command: f.newDNSCheck(testID(n + 10_000))}})
 	}
-	if host := f.st.Route(all[0], f.now).TrackingDomain; host != "" {
-		t.Errorf("link host among too many neighbors to count for each message = %s, want none", host)
-	}
+	checkAllowedAt(all[0], all[0].VerifiedAt, "first host, after another tenant's flood")
+	checkAllowedAt(late, late.VerifiedAt, "last host before another tenant's flood")
 }

@@ -36,6 +36,7 @@ const (
 	indexByOrgDomain               // domains that may pass SPF, by organizational domain and tenant
 	indexBounceOnlyClaims          // likewise; see [Domain.isBounceOnlyClaim]
 	indexByCopiedHost              // by host and pool; see [Domain.HasCopiedHost]
+	indexByVerification            // by registered domain and [Domain.VerifiedAt]
 	numIndexes
 )
 
@@ -44,6 +45,10 @@ func (st State) appendIndexKeys(k *indexKeys, d *Domain) {
 	k.addName(indexByName, d.Name, d.ID)
 	if !d.IsClaim() {
 		k.addName(indexOnceVerifiedByName, d.Name, d.ID)
+	}
+	if d.VerifiedAt != 0 {
+		k.buf = d.appendCertQuotaKey(k.buf)
+		k.addTime(indexByVerification, d.VerifiedAt, d.ID)
 	}
 	for _, n := range d.FromNames {
 		if n != d.Name && d.hasProven(n) {
