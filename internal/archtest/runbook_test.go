@@ -59,7 +59,11 @@ func TestRunbookCommandsParse(t *testing.T) {
 	if testing.Short() {
 		t.Skip("skipping slow test in short mode")
 	}
-	text := readRunbook(t)
+	pilot, err := os.ReadFile("../../docs/how-to/pilot.md")
+	if err != nil {
+		t.Fatal(err)
+	}
+	text := append(readRunbook(t), pilot...)
 	file := t.TempDir() + "/x.snapshot"
 	if err := os.WriteFile(file, nil, 0o600); err != nil {
 		t.Fatal(err)
