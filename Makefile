@@ -220,7 +220,8 @@ chaos:
 
 rehearsal: build packages $(TOOLS)/mailservers
 	$(GO) test -count=1 -v -timeout 4h ./internal/e2e -run Rehearsal -rehearsal.release $(CURDIR)/authd -rehearsal.timed \
-	  -rehearsal.customers 5000 -rehearsal.signups 300 -rehearsal.connections 100 -rehearsal.hostile 200 -rehearsal.rate 10 $(TESTFLAGS)
+	  -rehearsal.customers 5000 -rehearsal.signups 300 -rehearsal.connections 100 -rehearsal.hostile 200 \
+	  -rehearsal.moves 500 -rehearsal.rate 10 $(TESTFLAGS)
 
 clean:
 	rm -rf authd dist $(TOOLS)

@@ -148,8 +148,14 @@ type dkimpyVerifier struct {
 // startDKIMPyVerifier starts a verifier that uses the lab's resolver and exits when the test ends.
 func (l *lab) startDKIMPyVerifier() *dkimpyVerifier {
 	l.Helper()
+	return l.startVerifierScript(dkimpyVerifyStreamScript)
+}
+
+// startVerifierScript is like startDKIMPyVerifier, for any script with the same protocol.
+func (l *lab) startVerifierScript(script string) *dkimpyVerifier {
+	l.Helper()
 	host, _, _ := strings.Cut(resolverAddress, ":")
-	c := exec.Command(debianPython, "-c", dkimpyVerifyStreamScript, host)
+	c := exec.Command(debianPython, "-c", script, host)
 	in, err := c.StdinPipe()
 	if err != nil {
 		l.Fatal(err)

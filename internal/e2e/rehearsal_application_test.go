@@ -1,6 +1,7 @@
 package e2e_test
 
 import (
+	"cmp"
 	"context"
 	"encoding/json"
 	"errors"
@@ -115,19 +116,18 @@ func (r *rehearsal) verify(what, id string) (d api.Domain, ok bool) {
 }
 
 // askSender makes the request that precedes each message. It returns an error unless c may send.
-func (r *rehearsal) askSender(c *customer) error {
-	var s api.Sender
+func (r *rehearsal) askSender(c *customer) (s api.Sender, err error) {
 	r.request("ask how to send", func(ctx context.Context) (err error) {
 		s, err = r.app.GetSender(ctx, c.tenant, c.zone)
 		return err
 	})
 	if s.Problem != nil {
-		return fmt.Errorf("the sender request reports %s", s.Problem.Code)
+		return s, fmt.Errorf("the sender request reports %s", s.Problem.Code)
 	}
 	if s.Action != api.ActionSend {
-		return fmt.Errorf("the sender request says %q", s.Action)
+		return s, fmt.Errorf("the sender request says %q", s.Action)
 	}
-	return nil
+	return s, nil
 }
 
 // signUpAll has all new customers sign up at once. People take a while to edit their DNS, so they
@@ -179,10 +179,6 @@ func (r *rehearsal) addCustomer(client *api.Client, c *customer) bool {
 
 // setUpDomain has c add the records, press "Check now", and send as soon as that is allowed.
 func (r *rehearsal) setUpDomain(c *customer) {
-	text := hostedZone(c.provider)
-	for _, record := range c.domain.Records {
-		text += fmt.Sprintf("%s. %s %s.\n", record.Name, record.Type, strings.TrimSuffix(record.Value, "."))
-	}
 	// No person edits DNS before the platform's name servers have heard of the domain.
 	err := r.retry(func() error {
 		for _, server := range platformNameServers() {
@@ -193,7 +189,7 @@ func (r *rehearsal) setUpDomain(c *customer) {
 		return nil
 	})
 	if err == nil {
-		err = r.editZone(c.zone, text)
+		err = r.editZone(c.zone, c.zoneWith(c.domain.Records))
 	}
 	if err == nil {
 		for _, record := range c.domain.Records {
@@ -212,14 +208,17 @@ func (r *rehearsal) setUpDomain(c *customer) {
 	if err == nil {
 		r.expectEvent(c, api.EventDomainVerified)
 		start := time.Now()
-		err = r.retry(func() error { return r.askSender(c) })
+		err = r.retry(func() error {
+			_, err := r.askSender(c)
+			return err
+		})
 		r.recordWait(waitForFirstKey, start, time.Now())
 	}
 	if err != nil {
 		r.fail(signUpsFailed, "%s: %v", c.zone, err)
 		return
 	}
-	r.sendMessage(c)
+	r.sendMessage(c, r.nextRoute())
 	r.mu.Lock()
 	defer r.mu.Unlock()
 	r.sending = append(r.sending, c)
@@ -369,6 +368,8 @@ func (r *rehearsal) rotatable() []*customer {
 // A delivery describes a message that has arrived.
 type delivery struct {
 	sentAt   time.Time
+	answer   api.Sender // to the request before it
+	address  string     // from which the receiver got it
 	selector string
 }
 
@@ -388,7 +389,7 @@ func (r *rehearsal) sendMail() {
 		c := senders[i]
 		queue <- struct{}{}
 		r.background.Go(func() {
-			r.sendMessage(c)
+			r.sendMessage(c, r.nextRoute())
 			<-queue
 		})
 	}
@@ -399,8 +400,24 @@ func (c *customer) compose(id string) []byte {
 		"Thank you.\r\n", c.zone, recipientAddress, time.Now().Format(time.RFC1123Z), id)
 }
 
+// A mailRoute holds the application's choices for a message.
+type mailRoute struct {
+	usesKeyFiles      bool
+	usesOwnBounceHost bool // even if authd names another
+}
+
+// nextRoute sends every third message through OpenDKIM.
+func (r *rehearsal) nextRoute() mailRoute { return mailRoute{usesKeyFiles: r.numRoutes.Add(1)%3 == 0} }
+
+// sendingAddress returns the address through which the application sends the mail of a pool.
+func (r *rehearsal) sendingAddress(pool string) string {
+	r.mu.Lock()
+	defer r.mu.Unlock()
+	return cmp.Or(r.addressOfPool[pool], sharedAddress)
+}
+
 // sendMessage sends one message from c, retries it while it is deferred, and judges what arrives.
-func (r *rehearsal) sendMessage(c *customer) {
+func (r *rehearsal) sendMessage(c *customer, route mailRoute) {
 	id := fmt.Sprintf("<%d@%s>", r.numMessages.Add(1), c.zone)
 	arrival := make(chan []byte, 1)
 	r.inTransit.Store(id, arrival)
@@ -410,7 +427,7 @@ func (r *rehearsal) sendMessage(c *customer) {
 		r.mailGate.RLock()
 		defer r.mailGate.RUnlock()
 		sentAt := time.Now()
-		err := r.submit(c, c.compose(id))
+		answer, err := r.submit(c, route, c.compose(id))
 		if isPermanentSMTPError(err) {
 			r.fail(messagesLost, "%s was rejected: %v", id, err)
 			return nil
@@ -426,7 +443,7 @@ func (r *rehearsal) sendMessage(c *customer) {
 		r.add(messagesSent, "")
 		select {
 		case text := <-arrival:
-			r.judge(c, id, text, sentAt)
+			r.judge(c, id, text, delivery{sentAt: sentAt, answer: answer})
 		case <-time.After(maxRehearsalWait):
 			r.fail(messagesLost, "%s was accepted, but did not arrive", id)
 		case <-r.ctx.Done():
@@ -440,18 +457,34 @@ func (r *rehearsal) sendMessage(c *customer) {
 
 // submit passes a message to Postfix. Until the operator switches the mail servers, it plays the
 // old one for migrated customers, so the resolver has their old records in its cache.
-func (r *rehearsal) submit(c *customer, text []byte) (err error) {
-	server := r.mailServer.address
+func (r *rehearsal) submit(c *customer, route mailRoute, text []byte) (answer api.Sender, err error) {
+	mailFrom := "bounces@" + ownBounceHost
 	if c.oldKey != "" && !r.isMailServerSwitched.Load() {
-		server = inboxAddress
 		text, err = (&signingKey{Domain: c.zone, Selector: "mk1", PrivateKey: c.oldKey}).sign(text)
-	} else {
-		err = r.askSender(c)
+		if err != nil {
+			return answer, err
+		}
+		return answer, submitSMTP(sharedAddress, inboxAddress+":25", "", mailFrom, text)
 	}
-	if err != nil {
-		return err
+	if answer, err = r.askSender(c); err != nil {
+		return answer, err
 	}
-	return submitSMTP(remoteClientAddress, server+":25", "", "bounces@"+c.zone, text)
+	if answer.ReturnPathDomain != nil && !route.usesOwnBounceHost {
+		mailFrom = "bounces@" + *answer.ReturnPathDomain
+	}
+	server := r.mailServer
+	if route.usesKeyFiles {
+		server = r.keyFileServer
+	}
+	port := submissionPort(r.sendingAddress(*answer.Pool))
+	err = submitSMTP(remoteClientAddress, fmt.Sprint(server.address, ":", port), "", mailFrom, text)
+	switch {
+	case route.usesKeyFiles && err == nil:
+		r.add(messagesWithKeyFiles, "")
+	case !route.usesKeyFiles && isTemporarySMTPError(err):
+		r.numMilterDeferrals.Add(1)
+	}
+	return answer, err
 }
 
 // receiveMail passes a message from the inbox to the goroutine that sent it.
@@ -462,9 +495,13 @@ func (r *rehearsal) receiveMail(text []byte, _ string) error {
 	return nil
 }
 
-// judge requires a signature of the customer's own domain, which dkimpy verifies. It excuses nothing,
-// because no customer removes a record, and no name server stays behind.
-func (r *rehearsal) judge(c *customer, id string, text []byte, sentAt time.Time) {
+// judge requires that SPF passes, and a signature of the customer's own domain. It excuses nothing,
+// because no customer removes a record, and no name server stays behind. It completes and stores d.
+func (r *rehearsal) judge(c *customer, id string, text []byte, d delivery) {
+	received, _ := r.inbox.lookupMessage(id)
+	if err := r.pyspf.verify([]byte(received.client + " " + received.mailFrom)); err != nil {
+		r.fail(messagesFailedSPF, "%s, from %s and %s: %v", id, received.client, received.mailFrom, err)
+	}
 	signature := strings.Join(headerValues(text, "DKIM-Signature"), ";")
 	selector := signatureTagPatterns["s"].FindStringSubmatch(signature)
 	domain := signatureTagPatterns["d"].FindStringSubmatch(signature)
@@ -477,7 +514,9 @@ func (r *rehearsal) judge(c *customer, id string, text []byte, sentAt time.Time)
 	}
 	r.mu.Lock()
 	defer r.mu.Unlock()
-	if sentAt.After(c.lastDelivery.sentAt) {
-		c.lastDelivery = delivery{sentAt, selector[1]}
+	if d.sentAt.After(c.lastDelivery.sentAt) {
+		d.address = received.client
+		d.selector = selector[1]
+		c.lastDelivery = d
 	}
 }

@@ -29,20 +29,25 @@ import (
 // A rehearsal is the platform of [TestRehearsal], and the internet around it:
 //
 //	192.0.2.10-12    the root, and the top-level domains
+//	192.0.2.25-26    the addresses from which the default pool sends, one after the other
 //	192.0.2.31-33    the nodes
 //	192.0.2.61       a Knot secondary
 //	192.0.2.70       the application, with its webhook receiver
-//	192.0.2.100      Unbound, for the nodes and for dkimpy
+//	192.0.2.100      Unbound, for the nodes and for the receiver of all mail
 //	192.0.2.110-159  the customers' DNS providers, two addresses each
+//	198.51.100.25    the address of the pool to which customers move
 //	203.0.113.0/24   the name servers of hostile accounts, which never answer
 type rehearsal struct {
 	*cluster
 	*scorecard
 	admin, app *api.Client
 	appToken   string
-	mailServer *mailHost
 	resolver   *zonetest.Process
-	dkimpy     *dkimpyVerifier
+
+	mailServer    *mailHost // signs with the milter
+	keyFileServer *mailHost // signs with OpenDKIM
+	inbox         *smtpInbox
+	dkimpy, pyspf *dkimpyVerifier
 
 	regulars, signUps, migrated, hostile []*customer
 	byTenant                             map[string]*customer
@@ -52,14 +57,18 @@ type rehearsal struct {
 
 	numSignUpsEnded      atomic.Int64
 	numMessages          atomic.Int64
+	numRoutes            atomic.Int64
+	numMilterDeferrals   atomic.Int64
+	numZoneEdits         atomic.Int64
 	isMailServerSwitched atomic.Bool // the agent signs for migrated customers
 	isTheftReported      atomic.Bool
 
 	mailGate  sync.RWMutex // read-locked while a message is in transit
 	inTransit sync.Map     // from Message-ID to the channel that receives the message
 
-	mu      sync.Mutex  // guards sending, and the last fields of each customer
-	sending []*customer // the customers who have mail to send
+	mu            sync.Mutex        // guards the fields below, and the last fields of each customer
+	sending       []*customer       // the customers who have mail to send
+	addressOfPool map[string]string // see sendingAddress
 }
 
 // A customer is an account with one domain, from whose apex it sends.
@@ -110,7 +119,7 @@ func startRehearsal(l *lab) *rehearsal {
 		l.Fatal(err)
 	}
 	l.dir = dir
-	r := &rehearsal{scorecard: newScorecard(l.T), byTenant: map[string]*customer{}}
+	r := &rehearsal{scorecard: newScorecard(l.T), byTenant: map[string]*customer{}, addressOfPool: map[string]string{}}
 	r.logf("Setting up. Logs and data are in %s, and stay there if the rehearsal fails.", dir)
 	l.Cleanup(func() { // this runs last, when all programs have stopped
 		r.background.Wait()
@@ -147,11 +156,52 @@ func startRehearsal(l *lab) *rehearsal {
 	r.startNodes(l)
 	r.startApplication()
 	r.runProgram("ip", "addr", "add", remoteClientAddress+"/32", "dev", "lo")
-	r.startInbox().verify = r.receiveMail
+	r.inbox = r.startInbox()
+	r.inbox.verify = r.receiveMail
 	r.dkimpy = r.startDKIMPyVerifier()
-	r.mailServer = (&mailLab{internetEnv: &internetEnv{cluster: r.cluster}}).startPostfixWithAgent()[0]
+	r.pyspf = r.startVerifierScript(checkSPFStreamScript)
+	r.startMailServers()
 	return r
 }
+
+// checkSPFStreamScript is like [dkimpyVerifyStreamScript], but each input is a client's address and
+// its MAIL FROM. A receiver answers a temporary error with 451, so the check is repeated (RFC 7208,
+// section 8.6).
+const checkSPFStreamScript = `
+import sys, time, dns.resolver, spf
+dns.resolver.default_resolver = dns.resolver.Resolver(configure=False)
+dns.resolver.default_resolver.nameservers = [sys.argv[1]]
+while size := sys.stdin.readline():
+    client, mail_from = sys.stdin.read(int(size)).split()
+    end = time.time() + 120
+    while (result := spf.check2(client, mail_from, "mx.test"))[0] == "temperror" and time.time() < end:
+        time.sleep(0.5)
+    print("verified" if result[0] == "pass" else result, flush=True)
+`
+
+// startMailServers starts one Postfix for each signer. Each stands for a server at every sending
+// address, which the application chooses with [submissionPort].
+func (r *rehearsal) startMailServers() {
+	r.Helper()
+	m := &mailLab{internetEnv: &internetEnv{cluster: r.cluster}}
+	r.mailServer = m.startPostfixWithAgent()[0]
+	r.keyFileServer = m.newMailHost("opendkim", "127.0.0.53", "opendkim", "postfix", "postdrop")
+	r.keyFileServer.startOpenDKIMWithPostfix()
+	var services strings.Builder
+	for _, address := range sendingAddresses() {
+		r.runProgram("ip", "addr", "add", address+"/32", "dev", "lo")
+		port := submissionPort(address)
+		fmt.Fprintf(&services, "%d inet n - n - - smtpd -o content_filter=out%[1]d:[%s]\n", port, inboxAddress)
+		fmt.Fprintf(&services, "out%d unix - - n - - smtp -o smtp_bind_address=%s\n", port, address)
+	}
+	for _, h := range []*mailHost{r.mailServer, r.keyFileServer} {
+		h.runShell("echo '" + services.String() + "' >>/etc/postfix/master.cf")
+		h.restartPostfix()
+	}
+}
+
+// submissionPort returns the port at which the mail servers accept the mail for a sending address.
+func submissionPort(address string) int { return 2500 + slices.Index(sendingAddresses(), address) }
 
 func (r *rehearsal) newCustomers(prefix string, n int) (list []*customer) {
 	for i := range n {
@@ -214,6 +264,15 @@ func hostedZone(provider int) string {
 	return soaRecord + nsRecords("@", providerNameServers(provider)) + "_dmarc TXT \"v=DMARC1; p=reject\"\n"
 }
 
+// zoneWith returns the zone of c with the records that authd asks for.
+func (c *customer) zoneWith(records []api.Record) string {
+	text := hostedZone(c.provider)
+	for _, record := range records {
+		text += fmt.Sprintf("%s. %s %s.\n", record.Name, record.Type, strings.TrimSuffix(record.Value, "."))
+	}
+	return text
+}
+
 // startInternet starts the name servers of everyone but the platform, and the resolver.
 func (r *rehearsal) startInternet(l *lab) {
 	l.Helper()
@@ -267,7 +326,8 @@ func (r *rehearsal) startInternet(l *lab) {
 // editZone replaces a zone at the customers' DNS providers.
 func (r *rehearsal) editZone(apex, text string) error {
 	dir := filepath.Join(r.lab.dir, "customers")
-	text = "$TTL 3600\n$ORIGIN " + apex + ".\n" + strings.Replace(text, "invalid. 1 ", "invalid. 2 ", 1) // the serial
+	serial := fmt.Sprintf("invalid. %d ", 1+r.numZoneEdits.Add(1))
+	text = "$TTL 3600\n$ORIGIN " + apex + ".\n" + strings.Replace(text, "invalid. 1 ", serial, 1)
 	if err := os.WriteFile(filepath.Join(dir, apex+".zone"), []byte(text), 0o644); err != nil {
 		return err
 	}
@@ -340,24 +400,33 @@ func (r *rehearsal) startNodes(l *lab) {
 func (r *rehearsal) now() time.Time { return time.Now().Add(r.skipped) }
 
 // skip advances the clocks of a lab build, and does nothing with a release. It first lets happen
-// what that time would have allowed: mail arrives, name servers get all keys, and caches expire.
+// what that time would have allowed: mail arrives, all servers get all keys, and caches expire.
 func (r *rehearsal) skip(d time.Duration) {
 	r.Helper()
-	if *rehearsalRelease != "" || d == 0 {
+	if *rehearsalRelease != "" || d <= 0 {
 		return
 	}
+	d = d.Truncate(time.Second) // the unit of the lab's clock
 	r.mailGate.Lock()
 	defer r.mailGate.Unlock()
-	r.eventually(labStartTimeout, "all name servers to have all keys", func() error {
-		if r.decodeSnapshot(r.fetchSnapshot()).Watermarks().ServersBehind() {
+	r.eventually(labStartTimeout, "all name servers and key files to have all keys", func() error {
+		marks := r.decodeSnapshot(r.fetchSnapshot()).Watermarks()
+		if marks.ServersBehind() || marks.SignersBehind() {
 			time.Sleep(time.Second)
-			return errors.New("the servers' watermark is behind")
+			return fmt.Errorf("a watermark is behind: %+v", marks)
 		}
 		return nil
 	})
 	r.flushResolver()
 	r.skipTime(d)
 	r.skipped += d
+}
+
+// waitUntil waits until the nodes' clocks show t.
+func (r *rehearsal) waitUntil(t time.Time) {
+	r.Helper()
+	r.skip(t.Sub(r.now()))
+	time.Sleep(t.Sub(r.now()))
 }
 
 // await waits until isDone is true for all the customers and their domains. It allows for the work,

@@ -17,10 +17,12 @@ type figure string
 
 const (
 	messagesSent           figure = "Messages sent"
+	messagesWithKeyFiles   figure = "Of those, through OpenDKIM"
 	messagesDeferred       figure = "Messages deferred"
 	messagesLost           figure = "Messages lost"
 	messagesUnsigned       figure = "Messages unsigned"
 	messagesFailed         figure = "Messages that failed DKIM"
+	messagesFailedSPF      figure = "Messages that did not pass SPF"
 	requestsMade           figure = "Honest requests"
 	requestsRefusedAtFirst figure = "Requests refused at first"
 	requestsFailed         figure = "Requests that failed after retries"
@@ -33,6 +35,10 @@ const (
 	forgeriesFailed        figure = "Forgeries that fail after the theft"
 	forgeriesExcused       figure = "Forgeries that pass with a pasted key"
 	forgeriesPassed        figure = "Other forgeries that pass"
+	customersMoved         figure = "Customers moved to another pool"
+	customersWithLinks     figure = "Customers who got a link host"
+	changesMissed          figure = "Customers whom a change missed"
+	warningsUnexpected     figure = "Warnings that the guide does not name"
 
 	waitForCheck      figure = "Wait for a check of a verified domain"
 	waitForFirstCheck figure = "Wait for a check of a new domain"
@@ -42,12 +48,14 @@ const (
 	timeToCheckImport figure = "Import checked within" // the test looks only after the sign-ups
 	timeToMigrate     figure = "Time to migrate"
 	timeToEndTheft    figure = "Time to end the theft"
+	timeToRehearse    figure = "The whole run"
 )
 
 const (
 	// nodeStopAllowance is the time after a node stops that does not count toward a wait's goal.
 	nodeStopAllowance = 15 * time.Second
 	maxImportCheck    = 20 * time.Minute
+	maxRehearsal      = 130 * time.Minute
 	// maxRehearsalWait is how long a message may be deferred or in transit before it counts as lost,
 	// and how long a customer tries one step.
 	maxRehearsalWait = 3 * time.Minute
@@ -159,10 +167,12 @@ func (s *scorecard) printTable() {
 	var table strings.Builder
 	w := tabwriter.NewWriter(&table, 0, 0, 2, ' ', 0)
 	for _, f := range []figure{
-		messagesSent, messagesDeferred, messagesLost, messagesUnsigned, messagesFailed,
+		messagesSent, messagesWithKeyFiles, messagesDeferred,
+		messagesLost, messagesUnsigned, messagesFailed, messagesFailedSPF,
 		requestsMade, requestsRefusedAtFirst, requestsFailed, signUpsFailed,
 		hostileAccounts, eventsRefused, eventsAccepted, lettersNeeded, lettersNeedless,
 		forgeriesFailed, forgeriesExcused, forgeriesPassed,
+		customersMoved, customersWithLinks, changesMissed, warningsUnexpected,
 	} {
 		fmt.Fprintf(w, "%s\t%d\n", f, s.counts[f])
 		reasons := slices.Sorted(maps.Keys(s.reasons[f]))
@@ -200,7 +210,7 @@ func (s *scorecard) printTable() {
 			len(outside), percentile.Seconds(), row.goal.Seconds(), slices.Max(outside).Seconds(), worst.Seconds())
 		check(row.figure, percentile, row.goal)
 	}
-	for _, f := range []figure{timeToCheckImport, timeToMigrate, timeToEndTheft} {
+	for _, f := range []figure{timeToCheckImport, timeToMigrate, timeToEndTheft, timeToRehearse} {
 		if d, ok := s.durations[f]; ok {
 			fmt.Fprintf(w, "%s\t%s\n", f, d.Round(time.Second))
 		} else {
@@ -208,9 +218,10 @@ func (s *scorecard) printTable() {
 		}
 	}
 	check(timeToCheckImport, s.durations[timeToCheckImport], maxImportCheck)
+	check(timeToRehearse, s.durations[timeToRehearse], maxRehearsal)
 	w.Flush()
 	if *rehearsalRelease == "" {
-		table.WriteString("This is the lab build. The last two times include the time that it skipped.\n")
+		table.WriteString("This is the lab build. The migration and the theft include the time that it skipped.\n")
 	}
 	fmt.Fprintf(s.t.Output(), "\n%s\n", table.String())
 }

@@ -18,6 +18,7 @@ import (
 	"golang.org/x/sync/errgroup"
 
 	"authd/api"
+	"authd/zone/zonetest"
 )
 
 // The defaults select the short form of [TestRehearsal]. The Makefile has those of the full form.
@@ -28,16 +29,18 @@ var (
 	rehearsalSignUps     = flag.Int("rehearsal.signups", 30, "number of customers who sign up")
 	rehearsalConnections = flag.Int("rehearsal.connections", 10, "number of connections over which they sign up")
 	rehearsalHostile     = flag.Int("rehearsal.hostile", 20, "number of hostile accounts")
+	rehearsalMoves       = flag.Int("rehearsal.moves", 10, "number of customers who move to another pool")
 	rehearsalRate        = flag.Int("rehearsal.rate", 4, "messages per second")
 )
 
-// TestRehearsal plays a platform's first day, with nothing switched off. dkimpy verifies each
-// message through a caching resolver, and the application keeps its own record of requests and
+// TestRehearsal plays a platform's first day, with nothing switched off. dkimpy and pyspf verify
+// each message through a caching resolver, and the application keeps its own record of requests and
 // events. The test ends with a table, whether it passes or not.
 //
 // "make rehearsal" runs it with a release build, which must sit out every wait. By default, it uses
 // the lab build, and [rehearsal.skip] advances the clock. The two forms differ in nothing else.
 func TestRehearsal(t *testing.T) {
+	zonetest.RequirePrograms(t, "/usr/lib/python3/dist-packages/spf.py")
 	requireDKIMPy(t)
 	requireMailServers(t)
 	l := enterLab(t)
@@ -45,6 +48,7 @@ func TestRehearsal(t *testing.T) {
 		return
 	}
 	r := startRehearsal(l)
+	afternoon := r.prepareAfternoon()
 
 	r.logf("A few customers have been here since yesterday. From now on, mail flows.")
 	for _, c := range r.regulars {
@@ -93,7 +97,14 @@ func TestRehearsal(t *testing.T) {
 	forgeries := r.stealKeys()
 	theftStart := r.now()
 	r.revokeStolenToken()
-	r.replaceStolenKeys(forgeries)
+
+	// The new keys and the new addresses must both wait an hour for caches, and share that hour.
+	r.logf("Meanwhile, the operator turns on links, replaces the address, and moves %d customers.", len(afternoon.moved))
+	afternoon.begin()
+	r.waitForMailRound() // the stolen keys sign until receivers can see their successors
+	afternoon.finish()
+
+	r.replaceStolenKeys(forgeries, theftStart)
 	r.recordDuration(timeToEndTheft, r.now().Sub(theftStart))
 	r.checkForgeriesFail(forgeries)
 
@@ -102,6 +113,8 @@ func TestRehearsal(t *testing.T) {
 	r.await("the last events", r.senders(), 0, 0, func(c *customer, d *api.Domain) bool {
 		return r.hasAllEvents(c) && d.CanSend && d.NeedsRepair == c.hasPastedKey
 	})
+	afternoon.checkResult()
+	r.recordDuration(timeToRehearse, time.Since(r.scorecard.start))
 	r.mailGate.Lock() // wait for the messages in transit
 	r.cancel()
 	r.mailGate.Unlock()
@@ -149,9 +162,7 @@ func (r *rehearsal) switchNames(targets []api.RecordToChange) {
 	if err := r.editZone(oldZone, hostedZone(1)+records.String()); err != nil {
 		r.Fatal(err)
 	}
-	expiry := r.now().Add(oldRecordTTL * time.Second) // of the old records in caches
-	r.skip(oldRecordTTL * time.Second)
-	time.Sleep(expiry.Sub(r.now()))
+	r.waitUntil(r.now().Add(oldRecordTTL * time.Second)) // the old records expire from caches
 
 	domains := r.listDomains()
 	g, ctx := errgroup.WithContext(r.ctx)
@@ -239,12 +250,12 @@ func (r *rehearsal) stealKeys() map[*customer]forgery {
 }
 
 // revokeStolenToken follows "A key was stolen" in docs/how-to/theft.md. Mail must be deferred until
-// the mail server has a new token.
+// the mail server has a new token. The server with key files keeps its own.
 func (r *rehearsal) revokeStolenToken() {
 	r.Helper()
 	r.logf("The operator revokes the token as stolen, and replaces it.")
 	r.isTheftReported.Store(true)
-	deferred := r.count(messagesDeferred)
+	deferred := r.numMilterDeferrals.Load()
 	if !r.request("revoke the token", func(ctx context.Context) error {
 		_, err := r.admin.RevokeCompromisedToken(ctx, r.mailServer.agentTokenID, api.CompromisedTokenOptions{},
 			api.WithReason("break-in"))
@@ -253,7 +264,7 @@ func (r *rehearsal) revokeStolenToken() {
 		r.FailNow()
 	}
 	r.eventually(labSettleTimeout, "the mail server to defer mail", func() error {
-		if r.count(messagesDeferred) == deferred {
+		if r.numMilterDeferrals.Load() == deferred {
 			return errors.New("it still signs")
 		}
 		return nil
@@ -263,11 +274,11 @@ func (r *rehearsal) revokeStolenToken() {
 
 // replaceStolenKeys waits until all mail is signed with new keys, and every name server has revoked
 // the stolen ones. The times are those of "Guarantees" in docs/reference/rules.md.
-func (r *rehearsal) replaceStolenKeys(forgeries map[*customer]forgery) {
+func (r *rehearsal) replaceStolenKeys(forgeries map[*customer]forgery, reportedAt time.Time) {
 	r.Helper()
-	r.waitForMailRound() // the stolen keys sign until receivers can see their successors
-	r.skip(66 * time.Minute)
-	r.await("mail with a new key", r.rotatable(), 75*time.Minute, 0, func(c *customer, _ *api.Domain) bool {
+	elapsed := r.now().Sub(reportedAt)
+	r.skip(66*time.Minute - elapsed)
+	r.await("mail with a new key", r.rotatable(), 75*time.Minute-elapsed, 0, func(c *customer, _ *api.Domain) bool {
 		return r.lastDelivery(c).selector != forgeries[c].selector
 	})
 	r.skip(11 * time.Minute)
