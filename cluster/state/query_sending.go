@@ -187,8 +187,8 @@ func (st State) hasLinkAddress(p *platform.Pool) bool {
 	if p.TrackingCNAME == "" {
 		return len(p.TrackingAddresses) > 0
 	}
-	status, _ := st.platformConfig.LookupHost(p.TrackingCNAME)
-	return status != platform.HostNoAddress && !st.isInZoneDown(p.TrackingCNAME)
+	mayHaveAddress, isZoneDown := st.platformConfig.ResolveHost(p.TrackingCNAME)
+	return mayHaveAddress && !isZoneDown
 }
 
 // mailRecordsResolve reports whether p has an MX host and SPF mechanisms, and needs no platform zone
@@ -207,11 +207,8 @@ func (st State) mailRecordsResolve(p *platform.Pool) bool {
 	return len(p.SPF) > 0 && slices.ContainsFunc(p.MX, func(mx zone.MX) bool { return !st.isInZoneDown(mx.Host) })
 }
 
-// isInZoneDown reports whether n, which may be empty, is in a platform zone that does not resolve.
+// isInZoneDown reports whether n is in a platform zone that does not resolve.
 func (st State) isInZoneDown(n zone.Name) bool {
-	if n == "" {
-		return false
-	}
 	p := st.platformConfig.EnclosingZone(n)
 	return p != nil && p.UnresolvableSince != 0
 }

@@ -19,37 +19,80 @@ const (
 	HostNoAddress
 )
 
-// LookupHost returns the status of host, and the apex of the platform zone that contains it. It also
-// counts a wildcard that a closer name blocks (RFC 4592, section 2.2.1), so it errs toward a host that
-// works. It is fast enough to call for each message.
+// LookupHost returns the status of host, and the apex of the platform zone that contains it. It
+// ignores the records of domains.
 func (cfg *Config) LookupHost(host zone.Name) (status HostStatus, apex zone.Name) {
 	z := cfg.EnclosingZone(host)
 	if z == nil {
 		return hostOutsideZones, ""
 	}
-	if _, ok := cfg.NameServer(host.FirstLabel()); ok && host.Parent() == z.Apex {
-		return hostHasAddress, z.Apex
+	status, _ = cfg.lookupHostIn(z, host)
+	return status, z.Apex
+}
+
+// maxHostAliases limits the aliases that [Config.ResolveHost] follows. Resolvers give up at about
+// this length too.
+const maxHostAliases = 8
+
+// ResolveHost follows the aliases of host through the platform zones. It reports whether they lead to
+// an address or leave those zones, and whether they need a zone that is down. It is fast enough to
+// call for each message.
+func (cfg *Config) ResolveHost(host zone.Name) (mayHaveAddress, isZoneDown bool) {
+	for range maxHostAliases + 1 {
+		z := cfg.EnclosingZone(host)
+		if z == nil {
+			return true, isZoneDown
+		}
+		isZoneDown = isZoneDown || z.UnresolvableSince != 0
+		status, target := cfg.lookupHostIn(z, host)
+		if status != HostIsAlias {
+			return status != HostNoAddress, isZoneDown
+		}
+		host = target
+	}
+	return false, isZoneDown
+}
+
+// lookupHostIn returns the status of host, which is in z, and its target if it is an alias.
+func (cfg *Config) lookupHostIn(z *Zone, host zone.Name) (status HostStatus, target zone.Name) {
+	find := func(owner zone.Name, t zone.Type) (int, bool) {
+		return slices.BinarySearchFunc(z.Records, zone.RRset{Owner: owner, Type: t}, apply.CompareRRsets)
 	}
 	has := func(owner zone.Name, t zone.Type) bool {
-		_, ok := slices.BinarySearchFunc(z.Records, zone.RRset{Owner: owner, Type: t}, apply.CompareRRsets)
+		_, ok := find(owner, t)
 		return ok
 	}
-	owners := []zone.Name{host}
+	owner := host
 	for n := range host.SuffixesBelow(z.Apex) {
 		if has(n, zone.TypeNS) {
-			return hostOutsideZones, z.Apex
+			return hostOutsideZones, ""
 		}
-		wildcard, _ := n.Parent().Child("*") // no longer than n
-		owners = append(owners, wildcard)
-	}
-	status = HostNoAddress
-	for _, n := range owners {
-		switch {
-		case has(n, zone.TypeA), has(n, zone.TypeAAAA):
-			return hostHasAddress, z.Apex
-		case has(n, zone.TypeCNAME):
-			status = HostIsAlias
+		// Only the wildcard of the closest existing name applies (RFC 4592, section 3.3.1). A reserved
+		// name counts as existing, because the next domain may create it.
+		i, _ := find(n, 0)
+		hasRecords := i < len(z.Records) && z.Records[i].Owner.In(n)
+		isReserved := n.Parent() == z.Apex && zone.IsReservedLabel(n.FirstLabel())
+		if !hasRecords && !isReserved && !cfg.generatesAddress(z, n) && !cfg.settings.DMARCReportHost.In(n) {
+			owner, _ = n.Parent().Child("*") // no longer than n
 		}
 	}
-	return status, z.Apex
+	if i, ok := find(owner, zone.TypeCNAME); ok {
+		return HostIsAlias, zone.Name(z.Records[i].Data[0])
+	}
+	if has(owner, zone.TypeA) || has(owner, zone.TypeAAAA) || cfg.generatesAddress(z, host) {
+		return hostHasAddress, ""
+	}
+	return HostNoAddress, ""
+}
+
+// generatesAddress reports whether n has an address in z without a record of the operator.
+func (cfg *Config) generatesAddress(z *Zone, n zone.Name) bool {
+	if n.Parent() != z.Apex {
+		return false
+	}
+	label := n.FirstLabel()
+	_, isServer := cfg.NameServer(label)
+	isSecondary := slices.ContainsFunc(cfg.secondaries, func(s Secondary) bool { return s.Name == label })
+	isWebHost := label == setupHostLabel || label == apiHostLabel
+	return isServer || isSecondary || isWebHost && cfg.settings.ACMEDirectoryURL != "" && !cfg.NodesHidden()
 }

@@ -53,6 +53,9 @@ func poolWarnings(st state.State, p *platform.Pool) (list []string) {
 		if status, apex := st.PlatformConfig().LookupHost(n); status == platform.HostNoAddress {
 			list = append(list, fmt.Sprintf("tracking: %s has no address in platform zone %s, "+
 				"so tracking links do not work. Add an A or AAAA record", n.Host(), apex.Host()))
+		} else if mayHaveAddress, _ := st.PlatformConfig().ResolveHost(n); !mayHaveAddress {
+			list = append(list, fmt.Sprintf("tracking: %s is an alias (CNAME) that leads to no address, "+
+				"so tracking links do not work. Correct the alias, or give its target an address", n.Host()))
 		}
 	}
 	if token, pool := tokenLackingFallbackKey(st, p); token != "" {

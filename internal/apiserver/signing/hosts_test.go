@@ -179,6 +179,7 @@ func TestEveryHostThatIsHandedOutWorks(t *testing.T) {
 		{"other", "192.0.2.2", `"spf":["ip4:192.0.2.2"],"tracking":["web.p-dns.test"]` + mx},
 		{"split", "192.0.2.3", `"spf":[` + manyAddresses + `"ip4:192.0.2.3"],"tracking":["192.0.2.80"]` + mx},
 		{"including", "192.0.2.4", `"spf":["ip4:192.0.2.4"]` + mx},
+		{"aliased", "192.0.2.8", `"spf":["ip4:192.0.2.8"],"tracking":["alias.p-dns.test"]` + mx},
 		{"dangling", "192.0.2.7", `"spf":["ip4:192.0.2.7"],"tracking":["gone.p-dns.test"]` + mx},
 		{"no-mx", "192.0.2.5", `"spf":["ip4:192.0.2.5"]`},
 		{"no-spf", "192.0.2.6", `"spf":[]` + mx},
@@ -189,6 +190,7 @@ func TestEveryHostThatIsHandedOutWorks(t *testing.T) {
 			env := newTestEnv(t)
 			r := newHostResolver(env)
 			env.putZoneRecord("p-dns.test", "relays/TXT", `"v=spf1 ip4:192.0.2.4 -all"`)
+			env.putZoneRecord("p-dns.test", "alias/CNAME", "web.q-dns.test.")
 			addressOf := map[string]string{}
 			for _, p := range pools {
 				env.MustDo(http.StatusOK, "PATCH", "/v1/pools/"+p.id, "{"+p.settings+"}")
@@ -279,6 +281,50 @@ func TestEveryHostThatIsHandedOutWorks(t *testing.T) {
 			}
 			repairAll()
 		})
+	}
+}
+
+// Whatever name the pool's alias has, a link host is handed out exactly if it resolves.
+func TestLinkHostFollowsPlatformRecords(t *testing.T) {
+	env := newTestEnv(t)
+	d := env.AddDomain("acme", "shop.example", api.ModeCNAME) // its targets are in the first zone
+	r := newHostResolver(env)
+	env.SetDNSVerification(true)
+	env.MustDo(http.StatusOK, "PATCH", "/v1/settings", `{"acme_directory":"https://ca.example/directory"}`)
+	r.publish(d, allGood)
+	for rrset, value := range map[string]string{
+		"*/A":           "192.0.2.80",
+		"text/TXT":      "words",
+		"a.empty/TXT":   "words",
+		"*.texts/TXT":   "words",
+		"*.wild/CNAME":  "alias.p-dns.test.",
+		"*.stale/CNAME": "gone.q-dns.test.",
+		"alias/CNAME":   "web.q-dns.test.",
+		"node/CNAME":    "api.q-dns.test.",
+		"broken/CNAME":  "text.p-dns.test.",
+		"loop/CNAME":    "loop.q-dns.test.",
+	} {
+		env.putZoneRecord("p-dns.test", rrset, value)
+	}
+	env.putZoneRecord("q-dns.test", "loop/CNAME", "loop.p-dns.test.")
+	check := func(target string) (resolves, warns bool) {
+		t.Helper()
+		resp := env.MustDo(http.StatusOK, "PATCH", "/v1/pools/default", `{"tracking":["`+target+`"]}`)
+		r.settle()
+		isLoop := strings.HasPrefix(target, "loop.") // r would never return
+		resolves = !isLoop && r.checkLinkHost(env.StoredDomain(d.ID).TrackingDomain().Host()) == nil
+		if got := env.GetSender("app", "acme", d.Name).TrackingDomain != nil; got != resolves {
+			t.Errorf("%s: has a link host = %t, want %t", target, got, resolves)
+		}
+		return resolves, strings.Contains(resp.Body.String(), "tracking links do not work")
+	}
+	for label := range strings.FieldsSeq("web any text empty texts wild stale alias node broken loop api click spf") {
+		for _, format := range []string{"%s.p-dns.test", "a.%s.p-dns.test", "b.c.%s.p-dns.test", "%s.q-dns.test"} {
+			target := fmt.Sprintf(format, label)
+			if resolves, warns := check(target); warns == resolves {
+				t.Errorf("%s: resolves = %t, but warns = %t", target, resolves, warns)
+			}
+		}
 	}
 }
 
