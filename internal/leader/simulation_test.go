@@ -304,7 +304,11 @@ func (sim *simulation) currentAnomalies() (list []anomaly) {
 		case d.Status() == health.Ready && !works:
 			list = append(list, anomaly{"domain is ready without its records", d.Name.Host(), d, 2 * hour, ""})
 		case d.State == state.DomainLost && works:
-			list = append(list, anomaly{"domain is lost although its records exist", d.Name.Host(), d, 5 * hour, ""})
+			limit := 5 * hour
+			if time.Since(time.Unix(d.Health().ChangedAt(), 0)) > 7*day {
+				limit = 25 * hour // an abandoned domain is checked at least once a day
+			}
+			list = append(list, anomaly{"domain is lost although its records exist", d.Name.Host(), d, limit, ""})
 		}
 	}
 	for q := range state.NumQueues {
