@@ -52,7 +52,8 @@ type harmCase struct {
 // A sentMail holds what a customer's earlier mail depends on.
 type sentMail struct {
 	signed    map[string]bool
-	envelopes map[envelope]bool // true once it has passed SPF at all receivers
+	envelopes map[envelope]bool      // true once it has passed SPF at all receivers
+	removedAt map[envelope]time.Time // when each left the queue because it failed SPF
 	hosts     map[sentHost]bool
 	domain    state.ID  // of the last answer that said send
 	pool      string    // likewise
@@ -145,6 +146,7 @@ func (o *harmObserver) observe() {
 			o.sent[c] = &sentMail{
 				signed:    map[string]bool{},
 				envelopes: map[envelope]bool{},
+				removedAt: map[envelope]time.Time{},
 				hosts:     map[sentHost]bool{},
 				workedAt:  time.Now(),
 			}
@@ -307,10 +309,12 @@ func (o *harmObserver) deliver(c *simCustomer, m *sentMail) {
 		case failsUncached:
 			o.note("spf_removed", c, subject)
 			delete(m.envelopes, e)
+			m.removedAt[e] = time.Now()
 		case !isListed && !o.isInListedRange(m.domain, e.address):
 			o.note("removed_address_passes", c, subject) // a stolen address must go at once
 		case len(failures) == 0:
-			m.envelopes[e] = true
+			// An address that is listed again may pass only because caches still miss its removal.
+			m.envelopes[e] = time.Since(m.removedAt[e]) > time.Hour
 		case hasPassed:
 			o.note("spf_parts", c, subject, failures)
 		default:
