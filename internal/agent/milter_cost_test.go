@@ -6,6 +6,7 @@ import (
 	"math"
 	"net"
 	"regexp"
+	"runtime"
 	"slices"
 	"strings"
 	"testing"
@@ -146,20 +147,27 @@ func TestMilterCostIsLinear(t *testing.T) {
 	}
 	fill := func(unit string) string { return strings.Repeat(unit, size/len(unit)) }
 
-	ordinary := time.Duration(math.MaxInt64)
-	for range numTries {
-		ordinary = min(ordinary, env.cpuTime(t, parts["list"](fill("a@b.test,"))))
+	measureOrdinary := func() time.Duration {
+		least := time.Duration(math.MaxInt64)
+		for range numTries {
+			least = min(least, env.cpuTime(t, parts["list"](fill("a@b.test,"))))
+		}
+		runtime.GC() // so that none is running during the next measurement
+		return least
 	}
+	ordinary := measureOrdinary()
 	for name, build := range parts {
 		for _, unit := range units {
 			m := build(fill(unit))
-			used := env.cpuTime(t, m)
-			for try := 1; try < numTries && used > maxRatio*ordinary; try++ {
-				used = min(used, env.cpuTime(t, m))
+			ratio := float64(env.cpuTime(t, m)) / float64(ordinary)
+			for try := 1; try < numTries && ratio > maxRatio; try++ {
+				// One disturbance can outlast all tries, so compare with a measurement from the same time.
+				ordinary := measureOrdinary()
+				ratio = float64(env.cpuTime(t, m)) / float64(ordinary)
 			}
-			if used > maxRatio*ordinary {
-				t.Errorf("%s filled with %.20q costs %d times as much as an ordinary list, want at most %d",
-					name, unit, used/ordinary, maxRatio)
+			if ratio > maxRatio {
+				t.Errorf("%s filled with %.20q costs %.0f times as much as an ordinary list, want at most %d",
+					name, unit, ratio, maxRatio)
 			}
 		}
 	}
