@@ -421,9 +421,10 @@ func (pc *parentChecker) zoneStatusChanges(st state.State, now time.Time) (list 
 	}
 	for apex, z := range pc.historyByZone {
 		p, ok := st.PlatformConfig().ZoneByApex(apex)
+		isInUse := ok && (hasDomains || p.HasEverResolved) // unlike a new cluster's, before its delegation
 		switch {
 		case !ok:
-		case p.UnresolvableSince == 0 && hasDomains && z.isDown(p, now) && !z.lastAnsweredCheck.resolvableFromOtherNode:
+		case p.UnresolvableSince == 0 && isInUse && z.isDown(p, now) && !z.lastAnsweredCheck.resolvableFromOtherNode:
 			list = append(list, platform.RecordZoneStatus{Apex: apex, Unresolvable: true})
 		case p.UnresolvableSince == 0, !z.health.isUp(now):
 		case now.Sub(z.health.upSince) >= zoneUptimeBeforeSigning, !hasFallback(apex, z.health.upSince):

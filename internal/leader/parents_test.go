@@ -532,6 +532,22 @@ func TestZoneIsNotMarkedDownWithoutVerifiedDomains(t *testing.T) {
 	})
 }
 
+// The first customer must get neither a key nor a host in a zone that was lost before they came.
+func TestLostZoneIsMarkedBeforeFirstDomain(t *testing.T) {
+	withTestCluster(t, func(t *testing.T, tc *testCluster) {
+		second := parseName(t, "p-dns.example.")
+		f := &fakeParentZones{downZones: map[zone.Name]bool{}}
+		tc.leader.cfg.QueryParentZone = f.queryParent
+		tc.startTerm()
+		time.Sleep(time.Hour)
+		f.setDown(second, true)
+		time.Sleep(time.Hour)
+		if z, _ := tc.State().PlatformConfig().ZoneByApex(second); z.UnresolvableSince == 0 {
+			t.Error("a zone that no longer resolves is not marked")
+		}
+	})
+}
+
 // Marking the last zone stops all mail, so the leader's own network must not cause it.
 func TestZoneIsNotMarkedForLeadersOwnFault(t *testing.T) {
 	withTestCluster(t, func(t *testing.T, tc *testCluster) {
