@@ -298,6 +298,9 @@ func (r *randomLogRun) publish() {
 }
 
 func (r *randomLogRun) finish() {
+	for r.isConverting { // the invariants compare each domain's answers with newly rendered ones
+		r.apply([]Entry{{At: r.generator.now, Actor: "admin-1", Command: Reschedule{}}})
+	}
 	if r.applier != nil {
 		r.publish()
 	}
