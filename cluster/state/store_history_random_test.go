@@ -32,37 +32,103 @@ const (
 // TestOldRandomLogsReplayIdentically detects changes in behavior that are not gated by a storage
 // version. Such a change would make nodes of different releases diverge in their data or DNS
 // answers. Each storage version has random logs and the log of writeHistory, with a stateHash after
-// each entry.
+// each entry. From version 3, it also has dense logs; see [denseLog].
 func TestOldRandomLogsReplayIdentically(t *testing.T) {
 	for version := MinStorageVersion.Number; version <= MaxStorageVersion; version++ {
 		path := filepath.Join(historyDir, fmt.Sprintf("drawn-%d.gz", version))
 		t.Run(filepath.Base(path), func(t *testing.T) {
-			data := readGzipFile(t, path)
-			st := Empty()
-			index := uint64(0)
-			for len(data) > 0 {
-				size := binary.BigEndian.Uint32(data)
-				data = data[4:]
-				if size == 0 {
-					// A zero length separates logs.
-					st, index = Empty(), 0
-					continue
-				}
-				entries, err := DecodeBatch(data[:size])
+			r := logReplayer{st: Empty()}
+			for data := readGzipFile(t, path); len(data) > 0; {
+				end := 4 + binary.BigEndian.Uint32(data)
+				entry := data[4:end]
+				data = data[end:]
+				what, err := r.apply(t, entry)
 				if err != nil {
 					t.Fatalf("%v; %s", err, changeAdvice(version))
 				}
-				index++
-				st, _, _ = st.Apply(index, entries)
-				data = data[size:]
-				if !bytes.Equal(data[:stateHashLen], stateHash(st)) {
+				if len(entry) == 0 {
+					continue
+				}
+				if !bytes.Equal(data[:stateHashLen], stateHash(r.st)) {
 					t.Fatalf("state after entry %d differs from the recorded one; the behavior of %s has changed; %s",
-						index, commandNames(entries), changeAdvice(version))
+						r.index, what, changeAdvice(version))
 				}
 				data = data[stateHashLen:]
 			}
 		})
 	}
+}
+
+// A logReplayer applies the entries of recorded logs.
+type logReplayer struct {
+	st       State
+	index    uint64
+	restorer restorer // keeps its backup from one log to the next
+}
+
+// apply applies an entry, and describes it. An empty entry begins another log, a single byte is a
+// step of a [restorer], and all others are batches of commands.
+func (r *logReplayer) apply(t testing.TB, entry []byte) (string, error) {
+	switch len(entry) {
+	case 0:
+		r.st, r.index = Empty(), 0
+		return "", nil
+	case 1:
+		r.st = r.restorer.apply(t, r.st, entry[0])
+		return "a restore", nil
+	}
+	entries, err := DecodeBatch(entry)
+	if err != nil {
+		return "", err
+	}
+	r.index++
+	r.st, _, _ = r.st.Apply(r.index, entries)
+	return commandNames(entries), nil
+}
+
+// These are the steps of a [restorer].
+const (
+	stepSaveBackup   = 's'
+	stepBeginRestore = 'b'
+	stepEndRestore   = 'e'
+)
+
+// A restorer saves and restores the backups of a recorded log. A restore is no command, but each node
+// computes its result, so releases must agree on that too.
+type restorer struct {
+	backup  []byte
+	pending *PendingRestore
+}
+
+func (r *restorer) apply(t testing.TB, st State, step byte) State {
+	switch step {
+	case stepSaveBackup:
+		r.backup = mustSnapshot(t, st)
+	case stepBeginRestore:
+		var err error
+		if r.pending, err = PrepareRestore(bytes.NewReader(r.backup), st, st.Time(), false); err != nil {
+			t.Fatalf("PrepareRestore: %v", err)
+		}
+	case stepEndRestore:
+		st, _ = r.pending.Finish(st)
+	}
+	return st
+}
+
+// withStateHashes returns entries in the format of a drawn-*.gz file.
+func withStateHashes(t *testing.T, entries [][]byte) (b []byte) {
+	r := logReplayer{st: Empty()}
+	for _, entry := range entries {
+		if _, err := r.apply(t, entry); err != nil {
+			t.Fatal(err)
+		}
+		if len(entry) == 0 {
+			b = append(b, 0, 0, 0, 0)
+		} else {
+			b = appendEntryWithStateHash(b, entry, r.st)
+		}
+	}
+	return b
 }
 
 func commandNames(entries []Entry) string {
@@ -111,7 +177,7 @@ func stateHash(st State) []byte {
 }
 
 // writeRandomLogs writes a gzip file to path. It contains the log in the file named log, followed
-// by random logs of the newest storage version. See TestOldSnapshotsAndLogsOpen.
+// by random and dense logs of the newest storage version. See TestOldSnapshotsAndLogsOpen.
 func writeRandomLogs(t *testing.T, log, path string) {
 	t.Helper()
 	st, first := Empty(), []byte(nil)
@@ -136,6 +202,7 @@ func writeRandomLogs(t *testing.T, log, path string) {
 	for seed := range numRandomLogs {
 		_, _ = z.Write(append(draw.Example(seed), 0, 0, 0, 0))
 	}
+	_, _ = z.Write(withStateHashes(t, denseLogsToRecord(t)))
 	if err := z.Close(); err != nil {
 		t.Fatal(err)
 	}
