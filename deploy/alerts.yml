@@ -90,7 +90,7 @@ groups:
         expr: sum(increase(authd_api_domains_deleted_total[1h])) > 90
         labels: {severity: critical}
         annotations:
-          summary: "more than 90 domains were deleted within an hour: their mail is no longer signed"
+          summary: "more than 90 domains were deleted within an hour: their mail is deferred"
           runbook: "A change was a mistake"
       - alert: AuthdAdminTokenAdded
         expr: sum by (instance) (increase(authd_api_admin_tokens_added_total[15m])) > 0

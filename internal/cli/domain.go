@@ -28,7 +28,7 @@ type domainCmd struct {
 	List     domainListCmd     `cmd:"" help:"List domains and their problems."`
 	Show     domainShowCmd     `cmd:"" help:"Show a domain's records, keys and problems."`
 	Verify   domainVerifyCmd   `cmd:"" help:"Check a customer's DNS now, and show the domain's problems."`
-	Set      domainSetCmd      `cmd:"" help:"Change the From domains, pool, DMARC policy or signing scope."`
+	Set      domainSetCmd      `cmd:"" help:"Change the From domains, pool, hosts, DMARC policy or scope."`
 	AddLink  domainAddLinkCmd  `cmd:"" help:"Create a secret link to the customer's setup page."`
 	Rotate   domainRotateCmd   `cmd:"" help:"Switch a domain to its next DKIM key."`
 	Transfer domainTransferCmd `cmd:"" help:"Give a domain to another tenant."`
@@ -63,8 +63,7 @@ type domainAddCmd struct {
 
 func (domainAddCmd) Help() string {
 	return `Prints a setup link for the customer, followed by the DNS records to add. The setup page lists the
-same records and verifies them. The records never change. Repeating the command prints the existing
-domain with a new link.
+same records and verifies them. Repeating the command prints the existing domain with a new link.
 
 In cname mode, the customer adds a few CNAME records. In delegated mode, the customer adds NS records
 for a subdomain such as send.customer.example.

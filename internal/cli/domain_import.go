@@ -456,6 +456,9 @@ First restore your brand, name servers, zones and pools, as described in docs/ho
 customer's records depend on a missing zone or name server, the command reports it and makes no
 changes.
 
+If a customer sends from other names than the domain's own, list them in the column from_domains.
+Their mail is otherwise deferred.
+
 If a customer chose names for the bounce and link hosts, list them in the columns return_path_domain
 and tracking_domain. The domain otherwise gets generated names, which need new records.
 

@@ -22,7 +22,7 @@ type poolCmd struct {
 
 func (poolCmd) Help() string {
 	return `Every domain belongs to one pool, usually "default". A change to a pool applies to all its domains
-immediately and requires no action from customers.
+immediately. If it can harm mail, the command says so first.
 
     authd pool show default
     authd domain set send.customer.example --pool bulk

@@ -102,7 +102,7 @@ tests:
         exp_alerts:
           - exp_labels: {severity: critical}
             exp_annotations:
-              summary: "more than 90 domains were deleted within an hour: their mail is no longer signed"
+              summary: "more than 90 domains were deleted within an hour: their mail is deferred"
               runbook: A change was a mistake
 
   - name: rejected requests

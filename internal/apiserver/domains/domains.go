@@ -253,8 +253,8 @@ func checkDMARCPolicy(st state.State, text string) error {
 }
 
 // A faulty program, such as a synchronization job that reads an empty list, can delete all domains
-// within minutes, after which their mail is no longer signed. A caller that deletes many domains
-// must therefore confirm the count.
+// within minutes, after which their mail is deferred. A caller that deletes many domains must
+// therefore confirm the count.
 const (
 	// maxUnconfirmedRemovals is how many domains one token may delete within removalLimitPeriod
 	// without confirmation. Each node counts separately.

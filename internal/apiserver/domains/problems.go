@@ -57,8 +57,7 @@ var operatorTemplates = map[string]struct{ message, remedy, command string }{
 	},
 	health.CodeFromOfAnotherTenant: {
 		"Mail from {name} belongs to another tenant.",
-		"If the customer has left that tenant, delete its domain, which otherwise keeps the name for three days " +
-			"after its records are gone. To use only the other names, " +
+		"If the customer has left that tenant, delete its domain. To use only the other names, " +
 			`send: PUT /v1/domains/{id}/from-domains {"from_domains":["{listed}"]}`,
 		"authd domain set {id} --from-domains {listed_csv}",
 	},

@@ -32,7 +32,7 @@ func (a *API) registerZones(routes *request.Routes) {
 		a.deleteZone)
 	request.Register(routes, request.Op("check-zone-delegation", "GET /v1/zones/{zone}/delegation",
 		"Compare a platform zone with the delegation in its parent zone",
-		"Queries the parent's name servers for up to 20 seconds. The leader also does so every few minutes.",
+		"Queries the parent's name servers for up to 20 seconds. The leader also does so every minute.",
 	), a.checkDelegation)
 }
 
