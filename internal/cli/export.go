@@ -29,6 +29,9 @@ func (exportZonesAndKeysCmd) Help() string {
 	return `Writes zone files for any name server, and the active private keys for OpenDKIM or another signer.
 README.txt in the directory explains how to use them. The export does not include later changes.
 
+The nodes hand out only keys that sign now. The export therefore has no key for a domain whose records
+are missing, or whose tenant is suspended. The command warns of such domains, and lists them in omitted.txt.
+
 Anyone who can read the files can sign mail as your customers, so they are readable only by your
 user. Delete them when you no longer need them.
 
@@ -66,6 +69,9 @@ func (c *exportZonesAndKeysCmd) Run(s *session) error {
 	text := fmt.Appendf(nil, exportReadme, time.Now().UTC().Format(time.RFC3339), c.Dir)
 	if err := os.WriteFile(readme, text, 0o600); err != nil {
 		return err
+	}
+	if err := s.reportOmittedDomains(c.Dir); err != nil {
+		return fmt.Errorf("listing the domains without keys: %w", err)
 	}
 	return s.printLineOrJSON(nil, "Wrote %s and the private keys of %s. "+
 		"Anyone who can read %s can sign mail as your customers.\nFor instructions, see %s",
@@ -142,6 +148,34 @@ func (s *session) exportKeys(dir string) (domains int, err error) {
 	return agent.Export(s.Ctx, config, dir)
 }
 
+// reportOmittedDomains lists the domains for which the export in dir has no private key, and warns if
+// there are any. It skips deleted domains, and claims that have no key to lose.
+func (s *session) reportOmittedDomains(dir string) error {
+	var lines []string
+	for d, err := range s.api.ListDomains(s.Ctx, api.DomainFilter{}) {
+		if err != nil {
+			return err
+		}
+		isWritten := func(k api.Key) bool {
+			_, err := os.Stat(filepath.Join(dir, "opendkim", "keys", d.Name, k.Selector+".pem"))
+			return err == nil
+		}
+		switch {
+		case d.State == api.DomainDeleting, d.State == api.DomainPending && len(d.Keys) == 0:
+		case d.State == api.DomainVerified && slices.ContainsFunc(d.Keys, isWritten):
+		default:
+			lines = append(lines, fmt.Sprintf("%s\t%s\t%s\t%s\n", d.Name, d.Tenant, d.ID, d.WorstProblem()))
+		}
+	}
+	slices.Sort(lines)
+	path := filepath.Join(dir, "omitted.txt")
+	if len(lines) > 0 {
+		fmt.Fprintf(s.Stderr, "authd: warning: the export has no private key for %s, listed in %s. "+
+			"Read README.txt before you remove the cluster\n", english.Count(len(lines), "domain"), path)
+	}
+	return os.WriteFile(path, []byte(strings.Join(lines, "")), 0o600)
+}
+
 // exportReadme is the format string for the export's README.txt. Its arguments are the time and the
 // directory.
 const exportReadme = `authd export wrote these files at %s.
@@ -151,6 +185,12 @@ Delete them when you are done.
 
 zones/      One zone file for each zone that authd served, named after the zone.
 opendkim/   The private keys that were active at that time, and OpenDKIM's tables.
+omitted.txt The domains whose keys are NOT here, each with its tenant, its ID and any problem.
+
+A key is omitted if it did not sign at that time: for example, the customer's records were missing, the
+tenant was suspended, or another domain signed for the same names. To get it, remove the cause and export
+again. Otherwise, make a new key when the domain needs one, and publish it where the customer's records
+point. Keep a backup and its recovery file too, because a backup has all keys.
 
 To serve the zones, load them into any name server. For BIND, this command prints the configuration:
 

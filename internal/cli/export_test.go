@@ -1,7 +1,11 @@
 package cli
 
 import (
+	"io"
+	"net/http"
 	"net/http/httptest"
+	"os"
+	"path/filepath"
 	"strings"
 	"testing"
 
@@ -45,6 +49,39 @@ func TestExportOmitsOtherClaims(t *testing.T) {
 		}
 		if !strings.Contains(text, tt.owner.ID) || strings.Contains(text, tt.other.ID) {
 			t.Errorf("want only the name servers of %s (%s), got:\n%s", tt.owner.Tenant, tt.owner.ID, text)
+		}
+	}
+}
+
+func TestExportHasKeyOrNamesDomain(t *testing.T) {
+	fixture := servertest.New(t)
+	fixture.AddDelegatedDomain("acme", "working.example")
+	fixture.AddDelegatedDomain("globex", "suspended.example")
+	missing := fixture.AddDomain("acme", "missing.example", api.ModeCNAME)
+	fixture.RunKeyJobs()
+	fixture.SetDNSVerification(true)
+	fixture.AddDelegatedDomain("acme", "claimed.example")
+	fixture.ObserveRecords(missing, health.Bad)
+	fixture.MustDo(http.StatusOK, "PATCH", "/v1/tenants/globex", `{"suspended":true}`)
+	server := httptest.NewServer(fixture.Handler)
+	defer server.Close()
+	t.Setenv("AUTHD_TOKEN", fixture.Tokens["admin"])
+
+	dir := t.TempDir()
+	var stderr strings.Builder
+	code := Run(t.Context(), []string{"export", dir, "--addr", server.URL}, nil, io.Discard, &stderr)
+	if code != ExitOK || !strings.Contains(stderr.String(), "no private key for 2 domains") {
+		t.Errorf("export = %d, %q; want success, and a warning about 2 domains", code, &stderr)
+	}
+	for file, want := range map[string]string{"opendkim/KeyTable": "working", "omitted.txt": "suspended missing"} {
+		text, err := os.ReadFile(filepath.Join(dir, file))
+		if err != nil {
+			t.Fatal(err)
+		}
+		for _, name := range []string{"working", "suspended", "missing", "claimed"} {
+			if got := strings.Contains(string(text), name+".example"); got != strings.Contains(want, name) {
+				t.Errorf("%s has %s.example = %t, want %t:\n%s", file, name, got, !got, text)
+			}
 		}
 	}
 }
