@@ -187,7 +187,7 @@ hash with that of another node or of the cluster.
 
 The oldest files may be absent because you moved them or the node deleted them (see [audit] in its
 configuration file). The remaining files are still verified, and a file missing between them is
-reported.
+reported. If no entry is left, the command says so, and succeeds.
 
 The "reads" subdirectory holds the key access log, which records the token that fetched each private
 key. It is verified in the same way. With --node, the command also checks the end of that node's
@@ -219,7 +219,7 @@ func (c *auditVerifyCmd) Run(s *session) (err error) {
 	if err != nil {
 		return err
 	}
-	if c.Node != "" && !chain.HasKeyReads {
+	if c.Node != "" && chain.NumEntries > 0 && !chain.HasKeyReads {
 		return cmdenv.Usagef("--node requires key access log files")
 	}
 	for _, g := range chain.Gaps {
@@ -241,9 +241,12 @@ func (c *auditVerifyCmd) Run(s *session) (err error) {
 		"hash":    hash.String(),
 		"gaps":    len(chain.Gaps),
 	}
-	err = s.printLineOrJSON(result, "verified %s (%d to %d): the hash chain is intact%s; last hash %s",
-		english.Count(chain.NumEntries, noun), chain.FirstSeq, seq, unchecked, hash)
-	if err != nil {
+	summary := fmt.Sprintf("verified %s (%d to %d): the hash chain is intact%s",
+		english.Count(chain.NumEntries, noun), chain.FirstSeq, seq, unchecked)
+	if chain.NumEntries == 0 {
+		summary = fmt.Sprintf("nothing to verify: the entries up to %d have expired or were removed", seq)
+	}
+	if err := s.printLineOrJSON(result, "%s; last hash %s", summary, hash); err != nil {
 		return err
 	}
 	if len(chain.Gaps) > 0 && !c.AllowGaps {
@@ -302,11 +305,12 @@ func verifyLogFiles(names []string, keyLog *api.KeyAccessLogHead) (*auditlog.Ver
 			return nil, fmt.Errorf("%s: %w", name, err)
 		}
 	}
-	if err := chain.CheckNotEmpty(); err != nil {
+	// Once all entries have expired, only a header remains, which names the last one.
+	seq, _ := chain.Head()
+	if err := chain.CheckNotEmpty(); err != nil && seq == 0 {
 		return nil, err
 	}
 	if !matchesHead {
-		seq, _ := chain.Head()
 		return nil, fmt.Errorf("the cluster recorded entry %d of %s with hash %s, "+
 			"but the files do not contain it and end at entry %d", keyLog.EntryCount, keyLog.Node, keyLog.HeadHash, seq)
 	}

@@ -305,3 +305,27 @@ func TestAuditListFitsTerminal(t *testing.T) {
 		}
 	}
 }
+
+func TestVerifyAcceptsExpiredLog(t *testing.T) {
+	hash := audit.Hash{1}.String()
+	header, err := encodeLogLine(auditlog.Line{PreviousSeq: 6, Hash: hash})
+	if err != nil {
+		t.Fatal(err)
+	}
+	name := filepath.Join(t.TempDir(), "reads-0002.jsonl")
+	if err := os.WriteFile(name, append(header, '\n'), 0o600); err != nil {
+		t.Fatal(err)
+	}
+	var out strings.Builder
+	c := auditVerifyCmd{Files: []string{name}}
+	err = c.Run(&session{Env: &cmdenv.Env{Ctx: t.Context(), Stdout: &out}})
+	if err != nil || !strings.Contains(out.String(), "up to 6 have expired") {
+		t.Errorf("verify = %q, %v; want a note that 6 entries have expired", &out, err)
+	}
+	for count, want := range map[uint64]bool{6: true, 7: false} {
+		_, err := verifyLogFiles(c.Files, &api.KeyAccessLogHead{EntryCount: count, HeadHash: hash})
+		if (err == nil) != want {
+			t.Errorf("verify against a record of %d entries = %v, want success = %t", count, err, want)
+		}
+	}
+}
