@@ -1,6 +1,7 @@
 package node
 
 import (
+	"bytes"
 	"context"
 	"errors"
 	"fmt"
@@ -10,7 +11,8 @@ import (
 	"os/user"
 	"slices"
 	"strconv"
-	"strings"
+
+	"github.com/pelletier/go-toml/v2"
 
 	"authd/api"
 	"authd/cluster"
@@ -57,10 +59,8 @@ func (in *Installer) EnableAgent(env *cmdenv.Env, admin *api.Client) error {
 		return nil
 	}
 	group, groupErr := user.LookupGroup(agentName)
-	files, dirErr := os.ReadDir(agentDir)
+	_, dirErr := os.ReadDir(agentDir)
 	isInstalled := groupErr == nil && dirErr == nil
-	// The package brings only agent.toml, of which editors leave copies.
-	isCredential := func(f fs.DirEntry) bool { return !strings.Contains(f.Name(), "agent.toml") }
 	switch {
 	case !isInstalled && in.UsesSystemd():
 		return errors.New("the package " + agentName + " is missing. Install it, and repeat this command. " +
@@ -68,7 +68,7 @@ func (in *Installer) EnableAgent(env *cmdenv.Env, admin *api.Client) error {
 	case !isInstalled: // as in a container
 		fmt.Fprintln(env.Stdout, "No agent is installed here. To sign mail, follow docs/how-to/mail-servers.md.")
 		return nil
-	case slices.ContainsFunc(files, isCredential):
+	case isAgentSetUp(agentDir):
 		fmt.Fprintf(env.Stderr, "authd: warning: %s already has an agent's files, which were not changed. "+
 			"To see whether they work with this cluster, run: authd agent check\n", agentDir)
 	default:
@@ -88,6 +88,22 @@ func (in *Installer) EnableAgent(env *cmdenv.Env, admin *api.Client) error {
 	return nil
 }
 
+// isAgentSetUp reports whether the agent whose files are in dir has a token there, or may get its
+// credentials in another way than the package's example does.
+func isAgentSetUp(dir string) bool {
+	if _, err := os.Lstat(dir + "/token"); err == nil {
+		return true
+	}
+	text, err := readRegularFile(dir + "/agent.toml")
+	if errors.Is(err, fs.ErrNotExist) {
+		return false
+	}
+	var config struct {
+		TokenFile string `toml:"token_file"`
+	}
+	return err != nil || toml.Unmarshal(text, &config) != nil || config.TokenFile != "token"
+}
+
 // writeAgentFiles adds a token, and writes the agent's files. Only root can change them, and besides
 // root, only the group gid can read the token.
 func (in *Installer) writeAgentFiles(ctx context.Context, admin *api.Client, gid int) error {
@@ -103,20 +119,45 @@ func (in *Installer) writeAgentFiles(ctx context.Context, admin *api.Client, gid
 	if interfaceAddress(apiAddr.Addr()) != apiAddr.Addr() { // the node has a host name, or is behind NAT
 		apiAddr = in.config.localAPIAddr()
 	}
+	err = errors.Join(
+		replaceKeepingOriginal(AgentConfigPath, fmt.Appendf(nil, agentConfigTemplate, apiAddr)),
+		replaceKeepingOriginal(agentDir+"/ca.pem", certificatePEM(ca)),
+	)
+	if err != nil {
+		return err
+	}
 	token, err := admin.AddToken(ctx, in.agentTokenRequest(apiAddr.Addr()))
 	if err != nil {
 		return err
 	}
-	// The operator may have edited the package's example.
-	if err := os.Rename(AgentConfigPath, AgentConfigPath+".orig"); err != nil && !errors.Is(err, fs.ErrNotExist) {
+	// The token appears last, and complete, because a later run takes it for a finished setup.
+	const tmp = agentDir + "/token.tmp"
+	if err := replaceFile(tmp, []byte(string(token.Secret)+"\n"), 0o640); err != nil {
 		return err
 	}
-	return errors.Join(
-		createFile(AgentConfigPath, fmt.Appendf(nil, agentConfigTemplate, apiAddr), 0o644),
-		createFile(agentDir+"/ca.pem", certificatePEM(ca), 0o644),
-		createFile(agentDir+"/token", []byte(string(token.Secret)+"\n"), 0o640),
-		os.Lchown(agentDir+"/token", 0, gid),
-	)
+	if err := os.Lchown(tmp, 0, gid); err != nil {
+		return err
+	}
+	return os.Rename(tmp, agentDir+"/token")
+}
+
+// replaceKeepingOriginal writes a public file. If it has other content, which may be the operator's,
+// it is first renamed to end in ".orig", with a number if that name is taken.
+func replaceKeepingOriginal(path string, content []byte) error {
+	if old, err := readRegularFile(path); err == nil && bytes.Equal(old, content) {
+		return nil
+	}
+	kept := path + ".orig"
+	for n := 2; ; n++ {
+		if _, err := os.Lstat(kept); err != nil {
+			break
+		}
+		kept = fmt.Sprint(path, ".orig", n)
+	}
+	if err := os.Rename(path, kept); err != nil && !errors.Is(err, fs.ErrNotExist) {
+		return err
+	}
+	return replaceFile(path, content, 0o644)
 }
 
 // agentTokenRequest asks for a token that works only from this machine. The local node sees the agent

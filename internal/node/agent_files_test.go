@@ -1,0 +1,53 @@
+package node
+
+import (
+	"os"
+	"path/filepath"
+	"testing"
+)
+
+func TestIsAgentSetUp(t *testing.T) {
+	example, err := os.ReadFile("../../deploy/package/agent.toml")
+	if err != nil {
+		t.Fatal(err)
+	}
+	type files map[string]string
+	for _, tt := range []struct {
+		name  string
+		files files
+		want  bool
+	}{
+		{"new package", files{"agent.toml": string(example)}, false},
+		{"stray files", files{"agent.toml": string(example), "agent.toml~": "", "README": ""}, false},
+		{"interrupted after the rename", files{"agent.toml.orig": string(example)}, false},
+		{"interrupted before the token", files{"agent.toml": agentConfigTemplate, "ca.pem": "", "token.tmp": ""}, false},
+		{"finished", files{"agent.toml": agentConfigTemplate, "ca.pem": "", "token": "secret"}, true},
+		{"token elsewhere", files{"agent.toml": `token_file = "/run/secrets/signer"`}, true},
+		{"admin socket", files{"agent.toml": `nodes = ["unix:/srv/authd/api.sock"]`}, true},
+		{"syntax error", files{"agent.toml": `nodes = [`}, true},
+	} {
+		dir := t.TempDir()
+		for name, text := range tt.files {
+			if err := os.WriteFile(filepath.Join(dir, name), []byte(text), 0o600); err != nil {
+				t.Fatal(err)
+			}
+		}
+		if got := isAgentSetUp(dir); got != tt.want {
+			t.Errorf("isAgentSetUp(%s) = %t, want %t", tt.name, got, tt.want)
+		}
+	}
+}
+
+func TestRepeatedAgentSetupKeepsOriginal(t *testing.T) {
+	path := filepath.Join(t.TempDir(), "agent.toml")
+	for _, text := range []string{"edited", "first", "first", "second"} {
+		if err := replaceKeepingOriginal(path, []byte(text)); err != nil {
+			t.Fatal(err)
+		}
+	}
+	for name, want := range map[string]string{path: "second", path + ".orig": "edited", path + ".orig2": "first"} {
+		if got, err := os.ReadFile(name); string(got) != want {
+			t.Errorf("ReadFile(%s) = %q, %v; want %q", name, got, err, want)
+		}
+	}
+}
