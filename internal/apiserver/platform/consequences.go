@@ -1,6 +1,7 @@
 package platform
 
 import (
+	"cmp"
 	"fmt"
 	"slices"
 	"strings"
@@ -13,6 +14,7 @@ import (
 	"authd/cluster/state/platform"
 	"authd/internal/apiserver/request"
 	"authd/keys"
+	"authd/mailauth"
 	"authd/zone"
 )
 
@@ -131,6 +133,7 @@ func mayHaveMail(d *state.Domain) bool {
 type poolUse struct {
 	hasMail     bool
 	isDelegated bool
+	usesPolicy  bool // a delegated domain has no DMARC policy of its own
 	// needsRelaxedPolicy is set if the pool's DMARC policy applies to a From name below a domain.
 	needsRelaxedPolicy bool
 	// These count the domains whose customers copied a host's records instead of adding its CNAME.
@@ -142,6 +145,7 @@ func (u *poolUse) include(d *state.Domain) {
 	if d.Mode == zone.ModeDelegated {
 		isBelow := func(from zone.Name) bool { return !d.Name.In(from) }
 		u.isDelegated = true
+		u.usesPolicy = u.usesPolicy || d.DMARC == ""
 		u.needsRelaxedPolicy = u.needsRelaxedPolicy || d.DMARC == "" && slices.ContainsFunc(d.FromNames, isBelow)
 	}
 	if d.HasCopiedHost(health.Bounce) {
@@ -160,6 +164,7 @@ func surveyPools(st state.State) map[string]poolUse {
 			uses[pool.ID] = poolUse{
 				hasMail:            pool.DomainCount() > 0,
 				isDelegated:        pool.DelegatedDomainCount() > 0,
+				usesPolicy:         pool.DelegatedDomainCount() > 0,
 				needsRelaxedPolicy: pool.DelegatedDomainCount() > 0,
 				copiedBounceHosts:  st.CopiedHostCount(pool.ID, health.Bounce),
 				copiedLinkHosts:    st.CopiedHostCount(pool.ID, health.Tracking),
@@ -187,6 +192,9 @@ func (p *prediction) comparePlatform() {
 		next, exists := p.after.PlatformConfig().Pool(old.ID)
 		if exists {
 			p.comparePools("pool "+old.ID, old, next, uses[old.ID])
+			if uses[old.ID].usesPolicy {
+				p.comparePolicies("pool "+old.ID, old.DMARC, next.DMARC)
+			}
 		} else if len(old.SPF) > 0 {
 			include, _ := p.before.PlatformConfig().SPFIncludeName(old.ID)
 			p.add(harmSPFRemoved, "if a customer's own SPF record includes %s, it becomes invalid. "+
@@ -268,16 +276,49 @@ func (p *prediction) compareSPF(subject string, old, next *platform.Pool) (addsS
 	if old.ID != next.ID {
 		return len(added) > 0 // while receivers may have the old record, a moved domain has no return path
 	}
-	if len(added) > 0 {
-		p.add(harmSPFAdded, "%s: mail from %s can fail SPF while receivers cache the old record. "+
-			"Make this change, wait %s, and only then send from there", subject, joinFew(added), formatTTL(was.ttl))
-	}
+	p.addNewSenders(subject, added, was.ttl)
 	if moved := movedBetweenSPFParts(old, next); len(moved) > 0 {
 		p.add(harmSPFParts, "%s: the long SPF record is divided differently, so mail from %s can fail SPF for %s. "+
 			"To avoid that, add addresses only at the end, or move the domains to a new pool with the new list",
 			subject, joinFew(moved), formatTTL(zone.TTLMail))
 	}
 	return len(added) > 0
+}
+
+// addNewSenders announces the senders, if any, that an SPF record with the given TTL has gained.
+func (p *prediction) addNewSenders(subject string, added []string, ttl uint32) {
+	if len(added) > 0 {
+		p.add(harmSPFAdded, "%s: mail from %s can fail SPF while receivers cache the old record. "+
+			"Make this change, wait %s, and only then send from there", subject, joinFew(added), formatTTL(ttl))
+	}
+}
+
+// comparePolicies announces the end of a DMARC policy, or of its reports to an address.
+func (p *prediction) comparePolicies(subject, old, next string) {
+	switch {
+	case old != "" && next == "":
+		p.add(harmReports, "%s: the DMARC policy ends, and so do its reports. "+
+			"First make sure that a parent domain's policy can take its place", subject)
+	case len(uncovered(reportURIs(old), reportURIs(next))) > 0:
+		p.add(harmReports, "%s: an address in the old DMARC policy no longer gets reports. "+
+			"To keep them, list it in the rua tag of the new policy", subject)
+	}
+}
+
+// reportURIs returns the entries of a DMARC policy's rua tag, in lower case.
+func reportURIs(policy string) (uris []string) {
+	for _, tag := range mailauth.DMARCTags(strings.ToLower(policy)) {
+		if tag.Name == "rua" {
+			uris = strings.Fields(strings.ReplaceAll(tag.Value, ",", " "))
+		}
+	}
+	return uris
+}
+
+// delegatedPolicy returns the DMARC policy in the zone of d, a delegated domain.
+func (v *dnsView) delegatedPolicy(d *state.Domain) string {
+	pool, _ := v.PlatformConfig().Pool(d.Pool)
+	return cmp.Or(d.DMARC, pool.DMARC)
 }
 
 // compareHosts compares the hosts that receive bounces, replies, reports or clicks on links.
@@ -314,9 +355,14 @@ func (p *prediction) compareDomain(id state.ID) {
 	name := old.Name.Host()
 	d, exists := p.after.Domain(id)
 	p.compareSending(old)
-	if _, isUsed := old.Health().Present(health.DMARC); isUsed && (!exists || p.endsPolicy(old, d)) {
+	switch _, isUsed := old.Health().Present(health.DMARC); {
+	case isUsed && (!exists || p.endsPolicy(old, d)):
 		p.add(harmReports, "%s: the customer's _dmarc record points to a DMARC policy that ends, and so do its "+
 			"reports. Have the customer replace that record with a policy of their own first", name)
+	case isUsed:
+		p.comparePolicies(name, old.DMARC, d.DMARC)
+	case exists && old.Mode == zone.ModeDelegated:
+		p.comparePolicies(name, p.before.delegatedPolicy(old), p.after.delegatedPolicy(d))
 	}
 	switch {
 	case !exists:

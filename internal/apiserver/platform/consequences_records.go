@@ -89,9 +89,10 @@ func (p *prediction) compareMailRecord(old zone.RRset, next []zone.RRset) {
 	case findText(was, "v=dmarc1") != "":
 		policy := findText(next, "v=dmarc1")
 		tags := uncovered(state.AlignmentTags(policy), state.AlignmentTags(findText(was, "v=dmarc1")))
-		if isLost() && policy == "" {
-			p.add(harmReports, "domains that use the DMARC policy at %s lose it, and their reports", name)
-		} else if len(tags) > 0 {
+		if isLost() {
+			p.comparePolicies(name, findText(was, "v=dmarc1"), policy)
+		}
+		if len(tags) > 0 {
 			p.add(harmStopped, "with %s, mail of domains that use the policy at %s can fail DMARC", joinFew(tags), name)
 		}
 	case findText(was, "v=spf1") != "":
@@ -99,6 +100,7 @@ func (p *prediction) compareMailRecord(old zone.RRset, next []zone.RRset) {
 			p.add(harmSPFRemoved, "%s: mail from %s fails SPF from now on. "+
 				"If you trust those servers, list them until their queues are empty", name, joinFew(lost))
 		}
+		p.addNewSenders(name, uncovered(spfMechanisms(next), spfMechanisms(was)), old.TTL)
 	}
 }
 

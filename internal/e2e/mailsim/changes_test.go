@@ -136,7 +136,13 @@ func domainChanges() []ordinaryChange {
 }
 
 func ordinaryChanges() (list []ordinaryChange) {
-	const move = `{"pool":"other"}`
+	const (
+		move      = `{"pool":"other"}`
+		reports   = `{"dmarc_policy":"v=DMARC1; p=reject; rua=mailto:dmarc@c3.example"}`
+		noReports = `{"dmarc_policy":"v=DMARC1; p=reject"}`
+		noPolicy  = `{"dmarc_policy":""}`
+	)
+	relyOnPolicy := func(s *changeSim) { s.relyOn(&s.platform, "reports", "_dmarc.mail.c3.example", "TXT") }
 	for _, c := range poolChanges() {
 		edit := c
 		edit.name, edit.request = "edit/"+c.name, editPool
@@ -166,6 +172,18 @@ func ordinaryChanges() (list []ordinaryChange) {
 		{name: "delete secondary", prepare: (*changeSim).addSecondaries, request: "DELETE /v1/nameservers/backup1"},
 		{name: "hosted policy/clear", prepare: (*changeSim).hostPolicy, request: editDomains,
 			body: `{"dmarc_policy":""}`},
+		{name: "hosted policy/no rua", prepare: (*changeSim).hostPolicy, request: editDomains, body: noReports},
+		{name: "pool's policy/no rua", start: reports, prepare: relyOnPolicy, request: editPool, body: noReports},
+		{name: "pool's policy/clear", start: reports, prepare: relyOnPolicy, request: editPool, body: noPolicy},
+		{name: "pool's policy/override", start: reports, prepare: relyOnPolicy, request: editDomains, body: noReports},
+		{name: "pool's policy/repeat", start: reports, prepare: relyOnPolicy, request: editDomains, body: reports},
+		{name: "pool's policy/move", start: reports, other: noPolicy, prepare: relyOnPolicy,
+			request: editDomains, body: move},
+		{name: "delegated policy/clear", start: noPolicy, request: editDomains, body: noPolicy,
+			prepare: func(s *changeSim) {
+				s.MustDo(http.StatusOK, "PATCH", "/v1/domains/mail.c3.example", reports)
+				relyOnPolicy(s)
+			}},
 		{name: "hosted policy/move", prepare: (*changeSim).hostPolicy, request: editDomains, body: move},
 		{name: "hosted policy/purge", prepare: (*changeSim).hostPolicy,
 			request: "POST /v1/domains/DOMAIN/purge?reason=test"},
