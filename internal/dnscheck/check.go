@@ -141,7 +141,8 @@ func Check(
 
 // keyResolves reports whether a resolver finds the key with which the domain signs or, while an
 // emergency has stopped that one, the next key. It does not ask once silence has stopped the mail,
-// because the answer could change nothing.
+// because the answer could change nothing. During an outage of the platform's zone, no resolver can
+// find the key, so a provider that blocked authd is assumed to still do so.
 func (c *checker) keyResolves(ctx context.Context) bool {
 	d := c.domain
 	silence, _ := d.Problems().About(health.Servers)
@@ -154,6 +155,10 @@ func (c *checker) keyResolves(ctx context.Context) bool {
 	}
 	if !c.st.StoresKeyResolves() || !hasMailToLose || len(slots) == 0 {
 		return false
+	}
+	isOutage := func(p health.Problem) bool { return p.Code == health.CodePlatformZoneDown }
+	if d.Problems().ChecksAreBlocked() && slices.ContainsFunc(d.Problems(), isOutage) {
+		return true
 	}
 	name, err := zone.ParseName(slots[0].Selector + "._domainkey." + d.Name.String())
 	if err != nil {

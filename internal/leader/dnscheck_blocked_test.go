@@ -5,6 +5,7 @@ import (
 	"net/netip"
 	"os"
 	"slices"
+	"sync/atomic"
 	"testing"
 	"time"
 
@@ -12,6 +13,7 @@ import (
 
 	"authd/cluster/state"
 	"authd/cluster/state/health"
+	"authd/cluster/state/platform"
 	"authd/internal/dnscheck/dnsprobe"
 )
 
@@ -75,7 +77,13 @@ func TestProviderBlocksChecks(t *testing.T) {
 				byKind := in.age(counts)
 				ids, claim := byKind["ok"], byKind["claim"][0]
 				tc.addCustomerRecords(claim)
-				in.blockProviders(tt.refuses, tt.resolve)
+				var isOutage atomic.Bool
+				in.blockProviders(tt.refuses, func(key string) []string {
+					if isOutage.Load() {
+						return nil
+					}
+					return tt.resolve(key)
+				})
 				tc.leader.cfg.minRoundInterval = 10 * time.Minute
 				tc.startTerm()
 				run := func(d time.Duration, mayBlame bool) {
@@ -99,6 +107,21 @@ func TestProviderBlocksChecks(t *testing.T) {
 				}
 				if name != "refuses" {
 					return
+				}
+				markZones := func(isDown bool) {
+					for z := range tc.State().PlatformConfig().AllZones() {
+						tc.apply(platform.RecordZoneStatus{Apex: z.Apex, Unresolvable: isDown})
+					}
+					tc.apply(state.AdvanceDomain{ID: ids[0]})
+				}
+				markZones(true)
+				isOutage.Store(true)
+				run(27*hour, false)
+				isOutage.Store(false)
+				markZones(false)
+				run(2*hour, false)
+				if !tc.canSend(ids[0]) {
+					t.Fatalf("problems after the platform's outage = %v, want mail sent", tc.domain(ids[0]).Problems())
 				}
 				tc.removeCustomerRecords(ids[0]) // for one check
 				_, err := tc.leader.VerifyDomain(t.Context(), ids[0])
