@@ -226,23 +226,30 @@ func (w *writer) withoutActor(fn func()) {
 // clusterActorName is the actor of events whose real actor is withheld.
 const clusterActorName = "cluster"
 
-// CheckHidesNothing rejects c if the new zone would hide a host or an extra record of the tenant's
-// zone above it. Such a domain is verified at once, and authd answers from the closest zone. It is no
-// rule of the state machine, which must accept what older releases have logged.
-func (st State) CheckHidesNothing(c AddDomain) *apply.Rejection {
-	above := st.domainOwningEnclosingZone(c.Name)
-	if c.Mode != zone.ModeDelegated || above == nil || above.Tenant != c.Tenant || above.Name == c.Name {
+// CheckNesting validates a new domain that may be inside a zone of its tenant. If it is delegated, it
+// is verified at once, so the customer must still delegate that zone. It must hide no host or extra
+// record there, because authd answers from the closest zone.
+//
+// This is no rule of the state machine, which must accept what older releases have logged.
+func (st State) CheckNesting(tenant string, name zone.Name, mode zone.Mode) *apply.Rejection {
+	above := st.domainOwningEnclosingZone(name)
+	if mode != zone.ModeDelegated || above == nil || above.Tenant != tenant || above.Name == name {
 		return nil
 	}
-	if c.Name == above.ReturnPathDomain() || c.Name == above.TrackingDomain() {
+	if above.State == DomainVerified && !above.health.HasProof() && !above.Problems().ChecksAreBlocked() {
+		return domainConflict(above.ID, "domain",
+			"%s is within %s, whose delegation was not found: repair or delete that domain first",
+			apply.QuoteName(name), apply.QuoteName(above.Name))
+	}
+	if name == above.ReturnPathDomain() || name == above.TrackingDomain() {
 		return domainConflict(above.ID, "domain", "%s is the bounce or link host of %s: choose another name",
-			apply.QuoteName(c.Name), apply.QuoteName(above.Name))
+			apply.QuoteName(name), apply.QuoteName(above.Name))
 	}
 	for _, set := range above.Records {
-		if set.Owner.In(c.Name) {
+		if set.Owner.In(name) || set.Type == zone.TypeNS && name.In(set.Owner) {
 			return domainConflict(above.ID, "domain",
 				"%s would hide the extra record at %s: choose another name, or have the operator delete that record",
-				apply.QuoteName(c.Name), apply.QuoteName(set.Owner))
+				apply.QuoteName(name), apply.QuoteName(set.Owner))
 		}
 	}
 	return nil

@@ -166,13 +166,22 @@ func checkModeChange(d *Domain) *apply.Rejection {
 	return nil
 }
 
+// CheckNestingInMode calls [State.CheckNesting] for the domain into which a [ChangeMode] turns d.
+func (st State) CheckNestingInMode(d *Domain, mode zone.Mode) *apply.Rejection {
+	name, r := platform.DomainToSetUpFor(d.Name, d.RegisteredDomain, mode)
+	if r != nil {
+		return r
+	}
+	return st.CheckNesting(d.Tenant, name, mode)
+}
+
 // AvailableModes returns the modes that a customer can choose for d, including its current one.
 func (st State) AvailableModes(d *Domain) []zone.Mode {
 	modes := make([]zone.Mode, 0, 2)
 	for _, mode := range [...]zone.Mode{zone.ModeDelegated, zone.ModeCNAME} {
 		change := Entry{ActorKind: ActorSetupLink, Command: ChangeMode{d.ID, mode}}
 		_, results, _ := st.Apply(st.Index()+1, []Entry{change})
-		if mode == d.Mode || results[0].Rejection == nil {
+		if mode == d.Mode || results[0].Rejection == nil && st.CheckNestingInMode(d, mode) == nil {
 			modes = append(modes, mode)
 		}
 	}

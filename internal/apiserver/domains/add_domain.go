@@ -160,7 +160,7 @@ func (a *API) createDomain(ctx context.Context, in *addDomainInput, c state.AddD
 	if err := checkNewDomainDepth(st, c); err != nil {
 		return id, err
 	}
-	if r := st.CheckHidesNothing(c); r != nil {
+	if r := st.CheckNesting(c.Tenant, c.Name, c.Mode); r != nil {
 		return id, request.FromRejection(r)
 	}
 	if c.ID, err = a.keyring.NewDomainID(c.Name, c.Tenant); err != nil {

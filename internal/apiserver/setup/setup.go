@@ -245,6 +245,9 @@ func (a *API) changeMode(ctx context.Context, in *struct{ Body api.SetSetupModeR
 				WithHeader("Retry-After", fmt.Sprint(int(wait.Seconds())))
 		}
 		command := state.ChangeMode{Domain: d.ID, Mode: domains.ModeNamed(in.Body.Mode)}
+		if r := req.State.CheckNestingInMode(d, command.Mode); r != nil {
+			return nil, request.FromRejection(r)
+		}
 		if _, err := a.Write(ctx, request.WaitParam{}, "selected on the setup page", command); err != nil {
 			return nil, err
 		}

@@ -328,30 +328,82 @@ func TestLinkHostFollowsPlatformRecords(t *testing.T) {
 	}
 }
 
+// forEachWayToDelegate runs test with each way in which acme can get a delegated domain. The function
+// delegate reports whether that was allowed.
+func forEachWayToDelegate(t *testing.T, test func(env *testEnv, delegate func(name string) bool)) {
+	for _, way := range []string{"application", "setup page"} {
+		t.Run(way, func(t *testing.T) {
+			env := newTestEnv(t)
+			test(env, func(name string) bool {
+				var resp servertest.Response
+				if way == "application" {
+					add := api.NewDomain{Tenant: "acme", FromAddress: name, Mode: api.ModeDelegated}
+					resp = env.DoAs("app", "POST", "/v1/domains", servertest.MustJSON(t, add))
+				} else {
+					env.AddDomainWithSetupLink("acme", name, api.ModeCNAME)
+					isOffered := slices.Contains(env.GetSetup().AvailableModes, api.ModeDelegated)
+					resp = env.DoAs("link", "PUT", "/v1/setup/mode", `{"mode":"delegated"}`)
+					if isOffered != (resp.Code == http.StatusOK) {
+						t.Errorf("%s: delegation is offered: %t, but its status is %d", name, isOffered, resp.Code)
+					}
+				}
+				if resp.Code >= 300 && resp.Code != http.StatusConflict {
+					t.Fatalf("delegating %s = %d %s, want success or a conflict", name, resp.Code, resp.Body)
+				}
+				return resp.Code < 300
+			})
+		})
+	}
+}
+
+// A domain inside the tenant's zone is verified without a check. An agency that has lost its
+// delegation could otherwise have the customer's mail signed with a key that no receiver finds.
+func TestNestedDomainNeedsDelegation(t *testing.T) {
+	forEachWayToDelegate(t, func(env *testEnv, delegate func(string) bool) {
+		r := newHostResolver(env)
+		d := env.AddDelegatedDomain("acme", "shop.example")
+		env.SetDNSVerification(true)
+		for i, result := range []health.Result{health.Good, health.Bad, health.Good} {
+			r.publish(d, func(state.CustomerRecord) health.Result { return result })
+			name := fmt.Sprintf("news%d.%s", i, d.Name)
+			if got, want := delegate(name), r.reachesAuthd(name); got != want {
+				env.Errorf("%s is allowed: %t, but resolvers reach it: %t", name, got, want)
+			}
+		}
+	})
+}
+
 // authd answers from the closest zone, so a delegated domain hides the names of the one above it.
 func TestNestedDomainBreaksNoHost(t *testing.T) {
-	env := newTestEnv(t)
-	r := newHostResolver(env)
-	env.MustDo(http.StatusOK, "PATCH", "/v1/pools/default", `{"spf":["ip4:192.0.2.1"]}`)
-	d := env.AddDelegatedDomain("acme", "shop.example")
-	env.putZoneRecord(d.Name, "links.vendor/A", "192.0.2.81")
-	for label, want := range map[string]int{
-		"bounce":  http.StatusConflict,
-		"click":   http.StatusConflict,
-		"vendor":  http.StatusConflict,
-		"news":    http.StatusCreated,
-		"a.click": http.StatusCreated,
-	} {
-		add := api.NewDomain{Tenant: "acme", FromAddress: label + "." + d.Name, Mode: api.ModeDelegated}
-		env.MustDo(want, "POST", "/v1/domains", servertest.MustJSON(t, add))
-	}
-	r.publish(d, allGood)
-	r.settle()
-	if err := cmp.Or(r.checkReturnPath("bounce."+d.Name, "192.0.2.1"), r.checkLinkHost("click."+d.Name)); err != nil {
-		t.Error(err)
-	}
+	forEachWayToDelegate(t, func(env *testEnv, delegate func(string) bool) {
+		r := newHostResolver(env)
+		env.MustDo(http.StatusOK, "PATCH", "/v1/pools/default", `{"spf":["ip4:192.0.2.1"]}`)
+		d := env.AddDelegatedDomain("acme", "shop.example")
+		env.putZoneRecord(d.Name, "links.vendor/A", "192.0.2.81")
+		env.putZoneRecord(d.Name, "child/NS", "ns.vendor.example.")
+		for label, want := range map[string]bool{
+			"bounce":         false,
+			"click":          false,
+			"vendor":         false,
+			"a.child":        false,
+			"news":           true,
+			"a.click":        true,
+			"a.links.vendor": true,
+		} {
+			if got := delegate(label + "." + d.Name); got != want {
+				env.Errorf("%s is allowed: %t, want %t", label, got, want)
+			}
+		}
+		r.publish(d, allGood)
+		r.settle()
+		err := cmp.Or(r.checkReturnPath("bounce."+d.Name, "192.0.2.1"), r.checkLinkHost("click."+d.Name))
+		if err != nil {
+			env.Error(err)
+		}
+	})
 
 	// In the other order, no mail has named the hosts yet.
+	env := newTestEnv(t)
 	for _, name := range []string{"bounce.send.cafe.example", "click.send.cafe.example", "cafe.example"} {
 		env.AddDelegatedDomain("acme", name)
 	}
