@@ -156,6 +156,24 @@ func (st State) domainOwningEnclosingZone(n zone.Name) *Domain {
 	return nil
 }
 
+// ZonesReachedThrough returns the names of up to limit verified zones inside that of d which resolvers
+// reach only through the delegation of d. All belong to its tenant.
+func (st State) ZonesReachedThrough(d *Domain, limit int) (names []zone.Name) {
+	above := st.domainOwningEnclosingZone(d.Name.Parent())
+	if !d.ownsZone() || above != nil && above.health.HasProof() {
+		return nil
+	}
+	for id := range st.indexes[indexByOwnedZone].scan(d.Name.SortKey(), "") {
+		if len(names) == limit {
+			break
+		}
+		if below, _ := st.domains.basicFields(id); id != d.ID && below.State == DomainVerified {
+			names = append(names, below.Name)
+		}
+	}
+	return names
+}
+
 // delegatedZoneSerial returns the SOA serial of the delegated zone of d.
 func (st State) delegatedZoneSerial(d *Domain) uint32 {
 	pool, _ := st.platformConfig.Pool(d.Pool)

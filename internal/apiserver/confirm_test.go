@@ -4,10 +4,12 @@ import (
 	"fmt"
 	"net/http"
 	"regexp"
+	"slices"
 	"strings"
 	"testing"
 
 	"authd/api"
+	"authd/cluster/state"
 	"authd/cluster/state/platform"
 	"authd/internal/apiserver/servertest"
 )
@@ -173,6 +175,29 @@ func TestConsequencesOfDeletionIgnoreOtherTenants(t *testing.T) {
 	}
 	if !env.HasMetric("authd_api_domains_deleted_total 0") {
 		t.Error("an unconfirmed deletion was counted")
+	}
+}
+
+// A purge ends the name servers to which the customer has delegated, and so all zones behind them.
+func TestDeletionNamesNestedDomains(t *testing.T) {
+	env := newTestEnv(t)
+	const top, middle, bottom = "send.a.example", "news.send.a.example", "eu.news.send.a.example"
+	for _, name := range []string{top, middle, bottom, "old." + top, "sender.a.example"} {
+		env.AddDelegatedDomain("acme", name)
+	}
+	env.AddDomain("globex", "a.example", api.ModeCNAME)
+	env.MustApply(state.DeleteDomain{ID: env.DomainByName("old." + top).ID})
+	warning := regexp.MustCompile(`(\S+) needs the delegation`)
+	for name, want := range map[string][]string{top: {middle, bottom}, middle: nil, bottom: nil, "a.example": nil} {
+		path := "/v1/domains/" + env.DomainByName(name).ID.String()
+		resp := env.doWithHeader(api.ConfirmThresholdHeader, "10", "DELETE", path, "")
+		var got []string
+		for _, match := range warning.FindAllStringSubmatch(resp.Problem.Detail, -1) {
+			got = append(got, match[1])
+		}
+		if !resp.Problem.ReachedConfirmThreshold() || !slices.Equal(got, want) {
+			t.Errorf("deleting %s = %s, want warnings about the nested domains %q", name, resp.Body, want)
+		}
 	}
 }
 

@@ -424,7 +424,7 @@ func (p *prediction) compareSending(d *state.Domain) {
 	}
 }
 
-// addEndOfHosts announces that the hosts of d will no longer resolve.
+// addEndOfHosts announces that the hosts of d, and the domains inside its zone, will no longer resolve.
 func (p *prediction) addEndOfHosts(d *state.Domain, when string) {
 	pool, _ := p.before.PlatformConfig().Pool(d.Pool)
 	if host, isCustomers := d.WorkingHostFor(state.PurposeTracking); isCustomers && len(pool.Tracking()) > 0 {
@@ -436,6 +436,10 @@ func (p *prediction) addEndOfHosts(d *state.Domain, when string) {
 	}
 	if d.Mode == zone.ModeDelegated && len(pool.ReplyMX()) > 0 {
 		p.add(harmReplies, "replies to addresses at %s stop arriving %s", d.Name.Host(), when)
+	}
+	for _, n := range p.before.ZonesReachedThrough(d, maxConsequencesPerHarm+1) {
+		p.add(harmStopped, "%s needs the delegation of %s, so its mail, bounces and links stop working %s. "+
+			"Keep both domains for as long as it must work", n.Host(), d.Name.Host(), when)
 	}
 }
 
