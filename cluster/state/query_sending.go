@@ -151,7 +151,7 @@ func (st State) Route(d *Domain, now int64) Route {
 	// Targets in a platform zone get no certificates, because they would share one quota at the CA.
 	host, isCustomers := d.WorkingHostFor(PurposeTracking)
 	if isCustomers && st.hasLinkAddress(pool) && st.hostResolves(d, health.Tracking, d.Targets.Tracking, now) &&
-		st.TrackingCertAllowedAt(d) <= now {
+		st.trackingCertTime(d, now) <= now {
 		route.TrackingDomain = host
 	}
 	return route

@@ -4,6 +4,7 @@ import (
 	"cmp"
 	"crypto/sha256"
 	"encoding/binary"
+	"math"
 
 	"authd/zone"
 )
@@ -22,7 +23,7 @@ const (
 	maxWeeklyCertsPerRegisteredDomain = 50
 	certRateLimitPeriod               = 7 * 24 * 3600 // in seconds
 	// maxTrackingHostScan limits the verified domains under one registered domain that are counted,
-	// because each message may need the scan.
+	// because anyone can make a web server ask for a certificate.
 	maxTrackingHostScan = 20_000
 )
 
@@ -50,6 +51,13 @@ func (st State) DomainOfTrackingHost(host zone.Name) (*Domain, bool) {
 // certificate for the tracking host of d, a verified domain. Domains that were verified later affect
 // neither the result nor its cost.
 func (st State) TrackingCertAllowedAt(d *Domain) int64 {
+	return st.trackingCertTime(d, math.MaxInt64)
+}
+
+// trackingCertTime is like [State.TrackingCertAllowedAt], but if the result is after horizon, it may
+// return any time after horizon. It reads no further than the first host that must wait so long, so
+// a tenant cannot make each of its messages expensive by verifying many names.
+func (st State) trackingCertTime(d *Domain, horizon int64) int64 {
 	// Hosts take turns at the week's slots. Domains that are scheduled for deletion count too, because
 	// they have had their certificates.
 	var freeAt [maxWeeklyCertsPerRegisteredDomain]int64
@@ -64,7 +72,7 @@ func (st State) TrackingCertAllowedAt(d *Domain) int64 {
 		slot := &freeAt[count%len(freeAt)]
 		*slot = max(*slot, verifiedAt) + certRateLimitPeriod
 		count++
-		return count < maxTrackingHostScan
+		return count < maxTrackingHostScan && freeAt[count%len(freeAt)] <= horizon
 	})
 	return max(d.VerifiedAt, freeAt[count%len(freeAt)])
 }

@@ -122,4 +122,16 @@ func TestCertificatesRateLimitedPerRegisteredDomain(t *testing.T) {
 	}
 	checkAllowedAt(all[0], all[0].VerifiedAt, "first host, after another tenant's flood")
 	checkAllowedAt(late, late.VerifiedAt, "last host before another tenant's flood")
+
+	// A scan that went on through the waiting hosts would arrive at a later week.
+	for n := range uint64(1000) {
+		d := f.domain(testID(n + 10_000))
+		for _, now := range []int64{f.now, f.now + 3*certRateLimitPeriod} {
+			got, exact := f.st.trackingCertTime(d, now), f.st.TrackingCertAllowedAt(d)
+			if (got <= now) != (exact <= now) || got > now+certRateLimitPeriod {
+				t.Fatalf("trackingCertTime(%s, %d) = %d, want the verdict of %d, and at most a week's wait",
+					d.Name, now, got, exact)
+			}
+		}
+	}
 }
