@@ -169,7 +169,8 @@ func (d *Domain) expireAfter(at int64) {
 // serves for the same tenant, so that no delegation has to be added.
 func (w *writer) tenantOwnsParentZone(d *Domain) bool {
 	parent := w.domainOwningEnclosingZone(d.Name.Parent())
-	return d.Mode == zone.ModeDelegated && parent != nil && parent.Tenant == d.Tenant && parent.State == DomainVerified
+	return d.Mode == zone.ModeDelegated && parent != nil && parent.Tenant == d.Tenant &&
+		parent.State == DomainVerified && (parent.isStillDelegated() || w.trustsUndelegatedZones())
 }
 
 // checkIDUnused rejects an ID that is zero, is or was in use, or shares its prefix with another

@@ -137,6 +137,12 @@ func (d *Domain) ownsZone() bool {
 	return d.Mode == zone.ModeDelegated && d.VerifiedAt != 0 && d.State != DomainLost
 }
 
+// isStillDelegated reports whether authd or resolvers find the zone of d. A domain stays verified for
+// days after that has ended.
+func (d *Domain) isStillDelegated() bool {
+	return d.health.HasProof() || d.Problems().ChecksAreBlocked()
+}
+
 // domainOwningZone returns the domain that owns the zone n, or nil.
 func (st State) domainOwningZone(n zone.Name) *Domain {
 	owner := st.findDomains(st.indexes[indexByOwnedZone].lookup(n))
@@ -160,7 +166,7 @@ func (st State) domainOwningEnclosingZone(n zone.Name) *Domain {
 // reach only through the delegation of d. All belong to its tenant.
 func (st State) ZonesReachedThrough(d *Domain, limit int) (names []zone.Name) {
 	above := st.domainOwningEnclosingZone(d.Name.Parent())
-	if !d.ownsZone() || above != nil && above.health.HasProof() {
+	if !d.ownsZone() || above != nil && above.isStillDelegated() {
 		return nil
 	}
 	for id := range st.indexes[indexByOwnedZone].scan(d.Name.SortKey(), "") {
@@ -254,7 +260,7 @@ func (st State) CheckNesting(tenant string, name zone.Name, mode zone.Mode) *app
 	if mode != zone.ModeDelegated || above == nil || above.Tenant != tenant || above.Name == name {
 		return nil
 	}
-	if above.State == DomainVerified && !above.health.HasProof() && !above.Problems().ChecksAreBlocked() {
+	if above.State == DomainVerified && !above.isStillDelegated() {
 		return domainConflict(above.ID, "domain",
 			"%s is within %s, whose delegation was not found: repair or delete that domain first",
 			apply.QuoteName(name), apply.QuoteName(above.Name))

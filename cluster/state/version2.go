@@ -29,6 +29,10 @@ func (w *reconciler) dropNodeMilterTokens() {
 // its first key waits for caches however late it is published.
 func (st State) recoversUnusedRings() bool { return st.isVersion2() }
 
+// trustsUndelegatedZones reports whether a zone verifies new domains inside it even if its delegation
+// is missing. Only [State.CheckNesting] then prevents that.
+func (st State) trustsUndelegatedZones() bool { return st.isVersion2() }
+
 // StoresKeyResolves reports whether a check may set [health.Check.KeyResolves].
 func (st State) StoresKeyResolves() bool { return !st.isVersion2() }
 
