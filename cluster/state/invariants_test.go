@@ -147,11 +147,16 @@ func signingDomainByScan(st State, all []*Domain, from zone.Name,
 }
 
 // ownersByScan returns the tenants of the verified domains that match. Those that have their records
-// displace the others.
+// displace the others. Records that only resolvers find count, unless authd sees another domain's.
 func ownersByScan(all []*Domain, matches func(*Domain) bool) (owners []string) {
-	for _, hasProof := range []bool{true, false} {
+	all = slices.DeleteFunc(slices.Clone(all), func(d *Domain) bool { return d.State != DomainVerified || !matches(d) })
+	isAnySeen := slices.ContainsFunc(all, func(d *Domain) bool {
+		return d.health.HasProof() && !d.Problems().ChecksAreBlocked()
+	})
+	for _, hasRecords := range []bool{true, false} {
 		for _, d := range all {
-			if d.State == DomainVerified && d.health.HasProof() == hasProof && matches(d) {
+			resolves := d.Problems().ChecksAreBlocked() && d.SignaturesVerifiable()
+			if hasRecords == (d.health.HasProof() || resolves && !isAnySeen) {
 				owners = append(owners, d.Tenant)
 			}
 		}
