@@ -297,6 +297,13 @@ func (l *denseLog) applyRareCases() {
 		l.runFor(day)
 	}
 
+	// A restore remembers which pools have had the keys of a cosigning domain, and of a purged one.
+	l.addToken("limited", accounts.AccessToken{Role: accounts.RoleSigner, Pools: []string{"second"}})
+	cosigned := poolSpecWithoutLinks()
+	cosigned.CosigningDomain, cosigned.CosigningTenant = parent[0], "acme"
+	l.mustApply(platform.PutPool{ID: "second", Spec: cosigned})
+	l.restore(DeleteDomain{ID: news, Immediate: true})
+
 	// Suspensions outlast a restore. In a new cluster, the first keys of claims wait.
 	l.mustApply(accounts.AddTenant{ID: "late"})
 	l.mustApply(accounts.PatchTenant{ID: "late", Suspended: new(true)})

@@ -55,6 +55,7 @@ func (rs *PendingRestore) Finish(live State) (State, *zone.Index) {
 		changed = w.domainsDifferingFrom(live) // It may concern domains that only the backup has.
 	}
 	w.reconcileRestoredKeys(changed, rs.backupRotations)
+	w.recordLiveCosigners()
 	w.jumpSerialsPastServed(live, rs.deadline)
 	w.rewoundAt = max(w.rewoundAt+1, live.rewoundAt+1, rs.deadline)
 	w.queueReschedule(rescheduleAllPools) // A domain's problems also depend on other domains.
@@ -251,6 +252,7 @@ func (w *reconciler) reconcileRestoredKeys(list []ID, backupRotations []*Rotatio
 			}
 		}
 	}
+	signerPools := w.live.poolsOfSigners()
 	for _, id := range list {
 		w.editDomain(id, func(_, d *Domain) Result {
 			if current, ok := w.live.Domain(id); ok {
@@ -258,6 +260,7 @@ func (w *reconciler) reconcileRestoredKeys(list []ID, backupRotations []*Rotatio
 				return resultChanged
 			}
 			w.recoverKeys(d)
+			w.assumeFormerPools(d, signerPools)
 			d.isUnused = false // It may have been verified since the backup.
 			// Any of its keys may have signed by the time of such an emergency.
 			hasLeak := slices.ContainsFunc(laterEmergencies, func(r *Rotation) bool { return r.selects(d) })
@@ -273,6 +276,44 @@ func (w *reconciler) reconcileRestoredKeys(list []ID, backupRotations []*Rotatio
 	}
 	w.markOtherHolders()
 	w.healthChanges = nil
+}
+
+// recordLiveCosigners remembers which pools' signers have had the keys of a domain whose cosigning
+// the restore ends.
+func (w *reconciler) recordLiveCosigners() {
+	if !w.tracesKeysAcrossRestores() {
+		return
+	}
+	for p := range w.live.platformConfig.Pools() {
+		restored, _ := w.platformConfig.Pool(p.ID)
+		w.recordFormerCosigner(p, restored)
+	}
+}
+
+// poolsOfSigners returns the sorted IDs of the pools to which a valid or revoked token is limited.
+func (st State) poolsOfSigners() (ids []string) {
+	for t := range st.accounts.Tokens() {
+		ids = append(ids, t.Pools...)
+	}
+	for _, t := range st.accounts.RevokedTokens() {
+		ids = append(ids, t.Pools...)
+	}
+	slices.Sort(ids)
+	return slices.Compact(ids)
+}
+
+// assumeFormerPools records that the signers of the given pools may have the keys of d, if it was
+// purged after the backup. The record of its moves was purged with it.
+func (w *reconciler) assumeFormerPools(d *Domain, pools []string) {
+	if !w.tracesKeysAcrossRestores() || !w.live.IsTombstoned(d.ID) || !d.hasKeys() {
+		return
+	}
+	d.FormerPools = slices.DeleteFunc(slices.Clone(d.FormerPools), func(p FormerPool) bool {
+		return slices.Contains(pools, p.ID)
+	})
+	for _, id := range pools {
+		d.FormerPools = append(d.FormerPools, FormerPool{id, w.time, w.KeyTime()})
+	}
 }
 
 // coversKey reports whether one of the emergencies covers the key with the given record in any

@@ -33,6 +33,10 @@ func (st State) recoversUnusedRings() bool { return st.isVersion2() }
 // is missing. Only [State.CheckNesting] then prevents that.
 func (st State) trustsUndelegatedZones() bool { return st.isVersion2() }
 
+// tracesKeysAcrossRestores reports whether a restore gives former pools to the domains that have
+// begun to cosign, or were purged, since the backup.
+func (st State) tracesKeysAcrossRestores() bool { return !st.isVersion2() }
+
 // StoresKeyResolves reports whether a check may set [health.Check.KeyResolves].
 func (st State) StoresKeyResolves() bool { return !st.isVersion2() }
 
