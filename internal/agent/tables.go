@@ -125,6 +125,9 @@ func openDKIMTables(items []api.FromDomainKeys, keyPath keyPathFunc) []lookupTab
 // eximTables returns two files for Exim's lsearch. One maps a signing domain to its selectors. The
 // other maps a From: domain to its signing domains, or to "reject" or "defer". Exim derives the
 // key's path from the domain and selector.
+//
+// Domains of the same name must share one line of selectors. It has those that sign for that name
+// itself, because there the nodes have compared the domains, and prefer a key that receivers find.
 func eximTables(items []api.FromDomainKeys, _ keyPathFunc) []lookupTable {
 	selectors := lookupTable{name: "selectors", linesByFirstWord: map[string]string{}, referencedByLaterTable: true}
 	domains := lookupTable{name: "domains", linesByFirstWord: map[string]string{}}
@@ -138,7 +141,9 @@ func eximTables(items []api.FromDomainKeys, _ keyPathFunc) []lookupTable {
 			selectorsByDomain[s.Domain] = append(selectorsByDomain[s.Domain], s.Selector)
 		}
 		for domain, list := range selectorsByDomain {
-			selectors.linesByFirstWord[domain+":"] = domain + ": " + strings.Join(list, " : ")
+			if from.From == domain || selectors.linesByFirstWord[domain+":"] == "" {
+				selectors.linesByFirstWord[domain+":"] = domain + ": " + strings.Join(list, " : ")
+			}
 		}
 		value := strings.Join(order, " : ")
 		if len(order) == 0 {

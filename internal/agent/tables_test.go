@@ -195,3 +195,26 @@ func TestOpenDKIMTablesSignOrDefer(t *testing.T) {
 		}
 	}
 }
+
+// Two accounts can have domains of one name, but Exim has one list of selectors for it. The nodes
+// choose the best domain for that name itself, whereas receivers may not find the other one's key.
+func TestNamesakeDoesNotReplaceKey(t *testing.T) {
+	const name = "corp.example"
+	for format := range tableFormats {
+		for _, other := range []string{"a." + name, "z." + name} {
+			items := map[string]api.FromDomainKeys{}
+			for from, selector := range map[string]string{name: "good", other: "removed"} {
+				key := api.SigningSelector{Selector: selector, Domain: name, Algorithm: "rsa", Fingerprint: selector}
+				items[from] = api.FromDomainKeys{From: from, SigningDomain: name, Selectors: []api.SigningSelector{key}}
+			}
+			f := newTestWriter(t, format, t.TempDir(), &fakeClock{now: testStartTime})
+			f.fetchKeys = fakeFetchForFeedItems(items)
+			if err := f.applyChanges(t.Context(), feedPage("", 1, items[name], items[other])); err != nil {
+				t.Fatal(err)
+			}
+			if got := selectorsInTables(t, format, f.Dir); got[name] != "good" || got[other] == "" {
+				t.Errorf("%s: selectors = %v, want good for %s, and one for %s", format, got, name, other)
+			}
+		}
+	}
+}

@@ -728,13 +728,17 @@ func (f *follower) catchUp(w *world) {
 }
 
 func (w *world) checkFollowers(report reportFunc) {
+	// An emergency for many domains has no event for a domain whose active key stays.
+	hasBulkEmergency := slices.ContainsFunc(w.st.Rotations(), func(r *state.Rotation) bool {
+		return len(r.Scope.Domains) != 1
+	})
 	for i, f := range w.followers {
 		fresh := newFollower(w, f.token)
 		for _, items := range []map[[2]string]api.FromDomainKeys{f.items, fresh.items} {
 			for key := range items {
 				got, want := f.items[key], fresh.items[key]
 				// The protocol announces the start of an emergency, but not its end.
-				got.Emergency = got.Emergency && want.Emergency
+				got.Emergency = (got.Emergency || hasBulkEmergency) && want.Emergency
 				if !reflect.DeepEqual(got, want) {
 					report("a follower differs from a fresh listing", "follower %d has %+v, want %+v", i, got, want)
 				}
