@@ -167,11 +167,12 @@ func (f *fileWriter) loadState() error {
 		f.logger.Warn("cannot read the saved state: regenerating all files", "directory", f.Dir, "error", err)
 	}
 	if err != nil {
-		f.state = outputDirState{ChecksumByKeyFile: f.keyFilesInTables(root)}
+		f.state = outputDirState{}
 	}
-	if f.state.ChecksumByKeyFile == nil {
-		f.state.ChecksumByKeyFile = map[string]string{}
-	}
+	// Even a state that can be read may have been emptied, or replaced with an old copy.
+	files := f.keyFilesInTables(root)
+	maps.Copy(files, f.state.ChecksumByKeyFile)
+	f.state.ChecksumByKeyFile = files
 	if f.state.FingerprintByKeyFile == nil {
 		f.state.FingerprintByKeyFile = map[string]string{}
 	}
@@ -183,10 +184,10 @@ func (f *fileWriter) keyFilesInTables(root *os.Root) map[string]string {
 	keyTable := tableFormats[f.Format](nil, func(api.SigningSelector) string { return "" })[0]
 	text, _ := root.ReadFile(keyTable.name)
 	lines, ok := strings.CutPrefix(string(text), tableHeader)
-	if !ok {
-		return nil
-	}
 	files := map[string]string{}
+	if !ok {
+		return files
+	}
 	for line := range strings.SplitSeq(lines, "\n") {
 		if _, name, ok := strings.Cut(line, filepath.Join(f.Dir, keysDir)+"/"); ok {
 			files[filepath.Join(keysDir, name)] = ""

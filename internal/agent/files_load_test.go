@@ -388,3 +388,18 @@ func TestWriterRecoversFromDeletedState(t *testing.T) {
 		}
 	}
 }
+
+// A state can be valid JSON and still lack keys, as after someone has emptied it or put back a copy.
+func TestKeysAreWithdrawnAfterStateWasReplaced(t *testing.T) {
+	for format := range tableFormats {
+		for _, feedErr := range []error{errTokenRevoked, errDown} {
+			for _, text := range []string{`{}`, `{"sums":{"keys/old.example/o1.pem":""}}`} {
+				f, clock, _ := newPopulatedWriter(t, format)
+				if err := os.WriteFile(filepath.Join(f.Dir, stateFile), []byte(text), 0o600); err != nil {
+					t.Fatal(err)
+				}
+				checkNextAgentWithdrawsKeys(t, f, clock, feedErr)
+			}
+		}
+	}
+}
