@@ -210,7 +210,8 @@ func (a *API) removeDomain(ctx context.Context, in *removeDomainInput, command s
 	// Claims are free, so counting them would let any tenant block all deletions. Only an admin can
 	// import one, and live mail may depend on it.
 	isCounted := !d.IsClaim() || d.Imported
-	if isCounted && (d.State != state.DomainDeleting || command.Immediate) {
+	isRepeated := d.State == state.DomainDeleting && !command.Immediate
+	if isCounted && !isRepeated {
 		if p := a.removalLimiter.allow(req.Caller.ID, d.Tenant, command, in.ConfirmCount, a.now()); p != nil {
 			return d.ID, p
 		}
@@ -221,7 +222,7 @@ func (a *API) removeDomain(ctx context.Context, in *removeDomainInput, command s
 		return d.ID, err
 	}
 	// A failed request may have taken effect. A caller must not escape the alert by hanging up.
-	if isCounted && (result.Changed || err != nil) {
+	if isCounted && (result.Changed || err != nil && !isRepeated) {
 		a.removalLimiter.record(req.Caller.ID, command)
 	}
 	return d.ID, err

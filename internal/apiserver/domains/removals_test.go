@@ -9,6 +9,7 @@ import (
 
 	"authd/api"
 	"authd/cluster"
+	"authd/cluster/state"
 	"authd/cluster/state/health"
 	"authd/internal/apiserver/domains"
 	"authd/internal/apiserver/servertest"
@@ -128,6 +129,24 @@ func TestAbandonedDeletionCountsTowardAlert(t *testing.T) {
 		t.Fatal("the domain was not deleted")
 	}
 	if want := "authd_api_domains_deleted_total 1"; !h.HasMetric(want) {
+		t.Errorf("the metrics lack %q", want)
+	}
+}
+
+// The domain was deleted through another node, so this one has no count for the token.
+func TestFailedDeletionOfDeletedDomainDoesNotCount(t *testing.T) {
+	h := newFixture(t)
+	d := h.AddDomain("acme", "shop.example", api.ModeCNAME)
+	id, err := state.ParseID(d.ID)
+	if err != nil {
+		t.Fatal(err)
+	}
+	h.MustApply(state.DeleteDomain{ID: id})
+	h.ProposeErr = cluster.ErrNoLeader
+	for range 3 {
+		h.MustDo(http.StatusServiceUnavailable, "DELETE", "/v1/domains/"+d.ID, "")
+	}
+	if want := "authd_api_domains_deleted_total 0"; !h.HasMetric(want) {
 		t.Errorf("the metrics lack %q", want)
 	}
 }
