@@ -256,6 +256,8 @@ func (g argumentGenerator) plausibleString(field string) string {
 	switch field {
 	case "domain", "domains", "from", "from_domains", "signing_scope":
 		return g.domain
+	case "return_path_domain", "tracking_domain":
+		return pickOne(g.random, "x.", "send.") + g.domain
 	case "address":
 		return "via-evil@" + g.domain
 	case "tenant":

@@ -316,7 +316,7 @@ func (a *attack) makeRoutineStaffChange() {
 		d = pickOne(a.random, a.initialDomains...)
 	}
 	path := "/v1/domains/" + d.ID
-	switch a.random.IntN(7) {
+	switch a.random.IntN(10) {
 	case 0:
 		a.doAsStaff("DELETE", path, "")
 	case 1:
@@ -331,6 +331,13 @@ func (a *attack) makeRoutineStaffChange() {
 		a.doAsStaff("PATCH", path, `{"pool":"`+d.Pool+`"}`)
 	case 6:
 		a.doAsStaff("POST", path+"/rotate", "")
+	case 7:
+		a.doAsStaff("PUT", path+"/from-domains",
+			`{"from_domains":["x.`+d.Name+`","`+strings.TrimPrefix(d.Name, "send.")+`"]}`)
+	case 8:
+		a.doAsStaff("PATCH", "/v1/pools/bulk", `{"cosigning_domain":"`+pickOne(a.random, "", "platform.example")+`"}`)
+	case 9:
+		a.mustDoAsStaff("POST", "/v1/rotations/emergency", `{"pool":"`+d.Pool+`","reason":"leak"}`)
 	}
 }
 

@@ -38,6 +38,9 @@ var noiseKinds = [...]string{"claims", "many accounts", "many names", "own zones
 //     below corp.test.
 //   - the suspensions of a relative, who verifies the same names as the honest tenants.
 //
+// Meanwhile the operator moves domains between pools, starts emergencies and changes a cosigning
+// domain, and DNS providers block the checks.
+//
 // After each step, it also checks the rules in checkMail, and that the feed's followers know what a
 // new client is told. Seeds count up from AUTHD_SEED.
 func TestIsolation(t *testing.T) {
@@ -64,11 +67,12 @@ const (
 	relative      = "relative"
 	outsider      = "outsider" // has no domain
 	strangerCount = 510        // claims of two names exceed what one command reassesses
-	historyLength = 68
+	historyLength = 84
 )
 
 var (
 	honestTenants = []string{"acme", "zeta", "platform"}
+	pools         = []string{"default", "bulk"}
 	honestNames   = names("corp.test", "send.corp.test", "news.corp.test", "lab.corp.test", "send.lab.corp.test",
 		"x.lab.corp.test", "a.b.x.lab.corp.test", "shop.test", "send.shop.test")
 	fallbackName  = name("notify.platform.test")
@@ -187,6 +191,51 @@ func chooseHosts(r *rand.Rand, id state.ID, apex zone.Name) func(*world) []state
 	}
 }
 
+// block returns a check that the domain's DNS provider does not answer, although resolvers find its key.
+func block(id state.ID) func(*world) []state.Command {
+	return func(w *world) []state.Command {
+		d, ok := w.st.Domain(id)
+		if !ok {
+			return nil
+		}
+		silent := health.Finding{Subject: health.Servers, Result: health.Bad, Advice: health.Advice{Code: "silent"}}
+		c := health.Check{Requested: true, Findings: []health.Finding{silent}, KeyResolves: w.st.StoresKeyResolves()}
+		return []state.Command{state.NewDNSCheck(d, c)}
+	}
+}
+
+// emergency returns an emergency for a domain, for a pool, or for two stolen tokens.
+func emergency(r *rand.Rand, id state.ID) func(*world) []state.Command {
+	scope := pick(r, state.RotationScope{Domains: []state.ID{id}}, state.RotationScope{Pool: "bulk"})
+	spec := state.RotationSpec{Scope: scope, Leak: pick(r, state.LeakSigned, state.LeakAll), StopSigning: r.IntN(2) == 0}
+	isTheft, seed := r.IntN(3) == 0, r.Uint64()
+	return func(w *world) (list []state.Command) {
+		specs := []state.RotationSpec{spec}
+		if isTheft {
+			specs = w.st.CompromisedTokenRotations(&accounts.AccessToken{Role: accounts.RoleSigner, Tenant: "acme"},
+				&w.poolFollower("bulk").token)
+		}
+		for i, spec := range specs {
+			sum := sha256.Sum256(fmt.Append(nil, seed, i))
+			list = append(list, state.StartRotation{ID: state.ID(sum[:16]), RotationSpec: spec})
+		}
+		return list
+	}
+}
+
+// toggleCosigning returns the command that sets or clears the cosigning domain of a pool.
+func toggleCosigning(pool string) func(*world) []state.Command {
+	return func(w *world) []state.Command {
+		p, _ := w.st.PlatformConfig().Pool(pool)
+		spec := p.PoolSpec
+		spec.CosigningDomain, spec.CosigningTenant = "", ""
+		if p.CosigningDomain == "" {
+			spec.CosigningDomain, spec.CosigningTenant = fallbackName, "platform"
+		}
+		return []state.Command{platform.PutPool{ID: pool, Spec: spec}}
+	}
+}
+
 // newHistory returns random steps. It has one kind of noise, so that a failure names its cause.
 func newHistory(r *rand.Rand, noise string) (steps []step) {
 	add := func(kind string, do func(*world) []state.Command) { steps = append(steps, step{kind: kind, do: do}) }
@@ -266,7 +315,7 @@ func newHistory(r *rand.Rand, noise string) (steps []step) {
 	for len(steps) < historyLength {
 		// The relative cannot add or restore domains while it is suspended, so it adds them first.
 		isEarly := len(honest) < 3
-		choice := r.IntN(16)
+		choice := r.IntN(22)
 		if isEarly || choice < 3 {
 			tenant := pick(r, "acme", "zeta")
 			if isEarly && noise == "suspensions" {
@@ -310,6 +359,15 @@ func newHistory(r *rand.Rand, noise string) (steps []step) {
 					state.SetFromNames{ID: c.ID, Names: []zone.Name{c.Name}})))
 		case choice < 11:
 			steps = append(steps, step{kind: "wait", wait: pick[int64](r, 60, 4000, 4000, 4*24*3600), do: fixed()})
+		case choice < 13:
+			add("move", fixed(state.PatchDomain{ID: c.ID, Pool: new(pick(r, "default", "bulk", "bulk"))}))
+		case choice < 15:
+			add("emergency", emergency(r, c.ID))
+		case choice < 16:
+			add("block", block(c.ID))
+			steps = append(steps, step{kind: "block", wait: pick[int64](r, 4000, 25*3600), do: block(c.ID)})
+		case choice < 17:
+			add("cosign", toggleCosigning(pick(r, pools...)))
 		case !strings.HasPrefix(noise, "many"):
 			makeNoise()
 		case floods < 2:
@@ -339,6 +397,7 @@ func runHistory(t *testing.T, seed uint64, version uint16, reportAny reportFunc)
 		}
 		for _, n := range unnamedNames {
 			approved += checkMail(quiet, noisy, n, report)
+			checkPools(noisy, n, report)
 		}
 		if isFlooded := noisy.st.DomainCount() > 200; !isFlooded || i == len(steps)-1 {
 			noisy.checkFollowers(report)
@@ -360,6 +419,10 @@ func checkMail(quiet, w *world, n zone.Name, report reportFunc) (approved int) {
 		from := n
 		if d.Action == state.ActionFallback {
 			from = fallbackName
+		}
+		item := w.poolFollower(d.Route.Signer.Pool).items[[2]string{"", from.Host()}]
+		if signer := w.signerOf(item); signer == nil || !signer.SignaturesVerifiable() {
+			report("approved mail has no good key in its pool", "%s from %s", tenant, from)
 		}
 		for _, named := range []string{d.Route.Signer.Tenant, ""} {
 			signer := w.st.ChooseDomain(from, filterFor(named)).Signer
@@ -421,6 +484,30 @@ func checkMail(quiet, w *world, n zone.Name, report reportFunc) (approved int) {
 		}
 	}
 	return approved
+}
+
+// checkPools checks the rules for mail from n at the servers whose tokens are limited to one pool.
+func checkPools(w *world, n zone.Name, report reportFunc) {
+	for _, pool := range pools {
+		f := w.poolFollower(pool)
+		c, item := w.st.ChooseDomain(n, state.TokenDomainFilter(&f.token)), f.items[[2]string{"", n.Host()}]
+		if d := c.Signer; d != nil && (d.Pool != pool || !covers(d, n) || w.isSuspended(d.Tenant)) {
+			report("a pool signs with the wrong domain", "%s from %s, by %s", pool, n, describe(d))
+		}
+		mustNotLeave := func(d *state.Domain) bool {
+			return reaches(d, n) && (slices.Contains(w.poolsSeen[d.ID], pool) || w.isSuspended(d.Tenant))
+		}
+		if c.Signer == nil && c.Reason == state.UnsignedNoDomain && w.anyProven(mustNotLeave) {
+			report("mail leaves a pool unsigned", "%s from %s", pool, n)
+		}
+		if c.Signer != nil && len(c.Signer.SigningKeys()) == 0 {
+			c.Signer = nil
+		}
+		rejects := item.NoKeyAction == api.NoKeyRejectMail
+		if describe(w.signerOf(item)) != describe(c.Signer) || rejects != (c.Reason == state.UnsignedSuspended) {
+			report("a pool's feed and key request disagree", "%s from %s: %+v, %s", pool, n, item, describe(c.Signer))
+		}
+	}
 }
 
 // covers reports whether d is verified for the name n.
@@ -647,6 +734,14 @@ type world struct {
 	lastSeq   uint64
 	followers []*follower       // the first names no tenant, and the second does
 	proven    map[state.ID]bool // the domains that have been seen verified
+	poolsSeen map[state.ID][]string
+}
+
+// poolFollower returns the follower whose token is limited to pool.
+func (w *world) poolFollower(pool string) *follower {
+	return w.followers[slices.IndexFunc(w.followers, func(f *follower) bool {
+		return slices.Contains(f.token.Pools, pool)
+	})]
 }
 
 // anyProven reports whether a domain that has been verified, and still exists, matches.
@@ -751,6 +846,7 @@ func newWorld(t *testing.T) *world { return newWorldAt(t, state.MaxStorageVersio
 
 func newWorldAt(t *testing.T, storageVersion uint16) *world {
 	w := &world{t: t, st: state.Empty(), now: 1767225600, proven: map[state.ID]bool{}}
+	w.poolsSeen = map[state.ID][]string{}
 	spec := platform.PoolSpec{SPF: []string{"ip4:192.0.2.0/24"}, SPFAll: "~all", RotationPolicy: keys.DefaultPolicy(),
 		MX:                []zone.MX{{Preference: 10, Host: name("mx.p-dns.test")}},
 		TrackingAddresses: []netip.Addr{netip.MustParseAddr("192.0.2.80")}}
@@ -773,6 +869,12 @@ func newWorldAt(t *testing.T, storageVersion uint16) *world {
 	for _, token := range []accounts.AccessToken{{SignerEnforcesFromDomains: true}, {}, {Tenant: "acme"}} {
 		w.followers = append(w.followers, newFollower(w, token))
 	}
+	spec.Open, spec.SPF = true, []string{"ip4:198.51.100.0/24"}
+	must(platform.PutPool{ID: "bulk", Spec: spec})
+	for _, pool := range pools {
+		token := accounts.AccessToken{SignerEnforcesFromDomains: true, Pools: []string{pool}}
+		w.followers = append(w.followers, newFollower(w, token))
+	}
 	return w
 }
 
@@ -789,6 +891,7 @@ func (w *world) apply(list ...state.Command) (rejections []string) {
 				rejections = append(rejections, r.Rejection.Message)
 			} else if d, ok := next.Domain(r.ID); ok && d.State == state.DomainVerified {
 				w.proven[d.ID] = true
+				w.poolsSeen[d.ID] = append(w.poolsSeen[d.ID], d.Pool)
 			}
 		}
 	}
@@ -803,6 +906,9 @@ func (w *world) settle() {
 		w.now++
 		for w.st.IsRescheduling() {
 			w.apply(state.Reschedule{})
+		}
+		for w.st.RotationsNeedAdvance() {
+			w.apply(state.AdvanceRotations{})
 		}
 		for q := range state.NumQueues {
 			var list []state.Command
@@ -835,8 +941,16 @@ func (w *world) feedItem(tenant string, n zone.Name) api.FromDomainKeys {
 }
 
 // feedSigner returns the domain whose key the feed lists for n, or nil.
-func (w *world) feedSigner(tenant string, n zone.Name) (signer *state.Domain) {
-	for _, s := range w.feedItem(tenant, n).Selectors {
+func (w *world) feedSigner(tenant string, n zone.Name) *state.Domain {
+	return w.signerOf(w.feedItem(tenant, n))
+}
+
+// signerOf returns the domain whose active key item lists, or nil. It ignores cosigning keys.
+func (w *world) signerOf(item api.FromDomainKeys) (signer *state.Domain) {
+	for _, s := range item.Selectors {
+		if s.Domain != item.SigningDomain {
+			continue
+		}
 		w.anyProven(func(d *state.Domain) bool {
 			if k, _ := d.SlotBySelector(s.Selector); k.Stage == keys.Active && k.Key.Fingerprint() == s.Fingerprint {
 				signer = d
