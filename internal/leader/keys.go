@@ -13,6 +13,7 @@ import (
 	"authd/api"
 	"authd/cluster"
 	"authd/cluster/state"
+	"authd/zone"
 )
 
 const (
@@ -192,6 +193,7 @@ func (j *keyJob) readyTasks(q state.Queue) (ready []state.Task) {
 		needsCheck := task.Rotate || isExpiring
 		switch {
 		case j.isPostponed(q, d):
+		case task.Rotate && j.awaitsSecondary(st, d):
 		case needsCheck && !j.dnsChecker.checkedRecently(d):
 		case len(task.Algorithms) == 0:
 			ready = append(ready, task)
@@ -218,6 +220,19 @@ func (j *keyJob) readyTasks(q state.Queue) (ready []state.Task) {
 	slices.SortStableFunc(ready, func(a, b state.Task) int { return cmp.Compare(numKeys(a), numKeys(b)) })
 	ready = append(ready, moreKeys...)
 	return ready[:min(len(ready), maxStepsPerRound)]
+}
+
+// awaitsSecondary reports whether a secondary may lack the next key of d. The watermark does not show
+// that, because it ignores a delegated zone that a secondary rejects.
+func (j *keyJob) awaitsSecondary(st state.State, d *state.Domain) bool {
+	if d.Mode != zone.ModeDelegated {
+		return false
+	}
+	areCurrent, behind := j.secondaryMonitor.checkCopies(st, d.Name)
+	if behind != "" {
+		j.postpone(state.QueueRotation, d, "secondary "+behind+" may not have the current zone")
+	}
+	return !areCurrent
 }
 
 // newCommand returns the command for a task of the queue q, with the fresh keys that it needs.

@@ -140,6 +140,30 @@ func (w *secondaryWatcher) hasDelegatedZonesAt(index uint64) bool {
 	return true
 }
 
+// checkCopies reports whether all secondaries that resolvers query are known to have the current
+// version of the delegated zone at apex. If that is not just for lack of a first poll, it also returns
+// the name of one that is behind.
+func (s *secondaryMonitor) checkCopies(st state.State, apex zone.Name) (areCurrent bool, behind string) {
+	s.mu.Lock()
+	defer s.mu.Unlock()
+	areCurrent = true
+	for sec := range st.PlatformConfig().Secondaries() {
+		if !sec.ServesDelegatedZones || !sec.MayBeQueried() {
+			continue
+		}
+		w := s.watchers[siteOf(sec)]
+		if w == nil || w.staleZones == nil {
+			return false, ""
+		}
+		z, isStale := w.staleZones[apex]
+		if isStale && (z.staleSince != 0 || w.catalogUnreachable) {
+			return false, sec.Name
+		}
+		areCurrent = areCurrent && !isStale
+	}
+	return areCurrent, ""
+}
+
 // recordCatalogReply records whether the secondary answered a query for the catalog zone. A
 // secondary that was unreachable may come back with older data, so all zones then count as stale
 // until they have been polled.

@@ -483,3 +483,48 @@ func TestDeletedZoneClearsSecondaryIssue(t *testing.T) {
 		}
 	})
 }
+
+// A planned rotation is in no hurry, so it must not switch to a key that a secondary lacks. The
+// simulation checks that at each switch.
+func TestPlannedRotationWaitsForRejectedZone(t *testing.T) {
+	withSimulation(t, numSimDomains, func(t *testing.T, sim *simulation, list []*state.Domain) {
+		rejected := list[slices.IndexFunc(list, func(d *state.Domain) bool { return d.Mode == zone.ModeDelegated })]
+		activeKey := func(d *state.Domain) string {
+			d, _ = sim.State().Domain(d.ID)
+			return d.SigningKeys()[0].Selector
+		}
+		// unswitched returns the domains that keep their keys for three hours after act.
+		unswitched := func(act func()) (names []zone.Name) {
+			var before []string
+			for _, d := range list {
+				before = append(before, activeKey(d))
+			}
+			act()
+			time.Sleep(3 * hour)
+			for i, d := range list {
+				if activeKey(d) == before[i] {
+					names = append(names, d.Name)
+				}
+			}
+			return names
+		}
+		all := state.RotationSpec{Scope: state.RotationScope{All: true}}
+		sim.locked(func() { sim.zoneRejectedBySecondary = rejected.Name })
+		got := unswitched(func() { sim.mustApply(state.StartRotation{ID: state.ID{1}, RotationSpec: all}) })
+		if got != nil {
+			t.Errorf("%v did not switch to keys that the secondary has", got)
+		}
+		got = unswitched(func() {
+			sim.endTerm() // a new leader does not yet know which zones are stale
+			sim.mustApply(state.StartRotation{ID: state.ID{2}, RotationSpec: all})
+			sim.startTerm()
+		})
+		if !slices.Equal(got, []zone.Name{rejected.Name}) {
+			t.Errorf("%v did not switch, want only %s", got, rejected.Name)
+		}
+		got = unswitched(func() { sim.locked(func() { sim.zoneRejectedBySecondary = "" }) })
+		if slices.Contains(got, rejected.Name) {
+			t.Errorf("%s did not switch after the secondary was repaired", rejected.Name)
+		}
+	})
+}
