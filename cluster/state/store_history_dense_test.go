@@ -270,6 +270,14 @@ func (l *denseLog) applyRareCases() {
 		l.mustApply(SetFromNames{send, parent})
 	})
 
+	// A zone verifies domains inside it while checks are blocked, but not without a delegation.
+	l.verifyDomain(send)
+	for i, check := range []Command{l.newSilentCheck(send, true), l.newDNSCheck(send, bad)} {
+		l.mustApply(check)
+		l.runFor(day + hour)
+		l.addDelegatedDomain(l.raftIndex, fmt.Sprintf("n%d.send.shop.test", i), "zeta")
+	}
+
 	// Mail is deferred while both the key and the bounce host are known to be missing.
 	for _, code := range append(inconclusiveCodes(), health.CodeRecordMissing) {
 		for _, bounce := range []health.Result{bad, health.Partial} {
