@@ -137,12 +137,6 @@ func (d *Domain) ownsZone() bool {
 	return d.Mode == zone.ModeDelegated && d.VerifiedAt != 0 && d.State != DomainLost
 }
 
-// isStillDelegated reports whether authd or resolvers find the zone of d. A domain stays verified for
-// days after that has ended.
-func (d *Domain) isStillDelegated() bool {
-	return d.health.HasProof() || d.Problems().ChecksAreBlocked()
-}
-
 // domainOwningZone returns the domain that owns the zone n, or nil.
 func (st State) domainOwningZone(n zone.Name) *Domain {
 	owner := st.findDomains(st.indexes[indexByOwnedZone].lookup(n))
@@ -166,7 +160,7 @@ func (st State) domainOwningEnclosingZone(n zone.Name) *Domain {
 // reach only through the delegation of d. All belong to its tenant.
 func (st State) ZonesReachedThrough(d *Domain, limit int) (names []zone.Name) {
 	above := st.domainOwningEnclosingZone(d.Name.Parent())
-	if !d.ownsZone() || above != nil && above.isStillDelegated() {
+	if !d.ownsZone() || above != nil && above.isReachable() {
 		return nil
 	}
 	for id := range st.indexes[indexByOwnedZone].scan(d.Name.SortKey(), "") {
@@ -260,7 +254,12 @@ func (st State) CheckNesting(tenant string, name zone.Name, mode zone.Mode) *app
 	if mode != zone.ModeDelegated || above == nil || above.Tenant != tenant || above.Name == name {
 		return nil
 	}
-	if above.State == DomainVerified && !above.isStillDelegated() {
+	if above.State == DomainVerified && !above.health.HasProof() {
+		if above.Problems().ChecksAreBlocked() {
+			return domainConflict(above.ID, "domain",
+				"%s is within %s, whose DNS provider blocks authd's checks: ask the provider to lift the block first",
+				apply.QuoteName(name), apply.QuoteName(above.Name))
+		}
 		return domainConflict(above.ID, "domain",
 			"%s is within %s, whose delegation was not found: repair or delete that domain first",
 			apply.QuoteName(name), apply.QuoteName(above.Name))

@@ -170,7 +170,7 @@ func TestOnlyDelegatedZoneVerifiesSubzones(t *testing.T) {
 	for _, version := range []uint16{2, 3} {
 		for zoneIs, want := range map[string]DomainState{
 			"found":    DomainVerified,
-			"blocked":  DomainVerified,
+			"blocked":  DomainPending, // a resolver's answer verifies nothing
 			"silent":   DomainPending,
 			"missing":  DomainPending,
 			"restored": DomainPending,
@@ -194,6 +194,10 @@ func TestOnlyDelegatedZoneVerifiesSubzones(t *testing.T) {
 				}
 				f.runFor(2 * day)
 				f.mustApply(RestoreDomain{top})
+				r := f.st.CheckNesting("acme", mustName("a.send.customer.test"), zone.ModeDelegated)
+				if (r == nil) != (zoneIs == "found") {
+					t.Errorf("CheckNesting = %v, want a rejection unless the zone is found", r)
+				}
 				f.mustHaveState(f.addDelegatedDomain(2, "a.send.customer.test", "acme"), want)
 				claim := f.mustApply(newAddDomain(testID(3), "b.send.customer.test", zone.ModeCNAME, "acme")).ID
 				f.mustApply(ChangeMode{claim, zone.ModeDelegated})

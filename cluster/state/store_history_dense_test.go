@@ -270,13 +270,17 @@ func (l *denseLog) applyRareCases() {
 		l.mustApply(SetFromNames{send, parent})
 	})
 
-	// A zone verifies domains inside it while checks are blocked, but not without a delegation.
+	// A zone verifies domains inside it only if authd has seen its delegation within a day.
 	l.verifyDomain(send)
-	for i, check := range []Command{l.newSilentCheck(send, true), l.newDNSCheck(send, bad)} {
-		l.mustApply(check)
-		l.runFor(day + hour)
-		l.addDelegatedDomain(l.raftIndex, fmt.Sprintf("n%d.send.shop.test", i), "zeta")
+	addInside := func(want DomainState) {
+		l.mustHaveState(l.addDelegatedDomain(l.raftIndex, fmt.Sprintf("n%d.send.shop.test", l.raftIndex), "zeta"), want)
 	}
+	l.mustApply(l.newSilentCheck(send, true))
+	addInside(DomainVerified)
+	l.runFor(day + hour)
+	addInside(DomainPending)
+	l.mustApply(l.newDNSCheck(send, bad))
+	addInside(DomainPending)
 
 	// Mail is deferred while both the key and the bounce host are known to be missing.
 	for _, code := range append(inconclusiveCodes(), health.CodeRecordMissing) {
