@@ -422,10 +422,15 @@ func (w *writer) checkTransfer(old, d *Domain) *apply.Rejection {
 				"tenant %s already has %s (domain %s)", apply.Quote(d.Tenant), apply.QuoteName(d.Name), other.ID)
 		}
 	}
-	if d.ownsZone() {
-		return w.checkZoneOwnershipConflict(d)
+	if !d.ownsZone() {
+		return nil
 	}
-	return nil
+	r := w.checkZoneOwnershipConflict(d)
+	if r != nil {
+		r.Message += ": nested zones must have one tenant. Let the new tenant set up a domain of its own. " +
+			"Or, to transfer the outer zone, purge the inner ones, which ends their mail and links"
+	}
+	return r
 }
 
 // DeleteDomain is the command that schedules a domain for deletion. With Immediate, which requires

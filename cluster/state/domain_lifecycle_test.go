@@ -582,11 +582,11 @@ func TestTransferDomainValidation(t *testing.T) {
 	f.mustApply(DeleteDomain{ID: conflicting, Immediate: true})
 	nested := f.addDelegatedDomain(3, "x.send.customer.test", "acme")
 	f.verifyDomain(nested)
-	r := f.mustReject(TransferDomain{id, "zeta"}, apply.KindConflict, "domain", nested.String())
+	r := f.mustReject(TransferDomain{id, "zeta"}, apply.KindConflict, "domain", nested.String(), "purge the inner")
 	if strings.Contains(r.Message, "acme") {
 		t.Errorf("rejection message = %q, want no mention of the tenant acme", r.Message)
 	}
-	f.mustReject(TransferDomain{nested, "zeta"}, apply.KindConflict, "domain", id.String())
+	f.mustReject(TransferDomain{nested, "zeta"}, apply.KindConflict, "domain", id.String(), "a domain of its own")
 	f.mustApply(DeleteDomain{ID: nested, Immediate: true})
 	f.mustApply(platform.PutPool{ID: "closed", Spec: testPoolSpec()})
 	f.mustApply(PatchDomain{ID: id, Pool: new("closed")})
