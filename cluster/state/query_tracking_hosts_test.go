@@ -135,3 +135,34 @@ func TestCertificatesRateLimitedPerRegisteredDomain(t *testing.T) {
 		}
 	}
 }
+
+// A former agency's names must not hold up the customer's link host for good.
+func TestOperatorCanFreeCertificateQuota(t *testing.T) {
+	for _, remedy := range []string{"purge", "delete when lost"} {
+		f := newFixtureRequiringVerification(t)
+		f.entryTemplate.Reason = "test"
+		var flood []ID
+		for n := range uint64(maxWeeklyCertsPerRegisteredDomain) {
+			flood = append(flood, f.addDelegatedDomain(n+1, fmt.Sprintf("n%d.customer.test", n), "zeta"))
+			f.verifyDomain(flood[n])
+		}
+		f.advanceClock(hour)
+		late := f.addDelegatedDomain(100, "send.customer.test", "acme")
+		f.verifyDomain(late)
+		waits := func() bool { return f.st.TrackingCertAllowedAt(f.domain(late)) > f.now }
+		if !waits() {
+			t.Fatal("the flood has not used up the quota")
+		}
+		for _, id := range flood {
+			if remedy != "purge" {
+				gone := f.newDNSCheck(id, health.Bad)
+				gone.Check.PointsToOtherTenant = true
+				f.mustApply(gone)
+			}
+			f.mustApply(DeleteDomain{ID: id, Immediate: remedy == "purge"})
+		}
+		if waits() {
+			t.Errorf("%s: the link host still waits", remedy)
+		}
+	}
+}
