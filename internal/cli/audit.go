@@ -223,7 +223,8 @@ func (c *auditVerifyCmd) Run(s *session) (err error) {
 		return cmdenv.Usagef("--node requires key access log files")
 	}
 	for _, g := range chain.Gaps {
-		fmt.Fprintf(s.Stderr, "entries %d to %d are missing: %s\n", g.After+1, g.Until, g.Reason)
+		// After a restore, the numbers go back, so a gap is not always a range of missing entries.
+		fmt.Fprintf(s.Stderr, "the chain breaks after entry %d, and resumes at %d: %s\n", g.After, g.Until+1, g.Reason)
 	}
 	noun := "change"
 	if chain.HasKeyReads {

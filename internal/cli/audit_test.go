@@ -329,3 +329,20 @@ func TestVerifyAcceptsExpiredLog(t *testing.T) {
 		}
 	}
 }
+
+func TestVerifyDescribesGapOfRestore(t *testing.T) {
+	gap, err := encodeLogLine(auditlog.Line{Gap: &auditlog.Gap{After: 3, Reason: "restored"}, Hash: audit.Hash{}.String()})
+	if err != nil {
+		t.Fatal(err)
+	}
+	name := filepath.Join(t.TempDir(), "audit-0001.jsonl")
+	if err := os.WriteFile(name, bytes.Join(append(sampleAuditLines(t)[:3], gap, nil), []byte("\n")), 0o600); err != nil {
+		t.Fatal(err)
+	}
+	var out strings.Builder
+	c := auditVerifyCmd{Files: []string{name}, AllowGaps: true}
+	err = c.Run(&session{Env: &cmdenv.Env{Ctx: t.Context(), Stdout: &out, Stderr: &out}})
+	if want := "breaks after entry 3, and resumes at 1: restored"; err != nil || !strings.Contains(out.String(), want) {
+		t.Errorf("verify = %q, %v; want %q", &out, err, want)
+	}
+}
