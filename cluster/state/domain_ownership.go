@@ -254,15 +254,19 @@ func (st State) CheckNesting(tenant string, name zone.Name, mode zone.Mode) *app
 	if mode != zone.ModeDelegated || above == nil || above.Tenant != tenant || above.Name == name {
 		return nil
 	}
-	if above.State == DomainVerified && !above.health.HasProof() {
-		if above.Problems().ChecksAreBlocked() {
-			return domainConflict(above.ID, "domain",
+	// The checks of an inner zone notice later than those of an outer one that the delegation is gone.
+	for outer := above; outer != nil; outer = st.domainOwningEnclosingZone(outer.Name.Parent()) {
+		switch {
+		case outer.State != DomainVerified, outer.health.HasProof():
+		case outer.Problems().ChecksAreBlocked():
+			return domainConflict(outer.ID, "domain",
 				"%s is within %s, whose DNS provider blocks authd's checks: ask the provider to lift the block first",
-				apply.QuoteName(name), apply.QuoteName(above.Name))
+				apply.QuoteName(name), apply.QuoteName(outer.Name))
+		default:
+			return domainConflict(outer.ID, "domain",
+				"%s is within %s, whose delegation is not confirmed: verify that domain, and repair it if necessary",
+				apply.QuoteName(name), apply.QuoteName(outer.Name))
 		}
-		return domainConflict(above.ID, "domain",
-			"%s is within %s, whose delegation was not found: repair or delete that domain first",
-			apply.QuoteName(name), apply.QuoteName(above.Name))
 	}
 	if name == above.ReturnPathDomain() || name == above.TrackingDomain() {
 		return domainConflict(above.ID, "domain", "%s is the bounce or link host of %s: choose another name",

@@ -184,6 +184,7 @@ func TestOnlyDelegatedZoneVerifiesSubzones(t *testing.T) {
 				}
 				top := f.addDelegatedDomain(1, "send.customer.test", "acme")
 				f.verifyDomain(top)
+				f.addDelegatedDomain(4, "inner.send.customer.test", "acme")
 				switch zoneIs {
 				case "blocked", "silent":
 					f.mustApply(f.newSilentCheck(top, zoneIs == "blocked" && version > 2))
@@ -194,9 +195,11 @@ func TestOnlyDelegatedZoneVerifiesSubzones(t *testing.T) {
 				}
 				f.runFor(2 * day)
 				f.mustApply(RestoreDomain{top})
-				r := f.st.CheckNesting("acme", mustName("a.send.customer.test"), zone.ModeDelegated)
-				if (r == nil) != (zoneIs == "found") {
-					t.Errorf("CheckNesting = %v, want a rejection unless the zone is found", r)
+				for _, name := range []string{"a.send.customer.test", "a.inner.send.customer.test"} {
+					r := f.st.CheckNesting("acme", mustName(name), zone.ModeDelegated)
+					if (r == nil) != (zoneIs == "found") {
+						t.Errorf("CheckNesting(%s) = %v, want a rejection unless the zone is found", name, r)
+					}
 				}
 				f.mustHaveState(f.addDelegatedDomain(2, "a.send.customer.test", "acme"), want)
 				claim := f.mustApply(newAddDomain(testID(3), "b.send.customer.test", zone.ModeCNAME, "acme")).ID
