@@ -118,6 +118,9 @@ func runThefts(t *testing.T, seed uint64, version uint16) (numKeys int) {
 				canUse := func(t *accounts.AccessToken) bool { return f.st.CanUseKey(t, d, s.Key) }
 				if step <= reportAt && f.st.CanSign(d) && slices.ContainsFunc(stolen, canUse) {
 					fetched[s.Key.Payload] = true
+					if !f.servesText(d.ID, s.Key.Payload+`"`) {
+						t.Fatalf("AUTHD_SEED=%d: %s does not serve its active key", seed, d.Name)
+					}
 				}
 			}
 		}
