@@ -826,7 +826,7 @@ func (f *follower) catchUp(w *world) {
 func (w *world) checkFollowers(report reportFunc) {
 	// An emergency for many domains has no event for a domain whose active key stays.
 	hasBulkEmergency := slices.ContainsFunc(w.st.Rotations(), func(r *state.Rotation) bool {
-		return len(r.Scope.Domains) != 1
+		return r.IsEmergency() && len(r.Scope.Domains) != 1
 	})
 	for i, f := range w.followers {
 		fresh := newFollower(w, f.token)
