@@ -11,18 +11,18 @@ import (
 	"authd/cluster/state/apply"
 )
 
-// The formats and rules of storage version 2 are pinned, and backups of v0.9.0 must still restore.
-// See "Change stored data" in CONTRIBUTING.md.
+// The formats and rules of storage versions 2 and 3 are pinned, and backups of v0.9.0 must still
+// restore. See "Change stored data" in CONTRIBUTING.md.
 //
 // Any change to the replicated data or to how commands are applied therefore needs the next storage
 // version. To introduce one, increment MaxStorageVersion, and then:
 //
 //   - Give a new command a MinStorageVersion method. Codes are never changed or reused.
-//   - Give a new field the struct tag since:"3" and omitzero. The leader refuses a command that
+//   - Give a new field the struct tag since:"4" and omitzero. The leader refuses a command that
 //     sets it too early. A field that the state machine sets or audits by itself is changed
 //     behavior.
 //   - Make changed behavior conditional on the version, which [State.StorageVersion] and zone.Plan
-//     provide. Keep the old rule in version2.go, so that one commit can delete all of them.
+//     provide. Keep the old rules in one file, like version2.go, so that one commit can delete them.
 //   - Do the same for new formats that a client may take to another node: setup links, cookies,
 //     cursors of lists and feeds, and the hashes of idempotent requests. Keep reading the old
 //     format for as long as clients may have it.
