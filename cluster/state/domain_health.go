@@ -330,7 +330,8 @@ func (st State) changesDeferral(old, d *Domain) bool {
 func (c healthChange) changesOwnership() bool {
 	old, d := c.old, c.next
 	return old == nil || d == nil || old.State != d.State || old.Tenant != d.Tenant ||
-		old.health.HasProof() != d.health.HasProof() || old.SigningScope() != d.SigningScope()
+		old.health.HasProof() != d.health.HasProof() || old.health.IsBehindBlock() != d.health.IsBehindBlock() ||
+		old.SigningScope() != d.SigningScope()
 }
 
 // finishHealth ends a command. It emits the events for each domain's net change.

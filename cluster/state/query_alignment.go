@@ -201,6 +201,8 @@ func (st State) tenantsOfEnclosingDomains(n zone.Name) []string {
 // tenantsOf returns the tenants of the verified domains among ids. A domain that has its records
 // displaces one that does not, whose customer may have changed tenants. A domain whose provider has
 // blocked authd for a day yields to one whose records authd sees.
+//
+// It must not read the domains' problems, which a suspension replaces.
 func (st State) tenantsOf(ids []ID) []string {
 	var proven, resolved, others []string
 	isAnySeen := false
@@ -215,8 +217,8 @@ func (st State) tenantsOf(ids []ID) []string {
 		switch d := st.domainUnlessReady(id); {
 		case d == nil || d.health.HasProof():
 			proven = append(proven, head.Tenant)
-			isAnySeen = isAnySeen || d == nil || !d.Problems().ChecksAreBlocked()
-		case d.Problems().ChecksAreBlocked() && d.isReachable():
+			isAnySeen = isAnySeen || d == nil || !d.health.IsBehindBlock()
+		case d.health.IsBehindBlock():
 			resolved = append(resolved, head.Tenant)
 		default:
 			others = append(others, head.Tenant)

@@ -30,7 +30,8 @@ const stepsPerDenseLog = 120
 // A node that loads a snapshot must agree with one that applied the log, also while the storage
 // version rises, and when a backup of the former version is restored.
 func TestSnapshotsAgreeWithDenseLogs(t *testing.T) {
-	for seed := range testseed.Size(2, 100) {
+	first := int(testseed.Get(t, 0))
+	for seed := first; seed < first+testseed.Size(2, 100); seed++ {
 		t.Run(fmt.Sprint(seed), func(t *testing.T) {
 			l := newDenseLog(t, seed, MinStorageVersion.Number)
 			for i := range stepsPerDenseLog {
@@ -292,10 +293,15 @@ func (l *denseLog) applyRareCases() {
 	}
 	l.mustApply(l.newDNSCheck(shop))
 
-	// A provider blocks authd for more than a day, and then fails for resolvers too.
-	for _, keyResolves := range []bool{true, false} {
-		l.mustApply(l.newSilentCheck(news, keyResolves))
-		l.runFor(day + hour)
+	// A provider blocks authd for more than a day, and then fails for resolvers too. A suspension
+	// hides that from the problems.
+	for _, isSuspended := range []bool{true, false} {
+		l.mustApply(accounts.PatchTenant{ID: "zeta", Suspended: &isSuspended})
+		l.mustApply(l.newDNSCheck(news))
+		for _, keyResolves := range []bool{true, false} {
+			l.mustApply(l.newSilentCheck(news, keyResolves))
+			l.runFor(day + hour)
+		}
 	}
 
 	// A second key leaks while the customer still publishes a copy of the first.

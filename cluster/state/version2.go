@@ -40,6 +40,10 @@ func (st State) tracesKeysAcrossRestores() bool { return !st.isVersion2() }
 // StoresKeyResolves reports whether a check may set [health.Check.KeyResolves].
 func (st State) StoresKeyResolves() bool { return !st.isVersion2() }
 
+// endsProofDuringSuspension reports whether silent name servers cost a suspended tenant its share of
+// a name on time. At version 2, they do so only with the domain's next change.
+func (st State) endsProofDuringSuspension() bool { return !st.isVersion2() }
+
 // DatesSuspensions reports whether a suspension sets [accounts.Tenant.SuspendedAt].
 func (st State) DatesSuspensions() bool { return !st.isVersion2() }
 

@@ -138,8 +138,10 @@ func (w *writer) emitHealthEvents(old, d *Domain) {
 			"verified_at": apply.FormatTime(d.VerifiedAt),
 		})
 	} else if has := d.health.HasProof(); !isNewState && has != old.health.HasProof() {
-		// A suspension hides this from the problems, but it decides who owns a shared name.
+		// A suspension hides this and a block from the problems, but they decide who owns a shared name.
 		w.auditDomain(api.ObjectDomain, d, apply.Fields{}, apply.Fields{"has_records": strconv.FormatBool(has)})
+	} else if is := d.health.IsBehindBlock(); !isNewState && is != old.health.IsBehindBlock() {
+		w.auditDomain(api.ObjectDomain, d, apply.Fields{}, apply.Fields{"checks_blocked": strconv.FormatBool(is)})
 	} else if !isNewState && w.changesDeferral(old, d) {
 		// A bounce record can have the same problem whether some name servers lack it, or most.
 		fails := strconv.FormatBool(d.FailsDMARC())

@@ -72,10 +72,12 @@ func (h *Health) Assess(env *Env) {
 	slices.SortStableFunc(a.list, func(p, q Problem) int { return cmp.Compare(q.Severity, p.Severity) })
 	h.problems = a.list
 	h.hasBroken = h.hasBroken && h.problems.Status() == NeedsCustomer
-	h.hasProof = !h.isLongSilent(env.Now) && slices.ContainsFunc(env.Items, func(item Item) bool {
+	ledToKey := slices.ContainsFunc(env.Items, func(item Item) bool {
 		f := h.get(item.Subject)
 		return item.Subject.LeadsToKey() && f.leadsTo(item.Key)
 	})
+	h.hasProof = ledToKey && !h.isLongSilent(env.Now)
+	h.isBehindBlock = ledToKey && a.checksAreBlocked()
 	if len(h.problems) == 0 {
 		h.provider = ""
 	}

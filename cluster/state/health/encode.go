@@ -30,7 +30,7 @@ const maxTime = 1 << 62
 func (h *Health) code(c *codec) {
 	hasDetails := len(h.facts)+len(h.tips)+len(h.problems)+len(h.provider) > 0
 	hasResolved := h.resolvedUntil != 0
-	c.flags(&h.hasProof, &h.blind, &hasDetails, &h.hasBroken, &hasResolved)
+	c.flags(&h.hasProof, &h.blind, &hasDetails, &h.hasBroken, &hasResolved, &h.isBehindBlock)
 	if hasResolved {
 		codeNumber(c, &h.resolvedUntil, maxTime)
 	}

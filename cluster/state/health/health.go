@@ -43,6 +43,8 @@ type Health struct {
 	observation
 	problems Problems
 	hasProof bool
+	// isBehindBlock is stored beside the problems, which a suspension hides.
+	isBehindBlock bool `since:"3"`
 	// hasBroken is set from when the customer gains a problem after verification until they have none.
 	hasBroken bool
 }
@@ -507,6 +509,22 @@ func (h *Health) TTL(s Subject) int64 { return int64(h.get(s).TTL) }
 // HasProof reports whether the customer's DNS still leads to a key slot of the domain.
 func (h *Health) HasProof() bool { return h.hasProof }
 
+// IsBehindBlock reports whether the customer's DNS led to a key slot when it last answered authd,
+// and now answers only resolvers.
+func (h *Health) IsBehindBlock() bool { return h.isBehindBlock }
+
+// ProofDeadline returns when time alone next changes [Health.HasProof] or [Health.IsBehindBlock], in
+// Unix seconds, or 0.
+func (h *Health) ProofDeadline() (at int64) {
+	if f := h.get(Servers); h.hasProof && f.isBroken() {
+		at = f.since + silenceTimeout
+	}
+	if end := h.resolvedUntil + checkTimeout; h.isBehindBlock && h.resolvedUntil != stillResolves {
+		at = min(cmp.Or(at, end), end)
+	}
+	return at
+}
+
 // Problems returns the result of the last [Health.Assess]. The caller must not modify it.
 func (h *Health) Problems() Problems { return h.problems }
 
@@ -546,5 +564,5 @@ func (h *Health) Differs(found Finding) bool {
 // Equal reports whether h and other have the same encoding.
 func (h *Health) Equal(other *Health) bool {
 	return h.equal(&other.observation) && h.hasProof == other.hasProof && h.hasBroken == other.hasBroken &&
-		slices.Equal(h.problems, other.problems)
+		h.isBehindBlock == other.isBehindBlock && slices.Equal(h.problems, other.problems)
 }

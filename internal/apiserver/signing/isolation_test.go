@@ -191,15 +191,16 @@ func chooseHosts(r *rand.Rand, id state.ID, apex zone.Name) func(*world) []state
 	}
 }
 
-// block returns a check that the domain's DNS provider does not answer, although resolvers find its key.
-func block(id state.ID) func(*world) []state.Command {
+// block returns a check that the domain's DNS provider does not answer. Resolvers may still find its key.
+func block(id state.ID, resolves bool) func(*world) []state.Command {
 	return func(w *world) []state.Command {
 		d, ok := w.st.Domain(id)
 		if !ok {
 			return nil
 		}
 		silent := health.Finding{Subject: health.Servers, Result: health.Bad, Advice: health.Advice{Code: "silent"}}
-		c := health.Check{Requested: true, Findings: []health.Finding{silent}, KeyResolves: w.st.StoresKeyResolves()}
+		c := health.Check{Requested: true, Findings: []health.Finding{silent}}
+		c.KeyResolves = resolves && w.st.StoresKeyResolves()
 		return []state.Command{state.NewDNSCheck(d, c)}
 	}
 }
@@ -364,8 +365,9 @@ func newHistory(r *rand.Rand, noise string) (steps []step) {
 		case choice < 15:
 			add("emergency", emergency(r, c.ID))
 		case choice < 16:
-			add("block", block(c.ID))
-			steps = append(steps, step{kind: "block", wait: pick[int64](r, 4000, 25*3600), do: block(c.ID)})
+			add("block", block(c.ID, true))
+			again := block(c.ID, len(steps)%4 > 0)
+			steps = append(steps, step{kind: "block", wait: pick[int64](r, 4000, 25*3600), do: again})
 		case choice < 17:
 			add("cosign", toggleCosigning(pick(r, pools...)))
 		case !strings.HasPrefix(noise, "many"):
@@ -622,6 +624,49 @@ func TestFeedFollowsRecordsOfSuspendedTenant(t *testing.T) {
 		w.settle()
 		if got := w.feedItem("", n).NoKeyAction; got != want {
 			t.Errorf("action after %d domains lost their records = %q, want %q", i+1, got, want)
+		}
+	}
+}
+
+// Two tenants share a name, and their provider stops answering authd. Whatever happens next, the
+// owners are the same as without a suspension. Random histories are seldom this dense.
+func TestSuspensionChangesNoOwnerDuringSilence(t *testing.T) {
+	n, first := name("corp.test"), testseed.Get(t, 0)
+	for seed := first; seed < first+testseed.Size[uint64](30, 1000); seed++ {
+		r, version := rand.New(rand.NewPCG(seed, 1)), uint16(2+seed%2)
+		quiet, noisy := newWorldAt(t, version), newWorldAt(t, version)
+		run := func(wait int64, do func(*world) []state.Command) {
+			for _, w := range []*world{quiet, noisy} {
+				w.now += wait
+				w.apply(do(w)...)
+				w.settle()
+			}
+		}
+		var ids []state.ID
+		for _, tenant := range []string{"acme", relative} {
+			c := newClaim(r, tenant, n)
+			c.CustomerNames = state.CustomerNames{}
+			run(0, fixed(c))
+			run(0, check(c.ID, n, health.Good, false))
+			ids = append(ids, c.ID)
+		}
+		noisy.apply(accounts.PatchTenant{ID: relative, Suspended: new(true)})
+		for i := range 30 {
+			id := pick(r, ids...)
+			run(pick[int64](r, 0, 4000, 13*3600), pick(r, block(id, true), block(id, true), block(id, false), fixed(),
+				check(id, n, pick(r, health.Good, health.Good, health.Bad), false)))
+			if i == 5 {
+				run(0, fixed(state.SetStorageVersion{StorageVersion: state.StorageVersion{Number: 3}}))
+			}
+			owners := func(w *world) []string { return w.st.ChooseDomain(n, state.AllDomainsFilter()).Owners }
+			if got, want := owners(noisy), owners(quiet); noisy.st.StorageVersion().Number > 2 && !slices.Equal(got, want) {
+				t.Fatalf("AUTHD_SEED=%d, step %d: owners = %q, want %q", seed, i, got, want)
+			}
+			for _, w := range []*world{quiet, noisy} {
+				w.checkFollowers(func(class, format string, args ...any) {
+					t.Fatalf("AUTHD_SEED=%d, step %d: %s: %s", seed, i, class, fmt.Sprintf(format, args...))
+				})
+			}
 		}
 	}
 }
@@ -1005,6 +1050,12 @@ func (w *world) run(s step, isActive bool) map[observation]string {
 		seen[observation{kind, tenant, n}] += fmt.Sprintln(values...)
 	}
 	w.now += s.wait
+	if s.wait > 0 && w.st.StorageVersion().Number == 2 {
+		// By the rules of v0.10.0, a suspended tenant's proof lapses only with its domain's next change.
+		for d := range w.st.DomainsOfTenant(relative, state.ID{}) {
+			w.apply(state.AdvanceDomain{ID: d.ID})
+		}
+	}
 	if isActive {
 		if rejections := w.apply(s.do(w)...); !s.isNoise {
 			note("result", "", "", rejections)
