@@ -75,6 +75,9 @@ func (f *feedPageBuilder) fillFromCursor(c feedCursor) (feedCursor, error) {
 		if !f.addEvent(e) { // A scan would miss the names that e's own domain has lost.
 			return c, cursorExpiredError()
 		}
+		if e.Type == api.EventRotationStarted {
+			f.addCosigningDomain(api.Event(*e).Decode().After["pool"])
+		}
 		if f.affectsManyDomains(e) {
 			c, _ = cursorAfterEvent(f.st, e.Seq)
 			c.scanKind = scanKindEventDomains
@@ -107,7 +110,7 @@ func (f *feedPageBuilder) affectsManyDomains(e *audit.Event) bool {
 	case updates(e, api.ObjectZone, "unresolvable"):
 		return true
 	case updates(e, api.ObjectPool, "cosigning_domain"):
-		return f.sender.AnyTenant
+		return f.sender.AnyTenant || !f.sender.AnyPool // see addCosigningDomain
 	}
 	for p := range f.usableCosigningDomains {
 		if p.tenant == e.Tenant && p.name.Host() == e.Domain {
@@ -158,6 +161,21 @@ func (f *feedPageBuilder) addEvent(e *audit.Event) bool {
 	}
 	f.addNames(slices.Concat(names, former), e.Tenant, false)
 	return ok
+}
+
+// addCosigningDomain adds the names of a pool's cosigning domain, if the client is limited to that
+// pool. An emergency in the pool makes it a [state.FormerPool] of that domain, as does the end of
+// the cosigning, and the domain gets no event.
+func (f *feedPageBuilder) addCosigningDomain(pool string) {
+	p, ok := f.st.PlatformConfig().Pool(pool)
+	if !ok || p.CosigningDomain == "" || !slices.Contains(f.sender.Pools, pool) {
+		return
+	}
+	for _, d := range f.st.TenantDomainsNamed(p.CosigningTenant, p.CosigningDomain) {
+		if f.caller.CanAccessTenant(d.Tenant) {
+			f.addNames(d.ListedNames(), d.Tenant, false)
+		}
+	}
 }
 
 // formerNames returns the names that a domain listed until e, or nil if e did not change them. It

@@ -671,6 +671,29 @@ func TestSuspensionChangesNoOwnerDuringSilence(t *testing.T) {
 	}
 }
 
+// A cosigning domain can gain a former pool without an event of its own.
+func TestFeedFollowsFormerPoolsOfCosigningDomain(t *testing.T) {
+	leak := state.RotationSpec{Scope: state.RotationScope{Pool: "bulk"}, Leak: state.LeakAll}
+	for what, do := range map[string]func(*world) []state.Command{
+		"an emergency":         fixed(state.StartRotation{ID: state.ID{1}, RotationSpec: leak}),
+		"the end of cosigning": toggleCosigning("bulk"),
+	} {
+		w := newWorld(t)
+		w.apply(toggleCosigning("bulk")(w)...)
+		w.settle()
+		for _, tenant := range []string{"", "platform", "acme"} {
+			w.followers = append(w.followers, newFollower(w, accounts.AccessToken{Tenant: tenant, Pools: []string{"bulk"}}))
+		}
+		if rejections := w.apply(do(w)...); len(rejections) > 0 {
+			t.Fatal(rejections)
+		}
+		for _, f := range w.followers {
+			f.catchUp(w)
+		}
+		w.checkFollowers(func(class, format string, args ...any) { t.Errorf("after "+what+": "+format, args...) })
+	}
+}
+
 // A change to the parent of many broken domains yields only the parent's items, so another tenant's
 // later change is in the same page.
 func TestParentOfManyDomainsDoesNotDelayFeed(t *testing.T) {
