@@ -22,6 +22,19 @@ func (d *Domain) Health() *health.Health { return &d.health }
 // Problems returns what is wrong with d. The caller must not modify the list.
 func (d *Domain) Problems() health.Problems { return d.health.Problems() }
 
+// ProblemsUnlessSuspended returns the problems that d would have without a suspension. DNS checks
+// read these, because what they store outlasts the suspension, and decides who owns a name.
+func (st State) ProblemsUnlessSuspended(d *Domain) health.Problems {
+	isSuspension := func(p health.Problem) bool { return p.Code == health.CodeTenantSuspended }
+	if !slices.ContainsFunc(d.Problems(), isSuspension) {
+		return d.Problems()
+	}
+	h, env := d.health, st.healthEnv(d, st.time)
+	env.Suspended = false
+	h.Assess(env)
+	return h.Problems()
+}
+
 // Status returns the summary of the problems of d.
 func (d *Domain) Status() health.Status { return d.Problems().Status() }
 

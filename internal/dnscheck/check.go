@@ -145,7 +145,8 @@ func Check(
 // find the key, so a provider that blocked authd is assumed to still do so.
 func (c *checker) keyResolves(ctx context.Context) bool {
 	d := c.domain
-	silence, _ := d.Problems().About(health.Servers)
+	problems := c.st.ProblemsUnlessSuspended(d)
+	silence, _ := problems.About(health.Servers)
 	hasMailToLose := d.State == state.DomainVerified && silence.Severity != health.Blocking
 	slots := d.SigningKeys()
 	for s := range d.Slots() {
@@ -157,7 +158,7 @@ func (c *checker) keyResolves(ctx context.Context) bool {
 		return false
 	}
 	isOutage := func(p health.Problem) bool { return p.Code == health.CodePlatformZoneDown }
-	if d.Problems().ChecksAreBlocked() && slices.ContainsFunc(d.Problems(), isOutage) {
+	if problems.ChecksAreBlocked() && slices.ContainsFunc(problems, isOutage) {
 		return true
 	}
 	name, err := zone.ParseName(slots[0].Selector + "._domainkey." + d.Name.String())
@@ -423,8 +424,9 @@ func (c *checker) showsOwnership(r record) bool {
 // findNSECDenialTTL returns how long cached NSEC records may hide a key record or a delegation from
 // receivers if it is new.
 func (c *checker) findNSECDenialTTL(ctx context.Context) (time.Duration, error) {
+	problems := c.st.ProblemsUnlessSuspended(c.domain)
 	for _, r := range c.records {
-		_, hadProblem := c.domain.Problems().About(r.Subject)
+		_, hadProblem := problems.About(r.Subject)
 		mayBeNew := hadProblem || c.domain.State != state.DomainVerified
 		if mayBeNew && r.Subject.LeadsToKey() && r.status == statusFound {
 			return c.prober.NSECDenialTTL(ctx, c.requester(), c.traces[r.question()].Zone, r.Owner)

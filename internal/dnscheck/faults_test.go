@@ -8,6 +8,7 @@ import (
 	"time"
 
 	"authd/cluster/state"
+	"authd/cluster/state/accounts"
 	"authd/cluster/state/health"
 	"authd/internal/dnscheck"
 	"authd/internal/dnscheck/dnsprobe"
@@ -22,6 +23,7 @@ type faultyDNS struct {
 	apex    zone.Name
 	cuts    []zone.Name
 	cutsErr error
+	nsecTTL time.Duration
 }
 
 func onBothServers(v dnsprobe.ServerView) []dnsprobe.ServerView {
@@ -103,7 +105,7 @@ func (*faultyDNS) IsBogus(context.Context, zone.Question) (bool, error) { return
 func (*faultyDNS) ResolveTXT(context.Context, zone.Name) []dnsprobe.RR { return nil }
 
 func (f *faultyDNS) NSECDenialTTL(context.Context, dnsprobe.Requester, zone.Name, zone.Name) (time.Duration, error) {
-	return 0, f.cutsErr
+	return f.nsecTTL, f.cutsErr
 }
 
 func TestChildZoneCannotKeepParentsName(t *testing.T) {
@@ -129,6 +131,23 @@ func TestChildZoneCannotKeepParentsName(t *testing.T) {
 		sabotage(f)
 		if d := f.verify(); d.SigningScope() != d.Name {
 			t.Errorf("%s: signing scope = %s, want %s", name, d.SigningScope(), d.Name)
+		}
+	}
+}
+
+func TestRepairAwaitsCachedNSECRecords(t *testing.T) {
+	for _, isSuspended := range []bool{false, true} {
+		f := newFaultyDNS(t, "cname")
+		f.nsecTTL = 3 * time.Hour
+		f.mustApply(accounts.PatchTenant{ID: f.domain(0).Tenant, Suspended: &isSuspended})
+		clear(f.views)
+		f.verify()
+		f.publish(f.st.CheckedRecords(f.domain(0)))
+		f.verify()
+		f.mustApply(accounts.PatchTenant{ID: f.domain(0).Tenant, Suspended: new(false)})
+		f.advanceTime(2 * time.Hour)
+		if p, _ := f.domain(0).Problems().Blocker(0); p.Code != health.CodeOldAnswerCached {
+			t.Errorf("suspended = %t: problems = %v, want a wait for caches", isSuspended, f.domain(0).Problems())
 		}
 	}
 }

@@ -114,14 +114,21 @@ func TestProviderBlocksChecks(t *testing.T) {
 					}
 					tc.apply(state.AdvanceDomain{ID: ids[0]})
 				}
-				markZones(true)
-				isOutage.Store(true)
-				run(27*hour, false)
-				isOutage.Store(false)
-				markZones(false)
-				run(2*hour, false)
-				if !tc.canSend(ids[0]) {
-					t.Fatalf("problems after the platform's outage = %v, want mail sent", tc.domain(ids[0]).Problems())
+				for _, isSuspended := range []bool{false, true} {
+					tc.setSuspended(tc.domain(ids[0]).Tenant, isSuspended)
+					markZones(true)
+					isOutage.Store(true)
+					run(27*hour, false)
+					if !tc.domain(ids[0]).Health().IsBehindBlock() {
+						t.Errorf("suspended = %t: the outage cost the domain its share of names", isSuspended)
+					}
+					isOutage.Store(false)
+					tc.setSuspended(tc.domain(ids[0]).Tenant, false)
+					markZones(false)
+					run(2*hour, false)
+					if !tc.canSend(ids[0]) {
+						t.Fatalf("problems after the outage = %v, want mail sent", tc.domain(ids[0]).Problems())
+					}
 				}
 				tc.removeCustomerRecords(ids[0]) // for one check
 				_, err := tc.leader.VerifyDomain(t.Context(), ids[0])
