@@ -47,8 +47,13 @@ func TestDifferential(t *testing.T) {
 	servers := &labServers{lab: l}
 	servers.startAuthd()
 	first := int(testseed.Get(t, 0))
-	for i := range numZones {
-		c := newCustomer(t, first+i)
+	const claimWithBounceHost = 118431873 // too rare to leave to chance
+	seeds := map[int]bool{claimWithBounceHost: true}
+	for seed := first; seed < first+numZones; seed++ {
+		seeds[seed] = true
+	}
+	for _, seed := range slices.Sorted(maps.Keys(seeds)) {
+		c := newCustomer(t, seed)
 		c.servers = servers
 		servers.updateAuthdAnswers(baseState(), c.st, c.deltaFromBase)
 		w.customers = append(w.customers, c)
@@ -67,7 +72,7 @@ func TestDifferential(t *testing.T) {
 		c.advanceTime(6 * time.Hour) // caches expire
 		messages = append(messages, w.signMessages(i)...)
 	}
-	byCustomer := make([][]message, numZones)
+	byCustomer := make([][]message, len(w.customers))
 	for _, m := range w.receive(messages) {
 		byCustomer[m.Customer] = append(byCustomer[m.Customer], m)
 	}
@@ -80,7 +85,7 @@ func TestDifferential(t *testing.T) {
 		t.Logf("%5d %s", w.counts[name], name)
 	}
 	for _, name := range []string{"mail passes: true", "mail passes: false",
-		"DMARC: fail", "SPF: pass", "SPF: permerror", "answers changed after a warning"} {
+		"DMARC: fail", "SPF: pass", "SPF: neutral", "SPF: permerror", "answers changed after a warning"} {
 		if w.counts[name] == 0 {
 			t.Errorf("no zone has the outcome %q", name)
 		}
@@ -356,8 +361,13 @@ func (w *differential) compareRecords(c *customer, messages []message) {
 	}
 	m := messages[0]
 	w.counts["SPF: "+m.SPF]++
-	if _, found := c.domain(0).WorkingHostFor(state.PurposeBounce); found != (m.SPF == "pass") {
-		w.failf(c, "the bounce host is found: %t, but SPF is %s", found, m.SPF)
+	d, wantSPF := c.domain(0), "pass"
+	if d.State == state.DomainPending && !d.Imported {
+		wantSPF = "neutral" // a claim must not authorize the pool's servers
+	}
+	_, found := d.WorkingHostFor(state.PurposeBounce)
+	if found && m.SPF != wantSPF || !found && (m.SPF == wantSPF || m.SPF == "pass") {
+		w.failf(c, "the bounce host of a %s domain is found: %t, but SPF is %s", d.State, found, m.SPF)
 	}
 	w.counts["DMARC: "+m.DMARC]++
 	hasNote := func(codes ...string) bool {
