@@ -19,7 +19,8 @@ import (
 
 const (
 	// detectionBound is how long authd may overlook that a customer has deleted a record, counted
-	// while there is a quorum. authd's own actions get no allowance.
+	// while there is a quorum. It begins again with a new leader, which does not make up for missed
+	// checks. authd's own actions get no allowance.
 	detectionBound = 75 * time.Minute
 	// recoveryBound is the time after a customer's last disturbance by which all must work again.
 	recoveryBound = 3 * time.Hour
@@ -45,6 +46,37 @@ func TestSendingAfterEachStep(t *testing.T) {
 		s.sample()
 		for i, c := range s.customers[1:] {
 			steps[i/len(kinds)](s, c, detectionBound+20*time.Minute)
+		}
+		s.settle()
+	})
+}
+
+// TestSendingAfterMissedChecks deletes the records of customers whose checks are spread over the
+// hour, and then loses the quorum while some of those checks are due.
+func TestSendingAfterMissedChecks(t *testing.T) {
+	synctest.Test(t, func(t *testing.T) {
+		s := newSendingSim(t, (*simEnv).startFakeNode, 0)
+		for range 6 {
+			s.addCustomer(withCNAMEs)
+		}
+		advanceTime(70 * time.Minute)  // until the standby keys are ready
+		s.loseQuorum(nil, time.Minute) // the next leader spreads the checks
+		s.run(time.Minute)
+		for _, c := range s.customers[1:] {
+			deleteRecords("")(s, c, 3*time.Hour)
+		}
+		advanceTime(30 * time.Minute)
+		s.loseQuorum(nil, 20*time.Minute)
+		s.run(20 * time.Minute)
+		deadline := time.Now().Add(detectionBound)
+		s.run(30 * time.Minute)
+		isUnnoticed := func(c *simCustomer) bool { return c.view.Status == api.StatusReady }
+		if !slices.ContainsFunc(s.customers[1:], isUnnoticed) {
+			t.Error("all deletions were noticed, want a domain that has missed its check")
+		}
+		for time.Now().Before(deadline) {
+			advanceTime(time.Minute)
+			s.sample()
 		}
 		s.settle()
 	})

@@ -172,6 +172,11 @@ func (s *sendingSim) loseQuorum(_ *simCustomer, d time.Duration) {
 	s.beginFault(nil, faultQuorum, d, func() bool {
 		s.lacksQuorum.Store(false)
 		s.stopLeader = s.start(s.leader.Lead)
+		for _, c := range s.customers {
+			if s.hasFault(c, faultRecords) && time.Now().Before(c.detectionDeadline) {
+				c.detectionDeadline = time.Now().Add(detectionBound)
+			}
+		}
 		return true
 	})
 }
