@@ -161,6 +161,8 @@ type arrangedDomain struct {
 	isPublished, isDeleted            bool // a domain without published records is a claim
 	needsCheck                        bool
 	wasVerified, lacksRecords, isLost bool
+	// outer is the tenant's delegated domain whose records lead to this one too, if any.
+	outer *arrangedDomain
 }
 
 // These names are relative to an arrangement's apex. Domains have the first ones, and mail uses all.
@@ -260,7 +262,12 @@ func (a *arrangement) stopDomains() {
 	a.deleteDomain(a.deleted)
 	for _, d := range a.domains {
 		canStop := d.works() && slices.Contains(a.tenants, d.Tenant)
-		if d != a.lost && d != a.returning && !(canStop && a.rand.IntN(3) == 0) {
+		if d.outer != nil {
+			canStop = canStop && d.outer.lacksRecords
+		} else {
+			canStop = canStop && a.rand.IntN(3) == 0
+		}
+		if d != a.lost && d != a.returning && !canStop {
 			continue
 		}
 		d.lacksRecords, d.needsCheck = true, true
@@ -374,11 +381,21 @@ func (a *arrangement) addDomain(tenant, relativeName string, publish bool) {
 			a.records = append(a.records, r)
 		}
 	}
+	if i := slices.IndexFunc(a.domains, d.isVerifiedThrough); i >= 0 {
+		d.outer, d.isPublished = a.domains[i], true
+	}
 	a.domains = append(a.domains, d)
 	a.record("add %s to %s, %s, published=%t", d.Name, tenant, d.Mode, d.isPublished)
 	if slices.Contains(a.tenants, tenant) {
 		a.setFromDomains(d)
 	}
+}
+
+// isVerifiedThrough reports whether the new domain d needs no records, because authd already serves
+// its name for outer.
+func (d *arrangedDomain) isVerifiedThrough(outer *arrangedDomain) bool {
+	return d.Mode == api.ModeDelegated && outer.Mode == api.ModeDelegated && d.Tenant == outer.Tenant &&
+		outer.wasVerified && outer.works() && isAtOrBelow(d.Name, outer.Name)
 }
 
 // setFromDomains lists the name of d, and a random choice of the names above and below it.
