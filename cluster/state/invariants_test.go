@@ -19,6 +19,15 @@ func (f *fixture) checkInvariants() {
 	checkStateInvariants(f.t, f.st)
 }
 
+// finishSweep ends the sweep that follows a new storage version. Until then, domains keep their old
+// answers, which checkStateInvariants would compare with newly rendered ones.
+func finishSweep(st State) State {
+	for st.IsRescheduling() {
+		st, _, _ = st.Apply(st.Index()+1, []Entry{{At: st.time, Actor: "admin-1", Command: Reschedule{}}})
+	}
+	return st
+}
+
 // checkStateInvariants checks that st survives a snapshot round trip, and that its incrementally
 // maintained indexes and counters equal those recomputed from its objects.
 func checkStateInvariants(t fataler, st State) {

@@ -70,6 +70,9 @@ func TestRejectedCommandChangesNothing(t *testing.T) {
 		if fmt.Sprint(delta) != fmt.Sprint(wantDelta) {
 			t.Fatalf("changes to publish = %v, want %v", delta, wantDelta)
 		}
+		if run.isConverting || got.storageVersion() > run.replicas[0].storageVersion() {
+			got = finishSweep(got)
+		}
 		checkStateInvariants(t, got)
 	})
 }
