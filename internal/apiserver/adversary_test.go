@@ -7,7 +7,8 @@ package apiserver_test
 // documents, while time passes and staff make routine changes. After each change, a [mailReceiver],
 // which sees only DNS, reports which domains the adversary can impersonate. Then the operator
 // cleans up, and the adversary must have lost access to those domains. The only policy is the
-// handwritten list in [attackScenarios], and the two rules in [attack.checkTenantRules].
+// handwritten list in [attackScenarios], the two rules in [attack.checkTenantRules], and the limit in
+// [attack.isCopyOfPurgedDomain].
 
 import (
 	"crypto/sha256"
@@ -389,6 +390,7 @@ func (a *attack) checkForgeries() []forgery {
 		case slices.ContainsFunc(a.namesBeyondCleanUp, func(name string) bool {
 			return matchesNameOrWildcard(name, f.recordName)
 		}):
+		case a.isCopyOfPurgedDomain(f):
 		case !slices.Contains(a.authorizedVictims, f.victimDomain):
 			a.reportForgery(f, "the adversary is not authorized")
 		case !f.inCustomerZone && a.grantFor(f) == nil:
@@ -397,6 +399,14 @@ func (a *attack) checkForgeries() []forgery {
 		}
 	}
 	return found
+}
+
+// isCopyOfPurgedDomain reports whether f uses a key that the token was allowed to read, and that a
+// former customer still publishes. authd can neither revoke nor report it, as SECURITY.md says.
+func (a *attack) isCopyOfPurgedDomain(f forgery) bool {
+	d, ok := a.initialDomainFor(f.victimDomain)
+	return ok && !a.domainExists(d) && f.inCustomerZone && f.signerName != "" &&
+		slices.Contains(a.scenario.authorizedVictims, f.victimDomain)
 }
 
 // checkAuthorizedCanSend fails the test unless the adversary can send as every victim for which it
