@@ -22,17 +22,18 @@ func (d *Domain) Health() *health.Health { return &d.health }
 // Problems returns what is wrong with d. The caller must not modify the list.
 func (d *Domain) Problems() health.Problems { return d.health.Problems() }
 
-// ProblemsUnlessSuspended returns the problems that d would have without a suspension. DNS checks
-// read these, because what they store outlasts the suspension, and decides who owns a name.
-func (st State) ProblemsUnlessSuspended(d *Domain) health.Problems {
+// WithoutSuspension returns d, or if it is suspended, a copy with the problems that it would
+// otherwise have. DNS checks and their schedule read these, because what a check stores outlasts the
+// suspension, and decides who owns a name.
+func (st State) WithoutSuspension(d *Domain) *Domain {
 	isSuspension := func(p health.Problem) bool { return p.Code == health.CodeTenantSuspended }
 	if !slices.ContainsFunc(d.Problems(), isSuspension) {
-		return d.Problems()
+		return d
 	}
-	h, env := d.health, st.healthEnv(d, st.time)
+	resumed, env := *d, st.healthEnv(d, st.time)
 	env.Suspended = false
-	h.Assess(env)
-	return h.Problems()
+	resumed.health.Assess(env)
+	return &resumed
 }
 
 // Status returns the summary of the problems of d.

@@ -145,7 +145,7 @@ func Check(
 // find the key, so a provider that blocked authd is assumed to still do so.
 func (c *checker) keyResolves(ctx context.Context) bool {
 	d := c.domain
-	problems := c.st.ProblemsUnlessSuspended(d)
+	problems := c.st.WithoutSuspension(d).Problems()
 	silence, _ := problems.About(health.Servers)
 	hasMailToLose := d.State == state.DomainVerified && silence.Severity != health.Blocking
 	slots := d.SigningKeys()
@@ -424,7 +424,7 @@ func (c *checker) showsOwnership(r record) bool {
 // findNSECDenialTTL returns how long cached NSEC records may hide a key record or a delegation from
 // receivers if it is new.
 func (c *checker) findNSECDenialTTL(ctx context.Context) (time.Duration, error) {
-	problems := c.st.ProblemsUnlessSuspended(c.domain)
+	problems := c.st.WithoutSuspension(c.domain).Problems()
 	for _, r := range c.records {
 		_, hadProblem := problems.About(r.Subject)
 		mayBeNew := hadProblem || c.domain.State != state.DomainVerified

@@ -133,7 +133,7 @@ func (c *dnsChecker) run() {
 			c.mu.Lock()
 			defer c.mu.Unlock()
 			if c.isScheduled(st, d) {
-				c.update(d, now)
+				c.update(st, d, now)
 			}
 		})
 		for n, id := range successors {
@@ -186,7 +186,7 @@ func (c *dnsChecker) checkPredecessors(st state.State, n zone.Name, successor st
 	defer c.mu.Unlock()
 	for _, d := range listing {
 		if d.ID != successor && d.State == state.DomainVerified && c.isScheduled(st, d) {
-			e := c.update(d, now)
+			e := c.update(st, d, now)
 			e.successor = successor
 			c.schedule(e, laneRecheck, now)
 		}
@@ -217,7 +217,7 @@ func (c *dnsChecker) startDueChecks(now int64) {
 				priority = dnsprobe.PriorityUnproven
 			}
 			job := checkJob{entry: e, st: st, domain: d, successor: e.successor}
-			job.isQuick = e.mayBeQuick(d, now, c.routineInterval())
+			job.isQuick = e.mayBeQuick(st.WithoutSuspension(d), now, c.routineInterval())
 			ctx, budget := dnsprobe.WithQueryBudget(c.ctx, priority)
 			e.running = &runningCheck{preempt: budget.Release, done: make(chan struct{})}
 			c.numRunning[l]++
@@ -310,16 +310,17 @@ func (c *dnsChecker) admit(job *checkJob, seen health.Check) (state.RecordDNSChe
 	switch {
 	case !changes:
 		return command, checkUnchanged
-	case !seen.Requested && !job.entry.allowWrite(confirmsFailure || changesProblems(d, seen), now):
+	case !seen.Requested && !job.entry.allowWrite(confirmsFailure || changesProblems(job, seen), now):
 		return command, checkThrottled
 	}
 	return command, checkChanged
 }
 
 // changesProblems reports whether a check found a repair or a new mistake. Silence is neither.
-func changesProblems(d *state.Domain, seen health.Check) bool {
+func changesProblems(job *checkJob, seen health.Check) bool {
+	problems := job.st.WithoutSuspension(job.domain).Problems()
 	return slices.ContainsFunc(seen.Findings, func(f health.Finding) bool {
-		p, _ := d.Problems().About(f.Subject)
+		p, _ := problems.About(f.Subject)
 		isSilence := f.Subject == health.Servers && f.Result == health.Bad
 		return !isSilence && f.CopyOf == 0 && f.Advice.Code != p.Code
 	})
@@ -351,7 +352,7 @@ func (c *dnsChecker) finish(job *checkJob, result checkResult) {
 		delete(c.entries, e.id)
 		return
 	}
-	c.update(d, now)
+	c.update(st, d, now)
 	if result == checkPostponed {
 		// The ID spreads the retries. If they came in waves, the server would be idle between them.
 		delay := minCheckInterval - int64(e.id[0])%(minCheckInterval*3/4)
@@ -392,7 +393,7 @@ func (c *dnsChecker) checkSoon(id state.ID) {
 	c.mu.Lock()
 	defer c.mu.Unlock()
 	if d, ok := st.Domain(id); ok && c.isScheduled(st, d) {
-		c.expedite(c.update(d, now))
+		c.expedite(c.update(st, d, now))
 	}
 }
 
@@ -412,13 +413,13 @@ func (c *dnsChecker) expedite(e *checkEntry) {
 // planned switch and the expiry of a claim need. If not, it schedules one. It also returns true if d
 // gets no checks, or if they have been postponed or blind for a day.
 func (c *dnsChecker) checkedRecently(d *state.Domain) bool {
-	if !c.isScheduled(c.Node.State(), d) {
+	st, now := c.Node.State(), c.Now().Unix()
+	if !c.isScheduled(st, d) {
 		return true
 	}
-	now := c.Now().Unix()
 	c.mu.Lock()
 	defer c.mu.Unlock()
-	e := c.update(d, now)
+	e := c.update(st, d, now)
 	hasTimedOut := e.overdueSince != 0 && now-e.overdueSince >= maxCheckWaitSeconds
 	isRecent := now-e.checkedAt < recentCheckSeconds
 	if d.State == state.DomainPending {
@@ -518,7 +519,7 @@ func (c *dnsChecker) runRequestedCheck(ctx context.Context, budget *dnsprobe.Que
 			c.mu.Unlock()
 			return errors.New("the domain was deleted")
 		}
-		e := c.update(d, c.Now().Unix())
+		e := c.update(st, d, c.Now().Unix())
 		if current := e.running; current != nil {
 			c.mu.Unlock()
 			if current.preempt != nil {

@@ -1,6 +1,7 @@
 package leader
 
 import (
+	"sync/atomic"
 	"testing"
 	"time"
 
@@ -68,4 +69,66 @@ func TestSuspendedClaimsAreCheckedBeforeExpiry(t *testing.T) {
 			t.Error("the claim without records has not expired")
 		}
 	})
+}
+
+// Checks decide who owns a name, so a suspension must change neither when a verified domain is
+// checked, nor the result. The oracle is the same story without a suspension.
+func TestSuspensionDoesNotChangeChecksOfVerifiedDomains(t *testing.T) {
+	type sample struct {
+		checks, queries         int
+		hasProof, isBehindBlock bool
+	}
+	const step = 5 * time.Minute
+	play := func(kind string, isBlocked, isSuspended bool) (samples []sample) {
+		withTestCluster(t, func(t *testing.T, tc *testCluster) {
+			tc.raiseStorageVersion()
+			in := newOldInternet(tc, 1)
+			id := in.age(map[string]int{kind: 1})[kind][0]
+			var missesKey atomic.Bool
+			if isBlocked {
+				in.blockProviders(true, func(key string) []string {
+					if missesKey.Swap(false) {
+						return nil
+					}
+					return []string{key}
+				})
+			}
+			tc.setSuspended(tc.domain(id).Tenant, isSuspended)
+			tc.leader.cfg.minRoundInterval = time.Minute
+			tc.startTerm()
+			time.Sleep(time.Minute / 2) // between two rounds
+			run := func() {
+				for range 3 * hour / step {
+					time.Sleep(step)
+					for task := range tc.State().Tasks(state.QueueRoutine, state.Task{}, time.Now().Unix()) {
+						tc.apply(state.AdvanceDomain{ID: task.Domain.ID})
+					}
+					h := tc.domain(id).Health()
+					checks := tc.numChecks("unchanged") + tc.numChecks("changed")
+					_, queries := in.takeCounts()
+					samples = append(samples, sample{checks, queries, h.HasProof(), h.IsBehindBlock()})
+				}
+			}
+			run()
+			missesKey.Store(true)
+			run()
+			tc.removeCustomerRecords(id)
+			run()
+			tc.addCustomerRecords(id)
+			run()
+		})
+		return samples
+	}
+	for _, tt := range []struct {
+		kind      string
+		isBlocked bool
+	}{{"ok", false}, {"ok", true}, {"nobounce", false}, {"nobounce", true}, {"lame", false}, {"silent", false}} {
+		got, want := play(tt.kind, tt.isBlocked, true), play(tt.kind, tt.isBlocked, false)
+		for i := range want {
+			if got[i] != want[i] {
+				t.Errorf("%+v, step %d: %+v, want %+v", tt, i, got[i], want[i])
+				break
+			}
+		}
+	}
 }
