@@ -31,6 +31,7 @@ import (
 
 	"authd/api"
 	"authd/cluster"
+	"authd/cluster/state"
 	"authd/internal/apiserver"
 	"authd/internal/cmdenv"
 	"authd/internal/leader"
@@ -41,20 +42,26 @@ import (
 	"authd/zone"
 )
 
-// oldBackupDir holds a backup that v0.9.0 saved, and what that cluster answered at the time. Its
+// oldBackupDir holds backups that v0.11.0 saved, and what its cluster answered at the time. Its
 // README describes the files.
-const oldBackupDir = "../../testdata/history/v0.9.0/"
+const oldBackupDir = "../../testdata/history/v0.11.0/"
 
-// TestRestoreBackupOfFirstRelease restores a backup of v0.9.0 into a new cluster, as "authd init
-// --restore" does. It runs in simulated time, on the day of the backup.
-func TestRestoreBackupOfFirstRelease(t *testing.T) {
+// sleepUntilOldBackup advances a synctest bubble's clock to just after the backup was saved, when
+// its tokens and setup links had not expired.
+func sleepUntilOldBackup() {
+	time.Sleep(time.Until(time.Date(2026, time.December, 28, 19, 0, 0, 0, time.UTC)))
+}
+
+// TestRestoreOldBackup restores a backup of v0.11.0 into a new cluster, as "authd init --restore"
+// does.
+func TestRestoreOldBackup(t *testing.T) {
 	if runtime.GOOS != "linux" {
 		t.Skip("authd init needs Linux")
 	}
 	exchanges := readExchanges(t, "answers.txt")
 	applyChanges(t, exchanges, readExchanges(t, "changes.txt"))
 	synctest.Test(t, func(t *testing.T) {
-		time.Sleep(time.Until(time.Date(2026, time.December, 28, 12, 0, 0, 0, time.UTC)))
+		sleepUntilOldBackup()
 		n := restoreOnNewNode(t, oldBackupDir+"backup.snapshot", oldBackupDir+"recovery.key")
 		n.checkAnswers(exchanges, "")
 		n.checkSignatures(exchanges)
@@ -69,7 +76,7 @@ func TestRestoreBackupOfFirstRelease(t *testing.T) {
 		}
 		n.checkAnswers(exchanges, " domain.records ")
 		n.checkSignatures(exchanges)
-		n.checkLeakedKeysAreGone(exchanges)
+		n.checkKeysAreGone(exchanges, "", `leaked=true public_key="(.+)"`)
 		rotations, err := n.client.ListRotations(t.Context())
 		must(t, err)
 		for _, r := range rotations {
@@ -82,16 +89,28 @@ func TestRestoreBackupOfFirstRelease(t *testing.T) {
 		if err != nil || sender.Action != api.ActionSend {
 			t.Errorf("GetSender after an emergency that stopped signing = %+v, %v, want send", sender, err)
 		}
+
+		// The emergency for importer's stolen token had not marked its keys. It must replace those that
+		// authd generated for that tenant, and spare imported keys and other tenants.
+		const activeKey = `stage="active" public_key="(.+)"`
+		n.checkKeysAreGone(exchanges, n.detailsPath("importer", "apex.example"), activeKey)
+		n.checkAnswers(exchanges, n.detailsPath("importer", "shared-one.example")+" keys ")
+		n.checkAnswers(exchanges, "/v1/dkim/migrated-one.example?")
+		n.checkAnswers(exchanges, "/v1/dkim/migrated-two.example?")
+		n.checkAnswers(exchanges, "/v1/dkim/acme.example?")
 	})
 }
 
 // Files that later code has written would make the restore succeed, and prove nothing.
-func TestBackupOfFirstReleaseIsUnchanged(t *testing.T) {
+func TestOldBackupIsUnchanged(t *testing.T) {
 	for name, want := range map[string]string{
-		"answers.txt":     "d9cd96e6843a2237cb19c5ff9f269f64ac40ba5baabe694080305a60e4966c82",
-		"backup.snapshot": "d7b7740f284a58b73b84b7c49b5fe88b5948f438af65d55a6a2538ac953ed34d",
-		"pasted.zone":     "4e5120bdaf9f914066c5a5284889870f4c5284103615fa330abea6f17623a966",
-		"recovery.key":    "7c441f3a9fb8cae2e05c216b0ad5f62ab6cf875e85f9bc362bc76865ca48b75e",
+		"answers.txt":                "b386530cd597de08d16e22a70f08000847ea326f0055ad4ac76211f7698ed04e",
+		"backup.snapshot":            "e16602361e65e16a80831204907c9ff2795a6271109fb5ba200ca063ddcf4b89",
+		"pasted.zone":                "4e5120bdaf9f914066c5a5284889870f4c5284103615fa330abea6f17623a966",
+		"recovery.key":               "7c441f3a9fb8cae2e05c216b0ad5f62ab6cf875e85f9bc362bc76865ca48b75e",
+		"refused-pools.snapshot":     "0fc4c89230cff5e46b46001b5ecd68932cf4766ad73f99a2aa866b7e870fa35d",
+		"refused-tracked.snapshot":   "dfd1e3033bc8b5d23807e3aaa7ea9d0763da3f4fffbee2ba2bf22b2c853ae798",
+		"refused-version-2.snapshot": "4535beaea8120c2baecd74f50ea1b0378e10938da3724fdd8391f6ef55a3e810",
 	} {
 		data, err := os.ReadFile(oldBackupDir + name)
 		must(t, err)
@@ -333,6 +352,10 @@ func (n *simulatedNode) ask(question string) (lines []string) {
 		old, err := strconv.ParseUint(words[2], 10, 32)
 		must(n.t, err)
 		lines = []string{fmt.Sprint(int32(n.querySerial(words[1])-uint32(old)) >= 0)} // RFC 1982
+	case "tombstone":
+		id, err := state.ParseID(words[1])
+		must(n.t, err)
+		lines = []string{fmt.Sprint(n.node.State().IsTombstoned(id))}
 	case "api":
 		status, body := n.request(words[1], words[2], words[3], words[6])
 		lines = formatResponse(status, body, words[4], strings.Split(words[5], ","))
@@ -529,18 +552,35 @@ func (n *simulatedNode) newResolver() func(name string) ([]string, error) {
 	}
 }
 
-// checkLeakedKeysAreGone checks that the node serves none of the keys that v0.9.0 knew as leaked.
-func (n *simulatedNode) checkLeakedKeysAreGone(exchanges []exchange) {
+// detailsPath returns the path at which the API describes a tenant's domain.
+func (n *simulatedNode) detailsPath(tenant, name string) string {
 	n.t.Helper()
-	leakedKey := regexp.MustCompile(`leaked=true public_key="(.+)"`)
+	for d, err := range n.client.ListDomains(n.t.Context(), api.DomainFilter{Tenant: tenant}) {
+		must(n.t, err)
+		if d.Name == name {
+			return "/v1/domains/" + d.ID + "/details"
+		}
+	}
+	n.t.Fatalf("tenant %s has no domain %s", tenant, name)
+	return ""
+}
+
+// checkKeysAreGone checks that the node serves none of the public keys that pattern captures in the
+// answers to the questions that contain substr.
+func (n *simulatedNode) checkKeysAreGone(exchanges []exchange, substr, pattern string) {
+	n.t.Helper()
+	leakedKey := regexp.MustCompile(pattern)
 	var leaked []string
 	for _, e := range exchanges {
+		if !strings.Contains(e.question, substr) {
+			continue
+		}
 		for _, m := range leakedKey.FindAllStringSubmatch(strings.Join(e.answer, "\n"), -1) {
 			leaked = append(leaked, m[1])
 		}
 	}
 	if len(leaked) == 0 {
-		n.t.Error("answers.txt has no leaked key")
+		n.t.Errorf("no answer to a question with %q matches %s", substr, pattern)
 	}
 	for _, e := range exchanges {
 		name, ok := strings.CutPrefix(e.question, "dns ")
