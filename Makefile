@@ -166,7 +166,7 @@ test-long-samples: seed programs
 	which=$$($(GO) run .ci/long.go -uses testing -- $(LAB_TESTS)) && $(LONG) -tags lab $$which
 
 # PROCEDURE selects subtests of TestRunbookUnderSystemd.
-test-long-systemd: programs $(TOOLS)/debian-systemd $(TOOLS)/v0.10.0 $(TOOLS)/v0.10.0-lab
+test-long-systemd: programs $(TOOLS)/debian-systemd
 	$(LONG) ./internal/e2e -run '$(if $(PROCEDURE),RunbookUnderSystemd/$(PROCEDURE),UnderSystemd)' -systemd
 
 # The tests have no network, so the first command downloads what the Dockerfile's build needs.

@@ -63,19 +63,6 @@ $(TOOLS)/debian $(TOOLS)/debian-systemd:
 	sudo=; [ "$$(id -u)" = 0 ] || sudo=sudo; \
 	$$sudo rm -rf $@.new && $$sudo debootstrap --variant=minbase --include=curl,iproute2,nftables$(EXTRA) bookworm $@.new >$@.log && $$sudo mv $@.new $@
 
-# The packages of v0.10.0, from which tests upgrade. They are built from its unedited source in the
-# git history. The build tag lab adds a clock that tests can advance.
-$(TOOLS)/v0.10.0-lab: TAGS := ,lab
-$(TOOLS)/v0.10.0 $(TOOLS)/v0.10.0-lab:
-	@rm -rf $@.new && mkdir -p $@.new/programs/arm64
-	git archive -o $@.new/source.tar c7a30543a && tar -xf $@.new/source.tar -C $@.new
-	CGO_ENABLED=0 $(GO) -C $@.new build -buildvcs=false -tags timetzdata$(TAGS) -o programs/amd64/ \
-	  -ldflags "-s -w -X $$($(GO) -C $@.new list ./internal/node/buildinfo).release=v0.10.0" ./cmd/authd
-	echo 'no test runs this' >$@.new/programs/arm64/authd
-	$(GO) -C $@.new/deploy/release build -buildvcs=false -o $@.new/release .
-	cd $@.new && ./release -version v0.10.0 -time 1 -programs programs -out dist -only packages
-	mv $@.new/dist $@ && rm -rf $@.new
-
 # Debian 12 has only the first version of Docker Compose, which is no longer maintained.
 $(TOOLS)/compose-5.5.1:
 	@command -v micromamba >/dev/null || { echo "Install micromamba, or copy Docker Compose to $@" >&2; exit 1; }

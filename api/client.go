@@ -648,8 +648,7 @@ const (
 const NeverConfirm = 1<<31 - 1
 
 // AlwaysConfirm is the value of [ConfirmThresholdHeader] for a dry run: the server describes the
-// change, and never makes it. Operations that take no [IfUnchanged] refuse this value, as do nodes
-// of v0.10.0.
+// change, and never makes it. Operations that take no [IfUnchanged] refuse this value.
 const AlwaysConfirm = -1
 
 // ReachedConfirmThreshold reports whether the change was rejected because of

@@ -274,7 +274,7 @@ func (i *invitations) admitNode(ctx context.Context, req joinRPCRequest, from st
 	if version := st.StorageVersion(); req.StorageVersion < version.Number {
 		return JoinResult{}, fmt.Errorf("the cluster uses storage version %d, "+
 			"but the new node supports only versions up to %d; install authd %s or later on it",
-			version.Number, req.StorageVersion, version.Release)
+			version.Number, req.StorageVersion, cmp.Or(version.Release, n.config.Release))
 	}
 	if err := n.Members.checkNew(m); err != nil {
 		return JoinResult{}, err

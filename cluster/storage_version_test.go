@@ -12,6 +12,7 @@ import (
 )
 
 func TestStorageVersionBlockedReason(t *testing.T) {
+	cur, next := state.MinStorageVersion.Number, state.MinStorageVersion.Number+1
 	now := time.Date(2026, 3, 1, 0, 0, 0, 0, time.UTC)
 	st := state.Empty()
 	joining, _, _ := st.Apply(1,
@@ -24,11 +25,11 @@ func TestStorageVersionBlockedReason(t *testing.T) {
 		supported  [3]uint16
 		wantReason string
 	}{
-		{"all upgraded", st, [3]uint16{3, 3, 3}, ""},
-		{"one outdated", st, [3]uint16{3, 2, 3}, "an older release is running on node-2"},
-		{"one unresponsive", st, [3]uint16{3, 3, 0}, "storage version of node-3"},
-		{"join pending", joining, [3]uint16{3, 3, 3}, "a new node"},
-		{"pinned", pinned, [3]uint16{3, 3, 3}, "it is pinned"},
+		{"all upgraded", st, [3]uint16{next, next, next}, ""},
+		{"one outdated", st, [3]uint16{next, cur, next}, "an older release is running on node-2"},
+		{"one unresponsive", st, [3]uint16{next, next, 0}, "storage version of node-3"},
+		{"join pending", joining, [3]uint16{next, next, next}, "a new node"},
+		{"pinned", pinned, [3]uint16{next, next, next}, "it is pinned"},
 	} {
 		s := StorageVersionStatus{
 			StorageVersion: tc.state.StorageVersion(),
@@ -38,9 +39,9 @@ func TestStorageVersionBlockedReason(t *testing.T) {
 			s.Nodes = append(s.Nodes,
 				NodeStorageVersion{ID: []string{"node-1", "node-2", "node-3"}[i], MaxSupported: supported})
 		}
-		s.evaluate(3, tc.state)
-		if tc.wantReason == "" && (s.BlockedReason != "" || s.HighestCommon.Number != 3) {
-			t.Errorf("%s: status = %+v, want version 3 and nothing that blocks it", tc.name, s)
+		s.evaluate(next, tc.state)
+		if tc.wantReason == "" && (s.BlockedReason != "" || s.HighestCommon.Number != next) {
+			t.Errorf("%s: status = %+v, want the next version and nothing that blocks it", tc.name, s)
 		}
 		if !strings.Contains(s.BlockedReason, tc.wantReason) {
 			t.Errorf("%s: BlockedReason = %q, want %q", tc.name, s.BlockedReason, tc.wantReason)
@@ -49,6 +50,7 @@ func TestStorageVersionBlockedReason(t *testing.T) {
 }
 
 func TestStorageVersionRaisedAfterDelay(t *testing.T) {
+	cur, next := state.MinStorageVersion.Number, state.MinStorageVersion.Number+1
 	now := time.Date(2026, 3, 1, 0, 0, 0, 0, time.UTC)
 	newStatus := func(supported ...uint16) StorageVersionStatus {
 		s := StorageVersionStatus{StorageVersion: state.MinStorageVersion}
@@ -63,21 +65,21 @@ func TestStorageVersionRaisedAfterDelay(t *testing.T) {
 		supported []uint16
 		due       bool
 	}{
-		{0, []uint16{3, 2}, false},
-		{time.Hour, []uint16{3, 3}, false},
-		{24 * time.Hour, []uint16{3, 0}, false}, // down, but its last response counts
-		{25 * time.Hour, []uint16{3, 0}, true},
-		{26 * time.Hour, []uint16{3, 2}, false}, // downgraded
-		{27 * time.Hour, []uint16{3, 3}, false},
-		{51 * time.Hour, []uint16{3, 3}, true},
+		{0, []uint16{next, cur}, false},
+		{time.Hour, []uint16{next, next}, false},
+		{24 * time.Hour, []uint16{next, 0}, false}, // down, but its last response counts
+		{25 * time.Hour, []uint16{next, 0}, true},
+		{26 * time.Hour, []uint16{next, cur}, false}, // downgraded
+		{27 * time.Hour, []uint16{next, next}, false},
+		{51 * time.Hour, []uint16{next, next}, true},
 	} {
-		_, due := tracker.recordStatus(3, newStatus(tc.supported...),
+		_, due := tracker.recordStatus(next, newStatus(tc.supported...),
 			state.Empty(), now.Add(tc.after), storageVersionRaiseDelay)
 		if due != tc.due {
 			t.Errorf("after %s with supported versions %v: due = %t, want %t", tc.after, tc.supported, due, tc.due)
 		}
 	}
-	if _, due := new(storageVersionTracker).recordStatus(2, newStatus(2, 2), state.Empty(), now, 0); due {
+	if _, due := new(storageVersionTracker).recordStatus(cur, newStatus(cur, cur), state.Empty(), now, 0); due {
 		t.Error("due = true without a higher storage version, want false")
 	}
 }
@@ -103,13 +105,13 @@ func TestJoinByOutdatedReleaseDoesNotConsumeToken(t *testing.T) {
 }
 
 func TestCompareStorageVersions(t *testing.T) {
-	old := peer.Hello{StorageVersion: 2, MaxStorageVersion: state.MaxStorageVersion}
+	old := peer.Hello{StorageVersion: state.MaxStorageVersion, MaxStorageVersion: state.MaxStorageVersion}
 	raised := peer.Hello{
 		StorageVersion:    state.MaxStorageVersion + 1,
 		MaxStorageVersion: state.MaxStorageVersion + 1,
 		Release:           "v1.1.0",
 	}
-	upgraded := peer.Hello{StorageVersion: 2, MaxStorageVersion: state.MaxStorageVersion + 1}
+	upgraded := peer.Hello{StorageVersion: state.MaxStorageVersion, MaxStorageVersion: state.MaxStorageVersion + 1}
 	err := compareStorageVersions("node-2", old, raised)
 	if !errors.Is(err, state.ErrIncompatibleRelease) || !strings.Contains(err.Error(), "install authd v1.1.0") {
 		t.Errorf("compareStorageVersions on the outdated node = %v, want ErrIncompatibleRelease with the release to install", err)

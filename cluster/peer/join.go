@@ -5,9 +5,7 @@ import (
 	"context"
 	"crypto/tls"
 	"crypto/x509"
-	"fmt"
 	"net"
-	"strings"
 	"time"
 
 	"github.com/fxamacker/cbor/v2"
@@ -48,9 +46,6 @@ func Join(
 		VerifyConnection:   func(s tls.ConnectionState) error { return verify(s.PeerCertificates) },
 	})
 	if err := c.HandshakeContext(ctx); err != nil {
-		if strings.HasSuffix(err.Error(), "no application protocol") { // crypto/tls exports no such error
-			return fmt.Errorf("%w: if that node runs v0.9.0, restore its backup into a new cluster instead", err)
-		}
 		return err
 	}
 	if err := writeFrame(c, bufio.NewWriter(c), req); err != nil {

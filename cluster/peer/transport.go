@@ -16,9 +16,9 @@ import (
 
 // The protocols between nodes, negotiated with ALPN (RFC 7301).
 //
-// Version 1 is that of v0.9.0. A cluster that is restored from its backup has the same CA, and may
-// have the same addresses. The old nodes must not receive a Hello from it, because its storage
-// version would make them stop serving DNS.
+// A cluster that is restored from a backup has the same CA as the old one, and may have the same
+// addresses. A new version of the protocols keeps the two apart: the old nodes then receive no Hello,
+// whose storage version would make them stop serving DNS.
 const (
 	protocolRaft = "authd-raft/2"
 	protocolCall = "authd-node/2"

@@ -258,9 +258,9 @@ func TestRejectsBadTLSParameters(t *testing.T) {
 	}
 }
 
-// A cluster that is restored from a backup of v0.9.0 has the CA of the old nodes, so only the
+// A cluster that is restored from a backup has the CA of the old nodes, so only the
 // protocol keeps them apart.
-func TestNoHandshakeWithFirstRelease(t *testing.T) {
+func TestNoHandshakeWithOtherProtocolVersion(t *testing.T) {
 	ca := newTestCA(t)
 	tr := startTransport(t, ca.tlsConfig("node-1"), "node-2")
 	old := ca.tlsConfig("node-2")
@@ -291,8 +291,8 @@ func TestNoHandshakeWithFirstRelease(t *testing.T) {
 		}
 	}
 	err = Join(ctx, nil, address, func([]*x509.Certificate) error { return nil }, nil, nil)
-	if !strings.Contains(fmt.Sprint(err), "restore its backup") {
-		t.Errorf("Join() = %v, want an error that names the remedy", err)
+	if !strings.Contains(fmt.Sprint(err), want) {
+		t.Errorf("Join() = %v, want %q", err, want)
 	}
 }
 

@@ -122,9 +122,9 @@ type Domain struct {
 	due           [NumQueues]keys.Time // 0 for the queues that the domain is not in
 
 	// isUnused is set while the domain is a claim that was not imported, and none of its records was
-	// ever found. v0.9.0 did not store that, so its domains count as used.
+	// ever found.
 	isUnused bool
-	hosts    [len(hostSubjects)]hostState `since:"3"`
+	hosts    [len(hostSubjects)]hostState
 }
 
 // clone returns a copy of d whose fields, rings and requests may be modified. Its other slices must

@@ -18,19 +18,13 @@ func (f *fixture) newSilentCheck(id ID, keyResolves bool) RecordDNSCheck {
 	return NewDNSCheck(f.domain(id), c)
 }
 
-func newFixtureThatAsksResolvers(t *testing.T) *fixture {
-	f := newFixtureRequiringVerification(t)
-	f.mustApply(SetStorageVersion{StorageVersion{Number: 3}})
-	return f
-}
-
 // Two clusters have the same random history, but only one hears from resolvers. Its domain must have
 // the same rights as the other's, and its mail must neither start nor stop because of such a check.
 func TestResolvedKeyOnlyKeepsMailFlowing(t *testing.T) {
 	id := testID(1)
 	rapid.Check(t, func(rt *rapid.T) {
 		mode := rapid.SampledFrom([]zone.Mode{zone.ModeCNAME, zone.ModeDelegated}).Draw(rt, "mode")
-		f, twin := newFixtureThatAsksResolvers(t), newFixtureThatAsksResolvers(t)
+		f, twin := newFixtureRequiringVerification(t), newFixtureRequiringVerification(t)
 		both := func(do func(*fixture)) {
 			do(f)
 			do(twin)
@@ -98,7 +92,7 @@ func TestResolvedKeyOutranksNoSeenDomain(t *testing.T) {
 	for _, tenant := range []string{"acme", "zeta"} {
 		for _, rivalIs := range []string{"seen", "blocked", "gone"} {
 			for _, wait := range []int64{hour, 2 * day} {
-				f := newFixtureThatAsksResolvers(t)
+				f := newFixtureRequiringVerification(t)
 				f.mustApply(newAddDomain(blocked, "customer.test", zone.ModeCNAME, "acme"))
 				f.verifyDomain(blocked)
 				add := newAddDomain(rival, "send.customer.test", zone.ModeDelegated, tenant)
@@ -132,7 +126,7 @@ func TestResolvedKeyOutranksNoSeenDomain(t *testing.T) {
 }
 
 func TestResolvedKeyDoesNotBlockSubzones(t *testing.T) {
-	f := newFixtureThatAsksResolvers(t)
+	f := newFixtureRequiringVerification(t)
 	old := f.addDelegatedDomain(1, "send.customer.test", "acme")
 	below := f.addDelegatedDomain(2, "x.send.customer.test", "zeta")
 	f.verifyDomain(old)

@@ -104,7 +104,7 @@ func (st State) dueTimes(d *Domain, now keys.Time) (due [NumQueues]keys.Time, fr
 	}
 	enqueue(QueueRoutine, st.keyDeadline(d.DeleteAt))
 	enqueue(QueueRoutine, st.keyDeadline(d.Problems().Deadline()))
-	if d.State == DomainVerified && st.endsProofDuringSuspension() {
+	if d.State == DomainVerified {
 		enqueue(QueueRoutine, st.keyDeadline(d.health.ProofDeadline()))
 	}
 	marks, timing := st.watermarks.caughtUp(now), st.KeyTiming()

@@ -32,7 +32,7 @@ func (w *writer) setFromNames(c SetFromNames) Result {
 		if r := d.checkFromNames(c.Names); r != nil {
 			return rejected(r)
 		}
-		if r := d.AuthorizeFromNames(c.Names, w.actorRole()); r != nil && !w.isVersion2() {
+		if r := d.AuthorizeFromNames(c.Names, w.actorRole()); r != nil {
 			return rejected(r)
 		}
 		d.replaceFromNames(slices.Clone(c.Names))
@@ -105,8 +105,6 @@ func (st State) fromNameRefusal(d *Domain, from zone.Name) string {
 		return health.CodeNotCheckedYet
 	case !from.In(d.SigningScope()):
 		return health.CodeFromOutsideScope
-	case st.isOwnedByCloserDomain(d, from):
-		return health.CodeFromOfAnotherTenant
 	}
 	return ""
 }

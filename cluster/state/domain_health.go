@@ -120,7 +120,7 @@ func (st State) healthEnv(d *Domain, now int64) *health.Env {
 		Scope:           d.SigningScopeLabelCount,
 		LeakCachedUntil: d.LeakCachedUntil,
 	}
-	env.OffersNewRecords = d.VerifiedAt != 0 && !st.isVersion2()
+	env.OffersNewRecords = d.VerifiedAt != 0
 	if timing != keys.DefaultTiming() {
 		env.MaxTTL = int64(timing.Cache)
 	}
@@ -331,14 +331,9 @@ func (w *writer) assess(old, d *Domain) {
 	})
 	w.trackHosts(old, d)
 	c := healthChange{old, d}
-	if c.changesOwnership() || old.Problems().Differs(d.Problems()) || w.changesDeferral(old, d) {
+	if c.changesOwnership() || old.Problems().Differs(d.Problems()) || old.FailsDMARC() != d.FailsDMARC() {
 		w.healthChanges = append(w.healthChanges, c)
 	}
-}
-
-// changesDeferral reports whether signers need an event because d begins or ceases to fail DMARC.
-func (st State) changesDeferral(old, d *Domain) bool {
-	return !st.isVersion2() && old.FailsDMARC() != d.FailsDMARC()
 }
 
 func (c healthChange) changesOwnership() bool {
@@ -350,7 +345,6 @@ func (c healthChange) changesOwnership() bool {
 
 // finishHealth ends a command. It emits the events for each domain's net change.
 func (w *writer) finishHealth() {
-	w.reassessAfterOwnershipChanges()
 	last := map[ID]*Domain{}
 	for _, c := range w.healthChanges {
 		if c.next != nil {

@@ -192,12 +192,12 @@ func TestFromNames(t *testing.T) {
 	f.checkSending("acme", "x.send.bank.test", "send")
 	f.verifyDomain(id)
 
-	// At storage version 2, another tenant's closer domain takes a name for as long as it is verified.
+	// Another tenant's closer domain does not take a listed name away.
 	f.entryTemplate.Reason = "test"
 	for n, name := range []string{"bank.test", "x.send.bank.test"} {
 		other := f.addVerifiedDomain(uint64(2+n), name, "zeta", "bank.test")
-		f.checkHealth(id, "needs_operator from-of-another-tenant")
-		f.checkSending("acme", name, "defer from-of-another-tenant")
+		f.checkHealth(id, "ready")
+		f.checkSending("acme", name, "send")
 		f.checkSending("zeta", "send.bank.test", "defer from-not-listed")
 		f.mustApply(DeleteDomain{ID: other, Immediate: true})
 		f.checkHealth(id, "ready")
@@ -264,15 +264,15 @@ func TestServedStrictPolicyNeedsNewCheck(t *testing.T) {
 	}
 }
 
-// The remedy for a customer who has changed both tenant and mode is to delete the former domain.
-func TestDeletingFormerTenantsDomainFreesFromName(t *testing.T) {
+// A customer who has changed both tenant and mode can send, whether or not the former domain remains.
+func TestFormerTenantsDomainDoesNotHoldFromName(t *testing.T) {
 	f := newFixtureRequiringVerification(t)
 	former := f.addVerifiedDomain(1, "shop.test", "zeta", "shop.test")
 	f.mustApply(f.newDNSCheck(former, health.Bad))
 	id := f.addDelegatedDomain(2, "send.shop.test", "acme")
 	f.mustApply(newSetFromNames(id, "shop.test"))
 	f.verifyDomain(id)
-	f.checkHealth(id, "needs_operator from-of-another-tenant")
+	f.checkSending("acme", "shop.test", "send")
 	f.mustApply(DeleteDomain{ID: former})
 	f.checkSending("acme", "shop.test", "send")
 }
@@ -302,13 +302,13 @@ func TestOnlyRecordsThatThePoolUsesAreRequired(t *testing.T) {
 	}
 	f.mustApply(platform.PutPool{ID: "default", Spec: testPoolSpec()})
 	f.settle()
-	f.checkHealth(id, "waiting not-checked-yet")
+	f.checkHealth(id, "ready not-checked-yet") // a newly required record is only a tip
 	f.runFor(hour)
-	f.checkHealth(id, "needs_operator check-delayed")
+	f.checkHealth(id, "ready check-delayed")
 }
 
 // Whichever change requires a further record, and whether the sweep or a check comes first, a customer
-// who has changed nothing is not asked for a repair. v0.10.0 asked them, so version 2 still does.
+// who has changed nothing is not asked for a repair.
 func TestNewlyRequiredRecordIsATip(t *testing.T) {
 	const good, bad = health.Good, health.Bad
 	id := testID(1)
@@ -317,9 +317,8 @@ func TestNewlyRequiredRecordIsATip(t *testing.T) {
 	withLinks.TrackingAddresses = testPoolSpec().TrackingAddresses
 	withBounces := bare
 	withBounces.MX = testPoolSpec().MX
-	run := func(t *testing.T, change Command, version uint16, sweepsFirst bool) {
+	run := func(t *testing.T, change Command, sweepsFirst bool) {
 		f := newFixtureRequiringVerification(t)
-		f.mustApply(SetStorageVersion{StorageVersion{Number: version}})
 		f.mustApply(platform.PutPool{ID: "default", Spec: bare})
 		f.mustApply(platform.PutPool{ID: "other", Spec: testPoolSpec()})
 		f.mustApply(newAddDomain(id, "customer.test", zone.ModeCNAME, "acme"))
@@ -335,11 +334,11 @@ func TestNewlyRequiredRecordIsATip(t *testing.T) {
 		f.mustApply(change)
 		if sweepsFirst {
 			f.runFor(2 * hour)
-			expect("before a check", version > 2, false)
+			expect("before a check", true, false)
 		}
 		f.mustApply(f.newDNSCheck(id, good, good, good, bad))
 		f.settle()
-		expect("while the record is missing", version > 2, version == 2)
+		expect("while the record is missing", true, false)
 		if p := f.domain(id).Problems(); len(p) == 0 || p[0].Code != health.CodeRecordMissing {
 			t.Errorf("problems = %v, want the record to be offered", p)
 		}
@@ -354,10 +353,8 @@ func TestNewlyRequiredRecordIsATip(t *testing.T) {
 		"move":    PatchDomain{ID: id, Pool: new("other")},
 		"policy":  PatchDomain{ID: id, DMARC: new("v=DMARC1; p=none")},
 	} {
-		for _, version := range []uint16{2, 3} {
-			t.Run(fmt.Sprint(name, version, "/sweep"), func(t *testing.T) { run(t, change, version, true) })
-			t.Run(fmt.Sprint(name, version, "/check"), func(t *testing.T) { run(t, change, version, false) })
-		}
+		t.Run(name+"/sweep", func(t *testing.T) { run(t, change, true) })
+		t.Run(name+"/check", func(t *testing.T) { run(t, change, false) })
 	}
 }
 

@@ -23,7 +23,7 @@ type hostState struct {
 type hostUse uint8
 
 const (
-	hostUntracked hostUse = iota // the domain was always delegated, or is older than storage version 3
+	hostUntracked hostUse = iota // the domain was always delegated, or its past is unknown
 	hostUnused                   // it was never found, and not imported
 	hostUsed
 )
@@ -44,7 +44,7 @@ func (d *Domain) isHostUnused(i int) bool {
 // initHosts begins to track the hosts of the new domain d. An import brings those that it names and
 // those that the pool uses, because earlier mail may depend on them.
 func (w *writer) initHosts(d *Domain, c AddDomain) {
-	if w.isVersion2() || d.Mode != zone.ModeCNAME {
+	if d.Mode != zone.ModeCNAME {
 		return
 	}
 	isImport := c.Imported || len(c.ImportedKeys) > 0
@@ -60,7 +60,7 @@ func (w *writer) initHosts(d *Domain, c AddDomain) {
 
 // trackHosts remembers which hosts of d have been found. d is about to replace old, which may be nil.
 func (w *writer) trackHosts(old, d *Domain) {
-	if w.isVersion2() || d.Mode != zone.ModeCNAME {
+	if d.Mode != zone.ModeCNAME {
 		return
 	}
 	for i := range d.hosts {
@@ -80,7 +80,7 @@ func (w *writer) trackHosts(old, d *Domain) {
 // keepLiveHosts gives d, a domain of a backup, the hosts that its live version has chosen or found
 // since. Mail that was delivered in the meantime names them.
 func (w *reconciler) keepLiveHosts(d, live *Domain) {
-	if w.isVersion2() || d.Mode != zone.ModeCNAME || live.Mode != d.Mode || live.Name != d.Name {
+	if d.Mode != zone.ModeCNAME || live.Mode != d.Mode || live.Name != d.Name {
 		return
 	}
 	if live.hasRenamedHost() {
@@ -99,7 +99,7 @@ func (w *reconciler) keepLiveHosts(d, live *Domain) {
 // IsFixedHost reports whether s is a host of d that [ChooseHosts] cannot rename.
 func (st State) IsFixedHost(d *Domain, s health.Subject) bool {
 	i := slices.Index(hostSubjects[:], s)
-	return i >= 0 && (st.isVersion2() || !d.isHostUnused(i))
+	return i >= 0 && !d.isHostUnused(i)
 }
 
 // RequiresCNAME reports whether s is a host of d for which a copy of the pool's records does not
@@ -120,12 +120,7 @@ type ChooseHosts struct {
 
 func (ChooseHosts) Code() apply.Code { return 92 }
 
-func (ChooseHosts) MinStorageVersion() uint16 { return 3 }
-
 func (w *writer) chooseHosts(c ChooseHosts) Result {
-	if r := w.CheckCanChooseHosts(); r != nil {
-		return rejected(r)
-	}
 	e := w.editDomain(c.ID, func(old, d *Domain) Result {
 		switch name := apply.QuoteName(d.Name); {
 		case d.Mode != zone.ModeCNAME:

@@ -44,12 +44,6 @@ func TestCopiedHostCount(t *testing.T) {
 	}
 }
 
-func newFixtureForChoosingHosts(t *testing.T) *fixture {
-	f := newFixtureRequiringVerification(t)
-	f.mustApply(SetStorageVersion{StorageVersion{Number: 3}})
-	return f
-}
-
 func putPoolWithLinks(hasLinks bool) Command {
 	spec := testPoolSpec()
 	if !hasLinks {
@@ -58,8 +52,7 @@ func putPoolWithLinks(hasLinks bool) Command {
 	return platform.PutPool{ID: "default", Spec: spec}
 }
 
-// restoreAndSweep restores a backup that may have an older storage version. The invariants hold only
-// after the sweep, which converts the answers of its claims.
+// restoreAndSweep restores a backup, and ends the sweep that follows.
 func (f *fixture) restoreAndSweep(backup State) {
 	f.t.Helper()
 	restore, err := PrepareRestore(bytes.NewReader(mustSnapshot(f.t, backup)), f.st, f.now, true)
@@ -86,10 +79,6 @@ func TestHostsCanBeRenamedUntilFound(t *testing.T) {
 		add.Keys = nil
 		labels := [2]string{"rp", "go"}
 		add.CustomerNames = CustomerNames{Bounce: labels[0], Tracking: labels[1]}
-		isRaised := r.IntN(2) == 0
-		if isRaised {
-			f.mustApply(SetStorageVersion{StorageVersion{Number: 3}})
-		}
 		f.mustApply(add)
 		backup := f.st
 		var wasFound, wasRenamed [2]bool
@@ -99,14 +88,11 @@ func TestHostsCanBeRenamedUntilFound(t *testing.T) {
 			case 0, 1, 2:
 				key := []health.Result{good, bad}[r.IntN(2)]
 				hosts := [2]health.Result{bad, bad}
-				if i := r.IntN(4); i < 2 && isRaised {
+				if i := r.IntN(4); i < 2 {
 					hosts[i] = []health.Result{good, health.Partial}[r.IntN(2)]
 					wasFound[i] = wasFound[i] || len(f.st.RequiredRecords(d)) > 3+i
 				}
 				f.mustApply(f.newDNSCheck(id, key, key, key, hosts[0], hosts[1]))
-				if !isRaised && f.domain(id).State == DomainVerified {
-					wasFound = [2]bool{true, true}
-				}
 			case 3:
 				f.mustApply(putPoolWithLinks(r.IntN(2) == 0))
 				f.mustApply(Reschedule{})
@@ -124,18 +110,13 @@ func TestHostsCanBeRenamedUntilFound(t *testing.T) {
 			case 7:
 				backup = f.st
 			case 8:
-				if isRaised { // Version 2 cannot remember that the restore has undone a verification.
-					f.restoreAndSweep(backup)
-				}
-			case 9, 10:
-				f.mustApply(SetStorageVersion{StorageVersion{Number: 3}})
-				isRaised = true
+				f.restoreAndSweep(backup)
 			default:
 				i := n % 2
 				var chosen [2]string
 				chosen[i] = fmt.Sprint("host", step)
 				result := f.apply(ChooseHosts{id, chosen[0], chosen[1]})
-				want := isRaised && !wasFound[i]
+				want := !wasFound[i]
 				if result.Changed != want || f.st.IsFixedHost(d, hostSubjects[i]) == want {
 					t.Fatalf("AUTHD_SEED=%d, step %d: %s; want changed %t", seed, step, result.describe(), want)
 				}
@@ -173,7 +154,7 @@ func TestImportedHostsCannotBeRenamed(t *testing.T) {
 		"imported name":      {func(c *AddDomain) { c.Imported, c.CustomerNames.Tracking = true, "url" }, false, false},
 		"target without ID":  {func(c *AddDomain) { c.BoundTargets.Tracking = mustName("u.p-dns.test") }, false, false},
 	} {
-		f := newFixtureForChoosingHosts(t)
+		f := newFixtureRequiringVerification(t)
 		f.mustApply(putPoolWithLinks(c.hadLinks))
 		add := newAddDomain(testID(1), "customer.test", zone.ModeCNAME, "acme")
 		c.edit(&add)
@@ -188,7 +169,7 @@ func TestImportedHostsCannotBeRenamed(t *testing.T) {
 
 // A check that began earlier saw another name, or accepted a copy of the pool's records.
 func TestRenamingHostDiscardsRunningCheck(t *testing.T) {
-	f := newFixtureForChoosingHosts(t)
+	f := newFixtureRequiringVerification(t)
 	id := f.mustApply(newAddDomain(testID(1), "customer.test", zone.ModeCNAME, "acme")).ID
 	running := f.newDNSCheck(id)
 	for _, label := range []string{"go", f.domain(id).CustomerNames.Tracking} {
@@ -201,7 +182,7 @@ func TestRenamingHostDiscardsRunningCheck(t *testing.T) {
 func TestRenamingHostKeepsStatus(t *testing.T) {
 	const good, bad = health.Good, health.Bad
 	for hadLinks, want := range map[bool]health.Status{true: health.NeedsCustomer, false: health.Ready} {
-		f := newFixtureForChoosingHosts(t)
+		f := newFixtureRequiringVerification(t)
 		f.mustApply(putPoolWithLinks(hadLinks))
 		id := f.mustApply(newAddDomain(testID(1), "customer.test", zone.ModeCNAME, "acme")).ID
 		check := func() Command { return f.newDNSCheck(id, good, good, good, good, bad) }
@@ -229,7 +210,7 @@ func TestRenamingHostKeepsStatus(t *testing.T) {
 
 // A check that an edit has overtaken counts for exactly the names that it has seen.
 func TestRebasedCheckApprovesOnlyWhatItSaw(t *testing.T) {
-	f := newFixtureForChoosingHosts(t)
+	f := newFixtureRequiringVerification(t)
 	id := f.mustApply(newAddDomain(testID(1), "customer.test", zone.ModeCNAME, "acme")).ID
 	kept, dropped, added := mustName("a.customer.test"), mustName("b.customer.test"), mustName("c.customer.test")
 	f.mustApply(SetFromNames{id, []zone.Name{kept, dropped}})

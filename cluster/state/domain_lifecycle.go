@@ -170,7 +170,7 @@ func (d *Domain) expireAfter(at int64) {
 func (w *writer) tenantOwnsParentZone(d *Domain) bool {
 	parent := w.domainOwningEnclosingZone(d.Name.Parent())
 	return d.Mode == zone.ModeDelegated && parent != nil && parent.Tenant == d.Tenant &&
-		parent.State == DomainVerified && (parent.health.HasProof() || w.trustsUndelegatedZones())
+		parent.State == DomainVerified && parent.health.HasProof()
 }
 
 // checkIDUnused rejects an ID that is zero, is or was in use, or shares its prefix with another

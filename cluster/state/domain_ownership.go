@@ -218,8 +218,8 @@ func (w *writer) unverifyDomain(_, d *Domain) Result {
 // A claim is a domain whose records have never been found in the customer's DNS. Anyone can claim
 // any name from any number of accounts, so a claim never affects or blocks other tenants' domains.
 
-// IsClaim reports whether d has never been verified. v0.9.0 did not store wasVerified, so it also
-// accepts a key that has signed as evidence. A deleted domain keeps that key until it is purged.
+// IsClaim reports whether d has never been verified. A domain from a backup may lack wasVerified,
+// so a key that has signed is evidence too. A deleted domain keeps that key until it is purged.
 func (d *Domain) IsClaim() bool {
 	return d.VerifiedAt == 0 && d.State != DomainLost && !d.wasVerified &&
 		!slices.ContainsFunc(d.Rings, Ring.mayHaveMailInTransit)

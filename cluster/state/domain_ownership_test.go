@@ -167,46 +167,39 @@ func TestLosingZoneAlsoLosesSubzones(t *testing.T) {
 
 // The API's check is not enough, because a tenant can restore its zone between that and the command.
 func TestOnlyDelegatedZoneVerifiesSubzones(t *testing.T) {
-	for _, version := range []uint16{2, 3} {
-		for zoneIs, want := range map[string]DomainState{
-			"found":    DomainVerified,
-			"blocked":  DomainPending, // a resolver's answer verifies nothing
-			"silent":   DomainPending,
-			"missing":  DomainPending,
-			"restored": DomainPending,
-		} {
-			t.Run(fmt.Sprintf("%s at version %d", zoneIs, version), func(t *testing.T) {
-				f := newFixtureRequiringVerification(t)
-				if version == 2 {
-					want = DomainVerified // as in v0.10.0
-				} else {
-					f.mustApply(SetStorageVersion{StorageVersion{Number: version}})
+	for zoneIs, want := range map[string]DomainState{
+		"found":    DomainVerified,
+		"blocked":  DomainPending, // a resolver's answer verifies nothing
+		"silent":   DomainPending,
+		"missing":  DomainPending,
+		"restored": DomainPending,
+	} {
+		t.Run(zoneIs, func(t *testing.T) {
+			f := newFixtureRequiringVerification(t)
+			top := f.addDelegatedDomain(1, "send.customer.test", "acme")
+			f.verifyDomain(top)
+			f.addDelegatedDomain(4, "inner.send.customer.test", "acme")
+			switch zoneIs {
+			case "blocked", "silent":
+				f.mustApply(f.newSilentCheck(top, zoneIs == "blocked"))
+			case "missing":
+				f.mustApply(f.newDNSCheck(top, health.Bad))
+			case "restored":
+				f.mustApply(DeleteDomain{ID: top})
+			}
+			f.runFor(2 * day)
+			f.mustApply(RestoreDomain{top})
+			for _, name := range []string{"a.send.customer.test", "a.inner.send.customer.test"} {
+				r := f.st.CheckNesting("acme", mustName(name), zone.ModeDelegated)
+				if (r == nil) != (zoneIs == "found") {
+					t.Errorf("CheckNesting(%s) = %v, want a rejection unless the zone is found", name, r)
 				}
-				top := f.addDelegatedDomain(1, "send.customer.test", "acme")
-				f.verifyDomain(top)
-				f.addDelegatedDomain(4, "inner.send.customer.test", "acme")
-				switch zoneIs {
-				case "blocked", "silent":
-					f.mustApply(f.newSilentCheck(top, zoneIs == "blocked" && version > 2))
-				case "missing":
-					f.mustApply(f.newDNSCheck(top, health.Bad))
-				case "restored":
-					f.mustApply(DeleteDomain{ID: top})
-				}
-				f.runFor(2 * day)
-				f.mustApply(RestoreDomain{top})
-				for _, name := range []string{"a.send.customer.test", "a.inner.send.customer.test"} {
-					r := f.st.CheckNesting("acme", mustName(name), zone.ModeDelegated)
-					if (r == nil) != (zoneIs == "found") {
-						t.Errorf("CheckNesting(%s) = %v, want a rejection unless the zone is found", name, r)
-					}
-				}
-				f.mustHaveState(f.addDelegatedDomain(2, "a.send.customer.test", "acme"), want)
-				claim := f.mustApply(newAddDomain(testID(3), "b.send.customer.test", zone.ModeCNAME, "acme")).ID
-				f.mustApply(ChangeMode{claim, zone.ModeDelegated})
-				f.mustHaveState(claim, want)
-			})
-		}
+			}
+			f.mustHaveState(f.addDelegatedDomain(2, "a.send.customer.test", "acme"), want)
+			claim := f.mustApply(newAddDomain(testID(3), "b.send.customer.test", zone.ModeCNAME, "acme")).ID
+			f.mustApply(ChangeMode{claim, zone.ModeDelegated})
+			f.mustHaveState(claim, want)
+		})
 	}
 }
 

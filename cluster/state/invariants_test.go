@@ -132,7 +132,7 @@ func signingDomainByScan(st State, all []*Domain, from zone.Name,
 		case !s.AllowsTenant(d.Tenant), s.AnyTenant && !slices.Contains(owners, d.Tenant):
 		case tenant.Suspended:
 			reason = UnsignedSuspended
-		case (s.Allows(d) || hasLeft) && !(s.AnyTenant && d.yieldsToCloserDomain(from)):
+		case s.Allows(d) || hasLeft:
 			signers = append(signers, d)
 		}
 	}

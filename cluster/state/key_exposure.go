@@ -210,7 +210,7 @@ func (w *writer) updateExposure(old, d *Domain) {
 		d.exposedSince = 0
 	case d.exposedSince == 0:
 		d.exposedSince = w.KeyTime()
-	case e.isRevocable() && old != nil && !old.leakedKeys().isRevocable() && !w.isVersion2():
+	case e.isRevocable() && old != nil && !old.leakedKeys().isRevocable():
 		d.exposedSince = w.KeyTime() // authd is not late for the time that the customer took
 	}
 	w.leaksCachedUntil = max(w.leaksCachedUntil, d.LeakCachedUntil)

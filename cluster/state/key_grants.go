@@ -84,9 +84,9 @@ type FormerPool struct {
 	KeyTime keys.Time // Until by the key clock
 }
 
-// CompromisedTokenRotations returns the emergency that ends the grants of tokens, or none if their
-// roles cannot use keys. Only at storage version 2 can it take more than one.
-func (st State) CompromisedTokenRotations(tokens ...*accounts.AccessToken) []RotationSpec {
+// EmergencyForTokens returns the emergency that ends the grants of tokens, or nil if their
+// roles cannot use keys.
+func (st State) EmergencyForTokens(tokens ...*accounts.AccessToken) *RotationSpec {
 	var stolen []CompromisedToken
 	for _, t := range tokens {
 		if t.Role != accounts.RoleSigner && t.Role != accounts.RoleAdmin {
@@ -100,17 +100,10 @@ func (st State) CompromisedTokenRotations(tokens ...*accounts.AccessToken) []Rot
 		}
 		stolen = append(stolen, c)
 	}
-	switch {
-	case len(stolen) == 0:
+	if len(stolen) == 0 {
 		return nil
-	case st.isVersion2():
-		return emergenciesForSingleTokens(stolen)
 	}
-	return []RotationSpec{emergencyForTokens(stolen...)}
-}
-
-func emergencyForTokens(stolen ...CompromisedToken) RotationSpec {
-	spec := RotationSpec{Scope: RotationScope{All: true}, Leak: LeakSigned, Token: &stolen[0]}
+	spec := &RotationSpec{Scope: RotationScope{All: true}, Leak: LeakSigned, Token: &stolen[0]}
 	spec.OtherTokens = append(spec.OtherTokens, stolen[1:]...)
 	return spec
 }

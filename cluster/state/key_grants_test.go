@@ -145,7 +145,7 @@ func TestStolenTokenRotationEndsGrantsPerRole(t *testing.T) {
 		if !ok {
 			t.Fatalf("RevokedToken(%q) found nothing", id)
 		}
-		spec := f.st.CompromisedTokenRotations(token)[0]
+		spec := *f.st.EmergencyForTokens(token)
 		f.startRotation(spec)
 		f.runFor(3 * hour)
 		f.checkInvariants()
@@ -333,7 +333,7 @@ func TestTokenCompromiseCoversPoolMoveUndoneByRestore(t *testing.T) {
 		t.Fatal(err)
 	}
 	f.st, _ = restore.Finish(f.st)
-	spec := f.st.CompromisedTokenRotations(token)[0]
+	spec := *f.st.EmergencyForTokens(token)
 	f.startRotation(spec)
 	f.runFor(4 * hour)
 	if f.servesText(testID(1), stolen) {

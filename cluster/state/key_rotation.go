@@ -42,7 +42,7 @@ type RotationSpec struct {
 	// Token limits LeakSigned to the keys that a stolen token could use.
 	Token *CompromisedToken `cbor:"5,keyasint,omitempty"`
 	// OtherTokens adds the keys of the tokens that were stolen together with Token.
-	OtherTokens []CompromisedToken `cbor:"6,keyasint,omitzero" since:"3"`
+	OtherTokens []CompromisedToken `cbor:"6,keyasint,omitzero"`
 }
 
 // anyToken reports whether f is true for one of the stolen tokens, or s is not limited to any.

@@ -262,7 +262,7 @@ func TestTenantTokenLeaksNoSharedKey(t *testing.T) {
 	f.mustApply(TransferDomain{ID: testID(1), Tenant: "buyer"})
 	id := f.addToken("t", accounts.AccessToken{Role: accounts.RoleSigner, Tenant: "buyer"})
 	token, _ := f.st.Accounts().Token(id)
-	spec := f.st.CompromisedTokenRotations(token)[0]
+	spec := *f.st.EmergencyForTokens(token)
 	f.startRotation(spec)
 	f.mustApply(AdvanceRotations{})
 	if f.domain(testID(2)).leakedKeys().Exposed() {
@@ -340,7 +340,7 @@ func TestStolenTokenLeaksKeysFromAfterItsRevocation(t *testing.T) {
 	f.runFor(day)
 	f.wantSwitched(1)
 	token, _ := f.st.Accounts().RevokedToken(id)
-	spec := f.st.CompromisedTokenRotations(token)[0]
+	spec := *f.st.EmergencyForTokens(token)
 	f.startRotation(spec)
 	f.mustApply(AdvanceRotations{})
 	if !f.signingKey(testID(1)).Leaked {

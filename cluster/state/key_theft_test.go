@@ -13,50 +13,30 @@ import (
 	"authd/zone"
 )
 
-// At either storage version, each domain that a stolen token reached switches once, and no other does.
+// Each domain that a stolen token reached switches once, and no other does.
 func TestTheftOfSeveralTokens(t *testing.T) {
-	for _, tt := range []struct {
-		limits        []string // the tenant of each token
-		numAtVersion2 int
-	}{
-		{[]string{"", ""}, 1},
-		{[]string{"a", "a"}, 1},
-		{[]string{"a", "b", ""}, 1},
-		{[]string{"a", "b", "a"}, 2},
-	} {
-		for version, want := range map[uint16]int{2: tt.numAtVersion2, 3: 1} {
-			f := newFixture(t)
-			f.mustApply(SetStorageVersion{StorageVersion{Number: version}})
-			domains := map[string]ID{"a": testID(1), "b": testID(2), "c": testID(3)}
-			for tenant, id := range domains {
-				f.mustApply(accounts.AddTenant{ID: tenant})
-				f.mustApply(newAddDomain(id, tenant+".test", zone.ModeCNAME, tenant))
+	// Each list has the tenants to which the tokens are limited.
+	for _, limits := range [][]string{{"", ""}, {"a", "a"}, {"a", "b", ""}, {"a", "b", "a"}} {
+		f := newFixture(t)
+		domains := map[string]ID{"a": testID(1), "b": testID(2), "c": testID(3)}
+		for tenant, id := range domains {
+			f.mustApply(accounts.AddTenant{ID: tenant})
+			f.mustApply(newAddDomain(id, tenant+".test", zone.ModeCNAME, tenant))
+		}
+		f.runFor(day)
+		var tokens []*accounts.AccessToken
+		for _, tenant := range limits {
+			tokens = append(tokens, &accounts.AccessToken{Role: accounts.RoleSigner, Tenant: tenant})
+		}
+		f.startRotation(*f.st.EmergencyForTokens(tokens...))
+		f.runFor(day)
+		for tenant, id := range domains {
+			want := 0
+			if slices.Contains(limits, tenant) || slices.Contains(limits, "") {
+				want = 1
 			}
-			f.runFor(day)
-			var tokens []*accounts.AccessToken
-			for _, tenant := range tt.limits {
-				tokens = append(tokens, &accounts.AccessToken{Role: accounts.RoleSigner, Tenant: tenant})
-			}
-			specs := f.st.CompromisedTokenRotations(tokens...)
-			if len(specs) != want {
-				t.Errorf("version %d, tokens for %q: %d emergencies, want %d", version, tt.limits, len(specs), want)
-			}
-			for _, spec := range specs {
-				if got := RequiredStorageVersion([]Entry{{Command: StartRotation{RotationSpec: spec}}}); got != version {
-					t.Errorf("%+v needs storage version %d, want %d", spec, got, version)
-				}
-				f.startRotation(spec)
-			}
-			f.runFor(day)
-			for tenant, id := range domains {
-				want := 0
-				if slices.Contains(tt.limits, tenant) || slices.Contains(tt.limits, "") {
-					want = 1
-				}
-				if got := f.domain(id).Rings[0].Active(); got != want {
-					t.Errorf("version %d, tokens for %q: slot %d of %s signs, want %d",
-						version, tt.limits, got, tenant, want)
-				}
+			if got := f.domain(id).Rings[0].Active(); got != want {
+				t.Errorf("tokens for %q: slot %d of %s signs, want %d", limits, got, tenant, want)
 			}
 		}
 	}
@@ -67,10 +47,7 @@ func TestTheftOfSeveralTokens(t *testing.T) {
 func TestReportedTheftEndsEveryFetchedKey(t *testing.T) {
 	first, numKeys := testseed.Get(t, 0), 0
 	for seed := first; seed < first+testseed.Size[uint64](90, 600); seed++ {
-		numKeys += runThefts(t, seed, MaxStorageVersion)
-		if seed%4 == 0 {
-			numKeys += runThefts(t, seed, MinStorageVersion.Number)
-		}
+		numKeys += runThefts(t, seed)
 	}
 	if numKeys == 0 {
 		t.Error("no key was stolen, so the histories show nothing")
@@ -78,12 +55,11 @@ func TestReportedTheftEndsEveryFetchedKey(t *testing.T) {
 }
 
 // runThefts runs one history, and returns the number of stolen keys that it has checked.
-func runThefts(t *testing.T, seed uint64, version uint16) (numKeys int) {
+func runThefts(t *testing.T, seed uint64) (numKeys int) {
 	r := rand.New(rand.NewPCG(seed, 0))
 	pools, tenants := []string{"default", "bulk", "third"}, []string{"acme", "zeta", "platform"}
 	f := newFixture(t)
 	f.entryTemplate.Reason = "test"
-	f.mustApply(SetStorageVersion{StorageVersion{Number: version}})
 	f.mustApply(accounts.AddTenant{ID: "platform"})
 	spec := testPoolSpec()
 	spec.Open = true
@@ -125,9 +101,7 @@ func runThefts(t *testing.T, seed uint64, version uint16) (numKeys int) {
 			}
 		}
 		if step == reportAt { // The following steps may overtake the emergency's cursor.
-			for _, emergency := range f.st.CompromisedTokenRotations(stolen...) {
-				f.startRotation(emergency)
-			}
+			f.startRotation(*f.st.EmergencyForTokens(stolen...))
 			for _, token := range stolen {
 				do(fmt.Sprint("report ", token.Tenant, token.Pools), accounts.RevokeAccessToken{ID: token.ID})
 			}
@@ -166,18 +140,16 @@ func runThefts(t *testing.T, seed uint64, version uint16) (numKeys int) {
 			history = append(history, "back up")
 			backup = f.st
 		default:
-			if version > 2 { // The restore of v0.10.0 forgets who had some keys.
-				history = append(history, "restore the backup")
-				f.restoreAndSweep(backup)
-			}
+			history = append(history, "restore the backup")
+			f.restoreAndSweep(backup)
 		}
 	}
 	f.runFor(3 * hour)
 	for d := range f.st.Domains(ID{}) {
 		for key := range fetched {
 			if f.servesText(d.ID, key+`"`) {
-				t.Errorf("AUTHD_SEED=%d, version %d: %s serves a stolen key after: %s",
-					seed, version, d.Name, strings.Join(history, "; "))
+				t.Errorf("AUTHD_SEED=%d: %s serves a stolen key after: %s",
+					seed, d.Name, strings.Join(history, "; "))
 			}
 		}
 	}

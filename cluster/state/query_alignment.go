@@ -275,7 +275,7 @@ func (st State) orgDomainHasOtherTenant(n zone.Name, tenant string) bool {
 	for n := range n.Suffixes() {
 		// Each tenant's keys are one range, so any other tenant's are before or after it.
 		prefix := n.SortKey() + exactNameSep
-		index := &st.indexes[st.indexOfSPFRecords(prefix)].Table
+		index := &st.indexes[indexByOrgDomain].Table
 		first := firstKey(index, prefix, prefix)
 		isFirstOther := first != "" && !strings.HasPrefix(first, prefix+ownKey)
 		if isFirstOther || firstKey(index, prefix+ownKey+keySuffixAfterAllIDs, prefix) != "" {

@@ -62,7 +62,7 @@ func TestCheckAlignment(t *testing.T) {
 	check("zeta", "news.bank.test", "", AlignmentForeignFrom)
 	check("acme", "unknown.test", "", AlignmentUnknownFrom)
 
-	// A bounce record alone makes SPF pass, so it protects a domain that is still pending.
+	// A bounce record alone proves nothing, so it protects no domain that is still pending.
 	claimWithBounce := func(id ID, domain, tenant string) {
 		f.mustApply(newAddDomain(id, domain, zone.ModeCNAME, tenant))
 		f.mustApply(f.newDNSCheck(id, health.Bad, health.Bad, health.Bad, health.Good, health.Bad))
@@ -70,7 +70,7 @@ func TestCheckAlignment(t *testing.T) {
 	claimWithBounce(testID(5), "half.test", "acme")
 	claimWithBounce(testID(7), "send.bank.test", "zeta")
 	check("acme", "bank.test", "bounce.send.bank.test", AlignmentOwnFrom)
-	check("zeta", "half.test", "", AlignmentForeignFrom)
+	check("zeta", "half.test", "", AlignmentUnknownFrom)
 	check("acme", "half.test", "", AlignmentAwaitedFrom)
 
 	// A former tenant's removed domain does not lift that protection: its mail waits for a signature.
@@ -95,9 +95,7 @@ func TestCheckAlignment(t *testing.T) {
 	check("zeta", "bank.test", "", AlignmentForeignFrom)
 	f.entryTemplate.Reason = "test"
 	f.mustApply(DeleteDomain{ID: bank, Immediate: true})
-	check("zeta", "other.bank.test", "", AlignmentForeignFrom) // its bounce-only claim remains
-	f.raiseStorageVersion()
-	check("zeta", "other.bank.test", "", AlignmentUnknownFrom)
+	check("zeta", "other.bank.test", "", AlignmentUnknownFrom) // although its bounce-only claim remains
 }
 
 // A customer who changes tenants withdraws the former tenant's right to send.
@@ -125,7 +123,6 @@ func TestCheckAlignmentDefersStoppedNames(t *testing.T) {
 	for _, neighbor := range []string{"corp.test", "hr.corp.test"} {
 		for _, stop := range []DomainState{DomainLost, DomainDeleting} {
 			f := newFixtureRequiringVerification(t)
-			f.raiseStorageVersion()
 			from := mustName("news.corp.test")
 			id := f.addVerifiedDomain(1, "send.news.corp.test", "acme", "corp.test", from.Host())
 			other := f.domain(f.addVerifiedDomain(2, neighbor, "zeta", "corp.test"))
@@ -171,11 +168,7 @@ func alignmentByScan(st State, all []*Domain, tenant string, mail DMARCIdentifie
 	org := func(d *Domain) zone.Name { return cmp.Or(d.RegisteredDomain, d.Name) }
 	spfAround := func(n zone.Name) (exists, isForeign bool) {
 		for _, d := range all {
-			_, hasBounce := d.WorkingHostFor(PurposeBounce)
-			isBeside := func(o *Domain) bool { return (!o.IsClaim() || o.Imported) && org(o) == org(d) }
-			protects := isBeside(d) ||
-				st.isVersion2() && d.Mode == zone.ModeCNAME && hasBounce && !slices.ContainsFunc(all, isBeside)
-			if protects && n.In(org(d)) {
+			if (!d.IsClaim() || d.Imported) && n.In(org(d)) {
 				exists = true
 				isForeign = isForeign || d.Tenant != tenant
 			}
@@ -193,16 +186,6 @@ func alignmentByScan(st State, all []*Domain, tenant string, mail DMARCIdentifie
 	}
 
 	owners := listing(mail.From)
-	if st.isVersion2() {
-		closest := ownersByScan(all, func(d *Domain) bool { return d.Name == mail.From })
-		if closest == nil {
-			closest = ownersByScan(all, func(d *Domain) bool { return d.Name.In(mail.From) && d.SignsFor(mail.From) })
-		}
-		if closest == nil {
-			closest = enclosing(mail.From)
-		}
-		owners = slices.DeleteFunc(owners, func(o string) bool { return !slices.Contains(closest, o) })
-	}
 	signer, reason := signingDomainByScan(st, all, mail.From, TenantDomainFilter(tenant))
 	if signer != nil && !signer.lists(mail.From) {
 		owners = []string{tenant}

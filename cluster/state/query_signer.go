@@ -237,7 +237,7 @@ func (st State) ChooseListed(from zone.Name, s DomainFilter) (c Choice) {
 		case d.State != DomainVerified, s.AnyTenant && !slices.Contains(c.Owners, d.Tenant):
 		case st.isDomainTenantSuspended(d):
 			isSuspended = true // in any pool, because the tenant may send through any mail server
-		case !s.allowsAnyPoolOf(d), s.AnyTenant && d.yieldsToCloserDomain(from):
+		case !s.allowsAnyPoolOf(d):
 		case !s.AllowsPool(d.Pool), d.FailsDMARC():
 			if c.Awaited == nil || d.isBetterSigner(c.Awaited, from) {
 				c.Awaited = d
@@ -263,7 +263,6 @@ func (st State) ChooseListed(from zone.Name, s DomainFilter) (c Choice) {
 // Only the platform's own domains sign for unlisted names below them.
 func (st State) ChooseDomain(from zone.Name, s DomainFilter) Choice {
 	c := st.ChooseListed(from, s)
-	c.Owners = st.keepClosestOwners(c.Owners, from)
 	if c.Intended != nil {
 		return c
 	}

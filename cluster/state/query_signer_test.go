@@ -31,15 +31,6 @@ func (f *fixture) addVerifiedDomain(n uint64, domain, tenant, scope string, from
 	return id
 }
 
-// raiseStorageVersion raises the storage version to the newest.
-func (f *fixture) raiseStorageVersion() {
-	f.t.Helper()
-	f.mustApply(SetStorageVersion{StorageVersion{Number: MaxStorageVersion}})
-	for f.st.IsRescheduling() {
-		f.mustApply(Reschedule{})
-	}
-}
-
 // checkSigningDomain checks which domain signs a message with the given From domain. A zero want
 // means that none does.
 func (f *fixture) checkSigningDomain(from string, s DomainFilter, want ID) {
@@ -148,9 +139,9 @@ func TestUnsignedAwaitingRecordsOnlyIfRecordsWouldHelp(t *testing.T) {
 }
 
 // Mail that was queued while a domain was verified must not leave unsigned. The fact outlasts each
-// step that resets VerifiedAt, with or without a key, and is derived if v0.9.0 stored the domain.
+// step that resets VerifiedAt, with or without a key, and is derived if a backup lacks it.
 func TestFormerlyVerifiedDomainDefersMailUntilPurged(t *testing.T) {
-	for _, kind := range []string{"without a key", "with a key", "from v0.9.0"} {
+	for _, kind := range []string{"without a key", "with a key", "without wasVerified"} {
 		t.Run(kind, func(t *testing.T) {
 			f := newFixtureRequiringVerification(t)
 			id := testID(1)
@@ -166,7 +157,7 @@ func TestFormerlyVerifiedDomainDefersMailUntilPurged(t *testing.T) {
 			takenOver.Check.PointsToOtherTenant = true
 			for _, c := range []Command{takenOver, DeleteDomain{ID: id}, RestoreDomain{ID: id}, DeleteDomain{ID: id}} {
 				f.mustApply(c)
-				if kind == "from v0.9.0" {
+				if kind == "without wasVerified" {
 					w, d := f.st.fork(), f.domain(id)
 					d.wasVerified = false
 					w.domains.set(encodeDomain(d))
@@ -215,7 +206,6 @@ func TestManyClaimsDoNotCausePermanentFailure(t *testing.T) {
 // (VU#244112).
 func TestSigningRestrictedToSendersTenantAndPools(t *testing.T) {
 	f := newFixtureRequiringVerification(t)
-	f.raiseStorageVersion()
 	f.mustApply(platform.PutPool{ID: "bulk", Spec: testPoolSpec()})
 	acme := f.addVerifiedDomain(1, "customer.test", "acme", "customer.test")
 	f.checkSigningDomain("customer.test", TenantDomainFilter("zeta"), ID{})
@@ -235,11 +225,10 @@ func TestSigningRestrictedToSendersTenantAndPools(t *testing.T) {
 }
 
 // If a request does not name the sending tenant, the message may come from a suspended tenant.
-// Another tenant's domain must not sign it, unless it shares the name, which at storage version 2 a
-// parent cannot.
+// Another tenant's domain must not sign it, unless it shares the name.
 func TestSuspendedTenantsMailNotSignedByParent(t *testing.T) {
 	f := newFixtureRequiringVerification(t)
-	parent := f.addVerifiedDomain(1, "parent.test", "zeta", "parent.test", "z.parent.test", "team.parent.test")
+	parent := f.addVerifiedDomain(1, "parent.test", "zeta", "parent.test", "z.parent.test")
 	team := f.addVerifiedDomain(2, "team.parent.test", "acme", "parent.test", "y.team.parent.test")
 	below := f.addVerifiedDomain(3, "x.team.parent.test", "zeta", "x.team.parent.test")
 	f.checkSigningDomain("team.parent.test", AllDomainsFilter(), team)
@@ -262,6 +251,8 @@ func TestSuspendedTenantsMailNotSignedByParent(t *testing.T) {
 	dnsCheck := f.newDNSCheck(team, health.Bad)
 	dnsCheck.Check.PointsToOtherTenant = true
 	f.mustApply(dnsCheck)
+	f.mustApply(newSetFromNames(parent, "parent.test", "team.parent.test"))
+	f.verifyDomain(parent)
 	f.checkSigningDomain("team.parent.test", AllDomainsFilter(), parent)
 }
 
@@ -311,7 +302,6 @@ func TestSuspendedClaimDoesNotBlockSigning(t *testing.T) {
 // The former agency's records are gone, and the new agency's are present.
 func TestSigningPrefersVerifiableDomain(t *testing.T) {
 	f := newFixtureRequiringVerification(t)
-	f.raiseStorageVersion()
 	former := f.addVerifiedDomain(1, "customer.test", "acme", "customer.test")
 	live := f.addVerifiedDomain(2, "send.customer.test", "zeta", "customer.test", "customer.test")
 	f.checkSigningDomain("customer.test", AllDomainsFilter(), former)
@@ -330,7 +320,6 @@ func TestSigningPrefersVerifiableDomain(t *testing.T) {
 
 func TestSigningPrefersClosestThenOldestDomain(t *testing.T) {
 	f := newFixtureRequiringVerification(t)
-	f.raiseStorageVersion()
 	shared := []string{"customer.test", "b.customer.test", "a.b.customer.test", "x.a.b.customer.test"}
 	apex := f.addVerifiedDomain(1, "customer.test", "acme", "customer.test",
 		append(shared, "y.customer.test", "c.a.b.customer.test")...)
@@ -429,7 +418,6 @@ func TestOnlyPlatformSignsUnlistedNames(t *testing.T) {
 // X for a delegated send.X.
 func TestOnlyAdminListsNamesAbove(t *testing.T) {
 	f := newFixtureRequiringVerification(t)
-	f.raiseStorageVersion()
 	app, id := f.addToken("app", accounts.AccessToken{Role: accounts.RoleApp}), testID(1)
 	names := []string{"corp.test", "send.corp.test", "send.send.corp.test", "promo.corp.test", "send.promo.corp.test"}
 	seen, numAbove := map[string]bool{}, 0
@@ -486,10 +474,8 @@ func TestClaimHasNoSPFUnlessImported(t *testing.T) {
 		}
 		f.checkInvariants()
 	}
-	check("version 2", claim, true)
-	f.raiseStorageVersion()
-	check("raised", claim, false)
-	check("raised", imported.ID, true)
+	check("added", claim, false)
+	check("imported", imported.ID, true)
 	f.mustApply(DeleteDomain{ID: claim})
 	check("deleted", claim, false)
 	f.mustApply(RestoreDomain{ID: claim})

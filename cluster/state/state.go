@@ -42,7 +42,7 @@ type Result struct {
 }
 
 // Empty returns the state before the first log entry.
-func Empty() State { return State{new(tables)} }
+func Empty() State { return State{&tables{storedVersion: MinStorageVersion}} }
 
 // Index returns the Raft index of the last entry applied.
 func (st State) Index() uint64 { return st.raftIndex }
@@ -58,9 +58,7 @@ func (st State) Version() string { return fmt.Sprintf("%012d-%016d", st.rewoundA
 func (st State) Time() int64 { return st.time }
 
 // StorageVersion returns the storage version of st, which determines the releases that can read it.
-func (st State) StorageVersion() StorageVersion {
-	return StorageVersion{st.storageVersion(), st.storedVersion.Release}
-}
+func (st State) StorageVersion() StorageVersion { return st.storedVersion }
 
 // IsRescheduling reports whether the due times of some domains have yet to be recomputed after a
 // change of policy. The leader proposes [Reschedule] until it is false.
@@ -201,10 +199,9 @@ type tables struct {
 	// epoch counts the recoveries of the cluster from a single node.
 	epoch uint32
 	// rewoundAt is the Unix time of the cluster's creation. Each restore or recovery increases it.
-	rewoundAt  int64
-	watermarks Watermarks
-	history    History
-	// storedVersion is zero for MinStorageVersion.
+	rewoundAt     int64
+	watermarks    Watermarks
+	history       History
 	storedVersion StorageVersion
 
 	domains      domainTable

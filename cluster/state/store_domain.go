@@ -1,7 +1,6 @@
 package state
 
 import (
-	"cmp"
 	"encoding/binary"
 	"fmt"
 
@@ -29,22 +28,9 @@ func encodeDomain(d *Domain) storedDomain {
 
 // domainFormatVersion is the newest version of the encoding in storedDomain.encodedFields. A change
 // to the format needs a new version, because backups have domains in the older ones. It is also a
-// change to stored data; see [StorageVersion].
-const domainFormatVersion = 3
-
-// formatVersion returns the oldest format version that can represent d, so that domains written by
-// an older release re-encode to the same bytes.
-func (d *Domain) formatVersion() byte {
-	if d.hosts != [len(hostSubjects)]hostState{} {
-		return 3
-	}
-	keepsHosts := d.Mode == zone.ModeDelegated && cmp.Or(d.CustomerNames.Bounce, d.CustomerNames.Tracking) != ""
-	hasNewFlag := d.wasVerified || d.Imported || d.LeakedByTransfer || d.isUnused
-	if hasNewFlag || d.linksExpireAt != 0 || d.due[QueueFirstKey] != 0 || keepsHosts {
-		return 2
-	}
-	return 1
-}
+// change to stored data; see [StorageVersion]. A domain that does not use the change must keep the
+// former version, so that nodes of both releases encode it alike.
+const domainFormatVersion = 4
 
 // appendTo appends the encoding of d that storedDomain.encodedFields holds.
 func (d *Domain) appendTo(b []byte) []byte {
@@ -209,7 +195,7 @@ func (d *Domain) validRings() bool {
 // basicFields encodes or decodes the basic fields, which come first because they are often needed
 // without the rest.
 func (c *domainCodec) basicFields(d *Domain) {
-	c.formatVersion = d.formatVersion()
+	c.formatVersion = domainFormatVersion
 	c.byte(&c.formatVersion)
 	if (c.formatVersion == 0 || c.formatVersion > domainFormatVersion) && c.err == nil {
 		c.err = incompatibleReleaseError("unsupported format version %d, want at most %d",

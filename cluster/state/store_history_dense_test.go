@@ -78,7 +78,7 @@ func newDenseLog(t *testing.T, seed int, version uint16) *denseLog {
 	}
 	l.mustApply(platform.PutPool{ID: "second", Spec: poolSpecWithoutLinks()})
 	l.addToken("app", accounts.AccessToken{Role: accounts.RoleApp})
-	l.addToken("milter", accounts.AccessToken{Role: accounts.RoleSigner, Note: "milter on node-1"})
+	l.addToken("milter", accounts.AccessToken{Role: accounts.RoleSigner})
 	l.restoreStep(stepSaveBackup)
 	return l
 }
@@ -172,11 +172,11 @@ func (l *denseLog) randomCheck(d *Domain) RecordDNSCheck {
 			found.CopyOf = health.HashKey(s.Key.Payload)
 		}
 	}
-	if !l.st.isVersion2() && l.oneIn(6) {
+	if l.oneIn(6) {
 		c.Check.Tips = []health.Advice{{Code: oneOf(l, health.CodeBounceCopied, health.CodeTrackingCopied)}}
 	}
 	if _, isSilent := d.Problems().About(health.Servers); l.oneIn(6) || isSilent && l.oneIn(2) {
-		c = l.newSilentCheck(d.ID, l.st.StoresKeyResolves() && l.oneIn(2))
+		c = l.newSilentCheck(d.ID, l.oneIn(2))
 	}
 	c.Check.Requested = l.oneIn(2)
 	c.Check.MayConfirm = !l.oneIn(4)
@@ -192,9 +192,9 @@ func inconclusiveCodes() []string {
 func (l *denseLog) randomChange(d *Domain) Command {
 	from := mustName(oneOf(l, "shop.test", "shop.test", "news.shop.test", "a."+d.Name.Host()))
 	emergency := oneOf(l, emergencyFor(d.ID, LeakSigned), emergencyFor(d.ID, LeakAll),
-		l.st.CompromisedTokenRotations(
+		*l.st.EmergencyForTokens(
 			&accounts.AccessToken{Role: accounts.RoleSigner, Pools: []string{"second"}},
-			&accounts.AccessToken{Role: accounts.RoleSigner, Tenant: "zeta"})[0])
+			&accounts.AccessToken{Role: accounts.RoleSigner, Tenant: "zeta"}))
 	emergency.StopSigning = l.oneIn(4)
 	choices := []Command{
 		SetFromNames{d.ID, []zone.Name{from}},
@@ -208,11 +208,8 @@ func (l *denseLog) randomChange(d *Domain) Command {
 		RestoreDomain{d.ID},
 		ChangeMode{d.ID, oneOf(l, zone.ModeCNAME, zone.ModeDelegated)},
 		StartRotation{testID(l.rand.Uint64()), emergency},
-	}
-	if !l.st.isVersion2() {
-		choices = append(choices,
-			ChooseHosts{ID: d.ID, Bounce: oneOf(l, "rp", "news")},
-			ChooseHosts{ID: d.ID, Tracking: oneOf(l, "go", "rp")})
+		ChooseHosts{ID: d.ID, Bounce: oneOf(l, "rp", "news")},
+		ChooseHosts{ID: d.ID, Tracking: oneOf(l, "go", "rp")},
 	}
 	return oneOf(l, choices...)
 }
@@ -238,7 +235,7 @@ func (l *denseLog) applyRareCases() {
 	}
 	parent := []zone.Name{mustName("shop.test")}
 
-	// These domains are converted. The results are for three keys, the bounce host and the link host.
+	// These domains precede the raise. The results are for three keys, the bounce host and the link host.
 	shop := add("shop.test", "acme", good, good, good, good, bad)
 	news := add("news.shop.test", "zeta")
 	claim := add("claim.test", "acme", bad)
@@ -309,9 +306,9 @@ func (l *denseLog) applyRareCases() {
 	pasted.Check.Findings[l.domain(shop).Rings[0].Active()].CopyOf = health.HashKey(l.signingKey(shop).Key.Payload)
 	l.mustApply(pasted)
 	for range 2 {
-		l.startRotation(emergencyForTokens(
-			CompromisedToken{Token: accounts.AccessToken{Role: accounts.RoleSigner, Tenant: "zeta"}},
-			CompromisedToken{Token: accounts.AccessToken{Role: accounts.RoleSigner, Tenant: "acme"}}))
+		l.startRotation(*l.st.EmergencyForTokens(
+			&accounts.AccessToken{Role: accounts.RoleSigner, Tenant: "zeta"},
+			&accounts.AccessToken{Role: accounts.RoleSigner, Tenant: "acme"}))
 		l.runFor(day)
 	}
 

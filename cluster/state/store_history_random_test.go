@@ -32,7 +32,7 @@ const (
 // TestOldRandomLogsReplayIdentically detects changes in behavior that are not gated by a storage
 // version. Such a change would make nodes of different releases diverge in their data or DNS
 // answers. Each storage version has random logs and the log of writeHistory, with a stateHash after
-// each entry. From version 3, it also has dense logs; see [denseLog].
+// each entry. It also has dense logs; see [denseLog].
 func TestOldRandomLogsReplayIdentically(t *testing.T) {
 	for version := MinStorageVersion.Number; version <= MaxStorageVersion; version++ {
 		path := filepath.Join(historyDir, fmt.Sprintf("drawn-%d.gz", version))

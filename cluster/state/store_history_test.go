@@ -58,18 +58,6 @@ func TestOldSnapshotsAndLogsOpen(t *testing.T) {
 	}
 }
 
-// TestSnapshotOfFirstReleaseOpens reads a snapshot in which v0.9.0 stored the effects of every type
-// of command. A backup has the same format.
-func TestSnapshotOfFirstReleaseOpens(t *testing.T) {
-	loaded, err := readRecordedSnapshot(t, "state-1.snapshot")
-	if err != nil {
-		t.Fatalf("%v; backups of v0.9.0 must stay readable, so change the code, and not the file", err)
-	}
-	if got := loaded.StorageVersion(); got != MinStorageVersion {
-		t.Errorf("StorageVersion() = %v, want %v", got, MinStorageVersion)
-	}
-}
-
 // readRecordedSnapshot reads a snapshot that writeHistory wrote, and checks a sample of its data.
 func readRecordedSnapshot(t *testing.T, name string) (State, error) {
 	t.Helper()
@@ -151,7 +139,7 @@ func commandsOfRemainingTypes(f *fixture) []Command {
 		DeleteDomain{ID: testID(2)},
 		RestoreDomain{ID: testID(2)},
 		dnsCheck,
-		f.newSilentCheck(testID(5), !f.st.isVersion2()),
+		f.newSilentCheck(testID(5), true),
 		accounts.PatchTenant{ID: "zeta", Suspended: new(false)},
 		TransferDomain{testID(3), "zeta"},
 		SetRecords{
@@ -208,9 +196,9 @@ func commandsOfRemainingTypes(f *fixture) []Command {
 		AdvanceRotations{},
 		AdvanceRotations{},
 		CancelRotation{testID(90)},
-		StartRotation{testID(88), emergencyForTokens(
-			CompromisedToken{Token: accounts.AccessToken{ID: "s1", Role: accounts.RoleSigner, Tenant: "gone"}},
-			CompromisedToken{Token: accounts.AccessToken{ID: "s2", Role: accounts.RoleSigner, Tenant: "zeta"}},
+		StartRotation{testID(88), *f.st.EmergencyForTokens(
+			&accounts.AccessToken{ID: "s1", Role: accounts.RoleSigner, Tenant: "gone"},
+			&accounts.AccessToken{ID: "s2", Role: accounts.RoleSigner, Tenant: "zeta"},
 		)},
 		AdvanceRotations{},
 		nodes.SetCA{CA: nodes.CA{Certificate: []byte("certificate"), SealedKey: []byte("sealed")}},

@@ -97,7 +97,6 @@ func (w *reconciler) keepLiveData() {
 	sameCluster := backupID == liveID
 	if liveID != "" {
 		reusedPools := w.platformConfig.KeepLivePoolNumbers(&live.platformConfig)
-		w.dropNodeMilterTokens()
 		w.accounts.KeepLiveTokens(&live.accounts, sameCluster, reusedPools, live.time)
 	}
 	w.accounts.ReplaceOrDisableWebhooks(&live.accounts, sameCluster && liveID != "", w.LastEventSeq(), w.time)
@@ -281,9 +280,6 @@ func (w *reconciler) reconcileRestoredKeys(list []ID, backupRotations []*Rotatio
 // recordLiveCosigners remembers which pools' signers have had the keys of a domain whose cosigning
 // the restore ends.
 func (w *reconciler) recordLiveCosigners() {
-	if !w.tracesKeysAcrossRestores() {
-		return
-	}
 	for p := range w.live.platformConfig.Pools() {
 		restored, _ := w.platformConfig.Pool(p.ID)
 		w.recordFormerCosigner(p, restored)
@@ -305,7 +301,7 @@ func (st State) poolsOfSigners() (ids []string) {
 // assumeFormerPools records that the signers of the given pools may have the keys of d, if it was
 // purged after the backup. The record of its moves was purged with it.
 func (w *reconciler) assumeFormerPools(d *Domain, pools []string) {
-	if !w.tracesKeysAcrossRestores() || !w.live.IsTombstoned(d.ID) || !d.hasKeys() {
+	if !w.live.IsTombstoned(d.ID) || !d.hasKeys() {
 		return
 	}
 	d.FormerPools = slices.DeleteFunc(slices.Clone(d.FormerPools), func(p FormerPool) bool {
@@ -371,7 +367,7 @@ func (w *reconciler) keepLiveDomainData(d, live *Domain) {
 // receivers query only secondaries, the time of the restore does not say when the answer changed.
 func (w *reconciler) recoverKeys(d *Domain) {
 	hadKeys := d.hasKeys() || slices.ContainsFunc(d.Rings, func(r Ring) bool { return r.Used })
-	if hadKeys || w.platformConfig.NodesHidden() || w.recoversUnusedRings() {
+	if hadKeys || w.platformConfig.NodesHidden() {
 		recoverRings(d, w.KeyTime())
 		return
 	}

@@ -425,42 +425,37 @@ func TestRecoveredStandbyCountsAsSigned(t *testing.T) {
 }
 
 // The lost cluster may have served a key for a pending domain until the restore. The first key must
-// outwait that answer and the new cluster's empty record, and from version 3 on, nothing else.
+// outwait that answer and the new cluster's empty record, and nothing else.
 func TestFirstKeyWaitsFromRestore(t *testing.T) {
 	id := testID(1)
-	for _, version := range []uint16{2, 3} {
-		for _, mode := range []zone.Mode{zone.ModeCNAME, zone.ModeDelegated} {
-			for _, delay := range []int64{0, hour / 2, hour - 60, 2 * hour, day} {
-				f := newFixtureRequiringVerification(t)
-				add := newAddDomain(id, "send.customer.test", mode, "acme")
-				add.Keys = nil
-				f.mustApply(add)
-				backup := f.st
-				f.st = Empty()
-				f.advanceClock(day)
-				f.mustApply(SetStorageVersion{StorageVersion{Number: version}})
-				f.st = mustRestore(t, backup, f.st, f.st)
-				restoredAt := f.now
-				f.mustApply(f.newDNSCheck(id, health.Bad))
-				f.runFor(delay)
-				f.mustApply(f.newDNSCheck(id))
-				want := max(hour, delay)
-				if version == 2 {
-					want = delay + hour
-				}
-				owner, _ := f.domain(id).KeyRecordName(f.domain(id).Rings[0].Slots[0].Selector)
-				empty, ok := f.servedRRset(id, owner.Host(), zone.TypeTXT)
-				if !ok || (empty.TTL == 0) != (version == 3) {
-					t.Errorf("version %d, %v: empty record = %v, want TTL 0 only at 3", version, mode, empty)
-				}
-				for len(f.domain(id).SigningKeys()) == 0 && f.now < restoredAt+2*day {
-					f.checkHealth(id, "waiting key-not-ready")
-					f.runFor(60)
-				}
-				if got := f.now - restoredAt; got < want || got > want+7*60 {
-					t.Errorf("version %d, %v, records added after %d s: the key signs after %d s, want %d",
-						version, mode, delay, got, want)
-				}
+	for _, mode := range []zone.Mode{zone.ModeCNAME, zone.ModeDelegated} {
+		for _, delay := range []int64{0, hour / 2, hour - 60, 2 * hour, day} {
+			f := newFixtureRequiringVerification(t)
+			add := newAddDomain(id, "send.customer.test", mode, "acme")
+			add.Keys = nil
+			f.mustApply(add)
+			backup := f.st
+			f.st = Empty()
+			f.advanceClock(day)
+			f.mustApply(AdvanceTime{To: f.now})
+			f.st = mustRestore(t, backup, f.st, f.st)
+			restoredAt := f.now
+			f.mustApply(f.newDNSCheck(id, health.Bad))
+			f.runFor(delay)
+			f.mustApply(f.newDNSCheck(id))
+			want := max(hour, delay)
+			owner, _ := f.domain(id).KeyRecordName(f.domain(id).Rings[0].Slots[0].Selector)
+			empty, ok := f.servedRRset(id, owner.Host(), zone.TypeTXT)
+			if !ok || empty.TTL != 0 {
+				t.Errorf("%v: empty record = %v, want TTL 0", mode, empty)
+			}
+			for len(f.domain(id).SigningKeys()) == 0 && f.now < restoredAt+2*day {
+				f.checkHealth(id, "waiting key-not-ready")
+				f.runFor(60)
+			}
+			if got := f.now - restoredAt; got < want || got > want+7*60 {
+				t.Errorf("%v, records added after %d s: the key signs after %d s, want %d",
+					mode, delay, got, want)
 			}
 		}
 	}

@@ -94,8 +94,8 @@ type snapshotCore struct {
 	Index           uint64                  `cbor:"1,keyasint"`
 	Time            int64                   `cbor:"2,keyasint"`
 	Epoch           uint32                  `cbor:"3,keyasint,omitempty"`
-	StorageVersion  StorageVersion          `cbor:"4,keyasint,omitzero"` // zero means MinStorageVersion
-	Settings        Settings                `cbor:"6,keyasint"`          // without the part that PlatformConfig holds
+	StorageVersion  StorageVersion          `cbor:"4,keyasint"`
+	Settings        Settings                `cbor:"6,keyasint"` // without the part that PlatformConfig holds
 	KEKVersion      uint16                  `cbor:"7,keyasint,omitempty"`
 	Audit           *audit.ChainEnds        `cbor:"8,keyasint,omitempty"` // nil if there has been no event
 	Accounts        accounts.SnapshotHeader `cbor:"9,keyasint"`
@@ -275,7 +275,8 @@ func (sw *snapshotWriter) writeTrailer() {
 
 // ReadUntrustedSnapshot reads a snapshot from an untrusted source, written by this or an earlier
 // release. It renders every answer again, so that DNS serves nothing that [zone.Render] would not
-// produce. It fails on any corruption, and returns no partial state.
+// produce. It fails on any corruption, and returns no partial state. The result has at least
+// [MinStorageVersion].
 func ReadUntrustedSnapshot(r io.Reader) (State, error) { return ReadSnapshotSharingMemory(r, Empty()) }
 
 // ReadSnapshotSharingMemory is like [ReadUntrustedSnapshot], but domains that are identical in base
@@ -323,6 +324,9 @@ func (r *snapshotReader) readTables() (*writer, error) {
 	if w.State.StorageVersion() != r.version {
 		return nil, fmt.Errorf("storage version in the header does not match the data: %w", apply.ErrCorrupt)
 	}
+	if r.version.Number == storageVersionOfV011 {
+		w.storedVersion = MinStorageVersion
+	}
 	indexes, next, err := r.readDomains(w, next)
 	if err != nil {
 		return nil, err
@@ -346,11 +350,11 @@ func (r *snapshotReader) readHeader() error {
 		return err
 	}
 	version, err := SnapshotStorageVersion(head)
-	if version.Number == firstReleaseStorageVersion {
-		// The format is still readable, and a restore assesses every domain by today's rules.
-		version = MinStorageVersion
-	}
-	if err == nil {
+	switch {
+	case err != nil:
+	case r.rerender && version.Number < MinStorageVersion.Number:
+		err = checkOldBackup(version)
+	default:
 		err = version.Check()
 	}
 	if err != nil {

@@ -170,6 +170,9 @@ func (dec *domainDecoder) decode(meta, answers []byte) (storedDomain, error) {
 		return r, err
 	}
 	dec.metadataBuf = d.appendTo(dec.metadataBuf[:0])
+	if r.encodedFields[len(d.ID)] <= lastDomainFormatOfV011 {
+		r.encodedFields = string(dec.metadataBuf)
+	}
 	if !d.isValid() || string(dec.metadataBuf) != r.encodedFields {
 		return r, fmt.Errorf("domain %s: %w", d.ID, apply.ErrCorrupt)
 	}

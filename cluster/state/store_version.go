@@ -11,18 +11,18 @@ import (
 	"authd/cluster/state/apply"
 )
 
-// The formats and rules of storage versions 2 and 3 are pinned, and backups of v0.9.0 must still
-// restore. See "Change stored data" in CONTRIBUTING.md.
+// A release pins the formats and rules of its storage version. See "Change stored data" in
+// CONTRIBUTING.md.
 //
-// Any change to the replicated data or to how commands are applied therefore needs the next storage
+// After that, any change to the replicated data or to how commands are applied needs the next storage
 // version. To introduce one, increment MaxStorageVersion, and then:
 //
 //   - Give a new command a MinStorageVersion method. Codes are never changed or reused.
-//   - Give a new field the struct tag since:"4" and omitzero. The leader refuses a command that
-//     sets it too early. A field that the state machine sets or audits by itself is changed
-//     behavior.
+//   - Give a new field omitzero, and a struct tag with that version, such as since:"5". The leader
+//     refuses a command that sets it too early. A field that the state machine sets or audits by
+//     itself is changed behavior.
 //   - Make changed behavior conditional on the version, which [State.StorageVersion] and zone.Plan
-//     provide. Keep the old rules in one file, like version2.go, so that one commit can delete them.
+//     provide. Keep the old rules in one file, so that one commit can delete them.
 //   - Do the same for new formats that a client may take to another node: setup links, cookies,
 //     cursors of lists and feeds, and the hashes of idempotent requests. Keep reading the old
 //     format for as long as clients may have it.
@@ -32,11 +32,7 @@ import (
 // Tests open the files of each version, which testdata/history holds.
 
 // MaxStorageVersion is the highest storage version that this program can read and write.
-const MaxStorageVersion = 3
-
-// firstReleaseStorageVersion is the storage version of v0.9.0. This program lacks the rules by which that
-// release applied its log, so it reads only its backups.
-const firstReleaseStorageVersion = 1
+const MaxStorageVersion = 4
 
 // A StorageVersion determines which releases can read the replicated data. The commands, fields and
 // behavior that a release introduces belong to the next version, and are not used until the cluster
@@ -50,7 +46,7 @@ type StorageVersion struct {
 
 // MinStorageVersion is the lowest storage version on which this program runs, and the version of
 // an empty state.
-var MinStorageVersion = StorageVersion{Number: 2}
+var MinStorageVersion = StorageVersion{Number: 4}
 
 // ErrIncompatibleRelease indicates data that another release wrote and this one cannot read. The
 // data is not corrupt, so the caller must stop without deleting or moving anything.
@@ -63,10 +59,8 @@ var ErrReleaseTooOld = fmt.Errorf("%w", ErrIncompatibleRelease)
 // wraps [ErrIncompatibleRelease] and names the release to install. If v is too new, the error also
 // wraps [ErrReleaseTooOld].
 func (v StorageVersion) Check() error {
-	if v.Number == firstReleaseStorageVersion {
-		return fmt.Errorf("%w: this program can restore a backup of v0.9.0, but cannot run on its data. "+
-			"Install v0.9.0 again, start it, and save a backup. Then restore that backup "+
-			`with this release: see "Restore on a new machine" in docs/how-to/recovery.md`, ErrIncompatibleRelease)
+	if v.Number < MinStorageVersion.Number {
+		return oldDataError(v)
 	}
 	if v.Number <= MaxStorageVersion {
 		return nil
@@ -93,7 +87,7 @@ const (
 	maxReleaseNameLen = 64
 )
 
-// String returns v as it appears in files, such as "storage version 2 for authd v1.1.0".
+// String returns v as it appears in files, such as "storage version 5 for authd v1.1.0".
 func (v StorageVersion) String() string {
 	text := storageVersionPrefix + strconv.Itoa(int(v.Number))
 	if v.Release != "" {
@@ -165,11 +159,9 @@ func (w *writer) raiseStorageVersion(version StorageVersion) *apply.Rejection {
 	return nil
 }
 
-func (st State) storageVersion() uint16 {
-	return max(st.storedVersion.Number, MinStorageVersion.Number)
-}
+func (st State) storageVersion() uint16 { return st.storedVersion.Number }
 
-// storageVersionTag is the struct tag, such as `since:"2"`, that marks a field added in a later
+// storageVersionTag is the struct tag, such as `since:"5"`, that marks a field added in a later
 // storage version than its command. Such a field must be omitted from the encoding when it is
 // empty.
 const storageVersionTag = "since"

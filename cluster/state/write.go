@@ -246,7 +246,7 @@ func (w *writer) storeDomain(old, d *Domain) (changed bool) {
 	for i := range d.Rings {
 		w.watermarks.noteWaits(&d.Rings[i])
 	}
-	if old != nil && (!d.rendersLike(old) || w.changesSPF(old, d)) {
+	if old != nil && !d.rendersLike(old) {
 		if d.Serial == old.Serial {
 			d.Serial++
 		}

@@ -241,7 +241,7 @@ func decodeCommandBody[C Command](body []byte) (Command, error) {
 	if err := apply.Unmarshal(body, &c); err != nil {
 		return nil, incompatibleReleaseError("decode command with code %d: %w", c.Code(), err)
 	}
-	if next, ok := Command(c).(SetStorageVersion); ok {
+	if next, ok := Command(c).(SetStorageVersion); ok && next.StorageVersion.Number > MaxStorageVersion {
 		if err := next.StorageVersion.Check(); err != nil {
 			return nil, err
 		}

@@ -149,7 +149,7 @@ func exampleCommands() []Command {
 		AdvanceRotations{},
 		CancelRotation{testID(1)},
 		SetKEK{2},
-		SetStorageVersion{StorageVersion{2, "v1.1.0"}},
+		SetStorageVersion{StorageVersion{MaxStorageVersion, "v1.1.0"}},
 		Reseal{[]ResealedKey{{testID(1), []byte{0, 1}, []byte{0, 2}, "root"}}},
 		nodes.PutSecret{
 			Secret:  nodes.Secret{Name: "root", Sealed: bytes.Repeat([]byte{1}, keys.SealedOverhead+32)},

@@ -120,7 +120,7 @@ func (st State) extraRecords(apex zone.Name, id ID) []zone.RRset {
 // ETag returns the ETag of d, which covers its tenant, its settings and its From names.
 func (d *Domain) ETag() apply.ETag {
 	writable := []any{d.ID, d.Tenant, d.Pool, d.DMARC, d.ScopeLimitLabelCount, d.FromNames}
-	if d.hasRenamedHost() { // Other domains keep the ETag that v0.10.0 computes.
+	if d.hasRenamedHost() {
 		writable = append(writable, d.CustomerNames.Bounce, d.CustomerNames.Tracking)
 	}
 	return apply.NewETag(apply.HashObject(apply.SeedETag, writable))

@@ -72,8 +72,7 @@ func (w *writer) emitDomain(webhookType string, d *Domain, before, after apply.F
 	change := apply.NewChange(api.ObjectDomain, "", before, after)
 	// Signers learn of removed From names only from this field, so it is kept whatever its size.
 	const field = "from_domains"
-	isOmitted := before[field] != after[field] && change.Before[field] != before[field]
-	if isOmitted && !w.isVersion2() {
+	if before[field] != after[field] && change.Before[field] != before[field] {
 		change.OmittedFields--
 		change.Before[field] = before[field]
 		if after != nil {
@@ -142,7 +141,7 @@ func (w *writer) emitHealthEvents(old, d *Domain) {
 		w.auditDomain(api.ObjectDomain, d, apply.Fields{}, apply.Fields{"has_records": strconv.FormatBool(has)})
 	} else if is := d.health.IsBehindBlock(); !isNewState && is != old.health.IsBehindBlock() {
 		w.auditDomain(api.ObjectDomain, d, apply.Fields{}, apply.Fields{"checks_blocked": strconv.FormatBool(is)})
-	} else if !isNewState && w.changesDeferral(old, d) {
+	} else if !isNewState && old.FailsDMARC() != d.FailsDMARC() {
 		// A bounce record can have the same problem whether some name servers lack it, or most.
 		fails := strconv.FormatBool(d.FailsDMARC())
 		w.auditDomain(api.ObjectDomain, d, apply.Fields{}, apply.Fields{"fails_dmarc": fails})

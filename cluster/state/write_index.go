@@ -34,7 +34,6 @@ const (
 	indexByAttention               // by state, status and [Domain.needsAttentionUntil]
 	indexByRotation                // by the rotations that have left a request
 	indexByOrgDomain               // domains that may pass SPF, by organizational domain and tenant
-	indexBounceOnlyClaims          // likewise; see [Domain.isBounceOnlyClaim]
 	indexByCopiedHost              // by host and pool; see [Domain.HasCopiedHost]
 	indexByVerification            // by registered domain and [Domain.VerifiedAt]
 	numIndexes
@@ -114,14 +113,9 @@ func (st State) appendIndexKeys(k *indexKeys, d *Domain) {
 			k.buf = append(k.buf, tenantPrefix...)
 			k.addName(indexIncompleteByTenant, d.Name, d.ID)
 		}
-		addByOrgDomain := func(index int) {
-			k.buf = append(cmp.Or(d.RegisteredDomain, d.Name).AppendSortKey(k.buf), exactNameSep...)
-			k.add(index, tenantPrefix, d.ID)
-		}
 		if d.hasSPF() {
-			addByOrgDomain(indexByOrgDomain)
-		} else if d.isBounceOnlyClaim() {
-			addByOrgDomain(indexBounceOnlyClaims)
+			k.buf = append(cmp.Or(d.RegisteredDomain, d.Name).AppendSortKey(k.buf), exactNameSep...)
+			k.add(indexByOrgDomain, tenantPrefix, d.ID)
 		}
 	}
 }

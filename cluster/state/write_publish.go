@@ -29,7 +29,7 @@ func (st State) renderAnswers(d *Domain) (zone.Answers, error) {
 		Serial:         d.Serial,
 		DMARC:          d.DMARC,
 		Targets:        d.Targets,
-		NoSPF:          !st.isVersion2() && !d.hasSPF(),
+		NoSPF:          !d.hasSPF(),
 	}
 	if d.Mode == zone.ModeDelegated {
 		p.Zone = d.Name
@@ -96,19 +96,12 @@ func (d *Domain) hasSameSettings(old *Domain) bool {
 func (d *Domain) rendersLike(old *Domain) bool {
 	sameKey := func(a, b keys.Slot) bool { return a.Selector == b.Selector && a.Key.Payload == b.Key.Payload }
 	sameKeys := func(a, b Ring) bool { return a.Used == b.Used && slices.EqualFunc(a.Slots, b.Slots, sameKey) }
-	sameProof := d.Mode == zone.ModeCNAME || (d.VerifiedAt == 0) == (old.VerifiedAt == 0)
+	sameProof := (d.VerifiedAt == 0) == (old.VerifiedAt == 0)
+	if d.Mode == zone.ModeCNAME {
+		sameProof = d.hasSPF() == old.hasSPF()
+	}
 	return sameProof && d.Serial == old.Serial && d.hasSameSettings(old) &&
 		slices.EqualFunc(d.Rings, old.Rings, sameKeys)
-}
-
-// changesSPF reports whether d, which otherwise renders like old, gets or loses its SPF record. A
-// claim of storage version 2 loses it in the sweep that follows an upgrade or a restore.
-func (st State) changesSPF(old, d *Domain) bool {
-	if st.isVersion2() || d.Mode != zone.ModeCNAME || old.hasSPF() {
-		return false
-	}
-	answers, _ := st.renderAnswers(d)
-	return answers != old.Answers
 }
 
 // An AnswersDelta identifies the domains, pools and platform zones whose answers changed in one or

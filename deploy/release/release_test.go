@@ -207,39 +207,6 @@ func TestPackagingToolsAcceptRelease(t *testing.T) {
 		"authd-dns-1.2.0-1.aarch64.rpm"); got != "authd-dns-1.2.0-1.aarch64" {
 		t.Errorf("rpm -qp = %q, want authd-dns-1.2.0-1.aarch64", got)
 	}
-	for _, script := range []string{
-		run(t, r.out, "dpkg-deb", "--info", "authd-dns_1.2.0_arm64.deb", "preinst"),
-		run(t, r.out, "rpm", "-qp", "--nosignature", "--queryformat", "%{PREIN}", "authd-dns-1.2.0-1.aarch64.rpm"),
-	} {
-		checkRefusesNodeMilter(t, script)
-	}
-}
-
-// checkRefusesNodeMilter runs a package's preinstall script on machines with and without the milter
-// of v0.10.0. A refusal must print the runbook's commands, which the tests under systemd run.
-func checkRefusesNodeMilter(t *testing.T, script string) {
-	t.Helper()
-	const milterDir = "/etc/authd-dns-milter"
-	runbook := string(mustRead(t, "docs/how-to/runbook.md"))
-	for setup, want := range map[string]bool{
-		"systemctl() { false; }":                    false,
-		"systemctl() { true; }":                     true,
-		"systemctl() { false; }; touch milter.toml": true,
-	} {
-		dir := t.TempDir()
-		c := exec.Command("sh", "-c", setup+"\n"+strings.Replace(script, milterDir, dir, 1), "preinst", "upgrade")
-		c.Dir = dir
-		out, err := c.CombinedOutput()
-		blocks := regexp.MustCompile(`(?m)(^    \S.*\n)+`).FindAllString(string(out), -1)
-		if (err != nil) != want || (len(blocks) > 0) != want {
-			t.Errorf("after %s, the preinstall script prints %q, %v; want a refusal: %t", setup, out, err, want)
-		}
-		for _, block := range blocks {
-			if !strings.Contains(runbook, "\n\n"+block+"\n") {
-				t.Errorf("the runbook lacks these commands of the preinstall script:\n%s", block)
-			}
-		}
-	}
 }
 
 // ubuntuAuthdPaths lists the paths used by version 0.5.7 of Ubuntu's unrelated package authd, a

@@ -589,7 +589,7 @@ func (l *issueList) addSuspensions(many int) {
 	proven := 0 // includes deleted domains, but usually saves the scan
 	oldest := request.ClusterTime(l.st, l.now) - int64(maxSuspensionAge/time.Second)
 	for t := range l.st.Accounts().Tenants("") {
-		if t.Suspended && (t.SuspendedAt > oldest || !l.st.DatesSuspensions()) {
+		if t.Suspended && t.SuspendedAt > oldest {
 			tenants = append(tenants, t)
 			proven += t.DomainCount - t.ClaimCount
 		}

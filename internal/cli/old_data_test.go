@@ -17,10 +17,9 @@ import (
 	"authd/cluster"
 )
 
-// TestDataOfFirstReleaseIsRefused runs the commands that open a data directory on one that v0.9.0
-// wrote.
-func TestDataOfFirstReleaseIsRefused(t *testing.T) {
-	const procedure = "Restore on a new machine"
+// TestDataOfV011IsRefused runs the commands that open a data directory on one that v0.11.0 wrote.
+func TestDataOfV011IsRefused(t *testing.T) {
+	const procedure = "Come from v0.11.0"
 	check := func(err error) {
 		t.Helper()
 		if err != nil {
@@ -32,7 +31,7 @@ func TestDataOfFirstReleaseIsRefused(t *testing.T) {
 	if !bytes.Contains(runbook, []byte("\n### "+procedure+"\n")) {
 		t.Errorf("the runbook has no section %q", procedure)
 	}
-	archive, err := zip.OpenReader("../../testdata/history/node-1.zip")
+	archive, err := zip.OpenReader("../../testdata/history/node-3.zip")
 	check(err)
 	defer archive.Close()
 	oldData, err := fs.Sub(archive, "node-1")

@@ -154,7 +154,7 @@ func (c *checker) keyResolves(ctx context.Context) bool {
 			slots = append(slots, s)
 		}
 	}
-	if !c.st.StoresKeyResolves() || !hasMailToLose || len(slots) == 0 {
+	if !hasMailToLose || len(slots) == 0 {
 		return false
 	}
 	isOutage := func(p health.Problem) bool { return p.Code == health.CodePlatformZoneDown }

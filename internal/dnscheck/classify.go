@@ -365,7 +365,7 @@ func (c *checker) keyInSlot(r state.CustomerRecord) string {
 // noteCopiedHosts adds a tip for each host that works only while the pool keeps its records.
 func (c *checker) noteCopiedHosts() {
 	for _, r := range c.records {
-		if r.status != statusFound || !r.isCopiedHost || !c.st.NotesCopiedHosts() {
+		if r.status != statusFound || !r.isCopiedHost {
 			continue
 		}
 		code := health.CodeBounceCopied

@@ -1,7 +1,6 @@
 package e2e_test
 
 import (
-	"fmt"
 	"strings"
 	"testing"
 )
@@ -57,65 +56,6 @@ chown -R authd-dns-agent: .
 mv signer.token token
 systemctl enable --now authd-dns-agent`))
 	env.runOnMachine(checkAgentIsolationScript)
-}
-
-// TestNodeWithMilterUpgradesUnderSystemd upgrades a single machine on which v0.10.0 has started its
-// milter, and takes it back. Mail must be signed after each step, and after each reboot.
-func TestNodeWithMilterUpgradesUnderSystemd(t *testing.T) {
-	requireSystemd(t)
-	l := enterLab(t)
-	if l == nil {
-		return
-	}
-	l.makeReleaseWithTags("packages", "")
-	env := newSystemdEnv(l)
-	env.startFreshMachine(env.address)
-	oldPackage, _ := l.oldPackages("")
-	l.runProgram("cp", oldPackage, env.rootHomeDir(env.address)+"/authd-dns-old.deb")
-	env.runOnMachine(holdOutgoingMailScript + `
-cd /root; for name in authd-dns authd-dns-agent; do mv ${name}_*.deb $name.deb; done
-apt-get install -y ./authd-dns-old.deb`)
-	for _, line := range readInstallTranscript(l, installSteps...)[1:] {
-		env.runTranscriptCommand(transcriptCommand{line.command, "…"})
-	}
-	const setting = `trusted_logins = ["shop"]`
-	env.runOnMachine("echo '" + setting + "' >>/etc/authd-dns-milter/milter.toml")
-	checkMailAcrossReboot := func(release, unit string) {
-		t.Helper()
-		env.checkMailIsSigned()
-		env.cutPower(env.address)
-		env.bootSystemd(env.address)
-		env.waitOnMachine(canSendScript)
-		env.checkMailIsSigned()
-		env.runOnMachine(fmt.Sprintf("[ $(dpkg-query -Wf 'v${Version}' authd-dns) = %s ]; "+runsInstalledProgramScript,
-			release, unit))
-	}
-
-	upgrade := commandsInSection(l, runbookPath, "## Upgrade")
-	if out := env.runOnMachine("! " + upgrade[1]); !strings.Contains(out, "authd was NOT upgraded") {
-		t.Errorf("the package does not explain its refusal:\n%s", out)
-	}
-	checkMailAcrossReboot(oldRelease, "authd-dns-milter")
-
-	milterToken := strings.Fields(env.runOnMachine("authd token list | grep 'milter on node-1'"))[0]
-	steps := l.openProcedure(runbookPath, "## Upgrade a node that has a milter", exampleTokenID, milterToken)
-	env.runOnMachine(steps.next("apt-get install"))
-	env.runOnMachine(steps.next("authd token add"))
-	env.runOnMachine(steps.next("systemctl enable"))
-	env.waitOnMachine("authd agent check | grep 'signed a test message'")
-	env.runOnMachine(steps.next("authd token revoke"))
-	env.runOnMachine("grep -xF '" + setting + "' /etc/authd-dns-agent/agent.toml; " + agentCannotEditScript)
-	env.runOnMachine(checkAgentIsolationScript)
-	env.checkMailIsSigned()
-
-	env.runOnMachine(strings.Join(upgrade[:3], "\n"))
-	env.checkMailIsSigned()
-	env.runOnMachine(strings.Join(upgrade[4:6], "\n"))
-	checkMailAcrossReboot(labRelease, "authd-dns-agent")
-
-	env.runOnMachine(strings.Join(commandsInSection(l, runbookPath, "### Go back to the old release"), "\n"))
-	checkMailAcrossReboot(oldRelease, "authd-dns-agent")
-	env.runOnMachine("! systemctl is-enabled authd-dns-milter")
 }
 
 func TestInitWaitsForAgentPackageUnderSystemd(t *testing.T) {

@@ -228,8 +228,6 @@ func TestComposeGuideWithPodman(t *testing.T) {
 	second := c.startComposeMachine("192.0.2.12", "kek")
 	third := c.startComposeMachine("192.0.2.13", "kek")
 	machines := []*bareMachine{first, second, third}
-	// The third machine keeps its settings in a volume, as v0.10.0 did.
-	third.run(`sed -i.new 's,"./config:,"config:,; $a\  config:' compose.yml`)
 	prepare := c.block("3. Prepare each machine")
 	for _, m := range machines {
 		m.run(prepare)
@@ -282,9 +280,6 @@ func TestComposeGuideWithPodman(t *testing.T) {
 	second.waitFor(callAPI)
 	checkCluster()
 
-	third.run("test ! -e config/authd.toml")
-	third.run(c.block("If you used the compose.yml of v0.10.0"))
-	third.run("test -e config/authd.toml; mv compose.yml.new compose.yml")
 	c.buildImage("v1.3.0")
 	for _, m := range machines {
 		c.runProgram("cp", c.workstation.path("authd-image.tar"), m.path(""))

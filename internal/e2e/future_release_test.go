@@ -61,7 +61,7 @@ func (n *Node) Compare(ctx context.Context) (string, error) {
 `
 
 // nextStorageVersion is the storage version of the release that [nextReleaseSourceEdits] simulates.
-const nextStorageVersion = 4
+const nextStorageVersion = 5
 
 // nextReleaseSourceEdits turn the current source into a simulated next release, as a maintainer
 // would. They add a command with a new event, add a field to an existing command and to the stored
@@ -69,7 +69,7 @@ const nextStorageVersion = 4
 //
 // Unlike a build tag, edits leave no test-only code in the program.
 var nextReleaseSourceEdits = []sourceEdit{
-	{"cluster/state/store_version.go", "const MaxStorageVersion = 3", "const MaxStorageVersion = 4"},
+	{"cluster/state/store_version.go", "const MaxStorageVersion = 4", "const MaxStorageVersion = 5"},
 	// Add a command.
 	{"cluster/state/write_commands.go", "var commandsByCode = newCommandTable(\n",
 		"var commandsByCode = newCommandTable(\n\tdefine(onAccounts((*accounts.Accounts).GreetTenant), noTenant),\n"},
@@ -80,7 +80,7 @@ type GreetTenant struct {
 
 func (GreetTenant) Code() apply.Code { return 900 }
 
-func (GreetTenant) MinStorageVersion() uint16 { return 4 }
+func (GreetTenant) MinStorageVersion() uint16 { return 5 }
 
 func (a *Accounts) GreetTenant(w apply.Writer, c GreetTenant) (changed bool, r *apply.Rejection) {
 	w.Audit("greeting", c.ID, nil, apply.Fields{"text": "welcome"})
@@ -96,7 +96,7 @@ func (a *Accounts) GreetTenant(w apply.Writer, c GreetTenant) (changed bool, r *
 	command := accounts.AddTenant{`},
 	// Add a field to PatchDomain and to Domain.
 	{"cluster/state/domain_lifecycle.go", "}\n\nfunc (PatchDomain)",
-		"\tColour string `cbor:\"90,keyasint,omitzero\" since:\"4\"`\n}\n\nfunc (PatchDomain)"},
+		"\tColour string `cbor:\"90,keyasint,omitzero\" since:\"5\"`\n}\n\nfunc (PatchDomain)"},
 	{"internal/apiserver/domains/domains.go", "	if command.DMARC != nil {\n",
 		`	if in.ReasonParam.Reason == "blue" {
 		command.Colour = "blue"
@@ -105,18 +105,18 @@ func (a *Accounts) GreetTenant(w apply.Writer, c GreetTenant) (changed bool, r *
 `},
 	{"cluster/state/domain_lifecycle.go", "func (w *writer) applyPatch(d *Domain, c PatchDomain) (r *apply.Rejection) {\n", "func (w *writer) applyPatch(d *Domain, c PatchDomain) (r *apply.Rejection) {\n\tif c.Colour != \"\" {\n\t\td.Colour = c.Colour\n\t}\n"},
 	{"cluster/state/domain.go", "\ntype Domain struct {\n", "\ntype Domain struct {\n\tColour string\n"},
-	{"cluster/state/store_domain.go", "const domainFormatVersion = 3", "const domainFormatVersion = 4"},
-	{"cluster/state/store_domain.go", "func (d *Domain) formatVersion() byte {\n",
-		"func (d *Domain) formatVersion() byte {\n\tif d.Colour != \"\" {\n\t\treturn 4\n\t}\n"},
+	{"cluster/state/store_domain.go", "const domainFormatVersion = 4", "const domainFormatVersion = 5"},
+	{"cluster/state/store_domain.go", "\tc.formatVersion = domainFormatVersion\n",
+		"\tc.formatVersion = 4\n\tif d.Colour != \"\" {\n\t\tc.formatVersion = 5\n\t}\n"},
 	{"cluster/state/store_domain.go", "func (c *domainCodec) lifecycle(d *Domain) {\n",
-		"func (c *domainCodec) lifecycle(d *Domain) {\n\tif c.formatVersion >= 4 {\n\t\tc.string(&d.Colour)\n\t}\n"},
-	// Change behavior at storage version 4.
+		"func (c *domainCodec) lifecycle(d *Domain) {\n\tif c.formatVersion >= 5 {\n\t\tc.string(&d.Colour)\n\t}\n"},
+	// Change behavior at storage version 5.
 	{"cluster/state/accounts/tenant.go", "\ta.storeTenant(added)\n",
-		"\tif w.StorageVersion() >= 4 {\n\t\tadded.CreatedAt++\n\t}\n\ta.storeTenant(added)\n"},
+		"\tif w.StorageVersion() >= 5 {\n\t\tadded.CreatedAt++\n\t}\n\ta.storeTenant(added)\n"},
 	// Change the signature of setup links, which every node must be able to verify.
 	{"internal/apiserver/setup/links.go", "func linkMAC(",
 		`func linkOwner(st state.State, d *state.Domain) *state.Domain {
-	if st.StorageVersion().Number < 4 {
+	if st.StorageVersion().Number < 5 {
 		return d
 	}
 	return &state.Domain{Tenant: d.Tenant + "+", SetupLinkGeneration: d.SetupLinkGeneration, ID: d.ID}
@@ -130,7 +130,7 @@ func linkMAC(`},
 	{"cluster/state/key_clock.go", "func (st State) KeyTiming() keys.Timing {\n",
 		`func (st State) KeyTiming() keys.Timing {
 	timing := st.oldKeyTiming()
-	if st.storageVersion() >= 4 {
+	if st.storageVersion() >= 5 {
 		timing.Lease += 3600
 	}
 	return timing
@@ -139,7 +139,7 @@ func linkMAC(`},
 func (st State) oldKeyTiming() keys.Timing {
 `},
 	{"zone/pool.go", "	out := &Pool{number: p.Number, serial: p.Serial}\n",
-		"	if p.StorageVersion >= 4 && p.SPFAll == \"~all\" {\n		p.SPFAll = \"-all\"\n	}\n	out := &Pool{number: p.Number, serial: p.Serial}\n"},
+		"	if p.StorageVersion >= 5 && p.SPFAll == \"~all\" {\n		p.SPFAll = \"-all\"\n	}\n	out := &Pool{number: p.Number, serial: p.Serial}\n"},
 }
 
 // writeGoBuildOverlay writes edited copies of source files to dir, and returns the path of a file
@@ -178,13 +178,6 @@ func writeGoBuildOverlay(t *testing.T, dir string, edits []sourceEdit) string {
 		t.Fatal(err)
 	}
 	return path
-}
-
-// WriteFastUpgradeOverlay returns a file for "go build -overlay" that applies
-// [fastUpgradeSourceEdits]. It is exported for the tests in package e2e_test.
-func WriteFastUpgradeOverlay(t *testing.T) string {
-	t.Helper()
-	return writeGoBuildOverlay(t, t.TempDir(), fastUpgradeSourceEdits)
 }
 
 func TestSimulatedReleaseEditsMatchSource(t *testing.T) {

@@ -37,7 +37,6 @@ const (
 // if a message arrives without a valid signature.
 type disasterLab struct {
 	*freshHostEnv
-	packageDir string            // has the packages for new machines
 	mailFrom   map[string]string // the bounce address of each customer
 	isMailHeld bool              // whether the mail server must defer all mail after each step
 	inbox      *smtpInbox
@@ -51,9 +50,9 @@ type disasterLab struct {
 	numVerifiedAtServer       int
 }
 
-// startDisasterLab installs the packages in the directory packageDir of the lab.
-func startDisasterLab(l *lab, packageDir string) *disasterLab {
-	d := &disasterLab{freshHostEnv: newSystemdEnv(l), packageDir: packageDir}
+// startDisasterLab installs the packages in the lab's directory dist.
+func startDisasterLab(l *lab) *disasterLab {
+	d := &disasterLab{freshHostEnv: newSystemdEnv(l)}
 	d.flushResolver()
 	for _, address := range []string{machine1, machine2, machine3, mailMachine} {
 		d.addMachine(address)
@@ -95,16 +94,16 @@ systemctl restart postfix postfix@-`
 func (d *disasterLab) addMachine(address string) {
 	d.Helper()
 	d.startMachine(address)
-	d.copyPackages(d.packageDir, address)
+	d.copyPackages(address)
 	d.skipTime(0) // sets its clock
 	d.shell(address, "dpkg -i authd-dns.deb")
 }
 
-// copyPackages copies the packages in a directory of the lab to /root on a machine.
-func (d *disasterLab) copyPackages(dir, address string) {
+// copyPackages copies the packages in the lab's directory dist to /root on a machine.
+func (d *disasterLab) copyPackages(address string) {
 	d.Helper()
 	d.runProgram("sh", "-ec", `for name in authd-dns authd-dns-agent; do cp $0/${name}_*amd64.deb $1/$name.deb; done`,
-		filepath.Join(d.dir, dir), d.rootHomeDir(address))
+		filepath.Join(d.dir, "dist"), d.rootHomeDir(address))
 }
 
 // diskPath returns the path through which the test can access a machine's file, even without power.
@@ -290,17 +289,13 @@ func (d *disasterLab) runWithMail(f func(*disasterLab)) {
 
 // sendMail submits a message, and returns it as it has arrived. The test fails unless dkimpy accepts
 // it, with the resolver's cache, and go-msgauth does with the key of each name server that is up.
-func (d *disasterLab) sendMail(domain string) (receivedMessage, error) {
-	return d.sendMailThrough(mailMachine, domain, d.mailFrom[domain])
-}
-
-// sendMailThrough is like sendMail, for any mail server and bounce address.
-func (d *disasterLab) sendMailThrough(mailServer, domain, mailFrom string) (r receivedMessage, err error) {
+func (d *disasterLab) sendMail(domain string) (r receivedMessage, err error) {
+	mailFrom := d.mailFrom[domain]
 	d.mu.Lock()
 	defer d.mu.Unlock()
 	id := fmt.Sprintf("<%d@%s>", d.numDelivered, domain)
 	text := "From: hello@" + domain + "\r\nTo: " + recipientAddress + "\r\nSubject: Test\r\nMessage-ID: " + id + "\r\n\r\nHello\r\n"
-	if err := submitSMTP("192.0.2.1", mailServer+":25", "", mailFrom, []byte(text)); err != nil {
+	if err := submitSMTP("192.0.2.1", mailMachine+":25", "", mailFrom, []byte(text)); err != nil {
 		d.numDeferred++
 		return r, err
 	}

@@ -38,25 +38,6 @@ func newSystemdEnv(l *lab) *freshHostEnv {
 	return env
 }
 
-// oldRelease is the release from which tests upgrade. "make test-long" builds its packages from the
-// git history.
-const oldRelease = "v0.10.0"
-
-// oldPackages returns the absolute paths of the Debian packages authd-dns and authd-dns-agent of
-// [oldRelease]. tags is "lab", or "" for a release build.
-func (l *lab) oldPackages(tags string) (node, agent string) {
-	l.Helper()
-	dir, err := filepath.Abs("../../.tools/" + strings.TrimSuffix(oldRelease+"-"+tags, "-"))
-	if err == nil {
-		_, err = os.Stat(dir)
-	}
-	if err != nil {
-		l.Fatalf("%v; make test-long-systemd builds it", err)
-	}
-	suffix := "_" + strings.TrimPrefix(oldRelease, "v") + "_amd64.deb"
-	return filepath.Join(dir, "authd-dns"+suffix), filepath.Join(dir, "authd-dns-agent"+suffix)
-}
-
 // systemdRootFSSuffix follows debianRootFSDir in the path of a Debian installation with systemd and
 // Postfix. "make test-long" creates it.
 const systemdRootFSSuffix = "-systemd"

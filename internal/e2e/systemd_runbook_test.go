@@ -37,7 +37,6 @@ func TestRunbookUnderSystemd(t *testing.T) {
 		{"NodeLost", (*disasterLab).loseNode},
 		{"QuorumLost", (*disasterLab).loseQuorum},
 		{"NodeMoves", (*disasterLab).moveNode},
-		{"Upgrade", (*disasterLab).upgrade},
 		{"Restore", (*disasterLab).restore},
 		{"NewMachine", (*disasterLab).restoreAfterLosingNodes},
 		{"EverythingLost", (*disasterLab).loseEverything},
@@ -48,13 +47,8 @@ func TestRunbookUnderSystemd(t *testing.T) {
 			if l == nil {
 				return
 			}
-			packageDir := "dist"
-			if test.name == "Upgrade" {
-				packageDir = l.makeUpgradePackages()
-			} else {
-				l.makeRelease("packages")
-			}
-			startDisasterLab(l, packageDir).runWithMail(test.run)
+			l.makeRelease("packages")
+			startDisasterLab(l).runWithMail(test.run)
 		})
 	}
 }

@@ -149,8 +149,8 @@ done`, l.dir)
 // runsInstalledProgramScript fails if the unit that replaces %s runs a program that was since replaced.
 const runsInstalledProgramScript = "test /proc/$(systemctl show --value -p MainPID %s)/exe -ef /usr/bin/authd"
 
-// checkUpgrade upgrades the nodes as the runbook says, while the resolver asks for names that it has
-// not cached, and the current machine sends mail.
+// checkUpgrade upgrades the nodes as the runbook says, and takes one back for a moment. Meanwhile the
+// resolver asks for names that it has not cached, and the current machine sends mail.
 func (env *freshHostEnv) checkUpgrade(nodes ...string) {
 	env.makeNewerPackages()
 	env.runOnMachine("authd record set '*.load.p.acme.example' TXT up --wait --yes")
@@ -189,6 +189,8 @@ func (env *freshHostEnv) checkUpgrade(nodes ...string) {
 	})
 	commands := commandsInSection(env.lab, runbookPath, "## Upgrade")
 	backup, install, restart := commands[0], commands[1], commands[2]
+	pinning := commandsInSection(env.lab, runbookPath, "### Keep the way back open")
+	env.runOnMachine(pinning[0])
 	env.runOnMachine(backup)
 	for _, address := range nodes {
 		env.runProgram("cp", env.dir+"/newer/authd-dns_amd64.deb", env.rootHomeDir(address)+"/authd-dns.deb")
@@ -201,6 +203,16 @@ func (env *freshHostEnv) checkUpgrade(nodes ...string) {
 		m.runOnMachine(fmt.Sprintf(runsInstalledProgramScript, "authd-dns"))
 		m.waitForThreeHealthyVoters()
 	}
+	last := nodes[len(nodes)-1]
+	env.runProgram("sh", "-c", "cp $0/dist/authd-dns_*_amd64.deb $1/authd-dns-old.deb", env.dir, env.rootHomeDir(last))
+	goBack := commandsInSection(env.lab, runbookPath, "### Go back to the old release")
+	for _, step := range [][]string{goBack, {install, restart}} {
+		m := env.on(last)
+		m.runOnMachine(strings.Join(step, "\n"))
+		m.runOnMachine(fmt.Sprintf(runsInstalledProgramScript, "authd-dns"))
+		m.waitForThreeHealthyVoters()
+	}
+	env.runOnMachine(strings.Join(pinning[1:], "\n"))
 	env.runProgram("cp", env.dir+"/newer/authd-dns-agent_amd64.deb", env.rootHomeDir(env.address)+"/authd-dns-agent.deb")
 	env.runOnMachine(strings.Join(commands[4:], "\n"))
 	env.waitOnMachine(fmt.Sprintf(runsInstalledProgramScript, "authd-dns-agent"))

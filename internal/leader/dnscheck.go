@@ -162,8 +162,7 @@ func (c *dnsChecker) isPaused(st state.State, d *state.Domain) bool {
 	// run schedule it again.
 	isSuspension := func(p health.Problem) bool { return p.Code == health.CodeTenantSuspended }
 	isExpiring := d.DeleteAt != 0 && d.DeleteAt <= c.Now().Unix()
-	return !st.ChecksSuspendedClaims() && d.IsClaim() && !isExpiring &&
-		slices.ContainsFunc(d.Problems(), isSuspension)
+	return d.IsClaim() && !isExpiring && slices.ContainsFunc(d.Problems(), isSuspension)
 }
 
 // isNewlyVerified reports whether d has become verified since the state seen. A new leader has seen

@@ -55,20 +55,17 @@ func (in *oldInternet) blockProviders(refuses bool, resolve func(key string) []s
 func TestProviderBlocksChecks(t *testing.T) {
 	theKey := func(key string) []string { return []string{key} }
 	for name, tt := range map[string]struct {
-		version        uint16
 		refuses, sends bool
 		resolve        func(key string) []string
 	}{
-		"drops":       {3, false, true, theKey},
-		"refuses":     {3, true, true, theKey},
-		"version 2":   {2, true, false, theKey},
-		"no key":      {3, true, false, func(string) []string { return nil }},
-		"another key": {3, true, false, func(string) []string { return []string{importedKeyRecord} }},
-		"two keys":    {3, true, false, func(key string) []string { return []string{key, importedKeyRecord} }},
+		"drops":       {false, true, theKey},
+		"refuses":     {true, true, theKey},
+		"no key":      {true, false, func(string) []string { return nil }},
+		"another key": {true, false, func(string) []string { return []string{importedKeyRecord} }},
+		"two keys":    {true, false, func(key string) []string { return []string{key, importedKeyRecord} }},
 	} {
 		t.Run(name, func(t *testing.T) {
 			withTestCluster(t, func(t *testing.T, tc *testCluster) {
-				tc.apply(state.SetStorageVersion{StorageVersion: state.StorageVersion{Number: tt.version}})
 				in := newOldInternet(tc, 100)
 				counts := map[string]int{"ok": 1, "claim": 1}
 				if name == "drops" {

@@ -22,7 +22,6 @@ func TestEditsDoNotHideRemovedRecords(t *testing.T) {
 	} {
 		t.Run(name, func(t *testing.T) {
 			withTestCluster(t, func(t *testing.T, tc *testCluster) {
-				tc.raiseStorageVersion()
 				id := tc.addDomains("slow", 1, true)[0]
 				tc.removeCustomerRecords(id)
 				tc.startTerm()

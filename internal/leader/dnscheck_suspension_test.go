@@ -13,10 +13,6 @@ func (tc *testCluster) setSuspended(tenant string, isSuspended bool) {
 	tc.apply(accounts.PatchTenant{ID: tenant, Suspended: &isSuspended})
 }
 
-func (tc *testCluster) raiseStorageVersion() {
-	tc.apply(state.SetStorageVersion{StorageVersion: state.StorageVersion{Number: 3}})
-}
-
 // The customers' name servers say which zones were queried.
 func TestSuspensionStopsChecksOfClaims(t *testing.T) {
 	withTestCluster(t, func(t *testing.T, tc *testCluster) {
@@ -37,8 +33,7 @@ func TestSuspensionStopsChecksOfClaims(t *testing.T) {
 		}
 		tc.startTerm()
 		time.Sleep(time.Second / 2) // between two rounds
-		observe("at version 2", true, func() { tc.setSuspended("evil", true) })
-		observe("at version 3", false, tc.raiseStorageVersion)
+		observe("while suspended", false, func() { tc.setSuspended("evil", true) })
 		observe("after resuming", true, func() { tc.setSuspended("evil", false) })
 		observe("after suspending", false, func() { tc.setSuspended("evil", true) })
 		observe("on request", false, func() {
@@ -53,7 +48,6 @@ func TestSuspensionStopsChecksOfClaims(t *testing.T) {
 
 func TestSuspendedClaimsAreCheckedBeforeExpiry(t *testing.T) {
 	withTestCluster(t, func(t *testing.T, tc *testCluster) {
-		tc.raiseStorageVersion()
 		ids := tc.addDomains("late", 2, false)
 		tc.setSuspended("late", true)
 		tc.addCustomerRecords(ids[0])
@@ -81,7 +75,6 @@ func TestSuspensionDoesNotChangeChecksOfVerifiedDomains(t *testing.T) {
 	const step = 5 * time.Minute
 	play := func(kind string, isBlocked, isSuspended bool) (samples []sample) {
 		withTestCluster(t, func(t *testing.T, tc *testCluster) {
-			tc.raiseStorageVersion()
 			in := newOldInternet(tc, 1)
 			id := in.age(map[string]int{kind: 1})[kind][0]
 			var missesKey atomic.Bool

@@ -99,8 +99,8 @@ func (in *Installer) Open() (err error) {
 	return in.checkOldData()
 }
 
-// checkOldData returns an error if v0.9.0 wrote the data directory. It ignores the directory's other
-// faults, which "authd join --replace" repairs.
+// checkOldData returns an error if the data directory is too old for this release. It ignores the
+// directory's other faults, which "authd join --replace" repairs.
 func (in *Installer) checkOldData() error {
 	err := in.inDataDir(func() error { return cluster.CheckDataDir(in.DataDir) })
 	if errors.Is(err, state.ErrIncompatibleRelease) && !errors.Is(err, state.ErrReleaseTooOld) {

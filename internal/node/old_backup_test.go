@@ -63,6 +63,10 @@ func TestRestoreOldBackup(t *testing.T) {
 	synctest.Test(t, func(t *testing.T) {
 		sleepUntilOldBackup()
 		n := restoreOnNewNode(t, oldBackupDir+"backup.snapshot", oldBackupDir+"recovery.key")
+		status, err := n.client.GetStatus(t.Context())
+		if got := status.StorageVersion.StorageVersion; err != nil || got != state.MaxStorageVersion {
+			t.Errorf("storage version = %d, %v; want %d", got, err, state.MaxStorageVersion)
+		}
 		n.checkAnswers(exchanges, "")
 		n.checkSignatures(exchanges)
 		if t.Failed() {
@@ -99,6 +103,18 @@ func TestRestoreOldBackup(t *testing.T) {
 		n.checkAnswers(exchanges, "/v1/dkim/migrated-two.example?")
 		n.checkAnswers(exchanges, "/v1/dkim/acme.example?")
 	})
+}
+
+func TestBackupOfStorageVersion2IsRefused(t *testing.T) {
+	text, err := os.ReadFile(oldBackupDir + "recovery.key")
+	must(t, err)
+	identity := AgeIdentityFlag{Identity: filepath.Join(t.TempDir(), "recovery.key")}
+	must(t, CreateSecretFile(identity.Identity, text))
+	backup, err := identity.FindBackup(oldBackupDir + "refused-version-2.snapshot")
+	must(t, err)
+	if _, err := backup.Summary(); !strings.Contains(fmt.Sprint(err), "restore it with v0.11.0") {
+		t.Errorf("Summary() = %v, want an error with the remedy", err)
+	}
 }
 
 // Files that later code has written would make the restore succeed, and prove nothing.

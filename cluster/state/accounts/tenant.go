@@ -24,9 +24,8 @@ type Tenant struct {
 	Name      string `cbor:"3,keyasint"`
 	Suspended bool   `cbor:"4,keyasint"` // DNS is unaffected, but signers get no keys
 	CreatedAt int64  `cbor:"5,keyasint"`
-	// SuspendedAt is when the suspension began. It is 0 if there is none, or if it began before storage
-	// version 3.
-	SuspendedAt int64 `cbor:"21,keyasint,omitzero" since:"3"`
+	// SuspendedAt is when the suspension began. It is 0 if there is none, or if that is unknown.
+	SuspendedAt int64 `cbor:"21,keyasint,omitzero"`
 	// Pool is the pool of the tenant's new domains. If it is empty, the default pool applies.
 	Pool string `cbor:"20,keyasint,omitempty"`
 	// Deleted marks a tombstone. A later tenant with this ID would inherit the fallback address.
@@ -197,7 +196,7 @@ func (a *Accounts) PatchTenant(w apply.Writer, c PatchTenant) (changed bool, r *
 	apply.SetIfPresent(&t.Suspended, c.Suspended)
 	if !t.Suspended {
 		t.SuspendedAt = 0
-	} else if !old.Suspended && w.StorageVersion() >= 3 {
+	} else if !old.Suspended {
 		t.SuspendedAt = w.Time()
 	}
 	if r := apply.CheckDisplayText("name", t.Name); r != nil || t == *old {

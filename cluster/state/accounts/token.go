@@ -60,7 +60,7 @@ type AccessToken struct {
 	Cursor keys.Time `cbor:"15,keyasint,omitempty"`
 
 	// Ancestors holds the IDs of the token that created this one and of its ancestors, oldest first.
-	// It is empty if root on a node created the token, or if v0.9.0 did.
+	// It is empty if root on a node created the token, or if its creator is unknown.
 	Ancestors []string `cbor:"16,keyasint,omitempty"`
 
 	// Polls is set once a mail server of the platform has used the token to wait for changes, as an

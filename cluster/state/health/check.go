@@ -76,7 +76,7 @@ type Check struct {
 	// KeyResolves is set if [Servers] is Bad, but a resolver finds the active key. The provider then
 	// probably blocks only authd. A resolver's answer may be old or forged, so it does nothing but
 	// keep the silence from stopping mail.
-	KeyResolves bool `cbor:"11,keyasint,omitzero" since:"3"`
+	KeyResolves bool `cbor:"11,keyasint,omitzero"`
 }
 
 // maxCodeLen limits codes and providers' names, in bytes.

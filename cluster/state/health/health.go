@@ -44,7 +44,7 @@ type Health struct {
 	problems Problems
 	hasProof bool
 	// isBehindBlock is stored beside the problems, which a suspension hides.
-	isBehindBlock bool `since:"3"`
+	isBehindBlock bool
 	// hasBroken is set from when the customer gains a problem after verification until they have none.
 	hasBroken bool
 }
@@ -59,7 +59,7 @@ type observation struct {
 	changedAt int64
 	// resolvedUntil is when resolvers ceased to find the key during the current silence. It is
 	// stillResolves if they find it now, and 0 if they never did.
-	resolvedUntil int64 `since:"3"`
+	resolvedUntil int64
 }
 
 const stillResolves = maxTime

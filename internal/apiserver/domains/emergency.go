@@ -134,12 +134,12 @@ func (h *rotationHandler) revokeCompromisedToken(ctx context.Context, in *struct
 
 	// The emergency comes first, in case the caller is revoking its own token.
 	var commands []state.Command
-	for _, spec := range st.CompromisedTokenRotations(tokens...) {
+	if spec := st.EmergencyForTokens(tokens...); spec != nil {
 		id, err := h.Keyring.NewID()
 		if err != nil {
 			return nil, err
 		}
-		commands = append(commands, state.StartRotation{ID: id, RotationSpec: spec})
+		commands = append(commands, state.StartRotation{ID: id, RotationSpec: *spec})
 	}
 	numEmergencies := len(commands)
 	commands = append(commands, theft.revocations(request.FromContext(ctx).Caller.Rights())...)
@@ -156,18 +156,12 @@ func (h *rotationHandler) revokeCompromisedToken(ctx context.Context, in *struct
 	if r := results[numEmergencies].Rejection; r != nil && r.Kind != apply.KindNotFound {
 		return nil, request.FromRejection(r)
 	}
-	for i, result := range results[:numEmergencies] {
-		if r := result.Rejection; r != nil {
+	if numEmergencies > 0 {
+		if r := results[0].Rejection; r != nil {
 			p := request.FromRejection(r)
 			p.Detail = "each token was revoked, but its keys were not; fix this and repeat the request: " + p.Detail
 			return nil, p
 		}
-		if i > 0 {
-			review = append(review, "Until the storage version is raised, tokens with different limits need "+
-				"separate emergencies. See also: authd rotation show "+result.ID.String())
-		}
-	}
-	if numEmergencies > 0 {
 		resp, err := h.respond(ctx, results[0].ID.String())
 		if err != nil {
 			return nil, err
@@ -257,8 +251,7 @@ func describeOtherAccess(t *accounts.AccessToken) string {
 	review := " Such changes are not reverted. Review them with: authd audit list --actor " + t.ID
 	switch t.Role {
 	case accounts.RoleAdmin:
-		return "Token " + t.ID + " could publish records, change pools, and add tokens and webhooks. " +
-			"Tokens that it added under v0.9.0 are neither listed nor revoked." + review
+		return "Token " + t.ID + " could publish records, change pools, and add tokens and webhooks." + review
 	case accounts.RoleApp:
 		return "Token " + t.ID + " could add and delete tenants and domains, suspend tenants, " +
 			"and add setup links." + review

@@ -19,9 +19,6 @@ func (a *API) chooseHosts(ctx context.Context, in *struct {
 	if err != nil {
 		return nil, err
 	}
-	if r := req.State.CheckCanChooseHosts(); r != nil {
-		return nil, request.FromRejection(r)
-	}
 	// The names must pass the checks of a new domain.
 	asNew := state.AddDomain{Name: d.Name, Mode: d.Mode, Tenant: d.Tenant}
 	if err := setChosenHosts(&asNew, in.Body); err != nil {

@@ -36,18 +36,12 @@ zone:
 `
 
 // In each of its roles, Knot must write little for a small change, and still have all zones after a
-// crash. That must also hold if it first ran with the configuration of v0.10.0.
+// crash.
 func TestKnotKeepsZonesInJournal(t *testing.T) {
-	for _, name := range []string{"new", "upgraded"} {
-		t.Run(name, func(t *testing.T) {
-			if l := zonetest.EnterLab(t); l != nil {
-				checkKnotJournal(l, name == "upgraded")
-			}
-		})
+	l := zonetest.EnterLab(t)
+	if l == nil {
+		return
 	}
-}
-
-func checkKnotJournal(l *zonetest.Lab, isUpgrade bool) {
 	const (
 		timeout    = 2 * time.Minute
 		apex       = "@ 60 SOA ns.invalid. a.invalid. 1 3600 1 604800 60\n@ 60 NS ns.invalid.\n"
@@ -108,11 +102,7 @@ func checkKnotJournal(l *zonetest.Lab, isUpgrade bool) {
 		}
 	}
 	for i, c := range configs {
-		text := c.renderKnot()
-		if isUpgrade {
-			text = strings.ReplaceAll(text, knotStorage, "")
-		}
-		servers = append(servers, l.StartSecondary("knot", fmt.Sprintf("192.0.2.%d", 61+i), text))
+		servers = append(servers, l.StartSecondary("knot", fmt.Sprintf("192.0.2.%d", 61+i), c.renderKnot()))
 		waitForZones(i)
 	}
 	var newest string
@@ -142,11 +132,6 @@ func checkKnotJournal(l *zonetest.Lab, isUpgrade bool) {
 		waitFor(primary, newest, dns.TypeTXT)
 	}
 	change(0)
-	if isUpgrade {
-		for i, s := range servers {
-			s.Reconfigure(configs[i].renderKnot())
-		}
-	}
 	crash()
 
 	var before []int

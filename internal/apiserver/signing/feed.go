@@ -77,16 +77,12 @@ const (
 // cursorHashLen is the number of hex digits of an event's hash in a cursor.
 const cursorHashLen = 12
 
-// cursorSuffix makes a client start over when it moves to or from a node of v0.10.0, whose items
-// also applied to subdomains.
-const cursorSuffix = "-n"
-
 func (c feedCursor) String() string {
 	text := strconv.FormatUint(c.lastSeenSeq, 10) + "." + c.eventHashPrefix
 	if c.scanKind != scanKindNone {
 		text += "." + c.scanKind + "." + c.nextDomainID.String()
 	}
-	return text + cursorSuffix
+	return text
 }
 
 // lastCompleteSeq returns the last event of which a client at c has seen all effects, or 0 if it
@@ -108,7 +104,7 @@ func (c feedCursor) isIn(st state.State) bool {
 }
 
 func parseFeedCursor(text string) (c feedCursor, ok bool) {
-	parts := strings.Split(strings.TrimSuffix(text, cursorSuffix), ".")
+	parts := strings.Split(text, ".")
 	if len(parts) != 2 && len(parts) != 4 || len(parts[1]) != cursorHashLen {
 		return c, false
 	}

@@ -282,7 +282,7 @@ func (f *feedPageBuilder) addNames(names []zone.Name, tenant string, isFullList 
 			continue
 		}
 		f.listedNames[key] = true
-		item := api.FromDomainKeys{From: n.Host(), Tenant: tenant, ThisNameOnly: true}
+		item := api.FromDomainKeys{From: n.Host(), Tenant: tenant}
 		item.Selectors = []api.SigningSelector{}
 		switch c := f.st.ChooseListed(n, sender); {
 		case c.Signer != nil:

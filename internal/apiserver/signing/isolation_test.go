@@ -200,7 +200,7 @@ func block(id state.ID, resolves bool) func(*world) []state.Command {
 		}
 		silent := health.Finding{Subject: health.Servers, Result: health.Bad, Advice: health.Advice{Code: "silent"}}
 		c := health.Check{Requested: true, Findings: []health.Finding{silent}}
-		c.KeyResolves = resolves && w.st.StoresKeyResolves()
+		c.KeyResolves = resolves
 		return []state.Command{state.NewDNSCheck(d, c)}
 	}
 }
@@ -210,17 +210,14 @@ func emergency(r *rand.Rand, id state.ID) func(*world) []state.Command {
 	scope := pick(r, state.RotationScope{Domains: []state.ID{id}}, state.RotationScope{Pool: "bulk"})
 	spec := state.RotationSpec{Scope: scope, Leak: pick(r, state.LeakSigned, state.LeakAll), StopSigning: r.IntN(2) == 0}
 	isTheft, seed := r.IntN(3) == 0, r.Uint64()
-	return func(w *world) (list []state.Command) {
-		specs := []state.RotationSpec{spec}
+	return func(w *world) []state.Command {
+		sum := sha256.Sum256(fmt.Append(nil, seed, 0))
+		start := state.StartRotation{ID: state.ID(sum[:16]), RotationSpec: spec}
 		if isTheft {
-			specs = w.st.CompromisedTokenRotations(&accounts.AccessToken{Role: accounts.RoleSigner, Tenant: "acme"},
-				&w.poolFollower("bulk").token)
+			start.RotationSpec = *w.st.EmergencyForTokens(
+				&accounts.AccessToken{Role: accounts.RoleSigner, Tenant: "acme"}, &w.poolFollower("bulk").token)
 		}
-		for i, spec := range specs {
-			sum := sha256.Sum256(fmt.Append(nil, seed, i))
-			list = append(list, state.StartRotation{ID: state.ID(sum[:16]), RotationSpec: spec})
-		}
-		return list
+		return []state.Command{start}
 	}
 }
 
@@ -544,8 +541,7 @@ var legitimateInterference = []interference{
 	{"Neighbors' SPF records", func(o observation, _ string, w *world) bool {
 		q := state.SendQuery{Tenant: o.tenant, From: o.name}
 		isNeighbor := func(d *state.Domain) bool { return isStranger(d.Tenant) && o.name.In(d.RegisteredDomain) }
-		return o.kind == "alignment" && !w.st.DecideSending(q, w.now).OwnsDomain &&
-			(w.anyProven(isNeighbor) || w.st.StorageVersion().Number == 2 && w.anyBounceOnlyClaim(isNeighbor))
+		return o.kind == "alignment" && !w.st.DecideSending(q, w.now).OwnsDomain && w.anyProven(isNeighbor)
 	}},
 	{"Similar tenant IDs", nil},
 	{"Chosen host names", nil}, // no stranger verifies one of hostLabels
@@ -633,8 +629,8 @@ func TestFeedFollowsRecordsOfSuspendedTenant(t *testing.T) {
 func TestSuspensionChangesNoOwnerDuringSilence(t *testing.T) {
 	n, first := name("corp.test"), testseed.Get(t, 0)
 	for seed := first; seed < first+testseed.Size[uint64](30, 1000); seed++ {
-		r, version := rand.New(rand.NewPCG(seed, 1)), uint16(2+seed%2)
-		quiet, noisy := newWorldAt(t, version), newWorldAt(t, version)
+		r := rand.New(rand.NewPCG(seed, 1))
+		quiet, noisy := newWorld(t), newWorld(t)
 		run := func(wait int64, do func(*world) []state.Command) {
 			for _, w := range []*world{quiet, noisy} {
 				w.now += wait
@@ -655,11 +651,8 @@ func TestSuspensionChangesNoOwnerDuringSilence(t *testing.T) {
 			id := pick(r, ids...)
 			run(pick[int64](r, 0, 4000, 13*3600), pick(r, block(id, true), block(id, true), block(id, false), fixed(),
 				check(id, n, pick(r, health.Good, health.Good, health.Bad), false)))
-			if i == 5 {
-				run(0, fixed(state.SetStorageVersion{StorageVersion: state.StorageVersion{Number: 3}}))
-			}
 			owners := func(w *world) []string { return w.st.ChooseDomain(n, state.AllDomainsFilter()).Owners }
-			if got, want := owners(noisy), owners(quiet); noisy.st.StorageVersion().Number > 2 && !slices.Equal(got, want) {
+			if got, want := owners(noisy), owners(quiet); !slices.Equal(got, want) {
 				t.Fatalf("AUTHD_SEED=%d, step %d: owners = %q, want %q", seed, i, got, want)
 			}
 			for _, w := range []*world{quiet, noisy} {
@@ -817,19 +810,6 @@ func (w *world) poolFollower(pool string) *follower {
 func (w *world) anyProven(matches func(*state.Domain) bool) bool {
 	for id := range w.proven {
 		if d, ok := w.st.Domain(id); ok && matches(d) {
-			return true
-		}
-	}
-	return false
-}
-
-// anyBounceOnlyClaim reports whether a claim whose bounce record was found matches. It ignores those
-// in a registered domain in which any domain has been verified.
-func (w *world) anyBounceOnlyClaim(matches func(*state.Domain) bool) bool {
-	for d := range w.st.Domains(state.ID{}) {
-		_, isFound := d.WorkingHostFor(state.PurposeBounce)
-		isBeside := func(other *state.Domain) bool { return other.RegisteredDomain == d.RegisteredDomain }
-		if isFound && d.Mode == zone.ModeCNAME && matches(d) && !w.anyProven(isBeside) {
 			return true
 		}
 	}
@@ -1073,12 +1053,6 @@ func (w *world) run(s step, isActive bool) map[observation]string {
 		seen[observation{kind, tenant, n}] += fmt.Sprintln(values...)
 	}
 	w.now += s.wait
-	if s.wait > 0 && w.st.StorageVersion().Number == 2 {
-		// By the rules of v0.10.0, a suspended tenant's proof lapses only with its domain's next change.
-		for d := range w.st.DomainsOfTenant(relative, state.ID{}) {
-			w.apply(state.AdvanceDomain{ID: d.ID})
-		}
-	}
 	if isActive {
 		if rejections := w.apply(s.do(w)...); !s.isNoise {
 			note("result", "", "", rejections)
@@ -1143,9 +1117,9 @@ func (w *world) run(s step, isActive bool) map[observation]string {
 	return seen
 }
 
-// Raising the storage version shares listed names, and takes the SPF record from old claims.
-func TestRaisingStorageVersionSharesNames(t *testing.T) {
-	w, r, corp := newWorldAt(t, 2), rand.New(rand.NewPCG(1, 1)), name("corp.test")
+// Tenants share a name that both list, and a claim of it has no SPF record until it is verified.
+func TestListedNamesAreShared(t *testing.T) {
+	w, r, corp := newWorld(t), rand.New(rand.NewPCG(1, 1)), name("corp.test")
 	add := func(tenant string, n zone.Name) state.ID {
 		c := newClaim(r, tenant, n)
 		c.Mode, c.FromNames, c.CustomerNames = zone.ModeCNAME, []zone.Name{corp}, state.CustomerNames{}
@@ -1167,8 +1141,6 @@ func TestRaisingStorageVersionSharesNames(t *testing.T) {
 			t.Errorf("got %s, want %s", got, want)
 		}
 	}
-	expect(state.ActionFallback, state.AlignmentForeignFrom, true)
-	w.apply(state.SetStorageVersion{StorageVersion: state.StorageVersion{Number: 3}})
 	expect(state.ActionSend, state.AlignmentOwnFrom, false)
 	w.apply(check(claim, corp, health.Good, false)(w)...)
 	expect(state.ActionSend, state.AlignmentOwnFrom, true)

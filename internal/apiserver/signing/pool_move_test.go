@@ -9,8 +9,7 @@ import (
 	"authd/cluster/state/accounts"
 )
 
-// The milter follows key requests, and key files follow the feed. Those of v0.10.0 defer only the
-// names that have an item.
+// The milter follows key requests, and key files follow the feed.
 func TestFormerPoolsDefer(t *testing.T) {
 	const from = "shop.example"
 	env := newTestEnv(t)

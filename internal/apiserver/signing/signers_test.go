@@ -149,7 +149,7 @@ func TestTrackedSignerHoldsWatermark(t *testing.T) {
 	}{
 		{"mx-1", before, http.StatusNoContent, false},
 		{"mx-1", partOfList, http.StatusNoContent, false},
-		{"mx-1", "99999.000000000000-n", http.StatusGone, false},
+		{"mx-1", "99999.000000000000", http.StatusGone, false},
 		{"mx-2", f.cursor, http.StatusConflict, false},
 		{"mx-1", f.cursor, http.StatusNoContent, true},
 		{"mx-1", before, http.StatusNoContent, true},
@@ -185,9 +185,9 @@ func TestLaggingNodeGivesTrackedSignerNoOlderData(t *testing.T) {
 	f.catchUp()
 	env.Lag = time.Minute
 	for after, want := range map[string]int{
-		f.cursor:               http.StatusOK,
-		"":                     http.StatusServiceUnavailable,
-		"99999.000000000000-n": http.StatusServiceUnavailable, // 410 would make it start over
+		f.cursor:             http.StatusOK,
+		"":                   http.StatusServiceUnavailable,
+		"99999.000000000000": http.StatusServiceUnavailable, // 410 would make it start over
 	} {
 		if resp := f.get(after, "wait=0"); resp.Code != want {
 			t.Errorf("GET with cursor %q = %d %s, want %d", after, resp.Code, resp.Body, want)

@@ -28,8 +28,8 @@ const StartTime = 1_790_000_000
 // Time returns e.Now.
 func (e *Env) Time() int64 { return e.Now }
 
-// StorageVersion returns 2, the storage version of an empty state.
-func (e *Env) StorageVersion() uint16 { return 2 }
+// StorageVersion returns 4, the storage version of an empty state.
+func (e *Env) StorageVersion() uint16 { return 4 }
 
 // Reason returns e.EntryReason.
 func (e *Env) Reason() string { return e.EntryReason }

@@ -1,0 +1,33 @@
+package state
+
+import "fmt"
+
+// This release cannot run on the data directory of v0.11.0, but it reads that release's backups.
+// Loading converts them to [MinStorageVersion].
+
+const (
+	// storageVersionOfV011 is the storage version of the oldest backup that can be restored.
+	storageVersionOfV011 = 3
+	// lastDomainFormatOfV011 is the newest format of a domain that v0.11.0 wrote. Its backups have
+	// domains in the earlier formats too.
+	lastDomainFormatOfV011 = 3
+)
+
+// oldDataError returns the error for a node's data of version v, which is below MinStorageVersion.
+func oldDataError(v StorageVersion) error {
+	return fmt.Errorf("%w: it has storage version %d, which is that of v0.11.0 or older, and this program "+
+		"cannot run on it. Install the previous release again, and start it. Then save a backup with v0.11.0, "+
+		`and restore that on new machines: see "Come from v0.11.0" in docs/how-to/recovery.md`,
+		ErrIncompatibleRelease, v.Number)
+}
+
+// checkOldBackup returns an error unless a backup of version v, which is below MinStorageVersion,
+// can be restored.
+func checkOldBackup(v StorageVersion) error {
+	if v.Number == storageVersionOfV011 {
+		return nil
+	}
+	return fmt.Errorf("%w: the backup has storage version %d, but this program reads none below %d. "+
+		`Upgrade its cluster to v0.11.0, or restore it with v0.11.0. When "authd settings show" reports `+
+		"storage version %[3]d, save another backup", ErrIncompatibleRelease, v.Number, storageVersionOfV011)
+}

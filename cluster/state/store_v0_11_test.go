@@ -1,0 +1,62 @@
+package state
+
+import (
+	"archive/zip"
+	"bytes"
+	"errors"
+	"io/fs"
+	"strings"
+	"testing"
+)
+
+// snapshotOfV011 returns the snapshot in a data directory that v0.11.0 wrote. A backup has the same
+// format, followed by a seal.
+func snapshotOfV011(t *testing.T) []byte {
+	t.Helper()
+	archive, err := zip.OpenReader(historyDir + "/node-3.zip")
+	if err != nil {
+		t.Fatal(err)
+	}
+	defer archive.Close()
+	paths, _ := fs.Glob(archive, "node-1/snapshots/*/state.bin")
+	if len(paths) == 0 {
+		t.Fatal("node-3.zip has no snapshot")
+	}
+	data, err := fs.ReadFile(archive, paths[len(paths)-1])
+	if err != nil {
+		t.Fatal(err)
+	}
+	return data
+}
+
+func TestSnapshotOfV011IsReadOnlyAsBackup(t *testing.T) {
+	data := snapshotOfV011(t)
+	if _, err := LoadTrustedSnapshot(bytes.NewReader(data), Empty()); !errors.Is(err, ErrIncompatibleRelease) {
+		t.Errorf("LoadTrustedSnapshot: error = %v, want ErrIncompatibleRelease", err)
+	}
+	st, err := ReadUntrustedSnapshot(bytes.NewReader(data))
+	if err != nil {
+		t.Fatal(err)
+	}
+	if st.StorageVersion() != MinStorageVersion || st.DomainCount() == 0 {
+		t.Errorf("got %d domains at %v, want some at %v", st.DomainCount(), st.StorageVersion(), MinStorageVersion)
+	}
+	st.domains.Scan(func(_ string, r storedDomain) bool {
+		if format := r.encodedFields[len(ID{})]; format <= lastDomainFormatOfV011 {
+			t.Errorf("a domain still has format %d", format)
+		}
+		return true
+	})
+	checkStateInvariants(t, st)
+}
+
+func TestBackupOlderThanV011IsRefused(t *testing.T) {
+	_, frames, _ := bytes.Cut(snapshotOfV011(t), []byte("\n"))
+	for _, number := range []uint16{1, 2} {
+		header := StorageVersion{Number: number}.snapshotHeaderLine()
+		_, err := ReadUntrustedSnapshot(bytes.NewReader(append(header, frames...)))
+		if !errors.Is(err, ErrIncompatibleRelease) || !strings.Contains(err.Error(), "restore it with v0.11.0") {
+			t.Errorf("storage version %d: error = %v, want ErrIncompatibleRelease with the remedy", number, err)
+		}
+	}
+}
