@@ -129,7 +129,7 @@ seed:
 SLOW := ./zone ./keys ./internal/e2e ./cluster ./internal/leader
 test:
 	$(GO) test -short -vet=off -p 4 -parallel 8 -timeout 45m $(TESTFLAGS) $(SLOW) ./...
-	$(GO) -C examples test -vet=off $(TESTFLAGS) ./helpdesk
+	$(GO) -C examples test -vet=off $(TESTFLAGS) ./helpdesk ./keyfiles
 
 # hashicorp/raft v1.7.3 has a race of its own when a member's address changes: updateLastAppended reads
 # the peer's ID, which stays the same, without the lock. These tests run only without the detector.

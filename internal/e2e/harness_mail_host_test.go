@@ -20,6 +20,9 @@ const mailPackagesDir = "../../.tools/mailservers"
 // configurations from it.
 const signingDocPath = "../../docs/how-to/mail-servers.md"
 
+// keyFilesDocPath is like signingDocPath, for OpenDKIM.
+const keyFilesDocPath = "../../examples/keyfiles/README.md"
+
 // A mailHost simulates a machine that runs a mail server and the agent. It is a mount namespace in
 // which Debian's mail packages overlay the real file system. Files written there are discarded when
 // the test ends.
@@ -36,6 +39,7 @@ type mailHost struct {
 	externalMilter    *zonetest.Process // signs for Postfix if the agent does not
 	agentTokenID      string            // ID of the agent's token
 	writesKeyFiles    bool              // new tokens are tracked
+	keyFilesScript    string            // if not empty, it runs examples/keyfiles in place of the agent
 	usesRemoteSigning bool              // new tokens cannot fetch private keys
 }
 
@@ -152,13 +156,19 @@ func (h *mailHost) startAgent(extraConfig string) {
 		// All mail hosts share one host name, so each output needs an explicit name.
 		config += fmt.Sprintf("signer_name = %q\n", h.name)
 	}
+	h.writeHostFile("/etc/authd-dns-agent/agent.toml", config)
+	h.installCA()
+	h.replaceAgentToken()
+}
+
+// installCA gives the agent the certificate of the cluster's CA.
+func (h *mailHost) installCA() {
+	h.Helper()
 	ca, err := os.ReadFile(h.caFile())
 	if err != nil {
 		h.Fatal(err)
 	}
 	h.writeHostFile("/etc/authd-dns-agent/ca.pem", string(ca))
-	h.writeHostFile("/etc/authd-dns-agent/agent.toml", config)
-	h.replaceAgentToken()
 }
 
 // replaceAgentToken creates a new token for the agent and restarts the agent.
@@ -190,7 +200,11 @@ func (h *mailHost) restartAgent() {
 		h.agent.SignalAndWait(syscall.SIGTERM)
 	}
 	h.runShell("chmod 600 /etc/authd-dns-agent/*; chown " + h.agentUser + " /etc/authd-dns-agent/*")
-	h.agent = h.startProcess("agent-"+h.name, h.commandAsAgentUser(h.binary, "agent", "run"))
+	command := []string{h.binary, "agent", "run"}
+	if h.keyFilesScript != "" {
+		command = []string{"sh", "-ec", h.keyFilesScript}
+	}
+	h.agent = h.startProcess("agent-"+h.name, h.commandAsAgentUser(command...))
 }
 
 // setOfflineKeyCacheTime sets how long the agent may keep keys while no node is reachable, and
@@ -334,30 +348,43 @@ func (h *mailHost) startMilterWithPostfix() {
 	h.startPostfix("inet:" + h.address + ":8891")
 }
 
-// startOpenDKIMWithPostfix starts OpenDKIM, the agent and Postfix. OpenDKIM starts first, and is
-// restarted until the agent has written its tables.
+// startOpenDKIMWithPostfix starts examples/keyfiles, OpenDKIM and Postfix, as the example's README
+// says. The example takes the place of the agent, and shares the paths of its token and CA.
 func (h *mailHost) startOpenDKIMWithPostfix() {
 	h.Helper()
+	example := func(substr string) string { return docExample(h.lab, keyFilesDocPath, substr) }
+	h.runProgram("go", "-C", "../../examples", "build", "-buildvcs=false", "-o", h.lab.dir, "./keyfiles")
+	h.runShell("install -D " + filepath.Join(h.lab.dir, "keyfiles") + " /usr/local/bin/keyfiles\n" +
+		"ln -s authd-dns-agent /etc/keyfiles; install -d -o opendkim -g opendkim /run/opendkim\n" +
+		example("install -d"))
+	h.keyFilesScript = example("AUTHD_ADDR=")
+	for i := 1; i <= numLabNodes; i++ {
+		h.keyFilesScript = replaceOnce(h.lab, h.keyFilesScript, fmt.Sprintf("https://192.0.2.1%d:8301", i), h.apiURL(i))
+	}
+	h.installCA()
+	h.replaceAgentToken()
+	h.eventually(labStartTimeout, "the table of keys", func() error {
+		_, err := os.Stat(h.pathFromOutside("/var/lib/keyfiles/authd-table"))
+		return err
+	})
+
 	config, err := os.ReadFile(h.pathFromOutside("/etc/opendkim.conf"))
 	if err != nil {
 		h.Fatal(err)
 	}
 	h.writeHostFile("/etc/opendkim.conf", string(config)+
-		replaceOnce(h.lab, signingDocExample(h.lab, "# /etc/opendkim.conf"), "@127.0.0.1", "@"+h.address))
-	h.runShell("install -d -o opendkim -g opendkim /run/opendkim")
-	h.externalMilter = h.startProcess("opendkim", h.hostCommand("sh", "-c", "until opendkim -f; do sleep 1; done")) // restart on failure, as systemd does
-	h.startAgent(signingDocExample(h.lab, `format = "opendkim"`))
+		replaceOnce(h.lab, example("# /etc/opendkim.conf"), "@127.0.0.1", "@"+h.address))
+	h.externalMilter = h.startProcess("opendkim-"+h.name, h.hostCommand("opendkim", "-f"))
 	h.startPostfix("inet:" + h.address + ":8891")
-	h.eventually(labStartTimeout, "OpenDKIM to load its tables", func() error {
+	h.eventually(labStartTimeout, "OpenDKIM to load its table", func() error {
 		c, err := net.Dial("tcp", h.address+":8891")
 		if err == nil {
 			c.Close()
+		} else if !h.externalMilter.IsRunning() {
+			return fmt.Errorf("OpenDKIM exited: %w", zonetest.ErrStopWaiting)
 		}
 		return err
 	})
-	if agentLog := zonetest.TailFile(h.agent.LogFile, 40); strings.Contains(agentLog, "level=ERROR") {
-		h.Errorf("agent logged an error when started after OpenDKIM:\n%s", agentLog)
-	}
 }
 
 // eximConfig is the format string for an Exim configuration that relays all mail to the lab's

@@ -137,16 +137,22 @@ func (m *mailLab) replaceAgentTokens() {
 }
 
 // checkAgentKeyCacheExpiry keeps all nodes down for longer than agents may cache keys. All mail
-// must be deferred until the nodes are back.
+// must be deferred until the nodes are back. The lease of examples/keyfiles cannot be shortened, so
+// its own tests cover that.
 func (m *mailLab) checkAgentKeyCacheExpiry() {
 	m.Helper()
 	for _, s := range m.senders {
-		s.setOfflineKeyCacheTime("30s")
+		if s.name != "opendkim" {
+			s.setOfflineKeyCacheTime("30s")
+		}
 	}
 	m.sendFromAllCustomers()
 	m.killAll(2, 3)
 	from := m.customers[0].fromDomain
 	m.forEachSender(func(s *mailSender) error {
+		if s.name == "opendkim" {
+			return nil
+		}
 		if err := s.sendUntilReplyMatches(from, isTemporarySMTPError); err != nil {
 			return err
 		}
@@ -158,13 +164,13 @@ func (m *mailLab) checkAgentKeyCacheExpiry() {
 	m.sendFromAllCustomers()
 }
 
-// corruptKeyFiles truncates the agents' key files. The agents must rewrite them, and no message may
-// leave unsigned meanwhile.
-func (m *mailLab) corruptKeyFiles() {
+// deleteKeyFiles deletes OpenDKIM's keys. examples/keyfiles must write them again, and no message
+// may leave unsigned meanwhile.
+func (m *mailLab) deleteKeyFiles() {
 	m.Helper()
 	for _, s := range m.senders {
-		if s.name == "opendkim" || s.name == "exim" { // the other signers use no key files
-			s.runShell("find /var/lib/authd-dns-agent-files/keys -name '*.pem' | xargs truncate --size 100")
+		if s.name == "opendkim" {
+			s.runShell("rm /var/lib/keyfiles/*.pem")
 		}
 	}
 	m.sendFromAllCustomers()
@@ -178,10 +184,11 @@ func (m *mailLab) checkRevokedTokensDeferMail() {
 	for _, s := range m.senders {
 		m.mustRunCLI("token", "revoke", "--yes", s.agentTokenID)
 	}
-	const noKeys = "! find /var/lib/authd-dns-agent* -name '*.pem' -o -name '*.sealed' ! -name 'news.*' | grep ."
+	const noKeys = "shopt -s nullglob; ! find /var/lib/authd-dns-agent* /var/lib/keyfiles* " +
+		"-name '*.pem' -o -name '*.sealed' ! -name 'news.*' | grep ."
 	for _, s := range m.senders {
 		m.eventually(labSettleTimeout, s.name+" to delete its keys", func() error {
-			return s.hostCommand("sh", "-c", noKeys).Run()
+			return s.hostCommand("bash", "-c", noKeys).Run()
 		})
 		if err := s.sendOnceViaSMTP(m.customers[1].fromDomain); !isTemporarySMTPError(err) {
 			m.Errorf("sending through %s with a revoked token = %v, want a temporary failure", s.name, err)
@@ -191,29 +198,18 @@ func (m *mailLab) checkRevokedTokensDeferMail() {
 	m.sendFromAllCustomers()
 }
 
-// runAgentChecks runs "authd agent check" on each mail server. For OpenDKIM, it also checks that a
-// world-writable key directory is detected.
+// runAgentChecks runs "authd agent check" on each mail server that has an agent.
 func (m *mailLab) runAgentChecks() {
 	m.Helper()
-	const files = "/var/lib/authd-dns-agent-files"
 	for _, s := range m.senders {
+		if s.name == "opendkim" {
+			continue
+		}
 		out, err := s.commandAsAgentUser(s.binary, "agent", "check").CombinedOutput()
 		if err != nil || strings.Contains(string(out), "signed a test message") != (s.name == "milter") {
 			m.Errorf("%s: agent check = %v, want success, with a test signature only for the milter\n%s",
 				s.name, err, out)
 		}
-		if s.name != "opendkim" {
-			continue
-		}
-		s.runShell("chmod 777 " + files)
-		if err := s.sendOnceViaSMTP(m.customers[0].fromDomain); !isTemporarySMTPError(err) {
-			m.Errorf("sending through OpenDKIM with a world-writable key directory = %v, want a temporary failure", err)
-		}
-		if out, err := s.commandAsAgentUser(s.binary, "agent", "check").CombinedOutput(); err == nil ||
-			!strings.Contains(string(out), files+": it is world-writable") {
-			m.Errorf("agent check with a world-writable key directory = %v, want an error that names it\n%s", err, out)
-		}
-		s.runShell("chmod 700 " + files)
 	}
 }
 

@@ -602,9 +602,8 @@ func (a *arrangement) situationsOf(tenant, name string) map[string]bool {
 	return set
 }
 
-// waitForSignersToReachFeed waits until each agent has applied the feed up to its current end. The
-// milter reports that with its next request, and the writer of key files by an acknowledgment, after
-// it has made OpenDKIM reload.
+// waitForSignersToReachFeed waits until each agent has applied the feed up to its current end. Each
+// reports that with its next request, which examples/keyfiles sends after OpenDKIM has reloaded.
 func (m *isolationLab) waitForSignersToReachFeed() {
 	m.Helper()
 	var page api.AuditPage

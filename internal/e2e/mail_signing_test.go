@@ -38,7 +38,7 @@ func newMailCustomers(rounds int) (customers []*mailCustomer) {
 }
 
 // A mailLab is a cluster with up to four mail servers, each configured as
-// docs/how-to/mail-servers.md describes.
+// docs/how-to/mail-servers.md or examples/keyfiles describes.
 type mailLab struct {
 	*internetEnv
 	inbox                   *smtpInbox
@@ -51,7 +51,8 @@ type mailLab struct {
 
 // TestMailIsAlwaysSigned sends mail through the agent's milter and Debian's rspamd, OpenDKIM and
 // Exim while customers are added, keys rotate and nodes are down. Every delivered message must have
-// a signature that an independent implementation verifies.
+// a signature that an independent implementation verifies. OpenDKIM gets its keys from
+// examples/keyfiles.
 func TestMailIsAlwaysSigned(t *testing.T) {
 	requireDKIMPy(t)
 	requireMailServers(t)
@@ -78,7 +79,7 @@ func TestMailIsAlwaysSigned(t *testing.T) {
 	}
 	m.checkSigningWithNodesDown()
 	m.checkAgentKeyCacheExpiry()
-	m.corruptKeyFiles()
+	m.deleteKeyFiles()
 	m.checkRevokedTokensDeferMail()
 	m.checkDeliveredMail()
 }
