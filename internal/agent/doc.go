@@ -24,7 +24,7 @@
 //     expires old keys. [keyPrefetcher] holds the other keys, and [diskCache] persists both,
 //     encrypted.
 //   - [vaultHandler] serves keys over HTTP.
-//   - [mailFilter] signs mail for Postfix and Sendmail. [mailHeader] selects the signed header
+//   - [mailFilter] signs mail for Postfix. [mailHeader] selects the signed header
 //     fields and finds the author, and [validatingMilterListener] rejects packets that the milter
 //     library cannot handle.
 //   - [fileWriter] maintains key files and lookup tables in one of the [tableFormats].

@@ -59,8 +59,7 @@ func (c *milterConfig) parseNetworks() (prefixes []netip.Prefix, err error) {
 	return prefixes, nil
 }
 
-// A mailFilter signs mail for a mail server that speaks the milter protocol, such as Postfix or
-// Sendmail.
+// A mailFilter signs mail for a mail server that speaks the milter protocol, such as Postfix.
 type mailFilter struct {
 	store              *keyStore
 	trustedNetworks    []netip.Prefix

@@ -21,7 +21,7 @@ func (agentCmd) Help() string {
 	return `The agent fetches the active DKIM keys from the nodes and supplies them to the local mail server. It
 keeps an encrypted copy, so signing continues while the nodes are unreachable.
 
-For Postfix and Sendmail, the agent signs mail as a milter. Other mail servers can read keys through
+For Postfix, the agent signs mail as a milter. Other mail servers can read keys through
 the same HashiCorp Vault-compatible API that the nodes provide. For programs such as OpenDKIM and
 Exim, the agent writes key files.
 

@@ -172,7 +172,7 @@ func (in *smtpInbox) recordMessage(client, mailFrom string, text []byte) {
 // must belong to the organizational domain of the From address. It retries temporary lookup
 // failures for long enough to outlast two consecutive outages of the nodes.
 func verifyAlignedDKIM(text []byte, from string) error {
-	address, err := mail.ParseAddress(from)
+	address, err := mail.ParseAddress(strings.ReplaceAll(from, "\r\n", ""))
 	if err != nil {
 		return err
 	}

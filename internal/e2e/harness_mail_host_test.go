@@ -417,13 +417,14 @@ begin retry
 * * F,2h,1s
 `
 
-// startExim starts the agent and an Exim that signs with the agent's key files.
+// startExim starts the agent and an Exim that asks it for keys.
 func (h *mailHost) startExim() {
 	h.Helper()
 	h.sendmailPath = "/usr/sbin/exim4"
-	h.startAgent(signingDocExample(h.lab, `format = "exim"`))
+	h.startAgent("")
+	macros := replaceOnce(h.lab, signingDocExample(h.lab, "# at the top"), "127.0.0.1", h.address)
 	h.writeHostFile("/etc/exim4/exim4.conf",
-		fmt.Sprintf(eximConfig, h.address, inboxAddress, signingDocExample(h.lab, "# at the top"),
+		fmt.Sprintf(eximConfig, h.address, inboxAddress, macros,
 			signingDocExample(h.lab, "# in the ACL of"), signingDocExample(h.lab, "# the first router"),
 			signingDocExample(h.lab, "# in the transport")))
 	h.runShell(`install -d -o Debian-exim -g Debian-exim /var/spool/exim4 /var/log/exim4`)

@@ -13,8 +13,8 @@ import (
 // This file holds the fault scenarios of TestMailIsAlwaysSigned.
 
 // checkUnknownSenders sends mail from domains that belong to no customer. The agent's milter passes
-// it unsigned, because the domain may be the mail server's own. rspamd rejects it, and key files
-// defer it.
+// it unsigned, because the domain may be the mail server's own. rspamd and Exim reject it, and
+// OpenDKIM defers it.
 func (m *mailLab) checkUnknownSenders() {
 	m.Helper()
 	m.addDomain("claimed.test", "cname") // a claim makes no difference
@@ -23,7 +23,7 @@ func (m *mailLab) checkUnknownSenders() {
 			switch s.name {
 			case "milter":
 				return s.sendExpectUnsigned(from)
-			case "rspamd":
+			case "rspamd", "exim":
 				return s.sendUntilReplyMatches(from, isPermanentSMTPError)
 			}
 			return s.sendUntilReplyMatches(from, isTemporarySMTPError)
@@ -96,7 +96,7 @@ func (m *mailLab) checkTenantSuspension() {
 		}
 		if s.name == "exim" {
 			// Exim signs at delivery. A message that it accepted just before it learned of the
-			// suspension stays queued forever.
+			// suspension is never delivered.
 			time.Sleep(2 * time.Second)
 			s.acceptedMessageIDs = slices.DeleteFunc(s.acceptedMessageIDs, func(id string) bool {
 				_, arrived := m.inbox.lookupMessage(id)

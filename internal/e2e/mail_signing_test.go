@@ -132,7 +132,7 @@ func startEmptyMailLab(l *lab, names []string, startServers func(*mailLab) []*ma
 // startAllMailServers starts each of the mail server setups in docs/how-to/mail-servers.md.
 func (m *mailLab) startAllMailServers() []*mailHost {
 	m.Helper()
-	exim := m.newMailHost("exim", "127.0.0.53", "Debian-exim")
+	exim := m.newMailHost("exim", "127.0.0.53", "authd-dns-agent", "Debian-exim")
 	exim.startExim()
 	return append(m.startAllMilters(), exim)
 }
@@ -258,7 +258,7 @@ func (m *mailLab) checkDeletedMailDeferred() {
 }
 
 // rotateFourTimes rotates the keys of customers so often that two selectors sign again, with new
-// keys. They are free only if the agents that write key files have acknowledged the first switches.
+// keys.
 func (m *mailLab) rotateFourTimes(customers []*mailCustomer) {
 	m.Helper()
 	for i, command := range [][]string{plannedRotation, plannedRotation, plannedRotation, emergencyRotation} {
@@ -342,9 +342,9 @@ func (m *mailLab) checkSigningWithNodesDown() {
 	}
 }
 
-// signaturesPerMessage is the number of signatures that each mail server adds. OpenDKIM signs only
-// with RSA, and the others also with Ed25519.
-var signaturesPerMessage = map[string]int{"rspamd": 2, "opendkim": 1, "exim": 2, "milter": 2}
+// signaturesPerMessage is the number of signatures that each mail server adds. OpenDKIM and Exim
+// sign only with RSA, and the others also with Ed25519.
+var signaturesPerMessage = map[string]int{"rspamd": 2, "opendkim": 1, "exim": 1, "milter": 2}
 
 // waitForAllMail waits until the receiver has got and verified all sent messages.
 func (m *mailLab) waitForAllMail() {
